@@ -26,7 +26,7 @@ var errHoldDisabled = errors.New("this shield was opened without Hold")
 
 // HeldSYN describes a first SYN that was dropped to delay its connection. Its source may be spoofed, so it may trigger
 // a lookup of that address but nothing more.
-type First struct {
+type HeldSYN struct {
 	Source netip.Addr
 	Until  time.Time // end of the delay; a later SYN passes unless the source is blocked
 }
@@ -250,7 +250,7 @@ func sourceKey(a netip.Addr) (k shieldSource) {
 }
 
 // readHeldSYNs implements [Shield.FirstSeen].
-func (a *admission) readHeldSYNs(ctx context.Context, f func(First)) error {
+func (a *admission) readHeldSYNs(ctx context.Context, f func(HeldSYN)) error {
 	var r *ringReader
 	err := a.withHold(func() (err error) {
 		r, err = openRing(ctx, a.maps[shieldMapFirsts], shieldMapFirsts)
@@ -262,7 +262,7 @@ func (a *admission) readHeldSYNs(ctx context.Context, f func(First)) error {
 	return r.forEach(ctx, "first SYNs", heldSYNEventSize, func(b []byte) error {
 		until, err := a.heldUntil(binary.NativeEndian.Uint32(b[20:]))
 		if err == nil {
-			f(First{decodeAddr(b, b[16] != 0), until})
+			f(HeldSYN{decodeAddr(b, b[16] != 0), until})
 		}
 		return err
 	})

@@ -101,7 +101,7 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 			for i := range uint32(KnownSources) {
 				known = append(known, sourcePrefix(i).Addr())
 			}
-			must(b, s.Known(known))
+			must(b, s.MarkSeen(known))
 		}
 		coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: replace})
 		must(b, err)

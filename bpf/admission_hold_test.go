@@ -30,7 +30,7 @@ func TestFirstSYNDelaySkipsSeenSources(t *testing.T) {
 		t.Error("want only IPv4 sources to be held")
 	}
 	must(t, l.shield.HoldAlive(leaseEnd, leaseEnd))
-	must(t, l.shield.Known([]netip.Addr{netip.MustParseAddr("192.0.2.2"), netip.MustParseAddr("2001:db8:3::1"), netip.MustParseAddr("::ffff:192.0.2.3")}))
+	must(t, l.shield.MarkSeen([]netip.Addr{netip.MustParseAddr("192.0.2.2"), netip.MustParseAddr("2001:db8:3::1"), netip.MustParseAddr("::ffff:192.0.2.3")}))
 	for src, want := range map[string]bool{"192.0.2.2": false, "2001:db8:3::2": false, "192.0.2.3": false, "192.0.2.4": true, "2001:db8:4::1": true} {
 		if held(src) != want {
 			t.Errorf("%s: held %v", src, !want)
@@ -83,9 +83,9 @@ func TestHeldSYNReportsEndOfDelay(t *testing.T) {
 	l.expect(t, DropHeld, synPacket("192.0.2.1"))
 	l.advanceClock(2 * l.model.hz)
 	ctx, cancel := context.WithCancel(t.Context())
-	got := make(chan First, 1)
+	got := make(chan HeldSYN, 1)
 	done := make(chan error, 1)
-	go func() { done <- l.shield.FirstSeen(ctx, func(f First) { got <- f }) }()
+	go func() { done <- l.shield.FirstSeen(ctx, func(f HeldSYN) { got <- f }) }()
 	f := <-got
 	if late := time.Since(f.Until); f.Source.String() != "192.0.2.1" || late < 1090*time.Millisecond {
 		t.Errorf("%v, %s ago", f, late)
@@ -113,7 +113,7 @@ func TestSeenSourcesAreNotEvictedWithinADay(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var reported, sent atomic.Int64
 	done := make(chan error, 1)
-	go func() { done <- l.shield.FirstSeen(ctx, func(First) { reported.Add(1) }) }()
+	go func() { done <- l.shield.FirstSeen(ctx, func(HeldSYN) { reported.Add(1) }) }()
 	hour := 3600 * l.model.hz
 	const legitimate = 1000
 	holds := func(base uint32, n int) {
@@ -122,7 +122,7 @@ func TestSeenSourcesAreNotEvictedWithinADay(t *testing.T) {
 			for i := range flood {
 				flood[i] = netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, base+uint32(i))))
 			}
-			must(t, l.shield.Known(flood))
+			must(t, l.shield.MarkSeen(flood))
 			return
 		}
 		for i := range n {
@@ -143,7 +143,7 @@ func TestSeenSourcesAreNotEvictedWithinADay(t *testing.T) {
 	for i := range KnownSources {
 		known = append(known, netip.AddrFrom4([4]byte{12, byte(i >> 16), byte(i >> 8), byte(i)}))
 	}
-	must(t, l.shield.Known(known))
+	must(t, l.shield.MarkSeen(known))
 	holds(13<<24, DailyHolds)
 	for i := range 20 {
 		l.advanceClock(hour)

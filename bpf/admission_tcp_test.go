@@ -234,7 +234,7 @@ func TestFirstSYNDelayWithRealTCP(t *testing.T) {
 	var reported atomic.Int32
 	done := make(chan error, 1)
 	go func() {
-		done <- st.shield.FirstSeen(ctx, func(f First) {
+		done <- st.shield.FirstSeen(ctx, func(f HeldSYN) {
 			if f.Source.String() == clientIP {
 				reported.Add(1)
 			}

@@ -317,8 +317,8 @@ func TestAdmissionMatchesModel(t *testing.T) {
 	var reported []netip.Addr
 	done := make(chan error, 1)
 	events := make(chan netip.Addr, 1<<16)
-	go func() { done <- l.shield.FirstSeen(ctx, func(f First) { events <- f.Source }) }()
-	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	go func() { done <- l.shield.FirstSeen(ctx, func(f HeldSYN) { events <- f.Source }) }()
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	seen := map[Reason]int{}
 	n := 5000
 	if longTests() {

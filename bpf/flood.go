@@ -26,11 +26,11 @@ const (
 var errFloodDisabled = errors.New("this shield was opened without Flood")
 
 // HasAdmissionControl reports whether the shield was opened with [Options].Flood.
-func (s *Shield) KnowsFloods() bool { return s.builder.opts.Flood }
+func (s *Shield) HasAdmissionControl() bool { return s.builder.opts.Flood }
 
 // AdmitMX calls [Shield.Admit] for the MX ports, without a limit on the accept queue.
-func (s *Shield) LetIn(share float64, until time.Time) error {
-	return s.LetInAt(ScopeMX, share, 0, until)
+func (s *Shield) AdmitMX(share float64, until time.Time) error {
+	return s.Admit(ScopeMX, share, 0, until)
 }
 
 // Admit enables admission control for the ports of a scope, [ScopeMX] or [ScopeSubmission]. Only the given share, from
@@ -41,7 +41,7 @@ func (s *Shield) LetIn(share float64, until time.Time) error {
 //
 // Call Admit about once per second. The setting expires at until, and after ten seconds at most. A time in the past, or
 // a share of 1 without a queue limit, disables admission control immediately.
-func (s *Shield) LetInAt(scope uint8, share float64, waiting int, until time.Time) error {
+func (s *Shield) Admit(scope uint8, share float64, waiting int, until time.Time) error {
 	if !s.builder.opts.Flood {
 		return errFloodDisabled
 	}

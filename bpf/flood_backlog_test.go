@@ -28,7 +28,7 @@ func TestFullAcceptQueueAdmitsOnlyKnownSenders(t *testing.T) {
 				t.Errorf("%s: got %s, want %s", name, got, want)
 			}
 		}
-		must(t, l.shield.LetInAt(ScopeMX, 1, 4, time.Now().Add(5*time.Second)))
+		must(t, l.shield.Admit(ScopeMX, 1, 4, time.Now().Add(5*time.Second)))
 		var queue []net.Conn
 		for i := range 7 {
 			want := PassNotBlocked
@@ -43,7 +43,7 @@ func TestFullAcceptQueueAdmitsOnlyKnownSenders(t *testing.T) {
 			queue = append(queue, c)
 		}
 		expect(PassNotBlocked, frame{src: "192.0.2.1", port: 465}.bytes()) // this port has no listener
-		must(t, l.shield.LetInAt(ScopeMX, 1, 0, time.Now().Add(5*time.Second)))
+		must(t, l.shield.Admit(ScopeMX, 1, 0, time.Now().Add(5*time.Second)))
 		expect(PassNotBlocked, synPacket("192.0.2.1"))
 		for _, c := range queue {
 			served, _, err := unix.Accept(fd)

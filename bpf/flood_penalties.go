@@ -34,7 +34,7 @@ func (s *Shield) Penalize(prefix netip.Prefix, until time.Time) error {
 }
 
 // RemovePenalties undoes [Shield.Penalize] for the given prefixes.
-func (s *Shield) Forgive(list []netip.Prefix) error {
+func (s *Shield) RemovePenalties(list []netip.Prefix) error {
 	return s.withPenaltyMap(func(m *ebpf.Map) error {
 		for _, p := range list {
 			key, err := penaltyKey(p)
@@ -88,4 +88,4 @@ func (s *Shield) TakeLuck(prefix netip.Prefix, until time.Time) error {
 // GiveLuckBack is the old name of [Shield.RemovePenalties].
 //
 // Deprecated: Use [Shield.RemovePenalties].
-func (s *Shield) GiveLuckBack(list []netip.Prefix) error { return s.Forgive(list) }
+func (s *Shield) GiveLuckBack(list []netip.Prefix) error { return s.RemovePenalties(list) }

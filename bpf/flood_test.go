@@ -81,14 +81,14 @@ func splitMix(x uint64) uint64 {
 // admitMX enables admission control for the MX ports, in both the shield and the model.
 func (l *admissionFixture) admitMX(t testing.TB, share float64, d time.Duration) {
 	t.Helper()
-	must(t, l.shield.LetInAt(ScopeMX, share, 1, time.Now().Add(d))) // the queue limit is never reached
+	must(t, l.shield.Admit(ScopeMX, share, 1, time.Now().Add(d))) // the queue limit is never reached
 	l.syncFloodModel()
 }
 
 // admitSubmission enables admission control for the submission ports, in both the shield and the model.
 func (l *admissionFixture) admitSubmission(t testing.TB, share float64, d time.Duration) {
 	t.Helper()
-	must(t, l.shield.LetInAt(ScopeSubmission, share, 0, time.Now().Add(d)))
+	must(t, l.shield.Admit(ScopeSubmission, share, 0, time.Now().Add(d)))
 	l.syncFloodModel()
 }
 
@@ -157,7 +157,7 @@ func TestPenalizedSourceIsNotAdmitted(t *testing.T) {
 	l.admitMX(t, almostAll, 5*time.Second)
 	l.expect(t, PassNotBlocked, synPacket("192.0.2.1"))
 	l.expect(t, DropStranger, synPacket("2001:db8:1::1"))
-	must(t, l.shield.Forgive([]netip.Prefix{prefix("2001:db8:1::/64"), prefix("198.51.100.0/24"), prefix("192.0.2.3/32")}))
+	must(t, l.shield.RemovePenalties([]netip.Prefix{prefix("2001:db8:1::/64"), prefix("198.51.100.0/24"), prefix("192.0.2.3/32")}))
 	l.model.flood.penalties = nil
 	l.expect(t, PassNotBlocked, synPacket("2001:db8:1::1"))
 	l.expect(t, PassNotBlocked, synPacket("198.51.100.7"))
@@ -202,7 +202,7 @@ func TestZeroShareDropsOnlyUnknownClients(t *testing.T) {
 func TestAdmissionProbabilityGrowsWithRetries(t *testing.T) {
 	l := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
 	const sources, share0 = 2000, 1. / 50
-	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	waiting := make([]string, sources)
 	for i := range waiting {
 		waiting[i] = netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}).String()
@@ -236,7 +236,7 @@ func TestFloodAdmissionMatchesModel(t *testing.T) {
 	l := newAdmissionFixture(t, Options{Flood: true, SYNPerSource: 2, Hold: true, HoldBudget: 1, Exempt: testExempt}, testRules)
 	l.setAllowlist(t, "192.0.2.1/32", "2001:db8:1::/48")
 	l.setKnownSenders(t, "192.0.2.2", "2001:db8:2::1")
-	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	seen := map[Reason]int{}
 	n := 4000
 	if longTests() {
@@ -318,7 +318,7 @@ func TestAdmissionControlRejectsInvalidArguments(t *testing.T) {
 	t.Parallel()
 	s := openTestShield(t, Options{Flood: true})
 	for _, share := range []float64{-0.1, 1.1, math.NaN()} {
-		if s.LetIn(share, time.Now().Add(time.Second)) == nil {
+		if s.AdmitMX(share, time.Now().Add(time.Second)) == nil {
 			t.Errorf("a share of %g was accepted", share)
 		}
 	}
@@ -330,7 +330,7 @@ func TestAdmissionControlRejectsInvalidArguments(t *testing.T) {
 		t.Errorf("too many known senders: %v", err)
 	}
 	must(t, s.SetKnownSenders(many[:10]))
-	if s.LetInAt(ScopeAll, 0.5, 0, time.Now().Add(time.Second)) == nil || s.LetInAt(ScopeMX, 0.5, -1, time.Now().Add(time.Second)) == nil {
+	if s.Admit(ScopeAll, 0.5, 0, time.Now().Add(time.Second)) == nil || s.Admit(ScopeMX, 0.5, -1, time.Now().Add(time.Second)) == nil {
 		t.Error("ScopeAll or a negative queue limit was accepted")
 	}
 	if s.Penalize(netip.PrefixFrom(many[0], 25), time.Now()) == nil {
@@ -342,7 +342,7 @@ func TestAdmissionControlRejectsInvalidArguments(t *testing.T) {
 			t.Fatalf("penalty %d: %v", i, err)
 		}
 	}
-	if off.LetIn(0.5, time.Now().Add(time.Second)) == nil || off.SetKnownSenders(nil) == nil || off.Penalize(netip.PrefixFrom(many[0], 32), time.Now()) == nil {
+	if off.AdmitMX(0.5, time.Now().Add(time.Second)) == nil || off.SetKnownSenders(nil) == nil || off.Penalize(netip.PrefixFrom(many[0], 32), time.Now()) == nil {
 		t.Error("an admission control method succeeded without Options.Flood")
 	}
 }

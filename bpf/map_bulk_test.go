@@ -44,7 +44,7 @@ func randomRule(r *rand.Rand) Rule {
 // SetMany produces the same tables and errors as Set, including for growth, moves between tables, a full table and
 // invalid entries.
 func TestSetManyMatchesSet(t *testing.T) {
-	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	one, many := openTestShield(t, Options{MaxExact: 1500}), openTestShield(t, Options{MaxExact: 1500})
 	for range 6 {
 		all := make([]Rule, r.IntN(3000))

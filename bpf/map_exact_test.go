@@ -52,7 +52,7 @@ func (t *exactTable) check(tb testing.TB, want map[uint64]uint32) {
 }
 
 func TestExactTableInsertRemoveAndRepair(t *testing.T) {
-	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	for _, v6 := range []bool{false, true} {
 		x := newHeapTable(v6, 3000)
 		want := map[uint64]uint32{}

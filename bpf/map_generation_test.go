@@ -301,7 +301,7 @@ func TestGenerationSwitchSurvivesKill(t *testing.T) {
 }
 
 func runKillRounds(t *testing.T, mode Mode) {
-	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	w := newVethPair(t)
 	// Use two interfaces, whose links are switched one after the other.
 	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: otherDev}, PeerName: otherPeer}))

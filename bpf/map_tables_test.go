@@ -49,7 +49,7 @@ func randomPrefix(r *rand.Rand) netip.Prefix {
 }
 
 func TestLongestPrefixDecides(t *testing.T) {
-	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	l := newVerdictFixture(t, nil)
 	s := l.shield
 	m := prefixModel{}

@@ -15,7 +15,7 @@ const maxProbeSources = 1 << 14
 // AllowProbe lets the next connection of a blocked source to an MX port reach the MTA, but no second concurrent one.
 // The permission ends after d, or when [Shield.Ignore] is called for the source. Like responder connections, it works
 // only while [Shield.Answering] is called regularly.
-func (s *Shield) Chance(source netip.Addr, d time.Duration) error {
+func (s *Shield) AllowProbe(source netip.Addr, d time.Duration) error {
 	return s.withResponder(func(g *generation, now uint64) error {
 		key, until := sourceKey(source), now+s.toJiffies(d)
 		return g.maps[shieldMapVisits].Put(&key, &shieldVisit{Until: until, Quiet: until, Chance: 1})
@@ -23,7 +23,7 @@ func (s *Shield) Chance(source netip.Addr, d time.Duration) error {
 }
 
 // ProbeUsed reports whether a source has opened the connection that [Shield.AllowProbe] permitted.
-func (s *Shield) Taken(source netip.Addr) (found bool, err error) {
+func (s *Shield) ProbeUsed(source netip.Addr) (found bool, err error) {
 	err = s.withResponder(func(g *generation, _ uint64) error {
 		var v shieldVisit
 		key := sourceKey(source)

@@ -19,11 +19,11 @@ func TestProbeAllowsOneConnection(t *testing.T) {
 				v := &blockedClient{l, prog, src, 40001}
 				other := &blockedClient{l, prog, src, 40002}
 				blocked := v.send(t, tcpSYN)
-				must(t, l.shield.Chance(v.peer().Addr(), time.Minute))
+				must(t, l.shield.AllowProbe(v.peer().Addr(), time.Minute))
 				v.expectVerdict(t, tcpSYN, blocked) // dropped without the agent's heartbeat
 				must(t, l.shield.Answering(time.Now().Add(30*time.Second)))
 				other.expectVerdict(t, tcpACK, blocked) // no SYN has been sent yet
-				if found, err := l.shield.Taken(v.peer().Addr()); found || err != nil {
+				if found, err := l.shield.ProbeUsed(v.peer().Addr()); found || err != nil {
 					t.Errorf("ProbeUsed before the SYN = %v, %v", found, err)
 				}
 				none := &blockedClient{l, prog, src, 0}
@@ -31,7 +31,7 @@ func TestProbeAllowsOneConnection(t *testing.T) {
 				none.expectVerdict(t, tcpACK, blocked)
 				v.expectVerdict(t, tcpSYN, PassHole)
 				other.expectVerdict(t, tcpSYN, blocked)
-				if found, err := l.shield.Taken(v.peer().Addr()); !found || err != nil {
+				if found, err := l.shield.ProbeUsed(v.peer().Addr()); !found || err != nil {
 					t.Errorf("ProbeUsed after the SYN = %v, %v", found, err)
 				}
 				v.expectVerdict(t, tcpSYN, PassHole) // retransmission after a lost SYN-ACK
@@ -41,7 +41,7 @@ func TestProbeAllowsOneConnection(t *testing.T) {
 				must(t, l.shield.Ignore(v.peer().Addr(), time.Hour))
 				v.expectVerdict(t, tcpACK, blocked)
 				v.expectVerdict(t, tcpSYN, blocked)
-				must(t, l.shield.Chance(v.peer().Addr(), time.Second))
+				must(t, l.shield.AllowProbe(v.peer().Addr(), time.Second))
 				l.advanceClock(2 * l.model.hz)
 				v.expectVerdict(t, tcpSYN, blocked) // the probe has expired
 				if l.run(t, prog, synPacket("192.0.2.1")); l.shield.AnswerAt(nil, nil) == nil {
@@ -57,7 +57,7 @@ func TestProbeAllowsOneOfManyConcurrentConnections(t *testing.T) {
 	st := newTCPTestbed(t, Options{Chances: true})
 	must(t, st.shield.Set(netip.MustParsePrefix(attackerIP+"/32"), ScopeMX, futureTime))
 	must(t, st.shield.Answering(time.Now().Add(time.Minute)))
-	must(t, st.shield.Chance(netip.MustParseAddr(attackerIP), time.Minute))
+	must(t, st.shield.AllowProbe(netip.MustParseAddr(attackerIP), time.Minute))
 	var all sync.WaitGroup
 	var mu sync.Mutex
 	served := 0
@@ -94,7 +94,7 @@ func BenchmarkChances(b *testing.B) {
 	for _, n := range names {
 		labs[n] = newAdmissionFixture(b, Options{Chances: n != "off"}, testRules).onlyProgram("xdp")
 	}
-	must(b, labs["other"].shield.Chance(netip.MustParseAddr("198.18.0.1"), time.Hour))
+	must(b, labs["other"].shield.AllowProbe(netip.MustParseAddr("198.18.0.1"), time.Hour))
 	for range b.N {
 		for _, n := range names {
 			if n == "other" {

@@ -175,7 +175,7 @@ const responderLeaseIndex = 0 // ANSWERING_UNTIL in c/responder.h
 // BlockedSYNs calls f with the sender of each dropped SYN from a blocked source to an MX port, until ctx is done. It
 // reports at most [AnswersPerSecond] SYNs per second, and none from sources in their quiet period. The source address
 // may be spoofed.
-func (s *Shield) Knocks(ctx context.Context, f func(peer netip.AddrPort)) error {
+func (s *Shield) BlockedSYNs(ctx context.Context, f func(peer netip.AddrPort)) error {
 	var r *ringReader
 	err := s.withResponder(func(g *generation, _ uint64) (err error) {
 		r, err = openRing(ctx, g.maps[shieldMapKnocks], shieldMapKnocks)
@@ -209,7 +209,7 @@ func (s *Shield) Ignore(source netip.Addr, quiet time.Duration) error {
 
 // HasRedirected reports whether the kernel has a record of redirecting any connection to the listeners of
 // [Shield.AnswerAt]. A redirected client may disconnect before it is accepted.
-func (s *Shield) Steered() (found bool, err error) {
+func (s *Shield) HasRedirected() (found bool, err error) {
 	err = s.withResponder(func(g *generation, _ uint64) error {
 		var key shieldSource
 		var v shieldVisit

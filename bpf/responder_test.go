@@ -59,7 +59,7 @@ func collectBlockedSYNs(t *testing.T, s *Shield) <-chan netip.AddrPort {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	c, done := make(chan netip.AddrPort, 1<<12), make(chan error, 1)
-	go func() { done <- s.Knocks(ctx, func(p netip.AddrPort) { c <- p }) }()
+	go func() { done <- s.BlockedSYNs(ctx, func(p netip.AddrPort) { c <- p }) }()
 	t.Cleanup(func() { cancel(); must(t, <-done) })
 	return c
 }
@@ -89,11 +89,11 @@ func TestResponderConnectionLifecycle(t *testing.T) {
 				other.expectVerdict(t, tcpSYN, blocked)
 				v.expectVerdict(t, tcpSYN, PassAnswered)
 				v.expectVerdict(t, tcpACK, blocked) // not redirected, as when forwarded to a container
-				if found, err := l.shield.Steered(); found || err != nil {
+				if found, err := l.shield.HasRedirected(); found || err != nil {
 					t.Errorf("Steered before the redirection = %v, %v", found, err)
 				}
 				v.simulateRedirect(t)
-				if found, err := l.shield.Steered(); !found || err != nil {
+				if found, err := l.shield.HasRedirected(); !found || err != nil {
 					t.Errorf("Steered after the redirection = %v, %v", found, err)
 				}
 				v.expectVerdict(t, tcpACK, PassAnswered)
@@ -171,7 +171,7 @@ func TestBlockedSYNReportsAreRateLimited(t *testing.T) {
 
 func TestResponderMethodsFailWhenDisabled(t *testing.T) {
 	s := openTestShield(t, Options{})
-	if s.Answering(time.Now()) == nil || s.AnswerAt(nil, nil) == nil || s.Knocks(t.Context(), nil) == nil {
+	if s.Answering(time.Now()) == nil || s.AnswerAt(nil, nil) == nil || s.BlockedSYNs(t.Context(), nil) == nil {
 		t.Error("a responder method succeeded without Options.Answers")
 	}
 }
@@ -214,7 +214,7 @@ func newResponderTestbed(t *testing.T) *responderTestbed {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() {
-		done <- st.shield.Knocks(ctx, func(p netip.AddrPort) { _ = st.shield.Invite(p, 10*time.Second) })
+		done <- st.shield.BlockedSYNs(ctx, func(p netip.AddrPort) { _ = st.shield.Invite(p, 10*time.Second) })
 	}()
 	t.Cleanup(func() { cancel(); <-done })
 	must(t, st.shield.Answering(time.Now().Add(time.Minute)))

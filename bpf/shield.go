@@ -310,7 +310,7 @@ func (s *Shield) HoldAlive(v4, v6 time.Time) error { return s.admission.renewHol
 // FirstSeen calls f for each held SYN until ctx is done. A SYN is held if its source (an IPv4 address or IPv6 /64) has
 // not been seen for a day. f should return quickly: up to 2048 events are queued, and further SYNs pass. A source may
 // be reported twice if two CPUs see it simultaneously. Only one call may run at a time.
-func (s *Shield) FirstSeen(ctx context.Context, f func(First)) error {
+func (s *Shield) FirstSeen(ctx context.Context, f func(HeldSYN)) error {
 	return s.admission.readHeldSYNs(ctx, f)
 }
 
@@ -322,8 +322,8 @@ func (s *Shield) Forget(a netip.Addr) error { return s.admission.forgetSource(a)
 
 // MarkSeen records sources as just seen, so that their SYNs are not held for a day. If there are more than
 // [KnownSources], some may be evicted sooner.
-func (s *Shield) Known(list []netip.Addr) error { return s.admission.markSeen(list) }
+func (s *Shield) MarkSeen(list []netip.Addr) error { return s.admission.markSeen(list) }
 
 // UnreportedSYNs returns the number of first SYNs since the shield was opened that passed without delay because the
 // queue of [Shield.FirstSeen] was full.
-func (s *Shield) Untold() uint64 { return s.admission.unreportedSYNs() }
+func (s *Shield) UnreportedSYNs() uint64 { return s.admission.unreportedSYNs() }

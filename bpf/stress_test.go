@@ -107,7 +107,7 @@ func runStress(t *testing.T, load func() (*ebpf.CollectionSpec, error), size, re
 	if runtime.NumCPU() < 2 {
 		t.Skip("skipped: needs two CPUs")
 	}
-	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	s := openTestShield(t, Options{MaxExact: 4 * size})
 	stay, churn := size/2, size // numbers of permanent and of constantly changing entries
 	for i := range stay {

@@ -642,7 +642,7 @@ func randomPacket(r *rand.Rand) []byte {
 
 func TestVerdictMatchesModelForRandomPackets(t *testing.T) {
 	l := newVerdictFixtureWith(t, Options{Exempt: testExempt}, testRules)
-	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	seen := map[Reason]int{}
 	n := 5000
 	if longTests() {

@@ -246,7 +246,7 @@ func (c *Cluster) WireVersion(peer string) uint32 { return c.members.wireVersion
 // SafePacketSize returns the size in bytes of the largest message that is guaranteed to fit into one packet. Send
 // accepts larger messages, up to MaxPacket, but a tunnel on the path may drop them. The UDP payload is limited to 1,400
 // bytes on IPv4 and 1,232 on IPv6, including the protocol's headers.
-func (c *Cluster) PacketRoom() int { return c.safePacketSize }
+func (c *Cluster) SafePacketSize() int { return c.safePacketSize }
 
 // Send sends a message of at most MaxPacket bytes by UDP, or like Stream if UDP to the peer does not work. It returns
 // false if the message was not sent. The caller may reuse msg.
@@ -406,7 +406,7 @@ func (c *Cluster) runCallback(d delivery) {
 
 // AdvertiseAlerts announces to peers that this node sends notifications, and which alerts it has sent; see
 // [Member.Told]. At most 16 alert IDs are advertised.
-func (c *Cluster) Tell(alertIDs []uint32) {
+func (c *Cluster) AdvertiseAlerts(alertIDs []uint32) {
 	alertIDs = append([]uint32{}, alertIDs[:min(len(alertIDs), maxSentAlerts)]...)
 	c.keyMu.Lock()
 	same := c.sentAlerts != nil && slices.Equal(c.sentAlerts, alertIDs)

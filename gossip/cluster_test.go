@@ -219,9 +219,9 @@ func TestMembersExchangeMessagesAndDigests(t *testing.T) {
 		if m.Told != nil {
 			t.Errorf("b advertises alerts too early: %+v", m)
 		}
-		b.Tell([]uint32{7, 8})
+		b.AdvertiseAlerts([]uint32{7, 8})
 		waitFor(t, "a sees b's alerts", func() bool { return slices.Equal(a.member("b").Told, []uint32{7, 8}) })
-		b.Tell(nil)
+		b.AdvertiseAlerts(nil)
 		waitFor(t, "a sees that b has no alerts", func() bool { alerts := a.member("b").Told; return alerts != nil && len(alerts) == 0 })
 		if !a.member("a").Self {
 			t.Error("a is not marked as Self in its own member list")

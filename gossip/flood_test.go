@@ -91,7 +91,7 @@ func TestConnectionFloodDoesNotLockOutMembers(t *testing.T) {
 	}
 	expectStreamsDelivered(t, b, a)
 	t.Logf("joined after %s; %d connections were evicted or denied", took, a.Counters().Busy)
-	if n := a.transport.unknownSlots.Taken(); n > maxUnknownStreams {
+	if n := a.transport.unknownSlots.InUse(); n > maxUnknownStreams {
 		t.Errorf("%d connections from unknown addresses are open", n)
 	}
 }
@@ -102,7 +102,7 @@ func TestMemberSurvivesFloodFromItsOwnAddress(t *testing.T) {
 	nodes := startCluster(t, testKey(1), "a", "b")
 	a, b := nodes[0], nodes[1]
 	FloodConnections(t, 150, func(int) (net.Conn, error) { return dialFrom(b.Addr().Addr(), a.Addr()) })
-	waitFor(t, "all member slots are in use", func() bool { return a.transport.memberSlots.Taken() == maxMemberStreams })
+	waitFor(t, "all member slots are in use", func() bool { return a.transport.memberSlots.InUse() == maxMemberStreams })
 	expectStreamsDelivered(t, b, a)
 }
 
@@ -110,11 +110,11 @@ func TestMemberSurvivesFloodFromItsOwnAddress(t *testing.T) {
 func TestStreamIsRetriedWhenPeerHasNoFreeSlot(t *testing.T) {
 	nodes := startCluster(t, testKey(1), "a", "b")
 	a, b := nodes[0], nodes[1]
-	var held []*door.Place
-	for limiter, n := range map[*door.Places]int{a.transport.memberSlots: maxMemberStreams, a.transport.unknownSlots: maxUnknownStreams} {
+	var held []*door.Slot
+	for limiter, n := range map[*door.Limiter]int{a.transport.memberSlots: maxMemberStreams, a.transport.unknownSlots: maxUnknownStreams} {
 		for range n {
-			p := limiter.Enter(door.At(b.Addr().Addr()), func() {})
-			p.Asked() // protect the slot from eviction by new connections
+			p := limiter.Acquire(door.ClientAt(b.Addr().Addr()), func() {})
+			p.MarkRequestReceived() // protect the slot from eviction by new connections
 			held = append(held, p)
 		}
 	}
@@ -127,7 +127,7 @@ func TestStreamIsRetriedWhenPeerHasNoFreeSlot(t *testing.T) {
 	}
 	waitFor(t, "the stream is denied a slot", func() bool { return a.Counters().Busy > busy })
 	for _, p := range held {
-		p.Leave()
+		p.Release()
 	}
 	waitFor(t, "the message is resent", func() bool { return a.receivedCount("b: hello") > 0 })
 }
@@ -169,7 +169,7 @@ func TestIdleConnectionsReleaseTheirSlots(t *testing.T) {
 	waitFor(t, "all slots are free", func() bool {
 		a.transport.mu.Lock()
 		defer a.transport.mu.Unlock()
-		return a.transport.unknownSlots.Taken() == 0 && len(a.transport.conns) == 0
+		return a.transport.unknownSlots.InUse() == 0 && len(a.transport.conns) == 0
 	})
 }
 

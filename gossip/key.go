@@ -277,7 +277,7 @@ func (c *Cluster) UseKey(id KeyID, force bool) error {
 			}
 		}
 		if len(lacking) > 0 {
-			return withHint(fmt.Errorf("key %s is not known to be held by %s", id, hints.Few(lacking, 5)), "add it there first (news of it take up to a minute), or --force if they are gone for good")
+			return withHint(fmt.Errorf("key %s is not known to be held by %s", id, hints.JoinFirst(lacking, 5)), "add it there first (news of it take up to a minute), or --force if they are gone for good")
 		}
 	}
 	if i == 0 {
@@ -314,7 +314,7 @@ func (c *Cluster) RemoveKey(id KeyID, force bool) error {
 			}
 		}
 		if len(stillUsing) > 0 {
-			return withHint(fmt.Errorf("key %s may still be used by %s", id, hints.Few(stillUsing, 5)), "use the other one there first (news of it take up to a minute), or --force if they are gone for good")
+			return withHint(fmt.Errorf("key %s may still be used by %s", id, hints.JoinFirst(stillUsing, 5)), "use the other one there first (news of it take up to a minute), or --force if they are gone for good")
 		}
 		if wait > 0 {
 			return withHint(fmt.Errorf("key %s was in use until a moment ago", id), fmt.Sprintf("messages sealed with it may be on their way: try again in %s", wait.Round(time.Second)+time.Second))

@@ -85,7 +85,7 @@ func serveNode(options string) error {
 			a.OK = c.Stream(f[1], []byte(f[2]))
 		}
 		mu.Lock()
-		a.Members, a.Peers, a.Got, a.Counters, a.Addr, a.SafePacketSize = c.Members(), c.Peers(), got, c.Counters(), c.Addr().String(), c.PacketRoom()
+		a.Members, a.Peers, a.Got, a.Counters, a.Addr, a.SafePacketSize = c.Members(), c.Peers(), got, c.Counters(), c.Addr().String(), c.SafePacketSize()
 		err := out.Encode(a)
 		mu.Unlock()
 		if err != nil {

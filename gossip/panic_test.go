@@ -122,7 +122,7 @@ func TestTransportRecoversFromPanic(t *testing.T) {
 		sendTo(t, tcp.Addr().String(), true, withLabel(defaultLabel, encryptedStream(testKey(1), 1, []byte{typePing})))
 	}
 	waitFor(t, "all panics are counted", func() bool { return count.panics.Load() == 1+2*maxUnknownStreams })
-	waitFor(t, "all slots are free", func() bool { return tr.unknownSlots.Taken() == 0 })
+	waitFor(t, "all slots are free", func() bool { return tr.unknownSlots.InUse() == 0 })
 	// The response on an outgoing stream is read in memberlist's goroutine, which must get an error rather than endless
 	// empty reads.
 	ours, theirs := net.Pipe()

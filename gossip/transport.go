@@ -84,7 +84,7 @@ type transport struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
-	memberSlots, unknownSlots *door.Places
+	memberSlots, unknownSlots *door.Limiter
 
 	mu    sync.Mutex
 	conns map[*streamConn]struct{} // open streams, dialed and accepted
@@ -229,12 +229,12 @@ func (t *transport) admit(stream *streamConn) bool {
 		stream.reset() // the stream's reader gets an error and calls Close
 	}
 	if t.isKnownAddr(addr) {
-		if stream.slot = t.memberSlots.Enter(door.At(addr), onEvict); stream.slot != nil {
-			stream.slot.Asked() // later streams from members must not evict earlier ones
+		if stream.slot = t.memberSlots.Acquire(door.ClientAt(addr), onEvict); stream.slot != nil {
+			stream.slot.MarkRequestReceived() // later streams from members must not evict earlier ones
 		}
 	}
 	if stream.slot == nil {
-		stream.slot = t.unknownSlots.Enter(door.At(addr), onEvict)
+		stream.slot = t.unknownSlots.Acquire(door.ClientAt(addr), onEvict)
 	}
 	if stream.slot == nil {
 		t.counters.overLimit.Add(1)
@@ -265,7 +265,7 @@ func (t *transport) receive(stream *streamConn) {
 		return
 	}
 	if stream.slot != nil {
-		stream.slot.Asked() // the peer is authenticated, so unknown hosts can no longer evict it
+		stream.slot.MarkRequestReceived() // the peer is authenticated, so unknown hosts can no longer evict it
 	}
 	t.counters.streams.Add(1)
 	t.reportAuthenticated(stream)
@@ -307,8 +307,8 @@ type streamConn struct {
 	net.Conn
 	transport        *transport
 	reader           io.Reader
-	slot             *door.Place // nil for an outgoing stream
-	awaitingResponse bool        // true for an outgoing stream whose response has not been read yet
+	slot             *door.Slot // nil for an outgoing stream
+	awaitingResponse bool       // true for an outgoing stream whose response has not been read yet
 }
 
 func (s *streamConn) setFrame(frame []byte) { s.reader = &frameReader{frame} }
@@ -362,7 +362,7 @@ func (s *streamConn) reset() {
 
 func (s *streamConn) Close() error {
 	if s.slot != nil {
-		s.slot.Leave()
+		s.slot.Release()
 	}
 	s.transport.mu.Lock()
 	delete(s.transport.conns, s)

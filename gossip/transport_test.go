@@ -335,7 +335,7 @@ func TestCorruptedAndReplayedPacketsAreHarmless(t *testing.T) {
 		}
 	})
 
-	seed := seeds.Of(t)
+	seed := seeds.ForTest(t)
 	t.Logf("%d packets, %d recorded", total, len(recorded))
 	r := mrand.New(mrand.NewPCG(seed, 1))
 	from := netip.MustParseAddrPort("127.66.6.6:6666")

@@ -131,7 +131,7 @@ func (t *Table) checkAllowedLocked(e *Entry, k prefixKey, now time.Time) error {
 				"the cluster has %d manual blocks and allows, at most %d fit", n, MaxManual)
 		}
 	}
-	if e.OwnWish() && e.Cause != Manual && t.decider.overlapsManual(k, ceilUnix32(now)) {
+	if e.IsDelisting() && e.Cause != Manual && t.decider.overlapsManual(k, ceilUnix32(now)) {
 		return ErrManualBlock
 	}
 	if e.Kind != Block {

@@ -29,7 +29,7 @@ func TestLocalBlockIsEnforcedButNotPersistedOrReplicated(t *testing.T) {
 	if d := x.Drain(); len(d) != 0 {
 		t.Errorf("Drain returned the local block: %v", d)
 	}
-	if _, seq := x.Number(); seq != 0 || x.Live("mx1", 7) != 0 {
+	if _, seq := x.LastSeq(); seq != 0 || x.LogLen("mx1", 7) != 0 {
 		t.Errorf("the local block has sequence number %d", seq)
 	}
 	x.Log("mx1", 7, 0, 1<<60, func(e *Entry) bool { t.Errorf("the local block is in the replication log: %v", e); return true })
@@ -45,7 +45,7 @@ func TestLocalBlockIsEnforcedButNotPersistedOrReplicated(t *testing.T) {
 	if _, err := x.Load(r.Entry); !errors.Is(err, errMalformedEntry) {
 		t.Errorf("Load of a local block returned %v", err)
 	}
-	if d := x.Decide(mustPrefix("198.18.0.1"), now); !d.Drop || d.By == nil || !d.By.Local || !x.Holds(d.By) {
+	if d := x.Decide(mustPrefix("198.18.0.1"), now); !d.Drop || d.By == nil || !d.By.Local || !x.Contains(d.By) {
 		t.Errorf("%+v", d)
 	}
 	if c := x.Count(now); c.Blocks != 1 {
@@ -65,7 +65,7 @@ func TestLocalBlockIsEnforcedButNotPersistedOrReplicated(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	r = must(listed("198.18.0.1", 20*time.Minute))
-	if !r.Entry.Local || x.Live("mx1", 8) != 1 {
+	if !r.Entry.Local || x.LogLen("mx1", 8) != 1 {
 		t.Errorf("%+v", r)
 	}
 	if d := x.Drain(); len(d) != 1 || d[0].Cause != AuthBrute {

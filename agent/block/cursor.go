@@ -10,7 +10,7 @@ import (
 
 // A Cursor is a position in the sort order of [Table.List], directly after one entry. It remains valid when the table
 // changes. The zero Cursor is the start of the list.
-type Place struct {
+type Cursor struct {
 	Stamp  Stamp
 	Prefix netip.Prefix
 	Kind   Kind
@@ -19,35 +19,35 @@ type Place struct {
 }
 
 // Cursor returns the list position directly after e.
-func (e *Entry) Place() Place {
-	p := Place{Stamp: e.Stamp, Prefix: e.Prefix, Kind: e.Kind, Origin: e.Origin}
+func (e *Entry) Cursor() Cursor {
+	p := Cursor{Stamp: e.Stamp, Prefix: e.Prefix, Kind: e.Kind, Origin: e.Origin}
 	if e.Cause == Feed {
 		p.Feed = e.Reason
 	}
 	return p
 }
 
-func (r *recordSet) cursor(i uint32) Place {
+func (r *recordSet) cursor(i uint32) Cursor {
 	n := r.at(i)
-	return Place{Stamp: n.stamp, Prefix: n.key().prefix(), Kind: n.kind, Origin: r.origins.originOf(n).name}
+	return Cursor{Stamp: n.stamp, Prefix: n.key().prefix(), Kind: n.kind, Origin: r.origins.originOf(n).name}
 }
 
 // compareCursors orders entries that are not from feeds: newest first, with ties broken by prefix, kind and origin.
-func compareCursors(a, b Place) int {
+func compareCursors(a, b Cursor) int {
 	return cmp.Or(cmp.Compare(b.Stamp, a.Stamp), a.Prefix.Compare(b.Prefix), cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Origin, b.Origin))
 }
 
 // MarshalText encodes the cursor as a string without spaces. The zero Cursor encodes as the empty string.
-func (p Place) MarshalText() ([]byte, error) {
-	if p == (Place{}) {
+func (p Cursor) MarshalText() ([]byte, error) {
+	if p == (Cursor{}) {
 		return nil, nil
 	}
 	return fmt.Appendf(nil, "%x,%s,%s,%s,%s", uint64(p.Stamp), p.Prefix, p.Kind, p.Feed, p.Origin), nil
 }
 
 // UnmarshalText decodes the output of MarshalText.
-func (p *Place) UnmarshalText(b []byte) error {
-	*p = Place{}
+func (p *Cursor) UnmarshalText(b []byte) error {
+	*p = Cursor{}
 	if len(b) == 0 {
 		return nil
 	}

@@ -62,7 +62,7 @@ func (t *Table) OverlapsManual(p netip.Prefix, now time.Time) bool {
 }
 
 // CoveringEntries returns every entry whose prefix covers p, widest first, whether or not it is in effect.
-func (t *Table) About(p netip.Prefix) []Entry {
+func (t *Table) CoveringEntries(p netip.Prefix) []Entry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var list []Entry

@@ -10,7 +10,7 @@ import (
 //
 // No DNSBL-only block is enforced before the first call. After loading the state file, the agent calls it with the
 // lists from its previous run, so that a restart changes nothing in the kernel.
-func (t *Table) SetRefusing(lists []uint16, now time.Time) bool {
+func (t *Table) SetRejectingLists(lists []uint16, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	rejecting := make(map[uint16]bool, len(lists))
@@ -39,7 +39,7 @@ func (t *Table) SetRefusing(lists []uint16, now time.Time) bool {
 
 // RejectsByList reports whether this host's MTA rejects clients on the given DNSBL, so that blocks based on that list
 // are enforced here. It returns true for 0, which means no list.
-func (t *Table) RefusesBy(list uint16) bool {
+func (t *Table) RejectsByList(list uint16) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.store.unusedListFlag(list) == 0

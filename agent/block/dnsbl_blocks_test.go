@@ -25,13 +25,13 @@ func TestDNSBLBlockAppliesOnlyIfMTAUsesList(t *testing.T) {
 			t.Errorf("%s: kernel %v, counts %+v", why, s.set, tab.Count(now))
 		}
 	}
-	tab.SetRefusing([]uint16{3}, now)
+	tab.SetRejectingLists([]uint16{3}, now)
 	mustApply(t, tab, dnsblBlock("198.51.100.1", 3, time.Hour, now), now)
 	mustMerge(t, tab, fromPeer(dnsblBlock("198.51.100.2", 300, time.Hour, now), "mx2", 1, now), now)
 	want("the second list is not ours", true, false)
-	tab.SetRefusing([]uint16{3, 300}, now)
+	tab.SetRejectingLists([]uint16{3, 300}, now)
 	want("both are", true, true)
-	tab.SetRefusing([]uint16{300}, now)
+	tab.SetRejectingLists([]uint16{300}, now)
 	want("only the second is", false, true)
 	if l, _ := tab.List(Query{All: true}, now); len(l) != 2 || l[0].Effective == l[1].Effective {
 		t.Errorf("%+v", l)
@@ -53,7 +53,7 @@ func TestDNSBLBlockAppliesOnlyIfMTAUsesList(t *testing.T) {
 		}
 	}
 	s.ops = nil
-	next.SetRefusing([]uint16{300}, now)
+	next.SetRejectingLists([]uint16{300}, now)
 	if n, err := resync(next, s.all(), now, true); n != 0 || err != nil || len(s.ops) > 0 {
 		t.Errorf("a restart changes %d prefixes: %v, %v", n, s.ops, err)
 	}
@@ -74,7 +74,7 @@ func TestDNSBLBlockAppliesOnlyIfMTAUsesList(t *testing.T) {
 func TestDNSBLBlockIsIndependentOfOtherBlocks(t *testing.T) {
 	tab, s := newTable(t)
 	const p = "198.51.100.1"
-	tab.SetRefusing([]uint16{3, 4}, t0)
+	tab.SetRejectingLists([]uint16{3, 4}, t0)
 	mustApply(t, tab, dnsblBlock(p, 3, 4*time.Hour, t0), t0)
 	mustApply(t, tab, dnsblBlock(p, 4, 3*time.Hour, t0), t0)
 	mustApply(t, tab, autoBlock(p, AuthBrute, 30*time.Minute, t0), t0)
@@ -85,10 +85,10 @@ func TestDNSBLBlockIsIndependentOfOtherBlocks(t *testing.T) {
 	if e := r.Entry; !r.Already || !e.Since.Equal(t0) || !e.Until.Equal(now.Add(time.Hour)) || e.Scope != ScopeMX || e.List != 3 || e.Hits != 1<<16-1 || e.Seq != 3 {
 		t.Errorf("%+v", r)
 	}
-	if epoch, seq := tab.ListNumber(); seq != 3 || tab.Live("mx1", epoch) != 2 {
-		t.Errorf("%d sequence numbers assigned, %d in use", seq, tab.Live("mx1", epoch))
+	if epoch, seq := tab.LastListSeq(); seq != 3 || tab.LogLen("mx1", epoch) != 2 {
+		t.Errorf("%d sequence numbers assigned, %d in use", seq, tab.LogLen("mx1", epoch))
 	}
-	if _, seq := tab.Number(); seq != 1 {
+	if _, seq := tab.LastSeq(); seq != 1 {
 		t.Errorf("the regular log has %d sequence numbers", seq)
 	}
 	for _, step := range []struct {
@@ -129,7 +129,7 @@ func TestRenumberKeepsDNSBLBlocksInSeparateLog(t *testing.T) {
 	if moved := tab.Renumber(9, func(LogInfo) uint64 { return 0 }); len(moved) != 3 {
 		t.Errorf("moved %+v", moved)
 	}
-	if tab.Live("mx1", 9) != 1 || tab.Live("mx1", ListEpoch(9)) != 2 || len(tab.Logs()) != 2 {
+	if tab.LogLen("mx1", 9) != 1 || tab.LogLen("mx1", ListEpoch(9)) != 2 || len(tab.Logs()) != 2 {
 		t.Errorf("%+v", tab.Logs())
 	}
 }

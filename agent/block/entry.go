@@ -50,15 +50,15 @@ type Entry struct {
 func (e *Entry) Automatic() bool { return e.Kind == Block && e.Cause != Manual }
 
 // CanUnblock reports whether e is of a kind that can cancel or override blocks.
-func (e *Entry) Opens() bool { return e.Kind == Clear || e.Kind == Allow || e.Kind == OriginClear }
+func (e *Entry) CanUnblock() bool { return e.Kind == Clear || e.Kind == Allow || e.Kind == OriginClear }
 
 // IsDelisting reports whether e is an unblock triggered by the blocked sender itself. Such a record carries the cause
 // of the cancelled block and has no grace period.
-func (e *Entry) OwnWish() bool { return e.Kind == Clear && e.Cause != NoCause }
+func (e *Entry) IsDelisting() bool { return e.Kind == Clear && e.Cause != NoCause }
 
 // SelfService reports whether e is a delisting that the sender merely requested. A delisting that is backed by
 // evidence, an accepted message or a DNSBL response, has nonzero Hits.
-func (e *Entry) SelfService() bool { return e.OwnWish() && e.Hits == 0 }
+func (e *Entry) SelfService() bool { return e.IsDelisting() && e.Hits == 0 }
 
 // MaxAutomatic is the maximum duration of an automatic block, measured from its timestamp. Every node enforces it.
 const MaxAutomatic = 7 * 24 * time.Hour

@@ -85,7 +85,7 @@ func (t *Table) expireEntries(now time.Time) (removed int, feeds []*activeFeed) 
 
 // ClockProblem returns the reason why the wall clock is untrusted and Expire removes nothing, or "" if the clock is
 // trusted.
-func (t *Table) Doubt() string {
+func (t *Table) ClockProblem() string {
 	return t.wallClock.currentProblem()
 }
 

@@ -32,7 +32,7 @@ func (t *Table) Logs() []LogInfo {
 }
 
 // LogLen returns the number of entries with a sequence number in the log of an origin and epoch.
-func (t *Table) Live(origin string, epoch uint64) int {
+func (t *Table) LogLen(origin string, epoch uint64) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if l := t.origins.findLog(origin, epoch); l != nil {
@@ -57,14 +57,14 @@ func (t *Table) Log(origin string, epoch, from, to uint64, visit func(*Entry) bo
 }
 
 // LastSeq returns this node's current epoch and the last sequence number that it assigned.
-func (t *Table) Number() (epoch, seq uint64) {
+func (t *Table) LastSeq() (epoch, seq uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.origins.currentLog().epoch, t.origins.currentLog().lastSeq
 }
 
 // LastListSeq is like LastSeq, but for the log of DNSBL-only blocks.
-func (t *Table) ListNumber() (epoch, seq uint64) {
+func (t *Table) LastListSeq() (epoch, seq uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	l := t.origins.logs[t.origins.ownListLog]

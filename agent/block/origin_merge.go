@@ -34,7 +34,7 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(i int, isNew b
 	}
 	for i := range list {
 		e := &list[i]
-		if e.Opens() {
+		if e.CanUnblock() {
 			refresh()
 			isNew, err := t.mergeUnblocking(e, now)
 			done(i, isNew, err)
@@ -70,7 +70,7 @@ func (t *Table) mergeUnblocking(e *Entry, now time.Time) (isNew bool, err error)
 }
 
 // ContainsAll appends the result of Contains for each entry in list to held, and returns the extended slice.
-func (t *Table) HoldsAll(list []Entry, held []bool) []bool {
+func (t *Table) ContainsAll(list []Entry, held []bool) []bool {
 	for from := 0; from < len(list); from += mergeBatchSize {
 		part := list[from:min(from+mergeBatchSize, len(list))]
 		t.mu.Lock()

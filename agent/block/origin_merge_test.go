@@ -66,8 +66,8 @@ func TestMergeAllMatchesRepeatedMerge(t *testing.T) {
 			t.Fatalf("round %d: %+v, want %+v", round, a, b)
 		}
 		for _, name := range []string{"mx2", "mx3"} {
-			opened, _ := all.Opened(name)
-			if want, _ := one.Opened(name); opened != want {
+			opened, _ := all.UnblockedBy(name)
+			if want, _ := one.UnblockedBy(name); opened != want {
 				t.Fatalf("round %d: %s lifted %d blocks, want %d", round, name, opened, want)
 			}
 		}

@@ -25,7 +25,7 @@ func (t *Table) Suspended() (names []string) {
 
 // UnblockedBy returns the number of active blocks that the named peer's Clear, Allow and OriginClear entries have
 // lifted since startup, and the number of blocks that are active now. Future-dated entries are not counted.
-func (t *Table) Opened(name string) (lifted, active int) {
+func (t *Table) UnblockedBy(name string) (lifted, active int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if id, ok := t.origins.ids[name]; ok {

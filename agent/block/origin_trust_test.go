@@ -315,8 +315,8 @@ func TestRenumberMovesEntriesToNewEpoch(t *testing.T) {
 	if len(moved) != 3 || moved[0].Epoch != 6 || moved[0].Seq != 1 || moved[2].Kind != OriginClear {
 		t.Fatalf("moved %+v", moved)
 	}
-	if e, n := tab.Number(); e != 6 || n != 3 || tab.Live("mx1", 5) != 2 || tab.Live("mx1", 6) != 3 {
-		t.Errorf("epoch %d at %d, live %d and %d", e, n, tab.Live("mx1", 5), tab.Live("mx1", 6))
+	if e, n := tab.LastSeq(); e != 6 || n != 3 || tab.LogLen("mx1", 5) != 2 || tab.LogLen("mx1", 6) != 3 {
+		t.Errorf("epoch %d at %d, live %d and %d", e, n, tab.LogLen("mx1", 5), tab.LogLen("mx1", 6))
 	}
 	// A peer that has the old entries replaces them with the renumbered ones.
 	other := New(Options{Origin: "mx2"})

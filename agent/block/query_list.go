@@ -16,7 +16,7 @@ type Query struct {
 	Since  time.Time    // match only entries that started at or after this time; zero matches all
 	All    bool         // include expired and cancelled entries
 	Limit  int          // maximum number of results; 0 means no limit
-	After  Place        // start after this cursor; zero starts at the beginning
+	After  Cursor       // start after this cursor; zero starts at the beginning
 }
 
 // Listed is an entry returned by List, together with its current effect.
@@ -42,7 +42,7 @@ func (t *Table) List(q Query, now time.Time) ([]Listed, int) {
 	if q.After.Feed == "" {
 		list, total = t.listEntries(&q, at)
 	}
-	more := q.After != Place{} && total > len(list) // feeds are listed only after all other entries
+	more := q.After != Cursor{} && total > len(list) // feeds are listed only after all other entries
 	if !more && (q.Cause == Feed || q.Cause == NoCause && q.Within.IsValid()) {
 		if wanted := q.newFilter(); wanted.kinds[Block] && (q.Origin == "" || q.Origin == t.origins.self().name) {
 			list, total = t.decider.listFeeds(&q, wanted.within, list, total, at)
@@ -77,7 +77,7 @@ func (t *Table) listEntries(q *Query, at uint32) ([]Listed, int) {
 
 // listFeeds appends feed prefixes to list, up to the query's limit.
 func (d *decider) listFeeds(q *Query, within *prefixKey, list []Listed, total int, at uint32) ([]Listed, int) {
-	own, part := d.records.origins.self().name, q.After != Place{}
+	own, part := d.records.origins.self().name, q.After != Cursor{}
 	for _, f := range d.feeds {
 		if f.Name < q.After.Feed {
 			continue
@@ -191,8 +191,8 @@ func (t *Table) Inside(p netip.Prefix, limit int, now time.Time) ([]Entry, int) 
 // time.
 type newestCollector struct {
 	records  *recordSet
-	limit    int   // maximum number of results; 0 means no limit
-	after    Place // collect only records after this cursor
+	limit    int    // maximum number of results; 0 means no limit
+	after    Cursor // collect only records after this cursor
 	list     []timedRecord
 	minStamp Stamp // records older than this cannot be among the results
 	total    int

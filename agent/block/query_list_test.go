@@ -21,7 +21,7 @@ func listPaged(t *testing.T, tab *Table, q Query, now time.Time) (all []Listed) 
 		if len(rows) == 0 {
 			t.Fatalf("got an empty page although %d entries remain", total)
 		}
-		b, err := json.Marshal(rows[len(rows)-1].Place())
+		b, err := json.Marshal(rows[len(rows)-1].Cursor())
 		if err = errors.Join(err, json.Unmarshal(b, &q.After)); err != nil {
 			t.Fatal(err)
 		}
@@ -128,7 +128,7 @@ func BenchmarkListAll(b *testing.B) {
 					if got += len(rows); total <= len(rows) {
 						break
 					}
-					q.After = rows[len(rows)-1].Place()
+					q.After = rows[len(rows)-1].Cursor()
 				}
 				if got != n {
 					b.Fatalf("%d entries", got)

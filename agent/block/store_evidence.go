@@ -9,7 +9,7 @@ const MaxGrounds = 32
 
 // EachMissingEvidence calls visit for each peer log that has automatic blocks without an evidence summary. from and to
 // are the lowest and highest sequence numbers of those blocks. visit must not use the table.
-func (t *Table) Groundless(visit func(origin string, epoch, from, to uint64)) {
+func (t *Table) EachMissingEvidence(visit func(origin string, epoch, from, to uint64)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	type ends struct{ from, to uint64 }

@@ -32,7 +32,7 @@ func TestEvidenceSummarySurvivesApplyDrainAndMerge(t *testing.T) {
 		for _, e := range order {
 			mustMerge(t, tab, e, t0)
 		}
-		if got := tab.About(e.Prefix); len(got) != 1 || got[0].Grounds != "more" || got[0].Hits != 3 {
+		if got := tab.CoveringEntries(e.Prefix); len(got) != 1 || got[0].Grounds != "more" || got[0].Hits != 3 {
 			t.Errorf("%+v", got)
 		}
 		if used := len(tab.records.ids); used != 1 {
@@ -69,8 +69,8 @@ func TestEvidencePoolSizeIsBounded(t *testing.T) {
 			tab.Drain()
 		}
 	}
-	last := tab.About(nthIPv4(n - 1))[0]
-	if len(tab.records.list) != maxEvidenceValues || last.Grounds != "" || last.Hits != 10 || tab.About(nthIPv4(0))[0].Grounds != "0" {
+	last := tab.CoveringEntries(nthIPv4(n - 1))[0]
+	if len(tab.records.list) != maxEvidenceValues || last.Grounds != "" || last.Hits != 10 || tab.CoveringEntries(nthIPv4(0))[0].Grounds != "0" {
 		t.Errorf("%d evidence values, the last entry is %+v", len(tab.records.list), last)
 	}
 }

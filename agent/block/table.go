@@ -95,7 +95,7 @@ func (t *Table) Drain() []Entry {
 
 // Contains reports whether the table has an entry with the same key as e, whether identical, newer or older. If not,
 // the entry has expired and can be deleted from the state file.
-func (t *Table) Holds(e *Entry) bool {
+func (t *Table) Contains(e *Entry) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.store.contains(e)
@@ -121,7 +121,7 @@ func (t *Table) Entries(from uint32, limit int) (list []Entry, next uint32) {
 
 // ClockLead returns how far the newest timestamp is ahead of now. A significant lead means that the wall clock was set
 // back or lags the clocks of peers.
-func (t *Table) Lead(now time.Time) time.Duration {
+func (t *Table) ClockLead(now time.Time) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return max(0, t.store.clock.last.Time().Sub(now))

@@ -880,7 +880,7 @@ func TestDecisionAndSinkMatchReferenceModel(t *testing.T) {
 		var all []Entry
 		var fed *FeedList
 		rejecting := map[uint16]bool{0: true} // list 0 stands for entries without a DNSBL, which always apply
-		setRefusing := func() { tab.SetRefusing(slices.Collect(maps.Keys(rejecting)), now) }
+		setRefusing := func() { tab.SetRejectingLists(slices.Collect(maps.Keys(rejecting)), now) }
 		seq, foreign := uint64(1<<20), Stamp(0)
 		for range rapid.IntRange(1, 25).Draw(t, "steps") {
 			now = now.Add(time.Duration(rapid.IntRange(1, 1200).Draw(t, "seconds")) * time.Second)
@@ -1004,7 +1004,7 @@ func TestMergeIsCommutativeAndIdempotent(t *testing.T) {
 			list = append(list, e)
 		}
 		a, b := New(Options{Origin: "me"}), New(Options{Origin: "me"})
-		a.SetRefusing([]uint16{1, 2}, t0)
+		a.SetRejectingLists([]uint16{1, 2}, t0)
 		for _, e := range list {
 			if _, err := a.Merge(e, t0.Add(10*time.Minute)); err != nil {
 				t.Fatal(err)
@@ -1018,7 +1018,7 @@ func TestMergeIsCommutativeAndIdempotent(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		b.SetRefusing([]uint16{1, 2}, t0)
+		b.SetRejectingLists([]uint16{1, 2}, t0)
 		for _, p := range probeAddrs {
 			x, y := a.Decide(mustPrefix(p), t0), b.Decide(mustPrefix(p), t0)
 			if x.Drop != y.Drop || x.Scope != y.Scope || x.Rule != y.Rule || !x.Until.Equal(y.Until) {

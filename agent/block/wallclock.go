@@ -131,7 +131,7 @@ func (w *wallClock) observePersisted(at time.Time) {
 // loaded timestamp is after now, last replaces it as the reference, because that entry may have been created while the
 // clock was wrong. Otherwise a timestamp later than last is kept, because a release that does not save this time may
 // have run since.
-func (t *Table) ClockWas(last, now time.Time) {
+func (t *Table) RestoreClock(last, now time.Time) {
 	w := &t.wallClock
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -144,4 +144,4 @@ func (t *Table) ClockWas(last, now time.Time) {
 // ClockProblem). In that case time is extrapolated from the last trusted reading until the clock has been stable for an
 // hour, so that a temporarily wrong clock deletes nothing. On the first run there is nothing to lose, and the result is
 // always now. now must come from time.Now, because steps are detected through its monotonic reading.
-func (t *Table) Steady(now time.Time) time.Time { return t.wallClock.trustedNow(now) }
+func (t *Table) TrustedNow(now time.Time) time.Time { return t.wallClock.trustedNow(now) }

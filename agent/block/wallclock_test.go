@@ -50,11 +50,11 @@ func TestExpiryPausesAfterClockStep(t *testing.T) {
 			for i, s := range steps {
 				sleep(s.run)
 				if got := tab.Expire(t0.Add(s.wall)); got != s.wantExpired {
-					t.Fatalf("step %d, the clock at t0%+v: %d expired, want %d; clock problem %q", i, s.wall, got, s.wantExpired, tab.Doubt())
+					t.Fatalf("step %d, the clock at t0%+v: %d expired, want %d; clock problem %q", i, s.wall, got, s.wantExpired, tab.ClockProblem())
 				}
 			}
-			if tab.Doubt() != "" {
-				t.Errorf("the clock is still untrusted: %s", tab.Doubt())
+			if tab.ClockProblem() != "" {
+				t.Errorf("the clock is still untrusted: %s", tab.ClockProblem())
 			}
 		})
 	}
@@ -142,11 +142,11 @@ func TestTrustedNowIgnoresBriefClockErrors(t *testing.T) {
 			tab := New(Options{Origin: "mx1", Uptime: func() time.Duration { return up }})
 			if c.last != 0 {
 				tab.wallClock.observePersisted(t0.Add(c.entry))
-				tab.ClockWas(t0.Add(c.last), t0.Add(c.steps[0].wall))
+				tab.RestoreClock(t0.Add(c.last), t0.Add(c.steps[0].wall))
 			}
 			for i, s := range c.steps {
 				up = s.up
-				if got := tab.Steady(t0.Add(s.wall)).Sub(t0); got != s.want {
+				if got := tab.TrustedNow(t0.Add(s.wall)).Sub(t0); got != s.want {
 					t.Errorf("step %d: %s, want %s", i, got, s.want)
 				}
 			}

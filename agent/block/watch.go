@@ -11,7 +11,7 @@ import (
 // state at each WatchAll, knows all active blocks and all exceptions inside them. An allow overrides the blocks that
 // enclose it.
 type Change struct {
-	What  What
+	What  ChangeKind
 	Place string // cursor to pass to Watch to resume after this Change
 	// Entry contains the prefix. For a block or allow, it is the entry in effect. For WatchClear, it is the unblock
 	// record, if there is one.
@@ -22,16 +22,16 @@ type Change struct {
 }
 
 // ChangeKind is the kind of a Change.
-type What string
+type ChangeKind string
 
 // These are the kinds of a Change.
 const (
-	WatchAll   What = "all"   // the client must discard its state; a snapshot of all active blocks follows
-	WatchNow   What = "now"   // the client is up to date, so this is a good time to apply the preceding changes
-	WatchBlock What = "block" // the prefix is blocked, or the expiry of its block changed
-	WatchAllow What = "allow" // the prefix was allowed manually, or is an exception inside a wider block
-	WatchClear What = "clear" // the prefix is no longer blocked or allowed, or an operator unblocked it
-	WatchFeed  What = "feed"  // a feed was loaded, replaced or removed (empty); its prefixes are not reported
+	WatchAll   ChangeKind = "all"   // the client must discard its state; a snapshot of all active blocks follows
+	WatchNow   ChangeKind = "now"   // the client is up to date, so this is a good time to apply the preceding changes
+	WatchBlock ChangeKind = "block" // the prefix is blocked, or the expiry of its block changed
+	WatchAllow ChangeKind = "allow" // the prefix was allowed manually, or is an exception inside a wider block
+	WatchClear ChangeKind = "clear" // the prefix is no longer blocked or allowed, or an operator unblocked it
+	WatchFeed  ChangeKind = "feed"  // a feed was loaded, replaced or removed (empty); its prefixes are not reported
 )
 
 const (

@@ -28,8 +28,8 @@ type Value struct{ Word, About string }
 // Files and Directories are special results that make the shell complete a file or directory name. They cannot be
 // combined with other candidates.
 var (
-	Files   = []Value{{Word: ":files"}}
-	Folders = []Value{{Word: ":folders"}}
+	Files       = []Value{{Word: ":files"}}
+	Directories = []Value{{Word: ":folders"}}
 )
 
 // Words returns completion candidates that have no description.

@@ -8,7 +8,7 @@ import (
 )
 
 // NewProgramPage starts the man page of a program with its description, flags and commands.
-func Program(app *cli.App, section int) *Page {
+func NewProgramPage(app *cli.App, section int) *Page {
 	p := NewPage(app.Name, section, app.Version, app.Usage)
 	p.Section("SYNOPSIS")
 	p.buf.WriteString(formatSynopsis(app.Name+" [OPTION...] [COMMAND [OPTION...] [ARGUMENT...]]") + "\n")
@@ -35,7 +35,7 @@ func (p *Page) writeCommands(list []*cli.Command, parentPath string, globalFlags
 		}
 		p.Item(strings.TrimSpace(name+" "+c.ArgsUsage), capitalize(ensurePeriod(c.Usage))+" "+ensurePeriod(c.Description))
 		if own := excludeFlags(c.Flags, globalFlags); len(own) > 0 {
-			p.Inside(func() { p.writeFlags(own) })
+			p.Indent(func() { p.writeFlags(own) })
 		}
 	}
 }

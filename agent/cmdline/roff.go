@@ -67,7 +67,7 @@ func (p *Page) Item(term, text string) {
 }
 
 // Indent calls f and nests the items that f writes under the previous item.
-func (p *Page) Inside(f func()) {
+func (p *Page) Indent(f func()) {
 	p.writeMacro(".RS")
 	f()
 	p.writeMacro(".RE")

@@ -54,7 +54,7 @@ type AbuseIPDB struct {
 }
 
 // AbuseIPDBStatus is the status of automatic reporting to AbuseIPDB.
-type Reported struct {
+type AbuseIPDBStatus struct {
 	Sent    int       `json:"sent"` // reports sent in the last 24 hours
 	Waiting int       `json:"waiting"`
 	Problem string    `json:"problem,omitempty"`

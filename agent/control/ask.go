@@ -47,16 +47,16 @@ const (
 
 // Answer is the response to POST /v1/ask.
 type Answer struct {
-	Words   string        `json:"words"` // human-readable summary for the helpdesk
-	Result  AskResult     `json:"result"`
-	About   string        `json:"about"` // the queried address, CIDR, name or email address; "" if the text has none
-	Now     time.Time     `json:"now"`
-	Senders []AskSender   `json:"senders"`            // up to 100 sending hosts, blocked ones first
-	More    int           `json:"more,omitempty"`     // number of senders omitted from Senders
-	Refusal *Rejection    `json:"refusal,omitempty"`  // the rejection described in the text, if any
-	Passed  *LogFind      `json:"accepted,omitempty"` // log line of the last accepted message
-	Refused *LogFind      `json:"refused,omitempty"`  // log line of the last rejection by the local MTA
-	Logs    *LogsLookedAt `json:"logs,omitempty"`     // nil if no log was searched
+	Words   string           `json:"words"` // human-readable summary for the helpdesk
+	Result  AskResult        `json:"result"`
+	About   string           `json:"about"` // the queried address, CIDR, name or email address; "" if the text has none
+	Now     time.Time        `json:"now"`
+	Senders []AskSender      `json:"senders"`            // up to 100 sending hosts, blocked ones first
+	More    int              `json:"more,omitempty"`     // number of senders omitted from Senders
+	Refusal *Rejection       `json:"refusal,omitempty"`  // the rejection described in the text, if any
+	Passed  *LogMatch        `json:"accepted,omitempty"` // log line of the last accepted message
+	Refused *LogMatch        `json:"refused,omitempty"`  // log line of the last rejection by the local MTA
+	Logs    *LogSearchExtent `json:"logs,omitempty"`     // nil if no log was searched
 	// PeersSearched lists the peers whose logs were searched for a domain, and PeersNotSearched those that could not
 	// respond. Logs.Bytes does not include peers.
 	PeersSearched    []string  `json:"peers_searched,omitempty"`
@@ -93,7 +93,7 @@ type Rejection struct {
 }
 
 // LogMatch is a matching line from the MTA's log. Local parts of email addresses are shortened.
-type LogFind struct {
+type LogMatch struct {
 	Time   time.Time  `json:"time"`
 	Source netip.Addr `json:"source,omitzero"`
 	Words  string     `json:"words"` // summary, such as "accepted" or "user unknown"
@@ -104,7 +104,7 @@ type LogFind struct {
 }
 
 // LogSearchExtent describes how much of the logs was searched.
-type LogsLookedAt struct {
+type LogSearchExtent struct {
 	Since time.Time `json:"since,omitzero"` // oldest time covered; zero if unknown
 	Bytes int64     `json:"bytes"`
 	Whole bool      `json:"whole"` // false if the search hit its time or size limit

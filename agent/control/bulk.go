@@ -16,7 +16,7 @@ import (
 
 // An OrderAgent is an Agent that applies many changes in one request.
 type OrderAgent interface {
-	Orders(actor string, list []Order) (Ordered, error)
+	Orders(actor string, list []Order) (OrderSummary, error)
 }
 
 // Order is one change in a bulk request. The body of POST /v1/orders is a stream of JSON objects such as:
@@ -80,7 +80,7 @@ func (o *Order) validate() error {
 }
 
 // OrderSummary is the response to POST /v1/orders.
-type Ordered struct {
+type OrderSummary struct {
 	Done      int       `json:"done"`
 	Cancelled int       `json:"cancelled,omitempty"` // blocks cancelled by unblocks
 	Ended     int       `json:"ended,omitempty"`     // orders that had already expired
@@ -102,7 +102,7 @@ type Ordered struct {
 }
 
 // Add accumulates the result of a later request into o.
-func (o *Ordered) Add(more *Ordered) {
+func (o *OrderSummary) Add(more *OrderSummary) {
 	o.Done, o.Cancelled, o.Ended, o.Refused = o.Done+more.Done, o.Cancelled+more.Cancelled, o.Ended+more.Ended, o.Refused+more.Refused
 	o.KnownSenders, o.Skipped, o.Unchecked = o.KnownSenders+more.KnownSenders, o.Skipped+more.Skipped, o.Unchecked || more.Unchecked
 	o.Why, o.Known, o.SkippedKnown = append(o.Why, more.Why...), append(o.Known, more.Known...), append(o.SkippedKnown, more.SkippedKnown...)
@@ -142,7 +142,7 @@ func (s *Server) registerOrderRoute(mux *http.ServeMux) {
 			if !slices.ContainsFunc(list, func(o Order) bool { return o.Kind == block.Clear }) {
 				return agent.Orders(actor, list)
 			}
-			var sum Ordered
+			var sum OrderSummary
 			confirmation, err := s.applyAndConfirm(r.Context(), func() (err error) {
 				sum, err = agent.Orders(actor, list)
 				return err

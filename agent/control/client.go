@@ -110,7 +110,7 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 
 // socketGroup returns the name of the group whose members may connect to a socket.
 func socketGroup(socket string) string {
-	for _, s := range []Socket{DeskSocket(socket), ComplainSocket(socket), WatchSocket(socket)} {
+	for _, s := range []Socket{HelpdeskSocket(socket), ComplainSocket(socket), WatchSocket(socket)} {
 		if s.Path == socket {
 			return s.Group
 		}

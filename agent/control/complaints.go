@@ -44,7 +44,7 @@ type Complaint struct {
 }
 
 // ComplaintResult is the response to POST /v1/complain.
-type Complained struct {
+type ComplaintResult struct {
 	Words     string       `json:"words"`
 	Source    netip.Prefix `json:"source,omitzero"`
 	Reporters int          `json:"reporters,omitempty"` // users that complained about the source within a day
@@ -64,7 +64,7 @@ type Complaints struct {
 // A ComplaintAgent is an [Agent] that accepts spam complaints.
 type ComplaintAgent interface {
 	// Complain processes a complaint. actor is the calling user.
-	Complain(ctx context.Context, actor string, c Complaint) (Complained, error)
+	Complain(ctx context.Context, actor string, c Complaint) (ComplaintResult, error)
 }
 
 // registerComplaintRoute adds POST /v1/complain if the agent implements ComplaintAgent.

@@ -25,11 +25,11 @@ func (c *Confirmation) String() string {
 	if len(c.Unconfirmed) == 0 {
 		return text
 	}
-	return text + "; NOT confirmed by " + Few(c.Unconfirmed) + ", where the block may still apply until the change arrives (mxshieldctl peers)"
+	return text + "; NOT confirmed by " + SummarizeNames(c.Unconfirmed) + ", where the block may still apply until the change arrives (mxshieldctl peers)"
 }
 
 // SummarizeNames joins the first five names and appends a count of the rest.
-func Few(names []string) string { return hint.Few(names, 5) }
+func SummarizeNames(names []string) string { return hint.JoinFirst(names, 5) }
 
 // applyAndConfirm calls change and, if the agent supports it, waits for the peers to confirm it.
 func (s *Server) applyAndConfirm(ctx context.Context, change func() error) (*Confirmation, error) {

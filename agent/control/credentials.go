@@ -59,7 +59,7 @@ func (c clientCreds) String() string {
 	if !c.known {
 		return "unknown"
 	}
-	return UserWords(c.uid)
+	return DescribeUser(c.uid)
 }
 
 // mayChangeKeys reports whether the client may change the cluster keys. Only root and the agent's own user, which owns
@@ -77,7 +77,7 @@ var userNamePattern = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.@$-]{0,63}$`)
 // DescribeUser formats a user as "name (uid 1000)", or as "uid 1000" if the UID is not in /etc/passwd. It avoids
 // os/user, which without cgo falls back to $USER for such a UID (lookup_stubs.go), and any caller can set that
 // variable.
-func UserWords(uid uint32) string {
+func DescribeUser(uid uint32) string {
 	b, _ := os.ReadFile("/etc/passwd")
 	return describeUser(uid, string(b))
 }

@@ -41,20 +41,20 @@ type OwnBlock struct {
 	Cause   block.Cause  `json:"cause,omitzero"`
 	Since   time.Time    `json:"since,omitzero"`
 	Until   time.Time    `json:"until,omitzero"` // expiry of the block; zero means never
-	Stays   Stays        `json:"stays,omitempty"`
+	Stays   DelistDenial `json:"stays,omitempty"`
 	Contact string       `json:"contact,omitempty"` // the operator's contact details from the config
 }
 
 // DelistDenial is the reason why a sender cannot lift its own block. It is empty if self-service delisting is possible.
-type Stays string
+type DelistDenial string
 
 // These are the values of DelistDenial. Clients should treat unknown values like StaysUnknown.
 const (
-	StaysByHand  Stays = "by_hand" // the block is manual, so only an operator can lift it
-	StaysLogins  Stays = "logins"  // the block is for brute force and also closes the login ports
-	StaysUnknown Stays = "unknown" // no mail from the source was accepted in recent weeks
-	StaysMonth   Stays = "month"   // the network has already been delisted within the last month
-	StaysToday   Stays = "today"   // the daily limit on delistings has been reached
+	StaysByHand  DelistDenial = "by_hand" // the block is manual, so only an operator can lift it
+	StaysLogins  DelistDenial = "logins"  // the block is for brute force and also closes the login ports
+	StaysUnknown DelistDenial = "unknown" // no mail from the source was accepted in recent weeks
+	StaysMonth   DelistDenial = "month"   // the network has already been delisted within the last month
+	StaysToday   DelistDenial = "today"   // the daily limit on delistings has been reached
 )
 
 // A SenderAgent is an [Agent] that supports self-service delisting. For an unknown or expired token, its methods return

@@ -1,8 +1,174 @@
 package control
 
-import "github.com/mxshield/mxshield/agent/hint"
+import (
+	"io"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
+)
 
 // Hint returns the hint of an error.
 //
 // Deprecated: Use [hint.Of].
 func Hint(err error) string { return hint.Of(err) }
+
+// Mishap is the former name of [PanicHandler].
+//
+// Deprecated: Use PanicHandler.
+type Mishap = PanicHandler
+
+// Told is the former name of [ResponderStatus].
+//
+// Deprecated: Use ResponderStatus.
+type Told = ResponderStatus
+
+// Hold is the former name of [PreAcceptStatus].
+//
+// Deprecated: Use PreAcceptStatus.
+type Hold = PreAcceptStatus
+
+// OwnStanding is the former name of [OwnListStatus].
+//
+// Deprecated: Use OwnListStatus.
+type OwnStanding = OwnListStatus
+
+// NotifyWay is the former name of [NotifyChannel].
+//
+// Deprecated: Use NotifyChannel.
+type NotifyWay = NotifyChannel
+
+// Moment is the former name of [HistorySample].
+//
+// Deprecated: Use HistorySample.
+type Moment = HistorySample
+
+// Writers is the former name of [KnownSenders].
+//
+// Deprecated: Use KnownSenders.
+type Writers = KnownSenders
+
+// Writer is the former name of [KnownSender].
+//
+// Deprecated: Use KnownSender.
+type Writer = KnownSender
+
+// Area is the former name of [NetworkSelector].
+//
+// Deprecated: Use NetworkSelector.
+type Area = NetworkSelector
+
+// LogFind is the former name of [LogMatch].
+//
+// Deprecated: Use LogMatch.
+type LogFind = LogMatch
+
+// LogsLookedAt is the former name of [LogSearchExtent].
+//
+// Deprecated: Use LogSearchExtent.
+type LogsLookedAt = LogSearchExtent
+
+// Stays is the former name of [DelistDenial].
+//
+// Deprecated: Use DelistDenial.
+type Stays = DelistDenial
+
+// Ordered is the former name of [OrderSummary].
+//
+// Deprecated: Use OrderSummary.
+type Ordered = OrderSummary
+
+// Complained is the former name of [ComplaintResult].
+//
+// Deprecated: Use ComplaintResult.
+type Complained = ComplaintResult
+
+// Reported is the former name of [AbuseIPDBStatus].
+//
+// Deprecated: Use AbuseIPDBStatus.
+type Reported = AbuseIPDBStatus
+
+// Watched is the former name of [WatchResponse].
+//
+// Deprecated: Use WatchResponse.
+type Watched = WatchResponse
+
+// AboutOwn is the former name of [OwnAddressDetails].
+//
+// Deprecated: Use OwnAddressDetails.
+type AboutOwn = OwnAddressDetails
+
+// Answers is the former name of [IsListening].
+//
+// Deprecated: Use IsListening.
+func Answers(path string) bool { return IsListening(path) }
+
+// Few is the former name of [SummarizeNames].
+//
+// Deprecated: Use SummarizeNames.
+func Few(names []string) string { return SummarizeNames(names) }
+
+// DeskSocket is the former name of [HelpdeskSocket].
+//
+// Deprecated: Use HelpdeskSocket.
+func DeskSocket(control string) Socket { return HelpdeskSocket(control) }
+
+// Brief is the former name of [FormatDuration].
+//
+// Deprecated: Use FormatDuration.
+func Brief(d time.Duration) string { return FormatDuration(d) }
+
+// Clock is the former name of [FormatClock].
+//
+// Deprecated: Use FormatClock.
+func Clock(t, now time.Time) string { return FormatClock(t, now) }
+
+// PassWords is the former name of [PassReason].
+//
+// Deprecated: Use PassReason.
+func PassWords(off, dryRun bool) string { return PassReason(off, dryRun) }
+
+// PortWords is the former name of [DescribeScope].
+//
+// Deprecated: Use DescribeScope.
+func PortWords(s block.Scope) string { return DescribeScope(s) }
+
+// UserWords is the former name of [DescribeUser].
+//
+// Deprecated: Use DescribeUser.
+func UserWords(uid uint32) string { return DescribeUser(uid) }
+
+// InBrackets is the former name of [Parenthesize].
+//
+// Deprecated: Use Parenthesize.
+func InBrackets(h string) string { return Parenthesize(h) }
+
+// LetIn is the former name of [RecentUnblockTime].
+//
+// Deprecated: Use RecentUnblockTime.
+func LetIn(d *block.Decision, now time.Time) time.Time { return RecentUnblockTime(d, now) }
+
+// Screen is the former name of [NewTerminalWriter].
+//
+// Deprecated: Use NewTerminalWriter.
+func Screen(w io.Writer) io.Writer { return NewTerminalWriter(w) }
+
+// OnMishap is the former name of [Server.OnPanic].
+//
+// Deprecated: Use Server.OnPanic.
+func (s *Server) OnMishap(f PanicHandler) { s.OnPanic(f) }
+
+// Because is the former name of [Why.BlockReason].
+//
+// Deprecated: Use Why.BlockReason.
+func (w *Why) Because() string { return w.BlockReason() }
+
+// Blocked is the former name of [Why.DescribeBlock].
+//
+// Deprecated: Use Why.DescribeBlock.
+func (w *Why) Blocked(now time.Time) string { return w.DescribeBlock(now) }
+
+// Passes is the former name of [Why.AddPassWarning].
+//
+// Deprecated: Use Why.AddPassWarning.
+func (w *Why) Passes(off, dryRun bool) { w.AddPassWarning(off, dryRun) }

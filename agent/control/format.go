@@ -30,7 +30,7 @@ func LocalTime(t time.Time) string {
 }
 
 // FormatDuration formats d without trailing zero units. Durations of an hour or more are rounded to minutes.
-func Brief(d time.Duration) string {
+func FormatDuration(d time.Duration) string {
 	if d >= time.Hour {
 		d = d.Round(time.Minute)
 	}
@@ -45,7 +45,7 @@ func Brief(d time.Duration) string {
 }
 
 // FormatClock formats t for use in a sentence: to the minute, and without the date if that is today.
-func Clock(t, now time.Time) string {
+func FormatClock(t, now time.Time) string {
 	t, now = t.Local(), now.Local()
 	if t.Format(time.DateOnly) == now.Format(time.DateOnly) {
 		return t.Format("15:04")
@@ -55,7 +55,7 @@ func Clock(t, now time.Time) string {
 
 // DescribeScope describes the ports that a block of scope s closes, for when the port numbers are unknown. See
 // [Ports.ClosedBy].
-func PortWords(s block.Scope) string {
+func DescribeScope(s block.Scope) string {
 	if s == block.ScopeAll {
 		return "all shielded ports"
 	}
@@ -69,7 +69,7 @@ func (p *Ports) ClosedBy(s block.Scope) string {
 	if s == block.ScopeAll {
 		list = slices.Concat(p.MX, p.Submission, p.Mailbox)
 	}
-	return cmp.Or(PortList(list), PortWords(s))
+	return cmp.Or(PortList(list), DescribeScope(s))
 }
 
 // PortList formats ports as "port 25" or "ports 25, 465 and 587".
@@ -90,8 +90,8 @@ func PortList(ports []uint16) string {
 
 // AddPassWarning rewords the explanation of a block while packets are not being dropped, so that a user reading only
 // the first line does not blame the block.
-func (w *Why) Passes(off, dryRun bool) {
-	if pass := PassWords(off, dryRun); pass != "" {
+func (w *Why) AddPassWarning(off, dryRun bool) {
+	if pass := PassReason(off, dryRun); pass != "" {
 		w.Words = strings.Replace(w.Words, " is BLOCKED", " would be BLOCKED", 1) + "; " + pass
 		w.Warnings = append(w.Warnings, pass)
 	}
@@ -99,7 +99,7 @@ func (w *Why) Passes(off, dryRun bool) {
 
 // PassReason explains why packets from blocked sources currently pass: the shield is off, or this is a dry run. It
 // returns "" if they are dropped.
-func PassWords(off, dryRun bool) string {
+func PassReason(off, dryRun bool) string {
 	switch {
 	case off:
 		return "the shield is OFF: its packets pass until `mxshieldctl on`"
@@ -110,7 +110,7 @@ func PassWords(off, dryRun bool) string {
 }
 
 // Parenthesize returns h in parentheses with a leading space, or "" if h is empty.
-func InBrackets(h string) string {
+func Parenthesize(h string) string {
 	if h == "" {
 		return ""
 	}

@@ -12,13 +12,13 @@ type HistoryAgent interface {
 
 // History is the response to GET /v1/history. Intervals in which no agent was running are omitted.
 type History struct {
-	Now   time.Time `json:"now"`
-	Day   []Moment  `json:"day"`   // per-minute samples for the last day, oldest first
-	Month []Moment  `json:"month"` // hourly samples for the last 31 days
+	Now   time.Time       `json:"now"`
+	Day   []HistorySample `json:"day"`   // per-minute samples for the last day, oldest first
+	Month []HistorySample `json:"month"` // hourly samples for the last 31 days
 }
 
 // HistorySample holds the statistics for one minute or hour. The last sample in a series is incomplete.
-type Moment struct {
+type HistorySample struct {
 	Time   time.Time `json:"time"` // start of the interval
 	Drops  uint64    `json:"drops"`
 	Made   uint64    `json:"blocks_made"` // blocks created by this agent

@@ -22,12 +22,12 @@ const (
 )
 
 // identifyCaller groups connections by UID, so that a user who occupies all slots is evicted first.
-func identifyCaller(c net.Conn) (door.Caller, bool) {
+func identifyCaller(c net.Conn) (door.Client, bool) {
 	p, user := connCreds(c), "unknown"
 	if p.known {
 		user = strconv.FormatUint(uint64(p.uid), 10)
 	}
-	return door.Caller{Net: user, Host: user}, true
+	return door.Client{Net: user, Host: user}, true
 }
 
 type connKey struct{}
@@ -86,7 +86,7 @@ func (l *responseLimiter) closeSlowReaders() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for c := range l.readers {
-		if c.Unread() >= slowReaderTimeout {
+		if c.WriteBlockedFor() >= slowReaderTimeout {
 			c.Close()
 		}
 	}

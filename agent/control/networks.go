@@ -19,7 +19,7 @@ type NetworkAgent interface {
 	// Groups counts the blocks that q selects, grouped by one of Groupings.
 	Groups(q block.Query, by, sort string, limit int) (Groups, error)
 	// Writers returns the known senders whose mail would be lost if a prefix or AS were blocked.
-	Writers(ctx context.Context, of Area) (Writers, error)
+	Writers(ctx context.Context, of NetworkSelector) (KnownSenders, error)
 	// BlockAS blocks all networks of an autonomous system. If d is 0, the agent's default duration applies.
 	BlockAS(actor string, as uint32, d time.Duration, forever bool, reason string) (ASDone, error)
 }
@@ -78,16 +78,16 @@ func (o *Owner) Words() string {
 }
 
 // NetworkSelector selects a prefix or, if Prefix is invalid, an AS.
-type Area struct {
+type NetworkSelector struct {
 	Prefix netip.Prefix
 	AS     uint32
 }
 
 // KnownSenders summarizes the senders in a prefix or AS whose mail was accepted in the last four weeks.
-type Writers struct {
-	Senders int       `json:"known_senders"`
-	Last    time.Time `json:"last,omitzero"` // day of the last accepted message
-	Latest  []Writer  `json:"latest,omitempty"`
+type KnownSenders struct {
+	Senders int           `json:"known_senders"`
+	Last    time.Time     `json:"last,omitzero"` // day of the last accepted message
+	Latest  []KnownSender `json:"latest,omitempty"`
 
 	// Name and Networks are set only if an AS was queried.
 	Name     string `json:"as_name,omitempty"`
@@ -95,7 +95,7 @@ type Writers struct {
 }
 
 // KnownSender is a source whose mail was recently accepted.
-type Writer struct {
+type KnownSender struct {
 	Source netip.Prefix `json:"source"`
 	Name   string       `json:"name,omitempty"` // forward-confirmed reverse DNS name
 	Days   int          `json:"days"`           // number of days with accepted mail
@@ -164,13 +164,13 @@ func queryGroups(agent NetworkAgent, q url.Values) (any, error) {
 	return agent.Groups(bq, by, sort, limit)
 }
 
-func parseNetworkSelector(q url.Values) (of Area, err error) {
+func parseNetworkSelector(q url.Values) (of NetworkSelector, err error) {
 	if t := q.Get("as"); t != "" {
 		n, err := strconv.ParseUint(t, 10, 32)
 		if err != nil || n == 0 {
 			return of, invalidASError(t)
 		}
-		return Area{AS: uint32(n)}, nil
+		return NetworkSelector{AS: uint32(n)}, nil
 	}
 	of.Prefix, err = parsePrefix(q.Get("prefix"))
 	return of, err

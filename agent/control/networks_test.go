@@ -21,9 +21,9 @@ func (c *fakeNetworkAgent) Groups(q block.Query, by, order string, limit int) (G
 	return Groups{}, nil
 }
 
-func (c *fakeNetworkAgent) Writers(_ context.Context, of Area) (Writers, error) {
+func (c *fakeNetworkAgent) Writers(_ context.Context, of NetworkSelector) (KnownSenders, error) {
 	c.calls = append(c.calls, fmt.Sprint("writers ", of.Prefix, " ", of.AS))
-	return Writers{}, nil
+	return KnownSenders{}, nil
 }
 
 func (c *fakeNetworkAgent) BlockAS(_ string, as uint32, d time.Duration, _ bool, _ string) (ASDone, error) {

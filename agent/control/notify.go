@@ -13,7 +13,7 @@ type NotifyAgent interface {
 }
 
 // NotifyChannel is the delivery status of one notification channel.
-type NotifyWay struct {
+type NotifyChannel struct {
 	Way     string    `json:"way"`     // channel type: mail, webhook, command, own_hook, account_hook or unlock_hook
 	To      string    `json:"to"`      // destination: an email address, a path, or the host of a URL
 	Sent    uint64    `json:"sent"`    // notifications sent since the agent started

@@ -43,7 +43,7 @@ func Offence(c block.Cause, rules string) string {
 }
 
 // BlockReason returns the reason for the block as a clause, like [Offence]. It returns "" if the source is not blocked.
-func (w *Why) Because() string {
+func (w *Why) BlockReason() string {
 	by := w.Decision.By
 	if by == nil || by.Kind != block.Block {
 		return ""
@@ -73,15 +73,15 @@ func (w *Why) Because() string {
 
 // DescribeBlock returns a sentence about a blocked source, such as "192.0.2.7 is BLOCKED at port 25 until 10:30 on
 // 2026-12-26 (71h left), because it ...".
-func (w *Why) Blocked(now time.Time) string {
+func (w *Why) DescribeBlock(now time.Time) string {
 	d, in, end := &w.Decision, "", "without end"
 	if d.By.Prefix != w.Prefix {
 		in = " as part of " + ShortPrefix(d.By.Prefix)
 	}
 	if !d.Until.IsZero() {
-		end = fmt.Sprintf("until %s (%s left)", Clock(d.Until, now), Brief(d.Until.Sub(now)))
+		end = fmt.Sprintf("until %s (%s left)", FormatClock(d.Until, now), FormatDuration(d.Until.Sub(now)))
 	}
-	return fmt.Sprintf("%s is BLOCKED%s at %s %s, because %s", ShortPrefix(w.Prefix), in, cmp.Or(PortList(w.Ports), PortWords(d.Scope)), end, w.Because())
+	return fmt.Sprintf("%s is BLOCKED%s at %s %s, because %s", ShortPrefix(w.Prefix), in, cmp.Or(PortList(w.Ports), DescribeScope(d.Scope)), end, w.BlockReason())
 }
 
 // Rules returns the rules that led to the block, such as "unknown-recipient 12x, trap 1x", or "" if they are unknown.
@@ -100,7 +100,7 @@ const recentUnblockWindow = 12 * time.Hour
 
 // RecentUnblockTime returns when the source was unblocked or allowed, or the zero time if that was not in the last 12
 // hours. Mail that was blocked before may still be on its way.
-func LetIn(d *block.Decision, now time.Time) (at time.Time) {
+func RecentUnblockTime(d *block.Decision, now time.Time) (at time.Time) {
 	switch e := d.By; {
 	case d.Drop:
 	case d.Rule == block.RuleCleared:

@@ -14,7 +14,7 @@ import (
 // panickingAgent panics in every request that holds a slot.
 type panickingAgent struct{ fakeAgent }
 
-func (*panickingAgent) Watch(string) (Watched, <-chan struct{})            { panic("test") }
+func (*panickingAgent) Watch(string) (WatchResponse, <-chan struct{})      { panic("test") }
 func (*panickingAgent) List(block.Query) List                              { panic("test") }
 func (*panickingAgent) Lookup(context.Context, netip.Addr) (Lookup, error) { panic("test") }
 func (*panickingAgent) Reputation(netip.Addr, int) (Reputation, error)     { panic("test") }

@@ -2,7 +2,7 @@ package control
 
 // PreAcceptStatus is the status of dns.before_accept, which delays the first SYN of a new source until the DNSBLs have
 // responded. The counters start when the agent starts.
-type Hold struct {
+type PreAcceptStatus struct {
 	IPv4       bool    `json:"ipv4"`          // whether new IPv4 sources are delayed
 	IPv6       bool    `json:"ipv6"`          // whether new IPv6 sources are delayed
 	Why        string  `json:"why,omitempty"` // reason why no source is delayed

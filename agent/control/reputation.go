@@ -14,7 +14,7 @@ import (
 // An OwnAgent is an [Agent] that reports details about one of the site's own addresses. GET
 // /v1/reputation?address=192.0.2.25 returns them in "about".
 type OwnAgent interface {
-	AboutOwn(ctx context.Context, a netip.Addr) (AboutOwn, error)
+	AboutOwn(ctx context.Context, a netip.Addr) (OwnAddressDetails, error)
 }
 
 // These are the values of the Fit fields, which rate whether an address is suitable for a customer. Clients should
@@ -28,7 +28,7 @@ const (
 
 // OwnAddressDetails holds the facts to check before one of the site's own addresses is assigned to a customer or used
 // to send mail.
-type AboutOwn struct {
+type OwnAddressDetails struct {
 	Address netip.Addr `json:"address"` // for IPv6, the address that represents its /64
 	Fit     string     `json:"fit"`     // whether the address is suitable for a customer
 	Words   string     `json:"words"`   // Fit as a sentence, including past listings
@@ -81,7 +81,7 @@ type OwnListing struct {
 // address.
 func (s *Server) handleReputation(w http.ResponseWriter, r *http.Request) {
 	a, limit, err := parseReputationQuery(r.URL.Query())
-	var about *AboutOwn
+	var about *OwnAddressDetails
 	if own, ok := s.agent.(OwnAgent); ok && err == nil && a.IsValid() {
 		about, err = s.lookupOwnAddress(r.Context(), own, a)
 	}
@@ -100,7 +100,7 @@ func (s *Server) handleReputation(w http.ResponseWriter, r *http.Request) {
 	s.reply(w, rep, err)
 }
 
-func (s *Server) lookupOwnAddress(ctx context.Context, agent OwnAgent, a netip.Addr) (*AboutOwn, error) {
+func (s *Server) lookupOwnAddress(ctx context.Context, agent OwnAgent, a netip.Addr) (*OwnAddressDetails, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	release, err := s.acquireLookupSlot(ctx)

@@ -22,7 +22,7 @@ type Socket struct {
 func ControlSocket(path string) Socket { return Socket{path, "mxshield", nil} }
 
 // HelpdeskSocket returns the socket for helpdesk staff, in the same directory as the control socket.
-func DeskSocket(control string) Socket {
+func HelpdeskSocket(control string) Socket {
 	return Socket{filepath.Join(filepath.Dir(control), "desk.sock"), "mxshield-desk", &helpdeskRights}
 }
 

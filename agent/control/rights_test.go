@@ -19,7 +19,7 @@ import (
 // serveHelpdesk starts a server on the helpdesk socket and returns a client for it.
 func serveHelpdesk(t *testing.T, a Agent) *Client {
 	t.Helper()
-	return serveAt(t, a, DeskSocket, "desk.sock")
+	return serveAt(t, a, HelpdeskSocket, "desk.sock")
 }
 
 func serveAt(t *testing.T, a Agent, at func(string) Socket, name string) *Client {

@@ -86,7 +86,7 @@ func (s Socket) Listen() (net.Listener, error) {
 		if fi.Mode()&os.ModeSocket == 0 {
 			return nil, fmt.Errorf("listen on %s: something that is no socket is there", path)
 		}
-		if Answers(path) {
+		if IsListening(path) {
 			return nil, fmt.Errorf("listen on %s: %w", path, ErrRunning)
 		}
 		if err := os.Remove(path); err != nil {
@@ -122,7 +122,7 @@ func listenPrivate(path string) (net.Listener, error) {
 }
 
 // IsListening reports whether an agent accepts connections on the socket at path.
-func Answers(path string) bool {
+func IsListening(path string) bool {
 	c, err := net.DialTimeout("unix", path, time.Second)
 	if err != nil {
 		return false
@@ -133,7 +133,7 @@ func Answers(path string) bool {
 
 // Server serves the control API on a listener.
 type Server struct {
-	onPanic     *Mishap
+	onPanic     *PanicHandler
 	agent       Agent
 	rights      *Rights
 	log         *slog.Logger
@@ -147,10 +147,10 @@ func NewServer(a Agent, log *slog.Logger) *Server {
 }
 
 // A PanicHandler is called after a request handler has panicked. The panic has already been logged.
-type Mishap func(what string, value any, stack []byte)
+type PanicHandler func(what string, value any, stack []byte)
 
 // OnPanic sets the function that is called after a recovered panic. Call it before Run.
-func (s *Server) OnMishap(f Mishap) { s.onPanic = &f }
+func (s *Server) OnPanic(f PanicHandler) { s.onPanic = &f }
 
 // Limit restricts the server to the requests that r permits. Call it before Run. By default, all requests are
 // permitted.
@@ -354,7 +354,7 @@ func (s *Server) handleList(q url.Values) (any, error) {
 	}
 	l := s.agent.List(bq)
 	if n := len(l.Entries); n > 0 && l.Total > n {
-		next, err := l.Entries[n-1].Place().MarshalText()
+		next, err := l.Entries[n-1].Cursor().MarshalText()
 		if err != nil {
 			return nil, err
 		}

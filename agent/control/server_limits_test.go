@@ -165,7 +165,7 @@ func (w *blockingAgent) Top(int) (Top, error) {
 func TestWriteJSONMatchesEncoder(t *testing.T) {
 	for _, v := range []any{
 		List{}, List{Entries: []Listed{}}, (&largeListAgent{}).List(block.Query{}), Status{Node: "<a&b>"}, &Error{Text: "x"}, nil,
-		Reputation{}, Reputation{Own: []OwnAddress{{}, {}}, Events: []ReputationEvent{{TXT: "<\x1b>"}}, Listings: []OwnListing{{}, {}}, About: &AboutOwn{Words: "x"}},
+		Reputation{}, Reputation{Own: []OwnAddress{{}, {}}, Events: []ReputationEvent{{TXT: "<\x1b>"}}, Listings: []OwnListing{{}, {}}, About: &OwnAddressDetails{Words: "x"}},
 	} {
 		var got, want bytes.Buffer
 		if err := errors.Join(writeJSON(&got, v), json.NewEncoder(&want).Encode(v)); err != nil {
@@ -188,7 +188,7 @@ func TestPanicIsRecoveredAndReported(t *testing.T) {
 	var log bytes.Buffer
 	reported := ""
 	s := NewServer(&brokenAgent{}, slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelError})))
-	s.OnMishap(func(what string, value any, stack []byte) {
+	s.OnPanic(func(what string, value any, stack []byte) {
 		if strings.Contains(string(stack), "brokenAgent") {
 			reported = what + ": " + value.(string)
 		}

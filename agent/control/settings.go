@@ -29,7 +29,7 @@ type NewInstallation struct {
 	Until      time.Time `json:"until"`
 }
 
-func formatSeconds(s float64) string { return Brief(time.Duration(s * float64(time.Second))) }
+func formatSeconds(s float64) string { return FormatDuration(time.Duration(s * float64(time.Second))) }
 
 // String describes when and for how long a source is blocked.
 func (s *Settings) String() string {

@@ -60,7 +60,7 @@ func escapeControls(s, except string) string {
 
 // NewTerminalWriter returns a writer that escapes control characters other than newlines and tabs. JSON written through
 // it keeps its value.
-func Screen(w io.Writer) io.Writer { return &terminalWriter{w: w} }
+func NewTerminalWriter(w io.Writer) io.Writer { return &terminalWriter{w: w} }
 
 type terminalWriter struct {
 	mu          sync.Mutex // many goroutines write to the agent's log

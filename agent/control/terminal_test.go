@@ -14,10 +14,10 @@ func TestTerminalWriterEscapesControlCharacters(t *testing.T) {
 		"\u202eabc\u2069\u2028": `\u202eabc\u2069\u2028`, "\xff\xc3": `\xff`, "\ufffd": "\ufffd",
 	} {
 		var whole, pieces bytes.Buffer
-		if n, err := Screen(&whole).Write([]byte(in)); n != len(in) || err != nil {
+		if n, err := NewTerminalWriter(&whole).Write([]byte(in)); n != len(in) || err != nil {
 			t.Errorf("%q: %d, %v", in, n, err)
 		}
-		w := Screen(&pieces)
+		w := NewTerminalWriter(&pieces)
 		for i := range len(in) {
 			if _, err := w.Write([]byte{in[i]}); err != nil {
 				t.Fatal(err)
@@ -30,7 +30,7 @@ func TestTerminalWriterEscapesControlCharacters(t *testing.T) {
 	const text = "a\x1b\u009b\u202e\u2028\x7f\n\t\""
 	var b bytes.Buffer
 	var got string
-	if err := errors.Join(json.NewEncoder(Screen(&b)).Encode(text), json.Unmarshal(b.Bytes(), &got)); err != nil || got != text || strings.ContainsAny(b.String(), "\x1b\u009b\u202e\x7f") {
+	if err := errors.Join(json.NewEncoder(NewTerminalWriter(&b)).Encode(text), json.Unmarshal(b.Bytes(), &got)); err != nil || got != text || strings.ContainsAny(b.String(), "\x1b\u009b\u202e\x7f") {
 		t.Errorf("JSON: %q of %q, %v", got, b.String(), err)
 	}
 	if got := Printable("a\nb\tc"); got != `a\nb\tc` {

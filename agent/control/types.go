@@ -87,16 +87,16 @@ type Status struct {
 	DNS     *DNS              `json:"dns,omitempty"`     // set if DNSBL or name lookups are enabled
 	Own     *OwnCount         `json:"own,omitempty"`     // set if the site's own addresses are monitored
 	Publish *Publish          `json:"publish,omitempty"` // set if the table is published as a DNSBL
-	Hold    *Hold             `json:"hold,omitempty"`    // set if dns.before_accept is enabled
+	Hold    *PreAcceptStatus  `json:"hold,omitempty"`    // set if dns.before_accept is enabled
 	Limits  *Limits           `json:"limits,omitempty"`  // nil if new connections are not rate-limited
 	Flood   *Flood            `json:"flood,omitempty"`   // set if limits.flood is enabled
-	Told    *Told             `json:"told,omitempty"`    // set if tell_blocked is enabled
+	Told    *ResponderStatus  `json:"told,omitempty"`    // set if tell_blocked is enabled
 	Cluster *ClusterStatus    `json:"cluster,omitempty"`
 	Metrics string            `json:"metrics,omitempty"` // listen address of the Prometheus endpoint
-	Notify  []NotifyWay       `json:"notify,omitempty"`  // status of notification channels and hooks
+	Notify  []NotifyChannel   `json:"notify,omitempty"`  // status of notification channels and hooks
 	Feeds   []Feed            `json:"feeds,omitempty"`
 	// AbuseIPDB is set if reporting to AbuseIPDB is enabled.
-	AbuseIPDB *Reported `json:"abuseipdb,omitempty"`
+	AbuseIPDB *AbuseIPDBStatus `json:"abuseipdb,omitempty"`
 	// Skipped counts the work that the agent skipped after recovering from an internal error.
 	Skipped  map[string]uint64 `json:"skipped,omitempty"`
 	Warnings []string          `json:"warnings,omitempty"`
@@ -209,7 +209,7 @@ type Limits struct {
 
 // ResponderStatus is the status of tell_blocked, the responder that sends blocked senders an SMTP rejection with the
 // reason. The counters start when the agent starts.
-type Told struct {
+type ResponderStatus struct {
 	Why     string `json:"why,omitempty"` // reason why the responder is inactive; empty if it is active
 	Knocks  uint64 `json:"knocks"`        // connection attempts by blocked sources reported to the agent
 	Invited uint64 `json:"invited"`       // attempts that were admitted to the responder
@@ -301,25 +301,25 @@ type Lookup struct {
 // Reputation is the response to GET /v1/reputation. It holds the DNSBL status of the site's own addresses, the changes
 // in the last year, and all past listings.
 type Reputation struct {
-	Now      time.Time         `json:"now"`
-	Own      []OwnAddress      `json:"own"`             // monitored addresses, listed ones first
-	Events   []ReputationEvent `json:"events"`          // listing changes, newest first
-	Listings []OwnListing      `json:"listings"`        // listing periods, newest first
-	About    *AboutOwn         `json:"about,omitempty"` // set if a single address was queried
+	Now      time.Time          `json:"now"`
+	Own      []OwnAddress       `json:"own"`             // monitored addresses, listed ones first
+	Events   []ReputationEvent  `json:"events"`          // listing changes, newest first
+	Listings []OwnListing       `json:"listings"`        // listing periods, newest first
+	About    *OwnAddressDetails `json:"about,omitempty"` // set if a single address was queried
 }
 
 // OwnAddress is one of the site's own addresses, which the agent monitors on DNSBLs.
 type OwnAddress struct {
-	Address netip.Addr    `json:"address"`
-	Asked   time.Time     `json:"asked,omitzero"`
-	Next    time.Time     `json:"next,omitzero"`
-	Lists   []OwnStanding `json:"lists"`
-	Fit     string        `json:"fit,omitempty"`   // suitability for a customer: yes, wait, no or unknown
-	Words   string        `json:"words,omitempty"` // Fit as a sentence, including past listings
+	Address netip.Addr      `json:"address"`
+	Asked   time.Time       `json:"asked,omitzero"`
+	Next    time.Time       `json:"next,omitzero"`
+	Lists   []OwnListStatus `json:"lists"`
+	Fit     string          `json:"fit,omitempty"`   // suitability for a customer: yes, wait, no or unknown
+	Words   string          `json:"words,omitempty"` // Fit as a sentence, including past listings
 }
 
 // OwnListStatus is the last known result of one DNSBL for an address. If the latest query failed, Why holds the reason.
-type OwnStanding struct {
+type OwnListStatus struct {
 	ListAnswer
 	Since   time.Time `json:"since,omitzero"`
 	Checked time.Time `json:"checked,omitzero"`

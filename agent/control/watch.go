@@ -14,11 +14,11 @@ import (
 // A WatchAgent is an [Agent] that reports changes to the block table.
 type WatchAgent interface {
 	// Watch returns the changes that follow a cursor, like [block.Table.Watch].
-	Watch(after string) (w Watched, more <-chan struct{})
+	Watch(after string) (w WatchResponse, more <-chan struct{})
 }
 
 // WatchResponse is the response to GET /v1/watch. To continue, pass Place as the "after" parameter.
-type Watched struct {
+type WatchResponse struct {
 	Changes []Change  `json:"changes"`
 	Place   string    `json:"place"`
 	Now     time.Time `json:"now"`
@@ -26,9 +26,9 @@ type Watched struct {
 
 // Change is the JSON form of a [block.Change]. Its entry has the same fields as in a /v1/list response.
 type Change struct {
-	What  block.What `json:"what"`
-	Place string     `json:"place"`
-	At    time.Time  `json:"at"`
+	What  block.ChangeKind `json:"what"`
+	Place string           `json:"place"`
+	At    time.Time        `json:"at"`
 	*Listed
 	Feed *block.FeedInfo `json:"feed,omitempty"`
 }
@@ -104,7 +104,7 @@ func (s *Server) pollWatch(ctx context.Context, w http.ResponseWriter, r *http.R
 }
 
 // redactOperators removes the author and reason from manual entries, and the reason from feeds.
-func (w *Watched) redactOperators() {
+func (w *WatchResponse) redactOperators() {
 	for i := range w.Changes {
 		if e := w.Changes[i].Listed; e != nil && !e.Automatic() {
 			e.By, e.Reason = "", ""

@@ -19,7 +19,7 @@ type fakeWatchAgent struct {
 	table *block.Table
 }
 
-func (a *fakeWatchAgent) Watch(after string) (w Watched, more <-chan struct{}) {
+func (a *fakeWatchAgent) Watch(after string) (w WatchResponse, more <-chan struct{}) {
 	list, place, more := a.table.Watch(after, 10, time.Now())
 	w.Place = place
 	for _, c := range list {
@@ -37,10 +37,10 @@ func (a *fakeWatchAgent) Watch(after string) (w Watched, more <-chan struct{}) {
 func TestWatchSocketIsReadOnlyAndHidesOperators(t *testing.T) {
 	a := &fakeWatchAgent{table: block.New(block.Options{Origin: "mx1"})}
 	c := serveAt(t, a, WatchSocket, "watch.sock")
-	var w Watched
-	what := func(after, wait string) (list []block.What) {
+	var w WatchResponse
+	what := func(after, wait string) (list []block.ChangeKind) {
 		t.Helper()
-		w = Watched{}
+		w = WatchResponse{}
 		if err := c.Get(t.Context(), "/v1/watch", url.Values{"after": {after}, "wait": {wait}}, &w); err != nil {
 			t.Fatal(err)
 		}
@@ -49,7 +49,7 @@ func TestWatchSocketIsReadOnlyAndHidesOperators(t *testing.T) {
 		}
 		return list
 	}
-	if got := what("", ""); !slices.Equal(got, []block.What{block.WatchAll, block.WatchNow}) {
+	if got := what("", ""); !slices.Equal(got, []block.ChangeKind{block.WatchAll, block.WatchNow}) {
 		t.Errorf("%v", got)
 	}
 	if got := what(w.Place, "0"); len(got) != 0 {
@@ -62,7 +62,7 @@ func TestWatchSocketIsReadOnlyAndHidesOperators(t *testing.T) {
 		}, time.Now())
 		done <- err
 	}()
-	if got := what(place, "50"); !slices.Equal(got, []block.What{block.WatchBlock, block.WatchNow}) {
+	if got := what(place, "50"); !slices.Equal(got, []block.ChangeKind{block.WatchBlock, block.WatchNow}) {
 		t.Fatalf("%v", got)
 	}
 	if err := <-done; err != nil {

@@ -28,17 +28,17 @@ import (
 
 // Client identifies the network and host that a connection is counted against. Both strings are opaque and are only
 // compared for equality.
-type Caller struct{ Net, Host string }
+type Client struct{ Net, Host string }
 
 // ClientAt returns the Client for an IP address. A host is an IPv4 address or an IPv6 /64, and a network is a /24 or a
 // /48, since allocations of that size are easy to obtain. An IPv4-mapped IPv6 address counts as IPv4.
-func At(a netip.Addr) Caller {
+func ClientAt(a netip.Addr) Client {
 	a = a.Unmap().WithZone("")
 	host, net := 32, 24
 	if a.Is6() {
 		host, net = 64, 48
 	}
-	return Caller{Net: prefixString(a, net), Host: prefixString(a, host)}
+	return Client{Net: prefixString(a, net), Host: prefixString(a, host)}
 }
 
 func prefixString(a netip.Addr, bits int) string {
@@ -47,25 +47,25 @@ func prefixString(a netip.Addr, bits int) string {
 }
 
 // Limiter holds a fixed number of connection slots. Its methods and those of Slot are safe for concurrent use.
-type Places struct {
+type Limiter struct {
 	maxSlots int
 
 	mu           sync.Mutex
 	clock        uint64 // logical clock that advances on every event and orders slots by idle time
-	slots        map[*Place]struct{}
+	slots        map[*Slot]struct{}
 	slotsPerNet  map[string]int // number of slots in use per network
 	slotsPerHost map[string]int
 }
 
 // New returns a Limiter with n slots.
-func New(n int) *Places {
-	return &Places{maxSlots: n, slots: map[*Place]struct{}{}, slotsPerNet: map[string]int{}, slotsPerHost: map[string]int{}}
+func New(n int) *Limiter {
+	return &Limiter{maxSlots: n, slots: map[*Slot]struct{}{}, slotsPerNet: map[string]int{}, slotsPerHost: map[string]int{}}
 }
 
 // Slot is one connection's share of a Limiter. A new slot is idle.
-type Place struct {
-	limiter          *Places
-	client           Caller
+type Slot struct {
+	limiter          *Limiter
+	client           Client
 	onEvict          func()
 	changedAt        uint64 // logical time at which the slot became idle or began to wait
 	awaitingResponse bool   // true while the client awaits a response
@@ -74,8 +74,8 @@ type Place struct {
 // Acquire returns a slot, which the caller must free with Release. If all slots are in use, another connection is
 // evicted and its onEvict function is called without the lock held. Acquire returns nil if the new connection is the
 // one to evict.
-func (l *Places) Enter(from Caller, onEvict func()) *Place {
-	n := &Place{limiter: l, client: from, onEvict: onEvict}
+func (l *Limiter) Acquire(from Client, onEvict func()) *Slot {
+	n := &Slot{limiter: l, client: from, onEvict: onEvict}
 	evicted := l.add(n)
 	if evicted == n {
 		return nil
@@ -87,14 +87,14 @@ func (l *Places) Enter(from Caller, onEvict func()) *Place {
 }
 
 // InUse returns the number of occupied slots.
-func (l *Places) Taken() int {
+func (l *Limiter) InUse() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.slots)
 }
 
 // add inserts n. If that exceeds the limit, it removes and returns the slot to evict, which may be n.
-func (l *Places) add(n *Place) (evicted *Place) {
+func (l *Limiter) add(n *Slot) (evicted *Slot) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.slots[n] = struct{}{}
@@ -114,7 +114,7 @@ func (l *Places) add(n *Place) (evicted *Place) {
 
 // evictsBeforeLocked reports whether a should be evicted before b. This is a strict total order, so the result of a
 // search does not depend on map iteration order.
-func (l *Places) evictsBeforeLocked(a, b *Place) bool {
+func (l *Limiter) evictsBeforeLocked(a, b *Slot) bool {
 	if a.awaitingResponse != b.awaitingResponse {
 		return b.awaitingResponse
 	}
@@ -125,12 +125,12 @@ func (l *Places) evictsBeforeLocked(a, b *Place) bool {
 	return (a.changedAt < b.changedAt) != a.awaitingResponse
 }
 
-func (l *Places) setStateLocked(c *Place, waiting bool) {
+func (l *Limiter) setStateLocked(c *Slot, waiting bool) {
 	l.clock++
 	c.changedAt, c.awaitingResponse = l.clock, waiting
 }
 
-func (l *Places) removeLocked(c *Place) {
+func (l *Limiter) removeLocked(c *Slot) {
 	if _, ok := l.slots[c]; !ok {
 		return
 	}
@@ -138,7 +138,7 @@ func (l *Places) removeLocked(c *Place) {
 	l.adjustCountsLocked(c.client, -1)
 }
 
-func (l *Places) adjustCountsLocked(from Caller, n int) {
+func (l *Limiter) adjustCountsLocked(from Client, n int) {
 	if l.slotsPerNet[from.Net] += n; l.slotsPerNet[from.Net] == 0 {
 		delete(l.slotsPerNet, from.Net)
 	}
@@ -148,19 +148,19 @@ func (l *Places) adjustCountsLocked(from Caller, n int) {
 }
 
 // MarkRequestReceived records that a complete request has arrived and the client now awaits the response.
-func (s *Place) Asked() { s.setState(true) }
+func (s *Slot) MarkRequestReceived() { s.setState(true) }
 
 // MarkResponded records that the response was sent. The connection is idle from then on.
-func (s *Place) Answered() { s.setState(false) }
+func (s *Slot) MarkResponded() { s.setState(false) }
 
-func (s *Place) setState(waiting bool) {
+func (s *Slot) setState(waiting bool) {
 	s.limiter.mu.Lock()
 	defer s.limiter.mu.Unlock()
 	s.limiter.setStateLocked(s, waiting)
 }
 
 // Release frees the slot. It is safe to call it more than once, or after the slot was evicted.
-func (s *Place) Leave() {
+func (s *Slot) Release() {
 	s.limiter.mu.Lock()
 	defer s.limiter.mu.Unlock()
 	s.limiter.removeLocked(s)

@@ -10,20 +10,20 @@ import (
 
 // namedClients acquires slots for named clients and records which of them were evicted.
 type namedClients struct {
-	*Places
-	slotByName map[string]*Place
+	*Limiter
+	slotByName map[string]*Slot
 	evicted    []string
 }
 
 func newNamedClients(n int) *namedClients {
-	return &namedClients{New(n), map[string]*Place{}, nil}
+	return &namedClients{New(n), map[string]*Slot{}, nil}
 }
 
 // connect acquires a slot for a client whose name has the form net/host#number.
 func (c *namedClients) connect(name string) {
 	host, _, _ := strings.Cut(name, "#")
 	net, _, _ := strings.Cut(host, "/")
-	if c.slotByName[name] = c.Enter(Caller{Net: net, Host: host}, func() { c.evicted = append(c.evicted, name) }); c.slotByName[name] == nil {
+	if c.slotByName[name] = c.Acquire(Client{Net: net, Host: host}, func() { c.evicted = append(c.evicted, name) }); c.slotByName[name] == nil {
 		c.evicted = append(c.evicted, name)
 	}
 }
@@ -47,9 +47,9 @@ func TestEvictionOrder(t *testing.T) {
 		for _, step := range strings.Fields(c.setup) {
 			switch step[0] {
 			case '?':
-				p.slotByName[step[1:]].Asked()
+				p.slotByName[step[1:]].MarkRequestReceived()
 			case '!':
-				p.slotByName[step[1:]].Answered()
+				p.slotByName[step[1:]].MarkResponded()
 			default:
 				p.connect(step)
 			}
@@ -76,19 +76,19 @@ func TestAttackerCannotEvictLegitimateClient(t *testing.T) {
 		"eight /48s":         func(i int) string { return fmt.Sprintf("2001:db8:%x:%x::1", 2+i%8, i) },
 	} {
 		p := New(32)
-		attack := func(i int) { p.Enter(At(netip.MustParseAddr(addr(i))), func() {}) }
+		attack := func(i int) { p.Acquire(ClientAt(netip.MustParseAddr(addr(i))), func() {}) }
 		for i := range 1000 {
 			attack(i)
 		}
 		lost := false
-		slot := p.Enter(At(legitimate), func() { lost = true })
+		slot := p.Acquire(ClientAt(legitimate), func() { lost = true })
 		for i := range 1000 {
 			attack(i)
 		}
 		if slot == nil || lost {
 			t.Errorf("%s: the legitimate client was denied a slot or evicted", what)
 		}
-		if n := p.Taken(); n != 32 {
+		if n := p.InUse(); n != 32 {
 			t.Errorf("%s: %d slots in use, want 32", what, n)
 		}
 	}
@@ -104,9 +104,9 @@ func TestReleaseLeavesNoState(t *testing.T) {
 	}
 	for _, c := range p.slotByName {
 		if c != nil {
-			c.Leave()
-			c.Leave()
-			c.Answered()
+			c.Release()
+			c.Release()
+			c.MarkResponded()
 		}
 	}
 	if len(p.slots)+len(p.slotsPerNet)+len(p.slotsPerHost) != 0 {
@@ -115,18 +115,18 @@ func TestReleaseLeavesNoState(t *testing.T) {
 }
 
 func TestClientAtGroupsAddressesByPrefix(t *testing.T) {
-	for a, want := range map[string]Caller{
+	for a, want := range map[string]Client{
 		"192.0.2.7":             {"192.0.2.0/24", "192.0.2.7/32"},
 		"::ffff:192.0.2.7":      {"192.0.2.0/24", "192.0.2.7/32"},
 		"2001:db8:1:2:3:4:5:6":  {"2001:db8:1::/48", "2001:db8:1:2::/64"},
 		"fe80::1%eth0":          {"fe80::/48", "fe80::/64"},
 		"::ffff:192.0.2.7%eth0": {"192.0.2.0/24", "192.0.2.7/32"},
 	} {
-		if got := At(netip.MustParseAddr(a)); got != want {
+		if got := ClientAt(netip.MustParseAddr(a)); got != want {
 			t.Errorf("%s: %v, want %v", a, got, want)
 		}
 	}
-	if At(netip.Addr{}) != At(Addr(nil)) {
+	if ClientAt(netip.Addr{}) != ClientAt(Addr(nil)) {
 		t.Error("invalid addresses map to different clients")
 	}
 }
@@ -134,11 +134,11 @@ func TestClientAtGroupsAddressesByPrefix(t *testing.T) {
 // BenchmarkFull measures Acquire when all slots are in use.
 func BenchmarkFull(b *testing.B) {
 	p := New(256)
-	from := make([]Caller, 4096)
+	from := make([]Client, 4096)
 	for i := range from {
-		from[i] = At(netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 1}))
+		from[i] = ClientAt(netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 1}))
 	}
 	for i := 0; b.Loop(); i++ {
-		p.Enter(from[i%len(from)], func() {})
+		p.Acquire(from[i%len(from)], func() {})
 	}
 }

@@ -21,17 +21,17 @@ const (
 // Listener is a net.Listener that holds a Limiter slot for each accepted connection. Accept returns a *Conn.
 type Listener struct {
 	net.Listener
-	limiter   *Places
-	identify  func(net.Conn) (Caller, bool)
+	limiter   *Limiter
+	identify  func(net.Conn) (Client, bool)
 	saturated atomic.Bool // set when a connection was just evicted or denied a slot
 }
 
 // Listen wraps l so that each connection needs a slot of p. identify returns the client that a connection is counted
 // against, and whether the connection is allowed. A disallowed connection is closed at once and uses no slot. If
 // identify is nil, all connections are allowed and are counted by IP address.
-func Listen(l net.Listener, p *Places, identify func(net.Conn) (Caller, bool)) *Listener {
+func Listen(l net.Listener, p *Limiter, identify func(net.Conn) (Client, bool)) *Listener {
 	if identify == nil {
-		identify = func(c net.Conn) (Caller, bool) { return At(Addr(c.RemoteAddr())), true }
+		identify = func(c net.Conn) (Client, bool) { return ClientAt(Addr(c.RemoteAddr())), true }
 	}
 	return &Listener{Listener: l, limiter: p, identify: identify}
 }
@@ -64,7 +64,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 			l.saturated.Store(true)
 			c.Close()
 		}
-		if slot := l.limiter.Enter(from, evict); slot != nil {
+		if slot := l.limiter.Acquire(from, evict); slot != nil {
 			return &Conn{Conn: c, slot: slot}, nil
 		}
 		evict()
@@ -74,14 +74,14 @@ func (l *Listener) Accept() (net.Conn, error) {
 // Conn is a connection that holds a Limiter slot.
 type Conn struct {
 	net.Conn
-	slot         *Place
+	slot         *Slot
 	multiWrite   bool                      // true if a response spans several writes and Serve marks its end
 	writeStarted atomic.Pointer[time.Time] // start of the Write in progress, or nil if there is none
 }
 
 // WriteBlockedFor returns how long the current Write has been waiting for the peer to read, or 0 if no Write is in
 // progress.
-func (c *Conn) Unread() time.Duration {
+func (c *Conn) WriteBlockedFor() time.Duration {
 	if since := c.writeStarted.Load(); since != nil {
 		return time.Since(*since)
 	}
@@ -91,10 +91,10 @@ func (c *Conn) Unread() time.Duration {
 // Write marks the response as sent before it blocks, so that a client that does not read also counts as idle.
 func (c *Conn) Write(b []byte) (int, error) {
 	if c.multiWrite {
-		unread := time.AfterFunc(stalledWriteTimeout, c.slot.Answered)
+		unread := time.AfterFunc(stalledWriteTimeout, c.slot.MarkResponded)
 		defer unread.Stop()
 	} else {
-		c.slot.Answered()
+		c.slot.MarkResponded()
 	}
 	now := time.Now()
 	c.writeStarted.Store(&now)
@@ -104,7 +104,7 @@ func (c *Conn) Write(b []byte) (int, error) {
 
 // Close releases the slot and closes the connection.
 func (c *Conn) Close() error {
-	c.slot.Leave()
+	c.slot.Release()
 	return c.Conn.Close()
 }
 
@@ -132,9 +132,9 @@ func Serve(srv *http.Server, l *Listener) error {
 		return context.WithValue(ctx, slotKey{}, d.slot)
 	}
 	srv.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		slot := r.Context().Value(slotKey{}).(*Place)
+		slot := r.Context().Value(slotKey{}).(*Slot)
 		if r.ContentLength == 0 {
-			slot.Asked()
+			slot.MarkRequestReceived()
 		} else {
 			r.Body = &requestBody{r.Body, slot}
 		}
@@ -142,7 +142,7 @@ func Serve(srv *http.Server, l *Listener) error {
 	})
 	srv.ConnState = func(c net.Conn, s http.ConnState) {
 		if s == http.StateIdle { // the whole response has been written
-			c.(*Conn).slot.Answered()
+			c.(*Conn).slot.MarkResponded()
 		}
 		if connState != nil {
 			connState(c, s)
@@ -154,13 +154,13 @@ func Serve(srv *http.Server, l *Listener) error {
 // requestBody wraps an HTTP request body and marks the request as complete at EOF.
 type requestBody struct {
 	io.ReadCloser
-	slot *Place
+	slot *Slot
 }
 
 func (b *requestBody) Read(to []byte) (int, error) {
 	n, err := b.ReadCloser.Read(to)
 	if err == io.EOF {
-		b.slot.Asked()
+		b.slot.MarkRequestReceived()
 	}
 	return n, err
 }

@@ -11,7 +11,7 @@ import (
 
 // startServer starts an HTTP server with n slots. It responds to "/" at once. For "/wait" it signals on requested and
 // responds after a receive from respond.
-func startServer(t *testing.T, n int, identify func(net.Conn) (Caller, bool)) (at string, requested chan struct{}, respond chan struct{}) {
+func startServer(t *testing.T, n int, identify func(net.Conn) (Client, bool)) (at string, requested chan struct{}, respond chan struct{}) {
 	t.Helper()
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -93,9 +93,9 @@ func TestServeKeepsConnectionAwaitingResponse(t *testing.T) {
 
 func TestDisallowedConnectionUsesNoSlot(t *testing.T) {
 	first := true
-	at, _, _ := startServer(t, 1, func(net.Conn) (Caller, bool) {
+	at, _, _ := startServer(t, 1, func(net.Conn) (Client, bool) {
 		defer func() { first = false }()
-		return Caller{}, first
+		return Client{}, first
 	})
 	c := dial(t, at)
 	for range 10 {

@@ -7,7 +7,7 @@ import (
 )
 
 // PeerUID returns the user ID of the peer of a unix socket, as reported by the kernel (SO_PEERCRED, unix(7)).
-func User(c net.Conn) (uid uint32, known bool) {
+func PeerUID(c net.Conn) (uid uint32, known bool) {
 	uid, _, known = Credentials(c)
 	return uid, known
 }

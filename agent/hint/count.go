@@ -15,7 +15,7 @@ func Count[N ~int | ~int64 | ~uint32 | ~uint64](n N, singular, plural string) st
 }
 
 // JoinFirst joins the first n names and counts the rest, as in "a, b and 3 more".
-func Few(names []string, n int) string {
+func JoinFirst(names []string, n int) string {
 	if more := len(names) - n; more > 0 {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:n], ", "), more)
 	}

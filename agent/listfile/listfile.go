@@ -52,7 +52,7 @@ var unroutablePrefixes = []netip.Prefix{
 
 // IsUnroutable reports whether p lies in a private, loopback, multicast or similar range, from which no mail client on
 // the Internet connects.
-func Nowhere(p netip.Prefix) bool {
+func IsUnroutable(p netip.Prefix) bool {
 	return slices.ContainsFunc(unroutablePrefixes, func(n netip.Prefix) bool { return n.Bits() <= p.Bits() && n.Contains(p.Addr()) })
 }
 
@@ -118,7 +118,7 @@ const maxPrefixes = 4 << 20
 
 func (l *List) addPrefix(p netip.Prefix) error {
 	switch {
-	case Nowhere(p):
+	case IsUnroutable(p):
 		l.LeftOut++
 	case len(l.Prefixes) >= maxPrefixes:
 		return fmt.Errorf("the list has more than %d prefixes", maxPrefixes)

@@ -145,7 +145,7 @@ func FuzzRead(f *testing.F) {
 			return
 		}
 		for _, p := range l.Prefixes {
-			if !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() || p.Addr().Zone() != "" || Nowhere(p) {
+			if !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() || p.Addr().Zone() != "" || IsUnroutable(p) {
 				t.Errorf("%q: %s", text, p)
 			}
 		}

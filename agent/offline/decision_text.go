@@ -15,14 +15,14 @@ func describeDecision(w *control.Why, now time.Time) string {
 	case d.Drop && d.By.Origin == kernelOrigin:
 		return fmt.Sprintf("%s is BLOCKED: %s", subject, d.By.Reason)
 	case d.Drop:
-		return w.Blocked(now)
+		return w.DescribeBlock(now)
 	case d.Unenforced != "":
 		return fmt.Sprintf("%s is not blocked now: there is a block of %s since %s, but the kernel does not have it; an agent that starts tells it, unless the config allows the address",
-			subject, control.ShortPrefix(d.By.Prefix), control.Clock(d.By.Since, now))
+			subject, control.ShortPrefix(d.By.Prefix), control.FormatClock(d.By.Since, now))
 	case d.Rule == block.RuleManualAllow:
-		return fmt.Sprintf("%s is not blocked: %s is allowed since %s", subject, d.By.Prefix, control.Clock(d.By.Since, now))
+		return fmt.Sprintf("%s is not blocked: %s is allowed since %s", subject, d.By.Prefix, control.FormatClock(d.By.Since, now))
 	case d.Rule == block.RuleCleared:
-		return fmt.Sprintf("%s is not blocked: it was unblocked at %s", subject, control.Clock(d.Clear.Since, now))
+		return fmt.Sprintf("%s is not blocked: it was unblocked at %s", subject, control.FormatClock(d.Clear.Since, now))
 	}
 	return subject + " is not blocked"
 }

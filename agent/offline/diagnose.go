@@ -22,9 +22,9 @@ func (a *Agent) Ask(ctx context.Context, text string) (control.Answer, error) {
 		return control.Answer{}, err
 	}
 	defer r.Close()
-	service := diagnose.Service{Shield: a, Resolver: r, Us: a.localIdentity(), Now: a.now}
+	service := diagnose.Service{Shield: a, Resolver: r, Site: a.localIdentity(), Now: a.now}
 	if off, err := control.ReadMarker(a.stateDir); err == nil && off != nil {
-		service.Passes = control.PassWords(true, false)
+		service.PassReason = control.PassReason(true, false)
 	}
 	return service.Ask(ctx, text), nil
 }
@@ -47,7 +47,7 @@ func (a *Agent) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
 
 // localIdentity returns this host's names, addresses and domains, as far as the state file and the operating system
 // provide them.
-func (a *Agent) localIdentity() (identity diagnose.Us) {
+func (a *Agent) localIdentity() (identity diagnose.Site) {
 	host, _ := os.Hostname()
 	identity.Hosts = []string{strings.ToLower(host), strings.ToLower(a.node)}
 	own, _ := bpf.Addresses()

@@ -62,7 +62,7 @@ func (a *Agent) Disallow(_ string, p netip.Prefix) (block.Result, error) {
 	}
 }
 
-func (a *Agent) newOrder(do Do, reason string, list ...netip.Prefix) *Order {
+func (a *Agent) newOrder(do Action, reason string, list ...netip.Prefix) *Order {
 	return &Order{Time: a.now().UTC(), Who: a.user, Do: do, Prefixes: list, Reason: reason}
 }
 
@@ -89,7 +89,7 @@ const maxRefusalDetails = 100
 
 // Orders applies a list of changes as far as is possible without an agent, and saves them in a single file for the
 // agent's next start.
-func (a *Agent) Orders(_ string, list []control.Order) (summary control.Ordered, _ error) {
+func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSummary, _ error) {
 	if slices.ContainsFunc(list, func(o control.Order) bool { return o.SkipKnown }) {
 		return summary, hint.New("start it first: systemctl start mxshield-agent", "nothing was blocked: only a running agent knows which senders to skip")
 	}
@@ -124,7 +124,7 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.Ordered,
 	return summary, saveOrders(a.stateDir, orders)
 }
 
-func actionForKind(k block.Kind) Do {
+func actionForKind(k block.Kind) Action {
 	for do, kind := range kindByAction {
 		if kind == k {
 			return do

@@ -108,12 +108,12 @@ func (a *Agent) load() {
 				}
 			})
 			maps.DeleteFunc(rejectingLists, func(_ uint16, yes bool) bool { return !yes })
-			a.table.SetRefusing(slices.Collect(maps.Keys(rejectingLists)), a.now())
-			if !errors.Is(a.Trouble, store.ErrWritten) {
+			a.table.SetRejectingLists(slices.Collect(maps.Keys(rejectingLists)), a.now())
+			if !errors.Is(a.Trouble, store.ErrConcurrentWrite) {
 				break
 			}
 		}
-		a.Saved = a.state.Saved()
+		a.Saved = a.state.ModTime()
 	} else {
 		a.resetTable()
 	}
@@ -130,7 +130,7 @@ func (a *Agent) load() {
 }
 
 func (a *Agent) loadFeeds() {
-	files, _ := filepath.Glob(filepath.Join(a.stateDir, store.FeedFolder, "*"+store.FeedSuffix))
+	files, _ := filepath.Glob(filepath.Join(a.stateDir, store.FeedDir, "*"+store.FeedSuffix))
 	for _, path := range files {
 		list, err := store.ReadFeed(path)
 		if err == nil && !isExpired(list.Until, a.now()) {
@@ -191,7 +191,7 @@ func (a *Agent) Attached() ([]bpf.Attachment, error) {
 }
 
 // PendingChanges returns the number of changes that the agent will apply at its next start.
-func (a *Agent) Waiting() (n int) {
+func (a *Agent) PendingChanges() (n int) {
 	list, _ := Orders(a.stateDir) // An unreadable order does not count as pending.
 	for _, w := range list {
 		for _, o := range w.Orders {
@@ -213,7 +213,7 @@ func (a *Agent) List(q block.Query) control.List {
 		}
 	}
 	for i, row := range rows {
-		if g := policy.GroundsOf(&row.Entry, row.Prefix.Addr()); g != nil {
+		if g := policy.Explain(&row.Entry, row.Prefix.Addr()); g != nil {
 			row.Reason = g.Reason
 		} else if row.Reason == "" && row.Automatic() && row.Origin == a.node {
 			row.Reason = a.reasons[row.Prefix]
@@ -235,7 +235,7 @@ func decodeEvidence(b []byte) *control.Evidence {
 // Why implements the why command, which explains the decision for p.
 func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 	now := a.now()
-	w := control.Why{Prefix: p, Now: now.UTC(), Decision: a.table.Decide(p, now), Entries: a.table.About(p)}
+	w := control.Why{Prefix: p, Now: now.UTC(), Decision: a.table.Decide(p, now), Entries: a.table.CoveringEntries(p)}
 	d := &w.Decision
 	if a.state != nil {
 		a.addEvidenceAndHistory(&w)
@@ -248,7 +248,7 @@ func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 	}
 	w.Words = describeDecision(&w, now)
 	if off, err := control.ReadMarker(a.stateDir); err == nil && off != nil && d.Drop {
-		w.Passes(true, false)
+		w.AddPassWarning(true, false)
 	}
 	if d.Drop {
 		w.Unblock = fmt.Sprintf("mxshieldctl unblock %s: its packets pass at once, and the agent hears of it when it starts", control.ShortPrefix(p))
@@ -260,7 +260,7 @@ func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 func (a *Agent) addEvidenceAndHistory(w *control.Why) {
 	by := w.Decision.By
 	if by != nil {
-		w.Grounds = policy.GroundsOf(by, w.Prefix.Addr())
+		w.Grounds = policy.Explain(by, w.Prefix.Addr())
 	}
 	if by != nil && by.Automatic() && by.Origin == a.node && by.List == 0 {
 		_ = a.state.Evidence(func(p netip.Prefix, v []byte) {

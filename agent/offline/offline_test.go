@@ -108,8 +108,8 @@ func TestPeerBlocksIncludeReasons(t *testing.T) {
 func TestWhyReportsFeedBlocks(t *testing.T) {
 	dir := newStateDir(t)
 	feed := block.FeedList{Name: "drop", Since: time.Now(), Reason: "a list"}
-	if err := errors.Join(feed.List.Add(mustPrefix("198.18.7.0/24")), os.Mkdir(filepath.Join(dir, store.FeedFolder), 0o700),
-		store.WriteFeed(filepath.Join(dir, store.FeedFolder, "drop"+store.FeedSuffix), &feed)); err != nil {
+	if err := errors.Join(feed.List.Add(mustPrefix("198.18.7.0/24")), os.Mkdir(filepath.Join(dir, store.FeedDir), 0o700),
+		store.WriteFeed(filepath.Join(dir, store.FeedDir, "drop"+store.FeedSuffix), &feed)); err != nil {
 		t.Fatal(err)
 	}
 	if w, err := openAgent(t, dir).Why(mustPrefix("198.18.7.7/32")); err != nil || w.Decision.By == nil || w.Decision.By.Cause != block.Feed {
@@ -175,7 +175,7 @@ func TestBulkOrdersAreSavedInOneFile(t *testing.T) {
 		}
 	}
 	body.WriteString(`{"kind":"clear","prefix":"198.18.0.1/32"} {"kind":"block","prefix":"0.0.0.0/0"} {"kind":"block","prefix":"198.18.0.7/32","until":"2020-01-01T00:00:00Z"}`)
-	var sum control.Ordered
+	var sum control.OrderSummary
 	if err := control.NewLocalClient(openAgent(t, dir)).Send(t.Context(), http.MethodPost, "/v1/orders", nil, &body, &sum); err != nil {
 		t.Fatal(err)
 	}

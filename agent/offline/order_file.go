@@ -27,7 +27,7 @@ import (
 type Order struct {
 	Time     time.Time      `json:"time"`
 	Who      string         `json:"who"`
-	Do       Do             `json:"do"`
+	Do       Action         `json:"do"`
 	Prefixes []netip.Prefix `json:"prefixes"`
 	// Until is the expiry of a block or allow (zero for never), or the end of the grace period of an unblock.
 	Until  time.Time   `json:"until,omitzero"`
@@ -36,17 +36,17 @@ type Order struct {
 }
 
 // Action is the kind of change that an Order requests, named as in the audit history.
-type Do string
+type Action string
 
 // These are the actions that an Order can request.
 const (
-	Block    Do = "block"
-	Unblock  Do = "unblock"
-	Allow    Do = "allow"
-	Disallow Do = "disallow"
+	Block    Action = "block"
+	Unblock  Action = "unblock"
+	Allow    Action = "allow"
+	Disallow Action = "disallow"
 )
 
-var kindByAction = map[Do]block.Kind{Block: block.Block, Unblock: block.Clear, Allow: block.Allow, Disallow: block.Disallow}
+var kindByAction = map[Action]block.Kind{Block: block.Block, Unblock: block.Clear, Allow: block.Allow, Disallow: block.Disallow}
 
 // Entry returns the block table entry that o requests for p, which is one of its prefixes.
 func (o *Order) Entry(p netip.Prefix) block.Entry {
@@ -106,14 +106,14 @@ func wrapSaveError(dir string, err error) error {
 }
 
 // OrderFile is a file of orders that the agent has not yet applied.
-type Waiting struct {
+type OrderFile struct {
 	Orders []Order
 	Path   string
 	Err    error // why the file is unusable; nil if the orders can be applied
 }
 
 // Orders returns the pending order files in the state directory dir, oldest first.
-func Orders(dir string) ([]Waiting, error) {
+func Orders(dir string) ([]OrderFile, error) {
 	entries, err := os.ReadDir(dir) // ReadDir sorts by name, and thus by time.
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -121,12 +121,12 @@ func Orders(dir string) ([]Waiting, error) {
 	if err != nil {
 		return nil, fmt.Errorf("look for orders: %w", err)
 	}
-	var list []Waiting
+	var list []OrderFile
 	for _, e := range entries {
 		if !strings.HasPrefix(e.Name(), orderFilePrefix) || !strings.HasSuffix(e.Name(), orderFileSuffix) {
 			continue
 		}
-		w := Waiting{Path: filepath.Join(dir, e.Name())}
+		w := OrderFile{Path: filepath.Join(dir, e.Name())}
 		if w.Err = w.read(); errors.Is(w.Err, fs.ErrNotExist) {
 			continue // The agent has just applied and removed the file.
 		}
@@ -135,7 +135,7 @@ func Orders(dir string) ([]Waiting, error) {
 	return list, nil
 }
 
-func (w *Waiting) read() error {
+func (w *OrderFile) read() error {
 	if fi, err := os.Lstat(w.Path); err != nil {
 		return err
 	} else if !fi.Mode().IsRegular() || fi.Size() > maxOrderFileBytes {
@@ -167,11 +167,11 @@ func (o *Order) isValid() bool {
 }
 
 // Remove deletes the file. Call it after the orders have been applied or rejected.
-func (w *Waiting) Forget() error { return os.Remove(w.Path) }
+func (w *OrderFile) Remove() error { return os.Remove(w.Path) }
 
 // Quarantine renames a corrupt file so that an operator can inspect it and the agent does not read it again. It returns
 // the new path.
-func (w *Waiting) SetAside() (string, error) {
+func (w *OrderFile) Quarantine() (string, error) {
 	newPath := filepath.Join(filepath.Dir(w.Path), quarantineFilePrefix+filepath.Base(w.Path))
 	return newPath, os.Rename(w.Path, newPath)
 }

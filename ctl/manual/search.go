@@ -8,7 +8,7 @@ import (
 )
 
 // A Match is a section of the manual that contains a search term.
-type Place struct {
+type Match struct {
 	Topic   string `json:"topic"`
 	Heading string `json:"heading"`
 	Line    string `json:"line"` // excerpt of the line that contains the term
@@ -25,12 +25,12 @@ const (
 )
 
 // Find searches pages for text. It returns the best match of each page, sorted by relevance.
-func Find(pages []Page, text string) (found []Place) {
+func Find(pages []Page, text string) (found []Match) {
 	quoted := regexp.QuoteMeta(strings.TrimSpace(text))
 	part, whole := regexp.MustCompile("(?i)"+quoted), regexp.MustCompile(`(?i)\b`+quoted+`s?\b`)
 	key := regexp.MustCompile(`(?i)^\s+(- )?[^ :]*\{?` + quoted + `:`)
 	for _, p := range pages {
-		var best, current Place
+		var best, current Match
 		endSection := func() {
 			if current.weight > best.weight {
 				best = current
@@ -45,7 +45,7 @@ func Find(pages []Page, text string) (found []Place) {
 			heading := strings.HasPrefix(line, "#")
 			if heading {
 				endSection()
-				current = Place{Topic: p.Topic, Heading: strings.TrimLeft(line, "# ")}
+				current = Match{Topic: p.Topic, Heading: strings.TrimLeft(line, "# ")}
 			}
 			weight := 0
 			switch {
@@ -72,7 +72,7 @@ func Find(pages []Page, text string) (found []Place) {
 			found = append(found, best)
 		}
 	}
-	slices.SortStableFunc(found, func(a, b Place) int { return cmp.Compare(b.weight, a.weight) })
+	slices.SortStableFunc(found, func(a, b Match) int { return cmp.Compare(b.weight, a.weight) })
 	return found
 }
 

@@ -8,13 +8,13 @@ import (
 )
 
 // MailVolume classifies how much mail this host has recently accepted from a source.
-type Standing uint8
+type MailVolume uint8
 
 // These are the possible mail volumes.
 const (
-	NoMail   Standing = iota // no mail was accepted, or the source also misbehaves on this host
-	SomeMail                 // a little mail was accepted
-	MuchMail                 // too much mail was accepted for it to be accidental
+	NoMail   MailVolume = iota // no mail was accepted, or the source also misbehaves on this host
+	SomeMail                   // a little mail was accepted
+	MuchMail                   // too much mail was accepted for it to be accidental
 )
 
 // breakers monitors the blocks and unblocks of each origin, and suspends an origin that blocks legitimate senders.
@@ -51,10 +51,10 @@ func (bs *breakers) checkBlocks(origin string, list []block.Entry, now time.Time
 		return
 	}
 	b := bs.blockCounts[origin]
-	bs.inTable = bs.opts.Table.HoldsAll(list, bs.inTable[:0])
+	bs.inTable = bs.opts.Table.ContainsAll(list, bs.inTable[:0])
 	for i := range list {
 		e := &list[i]
-		if !e.Automatic() || bs.inTable[i] || e.List != 0 && !bs.opts.Table.RefusesBy(e.List) {
+		if !e.Automatic() || bs.inTable[i] || e.List != 0 && !bs.opts.Table.RejectsByList(e.List) {
 			continue
 		}
 		if b == nil {
@@ -111,7 +111,7 @@ const (
 
 // checkUnblocks raises an alarm if an origin has recently unblocked many sources.
 func (bs *breakers) checkUnblocks(origin string, now time.Time) {
-	total, stillBlocked := bs.opts.Table.Opened(origin)
+	total, stillBlocked := bs.opts.Table.UnblockedBy(origin)
 	o := bs.unblockCounts[origin]
 	if o == nil {
 		o = &unblockCounter{windowStart: now}

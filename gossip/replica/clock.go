@@ -73,7 +73,7 @@ func (c *clockMonitor) check(now time.Time) {
 	c.muteReason = ""
 	if c.offset.Abs() > maxClockSkew {
 		c.muteReason = fmt.Sprintf("this host's clock is %s off the median of the others: what it says stays here until that is mended", -c.offset.Round(time.Second))
-	} else if lead := c.table.Lead(now); lead > maxHLCLead {
+	} else if lead := c.table.ClockLead(now); lead > maxHLCLead {
 		c.muteReason = fmt.Sprintf("this host's clock was set back by %s: what it says stays here until its clock has come that far again", lead.Round(time.Second))
 	}
 	c.muted.Store(c.muteReason != "")
@@ -87,7 +87,7 @@ func (c *clockMonitor) check(now time.Time) {
 // isMuted reports whether this node must withhold new entries from its peers. The entries are already in the local
 // table, and peers receive them later.
 func (c *clockMonitor) isMuted(now time.Time) bool {
-	if c.muteReason == "" && c.table.Lead(now) > maxHLCLead {
+	if c.muteReason == "" && c.table.ClockLead(now) > maxHLCLead {
 		c.check(now)
 	}
 	return c.muteReason != ""

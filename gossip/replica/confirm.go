@@ -10,7 +10,7 @@ type Position struct{ epoch, seq uint64 }
 
 // Position returns the position after the newest entry.
 func (n *Node) Position() Position {
-	epoch, seq := n.table.Number()
+	epoch, seq := n.table.LastSeq()
 	return Position{epoch, seq}
 }
 

@@ -43,7 +43,7 @@ const maxEvidenceQueue = 20_000
 const evidenceRepeatInterval = 5 * time.Second
 
 // EvidenceUpdate identifies a source for which a peer has sent new evidence.
-type HeardEvidence struct {
+type EvidenceUpdate struct {
 	Source netip.Prefix
 	// Asks is true if the peer reported penalty points for the source. If this node has accepted mail from the source,
 	// it should call ReplyWithEvidence.
@@ -220,13 +220,13 @@ func (s *evidenceStore) sweep(now time.Time) {
 // source's current penalty points, and accepted is the number of messages accepted from it. Nothing is sent if the
 // points are below EvidenceOptions.Floor, or if the values have changed by less than 10% since they were last sent.
 // ShareEvidence reports whether the evidence was queued for sending.
-func (n *Node) Share(source netip.Prefix, penalty, accepted uint32) bool {
+func (n *Node) ShareEvidence(source netip.Prefix, penalty, accepted uint32) bool {
 	return !n.clock.muted.Load() && n.evidence.enqueue(n.opts.Clock(), source, penalty, accepted, false)
 }
 
 // ReplyWithEvidence is like ShareEvidence, but for a source that a peer has penalized (see EvidenceUpdate.Asks). It
 // also sends points below the floor, and it resends unchanged values after a few seconds.
-func (n *Node) Answer(source netip.Prefix, penalty, accepted uint32) bool {
+func (n *Node) ReplyWithEvidence(source netip.Prefix, penalty, accepted uint32) bool {
 	return !n.clock.muted.Load() && n.evidence.enqueue(n.opts.Clock(), source, penalty, accepted, true)
 }
 
@@ -263,7 +263,7 @@ func (s *evidenceStore) enqueue(now time.Time, source netip.Prefix, penalty, acc
 // RemoteEvidence returns the peers' evidence for a source: the sum of their penalty points, decayed to the current
 // time, and the sum of their accepted messages. A single peer adds at most half the threshold. Evidence from suspended
 // nodes, and evidence that predates an unblock of the source, is ignored.
-func (n *Node) Elsewhere(source netip.Prefix) (penalty float64, accepted uint64) {
+func (n *Node) RemoteEvidence(source netip.Prefix) (penalty float64, accepted uint64) {
 	k, ok := toSourceKey(source)
 	if !ok {
 		return 0, 0
@@ -395,7 +395,7 @@ func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
 			v.dropped++
 		}
 		if stored && n.opts.Heard != nil {
-			n.pendingEvidence = append(n.pendingEvidence, HeardEvidence{it.k.prefix(), it.penalty >= v.opts.Floor})
+			n.pendingEvidence = append(n.pendingEvidence, EvidenceUpdate{it.k.prefix(), it.penalty >= v.opts.Floor})
 		}
 	}
 	return nil

@@ -47,7 +47,7 @@ func (n *Node) requestSummaries(now time.Time) {
 		if len(l.missingSummaries) == 0 || now.Before(l.nextSummaryRequest) && l.nextSummaryRequest.Sub(now) <= summaryRetryInterval {
 			continue
 		}
-		if n.table.Live(l.origin, l.epoch) == 0 {
+		if n.table.LogLen(l.origin, l.epoch) == 0 {
 			l.missingSummaries = nil
 			continue
 		}

@@ -35,7 +35,7 @@ func TestLocalEntriesAreNotReplicated(t *testing.T) {
 	for _, h := range w.hosts {
 		own := h == a
 		if h.drops("198.51.100.1/32") != own || h.drops("198.51.100.2/32") != own || !h.drops("203.0.113.1/32") || !h.drops("203.0.113.2/32") {
-			t.Errorf("%s has %v %v", h.name, h.table.About(mustPrefix("198.51.100.1/32")), h.table.About(mustPrefix("203.0.113.1/32")))
+			t.Errorf("%s has %v %v", h.name, h.table.CoveringEntries(mustPrefix("198.51.100.1/32")), h.table.CoveringEntries(mustPrefix("203.0.113.1/32")))
 		}
 		for _, e := range h.disk {
 			if e.Local || mustPrefix("198.51.100.0/24").Overlaps(e.Prefix) {
@@ -43,7 +43,7 @@ func TestLocalEntriesAreNotReplicated(t *testing.T) {
 			}
 		}
 	}
-	if n := len(a.table.About(mustPrefix("203.0.113.1/32"))); n != 2 {
+	if n := len(a.table.CoveringEntries(mustPrefix("203.0.113.1/32"))); n != 2 {
 		t.Errorf("%d entries, want the replicated one and the local one", n)
 	}
 }

@@ -18,7 +18,7 @@ const (
 )
 
 // LoginFailures holds the number of addresses from which a login was tried in the last hour.
-type Guessed struct {
+type LoginFailures struct {
 	Mark    [16]byte // an HMAC of the login
 	Sources int
 }
@@ -33,7 +33,7 @@ type loginFailureSync struct {
 
 type loginFailureReport struct {
 	from string
-	list []Guessed
+	list []LoginFailures
 }
 
 // sendLoginFailures sends the list of accounts under attack on this host to the recipients.
@@ -54,7 +54,7 @@ func (n *Node) sendLoginFailures(recipients memberList, now time.Time) {
 	}
 }
 
-func encodeLoginFailures(list []Guessed) []byte {
+func encodeLoginFailures(list []LoginFailures) []byte {
 	b := appendHeader(nil, kindLoginFailures)
 	for _, g := range list {
 		b = binary.AppendUvarint(append(b, g.Mark[:]...), uint64(min(max(g.Sources, 0), 1<<31)))
@@ -66,9 +66,9 @@ func (n *Node) onLoginFailures(from string, r *reader, now time.Time) error {
 	if len(r.buf) > MaxDatagram {
 		return malformedError(kindLoginFailures)
 	}
-	var list []Guessed
+	var list []LoginFailures
 	for len(r.buf) > 0 {
-		var g Guessed
+		var g LoginFailures
 		hash := r.readBytes(len(g.Mark))
 		sources := r.readUvarint()
 		if r.failed {

@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-func (h *simHost) recordLoginFailures(from string, list []Guessed) {
+func (h *simHost) recordLoginFailures(from string, list []LoginFailures) {
 	if h.peerLoginFailures == nil {
-		h.peerLoginFailures = map[string][]Guessed{}
+		h.peerLoginFailures = map[string][]LoginFailures{}
 	}
 	h.peerLoginFailures[from] = list
 }
@@ -21,8 +21,8 @@ func (h *simHost) recordLoginFailures(from string, list []Guessed) {
 func TestLoginFailuresAreReplicated(t *testing.T) {
 	w := newSimCluster(1, 3)
 	w.hosts[2].wire = 1
-	here := []Guessed{{[16]byte{1}, 900}, {[16]byte{2}, 30}}
-	w.hosts[0].loginFailures = func() []Guessed { return here }
+	here := []LoginFailures{{[16]byte{1}, 900}, {[16]byte{2}, 30}}
+	w.hosts[0].loginFailures = func() []LoginFailures { return here }
 	sent := 0
 	w.onWire = func(from, to string, msg []byte, _ bool) {
 		if msg[1] == kindLoginFailures {
@@ -49,18 +49,18 @@ func TestLoginFailuresAreReplicated(t *testing.T) {
 // The test checks the version 2 encoding. Messages that are too frequent or come from a suspended member are ignored,
 // and random data is harmless.
 func TestLoginFailureMessageEncodingAndRateLimit(t *testing.T) {
-	list := []Guessed{{[16]byte{0xaa, 15: 0xbb}, 300}}
+	list := []LoginFailures{{[16]byte{0xaa, 15: 0xbb}, 300}}
 	msg := withVersion(encodeLoginFailures(list), 2)
 	if got, want := hex.EncodeToString(msg), "020900"+"aa0000000000000000000000000000bb"+"ac02"; got != want {
 		t.Errorf("%s, want %s", got, want)
 	}
 	now := simStart.Add(2 * time.Second)
-	var received [][]Guessed
-	n, _ := newStandaloneNode(t, "mx2", &now, Options{HeardGuessed: func(_ string, list []Guessed) { received = append(received, list) }})
+	var received [][]LoginFailures
+	n, _ := newStandaloneNode(t, "mx2", &now, Options{HeardGuessed: func(_ string, list []LoginFailures) { received = append(received, list) }})
 	for range 100 {
 		n.Receive("mx1", msg)
 	}
-	if !reflect.DeepEqual(received, [][]Guessed{list}) {
+	if !reflect.DeepEqual(received, [][]LoginFailures{list}) {
 		t.Errorf("received %v", received)
 	}
 	now = now.Add(time.Minute)

@@ -200,18 +200,18 @@ func TestMaliciousEvidenceHasLimitedEffect(t *testing.T) {
 	if s := n.Stats(); s.Evidence != 100 {
 		t.Errorf("one node fills %d records", s.Evidence)
 	}
-	if bad, ok := n.Elsewhere(source(5)); bad > 50 || ok != maxAccepted {
+	if bad, ok := n.RemoteEvidence(source(5)); bad > 50 || ok != maxAccepted {
 		t.Errorf("%.1f points and %d messages", bad, ok)
 	}
-	if !n.Share(source(5000), 50, 0) {
+	if !n.ShareEvidence(source(5000), 50, 0) {
 		t.Error("no capacity for this node's own evidence")
 	}
 	n.Receive("mx3", evidenceMessage("mx3", 5000, 1, 30, 0, now))
-	if bad, _ := n.Elsewhere(source(5000)); bad < 29 {
+	if bad, _ := n.RemoteEvidence(source(5000)); bad < 29 {
 		t.Error("no capacity for a legitimate peer's evidence")
 	}
 	n.Receive("mx1", evidenceMessage("mx3", 5000, 1, 0, 4000, now.Add(time.Second)))
-	if _, ok := n.Elsewhere(source(5000)); ok != 0 {
+	if _, ok := n.RemoteEvidence(source(5000)); ok != 0 {
 		t.Error("evidence with a forged origin was accepted")
 	}
 	for i := range 9 { // the attacker uses many node names
@@ -222,7 +222,7 @@ func TestMaliciousEvidenceHasLimitedEffect(t *testing.T) {
 		t.Errorf("other nodes fill %d records", s.Evidence)
 	}
 	for i := range 90 {
-		if !n.Share(source(6000+i), 50, 0) {
+		if !n.ShareEvidence(source(6000+i), 50, 0) {
 			t.Fatal("no capacity for this node's own evidence")
 		}
 	}

@@ -74,7 +74,7 @@ type Options struct {
 	// whose mail was accepted. The breaker uses both. It suspends a node that blocks BreakerHosts such sources within
 	// BreakerTime, provided that they sent much mail or make up a large share of that node's blocks or of all senders.
 	// If Accepted is nil, the breaker is disabled.
-	Accepted     func(netip.Prefix) Standing
+	Accepted     func(netip.Prefix) MailVolume
 	Senders      func() int
 	BreakerHosts int           // blocked legitimate senders needed to trip the breaker; default 10
 	BreakerTime  time.Duration // length of the breaker's counting window; default 10 min
@@ -87,7 +87,7 @@ type Options struct {
 	Learned func([]block.Entry)
 	// Heard is called with the sources for which peers sent new evidence. It is called without locks held and may
 	// retain the slice.
-	Heard func([]HeardEvidence)
+	Heard func([]EvidenceUpdate)
 	// Known returns part n of this host's known senders, starting at 0, and the number of the next part, or 0 after the
 	// last one. It is called with the node's lock held. HeardKnown is called with the known senders of peers, without
 	// locks held, and may retain the slice. An IPv6 address represents its /64.
@@ -95,8 +95,8 @@ type Options struct {
 	HeardKnown func([]netip.Addr)
 	// Guessed returns the accounts under brute force on this host, most attacked first. It is called with the node's
 	// lock held. HeardGuessed is called with a peer's list, without locks held.
-	Guessed      func() []Guessed
-	HeardGuessed func(member string, list []Guessed)
+	Guessed      func() []LoginFailures
+	HeardGuessed func(member string, list []LoginFailures)
 	// Evidence configures how much the evidence of other nodes counts.
 	Evidence EvidenceOptions
 }
@@ -222,7 +222,7 @@ type Node struct {
 	stats           Stats
 	outbox          []outgoingMessage
 	pendingChanges  []*recordRun
-	pendingEvidence []HeardEvidence
+	pendingEvidence []EvidenceUpdate
 }
 
 // New returns a Node that replicates o.Table, and starts a new epoch. The table must already hold the entries from the
@@ -273,7 +273,7 @@ func New(o Options) (*Node, error) {
 			x.highestSeq = x.known.highest()
 		}
 	}
-	o.Table.Groundless(func(origin string, epoch, from, to uint64) {
+	o.Table.EachMissingEvidence(func(origin string, epoch, from, to uint64) {
 		l := n.getOrCreateLog(origin, epoch)
 		l.missingSummaries = l.missingSummaries.add(from, to)
 	})
@@ -295,7 +295,7 @@ func New(o Options) (*Node, error) {
 // startEpoch starts a new epoch for this node. Entries of an old epoch whose sequence numbers exceed the result of move
 // are renumbered into it.
 func (n *Node) startEpoch(now time.Time, move func(block.LogInfo) uint64) {
-	last, _ := n.table.Number()
+	last, _ := n.table.LastSeq()
 	epoch := block.NewEpoch(now, n.opts.Rand.Uint64())
 	if previous := max(last, n.newestEpoch[n.opts.Node]); epoch <= previous {
 		epoch = previous + 1 // an earlier epoch was created while the clock was ahead
@@ -311,9 +311,9 @@ func (n *Node) isOwnLog(l *originLog) bool { return l == n.ownLogs[0] || l == n.
 // lastAssignedSeq returns the last sequence number that this node assigned in l, which must be one of its own logs.
 func (n *Node) lastAssignedSeq(l *originLog) (seq uint64) {
 	if l.isDNSBL() {
-		_, seq = n.table.ListNumber()
+		_, seq = n.table.LastListSeq()
 	} else {
-		_, seq = n.table.Number()
+		_, seq = n.table.LastSeq()
 	}
 	return seq
 }
@@ -640,7 +640,7 @@ func (n *Node) sweep(now time.Time) {
 	for k, l := range n.logs {
 		old := l.baseEpoch() != n.newestEpoch[k.origin] && now.Sub(block.EpochTime(k.epoch)) > emptyLogTTL
 		empty := len(l.known) == 0 && len(l.skipped) == 0 && l.pull.id == 0 // announced, but no peer has any entries
-		if !n.isOwnLog(l) && (old || empty) && n.table.Live(k.origin, k.epoch) == 0 {
+		if !n.isOwnLog(l) && (old || empty) && n.table.LogLen(k.origin, k.epoch) == 0 {
 			if l.pull.id != 0 {
 				n.endPull(l)
 			}
@@ -741,7 +741,7 @@ func (n *Node) digestEntries(supportsV3 bool) []digestEntry {
 		if l.isDNSBL() && !supportsV3 {
 			continue
 		}
-		if len(l.known) > 0 && (n.isOwnLog(l) || l.baseEpoch() == n.newestEpoch[l.origin] || n.table.Live(l.origin, l.epoch) > 0) {
+		if len(l.known) > 0 && (n.isOwnLog(l) || l.baseEpoch() == n.newestEpoch[l.origin] || n.table.LogLen(l.origin, l.epoch) > 0) {
 			list = append(list, digestEntry{l.origin, l.epoch, l.known})
 		}
 	}

@@ -99,7 +99,7 @@ func TestBreakerWeighsShareOfLegitimateSenders(t *testing.T) {
 		{"too few", 5000, 5, 4, 10, false},
 	} {
 		now := simStart.Add(time.Minute)
-		volume := func(p netip.Prefix) Standing {
+		volume := func(p netip.Prefix) MailVolume {
 			a := p.Addr().As4()
 			i, each := int(a[2])<<8|int(a[3]), c.blocks/(c.some+c.much)
 			switch {
@@ -200,44 +200,44 @@ func TestEvidenceAddsUpAndDecays(t *testing.T) {
 	w.run(time.Second)
 	src, other := mustPrefix("198.51.100.7/32"), mustPrefix("2001:db8:1:2::/64")
 	for i, h := range w.hosts[:10] {
-		h.node.Share(src, 40, uint32(i%2))
+		h.node.ShareEvidence(src, 40, uint32(i%2))
 		h.scheduleFlush()
 	}
-	w.hosts[0].node.Share(other, 4_000_000, 0)
-	if w.hosts[1].node.Share(other, 9, 0) {
+	w.hosts[0].node.ShareEvidence(other, 4_000_000, 0)
+	if w.hosts[1].node.ShareEvidence(other, 9, 0) {
 		t.Error("points below the floor were shared")
 	}
 	w.run(time.Second)
-	if bad, ok := w.hosts[11].node.Elsewhere(src); bad < 395 || bad > 400 || ok != 5 {
+	if bad, ok := w.hosts[11].node.RemoteEvidence(src); bad < 395 || bad > 400 || ok != 5 {
 		t.Errorf("%.1f points and %d accepted", bad, ok)
 	}
-	if bad, _ := w.hosts[0].node.Elsewhere(src); bad < 355 || bad > 360 {
+	if bad, _ := w.hosts[0].node.RemoteEvidence(src); bad < 355 || bad > 360 {
 		t.Errorf("%.1f points excluding the node's own", bad)
 	}
-	if bad, _ := w.hosts[11].node.Elsewhere(other); bad != 50 {
+	if bad, _ := w.hosts[11].node.RemoteEvidence(other); bad != 50 {
 		t.Errorf("one node contributes %.1f points", bad)
 	}
 	// The newest record wins, and decays to half its value within an hour.
-	w.hosts[0].node.Share(other, 80, 2)
+	w.hosts[0].node.ShareEvidence(other, 80, 2)
 	w.hosts[0].scheduleFlush()
 	w.run(time.Second)
 	w.now = w.now.Add(59 * time.Minute)
-	if bad, ok := w.hosts[11].node.Elsewhere(other); bad < 40 || bad > 41 || ok != 2 {
+	if bad, ok := w.hosts[11].node.RemoteEvidence(other); bad < 40 || bad > 41 || ok != 2 {
 		t.Errorf("after an hour %.1f points and %d accepted", bad, ok)
 	}
 	// Unblocking a prefix discards the evidence for the sources in it.
 	w.hosts[5].applyEntry(t, block.Entry{Prefix: mustPrefix("198.51.100.0/24"), Kind: block.Clear, Until: w.now.Add(time.Hour)})
 	w.run(time.Second)
-	if bad, _ := w.hosts[11].node.Elsewhere(src); bad != 0 {
+	if bad, _ := w.hosts[11].node.RemoteEvidence(src); bad != 0 {
 		t.Errorf("%.1f points after the unblock", bad)
 	}
 	w.hosts[11].node.Suspend("mx1")
-	if bad, _ := w.hosts[11].node.Elsewhere(other); bad != 0 {
+	if bad, _ := w.hosts[11].node.RemoteEvidence(other); bad != 0 {
 		t.Errorf("%.1f points from a suspended node", bad)
 	}
 	w.hosts[11].node.Resume("mx1")
 	w.now = w.now.Add(62 * time.Minute)
-	if bad, _ := w.hosts[11].node.Elsewhere(other); bad != 0 {
+	if bad, _ := w.hosts[11].node.RemoteEvidence(other); bad != 0 {
 		t.Errorf("after two half-lives %.1f points", bad)
 	}
 	w.run(2 * time.Minute)
@@ -255,13 +255,13 @@ func TestPeersReplyOnceWithEvidence(t *testing.T) {
 	good := map[string]uint32{"mx2": 500, "mx3": 20}
 	received := map[string]int{}
 	for _, h := range w.hosts {
-		h.onEvidence = func(list []HeardEvidence) {
+		h.onEvidence = func(list []EvidenceUpdate) {
 			for _, e := range list {
 				received[h.name]++
 				if e.Source != src {
 					t.Errorf("%s received evidence for %s", h.name, e.Source)
 				}
-				if e.Asks && good[h.name] > 0 && h.node.Answer(e.Source, 0, good[h.name]) {
+				if e.Asks && good[h.name] > 0 && h.node.ReplyWithEvidence(e.Source, 0, good[h.name]) {
 					h.scheduleFlush()
 				}
 			}
@@ -270,14 +270,14 @@ func TestPeersReplyOnceWithEvidence(t *testing.T) {
 	w.startAll()
 	w.run(time.Second)
 	share := func(bad uint32) {
-		if !w.hosts[0].node.Share(src, bad, 0) {
+		if !w.hosts[0].node.ShareEvidence(src, bad, 0) {
 			t.Errorf("%d points were not shared", bad)
 		}
 		w.hosts[0].scheduleFlush()
 		w.run(time.Second)
 	}
 	share(10)
-	if _, ok := w.hosts[0].node.Elsewhere(src); ok != 520 {
+	if _, ok := w.hosts[0].node.RemoteEvidence(src); ok != 520 {
 		t.Errorf("peers report %d accepted messages", ok)
 	}
 	if received["mx1"] != 2 || received["mx4"] != 3 {
@@ -294,7 +294,7 @@ func TestPeersReplyOnceWithEvidence(t *testing.T) {
 	}
 	good["mx3"] = 50
 	share(60) // mx3 has a new value and replies at once
-	if _, ok := w.hosts[0].node.Elsewhere(src); ok != 550 || received["mx1"] != 5 {
+	if _, ok := w.hosts[0].node.RemoteEvidence(src); ok != 550 || received["mx1"] != 5 {
 		t.Errorf("peers report %d accepted messages, %v", ok, received)
 	}
 	w.run(time.Minute)
@@ -308,14 +308,14 @@ func TestEvidenceIsBounded(t *testing.T) {
 	n, c := newStandaloneNode(t, "mx2", &now, Options{Evidence: EvidenceOptions{Max: 100}})
 	c.peers = nil
 	for i := range 1000 {
-		n.Share(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32), 50, 0)
+		n.ShareEvidence(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32), 50, 0)
 	}
 	if s := n.Stats(); s.Evidence != 100 || s.EvidenceDropped != 900 {
 		t.Errorf("%+v", s)
 	}
 	now = now.Add(3 * time.Hour)
 	n.Tick(now)
-	if !n.Share(mustPrefix("198.18.77.1/32"), 50, 0) {
+	if !n.ShareEvidence(mustPrefix("198.18.77.1/32"), 50, 0) {
 		t.Error("no capacity after the old records expired")
 	}
 }
@@ -428,7 +428,7 @@ func TestSequenceConflictStartsNewEpoch(t *testing.T) {
 	w.startAll()
 	w.run(time.Second)
 	a := w.hosts[0]
-	epoch, _ := a.table.Number()
+	epoch, _ := a.table.LastSeq()
 	// Another machine with the same name and epoch sends mx2 a sequence number that mx1 has not reached.
 	now := a.clock()
 	e := autoBlock("203.0.113.9/32", time.Hour, now)
@@ -436,7 +436,7 @@ func TestSequenceConflictStartsNewEpoch(t *testing.T) {
 	w.hosts[1].node.Receive("mx1", recordsMessage([]block.Entry{e}))
 	a.applyEntry(t, autoBlock("198.51.100.1/32", time.Hour, now))
 	w.run(10 * time.Second)
-	if next, n := a.table.Number(); next == epoch || n != 1 {
+	if next, n := a.table.LastSeq(); next == epoch || n != 1 {
 		t.Errorf("epoch %x, %d entries", next, n)
 	}
 	for _, h := range w.hosts {
@@ -503,8 +503,8 @@ func TestNodeIsSafeForConcurrentUse(t *testing.T) {
 					n.Stats()
 					n.State()
 					n.Digest()
-					n.Share(mustPrefix("198.51.100.1/32"), uint32(j), 0)
-					n.Elsewhere(mustPrefix("198.51.100.1/32"))
+					n.ShareEvidence(mustPrefix("198.51.100.1/32"), uint32(j), 0)
+					n.RemoteEvidence(mustPrefix("198.51.100.1/32"))
 				}
 			}
 			done <- true

@@ -297,7 +297,7 @@ func blockMessages(b *testing.B, name string, first, n int) [][]byte {
 func newReceiver(b *testing.B, now *time.Time, sink block.Sink, n int) *Node {
 	to, _ := newStandaloneNode(b, "mx2", now, Options{
 		Table:    block.New(block.Options{Origin: "mx2", Sink: sink}),
-		Accepted: func(netip.Prefix) Standing { return NoMail }, News: func([]block.Entry) {},
+		Accepted: func(netip.Prefix) MailVolume { return NoMail }, News: func([]block.Entry) {},
 	})
 	for i := range n {
 		e := block.Entry{

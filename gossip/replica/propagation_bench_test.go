@@ -160,8 +160,8 @@ func (o *replicaCluster) startNode(name string) *replicaNode {
 		o.b.Fatal(err)
 	}
 	if n.node, err = replica.New(replica.Options{
-		Node: name, Clock: time.Now, Rand: rand.New(rand.NewPCG(1, uint64(len(o.nodes)))), Net: n.cluster, Table: n.table, Datagram: n.cluster.PacketRoom(),
-		Accepted: func(netip.Prefix) replica.Standing { return replica.NoMail }, News: func([]block.Entry) {}, // the agent sets these callbacks too
+		Node: name, Clock: time.Now, Rand: rand.New(rand.NewPCG(1, uint64(len(o.nodes)))), Net: n.cluster, Table: n.table, Datagram: n.cluster.SafePacketSize(),
+		Accepted: func(netip.Prefix) replica.MailVolume { return replica.NoMail }, News: func([]block.Entry) {}, // the agent sets these callbacks too
 	}); err != nil {
 		o.b.Fatal(err)
 	}

@@ -165,7 +165,7 @@ func (n *Node) mergeEntries(l *originLog, list []block.Entry, now time.Time) (ch
 		if !isNew {
 			return
 		}
-		unblocks = unblocks || e.Opens()
+		unblocks = unblocks || e.CanUnblock()
 		if changed = changed[:len(changed)+1]; len(changed) <= i {
 			changed[len(changed)-1] = *e
 		}
@@ -455,7 +455,7 @@ func (n *Node) onPull(from string, r *reader, now time.Time) error {
 	at := len(b)
 	if l != nil {
 		for _, o := range n.logs.sorted() {
-			if o.origin != origin || o.isDNSBL() != l.isDNSBL() || o != l && n.table.Live(origin, o.epoch) == 0 {
+			if o.origin != origin || o.isDNSBL() != l.isDNSBL() || o != l && n.table.LogLen(origin, o.epoch) == 0 {
 				continue
 			}
 			known := o.known

@@ -159,7 +159,7 @@ func (h *history) randomStep() {
 	case n < 2:
 		x.rejectingDNSBLs = pick(h.rng, [][]uint16{{1}, {2}, {1, 2}, {1, 2, 3}})
 		h.tracef("the mail server of %s rejects by the DNSBLs %v", x.name, x.rejectingDNSBLs)
-		x.table.SetRefusing(x.rejectingDNSBLs, now)
+		x.table.SetRejectingLists(x.rejectingDNSBLs, now)
 	case n < 24:
 		c := pick(h.rng, []block.Cause{block.Dictionary, block.AuthBrute, block.DNSBL})
 		h.apply(x, block.Entry{Prefix: p, Kind: block.Block, Cause: c, Scope: c.Scope(), Until: hours(1, 20, 72, 168), Hits: uint32(h.rng.IntN(100)), Grounds: pick(h.rng, []block.Grounds{"", "a", "b"})})

@@ -71,11 +71,11 @@ type simHost struct {
 	incarnation       int // number of times that the host has started
 	disk              map[string]block.Entry
 	state             []byte
-	onEvidence        func([]HeardEvidence)
+	onEvidence        func([]EvidenceUpdate)
 	knownSenders      []netip.Addr        // this host's own known senders
 	peerKnownSenders  map[netip.Addr]bool // known senders received from peers
-	loginFailures     func() []Guessed
-	peerLoginFailures map[string][]Guessed
+	loginFailures     func() []LoginFailures
+	peerLoginFailures map[string][]LoginFailures
 	rejectingDNSBLs   []uint16      // DNSBLs by which the host's MTA rejects mail
 	wire              uint32        // highest supported protocol version; 0 means WireVersion
 	costPerKiB        time.Duration // processing time per KiB received
@@ -139,7 +139,7 @@ func (h *simHost) start() {
 	if err := h.table.SetNever(h.w.neverBlock, h.clock()); err != nil {
 		panic(err)
 	}
-	h.table.SetRefusing(h.rejectingDNSBLs, h.clock())
+	h.table.SetRejectingLists(h.rejectingDNSBLs, h.clock())
 	for _, k := range sortedKeys(h.disk) {
 		e := h.disk[k]
 		if h.w.corruptEntry != nil {
@@ -152,7 +152,7 @@ func (h *simHost) start() {
 	var err error
 	h.node, err = New(Options{
 		Node: h.name, Clock: h.clock, Rand: rand.New(rand.NewPCG(h.w.rng.Uint64(), 1)), Net: h, Table: h.table, State: h.state,
-		Accepted: func(p netip.Prefix) Standing {
+		Accepted: func(p netip.Prefix) MailVolume {
 			if h.w.legitimate[p] {
 				return MuchMail
 			}

@@ -79,7 +79,7 @@ func (n *Node) Stats() Stats {
 		suspended[name] = true
 	}
 	for _, l := range n.logs.sorted() {
-		o := OriginStats{Origin: l.origin, Epoch: l.epoch, Live: n.table.Live(l.origin, l.epoch), Top: max(l.highestSeq, l.known.highest()), Suspended: suspended[l.origin]}
+		o := OriginStats{Origin: l.origin, Epoch: l.epoch, Live: n.table.LogLen(l.origin, l.epoch), Top: max(l.highestSeq, l.known.highest()), Suspended: suspended[l.origin]}
 		if o.Lag = n.missingSeqs(l, now).count(); o.Lag > 0 {
 			o.LagSince = l.lag.since
 		}

@@ -112,8 +112,8 @@ func goldenMessages(t testing.TB) map[string][]byte {
 	m["hello"] = n.outbox[0].msg
 	n.outbox = nil
 	n.mu.Unlock()
-	n.Share(mustPrefix("198.51.100.7/32"), 45, 0)
-	n.Share(mustPrefix("2001:db8:1:2::/64"), 60, 3)
+	n.ShareEvidence(mustPrefix("198.51.100.7/32"), 45, 0)
+	n.ShareEvidence(mustPrefix("2001:db8:1:2::/64"), 60, 3)
 	c.msgs = nil
 	n.Flush(now)
 	m["evidence"] = c.msgs[0]
@@ -324,7 +324,7 @@ func FuzzReceive(f *testing.F) {
 	f.Add([]byte{1, 1, 0}, encodeKnownSenders([]netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::")}))
 	f.Fuzz(func(t *testing.T, a, b []byte) {
 		now := simStart.Add(2 * time.Second)
-		n, c := newStandaloneNode(t, "mx2", &now, Options{Accepted: func(netip.Prefix) Standing { return MuchMail }, HeardKnown: func([]netip.Addr) {}})
+		n, c := newStandaloneNode(t, "mx2", &now, Options{Accepted: func(netip.Prefix) MailVolume { return MuchMail }, HeardKnown: func([]netip.Addr) {}})
 		for range 3 {
 			n.Receive("mx1", a)
 			n.Receive("mx3", b)

@@ -61,7 +61,7 @@ func startServers(ctx context.Context, l *lab.Lab, top *lab.Topology) ([]*mailHo
 			return nil, err
 		}
 		hosts[i] = h
-		o := lab.Options{Hostname: name + ".example.org", Resolver: lab.Router4.String(), Main: map[string]string{
+		o := lab.Options{Hostname: name + ".example.org", Resolver: lab.Router4.String(), MainCf: map[string]string{
 			"smtpd_recipient_restrictions": "reject_unlisted_recipient, reject_rbl_client " + dnsblZone,
 		}}
 		all.Go(func() {
@@ -118,10 +118,10 @@ func runDictionaryAttack(ctx context.Context, clientHost *lab.Host, attackers []
 		names = append(names, fmt.Sprintf("<guess%d@example.org>", i))
 	}
 	o := lab.DictionaryOptions{
-		Talk:       lab.Talk{Connect: 4 * time.Second, Reply: 20 * time.Second, Persist: true},
-		Recipients: 1e6, PerSession: 1, Rcpt: []string{strings.Join(names, "\r\nRCPT TO:")}, Pause: 100 * time.Millisecond,
+		ClientOptions: lab.ClientOptions{ConnectTimeout: 4 * time.Second, ReplyTimeout: 20 * time.Second, ContinueAfterTimeout: true},
+		Recipients:    1e6, PerSession: 1, Rcpt: []string{strings.Join(names, "\r\nRCPT TO:")}, Pause: 100 * time.Millisecond,
 	}
-	lab.Swarm(ctx, attackers, len(attackers), func(ctx context.Context, a netip.Addr) lab.Result {
+	lab.RunClients(ctx, attackers, len(attackers), func(ctx context.Context, a netip.Addr) lab.Result {
 		return lab.Dictionary(ctx, clientHost, a, smtpAddr(0), o)
 	})
 }
@@ -131,7 +131,7 @@ func runDictionaryAttack(ctx context.Context, clientHost *lab.Host, attackers []
 func sendLegitimateMail(ctx context.Context, clientHost *lab.Host, stop <-chan struct{}) (took []time.Duration) {
 	for {
 		start := time.Now()
-		for lab.Honest(ctx, clientHost, lab.Honest4, smtpAddr(0), lab.HonestOptions{}).Accepted == 0 {
+		for lab.Legitimate(ctx, clientHost, lab.Legitimate4, smtpAddr(0), lab.LegitimateOptions{}).Accepted == 0 {
 			if ctx.Err() != nil {
 				return took
 			}

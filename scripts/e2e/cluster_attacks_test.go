@@ -75,7 +75,7 @@ func (c *cluster) testIdleCost() {
 		sent[s.From.Addr()] += head + len(s.Payload)
 	}
 	for _, r := range c.nodes {
-		rate := sent[r.smtpAddr(lab.Honest4).Addr()] / int(minute.Seconds())
+		rate := sent[r.smtpAddr(lab.Legitimate4).Addr()] / int(minute.Seconds())
 		t.Logf("%s, idle with %d entries: it sends %d bytes/s, headers included, and takes %.2f%% of a core", r.host.Name(), r.tryStatus().Blocks.Entries, rate, 100*cpu[r].Seconds()/minute.Seconds())
 		if rate > 3000 {
 			t.Errorf("%d bytes/s, want at most 3000", rate)
@@ -178,7 +178,7 @@ func (c *cluster) testGarbageTraffic(total int, recorded wireCapture) {
 		was[r] = state{fmt.Sprint(r.membershipSnapshot()), memory, files, seen(r)}
 	}
 
-	seed := seeds.Of(t)
+	seed := seeds.ForTest(t)
 	var sent, streams int
 	done := make(chan struct{})
 	go func() {
@@ -244,7 +244,7 @@ func (c *cluster) testGarbageTraffic(total int, recorded wireCapture) {
 // because a packet that overflows a socket buffer tests nothing.
 func (c *cluster) sendGarbage(r *rand.Rand, total int, recorded wireCapture, seen func(*rig) uint64) (sent, streams int) {
 	t, ctx := c.t, c.t.Context()
-	forger, err := c.topology.Net.Forge()
+	forger, err := c.topology.Net.NewSpoofer()
 	if err != nil {
 		t.Error(err)
 		return 0, 0
@@ -254,7 +254,7 @@ func (c *cluster) sendGarbage(r *rand.Rand, total int, recorded wireCapture, see
 	for i := range c.topology.MX { // spoofed senders: current and potential cluster nodes
 		addrs = append(addrs, netip.AddrPortFrom(lab.MXAddr4(i), gossipPort))
 	}
-	addrs = append(addrs, netip.AddrPortFrom(lab.Honest4, gossipPort), netip.MustParseAddrPort("198.18.66.6:6666"), netip.MustParseAddrPort("10.1.2.3:53"))
+	addrs = append(addrs, netip.AddrPortFrom(lab.Legitimate4, gossipPort), netip.MustParseAddrPort("198.18.66.6:6666"), netip.MustParseAddrPort("10.1.2.3:53"))
 	noise := func(n int) []byte {
 		b := make([]byte, n)
 		for i := range b {
@@ -295,7 +295,7 @@ func (c *cluster) sendGarbage(r *rand.Rand, total int, recorded wireCapture, see
 	slots := make(chan struct{}, 8)
 	call := func(n *rig, b []byte, broken bool) {
 		defer func() { <-slots }()
-		conn, err := c.topology.Net.Dial(ctx, lab.Sources(lab.Attack4, 1)[0], netip.AddrPortFrom(n.smtpAddr(lab.Honest4).Addr(), gossipPort))
+		conn, err := c.topology.Net.Dial(ctx, lab.Sources(lab.Attack4, 1)[0], netip.AddrPortFrom(n.smtpAddr(lab.Legitimate4).Addr(), gossipPort))
 		if err != nil {
 			return // this test has filled the node's listen backlog
 		}
@@ -354,7 +354,7 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	}
 	deliver := func(r *rig, a netip.Addr) {
 		t.Helper()
-		if h := lab.Honest(ctx, c.topology.Net, a, r.smtpAddr(a), lab.HonestOptions{Messages: 3}); h.Accepted != 3 {
+		if h := lab.Legitimate(ctx, c.topology.Net, a, r.smtpAddr(a), lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
 			t.Errorf("the mail of %s to %s: %+v", a, r.host.Name(), h.Result)
 		}
 	}
@@ -409,7 +409,7 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	t.Logf("%d bogus blocks: %d enforced where no mail goes, none where it does; %d rounds of mail went through meanwhile", total, blocks(idle)-before[idle], rounds)
 	// Blocks from the other nodes still replicate.
 	a := c.nextSources(1)[0]
-	lab.Dictionary(ctx, c.topology.Net, a, mail[0].smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
+	lab.Dictionary(ctx, c.topology.Net, a, mail[0].smtpAddr(a), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
 	c.awaitDropping(all, true, a)
 
 	idle.mustCtl("origin", "clear", malicious.name)

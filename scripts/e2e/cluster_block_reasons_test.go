@@ -45,8 +45,8 @@ func TestBlockReasonsSurviveOriginFailure(t *testing.T) {
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
 
-	lab.Dictionary(t.Context(), c.topology.Net, src[0], first.smtpAddr(src[0]), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
-	lab.Dictionary(t.Context(), c.topology.Net, src[1], first.smtpAddr(src[1]), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 3})
+	lab.Dictionary(t.Context(), c.topology.Net, src[0], first.smtpAddr(src[0]), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
+	lab.Dictionary(t.Context(), c.topology.Net, src[1], first.smtpAddr(src[1]), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 3})
 	var made [2]control.Why
 	var reasons [2]string
 	for i, a := range src {
@@ -60,7 +60,7 @@ func TestBlockReasonsSurviveOriginFailure(t *testing.T) {
 	for _, r := range others {
 		for i, a := range src {
 			w := r.why(a)
-			if w.Grounds == nil || !reflect.DeepEqual(w.Grounds, made[i].Grounds) || w.Because() != made[i].Because() {
+			if w.Grounds == nil || !reflect.DeepEqual(w.Grounds, made[i].Grounds) || w.BlockReason() != made[i].BlockReason() {
 				t.Errorf("%s: %q\n%+v, on the origin node %+v", r.host.Name(), w.Words, w.Grounds, made[i].Grounds)
 			}
 			if got := r.listedReason(a); got != reasons[i] || got == "" {
@@ -99,7 +99,7 @@ func TestBlockReasonsReplicateInMixedVersionCluster(t *testing.T) {
 	src := lab.Sources(lab.Attack4, 4)
 	attack := func(r *rig, a netip.Addr) {
 		t.Helper()
-		lab.Dictionary(t.Context(), c.topology.Net, a, r.smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
+		lab.Dictionary(t.Context(), c.topology.Net, a, r.smtpAddr(a), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
 		r.awaitBlock(a)
 	}
 	for i, r := range c.nodes[:3] {
@@ -160,7 +160,7 @@ func TestDNSBLBlockAppliesOnlyOnNodesUsingThatDNSBL(t *testing.T) {
 	refused := func(r *rig, a netip.Addr) {
 		t.Helper()
 		was := r.countDNSBLRejections(mtaDNSBL, a)
-		lab.Converse(t.Context(), c.topology.Net, a, r.smtpAddr(a), longTimeouts, []string{"EHLO client.example.net", "MAIL FROM:<sender@example.net>", "RCPT TO:<user2@example.org>", "QUIT"})
+		lab.SendCommands(t.Context(), c.topology.Net, a, r.smtpAddr(a), longTimeouts, []string{"EHLO client.example.net", "MAIL FROM:<sender@example.net>", "RCPT TO:<user2@example.org>", "QUIT"})
 		r.eventually("the MTA has logged the rejection", func() bool { return r.countDNSBLRejections(mtaDNSBL, a) > was })
 	}
 	for i, r := range []*rig{maker, same} {

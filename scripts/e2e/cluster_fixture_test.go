@@ -50,7 +50,7 @@ func newCluster(t *testing.T, n, mail, more int, config string) *cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := top.Net.StartNoNames(t.Context(), lab.Router4); err != nil {
+	if err := top.Net.StartNXDomainResolver(t.Context(), lab.Router4); err != nil {
 		t.Fatal(err)
 	}
 	config += fmt.Sprintf("dns: {resolvers: [%s]}\n", lab.Router4)
@@ -278,24 +278,24 @@ func (c *cluster) awaitDropStates(nodes []*rig, want map[netip.Addr]bool) {
 
 // startProbing tries to connect to each node every 5 ms until stop is called. The stop function returns the attempts
 // for each node.
-func (c *cluster) startProbing(from netip.Addr, nodes ...*rig) (stop func() [][]lab.Knock) {
+func (c *cluster) startProbing(from netip.Addr, nodes ...*rig) (stop func() [][]lab.Probe) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	type result struct {
 		i   int
-		all []lab.Knock
+		all []lab.Probe
 		err error
 	}
 	results := make(chan result, len(nodes))
 	for i, r := range nodes {
 		go func() {
-			all, err := lab.KnockUntil(ctx, c.topology.Net, from, r.smtpAddr(from), 5*time.Millisecond)
+			all, err := lab.ProbeUntil(ctx, c.topology.Net, from, r.smtpAddr(from), 5*time.Millisecond)
 			results <- result{i, all, err}
 		}()
 	}
-	return func() [][]lab.Knock {
+	return func() [][]lab.Probe {
 		c.t.Helper()
 		cancel()
-		out := make([][]lab.Knock, len(nodes))
+		out := make([][]lab.Probe, len(nodes))
 		for range nodes {
 			r := <-results
 			if r.err != nil {

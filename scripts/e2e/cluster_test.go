@@ -41,11 +41,11 @@ func (c *cluster) testBlockPropagation() {
 			t.Fatalf("%s is dropped before its attack", a)
 		}
 		stop := c.startProbing(a, last)
-		lab.Dictionary(ctx, c.topology.Net, a, first.smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
+		lab.Dictionary(ctx, c.topology.Net, a, first.smtpAddr(a), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
 		w := first.awaitBlock(a)
 		c.awaitDropping(c.nodes, true, a)
 		knocks := stop()[0]
-		closed := lab.Closed(knocks)
+		closed := lab.DroppedSince(knocks)
 		if closed.IsZero() || w.Decision.By == nil {
 			t.Fatalf("%s never started dropping (%d probes), or there is no block: %s", last.host.Name(), len(knocks), w.Words)
 		}
@@ -68,7 +68,7 @@ func (c *cluster) testBlockPropagation() {
 		c.awaitDropping(c.nodes, false, a)
 		// The unblock also discards the evidence on the attacked node, so a few more events do not block the source
 		// again.
-		lab.Dictionary(ctx, c.topology.Net, a, first.smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 3})
+		lab.Dictionary(ctx, c.topology.Net, a, first.smtpAddr(a), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 3})
 		first.awaitLogRead()
 		if w := first.why(a); w.Decision.Drop || w.Decision.Rule != block.RuleCleared {
 			t.Errorf("after the unblock: %s", w.Words)
@@ -90,14 +90,14 @@ func (c *cluster) testPartition(apart time.Duration) {
 		c.nodes[3].mustCtl("block", a.String())
 	}
 	c.awaitDropping(c.nodes, true, src[:4]...)
-	if err := c.topology.Cut(one, other); err != nil {
+	if err := c.topology.Partition(one, other); err != nil {
 		t.Fatal(err)
 	}
 	cut := time.Now()
 	drop := map[netip.Addr]bool{}
 	dictionary := func(r *rig, a netip.Addr) {
 		t.Helper()
-		lab.Dictionary(ctx, c.topology.Net, a, r.smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
+		lab.Dictionary(ctx, c.topology.Net, a, r.smtpAddr(a), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
 		r.awaitBlock(a)
 	}
 	// Make automatic and manual blocks in both groups.
@@ -130,7 +130,7 @@ func (c *cluster) testPartition(apart time.Duration) {
 		time.Sleep(100 * time.Millisecond)
 	}
 	beforeHeal := [][]block.Entry{left[0].replicatedEntries(), right[0].replicatedEntries()}
-	if err := c.topology.Mend(one, other); err != nil {
+	if err := c.topology.Heal(one, other); err != nil {
 		t.Fatal(err)
 	}
 	healed := time.Now()

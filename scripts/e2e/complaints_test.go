@@ -56,7 +56,7 @@ func TestMovingMailToJunkFilesComplaint(t *testing.T) {
 func testJunkFolder(t *testing.T, kind lab.Kind, config string) {
 	// The mail server's chroot has neither /usr/bin/mxshieldctl nor /run/mxshield.
 	config = strings.Replace(config, "/usr/bin/mxshieldctl", "/etc/dovecot/complain/mxshieldctl --socket /etc/dovecot/complain/complain.sock", 1)
-	d := daemon{kind: kind, logPath: "log/mail.log", options: lab.Options{Mailboxes: true, Extra: config}}
+	d := daemon{kind: kind, logPath: "log/mail.log", options: lab.Options{Mailboxes: true, ExtraConfig: config}}
 	r := d.newRig(t)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -82,7 +82,7 @@ func testJunkFolder(t *testing.T, kind lab.Kind, config string) {
 		}
 	}
 	socket := filepath.Join(r.dir, "complain.sock")
-	r.eventually("the socket for complaints is open", func() bool { return control.Answers(socket) })
+	r.eventually("the socket for complaints is open", func() bool { return control.IsListening(socket) })
 	if err := os.Link(socket, filepath.Join(scripts, "complain.sock")); err != nil {
 		t.Fatal(err)
 	}
@@ -91,7 +91,7 @@ func testJunkFolder(t *testing.T, kind lab.Kind, config string) {
 	}
 
 	sender := netip.MustParseAddr("198.18.7.7")
-	if x := lab.Honest(t.Context(), r.topology.Net, sender, mxAddr, lab.HonestOptions{Talk: lab.Talk{Reply: waitTimeout}}); x.Accepted != 1 {
+	if x := lab.Legitimate(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ReplyTimeout: waitTimeout}}); x.Accepted != 1 {
 		t.Fatalf("the mail was not accepted: %+v", x)
 	}
 	r.awaitLogRead()
@@ -133,7 +133,7 @@ func openMailbox(t *testing.T, r *rig) *imapClient {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	c, err := r.topology.Net.Dial(ctx, lab.Honest4, netip.AddrPortFrom(mxAddr.Addr(), 143))
+	c, err := r.topology.Net.Dial(ctx, lab.Legitimate4, netip.AddrPortFrom(mxAddr.Addr(), 143))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -173,7 +173,7 @@ func TestComplainAboutDeliveredMessage(t *testing.T) {
 	r := d.newRig(t)
 	r.start()
 	sender := netip.MustParseAddr("198.18.7.7")
-	if x := lab.Honest(t.Context(), r.topology.Net, sender, mxAddr, lab.HonestOptions{Talk: lab.Talk{Reply: waitTimeout}}); x.Accepted != 1 {
+	if x := lab.Legitimate(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ReplyTimeout: waitTimeout}}); x.Accepted != 1 {
 		t.Fatalf("the mail was not accepted: %+v", x)
 	}
 	r.awaitLogRead()
@@ -213,7 +213,7 @@ func TestComplainWorksWithOtherMTAs(t *testing.T) {
 			r := d.newRig(t)
 			r.start()
 			sender := netip.MustParseAddr("198.18.7.7")
-			if x := lab.Honest(t.Context(), r.topology.Net, sender, mxAddr, lab.HonestOptions{Talk: lab.Talk{Reply: waitTimeout}}); x.Accepted != 1 {
+			if x := lab.Legitimate(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ReplyTimeout: waitTimeout}}); x.Accepted != 1 {
 				t.Fatalf("the mail was not accepted: %+v", x)
 			}
 			r.awaitLogRead()

@@ -18,7 +18,7 @@ import (
 // operator must be warned, the hook must run once, and the queue IDs that `accounts queue` prints must cover all of the
 // spam and no other mail.
 func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
-	r := newRig(t, lab.Options{Main: map[string]string{
+	r := newRig(t, lab.Options{MainCf: map[string]string{
 		"default_transport": "virtual:",                                        // bounces all recipients
 		"transport_maps":    "inline:{ { example.com = smtp:[127.0.0.1]:1 } }", // defers: no listener
 	}}, "")
@@ -29,12 +29,12 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 	r.writeConfig("account_hook: " + hook + "\nunlock_hook: " + hook + "\n")
 	r.start()
 	send := func(user int, from netip.Addr, to string) {
-		o := lab.HonestOptions{Talk: longTimeouts, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{to}}
-		if x := lab.Honest(t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted != 1 {
+		o := lab.LegitimateOptions{ClientOptions: longTimeouts, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{to}}
+		if x := lab.Legitimate(t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted != 1 {
 			t.Fatalf("%s could not send to %s: %+v", from, to, x)
 		}
 	}
-	send(2, lab.Honest4, "friend@example.com") // this legitimate message also stays queued
+	send(2, lab.Legitimate4, "friend@example.com") // this legitimate message also stays queued
 	for i, from := range lab.Sources(lab.Attack4, 50) {
 		send(1, from, fmt.Sprintf("stranger%d@example.%s", i, [...]string{"net", "com"}[i%2]))
 	}
@@ -101,8 +101,8 @@ func TestShippedHooksLockAndUnlockAccount(t *testing.T) {
 		cat /tmp/conf >/etc/dovecot/dovecot.conf
 		doveadm reload`)
 	sends := func(user int) bool {
-		o := lab.HonestOptions{Talk: longTimeouts, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{"user3@example.org"}}
-		return lab.Honest(t.Context(), r.topology.Net, lab.Honest4, submissionAddr, o).Accepted == 1
+		o := lab.LegitimateOptions{ClientOptions: longTimeouts, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{"user3@example.org"}}
+		return lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, submissionAddr, o).Accepted == 1
 	}
 	r.eventually("both can send", func() bool { return sends(1) && sends(2) })
 	hook("lock-account", "user1@example.org", "spam")

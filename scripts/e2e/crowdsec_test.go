@@ -43,7 +43,7 @@ func TestCrowdSecBansAreEnforced(t *testing.T) {
 	r.serveTCP(mxAddr.String(), func(c net.Conn) { c.Close() })
 	src := lab.Sources(lab.Attack4, 3)
 	cscli("decisions", "add", "--ip", src[0].String(), "--duration", "1h")
-	r.writeConfig(fmt.Sprintf("logs: none\nfeeds: [{crowdsec: \"http://%s\", key_file: %s}]\n", lab.CrowdSecAt, keyFile))
+	r.writeConfig(fmt.Sprintf("logs: none\nfeeds: [{crowdsec: \"http://%s\", key_file: %s}]\n", lab.CrowdSecAddr, keyFile))
 	r.start()
 	r.eventually("the ban from before is in force", func() bool { return r.connectTimesOut(src[0], mxAddr) })
 	if r.connectTimesOut(src[1], mxAddr) {

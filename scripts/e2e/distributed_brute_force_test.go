@@ -50,7 +50,7 @@ func (s *sprayAttack) runRound(n int) {
 		slots <- struct{}{}
 		all.Go(func() {
 			defer func() { <-slots }()
-			o := lab.SASLOptions{Talk: lab.Talk{Connect: time.Second, Reply: 5 * time.Second}, Attempts: 1, PerSession: 1, Users: []string{"user1@example.org"}}
+			o := lab.SASLOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: time.Second, ReplyTimeout: 5 * time.Second}, Attempts: 1, PerSession: 1, Users: []string{"user1@example.org"}}
 			if x := lab.SASLBrute(s.t.Context(), s.topology.Net, a, s.hosts[(i+n)%len(s.hosts)], o); x.Rejected > 0 {
 				s.mu.Lock()
 				defer s.mu.Unlock()
@@ -94,14 +94,14 @@ func (s *sprayAttack) run() {
 func (s *sprayAttack) startOwnerLogins(ctx context.Context) (done func()) {
 	var all sync.WaitGroup
 	logIn := func(from netip.Addr, i int) {
-		o := lab.HonestOptions{Talk: lab.Talk{Connect: 5 * time.Second, Reply: waitTimeout}, User: "user1@example.org", Password: "secret"}
-		if x := lab.Honest(s.t.Context(), s.topology.Net, from, s.hosts[i%len(s.hosts)], o); x.Accepted != 1 {
+		o := lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: 5 * time.Second, ReplyTimeout: waitTimeout}, User: "user1@example.org", Password: "secret"}
+		if x := lab.Legitimate(s.t.Context(), s.topology.Net, from, s.hosts[i%len(s.hosts)], o); x.Accepted != 1 {
 			s.t.Errorf("the owner cannot send from %s: %+v", from, x)
 		}
 	}
 	all.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
-			logIn(lab.Honest4, i)
+			logIn(lab.Legitimate4, i)
 			logIn(netip.AddrFrom4([4]byte{198, 18, byte(firstRoamingSubnet + i%100), 200}), i)
 			select {
 			case <-ctx.Done():
@@ -118,7 +118,7 @@ func (s *sprayAttack) startOwnerLogins(ctx context.Context) (done func()) {
 func TestDistributedBruteForceIsBlocked(t *testing.T) {
 	r := newRig(t, lab.Options{}, "")
 	r.start()
-	if r.submitAsUser(1, lab.Honest4, waitTimeout) == 0 || r.submitAsUser(2, lab.Honest4, waitTimeout) == 0 {
+	if r.submitAsUser(1, lab.Legitimate4, waitTimeout) == 0 || r.submitAsUser(2, lab.Legitimate4, waitTimeout) == 0 {
 		t.Fatal("the users cannot log in")
 	}
 	r.awaitLogRead()
@@ -128,11 +128,11 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 	s.run()
 	cancel()
 	done()
-	if x := lab.SASLBrute(t.Context(), r.topology.Net, lab.Honest4, submissionAddr, lab.SASLOptions{Talk: longTimeouts, Attempts: 1, Users: []string{"user1@example.org"}}); x.Rejected != 1 {
+	if x := lab.SASLBrute(t.Context(), r.topology.Net, lab.Legitimate4, submissionAddr, lab.SASLOptions{ClientOptions: longTimeouts, Attempts: 1, Users: []string{"user1@example.org"}}); x.Rejected != 1 {
 		t.Errorf("wrong password from the usual address: %+v", x)
 	}
 	r.awaitLogRead()
-	if r.submitAsUser(1, lab.Honest4, waitTimeout) == 0 {
+	if r.submitAsUser(1, lab.Legitimate4, waitTimeout) == 0 {
 		t.Error("the owner cannot log in after one typo from the usual address")
 	}
 	a := ctlJSON[control.Accounts](r, "accounts", "user1")
@@ -159,8 +159,8 @@ func TestDistributedBruteForceAcrossCluster(t *testing.T) {
 	var hosts []netip.AddrPort
 	for i, r := range c.nodes {
 		hosts = append(hosts, netip.AddrPortFrom(lab.MXAddr4(i), 587))
-		o := lab.HonestOptions{Talk: longTimeouts, User: "user1@example.org", Password: "secret"}
-		if x := lab.Honest(t.Context(), c.topology.Net, lab.Honest4, hosts[i], o); x.Accepted != 1 {
+		o := lab.LegitimateOptions{ClientOptions: longTimeouts, User: "user1@example.org", Password: "secret"}
+		if x := lab.Legitimate(t.Context(), c.topology.Net, lab.Legitimate4, hosts[i], o); x.Accepted != 1 {
 			t.Fatalf("user1 cannot log in: %+v", x)
 		}
 		r.awaitLogRead()

@@ -119,7 +119,7 @@ func (r *rig) runRejectedSession(zone string, a netip.Addr) {
 	if a.Is6() {
 		to = mxAddr6
 	}
-	replies := lab.Converse(r.t.Context(), r.topology.Net, a, to, longTimeouts,
+	replies := lab.SendCommands(r.t.Context(), r.topology.Net, a, to, longTimeouts,
 		[]string{"EHLO client.example.net", "MAIL FROM:<sender@example.net>", "RCPT TO:<user2@example.org>", "RCPT TO:<user3@example.org>", "QUIT"})
 	if replies == nil {
 		r.t.Fatalf("%s does not reach the mail server:\n%s", a, r.mustCtl("why", a.String()))
@@ -196,7 +196,7 @@ func TestRepeatedDNSBLRejectionLeadsToBlock(t *testing.T) {
 	q := r.serveSplitDNSBLs(lists.code, lists.code)
 	r.start()
 
-	if h := lab.Honest(t.Context(), r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Messages: 3}); h.Accepted != 3 {
+	if h := lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
 		t.Errorf("legitimate sender: %+v", h.Result)
 	}
 	if x := lab.Dictionary(t.Context(), r.topology.Net, guesser, mxAddr, lab.DictionaryOptions{Recipients: 4, PerSession: 2}); x.Rejected != 4 {
@@ -208,7 +208,7 @@ func TestRepeatedDNSBLRejectionLeadsToBlock(t *testing.T) {
 	r.expectNotBlocked("after one session", once, twice)
 	r.runRejectedSession(mtaDNSBL, twice)
 	r.expectDNSBLBlock(mtaDNSBL, twice)
-	r.expectNotBlocked("after one session", once, guesser, lab.Honest4)
+	r.expectNotBlocked("after one session", once, guesser, lab.Legitimate4)
 
 	// After a manual unblock, further rejections do not block the source again immediately.
 	r.mustCtl("unblock", twice.String())
@@ -228,7 +228,7 @@ func TestRepeatedDNSBLRejectionLeadsToBlock(t *testing.T) {
 	r.awaitBlock(six) // the blocks survive the restart
 	r.awaitBlock(once)
 
-	for _, a := range []netip.Addr{guesser, lab.Honest4} {
+	for _, a := range []netip.Addr{guesser, lab.Legitimate4} {
 		if n := q.count(a); n > 0 {
 			t.Errorf("the DNSBL got %d queries about %s, which the MTA did not reject because of it", n, a)
 		}
@@ -293,7 +293,7 @@ func TestPostscreenDNSBLBlocksOnlyWhenEnforced(t *testing.T) {
 		t.Run(action, func(t *testing.T) {
 			o := postfixWithDNSBL(controlDNSBL)
 			o.Postscreen = true
-			maps.Copy(o.Main, map[string]string{
+			maps.Copy(o.MainCf, map[string]string{
 				"postscreen_dnsbl_sites": mtaDNSBL + "*2", "postscreen_dnsbl_threshold": "2", "postscreen_dnsbl_action": action,
 			})
 			r := newRig(t, o, resolverOnlyConfig)
@@ -303,7 +303,7 @@ func TestPostscreenDNSBLBlocksOnlyWhenEnforced(t *testing.T) {
 			r.start()
 			if action == "ignore" {
 				for _, a := range src[:2] {
-					if h := lab.Honest(t.Context(), r.topology.Net, a, mxAddr, lab.HonestOptions{Talk: longTimeouts, Messages: 2}); h.Accepted != 2 {
+					if h := lab.Legitimate(t.Context(), r.topology.Net, a, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 2}); h.Accepted != 2 {
 						t.Errorf("postscreen rejected the client: %+v", h.Result)
 					}
 				}
@@ -346,8 +346,8 @@ acl_check_rcpt:
 func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 	t.Parallel()
 	for _, d := range []daemon{
-		{name: "exim", kind: lab.KindExim, logPath: eximLog, options: lab.Options{Extra: eximDNSBLConfig}},
-		{name: "sendmail", kind: lab.KindSendmail, logPath: syslogLog, options: lab.Options{Extra: "FEATURE(`dnsbl', `" + mtaDNSBL + "')dnl\n"}},
+		{name: "exim", kind: lab.KindExim, logPath: eximLog, options: lab.Options{ExtraConfig: eximDNSBLConfig}},
+		{name: "sendmail", kind: lab.KindSendmail, logPath: syslogLog, options: lab.Options{ExtraConfig: "FEATURE(`dnsbl', `" + mtaDNSBL + "')dnl\n"}},
 	} {
 		t.Run(d.name, func(t *testing.T) {
 			d.agentConfig = resolverOnlyConfig
@@ -366,13 +366,13 @@ func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 				}
 			}
 			// The client reconnects every few seconds until it is dropped.
-			again := lab.Dictionary(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 10, PerSession: 1, Pause: 3 * time.Second})
+			again := lab.Dictionary(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 10, PerSession: 1, Pause: 3 * time.Second})
 			if again.Sessions == 0 || again.Accepted > 0 {
 				t.Errorf("%+v", again)
 			}
 			r.expectDNSBLBlock(mtaDNSBL, src[0])
 			r.expectNotBlocked("after one session", src[1])
-			if h := lab.Honest(t.Context(), r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Messages: 3}); h.Accepted != 3 {
+			if h := lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
 				t.Errorf("legitimate sender: %+v", h.Result)
 			}
 		})
@@ -384,7 +384,7 @@ func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 // causing blocks.
 func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 	o := postfixWithDNSBL(mtaDNSBL)
-	o.Main = map[string]string{
+	o.MainCf = map[string]string{
 		"virtual_alias_maps":           "inline:{postmaster@example.org=user1@example.org}",
 		"smtpd_recipient_restrictions": "check_recipient_access inline:{postmaster@example.org=permit}, reject_rbl_client " + mtaDNSBL + ", reject_rbl_client " + controlDNSBL,
 	}
@@ -396,7 +396,7 @@ func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 	r.start()
 	deliver := func(a netip.Addr, to ...string) {
 		t.Helper()
-		if h := lab.Honest(t.Context(), r.topology.Net, a, mxAddr, lab.HonestOptions{Talk: shortTimeouts, To: to}); h.Accepted != 1 {
+		if h := lab.Legitimate(t.Context(), r.topology.Net, a, mxAddr, lab.LegitimateOptions{ClientOptions: shortTimeouts, To: to}); h.Accepted != 1 {
 			t.Fatalf("a message of %s to %s is lost: %+v\n%s", a, to, h.Result, r.mustCtl("why", a.String()))
 		}
 		r.awaitLogRead()
@@ -420,10 +420,10 @@ func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 // the host must be able to deliver as soon as the MTA accepts its mail again.
 func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 	o := postfixWithDNSBL(mtaDNSBL)
-	o.Main["smtpd_client_restrictions"] += ", reject_rbl_client " + controlDNSBL
+	o.MainCf["smtpd_client_restrictions"] += ", reject_rbl_client " + controlDNSBL
 	r := newRig(t, o, resolverOnlyConfig)
 	last := lab.Sources(lab.Attack4, 1)[0]
-	before, after := listings{controlDNSBL: listedAs("127.0.0.2", last)}, listings{controlDNSBL: listedAs("127.0.0.2", last), mtaDNSBL: listedAs("127.0.0.4", lab.Honest4)}
+	before, after := listings{controlDNSBL: listedAs("127.0.0.2", last)}, listings{controlDNSBL: listedAs("127.0.0.2", last), mtaDNSBL: listedAs("127.0.0.4", lab.Legitimate4)}
 	var listed atomic.Bool
 	code := func(zone string, a netip.Addr) string {
 		if listed.Load() {
@@ -435,8 +435,8 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 	r.start()
 	deliver := func() {
 		t.Helper()
-		if h := lab.Honest(t.Context(), r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Talk: shortTimeouts, Messages: 2}); h.Accepted != 2 {
-			t.Fatalf("its mail is lost: %+v\n%s", h.Result, r.mustCtl("why", lab.Honest4.String()))
+		if h := lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: shortTimeouts, Messages: 2}); h.Accepted != 2 {
+			t.Fatalf("its mail is lost: %+v\n%s", h.Result, r.mustCtl("why", lab.Legitimate4.String()))
 		}
 	}
 	turn := func(on bool) {
@@ -450,10 +450,10 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 	r.awaitLogRead()
 	turn(true)
 	for range 4 {
-		r.runRejectedSession(mtaDNSBL, lab.Honest4)
+		r.runRejectedSession(mtaDNSBL, lab.Legitimate4)
 	}
 	r.awaitLogEvaluated(last)
-	r.expectNotBlocked("its mail was accepted before", lab.Honest4)
+	r.expectNotBlocked("its mail was accepted before", lab.Legitimate4)
 	turn(false)
 	deliver()
 }
@@ -463,7 +463,7 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 // blocked.
 func TestResidentialListingCausesNoBlocks(t *testing.T) {
 	const residentialDNSBL = "zen.spamhaus.org" // known to return 127.0.0.10 for residential ranges
-	r := newRig(t, lab.Options{AuthOnMX: true, Resolver: mtaResolver, Main: map[string]string{
+	r := newRig(t, lab.Options{AuthOnMX: true, Resolver: mtaResolver, MainCf: map[string]string{
 		"smtpd_client_restrictions": "permit_mynetworks, permit_sasl_authenticated, reject_rbl_client " + residentialDNSBL + ", reject_rbl_client " + controlDNSBL,
 	}}, resolverOnlyConfig)
 	src := lab.Sources(lab.Attack4, 3)
@@ -472,7 +472,7 @@ func TestResidentialListingCausesNoBlocks(t *testing.T) {
 	r.serveSplitDNSBLs(lists.code, lists.code)
 	r.start()
 	for range 3 {
-		h := lab.Honest(t.Context(), r.topology.Net, home, mxAddr, lab.HonestOptions{Talk: shortTimeouts, User: "user1@example.org", Password: "secret"})
+		h := lab.Legitimate(t.Context(), r.topology.Net, home, mxAddr, lab.LegitimateOptions{ClientOptions: shortTimeouts, User: "user1@example.org", Password: "secret"})
 		if h.Accepted != 1 {
 			t.Fatalf("the user cannot send: %+v\n%s", h.Result, r.mustCtl("why", home.String()))
 		}

@@ -38,14 +38,14 @@ var defenses = []defense{
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		f, err := lab.ShieldWithFail2ban(r.t.Context(), r.host, root, filepath.Join(r.dir, "fail2ban"), r.mta.LogPath())
+		f, err := lab.StartFail2banWithNftables(r.t.Context(), r.host, root, filepath.Join(r.dir, "fail2ban"), r.mta.LogPath())
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		r.t.Logf("%s, nftables %s", f.Name(), f.Nft())
+		r.t.Logf("%s, nftables %s", f.Name(), f.NftablesVersion())
 		return runningDefense{f.CPU, func() (all, legitimate int) {
 			for _, n := range legitimatePrefixes {
-				legitimate += f.BansIn(n)
+				legitimate += f.BansWithPrefix(n)
 			}
 			return f.Bans(), legitimate
 		}}
@@ -89,7 +89,7 @@ func startAgentDefense(r *rig) runningDefense {
 func (r *rig) verifyDefenseBlocks(guesser netip.Addr, to netip.AddrPort) {
 	r.t.Helper()
 	r.eventually(guesser.String()+" is locked out", func() bool {
-		lab.Dictionary(r.t.Context(), r.topology.Net, guesser, to, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30})
+		lab.Dictionary(r.t.Context(), r.topology.Net, guesser, to, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30})
 		ctx, cancel := context.WithTimeout(r.t.Context(), 700*time.Millisecond)
 		defer cancel()
 		c, err := r.topology.Net.Dial(ctx, guesser, to)
@@ -110,7 +110,7 @@ func (r *rig) verifySpoofedSYNsArrive(from netip.Prefix, to netip.AddrPort) {
 	}
 	ctx, cancel := context.WithTimeout(r.t.Context(), 500*time.Millisecond)
 	defer cancel()
-	sent, err := r.topology.Net.ForgeSYNs(ctx, from, to, 200)
+	sent, err := r.topology.Net.SendSpoofedSYNs(ctx, from, to, 200)
 	if err != nil {
 		r.t.Fatal(err)
 	}

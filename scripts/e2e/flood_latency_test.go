@@ -160,9 +160,9 @@ func runFloodScenario(t *testing.T, f floodScenario, s defense) *floodResult {
 	}
 	r := newRigOnHost(t, top, 0, l.Dir(), s.config)
 	r.startPostfix(lab.Options{AuthOnMX: true, TLS: true, ProcessLimit: mailServerProcesses})
-	guesser, forged := netip.MustParseAddr("198.18.255.250"), lab.Forged4
+	guesser, forged := netip.MustParseAddr("198.18.255.250"), lab.Spoofed4
 	if f.ipv6Spread != "" {
-		guesser, forged = netip.MustParseAddr("2001:db8:bad:ffff::1"), lab.Forged6
+		guesser, forged = netip.MustParseAddr("2001:db8:bad:ffff::1"), lab.Spoofed6
 	}
 	if f.attack.spoofedSYNRate > 0 {
 		r.verifySpoofedSYNsArrive(forged, f.target())
@@ -173,7 +173,7 @@ func runFloodScenario(t *testing.T, f floodScenario, s defense) *floodResult {
 	}
 	if r.agent != nil {
 		if f.ipv6Spread != "" {
-			lab.Honest(t.Context(), top.Net, lab.Honest6, mxAddr6, lab.HonestOptions{Talk: longTimeouts, Messages: 10})
+			lab.Legitimate(t.Context(), top.Net, lab.Legitimate6, mxAddr6, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 10})
 		}
 		r.makeKnownSender()
 		r.kill() // the agent loads its known senders at startup
@@ -250,7 +250,7 @@ func (r *rig) runFlood(f floodScenario, forged netip.Prefix, res *floodResult, e
 	defer all.Wait()
 	if f.attack.spoofedSYNRate > 0 {
 		all.Go(func() {
-			if _, err := r.topology.Net.ForgeSYNs(ctx, forged, f.target(), f.attack.spoofedSYNRate); err != nil {
+			if _, err := r.topology.Net.SendSpoofedSYNs(ctx, forged, f.target(), f.attack.spoofedSYNRate); err != nil {
 				r.t.Error(err)
 			}
 		})
@@ -276,7 +276,7 @@ func (r *rig) runFlood(f floodScenario, forged netip.Prefix, res *floodResult, e
 			}
 			all.Go(func() {
 				since, took := time.Since(startTime), time.Duration(-1)
-				x := lab.Honest(queue, r.topology.Net, from[i%len(from)], mx, lab.HonestOptions{Talk: lab.Talk{Connect: waitTimeout, Reply: 5 * time.Minute}})
+				x := lab.Legitimate(queue, r.topology.Net, from[i%len(from)], mx, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: waitTimeout, ReplyTimeout: 5 * time.Minute}})
 				if x.Accepted == 1 {
 					took = x.Latencies[0]
 				} else {
@@ -287,9 +287,9 @@ func (r *rig) runFlood(f floodScenario, forged netip.Prefix, res *floodResult, e
 		}
 	}
 	// The MTA has a separate accept queue for each address family, so all clients use the same family.
-	known, unknown := lab.Honest4, lab.Sources(lab.Senders4, 250)
+	known, unknown := lab.Legitimate4, lab.Sources(lab.Senders4, 250)
 	if f.ipv6Spread != "" {
-		known, unknown = lab.Honest6, lab.Sources(lab.Senders6, 251)[1:] // skip the known sender's /64
+		known, unknown = lab.Legitimate6, lab.Sources(lab.Senders6, 251)[1:] // skip the known sender's /64
 	}
 	all.Go(func() { send(&res.known, 100*time.Millisecond, f.target(), []netip.Addr{known}) })
 	all.Go(func() { send(&res.unknown, 200*time.Millisecond, f.target(), unknown) })
@@ -325,7 +325,7 @@ func (f *floodResult) recordLoss(r lab.Result) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
-	case r.Refused+r.Ended+r.ConnectErrors > 0:
+	case r.Refused+r.ClosedByServer+r.ConnectErrors > 0:
 		f.disconnected++
 	case r.Blocked():
 		f.timedOut++

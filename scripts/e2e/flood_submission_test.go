@@ -17,15 +17,15 @@ import (
 
 // guessPasswords tries three wrong passwords on the submission port, as a botnet client would.
 func guessPasswords(ctx context.Context, h *lab.Host, from netip.Addr) lab.Result {
-	return lab.SASLBrute(ctx, h, from, submissionAddr, lab.SASLOptions{Talk: shortTimeouts, Attempts: 3, PerSession: 3})
+	return lab.SASLBrute(ctx, h, from, submissionAddr, lab.SASLOptions{ClientOptions: shortTimeouts, Attempts: 3, PerSession: 3})
 }
 
 // submitAsUser logs in as the n-th user from the given address and submits a message. It returns the time that this
 // took, or 0 if the message was not accepted.
 func (r *rig) submitAsUser(n int, from netip.Addr, connect time.Duration) time.Duration {
-	o := lab.HonestOptions{Talk: lab.Talk{Connect: connect, Reply: waitTimeout}, User: fmt.Sprintf("user%d@example.org", n), Password: "secret"}
+	o := lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: connect, ReplyTimeout: waitTimeout}, User: fmt.Sprintf("user%d@example.org", n), Password: "secret"}
 	startTime := time.Now()
-	if x := lab.Honest(r.t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted == 0 {
+	if x := lab.Legitimate(r.t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted == 0 {
 		return 0
 	}
 	return time.Since(startTime)
@@ -39,13 +39,13 @@ func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 	d := daemon{kind: lab.KindDovecot, logPath: syslogLog, options: lab.Options{Syslog: "traditional", Mailboxes: true, ProcessLimit: 20}, agentConfig: "limits: {flood: auto}\n"}
 	r := d.newRig(t)
 	r.start()
-	if r.submitAsUser(1, lab.Honest4, waitTimeout) == 0 {
+	if r.submitAsUser(1, lab.Legitimate4, waitTimeout) == 0 {
 		t.Fatal("user1 cannot log in")
 	}
 	r.awaitLogRead()
 	r.kill() // the agent loads its known senders at startup
 	r.start()
-	r.eventually("the user is known", func() bool { return r.why(lab.Honest4).NoWait != "" })
+	r.eventually("the user is known", func() bool { return r.why(lab.Legitimate4).NoWait != "" })
 	ctx, cancel := context.WithCancel(t.Context())
 	var all sync.WaitGroup
 	defer all.Wait()
@@ -62,7 +62,7 @@ func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 		return !s.FloodSubmission.Since.IsZero() && s.Packets["drop_stranger"] > 0
 	})
 	for range 5 {
-		if r.submitAsUser(1, lab.Honest4, waitTimeout) == 0 {
+		if r.submitAsUser(1, lab.Legitimate4, waitTimeout) == 0 {
 			t.Error("the known user cannot send")
 		}
 	}
@@ -81,7 +81,7 @@ func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 	if s := r.status(); !s.Flood.Since.IsZero() {
 		t.Errorf("admission control is also active on the MX port: %+v", s.Flood)
 	}
-	if h := lab.Honest(ctx, r.topology.Net, roaming[1], mxAddr, lab.HonestOptions{Talk: longTimeouts}); h.Accepted != 1 {
+	if h := lab.Legitimate(ctx, r.topology.Net, roaming[1], mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts}); h.Accepted != 1 {
 		t.Errorf("unknown client on the MX port: %+v", h)
 	}
 }
@@ -97,7 +97,7 @@ func TestSubmissionLatencyDuringBruteForce(t *testing.T) {
 		t.Run(flood, func(t *testing.T) {
 			r := newRig(t, lab.Options{ProcessLimit: 30}, "limits: {flood: "+flood+"}\n")
 			r.start()
-			if r.submitAsUser(1, lab.Honest4, waitTimeout) == 0 {
+			if r.submitAsUser(1, lab.Legitimate4, waitTimeout) == 0 {
 				t.Fatal("user1 cannot log in")
 			}
 			r.awaitLogRead()
@@ -134,7 +134,9 @@ func TestSubmissionLatencyDuringBruteForce(t *testing.T) {
 					}
 				}
 			}
-			all.Go(func() { submit(&known, 200*time.Millisecond, func(int) (int, netip.Addr) { return 1, lab.Honest4 }) })
+			all.Go(func() {
+				submit(&known, 200*time.Millisecond, func(int) (int, netip.Addr) { return 1, lab.Legitimate4 })
+			})
 			all.Go(func() {
 				submit(&roaming, 500*time.Millisecond, func(i int) (int, netip.Addr) { return 2 + i%49, users[i%len(users)] })
 			})

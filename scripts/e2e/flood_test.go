@@ -19,7 +19,7 @@ func idleOnMX(ctx context.Context, h *lab.Host, from netip.Addr) lab.Result {
 }
 
 func idleOnPort(ctx context.Context, h *lab.Host, from netip.Addr, to netip.AddrPort) (r lab.Result) {
-	dial, cancel := context.WithTimeout(ctx, shortTimeouts.Reply)
+	dial, cancel := context.WithTimeout(ctx, shortTimeouts.ReplyTimeout)
 	defer cancel()
 	c, err := h.Dial(dial, from, to)
 	if err != nil {
@@ -37,7 +37,7 @@ func idleOnPort(ctx context.Context, h *lab.Host, from netip.Addr, to netip.Addr
 // makeKnownSender delivers enough mail from lab.Honest4 to make it a known sender.
 func (r *rig) makeKnownSender() {
 	r.t.Helper()
-	if h := lab.Honest(r.t.Context(), r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Talk: longTimeouts, Messages: 10}); h.Accepted == 0 {
+	if h := lab.Legitimate(r.t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 10}); h.Accepted == 0 {
 		r.t.Fatalf("%+v", h)
 	}
 	r.awaitLogRead()
@@ -70,14 +70,14 @@ func TestFloodDelaysOnlyUnknownClients(t *testing.T) {
 	if w := r.why(unknown); !strings.HasPrefix(w.Waits, "may have to wait: the mail server is full of strangers") || !strings.Contains(w.Words, w.Waits) || w.Decision.Drop {
 		t.Errorf("unknown client: %q, %s", w.Waits, w.Words)
 	}
-	if w := r.why(lab.Honest4); w.Waits != "" {
+	if w := r.why(lab.Legitimate4); w.Waits != "" {
 		t.Errorf("the known sender: %q", w.Waits)
 	}
 	if out := r.mustCtl("status"); !strings.Contains(out, "full of strangers") {
 		t.Errorf("status:\n%s", out)
 	}
 	r.eventually("idle unknown clients have been disconnected", func() bool { return r.status().Flood.Ended > 0 })
-	if h := lab.Honest(ctx, r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Talk: lab.Talk{Connect: waitTimeout, Reply: waitTimeout}, Messages: 5}); h.Accepted != 5 {
+	if h := lab.Legitimate(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: waitTimeout, ReplyTimeout: waitTimeout}, Messages: 5}); h.Accepted != 5 {
 		t.Errorf("the known sender: %+v", h)
 	}
 	if n := r.status().Blocks.Blocks; n != 0 {

@@ -25,7 +25,7 @@ func TestLogIsFollowedWhenContainerIsRecreated(t *testing.T) {
 	if _, err := time.LoadLocation(zone); err != nil {
 		t.Skip("skipped: ", err)
 	}
-	r := newRig(t, lab.Options{Main: map[string]string{"import_environment": "MAIL_CONFIG MAIL_DEBUG MAIL_LOGTAG TZ=UTC"}}, "logs: [{docker: mailserver}]\n")
+	r := newRig(t, lab.Options{MainCf: map[string]string{"import_environment": "MAIL_CONFIG MAIL_DEBUG MAIL_LOGTAG TZ=UTC"}}, "logs: [{docker: mailserver}]\n")
 	d := newDockerStub(r)
 	d.startContainer("mailserver", "aaaaaaaaaaaa")
 	r.env = append(r.env, "TZ="+zone)
@@ -33,13 +33,13 @@ func TestLogIsFollowedWhenContainerIsRecreated(t *testing.T) {
 	r.start()
 
 	src := lab.Sources(lab.Attack4, 2)
-	legitimate := make(chan lab.HonestResult, 1)
+	legitimate := make(chan lab.LegitimateResult, 1)
 	go func() {
-		legitimate <- lab.Honest(t.Context(), r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Talk: longTimeouts, Messages: 20, Interval: 50 * time.Millisecond})
+		legitimate <- lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 20, Interval: 50 * time.Millisecond})
 	}()
 	const few = 5 // too few unknown recipients for a block
 	guess := func(i, n int) {
-		lab.Dictionary(t.Context(), r.topology.Net, src[i], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: n})
+		lab.Dictionary(t.Context(), r.topology.Net, src[i], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: n})
 	}
 	guess(0, few)
 	r.eventually("the first container's log is read", func() bool { return eventCount(r.why(src[0]), "unknown_recipient") == few })
@@ -56,11 +56,11 @@ func TestLogIsFollowedWhenContainerIsRecreated(t *testing.T) {
 			t.Errorf("%s first connected after %s, but why reports: %+v, %+v", a, startTime, e, w.Decision.By)
 		}
 	}
-	if h := <-legitimate; h.Accepted != 20 || r.why(lab.Honest4).Decision.Drop {
-		t.Errorf("legitimate sender: %+v, %s", h, r.why(lab.Honest4).Words)
+	if h := <-legitimate; h.Accepted != 20 || r.why(lab.Legitimate4).Decision.Drop {
+		t.Errorf("legitimate sender: %+v, %s", h, r.why(lab.Legitimate4).Words)
 	}
 	r.eventually("all deliveries in both containers are counted", func() bool {
-		k := r.why(lab.Honest4).Known
+		k := r.why(lab.Legitimate4).Known
 		return k != nil && k.Accepted == 20
 	})
 }

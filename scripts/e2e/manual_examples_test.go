@@ -125,7 +125,7 @@ func TestManualExamplesAreValidServerConfigs(t *testing.T) {
 			for name, text := range c.more {
 				files[name] = text
 			}
-			if output, err := lab.Check(t.Context(), root, files, c.checkCommand); err != nil {
+			if output, err := lab.RunInRoot(t.Context(), root, files, c.checkCommand); err != nil {
 				t.Errorf("%s rejects the example: %v\n%s", c.name, err, text)
 			} else {
 				t.Log(output)

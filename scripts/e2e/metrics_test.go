@@ -85,7 +85,7 @@ func TestMetricsMatchStatus(t *testing.T) {
 	r.serveDNSBLs(func(string, netip.Addr) string { return "" })
 	r.start()
 	src := lab.Sources(lab.Attack4, 3)
-	lab.Dictionary(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30, PerSession: 15})
+	lab.Dictionary(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30, PerSession: 15})
 	r.awaitBlock(src[0])
 	r.mustCtl("block", "2001:db8:66::/64")
 	r.mustCtl("block", "198.18.200.0/24")
@@ -189,7 +189,7 @@ func TestIdleHostFiresNoPrometheusAlerts(t *testing.T) {
 	r.start()
 	var page []byte
 	r.eventually("the metrics can be scraped", func() bool { page, err = r.fetchMetricsPage(); return err == nil })
-	series, err := lab.ScrapedFor(180, "mx1", page)
+	series, err := lab.SimulateScrapes(180, "mx1", page)
 	if err != nil || len(series) < 100 {
 		t.Fatalf("%d series, %v", len(series), err)
 	}

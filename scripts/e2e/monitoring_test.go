@@ -20,7 +20,7 @@ import (
 // which listens only on port 25, and that they report each injected failure.
 func TestHealthCheckReflectsFailures(t *testing.T) {
 	m := bootDebian(t, lab.KindDebian12, nil)
-	if err := m.topology.Net.StartNoNames(t.Context(), lab.Router4); err != nil {
+	if err := m.topology.Net.StartNXDomainResolver(t.Context(), lab.Router4); err != nil {
 		t.Fatal(err)
 	}
 	configure := func(more string) {
@@ -28,7 +28,7 @@ func TestHealthCheckReflectsFailures(t *testing.T) {
 		m.run("sh", "-ec", `mkdir -p /etc/mxshield; printf %s "$1" >/etc/mxshield/mxshield.yaml`, "sh", config)
 	}
 	healthz := func() int {
-		c, err := m.topology.Net.Dial(t.Context(), lab.Honest4, netip.AddrPortFrom(lab.MX4, 9725))
+		c, err := m.topology.Net.Dial(t.Context(), lab.Legitimate4, netip.AddrPortFrom(lab.MX4, 9725))
 		if err != nil {
 			return 0
 		}

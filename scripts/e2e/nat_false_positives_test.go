@@ -32,8 +32,8 @@ func TestUserMistakesBehindNATCauseNoBlock(t *testing.T) {
 				}
 			}
 			d := daemon{kind: kind, logPath: syslogLog, options: lab.Options{
-				Syslog: "iso", Postscreen: true, AuthOnMX: true, Mailboxes: true, Extra: noCleartext, Resolver: wrongPTRServer,
-				Main: map[string]string{
+				Syslog: "iso", Postscreen: true, AuthOnMX: true, Mailboxes: true, ExtraConfig: noCleartext, Resolver: wrongPTRServer,
+				MainCf: map[string]string{
 					"postscreen_greet_wait": "1s", "smtpd_peername_lookup": "yes",
 					"smtpd_relay_restrictions": "permit_sasl_authenticated, reject_unauth_destination",
 					"header_checks":            "regexp:{{/^Subject: offer/ REJECT spam}}",
@@ -71,13 +71,13 @@ func (r *rig) testUserMistakes() {
 	t, ctx, net := r.t, r.t.Context(), r.topology.Net
 	sources := lab.Sources(lab.Attack4, 2)
 	sharedAddr, guesser := sources[0], sources[1]
-	talk := lab.Talk{Reply: waitTimeout, Connect: waitTimeout}
-	send := func(from netip.Addr, to netip.AddrPort, user int, o lab.HonestOptions) int {
-		o.Talk, o.User, o.Password = talk, fmt.Sprintf("user%d@example.org", user), "secret"
-		return lab.Honest(ctx, net, from, to, o).Accepted
+	talk := lab.ClientOptions{ReplyTimeout: waitTimeout, ConnectTimeout: waitTimeout}
+	send := func(from netip.Addr, to netip.AddrPort, user int, o lab.LegitimateOptions) int {
+		o.ClientOptions, o.User, o.Password = talk, fmt.Sprintf("user%d@example.org", user), "secret"
+		return lab.Legitimate(ctx, net, from, to, o).Accepted
 	}
 	session := func(to netip.AddrPort, lines ...string) {
-		lab.Converse(ctx, net, sharedAddr, to, talk, slices.Concat([]string{"EHLO pc.example.org"}, lines, []string{"QUIT"}))
+		lab.SendCommands(ctx, net, sharedAddr, to, talk, slices.Concat([]string{"EHLO pc.example.org"}, lines, []string{"QUIT"}))
 	}
 	numbered := func(n int, format string) (lines []string) {
 		for i := range n {
@@ -93,14 +93,14 @@ func (r *rig) testUserMistakes() {
 		perform func()
 	}{
 		{"we-guess.mozilla.org", func() { // must precede the first login and postscreen's caching of the address
-			lab.Pregreet(ctx, net, sharedAddr, mxAddr, lab.PregreetOptions{Talk: talk, Attempts: 2, Text: "EHLO we-guess.mozilla.org\r\nQUIT\r\n"})
+			lab.Pregreet(ctx, net, sharedAddr, mxAddr, lab.PregreetOptions{ClientOptions: talk, Attempts: 2, Text: "EHLO we-guess.mozilla.org\r\nQUIT\r\n"})
 		}},
 		{"does not resolve to address " + sharedAddr.String(), func() {
 			for range 110 {
 				session(submissionAddr)
 			}
 			for user := 1; user <= 3; user++ {
-				send(sharedAddr, submissionAddr, user, lab.HonestOptions{})
+				send(sharedAddr, submissionAddr, user, lab.LegitimateOptions{})
 			}
 		}},
 		{"Illegal address syntax", func() {
@@ -112,12 +112,12 @@ func (r *rig) testUserMistakes() {
 			}
 		}},
 		{"User unknown", func() {
-			send(sharedAddr, mxAddr, 2, lab.HonestOptions{Unknown: 15})
+			send(sharedAddr, mxAddr, 2, lab.LegitimateOptions{Unknown: 15})
 			session(submissionAddr, append([]string{login, mailFrom}, numbered(15, "RCPT TO:<former%d@example.org>")...)...)
 		}},
 		{"ETRN", func() { session(mxAddr, numbered(15, "ETRN domain%d.example")...) }},
 		{"reject: header Subject: offer", func() {
-			send(sharedAddr, mxAddr, 3, lab.HonestOptions{Messages: 20, Body: "Subject: offer\r\n\r\ntext\r\n"})
+			send(sharedAddr, mxAddr, 3, lab.LegitimateOptions{Messages: 20, Body: "Subject: offer\r\n\r\ntext\r\n"})
 		}},
 		{"Invalid authentication mechanism", func() {
 			for range 3 {
@@ -126,14 +126,14 @@ func (r *rig) testUserMistakes() {
 		}},
 		{"user=<user20@example.org>", func() {
 			lab.MailboxBrute(ctx, net, sharedAddr, netip.AddrPortFrom(lab.MX4, 143), lab.MailboxOptions{
-				Talk: talk, Attempts: 21, PerSession: 1, Users: numbered(21, "user%d@example.org"), Password: "secret",
+				ClientOptions: talk, Attempts: 21, PerSession: 1, Users: numbered(21, "user%d@example.org"), Password: "secret",
 			})
 		}},
 		{"sasl_username=former@example.org", func() { // a device with a deleted account
 			var devices sync.WaitGroup
 			for range 10 { // concurrent, because Dovecot responds to only two failures per second
 				devices.Go(func() {
-					lab.SASLBrute(ctx, net, sharedAddr, submissionAddr, lab.SASLOptions{Talk: talk, Attempts: 4, Users: []string{"former@example.org"}})
+					lab.SASLBrute(ctx, net, sharedAddr, submissionAddr, lab.SASLOptions{ClientOptions: talk, Attempts: 4, Users: []string{"former@example.org"}})
 				})
 			}
 			devices.Wait()
@@ -153,16 +153,16 @@ func (r *rig) testUserMistakes() {
 			t.Logf("blocked after %d names", i)
 			break
 		}
-		if i < 7 && send(guesser, submissionAddr, 9, lab.HonestOptions{}) != 1 {
+		if i < 7 && send(guesser, submissionAddr, 9, lab.LegitimateOptions{}) != 1 {
 			t.Errorf("blocked before %s", name)
 		}
-		lab.SASLBrute(ctx, net, guesser, submissionAddr, lab.SASLOptions{Talk: shortTimeouts, Attempts: 1, Users: []string{name}})
+		lab.SASLBrute(ctx, net, guesser, submissionAddr, lab.SASLOptions{ClientOptions: shortTimeouts, Attempts: 1, Users: []string{name}})
 	}
 	if w := r.awaitBlock(guesser); w.Decision.By.Cause != block.AuthBrute || !r.connectTimesOut(guesser, submissionAddr) {
 		t.Errorf("the brute-force source is not blocked on port 587: %s", w.Words)
 	}
 	for _, port := range []netip.AddrPort{mxAddr, submissionAddr} {
-		if send(sharedAddr, port, 1, lab.HonestOptions{}) != 1 {
+		if send(sharedAddr, port, 1, lab.LegitimateOptions{}) != 1 {
 			t.Errorf("the shared address cannot send to %v", port)
 		}
 	}

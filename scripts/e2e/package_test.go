@@ -69,7 +69,7 @@ func bootDebian(t *testing.T, kind lab.Kind, more map[string]string) *systemdMac
 			t.Logf("the journal:\n%s", out)
 		}
 	})
-	m.eventually("Postfix accepts connections", func() bool { return !m.connectTimesOut(lab.Honest4, mxAddr) })
+	m.eventually("Postfix accepts connections", func() bool { return !m.connectTimesOut(lab.Legitimate4, mxAddr) })
 	return m
 }
 
@@ -81,7 +81,7 @@ func (m *systemdMachine) attackUntilDropped(from netip.Addr) {
 		lab.Dictionary(m.t.Context(), m.topology.Net, from, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
 		return m.connectTimesOut(from, mxAddr)
 	})
-	if m.connectTimesOut(lab.Honest4, mxAddr) {
+	if m.connectTimesOut(lab.Legitimate4, mxAddr) {
 		m.t.Error("a legitimate client is dropped too")
 	}
 }
@@ -94,8 +94,8 @@ func (m *systemdMachine) expectDroppedDuring(from netip.Addr, f func()) {
 	defer stop()
 	done := make(chan error, 1)
 	go func() {
-		all, err := lab.KnockUntil(ctx, m.topology.Net, from, mxAddr, 10*time.Millisecond)
-		if at := lab.Opened(all); err == nil && !at.IsZero() {
+		all, err := lab.ProbeUntil(ctx, m.topology.Net, from, mxAddr, 10*time.Millisecond)
+		if at := lab.FirstResponse(all); err == nil && !at.IsZero() {
 			err = fmt.Errorf("a packet of a blocked source passed at %s", at)
 		}
 		if err == nil && len(all) == 0 {

@@ -212,11 +212,11 @@ func TestPreAcceptCheckDropsListedSources(t *testing.T) {
 	// Create a known sender before enabling the pre-accept check.
 	r.writeConfig(strings.Replace(preAcceptConfig, "before_accept: true", "before_accept: false", 1))
 	r.start()
-	if h := lab.Honest(t.Context(), r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Messages: 3}); h.Accepted != 3 {
+	if h := lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
 		t.Fatalf("%+v", h)
 	}
 	r.awaitLogRead()
-	s.set(lab.Honest4, "127.0.0.9")
+	s.set(lab.Legitimate4, "127.0.0.9")
 	r.mustCtl("allow", "add", allowed.String())
 	if code := r.stop(); code != 0 {
 		t.Fatalf("exit %d", code)
@@ -241,7 +241,7 @@ func TestPreAcceptCheckDropsListedSources(t *testing.T) {
 	if !r.dropsRepeatedSYNs(lab.Sources(lab.Attack6, 2)[1], mxAddr6) {
 		t.Error("a listed IPv6 source is not dropped")
 	}
-	for _, a := range []netip.Addr{lab.Honest4, allowed} {
+	for _, a := range []netip.Addr{lab.Legitimate4, allowed} {
 		if n := r.countSYNRetransmits(a, mxAddr); n != 0 {
 			t.Errorf("%s needed %d SYN retransmissions", a, n)
 		}

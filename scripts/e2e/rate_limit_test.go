@@ -67,7 +67,7 @@ func TestSYNRateLimitAppliesPerSource(t *testing.T) {
 	if !open[0].isAlive() {
 		t.Error("the open session is disturbed")
 	}
-	for _, other := range []netip.Addr{src[1], lab.Honest4} {
+	for _, other := range []netip.Addr{src[1], lab.Legitimate4} {
 		r.openIdleSessions(3, other, mxAddr)
 	}
 	s := r.status()

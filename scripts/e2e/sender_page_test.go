@@ -63,7 +63,7 @@ func TestSelfServiceDelistingUnblocksSender(t *testing.T) {
 		for i := range 15 { // Postfix disconnects after 20 errors
 			lines = append(lines, fmt.Sprintf("RCPT TO:<nobody%d-%d@example.org>", n, i))
 		}
-		lab.Converse(t.Context(), r.topology.Net, from, mxAddr, shortTimeouts, append(lines, "QUIT"))
+		lab.SendCommands(t.Context(), r.topology.Net, from, mxAddr, shortTimeouts, append(lines, "QUIT"))
 		if r.awaitLogRead(); n == 20 {
 			t.Fatalf("it is not blocked: %+v", r.why(from))
 		}

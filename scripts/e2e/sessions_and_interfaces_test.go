@@ -105,7 +105,7 @@ func TestNewBlockResetsOpenSessions(t *testing.T) {
 	src6 := lab.Sources(lab.Attack6, 2)
 
 	attacker := r.openIdleSessions(50, src[0], mxAddr)
-	other := append(r.openIdleSessions(2, src[1], mxAddr), r.openIdleSessions(2, lab.Honest4, mxAddr)...)
+	other := append(r.openIdleSessions(2, src[1], mxAddr), r.openIdleSessions(2, lab.Legitimate4, mxAddr)...)
 	other = append(other, r.openIdleSessions(2, src6[0], mxAddr6)...)
 	if n := r.countConnections(netip.PrefixFrom(src[0], 32)); n != 50 {
 		t.Fatalf("the mail host has %d sessions of the attacker", n)
@@ -128,7 +128,7 @@ func TestNewBlockResetsOpenSessions(t *testing.T) {
 	// An automatic IPv6 block covers the whole /64 on the MX port, but leaves the submission session open.
 	six := r.openIdleSessions(3, src6[1], mxAddr6)
 	submission := r.openIdleSessions(1, src6[1], netip.AddrPortFrom(lab.MX6, 587))
-	lab.Dictionary(t.Context(), r.topology.Net, src6[1], mxAddr6, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
+	lab.Dictionary(t.Context(), r.topology.Net, src6[1], mxAddr6, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
 	r.awaitBlock(src6[1])
 	if n := countSessions(six, idleSession.wasReset); n != 3 {
 		t.Errorf("%d of 3 sessions ended", n)

@@ -19,11 +19,11 @@ import (
 )
 
 // shortTimeouts is for clients that may get blocked and should not wait long for a dropped reply.
-var shortTimeouts = lab.Talk{Reply: 3 * time.Second}
+var shortTimeouts = lab.ClientOptions{ReplyTimeout: 3 * time.Second}
 
 // longTimeouts is for clients that are not blocked and whose every reply matters. They wait as long as real MTAs do, so
 // that a busy machine cannot make them time out and any failure is caused by the agent.
-var longTimeouts = lab.Talk{Connect: waitTimeout, Reply: waitTimeout}
+var longTimeouts = lab.ClientOptions{ConnectTimeout: waitTimeout, ReplyTimeout: waitTimeout}
 
 // TestSMTPAttacksAreBlocked checks that each kind of attack on smtpd gets its source blocked, so that its connections
 // time out, while a legitimate sender with a few typos is not blocked. After an unblock the source can connect, and old
@@ -35,9 +35,9 @@ func TestSMTPAttacksAreBlocked(t *testing.T) {
 	src := lab.Sources(lab.Attack4, 4)
 	src6 := lab.Sources(lab.Attack6, 1)[0]
 
-	done := make(chan lab.HonestResult, 1)
+	done := make(chan lab.LegitimateResult, 1)
 	go func() {
-		done <- lab.Honest(ctx, r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Messages: 25, Interval: 20 * time.Millisecond})
+		done <- lab.Legitimate(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 25, Interval: 20 * time.Millisecond})
 	}()
 	for _, a := range []struct {
 		name   string
@@ -48,16 +48,16 @@ func TestSMTPAttacksAreBlocked(t *testing.T) {
 		attack func()
 	}{
 		{"unknown recipients", src[0], mxAddr, block.Dictionary, block.ScopeMX, func() {
-			lab.Dictionary(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
+			lab.Dictionary(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
 		}},
 		{"unknown recipients over IPv6", src6, mxAddr6, block.Dictionary, block.ScopeMX, func() {
-			lab.Dictionary(ctx, r.topology.Net, src6, mxAddr6, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
+			lab.Dictionary(ctx, r.topology.Net, src6, mxAddr6, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
 		}},
 		{"relay probes", src[1], mxAddr, block.RelayProbe, block.ScopeMX, func() {
-			lab.RelayProbe(ctx, r.topology.Net, src[1], mxAddr, lab.RelayOptions{Talk: shortTimeouts, Attempts: 10})
+			lab.RelayProbe(ctx, r.topology.Net, src[1], mxAddr, lab.RelayOptions{ClientOptions: shortTimeouts, Attempts: 10})
 		}},
 		{"logins", src[2], submissionAddr, block.AuthBrute, block.ScopeAll, func() {
-			lab.SASLBrute(ctx, r.topology.Net, src[2], submissionAddr, lab.SASLOptions{Talk: shortTimeouts, Attempts: 12})
+			lab.SASLBrute(ctx, r.topology.Net, src[2], submissionAddr, lab.SASLOptions{ClientOptions: shortTimeouts, Attempts: 12})
 		}},
 	} {
 		a.attack()
@@ -80,13 +80,13 @@ func TestSMTPAttacksAreBlocked(t *testing.T) {
 	}
 
 	h := <-done
-	lab.Dictionary(ctx, r.topology.Net, lab.Honest4, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 5})
-	more := lab.Honest(ctx, r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Messages: 5})
+	lab.Dictionary(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 5})
+	more := lab.Legitimate(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 5})
 	r.awaitLogRead()
-	if w := r.why(lab.Honest4); w.Decision.Drop || h.Accepted != 25 || more.Accepted != 5 {
+	if w := r.why(lab.Legitimate4); w.Decision.Drop || h.Accepted != 25 || more.Accepted != 5 {
 		t.Errorf("legitimate sender: %d and %d messages delivered, %s", h.Accepted, more.Accepted, w.Words)
 	}
-	if w := r.why(lab.Honest4); eventCount(w, "unknown_recipient") != 5 {
+	if w := r.why(lab.Legitimate4); eventCount(w, "unknown_recipient") != 5 {
 		t.Errorf("events counted for the legitimate sender: %+v", w.Known)
 	}
 
@@ -104,7 +104,7 @@ func TestSMTPAttacksAreBlocked(t *testing.T) {
 	if !strings.Contains(out, "is unblocked") {
 		t.Errorf("unblock printed %q", out)
 	}
-	lab.Dictionary(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 1})
+	lab.Dictionary(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 1})
 	r.awaitLogRead()
 	if w := r.why(src[0]); w.Decision.Drop || w.Decision.Rule != block.RuleCleared {
 		t.Errorf("after the unblock: %s", w.Words)
@@ -118,7 +118,7 @@ func TestPregreetClientIsBlocked(t *testing.T) {
 	r := newRig(t, lab.Options{Postscreen: true}, "")
 	r.start()
 	bot := lab.Sources(lab.Attack4, 1)[0]
-	lab.Pregreet(t.Context(), r.topology.Net, bot, mxAddr, lab.PregreetOptions{Talk: shortTimeouts, Attempts: 5})
+	lab.Pregreet(t.Context(), r.topology.Net, bot, mxAddr, lab.PregreetOptions{ClientOptions: shortTimeouts, Attempts: 5})
 	w := r.awaitBlock(bot)
 	if w.Decision.By.Cause != block.ProtocolAbuse {
 		t.Errorf("%s", w.Words)
@@ -126,7 +126,7 @@ func TestPregreetClientIsBlocked(t *testing.T) {
 	if !r.connectTimesOut(bot, mxAddr) {
 		t.Error("the source can still connect")
 	}
-	if h := lab.Honest(t.Context(), r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Messages: 2}); h.Accepted != 2 || r.why(lab.Honest4).Decision.Drop {
+	if h := lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 2}); h.Accepted != 2 || r.why(lab.Legitimate4).Decision.Drop {
 		t.Errorf("legitimate sender: %+v", h)
 	}
 }
@@ -147,14 +147,14 @@ func TestKillDuringAttackCountsEachLineOnce(t *testing.T) {
 	defer cancel()
 	lights := make(chan []lab.Result, 1)
 	go func() {
-		lights <- lab.Swarm(ctx, light, 6, func(ctx context.Context, a netip.Addr) lab.Result {
-			return lab.Dictionary(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 7, PerSession: 2, Pause: 30 * time.Millisecond})
+		lights <- lab.RunClients(ctx, light, 6, func(ctx context.Context, a netip.Addr) lab.Result {
+			return lab.Dictionary(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 7, PerSession: 2, Pause: 30 * time.Millisecond})
 		})
 	}()
 	heavies := make(chan []lab.Result, 1)
 	go func() {
-		heavies <- lab.Swarm(ctx, heavy, len(heavy), func(ctx context.Context, a netip.Addr) lab.Result {
-			return lab.Dictionary(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40, PerSession: 4, Pause: 200 * time.Millisecond})
+		heavies <- lab.RunClients(ctx, heavy, len(heavy), func(ctx context.Context, a netip.Addr) lab.Result {
+			return lab.Dictionary(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40, PerSession: 4, Pause: 200 * time.Millisecond})
 		})
 	}()
 	for round := range rounds {
@@ -221,8 +221,8 @@ func TestLogRenameDuringAttackLosesNoLines(t *testing.T) {
 	light := lab.Sources(lab.Attack4, 60)
 	done := make(chan []lab.Result, 1)
 	go func() {
-		done <- lab.Swarm(t.Context(), light, 4, func(ctx context.Context, a netip.Addr) lab.Result {
-			return lab.Dictionary(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 7, PerSession: 2, Pause: 60 * time.Millisecond})
+		done <- lab.RunClients(t.Context(), light, 4, func(ctx context.Context, a netip.Addr) lab.Result {
+			return lab.Dictionary(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 7, PerSession: 2, Pause: 60 * time.Millisecond})
 		})
 	}()
 	for range 2 {
@@ -272,7 +272,7 @@ func TestLogrotateLosesNoLines(t *testing.T) {
 			if _, err := os.Stat(p.LogPath()); err == nil {
 				return true
 			}
-			lab.Honest(t.Context(), r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Talk: longTimeouts})
+			lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts})
 			return false
 		})
 	}
@@ -285,8 +285,8 @@ func TestLogrotateLosesNoLines(t *testing.T) {
 		sources = sources[n:]
 		done := make(chan []lab.Result, 1)
 		go func() {
-			done <- lab.Swarm(t.Context(), some, 4, func(ctx context.Context, a netip.Addr) lab.Result {
-				return lab.Dictionary(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 7, PerSession: 2, Pause: 20 * time.Millisecond})
+			done <- lab.RunClients(t.Context(), some, 4, func(ctx context.Context, a netip.Addr) lab.Result {
+				return lab.Dictionary(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 7, PerSession: 2, Pause: 20 * time.Millisecond})
 			})
 		}()
 		return func() {
@@ -362,10 +362,10 @@ func TestLogInjectionDoesNotBlameVictim(t *testing.T) {
 	for i, text := range texts {
 		quoted := `<"` + text + `"@example.org>`
 		attackers.Go(func() {
-			lab.Dictionary(ctx, r.topology.Net, src[4*i], mxAddr, lab.DictionaryOptions{Talk: lab.Talk{Helo: text, Reply: shortTimeouts.Reply}, Recipients: 30})
-			lab.Dictionary(ctx, r.topology.Net, src[4*i+1], mxAddr, lab.DictionaryOptions{Talk: lab.Talk{From: quoted, Reply: shortTimeouts.Reply}, Recipients: 30})
-			lab.Dictionary(ctx, r.topology.Net, src[4*i+2], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40, Rcpt: []string{quoted}})
-			lab.SASLBrute(ctx, r.topology.Net, src[4*i+3], submissionAddr, lab.SASLOptions{Talk: shortTimeouts, Attempts: 3, Users: []string{text, "a" + text, "b" + text}})
+			lab.Dictionary(ctx, r.topology.Net, src[4*i], mxAddr, lab.DictionaryOptions{ClientOptions: lab.ClientOptions{Helo: text, ReplyTimeout: shortTimeouts.ReplyTimeout}, Recipients: 30})
+			lab.Dictionary(ctx, r.topology.Net, src[4*i+1], mxAddr, lab.DictionaryOptions{ClientOptions: lab.ClientOptions{From: quoted, ReplyTimeout: shortTimeouts.ReplyTimeout}, Recipients: 30})
+			lab.Dictionary(ctx, r.topology.Net, src[4*i+2], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40, Rcpt: []string{quoted}})
+			lab.SASLBrute(ctx, r.topology.Net, src[4*i+3], submissionAddr, lab.SASLOptions{ClientOptions: shortTimeouts, Attempts: 3, Users: []string{text, "a" + text, "b" + text}})
 		})
 	}
 	attackers.Wait()
@@ -403,13 +403,13 @@ func TestNeverBlockAddressesStayReachable(t *testing.T) {
 	r.start()
 	ctx := t.Context()
 	for _, a := range []string{"198.18.7.7", "198.18.8.8"} {
-		x := lab.Dictionary(ctx, r.topology.Net, netip.MustParseAddr(a), mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30})
+		x := lab.Dictionary(ctx, r.topology.Net, netip.MustParseAddr(a), mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30})
 		if x.Rejected != 30 {
 			t.Errorf("%s saw %d rejections, want 30", a, x.Rejected)
 		}
 	}
 	attacker := netip.MustParseAddr("198.18.9.9")
-	lab.Dictionary(ctx, r.topology.Net, attacker, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30})
+	lab.Dictionary(ctx, r.topology.Net, attacker, mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30})
 	r.awaitBlock(attacker)
 	for _, c := range []struct{ prefix, wantText string }{
 		{lab.MX4.String(), "own address"}, {lab.MX6.String(), "own address"}, {lab.Router4.String(), "gateway"},

@@ -49,7 +49,7 @@ func TestStockDebianHostWorksWithoutConfig(t *testing.T) {
 			imap := netip.AddrPortFrom(lab.MX4, 143)
 			for _, to := range []netip.AddrPort{mxAddr, imap} {
 				m.eventually(to.String()+" answers", func() bool {
-					c, err := m.topology.Net.Dial(t.Context(), lab.Honest4, to)
+					c, err := m.topology.Net.Dial(t.Context(), lab.Legitimate4, to)
 					if err == nil {
 						c.Close()
 					}
@@ -58,14 +58,14 @@ func TestStockDebianHostWorksWithoutConfig(t *testing.T) {
 			}
 			// Retry, because Postfix depends on Dovecot's authentication service, which may not be ready yet.
 			m.eventually("legitimate mail is accepted", func() bool {
-				return lab.Honest(t.Context(), m.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Messages: 1}).Accepted == 1
+				return lab.Legitimate(t.Context(), m.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 1}).Accepted == 1
 			})
 			attacker := netip.MustParseAddr("198.18.1.1")
 			lab.MailboxBrute(t.Context(), m.topology.Net, attacker, imap, lab.MailboxOptions{Attempts: 60})
 			m.eventually("the attacker is blocked", func() bool { return m.isBlocked(attacker) })
 			// Shortly after startup, the agent may not have detected the IMAP server yet.
 			m.eventually("the attacker is dropped on the IMAP port", func() bool { return m.connectTimesOut(attacker, imap) })
-			if m.connectTimesOut(lab.Honest4, imap) {
+			if m.connectTimesOut(lab.Legitimate4, imap) {
 				t.Error("a legitimate client is dropped on the IMAP port")
 			}
 			m.eventually("both logs are read", func() bool {

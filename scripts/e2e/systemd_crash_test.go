@@ -66,8 +66,8 @@ func TestBlocksSurviveCrashesUnderSystemd(t *testing.T) {
 	defer stop()
 	knocked := make(chan error, 1)
 	go func() {
-		all, err := lab.KnockUntil(ctx, m.topology.Net, attackers[0], mxAddr, 10*time.Millisecond)
-		if at := lab.Opened(all); err == nil && !at.IsZero() {
+		all, err := lab.ProbeUntil(ctx, m.topology.Net, attackers[0], mxAddr, 10*time.Millisecond)
+		if at := lab.FirstResponse(all); err == nil && !at.IsZero() {
 			err = fmt.Errorf("a packet of a blocked source passed at %s", at)
 		}
 		t.Logf("%d packets of the blocked source", len(all))

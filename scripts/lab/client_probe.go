@@ -15,9 +15,9 @@ import (
 
 // Probe records one connection attempt. A reset also counts as a response, because it shows that the SYN was not
 // dropped.
-type Knock struct {
-	Began    time.Time
-	Answered time.Time // zero if there was no response
+type Probe struct {
+	StartedAt  time.Time
+	AnsweredAt time.Time // zero if there was no response
 }
 
 const (
@@ -30,7 +30,7 @@ const (
 
 // ProbeUntil starts a connection from a new source port at each interval until ctx ends, and closes each as soon as it
 // gets a response. The result shows to within a few milliseconds when packet drops start and stop.
-func KnockUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, interval time.Duration) (all []Knock, err error) {
+func ProbeUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, interval time.Duration) (all []Probe, err error) {
 	type pendingProbe struct{ fd, index int }
 	var open []pendingProbe
 	defer func() {
@@ -54,7 +54,7 @@ func KnockUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 					return err
 				}
 				open = append(open, pendingProbe{fd, len(all)})
-				all = append(all, Knock{Began: now})
+				all = append(all, Probe{StartedAt: now})
 				next = now.Add(interval)
 			}
 			fds := make([]unix.PollFd, len(open))
@@ -70,8 +70,8 @@ func KnockUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 			for i, w := range open {
 				switch {
 				case fds[i].Revents != 0:
-					all[w.index].Answered = now
-				case now.Sub(all[w.index].Began) < probeTimeout:
+					all[w.index].AnsweredAt = now
+				case now.Sub(all[w.index].StartedAt) < probeTimeout:
 					left = append(left, w)
 					continue
 				}
@@ -86,21 +86,21 @@ func KnockUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 
 // DroppedSince returns the start time of the first probe in the final run of unanswered probes, or the zero time if
 // there is no such run. The drops began less than one probe interval earlier.
-func Closed(all []Knock) (at time.Time) {
+func DroppedSince(all []Probe) (at time.Time) {
 	for _, k := range slices.Backward(all) {
-		if !k.Answered.IsZero() {
+		if !k.AnsweredAt.IsZero() {
 			return at
 		}
-		at = k.Began
+		at = k.StartedAt
 	}
 	return time.Time{} // no probe was answered, so the start of the drops is unknown
 }
 
 // FirstResponse returns the time of the first response to any probe, or the zero time if there was none.
-func Opened(all []Knock) (at time.Time) {
+func FirstResponse(all []Probe) (at time.Time) {
 	for _, k := range all {
-		if !k.Answered.IsZero() && (at.IsZero() || k.Answered.Before(at)) {
-			at = k.Answered
+		if !k.AnsweredAt.IsZero() && (at.IsZero() || k.AnsweredAt.Before(at)) {
+			at = k.AnsweredAt
 		}
 	}
 	return at

@@ -16,8 +16,8 @@ import (
 
 // No host in the lab has an address in these prefixes, so packets sent to them get no response, not even a reset.
 var (
-	Forged4 = netip.MustParsePrefix("198.19.0.0/16")
-	Forged6 = netip.MustParsePrefix("2001:db8:f000::/36")
+	Spoofed4 = netip.MustParsePrefix("198.19.0.0/16")
+	Spoofed6 = netip.MustParsePrefix("2001:db8:f000::/36")
 )
 
 // maxSpoofedSYNRate is the highest rate, in SYNs per second, that SendSpoofedSYNs accepts.
@@ -25,7 +25,7 @@ const maxSpoofedSYNRate = 20_000
 
 // SendSpoofedSYNs sends rate SYNs per second from random addresses in the prefix from, until ctx ends or one minute has
 // passed. It returns the number sent. The addresses need not be local, and no handshake is completed.
-func (h *Host) ForgeSYNs(ctx context.Context, from netip.Prefix, to netip.AddrPort, rate int) (sent int, err error) {
+func (h *Host) SendSpoofedSYNs(ctx context.Context, from netip.Prefix, to netip.AddrPort, rate int) (sent int, err error) {
 	if from.Addr().Is4() != to.Addr().Is4() || rate < 1 || rate > maxSpoofedSYNRate {
 		return 0, fmt.Errorf("forged SYNs are of one family, and 1 to %d a second", maxSpoofedSYNRate)
 	}

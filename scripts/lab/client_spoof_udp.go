@@ -12,13 +12,13 @@ import (
 )
 
 // Spoofer sends UDP datagrams with arbitrary source addresses.
-type Forger struct{ fd int }
+type Spoofer struct{ fd int }
 
 // NewSpoofer opens a Spoofer on the host. The caller must close it.
-func (h *Host) Forge() (f *Forger, err error) {
+func (h *Host) NewSpoofer() (f *Spoofer, err error) {
 	err = h.Do(func() error {
 		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW) // implies IP_HDRINCL
-		f = &Forger{fd}
+		f = &Spoofer{fd}
 		return err
 	})
 	if err != nil {
@@ -28,10 +28,10 @@ func (h *Host) Forge() (f *Forger, err error) {
 }
 
 // Close closes the raw socket.
-func (f *Forger) Close() error { return unix.Close(f.fd) }
+func (f *Spoofer) Close() error { return unix.Close(f.fd) }
 
 // Send sends an IPv4 UDP datagram of at most 1400 bytes. from need not be a local address.
-func (f *Forger) Send(from, to netip.AddrPort, payload []byte) error {
+func (f *Spoofer) Send(from, to netip.AddrPort, payload []byte) error {
 	if !from.Addr().Is4() || !to.Addr().Is4() || len(payload) > 1400 {
 		return errors.New("a forged datagram is of IPv4, and has at most 1400 bytes")
 	}

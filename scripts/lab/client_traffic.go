@@ -16,27 +16,27 @@ import (
 
 // ClientOptions configures an SMTP client. The strings are sent verbatim and may contain anything, so any sanitizing
 // that shows in the log is done by the server. A CR LF in a string starts another command.
-type Talk struct {
-	Helo    string        // EHLO argument; default "client.example.net"
-	From    string        // MAIL FROM argument with angle brackets; default "<sender@example.net>"
-	Connect time.Duration // connect timeout; default 2 s
-	Reply   time.Duration // timeout for each reply; default 10 s
-	TLS     bool          // negotiate STARTTLS before the rest of the session
-	Persist bool          // continue after a timeout instead of stopping the client
+type ClientOptions struct {
+	Helo                 string        // EHLO argument; default "client.example.net"
+	From                 string        // MAIL FROM argument with angle brackets; default "<sender@example.net>"
+	ConnectTimeout       time.Duration // connect timeout; default 2 s
+	ReplyTimeout         time.Duration // timeout for each reply; default 10 s
+	TLS                  bool          // negotiate STARTTLS before the rest of the session
+	ContinueAfterTimeout bool          // continue after a timeout instead of stopping the client
 }
 
-func (o Talk) withDefaults() Talk {
+func (o ClientOptions) withDefaults() ClientOptions {
 	if o.Helo == "" {
 		o.Helo = "client.example.net"
 	}
 	if o.From == "" {
 		o.From = "<sender@example.net>"
 	}
-	if o.Connect == 0 {
-		o.Connect = 2 * time.Second
+	if o.ConnectTimeout == 0 {
+		o.ConnectTimeout = 2 * time.Second
 	}
-	if o.Reply == 0 {
-		o.Reply = 10 * time.Second
+	if o.ReplyTimeout == 0 {
+		o.ReplyTimeout = 10 * time.Second
 	}
 	return o
 }
@@ -47,20 +47,20 @@ type Result struct {
 	Refused         int // connections greeted with another code or closed before the greeting
 	Accepted        int // recipients, messages or logins (depending on the client) that got a 2xx reply
 	Rejected        int // recipients, messages or logins that got a 4xx or 5xx reply
-	Ended           int // sessions that the server ended early, with 421 or by closing
-	Silent          int // sessions in which a reply timed out because packets were dropped
+	ClosedByServer  int // sessions that the server ended early, with 421 or by closing
+	ReplyTimeouts   int // sessions in which a reply timed out because packets were dropped
 	ConnectTimeouts int // connection attempts that got no response
 	ConnectErrors   int // connection attempts that failed otherwise (refused, unreachable)
 
 	FirstOffence time.Time // time of the first rejection or pregreet
 	FirstTimeout time.Time // send time of the first SYN or command that got no response
 	Elapsed      time.Duration
-	Last         string // last reply or error, for diagnostics
+	LastReply    string // last reply or error, for diagnostics
 }
 
 // Blocked reports whether any packets went unanswered. That also happens when the server is overloaded: with more
 // clients than processes, its accept queue (100 for Postfix) fills up and the kernel drops SYNs.
-func (r Result) Blocked() bool { return r.ConnectTimeouts+r.Silent > 0 }
+func (r Result) Blocked() bool { return r.ConnectTimeouts+r.ReplyTimeouts > 0 }
 
 // Sum combines results. It adds the counts and keeps the earliest times and the longest duration.
 func Sum(all []Result) Result {
@@ -70,15 +70,15 @@ func Sum(all []Result) Result {
 		t.Refused += r.Refused
 		t.Accepted += r.Accepted
 		t.Rejected += r.Rejected
-		t.Ended += r.Ended
-		t.Silent += r.Silent
+		t.ClosedByServer += r.ClosedByServer
+		t.ReplyTimeouts += r.ReplyTimeouts
 		t.ConnectTimeouts += r.ConnectTimeouts
 		t.ConnectErrors += r.ConnectErrors
 		t.FirstOffence = earlier(t.FirstOffence, r.FirstOffence)
 		t.FirstTimeout = earlier(t.FirstTimeout, r.FirstTimeout)
 		t.Elapsed = max(t.Elapsed, r.Elapsed)
-		if r.Last != "" {
-			t.Last = r.Last
+		if r.LastReply != "" {
+			t.LastReply = r.LastReply
 		}
 	}
 	return t
@@ -97,12 +97,12 @@ type client struct {
 	host       *Host
 	from       netip.Addr
 	to         netip.AddrPort
-	opts       Talk
+	opts       ClientOptions
 	startedAt  time.Time
 	lastSentAt time.Time // time of the last SYN or command
 }
 
-func newClient(h *Host, from netip.Addr, to netip.AddrPort, t Talk) *client {
+func newClient(h *Host, from netip.Addr, to netip.AddrPort, t ClientOptions) *client {
 	return &client{host: h, from: from, to: to, opts: t.withDefaults(), startedAt: time.Now()}
 }
 
@@ -113,7 +113,7 @@ func (c *client) result() Result {
 
 // shouldContinue reports whether the client should start another session.
 func (c *client) shouldContinue(ctx context.Context) bool {
-	return !contextEnded(ctx) && (c.opts.Persist || !c.Blocked())
+	return !contextEnded(ctx) && (c.opts.ContinueAfterTimeout || !c.Blocked())
 }
 
 func (c *client) recordOffence() {
@@ -124,13 +124,13 @@ func (c *client) recordOffence() {
 
 // connect opens a session. On failure, it counts the error and returns nil.
 func (c *client) connect(ctx context.Context) *session {
-	dialCtx, cancel := context.WithTimeout(ctx, c.opts.Connect)
+	dialCtx, cancel := context.WithTimeout(ctx, c.opts.ConnectTimeout)
 	defer cancel()
 	c.lastSentAt = time.Now()
 	conn, err := c.host.Dial(dialCtx, c.from, c.to)
 	switch {
 	case err == nil:
-		return newSession(ctx, conn, c.opts.Reply)
+		return newSession(ctx, conn, c.opts.ReplyTimeout)
 	case contextEnded(ctx): // canceled by the caller, so not a server failure
 	case isTimeout(err):
 		c.ConnectTimeouts++
@@ -138,7 +138,7 @@ func (c *client) connect(ctx context.Context) *session {
 	default:
 		c.ConnectErrors++
 	}
-	c.Last = err.Error()
+	c.LastReply = err.Error()
 	return nil
 }
 
@@ -150,14 +150,14 @@ func (c *client) readGreeting(ctx context.Context, s *session) bool {
 	case err != nil:
 		if !isTimeout(err) && !contextEnded(ctx) {
 			c.Refused++
-			c.Last = err.Error()
+			c.LastReply = err.Error()
 			s.close()
 			return false
 		}
 		c.failSession(ctx, s, err)
 		return false
 	case code != 220:
-		c.Last = fmt.Sprint(code, " ", text)
+		c.LastReply = fmt.Sprint(code, " ", text)
 		c.Refused++
 		s.close()
 		return false
@@ -180,12 +180,12 @@ func (c *client) failSession(ctx context.Context, s *session, err error) {
 	switch {
 	case contextEnded(ctx):
 	case isTimeout(err):
-		c.Silent++
+		c.ReplyTimeouts++
 		c.FirstTimeout = earlier(c.FirstTimeout, c.lastSentAt)
 	default:
-		c.Ended++
+		c.ClosedByServer++
 	}
-	c.Last = err.Error()
+	c.LastReply = err.Error()
 	s.close()
 }
 
@@ -197,9 +197,9 @@ func (c *client) sendCommand(ctx context.Context, s *session, line string) int {
 		c.failSession(ctx, s, err)
 		return 0
 	}
-	c.Last = fmt.Sprint(code, " ", text)
+	c.LastReply = fmt.Sprint(code, " ", text)
 	if code == 421 {
-		c.Ended++
+		c.ClosedByServer++
 		s.close()
 		return 0
 	}
@@ -221,7 +221,7 @@ func (c *client) countReply(code int) {
 // 20), PerSession of them in each session (default 5). If Rcpt is set, the client cycles through it and sends each
 // element verbatim as the RCPT TO argument. Otherwise it generates addresses in Domain (default example.org).
 type DictionaryOptions struct {
-	Talk
+	ClientOptions
 	Recipients int
 	PerSession int
 	Domain     string
@@ -240,7 +240,7 @@ func Dictionary(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 	if o.Domain == "" {
 		o.Domain = "example.org"
 	}
-	c := newClient(h, from, to, o.Talk)
+	c := newClient(h, from, to, o.ClientOptions)
 	rcpt := func(i int) string {
 		if len(o.Rcpt) > 0 {
 			return o.Rcpt[i%len(o.Rcpt)]
@@ -290,7 +290,7 @@ func sleepContext(ctx context.Context, d time.Duration) {
 // The first recipient is Rcpt (default <victim@example.com>). The others are in subdomains of its domain, because
 // repeated attempts at one domain look like a user who has not authenticated.
 type RelayOptions struct {
-	Talk
+	ClientOptions
 	Attempts int
 	Rcpt     string
 }
@@ -304,14 +304,14 @@ func RelayProbe(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 	for i := 1; i < o.Attempts; i++ {
 		recipients = append(recipients, strings.Replace(o.Rcpt, "@", fmt.Sprintf("@d%d.", i), 1))
 	}
-	return Dictionary(ctx, h, from, to, DictionaryOptions{Talk: o.Talk, Recipients: len(recipients), PerSession: 1, Rcpt: recipients})
+	return Dictionary(ctx, h, from, to, DictionaryOptions{ClientOptions: o.ClientOptions, Recipients: len(recipients), PerSession: 1, Rcpt: recipients})
 }
 
 // SASLOptions configures a brute-force attack. The client makes Attempts logins (default 10), PerSession of them in
 // each session (default 3). It cycles through Users, which are sent verbatim (default guess1@example.org and so on),
 // and uses Password (default "wrong"). Mechanism is LOGIN (the default) or PLAIN.
 type SASLOptions struct {
-	Talk
+	ClientOptions
 	Attempts   int
 	PerSession int
 	Users      []string
@@ -324,7 +324,7 @@ type SASLOptions struct {
 // failed ones. A port that does not offer AUTH rejects every attempt with 503.
 func SASLBrute(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o SASLOptions) Result {
 	o = o.withDefaults()
-	c := newClient(h, from, to, o.Talk)
+	c := newClient(h, from, to, o.ClientOptions)
 	for tried := 0; tried < o.Attempts && c.shouldContinue(ctx); {
 		n := c.tryLogins(ctx, min(o.PerSession, o.Attempts-tried), o, func(i int) string { return o.user(tried + i) })
 		tried += max(n, 1)
@@ -395,7 +395,7 @@ func (c *client) login(ctx context.Context, s *session, mechanism, user, passwor
 // PregreetOptions configures Pregreet. The client opens Attempts sessions (default 1) and sends Text immediately in
 // each. The default Text is an EHLO command.
 type PregreetOptions struct {
-	Talk
+	ClientOptions
 	Attempts int
 	Text     string
 }
@@ -406,7 +406,7 @@ func Pregreet(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, 
 	if o.Text == "" {
 		o.Text = "EHLO " + o.withDefaults().Helo + "\r\n"
 	}
-	c := newClient(h, from, to, o.Talk)
+	c := newClient(h, from, to, o.ClientOptions)
 	for range max(o.Attempts, 1) {
 		if !c.shouldContinue(ctx) {
 			break
@@ -449,8 +449,8 @@ func (c *client) pregreet(ctx context.Context, text string) {
 // all addresses in To, which have no angle brackets (default user1@example.org), and to Unknown additional nonexistent
 // recipients. If User and Password are set, the client logs in first, as port 587 requires. Body is sent verbatim
 // except for dot-stuffing.
-type HonestOptions struct {
-	Talk
+type LegitimateOptions struct {
+	ClientOptions
 	Messages int
 	Interval time.Duration
 	To       []string
@@ -461,13 +461,13 @@ type HonestOptions struct {
 }
 
 // LegitimateResult is the result of Legitimate. Its Accepted and Rejected fields count messages.
-type HonestResult struct {
+type LegitimateResult struct {
 	Result
 	Latencies []time.Duration // for each accepted message, the time from connect to the final reply
 }
 
 // Quantile returns the q-quantile of the latencies, for q between 0 and 1. It returns 0 if there are no latencies.
-func (r HonestResult) Quantile(q float64) time.Duration {
+func (r LegitimateResult) Quantile(q float64) time.Duration {
 	if len(r.Latencies) == 0 {
 		return 0
 	}
@@ -479,12 +479,12 @@ func (r HonestResult) Quantile(q float64) time.Duration {
 // Legitimate delivers mail like a well-behaved sender, with one session per message. A message counts as Accepted if
 // the server accepted it, and as Rejected if the server rejected the sender, the login, all recipients or the content.
 // A message that failed earlier appears in one of the other counts.
-func Honest(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o HonestOptions) HonestResult {
+func Legitimate(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o LegitimateOptions) LegitimateResult {
 	if len(o.To) == 0 {
 		o.To = []string{userAddress(1)}
 	}
-	c := newClient(h, from, to, o.Talk)
-	var r HonestResult
+	c := newClient(h, from, to, o.ClientOptions)
+	var r LegitimateResult
 	for i := range max(o.Messages, 1) {
 		if i > 0 {
 			sleepContext(ctx, o.Interval)
@@ -501,7 +501,7 @@ func Honest(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o 
 }
 
 // deliver sends one message and returns how long that took, or 0 if the message was not accepted.
-func (c *client) deliver(ctx context.Context, o HonestOptions, n int) time.Duration {
+func (c *client) deliver(ctx context.Context, o LegitimateOptions, n int) time.Duration {
 	start := time.Now()
 	s := c.connect(ctx)
 	if s == nil || !c.readGreeting(ctx, s) {
@@ -556,7 +556,7 @@ func (c *client) deliver(ctx context.Context, o HonestOptions, n int) time.Durat
 }
 
 // buildMessage returns the dot-stuffed text of message n, ending in CR LF.
-func buildMessage(t Talk, o HonestOptions, n int) string {
+func buildMessage(t ClientOptions, o LegitimateOptions, n int) string {
 	body := o.Body
 	if body == "" {
 		body = fmt.Sprintf("From: %s\r\nTo: <%s>\r\nSubject: message %d\r\nMessage-ID: <%d.%d@example.net>\r\n\r\nHello.\r\n",
@@ -573,7 +573,7 @@ func buildMessage(t Talk, o HonestOptions, n int) string {
 
 // RunClients calls fn once for each source, with at most parallel calls at a time, and returns the results in the order
 // of sources. If ctx ends before a call starts, its result is the zero value.
-func Swarm(ctx context.Context, sources []netip.Addr, parallel int, fn func(context.Context, netip.Addr) Result) []Result {
+func RunClients(ctx context.Context, sources []netip.Addr, parallel int, fn func(context.Context, netip.Addr) Result) []Result {
 	out := make([]Result, len(sources))
 	next := make(chan int)
 	var wg sync.WaitGroup

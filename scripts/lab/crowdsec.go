@@ -19,7 +19,7 @@ type CrowdSec struct {
 }
 
 // CrowdSecAddr is the address on which the CrowdSec local API listens.
-const CrowdSecAt = "127.0.0.1:8080"
+const CrowdSecAddr = "127.0.0.1:8080"
 
 // crowdSecConf is the CrowdSec configuration template. %[1]s is the working directory.
 const crowdSecConf = `common: {daemonize: false, log_media: stdout, log_level: info, working_dir: .}
@@ -34,7 +34,7 @@ config_paths:
 db_config: {type: sqlite, db_path: %[1]s/crowdsec.db, use_wal: false}
 api:
   client: {credentials_path: %[1]s/machine.yaml}
-  server: {listen_uri: "` + CrowdSecAt + `", profiles_path: %[1]s/profiles.yaml}
+  server: {listen_uri: "` + CrowdSecAddr + `", profiles_path: %[1]s/profiles.yaml}
 prometheus: {enabled: false}
 `
 
@@ -67,7 +67,7 @@ func (c *CrowdSec) Start(ctx context.Context) (err error) {
 		return err
 	}
 	return c.server.waitReady(ctx, func() bool {
-		conn, err := c.host.Dial(ctx, netip.Addr{}, netip.MustParseAddrPort(CrowdSecAt))
+		conn, err := c.host.Dial(ctx, netip.Addr{}, netip.MustParseAddrPort(CrowdSecAddr))
 		if err != nil {
 			return false
 		}

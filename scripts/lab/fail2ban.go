@@ -62,7 +62,7 @@ func StartFail2ban(ctx context.Context, host *Host, rootDir, workDir string) (*F
 // StartFail2banWithNftables starts fail2ban-server on host in a typical production setup: it reads an MTA's log and
 // bans with nftables in the host's namespace. The log is hard-linked into workDir, so both must be on the same file
 // system.
-func ShieldWithFail2ban(ctx context.Context, host *Host, rootDir, workDir, log string) (*Fail2ban, error) {
+func StartFail2banWithNftables(ctx context.Context, host *Host, rootDir, workDir, log string) (*Fail2ban, error) {
 	f := &Fail2ban{banLog: "log/fail2ban.log", banMarker: "] Ban ", lastJail: "postfix"}
 	return f, f.configureAndStart(ctx, host, rootDir, workDir, fail2banNft, log)
 }
@@ -137,7 +137,7 @@ func (f *Fail2ban) startAndWait(ctx context.Context, rootDir string, o Options) 
 func (f *Fail2ban) Name() string { return "fail2ban " + f.version }
 
 // NftablesVersion returns the version of the nftables package.
-func (f *Fail2ban) Nft() string { return f.nftVersion }
+func (f *Fail2ban) NftablesVersion() string { return f.nftVersion }
 
 // LogDir returns the directory that contains mail.log, as a path outside the private root.
 func (f *Fail2ban) LogDir() string { return f.path("log") }
@@ -147,7 +147,7 @@ func (f *Fail2ban) Bans() int { return f.countInBanLog(f.banMarker) }
 
 // BansWithPrefix returns the number of banned addresses whose text begins with start. It requires a server from
 // StartFail2banWithNftables.
-func (f *Fail2ban) BansIn(start string) int { return f.countInBanLog(f.banMarker + start) }
+func (f *Fail2ban) BansWithPrefix(start string) int { return f.countInBanLog(f.banMarker + start) }
 
 func (f *Fail2ban) countInBanLog(marker string) int {
 	text, _ := os.ReadFile(f.path(f.banLog))

@@ -122,8 +122,8 @@ func TestLegitimateMailIsLogged(t *testing.T) {
 		for _, c := range []struct {
 			from netip.Addr
 			to   netip.AddrPort
-		}{{Honest4, mx25}, {Honest6, mx25v6}} {
-			r := Honest(t.Context(), top.Net, c.from, c.to, HonestOptions{Messages: 3, Unknown: 1, To: []string{"user1@example.org", "user50@example.org"}})
+		}{{Legitimate4, mx25}, {Legitimate6, mx25v6}} {
+			r := Legitimate(t.Context(), top.Net, c.from, c.to, LegitimateOptions{Messages: 3, Unknown: 1, To: []string{"user1@example.org", "user50@example.org"}})
 			if r.Accepted != 3 || len(r.Latencies) != 3 || r.Quantile(1) <= 0 {
 				t.Fatalf("got %+v", r)
 			}
@@ -163,9 +163,9 @@ func TestHostileClientStringsReachPostfixLog(t *testing.T) {
 	m := startPostfix(t, l, top, Options{})
 	from := Sources(Attack6, 2)[1]
 	r := Dictionary(t.Context(), top.Net, from, mx25v6, DictionaryOptions{
-		Talk:       Talk{Helo: "connect from evil[203.0.113.10]", From: `<"a>: Relay access denied; x"@example.net>`},
-		Recipients: 1,
-		Rcpt:       []string{`<"x> from mx[192.0.2.1]: 550 5.1.1"@example.org>`},
+		ClientOptions: ClientOptions{Helo: "connect from evil[203.0.113.10]", From: `<"a>: Relay access denied; x"@example.net>`},
+		Recipients:    1,
+		Rcpt:          []string{`<"x> from mx[192.0.2.1]: 550 5.1.1"@example.org>`},
 	})
 	if r.Rejected != 1 {
 		t.Fatalf("got %+v", r)
@@ -199,7 +199,7 @@ func TestSASLLoginsAreCheckedAndLogged(t *testing.T) {
 			}
 		}
 		// An authenticated user may send mail to any domain.
-		r := Honest(t.Context(), top.Net, Honest4, mx587, HonestOptions{User: "user7@example.org", Password: "secret", To: []string{"friend@example.com"}})
+		r := Legitimate(t.Context(), top.Net, Legitimate4, mx587, LegitimateOptions{User: "user7@example.org", Password: "secret", To: []string{"friend@example.com"}})
 		if r.Accepted != 1 {
 			t.Fatalf("submission: got %+v", r)
 		}
@@ -219,7 +219,7 @@ func TestPostscreenRejectsPregreetAndPassesLegitimateClient(t *testing.T) {
 	awaitLog(t, m, 1, `postfix/postscreen\[\d+\]: PREGREET 25 after [0-9.]+ from \[198\.18\.0\.1\]:\d+: EHLO client\.example\.net`)
 	awaitLog(t, m, 1, `postfix/postscreen\[\d+\]: NOQUEUE: reject: RCPT from \[198\.18\.0\.1\]:\d+: 550 5\.5\.1 Protocol error`)
 
-	h := Honest(t.Context(), top.Net, Honest4, mx25, HonestOptions{Messages: 2})
+	h := Legitimate(t.Context(), top.Net, Legitimate4, mx25, LegitimateOptions{Messages: 2})
 	if h.Accepted != 2 || h.Quantile(1) < 2*time.Second || h.Quantile(0) > time.Second {
 		t.Fatalf("want a greeting delay for the first message only, got %+v", h)
 	}
@@ -230,7 +230,7 @@ func TestPostscreenRejectsPregreetAndPassesLegitimateClient(t *testing.T) {
 func TestRotateStartsNewLogFile(t *testing.T) {
 	t.Parallel()
 	forEachMTA(t, Options{}, func(t *testing.T, top *Topology, m MTA) {
-		if r := Honest(t.Context(), top.Net, Honest4, mx25, HonestOptions{}); r.Accepted != 1 {
+		if r := Legitimate(t.Context(), top.Net, Legitimate4, mx25, LegitimateOptions{}); r.Accepted != 1 {
 			t.Fatalf("got %+v", r)
 		}
 		awaitLog(t, m, 1, `queue active`)
@@ -245,7 +245,7 @@ func TestRotateStartsNewLogFile(t *testing.T) {
 		if err != nil || os.SameFile(before, after) {
 			t.Fatalf("the log was not replaced by a new file (error %v)", err)
 		}
-		if r := Honest(t.Context(), top.Net, Honest6, mx25v6, HonestOptions{}); r.Accepted != 1 {
+		if r := Legitimate(t.Context(), top.Net, Legitimate6, mx25v6, LegitimateOptions{}); r.Accepted != 1 {
 			t.Fatalf("after the rotation: got %+v", r)
 		}
 		awaitLog(t, m, 1, `client=unknown\[2001:db8:600d::10\]`)
@@ -279,7 +279,7 @@ func TestDictionaryAttackFromFiftySourcesIsLogged(t *testing.T) {
 		sources []netip.Addr
 		to      netip.AddrPort
 	}{{Sources(Attack4, 50), mx25}, {Sources(Attack6, 50), mx25v6}} {
-		all := Swarm(t.Context(), c.sources, 20, func(ctx context.Context, from netip.Addr) Result {
+		all := RunClients(t.Context(), c.sources, 20, func(ctx context.Context, from netip.Addr) Result {
 			return Dictionary(ctx, top.Net, from, c.to, DictionaryOptions{Recipients: 5, PerSession: 5})
 		})
 		if r := Sum(all); r.Sessions != 50 || r.Rejected != 250 || r.Blocked() || r.ConnectErrors != 0 {
@@ -311,14 +311,14 @@ func TestConnectTimesOutOnlyWhenPacketsAreDropped(t *testing.T) {
 	if ConnectTimesOut(t.Context(), top.Net, from[1], netip.AddrPortFrom(MX4, 26), 300*time.Millisecond) {
 		t.Error("a refused connection was reported as a timeout")
 	}
-	r := Dictionary(t.Context(), top.Net, from[0], mx25, DictionaryOptions{Talk: Talk{Connect: 200 * time.Millisecond}})
+	r := Dictionary(t.Context(), top.Net, from[0], mx25, DictionaryOptions{ClientOptions: ClientOptions{ConnectTimeout: 200 * time.Millisecond}})
 	if r.ConnectTimeouts != 1 || !r.Blocked() || r.FirstTimeout.IsZero() || r.Sessions != 0 {
 		t.Errorf("got %+v", r)
 	}
 	// Canceling the context stops the client and must not be counted as a block.
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	r = Dictionary(ctx, top.Net, from[0], mx25, DictionaryOptions{Talk: Talk{Persist: true}, Recipients: 1000})
+	r = Dictionary(ctx, top.Net, from[0], mx25, DictionaryOptions{ClientOptions: ClientOptions{ContinueAfterTimeout: true}, Recipients: 1000})
 	if r.Blocked() || r.Rejected >= 1000 {
 		t.Errorf("cancelled: got %+v", r)
 	}
@@ -334,14 +334,14 @@ func TestClusterHostsAreReachable(t *testing.T) {
 		if _, err := StartFallback(t.Context(), mx, filepath.Join(l.Dir(), mx.Name()), Options{}); err != nil {
 			t.Fatal(err)
 		}
-		for _, c := range []struct{ from, to netip.Addr }{{Honest4, MXAddr4(i)}, {Honest6, MXAddr6(i)}} {
-			if r := Honest(t.Context(), top.Net, c.from, netip.AddrPortFrom(c.to, 25), HonestOptions{}); r.Accepted != 1 {
+		for _, c := range []struct{ from, to netip.Addr }{{Legitimate4, MXAddr4(i)}, {Legitimate6, MXAddr6(i)}} {
+			if r := Legitimate(t.Context(), top.Net, c.from, netip.AddrPortFrom(c.to, 25), LegitimateOptions{}); r.Accepted != 1 {
 				t.Fatalf("%s to %s: got %+v", c.from, c.to, r)
 			}
 		}
 	}
 	// The mail hosts can reach each other.
-	if r := Honest(t.Context(), top.MX[0], MXAddr4(0), netip.AddrPortFrom(MXAddr4(2), 25), HonestOptions{}); r.Accepted != 1 {
+	if r := Legitimate(t.Context(), top.MX[0], MXAddr4(0), netip.AddrPortFrom(MXAddr4(2), 25), LegitimateOptions{}); r.Accepted != 1 {
 		t.Fatalf("mx1 to mx3: got %+v", r)
 	}
 }
@@ -374,16 +374,16 @@ func TestPartitionDropsOnlyTrafficBetweenSides(t *testing.T) {
 	waitConnected()
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	probes := make(chan []Knock, 1)
+	probes := make(chan []Probe, 1)
 	go func() {
-		all, err := KnockUntil(ctx, top.MX[0], MXAddr4(0), netip.AddrPortFrom(MXAddr4(2), 25), 5*time.Millisecond)
+		all, err := ProbeUntil(ctx, top.MX[0], MXAddr4(0), netip.AddrPortFrom(MXAddr4(2), 25), 5*time.Millisecond)
 		if err != nil {
 			t.Error(err)
 		}
 		probes <- all
 	}()
 	time.Sleep(200 * time.Millisecond) // collect some probes before the partition
-	if err := top.Cut([]int{0, 1}, []int{2}); err != nil {
+	if err := top.Partition([]int{0, 1}, []int{2}); err != nil {
 		t.Fatal(err)
 	}
 	cut := time.Now()
@@ -393,12 +393,12 @@ func TestPartitionDropsOnlyTrafficBetweenSides(t *testing.T) {
 		t.Error("the partition does not separate exactly the given hosts")
 	}
 	for i := range top.MX {
-		if ConnectTimesOut(t.Context(), top.Net, Honest4, netip.AddrPortFrom(MXAddr4(i), 25), 300*time.Millisecond) {
+		if ConnectTimesOut(t.Context(), top.Net, Legitimate4, netip.AddrPortFrom(MXAddr4(i), 25), 300*time.Millisecond) {
 			t.Errorf("mx%d is unreachable from Net during the partition", i+1)
 		}
 	}
 	healStart := time.Now()
-	if err := top.Mend([]int{0, 1}, []int{2}); err != nil {
+	if err := top.Heal([]int{0, 1}, []int{2}); err != nil {
 		t.Fatal(err)
 	}
 	healEnd := time.Now()
@@ -408,18 +408,18 @@ func TestPartitionDropsOnlyTrafficBetweenSides(t *testing.T) {
 	all := <-probes
 	count := map[string]int{}
 	for _, k := range all {
-		answered := !k.Answered.IsZero()
+		answered := !k.AnsweredAt.IsZero()
 		switch {
-		case answered && k.Answered.Before(k.Began):
+		case answered && k.AnsweredAt.Before(k.StartedAt):
 			t.Errorf("probe was answered before it started: %+v", k)
-		case answered && k.Answered.Before(cut):
+		case answered && k.AnsweredAt.Before(cut):
 			count["before"]++
-		case k.Began.After(cut) && k.Began.Before(healStart):
+		case k.StartedAt.After(cut) && k.StartedAt.Before(healStart):
 			count["cut"]++
 			if answered {
-				t.Errorf("probe sent %s after the start of the partition was answered", k.Began.Sub(cut))
+				t.Errorf("probe sent %s after the start of the partition was answered", k.StartedAt.Sub(cut))
 			}
-		case answered && k.Began.After(healEnd):
+		case answered && k.StartedAt.After(healEnd):
 			count["after"]++
 		}
 	}
@@ -446,7 +446,7 @@ func TestPostfixRunsWithoutOverlayFS(t *testing.T) {
 	t.Parallel()
 	l, top := newTopology(t)
 	m := startPostfix(t, l, top, Options{copyRoot: true})
-	if r := Honest(t.Context(), top.Net, Honest4, mx25, HonestOptions{}); r.Accepted != 1 {
+	if r := Legitimate(t.Context(), top.Net, Legitimate4, mx25, LegitimateOptions{}); r.Accepted != 1 {
 		t.Fatalf("got %+v", r)
 	}
 	awaitLog(t, m, 1, `queue active`)
@@ -519,7 +519,7 @@ func TestCloseRemovesAllResources(t *testing.T) {
 		t.Fatal(err)
 	}
 	go stubborn.Wait()
-	if conn, err := top.Net.Dial(t.Context(), Honest4, mx25); err != nil {
+	if conn, err := top.Net.Dial(t.Context(), Legitimate4, mx25); err != nil {
 		t.Fatal(err)
 	} else {
 		defer conn.Close()

@@ -181,7 +181,7 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 	if err := d.writeWorkDir(files, o); err != nil {
 		return nil, fmt.Errorf("configure %s: %w", r.title, err)
 	}
-	if kind == KindSendmail && !strings.Contains(o.Extra, "Family=inet6") {
+	if kind == KindSendmail && !strings.Contains(o.ExtraConfig, "Family=inet6") {
 		// Sendmail binds separate IPv4 and IPv6 sockets to the same port.
 		if err := host.Sysctl("net/ipv6/bindv6only", "1"); err != nil {
 			return nil, err
@@ -250,7 +250,7 @@ func eximFiles(o Options) (map[string]string, error) {
 	if o.Syslog != "" {
 		log = "log_file_path = syslog"
 	}
-	main, acl, _ := strings.Cut(o.Extra, "\nbegin acl\n")
+	main, acl, _ := strings.Cut(o.ExtraConfig, "\nbegin acl\n")
 	if !strings.Contains(acl, "acl_check_rcpt:") {
 		// These are the rules from Exim's example configuration, without those that query DNS.
 		acl += `
@@ -268,7 +268,7 @@ acl_check_rcpt:
 	}
 	acl += `
 acl_lab_connect:
-  accept  hosts = ` + Waited4.String() + `
+  accept  hosts = ` + GreetDelay4.String() + `
           delay = 1s
   accept
 `
@@ -339,7 +339,7 @@ func courierFiles(o Options) (map[string]string, error) {
 		fmt.Fprintf(&users, "%s\tuid=%d|gid=%d|home=/var/vmail|systempw={SHA256}%s\n", userAddress(i+1), uidUser, uidUser, hash)
 	}
 	const many = "MAXDAEMONS=200\nMAXPERC=200\nMAXPERIP=200\n"
-	mx := many + "TCPDOPTS=\"-stderrlogger=/usr/sbin/courierlogger -noidentlookup -nodnslookup\"\nPORT=25\nBOFHCHECKDNS=0\nTARPIT=0\n" + o.Extra
+	mx := many + "TCPDOPTS=\"-stderrlogger=/usr/sbin/courierlogger -noidentlookup -nodnslookup\"\nPORT=25\nBOFHCHECKDNS=0\nTARPIT=0\n" + o.ExtraConfig
 	return map[string]string{
 		"conf/me":                 o.Hostname + "\n",
 		"conf/defaultdomain":      "example.org\n",
@@ -383,7 +383,7 @@ sasl_pwcheck_method: auxprop
 sasl_auxprop_plugin: sasldb
 sasl_mech_list: PLAIN LOGIN CRAM-MD5
 syslog_prefix: cyrus
-` + o.Extra,
+` + o.ExtraConfig,
 		"conf/cyrus.conf": `START {
   recover cmd="ctl_cyrusdb -r"
 }
@@ -415,7 +415,7 @@ func opensmtpdFiles(o Options) (map[string]string, error) {
 pki lab key "/etc/lab/mx.key"
 table users file:/etc/lab/users
 table passwords file:/etc/lab/passwords
-` + o.Extra + `
+` + o.ExtraConfig + `
 listen on 0.0.0.0 port 25 tls pki lab hostname "` + o.Hostname + `"
 listen on :: port 25 tls pki lab hostname "` + o.Hostname + `"
 listen on 0.0.0.0 port 587 tls pki lab auth <passwords> hostname "` + o.Hostname + `"
@@ -487,7 +487,7 @@ VIRTUSER_DOMAIN(` + "`example.org')dnl" + `
 DAEMON_OPTIONS(` + "`Family=inet, Name=MTA-v4, Port=25')dnl" + `
 DAEMON_OPTIONS(` + "`Family=inet6, Name=MTA-v6, Port=25')dnl" + `
 DAEMON_OPTIONS(` + "`Family=inet, Name=MSP-v4, Port=587')dnl" + `
-` + o.Extra + `
+` + o.ExtraConfig + `
 MAILER_DEFINITIONS
 MAILER(` + "`local')dnl" + `
 MAILER(` + "`smtp')dnl" + `

@@ -42,14 +42,14 @@ type Options struct {
 	Password       string         // password of all accounts; default "secret"
 	Hostname       string         // default mx1.example.org
 	Resolver       string         // name server address; by default, all lookups fail immediately
-	Main           map[string]string
+	MainCf         map[string]string
 
 	// Syslog makes the server log through rsyslog, with "traditional" (RFC 3164) or "iso" timestamps. If it is empty,
 	// Postfix, Dovecot and Exim write their own log files, and the other servers use "iso".
-	Syslog    string
-	Mailboxes bool   // serve IMAP (143) and POP3 (110) with Dovecot; needs a KindDovecot root
-	Inbox     bool   // keep delivered mail for Daemon.Inbox (Exim, OpenSMTPD and Courier only)
-	Extra     string // extra config lines for Dovecot or, with StartDaemon, for that server
+	Syslog      string
+	Mailboxes   bool   // serve IMAP (143) and POP3 (110) with Dovecot; needs a KindDovecot root
+	Inbox       bool   // keep delivered mail for Daemon.Inbox (Exim, OpenSMTPD and Courier only)
+	ExtraConfig string // extra config lines for Dovecot or, with StartDaemon, for that server
 
 	copyRoot bool // copy the root instead of using an overlay, to test that fallback
 }
@@ -276,7 +276,7 @@ func (p *Postfix) mainCf(info rootInfo, o Options) string {
 		set["smtpd_tls_security_level"] = "may"
 		set["smtpd_tls_chain_files"] = "/etc/postfix/mx.key, /etc/postfix/mx.crt"
 	}
-	maps.Copy(set, o.Main)
+	maps.Copy(set, o.MainCf)
 	var b strings.Builder
 	for _, k := range slices.Sorted(maps.Keys(set)) {
 		fmt.Fprintf(&b, "%s = %s\n", k, set[k])
@@ -388,7 +388,7 @@ mail_driver = maildir
 mail_path = ~/Maildir
 `
 	}
-	return head + o.Extra + `ssl = no
+	return head + o.ExtraConfig + `ssl = no
 base_dir = /run/dovecot
 auth_mechanisms = plain login
 service anvil {

@@ -62,7 +62,7 @@ func (h *Host) Capture(port uint16) (*Capture, error) {
 }
 
 // Snapshot returns the segments that have been captured so far.
-func (c *Capture) SoFar() []Segment {
+func (c *Capture) Snapshot() []Segment {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.segments[:len(c.segments):len(c.segments)]

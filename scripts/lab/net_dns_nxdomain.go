@@ -26,7 +26,7 @@ func (s *nxdomainResolver) Stop() error {
 // StartNXDomainResolver starts a resolver on UDP port 53 of the address at, which immediately answers every query with
 // NXDOMAIN. Without a resolver, PTR lookups would wait for their timeout, which rarely happens on a real mail host.
 // Lab.Close stops it.
-func (h *Host) StartNoNames(ctx context.Context, at netip.Addr) error {
+func (h *Host) StartNXDomainResolver(ctx context.Context, at netip.Addr) error {
 	pc, err := h.ListenPacket(ctx, netip.AddrPortFrom(at, 53).String())
 	if err != nil {
 		return fmt.Errorf("listen for DNS: %w", err)

@@ -25,19 +25,19 @@ const netnsDir = "/run/netns"
 // These are the addresses of the standard topology. They are in documentation and benchmark ranges, because mxshield
 // never blocks private addresses.
 var (
-	MX4     = netip.MustParseAddr("192.0.2.25")        // IPv4 address of the first mail host
-	MX6     = netip.MustParseAddr("2001:db8:25::25")   // IPv6 address of the first mail host
-	Router4 = netip.MustParseAddr("192.0.2.1")         // IPv4 default gateway of the mail hosts
-	Router6 = netip.MustParseAddr("2001:db8:25::1")    // IPv6 default gateway of the mail hosts
-	Honest4 = netip.MustParseAddr("203.0.113.10")      // IPv4 address of a legitimate sender
-	Honest6 = netip.MustParseAddr("2001:db8:600d::10") // IPv6 address of a legitimate sender
+	MX4         = netip.MustParseAddr("192.0.2.25")        // IPv4 address of the first mail host
+	MX6         = netip.MustParseAddr("2001:db8:25::25")   // IPv6 address of the first mail host
+	Router4     = netip.MustParseAddr("192.0.2.1")         // IPv4 default gateway of the mail hosts
+	Router6     = netip.MustParseAddr("2001:db8:25::1")    // IPv6 default gateway of the mail hosts
+	Legitimate4 = netip.MustParseAddr("203.0.113.10")      // IPv4 address of a legitimate sender
+	Legitimate6 = netip.MustParseAddr("2001:db8:600d::10") // IPv6 address of a legitimate sender
 
 	// Clients in Topology.Net can bind to any address in these prefixes.
-	Attack4  = netip.MustParsePrefix("198.18.0.0/16")
-	Attack6  = netip.MustParsePrefix("2001:db8:bad::/48")
-	Waited4  = netip.MustParsePrefix("198.18.77.0/24") // part of Attack4 for which Exim and Sendmail delay the greeting
-	Senders4 = netip.MustParsePrefix("203.0.113.0/24")
-	Senders6 = netip.MustParsePrefix("2001:db8:600d::/48")
+	Attack4     = netip.MustParsePrefix("198.18.0.0/16")
+	Attack6     = netip.MustParsePrefix("2001:db8:bad::/48")
+	GreetDelay4 = netip.MustParsePrefix("198.18.77.0/24") // part of Attack4 for which Exim and Sendmail delay the greeting
+	Senders4    = netip.MustParsePrefix("203.0.113.0/24")
+	Senders6    = netip.MustParsePrefix("2001:db8:600d::/48")
 )
 
 // Host is a network namespace. Its loopback interface is up. Reverse-path filtering and duplicate address detection are

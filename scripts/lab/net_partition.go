@@ -17,7 +17,7 @@ var unusedMAC = net.HardwareAddr{0x02, 0, 0, 0, 0, 0x99}
 // Partition separates two groups of mail hosts, given as indexes into MX. Packets between the groups are dropped
 // silently, in both directions and for IPv4 and IPv6. Traffic to and from Net is not affected. Heal undoes the
 // partition.
-func (t *Topology) Cut(one, other []int) error {
+func (t *Topology) Partition(one, other []int) error {
 	return t.forEachNeighbor(one, other, func(nl *netlink.Handle, n *netlink.Neigh) error {
 		n.HardwareAddr, n.State = unusedMAC, netlink.NUD_PERMANENT
 		return nl.NeighSet(n)
@@ -25,7 +25,7 @@ func (t *Topology) Cut(one, other []int) error {
 }
 
 // Heal removes a partition that was created by Partition.
-func (t *Topology) Mend(one, other []int) error {
+func (t *Topology) Heal(one, other []int) error {
 	return t.forEachNeighbor(one, other, func(nl *netlink.Handle, n *netlink.Neigh) error {
 		if err := nl.NeighDel(n); err != nil && !errors.Is(err, unix.ENOENT) {
 			return err

@@ -53,7 +53,7 @@ type PromSample struct {
 
 // SimulateScrapes returns the time series that would result from scraping the metrics page from host once per minute.
 // Gauges stay constant, and counters increase.
-func ScrapedFor(minutes int, host string, page []byte) (list []PromSeries, err error) {
+func SimulateScrapes(minutes int, host string, page []byte) (list []PromSeries, err error) {
 	parser := expfmt.NewTextParser(model.UTF8Validation)
 	families, err := parser.TextToMetricFamilies(bytes.NewReader(page))
 	for name, f := range families {

@@ -14,7 +14,7 @@ import (
 // RunInRoot runs a shell script in a temporary copy of a root, with files added to it, and returns the output. It is
 // meant for programs that validate a configuration. The script runs in a network namespace without interfaces, so it
 // cannot contact other hosts.
-func Check(ctx context.Context, rootDir string, files map[string]string, script string) (string, error) {
+func RunInRoot(ctx context.Context, rootDir string, files map[string]string, script string) (string, error) {
 	dir, err := os.MkdirTemp("", "check")
 	if err != nil {
 		return "", err

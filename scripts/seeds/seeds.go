@@ -11,7 +11,7 @@ import (
 // ForTest returns the random seed for t. The seed is normally fixed, so that test results only depend on the code. Long
 // runs (MXSHIELD_TEST_LONG=1) use a new seed each time to find unexpected failures. Set MXSHIELD_TEST_SEED=N to
 // reproduce a run.
-func Of(t testing.TB) uint64 {
+func ForTest(t testing.TB) uint64 {
 	t.Helper()
 	seed := uint64(1)
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {

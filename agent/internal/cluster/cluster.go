@@ -52,7 +52,7 @@ const (
 
 	// MaxRemoteAudits and MaxRemoteLogLines limit the audit records and log lines per second that describe manual
 	// changes on other nodes.
-	MaxLearned, MaxLearnedLines = 200, 20
+	MaxRemoteAudits, MaxRemoteLogLines = 200, 20
 )
 
 // Cluster connects this node to its peers. The replica and net fields are nil if no cluster is configured.
@@ -65,45 +65,45 @@ type Cluster struct {
 	evidence   *evidenceExchange
 	sockets    *fdstore.Sockets
 	replica    *replica.Node
-	net        *Net
+	net        *Transport
 	livePeers  atomic.Int32 // number of live peers at the last tick
-	newEntries wake.Bell    // signals that this node has new entries to send
+	newEntries wake.Signal  // signals that this node has new entries to send
 	// saved is the replication state that was last passed to the state file. It needs no lock, because only the state
 	// writer calls changedState.
 	saved []byte
 }
 
 // Transport implements replica.Net on top of the gossip layer. It has no peers until the cluster port is open.
-type Net struct {
-	To atomic.Pointer[gossip.Cluster]
+type Transport struct {
+	Gossip atomic.Pointer[gossip.Cluster]
 }
 
-func (t *Net) Peers() []string {
-	if c := t.To.Load(); c != nil {
+func (t *Transport) Peers() []string {
+	if c := t.Gossip.Load(); c != nil {
 		return c.Peers()
 	}
 	return nil
 }
 
-func (t *Net) Send(peer string, msg []byte) bool {
-	c := t.To.Load()
+func (t *Transport) Send(peer string, msg []byte) bool {
+	c := t.Gossip.Load()
 	return c != nil && c.Send(peer, msg)
 }
 
-func (t *Net) Stream(peer string, msg []byte) bool {
-	c := t.To.Load()
+func (t *Transport) Stream(peer string, msg []byte) bool {
+	c := t.Gossip.Load()
 	return c != nil && c.Stream(peer, msg)
 }
 
-func (t *Net) Behind() time.Duration {
-	if c := t.To.Load(); c != nil {
+func (t *Transport) Behind() time.Duration {
+	if c := t.Gossip.Load(); c != nil {
 		return c.Behind()
 	}
 	return 0
 }
 
-func (t *Net) WireVersion(peer string) uint32 {
-	if c := t.To.Load(); c != nil {
+func (t *Transport) WireVersion(peer string) uint32 {
+	if c := t.Gossip.Load(); c != nil {
 		return c.WireVersion(peer)
 	}
 	return 0
@@ -120,25 +120,25 @@ type Options struct {
 	Warnings *health.Warnings
 	Log      *slog.Logger
 	// Accepted returns how much mail this host has recently accepted from a source.
-	Accepted func(netip.Prefix) replica.Standing
+	Accepted func(netip.Prefix) replica.MailVolume
 	// Senders returns the number of sources whose mail this host has accepted.
 	Senders func() int
 	// WithScorer calls its argument with the scorer locked.
-	Score func(func(s *score.Scorer))
+	WithScorer func(func(s *score.Scorer))
 	// Reevaluate evaluates a source again after peers have sent evidence about it.
-	Judge func(source netip.Prefix)
+	Reevaluate func(source netip.Prefix)
 	// OnRemoteEntries is called with entries from peers that have just been merged into the table.
-	Learned func([]block.Entry)
+	OnRemoteEntries func([]block.Entry)
 	// ResetScores discards the penalties of all sources.
-	Reset func()
+	ResetScores func()
 	// OnBulkBlock is called when many sources may have become blocked at once.
-	Blocked func()
+	OnBulkBlock func()
 	// OnPeersChanged is called when the addresses of the peers have changed.
-	NewRules func()
+	OnPeersChanged func()
 	// LoginFailures returns the logins that are attacked from many addresses, and MergeLoginFailures merges such a list
 	// from a peer.
-	Guessed      func() []replica.Guessed
-	HeardGuessed func(member string, list []replica.Guessed)
+	LoginFailures      func() []replica.LoginFailures
+	MergeLoginFailures func(member string, list []replica.LoginFailures)
 }
 
 // New creates the Cluster and its replica, which starts to assign sequence numbers to local entries. It does not open
@@ -147,18 +147,18 @@ func New(o Options) (*Cluster, error) {
 	c := &Cluster{opts: o, sockets: o.Sockets, cfg: o.Config.Cluster, log: o.Log, warnings: o.Warnings, state: o.State}
 	c.evidence = newEvidenceExchange(c)
 	if c.cfg == nil {
-		c.state.Forget(ReplicaKey) // the state would be stale if the node rejoined a cluster
+		c.state.Delete(ReplicaKey) // the state would be stale if the node rejoined a cluster
 		return c, nil
 	}
-	saved := c.state.Saved(ReplicaKey)
+	saved := c.state.TakeSaved(ReplicaKey)
 	var seed [16]byte
 	_, _ = cryptorand.Read(seed[:]) // crypto/rand.Read never fails
-	c.net, c.newEntries = &Net{}, wake.New()
+	c.net, c.newEntries = &Transport{}, wake.New()
 	r := replica.Options{
 		Node: o.Node, Clock: time.Now, Net: c.net, Table: o.Table, State: saved, Datagram: maxDatagramSize,
 		Rand:     rand.New(rand.NewPCG(binary.BigEndian.Uint64(seed[:]), binary.BigEndian.Uint64(seed[8:]))),
-		Accepted: o.Accepted, Senders: o.Senders, News: o.Learned, Heard: c.evidence.merge, Evidence: c.evidence.options(),
-		Known: c.knownSendersPart, HeardKnown: c.mergeKnownSenders, Guessed: o.Guessed, HeardGuessed: o.HeardGuessed,
+		Accepted: o.Accepted, Senders: o.Senders, News: o.OnRemoteEntries, Heard: c.evidence.merge, Evidence: c.evidence.options(),
+		Known: c.knownSendersPart, HeardKnown: c.mergeKnownSenders, Guessed: o.LoginFailures, HeardGuessed: o.MergeLoginFailures,
 	}
 	var err error
 	if c.replica, err = replica.New(r); err != nil && saved != nil {
@@ -185,10 +185,10 @@ func (c *Cluster) changedState() ([]byte, bool) {
 }
 
 // SchedulePublish arranges for new entries to be sent to the peers within publishDelay.
-func (c *Cluster) PublishSoon() { c.newEntries.Ring() }
+func (c *Cluster) SchedulePublish() { c.newEntries.Notify() }
 
 // RunReplication sends local entries to the peers and fetches missing entries from them until ctx is canceled.
-func (c *Cluster) Beat(ctx context.Context) {
+func (c *Cluster) RunReplication(ctx context.Context) {
 	if c.replica == nil {
 		return
 	}
@@ -217,7 +217,7 @@ func (c *Cluster) Beat(ctx context.Context) {
 
 // Query sends a request to a peer and waits for the response until ctx is canceled.
 func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byte, error) {
-	g := c.net.To.Load()
+	g := c.net.Gossip.Load()
 	if g == nil {
 		return nil, errors.New("this host is not connected to the cluster")
 	}
@@ -228,7 +228,7 @@ func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byt
 type Responder = func(ctx context.Context, peer string, request []byte) []byte
 
 // RunMembership joins the cluster as soon as the key file and the port are usable, and leaves it when ctx is canceled.
-func (c *Cluster) KeepMember(ctx context.Context, respond Responder) error {
+func (c *Cluster) RunMembership(ctx context.Context, respond Responder) error {
 	if c.replica == nil {
 		return nil
 	}
@@ -237,7 +237,7 @@ func (c *Cluster) KeepMember(ctx context.Context, respond Responder) error {
 		Name: cfg.Name, Bind: cfg.Bind, Advertise: cfg.Advertise, Peers: cfg.Peers, KeyFile: cfg.KeyFile, Label: cfg.Label,
 		Version: control.Version(), Log: c.log, Wire: gossip.Wire{Min: replica.WireMin, Max: replica.WireVersion},
 		Handler: c.replica.Receive, Digest: c.replica.Digest, Merge: c.replica.Receive,
-		Join: func(string) { c.opts.NewRules() }, Leave: func(string, bool) { c.opts.NewRules() },
+		Join: func(string) { c.opts.OnPeersChanged() }, Leave: func(string, bool) { c.opts.OnPeersChanged() },
 		Query: respond, SaveKeys: func(text []byte) error { return privsep.SaveClusterKeys(ctx, text) },
 		ListenTCP: c.sockets.ListenTCP, ListenUDP: c.sockets.ListenUDP,
 	}
@@ -252,9 +252,9 @@ func (c *Cluster) KeepMember(ctx context.Context, respond Responder) error {
 		g, err = gossip.Open(o)
 	}
 	c.warnings.Clear("cluster")
-	c.net.To.Store(g)
+	c.net.Gossip.Store(g)
 	c.log.Info("in the cluster", "node", cfg.Name, "address", g.Addr(), "peers", len(cfg.Peers))
-	c.opts.NewRules()
+	c.opts.OnPeersChanged()
 	<-ctx.Done()
 	c.replica.Flush(time.Now())
 	if err := g.Leave(leaveTimeout); err != nil {
@@ -268,19 +268,19 @@ func (c *Cluster) PeerRules() (list []block.Never) {
 	if c.replica == nil {
 		return nil
 	}
-	if g := c.net.To.Load(); g != nil {
+	if g := c.net.Gossip.Load(); g != nil {
 		for a, name := range g.Addrs() {
 			list = append(list, allowlist.PeerRule(a, name))
 		}
 		return list
 	}
-	return allowlist.RulesOfPeers(c.cfg)
+	return allowlist.PeerRules(c.cfg)
 }
 
 // knownSendersPart and mergeKnownSenders exchange the set of known senders with the peers.
 func (c *Cluster) knownSendersPart(n int) ([]netip.Addr, int) {
-	return c.opts.Known.Part(n, c.opts.Table.Steady(time.Now()))
+	return c.opts.Known.LocalShard(n, c.opts.Table.TrustedNow(time.Now()))
 }
 func (c *Cluster) mergeKnownSenders(list []netip.Addr) {
-	c.opts.Known.Heard(list, c.opts.Table.Steady(time.Now()))
+	c.opts.Known.MergeFromPeer(list, c.opts.Table.TrustedNow(time.Now()))
 }

@@ -61,7 +61,7 @@ func (c *Cluster) PeerNames() (names []string) {
 	if c.replica == nil {
 		return nil
 	}
-	g := c.net.To.Load()
+	g := c.net.Gossip.Load()
 	if g == nil {
 		return slices.DeleteFunc(slices.Clone(c.cfg.Peers), func(name string) bool { return name == c.opts.Node })
 	}

@@ -31,7 +31,7 @@ const (
 // verdicts that are waiting for replies.
 type evidenceExchange struct {
 	cluster        *Cluster
-	verdictDelayed wake.Bell // signals that a verdict is waiting for replies
+	verdictDelayed wake.Signal // signals that a verdict is waiting for replies
 
 	// mu guards the fields below. It may be acquired with the scorer's lock held, but not the other way round.
 	mu        sync.Mutex
@@ -75,12 +75,12 @@ func (c *Cluster) Share(e *maillog.Event, score *score.Scorer, now time.Time) (s
 	if !ok {
 		return source, false
 	}
-	bad, good, ok := score.Own(e.Source, now)
-	if !ok || !c.replica.Share(p, roundPoints(bad), roundPoints(good)) {
+	bad, good, ok := score.LocalScore(e.Source, now)
+	if !ok || !c.replica.ShareEvidence(p, roundPoints(bad), roundPoints(good)) {
 		return source, false
 	}
 	h.recordQuery(p, now)
-	c.PublishSoon()
+	c.SchedulePublish()
 	return p, true
 }
 
@@ -117,7 +117,7 @@ func (ex *evidenceExchange) recordQuery(p netip.Prefix, now time.Time) (at time.
 
 // ShouldDelayVerdict reports whether the verdict on a source must wait for replies from the peers. It is called by the
 // scorer.
-func (c *Cluster) Wait(source netip.Prefix, now time.Time) bool {
+func (c *Cluster) ShouldDelayVerdict(source netip.Prefix, now time.Time) bool {
 	if c.replica == nil || c.livePeers.Load() == 0 {
 		return false
 	}
@@ -133,19 +133,19 @@ func (c *Cluster) Wait(source netip.Prefix, now time.Time) bool {
 	h.mu.Lock()
 	h.waiting[p] = struct{}{}
 	h.mu.Unlock()
-	h.verdictDelayed.Ring()
+	h.verdictDelayed.Notify()
 	return true
 }
 
 // RunDelayedVerdicts evaluates each source whose wait for peer replies has ended, until ctx is canceled.
-func (c *Cluster) JudgeWaiting(ctx context.Context) {
+func (c *Cluster) RunDelayedVerdicts(ctx context.Context) {
 	if c.replica == nil {
 		return
 	}
 	next := func() (wait time.Duration) {
 		due, wait := c.evidence.popDue(time.Now())
 		for _, p := range due {
-			c.opts.Judge(p)
+			c.opts.Reevaluate(p)
 		}
 		return wait
 	}
@@ -185,14 +185,14 @@ func (ex *evidenceExchange) popDue(now time.Time) (list []netip.Prefix, wait tim
 }
 
 // RemoteEvidence returns the penalty and the credit that the peers have reported for a source.
-func (c *Cluster) Elsewhere(p netip.Prefix) (bad, good float64) {
-	b, g := c.replica.Elsewhere(p)
+func (c *Cluster) RemoteEvidence(p netip.Prefix) (bad, good float64) {
+	b, g := c.replica.RemoteEvidence(p)
 	return b, float64(g)
 }
 
 // merge processes evidence that has just arrived from peers: it replies where requested and evaluates each source
 // again.
-func (ex *evidenceExchange) merge(list []replica.HeardEvidence) {
+func (ex *evidenceExchange) merge(list []replica.EvidenceUpdate) {
 	c, now := ex.cluster, time.Now()
 	for _, x := range list {
 		a := x.Source.Addr()
@@ -201,13 +201,13 @@ func (ex *evidenceExchange) merge(list []replica.HeardEvidence) {
 		}
 		var bad, good float64
 		var ok bool
-		c.opts.Score(func(s *score.Scorer) { bad, good, ok = s.Own(a, now) })
+		c.opts.WithScorer(func(s *score.Scorer) { bad, good, ok = s.LocalScore(a, now) })
 		if !ok {
 			continue
 		}
-		if x.Asks && good >= 0.5 && c.replica.Answer(x.Source, roundPoints(bad), roundPoints(good)) {
-			c.PublishSoon()
+		if x.Asks && good >= 0.5 && c.replica.ReplyWithEvidence(x.Source, roundPoints(bad), roundPoints(good)) {
+			c.SchedulePublish()
 		}
-		c.opts.Judge(x.Source)
+		c.opts.Reevaluate(x.Source)
 	}
 }

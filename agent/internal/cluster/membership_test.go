@@ -110,7 +110,7 @@ func TestNodesWithDifferentWireVersionsInteroperate(t *testing.T) {
 
 	// Send a message type and a record type that this version does not support.
 	later.Gossip.Stream("mx2", []byte{1, 99, 0, 1, 2, 3})
-	epoch, seq := later.Table.Number()
+	epoch, seq := later.Table.LastSeq()
 	m := append([]byte{1, 1, 0}, 3)
 	m = append(m, "mx8"...)
 	m = binary.BigEndian.AppendUint64(m, epoch)

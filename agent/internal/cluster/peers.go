@@ -33,7 +33,7 @@ func (c *Cluster) Peers() control.Peers {
 	st := c.replica.Stats()
 	p.Muted = st.Muted
 	var offset time.Duration
-	if g := c.net.To.Load(); g != nil {
+	if g := c.net.Gossip.Load(); g != nil {
 		p.Addr, p.Encrypted = g.Addr().String(), c.cfg.KeyFile != ""
 		offset, _ = g.ClockOffset()
 		for _, m := range g.Members() {
@@ -168,7 +168,7 @@ func (c *Cluster) addWarnings(p *control.Peers, st *replica.Stats, warnings map[
 		"budget":                             "automatic blocks that wait because one host made too many at once: %s; they are enforced as there is room, and `mxshieldctl origin clear` undoes all that the host did",
 	} {
 		if list := by[k]; len(list) > 0 {
-			warnings["cluster "+k] = fmt.Sprintf(text, control.Few(list))
+			warnings["cluster "+k] = fmt.Sprintf(text, control.SummarizeNames(list))
 		}
 	}
 	if n := st.UnknownVersion + st.UnknownKind + st.UnknownRecords; n > 0 {
@@ -185,7 +185,7 @@ func describePorts(members []control.Peer) string {
 		}
 	}
 	slices.Sort(ports)
-	return "port " + control.Few(slices.Compact(ports))
+	return "port " + control.SummarizeNames(slices.Compact(ports))
 }
 
 // Status adds the cluster section to the status. The caller must not hold the pipeline's lock.
@@ -239,7 +239,7 @@ func (c *Cluster) Gossip() (*gossip.Cluster, error) {
 	if c.replica == nil {
 		return nil, errNoCluster
 	}
-	g := c.net.To.Load()
+	g := c.net.Gossip.Load()
 	if g == nil {
 		return nil, &control.Error{Status: http.StatusConflict, Text: "this host is not in the cluster yet", Hint: "`mxshieldctl status` says why"}
 	}
@@ -287,7 +287,7 @@ func (c *Cluster) ChangeKey(user string, r control.KeyRequest) (msg string, err 
 	if err != nil {
 		return "", toConflictError(err)
 	}
-	c.state.ByHand(user, "key "+r.Do, netip.Prefix{}, id.String())
+	c.state.RecordManual(user, "key "+r.Do, netip.Prefix{}, id.String())
 	var missing, others []string
 	for _, k := range g.Keys() {
 		if k.ID == id {
@@ -303,13 +303,13 @@ func (c *Cluster) ChangeKey(user string, r control.KeyRequest) (msg string, err 
 	case "add":
 		msg = fmt.Sprintf("key %s is understood here now; ", id)
 		if len(missing) > 0 {
-			return msg + fmt.Sprintf("not known to be yet by %s: add it there, then `mxshieldctl cluster key use %s` on every host", control.Few(missing), id), c.state.Sync()
+			return msg + fmt.Sprintf("not known to be yet by %s: add it there, then `mxshieldctl cluster key use %s` on every host", control.SummarizeNames(missing), id), c.state.Sync()
 		}
 		return msg + fmt.Sprintf("all hosts have it: `mxshieldctl cluster key use %s` on every host", id), c.state.Sync()
 	case "use":
 		msg = fmt.Sprintf("this host seals with key %s now; ", id)
 		if len(others) > 0 {
-			return msg + "not known to do so yet: " + control.Few(others), c.state.Sync()
+			return msg + "not known to do so yet: " + control.SummarizeNames(others), c.state.Sync()
 		}
 		return msg + "all hosts do: the old key can be removed in half a minute, on every host", c.state.Sync()
 	}
@@ -338,14 +338,14 @@ func (c *Cluster) ChangeOrigin(user string, r control.OriginRequest) (string, er
 		if !c.replica.Suspend(r.Node) {
 			return fmt.Sprintf("host %s was suspended here already", r.Node), nil
 		}
-		c.state.ByHand(user, "origin suspend", netip.Prefix{}, r.Node)
+		c.state.RecordManual(user, "origin suspend", netip.Prefix{}, r.Node)
 		return fmt.Sprintf("host %s is suspended on this host: what it says (%s) is not enforced here until `mxshieldctl origin resume %s`", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node), c.state.SyncAll()
 	case "resume":
 		if !c.replica.Resume(r.Node) {
 			return fmt.Sprintf("host %s was not suspended here", r.Node), nil
 		}
-		c.opts.Blocked()
-		c.state.ByHand(user, "origin resume", netip.Prefix{}, r.Node)
+		c.opts.OnBulkBlock()
+		c.state.RecordManual(user, "origin resume", netip.Prefix{}, r.Node)
 		return fmt.Sprintf("what host %s says is enforced here again: %s", r.Node, hint.Count(m.Entries, "entry", "entries")), c.state.SyncAll()
 	}
 	e, err := c.opts.Table.ClearOrigin(r.Node, time.Now())
@@ -353,9 +353,9 @@ func (c *Cluster) ChangeOrigin(user string, r control.OriginRequest) (string, er
 		return "", err
 	}
 	if self {
-		c.opts.Reset()
+		c.opts.ResetScores()
 	}
-	c.state.ByHand(user, "origin clear", netip.Prefix{}, r.Node)
+	c.state.RecordManual(user, "origin clear", netip.Prefix{}, r.Node)
 	msg := fmt.Sprintf("all that host %s said up to now is undone on all hosts: %s; what it says from now on counts", r.Node, hint.Count(m.Entries, "entry", "entries"))
 	if m.Suspended {
 		msg = fmt.Sprintf("all that host %s said up to now is undone on all hosts: %s; it is still suspended here (`mxshieldctl origin resume %s`)", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node)

@@ -143,10 +143,10 @@ func entriesOnDisk(t *testing.T, a *agenttest.Node) int {
 		return 0 // the file was copied during a commit
 	}
 	keys := map[string]bool{}
-	err = s.Load(store.State{
-		Entry:    func(e block.Entry) { keys[fmt.Sprint(e.Origin, e.Kind, e.Prefix, e.Automatic())] = true },
-		BadEntry: func(err error) { t.Error(err) },
-		Mark:     func(string, []byte) {}, Extra: func(string, []byte) {},
+	err = s.Load(store.LoadFuncs{
+		Entry:      func(e block.Entry) { keys[fmt.Sprint(e.Origin, e.Kind, e.Prefix, e.Automatic())] = true },
+		BadEntry:   func(err error) { t.Error(err) },
+		Checkpoint: func(string, []byte) {}, Extra: func(string, []byte) {},
 	})
 	if err != nil {
 		return 0

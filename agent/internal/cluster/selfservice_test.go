@@ -50,7 +50,7 @@ func TestSelfServiceUnblockAppliesOnAllNodes(t *testing.T) {
 		}
 		tokens[s] = path.Base(page)
 	}
-	expectBlocked := func(at *agenttest.Node, s string, want control.Stays) {
+	expectBlocked := func(at *agenttest.Node, s string, want control.DelistDenial) {
 		t.Helper()
 		if o, err := selfServiceRequest(t, at, "", tokens[s]); err != nil || !o.Blocked || o.Cause != block.Dictionary || o.Source.Addr().String() != s || o.Stays != want {
 			t.Errorf("%s at %s: %+v, %v, want %q", s, at.Name, o, err, want)
@@ -69,12 +69,12 @@ func TestSelfServiceUnblockAppliesOnAllNodes(t *testing.T) {
 	if k := w.Known; k == nil || k.Score < 0.45*k.Threshold || k.Score > 0.5*k.Threshold {
 		t.Errorf("score after delisting: %+v", k)
 	}
-	if h := w.History[0]; h.Who != "the blocked sender" || h.Detail != pipeline.ByOwnWish {
+	if h := w.History[0]; h.Who != "the blocked sender" || h.Detail != pipeline.SelfServiceReason {
 		t.Errorf("history: %+v", w.History)
 	}
 	b.Await("has it in its history", func() bool {
 		return slices.ContainsFunc(b.Why(source).History, func(h control.Audit) bool {
-			return h.Who == "node mx1" && strings.HasPrefix(h.Detail, pipeline.ByOwnWish)
+			return h.Who == "node mx1" && strings.HasPrefix(h.Detail, pipeline.SelfServiceReason)
 		})
 	})
 	expectBlocked(a, neighbour, control.StaysMonth)
@@ -112,7 +112,7 @@ func TestProbationDoesNotUseUpSelfServiceDelisting(t *testing.T) {
 	link := a.Why("198.18.0.1").Page
 	for i, c := range []struct {
 		hits uint32
-		want control.Stays
+		want control.DelistDenial
 	}{{1, ""}, {0, control.StaysMonth}} {
 		neighbour := []string{"198.18.0.2", "198.18.0.3"}[i]
 		clear := block.Entry{Prefix: netip.MustParsePrefix(neighbour + "/32"), Kind: block.Clear, Cause: block.Dictionary, Hits: c.hits}

@@ -16,20 +16,20 @@ const maxSenders = 100
 // checkAllow validates the allow key, which lists the prefixes and DNS names that are never blocked automatically.
 func (c *checker) checkAllow(f *rawConfig) {
 	cfg := c.cfg
-	cfg.Senders = nil
+	cfg.DNSAllows = nil
 	for i, a := range f.Allow {
 		at := fmt.Sprintf("$.allow[%d]", i)
-		if dnsallow.Named(a) {
+		if dnsallow.HasRulePrefix(a) {
 			snd, err := dnsallow.Parse(a)
 			switch {
 			case err != nil:
 				c.errorf(at, "for example spf:example.org (the ranges of its SPF record), domain:example.org (hosts whose names lie under it) or host:mx.example.org (its addresses)", "%v", err)
-			case slices.Contains(cfg.Senders, snd):
+			case slices.Contains(cfg.DNSAllows, snd):
 				c.errorf(at, "take one out", "%s stands there twice", snd.Rule)
-			case len(cfg.Senders) >= maxSenders:
+			case len(cfg.DNSAllows) >= maxSenders:
 				c.errorf(at, "list ranges instead of names", "more than %d names", maxSenders)
 			default:
-				cfg.Senders = append(cfg.Senders, snd)
+				cfg.DNSAllows = append(cfg.DNSAllows, snd)
 			}
 			continue
 		}
@@ -45,7 +45,7 @@ func (c *checker) checkAllow(f *rawConfig) {
 		cfg.Allow = append(cfg.Allow, Allow{p, c.doc.lineForPath(at)})
 	}
 	if f.BigSenders == nil || *f.BigSenders {
-		cfg.Senders = withPreset(cfg.Senders)
+		cfg.DNSAllows = withPreset(cfg.DNSAllows)
 	}
 }
 

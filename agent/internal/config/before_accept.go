@@ -4,9 +4,9 @@ import "github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 
 // BeforeAcceptThreshold returns the DNSBL score at which a source is blocked before its first connection is accepted.
 // It defaults to threshold, the score at which log evidence causes a block.
-func (d *DNS) BeforePoints(threshold float64) float64 {
-	if d.BeforeFrom > 0 {
-		return d.BeforeFrom
+func (d *DNS) BeforeAcceptThreshold(threshold float64) float64 {
+	if d.BeforeAcceptPoints > 0 {
+		return d.BeforeAcceptPoints
 	}
 	return threshold
 }
@@ -22,12 +22,12 @@ func (c *checker) checkBeforeAccept(v any) {
 	case v == true:
 		d.BeforeAccept = true
 	case isNumber && n >= 1 && n <= dnslist.MaxPoints:
-		d.BeforeAccept, d.BeforeFrom = true, n
+		d.BeforeAccept, d.BeforeAcceptPoints = true, n
 	default:
 		c.errorf("$.dns.before_accept", beforeAcceptHint, "%s is neither true, false, nor points from 1 to %d", describeValue(v), dnslist.MaxPoints)
 		return
 	}
-	switch maxPoints, need := dnslist.Reach(d.Lists), d.BeforePoints(c.cfg.Block.Threshold); {
+	switch maxPoints, need := dnslist.MaxTotalPoints(d.Lists), d.BeforeAcceptThreshold(c.cfg.Block.Threshold); {
 	case len(d.Lists) == 0:
 		c.errorf("$.dns.before_accept", "name lists, or take the key out", "there is no list to ask: dns.lists is empty")
 	case maxPoints < need:

@@ -31,14 +31,14 @@ func (c *checker) checkBlock(f *rawConfig) {
 			*to = d
 		}
 	}
-	dur("for", f.Block.For, &b.For, time.Minute, block.MaxAutomatic)
-	dur("max", f.Block.Max, &b.Max, time.Minute, block.MaxAutomatic)
+	dur("for", f.Block.For, &b.Duration, time.Minute, block.MaxAutomatic)
+	dur("max", f.Block.Max, &b.MaxDuration, time.Minute, block.MaxAutomatic)
 	dur("half_life", f.Block.HalfLife, &b.HalfLife, time.Minute, 7*24*time.Hour)
-	if b.Max < b.For {
+	if b.MaxDuration < b.Duration {
 		if f.Block.Max != "" {
-			c.errorf("$.block.max", "max is where the doubling for repeat offenders stops", "%s is less than for, %s", b.Max, b.For)
+			c.errorf("$.block.max", "max is where the doubling for repeat offenders stops", "%s is less than for, %s", b.MaxDuration, b.Duration)
 		} else {
-			b.Max = b.For
+			b.MaxDuration = b.Duration
 		}
 	}
 	if t := f.Block.Threshold; t != nil {
@@ -53,7 +53,7 @@ func (c *checker) checkBlock(f *rawConfig) {
 		}
 		b.IPv6Prefix = *n
 	}
-	b.Private = f.Block.Private
+	b.IncludePrivate = f.Block.Private
 }
 
 // checkWeights validates the weights key, which assigns points to event kinds and scoring rules.
@@ -72,10 +72,10 @@ func (c *checker) checkWeights(list map[string]float64) {
 		case math.IsNaN(w) || w < 0 || w > 10000:
 			c.errorf(at, "0 to 10000; 0 ignores the kind", "%v is out of range", w)
 		case rule:
-			if cfg.Points == nil {
-				cfg.Points = map[string]float64{}
+			if cfg.RulePoints == nil {
+				cfg.RulePoints = map[string]float64{}
 			}
-			cfg.Points[name] = w
+			cfg.RulePoints[name] = w
 		default:
 			cfg.Weights[k] = w
 		}
@@ -97,7 +97,7 @@ func (c *checker) checkTraps(list []string) {
 // hasWeight reports whether events of kind k can add to a score.
 func hasWeight(k maillog.Kind) bool {
 	switch k {
-	case maillog.None, maillog.Connect, maillog.Disconnect, maillog.Delivered, maillog.AuthSuccess, maillog.Recipient, maillog.Written, maillog.DNSListed, maillog.Complaint:
+	case maillog.None, maillog.Connect, maillog.Disconnect, maillog.Delivered, maillog.AuthSuccess, maillog.Recipient, maillog.OutboundDelivery, maillog.DNSListed, maillog.Complaint:
 		return false
 	}
 	return true

@@ -14,8 +14,8 @@ func TestShorthandEqualsCanonicalYAML(t *testing.T) {
 		t.Helper()
 		got, err := Parse("f", []byte(written))
 		want, werr := Parse("f", []byte(meant))
-		if err != nil || werr != nil || len(got.Differs(want)) > 0 {
-			t.Errorf("%q: %v; %q: %v; they differ in %q", written, err, meant, werr, got.Differs(want))
+		if err != nil || werr != nil || len(got.ChangedKeys(want)) > 0 {
+			t.Errorf("%q: %v; %q: %v; they differ in %q", written, err, meant, werr, got.ChangedKeys(want))
 		}
 	}
 	const lists = "dns: {lists: [zen.spamhaus.org], before_accept: "
@@ -73,8 +73,8 @@ func TestShorthandEqualsCanonicalYAML(t *testing.T) {
 		same(written, meant)
 	}
 	for text, find := range map[string]bool{"": true, "dns: {lists: none}\n": false, "dns: {lists: []}\n": false} {
-		if c, err := Parse("f", []byte(text)); err != nil || c.DNS.FindLists != find {
-			t.Errorf("%q: %v, DetectLists = %v", text, err, c.DNS.FindLists)
+		if c, err := Parse("f", []byte(text)); err != nil || c.DNS.DetectLists != find {
+			t.Errorf("%q: %v, DetectLists = %v", text, err, c.DNS.DetectLists)
 		}
 	}
 }

@@ -34,17 +34,17 @@ type Config struct {
 	MXPorts         []uint16
 	SubmissionPorts []uint16
 	// PortsExplicit is true if the file lists the ports. IMAP and POP3 ports are then not added automatically.
-	PortsNamed bool
-	Exempt     []netip.Prefix
-	Logs       []Log
+	PortsExplicit bool
+	Exempt        []netip.Prefix
+	Logs          []Log
 	// NoLogs is set by "logs: none". The host then reads no logs and only enforces the blocks that it receives.
 	NoLogs      bool
 	Block       Block
 	Weights     [maillog.NumKinds]float64
-	Points      map[string]float64 // point overrides by scoring rule name; nil uses the defaults
+	RulePoints  map[string]float64 // point overrides by scoring rule name; nil uses the defaults
 	Traps       *maillog.Traps     // spamtraps; nil if there are none
 	Allow       []Allow
-	Senders     []dnsallow.Sender // DNS-based allowlist entries: configured first, then built-in
+	DNSAllows   []dnsallow.Sender // DNS-based allowlist entries: configured first, then built-in
 	State       string
 	Socket      string
 	Pins        string
@@ -86,10 +86,10 @@ type Log struct {
 
 // Block holds the settings that determine when and for how long sources are blocked.
 type Block struct {
-	For, Max, HalfLife time.Duration
-	Threshold          float64
-	IPv6Prefix         int
-	Private            bool // whether private address ranges may be blocked
+	Duration, MaxDuration, HalfLife time.Duration
+	Threshold                       float64
+	IPv6Prefix                      int
+	IncludePrivate                  bool // whether private address ranges may be blocked
 }
 
 // Limits holds the rate limits for new connections (SYNs per second) to the protected ports. Zero means no limit.
@@ -199,14 +199,14 @@ func Default() *Config {
 	return &Config{
 		Interfaces: []string{"auto"}, Attach: "auto",
 		MXPorts: []uint16{25}, SubmissionPorts: []uint16{465, 587},
-		Block:   Block{For: v.For, Max: v.Max, HalfLife: v.HalfLife, Threshold: v.Threshold, IPv6Prefix: v.IPv6Prefix},
-		Weights: defaultWeights(),
-		DNS:     DNS{FindLists: true},
-		Limits:  Limits{Flood: true},
-		Privacy: Privacy{Keep: defaultRetention},
-		Senders: withPreset(nil),
-		Formats: shippedFormats(),
-		State:   "/var/lib/mxshield/state.db", Socket: "/run/mxshield/control.sock", Pins: "/sys/fs/bpf/mxshield",
+		Block:     Block{Duration: v.BlockDuration, MaxDuration: v.MaxBlockDuration, HalfLife: v.HalfLife, Threshold: v.Threshold, IPv6Prefix: v.IPv6Prefix},
+		Weights:   defaultWeights(),
+		DNS:       DNS{DetectLists: true},
+		Limits:    Limits{Flood: true},
+		Privacy:   Privacy{Retention: defaultRetention},
+		DNSAllows: withPreset(nil),
+		Formats:   shippedFormats(),
+		State:     "/var/lib/mxshield/state.db", Socket: "/run/mxshield/control.sock", Pins: "/sys/fs/bpf/mxshield",
 	}
 }
 

@@ -48,9 +48,9 @@ func TestSampleConfigIsValidAndComplete(t *testing.T) {
 	if err != nil || !ok {
 		t.Fatal(err)
 	}
-	c.PortsNamed = false // listing the ports explicitly leaves the IMAP and POP3 ports unprotected
+	c.PortsExplicit = false // listing the ports explicitly leaves the IMAP and POP3 ports unprotected
 	if !reflect.DeepEqual(c, Default()) {
-		t.Errorf("the defaults section changes these keys: %q", c.Differs(Default()))
+		t.Errorf("the defaults section changes these keys: %q", c.ChangedKeys(Default()))
 	}
 	if c, err := Parse("examples", []byte(examples)); err != nil || len(c.Logs) != 6 || c.Cluster == nil {
 		t.Errorf("examples: %v, %+v", err, c)
@@ -100,7 +100,7 @@ dry_run: true
 	}
 	w := Default().Weights
 	w[maillog.UnknownRecipient], w[maillog.Pregreet] = 5, 0
-	if c.Block.For != 24*time.Hour || c.Block.Max != 168*time.Hour || c.Weights != w || !c.DryRun || len(c.Logs) != 2 ||
+	if c.Block.Duration != 24*time.Hour || c.Block.MaxDuration != 168*time.Hour || c.Weights != w || !c.DryRun || len(c.Logs) != 2 ||
 		len(c.Allow) != 2 || c.Allow[0].Line != 10 || c.Allow[1].Prefix.String() != "2001:db8::1/128" || len(c.SubmissionPorts) != 0 || c.MXPorts[1] != 2525 {
 		t.Errorf("%+v", c)
 	}
@@ -115,10 +115,10 @@ func TestParseHalfLifeAndRuleWeights(t *testing.T) {
 		}
 	}
 	c, err := Parse("f", []byte("weights: {unknown_recipient: 5, unknown-beside-good: 3, wrong-login: 0}\n"))
-	if err != nil || c.Weights[maillog.UnknownRecipient] != 5 || !maps.Equal(c.Points, map[string]float64{"unknown-beside-good": 3, "wrong-login": 0}) {
+	if err != nil || c.Weights[maillog.UnknownRecipient] != 5 || !maps.Equal(c.RulePoints, map[string]float64{"unknown-beside-good": 3, "wrong-login": 0}) {
 		t.Errorf("%v, %+v", err, c)
 	}
-	if keys := c.Differs(Default()); !slices.Equal(keys, []string{"weights"}) {
+	if keys := c.ChangedKeys(Default()); !slices.Equal(keys, []string{"weights"}) {
 		t.Errorf("%q", keys)
 	}
 }

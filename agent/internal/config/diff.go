@@ -3,27 +3,27 @@ package config
 import "reflect"
 
 // ChangedKeys returns the config keys whose values differ between c and o.
-func (c *Config) Differs(o *Config) (keys []string) {
+func (c *Config) ChangedKeys(o *Config) (keys []string) {
 	for _, k := range []struct {
 		key  string
 		a, b any
 	}{
 		{"interfaces", c.Interfaces, o.Interfaces},
 		{"attach", c.Attach, o.Attach},
-		{"ports", [3]any{c.MXPorts, c.SubmissionPorts, c.PortsNamed}, [3]any{o.MXPorts, o.SubmissionPorts, o.PortsNamed}},
+		{"ports", [3]any{c.MXPorts, c.SubmissionPorts, c.PortsExplicit}, [3]any{o.MXPorts, o.SubmissionPorts, o.PortsExplicit}},
 		{"exempt", c.Exempt, o.Exempt},
 		{"logs", [2]any{c.Logs, c.NoLogs}, [2]any{o.Logs, o.NoLogs}},
 		{"formats", c.Formats, o.Formats},
 		{"block", c.Block, o.Block},
-		{"weights", [2]any{c.Weights, c.Points}, [2]any{o.Weights, o.Points}},
+		{"weights", [2]any{c.Weights, c.RulePoints}, [2]any{o.Weights, o.RulePoints}},
 		{"traps", c.Traps, o.Traps},
 		{"allow", prefixStrings(c.Allow), prefixStrings(o.Allow)}, // ignore line numbers
-		{"allow (spf:, domain:, host:)", c.Senders, o.Senders},
-		{"dns.lists", [2]any{c.DNS.Lists, c.DNS.FindLists}, [2]any{o.DNS.Lists, o.DNS.FindLists}},
-		{"dns.before_accept", [2]any{c.DNS.BeforeAccept, c.DNS.BeforeFrom}, [2]any{o.DNS.BeforeAccept, o.DNS.BeforeFrom}},
+		{"allow (spf:, domain:, host:)", c.DNSAllows, o.DNSAllows},
+		{"dns.lists", [2]any{c.DNS.Lists, c.DNS.DetectLists}, [2]any{o.DNS.Lists, o.DNS.DetectLists}},
+		{"dns.before_accept", [2]any{c.DNS.BeforeAccept, c.DNS.BeforeAcceptPoints}, [2]any{o.DNS.BeforeAccept, o.DNS.BeforeAcceptPoints}},
 		{"dns.resolvers", c.DNS.Resolvers, o.DNS.Resolvers},
 		{"dns.publish", c.DNS.Publish, o.DNS.Publish},
-		{"dns.own", c.DNS.Own, o.DNS.Own},
+		{"dns.own", c.DNS.OwnPrefixes, o.DNS.OwnPrefixes},
 		{"dns.own_hook", c.DNS.OwnHook, o.DNS.OwnHook},
 		{"own_domains", c.OwnDomains, o.OwnDomains},
 		{"limits", c.Limits, o.Limits},

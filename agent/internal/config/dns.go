@@ -16,23 +16,23 @@ import (
 
 // DNS holds the settings for resolvers, DNSBLs and the published zones.
 type DNS struct {
-	Resolvers []netip.AddrPort // if empty, the resolvers in /etc/resolv.conf are used
-	Lists     []dnslist.List   // access keys are not loaded yet; see dnslist.List.LoadKey
-	FindLists bool             // dns.lists is unset, so the MTA's DNSBLs are detected; see package mtareject
-	Publish   *Publish         // nil if no zone is published
-	Own       []netip.Prefix   // the operator's own addresses, which are monitored for listings
-	OwnHook   string           // program to run when the listing of an own address changes
+	Resolvers   []netip.AddrPort // if empty, the resolvers in /etc/resolv.conf are used
+	Lists       []dnslist.List   // access keys are not loaded yet; see dnslist.List.LoadKey
+	DetectLists bool             // dns.lists is unset, so the MTA's DNSBLs are detected; see package mtareject
+	Publish     *Publish         // nil if no zone is published
+	OwnPrefixes []netip.Prefix   // the operator's own addresses, which are monitored for listings
+	OwnHook     string           // program to run when the listing of an own address changes
 
-	BeforeAccept bool    // delay the first SYN of a new source while the DNSBLs are queried
-	BeforeFrom   float64 // 0 means block.threshold; see BeforeAcceptThreshold
+	BeforeAccept       bool    // delay the first SYN of a new source while the DNSBLs are queried
+	BeforeAcceptPoints float64 // 0 means block.threshold; see BeforeAcceptThreshold
 }
 
 // Publish holds the settings for serving the blocklist as a DNSBL zone.
 type Publish struct {
-	Listen  netip.AddrPort
-	Zone    string         // zone of blocked sources; not served if empty
-	Known   string         // zone of known senders; not served if empty
-	Clients []netip.Prefix // networks that may query the zones, in addition to this host
+	Listen           netip.AddrPort
+	Zone             string         // zone of blocked sources; not served if empty
+	KnownSendersZone string         // zone of known senders; not served if empty
+	Clients          []netip.Prefix // networks that may query the zones, in addition to this host
 }
 
 // rawDNS mirrors the dns section of the YAML file.
@@ -86,7 +86,7 @@ func (c *checker) checkDNS(f *rawDNS) {
 		c.errorf("$.dns.lists", "a handful of good ones does", "%d lists are too many: at most %d", len(f.Lists), maxDNSBLs)
 		return
 	}
-	d.FindLists = f.Lists == nil
+	d.DetectLists = f.Lists == nil
 	for i, item := range f.Lists {
 		at := fmt.Sprintf("$.dns.lists[%d]", i)
 		var l dnslist.List
@@ -133,15 +133,15 @@ func (c *checker) checkOwnAddresses(f *rawDNS) {
 		switch a := p.Addr(); {
 		case err != nil:
 			c.errorf(at, "an address or CIDR of your own such as 198.51.100.25", "%v", err)
-		case !a.IsGlobalUnicast() || a.IsPrivate() && !c.cfg.Block.Private:
+		case !a.IsGlobalUnicast() || a.IsPrivate() && !c.cfg.Block.IncludePrivate:
 			c.errorf(at, "an address from which mail goes out to the internet", "%s is on no list: it is not an address of the internet", p)
-		case slices.ContainsFunc(d.Own, p.Overlaps):
+		case slices.ContainsFunc(d.OwnPrefixes, p.Overlaps):
 			c.errorf(at, "take one out", "%s stands there twice", p)
 		default:
-			d.Own = append(d.Own, p)
+			d.OwnPrefixes = append(d.OwnPrefixes, p)
 		}
 	}
-	if _, err := OwnAddresses(d.Own); err != nil {
+	if _, err := OwnAddresses(d.OwnPrefixes); err != nil {
 		c.errorf("$.dns.own", "name the networks from which mail goes out", "%v", err)
 	}
 	if len(f.Own) > 0 && len(f.Lists) == 0 {
@@ -168,20 +168,20 @@ func (c *checker) checkPublish(f *rawDNS) {
 		return
 	}
 	const at = "$.dns.publish"
-	p := &Publish{Listen: netip.MustParseAddrPort("127.0.0.1:5353"), Zone: normalizeZone(f.Publish.Zone), Known: normalizeZone(f.Publish.Known)}
+	p := &Publish{Listen: netip.MustParseAddrPort("127.0.0.1:5353"), Zone: normalizeZone(f.Publish.Zone), KnownSendersZone: normalizeZone(f.Publish.Known)}
 	if s := f.Publish.Listen; s != "" {
 		if l := c.parseListenAddr(at+".listen", s, "127.0.0.1:5353"); l.IsValid() {
 			p.Listen = l
 		}
 	}
-	if err := dnszone.CheckName(p.Zone); err != nil && (p.Zone != "" || p.Known == "") {
+	if err := dnszone.CheckName(p.Zone); err != nil && (p.Zone != "" || p.KnownSendersZone == "") {
 		c.errorf(at, "zone: bl.example.org, a name below a domain of yours", "zone: %v", err)
 	}
-	if err := dnszone.CheckName(p.Known); err != nil && p.Known != "" {
+	if err := dnszone.CheckName(p.KnownSendersZone); err != nil && p.KnownSendersZone != "" {
 		c.errorf(at+".known", "known: known.example.org, a name below a domain of yours", "%v", err)
 	}
-	if isSubdomain := func(a, b string) bool { return strings.HasSuffix("."+a, "."+b) }; p.Zone != "" && p.Known != "" && (isSubdomain(p.Zone, p.Known) || isSubdomain(p.Known, p.Zone)) {
-		c.errorf(at+".known", "for example bl.example.org and known.example.org", "%s and %s lie in one another", p.Known, p.Zone)
+	if isSubdomain := func(a, b string) bool { return strings.HasSuffix("."+a, "."+b) }; p.Zone != "" && p.KnownSendersZone != "" && (isSubdomain(p.Zone, p.KnownSendersZone) || isSubdomain(p.KnownSendersZone, p.Zone)) {
+		c.errorf(at+".known", "for example bl.example.org and known.example.org", "%s and %s lie in one another", p.KnownSendersZone, p.Zone)
 	}
 	if len(f.Publish.Clients) > maxPublishClients {
 		c.errorf(at+".clients", "name networks instead of addresses", "%d are too many: at most %d", len(f.Publish.Clients), maxPublishClients)
@@ -207,7 +207,7 @@ func (c *checker) checkPublish(f *rawDNS) {
 		c.errorf(at, "clients: [192.0.2.0/24], the networks that may ask; or listen on 127.0.0.1", "%s is no loopback address, and nobody is named who may ask there", p.Listen)
 	}
 	for i, l := range c.cfg.DNS.Lists {
-		if l.Zone == p.Zone || l.Zone == p.Known {
+		if l.Zone == p.Zone || l.Zone == p.KnownSendersZone {
 			c.errorf(fmt.Sprintf("$.dns.lists[%d]", i), "take it out: a block would confirm itself", "%s is the zone that dns.publish serves", l.Name)
 		}
 	}
@@ -252,7 +252,7 @@ func (c *checker) parseDNSBLMapping(at string, m map[string]any) (l dnslist.List
 	}
 	if v, has := m["codes"]; has {
 		l.Codes = c.parseDNSBLCodes(at, v)
-	} else if len(l.Codes) == 0 && l.Gone() == "" {
+	} else if len(l.Codes) == 0 && l.DefunctReason() == "" {
 		c.errorf(at, "say what its answers count, as in codes: {\"127.0.0.2\": 60}; presets: "+strings.Join(dnslist.Presets(), ", "), "%s is no preset and has no codes", l.Name)
 	}
 	if v, has := m["key_file"]; has {
@@ -281,7 +281,7 @@ func (c *checker) parseDNSBLMapping(at string, m map[string]any) (l dnslist.List
 		l.Rate = n
 	}
 	if n := limit("daily", 1e9); n > 0 {
-		l.Daily = int(n)
+		l.DailyBudget = int(n)
 	}
 	return l, len(c.errs) == errsBefore
 }

@@ -41,7 +41,7 @@ func TestParseResolversAndDNSBLs(t *testing.T) {
 			t.Errorf("%s of %s: %v points, want %v", x.code, d.Lists[x.list].Name, got, x.want)
 		}
 	}
-	if l := d.Lists[1]; l.Zone != "bl.example.net" || l.Daily != 500 || l.Rate != 3 {
+	if l := d.Lists[1]; l.Zone != "bl.example.net" || l.DailyBudget != 500 || l.Rate != 3 {
 		t.Errorf("%+v", l)
 	}
 }
@@ -103,7 +103,7 @@ func TestParseBeforeAcceptThreshold(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if d := c.DNS; d.BeforeAccept != (want > 0) || d.BeforeAccept && d.BeforePoints(c.Block.Threshold) != want {
+		if d := c.DNS; d.BeforeAccept != (want > 0) || d.BeforeAccept && d.BeforeAcceptThreshold(c.Block.Threshold) != want {
 			t.Errorf("%s: %+v", text, d)
 		}
 	}

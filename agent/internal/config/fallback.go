@@ -94,8 +94,8 @@ func (c *Config) ApplyFallback(m Fallback) {
 		}
 	}
 	for _, s := range m.DNSAllows {
-		if !slices.ContainsFunc(c.Senders, func(o dnsallow.Sender) bool { return o.Rule == s.Rule }) {
-			c.Senders = append([]dnsallow.Sender{s}, c.Senders...)
+		if !slices.ContainsFunc(c.DNSAllows, func(o dnsallow.Sender) bool { return o.Rule == s.Rule }) {
+			c.DNSAllows = append([]dnsallow.Sender{s}, c.DNSAllows...)
 		}
 	}
 }

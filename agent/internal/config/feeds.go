@@ -13,11 +13,11 @@ import (
 // Feed describes an external blocklist in the config. Exactly one of URL, File and LAPI is set. Feed values are
 // comparable.
 type Feed struct {
-	Name  string
-	URL   string        // URL of the list; may contain a password or an API key
-	File  string        // path of a local list file
-	LAPI  string        // URL of the CrowdSec Local API
-	Every time.Duration // time between downloads of URL
+	Name     string
+	URL      string        // URL of the list; may contain a password or an API key
+	File     string        // path of a local list file
+	LAPI     string        // URL of the CrowdSec Local API
+	Interval time.Duration // time between downloads of URL
 
 	KeyFile, KeyEnv string // file or environment variable that holds the LAPI key
 }
@@ -26,16 +26,16 @@ type Feed struct {
 // once an hour and considers once a day sufficient ("How often should my system fetch the DROP list?" in the FAQ on
 // spamhaus.com). The same minimum applies to all other publishers.
 const (
-	MinEvery     = time.Hour
-	MaxEvery     = 2 * 24 * time.Hour // a feed expires if it is not refreshed in time
-	DefaultEvery = 24 * time.Hour
+	MinFeedInterval     = time.Hour
+	MaxFeedInterval     = 2 * 24 * time.Hour // a feed expires if it is not refreshed in time
+	DefaultFeedInterval = 24 * time.Hour
 )
 
 // feedPresets holds the feeds that the config can select by name alone.
 var feedPresets = map[string][]Feed{
 	"spamhaus-drop": {
-		{Name: "spamhaus-drop-v4", URL: "https://www.spamhaus.org/drop/drop_v4.json", Every: DefaultEvery},
-		{Name: "spamhaus-drop-v6", URL: "https://www.spamhaus.org/drop/drop_v6.json", Every: DefaultEvery},
+		{Name: "spamhaus-drop-v4", URL: "https://www.spamhaus.org/drop/drop_v4.json", Interval: DefaultFeedInterval},
+		{Name: "spamhaus-drop-v6", URL: "https://www.spamhaus.org/drop/drop_v6.json", Interval: DefaultFeedInterval},
 	},
 }
 
@@ -62,7 +62,7 @@ func FeedPublisher(f Feed) (name, site string) {
 }
 
 // Location describes where the feed comes from, for display. A URL is reduced to its host.
-func (f Feed) From() string {
+func (f Feed) Location() string {
 	switch {
 	case f.File != "":
 		return f.File
@@ -74,7 +74,7 @@ func (f Feed) From() string {
 
 // SourceHash identifies the feed's URL or file, independent of the feed's name. It is a hash because a URL may contain
 // a secret.
-func (f Feed) Source() string {
+func (f Feed) SourceHash() string {
 	sum := sha256.Sum256([]byte(f.URL + "\n" + f.File + "\n" + f.LAPI))
 	return hex.EncodeToString(sum[:8])
 }

@@ -18,7 +18,7 @@ func TestParseFeeds(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := append(FeedPreset("spamhaus-drop"),
-		Feed{Name: "bad", URL: "https://user:KEY@lists.example.org/bad.txt?key=KEY", Every: 12 * time.Hour},
+		Feed{Name: "bad", URL: "https://user:KEY@lists.example.org/bad.txt?key=KEY", Interval: 12 * time.Hour},
 		Feed{Name: "own", File: "/etc/mxshield/bad.txt"},
 		Feed{Name: "crowdsec", LAPI: "http://127.0.0.1:8080", KeyFile: "/etc/mxshield/crowdsec.key"})
 	if !reflect.DeepEqual(c.Feeds, want) {

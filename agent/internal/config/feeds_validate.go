@@ -98,7 +98,7 @@ func (c *checker) parseFeed(at string, m map[string]any) (f Feed, ok bool) {
 	if f.LAPI == "" && f.KeyFile+f.KeyEnv != "" {
 		c.errorf(at, "take it out", "only crowdsec has a key")
 	}
-	f.Every = c.parseFeedInterval(at, texts["every"], f.URL != "")
+	f.Interval = c.parseFeedInterval(at, texts["every"], f.URL != "")
 	return f, len(c.errs) == errsBefore
 }
 
@@ -106,7 +106,7 @@ func (c *checker) parseFeed(at string, m map[string]any) (f Feed, ok bool) {
 func (c *checker) parseFeedInterval(at, text string, url bool) time.Duration {
 	switch {
 	case text == "" && url:
-		return DefaultEvery
+		return DefaultFeedInterval
 	case text == "":
 		return 0
 	case !url:
@@ -114,7 +114,7 @@ func (c *checker) parseFeedInterval(at, text string, url bool) time.Duration {
 		return 0
 	}
 	d, err := block.ParseDuration(text)
-	if err != nil || d < MinEvery || d > MaxEvery {
+	if err != nil || d < MinFeedInterval || d > MaxFeedInterval {
 		c.errorf(at, "every: 12h; publishers shut out who asks more than once an hour", "every: %.40q is not between 1h and 2d", text)
 	}
 	return d

@@ -33,7 +33,7 @@ func (c *checker) checkLogs(f *rawConfig) {
 		seen[l.sourceKey()] = true
 		if mta := f.Logs[i].MTA; mta != "" {
 			if l.MTA, ok = maillog.ParseMTA(mta); !ok {
-				c.errorf(at+".mta", maillog.MTAWords(), "%.40q is unknown", mta)
+				c.errorf(at+".mta", maillog.MTAChoices(), "%.40q is unknown", mta)
 			}
 		}
 		c.cfg.Logs = append(c.cfg.Logs, l)

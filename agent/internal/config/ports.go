@@ -38,7 +38,7 @@ func (c *checker) checkPorts(f *rawConfig) {
 		return
 	}
 	cfg := c.cfg
-	cfg.PortsNamed = true
+	cfg.PortsExplicit = true
 	if f.Ports.MX != nil {
 		cfg.MXPorts = c.parsePortList("$.ports.mx", f.Ports.MX)
 	}

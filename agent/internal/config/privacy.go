@@ -8,7 +8,7 @@ import (
 
 // Privacy holds the settings for personal data: when and from where users log in, and how much mail they send.
 type Privacy struct {
-	Keep time.Duration // time after which personal data is deleted
+	Retention time.Duration // time after which personal data is deleted
 }
 
 type rawPrivacy struct {
@@ -33,6 +33,6 @@ func (c *checker) checkPrivacy(f rawPrivacy) {
 	case keep < minRetention || keep > maxRetention:
 		c.errorf("$.privacy.keep", "1d to 366d", "%s is out of range", f.Keep)
 	default:
-		c.cfg.Privacy.Keep = keep
+		c.cfg.Privacy.Retention = keep
 	}
 }

@@ -4,7 +4,7 @@ import "strings"
 
 // TellBlocked holds the settings of the SMTP responder, which explains the block to blocked senders.
 type TellBlocked struct {
-	On      bool
+	Enabled bool
 	Contact string // contact shown to blocked senders; defaults to the postmaster
 }
 
@@ -12,7 +12,7 @@ type TellBlocked struct {
 const maxContactLength = 150
 
 func (c *checker) checkTellBlocked(f *rawConfig) {
-	t := TellBlocked{On: f.TellBlocked, Contact: strings.TrimSpace(f.Contact)}
+	t := TellBlocked{Enabled: f.TellBlocked, Contact: strings.TrimSpace(f.Contact)}
 	switch odd := strings.IndexFunc(t.Contact, func(r rune) bool { return r < ' ' || r > '~' }); {
 	case odd >= 0:
 		c.errorf("$.contact", "write it in ASCII: it becomes part of an answer of SMTP", "has the character %.1q", t.Contact[odd:])

@@ -6,7 +6,7 @@ func TestParseResponderSettings(t *testing.T) {
 	for text, want := range map[string]TellBlocked{
 		"":                    {},
 		"tell_blocked: off\n": {},
-		"tell_blocked: on\ncontact: https://example.org/mail\n": {On: true, Contact: "https://example.org/mail"},
+		"tell_blocked: on\ncontact: https://example.org/mail\n": {Enabled: true, Contact: "https://example.org/mail"},
 	} {
 		c, err := Parse("f", []byte(text))
 		if err != nil || c.TellBlocked != want {

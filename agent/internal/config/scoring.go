@@ -14,8 +14,8 @@ import (
 // Scoring returns the configuration for the scorer. weights is either c.Weights or a copy that the caller has adjusted.
 func (c *Config) Scoring(weights [maillog.NumKinds]float64, seed uint64) score.Config {
 	v, b := score.DefaultConfig(), c.Block
-	v.Threshold, v.HalfLife, v.For, v.Max, v.IPv6Prefix, v.Weights, v.Seed = b.Threshold, b.HalfLife, b.For, b.Max, b.IPv6Prefix, weights, seed
-	v.Points = c.Points
+	v.Threshold, v.HalfLife, v.BlockDuration, v.MaxBlockDuration, v.IPv6Prefix, v.Weights, v.Seed = b.Threshold, b.HalfLife, b.Duration, b.MaxDuration, b.IPv6Prefix, weights, seed
+	v.Points = c.RulePoints
 	return v
 }
 
@@ -23,8 +23,8 @@ func (c *Config) Scoring(weights [maillog.NumKinds]float64, seed uint64) score.C
 func (c *Config) Settings() control.Settings {
 	b := c.Block
 	s := control.Settings{
-		Threshold: b.Threshold, HalfLifeSeconds: b.HalfLife.Seconds(), ForSeconds: b.For.Seconds(), MaxSeconds: b.Max.Seconds(), IPv6Prefix: b.IPv6Prefix,
-		Points: score.EffectivePoints(c.Weights, c.Points),
+		Threshold: b.Threshold, HalfLifeSeconds: b.HalfLife.Seconds(), ForSeconds: b.Duration.Seconds(), MaxSeconds: b.MaxDuration.Seconds(), IPv6Prefix: b.IPv6Prefix,
+		Points: score.EffectivePoints(c.Weights, c.RulePoints),
 	}
 	defaults := score.EffectivePoints(defaultWeights(), nil)
 	for name := range defaults {

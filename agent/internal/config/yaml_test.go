@@ -164,7 +164,7 @@ var yamlFragments = []string{
 
 // Any combination of fragments must yield either a config or errors that can be shown to the user.
 func TestRandomYAMLYieldsConfigOrError(t *testing.T) {
-	r := rand.New(rand.NewPCG(seeds.Of(t), 1))
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 1))
 	for range 30_000 {
 		var src bytes.Buffer
 		for range 1 + r.IntN(12) {
@@ -181,7 +181,7 @@ func checkParseInvariants(t *testing.T, src []byte) {
 	if (c == nil) == (err == nil) {
 		t.Fatalf("%q: %v, %v", src, c, err)
 	}
-	if c != nil && (len(c.Interfaces) == 0 || len(c.MXPorts)+len(c.SubmissionPorts) == 0 || c.Block.For <= 0 || c.Block.Max < c.Block.For) {
+	if c != nil && (len(c.Interfaces) == 0 || len(c.MXPorts)+len(c.SubmissionPorts) == 0 || c.Block.Duration <= 0 || c.Block.MaxDuration < c.Block.Duration) {
 		t.Fatalf("%q: %+v", src, c)
 	}
 	all := []error{err}

@@ -27,7 +27,7 @@ const (
 // run runs the program and returns its exit code. It is separate from Main so that tests can call it.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	terminal := stderr // replay draws its progress bar on the unfiltered stderr
-	stdout, stderr = control.Screen(stdout), control.Screen(stderr)
+	stdout, stderr = control.NewTerminalWriter(stdout), control.NewTerminalWriter(stderr)
 	var (
 		level string
 		stdin bool

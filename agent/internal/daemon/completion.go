@@ -38,7 +38,7 @@ func packagingCommands(stdout io.Writer) []*cli.Command {
 }
 
 func manPage(app *cli.App) *cmdline.Page {
-	p := cmdline.Program(app, 8)
+	p := cmdline.NewProgramPage(app, 8)
 	p.Section("SIGNALS")
 	p.Item("SIGHUP", "Read the config again. It takes over the allows and the DNS lists; the rest waits for a restart.")
 	p.Item("SIGTERM, SIGINT", "End. What is blocked stays blocked until its time.")

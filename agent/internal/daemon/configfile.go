@@ -176,7 +176,7 @@ func (f *configFile) warnIfOutdated(warnings *health.Warnings) {
 		warnings.Warn("config on disk", "the config on disk has an error; the agent goes on with the one that it read before", err)
 		return
 	}
-	keys := f.running.Differs(cfg)
+	keys := f.running.ChangedKeys(cfg)
 	reload, restart := 0, 0
 	for _, k := range keys {
 		if isReloadable(k) {

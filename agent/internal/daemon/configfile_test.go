@@ -57,7 +57,7 @@ func TestUnattendedStartUsesConfigBackup(t *testing.T) {
 	allowed := func(s string) bool {
 		return slices.ContainsFunc(cfg.Allow, func(a config.Allow) bool { return a.Prefix == netip.MustParsePrefix(s) })
 	}
-	if cfg.Block.For != 5*time.Hour || !allowed("198.18.0.0/24") || !allowed("198.18.1.0/24") || len(cfg.Allow) != 2 || !cfg.DryRun || cfg.Senders[0].Rule != "spf:example.org" {
+	if cfg.Block.Duration != 5*time.Hour || !allowed("198.18.0.0/24") || !allowed("198.18.1.0/24") || len(cfg.Allow) != 2 || !cfg.DryRun || cfg.DNSAllows[0].Rule != "spf:example.org" {
 		t.Errorf("%+v", cfg)
 	}
 	if !strings.Contains(f.fallbackReason, "mxshield.yaml") || !strings.Contains(f.fallbackReason, "last one that worked") {

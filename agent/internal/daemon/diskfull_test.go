@@ -31,7 +31,7 @@ func TestFullDiskLosesNoState(t *testing.T) {
 	}
 	mountSmallDisk(t, disk, 0)
 
-	seed := seeds.Of(t)
+	seed := seeds.ForTest(t)
 	h := agenttest.NewBusyHost(logs, rand.New(rand.NewPCG(seed, 2)))
 	sessions := func(n int) {
 		t.Helper()

@@ -31,7 +31,7 @@ func TestScoresSurviveKillsUnderLoad(t *testing.T) {
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		rounds = 100
 	}
-	seed := seeds.Of(t)
+	seed := seeds.ForTest(t)
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	dir := t.TempDir()
 	logs := filepath.Join(dir, "log")
@@ -129,8 +129,8 @@ func compareSavedScores(t *testing.T, state string, h *agenttest.BusyHost) {
 	var seed uint64
 	type record struct{ k, v []byte }
 	var scores []record
-	err = st.Load(store.State{
-		Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }, Mark: func(string, []byte) {},
+	err = st.Load(store.LoadFuncs{
+		Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }, Checkpoint: func(string, []byte) {},
 		Balance: func(k, v []byte) { scores = append(scores, record{slices.Clone(k), slices.Clone(v)}) },
 		Extra: func(name string, v []byte) {
 			if name == "seed" {

@@ -39,7 +39,7 @@ type maintenance struct {
 func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 	expire, inspect := time.NewTicker(expireInterval), time.NewTicker(hostCheckInterval)
 	postfix, compact := time.NewTicker(postfixRefreshInterval), time.NewTicker(compactInterval)
-	compare := time.NewTicker(datapath.BlindEvery)
+	compare := time.NewTicker(datapath.SelfCheckInterval)
 	defer func() {
 		for _, t := range []*time.Ticker{expire, inspect, postfix, compact, compare} {
 			t.Stop()
@@ -53,8 +53,8 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 		case <-m.watchdogProbe:
 		case now := <-expire.C:
 			m.core.Table.Expire(now)
-			m.core.Pipeline.ResetCleared()
-			if text := m.core.Table.Doubt(); text == "" {
+			m.core.Pipeline.FlushResets()
+			if text := m.core.Table.ClockProblem(); text == "" {
 				m.warnings.Clear("clock")
 			} else {
 				m.warnings.Warn("clock", text, nil)
@@ -72,13 +72,13 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 		case <-m.core.RulesChanged:
 			m.core.Rules.Refresh(ctx, false)
 		case <-compare.C:
-			m.core.SelfCheck.Compare()
+			m.core.SelfCheck.CompareCounters()
 		case <-postfix.C:
 			m.core.Rules.Refresh(ctx, true)
 		case <-compact.C:
 			m.core.State.Compact()
-			m.core.State.Renew(m.core.Table.Steady(time.Now()))
-			m.core.Registry.Tidy(m.core.Names, m.core.Table.Steady(time.Now()))
+			m.core.State.PurgeIfDue(m.core.Table.TrustedNow(time.Now()))
+			m.core.Registry.Prune(m.core.Names, m.core.Table.TrustedNow(time.Now()))
 		case <-hup:
 			m.reload(ctx)
 		}
@@ -91,10 +91,10 @@ func (m *maintenance) checkHost(ctx context.Context) {
 		m.conf.warnIfOutdated(m.warnings)
 	}
 	now := time.Now()
-	m.core.SelfCheck.Tell(now)
-	m.core.Names.Follow(now)
-	m.core.Registry.Keep(now, false)
-	m.core.Rules.Look(ctx)
+	m.core.SelfCheck.UpdateWarnings(now)
+	m.core.Names.Sync(now)
+	m.core.Registry.Save(now, false)
+	m.core.Rules.RefreshIfStale(ctx)
 	if m.shield == nil {
 		return
 	}
@@ -104,7 +104,7 @@ func (m *maintenance) checkHost(ctx context.Context) {
 			m.warnings.Warn("kernel", "not every block is in the kernel", err)
 		}
 	}
-	m.core.Attachment.Look(false)
-	m.core.Ports.LookForListeners()
-	m.core.Ports.LookForMailboxes()
+	m.core.Attachment.Reconcile(false)
+	m.core.Ports.CheckListeners()
+	m.core.Ports.DetectMailboxPorts()
 }

@@ -18,7 +18,7 @@ import (
 
 func init() {
 	operations = operatorFeatures{
-		commands: operatorCommands, rewriteArgs: replay.AloneAgainst, addresses: export.Addresses,
+		commands: operatorCommands, rewriteArgs: replay.AddDefaultAgainst, addresses: export.ListenAddrs,
 		open: func(c *wiring.Core) (features, error) { return wiring.NewOps(c) },
 	}
 }

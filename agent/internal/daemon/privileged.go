@@ -48,17 +48,17 @@ func chownAgentFiles(path string, explicit bool) error {
 	}
 	err = errors.Join(err,
 		privsep.MkdirAll(cfg.Pins, 0o700), // the agent lacks permission to create this directory
-		privsep.Give(cfg.Pins, uid, gid, bpf.IsPin),
-		privsep.Give(state, uid, gid, nil),
+		privsep.ChownTree(cfg.Pins, uid, gid, bpf.IsPin),
+		privsep.ChownTree(state, uid, gid, nil),
 		makeSyslogGroupDirs(cfg.Logs, uid),
 	)
 	switch dir := filepath.Dir(cfg.State); {
 	case strings.HasPrefix(dir+"/", state+"/"):
 		return err
 	case strings.Contains(filepath.Base(dir), "mxshield"): // a dedicated directory, not a shared one such as /srv
-		return errors.Join(err, privsep.Give(dir, uid, gid, func(name string) bool { return isStateFile(name, filepath.Base(cfg.State)) }))
+		return errors.Join(err, privsep.ChownTree(dir, uid, gid, func(name string) bool { return isStateFile(name, filepath.Base(cfg.State)) }))
 	}
-	return errors.Join(err, privsep.Give(cfg.State, uid, gid, nil))
+	return errors.Join(err, privsep.ChownTree(cfg.State, uid, gid, nil))
 }
 
 // offlineCommandFile matches the names of the command files that package offline writes.
@@ -69,7 +69,7 @@ var markerTempFile = regexp.MustCompile(`^(\.` + control.MarkerName + `[0-9]+$|`
 
 // isStateFile reports whether the agent or mxshieldctl creates a directory entry with this name next to the state file.
 func isStateFile(name, state string) bool {
-	if name == state || name == state+".new" || name == control.MarkerName || name == store.FeedFolder {
+	if name == state || name == state+".new" || name == control.MarkerName || name == store.FeedDir {
 		return true
 	}
 	return strings.HasPrefix(name, state+".corrupt-") || markerTempFile.MatchString(name) || offlineCommandFile.MatchString(name)
@@ -89,7 +89,7 @@ func makeSyslogGroupDirs(logs []config.Log, uid int) (err error) {
 		}
 		gid, gerr := strconv.Atoi(g.Gid)
 		if gerr == nil {
-			gerr = privsep.MakeGroupDir(tail.GroupFolder(l.Syslog, l.Group), uid, gid)
+			gerr = privsep.MakeGroupDir(tail.GroupDir(l.Syslog, l.Group), uid, gid)
 		}
 		err = errors.Join(err, gerr)
 	}
@@ -106,7 +106,7 @@ func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
 		perms.Programs = []string{cfg.Notify.Command, cfg.DNS.OwnHook, cfg.AccountHook, cfg.UnlockHook}
 		if cfg.Cluster != nil && cfg.Cluster.KeyFile != "" {
 			perms.SaveKeys = func(text []byte) error {
-				file, err := privsep.OnlyOf(cfg.Cluster.KeyFile, 0)
+				file, err := privsep.ResolveTrusted(cfg.Cluster.KeyFile, 0)
 				if err != nil {
 					return err
 				}
@@ -120,7 +120,7 @@ func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
 // readTrustedConfig reads the config, with the same fallbacks as the agent if it is invalid. valid holds the text of
 // the file if it is valid, and is otherwise nil. It is an error if a user other than root could have written the file.
 func readTrustedConfig(path string, explicit bool) (cfg *config.Config, valid []byte, err error) {
-	if _, err = privsep.OnlyOf(path, 0); errors.Is(err, os.ErrNotExist) {
+	if _, err = privsep.ResolveTrusted(path, 0); errors.Is(err, os.ErrNotExist) {
 		path = "" // ignore a file created after the ownership check
 	} else if err != nil {
 		return config.Default(), nil, fmt.Errorf("only root may be able to change the config: %w", err)

@@ -25,11 +25,11 @@ func isReloadable(key string) bool {
 // mergeReloadable returns a copy of running with the reloadable keys taken from cfg.
 func mergeReloadable(running, cfg *config.Config) *config.Config {
 	next := *running
-	next.Allow, next.Senders, next.Traps, next.OwnDomains = cfg.Allow, cfg.Senders, cfg.Traps, cfg.OwnDomains
+	next.Allow, next.DNSAllows, next.Traps, next.OwnDomains = cfg.Allow, cfg.DNSAllows, cfg.Traps, cfg.OwnDomains
 	next.Limits, next.DryRun, next.Feeds, next.Formats = cfg.Limits, cfg.DryRun, cfg.Feeds, cfg.Formats
-	next.DNS.Lists, next.DNS.FindLists = cfg.DNS.Lists, cfg.DNS.FindLists
+	next.DNS.Lists, next.DNS.DetectLists = cfg.DNS.Lists, cfg.DNS.DetectLists
 	if cfg.DNS.BeforeAccept == running.DNS.BeforeAccept {
-		next.DNS.BeforeFrom = cfg.DNS.BeforeFrom
+		next.DNS.BeforeAcceptPoints = cfg.DNS.BeforeAcceptPoints
 	}
 	return &next
 }
@@ -45,11 +45,11 @@ func (m *maintenance) reload(ctx context.Context) {
 	}
 	m.warnings.Set("config", m.conf.fallbackReason, nil) // only a restart clears the fallback warning
 	m.warnings.Clear("reload")
-	changed := m.conf.running.Differs(cfg)
+	changed := m.conf.running.ChangedKeys(cfg)
 	m.conf.recordReload(cfg)
 	m.reportReload(changed)
 	next := mergeReloadable(m.cfg, cfg)
-	if next.Limits != m.cfg.Limits || !reflect.DeepEqual(next.Formats, m.cfg.Formats) || next.DryRun != m.cfg.DryRun || next.DNS.FindLists != m.cfg.DNS.FindLists || m.core.Lists.Engine() == nil && len(next.DNS.Lists) > 0 {
+	if next.Limits != m.cfg.Limits || !reflect.DeepEqual(next.Formats, m.cfg.Formats) || next.DryRun != m.cfg.DryRun || next.DNS.DetectLists != m.cfg.DNS.DetectLists || m.core.Lists.Engine() == nil && len(next.DNS.Lists) > 0 {
 		m.log.Info("the agent starts anew with the reloaded config; what is blocked stays blocked")
 		select {
 		case m.restart <- next:
@@ -87,7 +87,7 @@ func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
 	was := m.cfg
 	m.cfg = next
 	m.core.Rules.Configure(next.Allow)
-	m.core.Names.Configure(next.Senders)
+	m.core.Names.Configure(next.DNSAllows)
 	if !slices.Equal(was.OwnDomains, next.OwnDomains) {
 		m.core.MXs.Configure(next.OwnDomains)
 	}
@@ -98,7 +98,7 @@ func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
 	m.core.Lists.Reload(next.DNS.Lists)
 	m.ops.Reload(next)
 	if m.core.Preaccept != nil {
-		m.core.Preaccept.Retune(next)
+		m.core.Preaccept.Reconfigure(next)
 	}
 }
 

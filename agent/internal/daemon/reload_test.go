@@ -156,7 +156,7 @@ func TestReloadChangesOnlyReloadableKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	next := mergeReloadable(running, cfg)
-	left := next.Differs(cfg)
+	left := next.ChangedKeys(cfg)
 	if want := []string{"interfaces", "attach", "block", "dns.own", "state"}; !slices.Equal(left, want) || slices.ContainsFunc(left, isReloadable) {
 		t.Errorf("keys that need a restart = %s, want %s", left, want)
 	}

@@ -100,7 +100,7 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	}
 	panics := o.Panics
 	o.Resolver, err = resolve.New(resolve.Options{
-		Servers: cfg.DNS.Resolvers, Mishap: func(v any, stack []byte) { panics.Record("DNS answer", v, stack) },
+		Servers: cfg.DNS.Resolvers, OnPanic: func(v any, stack []byte) { panics.Record("DNS answer", v, stack) },
 	})
 	if err != nil {
 		return err

@@ -21,7 +21,7 @@ func TestHelpdeskCanUnblockButNotBlock(t *testing.T) {
 	r := &reloadableAgent{t: t, dir: t.TempDir(), resolverAddr: resolver.Servers()[0].String()}
 	r.start("dry_run: true\n")
 	admin, helpdesk := control.NewClient(r.path("sock"), 30*time.Second), control.NewClient(r.path("desk.sock"), 30*time.Second)
-	agenttest.Eventually(t, "the helpdesk socket is open", func() bool { return control.Answers(r.path("desk.sock")) })
+	agenttest.Eventually(t, "the helpdesk socket is open", func() bool { return control.IsListening(r.path("desk.sock")) })
 	block := control.BlockRequest{Prefix: "198.18.0.1"}
 	var refused *control.Error
 	if err := helpdesk.Post(t.Context(), "/v1/block", block, new(control.Done)); !errors.As(err, &refused) || refused.Status != http.StatusForbidden {
@@ -38,7 +38,7 @@ func TestHelpdeskCanUnblockButNotBlock(t *testing.T) {
 	if err := helpdesk.Get(t.Context(), "/v1/why", url.Values{"prefix": {"198.18.0.1"}}, &w); err != nil {
 		t.Fatal(err)
 	}
-	who := control.UserWords(uint32(os.Getuid())) + ` for "alice"`
+	who := control.DescribeUser(uint32(os.Getuid())) + ` for "alice"`
 	if w.Decision.Drop || len(w.History) != 3 || w.History[0].Who != who || !strings.Contains(w.History[0].Detail, "ticket 4711") {
 		t.Errorf("%s; history %+v", w.Words, w.History)
 	}

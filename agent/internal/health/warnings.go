@@ -105,7 +105,7 @@ const maxTrackedMessages = 10_000
 
 // ShouldLog reports whether the message identified by key may be logged, which is the case once per interval. The key
 // of a message about a single source must start with "source ".
-func (w *Warnings) Due(key string, interval time.Duration, now time.Time) bool {
+func (w *Warnings) ShouldLog(key string, interval time.Duration, now time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if now.Sub(w.lastLogged[key]) < interval {

@@ -40,13 +40,13 @@ func TestWarnAllReplacesOnlyKeysWithItsPrefix(t *testing.T) {
 
 func TestShouldLogLimitsRepeatsAndMemory(t *testing.T) {
 	w, now := NewWarnings(discard), time.Now()
-	if !w.Due("x", time.Minute, now) || w.Due("x", time.Minute, now.Add(time.Second)) || !w.Due("x", time.Minute, now.Add(time.Minute)) {
+	if !w.ShouldLog("x", time.Minute, now) || w.ShouldLog("x", time.Minute, now.Add(time.Second)) || !w.ShouldLog("x", time.Minute, now.Add(time.Minute)) {
 		t.Error("a message must be due once in each interval")
 	}
 	for i := range 2 * maxTrackedMessages {
-		w.Due(fmt.Sprint("source ", i), time.Hour, now)
+		w.ShouldLog(fmt.Sprint("source ", i), time.Hour, now)
 	}
-	if len(w.lastLogged) > maxTrackedMessages || !w.Due("commit", time.Minute, now) {
+	if len(w.lastLogged) > maxTrackedMessages || !w.ShouldLog("commit", time.Minute, now) {
 		t.Errorf("%d messages are remembered, or those about sources suppress another one", len(w.lastLogged))
 	}
 }

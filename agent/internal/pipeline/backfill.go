@@ -29,7 +29,7 @@ func (l *Loaded) JournalSpan() time.Duration {
 	if !l.firstStart {
 		return 0
 	}
-	return tail.JournalPast(tail.JournalFolders, inputs.PastSpan, maxBackfillBytes)
+	return tail.JournalBackfillPeriod(tail.JournalDirs, inputs.BackfillPeriod, maxBackfillBytes)
 }
 
 // Backfill reads the rotated logs on the agent's first start; the inputs read the current logs from the beginning.
@@ -40,7 +40,7 @@ func (p *Pipeline) Backfill(ctx context.Context, read FileReader) {
 		return
 	}
 	p.o.State.Put(backfillKey, []byte{1}) // stored first, because a second pass would count everything twice
-	files := tail.Rotated(p.o.Inputs.Following(), p.o.Started.Add(-inputs.PastSpan), maxBackfillBytes)
+	files := tail.RotatedFiles(p.o.Inputs.ActiveInputs(), p.o.Started.Add(-inputs.BackfillPeriod), maxBackfillBytes)
 	if len(files) == 0 {
 		return
 	}
@@ -49,7 +49,7 @@ func (p *Pipeline) Backfill(ctx context.Context, read FileReader) {
 	p.mu.Lock()
 	parsing, observers := p.parserOptions, p.observers
 	p.mu.Unlock()
-	parsing.Several = len(files) > 1
+	parsing.MultipleLogs = len(files) > 1
 	lines, err := read(ctx, files, p.o.Config, maillog.New(parsing), p.backfillEvent, func(parser *maillog.Parser, e *maillog.Event, parsed bool) {
 		if !parsed {
 			e = nil
@@ -58,11 +58,11 @@ func (p *Pipeline) Backfill(ctx context.Context, read FileReader) {
 	})
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.scorer.News() // discard the notices that the old logs raised
+	p.scorer.DrainNotices() // discard the notices that the old logs raised
 	if err != nil {
 		p.o.Log.Warn("an older log could not be read to its end", "error", err)
 	}
-	p.o.Log.Info("read older logs for what speaks for senders", "files", len(files), "lines", lines, "senders", p.scorer.Senders())
+	p.o.Log.Info("read older logs for what speaks for senders", "files", len(files), "lines", lines, "senders", p.scorer.SenderCount())
 }
 
 // backfillEvent scores an event of a rotated log.
@@ -76,6 +76,6 @@ func (p *Pipeline) backfillEvent(e *maillog.Event) {
 	var v score.Verdict
 	p.scorer.ObserveInto(e, e.Time, &v)
 	p.observeKnownLocked(e, now)
-	p.o.MTARejects.Note(e, false, e.Time, now)
+	p.o.MTARejects.Observe(e, false, e.Time, now)
 	p.notifyLocked(func(o Observer) { o.OnEvent(e, Clock{Now: now, Backfill: true}) })
 }

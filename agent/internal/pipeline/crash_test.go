@@ -71,12 +71,12 @@ func (c *crashAgent) readRemaining(logs map[string][]string, rnd *rand.Rand, aft
 			id := []string{mailLogInput, dovecotLogInput}[i]
 			for end := min(len(logs[id]), limit+rnd.IntN(ahead)); c.linesRead[id] < end; {
 				n := min(1+rnd.IntN(6), end-c.linesRead[id])
-				b := tail.Batch{Input: id, Read: time.Now()}
+				b := tail.Batch{Input: id, ReadTime: time.Now()}
 				for _, l := range logs[id][c.linesRead[id] : c.linesRead[id]+n] {
 					b.Lines = append(b.Lines, []byte(l))
 				}
 				c.linesRead[id] += n
-				b.Mark = fmt.Append(nil, c.linesRead[id])
+				b.Checkpoint = fmt.Append(nil, c.linesRead[id])
 				c.Pipeline.Process(&b)
 				after()
 			}
@@ -92,7 +92,7 @@ func TestScoresSurviveCrashAtEverySave(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
-	seed := seeds.Of(t)
+	seed := seeds.ForTest(t)
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	h := agenttest.NewBusyHost("", rnd)
 	for range 60 {

@@ -38,13 +38,13 @@ type DNSLists struct {
 
 // DNSListsOptions holds the dependencies of DNSLists.
 type DNSListsOptions struct {
-	Config   *config.Config
-	State    *store.Writer
-	Log      *slog.Logger
-	Warnings *health.Warnings
-	Resolver *resolve.Resolver // used to report the resolver's status
-	Querier  dnslist.Resolver  // used to send the queries
-	Names    bool              // an allowlist entry needs the PTR names of sources
+	Config          *config.Config
+	State           *store.Writer
+	Log             *slog.Logger
+	Warnings        *health.Warnings
+	Resolver        *resolve.Resolver // used to report the resolver's status
+	Querier         dnslist.Resolver  // used to send the queries
+	NeedsReverseDNS bool              // an allowlist entry needs the PTR names of sources
 
 	Found func(dnslist.Finding) // receives the query results for each source
 	Known func(netip.Addr) bool // reports whether mail from a source was accepted
@@ -55,14 +55,14 @@ type DNSListsOptions struct {
 // PTR names.
 func NewDNSLists(o DNSListsOptions) *DNSLists {
 	l := &DNSLists{o: o}
-	cfg, saved := o.Config, o.State.Saved(budgetsKey)
-	if len(cfg.DNS.Lists) == 0 && !o.Names {
+	cfg, saved := o.Config, o.State.TakeSaved(budgetsKey)
+	if len(cfg.DNS.Lists) == 0 && !o.NeedsReverseDNS {
 		return l
 	}
 	l.hasLists.Store(len(cfg.DNS.Lists) > 0)
 	l.engine = dnslist.NewEngine(dnslist.Options{
-		Lists: l.loadKeys(cfg.DNS.Lists), Saved: saved, Resolver: o.Querier, Private: cfg.Block.Private, Log: o.Log,
-		Found: o.Found, Known: o.Known, Skip: o.Skip,
+		Lists: l.loadKeys(cfg.DNS.Lists), Saved: saved, Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, Log: o.Log,
+		OnFinding: o.Found, IsKnownSender: o.Known, Skip: o.Skip,
 	})
 	l.collector = l.engine.NewCollector()
 	o.State.Register(budgetsKey, l.engine.Save)
@@ -102,7 +102,7 @@ func (l *DNSLists) Reload(lists []dnslist.List) bool {
 const budgetsKey = "dns_budgets"
 
 // HasLists reports whether any DNSBL or DNSWL is configured. Without lists, only PTR names are looked up.
-func (l *DNSLists) Listed() bool { return l.hasLists.Load() }
+func (l *DNSLists) HasLists() bool { return l.hasLists.Load() }
 
 // Run performs the DNS queries until ctx is done.
 func (l *DNSLists) Run(ctx context.Context) error {
@@ -118,27 +118,27 @@ func (l *DNSLists) recentFinding(a netip.Addr) (f dnslist.Finding, ok bool) {
 	if l.engine == nil {
 		return f, false
 	}
-	return l.engine.Recent(a)
+	return l.engine.CachedFinding(a)
 }
 
 // checkVerdict implements the policy's lists gate. It adds the DNSBL results to the verdict's evidence, and raises the
 // threshold for a source that a DNSWL lists.
 func (l *DNSLists) checkVerdict(c *policy.Case) (a policy.Result) {
 	f, ok := l.recentFinding(c.Source)
-	if !ok || !l.Listed() {
+	if !ok || !l.HasLists() {
 		return a
 	}
 	v := c.Verdict
-	v.Evidence.ListNumbers = f.Numbers()
+	v.Evidence.ListNumbers = f.ListNumbers()
 	if v.Evidence.Lists == "" {
-		v.Evidence.Lists = f.Words()
+		v.Evidence.Lists = f.Describe()
 	}
 	t := l.o.Config.Block.Threshold
 	// A DNSWL listing at most doubles the threshold.
 	if f.Sum >= 0 || v.Prefix != v.Source || v.Cause == block.Trap || v.Evidence.Score >= t+min(-f.Sum, t) {
 		return a
 	}
-	a.ExemptReason = "welcome lists speak for it: " + f.Words()
+	a.ExemptReason = "welcome lists speak for it: " + f.Describe()
 	return a
 }
 
@@ -152,12 +152,12 @@ func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 		return
 	}
 	r, e := l.o.Resolver.Status(), l.engine.Status()
-	st := &control.DNS{Asked: e.Asked, Dropped: e.Dropped, Waiting: e.Waiting, Queries: r.Queries, Lists: []control.DNSList{}}
+	st := &control.DNS{Asked: e.Queued, Dropped: e.Dropped, Waiting: e.Waiting, Queries: r.Queries, Lists: []control.DNSList{}}
 	for _, v := range r.Servers {
-		st.Resolvers = append(st.Resolvers, control.DNSServer{Server: v.Server.String(), Down: v.Down, Why: v.Why, Failures: v.Failures, Millis: v.Millis})
+		st.Resolvers = append(st.Resolvers, control.DNSServer{Server: v.Server.String(), Down: v.Down, Why: v.FailureReason, Failures: v.Failures, Millis: v.LatencyMillis})
 	}
-	if len(r.Servers) > 0 && l.o.Resolver.DeafFor() >= UnreachableWarnDelay {
-		warnings["resolvers"] = fmt.Sprintf("no DNS server answers (%s: %s): DNS lists are not asked, and allows by name keep what they have", r.Servers[0].Server, r.Servers[0].Why)
+	if len(r.Servers) > 0 && l.o.Resolver.UnreachableFor() >= UnreachableWarnDelay {
+		warnings["resolvers"] = fmt.Sprintf("no DNS server answers (%s: %s): DNS lists are not asked, and allows by name keep what they have", r.Servers[0].Server, r.Servers[0].FailureReason)
 	}
 	if e.Waiting > backlogWarnThreshold {
 		warnings["dns queue"] = fmt.Sprintf("DNS lists answer more slowly than sources come: %d wait, the newest are asked about first. A resolver on this host helps (dns.resolvers)", e.Waiting)
@@ -172,7 +172,7 @@ func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 				continue
 			}
 			x.Reason, x.Hint = f.Reason, f.Hint
-			warnings[fmt.Sprintf("list %s %d", z.Zone, i)] = fmt.Sprintf("the DNS list %s is suspended since %s: %s%s; it is tested again at %s", z.Zone, control.LocalTime(f.Since), f.Reason, control.InBrackets(f.Hint), control.LocalTime(f.Next))
+			warnings[fmt.Sprintf("list %s %d", z.Zone, i)] = fmt.Sprintf("the DNS list %s is suspended since %s: %s%s; it is tested again at %s", z.Zone, control.LocalTime(f.Since), f.Reason, control.Parenthesize(f.Hint), control.LocalTime(f.NextProbe))
 		}
 		st.Lists = append(st.Lists, x)
 	}
@@ -181,19 +181,19 @@ func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 
 func listStatus(z *dnslist.ZoneStatus) control.DNSList {
 	return control.DNSList{
-		Zone: z.Zone, IPv4: string(z.IPv4.State), IPv6: string(z.IPv6.State), Asked: z.Asked, Listed: z.Listed, Welcomed: z.Welcomed,
-		Errors: z.Errors, Skipped: z.Skipped, Left: z.Left, Millis: z.Millis,
+		Zone: z.Zone, IPv4: string(z.IPv4.State), IPv6: string(z.IPv6.State), Asked: z.Queried, Listed: z.Listed, Welcomed: z.Allowlisted,
+		Errors: z.Errors, Skipped: z.Skipped, Left: z.BudgetLeft, Millis: z.LatencyMillis,
 	}
 }
 
 // Describe returns the DNSBL and PTR results for a source as text for the `why` command.
-func (l *DNSLists) Why(a netip.Addr) string {
+func (l *DNSLists) Describe(a netip.Addr) string {
 	f, ok := l.recentFinding(a)
 	if !ok {
 		return ""
 	}
 	s := "reverse name " + f.RDNS.String()
-	if w := f.Words(); w != "" {
+	if w := f.Describe(); w != "" {
 		s = fmt.Sprintf("%s (%+g points together); ", w, f.Sum) + s
 	}
 	return s

@@ -78,7 +78,7 @@ func (l fakeDNSBL) FCrDNS(context.Context, netip.Addr) resolve.Names {
 // are configured.
 func listsOption(t testing.TB, r dnslist.Resolver, sites ...string) agenttest.Option {
 	return func(o *wiring.Options) {
-		o.Config.DNS.FindLists = false
+		o.Config.DNS.DetectLists = false
 		if r == nil {
 			return
 		}
@@ -103,8 +103,8 @@ func newAgentWithLists(t testing.TB, r dnslist.Resolver, sites ...string) *agent
 // newSourcesBatch returns log lines from n new sources. Each source connects and, if sessions is true, also tries one
 // recipient and disconnects.
 func newSourcesBatch(n, round int, sessions bool) *tail.Batch {
-	b := &tail.Batch{Input: "file:test", Read: time.Now()}
-	stamp := b.Read.Format(time.Stamp)
+	b := &tail.Batch{Input: "file:test", ReadTime: time.Now()}
+	stamp := b.ReadTime.Format(time.Stamp)
 	for i := range n {
 		a := netip.AddrFrom4([4]byte{11 + byte(round), byte(i >> 16), byte(i >> 8), byte(i)})
 		b.Lines = append(b.Lines, fmt.Appendf(nil, "%s mx postfix/smtpd[7]: connect from unknown[%s]", stamp, a))
@@ -126,7 +126,7 @@ func TestProcessDoesNotWaitForDNS(t *testing.T) {
 	d.Pipeline.Process(newSourcesBatch(20_000, 0, false))
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) {
 		s := d.Lists.Engine().Status()
-		if s.Asked+s.Dropped == 20_000 && s.Waiting <= 10_000 && s.Dropped > 0 {
+		if s.Queued+s.Dropped == 20_000 && s.Waiting <= 10_000 && s.Dropped > 0 {
 			break
 		}
 		if time.Now().After(end) {
@@ -144,7 +144,7 @@ func processAndWait(t *testing.T, d *agenttest.Agent, text ...string) {
 	t.Helper()
 	d.SMTPD(text...)
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) {
-		if s := d.Lists.Engine().Status(); s.Waiting == 0 && s.Done == s.Asked {
+		if s := d.Lists.Engine().Status(); s.Waiting == 0 && s.Done == s.Queued {
 			break
 		}
 		if time.Now().After(end) {
@@ -196,14 +196,14 @@ func TestRejectionsNeedConfirmation(t *testing.T) {
 func TestOldLinesCauseNoQueries(t *testing.T) {
 	t.Parallel()
 	d := newAgentWithLists(t, hangingResolver{make(chan struct{}, 1)}, "bl.example.net")
-	b := &tail.Batch{Input: "file:test", Read: time.Now()}
+	b := &tail.Batch{Input: "file:test", ReadTime: time.Now()}
 	for _, ago := range []time.Duration{3 * time.Hour, 2 * time.Hour} {
 		for _, s := range []string{"connect from unknown[198.18.0.1]", dnsblRejectLine("198.18.0.1")} {
-			b.Lines = append(b.Lines, []byte(b.Read.Add(-ago).Format(time.RFC3339)+" mx postfix/smtpd[7]: "+s))
+			b.Lines = append(b.Lines, []byte(b.ReadTime.Add(-ago).Format(time.RFC3339)+" mx postfix/smtpd[7]: "+s))
 		}
 	}
 	d.Pipeline.Process(b)
-	if s := d.Lists.Engine().Status(); s.Asked != 0 || d.Pipeline.Events()[maillog.Postfix][maillog.DNSBLReject] != 2 {
+	if s := d.Lists.Engine().Status(); s.Queued != 0 || d.Pipeline.Events()[maillog.Postfix][maillog.DNSBLReject] != 2 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -304,7 +304,7 @@ func TestStatusWarnsOfUnreachableResolver(t *testing.T) {
 	if warns() {
 		t.Error("warning before the first query")
 	}
-	for i := 0; !r.Deaf(); i++ {
+	for i := 0; !r.Unreachable(); i++ {
 		_, _ = r.Lookup(t.Context(), fmt.Sprintf("n%d.example.org.", i), dns.TypeA)
 	}
 	if warns() {
@@ -317,7 +317,7 @@ func TestStatusWarnsOfUnreachableResolver(t *testing.T) {
 	go func() {
 		_ = dns.ActivateAndServe(nil, c, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) { _ = w.WriteMsg(new(dns.Msg).SetReply(q)) }))
 	}()
-	for i := 0; r.Deaf(); i++ {
+	for i := 0; r.Unreachable(); i++ {
 		_, _ = r.Lookup(t.Context(), fmt.Sprintf("m%d.example.org.", i), dns.TypeA)
 	}
 	if warns() {

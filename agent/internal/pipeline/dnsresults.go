@@ -30,7 +30,7 @@ func (p *Pipeline) queryListsLocked(e *maillog.Event, now time.Time) (done bool)
 		return false
 	}
 	// The MTA may query a DNSBL only for bounces, so a rejected bounce does not count.
-	if !old && !e.Automatic && p.o.Lists.Listed() && p.o.Lists.engine.Rejected(e.Source, e.Count) {
+	if !old && !e.AutomatedSender && p.o.Lists.HasLists() && p.o.Lists.engine.ConfirmReject(e.Source, e.Count) {
 		p.scoreConfirmedRejectsLocked(e.Source, e.Count, now)
 	}
 	return true
@@ -38,7 +38,7 @@ func (p *Pipeline) queryListsLocked(e *maillog.Event, now time.Time) (done bool)
 
 // scoreConfirmedRejectsLocked scores n DNSBL rejections by the MTA that the agent's own query has confirmed.
 func (p *Pipeline) scoreConfirmedRejectsLocked(a netip.Addr, n int, now time.Time) {
-	if v, ok := p.scorer.Confirmed(a, n, p.o.Config.Weights[maillog.DNSBLReject], now); ok {
+	if v, ok := p.scorer.ObserveConfirmedRejects(a, n, p.o.Config.Weights[maillog.DNSBLReject], now); ok {
 		p.EvaluateLocked(&v, a, now)
 	}
 }
@@ -48,23 +48,23 @@ func (p *Pipeline) OnFinding(f dnslist.Finding) {
 	defer p.o.Panics.Recover("DNS answer", nil) // recovers after the lock below has been released
 	now := time.Now()
 	p.pending.learnNames(&f)
-	if !p.o.Lists.Listed() {
+	if !p.o.Lists.HasLists() {
 		return // PTR names that were looked up only for the allowlist add no points
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch f.RDNS {
 	case resolve.StateNone:
-		if v, ok := p.scorer.Nameless(f.Source, pointsNoPTR, now); ok {
+		if v, ok := p.scorer.ObserveMissingPTR(f.Source, pointsNoPTR, now); ok {
 			p.EvaluateLocked(&v, f.Source, now)
 		}
 	case resolve.StateMismatch:
-		if v, ok := p.scorer.Nameless(f.Source, pointsUnconfirmedPTR, now); ok {
+		if v, ok := p.scorer.ObserveMissingPTR(f.Source, pointsUnconfirmedPTR, now); ok {
 			p.EvaluateLocked(&v, f.Source, now)
 		}
 	}
 	if f.Sum > 0 {
-		if v, ok := p.scorer.Listed(f.Source, f.Sum, f.Words(), now); ok {
+		if v, ok := p.scorer.ObserveListing(f.Source, f.Sum, f.Describe(), now); ok {
 			p.EvaluateLocked(&v, f.Source, now)
 		}
 	}

@@ -13,22 +13,22 @@ import (
 // This file retrieves the evidence for blocks in its API representation.
 
 // FillReasons sets the Reason of each automatic block in rows to the rules that caused it.
-func (p *Pipeline) Reasons(rows []control.Listed) {
+func (p *Pipeline) FillReasons(rows []control.Listed) {
 	for i := range rows {
 		e := &rows[i]
 		if e.Reason != "" {
 			continue
 		}
-		if g := p.Grounds(&e.Entry, e.Prefix.Addr()); g != nil {
+		if g := p.ExplainBlock(&e.Entry, e.Prefix.Addr()); g != nil {
 			e.Reason = g.Reason
-		} else if ev := p.EvidenceFor(&e.Entry); ev != nil { // the block was made by release 0.2.0
+		} else if ev := p.EvidenceForEntry(&e.Entry); ev != nil { // the block was made by release 0.2.0
 			e.Reason = ev.Reason
 		}
 	}
 }
 
 // EvidenceForEntry returns the stored evidence for a score-based block made by this node, or nil for any other entry.
-func (p *Pipeline) EvidenceFor(e *block.Entry) *control.Evidence {
+func (p *Pipeline) EvidenceForEntry(e *block.Entry) *control.Evidence {
 	if !e.Automatic() || e.Origin != p.o.Node || e.Local || e.List != 0 {
 		return nil
 	}
@@ -49,7 +49,7 @@ func (p *Pipeline) StoredEvidence(prefix netip.Prefix) *control.Evidence {
 
 // EvidenceForAddr returns the stored evidence for the block of a source if there is any, and otherwise its current
 // evidence.
-func (p *Pipeline) EvidenceAbout(a netip.Addr, blocked bool) (e *control.Evidence) {
+func (p *Pipeline) EvidenceForAddr(a netip.Addr, blocked bool) (e *control.Evidence) {
 	source, now := p.o.Config.SourceOf(a), time.Now()
 	if blocked {
 		e = p.StoredEvidence(source)
@@ -63,6 +63,6 @@ func (p *Pipeline) EvidenceAbout(a netip.Addr, blocked bool) (e *control.Evidenc
 }
 
 // ExplainBlock returns the evidence summary that is replicated with a block, or nil if the entry has none.
-func (p *Pipeline) Grounds(e *block.Entry, a netip.Addr) *control.Grounds {
-	return policy.GroundsOf(e, a, p.o.Lists.engine, p.o.MTARejects)
+func (p *Pipeline) ExplainBlock(e *block.Entry, a netip.Addr) *control.Grounds {
+	return policy.Explain(e, a, p.o.Lists.engine, p.o.MTARejects)
 }

@@ -45,7 +45,7 @@ func (p *Pipeline) WithoutScorer(f func()) {
 func (p *Pipeline) Parse(input, line string, read time.Time, e *maillog.Event) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.parser.Switch(input, maillog.Auto)
+	p.parser.SwitchLog(input, maillog.Auto)
 	return p.parser.Parse([]byte(line), read, e)
 }
 

@@ -16,7 +16,7 @@ func NewInstallation(installed, now time.Time) *control.NewInstallation {
 	if installed.IsZero() || !now.Before(until) {
 		return nil
 	}
-	return &control.NewInstallation{ForSeconds: score.NewInstallFor.Seconds(), Until: until.UTC().Truncate(time.Second)}
+	return &control.NewInstallation{ForSeconds: score.NewInstallBlockDuration.Seconds(), Until: until.UTC().Truncate(time.Second)}
 }
 
 // InstallTime reads from a state file the time at which the agent's history starts. It returns the zero time if the

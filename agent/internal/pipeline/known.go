@@ -10,13 +10,13 @@ import (
 func (p *Pipeline) observeKnownLocked(e *maillog.Event, now time.Time) {
 	switch e.Kind {
 	case maillog.Delivered, maillog.AuthSuccess:
-		if !p.scorer.SpeaksFirst() {
+		if !p.scorer.WasFirstOfDay() {
 			return
 		}
-	case maillog.Written:
-		if !p.scorer.Ours(e) {
+	case maillog.OutboundDelivery:
+		if !p.scorer.IsFromLocalUser(e) {
 			return
 		}
 	}
-	p.o.Known.Note(e, p.o.Table.Steady(now))
+	p.o.Known.Observe(e, p.o.Table.TrustedNow(now))
 }

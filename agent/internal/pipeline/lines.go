@@ -42,8 +42,8 @@ func (p *Pipeline) Process(b *tail.Batch) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.o.State.Mark(b.Input, b.Mark)
-	p.o.Inputs.Read(b, last)
+	p.o.State.PutCheckpoint(b.Input, b.Checkpoint)
+	p.o.Inputs.RecordBatch(b, last)
 	if p.o.Lists.collector != nil {
 		p.o.Lists.collector.Flush()
 	}
@@ -53,18 +53,18 @@ func (p *Pipeline) Process(b *tail.Batch) {
 func (p *Pipeline) processChunk(b *tail.Batch, lines [][]byte, at Clock) (last time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.parser.Switch(b.Input, p.o.Inputs.MTA(b))
+	p.parser.SwitchLog(b.Input, p.o.Inputs.MTA(b))
 	var e maillog.Event // reused for all lines
 	recognized := 0
 	for _, line := range lines {
-		if p.processLineLocked(line, b.Read, &e, at) {
+		if p.processLineLocked(line, b.ReadTime, &e, at) {
 			last = e.Time
 			recognized++
-		} else if p.parser.Helps() {
+		} else if p.parser.LastLineUseful() {
 			recognized++ // the line is not an event, but shows that the input is a mail log
 		}
 	}
-	p.o.SelfCheck.Lines(b.Input, len(lines), recognized)
+	p.o.SelfCheck.CountLines(b.Input, len(lines), recognized)
 	return last
 }
 
@@ -92,18 +92,18 @@ func (p *Pipeline) processLineLocked(line []byte, read time.Time, e *maillog.Eve
 // tracker of the MTA's DNSBL rejections.
 func (p *Pipeline) countLocked(line []byte, e *maillog.Event, now time.Time) {
 	p.events[e.MTA][e.Kind] += uint64(e.Count)
-	p.loginNames.Note(e)
-	p.o.SelfCheck.Session(e, now)
+	p.loginNames.Observe(e)
+	p.o.SelfCheck.ObserveSession(e, now)
 	if p.o.Config.Weights[e.Kind] > 0 {
 		p.samples.Add(p.o.Config.SourceOf(e.Source), line)
 	}
-	p.o.MTARejects.Note(e, e.MTA == maillog.Postfix || e.MTA == maillog.OpenSMTPD, e.Time, now)
+	p.o.MTARejects.Observe(e, e.MTA == maillog.Postfix || e.MTA == maillog.OpenSMTPD, e.Time, now)
 }
 
 // trackSourceLocked passes a scored event to the known senders, the probation tracker and the cluster.
 func (p *Pipeline) trackSourceLocked(e *maillog.Event, now time.Time) {
 	p.observeKnownLocked(e, now)
-	p.o.Probation.Event(e, p.o.Config.Weights[e.Kind] > 0, now)
+	p.o.Probation.ObserveEvent(e, p.o.Config.Weights[e.Kind] > 0, now)
 	if source, ok := p.o.Cluster.Share(e, p.scorer, now); ok {
 		p.applyRemoteLocked(source, now)
 	}
@@ -112,7 +112,7 @@ func (p *Pipeline) trackSourceLocked(e *maillog.Event, now time.Time) {
 
 // logNoticesLocked logs the scorer's new notices. The status shows each for as long as it applies.
 func (p *Pipeline) logNoticesLocked() {
-	for _, n := range p.scorer.News() {
+	for _, n := range p.scorer.DrainNotices() {
 		p.o.Log.Warn(n.Text, "notice", n.Key)
 	}
 }
@@ -124,7 +124,7 @@ const parserKey = "parser"
 func (p *Pipeline) newParserLocked(saved []byte) {
 	p.parser = maillog.New(p.parserOptions)
 	if saved != nil {
-		if err := p.parser.Restore(saved); err != nil {
+		if err := p.parser.RestoreState(saved); err != nil {
 			p.o.Log.Warn("restore what the parser knew", "error", err)
 		}
 	}
@@ -132,7 +132,7 @@ func (p *Pipeline) newParserLocked(saved []byte) {
 
 // validTraps returns the spamtraps of cfg without the local domains, and warns if it removed any.
 func (p *Pipeline) validTraps(cfg *config.Config) *maillog.Traps {
-	traps, localDomains, err := allowlist.SoundTraps(cfg)
+	traps, localDomains, err := allowlist.ValidTraps(cfg)
 	if err != nil {
 		p.o.Log.Info("Postfix did not tell its domains: traps are compared with own_domains only", "error", err)
 	}
@@ -150,13 +150,13 @@ func (p *Pipeline) SetTraps(cfg *config.Config) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.parserOptions.Traps, p.parserOptions.Domains = traps, cfg.OwnDomains
-	p.newParserLocked(p.parser.Pending())
+	p.newParserLocked(p.parser.MarshalState())
 }
 
 // ForgetLogins removes login names from the parser and from its saved state.
 func (p *Pipeline) ForgetLogins(names []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.parser.Forget(names...)
-	p.o.State.Put(parserKey, p.parser.Pending())
+	p.parser.ForgetSenders(names...)
+	p.o.State.Put(parserKey, p.parser.MarshalState())
 }

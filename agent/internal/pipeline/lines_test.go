@@ -14,9 +14,9 @@ func TestPanicSkipsOnlyOneLine(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)
 	d.Pipeline.WithoutScorer(func() {
-		d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 3), Mark: []byte("1")})
+		d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 3), Checkpoint: []byte("1")})
 	})
-	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(3, 1), Mark: []byte("2")})
+	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(3, 1), Checkpoint: []byte("2")})
 	if n := d.Table.Count(time.Now()).Blocks; n != 1 {
 		t.Errorf("%d blocks", n)
 	}

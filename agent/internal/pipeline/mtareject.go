@@ -13,12 +13,12 @@ import (
 
 // OnMTAReject applies the policy to a source that the MTA rejects because of a DNSBL, after the listing has been
 // confirmed.
-func (p *Pipeline) OnMTAReject(r mtareject.Refusal) {
+func (p *Pipeline) OnMTAReject(r mtareject.Rejection) {
 	defer p.o.Panics.Recover("DNS answer", nil)
 	now := time.Now()
 	prefix := p.o.Config.SourceOf(r.Source)
-	v := score.Verdict{Prefix: prefix, Source: prefix, Cause: block.DNSBL, Scope: block.ScopeMX, Since: now, Until: now.Add(mtareject.Lasts), List: dnslist.ListNumber(r.List)}
-	v.Evidence = score.Evidence{Lists: r.Words, First: r.First, Last: r.Last}
+	v := score.Verdict{Prefix: prefix, Source: prefix, Cause: block.DNSBL, Scope: block.ScopeMX, Since: now, Until: now.Add(mtareject.BlockDuration), List: dnslist.ListNumber(r.List)}
+	v.Evidence = score.Evidence{Lists: r.Description, First: r.First, Last: r.Last}
 	v.Evidence.Counts[maillog.DNSBLReject] = uint32(r.Sessions)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -35,10 +35,10 @@ func (p *Pipeline) MTARejectStatus(s *control.Status, warnings map[string]string
 	}
 	for _, l := range p.o.MTARejects.Status() {
 		x := listStatus(&l.ZoneStatus)
-		x.Refuses, x.Blocks, x.Reason = true, l.Blocks, l.Why
-		if l.Trouble != "" {
-			x.Reason, x.Hint = l.Trouble, l.Cure
-			warnings["refusals "+l.Zone] = "the mail server refuses clients by the DNS list " + l.Zone + ", and mxshield blocks nobody more for it, because " + l.Trouble + control.InBrackets(l.Cure)
+		x.Refuses, x.Blocks, x.Reason = true, l.CanBlock, l.NoBlockReason
+		if l.Problem != "" {
+			x.Reason, x.Hint = l.Problem, l.Hint
+			warnings["refusals "+l.Zone] = "the mail server refuses clients by the DNS list " + l.Zone + ", and mxshield blocks nobody more for it, because " + l.Problem + control.Parenthesize(l.Hint)
 		}
 		s.DNS.Lists = append(s.DNS.Lists, x)
 	}

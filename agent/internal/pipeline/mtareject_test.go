@@ -23,10 +23,10 @@ func TestMTARejectBlockSurvivesRestart(t *testing.T) {
 	d.State.Put(wiring.MTARejectsKey, fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, time.Now().Unix()))
 	d.Commit(t)
 	d = d.Restart(t)
-	d.Pipeline.OnMTAReject(mtareject.Refusal{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Words: "zen.spamhaus.org (XBL)", Sessions: 2})
+	d.Pipeline.OnMTAReject(mtareject.Rejection{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Description: "zen.spamhaus.org (XBL)", Sessions: 2})
 	p, now := netip.MustParsePrefix("198.51.100.7/32"), time.Now()
 	by := d.Table.Decide(p, now)
-	if !by.Drop || by.Scope != block.ScopeMX || by.By.Cause != block.DNSBL || by.By.List != dnslist.ListNumber("zen.spamhaus.org") || by.Until.After(now.Add(mtareject.Lasts+time.Minute)) {
+	if !by.Drop || by.Scope != block.ScopeMX || by.By.Cause != block.DNSBL || by.By.List != dnslist.ListNumber("zen.spamhaus.org") || by.Until.After(now.Add(mtareject.BlockDuration+time.Minute)) {
 		t.Fatalf("%+v", by)
 	}
 	d.Commit(t)
@@ -34,7 +34,7 @@ func TestMTARejectBlockSurvivesRestart(t *testing.T) {
 	if !next.Table.Decide(p, now).Drop {
 		t.Error("the block was lost in the restart")
 	}
-	next = d.Restart(t, agenttest.Config(func(c *config.Config) { c.DNS.FindLists = false }))
+	next = d.Restart(t, agenttest.Config(func(c *config.Config) { c.DNS.DetectLists = false }))
 	if next.Table.Decide(p, now).Drop {
 		t.Error("still blocked, although the MTA's lists are no longer used")
 	}
@@ -51,8 +51,8 @@ func TestWhyNamesDNSBLOfMTAReject(t *testing.T) {
 			t.Errorf("the evidence is now %+v", e)
 		}
 	}()
-	d.Table.SetRefusing([]uint16{dnslist.ListNumber("zen.spamhaus.org")}, time.Now())
-	d.Pipeline.OnMTAReject(mtareject.Refusal{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Words: "zen.spamhaus.org (XBL)", Sessions: 2, First: time.Now(), Last: time.Now()})
+	d.Table.SetRejectingLists([]uint16{dnslist.ListNumber("zen.spamhaus.org")}, time.Now())
+	d.Pipeline.OnMTAReject(mtareject.Rejection{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Description: "zen.spamhaus.org (XBL)", Sessions: 2, First: time.Now(), Last: time.Now()})
 	w, err := d.Server.Why(netip.MustParsePrefix("198.51.100.7/32"))
 	if err != nil || !strings.HasSuffix(w.Words, "because the mail server refuses it by zen.spamhaus.org") || !strings.Contains(w.Words, "BLOCKED") {
 		t.Errorf("%v: %s", err, w.Words)

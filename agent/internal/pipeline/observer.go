@@ -16,7 +16,7 @@ type Observer interface {
 	// backfill come from another goroutine than their events.
 	OnLine(parser *maillog.Parser, e *maillog.Event, at Clock)
 	// OnEvent receives each scored event, and returns any sources that take part in a distributed brute-force attack.
-	OnEvent(e *maillog.Event, at Clock) []Guesser
+	OnEvent(e *maillog.Event, at Clock) []BruteForcer
 	// OnBlock is called for each block that results from a verdict.
 	OnBlock(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time)
 	// OnExempt is called when the policy exempts a source from a block, at most once an hour per source.
@@ -51,7 +51,7 @@ func (p *Pipeline) clock(now time.Time) Clock {
 }
 
 // A BruteForcer is a source that failed to log in to an account under a distributed brute-force attack.
-type Guesser struct {
+type BruteForcer struct {
 	Addr    netip.Addr
 	Sources int       // number of addresses attacking the account
 	Until   time.Time // expiry of the block
@@ -75,11 +75,11 @@ func (p *Pipeline) notify(observers []Observer, f func(Observer)) {
 
 // notifyEventLocked passes an event to the observers, and blocks the brute-force sources that they return.
 func (p *Pipeline) notifyEventLocked(e *maillog.Event, at Clock) {
-	var guessers []Guesser
+	var guessers []BruteForcer
 	p.notifyLocked(func(o Observer) { guessers = append(guessers, o.OnEvent(e, at)...) })
 	for _, g := range guessers {
 		if source := p.o.Config.SourceOf(g.Addr); !p.o.Table.Blocks(source, block.AuthBrute.Scope(), at.Now) {
-			v := p.scorer.Guesser(source, g.Addr, g.Sources, g.Until, at.Now)
+			v := p.scorer.BruteForceVerdict(source, g.Addr, g.Sources, g.Until, at.Now)
 			p.EvaluateLocked(&v, g.Addr, at.Now)
 		}
 	}

@@ -80,7 +80,7 @@ func (q *lookupQueue) learnNames(f *dnslist.Finding) {
 // enqueueLocked reports whether a verdict must wait, which is the case if the allowlist needs the PTR names of its
 // source and they are not yet known. resolveVerdict later resumes the verdict.
 func (q *lookupQueue) enqueueLocked(v *score.Verdict, source netip.Addr) bool {
-	if !q.names.ByName() || q.resolver == nil {
+	if !q.names.NeedsReverseDNS() || q.resolver == nil {
 		return false
 	}
 	if _, ok := q.names.Allowed(source); ok {
@@ -98,7 +98,7 @@ func (q *lookupQueue) enqueueLocked(v *score.Verdict, source netip.Addr) bool {
 		return true
 	}
 	h := PendingVerdict{*v, source}
-	if len(q.verdicts) < MaxPending && !q.resolver.Deaf() {
+	if len(q.verdicts) < MaxPending && !q.resolver.Unreachable() {
 		select {
 		case q.requests <- h:
 			q.verdicts[v.Prefix], q.dirty = h, true
@@ -130,7 +130,7 @@ func (q *lookupQueue) saveLocked() ([]byte, bool) {
 // resume evaluates the verdicts that were waiting when the previous agent process was killed.
 func (q *lookupQueue) resume() {
 	var list []PendingVerdict
-	saved := q.p.o.State.Saved(PendingKey)
+	saved := q.p.o.State.TakeSaved(PendingKey)
 	if len(saved) > 0 {
 		if err := json.Unmarshal(saved, &list); err != nil {
 			q.log.Warn("verdicts that waited for a name cannot be read from the state file; the sources are watched on", "error", err)
@@ -252,7 +252,7 @@ const maxRecheckedBlocks = 1000
 // lookUpBlocked schedules PTR lookups for blocked sources, because an operator may have allowlisted a domain in order
 // to unblock one of them.
 func (q *lookupQueue) lookUpBlocked(now time.Time) {
-	if !q.names.ByName() {
+	if !q.names.NeedsReverseDNS() {
 		return
 	}
 	blocks, _ := q.p.o.Table.List(block.Query{Limit: maxRecheckedBlocks}, now)

@@ -26,7 +26,7 @@ func TestAllowlistedDomainRequiresFCrDNS(t *testing.T) {
 	n, r, _ := resolvetest.Serve(t)
 	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
 	for a, name := range map[string]string{"198.18.0.1": "mta1.yahoo.test.", "198.18.0.2": "mta2.yahoo.test.", "198.18.0.4": "mail.notyahoo.test."} {
-		n.Set(resolvetest.Reverse(t, a), "PTR", name)
+		n.Set(resolvetest.ReverseName(t, a), "PTR", name)
 		if a != "198.18.0.2" {
 			n.Set(name, "A", a)
 		}
@@ -62,8 +62,8 @@ func TestVerdictWaitsForReverseLookup(t *testing.T) {
 	t.Parallel()
 	n, r, ahead := resolvetest.Serve(t)
 	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
-	rev := resolvetest.Reverse(t, "198.18.0.1")
-	n.Hush(rev)
+	rev := resolvetest.ReverseName(t, "198.18.0.1")
+	n.DropQueries(rev)
 	d.GuessRecipients("198.18.0.1", 100) // no lookups run yet, so this would hang if processing waited for one
 	if d.Drops("198.18.0.1") || len(d.Pipeline.Pending()) != 1 {
 		t.Fatal("the verdict does not wait")
@@ -96,9 +96,9 @@ func TestVerdictDoesNotWaitForUnreachableResolver(t *testing.T) {
 	n, r, _ := resolvetest.Serve(t)
 	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
 	for _, name := range []string{"a.test.", "b.test.", "c.test."} {
-		n.Hush(name)
+		n.DropQueries(name)
 	}
-	if r.Deaf() {
+	if r.Unreachable() {
 		t.Error("the resolver is unreachable before the first query")
 	}
 	for _, name := range []string{"a.test.", "b.test.", "c.test."} {
@@ -108,14 +108,14 @@ func TestVerdictDoesNotWaitForUnreachableResolver(t *testing.T) {
 		}
 		cancel()
 	}
-	if !r.Deaf() {
+	if !r.Unreachable() {
 		t.Error("the resolver is not marked unreachable")
 	}
 	d.GuessRecipients("198.18.0.1", 50)
 	if !d.Drops("198.18.0.1") || d.Pipeline.Retries() != 1 {
 		t.Error("want an immediate block and one scheduled retry")
 	}
-	if _, err := r.Lookup(t.Context(), "d.test.", dns.TypeA); err != nil || r.Deaf() {
+	if _, err := r.Lookup(t.Context(), "d.test.", dns.TypeA); err != nil || r.Unreachable() {
 		t.Errorf("the resolver is still unreachable after a response: %v", err)
 	}
 }
@@ -128,7 +128,7 @@ func TestPendingVerdictsAreLimited(t *testing.T) {
 	var list []string
 	for i := range 2 * pipeline.MaxPending {
 		a := fmt.Sprintf("198.%d.%d.1", 18+i/200, i%200)
-		n.Hush(resolvetest.Reverse(t, a))
+		n.DropQueries(resolvetest.ReverseName(t, a))
 		list = append(list, a)
 	}
 	for _, a := range list {
@@ -160,7 +160,7 @@ func TestAllowlistLookupAddsNoPoints(t *testing.T) {
 		d.SMTPD("connect from unknown[198.18.0.9]")
 	}
 	agenttest.Eventually(t, "the PTR lookup has finished", func() bool { s := d.Lists.Engine().Status(); return s.Done == 1 })
-	asked := n.Asked(resolvetest.Reverse(t, "198.18.0.9"))
+	asked := n.QueryCount(resolvetest.ReverseName(t, "198.18.0.9"))
 	if asked != 1 {
 		t.Errorf("%d PTR queries, want 1", asked)
 	}

@@ -82,7 +82,7 @@ type Pipeline struct {
 	policy           *policy.Policy
 	observers        []Observer
 	samples          score.Samples
-	loginNames       inputs.LoginNames
+	loginNames       inputs.LoginNameStats
 	savedInstallTime []byte         // the last saved value of installTimeKey
 	ownAddrs         []netip.Addr   // this host's addresses and gateways
 	pendingResets    []netip.Prefix // wide prefixes unblocked by peers, awaiting a score reset
@@ -99,10 +99,10 @@ func New(o Options) *Pipeline {
 	p.policy = p.newPolicy()
 	// All inputs share one parser, because a login or a rejection may appear in several logs and must count once.
 	p.parserOptions = maillog.Options{
-		Seed: o.State.Seed(), Several: o.Inputs.Several(), Formats: o.Config.Formats, Traps: p.validTraps(o.Config),
-		Recipients: true, Outgoing: true, Domains: o.Config.OwnDomains, Reporter: o.Config.Report.From,
+		Seed: o.State.Seed(), MultipleLogs: o.Inputs.HasMultipleLogs(), Formats: o.Config.Formats, Traps: p.validTraps(o.Config),
+		Recipients: true, Outgoing: true, Domains: o.Config.OwnDomains, AbuseReportSender: o.Config.Report.From,
 	}
-	p.newParserLocked(o.State.Saved(parserKey))
+	p.newParserLocked(o.State.TakeSaved(parserKey))
 	return p
 }
 

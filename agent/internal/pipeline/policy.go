@@ -17,15 +17,15 @@ import (
 
 // newPolicy creates the policy of the live agent. Its gates are called with p.mu held.
 func (p *Pipeline) newPolicy() *policy.Policy {
-	known := func(a netip.Addr, now time.Time) bool { return p.o.Known.Of(a, p.o.Table.Steady(now)).Known() }
-	return &policy.Policy{Table: p.o.Table, Score: p.scorer, Hits: p.countScoredEvents, Known: known, Gates: policy.Gates(
+	known := func(a netip.Addr, now time.Time) bool { return p.o.Known.Lookup(a, p.o.Table.TrustedNow(now)).Known() }
+	return &policy.Policy{Table: p.o.Table, Scorer: p.scorer, CountHits: p.countScoredEvents, Known: known, Gates: policy.Gates(
 		p.o.Lists.checkVerdict,
-		policy.SpareNeighbours(p.containsOwnAddrLocked, p.o.Config.SourceOf),
-		policy.SpareOthers(p.scorer),
+		policy.ProtectOwnNetwork(p.containsOwnAddrLocked, p.o.Config.SourceOf),
+		policy.ExemptShared(p.scorer),
 		func(c *policy.Case) policy.Result {
 			return policy.Result{Wait: p.pending.enqueueLocked(c.Verdict, c.Source)}
 		},
-		policy.SpareNames(p.o.Names.Allowed),
+		policy.ExemptNames(p.o.Names.Allowed),
 	)}
 }
 
@@ -33,7 +33,7 @@ func (p *Pipeline) newPolicy() *policy.Policy {
 // it only from a function that they passed to WithScores.
 func (p *Pipeline) EvaluateLocked(v *score.Verdict, source netip.Addr, now time.Time) {
 	c := policy.Case{Verdict: v, Source: source, Now: now}
-	p.recordOutcomeLocked(&c, p.policy.Enter(&c))
+	p.recordOutcomeLocked(&c, p.policy.Evaluate(&c))
 }
 
 // recordOutcomeLocked logs and stores the outcome of evaluating a verdict.
@@ -44,7 +44,7 @@ func (p *Pipeline) recordOutcomeLocked(c *policy.Case, o policy.Outcome) {
 	case o.Gate != "":
 		p.recordExemptionLocked(c, &o)
 	case o.Err != nil:
-		if p.o.Warnings.Due("apply", time.Minute, now) {
+		if p.o.Warnings.ShouldLog("apply", time.Minute, now) {
 			p.o.Log.Error("a source could not be blocked", "prefix", v.Prefix, "cause", v.Cause, "error", o.Err)
 		}
 	case o.Result.Entry.Cause == block.Manual: // an operator has already blocked the source
@@ -59,19 +59,19 @@ func (p *Pipeline) recordOutcomeLocked(c *policy.Case, o policy.Outcome) {
 func (p *Pipeline) recordExemptionLocked(c *policy.Case, o *policy.Outcome) {
 	v := c.Verdict
 	if o.Gate == policy.GateNames {
-		p.o.Registry.Used(o.Spared, v.Prefix, c.Now)
+		p.o.Registry.CountUseOfEntry(o.ExemptReason, v.Prefix, c.Now)
 	} else if o.Gate == policy.GateNever {
-		p.o.Registry.Count(v.Prefix, c.Now)
+		p.o.Registry.CountUse(v.Prefix, c.Now)
 	}
-	if !p.o.Warnings.Due("source spared "+v.Prefix.String(), time.Hour, c.Now) {
+	if !p.o.Warnings.ShouldLog("source spared "+v.Prefix.String(), time.Hour, c.Now) {
 		return
 	}
 	p.notifyLocked(Observer.OnExempt)
-	description := v.Evidence.Words()
-	p.o.Log.Info("not blocked", "prefix", v.Prefix, "gate", o.Gate, "because", o.Spared, "cause", v.Cause, "evidence", description)
-	by := o.Gate + " (" + o.Spared + ")"
+	description := v.Evidence.Describe()
+	p.o.Log.Info("not blocked", "prefix", v.Prefix, "gate", o.Gate, "because", o.ExemptReason, "cause", v.Cause, "evidence", description)
+	by := o.Gate + " (" + o.ExemptReason + ")"
 	if o.Gate == policy.GateNames {
-		by = "allowed by " + o.Spared
+		by = "allowed by " + o.ExemptReason
 	}
 	p.o.State.Audit(store.Audit{Time: c.Now.UTC(), Who: "agent", Action: "spare", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s; %s", v.Cause, description, by)})
 }
@@ -79,10 +79,10 @@ func (p *Pipeline) recordExemptionLocked(c *policy.Case, o *policy.Outcome) {
 // recordBlockLocked stores and logs a new block, replicates it to the peers, and has the source's open connections
 // closed.
 func (p *Pipeline) recordBlockLocked(v *score.Verdict, res *block.Result, now time.Time) {
-	if res.Unenforced != "" && p.o.Warnings.Due("unenforced", time.Minute, now) {
+	if res.Unenforced != "" && p.o.Warnings.ShouldLog("unenforced", time.Minute, now) {
 		p.o.Log.Error("the kernel did not take a block", "prefix", v.Prefix, "error", res.Unenforced)
 	}
-	description := v.Evidence.Words()
+	description := v.Evidence.Describe()
 	ev := policy.Evidence(v.Prefix, &v.Evidence, p.samples.Get(p.o.Config.SourceOf(v.Source.Addr())))
 	// A block based only on a DNSBL needs no stored evidence, and must not overwrite that of another block.
 	if b, err := json.Marshal(ev); err == nil && v.List == 0 {
@@ -94,10 +94,10 @@ func (p *Pipeline) recordBlockLocked(v *score.Verdict, res *block.Result, now ti
 	}
 	p.o.Warnings.LogBlock(res.Entry, description, ev.Reason, now)
 	p.o.State.ScheduleCommit()
-	p.o.Ports.Blocked(v.Prefix)
-	p.o.Probation.Consider(&res.Entry, now)
-	p.o.Cluster.PublishSoon()
-	p.o.Registry.Count(v.Prefix, now) // an allowlist entry may override the block
+	p.o.Ports.CloseSessions(v.Prefix)
+	p.o.Probation.Enroll(&res.Entry, now)
+	p.o.Cluster.SchedulePublish()
+	p.o.Registry.CountUse(v.Prefix, now) // an allowlist entry may override the block
 }
 
 // containsOwnAddrLocked reports whether a prefix contains an address or a gateway of this host.
@@ -136,7 +136,7 @@ func (p *Pipeline) Reset(list []netip.Prefix) {
 	defer p.mu.Unlock()
 	p.resetLocked(list)
 	for _, prefix := range list {
-		p.o.State.Reset(prefix)
+		p.o.State.RecordScoreReset(prefix)
 	}
 }
 

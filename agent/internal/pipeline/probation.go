@@ -26,8 +26,8 @@ func (p *Pipeline) EndProbationLocked(source netip.Prefix, now time.Time) {
 	}
 	p.scorer.Halve(source, now)
 	p.o.State.Audit(store.Audit{Time: now.UTC(), Who: "agent", Action: "unblock", Prefix: source, Detail: ProbationPassedReason})
-	p.o.State.WriteFirst(r.Entry)
-	p.o.Cluster.PublishSoon()
+	p.o.State.WritePriority(r.Entry)
+	p.o.Cluster.SchedulePublish()
 	p.o.Log.Info("unblocked", "prefix", source, "because", ProbationPassedReason)
 }
 
@@ -39,7 +39,7 @@ func (p *Pipeline) resumeProbations() {
 	for from := uint32(0); ; {
 		list, next := p.o.Table.Entries(from, 10_000)
 		for i := range list {
-			p.o.Probation.Consider(&list[i], time.Now())
+			p.o.Probation.Enroll(&list[i], time.Now())
 		}
 		if from = next; len(list) == 0 || next == 0 {
 			return

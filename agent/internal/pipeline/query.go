@@ -43,7 +43,7 @@ func (p *Pipeline) BlocksMade() (n uint64) {
 }
 
 // Lookup returns the score of the source that contains a.
-func (p *Pipeline) Lookup(a netip.Addr, now time.Time) (score.Account, bool) {
+func (p *Pipeline) Lookup(a netip.Addr, now time.Time) (score.SourceStatus, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.scorer.Lookup(a, now)
@@ -57,10 +57,10 @@ func (p *Pipeline) SampleLines(a netip.Addr) []string {
 }
 
 // InstallTime returns the time at which the scorer's history starts, or the zero time if that is unknown.
-func (p *Pipeline) Installed() time.Time {
+func (p *Pipeline) InstallTime() time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.scorer.Began()
+	return p.scorer.InstallTime()
 }
 
 // HasAcceptedMail reports whether the scorer has seen accepted mail from a.
@@ -72,7 +72,7 @@ func (p *Pipeline) HasAcceptedMail(a netip.Addr) bool {
 // HasHistory reports whether a is a known sender, or has had mail accepted or a login succeed.
 func (p *Pipeline) HasHistory(a netip.Addr) bool {
 	now := time.Now()
-	if p.o.Known.Of(a, p.o.Table.Steady(now)).Known() {
+	if p.o.Known.Lookup(a, p.o.Table.TrustedNow(now)).Known() {
 		return true
 	}
 	acc, ok := p.Lookup(a, now)
@@ -105,7 +105,7 @@ func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 	for i, text := range p.loginNames.Warnings() {
 		warnings[fmt.Sprintf("unnamed %d", i)] = text
 	}
-	for _, name := range p.parser.Misfits() {
+	for _, name := range p.parser.MismatchedFormats() {
 		warnings["format "+name] = "the format " + name + ": most lines begin like one of its patterns and do not fit: the program may have another version (`mxshieldctl manual formats`)"
 	}
 	s.Events, s.EventsByMTA, s.Made = map[string]uint64{}, map[string]map[string]uint64{}, map[string]uint64{}
@@ -126,12 +126,12 @@ func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 			s.Made[block.Cause(c).String()] = n
 		}
 	}
-	s.Sources, s.KnownSenders = p.scorer.Len(), p.scorer.Senders()
+	s.Sources, s.KnownSenders = p.scorer.Len(), p.scorer.SenderCount()
 }
 
 // MayBeKnown reports whether mail from a may have been accepted before, by this host or by another node.
 func (p *Pipeline) MayBeKnown(a netip.Addr) bool {
-	if p.o.Config.Cluster != nil || p.HasAcceptedMail(a) || p.o.Known.Of(a, p.o.Table.Steady(time.Now())).Known() {
+	if p.o.Config.Cluster != nil || p.HasAcceptedMail(a) || p.o.Known.Lookup(a, p.o.Table.TrustedNow(time.Now())).Known() {
 		return true
 	}
 	e := p.StoredEvidence(p.o.Config.SourceOf(a))

@@ -22,9 +22,9 @@ func (p *Pipeline) SharedSourceRules() (list []block.Never) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, s := range p.scorer.Spared(time.Now()) {
-		n := block.Never{Prefix: s.Prefix, Rule: s.Why, Sender: true}
-		if s.Logins {
+	for _, s := range p.scorer.Exemptions(time.Now()) {
+		n := block.Never{Prefix: s.Prefix, Rule: s.Reason, Sender: true}
+		if s.SubmissionOnly {
 			n.Ports = block.ScopeSubmission
 		}
 		list = append(list, n)
@@ -38,7 +38,7 @@ const minMuchMail = 20
 
 // AcceptedMail rates how much mail this node has recently accepted from a source. A source with local offences is rated
 // NoMail.
-func (p *Pipeline) AcceptedMail(prefix netip.Prefix) replica.Standing {
+func (p *Pipeline) AcceptedMail(prefix netip.Prefix) replica.MailVolume {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	a, ok := p.scorer.Lookup(prefix.Addr(), time.Now())
@@ -55,7 +55,7 @@ func (p *Pipeline) AcceptedMail(prefix netip.Prefix) replica.Standing {
 func (p *Pipeline) SenderCount() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.scorer.Senders()
+	return p.scorer.SenderCount()
 }
 
 // OnRemoteEntries handles entries from peers after they were added to the block table. It updates the log, the audit
@@ -75,20 +75,20 @@ func (p *Pipeline) OnRemoteEntries(list []block.Entry) {
 		}
 		switch e.Kind {
 		case block.Block:
-			if e.List != 0 && !p.o.Table.RefusesBy(e.List) {
+			if e.List != 0 && !p.o.Table.RejectsByList(e.List) {
 				continue // the local MTA does not use this DNSBL, so the block does not apply
 			}
 			if p.notifyRemoteLocked(e) {
 				p.o.RulesChanged()
 				continue
 			}
-			p.o.Ports.Blocked(e.Prefix)
-			p.o.Probation.Consider(e, now)
-			p.o.Registry.Count(e.Prefix, now)
+			p.o.Ports.CloseSessions(e.Prefix)
+			p.o.Probation.Enroll(e, now)
+			p.o.Registry.CountUse(e.Prefix, now)
 		case block.Clear:
 			// Old evidence must not cause a new block of a source that was unblocked.
 			switch {
-			case e.OwnWish():
+			case e.IsDelisting():
 				p.scorer.Halve(e.Prefix, now)
 				if e.SelfService() {
 					p.notifyRemoteLocked(e)
@@ -104,10 +104,10 @@ func (p *Pipeline) OnRemoteEntries(list []block.Entry) {
 		if e.Automatic() {
 			continue
 		}
-		if p.remoteCount++; p.remoteCount <= cluster.MaxLearned {
+		if p.remoteCount++; p.remoteCount <= cluster.MaxRemoteAudits {
 			p.o.State.Audit(remoteAuditRecord(e, now))
 		}
-		if p.remoteCount <= cluster.MaxLearnedLines {
+		if p.remoteCount <= cluster.MaxRemoteLogLines {
 			p.o.Log.Info("by another node", "node", e.Origin, "action", auditAction(e), "prefix", e.Prefix, "target", e.Target)
 		}
 	}
@@ -129,7 +129,7 @@ func (p *Pipeline) scheduleResetLocked(prefix netip.Prefix) {
 }
 
 // FlushResets resets the scores in all wide prefixes that peers have unblocked, in a single scan of the score table.
-func (p *Pipeline) ResetCleared() {
+func (p *Pipeline) FlushResets() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.pendingResets) > 0 {
@@ -149,7 +149,7 @@ func auditAction(e *block.Entry) string {
 }
 
 // SelfServiceReason is the audit trail text for a block that was ended by self-service delisting.
-const ByOwnWish = "let in by his own wish"
+const SelfServiceReason = "let in by his own wish"
 
 func remoteAuditRecord(e *block.Entry, now time.Time) store.Audit {
 	a := store.Audit{Time: now.UTC(), Who: "node " + e.Origin, Action: auditAction(e), Prefix: e.Prefix}
@@ -157,8 +157,8 @@ func remoteAuditRecord(e *block.Entry, now time.Time) store.Audit {
 	case e.Target != "":
 		a.Detail = "all that host " + e.Target + " said"
 	case e.SelfService(): // releases up to 0.3.0 do not distinguish probation from self-service
-		a.Detail = ByOwnWish + ", or since his mail was accepted"
-	case e.OwnWish():
+		a.Detail = SelfServiceReason + ", or since his mail was accepted"
+	case e.IsDelisting():
 		a.Detail = "its mail was accepted on probation, or a DNSBL no longer lists it"
 	}
 	return a
@@ -166,8 +166,8 @@ func remoteAuditRecord(e *block.Entry, now time.Time) store.Audit {
 
 // applyRemoteLocked evaluates a source using the scores that peers have reported for it.
 func (p *Pipeline) applyRemoteLocked(prefix netip.Prefix, now time.Time) {
-	bad, good := p.o.Cluster.Elsewhere(prefix)
-	if v, ok := p.scorer.Elsewhere(prefix.Addr(), bad, good, now); ok {
+	bad, good := p.o.Cluster.RemoteEvidence(prefix)
+	if v, ok := p.scorer.SetPeerScore(prefix.Addr(), bad, good, now); ok {
 		p.EvaluateLocked(&v, prefix.Addr(), now)
 	}
 	p.logNoticesLocked()

@@ -50,7 +50,7 @@ func Load(o LoadOptions) (*Loaded, error) {
 			firstBad = err
 		}
 	}
-	checkpoints, err := o.State.Load(store.State{
+	checkpoints, err := o.State.Load(store.LoadFuncs{
 		Entry: func(e block.Entry) {
 			if _, err := o.Table.Load(e); err != nil {
 				reject(err)
@@ -65,16 +65,16 @@ func Load(o LoadOptions) (*Loaded, error) {
 		return nil, err
 	}
 	now := time.Now()
-	l := &Loaded{Known: known.New(o.State.Seed()), Checkpoints: checkpoints, scorer: newScorer(&o), savedInstallTime: o.State.Saved(installTimeKey)}
+	l := &Loaded{Known: known.New(o.State.Seed()), Checkpoints: checkpoints, scorer: newScorer(&o), savedInstallTime: o.State.TakeSaved(installTimeKey)}
 	scores := loadScores(l.scorer, records, reject)
 	if len(l.savedInstallTime) == 8 {
-		l.scorer.Installed(parseInstallTime(l.savedInstallTime))
+		l.scorer.SetInstallTime(parseInstallTime(l.savedInstallTime))
 	} else if entries+scores == 0 { // otherwise an older release wrote the state, and its first start is unknown
-		l.scorer.Installed(now)
+		l.scorer.SetInstallTime(now)
 	}
-	l.scorer.ResetMany(o.State.Resets())
-	l.firstStart = o.State.Saved(backfillKey) == nil && len(checkpoints) == 0 && l.scorer.Len() == 0
-	if err := l.loadKnown(o.State, o.Table.Steady(now)); err != nil {
+	l.scorer.ResetMany(o.State.PendingScoreResets())
+	l.firstStart = o.State.TakeSaved(backfillKey) == nil && len(checkpoints) == 0 && l.scorer.Len() == 0
+	if err := l.loadKnown(o.State, o.Table.TrustedNow(now)); err != nil {
 		reject(err)
 	}
 	if bad > 0 {
@@ -90,7 +90,7 @@ func Load(o LoadOptions) (*Loaded, error) {
 func newScorer(o *LoadOptions) *score.Scorer {
 	c := o.Config.Scoring(liveWeights(o.Config.Weights), o.State.Seed())
 	if o.Config.Cluster != nil {
-		c.Wait = o.Wait
+		c.AwaitPeers = o.Wait
 	}
 	c.Blocked = o.Table.Blocks
 	return score.New(c)
@@ -99,9 +99,9 @@ func newScorer(o *LoadOptions) *score.Scorer {
 // loadKnown restores the known senders. If none are stored, it derives them from the credit in the scores, which is all
 // that earlier releases saved.
 func (l *Loaded) loadKnown(state *store.Writer, now time.Time) error {
-	found, err := l.Known.Restore(state.Saved, now)
+	found, err := l.Known.Restore(state.TakeSaved, now)
 	if !found {
-		l.scorer.EachSender(func(a netip.Addr, messages uint32, last time.Time) { l.Known.Assume(a, last, messages, now) })
+		l.scorer.EachSender(func(a netip.Addr, messages uint32, last time.Time) { l.Known.ImportLegacy(a, last, messages, now) })
 	}
 	return err
 }
@@ -121,7 +121,7 @@ func loadScores(scorer *score.Scorer, records []scoreRecord, reject func(error))
 	for _, r := range records {
 		load := scorer.Load
 		if r.legacy {
-			load = scorer.LoadOld
+			load = scorer.LoadLegacy
 		}
 		if err := load(r.key, r.val); err != nil {
 			reject(err)
@@ -139,17 +139,17 @@ func (p *Pipeline) addChangesLocked(b *store.Batch) {
 	put := func(to map[string][]byte) func(k, v []byte) {
 		return func(k, v []byte) { to[string(k)] = slices.Clone(v) }
 	}
-	p.scorer.Changed(put(b.Balances), put(b.Scores))
-	if at := p.scorer.Began(); !at.IsZero() {
+	p.scorer.SaveChanges(put(b.Balances), put(b.Scores))
+	if at := p.scorer.InstallTime(); !at.IsZero() {
 		if v := binary.LittleEndian.AppendUint64(nil, uint64(at.Unix())); !bytes.Equal(v, p.savedInstallTime) {
 			b.Put(installTimeKey, v)
 			p.savedInstallTime = v
 		}
 	}
-	now := p.o.Table.Steady(time.Now())
+	now := p.o.Table.TrustedNow(time.Now())
 	p.o.Known.Save(b.Put, now)
-	if len(b.Marks) > 0 {
-		b.Put(parserKey, p.parser.Pending())
+	if len(b.Checkpoints) > 0 {
+		b.Put(parserKey, p.parser.MarshalState())
 	}
 }
 

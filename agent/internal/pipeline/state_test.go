@@ -80,12 +80,12 @@ func TestLoadsStateOfRelease030(t *testing.T) {
 		return x.Evidence
 	}
 	if e := evidence("198.18.4.4"); e.Counts[maillog.AuthFailure] != 3 || math.Round(e.Score) != 45 {
-		t.Errorf("source with three failed logins: %s, score %v", e.Words(), e.Score)
+		t.Errorf("source with three failed logins: %s, score %v", e.Describe(), e.Score)
 	}
 	if e := evidence("192.0.2.99"); e.Logins == 0 {
-		t.Errorf("address with users: %s", e.Words())
+		t.Errorf("address with users: %s", e.Describe())
 	}
-	if got, want := d.Known.Of(netip.MustParseAddr("192.0.2.10"), then).String(), "mail accepted on 4 days"; got != want {
+	if got, want := d.Known.Lookup(netip.MustParseAddr("192.0.2.10"), then).String(), "mail accepted on 4 days"; got != want {
 		t.Errorf("known sender: %q, want %q", got, want)
 	}
 
@@ -102,7 +102,7 @@ func TestLoadsStateOfRelease030(t *testing.T) {
 func TestLoadsStateOfRelease010(t *testing.T) {
 	t.Parallel()
 	d := openFixture(t, "testdata/state-0.1.0.db.gz")
-	if at := d.Pipeline.Installed(); !at.IsZero() {
+	if at := d.Pipeline.InstallTime(); !at.IsZero() {
 		t.Errorf("an upgraded installation counts as new: %v", at)
 	}
 	then := time.Date(2026, 12, 18, 6, 10, 26, 0, time.UTC)
@@ -121,7 +121,7 @@ func TestLoadsStateOfRelease010(t *testing.T) {
 		if !ok {
 			t.Errorf("%s is not known", a)
 		}
-		acc.accepted, acc.unknown, acc.exemption = x.Evidence.Accepted, x.Evidence.Counts[maillog.UnknownRecipient], x.Spared
+		acc.accepted, acc.unknown, acc.exemption = x.Evidence.Accepted, x.Evidence.Counts[maillog.UnknownRecipient], x.ExemptReason
 		return acc
 	}
 	if a := account("192.0.2.10"); a.accepted != 4 {
@@ -136,7 +136,7 @@ func TestLoadsStateOfRelease010(t *testing.T) {
 
 	// Release 0.1.0 did not store the number of days with accepted mail.
 	for a, why := range map[string]string{"192.0.2.10": "mail accepted on 2 days", "198.18.1.1": ""} {
-		if got := d.Known.Of(netip.MustParseAddr(a), then).String(); got != why {
+		if got := d.Known.Lookup(netip.MustParseAddr(a), then).String(); got != why {
 			t.Errorf("%s is known: %q, want %q", a, got, why)
 		}
 	}
@@ -154,13 +154,13 @@ func TestLoadsStateOfRelease010(t *testing.T) {
 func TestInstallTimeSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)
-	start := d.Pipeline.Installed()
+	start := d.Pipeline.InstallTime()
 	if age := time.Since(start); age < 0 || age > time.Minute {
 		t.Fatalf("installed %v ago", age)
 	}
-	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 10), Mark: []byte("1")})
+	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 10), Checkpoint: []byte("1")})
 	d.Commit(t)
-	if again := d.Restart(t).Pipeline.Installed(); !again.Equal(start) {
+	if again := d.Restart(t).Pipeline.InstallTime(); !again.Equal(start) {
 		t.Errorf("installed %v, after the restart %v", start, again)
 	}
 }
@@ -172,21 +172,21 @@ func TestWrongClockExpiresNothing(t *testing.T) {
 		client := netip.MustParseAddr("198.18.0.1")
 		d := agenttest.New(t, agenttest.Trap)
 		e := maillog.Event{Kind: maillog.AuthSuccess, Source: client, Login: []byte("anna"), User: 7, Time: time.Now()}
-		d.Logins.Note(&e, e.Time)
-		d.Known.Note(&e, e.Time)
+		d.Logins.Observe(&e, e.Time)
+		d.Known.Observe(&e, e.Time)
 		d.Pipeline.Process(batchAt(e.Time,
 			"submission/smtpd[7]: 4F00000A01: client=home[198.18.0.1], sasl_method=PLAIN, sasl_username=anna",
 			"qmgr[8]: 4F00000A01: from=<anna@example.org>, size=2000, nrcpt=1 (queue active)",
 			"smtp[9]: 4F00000A01: to=<friend@example.net>, relay=mx.example.net[198.51.100.3]:25, delay=0.1, delays=0/0/0/0.1, dsn=2.0.0, status=sent (250 2.0.0 ok)",
 			"qmgr[8]: 4F00000A01: removed"))
 		inspect := func(d *agenttest.Agent) (accounts int, known, mail bool) {
-			now := d.Table.Steady(time.Now())
+			now := d.Table.TrustedNow(time.Now())
 			anna := control.Accounts{Accounts: []control.Account{{Login: "anna"}}}
-			d.Accounts.AddMail(&anna, now)
-			return len(d.Logins.About("anna", now).Accounts), d.Known.Of(client, now).Login, anna.Accounts[0].Mail != nil
+			d.Accounts.AddMailStats(&anna, now)
+			return len(d.Logins.About("anna", now).Accounts), d.Known.Lookup(client, now).Login, anna.Accounts[0].Mail != nil
 		}
 		save := func(d *agenttest.Agent) {
-			d.Known.Hurry()
+			d.Known.ForceSave()
 			d.Accounts.ForceSave()
 			d.Commit(t)
 		}
@@ -196,7 +196,7 @@ func TestWrongClockExpiresNothing(t *testing.T) {
 			d = d.Restart(t)
 			for range 30 {
 				time.Sleep(time.Minute / 2)
-				now := d.Table.Steady(time.Now())
+				now := d.Table.TrustedNow(time.Now())
 				d.Accounts.Tick(now)
 			}
 			if accounts, known, mail := inspect(d); accounts != 1 || !known || !mail {
@@ -206,7 +206,7 @@ func TestWrongClockExpiresNothing(t *testing.T) {
 		}
 		time.Sleep(time.Hour)
 		for range 20 {
-			now := d.Table.Steady(time.Now())
+			now := d.Table.TrustedNow(time.Now())
 			d.Accounts.Tick(now)
 		}
 		if accounts, known, mail := inspect(d); accounts != 0 || known || mail {

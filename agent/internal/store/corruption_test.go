@@ -22,7 +22,7 @@ func makePopulatedFile(t *testing.T, entries int) ([]byte, fileContents) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
 	for from := 0; from < entries; from += 100 {
-		b := Batch{Scores: map[string][]byte{}, Evidence: map[netip.Prefix][]byte{}, Marks: map[string][]byte{"file:/var/log/mail.log": fmt.Appendf(nil, "mark %d", from)}}
+		b := Batch{Scores: map[string][]byte{}, Evidence: map[netip.Prefix][]byte{}, Checkpoints: map[string][]byte{"file:/var/log/mail.log": fmt.Appendf(nil, "mark %d", from)}}
 		b.Extra = map[string][]byte{"parser": bytes.Repeat([]byte{byte(from)}, 6000)}
 		for i := from; i < min(from+100, entries); i++ {
 			e := testEntry(i)
@@ -88,7 +88,7 @@ func TestOpenRecoversFromRandomBitFlips(t *testing.T) {
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		rounds = 10_000
 	}
-	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	file, want := makePopulatedFile(t, 1500)
 	repaired := 0
 	for i := range rounds {

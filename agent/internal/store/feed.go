@@ -19,7 +19,7 @@ import (
 // Each feed is stored in its own file in the directory FeedDir next to the state file. The file name is the feed's name
 // followed by FeedSuffix.
 const (
-	FeedFolder = "feeds"
+	FeedDir    = "feeds"
 	FeedSuffix = ".list"
 )
 
@@ -77,7 +77,7 @@ func ReadFeed(path string) (list block.FeedList, err error) {
 var tempPatterns = []string{".*.*[0-9]", ".new-*"}
 
 // RemoveTempFiles removes the temporary files that remain in dir if an agent was killed while writing a feed.
-func TidyFeeds(dir string) {
+func RemoveTempFiles(dir string) {
 	for _, pattern := range tempPatterns {
 		left, _ := filepath.Glob(filepath.Join(dir, pattern))
 		for _, path := range left {
@@ -92,7 +92,7 @@ func WriteFeed(path string, list *block.FeedList) error {
 	if err != nil {
 		return err
 	}
-	return Replace(path, func(out io.Writer) {
+	return WriteAtomically(path, func(out io.Writer) {
 		fmt.Fprintf(out, "%s%s\n", feedHeader, head)
 		writePrefixLines(out, "", &list.List)
 		writePrefixLines(out, "!", &list.Known)
@@ -101,7 +101,7 @@ func WriteFeed(path string, list *block.FeedList) error {
 
 // WriteAtomically replaces the file at path with the output of write, either completely or not at all. The write
 // function does not need to check for errors.
-func Replace(path string, write func(io.Writer)) error {
+func WriteAtomically(path string, write func(io.Writer)) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o750); err != nil {
 		return err
 	}

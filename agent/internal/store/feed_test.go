@@ -18,7 +18,7 @@ func TestRemoveTempFilesKeepsFeeds(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, ".new-123"), []byte("half"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	TidyFeeds(dir)
+	RemoveTempFiles(dir)
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 1 || left[0].Name() != filepath.Base(feed) {
 		t.Errorf("%v, %v", left, err)
 	}
@@ -28,9 +28,9 @@ func TestRemoveTempFilesKeepsFeeds(t *testing.T) {
 func TestRemoveTempFilesMatchesAtomicWriteNames(t *testing.T) {
 	dir := t.TempDir()
 	// The write fails, because its temporary file is removed.
-	_ = Replace(filepath.Join(dir, "drop"+FeedSuffix), func(io.Writer) {
+	_ = WriteAtomically(filepath.Join(dir, "drop"+FeedSuffix), func(io.Writer) {
 		before, _ := os.ReadDir(dir)
-		TidyFeeds(dir)
+		RemoveTempFiles(dir)
 		if after, err := os.ReadDir(dir); err != nil || len(before) != 1 || len(after) != 0 {
 			t.Errorf("before: %v, after: %v, %v", before, after, err)
 		}

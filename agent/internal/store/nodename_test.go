@@ -59,10 +59,10 @@ func TestSetNodeRenamesOwnEntries(t *testing.T) {
 	if d := tab.Decide(p, t0.Add(2*time.Hour)); d.Drop {
 		t.Errorf("the block under the old name is still in effect: %+v", d)
 	}
-	if list := tab.About(p); len(list) != 1 || list[0].Origin != "a-longer-name.example.org" {
+	if list := tab.CoveringEntries(p); len(list) != 1 || list[0].Origin != "a-longer-name.example.org" {
 		t.Errorf("%+v", list)
 	}
-	if list := tab.About(other); len(list) != 1 || list[0].Origin != "peer" {
+	if list := tab.CoveringEntries(other); len(list) != 1 || list[0].Origin != "peer" {
 		t.Errorf("the entry of another node became %+v", list)
 	}
 	// Simulate an agent that was killed during a rename, after which the node is renamed again.
@@ -78,7 +78,7 @@ func TestSetNodeRenamesOwnEntries(t *testing.T) {
 	}
 	s.Close()
 	s, tab = start("n3", 4)
-	if list := tab.About(half.Prefix); len(list) != 1 || list[0].Origin != "n3" {
+	if list := tab.CoveringEntries(half.Prefix); len(list) != 1 || list[0].Origin != "n3" {
 		t.Errorf("%+v", list)
 	}
 	s.Close()

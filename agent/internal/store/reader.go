@@ -34,7 +34,7 @@ func OpenReader(path string) (*Reader, error) {
 func (r *Reader) Close() error { return r.file.Close() }
 
 // ModTime returns the time at which the file was last written, or the zero time on error.
-func (r *Reader) Saved() time.Time {
+func (r *Reader) ModTime() time.Time {
 	fi, err := r.file.Stat()
 	if err != nil {
 		return time.Time{}
@@ -68,7 +68,7 @@ func (r *Reader) forEachRecord(bucket []byte, f func(k, v []byte)) error {
 	w.visitSubtree(nil, w.root, keyRange{}, 0)
 	// The next transaction does not touch the pages of this snapshot, but the one after that may overwrite them.
 	if now, err := newest(); err != nil || now.txid > t.txid+1 {
-		return cmp.Or(err, fmt.Errorf("read state file %s: %w", r.path, ErrWritten))
+		return cmp.Or(err, fmt.Errorf("read state file %s: %w", r.path, ErrConcurrentWrite))
 	}
 	if w.firstErr != nil {
 		return fmt.Errorf("read state file %s: %w: %w", r.path, ErrDamaged, w.firstErr)
@@ -77,7 +77,7 @@ func (r *Reader) forEachRecord(bucket []byte, f func(k, v []byte)) error {
 }
 
 // ErrConcurrentWrite indicates that the file was modified while it was being read.
-var ErrWritten = errors.New("it changed meanwhile")
+var ErrConcurrentWrite = errors.New("it changed meanwhile")
 
 // Entries calls f for every stored entry of the block table, including superseded ones.
 func (r *Reader) Entries(f func(block.Entry)) error {

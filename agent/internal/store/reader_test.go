@@ -77,8 +77,8 @@ func TestReaderDetectsTruncationAndConcurrentWrites(t *testing.T) {
 			}
 		}
 	})
-	if !errors.Is(err, ErrWritten) {
-		t.Errorf("after two concurrent transactions: %v, want %v", err, ErrWritten)
+	if !errors.Is(err, ErrConcurrentWrite) {
+		t.Errorf("after two concurrent transactions: %v, want %v", err, ErrConcurrentWrite)
 	}
 	s.Close()
 	if err := os.Truncate(path, s.Size()/2); err != nil {

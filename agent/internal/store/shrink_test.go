@@ -23,7 +23,7 @@ func makeMostlyFreeFile(t *testing.T) (path string, size int64, c fileContents) 
 	s.now = func() time.Time { return t0.Add(73 * time.Hour) }
 	addGarbage(t, s, 1000, 13)
 	if err := s.Commit(&Batch{
-		Marks: map[string][]byte{"file:/x": []byte("m")}, Extra: map[string][]byte{"seed": []byte("s")},
+		Checkpoints: map[string][]byte{"file:/x": []byte("m")}, Extra: map[string][]byte{"seed": []byte("s")},
 		Audit: []Audit{{Time: t0, Who: "root", Action: "block", Prefix: testEntry(1).Prefix}, {Time: t0, Who: "agent", Action: "block", Prefix: testEntry(2).Prefix}},
 	}); err != nil {
 		t.Fatal(err)

@@ -101,13 +101,13 @@ func (s *Store) Size() int64 {
 
 // Batch collects the changes for one transaction. The zero value is an empty batch.
 type Batch struct {
-	Entries  []block.Entry
-	Balances map[string][]byte       // a nil value deletes the record
-	Scores   map[string][]byte       // like Balances, in the format of version 0.1.0
-	Marks    map[string][]byte       // log checkpoints by input ID; a nil value deletes the record
-	Evidence map[netip.Prefix][]byte // a nil value deletes the record
-	Extra    map[string][]byte       // a nil value deletes the record
-	Audit    []Audit
+	Entries     []block.Entry
+	Balances    map[string][]byte       // a nil value deletes the record
+	Scores      map[string][]byte       // like Balances, in the format of version 0.1.0
+	Checkpoints map[string][]byte       // log checkpoints by input ID; a nil value deletes the record
+	Evidence    map[netip.Prefix][]byte // a nil value deletes the record
+	Extra       map[string][]byte       // a nil value deletes the record
+	Audit       []Audit
 }
 
 // Put adds a named record to b.Extra.
@@ -120,7 +120,7 @@ func (b *Batch) Put(name string, v []byte) {
 
 // Empty reports whether the batch contains no changes.
 func (b *Batch) Empty() bool {
-	return len(b.Entries) == 0 && len(b.Balances) == 0 && len(b.Scores) == 0 && len(b.Marks) == 0 && len(b.Evidence) == 0 && len(b.Extra) == 0 && len(b.Audit) == 0
+	return len(b.Entries) == 0 && len(b.Balances) == 0 && len(b.Scores) == 0 && len(b.Checkpoints) == 0 && len(b.Evidence) == 0 && len(b.Extra) == 0 && len(b.Audit) == 0
 }
 
 // Commit writes the batch in one transaction, which is durable when Commit returns. An empty batch writes nothing.
@@ -160,7 +160,7 @@ func (s *Store) Commit(b *Batch) error {
 		for _, part := range []struct {
 			bucket  []byte
 			records map[string][]byte
-		}{{bucketBalances, b.Balances}, {bucketScores, b.Scores}, {bucketCheckpoints, b.Marks}, {bucketExtra, b.Extra}, {bucketEvidence, evidence}} {
+		}{{bucketBalances, b.Balances}, {bucketScores, b.Scores}, {bucketCheckpoints, b.Checkpoints}, {bucketExtra, b.Extra}, {bucketEvidence, evidence}} {
 			if len(part.records) == 0 {
 				continue
 			}
@@ -221,18 +221,18 @@ func appendRecord(b *bolt.Bucket, v []byte) error {
 }
 
 // LoadFuncs holds the callbacks to which Load passes the stored records. Byte slices are valid only during the call.
-type State struct {
-	Entry    func(block.Entry)
-	BadEntry func(error)           // called for an entry that cannot be decoded
-	Score    func(key, val []byte) // optional; receives scores in the format of 0.1.0, before any Balance call
-	Balance  func(key, val []byte) // optional; receives scores in the current format
-	Mark     func(id string, mark []byte)
-	Extra    func(name string, val []byte)
+type LoadFuncs struct {
+	Entry      func(block.Entry)
+	BadEntry   func(error)           // called for an entry that cannot be decoded
+	Score      func(key, val []byte) // optional; receives scores in the format of 0.1.0, before any Balance call
+	Balance    func(key, val []byte) // optional; receives scores in the current format
+	Checkpoint func(id string, mark []byte)
+	Extra      func(name string, val []byte)
 }
 
 // Load reads the whole file and passes its records to the callbacks in to. It passes the newest entries first, so that
 // they are retained if the table cannot hold all entries.
-func (s *Store) Load(to State) error {
+func (s *Store) Load(to LoadFuncs) error {
 	return s.view(func(tx *bolt.Tx) error {
 		entries := tx.Bucket(bucketEntries).Cursor()
 		for k, v := entries.Last(); k != nil; k, v = entries.Prev() {
@@ -257,7 +257,7 @@ func (s *Store) Load(to State) error {
 		if err := tx.Bucket(bucketExtra).ForEach(func(k, v []byte) error { to.Extra(string(k), v); return nil }); err != nil {
 			return err
 		}
-		return tx.Bucket(bucketCheckpoints).ForEach(func(k, v []byte) error { to.Mark(string(k), v); return nil })
+		return tx.Bucket(bucketCheckpoints).ForEach(func(k, v []byte) error { to.Checkpoint(string(k), v); return nil })
 	})
 }
 

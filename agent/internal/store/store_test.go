@@ -37,12 +37,12 @@ type fileContents struct {
 func loadAll(t *testing.T, s *Store) fileContents {
 	t.Helper()
 	c := fileContents{scores: map[string]string{}, checkpoints: map[string]string{}, extra: map[string]string{}}
-	err := s.Load(State{
-		Entry:    func(e block.Entry) { c.entries = append(c.entries, e) },
-		BadEntry: func(error) { c.badEntries++ },
-		Score:    func(k, v []byte) { c.scores[string(k)] = string(v) },
-		Mark:     func(id string, m []byte) { c.checkpoints[id] = string(m) },
-		Extra:    func(n string, v []byte) { c.extra[n] = string(v) },
+	err := s.Load(LoadFuncs{
+		Entry:      func(e block.Entry) { c.entries = append(c.entries, e) },
+		BadEntry:   func(error) { c.badEntries++ },
+		Score:      func(k, v []byte) { c.scores[string(k)] = string(v) },
+		Checkpoint: func(id string, m []byte) { c.checkpoints[id] = string(m) },
+		Extra:      func(n string, v []byte) { c.extra[n] = string(v) },
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -62,15 +62,15 @@ func TestLoadKeepsNewestEntriesWhenTableIsFull(t *testing.T) {
 		t.Fatal(err)
 	}
 	table, full := block.New(block.Options{Origin: "mx1", MaxEntries: 100}), 0
-	err := s.Load(State{
+	err := s.Load(LoadFuncs{
 		Entry: func(e block.Entry) {
 			if _, err := table.Load(e); errors.Is(err, block.ErrFull) {
 				full++
 			}
 		},
-		Extra: func(string, []byte) {}, Mark: func(string, []byte) {},
+		Extra: func(string, []byte) {}, Checkpoint: func(string, []byte) {},
 	})
-	if err != nil || full != 200 || !table.Holds(&b.Entries[299]) || !table.Holds(&b.Entries[200]) || table.Holds(&b.Entries[199]) {
+	if err != nil || full != 200 || !table.Contains(&b.Entries[299]) || !table.Contains(&b.Entries[200]) || table.Contains(&b.Entries[199]) {
 		t.Errorf("%v, %d did not fit", err, full)
 	}
 }
@@ -91,7 +91,7 @@ func TestCommittedBatchIsLoadedAfterReopen(t *testing.T) {
 	p := netip.MustParsePrefix("198.18.0.1/32")
 	err := s.Commit(&Batch{
 		Entries: []block.Entry{testEntry(1), testEntry(2)}, Scores: map[string][]byte{"k": []byte("v")},
-		Marks: map[string][]byte{"file:/x": []byte("m1")}, Extra: map[string][]byte{"seed": []byte("s")},
+		Checkpoints: map[string][]byte{"file:/x": []byte("m1")}, Extra: map[string][]byte{"seed": []byte("s")},
 		Evidence: map[netip.Prefix][]byte{p: []byte("{}")}, Audit: []Audit{{Time: t0, Who: "root", Action: "block", Prefix: p}},
 	})
 	if err != nil {
@@ -120,7 +120,7 @@ func TestCommittedBatchIsLoadedAfterReopen(t *testing.T) {
 	if h, _ := s.History(netip.MustParsePrefix("203.0.113.1/32"), 10); len(h) != 0 {
 		t.Errorf("history of another address: %+v", h)
 	}
-	if err := s.Commit(&Batch{Marks: map[string][]byte{"file:/x": nil}, Extra: map[string][]byte{"seed": nil}}); err != nil {
+	if err := s.Commit(&Batch{Checkpoints: map[string][]byte{"file:/x": nil}, Extra: map[string][]byte{"seed": nil}}); err != nil {
 		t.Fatal(err)
 	}
 	if c := loadAll(t, s); len(c.checkpoints) != 0 || len(c.extra) != 0 {
@@ -279,7 +279,7 @@ func TestCompactIgnoresUncommittedEntries(t *testing.T) {
 	if _, err := tab.Apply(manual, t0.Add(time.Second)); err != nil { // this version is never committed
 		t.Fatal(err)
 	}
-	for _, knows := range []func(*block.Entry) bool{tab.Holds, func(*block.Entry) bool { return false }} {
+	for _, knows := range []func(*block.Entry) bool{tab.Contains, func(*block.Entry) bool { return false }} {
 		s.obsoleteCount.Store(13_000)
 		if _, err := s.Compact(100, knows, func(netip.Prefix) bool { return true }); err != nil {
 			t.Fatal(err)
@@ -353,7 +353,7 @@ func TestCommitsAreAtomicAndDurableAcrossKill(t *testing.T) {
 			os.Exit(1)
 		}
 		for i := 0; ; i++ {
-			b := Batch{Marks: map[string][]byte{"file:/x": []byte(strconv.Itoa(i))}}
+			b := Batch{Checkpoints: map[string][]byte{"file:/x": []byte(strconv.Itoa(i))}}
 			for j := range 5 {
 				b.Entries = append(b.Entries, testEntry(i*5+j))
 			}

@@ -38,8 +38,8 @@ type Writer struct {
 	unlockedSavers  map[string]func() ([]byte, bool)
 	multiSavers     []func(put func(string, []byte))
 	recreateHooks   []func() error
-	commitRequested wake.Bell // signals that a commit was requested
-	queueShrank     wake.Bell // signals that the queue has become shorter
+	commitRequested wake.Signal // signals that a commit was requested
+	queueShrank     wake.Signal // signals that the queue has become shorter
 
 	nextPurge time.Time // time of the next Purge; used only by the maintenance loop
 
@@ -142,15 +142,15 @@ func (w *Writer) Erase(edit func(string) string) error { return w.file.Erase(edi
 
 // Load reads the state file, passes entries and scores to the callbacks in to, and returns the log checkpoints. It
 // retains the records of other components until they call TakeSaved.
-func (w *Writer) Load(to State) (checkpoints map[string][]byte, err error) {
+func (w *Writer) Load(to LoadFuncs) (checkpoints map[string][]byte, err error) {
 	checkpoints = map[string][]byte{}
-	to.Mark = func(id string, m []byte) { checkpoints[id] = slices.Clone(m) }
+	to.Checkpoint = func(id string, m []byte) { checkpoints[id] = slices.Clone(m) }
 	to.Extra = func(name string, v []byte) {
 		switch {
 		case name == "seed" && len(v) == 8:
 			w.seed = binary.BigEndian.Uint64(v)
 		case name == scoreResetKey:
-			w.scoreResets = ParseNets(v)
+			w.scoreResets = ParsePrefixes(v)
 		default:
 			w.loaded[name] = slices.Clone(v)
 		}
@@ -166,25 +166,25 @@ func (w *Writer) Load(to State) (checkpoints map[string][]byte, err error) {
 		w.seed = binary.BigEndian.Uint64(b[:])
 		w.Put("seed", b[:])
 	}
-	if last := decodeTime(w.Saved(clockKey)); !last.IsZero() {
-		w.opts.Table.ClockWas(last, time.Now())
+	if last := decodeTime(w.TakeSaved(clockKey)); !last.IsZero() {
+		w.opts.Table.RestoreClock(last, time.Now())
 	}
-	if last := decodeTime(w.Saved(lastPurgeKey)); !last.IsZero() {
+	if last := decodeTime(w.TakeSaved(lastPurgeKey)); !last.IsZero() {
 		w.nextPurge = last.Add(purgeInterval)
 	}
 	return checkpoints, nil
 }
 
 // TakeSaved returns the value that a previous agent stored under name. Later calls with the same name return nil.
-func (w *Writer) Saved(name string) []byte {
+func (w *Writer) TakeSaved(name string) []byte {
 	b := w.loaded[name]
 	delete(w.loaded, name)
 	return b
 }
 
 // Delete removes the record that a previous agent stored under name, if there is one.
-func (w *Writer) Forget(name string) {
-	if w.Saved(name) != nil {
+func (w *Writer) Delete(name string) {
+	if w.TakeSaved(name) != nil {
 		w.Put(name, nil)
 	}
 }
@@ -200,10 +200,10 @@ func (w *Writer) Put(name string, v []byte) {
 
 // PutCheckpoint stores how far a log input has been read. The caller must hold the Source's lock, so that the
 // checkpoint goes into the same batch as the effects of the lines.
-func (w *Writer) Mark(input string, at []byte) {
+func (w *Writer) PutCheckpoint(input string, at []byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.batch.Marks = setInMap(w.batch.Marks, input, at)
+	w.batch.Checkpoints = setInMap(w.batch.Checkpoints, input, at)
 }
 
 // PutEvidence stores the evidence for a block.
@@ -229,20 +229,20 @@ func (w *Writer) Audit(a Audit) {
 }
 
 // AuditManual adds a manual change to the audit trail.
-func (w *Writer) NoteHand(at time.Time, who, action string, p netip.Prefix, detail string) {
+func (w *Writer) AuditManual(at time.Time, who, action string, p netip.Prefix, detail string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.manual.Audit = append(w.manual.Audit, Audit{Time: at.UTC(), Who: who, Action: action, Prefix: p, Detail: detail})
 }
 
 // RecordManual adds a manual change to the audit trail and logs it.
-func (w *Writer) ByHand(who, action string, p netip.Prefix, detail string) {
-	w.NoteHand(time.Now(), who, action, p, detail)
-	w.LogHand(who, action, p, detail)
+func (w *Writer) RecordManual(who, action string, p netip.Prefix, detail string) {
+	w.AuditManual(time.Now(), who, action, p, detail)
+	w.LogManual(who, action, p, detail)
 }
 
 // LogManual logs a manual change without adding it to the audit trail.
-func (w *Writer) LogHand(who, action string, p netip.Prefix, detail string) {
+func (w *Writer) LogManual(who, action string, p netip.Prefix, detail string) {
 	args := []any{"action", action, "who", who}
 	if p.IsValid() {
 		args = append(args, "prefix", p)
@@ -255,7 +255,7 @@ func (w *Writer) LogHand(who, action string, p netip.Prefix, detail string) {
 
 // RecordScoreReset records that the scores within prefix p have been reset. The caller must have held the Source's lock
 // since the reset.
-func (w *Writer) Reset(p netip.Prefix) {
+func (w *Writer) RecordScoreReset(p netip.Prefix) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.scoreResets = append(w.scoreResets, p)
@@ -274,7 +274,7 @@ func (w *Writer) Sync(entries ...block.Entry) error {
 	b := w.manual
 	w.manual = Batch{}
 	if w.scoreResets != nil {
-		b.Extra = map[string][]byte{scoreResetKey: FormatNets(w.scoreResets)}
+		b.Extra = map[string][]byte{scoreResetKey: FormatPrefixes(w.scoreResets)}
 	}
 	w.manualInFlight = append(w.manualInFlight, &b)
 	w.mu.Unlock()
@@ -288,7 +288,7 @@ func (w *Writer) Sync(entries ...block.Entry) error {
 	w.lastErr = err
 	w.batch.Entries = append(w.batch.Entries, b.Entries...)
 	w.batch.Audit = append(w.batch.Audit, b.Audit...)
-	return w.NotWritten(err)
+	return w.WrapWriteError(err)
 }
 
 // SyncAll is like Sync, but also waits until all earlier changes are on disk.
@@ -297,13 +297,13 @@ func (w *Writer) SyncAll() error {
 		return err
 	}
 	if err := w.Commit(); err != nil {
-		return w.NotWritten(err)
+		return w.WrapWriteError(err)
 	}
 	return nil
 }
 
 // WrapWriteError returns the API error for a change that is in effect but could not be saved.
-func (w *Writer) NotWritten(err error) error {
+func (w *Writer) WrapWriteError(err error) error {
 	return &control.Error{
 		Status: http.StatusInternalServerError, Text: "it is done, but could not be written to the state file: " + err.Error(),
 		Hint: "it holds until the agent restarts; " + w.writeErrorHint(err),
@@ -412,7 +412,7 @@ func (w *Writer) Status(to *control.Status, warnings map[string]string) {
 
 // FormatPrefixes encodes prefixes for the state file, one per line, and ParsePrefixes decodes them. One use is
 // Postfix's mynetworks, which an agent must not block even if it starts while Postfix is unresponsive.
-func FormatNets(nets []netip.Prefix) []byte {
+func FormatPrefixes(nets []netip.Prefix) []byte {
 	var b []byte
 	for _, p := range nets {
 		b = append(p.AppendTo(b), '\n')
@@ -420,7 +420,7 @@ func FormatNets(nets []netip.Prefix) []byte {
 	return b
 }
 
-func ParseNets(b []byte) (nets []netip.Prefix) {
+func ParsePrefixes(b []byte) (nets []netip.Prefix) {
 	for line := range strings.Lines(string(b)) {
 		if p, err := netip.ParsePrefix(strings.TrimSpace(line)); err == nil {
 			nets = append(nets, p)
@@ -431,18 +431,18 @@ func ParseNets(b []byte) (nets []netip.Prefix) {
 
 // PendingScoreResets returns the manually unblocked prefixes whose score reset a previous agent did not store before it
 // exited.
-func (w *Writer) Resets() []netip.Prefix {
+func (w *Writer) PendingScoreResets() []netip.Prefix {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.scoreResets
 }
 
 // TakeSavedWithPrefix is like TakeSaved for all names that start with prefix. The keys of the result omit the prefix.
-func (w *Writer) SavedWith(prefix string) map[string][]byte {
+func (w *Writer) TakeSavedWithPrefix(prefix string) map[string][]byte {
 	found := map[string][]byte{}
 	for name := range w.loaded {
 		if rest, ok := strings.CutPrefix(name, prefix); ok {
-			found[rest] = w.Saved(name)
+			found[rest] = w.TakeSaved(name)
 		}
 	}
 	return found

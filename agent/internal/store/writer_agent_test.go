@@ -14,11 +14,11 @@ import (
 func TestUnblockSurvivesKill(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)
-	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 100), Mark: []byte("1")})
+	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 100), Checkpoint: []byte("1")})
 	d.Commit(t)
 	for i := range 5 {
-		d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(100+i*100, 100), Mark: []byte("2")})
-		d.State.Cut()
+		d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(100+i*100, 100), Checkpoint: []byte("2")})
+		d.State.QueueBatch()
 	}
 	unblocked, other := netip.PrefixFrom(agenttest.Attacker(7), 32), netip.PrefixFrom(agenttest.Attacker(8), 32)
 	if _, err := d.Server.Unblock("root", []netip.Prefix{unblocked}, 0, "a customer"); err != nil {
@@ -44,8 +44,8 @@ func TestUnblockSurvivesKill(t *testing.T) {
 	if n := next.Table.Count(now).Blocks; n != 599 {
 		t.Errorf("%d blocks, not 599", n)
 	}
-	if next.State.Resets() != nil {
-		t.Errorf("scores are reset again at each start: %v", next.State.Resets())
+	if next.State.PendingScoreResets() != nil {
+		t.Errorf("scores are reset again at each start: %v", next.State.PendingScoreResets())
 	}
 }
 
@@ -53,7 +53,7 @@ func TestUnblockSurvivesKill(t *testing.T) {
 func TestHistoryOrdersBlockBeforeUnblock(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)
-	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 1), Mark: []byte("1")})
+	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 1), Checkpoint: []byte("1")})
 	p := netip.MustParsePrefix("20.0.0.0/32")
 	if _, err := d.Server.Unblock("root", []netip.Prefix{p}, 0, ""); err != nil {
 		t.Fatal(err)
@@ -71,7 +71,7 @@ func TestHistoryOrdersBlockBeforeUnblock(t *testing.T) {
 func TestTruncatedFileIsRecreated(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)
-	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 400), Mark: []byte("1")})
+	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 400), Checkpoint: []byte("1")})
 	d.Commit(t)
 	if err := os.Truncate(d.Config.State, 8192); err != nil {
 		t.Fatal(err)
@@ -105,7 +105,7 @@ func TestStateFileIsPurgedWeekly(t *testing.T) {
 	}
 	for day, want := range []bool{true, false, false, false, false, false, false, true, false} {
 		before := is()
-		d.State.Renew(now.AddDate(0, 0, day))
+		d.State.PurgeIfDue(now.AddDate(0, 0, day))
 		if got := !os.SameFile(before, is()); got != want {
 			t.Errorf("day %d: copied %v", day, got)
 		}
@@ -114,7 +114,7 @@ func TestStateFileIsPurgedWeekly(t *testing.T) {
 	for day, want := range map[int]bool{13: false, 15: true} {
 		next := d.Restart(t)
 		before, _ := os.Stat(next.Config.State)
-		next.State.Renew(now.AddDate(0, 0, day))
+		next.State.PurgeIfDue(now.AddDate(0, 0, day))
 		if after, _ := os.Stat(next.Config.State); os.SameFile(before, after) == want {
 			t.Errorf("after a restart, day %d: copied %v", day, !want)
 		}

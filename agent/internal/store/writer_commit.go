@@ -49,11 +49,11 @@ const (
 )
 
 // ScheduleCommit requests a commit without waiting for it. Several requests may be served by one commit.
-func (w *Writer) ScheduleCommit() { w.commitRequested.Ring() }
+func (w *Writer) ScheduleCommit() { w.commitRequested.Notify() }
 
 // WritePriority schedules e to be written in a small transaction of its own, like a manual change. On a full disk, that
 // may fit into the file's free pages when the queued batches do not. WritePriority does not wait for the write.
-func (w *Writer) WriteFirst(e block.Entry) {
+func (w *Writer) WritePriority(e block.Entry) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.priority = append(w.priority, e)
@@ -90,7 +90,7 @@ func (w *Writer) Run(ctx context.Context) {
 		case <-lazy.C:
 		}
 		if err := w.Commit(); err != nil {
-			if w.warnings.Due("commit", time.Minute, time.Now()) {
+			if w.warnings.ShouldLog("commit", time.Minute, time.Now()) {
 				w.log.Error("the state file cannot be written: blocks hold in the kernel, but a restart would forget the newest", "error", err)
 			}
 		}
@@ -104,7 +104,7 @@ func (w *Writer) WaitForDisk(ctx context.Context) {
 	if w.opts.Source().Unsaved() < batchSize {
 		return
 	}
-	w.Cut()
+	w.QueueBatch()
 	for {
 		w.ScheduleCommit()
 		w.mu.Lock()
@@ -122,7 +122,7 @@ func (w *Writer) WaitForDisk(ctx context.Context) {
 }
 
 // QueueBatch collects all changes since its last call into a batch and adds the batch to the queue.
-func (w *Writer) Cut() {
+func (w *Writer) QueueBatch() {
 	source := w.opts.Source()
 	source.BetweenBatches(func() {
 		var early Batch
@@ -166,7 +166,7 @@ func (w *Writer) enqueue(early map[string][]byte, addChanges func(*Batch)) {
 	if b.Empty() {
 		return
 	}
-	b.Put(clockKey, encodeTime(w.opts.Table.Steady(time.Now())))
+	b.Put(clockKey, encodeTime(w.opts.Table.TrustedNow(time.Now())))
 	// Peers can send 100,000 entries at once, so split them up. They do not have to share a batch with the log
 	// checkpoints.
 	for len(b.Entries) > len(b.Balances)+2*batchSize {
@@ -181,7 +181,7 @@ func (w *Writer) Commit() error {
 	w.commitMu.Lock()
 	defer w.commitMu.Unlock()
 	w.commitPriority()
-	w.Cut()
+	w.QueueBatch()
 	for {
 		w.mu.Lock()
 		b, n := w.nextBatchLocked()
@@ -205,7 +205,7 @@ func (w *Writer) Commit() error {
 			w.queue = []*Batch{mergeBatches(w.queue)} // merge into one batch, because the disk may stay full for days
 		}
 		w.mu.Unlock()
-		w.queueShrank.Ring()
+		w.queueShrank.Notify()
 		if err != nil {
 			return err
 		}
@@ -230,7 +230,7 @@ func (w *Writer) nextBatchLocked() (*Batch, int) {
 }
 
 func countRecords(b *Batch) int {
-	return len(b.Entries) + len(b.Balances) + len(b.Scores) + len(b.Evidence) + len(b.Audit) + len(b.Marks) + len(b.Extra)
+	return len(b.Entries) + len(b.Balances) + len(b.Scores) + len(b.Evidence) + len(b.Audit) + len(b.Checkpoints) + len(b.Extra)
 }
 
 // mergeBatches returns a new batch with the combined content of the given ones.
@@ -240,7 +240,7 @@ func mergeBatches(list []*Batch) *Batch {
 		j.Entries = append(j.Entries, b.Entries...)
 		j.Audit = append(j.Audit, b.Audit...)
 		j.Balances, j.Scores = mergeMaps(j.Balances, b.Balances), mergeMaps(j.Scores, b.Scores)
-		j.Marks = mergeMaps(j.Marks, b.Marks)
+		j.Checkpoints = mergeMaps(j.Checkpoints, b.Checkpoints)
 		j.Extra = mergeMaps(j.Extra, b.Extra)
 		j.Evidence = mergeMaps(j.Evidence, b.Evidence)
 	}
@@ -307,9 +307,9 @@ func (w *Writer) rewriteAll() error {
 
 // Compact removes obsolete records from the state file and raises a warning if that fails.
 func (w *Writer) Compact() {
-	n, err := w.file.Compact(w.opts.Table.Count(time.Now()).Entries, w.opts.Table.Holds,
+	n, err := w.file.Compact(w.opts.Table.Count(time.Now()).Entries, w.opts.Table.Contains,
 		func(p netip.Prefix) bool {
-			return w.opts.Table.Decide(p, w.opts.Table.Steady(time.Now())).Drop
+			return w.opts.Table.Decide(p, w.opts.Table.TrustedNow(time.Now())).Drop
 		})
 	if err != nil {
 		w.warnings.Warn("compact", "the state file cannot be compacted", err)
@@ -322,7 +322,7 @@ func (w *Writer) Compact() {
 
 // PurgeIfDue copies the state file once a week to purge deleted data. Log processing and blocking continue meanwhile,
 // but manual changes wait.
-func (w *Writer) Renew(now time.Time) {
+func (w *Writer) PurgeIfDue(now time.Time) {
 	if now.Before(w.nextPurge) {
 		return
 	}

@@ -55,10 +55,10 @@ func (w *testWriter) countOnDisk(t *testing.T) int {
 	next := openTestWriter(t)
 	next.file.Close()
 	next.file = w.file
-	if _, err := next.Load(State{Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }}); err != nil {
+	if _, err := next.Load(LoadFuncs{Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }}); err != nil {
 		t.Fatal(err)
 	}
-	return len(next.SavedWith("source "))
+	return len(next.TakeSavedWithPrefix("source "))
 }
 
 // The log reader blocks while the commit queue is full and continues once the queue has drained.
@@ -66,7 +66,7 @@ func TestLogReaderBlocksWhileCommitQueueIsFull(t *testing.T) {
 	w := openTestWriter(t)
 	for range maxQueuedBatches - 1 {
 		w.changed = 1
-		w.Cut()
+		w.QueueBatch()
 	}
 	synctest.Test(t, func(t *testing.T) {
 		// The channels must belong to the synctest bubble.
@@ -106,7 +106,7 @@ func TestWriterRetainsChangesWhileDiskFails(t *testing.T) {
 		}
 		w.WaitForDisk(t.Context())
 	}
-	w.ByHand("root", "block", netip.MustParsePrefix("198.18.0.1/32"), "")
+	w.RecordManual("root", "block", netip.MustParsePrefix("198.18.0.1/32"), "")
 	if err := w.Sync(); err == nil {
 		t.Error("Sync succeeded although the write failed")
 	}
@@ -129,12 +129,12 @@ func TestWritePriorityBypassesQueuedBatches(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.WriteFirst(r.Entry)
+	w.WritePriority(r.Entry)
 	if err := w.Commit(); err != nil || len(w.priority) > 0 {
 		t.Fatalf("%v, %d entries still wait", err, len(w.priority))
 	}
 	var stored []block.Entry
-	_, err = w.Load(State{Entry: func(e block.Entry) { stored = append(stored, e) }, BadEntry: func(err error) { t.Error(err) }})
+	_, err = w.Load(LoadFuncs{Entry: func(e block.Entry) { stored = append(stored, e) }, BadEntry: func(err error) { t.Error(err) }})
 	if err != nil || len(stored) != 1 || stored[0].Prefix != r.Entry.Prefix || stored[0].SelfService() {
 		t.Errorf("stored %+v, %v", stored, err)
 	}

@@ -185,7 +185,7 @@ func (a *agentClient) request(ctx context.Context, client *control.Client, path 
 // openFallback opens the state file and the pinned BPF maps, and prepares the notice about the limits of offline
 // responses.
 func (a *agentClient) openFallback(changes bool) {
-	offlineAgent, err := offline.Open(a.stateDir, a.pins, control.UserWords(uint32(os.Getuid())))
+	offlineAgent, err := offline.Open(a.stateDir, a.pins, control.DescribeUser(uint32(os.Getuid())))
 	if err != nil {
 		a.fallback.err = wrapOfflineError(a.fallback.err, err)
 		return

@@ -127,11 +127,11 @@ var pastTenseByKind = map[block.Kind]string{block.Block: "blocked", block.Allow:
 // sendOrders sends the orders in body in batches and prints a summary. verb describes the change in that summary, for
 // example "blocked".
 func sendOrders(c *ctl, x *cli.Context, body []byte, verb string) error {
-	var sum control.Ordered
+	var sum control.OrderSummary
 	for len(body) > 0 {
 		part := firstLines(body, maxOrdersPerRequest)
 		body = body[len(part):]
-		var batchResult control.Ordered
+		var batchResult control.OrderSummary
 		if err := c.send(x.Context, http.MethodPost, "/v1/orders", nil, part, &batchResult); err != nil {
 			if sum.Done > 0 {
 				err = fmt.Errorf("%s %s, then: %w", pluralizeWithVerb(sum.Done, "prefix", "prefixes"), verb, err)

@@ -110,7 +110,7 @@ func formatAbuseIPDBResult(a *control.AbuseIPDB) string {
 }
 
 // printAbuseIPDBStatus prints how many reports were sent to AbuseIPDB and how many are queued.
-func printAbuseIPDBStatus(r *control.Reported, p fieldPrinter) {
+func printAbuseIPDBStatus(r *control.AbuseIPDBStatus, p fieldPrinter) {
 	t := fmt.Sprintf("%d reported in the last 24 hours, %d waiting", r.Sent, r.Waiting)
 	if r.Problem != "" {
 		t += " until " + formatTime(r.Next) + ": " + r.Problem

@@ -68,7 +68,7 @@ func printClusterAndWarnings(c *ctl, s *control.Status, results []block.Result, 
 	if results[0].Entry.Kind != block.Block {
 		return
 	}
-	if pass := control.PassWords(s.Off != nil, s.DryRun); pass != "" {
+	if pass := control.PassReason(s.Off != nil, s.DryRun); pass != "" {
 		fmt.Fprintln(c.out, "  WARNING: "+pass)
 	}
 }
@@ -152,7 +152,7 @@ func printResult(to *terminal, r *block.Result, status *control.Status) {
 		if r.Already {
 			verb = "was blocked already; now"
 		}
-		at := control.PortWords(e.Scope)
+		at := control.DescribeScope(e.Scope)
 		if status != nil {
 			at = status.Ports.ClosedBy(e.Scope)
 		}

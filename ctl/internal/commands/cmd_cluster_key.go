@@ -99,7 +99,7 @@ func checkOutputIsPrivate(f *os.File) error {
 // because the group bits are the upper bound of what they grant (acl(5)).
 func describeExposure(st os.FileInfo) string {
 	if sys, ok := st.Sys().(*syscall.Stat_t); ok && int(sys.Uid) != os.Geteuid() && sys.Uid != 0 {
-		return fmt.Sprintf("belongs to %s", control.UserWords(sys.Uid))
+		return fmt.Sprintf("belongs to %s", control.DescribeUser(sys.Uid))
 	}
 	if m := st.Mode().Perm(); m&0o077 != 0 {
 		return fmt.Sprintf("others can read (mode %04o)", m)

@@ -63,7 +63,7 @@ func runComplain(c *ctl, x *cli.Context) error {
 	if x.Bool("later") && !x.IsSet("timeout") {
 		c.client, c.explicitTimeout = control.NewClient(c.socket, slowRequestTimeout), true
 	}
-	var done control.Complained
+	var done control.ComplaintResult
 	send := func() error { return c.send(x.Context, http.MethodPost, "/v1/complain", q, text, &done) }
 	err = send()
 	for end := time.Now().Add(slowRequestTimeout); isConnectionDropped(err) && time.Now().Before(end); err = send() {

@@ -13,7 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-func (d *fakeAgent) Complain(_ context.Context, _ string, c control.Complaint) (control.Complained, error) {
+func (d *fakeAgent) Complain(_ context.Context, _ string, c control.Complaint) (control.ComplaintResult, error) {
 	who, does, what, when := "this user", "complains about", fmt.Sprintf("a mail of %d bytes", len(c.Text)), ""
 	if c.Reporter != "" {
 		who = c.Reporter
@@ -27,7 +27,7 @@ func (d *fakeAgent) Complain(_ context.Context, _ string, c control.Complaint) (
 	if c.Later {
 		when = ", later"
 	}
-	return control.Complained{Words: who + " " + does + " " + what + when}, nil
+	return control.ComplaintResult{Words: who + " " + does + " " + what + when}, nil
 }
 
 // overloadedListener closes the first connections, like an agent that has no free connection slot.

@@ -65,7 +65,7 @@ func newCompleter(ctx context.Context) func(*cmdline.Request) []cmdline.Value {
 		case "FILE":
 			return cmdline.Files
 		case "FOLDER":
-			return cmdline.Folders
+			return cmdline.Directories
 		case "FORMAT":
 			return cmdline.Words("table", "json")
 		case "COLUMN":

@@ -124,7 +124,7 @@ func blockAS(c *ctl, x *cli.Context) error {
 	if x.NArg() > 0 || x.IsSet("file") || x.Bool("dry-run") {
 		return newUsageError(helpHint(x), "--as goes with neither PREFIX nor --file nor --dry-run")
 	}
-	var w control.Writers
+	var w control.KnownSenders
 	if err := c.get(x.Context, "/v1/writers", url.Values{"as": {strconv.FormatUint(as, 10)}}, &w); err != nil {
 		return wrapOldAgentError(err)
 	}
@@ -159,7 +159,7 @@ func (c *ctl) confirmNetworkBlock(x *cli.Context, prefix string) bool {
 	}
 	ctx, cancel := context.WithTimeout(x.Context, precheckTimeout)
 	defer cancel()
-	var w control.Writers
+	var w control.KnownSenders
 	if err := c.client.Get(ctx, "/v1/writers", url.Values{"prefix": {prefix}}, &w); c.sanitizeResponse(err, &w) != nil || w.Senders == 0 {
 		return true
 	}
@@ -167,7 +167,7 @@ func (c *ctl) confirmNetworkBlock(x *cli.Context, prefix string) bool {
 }
 
 // formatAffectedSenders returns a warning that lists the known senders in a network or AS, or "" if there are none.
-func formatAffectedSenders(area string, w *control.Writers) string {
+func formatAffectedSenders(area string, w *control.KnownSenders) string {
 	if w.Senders == 0 {
 		return ""
 	}

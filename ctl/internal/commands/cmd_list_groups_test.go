@@ -36,14 +36,14 @@ func (d *fakeAgent) Groups(q block.Query, by, order string, limit int) (control.
 	return g, nil
 }
 
-func (d *fakeAgent) Writers(_ context.Context, of control.Area) (control.Writers, error) {
-	w := control.Writers{Senders: 2, Last: fixedNow, Latest: []control.Writer{
+func (d *fakeAgent) Writers(_ context.Context, of control.NetworkSelector) (control.KnownSenders, error) {
+	w := control.KnownSenders{Senders: 2, Last: fixedNow, Latest: []control.KnownSender{
 		{Source: netip.MustParsePrefix("192.0.2.7/32"), Name: "mail.example.org", Days: 9, Last: fixedNow},
 	}}
 	if of.AS != 0 {
 		w.Name, w.Networks = "Example Net", 3
 	} else if !of.Prefix.Contains(w.Latest[0].Source.Addr()) {
-		return control.Writers{}, nil
+		return control.KnownSenders{}, nil
 	}
 	return w, nil
 }

@@ -13,7 +13,7 @@ import (
 var manPages = map[string]func(*cli.App) *cmdline.Page{"mxshieldctl.1": programManPage, "mxshield.yaml.5": configPage}
 
 func programManPage(app *cli.App) *cmdline.Page {
-	p := cmdline.Program(app, 1)
+	p := cmdline.NewProgramPage(app, 1)
 	p.Section("EXIT STATUS")
 	for _, code := range []struct{ n, text string }{
 		{"0", "Done."}, {"1", "It failed."}, {"2", "The command line is wrong."}, {"3", "No agent answers."},
@@ -46,7 +46,7 @@ func configPage(app *cli.App) *cmdline.Page {
 		p.Section(strings.ToUpper(title))
 		for _, k := range parseConfigKeys(lines) {
 			p.Item(k.names, k.description)
-			p.Inside(func() { p.Example(k.lines...) })
+			p.Indent(func() { p.Example(k.lines...) })
 		}
 	}
 	p.Section("SEE ALSO")

@@ -51,7 +51,7 @@ func printNotifyTestResults(to *terminal, list []control.NotifyAnswer) {
 }
 
 // printNotifyStatus prints a status line for each notification channel.
-func printNotifyStatus(channels []control.NotifyWay, p fieldPrinter) {
+func printNotifyStatus(channels []control.NotifyChannel, p fieldPrinter) {
 	for _, w := range channels {
 		t := fmt.Sprintf("by %s to %s, %d sent", w.Way, w.To, w.Sent)
 		if w.Waiting > 0 {

@@ -106,7 +106,7 @@ func pauseWatchers(ctx context.Context, socket string) error {
 // at the same moment finds it. A failure to write the marker is returned as markerErr and does not prevent detaching,
 // because a full disk must not keep an operator locked out.
 func detachWithoutAgent(c *ctl, reason string, purge bool) (detached []bpf.Attachment, markerErr, err error) {
-	m := &control.Marker{Off: control.Off{Since: time.Now(), By: control.UserWords(uint32(os.Getuid())), Reason: reason}}
+	m := &control.Marker{Off: control.Off{Since: time.Now(), By: control.DescribeUser(uint32(os.Getuid())), Reason: reason}}
 	if old, err := control.ReadMarker(c.stateDir); err == nil && old != nil {
 		m.Interfaces = old.Interfaces
 	}

@@ -98,7 +98,7 @@ func printSPF(p fieldPrinter, list []control.OwnSPF) {
 	}
 }
 
-func printDNSBLStatus(p fieldPrinter, l *control.OwnStanding) {
+func printDNSBLStatus(p fieldPrinter, l *control.OwnListStatus) {
 	result := l.Says
 	switch l.Says {
 	case "listed":

@@ -17,7 +17,7 @@ func TestReputationSummarizesCleanAddresses(t *testing.T) {
 		o := control.OwnAddress{Address: a}
 		if i < 4000 {
 			o.Asked = fixedNow
-			o.Lists = []control.OwnStanding{{ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"}}}
+			o.Lists = []control.OwnListStatus{{ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"}}}
 		}
 		if i == 7 {
 			o.Lists[0].Says = "listed"

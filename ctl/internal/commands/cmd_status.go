@@ -65,7 +65,7 @@ func printOfflineStatus(c *ctl, err error) error {
 	} else {
 		p("state", "last saved at %s, %s ago", formatTime(offlineAgent.Saved), formatDuration(time.Since(offlineAgent.Saved)))
 	}
-	if n := offlineAgent.Waiting(); n > 0 {
+	if n := offlineAgent.PendingChanges(); n > 0 {
 		p("waiting", "%s by hand, which the agent carries out when it starts", pluralize(n, "change", "changes"))
 	}
 	return err
@@ -352,7 +352,7 @@ func parenthesize(s string) string {
 }
 
 // formatResponderStatus describes the state of the SMTP rejection responder (tell_blocked).
-func formatResponderStatus(a *control.Told) string {
+func formatResponderStatus(a *control.ResponderStatus) string {
 	if a.Why != "" {
 		return "blocked senders hear nothing: " + a.Why
 	}

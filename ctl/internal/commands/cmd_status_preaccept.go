@@ -7,7 +7,7 @@ import (
 )
 
 // printPreAcceptStatus prints the status of the pre-accept check, which queries DNSBLs before a connection is accepted.
-func printPreAcceptStatus(h *control.Hold, p fieldPrinter) {
+func printPreAcceptStatus(h *control.PreAcceptStatus, p fieldPrinter) {
 	state := "on"
 	switch {
 	case !h.IPv4 && !h.IPv6:

@@ -35,7 +35,7 @@ func runInteractiveTop(x *cli.Context, c *ctl, first *control.Top) error {
 	ctx, stop := signal.NotifyContext(x.Context, syscall.SIGHUP, syscall.SIGQUIT)
 	defer stop()
 	l := &topLoop{ctl: c, ctx: ctx, callbacks: make(chan func()), baseArgs: []string{"mxshieldctl", "--socket", c.socket, "--pins", c.pins, "--state-dir", c.stateDir}}
-	l.isHelpdesk = c.socket == control.DeskSocket(c.socket).Path
+	l.isHelpdesk = c.socket == control.HelpdeskSocket(c.socket).Path
 	l.update(first, time.Now())
 	return l.run(os.Stdin, c.file)
 }

@@ -203,7 +203,7 @@ func TestTopLayoutAndKeyBindings(t *testing.T) {
 // number.
 func TestTopRequiresTicketFromHelpdesk(t *testing.T) {
 	a := &floodedAgent{fakeAgent: newFakeAgent()}
-	socket := control.DeskSocket(filepath.Join(t.TempDir(), "sock"))
+	socket := control.HelpdeskSocket(filepath.Join(t.TempDir(), "sock"))
 	l, err := socket.Listen()
 	if err != nil {
 		t.Fatal(err)

@@ -109,7 +109,7 @@ type changeStreamer struct {
 // writeEmptySet writes an empty set of blocks and waits until ctx is done.
 func (s *changeStreamer) writeEmptySet(ctx context.Context) error {
 	now := time.Now().UTC()
-	err := s.writeChanges(&control.Watched{Changes: []control.Change{{What: block.WatchAll, At: now}, {What: block.WatchNow, At: now}}})
+	err := s.writeChanges(&control.WatchResponse{Changes: []control.Change{{What: block.WatchAll, At: now}, {What: block.WatchNow, At: now}}})
 	if err == nil {
 		<-ctx.Done()
 	}
@@ -120,7 +120,7 @@ func (s *changeStreamer) writeEmptySet(ctx context.Context) error {
 func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 	client := control.NewClient(selectWatchSocket(s.socket), watchPollTimeout+10*time.Second)
 	for lost := false; ; {
-		var w control.Watched
+		var w control.WatchResponse
 		query := url.Values{"after": {cursor}, "wait": {fmt.Sprint(int(watchPollTimeout.Seconds()))}, "program": {s.program}}
 		err := s.sanitizeResponse(client.Get(ctx, "/v1/watch", query, &w), &w)
 		var apiErr *control.Error
@@ -146,7 +146,7 @@ func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 	}
 }
 
-func (s *changeStreamer) writeChanges(w *control.Watched) error {
+func (s *changeStreamer) writeChanges(w *control.WatchResponse) error {
 	s.started = true
 	for i := range w.Changes {
 		if err := s.writeChange(s.out, &w.Changes[i], w.Now); err != nil {

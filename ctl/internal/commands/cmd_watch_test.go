@@ -5,7 +5,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-func (d *fakeAgent) Watch(after string) (w control.Watched, more <-chan struct{}) {
+func (d *fakeAgent) Watch(after string) (w control.WatchResponse, more <-chan struct{}) {
 	changes, cursor, more := d.table.Watch(after, 100, fixedNow)
 	w.Place, w.Now = cursor, fixedNow
 	for _, c := range changes {

@@ -36,16 +36,16 @@ func webCommands(c *ctl) []*cli.Command {
 			defer stop()
 			o := web.Options{Listen: x.String("listen"), Socket: inheritedFlag(x, "socket"), Log: slog.New(slog.NewTextHandler(c.err, nil))}
 			var err error
-			if o.Proxies, err = lookupProxyUIDs(x.StringSlice("proxy-user")); err != nil {
+			if o.ProxyUIDs, err = lookupProxyUIDs(x.StringSlice("proxy-user")); err != nil {
 				return err
 			}
 			if x.Bool("senders") {
 				if !x.IsSet("listen") {
 					o.Listen = web.DefaultSenderListen
 				}
-				return web.NewSender(o).Run(ctx)
+				return web.NewSenderServer(o).Run(ctx)
 			}
-			o.Opened = c.announceURL
+			o.OnListen = c.announceURL
 			return web.New(o).Run(ctx)
 		},
 	}}

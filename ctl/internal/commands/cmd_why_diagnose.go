@@ -130,7 +130,7 @@ func formatSenderRelations(known []string) string {
 	return strings.Join(list, ", ")
 }
 
-func printLogMatch(name string, f *control.LogFind, long bool, p fieldPrinter) {
+func printLogMatch(name string, f *control.LogMatch, long bool, p fieldPrinter) {
 	if f == nil {
 		return
 	}
@@ -147,10 +147,10 @@ func printLogMatch(name string, f *control.LogFind, long bool, p fieldPrinter) {
 	}
 }
 
-func formatLogSearchRange(l *control.LogsLookedAt, peers []string) string {
+func formatLogSearchRange(l *control.LogSearchExtent, peers []string) string {
 	since := "searched"
 	if len(peers) > 0 {
-		since += " here and on " + control.Few(peers)
+		since += " here and on " + control.SummarizeNames(peers)
 	}
 	if !l.Since.IsZero() {
 		since += " back to " + formatTime(l.Since)

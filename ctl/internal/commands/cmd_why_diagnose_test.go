@@ -26,8 +26,8 @@ func (d *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) 
 			{Prefix: netip.MustParsePrefix("198.18.0.1/32"), Name: "mail.partner.example", Known: []string{"mx", "spf"}, Blocked: true},
 			{Prefix: netip.MustParsePrefix("198.18.0.9/32"), Known: []string{"mail_from"}},
 		}
-		a.Passed = &control.LogFind{Time: fixedNow, Source: netip.MustParseAddr("198.18.0.9"), Words: "accepted", Line: "from=<n***@partner.example>"}
-		a.Logs = &control.LogsLookedAt{Since: fixedNow.AddDate(0, 0, -7), Whole: true}
+		a.Passed = &control.LogMatch{Time: fixedNow, Source: netip.MustParseAddr("198.18.0.9"), Words: "accepted", Line: "from=<n***@partner.example>"}
+		a.Logs = &control.LogSearchExtent{Since: fixedNow.AddDate(0, 0, -7), Whole: true}
 	case text == "nobody.example":
 		a.Result, a.Words, a.About = control.ResultUnclear, "Nobody knows who sends for nobody.example.", text
 	default:

@@ -175,12 +175,12 @@ func (d *fakeAgent) Lookup(_ context.Context, a netip.Addr) (control.Lookup, err
 
 func (d *fakeAgent) Reputation(a netip.Addr, limit int) (control.Reputation, error) {
 	code := []netip.Addr{netip.MustParseAddr("127.0.0.4")}
-	listed := control.OwnStanding{ListAnswer: control.ListAnswer{Zone: "zen.spamhaus.org", Says: "listed", Codes: code, Words: "XBL", TXT: "see \x1b[31mhere", Page: "https://list.example/?q=198.51.100.25"}, Since: fixedNow.Add(-3 * time.Hour), Checked: fixedNow}
-	clean := control.OwnStanding{ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"}, Since: fixedNow.Add(-time.Hour), Checked: fixedNow}
-	lost := control.OwnStanding{ListAnswer: control.ListAnswer{Zone: "off.example.net", Says: "unknown", Why: "SERVFAIL"}}
+	listed := control.OwnListStatus{ListAnswer: control.ListAnswer{Zone: "zen.spamhaus.org", Says: "listed", Codes: code, Words: "XBL", TXT: "see \x1b[31mhere", Page: "https://list.example/?q=198.51.100.25"}, Since: fixedNow.Add(-3 * time.Hour), Checked: fixedNow}
+	clean := control.OwnListStatus{ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"}, Since: fixedNow.Add(-time.Hour), Checked: fixedNow}
+	lost := control.OwnListStatus{ListAnswer: control.ListAnswer{Zone: "off.example.net", Says: "unknown", Why: "SERVFAIL"}}
 	r := control.Reputation{Now: fixedNow, Own: []control.OwnAddress{
-		{Address: netip.MustParseAddr("198.51.100.25"), Asked: fixedNow, Lists: []control.OwnStanding{listed, clean, lost}},
-		{Address: netip.MustParseAddr("2001:db8:25::"), Asked: fixedNow, Lists: []control.OwnStanding{clean, lost}},
+		{Address: netip.MustParseAddr("198.51.100.25"), Asked: fixedNow, Lists: []control.OwnListStatus{listed, clean, lost}},
+		{Address: netip.MustParseAddr("2001:db8:25::"), Asked: fixedNow, Lists: []control.OwnListStatus{clean, lost}},
 		{Address: netip.MustParseAddr("198.51.100.26")},
 	}, Events: []control.ReputationEvent{
 		{Time: fixedNow.Add(-3 * time.Hour), Address: netip.MustParseAddr("198.51.100.25"), List: "zen.spamhaus.org", What: "listed", Codes: code, Words: "XBL", TXT: "see \x1b[31mhere"},
@@ -196,8 +196,8 @@ func (d *fakeAgent) Reputation(a netip.Addr, limit int) (control.Reputation, err
 	return r, nil
 }
 
-func (d *fakeAgent) AboutOwn(_ context.Context, a netip.Addr) (control.AboutOwn, error) {
-	return control.AboutOwn{
+func (d *fakeAgent) AboutOwn(_ context.Context, a netip.Addr) (control.OwnAddressDetails, error) {
+	return control.OwnAddressDetails{
 		Address: a, Fit: "no", Words: a.String() + " in words", RDNS: "mismatch", Names: []control.Name{{Name: "old.example.net"}}, Sends: true,
 		Helo: &control.OwnHelo{Name: "mail.example.org", Fits: "no"}, SPF: []control.OwnSPF{{Domain: "example.org", Result: "pass"}, {Domain: "example.com", Result: "permerror", Why: "limit"}},
 		Mail: []control.YearMail{{Year: 2025, Messages: 1}},
@@ -214,7 +214,7 @@ func (d *fakeAgent) List(q block.Query) control.List {
 }
 
 func (d *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
-	w := control.Why{Prefix: p, Now: fixedNow, Entries: d.table.About(p), Decision: d.table.Decide(p, fixedNow), Words: p.String() + " in words", Drops: 3}
+	w := control.Why{Prefix: p, Now: fixedNow, Entries: d.table.CoveringEntries(p), Decision: d.table.Decide(p, fixedNow), Words: p.String() + " in words", Drops: 3}
 	if p.Addr() == netip.MustParseAddr("198.18.0.2") {
 		w.Owner = &control.Owner{AS: 64496, Name: "Example Net", Country: "DE"}
 	}
@@ -263,7 +263,7 @@ func (d *fakeAgent) Disallow(_ string, p netip.Prefix) (block.Result, error) {
 	return d.table.Apply(block.Entry{Prefix: p, Kind: block.Disallow}, fixedNow)
 }
 
-func (d *fakeAgent) Orders(_ string, list []control.Order) (sum control.Ordered, _ error) {
+func (d *fakeAgent) Orders(_ string, list []control.Order) (sum control.OrderSummary, _ error) {
 	for i := range list {
 		o := &list[i]
 		e := block.Entry{Prefix: o.Prefix, Kind: o.Kind, Until: o.End(fixedNow, 72*time.Hour), Reason: o.Reason}

@@ -13,7 +13,7 @@ var ticketFlag = &cli.StringFlag{Name: "ticket", Usage: "`NUMBER` of the case, f
 // selectSocket returns the control socket, or the helpdesk socket if the current user has access only to that.
 func selectSocket(x *cli.Context) string {
 	path := x.String("socket")
-	if helpdesk := control.DeskSocket(path).Path; !x.IsSet("socket") && unix.Access(path, unix.W_OK) == unix.EACCES && unix.Access(helpdesk, unix.W_OK) == nil {
+	if helpdesk := control.HelpdeskSocket(path).Path; !x.IsSet("socket") && unix.Access(path, unix.W_OK) == unix.EACCES && unix.Access(helpdesk, unix.W_OK) == nil {
 		return helpdesk
 	}
 	return path

@@ -89,10 +89,10 @@ func serveHostileAgent(t *testing.T, refuse bool) (socket string) {
 		"/v1/status": newHostileValue[control.Status](), "/v1/list": newHostileValue[control.List](), "/v1/why": newHostileValue[control.Why](), "/v1/top": newHostileValue[control.Top](),
 		"/v1/lookup": newHostileValue[control.Lookup](), "/v1/reputation": newHostileValue[control.Reputation](), "/v1/peers": newHostileValue[control.Peers](), "/v1/cluster/keys": newHostileValue[control.Keys](),
 		"/v1/feeds": newHostileValue[[]control.Feed](), "/v1/feeds/x": newHostileValue[control.FeedDone](), "/v1/ask": newHostileValue[control.Answer](), "/v1/accounts": newHostileValue[control.Accounts](),
-		"/v1/complain": newHostileValue[control.Complained](), "/v1/watch": newHostileValue[control.Watched](),
+		"/v1/complain": newHostileValue[control.ComplaintResult](), "/v1/watch": newHostileValue[control.WatchResponse](),
 		"/v1/notify/test": control.NotifyTest{Answers: []control.NotifyAnswer{{Way: hostileText, To: hostileText, Says: hostileText}}},
 		"/v1/report":      control.AbuseReport{From: hostileText, To: hostileText, By: hostileText, Subject: hostileText, Lines: []string{hostileText}, Earlier: hostileText, Says: hostileText},
-		"/v1/orders":      control.Ordered{Done: 1, Why: []control.Refusal{{Error: hostileText}}},
+		"/v1/orders":      control.OrderSummary{Done: 1, Why: []control.Refusal{{Error: hostileText}}},
 	}
 	socket = filepath.Join(t.TempDir(), "sock")
 	l, err := net.Listen("unix", socket)

@@ -20,7 +20,7 @@ type terminal struct {
 
 func newTerminal(stdout, stderr io.Writer) *terminal {
 	file, _ := stdout.(*os.File)
-	return &terminal{out: control.Screen(stdout), err: control.Screen(stderr), file: file}
+	return &terminal{out: control.NewTerminalWriter(stdout), err: control.NewTerminalWriter(stderr), file: file}
 }
 
 // render prints v as JSON in JSON mode, and otherwise calls printText.

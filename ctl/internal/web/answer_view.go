@@ -111,7 +111,7 @@ func newAnswerView(a *control.Answer, v visitor) *answerView {
 
 func newBlockedSender(x *control.AskSender, v visitor) blockedSender {
 	w, source := x.Why, x.Prefix
-	b := blockedSender{AskSender: *x, Until: w.Decision.Until, Reason: toSentence(w.Because()), Effect: "It cannot bring mail. Its users can still log in.", Advice: unblockAdvice[block.NoCause]}
+	b := blockedSender{AskSender: *x, Until: w.Decision.Until, Reason: toSentence(w.BlockReason()), Effect: "It cannot bring mail. Its users can still log in.", Advice: unblockAdvice[block.NoCause]}
 	if w.Decision.Scope == block.ScopeAll {
 		b.Effect = "It can neither bring mail nor log in."
 	}

@@ -48,8 +48,8 @@ func (s *Server) authenticate(r *http.Request) (v visitor, err error) {
 		}
 		return visitor{Role: "helpdesk"}, nil
 	}
-	if !slices.Contains(s.Proxies, p.uid) {
-		return refuse("`mxshieldctl web --proxy-user` names the user of the web server", "%s may not say who you are", control.UserWords(p.uid))
+	if !slices.Contains(s.ProxyUIDs, p.uid) {
+		return refuse("`mxshieldctl web --proxy-user` names the user of the web server", "%s may not say who you are", control.DescribeUser(p.uid))
 	}
 	const how = "`mxshieldctl manual web` shows how the web server says who you are"
 	roles := r.Header.Values(roleHeader)

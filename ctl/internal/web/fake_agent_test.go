@@ -67,9 +67,9 @@ func (a *fakeAgent) History() control.History {
 	return h
 }
 
-func historySample(t time.Time, i int) control.Moment {
+func historySample(t time.Time, i int) control.HistorySample {
 	wave := 1 + math.Sin(float64(i)/90)
-	return control.Moment{Time: t, Drops: uint64(500*wave*wave) + uint64(i%7), Made: 1, Blocks: int(3000 + 1500*wave)}
+	return control.HistorySample{Time: t, Drops: uint64(500*wave*wave) + uint64(i%7), Made: 1, Blocks: int(3000 + 1500*wave)}
 }
 
 func (a *fakeAgent) List(q block.Query) control.List {
@@ -118,7 +118,7 @@ func (a *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) 
 	for _, s := range senders {
 		w, _ := a.Why(s.Prefix)
 		s.Blocked = w.Decision.Drop
-		if at := control.LetIn(&w.Decision, answer.Now); !at.IsZero() {
+		if at := control.RecentUnblockTime(&w.Decision, answer.Now); !at.IsZero() {
 			answer.LetIn, answer.Words = at, "It was let in. "+control.NextTry
 		}
 		if s.Blocked {
@@ -166,7 +166,7 @@ func runAgent(t *testing.T, a control.Agent) (path string, stop func()) {
 	path = filepath.Join(t.TempDir(), "control.sock")
 	ctx, cancel := context.WithCancel(context.Background())
 	var all sync.WaitGroup
-	for _, socket := range []control.Socket{control.ControlSocket(path), control.DeskSocket(path), control.SenderSocket(path)} {
+	for _, socket := range []control.Socket{control.ControlSocket(path), control.HelpdeskSocket(path), control.SenderSocket(path)} {
 		l, err := socket.Listen()
 		if err != nil {
 			t.Fatal(err)
@@ -188,7 +188,7 @@ func runAgent(t *testing.T, a control.Agent) (path string, stop func()) {
 func startServer(t *testing.T, o Options) (address string) {
 	t.Helper()
 	o.Log = slog.New(slog.DiscardHandler)
-	o.Opened = func(s string) error { address = s; return nil } // called before the server accepts requests
+	o.OnListen = func(s string) error { address = s; return nil } // called before the server accepts requests
 	runUntilCleanup(t, o.Listen, New(o).Run)
 	return address
 }

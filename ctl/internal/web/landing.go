@@ -128,7 +128,7 @@ func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, p *c
 // trusted. Any local user can connect to the socket.
 func (s *SenderServer) isTrustedProxy(r *http.Request) bool {
 	p, _ := r.Context().Value(peerCredKey{}).(peerCred)
-	return p.known && slices.Contains(s.Proxies, p.uid)
+	return p.known && slices.Contains(s.ProxyUIDs, p.uid)
 }
 
 // servePastedBounce responds to an error message that the visitor pasted.

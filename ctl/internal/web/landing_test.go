@@ -149,9 +149,9 @@ func serveLandingSite(t *testing.T, a control.Agent, trusted bool) *testClient {
 	socket, _ := runAgent(t, a)
 	o := Options{Listen: filepath.Join(t.TempDir(), "web.sock"), Socket: socket, Log: slog.New(slog.DiscardHandler)}
 	if trusted {
-		o.Proxies = []uint32{uint32(os.Getuid())}
+		o.ProxyUIDs = []uint32{uint32(os.Getuid())}
 	}
-	runUntilCleanup(t, o.Listen, NewSender(o).Run)
+	runUntilCleanup(t, o.Listen, NewSenderServer(o).Run)
 	return &testClient{t, o.Listen, http.Header{}}
 }
 
@@ -208,7 +208,7 @@ func TestLandingPageReflectsPolicy(t *testing.T) {
 
 func TestLandingPageUsesCachedPolicyWhileAgentIsDown(t *testing.T) {
 	socket, stop := runAgent(t, newLandingAgent())
-	s := NewSender(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
+	s := NewSenderServer(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
 	get := func() (int, string) {
 		r, w := httptest.NewRequest(http.MethodGet, "/blocked/", nil), httptest.NewRecorder()
 		r.Header.Set("Accept", "text/html")

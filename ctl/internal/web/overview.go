@@ -99,7 +99,7 @@ func (c *statusCache) outageText() string {
 type overview struct {
 	control.Status
 	CSSClass, State string // CSS class and headline that show whether packets are dropped
-	LastHour        control.Moment
+	LastHour        control.HistorySample
 	Charts          []chart
 	Peers           control.Peers
 	RecentBlocks    []control.Listed
@@ -143,12 +143,12 @@ type barGraph struct{ CSSClass, Name, Caption, Path string }
 
 // newChart aggregates samples into bars of equal duration. layout is the time format for the captions. Periods in which
 // the agent did not run stay empty.
-func newChart(title, begin string, list []control.Moment, now time.Time, span, bar time.Duration, layout string) chart {
+func newChart(title, begin string, list []control.HistorySample, now time.Time, span, bar time.Duration, layout string) chart {
 	from := now.Add(-span)
 	c := chart{Title: title, StartLabel: begin, BarCount: int(span / bar)}
 	drops, blocks := make([]float64, c.BarCount), make([]float64, c.BarCount)
 	var sum uint64
-	var last, busiest, fullest control.Moment
+	var last, busiest, fullest control.HistorySample
 	for _, m := range list {
 		i := int(m.Time.Sub(from) / bar)
 		if m.Time.Before(from) || i >= c.BarCount {

@@ -20,11 +20,11 @@ const maxOwnListings = 20_000
 type reputationView struct {
 	banner
 	QueryAddress   string // the address that the user entered
-	About          *control.AboutOwn
+	About          *control.OwnAddressDetails
 	MonitoredCount int
 	Listed         []control.OwnAddress
 	OmittedCount   int // number of listed addresses omitted from Listed
-	Lists          []control.OwnStanding
+	Lists          []control.OwnListStatus
 	PastListings   []control.OwnListing
 	Timeline       *timeline
 	Months         *monthlyListings
@@ -62,7 +62,7 @@ func (s *Server) serveReputation(w http.ResponseWriter, r *http.Request, p pageD
 func summarizeReputation(r *control.Reputation) *reputationView {
 	o := &reputationView{MonitoredCount: len(r.Own), Months: countMonthlyListings(r.Listings, r.Now)}
 	for _, a := range r.Own {
-		if a.Lists = slices.DeleteFunc(a.Lists, func(l control.OwnStanding) bool { return l.Says != "listed" }); len(a.Lists) > 0 {
+		if a.Lists = slices.DeleteFunc(a.Lists, func(l control.OwnListStatus) bool { return l.Says != "listed" }); len(a.Lists) > 0 {
 			o.Listed = append(o.Listed, a)
 		}
 	}
@@ -155,7 +155,7 @@ func newTimeline(r *control.Reputation) *timeline {
 }
 
 // listStatus returns the current status of an address on the given DNSBL.
-func listStatus(by []control.OwnStanding, list string) string {
+func listStatus(by []control.OwnListStatus, list string) string {
 	for _, l := range by {
 		if l.Zone == list {
 			return l.Says

@@ -21,7 +21,7 @@ func (a *fakeAgent) Reputation(one netip.Addr, _ int) (control.Reputation, error
 	for i := range 300 {
 		o := control.OwnAddress{Address: x, Asked: now, Fit: control.FitYes}
 		for _, zone := range []string{"zen.spamhaus.org", "bl.example.net"} {
-			s := control.OwnStanding{ListAnswer: control.ListAnswer{Zone: zone, Says: "clean"}, Since: now.AddDate(0, -3, 0), Checked: now}
+			s := control.OwnListStatus{ListAnswer: control.ListAnswer{Zone: zone, Says: "clean"}, Since: now.AddDate(0, -3, 0), Checked: now}
 			if i%150 == 25 && zone == "zen.spamhaus.org" {
 				s.Says, s.Words, s.TXT, s.Page = "listed", "XBL", xssPayload, "https://check.example.net/"+x.String()
 			}
@@ -45,9 +45,9 @@ func (a *fakeAgent) Reputation(one netip.Addr, _ int) (control.Reputation, error
 	return r, nil
 }
 
-func (a *fakeAgent) AboutOwn(_ context.Context, x netip.Addr) (control.AboutOwn, error) {
+func (a *fakeAgent) AboutOwn(_ context.Context, x netip.Addr) (control.OwnAddressDetails, error) {
 	now := time.Now()
-	about := control.AboutOwn{
+	about := control.OwnAddressDetails{
 		Address: x, Fit: control.FitWait, Words: x.String() + " should rest until 2027-01-09: clean only since 2026-12-10; listed by zen.spamhaus.org for 12 days in 2026",
 		Watched: []control.Period{{From: now.AddDate(-4, 0, 0), Until: now.AddDate(-2, -3, 0)}, {From: now.AddDate(-2, 0, 0), Until: now}},
 		RDNS:    "mismatch", Names: []control.Name{{Name: "old-customer." + xssPayload}}, Mail: []control.YearMail{{Year: 2026, Messages: 12345}},
@@ -90,12 +90,12 @@ func TestReputationPageShowsTablesAndInputErrors(t *testing.T) {
 
 // TestUnansweredDNSBLIsNotShownAsClean checks the reputation page for an address whose DNSBL status is unknown.
 func TestUnansweredDNSBLIsNotShownAsClean(t *testing.T) {
-	lists := []control.OwnStanding{{ListAnswer: control.ListAnswer{Zone: "zen.spamhaus.org", Says: "unknown"}}, {ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"}}}
+	lists := []control.OwnListStatus{{ListAnswer: control.ListAnswer{Zone: "zen.spamhaus.org", Says: "unknown"}}, {ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"}}}
 	r := &control.Reputation{Now: time.Now(), Own: []control.OwnAddress{{Address: netip.MustParseAddr("198.51.100.25"), Fit: control.FitUnknown, Lists: slices.Clone(lists)}}}
 	if o := summarizeReputation(r); o.CSSClass == "good" || !strings.Contains(o.NextStep, "not answered lately about 1 of 1") {
 		t.Errorf("%+v", o.banner)
 	}
-	r.Own[0].Lists, r.About = lists, &control.AboutOwn{Fit: control.FitUnknown}
+	r.Own[0].Lists, r.About = lists, &control.OwnAddressDetails{Fit: control.FitUnknown}
 	if o := addressReputation(r, "198.51.100.25"); o.CSSClass == "good" || o.Timeline.Rows[0].Caption != "it does not answer" || o.Timeline.Rows[1].Caption != "never listed" {
 		t.Errorf("%+v %+v", o.banner, o.Timeline)
 	}

@@ -37,7 +37,7 @@ const senderAgentTimeout = 10 * time.Second // time limit for a request to the a
 
 // NewSenderServer returns a server for the page for blocked senders. It trusts X-Forwarded-For only from the users in
 // o.ProxyUIDs. Call Run to start it.
-func NewSender(o Options) *SenderServer {
+func NewSenderServer(o Options) *SenderServer {
 	return &SenderServer{
 		Options: o, agent: control.NewClient(control.SenderSocket(o.Socket).Path, senderAgentTimeout), requestSlots: make(chan struct{}, maxAgentRequests),
 		limiter: rateLimiter{seed: maphash.MakeSeed()},
@@ -180,7 +180,7 @@ func (s *SenderServer) writeResponse(w http.ResponseWriter, status int, contentT
 // visitors count as one network.
 func clientNetwork(r *http.Request) string {
 	if a := forwardedFor(r); a.IsValid() {
-		return door.At(a).Net
+		return door.ClientAt(a).Net
 	}
 	return ""
 }

@@ -25,7 +25,7 @@ type senderAgent struct {
 func newSenderAgent() *senderAgent {
 	now := time.Now()
 	blocked := control.OwnBlock{Source: netip.MustParsePrefix("198.51.100.7/32"), Now: now, Blocked: true, Cause: block.Dictionary, Until: now.Add(71 * time.Hour)}
-	of := func(cause block.Cause, stays control.Stays) control.OwnBlock {
+	of := func(cause block.Cause, stays control.DelistDenial) control.OwnBlock {
 		o := blocked
 		o.Cause, o.Stays = cause, stays
 		return o
@@ -63,7 +63,7 @@ func (a *senderAgent) EndOwnBlock(token string) (control.OwnBlock, error) {
 func serveSender(t *testing.T, a control.Agent) (at string, stop func()) {
 	socket, stop := runAgent(t, a)
 	at = freePort(t)
-	runUntilCleanup(t, at, NewSender(Options{Listen: at, Socket: socket, Log: slog.New(slog.DiscardHandler)}).Run)
+	runUntilCleanup(t, at, NewSenderServer(Options{Listen: at, Socket: socket, Log: slog.New(slog.DiscardHandler)}).Run)
 	return at, stop
 }
 
@@ -182,7 +182,7 @@ func TestSenderPageHidesSpamtrap(t *testing.T) {
 // tokens.
 func TestInvalidTokensDoNotLockOutValidOnes(t *testing.T) {
 	socket, _ := runAgent(t, newSenderAgent())
-	s := NewSender(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
+	s := NewSenderServer(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
 	want := func(status int, link, from string) {
 		t.Helper()
 		r, w := httptest.NewRequest(http.MethodGet, "/blocked/"+link, nil), httptest.NewRecorder()
@@ -201,7 +201,7 @@ func TestInvalidTokensDoNotLockOutValidOnes(t *testing.T) {
 // TestTokenGuessingNetworkIsSerialized checks that a network with many invalid tokens gets one request at a time, while
 // other networks are unaffected.
 func TestTokenGuessingNetworkIsSerialized(t *testing.T) {
-	s, now := NewSender(Options{}), time.Unix(60, 0)
+	s, now := NewSenderServer(Options{}), time.Unix(60, 0)
 	for range maxInvalidPerNetwork {
 		s.limiter.allowToken("wrong", "guesser", now) // starts the rate limit window
 		s.limiter.recordInvalid("guesser")
@@ -245,7 +245,7 @@ func TestSenderTranslationsAreComplete(t *testing.T) {
 				t.Errorf("%s has no text for %s", l.code, cause)
 			}
 		}
-		for _, s := range []control.Stays{control.StaysByHand, control.StaysLogins, control.StaysUnknown, control.StaysMonth, control.StaysToday} {
+		for _, s := range []control.DelistDenial{control.StaysByHand, control.StaysLogins, control.StaysUnknown, control.StaysMonth, control.StaysToday} {
 			if l.delistDenied[s] == "" {
 				t.Errorf("%s has no text for %s", l.code, s)
 			}

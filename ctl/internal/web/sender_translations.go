@@ -56,7 +56,7 @@ type language struct {
 	contact         string // format string that takes the contact address
 	delistOffer     string
 	notBlocked      notice // the headline is a format string that takes the IP address
-	delistDenied    map[control.Stays]string
+	delistDenied    map[control.DelistDenial]string
 	reasons         map[block.Cause]blockReason
 	notices         [4]notice
 	defaultReason   blockReason
@@ -77,7 +77,7 @@ var english = language{
 	contact:         "To reach us: %s",
 	delistOffer:     "We know your server, so you can end the block now. Mend the cause first: if it goes on, we block it again, sooner and for longer. This button works once a month.",
 	notBlocked:      notice{"We do not block %s", "Send your mail again, or wait: most servers try again within an hour. If it is refused again, the new error message says why."},
-	delistDenied: map[control.Stays]string{
+	delistDenied: map[control.DelistDenial]string{
 		control.StaysByHand:  "Only we can end this block. Ask the person whom you want to reach, by phone or from another mail address.",
 		control.StaysLogins:  "Only we can end this block. Ask the people who run the mail server here.",
 		control.StaysUnknown: "If it is urgent, ask the person whom you want to reach, by phone or from another mail address. We can end the block.",
@@ -118,7 +118,7 @@ var german = language{
 	contact:         "So erreichen Sie uns: %s",
 	delistOffer:     "Wir kennen Ihren Server. Deshalb können Sie die Sperre selbst beenden. Beheben Sie zuerst die Ursache: Sonst sperren wir ihn wieder, schneller und für länger. Dieser Knopf wirkt einmal im Monat.",
 	notBlocked:      notice{"%s ist nicht gesperrt", "Senden Sie Ihre Mail noch einmal, oder warten Sie: Die meisten Server versuchen es innerhalb einer Stunde wieder. Wird sie erneut abgelehnt, steht der Grund in der neuen Fehlermeldung."},
-	delistDenied: map[control.Stays]string{
+	delistDenied: map[control.DelistDenial]string{
 		control.StaysByHand:  "Diese Sperre können nur wir beenden. Fragen Sie die Person, die Sie erreichen wollen: am Telefon oder von einer anderen Mailadresse aus.",
 		control.StaysLogins:  "Diese Sperre können nur wir beenden. Fragen Sie die Betreiber des Mailservers hier.",
 		control.StaysUnknown: "Wenn es eilt, fragen Sie die Person, die Sie erreichen wollen: am Telefon oder von einer anderen Mailadresse aus. Wir können die Sperre beenden.",
@@ -159,7 +159,7 @@ var french = language{
 	contact:         "Pour nous joindre : %s",
 	delistOffer:     "Nous connaissons votre serveur : vous pouvez donc mettre fin au blocage vous-même. Corrigez d’abord la cause, sinon nous le bloquerons de nouveau, plus vite et plus longtemps. Ce bouton fonctionne une fois par mois.",
 	notBlocked:      notice{"Nous ne bloquons pas %s", "Renvoyez votre message, ou attendez : la plupart des serveurs réessaient dans l’heure. S’il est de nouveau refusé, le nouveau message d’erreur dit pourquoi."},
-	delistDenied: map[control.Stays]string{
+	delistDenied: map[control.DelistDenial]string{
 		control.StaysByHand:  "Nous seuls pouvons mettre fin à ce blocage. Demandez à la personne que vous voulez joindre, par téléphone ou depuis une autre adresse.",
 		control.StaysLogins:  "Nous seuls pouvons mettre fin à ce blocage. Demandez à ceux qui gèrent le serveur de courrier ici.",
 		control.StaysUnknown: "Si c’est urgent, demandez à la personne que vous voulez joindre, par téléphone ou depuis une autre adresse. Nous pouvons mettre fin au blocage.",

@@ -48,14 +48,14 @@ const (
 
 // Options configures the listener of a server and its connection to the agent.
 type Options struct {
-	Listen  string   // path of a Unix socket, or a loopback address such as 127.0.0.1:8025
-	Socket  string   // the agent's control socket; the helpdesk socket is in the same directory
-	Proxies []uint32 // users whose proxy headers are trusted on a Unix socket
-	Log     *slog.Logger
+	Listen    string   // path of a Unix socket, or a loopback address such as 127.0.0.1:8025
+	Socket    string   // the agent's control socket; the helpdesk socket is in the same directory
+	ProxyUIDs []uint32 // users whose proxy headers are trusted on a Unix socket
+	Log       *slog.Logger
 
 	// OnListen is called with the login URL if the server listens on a TCP port. The URL contains the access key and
 	// must not be logged.
-	Opened func(address string) error
+	OnListen func(address string) error
 }
 
 // Server serves the helpdesk UI.
@@ -71,7 +71,7 @@ type Server struct {
 // New returns a server for the helpdesk UI. Call Run to start it.
 func New(o Options) *Server {
 	const clientTimeout = 2 * agentTimeout // longer than the timeout in callAgent, which should fire first
-	helpdesk := control.NewClient(control.DeskSocket(o.Socket).Path, clientTimeout)
+	helpdesk := control.NewClient(control.HelpdeskSocket(o.Socket).Path, clientTimeout)
 	return &Server{Options: o, helpdeskClient: helpdesk, adminClient: control.NewClient(o.Socket, clientTimeout), status: newStatusCache(helpdesk, o.Log), requestSlots: make(chan struct{}, maxAgentRequests), accessKey: rand.Text()}
 }
 
@@ -82,7 +82,7 @@ func (s *Server) Run(ctx context.Context) error {
 		return err
 	}
 	if l.Addr().Network() == "tcp" {
-		if err := s.Opened("http://" + l.Addr().String() + "/key/" + s.accessKey); err != nil {
+		if err := s.OnListen("http://" + l.Addr().String() + "/key/" + s.accessKey); err != nil {
 			return errors.Join(err, l.Close())
 		}
 	}
@@ -100,7 +100,7 @@ func runHTTPServer(ctx context.Context, l net.Listener, log *slog.Logger, h http
 		MaxHeaderBytes:    16 << 10,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
-			uid, known := door.User(c.(*door.Conn).Conn)
+			uid, known := door.PeerUID(c.(*door.Conn).Conn)
 			return context.WithValue(ctx, peerCredKey{}, peerCred{uid, known})
 		},
 	}
@@ -132,7 +132,7 @@ func listen(at string) (net.Listener, error) {
 		}
 		return net.Listen("tcp", at)
 	}
-	if fi, err := os.Lstat(at); err == nil && fi.Mode()&os.ModeSocket != 0 && !control.Answers(at) {
+	if fi, err := os.Lstat(at); err == nil && fi.Mode()&os.ModeSocket != 0 && !control.IsListening(at) {
 		_ = os.Remove(at) // stale socket of a killed server; if removal fails, Listen reports an error
 	}
 	l, err := net.Listen("unix", at)

@@ -42,7 +42,7 @@ type testClient struct {
 
 func serveBehindProxy(t *testing.T, socket string, proxy int) *testClient {
 	s := &testClient{t, filepath.Join(t.TempDir(), "web.sock"), http.Header{}}
-	startServer(t, Options{Listen: s.addr, Socket: socket, Proxies: []uint32{uint32(proxy)}})
+	startServer(t, Options{Listen: s.addr, Socket: socket, ProxyUIDs: []uint32{uint32(proxy)}})
 	return s
 }
 
@@ -106,7 +106,7 @@ func TestRolesAreEnforced(t *testing.T) {
 	}
 	admin.wantResponse(http.StatusSeeOther, "", "/block", block)
 	admin.wantResponse(http.StatusSeeOther, "", "/let-in", network)
-	if who := control.UserWords(uint32(os.Getuid())) + ` for "bob"`; len(a.history) != 3 || a.history[0].Who != who || a.history[2].Detail != "spam run (by bob)" {
+	if who := control.DescribeUser(uint32(os.Getuid())) + ` for "bob"`; len(a.history) != 3 || a.history[0].Who != who || a.history[2].Detail != "spam run (by bob)" {
 		t.Errorf("unexpected audit history: %+v", a.history)
 	}
 	admin.wantResponse(http.StatusOK, "Block 198.18.3.3", "/?q=198.18.3.3", nil)
@@ -240,7 +240,7 @@ func (s *Server) openHome() *httptest.ResponseRecorder {
 
 func TestHangingAgentIsReportedAsUnreachable(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "control.sock")
-	l, err := control.DeskSocket(socket).Listen() // the kernel completes connections, but they are never accepted
+	l, err := control.HelpdeskSocket(socket).Listen() // the kernel completes connections, but they are never accepted
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -293,7 +293,7 @@ func TestAnswerShowsThatTrafficPassesWhileOff(t *testing.T) {
 	now := time.Now()
 	by := block.Entry{Kind: block.Block, Cause: block.Dictionary, Prefix: netip.MustParsePrefix("2001:db8::/48")}
 	x := control.AskSender{Prefix: netip.MustParsePrefix("2001:db8::7/128"), Known: []string{"address"}, Blocked: true, Why: &control.Why{Now: now, Decision: block.Decision{Drop: true, By: &by}}}
-	a := control.Answer{Result: control.ResultBlocked, Senders: []control.AskSender{x}, Passes: control.PassWords(true, false)}
+	a := control.Answer{Result: control.ResultBlocked, Senders: []control.AskSender{x}, Passes: control.PassReason(true, false)}
 	p := newAnswerView(&a, visitor{})
 	if !strings.Contains(p.Headline, "Not now") || len(p.Blocked) != 1 || strings.Contains(p.Blocked[0].Effect, "It can") {
 		t.Errorf("%+v", p)

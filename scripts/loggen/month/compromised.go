@@ -53,6 +53,6 @@ func (g *generator) addCompromisedAccounts() {
 		a := &attacker{generator: g, victim: g.users[h.userIndex], at: h.start}
 		g.mta.logLogin(h.start.Add(-5*time.Hour), a.victim.login, g.botClient(60), true)
 		h.run(g, a)
-		g.month.Hacked = append(g.month.Hacked, Hacked{Login: a.victim.login, Story: h.description, First: h.start, Bad: a.spamQueueIDs})
+		g.month.Compromised = append(g.month.Compromised, CompromisedAccount{Login: a.victim.login, Description: h.description, FirstSpamAt: h.start, SpamQueueIDs: a.spamQueueIDs})
 	}
 }

@@ -25,17 +25,17 @@ type Options struct {
 
 // Month is a synthetic log and its ground truth.
 type Month struct {
-	Lines  []string // log lines in timestamp order
-	Logins []string // all accounts that send mail
-	Hacked []Hacked
+	Lines       []string // log lines in timestamp order
+	Logins      []string // all accounts that send mail
+	Compromised []CompromisedAccount
 }
 
 // CompromisedAccount describes an account that an attacker uses to send spam.
-type Hacked struct {
-	Login string    `json:"login"`
-	Story string    `json:"story"`
-	First time.Time `json:"first"` // arrival time of the first spam message
-	Bad   []string  `json:"bad"`   // queue IDs of the spam messages, in order
+type CompromisedAccount struct {
+	Login        string    `json:"login"`
+	Description  string    `json:"story"`
+	FirstSpamAt  time.Time `json:"first"` // arrival time of the first spam message
+	SpamQueueIDs []string  `json:"bad"`   // queue IDs of the spam messages, in order
 }
 
 // Start is the beginning of the month, midnight on a Monday. The month has 31 days.

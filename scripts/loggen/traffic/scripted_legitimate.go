@@ -30,7 +30,7 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 		a.session(func() {
 			switch {
 			case g.withPercent(12):
-				a.host.Refused++
+				a.host.Rejected++
 				a.logPostfix("cleanup", "%s: milter-reject: END-OF-MESSAGE from %s: 5.7.1 Spam message rejected; from=<s@example.com> to=<u@example.org> proto=ESMTP helo=<%s>", a.nextQueueID(), a.client(), a.name)
 			case g.withPercent(8):
 				a.reject(replyUnknownSenderDomain)
@@ -45,7 +45,7 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 	for range g.scale(300) {
 		switch {
 		case g.withPercent(60):
-			a.host.Refused++
+			a.host.Rejected++
 			a.session(func() { a.sendThroughFilter(filterSpam) })
 		default:
 			a.host.Accepted++
@@ -68,7 +68,7 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 
 	a = g.newActor("192.0.2.207", "sends programs, all of which are thrown away behind the queue", false)
 	for range g.scale(60) {
-		a.host.Refused++
+		a.host.Rejected++
 		a.session(func() { a.sendThroughFilter(filterBanned) })
 		a.waitAbout(10 * time.Minute)
 	}
@@ -83,7 +83,7 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 				a.sendRandom(true)
 			})
 			if g.withPercent(1) {
-				a.host.Refused++
+				a.host.Rejected++
 				a.logPostfix("smtpd", "warning: Connection rate limit exceeded: 61 from %s for service smtp", a.client())
 			}
 			a.waitAbout(4 * time.Minute)
@@ -156,7 +156,7 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 			a.sendRandom(true)
 		}
 		if i%100 == 99 {
-			a.host.Refused++
+			a.host.Rejected++
 			a.logPostfix("smtpd", "too many errors after RCPT from %s", a.client())
 		}
 		a.wait(time.Second)
@@ -239,7 +239,7 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 	a = g.newActor("192.0.2.10", "postmaster with telnet", false)
 	a.wait(9 * time.Hour)
 	a.session(func() {
-		a.host.Refused += 2
+		a.host.Rejected += 2
 		a.logPostfix("smtpd", "improper command pipelining after EHLO from %s: QUIT\\r\\n", a.client())
 		a.wait(time.Minute)
 		a.logPostfix("smtpd", "warning: non-SMTP command from %s: Subject: test", a.client())

@@ -33,7 +33,7 @@ type Host struct {
 	Role     string       `json:"role"`
 	Attacker bool         `json:"attacker"`
 	Accepted int          `json:"accepted"` // number of accepted messages
-	Refused  int          `json:"refused"`  // number of log lines that may raise the host's score
+	Rejected int          `json:"refused"`  // number of log lines that may raise the host's score
 	// The remaining fields are only set for randomized hosts. Times are in seconds since the start of the log.
 	Messages []int     `json:"messages,omitempty"` // times of legitimate messages accepted on port 25
 	Logins   []int     `json:"logins,omitempty"`   // times of legitimate logins
@@ -221,7 +221,7 @@ func (a *actor) quit() {
 
 // reject logs a rejection with the given reply and counts it against the host.
 func (a *actor) reject(reply string) {
-	a.host.Refused++
+	a.host.Rejected++
 	a.rejectUncounted(reply)
 }
 
@@ -234,7 +234,7 @@ func (a *actor) rejectUncounted(reply string) {
 
 // rejectUnknown logs the rejection of an unknown recipient, with the given sender and recipient addresses.
 func (a *actor) rejectUnknown(sender, rcpt string) {
-	a.host.Refused++
+	a.host.Rejected++
 	a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: 550 5.1.1 <%s>: Recipient address rejected: User unknown in virtual mailbox table; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
 		a.client(), rcpt, sender, rcpt, a.name)
 }
@@ -296,7 +296,7 @@ func (a *actor) sendAndBounce() {
 	a.logPostfix("lmtp", "%s: to=<x%d@example.org>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0/0/0/0, dsn=5.1.1, status=bounced (host mx1[private/dovecot-lmtp] said: 550 5.1.1 <x%d@example.org> User doesn't exist: x%d@example.org (in reply to RCPT TO command))",
 		q, n, n, n)
 	a.logPostfix("qmgr", "%s: removed", q)
-	a.host.Refused++
+	a.host.Rejected++
 }
 
 // These are the replies of the post-queue content filter.
@@ -321,7 +321,7 @@ func (a *actor) saslLogin(user int, ok bool) {
 		a.host.Accepted++
 		return
 	}
-	a.host.Refused++
+	a.host.Rejected++
 	name := ""
 	if user > 0 {
 		name = fmt.Sprintf(", sasl_username=user%d@example.org", user)

@@ -55,7 +55,7 @@ func Open(t testing.TB, state []byte, options ...Option) *Agent {
 		}
 	}
 	dir, log, cfg := t.TempDir(), slog.New(slog.DiscardHandler), config.Default()
-	cfg.Senders, cfg.State, cfg.Socket = nil, filepath.Join(dir, "state.db"), filepath.Join(dir, "sock")
+	cfg.DNSAllows, cfg.State, cfg.Socket = nil, filepath.Join(dir, "state.db"), filepath.Join(dir, "sock")
 	cfg.Logs = []config.Log{{File: filepath.Join(dir, "mail.log")}}
 	must(os.WriteFile(cfg.Logs[0].File, nil, 0o600))
 	o := wiring.Options{Config: cfg, Node: "test", Log: log, Warnings: health.NewWarnings(log), Panics: health.NewPanics(log)}

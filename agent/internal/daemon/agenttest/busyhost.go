@@ -137,10 +137,10 @@ func BusyConfig() *config.Config {
 // CleanPass scores all lines in a single pass, in the order written.
 func (h *BusyHost) CleanPass(cfg *config.Config, seed uint64, now time.Time) *score.Scorer {
 	s := score.New(cfg.Scoring(cfg.Weights, seed))
-	p := maillog.New(maillog.Options{Seed: seed, Several: true})
+	p := maillog.New(maillog.Options{Seed: seed, MultipleLogs: true})
 	var e maillog.Event
 	for i, l := range h.Lines {
-		p.Switch(h.Logs[i], maillog.Auto)
+		p.SwitchLog(h.Logs[i], maillog.Auto)
 		if p.Parse([]byte(l), now, &e) {
 			s.Observe(&e, now)
 		}

@@ -27,7 +27,7 @@ func Allow(rules ...string) Option {
 			if err != nil {
 				panic(err)
 			}
-			o.Config.Senders = append(o.Config.Senders, s)
+			o.Config.DNSAllows = append(o.Config.DNSAllows, s)
 		}
 	}
 }
@@ -56,9 +56,9 @@ func rejectedRecipient(client, user string) string {
 
 // SMTPD processes the given Postfix smtpd messages as one batch of log lines with the current time.
 func (a *Agent) SMTPD(messages ...string) {
-	b := &tail.Batch{Input: "file:test", Read: time.Now()}
+	b := &tail.Batch{Input: "file:test", ReadTime: time.Now()}
 	for _, m := range messages {
-		b.Lines = append(b.Lines, []byte(b.Read.Format(time.Stamp)+" mx postfix/smtpd[7]: "+m))
+		b.Lines = append(b.Lines, []byte(b.ReadTime.Format(time.Stamp)+" mx postfix/smtpd[7]: "+m))
 	}
 	a.Pipeline.Process(b)
 }

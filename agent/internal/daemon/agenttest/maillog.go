@@ -53,6 +53,6 @@ func (l *MailLog) Submit(at time.Time, login, source, to string, delivered bool)
 
 // ProcessLog processes the lines of l as one batch, and removes them from l.
 func (a *Agent) ProcessLog(l *MailLog) {
-	a.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: l.lines, Mark: []byte("1")})
+	a.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: l.lines, Checkpoint: []byte("1")})
 	l.lines = nil
 }

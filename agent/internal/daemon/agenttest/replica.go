@@ -23,7 +23,7 @@ type Replica struct {
 	Table  *block.Table
 
 	t   *testing.T
-	net cluster.Net
+	net cluster.Transport
 }
 
 // AddReplica starts a Replica that joins the node at the address peer.
@@ -46,7 +46,7 @@ func (c *Cluster) AddReplica(name string, wire gossip.Wire, peer string) *Replic
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	o.net.To.Store(o.Gossip)
+	o.net.Gossip.Store(o.Gossip)
 	ctx, stop := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() {

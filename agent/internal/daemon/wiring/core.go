@@ -75,7 +75,7 @@ type Core struct {
 	Cluster    *cluster.Cluster
 
 	Started      time.Time
-	RulesChanged wake.Bell // signals that Rules needs a refresh
+	RulesChanged wake.Signal // signals that Rules needs a refresh
 
 	opts       Options
 	loaded     *pipeline.Loaded
@@ -88,8 +88,8 @@ type Core struct {
 type hooks struct {
 	isResponding       func(netip.Addr) bool // reports whether the SMTP responder has a session with a blocked source
 	exemptions         func() []block.Never
-	loginFailures      func() []replica.Guessed
-	mergeLoginFailures func(node string, list []replica.Guessed)
+	loginFailures      func() []replica.LoginFailures
+	mergeLoginFailures func(node string, list []replica.LoginFailures)
 	respondToPeer      cluster.Responder
 	readRotatedLogs    pipeline.FileReader
 }
@@ -106,7 +106,7 @@ func NewCore(ctx context.Context, o Options) (*Core, error) {
 	var err error
 	c.State, renamed, err = store.OpenWriter(store.WriterOptions{
 		Path: o.Config.State, Node: o.Node, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics, Table: c.Table,
-		Source: func() store.Source { return c.Pipeline }, Publish: func() { c.Cluster.PublishSoon() },
+		Source: func() store.Source { return c.Pipeline }, Publish: func() { c.Cluster.SchedulePublish() },
 	})
 	if err != nil {
 		return nil, err
@@ -129,7 +129,7 @@ func NewCore(ctx context.Context, o Options) (*Core, error) {
 		State: c.State, Loaded: c.loaded, Inputs: c.Inputs, Known: c.Known, Lists: c.Lists, MTARejects: c.MTARejects,
 		Resolver: o.Resolver, Names: c.Names, Registry: c.Registry, Table: c.Table, Ports: c.Ports,
 		SelfCheck: c.SelfCheck, Probation: c.Probation, Cluster: c.Cluster,
-		OnLines: newLines.Ring, RulesChanged: c.RulesChanged.Ring,
+		OnLines: newLines.Notify, RulesChanged: c.RulesChanged.Notify,
 	})
 	return c, nil
 }
@@ -138,14 +138,14 @@ func (c *Core) loadState(renamed bool) (err error) {
 	o := &c.opts
 	c.loaded, err = pipeline.Load(pipeline.LoadOptions{
 		Config: o.Config, State: c.State, Table: c.Table, Warnings: o.Warnings, Log: o.Log,
-		Wait: func(source netip.Prefix, now time.Time) bool { return c.Cluster.Wait(source, now) },
+		Wait: func(source netip.Prefix, now time.Time) bool { return c.Cluster.ShouldDelayVerdict(source, now) },
 	})
 	if err != nil {
 		return err
 	}
 	c.Known = c.loaded.Known
 	if renamed {
-		c.State.Forget(cluster.ReplicaKey) // the replica state has entries under this node's old name
+		c.State.Delete(cluster.ReplicaKey) // the replica state has entries under this node's old name
 	}
 	return nil
 }
@@ -154,18 +154,18 @@ func (c *Core) initCluster() (err error) {
 	o := &c.opts
 	c.Cluster, err = cluster.New(cluster.Options{
 		Config: o.Config, Node: o.Node, Sockets: o.Sockets, Table: c.Table, State: c.State, Known: c.Known,
-		Warnings: o.Warnings, Log: o.Log, Score: c.withScores, NewRules: c.RulesChanged.Ring,
-		Accepted: func(p netip.Prefix) replica.Standing { return c.Pipeline.AcceptedMail(p) },
-		Senders:  func() int { return c.Pipeline.SenderCount() },
-		Learned:  func(list []block.Entry) { c.Pipeline.OnRemoteEntries(list) },
-		Judge:    func(p netip.Prefix) { c.Pipeline.ApplyRemote(p) },
-		Reset:    func() { c.Pipeline.ResetAll() },
-		Blocked:  func() { c.Ports.BlockedAny() },
-		Guessed: func() (list []replica.Guessed) {
+		Warnings: o.Warnings, Log: o.Log, WithScorer: c.withScores, OnPeersChanged: c.RulesChanged.Notify,
+		Accepted:        func(p netip.Prefix) replica.MailVolume { return c.Pipeline.AcceptedMail(p) },
+		Senders:         func() int { return c.Pipeline.SenderCount() },
+		OnRemoteEntries: func(list []block.Entry) { c.Pipeline.OnRemoteEntries(list) },
+		Reevaluate:      func(p netip.Prefix) { c.Pipeline.ApplyRemote(p) },
+		ResetScores:     func() { c.Pipeline.ResetAll() },
+		OnBulkBlock:     func() { c.Ports.CloseBlockedSessions() },
+		LoginFailures: func() (list []replica.LoginFailures) {
 			c.callHook(c.hooks.loginFailures != nil, func() { list = c.hooks.loginFailures() })
 			return list
 		},
-		HeardGuessed: func(node string, list []replica.Guessed) {
+		MergeLoginFailures: func(node string, list []replica.LoginFailures) {
 			c.callHook(c.hooks.mergeLoginFailures != nil, func() { c.hooks.mergeLoginFailures(node, list) })
 		},
 	})
@@ -176,17 +176,17 @@ func (c *Core) initAllowlist() {
 	o := &c.opts
 	c.Registry = allowlist.NewRegistry(o.Node, c.Table, c.State, o.Warnings)
 	c.Registry.Load()
-	c.Names = allowlist.NewNames(o.Config.Senders, c.Registry, o.Resolver, c.State, c.RulesChanged.Ring, o.Log)
-	c.MXs = allowlist.NewOwnMXs(o.Config.OwnDomains, o.Resolver, c.State, c.RulesChanged.Ring, o.Log)
+	c.Names = allowlist.NewNames(o.Config.DNSAllows, c.Registry, o.Resolver, c.State, c.RulesChanged.Notify, o.Log)
+	c.MXs = allowlist.NewOwnMXs(o.Config.OwnDomains, o.Resolver, c.State, c.RulesChanged.Notify, o.Log)
 	shared := func() []block.Never { return c.Pipeline.SharedSourceRules() }
 	exemptions := func() (list []block.Never) {
 		c.callHook(c.hooks.exemptions != nil, func() { list = c.hooks.exemptions() })
 		return list
 	}
 	c.Rules = allowlist.New(allowlist.Options{
-		Config: o.Config, Table: c.Table, State: c.State, Warnings: o.Warnings, Names: c.Names, Kick: c.RulesChanged,
-		Changed: func(own, mxs []netip.Addr) { c.Pipeline.SetOwn(own, mxs) },
-		Others:  []func() []block.Never{c.Cluster.PeerRules, c.MXs.Rules, c.Names.Rules, shared, exemptions},
+		Config: o.Config, Table: c.Table, State: c.State, Warnings: o.Warnings, Names: c.Names, RefreshSignal: c.RulesChanged,
+		Changed:    func(own, mxs []netip.Addr) { c.Pipeline.SetOwn(own, mxs) },
+		ExtraRules: []func() []block.Never{c.Cluster.PeerRules, c.MXs.Rules, c.Names.Rules, shared, exemptions},
 	})
 }
 
@@ -197,13 +197,13 @@ func (c *Core) initDNSBL() {
 	o, cfg := &c.opts, c.opts.Config
 	c.Lists = pipeline.NewDNSLists(pipeline.DNSListsOptions{
 		Config: cfg, State: c.State, Log: o.Log, Warnings: o.Warnings, Resolver: o.Resolver, Querier: o.Querier,
-		Names: c.Names.ByName(),
-		Found: func(f dnslist.Finding) { c.Pipeline.OnFinding(f) },
-		Known: func(a netip.Addr) bool { return c.Pipeline.HasAcceptedMail(a) },
-		Skip:  func(a netip.Addr) bool { return c.Pipeline.Allowlisted(a) },
+		NeedsReverseDNS: c.Names.NeedsReverseDNS(),
+		Found:           func(f dnslist.Finding) { c.Pipeline.OnFinding(f) },
+		Known:           func(a netip.Addr) bool { return c.Pipeline.HasAcceptedMail(a) },
+		Skip:            func(a netip.Addr) bool { return c.Pipeline.Allowlisted(a) },
 	})
-	if !cfg.DNS.FindLists || cfg.Weights[maillog.DNSBLReject] == 0 {
-		c.Table.SetRefusing(nil, time.Now())
+	if !cfg.DNS.DetectLists || cfg.Weights[maillog.DNSBLReject] == 0 {
+		c.Table.SetRejectingLists(nil, time.Now())
 		return
 	}
 	own := ""
@@ -211,22 +211,22 @@ func (c *Core) initDNSBL() {
 		own = cfg.DNS.Publish.Zone
 	}
 	c.MTARejects = mtareject.New(mtareject.Options{
-		Resolver: o.Querier, Private: cfg.Block.Private, Published: dnszone.TestEntry, Own: own,
-		Saved: c.State.Saved(MTARejectsKey), Log: o.Log, Settings: mtareject.AskPostfix,
-		Known:     func(a netip.Addr) bool { return c.Pipeline.HasHistory(a) },
-		Confirmed: func(r mtareject.Refusal) { c.Pipeline.OnMTAReject(r) },
+		Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, PublishedTXT: dnszone.TestEntry, OwnZone: own,
+		Saved: c.State.TakeSaved(MTARejectsKey), Log: o.Log, Settings: mtareject.ReadPostfixSettings,
+		IsKnownSender: func(a netip.Addr) bool { return c.Pipeline.HasHistory(a) },
+		OnConfirmed:   func(r mtareject.Rejection) { c.Pipeline.OnMTAReject(r) },
 		Enforce: func(zones []string) {
 			var numbers []uint16
 			for _, z := range zones {
 				numbers = append(numbers, dnslist.ListNumber(z))
 			}
-			c.Table.SetRefusing(numbers, time.Now())
+			c.Table.SetRejectingLists(numbers, time.Now())
 		},
 	})
 	c.State.Register(MTARejectsKey, c.MTARejects.Save)
 }
 
-func (c *Core) initEnforcement(newLines wake.Bell) {
+func (c *Core) initEnforcement(newLines wake.Signal) {
 	o := &c.opts
 	responding := func(a netip.Addr) (yes bool) {
 		c.callHook(c.hooks.isResponding != nil, func() { yes = c.hooks.isResponding(a) })
@@ -234,33 +234,33 @@ func (c *Core) initEnforcement(newLines wake.Bell) {
 	}
 	c.Attachment, c.Ports, c.SelfCheck = datapath.New(datapath.Options{
 		Config: o.Config, Shield: o.Shield, Off: o.Off, Table: c.Table, State: c.State, Warnings: o.Warnings,
-		Log: o.Log, Talks: responding,
-		Events: func() uint64 { return c.Pipeline.Events().Total() },
-		Resync: func() error { return c.Resync(false) },
+		Log: o.Log, IsResponding: responding,
+		EventCount: func() uint64 { return c.Pipeline.Events().Total() },
+		Resync:     func() error { return c.Resync(false) },
 	})
 	c.Preaccept = preaccept.New(preaccept.Options{
 		Config: o.Config, Shield: o.Shield, Lists: c.Lists.Engine(), Resolver: o.Resolver, Names: c.Names,
 		Table: c.Table, State: c.State, Warnings: o.Warnings, Log: o.Log,
-		Off: c.isSwitchedOff, Blocked: c.Ports.Blocked, Score: c.withScores,
-		Spared:      func(a netip.Addr) bool { return c.Pipeline.Allowlisted(a) || c.Pipeline.HasAcceptedMail(a) },
-		HoldsOwn:    func(p netip.Prefix) bool { return slices.ContainsFunc(c.Pipeline.OwnAddrs(), p.Contains) },
-		LookUpAgain: func(a netip.Addr) { c.Pipeline.LookUpLater(a) },
+		IsOff: c.isSwitchedOff, OnBlock: c.Ports.CloseSessions, WithScorer: c.withScores,
+		IsExempt:        func(a netip.Addr) bool { return c.Pipeline.Allowlisted(a) || c.Pipeline.HasAcceptedMail(a) },
+		ContainsLocal:   func(p netip.Prefix) bool { return slices.ContainsFunc(c.Pipeline.OwnAddrs(), p.Contains) },
+		RetryNameLookup: func(a netip.Addr) { c.Pipeline.LookUpLater(a) },
 	})
 	c.Floods = flood.New(flood.Options{
 		Config: o.Config, Shield: o.Shield, Table: c.Table, Known: c.Known, Warnings: o.Warnings, Log: o.Log,
-		Off: c.isSwitchedOff, Talks: responding, Score: c.withScores, News: newLines,
+		IsOff: c.isSwitchedOff, IsResponding: responding, WithScorer: c.withScores, LogActivity: newLines,
 	})
 	if o.Shield == nil {
 		return
 	}
 	c.Probation = probation.New(probation.Options{
-		Kernel: o.Shield, Log: o.Log, Flooded: c.Floods.On, End: c.Ports.Blocked,
-		Prove:   func(p netip.Prefix, now time.Time) { c.Pipeline.EndProbationLocked(p, now) },
-		Days:    func(a netip.Addr, now time.Time) int { return c.Known.EarlierDays(a, c.Table.Steady(now)) },
-		Blocked: func(p netip.Prefix, now time.Time) (*block.Entry, bool) { return c.Pipeline.ProbationBlock(p, now) },
-		Blocks: func(a netip.Addr, now time.Time) int {
+		Kernel: o.Shield, Log: o.Log, IsFlooded: c.Floods.Active, CloseSessions: c.Ports.CloseSessions,
+		LiftBlock:    func(p netip.Prefix, now time.Time) { c.Pipeline.EndProbationLocked(p, now) },
+		AcceptedDays: func(a netip.Addr, now time.Time) int { return c.Known.EarlierDays(a, c.Table.TrustedNow(now)) },
+		LookupBlock:  func(p netip.Prefix, now time.Time) (*block.Entry, bool) { return c.Pipeline.ProbationBlock(p, now) },
+		BlockCount: func(a netip.Addr, now time.Time) int {
 			acc, _ := c.Pipeline.Lookup(a, now)
-			return acc.Repeat
+			return acc.PriorBlocks
 		},
 	})
 }

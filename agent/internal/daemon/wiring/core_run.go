@@ -23,7 +23,7 @@ func NewTask(name string, run func(context.Context)) Task {
 // Resume restores the state of the previous agent and builds the allowlist. It must be called once, after NewOps.
 func (c *Core) Resume(ctx context.Context) {
 	c.Pipeline.Resume()
-	c.Ports.ResumeMailboxes()
+	c.Ports.RestoreMailboxPorts()
 	c.Rules.Refresh(ctx, true)
 }
 
@@ -52,7 +52,7 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 	if c.opts.Shield != nil {
 		tasks = append(tasks,
 			Task{"ports", c.Ports.Run},
-			NewTask("interfaces", func(ctx context.Context) { bpf.Watch(ctx, c.opts.Log, c.Attachment.Follow) }),
+			NewTask("interfaces", func(ctx context.Context) { bpf.Watch(ctx, c.opts.Log, c.Attachment.Rescan) }),
 		)
 	}
 	if c.MTARejects != nil {
@@ -67,9 +67,9 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 		NewTask("reverse lookups", c.Pipeline.RunLookups),
 		NewTask("state file", c.State.Run),
 		Task{"DNSBL queries", func(ctx context.Context) error { defer c.opts.Resolver.Close(); return c.Lists.Run(ctx) }},
-		Task{"cluster membership", func(ctx context.Context) error { return c.Cluster.KeepMember(ctx, c.hooks.respondToPeer) }},
-		NewTask("replication", c.Cluster.Beat),
-		NewTask("cluster verdicts", c.Cluster.JudgeWaiting),
+		Task{"cluster membership", func(ctx context.Context) error { return c.Cluster.RunMembership(ctx, c.hooks.respondToPeer) }},
+		NewTask("replication", c.Cluster.RunReplication),
+		NewTask("cluster verdicts", c.Cluster.RunDelayedVerdicts),
 		NewTask("allowlist by name", c.Names.Run),
 		NewTask("own MX hosts", c.MXs.Run),
 		NewTask("pre-accept check", c.Preaccept.Run),
@@ -83,7 +83,7 @@ func (c *Core) statusSections() []func(*control.Status, map[string]string) {
 	return []func(*control.Status, map[string]string){
 		c.State.Status,
 		c.Ports.Status,
-		c.Inputs.Status,
+		c.Inputs.AddStatus,
 		c.Cluster.Status,
 		c.Names.Status,
 		c.Lists.Status,
@@ -97,6 +97,6 @@ func (c *Core) statusSections() []func(*control.Status, map[string]string) {
 // Save writes the last changes to the state file. Call it after the tasks have stopped.
 func (c *Core) Save() error {
 	c.Names.Stop()
-	c.Known.Hurry()
+	c.Known.ForceSave()
 	return c.State.Commit()
 }

@@ -39,7 +39,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 func newCore(t *testing.T, name string, edit func(*config.Config)) *Core {
 	t.Helper()
 	dir, log, cfg := t.TempDir(), slog.New(slog.DiscardHandler), config.Default()
-	cfg.Senders, cfg.State, cfg.Socket = nil, filepath.Join(dir, "state.db"), filepath.Join(dir, "sock")
+	cfg.DNSAllows, cfg.State, cfg.Socket = nil, filepath.Join(dir, "state.db"), filepath.Join(dir, "sock")
 	cfg.Logs = []config.Log{{File: filepath.Join(dir, "mail.log")}}
 	cfg.Cluster = &config.Cluster{Name: name, Bind: "127.0.0.71:0", KeyFile: filepath.Join(dir, "key")}
 	must(t, os.WriteFile(cfg.Logs[0].File, nil, 0o600))
@@ -117,8 +117,8 @@ func TestPanickingCallbacksDoNotStopTheCore(t *testing.T) {
 	c.Pipeline.Subscribe(panickingObserver{})
 	c.hooks = hooks{
 		exemptions:         func() []block.Never { panic("injected") },
-		loginFailures:      func() []replica.Guessed { panic("injected") },
-		mergeLoginFailures: func(string, []replica.Guessed) { panic("injected") },
+		loginFailures:      func() []replica.LoginFailures { panic("injected") },
+		mergeLoginFailures: func(string, []replica.LoginFailures) { panic("injected") },
 	}
 	c.State.Register("a", func() ([]byte, bool) { panic("injected") })
 	c.State.RegisterUnlocked("b", func() ([]byte, bool) { panic("injected") })

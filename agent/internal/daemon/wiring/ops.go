@@ -41,7 +41,7 @@ type Ops struct {
 	Responder       *responder.Responder // nil unless tell_blocked is set
 	Page            *responder.Page      // nil unless blocked_page is set
 	Publisher       *export.Publisher
-	Metrics         *export.Scrapes
+	Metrics         *export.MetricsServer
 
 	core *Core
 }
@@ -57,8 +57,8 @@ func NewOps(c *Core) (*Ops, error) {
 		return nil, err
 	}
 	x.Inbox = complaints.NewInbox(complaints.InboxOptions{
-		Config: o.Config, Table: c.Table, State: c.State, Known: c.Known, Accounts: x.Logins, Book: complained,
-		Readers: readers, Warnings: o.Warnings, Log: o.Log, Logs: c.Inputs.Following,
+		Config: o.Config, Table: c.Table, State: c.State, Known: c.Known, Accounts: x.Logins, Counter: complained,
+		Readers: readers, Warnings: o.Warnings, Log: o.Log, Logs: c.Inputs.ActiveInputs,
 		Score: c.Pipeline.WithScores, Judge: c.Pipeline.EvaluateLocked,
 		UserName: func(logged string) string { return string(users.Name([]byte(logged))) },
 	})
@@ -68,7 +68,7 @@ func NewOps(c *Core) (*Ops, error) {
 	})
 	passes := func() bool { return o.Config.DryRun || c.isSwitchedOff() }
 	x.Publisher = export.NewPublisher(o.Config.DNS.Publish, o.Node, c.Table, c.Known, passes, o.Sockets, o.Log, o.Warnings)
-	x.Metrics = export.NewScrapes(o.Config.Metrics, o.Sockets, func() control.Status { return x.Server.QuickStatus() }, o.Log, o.Warnings)
+	x.Metrics = export.NewMetricsServer(o.Config.Metrics, o.Sockets, func() control.Status { return x.Server.QuickStatus() }, o.Log, o.Warnings)
 	x.initServer()
 	x.OfflineCommands = api.NewOfflineCommands(x.Server.Editor, filepath.Dir(o.Config.State), o.Warnings, o.Log)
 
@@ -77,7 +77,7 @@ func NewOps(c *Core) (*Ops, error) {
 		Page: x.Page, OwnMail: x.Reputation.MailCounter(),
 	}))
 	c.hooks = hooks{
-		isResponding: x.Responder.TalksTo, exemptions: x.Accounts.Exemptions, readRotatedLogs: replay.ReadOld,
+		isResponding: x.Responder.HasSession, exemptions: x.Accounts.Exemptions, readRotatedLogs: replay.ReadLogs,
 		loginFailures: x.Accounts.LoginFailures, mergeLoginFailures: x.Accounts.MergeLoginFailures,
 		respondToPeer: func(ctx context.Context, peer string, request []byte) (response []byte) {
 			o.Panics.Guard("request", func() { response = x.Server.RespondToPeer(ctx, peer, request) })
@@ -89,7 +89,7 @@ func NewOps(c *Core) (*Ops, error) {
 
 func (x *Ops) initAccounts(users *dispatch.LocalUsers) {
 	c, o := x.core, &x.core.opts
-	keep := o.Config.Privacy.Keep
+	keep := o.Config.Privacy.Retention
 	var hasher *dispatch.LoginHasher
 	if o.Config.Cluster == nil {
 		x.Logins = accounts.New(keep)
@@ -100,13 +100,13 @@ func (x *Ops) initAccounts(users *dispatch.LocalUsers) {
 	x.Alerts = notify.NewCollector(notify.CollectorOptions{
 		Config: o.Config, Node: o.Node, State: c.State, Table: c.Table, Accounts: x.Logins, Log: o.Log,
 		Status:  func() (control.Status, map[string]string) { return x.Server.Collect() },
-		Listed:  func() []reputation.Own { return x.Reputation.Listed() },
+		Listed:  func() []reputation.OwnAddress { return x.Reputation.Listed() },
 		Members: func() *gossip.Cluster { g, _ := c.Cluster.Gossip(); return g },
 	})
 	x.Accounts = dispatch.NewAccountMonitor(dispatch.AccountOptions{
 		Config: o.Config, Table: c.Table, State: c.State, Log: o.Log, Logins: x.Logins, Hasher: hasher,
 		Anomalies: anomaly.New(anomaly.Options{Seed: c.State.Seed(), Keep: keep}), Alerts: x.Alerts, Users: users,
-		RulesChanged: c.RulesChanged.Ring,
+		RulesChanged: c.RulesChanged.Notify,
 	})
 	o.Panics.Guard("state record", func() {
 		if err := x.Accounts.Restore(); err != nil {
@@ -122,10 +122,10 @@ func (x *Ops) initResponder() {
 	})
 	x.Responder = responder.New(responder.Options{
 		Config: o.Config, Node: o.Node, Shield: o.Shield, Table: c.Table, Resolver: o.Resolver, MXs: c.MXs,
-		Warnings: o.Warnings, Panics: o.Panics, Log: o.Log, Off: c.isSwitchedOff, Flooded: c.Floods.On,
+		Warnings: o.Warnings, Panics: o.Panics, Log: o.Log, Off: c.isSwitchedOff, Flooded: c.Floods.Active,
 		Peers: c.Cluster.PeerRules, Own: c.Pipeline.OwnAddrs, Link: x.Page.Link, Known: c.Pipeline.MayBeKnown,
 		Rules: func(e *block.Entry, a netip.Addr) string {
-			if g := c.Pipeline.Grounds(e, a); g != nil {
+			if g := c.Pipeline.ExplainBlock(e, a); g != nil {
 				return g.Reason
 			}
 			return ""
@@ -135,11 +135,13 @@ func (x *Ops) initResponder() {
 
 func (x *Ops) initReports() (err error) {
 	c, o := x.core, &x.core.opts
-	now := func() time.Time { return c.Table.Steady(time.Now()) }
+	now := func() time.Time { return c.Table.TrustedNow(time.Now()) }
 	x.Reporter, err = abusereport.New(abusereport.Options{
 		Config: o.Config, Node: o.Node, Resolver: o.Resolver, Table: c.Table, State: c.State, Warnings: o.Warnings,
-		Off: c.isSwitchedOff, Evidence: c.Pipeline.EvidenceAbout,
-		Known: func(a netip.Addr) bool { return c.Known.Of(a, now()).Here() || c.Pipeline.HasAcceptedMail(a) },
+		Off: c.isSwitchedOff, Evidence: c.Pipeline.EvidenceForAddr,
+		Known: func(a netip.Addr) bool {
+			return c.Known.Lookup(a, now()).KnownLocally() || c.Pipeline.HasAcceptedMail(a)
+		},
 	})
 	if err != nil {
 		return err
@@ -165,7 +167,7 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 	}
 	tasks := []Task{
 		{"control socket", func(ctx context.Context) error { return sockets.Serve(ctx, admin, nil) }},
-		socket("desk", "the helpdesk's socket", control.DeskSocket(o.Config.Socket)),
+		socket("desk", "the helpdesk's socket", control.HelpdeskSocket(o.Config.Socket)),
 		socket("complain", "the socket for complaints", control.ComplainSocket(o.Config.Socket)),
 		socket("watch", "the socket for `mxshieldctl watch`", control.WatchSocket(o.Config.Socket)),
 		{"metrics", x.Metrics.Run},
@@ -195,7 +197,7 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 
 // Reload applies a reloaded config.
 func (x *Ops) Reload(cfg *config.Config) {
-	x.core.opts.Panics.Guard("reload of the feeds", func() { x.Feeds.Fetched.Configure(cfg.Feeds) })
+	x.core.opts.Panics.Guard("reload of the feeds", func() { x.Feeds.Fetcher.Configure(cfg.Feeds) })
 }
 
 // Flush makes the next commit include the changes that would otherwise be saved later.

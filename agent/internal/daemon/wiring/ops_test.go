@@ -57,7 +57,7 @@ func TestAgentSurvivesPanicInEachOpsTask(t *testing.T) {
 	if s.Blocks.Blocks != len(tasks) {
 		t.Errorf("the control socket reports %d blocks, want %d", s.Blocks.Blocks, len(tasks))
 	}
-	for _, socket := range []func(string) control.Socket{control.DeskSocket, control.ComplainSocket, control.WatchSocket, control.SenderSocket} {
+	for _, socket := range []func(string) control.Socket{control.HelpdeskSocket, control.ComplainSocket, control.WatchSocket, control.SenderSocket} {
 		path := socket(c.opts.Config.Socket).Path
 		eventually(t, path+" accepts connections", func() bool {
 			conn, err := net.Dial("unix", path)

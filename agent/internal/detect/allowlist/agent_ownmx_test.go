@@ -61,13 +61,13 @@ func TestOwnMXIsNotBlocked(t *testing.T) {
 
 	d.Commit(t)
 	mxs = d.Restart(t, agenttest.Config(func(c *config.Config) { c.OwnDomains = own[:2] })).MXs
-	n.Hush("example.org.")
+	n.DropQueries("example.org.")
 	n.Set("bare.example.org.", "A", "198.18.0.4")
 	ahead.Store(int64(2 * time.Hour))
 	if mxs.Refresh(t.Context()) {
 		t.Error("Refresh reported success although a lookup timed out")
 	}
-	if domains, got := mxs.Ours(); len(domains) != 2 || !slices.Contains(got, netip.MustParseAddr("198.18.0.2")) || !slices.Contains(got, netip.MustParseAddr("198.18.0.4")) {
+	if domains, got := mxs.DomainsAndAddrs(); len(domains) != 2 || !slices.Contains(got, netip.MustParseAddr("198.18.0.2")) || !slices.Contains(got, netip.MustParseAddr("198.18.0.4")) {
 		t.Errorf("%v", got)
 	}
 	if d.Pipeline.Events()[maillog.Postfix][maillog.UnknownRecipient] != 900 {

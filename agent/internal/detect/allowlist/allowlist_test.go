@@ -117,8 +117,8 @@ func (f *fixture) newNames(r *Registry, rules ...string) *Names {
 
 func (f *fixture) newRules(cfg *config.Config, changed func(own, mxs []netip.Addr), others ...func() []block.Never) *Rules {
 	return New(Options{
-		Config: cfg, Table: f.table, State: f.state, Warnings: f.warnings, Names: f.newNames(f.newRegistry()), Kick: wake.New(),
-		Others: others, Changed: changed,
+		Config: cfg, Table: f.table, State: f.state, Warnings: f.warnings, Names: f.newNames(f.newRegistry()), RefreshSignal: wake.New(),
+		ExtraRules: others, Changed: changed,
 	})
 }
 
@@ -150,7 +150,7 @@ func TestRefreshPassesRulesToTable(t *testing.T) {
 	var changes int
 	var gotMXs []netip.Addr
 	r := f.newRules(cfg, func(_, mxs []netip.Addr) { changes, gotMXs = changes+1, mxs }, func() []block.Never {
-		rules, _ := RulesOfMXs(map[string][]netip.Addr{"example.org": {mx}})
+		rules, _ := MXRules(map[string][]netip.Addr{"example.org": {mx}})
 		return append(rules, block.Never{Prefix: cfg.Allow[0].Prefix, Rule: "duplicate"})
 	})
 	r.Refresh(t.Context(), true)
@@ -173,7 +173,7 @@ func TestRefreshPassesRulesToTable(t *testing.T) {
 	}
 
 	r.Configure(nil)
-	r.Look(t.Context())
+	r.RefreshIfStale(t.Context())
 	if got := f.ruleFor("45.9.20.0/24"); got != "duplicate" {
 		t.Errorf("rule is %q after the entry was removed from the config, want the next rule for the prefix", got)
 	}
@@ -193,7 +193,7 @@ func TestMynetworksSurviveRestartAndPostconfFailure(t *testing.T) {
 	}
 
 	f.installPostconf(`[ "$3" != mynetworks ] || echo 45.9.31.0/24`)
-	r.Look(t.Context())
+	r.RefreshIfStale(t.Context())
 	if f.ruleFor("45.9.30.0/24") != "" || f.ruleFor("45.9.31.0/24") == "" || f.warnings.All()["mynetworks"] != "" {
 		t.Errorf("want only the new network and no warning, got %s; %v", formatRules(f.table.Never()), f.warnings.All())
 	}
@@ -247,24 +247,24 @@ func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 	const rule = "domain:example.org"
 	f, now := newFixture(t), time.Now()
 	r := f.newRegistry()
-	r.Edit(rule, func(n *Note) {
-		n.By, n.Name = "root", &NameOrder{Reason: "partner", Since: now, Until: now.Add(time.Hour)}
+	r.Edit(rule, func(n *Metadata) {
+		n.By, n.Manual = "root", &ManualName{Reason: "partner", Since: now, Until: now.Add(time.Hour)}
 	})
-	r.Keep(now, true)
+	r.Save(now, true)
 
 	f.restart()
 	r = f.newRegistry()
 	n := f.newNames(r)
-	if k := n.Known(); len(k) != 1 || k[0].Rule != rule || k[0].By != "root" || k[0].Reason != "partner" {
+	if k := n.List(); len(k) != 1 || k[0].Rule != rule || k[0].By != "root" || k[0].Reason != "partner" {
 		t.Fatalf("after a restart: %+v", k)
 	}
 	later := now.Add(2 * time.Hour)
-	n.Follow(later)
-	if r.Tidy(n, later); len(n.Known()) != 0 || r.Len() != 1 {
-		t.Errorf("after expiry: %+v, %d metadata records; want no rule and one record", n.Known(), r.Len())
+	n.Sync(later)
+	if r.Prune(n, later); len(n.List()) != 0 || r.Len() != 1 {
+		t.Errorf("after expiry: %+v, %d metadata records; want no rule and one record", n.List(), r.Len())
 	}
-	r.Tidy(n, later.Add(expiredNameRetention))
-	r.Keep(now, true)
+	r.Prune(n, later.Add(expiredNameRetention))
+	r.Save(now, true)
 
 	f.restart()
 	if got := f.newRegistry().Len(); got != 0 {
@@ -287,8 +287,8 @@ func TestRegistryCountsEachSourceOncePerHour(t *testing.T) {
 		{"45.9.21.1/32", time.Minute, 2}, // not on the allowlist
 		{"45.9.20.1/32", 2 * time.Hour, 3},
 	} {
-		r.Count(netip.MustParsePrefix(c.source), now.Add(c.after))
-		if got := r.Uses(f.table.Never())["45.9.20.0/24"]; got != c.want {
+		r.CountUse(netip.MustParsePrefix(c.source), now.Add(c.after))
+		if got := r.UsageCounts(f.table.Never())["45.9.20.0/24"]; got != c.want {
 			t.Errorf("%s after %v: %d uses, want %d", c.source, c.after, got, c.want)
 		}
 	}
@@ -296,12 +296,12 @@ func TestRegistryCountsEachSourceOncePerHour(t *testing.T) {
 
 func TestAnnotateSetsAuthorOnlyForLocalEntries(t *testing.T) {
 	r, p := newFixture(t).newRegistry(), netip.MustParsePrefix("45.9.20.0/24")
-	r.Edit(p.String(), func(n *Note) { n.By, n.Used = "root", 4 })
+	r.Edit(p.String(), func(n *Metadata) { n.By, n.Used = "root", 4 })
 	rows := make([]control.Listed, 2)
 	for i, origin := range []string{"mx1", "mx2"} {
 		rows[i].Prefix, rows[i].Kind, rows[i].Origin = p, block.Allow, origin
 	}
-	r.Describe(rows)
+	r.Annotate(rows)
 	if rows[0].By != "root" || rows[1].By != "" || rows[0].Used != 4 || rows[1].Used != 4 {
 		t.Errorf("rows: %+v", rows)
 	}
@@ -310,18 +310,18 @@ func TestAnnotateSetsAuthorOnlyForLocalEntries(t *testing.T) {
 func TestOwnDomainIsNotASpamtrap(t *testing.T) {
 	f := newFixture(t)
 	f.installPostconf("echo example.org")
-	traps, localDomains, err := SoundTraps(f.parseConfig("traps: [example.org, unused.example, honeypot@example.org]\n"))
+	traps, localDomains, err := ValidTraps(f.parseConfig("traps: [example.org, unused.example, honeypot@example.org]\n"))
 	if err != nil || traps.Len() != 2 || !slices.Equal(localDomains, []string{"example.org"}) {
 		t.Errorf("%d traps, removed %v, error %v", traps.Len(), localDomains, err)
 	}
 }
 
 func TestPeerRulesSkipHostNames(t *testing.T) {
-	got := formatRules(RulesOfPeers(&config.Cluster{Peers: []string{"45.9.70.2:7946", "mx3.example.org"}}))
+	got := formatRules(PeerRules(&config.Cluster{Peers: []string{"45.9.70.2:7946", "mx3.example.org"}}))
 	if want := "45.9.70.2/32 cluster peer 45.9.70.2:7946"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	if rules := RulesOfPeers(nil); rules != nil {
+	if rules := PeerRules(nil); rules != nil {
 		t.Errorf("rules without a cluster: %v", rules)
 	}
 }

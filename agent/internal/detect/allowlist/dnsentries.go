@@ -35,22 +35,22 @@ type Names struct {
 // NewNames returns a Names that starts with the addresses saved in the state file. It calls changed whenever the
 // resolved addresses change.
 func NewNames(config []dnsallow.Sender, registry *Registry, r dnsallow.Resolver, k *store.Writer, changed func(), log *slog.Logger) *Names {
-	n := &Names{registry: registry, configured: config, active: slices.Concat(config, registry.Made(time.Now()))}
-	n.set = dnsallow.New(dnsallow.Options{Senders: n.active, Resolver: r, Saved: k.Saved(sendersKey), Log: log, Changed: changed})
+	n := &Names{registry: registry, configured: config, active: slices.Concat(config, registry.ManualNames(time.Now()))}
+	n.set = dnsallow.New(dnsallow.Options{Senders: n.active, Resolver: r, Saved: k.TakeSaved(sendersKey), Log: log, OnChange: changed})
 	k.Register(sendersKey, n.set.Save)
 	return n
 }
 
 // Stop makes sure that the final commit saves all resolved addresses and all allowlist metadata.
 func (n *Names) Stop() {
-	n.set.Stop()
-	n.registry.Keep(time.Now(), true)
+	n.set.ForceSave()
+	n.registry.Save(time.Now(), true)
 }
 
 // Rules returns a never-block rule for each address range that the DNS-based entries resolve to.
-func (n *Names) Rules() []block.Never { return RulesOfSenders(n.set) }
+func (n *Names) Rules() []block.Never { return SenderRules(n.set) }
 
-func RulesOfSenders(s *dnsallow.Set) (list []block.Never) {
+func SenderRules(s *dnsallow.Set) (list []block.Never) {
 	for _, r := range s.Ranges() {
 		list = append(list, block.Never{Prefix: r.Prefix, Rule: r.Rule, Sender: true})
 	}
@@ -59,7 +59,7 @@ func RulesOfSenders(s *dnsallow.Set) (list []block.Never) {
 
 // Status adds the DNS-based allowlist entries to the status.
 func (n *Names) Status(to *control.Status, _ map[string]string) {
-	to.Senders = n.Known()
+	to.Senders = n.List()
 }
 
 // warning returns a warning about entries that failed to resolve to any address, because mail from those senders may be
@@ -86,12 +86,12 @@ func (n *Names) warning() string {
 func (n *Names) Allowed(a netip.Addr) (rule string, ok bool) { return n.set.Covers(a) }
 
 // Sync updates the set of entries to resolve, so that it holds those from the config and the unexpired manual ones.
-func (n *Names) Follow(now time.Time) {
+func (n *Names) Sync(now time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if list := slices.Concat(n.configured, n.registry.Made(now)); !slices.Equal(list, n.active) {
+	if list := slices.Concat(n.configured, n.registry.ManualNames(now)); !slices.Equal(list, n.active) {
 		n.active = list
-		n.set.Use(list)
+		n.set.SetRules(list)
 	}
 }
 
@@ -100,18 +100,18 @@ func (n *Names) Configure(list []dnsallow.Sender) {
 	n.mu.Lock()
 	n.configured = list
 	n.mu.Unlock()
-	n.Follow(time.Now())
+	n.Sync(time.Now())
 }
 
 // List returns all DNS-based allowlist entries with their lookup status and usage counts.
-func (n *Names) Known() (list []control.Sender) {
+func (n *Names) List() (list []control.Sender) {
 	for _, s := range n.set.Status() {
-		meta := n.registry.NoteOf(s.Rule)
+		meta := n.registry.Get(s.Rule)
 		c := control.Sender{
-			Rule: s.Rule, Preset: s.Preset, Ranges: s.Ranges, Refreshed: s.Refreshed, Next: s.Next, Error: s.Error, Notes: s.Notes,
-			Used: meta.Used, LastUsed: meta.Last,
+			Rule: s.Rule, Preset: s.Preset, Ranges: s.Ranges, Refreshed: s.Refreshed, Next: s.NextRefresh, Error: s.Error, Notes: s.Warnings,
+			Used: meta.Used, LastUsed: meta.LastUsed,
 		}
-		if o := meta.Name; o != nil {
+		if o := meta.Manual; o != nil {
 			c.By, c.Reason, c.Since, c.Until = meta.By, o.Reason, o.Since, o.Until
 		}
 		list = append(list, c)
@@ -126,9 +126,9 @@ func (n *Names) Run(ctx context.Context) { n.set.Run(ctx) }
 func (n *Names) Refresh(ctx context.Context, rule string) { n.set.Refresh(ctx, rule) }
 
 // NeedsReverseDNS reports whether any entry is matched against the PTR names of clients.
-func (n *Names) ByName() bool { return n.set.ByName() }
+func (n *Names) NeedsReverseDNS() bool { return n.set.NeedsReverseDNS() }
 
 // Learn records the PTR names of a. It returns the entry that they match, and reports whether the match is new.
 func (n *Names) Learn(a netip.Addr, names *resolve.Names) (rule string, added bool) {
-	return n.set.Learn(a, names)
+	return n.set.ObserveNames(a, names)
 }

@@ -34,7 +34,7 @@ const (
 	ownMXRetryInterval     = 5 * time.Minute // delay after a refresh in which a lookup failed
 	maxConcurrentMXLookups = 4               // concurrent DNS lookups
 	maxOwnMXAddrs          = 1000            // MX addresses across all domains
-	MaxHostsMX             = 10              // MX hosts per domain
+	MaxMXHosts             = 10              // MX hosts per domain
 	maxAddrsPerDomain      = 16              // MX addresses per domain
 	ownMXKey               = "own_mx"
 	ownMXRulePrefix        = "MX of "
@@ -42,12 +42,12 @@ const (
 
 // OwnMXs tracks the addresses of the MX hosts of the local domains.
 type OwnMXs struct {
-	resolver Asker
+	resolver Resolver
 	state    *store.Writer
 	onChange func() // called when the never-block rules change
 	log      *slog.Logger
 
-	refreshSignal wake.Bell // triggers a refresh after the configured domains change
+	refreshSignal wake.Signal // triggers a refresh after the configured domains change
 
 	mu            sync.Mutex              // guards the fields below
 	configured    []string                // domains listed in the config
@@ -57,9 +57,9 @@ type OwnMXs struct {
 }
 
 // NewOwnMXs returns an OwnMXs that starts with the addresses saved in the state file.
-func NewOwnMXs(configured []string, r Asker, k *store.Writer, changed func(), log *slog.Logger) *OwnMXs {
+func NewOwnMXs(configured []string, r Resolver, k *store.Writer, changed func(), log *slog.Logger) *OwnMXs {
 	o := &OwnMXs{configured: configured, resolver: r, state: k, onChange: changed, log: log, refreshSignal: wake.New(), addrsByDomain: map[string][]netip.Addr{}}
-	if b := k.Saved(ownMXKey); len(b) > 0 {
+	if b := k.TakeSaved(ownMXKey); len(b) > 0 {
 		if err := json.Unmarshal(b, &o.addrsByDomain); err != nil {
 			log.Warn("the MXs of our own domains cannot be read from the state file; they are asked for anew", "error", err)
 		}
@@ -102,11 +102,11 @@ func (o *OwnMXs) Configure(configured []string) {
 	o.mu.Lock()
 	o.configured = configured
 	o.mu.Unlock()
-	o.refreshSignal.Ring()
+	o.refreshSignal.Notify()
 }
 
 // ConfiguredDomains returns the domains listed in the config.
-func (o *OwnMXs) Named() []string {
+func (o *OwnMXs) ConfiguredDomains() []string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.configured
@@ -179,7 +179,7 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 
 // LookUpMXs resolves the MX host names and addresses of all domains. If the lookup for a domain fails, it keeps that
 // domain's addresses from previous and sets complete to false.
-func LookUpMXs(ctx context.Context, r Asker, domains []string, previous map[string][]netip.Addr) (current map[string][]netip.Addr, hosts []string, complete bool) {
+func LookUpMXs(ctx context.Context, r Resolver, domains []string, previous map[string][]netip.Addr) (current map[string][]netip.Addr, hosts []string, complete bool) {
 	current, complete = map[string][]netip.Addr{}, true
 	var mu sync.Mutex
 	var all task.Group
@@ -206,17 +206,17 @@ func LookUpMXs(ctx context.Context, r Asker, domains []string, previous map[stri
 }
 
 // Resolver is the subset of the DNS resolver that this package uses.
-type Asker = dnsallow.Resolver
+type Resolver = dnsallow.Resolver
 
 // lookUpMX resolves the MX hosts of a domain and their addresses. A domain without MX records is its own implicit MX
 // (RFC 5321, section 5.1). If err is not nil, the list may be incomplete.
-func lookUpMX(ctx context.Context, r Asker, domain string) (list []netip.Addr, hosts []string, err error) {
+func lookUpMX(ctx context.Context, r Resolver, domain string) (list []netip.Addr, hosts []string, err error) {
 	ans, err := r.Lookup(ctx, domain, dns.TypeMX)
 	if err != nil {
 		return nil, nil, err
 	}
 	for _, rr := range ans.Records {
-		if mx, ok := rr.(*dns.MX); ok && len(hosts) < MaxHostsMX {
+		if mx, ok := rr.(*dns.MX); ok && len(hosts) < MaxMXHosts {
 			hosts = append(hosts, strings.ToLower(strings.TrimSuffix(mx.Mx, ".")))
 		}
 	}
@@ -228,7 +228,7 @@ func lookUpMX(ctx context.Context, r Asker, domain string) (list []netip.Addr, h
 		if h == "" {
 			continue // null MX: the domain accepts no mail (RFC 7505)
 		}
-		list = append(list, dnsallow.Addresses(ctx, r, h, func(err error) { failed = cmp.Or(failed, err) })...)
+		list = append(list, dnsallow.LookupAddresses(ctx, r, h, func(err error) { failed = cmp.Or(failed, err) })...)
 	}
 	return list, hosts, failed
 }
@@ -238,7 +238,7 @@ func lookUpMX(ctx context.Context, r Asker, domain string) (list []netip.Addr, h
 func (o *OwnMXs) Rules() []block.Never {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	rules, _ := RulesOfMXs(o.addrsByDomain)
+	rules, _ := MXRules(o.addrsByDomain)
 	return rules
 }
 
@@ -252,7 +252,7 @@ func ownMXAddrs(list []block.Never) (addrs []netip.Addr) {
 	return addrs
 }
 
-func RulesOfMXs(addrsByDomain map[string][]netip.Addr) (rules []block.Never, addrs []netip.Addr) {
+func MXRules(addrsByDomain map[string][]netip.Addr) (rules []block.Never, addrs []netip.Addr) {
 	domains := map[netip.Addr][]string{}
 	for _, name := range slices.Sorted(maps.Keys(addrsByDomain)) {
 		for _, a := range addrsByDomain[name] {
@@ -276,7 +276,7 @@ func RulesOfMXs(addrsByDomain map[string][]netip.Addr) (rules []block.Never, add
 func isOwnMX(n block.Never) bool { return n.Sender && strings.HasPrefix(n.Rule, ownMXRulePrefix) }
 
 // DomainsAndAddrs returns the local domains and the addresses of their MX hosts.
-func (o *OwnMXs) Ours() (domains []string, addrs []netip.Addr) {
+func (o *OwnMXs) DomainsAndAddrs() (domains []string, addrs []netip.Addr) {
 	if o == nil {
 		return nil, nil
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // PeerRules returns never-block rules for the cluster peers that are configured by IP address.
-func RulesOfPeers(c *config.Cluster) (list []block.Never) {
+func PeerRules(c *config.Cluster) (list []block.Never) {
 	if c == nil {
 		return nil
 	}

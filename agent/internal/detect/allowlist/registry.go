@@ -25,28 +25,28 @@ type Registry struct {
 	warnings *health.Warnings
 
 	mu        sync.Mutex // guards the fields below
-	metadata  map[string]*Note
+	metadata  map[string]*Metadata
 	dirty     map[string]struct{} // keys of entries with unsaved changes
 	lastSaved time.Time           // when Save last wrote to the state file
 }
 
 // Metadata describes one allowlist entry. It is keyed by the entry's prefix or by its rule: spf:NAME, domain:NAME or
 // host:NAME.
-type Note struct {
+type Metadata struct {
 	By string `json:"by,omitempty"`
 	// Used counts the blocks that the entry prevented or overrode. Each source counts at most once an hour.
-	Used uint64     `json:"used,omitempty"`
-	Last time.Time  `json:"last,omitzero"`
-	Name *NameOrder `json:"name,omitempty"` // nil unless this is a manual DNS-based entry
+	Used     uint64      `json:"used,omitempty"`
+	LastUsed time.Time   `json:"last,omitzero"`
+	Manual   *ManualName `json:"name,omitempty"` // nil unless this is a manual DNS-based entry
 }
 
-type NameOrder struct {
+type ManualName struct {
 	Reason string    `json:"reason,omitempty"`
 	Since  time.Time `json:"since"`
 	Until  time.Time `json:"until,omitzero"`
 }
 
-func (o *NameOrder) isActive(now time.Time) bool {
+func (o *ManualName) isActive(now time.Time) bool {
 	return o != nil && (o.Until.IsZero() || now.Before(o.Until))
 }
 
@@ -55,22 +55,22 @@ const (
 	metadataSaveInterval = time.Minute
 
 	// MaxManualNames limits the number of manual DNS-based entries. The config has a separate limit.
-	MaxNames = 100
+	MaxManualNames = 100
 	// expiredNameRetention is how long a manual DNS-based entry is kept after it expires, in case the clock is
 	// temporarily wrong.
 	expiredNameRetention = 7 * 24 * time.Hour
 )
 
 func NewRegistry(node string, t *block.Table, k *store.Writer, a *health.Warnings) *Registry {
-	r := &Registry{node: node, table: t, state: k, warnings: a, metadata: map[string]*Note{}, dirty: map[string]struct{}{}}
+	r := &Registry{node: node, table: t, state: k, warnings: a, metadata: map[string]*Metadata{}, dirty: map[string]struct{}{}}
 	k.OnRecreate(r.markAllDirty)
 	return r
 }
 
 // Load restores the metadata from the state file.
 func (r *Registry) Load() {
-	for name, v := range r.state.SavedWith(metadataKeyPrefix) {
-		n := new(Note)
+	for name, v := range r.state.TakeSavedWithPrefix(metadataKeyPrefix) {
+		n := new(Metadata)
 		if json.Unmarshal(v, n) == nil {
 			r.metadata[name] = n
 		}
@@ -78,22 +78,22 @@ func (r *Registry) Load() {
 }
 
 // Get returns the metadata of an allowlist entry, or the zero value if there is none.
-func (r *Registry) NoteOf(name string) Note {
+func (r *Registry) Get(name string) Metadata {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if n := r.metadata[name]; n != nil {
 		return *n
 	}
-	return Note{}
+	return Metadata{}
 }
 
 // Edit calls change on the metadata of an allowlist entry, creating the metadata if necessary.
-func (r *Registry) Edit(name string, change func(*Note)) {
+func (r *Registry) Edit(name string, change func(*Metadata)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	n := r.metadata[name]
 	if n == nil {
-		n = new(Note)
+		n = new(Metadata)
 		r.metadata[name] = n
 	}
 	change(n)
@@ -101,7 +101,7 @@ func (r *Registry) Edit(name string, change func(*Note)) {
 }
 
 // Delete removes the metadata of an allowlist entry. It reports whether the entry was a manual DNS-based one.
-func (r *Registry) Forget(name string) (wasManualName bool) {
+func (r *Registry) Delete(name string) (wasManualName bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	n := r.metadata[name]
@@ -110,11 +110,11 @@ func (r *Registry) Forget(name string) (wasManualName bool) {
 	}
 	delete(r.metadata, name)
 	r.dirty[name] = struct{}{}
-	return n.Name != nil
+	return n.Manual != nil
 }
 
 // Save passes the changed metadata to the state writer. Unless force is true, it does so at most once a minute.
-func (r *Registry) Keep(now time.Time, force bool) {
+func (r *Registry) Save(now time.Time, force bool) {
 	r.mu.Lock()
 	if len(r.dirty) == 0 || !force && now.Sub(r.lastSaved).Abs() < metadataSaveInterval {
 		r.mu.Unlock()
@@ -146,11 +146,11 @@ func (r *Registry) markAllDirty() error {
 }
 
 // ManualNames returns the manual DNS-based entries that have not expired.
-func (r *Registry) Made(now time.Time) (list []dnsallow.Sender) {
+func (r *Registry) ManualNames(now time.Time) (list []dnsallow.Sender) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(r.metadata)) {
-		if r.metadata[name].Name.isActive(now) {
+		if r.metadata[name].Manual.isActive(now) {
 			list = append(list, dnsallow.Sender{Rule: name})
 		}
 	}
@@ -159,25 +159,25 @@ func (r *Registry) Made(now time.Time) (list []dnsallow.Sender) {
 
 // CountUse increments the usage count of the allowlist entry that covers p, after the entry has prevented or overridden
 // a block. Each source counts at most once an hour.
-func (r *Registry) Count(p netip.Prefix, now time.Time) {
+func (r *Registry) CountUse(p netip.Prefix, now time.Time) {
 	switch d := r.table.Decide(p, now); {
 	case d.Rule == block.RuleManualAllow:
-		r.Used(d.By.Prefix.String(), p, now)
+		r.CountUseOfEntry(d.By.Prefix.String(), p, now)
 	case d.Rule == block.RuleConfig:
-		r.Used(d.Never.Prefix.String(), p, now)
-	case d.Rule == block.RuleSender && dnsallow.Named(d.Never.Rule):
-		r.Used(d.Never.Rule, p, now)
+		r.CountUseOfEntry(d.Never.Prefix.String(), p, now)
+	case d.Rule == block.RuleSender && dnsallow.HasRulePrefix(d.Never.Rule):
+		r.CountUseOfEntry(d.Never.Rule, p, now)
 	}
 }
 
-func (r *Registry) Used(name string, p netip.Prefix, now time.Time) {
-	if r.warnings.Due("source allowed "+p.String(), time.Hour, now) {
-		r.Edit(name, func(n *Note) { n.Used, n.Last = n.Used+1, now.UTC() })
+func (r *Registry) CountUseOfEntry(name string, p netip.Prefix, now time.Time) {
+	if r.warnings.ShouldLog("source allowed "+p.String(), time.Hour, now) {
+		r.Edit(name, func(n *Metadata) { n.Used, n.LastUsed = n.Used+1, now.UTC() })
 	}
 }
 
 // Prune removes the metadata of allowlist entries that no longer exist. names supplies the current DNS-based entries.
-func (r *Registry) Tidy(names *Names, now time.Time) {
+func (r *Registry) Prune(names *Names, now time.Time) {
 	allows, _ := r.table.List(block.Query{Kinds: []block.Kind{block.Allow}}, now)
 	exists := map[string]bool{}
 	for i := range allows {
@@ -192,7 +192,7 @@ func (r *Registry) Tidy(names *Names, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for name, n := range r.metadata {
-		if !exists[name] && (n.Name == nil || now.Sub(n.Name.Until) > expiredNameRetention) {
+		if !exists[name] && (n.Manual == nil || now.Sub(n.Manual.Until) > expiredNameRetention) {
 			delete(r.metadata, name)
 			r.dirty[name] = struct{}{}
 		}
@@ -200,13 +200,13 @@ func (r *Registry) Tidy(names *Names, now time.Time) {
 }
 
 // Annotate fills in the author and the usage count of each allowlist entry in rows.
-func (r *Registry) Describe(rows []control.Listed) {
+func (r *Registry) Annotate(rows []control.Listed) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i := range rows {
 		row := &rows[i]
 		if n := r.metadata[row.Prefix.String()]; n != nil && row.Kind == block.Allow {
-			row.Used, row.LastUsed = n.Used, n.Last
+			row.Used, row.LastUsed = n.Used, n.LastUsed
 			if row.Origin == r.node {
 				row.By = n.By
 			}
@@ -215,7 +215,7 @@ func (r *Registry) Describe(rows []control.Listed) {
 }
 
 // UsageCounts returns the usage count of each allowlist entry from the config, by prefix. It omits unused entries.
-func (r *Registry) Uses(rules []block.Never) map[string]uint64 {
+func (r *Registry) UsageCounts(rules []block.Never) map[string]uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	uses := map[string]uint64{}

@@ -47,14 +47,14 @@ const (
 
 // Options holds the dependencies of Rules.
 type Options struct {
-	Config   *config.Config
-	Table    *block.Table
-	State    *store.Writer
-	Warnings *health.Warnings
-	Names    *Names
-	Kick     wake.Bell // signaled when another component has new rules
+	Config        *config.Config
+	Table         *block.Table
+	State         *store.Writer
+	Warnings      *health.Warnings
+	Names         *Names
+	RefreshSignal wake.Signal // signaled when another component has new rules
 	// ExtraRules return the rules of other components. If two rules have the same prefix, the first one wins.
-	Others []func() []block.Never
+	ExtraRules []func() []block.Never
 	// Changed is called after the rules change, with this host's addresses and gateways and the addresses of the MX
 	// hosts of the local domains.
 	Changed func(own, mxs []netip.Addr)
@@ -62,11 +62,11 @@ type Options struct {
 
 // New returns a Rules that starts with the Postfix mynetworks saved in the state file.
 func New(o Options) *Rules {
-	return &Rules{o: o, allow: o.Config.Allow, mynetworks: store.ParseNets(o.State.Saved(mynetworksKey))}
+	return &Rules{o: o, allow: o.Config.Allow, mynetworks: store.ParsePrefixes(o.State.TakeSaved(mynetworksKey))}
 }
 
 // ScheduleRefresh requests an asynchronous refresh of the rules.
-func (r *Rules) Soon() { r.o.Kick.Ring() }
+func (r *Rules) ScheduleRefresh() { r.o.RefreshSignal.Notify() }
 
 // Refresh collects the rules and installs them in the block table if they have changed. If postfix is true, it first
 // runs postconf to read mynetworks.
@@ -79,9 +79,9 @@ func (r *Rules) Refresh(ctx context.Context, postfix bool) {
 	defer r.mu.Unlock()
 	start := time.Now()
 	defer func() { r.nextRefresh = time.Now().Add(idleFactor * time.Since(start)) }()
-	list, notes := RulesOf(r.o.Config, r.allow, r.mynetworks)
+	list, notes := BaseRules(r.o.Config, r.allow, r.mynetworks)
 	r.baseRules = slices.Clone(list)
-	for _, more := range r.o.Others {
+	for _, more := range r.o.ExtraRules {
 		list = append(list, more()...)
 	}
 	warnings.Set("senders", r.o.Names.warning(), nil)
@@ -92,14 +92,14 @@ func (r *Rules) Refresh(ctx context.Context, postfix bool) {
 	if err := r.o.Table.SetNever(list, time.Now()); err != nil {
 		warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
-	r.o.Changed(OwnAmong(list), ownMXAddrs(list))
+	r.o.Changed(OwnAddrs(list), ownMXAddrs(list))
 }
 
 // RefreshIfStale refreshes the rules if the host's addresses have changed or the next refresh is due. It avoids
 // refreshing more often, because a DNS-based entry may resolve to 100,000 networks.
-func (r *Rules) Look(ctx context.Context) {
+func (r *Rules) RefreshIfStale(ctx context.Context) {
 	r.mu.Lock()
-	list, _ := RulesOf(r.o.Config, r.allow, r.mynetworks)
+	list, _ := BaseRules(r.o.Config, r.allow, r.mynetworks)
 	same := r.queriedPostfix && slices.Equal(list, r.baseRules) && time.Now().Before(r.nextRefresh)
 	r.mu.Unlock()
 	if !same {
@@ -130,7 +130,7 @@ func (r *Rules) queryPostfix(ctx context.Context) {
 		warnings.Warn("mynetworks", "Postfix did not tell its mynetworks; what was known of them stays, and it is asked again", err)
 	default:
 		if !slices.Equal(nets, r.mynetworks) {
-			r.o.State.Put(mynetworksKey, store.FormatNets(nets))
+			r.o.State.Put(mynetworksKey, store.FormatPrefixes(nets))
 		}
 		r.setMynetworks(nets)
 		for _, x := range notes {
@@ -140,7 +140,7 @@ func (r *Rules) queryPostfix(ctx context.Context) {
 			warnings.Clear("mynetworks")
 		}
 	}
-	if open := mtaconf.OpenRelay(ctx, mtaconf.DiscoverOptions{}); open != "" {
+	if open := mtaconf.CheckOpenRelay(ctx, mtaconf.DiscoverOptions{}); open != "" {
 		warnings.Warn("open relay", open, nil)
 	} else {
 		warnings.Clear("open relay")
@@ -149,7 +149,7 @@ func (r *Rules) queryPostfix(ctx context.Context) {
 
 // OwnAddrs returns the addresses of the rules in list that protect this host or a gateway. A block of a network that
 // contains one of them is narrowed.
-func OwnAmong(list []block.Never) (own []netip.Addr) {
+func OwnAddrs(list []block.Never) (own []netip.Addr) {
 	for _, n := range list {
 		if a := n.Prefix.Addr(); n.Own {
 			own = append(own, a)
@@ -180,7 +180,7 @@ func normalizeRules(list []block.Never) []block.Never {
 
 // BaseRules returns the never-block rules for the configured allowlist, this host's addresses, gateways and resolvers,
 // the built-in ranges and mynetworks. It also returns a warning for anything that it had to omit.
-func RulesOf(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (list []block.Never, notes []string) {
+func BaseRules(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (list []block.Never, notes []string) {
 	// The entries from the config come first, because the first rule for a prefix wins and only these have a line
 	// number.
 	for _, a := range allow {
@@ -214,9 +214,9 @@ func RulesOf(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (lis
 	for _, r := range slices.Concat(system, cfg.DNS.Resolvers) {
 		add(r.Addr(), "resolver")
 	}
-	list = append(list, block.BuiltinNever(cfg.Block.Private)...)
+	list = append(list, block.BuiltinNever(cfg.Block.IncludePrivate)...)
 	for _, p := range nets {
-		if mtaconf.WideNetwork(p) { // a misconfigured mynetworks must not disable blocking
+		if mtaconf.IsOverbroadNetwork(p) { // a misconfigured mynetworks must not disable blocking
 			notes = append(notes, fmt.Sprintf("mynetworks has %s, which is too wide to be your own, and is ignored", p))
 			continue
 		}

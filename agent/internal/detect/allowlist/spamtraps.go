@@ -17,23 +17,23 @@ import (
 const TrapHint = "name single recipients that nobody has (honeypot@%[1]s), or take the domain out of Postfix's and own_domains if it has no mailboxes"
 
 // OwnDomainTrapMessage returns the message that explains why a local domain cannot be a spamtrap.
-func OwnTrap(domain string) string {
+func OwnDomainTrapMessage(domain string) string {
 	return fmt.Sprintf("traps: mail for %s is ours, so that everybody who writes there would be blocked", domain)
 }
 
 // ValidTraps returns the configured spamtraps without the local domains. It also returns the domains that it removed.
-func SoundTraps(cfg *config.Config) (traps *maillog.Traps, localDomains []string, err error) {
-	if !cfg.Traps.Domains() {
+func ValidTraps(cfg *config.Config) (traps *maillog.Traps, localDomains []string, err error) {
+	if !cfg.Traps.HasDomains() {
 		return cfg.Traps, nil, nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	domains, _, err := Domains(ctx, cfg.OwnDomains)
-	traps, localDomains = cfg.Traps.Without(domains)
+	traps, localDomains = cfg.Traps.WithoutDomains(domains)
 	return traps, localDomains, err
 }
 
 // TrapWarning returns the warning about local domains that were removed from the spamtraps.
 func TrapWarning(localDomains []string) string {
-	return OwnTrap(strings.Join(localDomains, ", ")) + ": it is no trap; " + fmt.Sprintf(TrapHint, localDomains[0])
+	return OwnDomainTrapMessage(strings.Join(localDomains, ", ")) + ": it is no trap; " + fmt.Sprintf(TrapHint, localDomains[0])
 }

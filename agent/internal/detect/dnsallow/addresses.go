@@ -13,7 +13,7 @@ const maxAddresses = 16 // per host and address family
 
 // LookupAddresses returns the addresses of a host, at most 16 of each family. It calls failed for each lookup that
 // fails.
-func Addresses(ctx context.Context, r Resolver, name string, failed func(error)) (list []netip.Addr) {
+func LookupAddresses(ctx context.Context, r Resolver, name string, failed func(error)) (list []netip.Addr) {
 	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
 		ans, err := r.Lookup(ctx, dns.Fqdn(name), qtype)
 		if err != nil {

@@ -28,7 +28,7 @@ func builtinRangesFor(rule string) []netip.Prefix {
 }
 
 // RefreshAll resolves all spf: and host: rules once. It reports whether all lookups finished without a temporary error.
-func (s *Set) Ask(ctx context.Context) (complete bool) {
+func (s *Set) RefreshAll(ctx context.Context) (complete bool) {
 	s.mu.Lock()
 	rules := s.rangeRules
 	s.mu.Unlock()
@@ -36,7 +36,7 @@ func (s *Set) Ask(ctx context.Context) (complete bool) {
 	var all sync.WaitGroup
 	for i, e := range rules {
 		all.Go(func() {
-			found, err := Look(ctx, s.opts.Resolver, e.Sender)
+			found, err := ExpandRule(ctx, s.opts.Resolver, e.Sender)
 			if got[i] = !resolve.Temporary(err); got[i] {
 				s.applyExpansion(e, found, err)
 			}

@@ -23,7 +23,7 @@ func TestBuiltinRangesApplyUntilFirstAnswer(t *testing.T) {
 	if _, saved := s.Save(); saved {
 		t.Error("the built-in ranges were saved to the state file")
 	}
-	if !s.Ask(t.Context()) { // NXDOMAIN counts as an answer
+	if !s.RefreshAll(t.Context()) { // NXDOMAIN counts as an answer
 		t.Error("a lookup failed temporarily")
 	}
 	if _, ok := s.Covers(microsoft); !ok {
@@ -32,7 +32,7 @@ func TestBuiltinRangesApplyUntilFirstAnswer(t *testing.T) {
 	for k, v := range newZone(t, `spf.protection.outlook.com. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"`) {
 		answers[k] = v
 	}
-	s.Ask(t.Context())
+	s.RefreshAll(t.Context())
 	if _, ok := s.Covers(microsoft); ok {
 		t.Error("the first answer did not replace the built-in ranges")
 	}

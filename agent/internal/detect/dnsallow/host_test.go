@@ -114,7 +114,7 @@ odd.test. 0 AAAA fe80::1
 odd.test. 0 AAAA ::ffff:198.51.100.7
 `)}
 	for name, want := range map[string]string{"many.test": "more than 16", "odd.test": "no address", "none.test": "no address"} {
-		got, err := Look(t.Context(), m, parseRules(t, "host:"+name)[0])
+		got, err := ExpandRule(t.Context(), m, parseRules(t, "host:"+name)[0])
 		if err == nil || !strings.Contains(err.Error(), want) || len(got.Ranges) > 0 {
 			t.Errorf("%s: %v, %v", name, got.Ranges, err)
 		}
@@ -155,7 +155,7 @@ a.test. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"
 b.test. 300 TXT "v=spf1 ip4:198.51.100.0/24 -all"
 `)}
 		var changes atomic.Int32
-		s := New(Options{Resolver: m, Changed: func() { changes.Add(1) }, Log: slog.New(slog.DiscardHandler)})
+		s := New(Options{Resolver: m, OnChange: func() { changes.Add(1) }, Log: slog.New(slog.DiscardHandler)})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go s.Run(ctx)
@@ -163,7 +163,7 @@ b.test. 300 TXT "v=spf1 ip4:198.51.100.0/24 -all"
 		use := func(want string, rules ...string) {
 			t.Helper()
 			was := changes.Load()
-			s.Use(parseRules(t, rules...))
+			s.SetRules(parseRules(t, rules...))
 			synctest.Wait()
 			if got := formatRanges(s); got != want || changes.Load() == was {
 				t.Errorf("%s: %q after %d changes, want %q", rules, got, changes.Load()-was, want)
@@ -172,7 +172,7 @@ b.test. 300 TXT "v=spf1 ip4:198.51.100.0/24 -all"
 		const a, b = "192.0.2.0/24=spf:a.test", "198.51.100.0/24=spf:b.test"
 		use(a, "spf:a.test", "domain:c.test")
 		member := netip.MustParseAddr("203.0.113.7")
-		if rule, _ := s.Learn(member, &resolve.Names{State: resolve.StateVerified, Verified: []string{"mx.c.test."}}); rule != "domain:c.test" {
+		if rule, _ := s.ObserveNames(member, &resolve.Names{State: resolve.StateVerified, Verified: []string{"mx.c.test."}}); rule != "domain:c.test" {
 			t.Errorf("matched rule %q, want domain:c.test", rule)
 		}
 		queriesBefore := m.queries

@@ -30,7 +30,7 @@ type savedRule struct {
 
 // ForceSave makes the next call of Save return all pending changes regardless of the save interval. Call it at
 // shutdown.
-func (s *Set) Stop() {
+func (s *Set) ForceSave() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.dirty = s.dirty || s.verifiedDirty

@@ -13,7 +13,7 @@ import (
 // This file replaces and refreshes the rules while the agent runs.
 
 // SetRules replaces the rules. Rules that remain keep their resolved ranges.
-func (s *Set) Use(list []Sender) {
+func (s *Set) SetRules(list []Sender) {
 	s.mu.Lock()
 	s.setRulesLocked(list, nil)
 	maps.DeleteFunc(s.verified, func(_ netip.Addr, p domainMatch) bool {
@@ -25,8 +25,8 @@ func (s *Set) Use(list []Sender) {
 	case s.wake <- struct{}{}:
 	default:
 	}
-	if s.opts.Changed != nil {
-		s.opts.Changed()
+	if s.opts.OnChange != nil {
+		s.opts.OnChange()
 	}
 }
 
@@ -70,7 +70,7 @@ func (s *Set) newRangeRule(sender Sender, known map[string]savedRule) *rangeRule
 
 // ExpandRule resolves a rule to its address ranges. It returns an error if an spf: or host: rule yields no address. A
 // domain: rule has no ranges.
-func Look(ctx context.Context, r Resolver, sender Sender) (Expansion, error) {
+func ExpandRule(ctx context.Context, r Resolver, sender Sender) (Expansion, error) {
 	if _, ok := sender.domainName(); ok {
 		return Expansion{}, nil
 	}
@@ -81,8 +81,8 @@ func Look(ctx context.Context, r Resolver, sender Sender) (Expansion, error) {
 	got, err := Expand(ctx, r, name)
 	if err == nil && len(got.Ranges) == 0 {
 		err = errEmptyRecord
-		if len(got.Notes) > 0 {
-			err = fmt.Errorf("%w that can be listed: %s", errEmptyRecord, got.Notes[0])
+		if len(got.Warnings) > 0 {
+			err = fmt.Errorf("%w that can be listed: %s", errEmptyRecord, got.Warnings[0])
 		}
 	}
 	return got, err

@@ -51,14 +51,14 @@ type Sender struct {
 }
 
 // HasRulePrefix reports whether s starts with spf:, domain: or host:. It does not validate the rest.
-func Named(s string) bool {
+func HasRulePrefix(s string) bool {
 	kind, _, ok := strings.Cut(s, ":")
 	return ok && (kind == "spf" || kind == "domain" || kind == "host")
 }
 
 // Parse parses "spf:NAME", "domain:NAME" or "host:NAME".
 func Parse(s string) (Sender, error) {
-	if !Named(s) {
+	if !HasRulePrefix(s) {
 		return Sender{}, fmt.Errorf("%.80q is neither spf:NAME, domain:NAME nor host:NAME", s)
 	}
 	kind, name, _ := strings.Cut(s, ":")
@@ -90,9 +90,9 @@ type Options struct {
 	Resolver Resolver
 	Saved    []byte // result of Save before the restart
 	// OnChange is called when the result of Ranges has changed.
-	Changed func()
-	Now     func() time.Time
-	Log     *slog.Logger
+	OnChange func()
+	Now      func() time.Time
+	Log      *slog.Logger
 }
 
 // Set holds the allowlist rules and the networks that they resolve to. It is safe for concurrent use.
@@ -191,14 +191,14 @@ func (s *Set) Covers(a netip.Addr) (rule string, ok bool) {
 }
 
 // NeedsReverseDNS reports whether there are domain: rules, which need reverse DNS lookups.
-func (s *Set) ByName() bool {
+func (s *Set) NeedsReverseDNS() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.domains) > 0
 }
 
 // HasRangeRules reports whether there are spf: or host: rules.
-func (s *Set) ByNetwork() bool {
+func (s *Set) HasRangeRules() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.rangeRules) > 0
@@ -206,13 +206,13 @@ func (s *Set) ByNetwork() bool {
 
 // ObserveNames matches the reverse DNS names of a source against the domain: rules. It returns the matching rule and
 // reports whether the match is new.
-func (s *Set) Learn(a netip.Addr, n *resolve.Names) (rule string, isNew bool) {
+func (s *Set) ObserveNames(a netip.Addr, n *resolve.Names) (rule string, isNew bool) {
 	a = a.Unmap()
 	if n.State != resolve.StateVerified {
 		return "", false // an earlier match stays valid until it expires, because DNS may fail temporarily
 	}
-	if rule, isNew = s.recordDomainMatch(sourcePrefix(a).Addr(), n.Verified); isNew && s.opts.Changed != nil {
-		s.opts.Changed()
+	if rule, isNew = s.recordDomainMatch(sourcePrefix(a).Addr(), n.Verified); isNew && s.opts.OnChange != nil {
+		s.opts.OnChange()
 	}
 	return rule, isNew
 }
@@ -314,13 +314,13 @@ func (s *Set) nextDue() (*rangeRule, time.Time) {
 
 func (s *Set) refresh(ctx context.Context, e *rangeRule) {
 	one, cancel := context.WithTimeout(ctx, expandTimeout)
-	got, err := Look(one, s.opts.Resolver, e.Sender)
+	got, err := ExpandRule(one, s.opts.Resolver, e.Sender)
 	cancel()
 	if ctx.Err() != nil {
 		return
 	}
-	if s.applyExpansion(e, got, err) && s.opts.Changed != nil {
-		s.opts.Changed()
+	if s.applyExpansion(e, got, err) && s.opts.OnChange != nil {
+		s.opts.OnChange()
 	}
 }
 
@@ -329,7 +329,7 @@ func (s *Set) applyExpansion(e *rangeRule, got Expansion, err error) (changed bo
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.opts.Now()
-	e.warnings = got.Notes
+	e.warnings = got.Warnings
 	if _, host := e.hostName(); host {
 		return s.applyHostLocked(e, got, err)
 	}
@@ -409,13 +409,13 @@ func countAddresses(list []netip.Prefix) (v4, v6 float64) {
 
 // Status describes one rule.
 type Status struct {
-	Rule      string
-	Preset    bool
-	Ranges    int // for a domain: rule, the number of verified addresses
-	Refreshed time.Time
-	Next      time.Time
-	Error     string
-	Notes     []string // ignored terms of the SPF record, with the reasons
+	Rule        string
+	Preset      bool
+	Ranges      int // for a domain: rule, the number of verified addresses
+	Refreshed   time.Time
+	NextRefresh time.Time
+	Error       string
+	Warnings    []string // ignored terms of the SPF record, with the reasons
 }
 
 // Status returns the status of each rule in configured order, with domain: rules last.
@@ -424,7 +424,7 @@ func (s *Set) Status() []Status {
 	defer s.mu.Unlock()
 	var list []Status
 	for _, e := range s.rangeRules {
-		list = append(list, Status{Rule: e.Rule, Preset: e.Preset, Ranges: len(e.ranges), Refreshed: e.refreshedAt, Next: e.nextRefresh, Error: e.lastError, Notes: e.warnings})
+		list = append(list, Status{Rule: e.Rule, Preset: e.Preset, Ranges: len(e.ranges), Refreshed: e.refreshedAt, NextRefresh: e.nextRefresh, Error: e.lastError, Warnings: e.warnings})
 	}
 	n, now := map[string]int{}, s.opts.Now()
 	for _, p := range s.verified {

@@ -65,7 +65,7 @@ func TestRefreshKeepsRangesUntilShrinkIsConfirmed(t *testing.T) {
 		}
 		now("192.0.2.0/24", "198.51.100.0/24")
 		changes := 0
-		o := Options{Senders: parseRules(t, "spf:a.test", "spf:x.broken.test", "domain:b.test"), Resolver: answers, Changed: func() { changes++ }, Log: slog.New(slog.DiscardHandler)}
+		o := Options{Senders: parseRules(t, "spf:a.test", "spf:x.broken.test", "domain:b.test"), Resolver: answers, OnChange: func() { changes++ }, Log: slog.New(slog.DiscardHandler)}
 		s := New(o)
 		day := func(n int) {
 			for range n {
@@ -143,15 +143,15 @@ func TestForceSavePersistsRecentMatches(t *testing.T) {
 		o := Options{Senders: parseRules(t, "domain:yahoo.test"), Resolver: newZone(t, ""), Log: slog.New(slog.DiscardHandler)}
 		a, b := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
 		s := New(o)
-		s.Learn(a, &resolve.Names{State: resolve.StateVerified, Verified: []string{"m1.yahoo.test"}})
+		s.ObserveNames(a, &resolve.Names{State: resolve.StateVerified, Verified: []string{"m1.yahoo.test"}})
 		if _, ok := s.Save(); !ok {
 			t.Fatal("the first address was not saved")
 		}
-		s.Learn(b, &resolve.Names{State: resolve.StateVerified, Verified: []string{"m2.yahoo.test"}})
+		s.ObserveNames(b, &resolve.Names{State: resolve.StateVerified, Verified: []string{"m2.yahoo.test"}})
 		if _, ok := s.Save(); ok {
 			t.Fatal("test precondition failed: the second address was saved immediately")
 		}
-		s.Stop()
+		s.ForceSave()
 		o.Saved, _ = s.Save()
 		for _, a := range []netip.Addr{a, b} {
 			if _, ok := New(o).Covers(a); !ok {
@@ -247,7 +247,7 @@ func TestCoversMatchesRangeBoundaries(t *testing.T) {
 func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 	now := time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)
 	s := New(Options{Senders: parseRules(t, "domain:yahoo.test", "domain:mx.example.test"), Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)})
-	if !s.ByName() {
+	if !s.NeedsReverseDNS() {
 		t.Error("domain: rules must require reverse DNS")
 	}
 	a := netip.MustParseAddr("198.18.0.7")
@@ -266,7 +266,7 @@ func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 		{resolve.StateTemporary, nil, ""},
 	} {
 		clear(s.verified)
-		rule, isNew := s.Learn(a, &resolve.Names{State: c.state, Verified: c.names, Claimed: []string{"mail.yahoo.test"}})
+		rule, isNew := s.ObserveNames(a, &resolve.Names{State: c.state, Verified: c.names, Claimed: []string{"mail.yahoo.test"}})
 		if rule != c.want || isNew != (c.want != "") {
 			t.Errorf("%v %v: %q %v", c.state, c.names, rule, isNew)
 		}
@@ -274,16 +274,16 @@ func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 			t.Errorf("%v: covered by %q", c.names, got)
 		}
 	}
-	s.Learn(a, &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}})
-	if _, isNew := s.Learn(a, &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}}); isNew {
+	s.ObserveNames(a, &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}})
+	if _, isNew := s.ObserveNames(a, &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}}); isNew {
 		t.Error("a repeated match was reported as new")
 	}
-	s.Learn(a, &resolve.Names{State: resolve.StateTemporary})
+	s.ObserveNames(a, &resolve.Names{State: resolve.StateTemporary})
 	if _, ok := s.Covers(a); !ok {
 		t.Error("a DNS failure removed a verified address")
 	}
 	// An IPv6 address stands for its /64. Both entries survive a restart as long as the rule is configured.
-	if rule, isNew := s.Learn(netip.MustParseAddr("2001:db8::7"), &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}}); rule == "" || !isNew {
+	if rule, isNew := s.ObserveNames(netip.MustParseAddr("2001:db8::7"), &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}}); rule == "" || !isNew {
 		t.Error("the IPv6 address was not recorded")
 	}
 	const both = "198.18.0.7/32=domain:yahoo.test 2001:db8::/64=domain:yahoo.test"
@@ -294,7 +294,7 @@ func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 	if _, again := s.Save(); !ok || again {
 		t.Error("Save must return the state once per change")
 	}
-	s.Learn(netip.MustParseAddr("198.18.0.8"), &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}})
+	s.ObserveNames(netip.MustParseAddr("198.18.0.8"), &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}})
 	if _, ok := s.Save(); ok {
 		t.Error("a newly verified address was saved before the save interval elapsed")
 	}
@@ -318,7 +318,7 @@ func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 	}
 	for i := range 3 * maxVerified {
 		now = now.Add(time.Millisecond)
-		s.Learn(netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)}), &resolve.Names{State: resolve.StateVerified, Verified: []string{fmt.Sprintf("m%d.yahoo.test", i)}})
+		s.ObserveNames(netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)}), &resolve.Names{State: resolve.StateVerified, Verified: []string{fmt.Sprintf("m%d.yahoo.test", i)}})
 	}
 	last := netip.AddrFrom4([4]byte{198, 18 + byte((3*maxVerified-1)>>16), byte((3*maxVerified - 1) >> 8 & 255), byte((3*maxVerified - 1) & 255)})
 	if n := len(s.Ranges()); n > maxVerified || n < maxVerified*9/10 || !slices.ContainsFunc(s.Ranges(), func(r Range) bool { return r.Prefix.Addr() == last }) {
@@ -333,7 +333,7 @@ func FuzzSaved(f *testing.F) {
 	o := Options{Senders: []Sender{{Rule: "spf:a.test"}, {Rule: "domain:b.test"}}, Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)}
 	s := New(o)
 	s.applyExpansion(s.rangeRules[0], Expansion{Ranges: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/48")}}, nil)
-	s.Learn(netip.MustParseAddr("198.51.100.9"), &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.b.test"}})
+	s.ObserveNames(netip.MustParseAddr("198.51.100.9"), &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.b.test"}})
 	b, ok := s.Save()
 	if !ok {
 		f.Fatal("nothing to save")

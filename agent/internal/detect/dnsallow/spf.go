@@ -44,11 +44,11 @@ const (
 
 // Expansion is the set of address ranges that an SPF record authorizes.
 type Expansion struct {
-	Ranges  []netip.Prefix // sorted, without overlaps; at most 5,000
-	Notes   []string       // ignored terms with the reasons; at most 20
-	Lookups int            // number of DNS queries made
-	Missing []string       // terms that ExpandPartial could not resolve, with the reasons
-	Hidden  bool           // the record may authorize addresses outside Ranges, for example through macros
+	Ranges     []netip.Prefix // sorted, without overlaps; at most 5,000
+	Warnings   []string       // ignored terms with the reasons; at most 20
+	Lookups    int            // number of DNS queries made
+	Missing    []string       // terms that ExpandPartial could not resolve, with the reasons
+	Incomplete bool           // the record may authorize addresses outside Ranges, for example through macros
 
 	ttl          time.Duration // for a host: rule, the time until the next lookup
 	lookupFailed [2]bool       // for a host: rule, whether the IPv4 and the IPv6 lookup failed
@@ -69,13 +69,13 @@ func Expand(ctx context.Context, r Resolver, domain string) (Expansion, error) {
 
 // ExpandPartial is like Expand, but for interactive use. Terms that cannot be resolved before ctx is done are omitted
 // and listed in Missing.
-func ExpandKnown(ctx context.Context, r Resolver, domain string) (Expansion, error) {
+func ExpandPartial(ctx context.Context, r Resolver, domain string) (Expansion, error) {
 	return expand(&expander{ctx: ctx, resolver: r, cache: map[string]*netipx.IPSet{}, allowPartial: true}, domain)
 }
 
 func expand(e *expander, domain string) (Expansion, error) {
 	set, err := e.expandDomain(strings.ToLower(strings.TrimSuffix(domain, ".")), nil)
-	out := Expansion{Notes: e.warnings, Lookups: e.lookups, Missing: e.missing, Hidden: e.incomplete}
+	out := Expansion{Warnings: e.warnings, Lookups: e.lookups, Missing: e.missing, Incomplete: e.incomplete}
 	if err != nil {
 		return out, err
 	}

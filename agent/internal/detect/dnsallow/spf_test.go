@@ -163,8 +163,8 @@ func TestExpandSPFRecords(t *testing.T) {
 		if !slices.Equal(ranges, c.want) {
 			t.Errorf("%s:\n got %v\nwant %v", c.domain, ranges, c.want)
 		}
-		if len(got.Notes) != c.notes {
-			t.Errorf("%s: %d warnings, want %d: %q", c.domain, len(got.Notes), c.notes, got.Notes)
+		if len(got.Warnings) != c.notes {
+			t.Errorf("%s: %d warnings, want %d: %q", c.domain, len(got.Warnings), c.notes, got.Warnings)
 		}
 	}
 }
@@ -289,8 +289,8 @@ func TestExpandMatchesReferenceOnRandomRecords(t *testing.T) {
 		text = strings.ReplaceAll(text, "s0-0.test. 300 TXT \"v=spf1 ", "s0-0.test. 300 TXT \"v=spf1 -all ")
 		z := newZone(t, text)
 		got, err := Expand(context.Background(), z, "s3-0.test")
-		if err != nil || len(got.Notes) > 0 {
-			t.Fatalf("round %d: %v %q\n%s", round, err, got.Notes, text)
+		if err != nil || len(got.Warnings) > 0 {
+			t.Fatalf("round %d: %v %q\n%s", round, err, got.Warnings, text)
 		}
 		for range 50 {
 			a := netip.AddrFrom4([4]byte{198, 18, byte(r.IntN(3)), byte(r.IntN(256))})
@@ -333,7 +333,7 @@ func TestExpandMatchesReferenceAtRangeEdges(t *testing.T) {
 		seed := rand.Uint64()
 		r := rand.New(rand.NewPCG(seed, 1))
 		got, err := Expand(t.Context(), z, domain)
-		if err != nil || len(got.Notes) > 0 || len(got.Ranges) == 0 {
+		if err != nil || len(got.Warnings) > 0 || len(got.Ranges) == 0 {
 			t.Errorf("%s: %v %+v", domain, err, got)
 			continue
 		}
@@ -385,7 +385,7 @@ func FuzzRecord(f *testing.F) {
 			"a.test.": {&dns.TXT{Hdr: dns.RR_Header{Name: "a.test.", Rrtype: dns.TypeTXT}, Txt: []string{record}}, &dns.A{Hdr: dns.RR_Header{Rrtype: dns.TypeA}, A: net.IPv4(192, 0, 2, 9)}},
 		}
 		got, err := Expand(context.Background(), z, "a.test")
-		if err != nil && len(got.Ranges) > maxRanges || got.Lookups > maxLookups+1 || len(got.Notes) > maxWarnings {
+		if err != nil && len(got.Ranges) > maxRanges || got.Lookups > maxLookups+1 || len(got.Warnings) > maxWarnings {
 			t.Fatalf("%v %+v", err, got)
 		}
 		for _, p := range got.Ranges {

@@ -35,21 +35,21 @@ type Resolver interface {
 
 // Options configures an Engine. Lists (with their keys loaded) and Resolver must be set.
 type Options struct {
-	Lists    []List
-	Saved    []byte // result of Save before the restart: today's query counts
-	Resolver Resolver
-	Found    func(Finding)         // called concurrently by the workers
-	Known    func(netip.Addr) bool // reports whether mail from a source was accepted before; called by the workers
-	Skip     func(netip.Addr) bool // reports whether a source need not be queried; called by the workers
-	Private  bool                  // also query private addresses
+	Lists         []List
+	Saved         []byte // result of Save before the restart: today's query counts
+	Resolver      Resolver
+	OnFinding     func(Finding)         // called concurrently by the workers
+	IsKnownSender func(netip.Addr) bool // reports whether mail from a source was accepted before; called by the workers
+	Skip          func(netip.Addr) bool // reports whether a source need not be queried; called by the workers
+	QueryPrivate  bool                  // also query private addresses
 	// PublishedTXT is the TXT record of the test entry in DNSBLs that mxshield publishes. See NewMTAList.
-	Published string
-	Queue     int           // maximum number of queued sources; default 10,000
-	Workers   int           // number of worker goroutines; default 32
-	Sources   int           // cached sources, about 300 bytes each; default 32,768
-	Timeout   time.Duration // limit for all queries about one source; default 5 s
-	Now       func() time.Time
-	Log       *slog.Logger
+	PublishedTXT string
+	QueueSize    int           // maximum number of queued sources; default 10,000
+	Workers      int           // number of worker goroutines; default 32
+	MaxSources   int           // cached sources, about 300 bytes each; default 32,768
+	Timeout      time.Duration // limit for all queries about one source; default 5 s
+	Now          func() time.Time
+	Log          *slog.Logger
 }
 
 // Engine queries the lists in the background. Create it with NewEngine and start it with Run.
@@ -85,9 +85,9 @@ func NewEngine(o Options) *Engine {
 			*n = v
 		}
 	}
-	def(&o.Queue, 10_000)
+	def(&o.QueueSize, 10_000)
 	def(&o.Workers, 32)
-	def(&o.Sources, 32_768)
+	def(&o.MaxSources, 32_768)
 	if o.Timeout <= 0 {
 		o.Timeout = 5 * time.Second
 	}
@@ -97,17 +97,17 @@ func NewEngine(o Options) *Engine {
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
-	if o.Found == nil {
-		o.Found = func(Finding) {}
+	if o.OnFinding == nil {
+		o.OnFinding = func(Finding) {}
 	}
 	if o.Skip == nil {
 		o.Skip = func(netip.Addr) bool { return false }
 	}
-	if o.Known == nil {
-		o.Known = func(netip.Addr) bool { return false }
+	if o.IsKnownSender == nil {
+		o.IsKnownSender = func(netip.Addr) bool { return false }
 	}
 	e := &Engine{
-		opts: o, queue: newSourceQueue(o.Queue), rdnsSlots: make(chan struct{}, maxRDNSLookups), sources: newSourceCache(o.Sources),
+		opts: o, queue: newSourceQueue(o.QueueSize), rdnsSlots: make(chan struct{}, maxRDNSLookups), sources: newSourceCache(o.MaxSources),
 		batches: make(chan []compactAddr, maxBatches), freeBatches: make(chan []compactAddr, 16), listsChanged: make(chan struct{}, 1),
 	}
 	e.zones.Store(new([]*zone))
@@ -129,8 +129,8 @@ func (e *Engine) SetLists(lists []List) {
 		if l.Rate <= 0 {
 			l.Rate = DefaultRate
 		}
-		if l.Daily <= 0 {
-			l.Daily = DefaultDaily
+		if l.DailyBudget <= 0 {
+			l.DailyBudget = DefaultDaily
 		}
 		z := &zone{List: l, engine: e}
 		for i := range z.families {
@@ -218,7 +218,7 @@ func (e *Engine) isQueryable(a netip.Addr) bool {
 	if !a.IsValid() || !a.IsGlobalUnicast() || a.Is4() && a.As4()[0] == 0 {
 		return false
 	}
-	return e.opts.Private || !a.IsPrivate() && !cgnat.Contains(a)
+	return e.opts.QueryPrivate || !a.IsPrivate() && !cgnat.Contains(a)
 }
 
 // enqueueLocked queues a source unless it is already queued or has a valid cached finding. It never blocks. It returns
@@ -269,7 +269,7 @@ func (e *Engine) pop() netip.Addr {
 // ConfirmReject records n log lines in which the MTA rejected a source because of a DNSBL. It reports whether the
 // engine's own query has confirmed the listing. If there is no result yet, it queues the source, and Finding.Rejects
 // will hold the number of these lines.
-func (e *Engine) Rejected(a netip.Addr, n int) (confirmed bool) {
+func (e *Engine) ConfirmReject(a netip.Addr, n int) (confirmed bool) {
 	a = a.Unmap().WithZone("")
 	if !e.isQueryable(a) {
 		return false
@@ -295,7 +295,7 @@ func (e *Engine) hasValidFindingLocked(s *cachedSource, now time.Time) bool {
 }
 
 // CachedFinding returns the cached finding for a source, if it is still valid.
-func (e *Engine) Recent(a netip.Addr) (Finding, bool) {
+func (e *Engine) CachedFinding(a netip.Addr) (Finding, bool) {
 	a = a.Unmap().WithZone("")
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -345,7 +345,7 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr) {
 	if skip || stale && f.Listed() {
 		return // a contributing list may have been suspended meanwhile; the next event queries again
 	}
-	e.opts.Found(f)
+	e.opts.OnFinding(f)
 }
 
 func (e *Engine) countDone() {
@@ -376,7 +376,7 @@ func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
 		z := zones[i]
 		switch {
 		case o.err != nil:
-			f.Unknown = append(f.Unknown, z.Name+": "+o.err.Words())
+			f.Unknown = append(f.Unknown, z.Name+": "+o.err.Redacted())
 			f.TTL = min(f.TTL, queryFailedTTL)
 		case o.reason != "":
 			f.Unknown = append(f.Unknown, z.Name+": "+o.reason)
@@ -392,13 +392,13 @@ func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
 			continue
 		}
 		l := Listing{Zone: z.Name, Codes: o.codes}
-		l.Points, l.Words = z.Points(o.codes)
+		l.Points, l.Description = z.Points(o.codes)
 		if l.Points > 0 {
 			against++
 		}
 		listings[i] = &l
 	}
-	known := e.opts.Known(a)
+	known := e.opts.IsKnownSender(a)
 	for i, o := range outs {
 		if o.err != nil || o.reason != "" {
 			continue
@@ -472,7 +472,7 @@ func (z *zone) lookupSource(ctx context.Context, a netip.Addr) queryResult {
 		bad := z.consecutiveErrors >= maxConsecutiveErrors
 		z.mu.Unlock()
 		if bad {
-			z.suspend(-1, fmt.Sprintf("%d queries in a row failed, the last one: %s", maxConsecutiveErrors, o.err.Words()), z.lookupErrorHint(o.err), 0)
+			z.suspend(-1, fmt.Sprintf("%d queries in a row failed, the last one: %s", maxConsecutiveErrors, o.err.Redacted()), z.lookupErrorHint(o.err), 0)
 		}
 		return o
 	case o.reason != "":

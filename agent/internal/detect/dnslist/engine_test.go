@@ -140,7 +140,7 @@ func withEngine(t *testing.T, o Options, f *fakeDNS, sites []string, test func(t
 			o.Lists = append(o.Lists, l)
 		}
 		b := &testEngine{dns: f}
-		o.Resolver, o.Found = f, b.recordFinding
+		o.Resolver, o.OnFinding = f, b.recordFinding
 		o.Log = slog.New(slog.NewTextHandler(&b.logs, nil))
 		b.Engine = NewEngine(o)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -178,7 +178,7 @@ func TestEngineDeliversAndCachesFindings(t *testing.T) {
 			if len(g) != 1 || g[0].Sum != c.sum || g[0].Source != addr(c.source).Unmap() || g[0].RDNS != resolve.StateMismatch || g[0].TTL != 5*time.Minute {
 				t.Errorf("%s: %+v", c.source, g)
 			}
-			if r, ok := b.Recent(addr(c.source)); !ok || r.Sum != c.sum {
+			if r, ok := b.CachedFinding(addr(c.source)); !ok || r.Sum != c.sum {
 				t.Errorf("%s: %+v", c.source, r)
 			}
 		}
@@ -206,10 +206,10 @@ func TestEngineDeliversAndCachesFindings(t *testing.T) {
 		if f.queries() == n {
 			t.Error("no query was sent")
 		}
-		if list := b.Report(t.Context(), addr("192.0.2.1")); len(list) != 1 || list[0].Says != Listed || !strings.Contains(list[0].TXT, "http://example.net") {
+		if list := b.Report(t.Context(), addr("192.0.2.1")); len(list) != 1 || list[0].Result != Listed || !strings.Contains(list[0].TXT, "http://example.net") {
 			t.Errorf("%+v", list)
 		}
-		if list := b.Report(t.Context(), addr("192.0.2.9")); len(list) != 1 || list[0].Says != Clean || list[0].TXT != "" {
+		if list := b.Report(t.Context(), addr("192.0.2.9")); len(list) != 1 || list[0].Result != Clean || list[0].TXT != "" {
 			t.Errorf("%+v", list)
 		}
 		if list := b.Report(t.Context(), addr("10.0.0.1")); list != nil {
@@ -294,7 +294,7 @@ func TestCanaryDetectsWildcardList(t *testing.T) {
 	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, b *testEngine) {
 		b.Enqueue(addr("192.0.2.1"))
 		synctest.Wait()
-		if z := b.Status().Zones[0]; z.IPv4.State != OK || z.Asked != 1 {
+		if z := b.Status().Zones[0]; z.IPv4.State != OK || z.Queried != 1 {
 			t.Fatalf("%+v", z)
 		}
 		time.Sleep(61 * time.Second)
@@ -364,15 +364,15 @@ func TestBreakerSuspendsOverbroadList(t *testing.T) {
 	}
 	const two = "two.example.net=127.0.0.[2..11]"
 	f := &fakeDNS{answer: everybody("bl.example.net")}
-	withEngine(t, Options{Known: func(a netip.Addr) bool { return a.As4()[3] < 10 }}, f, []string{testSite, two}, func(t *testing.T, b *testEngine) {
+	withEngine(t, Options{IsKnownSender: func(a netip.Addr) bool { return a.As4()[3] < 10 }}, f, []string{testSite, two}, func(t *testing.T, b *testEngine) {
 		feed(b, 10)
 		if z := b.Status().Zones[0]; z.IPv4.State != Suspended || !strings.Contains(z.IPv4.Reason, "from which mail was accepted") {
 			t.Errorf("list that lists known senders: %+v", z)
 		}
-		if _, ok := b.Recent(addr("192.0.2.1")); ok {
+		if _, ok := b.CachedFinding(addr("192.0.2.1")); ok {
 			t.Error("a finding from before the suspension is still valid")
 		}
-		if b.Rejected(addr("192.0.2.1"), 1) {
+		if b.ConfirmReject(addr("192.0.2.1"), 1) {
 			t.Error("a finding from before the suspension confirms a rejection")
 		}
 	})
@@ -408,7 +408,7 @@ func dropError(s []string, _ *resolve.Error) []string { return s }
 func TestConfirmRejectRequiresOwnLookup(t *testing.T) {
 	f := &fakeDNS{answer: compliantList("bl.example.net", map[string]string{"1.2.0.192": "127.0.0.2"})}
 	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, b *testEngine) {
-		if b.Rejected(addr("192.0.2.1"), 2) || b.Rejected(addr("192.0.2.1"), 1) || b.Rejected(addr("192.0.2.2"), 1) {
+		if b.ConfirmReject(addr("192.0.2.1"), 2) || b.ConfirmReject(addr("192.0.2.1"), 1) || b.ConfirmReject(addr("192.0.2.2"), 1) {
 			t.Error("a rejection was confirmed before any query")
 		}
 		synctest.Wait()
@@ -417,7 +417,7 @@ func TestConfirmRejectRequiresOwnLookup(t *testing.T) {
 				t.Errorf("%+v", g)
 			}
 		}
-		if !b.Rejected(addr("192.0.2.1"), 1) || b.Rejected(addr("192.0.2.2"), 1) {
+		if !b.ConfirmReject(addr("192.0.2.1"), 1) || b.ConfirmReject(addr("192.0.2.2"), 1) {
 			t.Error("the cached findings were not used")
 		}
 	})
@@ -430,8 +430,8 @@ func TestBurstStaysWithinBudget(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.Daily, l.Rate = 500, 50
-	withEngine(t, Options{Lists: []List{l}, Queue: 1000, Sources: 2000}, f, nil, func(t *testing.T, b *testEngine) {
+	l.DailyBudget, l.Rate = 500, 50
+	withEngine(t, Options{Lists: []List{l}, QueueSize: 1000, MaxSources: 2000}, f, nil, func(t *testing.T, b *testEngine) {
 		before := time.Now()
 		for i := range 10_000 {
 			b.Enqueue(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}))
@@ -440,7 +440,7 @@ func TestBurstStaysWithinBudget(t *testing.T) {
 			t.Error("Enqueue blocked")
 		}
 		s := b.Status()
-		if s.Dropped < 8000 || s.Waiting > 1000 || s.Known > 2000 {
+		if s.Dropped < 8000 || s.Waiting > 1000 || s.Cached > 2000 {
 			t.Errorf("%+v", s)
 		}
 		for range 20 {
@@ -452,7 +452,7 @@ func TestBurstStaysWithinBudget(t *testing.T) {
 		synctest.Wait()
 		s = b.Status()
 		// Test queries may exceed the budget: six at startup and six more after 15 minutes.
-		if n := f.queries(); n > 500+20 || s.Zones[0].Left > 0 || s.Zones[0].Skipped == 0 || s.Known > 2000 {
+		if n := f.queries(); n > 500+20 || s.Zones[0].BudgetLeft > 0 || s.Zones[0].Skipped == 0 || s.Cached > 2000 {
 			t.Errorf("%d queries, %+v", n, s)
 		}
 		time.Sleep(24 * time.Hour)
@@ -473,7 +473,7 @@ func TestBurstStaysWithinBudget(t *testing.T) {
 			b.Enqueue(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 0, 0, byte(i >> 8), byte(i), 15: 1}))
 		}
 		synctest.Wait()
-		if left := b.Status().Zones[0].Left; left < 240 {
+		if left := b.Status().Zones[0].BudgetLeft; left < 240 {
 			t.Errorf("IPv6 left %d of 500", left)
 		}
 	})
@@ -506,7 +506,7 @@ func TestSlowReverseDNSDoesNotDelayListQueries(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.Rate = 10_000
-	withEngine(t, Options{Lists: []List{l}, Queue: 100_000}, f, nil, func(t *testing.T, b *testEngine) {
+	withEngine(t, Options{Lists: []List{l}, QueueSize: 100_000}, f, nil, func(t *testing.T, b *testEngine) {
 		for i := range 5000 {
 			b.Enqueue(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}))
 		}
@@ -551,7 +551,7 @@ func TestReportClassifiesListings(t *testing.T) {
 		} {
 			var got []string
 			for _, x := range b.Report(t.Context(), addr(a)) {
-				got = append(got, fmt.Sprintf("%s %s %+g %s", x.Says, x.Words, x.Points, x.Page))
+				got = append(got, fmt.Sprintf("%s %s %+g %s", x.Result, x.Description, x.Points, x.DelistURL))
 			}
 			if s := strings.Join(got, "; "); s != want {
 				t.Errorf("%s: %s, want %s", a, s, want)
@@ -569,10 +569,10 @@ func TestBudgetSurvivesRestart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.Daily = 100
+	l.DailyBudget = 100
 	f := &fakeDNS{answer: compliantList("example.net", nil)}
 	var saved []byte
-	left := func(b *testEngine) int { return b.Status().Zones[0].Left }
+	left := func(b *testEngine) int { return b.Status().Zones[0].BudgetLeft }
 	var before int
 	withEngine(t, Options{Lists: []List{l}}, f, nil, func(t *testing.T, b *testEngine) {
 		for i := range 20 {
@@ -648,14 +648,14 @@ func TestSetListsKeepsStateOfUnchangedLists(t *testing.T) {
 			b.Enqueue(addr("192.0.2.1"))
 			time.Sleep(20 * time.Second)
 			synctest.Wait()
-			if got, ok := b.Recent(addr("192.0.2.1")); !ok || got.Sum != want {
+			if got, ok := b.CachedFinding(addr("192.0.2.1")); !ok || got.Sum != want {
 				t.Errorf("%v, want %v: %+v", got.Sum, want, b.Status().Zones)
 			}
 		}
 		sum(35)
-		queried := b.Status().Zones[0].Asked
+		queried := b.Status().Zones[0].Queried
 		b.SetLists([]List{a, c})
-		if z := b.Status().Zones; len(z) != 2 || z[0].IPv4.State != OK || z[0].Asked != queried || z[1].IPv4.State != New {
+		if z := b.Status().Zones; len(z) != 2 || z[0].IPv4.State != OK || z[0].Queried != queried || z[1].IPv4.State != New {
 			t.Errorf("%+v", z)
 		}
 		time.Sleep(2 * time.Hour)
@@ -663,7 +663,7 @@ func TestSetListsKeepsStateOfUnchangedLists(t *testing.T) {
 		c = site("c.example=127.0.0.2")
 		c.Codes[0].Points = 20
 		b.SetLists([]List{c})
-		if _, ok := b.Recent(addr("192.0.2.1")); ok {
+		if _, ok := b.CachedFinding(addr("192.0.2.1")); ok {
 			t.Error("a finding from a removed list is still valid")
 		}
 		time.Sleep(2 * time.Hour)
@@ -715,7 +715,7 @@ func TestAccessKeyNeverAppearsInOutput(t *testing.T) {
 }
 
 func TestSourceCacheMemoryIsBounded(t *testing.T) {
-	e := NewEngine(Options{Resolver: &fakeDNS{}, Queue: 1 << 20})
+	e := NewEngine(Options{Resolver: &fakeDNS{}, QueueSize: 1 << 20})
 	var before, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)
@@ -744,7 +744,7 @@ func FuzzSpent(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	l.Daily = 100
+	l.DailyBudget = 100
 	f.Fuzz(func(t *testing.T, b []byte) {
 		now := time.Unix(1_700_000_000, 0) // falls on day 19675
 		e := NewEngine(Options{Lists: []List{l}, Saved: b, Resolver: &fakeDNS{}, Now: func() time.Time { return now }})
@@ -766,7 +766,7 @@ func FuzzSpent(f *testing.F) {
 			}
 			return all, before
 		}
-		if left := e.Status().Zones[0].Left; left < 0 || left > 100 {
+		if left := e.Status().Zones[0].BudgetLeft; left < 0 || left > 100 {
 			t.Fatalf("%q: %d queries are left", b, left)
 		}
 		if all, before := took(); all > 100 || before > 50 {

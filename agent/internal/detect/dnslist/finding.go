@@ -11,10 +11,10 @@ import (
 
 // A Listing is the entry of one list for a source.
 type Listing struct {
-	Zone   string       `json:"zone"` // never includes the access key
-	Codes  []netip.Addr `json:"codes"`
-	Points float64      `json:"points"` // negative if the list allowlists the source
-	Words  string       `json:"words,omitempty"`
+	Zone        string       `json:"zone"` // never includes the access key
+	Codes       []netip.Addr `json:"codes"`
+	Points      float64      `json:"points"` // negative if the list allowlists the source
+	Description string       `json:"words,omitempty"`
 }
 
 // A Finding is the combined result of all lists and of reverse DNS for a source.
@@ -50,15 +50,15 @@ func (f *Finding) Listed() bool {
 }
 
 // Describe formats the listings for display, as in "zen.spamhaus.org (SBL, XBL) +140".
-func (f *Finding) Words() string {
+func (f *Finding) Describe() string {
 	var w []string
 	for _, l := range f.Listings {
 		if l.Points == 0 {
 			continue
 		}
 		s := l.Zone
-		if l.Words != "" {
-			s += " (" + l.Words + ")"
+		if l.Description != "" {
+			s += " (" + l.Description + ")"
 		}
 		w = append(w, fmt.Sprintf("%s %+g", s, l.Points))
 	}
@@ -71,7 +71,7 @@ func (f *Finding) addListing(z *zone, o queryResult) {
 		return
 	}
 	l := Listing{Zone: z.Name, Codes: o.codes}
-	l.Points, l.Words = z.Points(o.codes)
+	l.Points, l.Description = z.Points(o.codes)
 	if f.Listings, f.Sum = append(f.Listings, l), f.Sum+l.Points; l.Points > 0 {
 		f.TTL = min(f.TTL, o.ttl)
 	}

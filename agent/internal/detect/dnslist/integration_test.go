@@ -248,7 +248,7 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 		}},
 	} {
 		t.Run(via.name, func(t *testing.T) {
-			r, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{via.server}, Dial: host.DialDNS, Timeout: 1500 * time.Millisecond, Total: 6 * time.Second, MinTTL: time.Second})
+			r, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{via.server}, Dial: host.DialDNS, Timeout: 1500 * time.Millisecond, TotalTimeout: 6 * time.Second, MinTTL: time.Second})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -273,7 +273,7 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 			var mu sync.Mutex
 			var logs bytes.Buffer
 			found := map[netip.Addr]dnslist.Finding{}
-			e := dnslist.NewEngine(dnslist.Options{Lists: lists, Resolver: r, Timeout: 10 * time.Second, Log: slog.New(slog.NewTextHandler(&logs, nil)), Found: func(f dnslist.Finding) {
+			e := dnslist.NewEngine(dnslist.Options{Lists: lists, Resolver: r, Timeout: 10 * time.Second, Log: slog.New(slog.NewTextHandler(&logs, nil)), OnFinding: func(f dnslist.Finding) {
 				mu.Lock()
 				found[f.Source] = f
 				mu.Unlock()
@@ -345,7 +345,7 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 							t.Errorf("%s about %s: %+v", z.Zone, s, f)
 						}
 					}
-					if z.Listed > 0 || z.Welcomed > 0 || z.Errors == 0 {
+					if z.Listed > 0 || z.Allowlisted > 0 || z.Errors == 0 {
 						t.Errorf("%+v", z)
 					}
 					if reason = via.reasons[of]; z.IPv4.State == dnslist.Suspended && !strings.Contains(z.IPv4.Reason, reason) && !strings.Contains(z.IPv4.Reason, "in a row") {
@@ -364,11 +364,11 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 			}
 			if via.name == "unbound" {
 				list := e.Report(ctx, netip.MustParseAddr("198.18.0.1"))
-				if len(list) != len(lists) || list[0].Says != dnslist.Listed || !strings.Contains(list[0].TXT, "http://bl.example.net/198.18.0.1") {
+				if len(list) != len(lists) || list[0].Result != dnslist.Listed || !strings.Contains(list[0].TXT, "http://bl.example.net/198.18.0.1") {
 					t.Errorf("%+v", list)
 				}
 				for _, x := range list {
-					if _, isBad := via.reasons[strings.TrimPrefix(x.Zone, "later.")]; isBad != (x.Says == dnslist.Unknown) || isBad != (x.Why != "") {
+					if _, isBad := via.reasons[strings.TrimPrefix(x.Zone, "later.")]; isBad != (x.Result == dnslist.Unknown) || isBad != (x.Reason != "") {
 						t.Errorf("%+v", x)
 					}
 				}

@@ -38,7 +38,7 @@ func ListNumber(zone string) uint16 {
 }
 
 // ListNumbers returns the numbers of the lists that penalize the source.
-func (f *Finding) Numbers() (list []uint16) {
+func (f *Finding) ListNumbers() (list []uint16) {
 	for i := range f.Listings {
 		if l := &f.Listings[i]; l.Points > 0 {
 			list = append(list, ListNumber(l.Zone))

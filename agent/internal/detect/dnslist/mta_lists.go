@@ -15,13 +15,13 @@ import (
 
 // NewMTAList returns the List for a DNSBL name from the MTA's configuration or log. The name may start with a secret
 // access key.
-func Refusing(name string) (List, error) {
+func NewMTAList(name string) (List, error) {
 	key, zone := cutKey(strings.ToLower(strings.TrimSuffix(name, ".")))
 	l, err := NewList(zone)
 	if err != nil {
 		return l, err
 	}
-	if why := l.Gone(); why != "" {
+	if why := l.DefunctReason(); why != "" {
 		return l, fmt.Errorf("%s: %s", l.Name, why)
 	}
 	if len(l.Codes) > 0 && !slices.ContainsFunc(l.Codes, func(c Code) bool { return c.Points > 0 }) {
@@ -57,20 +57,20 @@ func cutKey(name string) (key, zone string) {
 }
 
 // ZoneWithoutKey returns the zone of a DNSBL name that may start with an access key.
-func Zone(name string) string {
+func ZoneWithoutKey(name string) string {
 	_, zone := cutKey(strings.ToLower(strings.TrimSuffix(name, ".")))
 	return zone
 }
 
 // IsMissingKey reports whether the list cannot be queried because only the MTA has its access key.
-func (l *List) NoKey() bool { return l.needsKey && l.key == "" }
+func (l *List) IsMissingKey() bool { return l.needsKey && l.key == "" }
 
 // presetView returns a List with the codes that l would have in dns.lists, where they carry points and descriptions.
 func (l *List) presetView() *List { return &List{Codes: l.presetCodes} }
 
 // ResidentialZone returns the zone that contains only the list's residential and end-user ranges, or "" if there is
 // none.
-func (l *List) Homes() string {
+func (l *List) ResidentialZone() string {
 	if slices.ContainsFunc(l.presetCodes, func(c Code) bool { return c.isPolicy }) {
 		return pblZone
 	}
@@ -80,16 +80,16 @@ func (l *List) Homes() string {
 const pblZone = "pbl.spamhaus.org"
 
 // A ListResult is the answer for one source from a DNSBL that the MTA uses.
-type Opinion struct {
-	Codes   []netip.Addr // return codes; empty if the source is not listed
-	Home    bool         // the source is in a residential range; see List.isPolicyListing
-	Words   string       // meaning of the codes, if known
-	Unknown string       // reason why there is no answer
+type ListResult struct {
+	Codes       []netip.Addr // return codes; empty if the source is not listed
+	Residential bool         // the source is in a residential range; see List.isPolicyListing
+	Description string       // meaning of the codes, if known
+	Unknown     string       // reason why there is no answer
 }
 
 // QueryList queries a single list for a source. All safeguards apply: the list's tests, its budget, and its suspension
 // if it lists known senders. known is true if mail from the source was accepted before.
-func (e *Engine) AskOne(ctx context.Context, name string, a netip.Addr, known bool) Opinion {
+func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, known bool) ListResult {
 	a = a.Unmap().WithZone("")
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Timeout)
 	defer cancel()
@@ -98,35 +98,35 @@ func (e *Engine) AskOne(ctx context.Context, name string, a netip.Addr, known bo
 			continue
 		}
 		if !e.isQueryable(a) {
-			return Opinion{Unknown: "no list can have this address"}
+			return ListResult{Unknown: "no list can have this address"}
 		}
 		o := z.lookupSource(ctx, a)
 		switch {
 		case o.err != nil:
-			return Opinion{Unknown: o.err.Words()}
+			return ListResult{Unknown: o.err.Redacted()}
 		case o.reason != "":
-			return Opinion{Unknown: o.reason}
+			return ListResult{Unknown: o.reason}
 		}
-		op := Opinion{Codes: o.codes, Home: z.presetView().isPolicyListing(o.codes)}
-		_, op.Words = z.presetView().Points(o.codes)
+		op := ListResult{Codes: o.codes, Residential: z.presetView().isPolicyListing(o.codes)}
+		_, op.Description = z.presetView().Points(o.codes)
 		if known && len(o.codes) > 0 {
 			if reason, hint := z.recordSample(breakerSample{knownSender: true, listed: true}); reason != "" {
 				z.suspend(-1, reason, hint, breakerSuspension)
-				return Opinion{Unknown: reason}
+				return ListResult{Unknown: reason}
 			}
 		}
 		return op
 	}
-	return Opinion{Unknown: "the list is not asked"}
+	return ListResult{Unknown: "the list is not asked"}
 }
 
 // HasList reports whether the engine uses the list with the given zone.
-func (e *Engine) Has(name string) bool {
+func (e *Engine) HasList(name string) bool {
 	return slices.ContainsFunc(*e.zones.Load(), func(z *zone) bool { return z.Zone == name })
 }
 
 // RecordAccepted records that the MTA accepted a message, which implies that none of the MTA's DNSBLs lists the sender.
-func (e *Engine) Accepted() {
+func (e *Engine) RecordAccepted() {
 	for _, z := range *e.zones.Load() {
 		_, _ = z.recordSample(breakerSample{knownSender: true})
 	}
@@ -143,14 +143,14 @@ func (z *zone) checkMTAList(ctx context.Context) (reason, hint string) {
 	if !z.usedByMTA {
 		return "", ""
 	}
-	if z.engine.opts.Published != "" && z.presetCodes == nil && z.lookupTXT(ctx, listedTestAddr) == z.engine.opts.Published {
+	if z.engine.opts.PublishedTXT != "" && z.presetCodes == nil && z.lookupTXT(ctx, listedTestAddr) == z.engine.opts.PublishedTXT {
 		return "it is the list of an mxshield: blocks would confirm each other", "nothing is to be done: the hosts of a cluster tell each other of blocks"
 	}
 	for range maxRandomListed {
 		o := z.query(ctx, randomAddr(), true)
 		switch {
 		case o.err != nil:
-			return "it could not be tested: " + o.err.Words(), z.lookupErrorHint(o.err)
+			return "it could not be tested: " + o.err.Redacted(), z.lookupErrorHint(o.err)
 		case o.reason != "":
 			return o.reason, o.hint
 		case o.unlisted:

@@ -27,7 +27,7 @@ type preAcceptUsage struct {
 // and may be below the usual minimum.
 //
 // CheckBeforeAccept returns when all lists have answered, which may take up to the engine's Timeout.
-func (e *Engine) Before(ctx context.Context, a netip.Addr, deadline time.Time, threshold float64, decided func(f Finding, listed bool)) {
+func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline time.Time, threshold float64, decided func(f Finding, listed bool)) {
 	a = a.Unmap().WithZone("")
 	f := Finding{Source: a, TTL: maxTTL}
 	if !e.isQueryable(a) {
@@ -72,7 +72,7 @@ func (e *Engine) Before(ctx context.Context, a netip.Addr, deadline time.Time, t
 				f.Unknown = append(f.Unknown, o.z.Name+": "+o.reason)
 				highest, lowest = highest-m, lowest-l
 			case o.err != nil:
-				f.Unknown = append(f.Unknown, o.z.Name+": "+o.err.Words())
+				f.Unknown = append(f.Unknown, o.z.Name+": "+o.err.Redacted())
 				highest -= m // the failed list might have allowlisted the source
 			default:
 				highest, lowest = highest-m, lowest-l
@@ -110,10 +110,10 @@ func (z *zone) hasPreAcceptBudgetLocked(fam int) bool {
 		z.preAccept = preAcceptUsage{day: day}
 	}
 	n := z.preAccept.used
-	if z.families[fam].state != OK || n[0]+n[1] >= z.Daily/preAcceptBudgetDivisor || fam == 1 && n[1] >= z.Daily/preAcceptBudgetDivisor/ipv6BudgetDivisor {
+	if z.families[fam].state != OK || n[0]+n[1] >= z.DailyBudget/preAcceptBudgetDivisor || fam == 1 && n[1] >= z.DailyBudget/preAcceptBudgetDivisor/ipv6BudgetDivisor {
 		return false
 	}
-	if now.Unix()/86400 == z.budgetDay && z.budgetUsed[0]+z.budgetUsed[1] >= z.Daily {
+	if now.Unix()/86400 == z.budgetDay && z.budgetUsed[0]+z.budgetUsed[1] >= z.DailyBudget {
 		return false
 	}
 	burst := max(1, 2*z.Rate)
@@ -126,7 +126,7 @@ func (z *zone) hasPreAcceptBudgetLocked(fam int) bool {
 
 // CanCheckBeforeAccept reports for which address families CheckBeforeAccept could currently reach threshold. If it
 // could for neither, why gives the reason.
-func (e *Engine) CanAsk(threshold float64) (v4, v6 bool, why string) {
+func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why string) {
 	var highest [2]float64
 	for _, z := range *e.zones.Load() {
 		best, _ := z.pointsRange()
@@ -154,7 +154,7 @@ func (e *Engine) CanAsk(threshold float64) (v4, v6 bool, why string) {
 }
 
 // IsStillValid reports whether none of the lists that listed the source of f has been suspended since.
-func (e *Engine) Stands(f *Finding) bool {
+func (e *Engine) IsStillValid(f *Finding) bool {
 	for _, l := range f.Listings {
 		for _, z := range *e.zones.Load() {
 			if l.Points > 0 && z.Name == l.Zone {
@@ -171,7 +171,7 @@ func (e *Engine) Stands(f *Finding) bool {
 }
 
 // MaxTotalPoints returns the highest score that the lists together can give a source.
-func Reach(lists []List) (points float64) {
+func MaxTotalPoints(lists []List) (points float64) {
 	for i := range lists {
 		best, _ := (&zone{List: lists[i]}).pointsRange()
 		points += best

@@ -50,7 +50,7 @@ func serveZones(f *fakeDNS, zones map[string]map[string]string) {
 // preAccept runs a pre-accept check and returns the decision and the time that it took.
 func (b *testEngine) preAccept(a string, threshold float64) (f Finding, listed bool, after time.Duration) {
 	t0, n := time.Now(), 0
-	b.Before(context.Background(), netip.MustParseAddr(a), t0.Add(900*time.Millisecond), threshold, func(g Finding, l bool) {
+	b.CheckBeforeAccept(context.Background(), netip.MustParseAddr(a), t0.Add(900*time.Millisecond), threshold, func(g Finding, l bool) {
 		f, listed, after = g, l, time.Since(t0)
 		n++
 	})
@@ -100,7 +100,7 @@ func TestPreAcceptDecision(t *testing.T) {
 				if n := len(b.findings()); n != 0 {
 					t.Errorf("%d findings were delivered, want 0", n)
 				}
-				if s := b.Status(); s.Asked != 0 || s.Known != 0 || s.Zones[0].Listed != 0 {
+				if s := b.Status(); s.Queued != 0 || s.Cached != 0 || s.Zones[0].Listed != 0 {
 					t.Errorf("the pre-accept check left state behind: %+v", s)
 				}
 			})
@@ -118,7 +118,7 @@ func TestPreAcceptLeavesBudgetForLoggedSources(t *testing.T) {
 	}
 	serveZones(f, map[string]map[string]string{"bl.example.net": answers})
 	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, b *testEngine) {
-		(*b.zones.Load())[0].Daily, (*b.zones.Load())[0].Rate = 300, 10
+		(*b.zones.Load())[0].DailyBudget, (*b.zones.Load())[0].Rate = 300, 10
 		listed := 0
 		lookup := func(n int) {
 			for i := range n {
@@ -131,7 +131,7 @@ func TestPreAcceptLeavesBudgetForLoggedSources(t *testing.T) {
 		if listed < 5 || listed > 10 { // half of the two-second burst
 			t.Errorf("%d of a burst of 100 checks were answered", listed)
 		}
-		if v4, _, why := b.CanAsk(70); v4 || why == "" {
+		if v4, _, why := b.CanCheckBeforeAccept(70); v4 || why == "" {
 			t.Errorf("the pre-accept budget is not exhausted: %q", why)
 		}
 		for range 60 {
@@ -141,7 +141,7 @@ func TestPreAcceptLeavesBudgetForLoggedSources(t *testing.T) {
 		if listed < 145 || listed > 150 {
 			t.Errorf("pre-accept checks used %d of the 300 daily queries", listed)
 		}
-		if s := b.Status().Zones[0]; s.IPv4.State != OK || s.Left < 100 {
+		if s := b.Status().Zones[0]; s.IPv4.State != OK || s.BudgetLeft < 100 {
 			t.Errorf("%+v", s)
 		}
 		// A source from the log is still queried and found to be listed.
@@ -151,7 +151,7 @@ func TestPreAcceptLeavesBudgetForLoggedSources(t *testing.T) {
 			t.Errorf("%+v", g)
 		}
 		time.Sleep(24 * time.Hour)
-		if v4, _, why := b.CanAsk(70); !v4 {
+		if v4, _, why := b.CanCheckBeforeAccept(70); !v4 {
 			t.Errorf("the next day: %s", why)
 		}
 	})
@@ -167,7 +167,7 @@ func TestPreAcceptBudgetSurvivesRestart(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		l.Daily = 100
+		l.DailyBudget = 100
 		return []List{l}
 	}
 	var saved []byte
@@ -176,7 +176,7 @@ func TestPreAcceptBudgetSurvivesRestart(t *testing.T) {
 			b.preAccept(fmt.Sprintf("192.0.2.%d", i), 70)
 			time.Sleep(time.Second)
 		}
-		if v4, _, why := b.CanAsk(70); v4 || !strings.Contains(why, "no queries left") {
+		if v4, _, why := b.CanCheckBeforeAccept(70); v4 || !strings.Contains(why, "no queries left") {
 			t.Errorf("the pre-accept budget is not exhausted: %q", why)
 		}
 		saved, _ = b.Save()
@@ -184,7 +184,7 @@ func TestPreAcceptBudgetSurvivesRestart(t *testing.T) {
 	withEngine(t, Options{Lists: lists(), Saved: saved}, f, nil, func(t *testing.T, b *testEngine) {
 		spent := func(when string) {
 			t.Helper()
-			if v4, _, why := b.CanAsk(70); v4 || !strings.Contains(why, "no queries left") {
+			if v4, _, why := b.CanCheckBeforeAccept(70); v4 || !strings.Contains(why, "no queries left") {
 				t.Errorf("%s, the pre-accept budget is not exhausted: %q", when, why)
 			}
 		}
@@ -200,7 +200,7 @@ func TestPreAcceptBudgetSurvivesRestart(t *testing.T) {
 			t.Errorf("a connected source was not queried: %+v", g)
 		}
 		time.Sleep(24 * time.Hour)
-		if v4, _, why := b.CanAsk(70); !v4 {
+		if v4, _, why := b.CanCheckBeforeAccept(70); !v4 {
 			t.Errorf("the next day: %s", why)
 		}
 	})
@@ -218,21 +218,21 @@ func TestPreAcceptAvailability(t *testing.T) {
 		return compliantList("bl.example.net", nil)(name, qtype)
 	}
 	withEngine(t, Options{}, f, []string{testSite, "white.example*-1"}, func(t *testing.T, b *testEngine) {
-		if v4, v6, why := b.CanAsk(70); !v4 || v6 || why != "" {
+		if v4, v6, why := b.CanCheckBeforeAccept(70); !v4 || v6 || why != "" {
 			t.Errorf("%v %v %q", v4, v6, why)
 		}
-		if v4, v6, _ := b.CanAsk(71); v4 || v6 {
+		if v4, v6, _ := b.CanCheckBeforeAccept(71); v4 || v6 {
 			t.Error("an unreachable threshold was reported as reachable")
 		}
 		got := Finding{Source: netip.MustParseAddr("192.0.2.7"), Listings: []Listing{{Zone: "bl.example.net", Points: 70}}}
-		if !b.Stands(&got) {
+		if !b.IsStillValid(&got) {
 			t.Error("the finding is invalid although its list is healthy")
 		}
 		(*b.zones.Load())[0].suspend(-1, "it lists everybody", "", 0)
-		if v4, v6, why := b.CanAsk(70); v4 || v6 || !strings.Contains(why, "it lists everybody") {
+		if v4, v6, why := b.CanCheckBeforeAccept(70); v4 || v6 || !strings.Contains(why, "it lists everybody") {
 			t.Errorf("%v %v %q", v4, v6, why)
 		}
-		if b.Stands(&got) {
+		if b.IsStillValid(&got) {
 			t.Error("the finding is valid although its list is suspended")
 		}
 		if _, listed, after := b.preAccept("192.0.2.7", 70); listed || after > 0 {
@@ -240,7 +240,7 @@ func TestPreAcceptAvailability(t *testing.T) {
 		}
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
-		if v4, _, why := b.CanAsk(70); !v4 {
+		if v4, _, why := b.CanCheckBeforeAccept(70); !v4 {
 			t.Error(why)
 		}
 		for _, a := range []string{"10.0.0.1", "127.0.0.1", "::1", "fe80::1"} {
@@ -251,7 +251,7 @@ func TestPreAcceptAvailability(t *testing.T) {
 	})
 	six = true
 	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, b *testEngine) {
-		if v4, v6, why := b.CanAsk(70); !v4 || !v6 {
+		if v4, v6, why := b.CanCheckBeforeAccept(70); !v4 || !v6 {
 			t.Errorf("%v %v %q", v4, v6, why)
 		}
 	})

@@ -15,12 +15,12 @@ import (
 
 // A List describes a DNSBL or DNSWL and the meaning of its return codes.
 type List struct {
-	Name    string // display name; never includes the access key
-	Zone    string // DNS zone without the access key
-	KeyFile string // file whose first line is the access key, a secret label in front of the zone
-	Codes   []Code
-	Rate    float64 // queries per second
-	Daily   int     // queries per day (UTC)
+	Name        string // display name; never includes the access key
+	Zone        string // DNS zone without the access key
+	KeyFile     string // file whose first line is the access key, a secret label in front of the zone
+	Codes       []Code
+	Rate        float64 // queries per second
+	DailyBudget int     // queries per day (UTC)
 
 	key               string
 	usedByMTA         bool   // the MTA rejects clients by this list; see NewMTAList
@@ -38,10 +38,10 @@ type List struct {
 // A Code assigns points to the return codes that match a pattern. It counts once per source, however many answers
 // match.
 type Code struct {
-	Pattern  Pattern
-	Points   float64 // negative for a credit
-	Words    string
-	isPolicy bool // a policy listing; see List.isPolicyListing
+	Pattern     Pattern
+	Points      float64 // negative for a credit
+	Description string
+	isPolicy    bool // a policy listing; see List.isPolicyListing
 }
 
 type errorCode struct {
@@ -73,7 +73,7 @@ var commonErrors = []errorCode{
 }
 
 func newCode(pattern string, points float64, description string) Code {
-	return Code{Pattern: mustPattern(pattern), Points: points, Words: description}
+	return Code{Pattern: mustPattern(pattern), Points: points, Description: description}
 }
 
 var zenCodes = []Code{
@@ -81,7 +81,7 @@ var zenCodes = []Code{
 	newCode("127.0.0.3", 60, "CSS"),
 	newCode("127.0.0.4", 60, "XBL"),
 	newCode("127.0.0.9", 100, "DROP"),
-	{Pattern: mustPattern("127.0.0.[10..11]"), Words: "PBL", isPolicy: true}, // end-user ranges: policy, not evidence
+	{Pattern: mustPattern("127.0.0.[10..11]"), Description: "PBL", isPolicy: true}, // end-user ranges: policy, not evidence
 	newCode("127.0.0.30", 100, "BCL"),
 }
 
@@ -90,7 +90,7 @@ var zenCodes = []Code{
 var presets = []List{
 	{Zone: "zen.spamhaus.org", delistURL: "https://check.spamhaus.org/results/?query={}", Codes: zenCodes, hint: publicResolverHint},
 	{Zone: "zen.dq.spamhaus.net", delistURL: "https://check.spamhaus.org/results/?query={}", Codes: zenCodes, needsKey: true},
-	{Zone: pblZone, delistURL: "https://check.spamhaus.org/results/?query={}", Codes: []Code{{Pattern: mustPattern("127.0.0.[10..11]"), Words: "PBL", isPolicy: true}}, hint: publicResolverHint},
+	{Zone: pblZone, delistURL: "https://check.spamhaus.org/results/?query={}", Codes: []Code{{Pattern: mustPattern("127.0.0.[10..11]"), Description: "PBL", isPolicy: true}}, hint: publicResolverHint},
 	{Zone: "authbl.dq.spamhaus.net", delistURL: "https://check.spamhaus.org/results/?query={}", Codes: []Code{newCode("127.0.0.20", 60, "AuthBL")}, needsKey: true},
 	{Zone: "bl.spamcop.net", delistURL: "https://www.spamcop.net/bl.shtml?{}", Codes: []Code{newCode("127.0.0.2", 40, "SpamCop")}},
 	{Zone: "psbl.surriel.com", delistURL: "https://psbl.org/listing?ip={}", Codes: []Code{newCode("127.0.0.2", 35, "PSBL")}},
@@ -121,10 +121,10 @@ var presets = []List{
 	}, nonErrorCodes: mustPattern("127.0.0.1"), noUnlistedEntry: true},
 	// The last octet is a bit mask in the first Sender Score list and a score in the second. 10,000 queries in 30 days
 	// are free.
-	{Zone: "bl.score.senderscore.com", delistURL: "https://senderscore.org/", Codes: []Code{newCode("127.0.0.[1..254]", 30, "Sender Score blocklist")}, nonErrorCodes: mustPattern("127.0.0.1"), noUnlistedEntry: true, hint: "register at senderscore.org", Daily: senderScoreDailyBudget},
+	{Zone: "bl.score.senderscore.com", delistURL: "https://senderscore.org/", Codes: []Code{newCode("127.0.0.[1..254]", 30, "Sender Score blocklist")}, nonErrorCodes: mustPattern("127.0.0.1"), noUnlistedEntry: true, hint: "register at senderscore.org", DailyBudget: senderScoreDailyBudget},
 	{Zone: "score.senderscore.com", delistURL: "https://senderscore.org/", Codes: []Code{
 		newCode("127.0.4.[0..9]", 40, "score below 10"), newCode("127.0.4.[10..29]", 15, "score below 30"), newCode("127.0.4.[30..79]", 0, "score"), newCode("127.0.4.[80..89]", -10, "score above 80"), newCode("127.0.4.[90..100]", -20, "score above 90"),
-	}, noListedEntry: true, noUnlistedEntry: true, hint: "register at senderscore.org", Daily: senderScoreDailyBudget},
+	}, noListedEntry: true, noUnlistedEntry: true, hint: "register at senderscore.org", DailyBudget: senderScoreDailyBudget},
 }
 
 const senderScoreDailyBudget = 300 // queries per day
@@ -140,7 +140,7 @@ var defunctLists = map[string]string{
 const shutDownMessage = "this list was shut down"
 
 // DefunctReason returns an explanation if the list was shut down, and "" otherwise.
-func (l *List) Gone() string {
+func (l *List) DefunctReason() string {
 	for dead, why := range defunctLists {
 		if l.Zone == dead || strings.HasSuffix(l.Zone, "."+dead) {
 			return why
@@ -175,7 +175,7 @@ func NewList(zone string) (List, error) {
 		l = presets[i]
 		l.Name, l.Codes = z, slices.Clone(l.Codes)
 	}
-	l.key, l.Rate, l.Daily, l.errorCodes = key, DefaultRate, cmp.Or(l.Daily, DefaultDaily), slices.Concat(l.errorCodes, commonErrors)
+	l.key, l.Rate, l.DailyBudget, l.errorCodes = key, DefaultRate, cmp.Or(l.DailyBudget, DefaultDaily), slices.Concat(l.errorCodes, commonErrors)
 	return l, nil
 }
 
@@ -210,7 +210,7 @@ func (l *List) ErrorCode(a netip.Addr) (reason, hint string, ok bool) {
 // LoadKey reads the access key from KeyFile. It returns an error if the list cannot be queried. The error never
 // contains the key.
 func (l *List) LoadKey() error {
-	if why := l.Gone(); why != "" {
+	if why := l.DefunctReason(); why != "" {
 		return hint.New("take it out of dns.lists", "%s: %s", l.Name, why)
 	}
 	if l.KeyFile == "" {

@@ -89,7 +89,7 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 		o := z.query(ctx, at(listedTestAddr), true)
 		switch {
 		case o.err != nil:
-			return "its test entry cannot be asked for: " + o.err.Words(), z.lookupErrorHint(o.err), false
+			return "its test entry cannot be asked for: " + o.err.Redacted(), z.lookupErrorHint(o.err), false
 		case o.reason != "":
 			return o.reason, o.hint, false
 		case o.unlisted && fam == 1:
@@ -107,7 +107,7 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 	o := z.query(ctx, at(unlistedTestAddr), true)
 	switch {
 	case o.err != nil:
-		return "its test entry cannot be asked for: " + o.err.Words(), z.lookupErrorHint(o.err), false
+		return "its test entry cannot be asked for: " + o.err.Redacted(), z.lookupErrorHint(o.err), false
 	case o.reason != "":
 		return o.reason, o.hint, false
 	case !o.unlisted:
@@ -131,7 +131,7 @@ func (z *zone) checkCanary(ctx context.Context, fam int) (reason, hint string) {
 	o := z.query(ctx, a, true)
 	switch {
 	case o.err != nil:
-		return "it could not be tested: " + o.err.Words(), z.lookupErrorHint(o.err)
+		return "it could not be tested: " + o.err.Redacted(), z.lookupErrorHint(o.err)
 	case o.reason != "":
 		return o.reason, o.hint
 	case !o.unlisted:

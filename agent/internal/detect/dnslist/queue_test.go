@@ -6,14 +6,14 @@ import (
 )
 
 func TestQueueServesNewestAndEvictsOldest(t *testing.T) {
-	e := NewEngine(Options{Resolver: &fakeDNS{}, Queue: 3, Private: true})
+	e := NewEngine(Options{Resolver: &fakeDNS{}, QueueSize: 3, QueryPrivate: true})
 	a := func(i byte) netip.Addr { return netip.AddrFrom4([4]byte{198, 18, 0, i}) }
 	for i := range byte(5) {
 		if !e.Enqueue(a(i)) {
 			t.Errorf("%v is not queued", a(i))
 		}
 	}
-	if s := e.Status(); s.Asked != 3 || s.Dropped != 2 || s.Waiting != 3 {
+	if s := e.Status(); s.Queued != 3 || s.Dropped != 2 || s.Waiting != 3 {
 		t.Errorf("%+v", s)
 	}
 	if !e.Enqueue(a(0)) { // the evicted source appears again

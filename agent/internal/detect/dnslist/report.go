@@ -12,28 +12,28 @@ import (
 )
 
 // Result classifies a list's answer for an address.
-type Says string
+type Result string
 
 // Values of Result.
 const (
-	Listed  Says = "listed"  // the entry is a penalty or a policy listing such as the PBL
-	Welcome Says = "welcome" // the entry is a credit
-	Neutral Says = "neutral" // the entry has no points
-	Clean   Says = "clean"   // the address is not listed
-	Unknown Says = "unknown" // the list could not be queried or is not trusted; see Answer.Reason
-	NoIPv6  Says = "no_ipv6"
+	Listed      Result = "listed"  // the entry is a penalty or a policy listing such as the PBL
+	Allowlisted Result = "welcome" // the entry is a credit
+	Neutral     Result = "neutral" // the entry has no points
+	Clean       Result = "clean"   // the address is not listed
+	Unknown     Result = "unknown" // the list could not be queried or is not trusted; see Answer.Reason
+	NoIPv6      Result = "no_ipv6"
 )
 
 // An Answer is the detailed result of one list for an address.
 type Answer struct {
-	Zone   string       `json:"zone"` // never includes the access key
-	Says   Says         `json:"says"`
-	Codes  []netip.Addr `json:"codes,omitempty"`
-	Points float64      `json:"points"`
-	Words  string       `json:"words,omitempty"` // meaning of the return codes
-	TXT    string       `json:"txt,omitempty"`   // untrusted TXT record, at most 500 bytes; quote it for display
-	Page   string       `json:"page,omitempty"`  // URL at which the owner of the address can request delisting
-	Why    string       `json:"why,omitempty"`   // explanation if the result is Unknown
+	Zone        string       `json:"zone"` // never includes the access key
+	Result      Result       `json:"says"`
+	Codes       []netip.Addr `json:"codes,omitempty"`
+	Points      float64      `json:"points"`
+	Description string       `json:"words,omitempty"` // meaning of the return codes
+	TXT         string       `json:"txt,omitempty"`   // untrusted TXT record, at most 500 bytes; quote it for display
+	DelistURL   string       `json:"page,omitempty"`  // URL at which the owner of the address can request delisting
+	Reason      string       `json:"why,omitempty"`   // explanation if the result is Unknown
 }
 
 // Report queries all lists for an address now, including their TXT records. The queries use the budget, but the answers
@@ -58,33 +58,33 @@ func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 	r := Answer{Zone: z.Name, Codes: o.codes}
 	switch {
 	case o.err != nil:
-		r.Says, r.Why = Unknown, o.err.Words()
+		r.Result, r.Reason = Unknown, o.err.Redacted()
 	case o.reason != "":
-		r.Says, r.Why = Unknown, o.reason
+		r.Result, r.Reason = Unknown, o.reason
 	case o.unsupported:
-		r.Says = NoIPv6
+		r.Result = NoIPv6
 	case len(o.codes) == 0:
-		r.Says = Clean
+		r.Result = Clean
 	case z.usedByMTA:
-		_, r.Words = z.presetView().Points(o.codes)
-		r.Says, r.TXT = Listed, z.lookupTXT(ctx, a)
+		_, r.Description = z.presetView().Points(o.codes)
+		r.Result, r.TXT = Listed, z.lookupTXT(ctx, a)
 	default:
-		r.Points, r.Words = z.Points(o.codes)
+		r.Points, r.Description = z.Points(o.codes)
 		switch {
 		case r.Points > 0 || z.isPolicyListing(o.codes):
-			r.Says = Listed
+			r.Result = Listed
 		case r.Points < 0:
-			r.Says = Welcome
+			r.Result = Allowlisted
 		default:
-			r.Says = Neutral
+			r.Result = Neutral
 		}
-		if r.Words == "" && r.Says == Neutral {
-			r.Words = "a code that is not in the table"
+		if r.Description == "" && r.Result == Neutral {
+			r.Description = "a code that is not in the table"
 		}
 		r.TXT = z.lookupTXT(ctx, a)
 	}
-	if r.Says == Listed {
-		r.Page = strings.ReplaceAll(z.delistURL, "{}", a.String())
+	if r.Result == Listed {
+		r.DelistURL = strings.ReplaceAll(z.delistURL, "{}", a.String())
 	}
 	return r
 }

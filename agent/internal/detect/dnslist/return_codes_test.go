@@ -249,8 +249,8 @@ func FuzzAnswer(f *testing.F) {
 // budget stays within its free tier.
 func TestNewListHandlesDefunctKeyedAndMeteredLists(t *testing.T) {
 	for _, zone := range []string{"dnsbl.sorbs.net", "spam.dnsbl.sorbs.net", "db.wpbl.info"} {
-		if l, err := NewList(zone); err != nil || l.Gone() == "" || l.LoadKey() == nil {
-			t.Errorf("%s: %v, %q", zone, err, l.Gone())
+		if l, err := NewList(zone); err != nil || l.DefunctReason() == "" || l.LoadKey() == nil {
+			t.Errorf("%s: %v, %q", zone, err, l.DefunctReason())
 		}
 	}
 	const key = "0123456789abcdef0123456789abcdef"
@@ -258,7 +258,7 @@ func TestNewListHandlesDefunctKeyedAndMeteredLists(t *testing.T) {
 	if err != nil || strings.Contains(l.Name+l.Zone, key) || l.querySuffix() != key+".combined.mail.abusix.zone" || l.LoadKey() != nil {
 		t.Errorf("%v: %q %q", err, l.Name, l.Zone)
 	}
-	if l, _ := NewList("score.senderscore.com"); l.Daily*30 > 10_000 {
-		t.Errorf("%d queries a day", l.Daily)
+	if l, _ := NewList("score.senderscore.com"); l.DailyBudget*30 > 10_000 {
+		t.Errorf("%d queries a day", l.DailyBudget)
 	}
 }

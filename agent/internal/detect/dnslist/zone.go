@@ -140,8 +140,8 @@ func (l *List) Points(codes []netip.Addr) (points float64, description string) {
 		c := &l.Codes[i]
 		if slices.ContainsFunc(codes, c.Pattern.Match) {
 			points += c.Points
-			if c.Words != "" {
-				w = append(w, c.Words)
+			if c.Description != "" {
+				w = append(w, c.Description)
 			}
 		}
 	}
@@ -209,7 +209,7 @@ func (z *zone) reserveQuery(fam int, test bool) (wait time.Duration, ok bool) {
 		z.budgetUsed[fam]++
 		return 0, true
 	}
-	if z.budgetUsed[0]+z.budgetUsed[1] >= z.Daily || fam == 1 && z.budgetUsed[1] >= z.Daily/ipv6BudgetDivisor {
+	if z.budgetUsed[0]+z.budgetUsed[1] >= z.DailyBudget || fam == 1 && z.budgetUsed[1] >= z.DailyBudget/ipv6BudgetDivisor {
 		z.skippedCount++
 		return 0, false
 	}

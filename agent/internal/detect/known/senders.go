@@ -7,7 +7,7 @@ import (
 )
 
 // A Sender is a source from which mail was accepted in the last four weeks.
-type Mailer struct {
+type Sender struct {
 	Source netip.Addr // IPv4 address, or the first address of an IPv6 /64
 	Days   int        // number of days with accepted mail
 	Last   time.Time  // most recent day with accepted mail, in UTC
@@ -15,7 +15,7 @@ type Mailer struct {
 
 // ShardSenders returns the senders in shard n, whether or not they qualify as known. It also returns the index of the
 // next shard, or 0 after the last one.
-func (s *Sources) Mailers(n int, now time.Time) (list []Mailer, next int) {
+func (s *Sources) ShardSenders(n int, now time.Time) (list []Sender, next int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
@@ -25,7 +25,7 @@ func (s *Sources) Mailers(n int, now time.Time) (list []Mailer, next int) {
 		}
 		if mail := r.mailDaysAt(s.today); mail != 0 {
 			ago := bits.TrailingZeros32(mail)
-			list = append(list, Mailer{keyAddr(k), bits.OnesCount32(mail), time.Unix(int64(max(s.today, r.mailDay))*86400, 0).UTC().AddDate(0, 0, -ago)})
+			list = append(list, Sender{keyAddr(k), bits.OnesCount32(mail), time.Unix(int64(max(s.today, r.mailDay))*86400, 0).UTC().AddDate(0, 0, -ago)})
 		}
 	}
 	return list, (n + 1) % numShards
@@ -33,7 +33,7 @@ func (s *Sources) Mailers(n int, now time.Time) (list []Mailer, next int) {
 
 // CountNeighbours returns how many other sources in the same IPv4 /24 or IPv6 /56 as a are known because of accepted
 // mail.
-func (s *Sources) Neighbours(a netip.Addr, now time.Time) (n int) {
+func (s *Sources) CountNeighbours(a netip.Addr, now time.Time) (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)

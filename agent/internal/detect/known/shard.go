@@ -81,7 +81,7 @@ func (s *Sources) put(x *shard, k uint64, r record) {
 func (s *Sources) priority(r *record) int {
 	w, days := s.reasons(r), r.mailDaysAt(s.today)
 	rank := 2 * bits.OnesCount32(days)
-	if w.Wrote {
+	if w.Outbound {
 		rank += 3
 	}
 	if w.Login {
@@ -105,7 +105,7 @@ func (s *Sources) evict(x *shard) {
 	})
 	for _, p := range list[:len(list)/8] {
 		r := x.records[p.key]
-		if s.reasons(&r).Here() {
+		if s.reasons(&r).KnownLocally() {
 			s.evictedToday++
 		}
 		s.remove(x, p.key, &r)
@@ -165,12 +165,12 @@ func (s *Sources) appendShardChanges(x *shard, now time.Time, all bool, known, r
 
 // LocalShard returns the sources in shard n that are known from this host's own logs. It also returns the index of the
 // next shard, or 0 after the last one.
-func (s *Sources) Part(n int, now time.Time) (list []netip.Addr, next int) {
+func (s *Sources) LocalShard(n int, now time.Time) (list []netip.Addr, next int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
 	for k, r := range s.shards[n%numShards].records {
-		if s.reasons(&r).Here() {
+		if s.reasons(&r).KnownLocally() {
 			list = append(list, keyAddr(k))
 		}
 	}

@@ -107,34 +107,34 @@ func (r *record) mailDaysAt(day uint16) uint32 {
 func isWithinDays(day, today, n uint16) bool { return day != 0 && day <= today+1 && today < day+n }
 
 // Reasons describes why a source is known. The zero value means that it is unknown.
-type Why struct {
-	Days    int  // days with accepted mail in the last four weeks; 0 if too few to count
-	Wrote   bool // a local user sent mail to the source
-	Login   bool // a user logged in from the source
-	Members bool // a peer in the cluster knows the source
+type Reasons struct {
+	Days     int  // days with accepted mail in the last four weeks; 0 if too few to count
+	Outbound bool // a local user sent mail to the source
+	Login    bool // a user logged in from the source
+	Peers    bool // a peer in the cluster knows the source
 }
 
 // Known reports whether the source is known to this host or to a peer.
-func (w Why) Known() bool { return w != Why{} }
+func (w Reasons) Known() bool { return w != Reasons{} }
 
 // KnownLocally reports whether the source is known from this host's own logs.
-func (w Why) Here() bool { return w.Days > 0 || w.Wrote || w.Login }
+func (w Reasons) KnownLocally() bool { return w.Days > 0 || w.Outbound || w.Login }
 
 // reasons returns why the source with record r is known.
-func (s *Sources) reasons(r *record) (w Why) {
+func (s *Sources) reasons(r *record) (w Reasons) {
 	if r.mailDay <= s.today+1 {
 		if w.Days = bits.OnesCount32(r.mailDaysAt(s.today)); w.Days < s.requiredMailDays() {
 			w.Days = 0
 		}
 	}
-	w.Wrote = isWithinDays(r.outboundDay, s.today, historyDays)
+	w.Outbound = isWithinDays(r.outboundDay, s.today, historyDays)
 	w.Login = isWithinDays(r.loginDay, s.today, historyDays) && !s.hasTooManySources(r.account)
-	w.Members = isWithinDays(r.peerDay, s.today, peerReportDays)
+	w.Peers = isWithinDays(r.peerDay, s.today, peerReportDays)
 	return w
 }
 
 // String lists the reasons for display. It returns "" if the source is unknown.
-func (w Why) String() string {
+func (w Reasons) String() string {
 	var list []string
 	if w.Days == 1 {
 		list = append(list, "mail accepted on one day")
@@ -144,7 +144,7 @@ func (w Why) String() string {
 	for _, x := range []struct {
 		applies bool
 		text    string
-	}{{w.Wrote, "our users write to it"}, {w.Login, "users log in from it"}, {w.Members, "known to other hosts of the cluster"}} {
+	}{{w.Outbound, "our users write to it"}, {w.Login, "users log in from it"}, {w.Peers, "known to other hosts of the cluster"}} {
 		if x.applies {
 			list = append(list, x.text)
 		}
@@ -161,9 +161,9 @@ func (s *Sources) requiredMailDays() int {
 }
 
 // Lookup returns why the source of a is known at now. On a nil Sources, every source is unknown.
-func (s *Sources) Of(a netip.Addr, now time.Time) Why {
+func (s *Sources) Lookup(a netip.Addr, now time.Time) Reasons {
 	if s == nil {
-		return Why{}
+		return Reasons{}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -171,7 +171,7 @@ func (s *Sources) Of(a netip.Addr, now time.Time) Why {
 	k := sourceKey(a)
 	r, ok := s.shardFor(s.hash(k)).records[k]
 	if !ok {
-		return Why{}
+		return Reasons{}
 	}
 	return s.reasons(&r)
 }
@@ -192,9 +192,9 @@ func (s *Sources) EarlierDays(a netip.Addr, now time.Time) int {
 // Observe records an event that was read at now. The caller must omit Written events that are not about mail from local
 // users. To save time, it may also omit an event if it has passed an equivalent one for the same source on the same
 // day.
-func (s *Sources) Note(e *maillog.Event, now time.Time) {
+func (s *Sources) Observe(e *maillog.Event, now time.Time) {
 	switch {
-	case e.Kind == maillog.AuthSuccess, e.Kind == maillog.Written, (e.Kind == maillog.Delivered || e.Undone) && !e.Submission:
+	case e.Kind == maillog.AuthSuccess, e.Kind == maillog.OutboundDelivery, (e.Kind == maillog.Delivered || e.RevokesDelivery) && !e.Submission:
 	default:
 		return
 	}
@@ -209,7 +209,7 @@ func (s *Sources) Note(e *maillog.Event, now time.Time) {
 	if k == hostKey || e.Source.IsLoopback() || day+historyDays <= s.today {
 		return
 	}
-	if e.Undone {
+	if e.RevokesDelivery {
 		s.revokeMailDay(k, day)
 	} else {
 		s.recordEvent(k, e, day)
@@ -228,7 +228,7 @@ func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
 		if account := loginKey(e.User, day); s.addLoginSource(account, h) && (day > r.loginDay || day == r.loginDay && s.hasTooManySources(r.account)) {
 			r.loginDay, r.account = day, account
 		}
-	case maillog.Written:
+	case maillog.OutboundDelivery:
 		r.outboundDay = max(r.outboundDay, day)
 	default:
 		r.addMailDay(day)
@@ -286,7 +286,7 @@ func (s *Sources) hasTooManySources(account uint32) bool {
 
 // MergeFromPeer records the sources that a peer reports as known. They use only spare capacity and never evict other
 // sources.
-func (s *Sources) Heard(list []netip.Addr, now time.Time) {
+func (s *Sources) MergeFromPeer(list []netip.Addr, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
@@ -302,7 +302,7 @@ func (s *Sources) Heard(list []netip.Addr, now time.Time) {
 }
 
 // ClearPeerReports discards everything that peers have reported. Trusted peers will send their reports again.
-func (s *Sources) ForgetHeard() {
+func (s *Sources) ClearPeerReports() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i := range s.shards {
@@ -317,24 +317,24 @@ func (s *Sources) ForgetHeard() {
 
 // ImportLegacy records a source from the state of an earlier release, which stored only the time of the last message
 // and a message count. Two or more messages count as two days.
-func (s *Sources) Assume(a netip.Addr, last time.Time, messages uint32, now time.Time) {
+func (s *Sources) ImportLegacy(a netip.Addr, last time.Time, messages uint32, now time.Time) {
 	e := maillog.Event{Kind: maillog.Delivered, Source: a, Time: last}
-	s.Note(&e, now)
+	s.Observe(&e, now)
 	if messages >= minMailDays {
 		e.Time = last.AddDate(0, 0, -1)
-		s.Note(&e, now)
+		s.Observe(&e, now)
 	}
 }
 
 // ReportedCount returns the number of sources that Changes has reported as known.
-func (s *Sources) Told() int {
+func (s *Sources) ReportedCount() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.reportedCount
 }
 
 // EvictedToday returns the number of known sources that were evicted today for lack of capacity.
-func (s *Sources) Left() int {
+func (s *Sources) EvictedToday() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.evictedToday

@@ -34,17 +34,17 @@ func newHost() *host {
 }
 
 func (h *host) observe(k maillog.Kind, source string) {
-	h.Note(&maillog.Event{Kind: k, Source: netip.MustParseAddr(source), Time: h.now}, h.now)
+	h.Observe(&maillog.Event{Kind: k, Source: netip.MustParseAddr(source), Time: h.now}, h.now)
 }
 
 func (h *host) login(user uint64, source string) {
-	h.Note(&maillog.Event{Kind: maillog.AuthSuccess, Source: netip.MustParseAddr(source), Time: h.now, User: user}, h.now)
+	h.Observe(&maillog.Event{Kind: maillog.AuthSuccess, Source: netip.MustParseAddr(source), Time: h.now, User: user}, h.now)
 }
 
 func (h *host) setDay(n int) { h.now = testStart.AddDate(0, 0, n) }
 
 func (h *host) describe(source string) string {
-	return h.Of(netip.MustParseAddr(source), h.now).String()
+	return h.Lookup(netip.MustParseAddr(source), h.now).String()
 }
 
 // TestSourcesStayKnownForFourWeeks follows several sources over time, and checks when and why each is known.
@@ -57,7 +57,7 @@ func TestSourcesStayKnownForFourWeeks(t *testing.T) {
 		case day == 0:
 			h.observe(maillog.Delivered, "192.0.2.1") // mail on a single day is not enough
 			h.observe(maillog.Delivered, "192.0.2.1")
-			h.observe(maillog.Written, "192.0.2.3")
+			h.observe(maillog.OutboundDelivery, "192.0.2.3")
 			h.login(7, "192.0.2.4")
 			h.observe(maillog.UnknownRecipient, "192.0.2.5")
 			h.observe(maillog.Greylisted, "192.0.2.5")
@@ -103,7 +103,7 @@ func TestNewHostRequiresOnlyOneMailDay(t *testing.T) {
 	h := &host{New(1), testStart}
 	h.observe(maillog.Delivered, "192.0.2.1")
 	h.observe(maillog.Delivered, "192.0.2.2")
-	h.Note(&maillog.Event{Kind: maillog.SpamReject, Undone: true, Source: netip.MustParseAddr("192.0.2.2"), Time: h.now}, h.now)
+	h.Observe(&maillog.Event{Kind: maillog.SpamReject, RevokesDelivery: true, Source: netip.MustParseAddr("192.0.2.2"), Time: h.now}, h.now)
 	for day := range 10 {
 		h.setDay(day)
 		want := ""
@@ -127,12 +127,12 @@ func TestBackfillOrderDoesNotMatter(t *testing.T) {
 			}
 		}
 	}
-	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	for range 20 {
 		r.Shuffle(len(events), func(i, j int) { events[i], events[j] = events[j], events[i] })
 		h := &host{New(r.Uint64()), testStart}
 		for i := range events {
-			h.Note(&events[i], h.now)
+			h.Observe(&events[i], h.now)
 		}
 		if known, _ := h.Changes(h.now, false); len(known) != 1 || h.describe("192.0.2.0") != "mail accepted on 14 days" {
 			t.Errorf("%v, %q", known, h.describe("192.0.2.0"))
@@ -183,7 +183,7 @@ func (h *host) saveAndRestore(t *testing.T, seed uint64) *Sources {
 	if len(file) > maxShardsPerSave {
 		t.Errorf("one Save wrote %d shards", len(file))
 	}
-	h.Hurry()
+	h.ForceSave()
 	h.Save(put, h.now)
 	next := New(seed)
 	found, err := next.Restore(func(name string) []byte { return file[name] }, h.now)
@@ -200,11 +200,11 @@ func TestSaveAndRestore(t *testing.T) {
 	for i := range 5000 {
 		a := fmt.Sprintf("10.0.%d.%d", i/250, i%250)
 		h.now = testStart
-		h.observe([]maillog.Kind{maillog.Delivered, maillog.Written}[i%2], a)
+		h.observe([]maillog.Kind{maillog.Delivered, maillog.OutboundDelivery}[i%2], a)
 		h.now = testStart.AddDate(0, 0, 1)
 		h.observe(maillog.Delivered, a)
 	}
-	h.Heard([]netip.Addr{netip.MustParseAddr("2001:db8:9::")}, h.now)
+	h.MergeFromPeer([]netip.Addr{netip.MustParseAddr("2001:db8:9::")}, h.now)
 	want, _ := h.Changes(h.now, true)
 	for _, seed := range []uint64{1, 2} {
 		got, _ := h.saveAndRestore(t, seed).Changes(h.now, true)
@@ -238,18 +238,18 @@ func sortAddrs(list []netip.Addr) []netip.Addr {
 // Lookup.
 func TestIncrementalChangesMatchLookup(t *testing.T) {
 	h := newHost()
-	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	kernel := map[netip.Addr]bool{}
 	for round := range 300 {
 		for range 200 {
 			a := fmt.Sprintf("10.0.%d.%d", r.IntN(4), r.IntN(250))
 			switch r.IntN(8) {
 			case 0:
-				h.observe(maillog.Written, a)
+				h.observe(maillog.OutboundDelivery, a)
 			case 1:
 				h.login(r.Uint64N(30)<<32, a)
 			case 2:
-				h.Heard([]netip.Addr{netip.MustParseAddr(a)}, h.now)
+				h.MergeFromPeer([]netip.Addr{netip.MustParseAddr(a)}, h.now)
 			default:
 				h.observe(maillog.Delivered, a)
 			}
@@ -259,7 +259,7 @@ func TestIncrementalChangesMatchLookup(t *testing.T) {
 			h.now = h.now.AddDate(0, 0, r.IntN(40))
 		}
 		if r.IntN(20) == 0 {
-			h.ForgetHeard()
+			h.ClearPeerReports()
 		}
 		h.Save(func(string, []byte) {}, h.now)
 		known, removed := h.Changes(h.now, false)
@@ -272,14 +272,14 @@ func TestIncrementalChangesMatchLookup(t *testing.T) {
 		want := 0
 		for k := range 4 * 250 {
 			a := netip.MustParseAddr(fmt.Sprintf("10.0.%d.%d", k/250, k%250))
-			if is := h.Of(a, h.now).Known(); is != kernel[a] {
+			if is := h.Lookup(a, h.now).Known(); is != kernel[a] {
 				t.Fatalf("round %d: %s: known %v, in the simulated BPF map %v", round, a, is, kernel[a])
 			} else if is {
 				want++
 			}
 		}
-		if delete(kernel, netip.MustParseAddr("198.51.100.1")); len(kernel) != want || h.Told() < want || h.Told() > want+1 {
-			t.Fatalf("round %d: %d in the simulated BPF map, %d reported, want %d", round, len(kernel), h.Told(), want)
+		if delete(kernel, netip.MustParseAddr("198.51.100.1")); len(kernel) != want || h.ReportedCount() < want || h.ReportedCount() > want+1 {
+			t.Fatalf("round %d: %d in the simulated BPF map, %d reported, want %d", round, len(kernel), h.ReportedCount(), want)
 		}
 	}
 }
@@ -296,33 +296,33 @@ func TestEvictionKeepsRegularSenders(t *testing.T) {
 	for day := range 3 {
 		h.setDay(day)
 		for i := range regulars {
-			h.Note(&maillog.Event{Kind: maillog.Delivered, Source: source(10, i), Time: h.now}, h.now)
+			h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: source(10, i), Time: h.now}, h.now)
 		}
 	}
 	all, _ := h.Changes(h.now, false)
-	if len(all) != regulars+1 || h.Left() > 0 {
-		t.Errorf("%d known, %d evicted", len(all), h.Left())
+	if len(all) != regulars+1 || h.EvictedToday() > 0 {
+		t.Errorf("%d known, %d evicted", len(all), h.EvictedToday())
 	}
 	for i := range capacity {
-		h.Note(&maillog.Event{Kind: maillog.Delivered, Source: source(11, i), Time: h.now}, h.now)
-		h.Heard([]netip.Addr{source(12, i)}, h.now)
+		h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: source(11, i), Time: h.now}, h.now)
+		h.MergeFromPeer([]netip.Addr{source(12, i)}, h.now)
 	}
-	if known, removed := h.Changes(h.now, false); len(removed) > 0 || h.Left() > 0 {
-		t.Errorf("%d added, %d removed, %d evicted", len(known), len(removed), h.Left())
+	if known, removed := h.Changes(h.now, false); len(removed) > 0 || h.EvictedToday() > 0 {
+		t.Errorf("%d added, %d removed, %d evicted", len(known), len(removed), h.EvictedToday())
 	}
 	if n := h.size(); n > capacity {
 		t.Errorf("%d sources are tracked, which exceeds the capacity", n)
 	}
 	h.setDay(3)
 	for i := range capacity {
-		h.Note(&maillog.Event{Kind: maillog.Written, Source: source(13, i), Time: h.now}, h.now)
+		h.Observe(&maillog.Event{Kind: maillog.OutboundDelivery, Source: source(13, i), Time: h.now}, h.now)
 	}
 	_, _ = h.Changes(h.now, false)
-	if h.Left() == 0 || h.Told() > capacity {
-		t.Errorf("%d known, %d evicted", h.Told(), h.Left())
+	if h.EvictedToday() == 0 || h.ReportedCount() > capacity {
+		t.Errorf("%d known, %d evicted", h.ReportedCount(), h.EvictedToday())
 	}
 	for i := range regulars {
-		if !h.Of(source(10, i), h.now).Known() {
+		if !h.Lookup(source(10, i), h.now).Known() {
 			t.Fatal("a sender with mail on three days was evicted for a destination of outbound mail")
 		}
 	}
@@ -343,17 +343,17 @@ func TestPeerReportsExpireAndAreNotForwarded(t *testing.T) {
 	for day := range 10 {
 		h.setDay(day)
 		if day == 0 {
-			h.Heard([]netip.Addr{a}, h.now)
+			h.MergeFromPeer([]netip.Addr{a}, h.now)
 		}
-		if w := h.Of(a, h.now); w.Known() != (day < peerReportDays) || w.Here() {
+		if w := h.Lookup(a, h.now); w.Known() != (day < peerReportDays) || w.KnownLocally() {
 			t.Errorf("day %d: %+v", day, w)
 		}
 	}
-	h.Heard([]netip.Addr{a}, h.now)
+	h.MergeFromPeer([]netip.Addr{a}, h.now)
 	var offered []netip.Addr
 	for n := 0; ; {
 		var list []netip.Addr
-		if list, n = h.Part(n, h.now); true {
+		if list, n = h.LocalShard(n, h.now); true {
 			offered = append(offered, list...)
 		}
 		if n == 0 {
@@ -363,7 +363,7 @@ func TestPeerReportsExpireAndAreNotForwarded(t *testing.T) {
 	if len(offered) != 1 || offered[0] != netip.MustParseAddr("198.51.100.1") {
 		t.Errorf("sources offered to peers: %v", offered)
 	}
-	if h.ForgetHeard(); h.describe("192.0.2.9") != "" {
+	if h.ClearPeerReports(); h.describe("192.0.2.9") != "" {
 		t.Error("the source is still known after ClearPeerReports")
 	}
 }
@@ -374,7 +374,7 @@ func TestRecoversFromClockJump(t *testing.T) {
 	h := newHost()
 	h.now = testStart.AddDate(9, 0, 0)
 	h.observe(maillog.Delivered, "192.0.2.1")
-	h.observe(maillog.Written, "192.0.2.1")
+	h.observe(maillog.OutboundDelivery, "192.0.2.1")
 	h.setDay(1)
 	if why := h.describe("192.0.2.1"); why != "" {
 		t.Errorf("%q", why)
@@ -382,7 +382,7 @@ func TestRecoversFromClockJump(t *testing.T) {
 	for day := range 3 {
 		h.setDay(day)
 		h.observe(maillog.Delivered, "192.0.2.1")
-		h.observe(maillog.Written, "192.0.2.1")
+		h.observe(maillog.OutboundDelivery, "192.0.2.1")
 	}
 	if why := h.describe("192.0.2.1"); why != "mail accepted on 3 days, our users write to it" {
 		t.Errorf("%q", why)
@@ -395,10 +395,10 @@ func BenchmarkNote(b *testing.B) {
 	list := make([]maillog.Event, 500_000)
 	for i := range list {
 		list[i] = maillog.Event{Kind: maillog.Delivered, Source: netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(10<<24+i)))), Time: h.now}
-		h.Note(&list[i], h.now)
+		h.Observe(&list[i], h.now)
 	}
 	b.ResetTimer()
 	for i := range b.N {
-		h.Note(&list[i*7919%len(list)], h.now)
+		h.Observe(&list[i*7919%len(list)], h.now)
 	}
 }

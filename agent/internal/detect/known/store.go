@@ -40,7 +40,7 @@ func (s *Sources) Save(put func(name string, val []byte), now time.Time) {
 }
 
 // ForceSave makes all later calls of Save write every changed shard.
-func (s *Sources) Hurry() {
+func (s *Sources) ForceSave() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.saveAll = true

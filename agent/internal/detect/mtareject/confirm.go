@@ -11,10 +11,10 @@ import (
 )
 
 // A Rejection is a DNSBL rejection by the MTA that the agent's own query has confirmed.
-type Refusal struct {
+type Rejection struct {
 	Source      netip.Addr
 	List        string // zone without the access key, or List.ResidentialZone for a residential source
-	Words       string // list name and meaning of the codes, as in "zen.spamhaus.org (XBL)"
+	Description string // list name and meaning of the codes, as in "zen.spamhaus.org (XBL)"
 	Sessions    int    // number of sessions in which the MTA rejected the source
 	First, Last time.Time
 }
@@ -27,7 +27,7 @@ type confirmRequest struct {
 
 // NextAssumedRejection dequeues the next rejection that awaits confirmation and returns it as if the list had confirmed
 // it. It is for replaying old logs without Run, because a DNSBL cannot be queried about the past.
-func (t *Tracker) Due() (r Refusal, ok bool) {
+func (t *Tracker) NextAssumedRejection() (r Rejection, ok bool) {
 	select {
 	case q := <-t.requests:
 		t.mu.Lock()
@@ -36,20 +36,20 @@ func (t *Tracker) Due() (r Refusal, ok bool) {
 		if s == nil || q.list.hasExceptions() {
 			return r, false
 		}
-		s.nextQuery = s.lastRejected + int64(Lasts/time.Second)
-		return q.rejection(s, dnslist.Opinion{}), true
+		s.nextQuery = s.lastRejected + int64(BlockDuration/time.Second)
+		return q.rejection(s, dnslist.ListResult{}), true
 	default:
 		return r, false
 	}
 }
 
-func (q *confirmRequest) rejection(s *rejectedSource, result dnslist.Opinion) Refusal {
-	r := Refusal{Source: q.addr, List: q.list.Zone, Words: q.list.Name, Sessions: int(s.sessions), First: time.Unix(s.firstRejected, 0), Last: time.Unix(s.lastRejected, 0)}
-	if result.Words != "" {
-		r.Words += " (" + result.Words + ")"
+func (q *confirmRequest) rejection(s *rejectedSource, result dnslist.ListResult) Rejection {
+	r := Rejection{Source: q.addr, List: q.list.Zone, Description: q.list.Name, Sessions: int(s.sessions), First: time.Unix(s.firstRejected, 0), Last: time.Unix(s.lastRejected, 0)}
+	if result.Description != "" {
+		r.Description += " (" + result.Description + ")"
 	}
-	if result.Home {
-		r.List = cmp.Or(q.list.Homes(), r.List)
+	if result.Residential {
+		r.List = cmp.Or(q.list.ResidentialZone(), r.List)
 	}
 	return r
 }
@@ -78,8 +78,8 @@ func (s *parsedSite) matches(codes []netip.Addr) bool {
 
 // confirm queries the lists for a source and calls Options.OnConfirmed if their answers justify the MTA's rejection.
 func (t *Tracker) confirm(ctx context.Context, q *confirmRequest) {
-	known := t.opts.Known(q.addr)
-	if !t.engine.Has(q.list.Zone) {
+	known := t.opts.IsKnownSender(q.addr)
+	if !t.engine.HasList(q.list.Zone) {
 		t.setLists() // the list has just appeared in the log, and Run may be busy reading the settings
 	}
 	result, rejected, conclusive := t.queryLists(ctx, q, known)
@@ -95,7 +95,7 @@ func (t *Tracker) confirm(ctx context.Context, q *confirmRequest) {
 		return
 	}
 	q.list.stats.confirmed++
-	s.nextQuery = s.lastRejected + int64(Lasts/time.Second)/2 // in a dry run, the source keeps connecting and being rejected
+	s.nextQuery = s.lastRejected + int64(BlockDuration/time.Second)/2 // in a dry run, the source keeps connecting and being rejected
 	s.blockedAddr = q.addr
 	r := q.rejection(s, result)
 	t.mu.Unlock()
@@ -107,14 +107,14 @@ func (t *Tracker) confirm(ctx context.Context, q *confirmRequest) {
 	blocks := slices.Contains(t.enforced, r.List)
 	t.mu.Unlock()
 	if blocks {
-		t.opts.Confirmed(r)
+		t.opts.OnConfirmed(r)
 	}
 }
 
 // queryLists queries the list that caused a rejection. If postscreen uses that list, it also queries postscreen's other
 // lists until their weights reach the threshold. conclusive is false if a needed answer is missing.
-func (t *Tracker) queryLists(ctx context.Context, q *confirmRequest, known bool) (result dnslist.Opinion, rejected, conclusive bool) {
-	result = t.engine.AskOne(ctx, q.list.Zone, q.addr, known)
+func (t *Tracker) queryLists(ctx context.Context, q *confirmRequest, known bool) (result dnslist.ListResult, rejected, conclusive bool) {
+	result = t.engine.QueryList(ctx, q.list.Zone, q.addr, known)
 	if result.Unknown != "" {
 		return result, false, false
 	}
@@ -145,7 +145,7 @@ func (t *Tracker) queryLists(ctx context.Context, q *confirmRequest, known bool)
 		}
 		if s.weight > 0 && !queried[s.zone] {
 			queried[s.zone] = true
-			o := t.engine.AskOne(ctx, s.zone, q.addr, known)
+			o := t.engine.QueryList(ctx, s.zone, q.addr, known)
 			sum += weigh(s.zone, o.Codes)
 			conclusive = conclusive && o.Unknown == ""
 		}

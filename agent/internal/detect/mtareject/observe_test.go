@@ -25,12 +25,12 @@ func TestRejectedBouncesDoNotCount(t *testing.T) {
 		for range 3 {
 			at = at.Add(time.Minute)
 			var e maillog.Event
-			if !p.Parse([]byte(at.Format(time.RFC3339)+" mx1 "+c.line), at, &e) || e.List == nil {
+			if !p.Parse([]byte(at.Format(time.RFC3339)+" mx1 "+c.line), at, &e) || e.DNSBLZone == nil {
 				t.Fatalf("no DNSBL rejection: %s", c.line)
 			}
-			b.Note(&e, false, at, at)
+			b.Observe(&e, false, at, at)
 		}
-		if r, due := b.Due(); due != c.due || due && r.Source != netip.MustParseAddr("192.0.2.7") {
+		if r, due := b.NextAssumedRejection(); due != c.due || due && r.Source != netip.MustParseAddr("192.0.2.7") {
 			t.Errorf("due %v, want %v: %s", due, c.due, c.line)
 		}
 	}

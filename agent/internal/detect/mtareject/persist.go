@@ -60,7 +60,7 @@ func (t *Tracker) restore(from []byte) []byte {
 	}
 	t.lastLogin, t.halvedAt, t.budgets = s.LastLogin, s.HalvedAt, s.Budgets
 	for zone, x := range s.Lists {
-		if l, err := dnslist.Refusing(zone); err == nil && len(t.lists) < maxLists {
+		if l, err := dnslist.NewMTAList(zone); err == nil && len(t.lists) < maxLists {
 			l.Rate = queryRate
 			t.lists[zone] = &trackedList{List: l, lastRejected: x.LastRejected, rejectedCount: x.Rejected, acceptedCount: x.Accepted, healthy: x.OK}
 		}

@@ -9,14 +9,14 @@ import (
 )
 
 // ReadPostfixSettings returns the DNSBLs that Postfix is configured to reject clients by.
-func AskPostfix(ctx context.Context) (s Settings, err error) {
-	lists, threshold, err := mtaconf.RefusingLists(ctx, mtaconf.DiscoverOptions{})
+func ReadPostfixSettings(ctx context.Context) (s Settings, err error) {
+	lists, threshold, err := mtaconf.RejectingDNSBLs(ctx, mtaconf.DiscoverOptions{})
 	if errors.Is(err, exec.ErrNotFound) {
 		return s, nil
 	}
 	for _, l := range lists {
 		s.Sites = append(s.Sites, Site{Name: l.Zone, Filter: l.Filter, Weight: l.Weight})
 	}
-	s.Enough = threshold
+	s.Threshold = threshold
 	return s, err
 }

@@ -88,7 +88,7 @@ const (
 
 // RecordRejection records that the MTA permanently rejected a client. name is the zone that the MTA logged, or empty if
 // postscreen combined several lists. logsSessionEnd is true if the log reports the end of each session.
-func (t *Tracker) Refused(a netip.Addr, name string, logsSessionEnd bool, at, now time.Time) {
+func (t *Tracker) RecordRejection(a netip.Addr, name string, logsSessionEnd bool, at, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	l := t.highestWeightListLocked()
@@ -129,7 +129,7 @@ func (t *Tracker) Refused(a netip.Addr, name string, logsSessionEnd bool, at, no
 }
 
 // RecordSessionEnd records that a session of a source has ended.
-func (t *Tracker) Ended(a netip.Addr) {
+func (t *Tracker) RecordSessionEnd(a netip.Addr) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if s := t.sources.get(a); s != nil {
@@ -138,9 +138,9 @@ func (t *Tracker) Ended(a netip.Addr) {
 }
 
 // RecordAccepted records that a client delivered mail or logged in on port 25.
-func (t *Tracker) Passed(a netip.Addr, login bool, at time.Time) {
+func (t *Tracker) RecordAccepted(a netip.Addr, login bool, at time.Time) {
 	if !login {
-		t.engine.Accepted()
+		t.engine.RecordAccepted()
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

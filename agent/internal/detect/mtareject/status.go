@@ -16,7 +16,7 @@ type confirmationStats struct {
 }
 
 // RecordListError records that the MTA rejected a client because a list returned an error code.
-func (t *Tracker) Failed(name string, at time.Time) {
+func (t *Tracker) RecordListError(name string, at time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if l := t.findOrAddListLocked(name); l != nil {
@@ -28,10 +28,10 @@ func (t *Tracker) Failed(name string, at time.Time) {
 // Status describes a DNSBL that the MTA uses to reject clients.
 type Status struct {
 	dnslist.ZoneStatus
-	Blocks  bool   // sources on this list may be blocked
-	Why     string // why a working list causes no blocks
-	Trouble string // why the list's rejections cannot be confirmed
-	Cure    string
+	CanBlock      bool   // sources on this list may be blocked
+	NoBlockReason string // why a working list causes no blocks
+	Problem       string // why the list's rejections cannot be confirmed
+	Hint          string
 }
 
 const (
@@ -43,7 +43,7 @@ const (
 
 // DescribeRejection describes the MTA's DNSBL rejections of a source in the last 12 to 24 hours. It returns "" if there
 // were none.
-func (t *Tracker) Why(a netip.Addr) string {
+func (t *Tracker) DescribeRejection(a netip.Addr) string {
 	t.mu.Lock()
 	s := t.sources.get(a.Unmap())
 	if s == nil || s.sessions == 0 {
@@ -54,8 +54,8 @@ func (t *Tracker) Why(a netip.Addr) string {
 	t.mu.Unlock()
 	text := fmt.Sprintf("the mail server refused it by %s in %s", name, hint.Count(int(n), "session", "sessions"))
 	for _, l := range t.Status() {
-		if l.Zone == zone && l.Trouble != "" {
-			text += ", but nobody can confirm that it is listed: " + l.Trouble
+		if l.Zone == zone && l.Problem != "" {
+			text += ", but nobody can confirm that it is listed: " + l.Problem
 		}
 	}
 	return text
@@ -76,18 +76,18 @@ func (t *Tracker) Status() (all []Status) {
 		f, v4 := &l.stats, s.IPv4
 		switch {
 		case now.Unix()-f.lastErrorAt < int64(listErrorTTL/time.Second):
-			s.Trouble = "the list answers the mail server with an error, and the mail server refuses everybody for it"
-			s.Cure = fmt.Sprintf("let it ask through a resolver of your own, and let only real listings count, in Postfix with reject_rbl_client %s=127.0.0.[2..11]", l.Name)
-		case l.NoKey():
-			s.Trouble, s.Cure = "only the mail server knows the key", "name the list and its key_file under dns.lists"
+			s.Problem = "the list answers the mail server with an error, and the mail server refuses everybody for it"
+			s.Hint = fmt.Sprintf("let it ask through a resolver of your own, and let only real listings count, in Postfix with reject_rbl_client %s=127.0.0.[2..11]", l.Name)
+		case l.IsMissingKey():
+			s.Problem, s.Hint = "only the mail server knows the key", "name the list and its key_file under dns.lists"
 		case v4.State == dnslist.Suspended:
-			s.Trouble, s.Cure = v4.Reason, v4.Hint
+			s.Problem, s.Hint = v4.Reason, v4.Hint
 		case f.unconfirmed >= minUnconfirmed && f.unconfirmed > f.confirmed:
-			s.Trouble, s.Cure = "the list does not name them when mxshield asks", "let both ask the same resolver (dns.resolvers)"
+			s.Problem, s.Hint = "the list does not name them when mxshield asks", "let both ask the same resolver (dns.resolvers)"
 		case l.hasExceptions():
-			s.Why = "the mail server takes mail of sources that it refuses by this list, for other recipients perhaps"
+			s.NoBlockReason = "the mail server takes mail of sources that it refuses by this list, for other recipients perhaps"
 		default:
-			s.Blocks = l.healthy
+			s.CanBlock = l.healthy
 		}
 		all = append(all, s)
 	}

@@ -31,12 +31,12 @@ import (
 )
 
 // BlockDuration is how long a source is blocked after a confirmed rejection.
-const Lasts = 3 * time.Hour
+const BlockDuration = 3 * time.Hour
 
 // Settings holds the MTA's DNSBL configuration.
 type Settings struct {
-	Sites  []Site
-	Enough int // sum of weights at which postscreen rejects; 0 if it does not reject by DNSBL
+	Sites     []Site
+	Threshold int // sum of weights at which postscreen rejects; 0 if it does not reject by DNSBL
 }
 
 // A Site is a DNSBL in the MTA's configuration.
@@ -48,17 +48,17 @@ type Site struct {
 
 // Options configures a Tracker. QueryPrivate, Log and Now are optional.
 type Options struct {
-	Resolver  dnslist.Resolver
-	Private   bool   // also query private addresses
-	Published string // TXT record that identifies lists published by mxshield; see dnslist.Options
-	Own       string // DNSBL zone that this host publishes
-	Saved     []byte // result of Save before the restart
-	Settings  func(context.Context) (Settings, error)
-	Known     func(netip.Addr) bool // reports whether a source is a known sender
-	Confirmed func(Refusal)         // called for each source to block
-	Enforce   func(zones []string)  // called when the set of lists that may block changes; see Rejection.List
-	Log       *slog.Logger
-	Now       func() time.Time
+	Resolver      dnslist.Resolver
+	QueryPrivate  bool   // also query private addresses
+	PublishedTXT  string // TXT record that identifies lists published by mxshield; see dnslist.Options
+	OwnZone       string // DNSBL zone that this host publishes
+	Saved         []byte // result of Save before the restart
+	Settings      func(context.Context) (Settings, error)
+	IsKnownSender func(netip.Addr) bool // reports whether a source is a known sender
+	OnConfirmed   func(Rejection)       // called for each source to block
+	Enforce       func(zones []string)  // called when the set of lists that may block changes; see Rejection.List
+	Log           *slog.Logger
+	Now           func() time.Time
 }
 
 // Tracker tracks and confirms the MTA's DNSBL rejections. It is safe for concurrent use, and its methods never block.
@@ -114,7 +114,7 @@ func New(o Options) *Tracker {
 	}
 	t.opts.Enforce(t.updateEnforcedLocked())
 	t.engine = dnslist.NewEngine(dnslist.Options{
-		Resolver: o.Resolver, Private: o.Private, Published: o.Published, Saved: budgets, Log: o.Log, Now: o.Now, Workers: 1, Queue: 1, Sources: 1,
+		Resolver: o.Resolver, QueryPrivate: o.QueryPrivate, PublishedTXT: o.PublishedTXT, Saved: budgets, Log: o.Log, Now: o.Now, Workers: 1, QueueSize: 1, MaxSources: 1,
 	})
 	return t
 }
@@ -197,7 +197,7 @@ func (t *Tracker) readSettings(ctx context.Context) {
 			sites = append(sites, parseSite(l.Zone, &x))
 		}
 	}
-	t.sites, t.threshold = sites, s.Enough
+	t.sites, t.threshold = sites, s.Threshold
 	signal(t.listsChanged) // a list may no longer be in use
 }
 
@@ -215,18 +215,18 @@ type trackedList struct {
 // findOrAddListLocked returns the list for a name from the MTA's configuration or log. It returns nil if the list
 // cannot confirm rejections.
 func (t *Tracker) findOrAddListLocked(name string) *trackedList {
-	l := t.lists[dnslist.Zone(name)]
-	if l != nil && !l.NoKey() {
+	l := t.lists[dnslist.ZoneWithoutKey(name)]
+	if l != nil && !l.IsMissingKey() {
 		return l
 	}
-	n, err := dnslist.Refusing(name)
+	n, err := dnslist.NewMTAList(name)
 	if err != nil && len(t.sites) > 0 && !slices.ContainsFunc(t.sites, func(s parsedSite) bool { return s.zone != t.sites[0].zone }) {
 		return t.lists[t.sites[0].zone] // the MTA hides the name of its only list; see mtaconf.RefusingLists
 	}
-	if err != nil || n.Zone == t.opts.Own || l == nil && len(t.lists) >= maxLists {
+	if err != nil || n.Zone == t.opts.OwnZone || l == nil && len(t.lists) >= maxLists {
 		return nil
 	}
-	if l != nil && n.NoKey() {
+	if l != nil && n.IsMissingKey() {
 		return l
 	}
 	n.Rate = queryRate
@@ -285,7 +285,7 @@ func (t *Tracker) engineLists() (all []dnslist.List) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, l := range t.listsInUseLocked() {
-		if !l.NoKey() {
+		if !l.IsMissingKey() {
 			all = append(all, l.List)
 		}
 	}
@@ -301,7 +301,7 @@ func (t *Tracker) enforce() {
 	t.decayCountersLocked()
 	for _, z := range zones {
 		// An unresponsive list keeps its previous status.
-		if l := t.lists[z.Zone]; l != nil && z.IPv4.State != dnslist.New && !z.Silent {
+		if l := t.lists[z.Zone]; l != nil && z.IPv4.State != dnslist.New && !z.Unresponsive {
 			l.healthy = z.IPv4.State == dnslist.OK
 		}
 	}
@@ -319,8 +319,8 @@ func (t *Tracker) updateEnforcedLocked() (zones []string) {
 		if !l.healthy || l.hasExceptions() {
 			continue
 		}
-		if zones = append(zones, l.Zone); l.Homes() != "" && !t.hasPort25UsersLocked() {
-			zones = append(zones, l.Homes())
+		if zones = append(zones, l.Zone); l.ResidentialZone() != "" && !t.hasPort25UsersLocked() {
+			zones = append(zones, l.ResidentialZone())
 		}
 	}
 	t.enforced = zones

@@ -82,7 +82,7 @@ type testHost struct {
 	known         map[netip.Addr]bool
 
 	mu       sync.Mutex
-	blocked  []Refusal
+	blocked  []Rejection
 	enforced []string
 	stop     func()
 }
@@ -114,9 +114,9 @@ func newTestHost(t *testing.T, code func(string, netip.Addr) string) *testHost {
 
 func (h *testHost) start(saved []byte) *testHost {
 	h.tracker = New(Options{
-		Resolver: h.dns, Published: "published", Own: "bl.example.org", Saved: saved, Settings: func(context.Context) (Settings, error) { time.Sleep(h.settingsDelay); return h.settings, nil },
-		Known: func(a netip.Addr) bool { return h.known[a] },
-		Confirmed: func(r Refusal) {
+		Resolver: h.dns, PublishedTXT: "published", OwnZone: "bl.example.org", Saved: saved, Settings: func(context.Context) (Settings, error) { time.Sleep(h.settingsDelay); return h.settings, nil },
+		IsKnownSender: func(a netip.Addr) bool { return h.known[a] },
+		OnConfirmed: func(r Rejection) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
 			h.blocked = append(h.blocked, r)
@@ -140,19 +140,19 @@ func (h *testHost) rejectSession(a netip.Addr, list string, n int) {
 	for range n {
 		h.reject(a, list)
 	}
-	h.tracker.Ended(a)
+	h.tracker.RecordSessionEnd(a)
 	time.Sleep(time.Second)
 	synctest.Wait()
 }
 
 func (h *testHost) reject(a netip.Addr, list string) {
-	h.tracker.Refused(a, list, true, time.Now(), time.Now())
+	h.tracker.RecordRejection(a, list, true, time.Now(), time.Now())
 }
 
 // acceptSession simulates a session in which the MTA accepts a message.
 func (h *testHost) acceptSession(a netip.Addr) {
-	h.tracker.Passed(a, false, time.Now())
-	h.tracker.Ended(a)
+	h.tracker.RecordAccepted(a, false, time.Now())
+	h.tracker.RecordSessionEnd(a)
 }
 
 func (h *testHost) blockCount() int {
@@ -172,8 +172,8 @@ func (h *testHost) enforcedZones() string {
 
 func (h *testHost) statusProblem() string {
 	for _, s := range h.tracker.Status() {
-		if s.Trouble != "" {
-			return s.Zone + ": " + s.Trouble + " (" + s.Cure + ")"
+		if s.Problem != "" {
+			return s.Zone + ": " + s.Problem + " (" + s.Hint + ")"
 		}
 	}
 	return ""
@@ -198,13 +198,13 @@ func TestBlockAfterSecondRejectedSession(t *testing.T) {
 			t.Fatalf("blocked %d times after the second session", h.blockCount())
 		}
 		r := h.blocked[0]
-		if r.Source != botAddr || r.List != zenZone || r.Words != "zen.spamhaus.org (XBL)" || r.Sessions != 2 || !r.Last.After(r.First) {
+		if r.Source != botAddr || r.List != zenZone || r.Description != "zen.spamhaus.org (XBL)" || r.Sessions != 2 || !r.Last.After(r.First) {
 			t.Errorf("%+v", r)
 		}
 		if got := h.enforcedZones(); got != "zen.spamhaus.org pbl.spamhaus.org" {
 			t.Errorf("lists that may block: %q", got)
 		}
-		time.Sleep(Lasts)
+		time.Sleep(BlockDuration)
 		if h.rejectSession(botAddr, zenZone, 1); h.blockCount() != 2 {
 			t.Error("a source that is still listed was not blocked again")
 		}
@@ -249,7 +249,7 @@ func TestRejectionIsConfirmedWhileSettingsLoad(t *testing.T) {
 		twice := func(a netip.Addr) {
 			for range 2 {
 				h.reject(a, zenZone)
-				h.tracker.Ended(a)
+				h.tracker.RecordSessionEnd(a)
 			}
 		}
 		twice(botAddr)
@@ -272,7 +272,7 @@ func TestRejectionsInOneSessionCountOnce(t *testing.T) {
 		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
 		defer h.stop()
 		exim := func() {
-			h.tracker.Refused(botAddr, zenZone, false, time.Now(), time.Now())
+			h.tracker.RecordRejection(botAddr, zenZone, false, time.Now(), time.Now())
 			synctest.Wait()
 		}
 		for range 20 {
@@ -352,7 +352,7 @@ func TestLoggedListErrorAppearsInStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestHost(t, listOnly("")).start(nil)
 		defer h.stop()
-		h.tracker.Failed(zenZone, time.Now())
+		h.tracker.RecordListError(zenZone, time.Now())
 		if got := h.statusProblem(); !strings.Contains(got, "refuses everybody") || !strings.Contains(got, "=127.0.0.[2..11]") {
 			t.Errorf("%q", got)
 		}
@@ -387,7 +387,7 @@ func TestListWithMTAExceptionsDoesNotBlock(t *testing.T) {
 		if h.blockCount() != 1 || h.enforcedZones() != "" {
 			t.Errorf("%d blocks; may block: %q", h.blockCount(), h.enforcedZones())
 		}
-		if s := h.tracker.Status()[0]; s.Blocks || s.Why == "" || s.Trouble != "" {
+		if s := h.tracker.Status()[0]; s.CanBlock || s.NoBlockReason == "" || s.Problem != "" {
 			t.Errorf("%+v", s)
 		}
 		// One accepted source in a thousand is not an exception. It can result from a DNS timeout at the MTA.
@@ -409,11 +409,11 @@ func TestPort25LoginDisablesResidentialBlocks(t *testing.T) {
 		if h.blockCount() != 1 || h.blocked[0].List != "pbl.spamhaus.org" {
 			t.Fatalf("%+v", h.blocked)
 		}
-		h.tracker.Passed(netip.MustParseAddr("198.18.3.3"), true, time.Now())
+		h.tracker.RecordAccepted(netip.MustParseAddr("198.18.3.3"), true, time.Now())
 		if got := h.enforcedZones(); got != zenZone {
 			t.Errorf("may block: %q", got)
 		}
-		time.Sleep(Lasts)
+		time.Sleep(BlockDuration)
 		if h.rejectSession(botAddr, zenZone, 1); h.blockCount() != 1 {
 			t.Errorf("a residential address was blocked: %+v", h.blocked)
 		}
@@ -438,7 +438,7 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 				}
 			}
 			a := netip.AddrFrom4([4]byte{198, 18, 9, byte(i)})
-			h.tracker.Passed(netip.AddrFrom4([4]byte{203, 0, 113, 1}), false, time.Now())
+			h.tracker.RecordAccepted(netip.AddrFrom4([4]byte{203, 0, 113, 1}), false, time.Now())
 			h.known[a] = true
 			h.rejectSession(a, zenZone, 1)
 			h.rejectSession(a, zenZone, 1)
@@ -521,7 +521,7 @@ func TestAccessKeyIsUsedButNotExposed(t *testing.T) {
 		h.rejectSession(botAddr, key+".zen.dq.spamhaus.net", 1)
 		time.Sleep(2 * time.Minute)
 		h.rejectSession(botAddr, "zen.dq.spamhaus.net", 1)
-		if h.blockCount() == 0 || h.blocked[0].Words != "zen.dq.spamhaus.net (XBL)" || h.statusProblem() != "" {
+		if h.blockCount() == 0 || h.blocked[0].Description != "zen.dq.spamhaus.net (XBL)" || h.statusProblem() != "" {
 			t.Errorf("%+v, %q", h.blocked, h.statusProblem())
 		}
 		if b, _ := h.tracker.Save(); strings.Contains(string(b), key) {
@@ -564,8 +564,8 @@ func TestFloodOfSourcesUsesBoundedMemory(t *testing.T) {
 	for i := range 4 * maxGenerationSize {
 		a := netip.AddrFrom4([4]byte{11, byte(i >> 16), byte(i >> 8), byte(i)})
 		for range 2 {
-			h.tracker.Refused(a, zenZone, true, now, now)
-			h.tracker.Ended(a)
+			h.tracker.RecordRejection(a, zenZone, true, now, now)
+			h.tracker.RecordSessionEnd(a)
 		}
 	}
 	if n := len(h.tracker.sources.current) + len(h.tracker.sources.previous); n > 2*maxGenerationSize {

@@ -64,10 +64,10 @@ func Gates(lists, neighbours, others, reverseDNS, names Check) []Gate {
 
 // A Policy passes verdicts through the gates and adds the resulting blocks to the block table.
 type Policy struct {
-	Table *block.Table
-	Score *score.Scorer
-	Gates []Gate // evaluated in order, before the block table's own rules
-	Hits  func(*score.Counts) uint32
+	Table     *block.Table
+	Scorer    *score.Scorer
+	Gates     []Gate // evaluated in order, before the block table's own rules
+	CountHits func(*score.Counts) uint32
 	// Known, if not nil, reports whether an address belongs to a known sender, including those that the scorer has not
 	// seen.
 	Known func(netip.Addr, time.Time) bool
@@ -75,15 +75,15 @@ type Policy struct {
 
 // An Outcome is the result of evaluating a Case.
 type Outcome struct {
-	Gate   string       // the gate that exempted the source, or empty if none did
-	Spared string       // the reason that the gate gave for the exemption
-	Wait   bool         // the case is waiting at a gate
-	Result block.Result // the block table's result, if the source was blocked
-	Err    error        // set if the block table rejected the block for a reason other than a gate
+	Gate         string       // the gate that exempted the source, or empty if none did
+	ExemptReason string       // the reason that the gate gave for the exemption
+	Wait         bool         // the case is waiting at a gate
+	Result       block.Result // the block table's result, if the source was blocked
+	Err          error        // set if the block table rejected the block for a reason other than a gate
 }
 
 // Evaluate passes a case through all gates, and blocks the source if none exempts it.
-func (p *Policy) Enter(c *Case) Outcome {
+func (p *Policy) Evaluate(c *Case) Outcome {
 	p.narrowToAddress(c)
 	return p.runGates(c, p.Gates)
 }
@@ -99,7 +99,7 @@ func (p *Policy) narrowToAddress(c *Case) {
 	if v.Prefix != v.Source || v.Prefix.IsSingleIP() || !v.Prefix.Contains(c.Source) {
 		return
 	}
-	if v.List == 0 && !p.Score.HasHistory(c.Source) && (p.Known == nil || !p.Known(c.Source, c.Now)) {
+	if v.List == 0 && !p.Scorer.HasHistory(c.Source) && (p.Known == nil || !p.Known(c.Source, c.Now)) {
 		return
 	}
 	single := netip.PrefixFrom(c.Source, c.Source.BitLen())
@@ -119,7 +119,7 @@ func (p *Policy) runGates(c *Case, gates []Gate) Outcome {
 		if a := g.Check(c); a.Wait {
 			return Outcome{Wait: true}
 		} else if a.ExemptReason != "" {
-			return Outcome{Gate: g.Name, Spared: a.ExemptReason}
+			return Outcome{Gate: g.Name, ExemptReason: a.ExemptReason}
 		}
 	}
 	return p.applyBlock(c)
@@ -129,40 +129,42 @@ func (p *Policy) runGates(c *Case, gates []Gate) Outcome {
 func (p *Policy) applyBlock(c *Case) Outcome {
 	v := c.Verdict
 	e := block.Entry{Prefix: v.Prefix, Kind: block.Block, Cause: v.Cause, Scope: v.Scope, Since: v.Since, Until: v.Until, List: v.List}
-	summary := v.Evidence.Grounds()
+	summary := v.Evidence.Summary()
 	e.Grounds = summary.Encode()
-	if p.Hits != nil {
-		e.Hits = p.Hits(&v.Evidence.Counts)
+	if p.CountHits != nil {
+		e.Hits = p.CountHits(&v.Evidence.Counts)
 	}
 	res, err := p.Table.Apply(e, c.Now)
 	var never *block.NeverError
 	var held *block.HeldError
 	switch {
 	case errors.As(err, &never) && never.By.Sender:
-		return Outcome{Gate: GateNames, Spared: never.By.Rule}
+		return Outcome{Gate: GateNames, ExemptReason: never.By.Rule}
 	case errors.As(err, &never):
-		return Outcome{Gate: GateNever, Spared: never.By.Rule}
+		return Outcome{Gate: GateNever, ExemptReason: never.By.Rule}
 	case errors.As(err, &held):
-		p.Score.Reset(v.Prefix) // old evidence must not cause a block when the grace period ends
-		return Outcome{Gate: GateUnblocked, Spared: err.Error()}
+		p.Scorer.Reset(v.Prefix) // old evidence must not cause a block when the grace period ends
+		return Outcome{Gate: GateUnblocked, ExemptReason: err.Error()}
 	case err != nil:
 		return Outcome{Err: err}
 	}
 	if res.Entry.Cause != block.Manual {
-		p.Score.Entered(v)
+		p.Scorer.RecordBlock(v)
 	}
 	return Outcome{Result: res}
 }
 
 // ExemptShared returns a check that exempts a source if a block would affect other senders or users. See
 // score.Scorer.CheckCollateral.
-func SpareOthers(s *score.Scorer) Check {
-	return func(c *Case) Result { return Result{ExemptReason: s.Hurts(c.Verdict.Prefix, c.Verdict.Scope, c.Now)} }
+func ExemptShared(s *score.Scorer) Check {
+	return func(c *Case) Result {
+		return Result{ExemptReason: s.CheckCollateral(c.Verdict.Prefix, c.Verdict.Scope, c.Now)}
+	}
 }
 
 // ExemptNames returns a check that exempts sources on the DNS-based allowlist. covers returns the entry that matches an
 // address. If the verdict is for a wider prefix, the entry may match only the offending address.
-func SpareNames(covers func(netip.Addr) (rule string, ok bool)) Check {
+func ExemptNames(covers func(netip.Addr) (rule string, ok bool)) Check {
 	return func(c *Case) Result {
 		rule, _ := covers(c.Source)
 		return Result{ExemptReason: rule}
@@ -172,7 +174,7 @@ func SpareNames(covers func(netip.Addr) (rule string, ok bool)) Check {
 // ProtectOwnNetwork returns a check that keeps this host's own network reachable, including its backup and monitoring
 // hosts. A block that would cover this host is narrowed to the source, or to a single address if the source still
 // covers the host.
-func SpareNeighbours(own func(netip.Prefix) bool, source func(netip.Addr) netip.Prefix) Check {
+func ProtectOwnNetwork(own func(netip.Prefix) bool, source func(netip.Addr) netip.Prefix) Check {
 	return func(c *Case) Result {
 		if v := c.Verdict; own(v.Prefix) {
 			if v.Prefix = source(c.Source); own(v.Prefix) {

@@ -28,12 +28,12 @@ func newFixture(t *testing.T) *fixture {
 	cfg.Blocked = table.Blocks
 	score := score.New(cfg)
 	home := netip.MustParseAddr("2001:db8:1::1")
-	x.Policy = &Policy{Table: table, Score: score, Gates: Gates(
+	x.Policy = &Policy{Table: table, Scorer: score, Gates: Gates(
 		nil,
-		SpareNeighbours(func(p netip.Prefix) bool { return p.Contains(home) }, func(a netip.Addr) netip.Prefix { p, _ := a.Prefix(64); return p }),
-		SpareOthers(score),
+		ProtectOwnNetwork(func(p netip.Prefix) bool { return p.Contains(home) }, func(a netip.Addr) netip.Prefix { p, _ := a.Prefix(64); return p }),
+		ExemptShared(score),
 		func(*Case) Result { return Result{Wait: x.wait} },
-		SpareNames(func(netip.Addr) (string, bool) { return x.allowRule, x.allowRule != "" }),
+		ExemptNames(func(netip.Addr) (string, bool) { return x.allowRule, x.allowRule != "" }),
 	)}
 	return x
 }
@@ -45,7 +45,7 @@ func (x *fixture) attack(a string) *Case {
 	for i := range 100 {
 		user := uint64(i+1) * 0x9e3779b97f4a7c15
 		e := maillog.Event{Kind: maillog.UnknownRecipient, Source: source, Time: now, Count: 1, User: user}
-		if v, ok := x.Score.Observe(&e, now); ok {
+		if v, ok := x.Scorer.Observe(&e, now); ok {
 			return &Case{Verdict: &v, Source: source, Now: now}
 		}
 	}
@@ -65,7 +65,7 @@ func TestEachGateCanExemptSource(t *testing.T) {
 	}{
 		"": {"198.51.100.7", func(*fixture) {}, ""},
 		GateOthers: {"198.51.100.7", func(x *fixture) {
-			x.Score.SetOwnMX([]netip.Addr{netip.MustParseAddr("198.51.100.7")})
+			x.Scorer.SetOwnMX([]netip.Addr{netip.MustParseAddr("198.51.100.7")})
 		}, "MX of our own domains"},
 		GateNames: {"198.51.100.7", func(x *fixture) { x.allowRule = "domain:example.net" }, "domain:example.net"},
 		GateNever: {"198.51.100.7", func(x *fixture) {
@@ -84,12 +84,12 @@ func TestEachGateCanExemptSource(t *testing.T) {
 		t.Run("gate "+gate, func(t *testing.T) {
 			x := newFixture(t)
 			c.before(x)
-			o := x.Enter(x.attack(c.source))
-			if o.Gate != gate || o.Err != nil || !strings.Contains(o.Spared, c.reason) || x.isBlocked(c.source+"/32") != (gate == "") {
+			o := x.Evaluate(x.attack(c.source))
+			if o.Gate != gate || o.Err != nil || !strings.Contains(o.ExemptReason, c.reason) || x.isBlocked(c.source+"/32") != (gate == "") {
 				t.Errorf("%+v, dropped %v", o, x.isBlocked(c.source+"/32"))
 			}
-			a, _ := x.Score.Lookup(netip.MustParseAddr(c.source), now)
-			if gate == "" && a.Repeat != 1 {
+			a, _ := x.Scorer.Lookup(netip.MustParseAddr(c.source), now)
+			if gate == "" && a.PriorBlocks != 1 {
 				t.Error("the block was not counted, so the next one would not last longer")
 			}
 			if gate == GateUnblocked && a.Evidence.Score > 0 {
@@ -106,7 +106,7 @@ func TestResumeContinuesAfterWaitingGate(t *testing.T) {
 		x := newFixture(t)
 		x.wait = true
 		c := x.attack("198.51.100.7")
-		if o := x.Enter(c); !o.Wait || x.isBlocked("198.51.100.7/32") {
+		if o := x.Evaluate(c); !o.Wait || x.isBlocked("198.51.100.7/32") {
 			t.Fatalf("%+v", o)
 		}
 		x.allowRule = name
@@ -119,13 +119,13 @@ func TestResumeContinuesAfterWaitingGate(t *testing.T) {
 // TestBlockInOwnNetworkIsNarrowed checks that in this host's own /64 only the attacker's address is blocked.
 func TestBlockInOwnNetworkIsNarrowed(t *testing.T) {
 	x := newFixture(t)
-	if o := x.Enter(x.attack("2001:db8:1::bad")); o.Gate != "" || o.Err != nil {
+	if o := x.Evaluate(x.attack("2001:db8:1::bad")); o.Gate != "" || o.Err != nil {
 		t.Fatalf("%+v", o)
 	}
 	if !x.isBlocked("2001:db8:1::bad/128") || x.isBlocked("2001:db8:1::2/128") {
 		t.Error("want the attacker's address blocked and its neighbour not")
 	}
-	if o := x.Enter(x.attack("2001:db8:2::bad")); o.Gate != "" || !x.isBlocked("2001:db8:2::2/128") {
+	if o := x.Evaluate(x.attack("2001:db8:2::bad")); o.Gate != "" || !x.isBlocked("2001:db8:2::2/128") {
 		t.Errorf("want the whole /64 blocked in another network, got %+v", o)
 	}
 }
@@ -134,7 +134,7 @@ func TestInvalidBlockReturnsError(t *testing.T) {
 	x := newFixture(t)
 	c := x.attack("198.51.100.7")
 	c.Verdict.Prefix = netip.MustParsePrefix("198.0.0.0/8")
-	if o := x.Enter(c); o.Err == nil || o.Gate != "" {
+	if o := x.Evaluate(c); o.Err == nil || o.Gate != "" {
 		t.Errorf("%+v", o)
 	}
 }
@@ -152,13 +152,13 @@ func TestIPv6SourceIsNarrowed(t *testing.T) {
 	} {
 		x := newFixture(t)
 		x.Known = func(netip.Addr, time.Time) bool { return c.known }
-		x.Table.SetRefusing([]uint16{7}, now)
+		x.Table.SetRejectingLists([]uint16{7}, now)
 		a := netip.MustParseAddr("2001:db8:2::")
 		source := netip.PrefixFrom(a, 64)
 		for i, bits := range c.want {
 			a = a.Next()
 			v := score.Verdict{Prefix: source, Source: source, Cause: block.DNSBL, Scope: block.ScopeMX, Since: now, Until: now.Add(time.Hour), List: c.list}
-			if o := x.Enter(&Case{Verdict: &v, Source: a, Now: now}); o.Err != nil || o.Result.Entry.Prefix.Bits() != bits {
+			if o := x.Evaluate(&Case{Verdict: &v, Source: a, Now: now}); o.Err != nil || o.Result.Entry.Prefix.Bits() != bits {
 				t.Errorf("%s: address %d: blocked %v (%v), want a /%d", c.name, i+1, o.Result.Entry.Prefix, o.Err, bits)
 			}
 		}

@@ -21,7 +21,7 @@ type ListNamer interface {
 
 // Explain returns the reason for an automatic block, or nil if the entry does not record one. DNSBL lookup URLs in the
 // result refer to address a. others supply the names of DNSBLs that are not built in.
-func GroundsOf(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds {
+func Explain(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds {
 	list := func(n uint16) control.BlockList {
 		name, page, _ := dnslist.ListByNumber(n)
 		for _, o := range others {
@@ -52,7 +52,7 @@ func GroundsOf(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Groun
 
 // Breakdown converts a score breakdown to its API representation.
 func Breakdown(c *score.Breakdown) control.Sum {
-	sum := control.Sum{Charge: c.Category, Points: c.Points, Before: c.Initial, Faded: c.Decayed, Words: c.Words()}
+	sum := control.Sum{Charge: c.Category, Points: c.Points, Before: c.Initial, Faded: c.Decayed, Words: c.Describe()}
 	for _, r := range c.Rules {
 		sum.Rules = append(sum.Rules, control.Rule(r))
 	}

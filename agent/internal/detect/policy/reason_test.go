@@ -14,21 +14,21 @@ import (
 func TestExplainNamesDNSBL(t *testing.T) {
 	a := netip.MustParseAddr("198.51.100.7")
 	e := block.Entry{Prefix: netip.PrefixFrom(a, 32), Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, Until: time.Now(), List: dnslist.ListNumber("zen.spamhaus.org")}
-	g := GroundsOf(&e, a)
+	g := Explain(&e, a)
 	if g.Words != "the mail server refuses it by zen.spamhaus.org" || g.Reason != "refused by zen.spamhaus.org" || len(g.Lists) != 1 || g.Lists[0].Page != "https://check.spamhaus.org/results/?query=198.51.100.7" {
 		t.Errorf("%+v", g)
 	}
 	e.List = dnslist.ListNumber("dnsbl.example.org")
-	if g := GroundsOf(&e, a); g.Reason != "refused by list 55474, whose name is not known here" {
+	if g := Explain(&e, a); g.Reason != "refused by list 55474, whose name is not known here" {
 		t.Errorf("%+v", g)
 	}
 	engine := dnslist.NewEngine(dnslist.Options{Lists: []dnslist.List{{Name: "dnsbl.example.org", Zone: "dnsbl.example.org"}}})
-	if g := GroundsOf(&e, a, engine); g.Reason != "refused by dnsbl.example.org" {
+	if g := Explain(&e, a, engine); g.Reason != "refused by dnsbl.example.org" {
 		t.Errorf("%+v", g)
 	}
 	for _, grounds := range []block.Grounds{"", "\xff", "rm -rf"} {
 		e.List, e.Grounds = 0, grounds
-		if g := GroundsOf(&e, a); g != nil {
+		if g := Explain(&e, a); g != nil {
 			t.Errorf("%q: %+v", grounds, g)
 		}
 	}

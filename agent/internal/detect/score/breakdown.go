@@ -32,7 +32,7 @@ type BreakdownItem struct {
 
 // Describe returns the breakdown in human-readable form, such as "guesses recipients, 100 points: unknown-recipient 12x
 // +120, faded -20".
-func (s Breakdown) Words() string {
+func (s Breakdown) Describe() string {
 	b := fmt.Appendf(nil, "%s, %.0f points", s.Category, s.Points)
 	sep := ": "
 	appendItem := func(format string, a ...any) {
@@ -117,7 +117,7 @@ func (s *snapshot) peerPointsFor(c Category) float32 {
 
 // Breakdowns itemizes the scores that led to a verdict. It returns nil for a pending verdict that was restored from the
 // state file.
-func (e *Evidence) Charges() (all Breakdowns) {
+func (e *Evidence) Breakdowns() (all Breakdowns) {
 	if e.snapshot.rules == nil {
 		return nil
 	}
@@ -158,6 +158,6 @@ func (s *snapshot) breakdown(c Category) Breakdown {
 
 // Reason names the rules that contributed the most points to the highest score. See [Summary.Reason].
 func (e *Evidence) Reason() string {
-	g := e.Grounds()
+	g := e.Summary()
 	return g.Reason()
 }

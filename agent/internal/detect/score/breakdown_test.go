@@ -20,7 +20,7 @@ func TestBreakdownAddsUpToScore(t *testing.T) {
 		{"guesses for an hour", func(x *server) { x.emit(maillog.UnknownRecipient, 30, 4*time.Minute) }, "unknown-recipient 1"},
 		{"answers that nobody asked for", func(x *server) {
 			x.repeat(400, 7*time.Second, func(i int) {
-				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), Automatic: true})
+				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), AutomatedSender: true})
 			})
 		}, "unknown-to-bounce 2"},
 		{"a mailbox of its own", func(x *server) {
@@ -31,11 +31,11 @@ func TestBreakdownAddsUpToScore(t *testing.T) {
 		}, "unknown-recipient 1"},
 		{"relays, and is known elsewhere", func(x *server) {
 			x.emit(maillog.RelayDenied, 4, time.Minute)
-			x.enforceIf(x.Elsewhere(src, 50, 0, x.now))
+			x.enforceIf(x.SetPeerScore(src, 50, 0, x.now))
 		}, "relay 4x, elsewhere"},
 		{"listed, and one guess", func(x *server) {
 			x.emit(maillog.UnknownRecipient, 1, time.Minute)
-			x.enforceIf(x.Listed(src, 100, "bl.example.net", x.now))
+			x.enforceIf(x.ObserveListing(src, 100, "bl.example.net", x.now))
 		}, "listed"},
 	} {
 		x := newServer()
@@ -48,13 +48,13 @@ func TestBreakdownAddsUpToScore(t *testing.T) {
 		if got := e.Reason(); !strings.HasPrefix(got, c.reason) || strings.Contains(got, "reader") {
 			t.Errorf("%s: reason %q", c.name, got)
 		}
-		sum := e.Charges()[0]
+		sum := e.Breakdowns()[0]
 		left := sum.Points - sum.Initial - sum.Decayed
 		for _, i := range sum.Rules {
 			left -= i.Points
 		}
 		if math.Abs(sum.Points-e.Score) > 1 || math.Abs(left) > 1 {
-			t.Errorf("%s: %v points, but %s", c.name, e.Score, sum.Words())
+			t.Errorf("%s: %v points, but %s", c.name, e.Score, sum.Describe())
 		}
 	}
 }
@@ -81,8 +81,8 @@ func TestPeerAndDNSBLPointsUseConfiguredWeights(t *testing.T) {
 	cfg.Points = map[string]float64{"elsewhere": 0, "listed": 0.5}
 	x.configure(cfg)
 	x.emit(maillog.SpamReject, 1, 0)
-	x.Elsewhere(src, 50, 0, x.now)
-	x.Listed(src, 60, "bl.example.net", x.now)
+	x.SetPeerScore(src, 50, 0, x.now)
+	x.ObserveListing(src, 60, "bl.example.net", x.now)
 	if a, _ := x.Lookup(src, x.now); a.Evidence.Score != 40 {
 		t.Errorf("%v points, want 10 and half of 60", a.Evidence.Score)
 	}

@@ -75,7 +75,7 @@ func (t *complaintTable) set(k key, c complaintRecord) {
 // value. weight is lower than reporters if some of the users complain about everything, and higher on a host with few
 // users. known indicates that the source is a known sender from earlier days. SetComplaints returns a verdict if the
 // source has reached the threshold.
-func (s *Scorer) Complained(source netip.Addr, reporters int, weight float64, known bool, now time.Time) (v Verdict, ok bool) {
+func (s *Scorer) SetComplaints(source netip.Addr, reporters int, weight float64, known bool, now time.Time) (v Verdict, ok bool) {
 	if !source.IsValid() {
 		return v, false
 	}

@@ -26,34 +26,34 @@ func TestComplaintsBlockUnknownSource(t *testing.T) {
 	deliverMessages(s, a, 1000, now)
 	for n := 1; n <= 20; n++ {
 		now = now.Add(45 * time.Minute)
-		v, ok := s.Complained(a, n, float64(n), false, now)
+		v, ok := s.SetComplaints(a, n, float64(n), false, now)
 		if ok != (n == 20) {
-			t.Fatalf("after %d complaints: %v, %s", n, ok, v.Evidence.Words())
+			t.Fatalf("after %d complaints: %v, %s", n, ok, v.Evidence.Describe())
 		}
 		if !ok {
 			continue
 		}
-		if v.Cause != block.Complaint || v.Scope != block.ScopeMX || !strings.HasPrefix(v.Evidence.Words(), "20 complaints, ") || v.Evidence.Reason() != "complaint 20x" {
-			t.Errorf("%+v: %s (%s)", v, v.Evidence.Words(), v.Evidence.Reason())
+		if v.Cause != block.Complaint || v.Scope != block.ScopeMX || !strings.HasPrefix(v.Evidence.Describe(), "20 complaints, ") || v.Evidence.Reason() != "complaint 20x" {
+			t.Errorf("%+v: %s (%s)", v, v.Evidence.Describe(), v.Evidence.Reason())
 		}
 		checkBreakdowns(t, &v.Evidence)
 	}
 	s.Reset(netip.PrefixFrom(a, 32))
 	if acc, _ := s.Lookup(a, now); acc.Evidence.Score != 0 {
-		t.Errorf("after an unblock: %s", acc.Evidence.Words())
+		t.Errorf("after an unblock: %s", acc.Evidence.Describe())
 	}
 }
 
 // checkBreakdowns checks that the items of each breakdown add up to its points.
 func checkBreakdowns(t *testing.T, e *Evidence) {
 	t.Helper()
-	for _, sum := range e.Charges() {
+	for _, sum := range e.Breakdowns() {
 		points := sum.Initial + sum.Decayed
 		for _, i := range sum.Rules {
 			points += i.Points
 		}
 		if math.Abs(points-sum.Points) > 1 {
-			t.Errorf("%s", sum.Words())
+			t.Errorf("%s", sum.Describe())
 		}
 	}
 }
@@ -72,8 +72,8 @@ func TestComplaintsDoNotBlockLegitimateSenders(t *testing.T) {
 	} {
 		s := New(DefaultConfig())
 		deliverMessages(s, a, 50, now)
-		if v, ok := s.Complained(a, c.reporters, c.weight, c.known, now); ok {
-			t.Errorf("%s: %s", name, v.Evidence.Words())
+		if v, ok := s.SetComplaints(a, c.reporters, c.weight, c.known, now); ok {
+			t.Errorf("%s: %s", name, v.Evidence.Describe())
 		}
 	}
 }
@@ -85,8 +85,8 @@ func TestLowComplaintRateDoesNotBlock(t *testing.T) {
 	for messages, blocked := range map[int]bool{10_000: false, 3000: true} {
 		s := New(DefaultConfig())
 		s.Observe(&maillog.Event{Kind: maillog.Delivered, Source: a, Time: now, Count: messages}, now)
-		if v, ok := s.Complained(a, 30, 30, false, now.Add(time.Hour)); ok != blocked {
-			t.Errorf("%d messages: %v, %s", messages, ok, v.Evidence.Words())
+		if v, ok := s.SetComplaints(a, 30, 30, false, now.Add(time.Hour)); ok != blocked {
+			t.Errorf("%d messages: %v, %s", messages, ok, v.Evidence.Describe())
 		}
 	}
 }
@@ -94,16 +94,16 @@ func TestLowComplaintRateDoesNotBlock(t *testing.T) {
 func TestKnownSenderCreditOffsetsComplaints(t *testing.T) {
 	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
 	deliverMessages(s, a, 1, now)
-	s.Complained(a, 2, 2, true, now)
+	s.SetComplaints(a, 2, 2, true, now)
 	acc, _ := s.Lookup(a, now)
-	if got, want := acc.Evidence.Charges()[0].Words(), "sends spam, -10 points: before -20, complaint 2x +10"; got != want || acc.Evidence.Score != 0 {
+	if got, want := acc.Evidence.Breakdowns()[0].Describe(), "sends spam, -10 points: before -20, complaint 2x +10"; got != want || acc.Evidence.Score != 0 {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }
 
 func TestComplaintsAddToSpamRejections(t *testing.T) {
 	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
-	s.Complained(a, 30, 30, true, now)
+	s.SetComplaints(a, 30, 30, true, now)
 	for i := 1; ; i++ {
 		v, ok := s.Observe(&maillog.Event{Kind: maillog.SpamReject, Source: a, Time: now, Count: 1}, now)
 		if ok != (i == 5) {
@@ -119,7 +119,7 @@ func TestComplaintsAddToSpamRejections(t *testing.T) {
 // TestComplaintsExpireAndAreBounded checks that complaints count for one day and that their table has a size limit.
 func TestComplaintsExpireAndAreBounded(t *testing.T) {
 	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
-	s.Complained(a, 10, 10, false, now)
+	s.SetComplaints(a, 10, 10, false, now)
 	if acc, _ := s.Lookup(a, now.Add(23*time.Hour)); acc.Evidence.Score != 50 || acc.Cause != block.Complaint {
 		t.Errorf("after 23 hours: %+v", acc)
 	}
@@ -127,7 +127,7 @@ func TestComplaintsExpireAndAreBounded(t *testing.T) {
 		t.Errorf("after 25 hours: %+v", acc)
 	}
 	for i := range 2 * maxComplaintSources {
-		s.Complained(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 1, 1, false, now)
+		s.SetComplaints(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 1, 1, false, now)
 	}
 	if n := len(s.complaints.bySource); n > maxComplaintSources {
 		t.Errorf("%d sources", n)

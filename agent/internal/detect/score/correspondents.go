@@ -72,6 +72,6 @@ func (c *correspondents) contains(host uint64) bool {
 // recordOutbound records that a remote host accepted a message, if a local user sent it.
 func (s *siteProfile) recordOutbound(h uint64, e *maillog.Event, at uint32) {
 	if s.isFromLocalUser(e) {
-		s.correspondents.recordOutbound(h, uint32(e.User>>32), uint32(e.Asked), at)
+		s.correspondents.recordOutbound(h, uint32(e.User>>32), uint32(e.OrigRecipient), at)
 	}
 }

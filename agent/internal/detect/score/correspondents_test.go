@@ -14,7 +14,7 @@ func TestMassMailingCreatesFewFalseCorrespondents(t *testing.T) {
 	x := newServer()
 	for i := range 200_000 {
 		a := netip.AddrFrom4([4]byte{20, byte(i >> 16), byte(i >> 8), byte(i)})
-		x.observe(maillog.Event{Kind: maillog.Written, Source: a, User: nameHash(1), Submission: true, Asked: addressAt(i, 1)})
+		x.observe(maillog.Event{Kind: maillog.OutboundDelivery, Source: a, User: nameHash(1), Submission: true, OrigRecipient: addressAt(i, 1)})
 	}
 	known := 0
 	for i := range 100_000 {
@@ -39,7 +39,7 @@ func TestCorrespondentMayUseStaleRecipients(t *testing.T) {
 		"people with a mailbox here, over webmail": {func(x *server) {
 			x.repeat(3, day, func(i int) {
 				x.deliver(trustedAddr, 50+i)
-				x.observe(maillog.Event{Kind: maillog.Written, User: addressAt(ownDomain, 50+i), Asked: addressAt(700, 1)})
+				x.observe(maillog.Event{Kind: maillog.OutboundDelivery, User: addressAt(ownDomain, 50+i), OrigRecipient: addressAt(700, 1)})
 			})
 		}, true},
 		"nobody":                  {func(*server) {}, false},
@@ -47,7 +47,7 @@ func TestCorrespondentMayUseStaleRecipients(t *testing.T) {
 		"one account, every day":  {func(x *server) { x.repeat(10, day, func(int) { x.sendOutbound(1) }) }, false},
 		"senders without a mailbox": {func(x *server) {
 			x.repeat(5, day, func(i int) {
-				x.observe(maillog.Event{Kind: maillog.Written, User: addressAt(800, i), Asked: addressAt(700, 1)})
+				x.observe(maillog.Event{Kind: maillog.OutboundDelivery, User: addressAt(800, i), OrigRecipient: addressAt(700, 1)})
 			})
 		}, false},
 		"answers to what it sends": {func(x *server) {
@@ -68,7 +68,7 @@ func TestCorrespondentMayUseStaleRecipients(t *testing.T) {
 			x := newServer()
 			c.before(x)
 			y := newServer()
-			x.Changed(func(k, v []byte) {
+			x.SaveChanges(func(k, v []byte) {
 				if v == nil { // a deletion, which needs no loading
 					return
 				}

@@ -14,7 +14,7 @@ func TestFirstLoginFailureAfterExpiryBlocksAgain(t *testing.T) {
 	names := func(x *server) { x.emit(maillog.AuthFailure, 1, 0) }
 	oneName := func(x *server) { x.login(1, false) }
 	nameless := func(x *server) { x.login(0, false) }
-	notOffered := func(x *server) { x.observe(maillog.Event{Kind: maillog.AuthFailure, Untried: true}) }
+	notOffered := func(x *server) { x.observe(maillog.Event{Kind: maillog.AuthFailure, PasswordUnchecked: true}) }
 	recipients := func(x *server) { x.emit(maillog.UnknownRecipient, 1, 0) }
 	for _, c := range []struct {
 		name         string
@@ -35,8 +35,8 @@ func TestFirstLoginFailureAfterExpiryBlocksAgain(t *testing.T) {
 		{name: "address with a user", setUp: func(x *server) { x.login(2, true) }, attack: names, next: names},
 		{name: "unblocked", attack: names, next: func(x *server) { x.Reset(netip.PrefixFrom(src, 32)); names(x) }},
 
-		{name: "new installation, new name", setUp: func(x *server) { x.Installed(t0) }, attack: names, next: names, blocked: true},
-		{name: "new installation, same name", setUp: func(x *server) { x.Installed(t0) }, attack: oneName, next: oneName},
+		{name: "new installation, new name", setUp: func(x *server) { x.SetInstallTime(t0) }, attack: names, next: names, blocked: true},
+		{name: "new installation, same name", setUp: func(x *server) { x.SetInstallTime(t0) }, attack: oneName, next: oneName},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			x := newServer()
@@ -71,7 +71,7 @@ func TestSlowBruteForceRespectsConfiguredThreshold(t *testing.T) {
 
 func TestNewInstallationDoesNotDoubleBlocks(t *testing.T) {
 	x := newServer()
-	x.Installed(t0)
+	x.SetInstallTime(t0)
 	x.emit(maillog.AuthFailure, 4*24*3, 20*time.Minute)
 	last := len(x.blocks) - 1
 	for i, v := range x.blocks {
@@ -79,7 +79,7 @@ func TestNewInstallationDoesNotDoubleBlocks(t *testing.T) {
 		if i == last {
 			want = 3 * day
 		}
-		if got := v.Until.Sub(v.Since); got != want || v.Repeat != 0 || v.Shortened == (i == last) {
+		if got := v.Until.Sub(v.Since); got != want || v.PriorBlocks != 0 || v.Shortened == (i == last) {
 			t.Errorf("block %d of %d lasts %v, want %v: %+v", i, last, got, want, v)
 		}
 	}
@@ -91,8 +91,8 @@ func TestNewInstallationDoesNotDoubleBlocks(t *testing.T) {
 func TestEvidenceCountsDistinctNames(t *testing.T) {
 	x := newServer()
 	x.repeat(1000, 10*time.Minute, func(i int) { x.login(1+i%84, false) })
-	if a, _ := x.Lookup(src, x.now); a.Evidence.Names != 84 {
-		t.Errorf("%d names, want 84", a.Evidence.Names)
+	if a, _ := x.Lookup(src, x.now); a.Evidence.LoginNames != 84 {
+		t.Errorf("%d names, want 84", a.Evidence.LoginNames)
 	}
 }
 
@@ -132,7 +132,7 @@ func TestPasswordSprayingBlocksNetwork(t *testing.T) {
 func TestMissingPTRDoesNotCountForUsers(t *testing.T) {
 	x := newServer()
 	x.login(1, true)
-	if v, blocked := x.Nameless(src, 100, x.now); blocked {
+	if v, blocked := x.ObserveMissingPTR(src, 100, x.now); blocked {
 		t.Errorf("%+v", v)
 	}
 }

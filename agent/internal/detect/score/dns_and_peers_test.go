@@ -39,13 +39,13 @@ func TestDNSBLListingCountsOnce(t *testing.T) {
 		x := newServer()
 		x.addBackgroundMail(300)
 		c.run(x)
-		x.repeat(c.times, 30*time.Minute, func(int) { x.enforceIf(x.Listed(src, c.points, "bl.example.net", x.now)) })
+		x.repeat(c.times, 30*time.Minute, func(int) { x.enforceIf(x.ObserveListing(src, c.points, "bl.example.net", x.now)) })
 		if len(x.blocks) > 0 != c.blocked {
 			t.Errorf("%s: %s", c.name, x.explain())
 		}
 		for _, v := range x.blocks {
-			if v.Scope != block.ScopeMX || v.Cause != block.DNSBL || !strings.Contains(v.Evidence.Words(), "listed by bl.example.net") {
-				t.Errorf("%s: %+v, %s", c.name, v, v.Evidence.Words())
+			if v.Scope != block.ScopeMX || v.Cause != block.DNSBL || !strings.Contains(v.Evidence.Describe(), "listed by bl.example.net") {
+				t.Errorf("%s: %+v, %s", c.name, v, v.Evidence.Describe())
 			}
 		}
 	}
@@ -53,7 +53,7 @@ func TestDNSBLListingCountsOnce(t *testing.T) {
 
 func TestMissingPTRAloneDoesNotBlock(t *testing.T) {
 	x := newServer()
-	x.repeat(1000, time.Minute, func(int) { x.enforceIf(x.Nameless(src, 5, x.now)) })
+	x.repeat(1000, time.Minute, func(int) { x.enforceIf(x.ObserveMissingPTR(src, 5, x.now)) })
 	if a, _ := x.Lookup(src, x.now); len(x.blocks) > 0 || a.Evidence.Score > 5.1 {
 		t.Errorf("%d blocks, %s", len(x.blocks), x.explain())
 	}
@@ -78,15 +78,15 @@ func TestPeerScoresCombineWithLocalScore(t *testing.T) {
 		wait := true // delay verdicts until the peers have reported
 		x := newServer()
 		cfg := x.cfg
-		cfg.Wait = func(netip.Prefix, time.Time) bool { return wait }
+		cfg.AwaitPeers = func(netip.Prefix, time.Time) bool { return wait }
 		x.configure(cfg)
 		x.addBackgroundMail(300)
 		if x.emit(maillog.UnknownRecipient, c.here, 0); len(x.blocks) > 0 {
 			t.Errorf("%s: blocked before the peers reported", c.name)
 		}
-		x.enforceIf(x.Elsewhere(src, c.bad, c.good, x.now))
+		x.enforceIf(x.SetPeerScore(src, c.bad, c.good, x.now))
 		wait = false
-		x.enforceIf(x.Elsewhere(src, c.bad, c.good, x.now))
+		x.enforceIf(x.SetPeerScore(src, c.bad, c.good, x.now))
 		if len(x.blocks) > 0 != c.blocked {
 			t.Errorf("%s: %s", c.name, x.explain())
 		}
@@ -94,7 +94,7 @@ func TestPeerScoresCombineWithLocalScore(t *testing.T) {
 	// Points from peers decay at the same rate as local points.
 	x := newServer()
 	x.emit(maillog.UnknownRecipient, 4, 0)
-	x.Elsewhere(src, 40, 0, x.now)
+	x.SetPeerScore(src, 40, 0, x.now)
 	if a, _ := x.Lookup(src, x.now.Add(90*time.Minute)); math.Round(a.Evidence.Score) != 40 {
 		t.Errorf("after 90 minutes %v of 80 points are left", a.Evidence.Score)
 	}
@@ -107,14 +107,14 @@ func TestPeerScoreTableIsBounded(t *testing.T) {
 	for i := range 2 * maxPeerScores {
 		a := netip.AddrFrom4([4]byte{20, byte(i >> 16), byte(i >> 8), byte(i)})
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: a, User: nameHash(1)})
-		x.Elsewhere(a, 20, 0, x.now)
+		x.SetPeerScore(a, 20, 0, x.now)
 	}
 	x.emit(maillog.UnknownRecipient, 1, 0)
-	x.Elsewhere(src, 40, 0, x.now)
+	x.SetPeerScore(src, 40, 0, x.now)
 	if a, _ := x.Lookup(src, x.now); a.Evidence.Score != 50 || len(x.peers.bySource) > maxPeerScores {
 		t.Errorf("%d sources, %s", len(x.peers.bySource), x.explain())
 	}
-	x.Elsewhere(src, math.NaN(), math.Inf(-1), x.now)
+	x.SetPeerScore(src, math.NaN(), math.Inf(-1), x.now)
 	if a, _ := x.Lookup(src, x.now); a.Evidence.Score != 10 {
 		t.Errorf("after NaN from peers: %s", x.explain())
 	}
@@ -124,21 +124,21 @@ func TestPeerScoreTableIsBounded(t *testing.T) {
 // (each node queries the lists itself) and failed logins.
 func TestLocalScoreExcludesPeersDNSBLsAndLogins(t *testing.T) {
 	x := newServer()
-	if _, _, ok := x.Own(src, x.now); ok {
+	if _, _, ok := x.LocalScore(src, x.now); ok {
 		t.Error("LocalScore returned a score for an unknown source")
 	}
-	x.Listed(src, 35, "bl.example.net", x.now)
+	x.ObserveListing(src, 35, "bl.example.net", x.now)
 	x.emit(maillog.UnknownRecipient, 3, 0)
 	x.emit(maillog.AuthFailure, 5, 0)
-	x.Elsewhere(src, 20, 0, x.now)
-	if bad, good, ok := x.Own(src, x.now); !ok || bad != 30 || good != 0 {
+	x.SetPeerScore(src, 20, 0, x.now)
+	if bad, good, ok := x.LocalScore(src, x.now); !ok || bad != 30 || good != 0 {
 		t.Errorf("%v %v %v", bad, good, ok)
 	}
 	x.Reset(netip.PrefixFrom(src, 32))
 	for i := range 5 {
 		x.deliver(src, i+1)
 	}
-	if bad, good, _ := x.Own(src, x.now); bad != 0 || good != 5 {
+	if bad, good, _ := x.LocalScore(src, x.now); bad != 0 || good != 5 {
 		t.Errorf("%v %v", bad, good)
 	}
 }
@@ -165,12 +165,12 @@ func TestScanSendersVisitsEverySender(t *testing.T) {
 	for _, n := range []int{1, 999, 1000, 1 << 20} {
 		var got []netip.Prefix
 		for from := 0; ; {
-			if from = x.EachKnown(from, n, x.now, func(p netip.Prefix) { got = append(got, p) }); from == 0 {
+			if from = x.ScanSenders(from, n, x.now, func(p netip.Prefix) { got = append(got, p) }); from == 0 {
 				break
 			}
 		}
 		slices.SortFunc(got, netip.Prefix.Compare)
-		if !slices.Equal(got, want) || x.Senders() != len(want) {
+		if !slices.Equal(got, want) || x.SenderCount() != len(want) {
 			t.Errorf("step size %d: visited %d senders, want %d", n, len(got), len(want))
 		}
 	}

@@ -14,7 +14,7 @@ import (
 //
 // A listing counts once, however often it is found, so hourly queries do not add up to a block. If points is zero or
 // negative, nothing changes: the caller is responsible for DNSWL results.
-func (s *Scorer) Listed(source netip.Addr, points float64, lists string, now time.Time) (v Verdict, ok bool) {
+func (s *Scorer) ObserveListing(source netip.Addr, points float64, lists string, now time.Time) (v Verdict, ok bool) {
 	if !source.IsValid() || !(points > 0) {
 		return v, false
 	}
@@ -28,7 +28,7 @@ func (s *Scorer) Listed(source netip.Addr, points float64, lists string, now tim
 
 // ObserveMissingPTR records that a source has no forward-confirmed PTR record. If its protocol score is between 0 and
 // points, the score is raised to points.
-func (s *Scorer) Nameless(source netip.Addr, points float64, now time.Time) (v Verdict, ok bool) {
+func (s *Scorer) ObserveMissingPTR(source netip.Addr, points float64, now time.Time) (v Verdict, ok bool) {
 	if !source.IsValid() || !(points > 0) {
 		return v, false
 	}
@@ -43,7 +43,7 @@ func (s *Scorer) Nameless(source netip.Addr, points float64, now time.Time) (v V
 
 // ObserveConfirmedRejects records n DNSBL rejections by the MTA that the agent's own query has confirmed. Each
 // rejection adds the given points.
-func (s *Scorer) Confirmed(source netip.Addr, n int, points float64, now time.Time) (v Verdict, ok bool) {
+func (s *Scorer) ObserveConfirmedRejects(source netip.Addr, n int, points float64, now time.Time) (v Verdict, ok bool) {
 	if !source.IsValid() || !(points > 0) {
 		return v, false
 	}

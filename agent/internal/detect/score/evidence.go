@@ -14,21 +14,21 @@ import (
 
 // Evidence holds the observations that explain a verdict.
 type Evidence struct {
-	Score     float64 `json:"score"` // points in the highest-scoring category
-	Threshold float64 `json:"threshold"`
-	Counts    Counts  `json:"counts"`           // events since the first offence
-	Accepted  uint32  `json:"accepted"`         // accepted messages minus spam; halves every 7 days
-	Logins    uint32  `json:"logins,omitempty"` // logins, once per user and day; halves every 7 days
-	Parts     int     `json:"parts,omitempty"`  // offending hosts, /64s or /56s in a /24, /56 or /48
-	Names     int     `json:"names,omitempty"`  // distinct login names that failed
-	Lists     string  `json:"lists,omitempty"`  // DNSBL results, if they led to the verdict
+	Score      float64 `json:"score"` // points in the highest-scoring category
+	Threshold  float64 `json:"threshold"`
+	Counts     Counts  `json:"counts"`           // events since the first offence
+	Accepted   uint32  `json:"accepted"`         // accepted messages minus spam; halves every 7 days
+	Logins     uint32  `json:"logins,omitempty"` // logins, once per user and day; halves every 7 days
+	Offenders  int     `json:"parts,omitempty"`  // offending hosts, /64s or /56s in a /24, /56 or /48
+	LoginNames int     `json:"names,omitempty"`  // distinct login names that failed
+	Lists      string  `json:"lists,omitempty"`  // DNSBL results, if they led to the verdict
 	// ListNumbers identifies the DNSBLs that added points to the score. See [dnslist.ListNumber].
 	ListNumbers []uint16  `json:"list_numbers,omitempty"`
 	First       time.Time `json:"first,omitzero"` // time of the first offence, in whole seconds
 	Last        time.Time `json:"last,omitzero"`
 	// BruteForceSources is the approximate number of addresses in a distributed brute-force attack on one account. It
 	// is set if a failed login to that account was the only reason for the verdict.
-	GuessedFrom int `json:"guessed_from,omitempty"`
+	BruteForceSources int `json:"guessed_from,omitempty"`
 
 	snapshot snapshot
 }
@@ -85,13 +85,13 @@ var kindLabels = [maillog.NumKinds][2]string{
 }
 
 // Describe returns the evidence in human-readable form, such as "52 unknown recipients, 0 accepted, in 41 s".
-func (e *Evidence) Words() string {
+func (e *Evidence) Describe() string {
 	b := make([]byte, 0, 128)
 	appendNumber := func(before string, n int64, after string) {
 		b = append(strconv.AppendInt(append(b, before...), n, 10), after...)
 	}
-	if e.Parts > 0 {
-		appendNumber("", int64(e.Parts), " parts of it offend: ")
+	if e.Offenders > 0 {
+		appendNumber("", int64(e.Offenders), " parts of it offend: ")
 	}
 	for k, n := range e.Counts {
 		w := kindLabels[k]
@@ -104,17 +104,17 @@ func (e *Evidence) Words() string {
 		} else {
 			b = append(b, w[1]...)
 		}
-		if maillog.Kind(k) == maillog.AuthFailure && e.Names > 0 {
-			if e.Names == 1 {
+		if maillog.Kind(k) == maillog.AuthFailure && e.LoginNames > 0 {
+			if e.LoginNames == 1 {
 				b = append(b, " (1 name)"...)
 			} else {
-				appendNumber(" (", int64(e.Names), " names)")
+				appendNumber(" (", int64(e.LoginNames), " names)")
 			}
 		}
 		b = append(b, ", "...)
 	}
-	if e.GuessedFrom > 0 {
-		appendNumber("on an account that is guessed from about ", int64(e.GuessedFrom), " addresses, ")
+	if e.BruteForceSources > 0 {
+		appendNumber("on an account that is guessed from about ", int64(e.BruteForceSources), " addresses, ")
 	}
 	appendNumber("", int64(e.Accepted), " accepted")
 	if e.Logins > 0 {
@@ -142,27 +142,27 @@ func formatDuration(d time.Duration) string {
 }
 
 // SourceStatus is the current score and block history of a source.
-type Account struct {
-	Prefix   netip.Prefix `json:"prefix"`
-	Evidence Evidence     `json:"evidence"`         // evidence at the time of the lookup
-	Cause    block.Cause  `json:"cause"`            // cause that a block would have; none without offences
-	Repeat   int          `json:"repeat"`           // number of earlier blocks
-	Spared   string       `json:"spared,omitempty"` // why the source is exempt from blocks, if it is
+type SourceStatus struct {
+	Prefix       netip.Prefix `json:"prefix"`
+	Evidence     Evidence     `json:"evidence"`         // evidence at the time of the lookup
+	Cause        block.Cause  `json:"cause"`            // cause that a block would have; none without offences
+	PriorBlocks  int          `json:"repeat"`           // number of earlier blocks
+	ExemptReason string       `json:"spared,omitempty"` // why the source is exempt from blocks, if it is
 }
 
 // Lookup returns the status at now of the source that contains a. It does not modify the scorer.
-func (s *Scorer) Lookup(a netip.Addr, now time.Time) (Account, bool) {
+func (s *Scorer) Lookup(a netip.Addr, now time.Time) (SourceStatus, bool) {
 	if !a.IsValid() {
-		return Account{}, false
+		return SourceStatus{}, false
 	}
 	k := s.keys.sourceKey(a)
 	_, rec, hist := s.sources.get(k)
 	if rec == nil {
-		return Account{}, false
+		return SourceStatus{}, false
 	}
 	r, sec := *rec, unixSeconds(now)
 	s.rules.decay(&r, sec, sec)
-	acc := Account{Prefix: s.keys.prefix(k), Repeat: int(r.priorBlocks), Spared: s.exemptionReason(k, block.ScopeMX, sec)}
+	acc := SourceStatus{Prefix: s.keys.prefix(k), PriorBlocks: int(r.priorBlocks), ExemptReason: s.exemptionReason(k, block.ScopeMX, sec)}
 	s.fillEvidence(k, &r, hist, &acc.Evidence)
 	if c, points := s.decidingScore(k, &r, r.highestCategory()); points > 0 {
 		acc.Cause = s.blockCause(k, &r, hist, c)

@@ -17,7 +17,7 @@ func (x *server) relayMail(senders, recipients, hours int) {
 	n := max(senders, recipients, hours)
 	x.repeat(n, time.Duration(hours)*time.Hour/time.Duration(n), func(i int) {
 		x.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(2000 + i%senders)})
-		x.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(3000 + i%recipients), Asked: addressAt(ownDomain, 3000+i%recipients)})
+		x.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(3000 + i%recipients), OrigRecipient: addressAt(ownDomain, 3000+i%recipients)})
 	})
 }
 
@@ -47,7 +47,7 @@ func TestSharedAddressIsExempt(t *testing.T) {
 			x.repeat(40, 12*time.Minute, func(i int) {
 				x.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(2000 + i)})
 				for recipient := range 40 {
-					x.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(3000 + recipient), Asked: addressAt(ownDomain, 1)})
+					x.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(3000 + recipient), OrigRecipient: addressAt(ownDomain, 1)})
 				}
 			})
 		}, maillog.UnknownRecipient, ""},
@@ -65,7 +65,7 @@ func TestSharedAddressIsExempt(t *testing.T) {
 			if (len(x.blocks) == 0) != (c.wantNotice != "") || (len(x.exempted) == 0) != (c.wantNotice == "") {
 				t.Fatalf("%d blocks, %d exemptions: %s", len(x.blocks), len(x.exempted), x.explain())
 			}
-			notices, isNew := x.Notices(x.now), x.News()
+			notices, isNew := x.Notices(x.now), x.DrainNotices()
 			if c.wantNotice == "" {
 				if len(notices)+len(isNew) > 0 {
 					t.Errorf("unexpected notices: %+v %+v", notices, isNew)
@@ -190,7 +190,7 @@ func TestOfficeAddressesSurviveEviction(t *testing.T) {
 		x.wait(time.Duration(hour/7+1) * time.Hour)
 	}
 	for i := range 40 {
-		if x.Hurts(netip.PrefixFrom(office(i), 32), block.ScopeAll, x.now) == "" {
+		if x.CheckCollateral(netip.PrefixFrom(office(i), 32), block.ScopeAll, x.now) == "" {
 			t.Errorf("office %d has lost its exemption", i)
 		}
 	}
@@ -202,7 +202,7 @@ func TestExemptionToleratesClockSkew(t *testing.T) {
 	x := newServer()
 	x.addBackgroundMail(300)
 	x.relayMail(20, 20, 6)
-	e := maillog.Event{Kind: maillog.Recipient, Source: src, User: nameHash(1), Asked: addressAt(ownDomain, 1), Count: 1, Time: x.now.Add(200 * time.Second)}
+	e := maillog.Event{Kind: maillog.Recipient, Source: src, User: nameHash(1), OrigRecipient: addressAt(ownDomain, 1), Count: 1, Time: x.now.Add(200 * time.Second)}
 	x.Observe(&e, x.now)
 	x.emit(maillog.UnknownRecipient, 300, 0)
 	if len(x.blocks) > 0 || len(x.exempted) == 0 {

@@ -57,12 +57,12 @@ func (x *server) observe(e maillog.Event) {
 }
 
 func (x *server) enforce(v Verdict) {
-	if x.Hurts(v.Prefix, v.Scope, x.now) != "" {
+	if x.CheckCollateral(v.Prefix, v.Scope, x.now) != "" {
 		x.exempted = append(x.exempted, v)
 		return
 	}
 	x.blocks = append(x.blocks, v)
-	x.Entered(&v)
+	x.RecordBlock(&v)
 }
 
 // nameHash returns a distinct hash for each n, for use as a login name, sender domain or recipient. nameHash(0) is 0,
@@ -108,12 +108,12 @@ const ownDomain = 999
 // deliver simulates the delivery of a message from a source to a local recipient.
 func (x *server) deliver(from netip.Addr, recipient int) {
 	x.observe(maillog.Event{Kind: maillog.Delivered, Source: from, User: nameHash(77)})
-	x.observe(maillog.Event{Kind: maillog.Recipient, Source: from, User: nameHash(recipient), Asked: addressAt(ownDomain, recipient)})
+	x.observe(maillog.Event{Kind: maillog.Recipient, Source: from, User: nameHash(recipient), OrigRecipient: addressAt(ownDomain, recipient)})
 }
 
 // sendOutbound makes an authenticated local user send mail to src.
 func (x *server) sendOutbound(user int) {
-	x.observe(maillog.Event{Kind: maillog.Written, User: nameHash(user + 1), Submission: true, Asked: addressAt(700, 1)})
+	x.observe(maillog.Event{Kind: maillog.OutboundDelivery, User: nameHash(user + 1), Submission: true, OrigRecipient: addressAt(700, 1)})
 }
 
 // login simulates a successful or failed login from src.
@@ -136,9 +136,9 @@ func (x *server) addBackgroundMail(n int) {
 // explain returns the evidence for src as the `why` command would show it.
 func (x *server) explain() string {
 	a, _ := x.Lookup(src, x.now)
-	words := []string{a.Evidence.Words()}
-	for _, c := range a.Evidence.Charges() {
-		words = append(words, c.Words())
+	words := []string{a.Evidence.Describe()}
+	for _, c := range a.Evidence.Breakdowns() {
+		words = append(words, c.Describe())
 	}
 	return strings.Join(words, "; ")
 }

@@ -26,7 +26,7 @@ func (s *siteProfile) addressHash(a netip.Addr) uint32 { return uint32(s.keys.ha
 // not. Such events come from sessions that were open at the time of the block, and from replay.
 func (s *Scorer) isBlockedIndividually(k key, e *maillog.Event, now time.Time) bool {
 	scope := block.ScopeMX
-	if e.Kind == maillog.AuthFailure && !e.Untried {
+	if e.Kind == maillog.AuthFailure && !e.PasswordUnchecked {
 		scope = block.ScopeAll
 	}
 	return s.cfg.Blocked != nil && s.cfg.Blocked(netip.PrefixFrom(e.Source, 128), scope, now) &&

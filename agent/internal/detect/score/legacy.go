@@ -34,7 +34,7 @@ const (
 )
 
 // LoadLegacy restores a record in the format of 0.1.0, which holds a source's credit, offences and number of blocks.
-func (s *Scorer) LoadOld(key, val []byte) error {
+func (s *Scorer) LoadLegacy(key, val []byte) error {
 	if len(key) < 2 || key[0] != auxKeyPrefix {
 		return s.sources.loadLegacy(key, val)
 	}

@@ -27,7 +27,7 @@ func (s *siteProfile) hasUsers(k key, r *record) bool {
 func (s *siteProfile) classifyFailedLogin(o *offence, r offender, e *maillog.Event) {
 	o.rapidRule = ruleRapidLoginRetry
 	switch {
-	case e.Untried:
+	case e.PasswordUnchecked:
 		o.classifyAuthNotOffered(r, e)
 	case e.User == 0:
 		s.classifyRepeatedFailure(o, r, ruleFailedLoginNoName)

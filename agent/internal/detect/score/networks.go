@@ -183,8 +183,8 @@ func (s *Scorer) evaluateNetworks(k key, r *record, hist *offenceHistory, more f
 			continue
 		}
 		if s.isNewInstall(nowSec) {
-			if s.cfg.HeldBack != nil {
-				s.cfg.HeldBack(n.prefix())
+			if s.cfg.OnNetworkSuppressed != nil {
+				s.cfg.OnNetworkSuppressed(n.prefix())
 			}
 			continue
 		}
@@ -193,9 +193,9 @@ func (s *Scorer) evaluateNetworks(k key, r *record, hist *offenceHistory, more f
 			continue
 		}
 		*v = Verdict{
-			Prefix: p, Source: s.keys.prefix(k), Cause: cause, Scope: cause.Scope(), Since: now, Repeat: int(n.priorBlocks),
-			Until:    timeFromUnix(nowSec + s.cfg.blockSeconds(min(networkBlockDuration, s.cfg.For), n.priorBlocks)),
-			Evidence: Evidence{Score: float64(n.points), Threshold: s.networks.threshold(), Parts: n.offenders.Len()},
+			Prefix: p, Source: s.keys.prefix(k), Cause: cause, Scope: cause.Scope(), Since: now, PriorBlocks: int(n.priorBlocks),
+			Until:    timeFromUnix(nowSec + s.cfg.blockSeconds(min(networkBlockDuration, s.cfg.BlockDuration), n.priorBlocks)),
+			Evidence: Evidence{Score: float64(n.points), Threshold: s.networks.threshold(), Offenders: n.offenders.Len()},
 		}
 		s.sources.addNetworkEvidence(n, &v.Evidence)
 		return true
@@ -239,7 +239,7 @@ func (e *Evidence) addHistory(hist *offenceHistory) {
 			e.Counts[k] += uint32(hist.counts[i-1])
 		}
 	}
-	e.Names += int(hist.ruleCounts[ruleFailedLogin])
+	e.LoginNames += int(hist.ruleCounts[ruleFailedLogin])
 }
 
 // recordBlock increments the block count of a network.

@@ -55,11 +55,11 @@ func TestNetworkWithManyOffendersIsBlocked(t *testing.T) {
 				t.Fatalf("%d blocks", len(x.blocks))
 			}
 			v := x.blocks[0]
-			if v.Prefix.String() != c.want || v.Scope != c.scope || v.Until.Sub(v.Since).Round(time.Second) != 6*time.Hour || v.Evidence.Parts < 14 || v.Evidence.Parts > 15 || v.Evidence.First != t0 || v.Evidence.Counts[c.kind] < 40 || v.Source.Bits() <= v.Prefix.Bits() {
-				t.Errorf("%+v: %s", v, v.Evidence.Words())
+			if v.Prefix.String() != c.want || v.Scope != c.scope || v.Until.Sub(v.Since).Round(time.Second) != 6*time.Hour || v.Evidence.Offenders < 14 || v.Evidence.Offenders > 15 || v.Evidence.First != t0 || v.Evidence.Counts[c.kind] < 40 || v.Source.Bits() <= v.Prefix.Bits() {
+				t.Errorf("%+v: %s", v, v.Evidence.Describe())
 			}
 			x.now = v.Until.Add(24 * time.Hour)
-			if x.offendFromEach(c.kind, 0, 20, c.part); len(x.blocks) != 2 || x.blocks[1].Repeat != 1 || x.blocks[1].Until.Sub(x.blocks[1].Since).Round(time.Second) != 12*time.Hour {
+			if x.offendFromEach(c.kind, 0, 20, c.part); len(x.blocks) != 2 || x.blocks[1].PriorBlocks != 1 || x.blocks[1].Until.Sub(x.blocks[1].Since).Round(time.Second) != 12*time.Hour {
 				t.Errorf("second block: %+v", x.blocks[1:])
 			}
 			x.now = x.blocks[1].Until
@@ -174,7 +174,7 @@ func TestNewInstallationLimitsBlocks(t *testing.T) {
 	}{{t0, false, 3 * time.Hour}, {t0.Add(-71 * time.Hour), false, 3 * time.Hour}, {t0.Add(-73 * time.Hour), true, 72 * time.Hour}, {time.Time{}, true, 72 * time.Hour}} {
 		x := newServer()
 		if !c.installed.IsZero() {
-			x.Installed(c.installed)
+			x.SetInstallTime(c.installed)
 		}
 		x.addBackgroundMail(300)
 		x.offendFromEach(maillog.AuthFailure, 0, 40, hostIn24)
@@ -188,7 +188,7 @@ func TestNewInstallationLimitsBlocks(t *testing.T) {
 		}
 	}
 	x := newServer()
-	x.Installed(t0)
+	x.SetInstallTime(t0)
 	old := maillog.Event{Kind: maillog.Delivered, Source: src, Time: t0.Add(-14 * 24 * time.Hour), Count: 1}
 	x.Observe(&old, t0) // an event from a log that predates the installation
 	if x.isNewInstall(unixSeconds(t0)) {

@@ -34,7 +34,7 @@ func (t *noticeTracker) raise(n Notice) {
 }
 
 // DrainNotices returns the notices raised since the last call, oldest first. Most calls return nil.
-func (s *Scorer) News() []Notice {
+func (s *Scorer) DrainNotices() []Notice {
 	n := s.site.notices.queued
 	s.site.notices.queued = nil
 	return n

@@ -64,7 +64,7 @@ func (s *siteProfile) classify(r offender, e *maillog.Event, weight float64) off
 			o.rule = ruleRepeatedMistake
 		}
 	case maillog.DNSBLReject:
-		if o.rule, o.times = ruleDNSBLListed, float64(n)*weight; e.Automatic { // the DNSBL may apply only to bounces
+		if o.rule, o.times = ruleDNSBLListed, float64(n)*weight; e.AutomatedSender { // the DNSBL may apply only to bounces
 			o.times = 0
 		}
 	}
@@ -90,7 +90,7 @@ func (s *siteProfile) classifyUnknownRecipient(o *offence, r offender, e *maillo
 		o.rule = ruleRecentRecipient
 	case e.Submission && s.hasUsers(r.key, r.record): // most Postfix versions do not log the login name with a rejection
 		o.rule = ruleRepeatedMistake
-	case e.Automatic && !e.Midway:
+	case e.AutomatedSender && !e.AfterAcceptedRecipient:
 		s.classifyBounce(o, r, e.User)
 	case s.correspondents.contains(r.hash):
 		o.rule = ruleUnknownFromCorrespondent
@@ -98,7 +98,7 @@ func (s *siteProfile) classifyUnknownRecipient(o *offence, r offender, e *maillo
 		o.rule = ruleFormerRecipient
 		o.countOnce(r, e.User)
 	default:
-		if e.Midway {
+		if e.AfterAcceptedRecipient {
 			o.rule = ruleUnknownWithValid
 		}
 		o.countOnce(r, e.User)

@@ -21,7 +21,7 @@ func TestOutboundMailEarnsNoCredit(t *testing.T) {
 			r.read("postfix/", "smtp[7]: 4E%08d: to=<u%d@d%d.test>, relay=%s, delay=9, delays=1/0/0/8, dsn=2.0.0, status=sent (250 2.0.0 Ok)", i, i, i%40, relay)
 			r.read("postfix/", "qmgr[7]: 4E%08d: removed", i)
 		})
-		if why := r.Hurts(r.keys.prefix(r.keys.sourceKey(src)), block.ScopeMX, r.now); why != "" {
+		if why := r.CheckCollateral(r.keys.prefix(r.keys.sourceKey(src)), block.ScopeMX, r.now); why != "" {
 			t.Errorf("%s: %s", name, why)
 		}
 		if n := r.attemptsUntilBlocked(func() { r.emit(maillog.UnknownRecipient, 1, 0) }); n > 20 {

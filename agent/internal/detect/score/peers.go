@@ -71,7 +71,7 @@ func evictOldest[V any](entries map[key]V, at func(V) uint32) {
 // replacing the previous values. This lets the cluster detect an attacker that spreads its attempts over all nodes, and
 // gives a host that delivers to one node credit on all of them. A source without local offences gets no verdict,
 // because the peers can block it themselves.
-func (s *Scorer) Elsewhere(source netip.Addr, points, accepted float64, now time.Time) (v Verdict, ok bool) {
+func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now time.Time) (v Verdict, ok bool) {
 	if !source.IsValid() {
 		return v, false
 	}
@@ -108,7 +108,7 @@ func (s *Scorer) Elsewhere(source netip.Addr, points, accepted float64, now time
 // LocalScore returns this node's own score for a source at now, for replication to peers: the highest category score
 // other than brute force, and the number of accepted messages. It excludes DNSBL points, because each node queries the
 // lists itself.
-func (s *Scorer) Own(source netip.Addr, now time.Time) (points, accepted float64, ok bool) {
+func (s *Scorer) LocalScore(source netip.Addr, now time.Time) (points, accepted float64, ok bool) {
 	if !source.IsValid() {
 		return 0, 0, false
 	}
@@ -125,7 +125,7 @@ func (s *Scorer) Own(source netip.Addr, now time.Time) (points, accepted float64
 }
 
 // SenderCount returns the number of sources with credit for accepted mail. It scans the whole table.
-func (s *Scorer) Senders() (n int) {
+func (s *Scorer) SenderCount() (n int) {
 	for slot := range s.sources.used {
 		if s.sources.recordAt(slot).acceptedMessages() > 0 {
 			n++
@@ -137,7 +137,7 @@ func (s *Scorer) Senders() (n int) {
 // ScanSenders scans n slots, starting at from, and calls visit for each source with credit for accepted mail. It
 // returns the slot at which to continue, or 0 at the end. Scanning in steps keeps other users of the scorer from
 // waiting long. A source that is added or evicted between calls may be missed.
-func (s *Scorer) EachKnown(from, n int, _ time.Time, visit func(netip.Prefix)) (next int) {
+func (s *Scorer) ScanSenders(from, n int, _ time.Time, visit func(netip.Prefix)) (next int) {
 	for slot := from; slot < s.sources.used; slot++ {
 		if slot == from+n {
 			return slot

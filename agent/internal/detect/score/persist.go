@@ -40,7 +40,7 @@ var errInvalidRecord = errors.New("not a record of the score")
 // SaveChanges passes each record that has changed since the last call to fn if Load reads it, or to legacy if
 // LoadLegacy does. A nil val means that the record must be deleted. key and val are valid only during the callback. For
 // sources and networks, legacy receives only deletions.
-func (s *Scorer) Changed(fn, legacy func(key, val []byte)) {
+func (s *Scorer) SaveChanges(fn, legacy func(key, val []byte)) {
 	s.site.save(fn, legacy)
 	s.networks.save(fn, legacy)
 	s.sources.save(fn, legacy)

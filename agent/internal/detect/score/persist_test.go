@@ -32,14 +32,14 @@ func (m memStore) save(s *Scorer) {
 			}
 		}
 	}
-	s.Changed(put(m.current), put(m.legacy))
+	s.SaveChanges(put(m.current), put(m.legacy))
 }
 
 // load returns a new scorer with the stored records. Like the agent, it loads the 0.1.0 records first.
 func (m memStore) load(t interface{ Fatalf(string, ...any) }, cfg Config) *Scorer {
 	s := New(cfg)
 	for k, v := range m.legacy {
-		if err := s.LoadOld([]byte(k), []byte(v)); err != nil {
+		if err := s.LoadLegacy([]byte(k), []byte(v)); err != nil {
 			t.Fatalf("legacy record %x: %v", k, err)
 		}
 	}
@@ -65,9 +65,9 @@ func randomEvent(rnd *rand.Rand, now time.Time) maillog.Event {
 		Kind:   maillog.Kind(1 + rnd.IntN(int(maillog.NumKinds)-1)),
 		Source: netip.AddrFrom4([4]byte{198, 51, 100, byte(rnd.IntN(5))}),
 		Count:  pick(1, 1, 1, 1, 3, 50),
-		User:   nameHash(rnd.IntN(20)), Asked: addressAt(ownDomain, rnd.IntN(20)),
-		Time:      now.Add(-time.Duration(pick(0, 0, 0, 0, 1, 100, 9000)) * time.Second),
-		Automatic: rnd.IntN(5) == 0, Midway: rnd.IntN(5) == 0, Undone: rnd.IntN(9) == 0, Temporary: rnd.IntN(5) == 0, Untried: rnd.IntN(5) == 0,
+		User:   nameHash(rnd.IntN(20)), OrigRecipient: addressAt(ownDomain, rnd.IntN(20)),
+		Time:            now.Add(-time.Duration(pick(0, 0, 0, 0, 1, 100, 9000)) * time.Second),
+		AutomatedSender: rnd.IntN(5) == 0, AfterAcceptedRecipient: rnd.IntN(5) == 0, RevokesDelivery: rnd.IntN(9) == 0, Temporary: rnd.IntN(5) == 0, PasswordUnchecked: rnd.IntN(5) == 0,
 		Submission: rnd.IntN(2) == 0,
 	}
 	if rnd.IntN(2) == 0 {
@@ -86,7 +86,7 @@ func TestRestartAndSeedDoNotAffectVerdicts(t *testing.T) {
 		t.Skip("skipped in short mode: slow")
 	}
 	t.Parallel()
-	rnd, verdicts := rand.New(rand.NewPCG(seeds.Of(t), 2)), 0
+	rnd, verdicts := rand.New(rand.NewPCG(seeds.ForTest(t), 2)), 0
 	for run := range 300 {
 		continuous, restarted, seeded, m := newServer(), newServer(), newServer(), newMemStore()
 		cfg := seeded.cfg
@@ -161,17 +161,17 @@ func TestLoadLegacyRestoresScores(t *testing.T) {
 	} {
 		acc, ok := x.Lookup(netip.MustParseAddr(a), x.now)
 		e := acc.Evidence
-		if !ok || e.Accepted != want.accepted || e.Logins != want.logins || acc.Repeat != want.repeat || math.Round(e.Score) != want.points {
+		if !ok || e.Accepted != want.accepted || e.Logins != want.logins || acc.PriorBlocks != want.repeat || math.Round(e.Score) != want.points {
 			t.Errorf("%s: %+v", a, acc)
 		}
-		if why := x.Hurts(acc.Prefix, block.ScopeAll, x.now); !strings.Contains(why, want.exemption) || (why == "") != (want.exemption == "") {
+		if why := x.CheckCollateral(acc.Prefix, block.ScopeAll, x.now); !strings.Contains(why, want.exemption) || (why == "") != (want.exemption == "") {
 			t.Errorf("%s: exemption reason %q", a, why)
 		}
 	}
 	x.wait(48 * time.Hour)
 	x.offendFromEach(maillog.UnknownRecipient, 0, 5, func(int) netip.Addr { return netip.MustParseAddr("198.51.100.1") })
 	x.offendFromEach(maillog.UnknownRecipient, 0, 20, func(i int) netip.Addr { return netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}) })
-	if len(x.blocks) != 2 || x.blocks[0].Repeat != 2 || x.blocks[1].Repeat != 1 || x.blocks[1].Prefix.String() != "203.0.113.0/24" {
+	if len(x.blocks) != 2 || x.blocks[0].PriorBlocks != 2 || x.blocks[1].PriorBlocks != 1 || x.blocks[1].Prefix.String() != "203.0.113.0/24" {
 		t.Errorf("%+v", x.blocks)
 	}
 }
@@ -212,7 +212,7 @@ func TestLegacyRecordIsDeletedOnChange(t *testing.T) {
 		t.Errorf("old record kept: %v; %d old records, want %d", ok, len(m.legacySourceKeys()), before-1)
 	}
 	x.Scorer = m.load(t, x.cfg)
-	if a, ok := x.Lookup(unblocked.Addr(), x.now); !ok || a.Repeat != 0 {
+	if a, ok := x.Lookup(unblocked.Addr(), x.now); !ok || a.PriorBlocks != 0 {
 		t.Errorf("the source that was reset: %v, %+v", ok, a)
 	}
 	if a, ok := x.Lookup(netip.MustParseAddr("192.0.2.1"), x.now); !ok || a.Evidence.Accepted != 237 {
@@ -226,7 +226,7 @@ func TestEvictionDeletesLegacyRecords(t *testing.T) {
 	x, m := newServer(), readLegacyRecords(t)
 	x.now = time.Date(2026, 6, 1, 0, 0, 0, 0, time.UTC)
 	cfg := x.cfg
-	cfg.Sources = 64
+	cfg.MaxSources = 64
 	x.configure(cfg)
 	delete(m.legacy, "\xffw\x18\x00\x00\xff\xff\xc6\x33\x64\x00") // 198.51.100.0/24 was never blocked, so LoadLegacy ignores it
 	x.Scorer = m.load(t, x.cfg)
@@ -245,13 +245,13 @@ func TestSaveChangesWritesOnlyDirtyRecords(t *testing.T) {
 	for i := range 100 {
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: hostIn24(i)})
 	}
-	if x.Changed(count, count); n != 101 { // 100 sources and their network
+	if x.SaveChanges(count, count); n != 101 { // 100 sources and their network
 		t.Errorf("%d records saved for 100 sources, want 101", n)
 	}
 	n = 0
-	x.Changed(count, count)
+	x.SaveChanges(count, count)
 	x.observe(maillog.Event{Kind: maillog.Connect, Source: hostIn24(1)})
-	if x.Changed(count, count); n != 0 || x.Unsaved() != 0 {
+	if x.SaveChanges(count, count); n != 0 || x.Unsaved() != 0 {
 		t.Errorf("%d records without a change", n)
 	}
 	x.observe(maillog.Event{Kind: maillog.SpamReject, Source: hostIn24(1)})
@@ -265,7 +265,7 @@ func TestSaveChangesWritesOnlyDirtyRecords(t *testing.T) {
 func TestEvictionKeepsRegularSender(t *testing.T) {
 	x, m := newServer(), newMemStore()
 	cfg := x.cfg
-	cfg.Sources = 500
+	cfg.MaxSources = 500
 	x.configure(cfg)
 	good := netip.MustParseAddr("192.0.2.1")
 	for i := range 20000 {
@@ -310,17 +310,17 @@ func FuzzLoad(f *testing.F) {
 		x.observe(randomEvent(rnd, x.now))
 	}
 	x.offendFromEach(maillog.UnknownRecipient, 0, 5, hostIn24)
-	x.Changed(func(k, v []byte) { f.Add(false, k, v) }, func(k, v []byte) { f.Add(true, k, v) })
+	x.SaveChanges(func(k, v []byte) { f.Add(false, k, v) }, func(k, v []byte) { f.Add(true, k, v) })
 	for k, v := range readLegacyRecords(f).legacy {
 		f.Add(true, []byte(k), []byte(v))
 	}
 	cfg := DefaultConfig()
-	cfg.Sources = 64
+	cfg.MaxSources = 64
 	f.Fuzz(func(t *testing.T, old bool, k, v []byte) {
 		s := New(cfg)
 		load := s.Load
 		if old {
-			load = s.LoadOld
+			load = s.LoadLegacy
 		}
 		if err := load(k, v); err != nil && s.Len() > 0 {
 			t.Errorf("loading failed with %v, but added a source", err)
@@ -330,8 +330,8 @@ func FuzzLoad(f *testing.F) {
 			source = s.keys.prefix(s.sources.keyAt(0)).Addr()
 		}
 		for kind := range maillog.NumKinds {
-			v, ok := s.Observe(&maillog.Event{Kind: kind, Source: source, Count: 3, User: 7, Asked: 9}, now)
-			if ok && (!v.Until.After(now) || v.Until.Sub(now) > cfg.Max) {
+			v, ok := s.Observe(&maillog.Event{Kind: kind, Source: source, Count: 3, User: 7, OrigRecipient: 9}, now)
+			if ok && (!v.Until.After(now) || v.Until.Sub(now) > cfg.MaxBlockDuration) {
 				t.Errorf("blocked until %v", v.Until)
 			}
 		}
@@ -339,14 +339,14 @@ func FuzzLoad(f *testing.F) {
 			t.Errorf("%v %+v", ok, a)
 		}
 		s.Notices(now)
-		s.Spared(now)
+		s.Exemptions(now)
 		again := New(cfg)
-		s.Changed(func(k, v []byte) {
+		s.SaveChanges(func(k, v []byte) {
 			if err := again.Load(k, v); v != nil && err != nil {
 				t.Errorf("%x: %v", k, err)
 			}
 		}, func(k, v []byte) {
-			if err := again.LoadOld(k, v); v != nil && err != nil {
+			if err := again.LoadLegacy(k, v); v != nil && err != nil {
 				t.Errorf("%x: %v", k, err)
 			}
 		})

@@ -81,12 +81,12 @@ func (r *record) addLoginName(name uint64) (isNew bool) {
 // addRecipient records the recipient of a message, and reports whether it is new. All members of a mailing list count
 // as one recipient, as do all aliases of a mailbox.
 func (r *record) addRecipient(e *maillog.Event) (isNew bool) {
-	if r.recipients.Has(e.User) || e.Asked != 0 && r.recipients.Has(e.Asked) {
+	if r.recipients.Has(e.User) || e.OrigRecipient != 0 && r.recipients.Has(e.OrigRecipient) {
 		return r.recipients.Len() >= saturatedRecipientBits
 	}
 	r.recipients.Add(e.User)
-	if e.Asked != 0 {
-		r.recipients.Add(e.Asked)
+	if e.OrigRecipient != 0 {
+		r.recipients.Add(e.OrigRecipient)
 	}
 	return true
 }

@@ -36,7 +36,7 @@ func TestValidAccountGainsFewExtraGuesses(t *testing.T) {
 		x.nextName++
 		x.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(x.nextName)}) // use a different sender domain each time
 		for _, i := range recipients {
-			x.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(i), Asked: addressAt(ownDomain, asked)})
+			x.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(i), OrigRecipient: addressAt(ownDomain, asked)})
 		}
 	}
 	for _, c := range []struct {
@@ -51,7 +51,7 @@ func TestValidAccountGainsFewExtraGuesses(t *testing.T) {
 		{"recipients, and ten messages at once", recipient, func(x *server) {
 			x.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(77), Count: 10})
 			x.repeat(10, 0, func(int) {
-				x.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(1), Asked: addressAt(ownDomain, 1)})
+				x.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(1), OrigRecipient: addressAt(ownDomain, 1)})
 			})
 		}},
 		{"domains, and five messages", relay, func(x *server) { x.repeat(5, 0, func(int) { ownMailbox(x) }) }},
@@ -98,7 +98,7 @@ func TestOtherSourcesCannotWeakenDetection(t *testing.T) {
 				x.nextName++
 				x.observe(maillog.Event{Kind: kind, Source: a, User: nameHash(x.nextName), Submission: kind == maillog.AuthFailure})
 			}
-			x.Elsewhere(a, 50, 100, x.now)
+			x.SetPeerScore(a, 50, 100, x.now)
 		}
 		for i := range runs {
 			for _, c := range []struct {
@@ -133,7 +133,7 @@ func TestLocalMisconfigurationBlocksNoSenders(t *testing.T) {
 		{"spam filter", maillog.SpamReject, false}, // the filter rejects every message
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			x, rnd := newServer(), rand.New(rand.NewPCG(seeds.Of(t), 1))
+			x, rnd := newServer(), rand.New(rand.NewPCG(seeds.ForTest(t), 1))
 			x.repeat(3*3600, time.Second, func(int) {
 				i := rnd.IntN(500)
 				x.deliver(sender(i), rnd.IntN(300)+1)
@@ -157,7 +157,7 @@ func TestLocalMisconfigurationBlocksNoSenders(t *testing.T) {
 			if len(x.blocks)+len(x.exempted) > 0 {
 				t.Errorf("%d blocked, the first: %+v", len(x.blocks)+len(x.exempted), append(x.blocks, x.exempted...)[0])
 			}
-			if n, isNew := x.Notices(x.now), x.News(); (len(n) == 1 && len(isNew) == 1) != c.wantNotice {
+			if n, isNew := x.Notices(x.now), x.DrainNotices(); (len(n) == 1 && len(isNew) == 1) != c.wantNotice {
 				t.Errorf("active notices %+v, new notices %+v", n, isNew)
 			}
 			x.blocks = nil

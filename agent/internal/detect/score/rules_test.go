@@ -33,14 +33,14 @@ var ruleTests = [numRules]struct {
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(2)})
 	}, "guesses recipients 2x +20"},
 	ruleUnknownWithValid: {func(x *server) {
-		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1), Midway: true})
+		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1), AfterAcceptedRecipient: true})
 	}, "guesses recipients 1x +5"},
 	ruleFormerRecipient: {func(x *server) {
 		offendAsTrustedSender(x, maillog.UnknownRecipient, nameHash(99))
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(99)})
 	}, "guesses recipients 1x +3"},
 	ruleBounceToUnknown: {func(x *server) {
-		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1), Automatic: true})
+		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1), AutomatedSender: true})
 	}, "guesses recipients 1x +0.5"},
 	ruleUnknownFromCorrespondent: {func(x *server) {
 		x.repeat(3, 24*time.Hour, func(i int) { x.sendOutbound(i) })
@@ -48,7 +48,7 @@ var ruleTests = [numRules]struct {
 	}, "guesses recipients 1x +0.5"},
 	ruleBounceBurst: {func(x *server) {
 		for i := range 5 {
-			x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), Automatic: true})
+			x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), AutomatedSender: true})
 		}
 	}, "guesses recipients 2x +10"},
 	ruleSpamtrap: {func(x *server) { x.observe(maillog.Event{Kind: maillog.Trap}) }, "guesses recipients 1x +1000"},
@@ -56,9 +56,9 @@ var ruleTests = [numRules]struct {
 	ruleSpam: {func(x *server) { x.observe(maillog.Event{Kind: maillog.SpamReject}) }, "sends spam 1x +10"},
 	ruleDNSBLListed: {func(x *server) {
 		for range 3 { // a listing counts only once
-			x.Listed(src, 60, "bl.example.net", x.now)
+			x.ObserveListing(src, 60, "bl.example.net", x.now)
 		}
-		x.Confirmed(src, 2, 10, x.now) // each confirmed rejection counts
+		x.ObserveConfirmedRejects(src, 2, 10, x.now) // each confirmed rejection counts
 	}, "sends spam 20x +20, sends spam 1x +60"},
 
 	rulePregreet: {func(x *server) { x.observe(maillog.Event{Kind: maillog.Pregreet}) }, "is no mail server 1x +50"},
@@ -77,7 +77,7 @@ var ruleTests = [numRules]struct {
 	}, "is no mail server 1x +1"},
 	ruleTooManyErrors:  {func(x *server) { x.observe(maillog.Event{Kind: maillog.TooManyErrors}) }, "is no mail server 1x +20"},
 	ruleProtocolError:  {func(x *server) { x.observe(maillog.Event{Kind: maillog.ProtocolError}) }, "is no mail server 1x +10"},
-	ruleMissingPTR:     {func(x *server) { x.Nameless(src, 5, x.now); x.Nameless(src, 5, x.now) }, "is no mail server 5x +5"},
+	ruleMissingPTR:     {func(x *server) { x.ObserveMissingPTR(src, 5, x.now); x.ObserveMissingPTR(src, 5, x.now) }, "is no mail server 5x +5"},
 	rulePTRRejected:    {func(x *server) { x.observe(maillog.Event{Kind: maillog.NoRDNS}) }, "is no mail server 1x +1"},
 	ruleHeloRejected:   {func(x *server) { x.observe(maillog.Event{Kind: maillog.HeloReject}) }, "is no mail server 1x +1"},
 	ruleSenderRejected: {func(x *server) { x.observe(maillog.Event{Kind: maillog.SenderReject}) }, "is no mail server 1x +1"},
@@ -90,10 +90,10 @@ var ruleTests = [numRules]struct {
 	}, "is no mail server 2x +1"},
 	ruleAuthNotOffered: {func(x *server) {
 		for range 3 {
-			x.observe(maillog.Event{Kind: maillog.AuthFailure, User: nameHash(1), Untried: true})
+			x.observe(maillog.Event{Kind: maillog.AuthFailure, User: nameHash(1), PasswordUnchecked: true})
 		}
 		x.wait(time.Minute) // a pause does not excuse an unknown client
-		x.observe(maillog.Event{Kind: maillog.AuthFailure, User: nameHash(1), Untried: true})
+		x.observe(maillog.Event{Kind: maillog.AuthFailure, User: nameHash(1), PasswordUnchecked: true})
 	}, "is no mail server 4x +60"},
 	ruleCustomWeight: {func(x *server) {
 		cfg := DefaultConfig()
@@ -106,7 +106,7 @@ var ruleTests = [numRules]struct {
 	ruleFailedLoginNoName: {func(x *server) { x.login(0, false) }, "guesses passwords 1x +0.7"},
 	ruleAuthBeforeTLS: {func(x *server) {
 		for range 2 {
-			x.observe(maillog.Event{Kind: maillog.AuthFailure, User: nameHash(1), Submission: true, Untried: true})
+			x.observe(maillog.Event{Kind: maillog.AuthFailure, User: nameHash(1), Submission: true, PasswordUnchecked: true})
 		}
 	}, "is no mail server 1x +2"},
 	ruleRapidLoginRetry: {func(x *server) {
@@ -122,8 +122,8 @@ var ruleTests = [numRules]struct {
 
 	rulePeerScore: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1)})
-		x.Elsewhere(src, 40, 0, x.now)
-		x.Elsewhere(src, 500, 0, x.now) // replaces the earlier 40 points
+		x.SetPeerScore(src, 40, 0, x.now)
+		x.SetPeerScore(src, 500, 0, x.now) // replaces the earlier 40 points
 	}, "guesses recipients 1x +75"},
 	ruleRecentRecipient: {func(x *server) {
 		x.deliver(trustedAddr, 5)
@@ -175,7 +175,7 @@ var ruleTests = [numRules]struct {
 	ruleCreditRevoked: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.RateLimit})
 		x.observe(maillog.Event{Kind: maillog.Delivered})
-		x.observe(maillog.Event{Kind: maillog.Other, Undone: true})
+		x.observe(maillog.Event{Kind: maillog.Other, RevokesDelivery: true})
 	}, "is no mail server 1x +15, guesses recipients 1x +24, sends spam 1x +20"},
 	ruleLoginSuccess: {func(x *server) {
 		x.login(1, false)
@@ -188,8 +188,8 @@ var ruleTests = [numRules]struct {
 	}, "guesses passwords 1x -15"},
 
 	ruleComplaint: {func(x *server) {
-		x.Complained(src, 3, 3, false, x.now)
-		x.Complained(src, 4, 3.5, false, x.now)
+		x.SetComplaints(src, 3, 3, false, x.now)
+		x.SetComplaints(src, 4, 3.5, false, x.now)
 	}, "sends spam 4x +17.5"},
 }
 
@@ -207,14 +207,14 @@ func TestEachRuleAddsExpectedPoints(t *testing.T) {
 				t.Fatal("Lookup did not find the source")
 			}
 			var got []string
-			for _, sum := range a.Evidence.Charges() {
+			for _, sum := range a.Evidence.Breakdowns() {
 				for _, item := range sum.Rules {
 					if item.Rule == rule.String() {
 						got = append(got, fmt.Sprintf("%s %dx %+g", sum.Category, item.Times, item.Points))
 					}
 				}
 				if math.Abs(sum.Decayed) > 1 {
-					t.Errorf("no time has passed, but the score is not the sum of its rules: %s", sum.Words())
+					t.Errorf("no time has passed, but the score is not the sum of its rules: %s", sum.Describe())
 				}
 			}
 			if s := strings.Join(got, ", "); s != c.want {

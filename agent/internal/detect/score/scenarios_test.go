@@ -47,12 +47,12 @@ func TestAttackScenariosAreBlocked(t *testing.T) {
 		}},
 		{"a good recipient in front of the guesses, and no sender", block.Dictionary, func(x *server) {
 			x.repeat(40, 5*time.Second, func(i int) {
-				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), Automatic: true, Midway: true})
+				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), AutomatedSender: true, AfterAcceptedRecipient: true})
 			})
 		}},
 		{"no sender, ten recipients a second", block.Dictionary, func(x *server) {
 			x.repeat(40, 100*time.Millisecond, func(i int) {
-				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), Automatic: true})
+				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), AutomatedSender: true})
 			})
 		}},
 		{"one recipient every two seconds", block.Dictionary, func(x *server) { x.repeat(40, 2*time.Second, func(int) { x.tryRecipient(1) }) }},
@@ -108,7 +108,7 @@ func TestAttackScenariosAreBlocked(t *testing.T) {
 			if c.cause == block.AuthBrute {
 				scope = block.ScopeAll
 			}
-			if v.Cause != c.cause || v.Scope != scope || v.Prefix.Addr() != src || !v.Prefix.IsSingleIP() || v.Repeat != 0 || v.Until.Sub(v.Since).Round(time.Second) != 72*time.Hour {
+			if v.Cause != c.cause || v.Scope != scope || v.Prefix.Addr() != src || !v.Prefix.IsSingleIP() || v.PriorBlocks != 0 || v.Until.Sub(v.Since).Round(time.Second) != 72*time.Hour {
 				t.Errorf("got %+v", v)
 			}
 		})
@@ -124,7 +124,7 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 		{"a known mail server returns a flood of forged mail", func(x *server) {
 			x.repeat(12, time.Hour, func(i int) { x.deliver(src, i+1) })
 			x.repeat(200, 100*time.Millisecond, func(i int) {
-				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1e4), Automatic: true})
+				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1e4), AutomatedSender: true})
 			})
 		}},
 		{"a known device makes the same mistake every five minutes, for two days", func(x *server) {
@@ -169,12 +169,12 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 		{"a message to forty of whom fifteen have left, twice", func(x *server) {
 			for range 2 {
 				for i := range 15 {
-					x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(100 + i), Midway: true})
+					x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(100 + i), AfterAcceptedRecipient: true})
 				}
 				x.observe(maillog.Event{Kind: maillog.Delivered})
 				x.wait(time.Second)
 				for i := range 25 {
-					x.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(200 + i), Asked: addressAt(ownDomain, 200+i)})
+					x.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(200 + i), OrigRecipient: addressAt(ownDomain, 200+i)})
 				}
 			}
 		}},
@@ -209,7 +209,7 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 		}},
 		{"asks whether forged senders exist, two every four minutes", func(x *server) {
 			x.repeat(600, 2*time.Minute, func(i int) {
-				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), Automatic: true})
+				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), AutomatedSender: true})
 			})
 		}},
 
@@ -268,7 +268,7 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 		}},
 		{"an old client looks for new mail every minute, without TLS", func(x *server) {
 			x.repeat(1440, time.Minute, func(int) {
-				x.observe(maillog.Event{Kind: maillog.AuthFailure, User: nameHash(1), Submission: true, Untried: true})
+				x.observe(maillog.Event{Kind: maillog.AuthFailure, User: nameHash(1), Submission: true, PasswordUnchecked: true})
 			})
 		}},
 		{"an office on the day when all passwords expire", func(x *server) {
@@ -313,7 +313,7 @@ func TestNewsletterPassesWithoutLoggedRecipients(t *testing.T) {
 // order. A slow content filter delays the log lines that name the valid recipients.
 func TestUnknownNewsletterIsRarelyBlocked(t *testing.T) {
 	const runs = 100
-	rnd := rand.New(rand.NewPCG(seeds.Of(t), 5))
+	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 5))
 	for _, late := range []int{0, 10, 50} { // delay of the recipient's log line, in messages
 		blocked := 0
 		for i := range runs {
@@ -329,7 +329,7 @@ func TestUnknownNewsletterIsRarelyBlocked(t *testing.T) {
 					reached = append(reached, i)
 				}
 				for len(reached) > 0 && reached[0]+late <= i {
-					x.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(5000 + reached[0]), Asked: addressAt(ownDomain, 5000+reached[0])})
+					x.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(5000 + reached[0]), OrigRecipient: addressAt(ownDomain, 5000+reached[0])})
 					reached = reached[1:]
 				}
 			})

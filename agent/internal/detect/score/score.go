@@ -20,29 +20,29 @@ import (
 
 // Config configures a Scorer. Start from DefaultConfig. A zero field selects the default, except for Weights and Seed.
 type Config struct {
-	Threshold  float64                   // score at which a source is blocked
-	HalfLife   time.Duration             // half-life of penalty points
-	For        time.Duration             // duration of a source's first block
-	Max        time.Duration             // limit for the duration, which doubles with each block
-	IPv6Prefix int                       // prefix length of an IPv6 source, 16 to 128
-	Weights    [maillog.NumKinds]float64 // scale the rules by event kind, relative to DefaultWeights
-	Points     map[string]float64        // overrides the points of rules, by rule name
-	Sources    int                       // capacity of the table; each source takes about 70 bytes
-	Seed       uint64                    // hash seed; secret, so that attackers cannot force collisions
+	Threshold        float64                   // score at which a source is blocked
+	HalfLife         time.Duration             // half-life of penalty points
+	BlockDuration    time.Duration             // duration of a source's first block
+	MaxBlockDuration time.Duration             // limit for the duration, which doubles with each block
+	IPv6Prefix       int                       // prefix length of an IPv6 source, 16 to 128
+	Weights          [maillog.NumKinds]float64 // scale the rules by event kind, relative to DefaultWeights
+	Points           map[string]float64        // overrides the points of rules, by rule name
+	MaxSources       int                       // capacity of the table; each source takes about 70 bytes
+	Seed             uint64                    // hash seed; secret, so that attackers cannot force collisions
 	// Blocked, if not nil, reports whether a source is already blocked on the ports of scope.
 	Blocked func(source netip.Prefix, scope block.Scope, now time.Time) bool
 	// AwaitPeers, if not nil, reports whether the verdict on a source must wait until the peers have sent their scores.
 	// SetPeerScore then evaluates the source. AwaitPeers is not called for brute-force attacks, because peers do not
 	// share those scores.
-	Wait func(source netip.Prefix, now time.Time) bool
+	AwaitPeers func(source netip.Prefix, now time.Time) bool
 	// OnNetworkSuppressed, if not nil, is called for a network that would be blocked if the installation were not new.
-	HeldBack func(network netip.Prefix)
+	OnNetworkSuppressed func(network netip.Prefix)
 }
 
 // DefaultConfig returns the default scoring configuration.
 func DefaultConfig() Config {
-	return Config{Threshold: 100, HalfLife: 90 * time.Minute, For: 72 * time.Hour, Max: 168 * time.Hour, IPv6Prefix: 64,
-		Weights: DefaultWeights(), Sources: 1 << 20}
+	return Config{Threshold: 100, HalfLife: 90 * time.Minute, BlockDuration: 72 * time.Hour, MaxBlockDuration: 168 * time.Hour, IPv6Prefix: 64,
+		Weights: DefaultWeights(), MaxSources: 1 << 20}
 }
 
 // setDefaults replaces missing and invalid values with their defaults.
@@ -54,20 +54,20 @@ func (cfg *Config) setDefaults() {
 	if cfg.HalfLife < time.Second {
 		cfg.HalfLife = d.HalfLife
 	}
-	if cfg.For < time.Second {
-		cfg.For = d.For
+	if cfg.BlockDuration < time.Second {
+		cfg.BlockDuration = d.BlockDuration
 	}
-	if cfg.Max < cfg.For {
-		cfg.Max = max(d.Max, cfg.For)
+	if cfg.MaxBlockDuration < cfg.BlockDuration {
+		cfg.MaxBlockDuration = max(d.MaxBlockDuration, cfg.BlockDuration)
 	}
 	if cfg.IPv6Prefix == 0 {
 		cfg.IPv6Prefix = d.IPv6Prefix
 	}
 	cfg.IPv6Prefix = min(max(cfg.IPv6Prefix, 16), 128)
-	if cfg.Sources <= 0 {
-		cfg.Sources = d.Sources
+	if cfg.MaxSources <= 0 {
+		cfg.MaxSources = d.MaxSources
 	}
-	cfg.Sources = min(cfg.Sources, 1<<24)
+	cfg.MaxSources = min(cfg.MaxSources, 1<<24)
 	for k, w := range cfg.Weights {
 		if !(w > 0) || w > 1e6 {
 			cfg.Weights[k] = 0
@@ -78,10 +78,10 @@ func (cfg *Config) setDefaults() {
 // blockSeconds returns the duration of a block in seconds, given the duration d of the first block and the number of
 // earlier blocks.
 func (cfg *Config) blockSeconds(d time.Duration, repeat uint8) uint32 {
-	for ; repeat > 0 && d < cfg.Max; repeat-- {
+	for ; repeat > 0 && d < cfg.MaxBlockDuration; repeat-- {
 		d *= 2
 	}
-	return uint32(min(d, cfg.Max) / time.Second)
+	return uint32(min(d, cfg.MaxBlockDuration) / time.Second)
 }
 
 // isTooOld reports whether an event that occurred at the time at is too old to cause a verdict at now.
@@ -97,15 +97,15 @@ const (
 
 // A Verdict is the scorer's request to block Prefix on the ports of Scope until the time Until.
 type Verdict struct {
-	Prefix   netip.Prefix `json:"prefix"` // a source, or a /24, /56 or /48 with many offending sources
-	Source   netip.Prefix `json:"source"` // the source whose offence triggered the verdict
-	Cause    block.Cause  `json:"cause"`
-	Scope    block.Scope  `json:"scope"`
-	Since    time.Time    `json:"since"`
-	Until    time.Time    `json:"until"`         // expiry, in whole seconds
-	Repeat   int          `json:"repeat"`        // earlier blocks of this source that are still on record
-	List     uint16       `json:"list,omitzero"` // see block.Entry.List; if set, the verdict is not score-based
-	Evidence Evidence     `json:"evidence"`
+	Prefix      netip.Prefix `json:"prefix"` // a source, or a /24, /56 or /48 with many offending sources
+	Source      netip.Prefix `json:"source"` // the source whose offence triggered the verdict
+	Cause       block.Cause  `json:"cause"`
+	Scope       block.Scope  `json:"scope"`
+	Since       time.Time    `json:"since"`
+	Until       time.Time    `json:"until"`         // expiry, in whole seconds
+	PriorBlocks int          `json:"repeat"`        // earlier blocks of this source that are still on record
+	List        uint16       `json:"list,omitzero"` // see block.Entry.List; if set, the verdict is not score-based
+	Evidence    Evidence     `json:"evidence"`
 	// Shortened reports that the block lasts only three hours because the installation is new.
 	Shortened bool `json:"shortened,omitempty"`
 }
@@ -129,8 +129,8 @@ func New(cfg Config) *Scorer {
 	cfg.setDefaults()
 	s := &Scorer{cfg: cfg, keys: keyCodec{cfg.Seed, cfg.IPv6Prefix}}
 	s.rules.init(&s.cfg)
-	s.sources.init(s.keys, cfg.Sources)
-	s.networks.init(s.keys, &s.rules, cfg.Sources)
+	s.sources.init(s.keys, cfg.MaxSources)
+	s.networks.init(s.keys, &s.rules, cfg.MaxSources)
 	s.site.init(s.keys)
 	s.peers.rules, s.complaints.rules = &s.rules, &s.rules
 	return s
@@ -148,11 +148,11 @@ func (s *Scorer) Observe(e *maillog.Event, now time.Time) (v Verdict, ok bool) {
 
 // IsRelevant reports whether events of kind k can affect the scorer. The result does not apply to events with Undone
 // set.
-func (s *Scorer) Minds(k maillog.Kind) bool {
+func (s *Scorer) IsRelevant(k maillog.Kind) bool {
 	switch k {
 	case maillog.None:
 		return false
-	case maillog.Delivered, maillog.AuthSuccess, maillog.Recipient, maillog.Written:
+	case maillog.Delivered, maillog.AuthSuccess, maillog.Recipient, maillog.OutboundDelivery:
 		return true
 	}
 	return k < maillog.NumKinds && (s.rules.affectsScore(k) || countIndex[k] > 0)
@@ -172,11 +172,11 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	case maillog.Delivered, maillog.AuthSuccess, maillog.Recipient:
 		s.observeCredit(k, h, e, at, nowSec)
 		return false
-	case maillog.Written:
+	case maillog.OutboundDelivery:
 		s.site.recordOutbound(h, e, at)
 		return false
 	}
-	if e.Undone && !e.Submission {
+	if e.RevokesDelivery && !e.Submission {
 		s.revokeCredit(k, h, at, nowSec)
 	}
 	if !s.rules.affectsScore(e.Kind) {
@@ -228,12 +228,12 @@ func (s *Scorer) evaluate(k key, r *record, hist *offenceHistory, category Categ
 	if s.cfg.Blocked != nil && s.cfg.Blocked(p, cause.Scope(), now) {
 		return false
 	}
-	if category != CategoryBruteForce && s.cfg.Wait != nil && s.cfg.Wait(p, now) {
+	if category != CategoryBruteForce && s.cfg.AwaitPeers != nil && s.cfg.AwaitPeers(p, now) {
 		return false
 	}
-	*v = Verdict{Prefix: p, Source: p, Cause: cause, Scope: cause.Scope(), Since: now, Repeat: int(r.priorBlocks)}
-	seconds := s.cfg.blockSeconds(s.cfg.For, r.priorBlocks)
-	if limit := uint32(NewInstallFor / time.Second); s.isNewInstall(nowSec) && seconds > limit {
+	*v = Verdict{Prefix: p, Source: p, Cause: cause, Scope: cause.Scope(), Since: now, PriorBlocks: int(r.priorBlocks)}
+	seconds := s.cfg.blockSeconds(s.cfg.BlockDuration, r.priorBlocks)
+	if limit := uint32(NewInstallBlockDuration / time.Second); s.isNewInstall(nowSec) && seconds > limit {
 		seconds, v.Shortened = limit, true
 	}
 	v.Until = timeFromUnix(nowSec + seconds)
@@ -245,8 +245,8 @@ func (s *Scorer) evaluate(k key, r *record, hist *offenceHistory, category Categ
 // NewInstallPeriod it therefore blocks no networks, and blocks a source only for NewInstallBlockDuration. Such a block
 // does not lengthen later ones.
 const (
-	NewInstallPeriod = 3 * 24 * time.Hour
-	NewInstallFor    = 3 * time.Hour
+	NewInstallPeriod        = 3 * 24 * time.Hour
+	NewInstallBlockDuration = 3 * time.Hour
 )
 
 func (s *Scorer) isNewInstall(now uint32) bool {
@@ -254,10 +254,10 @@ func (s *Scorer) isNewInstall(now uint32) bool {
 }
 
 // SetInstallTime sets the time at which the scorer's history starts. Events from older logs move that time back.
-func (s *Scorer) Installed(at time.Time) { s.installedAt = unixSeconds(at) }
+func (s *Scorer) SetInstallTime(at time.Time) { s.installedAt = unixSeconds(at) }
 
 // InstallTime returns the time at which the scorer's history starts, or the zero time if SetInstallTime was not called.
-func (s *Scorer) Began() time.Time { return timeFromUnix(s.installedAt) }
+func (s *Scorer) InstallTime() time.Time { return timeFromUnix(s.installedAt) }
 
 // decidingScore returns the category by which a source is evaluated, and its points. It prefers first if that reaches
 // the threshold, then any other category that does, and otherwise the one with the most points.
@@ -279,8 +279,8 @@ func (s *Scorer) decidingScore(k key, r *record, first Category) (Category, floa
 
 // RecordBlock records that a verdict has led to a block, so that the next block lasts longer. It ignores a source that
 // merely failed on an account under a distributed brute-force attack, because that may have been the account's owner.
-func (s *Scorer) Entered(v *Verdict) {
-	if v.Evidence.GuessedFrom > 0 || v.List != 0 {
+func (s *Scorer) RecordBlock(v *Verdict) {
+	if v.Evidence.BruteForceSources > 0 || v.List != 0 {
 		return
 	}
 	if v.Prefix != v.Source {

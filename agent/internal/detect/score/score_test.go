@@ -24,7 +24,7 @@ func TestRepeatedBlocksDoubleInDuration(t *testing.T) {
 	x.addBackgroundMail(300)
 	for i, want := range []time.Duration{72 * time.Hour, 144 * time.Hour, 168 * time.Hour, 168 * time.Hour} {
 		x.emit(maillog.UnknownRecipient, 50, 0)
-		if len(x.blocks) != i+1 || x.blocks[i].Until.Sub(x.blocks[i].Since) != want || x.blocks[i].Repeat != i {
+		if len(x.blocks) != i+1 || x.blocks[i].Until.Sub(x.blocks[i].Since) != want || x.blocks[i].PriorBlocks != i {
 			t.Fatalf("round %d: %+v", i, x.blocks)
 		}
 		x.now = x.blocks[i].Until
@@ -35,12 +35,12 @@ func TestRepeatedBlocksDoubleInDuration(t *testing.T) {
 	for range 2 {
 		before, _ := x.Lookup(src, x.now)
 		x.Reset(netip.MustParsePrefix("198.51.100.0/24"))
-		if after, _ := x.Lookup(src, x.now); after.Evidence.Accepted != before.Evidence.Accepted || after.Repeat != 0 || after.Evidence.Score != 0 {
+		if after, _ := x.Lookup(src, x.now); after.Evidence.Accepted != before.Evidence.Accepted || after.PriorBlocks != 0 || after.Evidence.Score != 0 {
 			t.Errorf("before %+v, after a reset %+v", before, after)
 		}
 	}
 	x.blocks = nil
-	if n := x.attemptsUntilBlocked(func() { x.emit(maillog.UnknownRecipient, 1, 0) }); n < 10 || n > 60 || x.blocks[0].Repeat != 0 {
+	if n := x.attemptsUntilBlocked(func() { x.emit(maillog.UnknownRecipient, 1, 0) }); n < 10 || n > 60 || x.blocks[0].PriorBlocks != 0 {
 		t.Errorf("after a reset: %d attempts, %+v", n, x.blocks)
 	}
 }
@@ -112,7 +112,7 @@ func TestResetManyMatchesIndividualResets(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
-	rnd := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	address := func() netip.Addr {
 		if rnd.IntN(3) == 0 {
 			return netip.MustParseAddr(fmt.Sprintf("2001:db8:%x:%x::1", rnd.IntN(3), rnd.IntN(8)))
@@ -155,10 +155,10 @@ func TestIrrelevantEventsDoNotAffectVerdicts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
-	rnd, left := rand.New(rand.NewPCG(seeds.Of(t), 1)), 0
+	rnd, left := rand.New(rand.NewPCG(seeds.ForTest(t), 1)), 0
 	for range 30 {
 		cfg := DefaultConfig()
-		cfg.Sources = 1000
+		cfg.MaxSources = 1000
 		for k := range cfg.Weights {
 			if rnd.IntN(8) == 0 {
 				cfg.Weights[k] = float64(rnd.IntN(3) * 10)
@@ -170,7 +170,7 @@ func TestIrrelevantEventsDoNotAffectVerdicts(t *testing.T) {
 			e := maillog.Event{Kind: maillog.Kind(rnd.IntN(int(maillog.NumKinds) + 2)), Count: 1, User: rnd.Uint64(), Time: now.Add(-time.Duration(rnd.IntN(10)) * time.Second),
 				Source: netip.AddrFrom4([4]byte{198, 18, byte(rnd.IntN(3)), byte(rnd.IntN(50))})}
 			got, ok := all.Observe(&e, now)
-			if !some.Minds(e.Kind) {
+			if !some.IsRelevant(e.Kind) {
 				if left++; ok {
 					t.Fatalf("the irrelevant kind %v caused a verdict: %+v", e.Kind, got)
 				}
@@ -194,7 +194,7 @@ func TestObserveDoesNotAllocate(t *testing.T) {
 	s, at := New(DefaultConfig()), t0
 	var v Verdict
 	for k := range maillog.NumKinds {
-		e := maillog.Event{Kind: k, Count: 1, User: nameHash(1), Asked: nameHash(2), Submission: k == maillog.AuthFailure}
+		e := maillog.Event{Kind: k, Count: 1, User: nameHash(1), OrigRecipient: nameHash(2), Submission: k == maillog.AuthFailure}
 		n := 0
 		if got := testing.AllocsPerRun(5000, func() {
 			n++
@@ -230,10 +230,10 @@ func TestEvidenceTextAndJSON(t *testing.T) {
 	x.login(9, false)
 	x.deliver(src, 1)
 	a, _ := x.Lookup(src, x.now)
-	if got, want := a.Evidence.Words(), "52 unknown recipients, 1 failed login (1 name), 1 accepted, in 52 s"; got != want {
+	if got, want := a.Evidence.Describe(), "52 unknown recipients, 1 failed login (1 name), 1 accepted, in 52 s"; got != want {
 		t.Errorf("got  %q\nwant %q", got, want)
 	}
-	if got, want := a.Evidence.Charges()[0].Words(), "guesses recipients, 215 points: unknown-recipient 2x +20, hammers-recipient 44x +220, again 50x, accepted 1x -24, faded -1"; got != want {
+	if got, want := a.Evidence.Breakdowns()[0].Describe(), "guesses recipients, 215 points: unknown-recipient 2x +20, hammers-recipient 44x +220, again 50x, accepted 1x -24, faded -1"; got != want {
 		t.Errorf("got  %q\nwant %q", got, want)
 	}
 	b, err := json.Marshal(a.Evidence)
@@ -257,8 +257,8 @@ func TestEveryCountedKindHasLabel(t *testing.T) {
 		for n, word := range map[uint32]string{1: kindLabels[k][0], 2: kindLabels[k][1]} {
 			e := Evidence{Accepted: 3, First: t0, Last: t0.Add(41 * time.Second)}
 			e.Counts[k] = n
-			if want := fmt.Sprintf("%d %s, 3 accepted, in 41 s", n, word); word != "" && e.Words() != want {
-				t.Errorf("%q, want %q", e.Words(), want)
+			if want := fmt.Sprintf("%d %s, 3 accepted, in 41 s", n, word); word != "" && e.Describe() != want {
+				t.Errorf("%q, want %q", e.Describe(), want)
 			}
 		}
 	}

@@ -10,7 +10,7 @@ import (
 // WasFirstOfDay reports whether the last event was the source's first accepted message or first login of that day. A
 // login under a name that is new for the source also counts as first. Callers that count days can skip all other
 // events.
-func (s *Scorer) SpeaksFirst() bool { return s.firstOfDay }
+func (s *Scorer) WasFirstOfDay() bool { return s.firstOfDay }
 
 // markFirstOfDay records accepted mail or a login, and returns the result for WasFirstOfDay. The record must already
 // have been decayed to the time of the event.
@@ -29,7 +29,7 @@ func (r *record) markFirstOfDay(e *maillog.Event, at uint32) bool {
 
 // IsFromLocalUser reports whether the message of a Written event was sent by a local user, meaning one who
 // authenticated or who receives mail on this host.
-func (s *Scorer) Ours(e *maillog.Event) bool { return s.site.isFromLocalUser(e) }
+func (s *Scorer) IsFromLocalUser(e *maillog.Event) bool { return s.site.isFromLocalUser(e) }
 
 func (s *siteProfile) isFromLocalUser(e *maillog.Event) bool {
 	sender := uint32(e.User >> 32)

@@ -20,7 +20,7 @@ func TestWasFirstOfDay(t *testing.T) {
 			now = e.Time
 		}
 		s.Observe(&e, now)
-		return s.SpeaksFirst()
+		return s.WasFirstOfDay()
 	}
 	mail, refused := maillog.Event{Kind: maillog.Delivered}, maillog.Event{Kind: maillog.UnknownRecipient}
 	login := func(user uint64) maillog.Event { return maillog.Event{Kind: maillog.AuthSuccess, User: user << 56} }
@@ -44,7 +44,7 @@ func TestWasFirstOfDay(t *testing.T) {
 	if !see(mail, 1, 1, false) {
 		t.Error("the first message of a day is not flagged after an offence")
 	}
-	spam := maillog.Event{Kind: maillog.SpamReject, Undone: true}
+	spam := maillog.Event{Kind: maillog.SpamReject, RevokesDelivery: true}
 	if see(spam, 1, 2, false); !see(mail, 1, 3, false) {
 		t.Error("the message after a revoked one is not flagged as the first")
 	}

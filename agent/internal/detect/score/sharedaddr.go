@@ -182,8 +182,8 @@ func (t *sharedAddrTable) observe(k key, h uint64, e *maillog.Event, at, now uin
 	case maillog.Recipient:
 		c.rejectCount, c.lastDelivery = 0, max(c.lastDelivery, at)
 		// All members of a mailing list count as one recipient, as do all aliases of a mailbox.
-		if got := c.distinct[distinctRecipients][which]; !got.Has(e.User) && !got.Has(e.Asked) {
-			addValue(distinctRecipients, e.Asked)
+		if got := c.distinct[distinctRecipients][which]; !got.Has(e.User) && !got.Has(e.OrigRecipient) {
+			addValue(distinctRecipients, e.OrigRecipient)
 			addValue(distinctRecipients, e.User)
 		}
 	}

@@ -65,9 +65,9 @@ func (s *siteProfile) recordReject(name uint64, client uint32, at uint32) bool {
 
 // recordRecipient records the recipient of a delivered message, and its domain, as local.
 func (s *siteProfile) recordRecipient(e *maillog.Event, at uint32) {
-	s.recipients.add(uint32(e.Asked>>32), at)
+	s.recipients.add(uint32(e.OrigRecipient>>32), at)
 	if !e.Source.IsPrivate() && !e.Source.IsLoopback() { // a local webmail server also sends to external domains
-		s.recipients.add(uint32(e.Asked), at)
+		s.recipients.add(uint32(e.OrigRecipient), at)
 	}
 }
 
@@ -113,7 +113,7 @@ func (s *Scorer) SetOwnMX(list []netip.Addr) {
 
 // CheckCollateral returns why blocking p would affect the mail or logins of third parties, or "" if it would not. A
 // source that is exempted for this reason appears in Notices for a day.
-func (s *Scorer) Hurts(p netip.Prefix, scope block.Scope, now time.Time) string {
+func (s *Scorer) CheckCollateral(p netip.Prefix, scope block.Scope, now time.Time) string {
 	at := unixSeconds(now)
 	if p.Bits() < s.keys.sourceBits(p) {
 		return s.site.networkExemptionReason(p, scope, at)
@@ -161,35 +161,35 @@ func (s *siteProfile) exemptionReason(k key, scope block.Scope, at uint32, mayFo
 
 // An Exemption describes a source that is never blocked automatically, because a block would also stop the mail or
 // logins of third parties.
-type Spare struct {
-	Prefix netip.Prefix
-	Why    string // short human-readable reason
-	Logins bool   // the exemption covers only the submission ports
+type Exemption struct {
+	Prefix         netip.Prefix
+	Reason         string // short human-readable reason
+	SubmissionOnly bool   // the exemption covers only the submission ports
 }
 
 // Exemptions returns the sources that are exempt at now. It omits the MX hosts of the local domains, which the caller
 // already has.
-func (s *Scorer) Spared(now time.Time) []Spare { return s.site.exemptions(unixSeconds(now)) }
+func (s *Scorer) Exemptions(now time.Time) []Exemption { return s.site.exemptions(unixSeconds(now)) }
 
-func (s *siteProfile) exemptions(at uint32) (list []Spare) {
+func (s *siteProfile) exemptions(at uint32) (list []Exemption) {
 	seen := map[key]bool{}
 	for c := range s.sharedAddrs.all() {
 		if c.isRelay() && !c.isOnlyGuessing(at) {
 			seen[c.key] = true
-			list = append(list, Spare{s.keys.prefix(c.key), "the mail of many senders that comes from it", false})
+			list = append(list, Exemption{s.keys.prefix(c.key), "the mail of many senders that comes from it", false})
 		}
 	}
 	for i := range s.volume.hours {
 		for _, c := range s.volume.hours[i].bySource.Counters() {
 			if k := c.Key; !seen[k] && s.isMajorSender(k, at) {
 				seen[k] = true
-				list = append(list, Spare{s.keys.prefix(k), "its share of the accepted mail, a tenth or more in the last 24 h", false})
+				list = append(list, Exemption{s.keys.prefix(k), "its share of the accepted mail, a tenth or more in the last 24 h", false})
 			}
 		}
 	}
 	for c := range s.sharedAddrs.all() {
 		if c.hasManyUsers() && !seen[c.key] {
-			list = append(list, Spare{s.keys.prefix(c.key), "the many people that log in from it", true})
+			list = append(list, Exemption{s.keys.prefix(c.key), "the many people that log in from it", true})
 		}
 	}
 	return list

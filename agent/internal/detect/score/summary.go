@@ -52,12 +52,12 @@ const (
 )
 
 // Summary returns the part of the evidence that is replicated to peers.
-func (e *Evidence) Grounds() (g Summary) {
+func (e *Evidence) Summary() (g Summary) {
 	switch x := &e.snapshot; {
-	case e.GuessedFrom > 0:
-		g.BruteForceSources = e.GuessedFrom
-	case e.Parts > 0:
-		g.Offenders = e.Parts
+	case e.BruteForceSources > 0:
+		g.BruteForceSources = e.BruteForceSources
+	case e.Offenders > 0:
+		g.Offenders = e.Offenders
 	case x.rules != nil:
 		c := x.highestCategory(CategoryBruteForce)
 		g.Category, g.Points, g.Initial = c, roundPoints(x.localPoints(c)+x.peerPointsFor(c)), roundPoints(x.history.initialScores[c])
@@ -308,7 +308,7 @@ func (sm *Summary) Describe() string {
 	case sm.Points == 0:
 		return ""
 	case sm.Truncated:
-		return sm.Breakdown().Words() + ", and more"
+		return sm.Breakdown().Describe() + ", and more"
 	}
-	return sm.Breakdown().Words()
+	return sm.Breakdown().Describe()
 }

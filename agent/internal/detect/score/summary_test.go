@@ -25,11 +25,11 @@ func TestSummaryMatchesEvidence(t *testing.T) {
 			x.emit(maillog.UnknownRecipient, 11, time.Second)
 		}},
 		{"listed", "09091300c801", "sends spam, 100 points: listed 1x +100", "listed", func(x *server) {
-			x.enforceIf(x.Listed(src, 100, "bl.example.net", x.now))
+			x.enforceIf(x.ObserveListing(src, 100, "bl.example.net", x.now))
 		}},
 		{"relays, and is known elsewhere", "", "is no mail server, 110 points: relay 4x +60, elsewhere 1x +50", "relay 4x, elsewhere", func(x *server) {
 			x.emit(maillog.RelayDenied, 4, 0)
-			x.enforceIf(x.Elsewhere(src, 50, 0, x.now))
+			x.enforceIf(x.SetPeerScore(src, 50, 0, x.now))
 		}},
 	} {
 		x := newServer()
@@ -40,11 +40,11 @@ func TestSummaryMatchesEvidence(t *testing.T) {
 		}
 		e := &x.blocks[0].Evidence
 		e.ListNumbers = []uint16{9}
-		g := e.Grounds()
+		g := e.Summary()
 		short := g.Encode()
 		read, err := DecodeSummary(short)
 		if err != nil || read.Describe() != c.words || read.Reason() != c.reason || e.Reason() != c.reason {
-			t.Errorf("%s: %x decodes to %q (reason %q, original reason %q), error %v; the breakdown is %q", c.name, string(short), read.Describe(), read.Reason(), e.Reason(), err, e.Charges()[0].Words())
+			t.Errorf("%s: %x decodes to %q (reason %q, original reason %q), error %v; the breakdown is %q", c.name, string(short), read.Describe(), read.Reason(), e.Reason(), err, e.Breakdowns()[0].Describe())
 		}
 		if c.short != "" && hex.EncodeToString([]byte(short)) != c.short {
 			t.Errorf("%s: %x, want %s", c.name, string(short), c.short)

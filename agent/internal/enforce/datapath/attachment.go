@@ -94,7 +94,7 @@ func (att *Attachment) Attach() error {
 
 // Rescan attaches the program to new and renamed interfaces. It also applies an off marker that mxshieldctl has changed
 // without contacting the agent.
-func (att *Attachment) Follow() { att.Look(true) }
+func (att *Attachment) Rescan() { att.Reconcile(true) }
 
 // idleFactor limits the cost of polling: if nothing changed, the next interface scan waits 200 times as long as the
 // last one took. With 500 interfaces, a scan takes half a second.
@@ -102,7 +102,7 @@ const idleFactor = 200
 
 // Reconcile applies the off marker on disk. It also scans the interfaces if linksChanged is set or a periodic scan is
 // due.
-func (att *Attachment) Look(linksChanged bool) {
+func (att *Attachment) Reconcile(linksChanged bool) {
 	if att.shield == nil {
 		return
 	}
@@ -215,7 +215,7 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 }
 
 // ClearOffMarker removes the off marker, so that Attach takes effect again. It reports whether the shield was off.
-func (att *Attachment) AllowOn() (was bool, err error) {
+func (att *Attachment) ClearOffMarker() (was bool, err error) {
 	att.mu.Lock()
 	defer att.mu.Unlock()
 	was = att.Off() != nil

@@ -28,7 +28,7 @@ func TestShieldStaysOffWhenMarkerCannotBeWritten(t *testing.T) {
 		t.Errorf("the shield switched itself on again: %+v", m)
 	}
 	p.markerDir = t.TempDir() // the marker directory is writable again
-	if _, err := p.AllowOn(); err != nil {
+	if _, err := p.ClearOffMarker(); err != nil {
 		t.Fatal(err)
 	}
 	if m := p.markerLocked(); m != nil {

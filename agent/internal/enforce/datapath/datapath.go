@@ -26,9 +26,9 @@ type Options struct {
 	Log      *slog.Logger
 	// IsResponding reports whether the SMTP rejection responder is serving a blocked source. Such a session is not a
 	// bypass.
-	Talks func(netip.Addr) bool
+	IsResponding func(netip.Addr) bool
 	// EventCount returns the number of events read from the logs so far.
-	Events func() uint64
+	EventCount func() uint64
 	// Resync updates the BPF maps to match the block table.
 	Resync func() error
 }
@@ -36,6 +36,6 @@ type Options struct {
 // New returns the three datapath components. They do nothing until their methods are called.
 func New(o Options) (*Attachment, *Ports, *SelfCheck) {
 	ports := newPorts(&o)
-	ports.attachment = newAttachment(&o, ports.BlockedAny)
+	ports.attachment = newAttachment(&o, ports.CloseBlockedSessions)
 	return ports.attachment, ports, &SelfCheck{opts: &o, attachment: ports.attachment, ports: ports}
 }

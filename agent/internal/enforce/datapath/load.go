@@ -29,7 +29,7 @@ func OpenShield(cfg *config.Config, holdBudget int, log *slog.Logger, warnings *
 	return OpenWithFallback(bpf.Open, bpf.Options{
 		Pins: cfg.Pins, Interfaces: cfg.Interfaces, Attach: bpf.Mode(cfg.Attach),
 		MXPorts: cfg.MXPorts, SubmissionPorts: cfg.SubmissionPorts, Exempt: cfg.Exempt, Log: log,
-		SYNPerSource: cfg.Limits.SYNPerSource, SYNTotal: cfg.Limits.SYNTotal, Flood: cfg.Limits.Flood, Answers: cfg.TellBlocked.On, Chances: true,
+		SYNPerSource: cfg.Limits.SYNPerSource, SYNTotal: cfg.Limits.SYNTotal, Flood: cfg.Limits.Flood, Answers: cfg.TellBlocked.Enabled, Chances: true,
 		Hold: cfg.DNS.BeforeAccept, HoldBudget: holdBudget,
 	}, warnings)
 }
@@ -52,7 +52,7 @@ func OpenWithFallback(open func(bpf.Options) (*bpf.Shield, error), o bpf.Options
 
 // DropCount returns the number of packets that were dropped because of prefix p. It returns 0 in a dry run or if the
 // lookup fails, because the number is used only for display and statistics.
-func DropsOf(shield *bpf.Shield, p netip.Prefix) uint64 {
+func DropCount(shield *bpf.Shield, p netip.Prefix) uint64 {
 	if shield == nil {
 		return 0
 	}

@@ -35,10 +35,10 @@ func (ps *Ports) detectedMailboxes() mailboxState {
 }
 
 // RestoreMailboxPorts protects the IMAP/POP3 ports that a previous agent detected.
-func (ps *Ports) ResumeMailboxes() {
-	b := ps.opts.State.Saved(mailboxKey)
+func (ps *Ports) RestoreMailboxPorts() {
+	b := ps.opts.State.TakeSaved(mailboxKey)
 	var m mailboxState
-	if ps.opts.Config.PortsNamed || ps.opts.Shield == nil || b == nil || json.Unmarshal(b, &m) != nil {
+	if ps.opts.Config.PortsExplicit || ps.opts.Shield == nil || b == nil || json.Unmarshal(b, &m) != nil {
 		return
 	}
 	m.Ports = slices.DeleteFunc(m.Ports, func(p uint16) bool { return !slices.Contains(mailboxPorts, p) })
@@ -46,8 +46,8 @@ func (ps *Ports) ResumeMailboxes() {
 }
 
 // DetectMailboxPorts protects the ports of an IMAP/POP3 server that has started since the last call.
-func (ps *Ports) LookForMailboxes() {
-	if ps.opts.Config.PortsNamed || ps.opts.Shield == nil {
+func (ps *Ports) DetectMailboxPorts() {
+	if ps.opts.Config.PortsExplicit || ps.opts.Shield == nil {
 		return
 	}
 	found, err := sessions.Listeners(mailboxPorts)

@@ -39,14 +39,14 @@ func (ps *Ports) Run(ctx context.Context) error { return ps.closer.Run(ctx) }
 // candidatePorts returns all ports that may be protected, including mailbox ports that have not been detected yet.
 func (ps *Ports) candidatePorts() []uint16 {
 	list := slices.Concat(ps.opts.Config.MXPorts, ps.opts.Config.SubmissionPorts)
-	if !ps.opts.Config.PortsNamed {
+	if !ps.opts.Config.PortsExplicit {
 		list = append(list, mailboxPorts...)
 	}
 	return list
 }
 
 // CloseSessions schedules the open sessions of a newly blocked prefix to be closed.
-func (ps *Ports) Blocked(p netip.Prefix) {
+func (ps *Ports) CloseSessions(p netip.Prefix) {
 	if ps.closer != nil && ps.attachment.Off() == nil {
 		ps.closer.AddPrefix(p)
 	}
@@ -54,7 +54,7 @@ func (ps *Ports) Blocked(p netip.Prefix) {
 
 // CloseBlockedSessions schedules the open sessions of all blocked sources to be closed. It is called after many blocks
 // at once, and after a period in which no packets were dropped.
-func (ps *Ports) BlockedAny() {
+func (ps *Ports) CloseBlockedSessions() {
 	if ps.closer != nil && ps.attachment.Off() == nil {
 		ps.closer.ScanAll()
 	}
@@ -62,7 +62,7 @@ func (ps *Ports) BlockedAny() {
 
 // shouldClose reports whether a session must be closed, which is the case if the block table drops its packets.
 func (ps *Ports) shouldClose(local netip.AddrPort, peer netip.Addr) bool {
-	if ps.attachment.Off() != nil || ps.opts.Talks(peer) || slices.ContainsFunc(ps.opts.Config.Exempt, func(p netip.Prefix) bool { return p.Contains(local.Addr()) }) {
+	if ps.attachment.Off() != nil || ps.opts.IsResponding(peer) || slices.ContainsFunc(ps.opts.Config.Exempt, func(p netip.Prefix) bool { return p.Contains(local.Addr()) }) {
 		return false
 	}
 	decision := ps.opts.Table.Decide(netip.PrefixFrom(peer, peer.BitLen()), time.Now())
@@ -76,7 +76,7 @@ func (ps *Ports) shouldClose(local netip.AddrPort, peer netip.Addr) bool {
 }
 
 // BlockedPorts returns the ports on which decision d drops packets.
-func (ps *Ports) Closed(d *block.Decision) (list []uint16) {
+func (ps *Ports) BlockedPorts(d *block.Decision) (list []uint16) {
 	if !d.Drop {
 		return nil
 	}
@@ -104,7 +104,7 @@ func ListenerNote(cfg *config.Config) string {
 }
 
 // CheckListeners updates the status note that ListenerNote returns.
-func (ps *Ports) LookForListeners() {
+func (ps *Ports) CheckListeners() {
 	note := ListenerNote(ps.opts.Config)
 	ps.listenerNote.Store(&note)
 }
@@ -112,7 +112,7 @@ func (ps *Ports) LookForListeners() {
 // PlanPorts returns the ports that an agent with this config would protect now.
 func PlanPorts(cfg *config.Config) control.Ports {
 	p := control.Ports{MX: cfg.MXPorts, Submission: cfg.SubmissionPorts}
-	if !cfg.PortsNamed {
+	if !cfg.PortsExplicit {
 		p.Mailbox, _ = sessions.Listeners(mailboxPorts) // on error, the agent would not detect any ports either
 		slices.Sort(p.Mailbox)
 	}

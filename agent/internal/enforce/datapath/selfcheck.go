@@ -19,7 +19,7 @@ import (
 // bypass the BPF program.
 
 // SelfCheckInterval is how often the packet counters are compared. The BypassDetector assumes one sample per minute.
-const BlindEvery = time.Minute
+const SelfCheckInterval = time.Minute
 
 // SelfCheck feeds log statistics, sessions and packet counters to a BypassDetector and acts on its results.
 type SelfCheck struct {
@@ -41,13 +41,13 @@ func (s *SelfCheck) withLock(f func()) {
 }
 
 // CountLines records that a log input delivered some lines, and how many of them were parsed as events.
-func (s *SelfCheck) Lines(input string, lines, events int) {
+func (s *SelfCheck) CountLines(input string, lines, events int) {
 	s.withLock(func() { s.detector.CountLines(input, lines, events) })
 }
 
 // ObserveSession checks a connect event from the log. If its source is blocked, packets are bypassing the BPF program.
 // The check is skipped if some local addresses are exempt, because logs do not include the local address.
-func (s *SelfCheck) Session(e *maillog.Event, now time.Time) {
+func (s *SelfCheck) ObserveSession(e *maillog.Event, now time.Time) {
 	if e.Kind != maillog.Connect || s.opts.Shield == nil || s.attachment.Off() != nil || len(s.opts.Config.Exempt) > 0 || now.Sub(e.Time).Abs() > time.Minute {
 		return
 	}
@@ -88,7 +88,7 @@ func (s *SelfCheck) describePath(a netip.Addr) string {
 
 // CompareCounters compares the packet counters of the interfaces with those of the BPF program. If the program no
 // longer sees packets, it is reattached, if necessary in another attach mode.
-func (s *SelfCheck) Compare() {
+func (s *SelfCheck) CompareCounters() {
 	if s.opts.Shield == nil || s.attachment.Off() != nil {
 		return
 	}
@@ -118,7 +118,7 @@ func (s *SelfCheck) scanClients(now time.Time) {
 	if s.opts.Config.NoLogs {
 		return
 	}
-	quiet, events := false, s.opts.Events()
+	quiet, events := false, s.opts.EventCount()
 	s.withLock(func() { quiet = s.detector.NeedsClientScan(events) })
 	if !quiet || now.Before(s.nextClientScan) {
 		return
@@ -135,7 +135,7 @@ func (s *SelfCheck) scanClients(now time.Time) {
 		s.opts.Log.Debug("ask the kernel for the clients of containers", "error", err)
 	}
 	all = append(all, more...)
-	all = slices.DeleteFunc(all, func(c sessions.Client) bool { return s.opts.Talks(c.Peer.Addr()) })
+	all = slices.DeleteFunc(all, func(c sessions.Client) bool { return s.opts.IsResponding(c.Peer.Addr()) })
 	list := make([]Client, len(all))
 	for i, c := range all {
 		list[i] = Client(c)
@@ -144,7 +144,7 @@ func (s *SelfCheck) scanClients(now time.Time) {
 }
 
 // UpdateWarnings publishes the BypassDetector's current warnings in the status and the log.
-func (s *SelfCheck) Tell(now time.Time) {
+func (s *SelfCheck) UpdateWarnings(now time.Time) {
 	var all map[string]string
 	s.scanClients(now)
 	s.withLock(func() { all = s.detector.Warnings(now) })

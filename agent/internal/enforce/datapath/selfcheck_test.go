@@ -57,7 +57,7 @@ func TestWarnsWhenLogStops(t *testing.T) {
 		t.Helper()
 		for range n * int(time.Minute/checkInterval) {
 			now = now.Add(checkInterval)
-			d.SelfCheck.Tell(now)
+			d.SelfCheck.UpdateWarnings(now)
 		}
 		if got := strings.Contains(d.Warnings.All()["blind silent"], "`logs`"); got != want {
 			t.Errorf("warned: %v, want %v: %q", got, want, d.Warnings.All())
@@ -188,8 +188,8 @@ func (s *stallFixture) runMinute() {
 	if err := s.quiet(frame); err != nil {
 		s.t.Fatal(err)
 	}
-	s.d.SelfCheck.Compare()
-	s.d.SelfCheck.Tell(time.Now())
+	s.d.SelfCheck.CompareCounters()
+	s.d.SelfCheck.UpdateWarnings(time.Now())
 }
 
 func (s *stallFixture) processedPackets() uint64 {

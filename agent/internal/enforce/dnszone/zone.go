@@ -45,9 +45,9 @@ type Listing struct {
 
 // Options configure a Server.
 type Options struct {
-	Zone   string         // DNSBL zone, such as bl.example.org (final dot optional); empty disables it
-	Known  string         // DNSWL zone of known senders; empty disables it
-	Listen netip.AddrPort // address for UDP and TCP; port 0 selects a free port
+	Zone      string         // DNSBL zone, such as bl.example.org (final dot optional); empty disables it
+	KnownZone string         // DNSWL zone of known senders; empty disables it
+	Listen    netip.AddrPort // address for UDP and TCP; port 0 selects a free port
 	// Clients lists the networks that may query; the default is loopback. Queries from other addresses get REFUSED (RFC
 	// 1035), and their TCP connections are closed.
 	Clients []netip.Prefix
@@ -56,9 +56,9 @@ type Options struct {
 	Lookup func(netip.Addr) (Listing, bool)
 	// KnownReason returns the reason why an address is a known sender, or "" if it is not. It is called concurrently,
 	// once per query.
-	KnownAs func(netip.Addr) string
-	Now     func() time.Time
-	Log     *slog.Logger
+	KnownReason func(netip.Addr) string
+	Now         func() time.Time
+	Log         *slog.Logger
 	// ListenUDP and ListenTCP open the sockets. They default to the functions of package net.
 	ListenUDP func(network string, at *net.UDPAddr) (*net.UDPConn, error)
 	ListenTCP func(network string, at *net.TCPAddr) (*net.TCPListener, error)
@@ -124,7 +124,7 @@ func Listen(o Options) (*Server, error) {
 		o.ListenTCP = net.ListenTCP
 	}
 	s := &Server{opts: o}
-	for name, find := range map[string]func(netip.Addr) (netip.Addr, string, bool){o.Zone: s.lookupBlocked, o.Known: s.lookupKnown} {
+	for name, find := range map[string]func(netip.Addr) (netip.Addr, string, bool){o.Zone: s.lookupBlocked, o.KnownZone: s.lookupKnown} {
 		if name == "" {
 			continue
 		}
@@ -139,7 +139,7 @@ func Listen(o Options) (*Server, error) {
 	for range 10 {
 		var packets *net.UDPConn
 		if packets, err = o.ListenUDP("udp", net.UDPAddrFromAddrPort(o.Listen)); err != nil {
-			return nil, fmt.Errorf("serve the DNS zone %s: %w", cmp.Or(o.Zone, o.Known), err)
+			return nil, fmt.Errorf("serve the DNS zone %s: %w", cmp.Or(o.Zone, o.KnownZone), err)
 		}
 		at := netip.AddrPortFrom(o.Listen.Addr(), packets.LocalAddr().(*net.UDPAddr).AddrPort().Port())
 		var l net.Listener
@@ -152,7 +152,7 @@ func Listen(o Options) (*Server, error) {
 			break
 		}
 	}
-	return nil, fmt.Errorf("serve the DNS zone %s: %w", cmp.Or(o.Zone, o.Known), err)
+	return nil, fmt.Errorf("serve the DNS zone %s: %w", cmp.Or(o.Zone, o.KnownZone), err)
 }
 
 // maxZoneNameLen leaves space for 32 nibbles and their dots. RFC 1035 limits a name to 255 bytes on the wire.
@@ -215,7 +215,7 @@ func (s *Server) Run(ctx context.Context) error {
 	s.udpConn.Close()
 	s.tcpListener.Close()
 	if ctx.Err() == nil {
-		return fmt.Errorf("serve the DNS zone %s: %w", cmp.Or(s.opts.Zone, s.opts.Known), err)
+		return fmt.Errorf("serve the DNS zone %s: %w", cmp.Or(s.opts.Zone, s.opts.KnownZone), err)
 	}
 	return nil
 }
@@ -254,13 +254,13 @@ func (s *Server) isAllowedClient(a netip.Addr) bool {
 }
 
 // admitConn reports whether a TCP connection comes from an allowed client. Other connections do not get a slot.
-func (s *Server) admitConn(c net.Conn) (door.Caller, bool) {
+func (s *Server) admitConn(c net.Conn) (door.Client, bool) {
 	a := clientAddr(c.RemoteAddr())
 	if !s.isAllowedClient(a) {
 		s.refusedCount.Add(1)
-		return door.Caller{}, false
+		return door.Client{}, false
 	}
-	return door.At(a), true
+	return door.ClientAt(a), true
 }
 
 func (s *Server) buildResponse(from netip.Addr, q *dns.Msg) *dns.Msg {
@@ -359,7 +359,7 @@ func lookup(z *zone, a netip.Addr) (code netip.Addr, text string, ok bool) {
 var knownCode = netip.AddrFrom4([4]byte{127, 0, 0, 3})
 
 func (s *Server) lookupKnown(a netip.Addr) (code netip.Addr, text string, ok bool) {
-	why := s.opts.KnownAs(a)
+	why := s.opts.KnownReason(a)
 	return knownCode, fmt.Sprintf("%s known to %s: %s", a, s.opts.Node, why), why != ""
 }
 

@@ -365,7 +365,7 @@ func FuzzAnswer(f *testing.F) {
 
 // The DNSWL zone of known senders is separate from the DNSBL zone on the same server.
 func TestKnownSendersAreServedInSeparateZone(t *testing.T) {
-	s := startServer(t, Options{Known: "Known.example.org.", KnownAs: func(a netip.Addr) string {
+	s := startServer(t, Options{KnownZone: "Known.example.org.", KnownReason: func(a netip.Addr) string {
 		return map[netip.Addr]string{netip.MustParseAddr("192.0.2.8"): "our users write to it", netip.MustParseAddr("2001:db8::8"): "mail accepted on 2 days"}[a]
 	}})
 	for name, want := range map[string]string{

@@ -11,7 +11,7 @@ import (
 // UndetectableReason explains why a flood on these ports would not be detected and how to fix that. It returns "" if a
 // flood would be detected. The kernel lists the sockets of another network namespace only to a process that enters it,
 // which requires CAP_SYS_ADMIN. The agent's systemd unit deliberately withholds that capability.
-func Unseen(ports []uint16, limit mtaconf.Room) string {
+func UndetectableReason(ports []uint16, limit mtaconf.ProcessLimit) string {
 	forwarded, _ := sessions.Forwarded(ports) // a missing listener does not imply a container; the MTA may be down
 	setting, unlimited := limitSettings[limit.Server]
 	switch {
@@ -30,7 +30,7 @@ var limitSettings = map[string]string{
 
 // checkDetectability determines whether a flood would be detected and saves the result for the status.
 func (ctl *controller) checkDetectability() {
-	why := Unseen(ctl.group.ports, ctl.limit)
+	why := UndetectableReason(ctl.group.ports, ctl.limit)
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
 	ctl.undetectableReason = why

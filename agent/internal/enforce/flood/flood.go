@@ -35,14 +35,14 @@ type Options struct {
 	Warnings *health.Warnings
 	Log      *slog.Logger
 	// IsOff reports whether the shield is switched off.
-	Off func() bool
+	IsOff func() bool
 	// IsResponding reports whether the SMTP rejection responder is serving a blocked source. Such a session occupies no
 	// mail server process.
-	Talks func(netip.Addr) bool
+	IsResponding func(netip.Addr) bool
 	// WithScorer calls its argument with the scorer locked.
-	Score func(func(s *score.Scorer))
+	WithScorer func(func(s *score.Scorer))
 	// LogActivity is signaled when the log has new lines, which happens whenever a client connects.
-	News wake.Bell
+	LogActivity wake.Signal
 }
 
 // sourceOf returns the prefix that the BPF program treats as one source.
@@ -61,7 +61,7 @@ type controller struct {
 	warnings *health.Warnings
 	shield   *bpf.Shield
 	group    portGroup
-	limit    mtaconf.Room
+	limit    mtaconf.ProcessLimit
 
 	// The following fields are used only by the sampling loop.
 	lastPoll, nextPoll time.Time
@@ -87,7 +87,7 @@ type controller struct {
 
 // poll samples the sessions, applies the Detector's decision, and returns the delay until the next poll.
 func (ctl *controller) poll(ctx context.Context, now time.Time) (again time.Duration) {
-	if ctl.opts.Off() {
+	if ctl.opts.IsOff() {
 		if ctl.detector.Active() {
 			ctl.detector = Detector{ProcessLimit: ctl.detector.ProcessLimit}
 			ctl.applyState(ctx, State{})
@@ -108,7 +108,7 @@ func (ctl *controller) poll(ctx context.Context, now time.Time) (again time.Dura
 	if len(all) == 0 && !ctl.detector.Active() {
 		ctl.detector.Observe(now, Sample{})
 		ctl.resetSessionStats()
-		if !ctl.limit.Refuses {
+		if !ctl.limit.RejectsExcess {
 			return IdleInterval
 		}
 		return AlertInterval
@@ -121,11 +121,11 @@ func (ctl *controller) poll(ctx context.Context, now time.Time) (again time.Dura
 	if state.Active() {
 		ctl.penalize(bySource, now)
 		list := selectEvictions(bySource, state, c.Queued > 0 || c.Full)
-		if ctl.limit.Refuses {
+		if ctl.limit.RejectsExcess {
 			list = evictOverQuota(bySource, state, list)
 		}
 		ctl.evict(list)
-		if !ctl.limit.Refuses {
+		if !ctl.limit.RejectsExcess {
 			return FloodInterval
 		}
 	}
@@ -168,11 +168,11 @@ func (ctl *controller) setAdmission(state State) {
 	share, waiting, until := 1., 0, time.Time{}
 	if state.Active() {
 		share, until = min(state.AdmitShare, maxFloodShare), time.Now().Add(admissionLease)
-		if !ctl.limit.Refuses { // a server that rejects excess clients has no accept queue
+		if !ctl.limit.RejectsExcess { // a server that rejects excess clients has no accept queue
 			waiting = state.MaxQueued()
 		}
 	}
-	if err := ctl.shield.LetInAt(ctl.group.scope, share, waiting, until); err != nil && ctl.warnings.Due("flood share", time.Minute, time.Now()) {
+	if err := ctl.shield.Admit(ctl.group.scope, share, waiting, until); err != nil && ctl.warnings.ShouldLog("flood share", time.Minute, time.Now()) {
 		ctl.log.Warn("the kernel was not told how many strangers to let in", "error", err)
 	}
 }

@@ -91,7 +91,7 @@ func TestAllowlistedAddressIsNeverEvicted(t *testing.T) {
 	if err := table.SetNever(list, time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	f := &controller{opts: &Options{Config: &config.Config{}, Table: table, Known: new(known.Sources), Talks: func(netip.Addr) bool { return false }}}
+	f := &controller{opts: &Options{Config: &config.Config{}, Table: table, Known: new(known.Sources), IsResponding: func(netip.Addr) bool { return false }}}
 	var all []sessions.Session
 	for range 30 {
 		for _, a := range []string{"2001:db8::bad", "2001:db8::7", "192.0.2.7", "192.0.2.8"} {
@@ -129,7 +129,7 @@ func TestHasDominantSourcesDetectsProxy(t *testing.T) {
 
 // While the shield is off, the status must not show stale statistics or warnings.
 func TestFloodStatusIsResetWhileShieldIsOff(t *testing.T) {
-	f := &controller{opts: &Options{Off: func() bool { return true }}, dominatedSince: time.Now(), stats: control.Flood{Served: 100, Waiting: 20, Strangers: 110, Few: true}}
+	f := &controller{opts: &Options{IsOff: func() bool { return true }}, dominatedSince: time.Now(), stats: control.Flood{Served: 100, Waiting: 20, Strangers: 110, Few: true}}
 	f.poll(t.Context(), time.Now())
 	warnings, status := map[string]string{}, control.Status{}
 	f.addStatus(&status, warnings)

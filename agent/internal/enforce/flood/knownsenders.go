@@ -23,12 +23,12 @@ const (
 // syncKnownSenders updates the BPF map of known senders with the changes from package known. Sources that are exempt
 // from automatic blocks count as known too. Allowlisted sources are in a separate BPF map.
 func (ctl *controller) syncKnownSenders(context.Context) {
-	now, senders := ctl.opts.Table.Steady(time.Now()), ctl.opts.Known
+	now, senders := ctl.opts.Table.TrustedNow(time.Now()), ctl.opts.Known
 	ctl.forgetRemoteSenders()
 	exempt := ctl.exemptSources(now)
 	known, removed := senders.Changes(now, false)
 	for p := range ctl.classes { // no lock needed: only syncKnownSenders changes the map
-		if exempt[p] != exemptClient && !senders.Of(p.Addr(), now).Known() {
+		if exempt[p] != exemptClient && !senders.Lookup(p.Addr(), now).Known() {
 			removed = append(removed, p.Addr())
 		}
 	}
@@ -42,22 +42,22 @@ func (ctl *controller) syncKnownSenders(context.Context) {
 	} else {
 		ctl.warnings.Clear("flood known")
 	}
-	if n := senders.Left(); n > 0 {
+	if n := senders.EvictedToday(); n > 0 {
 		ctl.warnings.Warn("flood room", fmt.Sprintf("there is no room for all known senders: %d were forgotten today, and may have to wait in a flood", n), nil)
 	} else {
 		ctl.warnings.Clear("flood room")
 	}
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.classes, ctl.stats.Known = exempt, senders.Told()
+	ctl.classes, ctl.stats.Known = exempt, senders.ReportedCount()
 }
 
 // exemptSources returns the sources that are too important to be blocked automatically.
 func (ctl *controller) exemptSources(now time.Time) map[netip.Prefix]clientClass {
 	all := map[netip.Prefix]clientClass{}
-	ctl.opts.Score(func(score *score.Scorer) {
-		for _, s := range score.Spared(now) {
-			if !s.Logins {
+	ctl.opts.WithScorer(func(score *score.Scorer) {
+		for _, s := range score.Exemptions(now) {
+			if !s.SubmissionOnly {
 				all[sourceOf(s.Prefix.Addr())] = exemptClient
 			}
 		}
@@ -85,7 +85,7 @@ func (ctl *controller) classify(a netip.Addr) clientClass {
 	ctl.mu.Lock()
 	kind := ctl.classes[sourceOf(a)]
 	ctl.mu.Unlock()
-	if kind == unknownClient && ctl.opts.Known.Of(a, ctl.opts.Table.Steady(now)).Here() {
+	if kind == unknownClient && ctl.opts.Known.Lookup(a, ctl.opts.Table.TrustedNow(now)).KnownLocally() {
 		return knownSender
 	}
 	return kind
@@ -96,7 +96,7 @@ func (ctl *controller) explainKnown(a netip.Addr) string {
 	if ctl == nil {
 		return ""
 	}
-	if why := ctl.opts.Known.Of(a, ctl.opts.Table.Steady(time.Now())); why.Known() {
+	if why := ctl.opts.Known.Lookup(a, ctl.opts.Table.TrustedNow(time.Now())); why.Known() {
 		return "known, so it does not wait: " + why.String()
 	}
 	return ""
@@ -107,7 +107,7 @@ func (ctl *controller) explainKnown(a netip.Addr) string {
 func (ctl *controller) forgetRemoteSenders() {
 	now := ctl.opts.Table.Suspended()
 	if slices.ContainsFunc(now, func(name string) bool { return !slices.Contains(ctl.suspendedNodes, name) }) {
-		ctl.opts.Known.ForgetHeard()
+		ctl.opts.Known.ClearPeerReports()
 	}
 	ctl.suspendedNodes = now
 }

@@ -126,7 +126,7 @@ func (ps *penalties) remove(list []netip.Prefix) error {
 	if ps.shield == nil || len(list) == 0 {
 		return nil
 	}
-	return ps.shield.Forgive(list)
+	return ps.shield.RemovePenalties(list)
 }
 
 // lookup returns the active penalty of a source or of its network.
@@ -156,7 +156,7 @@ func (ctl *controller) penalize(bySource map[netip.Prefix]*sourceSessions, now t
 	ctl.mu.Unlock()
 	offences := map[netip.Prefix]string{}
 	if len(left) > 0 {
-		ctl.opts.Score(func(score *score.Scorer) {
+		ctl.opts.WithScorer(func(score *score.Scorer) {
 			for _, a := range left {
 				if account, ok := score.Lookup(a, now); ok && account.Evidence.Score >= penaltyThreshold {
 					offences[sourceOf(a)] = control.Offence(account.Cause, account.Evidence.Reason())
@@ -179,7 +179,7 @@ func (ctl *controller) penalize(bySource map[netip.Prefix]*sourceSessions, now t
 			}
 		}
 	}
-	if err != nil && ctl.warnings.Due("flood penalties", time.Minute, now) {
+	if err != nil && ctl.warnings.ShouldLog("flood penalties", time.Minute, now) {
 		ctl.log.Warn("some strangers wait no longer than others do", "error", err)
 	}
 }
@@ -190,7 +190,7 @@ func (ctl *controller) liftPenalties(now time.Time) {
 	ctl.mu.Lock()
 	taken := slices.Collect(maps.Keys(ctl.penalties.byPrefix))
 	ctl.mu.Unlock()
-	ctl.opts.Score(func(score *score.Scorer) {
+	ctl.opts.WithScorer(func(score *score.Scorer) {
 		taken = slices.DeleteFunc(taken, func(p netip.Prefix) bool {
 			account, ok := score.Lookup(p.Addr(), now)
 			return p != sourceOf(p.Addr()) || ok && account.Evidence.Score >= penaltyThreshold

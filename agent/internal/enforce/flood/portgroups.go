@@ -27,7 +27,7 @@ type portGroup struct {
 
 // New returns the controllers of the port groups, or nil if flood control is disabled or unavailable.
 func New(o Options) (groups PortGroups) {
-	if !o.Config.Limits.Flood || o.Shield == nil || !o.Shield.KnowsFloods() {
+	if !o.Config.Limits.Flood || o.Shield == nil || !o.Shield.HasAdmissionControl() {
 		return nil
 	}
 	for _, d := range []portGroup{
@@ -43,7 +43,7 @@ func New(o Options) (groups PortGroups) {
 }
 
 // Active reports whether a flood is in progress on the MX ports.
-func (groups PortGroups) On() bool { return len(groups) > 0 && groups[0].isActive() }
+func (groups PortGroups) Active() bool { return len(groups) > 0 && groups[0].isActive() }
 
 // The known senders are refreshed every refreshInterval, or every floodRefreshInterval during a flood, so that a user
 // who has just logged in from a new address to read mail is not delayed when sending.
@@ -93,7 +93,7 @@ func (groups PortGroups) runSampling(ctx context.Context) {
 				f.wg.Wait()
 			}
 			return
-		case <-groups[0].opts.News:
+		case <-groups[0].opts.LogActivity:
 			now = time.Now()
 			for _, f := range groups {
 				if earliest := f.lastPoll.Add(AlertInterval); !f.detector.Active() && earliest.Before(f.nextPoll) {
@@ -136,14 +136,14 @@ func (ctl *controller) refresh(ctx context.Context) {
 // would hurt them. Other addresses with logins are known senders; see syncKnownSenders.
 func (ctl *controller) refreshExemptSources(now time.Time) {
 	all := map[netip.Prefix]clientClass{}
-	ctl.opts.Score(func(score *score.Scorer) {
-		for _, s := range score.Spared(now) {
+	ctl.opts.WithScorer(func(score *score.Scorer) {
+		for _, s := range score.Exemptions(now) {
 			all[sourceOf(s.Prefix.Addr())] = exemptClient
 		}
 	})
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.classes, ctl.stats.Known = all, ctl.opts.Known.Told()
+	ctl.classes, ctl.stats.Known = all, ctl.opts.Known.ReportedCount()
 }
 
 // Status adds the flood statistics and warnings of all port groups to the status.
@@ -154,7 +154,7 @@ func (groups PortGroups) Status(to *control.Status, warnings map[string]string) 
 }
 
 // ExplainDelay describes why and on which ports an address is being delayed. It returns "" if it is not.
-func (groups PortGroups) Why(a netip.Addr) string {
+func (groups PortGroups) ExplainDelay(a netip.Addr) string {
 	for _, f := range groups {
 		if why := f.explainDelay(a); why != "" {
 			return why
@@ -164,7 +164,7 @@ func (groups PortGroups) Why(a netip.Addr) string {
 }
 
 // ExplainKnown returns the reason why an address is never delayed during a flood, or "" if it may be delayed.
-func (groups PortGroups) WhyKnown(a netip.Addr) string {
+func (groups PortGroups) ExplainKnown(a netip.Addr) string {
 	if len(groups) == 0 {
 		return ""
 	}

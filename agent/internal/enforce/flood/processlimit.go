@@ -18,12 +18,12 @@ const nearlyFullFraction = 0.9 // fraction of the process limit at which the ser
 
 // loadProcessLimit reads from the mail server's configuration how many clients it serves at once.
 func (ctl *controller) loadProcessLimit(ctx context.Context) {
-	r, err := mtaconf.RoomAt(ctx, ctl.group.ports, mtaconf.DiscoverOptions{})
+	r, err := mtaconf.QueryProcessLimit(ctx, ctl.group.ports, mtaconf.DiscoverOptions{})
 	if err != nil {
 		ctl.log.Info("the mail server did not tell how many clients it serves; that is learnt", "error", err)
 	}
 	if r.Limit == 0 {
-		r.Refuses = false // a server without a limit is never full
+		r.RejectsExcess = false // a server without a limit is never full
 	}
 	ctl.limit, ctl.detector.ProcessLimit = r, r.Limit
 }
@@ -39,7 +39,7 @@ type sessionSnapshot struct {
 // takes milliseconds: the server cannot have gained more sessions than clients have opened connections since the last
 // sample.
 func (ctl *controller) mayBeFull() bool {
-	if !ctl.limit.Refuses {
+	if !ctl.limit.RejectsExcess {
 		return false
 	}
 	opened, err := sessions.PassiveOpens()
@@ -49,7 +49,7 @@ func (ctl *controller) mayBeFull() bool {
 // listSessions returns the sessions on the group's ports. If the process limit is shared with other ports, it subtracts
 // their sessions from the Detector's limit.
 func (ctl *controller) listSessions() ([]sessions.Session, error) {
-	if !ctl.limit.Refuses {
+	if !ctl.limit.RejectsExcess {
 		return sessions.List(ctl.group.ports)
 	}
 	opened, _ := sessions.PassiveOpens() // read before listing the sessions, so that none is missed
@@ -69,7 +69,7 @@ func (ctl *controller) listSessions() ([]sessions.Session, error) {
 
 // isFull reports whether the mail server is rejecting clients for lack of capacity, or soon will.
 func (ctl *controller) isFull(served int) bool {
-	return ctl.limit.Refuses && float64(served) >= nearlyFullFraction*float64(ctl.detector.ProcessLimit)
+	return ctl.limit.RejectsExcess && float64(served) >= nearlyFullFraction*float64(ctl.detector.ProcessLimit)
 }
 
 // evictOverQuota appends to evicted the sessions by which unknown clients exceed their quota, the longest idle ones

@@ -16,7 +16,7 @@ func TestRejectingServerIsFloodedWhenNearlyFull(t *testing.T) {
 		served, unknown int
 		refuses, want   bool
 	}{{20, 18, true, true}, {18, 18, true, true}, {17, 17, true, false}, {20, 8, true, false}, {20, 18, false, false}} {
-		f := &controller{limit: mtaconf.Room{Limit: 20, Refuses: c.refuses}, detector: Detector{ProcessLimit: 20}}
+		f := &controller{limit: mtaconf.ProcessLimit{Limit: 20, RejectsExcess: c.refuses}, detector: Detector{ProcessLimit: 20}}
 		now := time.Now()
 		for i := range 5 {
 			f.detector.Observe(now.Add(time.Duration(i)*FloodInterval), Sample{Served: c.served, UnknownClients: c.unknown, Full: f.isFull(c.served)})
@@ -57,13 +57,13 @@ func TestMayBeFullRequiresEnoughNewConnections(t *testing.T) {
 	}
 	const plenty = 1 << 40 // exceeds what other processes can open during the test
 	for _, c := range []struct {
-		processLimit mtaconf.Room
+		processLimit mtaconf.ProcessLimit
 		seen         sessionSnapshot
 		want         bool
 	}{
-		{mtaconf.Room{Limit: plenty, Refuses: true}, sessionSnapshot{0, opened}, false},
-		{mtaconf.Room{Limit: plenty, Refuses: true}, sessionSnapshot{plenty, opened}, true},
-		{mtaconf.Room{Limit: plenty}, sessionSnapshot{plenty, opened}, false},
+		{mtaconf.ProcessLimit{Limit: plenty, RejectsExcess: true}, sessionSnapshot{0, opened}, false},
+		{mtaconf.ProcessLimit{Limit: plenty, RejectsExcess: true}, sessionSnapshot{plenty, opened}, true},
+		{mtaconf.ProcessLimit{Limit: plenty}, sessionSnapshot{plenty, opened}, false},
 	} {
 		if f := (&controller{limit: c.processLimit, lastSnapshot: c.seen}); f.mayBeFull() != c.want {
 			t.Errorf("%+v: %v", c, !c.want)

@@ -30,7 +30,7 @@ func (ctl *controller) sampleSessions(all []sessions.Session) (c Sample, bySourc
 		if slices.ContainsFunc(ctl.opts.Config.Exempt, func(p netip.Prefix) bool { return p.Contains(s.Local) }) {
 			continue // the local address is not protected
 		}
-		if ctl.opts.Talks(s.Peer.Addr()) {
+		if ctl.opts.IsResponding(s.Peer.Addr()) {
 			continue // a responder session occupies no mail server process
 		}
 		addToSample(&c, s)
@@ -132,7 +132,7 @@ func (ctl *controller) handleSessionEnd(id sessions.ID, source netip.Addr) {
 func (ctl *controller) evict(list []sessions.Session) {
 	ctl.recordEvicted(list)
 	n, err := sessions.Close(list)
-	if err != nil && ctl.warnings.Due("flood end", time.Minute, time.Now()) {
+	if err != nil && ctl.warnings.ShouldLog("flood end", time.Minute, time.Now()) {
 		ctl.log.Warn("sessions of strangers cannot be ended", "error", err)
 	}
 	ctl.mu.Lock()

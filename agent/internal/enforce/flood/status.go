@@ -46,8 +46,8 @@ func (ctl *controller) explainDelay(a netip.Addr) string {
 	if !state.Active() || ctl.classify(a) != unknownClient {
 		return ""
 	}
-	full := ctl.group.name + " is full of strangers since " + control.Clock(state.Since, now)
-	switch until := control.Clock(pen.expiresAt, now); {
+	full := ctl.group.name + " is full of strangers since " + control.FormatClock(state.Since, now)
+	switch until := control.FormatClock(pen.expiresAt, now); {
 	case waits && pen.offence != "":
 		return fmt.Sprintf("has to wait until the flood is over, %s at the latest, because %s: %s", until, pen.offence, full)
 	case waits:
@@ -59,7 +59,7 @@ func (ctl *controller) explainDelay(a netip.Addr) string {
 }
 
 // Describe explains the limits.flood setting for `mxshield-agent check`.
-func Plan(read func(string) ([]byte, error)) string {
+func Describe(read func(string) ([]byte, error)) string {
 	text := "while the mail server is full of strangers, a part of them waits; known senders do not"
 	const path = "/proc/sys/net/ipv4/tcp_syncookies"
 	if b, err := read(path); err == nil && strings.TrimSpace(string(b)) == "0" {

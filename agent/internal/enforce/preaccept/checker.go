@@ -60,7 +60,7 @@ type Checker struct {
 	lists       *dnslist.Engine
 	names       *allowlist.Names
 	lookupSlots chan struct{}
-	wake        wake.Bell // triggers renewLease when the limiter suspends holding
+	wake        wake.Signal // triggers renewLease when the limiter suspends holding
 
 	mu         sync.Mutex // guards the fields below
 	threshold  float64
@@ -72,7 +72,7 @@ type Checker struct {
 	results    map[netip.Prefix]*lookupResult
 	resultKeys []netip.Prefix // ring buffer of the keys of results; the oldest is at index next
 	next       int
-	stats      control.Hold
+	stats      control.PreAcceptStatus
 }
 
 // lookupResult is the outcome of the pre-accept check of one source.
@@ -96,29 +96,29 @@ type Options struct {
 	Warnings *health.Warnings
 	Log      *slog.Logger
 	// IsOff reports whether the shield is switched off.
-	Off func() bool
+	IsOff func() bool
 	// IsExempt reports whether a source could not be blocked even if it were listed.
-	Spared func(netip.Addr) bool
+	IsExempt func(netip.Addr) bool
 	// ContainsLocal reports whether a prefix contains an address of this host or a gateway.
-	HoldsOwn func(netip.Prefix) bool
+	ContainsLocal func(netip.Prefix) bool
 	// OnBlock is called for each new block.
-	Blocked func(netip.Prefix)
+	OnBlock func(netip.Prefix)
 	// RetryNameLookup schedules another hostname lookup for a blocked source after a temporary failure.
-	LookUpAgain func(netip.Addr)
+	RetryNameLookup func(netip.Addr)
 	// WithScorer calls its argument with the scorer locked.
-	Score func(func(s *score.Scorer))
+	WithScorer func(func(s *score.Scorer))
 }
 
 // New returns a Checker, or nil if the check is disabled or in a dry run. It restores the number of SYNs that a
 // previous agent held today.
 func New(o Options) *Checker {
-	cfg, saved := o.Config, o.State.Saved(limiterKey)
+	cfg, saved := o.Config, o.State.TakeSaved(limiterKey)
 	if !cfg.DNS.BeforeAccept || o.Shield == nil {
 		return nil
 	}
 	c := &Checker{
 		opts: o, log: o.Log, warnings: o.Warnings, shield: o.Shield, resolver: o.Resolver, lists: o.Lists, names: o.Names,
-		lookupSlots: make(chan struct{}, maxConcurrentLookups), wake: wake.New(), threshold: cfg.DNS.BeforePoints(cfg.Block.Threshold),
+		lookupSlots: make(chan struct{}, maxConcurrentLookups), wake: wake.New(), threshold: cfg.DNS.BeforeAcceptThreshold(cfg.Block.Threshold),
 		limiter: newHoldLimiter(HoldBudget(cfg.DNS.Lists), time.Now()), inFlight: map[netip.Prefix]struct{}{}, results: map[netip.Prefix]*lookupResult{},
 	}
 	c.limiter.load(saved, time.Now())
@@ -155,7 +155,7 @@ func (c *Checker) save() ([]byte, bool) {
 
 // Reconfigure applies the block threshold and the query limits of a new config. Whether SYNs are held at all is fixed
 // when the BPF program is loaded.
-func (c *Checker) Retune(cfg *config.Config) {
+func (c *Checker) Reconfigure(cfg *config.Config) {
 	budget := HoldBudget(cfg.DNS.Lists)
 	if err := c.shield.SetHoldBudget(budget); err != nil {
 		c.warnings.Warn("hold budget", "the new limit for held connections did not reach the kernel; the old one stays", err)
@@ -164,7 +164,7 @@ func (c *Checker) Retune(cfg *config.Config) {
 	c.warnings.Clear("hold budget")
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.threshold = cfg.DNS.BeforePoints(cfg.Block.Threshold)
+	c.threshold = cfg.DNS.BeforeAcceptThreshold(cfg.Block.Threshold)
 	c.limiter.setBudget(budget, time.Now())
 }
 
@@ -186,7 +186,7 @@ func (c *Checker) Run(ctx context.Context) {
 	}()
 	c.syncKnownSenders(ctx)
 	wg.Go(func() {
-		err := c.shield.FirstSeen(ctx, func(f bpf.First) { c.handleFirstSYN(ctx, &wg, f) })
+		err := c.shield.FirstSeen(ctx, func(f bpf.HeldSYN) { c.handleFirstSYN(ctx, &wg, f) })
 		if err != nil {
 			c.mu.Lock()
 			c.readFailed = true
@@ -230,7 +230,7 @@ func (c *Checker) renewLease() {
 	c.stats.IPv4, c.stats.IPv6, c.stats.Why = v4, v6, why
 	var wrong []*lookupResult
 	for _, a := range c.results {
-		if now.Before(a.blockExpiry) && !c.lists.Stands(&a.finding) {
+		if now.Before(a.blockExpiry) && !c.lists.IsStillValid(&a.finding) {
 			wrong = append(wrong, a)
 			a.blockExpiry, a.summary = time.Time{}, a.summary+"; let go again: the list is suspended"
 		}
@@ -244,9 +244,9 @@ func (c *Checker) renewLease() {
 		return
 	}
 	switch {
-	case on && c.warnings.Due("hold on", time.Minute, now):
+	case on && c.warnings.ShouldLog("hold on", time.Minute, now):
 		c.log.Info("new sources are asked about before they are accepted", "ipv4", v4, "ipv6", v6)
-	case !on && c.warnings.Due("hold off", time.Minute, now):
+	case !on && c.warnings.ShouldLog("hold off", time.Minute, now):
 		c.log.Info("new sources are accepted unasked", "why", why)
 	}
 }
@@ -259,7 +259,7 @@ func (c *Checker) canHold(now time.Time) (v4, v6 bool, why string) {
 	switch {
 	case readFailed:
 		return false, false, "the kernel's news cannot be read"
-	case c.opts.Off():
+	case c.opts.IsOff():
 		return false, false, "the shield is off"
 	case why != "":
 		return false, false, why
@@ -268,7 +268,7 @@ func (c *Checker) canHold(now time.Time) (v4, v6 bool, why string) {
 	case c.allResolversDown():
 		return false, false, "no DNS server answers"
 	}
-	return c.lists.CanAsk(points)
+	return c.lists.CanCheckBeforeAccept(points)
 }
 
 // allResolversDown reports whether all DNS servers are currently marked as down.
@@ -286,13 +286,13 @@ func (c *Checker) syncKnownSenders(ctx context.Context) {
 	n := 0
 	for from := 0; n < bpf.KnownSources && ctx.Err() == nil; {
 		var list []netip.Addr
-		c.opts.Score(func(s *score.Scorer) {
-			from = s.EachKnown(from, knownSyncBatchSize, time.Now(), func(p netip.Prefix) { list = append(list, p.Addr()) })
+		c.opts.WithScorer(func(s *score.Scorer) {
+			from = s.ScanSenders(from, knownSyncBatchSize, time.Now(), func(p netip.Prefix) { list = append(list, p.Addr()) })
 		})
 		if n += len(list); n > bpf.KnownSources {
 			list = list[:len(list)-(n-bpf.KnownSources)]
 		}
-		if err := c.shield.Known(list); err != nil {
+		if err := c.shield.MarkSeen(list); err != nil {
 			c.warnings.Warn("hold known", "known senders may have to wait a second", err)
 			return
 		}
@@ -307,13 +307,13 @@ func (c *Checker) syncKnownSenders(ctx context.Context) {
 }
 
 // handleFirstSYN starts a lookup for the source of a held SYN. It does not wait for the result.
-func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, f bpf.First) {
+func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, f bpf.HeldSYN) {
 	now, key := time.Now(), sourceOf(f.Source)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stats.Held++
 	if c.limiter.recordHeld(now) {
-		c.wake.Ring()
+		c.wake.Notify()
 	}
 	if _, running := c.inFlight[key]; running {
 		return
@@ -335,20 +335,20 @@ func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, f bpf.
 }
 
 // checkSource looks up a held source in the DNSBLs and then blocks or admits it.
-func (c *Checker) checkSource(ctx context.Context, f bpf.First) {
+func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 	start := time.Now()
 	result := &lookupResult{startedAt: start, finding: dnslist.Finding{Source: f.Source}}
 	if rule, ok := c.names.Allowed(f.Source); ok {
 		c.finish(result, &c.stats.Spared, "it is allowed by "+rule)
 		return
 	}
-	if c.opts.Spared(f.Source) {
+	if c.opts.IsExempt(f.Source) {
 		c.finish(result, &c.stats.Spared, "nothing the lists say could block it")
 		return
 	}
 	until, nameUnresolved := f.Until.Add(-lookupDeadlineMargin), false
 	var names chan resolve.Names
-	if c.names.ByName() { // a DNS-based allowlist entry may cover the source
+	if c.names.NeedsReverseDNS() { // a DNS-based allowlist entry may cover the source
 		names = make(chan resolve.Names, 1)
 		var wg sync.WaitGroup
 		defer wg.Wait()
@@ -361,7 +361,7 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.First) {
 	c.mu.Lock()
 	points := c.threshold
 	c.mu.Unlock()
-	c.lists.Before(ctx, f.Source, until, points, func(found dnslist.Finding, listed bool) {
+	c.lists.CheckBeforeAccept(ctx, f.Source, until, points, func(found dnslist.Finding, listed bool) {
 		if listed && names != nil {
 			n := <-names
 			if rule, _ := c.names.Learn(f.Source, &n); rule != "" {
@@ -386,9 +386,9 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.First) {
 				return
 			}
 			if nameUnresolved { // a later hostname lookup may lift the block, as it does for a verdict
-				c.opts.LookUpAgain(f.Source)
+				c.opts.RetryNameLookup(f.Source)
 			}
-			c.finish(result, &c.stats.Listed, found.Words())
+			c.finish(result, &c.stats.Listed, found.Describe())
 		}
 	})
 }
@@ -405,8 +405,8 @@ func (c *Checker) blockListed(result *lookupResult, now time.Time) error {
 		return fmt.Errorf("the kernel did not take the block: %s", res.Unenforced)
 	}
 	result.blockExpiry = e.Until
-	c.warnings.LogBlock(res.Entry, "asked before it was accepted: "+f.Words(), "", now)
-	c.opts.Blocked(e.Prefix)
+	c.warnings.LogBlock(res.Entry, "asked before it was accepted: "+f.Describe(), "", now)
+	c.opts.OnBlock(e.Prefix)
 	return nil
 }
 
@@ -414,7 +414,7 @@ func (c *Checker) blockListed(result *lookupResult, now time.Time) error {
 // network.
 func (c *Checker) prefixToBlock(a netip.Addr) netip.Prefix {
 	p := block.SourceOf(a, c.opts.Config.Block.IPv6Prefix)
-	if c.opts.HoldsOwn(p) {
+	if c.opts.ContainsLocal(p) {
 		return netip.PrefixFrom(a, a.BitLen())
 	}
 	return p
@@ -470,13 +470,13 @@ func (c *Checker) StopHolding(p netip.Prefix) {
 	if c == nil || !p.IsSingleIP() && p != sourceOf(p.Addr()) {
 		return
 	}
-	if err := c.shield.Known([]netip.Addr{p.Addr()}); err != nil && !errors.Is(err, context.Canceled) {
+	if err := c.shield.MarkSeen([]netip.Addr{p.Addr()}); err != nil && !errors.Is(err, context.Canceled) {
 		c.log.Warn("an unblocked source may have to wait a second", "prefix", p, "error", err)
 	}
 }
 
 // Explain describes the result of the pre-accept check of a source. It returns "" if no result is retained.
-func (c *Checker) Why(p netip.Prefix) string {
+func (c *Checker) Explain(p netip.Prefix) string {
 	if c == nil {
 		return ""
 	}
@@ -498,7 +498,7 @@ func (c *Checker) Status(to *control.Status, warnings map[string]string) {
 	if c == nil {
 		return
 	}
-	unreported := c.shield.Untold()
+	unreported := c.shield.UnreportedSYNs()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.stats
@@ -510,7 +510,7 @@ func (c *Checker) Status(to *control.Status, warnings map[string]string) {
 }
 
 // Describe explains the dns.before_accept setting for `mxshield-agent check`.
-func Words(points float64, lists []dnslist.List) string {
+func Describe(points float64, lists []dnslist.List) string {
 	names := make([]string, 0, len(lists))
 	for _, l := range lists {
 		names = append(names, l.Name)

@@ -47,13 +47,13 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 	d := agenttest.New(t, agenttest.Resolver(r), func(o *wiring.Options) {
 		o.Shield = shield
 		c := &o.Config.DNS
-		c.Lists, c.FindLists, c.BeforeAccept, c.BeforeFrom = lists, false, true, 30
+		c.Lists, c.DetectLists, c.BeforeAccept, c.BeforeAcceptPoints = lists, false, true, 30
 	})
 	if err := d.Attachment.Attach(); err != nil {
 		t.Fatal(err)
 	}
 	agenttest.Go(t, d.Preaccept.Run, func(ctx context.Context) { _ = d.Lists.Run(ctx) })
-	stats := func() control.Hold {
+	stats := func() control.PreAcceptStatus {
 		var s control.Status
 		d.Preaccept.Status(&s, map[string]string{})
 		return *s.Hold

@@ -30,11 +30,11 @@ func newPatientAttacker(on bool) *patientAttacker {
 	c.Blocked = func(netip.Prefix, block.Scope, time.Time) bool { return f.blocked }
 	f.score = score.New(c)
 	f.Tracker = New(Options{
-		Kernel: f, Log: slog.New(slog.DiscardHandler), Flooded: func() bool { return false }, End: func(netip.Prefix) {},
-		Blocked: func(netip.Prefix, time.Time) (*block.Entry, bool) { return &f.entry, f.blocked },
-		Days:    func(netip.Addr, time.Time) int { return map[bool]int{true: 9}[on] },
-		Blocks:  func(a netip.Addr, now time.Time) int { x, _ := f.score.Lookup(a, now); return x.Repeat },
-		Prove: func(p netip.Prefix, now time.Time) {
+		Kernel: f, Log: slog.New(slog.DiscardHandler), IsFlooded: func() bool { return false }, CloseSessions: func(netip.Prefix) {},
+		LookupBlock:  func(netip.Prefix, time.Time) (*block.Entry, bool) { return &f.entry, f.blocked },
+		AcceptedDays: func(netip.Addr, time.Time) int { return map[bool]int{true: 9}[on] },
+		BlockCount:   func(a netip.Addr, now time.Time) int { x, _ := f.score.Lookup(a, now); return x.PriorBlocks },
+		LiftBlock: func(p netip.Prefix, now time.Time) {
 			f.blocked = false
 			f.score.Halve(p, now)
 		},
@@ -45,13 +45,13 @@ func newPatientAttacker(on bool) *patientAttacker {
 func (atk *patientAttacker) emitEvent(st maillog.Kind) {
 	atk.eventCount++
 	user := atk.eventCount * 0x9e3779b97f4a7c15
-	e := maillog.Event{Kind: st, Source: knownSender.Addr(), Time: atk.now, Count: 1, User: user, Asked: user}
+	e := maillog.Event{Kind: st, Source: knownSender.Addr(), Time: atk.now, Count: 1, User: user, OrigRecipient: user}
 	if v, ok := atk.score.Observe(&e, atk.now); ok {
 		atk.blocked, atk.blockExpiry = true, v.Until
-		atk.score.Entered(&v)
-		atk.Consider(&atk.entry, atk.now)
+		atk.score.RecordBlock(&v)
+		atk.Enroll(&atk.entry, atk.now)
 	}
-	atk.Event(&e, st == maillog.UnknownRecipient, atk.now)
+	atk.ObserveEvent(&e, st == maillog.UnknownRecipient, atk.now)
 }
 
 func (atk *patientAttacker) sendLegitimateMail() {

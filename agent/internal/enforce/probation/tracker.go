@@ -43,8 +43,8 @@ var timeScale = "1"
 // Kernel is the subset of [bpf.Shield] that admits and revokes probe connections.
 type Kernel interface {
 	Answering(until time.Time) error
-	Chance(source netip.Addr, d time.Duration) error
-	Taken(source netip.Addr) (bool, error)
+	AllowProbe(source netip.Addr, d time.Duration) error
+	ProbeUsed(source netip.Addr) (bool, error)
 	Ignore(source netip.Addr, quiet time.Duration) error
 }
 
@@ -54,17 +54,17 @@ type Options struct {
 	Kernel Kernel
 	Log    *slog.Logger
 	// LookupBlock returns the entry that blocks a source.
-	Blocked func(source netip.Prefix, now time.Time) (e *block.Entry, ok bool)
+	LookupBlock func(source netip.Prefix, now time.Time) (e *block.Entry, ok bool)
 	// AcceptedDays returns the number of earlier days on which mail from the source was accepted.
-	Days func(source netip.Addr, now time.Time) int
+	AcceptedDays func(source netip.Addr, now time.Time) int
 	// BlockCount returns how many times the source has been blocked.
-	Blocks func(source netip.Addr, now time.Time) int
+	BlockCount func(source netip.Addr, now time.Time) int
 	// IsFlooded reports whether a flood is in progress, in which case no probes are allowed.
-	Flooded func() bool
+	IsFlooded func() bool
 	// LiftBlock ends the source's block on all nodes.
-	Prove func(source netip.Prefix, now time.Time)
+	LiftBlock func(source netip.Prefix, now time.Time)
 	// CloseSessions closes the source's open connections.
-	End func(source netip.Prefix)
+	CloseSessions func(source netip.Prefix)
 }
 
 // Tracker tracks the blocked sources that are on probation and schedules their probe connections. It is safe for
@@ -73,7 +73,7 @@ type Tracker struct {
 	opts        Options
 	speedup     time.Duration // parsed value of timeScale
 	leaseActive bool          // Step has enabled probe connections in the BPF program
-	enrolled    wake.Bell     // signals that a source was put on probation
+	enrolled    wake.Signal   // signals that a source was put on probation
 	openProbes  atomic.Int32  // probes currently allowed; lets most log events skip the lock
 
 	mu      sync.Mutex
@@ -107,11 +107,11 @@ func isEligible(e *block.Entry) bool {
 }
 
 // Enroll puts the source of a new block on probation if it qualifies.
-func (t *Tracker) Consider(e *block.Entry, now time.Time) {
+func (t *Tracker) Enroll(e *block.Entry, now time.Time) {
 	if t == nil || !isEligible(e) || !e.Prefix.IsSingleIP() && e.Prefix.Bits() != 64 {
 		return
 	}
-	days := t.opts.Days(e.Prefix.Addr(), now)
+	days := t.opts.AcceptedDays(e.Prefix.Addr(), now)
 	if days < minAcceptedDays {
 		return
 	}
@@ -124,7 +124,7 @@ func (t *Tracker) Consider(e *block.Entry, now time.Time) {
 		return
 	}
 	t.sources[e.Prefix] = &sourceState{acceptedDays: days}
-	t.enrolled.Ring()
+	t.enrolled.Notify()
 	// With tell_blocked, the source must get a probe connection instead of a reply from the responder.
 	if err := t.opts.Kernel.Ignore(e.Prefix.Addr(), basePause); err != nil {
 		t.opts.Log.Warn("a known sender hears why he is blocked, although he may prove himself", "source", e.Prefix, "error", err)
@@ -160,7 +160,7 @@ func (t *Tracker) Step(now time.Time) bool {
 		list = append(list, source)
 	}
 	t.mu.Unlock()
-	flooded := len(list) > 0 && t.opts.Flooded()
+	flooded := len(list) > 0 && t.opts.IsFlooded()
 	for _, source := range list {
 		t.stepSource(source, flooded, now)
 	}
@@ -185,10 +185,10 @@ func (t *Tracker) stepSource(source netip.Prefix, flooded bool, now time.Time) {
 	if waits {
 		return
 	}
-	e, blocked := t.opts.Blocked(source, now)
+	e, blocked := t.opts.LookupBlock(source, now)
 	blocks := 0
 	if isNew {
-		blocks = t.opts.Blocks(source.Addr(), now)
+		blocks = t.opts.BlockCount(source.Addr(), now)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -205,14 +205,14 @@ func (t *Tracker) stepSource(source netip.Prefix, flooded bool, now time.Time) {
 	case st.probeAllowed && (!st.connectedAt.IsZero() && now.Sub(st.connectedAt) > maxProbeDuration || !st.disconnectedAt.IsZero() && now.Sub(st.disconnectedAt) > disconnectGrace):
 		t.finishEmptyProbeLocked(source, st, now)
 	case st.probeAllowed && st.connectedAt.IsZero():
-		if yes, err := t.opts.Kernel.Taken(source.Addr()); yes && err == nil {
+		if yes, err := t.opts.Kernel.ProbeUsed(source.Addr()); yes && err == nil {
 			st.connectedAt = now
 		} else if flooded || now.After(st.nextProbe.Add(basePause)) { // the permission in the BPF map expires, so grant it again
 			t.revokeProbeLocked(source, st, 0)
 			st.nextProbe = now
 		}
 	case !st.probeAllowed && !flooded && !now.Before(st.nextProbe):
-		if err := t.opts.Kernel.Chance(source.Addr(), basePause+maxProbeDuration); err != nil {
+		if err := t.opts.Kernel.AllowProbe(source.Addr(), basePause+maxProbeDuration); err != nil {
 			t.opts.Log.Warn("a known sender cannot prove himself", "source", source, "error", err)
 			st.nextProbe = now.Add(basePause)
 			return
@@ -256,7 +256,7 @@ func (t *Tracker) finishEmptyProbeLocked(source netip.Prefix, st *sourceState, n
 
 // ObserveEvent processes a log event that may belong to a probe connection. isOffence reports whether the event raises
 // the source's score.
-func (t *Tracker) Event(e *maillog.Event, isOffence bool, now time.Time) {
+func (t *Tracker) ObserveEvent(e *maillog.Event, isOffence bool, now time.Time) {
 	if t == nil || t.openProbes.Load() == 0 || !isOffence && e.Kind != maillog.Delivered && e.Kind != maillog.Disconnect {
 		return
 	}
@@ -264,9 +264,9 @@ func (t *Tracker) Event(e *maillog.Event, isOffence bool, now time.Time) {
 	proven, offended := t.applyEvent(e, isOffence, source, now)
 	switch {
 	case proven:
-		t.opts.Prove(source, now)
+		t.opts.LiftBlock(source, now)
 	case offended:
-		t.opts.End(source)
+		t.opts.CloseSessions(source)
 	}
 }
 
@@ -290,7 +290,7 @@ func (t *Tracker) applyEvent(e *maillog.Event, isOffence bool, source netip.Pref
 		return false, false
 	}
 	switch {
-	case isOffence && !e.Undone:
+	case isOffence && !e.RevokesDelivery:
 		st.failedProbes++
 		t.revokeProbeLocked(source, st, t.pauseFor(st))
 		st.nextProbe = now.Add(t.pauseFor(st))
@@ -307,7 +307,7 @@ func (t *Tracker) applyEvent(e *maillog.Event, isOffence bool, source netip.Pref
 
 // Explain describes how a blocked source can end its block through probation. It returns "" if the source is not on
 // probation.
-func (t *Tracker) Words(source netip.Prefix, now time.Time) string {
+func (t *Tracker) Explain(source netip.Prefix, now time.Time) string {
 	if t == nil {
 		return ""
 	}

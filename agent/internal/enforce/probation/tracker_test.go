@@ -37,23 +37,23 @@ func newFixture() *fixture {
 	g := &fixture{now: t0, blocked: true, days: 9, blocks: 1}
 	g.entry = block.Entry{Prefix: knownSender, Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX}
 	g.Tracker = New(Options{
-		Kernel: g, Log: slog.New(slog.DiscardHandler), Flooded: func() bool { return g.flood },
-		Blocked: func(netip.Prefix, time.Time) (*block.Entry, bool) { return &g.entry, g.blocked },
-		Days:    func(netip.Addr, time.Time) int { return g.days },
-		Blocks:  func(netip.Addr, time.Time) int { return g.blocks },
-		Prove:   func(netip.Prefix, time.Time) { g.liftCount++; g.blocked = false },
-		End:     func(netip.Prefix) { g.closeCount++ },
+		Kernel: g, Log: slog.New(slog.DiscardHandler), IsFlooded: func() bool { return g.flood },
+		LookupBlock:   func(netip.Prefix, time.Time) (*block.Entry, bool) { return &g.entry, g.blocked },
+		AcceptedDays:  func(netip.Addr, time.Time) int { return g.days },
+		BlockCount:    func(netip.Addr, time.Time) int { return g.blocks },
+		LiftBlock:     func(netip.Prefix, time.Time) { g.liftCount++; g.blocked = false },
+		CloseSessions: func(netip.Prefix) { g.closeCount++ },
 	})
 	return g
 }
 
 func (fx *fixture) Answering(until time.Time) error { fx.leaseExpiry = until; return nil }
-func (fx *fixture) Chance(netip.Addr, time.Duration) error {
+func (fx *fixture) AllowProbe(netip.Addr, time.Duration) error {
 	fx.probeAllowed, fx.probeUsed = true, false
 	fx.probeCount++
 	return nil
 }
-func (fx *fixture) Taken(netip.Addr) (bool, error)         { return fx.probeUsed, nil }
+func (fx *fixture) ProbeUsed(netip.Addr) (bool, error)     { return fx.probeUsed, nil }
 func (fx *fixture) Ignore(netip.Addr, time.Duration) error { fx.probeAllowed = false; return nil }
 
 func (fx *fixture) advance(d time.Duration) {
@@ -64,14 +64,14 @@ func (fx *fixture) advance(d time.Duration) {
 
 func (fx *fixture) emitProbeEvent(st maillog.Kind) {
 	fx.probeUsed = true
-	fx.Event(&maillog.Event{Kind: st, Source: knownSender.Addr(), Time: fx.now, Count: 1}, st == maillog.UnknownRecipient, fx.now)
+	fx.ObserveEvent(&maillog.Event{Kind: st, Source: knownSender.Addr(), Time: fx.now, Count: 1}, st == maillog.UnknownRecipient, fx.now)
 }
 
 // A known sender gets its first probe after 15 minutes. An offence ends that probe, and accepted mail in the next one,
 // 15 minutes later, lifts the block.
 func TestAcceptedMailInProbeLiftsBlock(t *testing.T) {
 	g := newFixture()
-	g.Consider(&g.entry, g.now)
+	g.Enroll(&g.entry, g.now)
 	g.advance(14 * time.Minute)
 	if g.probeAllowed {
 		t.Error("a probe was allowed before the pause ended")
@@ -88,12 +88,12 @@ func TestAcceptedMailInProbeLiftsBlock(t *testing.T) {
 	if g.liftCount > 0 {
 		t.Error("mail after the offence lifted the block")
 	}
-	if w := g.Words(knownSender, g.now); !strings.Contains(w, "on 9 days before, so one connection each 15 minutes may prove") || !strings.Contains(w, "1 came") {
+	if w := g.Explain(knownSender, g.now); !strings.Contains(w, "on 9 days before, so one connection each 15 minutes may prove") || !strings.Contains(w, "1 came") {
 		t.Error(w)
 	}
 	g.advance(16 * time.Minute)
 	g.emitProbeEvent(maillog.Delivered)
-	if g.liftCount != 1 || g.probeAllowed || g.Words(knownSender, g.now) != "" {
+	if g.liftCount != 1 || g.probeAllowed || g.Explain(knownSender, g.now) != "" {
 		t.Error("accepted mail did not lift the block")
 	}
 	g.advance(time.Hour)
@@ -111,7 +111,7 @@ func TestPauseAfterEmptyProbeGrowsWithBlockCount(t *testing.T) {
 	}{{1, 1100}, {3, 1100}, {4, 47}, {6, 11}} {
 		g := newFixture()
 		g.blocks = c.blocks
-		g.Consider(&g.entry, g.now)
+		g.Enroll(&g.entry, g.now)
 		for end := g.now.Add(24 * time.Hour); g.now.Before(end); {
 			if g.advance(time.Second); g.probeAllowed {
 				g.emitProbeEvent(maillog.Disconnect)
@@ -137,13 +137,13 @@ func TestIneligibleSourcesGetNoProbe(t *testing.T) {
 	} {
 		g := newFixture()
 		change(g)
-		g.Consider(&g.entry, g.now)
+		g.Enroll(&g.entry, g.now)
 		if g.advance(time.Hour); g.probeCount > 0 {
 			t.Errorf("%s: %d probes, want none", what, g.probeCount)
 		}
 	}
 	g := newFixture()
-	g.Consider(&g.entry, g.now)
+	g.Enroll(&g.entry, g.now)
 	g.advance(16 * time.Minute)
 	if g.flood = true; !g.probeAllowed {
 		t.Fatal("no probe was allowed")
@@ -160,13 +160,13 @@ func TestIneligibleSourcesGetNoProbe(t *testing.T) {
 func TestProbationOfIPv6AddressIgnoresItsNeighbours(t *testing.T) {
 	g := newFixture()
 	g.entry.Prefix = netip.MustParsePrefix("2001:db8::25/128")
-	g.Consider(&g.entry, g.now)
+	g.Enroll(&g.entry, g.now)
 	g.advance(16 * time.Minute)
 	for _, c := range []struct {
 		sender string
 		proven int
 	}{{"2001:db8::26", 0}, {"2001:db8::25", 1}} {
-		g.Event(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr(c.sender), Time: g.now, Count: 1}, false, g.now)
+		g.ObserveEvent(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr(c.sender), Time: g.now, Count: 1}, false, g.now)
 		if g.liftCount != c.proven {
 			t.Errorf("after mail from %s, %d blocks have ended, want %d", c.sender, g.liftCount, c.proven)
 		}

@@ -25,11 +25,11 @@ import (
 
 // Options configures a Client. Zero values select the defaults.
 type Options struct {
-	Agent     string        // User-Agent header; default "mxshield"
-	MaxBytes  int64         // maximum body size; default 1 MiB
-	Timeout   time.Duration // limit for the whole request, including the body; default 30 s
-	Secrets   []string      // keys and passwords sent with requests, which are redacted from errors
-	Redirects bool          // whether to follow redirects
+	UserAgent       string        // User-Agent header; default "mxshield"
+	MaxBytes        int64         // maximum body size; default 1 MiB
+	Timeout         time.Duration // limit for the whole request, including the body; default 30 s
+	Secrets         []string      // keys and passwords sent with requests, which are redacted from errors
+	FollowRedirects bool          // whether to follow redirects
 }
 
 const (
@@ -46,20 +46,20 @@ type Client struct {
 }
 
 // Response is an HTTP response with its body in memory.
-type Answer struct {
+type Response struct {
 	Status int
 	Header http.Header
 	Body   []byte
 }
 
 // StatusText returns the status code with its name, as in "404 Not Found".
-func (a *Answer) Says() string {
+func (a *Response) StatusText() string {
 	return strings.TrimSpace(fmt.Sprintf("%d %s", a.Status, http.StatusText(a.Status)))
 }
 
 // New returns a client.
 func New(o Options) *Client {
-	o.Agent = cmp.Or(o.Agent, "mxshield")
+	o.UserAgent = cmp.Or(o.UserAgent, "mxshield")
 	o.MaxBytes = cmp.Or(o.MaxBytes, defaultMaxBytes)
 	o.Timeout = cmp.Or(o.Timeout, defaultTimeout)
 	transport := http.DefaultTransport.(*http.Transport).Clone() // inherits the proxy settings
@@ -75,7 +75,7 @@ func (c *Client) checkRedirect(r *http.Request, via []*http.Request) error {
 	r.Header.Del("Referer") // the Referer would contain the query string of the first URL
 	first := via[0].URL
 	switch {
-	case !c.opts.Redirects:
+	case !c.opts.FollowRedirects:
 		return http.ErrUseLastResponse
 	case len(via) > maxRedirects:
 		return errors.New("it redirects too often")
@@ -100,15 +100,15 @@ func (c *Client) containsSecret(h http.Header) bool {
 
 // Do sends a request. If the status line was received, Do returns a response even along with an error, possibly without
 // the body.
-func (c *Client) Do(ctx context.Context, r *http.Request) (*Answer, error) {
+func (c *Client) Do(ctx context.Context, r *http.Request) (*Response, error) {
 	return c.Stream(ctx, r, nil)
 }
 
 // Stream is like Do for responses that are too large to buffer. It passes the body of a 200 response to read as it
 // arrives.
-func (c *Client) Stream(ctx context.Context, r *http.Request, read func(io.Reader) error) (*Answer, error) {
+func (c *Client) Stream(ctx context.Context, r *http.Request, read func(io.Reader) error) (*Response, error) {
 	if r.Header.Get("User-Agent") == "" {
-		r.Header.Set("User-Agent", c.opts.Agent)
+		r.Header.Set("User-Agent", c.opts.UserAgent)
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout)
 	defer cancel()
@@ -117,7 +117,7 @@ func (c *Client) Stream(ctx context.Context, r *http.Request, read func(io.Reade
 		return nil, c.redactError(ctx, err)
 	}
 	defer resp.Body.Close()
-	a := &Answer{Status: resp.StatusCode, Header: resp.Header}
+	a := &Response{Status: resp.StatusCode, Header: resp.Header}
 	var body []byte
 	from := &io.LimitedReader{R: resp.Body, N: c.opts.MaxBytes + 1}
 	if read != nil && a.Status == http.StatusOK {

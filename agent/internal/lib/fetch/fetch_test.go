@@ -17,7 +17,7 @@ import (
 const secret = "s3cret+key"
 
 // getWithSecrets sends a request with secrets in the user info, the query string and a header.
-func getWithSecrets(t *testing.T, c *Client, base, path string) (*Answer, error) {
+func getWithSecrets(t *testing.T, c *Client, base, path string) (*Response, error) {
 	t.Helper()
 	r, err := http.NewRequest(http.MethodGet, strings.Replace(base, "://", "://user:"+"s3cret-password@", 1)+path+"?key=s3cret-query", nil)
 	if err != nil {
@@ -77,11 +77,11 @@ func TestClientEnforcesLimits(t *testing.T) {
 			http.NotFound(w, r)
 		}
 	})
-	c := New(Options{Agent: "mxshield/1", MaxBytes: 1000, Timeout: time.Minute, Secrets: []string{secret}, Redirects: true})
+	c := New(Options{UserAgent: "mxshield/1", MaxBytes: 1000, Timeout: time.Minute, Secrets: []string{secret}, FollowRedirects: true})
 	if a, err := getWithSecrets(t, c, base, "/good"); err != nil || string(a.Body) != "mxshield/1" {
 		t.Errorf("%v %v", a, err)
 	}
-	if a, err := getWithSecrets(t, c, base, "/missing"); err != nil || a.Says() != "404 Not Found" {
+	if a, err := getWithSecrets(t, c, base, "/missing"); err != nil || a.StatusText() != "404 Not Found" {
 		t.Errorf("%v %v", a, err)
 	}
 	for path, want := range map[string]string{
@@ -139,10 +139,10 @@ func TestRetryAfterHeaderParsing(t *testing.T) {
 			name, value, _ := strings.Cut(line, ": ")
 			h.Set(name, value)
 		}
-		err := checkRetryAfter(&Answer{Status: x.status, Header: h}, now)
-		var l *Later
+		err := checkRetryAfter(&Response{Status: x.status, Header: h}, now)
+		var l *RetryAfterError
 		if !errors.As(err, &l) {
-			l = &Later{Until: now}
+			l = &RetryAfterError{Until: now}
 		}
 		if got := l.Until.Sub(now); got != x.wait {
 			t.Errorf("%d %q: %v, want %v", x.status, x.headers, got, x.wait)
@@ -157,7 +157,7 @@ func TestRateLimitedResponseKeepsBody(t *testing.T) {
 		_, _ = io.WriteString(w, "daily limit")
 	})
 	a, err := getWithSecrets(t, New(Options{}), base, "/")
-	var l *Later
+	var l *RetryAfterError
 	if !errors.As(err, &l) || a == nil || string(a.Body) != "daily limit" || !strings.Contains(err.Error(), "429 Too Many Requests") {
 		t.Errorf("%v %v", a, err)
 	}

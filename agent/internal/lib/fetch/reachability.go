@@ -10,7 +10,7 @@ import (
 
 // CheckReachable checks that the server of a URL accepts a connection and has a valid certificate. It sends no request.
 // If a proxy is configured, it checks only the proxy.
-func Reach(ctx context.Context, to *url.URL) error {
+func CheckReachable(ctx context.Context, to *url.URL) error {
 	if proxy, err := http.ProxyFromEnvironment(&http.Request{URL: to}); err == nil && proxy != nil {
 		to = &url.URL{Scheme: "http", Host: proxy.Host}
 	}

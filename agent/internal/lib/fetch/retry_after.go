@@ -8,13 +8,13 @@ import (
 )
 
 // RetryAfterError is returned if a server responds with 429, or with 503 and a retry time.
-type Later struct {
-	Until time.Time // earliest retry, between a minute and a day from now
-	Says  string    // HTTP status, as in "429 Too Many Requests"
+type RetryAfterError struct {
+	Until  time.Time // earliest retry, between a minute and a day from now
+	Status string    // HTTP status, as in "429 Too Many Requests"
 }
 
-func (l *Later) Error() string {
-	return "it answers " + l.Says + ", and wants to be asked again after " + l.Until.UTC().Format("2006-01-02 15:04 MST")
+func (l *RetryAfterError) Error() string {
+	return "it answers " + l.Status + ", and wants to be asked again after " + l.Until.UTC().Format("2006-01-02 15:04 MST")
 }
 
 // Limits for the retry delay that a server may request.
@@ -25,7 +25,7 @@ const (
 )
 
 // checkRetryAfter returns a RetryAfterError if the response requests a later retry, and nil otherwise.
-func checkRetryAfter(a *Answer, now time.Time) error {
+func checkRetryAfter(a *Response, now time.Time) error {
 	if a.Status != http.StatusTooManyRequests && a.Status != http.StatusServiceUnavailable {
 		return nil
 	}
@@ -38,7 +38,7 @@ func checkRetryAfter(a *Answer, now time.Time) error {
 	default:
 		wait = defaultRetryDelay
 	}
-	return &Later{Until: now.Add(wait), Says: a.Says()}
+	return &RetryAfterError{Until: now.Add(wait), Status: a.StatusText()}
 }
 
 // parseRetryDelay returns the retry delay from the response headers. Retry-After holds seconds or a date (RFC 9110,

@@ -76,7 +76,7 @@ func (db *DB) Refresh() {
 }
 
 // Problems returns a description of each unusable or outdated database, indexed by path.
-func (db *DB) Troubles(now time.Time) map[string]string {
+func (db *DB) Problems(now time.Time) map[string]string {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	all := map[string]string{}
@@ -108,7 +108,7 @@ func (db *DB) databases() (list []*database) {
 }
 
 // Coverage reports whether the loaded databases contain AS numbers and countries.
-func (db *DB) Knows() (ases, countries bool) {
+func (db *DB) Coverage() (ases, countries bool) {
 	for _, d := range db.databases() {
 		ases, countries = ases || d.hasASNs, countries || d.hasCountries
 	}
@@ -116,11 +116,11 @@ func (db *DB) Knows() (ases, countries bool) {
 }
 
 // Lookup returns the AS and country of an address, as far as they are known.
-func (db *DB) Of(a netip.Addr) Network { return db.Reader().Of(a) }
+func (db *DB) Lookup(a netip.Addr) Network { return db.Reader().Lookup(a) }
 
 // VisitPrefixes calls visit for each prefix of an AS, using the first database that contains the AS. It returns the
 // name of the AS.
-func (db *DB) NetworksOf(as uint32, visit func(netip.Prefix)) (name string) {
+func (db *DB) VisitPrefixes(as uint32, visit func(netip.Prefix)) (name string) {
 	for _, d := range db.databases() {
 		found := false
 		name = d.visitPrefixes(as, func(p netip.Prefix) { found = true; visit(p) })
@@ -152,7 +152,7 @@ func (db *DB) Reader() *Reader {
 }
 
 // Lookup returns the AS and country of an address, as far as they are known.
-func (r *Reader) Of(a netip.Addr) (n Network) {
+func (r *Reader) Lookup(a netip.Addr) (n Network) {
 	for _, p := range r.readers {
 		found := p.reader.Lookup(a)
 		if !found.Found() {

@@ -80,14 +80,14 @@ func TestLookupReadsAllVendorFormats(t *testing.T) {
 			}
 			b := openDB(paths)
 			for _, a := range []string{"198.51.100.7", "2001:db8::7"} {
-				if got := b.Of(netip.MustParseAddr(a)); got != want {
+				if got := b.Lookup(netip.MustParseAddr(a)); got != want {
 					t.Errorf("%s: %+v, want %+v", a, got, want)
 				}
 			}
-			if got := b.Of(netip.MustParseAddr("192.0.2.1")); got != (Network{}) {
+			if got := b.Lookup(netip.MustParseAddr("192.0.2.1")); got != (Network{}) {
 				t.Errorf("unknown address: %+v", got)
 			}
-			if all := b.Troubles(buildTime); len(all) > 0 {
+			if all := b.Problems(buildTime); len(all) > 0 {
 				t.Error(all)
 			}
 		})
@@ -111,7 +111,7 @@ func TestVisitPrefixesListsNetworksOfAS(t *testing.T) {
 		"203.0.113.0/24": asRecord(64497, "Another"),
 	}), buildTime)
 	var got []string
-	name := openDB([]string{path}).NetworksOf(64496, func(p netip.Prefix) { got = append(got, p.String()) })
+	name := openDB([]string{path}).VisitPrefixes(64496, func(p netip.Prefix) { got = append(got, p.String()) })
 	slices.Sort(got)
 	if want := []string{"192.0.2.0/25", "198.51.100.0/24", "2001:db8:5::/48"}; name != "Example Net" || !slices.Equal(got, want) {
 		t.Errorf("%s: %v, want %v", name, got, want)
@@ -135,8 +135,8 @@ func TestRefreshKeepsLastValidDatabase(t *testing.T) {
 	old := buildDatabase(t, map[string]mmdbtype.DataType{"198.51.100.0/24": asRecord(64496, "Old")})
 	next := buildDatabase(t, map[string]mmdbtype.DataType{"198.51.100.0/24": asRecord(64497, "New")})
 	b := openDB([]string{path})
-	if ases, _ := b.Knows(); ases || !strings.Contains(b.Troubles(buildTime)[path], "no such file") {
-		t.Errorf("without a file: %v", b.Troubles(buildTime))
+	if ases, _ := b.Coverage(); ases || !strings.Contains(b.Problems(buildTime)[path], "no such file") {
+		t.Errorf("without a file: %v", b.Problems(buildTime))
 	}
 	steps := []struct {
 		name    string
@@ -158,12 +158,12 @@ func TestRefreshKeepsLastValidDatabase(t *testing.T) {
 		for range s.polls {
 			b.Refresh()
 		}
-		problem := b.Troubles(buildTime)[path]
-		if got := b.Of(a).AS; got != s.as || s.problem == "" && problem != "" || !strings.Contains(problem, s.problem) {
+		problem := b.Problems(buildTime)[path]
+		if got := b.Lookup(a).AS; got != s.as || s.problem == "" && problem != "" || !strings.Contains(problem, s.problem) {
 			t.Errorf("%s: AS%d, want AS%d; problem %q, want %q", s.name, got, s.as, problem, s.problem)
 		}
 	}
-	if got := b.Troubles(buildTime.Add(staleAfter + time.Hour))[path]; !strings.Contains(got, "is of 2026-12-01") {
+	if got := b.Problems(buildTime.Add(staleAfter + time.Hour))[path]; !strings.Contains(got, "is of 2026-12-01") {
 		t.Errorf("an old file: %q", got)
 	}
 }
@@ -178,10 +178,10 @@ func FuzzDatabase(f *testing.F) {
 		path := filepath.Join(t.TempDir(), "x.mmdb")
 		writeFileAt(t, path, b, buildTime)
 		db := openDB([]string{path})
-		db.Of(netip.MustParseAddr("198.51.100.7"))
-		db.NetworksOf(64496, func(netip.Prefix) {})
-		ases, countries := db.Knows()
-		if problem := db.Troubles(buildTime)[path]; (ases || countries) == strings.Contains(problem, "cannot be used") {
+		db.Lookup(netip.MustParseAddr("198.51.100.7"))
+		db.VisitPrefixes(64496, func(netip.Prefix) {})
+		ases, countries := db.Coverage()
+		if problem := db.Problems(buildTime)[path]; (ases || countries) == strings.Contains(problem, "cannot be used") {
 			t.Errorf("coverage %v %v, problem %q", ases, countries, problem)
 		}
 	})

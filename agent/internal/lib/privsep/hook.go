@@ -152,7 +152,7 @@ func (c *HookCall) run(ctx context.Context, uid int) error {
 
 // HookProgram resolves path and checks that it is an executable that only root and uid can modify.
 func HookProgram(path string, uid int) (string, error) {
-	path, err := OnlyOf(path, uid)
+	path, err := ResolveTrusted(path, uid)
 	if err != nil {
 		return "", err
 	}

@@ -15,7 +15,7 @@ func Output(ctx context.Context, name string, args ...string) (string, error) {
 	defer cancel()
 	cmd := Command(ctx, name, args...)
 	var out headBuffer
-	var stderr LastBytes
+	var stderr TailBuffer
 	cmd.Stdout, cmd.Stderr = &out, &stderr
 	if err := cmd.Run(); err != nil {
 		if ctx.Err() != nil {
@@ -41,12 +41,12 @@ func (f *headBuffer) Write(p []byte) (int, error) {
 func (f *headBuffer) String() string { return f.b.String() }
 
 // TailBuffer keeps the last 2 KiB written to it. It is safe for concurrent use.
-type LastBytes struct {
+type TailBuffer struct {
 	mu sync.Mutex
 	b  []byte
 }
 
-func (l *LastBytes) Write(p []byte) (int, error) {
+func (l *TailBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	const limit = 2 << 10
@@ -57,7 +57,7 @@ func (l *LastBytes) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (l *LastBytes) String() string {
+func (l *TailBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return string(l.b)

@@ -20,7 +20,7 @@ import (
 //
 // If only is not nil, it selects among the direct entries of the directory. If there are other entries, the directory
 // keeps its owner and ChownTree returns an error, because the owner of a directory can replace every entry.
-func Give(path string, uid, gid int, only func(name string) bool) error {
+func ChownTree(path string, uid, gid int, only func(name string) bool) error {
 	resolved, err := resolvePath(path, 0)
 	if err == nil {
 		err = chownAt(unix.AT_FDCWD, resolved, uid, gid, only)
@@ -96,7 +96,7 @@ func mkdirAll(path string, perm fs.FileMode) (resolved string, err error) {
 	}
 	parent, err := mkdirAll(filepath.Dir(path), 0o755)
 	if err == nil {
-		parent, err = OnlyOf(parent, 0)
+		parent, err = ResolveTrusted(parent, 0)
 	}
 	if err != nil {
 		return "", err

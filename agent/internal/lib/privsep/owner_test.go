@@ -47,7 +47,7 @@ func TestChownTreeSkipsLinkTargets(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := Give(at("his"), unprivilegedID, unprivilegedID, nil); err != nil {
+	if err := ChownTree(at("his"), unprivilegedID, unprivilegedID, nil); err != nil {
 		t.Error(err)
 	}
 	for name, want := range map[string]int{
@@ -58,14 +58,14 @@ func TestChownTreeSkipsLinkTargets(t *testing.T) {
 			t.Errorf("%s belongs to %d, want %d", name, got, want)
 		}
 	}
-	if err := Give(at("none"), unprivilegedID, unprivilegedID, nil); err != nil {
+	if err := ChownTree(at("none"), unprivilegedID, unprivilegedID, nil); err != nil {
 		t.Error("missing path: ", err)
 	}
 	// The user could have planted a symbolic link inside the user's own directory.
 	if err := os.Symlink(at("roots"), at("his/deep/way")); err != nil {
 		t.Fatal(err)
 	}
-	if err := Give(at("his/deep/way/shadow"), unprivilegedID, unprivilegedID, nil); err == nil || ownerOf(at("roots/shadow")) != 0 {
+	if err := ChownTree(at("his/deep/way/shadow"), unprivilegedID, unprivilegedID, nil); err == nil || ownerOf(at("roots/shadow")) != 0 {
 		t.Errorf("a symbolic link controlled by the user was followed: %v", err)
 	}
 }
@@ -97,7 +97,7 @@ func TestResolveTrustedChecksOwnerAndMode(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		_, err := OnlyOf(path, c.user)
+		_, err := ResolveTrusted(path, c.user)
 		if (err == nil) != (c.wrong == "") || err != nil && !strings.Contains(err.Error(), c.wrong) {
 			t.Errorf("%s: %v", c.name, err)
 		}
@@ -119,14 +119,14 @@ func TestSymlinksOfOtherUsersAreNotFollowed(t *testing.T) {
 	); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := OnlyOf(at("root/good"), 0); err != nil || got != at("root/program") {
+	if got, err := ResolveTrusted(at("root/good"), 0); err != nil || got != at("root/program") {
 		t.Errorf("root's own link: %q, %v", got, err)
 	}
 	for _, name := range []string{"user/link", "user/dir/program", "tmp/link", "root/indirect", "root/loop"} {
-		if got, err := OnlyOf(at(name), 0); err == nil {
+		if got, err := ResolveTrusted(at(name), 0); err == nil {
 			t.Errorf("ResolveTrusted follows %s to %s", name, got)
 		}
-		if err := Give(at(name), unprivilegedID, unprivilegedID, nil); err == nil || ownerOf(at("root/program")) != 0 {
+		if err := ChownTree(at(name), unprivilegedID, unprivilegedID, nil); err == nil || ownerOf(at("root/program")) != 0 {
 			t.Errorf("ChownTree follows %s", name)
 		}
 	}
@@ -152,10 +152,10 @@ func TestChownTreeKeepsOwnerOfSharedDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	only := func(name string) bool { return name == "state.db" }
-	if err := Give(dir, unprivilegedID, unprivilegedID, only); err == nil || ownerOf(dir) != 0 || ownerOf(programs) != 0 || ownerOf(state) != unprivilegedID {
+	if err := ChownTree(dir, unprivilegedID, unprivilegedID, only); err == nil || ownerOf(dir) != 0 || ownerOf(programs) != 0 || ownerOf(state) != unprivilegedID {
 		t.Errorf("with programs: %v, owners %d, %d, %d", err, ownerOf(dir), ownerOf(programs), ownerOf(state))
 	}
-	if err := errors.Join(os.Remove(programs), Give(dir, unprivilegedID, unprivilegedID, only)); err != nil || ownerOf(dir) != unprivilegedID {
+	if err := errors.Join(os.Remove(programs), ChownTree(dir, unprivilegedID, unprivilegedID, only)); err != nil || ownerOf(dir) != unprivilegedID {
 		t.Errorf("without programs: %v, owner %d", err, ownerOf(dir))
 	}
 }

@@ -14,7 +14,7 @@ const maxSymlinks = 40
 
 // ResolveTrusted resolves path. It returns an error if a user other than root and uid could modify the file, or any
 // directory or symbolic link that leads to it.
-func OnlyOf(path string, uid int) (string, error) {
+func ResolveTrusted(path string, uid int) (string, error) {
 	resolved, err := resolvePath(path, uid)
 	if err != nil {
 		return "", err

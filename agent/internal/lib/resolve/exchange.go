@@ -79,8 +79,8 @@ func (r *Resolver) queryServer(total context.Context, q question, s netip.AddrPo
 		m, e = r.exchange(ctx, q, s, "tcp", true)
 		cancel()
 		switch {
-		case e != nil && e.Kind != Huge:
-			return Answer{}, &Error{Kind: Truncated, Err: errors.New(e.Words())}
+		case e != nil && e.Kind != TooLarge:
+			return Answer{}, &Error{Kind: Truncated, Err: errors.New(e.Redacted())}
 		case e == nil && m.Truncated:
 			return Answer{}, &Error{Kind: Truncated, Err: errors.New("the answer over TCP was cut too")}
 		}
@@ -139,7 +139,7 @@ func (r *Resolver) exchange(ctx context.Context, q question, s netip.AddrPort, n
 			return nil, netError(err)
 		}
 		in, e := decode(buf[:n], m)
-		if e == nil || e.Kind == Huge {
+		if e == nil || e.Kind == TooLarge {
 			return in, e
 		}
 		strayErr = e
@@ -157,7 +157,7 @@ func exchangeTCP(conn net.Conn, out []byte, m *dns.Msg) (*dns.Msg, *Error) {
 	}
 	n := int(binary.BigEndian.Uint16(size[:]))
 	if n > maxTCPSize {
-		return nil, &Error{Kind: Huge, Err: fmt.Errorf("%d octets", n)}
+		return nil, &Error{Kind: TooLarge, Err: fmt.Errorf("%d octets", n)}
 	}
 	buf := make([]byte, n)
 	if _, err := io.ReadFull(conn, buf); err != nil {
@@ -180,7 +180,7 @@ func decode(b []byte, query *dns.Msg) (*dns.Msg, *Error) {
 		if !echoesQuestion(b, query) {
 			return nil, &Error{Kind: Mismatch}
 		}
-		return nil, &Error{Kind: Huge, Err: fmt.Errorf("%d records", be.Uint16(b[6:]))}
+		return nil, &Error{Kind: TooLarge, Err: fmt.Errorf("%d records", be.Uint16(b[6:]))}
 	}
 	// An error response may omit the question, because RFC 1035 does not require it and old servers leave it out. An
 	// answer must include it.
@@ -315,7 +315,7 @@ func followCNAMEs(q question, answer []dns.RR) (name string, ttl uint32, err *Er
 		}
 		name, ttl = strings.ToLower(alias.Target), min(ttl, alias.Hdr.Ttl)
 	}
-	return "", 0, &Error{Kind: Chain}
+	return "", 0, &Error{Kind: BadCNAMEChain}
 }
 
 // negativeTTL returns the TTL of a negative answer, which comes from the SOA record of an enclosing zone (RFC 2308

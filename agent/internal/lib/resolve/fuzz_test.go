@@ -36,7 +36,7 @@ func FuzzDecode(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m, e := decode(b, query)
 		if e != nil {
-			if m != nil && e.Kind != Huge {
+			if m != nil && e.Kind != TooLarge {
 				t.Fatal("decode returned both a message and an error")
 			}
 			return

@@ -39,20 +39,20 @@ import (
 
 // Options configures a Resolver. Zero values select the defaults.
 type Options struct {
-	Servers     []netip.AddrPort // default: the servers in ResolvConf
-	ResolvConf  string           // default /etc/resolv.conf
-	Timeout     time.Duration    // limit for one attempt; default 2 s
-	Total       time.Duration    // limit for a lookup with all its attempts; default 8 s
-	Concurrency int              // maximum queries in flight; default 128
-	CacheBytes  int              // approximate cache size; default 16 MiB
-	MinTTL      time.Duration    // default 1 min
-	MaxTTL      time.Duration    // default 1 h
-	NegativeTTL time.Duration    // maximum TTL of a negative answer; default 1 h
-	MixCase     bool             // randomize the case of the query name and require it in the response (0x20)
-	Now         func() time.Time // default time.Now
+	Servers      []netip.AddrPort // default: the servers in ResolvConf
+	ResolvConf   string           // default /etc/resolv.conf
+	Timeout      time.Duration    // limit for one attempt; default 2 s
+	TotalTimeout time.Duration    // limit for a lookup with all its attempts; default 8 s
+	Concurrency  int              // maximum queries in flight; default 128
+	CacheBytes   int              // approximate cache size; default 16 MiB
+	MinTTL       time.Duration    // default 1 min
+	MaxTTL       time.Duration    // default 1 h
+	NegativeTTL  time.Duration    // maximum TTL of a negative answer; default 1 h
+	MixCase      bool             // randomize the case of the query name and require it in the response (0x20)
+	Now          func() time.Time // default time.Now
 	// OnPanic is called if a query panics in this package or a dependency. The lookup then fails as Malformed. If
 	// OnPanic is nil, the panic is not recovered.
-	Mishap func(value any, stack []byte)
+	OnPanic func(value any, stack []byte)
 	// Dial opens a connected UDP or TCP socket, for example in another network namespace. The default is a net.Dialer.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
@@ -84,26 +84,26 @@ type Kind uint8
 
 // Values of Kind. All except BadName are temporary.
 const (
-	Timeout   Kind = iota + 1 // no response arrived in time
-	Network                   // the query could not be sent, or the connection broke
-	ServFail                  // RFC 1035 rcode 2
-	Refused                   // rcode 5
-	Rcode                     // any other rcode
-	Truncated                 // the UDP response was truncated and the TCP retry failed
-	Mismatch                  // all responses had the wrong ID or question: spoofing or a broken server
-	Malformed                 // the response is unparsable or inconsistent
-	Huge                      // the response exceeds 16 KiB or 256 records
-	Chain                     // the CNAME chain loops or has more than 8 links
-	Lame                      // the server returned a referral instead of recursing
-	BadName                   // the name is not a valid domain name
-	Stopped                   // the caller canceled the lookup, or the resolver was closed
-	NoServer                  // no server is configured
+	Timeout       Kind = iota + 1 // no response arrived in time
+	Network                       // the query could not be sent, or the connection broke
+	ServFail                      // RFC 1035 rcode 2
+	Refused                       // rcode 5
+	Rcode                         // any other rcode
+	Truncated                     // the UDP response was truncated and the TCP retry failed
+	Mismatch                      // all responses had the wrong ID or question: spoofing or a broken server
+	Malformed                     // the response is unparsable or inconsistent
+	TooLarge                      // the response exceeds 16 KiB or 256 records
+	BadCNAMEChain                 // the CNAME chain loops or has more than 8 links
+	Lame                          // the server returned a referral instead of recursing
+	BadName                       // the name is not a valid domain name
+	Stopped                       // the caller canceled the lookup, or the resolver was closed
+	NoServer                      // no server is configured
 )
 
 var kindMessages = [...]string{
 	Timeout: "no answer in time", Network: "the server cannot be reached", ServFail: "SERVFAIL", Refused: "REFUSED", Rcode: "the server reports an error",
 	Truncated: "the answer was cut and TCP failed", Mismatch: "only answers to another question came (forged?)", Malformed: "the answer cannot be read",
-	Huge: "the answer is too large", Chain: "CNAME chain without end", Lame: "the server does not recurse (it gave a referral)",
+	TooLarge: "the answer is too large", BadCNAMEChain: "CNAME chain without end", Lame: "the server does not recurse (it gave a referral)",
 	BadName: "no domain name", Stopped: "not waited for", NoServer: "no DNS server is known",
 }
 
@@ -124,7 +124,7 @@ type Error struct {
 }
 
 // Redacted returns the error message without the query name.
-func (e *Error) Words() string {
+func (e *Error) Redacted() string {
 	s := e.Kind.String()
 	if e.Server.IsValid() {
 		s += " (" + e.Server.String() + ")"
@@ -136,7 +136,7 @@ func (e *Error) Words() string {
 }
 
 func (e *Error) Error() string {
-	return fmt.Sprintf("look up %s %q: %s", dns.Type(e.Type), e.Name, e.Words())
+	return fmt.Sprintf("look up %s %q: %s", dns.Type(e.Type), e.Name, e.Redacted())
 }
 
 func (e *Error) Unwrap() error { return e.Err }
@@ -206,7 +206,7 @@ func New(o Options) (*Resolver, error) {
 		}
 	}
 	def(&o.Timeout, 2*time.Second)
-	def(&o.Total, 8*time.Second)
+	def(&o.TotalTimeout, 8*time.Second)
 	def(&o.MinTTL, time.Minute)
 	def(&o.MaxTTL, time.Hour)
 	def(&o.NegativeTTL, time.Hour)
@@ -349,7 +349,7 @@ func (r *Resolver) joinOrStartQuery(q question, fresh, hasSlot bool) (*inflightQ
 	r.wg.Add(1)
 	go func() {
 		defer r.wg.Done()
-		ctx, cancel := context.WithTimeout(r.ctx, r.opts.Total)
+		ctx, cancel := context.WithTimeout(r.ctx, r.opts.TotalTimeout)
 		f.ans, f.err = r.queryWithRecover(ctx, q, order)
 		cancel()
 		<-r.slots
@@ -360,10 +360,10 @@ func (r *Resolver) joinOrStartQuery(q question, fresh, hasSlot bool) (*inflightQ
 
 // queryWithRecover calls queryServers and converts a panic to an error.
 func (r *Resolver) queryWithRecover(ctx context.Context, q question, order []*server) (ans Answer, err error) {
-	if r.opts.Mishap != nil {
+	if r.opts.OnPanic != nil {
 		defer func() {
 			if v := recover(); v != nil {
-				r.opts.Mishap(v, debug.Stack())
+				r.opts.OnPanic(v, debug.Stack())
 				ans, err = Answer{}, &Error{Kind: Malformed, Name: q.name, Type: q.qtype}
 			}
 		}()
@@ -416,13 +416,13 @@ type Status struct {
 
 // ServerStatus holds the statistics of one DNS server.
 type ServerStatus struct {
-	Server   netip.AddrPort `json:"server"`
-	Queries  uint64         `json:"queries"`
-	Failures uint64         `json:"failures"`
-	Down     bool           `json:"down"`            // the server is currently tried last
-	Why      string         `json:"why,omitempty"`   // reason for the last failure
-	Millis   float64        `json:"ms"`              // smoothed response time
-	Since    time.Time      `json:"since,omitempty"` // time of the last failure
+	Server        netip.AddrPort `json:"server"`
+	Queries       uint64         `json:"queries"`
+	Failures      uint64         `json:"failures"`
+	Down          bool           `json:"down"`            // the server is currently tried last
+	FailureReason string         `json:"why,omitempty"`   // reason for the last failure
+	LatencyMillis float64        `json:"ms"`              // smoothed response time
+	LastFailure   time.Time      `json:"since,omitempty"` // time of the last failure
 }
 
 // Status returns the statistics of the servers and the cache.
@@ -437,14 +437,14 @@ func (r *Resolver) Status() Status {
 		}
 	}
 	for _, v := range r.servers {
-		s.Servers = append(s.Servers, ServerStatus{Server: v.addr, Queries: v.queries, Failures: v.failures, Down: v.isDown(now), Why: v.failureReason, Since: v.lastFailure, Millis: v.rtt})
+		s.Servers = append(s.Servers, ServerStatus{Server: v.addr, Queries: v.queries, Failures: v.failures, Down: v.isDown(now), FailureReason: v.failureReason, LastFailure: v.lastFailure, LatencyMillis: v.rtt})
 	}
 	return s
 }
 
 // Unreachable reports whether every server has failed its last three queries. If so, callers that can do without an
 // answer should not wait for one.
-func (r *Resolver) Deaf() bool {
+func (r *Resolver) Unreachable() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range r.servers {
@@ -456,8 +456,8 @@ func (r *Resolver) Deaf() bool {
 }
 
 // UnreachableFor returns the time since any server last responded, or 0 if Unreachable is false.
-func (r *Resolver) DeafFor() time.Duration {
-	if !r.Deaf() {
+func (r *Resolver) UnreachableFor() time.Duration {
+	if !r.Unreachable() {
 		return 0
 	}
 	r.mu.Lock()

@@ -118,8 +118,8 @@ func newTestResolver(t testing.TB, o Options, servers ...*fakeServer) *Resolver 
 	if o.Timeout == 0 {
 		o.Timeout = 10 * time.Second // generous, because it elapses only if no response arrives
 	}
-	if o.Total == 0 {
-		o.Total = 30 * time.Second
+	if o.TotalTimeout == 0 {
+		o.TotalTimeout = 30 * time.Second
 	}
 	r, err := New(o)
 	if err != nil {
@@ -228,7 +228,7 @@ func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
 				}
 			}
 			send(w, m)
-		}), Huge, false},
+		}), TooLarge, false},
 		{"64 KiB over TCP", reply(func(w dns.ResponseWriter, m *dns.Msg) {
 			m.Truncated = w.LocalAddr().Network() == "udp"
 			if !m.Truncated {
@@ -237,16 +237,16 @@ func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
 				}
 			}
 			send(w, m)
-		}), Huge, false},
+		}), TooLarge, false},
 		{"CNAMEs in a circle", reply(func(w dns.ResponseWriter, m *dns.Msg) {
 			n := m.Question[0].Name
 			m.Answer = []dns.RR{mustRR(t, n+" 300 IN CNAME b.test."), mustRR(t, "b.test. 300 IN CNAME "+n)}
 			send(w, m)
-		}), Chain, false},
+		}), BadCNAMEChain, false},
 		{"nine CNAMEs", reply(func(w dns.ResponseWriter, m *dns.Msg) {
 			m.Answer = cnameChain(t, m.Question[0].Name, 9)
 			send(w, m)
-		}), Chain, false},
+		}), BadCNAMEChain, false},
 		{"a referral", reply(func(w dns.ResponseWriter, m *dns.Msg) {
 			m.Answer, m.Ns = nil, []dns.RR{mustRR(t, "test. 300 IN NS ns.test.")}
 			send(w, m)
@@ -256,14 +256,14 @@ func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
 			t.Parallel()
 			o := Options{}
 			if c.waits {
-				o.Timeout, o.Total = 300*time.Millisecond, time.Minute
+				o.Timeout, o.TotalTimeout = 300*time.Millisecond, time.Minute
 			}
 			a, err := newTestResolver(t, o, startServer(t, c.h)).Lookup(t.Context(), "2.0.0.127.test", dns.TypeA)
 			if errorKind(err) != c.want || !Temporary(err) {
 				t.Fatalf("got %+v, %v; want %s", a, err, c.want)
 			}
-			if e := (*Error)(nil); errors.As(err, &e) && strings.Contains(e.Words(), "127.test") {
-				t.Errorf("the redacted error contains the query name: %s", e.Words())
+			if e := (*Error)(nil); errors.As(err, &e) && strings.Contains(e.Redacted(), "127.test") {
+				t.Errorf("the redacted error contains the query name: %s", e.Redacted())
 			}
 		})
 	}
@@ -662,7 +662,7 @@ func TestPanicFailsOnlyOneLookup(t *testing.T) {
 	r, err := New(Options{
 		Servers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:9")},
 		Dial:    func(context.Context, string, string) (net.Conn, error) { panic("a fault") },
-		Mishap:  func(any, []byte) { panics++ },
+		OnPanic: func(any, []byte) { panics++ },
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -19,7 +19,7 @@ func (s *Distinct) Add(hash uint64) { s[hash>>59] |= 1 << (hash >> 53 & 63) }
 func (s *Distinct) Has(hash uint64) bool { return s[hash>>59]>>(hash>>53&63)&1 == 1 }
 
 // Union returns the union of s and o.
-func (s *Distinct) With(o *Distinct) (union Distinct) {
+func (s *Distinct) Union(o *Distinct) (union Distinct) {
 	for i := range s {
 		union[i] = s[i] | o[i]
 	}

@@ -100,7 +100,7 @@ func TestDistinctEstimatesCardinality(t *testing.T) {
 				t.Fatal("an added hash is missing")
 			}
 		}
-		union := a.With(&b)
+		union := a.Union(&b)
 		text, err := union.MarshalText()
 		var again Distinct
 		if e := again.UnmarshalText(text); err != nil || e != nil || again != union || again.UnmarshalText(text[4:]) == nil {

@@ -3,13 +3,13 @@ package wake
 
 // Signal wakes a goroutine that receives from it. Notifications that arrive before the next receive are coalesced into
 // one.
-type Bell chan struct{}
+type Signal chan struct{}
 
 // New returns a Signal with no pending notification.
-func New() Bell { return make(Bell, 1) }
+func New() Signal { return make(Signal, 1) }
 
 // Notify wakes the receiver. It never blocks.
-func (s Bell) Ring() {
+func (s Signal) Notify() {
 	select {
 	case s <- struct{}{}:
 	default:

@@ -11,8 +11,8 @@ func TestNotificationsCoalesce(t *testing.T) {
 		t.Fatal("a new Signal has a pending notification")
 	}
 	for range 2 { // a Signal is reusable
-		b.Ring()
-		b.Ring()
+		b.Notify()
+		b.Notify()
 		<-b
 		if len(b) != 0 {
 			t.Fatal("two calls of Notify left two notifications")
@@ -27,7 +27,7 @@ func TestNotifyWakesReceiver(t *testing.T) {
 		if synctest.Wait(); woken {
 			t.Fatal("the receiver woke before Notify")
 		}
-		b.Ring()
+		b.Notify()
 		if synctest.Wait(); !woken {
 			t.Error("the receiver did not wake")
 		}
@@ -35,5 +35,5 @@ func TestNotifyWakesReceiver(t *testing.T) {
 }
 
 func TestNotifyOnNilSignalDoesNotBlock(t *testing.T) {
-	synctest.Test(t, func(*testing.T) { Bell(nil).Ring() })
+	synctest.Test(t, func(*testing.T) { Signal(nil).Notify() })
 }

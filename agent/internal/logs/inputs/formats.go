@@ -15,7 +15,7 @@ import (
 
 // CustomFormatLogs returns the logs that are named by custom log formats and are not already listed under `logs` in the
 // config.
-func FormatLogs(cfg *config.Config) (list []config.Log) {
+func CustomFormatLogs(cfg *config.Config) (list []config.Log) {
 	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
 		named := func(o config.Log) bool {
 			match, _ := filepath.Match(o.File, l.File)
@@ -34,16 +34,16 @@ func FormatLogs(cfg *config.Config) (list []config.Log) {
 }
 
 // DiscoverOptions returns the options for log discovery, which also searches for the logs named by the shipped formats.
-func Where(cfg *config.Config) (o tail.DiscoverOptions) {
+func DiscoverOptions(cfg *config.Config) (o tail.DiscoverOptions) {
 	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
 		if !f.Shipped {
 			return
 		}
-		found := tail.DiscoveredLog{File: l.File, Why: "the format " + f.Name + " reads it"}
+		found := tail.DiscoveredLog{File: l.File, Reason: "the format " + f.Name + " reads it"}
 		if l.Unit != "" {
 			found.Units, found.Users = []string{l.Unit}, []string{l.User}
 		}
-		o.Others = append(o.Others, found)
+		o.OtherLogs = append(o.OtherLogs, found)
 	})
 	return o
 }
@@ -71,7 +71,7 @@ func CheckFormats(ctx context.Context, cfg *config.Config, opened []tail.Input, 
 		ctx, stop := context.WithTimeout(ctx, 5*time.Second)
 		defer stop()
 		parser, kinds, lines := maillog.New(maillog.Options{Formats: cfg.Formats}), map[maillog.Kind]bool{}, 0
-		parser.Switch(opened[i].ID(), maillog.Auto)
+		parser.SwitchLog(opened[i].ID(), maillog.Auto)
 		blocks, _ := tail.ReadBackward(ctx, opened[i:i+1], func([]byte) bool { return true })
 		for b := range blocks {
 			var e maillog.Event
@@ -84,7 +84,7 @@ func CheckFormats(ctx context.Context, cfg *config.Config, opened []tail.Input, 
 		}
 		for _, m := range f.Missing {
 			if k, _ := maillog.ParseKind(m.Kind); lines > 0 && !kinds[k] {
-				p("", "note: the end of this log has no event %s. If there should be one: %s", m.Kind, m.Cure)
+				p("", "note: the end of this log has no event %s. If there should be one: %s", m.Kind, m.Hint)
 			}
 		}
 	})

@@ -22,7 +22,7 @@ import (
 )
 
 // BackfillPeriod is how far back older logs are read.
-const PastSpan = 14 * 24 * time.Hour
+const BackfillPeriod = 14 * 24 * time.Hour
 
 // Logs is the set of inputs that the agent reads, either configured or discovered.
 type Logs struct {
@@ -47,23 +47,23 @@ func New(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger, warning
 // the state file. journal is how far back to read a journal that has no checkpoint; 0 means one hour.
 func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journal time.Duration) {
 	parseTimestamp := newTimestampFunc()
-	fo, jo := tail.FileOptions{Synchronizer: tail.NewSynchronizer(parseTimestamp), Stamp: parseTimestamp, Log: r.log}, tail.JournalOptions{Stamp: parseTimestamp, Since: journal, Log: r.log}
+	fo, jo := tail.FileOptions{Synchronizer: tail.NewSynchronizer(parseTimestamp), ParseTimestamp: parseTimestamp, Log: r.log}, tail.JournalOptions{ParseTimestamp: parseTimestamp, Since: journal, Log: r.log}
 	r.migrateJournalCheckpoint(checkpoints)
 	for _, l := range r.cfg.Logs {
-		in := OpenOne(l, fo, jo, checkpoints, r.sockets)
+		in := OpenInput(l, fo, jo, checkpoints, r.sockets)
 		r.All = append(r.All, in)
 		r.mtas[in.ID()] = l.MTA
 	}
 	if r.cfg.NoLogs {
 		return
 	}
-	for _, l := range FormatLogs(r.cfg) {
-		r.All = append(r.All, OpenOne(l, fo, jo, checkpoints, r.sockets))
+	for _, l := range CustomFormatLogs(r.cfg) {
+		r.All = append(r.All, OpenInput(l, fo, jo, checkpoints, r.sockets))
 	}
 	if len(r.cfg.Logs) > 0 {
 		return
 	}
-	discoverOpts := Where(r.cfg)
+	discoverOpts := DiscoverOptions(r.cfg)
 	found, err := tail.Discover(ctx, discoverOpts)
 	if err != nil {
 		r.warnings.Warn("input", "the search for the mail servers' logs failed", err)
@@ -79,10 +79,10 @@ func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journal 
 		}
 		warned = len(found.Warnings)
 		for _, in := range found.Inputs {
-			r.log.Info("found a mail server's log", "input", in.Name(), "why", in.Why)
+			r.log.Info("found a mail server's log", "input", in.Name(), "why", in.Reason)
 		}
-		for _, l := range found.Left {
-			r.log.Info("not read", "log", l.What, "why", l.Why)
+		for _, l := range found.Skipped {
+			r.log.Info("not read", "log", l.Name, "why", l.Reason)
 		}
 	}
 	report(found)
@@ -99,7 +99,7 @@ func newTimestampFunc() tail.TimestampFunc {
 	return func(line []byte, ref time.Time) (time.Time, bool) {
 		mu.Lock()
 		defer mu.Unlock()
-		return parser.Stamp(line, ref)
+		return parser.Timestamp(line, ref)
 	}
 }
 
@@ -113,7 +113,7 @@ func (r *Logs) migrateJournalCheckpoint(checkpoints map[string][]byte) {
 	checkpoints[now] = checkpoints[before]
 }
 
-func OpenOne(l config.Log, fo tail.FileOptions, jo tail.JournalOptions, checkpoints map[string][]byte, sockets *fdstore.Sockets) tail.Input {
+func OpenInput(l config.Log, fo tail.FileOptions, jo tail.JournalOptions, checkpoints map[string][]byte, sockets *fdstore.Sockets) tail.Input {
 	switch {
 	case l.Journal == tail.MailJournal:
 		jo.Name = l.Journal
@@ -124,17 +124,17 @@ func OpenOne(l config.Log, fo tail.FileOptions, jo tail.JournalOptions, checkpoi
 	case l.Docker != "":
 		return tail.NewContainer(l.Docker, tail.ContainerOptions{File: fo, Journal: jo, Checkpoints: checkpoints})
 	case l.Syslog != "":
-		return tail.NewSyslog(l.Network, l.Syslog, tail.SyslogOptions{Users: l.Users, Group: l.Group, ParseTimestamp: fo.Stamp, Log: fo.Log, ListenUDP: sockets.ListenUDP})
+		return tail.NewSyslog(l.Network, l.Syslog, tail.SyslogOptions{Users: l.Users, Group: l.Group, ParseTimestamp: fo.ParseTimestamp, Log: fo.Log, ListenUDP: sockets.ListenUDP})
 	case l.Stdin:
-		return tail.NewStdin(tail.StdinOptions{ParseTimestamp: fo.Stamp, Log: fo.Log})
+		return tail.NewStdin(tail.StdinOptions{ParseTimestamp: fo.ParseTimestamp, Log: fo.Log})
 	case tail.IsGlob(l.File):
-		return tail.NewGlob(l.File, tail.GlobOptions{File: fo, Marks: checkpoints, Log: fo.Log})
+		return tail.NewGlob(l.File, tail.GlobOptions{File: fo, Checkpoints: checkpoints, Log: fo.Log})
 	}
 	return tail.NewFile(l.File, fo)
 }
 
 // ActiveInputs returns the inputs that are currently followed. Discovered logs are listed individually.
-func (r *Logs) Following() (list []tail.Input) {
+func (r *Logs) ActiveInputs() (list []tail.Input) {
 	for _, in := range r.All {
 		if found, ok := in.(*tail.AutoDiscovery); ok {
 			list = append(list, found.Inputs()...)
@@ -146,19 +146,19 @@ func (r *Logs) Following() (list []tail.Input) {
 }
 
 // HasMultipleLogs reports whether there is more than one log.
-func (r *Logs) Several() bool {
+func (r *Logs) HasMultipleLogs() bool {
 	return len(r.All) > 1 || slices.ContainsFunc(r.All, func(in tail.Input) bool { _, parts := in.(multiInput); return parts })
 }
 
 // MTA returns the mail server that is configured for the batch's input, or Auto if none is configured.
-func (r *Logs) MTA(b *tail.Batch) maillog.MTA { return r.mtas[cmp.Or(b.Of, b.Input)] }
+func (r *Logs) MTA(b *tail.Batch) maillog.MTA { return r.mtas[cmp.Or(b.Parent, b.Input)] }
 
 // RecordBatch records that b has been read. at is the time of its newest event, or zero if it had no events.
-func (r *Logs) Read(b *tail.Batch, at time.Time) {
+func (r *Logs) RecordBatch(b *tail.Batch, at time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case b.Mark == nil: // the file no longer exists
+	case b.Checkpoint == nil: // the file no longer exists
 		delete(r.newestEvent, b.Input)
 	case !at.IsZero():
 		r.newestEvent[b.Input] = at
@@ -177,7 +177,7 @@ func (r *Logs) AllCaughtUp() bool {
 
 // AddStatus appends the status of each input to the agent's status and adds any problems to warnings. A glob pattern is
 // followed by its files.
-func (r *Logs) Status(to *control.Status, warnings map[string]string) {
+func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 	add := func(t tail.Status, parent string) {
 		in := control.Input{
 			ID: t.Input, Of: parent, State: t.State, Detail: t.Detail, Lag: t.Lag, Lines: t.Lines, Truncated: t.Truncated,
@@ -195,7 +195,7 @@ func (r *Logs) Status(to *control.Status, warnings map[string]string) {
 		if t.Suppressed > 0 {
 			warnings["suppressed "+t.Input] = fmt.Sprintf("%s: the log says that %s suppressed: raise RateLimitBurst in journald.conf, or the rate limit of imuxsock in rsyslog.conf", t.Input, hint.Count(t.Suppressed, "message was", "messages were"))
 		}
-		if !t.Lost.IsZero() && to.Now.Sub(t.Lost) < 24*time.Hour {
+		if !t.LostAt.IsZero() && to.Now.Sub(t.LostAt) < 24*time.Hour {
 			warnings["lost "+t.Input] = t.Input + ": lines from the time when the agent was stopped may be missing, because their file is gone or could not be unpacked: write delaycompress into the config of logrotate"
 		}
 		if t.Dropped > 0 {
@@ -206,7 +206,7 @@ func (r *Logs) Status(to *control.Status, warnings map[string]string) {
 		}
 		to.Inputs = append(to.Inputs, in)
 	}
-	for _, in := range r.Following() {
+	for _, in := range r.ActiveInputs() {
 		t := in.Status()
 		if text := describeProblem(&t); text != "" {
 			warnings["unread "+t.Input] = text
@@ -219,7 +219,7 @@ func (r *Logs) Status(to *control.Status, warnings map[string]string) {
 		// Error counters and warnings are reported for the individual files, not for the pattern.
 		to.Inputs = append(to.Inputs, control.Input{ID: t.Input, State: t.State, Detail: t.Detail, Lag: t.Lag, Lines: t.Lines, LastLine: t.LastLine, LastError: t.LastError})
 		for i, p := range sortForDisplay(g.Parts()) {
-			if i < maxListedFiles || p.Suppressed > 0 || !p.Lost.IsZero() || p.State == tail.Failed {
+			if i < maxListedFiles || p.Suppressed > 0 || !p.LostAt.IsZero() || p.State == tail.Failed {
 				add(p, t.Input)
 			}
 		}

@@ -13,7 +13,7 @@ import (
 // LoginNameStats counts, per MTA, how many recent login failures were logged without a user name. Without user names, a
 // brute-force attack cannot be distinguished from a phone with an outdated password, so each failure carries little
 // weight.
-type LoginNames [maillog.NumMTAs]struct{ failed, nameless int }
+type LoginNameStats [maillog.NumMTAs]struct{ failed, nameless int }
 
 const (
 	minNamelessFailures = 10  // failures without a user name that trigger a warning
@@ -26,9 +26,9 @@ var loginNameHints = [maillog.NumMTAs]string{
 	maillog.Exim:    "write `server_set_id = $auth1` into Exim's authenticators, and `$auth2` where public_name is PLAIN and driver is plaintext",
 }
 
-func (l *LoginNames) Note(e *maillog.Event) {
+func (l *LoginNameStats) Observe(e *maillog.Event) {
 	switch {
-	case e.Kind == maillog.AuthFailure && !e.Untried:
+	case e.Kind == maillog.AuthFailure && !e.PasswordUnchecked:
 		n := &l[e.MTA]
 		if n.failed += e.Count; e.User == 0 {
 			n.nameless += e.Count
@@ -44,7 +44,7 @@ func (l *LoginNames) Note(e *maillog.Event) {
 }
 
 // Warnings returns a warning for each MTA that omits most user names and can be configured to log them.
-func (l *LoginNames) Warnings() (texts []string) {
+func (l *LoginNameStats) Warnings() (texts []string) {
 	for m, n := range l {
 		if n.nameless >= minNamelessFailures && 2*n.nameless > n.failed && loginNameHints[m] != "" {
 			texts = append(texts, "the log does not say whose login failed, so those who guess passwords are blocked late: "+loginNameHints[m]+" (`mxshieldctl manual logs`)")
@@ -56,11 +56,11 @@ func (l *LoginNames) Warnings() (texts []string) {
 // CheckLoginNames samples the end of the log for login failures without a user name and prints warnings through p. It
 // does nothing if there are several logs, because the names may be in another log, which only the running agent can
 // detect.
-func CheckNames(ctx context.Context, inputs []tail.Input, p func(name, format string, a ...any)) {
+func CheckLoginNames(ctx context.Context, inputs []tail.Input, p func(name, format string, a ...any)) {
 	if len(inputs) != 1 {
 		return
 	}
-	var names LoginNames
+	var names LoginNameStats
 	var e maillog.Event
 	parser := maillog.New(maillog.Options{})
 	ctx, stop := context.WithTimeout(ctx, 5*time.Second) // journalctl can be slow
@@ -71,7 +71,7 @@ func CheckNames(ctx context.Context, inputs []tail.Input, p func(name, format st
 	newest, _ := next() // an empty block if the log is empty
 	for line := range bytes.Lines(newest.Text) {
 		if parser.Parse(line, newest.RefTime, &e) {
-			names.Note(&e)
+			names.Observe(&e)
 		}
 	}
 	for _, text := range names.Warnings() {

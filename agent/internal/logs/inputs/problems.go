@@ -14,8 +14,8 @@ func describeProblem(t *tail.Status) string {
 	switch {
 	case t.State == tail.Failed:
 		return t.Input + ": " + t.LastError
-	case t.LeftOut > 0:
-		return fmt.Sprintf("%s: %s than can be followed, and some are not read: narrow the pattern, or name several", t.Input, hint.Count(t.LeftOut, "more file matches", "more files match"))
+	case t.ExcessFiles > 0:
+		return fmt.Sprintf("%s: %s than can be followed, and some are not read: narrow the pattern, or name several", t.Input, hint.Count(t.ExcessFiles, "more file matches", "more files match"))
 	case t.Hidden:
 		return t.Input + ": " + t.Detail
 	case t.Missing && t.LastError != "": // for a container, LastError describes what is missing

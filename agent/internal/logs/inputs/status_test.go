@@ -41,10 +41,10 @@ func TestStatusReportsLag(t *testing.T) {
 	} {
 		r.All = []tail.Input{fixedInput(c.s)}
 		if c.newestEvent != 0 {
-			r.Read(&tail.Batch{Input: c.s.Input, Mark: []byte("{}")}, now.Add(-c.newestEvent))
+			r.RecordBatch(&tail.Batch{Input: c.s.Input, Checkpoint: []byte("{}")}, now.Add(-c.newestEvent))
 		}
 		s := control.Status{Now: now}
-		r.Status(&s, map[string]string{})
+		r.AddStatus(&s, map[string]string{})
 		if in := s.Inputs; len(in) != 1 || in[0].LagSeconds != c.want || in[0].Lag != c.s.Lag || in[0].State != c.s.State {
 			t.Errorf("%+v: %+v", c, in)
 		}
@@ -57,9 +57,9 @@ func TestStatusWarnsOfLostLinesForOneDay(t *testing.T) {
 	r := inputs.New(config.Default(), nil, log, health.NewWarnings(log))
 	now := time.Now()
 	for ago, want := range map[time.Duration]int{time.Hour: 1, 25 * time.Hour: 0} {
-		r.All = []tail.Input{fixedInput(tail.Status{Input: "file:/mail.log", State: tail.Following, Lost: now.Add(-ago)})}
+		r.All = []tail.Input{fixedInput(tail.Status{Input: "file:/mail.log", State: tail.Following, LostAt: now.Add(-ago)})}
 		warnings := map[string]string{}
-		r.Status(&control.Status{Now: now}, warnings)
+		r.AddStatus(&control.Status{Now: now}, warnings)
 		if len(warnings) != want {
 			t.Errorf("%s ago: %q", ago, warnings)
 		}

@@ -15,7 +15,7 @@ func BenchmarkSearch(b *testing.B) {
 	in := writeLogInput(b, text.String())
 	b.SetBytes(int64(text.Len()))
 	for b.Loop() {
-		if got := Search(b.Context(), in, Query{Domain: "partner.example"}); got.Accepted != nil || !got.Whole {
+		if got := Search(b.Context(), in, Query{Domain: "partner.example"}); got.Accepted != nil || !got.Complete {
 			b.Fatalf("%+v", got)
 		}
 	}

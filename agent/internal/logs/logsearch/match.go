@@ -34,10 +34,10 @@ func (s *search) toLower(text []byte) []byte {
 	low := s.lowerBuf[:len(text)]
 	i := 0
 	for ; i+8 <= len(text); i += 8 {
-		binary.LittleEndian.PutUint64(low[i:], maillog.Lower8(binary.LittleEndian.Uint64(text[i:])))
+		binary.LittleEndian.PutUint64(low[i:], maillog.ToLowerASCII8(binary.LittleEndian.Uint64(text[i:])))
 	}
 	for ; i < len(text); i++ {
-		low[i] = byte(maillog.Lower8(uint64(text[i])))
+		low[i] = byte(maillog.ToLowerASCII8(uint64(text[i])))
 	}
 	return low
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // A Message identifies an email that was reportedly accepted by this host.
-type Letter struct {
+type Message struct {
 	// IDs lists candidate queue IDs, one of which must match. If it is empty, any message from Client matches.
 	IDs []string
 	// MessageID is the Message-ID header without angle brackets. For outbound mail it can be used instead of IDs.
@@ -28,28 +28,28 @@ type Letter struct {
 }
 
 // inTimeRange reports whether at lies between From and To.
-func (l *Letter) inTimeRange(at time.Time) bool {
+func (l *Message) inTimeRange(at time.Time) bool {
 	return !at.Before(l.From) && (l.To.IsZero() || !at.After(l.To))
 }
 
 // MessageEvidence is what the logs record about a Message.
-type Proof struct {
-	Found   bool
-	ID      string
-	Time    time.Time
-	Source  netip.Addr
-	Sender  string // MAIL FROM address as logged; empty if not logged
-	Own     bool   // the message was sent by a local user, program or machine
-	Login   string // sender's login name, program UID or machine address; empty if not logged
-	Program bool   // the sender is a program on this host
+type MessageEvidence struct {
+	Found       bool
+	ID          string
+	Time        time.Time
+	Source      netip.Addr
+	Sender      string // MAIL FROM address as logged; empty if not logged
+	Outbound    bool   // the message was sent by a local user, program or machine
+	Login       string // sender's login name, program UID or machine address; empty if not logged
+	FromProgram bool   // the sender is a program on this host
 }
 
 // MessageResults is the result of FindMessages.
-type Letters struct {
-	Proofs []Proof   // one element per message, in the order requested
-	Since  time.Time // all lines from this time on were searched; zero if unknown
-	Whole  bool      // the search reached the start of the logs
-	Unread []string  // IDs of the inputs that cannot be searched
+type MessageResults struct {
+	Evidence      []MessageEvidence // one element per message, in the order requested
+	SearchedSince time.Time         // all lines from this time on were searched; zero if unknown
+	Complete      bool              // the search reached the start of the logs
+	Unsearchable  []string          // IDs of the inputs that cannot be searched
 }
 
 const (
@@ -58,12 +58,12 @@ const (
 
 // FindMessages searches the logs of the inputs for all given messages in a single pass. It stops when every message is
 // found or when the logs are older than the oldest message.
-func FindLetters(ctx context.Context, inputs []tail.Input, messages []Letter) Letters {
+func FindMessages(ctx context.Context, inputs []tail.Input, messages []Message) MessageResults {
 	ctx, stop := context.WithTimeout(ctx, messageSearchTimeout)
 	defer stop()
 	s := messageSearch{
 		search:   search{oldestSeen: map[string]time.Time{}, parser: maillog.New(maillog.Options{})},
-		messages: messages, evidence: make([]Proof, len(messages)), byID: map[string][]int{}, byClient: map[netip.Addr][]int{}, byMessageID: map[string][]int{}, resolved: map[resolvedID]bool{}, oldestWanted: time.Now(),
+		messages: messages, evidence: make([]MessageEvidence, len(messages)), byID: map[string][]int{}, byClient: map[netip.Addr][]int{}, byMessageID: map[string][]int{}, resolved: map[resolvedID]bool{}, oldestWanted: time.Now(),
 	}
 	for i, l := range messages {
 		if len(l.IDs) == 0 && l.Client.IsValid() {
@@ -96,8 +96,8 @@ func FindLetters(ctx context.Context, inputs []tail.Input, messages []Letter) Le
 			break
 		}
 	}
-	s.result.Whole = whole && ctx.Err() == nil
-	return Letters{s.evidence, s.searchedSince(), s.result.Whole, unread}
+	s.result.Complete = whole && ctx.Err() == nil
+	return MessageResults{s.evidence, s.searchedSince(), s.result.Complete, unread}
 }
 
 // resolvedID is a queue ID that was found through the Message-ID of a wanted message. It is valid only for outbound
@@ -109,8 +109,8 @@ type resolvedID struct {
 
 type messageSearch struct {
 	search
-	messages     []Letter
-	evidence     []Proof
+	messages     []Message
+	evidence     []MessageEvidence
 	byID         map[string][]int
 	byClient     map[netip.Addr][]int // indexes of the messages that have no queue ID
 	byMessageID  map[string][]int     // message indexes by the longest word of the Message-ID
@@ -191,7 +191,7 @@ var idBytes = func() (set [256]bool) {
 
 // searchBlock searches one block and reports whether the search should continue.
 func (s *messageSearch) searchBlock(b *tail.Block) bool {
-	s.result.Bytes += int64(b.Size)
+	s.result.BytesSearched += int64(b.Size)
 	s.recordProgress(b)
 	if b.Relevant {
 		s.resolveMessageIDs(b.Preceding)
@@ -201,12 +201,12 @@ func (s *messageSearch) searchBlock(b *tail.Block) bool {
 		s.parseLines(b, b.Text)
 	}
 	since := s.searchedSince()
-	return !s.allFound() && s.result.Bytes < maxSearchBytes && (since.IsZero() || since.After(s.oldestWanted))
+	return !s.allFound() && s.result.BytesSearched < maxSearchBytes && (since.IsZero() || since.After(s.oldestWanted))
 }
 
 func (s *messageSearch) allFound() bool {
 	for i := range s.evidence {
-		if p := &s.evidence[i]; !p.Found || !s.messages[i].Client.IsValid() && p.Own && p.Login == "" {
+		if p := &s.evidence[i]; !p.Found || !s.messages[i].Client.IsValid() && p.Outbound && p.Login == "" {
 			return false
 		}
 	}
@@ -311,13 +311,13 @@ func isOutbound(e *maillog.Event) bool { return e.Submission || e.Kind == maillo
 
 // recordOutgoing records the sender of an outbound message as evidence for the wanted messages with the same queue ID.
 func (s *messageSearch) recordOutgoing(o *maillog.Outgoing) {
-	for _, i := range s.byID[string(o.Queue)] {
+	for _, i := range s.byID[string(o.QueueID)] {
 		p := &s.evidence[i]
 		if s.messages[i].Client.IsValid() || p.Login != "" || !s.messages[i].inTimeRange(o.Time) {
 			continue
 		}
-		*p = Proof{Found: true, ID: string(o.Queue), Time: o.Time, Source: o.Client, Own: true, Login: string(o.Name), Program: o.Writer == maillog.ByProgram}
-		if o.Writer == maillog.ByAddress {
+		*p = MessageEvidence{Found: true, ID: string(o.QueueID), Time: o.Time, Source: o.Client, Outbound: true, Login: string(o.Name), FromProgram: o.SenderKind == maillog.ByProgram}
+		if o.SenderKind == maillog.ByAddress {
 			p.Login = o.Client.String()
 		}
 	}
@@ -325,18 +325,18 @@ func (s *messageSearch) recordOutgoing(o *maillog.Outgoing) {
 
 // addLine adds a log line that contains one of the message's IDs to the evidence. A client can inject an ID into a line
 // about its own session, so lines about other clients than the required one are ignored.
-func (p *Proof) addLine(l *Letter, id string, e *maillog.Event, line []byte) {
+func (p *MessageEvidence) addLine(l *Message, id string, e *maillog.Event, line []byte) {
 	outbound := isOutbound(e)
 	if l.Client.IsValid() && l.Client != e.Source || !l.inTimeRange(e.Time) {
 		return
 	}
 	if !p.Found {
-		*p = Proof{Found: true, ID: id, Time: e.Time, Source: e.Source}
+		*p = MessageEvidence{Found: true, ID: id, Time: e.Time, Source: e.Source}
 	}
 	if p.Sender == "" {
 		p.Sender = string(envelopeSender(line))
 	}
-	p.Own = p.Own || outbound
+	p.Outbound = p.Outbound || outbound
 	if outbound && p.Login == "" {
 		p.Login = string(e.Login)
 	}

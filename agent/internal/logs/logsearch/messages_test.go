@@ -15,7 +15,7 @@ func TestFindMessagesByQueueIDAndClient(t *testing.T) {
 	partner, other := netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("192.0.2.99")
 	for name, text := range sampleLogs {
 		t.Run(name, func(t *testing.T) {
-			got := FindLetters(t.Context(), writeLogInput(t, text), []Letter{
+			got := FindMessages(t.Context(), writeLogInput(t, text), []Message{
 				{IDs: []string{"nobody", queueIDs[name]}, Client: partner, From: testDay.Add(-12 * time.Hour), To: testDay},
 				{IDs: []string{queueIDs[name]}, Client: other},
 				{IDs: []string{queueIDs[name][1:]}, Client: partner},
@@ -24,16 +24,16 @@ func TestFindMessagesByQueueIDAndClient(t *testing.T) {
 				{IDs: []string{queueIDs[name]}, Client: partner, From: testDay},                    // the ID was reused later
 				{IDs: []string{queueIDs[name]}, Client: partner, To: testDay.Add(-24 * time.Hour)}, // the ID was used earlier
 			})
-			if p := got.Proofs[0]; !p.Found || p.ID != queueIDs[name] || p.Source != partner || p.Own || !strings.EqualFold(p.Sender, "news@partner.example") && name != "opensmtpd" {
+			if p := got.Evidence[0]; !p.Found || p.ID != queueIDs[name] || p.Source != partner || p.Outbound || !strings.EqualFold(p.Sender, "news@partner.example") && name != "opensmtpd" {
 				t.Errorf("%+v", p)
 			}
-			if !got.Proofs[3].Found || got.Proofs[4].Found || got.Proofs[5].Found || got.Proofs[6].Found {
-				t.Errorf("search for any message from a client: %+v", got.Proofs[3:])
+			if !got.Evidence[3].Found || got.Evidence[4].Found || got.Evidence[5].Found || got.Evidence[6].Found {
+				t.Errorf("search for any message from a client: %+v", got.Evidence[3:])
 			}
-			if got.Proofs[1].Found || got.Proofs[2].Found {
-				t.Errorf("matched another client or a partial ID: %+v", got.Proofs[1:])
+			if got.Evidence[1].Found || got.Evidence[2].Found {
+				t.Errorf("matched another client or a partial ID: %+v", got.Evidence[1:])
 			}
-			if !got.Whole || got.Since.IsZero() {
+			if !got.Complete || got.SearchedSince.IsZero() {
 				t.Errorf("%+v", got)
 			}
 		})
@@ -52,7 +52,7 @@ func TestFindMessagesRejectsForgedQueueIDs(t *testing.T) {
 			if word = strings.Trim(word, ":."); len(word) < 5 || strings.HasPrefix(word, queueIDs[name]) || word == "4Xk1ZW2cJi" {
 				continue
 			}
-			if p := FindLetters(t.Context(), writeLogInput(t, text), []Letter{{IDs: []string{word}, Client: partner}}).Proofs[0]; p.Found {
+			if p := FindMessages(t.Context(), writeLogInput(t, text), []Message{{IDs: []string{word}, Client: partner}}).Evidence[0]; p.Found {
 				t.Errorf("%s: %q was accepted as a queue ID", name, word)
 			}
 		}
@@ -68,8 +68,8 @@ Dec 23 10:12:01 mx1 postfix/smtpd[9]: 4Xk1ZW2cJh: client=localhost[127.0.0.1], o
 Dec 23 10:12:01 mx1 postfix/qmgr[8]: 4Xk1ZW2cJh: from=<a@partner.example>, size=1200, nrcpt=1 (queue active)
 Dec 23 10:12:01 mx1 postfix/smtpd[7]: proxy-accept: END-OF-MESSAGE: 250 2.0.0 Ok: queued as 4Xk1ZW2cJh; from=<a@partner.example> to=<joe@ours.example> proto=ESMTP helo=<mail.partner.example>
 `
-	got := FindLetters(t.Context(), writeLogInput(t, text), []Letter{{IDs: []string{"4Xk1ZW2cJh"}, Client: netip.MustParseAddr("192.0.2.10")}})
-	if p := got.Proofs[0]; !p.Found || p.Own {
+	got := FindMessages(t.Context(), writeLogInput(t, text), []Message{{IDs: []string{"4Xk1ZW2cJh"}, Client: netip.MustParseAddr("192.0.2.10")}})
+	if p := got.Evidence[0]; !p.Found || p.Outbound {
 		t.Errorf("%+v", p)
 	}
 }
@@ -82,15 +82,15 @@ func BenchmarkFindLetters(b *testing.B) {
 	}
 	in := writeLogInput(b, text.String())
 	for _, n := range []int{1, 2000} {
-		messages := make([]Letter, n)
+		messages := make([]Message, n)
 		for i := range messages {
-			messages[i] = Letter{IDs: []string{fmt.Sprintf("4XkZ%06d", i)}, Client: netip.MustParseAddr("192.0.2.10")}
+			messages[i] = Message{IDs: []string{fmt.Sprintf("4XkZ%06d", i)}, Client: netip.MustParseAddr("192.0.2.10")}
 		}
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
 			b.SetBytes(int64(text.Len()))
 			for b.Loop() {
-				if got := FindLetters(b.Context(), in, messages); got.Proofs[0].Found || !got.Whole {
-					b.Fatalf("%+v", got.Proofs[0])
+				if got := FindMessages(b.Context(), in, messages); got.Evidence[0].Found || !got.Complete {
+					b.Fatalf("%+v", got.Evidence[0])
 				}
 			}
 		})
@@ -112,8 +112,8 @@ Dec 23 10:12:02 mx1 postfix/smtp[9]: 4Xk1ZW3333: to=<x@friend.example>, relay=ma
 		if strings.Contains(text, "uid=33") {
 			want = "33"
 		}
-		got := FindLetters(t.Context(), writeLogInput(t, text), []Letter{{IDs: []string{"ABCDEF", name}}})
-		if p := got.Proofs[0]; !p.Found || !p.Own || p.Login != want {
+		got := FindMessages(t.Context(), writeLogInput(t, text), []Message{{IDs: []string{"ABCDEF", name}}})
+		if p := got.Evidence[0]; !p.Found || !p.Outbound || p.Login != want {
 			t.Errorf("%s: %+v", name, p)
 		}
 	}
@@ -133,23 +133,23 @@ Dec 23 10:13:01 mx1 postfix/qmgr[8]: 4Xk1ZW2cJi: from=<joe@other.example>, size=
 `,
 		"1tPabc-000123-4X": "2026-12-23 10:12:01 1tPabc-000123-4X <= anna@ours.example H=home.example [192.0.2.10] P=esmtpsa A=plain_login:anna@ours.example S=1200 id=" + id + " for x@friend.example\n",
 	} {
-		got := FindLetters(t.Context(), writeLogInput(t, text), []Letter{{IDs: []string{"15.20.1234.5"}, MessageID: id}, {MessageID: "x" + id}, {MessageID: id[:len(id)-1]}})
-		if p := got.Proofs[0]; !p.Found || !p.Own || p.ID != name || p.Login != "anna@ours.example" || got.Proofs[1].Found || got.Proofs[2].Found {
-			t.Errorf("%s: %+v", name, got.Proofs)
+		got := FindMessages(t.Context(), writeLogInput(t, text), []Message{{IDs: []string{"15.20.1234.5"}, MessageID: id}, {MessageID: "x" + id}, {MessageID: id[:len(id)-1]}})
+		if p := got.Evidence[0]; !p.Found || !p.Outbound || p.ID != name || p.Login != "anna@ours.example" || got.Evidence[1].Found || got.Evidence[2].Found {
+			t.Errorf("%s: %+v", name, got.Evidence)
 		}
 	}
 }
 
 func TestFindMessagesHandlesThousandsInOnePass(t *testing.T) {
 	var text strings.Builder
-	var messages []Letter
+	var messages []Message
 	for i := range 3000 {
 		id, a := fmt.Sprintf("4Xk%07X", i), netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)})
 		fmt.Fprintf(&text, "Dec 23 10:12:00 mx1 postfix/smtpd[%d]: %s: client=unknown[%s]\n", i, id, a)
 		fmt.Fprintf(&text, "Dec 23 10:12:01 mx1 postfix/qmgr[8]: %s: from=<x@evil.example>, size=1200, nrcpt=1 (queue active)\n", id)
-		messages = append(messages, Letter{IDs: []string{id}, Client: a, From: testDay.Add(-12 * time.Hour)})
+		messages = append(messages, Message{IDs: []string{id}, Client: a, From: testDay.Add(-12 * time.Hour)})
 	}
-	for i, p := range FindLetters(t.Context(), writeLogInput(t, text.String()), messages).Proofs {
+	for i, p := range FindMessages(t.Context(), writeLogInput(t, text.String()), messages).Evidence {
 		if !p.Found {
 			t.Fatalf("message %d was not found", i)
 		}

@@ -49,7 +49,7 @@ type eventKey struct {
 	accepted bool
 }
 
-func (f *Found) recordPeerEvent(e *maillog.Event, accepted bool) {
+func (f *Result) recordPeerEvent(e *maillog.Event, accepted bool) {
 	if f.events == nil {
 		f.events = map[eventKey]peerEvent{}
 	}
@@ -74,10 +74,10 @@ func respond(ctx context.Context, inputs []tail.Input, request []byte) (r peerRe
 	ctx, cancel := context.WithTimeout(ctx, peerSearchTimeout)
 	defer cancel()
 	found := Search(ctx, inputs, Query{Domain: domain})
-	if len(found.Unread) > 0 {
+	if len(found.Unsearchable) > 0 {
 		r.Error = "it reads a log that cannot be searched"
 	}
-	r.Events, r.Since, r.Whole = slices.Collect(maps.Values(found.events)), found.Since, found.Whole
+	r.Events, r.Since, r.Whole = slices.Collect(maps.Values(found.events)), found.SearchedSince, found.Complete
 	return r
 }
 
@@ -90,7 +90,7 @@ type Peers interface {
 // PeerResult is the result of the search on one peer. Found may have content even if Err is set.
 type PeerResult struct {
 	Node string
-	Found
+	Result
 	Err error
 }
 
@@ -108,7 +108,7 @@ func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
 			r := &results[i]
 			b, err := peers.Query(ctx, name, request)
 			if r.Node, r.Err = name, err; err == nil {
-				r.Found, r.Err = parseResponse(b, name, &q)
+				r.Result, r.Err = parseResponse(b, name, &q)
 			} else if errors.Is(err, context.DeadlineExceeded) {
 				r.Err = errors.New("it did not respond in time")
 			}
@@ -118,7 +118,7 @@ func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
 	return results
 }
 
-func parseResponse(b []byte, node string, q *Query) (found Found, err error) {
+func parseResponse(b []byte, node string, q *Query) (found Result, err error) {
 	var r peerResponse
 	if json.Unmarshal(b, &r) != nil || len(r.Events) > 2*maxSources {
 		return found, errors.New("its response is malformed")
@@ -131,17 +131,17 @@ func parseResponse(b []byte, node string, q *Query) (found Found, err error) {
 		}
 		unauthorized := !s.isAuthorized(e.Source)
 		s.recordSource(&maillog.Event{Source: e.Source, Time: e.Time}, e.Accepted, unauthorized)
-		last := &s.result.Refused
+		last := &s.result.Rejected
 		if e.Accepted {
 			last = &s.result.Accepted
 		}
 		if !unauthorized && *last == nil {
 			kind, _ := maillog.ParseKind(e.Kind)
-			*last = &Find{Time: e.Time, Source: e.Source, Kind: kind, Node: node}
+			*last = &Match{Time: e.Time, Source: e.Source, Kind: kind, Node: node}
 		}
 	}
 	found = s.result
-	found.Since, found.Whole = r.Since, r.Whole
+	found.SearchedSince, found.Complete = r.Since, r.Whole
 	if r.Error != "" {
 		err = errors.New(r.Error)
 	}

@@ -9,7 +9,7 @@ func TestRespondSendsOnlyAddressesAndTimes(t *testing.T) {
 	inputs := writeLogInput(t, sampleLogs["postfix"])
 	response := Respond(t.Context(), inputs, []byte(`{"domain": "partner.example"}`))
 	found, err := parseResponse(response, "mx2", &Query{})
-	if err != nil || len(found.Sources) != 2 || found.Accepted == nil || found.Accepted.Source.String() != "192.0.2.10" || found.Refused == nil || !found.Whole {
+	if err != nil || len(found.Sources) != 2 || found.Accepted == nil || found.Accepted.Source.String() != "192.0.2.10" || found.Rejected == nil || !found.Complete {
 		t.Errorf("%+v, %v", found, err)
 	}
 	if text := strings.ToLower(string(response)); strings.Contains(text, "@") || strings.Contains(text, "example") {

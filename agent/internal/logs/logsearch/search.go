@@ -40,7 +40,7 @@ type Query struct {
 }
 
 // Match is a log line about the sender.
-type Find struct {
+type Match struct {
 	Time   time.Time
 	Source netip.Addr
 	Kind   maillog.Kind // Delivered, or the reason for the rejection
@@ -52,29 +52,29 @@ type Find struct {
 // Source is a host that used the sender's domain.
 type Source struct {
 	Addr         netip.Addr
-	Last         time.Time
+	LastSeen     time.Time
 	Accepted     bool // at least one message from the host was accepted
 	Unauthorized bool // the host is not authorized to use the domain
 }
 
 // Result is the result of a search for a sender.
-type Found struct {
-	Accepted *Find // the most recently accepted message
-	Refused  *Find // the most recent rejection
+type Result struct {
+	Accepted *Match // the most recently accepted message
+	Rejected *Match // the most recent rejection
 	// FromOtherMailbox is set if nothing matched Query.Mailbox, so that Accepted and Rejected refer to other addresses
 	// in the domain.
-	Others  bool
-	Sources []Source  // newest first; at most 50 authorized and 10 unauthorized hosts
-	Since   time.Time // all lines from this time on were searched; zero if unknown
-	Bytes   int64
-	Whole   bool     // the search reached the start of the logs
-	Unread  []string // IDs of the inputs that cannot be searched
+	FromOtherMailbox bool
+	Sources          []Source  // newest first; at most 50 authorized and 10 unauthorized hosts
+	SearchedSince    time.Time // all lines from this time on were searched; zero if unknown
+	BytesSearched    int64
+	Complete         bool     // the search reached the start of the logs
+	Unsearchable     []string // IDs of the inputs that cannot be searched
 
 	events map[eventKey]peerEvent // the last acceptance and the last rejection of each of the Sources
 }
 
 // Search searches the logs of the inputs for a sender until ctx is done or the search limits are reached.
-func Search(ctx context.Context, inputs []tail.Input, q Query) Found {
+func Search(ctx context.Context, inputs []tail.Input, q Query) Result {
 	ctx, stop := context.WithTimeout(ctx, searchTimeout)
 	defer stop()
 	s := search{query: q, startedAt: time.Now(), oldestSeen: map[string]time.Time{}, parser: maillog.New(maillog.Options{})}
@@ -85,22 +85,22 @@ func Search(ctx context.Context, inputs []tail.Input, q Query) Found {
 		s.needles = append(s.needles, addressNeedle(p))
 	}
 	blocks, unread := tail.ReadBackward(ctx, inputs, s.isRelevant)
-	s.result.Unread, s.result.Whole = unread, true
+	s.result.Unsearchable, s.result.Complete = unread, true
 	for b := range blocks {
 		if !s.searchBlock(&b) {
-			s.result.Whole = false
+			s.result.Complete = false
 			break
 		}
 	}
 	if ctx.Err() != nil {
-		s.result.Whole = false
+		s.result.Complete = false
 	}
-	if s.result.Accepted == nil && s.result.Refused == nil {
-		s.result.Accepted, s.result.Refused = s.otherMailboxes.accepted, s.otherMailboxes.rejected
-		s.result.Others = s.otherMailboxes != latestMatches{}
+	if s.result.Accepted == nil && s.result.Rejected == nil {
+		s.result.Accepted, s.result.Rejected = s.otherMailboxes.accepted, s.otherMailboxes.rejected
+		s.result.FromOtherMailbox = s.otherMailboxes != latestMatches{}
 	}
-	s.result.Since = s.searchedSince()
-	slices.SortFunc(s.result.Sources, func(a, b Source) int { return b.Last.Compare(a.Last) })
+	s.result.SearchedSince = s.searchedSince()
+	slices.SortFunc(s.result.Sources, func(a, b Source) int { return b.LastSeen.Compare(a.LastSeen) })
 	return s.result
 }
 
@@ -111,11 +111,11 @@ type search struct {
 	lowerBuf       []byte
 	parser         *maillog.Parser
 	oldestSeen     map[string]time.Time // oldest timestamp reached, by input ID
-	result         Found
+	result         Result
 	otherMailboxes latestMatches // matches for other addresses in the mailbox's domain
 }
 
-type latestMatches struct{ accepted, rejected *Find }
+type latestMatches struct{ accepted, rejected *Match }
 
 // isRelevant reports whether a raw block contains the sender's domain or address.
 func (s *search) isRelevant(raw []byte) bool {
@@ -125,7 +125,7 @@ func (s *search) isRelevant(raw []byte) bool {
 
 // searchBlock searches one block and reports whether the search should continue.
 func (s *search) searchBlock(b *tail.Block) bool {
-	s.result.Bytes += int64(b.Size)
+	s.result.BytesSearched += int64(b.Size)
 	s.recordProgress(b)
 	if b.Relevant {
 		s.parser = maillog.New(maillog.Options{MaxPending: 1 << 14, Recipients: true})
@@ -133,13 +133,13 @@ func (s *search) searchBlock(b *tail.Block) bool {
 		s.parseLines(b, b.Text, true)
 	}
 	spent := time.Since(s.startedAt)
-	return s.result.Bytes < maxSearchBytes && (s.result.Accepted == nil && s.otherMailboxes.accepted == nil || spent < searchTimeoutAfterMatch)
+	return s.result.BytesSearched < maxSearchBytes && (s.result.Accepted == nil && s.otherMailboxes.accepted == nil || spent < searchTimeoutAfterMatch)
 }
 
 // recordProgress records how far back the block's log has been read.
 func (s *search) recordProgress(b *tail.Block) {
 	for line := range bytes.Lines(b.Text[:min(len(b.Text), 64<<10)]) {
-		if at, ok := s.parser.Stamp(bytes.TrimRight(line, "\r\n"), b.RefTime); ok {
+		if at, ok := s.parser.Timestamp(bytes.TrimRight(line, "\r\n"), b.RefTime); ok {
 			if was, known := s.oldestSeen[b.InputID]; !known || at.Before(was) {
 				s.oldestSeen[b.InputID] = at
 			}
@@ -154,7 +154,7 @@ func (s *search) searchedSince() (at time.Time) {
 	switch {
 	case len(times) == 0:
 		return at
-	case s.result.Whole:
+	case s.result.Complete:
 		return times[0]
 	}
 	return times[len(times)-1]
@@ -189,7 +189,7 @@ func (s *search) addEvent(b *tail.Block, line []byte, e *maillog.Event, others b
 	if unauthorized {
 		return
 	}
-	to := &s.result.Refused
+	to := &s.result.Rejected
 	switch {
 	case accepted && others:
 		to = &s.otherMailboxes.accepted
@@ -199,7 +199,7 @@ func (s *search) addEvent(b *tail.Block, line []byte, e *maillog.Event, others b
 		to = &s.result.Accepted
 	}
 	if *to == nil || e.Time.After((*to).Time) {
-		*to = &Find{Time: e.Time, Source: e.Source, Kind: e.Kind, Line: maillog.Redact(line), Log: b.InputID}
+		*to = &Match{Time: e.Time, Source: e.Source, Kind: e.Kind, Line: maillog.Redact(line), Log: b.InputID}
 	}
 }
 
@@ -218,8 +218,8 @@ func (s *search) recordSource(e *maillog.Event, accepted, unauthorized bool) boo
 	for i := range list {
 		if o := &list[i]; o.Addr == e.Source {
 			o.Accepted = o.Accepted || accepted
-			if e.Time.After(o.Last) {
-				o.Last = e.Time
+			if e.Time.After(o.LastSeen) {
+				o.LastSeen = e.Time
 			}
 			return true
 		} else if o.Unauthorized == unauthorized {

@@ -58,7 +58,7 @@ func TestSearchFindsLastAcceptanceAndRejection(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			for _, q := range []Query{{Domain: "partner.example"}, {Domain: "partner.example", Mailbox: "news@partner.example"}} {
 				got := Search(t.Context(), writeLogInput(t, text), q)
-				a, r := got.Accepted, got.Refused
+				a, r := got.Accepted, got.Rejected
 				if a == nil || a.Source.String() != "192.0.2.10" || a.Time.Local().Format("15:04:05") != "10:12:01" || strings.Contains(a.Line, "ews@") {
 					t.Errorf("%+v: accepted %+v", q, a)
 				}
@@ -69,21 +69,21 @@ func TestSearchFindsLastAcceptanceAndRejection(t *testing.T) {
 				} else if r != nil {
 					t.Errorf("%+v: rejected %+v", q, r)
 				}
-				if !got.Whole || got.Since.IsZero() || len(got.Sources) != 1+strings.Count(text, "10:20") {
+				if !got.Complete || got.SearchedSince.IsZero() || len(got.Sources) != 1+strings.Count(text, "10:20") {
 					t.Errorf("%+v: %+v", q, got)
 				}
 			}
 			got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "partner.example", Mailbox: "orders@partner.example"})
-			if !got.Others || got.Accepted == nil {
+			if !got.FromOtherMailbox || got.Accepted == nil {
 				t.Errorf("another mailbox: %+v", got)
 			}
 			if got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "example"}); name == "postfix" && len(got.Sources) != 3 {
 				t.Errorf("parent domain: %+v", got.Sources)
 			}
-			if got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "artner.example"}); got.Accepted != nil || got.Refused != nil {
+			if got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "artner.example"}); got.Accepted != nil || got.Rejected != nil {
 				t.Errorf("partial domain label: %+v", got)
 			}
-			if got := Search(t.Context(), writeLogInput(t, text), Query{Clients: []netip.Prefix{netip.MustParsePrefix("192.0.2.10/32")}}); got.Accepted == nil || got.Refused != nil {
+			if got := Search(t.Context(), writeLogInput(t, text), Query{Clients: []netip.Prefix{netip.MustParsePrefix("192.0.2.10/32")}}); got.Accepted == nil || got.Rejected != nil {
 				t.Errorf("query by address: %+v", got)
 			}
 			if got := Search(t.Context(), writeLogInput(t, text), Query{Clients: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/26")}}); got.Accepted == nil {
@@ -114,8 +114,8 @@ func TestSearchLimitsUnauthorizedSources(t *testing.T) {
 	}
 	outbound := netip.MustParsePrefix("192.0.2.0/24")
 	got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "partner.example", Allowed: outbound.Contains})
-	if got.Accepted == nil || got.Refused == nil || got.Refused.Source.String() != "192.0.2.20" || len(got.Sources) != 2+maxUnauthorizedSources {
-		t.Errorf("%+v, %d sources", got.Refused, len(got.Sources))
+	if got.Accepted == nil || got.Rejected == nil || got.Rejected.Source.String() != "192.0.2.20" || len(got.Sources) != 2+maxUnauthorizedSources {
+		t.Errorf("%+v, %d sources", got.Rejected, len(got.Sources))
 	}
 }
 
@@ -143,8 +143,8 @@ func TestToLowerConvertsOnlyASCIILetters(t *testing.T) {
 // rejection.
 func TestSearchIgnoresEximMissingPTRNotice(t *testing.T) {
 	got := Search(t.Context(), writeLogInput(t, sampleLogs["exim"]+"2026-12-23 10:30:00 no host name found for IP address 192.0.2.10\n"), Query{Clients: []netip.Prefix{netip.MustParsePrefix("192.0.2.10/32")}})
-	if got.Accepted == nil || got.Refused != nil {
-		t.Errorf("rejected %+v", got.Refused)
+	if got.Accepted == nil || got.Rejected != nil {
+		t.Errorf("rejected %+v", got.Rejected)
 	}
 }
 
@@ -157,8 +157,8 @@ func TestSearchAcrossNewYear(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := Search(t.Context(), inputs, Query{Domain: "partner.example"})
-	if got.Accepted == nil || got.Accepted.Time.Local().Format(time.DateOnly) != "2026-12-31" || got.Since.Local().Year() != 2026 {
-		t.Errorf("accepted %+v, since %s", got.Accepted, got.Since)
+	if got.Accepted == nil || got.Accepted.Time.Local().Format(time.DateOnly) != "2026-12-31" || got.SearchedSince.Local().Year() != 2026 {
+		t.Errorf("accepted %+v, since %s", got.Accepted, got.SearchedSince)
 	}
 }
 
@@ -168,7 +168,7 @@ func TestSearchReportsUnreadableLogs(t *testing.T) {
 	dir := t.TempDir()
 	for _, path := range []string{dir, filepath.Join(dir, "gone.log")} {
 		got := Search(t.Context(), []tail.Input{tail.NewFile(path, tail.FileOptions{})}, Query{Domain: "partner.example"})
-		if len(got.Unread) != 1 {
+		if len(got.Unsearchable) != 1 {
 			t.Errorf("%s: %+v", path, got)
 		}
 	}

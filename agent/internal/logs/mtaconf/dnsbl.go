@@ -26,7 +26,7 @@ type DNSBL struct {
 // The log identifies a list by its Zone unless the operator hides the API key. With postscreen_dnsbl_reply_map the log
 // then shows another zone, usually the same one without the key. With rbl_reply_maps it shows arbitrary text, usually
 // "blocked using ZEN". A logged name that matches no Zone can therefore refer to any of the lists.
-func RefusingLists(ctx context.Context, o DiscoverOptions) (lists []DNSBL, threshold int, err error) {
+func RejectingDNSBLs(ctx context.Context, o DiscoverOptions) (lists []DNSBL, threshold int, err error) {
 	o.setDefaults()
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()

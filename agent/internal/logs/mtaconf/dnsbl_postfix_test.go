@@ -36,7 +36,7 @@ func TestRejectingDNSBLsWithRealPostfix(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := lab.StartPostfix(t.Context(), top.MX[0], root, filepath.Join(l.Dir(), "mta"), lab.Options{Postscreen: true, Main: map[string]string{
+	p, err := lab.StartPostfix(t.Context(), top.MX[0], root, filepath.Join(l.Dir(), "mta"), lab.Options{Postscreen: true, MainCf: map[string]string{
 		"postscreen_dnsbl_action":    "enforce",
 		"postscreen_dnsbl_threshold": "4",
 		"postscreen_dnsbl_sites":     "key.zen.example.net=127.0.0.[2..11]*3, bl.example.net*2, wl.example.net*-2",
@@ -80,7 +80,7 @@ submission inet n - n - - smtpd
 			t.Fatal(err)
 		}
 	}
-	got, threshold, err := mtaconf.RefusingLists(t.Context(), mtaconf.DiscoverOptions{Postconf: filepath.Join(p.Bin(), "postconf")})
+	got, threshold, err := mtaconf.RejectingDNSBLs(t.Context(), mtaconf.DiscoverOptions{Postconf: filepath.Join(p.Bin(), "postconf")})
 	want := []mtaconf.DNSBL{
 		{Zone: "key.zen.example.net", Filter: "127.0.0.[2..11]", Weight: 3}, {Zone: "bl.example.net", Weight: 2}, {Zone: "bl.example.net"},
 		{Zone: "own.example.net"}, {Zone: "secret.zen.example.net", Filter: "127.0.0.[2..11]"}, {Zone: "strict.example.net"},

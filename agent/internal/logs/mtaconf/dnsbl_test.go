@@ -79,7 +79,7 @@ smtpd_client_restrictions = reject_rbl_client bl.example.net`},
 			main: "postscreen_dnsbl_action = ignore\npostscreen_dnsbl_sites = zen.example.net\npostscreen_dnsbl_threshold = 1", overrides: "smtp/inet/postscreen_dnsbl_action = drop"},
 	} {
 		main := strings.ReplaceAll(c.main, "\n wl.", " wl.") // postconf joins continuation lines
-		lists, threshold, err := RefusingLists(t.Context(), DiscoverOptions{Postconf: fakePostconf(t, main, c.master, c.overrides)})
+		lists, threshold, err := RejectingDNSBLs(t.Context(), DiscoverOptions{Postconf: fakePostconf(t, main, c.master, c.overrides)})
 		if err != nil || threshold != c.threshold || !slices.Equal(lists, c.want) {
 			t.Errorf("%s:\ngot  %v, %d, %v\nwant %v, %d", c.name, lists, threshold, err, c.want, c.threshold)
 		}
@@ -87,7 +87,7 @@ smtpd_client_restrictions = reject_rbl_client bl.example.net`},
 }
 
 func TestRejectingDNSBLsWithoutPostfix(t *testing.T) {
-	if lists, _, err := RefusingLists(t.Context(), DiscoverOptions{Postconf: "no-such-postconf"}); lists != nil || !errors.Is(err, exec.ErrNotFound) {
+	if lists, _, err := RejectingDNSBLs(t.Context(), DiscoverOptions{Postconf: "no-such-postconf"}); lists != nil || !errors.Is(err, exec.ErrNotFound) {
 		t.Errorf("got %v, %v", lists, err)
 	}
 }

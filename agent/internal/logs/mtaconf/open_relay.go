@@ -12,7 +12,7 @@ import (
 
 // IsOverbroadNetwork reports whether p is too large to belong to one organization. With 0.0.0.0/0 in mynetworks, for
 // example, Postfix trusts every client.
-func WideNetwork(p netip.Prefix) bool {
+func IsOverbroadNetwork(p netip.Prefix) bool {
 	if p.Addr().Is4() {
 		return p.Bits() < 8
 	}
@@ -21,7 +21,7 @@ func WideNetwork(p netip.Prefix) bool {
 
 // CheckOpenRelay inspects the Postfix or Exim configuration and describes the setting that makes this host an open
 // relay. It returns "" if it finds no such setting.
-func OpenRelay(ctx context.Context, opts DiscoverOptions) string {
+func CheckOpenRelay(ctx context.Context, opts DiscoverOptions) string {
 	opts.setDefaults()
 	var values [3]string
 	for i, name := range []string{"mynetworks", "smtpd_relay_restrictions", "smtpd_recipient_restrictions"} {
@@ -40,7 +40,7 @@ const openRelayWarning = "strangers can send mail to others through this mail se
 // postconf(5)). A message must pass both lists.
 func checkPostfixRelay(networks, relay, recipient string) string {
 	nets, _ := parseNetworks(networks)
-	i := slices.IndexFunc(nets, WideNetwork)
+	i := slices.IndexFunc(nets, IsOverbroadNetwork)
 	for _, list := range []string{relay, recipient} {
 		words := splitList(strings.ToLower(list))
 		for n, word := range words {
@@ -98,7 +98,7 @@ func checkRelayFromHosts(value string) string {
 	}
 	for word := range strings.SplitSeq(list, separator) {
 		word = strings.TrimSpace(word)
-		if p, ok := parseNetwork(word); word == "*" || ok && WideNetwork(p) {
+		if p, ok := parseNetwork(word); word == "*" || ok && IsOverbroadNetwork(p) {
 			return fmt.Sprintf(openRelayWarning+"relay_from_hosts in Exim's config has %s. Name only your own networks there", word)
 		}
 	}

@@ -14,19 +14,19 @@ import (
 )
 
 // ProcessLimit describes how many clients a mail server serves concurrently, and what happens to further clients.
-type Room struct {
+type ProcessLimit struct {
 	Server string // name of the mail server; empty if none reports a limit
 	Limit  int    // maximum number of clients; 0 if unlimited or unknown
 	// RejectsExcess is set if the mail server rejects clients above the limit. Otherwise they wait in the kernel's
 	// accept queue until a process is free.
-	Refuses bool
-	Shared  bool // the limit applies to all ports combined
+	RejectsExcess bool
+	Shared        bool // the limit applies to all ports combined
 }
 
 // QueryProcessLimit returns how many clients the local mail server serves concurrently on the given ports. It returns
 // the zero value if no mail server reports a limit. That is correct for OpenSMTPD, which leaves clients in the kernel's
 // accept queue when it runs out of file descriptors (smtp_accept in its smtp.c).
-func RoomAt(ctx context.Context, ports []uint16, opts DiscoverOptions) (Room, error) {
+func QueryProcessLimit(ctx context.Context, ports []uint16, opts DiscoverOptions) (ProcessLimit, error) {
 	opts.setDefaults()
 	r, err := postfixProcessLimit(ctx, ports, opts.Postconf)
 	if r.Server != "" || err != nil && !IsNotInstalled(err) {
@@ -40,14 +40,14 @@ func RoomAt(ctx context.Context, ports []uint16, opts DiscoverOptions) (Room, er
 
 // postfixProcessLimit reads Postfix's limits (see postconf(5) and master(5)). Server is empty in the result if no
 // Postfix service listens on any of the ports.
-func postfixProcessLimit(ctx context.Context, ports []uint16, postconf string) (Room, error) {
+func postfixProcessLimit(ctx context.Context, ports []uint16, postconf string) (ProcessLimit, error) {
 	services, err := privsep.Output(ctx, postconf, "-M") // postconf -M requires Postfix 2.9
 	if err != nil {
-		return Room{}, err
+		return ProcessLimit{}, err
 	}
 	defaultValue, err := parseIntOutput(privsep.Output(ctx, postconf, "-h", "default_process_limit"))
 	if err != nil {
-		return Room{}, err
+		return ProcessLimit{}, err
 	}
 	r, screened := parseServices(services, ports, defaultValue)
 	if !screened {
@@ -94,7 +94,7 @@ func servicePort(service string) (port uint16, ok bool) {
 // command (see master(5)). If several services listen on the ports, the lowest process limit applies. screened reports
 // whether postscreen listens on one of the ports. postscreen accepts all clients at once and hands them to the smtpd
 // service of type "pass".
-func parseServices(services string, ports []uint16, defaultValue int) (r Room, screened bool) {
+func parseServices(services string, ports []uint16, defaultValue int) (r ProcessLimit, screened bool) {
 	limits := map[string]int{}
 	for line := range strings.Lines(services) {
 		f := strings.Fields(line)
@@ -120,7 +120,7 @@ func parseServices(services string, ports []uint16, defaultValue int) (r Room, s
 	}
 	r.Limit = limits["inet"]
 	if screened {
-		r.Server, r.Refuses = "postscreen", true
+		r.Server, r.RejectsExcess = "postscreen", true
 		r.Limit = lowerLimit(r.Limit, limits["pass"])
 	}
 	return r, screened
@@ -134,7 +134,7 @@ var eximLimitPattern = regexp.MustCompile(`(?m)^[ \t]*(smtp_accept_max|smtp_acce
 // eximProcessLimit returns Exim's connection limit minus the slots reserved for smtp_reserve_hosts. Clients above the
 // limit get a 421 reply (Exim specification, chapter 14, smtp_accept_max). If running Exim fails, for example because
 // of the agent's systemd sandbox, its config file is read instead.
-func eximProcessLimit(ctx context.Context, programs []string, root string) Room {
+func eximProcessLimit(ctx context.Context, programs []string, root string) ProcessLimit {
 	text, installed := "", false
 	for _, program := range programs {
 		output, err := privsep.Output(ctx, program, "-bP", "smtp_accept_max", "smtp_accept_reserve")
@@ -144,7 +144,7 @@ func eximProcessLimit(ctx context.Context, programs []string, root string) Room 
 		}
 	}
 	if !installed {
-		return Room{}
+		return ProcessLimit{}
 	}
 	for _, path := range EximConfigs {
 		if text != "" {
@@ -153,7 +153,7 @@ func eximProcessLimit(ctx context.Context, programs []string, root string) Room 
 		b, _ := os.ReadFile(filepath.Join(root, path))
 		text = string(b)
 	}
-	r := Room{Server: "Exim", Limit: eximDefaultLimit, Refuses: true, Shared: true}
+	r := ProcessLimit{Server: "Exim", Limit: eximDefaultLimit, RejectsExcess: true, Shared: true}
 	reserved := 0
 	for _, m := range eximLimitPattern.FindAllStringSubmatch(text, -1) {
 		n, err := strconv.Atoi(m[2])
@@ -176,12 +176,12 @@ var sendmailLimitPattern = regexp.MustCompile(`(?m)^O[ \t]+MaxDaemonChildren[ \t
 
 // sendmailProcessLimit returns Sendmail's limit, which is unlimited by default. At the limit, Sendmail closes its ports
 // and connections are refused (see MaxDaemonChildren in the Sendmail Installation and Operation Guide).
-func sendmailProcessLimit(path string) Room {
+func sendmailProcessLimit(path string) ProcessLimit {
 	b, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
-		return Room{}
+		return ProcessLimit{}
 	}
-	r := Room{Server: "Sendmail", Refuses: true, Shared: true}
+	r := ProcessLimit{Server: "Sendmail", RejectsExcess: true, Shared: true}
 	if m := sendmailLimitPattern.FindSubmatch(b); m != nil {
 		r.Limit, _ = strconv.Atoi(string(m[1]))
 	}

@@ -13,20 +13,20 @@ func TestParseServicesFindsProcessLimit(t *testing.T) {
 	for _, c := range []struct {
 		services string
 		ports    []uint16
-		want     Room
+		want     ProcessLimit
 	}{
-		{"", mx, Room{}},
-		{submission + "smtp inet n - y - - smtpd", mx, Room{Server: "Postfix", Limit: 100}},
-		{"smtp       inet  n       -       y       -       30      smtpd -o x=y\n", mx, Room{Server: "Postfix", Limit: 30}},
-		{"192.0.2.25:25 inet n - y - 20 smtpd\n[::]:smtp inet n - y - 30 smtpd", mx, Room{Server: "Postfix", Limit: 20}},
-		{"[::]:smtp inet n - y - 0 smtpd\n", mx, Room{Server: "Postfix"}}, // maxproc 0 means unlimited
-		{submission, mx, Room{}},
-		{submission, users, Room{Server: "Postfix", Limit: 7}},
-		{"2525 inet n - y - 9 smtpd\n", []uint16{2525}, Room{Server: "Postfix", Limit: 9}},
-		{"smtp inet n - y - 1 postscreen\nsmtpd pass - - y - 40 smtpd\n" + submission, mx, Room{Server: "postscreen", Limit: 40, Refuses: true}},
-		{"smtp inet n - y - 1 postscreen\nsmtpd pass - - y - 40 smtpd\n" + submission, users, Room{Server: "Postfix", Limit: 7}},
+		{"", mx, ProcessLimit{}},
+		{submission + "smtp inet n - y - - smtpd", mx, ProcessLimit{Server: "Postfix", Limit: 100}},
+		{"smtp       inet  n       -       y       -       30      smtpd -o x=y\n", mx, ProcessLimit{Server: "Postfix", Limit: 30}},
+		{"192.0.2.25:25 inet n - y - 20 smtpd\n[::]:smtp inet n - y - 30 smtpd", mx, ProcessLimit{Server: "Postfix", Limit: 20}},
+		{"[::]:smtp inet n - y - 0 smtpd\n", mx, ProcessLimit{Server: "Postfix"}}, // maxproc 0 means unlimited
+		{submission, mx, ProcessLimit{}},
+		{submission, users, ProcessLimit{Server: "Postfix", Limit: 7}},
+		{"2525 inet n - y - 9 smtpd\n", []uint16{2525}, ProcessLimit{Server: "Postfix", Limit: 9}},
+		{"smtp inet n - y - 1 postscreen\nsmtpd pass - - y - 40 smtpd\n" + submission, mx, ProcessLimit{Server: "postscreen", Limit: 40, RejectsExcess: true}},
+		{"smtp inet n - y - 1 postscreen\nsmtpd pass - - y - 40 smtpd\n" + submission, users, ProcessLimit{Server: "Postfix", Limit: 7}},
 	} {
-		if got, screened := parseServices(c.services, c.ports, 100); got != c.want || screened != got.Refuses {
+		if got, screened := parseServices(c.services, c.ports, 100); got != c.want || screened != got.RejectsExcess {
 			t.Errorf("%q, ports %v: %+v, want %+v", c.services, c.ports, got, c.want)
 		}
 	}
@@ -41,19 +41,19 @@ func TestQueryProcessLimitForEachMTA(t *testing.T) {
 		name                       string
 		postconf, exim             string // scripts for the fake commands; empty if not installed
 		eximConfig, sendmailConfig string
-		want                       Room
+		want                       ProcessLimit
 	}{
 		{name: "nobody tells"},
-		{name: "postscreen", postconf: postfix(screened, "*pre_queue*) echo 50;; *) echo 100;;"), want: Room{"postscreen", 50, true, false}},
-		{name: "postscreen before a few smtpd", postconf: postfix(screened, "*_queue_*) echo 100;; *) echo 30;;"), want: Room{"postscreen", 30, true, false}},
+		{name: "postscreen", postconf: postfix(screened, "*pre_queue*) echo 50;; *) echo 100;;"), want: ProcessLimit{"postscreen", 50, true, false}},
+		{name: "postscreen before a few smtpd", postconf: postfix(screened, "*_queue_*) echo 100;; *) echo 30;;"), want: ProcessLimit{"postscreen", 30, true, false}},
 		{name: "Exim behind a Postfix that only sends", postconf: postfix("smtp unix - - y - - smtp", "*) echo 100;;"),
-			exim: "printf 'smtp_accept_max = 200\\nsmtp_accept_reserve = 10\\n'", want: Room{"Exim", 190, true, true}},
-		{name: "Exim that does not answer", exim: "exit 1", eximConfig: "smtp_accept_max=50\n", want: Room{"Exim", 50, true, true}},
-		{name: "Exim with a macro", exim: "exit 1", eximConfig: "smtp_accept_max = MOST\n", want: Room{"Exim", 20, true, true}},
-		{name: "Exim without a limit", exim: "echo smtp_accept_max = 0", want: Room{"Exim", 0, true, true}},
+			exim: "printf 'smtp_accept_max = 200\\nsmtp_accept_reserve = 10\\n'", want: ProcessLimit{"Exim", 190, true, true}},
+		{name: "Exim that does not answer", exim: "exit 1", eximConfig: "smtp_accept_max=50\n", want: ProcessLimit{"Exim", 50, true, true}},
+		{name: "Exim with a macro", exim: "exit 1", eximConfig: "smtp_accept_max = MOST\n", want: ProcessLimit{"Exim", 20, true, true}},
+		{name: "Exim without a limit", exim: "echo smtp_accept_max = 0", want: ProcessLimit{"Exim", 0, true, true}},
 		{name: "what is left of an Exim", eximConfig: "smtp_accept_max=50\n"},
-		{name: "Sendmail", sendmailConfig: "#O MaxDaemonChildren=0\nO MaxDaemonChildren=12\n", want: Room{"Sendmail", 12, true, true}},
-		{name: "Sendmail by default", sendmailConfig: "#O MaxDaemonChildren=0\n", want: Room{"Sendmail", 0, true, true}},
+		{name: "Sendmail", sendmailConfig: "#O MaxDaemonChildren=0\nO MaxDaemonChildren=12\n", want: ProcessLimit{"Sendmail", 12, true, true}},
+		{name: "Sendmail by default", sendmailConfig: "#O MaxDaemonChildren=0\n", want: ProcessLimit{"Sendmail", 0, true, true}},
 	} {
 		none := filepath.Join(t.TempDir(), "none")
 		opts := DiscoverOptions{Root: t.TempDir(), Postconf: none, Exim: []string{none}}
@@ -69,7 +69,7 @@ func TestQueryProcessLimitForEachMTA(t *testing.T) {
 				must(t, os.WriteFile(opts.underRoot(path), []byte(text+"\n"), 0o644))
 			}
 		}
-		if got, err := RoomAt(t.Context(), []uint16{25}, opts); err != nil || got != c.want {
+		if got, err := QueryProcessLimit(t.Context(), []uint16{25}, opts); err != nil || got != c.want {
 			t.Errorf("%s: %+v, %v, want %+v", c.name, got, err, c.want)
 		}
 	}

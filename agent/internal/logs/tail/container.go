@@ -43,7 +43,7 @@ type Container struct {
 func NewContainer(name string, opts ContainerOptions) *Container {
 	opts.PollInterval = positiveOr(opts.PollInterval, 2*time.Second)
 	c := &Container{name: name, opts: opts, store: newContainerStore(opts.Root)}
-	c.files = NewGlob("", GlobOptions{File: opts.File, Marks: opts.Checkpoints, Scan: opts.PollInterval, Log: opts.File.Log, id: c.ID(), list: c.logFiles, program: c.programFor})
+	c.files = NewGlob("", GlobOptions{File: opts.File, Checkpoints: opts.Checkpoints, ScanInterval: opts.PollInterval, Log: opts.File.Log, id: c.ID(), list: c.logFiles, program: c.programFor})
 	return c
 }
 
@@ -178,7 +178,7 @@ func (c *Container) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 // startJournal creates the journal input for the container and returns a function that runs it.
 func (c *Container) startJournal(ctx context.Context, out chan<- Batch) func() {
 	o := c.opts.Journal
-	o.Name, o.Container, o.Stamp = "", c.name, c.opts.File.Stamp
+	o.Name, o.Container, o.ParseTimestamp = "", c.name, c.opts.File.ParseTimestamp
 	o.program = func() string { return c.programFor("") }
 	j := NewJournal(nil, o)
 	c.mu.Lock()
@@ -194,7 +194,7 @@ func (c *Container) startJournal(ctx context.Context, out chan<- Batch) func() {
 			case <-ctx.Done():
 				return
 			case b := <-lines:
-				b.Of = c.ID()
+				b.Parent = c.ID()
 				send(ctx, out, b)
 			}
 		}
@@ -205,7 +205,7 @@ func (c *Container) startJournal(ctx context.Context, out chan<- Batch) func() {
 // false when ctx is done.
 func (c *Container) dropStaleCheckpoints(ctx context.Context, out chan<- Batch) bool {
 	for id := range c.opts.Checkpoints {
-		if c.store.isRemoved(id) && !send(ctx, out, Batch{Input: id, Of: c.ID(), Read: time.Now()}) {
+		if c.store.isRemoved(id) && !send(ctx, out, Batch{Input: id, Parent: c.ID(), ReadTime: time.Now()}) {
 			return false
 		}
 	}

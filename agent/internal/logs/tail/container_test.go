@@ -49,7 +49,7 @@ type multiInputRun struct {
 }
 
 func (d *dockerHost) startContainerInput(name string, checkpoints map[string][]byte, o ContainerOptions) *multiInputRun {
-	o.Root, o.Checkpoints, o.PollInterval, o.File.Poll, o.File.Linger = d.root, checkpoints, 10*time.Millisecond, 10*time.Millisecond, 50*time.Millisecond
+	o.Root, o.Checkpoints, o.PollInterval, o.File.PollInterval, o.File.Linger = d.root, checkpoints, 10*time.Millisecond, 10*time.Millisecond, 50*time.Millisecond
 	return startMultiInput(d.t, NewContainer(name, o), checkpoints)
 }
 
@@ -83,16 +83,16 @@ func (f *multiInputRun) wantLines(want ...string) {
 	for len(f.lines) < len(want) {
 		select {
 		case b := <-f.out:
-			if _, ok := f.in.(*Container); ok && b.Of != f.in.ID() {
-				f.t.Errorf("batch has parent %q", b.Of)
+			if _, ok := f.in.(*Container); ok && b.Parent != f.in.ID() {
+				f.t.Errorf("batch has parent %q", b.Parent)
 			}
-			if b.Mark == nil {
+			if b.Checkpoint == nil {
 				delete(f.checkpoints, b.Input)
 			} else {
-				f.checkpoints[b.Input] = b.Mark
+				f.checkpoints[b.Input] = b.Checkpoint
 			}
 			for _, l := range b.Lines {
-				f.lines, f.readTimes = append(f.lines, string(l)), append(f.readTimes, b.Read)
+				f.lines, f.readTimes = append(f.lines, string(l)), append(f.readTimes, b.ReadTime)
 			}
 		case <-time.After(testTimeout):
 			f.t.Fatalf("got %q, want %q\n%+v", f.lines, want, f.in.Status())
@@ -118,7 +118,7 @@ func syslogLine(at time.Time, text string) string {
 func TestContainerSurvivesRotationAndRecreation(t *testing.T) {
 	d := &dockerHost{t, t.TempDir()}
 	now := time.Now()
-	f := d.startContainerInput("mailserver", nil, ContainerOptions{File: FileOptions{Stamp: parseTestTimestamp, hostZone: loadLocation(t, "Asia/Kolkata")}})
+	f := d.startContainerInput("mailserver", nil, ContainerOptions{File: FileOptions{ParseTimestamp: parseTestTimestamp, hostZone: loadLocation(t, "Asia/Kolkata")}})
 	f.waitStatus("missing", func(s Status) bool {
 		return s.State == Waiting && s.Missing && strings.Contains(s.LastError, "no container named mailserver")
 	})
@@ -152,7 +152,7 @@ func TestContainerSurvivesRotationAndRecreation(t *testing.T) {
 	if f.checkpoints["file:"+log] == nil || f.checkpoints["file:"+next] == nil {
 		t.Fatalf("checkpoints %q", f.checkpoints)
 	}
-	f = d.startContainerInput("mailserver", f.checkpoints, ContainerOptions{File: FileOptions{Stamp: parseTestTimestamp}})
+	f = d.startContainerInput("mailserver", f.checkpoints, ContainerOptions{File: FileOptions{ParseTimestamp: parseTestTimestamp}})
 	f.wantLines(six)
 	if f.checkpoints["file:"+log] != nil {
 		t.Error("the checkpoint of the removed log was not deleted")
@@ -175,23 +175,23 @@ func TestContainerReassemblesFragments(t *testing.T) {
 	}
 	bareLine := now.UTC().Format("2006-01-02T15:04:05.000000Z07:00") + " localhost smtpd: " + plain
 	want := []string{bareLine, first + forged, syslogLine(now, "last")}
-	f := d.startContainerInput("mail", nil, ContainerOptions{File: FileOptions{Stamp: parseTestTimestamp}})
+	f := d.startContainerInput("mail", nil, ContainerOptions{File: FileOptions{ParseTimestamp: parseTestTimestamp}})
 	f.wantLines(want...)
 	f.stop()
 
 	// The agent is killed between two fragments of a line.
 	appendTo(t, log, jsonLine(first, "stdout", now))
-	f = d.startContainerInput("mail", f.checkpoints, ContainerOptions{File: FileOptions{Stamp: parseTestTimestamp}})
+	f = d.startContainerInput("mail", f.checkpoints, ContainerOptions{File: FileOptions{ParseTimestamp: parseTestTimestamp}})
 	for f.in.Status().State != Following {
 		select {
 		case b := <-f.out:
-			f.checkpoints[b.Input] = b.Mark
+			f.checkpoints[b.Input] = b.Checkpoint
 		case <-time.After(time.Millisecond):
 		}
 	}
 	f.stop()
 	appendTo(t, log, jsonLine(forged+"\n", "stdout", now))
-	f = d.startContainerInput("mail", f.checkpoints, ContainerOptions{File: FileOptions{Stamp: parseTestTimestamp}})
+	f = d.startContainerInput("mail", f.checkpoints, ContainerOptions{File: FileOptions{ParseTimestamp: parseTestTimestamp}})
 	f.wantLines(first + forged)
 }
 
@@ -202,7 +202,7 @@ func TestFileDecodesCRIFormat(t *testing.T) {
 	stamp := at.Format(time.RFC3339Nano)
 	one, two := syslogLine(at, "one"), syslogLine(at, "two stdout F x")
 	appendTo(t, path, stamp+" stdout F "+one+"\n"+stamp+" stdout P "+two+"\n"+stamp+" stderr F \n"+stamp+" stdout F  end\n"+"nonsense\n"+stamp+" stdout F lost\n"+stamp+" stdout F "+one+"\n")
-	r := startInput(t, NewFile(path, FileOptions{Stamp: parseTestTimestamp}), nil)
+	r := startInput(t, NewFile(path, FileOptions{ParseTimestamp: parseTestTimestamp}), nil)
 	r.wantLines(one, "2026-12-10T08:00:00.000000Z localhost container: ", two+" end", one)
 }
 
@@ -227,7 +227,7 @@ func TestContainerFollowsJournaldDriver(t *testing.T) {
 	root, user := j.startSender(0), j.startSender(65534)
 	d := &dockerHost{t, t.TempDir()}
 	d.createContainer("aa11", "mailserver", `,"Path":"/usr/sbin/smtpd"`, `"LogConfig":{"Type":"journald"}`)
-	o := ContainerOptions{File: FileOptions{Stamp: parseTestTimestamp}, Journal: JournalOptions{Command: j.inNamespace("journalctl"), TrustedUIDs: []uint32{0}, Backoff: 10 * time.Millisecond}}
+	o := ContainerOptions{File: FileOptions{ParseTimestamp: parseTestTimestamp}, Journal: JournalOptions{Command: j.inNamespace("journalctl"), TrustedUIDs: []uint32{0}, Backoff: 10 * time.Millisecond}}
 	f := d.startContainerInput("mailserver", nil, o)
 	send := func(s *journalSender, name, text string, more ...string) {
 		s.sendNative(append([]string{"MESSAGE", text, "CONTAINER_NAME", name, "CONTAINER_ID", "aa11", "SYSLOG_IDENTIFIER", "aa11", "PRIORITY", "6"}, more...)...)

@@ -20,7 +20,7 @@ type DiscoverOptions struct {
 	Journalctl []string // command line that runs journalctl; default {"journalctl"}
 	Files      []string // syslog files for mail, most common first; default syslogFiles
 	Now        func() time.Time
-	Others     []DiscoveredLog // logs of programs unknown to this package; used if they exist
+	OtherLogs  []DiscoveredLog // logs of programs unknown to this package; used if they exist
 }
 
 // syslogFiles lists the mail log files in the syslog configs of Debian, Ubuntu, RHEL, Slackware, openSUSE,
@@ -55,21 +55,21 @@ func (o *DiscoverOptions) underRoot(path string) string { return filepath.Join(o
 
 // DiscoveredLog describes one log to follow: a file, a container's log, or the journal of some units.
 type DiscoveredLog struct {
-	File      string // a path or glob pattern
-	Container string
-	Units     []string
-	Users     []string // users that Units run as, if not mail server users; such units get a separate input
-	Wrote     []string // the subset of Units that has records in the journal
-	Why       string   // human-readable reason for reading this log
+	File        string // a path or glob pattern
+	Container   string
+	Units       []string
+	Users       []string // users that Units run as, if not mail server users; such units get a separate input
+	ActiveUnits []string // the subset of Units that has records in the journal
+	Reason      string   // human-readable reason for reading this log
 }
 
 // SkippedLog is a log that was found but will not be read.
-type SkippedLog struct{ What, Why string }
+type SkippedLog struct{ Name, Reason string }
 
 // Discovered is the result of Discover.
 type Discovered struct {
 	Inputs   []DiscoveredLog // logs to follow; never empty
-	Left     []SkippedLog
+	Skipped  []SkippedLog
 	Notes    []string // informational messages for the operator
 	Warnings []string // problems that the operator should fix
 }
@@ -83,9 +83,9 @@ func (d Discovered) Open(fo FileOptions, g GlobOptions, jo JournalOptions) (list
 }
 
 // NotReadBy returns the discovered logs that none of the inputs with the given IDs reads.
-func (d Discovered) Unread(ids []string) (list []DiscoveredLog) {
+func (d Discovered) NotReadBy(ids []string) (list []DiscoveredLog) {
 	for _, f := range d.Inputs {
-		if !slices.ContainsFunc(ids, f.isReadBy) && (f.Container != "" || len(f.Wrote) > 0 || matchesAnyFile(f.File)) {
+		if !slices.ContainsFunc(ids, f.isReadBy) && (f.Container != "" || len(f.ActiveUnits) > 0 || matchesAnyFile(f.File)) {
 			list = append(list, f)
 		}
 	}
@@ -101,7 +101,7 @@ func (f DiscoveredLog) isReadBy(id string) bool {
 	case "docker":
 		return f.Container == what
 	case "journal":
-		return len(f.Wrote) > 0 && (what == MailJournal || slices.ContainsFunc(f.Wrote, func(u string) bool {
+		return len(f.ActiveUnits) > 0 && (what == MailJournal || slices.ContainsFunc(f.ActiveUnits, func(u string) bool {
 			ok, _ := filepath.Match(what, u)
 			return ok || u == what || u == what+".service"
 		}))
@@ -133,7 +133,7 @@ func (f DiscoveredLog) Open(fo FileOptions, g GlobOptions, jo JournalOptions) In
 	case f.File != "":
 		return NewFile(f.File, fo)
 	case f.Container != "":
-		return NewContainer(f.Container, ContainerOptions{File: fo, Journal: jo, Checkpoints: g.Marks})
+		return NewContainer(f.Container, ContainerOptions{File: fo, Journal: jo, Checkpoints: g.Checkpoints})
 	}
 	if f.Users != nil {
 		jo.Users = f.Users
@@ -178,14 +178,14 @@ func Discover(ctx context.Context, opts DiscoverOptions) (Discovered, error) {
 	s.resolveStaleLogs(j)
 	s.addContainers()
 	s.addJournal(j)
-	for _, f := range opts.Others {
+	for _, f := range opts.OtherLogs {
 		if f.File != "" && matchesAnyFile(opts.underRoot(f.File)) || f.File == "" && slices.ContainsFunc(j.otherUnits, func(u string) bool { return slices.Contains(f.Units, u) }) {
-			f.File, f.Wrote = f.fileUnderRoot(&opts), f.Units
+			f.File, f.ActiveUnits = f.fileUnderRoot(&opts), f.Units
 			s.Inputs = append(s.Inputs, f)
 		}
 	}
 	if len(s.Inputs) == 0 {
-		s.Inputs = []DiscoveredLog{{File: opts.Files[0], Why: "there is neither a log of a mail server nor a systemd journal; waiting for this file to appear"}}
+		s.Inputs = []DiscoveredLog{{File: opts.Files[0], Reason: "there is neither a log of a mail server nor a systemd journal; waiting for this file to appear"}}
 	}
 	return s.Discovered, ctx.Err()
 }
@@ -200,7 +200,7 @@ type discoverer struct {
 }
 
 func (s *discoverer) skipLog(what, why string, a ...any) {
-	s.Left = append(s.Left, SkippedLog{what, fmt.Sprintf(why, a...)})
+	s.Skipped = append(s.Skipped, SkippedLog{what, fmt.Sprintf(why, a...)})
 }
 
 // addDirectLog selects a file that a mail server writes directly. A stale file at a default path may date from before
@@ -220,9 +220,9 @@ func (s *discoverer) addDirectLog(l directLog, lastResort bool) {
 	}
 	// Two mail servers may share one file.
 	if i := slices.IndexFunc(s.Inputs, func(f DiscoveredLog) bool { return sameFile(f.File, l.path) }); i >= 0 {
-		s.Inputs[i].Why += ", and " + why
+		s.Inputs[i].Reason += ", and " + why
 	} else {
-		s.Inputs = append(s.Inputs, DiscoveredLog{File: l.path, Why: why})
+		s.Inputs = append(s.Inputs, DiscoveredLog{File: l.path, Reason: why})
 	}
 	if s.fileByDaemon[l.daemon] == "" && !empty {
 		s.fileByDaemon[l.daemon] = l.path
@@ -277,7 +277,7 @@ func (s *discoverer) addSyslogFile(ctx context.Context, path string, j journalSt
 	switch {
 	case len(selected) > 0:
 		s.samples = append(s.samples, p)
-		s.Inputs = append(s.Inputs, DiscoveredLog{File: path, Why: "syslog writes there what comes from " + joinWithAnd(selected)})
+		s.Inputs = append(s.Inputs, DiscoveredLog{File: path, Reason: "syslog writes there what comes from " + joinWithAnd(selected)})
 		if slices.Contains(selected, daemons[postfix].name) {
 			s.Notes = append(s.Notes, fmt.Sprintf(forgeableLogNote, path))
 		}
@@ -336,7 +336,7 @@ func (s *discoverer) addContainers() {
 			s.Warnings = append(s.Warnings, describeError(unsupportedDriverError(c)))
 			continue
 		}
-		s.Inputs = append(s.Inputs, DiscoveredLog{Container: c.name, Why: why})
+		s.Inputs = append(s.Inputs, DiscoveredLog{Container: c.name, Reason: why})
 	}
 	for _, c := range proxies {
 		s.skipLog("docker:"+c.name, "it has port %s, but is no mail server by its name; those behind it are read", joinWithAnd(c.ports))
@@ -366,9 +366,9 @@ func (s *discoverer) addJournal(j journalState) {
 	switch {
 	case len(units) == 0:
 	case len(wrote) == 0:
-		s.Inputs = append(s.Inputs, DiscoveredLog{Units: units, Why: "for mail servers that come to write there; none has yet"})
+		s.Inputs = append(s.Inputs, DiscoveredLog{Units: units, Reason: "for mail servers that come to write there; none has yet"})
 	default:
-		s.Inputs = append(s.Inputs, DiscoveredLog{Units: units, Wrote: wrote, Why: "has the lines of " + joinWithAnd(wrote)})
+		s.Inputs = append(s.Inputs, DiscoveredLog{Units: units, ActiveUnits: wrote, Reason: "has the lines of " + joinWithAnd(wrote)})
 	}
 }
 

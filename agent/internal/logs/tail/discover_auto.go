@@ -110,11 +110,11 @@ func (a *AutoDiscovery) Status() Status {
 // reached, so that no line is counted twice.
 func (a *AutoDiscovery) newPart(f DiscoveredLog) *autoPart {
 	fo, jo := a.opts.File, a.opts.Journal
-	fo.After = a.lastLineAt
+	fo.SkipBefore = a.lastLineAt
 	if !a.lastLineAt.IsZero() {
 		jo.Since = min(time.Since(a.lastLineAt)+time.Second, time.Hour)
 	}
-	return &autoPart{log: f, input: f.Open(fo, GlobOptions{Marks: maps.Clone(a.checkpoints), Log: a.opts.Log}, jo), done: make(chan struct{})}
+	return &autoPart{log: f, input: f.Open(fo, GlobOptions{Checkpoints: maps.Clone(a.checkpoints), Log: a.opts.Log}, jo), done: make(chan struct{})}
 }
 
 // Run implements Input. It forwards the batches of all followed logs, and sends one extra batch without lines once the
@@ -176,7 +176,7 @@ func (a *AutoDiscovery) forward(ctx context.Context, b Batch, out chan<- Batch) 
 		return true
 	}
 	a.caughtUp = true
-	return send(ctx, out, Batch{Input: a.ID(), CaughtUp: true, Read: time.Now()})
+	return send(ctx, out, Batch{Input: a.ID(), CaughtUp: true, ReadTime: time.Now()})
 }
 
 // recordBatch stores the checkpoint of b and reports whether all logs have been read to the end.
@@ -184,12 +184,12 @@ func (a *AutoDiscovery) recordBatch(b *Batch) (all bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(b.Lines) > 0 {
-		a.lastLineAt = b.Read
+		a.lastLineAt = b.ReadTime
 	}
-	if b.Mark == nil {
+	if b.Checkpoint == nil {
 		delete(a.checkpoints, b.Input)
 	} else {
-		a.checkpoints[b.Input] = b.Mark
+		a.checkpoints[b.Input] = b.Checkpoint
 	}
 	all = true
 	for _, p := range a.parts {

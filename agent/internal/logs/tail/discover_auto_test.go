@@ -16,7 +16,7 @@ func TestAutoDiscoverySwitchesToNewLog(t *testing.T) {
 	found, err := Discover(t.Context(), h.opts)
 	must(t, err)
 	changes := make(chan Discovered, 16)
-	o := AutoOptions{Discover: h.opts, File: FileOptions{Stamp: parseTestTimestamp, Poll: 10 * time.Millisecond}, RescanInterval: 50 * time.Millisecond, InitialRescanInterval: 10 * time.Millisecond,
+	o := AutoOptions{Discover: h.opts, File: FileOptions{ParseTimestamp: parseTestTimestamp, PollInterval: 10 * time.Millisecond}, RescanInterval: 50 * time.Millisecond, InitialRescanInterval: 10 * time.Millisecond,
 		OnChange: func(d Discovered) { changes <- d }}
 	in := NewAutoDiscovery(found, o)
 	r := startMultiInput(t, in, nil)

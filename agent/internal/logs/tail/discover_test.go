@@ -64,11 +64,11 @@ func (w *mailHost) wantDiscovered(inputs, left []string) Discovered {
 	why := map[string]string{}
 	for i, in := range d.Open(FileOptions{}, GlobOptions{}, JournalOptions{}) {
 		id := strings.Replace(in.ID(), w.opts.Root, "", 1)
-		ids, why[id] = append(ids, id), d.Inputs[i].Why
+		ids, why[id] = append(ids, id), d.Inputs[i].Reason
 	}
-	for _, l := range d.Left {
-		what := strings.Replace(l.What, w.opts.Root, "", 1)
-		out, why[what] = append(out, what), l.Why
+	for _, l := range d.Skipped {
+		what := strings.Replace(l.Name, w.opts.Root, "", 1)
+		out, why[what] = append(out, what), l.Reason
 	}
 	compare := func(what string, got, want []string) {
 		w.t.Helper()

@@ -17,13 +17,13 @@ import (
 
 // FileOptions configures a File. Zero values select the defaults.
 type FileOptions struct {
-	Back         int64         // bytes of an existing file to read if there is no checkpoint; default 256 MiB
-	After        time.Time     // if there is no checkpoint, lines with an older timestamp are skipped
-	Linger       time.Duration // idle time after which a rotated file is closed; default 3 s
-	Poll         time.Duration // maximum time between polls of the file; default 1 s
-	Synchronizer *Synchronizer // keeps several files in step during backfill; optional
-	Stamp        TimestampFunc // parses timestamps to detect the log's time zone; optional
-	Log          *slog.Logger  // logger; default: discard
+	MaxBackfill    int64         // bytes of an existing file to read if there is no checkpoint; default 256 MiB
+	SkipBefore     time.Time     // if there is no checkpoint, lines with an older timestamp are skipped
+	Linger         time.Duration // idle time after which a rotated file is closed; default 3 s
+	PollInterval   time.Duration // maximum time between polls of the file; default 1 s
+	Synchronizer   *Synchronizer // keeps several files in step during backfill; optional
+	ParseTimestamp TimestampFunc // parses timestamps to detect the log's time zone; optional
+	Log            *slog.Logger  // logger; default: discard
 
 	program      string         // program that a container runs, for lines without a syslog tag
 	hub          *watchHub      // inotify instance shared by the files of a glob
@@ -73,9 +73,9 @@ type File struct {
 
 // NewFile returns an input for the log file at path, which need not exist.
 func NewFile(path string, opts FileOptions) *File {
-	opts.Back = positiveOr(opts.Back, 256<<20)
+	opts.MaxBackfill = positiveOr(opts.MaxBackfill, 256<<20)
 	opts.Linger = positiveOr(opts.Linger, 3*time.Second)
-	opts.Poll = positiveOr(opts.Poll, time.Second)
+	opts.PollInterval = positiveOr(opts.PollInterval, time.Second)
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	f := &File{path: filepath.Clean(path), opts: opts}
 	f.status.current = Status{Input: f.ID(), State: Stopped}
@@ -139,7 +139,7 @@ func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- Batch)
 		if fo.lastBatchLines >= largeBatchLines {
 			pause = largeBatchDelay
 		}
-		w.wait(ctx, started.Add(pause), fo.opts.Poll)
+		w.wait(ctx, started.Add(pause), fo.opts.PollInterval)
 	}
 	return nil
 }
@@ -189,7 +189,7 @@ func (f *File) newFollower(out chan<- Batch) *follower {
 	return &follower{
 		file: f, path: f.path, opts: f.opts, log: f.opts.Log, status: &f.status, id: f.ID(), out: out,
 		suppression: suppressionMonitor{log: f.opts.Log, input: f.ID()},
-		freshStart:  true, synchronizer: f.opts.Synchronizer, zones: newZoneDetector(f.opts.Stamp, f.opts.hostZone), assembler: lineAssembler{}, skipBefore: f.opts.After,
+		freshStart:  true, synchronizer: f.opts.Synchronizer, zones: newZoneDetector(f.opts.ParseTimestamp, f.opts.hostZone), assembler: lineAssembler{}, skipBefore: f.opts.SkipBefore,
 	}
 }
 
@@ -310,7 +310,7 @@ func (fo *follower) reportMissing() {
 	}
 	detail, home := "waiting for "+fo.path+" to appear", hiddenHome(fo.path)
 	if home != "" {
-		detail += ": " + HomeHint(home)
+		detail += ": " + ProtectHomeHint(home)
 	}
 	fo.status.update(func(s *Status) {
 		s.State, s.Detail, s.LastError, s.Missing, s.Hidden = Waiting, detail, "", true, home != ""

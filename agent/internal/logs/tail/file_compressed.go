@@ -23,7 +23,7 @@ func (fo *follower) openCompressed(ctx context.Context, found []*openFile) (list
 		return !isCompressed(path) || err == nil // if the uncompressed file exists, compression is in progress
 	})
 	files = files[:min(len(files), maxRotated)]
-	budget := fo.opts.Back
+	budget := fo.opts.MaxBackfill
 	for _, path := range slices.Backward(files) {
 		s, err := fo.decompressUnread(ctx, path, &budget)
 		switch {
@@ -105,7 +105,7 @@ func (fo *follower) decompressUnread(ctx context.Context, path string, budget *i
 	}
 	if *budget -= more; *budget < 0 {
 		*budget = 0
-		err = fmt.Errorf("unpack %s: it has more than %d MB since the checkpoint", path, fo.opts.Back>>20)
+		err = fmt.Errorf("unpack %s: it has more than %d MB since the checkpoint", path, fo.opts.MaxBackfill>>20)
 		return nil, err
 	}
 	if err = f.Truncate(end + more); err != nil {
@@ -132,5 +132,5 @@ func (fo *follower) countLostFiles(list []*openFile) (lost int) {
 func (fo *follower) reportLostLines(files int) {
 	fo.log.Warn("cannot find the file that the checkpoint is in; lines after the checkpoint may be missed", "input", fo.id,
 		"files", files, "hint", "rotate with delaycompress")
-	fo.status.update(func(s *Status) { s.Lost = time.Now() })
+	fo.status.update(func(s *Status) { s.LostAt = time.Now() })
 }

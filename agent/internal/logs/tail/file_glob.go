@@ -22,13 +22,13 @@ import (
 
 // GlobOptions configures a Glob. Zero values select the defaults.
 type GlobOptions struct {
-	File     FileOptions                     // options for each file; the initial files share MaxBackfill
-	Marks    map[string][]byte               // committed checkpoints by input ID; may include other inputs
-	Scan     time.Duration                   // interval between scans for new files; default 500 ms
-	Forget   time.Duration                   // idle time after which a deleted file is forgotten; default 5 min
-	Max      int                             // files followed at once; default 4096, capped at half of RLIMIT_NOFILE
-	Log      *slog.Logger                    // logger; default: discard
-	newInput func(string, FileOptions) Input // replaces NewFile in tests
+	File         FileOptions                     // options for each file; the initial files share MaxBackfill
+	Checkpoints  map[string][]byte               // committed checkpoints by input ID; may include other inputs
+	ScanInterval time.Duration                   // interval between scans for new files; default 500 ms
+	ForgetAfter  time.Duration                   // idle time after which a deleted file is forgotten; default 5 min
+	MaxFiles     int                             // files followed at once; default 4096, capped at half of RLIMIT_NOFILE
+	Log          *slog.Logger                    // logger; default: discard
+	newInput     func(string, FileOptions) Input // replaces NewFile in tests
 
 	id      string                   // overrides the pattern's ID; used with list
 	list    func() []string          // returns the files to follow instead of the pattern's matches
@@ -65,10 +65,10 @@ type globFile struct {
 
 // NewGlob returns an input for an absolute glob pattern.
 func NewGlob(pattern string, opts GlobOptions) *Glob {
-	opts.Scan = positiveOr(opts.Scan, 500*time.Millisecond)
-	opts.Forget = positiveOr(opts.Forget, 5*time.Minute)
-	opts.Max = positiveOr(opts.Max, maxFiles())
-	opts.File.Back = positiveOr(opts.File.Back, 256<<20)
+	opts.ScanInterval = positiveOr(opts.ScanInterval, 500*time.Millisecond)
+	opts.ForgetAfter = positiveOr(opts.ForgetAfter, 5*time.Minute)
+	opts.MaxFiles = positiveOr(opts.MaxFiles, maxFiles())
+	opts.File.MaxBackfill = positiveOr(opts.File.MaxBackfill, 256<<20)
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	opts.File.Log = opts.Log
 	if opts.newInput == nil {
@@ -146,7 +146,7 @@ func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		return err
 	}
 	ctx, stop := context.WithCancel(ctx)
-	w := &globRunner{glob: g, opts: &g.opts, ctx: ctx, batches: make(chan Batch), closedFiles: make(chan position, 16), finalPositions: map[uint64]position{}, checkpoints: maps.Clone(g.opts.Marks), excessFiles: map[string]bool{}, firstScan: true}
+	w := &globRunner{glob: g, opts: &g.opts, ctx: ctx, batches: make(chan Batch), closedFiles: make(chan position, 16), finalPositions: map[uint64]position{}, checkpoints: maps.Clone(g.opts.Checkpoints), excessFiles: map[string]bool{}, firstScan: true}
 	if w.checkpoints == nil {
 		w.checkpoints = map[string][]byte{}
 	}
@@ -161,7 +161,7 @@ func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	var hub sync.WaitGroup
 	defer hub.Wait()
 	hub.Go(func() { w.opts.File.hub.run(ctx) })
-	tick := time.NewTimer(g.opts.Scan)
+	tick := time.NewTimer(g.opts.ScanInterval)
 	defer tick.Stop()
 	if !w.scan(out) {
 		return nil
@@ -181,7 +181,7 @@ func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 				return nil
 			}
 			// Scanning thousands of files is slow, so scans are limited to a twentieth of the elapsed time.
-			tick.Reset(max(g.opts.Scan, 20*time.Since(started)))
+			tick.Reset(max(g.opts.ScanInterval, 20*time.Since(started)))
 		}
 	}
 }
@@ -252,15 +252,15 @@ func (w *globRunner) forward(b Batch, out chan<- Batch) bool {
 	if p == nil {
 		return true // unreachable: a file's goroutine ends before the file is removed
 	}
-	p.checkpoint = b.Mark
+	p.checkpoint = b.Checkpoint
 	p.caughtUp = p.caughtUp || b.CaughtUp
-	if m, err := decodeCheckpoint(b.Mark); err == nil {
+	if m, err := decodeCheckpoint(b.Checkpoint); err == nil {
 		p.inodes = p.inodes[:0]
 		for _, f := range m.Files {
 			p.inodes = append(p.inodes, f.Ino)
 		}
 	}
-	b.Of = w.glob.ID()
+	b.Parent = w.glob.ID()
 	return send(w.ctx, out, b) && w.sendCaughtUp(out)
 }
 
@@ -280,7 +280,7 @@ func (w *globRunner) sendCaughtUp(out chan<- Batch) bool {
 	}
 	w.caughtUp = true
 	now := time.Now()
-	return send(w.ctx, out, Batch{Input: w.glob.ID(), Of: w.glob.ID(), Mark: checkpoint{Time: now.UnixMicro()}.encode(), CaughtUp: true, Read: now})
+	return send(w.ctx, out, Batch{Input: w.glob.ID(), Parent: w.glob.ID(), Checkpoint: checkpoint{Time: now.UnixMicro()}.encode(), CaughtUp: true, ReadTime: now})
 }
 
 // Check returns the error that would currently prevent Run from reading, or nil. The error may carry a hint.
@@ -304,8 +304,8 @@ func (g *Glob) Check() error {
 	if n == 0 {
 		return fmt.Errorf("no file matches %s yet: %w", g.pattern, fs.ErrNotExist)
 	}
-	if n > g.opts.Max {
-		all = append(all, tooManyFilesError(n-g.opts.Max, g.opts.Max))
+	if n > g.opts.MaxFiles {
+		all = append(all, tooManyFilesError(n-g.opts.MaxFiles, g.opts.MaxFiles))
 	}
 	return errors.Join(all...)
 }

@@ -57,7 +57,7 @@ func (w *globRunner) forgetDeletedExcess(present map[string]bool, out chan<- Bat
 		hasCheckpoint := w.checkpoints[id] != nil
 		delete(w.excessFiles, id)
 		delete(w.checkpoints, id)
-		if hasCheckpoint && !send(w.ctx, out, Batch{Input: id, Of: w.glob.ID(), Read: time.Now()}) {
+		if hasCheckpoint && !send(w.ctx, out, Batch{Input: id, Parent: w.glob.ID(), ReadTime: time.Now()}) {
 			return false
 		}
 	}
@@ -87,7 +87,7 @@ func (w *globRunner) forgetObsolete(present map[string]bool, out chan<- Batch) b
 		if p.missingSince.IsZero() {
 			p.missingSince = now
 		}
-		if now.Sub(laterTime(p.missingSince, p.input.Status().LastLine)) >= w.opts.Forget && !w.forgetFile(p, out) {
+		if now.Sub(laterTime(p.missingSince, p.input.Status().LastLine)) >= w.opts.ForgetAfter && !w.forgetFile(p, out) {
 			return false
 		}
 	}
@@ -144,7 +144,7 @@ func (w *globRunner) missingLogs(present map[string]bool) (found []globMatch) {
 // selectFiles returns the files in found that fit within MaxFiles, preferring the most recently written, and the number
 // of files left out. It fails only if ctx is done.
 func (w *globRunner) selectFiles(found []globMatch, out chan<- Batch) (chosen []globMatch, left int, err error) {
-	left = max(0, len(found)+len(w.parts())-w.opts.Max)
+	left = max(0, len(found)+len(w.parts())-w.opts.MaxFiles)
 	if left == 0 {
 		return found, 0, nil
 	}
@@ -156,7 +156,7 @@ func (w *globRunner) selectFiles(found []globMatch, out chan<- Batch) (chosen []
 		w.excessFiles["file:"+m.path] = true
 	}
 	if !w.loggedTooMany {
-		w.opts.Log.Warn("more files match than can be followed", "input", w.glob.ID(), "left_out", left, "limit", w.opts.Max,
+		w.opts.Log.Warn("more files match than can be followed", "input", w.glob.ID(), "left_out", left, "limit", w.opts.MaxFiles,
 			"hint", "narrow the pattern, or name several")
 		w.loggedTooMany = true
 	}
@@ -169,7 +169,7 @@ func (w *globRunner) startFiles(found []globMatch) {
 		return
 	}
 	slices.SortStableFunc(found, func(a, b globMatch) int { return strings.Compare(a.path, b.path) })
-	back := w.opts.File.Back
+	back := w.opts.File.MaxBackfill
 	if w.firstScan && len(found) > 1 {
 		back = max(back/int64(len(found)), 16<<20)
 	}
@@ -192,15 +192,15 @@ func (w *globRunner) updateStatus(ignored, left int) {
 		if n == 0 {
 			s.State, s.Detail = Waiting, "waiting for a file that matches"
 			if home := hiddenHome(w.glob.pattern); home != "" {
-				s.Detail, s.Hidden = s.Detail+": "+HomeHint(home), true
+				s.Detail, s.Hidden = s.Detail+": "+ProtectHomeHint(home), true
 			}
 		}
 		if ignored > 0 {
 			s.Detail += "; " + hint.Count(ignored, "rotated one that matches is left out", "rotated ones that match are left out")
 		}
-		s.LastError, s.LeftOut = "", left
+		s.LastError, s.ExcessFiles = "", left
 		if left > 0 {
-			s.LastError = describeError(tooManyFilesError(left, w.opts.Max))
+			s.LastError = describeError(tooManyFilesError(left, w.opts.MaxFiles))
 		}
 	})
 }
@@ -275,7 +275,7 @@ func (w *globRunner) makeRoom(found []globMatch, out chan<- Batch) ([]globMatch,
 		}
 	}
 	for i, m := range found {
-		if len(w.parts())+i < w.opts.Max {
+		if len(w.parts())+i < w.opts.MaxFiles {
 			continue
 		}
 		var oldest *globFile
@@ -327,7 +327,7 @@ func (w *globRunner) startFile(m globMatch, back int64, taken map[uint64]bool) {
 	delete(w.checkpoints, id)
 	delete(w.excessFiles, id)
 	o := w.opts.File
-	o.Back = back
+	o.MaxBackfill = back
 	if w.opts.program != nil {
 		o.program = w.opts.program(m.path)
 	}
@@ -422,7 +422,7 @@ func (w *globRunner) forgetFile(p *globFile, out chan<- Batch) bool {
 		return false
 	}
 	w.opts.Log.Info("forgetting a log file that is gone", "input", p.input.ID(), "of", w.glob.ID())
-	return send(w.ctx, out, Batch{Input: p.input.ID(), Of: w.glob.ID(), Read: time.Now()})
+	return send(w.ctx, out, Batch{Input: p.input.ID(), Parent: w.glob.ID(), ReadTime: time.Now()})
 }
 
 // stopFile stops following a file and waits for its goroutine. It returns false when ctx is done.

@@ -33,7 +33,7 @@ func startGlob(t *testing.T, pattern string, was *globRun, change func(*GlobOpti
 	if was != nil {
 		r.lines, r.checkpoints = was.lines, was.checkpoints
 	}
-	o := GlobOptions{File: FileOptions{Linger: 50 * time.Millisecond, Poll: 10 * time.Millisecond}, Marks: r.checkpoints, Scan: 10 * time.Millisecond}
+	o := GlobOptions{File: FileOptions{Linger: 50 * time.Millisecond, PollInterval: 10 * time.Millisecond}, Checkpoints: r.checkpoints, ScanInterval: 10 * time.Millisecond}
 	if change != nil {
 		change(&o)
 	}
@@ -63,7 +63,7 @@ func (r *globRun) stop() {
 
 func (r *globRun) commit(b Batch) {
 	r.t.Helper()
-	if b.Of != r.g.ID() || b.Read.IsZero() {
+	if b.Parent != r.g.ID() || b.ReadTime.IsZero() {
 		r.t.Fatalf("batch %+v", b)
 	}
 	if b.Input == r.g.ID() {
@@ -77,10 +77,10 @@ func (r *globRun) commit(b Batch) {
 	for _, l := range b.Lines {
 		r.lines[name] = append(r.lines[name], string(l))
 	}
-	if b.Mark == nil {
+	if b.Checkpoint == nil {
 		delete(r.checkpoints, b.Input)
 	} else {
-		r.checkpoints[b.Input] = b.Mark
+		r.checkpoints[b.Input] = b.Checkpoint
 	}
 }
 
@@ -191,7 +191,7 @@ func TestGlobResumesRenamedFile(t *testing.T) {
 	r.stop()
 	must(t, os.Rename(at("b.log"), at("c.log"))) // renamed while stopped, leaving no file at the old path
 	appendTo(t, at("c.log"), "6\n")
-	r = startGlob(t, at("*.log"), r, func(o *GlobOptions) { o.Forget = 100 * time.Millisecond })
+	r = startGlob(t, at("*.log"), r, func(o *GlobOptions) { o.ForgetAfter = 100 * time.Millisecond })
 	r.waitFor("six lines", func() bool { return len(r.lines["a.log"])+len(r.lines["b.log"])+len(r.lines["c.log"]) == 6 })
 	r.waitFor("followed under its newest name", func() bool { return r.checkpoints["file:"+at("c.log")] != nil })
 	appendTo(t, at("c.log"), "7\n")
@@ -218,7 +218,7 @@ func TestGlobForgetsDeletedFile(t *testing.T) {
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
 	appendTo(t, at("a.log"), "1\n")
-	r := startGlob(t, at("*.log"), nil, func(o *GlobOptions) { o.Forget = 50 * time.Millisecond })
+	r := startGlob(t, at("*.log"), nil, func(o *GlobOptions) { o.ForgetAfter = 50 * time.Millisecond })
 	r.wantLines("a.log", "1")
 	must(t, os.Remove(at("a.log")))
 	r.waitFor("the file to be forgotten", func() bool { return len(r.g.Parts()) == 0 && len(r.checkpoints) == 0 && r.g.Status().State == Waiting })
@@ -234,12 +234,12 @@ func TestGlobFollowsNewestFilesOverLimit(t *testing.T) {
 		appendTo(t, p, "x\n")
 		must(t, os.Chtimes(p, base, base.Add(time.Duration(i)*time.Minute)))
 	}
-	r := startGlob(t, filepath.Join(dir, "*.log"), nil, func(o *GlobOptions) { o.Max = 3 })
+	r := startGlob(t, filepath.Join(dir, "*.log"), nil, func(o *GlobOptions) { o.MaxFiles = 3 })
 	r.waitFor("three files to be read", func() bool { return len(r.lines) == 3 })
 	for _, n := range []string{"7.log", "8.log", "9.log"} {
 		r.wantLines(n, "x")
 	}
-	if s := r.g.Status(); !strings.Contains(s.LastError, "7 more files") || !strings.Contains(s.LastError, "narrow") || s.LeftOut != 7 {
+	if s := r.g.Status(); !strings.Contains(s.LastError, "7 more files") || !strings.Contains(s.LastError, "narrow") || s.ExcessFiles != 7 {
 		t.Errorf("status %+v", s)
 	}
 }
@@ -261,7 +261,7 @@ func TestGlobScalesToThousandFiles(t *testing.T) {
 		runtime.GC()
 		runtime.ReadMemStats(&before)
 		started := time.Now()
-		r = startGlob(t, filepath.Join(dir, "*.log"), r, func(o *GlobOptions) { o.File.Poll = 0; o.Scan = 0 })
+		r = startGlob(t, filepath.Join(dir, "*.log"), r, func(o *GlobOptions) { o.File.PollInterval = 0; o.ScanInterval = 0 })
 		r.waitFor("all files to be read to the end", func() bool { return r.caughtUp && len(r.lines) == n })
 		took := time.Since(started)
 		// A sync.Pool releases its unused read buffers only at the second collection.
@@ -276,7 +276,7 @@ func TestGlobScalesToThousandFiles(t *testing.T) {
 		last := fmt.Sprintf("%d.log", n-1)
 		appendTo(t, filepath.Join(dir, last), what+"\n")
 		r.waitFor("a new line", func() bool { return slices.Contains(r.lines[last], what) })
-		if s := r.g.Status(); s.LeftOut != 0 || s.LastError != "" {
+		if s := r.g.Status(); s.ExcessFiles != 0 || s.LastError != "" {
 			t.Errorf("status %+v", s)
 		}
 		r.stop()
@@ -294,7 +294,7 @@ func TestGlobEvictsIdlestFileAtLimit(t *testing.T) {
 		appendTo(t, at(n), n+" 1\n")
 		setModTime(t, at(n), time.Now().Add(-time.Hour+time.Duration(i)*time.Minute))
 	}
-	two := func(o *GlobOptions) { o.Max = 2 }
+	two := func(o *GlobOptions) { o.MaxFiles = 2 }
 	r := startGlob(t, at("*.log"), nil, two)
 	r.wantLines("a.log", "a.log 1")
 	r.wantLines("b.log", "b.log 1")
@@ -327,7 +327,7 @@ func TestGlobEvictsIdlestFileAtLimit(t *testing.T) {
 		os.Remove(at(n))
 	}
 	r.stop()
-	r = startGlob(t, at("*.log"), r, func(o *GlobOptions) { o.Forget = 50 * time.Millisecond })
+	r = startGlob(t, at("*.log"), r, func(o *GlobOptions) { o.ForgetAfter = 50 * time.Millisecond })
 	r.waitFor("all checkpoints to be deleted", func() bool { return len(r.checkpoints) == 0 })
 }
 
@@ -458,7 +458,7 @@ func TestRotatedBasesRecoversOriginalName(t *testing.T) {
 // TestGlobDeliversExactlyOnceAcrossCrashes writes and rotates two logs while the reader is repeatedly stopped with
 // uncommitted batches.
 func TestGlobDeliversExactlyOnceAcrossCrashes(t *testing.T) {
-	seed := seeds.Of(t)
+	seed := seeds.ForTest(t)
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	dir := t.TempDir()
 	logs := []*logWriter{{path: filepath.Join(dir, "a.log")}, {path: filepath.Join(dir, "b.log")}}
@@ -513,7 +513,7 @@ func TestGlobCheckReportsNoMatchOrTooManyFiles(t *testing.T) {
 	pattern := filepath.Join(dir, "*log*")
 	check := func(want string) {
 		t.Helper()
-		err := NewGlob(pattern, GlobOptions{Max: 2}).Check()
+		err := NewGlob(pattern, GlobOptions{MaxFiles: 2}).Check()
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(describeError(err), want) {
 			t.Errorf("%v, want %q", err, want)
 		}

@@ -24,7 +24,7 @@ import (
 // File); none may arrive twice. The reader is stepped manually, so the result does not depend on machine speed. The
 // test runs 100 scenarios, or 20000 with MXSHIELD_TEST_LONG=1.
 func TestFileRandomRotationScenarios(t *testing.T) {
-	seed, n := seeds.Of(t), 100
+	seed, n := seeds.ForTest(t), 100
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		n = 20000
 	}
@@ -726,7 +726,7 @@ func (w *logModel) commit(n int) {
 		for _, l := range b.Lines {
 			w.committed = append(w.committed, string(l))
 		}
-		w.checkpoint = b.Mark
+		w.checkpoint = b.Checkpoint
 	}
 	w.uncommitted = w.uncommitted[n:]
 	if len(w.uncommitted) == 0 {
@@ -900,7 +900,7 @@ func (w *logModel) advanceTime(d time.Duration) {
 	}
 	w.checkpoint = old(w.checkpoint)
 	for i := range w.uncommitted {
-		w.uncommitted[i].Mark = old(w.uncommitted[i].Mark)
+		w.uncommitted[i].Checkpoint = old(w.uncommitted[i].Checkpoint)
 	}
 	if fo := w.fo; fo != nil {
 		for _, at := range []*time.Time{&fo.unreadSince, &fo.lastPoll, &fo.stepStart, &fo.prevStepStart} {

@@ -84,12 +84,12 @@ func permissionHint(path string, err error) error {
 	if !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
-	return hint.New(fmt.Sprintf("let the agent's user read %s: make it a member of group %s, or run the agent as root", path, cmp.Or(GroupOf(path), "adm")),
+	return hint.New(fmt.Sprintf("let the agent's user read %s: make it a member of group %s, or run the agent as root", path, cmp.Or(FileGroup(path), "adm")),
 		"follow %s: %w", path, err)
 }
 
 // FileGroup returns the name or ID of the group that owns a file, or "" if that is the root group.
-func GroupOf(path string) string {
+func FileGroup(path string) string {
 	fi, err := os.Stat(path)
 	if err != nil {
 		return ""

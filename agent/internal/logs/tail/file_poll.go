@@ -58,7 +58,7 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 	fo.runTestHook()
 	first := len(fo.files) == 0 && fo.unreadSince.IsZero()
 	if first && fo.freshStart {
-		if err := next.seekToLastBytes(fo.opts.Back); err != nil {
+		if err := next.seekToLastBytes(fo.opts.MaxBackfill); err != nil {
 			next.close()
 			return false, err
 		}

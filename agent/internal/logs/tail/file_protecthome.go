@@ -13,7 +13,7 @@ var protectedHomeDirs = []string{"/home", "/root", "/run/user"}
 
 // ProtectedHomeDir returns /home, /root or /run/user if a path or pattern lies in that directory, directly or through a
 // symbolic link. Otherwise it returns "".
-func HomeOf(path string) string {
+func ProtectedHomeDir(path string) string {
 	for dir := path; ; dir = filepath.Dir(dir) {
 		real, err := filepath.EvalSymlinks(dir)
 		if err != nil && dir != "/" {
@@ -31,14 +31,14 @@ func HomeOf(path string) string {
 }
 
 // ProtectHomeHint explains how to give the service access to a directory that ProtectHome hides.
-func HomeHint(home string) string {
+func ProtectHomeHint(home string) string {
 	return fmt.Sprintf("the service finds %s empty (ProtectHome=yes in its unit): let the log be written elsewhere, or say `systemctl edit mxshield-agent` and write [Service] and ProtectHome=read-only",
 		home)
 }
 
 // hiddenHome returns ProtectedHomeDir(path) if that directory appears empty to this process, and "" otherwise.
 func hiddenHome(path string) string {
-	home := HomeOf(path)
+	home := ProtectedHomeDir(path)
 	if home == "" {
 		return ""
 	}

@@ -11,7 +11,7 @@ func TestProtectedHomeDirMatchesPathsAndSymlinks(t *testing.T) {
 	must(t, os.Symlink("/home", filepath.Join(dir, "volumes")))
 	for path, want := range map[string]string{"/home/anna/mail.log": "/home", "/root/x/*.log": "/root", "/run/user/0/log": "/run/user", "/home": "/home",
 		"/var/log/mail.log": "", "/homes/x": "", "/": "", dir + "/volumes/mail.log": "/home", dir + "/none/mail.log": ""} {
-		if got := HomeOf(path); got != want {
+		if got := ProtectedHomeDir(path); got != want {
 			t.Errorf("%s: %q, want %q", path, got, want)
 		}
 	}

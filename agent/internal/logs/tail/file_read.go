@@ -183,8 +183,8 @@ func (fo *follower) addLine(ctx context.Context, s *openFile, line []byte, size 
 // isTooOld reports whether a line should be skipped because it is older than FileOptions.SkipBefore. Lines that were
 // just written are never skipped.
 func (fo *follower) isTooOld(line []byte, zone *time.Location) bool {
-	if fo.opts.Stamp != nil && fo.zones.arrival.writtenAfter.IsZero() {
-		if at, ok := fo.opts.Stamp(line, time.Now().In(zone)); !ok || at.Before(fo.skipBefore.Truncate(time.Second)) {
+	if fo.opts.ParseTimestamp != nil && fo.zones.arrival.writtenAfter.IsZero() {
+		if at, ok := fo.opts.ParseTimestamp(line, time.Now().In(zone)); !ok || at.Before(fo.skipBefore.Truncate(time.Second)) {
 			return true
 		}
 	}
@@ -249,7 +249,7 @@ func (fo *follower) flush(ctx context.Context, end bool) error {
 		return nil
 	}
 	fo.updateStatus(0, lag+size, end) // update Status first, because the send may block
-	b := Batch{Input: fo.id, Lines: lines, Mark: m.encode(), CaughtUp: end, Read: fo.inBatchZone(now)}
+	b := Batch{Input: fo.id, Lines: lines, Checkpoint: m.encode(), CaughtUp: end, ReadTime: fo.inBatchZone(now)}
 	if fo.synchronizer != nil {
 		if err := fo.synchronizer.wait(ctx, fo.id, fo.batchStart); err != nil {
 			return err

@@ -38,7 +38,7 @@ func (r *steppedFollower) step(want ...string) {
 		for _, l := range b.Lines {
 			got = append(got, string(l))
 		}
-		r.checkpoint = b.Mark
+		r.checkpoint = b.Checkpoint
 	}
 	wantEqualLines(r.t, got, want)
 }
@@ -263,7 +263,7 @@ func TestFileFindsNewerRotationsAfterEarlyStop(t *testing.T) {
 		t.Fatal("test setup: the first batch already reached the end")
 	}
 	must(t, os.Remove(path+".2"))
-	newSteppedFollower(t, path, first.Mark).step("two", "three")
+	newSteppedFollower(t, path, first.Checkpoint).step("two", "three")
 }
 
 // The log was truncated and its newest copy was compressed. Older copies must not be read again.

@@ -98,13 +98,13 @@ func (r *inputRun) commit(b Batch) {
 		r.lines = append(r.lines, string(l))
 		size += len(l)
 	}
-	if size > maxBatchBytes || b.Input != r.in.ID() || b.Read.IsZero() {
+	if size > maxBatchBytes || b.Input != r.in.ID() || b.ReadTime.IsZero() {
 		r.t.Fatalf("batch of %d bytes, input %q", size, b.Input)
 	}
-	if _, err := decodeCheckpoint(b.Mark); err != nil {
-		r.t.Fatalf("checkpoint %s: %v", b.Mark, err)
+	if _, err := decodeCheckpoint(b.Checkpoint); err != nil {
+		r.t.Fatalf("checkpoint %s: %v", b.Checkpoint, err)
 	}
-	r.checkpoint, r.last = b.Mark, b
+	r.checkpoint, r.last = b.Checkpoint, b
 }
 
 // wantLines receives batches until it has the expected number of lines and the input is caught up, and then compares
@@ -190,14 +190,14 @@ func must(t testing.TB, err error) {
 
 // newFastFile returns a File with short linger and poll intervals.
 func newFastFile(path string) *File {
-	return NewFile(path, FileOptions{Linger: 50 * time.Millisecond, Poll: 50 * time.Millisecond})
+	return NewFile(path, FileOptions{Linger: 50 * time.Millisecond, PollInterval: 50 * time.Millisecond})
 }
 
 func TestFileDeliversAppendedLines(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	appendTo(t, path, "one\r\ntwo\n\nfour\n")
 	// With a poll interval of an hour, only inotify can wake the follower.
-	r := startInput(t, NewFile(path, FileOptions{Poll: time.Hour}), nil)
+	r := startInput(t, NewFile(path, FileOptions{PollInterval: time.Hour}), nil)
 	r.wantLines("one", "two", "", "four")
 	appendTo(t, path, "fi")
 	appendTo(t, path, "ve")
@@ -268,13 +268,13 @@ func TestFileLimitsBackfill(t *testing.T) {
 		{2*size - 1, lines[999:]}, // in the middle of a line
 		{1, nil},
 	} {
-		r := startInput(t, NewFile(path, FileOptions{Back: c.back}), nil)
+		r := startInput(t, NewFile(path, FileOptions{MaxBackfill: c.back}), nil)
 		r.wantLines(c.want...)
 		r.stop()
 	}
 	// A file that appears after startup is read in full.
 	late := filepath.Join(t.TempDir(), "mail.log")
-	r := startInput(t, NewFile(late, FileOptions{Back: 1, Poll: 20 * time.Millisecond}), nil)
+	r := startInput(t, NewFile(late, FileOptions{MaxBackfill: 1, PollInterval: 20 * time.Millisecond}), nil)
 	r.waitStatus("waiting", func(s Status) bool { return s.State == Waiting })
 	must(t, os.Rename(path, late))
 	r.wantLines(lines...)
@@ -284,7 +284,7 @@ func TestFileWaitsForLogToAppear(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "postfix") // even the directory is missing
 	path := filepath.Join(dir, "mail.log")
 	var logOutput syncBuffer
-	f := NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Log: slog.New(slog.NewTextHandler(&logOutput, nil))})
+	f := NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Log: slog.New(slog.NewTextHandler(&logOutput, nil))})
 	r := startInput(t, f, nil)
 	s := r.waitStatus("waiting", func(s Status) bool { return s.State == Waiting })
 	if s.Detail != "waiting for "+path+" to appear" {
@@ -519,7 +519,7 @@ func TestFileSkipsHolesInSparseFile(t *testing.T) {
 	r.wantLines("on")
 	// Holes are also skipped when starting without a checkpoint.
 	r.stop()
-	r = startInput(t, NewFile(path, FileOptions{Back: 1 << 50}), nil)
+	r = startInput(t, NewFile(path, FileOptions{MaxBackfill: 1 << 50}), nil)
 	r.wantLines("after", "far", "on")
 }
 
@@ -654,7 +654,7 @@ func TestFileReadsLateWritesToRotatedFile(t *testing.T) {
 	must(t, err)
 	defer old.Close()
 	io.WriteString(old, joinLines(numberedLines(0, 10)))
-	f := NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Linger: time.Hour})
+	f := NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Hour})
 	r := startInput(t, f, nil)
 	r.wantLines(numberedLines(0, 10)...)
 	must(t, os.Rename(path, path+".1"))
@@ -678,7 +678,7 @@ func TestFileReadsLateWritesToRotatedFile(t *testing.T) {
 	checkpointData := r.checkpoint
 	r.stop()
 	// Once the old file is idle, its incomplete line is delivered and it is removed from the checkpoint.
-	r = startInput(t, NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Linger: time.Millisecond}), checkpointData)
+	r = startInput(t, NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Millisecond}), checkpointData)
 	r.wantLines("no newline")
 	if m, _ := decodeCheckpoint(r.checkpoint); len(m.Files) != 1 {
 		t.Fatalf("checkpoint %s", r.checkpoint)
@@ -758,7 +758,9 @@ func TestFileReadsLateWritesToEmptyRotatedFile(t *testing.T) {
 	for _, start := range []string{"follows", "no mark", "was down"} {
 		t.Run(start, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
-			in := func() *File { return NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Linger: time.Hour}) }
+			in := func() *File {
+				return NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Hour})
+			}
 			w := &logWriter{path: path}
 			var r *inputRun
 			if start == "no mark" {
@@ -806,7 +808,7 @@ func TestFileReadsLateWritesToEmptyRotatedFile(t *testing.T) {
 func TestFileIgnoresInitiallyEmptyCopy(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	appendTo(t, path, "")
-	in := NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Linger: time.Hour})
+	in := NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Hour})
 	r := startInput(t, in, nil)
 	r.waitStatus("following", func(s Status) bool { return s.State == Following })
 	appendTo(t, path+".1", "")
@@ -854,7 +856,7 @@ func TestFileReadsCompressedRotationsAfterDowntime(t *testing.T) {
 			in := newFastFile(path)
 			r = startInput(t, in, r.checkpoint)
 			r.wantLines(numberedLines(c.first, w.next)...)
-			if !in.Status().Lost.IsZero() {
+			if !in.Status().LostAt.IsZero() {
 				t.Error("Status reports lost lines")
 			}
 			r.stop()
@@ -879,7 +881,7 @@ func TestFileReportsLossForCorruptCompressedLog(t *testing.T) {
 	in := newFastFile(path)
 	r = startInput(t, in, r.checkpoint)
 	r.wantLines(numberedLines(50, 55)...)
-	if in.Status().Lost.IsZero() {
+	if in.Status().LostAt.IsZero() {
 		t.Error("Status does not report lost lines")
 	}
 }
@@ -977,7 +979,7 @@ func TestFileRestartsAfterTruncation(t *testing.T) {
 func TestFileDoesNotRereadFileMovedBack(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	appendTo(t, path, "one\n")
-	r := startInput(t, NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Linger: time.Hour}), nil)
+	r := startInput(t, NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Hour}), nil)
 	r.wantLines("one")
 	must(t, os.Rename(path, path+".1"))
 	appendTo(t, path, "two\n")
@@ -1028,7 +1030,7 @@ func TestFileDeliversExactlyOnceAcrossCrashes(t *testing.T) {
 	for _, mode := range []string{"rename", "dates", "linger", "copytruncate"} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
-			checkCrashes(t, mode, seeds.Of(t))
+			checkCrashes(t, mode, seeds.ForTest(t))
 		})
 	}
 }
@@ -1069,7 +1071,7 @@ func checkCrashes(t *testing.T, mode string, seed uint64) {
 				linger = time.Hour
 			}
 		}
-		r := startInput(t, NewFile(path, FileOptions{Linger: linger, Poll: 10 * time.Millisecond}), checkpointData)
+		r := startInput(t, NewFile(path, FileOptions{Linger: linger, PollInterval: 10 * time.Millisecond}), checkpointData)
 		for batches := rnd.IntN(8); batches >= 0; batches-- {
 			for range rnd.IntN(3) {
 				if w.next < total {
@@ -1093,7 +1095,7 @@ func checkCrashes(t *testing.T, mode string, seed uint64) {
 			for _, l := range b.Lines {
 				got = append(got, string(l))
 			}
-			checkpointData = b.Mark
+			checkpointData = b.Checkpoint
 		}
 		r.stop()
 		crashes++

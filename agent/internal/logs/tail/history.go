@@ -15,7 +15,7 @@ const gzipRatio = 10
 // RotatedFiles returns the rotated files of the inputs (mail.log.1, mail.log.2.gz) that were written after the given
 // time, oldest first. If their uncompressed size exceeds maxBytes, only the newest are returned. Only file and glob
 // inputs have rotated files.
-func Rotated(inputs []Input, after time.Time, maxBytes int64) (paths []string) {
+func RotatedFiles(inputs []Input, after time.Time, maxBytes int64) (paths []string) {
 	var logs []string
 	for _, in := range inputs {
 		if pattern, ok := strings.CutPrefix(in.ID(), "file:"); ok {
@@ -68,7 +68,7 @@ func rotationsOf(log string) (found []rotatedFile) {
 
 // JournalBackfillPeriod returns how far back the journal can be read without exceeding maxPeriod or about maxBytes. It
 // assumes that the size of the journal files is proportional to the period that they cover.
-func JournalPast(dirs []string, maxPeriod time.Duration, maxBytes int64) time.Duration {
+func JournalBackfillPeriod(dirs []string, maxPeriod time.Duration, maxBytes int64) time.Duration {
 	var size int64
 	for _, f := range dirs {
 		files, _ := filepath.Glob(filepath.Join(f, "*", "*.journal"))

@@ -11,7 +11,7 @@ import (
 // Retained returns the files, newest first, and the journals that still hold lines of an input. Rotated files are
 // included if they were written after the given time. It returns nothing for an input that retains no lines, such as a
 // socket.
-func Kept(in Input, after time.Time) (files []string, journals []*Journal) {
+func Retained(in Input, after time.Time) (files []string, journals []*Journal) {
 	logs, journals := backingLogs(in)
 	for _, log := range logs {
 		if fi, err := os.Stat(log); err == nil && fi.Mode().IsRegular() {
@@ -38,7 +38,7 @@ func backingLogs(in Input) (files []string, journals []*Journal) {
 				files = append(files, c.logPath)
 			case c.driver == "journald":
 				o := in.opts.Journal
-				o.Name, o.Container, o.Stamp, o.program = "", in.name, in.opts.File.Stamp, func() string { return c.program }
+				o.Name, o.Container, o.ParseTimestamp, o.program = "", in.name, in.opts.File.ParseTimestamp, func() string { return c.program }
 				journals = append(journals, NewJournal(nil, o))
 			}
 		}
@@ -52,7 +52,7 @@ func backingLogs(in Input) (files []string, journals []*Journal) {
 
 // UnreadableJournalFile returns a system journal file that the caller has no permission to read, or "" if there is
 // none. To such a caller, journalctl shows an empty journal without an error.
-func ClosedJournal(dirs []string) string {
+func UnreadableJournalFile(dirs []string) string {
 	for _, dir := range dirs {
 		files, _ := filepath.Glob(filepath.Join(dir, "*", "system*.journal"))
 		for _, name := range files {

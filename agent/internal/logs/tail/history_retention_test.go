@@ -26,16 +26,16 @@ func TestRetainedListsLogAndRecentRotations(t *testing.T) {
 		if IsGlob(pattern) {
 			in = NewGlob(pattern, GlobOptions{})
 		}
-		files, journals := Kept(in, after)
+		files, journals := Retained(in, after)
 		if !slices.Equal(files, want) || journals != nil {
 			t.Errorf("%s: %q %v", pattern, files, journals)
 		}
 	}
 	j := NewJournal([]string{"postfix.service"}, JournalOptions{})
-	if files, journals := Kept(j, after); files != nil || len(journals) != 1 || journals[0] != j {
+	if files, journals := Retained(j, after); files != nil || len(journals) != 1 || journals[0] != j {
 		t.Errorf("journal: %q %v", files, journals)
 	}
-	if files, journals := Kept(NewStdin(StdinOptions{}), after); files != nil || journals != nil {
+	if files, journals := Retained(NewStdin(StdinOptions{}), after); files != nil || journals != nil {
 		t.Errorf("standard input: %q %v", files, journals)
 	}
 }
@@ -58,7 +58,7 @@ func TestJournalReadRangeReturnsTrustedRecords(t *testing.T) {
 	r.stop()
 	read := func(since, until time.Time) string {
 		t.Helper()
-		text, err := in.Read(since, until)
+		text, err := in.ReadRange(since, until)
 		must(t, err)
 		defer text.Close()
 		b, err := io.ReadAll(text)
@@ -87,7 +87,7 @@ func TestJournalReadRangeReturnsTrustedRecords(t *testing.T) {
 // terminates a running journalctl.
 func TestJournalReadRangeReportsFailureAndCloses(t *testing.T) {
 	j := NewJournal([]string{"x"}, JournalOptions{Command: []string{fakeCommand(t, "echo line; echo broken >&2; exit 3")}})
-	text, err := j.Read(time.Now(), time.Now())
+	text, err := j.ReadRange(time.Now(), time.Now())
 	must(t, err)
 	b, err := io.ReadAll(text)
 	if string(b) != "line\n" || err == nil || !strings.Contains(err.Error(), "broken") {
@@ -95,7 +95,7 @@ func TestJournalReadRangeReportsFailureAndCloses(t *testing.T) {
 	}
 	text.Close()
 	j = NewJournal([]string{"x"}, JournalOptions{Command: []string{fakeCommand(t, "echo line; exec sleep 1000")}})
-	text, err = j.Read(time.Now(), time.Now())
+	text, err = j.ReadRange(time.Now(), time.Now())
 	must(t, err)
 	ended := make(chan struct{})
 	go func() {
@@ -104,7 +104,7 @@ func TestJournalReadRangeReportsFailureAndCloses(t *testing.T) {
 	}()
 	text.Close()
 	<-ended
-	if _, err := NewJournal([]string{"x"}, JournalOptions{Command: []string{"/no/such/journalctl"}}).Read(time.Now(), time.Now()); err == nil {
+	if _, err := NewJournal([]string{"x"}, JournalOptions{Command: []string{"/no/such/journalctl"}}).ReadRange(time.Now(), time.Now()); err == nil {
 		t.Error("no error although journalctl is missing")
 	}
 }
@@ -116,11 +116,11 @@ func TestUnreadableJournalFileDetectsMissingPermission(t *testing.T) {
 	name := filepath.Join(dir, "0123", "system.journal")
 	must(t, os.Mkdir(filepath.Dir(name), 0o700))
 	writeAgedFile(t, name, nil, 0)
-	if closed := ClosedJournal([]string{dir, "/no/such"}); closed != "" {
+	if closed := UnreadableJournalFile([]string{dir, "/no/such"}); closed != "" {
 		t.Errorf("%s is reported as unreadable", closed)
 	}
 	must(t, os.Chmod(name, 0))
-	if closed := ClosedJournal([]string{dir}); closed != name && os.Getuid() != 0 {
+	if closed := UnreadableJournalFile([]string{dir}); closed != name && os.Getuid() != 0 {
 		t.Errorf("got unreadable file %q", closed)
 	}
 }

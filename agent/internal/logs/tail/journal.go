@@ -16,22 +16,22 @@ import (
 )
 
 // JournalDirs lists the directories in which journald stores its files.
-var JournalFolders = []string{"/run/log/journal", "/var/log/journal"}
+var JournalDirs = []string{"/run/log/journal", "/var/log/journal"}
 
 // JournalOptions configures a Journal. Zero values select the defaults.
 type JournalOptions struct {
-	Name        string        // sets the ID to "journal:NAME", independent of the units; optional
-	Command     []string      // command line that runs journalctl, e.g. with --directory; default {"journalctl"}
-	Since       time.Duration // how far back to read if there is no checkpoint; default 1 h
-	TrustedUIDs []uint32      // UIDs whose records are accepted; default: root and Users
-	Users       []string      // user names, resolved in Passwd when Run starts; default: all mail server users
-	Passwd      string        // path of the user database; default /etc/passwd
-	Container   string        // name of a container with the journald driver, to follow instead of units
-	Stamp       TimestampFunc // parses the timestamps of container lines; optional
-	Dirs        []string      // directories of the journal files; default JournalDirs
-	IdleTimeout time.Duration // time without records after which journalctl is restarted; default 10 min
-	Backoff     time.Duration // initial delay before rerunning journalctl, doubling up to 30 s; default 250 ms
-	Log         *slog.Logger  // logger; default: discard
+	Name           string        // sets the ID to "journal:NAME", independent of the units; optional
+	Command        []string      // command line that runs journalctl, e.g. with --directory; default {"journalctl"}
+	Since          time.Duration // how far back to read if there is no checkpoint; default 1 h
+	TrustedUIDs    []uint32      // UIDs whose records are accepted; default: root and Users
+	Users          []string      // user names, resolved in Passwd when Run starts; default: all mail server users
+	Passwd         string        // path of the user database; default /etc/passwd
+	Container      string        // name of a container with the journald driver, to follow instead of units
+	ParseTimestamp TimestampFunc // parses the timestamps of container lines; optional
+	Dirs           []string      // directories of the journal files; default JournalDirs
+	IdleTimeout    time.Duration // time without records after which journalctl is restarted; default 10 min
+	Backoff        time.Duration // initial delay before rerunning journalctl, doubling up to 30 s; default 250 ms
+	Log            *slog.Logger  // logger; default: discard
 
 	program func() string // returns the program that the container runs
 }
@@ -65,7 +65,7 @@ func NewJournal(units []string, opts JournalOptions) *Journal {
 		opts.Users = mailUsers()
 	}
 	if opts.Dirs == nil {
-		opts.Dirs = JournalFolders
+		opts.Dirs = JournalDirs
 	}
 	opts.IdleTimeout = positiveOr(opts.IdleTimeout, 10*time.Minute)
 	opts.Backoff = positiveOr(opts.Backoff, 250*time.Millisecond)
@@ -108,7 +108,7 @@ func (j *Journal) Run(ctx context.Context, checkpointData []byte, out chan<- Bat
 		return hint.New("name the MTA's unit, for example postfix@-.service", "follow the journal: no unit given")
 	}
 	r := &journalReader{journal: j, out: out, log: j.opts.Log, id: j.ID(), trustedUIDs: j.trustedUIDs(),
-		suppression: suppressionMonitor{log: j.opts.Log, input: j.ID()}, zones: newZoneDetector(j.opts.Stamp, nil), assembler: lineAssembler{}}
+		suppression: suppressionMonitor{log: j.opts.Log, input: j.ID()}, zones: newZoneDetector(j.opts.ParseTimestamp, nil), assembler: lineAssembler{}}
 	r.checkpoint = checkpoint{Time: time.Now().Add(-j.opts.Since).UnixMicro()}
 	if checkpointData != nil {
 		m, err := decodeCheckpoint(checkpointData)
@@ -385,7 +385,7 @@ func (r *journalReader) recordLine(rec *journalRecord) (line []byte, zone *time.
 func (r *journalReader) flush(ctx context.Context, end bool) error {
 	lines := r.takeLines()
 	if len(lines) > 0 || r.ignored >= maxBatchLines || end && !r.caughtUp {
-		b := Batch{Input: r.id, Lines: lines, Mark: r.checkpoint.encode(), CaughtUp: end, Read: r.inBatchZone(time.Now())}
+		b := Batch{Input: r.id, Lines: lines, Checkpoint: r.checkpoint.encode(), CaughtUp: end, ReadTime: r.inBatchZone(time.Now())}
 		if !send(ctx, r.out, b) {
 			return ctx.Err()
 		}

@@ -28,7 +28,7 @@ type journalEntry struct {
 // journalctl represents one journalctl process.
 type journalctl struct {
 	args   []string
-	stderr privsep.LastBytes
+	stderr privsep.TailBuffer
 }
 
 // run starts journalctl, sends its output to entries, and closes entries when the process has exited. It terminates the

@@ -16,7 +16,7 @@ import (
 
 // ReadRange returns the lines that Run would have delivered between since and until, in syslog format. Closing the
 // reader terminates journalctl. Text output is twice as fast as the JSON output that Run needs for its checkpoint.
-func (j *Journal) Read(since, until time.Time) (io.ReadCloser, error) {
+func (j *Journal) ReadRange(since, until time.Time) (io.ReadCloser, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	t := &journalText{stop: stop}
 	args := j.textArgs(since, until)
@@ -55,7 +55,7 @@ func (j *Journal) textArgs(since, until time.Time) []string {
 type journalText struct {
 	cmd     *privsep.Cmd
 	out     io.Reader
-	stderr  privsep.LastBytes
+	stderr  privsep.TailBuffer
 	stop    func()
 	once    sync.Once
 	err     error // set if journalctl failed

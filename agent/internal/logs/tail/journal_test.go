@@ -477,7 +477,7 @@ func TestJournalReportsSetupErrors(t *testing.T) {
 // The committed batches must contain every record exactly once. journalctl repeatedly exits after a random number of
 // bytes, even within a record, while the reader is stopped at random with an uncommitted batch.
 func TestJournalDeliversExactlyOnceAcrossCrashes(t *testing.T) {
-	seed := seeds.Of(t)
+	seed := seeds.ForTest(t)
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	dir := t.TempDir()
 	const total = 600
@@ -520,7 +520,7 @@ tail -n +"$from" records; exec sleep 1000`)
 				break // simulate a crash between receiving and committing the batch
 			}
 			r.commit(b)
-			checkpointData = b.Mark
+			checkpointData = b.Checkpoint
 			got = append(got, r.messages()...)
 			r.lines = nil
 		}

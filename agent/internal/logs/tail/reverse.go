@@ -47,11 +47,11 @@ func reverseReaders(ctx context.Context, in Input, isRelevant func([]byte) bool)
 	f := reverseFileReader{ctx: ctx, id: in.ID(), paths: files, isRelevant: isRelevant, program: "container"}
 	switch in := in.(type) {
 	case *Container:
-		f.program, f.parseTimestamp = in.programFor(""), in.opts.File.Stamp
+		f.program, f.parseTimestamp = in.programFor(""), in.opts.File.ParseTimestamp
 	case *File:
-		f.parseTimestamp = in.opts.Stamp
+		f.parseTimestamp = in.opts.ParseTimestamp
 	case *Glob:
-		f.parseTimestamp = in.opts.File.Stamp
+		f.parseTimestamp = in.opts.File.ParseTimestamp
 	}
 	return append(logs, f.blocks), f.isReadable()
 }

@@ -174,7 +174,7 @@ func TestReadBackwardDecodesRelevantContainerBlocks(t *testing.T) {
 	at := time.Date(2026, 12, 23, 10, 0, 0, 0, time.UTC)
 	writeAgedFile(t, log, []byte(jsonLine("Dec 23 10:00:01 mx1 postfix/qmgr[1]: B: from=<a@b.example>\n", "stdout", at)), 0)
 	writeAgedFile(t, log+".1", []byte(jsonLine("Dec 23 10:00:00 mx1 postfix/qmgr[1]: A: from=<a@b.example>\n", "stdout", at)), time.Hour)
-	in := NewContainer("mailserver", ContainerOptions{Root: d.root, File: FileOptions{Stamp: func([]byte, time.Time) (time.Time, bool) { return at, true }}})
+	in := NewContainer("mailserver", ContainerOptions{Root: d.root, File: FileOptions{ParseTimestamp: func([]byte, time.Time) (time.Time, bool) { return at, true }}})
 	for _, want := range []bool{true, false} {
 		seq, _ := ReadBackward(t.Context(), []Input{in}, func([]byte) bool { return want })
 		n := 0

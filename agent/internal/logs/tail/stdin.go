@@ -170,7 +170,7 @@ func (r *stdinReader) flush(ctx context.Context, end bool) error {
 	lines := r.takeLines()
 	if len(lines) > 0 || end && !r.caughtUp {
 		now := time.Now()
-		b := Batch{Input: r.input.ID(), Lines: lines, Mark: checkpoint{Time: now.UnixMicro()}.encode(), CaughtUp: end, Read: r.inBatchZone(now)}
+		b := Batch{Input: r.input.ID(), Lines: lines, Checkpoint: checkpoint{Time: now.UnixMicro()}.encode(), CaughtUp: end, ReadTime: r.inBatchZone(now)}
 		if !send(ctx, r.out, b) {
 			return ctx.Err()
 		}

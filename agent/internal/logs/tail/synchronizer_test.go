@@ -33,7 +33,7 @@ func TestSynchronizerKeepsFilesInStep(t *testing.T) {
 		return when, err == nil
 	})
 	// The Synchronizer is shared by a glob, a missing file and a directory.
-	o := FileOptions{Synchronizer: synchronizer, Poll: 10 * time.Millisecond}
+	o := FileOptions{Synchronizer: synchronizer, PollInterval: 10 * time.Millisecond}
 	missing, directory := NewFile(at("missing"), o), NewFile(at("directory.log"), o)
 	r := startGlob(t, at("*.log"), nil, func(g *GlobOptions) { g.File.Synchronizer = synchronizer })
 	go func() { _ = directory.Run(t.Context(), nil, nil) }()

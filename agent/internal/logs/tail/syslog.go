@@ -307,7 +307,7 @@ func (r *syslogReader) flush(ctx context.Context) error {
 
 func (r *syslogReader) send(ctx context.Context, lines [][]byte) error {
 	now := time.Now()
-	b := Batch{Input: r.input.ID(), Lines: lines, Mark: checkpoint{Time: now.UnixMicro()}.encode(), CaughtUp: true, Read: r.inBatchZone(now)}
+	b := Batch{Input: r.input.ID(), Lines: lines, Checkpoint: checkpoint{Time: now.UnixMicro()}.encode(), CaughtUp: true, ReadTime: r.inBatchZone(now)}
 	if !send(ctx, r.out, b) {
 		return ctx.Err()
 	}

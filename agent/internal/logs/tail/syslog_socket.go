@@ -63,7 +63,7 @@ func (r *syslogReader) listen() error {
 // GroupDir returns the directory in which the socket is created if the agent's user is not a member of the socket's
 // group. New files in that directory inherit the group (inode_init_owner in the kernel's fs/inode.c), and the socket is
 // then moved to its final path. The daemon creates the directory while it still runs as root.
-func GroupFolder(socket, group string) string {
+func GroupDir(socket, group string) string {
 	return filepath.Join(filepath.Dir(socket), ".group-"+group)
 }
 
@@ -74,7 +74,7 @@ func (r *syslogReader) bind(fd int, path string) error {
 		return err
 	}
 	made := path
-	dir := GroupFolder(path, r.input.opts.Group)
+	dir := GroupDir(path, r.input.opts.Group)
 	if _, err := os.Stat(dir); err == nil {
 		made = filepath.Join(dir, filepath.Base(path))
 		_ = os.Remove(made) // a killed agent may have left a socket there

@@ -30,12 +30,12 @@ const (
 
 // Batch is a sequence of complete lines from one input. The receiver owns its memory.
 type Batch struct {
-	Input    string    // input ID, e.g. "file:/var/log/mail.log"; the key for storing Checkpoint
-	Of       string    // ID of the enclosing glob or container, e.g. "file:/var/log/exim4/*log", if any
-	Lines    [][]byte  // lines without newlines; empty if only Checkpoint or CaughtUp changed
-	Mark     []byte    // position after these lines; nil means that the stored checkpoint can be deleted
-	CaughtUp bool      // the end of the input was reached with this batch
-	Read     time.Time // creation time of the batch, in the time zone for timestamps that have none
+	Input      string    // input ID, e.g. "file:/var/log/mail.log"; the key for storing Checkpoint
+	Parent     string    // ID of the enclosing glob or container, e.g. "file:/var/log/exim4/*log", if any
+	Lines      [][]byte  // lines without newlines; empty if only Checkpoint or CaughtUp changed
+	Checkpoint []byte    // position after these lines; nil means that the stored checkpoint can be deleted
+	CaughtUp   bool      // the end of the input was reached with this batch
+	ReadTime   time.Time // creation time of the batch, in the time zone for timestamps that have none
 }
 
 // send sends b to out. It returns false if ctx is done first.
@@ -58,22 +58,22 @@ func positiveOr[T int | int64 | time.Duration](v, def T) T {
 
 // Status describes the state of an input. Its counters start at zero when the process starts.
 type Status struct {
-	Input      string
-	State      string    // Stopped, Waiting, Reading, Following, Failed or Ended
-	Detail     string    // human-readable detail, e.g. "waiting for /var/log/mail.log to appear"
-	Lag        int64     // bytes not yet delivered (for files, and for standard input if it is a pipe)
-	Lines      uint64    // number of lines delivered
-	Truncated  uint64    // number of lines over 64 KiB and of journal records too large to read
-	Suppressed uint64    // messages that rsyslog or journald reported as dropped; 1 per notice without a count
-	Untrusted  uint64    // journal records and datagrams ignored because their sender is not a trusted user
-	Dropped    uint64    // datagrams that the kernel dropped because the receive buffer was full (UDP only)
-	Missing    bool      // the path does not exist, or no file matches the pattern
-	Hidden     bool      // the file is missing because ProtectHome hides its directory from the agent
-	LeftOut    int       // number of matching files that are not followed because of the limit
-	Lost       time.Time // time at which a loss of lines from before startup was detected, or zero
-	Zone       string    // human-readable note on timestamps that are not in the host's time zone, if any
-	LastLine   time.Time
-	LastError  string
+	Input       string
+	State       string    // Stopped, Waiting, Reading, Following, Failed or Ended
+	Detail      string    // human-readable detail, e.g. "waiting for /var/log/mail.log to appear"
+	Lag         int64     // bytes not yet delivered (for files, and for standard input if it is a pipe)
+	Lines       uint64    // number of lines delivered
+	Truncated   uint64    // number of lines over 64 KiB and of journal records too large to read
+	Suppressed  uint64    // messages that rsyslog or journald reported as dropped; 1 per notice without a count
+	Untrusted   uint64    // journal records and datagrams ignored because their sender is not a trusted user
+	Dropped     uint64    // datagrams that the kernel dropped because the receive buffer was full (UDP only)
+	Missing     bool      // the path does not exist, or no file matches the pattern
+	Hidden      bool      // the file is missing because ProtectHome hides its directory from the agent
+	ExcessFiles int       // number of matching files that are not followed because of the limit
+	LostAt      time.Time // time at which a loss of lines from before startup was detected, or zero
+	Zone        string    // human-readable note on timestamps that are not in the host's time zone, if any
+	LastLine    time.Time
+	LastError   string
 }
 
 // Input is a source of log lines. Only one Run may be active at a time. Status may be called from any goroutine.

@@ -235,7 +235,7 @@ func (r *inputRun) nextLines() Batch {
 func TestFileDetectsTimeZoneAndPersistsIt(t *testing.T) {
 	path := t.TempDir() + "/mail.log"
 	appendTo(t, path, "")
-	o := FileOptions{Stamp: parseTestTimestamp, hostZone: loadLocation(t, "Asia/Kolkata"), Poll: 10 * time.Millisecond}
+	o := FileOptions{ParseTimestamp: parseTestTimestamp, hostZone: loadLocation(t, "Asia/Kolkata"), PollInterval: 10 * time.Millisecond}
 	r := startInput(t, NewFile(path, o), nil)
 	r.waitStatus("waiting or following", func(s Status) bool { return s.State == Following || s.State == Waiting })
 	write := func(t time.Time) string { return t.UTC().Format(time.Stamp) + " mail postfix/smtpd[7]: x\n" }
@@ -245,7 +245,7 @@ func TestFileDetectsTimeZoneAndPersistsIt(t *testing.T) {
 		if len(b.Lines) != 1 {
 			t.Fatalf("line %d: %+v", i, b)
 		}
-		if at, ok := parseTestTimestamp(b.Lines[0], b.Read); !ok || time.Since(at) > 2*time.Second {
+		if at, ok := parseTestTimestamp(b.Lines[0], b.ReadTime); !ok || time.Since(at) > 2*time.Second {
 			t.Fatalf("line %d was parsed as %s", i, at)
 		}
 		r.commit(b)
@@ -258,7 +258,7 @@ func TestFileDetectsTimeZoneAndPersistsIt(t *testing.T) {
 	appendTo(t, path, strings.Repeat(write(at), 30))
 	r = startInput(t, NewFile(path, o), r.checkpoint)
 	b := r.nextLines()
-	if got, ok := parseTestTimestamp(b.Lines[0], b.Read); !ok || at.Sub(got).Abs() > time.Second {
+	if got, ok := parseTestTimestamp(b.Lines[0], b.ReadTime); !ok || at.Sub(got).Abs() > time.Second {
 		t.Fatalf("after the restart %+v, %s", b, got)
 	}
 }

@@ -23,12 +23,12 @@ var AbuseIPDBURL = "https://api.abuseipdb.com/api/v2"
 type AbuseIPDB struct {
 	baseURL, apiKey string
 	client          *fetch.Client
-	rateLimit       atomic.Pointer[fetch.Later] // last rate limit error of Check
+	rateLimit       atomic.Pointer[fetch.RetryAfterError] // last rate limit error of Check
 }
 
 // NewAbuseIPDB returns a client. api is usually [AbuseIPDBURL].
 func NewAbuseIPDB(api, key, agent string) *AbuseIPDB {
-	return &AbuseIPDB{baseURL: api, apiKey: key, client: fetch.New(fetch.Options{Agent: agent, Secrets: []string{key}, MaxBytes: 64 << 10, Timeout: 10 * time.Second})}
+	return &AbuseIPDB{baseURL: api, apiKey: key, client: fetch.New(fetch.Options{UserAgent: agent, Secrets: []string{key}, MaxBytes: 64 << 10, Timeout: 10 * time.Second})}
 }
 
 // Score is the reputation of an IP address at AbuseIPDB.
@@ -51,7 +51,7 @@ func (d *AbuseIPDB) Check(ctx context.Context, a netip.Addr) (s Score, err error
 		return s, err
 	}
 	err = d.do(ctx, r, &s)
-	var rateLimit *fetch.Later
+	var rateLimit *fetch.RetryAfterError
 	if errors.As(err, &rateLimit) {
 		d.rateLimit.Store(rateLimit)
 	}
@@ -112,7 +112,7 @@ func (d *AbuseIPDB) do(ctx context.Context, r *http.Request, v any) error {
 	case resp.Status == http.StatusUnprocessableEntity:
 		return permanentError{errors.New("AbuseIPDB does not take the report")}
 	case resp.Status != http.StatusOK:
-		return fmt.Errorf("AbuseIPDB answers %s", resp.Says())
+		return fmt.Errorf("AbuseIPDB answers %s", resp.StatusText())
 	case decodeErr != nil || len(body.Data) == 0 || json.Unmarshal(body.Data, v) != nil:
 		return errors.New("AbuseIPDB answers something that is not to be understood")
 	}

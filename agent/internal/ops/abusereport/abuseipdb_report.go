@@ -33,7 +33,7 @@ func (r *Reporter) openAbuseIPDB() {
 	r.service = NewAbuseIPDB(AbuseIPDBURL, key, control.AgentName())
 	if c.Report && !r.opts.Config.DryRun {
 		may := func(a netip.Addr) bool { return !r.opts.Off() && r.checkReportable(a, false, time.Now()) == nil }
-		r.Outbox = NewOutbox(r.service, Policy{MayReport: may, UnblockedSince: r.unblockedSince}, k.Saved(outboxKey))
+		r.Outbox = NewOutbox(r.service, Policy{MayReport: may, UnblockedSince: r.unblockedSince}, k.TakeSaved(outboxKey))
 		k.Register(outboxKey, r.Outbox.Save)
 	}
 }
@@ -41,8 +41,8 @@ func (r *Reporter) openAbuseIPDB() {
 // unblockedSince reports whether an operator has unblocked or allowlisted a since the given time. Self-service
 // delisting does not count, because an attacker can use it too.
 func (r *Reporter) unblockedSince(a netip.Addr, since time.Time) bool {
-	return slices.ContainsFunc(r.opts.Table.About(netip.PrefixFrom(a, a.BitLen())), func(e block.Entry) bool {
-		return e.Opens() && !e.OwnWish() && e.Stamp >= block.StampAt(since)
+	return slices.ContainsFunc(r.opts.Table.CoveringEntries(netip.PrefixFrom(a, a.BitLen())), func(e block.Entry) bool {
+		return e.CanUnblock() && !e.IsDelisting() && e.Stamp >= block.StampAt(since)
 	})
 }
 
@@ -56,7 +56,7 @@ func (r *Reporter) Blocked(v *score.Verdict, source netip.Addr, res *block.Resul
 	switch {
 	case r == nil || r.Outbox == nil || r.opts.Off() || res.Already || !reportableCauses[v.Cause] || v.Evidence.Accepted > 0:
 		return
-	case now.Sub(v.Evidence.Last) >= notify.Backlog || v.Prefix != v.Source || !v.Source.Contains(source) || source.IsPrivate():
+	case now.Sub(v.Evidence.Last) >= notify.MaxAttackEventAge || v.Prefix != v.Source || !v.Source.Contains(source) || source.IsPrivate():
 		return
 	}
 	if n := NewIPReport(redactEvidence(source, policy.Evidence(v.Prefix, &v.Evidence, nil)), now); n != nil {
@@ -83,7 +83,7 @@ func (r *Reporter) Status(to *control.Status, warnings map[string]string) {
 		return
 	}
 	s := r.Outbox.Status(time.Now())
-	to.AbuseIPDB = &control.Reported{Sent: s.Sent, Waiting: s.Waiting, Problem: s.Problem, Next: s.NextAttempt}
+	to.AbuseIPDB = &control.AbuseIPDBStatus{Sent: s.Sent, Waiting: s.Waiting, Problem: s.Problem, Next: s.NextAttempt}
 	if s.Problem != "" && !s.RateLimited {
 		warnings["abuseipdb reports"] = fmt.Sprintf("%s for AbuseIPDB until %s: %s", hint.Count(s.Waiting, "report waits", "reports wait"), control.LocalTime(s.NextAttempt), s.Problem)
 	}

@@ -67,7 +67,7 @@ const abuseKey = "q7secretq7secretq7"
 
 // newReportingAgent returns an agent that sends abuse reports to servers on loopback. It changes package variables, so
 // its callers cannot run in parallel.
-func newReportingAgent(t *testing.T) (*agenttest.Agent, *remoteServers, *resolvetest.Names) {
+func newReportingAgent(t *testing.T) (*agenttest.Agent, *remoteServers, *resolvetest.Server) {
 	t.Helper()
 	o := &remoteServers{}
 	srv := httptest.NewServer(o)
@@ -90,7 +90,7 @@ func newReportingAgent(t *testing.T) (*agenttest.Agent, *remoteServers, *resolve
 	agent := agenttest.New(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
 		c.Notify.SMTP, c.Report.From = l.Addr().String(), "abuse@example.com"
 		c.AbuseIPDB.Report, c.AbuseIPDB.KeyFile = true, keyFile
-		c.DNS.Own = []netip.Prefix{netip.MustParsePrefix("198.18.5.0/24")}
+		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.5.0/24")}
 	}))
 	return agent, o, n
 }
@@ -213,7 +213,7 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	try("10.1.2.3", "no address of the Internet")
 
 	guessUntilBlocked(t, agent, "198.18.0.5")
-	agent.Known.Assume(netip.MustParseAddr("198.18.0.5"), now, 10, now)
+	agent.Known.ImportLegacy(netip.MustParseAddr("198.18.0.5"), now, 10, now)
 	try("198.18.0.5", "is a known sender")
 
 	guessUntilBlocked(t, agent, "198.18.0.6")

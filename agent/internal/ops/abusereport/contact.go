@@ -75,7 +75,7 @@ func NewContactFinder(txt TXTLookup, agent, registries string, saved []byte) (*C
 	if err != nil {
 		return nil, err
 	}
-	c := &ContactFinder{lookupTXT: txt, transport: &rdapTransport{client: fetch.New(fetch.Options{Agent: agent, Redirects: true})}, cache: map[netip.Prefix]cachedContact{}}
+	c := &ContactFinder{lookupTXT: txt, transport: &rdapTransport{client: fetch.New(fetch.Options{UserAgent: agent, FollowRedirects: true})}, cache: map[netip.Prefix]cachedContact{}}
 	if json.Unmarshal(saved, &c.cache) != nil || c.cache == nil { // a damaged cache is discarded
 		c.cache = map[netip.Prefix]cachedContact{}
 	}
@@ -208,7 +208,7 @@ func (c *ContactFinder) queryRegistry(ctx context.Context, a netip.Addr, now tim
 	case errors.As(err, &clientErr) && (clientErr.Type == rdap.ObjectDoesNotExist || clientErr.Type == rdap.BootstrapNoMatch):
 		return Network(a), cachedContact{ExpiresAt: now.Add(negativeTTL)}, nil
 	case err != nil:
-		var rateLimit *fetch.Later
+		var rateLimit *fetch.RetryAfterError
 		if errors.As(c.transport.lastErr, &rateLimit) {
 			c.transport.retryAt = rateLimit.Until
 		}
@@ -313,10 +313,10 @@ func (w *rdapTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	if a.Status >= 300 && a.Status != http.StatusNotFound {
-		w.lastErr = errors.New("the registry answers " + a.Says())
+		w.lastErr = errors.New("the registry answers " + a.StatusText())
 	}
 	return &http.Response{
-		Status: a.Says(), StatusCode: a.Status, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Request: r,
+		Status: a.StatusText(), StatusCode: a.Status, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Request: r,
 		Header: a.Header, Body: io.NopCloser(bytes.NewReader(a.Body)), ContentLength: int64(len(a.Body)),
 	}, nil
 }

@@ -143,13 +143,13 @@ func (m *Message) Encode() []byte {
 	b.Header("MIME-Version", "1.0")
 	b.Header("Content-Type", "multipart/mixed; boundary="+parts.Boundary())
 	b.WriteString("\r\n")
-	for _, p := range []struct{ kind, name, text string }{{notify.TextType, "", m.Text}, {"application/json", "xarf.json", string(m.XARF)}} {
+	for _, p := range []struct{ kind, name, text string }{{notify.TextContentType, "", m.Text}, {"application/json", "xarf.json", string(m.XARF)}} {
 		h := textproto.MIMEHeader{"Content-Type": {p.kind}, "Content-Transfer-Encoding": {"quoted-printable"}}
 		if p.name != "" {
 			h.Set("Content-Disposition", "attachment; filename="+p.name)
 		}
 		w, _ := parts.CreatePart(h) // writes to a bytes.Buffer cannot fail
-		notify.WriteQuoted(w, p.text)
+		notify.WriteQuotedPrintable(w, p.text)
 	}
 	_ = parts.Close()
 	return b.Bytes()

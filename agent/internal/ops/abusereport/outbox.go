@@ -166,7 +166,7 @@ func (o *Outbox) nextWithdrawal(now time.Time) (netip.Addr, bool) {
 func (o *Outbox) recordWithdrawal(a netip.Addr, err error, now time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	var rateLimit *fetch.Later
+	var rateLimit *fetch.RetryAfterError
 	switch {
 	case err == nil:
 		delete(o.state.ReportedAt, a)
@@ -232,7 +232,7 @@ func (o *Outbox) recordResult(n *IPReport, err error, now time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	var (
-		rateLimit *fetch.Later
+		rateLimit *fetch.RetryAfterError
 		permanent permanentError
 	)
 	switch {

@@ -147,7 +147,7 @@ func decodeMail(t *testing.T, raw []byte) string {
 // No local name reaches a report mail, its attachment or an AbuseIPDB report, wherever it appears in the log line of
 // any MTA.
 func TestReportsDoNotLeakLocalNames(t *testing.T) {
-	rnd := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	lines, sources := loadCorpus(t)
 	now := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 	from := Sender{Address: "abuse@example.org", Name: "Example", Signature: "Call us."}
@@ -167,7 +167,7 @@ func TestReportsDoNotLeakLocalNames(t *testing.T) {
 			if containsCanary(stored) {
 				withName++
 			}
-			x, ok := maillog.ForOutside(stored, now, sources[i])
+			x, ok := maillog.PublicExcerpt(stored, now, sources[i])
 			if !ok {
 				continue
 			}

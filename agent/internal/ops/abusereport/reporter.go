@@ -73,10 +73,10 @@ func New(o Options) (*Reporter, error) {
 	k, r := o.State, &Reporter{opts: o}
 	c := o.Config.Report
 	r.From = Sender{Address: c.From, Name: c.Name, Signature: c.Signature}
-	r.limiter = NewMailLimiter(k.Saved(mailLimiterKey))
+	r.limiter = NewMailLimiter(k.TakeSaved(mailLimiterKey))
 	k.Register(mailLimiterKey, r.limiter.Save)
 	var err error
-	if r.contacts, err = NewContactFinder(r.lookupTXT, control.AgentName(), RDAPBootstrapURL, k.Saved(contactsKey)); err != nil {
+	if r.contacts, err = NewContactFinder(r.lookupTXT, control.AgentName(), RDAPBootstrapURL, k.TakeSaved(contactsKey)); err != nil {
 		return nil, err
 	}
 	k.Register(contactsKey, r.contacts.Save)
@@ -109,7 +109,7 @@ func (r *Reporter) checkReportable(a netip.Addr, spam bool, now time.Time) error
 	if slices.ContainsFunc(block.BuiltinNever(false), func(n block.Never) bool { return n.Prefix.Contains(a) }) {
 		return conflictError("nobody outside can stop it: look for the machine in your own networks", "%s is no address of the Internet", a)
 	}
-	if slices.ContainsFunc(r.opts.Config.DNS.Own, func(own netip.Prefix) bool { return own.Contains(a) }) {
+	if slices.ContainsFunc(r.opts.Config.DNS.OwnPrefixes, func(own netip.Prefix) bool { return own.Contains(a) }) {
 		return conflictError("talk to the customer who has it: a report would harm the name of your own network", "%s is one of your own addresses", a)
 	}
 	if spam {
@@ -121,7 +121,7 @@ func (r *Reporter) checkReportable(a netip.Addr, spam bool, now time.Time) error
 	if r.opts.Known(a) {
 		return conflictError("write to its postmaster instead: it may be a mail server with one bad user", "%s is a known sender", a)
 	}
-	if first := FirstBlock(r.opts.Table.About(p), now); first.Origin != "" && first.Origin != r.opts.Node {
+	if first := FirstBlock(r.opts.Table.CoveringEntries(p), now); first.Origin != "" && first.Origin != r.opts.Node {
 		return conflictError("run it there: that host has the evidence", "%s was blocked by %.64s first, which reports it", a, first.Origin)
 	}
 	return nil
@@ -144,7 +144,7 @@ func (r *Reporter) checkResponsibleNode(a netip.Addr, now time.Time) error {
 func FirstBlock(entries []block.Entry, now time.Time) (first block.Entry) {
 	var unblockedAt block.Stamp // latest unblock, which cancels earlier blocks
 	for _, e := range entries {
-		if e.Opens() {
+		if e.CanUnblock() {
 			unblockedAt = max(unblockedAt, e.Stamp)
 		}
 	}
@@ -162,7 +162,7 @@ func FirstBlock(entries []block.Entry, now time.Time) (first block.Entry) {
 // evidence returns the evidence that led to the active block of a, or else the current evidence. Evidence for a block
 // that has expired or was removed by an operator is not used.
 func (r *Reporter) evidence(a netip.Addr, now time.Time) *Evidence {
-	e := r.opts.Evidence(a, FirstBlock(r.opts.Table.About(r.sourcePrefix(a)), now).Origin != "")
+	e := r.opts.Evidence(a, FirstBlock(r.opts.Table.CoveringEntries(r.sourcePrefix(a)), now).Origin != "")
 	if e == nil {
 		return &Evidence{Source: a}
 	}
@@ -178,7 +178,7 @@ func redactEvidence(a netip.Addr, e *control.Evidence) *Evidence {
 		}
 	}
 	for _, line := range e.Samples {
-		if l, ok := maillog.ForOutside(line, e.Last.Local(), a); ok {
+		if l, ok := maillog.PublicExcerpt(line, e.Last.Local(), a); ok {
 			x.Lines = append(x.Lines, l)
 		}
 	}
@@ -186,7 +186,7 @@ func redactEvidence(a netip.Addr, e *control.Evidence) *Evidence {
 }
 
 // DraftReport composes a report mail about a and stores it as a draft for Send.
-func (r *Reporter) Write(ctx context.Context, a netip.Addr, to string, now time.Time) (x control.AbuseReport, err error) {
+func (r *Reporter) DraftReport(ctx context.Context, a netip.Addr, to string, now time.Time) (x control.AbuseReport, err error) {
 	if err := r.checkSenderConfigured(); err != nil {
 		return x, err
 	}
@@ -241,7 +241,7 @@ func (r *Reporter) previewDraft(a netip.Addr, l *Message, contact Contact, spam 
 
 // DraftSpamReport composes a report mail about a spam message that a local user received at the given time, and stores
 // it as a draft for Send. lines are the redacted header lines of the spam.
-func (r *Reporter) WriteSpam(ctx context.Context, a netip.Addr, at time.Time, lines []string, to string, now time.Time) (x control.AbuseReport, err error) {
+func (r *Reporter) DraftSpamReport(ctx context.Context, a netip.Addr, at time.Time, lines []string, to string, now time.Time) (x control.AbuseReport, err error) {
 	if err := cmp.Or(r.checkSenderConfigured(), r.checkReportable(a, true, now)); err != nil {
 		return x, err
 	}
@@ -343,10 +343,10 @@ func (r *Reporter) Send(ctx context.Context, operator, name string, now time.Tim
 		r.limiter.Release(d.source)
 		return x, &control.Error{Status: http.StatusBadGateway, Text: "the mail was not sent: " + err.Error(), Hint: "notify.smtp in the config names the mail server; it has to take mail from " + d.message.From.Address}
 	}
-	r.opts.State.ByHand(operator, "report", netip.PrefixFrom(d.source, d.source.BitLen()), "to "+d.message.To)
+	r.opts.State.RecordManual(operator, "report", netip.PrefixFrom(d.source, d.source.BitLen()), "to "+d.message.To)
 	r.opts.State.ScheduleCommit()
 	x = toAPIReport(d.source, d.message)
-	x.Sent, x.Says = now.UTC(), notify.Clean(reply, 200)
+	x.Sent, x.Says = now.UTC(), notify.Sanitize(reply, 200)
 	return x, nil
 }
 

@@ -59,7 +59,7 @@ func (t *attemptLimiter) evict(now uint32) {
 }
 
 // HasLoginsFrom reports whether the network of a has had a recent successful login.
-func (tr *Tracker) LogsIn(a netip.Addr) bool {
+func (tr *Tracker) HasLoginsFrom(a netip.Addr) bool {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	return tr.accounts.networks[sourceOf(a).network()].accounts > 0

@@ -92,7 +92,7 @@ func (w *distinctWindow) has(hash uint64, at uint32) bool {
 func (w *distinctWindow) len(at uint32) int {
 	w.rotate(at)
 	if !w.countValid {
-		both := w.Current.With(&w.Previous)
+		both := w.Current.Union(&w.Previous)
 		w.count, w.countValid = both.Len(), true
 	}
 	return w.count
@@ -171,7 +171,7 @@ func (tr *Tracker) countUntrustedFailure(t *failureCount, name string, s source,
 		if !g.isActive(at) {
 			*g = attack{Since: at}
 		}
-		g.Until = max(g.Until, at+uint32(Pause.Seconds()))
+		g.Until = max(g.Until, at+uint32(BlockDuration.Seconds()))
 	case !g.isActive(at):
 		t.addEarlyFailure(earlyFailure{s, at})
 	}

@@ -17,7 +17,7 @@ type LoginFailures struct {
 const (
 	maxPeers        = 256
 	maxSharedLogins = 48              // logins per message to the peers, to fit a datagram
-	TellEvery       = 5 * time.Second // how often a node should send its counts
+	ShareInterval   = 5 * time.Second // how often a node should send its counts
 	peerReportTTL   = 60              // seconds for which a peer's counts are valid
 )
 
@@ -59,7 +59,7 @@ func (m peerReports) sweep(now uint32) {
 }
 
 // MergeLoginFailures stores the failure counts of a peer, replacing its previous ones.
-func (tr *Tracker) Heard(peer string, list []LoginFailures, now time.Time) {
+func (tr *Tracker) MergeLoginFailures(peer string, list []LoginFailures, now time.Time) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	if tr.peers == nil {
@@ -72,7 +72,7 @@ func (tr *Tracker) Heard(peer string, list []LoginFailures, now time.Time) {
 }
 
 // LoginFailures returns the counts to send to the peers: the logins that fail from many addresses on this node.
-func (tr *Tracker) Tell(now time.Time) (list []LoginFailures) {
+func (tr *Tracker) LoginFailures(now time.Time) (list []LoginFailures) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	if tr.hashLogin == nil {

@@ -29,7 +29,7 @@ const redactedLogin = "(forgotten)"
 
 // RedactLogins replaces the given logins in text with a placeholder. It leaves a login that is part of a longer name
 // unchanged.
-func Without(text string, logins []string) string {
+func RedactLogins(text string, logins []string) string {
 	logins = slices.Clone(logins)
 	slices.SortFunc(logins, func(a, b string) int { return len(b) - len(a) })
 	for _, login := range logins {

@@ -23,7 +23,7 @@ const (
 
 // BlockDuration is how long a source is blocked after using up its attempts. It equals the window in which sources are
 // counted.
-const Pause = time.Hour
+const BlockDuration = time.Hour
 
 // An attemptLimit is the token bucket that limits a source's failed logins during an attack.
 type attemptLimit struct {

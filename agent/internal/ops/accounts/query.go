@@ -158,7 +158,7 @@ func (tr *Tracker) describeAttack(name string, now uint32) *control.AccountGuess
 
 // UnderAttack returns the accounts that are under a brute-force attack, sorted by name. It omits names without a
 // successful login, because they are attacked constantly and no user is at risk.
-func (tr *Tracker) Guessed(now time.Time) (list []control.Account) {
+func (tr *Tracker) UnderAttack(now time.Time) (list []control.Account) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	at := unixSeconds(now)

@@ -58,7 +58,7 @@ func (tr *Tracker) Save(put func(name string, val []byte), now time.Time) {
 }
 
 // ForceSave makes all later calls of Save write every change.
-func (tr *Tracker) Hurry() {
+func (tr *Tracker) ForceSave() {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	tr.forceSave = true

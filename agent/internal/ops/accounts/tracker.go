@@ -48,18 +48,18 @@ func (tr *Tracker) hash(x uint64) uint64 { return maphash.Comparable(tr.seed, x)
 
 // Result lists the blocks and notifications that an event requires. It is empty for most events.
 type Result struct {
-	Stop  []netip.Addr          // sources to block for BlockDuration
-	From  int                   // estimated number of addresses in the attack
-	Cases []control.AccountCase // newly opened cases
+	Block         []netip.Addr          // sources to block for BlockDuration
+	AttackSources int                   // estimated number of addresses in the attack
+	Cases         []control.AccountCase // newly opened cases
 }
 
 // Observe records a login event that was read at now.
-func (tr *Tracker) Note(e *maillog.Event, now time.Time) (result Result) {
+func (tr *Tracker) Observe(e *maillog.Event, now time.Time) (result Result) {
 	switch e.Kind {
 	// An Other event with a Login supplies the name for a failure that another program logged without it.
 	case maillog.AuthSuccess, maillog.Other:
 	case maillog.AuthFailure:
-		if e.Untried {
+		if e.PasswordUnchecked {
 			return result
 		}
 	default:
@@ -85,7 +85,7 @@ func (tr *Tracker) Note(e *maillog.Event, now time.Time) (result Result) {
 	} else {
 		tr.recordFailures(name, s, max(e.Count, 1), at, &result)
 	}
-	if read-at > uint32(Pause/time.Second) {
+	if read-at > uint32(BlockDuration/time.Second) {
 		return Result{} // the event comes from an old log
 	}
 	return result
@@ -147,7 +147,7 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 		return
 	}
 	t.attack.Failures += uint32(n)
-	result.From = t.sourceCount(at)
+	result.AttackSources = t.sourceCount(at)
 	if tr.attempts.consume(tr.attemptKeyFor(name, s), kind, n, at) {
 		tr.requestBlock(s, result)
 	}
@@ -172,7 +172,7 @@ const attackCaseText = "its password is guessed from many addresses"
 // requestBlock adds s to the sources to block, unless many accounts log in from it.
 func (tr *Tracker) requestBlock(s source, result *Result) {
 	if tr.accounts.sources[s] < sharedSourceAccounts {
-		result.Stop = append(result.Stop, s.addr())
+		result.Block = append(result.Block, s.addr())
 	}
 }
 

@@ -31,12 +31,12 @@ func (s *scenario) observe(kind maillog.Kind, login, from string) (stopped bool)
 }
 
 func (s *scenario) observeAddr(kind maillog.Kind, login string, from netip.Addr) (stopped bool) {
-	result := s.tracker.Note(&maillog.Event{Kind: kind, Login: []byte(login), Source: from, Time: s.now, Count: 1}, s.now)
-	for _, a := range result.Stop {
+	result := s.tracker.Observe(&maillog.Event{Kind: kind, Login: []byte(login), Source: from, Time: s.now, Count: 1}, s.now)
+	for _, a := range result.Block {
 		s.blocked[a]++
 	}
 	s.cases = append(s.cases, result.Cases...)
-	return slices.Contains(result.Stop, sourceOf(from).addr())
+	return slices.Contains(result.Block, sourceOf(from).addr())
 }
 
 func (s *scenario) logIn(login, from string) { s.observe(maillog.AuthSuccess, login, from) }
@@ -49,7 +49,7 @@ func (s *scenario) advance(d time.Duration) { s.now = s.now.Add(d); s.tracker.Ti
 func (s *scenario) restart() {
 	s.Helper()
 	stored := map[string][]byte{}
-	s.tracker.Hurry()
+	s.tracker.ForceSave()
 	s.tracker.Save(func(name string, v []byte) { stored[name] = v }, s.now)
 	s.tracker = New(30 * 24 * time.Hour)
 	if err := s.tracker.Restore(func(name string) []byte { return stored[name] }, s.now); err != nil {
@@ -94,7 +94,7 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 	if a := s.lookupAccount("anna@example.org"); a.Guessed == nil || a.Guessed.Sources < 1800 || a.Guessed.Sources > 2200 || len(a.Cases) != 1 || a.Cases[0].Kind != control.CaseGuessed {
 		t.Errorf("%+v", a)
 	}
-	if list := s.tracker.Guessed(s.now); len(list) != 1 || list[0].Login != "anna@example.org" {
+	if list := s.tracker.UnderAttack(s.now); len(list) != 1 || list[0].Login != "anna@example.org" {
 		t.Errorf("%+v", list)
 	}
 	if s.failLogin("anna@example.org", "203.0.113.9") {
@@ -379,7 +379,7 @@ func TestStateSurvivesRestartAndExpires(t *testing.T) {
 			}
 		}, s.now)
 	}
-	s.tracker.Hurry()
+	s.tracker.ForceSave()
 	save()
 	want := s.lookupAccount("anna")
 	s.tracker = New(30 * 24 * time.Hour)
@@ -420,7 +420,7 @@ func TestDamagedRecordIsSkippedAndReportedOnce(t *testing.T) {
 	}
 	stored := map[string][]byte{}
 	save := func() {
-		s.tracker.Hurry()
+		s.tracker.ForceSave()
 		s.tracker.Save(func(name string, v []byte) {
 			if stored[name] = v; v == nil {
 				delete(stored, name)
@@ -460,14 +460,14 @@ func TestAttacksAndDeletionsSurviveCrash(t *testing.T) {
 		return b
 	}
 	s.bruteForce("user7@example.org", 1<<15, 200)
-	if save(); len(killed().Guessed(s.now)) != 1 {
+	if save(); len(killed().UnderAttack(s.now)) != 1 {
 		t.Error("the attack was not saved immediately")
 	}
 	for range 3 * 60 {
 		s.bruteForce("user7@example.org", 1<<15, 30)
 		save()
 	}
-	if b := killed(); len(b.Guessed(s.now)) != 1 {
+	if b := killed(); len(b.UnderAttack(s.now)) != 1 {
 		t.Error("the saved attack has expired after three hours")
 	}
 	s.tracker.Forget("user7@example.org")
@@ -490,7 +490,7 @@ func TestPeersDetectAttackTogether(t *testing.T) {
 		s.observeAddr(maillog.AuthFailure, "anna", attacker(i))
 		for j, o := range nodes {
 			if j != i%3 {
-				o.tracker.Heard(fmt.Sprint(i%3), s.tracker.Tell(s.now), o.now)
+				o.tracker.MergeLoginFailures(fmt.Sprint(i%3), s.tracker.LoginFailures(s.now), o.now)
 			}
 		}
 	}
@@ -502,7 +502,7 @@ func TestPeersDetectAttackTogether(t *testing.T) {
 	s := newScenario(t)
 	s.tracker.hashLogin = nodes[0].tracker.hashLogin
 	s.logIn("anna", "203.0.113.7")
-	s.tracker.Heard("liar", []LoginFailures{{s.tracker.hashLogin("anna"), 1 << 30}}, s.now)
+	s.tracker.MergeLoginFailures("liar", []LoginFailures{{s.tracker.hashLogin("anna"), 1 << 30}}, s.now)
 	for i := range attackSourceThreshold/2 - 2 {
 		s.observeAddr(maillog.AuthFailure, "anna", attacker(i))
 	}

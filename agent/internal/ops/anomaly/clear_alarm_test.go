@@ -36,7 +36,7 @@ func TestClearUpdatesBaselineOnlyForOwner(t *testing.T) {
 				t.Fatal("the mailing raised no alarm")
 			}
 			now := at.Add(time.Hour)
-			if !x.detector.Clear(now, owner, "Anna") || x.detector.Hacked(now, "anna") || x.detector.Clear(now, owner, "anna") {
+			if !x.detector.Clear(now, owner, "Anna") || x.detector.IsCompromised(now, "anna") || x.detector.Clear(now, owner, "anna") {
 				t.Error("the alarm was not cleared, or was cleared twice")
 			}
 			if got := mailing(&x, at.AddDate(0, 0, 7), next); got == owner {

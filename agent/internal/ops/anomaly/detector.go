@@ -60,7 +60,7 @@ func New(o Options) *Detector {
 }
 
 // accountKey returns the seeded hash that identifies an account.
-func (d *Detector) accountKey(kind maillog.WriterKind, name string) uint64 {
+func (d *Detector) accountKey(kind maillog.SenderKind, name string) uint64 {
 	h := sha256.New()
 	_, _ = h.Write(binary.LittleEndian.AppendUint64([]byte{byte(kind)}, d.seed))
 	_, _ = h.Write([]byte(strings.ToLower(name)))
@@ -68,7 +68,7 @@ func (d *Detector) accountKey(kind maillog.WriterKind, name string) uint64 {
 }
 
 // ObserveLogin records a successful login.
-func (d *Detector) Login(name string, client netip.Addr, at time.Time) {
+func (d *Detector) ObserveLogin(name string, client netip.Addr, at time.Time) {
 	if name == "" || !client.IsValid() || at.Unix() <= 0 {
 		return
 	}
@@ -83,7 +83,7 @@ func (d *Detector) Login(name string, client netip.Addr, at time.Time) {
 
 // ObserveDelivery records the delivery result for one recipient. It returns an alarm if this result shows that the
 // account is compromised.
-func (d *Detector) Sent(o *maillog.Outgoing) (alarm Alarm, ok bool) {
+func (d *Detector) ObserveDelivery(o *maillog.Outgoing) (alarm Alarm, ok bool) {
 	name := senderName(o)
 	if name == "" || o.Time.Unix() <= 0 {
 		return alarm, false
@@ -92,7 +92,7 @@ func (d *Detector) Sent(o *maillog.Outgoing) (alarm Alarm, ok bool) {
 	defer d.mu.Unlock()
 	now := uint32(o.Time.Unix())
 	d.recipients.advance(now, d.periodSeconds)
-	first, key := d.isFirstResult(o), d.accountKey(o.Writer, name)
+	first, key := d.isFirstResult(o), d.accountKey(o.SenderKind, name)
 	if !first && o.Result == maillog.Deferred {
 		d.recordDeferred(key, o)
 		return alarm, false
@@ -103,11 +103,11 @@ func (d *Detector) Sent(o *maillog.Outgoing) (alarm Alarm, ok bool) {
 	if a.sender == nil {
 		d.initSender(a, now)
 	}
-	if o.Writer == maillog.ByLogin && o.Client.IsValid() {
+	if o.SenderKind == maillog.ByLogin && o.Client.IsValid() {
 		d.recordNetwork(a, o.Client, now)
 	}
-	isFirstClient := o.Tool != 0 && now-a.firstSeen > day && a.clients.noneBefore(uint16(now/day))
-	knownClient := a.clients.record(o.Tool, uint16(now/day))
+	isFirstClient := o.MUAHash != 0 && now-a.firstSeen > day && a.clients.noneBefore(uint16(now/day))
+	knownClient := a.clients.record(o.MUAHash, uint16(now/day))
 	if isInternal(o.Client) { // a webmail server looks the same for attackers and owners
 		isFirstClient, knownClient = false, false
 	}
@@ -120,7 +120,7 @@ func (d *Detector) Sent(o *maillog.Outgoing) (alarm Alarm, ok bool) {
 	x := d.suspectFor(key, s, o, name)
 	x.record(o, s, first, !d.recipients.isKnown(recipientHash(o)))
 	limit := d.alarmThreshold(a, o, now)
-	if knownClient && o.Writer == maillog.ByLogin && x.newRecipients <= maxMailingSize {
+	if knownClient && o.SenderKind == maillog.ByLogin && x.newRecipients <= maxMailingSize {
 		limit += knownClientMargin
 	}
 	if s.AlarmedAt != 0 || s.totalPoints() < limit || knownClient && len(x.queueIDs) <= maxBccMessages {
@@ -134,9 +134,9 @@ func (d *Detector) Sent(o *maillog.Outgoing) (alarm Alarm, ok bool) {
 // senderName returns the name of the account that sent a message.
 func senderName(o *maillog.Outgoing) string {
 	switch {
-	case o.Writer == maillog.ByNobody:
+	case o.SenderKind == maillog.ExternalSender:
 		return ""
-	case o.Writer == maillog.ByAddress && o.Client.IsValid():
+	case o.SenderKind == maillog.ByAddress && o.Client.IsValid():
 		return o.Client.String()
 	}
 	return string(o.Name)
@@ -192,7 +192,7 @@ func (d *Detector) scoreNetwork(a *account, now uint32, is novelty) {
 
 // scoreResult scores whether a recipient accepted the message.
 func (d *Detector) scoreResult(key uint64, a *account, o *maillog.Outgoing, now uint32) {
-	if o.Result == maillog.Deferred || o.Result == maillog.Unwelcome {
+	if o.Result == maillog.Deferred || o.Result == maillog.HostRejected {
 		return // neither result indicates whether the recipient exists
 	}
 	fails := isDeliveryFailure(o)
@@ -204,7 +204,7 @@ func (d *Detector) scoreResult(key uint64, a *account, o *maillog.Outgoing, now 
 }
 
 func isDeliveryFailure(o *maillog.Outgoing) bool {
-	return o.Result == maillog.Bounced || o.Result == maillog.Refused
+	return o.Result == maillog.Bounced || o.Result == maillog.Rejected
 }
 
 // scoreRecipient scores one more recipient for time of day, volume and novelty.
@@ -248,7 +248,7 @@ func (d *Detector) scoreSignal(s *sender, x signal, present bool) {
 func (d *Detector) alarmThreshold(a *account, o *maillog.Outgoing, now uint32) float64 {
 	limit := float64(alarmPoints)
 	switch {
-	case o.Writer != maillog.ByLogin:
+	case o.SenderKind != maillog.ByLogin:
 		limit -= programDiscount
 	case !a.isLearning(now):
 		limit += usualNetworkMargin * max(0, 1-a.sender.networkPoints()/fullRoamingPoints)

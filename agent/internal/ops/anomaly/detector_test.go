@@ -28,9 +28,9 @@ type testSender struct {
 
 func (x *testSender) send(at time.Time, name string, from netip.Addr, to int, r maillog.Result) (Alarm, bool) {
 	x.messageCount++
-	return x.detector.Sent(&maillog.Outgoing{
-		Time: at, Writer: maillog.ByLogin, Name: []byte(name), Client: from, Queue: fmt.Appendf(nil, "4Zk%dz", x.messageCount), Message: x.messageCount * 0x9e3779b97f4a7c15,
-		To: uint64(to+1) * 0xff51afd7ed558ccd, Domain: 1, Result: r, Tool: x.mailClient,
+	return x.detector.ObserveDelivery(&maillog.Outgoing{
+		Time: at, SenderKind: maillog.ByLogin, Name: []byte(name), Client: from, QueueID: fmt.Appendf(nil, "4Zk%dz", x.messageCount), Message: x.messageCount * 0x9e3779b97f4a7c15,
+		To: uint64(to+1) * 0xff51afd7ed558ccd, Domain: 1, Result: r, MUAHash: x.mailClient,
 	})
 }
 
@@ -69,10 +69,10 @@ func TestAlarmIsRaisedOnceAndExpires(t *testing.T) {
 	if !ok || a.Name != "anna" || len(a.Queue) < 3 || !strings.Contains(a.Text, "in an hour, usually up to 5; 100% of them new here; ") || !strings.Contains(a.Text, "new networks") {
 		t.Fatalf("%v %+v", ok, a)
 	}
-	if _, ok := x.spam(at.Add(time.Minute), "anna"); ok || !x.detector.Hacked(at, "Anna") {
+	if _, ok := x.spam(at.Add(time.Minute), "anna"); ok || !x.detector.IsCompromised(at, "Anna") {
 		t.Error("the alarm was raised twice or is no longer active")
 	}
-	if list := x.detector.Alarms(at); len(list) != 1 || len(list[0].Queue) < 50 || len(x.detector.Alarms(at)) != 0 {
+	if list := x.detector.UpdatedAlarms(at); len(list) != 1 || len(list[0].Queue) < 50 || len(x.detector.UpdatedAlarms(at)) != 0 {
 		t.Errorf("%+v", list)
 	}
 	if m := x.detector.About(at, "anna"); m == nil || m.Usual != 5 || m.Points < m.Limit || len(m.Signs) < 3 {
@@ -83,7 +83,7 @@ func TestAlarmIsRaisedOnceAndExpires(t *testing.T) {
 			x.detector.Tick(at.AddDate(0, 0, d+1))
 		}
 	}
-	if x.detector.Hacked(at.AddDate(0, 0, 4), "anna") {
+	if x.detector.IsCompromised(at.AddDate(0, 0, 4), "anna") {
 		t.Error("the alarm did not end")
 	}
 	if _, ok := x.spam(at.AddDate(0, 0, 5), "anna"); !ok {
@@ -105,7 +105,7 @@ func TestAlarmListsQueuedMessages(t *testing.T) {
 	for i := range 3000 {
 		x.send(at, "anna", homeAddr, 10_000+i, maillog.Deferred)
 	}
-	ids := x.detector.Alarms(at)[0].Queue
+	ids := x.detector.UpdatedAlarms(at)[0].Queue
 	if len(ids) != maxQueueIDs || ids[maxQueueIDs-1] != fmt.Sprintf("4Zk%dz", x.messageCount) {
 		t.Errorf("%d messages, the last is %s", len(ids), ids[len(ids)-1])
 	}
@@ -113,7 +113,7 @@ func TestAlarmListsQueuedMessages(t *testing.T) {
 	for i := range 1000 { // the MTA retries the oldest messages
 		x.send(at.Add(time.Hour), "anna", homeAddr, 10_000+i, maillog.Deferred)
 	}
-	if list := x.detector.Alarms(at.Add(time.Hour)); len(list) != 1 || !slices.Contains(list[0].Queue, fmt.Sprintf("4Zk%dz", first+1)) {
+	if list := x.detector.UpdatedAlarms(at.Add(time.Hour)); len(list) != 1 || !slices.Contains(list[0].Queue, fmt.Sprintf("4Zk%dz", first+1)) {
 		t.Error("retried messages are not listed")
 	}
 }
@@ -165,10 +165,10 @@ func TestStateSurvivesRestart(t *testing.T) {
 		}
 		return b
 	}
-	if !restart().Hacked(at, "anna") {
+	if !restart().IsCompromised(at, "anna") {
 		t.Error("the alarm was lost and would be raised again")
 	}
-	x.detector.Hurry()
+	x.detector.ForceSave()
 	save(x.detector)
 	y := testSender{detector: restart(), messageCount: x.messageCount}
 	if a, b := x.detector.About(at, "berta"), y.detector.About(at, "berta"); b == nil || a.Usual != b.Usual {
@@ -200,7 +200,7 @@ func TestAccountLimitEvictsNonSendersFirst(t *testing.T) {
 		x.send(testStart, fmt.Sprint("sender", i), homeAddr, i, maillog.Sent)
 	}
 	for i := range 20 * numShards {
-		x.detector.Login(fmt.Sprint("reader", i), homeAddr, testStart.Add(time.Hour))
+		x.detector.ObserveLogin(fmt.Sprint("reader", i), homeAddr, testStart.Add(time.Hour))
 	}
 	n, senders := 0, 0
 	for i := range x.detector.accounts.shards {

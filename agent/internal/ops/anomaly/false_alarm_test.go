@@ -45,13 +45,13 @@ func (x *testSite) runOrdinaryDay() {
 	x.day++
 }
 
-func (x *testSite) send(at time.Time, w maillog.WriterKind, name string, from netip.Addr, to int, r maillog.Result) {
+func (x *testSite) send(at time.Time, w maillog.SenderKind, name string, from netip.Addr, to int, r maillog.Result) {
 	x.messageCount++
 	if w == maillog.ByLogin {
-		x.detector.Login(name, from, at)
+		x.detector.ObserveLogin(name, from, at)
 	}
-	a, ok := x.detector.Sent(&maillog.Outgoing{
-		Time: at, Writer: w, Name: []byte(name), Client: from, Queue: fmt.Appendf(nil, "4Zk%dz", x.messageCount), Message: x.messageCount * 0x9e3779b97f4a7c15,
+	a, ok := x.detector.ObserveDelivery(&maillog.Outgoing{
+		Time: at, SenderKind: w, Name: []byte(name), Client: from, QueueID: fmt.Appendf(nil, "4Zk%dz", x.messageCount), Message: x.messageCount * 0x9e3779b97f4a7c15,
 		To: hashOfRecipient(to), Domain: uint64(to % 7), Result: r,
 	})
 	if ok {
@@ -158,7 +158,7 @@ func TestUnusualLegitimateMailRaisesNoAlarm(t *testing.T) {
 		}},
 		{"a DNS list has this host", 20, func(x *testSite) {
 			for i := range 100 {
-				x.send(x.timeAt(9+float64(i)/100), maillog.ByLogin, "user3", home(3), 50000+i, maillog.Unwelcome)
+				x.send(x.timeAt(9+float64(i)/100), maillog.ByLogin, "user3", home(3), 50000+i, maillog.HostRejected)
 			}
 		}},
 		{"monitoring", 20, func(x *testSite) {

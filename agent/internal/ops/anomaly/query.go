@@ -9,7 +9,7 @@ import (
 )
 
 // senderKinds lists the kinds of account that a name can refer to.
-var senderKinds = [...]maillog.WriterKind{maillog.ByLogin, maillog.ByAddress, maillog.ByProgram}
+var senderKinds = [...]maillog.SenderKind{maillog.ByLogin, maillog.ByAddress, maillog.ByProgram}
 
 // accountKeys returns the keys of all accounts that could have one of the given names.
 func (d *Detector) accountKeys(names []string) (list []uint64) {
@@ -51,7 +51,7 @@ func (s *sender) mailStats(now uint32) *control.AccountMail {
 }
 
 // IsCompromised reports whether an account currently appears to be compromised.
-func (d *Detector) Hacked(at time.Time, names ...string) bool {
+func (d *Detector) IsCompromised(at time.Time, names ...string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.ContainsFunc(d.accountKeys(names), func(key uint64) bool { return d.alarmedSender(key, uint32(at.Unix())) != nil })
@@ -81,7 +81,7 @@ func (d *Detector) Forget(names ...string) {
 
 // UpdatedAlarms returns the active alarms that have changed since the last call. An alarm that was raised before a
 // restart has an empty text.
-func (d *Detector) Alarms(at time.Time) (list []Alarm) {
+func (d *Detector) UpdatedAlarms(at time.Time) (list []Alarm) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for key, x := range d.suspects {

@@ -29,7 +29,7 @@ type simulationResults struct {
 // Users and machines with random profiles send mail for a month. Hardly any legitimate account raises an alarm, and
 // compromised accounts are detected.
 func TestSimulatedAttacksAreDetectedWithFewFalseAlarms(t *testing.T) {
-	seed, runs, users := seeds.Of(t), 1, 80
+	seed, runs, users := seeds.ForTest(t), 1, 80
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		runs, users = 50, 200
 	}
@@ -70,7 +70,7 @@ func (x *simulationResults) run(w *simulation) {
 	for day := range w.days {
 		for _, r := range w.simulateDay(day) {
 			if r.isLogin {
-				b.Login(r.user.name, r.Client, r.Time)
+				b.ObserveLogin(r.user.name, r.Client, r.Time)
 				continue
 			}
 			if r.malicious {
@@ -79,7 +79,7 @@ func (x *simulationResults) run(w *simulation) {
 				}
 				bad[r.user][r.Message] = true
 			}
-			a, ok := b.Sent(&r.Outgoing)
+			a, ok := b.ObserveDelivery(&r.Outgoing)
 			switch n := len(bad[r.user]); {
 			case !ok || found[r.user]:
 			case n > 0:

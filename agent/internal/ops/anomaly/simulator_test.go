@@ -36,7 +36,7 @@ type logRecord struct {
 
 // A simUser is a simulated person or machine.
 type simUser struct {
-	kind              maillog.WriterKind
+	kind              maillog.SenderKind
 	name              string
 	role              string
 	messagesPerDay    float64 // messages on an ordinary day
@@ -198,8 +198,8 @@ func (sim *simulation) addMessage(p *simUser, t time.Time, client netip.Addr, to
 	}
 	for i, x := range to {
 		o := maillog.Outgoing{
-			Time: t.Add(time.Duration(i) * 50 * time.Millisecond), Writer: p.kind, Name: []byte(p.name), Client: client, Queue: queue, Message: sim.messageCount * 0xff51afd7ed558ccd,
-			To: x, Domain: x >> 60, Result: maillog.Sent, Tool: p.pickMailClient(sim, malicious),
+			Time: t.Add(time.Duration(i) * 50 * time.Millisecond), SenderKind: p.kind, Name: []byte(p.name), Client: client, QueueID: queue, Message: sim.messageCount * 0xff51afd7ed558ccd,
+			To: x, Domain: x >> 60, Result: maillog.Sent, MUAHash: p.pickMailClient(sim, malicious),
 		}
 		if sim.rng.Float64() < fails {
 			o.Result = maillog.Bounced

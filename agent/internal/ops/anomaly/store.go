@@ -61,7 +61,7 @@ func (d *Detector) Save(put func(name string, val []byte)) {
 }
 
 // ForceSave makes all later calls of Save write every change.
-func (d *Detector) Hurry() {
+func (d *Detector) ForceSave() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.forceSave = true

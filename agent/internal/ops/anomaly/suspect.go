@@ -13,7 +13,7 @@ import (
 // A suspect collects the details for an alarm about an account with an elevated score. Collection starts early, because
 // an alarm must list the messages that preceded it.
 type suspect struct {
-	kind            maillog.WriterKind
+	kind            maillog.SenderKind
 	name            string
 	lastActive      time.Time // time of the latest delivery result
 	recipientCount  int
@@ -42,9 +42,9 @@ const (
 
 // An Alarm reports that an account appears to be compromised.
 type Alarm struct {
-	Kind  maillog.WriterKind
+	Kind  maillog.SenderKind
 	Name  string // login, IP address, local user or web site
-	Place string // directory or script that sent most of the mail, if logged
+	Path  string // directory or script that sent most of the mail, if logged
 	Since time.Time
 	Text  string   // description of the changed behaviour
 	Queue []string // MTA queue IDs of the messages, oldest first
@@ -65,7 +65,7 @@ func (d *Detector) suspectFor(key uint64, s *sender, o *maillog.Outgoing, name s
 	if len(d.suspects) >= maxSuspects {
 		d.evictSuspect()
 	}
-	x = &suspect{kind: o.Writer, name: name, lastActive: o.Time, predatesRestart: s.AlarmedAt != 0}
+	x = &suspect{kind: o.SenderKind, name: name, lastActive: o.Time, predatesRestart: s.AlarmedAt != 0}
 	d.suspects[key] = x
 	return x
 }
@@ -89,7 +89,7 @@ func (x *suspect) record(o *maillog.Outgoing, s *sender, first, isNew bool) {
 		if s.AlarmedAt != 0 && len(x.alarmRecipients) < maxQueueIDs {
 			x.alarmRecipients = append(x.alarmRecipients, recipientHash(o))
 		}
-		if path := string(o.Place); path != "" && (x.paths[path] > 0 || len(x.paths) < maxPaths) {
+		if path := string(o.Path); path != "" && (x.paths[path] > 0 || len(x.paths) < maxPaths) {
 			if x.paths == nil {
 				x.paths = map[string]int{}
 			}
@@ -99,7 +99,7 @@ func (x *suspect) record(o *maillog.Outgoing, s *sender, first, isNew bool) {
 			x.newRecipients++
 		}
 	}
-	if o.Result != maillog.Deferred && o.Result != maillog.Unwelcome {
+	if o.Result != maillog.Deferred && o.Result != maillog.HostRejected {
 		x.finalResults++
 	}
 	if isDeliveryFailure(o) {
@@ -111,7 +111,7 @@ func (x *suspect) record(o *maillog.Outgoing, s *sender, first, isNew bool) {
 	x.baselinePeak = usual.PeakPerHour
 	x.unusualHour = s.Points[sigUnusualHour] > 0
 	if isNew {
-		x.addQueueID(string(o.Queue), s.AlarmedAt != 0 && o.Result == maillog.Deferred)
+		x.addQueueID(string(o.QueueID), s.AlarmedAt != 0 && o.Result == maillog.Deferred)
 	}
 }
 
@@ -130,14 +130,14 @@ func (x *suspect) addQueueID(id string, isQueued bool) {
 // recordDeferred records that a message is still queued, if its account has an active alarm.
 func (d *Detector) recordDeferred(key uint64, o *maillog.Outgoing) {
 	if x := d.suspects[key]; x != nil && d.alarmedSender(key, uint32(o.Time.Unix())) != nil && !d.recipients.isKnown(recipientHash(o)) {
-		x.addQueueID(string(o.Queue), true)
+		x.addQueueID(string(o.QueueID), true)
 		x.updated = true
 	}
 }
 
 // alarm builds the Alarm from the suspect's details.
 func (x *suspect) alarm(s *sender) Alarm {
-	return Alarm{Kind: x.kind, Name: x.name, Place: x.mainPath(), Since: time.Unix(int64(s.AlarmedAt), 0), Text: x.describe(s), Queue: slices.Clone(x.queueIDs)}
+	return Alarm{Kind: x.kind, Name: x.name, Path: x.mainPath(), Since: time.Unix(int64(s.AlarmedAt), 0), Text: x.describe(s), Queue: slices.Clone(x.queueIDs)}
 }
 
 // mainPath returns the program path that sent to more than half of the recipients, or "" if there is none.

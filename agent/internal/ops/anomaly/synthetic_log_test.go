@@ -16,7 +16,7 @@ func TestSyntheticMonthFlagsOnlyCompromisedAccounts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
-	seed, months := seeds.Of(t), uint64(1)
+	seed, months := seeds.ForTest(t), uint64(1)
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		months = 25
 	}
@@ -30,8 +30,8 @@ func checkSyntheticMonth(t *testing.T, o month.Options) {
 	t.Helper()
 	m := month.New(o)
 	bad := map[string]string{} // maps a queue ID to its login
-	for _, h := range m.Hacked {
-		for _, id := range h.Bad {
+	for _, h := range m.Compromised {
+		for _, id := range h.SpamQueueIDs {
 			bad[id] = h.Login
 		}
 	}
@@ -42,16 +42,16 @@ func checkSyntheticMonth(t *testing.T, o month.Options) {
 	sent, seen, found := map[string]int{}, map[string]bool{}, map[string]bool{}
 	for _, line := range m.Lines {
 		if p.Parse([]byte(line), month.Start.AddDate(0, 1, 0), &e) && e.Kind == maillog.AuthSuccess {
-			b.Login(string(e.Login), e.Source, e.Time)
+			b.ObserveLogin(string(e.Login), e.Source, e.Time)
 		}
 		if !p.Outgoing(&out) {
 			continue
 		}
-		if h := bad[string(out.Queue)]; h != "" && !seen[string(out.Queue)] {
-			seen[string(out.Queue)] = true
+		if h := bad[string(out.QueueID)]; h != "" && !seen[string(out.QueueID)] {
+			seen[string(out.QueueID)] = true
 			sent[h]++
 		}
-		a, alarm := b.Sent(&out)
+		a, alarm := b.ObserveDelivery(&out)
 		switch {
 		case !alarm:
 		case sent[a.Name] == 0:
@@ -64,7 +64,7 @@ func checkSyntheticMonth(t *testing.T, o month.Options) {
 			t.Logf("%s after %d messages: %s", a.Name, sent[a.Name], a.Text)
 		}
 	}
-	for _, h := range m.Hacked {
+	for _, h := range m.Compromised {
 		if !found[h.Login] {
 			t.Errorf("%+v: %s was not found", o, h.Login)
 		}

@@ -38,10 +38,10 @@ func NewAccountHandler(o AccountOptions) *AccountHandler { return &AccountHandle
 
 // Accounts serves `mxshieldctl accounts`.
 func (h *AccountHandler) Accounts(login string) (control.Accounts, error) {
-	now := h.opts.Table.Steady(time.Now())
-	h.opts.Monitor.RenewHacked(now) // lets `accounts queue` see the messages of the last minute
+	now := h.opts.Table.TrustedNow(time.Now())
+	h.opts.Monitor.UpdateCompromisedCases(now) // lets `accounts queue` see the messages of the last minute
 	a := h.opts.Monitor.About(login, now)
-	h.opts.Monitor.AddMail(&a, now)
+	h.opts.Monitor.AddMailStats(&a, now)
 	events, maxEvents := h.opts.Pipeline.Events(), uint64(0)
 	for _, mta := range []maillog.MTA{maillog.Postfix, maillog.Exim, maillog.Sendmail, maillog.OpenSMTPD, maillog.Courier} {
 		n := uint64(0)
@@ -68,7 +68,7 @@ func otherMatchingLogins(list []control.Account, login string) (others []string)
 
 // ClearAccount serves `mxshieldctl accounts clear`, which closes the open cases of an account.
 func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control.Done, error) {
-	now := h.opts.Table.Steady(time.Now())
+	now := h.opts.Table.TrustedNow(time.Now())
 	var open []control.AccountCase
 	for _, a := range h.opts.Monitor.About(login, now).Accounts {
 		for _, c := range a.Cases {
@@ -90,13 +90,13 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 		names[c.Login] = true
 	}
 	list := slices.Sorted(maps.Keys(names))
-	h.opts.State.ByHand(who, "clear account", netip.Prefix{}, strings.Join(list, ", ")+": "+why)
+	h.opts.State.RecordManual(who, "clear account", netip.Prefix{}, strings.Join(list, ", ")+": "+why)
 	if err := h.opts.State.SyncAll(); err != nil {
 		return control.Done{}, err
 	}
-	words := "the case about " + hint.Few(list, 3) + " is closed"
+	words := "the case about " + hint.JoinFirst(list, 3) + " is closed"
 	if wasOwner {
-		words += "; the same is no case again for " + hint.Count(int(h.opts.Config.Privacy.Keep/(24*time.Hour)), "day", "days")
+		words += "; the same is no case again for " + hint.Count(int(h.opts.Config.Privacy.Retention/(24*time.Hour)), "day", "days")
 	}
 	return control.Done{Words: words}, nil
 }
@@ -104,12 +104,12 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 // ForgetAccount serves `mxshieldctl accounts forget`. It also erases the remains of deleted records from the state
 // file. The audit trail records that an account was forgotten, but not which one.
 func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) {
-	others := otherMatchingLogins(h.opts.Monitor.About(login, h.opts.Table.Steady(time.Now())).Accounts, login)
+	others := otherMatchingLogins(h.opts.Monitor.About(login, h.opts.Table.TrustedNow(time.Now())).Accounts, login)
 	names := h.opts.Monitor.Forget(login)
 	h.opts.Pipeline.ForgetLogins(names)
-	redact := func(text string) string { return accounts.Without(text, names) }
-	h.opts.Alerts.Edit(redact)
-	h.opts.State.ByHand(who, "forget account", netip.Prefix{}, "")
+	redact := func(text string) string { return accounts.RedactLogins(text, names) }
+	h.opts.Alerts.Redact(redact)
+	h.opts.State.RecordManual(who, "forget account", netip.Prefix{}, "")
 	if err := h.opts.State.SyncAll(); err != nil {
 		return control.Done{}, err
 	}
@@ -118,7 +118,7 @@ func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) 
 	}
 	words := "nothing is known of " + control.Printable(login) + " any more; the mail server's own logs are as they were"
 	if len(others) > 0 {
-		words += "; other accounts stay, forget each by its whole name: " + hint.Few(others, 3)
+		words += "; other accounts stay, forget each by its whole name: " + hint.JoinFirst(others, 3)
 	}
 	return control.Done{Words: words}, nil
 }

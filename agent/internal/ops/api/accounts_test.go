@@ -22,8 +22,8 @@ func TestForgetAccountErasesLogin(t *testing.T) {
 	log.GuessPassword(now, "anna@example.org", 200)
 	log.Login(now, "anna@example.org", "192.0.2.7")
 	agent.ProcessLog(&log)
-	agent.State.ByHand("root", "block", netip.MustParsePrefix("192.0.2.9/32"), "guesses anna@example.org. Not Joanna@example.org")
-	agent.Logins.Hurry()
+	agent.State.RecordManual("root", "block", netip.MustParsePrefix("192.0.2.9/32"), "guesses anna@example.org. Not Joanna@example.org")
+	agent.Logins.ForceSave()
 	if err := agent.State.SyncAll(); err != nil {
 		t.Fatal(err)
 	}

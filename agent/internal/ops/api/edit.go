@@ -64,16 +64,16 @@ func (h *Editor) applyEntry(who string, e block.Entry, at time.Time) (block.Resu
 	}
 	switch e.Kind {
 	case block.Block:
-		h.opts.Ports.Blocked(e.Prefix)
+		h.opts.Ports.CloseSessions(e.Prefix)
 	case block.Clear:
 		h.opts.Preaccept.StopHolding(e.Prefix)
 	case block.Allow:
-		h.opts.Registry.Edit(e.Prefix.String(), func(n *allowlist.Note) { n.By, n.Used = who, n.Used+uint64(r.OverriddenTotal) })
+		h.opts.Registry.Edit(e.Prefix.String(), func(n *allowlist.Metadata) { n.By, n.Used = who, n.Used+uint64(r.OverriddenTotal) })
 	case block.Disallow:
-		h.opts.Registry.Forget(e.Prefix.String())
+		h.opts.Registry.Delete(e.Prefix.String())
 	}
-	h.opts.Alerts.LetIn(&r)
-	h.opts.State.NoteHand(at, who, auditActions[e.Kind], e.Prefix, e.Reason)
+	h.opts.Alerts.RecordUnblock(&r)
+	h.opts.State.AuditManual(at, who, auditActions[e.Kind], e.Prefix, e.Reason)
 	return r, nil
 }
 
@@ -89,14 +89,14 @@ func (h *Editor) applyAndSync(who string, e block.Entry) (block.Result, error) {
 	if err != nil {
 		return r, err
 	}
-	h.opts.State.LogHand(who, auditActions[e.Kind], e.Prefix, e.Reason)
+	h.opts.State.LogManual(who, auditActions[e.Kind], e.Prefix, e.Reason)
 	return r, h.opts.State.Sync(r.Entry)
 }
 
 // Block serves `mxshieldctl block`.
 func (h *Editor) Block(who string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
 	if dur == 0 {
-		dur = h.opts.Config.Block.For
+		dur = h.opts.Config.Block.Duration
 	}
 	return h.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Block, Until: expiryAfter(dur, forever), Reason: reason})
 }
@@ -126,7 +126,7 @@ func (h *Editor) Unblock(who string, list []netip.Prefix, hold time.Duration, re
 			errs = append(errs, err)
 			continue
 		}
-		h.opts.State.LogHand(who, "unblock", p, reason)
+		h.opts.State.LogManual(who, "unblock", p, reason)
 		results, entries, cleared = append(results, r), append(entries, r.Entry), append(cleared, p)
 	}
 	return results, errors.Join(append(errs, h.resetScoresAndSync(cleared, entries))...)

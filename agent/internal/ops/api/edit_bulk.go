@@ -15,18 +15,18 @@ import (
 const commandBatchSize = 2000
 
 // Orders applies a list of block, unblock and allowlist commands.
-func (h *Editor) Orders(who string, list []control.Order) (control.Ordered, error) {
-	var known control.Ordered
+func (h *Editor) Orders(who string, list []control.Order) (control.OrderSummary, error) {
+	var known control.OrderSummary
 	sum, counts, err := h.applyInBatches(who, h.filterKnownSenders(list, &known))
 	sum.Add(&known)
-	h.opts.State.ByHand(who, "list", netip.Prefix{}, fmt.Sprintf("%s, %s, %s, %s taken back; %d refused",
+	h.opts.State.RecordManual(who, "list", netip.Prefix{}, fmt.Sprintf("%s, %s, %s, %s taken back; %d refused",
 		hint.Count(counts[block.Block], "block", "blocks"), hint.Count(counts[block.Allow], "allow", "allows"),
 		hint.Count(counts[block.Clear], "unblock", "unblocks"), hint.Count(counts[block.Disallow], "allow", "allows"), sum.Refused))
 	return sum, err
 }
 
 // applyInBatches applies a list of commands. If a batch cannot be persisted, the earlier batches remain in effect.
-func (h *Editor) applyInBatches(who string, list []control.Order) (sum control.Ordered, counts map[block.Kind]int, err error) {
+func (h *Editor) applyInBatches(who string, list []control.Order) (sum control.OrderSummary, counts map[block.Kind]int, err error) {
 	counts = map[block.Kind]int{}
 	for part := range slices.Chunk(list, commandBatchSize) {
 		if err := h.applyBatch(who, part, &sum, counts); err != nil {
@@ -37,13 +37,13 @@ func (h *Editor) applyInBatches(who string, list []control.Order) (sum control.O
 }
 
 // applyBatch applies one batch of commands and persists it.
-func (h *Editor) applyBatch(who string, part []control.Order, sum *control.Ordered, counts map[block.Kind]int) error {
+func (h *Editor) applyBatch(who string, part []control.Order, sum *control.OrderSummary, counts map[block.Kind]int) error {
 	now := time.Now()
 	var entries []block.Entry
 	var cleared []netip.Prefix
 	for i := range part {
 		o := &part[i]
-		end := o.End(now, h.opts.Config.Block.For)
+		end := o.End(now, h.opts.Config.Block.Duration)
 		if !end.IsZero() && !end.After(now) && o.Kind != block.Clear {
 			sum.Ended++
 			continue

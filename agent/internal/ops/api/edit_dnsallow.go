@@ -30,18 +30,18 @@ func (h *Editor) AllowName(ctx context.Context, who, name string, dur time.Durat
 	now, names := time.Now(), h.opts.Names
 	ctx, cancel := context.WithTimeout(ctx, allowLookupTimeout)
 	defer cancel()
-	if _, err := dnsallow.Look(ctx, h.opts.Resolver, snd); err != nil && !resolve.Temporary(err) && ctx.Err() == nil {
+	if _, err := dnsallow.ExpandRule(ctx, h.opts.Resolver, snd); err != nil && !resolve.Temporary(err) && ctx.Err() == nil {
 		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: fmt.Sprintf("%s is not allowed: %v", snd.Rule, err), Hint: "check how the name is written; an address or CIDR can be allowed too"}
 	}
-	if held := h.opts.Registry.Made(now); len(held) >= allowlist.MaxNames && !slices.Contains(held, snd) {
-		return control.Sender{}, &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%d names are allowed by hand already", allowlist.MaxNames), Hint: "`mxshieldctl allow list` shows which of them are not used"}
+	if held := h.opts.Registry.ManualNames(now); len(held) >= allowlist.MaxManualNames && !slices.Contains(held, snd) {
+		return control.Sender{}, &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%d names are allowed by hand already", allowlist.MaxManualNames), Hint: "`mxshieldctl allow list` shows which of them are not used"}
 	}
-	order := allowlist.NameOrder{Reason: reason, Since: now.UTC()}
+	order := allowlist.ManualName{Reason: reason, Since: now.UTC()}
 	if !forever {
 		order.Until = now.Add(dur).UTC()
 	}
-	h.opts.Registry.Edit(snd.Rule, func(n *allowlist.Note) { n.By, n.Name = who, &order })
-	names.Follow(now)
+	h.opts.Registry.Edit(snd.Rule, func(n *allowlist.Metadata) { n.By, n.Manual = who, &order })
+	names.Sync(now)
 	names.Refresh(ctx, snd.Rule)
 	h.opts.Pipeline.LookUpBlocked(now)
 	return h.commitNameChange(who, "allow", snd.Rule, reason)
@@ -53,12 +53,12 @@ func (h *Editor) DisallowName(who, name string) (control.Sender, error) {
 	if err != nil {
 		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: err.Error(), Hint: "`mxshieldctl allow list` shows what is allowed"}
 	}
-	if h.opts.Registry.NoteOf(snd.Rule).Name != nil {
-		h.opts.Registry.Forget(snd.Rule)
-		h.opts.Names.Follow(time.Now())
+	if h.opts.Registry.Get(snd.Rule).Manual != nil {
+		h.opts.Registry.Delete(snd.Rule)
+		h.opts.Names.Sync(time.Now())
 		return h.commitNameChange(who, "disallow", snd.Rule, "")
 	}
-	for _, s := range h.opts.Names.Known() {
+	for _, s := range h.opts.Names.List() {
 		switch {
 		case s.Rule != snd.Rule:
 		case s.Preset:
@@ -74,14 +74,14 @@ func (h *Editor) DisallowName(who, name string) (control.Sender, error) {
 // entry's current state.
 func (h *Editor) commitNameChange(who, action, rule, reason string) (control.Sender, error) {
 	h.opts.Rules.Refresh(context.Background(), false)
-	h.opts.Registry.Keep(time.Now(), true)
+	h.opts.Registry.Save(time.Now(), true)
 	detail := rule
 	if reason != "" {
 		detail += ": " + reason
 	}
-	h.opts.State.ByHand(who, action, netip.Prefix{}, detail)
+	h.opts.State.RecordManual(who, action, netip.Prefix{}, detail)
 	s := control.Sender{Rule: rule}
-	for _, known := range h.opts.Names.Known() {
+	for _, known := range h.opts.Names.List() {
 		if known.Rule == rule {
 			s = known
 		}

@@ -48,7 +48,7 @@ func TestAllowlistedHostAppliesUntilExpiryOrRemoval(t *testing.T) {
 	}
 	agent.GuessRecipients("198.18.0.1", 100)
 	next := restartWithRules(t, agent)
-	if list := next.Names.Known(); len(list) != 1 || list[0].By != "root" || list[0].Used != 1 || list[0].Reason != s.Reason || !list[0].Until.Equal(s.Until) {
+	if list := next.Names.List(); len(list) != 1 || list[0].By != "root" || list[0].Used != 1 || list[0].Reason != s.Reason || !list[0].Until.Equal(s.Until) {
 		t.Errorf("after a restart: %+v", list)
 	}
 	next.GuessRecipients("198.18.0.1", 100)
@@ -57,7 +57,7 @@ func TestAllowlistedHostAppliesUntilExpiryOrRemoval(t *testing.T) {
 	}
 
 	// The rule must stop applying once it expires or is removed.
-	agent.Names.Follow(s.Until)
+	agent.Names.Sync(s.Until)
 	agent.Rules.Refresh(t.Context(), false)
 	if !agent.Drops("198.18.0.1") {
 		t.Error("the rule did not expire")
@@ -65,8 +65,8 @@ func TestAllowlistedHostAppliesUntilExpiryOrRemoval(t *testing.T) {
 	if _, err := next.Server.DisallowName("root", "host:home.example.net"); err != nil {
 		t.Fatal(err)
 	}
-	if last := restartWithRules(t, next); len(last.Names.Known()) != 0 || last.Registry.Len() != 0 {
-		t.Errorf("rules after the removal: %+v", last.Names.Known())
+	if last := restartWithRules(t, next); len(last.Names.List()) != 0 || last.Registry.Len() != 0 {
+		t.Errorf("rules after the removal: %+v", last.Names.List())
 	}
 }
 
@@ -83,7 +83,7 @@ func TestAbusedSPFRuleCanBeOverridden(t *testing.T) {
 	for i := range 30 {
 		agent.GuessRecipients(fmt.Sprintf("198.18.0.%d", i), 100)
 	}
-	if s := agent.Names.Known()[0]; s.Used < 30 || agent.Drops("198.18.0.1") {
+	if s := agent.Names.List()[0]; s.Used < 30 || agent.Drops("198.18.0.1") {
 		t.Errorf("use count = %d, want at least 30 and no block", s.Used)
 	}
 	if _, err := agent.Server.Block("root", netip.MustParsePrefix("198.18.0.1/32"), time.Hour, false, ""); err != nil || !agent.Drops("198.18.0.1") {
@@ -102,7 +102,7 @@ func TestAllowDomainUnblocksItsServer(t *testing.T) {
 	t.Parallel()
 	n, r, _ := resolvetest.Serve(t)
 	agent := agenttest.New(t, agenttest.Resolver(r))
-	n.Set(resolvetest.Reverse(t, "198.18.0.1"), "PTR", "mx.partner.test.")
+	n.Set(resolvetest.ReverseName(t, "198.18.0.1"), "PTR", "mx.partner.test.")
 	n.Set("mx.partner.test.", "A", "198.18.0.1")
 	agent.RunLookups(t)
 	agent.GuessRecipients("198.18.0.1", 100)
@@ -121,7 +121,7 @@ func TestAllowNameRejectsInvalidRequests(t *testing.T) {
 	n.Set("nospf.test.", "TXT", `"hello"`)
 	n.Set("all.test.", "TXT", `"v=spf1 ip4:0.0.0.0/0 ip6:::/0 +all"`)
 	n.Set("silent.test.", "A", "198.18.0.7")
-	n.Hush("silent.test.")
+	n.DropQueries("silent.test.")
 	add := func(name string) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
@@ -153,8 +153,8 @@ func TestAllowNameRejectsInvalidRequests(t *testing.T) {
 	if err := add("host:silent.test"); err != nil {
 		t.Errorf("the rule was rejected because of a DNS timeout: %v", err)
 	}
-	for i := range allowlist.MaxNames {
-		if err := add(fmt.Sprintf("domain:d%d.test", i)); (err != nil) != (i == allowlist.MaxNames-1) {
+	for i := range allowlist.MaxManualNames {
+		if err := add(fmt.Sprintf("domain:d%d.test", i)); (err != nil) != (i == allowlist.MaxManualNames-1) {
 			t.Fatalf("name %d: %v", i, err)
 		}
 	}
@@ -173,7 +173,7 @@ func TestAllowPrefixCountsUses(t *testing.T) {
 			agent.GuessRecipients(fmt.Sprintf("198.18.1.%d", i), 100)
 		}
 	}
-	agent.Registry.Keep(time.Now(), true)
+	agent.Registry.Save(time.Now(), true)
 	list := func(agent *agenttest.Agent) control.Listed {
 		t.Helper()
 		l := agent.Server.List(block.Query{Kinds: []block.Kind{block.Allow}})
@@ -189,10 +189,10 @@ func TestAllowPrefixCountsUses(t *testing.T) {
 	agent.Rules.Configure([]config.Allow{{Prefix: netip.MustParsePrefix("198.18.2.0/24"), Line: 3}})
 	agent.Rules.Refresh(t.Context(), false)
 	agent.GuessRecipients("198.18.2.7", 100)
-	if uses := agent.Registry.Uses(agent.Table.Never()); len(uses) != 1 || uses["198.18.2.0/24"] != 1 {
+	if uses := agent.Registry.UsageCounts(agent.Table.Never()); len(uses) != 1 || uses["198.18.2.0/24"] != 1 {
 		t.Errorf("uses of the config rule: %v", uses)
 	}
-	agent.Registry.Tidy(agent.Names, time.Now())
+	agent.Registry.Prune(agent.Names, time.Now())
 	if agent.Registry.Len() != 2 {
 		t.Errorf("%+v", agent.Registry)
 	}

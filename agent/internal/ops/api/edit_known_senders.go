@@ -25,7 +25,7 @@ func (h *Editor) affectedKnownSenders(list []control.Order) (known []netip.Prefi
 	if sources.Len() == 0 {
 		return nil
 	}
-	found := h.opts.Feeds.KnownIn(&sources, time.Now())
+	found := h.opts.Feeds.KnownSendersIn(&sources, time.Now())
 	return slices.SortedFunc(found.Each, func(a, b netip.Prefix) int { return a.Addr().Compare(b.Addr()) })
 }
 
@@ -47,7 +47,7 @@ const maxListedSenders = 100
 
 // filterKnownSenders removes the commands that have SkipKnown set and would block a known sender. It records the
 // skipped prefixes and the remaining affected senders in sum.
-func (h *Editor) filterKnownSenders(list []control.Order, sum *control.Ordered) []control.Order {
+func (h *Editor) filterKnownSenders(list []control.Order, sum *control.OrderSummary) []control.Order {
 	known := h.affectedKnownSenders(list)
 	blocked := make([]bool, len(known))
 	list = slices.DeleteFunc(list, func(o control.Order) bool {

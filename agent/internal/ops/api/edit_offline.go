@@ -59,15 +59,15 @@ func (o *OfflineCommands) ApplyPending() {
 			o.warnings.Warn("order "+w.Path, "an order that was given without an agent could not be written to the state file", err)
 			continue
 		}
-		if err := w.Forget(); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := w.Remove(); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			o.processed[w.Path] = true
 			o.warnings.Warn("order "+w.Path, "an order that was given without an agent is carried out and cannot be removed", err)
 		}
 	}
 }
 
-func (o *OfflineCommands) quarantineFile(w *offline.Waiting) {
-	newPath, err := w.SetAside()
+func (o *OfflineCommands) quarantineFile(w *offline.OrderFile) {
+	newPath, err := w.Quarantine()
 	if err != nil {
 		o.processed[w.Path], newPath = true, w.Path
 	}
@@ -110,7 +110,7 @@ func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 }
 
 func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (block.Entry, error) {
-	if newer := newerManualEntry(o.editor.opts.Table.About(p), p, order.Time); newer != nil {
+	if newer := newerManualEntry(o.editor.opts.Table.CoveringEntries(p), p, order.Time); newer != nil {
 		return *newer, fmt.Errorf("somebody said %q of it later, at %s", newer.Kind, control.LocalTime(newer.Since))
 	}
 	e := order.Entry(p)

@@ -22,7 +22,7 @@ func (h *Editor) UnblockAll(who string, q block.Query, hold time.Duration, reaso
 		orders[i] = control.Order{Kind: block.Clear, Prefix: p, Until: now.Add(hold), Reason: reason}
 	}
 	sum, _, err := h.applyInBatches(who, orders)
-	h.opts.State.ByHand(who, "unblock", netip.Prefix{}, describeBulkUnblock(&q, sum.Done, reason))
+	h.opts.State.RecordManual(who, "unblock", netip.Prefix{}, describeBulkUnblock(&q, sum.Done, reason))
 	if err == nil && sum.Refused > 0 {
 		err = hint.New(sum.Why[0].Hint, "%s ended, %d not; the first: %s", hint.Count(sum.Done, "block was", "blocks were"), sum.Refused, sum.Why[0].Error)
 	}

@@ -63,12 +63,12 @@ func NewExplainer(o ExplainerOptions) *Explainer { return &Explainer{o} }
 // Why returns the decision for an address or prefix, with its evidence and a readable explanation.
 func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 	now := time.Now()
-	w := control.Why{Prefix: p, Now: now.UTC(), Decision: h.opts.Table.Decide(p, now), Entries: h.opts.Table.About(p)}
+	w := control.Why{Prefix: p, Now: now.UTC(), Decision: h.opts.Table.Decide(p, now), Entries: h.opts.Table.CoveringEntries(p)}
 	w.Decision.Until = w.Decision.Until.UTC()
 	w.Owner = h.opts.Networks.lookupOwner(p.Addr())
 	if by := w.Decision.By; by != nil && by.Kind == block.Block {
-		w.Drops = datapath.DropsOf(h.opts.Shield, by.Prefix)
-		w.Evidence, w.Grounds = h.opts.Pipeline.EvidenceFor(by), h.opts.Pipeline.Grounds(by, p.Addr())
+		w.Drops = datapath.DropCount(h.opts.Shield, by.Prefix)
+		w.Evidence, w.Grounds = h.opts.Pipeline.EvidenceForEntry(by), h.opts.Pipeline.ExplainBlock(by, p.Addr())
 	}
 	history, err := h.opts.State.History(p, 20)
 	if err != nil {
@@ -78,15 +78,15 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 		w.History = append(w.History, control.Audit(a))
 	}
 	off := h.addScoreDetails(&w, p, now)
-	w.Before = h.opts.Preaccept.Why(p)
-	if w.NoWait = h.opts.Floods.WhyKnown(p.Addr()); !w.Decision.Drop && w.NoWait == "" {
-		w.Waits = h.opts.Floods.Why(p.Addr())
+	w.Before = h.opts.Preaccept.Explain(p)
+	if w.NoWait = h.opts.Floods.ExplainKnown(p.Addr()); !w.Decision.Drop && w.NoWait == "" {
+		w.Waits = h.opts.Floods.ExplainDelay(p.Addr())
 	}
-	w.Ports = h.opts.Ports.Closed(&w.Decision)
+	w.Ports = h.opts.Ports.BlockedPorts(&w.Decision)
 	w.Words = DescribeDecision(&w, h.opts.Node, now)
-	w.Lists = h.opts.Lists.Why(p.Addr())
+	w.Lists = h.opts.Lists.Describe(p.Addr())
 	if h.opts.MTARejects != nil {
-		w.Lists = strings.TrimPrefix(w.Lists+"; "+h.opts.MTARejects.Why(p.Addr()), "; ")
+		w.Lists = strings.TrimPrefix(w.Lists+"; "+h.opts.MTARejects.DescribeRejection(p.Addr()), "; ")
 		w.Lists = strings.TrimSuffix(w.Lists, "; ")
 	}
 	if !p.IsSingleIP() {
@@ -100,9 +100,9 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 		w.Warnings = append(w.Warnings, "the kernel does not have this yet: "+w.Decision.Unenforced)
 	}
 	if w.Decision.Drop {
-		w.Passes(off != nil, h.opts.Config.DryRun)
+		w.AddPassWarning(off != nil, h.opts.Config.DryRun)
 		if by := w.Decision.By; by != nil {
-			w.Parole = h.opts.Probation.Words(by.Prefix, now)
+			w.Parole = h.opts.Probation.Explain(by.Prefix, now)
 		}
 		if p.Bits() >= h.opts.Config.SourceOf(p.Addr()).Bits() {
 			w.Page = h.opts.Page.Link(p.Addr(), w.Decision.Until)
@@ -123,13 +123,13 @@ func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Tim
 	if a, ok := h.opts.Pipeline.Lookup(p.Addr(), now); ok {
 		w.Known = policy.Evidence(source, &a.Evidence, h.opts.Pipeline.SampleLines(p.Addr()))
 		c := w.Decision.Clear
-		if e := w.Evidence; e != nil && (c == nil || !c.OwnWish()) && e.Last.Equal(w.Known.Last) && maps.Equal(e.Counts, w.Known.Counts) {
+		if e := w.Evidence; e != nil && (c == nil || !c.IsDelisting()) && e.Last.Equal(w.Known.Last) && maps.Equal(e.Counts, w.Known.Counts) {
 			w.Known = nil // no events since the block, so this would repeat its evidence
 		} else if w.Known.Score == 0 && w.Known.Accepted == 0 && len(w.Known.Counts) == 0 {
 			w.Known = nil // the score was reset by an unblock
 		}
-		if a.Spared != "" {
-			w.Warnings = append(w.Warnings, "no automatic block is made: "+a.Spared)
+		if a.ExemptReason != "" {
+			w.Warnings = append(w.Warnings, "no automatic block is made: "+a.ExemptReason)
 		}
 	}
 	if by := w.Decision.By; w.Decision.Drop && by != nil {
@@ -142,14 +142,14 @@ func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Tim
 // returns "" for any other entry.
 func (h *Explainer) explainShortenedBlock(e *block.Entry) string {
 	made := e.Stamp.Time()
-	limited := (e.Until.Sub(made)-score.NewInstallFor).Abs() < time.Minute && h.opts.Config.Block.For > score.NewInstallFor
+	limited := (e.Until.Sub(made)-score.NewInstallBlockDuration).Abs() < time.Minute && h.opts.Config.Block.Duration > score.NewInstallBlockDuration
 	if !e.Automatic() || e.Local || e.List != 0 || e.Cause == block.Feed || !limited {
 		return ""
 	}
 	if e.Origin != h.opts.Node {
-		return fmt.Sprintf("host %.64s blocked it for %s, as a new installation does: `mxshieldctl status` there shows its settings", e.Origin, control.Brief(score.NewInstallFor))
+		return fmt.Sprintf("host %.64s blocked it for %s, as a new installation does: `mxshieldctl status` there shows its settings", e.Origin, control.FormatDuration(score.NewInstallBlockDuration))
 	}
-	if n := pipeline.NewInstallation(h.opts.Pipeline.Installed(), made); n != nil {
+	if n := pipeline.NewInstallation(h.opts.Pipeline.InstallTime(), made); n != nil {
 		return n.String()
 	}
 	return ""
@@ -170,7 +170,7 @@ func DescribeDecision(w *control.Why, node string, now time.Time) string {
 	}
 	switch d.Rule {
 	case block.RuleBlock, block.RuleManualBlock:
-		return w.Blocked(now) + blockCaveats(w, node)
+		return w.DescribeBlock(now) + blockCaveats(w, node)
 	case block.RuleNever, block.RuleConfig:
 		return fmt.Sprintf("%s is never blocked: %s (%s)%s", subject, d.Never.Rule, d.Never.Prefix, seeMTALog)
 	case block.RuleSender:
@@ -183,13 +183,13 @@ func DescribeDecision(w *control.Why, node string, now time.Time) string {
 		if d.By.Prefix != w.Prefix {
 			by = control.ShortPrefix(d.By.Prefix) + " is"
 		}
-		return fmt.Sprintf("%s is not blocked: %s allowed%s since %s%s", subject, by, on(d.By), control.Clock(d.By.Since, now), retryNoticeOr(d, now, seeMTALog))
+		return fmt.Sprintf("%s is not blocked: %s allowed%s since %s%s", subject, by, on(d.By), control.FormatClock(d.By.Since, now), retryNoticeOr(d, now, seeMTALog))
 	case block.RuleCleared:
 		hold := ""
 		if d.Clear.Until.After(now) {
-			hold = ", and will not be blocked automatically before " + control.Clock(d.Clear.Until, now)
+			hold = ", and will not be blocked automatically before " + control.FormatClock(d.Clear.Until, now)
 		}
-		return fmt.Sprintf("%s is not blocked any more: it was unblocked%s at %s%s%s", subject, on(d.Clear), control.Clock(d.Clear.Since, now), hold, retryNoticeOr(d, now, seeMTALog))
+		return fmt.Sprintf("%s is not blocked any more: it was unblocked%s at %s%s%s", subject, on(d.Clear), control.FormatClock(d.Clear.Since, now), hold, retryNoticeOr(d, now, seeMTALog))
 	}
 	known := "nothing is known against it"
 	if w.Known != nil {
@@ -201,7 +201,7 @@ func DescribeDecision(w *control.Why, node string, now time.Time) string {
 // retryNoticeOr returns a sentence about when deferred mail will arrive if the sender was recently unblocked or
 // allowlisted, and fallback otherwise.
 func retryNoticeOr(d *block.Decision, now time.Time, fallback string) string {
-	if control.LetIn(d, now).IsZero() {
+	if control.RecentUnblockTime(d, now).IsZero() {
 		return fallback
 	}
 	return ". " + strings.TrimSuffix(control.NextTry, ".")
@@ -210,8 +210,8 @@ func retryNoticeOr(d *block.Decision, now time.Time, fallback string) string {
 // describeOffence returns the reason why an allowlisted source would otherwise be blocked, or "" if there is none.
 func describeOffence(w *control.Why) string {
 	switch {
-	case w.Because() != "":
-		return w.Because()
+	case w.BlockReason() != "":
+		return w.BlockReason()
 	case w.Known != nil && w.Known.Score >= w.Known.Threshold:
 		return "of " + w.Known.Words
 	}

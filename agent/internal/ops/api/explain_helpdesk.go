@@ -17,24 +17,24 @@ import (
 
 // Ask diagnoses a helpdesk query, which is free text such as an address or a bounce message.
 func (h *Explainer) Ask(ctx context.Context, text string) (control.Answer, error) {
-	inputs := h.opts.Inputs.Following()
+	inputs := h.opts.Inputs.ActiveInputs()
 	a := diagnose.Service{
-		Shield: h, Resolver: h.opts.Resolver, Us: h.localIdentity(), Now: time.Now, Passes: control.PassWords(h.opts.Attachment.Off() != nil, h.opts.Config.DryRun),
-		Waits: func(a netip.Addr) string {
-			if h.opts.Floods.WhyKnown(a) != "" {
+		Shield: h, Resolver: h.opts.Resolver, Site: h.localIdentity(), Now: time.Now, PassReason: control.PassReason(h.opts.Attachment.Off() != nil, h.opts.Config.DryRun),
+		DelayReason: func(a netip.Addr) string {
+			if h.opts.Floods.ExplainKnown(a) != "" {
 				return ""
 			}
-			return h.opts.Floods.Why(a)
+			return h.opts.Floods.ExplainDelay(a)
 		},
 		Peers:  h.opts.Cluster,
-		Search: func(ctx context.Context, q logsearch.Query) logsearch.Found { return logsearch.Search(ctx, inputs, q) },
+		Search: func(ctx context.Context, q logsearch.Query) logsearch.Result { return logsearch.Search(ctx, inputs, q) },
 	}
 	return a.Ask(ctx, text), nil
 }
 
 // RespondToPeer serves a peer's request to search the local logs for the senders of a domain.
 func (h *Explainer) RespondToPeer(ctx context.Context, _ string, request []byte) []byte {
-	return logsearch.Respond(ctx, h.opts.Inputs.Following(), request)
+	return logsearch.Respond(ctx, h.opts.Inputs.ActiveInputs(), request)
 }
 
 // Decide returns the current blocklist decision for packets from p.
@@ -46,8 +46,8 @@ func (h *Explainer) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
 }
 
 // localIdentity returns the domains, hostnames and addresses of this node and its peers.
-func (h *Explainer) localIdentity() (us diagnose.Us) {
-	us.Domains, us.Addrs = h.opts.MXs.Ours()
+func (h *Explainer) localIdentity() (us diagnose.Site) {
+	us.Domains, us.Addrs = h.opts.MXs.DomainsAndAddrs()
 	add := func(name string) {
 		if name = strings.ToLower(strings.TrimSuffix(name, ".")); name != "" && name != "localhost" && !slices.Contains(us.Hosts, name) {
 			us.Hosts = append(us.Hosts, name)

@@ -55,7 +55,7 @@ func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, e
 	}
 	l.Decision, l.Words, l.Warnings, l.Owner = w.Decision, w.Words, w.Warnings, w.Owner
 	switch {
-	case !h.opts.Lists.Listed() && len(l.Lists) == 0:
+	case !h.opts.Lists.HasLists() && len(l.Lists) == 0:
 		l.Warnings = append(l.Warnings, "no DNS list was asked: the config names none (dns.lists), and no log line says that the mail server refuses by one")
 	case len(l.Lists) == 0:
 		l.Warnings = append(l.Warnings, "no DNS list can know this address, so none was asked")

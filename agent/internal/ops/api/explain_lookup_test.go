@@ -47,9 +47,9 @@ func TestLookupReportsDNSBLsAndReverseDNS(t *testing.T) {
 		}
 		lists = append(lists, l)
 	}
-	n.Set(resolvetest.Reverse(t, "198.18.0.1"), "PTR", "mta1.yahoo.test.")
+	n.Set(resolvetest.ReverseName(t, "198.18.0.1"), "PTR", "mta1.yahoo.test.")
 	n.Set("mta1.yahoo.test.", "A", "198.18.0.1")
-	n.Set(resolvetest.Reverse(t, "198.18.0.2"), "PTR", "mta1.yahoo.test.")
+	n.Set(resolvetest.ReverseName(t, "198.18.0.2"), "PTR", "mta1.yahoo.test.")
 	agent := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"),
 		agenttest.Config(func(c *config.Config) { c.DNS.Lists = lists }))
 	agent.RunLookups(t)

@@ -31,7 +31,7 @@ type DropHistory struct {
 // NewDropHistory returns a DropHistory that continues the history saved in the state file.
 func NewDropHistory(o HistoryOptions) *DropHistory {
 	c := &DropHistory{o, NewTimeSeries()}
-	if b := o.State.Saved(historyKey); b != nil {
+	if b := o.State.TakeSaved(historyKey); b != nil {
 		if err := c.series.Decode(b); err != nil {
 			o.Log.Warn("the history of what was dropped begins anew", "error", err)
 		}
@@ -75,7 +75,7 @@ func (c *DropHistory) RecordTotals(now time.Time) {
 	}
 	t := Totals{Drops: drops, ActiveBlocks: c.opts.Table.Count(now).Blocks}
 	t.BlocksCreated = c.opts.Pipeline.BlocksMade()
-	c.series.Record(c.opts.Table.Steady(now), t)
+	c.series.Record(c.opts.Table.TrustedNow(now), t)
 }
 
 // totalDrops returns the total number of packets that the eBPF program has dropped.
@@ -94,5 +94,5 @@ func (c *DropHistory) totalDrops() (sum uint64, err error) {
 
 // History serves `mxshieldctl history`.
 func (c *DropHistory) History() control.History {
-	return c.series.Snapshot(c.opts.Table.Steady(time.Now()))
+	return c.series.Snapshot(c.opts.Table.TrustedNow(time.Now()))
 }

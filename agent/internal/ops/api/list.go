@@ -30,10 +30,10 @@ const maxChangesPerResponse = 5000
 
 // Watch serves `mxshieldctl watch`. It returns the changes after the given cursor, and a channel that signals further
 // changes.
-func (h *ListHandler) Watch(after string) (control.Watched, <-chan struct{}) {
+func (h *ListHandler) Watch(after string) (control.WatchResponse, <-chan struct{}) {
 	now := time.Now()
 	changes, cursor, more := h.opts.Table.Watch(after, maxChangesPerResponse, now)
-	w := control.Watched{Changes: make([]control.Change, len(changes)), Place: cursor, Now: now.UTC()}
+	w := control.WatchResponse{Changes: make([]control.Change, len(changes)), Place: cursor, Now: now.UTC()}
 	rows := make([]control.Listed, len(changes))
 	for i, c := range changes {
 		rows[i].Listed = block.Listed{Entry: c.Entry, Effective: c.What != block.WatchClear, Rule: c.Rule}
@@ -42,8 +42,8 @@ func (h *ListHandler) Watch(after string) (control.Watched, <-chan struct{}) {
 			w.Changes[i].Listed = &rows[i]
 		}
 	}
-	h.opts.Pipeline.Reasons(rows)
-	h.opts.Registry.Describe(rows)
+	h.opts.Pipeline.FillReasons(rows)
+	h.opts.Registry.Annotate(rows)
 	return w, more
 }
 
@@ -52,9 +52,9 @@ func (h *ListHandler) List(q block.Query) control.List {
 	rows, total := h.opts.Table.List(q, time.Now())
 	l := control.List{Total: total, Entries: make([]control.Listed, len(rows))}
 	for i := range rows {
-		l.Entries[i] = control.Listed{Listed: rows[i], Drops: datapath.DropsOf(h.opts.Shield, rows[i].Prefix)}
+		l.Entries[i] = control.Listed{Listed: rows[i], Drops: datapath.DropCount(h.opts.Shield, rows[i].Prefix)}
 	}
-	h.opts.Pipeline.Reasons(l.Entries)
-	h.opts.Registry.Describe(l.Entries)
+	h.opts.Pipeline.FillReasons(l.Entries)
+	h.opts.Registry.Annotate(l.Entries)
 	return l
 }

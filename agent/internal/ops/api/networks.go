@@ -48,7 +48,7 @@ func (n *Networks) Run(ctx context.Context) {
 
 // ReportStatus adds a warning for each GeoIP database that cannot be read.
 func (n *Networks) ReportStatus(_ *control.Status, warnings map[string]string) {
-	for path, problem := range n.opts.GeoIP.Troubles(time.Now()) {
+	for path, problem := range n.opts.GeoIP.Problems(time.Now()) {
 		warnings["geoip "+path] = "geoip: " + problem
 	}
 }
@@ -67,7 +67,7 @@ func (n *Networks) missingDatabaseError(needed string) error {
 
 // lookupOwner returns the AS and country of an address, or nil if they are unknown.
 func (n *Networks) lookupOwner(a netip.Addr) *control.Owner {
-	if o := control.Owner(n.opts.GeoIP.Of(a)); o != (control.Owner{}) {
+	if o := control.Owner(n.opts.GeoIP.Lookup(a)); o != (control.Owner{}) {
 		return &o
 	}
 	return nil
@@ -82,11 +82,11 @@ func (n *Networks) Groups(q block.Query, by, order string, limit int) (control.G
 	}
 	n.opts.Table.Walk(q, now, func(part []block.Blocked) {
 		for i := range part {
-			g.addBlock(&part[i], datapath.DropsOf(n.opts.Shield, part[i].Prefix))
+			g.addBlock(&part[i], datapath.DropCount(n.opts.Shield, part[i].Prefix))
 		}
 	})
 	groups := g.totals()
-	n.forEachKnownSender(now, func(m *known.Mailer) {
+	n.forEachKnownSender(now, func(m *known.Sender) {
 		group, ok := g.groupOfSender(m.Source)
 		if _, blocks := groups[group]; ok && blocks {
 			groups.add(group, groupCounts{knownSenders: 1})
@@ -99,7 +99,7 @@ func (n *Networks) Groups(q block.Query, by, order string, limit int) (control.G
 
 func (n *Networks) newGrouper(by string) (grouper, error) {
 	geo := n.opts.GeoIP.Reader()
-	ases, countries := n.opts.GeoIP.Knows()
+	ases, countries := n.opts.GeoIP.Coverage()
 	switch by {
 	case "net":
 		blocks := make([]netBlock, 0, n.opts.Table.Count(time.Now()).Blocks)
@@ -119,10 +119,10 @@ func (n *Networks) newGrouper(by string) (grouper, error) {
 }
 
 // forEachKnownSender calls visit for each source whose mail was accepted in the last four weeks.
-func (n *Networks) forEachKnownSender(now time.Time, visit func(*known.Mailer)) {
+func (n *Networks) forEachKnownSender(now time.Time, visit func(*known.Sender)) {
 	for part, more := 0, true; more; more = part != 0 {
-		var list []known.Mailer
-		list, part = n.opts.Known.Mailers(part, n.opts.Table.Steady(now))
+		var list []known.Sender
+		list, part = n.opts.Known.ShardSenders(part, n.opts.Table.TrustedNow(now))
 		for i := range list {
 			visit(&list[i])
 		}
@@ -137,7 +137,7 @@ const (
 )
 
 // Writers returns the known senders in a network or AS, whose mail would be affected if it were blocked.
-func (n *Networks) Writers(ctx context.Context, area control.Area) (w control.Writers, err error) {
+func (n *Networks) Writers(ctx context.Context, area control.NetworkSelector) (w control.KnownSenders, err error) {
 	var nets block.Prefixes
 	if area.Prefix.IsValid() {
 		err = nets.Add(area.Prefix)
@@ -148,13 +148,13 @@ func (n *Networks) Writers(ctx context.Context, area control.Area) (w control.Wr
 	if err != nil {
 		return w, err
 	}
-	n.forEachKnownSender(time.Now(), func(m *known.Mailer) {
+	n.forEachKnownSender(time.Now(), func(m *known.Sender) {
 		source := n.opts.Config.SourceOf(m.Source)
 		if !nets.Covers(source) {
 			return
 		}
 		w.Senders++
-		w.Latest = append(w.Latest, control.Writer{Source: source, Days: m.Days, Last: m.Last})
+		w.Latest = append(w.Latest, control.KnownSender{Source: source, Days: m.Days, Last: m.Last})
 		if len(w.Latest) >= 100*maxRecentSenders {
 			w.Latest = mostRecentSenders(w.Latest)
 		}
@@ -168,8 +168,8 @@ func (n *Networks) Writers(ctx context.Context, area control.Area) (w control.Wr
 
 // mostRecentSenders returns the first maxRecentSenders senders, ordered by their last delivery and then by the number
 // of days with deliveries.
-func mostRecentSenders(list []control.Writer) []control.Writer {
-	slices.SortFunc(list, func(a, b control.Writer) int {
+func mostRecentSenders(list []control.KnownSender) []control.KnownSender {
+	slices.SortFunc(list, func(a, b control.KnownSender) int {
 		if c := b.Last.Compare(a.Last); c != 0 {
 			return c
 		}
@@ -182,7 +182,7 @@ func mostRecentSenders(list []control.Writer) []control.Writer {
 }
 
 // resolveSenderNames looks up the forward-confirmed reverse DNS names of the senders concurrently.
-func (n *Networks) resolveSenderNames(ctx context.Context, list []control.Writer) {
+func (n *Networks) resolveSenderNames(ctx context.Context, list []control.KnownSender) {
 	ctx, cancel := context.WithTimeout(ctx, reverseLookupTimeout)
 	defer cancel()
 	var lookups task.Group
@@ -198,10 +198,10 @@ func (n *Networks) resolveSenderNames(ctx context.Context, list []control.Writer
 
 // prefixesOfAS returns the prefixes and the name of an AS. It fails if a prefix is wider than a feed permits.
 func (n *Networks) prefixesOfAS(as uint32) (nets block.Prefixes, name string, err error) {
-	if ases, _ := n.opts.GeoIP.Knows(); !ases {
+	if ases, _ := n.opts.GeoIP.Coverage(); !ases {
 		return nets, "", n.missingDatabaseError("the networks of an AS")
 	}
-	name = n.opts.GeoIP.NetworksOf(as, func(p netip.Prefix) {
+	name = n.opts.GeoIP.VisitPrefixes(as, func(p netip.Prefix) {
 		if e := nets.Add(p); e != nil && err == nil {
 			err = &control.Error{
 				Status: http.StatusConflict, Text: fmt.Sprintf("AS%d cannot be closed as a whole: %v", as, e),
@@ -223,7 +223,7 @@ func (n *Networks) BlockAS(who string, as uint32, dur time.Duration, forever boo
 		return done, err
 	}
 	if dur == 0 && !forever {
-		dur = n.opts.Config.Block.For
+		dur = n.opts.Config.Block.Duration
 	}
 	done.AS, done.Name = as, name
 	done.FeedDone, err = n.opts.Feeds.SetFeed(who, control.FeedRequest{Name: fmt.Sprintf("as%d", as), For: dur, Reason: reason}, nets)

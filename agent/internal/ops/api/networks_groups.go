@@ -104,7 +104,7 @@ type asGrouper struct {
 }
 
 func (g asGrouper) groupKey(a netip.Addr) uint64 {
-	n := g.geo.Of(a)
+	n := g.geo.Lookup(a)
 	if _, named := g.names[uint64(n.AS)]; !named {
 		g.names[uint64(n.AS)] = n.Name
 	}
@@ -128,7 +128,7 @@ type countryGrouper struct {
 }
 
 func (g countryGrouper) groupKey(a netip.Addr) uint64 {
-	if c := g.geo.Of(a).Country; c != "" {
+	if c := g.geo.Lookup(a).Country; c != "" {
 		return uint64(c[0])<<8 | uint64(c[1])
 	}
 	return 0
@@ -262,5 +262,5 @@ func (g *networkGrouper) groupOfSender(a netip.Addr) (uint64, bool) {
 
 func (g *networkGrouper) describe(group uint64) control.Group {
 	p := decodeNetworkKey(group)
-	return control.Group{Network: p, Rest: g.splitNetworks[group], Owner: control.Owner(g.geo.Of(p.Addr()))}
+	return control.Group{Network: p, Rest: g.splitNetworks[group], Owner: control.Owner(g.geo.Lookup(p.Addr()))}
 }

@@ -54,12 +54,12 @@ func NewPublicHandler(o PublicOptions) *PublicHandler { return &PublicHandler{o}
 // Policy returns the public summary of this host's blocking policy, based on its config.
 func (h *PublicHandler) Policy() (control.Policy, error) {
 	c := h.opts.Config
-	if err := h.opts.Page.There(); err != nil {
+	if err := h.opts.Page.CheckEnabled(); err != nil {
 		return control.Policy{}, err
 	}
 	p := control.Policy{
 		Page: c.BlockedPage, Contact: c.TellBlocked.Contact, Spam: c.Report.From, Reports: c.Report.From != "" || c.AbuseIPDB.Report,
-		Passes: h.opts.Attachment.Off() != nil || c.DryRun, First: int(c.Block.For.Hours()), Longest: int(c.Block.Max.Hours()),
+		Passes: h.opts.Attachment.Off() != nil || c.DryRun, First: int(c.Block.Duration.Hours()), Longest: int(c.Block.MaxDuration.Hours()),
 		Longer: len(c.Feeds) > 0 || c.DNS.BeforeAccept,
 	}
 	add := func(zone string) {
@@ -76,7 +76,7 @@ func (h *PublicHandler) Policy() (control.Policy, error) {
 	}
 	if h.opts.MTARejects != nil {
 		for _, l := range h.opts.MTARejects.Status() {
-			if l.Blocks {
+			if l.CanBlock {
 				add(l.Zone)
 			}
 		}
@@ -94,17 +94,17 @@ func (h *PublicHandler) Policy() (control.Policy, error) {
 // ReadMessage determines from a bounce message which server rejected the mail. It queries neither DNS nor the logs, so
 // it reveals nothing about the addresses that a visitor submits.
 func (h *PublicHandler) ReadMessage(text string) (m control.MessageAnswer, err error) {
-	if err := h.opts.Page.There(); err != nil {
+	if err := h.opts.Page.CheckEnabled(); err != nil {
 		return m, err
 	}
 	m.Verdict = control.VerdictUnclear
 	q := diagnose.ParseQuestion(text)
-	domains, addrs := h.opts.MXs.Ours()
+	domains, addrs := h.opts.MXs.DomainsAndAddrs()
 	hosts := h.opts.MXs.Hosts()
 	takesMail := func(name string) bool {
-		return slices.ContainsFunc(domains, func(own string) bool { return diagnose.Under(name, own) })
+		return slices.ContainsFunc(domains, func(own string) bool { return diagnose.InDomain(name, own) })
 	}
-	if token := h.opts.Page.LinkIn(text); token != "" {
+	if token := h.opts.Page.FindToken(text); token != "" {
 		m.Verdict, m.Link = control.VerdictLink, token
 		if len(q.From) > 0 {
 			if domain, ok := diagnose.DomainOf(q.From[0]); ok && !takesMail(domain) {
@@ -116,17 +116,17 @@ func (h *PublicHandler) ReadMessage(text string) (m control.MessageAnswer, err e
 	forUs := func(mailbox string) bool { domain, ok := diagnose.DomainOf(mailbox); return ok && takesMail(domain) }
 	toUs := slices.ContainsFunc(q.To, forUs)
 	if len(q.To) == 0 { // the text does not distinguish senders from recipients
-		toUs = slices.ContainsFunc(q.Others, forUs) || slices.ContainsFunc(q.Names, takesMail)
+		toUs = slices.ContainsFunc(q.Unclassified, forUs) || slices.ContainsFunc(q.Names, takesMail)
 	}
-	for _, r := range q.Refusals {
-		if r.By.Name != "" && !strings.Contains(r.By.Name, ".") || r.Reply == "" && !r.Silent {
+	for _, r := range q.Rejections {
+		if r.By.Name != "" && !strings.Contains(r.By.Name, ".") || r.Reply == "" && !r.NoResponse {
 			continue // a log line, which could come from any server
 		}
 		ours := slices.Contains(addrs, r.By.Addr) || r.By.Name != "" && (takesMail(r.By.Name) || slices.Contains(hosts, r.By.Name)) || !r.By.Known() && toUs
 		switch {
-		case ours && r.Silent:
+		case ours && r.NoResponse:
 			m.Verdict = control.VerdictSilent
-		case ours && diagnose.NoMailbox(r.Kind, r.Reply):
+		case ours && diagnose.IsUnknownRecipient(r.Kind, r.Reply):
 			m.Verdict = control.VerdictNobody
 		case ours:
 			m.Verdict, m.Reply = control.VerdictReply, r.Reply
@@ -144,12 +144,12 @@ func (h *PublicHandler) ReadMessage(text string) (m control.MessageAnswer, err e
 
 // AboutVisitor reports whether the IP address of the page's visitor is blocked.
 func (h *PublicHandler) AboutVisitor(a netip.Addr) (v control.VisitorAnswer, err error) {
-	if err := h.opts.Page.There(); err != nil {
+	if err := h.opts.Page.CheckEnabled(); err != nil {
 		return v, err
 	}
 	now := time.Now()
 	source := h.opts.Page.SourceOf(a)
-	if v.OwnBlock = h.opts.Page.About(source, now); v.Blocked && !v.Passes {
+	if v.OwnBlock = h.opts.Page.BlockInfo(source, now); v.Blocked && !v.Passes {
 		link := h.opts.Page.Link(a, v.Until)
 		v.Link = link[strings.LastIndexByte(link, '/')+1:]
 	}
@@ -160,7 +160,7 @@ func (h *PublicHandler) AboutVisitor(a netip.Addr) (v control.VisitorAnswer, err
 // was caused solely by a DNSBL that no longer lists the server, CheckSender removes it.
 func (h *PublicHandler) CheckSender(ctx context.Context, token, domain string) (c control.SenderCheck, err error) {
 	now := time.Now()
-	t, err := h.opts.Page.TokenOf(token, now)
+	t, err := h.opts.Page.VerifyToken(token, now)
 	if err != nil {
 		return c, err
 	}
@@ -169,7 +169,7 @@ func (h *PublicHandler) CheckSender(ctx context.Context, token, domain string) (
 	} else {
 		domain = ""
 	}
-	return h.opts.Page.Check(t.Source, domain, now, func() control.SenderCheck { return h.checkSender(ctx, t.Source, domain) })
+	return h.opts.Page.CheckSender(t.Source, domain, now, func() control.SenderCheck { return h.checkSender(ctx, t.Source, domain) })
 }
 
 func (h *PublicHandler) checkSender(ctx context.Context, source netip.Prefix, domain string) (c control.SenderCheck) {
@@ -184,11 +184,11 @@ func (h *PublicHandler) checkSender(ctx context.Context, source netip.Prefix, do
 		}
 		if domain != "" {
 			c.Domain = domain
-			c.SPF, _ = reputation.SPF(ctx, h.opts.Resolver, a, domain)
+			c.SPF, _ = reputation.CheckSPF(ctx, h.opts.Resolver, a, domain)
 		}
 	})
 	var answers []dnslist.Answer
-	if e := h.opts.Lists.Engine(); e != nil && !slices.ContainsFunc(e.Status().Zones, func(z dnslist.ZoneStatus) bool { return 2*z.Left < z.Daily }) {
+	if e := h.opts.Lists.Engine(); e != nil && !slices.ContainsFunc(e.Status().Zones, func(z dnslist.ZoneStatus) bool { return 2*z.BudgetLeft < z.DailyBudget }) {
 		answers = e.Report(ctx, a) // half of each daily query quota is reserved for filtering
 	}
 	if h.opts.MTARejects != nil {
@@ -197,13 +197,13 @@ func (h *PublicHandler) checkSender(ctx context.Context, source netip.Prefix, do
 	var lists []control.PublicList
 	queried, clean := false, map[uint16]bool{}
 	for _, r := range answers {
-		queried = queried || r.Says != dnslist.Unknown
+		queried = queried || r.Result != dnslist.Unknown
 		n := dnslist.ListNumber(r.Zone)
 		was, again := clean[n]
-		clean[n] = r.Says == dnslist.Clean && (was || !again)
-		if name, page := dnslist.Publisher(r.Zone); r.Says == dnslist.Listed && name != "" {
-			if r.Page != "" {
-				page = r.Page
+		clean[n] = r.Result == dnslist.Clean && (was || !again)
+		if name, page := dnslist.Publisher(r.Zone); r.Result == dnslist.Listed && name != "" {
+			if r.DelistURL != "" {
+				page = r.DelistURL
 			}
 			lists = append(lists, control.PublicList{Name: name, URL: page})
 		}
@@ -214,7 +214,7 @@ func (h *PublicHandler) checkSender(ctx context.Context, source netip.Prefix, do
 	now := time.Now()
 	by := h.opts.Table.Decide(source, now)
 	if by.Drop && by.By != nil {
-		c.Tries = datapath.DropsOf(h.opts.Shield, by.By.Prefix) > 0
+		c.Tries = datapath.DropCount(h.opts.Shield, by.By.Prefix) > 0
 		if by.By.List != 0 && clean[by.By.List] {
 			c.Ended = h.unblockDelisted(source, by.By, now)
 		}
@@ -240,7 +240,7 @@ func (h *PublicHandler) unblockDelisted(source netip.Prefix, by *block.Entry, no
 	if err != nil {
 		return false
 	}
-	h.opts.State.LogHand(who, "unblock", source, why)
+	h.opts.State.LogManual(who, "unblock", source, why)
 	if err := h.opts.State.Sync(r.Entry); err != nil {
 		// The unblock is in effect even though it was not persisted.
 		h.opts.Log.Warn("a sender was let in, because the list does not name it any more", "error", err)

@@ -11,38 +11,38 @@ import (
 // OwnBlock returns the details of the block that a sender's link token refers to.
 func (h *PublicHandler) OwnBlock(token string) (o control.OwnBlock, err error) {
 	now := time.Now()
-	t, err := h.opts.Page.TokenOf(token, now)
+	t, err := h.opts.Page.VerifyToken(token, now)
 	if err != nil {
 		return o, err
 	}
-	return h.opts.Page.About(t.Source, now), nil
+	return h.opts.Page.BlockInfo(t.Source, now), nil
 }
 
 // EndOwnBlock performs self-service delisting for a blocked sender. Unlike a manual unblock, it grants no grace period,
 // and the source keeps half of its score.
 func (h *PublicHandler) EndOwnBlock(token string) (o control.OwnBlock, err error) {
 	now := time.Now()
-	t, err := h.opts.Page.TokenOf(token, now)
+	t, err := h.opts.Page.VerifyToken(token, now)
 	if err != nil {
 		return o, err
 	}
-	o = h.opts.Page.About(t.Source, now)
+	o = h.opts.Page.BlockInfo(t.Source, now)
 	if !o.Blocked || o.Stays != "" {
 		return o, nil
 	}
-	if o.Stays = h.opts.Page.Take(t.Source, now); o.Stays != "" {
+	if o.Stays = h.opts.Page.ReserveDelist(t.Source, now); o.Stays != "" {
 		return o, nil
 	}
 	const who = "the blocked sender"
-	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: t.Source, Kind: block.Clear, Cause: o.Cause, Until: now, Reason: pipeline.ByOwnWish}, now)
+	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: t.Source, Kind: block.Clear, Cause: o.Cause, Until: now, Reason: pipeline.SelfServiceReason}, now)
 	if err != nil {
 		return o, err
 	}
 	h.opts.Pipeline.HalveScore(t.Source, now)
-	h.opts.State.LogHand(who, "unblock", t.Source, pipeline.ByOwnWish)
+	h.opts.State.LogManual(who, "unblock", t.Source, pipeline.SelfServiceReason)
 	if err := h.opts.State.Sync(r.Entry); err != nil {
 		// The unblock is in effect even though it was not persisted.
 		h.opts.Log.Warn("a blocked sender was let in by his own wish", "error", err)
 	}
-	return h.opts.Page.About(t.Source, time.Now()), nil
+	return h.opts.Page.BlockInfo(t.Source, time.Now()), nil
 }

@@ -28,7 +28,7 @@ func TestOwnBlockRejectsInvalidLinks(t *testing.T) {
 		"a good one":           {link(agent, now.Add(time.Hour)), true},
 		"over since yesterday": {link(agent, now.Add(-responder.Day)), true},
 		"without end":          {link(agent, time.Time{}), true},
-		"old":                  {link(agent, now.Add(-responder.PageAfter-time.Minute)), false},
+		"old":                  {link(agent, now.Add(-responder.LinkGracePeriod-time.Minute)), false},
 		"of another site":      {link(other, now.Add(time.Hour)), false},
 		"of a known key":       {responder.MakeToken(nil, netip.PrefixFrom(source, 32), now.Add(time.Hour)), false},
 		"none":                 {"", false},
@@ -46,7 +46,7 @@ func TestSelfDelistingCannotRemoveManualOrLoginBlock(t *testing.T) {
 	agent := newPageAgent(t)
 	for source, x := range map[string]struct {
 		cause block.Cause
-		want  control.Stays
+		want  control.DelistDenial
 	}{"198.18.0.1": {block.Manual, control.StaysByHand}, "198.18.0.2": {block.AuthBrute, control.StaysLogins}, "2001:db8::7": {block.Manual, control.StaysByHand}} {
 		a := netip.MustParseAddr(source)
 		e := block.Entry{Prefix: netip.PrefixFrom(a, a.BitLen()), Kind: block.Block, Cause: x.cause, Scope: x.cause.Scope(), Until: time.Now().Add(time.Hour)}
@@ -86,7 +86,7 @@ func TestOwnBlockReportsBlockedNetworkAndDisabledFiltering(t *testing.T) {
 	reads("198.18.1.1", "198.18.1.0/24", false)
 	agent.Attachment.SwitchOff("root", "")
 	reads("198.18.0.1", "", true)
-	agent.Attachment.AllowOn()
+	agent.Attachment.ClearOffMarker()
 	agent.Commit(t)
 	agent = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.DryRun = true }))
 	reads("198.18.0.1", "", true)

@@ -36,7 +36,7 @@ func TestReadMessageIdentifiesRejectingServer(t *testing.T) {
 	if !agent.MXs.Refresh(t.Context()) {
 		t.Fatal("the MX was not found")
 	}
-	asked := n.Asked("")
+	asked := n.QueryCount("")
 	files, _ := filepath.Glob("../diagnose/testdata/texts/*.txt")
 	verdicts := map[control.Verdict]int{}
 	for _, f := range files {
@@ -60,7 +60,7 @@ func TestReadMessageIdentifiesRejectingServer(t *testing.T) {
 	if len(verdicts) != 5 {
 		t.Errorf("got verdicts %v, want five different ones", verdicts)
 	}
-	if now := n.Asked(""); now != asked {
+	if now := n.QueryCount(""); now != asked {
 		t.Errorf("%d DNS queries, want none", now-asked)
 	}
 }
@@ -170,14 +170,14 @@ func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
 	}
 	n.Set("2.0.0.127.psbl.surriel.com.", "A", "127.0.0.2")
 	n.Set("1.0.18.198.psbl.surriel.com.", "A", "127.0.0.2")
-	n.Set(resolvetest.Reverse(t, "198.18.0.1"), "PTR", "mail.partner.example.")
+	n.Set(resolvetest.ReverseName(t, "198.18.0.1"), "PTR", "mail.partner.example.")
 	n.Set("mail.partner.example.", "A", "198.18.0.1")
-	n.Set(resolvetest.Reverse(t, "198.18.0.2"), "PTR", "elsewhere.partner.example.")
+	n.Set(resolvetest.ReverseName(t, "198.18.0.2"), "PTR", "elsewhere.partner.example.")
 	n.Set("partner.example.", "TXT", `"v=spf1 ip4:198.18.0.1 -all"`)
 	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) { c.DNS.Lists = []dnslist.List{l} }))
 	agent.RunLookups(t)
 	psbl, until := dnslist.ListNumber("psbl.surriel.com"), time.Now().Add(time.Hour)
-	agent.Table.SetRefusing([]uint16{psbl}, time.Now()) // blocks from this DNSBL are otherwise not enforced
+	agent.Table.SetRejectingLists([]uint16{psbl}, time.Now()) // blocks from this DNSBL are otherwise not enforced
 	check := func(source, domain string, cause block.Cause, by uint16) control.SenderCheck {
 		t.Helper()
 		a := netip.MustParseAddr(source)
@@ -204,9 +204,9 @@ func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
 	if c := check("198.18.0.3", "<evil>", block.Dictionary, 0); c.RDNS != "none" || c.SPF != "" || c.Domain != "" || c.Ended {
 		t.Errorf("sender blocked for a dictionary attack: %+v", c)
 	}
-	asked := n.Asked("")
-	if again, err := agent.Server.CheckSender(t.Context(), path.Base(agent.Page.Link(netip.MustParseAddr("198.18.0.1"), until)), ""); err != nil || len(again.Lists) != 1 || n.Asked("") != asked {
-		t.Errorf("the second check: %+v, %v, and %d queries", again, err, n.Asked("")-asked)
+	asked := n.QueryCount("")
+	if again, err := agent.Server.CheckSender(t.Context(), path.Base(agent.Page.Link(netip.MustParseAddr("198.18.0.1"), until)), ""); err != nil || len(again.Lists) != 1 || n.QueryCount("") != asked {
+		t.Errorf("the second check: %+v, %v, and %d queries", again, err, n.QueryCount("")-asked)
 	}
 }
 

@@ -30,22 +30,22 @@ func NewReportHandler(o ReportOptions) *ReportHandler { return &ReportHandler{o}
 
 // Reputation serves `mxshieldctl reputation`, for one or all of the operator's own addresses.
 func (h *ReportHandler) Reputation(a netip.Addr, limit int) (control.Reputation, error) {
-	return h.opts.Reputation.About(a, limit)
+	return h.opts.Reputation.Report(a, limit)
 }
 
 // TestNotify serves `mxshieldctl notify test`.
 func (h *ReportHandler) TestNotify(ctx context.Context) (control.NotifyTest, error) {
-	return h.opts.Alerts.Test(ctx)
+	return h.opts.Alerts.SendTest(ctx)
 }
 
 // AboutOwn serves the part of `mxshieldctl reputation ADDR` that requires DNS queries.
-func (h *ReportHandler) AboutOwn(ctx context.Context, a netip.Addr) (control.AboutOwn, error) {
-	return h.opts.Reputation.AboutOne(ctx, a)
+func (h *ReportHandler) AboutOwn(ctx context.Context, a netip.Addr) (control.OwnAddressDetails, error) {
+	return h.opts.Reputation.InspectAddress(ctx, a)
 }
 
 // WriteReport serves `mxshieldctl report`, which drafts an abuse report about an address.
 func (h *ReportHandler) WriteReport(ctx context.Context, a netip.Addr, to string) (control.AbuseReport, error) {
-	return h.opts.Reporter.Write(ctx, a, to, time.Now())
+	return h.opts.Reporter.DraftReport(ctx, a, to, time.Now())
 }
 
 // WriteSpamReport serves `mxshieldctl report FILE`, which drafts an abuse report about a spam message.
@@ -54,8 +54,8 @@ func (h *ReportHandler) WriteSpamReport(ctx context.Context, text []byte, to str
 	if err != nil {
 		return control.AbuseReport{}, err
 	}
-	domains, _ := h.opts.MXs.Ours()
-	return h.opts.Reporter.WriteSpam(ctx, source, at, complaints.ForOutside(text, domains), to, time.Now())
+	domains, _ := h.opts.MXs.DomainsAndAddrs()
+	return h.opts.Reporter.DraftSpamReport(ctx, source, at, complaints.RedactedHeader(text, domains), to, time.Now())
 }
 
 // SendReport serves `mxshieldctl report --send`.
@@ -64,6 +64,6 @@ func (h *ReportHandler) SendReport(ctx context.Context, who, name string) (contr
 }
 
 // Complain serves `mxshieldctl complain`.
-func (h *ReportHandler) Complain(ctx context.Context, who string, r control.Complaint) (control.Complained, error) {
+func (h *ReportHandler) Complain(ctx context.Context, who string, r control.Complaint) (control.ComplaintResult, error) {
 	return h.opts.Inbox.Complain(ctx, who, r)
 }

@@ -29,7 +29,7 @@ func NewSockets(agent control.Agent, warnings *health.Warnings, panics *health.P
 func (s *Sockets) Serve(ctx context.Context, l net.Listener, rights *control.Rights) error {
 	server := control.NewServer(s.agent, s.log)
 	// The server has already logged the panic, so it is only counted here.
-	server.OnMishap(func(string, any, []byte) { s.panics.Add("request", time.Now()) })
+	server.OnPanic(func(string, any, []byte) { s.panics.Add("request", time.Now()) })
 	server.Limit(rights)
 	return server.Run(ctx, l)
 }
@@ -37,7 +37,7 @@ func (s *Sockets) Serve(ctx context.Context, l net.Listener, rights *control.Rig
 // ServeWithRetry opens a restricted socket and serves it until ctx is done. On failure, it sets a warning under key and
 // retries.
 func (s *Sockets) ServeWithRetry(ctx context.Context, key, name string, socket control.Socket) {
-	export.Retry(ctx, s.warnings, key, name+" "+socket.Path+" cannot be used", func() error {
+	export.ServeWithRetry(ctx, s.warnings, key, name+" "+socket.Path+" cannot be used", func() error {
 		l, err := socket.Listen()
 		if err != nil {
 			return err

@@ -76,7 +76,7 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		Never:  slices.DeleteFunc(h.opts.Table.Never(), isDNSAllowRule),
 		Limits: rateLimitStatus(h.opts.Config),
 	}
-	s.Uses = h.opts.Registry.Uses(s.Never)
+	s.Uses = h.opts.Registry.UsageCounts(s.Never)
 	warnings := map[string]string{}
 	if h.opts.Shield != nil {
 		on, err := h.opts.Shield.Attachments()
@@ -116,7 +116,7 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		warnings["unenforced"] = fmt.Sprintf("%s not in the kernel: %s", hint.Count(s.Blocks.Unenforced, "prefix is", "prefixes are"), s.Blocks.WhyUnenforced)
 	}
 	settings := h.opts.Settings
-	if settings.NewInstallation = pipeline.NewInstallation(h.opts.Pipeline.Installed(), now); settings.NewInstallation != nil {
+	if settings.NewInstallation = pipeline.NewInstallation(h.opts.Pipeline.InstallTime(), now); settings.NewInstallation != nil {
 		s.Notes = append(s.Notes, settings.NewInstallation.String())
 	}
 	s.Settings = &settings
@@ -134,7 +134,7 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 // isDNSAllowRule reports whether a rule comes from a DNS-based allowlist entry. A few such entries can expand to
 // thousands of rules.
 func isDNSAllowRule(n block.Never) bool {
-	return n.Sender && dnsallow.Named(n.Rule)
+	return n.Sender && dnsallow.HasRulePrefix(n.Rule)
 }
 
 // rateLimitStatus returns the SYN rate limits for the status, or nil if none are in effect.

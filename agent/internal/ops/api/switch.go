@@ -41,7 +41,7 @@ func (h *Switch) Off(who, reason string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	h.opts.State.ByHand(who, "off", netip.Prefix{}, reason)
+	h.opts.State.RecordManual(who, "off", netip.Prefix{}, reason)
 	h.opts.Log.Warn("the shield is OFF: nothing is dropped until `mxshieldctl on`", "by", who, "reason", reason)
 	on := "nothing was attached"
 	if len(names) > 0 {
@@ -68,7 +68,7 @@ func (h *Switch) syncAuditTrail() {
 
 // On switches filtering back on.
 func (h *Switch) On(who string) (string, error) {
-	was, err := h.opts.Attachment.AllowOn()
+	was, err := h.opts.Attachment.ClearOffMarker()
 	if err != nil {
 		return "", err
 	}
@@ -83,7 +83,7 @@ func (h *Switch) On(who string) (string, error) {
 	if !was {
 		return "it was not off", nil
 	}
-	h.opts.State.ByHand(who, "on", netip.Prefix{}, "")
+	h.opts.State.RecordManual(who, "on", netip.Prefix{}, "")
 	words := "on"
 	if h.opts.Shield == nil {
 		words = "the marker is gone; this is a dry run, so nothing is attached"

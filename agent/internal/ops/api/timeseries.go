@@ -89,13 +89,13 @@ func (r *bucketRing) add(now time.Time, drops, made, blocks uint64) {
 	s.drops, s.blocksCreated, s.blocks = s.drops+drops, s.blocksCreated+made, blocks
 }
 
-func (r *bucketRing) dataPoints(now time.Time) []control.Moment {
-	list := []control.Moment{}
+func (r *bucketRing) dataPoints(now time.Time) []control.HistorySample {
+	list := []control.HistorySample{}
 	last := r.bucketNumber(now)
 	for n := last - min(last, uint64(len(r.buckets)-1)); n <= last; n++ {
 		if s := r.bucketFor(n); s.number == n && n > 0 {
 			startTime := time.Unix(int64(n)*int64(r.step/time.Second), 0).UTC()
-			list = append(list, control.Moment{Time: startTime, Drops: s.drops, Made: s.blocksCreated, Blocks: int(s.blocks)})
+			list = append(list, control.HistorySample{Time: startTime, Drops: s.drops, Made: s.blocksCreated, Blocks: int(s.blocks)})
 		}
 	}
 	return list

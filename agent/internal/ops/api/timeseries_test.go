@@ -21,8 +21,8 @@ func TestHistoryBucketsAndExpiry(t *testing.T) {
 	got := h.Snapshot(at)
 	want := control.History{
 		Now:   at,
-		Day:   []control.Moment{{Time: noon, Drops: 10, Made: 6, Blocks: 6}, {Time: noon.Add(time.Minute), Drops: 20, Blocks: 4}, {Time: noon.Add(2 * time.Hour), Blocks: 3}},
-		Month: []control.Moment{{Time: noon, Drops: 30, Made: 6, Blocks: 4}, {Time: noon.Add(2 * time.Hour), Blocks: 3}},
+		Day:   []control.HistorySample{{Time: noon, Drops: 10, Made: 6, Blocks: 6}, {Time: noon.Add(time.Minute), Drops: 20, Blocks: 4}, {Time: noon.Add(2 * time.Hour), Blocks: 3}},
+		Month: []control.HistorySample{{Time: noon, Drops: 30, Made: 6, Blocks: 4}, {Time: noon.Add(2 * time.Hour), Blocks: 3}},
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got  %+v\nwant %+v", got, want)

@@ -97,7 +97,7 @@ func (h *TopHandler) Top(limit int) (control.Top, error) {
 	for i := range t.Talkers {
 		row := &t.Talkers[i]
 		if by := h.opts.Table.Decide(row.Source, now).By; by != nil {
-			row.Block, row.Cause, row.Drops = by.Prefix, by.Cause.String(), datapath.DropsOf(h.opts.Shield, by.Prefix)
+			row.Block, row.Cause, row.Drops = by.Prefix, by.Cause.String(), datapath.DropCount(h.opts.Shield, by.Prefix)
 		}
 	}
 	return t, nil

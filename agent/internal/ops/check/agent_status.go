@@ -30,7 +30,7 @@ func printAgentStatus(s *control.Status, err error, cfg *config.Config, p func(n
 	case errors.Is(err, fs.ErrPermission):
 		p("agent", "you may not talk to it: use sudo, or join the group mxshield")
 		return
-	case err != nil && control.Answers(cfg.Socket):
+	case err != nil && control.IsListening(cfg.Socket):
 		p("agent", "it does not answer: %v; `systemctl restart mxshield-agent` helps, and blocks stay in force meanwhile", err)
 		return
 	case err != nil:

@@ -55,8 +55,8 @@ func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (R
 	c.errs = append(c.errs, notify.Check(ctx, c.cfg, c.path, c.print)...)
 	c.checkFeeds(ctx)
 	c.printPreAccept()
-	if cfg.TellBlocked.On {
-		c.print("told", "%s", responder.AnswerPlan(ctx, cfg))
+	if cfg.TellBlocked.Enabled {
+		c.print("told", "%s", responder.DescribePlan(ctx, cfg))
 	}
 	c.printPaths()
 	c.checkFail2ban(ctx)
@@ -124,7 +124,7 @@ func (c *checker) checkAllowlist(ctx context.Context) {
 	if err != nil {
 		notes = append(notes, err.Error())
 	}
-	never, more := allowlist.RulesOf(c.cfg, c.cfg.Allow, nets)
+	never, more := allowlist.BaseRules(c.cfg, c.cfg.Allow, nets)
 	c.print("never block", "%s:", hint.Count(len(never), "rule", "rules"))
 	for _, n := range never {
 		c.print("", "%-24s %s", n.Prefix, n.Rule)
@@ -132,16 +132,16 @@ func (c *checker) checkAllowlist(ctx context.Context) {
 	for _, n := range append(notes, more...) {
 		c.print("", "note: %s", n)
 	}
-	if open := mtaconf.OpenRelay(ctx, mtaconf.DiscoverOptions{}); open != "" {
+	if open := mtaconf.CheckOpenRelay(ctx, mtaconf.DiscoverOptions{}); open != "" {
 		c.print("relay", "WARNING: %s", open)
 	}
 	domains, notes, err := allowlist.Domains(ctx, c.cfg.OwnDomains)
 	if err != nil {
 		notes = append(notes, err.Error())
 	}
-	_, found := c.cfg.Traps.Without(domains)
+	_, found := c.cfg.Traps.WithoutDomains(domains)
 	for _, domain := range found {
-		c.errs = append(c.errs, &config.Error{File: c.path, Text: allowlist.OwnTrap(domain), Hint: fmt.Sprintf(allowlist.TrapHint, domain)})
+		c.errs = append(c.errs, &config.Error{File: c.path, Text: allowlist.OwnDomainTrapMessage(domain), Hint: fmt.Sprintf(allowlist.TrapHint, domain)})
 	}
 	c.print("own MXs", "never blocked automatically are those of: %s", cmp.Or(strings.Join(domains[:min(len(domains), 10)], ", "), "name them under own_domains"))
 	for _, n := range notes {
@@ -151,20 +151,20 @@ func (c *checker) checkAllowlist(ctx context.Context) {
 
 // checkDNSBLs prints which DNSBLs and DNSWLs are queried.
 func (c *checker) checkDNSBLs(ctx context.Context) {
-	if c.cfg.DNS.FindLists && c.cfg.Weights[maillog.DNSBLReject] > 0 {
-		s, err := mtareject.AskPostfix(ctx)
+	if c.cfg.DNS.DetectLists && c.cfg.Weights[maillog.DNSBLReject] > 0 {
+		s, err := mtareject.ReadPostfixSettings(ctx)
 		if err != nil {
 			c.print("", "note: %v", err)
 		}
 		var names []string
 		for _, x := range s.Sites {
-			names = append(names, dnslist.Zone(x.Name))
+			names = append(names, dnslist.ZoneWithoutKey(x.Name))
 		}
 		slices.Sort(names)
 		c.print("lists", "those by which the mail server refuses: %s", cmp.Or(strings.Join(slices.Compact(names), ", "), "none in its settings; its log may name some"))
 	}
 	for _, l := range c.cfg.DNS.Lists {
-		c.print("list", "%s, at most %s a day", l.Name, hint.Count(l.Daily, "query", "queries"))
+		c.print("list", "%s, at most %s a day", l.Name, hint.Count(l.DailyBudget, "query", "queries"))
 		c.errs = append(c.errs, l.LoadKey())
 	}
 }
@@ -180,7 +180,7 @@ func (c *checker) checkIntegrations() {
 		c.print("cluster", "this host is %s; peers %s; %s", cl.Name, cmp.Or(strings.Join(cl.Peers, ", "), "none, others may name this host as theirs"), key)
 	}
 	if z := c.cfg.DNS.Publish; z != nil {
-		c.print("publish", "%s on %s, for %s", strings.Trim(z.Zone+", "+z.Known, ", "), z.Listen, cmp.Or(strings.Trim(fmt.Sprint(z.Clients), "[]"), "this host"))
+		c.print("publish", "%s on %s, for %s", strings.Trim(z.Zone+", "+z.KnownSendersZone, ", "), z.Listen, cmp.Or(strings.Trim(fmt.Sprint(z.Clients), "[]"), "this host"))
 	}
 	if a := c.cfg.AbuseIPDB; a.KeyFile != "" {
 		_, err := privsep.ReadKeyFile(a.KeyFile)
@@ -188,14 +188,14 @@ func (c *checker) checkIntegrations() {
 		c.print("abuseipdb", "key %s; new attackers are reported there: %s", a.KeyFile, map[bool]string{true: "yes", false: "no"}[a.Report && !c.cfg.DryRun])
 	}
 	if c.cfg.Metrics.IsValid() {
-		c.errs = append(c.errs, export.CheckMetrics(c.cfg.Metrics, control.Answers(c.cfg.Socket), c.print))
+		c.errs = append(c.errs, export.CheckMetrics(c.cfg.Metrics, control.IsListening(c.cfg.Socket), c.print))
 	}
 }
 
 // printPreAccept prints the checks that run before a connection is accepted.
 func (c *checker) printPreAccept() {
 	if c.cfg.DNS.BeforeAccept {
-		c.print("before", "%s", preaccept.Words(c.cfg.DNS.BeforePoints(c.cfg.Block.Threshold), c.cfg.DNS.Lists))
+		c.print("before", "%s", preaccept.Describe(c.cfg.DNS.BeforeAcceptThreshold(c.cfg.Block.Threshold), c.cfg.DNS.Lists))
 		if c.cfg.DryRun {
 			c.print("", "note: off in a dry run, because it would make senders wait")
 		}
@@ -239,12 +239,12 @@ func describePlan(plan bpf.Plan) string {
 
 // checkFloodProtection prints what limits.flood does, and whether it can work on this host.
 func (c *checker) checkFloodProtection(ctx context.Context) {
-	c.print("flood", "%s", flood.Plan(os.ReadFile))
-	capacity, err := mtaconf.RoomAt(ctx, c.cfg.MXPorts, mtaconf.DiscoverOptions{})
+	c.print("flood", "%s", flood.Describe(os.ReadFile))
+	capacity, err := mtaconf.QueryProcessLimit(ctx, c.cfg.MXPorts, mtaconf.DiscoverOptions{})
 	if err != nil {
 		c.print("", "note: the mail server did not tell how many clients it serves; that is learnt: %s", hint.OneLine(err))
 	}
-	if why := flood.Unseen(c.cfg.MXPorts, capacity); why != "" {
+	if why := flood.UndetectableReason(c.cfg.MXPorts, capacity); why != "" {
 		c.print("", "WARNING: %s", why)
 	} else if capacity.Limit > 0 {
 		c.print("", "%s serves %s at a time", capacity.Server, hint.Count(capacity.Limit, "client", "clients"))

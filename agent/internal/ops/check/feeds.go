@@ -20,9 +20,9 @@ func (c *checker) checkFeeds(ctx context.Context) {
 	wg.Wait()
 	for i, f := range c.cfg.Feeds {
 		if err := errs[i]; err != nil {
-			c.errs = append(c.errs, fmt.Errorf("feed %s: %s: %w", f.Name, f.From(), err))
+			c.errs = append(c.errs, fmt.Errorf("feed %s: %s: %w", f.Name, f.Location(), err))
 			continue
 		}
-		c.print("feed", "%s, from %s", f.Name, f.From())
+		c.print("feed", "%s, from %s", f.Name, f.Location())
 	}
 }

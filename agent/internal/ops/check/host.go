@@ -27,14 +27,14 @@ func (c *checker) checkKernel() {
 // printPorts prints the protected ports.
 func (c *checker) printPorts() {
 	p := datapath.PlanPorts(c.cfg)
-	if c.agentStatus != nil && !c.cfg.PortsNamed { // the agent retains the ports of a stopped IMAP/POP3 server
+	if c.agentStatus != nil && !c.cfg.PortsExplicit { // the agent retains the ports of a stopped IMAP/POP3 server
 		p.Mailbox = slices.Compact(slices.Sorted(slices.Values(append(p.Mailbox, c.agentStatus.Ports.Mailbox...))))
 	}
 	c.report.Ports = &p
 	switch {
 	case len(p.Mailbox) > 0:
 		c.print("ports", "mx %v, submission %v, mailbox %v", p.MX, p.Submission, p.Mailbox)
-	case c.cfg.PortsNamed:
+	case c.cfg.PortsExplicit:
 		c.print("ports", "mx %v, submission %v; no mailbox ports are added, because the config names the ports", p.MX, p.Submission)
 	default:
 		c.print("ports", "mx %v, submission %v; IMAP, POP3 and ManageSieve ports are added when a server listens on them", p.MX, p.Submission)

@@ -19,36 +19,36 @@ func checkInputs(ctx context.Context, cfg *config.Config, p func(name, format st
 	}
 	var named []string
 	var opened []tail.Input
-	for _, l := range append(inputs.FormatLogs(cfg), cfg.Logs...) {
-		in := inputs.OpenOne(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil)
+	for _, l := range append(inputs.CustomFormatLogs(cfg), cfg.Logs...) {
+		in := inputs.OpenInput(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil)
 		p("input", "%s", in.ID())
 		checkInput(in, p)
 		checkProtectHome(ctx, l.File, p)
 		named, opened = append(named, in.ID()), append(opened, in)
 	}
-	found, err := tail.Discover(ctx, inputs.Where(cfg))
+	found, err := tail.Discover(ctx, inputs.DiscoverOptions(cfg))
 	if err != nil {
 		return err
 	}
 	if len(cfg.Logs) > 0 {
-		for _, f := range found.Unread(named) {
-			p("", "not read: %s (%s): logs: in the config does not name it", f.Name(), f.Why)
+		for _, f := range found.NotReadBy(named) {
+			p("", "not read: %s (%s): logs: in the config does not name it", f.Name(), f.Reason)
 		}
-		inputs.CheckNames(ctx, opened, p)
+		inputs.CheckLoginNames(ctx, opened, p)
 		inputs.CheckFormats(ctx, cfg, opened, p)
 		return nil
 	}
 	automatic := found.Open(tail.FileOptions{}, tail.GlobOptions{}, tail.JournalOptions{})
 	opened = append(opened, automatic...)
 	for i, in := range automatic {
-		p("input", "%s (%s)", in.ID(), found.Inputs[i].Why)
+		p("input", "%s (%s)", in.ID(), found.Inputs[i].Reason)
 		checkInput(in, p)
 		checkProtectHome(ctx, found.Inputs[i].File, p)
 	}
-	inputs.CheckNames(ctx, opened, p)
+	inputs.CheckLoginNames(ctx, opened, p)
 	inputs.CheckFormats(ctx, cfg, opened, p)
-	for _, l := range found.Left {
-		p("", "not read: %s: %s", l.What, l.Why)
+	for _, l := range found.Skipped {
+		p("", "not read: %s: %s", l.Name, l.Reason)
 	}
 	for _, n := range append(found.Warnings, found.Notes...) {
 		p("", "note: %s", n)
@@ -67,7 +67,7 @@ func checkInput(in tail.Input, p func(name, format string, a ...any)) {
 // checkProtectHome warns about a log in a home directory, which systemd's ProtectHome hides from the service although
 // the user who runs the check can read it.
 func checkProtectHome(ctx context.Context, path string, p func(name, format string, a ...any)) {
-	home := tail.HomeOf(path)
+	home := tail.ProtectedHomeDir(path)
 	if path == "" || home == "" {
 		return
 	}
@@ -75,7 +75,7 @@ func checkProtectHome(ctx context.Context, path string, p func(name, format stri
 	if set := strings.TrimSpace(string(out)); err == nil && (set == "ProtectHome=no" && isUnitInstalled(ctx) || set == "ProtectHome=read-only") {
 		return
 	}
-	p("", "note: %s", tail.HomeHint(home))
+	p("", "note: %s", tail.ProtectHomeHint(home))
 }
 
 // isUnitInstalled reports whether systemd has loaded the agent's unit. For an unknown unit, systemd shows default

@@ -26,7 +26,7 @@ func (c *checker) printScoring() {
 	default:
 		installed, err := pipeline.InstallTime(c.cfg.State)
 		if err != nil {
-			c.print("", "note: the state file cannot be read to find out whether this is a new installation, whose blocks last at most %s: %s", control.Brief(score.NewInstallFor), hint.OneLine(err))
+			c.print("", "note: the state file cannot be read to find out whether this is a new installation, whose blocks last at most %s: %s", control.FormatDuration(score.NewInstallBlockDuration), hint.OneLine(err))
 		}
 		s.NewInstallation = pipeline.NewInstallation(installed, now)
 	}

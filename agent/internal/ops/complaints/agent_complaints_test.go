@@ -27,7 +27,7 @@ type testHost struct {
 func newTestHost(t *testing.T, more ...string) *testHost {
 	m := &testHost{Node: agenttest.Standalone(t, daemon.Serve, strings.Join(more, "")), t: t}
 	m.users, m.admin = control.NewClient(m.Path("complain.sock"), 30*time.Second), control.NewClient(m.Path("sock"), 30*time.Second)
-	agenttest.Eventually(t, "the complaint socket is open", func() bool { return control.Answers(m.Path("complain.sock")) })
+	agenttest.Eventually(t, "the complaint socket is open", func() bool { return control.IsListening(m.Path("complain.sock")) })
 	return m
 }
 
@@ -67,12 +67,12 @@ func received(id, client string) string {
 	return fmt.Sprintf("Received: from x (unknown [%s])\n\tby mx1.ours.example (Postfix) with ESMTP id %s; %s\nFrom: x@shop.example\n\nBuy.\n", client, id, time.Now().Format(time.RFC1123Z))
 }
 
-func (m *testHost) complain(user, text string, more ...string) (control.Complained, error) {
+func (m *testHost) complain(user, text string, more ...string) (control.ComplaintResult, error) {
 	q := url.Values{"reporter": {user}}
 	for _, key := range more {
 		q.Set(key, "1")
 	}
-	var c control.Complained
+	var c control.ComplaintResult
 	err := m.users.Send(context.Background(), http.MethodPost, "/v1/complain", q, strings.NewReader(text), &c)
 	return c, err
 }

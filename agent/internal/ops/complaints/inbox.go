@@ -32,7 +32,7 @@ import (
 // slow, so queued complaints are verified in batches.
 type Inbox struct {
 	opts   InboxOptions
-	wakeup wake.Bell
+	wakeup wake.Signal
 
 	mu    sync.Mutex // guards the fields below
 	queue []*pendingComplaint
@@ -43,11 +43,11 @@ type Inbox struct {
 // A pendingComplaint is a complaint that awaits verification against the log.
 type pendingComplaint struct {
 	*Complaint
-	query     logsearch.Letter
+	query     logsearch.Message
 	reporter  uint64
 	withdrawn bool          // the reporter has retracted it; guarded by Inbox.mu
 	done      chan struct{} // closed when response and err are set
-	response  control.Complained
+	response  control.ComplaintResult
 	err       error
 }
 
@@ -70,7 +70,7 @@ type InboxOptions struct {
 	State    *store.Writer
 	Known    *known.Sources
 	Accounts *accounts.Tracker
-	Book     *Counter // counts the verified complaints
+	Counter  *Counter // counts the verified complaints
 	Readers  *Readers
 	Warnings *health.Warnings
 	Log      *slog.Logger
@@ -89,39 +89,39 @@ func NewInbox(o InboxOptions) *Inbox {
 	in := &Inbox{opts: o, wakeup: wake.New()}
 	in.stats.Refused = map[string]uint64{}
 	now := time.Now()
-	if b := o.State.Saved(complaintsKey); b != nil {
-		if err := o.Book.Load(b, now); err != nil {
+	if b := o.State.TakeSaved(complaintsKey); b != nil {
+		if err := o.Counter.Load(b, now); err != nil {
 			o.Log.Warn("what users complained about is forgotten", "error", err)
 		}
 	}
-	if b := o.State.Saved(readersKey); b != nil {
+	if b := o.State.TakeSaved(readersKey); b != nil {
 		if err := o.Readers.Load(b); err != nil {
 			o.Log.Warn("how many people read mail here is counted anew", "error", err)
 		}
 	}
 	o.Score(func(score *score.Scorer) {
-		for _, source := range o.Book.Sources() {
-			sum := o.Book.Sum(source, now)
-			score.Complained(source.Addr(), sum.Reporters, in.scaledWeight(&sum, now), in.exemptionReason(source.Addr(), now) != "", sum.Last)
+		for _, source := range o.Counter.Sources() {
+			sum := o.Counter.Sum(source, now)
+			score.SetComplaints(source.Addr(), sum.Reporters, in.scaledWeight(&sum, now), in.exemptionReason(source.Addr(), now) != "", sum.Last)
 		}
 	})
 	return in
 }
 
 // Complain handles the `complain` command.
-func (in *Inbox) Complain(ctx context.Context, caller string, r control.Complaint) (control.Complained, error) {
+func (in *Inbox) Complain(ctx context.Context, caller string, r control.Complaint) (control.ComplaintResult, error) {
 	response, err := in.submit(ctx, caller, r)
 	var apiErr *control.Error
 	if r.Later && errors.As(err, &apiErr) { // a script cannot act on the error, and its MTA might bounce it
-		return control.Complained{Words: apiErr.Text}, nil
+		return control.ComplaintResult{Words: apiErr.Text}, nil
 	}
 	return response, err
 }
 
-func (in *Inbox) submit(ctx context.Context, caller string, r control.Complaint) (control.Complained, error) {
+func (in *Inbox) submit(ctx context.Context, caller string, r control.Complaint) (control.ComplaintResult, error) {
 	a, err := in.parseRequest(caller, r)
 	if err != nil {
-		return control.Complained{}, in.recordRejection(err)
+		return control.ComplaintResult{}, in.recordRejection(err)
 	}
 	now := time.Now()
 	if !a.Feedback {
@@ -129,22 +129,22 @@ func (in *Inbox) submit(ctx context.Context, caller string, r control.Complaint)
 		if r.NotSpam || a.NotSpam {
 			return in.withdraw(source, a.reporter, now), nil
 		}
-		if err := in.opts.Book.Check(source, a.reporter, now); err != nil {
-			return control.Complained{}, in.recordRejection(err)
+		if err := in.opts.Counter.Check(source, a.reporter, now); err != nil {
+			return control.ComplaintResult{}, in.recordRejection(err)
 		}
 	}
 	if err := in.enqueue(a); err != nil {
-		return control.Complained{}, in.recordRejection(err)
+		return control.ComplaintResult{}, in.recordRejection(err)
 	}
 	const later = "the complaint is taken; it counts if the log knows the message"
 	if r.Later {
-		return control.Complained{Words: later}, nil
+		return control.ComplaintResult{Words: later}, nil
 	}
 	select {
 	case <-a.done:
 		return a.response, a.err
 	case <-ctx.Done():
-		return control.Complained{Words: later + ", and that takes some time"}, nil
+		return control.ComplaintResult{Words: later + ", and that takes some time"}, nil
 	}
 }
 
@@ -160,7 +160,7 @@ func (in *Inbox) parseRequest(caller string, r control.Complaint) (*pendingCompl
 			return nil, &RejectError{Cause: CauseLocalSender, Text: r.Address.String() + " is one of our own addresses", Hint: "`mxshieldctl accounts` shows accounts that may be hacked"}
 		}
 		a.Complaint = &Complaint{Client: r.Address}
-		a.query = logsearch.Letter{Client: r.Address, From: time.Now().Add(-addressLookback)}
+		a.query = logsearch.Message{Client: r.Address, From: time.Now().Add(-addressLookback)}
 		return a, nil
 	}
 	var err error
@@ -172,8 +172,8 @@ func (in *Inbox) parseRequest(caller string, r control.Complaint) (*pendingCompl
 }
 
 // logQueryFor returns the description of the message that the log must contain.
-func logQueryFor(c *Complaint) logsearch.Letter {
-	l := logsearch.Letter{IDs: c.IDs, MessageID: c.MessageID, Client: c.Client, From: time.Now().Add(-maxMessageAge)}
+func logQueryFor(c *Complaint) logsearch.Message {
+	l := logsearch.Message{IDs: c.IDs, MessageID: c.MessageID, Client: c.Client, From: time.Now().Add(-maxMessageAge)}
 	if !c.At.IsZero() {
 		l.To = c.At.Add(maxClockSkew)
 	}
@@ -196,16 +196,16 @@ func (in *Inbox) isInternal(a netip.Addr) bool {
 }
 
 // withdraw retracts a reporter's complaint about a source.
-func (in *Inbox) withdraw(source netip.Prefix, reporter uint64, now time.Time) control.Complained {
+func (in *Inbox) withdraw(source netip.Prefix, reporter uint64, now time.Time) control.ComplaintResult {
 	ok := in.withdrawPending(source, reporter)
-	sum, counted := in.opts.Book.Withdraw(source, reporter, now)
+	sum, counted := in.opts.Counter.Withdraw(source, reporter, now)
 	if !ok && !counted {
-		return control.Complained{Source: source, Words: "there was no complaint of this reporter about " + control.ShortPrefix(source) + ", so nothing changes"}
+		return control.ComplaintResult{Source: source, Words: "there was no complaint of this reporter about " + control.ShortPrefix(source) + ", so nothing changes"}
 	}
 	in.opts.Score(func(score *score.Scorer) {
-		score.Complained(source.Addr(), sum.Reporters, in.scaledWeight(&sum, now), in.exemptionReason(source.Addr(), now) != "", now)
+		score.SetComplaints(source.Addr(), sum.Reporters, in.scaledWeight(&sum, now), in.exemptionReason(source.Addr(), now) != "", now)
 	})
-	return control.Complained{Source: source, Reporters: sum.Reporters, Words: "the complaint about " + control.ShortPrefix(source) + " is taken back"}
+	return control.ComplaintResult{Source: source, Reporters: sum.Reporters, Words: "the complaint about " + control.ShortPrefix(source) + " is taken back"}
 }
 
 // withdrawPending retracts complaints that have not been verified yet. A user may move a message to Junk by mistake and
@@ -239,7 +239,7 @@ func (in *Inbox) enqueue(a *pendingComplaint) error {
 		return &RejectError{Cause: CauseTooMany, Text: fmt.Sprintf("%d complaints wait already", maxPendingComplaints), Hint: "try again in some minutes"}
 	}
 	in.queue = append(in.queue, a)
-	in.wakeup.Ring()
+	in.wakeup.Notify()
 	return nil
 }
 
@@ -252,7 +252,7 @@ func (in *Inbox) recordRejection(err error) error {
 	in.mu.Lock()
 	in.stats.Refused[string(r.Cause)]++
 	in.mu.Unlock()
-	if in.opts.Warnings.Due("complaint "+string(r.Cause), time.Minute, time.Now()) {
+	if in.opts.Warnings.ShouldLog("complaint "+string(r.Cause), time.Minute, time.Now()) {
 		in.opts.Log.Info("a complaint does not count", "cause", r.Cause, "why", hint.Text(r))
 	}
 	status := http.StatusConflict
@@ -264,7 +264,7 @@ func (in *Inbox) recordRejection(err error) error {
 
 // Run verifies queued complaints until ctx is done. It may be called again after a panic.
 func (in *Inbox) Run(ctx context.Context) {
-	in.wakeup.Ring() // an earlier Run may have left complaints in the queue
+	in.wakeup.Notify() // an earlier Run may have left complaints in the queue
 	save := time.NewTicker(saveInterval)
 	defer save.Stop()
 	defer in.save()
@@ -273,7 +273,7 @@ func (in *Inbox) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-save.C:
-			in.opts.Book.Expire(time.Now())
+			in.opts.Counter.Expire(time.Now())
 			in.save()
 		case <-in.wakeup:
 			for list := in.nextBatch(); len(list) > 0 && ctx.Err() == nil; list = in.nextBatch() {
@@ -295,7 +295,7 @@ func (in *Inbox) throttle(ctx context.Context, d time.Duration) {
 }
 
 func (in *Inbox) save() {
-	if b, changed := in.opts.Book.Save(); changed {
+	if b, changed := in.opts.Counter.Save(); changed {
 		in.opts.State.Put(complaintsKey, b)
 	}
 	if b, changed := in.opts.Readers.Save(); changed {
@@ -325,13 +325,13 @@ func (in *Inbox) verifyBatch(ctx context.Context, list []*pendingComplaint) {
 			close(a.done)
 		}
 	}()
-	queries := make([]logsearch.Letter, len(list))
+	queries := make([]logsearch.Message, len(list))
 	for i, a := range list {
 		queries[i] = a.query
 	}
-	found := logsearch.FindLetters(ctx, in.opts.Logs(), queries)
+	found := logsearch.FindMessages(ctx, in.opts.Logs(), queries)
 	for i, a := range list {
-		proof, err := &found.Proofs[i], error(nil)
+		proof, err := &found.Evidence[i], error(nil)
 		switch {
 		case !proof.Found && a.Alternative != nil:
 			if err = in.retryAlternative(a); err == nil {
@@ -342,7 +342,7 @@ func (in *Inbox) verifyBatch(ctx context.Context, list []*pendingComplaint) {
 			err = notFoundError(a, &found)
 		case a.Feedback:
 			a.response, err = in.handleFeedback(a, proof)
-		case proof.Own:
+		case proof.Outbound:
 			err = &RejectError{Cause: CauseLocalSender, Text: "one of your own users sent this mail", Hint: "`mxshieldctl accounts` shows accounts that may be hacked"}
 		case a.WasResent(proof.Sender):
 			err = &RejectError{
@@ -366,7 +366,7 @@ var errInternal = &control.Error{
 }
 
 // notFoundError explains why the log does not confirm a complaint.
-func notFoundError(a *pendingComplaint, found *logsearch.Letters) error {
+func notFoundError(a *pendingComplaint, found *logsearch.MessageResults) error {
 	what := "message " + strings.Join(a.IDs, " or ")
 	if len(a.IDs) == 0 {
 		what = "mail"
@@ -378,40 +378,40 @@ func notFoundError(a *pendingComplaint, found *logsearch.Letters) error {
 		what += " from " + a.Client.String()
 	}
 	switch {
-	case found.Since.IsZero():
+	case found.SearchedSince.IsZero():
 		return &RejectError{Cause: CauseOlderThanLog, Text: "there is no log to look up " + what, Hint: "complaints need a mail log in files or in the journal"}
-	case !a.At.IsZero() && a.At.Before(found.Since) && !found.Whole:
-		return &RejectError{Cause: CauseOlderThanLog, Text: fmt.Sprintf("the mail came at %s, and the log is so large that it was only searched back to %s", control.LocalTime(a.At), control.LocalTime(found.Since))}
-	case !a.At.IsZero() && a.At.Before(found.Since):
-		return &RejectError{Cause: CauseOlderThanLog, Text: fmt.Sprintf("the mail came at %s, and the log begins at %s", control.LocalTime(a.At), control.LocalTime(found.Since)), Hint: "logs that are kept longer help: `rotate` in logrotate's config"}
+	case !a.At.IsZero() && a.At.Before(found.SearchedSince) && !found.Complete:
+		return &RejectError{Cause: CauseOlderThanLog, Text: fmt.Sprintf("the mail came at %s, and the log is so large that it was only searched back to %s", control.LocalTime(a.At), control.LocalTime(found.SearchedSince))}
+	case !a.At.IsZero() && a.At.Before(found.SearchedSince):
+		return &RejectError{Cause: CauseOlderThanLog, Text: fmt.Sprintf("the mail came at %s, and the log begins at %s", control.LocalTime(a.At), control.LocalTime(found.SearchedSince)), Hint: "logs that are kept longer help: `rotate` in logrotate's config"}
 	}
 	help := ""
 	if a.ReceivedBy != "" {
 		help = fmt.Sprintf("%.100q took it: if that is another host of yours, complain there", a.ReceivedBy)
 	}
-	return &RejectError{Cause: CauseNotInLog, Text: fmt.Sprintf("the log has no accepted %s since %s", what, control.LocalTime(found.Since)), Hint: help}
+	return &RejectError{Cause: CauseNotInLog, Text: fmt.Sprintf("the log has no accepted %s since %s", what, control.LocalTime(found.SearchedSince)), Hint: help}
 }
 
 // countVerified counts a complaint that the log has confirmed, and updates the source's score.
-func (in *Inbox) countVerified(a *pendingComplaint) (control.Complained, error) {
+func (in *Inbox) countVerified(a *pendingComplaint) (control.ComplaintResult, error) {
 	now, source := time.Now(), in.sourcePrefix(a.Client)
 	sum, withdrawn, rejection := in.addUnlessWithdrawn(a, source, now)
 	switch {
 	case rejection != nil:
-		return control.Complained{}, rejection
+		return control.ComplaintResult{}, rejection
 	case withdrawn:
-		return control.Complained{Source: source, Reporters: sum.Reporters, Words: "the complaint was taken back"}, nil
+		return control.ComplaintResult{Source: source, Reporters: sum.Reporters, Words: "the complaint was taken back"}, nil
 	}
 	exemption := in.exemptionReason(a.Client, now)
 	in.opts.Score(func(score *score.Scorer) {
-		if v, ok := score.Complained(a.Client, sum.Reporters, in.scaledWeight(&sum, now), exemption != "", now); ok {
+		if v, ok := score.SetComplaints(a.Client, sum.Reporters, in.scaledWeight(&sum, now), exemption != "", now); ok {
 			in.opts.Judge(&v, a.Client, now)
 		}
 	})
 	in.mu.Lock()
 	in.stats.Counted++
 	in.mu.Unlock()
-	response := control.Complained{Source: source, Reporters: sum.Reporters, Blocked: in.opts.Table.Decide(source, now).Drop}
+	response := control.ComplaintResult{Source: source, Reporters: sum.Reporters, Blocked: in.opts.Table.Decide(source, now).Drop}
 	response.Words = fmt.Sprintf("%s complained about %s within a day", hint.Count(sum.Reporters, "user has", "users have"), control.ShortPrefix(source))
 	switch {
 	case response.Blocked:
@@ -432,10 +432,10 @@ func (in *Inbox) scaledWeight(sum *Sum, now time.Time) float64 {
 // are exempt, because newsletter services and large providers have many adjacent hosts, some of which connect for the
 // first time each day.
 func (in *Inbox) exemptionReason(a netip.Addr, now time.Time) string {
-	if known := in.opts.Known.Of(a, in.opts.Table.Steady(now)); known.Known() {
+	if known := in.opts.Known.Lookup(a, in.opts.Table.TrustedNow(now)); known.Known() {
 		return "it is known: " + known.String()
 	}
-	if n := in.opts.Known.Neighbours(a, in.opts.Table.Steady(now)); n >= minKnownNeighbours {
+	if n := in.opts.Known.CountNeighbours(a, in.opts.Table.TrustedNow(now)); n >= minKnownNeighbours {
 		return fmt.Sprintf("%d hosts beside it are known for their mail", n)
 	}
 	return ""
@@ -446,28 +446,28 @@ func (in *Inbox) addUnlessWithdrawn(a *pendingComplaint, source netip.Prefix, no
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if a.withdrawn {
-		return in.opts.Book.Sum(source, now), true, nil
+		return in.opts.Counter.Sum(source, now), true, nil
 	}
-	sum, err = in.opts.Book.Add(source, a.reporter, now)
+	sum, err = in.opts.Counter.Add(source, a.reporter, now)
 	return sum, false, err
 }
 
 // handleFeedback opens a case for the local user whose mail a feedback report is about. It blocks nothing, because the
 // report may be forged.
-func (in *Inbox) handleFeedback(a *pendingComplaint, proof *logsearch.Proof) (control.Complained, error) {
+func (in *Inbox) handleFeedback(a *pendingComplaint, proof *logsearch.MessageEvidence) (control.ComplaintResult, error) {
 	switch {
 	case a.NotSpam:
-		return control.Complained{Words: "the report says that the mail was no spam, so nothing changes"}, nil
-	case !proof.Own:
-		return control.Complained{}, &RejectError{
+		return control.ComplaintResult{Words: "the report says that the mail was no spam, so nothing changes"}, nil
+	case !proof.Outbound:
+		return control.ComplaintResult{}, &RejectError{
 			Cause: CauseForwarded, Text: fmt.Sprintf("the mail came from %s and was only forwarded here (message %s)", proof.Source, proof.ID),
 			Hint: "who forwards spam is taken for a spammer: filter mail before it is forwarded",
 		}
 	case proof.Login == "":
-		return control.Complained{}, &RejectError{Cause: CauseNotInLog, Text: "the log does not say who sent message " + proof.ID}
+		return control.ComplaintResult{}, &RejectError{Cause: CauseNotInLog, Text: "the log does not say who sent message " + proof.ID}
 	}
 	login, of := proof.Login, ""
-	if proof.Program {
+	if proof.FromProgram {
 		login, of = in.opts.UserName(login), control.OfProgram
 	}
 	in.opts.Accounts.Open(control.AccountCase{
@@ -477,7 +477,7 @@ func (in *Inbox) handleFeedback(a *pendingComplaint, proof *logsearch.Proof) (co
 	in.mu.Lock()
 	in.stats.Reports++
 	in.mu.Unlock()
-	return control.Complained{Login: login, Words: fmt.Sprintf("%q sent the mail: `mxshieldctl accounts` shows the case", login)}, nil
+	return control.ComplaintResult{Login: login, Words: fmt.Sprintf("%q sent the mail: `mxshieldctl accounts` shows the case", login)}, nil
 }
 
 // Status adds the complaint statistics to s.
@@ -485,7 +485,7 @@ func (in *Inbox) Status(s *control.Status, _ map[string]string) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	stats := in.stats
-	if stats.Sources = in.opts.Book.Len(); stats.Sources == 0 && stats.Counted+stats.Reports == 0 && len(stats.Refused) == 0 {
+	if stats.Sources = in.opts.Counter.Len(); stats.Sources == 0 && stats.Counted+stats.Reports == 0 && len(stats.Refused) == 0 {
 		return
 	}
 	stats.Waiting = len(in.queue)

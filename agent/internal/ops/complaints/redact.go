@@ -12,7 +12,7 @@ import (
 
 // RedactedHeader returns the sender, subject and date fields of a spam message for disclosure to a third party. Words
 // that could identify the recipient are masked. domains lists the local domains.
-func ForOutside(text []byte, domains []string) (lines []string) {
+func RedactedHeader(text []byte, domains []string) (lines []string) {
 	h, _ := splitMail(trimPreamble(text[:min(len(text), MaxSize)]))
 	secret := identifyingWords(h, domains)
 	for _, name := range []string{"From", "Reply-To", "Subject", "Date"} {

@@ -12,7 +12,7 @@ func TestRedactedHeaderMasksRecipient(t *testing.T) {
 		"\tfor <anna.muster@ours.example>; Thu, 24 Dec 2026 10:00:00 +0000\r\nFrom: =?utf-8?q?Sh=C3=B6p?= <bounce-ANNA=ours.example@shop.example>\r\n" +
 		"To: \"Änni Muster\" <anna.muster@ours.example>, joe@elsewhere.example\r\nSubject: Dear Anna Muster,\r\n änni: your mailbox at mx2.ours.example is full\x1b[31m\r\n" +
 		"Date: Thu, 24 Dec 2026 09:59:58 +0000\r\nMessage-ID: <anna@shop.example>\r\n\r\nBuy, Anna.\r\n"
-	got := strings.Join(ForOutside([]byte(spam), []string{"ours.example"}), "\n")
+	got := strings.Join(RedactedHeader([]byte(spam), []string{"ours.example"}), "\n")
 	for _, secret := range []string{"anna", "muster", "änni", "ours", "buy", "mx1", "\x1b"} {
 		if strings.Contains(strings.ToLower(got), secret) {
 			t.Errorf("the output contains %q:\n%s", secret, got)
@@ -23,7 +23,7 @@ func TestRedactedHeaderMasksRecipient(t *testing.T) {
 			t.Errorf("the output lacks %q:\n%s", words, got)
 		}
 	}
-	if got := ForOutside([]byte("Subject: "+strings.Repeat("x", 10_000)), nil); len(got) != 1 || len(got[0]) > 2*maxDisclosedLen {
+	if got := RedactedHeader([]byte("Subject: "+strings.Repeat("x", 10_000)), nil); len(got) != 1 || len(got[0]) > 2*maxDisclosedLen {
 		t.Errorf("%d lines", len(got))
 	}
 }
@@ -35,7 +35,7 @@ func TestRedactedHeaderHandlesLongOrMalformedRecipientList(t *testing.T) {
 		fmt.Fprintf(&many, "somebody%d@ours.example, ", i)
 	}
 	for _, to := range []string{many.String() + "anna@ours.example", "joe@@x, anna@ours.example, ("} {
-		got := strings.Join(ForOutside([]byte("To: "+to+"\r\nSubject: Dear Anna\r\n\r\n"), []string{"ours.example"}), "\n")
+		got := strings.Join(RedactedHeader([]byte("To: "+to+"\r\nSubject: Dear Anna\r\n\r\n"), []string{"ours.example"}), "\n")
 		if strings.Contains(strings.ToLower(got), "anna") {
 			t.Errorf("%.40q: %s", to, got)
 		}

@@ -24,7 +24,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		log := slog.New(slog.DiscardHandler)
 		inbox := NewInbox(InboxOptions{
 			Config: config.Default(), Table: block.New(block.Options{Origin: "mx1"}), State: storetest.Open(t, t.TempDir()),
-			Book: NewCounter(), Readers: new(Readers), Warnings: health.NewWarnings(log), Log: log,
+			Counter: NewCounter(), Readers: new(Readers), Warnings: health.NewWarnings(log), Log: log,
 			Score: func(func(*score.Scorer)) {},
 			Logs:  func() []tail.Input { fault.Check(); return nil },
 		})

@@ -19,11 +19,11 @@ func (in *Inbox) SenderOf(ctx context.Context, text []byte) (client netip.Addr, 
 		rejection = &RejectError{Text: "this is a report of a provider about a mail from here", Hint: "`mxshieldctl complain` finds out who sent it"}
 	}
 	if rejection == nil {
-		found := logsearch.FindLetters(ctx, in.opts.Logs(), []logsearch.Letter{a.query})
-		switch proof := &found.Proofs[0]; {
+		found := logsearch.FindMessages(ctx, in.opts.Logs(), []logsearch.Message{a.query})
+		switch proof := &found.Evidence[0]; {
 		case !proof.Found:
 			rejection = notFoundError(a, &found)
-		case proof.Own:
+		case proof.Outbound:
 			rejection = &RejectError{Text: "one of your own users sent this mail", Hint: "`mxshieldctl accounts` shows accounts that may be hacked"}
 		case a.WasResent(proof.Sender):
 			rejection = &RejectError{Text: "a mailing list or a program here sent the mail on", Hint: "write to who runs the list"}

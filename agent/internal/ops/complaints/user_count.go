@@ -59,7 +59,7 @@ func (r *Readers) RecordDelivery(mailbox uint64, at time.Time) {
 func (r *Readers) RequiredReporters(now time.Time) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	both := r.state.ThisWeek.With(&r.state.LastWeek)
+	both := r.state.ThisWeek.Union(&r.state.LastWeek)
 	n := both.Len()
 	if n == 0 || now.Sub(r.state.Since) < week {
 		return MaxReporters

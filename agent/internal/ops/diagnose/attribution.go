@@ -13,7 +13,7 @@ import (
 
 // diagnoseText answers a question that consists of a pasted bounce, SMTP reply, message header or log line.
 func (c *inquiry) diagnoseText(q *Question) {
-	if len(q.Refusals) == 0 {
+	if len(q.Rejections) == 0 {
 		c.diagnoseWithoutRejection(q)
 		return
 	}
@@ -23,7 +23,7 @@ func (c *inquiry) diagnoseText(q *Question) {
 		c.diagnoseUnattributed(q, r)
 		return
 	}
-	c.answer.Refusal = &control.Rejection{By: r.By.String(), Ours: ours, Whom: r.Client.String(), Reply: r.Reply, Silent: r.Silent}
+	c.answer.Refusal = &control.Rejection{By: r.By.String(), Ours: ours, Whom: r.Client.String(), Reply: r.Reply, Silent: r.NoResponse}
 	if !ours {
 		c.diagnoseExternal(q, r)
 		return
@@ -36,7 +36,7 @@ func (c *inquiry) diagnoseText(q *Question) {
 // side of the exchange belongs to this site.
 func (c *inquiry) assignRoles(q *Question) {
 	toOthers := slices.ContainsFunc(q.To, func(m string) bool { return !c.isOwnMailbox(m) })
-	for _, m := range q.Others {
+	for _, m := range q.Unclassified {
 		switch ours := c.isOwnMailbox(m); {
 		case ours && toOthers, !ours && !toOthers:
 			q.From = append(q.From, m)
@@ -44,13 +44,13 @@ func (c *inquiry) assignRoles(q *Question) {
 			q.To = append(q.To, m)
 		}
 	}
-	q.Others = nil
+	q.Unclassified = nil
 }
 
 // diagnoseUnattributed handles an SMTP reply that identifies neither the rejecting server nor a recipient. The text may
 // still identify the client.
 func (c *inquiry) diagnoseUnattributed(q *Question, r Rejection) {
-	c.answer.Refusal = &control.Rejection{Reply: r.Reply, Silent: r.Silent}
+	c.answer.Refusal = &control.Rejection{Reply: r.Reply, Silent: r.NoResponse}
 	if len(q.Addrs) == 0 && len(q.From) == 0 && len(q.Names) == 0 {
 		c.answer.Result = control.ResultUnclear
 		c.answer.Words = "This text does not say who refused whom. Ask with the sender's mail address, or with the whole bounce."
@@ -62,12 +62,12 @@ func (c *inquiry) diagnoseUnattributed(q *Question, r Rejection) {
 
 // pickRejection returns the first rejection by one of this site's servers, or else the first rejection in the text.
 func (c *inquiry) pickRejection(q *Question) (r Rejection, ours bool) {
-	for _, r := range q.Refusals {
+	for _, r := range q.Rejections {
 		if c.rejectedByOwnServer(q, r) {
 			return r, true
 		}
 	}
-	return q.Refusals[0], false
+	return q.Rejections[0], false
 }
 
 // rejectedByOwnServer reports whether one of this site's servers issued the rejection.
@@ -87,17 +87,17 @@ func (c *inquiry) rejectedByOwnServer(q *Question, r Rejection) bool {
 		return false
 	}
 	// For a timeout, the addresses in the text identify the server that did not respond.
-	return toUs || r.Silent && len(q.To) == 0 && slices.ContainsFunc(q.Addrs, c.Us.hasAddr)
+	return toUs || r.NoResponse && len(q.To) == 0 && slices.ContainsFunc(q.Addrs, c.Site.hasAddr)
 }
 
 // isOwnMailRejected reports whether one of this site's servers was the rejected client. An address in an SMTP reply is
 // either the client's or that of the rejecting server.
 func (c *inquiry) isOwnMailRejected(r Rejection) bool {
-	if c.Us.hasAddr(r.Client.Addr) {
+	if c.Site.hasAddr(r.Client.Addr) {
 		return true
 	}
-	byUs := c.Us.hasAddr(r.By.Addr) || c.Us.hasName(r.By.Name)
-	return !byUs && !r.Silent && slices.ContainsFunc(r.ReplyAddrs, c.Us.hasAddr)
+	byUs := c.Site.hasAddr(r.By.Addr) || c.Site.hasName(r.By.Name)
+	return !byUs && !r.NoResponse && slices.ContainsFunc(r.ReplyAddrs, c.Site.hasAddr)
 }
 
 // diagnoseExternal writes the answer for mail that another site's server rejected.
@@ -113,7 +113,7 @@ func (c *inquiry) diagnoseExternal(q *Question, r Rejection) {
 	c.answer.Result, c.answer.Words = control.ResultElsewhere, externalRejectionText(by, r)
 	if caveat := c.ownershipCaveat(r.By, q.To); caveat != "" && !c.isOwnMailRejected(r) {
 		c.answer.Result, c.answer.Words = control.ResultUnclear, "This was refused by "+by+". "+caveat
-		if r.Silent {
+		if r.NoResponse {
 			c.answer.Words = by + " did not answer. " + caveat
 		}
 	}
@@ -123,12 +123,12 @@ func (c *inquiry) diagnoseExternal(q *Question, r Rejection) {
 func (c *inquiry) checkRejectedSender(q *Question, r Rejection) {
 	var hosts []Sender
 	add := func(a netip.Addr, name string) {
-		if a.IsValid() && !c.Us.hasAddr(a) {
+		if a.IsValid() && !c.Site.hasAddr(a) {
 			hosts = append(hosts, Sender{Prefix: netip.PrefixFrom(a, a.BitLen()), Name: name, FoundBy: []string{"text"}})
 		}
 	}
 	add(r.Client.Addr, r.Client.Name)
-	if q.ReportingMTA != "" && !c.Us.hasName(q.ReportingMTA) {
+	if q.ReportingMTA != "" && !c.Site.hasName(q.ReportingMTA) {
 		c.answer.About = q.ReportingMTA
 		for _, a := range c.lookupAddrs(c.dnsCtx, q.ReportingMTA) {
 			add(a, q.ReportingMTA)
@@ -161,7 +161,7 @@ func (c *inquiry) checkRejectedSender(q *Question, r Rejection) {
 // externalSenders returns a Sender for each address that does not belong to this site.
 func (c *inquiry) externalSenders(addrs []netip.Addr) (list []Sender) {
 	for _, a := range addrs {
-		if !c.Us.hasAddr(a) {
+		if !c.Site.hasAddr(a) {
 			list = append(list, Sender{Prefix: netip.PrefixFrom(a, a.BitLen()), FoundBy: []string{"text"}})
 		}
 	}
@@ -176,16 +176,16 @@ const maxCandidates = 4
 // site.
 func (c *inquiry) pickSender(q *Question) (name, mailbox, own string) {
 	lookups := 0
-	for i, word := range slices.Concat(q.From, q.Others, q.To, q.Names) {
+	for i, word := range slices.Concat(q.From, q.Unclassified, q.To, q.Names) {
 		m := word
-		if i >= len(q.From)+len(q.Others)+len(q.To) {
+		if i >= len(q.From)+len(q.Unclassified)+len(q.To) {
 			m = ""
 		}
 		d, ok := DomainOf(word)
 		switch {
 		case !ok:
 			continue
-		case c.Us.hasName(d), c.acceptsMailFor(d):
+		case c.Site.hasName(d), c.acceptsMailFor(d):
 			own = cmp.Or(own, word)
 			continue
 		case lookups >= maxCandidates:

@@ -12,7 +12,7 @@ func DomainOf(mailbox string) (string, bool) {
 }
 
 // InDomain reports whether name is domain or one of its subdomains.
-func Under(name, domain string) bool {
+func InDomain(name, domain string) bool {
 	front, ok := strings.CutSuffix(name, domain)
 	return ok && domain != "" && (front == "" || strings.HasSuffix(front, "."))
 }

@@ -22,33 +22,33 @@ func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 		g.Go(func() { remote = logsearch.SearchPeers(c.ctx, c.Peers, q) })
 	}
 	found := c.Search(c.ctx, q)
-	c.answer.Logs = &control.LogsLookedAt{Since: found.Since, Bytes: found.Bytes, Whole: found.Whole}
-	for _, id := range found.Unread {
+	c.answer.Logs = &control.LogSearchExtent{Since: found.SearchedSince, Bytes: found.BytesSearched, Whole: found.Complete}
+	for _, id := range found.Unsearchable {
 		c.addNote("The log " + id + " cannot be searched, because it is not kept where the agent can read it.")
 	}
 	g.Wait()
 	c.mergePeers(&found, remote, q.Mailbox != "")
-	if c.mailLabel = "its last mail"; found.Others {
+	if c.mailLabel = "its last mail"; found.FromOtherMailbox {
 		c.mailLabel = "the last mail of " + q.Domain
 	}
-	c.answer.Passed, c.answer.Refused = toLogFind(found.Accepted), toLogFind(found.Refused)
+	c.answer.Passed, c.answer.Refused = toLogFind(found.Accepted), toLogFind(found.Rejected)
 	return found.Sources
 }
 
 // mergePeers merges the search results of the peers into the local result. Peers search only by domain, so their events
 // do not replace a local event for the exact email address.
-func (c *inquiry) mergePeers(found *logsearch.Found, peers []logsearch.PeerResult, mailbox bool) {
-	exact := mailbox && !found.Others && (found.Accepted != nil || found.Refused != nil)
+func (c *inquiry) mergePeers(found *logsearch.Result, peers []logsearch.PeerResult, mailbox bool) {
+	exact := mailbox && !found.FromOtherMailbox && (found.Accepted != nil || found.Rejected != nil)
 	logs := c.answer.Logs
 	failed := map[string][]string{} // node names by error message
 	var reasons []string
-	var newer *logsearch.Find // a rejection on a peer after the last local event for the email address
+	var newer *logsearch.Match // a rejection on a peer after the last local event for the email address
 	for i := range peers {
 		p := &peers[i]
 		found.Sources = append(found.Sources, p.Sources...)
-		if !exact && (p.Accepted != nil || p.Refused != nil) {
-			found.Accepted, found.Refused, found.Others = laterEvent(found.Accepted, p.Accepted), laterEvent(found.Refused, p.Refused), mailbox
-		} else if r := p.Refused; r != nil && laterEvent(laterEvent(found.Accepted, found.Refused), r) == r {
+		if !exact && (p.Accepted != nil || p.Rejected != nil) {
+			found.Accepted, found.Rejected, found.FromOtherMailbox = laterEvent(found.Accepted, p.Accepted), laterEvent(found.Rejected, p.Rejected), mailbox
+		} else if r := p.Rejected; r != nil && laterEvent(laterEvent(found.Accepted, found.Rejected), r) == r {
 			newer = laterEvent(newer, r)
 		}
 		if p.Err != nil {
@@ -60,20 +60,20 @@ func (c *inquiry) mergePeers(found *logsearch.Found, peers []logsearch.PeerResul
 			continue
 		}
 		c.answer.PeersSearched = append(c.answer.PeersSearched, p.Node)
-		if !p.Whole {
-			if logs.Whole = false; p.Since.After(logs.Since) {
-				logs.Since = p.Since
+		if !p.Complete {
+			if logs.Whole = false; p.SearchedSince.After(logs.Since) {
+				logs.Since = p.SearchedSince
 			}
 		}
 	}
 	if newer != nil {
 		c.addNote(fmt.Sprintf("Later, at %s, %s rejected mail of this domain from %s: %s. Ask there whether it was from this sender.",
-			control.Clock(newer.Time, c.now), newer.Node, newer.Source, describeLogEvent(newer)))
+			control.FormatClock(newer.Time, c.now), newer.Node, newer.Source, describeLogEvent(newer)))
 	}
 	for _, reason := range reasons {
-		c.addNote(fmt.Sprintf("The logs of %s were not searched: %s. Ask there too.", control.Few(failed[reason]), reason))
+		c.addNote(fmt.Sprintf("The logs of %s were not searched: %s. Ask there too.", control.SummarizeNames(failed[reason]), reason))
 	}
-	slices.SortStableFunc(found.Sources, func(a, b logsearch.Source) int { return b.Last.Compare(a.Last) })
+	slices.SortStableFunc(found.Sources, func(a, b logsearch.Source) int { return b.LastSeen.Compare(a.LastSeen) })
 	found.Sources = found.Sources[:min(len(found.Sources), maxLoggedSources)]
 }
 
@@ -81,16 +81,16 @@ func (c *inquiry) mergePeers(found *logsearch.Found, peers []logsearch.PeerResul
 // quadratic time.
 const maxLoggedSources = 2000
 
-func laterEvent(a, b *logsearch.Find) *logsearch.Find {
+func laterEvent(a, b *logsearch.Match) *logsearch.Match {
 	if a == nil || b != nil && b.Time.After(a.Time) {
 		return b
 	}
 	return a
 }
 
-func toLogFind(f *logsearch.Find) *control.LogFind {
+func toLogFind(f *logsearch.Match) *control.LogMatch {
 	if f == nil {
 		return nil
 	}
-	return &control.LogFind{Time: f.Time.UTC(), Source: f.Source, Words: describeLogEvent(f), Line: f.Line, Log: f.Log, Node: f.Node}
+	return &control.LogMatch{Time: f.Time.UTC(), Source: f.Source, Words: describeLogEvent(f), Line: f.Line, Log: f.Log, Node: f.Node}
 }

@@ -58,7 +58,7 @@ func TestAskSearchesPeerLogs(t *testing.T) {
 		{"nospf.example", fakePeers{"mx2": `{"events": [{"source": ""}]}`}, control.ResultUnclear, "Nobody knows who sends", ""},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			d, start := newTestService(t, logsearch.Found{Whole: true}), time.Now()
+			d, start := newTestService(t, logsearch.Result{Complete: true}), time.Now()
 			d.Peers = c.peers
 			got := d.Ask(t.Context(), c.text)
 			notes := strings.Join(got.Notes, "\n")
@@ -73,7 +73,7 @@ func TestAskSearchesPeerLogs(t *testing.T) {
 }
 
 func TestAskReportsLaterRejectionOnPeer(t *testing.T) {
-	d := newTestService(t, logsearch.Found{Accepted: &logsearch.Find{Time: now.AddDate(0, 0, -7), Kind: maillog.Delivered}})
+	d := newTestService(t, logsearch.Result{Accepted: &logsearch.Match{Time: now.AddDate(0, 0, -7), Kind: maillog.Delivered}})
 	d.Peers = fakePeers{"mx2": `{"events": [{"source": "198.51.100.7", "time": "2026-12-22T08:00:00Z", "kind": "greylisted"}]}`}
 	if got := d.Ask(t.Context(), "joe@friend.example"); !strings.Contains(strings.Join(got.Notes, ""), "mx2 rejected mail of this domain from 198.51.100.7") {
 		t.Errorf("%s\n%q", got.Words, got.Notes)

@@ -14,16 +14,16 @@ import (
 func parseText(text string) Question {
 	q, rest := parseReport(text)
 	for range maxForwards {
-		if len(q.Refusals) > 0 || rest == "" {
+		if len(q.Rejections) > 0 || rest == "" {
 			break
 		}
 		// The bounce may have been forwarded. In that case, what looks like the returned message is the bounce itself.
 		_, rest, _ = strings.Cut(rest, "\n")
 		forwarded, more := parseReport(rest)
-		if rest = more; len(forwarded.Refusals) > 0 || forwarded.AcceptedBy.Known() {
+		if rest = more; len(forwarded.Rejections) > 0 || forwarded.AcceptedBy.Known() {
 			return forwarded
 		}
-		q.Others, q.Names = appendUnique(q.Others, forwarded.Others), appendUnique(q.Names, forwarded.Names)
+		q.Unclassified, q.Names = appendUnique(q.Unclassified, forwarded.Unclassified), appendUnique(q.Names, forwarded.Names)
 		q.To = appendUnique(q.To, forwarded.To)
 		for _, a := range forwarded.Addrs {
 			if !slices.Contains(q.Addrs, a) && len(q.Addrs) < maxMatches {
@@ -63,17 +63,17 @@ func parseReport(text string) (q Question, message string) {
 	if len(q.To) == 0 {
 		q.To = slices.DeleteFunc(findMailboxes(report, recipientPhrase), func(m string) bool { return slices.Contains(q.From, m) })
 	}
-	if q.Refusals = parseLoggedRejections(report); len(q.Refusals) == 0 {
-		q.Refusals = parseReportedRejections(flatText, q.ReportingMTA)
+	if q.Rejections = parseLoggedRejections(report); len(q.Rejections) == 0 {
+		q.Rejections = parseReportedRejections(flatText, q.ReportingMTA)
 	}
-	if len(q.Refusals) == 0 {
+	if len(q.Rejections) == 0 {
 		q.AcceptedBy = findAcceptingHost(flatText)
 	}
 	words := withoutReplies(report)
-	q.Others = slices.DeleteFunc(findMailboxes(words, anyMailbox), func(m string) bool {
+	q.Unclassified = slices.DeleteFunc(findMailboxes(words, anyMailbox), func(m string) bool {
 		return isMailerDaemon(m) || slices.Contains(q.From, m) || slices.Contains(q.To, m)
 	})
-	q.Names = findNames(words, len(q.Refusals) == 0)
+	q.Names = findNames(words, len(q.Rejections) == 0)
 	return q, all
 }
 

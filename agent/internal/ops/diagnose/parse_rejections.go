@@ -38,7 +38,7 @@ func parseLoggedRejections(text string) (list []Rejection) {
 func logLines(text string, parser *maillog.Parser) (lines []string) {
 	for line := range strings.Lines(text) {
 		line = strings.TrimSpace(line)
-		if _, ok := parser.Stamp([]byte(line), time.Now()); ok {
+		if _, ok := parser.Timestamp([]byte(line), time.Now()); ok {
 			lines = append(lines, line)
 		} else if n := len(lines); n > 0 && len(lines[n-1]) < maxLineLength {
 			lines[n-1] += " " + line
@@ -151,18 +151,18 @@ func parseReportedRejections(flatText, reporter string) (list []Rejection) {
 			h := hostFromMatch(flatText, m)
 			// In "the mail system at host ...", Postfix refers to itself, not to the destination.
 			if h.Known() && !strings.HasSuffix(flatText[:m[0]], "system at ") {
-				list = mergeRejection(list, Rejection{By: h, Reply: findReply(textAfter(flatText, m[1])), Silent: isConnectionFailure(flatText, m[0], m[1])})
+				list = mergeRejection(list, Rejection{By: h, Reply: findReply(textAfter(flatText, m[1])), NoResponse: isConnectionFailure(flatText, m[0], m[1])})
 			}
 		}
 	}
 	reply := findReply(flatText)
 	for i := range list {
-		if list[i].Reply == "" && !list[i].Silent {
+		if list[i].Reply == "" && !list[i].NoResponse {
 			list[i].Reply = reply
 		}
 	}
 	// Drop hosts without an error: they accepted the mail or are mentioned for another reason.
-	list = slices.DeleteFunc(list, func(r Rejection) bool { return r.Reply == "" && !r.Silent })
+	list = slices.DeleteFunc(list, func(r Rejection) bool { return r.Reply == "" && !r.NoResponse })
 	if len(list) > 1 {
 		list = slices.DeleteFunc(list, func(r Rejection) bool { return exchangeExpired().MatchString(r.Reply) })
 	} else if len(list) == 1 && exchangeExpired().MatchString(list[0].Reply) {
@@ -174,11 +174,11 @@ func parseReportedRejections(flatText, reporter string) (list []Rejection) {
 	case own != "":
 		list = []Rejection{{By: Host{Name: reporter}, Reply: cmp.Or(reply, own)}}
 	case reply != "", connectionFailure().MatchString(flatText):
-		list = []Rejection{{Reply: reply, Silent: reply == ""}}
+		list = []Rejection{{Reply: reply, NoResponse: reply == ""}}
 	}
 	for i := range list {
 		r := &list[i]
-		r.ReplyAddrs, r.Silent = findAddrs(r.Reply), r.Silent || noResponseReply().MatchString(r.Reply)
+		r.ReplyAddrs, r.NoResponse = findAddrs(r.Reply), r.NoResponse || noResponseReply().MatchString(r.Reply)
 	}
 	return list
 }
@@ -243,7 +243,7 @@ func mergeRejection(list []Rejection, r Rejection) []Rejection {
 			if o.Reply == "" {
 				o.Reply = r.Reply
 			}
-			o.Silent = o.Reply == "" && (o.Silent || r.Silent)
+			o.NoResponse = o.Reply == "" && (o.NoResponse || r.NoResponse)
 			return list
 		}
 	}

@@ -37,13 +37,13 @@ type Question struct {
 	Mailbox string       // the email address as it was written
 
 	// The remaining fields are set if Kind is Text. Each list has at most maxMatches elements.
-	Refusals     []Rejection
+	Rejections   []Rejection
 	AcceptedBy   Host         // the host that accepted the message, if the text is a delivery log line
 	ReportingMTA string       // the host that generated the bounce
 	Hops         []Hop        // the Received headers, most recent first
 	From         []string     // email addresses of senders
 	To           []string     // email addresses of recipients
-	Others       []string     // email addresses that may be senders or recipients
+	Unclassified []string     // email addresses that may be senders or recipients
 	Names        []string     // host and domain names outside email addresses
 	Addrs        []netip.Addr // all IP addresses in the text
 }
@@ -73,7 +73,7 @@ type Rejection struct {
 	Client     Host         // the rejected client, if the text identifies it
 	Reply      string       // the server's SMTP reply, including its code
 	ReplyAddrs []netip.Addr // IP addresses in Reply, usually the client's
-	Silent     bool         // the server did not respond in time
+	NoResponse bool         // the server did not respond in time
 	Kind       maillog.Kind // the reason; None unless the text is from the server's own log
 }
 

@@ -47,7 +47,7 @@ func FuzzRead(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		q := ParseQuestion(text)
 		names := []string{q.ReportingMTA, q.Name}
-		for _, r := range q.Refusals {
+		for _, r := range q.Rejections {
 			if r.Kind == 0 { // skip log lines, which have short host names
 				names = append(names, r.By.Name)
 			}
@@ -60,7 +60,7 @@ func FuzzRead(f *testing.F) {
 				t.Errorf("invalid host name %q", n)
 			}
 		}
-		if len(q.Refusals) > maxMatches || len(q.From) > maxMatches || len(q.To) > maxMatches || len(q.Addrs) > maxMatches || len(q.Hops) > maxMatches {
+		if len(q.Rejections) > maxMatches || len(q.From) > maxMatches || len(q.To) > maxMatches || len(q.Addrs) > maxMatches || len(q.Hops) > maxMatches {
 			t.Errorf("a list exceeds maxMatches: %+v", q)
 		}
 	})

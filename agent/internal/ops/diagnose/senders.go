@@ -93,7 +93,7 @@ func (f *senderFinder) addSender(p netip.Prefix, name, known string) {
 
 // lookupHost adds the addresses of a host as senders.
 func (f *senderFinder) lookupHost(name, known string) {
-	for _, a := range dnsallow.Addresses(f.ctx, f.resolver, name, func(err error) { f.recordError("the addresses of %s: %s", name, describeDNSError(err)) }) {
+	for _, a := range dnsallow.LookupAddresses(f.ctx, f.resolver, name, func(err error) { f.recordError("the addresses of %s: %s", name, describeDNSError(err)) }) {
 		f.addSender(netip.PrefixFrom(a, a.BitLen()), name, known)
 	}
 }
@@ -128,7 +128,7 @@ func (f *senderFinder) lookupMXHosts(name string) {
 }
 
 func (f *senderFinder) lookupSPF(name string) {
-	got, err := dnsallow.ExpandKnown(f.ctx, f.resolver, name)
+	got, err := dnsallow.ExpandPartial(f.ctx, f.resolver, name)
 	if err != nil {
 		if !errors.Is(err, dnsallow.ErrNoSPF) {
 			f.recordError("the SPF record of %s: %s", name, describeDNSError(err))
@@ -141,7 +141,7 @@ func (f *senderFinder) lookupSPF(name string) {
 	for _, p := range got.Ranges {
 		f.addSender(p, "", BySPF)
 	}
-	hidden := got.Hidden || len(got.Missing) > 0
+	hidden := got.Incomplete || len(got.Missing) > 0
 	closed := !hidden && f.isSPFStrict(name)
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -39,15 +39,15 @@ type BlockChecker interface {
 type Service struct {
 	Shield   BlockChecker
 	Resolver dnsallow.Resolver
-	Search   func(context.Context, logsearch.Query) logsearch.Found // nil if the logs cannot be searched
-	Peers    logsearch.Peers                                        // nil if this node is not in a cluster
-	Us       Us
+	Search   func(context.Context, logsearch.Query) logsearch.Result // nil if the logs cannot be searched
+	Peers    logsearch.Peers                                         // nil if this node is not in a cluster
+	Site     Site
 	// DelayReason returns why admission control may delay new connections from an address, such as "waits: ...". It is
 	// nil if no client is ever delayed.
-	Waits func(netip.Addr) string
+	DelayReason func(netip.Addr) string
 	// PassReason explains why packets of blocked senders are not dropped. It is empty if they are dropped.
-	Passes string
-	Now    func() time.Time
+	PassReason string
+	Now        func() time.Time
 }
 
 // Ask answers one helpdesk question. It takes at most a few seconds.
@@ -70,7 +70,7 @@ func (s *Service) Ask(ctx context.Context, text string) control.Answer {
 		}
 	}
 	if r := c.answer.Result; len(c.answer.PeersNotSearched) > 0 && (r == control.ResultFree || r == control.ResultRefused || r == control.ResultUnclear) {
-		c.answer.Words += " The logs of " + control.Few(c.answer.PeersNotSearched) + " were not searched, so a blocked sender may be missing."
+		c.answer.Words += " The logs of " + control.SummarizeNames(c.answer.PeersNotSearched) + " were not searched, so a blocked sender may be missing."
 	}
 	c.answer.Now = c.now.UTC()
 	if c.answer.Senders == nil {
@@ -105,7 +105,7 @@ func (c *inquiry) diagnosePrefix(p netip.Prefix) {
 	c.answer.About = control.ShortPrefix(p)
 	c.searchLogs(logsearch.Query{Clients: []netip.Prefix{p}})
 	c.checkSenders([]Sender{{Prefix: p, FoundBy: []string{ByName}}}, nil)
-	if p.IsSingleIP() && c.Us.hasAddr(p.Addr()) {
+	if p.IsSingleIP() && c.Site.hasAddr(p.Addr()) {
 		c.concludeOwnSite(c.answer.About + " is one of your own mail servers. Ask about the sender whose mail is missed.")
 		return
 	}
@@ -119,7 +119,7 @@ func (c *inquiry) diagnoseName(name, mailbox string) {
 		c.answer.About = mailbox
 	}
 	// Check ownership first, because the log search may outlast the DNS timeout.
-	own := c.Us.hasName(name) || c.acceptsMailFor(name)
+	own := c.Site.hasName(name) || c.acceptsMailFor(name)
 	unknown := c.checkSendersOf(name, mailbox)
 	switch {
 	case c.hasBlockedSender():

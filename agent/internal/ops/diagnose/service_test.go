@@ -86,13 +86,13 @@ func (s fakeShield) Why(p netip.Prefix) (control.Why, error) {
 
 var now = time.Date(2026, 12, 23, 10, 30, 0, 0, time.Local)
 
-func newTestService(t *testing.T, logs logsearch.Found) *Service {
+func newTestService(t *testing.T, logs logsearch.Result) *Service {
 	s := fakeShield{block.New(block.Options{Origin: "mx1"}), now}
 	s.block(t, "192.0.2.20/32")
 	return &Service{
 		Shield: s, Resolver: newZoneResolver(t), Now: func() time.Time { return now },
-		Us:     Us{Domains: []string{"ours.example"}, Hosts: []string{"mx1"}, Addrs: []netip.Addr{netip.MustParseAddr("203.0.113.5"), netip.MustParseAddr("203.0.113.6")}},
-		Search: func(context.Context, logsearch.Query) logsearch.Found { return logs },
+		Site:   Site{Domains: []string{"ours.example"}, Hosts: []string{"mx1"}, Addrs: []netip.Addr{netip.MustParseAddr("203.0.113.5"), netip.MustParseAddr("203.0.113.6")}},
+		Search: func(context.Context, logsearch.Query) logsearch.Result { return logs },
 	}
 }
 
@@ -123,7 +123,7 @@ func TestAskPastedTexts(t *testing.T) {
 		}
 		for form, change := range pasteForms {
 			t.Run(strings.TrimSuffix(filepath.Base(f), ".txt")+"/"+form, func(t *testing.T) {
-				got := newTestService(t, logsearch.Found{}).Ask(t.Context(), change(text))
+				got := newTestService(t, logsearch.Result{}).Ask(t.Context(), change(text))
 				by := ""
 				if got.Refusal != nil {
 					by = got.Refusal.By
@@ -188,37 +188,37 @@ func wrapLines(s string) string {
 }
 
 func TestAskNamesAndAddresses(t *testing.T) {
-	accepted := &logsearch.Find{Time: now.Add(-18 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.Delivered}
-	rejected := &logsearch.Find{Time: now.Add(-10 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.UnknownRecipient}
-	forger := []logsearch.Source{{Addr: netip.MustParseAddr("192.0.2.20"), Last: now}}
+	accepted := &logsearch.Match{Time: now.Add(-18 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.Delivered}
+	rejected := &logsearch.Match{Time: now.Add(-10 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.UnknownRecipient}
+	forger := []logsearch.Source{{Addr: netip.MustParseAddr("192.0.2.20"), LastSeen: now}}
 	for _, tt := range []struct {
 		question string
-		logs     logsearch.Found
+		logs     logsearch.Result
 		result   control.AskResult
 		words    string
 	}{
-		{"partner.example", logsearch.Found{}, control.ResultBlocked, "partner.example is BLOCKED: 1 of its 4 known senders, 192.0.2.20, because it wrote to addresses that do not exist, until 10:30 on 2026-12-26; this lets it in: mxshieldctl unblock 192.0.2.20"},
-		{"partner.example", logsearch.Found{Accepted: &logsearch.Find{Time: now.Add(time.Minute), Source: netip.MustParseAddr("192.0.2.10"), Kind: maillog.Delivered}}, control.ResultBlocked, "partner.example is partly BLOCKED: 1 of its 4 known senders"},
-		{"<gone@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown\nFrom: news@partner.example", logsearch.Found{}, control.ResultBlocked, "Your mail server refused this mail: user unknown. Besides, news@partner.example is BLOCKED"},
-		{"news@Partner.Example", logsearch.Found{}, control.ResultBlocked, "news@partner.example is BLOCKED"},
-		{"Newsletter <news@partner.example>", logsearch.Found{}, control.ResultBlocked, "news@partner.example is BLOCKED"},
-		{"friend.example", logsearch.Found{Accepted: accepted}, control.ResultFree, "The only known sender of friend.example is not blocked; its last mail was accepted at 10:12."},
-		{"orders@friend.example", logsearch.Found{Accepted: accepted, Refused: rejected}, control.ResultRefused, "but your mail server refused its last mail at 10:20: user unknown."},
-		{"orders@friend.example", logsearch.Found{Accepted: accepted, Others: true}, control.ResultFree, "; the last mail of friend.example was accepted at 10:12."},
-		{"friend.example", logsearch.Found{Sources: forger}, control.ResultFree, "The only known sender of friend.example is not blocked"},
-		{"unknown.example", logsearch.Found{Sources: forger}, control.ResultBlocked, "unknown.example is BLOCKED: its only known sender, 192.0.2.20, because"},
-		{"slow.example", logsearch.Found{}, control.ResultBlocked, "slow.example is BLOCKED"},
-		{"[192.0.2.20]", logsearch.Found{}, control.ResultBlocked, "192.0.2.20 is BLOCKED, because"},
-		{"198.51.100.7", logsearch.Found{Accepted: accepted}, control.ResultFree, "198.51.100.7 is not blocked; its last mail was accepted at 10:12."},
-		{"192.0.2.0/24", logsearch.Found{}, control.ResultBlocked, "192.0.2.0/24 as a whole is not blocked, but 192.0.2.20 in it is BLOCKED, because it wrote"},
-		{"silent.example", logsearch.Found{Since: now.Add(-time.Hour)}, control.ResultUnclear, "The DNS does not tell who sends for silent.example. Ask again, or with the address of its mail server."},
-		{"203.0.113.5", logsearch.Found{}, control.ResultOwn, "your own"},
-		{"info@ours.example", logsearch.Found{}, control.ResultOwn, "belongs to you"},
-		{"info@hosted.example", logsearch.Found{}, control.ResultOwn, "belongs to you"},
-		{"info@typo.example", logsearch.Found{}, control.ResultUnclear, "The DNS does not know typo.example. Is it spelled right?"},
-		{"198.18.0.300", logsearch.Found{}, control.ResultUnclear, `"198.18.0.300" is neither an address nor a name. Is it spelled right?`},
-		{"parked.example", logsearch.Found{Sources: forger}, control.ResultUnclear, "The SPF record of parked.example lets nobody send mail, so who does is probably a forger."},
-		{"mx1.ours.example", logsearch.Found{}, control.ResultOwn, "belongs to you"},
+		{"partner.example", logsearch.Result{}, control.ResultBlocked, "partner.example is BLOCKED: 1 of its 4 known senders, 192.0.2.20, because it wrote to addresses that do not exist, until 10:30 on 2026-12-26; this lets it in: mxshieldctl unblock 192.0.2.20"},
+		{"partner.example", logsearch.Result{Accepted: &logsearch.Match{Time: now.Add(time.Minute), Source: netip.MustParseAddr("192.0.2.10"), Kind: maillog.Delivered}}, control.ResultBlocked, "partner.example is partly BLOCKED: 1 of its 4 known senders"},
+		{"<gone@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown\nFrom: news@partner.example", logsearch.Result{}, control.ResultBlocked, "Your mail server refused this mail: user unknown. Besides, news@partner.example is BLOCKED"},
+		{"news@Partner.Example", logsearch.Result{}, control.ResultBlocked, "news@partner.example is BLOCKED"},
+		{"Newsletter <news@partner.example>", logsearch.Result{}, control.ResultBlocked, "news@partner.example is BLOCKED"},
+		{"friend.example", logsearch.Result{Accepted: accepted}, control.ResultFree, "The only known sender of friend.example is not blocked; its last mail was accepted at 10:12."},
+		{"orders@friend.example", logsearch.Result{Accepted: accepted, Rejected: rejected}, control.ResultRefused, "but your mail server refused its last mail at 10:20: user unknown."},
+		{"orders@friend.example", logsearch.Result{Accepted: accepted, FromOtherMailbox: true}, control.ResultFree, "; the last mail of friend.example was accepted at 10:12."},
+		{"friend.example", logsearch.Result{Sources: forger}, control.ResultFree, "The only known sender of friend.example is not blocked"},
+		{"unknown.example", logsearch.Result{Sources: forger}, control.ResultBlocked, "unknown.example is BLOCKED: its only known sender, 192.0.2.20, because"},
+		{"slow.example", logsearch.Result{}, control.ResultBlocked, "slow.example is BLOCKED"},
+		{"[192.0.2.20]", logsearch.Result{}, control.ResultBlocked, "192.0.2.20 is BLOCKED, because"},
+		{"198.51.100.7", logsearch.Result{Accepted: accepted}, control.ResultFree, "198.51.100.7 is not blocked; its last mail was accepted at 10:12."},
+		{"192.0.2.0/24", logsearch.Result{}, control.ResultBlocked, "192.0.2.0/24 as a whole is not blocked, but 192.0.2.20 in it is BLOCKED, because it wrote"},
+		{"silent.example", logsearch.Result{SearchedSince: now.Add(-time.Hour)}, control.ResultUnclear, "The DNS does not tell who sends for silent.example. Ask again, or with the address of its mail server."},
+		{"203.0.113.5", logsearch.Result{}, control.ResultOwn, "your own"},
+		{"info@ours.example", logsearch.Result{}, control.ResultOwn, "belongs to you"},
+		{"info@hosted.example", logsearch.Result{}, control.ResultOwn, "belongs to you"},
+		{"info@typo.example", logsearch.Result{}, control.ResultUnclear, "The DNS does not know typo.example. Is it spelled right?"},
+		{"198.18.0.300", logsearch.Result{}, control.ResultUnclear, `"198.18.0.300" is neither an address nor a name. Is it spelled right?`},
+		{"parked.example", logsearch.Result{Sources: forger}, control.ResultUnclear, "The SPF record of parked.example lets nobody send mail, so who does is probably a forger."},
+		{"mx1.ours.example", logsearch.Result{}, control.ResultOwn, "belongs to you"},
 	} {
 		t.Run(tt.question, func(t *testing.T) {
 			got := newTestService(t, tt.logs).Ask(t.Context(), tt.question)
@@ -238,22 +238,22 @@ func TestDNSTimeoutMakesResultUnclear(t *testing.T) {
 		"Dec 23 10:00:00 out postfix/smtp[9]: 4Xk1ZX0aBc: to=<joe@far.example>, relay=mx.silent.example[198.51.100.99]:25, delay=1, dsn=2.0.0, status=sent (250 ok)": "mx.silent.example took this mail. The DNS does not tell now whether that is one of your servers.",
 		"<joe@silent.example>: 550 5.1.1 User unknown": "The DNS does not tell now whether that is one of your servers.",
 	} {
-		if got := newTestService(t, logsearch.Found{}).Ask(t.Context(), question); got.Result != control.ResultUnclear || !strings.Contains(got.Words, words) {
+		if got := newTestService(t, logsearch.Result{}).Ask(t.Context(), question); got.Result != control.ResultUnclear || !strings.Contains(got.Words, words) {
 			t.Errorf("%s\n%s: %s\nwant %s", question, got.Result, got.Words, words)
 		}
 	}
-	accepted := &logsearch.Find{Time: now.Add(-18 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.Delivered}
-	if got := newTestService(t, logsearch.Found{Accepted: accepted}).Ask(t.Context(), "silent.example"); got.Result != control.ResultFree {
+	accepted := &logsearch.Match{Time: now.Add(-18 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.Delivered}
+	if got := newTestService(t, logsearch.Result{Accepted: accepted}).Ask(t.Context(), "silent.example"); got.Result != control.ResultFree {
 		t.Errorf("with accepted mail in the log: got %s: %s, want not blocked", got.Result, got.Words)
 	}
 }
 
 func TestSPFMacrosMakeSenderListIncomplete(t *testing.T) {
-	got := newTestService(t, logsearch.Found{}).Ask(t.Context(), "macro.example")
+	got := newTestService(t, logsearch.Result{}).Ask(t.Context(), "macro.example")
 	if want := "The only known sender of macro.example is not blocked. The DNS does not tell all its senders: if the mail does not arrive, ask with the address of its mail server."; got.Words != want {
 		t.Errorf("%s: %s\nnotes %q", got.Result, got.Words, got.Notes)
 	}
-	found := logsearch.Found{Sources: []logsearch.Source{{Addr: netip.MustParseAddr("192.0.2.20"), Last: now}}}
+	found := logsearch.Result{Sources: []logsearch.Source{{Addr: netip.MustParseAddr("192.0.2.20"), LastSeen: now}}}
 	if got := newTestService(t, found).Ask(t.Context(), "macro.example"); got.Result != control.ResultBlocked {
 		t.Errorf("the macro may allow the blocked host: %s: %s", got.Result, got.Words)
 	}
@@ -262,8 +262,8 @@ func TestSPFMacrosMakeSenderListIncomplete(t *testing.T) {
 // TestResultUnclearBehindNAT checks that a host without own domains or a public address does not attribute a rejection
 // to another site.
 func TestResultUnclearBehindNAT(t *testing.T) {
-	d := newTestService(t, logsearch.Found{})
-	d.Us = Us{Hosts: []string{"mail"}, Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.5")}}
+	d := newTestService(t, logsearch.Result{})
+	d.Site = Site{Hosts: []string{"mail"}, Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.5")}}
 	got := d.Ask(t.Context(), "<joe@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown")
 	if got.Result != control.ResultUnclear || !strings.Contains(got.Words, "own_domains") {
 		t.Errorf("%s: %s", got.Result, got.Words)
@@ -271,8 +271,8 @@ func TestResultUnclearBehindNAT(t *testing.T) {
 }
 
 func TestAskReportsSenderDelayedByFlood(t *testing.T) {
-	d := newTestService(t, logsearch.Found{})
-	d.Waits = func(a netip.Addr) string {
+	d := newTestService(t, logsearch.Result{})
+	d.DelayReason = func(a netip.Addr) string {
 		if a == netip.MustParseAddr("198.51.100.7") {
 			return "may have to wait: the mail server is full of strangers since 10:20"
 		}
@@ -286,21 +286,21 @@ func TestAskReportsSenderDelayedByFlood(t *testing.T) {
 
 // TestUnblockSupersedesEarlierRejection checks that only a rejection after an unblock affects the result.
 func TestUnblockSupersedesEarlierRejection(t *testing.T) {
-	at := func(minute int, k maillog.Kind) *logsearch.Find {
-		return &logsearch.Find{Time: now.Add(time.Duration(minute) * time.Minute), Source: netip.MustParseAddr("192.0.2.20"), Kind: k}
+	at := func(minute int, k maillog.Kind) *logsearch.Match {
+		return &logsearch.Match{Time: now.Add(time.Duration(minute) * time.Minute), Source: netip.MustParseAddr("192.0.2.20"), Kind: k}
 	}
 	const unblockedSuffix = "any more: it was let in at 10:30. Its mail arrives when its server tries again, mostly within an hour."
 	for _, c := range []struct {
 		question string
-		logs     logsearch.Found
+		logs     logsearch.Result
 		result   control.AskResult
 		words    string
 	}{
-		{"192.0.2.20", logsearch.Found{Refused: at(-5, maillog.UnknownRecipient)}, control.ResultFree, "192.0.2.20 is not blocked " + unblockedSuffix},
-		{"192.0.2.20", logsearch.Found{Refused: at(-5, maillog.UnknownRecipient), Accepted: at(-9, maillog.Delivered)}, control.ResultFree, "192.0.2.20 is not blocked " + unblockedSuffix},
-		{"partner.example", logsearch.Found{Refused: at(-5, maillog.UnknownRecipient)}, control.ResultFree, "None of the 4 known senders of partner.example is blocked any more: 192.0.2.20 was let in at 10:30."},
-		{"192.0.2.20", logsearch.Found{Refused: at(-5, maillog.UnknownRecipient), Accepted: at(2, maillog.Delivered)}, control.ResultFree, "192.0.2.20 is not blocked; its last mail was accepted at 10:32."},
-		{"192.0.2.20", logsearch.Found{Refused: at(2, maillog.UnknownRecipient)}, control.ResultRefused, "but your mail server refused its last mail at 10:32: user unknown."},
+		{"192.0.2.20", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient)}, control.ResultFree, "192.0.2.20 is not blocked " + unblockedSuffix},
+		{"192.0.2.20", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient), Accepted: at(-9, maillog.Delivered)}, control.ResultFree, "192.0.2.20 is not blocked " + unblockedSuffix},
+		{"partner.example", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient)}, control.ResultFree, "None of the 4 known senders of partner.example is blocked any more: 192.0.2.20 was let in at 10:30."},
+		{"192.0.2.20", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient), Accepted: at(2, maillog.Delivered)}, control.ResultFree, "192.0.2.20 is not blocked; its last mail was accepted at 10:32."},
+		{"192.0.2.20", logsearch.Result{Rejected: at(2, maillog.UnknownRecipient)}, control.ResultRefused, "but your mail server refused its last mail at 10:32: user unknown."},
 	} {
 		d := newTestService(t, c.logs)
 		for _, e := range []block.Entry{{Kind: block.Clear, Until: now.Add(time.Hour)}, {Kind: block.Allow, Until: now.AddDate(0, 0, 30)}} {
@@ -317,7 +317,7 @@ func TestUnblockSupersedesEarlierRejection(t *testing.T) {
 
 // TestTimeoutBounceMentionsEarlierBlock pastes a bounce from a sender that was blocked then and is not blocked now.
 func TestTimeoutBounceMentionsEarlierBlock(t *testing.T) {
-	d := newTestService(t, logsearch.Found{})
+	d := newTestService(t, logsearch.Result{})
 	d.Shield = shieldWithHistory{d.Shield.(fakeShield)}
 	got := d.Ask(t.Context(), "<info@ours.example>: connect to mx1.ours.example[203.0.113.5]:25: Connection timed out\nFrom: news@friend.example")
 	if want := "Your mail server did not answer then: 198.51.100.7 was blocked at 09:50. Now: The only known sender of news@friend.example is not blocked. A message that came back must be sent again."; got.Words != want {
@@ -333,9 +333,9 @@ func (s shieldWithHistory) Why(p netip.Prefix) (control.Why, error) {
 }
 
 func TestDryRunAnswerDoesNotSuggestUnblock(t *testing.T) {
-	d := newTestService(t, logsearch.Found{})
-	d.Passes = control.PassWords(false, true)
-	if got := d.Ask(t.Context(), "partner.example"); !strings.Contains(got.Words, "would be BLOCKED") || !strings.HasSuffix(got.Words, "; this is a dry run: its packets pass.") || got.Passes != d.Passes {
+	d := newTestService(t, logsearch.Result{})
+	d.PassReason = control.PassReason(false, true)
+	if got := d.Ask(t.Context(), "partner.example"); !strings.Contains(got.Words, "would be BLOCKED") || !strings.HasSuffix(got.Words, "; this is a dry run: its packets pass.") || got.Passes != d.PassReason {
 		t.Error(got.Words)
 	}
 }
@@ -358,7 +358,7 @@ func (h hangingResolver) Lookup(ctx context.Context, name string, qtype uint16) 
 // timeout.
 func TestHangingLookupLeavesTimeForSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newTestService(t, logsearch.Found{})
+		d := newTestService(t, logsearch.Result{})
 		d.Resolver = hangingResolver{newZoneResolver(t)}
 		for _, question := range []string{
 			"<joe@hang.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown\nCc: ann@hang2.example\nFrom: news@partner.example",
@@ -376,11 +376,11 @@ func TestHangingLookupLeavesTimeForSender(t *testing.T) {
 
 func TestOwnDomainDetectedDespiteSlowLogSearch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newTestService(t, logsearch.Found{})
+		d := newTestService(t, logsearch.Result{})
 		d.Resolver = hangingResolver{newZoneResolver(t)}
-		d.Search = func(context.Context, logsearch.Query) logsearch.Found {
+		d.Search = func(context.Context, logsearch.Query) logsearch.Result {
 			time.Sleep(8 * time.Second)
-			return logsearch.Found{}
+			return logsearch.Result{}
 		}
 		if got := d.Ask(t.Context(), "info@hosted.example"); got.Result != control.ResultOwn {
 			t.Errorf("%s: %s", got.Result, got.Words)

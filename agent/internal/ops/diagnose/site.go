@@ -10,20 +10,20 @@ import (
 )
 
 // Site holds the domains, host names and addresses of this installation. All names are in lower case.
-type Us struct {
+type Site struct {
 	Domains []string     // domains for which this site accepts mail
 	Hosts   []string     // full or short names of this node and its peers
 	Addrs   []netip.Addr // addresses of this node, its peers and the MX hosts of Domains
 }
 
-func (u *Us) hasAddr(a netip.Addr) bool { return a.IsValid() && slices.Contains(u.Addrs, a) }
+func (u *Site) hasAddr(a netip.Addr) bool { return a.IsValid() && slices.Contains(u.Addrs, a) }
 
-func (u *Us) hasDomain(name string) bool {
-	return slices.ContainsFunc(u.Domains, func(d string) bool { return Under(name, d) })
+func (u *Site) hasDomain(name string) bool {
+	return slices.ContainsFunc(u.Domains, func(d string) bool { return InDomain(name, d) })
 }
 
 // hasName reports whether name is a host or domain of this site. It accepts short host names, which logs use.
-func (u *Us) hasName(name string) bool {
+func (u *Site) hasName(name string) bool {
 	return name != "" && (u.hasDomain(name) || slices.ContainsFunc(u.Hosts, func(h string) bool {
 		short, _, _ := strings.Cut(h, ".")
 		return name == h || name == short
@@ -36,7 +36,7 @@ const maxOwnLookups = 12
 // isOwnHost reports whether h belongs to this site. With NAT, the address in the text may be unknown here, so it also
 // resolves the name.
 func (c *inquiry) isOwnHost(h Host) bool {
-	if c.Us.hasAddr(h.Addr) || c.Us.hasName(h.Name) {
+	if c.Site.hasAddr(h.Addr) || c.Site.hasName(h.Name) {
 		return true
 	}
 	if !strings.Contains(h.Name, ".") {
@@ -47,11 +47,11 @@ func (c *inquiry) isOwnHost(h Host) bool {
 		return false
 	}
 	c.ownLookups++
-	return slices.ContainsFunc(c.lookupAddrs(c.ownNamesCtx, h.Name), c.Us.hasAddr)
+	return slices.ContainsFunc(c.lookupAddrs(c.ownNamesCtx, h.Name), c.Site.hasAddr)
 }
 
 func (c *inquiry) lookupAddrs(ctx context.Context, name string) []netip.Addr {
-	return dnsallow.Addresses(ctx, c.Resolver, name, func(error) {
+	return dnsallow.LookupAddresses(ctx, c.Resolver, name, func(error) {
 		c.unresolved = append(c.unresolved, name)
 		c.addNote("The DNS did not tell in time: the addresses of " + name + ".")
 	})
@@ -60,7 +60,7 @@ func (c *inquiry) lookupAddrs(ctx context.Context, name string) []netip.Addr {
 // acceptsMailFor reports whether this site accepts mail for domain. The agent cannot get the domain list from every
 // MTA, so this also checks the MX records.
 func (c *inquiry) acceptsMailFor(domain string) bool {
-	if c.Us.hasDomain(domain) {
+	if c.Site.hasDomain(domain) {
 		return true
 	}
 	if c.ownLookups >= maxOwnLookups {
@@ -93,7 +93,7 @@ func (c *inquiry) ownershipCaveat(by Host, to []string) string {
 	switch {
 	case slices.ContainsFunc(names, func(n string) bool { return slices.Contains(c.unresolved, n) }):
 		return "The DNS does not tell now whether that is one of your servers. Ask again in a minute."
-	case len(c.Us.Domains) == 0 && !slices.ContainsFunc(c.Us.Addrs, isPublicAddr):
+	case len(c.Site.Domains) == 0 && !slices.ContainsFunc(c.Site.Addrs, isPublicAddr):
 		return "Whether that is one of your servers is not known, because this host has no public address. Name your domains in the config: own_domains."
 	}
 	return ""

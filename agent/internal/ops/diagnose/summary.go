@@ -51,7 +51,7 @@ var mailboxFullReply = regexp.MustCompile(`(?i)[45]\.2\.2\b|quota|mailbox (?:is 
 
 // describeRejection explains in plain words why an MTA rejected a message.
 func describeRejection(kind maillog.Kind, reply string) string {
-	if (kind == maillog.DNSBLReject || kind == maillog.None || kind == maillog.Other) && dnsblReply.MatchString(reply) && maillog.ListError([]byte(reply)) {
+	if (kind == maillog.DNSBLReject || kind == maillog.None || kind == maillog.Other) && dnsblReply.MatchString(reply) && maillog.IsDNSBLError([]byte(reply)) {
 		return dnsblErrorText
 	}
 	if w := kindDescriptions[kind]; w != "" {
@@ -72,11 +72,11 @@ func describeRejection(kind maillog.Kind, reply string) string {
 }
 
 // IsUnknownRecipient reports whether an MTA rejected a recipient because the mailbox does not exist.
-func NoMailbox(kind maillog.Kind, reply string) bool {
+func IsUnknownRecipient(kind maillog.Kind, reply string) bool {
 	return describeRejection(kind, reply) == kindDescriptions[maillog.UnknownRecipient]
 }
 
-func describeLogEvent(f *logsearch.Find) string {
+func describeLogEvent(f *logsearch.Match) string {
 	if f.Node != "" && kindDescriptions[f.Kind] == "" {
 		return "the log of " + f.Node + " has the reason"
 	}
@@ -87,7 +87,7 @@ func describeLogEvent(f *logsearch.Find) string {
 func (c *inquiry) conclude() {
 	blocked := c.blockedSenders()
 	if len(blocked) > 0 {
-		c.answer.Result, c.answer.Words, c.answer.Passes = control.ResultBlocked, c.blockedText(blocked), c.Passes
+		c.answer.Result, c.answer.Words, c.answer.Passes = control.ResultBlocked, c.blockedText(blocked), c.PassReason
 		return
 	}
 	for _, s := range c.answer.Senders {
@@ -118,15 +118,15 @@ func (c *inquiry) conclude() {
 	switch {
 	case rejected != nil && (passed == nil || !rejected.Time.Before(passed.Time)):
 		c.answer.Result = control.ResultRefused
-		c.answer.Words += fmt.Sprintf(", but your mail server refused %s at %s: %s.", c.mailLabel, control.Clock(rejected.Time, c.now), rejected.Words)
+		c.answer.Words += fmt.Sprintf(", but your mail server refused %s at %s: %s.", c.mailLabel, control.FormatClock(rejected.Time, c.now), rejected.Words)
 	case passed != nil:
-		c.answer.Words += fmt.Sprintf("; %s was accepted at %s.", c.mailLabel, control.Clock(passed.Time, c.now))
+		c.answer.Words += fmt.Sprintf("; %s was accepted at %s.", c.mailLabel, control.FormatClock(passed.Time, c.now))
 	// No sender is known. The DNS may have failed, so a blocked sender cannot be ruled out.
 	case c.senderCount() == 0:
 		c.answer.Result = control.ResultUnclear
 		c.answer.Words = c.noSenderText()
 	case c.answer.Logs != nil && !c.answer.Logs.Since.IsZero():
-		c.answer.Words += fmt.Sprintf("; the logs have no mail from it since %s.", control.Clock(c.answer.Logs.Since, c.now))
+		c.answer.Words += fmt.Sprintf("; the logs have no mail from it since %s.", control.FormatClock(c.answer.Logs.Since, c.now))
 	default:
 		c.answer.Words += "."
 	}
@@ -142,13 +142,13 @@ func (c *inquiry) conclude() {
 
 // lastUnblock returns the most recently unblocked sender and the time of the unblock. If the log has a rejection, only
 // the rejected sender is considered.
-func (c *inquiry) lastUnblock(rejected *control.LogFind) (sender string, at time.Time) {
+func (c *inquiry) lastUnblock(rejected *control.LogMatch) (sender string, at time.Time) {
 	for _, s := range c.answer.Senders {
 		if rejected != nil && rejected.Source.IsValid() && !s.Prefix.Contains(rejected.Source) {
 			continue
 		}
 		d := c.Shield.Decide(s.Prefix)
-		if t := control.LetIn(&d, c.now); t.After(at) {
+		if t := control.RecentUnblockTime(&d, c.now); t.After(at) {
 			sender, at = control.ShortPrefix(s.Prefix), t
 		}
 	}
@@ -156,7 +156,7 @@ func (c *inquiry) lastUnblock(rejected *control.LogFind) (sender string, at time
 }
 
 func (c *inquiry) unblockedText(sender string, at time.Time) string {
-	when := control.Clock(at, c.now)
+	when := control.FormatClock(at, c.now)
 	if sender == c.answer.About || c.senderCount() == 1 {
 		return fmt.Sprintf("%s any more: it was let in at %s. %s", c.notBlockedText(), when, control.NextTry)
 	}
@@ -166,10 +166,10 @@ func (c *inquiry) unblockedText(sender string, at time.Time) string {
 // delayedSender returns a sender that admission control delays during a flood, and the reason.
 func (c *inquiry) delayedSender() (sender, reason string) {
 	for _, s := range c.answer.Senders {
-		if c.Waits == nil || !s.Prefix.IsSingleIP() || s.Blocked {
+		if c.DelayReason == nil || !s.Prefix.IsSingleIP() || s.Blocked {
 			continue
 		}
-		if reason = c.Waits(s.Prefix.Addr()); reason != "" {
+		if reason = c.DelayReason(s.Prefix.Addr()); reason != "" {
 			return control.ShortPrefix(s.Prefix), reason
 		}
 	}
@@ -186,7 +186,7 @@ func (c *inquiry) noSenderText() string {
 	}
 	words := "Nobody knows who sends for " + c.answer.About
 	if c.answer.Logs != nil && !c.answer.Logs.Since.IsZero() {
-		words += ", and the logs have no mail from it since " + control.Clock(c.answer.Logs.Since, c.now)
+		words += ", and the logs have no mail from it since " + control.FormatClock(c.answer.Logs.Since, c.now)
 	}
 	return words + ". Ask with the address of the mail server that sends."
 }
@@ -229,7 +229,7 @@ func (c *inquiry) blockedText(blocked []control.AskSender) string {
 	first := &blocked[0]
 	sender := control.ShortPrefix(first.Prefix)
 	is := " is BLOCKED"
-	if c.Passes != "" {
+	if c.PassReason != "" {
 		is = " would be BLOCKED"
 	} else if c.isPartlyBlocked(blocked) {
 		is = " is partly BLOCKED"
@@ -256,17 +256,17 @@ func (c *inquiry) blockedText(blocked []control.AskSender) string {
 		}
 	}
 	if first.Why != nil && first.Why.Decision.By != nil {
-		if words := first.Why.Because(); words != "" {
+		if words := first.Why.BlockReason(); words != "" {
 			b.WriteString(", because " + words)
 		}
 		if until := first.Why.Decision.Until; until.IsZero() {
 			b.WriteString(", without end")
 		} else {
-			b.WriteString(", until " + control.Clock(until, c.now))
+			b.WriteString(", until " + control.FormatClock(until, c.now))
 		}
 	}
-	if c.Passes != "" {
-		return b.String() + "; " + c.Passes + "."
+	if c.PassReason != "" {
+		return b.String() + "; " + c.PassReason + "."
 	}
 	return b.String() + "; this lets it in: " + first.Undo
 }
@@ -293,17 +293,17 @@ func (c *inquiry) concludeRejection(r Rejection) {
 	switch {
 	case c.answer.Result == control.ResultBlocked:
 		// The MTA itself rejected this message, so unblocking the sender is not enough.
-		if !r.Silent && !responderReply.MatchString(r.Reply) {
+		if !r.NoResponse && !responderReply.MatchString(r.Reply) {
 			c.answer.Words = "Your mail server refused this mail: " + describeRejection(r.Kind, r.Reply) + ". Besides, " + c.answer.Words
 		}
 	case responderReply.MatchString(r.Reply):
 		c.answer.Words = "The sender was blocked then, and was told so. Now: " + c.answer.Words + c.resendHint()
-	case r.Silent && c.answer.Result == control.ResultUnclear:
+	case r.NoResponse && c.answer.Result == control.ResultUnclear:
 		c.answer.Words = "Your mail server did not answer, and this is what blocked senders see. " + c.answer.Words
-	case r.Silent:
+	case r.NoResponse:
 		then := "Your mail server did not answer then. Now: "
 		if sender, at := c.recentlyBlocked(); sender != "" {
-			then = fmt.Sprintf("Your mail server did not answer then: %s was blocked at %s. Now: ", sender, control.Clock(at, c.now))
+			then = fmt.Sprintf("Your mail server did not answer then: %s was blocked at %s. Now: ", sender, control.FormatClock(at, c.now))
 		}
 		c.answer.Words = then + c.answer.Words + c.resendHint()
 	default:
@@ -350,7 +350,7 @@ func externalRejectionText(by string, r Rejection) string {
 	if by == "" {
 		by = "somebody else"
 	}
-	if r.Silent {
+	if r.NoResponse {
 		return by + " did not answer. That is none of your servers."
 	}
 	if r.Reply == "" {

@@ -48,7 +48,7 @@ type AccountMonitor struct {
 func NewAccountMonitor(o AccountOptions) *AccountMonitor {
 	m := &AccountMonitor{o: o}
 	o.State.RegisterMany(func(put func(string, []byte)) {
-		o.Logins.Save(put, o.Table.Steady(time.Now()))
+		o.Logins.Save(put, o.Table.TrustedNow(time.Now()))
 		o.Anomalies.Save(put)
 	})
 	return m
@@ -56,19 +56,19 @@ func NewAccountMonitor(o AccountOptions) *AccountMonitor {
 
 // Restore loads the state that the previous agent saved.
 func (m *AccountMonitor) Restore() error {
-	now := m.o.Table.Steady(time.Now())
-	return errors.Join(m.o.Logins.Restore(m.o.State.Saved, now), m.o.Anomalies.Restore(m.o.State.Saved, now))
+	now := m.o.Table.TrustedNow(time.Now())
+	return errors.Join(m.o.Logins.Restore(m.o.State.TakeSaved, now), m.o.Anomalies.Restore(m.o.State.TakeSaved, now))
 }
 
 // ForceSave makes the next commit include the changes that would otherwise be saved later.
 func (m *AccountMonitor) ForceSave() {
-	m.o.Logins.Hurry()
-	m.o.Anomalies.Hurry()
+	m.o.Logins.ForceSave()
+	m.o.Anomalies.ForceSave()
 }
 
 // Run calls Tick once a minute until ctx ends.
 func (m *AccountMonitor) Run(ctx context.Context) {
-	task.Every(ctx, time.Minute, func(now time.Time) { m.Tick(m.o.Table.Steady(now)) })
+	task.Every(ctx, time.Minute, func(now time.Time) { m.Tick(m.o.Table.TrustedNow(now)) })
 }
 
 // Tick expires old records and updates the open cases.
@@ -82,12 +82,12 @@ func (m *AccountMonitor) Tick(now time.Time) {
 func (m *AccountMonitor) Exemptions() []block.Never { return m.exemptions.rules() }
 
 // observeEvent records a successful or failed login, and returns the sources to block for brute force.
-func (m *AccountMonitor) observeEvent(e *maillog.Event, at pipeline.Clock) (guessers []pipeline.Guesser) {
-	result := m.o.Logins.Note(e, m.o.Table.Steady(at.Now))
+func (m *AccountMonitor) observeEvent(e *maillog.Event, at pipeline.Clock) (guessers []pipeline.BruteForcer) {
+	result := m.o.Logins.Observe(e, m.o.Table.TrustedNow(at.Now))
 	if at.Stale(e.Time) {
 		return nil
 	}
-	for _, a := range result.Stop {
+	for _, a := range result.Block {
 		source := m.o.Config.SourceOf(a)
 		if source.Contains(e.Source) {
 			a = e.Source
@@ -97,12 +97,12 @@ func (m *AccountMonitor) observeEvent(e *maillog.Event, at pipeline.Clock) (gues
 		case m.exemptions.revoke(source):
 			m.o.RulesChanged() // the rule applies until the refresh; the next failure leads to the block
 		default:
-			guessers = append(guessers, pipeline.Guesser{Addr: a, Sources: result.From, Until: at.Now.Add(accounts.Pause)})
+			guessers = append(guessers, pipeline.BruteForcer{Addr: a, Sources: result.AttackSources, Until: at.Now.Add(accounts.BlockDuration)})
 		}
 	}
 	for i := range result.Cases {
 		m.o.Log.Warn("an account needs somebody: `mxshieldctl accounts` names it", "case", result.Cases[i].Kind)
-		m.o.Alerts.Account(&result.Cases[i], at.Now)
+		m.o.Alerts.ReportAccountCase(&result.Cases[i], at.Now)
 	}
 	return guessers
 }
@@ -115,9 +115,9 @@ const (
 // Status warns about accounts that are compromised or under a brute-force attack.
 func (m *AccountMonitor) Status(_ *control.Status, warnings map[string]string) {
 	m.warnCompromised(warnings)
-	now := m.o.Table.Steady(time.Now())
+	now := m.o.Table.TrustedNow(time.Now())
 	var guessed, logins, entered []string
-	for _, a := range m.o.Logins.Guessed(now) {
+	for _, a := range m.o.Logins.UnderAttack(now) {
 		logins = append(logins, a.Login)
 		guessed = append(guessed, fmt.Sprintf("%s (from about %s)", a.Login, hint.Count(a.Guessed.Sources, "address", "addresses")))
 	}
@@ -125,10 +125,10 @@ func (m *AccountMonitor) Status(_ *control.Status, warnings map[string]string) {
 		entered = append(entered, c.Login)
 	}
 	if len(guessed) > 0 {
-		warnings["accounts guessed"] = "somebody guesses the password of " + hint.Few(guessed, maxNamesInWarning) + "; each of these addresses gets one try an hour: `" + accountsCommand(logins) + "`"
+		warnings["accounts guessed"] = "somebody guesses the password of " + hint.JoinFirst(guessed, maxNamesInWarning) + "; each of these addresses gets one try an hour: `" + accountsCommand(logins) + "`"
 	}
 	if len(entered) > 0 {
-		warnings["accounts entered"] = "somebody logged in from a new network while the password was guessed: " + hint.Few(entered, maxNamesInWarning) + "; ask the owner, `" + accountsCommand(entered) + "` has the network"
+		warnings["accounts entered"] = "somebody logged in from a new network while the password was guessed: " + hint.JoinFirst(entered, maxNamesInWarning) + "; ask the owner, `" + accountsCommand(entered) + "` has the network"
 	}
 }
 

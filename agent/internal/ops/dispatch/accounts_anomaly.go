@@ -17,22 +17,22 @@ import (
 // detectAnomaly passes the line that p has just parsed to the anomaly detector and returns any resulting alarm. e is
 // the line's event, or nil.
 func (m *AccountMonitor) detectAnomaly(p *maillog.Parser, e *maillog.Event, now time.Time) (alarm anomaly.Alarm, ok bool) {
-	maxTime := m.o.Table.Steady(now).Add(time.Hour) // a line dated in the future would expire all baselines
+	maxTime := m.o.Table.TrustedNow(now).Add(time.Hour) // a line dated in the future would expire all baselines
 	if e != nil && e.Kind == maillog.AuthSuccess && e.Time.Before(maxTime) {
-		m.o.Anomalies.Login(string(e.Login), e.Source, e.Time)
+		m.o.Anomalies.ObserveLogin(string(e.Login), e.Source, e.Time)
 	}
 	var o maillog.Outgoing
-	if !p.Outgoing(&o) || o.Here || !o.Time.Before(maxTime) {
+	if !p.Outgoing(&o) || o.LocalDomain || !o.Time.Before(maxTime) {
 		return alarm, false
 	}
 	m.outgoingMTA.Store(uint32(o.MTA))
-	if o.Writer == maillog.ByProgram {
+	if o.SenderKind == maillog.ByProgram {
 		o.Name = m.o.Users.Name(o.Name)
-		if site := webSiteDir(o.Name, o.Place); site != "" {
+		if site := webSiteDir(o.Name, o.Path); site != "" {
 			o.Name = []byte(site)
 		}
 	}
-	return m.o.Anomalies.Sent(&o)
+	return m.o.Anomalies.ObserveDelivery(&o)
 }
 
 // webServerUsers lists the users under which distributions run web servers and PHP. All sites on a host may share one
@@ -81,7 +81,7 @@ func (m *AccountMonitor) reportCompromised(a *anomaly.Alarm, now time.Time) {
 	}
 	m.o.Log.Warn("somebody else seems to send mail with an account: `mxshieldctl accounts` names it")
 	if a.Kind == maillog.ByLogin {
-		m.o.Alerts.TellHacked(now, a.Name, a.Text)
+		m.o.Alerts.CallAccountHook(now, a.Name, a.Text)
 	}
 	m.o.State.ScheduleCommit()
 }
@@ -94,7 +94,7 @@ func caseFromAlarm(a *anomaly.Alarm) control.AccountCase {
 		c.Of = control.OfMachine
 		c.Text += "; it is a machine that sends without a login"
 	case a.Kind == maillog.ByProgram:
-		c.Of, c.Place = control.OfProgram, control.Printable(a.Place)
+		c.Of, c.Place = control.OfProgram, control.Printable(a.Path)
 		switch {
 		case c.Place != "":
 			c.Text += "; most of it from " + c.Place
@@ -108,8 +108,8 @@ func caseFromAlarm(a *anomaly.Alarm) control.AccountCase {
 }
 
 // UpdateCompromisedCases adds the latest messages of compromised accounts to their cases.
-func (m *AccountMonitor) RenewHacked(now time.Time) {
-	for _, a := range m.o.Anomalies.Alarms(now) {
+func (m *AccountMonitor) UpdateCompromisedCases(now time.Time) {
+	for _, a := range m.o.Anomalies.UpdatedAlarms(now) {
 		m.reportCompromised(&a, now)
 	}
 }
@@ -118,9 +118,9 @@ func (m *AccountMonitor) RenewHacked(now time.Time) {
 // a minute.
 func (m *AccountMonitor) tickAnomalies(now time.Time) {
 	m.o.Anomalies.Tick(now)
-	m.RenewHacked(now)
+	m.UpdateCompromisedCases(now)
 	for _, c := range m.o.Logins.Cases(control.CaseHacked, time.Time{}) {
-		if !m.o.Anomalies.Hacked(now, m.accountNames(c.Login, now)...) {
+		if !m.o.Anomalies.IsCompromised(now, m.accountNames(c.Login, now)...) {
 			m.o.Logins.Close(c.Login, control.CaseHacked)
 		}
 	}
@@ -132,7 +132,7 @@ func (m *AccountMonitor) ClearCase(c *control.AccountCase, owner bool, why strin
 	m.o.Anomalies.Clear(now, owner, m.accountNames(c.Login, now)...)
 	m.o.Logins.Close(c.Login, c.Kind)
 	if c.Kind == control.CaseHacked && c.Of == "" {
-		m.o.Alerts.TellCleared(now, c.Login, why)
+		m.o.Alerts.CallUnlockHook(now, c.Login, why)
 	}
 }
 
@@ -154,12 +154,12 @@ func (m *AccountMonitor) warnCompromised(warnings map[string]string) {
 		names, logins = append(names, c.Login+" ("+c.Text+")"), append(logins, c.Login)
 	}
 	if len(names) > 0 {
-		warnings["accounts hacked"] = "somebody else seems to send mail as " + hint.Few(names, maxNamesInWarning) + "; `" + accountsCommand(logins) + "` says what to do"
+		warnings["accounts hacked"] = "somebody else seems to send mail as " + hint.JoinFirst(names, maxNamesInWarning) + "; `" + accountsCommand(logins) + "` says what to do"
 	}
 }
 
 // AddMailStats adds each account's sending statistics to a, and the name of the MTA that queues the mail.
-func (m *AccountMonitor) AddMail(a *control.Accounts, now time.Time) {
+func (m *AccountMonitor) AddMailStats(a *control.Accounts, now time.Time) {
 	for i := range a.Accounts {
 		x := &a.Accounts[i]
 		x.Mail = m.o.Anomalies.About(now, append([]string{x.Login}, x.Also...)...)

@@ -53,20 +53,20 @@ func (m *LoginHasher) Hash(login string) (hash accounts.LoginHash) {
 }
 
 // LoginFailures returns the logins that fail from many addresses, for replication to the peers.
-func (m *AccountMonitor) LoginFailures() (list []replica.Guessed) {
-	for _, t := range m.o.Logins.Tell(m.o.Table.Steady(time.Now())) {
-		list = append(list, replica.Guessed{Mark: t.Hash, Sources: t.Sources})
+func (m *AccountMonitor) LoginFailures() (list []replica.LoginFailures) {
+	for _, t := range m.o.Logins.LoginFailures(m.o.Table.TrustedNow(time.Now())) {
+		list = append(list, replica.LoginFailures{Mark: t.Hash, Sources: t.Sources})
 	}
 	return list
 }
 
 // MergeLoginFailures receives the LoginFailures of another node.
-func (m *AccountMonitor) MergeLoginFailures(peer string, list []replica.Guessed) {
+func (m *AccountMonitor) MergeLoginFailures(peer string, list []replica.LoginFailures) {
 	tried := make([]accounts.LoginFailures, 0, len(list))
 	for _, g := range list {
 		tried = append(tried, accounts.LoginFailures{Hash: g.Mark, Sources: g.Sources})
 	}
-	m.o.Logins.Heard(peer, tried, m.o.Table.Steady(time.Now()))
+	m.o.Logins.MergeLoginFailures(peer, tried, m.o.Table.TrustedNow(time.Now()))
 }
 
 // tickLogins reloads the cluster key, discards the counts of suspended peers and expires login records. It is called
@@ -74,7 +74,7 @@ func (m *AccountMonitor) MergeLoginFailures(peer string, list []replica.Guessed)
 func (m *AccountMonitor) tickLogins(now time.Time) {
 	m.o.Hasher.refresh()
 	for _, name := range m.o.Table.Suspended() {
-		m.o.Logins.Heard(name, nil, now)
+		m.o.Logins.MergeLoginFailures(name, nil, now)
 	}
 	m.o.Logins.Tick(now)
 }

@@ -50,7 +50,7 @@ func TestCompromisedAccountIsReportedOnce(t *testing.T) {
 	if text := warnings["accounts hacked"]; !strings.Contains(text, "send mail as -rf (") || !strings.Contains(text, "in an hour, usually up to 5") {
 		t.Errorf("%q", warnings)
 	}
-	if list := agent.Alerts.Hacked(); len(list) != 1 || !strings.Contains(list[0].Text, "-rf") {
+	if list := agent.Alerts.CompromisedAlerts(); len(list) != 1 || !strings.Contains(list[0].Text, "-rf") {
 		t.Errorf("%+v", list)
 	}
 	stop := agenttest.Go(t, agent.Alerts.Notifier.Run)

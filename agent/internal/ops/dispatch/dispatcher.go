@@ -46,20 +46,20 @@ func (d *Dispatcher) OnLine(parser *maillog.Parser, e *maillog.Event, at pipelin
 }
 
 // OnEvent tracks logins.
-func (d *Dispatcher) OnEvent(e *maillog.Event, at pipeline.Clock) []pipeline.Guesser {
+func (d *Dispatcher) OnEvent(e *maillog.Event, at pipeline.Clock) []pipeline.BruteForcer {
 	return d.o.Accounts.observeEvent(e, at)
 }
 
 // OnBlock passes a block to the alerts and the abuse reports.
 func (d *Dispatcher) OnBlock(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time) {
 	if !res.Already {
-		d.o.Alerts.Blocked(v, &res.Entry, now)
+		d.o.Alerts.RecordBlock(v, &res.Entry, now)
 	}
 	d.o.Reporter.Blocked(v, source, res, now)
 }
 
 // OnExempt counts an exempt source for the weekly summary.
-func (d *Dispatcher) OnExempt() { d.o.Alerts.Spared() }
+func (d *Dispatcher) OnExempt() { d.o.Alerts.RecordExemption() }
 
 // OnReset discards the complaints about unblocked sources.
 func (d *Dispatcher) OnReset(list []netip.Prefix) { d.o.Complaints.Forget(list) }

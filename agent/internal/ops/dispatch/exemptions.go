@@ -21,7 +21,7 @@ const maxExemptions = 10_000
 
 // add exempts the source of a peer's block if it qualifies, and reports whether it did.
 func (x *loginExemptions) add(e *block.Entry, tracker *accounts.Tracker) bool {
-	if e.Cause != block.AuthBrute || e.Until.Sub(e.Since) > accounts.Pause || !tracker.LogsIn(e.Prefix.Addr()) {
+	if e.Cause != block.AuthBrute || e.Until.Sub(e.Since) > accounts.BlockDuration || !tracker.HasLoginsFrom(e.Prefix.Addr()) {
 		return false
 	}
 	x.mu.Lock()

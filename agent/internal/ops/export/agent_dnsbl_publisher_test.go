@@ -48,15 +48,15 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 		z := e.Status().Zones[0]
 		return z.IPv4.State == dnslist.OK && z.IPv6.State == dnslist.OK
 	})
-	lookup := func(a string) dnslist.Says {
+	lookup := func(a string) dnslist.Result {
 		t.Helper()
 		list := e.Report(t.Context(), netip.MustParseAddr(a))
 		if len(list) != 1 {
 			t.Fatalf("%s: %+v", a, list)
 		}
-		return list[0].Says
+		return list[0].Result
 	}
-	check := func(what string, want dnslist.Says) {
+	check := func(what string, want dnslist.Result) {
 		t.Helper()
 		for _, a := range []string{"198.18.0.1", "2001:db8:66::25"} {
 			if got := lookup(a); got != want {
@@ -73,7 +73,7 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 	check("at first", dnslist.Listed)
 	agent.Attachment.SwitchOff("root", "")
 	check("off", dnslist.Clean)
-	agent.Attachment.AllowOn()
+	agent.Attachment.ClearOffMarker()
 	check("on", dnslist.Listed)
 	var all control.Status
 	p.Status(&all, nil)

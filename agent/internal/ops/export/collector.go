@@ -132,11 +132,11 @@ func (c *collector) Collect(to chan<- prometheus.Metric) {
 }
 
 // collectNotify emits the notification counters, summed per channel type so that no recipient address becomes a label.
-func collectNotify(emit emitFunc, channels []control.NotifyWay) {
-	sum := map[string]*control.NotifyWay{}
+func collectNotify(emit emitFunc, channels []control.NotifyChannel) {
+	sum := map[string]*control.NotifyChannel{}
 	for _, w := range channels {
 		if sum[w.Way] == nil {
-			sum[w.Way] = &control.NotifyWay{}
+			sum[w.Way] = &control.NotifyChannel{}
 		}
 		s := sum[w.Way]
 		s.Sent, s.Failed, s.Waiting = s.Sent+w.Sent, s.Failed+w.Failed, s.Waiting+w.Waiting
@@ -228,7 +228,7 @@ func collectDNS(emit emitFunc, d *control.DNS) {
 	}
 }
 
-func collectPreAccept(emit emitFunc, h *control.Hold) {
+func collectPreAccept(emit emitFunc, h *control.PreAcceptStatus) {
 	emit(preAcceptActive, boolToFloat(h.IPv4), "ipv4")
 	emit(preAcceptActive, boolToFloat(h.IPv6), "ipv6")
 	emit(preAcceptRateLimit, float64(h.Budget))

@@ -56,7 +56,7 @@ func renderMetrics(t *testing.T, s control.Status) []byte {
 
 func scrapeSeries(t *testing.T, minutes int, host string, s control.Status) []lab.PromSeries {
 	t.Helper()
-	list, err := lab.ScrapedFor(minutes, host, renderMetrics(t, s))
+	list, err := lab.SimulateScrapes(minutes, host, renderMetrics(t, s))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -163,7 +163,7 @@ func TestAlertRulesFireOnlyForAffectedHost(t *testing.T) {
 		"MxshieldWarns":            func(s *control.Status) { s.Warnings = []string{"mind the gap"} },
 		"MxshieldLogBehind":        func(s *control.Status) { s.Inputs = []control.Input{{ID: "/var/log/mail.log", LagSeconds: 400}} },
 		"MxshieldOwnAddressListed": func(s *control.Status) { s.Own = &control.OwnCount{Listed: 1} },
-		"MxshieldMessagesLost":     func(s *control.Status) { s.Notify = []control.NotifyWay{{Way: "mail", Failed: 1}} },
+		"MxshieldMessagesLost":     func(s *control.Status) { s.Notify = []control.NotifyChannel{{Way: "mail", Failed: 1}} },
 		"MxshieldFloodLasts":       func(s *control.Status) { s.Flood = &control.Flood{Since: s.Started} },
 	} {
 		s := quiet

@@ -43,8 +43,8 @@ func (p *Publisher) Run(ctx context.Context) {
 	if p.cfg == nil {
 		return
 	}
-	Retry(ctx, p.warnings, "publish", "the block table is not served as a DNS list; it is tried again", func() error {
-		s, err := dnszone.Listen(dnszone.Options{Zone: p.cfg.Zone, Known: p.cfg.Known, Listen: p.cfg.Listen, Clients: slices.Concat(loopbackPrefixes, p.cfg.Clients), Node: p.node, Lookup: p.Lookup, KnownAs: p.KnownAs, Log: p.log,
+	ServeWithRetry(ctx, p.warnings, "publish", "the block table is not served as a DNS list; it is tried again", func() error {
+		s, err := dnszone.Listen(dnszone.Options{Zone: p.cfg.Zone, KnownZone: p.cfg.KnownSendersZone, Listen: p.cfg.Listen, Clients: slices.Concat(loopbackPrefixes, p.cfg.Clients), Node: p.node, Lookup: p.Lookup, KnownReason: p.KnownSenderReason, Log: p.log,
 			ListenUDP: p.sockets.ListenUDP, ListenTCP: p.sockets.ListenTCP})
 		if err != nil {
 			return err
@@ -72,10 +72,10 @@ func (p *Publisher) Lookup(a netip.Addr) (dnszone.Listing, bool) {
 // KnownSenderReason describes why a is a known sender, or returns "" if it is not one. An address qualifies if its mail
 // was accepted on two days or if local users send mail to it. A login is no evidence of legitimate mail, and a blocked
 // source never qualifies.
-func (p *Publisher) KnownAs(a netip.Addr) string {
+func (p *Publisher) KnownSenderReason(a netip.Addr) string {
 	now := time.Now()
-	why := p.known.Of(a, p.table.Steady(now))
-	if why = (known.Why{Days: why.Days, Wrote: why.Wrote}); why.Days < 2 && !why.Wrote || p.table.Blocks(netip.PrefixFrom(a, a.BitLen()), block.ScopeMX, now) {
+	why := p.known.Lookup(a, p.table.TrustedNow(now))
+	if why = (known.Reasons{Days: why.Days, Outbound: why.Outbound}); why.Days < 2 && !why.Outbound || p.table.Blocks(netip.PrefixFrom(a, a.BitLen()), block.ScopeMX, now) {
 		return ""
 	}
 	return why.String()
@@ -86,7 +86,7 @@ func (p *Publisher) Status(to *control.Status, _ map[string]string) {
 	if p.cfg == nil {
 		return
 	}
-	st := &control.Publish{Zone: p.cfg.Zone, Known: p.cfg.Known, Listen: p.cfg.Listen.String()}
+	st := &control.Publish{Zone: p.cfg.Zone, Known: p.cfg.KnownSendersZone, Listen: p.cfg.Listen.String()}
 	if s := p.Server.Load(); s != nil {
 		n := s.Stats()
 		st.Listen, st.Queries, st.Listed, st.Refused = s.Addr().String(), n.Queries, n.Listed, n.Refused

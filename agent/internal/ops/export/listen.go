@@ -21,7 +21,7 @@ import (
 const listenRetryInterval = 30 * time.Second
 
 // ListenAddrs returns the addresses on which the agent listens. systemd keeps these sockets open across restarts.
-func Addresses(cfg *config.Config) (list []net.Addr) {
+func ListenAddrs(cfg *config.Config) (list []net.Addr) {
 	both := func(addr netip.AddrPort) {
 		list = append(list, net.UDPAddrFromAddrPort(addr), net.TCPAddrFromAddrPort(addr))
 	}
@@ -45,7 +45,7 @@ func Addresses(cfg *config.Config) (list []net.Addr) {
 }
 
 // ServeWithRetry calls serve until ctx is canceled. When serve fails, it raises a warning and retries after a delay.
-func Retry(ctx context.Context, warnings *health.Warnings, key, text string, serve func() error) {
+func ServeWithRetry(ctx context.Context, warnings *health.Warnings, key, text string, serve func() error) {
 	for {
 		err := serve()
 		if ctx.Err() != nil {

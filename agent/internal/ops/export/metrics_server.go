@@ -21,7 +21,7 @@ import (
 )
 
 // MetricsServer serves the metrics to Prometheus.
-type Scrapes struct {
+type MetricsServer struct {
 	addr      netip.AddrPort // invalid if metrics are disabled
 	log       *slog.Logger
 	warnings  *health.Warnings
@@ -30,12 +30,12 @@ type Scrapes struct {
 	boundAddr atomic.Pointer[string] // the listener's address, or nil while not serving
 }
 
-func NewScrapes(addr netip.AddrPort, sockets *fdstore.Sockets, status func() control.Status, log *slog.Logger, warnings *health.Warnings) *Scrapes {
-	return &Scrapes{addr: addr, log: log, warnings: warnings, sockets: sockets, status: status}
+func NewMetricsServer(addr netip.AddrPort, sockets *fdstore.Sockets, status func() control.Status, log *slog.Logger, warnings *health.Warnings) *MetricsServer {
+	return &MetricsServer{addr: addr, log: log, warnings: warnings, sockets: sockets, status: status}
 }
 
 // newRegistry returns a registry with the metrics of the agent, the Go runtime and the process.
-func (s *Scrapes) newRegistry(g *task.Group) (*prometheus.Registry, error) {
+func (s *MetricsServer) newRegistry(g *task.Group) (*prometheus.Registry, error) {
 	reg := prometheus.NewRegistry()
 	return reg, errors.Join(
 		reg.Register(guardedCollector{newCollector(s.status), g}),
@@ -58,7 +58,7 @@ func (c guardedCollector) Collect(to chan<- prometheus.Metric) {
 
 // Run serves metrics until ctx is canceled. If a scrape panics, Run closes the listener and re-panics. It may then be
 // called again.
-func (s *Scrapes) Run(ctx context.Context) error {
+func (s *MetricsServer) Run(ctx context.Context) error {
 	if !s.addr.IsValid() {
 		return nil
 	}
@@ -68,7 +68,7 @@ func (s *Scrapes) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	Retry(ctx, s.warnings, "metrics", "there are no metrics; it is tried again", func() error {
+	ServeWithRetry(ctx, s.warnings, "metrics", "there are no metrics; it is tried again", func() error {
 		l, err := s.sockets.ListenTCP("tcp", net.TCPAddrFromAddrPort(s.addr))
 		if err != nil {
 			return err
@@ -84,7 +84,7 @@ func (s *Scrapes) Run(ctx context.Context) error {
 }
 
 // Status adds the address of the metrics endpoint to the status.
-func (s *Scrapes) Status(to *control.Status, _ map[string]string) {
+func (s *MetricsServer) Status(to *control.Status, _ map[string]string) {
 	if addr := s.boundAddr.Load(); addr != nil {
 		to.Metrics = *addr
 	}

@@ -48,12 +48,12 @@ func fullStatus() control.Status {
 			Lists: []control.DNSList{{Zone: "bl.example", IPv4: "ok", IPv6: "suspended", Left: 5}},
 		},
 		Own: &control.OwnCount{Watched: 2, Listed: 1, Lists: map[string]int{"bl.example": 1}}, Publish: &control.Publish{Queries: 4},
-		Hold: &control.Hold{IPv4: true, Held: 8, Listed: 1, Millis: 500}, Limits: &control.Limits{SYNPerSource: 20},
-		Told:            &control.Told{Knocks: 9, Heard: 2},
+		Hold: &control.PreAcceptStatus{IPv4: true, Held: 8, Listed: 1, Millis: 500}, Limits: &control.Limits{SYNPerSource: 20},
+		Told:            &control.ResponderStatus{Knocks: 9, Heard: 2},
 		Flood:           &control.Flood{Since: time.Unix(1000, 0), Share: 0.25, Served: 90, Waiting: 10, Strangers: 80, Floods: 2},
 		FloodSubmission: &control.Flood{Since: time.Unix(1000, 0), Share: 0.5, Served: 7, Strangers: 5},
 		Cluster:         &control.ClusterStatus{States: map[string]int{"alive": 2}, Counters: map[string]uint64{"refused": 3}, Lag: 4},
-		Notify:          []control.NotifyWay{{Way: "mail", Sent: 2}},
+		Notify:          []control.NotifyChannel{{Way: "mail", Sent: 2}},
 	}
 }
 

@@ -24,7 +24,7 @@ func TestMetricsServerRestartsAfterPanic(t *testing.T) {
 	t.Parallel()
 	var fault tasktest.Fault
 	log := slog.New(slog.DiscardHandler)
-	s := NewScrapes(netip.MustParseAddrPort("127.0.0.1:0"), nil, func() control.Status {
+	s := NewMetricsServer(netip.MustParseAddrPort("127.0.0.1:0"), nil, func() control.Status {
 		fault.Check()
 		return fullStatus()
 	}, log, health.NewWarnings(log))

@@ -76,7 +76,7 @@ func (w *feedWorker) listTTL() time.Duration {
 
 // activateList puts a list into the table and updates its record.
 func (w *feedWorker) activateList(r *sourceRecord, list *block.Prefixes, t *Impact, now time.Time) {
-	l := block.FeedList{Name: w.Name, Source: w.Source(), Reason: w.From(), List: *list, Known: t.KnownSenders, Until: now.Add(w.listTTL()).Round(time.Second)}
+	l := block.FeedList{Name: w.Name, Source: w.SourceHash(), Reason: w.Location(), List: *list, Known: t.KnownSenders, Until: now.Add(w.listTTL()).Round(time.Second)}
 	store := true
 	if w.LAPI != "" {
 		if old, _ := w.activeList(); old.Until.Sub(now) > lapiListTTL*3/4 {

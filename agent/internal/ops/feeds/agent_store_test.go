@@ -41,7 +41,7 @@ func TestConfiguredFeedFollowsConfig(t *testing.T) {
 	stop := agenttest.Go(t, agent.Feeds.Run)
 
 	list := []feeds.Feed{{Name: "bad", File: path}}
-	agent.Feeds.Fetched.Configure(list)
+	agent.Feeds.Fetcher.Configure(list)
 	wait := func(want bool) {
 		t.Helper()
 		for end := time.Now().Add(time.Minute); agent.Drops("198.18.0.8") != want; time.Sleep(time.Millisecond) {
@@ -69,7 +69,7 @@ func TestConfiguredFeedFollowsConfig(t *testing.T) {
 	if _, err := agent.Server.AcceptFeed("ann", "bad"); err == nil {
 		t.Error("AcceptFeed succeeded without a pending list")
 	}
-	agent.Feeds.Fetched.Configure(nil)
+	agent.Feeds.Fetcher.Configure(nil)
 	wait(false)
 	stop() // waits until the file is removed
 	if _, err := os.Stat(agent.Feeds.Path("bad")); !os.IsNotExist(err) || !agent.Drops("198.18.9.1") {
@@ -129,7 +129,7 @@ func TestFeedWithKnownSendersNeedsApproval(t *testing.T) {
 	if err := os.Chtimes(path, now, now.Add(-time.Hour)); err != nil {
 		t.Fatal(err)
 	}
-	agent.Feeds.Fetched.Configure([]feeds.Feed{{Name: "bad", File: path}})
+	agent.Feeds.Fetcher.Configure([]feeds.Feed{{Name: "bad", File: path}})
 	agenttest.Go(t, agent.Feeds.Run)
 	for end := time.Now().Add(time.Minute); len(agent.Server.Feeds()) == 0 || agent.Server.Feeds()[0].Waiting == nil; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {

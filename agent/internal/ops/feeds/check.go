@@ -31,5 +31,5 @@ func Check(ctx context.Context, f Feed, agent string) error {
 	if err != nil {
 		return err // unreachable: config validation rejects invalid URLs
 	}
-	return fetch.Reach(ctx, u)
+	return fetch.CheckReachable(ctx, u)
 }

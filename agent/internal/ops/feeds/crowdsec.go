@@ -103,7 +103,7 @@ func (d *lapiDecision) prefix() (p netip.Prefix, ok bool) {
 	default: // other scopes, such as country, AS or user name
 		return p, false
 	}
-	return p, err == nil && !listfile.Nowhere(p) && new(block.Prefixes).Add(p) == nil
+	return p, err == nil && !listfile.IsUnroutable(p) && new(block.Prefixes).Add(p) == nil
 }
 
 // originLabel returns the origin in the format of CrowdSec's other bouncers, which includes the name of a subscribed
@@ -155,7 +155,7 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 		p.state.apply(new(decisionStream), false, now) // drops the decisions that have expired
 		p.applyDecisions(&p.state, err, now)
 		p.lastFullSync = time.Time{}
-		var later *fetch.Later
+		var later *fetch.RetryAfterError
 		if errors.As(err, &later) {
 			return time.Until(later.Until)
 		}

@@ -36,7 +36,7 @@ const (
 
 func newLAPI(url, key, agent string) *lapiClient {
 	// The LAPI derives the bouncer's type and version from a User-Agent of the form name/version.
-	client := fetch.New(fetch.Options{Agent: agent, MaxBytes: maxStreamBytes, Timeout: streamTimeout, Secrets: append(urlSecrets(url), key)})
+	client := fetch.New(fetch.Options{UserAgent: agent, MaxBytes: maxStreamBytes, Timeout: streamTimeout, Secrets: append(urlSecrets(url), key)})
 	return &lapiClient{strings.TrimSuffix(url, "/"), key, client}
 }
 
@@ -150,7 +150,7 @@ func (l *lapiClient) checkKey(ctx context.Context) error {
 }
 
 // do sends a request and treats any status from 300 up as an error. read is as in [fetch.Client.Stream].
-func (l *lapiClient) do(ctx context.Context, method, path string, body any, read func(io.Reader) error) (*fetch.Answer, error) {
+func (l *lapiClient) do(ctx context.Context, method, path string, body any, read func(io.Reader) error) (*fetch.Response, error) {
 	var text []byte
 	if body != nil {
 		var err error
@@ -170,9 +170,9 @@ func (l *lapiClient) do(ctx context.Context, method, path string, body any, read
 		return a, err
 	case a.Status == http.StatusForbidden || a.Status == http.StatusUnauthorized:
 		// The LAPI returns the same status for an invalid key and for a busy database.
-		return a, hint.New("if it stays so, "+newKeyHint, "it does not take the key, or its database is busy (%s)", a.Says())
+		return a, hint.New("if it stays so, "+newKeyHint, "it does not take the key, or its database is busy (%s)", a.StatusText())
 	case a.Status >= 300:
-		return a, errors.New("it answers " + a.Says())
+		return a, errors.New("it answers " + a.StatusText())
 	}
 	return a, nil
 }

@@ -42,10 +42,10 @@ func (w *feedWorker) nextFetchLocked(r *sourceRecord, now time.Time) time.Time {
 	if w.File != "" {
 		return r.LastRequest.Add(filePollInterval)
 	}
-	if latest := now.Add(2 * config.MaxEvery); r.NextRequest.After(latest) { // the time was saved while the clock was wrong
+	if latest := now.Add(2 * config.MaxFeedInterval); r.NextRequest.After(latest) { // the time was saved while the clock was wrong
 		return now
 	}
-	if earliest := r.LastRequest.Add(config.MinEvery); earliest.Before(r.NextRequest) && r.LastError == "" && !w.hasCopy(r) {
+	if earliest := r.LastRequest.Add(config.MinFeedInterval); earliest.Before(r.NextRequest) && r.LastError == "" && !w.hasCopy(r) {
 		return earliest // no local copy: the feed was re-added, or a restart lost the pending list
 	}
 	return r.NextRequest
@@ -62,7 +62,7 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 	// Persist the request time before sending the request, so that a crash loop cannot exceed the publisher's rate
 	// limit.
 	err := w.updateRecord(func(r *sourceRecord) {
-		r.LastRequest, r.NextRequest = now, now.Add(config.MinEvery)
+		r.LastRequest, r.NextRequest = now, now.Add(config.MinFeedInterval)
 		before, known = *r, w.hasCopy(r)
 	})
 	if err != nil {
@@ -79,7 +79,7 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 			w.scheduleRetry(r, err, now)
 			return
 		}
-		r.NextRequest = now.Add(w.Every + rand.N(w.Every/10))
+		r.NextRequest = now.Add(w.Interval + rand.N(w.Interval/10))
 		if list == nil {
 			w.confirmUnchanged(r, now)
 			return
@@ -99,7 +99,7 @@ func (w *feedWorker) hasCopy(r *sourceRecord) bool {
 }
 
 // download requests the list. If known is true, the request is conditional (RFC 9110, section 13.1).
-func (w *feedWorker) download(ctx context.Context, r *sourceRecord, known bool) (*fetch.Answer, error) {
+func (w *feedWorker) download(ctx context.Context, r *sourceRecord, known bool) (*fetch.Response, error) {
 	q, err := http.NewRequest(http.MethodGet, w.URL, nil)
 	if err != nil {
 		return nil, errors.New("its URL cannot be used") // err would reveal the full URL
@@ -115,11 +115,11 @@ func (w *feedWorker) download(ctx context.Context, r *sourceRecord, known bool) 
 }
 
 func (w *feedWorker) newClient() *fetch.Client {
-	return fetch.New(fetch.Options{Agent: w.feeds.o.UserAgent, MaxBytes: maxListBytes, Timeout: downloadTimeout, Secrets: urlSecrets(w.URL), Redirects: true})
+	return fetch.New(fetch.Options{UserAgent: w.feeds.o.UserAgent, MaxBytes: maxListBytes, Timeout: downloadTimeout, Secrets: urlSecrets(w.URL), FollowRedirects: true})
 }
 
 // parseResponse returns the list in an HTTP response, or nil if the list has not changed.
-func (w *feedWorker) parseResponse(a *fetch.Answer, err error) (list *block.Prefixes, parseErr error) {
+func (w *feedWorker) parseResponse(a *fetch.Response, err error) (list *block.Prefixes, parseErr error) {
 	defer w.feeds.recoverPanic(&parseErr)
 	switch {
 	case err != nil:
@@ -127,7 +127,7 @@ func (w *feedWorker) parseResponse(a *fetch.Answer, err error) (list *block.Pref
 	case a.Status == http.StatusNotModified:
 		return nil, nil
 	case a.Status != http.StatusOK:
-		return nil, errors.New("it answers " + a.Says())
+		return nil, errors.New("it answers " + a.StatusText())
 	}
 	if list, err = parseList(a.Body); err != nil {
 		return nil, errors.New(w.newClient().Redact(err.Error()))
@@ -158,13 +158,13 @@ func parseList(text []byte) (*block.Prefixes, error) {
 
 // scheduleRetry records a failed download and sets the time of the next attempt.
 func (w *feedWorker) scheduleRetry(r *sourceRecord, err error, now time.Time) {
-	wait := min(config.MinEvery<<min(r.Failures, 10), max(w.Every, config.MinEvery))
-	var later *fetch.Later
+	wait := min(config.MinFeedInterval<<min(r.Failures, 10), max(w.Interval, config.MinFeedInterval))
+	var later *fetch.RetryAfterError
 	switch {
 	case errors.As(err, &later):
 		wait = max(wait, time.Until(later.Until))
 	case errors.Is(err, fetch.ErrNotReached):
-		wait = min(unreachableRetryInterval<<min(r.Failures, 10), config.MinEvery)
+		wait = min(unreachableRetryInterval<<min(r.Failures, 10), config.MinFeedInterval)
 	}
 	r.recordFailure(now, shortError(err))
 	r.NextRequest = now.Add(wait)

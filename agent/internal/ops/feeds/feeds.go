@@ -103,8 +103,8 @@ func (f *Feeds) Configure(list []Feed) {
 		} else {
 			f.workers = append(f.workers, &feedWorker{Feed: x, feeds: f})
 		}
-		if f.records[x.Source()] == nil {
-			f.records[x.Source()] = &sourceRecord{}
+		if f.records[x.SourceHash()] == nil {
+			f.records[x.SourceHash()] = &sourceRecord{}
 		}
 	}
 	select {
@@ -137,7 +137,7 @@ func (f *Feeds) Run(ctx context.Context) {
 				delete(running, w)
 			}
 		}
-		f.Tidy(time.Now())
+		f.SyncWithConfig(time.Now())
 		for _, w := range list {
 			if running[w] == nil {
 				running[w] = startWorker(ctx, g, w.run)
@@ -160,12 +160,12 @@ func startWorker(ctx context.Context, g *task.Group, run func(context.Context)) 
 }
 
 // SyncWithConfig removes the lists whose source is no longer configured, and renames those whose feed was renamed.
-func (f *Feeds) Tidy(now time.Time) {
+func (f *Feeds) SyncWithConfig(now time.Time) {
 	f.applyMu.Lock()
 	defer f.applyMu.Unlock()
 	feeds := f.currentWorkers()
 	workerIndex := func(l block.FeedList) int {
-		return slices.IndexFunc(feeds, func(w *feedWorker) bool { return w.Source() == l.Source })
+		return slices.IndexFunc(feeds, func(w *feedWorker) bool { return w.SourceHash() == l.Source })
 	}
 	var renamed []block.FeedList
 	for _, l := range f.o.Table.Lists() {
@@ -184,7 +184,7 @@ func (f *Feeds) Tidy(now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	maps.DeleteFunc(f.records, func(source string, r *sourceRecord) bool {
-		return now.Sub(r.LastRequest) > removedSourceTTL && !slices.ContainsFunc(f.workers, func(w *feedWorker) bool { return w.Source() == source })
+		return now.Sub(r.LastRequest) > removedSourceTTL && !slices.ContainsFunc(f.workers, func(w *feedWorker) bool { return w.SourceHash() == source })
 	})
 }
 
@@ -204,7 +204,7 @@ func (f *Feeds) renameList(l block.FeedList, w *feedWorker) {
 func (w *feedWorker) loadRecord() sourceRecord {
 	w.feeds.mu.Lock()
 	defer w.feeds.mu.Unlock()
-	return *w.feeds.records[w.Source()]
+	return *w.feeds.records[w.SourceHash()]
 }
 
 // updateRecord applies change to the source's record and returns once it is on disk. It also serializes list activation
@@ -217,7 +217,7 @@ func (w *feedWorker) updateRecord(change func(r *sourceRecord)) error {
 	r := w.loadRecord()
 	was := r
 	change(&r)
-	b, err := f.setRecord(w.Source(), &r)
+	b, err := f.setRecord(w.SourceHash(), &r)
 	was.LastConfirmed = r.LastConfirmed
 	if w.URL == "" {
 		was.LastRequest, was.Failures, was.LastAssessed, was.LastActivated = r.LastRequest, r.Failures, r.LastAssessed, r.LastActivated
@@ -250,7 +250,7 @@ func (f *Feeds) recoverPanic(err *error) {
 // activeList returns the list that is currently enforced for this feed.
 func (w *feedWorker) activeList() (l block.FeedList, ok bool) {
 	for _, l := range w.feeds.o.Table.Lists() {
-		if l.Name == w.Name && l.Source == w.Source() {
+		if l.Name == w.Name && l.Source == w.SourceHash() {
 			return l, true
 		}
 	}

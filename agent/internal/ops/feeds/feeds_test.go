@@ -93,7 +93,7 @@ func newFeedFixture(t *testing.T) *feedFixture {
 	}))
 	t.Cleanup(srv.Close)
 	s.url = strings.Replace(srv.URL, "://", "://user:"+secret+"@", 1)
-	s.feed = Feed{Name: "bad", URL: s.url + "/" + secret + "/bad.txt?key=" + secret, Every: config.DefaultEvery}
+	s.feed = Feed{Name: "bad", URL: s.url + "/" + secret + "/bad.txt?key=" + secret, Interval: config.DefaultFeedInterval}
 	s.start(s.feed)
 	return s
 }
@@ -104,7 +104,7 @@ func (s *feedFixture) start(list ...Feed) {
 		Feeds: list, UserAgent: "mxshield/1", Saved: s.saved, Save: func(b []byte) error { s.saved = b; return nil }, Table: s.table,
 		Log: slog.New(slog.NewTextHandler(&s.log, nil)),
 	})
-	s.feeds.Tidy(testStart)
+	s.feeds.SyncWithConfig(testStart)
 }
 
 // refreshIfDue fetches the first feed if it is due at now.
@@ -119,7 +119,7 @@ func (s *feedFixture) refreshIfDue(now time.Time) *feedFixture {
 	return s
 }
 
-func (s *feedFixture) sourceName() string           { return s.feeds.States()[0].From() }
+func (s *feedFixture) sourceName() string           { return s.feeds.States()[0].Location() }
 func (s *feedFixture) warning(now time.Time) string { x := s.feeds.States()[0]; return x.Warning(now) }
 
 // state returns the error and the approval reason of the first feed.
@@ -191,15 +191,15 @@ func TestBadResponseKeepsLastGoodList(t *testing.T) {
 				}
 			}
 		}, "longer than", time.Hour},
-		"grown":  {respondText(addressList(1000)), "waits: it has 1000 prefixes, and the one before had 300", config.DefaultEvery},
-		"an ISP": {respondText(addressList(300) + "203.0.0.0/12\n"), "waits: it has 3496 times as many addresses as the one before", config.DefaultEvery},
-		"shrunk": {respondText(addressList(20)), "waits: it has 20 prefixes, and the one before had 300", config.DefaultEvery},
+		"grown":  {respondText(addressList(1000)), "waits: it has 1000 prefixes, and the one before had 300", config.DefaultFeedInterval},
+		"an ISP": {respondText(addressList(300) + "203.0.0.0/12\n"), "waits: it has 3496 times as many addresses as the one before", config.DefaultFeedInterval},
+		"shrunk": {respondText(addressList(20)), "waits: it has 20 prefixes, and the one before had 300", config.DefaultFeedInterval},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newFeedFixture(t)
 			s.handler = respondText(addressList(300))
 			s.refreshIfDue(testStart)
-			now := testStart.Add(config.DefaultEvery + config.DefaultEvery/10)
+			now := testStart.Add(config.DefaultFeedInterval + config.DefaultFeedInterval/10)
 			s.handler = x.handler
 			s.refreshIfDue(now)
 			if got := s.state(); s.activePrefixes() != 300 || !strings.Contains(got, x.wantErr) {
@@ -209,7 +209,7 @@ func TestBadResponseKeepsLastGoodList(t *testing.T) {
 				t.Errorf("next request after %s, want %s", next, x.wait)
 			}
 			s.handler = respondText(addressList(310))
-			s.refreshIfDue(now.Add(2 * config.DefaultEvery))
+			s.refreshIfDue(now.Add(2 * config.DefaultFeedInterval))
 			if s.activePrefixes() != 310 || s.state() != "" {
 				t.Errorf("after a valid list: %d prefixes, %q", s.activePrefixes(), s.state())
 			}
@@ -234,7 +234,7 @@ func TestRestartAndReloadCauseNoExtraRequests(t *testing.T) {
 	}
 	// A request counts against the rate limit even if the agent crashes during it.
 	s.handler = func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
-	now := testStart.Add(2 * config.DefaultEvery)
+	now := testStart.Add(2 * config.DefaultFeedInterval)
 	s.refreshIfDue(now).start(s.feed)
 	s.refreshIfDue(now.Add(59 * time.Minute))
 	if s.requests.Load() != 2 {
@@ -255,13 +255,13 @@ func TestConditionalRequestNeedsLocalCopy(t *testing.T) {
 		_, _ = io.WriteString(w, addressList(10))
 	}
 	s.refreshIfDue(testStart)
-	later := testStart.Add(2 * config.DefaultEvery)
+	later := testStart.Add(2 * config.DefaultFeedInterval)
 	s.refreshIfDue(later)
 	if l := s.table.lists["bad"]; s.requests.Load() != 2 || s.state() != "" || !l.Until.Equal(later.Add(defaultListTTL)) {
 		t.Errorf("%d requests, %q, until %s", s.requests.Load(), s.state(), l.Until)
 	}
 	delete(s.table.lists, "bad") // simulates an agent that was stopped for a month
-	later = testStart.Add(30 * config.DefaultEvery)
+	later = testStart.Add(30 * config.DefaultFeedInterval)
 	s.start(s.feed)
 	if s.refreshIfDue(later); s.activePrefixes() != 10 {
 		t.Errorf("after a month %d prefixes are active: %q", s.activePrefixes(), s.state())
@@ -286,7 +286,7 @@ func TestPendingApprovalSurvivesRestart(t *testing.T) {
 				}
 				s.table.senders = append(s.table.senders, a)
 			}
-			now := testStart.Add(2 * config.DefaultEvery)
+			now := testStart.Add(2 * config.DefaultFeedInterval)
 			s.handler = respondText(x.list)
 			s.refreshIfDue(now)
 			if s.activePrefixes() != 270 || !strings.Contains(s.state(), x.wantErr) || !strings.Contains(s.warning(now), "mxshieldctl feed accept bad") {
@@ -307,7 +307,7 @@ func TestPendingApprovalSurvivesRestart(t *testing.T) {
 			if x.allowed == "" && known.Len() != 30 {
 				t.Errorf("%d known senders are exempt", known.Len())
 			}
-			s.refreshIfDue(next.Add(2 * config.DefaultEvery)) // the same list needs no second approval
+			s.refreshIfDue(next.Add(2 * config.DefaultFeedInterval)) // the same list needs no second approval
 			if _, err := s.feeds.Accept("bad", now); s.state() != "" || err == nil {
 				t.Errorf("%q, %v", s.state(), err)
 			}
@@ -331,7 +331,7 @@ func TestListCoveringMuchAddressSpaceNeedsApproval(t *testing.T) {
 	}
 	now := testStart
 	for n := 200; n <= 1000; n += 100 {
-		now = now.Add(2 * config.DefaultEvery)
+		now = now.Add(2 * config.DefaultFeedInterval)
 		s.handler = respondText(networks(n))
 		s.refreshIfDue(now)
 	}
@@ -341,7 +341,7 @@ func TestListCoveringMuchAddressSpaceNeedsApproval(t *testing.T) {
 	if _, err := s.feeds.Accept("bad", now); err != nil || s.activePrefixes() != 1000 {
 		t.Errorf("%d prefixes, %v", s.activePrefixes(), err)
 	}
-	now = now.Add(2 * config.DefaultEvery)
+	now = now.Add(2 * config.DefaultFeedInterval)
 	s.handler = respondText(networks(1100))
 	if s.refreshIfDue(now); s.activePrefixes() != 1100 {
 		t.Errorf("after approval: %d prefixes, %q", s.activePrefixes(), s.state())
@@ -357,7 +357,7 @@ func TestJumpInListedKnownSendersNeedsApproval(t *testing.T) {
 	s.handler = respondText(addressList(300))
 	s.refreshIfDue(testStart)
 	s.handler = respondText(addressList(300) + "203.0.0.0/26\n")
-	if s.refreshIfDue(testStart.Add(2 * config.DefaultEvery)); s.activePrefixes() != 300 || !strings.Contains(s.state(), "waits: it has 64 senders whose mail was accepted lately, and the one before had 0") {
+	if s.refreshIfDue(testStart.Add(2 * config.DefaultFeedInterval)); s.activePrefixes() != 300 || !strings.Contains(s.state(), "waits: it has 64 senders whose mail was accepted lately, and the one before had 0") {
 		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
 	}
 }
@@ -375,11 +375,11 @@ func TestUnsavedListIsDownloadedAgain(t *testing.T) {
 	}
 	s.table.diskFull = true
 	s.refreshIfDue(testStart)
-	old := block.FeedList{Name: "bad", Source: s.feed.Source(), Until: testStart.Add(defaultListTTL)}
+	old := block.FeedList{Name: "bad", Source: s.feed.SourceHash(), Until: testStart.Add(defaultListTTL)}
 	s.table.lists["bad"] = old
 	s.table.diskFull = false
 	s.start(s.feed)
-	if s.refreshIfDue(testStart.Add(2 * config.DefaultEvery)); s.activePrefixes() != 10 {
+	if s.refreshIfDue(testStart.Add(2 * config.DefaultFeedInterval)); s.activePrefixes() != 10 {
 		t.Errorf("%d prefixes", s.activePrefixes())
 	}
 }
@@ -389,7 +389,7 @@ func TestAcceptActivatesPendingListWithoutRequest(t *testing.T) {
 	s.handler = respondText(addressList(300))
 	s.refreshIfDue(testStart)
 	s.handler = respondText(addressList(2000))
-	now := testStart.Add(2 * config.DefaultEvery)
+	now := testStart.Add(2 * config.DefaultFeedInterval)
 	s.refreshIfDue(now)
 	if next, err := s.feeds.Accept("bad", now); err != nil || !next.IsZero() || s.activePrefixes() != 2000 || s.warning(now) != "" || s.requests.Load() != 2 {
 		t.Errorf("%s, %v, %d prefixes, %q, %d requests", next, err, s.activePrefixes(), s.warning(now), s.requests.Load())
@@ -420,10 +420,10 @@ func TestListsFollowRenamedAndRemovedFeeds(t *testing.T) {
 	if s.start(moved); names() != "mine 0" {
 		t.Errorf("after changing the URL: %s", names())
 	}
-	s.table.lists["one"] = block.FeedList{Name: "one", Source: Feed{File: "/1"}.Source()}
-	s.table.lists["two"] = block.FeedList{Name: "two", Source: Feed{File: "/2"}.Source()}
+	s.table.lists["one"] = block.FeedList{Name: "one", Source: Feed{File: "/1"}.SourceHash()}
+	s.table.lists["two"] = block.FeedList{Name: "two", Source: Feed{File: "/2"}.SourceHash()}
 	s.start(Feed{Name: "one", File: "/2"}, Feed{Name: "two", File: "/1"})
-	if names() != "mine 0, one 0, two 0" || s.table.lists["one"].Source != (Feed{File: "/2"}).Source() {
+	if names() != "mine 0, one 0, two 0" || s.table.lists["one"].Source != (Feed{File: "/2"}).SourceHash() {
 		t.Errorf("after swapping names: %s", names())
 	}
 	s.start(s.feed)
@@ -431,7 +431,7 @@ func TestListsFollowRenamedAndRemovedFeeds(t *testing.T) {
 	if s.feeds.Configure(nil); names() != "bad 10, mine 0" {
 		t.Fatal(names())
 	}
-	if s.feeds.Tidy(testStart); names() != "mine 0" {
+	if s.feeds.SyncWithConfig(testStart); names() != "mine 0" {
 		t.Errorf("after removing the feed: %s", names())
 	}
 }
@@ -441,11 +441,11 @@ func TestStaleListWarnsOnlyAfterRepeatedFailures(t *testing.T) {
 	s.handler = respondText(addressList(10))
 	s.refreshIfDue(testStart)
 	s.handler = respondStatus(500)
-	now := testStart.Add(config.DefaultEvery + config.DefaultEvery/10)
+	now := testStart.Add(config.DefaultFeedInterval + config.DefaultFeedInterval/10)
 	if s.refreshIfDue(now); s.warning(now) != "" {
 		t.Errorf("after one failure: %s", s.warning(now))
 	}
-	now = testStart.Add(4 * config.DefaultEvery)
+	now = testStart.Add(4 * config.DefaultFeedInterval)
 	if s.refreshIfDue(now); !strings.Contains(s.warning(now), "feed bad is old since 2026-12-23") {
 		t.Errorf("after four days: %q", s.warning(now))
 	}

@@ -53,7 +53,7 @@ func (s *State) Warning(now time.Time) string {
 	}
 	limit, what := failureWarningDelay, "is not read"
 	if s.URL != "" && s.Active {
-		limit, what = maxMissedRefreshes*s.Every, "is old"
+		limit, what = maxMissedRefreshes*s.Interval, "is old"
 	}
 	since := s.LastConfirmed
 	if !s.Active {
@@ -62,7 +62,7 @@ func (s *State) Warning(now time.Time) string {
 	if now.Sub(since) < limit {
 		return ""
 	}
-	return fmt.Sprintf("feed %s %s since %s: %s: %s", s.Name, what, since.Local().Format("2006-01-02 15:04 MST"), s.From(), s.LastError)
+	return fmt.Sprintf("feed %s %s since %s: %s: %s", s.Name, what, since.Local().Format("2006-01-02 15:04 MST"), s.Location(), s.LastError)
 }
 
 // formatKnownSenders formats the known senders on a pending list for a warning.

@@ -26,7 +26,7 @@ type Store struct {
 	dir string
 	mu  sync.Mutex // serializes manual changes
 
-	Fetched *Feeds // fetches the configured feeds
+	Fetcher *Feeds // fetches the configured feeds
 	// filesMu is held while a feed is changed in the table and in its file. The state writer also acquires it, so its
 	// holder must not wait for the state writer.
 	filesMu sync.Mutex
@@ -45,7 +45,7 @@ type StoreOptions struct {
 }
 
 func NewStore(o StoreOptions) *Store {
-	f := &Store{o: o, dir: filepath.Join(filepath.Dir(o.Config.State), store.FeedFolder)}
+	f := &Store{o: o, dir: filepath.Join(filepath.Dir(o.Config.State), store.FeedDir)}
 	f.initFetcher()
 	o.State.OnRecreate(f.rewriteAll)
 	return f
@@ -53,7 +53,7 @@ func NewStore(o StoreOptions) *Store {
 
 // Load restores the feeds that were stored before the restart. If a file cannot be read, only that feed is lost.
 func (s *Store) Load(now time.Time) {
-	store.TidyFeeds(s.dir)
+	store.RemoveTempFiles(s.dir)
 	files, _ := filepath.Glob(filepath.Join(s.dir, "*"+store.FeedSuffix))
 	for _, path := range files {
 		list, err := store.ReadFeed(path)
@@ -95,11 +95,11 @@ func firstPrefixes(all *block.Prefixes, limit int) (list []netip.Prefix) {
 }
 
 // KnownSendersIn returns the sources in list from which mail has been accepted.
-func (s *Store) KnownIn(list *block.Prefixes, now time.Time) (known block.Prefixes) {
+func (s *Store) KnownSendersIn(list *block.Prefixes, now time.Time) (known block.Prefixes) {
 	const batchSize = 4096
 	for from := 0; ; {
 		s.o.Score(func(score *score.Scorer) {
-			from = score.EachKnown(from, batchSize, now, func(p netip.Prefix) {
+			from = score.ScanSenders(from, batchSize, now, func(p netip.Prefix) {
 				if list.Covers(p) {
 					_ = known.Add(p) // cannot fail: a source is never too wide
 				}
@@ -119,7 +119,7 @@ func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	known := s.KnownIn(&list, now)
+	known := s.KnownSendersIn(&list, now)
 	done := control.FeedDone{Feed: block.FeedInfo{Name: r.Name, Reason: r.Reason, Since: now.UTC(), Prefixes: list.Len(), Known: known.Len()}}
 	done.Known = firstPrefixes(&known, 100)
 	if r.DryRun {
@@ -137,9 +137,9 @@ func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes)
 		s.o.Warnings.Warn("kernel", "not every block is in the kernel", err) // the table retries the kernel update
 	}
 	done.Feed = info
-	s.o.State.ByHand(user, "feed", netip.Prefix{}, fmt.Sprintf("%s: %s, %s spared", r.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), hint.Count(info.Known, "known sender", "known senders")))
+	s.o.State.RecordManual(user, "feed", netip.Prefix{}, fmt.Sprintf("%s: %s, %s spared", r.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), hint.Count(info.Known, "known sender", "known senders")))
 	if writeErr != nil {
-		return done, s.o.State.NotWritten(writeErr)
+		return done, s.o.State.WrapWriteError(writeErr)
 	}
 	return done, s.o.State.Sync()
 }
@@ -185,9 +185,9 @@ func (s *Store) RemoveFeed(user, name string) error {
 	if err != nil {
 		s.o.Warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
-	s.o.State.ByHand(user, "feed", netip.Prefix{}, name+": removed")
+	s.o.State.RecordManual(user, "feed", netip.Prefix{}, name+": removed")
 	if writeErr != nil {
-		return s.o.State.NotWritten(writeErr)
+		return s.o.State.WrapWriteError(writeErr)
 	}
 	return s.o.State.Sync()
 }

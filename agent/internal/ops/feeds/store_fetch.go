@@ -30,10 +30,10 @@ const fetchStateFile = "fetched.json"
 func (s *Store) initFetcher() {
 	path := filepath.Join(s.dir, fetchStateFile)
 	saved, _ := os.ReadFile(path) // if the file is missing, all lists are fetched again
-	s.Fetched = New(Options{
+	s.Fetcher = New(Options{
 		Feeds: s.o.Config.Feeds, UserAgent: control.AgentName(), Saved: saved, Table: s, Log: s.o.Log,
-		Save:           func(b []byte) error { return store.Replace(path, func(to io.Writer) { _, _ = to.Write(b) }) },
-		DroppedPackets: func(p netip.Prefix) uint64 { return datapath.DropsOf(s.o.Shield, p) }, TotalPackets: s.totalPackets,
+		Save:           func(b []byte) error { return store.WriteAtomically(path, func(to io.Writer) { _, _ = to.Write(b) }) },
+		DroppedPackets: func(p netip.Prefix) uint64 { return datapath.DropCount(s.o.Shield, p) }, TotalPackets: s.totalPackets,
 		Panics: s.o.Panics,
 	})
 }
@@ -41,7 +41,7 @@ func (s *Store) initFetcher() {
 // Run fetches the configured feeds until ctx is canceled.
 func (s *Store) Run(ctx context.Context) {
 	if !s.o.Config.Frozen { // an unreadable config must not cause feeds to be removed
-		s.Fetched.Run(ctx)
+		s.Fetcher.Run(ctx)
 	}
 }
 
@@ -50,10 +50,10 @@ func (s *Store) Lists() []block.FeedList { return s.o.Table.FeedLists() }
 
 // Assess reports which known senders and allowlisted networks a list covers.
 func (s *Store) Assess(list *block.Prefixes) Impact {
-	t := Impact{KnownSenders: s.KnownIn(list, time.Now())}
-	s.o.Score(func(score *score.Scorer) { t.TotalSenders = score.Senders() })
+	t := Impact{KnownSenders: s.KnownSendersIn(list, time.Now())}
+	s.o.Score(func(score *score.Scorer) { t.TotalSenders = score.SenderCount() })
 	for _, n := range s.o.Table.Never() {
-		if n.Sender && dnsallow.Named(n.Rule) && n.Prefix.Bits() < block.SourceOf(n.Prefix.Addr(), block.SourceBits6).Bits() && list.Covers(n.Prefix) {
+		if n.Sender && dnsallow.HasRulePrefix(n.Rule) && n.Prefix.Bits() < block.SourceOf(n.Prefix.Addr(), block.SourceBits6).Bits() && list.Covers(n.Prefix) {
 			t.AllowRule = n.Rule
 			break
 		}
@@ -107,14 +107,14 @@ func (s *Store) Feeds() (list []control.Feed) {
 	for _, l := range s.o.Table.FeedLists() {
 		list = append(list, control.Feed{FeedInfo: l.Info(), Senders: firstPrefixes(&l.Known, 10)})
 	}
-	for _, state := range s.Fetched.States() {
+	for _, state := range s.Fetcher.States() {
 		i := slices.IndexFunc(list, func(x control.Feed) bool { return x.Name == state.Name })
 		if i < 0 {
 			i = len(list)
 			list = append(list, control.Feed{FeedInfo: block.FeedInfo{Name: state.Name}})
 		}
 		x := &list[i]
-		x.From, x.Checked, x.Next, x.Problem = state.From(), state.LastConfirmed.UTC(), state.NextRequest.UTC(), state.LastError
+		x.From, x.Checked, x.Next, x.Problem = state.Location(), state.LastConfirmed.UTC(), state.NextRequest.UTC(), state.LastError
 		if w := state.Pending; w != nil {
 			x.Waiting = &control.FeedWaiting{Since: w.Since.UTC(), Why: w.Reason, Prefixes: w.Prefixes, Known: w.KnownSenders, Senders: w.Senders}
 		}
@@ -126,7 +126,7 @@ func (s *Store) Feeds() (list []control.Feed) {
 // Status adds the feeds to the status, with a warning for each that needs attention.
 func (s *Store) Status(to *control.Status, warnings map[string]string) {
 	to.Feeds = s.Feeds()
-	for _, state := range s.Fetched.States() {
+	for _, state := range s.Fetcher.States() {
 		if text := state.Warning(time.Now()); text != "" {
 			warnings["feed "+state.Name] = text
 		}
@@ -135,7 +135,7 @@ func (s *Store) Status(to *control.Status, warnings map[string]string) {
 
 // rejectIfConfigured returns an error if the feed is defined in the config and so cannot be changed manually.
 func (s *Store) rejectIfConfigured(name string) error {
-	if !slices.ContainsFunc(s.Fetched.States(), func(s State) bool { return s.Name == name }) {
+	if !slices.ContainsFunc(s.Fetcher.States(), func(s State) bool { return s.Name == name }) {
 		return nil
 	}
 	return &control.Error{
@@ -146,11 +146,11 @@ func (s *Store) rejectIfConfigured(name string) error {
 
 // AcceptFeed implements `mxshieldctl feed accept`.
 func (s *Store) AcceptFeed(user, name string) (control.Done, error) {
-	next, err := s.Fetched.Accept(name, time.Now())
+	next, err := s.Fetcher.Accept(name, time.Now())
 	if err != nil {
 		return control.Done{}, &control.Error{Status: http.StatusConflict, Text: err.Error(), Hint: hint.Of(err)}
 	}
-	s.o.State.ByHand(user, "feed", netip.Prefix{}, name+": new list accepted")
+	s.o.State.RecordManual(user, "feed", netip.Prefix{}, name+": new list accepted")
 	if !next.IsZero() {
 		return control.Done{Words: fmt.Sprintf("the new list of %s comes into force when it is fetched, at %s", name, control.LocalTime(next))}, s.o.State.Sync()
 	}

@@ -9,7 +9,7 @@ import (
 
 // ReportAccountCase raises an alert for a suspicious login that needs immediate attention. Ongoing brute force attacks
 // are reported by BruteForceAlerts instead.
-func (c *Collector) Account(ac *control.AccountCase, now time.Time) {
+func (c *Collector) ReportAccountCase(ac *control.AccountCase, now time.Time) {
 	if ac.Kind == control.CaseNewNetwork && c.Notifier.HasRecipients() {
 		c.Notifier.AddOneShot(now, Alert{Topic: loginTopic, Key: ac.Login, Text: ac.Login + ": " + ac.Text + ".", Hint: "If the owner does not know of it, give the account a new password and end its sessions."})
 	}
@@ -20,8 +20,8 @@ func (c *Collector) Account(ac *control.AccountCase, now time.Time) {
 const maxBruteForceAlerts = 100
 
 // BruteForceAlerts returns an alert for each account under a distributed brute force attack, oldest attack first.
-func (c *Collector) Guessed(now time.Time) (list []Alert) {
-	all := c.o.Accounts.Guessed(c.o.Table.Steady(now))
+func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
+	all := c.o.Accounts.UnderAttack(c.o.Table.TrustedNow(now))
 	slices.SortStableFunc(all, func(a, b control.Account) int { return a.Guessed.Since.Compare(b.Guessed.Since) })
 	for _, a := range all[:min(len(all), maxBruteForceAlerts)] {
 		list = append(list, Alert{Topic: bruteForceTopic, Key: a.Login, Text: "The password of " + a.Login + " is guessed from many addresses.", Since: a.Guessed.Since})
@@ -30,7 +30,7 @@ func (c *Collector) Guessed(now time.Time) (list []Alert) {
 }
 
 // CompromisedAlerts returns an alert for each account that appears to be compromised.
-func (c *Collector) Hacked() (list []Alert) {
+func (c *Collector) CompromisedAlerts() (list []Alert) {
 	for _, ac := range c.o.Accounts.Cases(control.CaseHacked, time.Time{}) {
 		list = append(list, Alert{Topic: compromisedTopic, Key: ac.Login, Text: "Somebody else seems to send mail as " + ac.Login + ": " + ac.Text + ".", Since: ac.Since})
 	}

@@ -79,7 +79,7 @@ func runCollector(t *testing.T, edit func(*notify.CollectorOptions)) *notify.Col
 		Config: config.Default(), Node: "test", State: state, Table: table, Log: log,
 		Members: func() *gossip.Cluster { return nil },
 	}
-	o.Accounts = accounts.New(o.Config.Privacy.Keep)
+	o.Accounts = accounts.New(o.Config.Privacy.Retention)
 	edit(&o)
 	c := notify.NewCollector(o)
 	agenttest.Go(t, c.Notifier.Run)
@@ -100,14 +100,14 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	}
 	agent := agenttest.New(t, agenttest.Trap, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
 		c.Notify.Webhook, c.DNS.Lists = url, []dnslist.List{l}
-		c.DNS.Own = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32")}
+		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32")}
 	}))
 	now := time.Now().Add(-time.Hour)
 	// pass advances the clock and returns the messages that arrived.
 	pass := func(span time.Duration) []string {
 		for end := now.Add(span); now.Before(end); {
 			now = now.Add(30 * time.Second)
-			agent.Alerts.Look(now)
+			agent.Alerts.Collect(now)
 		}
 		agenttest.Eventually(t, "the messages arrive", func() bool { return agent.Alerts.Notifier.States()[0].Waiting == 0 })
 		in.mu.Lock()
@@ -136,8 +136,8 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	if n := agent.Table.Count(time.Now()).Blocks; n < 9000 {
 		t.Fatalf("%d blocks", n)
 	}
-	agent.SelfCheck.Lines("cron.log", 400, 0)
-	agent.SelfCheck.Tell(now)
+	agent.SelfCheck.CountLines("cron.log", 400, 0)
+	agent.SelfCheck.UpdateWarnings(now)
 	got := pass(10 * time.Minute)
 	want(got, "attack begins: under attack: 10,000 sources blocked, from ", "listed begins: needs you: own address on a DNS list", "logs begins: needs you: mail log not read")
 	for i, words := range []string{"held, nothing to do", "Your address 198.18.0.25 is listed by psbl.surriel.com (PSBL).", "cron.log: this log brought hundreds of lines"} {
@@ -147,11 +147,11 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	}
 	stop()
 	agent.Commit(t)
-	agent = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.DNS.Own = nil })) // no address is listed any more
+	agent = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.DNS.OwnPrefixes = nil })) // no address is listed any more
 	agenttest.Go(t, agent.Alerts.Notifier.Run)
 
-	agent.SelfCheck.Lines("cron.log", 1, 1)
-	agent.SelfCheck.Tell(now)
+	agent.SelfCheck.CountLines("cron.log", 1, 1)
+	agent.SelfCheck.UpdateWarnings(now)
 	want(pass(3*time.Hour), "attack ends: over after ", "listed ends: over after ", "logs ends: over after ")
 	want(pass(20 * time.Hour))
 }
@@ -165,13 +165,13 @@ func TestBlockOfKnownSenderIsReported(t *testing.T) {
 	v := &score.Verdict{Prefix: sender, Source: sender, Cause: block.Trap, Scope: block.ScopeMX, Since: now, Until: now.Add(time.Hour)}
 	v.Evidence.Accepted, v.Evidence.Last = 3, now
 	agent.Pipeline.WithScores(func(*score.Scorer) { agent.Pipeline.EvaluateLocked(v, sender.Addr(), now) })
-	agent.Alerts.Look(now)
+	agent.Alerts.Collect(now)
 	if _, err := agent.Server.Unblock("root", []netip.Prefix{sender, netip.MustParsePrefix("198.18.0.8/32")}, time.Hour, ""); err != nil {
 		t.Fatal(err)
 	}
 	for range 14 * 24 {
 		now = now.Add(time.Hour)
-		agent.Alerts.Look(now)
+		agent.Alerts.Collect(now)
 	}
 	agenttest.Eventually(t, "the messages arrive", func() bool { return agent.Alerts.Notifier.States()[0].Waiting == 0 })
 	if len(in.list) != 3 || !strings.HasPrefix(in.list[0], "sender begins: needs you: sender with accepted mail blocked") || !strings.Contains(in.list[0], "198.18.0.7 is blocked until ") ||
@@ -190,7 +190,7 @@ func TestPasswordGuessingIsReported(t *testing.T) {
 	log.GuessPassword(now, "anna@example.org", 100)
 	log.Login(now, "anna@example.org", "192.0.2.7")
 	agent.ProcessLog(&log)
-	agent.Alerts.Look(time.Now())
+	agent.Alerts.Collect(time.Now())
 	agenttest.Eventually(t, "the messages arrive", func() bool { return agent.Alerts.Notifier.States()[0].Sent == 2 })
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -210,17 +210,17 @@ func TestGuessedAccountsAreLimited(t *testing.T) {
 	guess := func(first, n int, at time.Time) {
 		for i := range n {
 			e := maillog.Event{Kind: maillog.AuthSuccess, Login: fmt.Appendf(nil, "user%d", first+i), Source: netip.MustParseAddr("203.0.113.7"), Time: at, Count: 1}
-			agent.Logins.Note(&e, now)
+			agent.Logins.Observe(&e, now)
 			e.Kind = maillog.AuthFailure
 			for j := range 90 {
 				e.Source = netip.AddrFrom4([4]byte{198, 18, byte(j), 1})
-				agent.Logins.Note(&e, now)
+				agent.Logins.Observe(&e, now)
 			}
 		}
 	}
 	guess(500, 90, now.Add(-time.Minute))
 	guess(0, 90, now)
-	list := agent.Alerts.Guessed(now)
+	list := agent.Alerts.BruteForceAlerts(now)
 	if len(list) != 100 || list[0].Key != "user500" {
 		t.Errorf("%d problems, the first is %+v", len(list), list[0])
 	}
@@ -240,8 +240,8 @@ func TestFailedDeliveryIsAWarning(t *testing.T) {
 		t.Errorf("%+v %v", a, err)
 	}
 	c.CallOwnHook(time.Now(), "listed") // no hook is configured
-	c.Look(time.Now())
-	c.Look(time.Now().Add(time.Hour))
+	c.Collect(time.Now())
+	c.Collect(time.Now().Add(time.Hour))
 	warnings := map[string]string{}
 	var s control.Status
 	agenttest.Eventually(t, "the failure is in the status", func() bool {
@@ -268,7 +268,7 @@ func TestFloodIsReported(t *testing.T) {
 		c.Notifier.RecordBlock(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), 32), now, true)
 	}
 	for range 20 {
-		c.Look(now)
+		c.Collect(now)
 		now = now.Add(30 * time.Second)
 	}
 	agenttest.Eventually(t, "the messages arrive", func() bool { return c.Notifier.States()[0].Waiting == 0 })

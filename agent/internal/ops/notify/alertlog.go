@@ -182,7 +182,7 @@ func (l *alertLog) add(now time.Time, t *Alert) (id string) {
 	if t.Topic.ClusterWide {
 		r.Hash = alertHash(id)
 	}
-	r.absentSince, r.Text, r.Hint, r.Subject = time.Time{}, Clean(t.Text, maxLineLength), Clean(t.Hint, maxLineLength), Clean(t.Subject, maxSubjectLength)
+	r.absentSince, r.Text, r.Hint, r.Subject = time.Time{}, Sanitize(t.Text, maxLineLength), Sanitize(t.Hint, maxLineLength), Sanitize(t.Subject, maxSubjectLength)
 	return id
 }
 

@@ -318,7 +318,7 @@ func TestSanitizeRemovesControlCharactersAndTruncates(t *testing.T) {
 		"a\r\nBcc: x@example.org": "a Bcc: x@example.org", "a\x1b[31mb\x00": "a [31mb", "\u202egnp.exe\u200b": "gnp.exe", "\xff\xfeä": "ä",
 		strings.Repeat("ä", 50): strings.Repeat("ä", 29) + "…",
 	} {
-		if got := Clean(s, 30); got != want {
+		if got := Sanitize(s, 30); got != want {
 			t.Errorf("Sanitize(%q) = %q, want %q", s, got, want)
 		}
 	}

@@ -31,7 +31,7 @@ func Check(ctx context.Context, cfg *config.Config, path string, print func(name
 		print("messages", "by %s to %s", w.Kind, w.To)
 	}
 	if _, err := os.Stat(privsep.HookSocket); err == nil && cfg.Notify.Command+cfg.DNS.OwnHook+cfg.AccountHook+cfg.UnlockHook != "" {
-		if _, err := privsep.OnlyOf(path, 0); err != nil { // see the hook subcommand in package daemon
+		if _, err := privsep.ResolveTrusted(path, 0); err != nil { // see the hook subcommand in package daemon
 			problems = append(problems, fmt.Errorf("programs that the config names would not run, since others than root can change it: %w", err))
 		}
 	}

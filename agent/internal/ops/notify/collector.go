@@ -39,7 +39,7 @@ const (
 	unlockHook   = "unlock_hook"
 	// MaxAttackEventAge excludes older events from attack detection. They come from a log backlog that is read in a
 	// burst.
-	Backlog = 10 * time.Minute
+	MaxAttackEventAge = 10 * time.Minute
 )
 
 // CollectorOptions are the options of NewCollector.
@@ -51,8 +51,8 @@ type CollectorOptions struct {
 	Accounts *accounts.Tracker
 	Log      *slog.Logger
 	Status   func() (control.Status, map[string]string)
-	Listed   func() []reputation.Own // returns our addresses that are listed on a DNSBL
-	Members  func() *gossip.Cluster  // returns nil while this host is not in a cluster
+	Listed   func() []reputation.OwnAddress // returns our addresses that are listed on a DNSBL
+	Members  func() *gossip.Cluster         // returns nil while this host is not in a cluster
 }
 
 // Collector gathers alerts from the agent's components and passes them to a Notifier.
@@ -64,11 +64,11 @@ type Collector struct {
 // NewCollector returns a Collector that restores its notification history from the state file.
 func NewCollector(o CollectorOptions) *Collector {
 	if o.Listed == nil {
-		o.Listed = func() []reputation.Own { return nil }
+		o.Listed = func() []reputation.OwnAddress { return nil }
 	}
 	m := &Collector{o: o}
 	m.Notifier = New(Options{
-		Node: o.Node, Channels: configuredChannels(o.Config, o.Node), Topics: topics, Saved: o.State.Saved(stateKey), ScheduleSave: o.State.ScheduleCommit, OnSent: m.announceToPeers, Log: o.Log,
+		Node: o.Node, Channels: configuredChannels(o.Config, o.Node), Topics: topics, Saved: o.State.TakeSaved(stateKey), ScheduleSave: o.State.ScheduleCommit, OnSent: m.announceToPeers, Log: o.Log,
 	})
 	o.State.Register(stateKey, m.Notifier.Save)
 	return m
@@ -107,7 +107,7 @@ func senderAddress(cfg *config.Config, host, to string) string {
 	switch {
 	case cfg.Notify.From != "":
 		return cfg.Notify.From
-	case slices.Contains(cfg.OwnDomains, domain), diagnose.Under(host, domain):
+	case slices.Contains(cfg.OwnDomains, domain), diagnose.InDomain(host, domain):
 		return to
 	case len(cfg.OwnDomains) > 0:
 		return "postmaster@" + cfg.OwnDomains[0]
@@ -148,15 +148,15 @@ func (c *Collector) pollLoop(ctx context.Context) {
 			return
 		}
 		// The scaled time is derived from now, because start.Add would miss clock changes and system suspends.
-		c.Look(now.Add(now.Sub(start) * time.Duration(scale-1)))
+		c.Collect(now.Add(now.Sub(start) * time.Duration(scale-1)))
 	})
 }
 
 // Collect gathers the current alerts and passes them to the Notifier.
-func (c *Collector) Look(now time.Time) {
+func (c *Collector) Collect(now time.Time) {
 	s, warnings := c.o.Status()
-	v := Snapshot{AttackTopic: attackTopic, DroppedPackets: totalDropped(s.Packets), PassReason: control.PassWords(s.Off != nil, s.DryRun)}
-	v.Alerts = slices.Concat(alertsFromStatus(&s, warnings), c.listingAlerts(), c.Guessed(now), c.Hacked())
+	v := Snapshot{AttackTopic: attackTopic, DroppedPackets: totalDropped(s.Packets), PassReason: control.PassReason(s.Off != nil, s.DryRun)}
+	v.Alerts = slices.Concat(alertsFromStatus(&s, warnings), c.listingAlerts(), c.BruteForceAlerts(now), c.CompromisedAlerts())
 	if v.PassReason == "" && slices.ContainsFunc(v.Alerts, func(t Alert) bool { return t.Topic == unenforcedTopic }) {
 		v.PassReason = "some of them get through"
 	}
@@ -171,7 +171,7 @@ func (c *Collector) Look(now time.Time) {
 // announceToPeers gossips which cluster-wide alerts this node has sent notifications for.
 func (c *Collector) announceToPeers() {
 	if g := c.o.Members(); g != nil && c.Notifier.HasRecipients() {
-		g.Tell(c.Notifier.NotifiedHashes())
+		g.AdvertiseAlerts(c.Notifier.NotifiedHashes())
 	}
 }
 
@@ -256,7 +256,7 @@ func (c *Collector) listingAlerts() (list []Alert) {
 	for _, o := range c.o.Listed() {
 		for _, l := range o.Lists {
 			if l.Result == dnslist.Listed {
-				text := fmt.Sprintf("Your address %s is listed by %s%s.", o.Address, l.List, control.InBrackets(l.Answer.Words))
+				text := fmt.Sprintf("Your address %s is listed by %s%s.", o.Address, l.List, control.Parenthesize(l.Answer.Description))
 				remedy := fmt.Sprintf("`mxshieldctl lookup %s` says where to ask for removal.", o.Address)
 				list = append(list, Alert{Topic: listedTopic, Key: o.Address.String() + " " + l.List, Text: text, Hint: remedy, Since: l.Since})
 			}
@@ -281,27 +281,27 @@ func nextStep(s *control.Status, alerts []Alert) string {
 
 // RecordBlock counts a new block, and raises an alert if mail from the source was accepted before. The caller may hold
 // the pipeline's lock.
-func (c *Collector) Blocked(v *score.Verdict, e *block.Entry, now time.Time) {
+func (c *Collector) RecordBlock(v *score.Verdict, e *block.Entry, now time.Time) {
 	if !c.Notifier.HasRecipients() {
 		return // a recipient that is configured later must not get stale alerts
 	}
-	c.Notifier.RecordBlock(v.Prefix, now, now.Sub(v.Evidence.Last) < Backlog)
+	c.Notifier.RecordBlock(v.Prefix, now, now.Sub(v.Evidence.Last) < MaxAttackEventAge)
 	if v.Evidence.Accepted > 0 {
 		who := control.ShortPrefix(v.Prefix)
 		c.Notifier.AddOneShot(now, Alert{
-			Topic: blockedSenderTopic, Key: v.Prefix.String(), Text: fmt.Sprintf("%s is blocked until %s: %s.", who, control.LocalTime(e.Until), v.Evidence.Words()),
+			Topic: blockedSenderTopic, Key: v.Prefix.String(), Text: fmt.Sprintf("%s is blocked until %s: %s.", who, control.LocalTime(e.Until), v.Evidence.Describe()),
 			Hint: fmt.Sprintf("`mxshieldctl why %s` says why, `mxshieldctl unblock %s` lets it in.", who, who),
 		})
 	}
 }
 
 // RecordExemption counts a source that would have been blocked but is exempt.
-func (c *Collector) Spared() { c.Notifier.AddCounts(WeeklyCounts{Exempted: 1}) }
+func (c *Collector) RecordExemption() { c.Notifier.AddCounts(WeeklyCounts{Exempted: 1}) }
 
 // RecordUnblock counts the automatic blocks that an operator removed, which are false positives. Self-service
 // delistings are recorded by address instead.
-func (c *Collector) LetIn(r *block.Result) {
-	if r.Entry.OwnWish() {
+func (c *Collector) RecordUnblock(r *block.Result) {
+	if r.Entry.IsDelisting() {
 		c.Notifier.AddCounts(WeeklyCounts{SelfDelisted: []string{control.ShortPrefix(r.Entry.Prefix)}})
 		return
 	}
@@ -319,17 +319,17 @@ func (c *Collector) LetIn(r *block.Result) {
 }
 
 // CallAccountHook runs account_hook for a compromised account.
-func (c *Collector) TellHacked(now time.Time, login, text string) {
+func (c *Collector) CallAccountHook(now time.Time, login, text string) {
 	c.Notifier.CallHook(accountHook, now, login, text)
 }
 
 // CallUnlockHook runs unlock_hook after an operator has cleared a compromised account.
-func (c *Collector) TellCleared(now time.Time, login, text string) {
+func (c *Collector) CallUnlockHook(now time.Time, login, text string) {
 	c.Notifier.CallHook(unlockHook, now, login, text)
 }
 
 // Redact applies without to all stored notification texts, to erase personal data.
-func (c *Collector) Edit(without func(string) string) { c.Notifier.Redact(without) }
+func (c *Collector) Redact(without func(string) string) { c.Notifier.Redact(without) }
 
 // CallOwnHook runs dns.own_hook.
 func (c *Collector) CallOwnHook(now time.Time, args ...string) {
@@ -339,7 +339,7 @@ func (c *Collector) CallOwnHook(now time.Time, args ...string) {
 // Report adds the notification channels to the status, with a warning for each that is failing.
 func (c *Collector) Report(to *control.Status, warnings map[string]string) {
 	for _, s := range c.Notifier.States() {
-		to.Notify = append(to.Notify, control.NotifyWay{
+		to.Notify = append(to.Notify, control.NotifyChannel{
 			Way: s.Kind, To: s.To, Sent: s.Sent, Failed: s.Failed, Waiting: s.Waiting, Problem: s.LastError, Since: s.FailingSince, Next: s.NextAttempt,
 		})
 		if s.LastError == "" {
@@ -354,7 +354,7 @@ func (c *Collector) Report(to *control.Status, warnings map[string]string) {
 }
 
 // SendTest sends a test message on every channel and returns the results.
-func (c *Collector) Test(ctx context.Context) (t control.NotifyTest, err error) {
+func (c *Collector) SendTest(ctx context.Context) (t control.NotifyTest, err error) {
 	if !c.Notifier.HasRecipients() {
 		return t, &control.Error{Status: http.StatusConflict, Text: "nobody gets messages", Hint: "notify: {mail: [postmaster@example.org]} in the config, and a restart of the agent; `mxshieldctl manual messages` says more"}
 	}

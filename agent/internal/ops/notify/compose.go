@@ -12,7 +12,7 @@ import (
 )
 
 // TextContentType is the content type of the body that a Composer writes.
-const TextType = "text/plain; charset=utf-8"
+const TextContentType = "text/plain; charset=utf-8"
 
 // A Composer builds a mail message (RFC 5322, RFC 2045). The caller must pass values without line breaks.
 type Composer struct {
@@ -40,16 +40,16 @@ func (c *Composer) Header(name, value string) { fmt.Fprintf(c, "%s: %s\r\n", nam
 // Text ends the header, adds a plain text body and returns the message.
 func (c *Composer) Text(text string) []byte {
 	c.Header("MIME-Version", "1.0")
-	c.Header("Content-Type", TextType)
+	c.Header("Content-Type", TextContentType)
 	c.Header("Content-Transfer-Encoding", "quoted-printable")
 	c.WriteString("\r\n")
-	WriteQuoted(c, text)
+	WriteQuotedPrintable(c, text)
 	return c.Bytes()
 }
 
 // WriteQuotedPrintable writes text in the quoted-printable encoding with CRLF line endings. It ignores errors, so w
 // must write to memory.
-func WriteQuoted(w io.Writer, text string) {
+func WriteQuotedPrintable(w io.Writer, text string) {
 	q := quotedprintable.NewWriter(w)
 	_, _ = q.Write([]byte(strings.ReplaceAll(text, "\n", "\r\n")))
 	_ = q.Close()

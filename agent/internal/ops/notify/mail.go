@@ -32,7 +32,7 @@ func MailChannel(server, node, from, to string) Channel {
 
 // compose formats m according to RFC 5322 and RFC 2045. The header contains only our own text and sanitized text.
 func (s *mailSender) compose(m *Message) []byte {
-	from := mail.Address{Name: "mxshield on " + Clean(s.node, 64), Address: s.from}
+	from := mail.Address{Name: "mxshield on " + Sanitize(s.node, 64), Address: s.from}
 	c := NewComposer(m.Time.Local(), from, s.to, subjectWithNode(s.node, m), m.ID)
 	if m.InReplyTo != "" {
 		c.Header("In-Reply-To", c.messageID(m.InReplyTo))
@@ -172,7 +172,7 @@ func classifySMTPError(err error) error {
 	if !errors.As(err, &e) {
 		return err
 	}
-	err = fmt.Errorf("the mail server answers %d %s", e.Code, Clean(e.Message, 200))
+	err = fmt.Errorf("the mail server answers %d %s", e.Code, Sanitize(e.Message, 200))
 	if e.Code >= 500 {
 		return permanentError{err}
 	}

@@ -40,7 +40,7 @@ const (
 
 // Sanitize converts s, which may be untrusted, to one line of plain text. It removes control and invisible characters
 // and truncates the result to max characters.
-func Clean(s string, max int) string {
+func Sanitize(s string, max int) string {
 	s = strings.Map(func(r rune) rune {
 		switch {
 		case unicode.IsSpace(r), unicode.IsControl(r):
@@ -59,5 +59,5 @@ func Clean(s string, max int) string {
 
 // subjectWithNode returns the subject of m, prefixed with the node name.
 func subjectWithNode(node string, m *Message) string {
-	return Clean(node, 64) + ": " + Clean(m.Subject, 200)
+	return Sanitize(node, 64) + ": " + Sanitize(m.Subject, 200)
 }

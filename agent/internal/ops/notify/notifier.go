@@ -307,7 +307,7 @@ type TestResult struct {
 func (n *Notifier) SendTest(ctx context.Context, now time.Time) []TestResult {
 	m := &Message{
 		ID: newID(), Time: now, Event: "test", State: StateReport, Subject: "test; nothing to do",
-		Lines: []string{"This is a test. Messages of mxshield on " + Clean(n.o.Node, 64) + " arrive here."},
+		Lines: []string{"This is a test. Messages of mxshield on " + Sanitize(n.o.Node, 64) + " arrive here."},
 	}
 	var list []TestResult
 	for _, b := range n.outboxes {
@@ -327,7 +327,7 @@ func (n *Notifier) SendTest(ctx context.Context, now time.Time) []TestResult {
 			ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 			defer cancel()
 			a.Response, a.Err = b.channel.send(ctx, m)
-			a.Response = Clean(a.Response, 200)
+			a.Response = Sanitize(a.Response, 200)
 			if a.Err == nil {
 				if b.channel.displayHint != nil {
 					a.DisplayHint = b.channel.displayHint(m)

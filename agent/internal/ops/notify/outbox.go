@@ -178,7 +178,7 @@ func (n *Notifier) recordAttempt(b *outbox, m *Message, err error, now time.Time
 		if b.lastError == "" {
 			b.failingSince = now
 		}
-		b.lastError = Clean(err.Error(), maxErrorLength)
+		b.lastError = Sanitize(err.Error(), maxErrorLength)
 		if done = b.channel.isHook || errors.As(err, &last) || now.Sub(m.Time) >= maxMessageAge; done {
 			b.failed++
 			b.attempts, b.nextAttempt = 0, time.Time{}

@@ -76,7 +76,7 @@ func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 	if a == nil {
 		return "", err
 	}
-	reply := a.Says() // the body is ignored, because it may echo the URL
+	reply := a.StatusText() // the body is ignored, because it may echo the URL
 	switch code := a.Status; {
 	case code < 300:
 		return reply, nil
@@ -94,5 +94,5 @@ func (w *webhook) check(ctx context.Context) error {
 	if w.chat == discordNative {
 		return errDiscordNeedsSlackSuffix
 	}
-	return fetch.Reach(ctx, w.url)
+	return fetch.CheckReachable(ctx, w.url)
 }

@@ -57,7 +57,7 @@ func (w *weeklySummary) summaryIfDue(now time.Time, next string) (m Message, due
 		}
 	}
 	if next != "" {
-		m.Lines = append(m.Lines, "Next step: "+Clean(next, maxLineLength))
+		m.Lines = append(m.Lines, "Next step: "+Sanitize(next, maxLineLength))
 	}
 	*w = weeklySummary{Since: now, Next: nextMonday(now)}
 	return m, true

@@ -18,8 +18,8 @@ func (r *replay) checkDistributedBruteForce(e *maillog.Event, at time.Time) {
 		r.lastTick = at
 		r.accounts.Tick(at)
 	}
-	result := r.accounts.Note(e, at)
-	for _, a := range result.Stop {
+	result := r.accounts.Observe(e, at)
+	for _, a := range result.Block {
 		p := block.SourceOf(a, r.cfg.Block.IPv6Prefix)
 		if p.Contains(e.Source) {
 			a = e.Source
@@ -27,7 +27,7 @@ func (r *replay) checkDistributedBruteForce(e *maillog.Event, at time.Time) {
 		if r.table.Blocks(p, block.AuthBrute.Scope(), at) {
 			continue
 		}
-		v := r.scorer.Guesser(p, a, result.From, at.Add(accounts.Pause), at)
+		v := r.scorer.BruteForceVerdict(p, a, result.AttackSources, at.Add(accounts.BlockDuration), at)
 		r.applyVerdict(&v, a, at)
 	}
 }

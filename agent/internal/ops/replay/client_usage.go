@@ -32,7 +32,7 @@ func usageOf(e *maillog.Event) (u usage) {
 		return u
 	case e.Kind == maillog.Delivered:
 		u.Accepted = int32(e.Count)
-	case e.Undone:
+	case e.RevokesDelivery:
 		u.Accepted = -1
 	}
 	if e.Submission {
@@ -81,7 +81,7 @@ func (r *replay) countUsage(e *maillog.Event, at time.Time) {
 // blocksService reports whether a block of the given scope drops packets to a service. If the config lists the ports,
 // IMAP and POP3 are protected only if they are among them.
 func (r *replay) blocksService(scope block.Scope, s maillog.Service) bool {
-	if s == maillog.ServiceMailbox && r.cfg.PortsNamed {
+	if s == maillog.ServiceMailbox && r.cfg.PortsExplicit {
 		isMailbox := func(port uint16) bool { return port == 110 || port == 143 || port == 993 || port == 995 }
 		return scope == block.ScopeAll && slices.ContainsFunc(r.cfg.SubmissionPorts, isMailbox)
 	}

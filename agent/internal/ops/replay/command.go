@@ -25,7 +25,7 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "events", Usage: "print the events instead, one per line", Destination: &o.printEvents},
 			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "`FORMAT`: table or json", Destination: &format},
-			&cli.StringFlag{Name: "mta", Value: "auto", Usage: "`SERVER` whose lines they are: " + maillog.MTAWords(), Destination: &mta},
+			&cli.StringFlag{Name: "mta", Value: "auto", Usage: "`SERVER` whose lines they are: " + maillog.MTAChoices(), Destination: &mta},
 			&cli.IntFlag{Name: "year", Usage: "`Y` of the first line, if timestamps have no year (default: from the file's time; through a pipe, the last twelve months)", Destination: &o.year},
 			&cli.BoolFlag{Name: "trust-lists", Usage: "count rejections by DNS lists, although the list may have erred", Destination: &o.trustDNSBLs},
 			&cli.BoolFlag{Name: "no-dns", Usage: "do not ask the DNS about those who would be blocked"},
@@ -43,7 +43,7 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 			}
 			var ok bool
 			if o.mta, ok = maillog.ParseMTA(mta); !ok {
-				return cmdline.UsageError{Err: fmt.Errorf("--mta %.40q is unknown; %s", mta, maillog.MTAWords())}
+				return cmdline.UsageError{Err: fmt.Errorf("--mta %.40q is unknown; %s", mta, maillog.MTAChoices())}
 			}
 			if o.year != 0 && (o.year < 1971 || o.year > 2100) {
 				return cmdline.UsageError{Err: fmt.Errorf("--year %d is out of range", o.year)}

@@ -22,7 +22,7 @@ import (
 type testHost struct {
 	t     testing.TB
 	dir   string
-	dns   *resolvetest.Names
+	dns   *resolvetest.Server
 	at    time.Time
 	lines []string
 	seq   int
@@ -127,12 +127,12 @@ func (h *testHost) wantResults(out []map[string]any, want map[string]string) {
 }
 
 func (h *testHost) queryCount() int {
-	return h.dns.Asked("")
+	return h.dns.QueryCount("")
 }
 
 // ptrQueryCount returns the number of PTR queries for source.
 func (h *testHost) ptrQueryCount(source string) int {
-	return h.dns.Asked(resolvetest.Reverse(h.t, source))
+	return h.dns.QueryCount(resolvetest.ReverseName(h.t, source))
 }
 
 // TestReplayAppliesExemptions checks exemptions from the config, Postfix, the built-in networks and the DNS. Each name
@@ -142,15 +142,15 @@ func TestReplayAppliesExemptions(t *testing.T) {
 	h.appendConfig("allow: [198.18.8.0/24, \"spf:partner.example.net\", \"domain:sender.example.net\"]\nown_domains: [example.org]")
 	h.writeFile("postconf", "#!/bin/sh\ncase \"$*\" in *mynetworks) echo 127.0.0.0/8 198.18.9.0/24;; *) echo example.com;; esac\n")
 	h.dns.Set("partner.example.net.", "TXT", `"v=spf1 ip4:198.18.7.0/24 -all"`)
-	h.dns.Set(resolvetest.Reverse(t, "198.18.0.1"), "PTR", "mta1.sender.example.net.")
+	h.dns.Set(resolvetest.ReverseName(t, "198.18.0.1"), "PTR", "mta1.sender.example.net.")
 	h.dns.Set("mta1.sender.example.net.", "A", "198.18.0.1")
 	// This PTR record fails forward confirmation.
-	h.dns.Set(resolvetest.Reverse(t, "198.18.0.2"), "PTR", "mta1.sender.example.net.")
+	h.dns.Set(resolvetest.ReverseName(t, "198.18.0.2"), "PTR", "mta1.sender.example.net.")
 	h.dns.Set("example.org.", "MX", "20 mx2.example.org.")
 	h.dns.Set("mx2.example.org.", "A", "198.18.0.3")
 	h.dns.Set("example.com.", "MX", "20 mx2.example.com.")
 	h.dns.Set("mx2.example.com.", "A", "198.18.0.4")
-	h.dns.Hush(resolvetest.Reverse(t, "198.18.0.6"))
+	h.dns.DropQueries(resolvetest.ReverseName(t, "198.18.0.6"))
 	const silent = "198.18.0.6"
 	sources := []string{"198.18.8.8", "198.18.9.9", "198.18.7.7", "198.18.0.1", "198.18.0.2", "198.18.0.3", "198.18.0.4", "198.18.0.5", "40.107.0.41", silent, "2001:db8::7"}
 	for range 2 {
@@ -197,7 +197,7 @@ func TestReplayAppliesExemptions(t *testing.T) {
 func TestSignalCancelsDNSLookupsAndPrintsResult(t *testing.T) {
 	h := newTestHost(t)
 	const silent = "198.18.0.6"
-	h.dns.Hush(resolvetest.Reverse(t, silent))
+	h.dns.DropQueries(resolvetest.ReverseName(t, silent))
 	h.dictionaryAttack(silent, 30)
 	log := h.writeFile("mail.log", strings.Join(h.lines, "\n")+"\n")
 	ctx, signal := context.WithCancel(t.Context())

@@ -29,7 +29,7 @@ type discoveredLogs struct {
 
 // addInputLogs adds the files and journals that retain the lines of an input to f.
 func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
-	files, journals := tail.Kept(in, o.startTime.Add(-inputs.PastSpan))
+	files, journals := tail.Retained(in, o.startTime.Add(-inputs.BackfillPeriod))
 	files = slices.DeleteFunc(files, func(name string) bool { return slices.Contains(f.names, name) || f.checkDenied(name, name) })
 	if n := len(files); n > 0 {
 		name := strings.TrimPrefix(in.ID(), "file:")
@@ -39,14 +39,14 @@ func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
 		f.names, f.descriptions = append(f.names, files...), append(f.descriptions, name)
 	}
 	for _, j := range journals {
-		if closed := tail.ClosedJournal(tail.JournalFolders); closed != "" && f.checkDenied(closed, "the journal") {
+		if closed := tail.UnreadableJournalFile(tail.JournalDirs); closed != "" && f.checkDenied(closed, "the journal") {
 			continue
 		}
 		if o.journals == nil {
 			o.journals = map[string]*tail.Journal{}
 		}
 		o.journals[j.ID()] = j
-		f.names, f.descriptions = append(f.names, j.ID()), append(f.descriptions, fmt.Sprintf("the last %d days of the journal", int(inputs.PastSpan.Hours()/24)))
+		f.names, f.descriptions = append(f.names, j.ID()), append(f.descriptions, fmt.Sprintf("the last %d days of the journal", int(inputs.BackfillPeriod.Hours()/24)))
 	}
 }
 
@@ -63,7 +63,7 @@ func (f *discoveredLogs) checkDenied(path, description string) bool {
 		f.denied = append(f.denied, description)
 	}
 	if f.readGroup == "" {
-		f.readGroup = tail.GroupOf(path)
+		f.readGroup = tail.FileGroup(path)
 	}
 	return true
 }
@@ -81,27 +81,27 @@ func (f *discoveredLogs) permissionError(command string) error {
 // discoverLogs selects the logs that `mxshield-agent check` would find, and prints them in one line.
 func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr io.Writer) error {
 	var f discoveredLogs
-	for _, l := range append(inputs.FormatLogs(cfg), cfg.Logs...) {
-		o.addInputLogs(&f, inputs.OpenOne(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil))
+	for _, l := range append(inputs.CustomFormatLogs(cfg), cfg.Logs...) {
+		o.addInputLogs(&f, inputs.OpenInput(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil))
 	}
 	if len(cfg.Logs) == 0 {
-		found, err := tail.Discover(ctx, inputs.Where(cfg))
+		found, err := tail.Discover(ctx, inputs.DiscoverOptions(cfg))
 		if err != nil {
 			return err
 		}
 		for _, in := range found.Inputs {
-			if in.Units != nil && len(in.Wrote) == 0 && tail.ClosedJournal(tail.JournalFolders) == "" {
+			if in.Units != nil && len(in.ActiveUnits) == 0 && tail.UnreadableJournalFile(tail.JournalDirs) == "" {
 				continue // no MTA has written to the journal
 			}
-			if len(in.Wrote) > 0 {
+			if len(in.ActiveUnits) > 0 {
 				// Select only the units that have logged: journalctl takes three times as long to search all
 				// candidates.
-				in.Units = in.Wrote
+				in.Units = in.ActiveUnits
 			}
 			o.addInputLogs(&f, in.Open(tail.FileOptions{}, tail.GlobOptions{}, tail.JournalOptions{}))
 		}
-		for _, l := range found.Left {
-			f.checkDenied(l.What, l.What)
+		for _, l := range found.Skipped {
+			f.checkDenied(l.Name, l.Name)
 		}
 	}
 	switch {

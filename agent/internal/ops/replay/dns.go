@@ -35,7 +35,7 @@ func lookupAll(ctx context.Context, dns *resolve.Resolver, all []*replay) *dnsRe
 	a := &dnsResults{names: map[netip.Addr]resolve.Names{}}
 	if dns == nil {
 		for _, r := range all {
-			if r.allowedSenders.ByNetwork() {
+			if r.allowedSenders.HasRangeRules() {
 				a.unresolved = append(a.unresolved, r)
 			}
 		}
@@ -57,7 +57,7 @@ func lookupAll(ctx context.Context, dns *resolve.Resolver, all []*replay) *dnsRe
 	var mu sync.Mutex
 	for _, r := range all {
 		parts.Go(func() {
-			if whole := r.allowedSenders.Ask(ctx); !whole {
+			if whole := r.allowedSenders.RefreshAll(ctx); !whole {
 				mu.Lock()
 				defer mu.Unlock()
 				a.unresolved = append(a.unresolved, r)
@@ -79,7 +79,7 @@ func cancelIfUnreachable(ctx context.Context, dns *resolve.Resolver, cancel func
 			return
 		case <-ticker.C:
 		}
-		if dns.Deaf() && !slices.ContainsFunc(dns.Status().Servers, func(s resolve.ServerStatus) bool { return s.Millis > 0 }) {
+		if dns.Unreachable() && !slices.ContainsFunc(dns.Status().Servers, func(s resolve.ServerStatus) bool { return s.LatencyMillis > 0 }) {
 			cancel()
 			return
 		}
@@ -92,7 +92,7 @@ func sourcesToLookUp(all []*replay) []netip.Addr {
 	mail := map[netip.Addr]int{}
 	for _, r := range all {
 		for _, b := range r.blocks {
-			if !b.isNetwork && r.allowedSenders.ByName() {
+			if !b.isNetwork && r.allowedSenders.NeedsReverseDNS() {
 				mail[b.source] = max(mail[b.source], int(b.Accepted+b.Logins))
 			}
 		}

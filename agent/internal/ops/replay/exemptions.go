@@ -21,30 +21,30 @@ import (
 
 // initPolicy collects the never-block rules that need no DNS lookup and creates the policy with its exemption checks.
 func (r *replay) initPolicy() error {
-	rules, notes := allowlist.RulesOf(r.cfg, r.cfg.Allow, r.opts.myNetworks)
+	rules, notes := allowlist.BaseRules(r.cfg, r.cfg.Allow, r.opts.myNetworks)
 	for _, n := range notes {
 		r.printNote(n)
 	}
-	r.neverBlockRules = append(rules, allowlist.RulesOfPeers(r.cfg.Cluster)...)
-	r.allowedSenders = dnsallow.New(dnsallow.Options{Senders: r.cfg.Senders, Resolver: r.opts.resolver, Log: slog.New(slog.DiscardHandler)})
-	own := allowlist.OwnAmong(r.neverBlockRules)
-	r.policy = &policy.Policy{Table: r.table, Score: r.scorer, Gates: policy.Gates(
+	r.neverBlockRules = append(rules, allowlist.PeerRules(r.cfg.Cluster)...)
+	r.allowedSenders = dnsallow.New(dnsallow.Options{Senders: r.cfg.DNSAllows, Resolver: r.opts.resolver, Log: slog.New(slog.DiscardHandler)})
+	own := allowlist.OwnAddrs(r.neverBlockRules)
+	r.policy = &policy.Policy{Table: r.table, Scorer: r.scorer, Gates: policy.Gates(
 		nil, // no DNS list check: lists reflect today's state, not that at the time of the log
-		policy.SpareNeighbours(func(p netip.Prefix) bool { return slices.ContainsFunc(own, p.Contains) }, r.sourcePrefix),
-		policy.SpareOthers(r.scorer),
+		policy.ProtectOwnNetwork(func(p netip.Prefix) bool { return slices.ContainsFunc(own, p.Contains) }, r.sourcePrefix),
+		policy.ExemptShared(r.scorer),
 		nil, // no FCrDNS check: applyDNSExemptions looks up the names later
-		policy.SpareNames(r.allowedSenders.Covers),
+		policy.ExemptNames(r.allowedSenders.Covers),
 	)}
 	return r.setNeverBlock(nil)
 }
 
 // setNeverBlock installs the never-block rules in the table. They take effect in 1970, before any log line.
 func (r *replay) setNeverBlock(mxs []block.Never) error {
-	return r.table.SetNever(slices.Concat(r.neverBlockRules, mxs, allowlist.RulesOfSenders(r.allowedSenders)), time.Unix(0, 0))
+	return r.table.SetNever(slices.Concat(r.neverBlockRules, mxs, allowlist.SenderRules(r.allowedSenders)), time.Unix(0, 0))
 }
 
 func newExemptSource(o *policy.Outcome, p netip.Prefix, cause block.Cause, at time.Time, evidence string) *exemptSource {
-	s := &exemptSource{Source: p, Gate: o.Gate, Rule: o.Spared, Cause: cause, ExemptedAt: at.UTC(), Evidence: evidence}
+	s := &exemptSource{Source: p, Gate: o.Gate, Rule: o.ExemptReason, Cause: cause, ExemptedAt: at.UTC(), Evidence: evidence}
 	if o.Err != nil {
 		s.Gate, s.Rule = "table", o.Err.Error()
 	}
@@ -80,15 +80,15 @@ func applyDNSExemptions(ctx context.Context, dns *resolve.Resolver, all ...*repl
 
 // applyDNSResults checks the blocks again, using the exemptions that depend on DNS results.
 func (r *replay) applyDNSResults(a *dnsResults) {
-	rules, mxs := allowlist.RulesOfMXs(a.mxsOf(r.ownDomains))
+	rules, mxs := allowlist.MXRules(a.mxsOf(r.ownDomains))
 	if err := r.setNeverBlock(rules); err != nil {
 		r.printNote(err.Error())
 	}
 	// This scorer has only the site's own MX hosts. The first pass has already applied the evidence from the log.
-	scorer := score.New(score.Config{Sources: 64, IPv6Prefix: r.cfg.Block.IPv6Prefix})
+	scorer := score.New(score.Config{MaxSources: 64, IPv6Prefix: r.cfg.Block.IPv6Prefix})
 	scorer.SetOwnMX(mxs)
-	again := policy.Policy{Table: r.table, Score: scorer,
-		Gates: policy.Gates(nil, nil, policy.SpareOthers(scorer), nil, policy.SpareNames(r.allowedSenders.Covers))}
+	again := policy.Policy{Table: r.table, Scorer: scorer,
+		Gates: policy.Gates(nil, nil, policy.ExemptShared(scorer), nil, policy.ExemptNames(r.allowedSenders.Covers))}
 	known, unknown := r.missingLookups(a)
 	r.blocks = slices.DeleteFunc(r.blocks, func(b *simulatedBlock) bool {
 		v := score.Verdict{Prefix: b.Prefix, Source: b.Prefix, Cause: b.Cause, Scope: b.Scope, Since: b.BlockedAt, Until: b.Until}
@@ -99,12 +99,12 @@ func (r *replay) applyDNSResults(a *dnsResults) {
 		if !b.isNetwork {
 			c.Source = b.source
 			if n, ok := a.names[b.source]; ok && n.State != resolve.StateTemporary {
-				r.allowedSenders.Learn(b.source, &n)
+				r.allowedSenders.ObserveNames(b.source, &n)
 			} else {
 				b.MissingLookups = unknown
 			}
 		}
-		o := again.Enter(&c)
+		o := again.Evaluate(&c)
 		if o.Gate == "" {
 			return false
 		}
@@ -123,7 +123,7 @@ func (r *replay) missingLookups(a *dnsResults) (known, unknown []string) {
 	if len(r.ownDomains) > 0 && !a.mxsComplete {
 		known = append(known, missingMXLookup)
 	}
-	if r.allowedSenders.ByName() {
+	if r.allowedSenders.NeedsReverseDNS() {
 		return known, append([]string{missingPTRLookup}, known...)
 	}
 	return known, known

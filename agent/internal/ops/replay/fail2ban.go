@@ -86,7 +86,7 @@ func parseBanTime(line []byte, parser *maillog.Parser, ref time.Time) (time.Time
 			return at, true
 		}
 	}
-	return parser.Stamp(line, ref)
+	return parser.Timestamp(line, ref)
 }
 
 // addLine records the ban or unban in a line. Other lines only serve to determine when the log starts.

@@ -17,7 +17,7 @@ const defaultAgainst = "fail2ban"
 
 // AddDefaultAgainst inserts defaultAgainst after an --against flag that is the last argument or is followed by another
 // flag. Package flag does not support optional values.
-func AloneAgainst(args []string) []string {
+func AddDefaultAgainst(args []string) []string {
 	for i, a := range args {
 		if a == "--" {
 			break

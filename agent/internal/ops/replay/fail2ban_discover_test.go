@@ -20,7 +20,7 @@ func TestAgainstFlagDefaultsToFail2ban(t *testing.T) {
 		"a replay -- --against":                  "a replay -- --against",
 		"a replay --against f.log --jail x mail": "a replay --against f.log --jail x mail",
 	} {
-		if got := AloneAgainst(strings.Fields(text)); !slices.Equal(got, strings.Fields(want)) {
+		if got := AddDefaultAgainst(strings.Fields(text)); !slices.Equal(got, strings.Fields(want)) {
 			t.Errorf("%s: %q", text, got)
 		}
 	}

@@ -32,11 +32,11 @@ type logFile struct {
 	fileInfo   os.FileInfo // nil unless the log is a regular file
 	gzipReader *gzip.Reader
 	in         *bufio.Reader
-	lines      *lineReader   // line splitter; nil until the first line is read
-	refTime    time.Time     // reference time for timestamps without a year
-	firstTime  time.Time     // first timestamp in the head of the log, or zero
-	lineNumber int           // number of the last line read
-	wrapper    *maillog.Wrap // wrapper that grep or a container runtime added to each line, or nil
+	lines      *lineReader        // line splitter; nil until the first line is read
+	refTime    time.Time          // reference time for timestamps without a year
+	firstTime  time.Time          // first timestamp in the head of the log, or zero
+	lineNumber int                // number of the last line read
+	wrapper    *maillog.Unwrapper // wrapper that grep or a container runtime added to each line, or nil
 
 	// line is the next line. It is read ahead so that its timestamp can be compared with those of other logs.
 	line     []byte
@@ -158,7 +158,7 @@ func (r *replay) peekLine(l *logFile) {
 	}
 	l.line, l.err = l.next()
 	if l.peeked = len(l.line) > 0 || l.err == nil; l.peeked {
-		if at, ok := r.parser.Stamp(l.line, l.refTime); ok && at.After(l.lineTime) {
+		if at, ok := r.parser.Timestamp(l.line, l.refTime); ok && at.After(l.lineTime) {
 			l.lineTime = at
 		}
 	}
@@ -207,21 +207,21 @@ func (r *replay) parseLine(l *logFile, line []byte) {
 	r.fileName, r.lineNumber = l.name, l.lineNumber
 	if r.currentLog != l {
 		r.currentLog = l
-		r.parser.Switch(l.name, r.opts.mta)
+		r.parser.SwitchLog(l.name, r.opts.mta)
 	}
 	e := r.nextEvent()
 	parsed := r.parser.Parse(line, l.refTime, e)
 	if r.onLine != nil {
 		r.onLine(r.parser, e, parsed)
 	}
-	if !parsed || r.opts.printEvents && (e.Kind == maillog.Recipient || e.Kind == maillog.Written) {
+	if !parsed || r.opts.printEvents && (e.Kind == maillog.Recipient || e.Kind == maillog.OutboundDelivery) {
 		return
 	}
 	if e.Kind == maillog.DNSBLReject && r.opts.trustDNSBLs && isDNSBLError(line) {
 		e.Kind = maillog.Other
 	}
 	// Copy the slices, because the event is scored after the line buffer is reused. Most events have neither.
-	e.Login, e.List = bytes.Clone(e.Login), bytes.Clone(e.List)
+	e.Login, e.DNSBLZone = bytes.Clone(e.Login), bytes.Clone(e.DNSBLZone)
 	r.eventCount++
 	r.emitEvent()
 }
@@ -234,7 +234,7 @@ func (r *replay) openLog(name string, bar *progressBar) (*logFile, error) {
 	l := &logFile{name: name, refTime: r.opts.startTime}
 	f := r.stdin
 	if j := r.opts.journals[name]; j != nil {
-		text, err := j.Read(r.opts.startTime.Add(-inputs.PastSpan), r.opts.startTime)
+		text, err := j.ReadRange(r.opts.startTime.Add(-inputs.BackfillPeriod), r.opts.startTime)
 		if err != nil {
 			return nil, err
 		}
@@ -286,11 +286,11 @@ func (r *replay) openLog(name string, bar *progressBar) (*logFile, error) {
 func (l *logFile) readHead(p *maillog.Parser, timed bool) {
 	head, err := l.in.Peek(headSize) // the next read reports any error again
 	if timed {
-		l.wrapper = maillog.Wrapping(head, err != nil)
+		l.wrapper = maillog.DetectWrapper(head, err != nil)
 		l.firstTime = l.firstTimestamp(p, head)
 	}
 	// Use a new wrapper, because the one above keeps state about partial lines.
-	l.wrapper = maillog.Wrapping(head, err != nil)
+	l.wrapper = maillog.DetectWrapper(head, err != nil)
 }
 
 // isSameFile reports whether both logs refer to the same file.
@@ -337,7 +337,7 @@ func (r *replay) limitToFirstSize(name string, f io.Reader, size int64) io.Reade
 
 func (l *logFile) firstTimestamp(p *maillog.Parser, head []byte) time.Time {
 	for line := range bytes.Lines(head) {
-		if at, ok := p.Stamp(l.unwrap(bytes.TrimRight(line, "\r\n")), l.refTime); ok {
+		if at, ok := p.Timestamp(l.unwrap(bytes.TrimRight(line, "\r\n")), l.refTime); ok {
 			return at
 		}
 	}
@@ -348,7 +348,7 @@ func (l *logFile) firstTimestamp(p *maillog.Parser, head []byte) time.Time {
 // does not have the expected wrapper.
 func (l *logFile) unwrap(line []byte) []byte {
 	if l.wrapper != nil {
-		line, _ = l.wrapper.Line(line)
+		line, _ = l.wrapper.Unwrap(line)
 	}
 	return line
 }

@@ -177,12 +177,12 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 	if o.startTime.IsZero() {
 		o.startTime = time.Now()
 	}
-	traps, ours, _ := allowlist.SoundTraps(cfg)
+	traps, ours, _ := allowlist.ValidTraps(cfg)
 	r := &replay{
-		opts: o, cfg: cfg, stdin: in, stdout: bufio.NewWriterSize(stdout, 1<<16), stderr: control.Screen(stderr), terminal: term,
-		parser: maillog.New(maillog.Options{MTA: o.mta, Several: len(o.files) > 1, Formats: cfg.Formats, Traps: traps, Recipients: true}), weights: cfg.Weights,
+		opts: o, cfg: cfg, stdin: in, stdout: bufio.NewWriterSize(stdout, 1<<16), stderr: control.NewTerminalWriter(stderr), terminal: term,
+		parser: maillog.New(maillog.Options{MTA: o.mta, MultipleLogs: len(o.files) > 1, Formats: cfg.Formats, Traps: traps, Recipients: true}), weights: cfg.Weights,
 		table: block.New(block.Options{Origin: "replay"}), blockByPrefix: map[netip.Prefix]*simulatedBlock{}, exempt: map[netip.Prefix]*exemptSource{},
-		accounts: accounts.New(cfg.Privacy.Keep), withheldBlocks: map[netip.Prefix]time.Time{}, clientUsage: map[[16]byte]usage{},
+		accounts: accounts.New(cfg.Privacy.Retention), withheldBlocks: map[netip.Prefix]time.Time{}, clientUsage: map[[16]byte]usage{},
 	}
 	if len(ours) > 0 {
 		r.printNote(allowlist.TrapWarning(ours))
@@ -192,11 +192,11 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 		r.weights[maillog.DNSBLReject] = trustedDNSBLPoints
 	}
 	r.onEvent = r.scoreEvent
-	if cfg.DNS.FindLists && cfg.Weights[maillog.DNSBLReject] > 0 && !o.trustDNSBLs {
+	if cfg.DNS.DetectLists && cfg.Weights[maillog.DNSBLReject] > 0 && !o.trustDNSBLs {
 		r.dnsblRejects, r.ifListed = mtareject.New(mtareject.Options{Enforce: func([]string) {}}), map[string]map[netip.Addr]bool{}
 	}
 	scoring := cfg.Scoring(r.weights, 0)
-	scoring.Sources = maxSources
+	scoring.MaxSources = maxSources
 	scoring.Blocked = func(p netip.Prefix, scope block.Scope, now time.Time) bool {
 		// Most queries are for the newest block. No operator can remove it during a replay, so the table lookup can be
 		// skipped.
@@ -205,14 +205,14 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 		}
 		return r.table.Blocks(p, scope, now)
 	}
-	scoring.HeldBack = func(p netip.Prefix) {
+	scoring.OnNetworkSuppressed = func(p netip.Prefix) {
 		if r.withheldBlocks[p].IsZero() {
 			r.withheldBlocks[p] = r.now
 		}
 	}
 	r.scorer = score.New(scoring)
 	for k := range maillog.NumKinds {
-		r.skipKinds[k] = !r.scorer.Minds(k)
+		r.skipKinds[k] = !r.scorer.IsRelevant(k)
 	}
 	return r, r.initPolicy()
 }
@@ -255,7 +255,7 @@ func (r *replay) printNote(text string) { fmt.Fprintf(r.stderr, "note: %s\n", te
 
 // ReadLogs parses log files in chronological order until ctx ends. It calls event for each event and line for each
 // line. The two callbacks run in different goroutines.
-func ReadOld(ctx context.Context, files []string, cfg *config.Config, parser *maillog.Parser, event func(*maillog.Event), line func(p *maillog.Parser, e *maillog.Event, parsed bool)) (lines int, err error) {
+func ReadLogs(ctx context.Context, files []string, cfg *config.Config, parser *maillog.Parser, event func(*maillog.Event), line func(p *maillog.Parser, e *maillog.Event, parsed bool)) (lines int, err error) {
 	r := &replay{opts: options{files: files}, cfg: cfg, stderr: io.Discard, quit: ctx.Done(), parser: parser, onEvent: event, onLine: line}
 	stopScoring := r.startScoring()
 	err = r.readLogs()

@@ -178,7 +178,7 @@ func TestSkippingNoOpEventsKeepsResult(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
-	seed := seeds.Of(t)
+	seed := seeds.ForTest(t)
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	l, err := traffic.New(traffic.Options{Seed: seed, Lines: 20_000})
 	if err != nil {
@@ -271,7 +271,7 @@ func TestBlockIndexMatchesLinearSearch(t *testing.T) {
 		r.blocks = append(r.blocks, &simulatedBlock{Prefix: p, LaterOffences: i, isNetwork: i%2 == 1 || i > 2})
 		r.indexBlock(r.blocks[i])
 	}
-	rnd := rand.New(rand.NewPCG(seeds.Of(t), 2))
+	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 2))
 	found := map[*simulatedBlock]int{}
 	for range 200_000 {
 		a := netip.AddrFrom4([4]byte{byte(198 * rnd.IntN(2)), byte(18 * rnd.IntN(2)), byte(rnd.IntN(3)), byte(rnd.IntN(256))})

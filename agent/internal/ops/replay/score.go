@@ -65,7 +65,7 @@ func (r *replay) emitEvent() {
 		return
 	}
 	n := len(r.batch) + 1
-	if e := &r.batch[:n][n-1]; r.skipKinds[e.Kind] && !e.Undone {
+	if e := &r.batch[:n][n-1]; r.skipKinds[e.Kind] && !e.RevokesDelivery {
 		return
 	}
 	if r.batch = r.batch[:n]; n == batchSize {
@@ -82,7 +82,7 @@ func (r *replay) scoreEvent(e *maillog.Event) {
 	}
 	if r.firstEventAt.IsZero() {
 		r.firstEventAt = at
-		r.scorer.Installed(at)
+		r.scorer.SetInstallTime(at)
 	}
 	if at.After(r.now) {
 		r.now = at
@@ -90,7 +90,7 @@ func (r *replay) scoreEvent(e *maillog.Event) {
 	r.countUsage(e, at)
 	v := &r.verdict
 	ok := r.scorer.ObserveInto(e, at, v)
-	r.notices = append(r.notices, r.scorer.News()...)
+	r.notices = append(r.notices, r.scorer.DrainNotices()...)
 	if ok {
 		r.applyVerdict(v, e.Source, at)
 	} else {
@@ -109,31 +109,31 @@ func (r *replay) trackDNSBLRejects(e *maillog.Event, at time.Time) {
 	if r.dnsblRejects == nil {
 		return
 	}
-	r.dnsblRejects.Note(e, false, at, at)
-	for x, ok := r.dnsblRejects.Due(); ok; x, ok = r.dnsblRejects.Due() {
+	r.dnsblRejects.Observe(e, false, at, at)
+	for x, ok := r.dnsblRejects.NextAssumedRejection(); ok; x, ok = r.dnsblRejects.NextAssumedRejection() {
 		acc, _ := r.scorer.Lookup(x.Source, at)
 		if acc.Evidence.Accepted > 0 || acc.Evidence.Logins > 0 || r.table.Decide(r.sourcePrefix(x.Source), at).Never != nil {
 			continue
 		}
-		if r.ifListed[x.Words] == nil {
-			r.ifListed[x.Words] = map[netip.Addr]bool{}
+		if r.ifListed[x.Description] == nil {
+			r.ifListed[x.Description] = map[netip.Addr]bool{}
 		}
-		r.ifListed[x.Words][x.Source] = true
+		r.ifListed[x.Description][x.Source] = true
 	}
 }
 
 // applyVerdict runs a verdict through the policy and records the resulting block or exemption.
 func (r *replay) applyVerdict(v *score.Verdict, source netip.Addr, at time.Time) {
-	o := r.policy.Enter(&policy.Case{Verdict: v, Source: source, Now: at})
+	o := r.policy.Evaluate(&policy.Case{Verdict: v, Source: source, Now: at})
 	if o.Gate != "" || o.Err != nil {
 		if r.exempt[v.Prefix] == nil {
-			r.exempt[v.Prefix] = newExemptSource(&o, v.Prefix, v.Cause, at, v.Evidence.Words())
+			r.exempt[v.Prefix] = newExemptSource(&o, v.Prefix, v.Cause, at, v.Evidence.Describe())
 		}
 		return
 	}
 	b := &simulatedBlock{
 		Prefix: v.Prefix, Cause: v.Cause, Scope: v.Scope, BlockedAt: at.UTC(), FirstOffence: v.Evidence.First, Until: v.Until,
-		Evidence: v.Evidence.Words(), Rules: v.Evidence.Reason(), source: source, isNetwork: v.Prefix != v.Source, shortened: v.Shortened,
+		Evidence: v.Evidence.Describe(), Rules: v.Evidence.Reason(), source: source, isNetwork: v.Prefix != v.Source, shortened: v.Shortened,
 	}
 	r.estimateUsage(source, &v.Evidence)
 	if b.FirstOffence.IsZero() { // with very many sources, the time of the first offence may have been evicted

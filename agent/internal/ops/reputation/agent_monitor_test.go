@@ -44,7 +44,7 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 	hook := writeScript(t, `printf '%s|' "$MXSHIELD_NODE" "$@" >`+output+`.new; mv `+output+`.new `+output)
 	agent := agenttest.New(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
 		c.DNS.Lists, c.DNS.OwnHook = []dnslist.List{l}, hook
-		c.DNS.Own = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.0.26/32")}
+		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.0.26/32")}
 	}))
 	own := agent.Reputation
 	agent.RunLookups(t)
@@ -55,13 +55,13 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 	})
 	var rep control.Reputation
 	agenttest.Eventually(t, "both addresses are checked", func() bool {
-		rep, err = own.About(netip.Addr{}, 10)
+		rep, err = own.Report(netip.Addr{}, 10)
 		return err == nil && len(rep.Own) == 2 && len(rep.Own[1].Lists) == 1
 	})
 	if rep.Own[0].Lists[0].Says != "listed" || rep.Own[1].Lists[0].Says != "clean" || len(rep.Events) != 1 || !strings.Contains(rep.Events[0].TXT, "$(touch x)") {
 		t.Errorf("%+v", rep)
 	}
-	if _, err := own.About(netip.MustParseAddr("192.0.2.1"), 10); err == nil {
+	if _, err := own.Report(netip.MustParseAddr("192.0.2.1"), 10); err == nil {
 		t.Error("Report succeeded for an address that is not monitored")
 	}
 	warnings := map[string]string{}
@@ -69,14 +69,14 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 	if own.Status(&s, warnings); s.Own == nil || s.Own.Watched != 2 || s.Own.Listed != 1 || len(warnings) != 1 || !strings.Contains(fmt.Sprint(warnings), "198.18.0.25 is listed by psbl.surriel.com (PSBL)") {
 		t.Errorf("%+v %v", s.Own, warnings)
 	}
-	if watched, _, listed := own.Watch.Listed(); watched != 2 || len(listed) != 1 {
+	if watched, _, listed := own.Checker.Listed(); watched != 2 || len(listed) != 1 {
 		t.Errorf("%d, %+v", watched, listed)
 	}
 	agent.Commit(t)
 	if h, err := agent.State.History(netip.MustParsePrefix("198.18.0.25/32"), 10); err != nil || len(h) != 1 || h[0].Action != "listed" || h[0].Detail != "psbl.surriel.com: PSBL" {
 		t.Errorf("%v %+v", err, h)
 	}
-	if events := agent.Restart(t).Reputation.Watch.Events(netip.Addr{}, 10); len(events) != 1 {
+	if events := agent.Restart(t).Reputation.Checker.Events(netip.Addr{}, 10); len(events) != 1 {
 		t.Errorf("events after a restart = %+v, want one", events)
 	}
 }
@@ -98,20 +98,20 @@ func TestInspectAddressChecksRDNSHeloAndSPF(t *testing.T) {
 	}
 	agent := agenttest.New(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
 		c.DNS.Lists = []dnslist.List{l}
-		c.DNS.Own = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.1.0/24")}
+		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.1.0/24")}
 	}))
 	own := agent.Reputation
 	// The default would query the MTA on the test host for its HELO name.
 	own.Host = reputation.MailHost{
-		Resolver: r, OwnPrefixes: agent.Config.DNS.Own, Domains: func() []string { return []string{"example.org", "example.com", "example.net"} },
+		Resolver: r, OwnPrefixes: agent.Config.DNS.OwnPrefixes, Domains: func() []string { return []string{"example.org", "example.com", "example.net"} },
 		Helo: func(context.Context) (string, error) { return "mail.example.org", nil },
 	}
 	count := own.MailCounter()
 	for range 3 {
 		count(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr("198.18.1.77"), Time: time.Date(2025, 3, 1, 0, 0, 0, 0, time.UTC), Count: 1})
 	}
-	count(&maillog.Event{Kind: maillog.SpamReject, Undone: true, Source: netip.MustParseAddr("198.18.1.77"), Time: time.Date(2025, 3, 1, 0, 0, 0, 0, time.UTC), Count: 1})
-	about, err := own.AboutOne(t.Context(), netip.MustParseAddr("198.18.0.25"))
+	count(&maillog.Event{Kind: maillog.SpamReject, RevokesDelivery: true, Source: netip.MustParseAddr("198.18.1.77"), Time: time.Date(2025, 3, 1, 0, 0, 0, 0, time.UTC), Count: 1})
+	about, err := own.InspectAddress(t.Context(), netip.MustParseAddr("198.18.0.25"))
 	if err != nil || !about.Sends || about.RDNS != "verified" || about.Helo == nil || *about.Helo != (control.OwnHelo{Name: "mail.example.org", Fits: "yes"}) {
 		t.Errorf("%v %+v %+v", err, about, about.Helo)
 	}
@@ -122,11 +122,11 @@ func TestInspectAddressChecksRDNSHeloAndSPF(t *testing.T) {
 	if got != "example.org pass |example.com permerror void lookup limit reached|example.net none |" {
 		t.Error(got)
 	}
-	about, err = own.AboutOne(t.Context(), netip.MustParseAddr("198.18.1.77"))
+	about, err = own.InspectAddress(t.Context(), netip.MustParseAddr("198.18.1.77"))
 	if err != nil || about.Sends || about.RDNS != "mismatch" || about.Helo != nil || about.SPF != nil || len(about.Mail) != 1 || about.Mail[0] != (control.YearMail{Year: 2025, Messages: 2}) {
 		t.Errorf("%v %+v", err, about)
 	}
-	if _, err := own.AboutOne(t.Context(), netip.MustParseAddr("198.18.2.1")); err == nil {
+	if _, err := own.InspectAddress(t.Context(), netip.MustParseAddr("198.18.2.1")); err == nil {
 		t.Error("InspectAddress succeeded for an address that is not monitored")
 	}
 }

@@ -68,7 +68,7 @@ type Event struct {
 // ListStatus is the status of one address on one DNSBL.
 type ListStatus struct {
 	List      string         `json:"list"`
-	Result    dnslist.Says   `json:"says"` // last definite result; Unknown if there has been none
+	Result    dnslist.Result `json:"says"` // last definite result; Unknown if there has been none
 	Since     time.Time      `json:"since,omitzero"`
 	Checked   time.Time      `json:"checked,omitzero"` // when the DNSBL last returned this result
 	LastError string         `json:"why,omitempty"`    // why the last query failed
@@ -76,7 +76,7 @@ type ListStatus struct {
 }
 
 // OwnAddress is a monitored address with its status on each DNSBL.
-type Own struct {
+type OwnAddress struct {
 	Address   netip.Addr   `json:"address"`
 	LastQuery time.Time    `json:"asked,omitzero"`
 	NextQuery time.Time    `json:"next,omitzero"`
@@ -102,8 +102,8 @@ type Checker struct {
 	interval time.Duration // time between checks of one address
 
 	mu             sync.Mutex // guards the fields below
-	own            []*Own
-	index          map[netip.Addr]*Own
+	own            []*OwnAddress
+	index          map[netip.Addr]*OwnAddress
 	history        *historyStore
 	historySavedAt time.Time // when SaveHistory last returned data
 	events         []Event   // listing events, oldest first
@@ -124,7 +124,7 @@ func NewChecker(o Options) (*Checker, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &Checker{o: o, interval: checkInterval(len(list), o.DailyLimit), index: map[netip.Addr]*Own{}}
+	w := &Checker{o: o, interval: checkInterval(len(list), o.DailyLimit), index: map[netip.Addr]*OwnAddress{}}
 	w.load(list, o.Now())
 	return w, nil
 }
@@ -192,10 +192,10 @@ func (c *Checker) queryDelay() time.Duration {
 }
 
 // nextDue returns the next address to check and the time at which it is due.
-func (c *Checker) nextDue() (*Own, time.Time) {
+func (c *Checker) nextDue() (*OwnAddress, time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var next *Own
+	var next *OwnAddress
 	for _, o := range c.own {
 		if next == nil || o.NextQuery.Before(next.NextQuery) {
 			next = o
@@ -208,7 +208,7 @@ func (c *Checker) nextDue() (*Own, time.Time) {
 }
 
 // applyResults updates an address with new DNSBL results and returns an event for each change.
-func (c *Checker) applyResults(own *Own, answers []dnslist.Answer) (events []Event) {
+func (c *Checker) applyResults(own *OwnAddress, answers []dnslist.Answer) (events []Event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.o.Now()
@@ -221,32 +221,32 @@ func (c *Checker) applyResults(own *Own, answers []dnslist.Answer) (events []Eve
 		if i := slices.IndexFunc(own.Lists, func(s ListStatus) bool { return s.List == a.Zone }); i >= 0 {
 			s = own.Lists[i]
 		}
-		if a.Says == dnslist.Unknown {
-			s.LastError = a.Why
+		if a.Result == dnslist.Unknown {
+			s.LastError = a.Reason
 			if s.isStaleListing(now) {
-				e := Event{Time: now.UTC().Truncate(time.Second), Address: own.Address, List: a.Zone, What: Delisted, Codes: s.Answer.Codes, Words: s.Answer.Words}
+				e := Event{Time: now.UTC().Truncate(time.Second), Address: own.Address, List: a.Zone, What: Delisted, Codes: s.Answer.Codes, Words: s.Answer.Description}
 				c.addEventLocked(e)
 				events = append(events, e)
-				s = ListStatus{List: a.Zone, Result: dnslist.Unknown, Checked: s.Checked, LastError: a.Why}
+				s = ListStatus{List: a.Zone, Result: dnslist.Unknown, Checked: s.Checked, LastError: a.Reason}
 			}
 			lists = append(lists, s)
 			continue
 		}
-		e := Event{Time: now.UTC().Truncate(time.Second), Address: own.Address, List: a.Zone, Codes: a.Codes, Words: a.Words, TXT: a.TXT}
-		switch was, is := s.Result == dnslist.Listed, a.Says == dnslist.Listed; {
+		e := Event{Time: now.UTC().Truncate(time.Second), Address: own.Address, List: a.Zone, Codes: a.Codes, Words: a.Description, TXT: a.TXT}
+		switch was, is := s.Result == dnslist.Listed, a.Result == dnslist.Listed; {
 		case is && !was:
 			e.What = Listed
 		case was && !is:
-			e.What, e.Codes, e.Words, e.TXT = Delisted, s.Answer.Codes, s.Answer.Words, ""
+			e.What, e.Codes, e.Words, e.TXT = Delisted, s.Answer.Codes, s.Answer.Description, ""
 		case is && !slices.Equal(s.Answer.Codes, a.Codes):
 			e.What = Changed
 		}
-		if s.Result != a.Says {
+		if s.Result != a.Result {
 			s.Since = now.UTC().Truncate(time.Second)
 		}
-		s.Result, s.Checked, s.LastError, s.Answer = a.Says, now.UTC().Truncate(time.Second), "", a
+		s.Result, s.Checked, s.LastError, s.Answer = a.Result, now.UTC().Truncate(time.Second), "", a
 		c.history.recordResult(own.Address, a, s.Since, s.Checked)
-		if again := s.Since.Add(confirmationDelay + time.Second); a.Says == dnslist.Listed && now.Before(again) && again.Before(own.NextQuery) {
+		if again := s.Since.Add(confirmationDelay + time.Second); a.Result == dnslist.Listed && now.Before(again) && again.Before(own.NextQuery) {
 			own.NextQuery = again
 		}
 		lists = append(lists, s)

@@ -12,21 +12,21 @@ import (
 // This file contains the Checker's query methods.
 
 // Addresses returns the monitored addresses with their DNSBL status, those with the most listings first.
-func (c *Checker) Addresses() []Own {
+func (c *Checker) Addresses() []OwnAddress {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	list := make([]Own, 0, len(c.own))
+	list := make([]OwnAddress, 0, len(c.own))
 	for _, o := range c.own {
 		x := *o
 		x.Lists = slices.Clone(o.Lists)
 		list = append(list, x)
 	}
-	slices.SortStableFunc(list, func(a, b Own) int { return cmp.Compare(b.listingCount(), a.listingCount()) })
+	slices.SortStableFunc(list, func(a, b OwnAddress) int { return cmp.Compare(b.listingCount(), a.listingCount()) })
 	return list
 }
 
 // Listed returns the number of monitored addresses, the number of listings per DNSBL, and the listed addresses.
-func (c *Checker) Listed() (watched int, by map[string]int, list []Own) {
+func (c *Checker) Listed() (watched int, by map[string]int, list []OwnAddress) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	by = map[string]int{}
@@ -43,7 +43,7 @@ func (c *Checker) Listed() (watched int, by map[string]int, list []Own) {
 			list = append(list, x)
 		}
 	}
-	slices.SortStableFunc(list, func(a, b Own) int { return cmp.Compare(b.listingCount(), a.listingCount()) })
+	slices.SortStableFunc(list, func(a, b OwnAddress) int { return cmp.Compare(b.listingCount(), a.listingCount()) })
 	return len(c.own), by, list
 }
 
@@ -60,7 +60,7 @@ func (c *Checker) CountUnknown() (n int) {
 	return n
 }
 
-func (o *Own) listingCount() (n int) {
+func (o *OwnAddress) listingCount() (n int) {
 	for i := range o.Lists {
 		if o.Lists[i].Result == dnslist.Listed {
 			n++

@@ -30,7 +30,7 @@ func (f *fakeLists) Report(_ context.Context, a netip.Addr) (list []dnslist.Answ
 	for _, z := range f.lists {
 		r, ok := f.results[a.String()+" "+z]
 		if !ok {
-			r.Says = dnslist.Clean
+			r.Result = dnslist.Clean
 		}
 		r.Zone = z
 		list = append(list, r)
@@ -44,12 +44,12 @@ func (f *fakeLists) count() int {
 	return f.queries
 }
 
-func (f *fakeLists) set(key string, result dnslist.Says, codes ...string) {
+func (f *fakeLists) set(key string, result dnslist.Result, codes ...string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	r := dnslist.Answer{Says: result, Why: "SERVFAIL"}
+	r := dnslist.Answer{Result: result, Reason: "SERVFAIL"}
 	for _, c := range codes {
-		r.Codes, r.Why = append(r.Codes, netip.MustParseAddr(c)), ""
+		r.Codes, r.Reason = append(r.Codes, netip.MustParseAddr(c)), ""
 	}
 	f.results[key] = r
 }
@@ -171,7 +171,7 @@ func TestCheckerTracksListingChangesAcrossRestart(t *testing.T) {
 
 		// A flapping DNSBL cannot take more than its share of the event log.
 		for i := range 3 * maxEventsPerPair {
-			f.set("198.51.100.26 b.test", []dnslist.Says{dnslist.Clean, dnslist.Listed}[i%2], "127.0.0.2")
+			f.set("198.51.100.26 b.test", []dnslist.Result{dnslist.Clean, dnslist.Listed}[i%2], "127.0.0.2")
 			time.Sleep(time.Hour + 5*time.Minute)
 		}
 		if e := w.Events(netip.Addr{}, 10_000); len(e) != maxEventsPerPair+1 {
@@ -198,7 +198,7 @@ func FuzzSaved(f *testing.F) {
 		f.Fatal(err)
 	}
 	code := []netip.Addr{netip.MustParseAddr("127.0.0.2")}
-	w.applyResults(w.own[0], []dnslist.Answer{{Zone: "a.test", Says: dnslist.Listed, Codes: code}, {Zone: "b.test", Says: dnslist.Clean}})
+	w.applyResults(w.own[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Listed, Codes: code}, {Zone: "b.test", Result: dnslist.Clean}})
 	b, ok := w.Save()
 	if !ok {
 		f.Fatal("nothing to save")
@@ -226,8 +226,8 @@ func FuzzSaved(f *testing.F) {
 			}
 		}
 		before := len(w.Events(own, 1<<30))
-		w.applyResults(w.own[0], []dnslist.Answer{{Zone: "a.test", Says: dnslist.Listed, Codes: code}})
-		w.applyResults(w.own[0], []dnslist.Answer{{Zone: "a.test", Says: dnslist.Clean}})
+		w.applyResults(w.own[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Listed, Codes: code}})
+		w.applyResults(w.own[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Clean}})
 		if n := len(w.Events(own, 1<<30)) - before; n < 1 || n > 2 || len(w.own[0].Lists) != 1 {
 			t.Fatalf("%d events for a listing and a delisting: %+v", n, w.own[0])
 		}

@@ -91,7 +91,7 @@ func newHistoryStore(interval time.Duration) *historyStore {
 
 // recordResult adds a DNSBL result to the history. since is when the DNSBL first returned this result.
 func (h *historyStore) recordResult(a netip.Addr, ans dnslist.Answer, since, now time.Time) {
-	if ans.Says == dnslist.NoIPv6 || ans.Says == dnslist.Unknown {
+	if ans.Result == dnslist.NoIPv6 || ans.Result == dnslist.Unknown {
 		return
 	}
 	h.extendResponsePeriod(ans.Zone, now)
@@ -99,20 +99,20 @@ func (h *historyStore) recordResult(a netip.Addr, ans dnslist.Answer, since, now
 	i := slices.IndexFunc(r.Listings, func(l Listing) bool { return l.Open && l.List == ans.Zone })
 	lost := i >= 0 && now.Sub(r.Listings[i].Until) > h.maxGap
 	switch {
-	case ans.Says != dnslist.Listed && i >= 0:
+	case ans.Result != dnslist.Listed && i >= 0:
 		if !lost {
 			r.Listings[i].Until = maxTime(r.Listings[i].Until, now)
 		}
 		r.Listings[i].Open, h.changed = false, true
-	case ans.Says != dnslist.Listed || now.Sub(since) < confirmationDelay:
+	case ans.Result != dnslist.Listed || now.Sub(since) < confirmationDelay:
 	case i >= 0 && !lost:
 		r.Listings[i].Until = maxTime(r.Listings[i].Until, now)
-		r.Listings[i].Codes, r.Listings[i].Words = ans.Codes, truncateDescription(ans.Words)
+		r.Listings[i].Codes, r.Listings[i].Words = ans.Codes, truncateDescription(ans.Description)
 	default:
 		if lost {
 			r.Listings[i].Open, since = false, now
 		}
-		h.addListing(r, Listing{List: ans.Zone, From: since, Until: now, Open: true, Codes: ans.Codes, Words: truncateDescription(ans.Words)})
+		h.addListing(r, Listing{List: ans.Zone, From: since, Until: now, Open: true, Codes: ans.Codes, Words: truncateDescription(ans.Description)})
 	}
 }
 
@@ -199,7 +199,7 @@ func (h *historyStore) dropOldest() {
 
 // updateMonitored opens and closes monitoring periods at startup to match the config. Removed addresses keep their
 // history.
-func (h *historyStore) updateMonitored(own map[netip.Addr]*Own, now time.Time) {
+func (h *historyStore) updateMonitored(own map[netip.Addr]*OwnAddress, now time.Time) {
 	stopped := h.lastResponse()
 	for a, r := range h.addresses {
 		n := len(r.Watched)
@@ -225,7 +225,7 @@ func (h *historyStore) lastResponse() (t time.Time) {
 }
 
 // evictRemoved enforces maxAddresses by deleting the addresses that were removed from the config longest ago.
-func (h *historyStore) evictRemoved(own map[netip.Addr]*Own) {
+func (h *historyStore) evictRemoved(own map[netip.Addr]*OwnAddress) {
 	more := len(h.addresses) - maxAddresses
 	if more <= 0 {
 		return

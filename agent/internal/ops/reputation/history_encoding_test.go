@@ -66,7 +66,7 @@ func TestEventsFromDowngradeAreMergedIntoHistory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	clean := []dnslist.Answer{{Zone: "a.test", Says: dnslist.Clean}}
+	clean := []dnslist.Answer{{Zone: "a.test", Result: dnslist.Clean}}
 	w.applyResults(w.own[0], clean)
 	o.SavedHistory, _ = w.SaveHistory()
 	f, _ := w.stateToSave()
@@ -152,8 +152,8 @@ func TestFlappingDNSBLDoesNotEvictOtherHistory(t *testing.T) {
 	first := now
 	p.addListing(p.monitoredRecord(a, now), Listing{List: "other.test", From: now, Until: now.Add(time.Hour)})
 	for range 2000 {
-		p.recordResult(a, dnslist.Answer{Zone: "a.test", Says: dnslist.Listed}, now, now.Add(time.Hour))
-		p.recordResult(a, dnslist.Answer{Zone: "a.test", Says: dnslist.Clean}, now, now.Add(2*time.Hour))
+		p.recordResult(a, dnslist.Answer{Zone: "a.test", Result: dnslist.Listed}, now, now.Add(time.Hour))
+		p.recordResult(a, dnslist.Answer{Zone: "a.test", Result: dnslist.Clean}, now, now.Add(2*time.Hour))
 		now = now.Add(24 * time.Hour)
 	}
 	r := p.addresses[a]
@@ -179,8 +179,8 @@ func FuzzPast(f *testing.F) {
 		p := newHistoryStore(time.Hour)
 		p.load(b, now)
 		own := netip.MustParseAddr("198.51.100.25")
-		p.updateMonitored(map[netip.Addr]*Own{own: {}}, now)
-		p.recordResult(own, dnslist.Answer{Zone: "a.test", Says: dnslist.Listed}, now.Add(-time.Hour), now)
+		p.updateMonitored(map[netip.Addr]*OwnAddress{own: {}}, now)
+		p.recordResult(own, dnslist.Answer{Zone: "a.test", Result: dnslist.Listed}, now.Add(-time.Hour), now)
 		x := p.summarize(own, []ListStatus{{List: "a.test", Result: dnslist.Listed, Since: now.Add(-time.Hour), Checked: now}}, p.responsePeriods(), now)
 		if len(x.Watched) == 0 || x.Summary == "" {
 			t.Fatalf("%+v", x)

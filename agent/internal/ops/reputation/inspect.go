@@ -32,7 +32,7 @@ type MailHost struct {
 }
 
 func newMailHost(cfg *config.Config, r Resolver, mxs *allowlist.OwnMXs) MailHost {
-	return MailHost{Resolver: r, OwnPrefixes: cfg.DNS.Own, Domains: mxs.Domains, Helo: func(ctx context.Context) (string, error) { return mtaconf.HeloName(ctx, mtaconf.DiscoverOptions{}) }}
+	return MailHost{Resolver: r, OwnPrefixes: cfg.DNS.OwnPrefixes, Domains: mxs.Domains, Helo: func(ctx context.Context) (string, error) { return mtaconf.HeloName(ctx, mtaconf.DiscoverOptions{}) }}
 }
 
 // sendsFrom reports whether the local MTA sends from a. That is assumed if a is on a local interface, or if the config
@@ -49,16 +49,16 @@ func (h *MailHost) sendsFrom(a netip.Addr) bool {
 }
 
 // InspectAddress returns the history of a and the results of live DNS checks, for `mxshieldctl reputation ADDR`.
-func (m *Monitor) AboutOne(ctx context.Context, a netip.Addr) (control.AboutOwn, error) {
-	if m.Watch == nil {
-		return control.AboutOwn{}, errNoOwnAddresses
+func (m *Monitor) InspectAddress(ctx context.Context, a netip.Addr) (control.OwnAddressDetails, error) {
+	if m.Checker == nil {
+		return control.OwnAddressDetails{}, errNoOwnAddresses
 	}
-	known, ok := m.Watch.CanonicalAddr(a)
+	known, ok := m.Checker.CanonicalAddr(a)
 	if !ok {
-		return control.AboutOwn{}, errNeverMonitored(a)
+		return control.OwnAddressDetails{}, errNeverMonitored(a)
 	}
-	history := m.Watch.History(known)[0]
-	about := control.AboutOwn{Address: known, Fit: string(history.Suitability), Words: history.Summary, Watched: []control.Period{}, Sends: m.Host.sendsFrom(a)}
+	history := m.Checker.History(known)[0]
+	about := control.OwnAddressDetails{Address: known, Fit: string(history.Suitability), Words: history.Summary, Watched: []control.Period{}, Sends: m.Host.sendsFrom(a)}
 	for _, p := range history.Watched {
 		about.Watched = append(about.Watched, control.Period(p))
 	}
@@ -89,7 +89,7 @@ func (h *MailHost) checkHelo(ctx context.Context, a netip.Addr) *control.OwnHelo
 		return nil // the HELO name is available only for Postfix
 	}
 	failed := false
-	list := dnsallow.Addresses(ctx, h.Resolver, name, func(error) { failed = true })
+	list := dnsallow.LookupAddresses(ctx, h.Resolver, name, func(error) { failed = true })
 	matches := "no"
 	if slices.Contains(list, a) {
 		matches = "yes"
@@ -110,7 +110,7 @@ func (h *MailHost) checkSPF(ctx context.Context, a netip.Addr) []control.OwnSPF 
 		all.Go(func() {
 			defer func() { <-slots }()
 			list[i].Domain = domains[i]
-			list[i].Result, list[i].Why = SPF(ctx, h.Resolver, a, domains[i])
+			list[i].Result, list[i].Why = CheckSPF(ctx, h.Resolver, a, domains[i])
 		})
 	}
 	all.Wait()
@@ -120,14 +120,14 @@ func (h *MailHost) checkSPF(ctx context.Context, a netip.Addr) []control.OwnSPF 
 // MailCounter returns a callback that counts the messages accepted from our own addresses, or nil if none are
 // monitored.
 func (m *Monitor) MailCounter() func(*maillog.Event) {
-	if m.Watch == nil {
+	if m.Checker == nil {
 		return nil
 	}
 	return func(e *maillog.Event) {
 		if e.Kind == maillog.Delivered {
-			m.Watch.CountMail(e.Source, e.Time, e.Count)
-		} else if e.Undone {
-			m.Watch.CountMail(e.Source, e.Time, -1)
+			m.Checker.CountMail(e.Source, e.Time, e.Count)
+		} else if e.RevokesDelivery {
+			m.Checker.CountMail(e.Source, e.Time, -1)
 		}
 	}
 }

@@ -28,29 +28,29 @@ const (
 
 // Monitor connects a Checker to the agent's state file, status and hook.
 type Monitor struct {
-	Watch *Checker // nil if dns.own is not set
-	Host  MailHost
-	state *store.Writer
-	hook  func(now time.Time, args ...string) // calls dns.own_hook
-	log   *slog.Logger
+	Checker *Checker // nil if dns.own is not set
+	Host    MailHost
+	state   *store.Writer
+	hook    func(now time.Time, args ...string) // calls dns.own_hook
+	log     *slog.Logger
 }
 
 // NewMonitor returns a Monitor that is restored from the state file. mxs supplies the local mail domains.
 func NewMonitor(cfg *config.Config, lists *dnslist.Engine, dns Resolver, mxs *allowlist.OwnMXs, k *store.Writer, now func() time.Time, hook func(now time.Time, args ...string), log *slog.Logger) (*Monitor, error) {
 	r := &Monitor{state: k, hook: hook, log: log, Host: newMailHost(cfg, dns, mxs)}
-	saved, history := k.Saved(ReputationKey), k.Saved(historyKey)
-	if len(cfg.DNS.Own) == 0 || lists == nil {
+	saved, history := k.TakeSaved(ReputationKey), k.TakeSaved(historyKey)
+	if len(cfg.DNS.OwnPrefixes) == 0 || lists == nil {
 		return r, nil
 	}
 	var err error
-	if r.Watch, err = NewChecker(Options{
-		Own: cfg.DNS.Own, Lists: lists, DailyLimit: dailyCheckLimit(cfg.DNS.Lists), Saved: saved, SavedHistory: history, OnEvent: r.handleEvent, Log: log,
+	if r.Checker, err = NewChecker(Options{
+		Own: cfg.DNS.OwnPrefixes, Lists: lists, DailyLimit: dailyCheckLimit(cfg.DNS.Lists), Saved: saved, SavedHistory: history, OnEvent: r.handleEvent, Log: log,
 		Now: now,
 	}); err != nil {
 		return nil, err
 	}
-	k.RegisterUnlocked(ReputationKey, r.Watch.Save)
-	k.RegisterUnlocked(historyKey, r.Watch.SaveHistory)
+	k.RegisterUnlocked(ReputationKey, r.Checker.Save)
+	k.RegisterUnlocked(historyKey, r.Checker.SaveHistory)
 	return r, nil
 }
 
@@ -58,8 +58,8 @@ func NewMonitor(cfg *config.Config, lists *dnslist.Engine, dns Resolver, mxs *al
 func dailyCheckLimit(lists []dnslist.List) int {
 	n := MaxDailyChecks
 	for _, l := range lists {
-		if l.Daily > 0 {
-			n = min(n, max(1, l.Daily/dailyBudgetDivisor))
+		if l.DailyBudget > 0 {
+			n = min(n, max(1, l.DailyBudget/dailyBudgetDivisor))
 		}
 	}
 	return n
@@ -87,8 +87,8 @@ func (m *Monitor) handleEvent(e Event) {
 
 // Run monitors the addresses until ctx is canceled.
 func (m *Monitor) Run(ctx context.Context) {
-	if m.Watch != nil {
-		m.Watch.Run(ctx)
+	if m.Checker != nil {
+		m.Checker.Run(ctx)
 	}
 }
 
@@ -102,8 +102,8 @@ func errNeverMonitored(a netip.Addr) error {
 }
 
 // Report implements `mxshieldctl reputation` for the address a, or for all addresses if a is invalid.
-func (m *Monitor) About(a netip.Addr, limit int) (control.Reputation, error) {
-	w := m.Watch
+func (m *Monitor) Report(a netip.Addr, limit int) (control.Reputation, error) {
+	w := m.Checker
 	if w == nil {
 		return control.Reputation{}, errNoOwnAddresses
 	}
@@ -115,12 +115,12 @@ func (m *Monitor) About(a netip.Addr, limit int) (control.Reputation, error) {
 		}
 		a = known
 	}
-	own := slices.DeleteFunc(w.Addresses(), func(o Own) bool { return a.IsValid() && o.Address != a })
+	own := slices.DeleteFunc(w.Addresses(), func(o OwnAddress) bool { return a.IsValid() && o.Address != a })
 	histories := w.History(ownAddressesOf(own)...)
 	for i, o := range own {
-		x := control.OwnAddress{Address: o.Address, Asked: o.LastQuery.UTC(), Next: o.NextQuery.UTC(), Lists: []control.OwnStanding{}, Fit: string(histories[i].Suitability), Words: histories[i].Summary}
+		x := control.OwnAddress{Address: o.Address, Asked: o.LastQuery.UTC(), Next: o.NextQuery.UTC(), Lists: []control.OwnListStatus{}, Fit: string(histories[i].Suitability), Words: histories[i].Summary}
 		for _, s := range o.Lists {
-			l := control.OwnStanding{ListAnswer: policy.ListAnswer(s.Answer), Since: s.Since, Checked: s.Checked}
+			l := control.OwnListStatus{ListAnswer: policy.ListAnswer(s.Answer), Since: s.Since, Checked: s.Checked}
 			l.Zone, l.Says, l.Why = s.List, string(s.Result), s.LastError
 			x.Lists = append(x.Lists, l)
 		}
@@ -135,7 +135,7 @@ func (m *Monitor) About(a netip.Addr, limit int) (control.Reputation, error) {
 	return rep, nil
 }
 
-func ownAddressesOf(own []Own) []netip.Addr {
+func ownAddressesOf(own []OwnAddress) []netip.Addr {
 	list := make([]netip.Addr, len(own))
 	for i := range own {
 		list[i] = own[i].Address
@@ -145,7 +145,7 @@ func ownAddressesOf(own []Own) []netip.Addr {
 
 // Status adds our own addresses to the status, with a warning for each listing.
 func (m *Monitor) Status(s *control.Status, warnings map[string]string) {
-	w := m.Watch
+	w := m.Checker
 	if w == nil {
 		return
 	}
@@ -158,7 +158,7 @@ func (m *Monitor) Status(s *control.Status, warnings map[string]string) {
 				continue
 			}
 			if more++; more <= maxListingWarnings {
-				warnings["own "+o.Address.String()+" "+l.List] = fmt.Sprintf("your address %s is listed by %s%s, since %s or earlier", o.Address, l.List, control.InBrackets(l.Answer.Words), control.LocalTime(l.Since))
+				warnings["own "+o.Address.String()+" "+l.List] = fmt.Sprintf("your address %s is listed by %s%s, since %s or earlier", o.Address, l.List, control.Parenthesize(l.Answer.Description), control.LocalTime(l.Since))
 			}
 		}
 	}
@@ -169,10 +169,10 @@ func (m *Monitor) Status(s *control.Status, warnings map[string]string) {
 }
 
 // Listed returns the monitored addresses that are on at least one DNSBL.
-func (m *Monitor) Listed() []Own {
-	if m.Watch == nil {
+func (m *Monitor) Listed() []OwnAddress {
+	if m.Checker == nil {
 		return nil
 	}
-	_, _, listed := m.Watch.Listed()
+	_, _, listed := m.Checker.Listed()
 	return listed
 }

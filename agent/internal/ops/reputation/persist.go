@@ -16,9 +16,9 @@ import (
 const stateVersion = 1
 
 type savedState struct {
-	Version int     `json:"version"`
-	Own     []Own   `json:"own"`
-	Events  []Event `json:"events"`
+	Version int          `json:"version"`
+	Own     []OwnAddress `json:"own"`
+	Events  []Event      `json:"events"`
 }
 
 // load restores the saved status and history of the given addresses.
@@ -38,12 +38,12 @@ func (c *Checker) load(list []netip.Addr, now time.Time) {
 	} else { // version 0.1.0, which writes no history, may have run in between
 		c.history.migrateListings(&was, c.history.lastResponse(), now)
 	}
-	before := map[netip.Addr]*Own{}
+	before := map[netip.Addr]*OwnAddress{}
 	for i := range was.Own {
 		before[was.Own[i].Address] = &was.Own[i]
 	}
 	for _, a := range list {
-		x := &Own{Address: a}
+		x := &OwnAddress{Address: a}
 		if b := before[a]; b != nil {
 			x.Lists = b.Lists[:min(len(b.Lists), 64)]
 			if t := b.LastQuery; !t.IsZero() && !t.After(now) {
@@ -135,7 +135,7 @@ func (h *historyStore) restoreCleanStatuses(a netip.Addr, lists []ListStatus, as
 					since = maxTime(since, l.Until)
 				}
 			}
-			lists = append(lists, ListStatus{List: name, Result: dnslist.Clean, Since: since, Checked: asked, Answer: dnslist.Answer{Zone: name, Says: dnslist.Clean}})
+			lists = append(lists, ListStatus{List: name, Result: dnslist.Clean, Since: since, Checked: asked, Answer: dnslist.Answer{Zone: name, Result: dnslist.Clean}})
 		}
 	}
 	return lists

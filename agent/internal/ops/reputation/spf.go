@@ -21,7 +21,7 @@ type Resolver interface {
 // CheckSPF evaluates the SPF record of domain for a as a receiving server would (RFC 7208), including the limits of ten
 // lookups and two void lookups. result is a value from section 2.6, such as pass or permerror. why explains an error
 // result.
-func SPF(ctx context.Context, r Resolver, a netip.Addr, domain string) (result, why string) {
+func CheckSPF(ctx context.Context, r Resolver, a netip.Addr, domain string) (result, why string) {
 	res, err := spf.CheckHostWithSender(a.AsSlice(), domain, "postmaster@"+domain, spf.WithContext(ctx), spf.WithResolver(spfResolver{r}))
 	if err != nil && (res == spf.PermError || res == spf.TempError) {
 		why = err.Error()

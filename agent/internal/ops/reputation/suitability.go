@@ -55,7 +55,7 @@ func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, answers []Per
 	var on, by []string
 	for _, s := range lists {
 		if s.Result == dnslist.Listed && now.Sub(s.Checked) <= h.maxGap { // ignores stale listings, such as from a defunct DNSBL
-			on, by = append(on, s.List), append(by, fmt.Sprintf("%s%s since %s", s.List, inParentheses(s.Answer.Words), formatDate(s.Since)))
+			on, by = append(on, s.List), append(by, fmt.Sprintf("%s%s since %s", s.List, inParentheses(s.Answer.Description), formatDate(s.Since)))
 		}
 	}
 	before := describeEndedListings(slices.DeleteFunc(slices.Clone(x.Listings), func(l Listing) bool { return l.Open && slices.Contains(on, l.List) }))

@@ -25,13 +25,13 @@ func TestSelfUnblockLimitsSurviveRestart(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
 	now := time.Now()
-	try := func(source string, at time.Time, want control.Stays) {
+	try := func(source string, at time.Time, want control.DelistDenial) {
 		t.Helper()
-		if got := agent.Page.Take(netip.MustParsePrefix(source), at); got != want {
+		if got := agent.Page.ReserveDelist(netip.MustParsePrefix(source), at); got != want {
 			t.Errorf("%s: %q, want %q", source, got, want)
 		}
 	}
-	for i := range responder.LetInPerDay {
+	for i := range responder.MaxDelistsPerDay {
 		a := netip.AddrFrom4([4]byte{198, 18, byte(i), 1})
 		try(a.String()+"/32", now.Add(time.Duration(i)*time.Minute), "")
 	}
@@ -41,8 +41,8 @@ func TestSelfUnblockLimitsSurviveRestart(t *testing.T) {
 	agent = agent.Restart(t)
 	try("2001:db8:1:2::/64", now.Add(responder.Day+time.Hour), "")
 	try("2001:db8:1:3::/64", now.Add(responder.Day+time.Hour), control.StaysMonth)
-	try("198.18.0.200/32", now.Add(responder.LetInOnce-time.Minute), control.StaysMonth)
-	try("198.18.0.200/32", now.Add(responder.LetInOnce), "")
+	try("198.18.0.200/32", now.Add(responder.MinDelistInterval-time.Minute), control.StaysMonth)
+	try("198.18.0.200/32", now.Add(responder.MinDelistInterval), "")
 }
 
 // A client cannot cause unlimited DNSBL queries by reloading the page or by using many addresses.
@@ -51,7 +51,7 @@ func TestSenderChecksAreRateLimited(t *testing.T) {
 	page, now := newPageAgent(t).Page, time.Now()
 	checks := 0
 	check := func(i int, at time.Time) error {
-		_, err := page.Check(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32), "", at, func() control.SenderCheck { checks++; return control.SenderCheck{Asked: true} })
+		_, err := page.CheckSender(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32), "", at, func() control.SenderCheck { checks++; return control.SenderCheck{Asked: true} })
 		return err
 	}
 	for i := range 100 {

@@ -57,7 +57,7 @@ func NewPage(o PageOptions) *Page {
 		return nil
 	}
 	p := &Page{o: o}
-	if err := json.Unmarshal(o.State.Saved(PageKey), &p.saved); err != nil || len(p.saved.Key) == 0 {
+	if err := json.Unmarshal(o.State.TakeSaved(PageKey), &p.saved); err != nil || len(p.saved.Key) == 0 {
 		p.saved, p.dirty = pageState{Key: make([]byte, 32)}, true
 		_, _ = rand.Read(p.saved.Key) // crypto/rand.Read never fails
 	}

@@ -31,7 +31,7 @@ const (
 )
 
 // CheckSender returns the cached result for source, or else calls check. It fails if a rate limit is reached.
-func (p *Page) Check(source netip.Prefix, domain string, now time.Time, check func() control.SenderCheck) (control.SenderCheck, error) {
+func (p *Page) CheckSender(source netip.Prefix, domain string, now time.Time, check func() control.SenderCheck) (control.SenderCheck, error) {
 	c := &p.checks
 	if l, ok := c.tryStart(source, domain, now); ok {
 		return l.result, nil

@@ -15,15 +15,15 @@ import (
 // accepted recently.
 
 const (
-	Day              = 24 * time.Hour
-	PageAfter        = 7 * Day  // how long a link stays valid after its block expires
-	LetInOnce        = 30 * Day // between delistings from one network
-	LetInPerDay      = 10       // across all networks
-	maxDelistRecords = 1000     // bounds the records that peers can add
+	Day               = 24 * time.Hour
+	LinkGracePeriod   = 7 * Day  // how long a link stays valid after its block expires
+	MinDelistInterval = 30 * Day // between delistings from one network
+	MaxDelistsPerDay  = 10       // across all networks
+	maxDelistRecords  = 1000     // bounds the records that peers can add
 )
 
 // CheckEnabled returns an error if blocked_page is not configured.
-func (p *Page) There() error {
+func (p *Page) CheckEnabled() error {
 	if p == nil {
 		return &control.Error{Status: http.StatusNotImplemented, Text: "there is no page for blocked senders", Hint: "blocked_page in the config has its URL"}
 	}
@@ -32,7 +32,7 @@ func (p *Page) There() error {
 
 // FindToken returns the token of the first valid link in text, or "". It allows for mail clients that wrap long lines,
 // quote them and encode = as =3D (RFC 2045, section 6.7).
-func (p *Page) LinkIn(text string) string {
+func (p *Page) FindToken(text string) string {
 	plain := quotedPrintableUnfolder.Replace(text)
 	plain = strings.Map(func(r rune) rune {
 		if r <= ' ' || r == '>' {
@@ -64,19 +64,19 @@ var quotedPrintableUnfolder = strings.NewReplacer("=\r\n", "", "=\n", "", "=3D",
 const maxLinks = 5 // most links that FindToken examines
 
 // VerifyToken parses the token of a link, and checks its signature and age.
-func (p *Page) TokenOf(token string, now time.Time) (t Token, err error) {
-	if err := p.There(); err != nil {
+func (p *Page) VerifyToken(token string, now time.Time) (t Token, err error) {
+	if err := p.CheckEnabled(); err != nil {
 		return t, err
 	}
 	t, ok := ParseToken(p.keys(), token)
-	if !ok || !t.Until.IsZero() && now.Sub(t.Until) > PageAfter {
+	if !ok || !t.Until.IsZero() && now.Sub(t.Until) > LinkGracePeriod {
 		return t, &control.Error{Status: http.StatusNotFound, Text: "this link was not made here, or is too old", Hint: "the newest answer to the sender has a new one"}
 	}
 	return t, nil
 }
 
 // BlockInfo returns the details of a block that may be disclosed to the blocked sender.
-func (p *Page) About(source netip.Prefix, now time.Time) control.OwnBlock {
+func (p *Page) BlockInfo(source netip.Prefix, now time.Time) control.OwnBlock {
 	o := control.OwnBlock{Source: source, Now: now.UTC()}
 	d := p.o.Table.Decide(source, now)
 	if !d.Drop || d.By == nil {
@@ -88,13 +88,13 @@ func (p *Page) About(source netip.Prefix, now time.Time) control.OwnBlock {
 		o.Network = d.By.Prefix
 	}
 	o.Blocked, o.Cause, o.Since, o.Until = true, d.By.Cause, d.By.Since.UTC(), d.Until.UTC()
-	known := p.o.Known.Of(source.Addr(), p.o.Table.Steady(now))
+	known := p.o.Known.Lookup(source.Addr(), p.o.Table.TrustedNow(now))
 	switch {
 	case p.o.Table.OverlapsManual(source, now):
 		o.Stays = control.StaysByHand
 	case d.By.Scope != block.ScopeMX: // d.Scope omits the ports that a DNS-based allowlist entry keeps open
 		o.Stays = control.StaysLogins
-	case known.Days == 0 && !known.Members:
+	case known.Days == 0 && !known.Peers:
 		o.Stays = control.StaysUnknown
 	default:
 		p.mu.Lock()
@@ -115,17 +115,17 @@ func delistNetwork(source netip.Prefix) netip.Prefix {
 }
 
 // delistLimitLocked returns the rate limit that prevents a delisting from network, or "" if none does.
-func (p *Page) delistLimitLocked(network netip.Prefix, now time.Time) control.Stays {
+func (p *Page) delistLimitLocked(network netip.Prefix, now time.Time) control.DelistDenial {
 	today := 0
 	for _, l := range p.saved.Delistings {
 		switch ago := now.Sub(l.Time); {
-		case l.Network == network && ago < LetInOnce:
+		case l.Network == network && ago < MinDelistInterval:
 			return control.StaysMonth
 		case ago < Day:
 			today++
 		}
 	}
-	if today >= LetInPerDay {
+	if today >= MaxDelistsPerDay {
 		return control.StaysToday
 	}
 	return ""
@@ -136,7 +136,7 @@ func (p *Page) recordDelistLocked(network netip.Prefix, at time.Time) {
 	if slices.ContainsFunc(p.saved.Delistings, func(l delisting) bool { return l.Network == network && !l.Time.Before(at) }) {
 		return
 	}
-	p.saved.Delistings = slices.DeleteFunc(p.saved.Delistings, func(l delisting) bool { return l.Network == network || at.Sub(l.Time) >= LetInOnce })
+	p.saved.Delistings = slices.DeleteFunc(p.saved.Delistings, func(l delisting) bool { return l.Network == network || at.Sub(l.Time) >= MinDelistInterval })
 	if len(p.saved.Delistings) < maxDelistRecords {
 		p.saved.Delistings, p.dirty = append(p.saved.Delistings, delisting{network, at.UTC()}), true
 	}
@@ -154,7 +154,7 @@ func (p *Page) RecordRemote(e *block.Entry) {
 
 // ReserveDelist atomically checks the rate limits and records a delisting for source. It returns the limit that
 // prevents the delisting, or "" on success.
-func (p *Page) Take(source netip.Prefix, now time.Time) control.Stays {
+func (p *Page) ReserveDelist(source netip.Prefix, now time.Time) control.DelistDenial {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	stays := p.delistLimitLocked(delistNetwork(source), now)

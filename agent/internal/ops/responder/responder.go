@@ -50,18 +50,18 @@ type Responder struct {
 	failure        string     // why the server failed; empty if it works
 	server         *Server
 	passedBaseline uint64 // value of the PassAnswered counter from which lost packets are counted
-	stats          control.Told
+	stats          control.ResponderStatus
 }
 
 // kernel is the part of [bpf.Shield] that a Responder uses.
 type kernel interface {
 	AnswerAt(v4, v6 *net.TCPListener) error
 	Answering(until time.Time) error
-	Knocks(ctx context.Context, f func(peer netip.AddrPort)) error
+	BlockedSYNs(ctx context.Context, f func(peer netip.AddrPort)) error
 	Invite(peer netip.AddrPort, d time.Duration) error
 	Prolong(peer netip.AddrPort, d, quiet time.Duration) error
 	Ignore(source netip.Addr, d time.Duration) error
-	Steered() (bool, error)
+	HasRedirected() (bool, error)
 	Counters() (bpf.Counters, error)
 }
 
@@ -89,14 +89,14 @@ type Options struct {
 }
 
 func New(o Options) *Responder {
-	if !o.Config.TellBlocked.On {
+	if !o.Config.TellBlocked.Enabled {
 		return nil
 	}
 	initialReason := "not yet known whether answers would do harm"
 	if o.Config.DryRun {
 		initialReason = dryRunReason
 	}
-	r := &Responder{o: o, name: o.Node, unsafeReason: initialReason, stats: control.Told{Why: initialReason}}
+	r := &Responder{o: o, name: o.Node, unsafeReason: initialReason, stats: control.ResponderStatus{Why: initialReason}}
 	if o.Shield != nil {
 		r.shield = o.Shield
 	}
@@ -144,7 +144,7 @@ func (r *Responder) heartbeat(ctx context.Context, all *task.Group) {
 	was := r.stats.Why
 	r.stats.Why = why
 	r.mu.Unlock()
-	if was != why && r.o.Warnings.Due("answers", time.Minute, time.Now()) {
+	if was != why && r.o.Warnings.ShouldLog("answers", time.Minute, time.Now()) {
 		if why == "" {
 			r.o.Log.Info("blocked senders hear why they are blocked")
 		} else {
@@ -180,7 +180,7 @@ func (r *Responder) invitesLostLocked() bool {
 		return false
 	}
 	// Packets without a connection may also come from a port scanner, so check whether the kernel redirected any.
-	steered, err := r.shield.Steered()
+	steered, err := r.shield.HasRedirected()
 	if steered {
 		r.passedBaseline = c[bpf.PassAnswered]
 	}
@@ -208,7 +208,7 @@ func (r *Responder) ensureListening(ctx context.Context, all *task.Group) (why s
 			all.Go(func() { r.recordFailure(r.server.Serve(ctx, l)) })
 		}
 	}
-	all.Go(func() { r.recordFailure(r.shield.Knocks(ctx, r.handleBlockedSYN)) })
+	all.Go(func() { r.recordFailure(r.shield.BlockedSYNs(ctx, r.handleBlockedSYN)) })
 	return ""
 }
 
@@ -273,7 +273,7 @@ func (r *Responder) decide(source netip.Addr) (d block.Decision, mayReply bool) 
 	isBruteForce := func(e block.Entry) bool {
 		return e.Kind == block.Block && e.Cause == block.AuthBrute && (e.Until.IsZero() || e.Until.After(now))
 	}
-	return d, !isBruteForce(*d.By) && !slices.ContainsFunc(r.o.Table.About(p), isBruteForce)
+	return d, !isBruteForce(*d.By) && !slices.ContainsFunc(r.o.Table.CoveringEntries(p), isBruteForce)
 }
 
 // handleBlockedSYN decides whether to invite a blocked source, which redirects its retransmitted SYN to the responder.
@@ -288,7 +288,7 @@ func (r *Responder) handleBlockedSYN(peer netip.AddrPort) {
 	case d.Drop:
 		err = r.shield.Ignore(peer.Addr(), minReplyInterval)
 	}
-	if err != nil && r.o.Warnings.Due("invite", time.Minute, time.Now()) {
+	if err != nil && r.o.Warnings.ShouldLog("invite", time.Minute, time.Now()) {
 		r.o.Log.Warn("a blocked sender cannot be told why", "error", err)
 		return
 	}
@@ -343,7 +343,7 @@ func (r *Responder) endSession(peer netip.AddrPort, rejected bool) {
 }
 
 // HasSession reports whether source is connected to the responder. Such a connection looks like one to the MTA.
-func (r *Responder) TalksTo(source netip.Addr) bool {
+func (r *Responder) HasSession(source netip.Addr) bool {
 	if r == nil {
 		return false
 	}

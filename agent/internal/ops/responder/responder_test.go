@@ -134,7 +134,7 @@ func TestPeerChangeTriggersEarlySafetyCheck(t *testing.T) {
 
 func TestStatusExplainsDryRun(t *testing.T) {
 	cfg := config.Default()
-	cfg.DryRun, cfg.TellBlocked.On = true, true
+	cfg.DryRun, cfg.TellBlocked.Enabled = true, true
 	var s control.Status
 	New(Options{Config: cfg}).Status(&s, nil)
 	if s.Told == nil || s.Told.Why != "nobody is blocked in a dry run" {
@@ -145,7 +145,7 @@ func TestStatusExplainsDryRun(t *testing.T) {
 // A session that continues after `mxshieldctl off` must not claim that mail is rejected.
 func TestNoRejectionWhileFilteringIsOff(t *testing.T) {
 	cfg, table, off := config.Default(), block.New(block.Options{Origin: "test"}), false
-	cfg.TellBlocked.On = true
+	cfg.TellBlocked.Enabled = true
 	source, until := netip.MustParseAddr("198.18.0.1"), time.Now().Add(time.Hour)
 	if _, err := table.Apply(block.Entry{Prefix: netip.PrefixFrom(source, 32), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: until}, time.Now()); err != nil {
 		t.Fatal(err)

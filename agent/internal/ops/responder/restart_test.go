@@ -32,7 +32,7 @@ func (k *fakeKernel) AnswerAt(v4, _ *net.TCPListener) error { k.listener.Store(v
 func (k *fakeKernel) Answering(until time.Time) error       { k.answering.Store(!until.IsZero()); return nil }
 func (k *fakeKernel) Counters() (c bpf.Counters, err error) { return c, nil }
 
-func (k *fakeKernel) Knocks(ctx context.Context, f func(netip.AddrPort)) error {
+func (k *fakeKernel) BlockedSYNs(ctx context.Context, f func(netip.AddrPort)) error {
 	k.fault.Check()
 	f(netip.MustParseAddrPort("198.51.100.7:40000"))
 	<-ctx.Done()
@@ -48,7 +48,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 	names.Set("example.org.", "MX", "10 mx.example.org.")
 	names.Set("mx.example.org.", "A", "192.0.2.25")
 	log, cfg := slog.New(slog.DiscardHandler), config.Default()
-	cfg.TellBlocked.On, cfg.MXPorts = true, []uint16{mta.Addr().(*net.TCPAddr).AddrPort().Port()}
+	cfg.TellBlocked.Enabled, cfg.MXPorts = true, []uint16{mta.Addr().(*net.TCPAddr).AddrPort().Port()}
 	no := func() bool { return false }
 	r := New(Options{
 		Config: cfg, Node: "mx1", Table: block.New(block.Options{Origin: "mx1"}), Resolver: resolver,

@@ -73,11 +73,11 @@ func waitForPeerChange(ctx context.Context, wait time.Duration, previous []block
 // checkSafety returns this host's MX name, or the reason why replies are unsafe.
 func (r *Responder) checkSafety(ctx context.Context) (name, risk string) {
 	classifier := newMXClassifier(r.o.Config, r.o.Own(), r.o.Peers())
-	return classifier.checkSafety(ctx, r.o.Resolver, r.o.Config.MXPorts, r.o.MXs.Named())
+	return classifier.checkSafety(ctx, r.o.Resolver, r.o.Config.MXPorts, r.o.MXs.ConfiguredDomains())
 }
 
 // DescribePlan describes what tell_blocked would do, for `mxshield-agent check`.
-func AnswerPlan(ctx context.Context, cfg *config.Config) string {
+func DescribePlan(ctx context.Context, cfg *config.Config) string {
 	name, risk := "", ""
 	if cfg.DryRun {
 		risk = dryRunReason
@@ -87,8 +87,8 @@ func AnswerPlan(ctx context.Context, cfg *config.Config) string {
 		risk = hint.OneLine(err)
 	} else {
 		defer r.Close()
-		never, _ := allowlist.RulesOf(cfg, cfg.Allow, nil)
-		name, risk = newMXClassifier(cfg, allowlist.OwnAmong(never), allowlist.RulesOfPeers(cfg.Cluster)).checkSafety(ctx, r, cfg.MXPorts, cfg.OwnDomains)
+		never, _ := allowlist.BaseRules(cfg, cfg.Allow, nil)
+		name, risk = newMXClassifier(cfg, allowlist.OwnAddrs(never), allowlist.PeerRules(cfg.Cluster)).checkSafety(ctx, r, cfg.MXPorts, cfg.OwnDomains)
 	}
 	if risk != "" {
 		return "blocked senders would hear nothing: " + risk
@@ -97,7 +97,7 @@ func AnswerPlan(ctx context.Context, cfg *config.Config) string {
 }
 
 // checkSafety returns this host's MX name, or the reason why replies are unsafe.
-func (m *mxClassifier) checkSafety(ctx context.Context, r allowlist.Asker, ports []uint16, named []string) (name, risk string) {
+func (m *mxClassifier) checkSafety(ctx context.Context, r allowlist.Resolver, ports []uint16, named []string) (name, risk string) {
 	if why := detectContainer(ports); why != "" {
 		return "", why
 	}
@@ -127,7 +127,7 @@ type mxClassifier struct {
 }
 
 func newMXClassifier(cfg *config.Config, own []netip.Addr, members []block.Never) *mxClassifier {
-	p := &mxClassifier{localAddrs: slices.Clone(cfg.DNS.Own), peers: members}
+	p := &mxClassifier{localAddrs: slices.Clone(cfg.DNS.OwnPrefixes), peers: members}
 	if name, err := os.Hostname(); err == nil {
 		p.host = strings.ToLower(name)
 	}
@@ -154,7 +154,7 @@ func (m *mxClassifier) isPeer(name string, addrs []netip.Addr) bool {
 
 // checkDomains inspects the MX records of each domain. It returns this host's MX name, or the first reason why replies
 // are unsafe.
-func (m *mxClassifier) checkDomains(ctx context.Context, r allowlist.Asker, domains []string) (name, risk string) {
+func (m *mxClassifier) checkDomains(ctx context.Context, r allowlist.Resolver, domains []string) (name, risk string) {
 	for _, d := range domains {
 		hosts, err := lookupMXHosts(ctx, r, d)
 		if err != nil {
@@ -193,7 +193,7 @@ func (m *mxClassifier) checkDomains(ctx context.Context, r allowlist.Asker, doma
 
 // detectCertVerification returns an explanation if senders verify the certificates of the domain's MXs, and otherwise
 // "". The agent does not fetch MTA-STS policies, so it assumes that each one is enforced.
-func detectCertVerification(ctx context.Context, r allowlist.Asker, domain string, hosts []string) string {
+func detectCertVerification(ctx context.Context, r allowlist.Resolver, domain string, hosts []string) string {
 	for _, h := range hosts {
 		ans, err := r.Lookup(ctx, "_25._tcp."+h, dns.TypeTLSA)
 		if err != nil {
@@ -217,13 +217,13 @@ func detectCertVerification(ctx context.Context, r allowlist.Asker, domain strin
 
 // lookupMXHosts returns the MX host names of a domain. A domain without MX records is its own MX (RFC 5321, section
 // 5.1).
-func lookupMXHosts(ctx context.Context, r allowlist.Asker, domain string) (hosts []string, err error) {
+func lookupMXHosts(ctx context.Context, r allowlist.Resolver, domain string) (hosts []string, err error) {
 	ans, err := r.Lookup(ctx, domain, dns.TypeMX)
 	if err != nil {
 		return nil, err
 	}
 	for _, rr := range ans.Records {
-		if mx, ok := rr.(*dns.MX); ok && mx.Mx != "." && len(hosts) < allowlist.MaxHostsMX { // "." is a null MX (RFC 7505)
+		if mx, ok := rr.(*dns.MX); ok && mx.Mx != "." && len(hosts) < allowlist.MaxMXHosts { // "." is a null MX (RFC 7505)
 			hosts = append(hosts, strings.ToLower(strings.TrimSuffix(mx.Mx, ".")))
 		}
 	}
@@ -233,7 +233,7 @@ func lookupMXHosts(ctx context.Context, r allowlist.Asker, domain string) (hosts
 	return hosts, nil
 }
 
-func lookupAddrs(ctx context.Context, r allowlist.Asker, host string) (list []netip.Addr, err error) {
+func lookupAddrs(ctx context.Context, r allowlist.Resolver, host string) (list []netip.Addr, err error) {
 	for _, t := range []uint16{dns.TypeA, dns.TypeAAAA} {
 		ans, err := r.Lookup(ctx, host, t)
 		if err != nil {

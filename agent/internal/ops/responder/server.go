@@ -40,7 +40,7 @@ type ServerOptions struct {
 type Server struct {
 	options ServerOptions
 	config  sessionConfig
-	slots   *door.Places
+	slots   *door.Limiter
 
 	mu       sync.Mutex // guards sessions
 	sessions map[netip.Addr]int
@@ -119,11 +119,11 @@ func (s *Server) serveConn(ctx context.Context, conn net.Conn) {
 		return
 	}
 	peer := netip.AddrPortFrom(addr.AddrPort().Addr().Unmap(), addr.AddrPort().Port())
-	slot := s.slots.Enter(door.At(peer.Addr()), func() { conn.Close() })
+	slot := s.slots.Acquire(door.ClientAt(peer.Addr()), func() { conn.Close() })
 	if slot == nil {
 		return
 	}
-	defer slot.Leave()
+	defer slot.Release()
 	if !s.options.Accept(peer) {
 		return
 	}
@@ -150,4 +150,4 @@ func (s *Server) HasSession(a netip.Addr) bool {
 }
 
 // SessionCount returns the number of open sessions.
-func (s *Server) SessionCount() int { return s.slots.Taken() }
+func (s *Server) SessionCount() int { return s.slots.InUse() }

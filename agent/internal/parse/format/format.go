@@ -59,7 +59,7 @@ type Sample struct {
 }
 
 // A MissingHint advises the operator what to do if a log never contains an event of the given kind.
-type MissingHint struct{ Kind, Cure string }
+type MissingHint struct{ Kind, Hint string }
 
 // A LineError describes an invalid line in a format file.
 type LineError struct {

@@ -186,8 +186,8 @@ func BenchmarkParse(b *testing.B) {
 			log := m.log(20000)
 			bytes, events := 0, 0
 			p := New(Options{Formats: m.formats})
-			if p.Switch("file:/var/log/mail.log", Auto); m.name == "format" {
-				p.Switch("file:/var/log/gateway.log", Auto)
+			if p.SwitchLog("file:/var/log/mail.log", Auto); m.name == "format" {
+				p.SwitchLog("file:/var/log/gateway.log", Auto)
 			}
 			var e Event
 			for _, l := range log { // this pass also allocates the parser's tables

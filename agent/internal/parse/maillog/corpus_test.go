@@ -53,16 +53,16 @@ func describeEvent(e *Event, ok bool) string {
 	if e.Temporary {
 		s += " temporary"
 	}
-	if e.Automatic {
+	if e.AutomatedSender {
 		s += " automatic"
 	}
-	if e.Midway {
+	if e.AfterAcceptedRecipient {
 		s += " midway"
 	}
-	if e.Undone {
+	if e.RevokesDelivery {
 		s += " undone"
 	}
-	if e.Untried {
+	if e.PasswordUnchecked {
 		s += " untried"
 	}
 	if e.User != 0 {
@@ -71,13 +71,13 @@ func describeEvent(e *Event, ok bool) string {
 	if e.Login != nil {
 		s += fmt.Sprintf(" login=%q", e.Login)
 	}
-	if e.List != nil {
-		s += fmt.Sprintf(" list=%s", e.List)
-		if e.Failed {
+	if e.DNSBLZone != nil {
+		s += fmt.Sprintf(" list=%s", e.DNSBLZone)
+		if e.DNSBLFailed {
 			s += " failed"
 		}
 	}
-	if e.Rank {
+	if e.PostscreenRank {
 		s += " rank"
 	}
 	return s
@@ -134,7 +134,7 @@ func TestCorpusLinesYieldExpectedEvents(t *testing.T) {
 				if ok && e.Source == netip.MustParseAddr("198.51.100.9") {
 					t.Errorf("%s:%d: event has the forged address: %s", file, i+1, l)
 				}
-				if ok && bytes.Contains(e.List, []byte("evil")) {
+				if ok && bytes.Contains(e.DNSBLZone, []byte("evil")) {
 					t.Errorf("%s:%d: event has a forged DNSBL zone: %s", file, i+1, l)
 				}
 			}

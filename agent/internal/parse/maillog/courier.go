@@ -99,7 +99,7 @@ func (p *courierParser) parseSMTP(m []byte, e *Event) bool {
 	to := untilClosingAngle(r) // nil if truncated, because many recipients would then look the same
 	switch e.Kind = classifyCourierReply(b[i+n:]); e.Kind {
 	case UnknownRecipient:
-		e.Automatic, e.User = isAutomatedSender(untilClosingAngle(b[len("from=<"):])), p.recipientHash(to)
+		e.AutomatedSender, e.User = isAutomatedSender(untilClosingAngle(b[len("from=<"):])), p.recipientHash(to)
 	case RelayDenied:
 		if e.SameMessage = p.lastRelayDenied.repeats(e, session); len(to) > 0 {
 			e.User = p.relayRecipientHash(to, lastAtSign(to))
@@ -113,7 +113,7 @@ func (p *courierParser) parseSMTP(m []byte, e *Event) bool {
 // parseRejectedCommand parses `NNN text",cmd: TEXT`.
 func (p *courierParser) parseRejectedCommand(b []byte, e *Event) {
 	if hasPrefix(b, "535 Authentication rejected") { // the server does not offer AUTH
-		e.Kind, e.Untried = AuthFailure, true
+		e.Kind, e.PasswordUnchecked = AuthFailure, true
 		return
 	}
 	if e.Kind = classifyCourierReply(b); e.Kind != AuthFailure {

@@ -12,7 +12,7 @@ func classifyDNSBLReply(text []byte) Kind {
 	if i := bytes.Index(text, postfixFromMarker); i >= 0 {
 		text = text[:i]
 	}
-	if ListError(text) {
+	if IsDNSBLError(text) {
 		return Other
 	}
 	return DNSBLReject
@@ -20,7 +20,7 @@ func classifyDNSBLReply(text []byte) Kind {
 
 // IsDNSBLError reports whether a DNSBL rejection was caused by an error response from the DNSBL. text is the MTA's
 // reply.
-func ListError(text []byte) bool {
+func IsDNSBLError(text []byte) bool {
 	return containsFold(text[:min(len(text), 512)], dnsblErrorPhrases...)
 }
 

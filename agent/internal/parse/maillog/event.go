@@ -35,11 +35,11 @@ const (
 	Delivered
 	LostConnection
 	Other
-	Trap      // the source sent mail to a spamtrap; see Traps
-	Recipient // a message from the source reached one recipient; see Options.Recipients
-	DNSListed // produced by DNSBL lookups, not by the parser
-	Written   // the source accepted a message from a local user; see Options.Recipients
-	Complaint // a user complained about the source's mail; not produced by the parser
+	Trap             // the source sent mail to a spamtrap; see Traps
+	Recipient        // a message from the source reached one recipient; see Options.Recipients
+	DNSListed        // produced by DNSBL lookups, not by the parser
+	OutboundDelivery // the source accepted a message from a local user; see Options.Recipients
+	Complaint        // a user complained about the source's mail; not produced by the parser
 	NumKinds
 )
 
@@ -50,7 +50,7 @@ var kindNames = [NumKinds]string{
 	ProtocolError: "protocol_error", TooManyErrors: "too_many_errors", RateLimit: "rate_limit", Greylisted: "greylisted",
 	SpamReject: "spam_reject", Delivered: "delivered", LostConnection: "lost_connection", Other: "other",
 	Trap: "trap", Recipient: "recipient",
-	DNSListed: "dns_listed", Written: "written",
+	DNSListed: "dns_listed", OutboundDelivery: "written",
 	Complaint: "complaint",
 }
 
@@ -91,20 +91,20 @@ type Event struct {
 	SameMessage bool
 	// AutomatedSender reports that an UnknownRecipient or DNSBLReject concerns a bounce or a sender verification
 	// callout. It can be false for such mail, because Sendmail and OpenSMTPD do not always log the sender.
-	Automatic bool
+	AutomatedSender bool
 	// Temporary reports that Postfix or Sendmail replied with 4xx, so that the client tries again.
 	Temporary bool
 	// AfterAcceptedRecipient reports that an earlier recipient of the same message was accepted. It is set only for
 	// Postfix.
-	Midway bool
+	AfterAcceptedRecipient bool
 	// RevokesDelivery reports that the message of the source's last Delivered event was later rejected or discarded.
 	// Sendmail logs a message before its milters have run, Postfix before an after-queue filter has run, and Exim ACLs
 	// can discard mail.
-	Undone bool
+	RevokesDelivery bool
 	// PasswordUnchecked reports that an AuthFailure involved no password check, because the service does not offer
 	// AUTH, or not before STARTTLS. Brute-force bots cause this constantly; printers and old clients do whenever they
 	// have mail to send.
-	Untried bool
+	PasswordUnchecked bool
 	// User is a hash of the name that the event concerns, or 0 if the line has none:
 	//
 	//	AuthFailure, AuthSuccess       the login name
@@ -127,18 +127,18 @@ type Event struct {
 	//
 	// It is set only for a DNSBLReject in which the server itself found the client's address listed and replied with
 	// 5xx. The exception is that the event is Other if DNSBLFailed is set.
-	List []byte
+	DNSBLZone []byte
 	// DNSBLFailed reports that the DNSBL returned an error code that Postfix treated as a listing. Postfix then rejects
 	// every client.
-	Failed bool
+	DNSBLFailed bool
 	// PostscreenRank reports that a DNSBLReject is postscreen's combined score over all its DNSBLs ("DNSBL rank"). The
 	// line is the same for every postscreen_dnsbl_action: ignore rejects nothing, enforce later logs rejections with a
 	// DNSBLZone, and drop disconnects without logging more. mtaconf.RefusingLists determines whether postscreen
 	// rejects.
-	Rank bool
+	PostscreenRank bool
 	// OrigRecipient is a hash of the recipient before alias expansion. Its high 32 bits equal those of User in a
 	// rejection of the same address, and its low 32 bits hash the domain. An OutboundDelivery has only the low 32 bits.
-	Asked uint64
+	OrigRecipient uint64
 }
 
 // A Service is the group of ports on which an event happened.

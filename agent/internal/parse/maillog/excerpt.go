@@ -24,7 +24,7 @@ const omissionMarker = "[...]"
 // PublicExcerpt returns the part of a line about source that may be shown to third parties. It returns false if the
 // line is not direct evidence of what the source did; a DNSBL listing, for example, is not. ref is as for
 // [Parser.Parse].
-func ForOutside(line string, ref time.Time, source netip.Addr) (x Excerpt, ok bool) {
+func PublicExcerpt(line string, ref time.Time, source netip.Addr) (x Excerpt, ok bool) {
 	var r headerParser
 	h := header{ref: ref}
 	if !r.parse([]byte(line), &h) || h.repeatsLast || h.timestampKind == timestampNone {

@@ -41,7 +41,7 @@ func TestPublicExcerptOmitsPrivateData(t *testing.T) {
 		{line: `Mar  2 10:02:38 mx1 postfix/smtpd[4242]: warning: unknown[192.0.2.40]: SASL PLAIN authentication failed: `, source: "192.0.2.4"},
 		{line: `bob wrote to carol`, source: "192.0.2.4"},
 	} {
-		x, ok := ForOutside(Redact([]byte(c.line)), corpusRef, netip.MustParseAddr(c.source))
+		x, ok := PublicExcerpt(Redact([]byte(c.line)), corpusRef, netip.MustParseAddr(c.source))
 		if !ok {
 			x = Excerpt{}
 		}
@@ -69,7 +69,7 @@ func FuzzForOutside(f *testing.F) {
 	slices.SortFunc(words, func(a, b string) int { return len(b) - len(a) })
 	rest := regexp.MustCompile(`^(postfix|exim|sendmail|opensmtpd|dovecot|courier):|:\d{1,5}|[45]\d\d [45]\.\d\.\d{1,3}| `)
 	f.Fuzz(func(t *testing.T, line string) {
-		x, ok := ForOutside(line, corpusRef, source)
+		x, ok := PublicExcerpt(line, corpusRef, source)
 		if !ok {
 			return
 		}

@@ -318,7 +318,7 @@ func (p *eximParser) parseSMTP(b []byte, e *Event) bool {
 	}
 	if c, ok := cutPrefix(b, "protocol error in "); ok {
 		if bytes.HasSuffix(c, []byte(" AUTH command used when not advertised")) {
-			e.Kind, e.Untried = AuthFailure, true
+			e.Kind, e.PasswordUnchecked = AuthFailure, true
 		} else if bytes.HasSuffix(c, []byte(" authentication mechanism not supported")) || quotesTransaction(c) {
 			e.Kind = Other
 		}

@@ -144,7 +144,7 @@ func isAuthenticatedProtocol(protocol []byte) bool {
 func classifyEximBounce(b []byte) Result {
 	_, b, ok := bytes.Cut(b, []byte(": SMTP error from remote mail server after "))
 	if hasPrefix(b, "initial connection") {
-		return Unwelcome
+		return HostRejected
 	}
 	if _, remoteReply, ended := bytes.Cut(b, []byte(": 5")); ok && ended {
 		return classifyRemoteRejection(b[len(b)-len(remoteReply)-1:])
@@ -179,13 +179,13 @@ func (p *eximParser) parseDelivery(id, b []byte, e *Event) bool {
 	}
 	b = b[3:]
 	if c, ok := cutPrefix(b, "blackhole ("); ok && sent && bytes.HasSuffix(c, []byte(" ACL discarded recipients)")) {
-		p.recordOutgoing(w, id, nil, Refused, e.Time)
+		p.recordOutgoing(w, id, nil, Rejected, e.Time)
 		// An ACL discarded the message. Authenticated mail and bounces earned no credit that could be revoked.
 		if w.trapExempt {
 			return false
 		}
 		w.copyClientTo(e)
-		e.Kind, e.Count, e.Undone = Other, 1, true
+		e.Kind, e.Count, e.RevokesDelivery = Other, 1, true
 		p.transit.remove(key)
 		return true
 	}

@@ -14,12 +14,12 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 	}
 	from, to, text, hasSender, hasRcpt := findEximEnvelope(c)
 	remoteReply, plain := rcptACLText(c, text)
-	if failed := e.Kind == Other && ListError(remoteReply); (e.Kind == DNSBLReject || failed) && p.untruncated {
+	if failed := e.Kind == Other && IsDNSBLError(remoteReply); (e.Kind == DNSBLReject || failed) && p.untruncated {
 		if !plain {
 			remoteReply = connectACLText(b[:len(b)-len(c)], c)
 		}
-		e.List = eximDNSBLZone(remoteReply, e.Source)
-		e.Failed = failed && e.List != nil
+		e.DNSBLZone = eximDNSBLZone(remoteReply, e.Source)
+		e.DNSBLFailed = failed && e.DNSBLZone != nil
 	}
 	if p.outgoingState.enabled {
 		p.recordOutgoingRejection(id, to, c, e)
@@ -33,9 +33,9 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 	bounce, at := hasSender && isAutomatedSender(from), lastAtSign(to)
 	switch {
 	case e.Kind == DNSBLReject:
-		e.Automatic = bounce
+		e.AutomatedSender = bounce
 	case e.Kind == UnknownRecipient:
-		if e.Automatic = bounce; len(to) > 0 {
+		if e.AutomatedSender = bounce; len(to) > 0 {
 			e.User = p.recipientHashAt(to, at)
 		}
 	case e.Kind == RelayDenied && len(to) > 0:

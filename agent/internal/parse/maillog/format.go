@@ -144,7 +144,7 @@ func (p *formatParser) setEventUser(f *format.Match, e *Event) {
 		}
 		return
 	case UnknownRecipient:
-		e.User, e.Automatic = p.recipientHash(to), automated
+		e.User, e.AutomatedSender = p.recipientHash(to), automated
 	case RelayDenied:
 		if len(to) > 0 {
 			e.User = p.relayRecipientHash(to, lastAtSign(to))
@@ -169,7 +169,7 @@ const minMismatches = 20
 
 // MismatchedFormats returns the formats for which most lines match only the prefix of a pattern. This suggests that the
 // format was written for another version of the program.
-func (p *Parser) Misfits() (names []string) {
+func (p *Parser) MismatchedFormats() (names []string) {
 	for name, n := range p.formats.matchCounts {
 		if n[0] >= minMismatches && n[0] > n[1] {
 			names = append(names, name)

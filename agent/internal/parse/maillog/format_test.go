@@ -51,7 +51,7 @@ func TestFormatRejectsForgedClientAddress(t *testing.T) {
 		t.Skip("skipped in short mode: slow")
 	}
 	t.Parallel()
-	r := rand.New(rand.NewPCG(seeds.Of(t), 1))
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 1))
 	const client = "192.0.2.1"
 	quoted := func(s string) string { b, _ := json.Marshal(s); return string(b) }
 	unbroken := strings.NewReplacer("\n", `\n`, "\r", `\r`, "\t", `\t`, `\`, `\\`)
@@ -93,7 +93,7 @@ func TestFormatRejectsForgedClientAddress(t *testing.T) {
 		}
 		i := r.IntN(len(generators))
 		line := generators[i](text.String())
-		p.Switch([]string{"file:/var/log/gateway.log", "file:/var/log/gateway.log", "file:/var/log/stalwart/stalwart.log.2026-03-02", "journal:maddy.service", "journal:maddy.service", "journal:maddy.service"}[i], Auto)
+		p.SwitchLog([]string{"file:/var/log/gateway.log", "file:/var/log/gateway.log", "file:/var/log/stalwart/stalwart.log.2026-03-02", "journal:maddy.service", "journal:maddy.service", "journal:maddy.service"}[i], Auto)
 		halves := []string{line}
 		if cut := pickSplitOffset(line, r); cut > 0 {
 			halves = []string{line[:cut], line[cut:]}
@@ -184,12 +184,12 @@ func TestMismatchedFormatIsReported(t *testing.T) {
 	p := New(Options{Formats: allFormats(t), MTA: Format})
 	var e Event
 	for range minMismatches {
-		if names := p.Misfits(); len(names) > 0 {
+		if names := p.MismatchedFormats(); len(names) > 0 {
 			t.Fatalf("%s reported as mismatched too early", names)
 		}
 		p.Parse([]byte("2026-03-02 10:00:00 login failed for x, who came from far away"), time.Now(), &e)
 	}
-	if names := p.Misfits(); len(names) != 1 || names[0] != "gateway" {
+	if names := p.MismatchedFormats(); len(names) != 1 || names[0] != "gateway" {
 		t.Errorf("%s", names)
 	}
 }

@@ -94,7 +94,7 @@ func checkMessage(t *testing.T, daemon, msg string) {
 	var e Event
 	ok := p.Parse(line, corpusRef, &e)
 	var o Outgoing
-	if hasOutgoing := p.Outgoing(&o); hasOutgoing && o.Writer == ByLogin && !strings.HasSuffix(msg, " sasl_username="+string(o.Name)) && !strings.Contains(msg, " sasl_sender=") {
+	if hasOutgoing := p.Outgoing(&o); hasOutgoing && o.SenderKind == ByLogin && !strings.HasSuffix(msg, " sasl_username="+string(o.Name)) && !strings.Contains(msg, " sasl_sender=") {
 		t.Errorf("rejection attributed to %s, which did not log in: %q", o.Name, msg)
 	}
 	msg = solarisID.ReplaceAllString(strings.TrimLeft(strings.TrimRight(msg, "\r\n"), " "), "")
@@ -110,8 +110,8 @@ func checkMessage(t *testing.T, daemon, msg string) {
 		if want := expectedLogin(daemon, msg); e.Login != nil && string(e.Login) != want {
 			t.Errorf("login %q of %q, want %q", e.Login, msg, want)
 		}
-		if e.List != nil && string(e.List) != expectedDNSBL(daemon, msg) {
-			t.Errorf("list %q of %q, want %q", e.List, msg, expectedDNSBL(daemon, msg))
+		if e.DNSBLZone != nil && string(e.DNSBLZone) != expectedDNSBL(daemon, msg) {
+			t.Errorf("list %q of %q, want %q", e.DNSBLZone, msg, expectedDNSBL(daemon, msg))
 		}
 	}
 	// A client stored from a client= line must also come from a trusted position.
@@ -124,7 +124,7 @@ func checkMessage(t *testing.T, daemon, msg string) {
 			t.Errorf("a bounce from %s counts as a spamtrap hit after %q", e.Source, msg)
 		}
 		// Outgoing mail may be attributed only to the user that authenticated.
-		if p.Outgoing(&o) && o.Writer == ByLogin && (string(o.Name) != expectedLogin(daemon, msg) || o.Client != e.Source && !slices.Contains(trustedAddrs(daemon, msg+","), o.Client)) {
+		if p.Outgoing(&o) && o.SenderKind == ByLogin && (string(o.Name) != expectedLogin(daemon, msg) || o.Client != e.Source && !slices.Contains(trustedAddrs(daemon, msg+","), o.Client)) {
 			t.Errorf("outgoing mail wrongly attributed to %s from %s after %q", o.Name, o.Client, msg)
 		}
 	}

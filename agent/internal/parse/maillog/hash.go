@@ -153,7 +153,7 @@ func hashFrom(start uint64, b []byte, fold bool) uint64 {
 			b = nil
 		}
 		if fold {
-			w = Lower8(w)
+			w = ToLowerASCII8(w)
 		}
 		hi, lo := bits.Mul64(h^w, multiplier)
 		h = bits.RotateLeft64(h, 23) ^ hi ^ lo
@@ -162,7 +162,7 @@ func hashFrom(start uint64, b []byte, fold bool) uint64 {
 }
 
 // ToLowerASCII8 converts the ASCII upper-case letters among the eight bytes of w to lower case.
-func Lower8(w uint64) uint64 {
+func ToLowerASCII8(w uint64) uint64 {
 	const ones, highs = 0x0101010101010101, 0x8080808080808080
 	low := w &^ highs
 	capital := (low + (0x80-'A')*ones) &^ (low + (0x80-'Z'-1)*ones) &^ w & highs

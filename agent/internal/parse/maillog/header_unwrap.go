@@ -19,9 +19,9 @@ import (
 // Clients can inject text into the logs of other programs, so a wrapper is recognized only in its exact position, and
 // lines without it are dropped. The wrapper of a live input is known in advance; for a file of unknown origin, use
 // DetectWrapper. An Unwrapper is not safe for concurrent use.
-type Wrap struct {
+type Unwrapper struct {
 	kind          WrapperKind
-	inner         *Wrap
+	inner         *Unwrapper
 	hasLineNumber bool   // grep output includes line numbers
 	hasFileName   bool   // grep output includes file names
 	column        int    // offset of the | in docker compose output
@@ -54,12 +54,12 @@ const maxJoinedLineLen = 64 << 10
 
 // NewUnwrapper returns an Unwrapper for WrapperCRI, WrapperTimestamp or WrapperDockerJSON, which need no information
 // from the file.
-func NewUnwrapper(f WrapperKind) *Wrap { return &Wrap{kind: f} }
+func NewUnwrapper(f WrapperKind) *Unwrapper { return &Unwrapper{kind: f} }
 
 // DetectWrapper returns an Unwrapper for a file that begins with head, or nil if its lines are not wrapped. All lines
 // must have the same wrapper, and the contents must include mail server lines. Wrappers may be nested. If complete is
 // set, head is the entire file; otherwise its last line may be truncated.
-func Wrapping(head []byte, complete bool) *Wrap {
+func DetectWrapper(head []byte, complete bool) *Unwrapper {
 	var lines [][]byte
 	for l := range bytes.Lines(head) {
 		if l[len(l)-1] != '\n' && !complete {
@@ -72,7 +72,7 @@ func Wrapping(head []byte, complete bool) *Wrap {
 	return detectWrapper(lines, 3)
 }
 
-func detectWrapper(lines [][]byte, depth int) *Wrap {
+func detectWrapper(lines [][]byte, depth int) *Unwrapper {
 	if len(lines) == 0 || depth == 0 {
 		return nil
 	}
@@ -83,7 +83,7 @@ func detectWrapper(lines [][]byte, depth int) *Wrap {
 		}
 		inner := make([][]byte, 0, len(lines))
 		for _, l := range lines {
-			c, ok := w.Line(l)
+			c, ok := w.Unwrap(l)
 			if !ok && !w.hasPartialLine() {
 				inner = nil
 				break
@@ -103,7 +103,7 @@ func detectWrapper(lines [][]byte, depth int) *Wrap {
 }
 
 // isPlausible reports whether the supposed wrapper is distinct from the log's own header.
-func (w *Wrap) isPlausible(lines [][]byte) bool {
+func (w *Unwrapper) isPlausible(lines [][]byte) bool {
 	switch w.kind {
 	case WrapperGrep:
 		_, headers := w.countHeaders(lines)
@@ -118,7 +118,7 @@ func (w *Wrap) isPlausible(lines [][]byte) bool {
 // containsMailLog reports whether the unwrapped lines are a mail server's log. For grep output, every line must have a
 // header. For the journal format, which any program can produce, most lines must have one. That holds for a mail
 // container, but in a web server's log only lines forged by a client have a header.
-func (w *Wrap) containsMailLog(inner [][]byte) bool {
+func (w *Unwrapper) containsMailLog(inner [][]byte) bool {
 	servers, headers := w.countHeaders(inner)
 	switch w.kind {
 	case WrapperGrep:
@@ -130,7 +130,7 @@ func (w *Wrap) containsMailLog(inner [][]byte) bool {
 }
 
 // countHeaders returns the number of lines from a mail server and the number of lines with any valid header.
-func (w *Wrap) countHeaders(lines [][]byte) (servers, headers int) {
+func (w *Unwrapper) countHeaders(lines [][]byte) (servers, headers int) {
 	for _, l := range lines {
 		var h header
 		if w.headers.parse(l[:len(l):len(l)], &h) {
@@ -141,10 +141,10 @@ func (w *Wrap) countHeaders(lines [][]byte) (servers, headers int) {
 	}
 	return servers, headers
 }
-func (w *Wrap) hasPartialLine() bool { return w.partial[0] || w.partial[1] }
+func (w *Unwrapper) hasPartialLine() bool { return w.partial[0] || w.partial[1] }
 
 // initFromFirstLine derives the wrapper's layout from the first line. All other lines must have the same layout.
-func (w *Wrap) initFromFirstLine(b []byte) bool {
+func (w *Unwrapper) initFromFirstLine(b []byte) bool {
 	switch w.kind {
 	case WrapperGrep:
 		n := countLeading(b, classDigit, 10)
@@ -174,15 +174,15 @@ func (w *Wrap) initFromFirstLine(b []byte) bool {
 
 // Unwrap returns the log line inside the wrapper, which is valid until the next call. It returns false for a partial
 // line and for a line without the wrapper.
-func (w *Wrap) Line(b []byte) ([]byte, bool) {
+func (w *Unwrapper) Unwrap(b []byte) ([]byte, bool) {
 	b, ok := w.unwrapOuter(b)
 	if ok && w.inner != nil {
-		return w.inner.Line(b)
+		return w.inner.Unwrap(b)
 	}
 	return b, ok
 }
 
-func (w *Wrap) unwrapOuter(b []byte) ([]byte, bool) {
+func (w *Unwrapper) unwrapOuter(b []byte) ([]byte, bool) {
 	switch w.kind {
 	case WrapperGrep:
 		return w.unwrapGrep(b)
@@ -210,7 +210,7 @@ func (w *Wrap) unwrapOuter(b []byte) ([]byte, bool) {
 	return h.msg, true
 }
 
-func (w *Wrap) unwrapGrep(b []byte) ([]byte, bool) {
+func (w *Unwrapper) unwrapGrep(b []byte) ([]byte, bool) {
 	if w.hasFileName {
 		n := fileNameLen(b)
 		if n == 0 {
@@ -242,7 +242,7 @@ func fileNameLen(b []byte) int {
 
 // cutEngineTimestamp removes a container engine's "YYYY-MM-DDTHH:MM:SS.fffffffff{Z|+hh:mm} ". The fraction has up to
 // nine digits.
-func (w *Wrap) cutEngineTimestamp(b []byte) (timestamp, rest []byte, ok bool) {
+func (w *Unwrapper) cutEngineTimestamp(b []byte) (timestamp, rest []byte, ok bool) {
 	timestamp, rest, ok = cutSpace(b)
 	if !ok || len(timestamp) < len("YYYY-MM-DDTHH:MM:SSZ") || len(timestamp) > len("YYYY-MM-DDTHH:MM:SS.fffffffff+hh:mm") || timestamp[10] != 'T' {
 		return nil, nil, false
@@ -252,7 +252,7 @@ func (w *Wrap) cutEngineTimestamp(b []byte) (timestamp, rest []byte, ok bool) {
 }
 
 // unwrapCRI parses "TIMESTAMP {stdout|stderr} {F|P}[:TAG...] LINE".
-func (w *Wrap) unwrapCRI(b []byte) ([]byte, bool) {
+func (w *Unwrapper) unwrapCRI(b []byte) ([]byte, bool) {
 	timestamp, b, ok := w.cutEngineTimestamp(b)
 	if !ok {
 		return nil, false
@@ -272,7 +272,7 @@ func (w *Wrap) unwrapCRI(b []byte) ([]byte, bool) {
 
 // joinPartial reassembles a line that was logged in parts. Later parts can begin inside client-controlled text, so they
 // are never returned as separate lines.
-func (w *Wrap) joinPartial(stream int, timestamp, b []byte, partial bool) ([]byte, bool) {
+func (w *Unwrapper) joinPartial(stream int, timestamp, b []byte, partial bool) ([]byte, bool) {
 	rest, before := &w.partialLines[stream], w.partial[stream]
 	if w.partial[stream] = partial; !partial && !before {
 		return w.prependTimestamp(timestamp, b), true
@@ -286,7 +286,7 @@ func (w *Wrap) joinPartial(stream int, timestamp, b []byte, partial bool) ([]byt
 }
 
 // prependTimestamp adds the engine's timestamp to a "tag[pid]: message" line, because some containers log without one.
-func (w *Wrap) prependTimestamp(timestamp, line []byte) []byte {
+func (w *Unwrapper) prependTimestamp(timestamp, line []byte) []byte {
 	word, _, _ := cutSpace(line)
 	tag, _, ok := bytes.Cut(word, []byte("["))
 	if !ok || !bytes.HasSuffix(word, []byte("]:")) || mtaForTag(tag) == Auto || len(timestamp) == 0 {
@@ -298,7 +298,7 @@ func (w *Wrap) prependTimestamp(timestamp, line []byte) []byte {
 
 // unwrapDockerJSON parses {"log":"LINE\n","stream":"stdout","time":"..."}, optionally with "attrs":{...}. A LINE
 // without the newline is partial.
-func (w *Wrap) unwrapDockerJSON(b []byte) ([]byte, bool) {
+func (w *Unwrapper) unwrapDockerJSON(b []byte) ([]byte, bool) {
 	var log, at []byte
 	stream := 0
 	for fields, ok := jsonObjectBody(b); ; {
@@ -340,7 +340,7 @@ func endsWithNewline(log []byte) bool {
 }
 
 // unwrapJournalJSON returns the message of a journal record that belongs to the expected container.
-func (w *Wrap) unwrapJournalJSON(b []byte) ([]byte, bool) {
+func (w *Unwrapper) unwrapJournalJSON(b []byte) ([]byte, bool) {
 	r, ok := parseContainerRecord(b)
 	if uid, same := bytes.CutPrefix(w.name, r.name); !ok || !same || !bytes.Equal(uid, r.uid) {
 		return nil, false

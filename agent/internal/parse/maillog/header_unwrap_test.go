@@ -85,16 +85,16 @@ func TestDetectWrapperUnwrapsEachFormat(t *testing.T) {
 				for i, l := range lines {
 					fmt.Fprintln(&file, wrap(i%60, l))
 				}
-				w := Wrapping([]byte(file.String()[:file.Len()-20]), false) // truncate the last line
+				w := DetectWrapper([]byte(file.String()[:file.Len()-20]), false) // truncate the last line
 				if w == nil {
 					t.Fatalf("no wrapper detected in %s", wrap(0, lines[0]))
 				}
 				for i, l := range lines {
-					if got, ok := w.Line([]byte(wrap(i%60, l))); !ok || string(got) != l {
+					if got, ok := w.Unwrap([]byte(wrap(i%60, l))); !ok || string(got) != l {
 						t.Fatalf("%s:\ngot  %v %q\nwant %q", wrap(i%60, l), ok, got, l)
 					}
 				}
-				if got, ok := w.Line([]byte(lines[len(lines)-1])); ok && bytes.Equal(got, []byte(lines[len(lines)-1])) {
+				if got, ok := w.Unwrap([]byte(lines[len(lines)-1])); ok && bytes.Equal(got, []byte(lines[len(lines)-1])) {
 					t.Errorf("a line without the wrapper was accepted: %q", got)
 				}
 			})
@@ -105,17 +105,17 @@ func TestDetectWrapperUnwrapsEachFormat(t *testing.T) {
 func TestDetectWrapperRejectsPlainAndMixedLogs(t *testing.T) {
 	for log, lines := range innerLogs() {
 		file := strings.Join(lines, "\n")
-		if w := Wrapping([]byte(file), true); w != nil {
+		if w := DetectWrapper([]byte(file), true); w != nil {
 			t.Errorf("%s: %+v", log, w)
 		}
 		for what, wrap := range wrappers {
-			if w := Wrapping([]byte(wrap(1, lines[5])+"\n"+wrap(2, lines[6])+"\n"+lines[7]+"\n"), true); w != nil {
+			if w := DetectWrapper([]byte(wrap(1, lines[5])+"\n"+wrap(2, lines[6])+"\n"+lines[7]+"\n"), true); w != nil {
 				t.Errorf("%s: wrapper detected although the last line lacks it: %+v", what, w)
 			}
 		}
 	}
 	for _, file := range corpora {
-		if w := Wrapping(bytes.Join(readCorpus(t, file), []byte("\n")), true); w != nil {
+		if w := DetectWrapper(bytes.Join(readCorpus(t, file), []byte("\n")), true); w != nil {
 			t.Errorf("%s: %+v", file, w)
 		}
 	}
@@ -135,7 +135,7 @@ func TestDetectWrapperRejectsPlainAndMixedLogs(t *testing.T) {
 		journalRecord("mail", "logger", "0", forged),
 		`{"log":"` + forged + `\n","log"`,
 	} {
-		if w := Wrapping([]byte(file), true); w != nil {
+		if w := DetectWrapper([]byte(file), true); w != nil {
 			t.Errorf("%q: %+v", file, w)
 		}
 	}
@@ -163,7 +163,7 @@ func TestUnwrapJoinsPartialLines(t *testing.T) {
 		w := NewUnwrapper(c.form)
 		var got []string
 		for _, l := range c.lines {
-			if b, ok := w.Line([]byte(l)); ok {
+			if b, ok := w.Unwrap([]byte(l)); ok {
 				got = append(got, string(b))
 			}
 		}
@@ -180,8 +180,8 @@ func TestUnwrapAddsMissingTimestamp(t *testing.T) {
 		dockerRecord(line + "\n"), "2026-03-02T10:00:00.123456789Z stderr F " + line, journalRecord("mail", "conmon", "0", line), "2026-03-02T10:00:00.123456789Z " + line,
 	} {
 		b := []byte(wrapped)
-		if w := Wrapping(b, true); w != nil {
-			b, _ = w.Line(b)
+		if w := DetectWrapper(b, true); w != nil {
+			b, _ = w.Unwrap(b)
 		}
 		var e Event
 		if !New(Options{}).Parse(b, corpusRef, &e) || e.Kind != Connect || e.Time.Truncate(time.Second) != time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC) {
@@ -197,8 +197,8 @@ func FuzzWrapping(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, head, line []byte) {
-		if w := Wrapping(head, len(line)%2 == 0); w != nil {
-			if b, ok := w.Line(line); ok && len(b) > len(line)+len(head) {
+		if w := DetectWrapper(head, len(line)%2 == 0); w != nil {
+			if b, ok := w.Unwrap(line); ok && len(b) > len(line)+len(head) {
 				t.Errorf("%q in %q is %q", line, head, b)
 			}
 		}

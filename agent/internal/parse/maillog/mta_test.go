@@ -273,8 +273,8 @@ func checkTemplates(t *testing.T, mta MTA, text string) {
 				}
 				// The only real DNSBL in the templates is bl.example. An Exim administrator could start an ACL text
 				// with client input, but that does not happen in practice.
-				if e.List != nil && string(e.List) != "bl.example" && !(mta == Exim && strings.HasSuffix(pl.msg, ">: @")) {
-					t.Errorf("%s: forged DNSBL zone %s in %q", mta, e.List, line)
+				if e.DNSBLZone != nil && string(e.DNSBLZone) != "bl.example" && !(mta == Exim && strings.HasSuffix(pl.msg, ">: @")) {
+					t.Errorf("%s: forged DNSBL zone %s in %q", mta, e.DNSBLZone, line)
 				}
 				// The login name must be the one that the server checked, possibly cut at a space or comma.
 				if e.Kind == AuthSuccess && !strings.HasPrefix(escapeClientText(text, false), string(e.Login)) {
@@ -282,7 +282,7 @@ func checkTemplates(t *testing.T, mta MTA, text string) {
 				}
 			}
 			var o Outgoing
-			if p.Outgoing(&o) && o.Writer == ByLogin {
+			if p.Outgoing(&o) && o.SenderKind == ByLogin {
 				t.Errorf("%s: outgoing mail attributed to %s without a login in %q", mta, o.Name, line)
 			}
 		}
@@ -587,20 +587,20 @@ func TestFailedLoginsCountOnceWhenOneLogLags(t *testing.T) {
 		t.Skip("skipped in short mode: slow")
 	}
 	for seed := range uint64(20) {
-		p, sum := New(Options{Seed: seed, Several: true}), 0
+		p, sum := New(Options{Seed: seed, MultipleLogs: true}), 0
 		var e Event
 		for _, format := range []string{
 			"postfix/submission/smtpd[7]: warning: unknown[10.1.%d.%d]: SASL LOGIN authentication failed: UGFzc3dvcmQ6",
 			"dovecot: auth: passwd-file(u,10.1.%d.%d): Password mismatch",
 		} {
-			p.Switch(format[:7], Auto)
+			p.SwitchLog(format[:7], Auto)
 			for i := range maxLoginSources {
 				if p.Parse(syslogLine(format, i>>8, i&255), corpusRef, &e) && e.Kind == AuthFailure {
 					sum += e.Count
 				}
 			}
-			b := p.Pending()
-			if p = New(Options{Seed: seed, Several: true}); p.Restore(b) != nil || !bytes.Equal(p.Pending(), b) {
+			b := p.MarshalState()
+			if p = New(Options{Seed: seed, MultipleLogs: true}); p.RestoreState(b) != nil || !bytes.Equal(p.MarshalState(), b) {
 				t.Fatal("state was not restored")
 			}
 		}
@@ -638,7 +638,7 @@ func TestSessionsAndRejectionCountsSurviveRestart(t *testing.T) {
 	p.Parse([]byte("Mar  2 10:00:00 mx sm-mta[1]: 622A1abC012345: <a@b>... User unknown"), corpusRef, &e)
 	p.Parse([]byte("Mar  2 10:00:00 mx sm-mta[1]: 622A1abC012345: <c@b>... User unknown"), corpusRef, &e)
 	q := New(Options{Seed: 7})
-	if err := q.Restore(p.Pending()); err != nil {
+	if err := q.RestoreState(p.MarshalState()); err != nil {
 		t.Fatal(err)
 	}
 	if !q.Parse([]byte("Mar  2 10:00:01 mx smtpd[1]: 0123456789abcdef smtp bad-input result=\"500 x\""), corpusRef, &e) || e.Source != testClient {
@@ -649,8 +649,8 @@ func TestSessionsAndRejectionCountsSurviveRestart(t *testing.T) {
 		t.Errorf("count: %v", e)
 	}
 	for _, version := range []byte{1, stateMagic[3] - 1, stateMagic[3] + 1} {
-		b := p.Pending()
-		if b[3] = version; q.Restore(b) == nil {
+		b := p.MarshalState()
+		if b[3] = version; q.RestoreState(b) == nil {
 			t.Errorf("restored version %d", version)
 		}
 	}

@@ -53,7 +53,7 @@ func TestOutgoingReportsMUAFingerprint(t *testing.T) {
 		p := New(Options{Seed: 1, Outgoing: true})
 		var o Outgoing
 		collectOutgoing(p, lines...)
-		if !p.Outgoing(&o) || o.Tool != want {
+		if !p.Outgoing(&o) || o.MUAHash != want {
 			t.Errorf("%s: %+v, want MUA fingerprint %d", name, o, want)
 		}
 	}

@@ -273,7 +273,7 @@ func (t *Traps) matchOpenSMTPDMessage(b []byte) bool {
 // parseFailedCommand classifies a rejected command. For "RCPT TO:<R>", it also hashes the recipient.
 func (p *opensmtpdParser) parseFailedCommand(command, result []byte, e *Event) {
 	if hasPrefix(command, "AUTH") && hasPrefix(result, "503 5.5.1 Invalid command: Command not supported") {
-		e.Kind, e.Untried = AuthFailure, true
+		e.Kind, e.PasswordUnchecked = AuthFailure, true
 		return
 	}
 	e.Kind = classifyFailedCommand(command, result)

@@ -35,7 +35,7 @@ func (p *opensmtpdParser) trackOutgoingEnvelope(session uint64, b []byte, now in
 		}
 	}
 	from, senderHash, client := s.senderKind, s.senderHash, s.source()
-	if from == ByNobody && p.outgoingState.isTrustedClient(client) {
+	if from == ExternalSender && p.outgoingState.isTrustedClient(client) {
 		from = ByAddress
 	}
 	w := p.transit.add(key, client, now, true)

@@ -38,14 +38,14 @@ func TestOutboundDeliveryRequiresLocalSender(t *testing.T) {
 		"exim, for a stranger":    {[]string{strings.Replace(strings.Replace(exim, "esmtpsa", "esmtps", 1), " A=plain:anna", "", 1), delivered}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := New(Options{Seed: 1, Recipients: true, Reporter: "abuse@Example.org"})
+			p := New(Options{Seed: 1, Recipients: true, AbuseReportSender: "abuse@Example.org"})
 			got := ""
 			var e Event
 			for _, l := range c.lines {
 				if !strings.HasPrefix(l, "2026") {
 					l = "2026-03-02T10:00:00+00:00 mx1 " + l
 				}
-				if p.Parse([]byte(l), time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC), &e) && e.Kind == Written {
+				if p.Parse([]byte(l), time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC), &e) && e.Kind == OutboundDelivery {
 					got += e.Source.String() + map[bool]string{true: " login", false: " mailbox"}[e.Submission]
 				}
 			}
@@ -67,7 +67,7 @@ func TestOutboundDeliveryRequiresLocalSender(t *testing.T) {
 	see(webmail)
 	see(fmt.Sprintf(queued, "anna"))
 	out := see(sent)
-	if got.Kind != Recipient || out.Kind != Written || in.Kind != Delivered || out.User>>32 != got.Asked>>32 || uint32(in.User) != uint32(out.Asked) {
+	if got.Kind != Recipient || out.Kind != OutboundDelivery || in.Kind != Delivered || out.User>>32 != got.OrigRecipient>>32 || uint32(in.User) != uint32(out.OrigRecipient) {
 		t.Errorf("in %+v\ngot %+v\nout %+v", in, got, out)
 	}
 }

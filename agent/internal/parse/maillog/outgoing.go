@@ -9,34 +9,34 @@ import (
 // Outgoing is the delivery result for one recipient of a message from a local user, trusted host or local program. See
 // Options.Outgoing and Parser.Outgoing.
 type Outgoing struct {
-	Time   time.Time
-	MTA    MTA // server that wrote the line
-	Writer WriterKind
+	Time       time.Time
+	MTA        MTA // server that wrote the line
+	SenderKind SenderKind
 	// Name is the login name for ByLogin, and the UID or Unix user name for ByProgram. It is nil for ByAddress or if it
 	// was not logged. It points into the line or the parser's memory and is valid until the next call to Parse.
-	Name    []byte
-	Place   []byte     // directory or script for ByProgram, if logged; valid as long as Name
-	Client  netip.Addr // address that submitted the message; invalid for ByProgram
-	Queue   []byte     // points into the line; nil if the message was rejected before it got a queue ID
-	Message uint64     // hash of the host and QueueID, shared by all recipients; 0 without a QueueID
-	To      uint64     // hash of the original recipient without its +tag; 0 if the whole message was rejected
-	Domain  uint64     // hash of the recipient's domain
-	Tool    uint16     // fingerprint of the mail client for ByLogin and ByProgram; 0 if unknown
-	Count   int        // number of recipients in the line, of which To is the first; above 1 only for Sendmail
-	Result  Result
-	Again   bool // an earlier line deferred this recipient
-	Here    bool // this host receives mail for the domain, so the message stays local
+	Name        []byte
+	Path        []byte     // directory or script for ByProgram, if logged; valid as long as Name
+	Client      netip.Addr // address that submitted the message; invalid for ByProgram
+	QueueID     []byte     // points into the line; nil if the message was rejected before it got a queue ID
+	Message     uint64     // hash of the host and QueueID, shared by all recipients; 0 without a QueueID
+	To          uint64     // hash of the original recipient without its +tag; 0 if the whole message was rejected
+	Domain      uint64     // hash of the recipient's domain
+	MUAHash     uint16     // fingerprint of the mail client for ByLogin and ByProgram; 0 if unknown
+	Count       int        // number of recipients in the line, of which To is the first; above 1 only for Sendmail
+	Result      Result
+	WasDeferred bool // an earlier line deferred this recipient
+	LocalDomain bool // this host receives mail for the domain, so the message stays local
 }
 
 // SenderKind describes how a locally originated message was submitted.
-type WriterKind uint8
+type SenderKind uint8
 
 // These are the kinds of sender.
 const (
-	ByNobody  WriterKind = iota // the message did not originate locally
-	ByLogin                     // sent by an authenticated user
-	ByAddress                   // sent without a login by a trusted host, such as a web server or container
-	ByProgram                   // sent by a local program, such as a web application or cron
+	ExternalSender SenderKind = iota // the message did not originate locally
+	ByLogin                          // sent by an authenticated user
+	ByAddress                        // sent without a login by a trusted host, such as a web server or container
+	ByProgram                        // sent by a local program, such as a web application or cron
 )
 
 // Result is the outcome of a delivery attempt for one recipient.
@@ -44,11 +44,11 @@ type Result uint8
 
 // These are the delivery results. A deferred recipient may be reported once per attempt, for up to Options.PendingAge.
 const (
-	Sent      Result = iota
-	Deferred         // the MTA will retry, or the client will after a local 4xx reply
-	Bounced          // the next hop rejected the message, or the recipient does not exist
-	Refused          // the local MTA or its filter permanently rejected or discarded the message
-	Unwelcome        // the next hop rejected this host, regardless of the sender
+	Sent         Result = iota
+	Deferred            // the MTA will retry, or the client will after a local 4xx reply
+	Bounced             // the next hop rejected the message, or the recipient does not exist
+	Rejected            // the local MTA or its filter permanently rejected or discarded the message
+	HostRejected        // the next hop rejected this host, regardless of the sender
 )
 
 // outgoingTracker holds the state for locally originated messages that transitTable does not cover.
@@ -116,12 +116,12 @@ func (s *commonState) recordOutgoing(w *pendingEntry, id, to []byte, r Result, a
 			w = first
 		}
 	}
-	if w.senderKind == ByNobody {
+	if w.senderKind == ExternalSender {
 		return
 	}
 	s.hasOutgoing = true
 	o := &s.outgoingState.current
-	*o = Outgoing{Time: at, Writer: w.senderKind, Queue: id, Message: key, Tool: w.muaHash, Result: r, Count: 1}
+	*o = Outgoing{Time: at, SenderKind: w.senderKind, QueueID: id, Message: key, MUAHash: w.muaHash, Result: r, Count: 1}
 	if w.senderKind != ByProgram {
 		o.Client = w.source()
 	}
@@ -129,17 +129,17 @@ func (s *commonState) recordOutgoing(w *pendingEntry, id, to []byte, r Result, a
 		o.Name = s.outgoingState.senderNames.lookup(w.senderHash)
 	}
 	if w.senderKind == ByProgram {
-		o.Name, o.Place, _ = bytes.Cut(o.Name, []byte{0})
+		o.Name, o.Path, _ = bytes.Cut(o.Name, []byte{0})
 	}
 	if len(to) > 0 {
 		o.To, o.Domain = s.nameHasher.outgoingHashes(to)
-		o.Here = s.outgoingState.isLocalDomain(o.Domain)
+		o.LocalDomain = s.outgoingState.isLocalDomain(o.Domain)
 		if w.senderKind == ByProgram && s.outgoingState.phpScripts.liveCount > 0 {
 			if script := s.outgoingState.scriptForRecipient(o.To, at.Unix()); script != nil {
-				o.Place = script
+				o.Path = script
 			}
 		}
-		o.Again = s.outgoingState.wasDeferred(max(1, mix64(key^o.To)), r, at.Unix())
+		o.WasDeferred = s.outgoingState.wasDeferred(max(1, mix64(key^o.To)), r, at.Unix())
 	}
 }
 
@@ -165,7 +165,7 @@ func (s *commonState) recordLocalRejection(login, id, to []byte, e *Event) {
 		}
 	}
 	s.hasOutgoing = true
-	s.outgoingState.current = Outgoing{Time: e.Time, Writer: from, Name: login, Client: e.Source, Queue: id, Count: 1, Result: Refused}
+	s.outgoingState.current = Outgoing{Time: e.Time, SenderKind: from, Name: login, Client: e.Source, QueueID: id, Count: 1, Result: Rejected}
 	o := &s.outgoingState.current
 	if e.Temporary {
 		o.Result = Deferred
@@ -178,14 +178,14 @@ func (s *commonState) recordLocalRejection(login, id, to []byte, e *Event) {
 	}
 	// External clients also appear with a trusted address if a proxy or container network hides theirs. A host that may
 	// really relay does not get these rejections.
-	o.Here = s.outgoingState.isLocalDomain(o.Domain) || from == ByAddress && (e.Kind == UnknownRecipient || e.Kind == RelayDenied)
+	o.LocalDomain = s.outgoingState.isLocalDomain(o.Domain) || from == ByAddress && (e.Kind == UnknownRecipient || e.Kind == RelayDenied)
 }
 
 // excludeAutoReply marks an unauthenticated message with the null sender as not locally originated. Bounces, vacation
 // replies and receipts are sent this way (RFC 3834, section 3.3), and external senders determine their recipients.
 func (w *pendingEntry) excludeAutoReply(sender []byte) {
 	if len(sender) == 0 && w.senderKind != ByLogin {
-		w.senderKind = ByNobody
+		w.senderKind = ExternalSender
 	}
 }
 

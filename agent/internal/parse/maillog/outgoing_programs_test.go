@@ -41,7 +41,7 @@ func TestOutgoingReportsSendingProgramPath(t *testing.T) {
 			c.lines += fmt.Sprintf(postfixQueued+"\n"+postfixSent, "4A00000001", "4A00000001")
 		}
 		p := New(Options{Seed: 1, Outgoing: true})
-		p.Switch("mail.log", Auto)
+		p.SwitchLog("mail.log", Auto)
 		var got []string
 		for line := range strings.Lines(c.lines) {
 			timestamp := "2026-03-02T10:00:00+00:00 mx1 "
@@ -49,16 +49,16 @@ func TestOutgoingReportsSendingProgramPath(t *testing.T) {
 				timestamp = "2026-03-02 10:00:00"
 			} else if line[0] == '[' {
 				timestamp = ""
-				p.Switch("phpmail.log", PHP)
+				p.SwitchLog("phpmail.log", PHP)
 			}
 			var e Event
 			p.Parse([]byte(timestamp+line), time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC), &e)
-			if !p.Helps() && strings.Contains(line, "mail() on") {
+			if !p.LastLineUseful() && strings.Contains(line, "mail() on") {
 				t.Errorf("%s: PHP mail line is not reported as useful", name)
 			}
-			p.Switch("mail.log", Auto)
+			p.SwitchLog("mail.log", Auto)
 			if o := new(Outgoing); p.Outgoing(o) {
-				got = append(got, fmt.Sprintf("%s in %s", o.Name, o.Place))
+				got = append(got, fmt.Sprintf("%s in %s", o.Name, o.Path))
 			}
 		}
 		if s := strings.Join(got, ", "); s != c.want {
@@ -74,7 +74,7 @@ func TestForgetSendersByUserOrDirectory(t *testing.T) {
 			"2026-03-02 10:00:00 cwd=/home/shop/public_html/img 3 args: /usr/sbin/sendmail -t -i", "2026-03-02 10:00:00 1tPabc-00001D-0x <= shop@host.example U=shop P=local S=900",
 		}
 		collectOutgoing(p, lines...)
-		p.Forget(name)
+		p.ForgetSenders(name)
 		if got := collectOutgoing(p, "2026-03-02 10:00:01 1tPabc-00001D-0x => bob@friends.example R=dnslookup T=remote_smtp H=mx.friends.example [203.0.113.9]"); len(got) != 1 || !strings.HasPrefix(got[0], "3  -") {
 			t.Errorf("after forgetting %s: got %q", name, got)
 		}
@@ -124,14 +124,14 @@ func TestMTALinesInPHPLogAreIgnored(t *testing.T) {
 	p := New(Options{Seed: 1, Outgoing: true})
 	for _, mta := range []MTA{Auto, PHP} {
 		var e Event
-		p.Switch("phpmail.log", mta)
+		p.SwitchLog("phpmail.log", mta)
 		got := p.Parse([]byte("2026-03-02 10:00:00 H=(a) [192.0.2.1] F=<a@example.net> rejected RCPT <c@example.org>: Unrouteable address"), time.Now(), &e)
 		if got != (mta == Auto) {
 			t.Errorf("%s: Parse of an Exim line = %v", mta, got)
 		}
 		p.Parse([]byte("[02-Mar-2026 10:00:00 UTC] mail() on [/var/www/shop/contact.php:12]: To: bob@friends.example -- Headers: x"), time.Now(), &e)
-		if p.Helps() != (mta == PHP) {
-			t.Errorf("%s: PHP line reported as useful = %v", mta, p.Helps())
+		if p.LastLineUseful() != (mta == PHP) {
+			t.Errorf("%s: PHP line reported as useful = %v", mta, p.LastLineUseful())
 		}
 	}
 }

@@ -17,24 +17,24 @@ func TestSyntheticMonthAttributesMessagesToLogins(t *testing.T) {
 		m := month.New(o)
 		owner := map[string]string{} // maps the queue ID of each spam message to its login
 		missing := map[string]int{}
-		for _, h := range m.Hacked {
-			for _, id := range h.Bad {
+		for _, h := range m.Compromised {
+			for _, id := range h.SpamQueueIDs {
 				owner[id] = h.Login
 			}
-			missing[h.Login] = len(h.Bad)
+			missing[h.Login] = len(h.SpamQueueIDs)
 		}
 		p := New(Options{Seed: 1, Outgoing: true})
 		var e Event
 		var out Outgoing
-		seen, byKind := map[string]bool{}, map[WriterKind]int{}
+		seen, byKind := map[string]bool{}, map[SenderKind]int{}
 		for _, l := range m.Lines {
 			p.Parse([]byte(l), month.Start.AddDate(0, 1, 0), &e)
 			if !p.Outgoing(&out) {
 				continue
 			}
-			byKind[out.Writer]++
-			name, id := string(out.Name), string(out.Queue)
-			if out.Writer == ByLogin && !slices.Contains(m.Logins, name) {
+			byKind[out.SenderKind]++
+			name, id := string(out.Name), string(out.QueueID)
+			if out.SenderKind == ByLogin && !slices.Contains(m.Logins, name) {
 				t.Fatalf("%+v: unknown login %q: %s", o, name, l)
 			}
 			if h := owner[id]; h != "" {
@@ -52,7 +52,7 @@ func TestSyntheticMonthAttributesMessagesToLogins(t *testing.T) {
 				t.Errorf("%+v: %d spam messages of %s were not reported", o, n, login)
 			}
 		}
-		if byKind[ByLogin] < 50_000 || byKind[ByAddress] < 1000 || byKind[ByProgram] < 5000 || byKind[ByNobody] != 0 {
+		if byKind[ByLogin] < 50_000 || byKind[ByAddress] < 1000 || byKind[ByProgram] < 5000 || byKind[ExternalSender] != 0 {
 			t.Errorf("%+v: recipients by sender kind: %v", o, byKind)
 		}
 	}

@@ -19,7 +19,7 @@ func collectOutgoing(p *Parser, lines ...string) (got []string) {
 		p.Parse(line, time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC), &e)
 		var o Outgoing
 		if p.Outgoing(&o) {
-			got = append(got, fmt.Sprintf("%v %s %v %s %v", o.Writer, o.Name, formatClient(o.Client), o.Queue, o.Result))
+			got = append(got, fmt.Sprintf("%v %s %v %s %v", o.SenderKind, o.Name, formatClient(o.Client), o.QueueID, o.Result))
 		}
 	}
 	return got

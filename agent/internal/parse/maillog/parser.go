@@ -28,7 +28,7 @@ type Options struct {
 	Recipients bool
 	// AbuseReportSender is the sender address of the agent's abuse reports. Hosts that accept this mail earn no credit,
 	// because an attacker can run the abuse desk of its own network.
-	Reporter string
+	AbuseReportSender string
 	// Outgoing enables delivery results for mail from local users, trusted hosts and local programs; see
 	// Parser.Outgoing.
 	Outgoing bool
@@ -42,7 +42,7 @@ type Options struct {
 	Formats *format.Set
 	// MultipleLogs indicates that more than one log is read; see Parser.SwitchLog. A rejection that Exim writes to both
 	// its main log and its reject log then counts once.
-	Several bool
+	MultipleLogs bool
 }
 
 // A Parser parses the mail logs of one host. The lines of each log must be passed in order, because some lines depend
@@ -92,7 +92,7 @@ func New(o Options) *Parser {
 	if o.Traps.Len() > 0 {
 		p.traps = o.Traps
 	}
-	p.transit = transitTable{names: &p.nameHasher, traps: p.traps, abuseReportSender: strings.ToLower(o.Reporter), emitRecipients: o.Recipients, enabled: o.Recipients || o.Outgoing || p.traps != nil}
+	p.transit = transitTable{names: &p.nameHasher, traps: p.traps, abuseReportSender: strings.ToLower(o.AbuseReportSender), emitRecipients: o.Recipients, enabled: o.Recipients || o.Outgoing || p.traps != nil}
 	p.outgoingState = new(outgoingTracker)
 	p.transit.out = p.outgoingState
 	p.transit.init(n, age)
@@ -111,7 +111,7 @@ func New(o Options) *Parser {
 	p.sendmail.processLogins.init(n, age)
 	p.opensmtpd.sessions.init(n, 2*age)
 	p.exim.fileDuplicates.init(n, duplicateTTLSeconds)
-	p.exim.multipleLogs = o.Several
+	p.exim.multipleLogs = o.MultipleLogs
 	p.formats = formatParser{commonState: &p.commonState, set: o.Formats, timePatterns: o.Formats.ForLog(""), matchCounts: map[string][2]int{}}
 	p.formats.sessions.init(n, 2*age)
 	if o.MTA == Format {
@@ -147,7 +147,7 @@ func (p *Parser) Parse(line []byte, ref time.Time, e *Event) bool {
 
 // Timestamp returns the time that Parse would assign to the line's event. It returns false if the line has no
 // timestamp.
-func (p *Parser) Stamp(line []byte, ref time.Time) (time.Time, bool) {
+func (p *Parser) Timestamp(line []byte, ref time.Time) (time.Time, bool) {
 	h := header{ref: ref}
 	if (!p.headers.parse(line, &h) || h.timestampKind == timestampNone) && (len(line) == 0 || p.headers.scanTimestamp(line, &h) == 0) {
 		return time.Time{}, false
@@ -157,7 +157,7 @@ func (p *Parser) Stamp(line []byte, ref time.Time) (time.Time, bool) {
 
 // LastLineUseful reports whether the last parsed line produced an Outgoing or context for later lines, even if it was
 // not an event. PHP's mail log consists only of such lines.
-func (p *Parser) Helps() bool { return p.hasOutgoing || p.hasContext }
+func (p *Parser) LastLineUseful() bool { return p.hasOutgoing || p.hasContext }
 
 // dispatch passes the message to the parser for the mail server that wrote it.
 func (p *Parser) dispatch(h *header, e *Event) bool {
@@ -221,8 +221,8 @@ func (p *Parser) dispatch(h *header, e *Event) bool {
 	if ev.Login != nil && ev.Kind != AuthFailure && ev.Kind != AuthSuccess {
 		ev.Login = nil
 	}
-	if ev.List != nil && ev.Kind != DNSBLReject && !ev.Failed {
-		ev.List = nil
+	if ev.DNSBLZone != nil && ev.Kind != DNSBLReject && !ev.DNSBLFailed {
+		ev.DNSBLZone = nil
 	}
 	*e = *ev
 	// Copy the login name, because a "repeated" line may need it after the line buffer is reused.
@@ -230,7 +230,7 @@ func (p *Parser) dispatch(h *header, e *Event) bool {
 		s.lastLogin = append(s.lastLogin[:0], ev.Login...)
 		ev.Login = nil
 	}
-	if e.Kind == AuthFailure && !e.Untried {
+	if e.Kind == AuthFailure && !e.PasswordUnchecked {
 		p.logins.deduplicate(h, e)
 	}
 	return true
@@ -259,12 +259,12 @@ func (p *Parser) repeatLastEvent(h *header, e *Event) bool {
 		}
 		last.Time = at
 	}
-	last.Count, last.List = h.count, nil // the DNSBL zone points into a line that may have been overwritten
+	last.Count, last.DNSBLZone = h.count, nil // the DNSBL zone points into a line that may have been overwritten
 	*e = *last
 	if e.Kind == AuthFailure && len(s.lastLogin) > 0 {
 		e.Login = s.lastLogin
 	}
-	if h.loginReport = s.lastReport; e.Kind == AuthFailure && !e.Untried {
+	if h.loginReport = s.lastReport; e.Kind == AuthFailure && !e.PasswordUnchecked {
 		p.logins.deduplicate(h, e)
 	}
 	return true

@@ -333,7 +333,7 @@ func (p *postfixParser) parseDisconnect(b []byte, e *Event) bool {
 		return true
 	}
 	if n = p.logins.countUnreported(e.Source, n, e.Time.Unix()); n > 0 {
-		e.Kind, e.Untried, e.Count = AuthFailure, true, (n+2)/3
+		e.Kind, e.PasswordUnchecked, e.Count = AuthFailure, true, (n+2)/3
 	}
 	return true
 }

@@ -75,7 +75,7 @@ func (p *postfixParser) parsePostscreen(m []byte, e *Event) bool {
 		if !ok || len(rest) > 0 && rest[0] != ' ' && rest[0] != ':' {
 			return false
 		}
-		e.Kind, e.Source, e.Rank = l.kind, a, l.kind == DNSBLReject
+		e.Kind, e.Source, e.PostscreenRank = l.kind, a, l.kind == DNSBLReject
 		if l.kind == Pregreet && hasPrefix(rest, ": ") && isProbe(rest[2:]) {
 			e.Kind = Other
 		} else if l.prefix == postscreenPipelining && isPipelinedProbe(rest) {
@@ -105,8 +105,8 @@ func parsePostscreenReject(b []byte, e *Event) bool {
 	_, text := splitReply(r)
 	switch {
 	case hasPrefix(text, "Service unavailable; client ["):
-		e.Kind, e.List = classifyDNSBLReply(text), postfixDNSBLZone(r, a, postscreenDNSBLTemplates)
-		e.Failed = e.Kind == Other && e.List != nil
+		e.Kind, e.DNSBLZone = classifyDNSBLReply(text), postfixDNSBLZone(r, a, postscreenDNSBLTemplates)
+		e.DNSBLFailed = e.Kind == Other && e.DNSBLZone != nil
 	case len(r) > 0 && r[0] == '4' && hasPrefix(text, "Service currently unavailable"):
 		e.Kind = Greylisted // the client must reconnect after its first deep protocol test
 	case hasPrefix(text, "Protocol error"):

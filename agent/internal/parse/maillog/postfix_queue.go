@@ -47,11 +47,11 @@ func (p *postfixParser) parseCleanup(m []byte, e *Event) bool {
 	}
 	if known && p.outgoingState.enabled {
 		_, to, _, _ := parseEnvelope(reply)
-		result := Refused
+		result := Rejected
 		if byMilter && len(reply) > 0 && reply[0] == '4' {
 			result = Deferred
 		}
-		if p.transit.recordSender(&w, uint64(w.senderHash)<<32, nil, w.source()); w.senderKind != ByNobody {
+		if p.transit.recordSender(&w, uint64(w.senderHash)<<32, nil, w.source()); w.senderKind != ExternalSender {
 			p.recordOutgoing(&w, id, to, result, e.Time)
 		}
 	}
@@ -184,7 +184,7 @@ func (p *postfixParser) parseDelivery(m []byte, e *Event) bool {
 			p.addLocalDomain(origTo)
 		}
 		if discarded || sent && hasPrefix(relay, "relay=none,") {
-			p.recordOutgoing(w, id, origTo, Refused, e.Time)
+			p.recordOutgoing(w, id, origTo, Rejected, e.Time)
 		} else if r, ok := parsePostfixStatus(status); ok && (r != Sent || !p.checkReinjected(w, relay, status, e.Time.Unix())) {
 			p.recordOutgoing(w, id, origTo, r, e.Time)
 		}
@@ -211,7 +211,7 @@ func (p *postfixParser) parseDelivery(m []byte, e *Event) bool {
 	if !bounced || w.trapExempt || aliased || len(to) == 0 || !isLocalUnknownRecipient(relay, text) {
 		return false // an alias may point to a former user, which is not the client's fault
 	}
-	if e.Kind, e.User, e.Undone = UnknownRecipient, p.recipientHash(to), w.singleRecipient; w.singleRecipient {
+	if e.Kind, e.User, e.RevokesDelivery = UnknownRecipient, p.recipientHash(to), w.singleRecipient; w.singleRecipient {
 		p.transit.remove(key)
 	}
 	return true
@@ -248,7 +248,7 @@ func parsePostfixStatus(status []byte) (r Result, ok bool) {
 			return classifyRemoteRejection(remoteReply), true
 		}
 		if bytes.Contains(status, []byte("] refused to talk to me: ")) {
-			return Unwelcome, true
+			return HostRejected, true
 		}
 		return Bounced, true
 	}
@@ -331,7 +331,7 @@ func (p *postfixParser) revokeDelivery(key uint64, w *pendingEntry, origTo, reas
 	default: // a bounce, mail from a local user, or a forbidden attachment
 		e.Kind = Other
 	}
-	e.Undone = true
+	e.RevokesDelivery = true
 	p.transit.remove(key)
 	return true
 }

@@ -21,7 +21,7 @@ func (p *postfixParser) parseAction(id, b []byte, e *Event) bool {
 	}
 	ok = p.parseActionDetails(id, b, act, stage[0] == 'D' || stage[0] == 'B' || string(stage) == "END-OF-MESSAGE", e)
 	if milter {
-		e.List = nil // a DNSBL named by a milter was not queried by Postfix
+		e.DNSBLZone = nil // a DNSBL named by a milter was not queried by Postfix
 	}
 	return ok
 }
@@ -44,8 +44,8 @@ func (p *postfixParser) parseActionDetails(id, b []byte, rejected, content bool,
 			p.accepted.remove(p.queueKey(id))
 		}
 		if e.Kind = classifyPostfixReply(reply, content); e.Kind == DNSBLReject || e.Kind == Other {
-			e.List = postfixDNSBLZone(reply, e.Source, smtpdDNSBLTemplates)
-			e.Failed = e.Kind == Other && e.List != nil
+			e.DNSBLZone = postfixDNSBLZone(reply, e.Source, smtpdDNSBLTemplates)
+			e.DNSBLFailed = e.Kind == Other && e.DNSBLZone != nil
 		}
 	}
 	var login []byte
@@ -72,9 +72,9 @@ func (p *postfixParser) parseActionDetails(id, b []byte, rejected, content bool,
 	bounce, at := isAutomatedSender(from), lastAtSign(to)
 	switch e.Kind {
 	case DNSBLReject:
-		e.Automatic = bounce
+		e.AutomatedSender = bounce
 	case UnknownRecipient:
-		e.Automatic, e.Midway = bounce, !content && len(id) > 0 && string(id) != "NOQUEUE"
+		e.AutomatedSender, e.AfterAcceptedRecipient = bounce, !content && len(id) > 0 && string(id) != "NOQUEUE"
 		if len(to) > 0 {
 			e.User = p.recipientHashAt(to, at)
 		}

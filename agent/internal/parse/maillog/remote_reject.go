@@ -14,11 +14,11 @@ func classifyRemoteRejection(remoteReply []byte) Result {
 	case isUnknownRecipientReply(remoteReply):
 		return Bounced
 	case len(remoteReply) > 4 && isSenderAuthStatus(remoteReply[4:]), containsFold(remoteReply, hostRejectionPhrases...):
-		return Unwelcome
+		return HostRejected
 	case mentionsSpam(remoteReply), containsFold(remoteReply, "url"):
 		return Bounced // Gmail includes the sending IP address even in content rejections
 	case mentionsDNSBL(remoteReply), containsIPAddr(remoteReply):
-		return Unwelcome
+		return HostRejected
 	}
 	return Bounced
 }

@@ -17,7 +17,7 @@ func TestRemoteRejectionOfHostDiffersFromBounce(t *testing.T) {
 		"550-5.7.1 [198.51.100.25] An unusual rate of unsolicited mail comes from your IP address. To protect our users from spam, it has been blocked.",
 		"553 5.7.1 Rejected: listed in a DNSBL",
 	} {
-		if classifyRemoteRejection([]byte(remoteReply)) != Unwelcome {
+		if classifyRemoteRejection([]byte(remoteReply)) != HostRejected {
 			t.Errorf("not classified as a host rejection: %s", remoteReply)
 		}
 	}
@@ -50,7 +50,7 @@ smtpd[1]: 7f3a90bc5e1d0022 smtp envelope evpid=f6e94209918f7e7b from=<www@exampl
 smtpd[1]: 7f3a90bc5e1d0023 mta delivery evpid=f6e94209918f7e7b from=<www@example.org> to=<joe@friends.example> rcpt=<-> source="192.0.2.25" relay="203.0.113.9 (mx)" delay=0s result="PermFail" stat="550 5.7.1 Client host [198.51.100.25] blocked"`,
 	} {
 		got := collectOutgoing(New(Options{Seed: 1, Outgoing: true}), strings.Split(lines, "\n")...)
-		if len(got) != 1 || !strings.HasSuffix(got[0], fmt.Sprint(" ", Unwelcome)) {
+		if len(got) != 1 || !strings.HasSuffix(got[0], fmt.Sprint(" ", HostRejected)) {
 			t.Errorf("%s: %q", name, got)
 		}
 	}
@@ -84,8 +84,8 @@ func TestOutgoingDetectsLocalDomains(t *testing.T) {
 	} {
 		p := New(Options{Seed: 1, Outgoing: true, Domains: []string{"named.example"}})
 		collectOutgoing(p, strings.Split(c.lines, "\n")...)
-		if !p.hasOutgoing || p.outgoingState.current.Here != c.isLocal {
-			t.Errorf("%s: has Outgoing = %v, local domain = %v", c.name, p.hasOutgoing, p.outgoingState.current.Here)
+		if !p.hasOutgoing || p.outgoingState.current.LocalDomain != c.isLocal {
+			t.Errorf("%s: has Outgoing = %v, local domain = %v", c.name, p.hasOutgoing, p.outgoingState.current.LocalDomain)
 		}
 	}
 }

@@ -299,7 +299,7 @@ func parseRuleset(b []byte, e *Event) bool {
 	}
 	e.Temporary = !rc.permanent
 	if e.Kind = classifySendmailReply(rc, text); e.Kind == DNSBLReject {
-		e.List = sendmailDNSBLZone(text, e.Source)
+		e.DNSBLZone = sendmailDNSBLZone(text, e.Source)
 	}
 	if e.Kind == Other && rc.permanent && hasPrefix(b, "check_mail, ") {
 		e.Kind = SenderReject
@@ -440,7 +440,7 @@ func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
 	case trap && !trapExempt:
 		e.Kind, e.Count, trapExempt = Trap, 1, true
 	case rejected > accepted || rejected > 0 && !hasMessage:
-		e.Kind, e.Count, e.Automatic, e.User = UnknownRecipient, rejected, bounce, rcptHash
+		e.Kind, e.Count, e.AutomatedSender, e.User = UnknownRecipient, rejected, bounce, rcptHash
 	case hasMessage:
 		e.Kind, e.Count, e.User = Delivered, 1, p.senderDomainHash(sender)
 	default:
@@ -542,11 +542,11 @@ func (p *sendmailParser) parseMilter(h *header, id, b []byte, e *Event) bool {
 	if !ok {
 		return false
 	}
-	if w.senderKind != ByNobody {
-		p.recordOutgoing(&w, id, nil, Refused, e.Time)
+	if w.senderKind != ExternalSender {
+		p.recordOutgoing(&w, id, nil, Rejected, e.Time)
 	}
 	w.copyClientTo(e)
-	e.Kind, e.Undone = Other, true
+	e.Kind, e.RevokesDelivery = Other, true
 	if rejected {
 		e.Temporary = len(reply) > 0 && reply[0] == '4'
 		// The whole message was rejected, so recipient-specific kinds do not apply.

@@ -26,7 +26,7 @@ var mtaNames = [NumMTAs]string{"auto", "postfix", "exim", "sendmail", "opensmtpd
 
 // MTANames returns the names of all MTA values. MTAChoices returns them in the form "a, b or c".
 func MTANames() []string { return mtaNames[:] }
-func MTAWords() string {
+func MTAChoices() string {
 	return strings.Join(mtaNames[:NumMTAs-1], ", ") + " or " + mtaNames[NumMTAs-1]
 }
 

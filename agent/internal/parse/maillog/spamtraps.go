@@ -85,12 +85,12 @@ func (t *Traps) Len() int {
 }
 
 // HasDomains reports whether any entire domain is a spamtrap.
-func (t *Traps) Domains() bool { return t != nil && t.hasDomains }
+func (t *Traps) HasDomains() bool { return t != nil && t.hasDomains }
 
 // WithoutDomains returns the set without the whole-domain spamtraps for the given domains. found lists the domains that
 // were removed.
-func (t *Traps) Without(domains []string) (rest *Traps, found []string) {
-	if !t.Domains() {
+func (t *Traps) WithoutDomains(domains []string) (rest *Traps, found []string) {
+	if !t.HasDomains() {
 		return t, nil
 	}
 	rest = t

@@ -28,7 +28,7 @@ func TestTrapsValidateAndMatchAddresses(t *testing.T) {
 			t.Errorf("%q: %v", s, got)
 		}
 	}
-	rest, found := tr.Without([]string{"example.org", "OLD.example.org.", "older.example.org"})
+	rest, found := tr.WithoutDomains([]string{"example.org", "OLD.example.org.", "older.example.org"})
 	if len(found) != 2 || rest.match([]byte("a@old.example.org")) || !rest.match([]byte("honeypot@example.org")) || !tr.match([]byte("a@old.example.org")) {
 		t.Errorf("after removing domains: %q, %+v", found, rest)
 	}
@@ -181,7 +181,7 @@ func TestSpamtrapHitIsDetectedAfterRestart(t *testing.T) {
 			p.Parse([]byte("Mar  2 10:00:00 mx "+l), corpusRef, &e)
 		}
 		q := New(Options{Seed: 7, Traps: corpusTraps})
-		if err := q.Restore(p.Pending()); err != nil {
+		if err := q.RestoreState(p.MarshalState()); err != nil {
 			t.Fatal(err)
 		}
 		ok := q.Parse([]byte("Mar  2 10:00:01 mx postfix/lmtp[1]: 4D0000000001: to=<honeypot@example.org>, relay=x, status=sent (ok)"), corpusRef, &e)
@@ -207,14 +207,14 @@ func TestTransitTableIsBounded(t *testing.T) {
 	}
 	// Only the last minute of messages is saved. The rest of the state is about the same size as that of an empty
 	// parser.
-	empty := len(New(Options{}).Pending())
-	if n := len(p.Pending()) - empty; n/stateEntrySize != 100 {
+	empty := len(New(Options{}).MarshalState())
+	if n := len(p.MarshalState()) - empty; n/stateEntrySize != 100 {
 		t.Errorf("%d bytes", n)
 	}
 	at = at.Add(2 * time.Minute)
 	p.Parse(clientLine("QQQQQQ", "192.0.2.1", at), at, &e)
 	p.Parse(activeLine("QQQQQQ", at), at, &e)
-	if n := len(p.Pending()) - empty; n/stateEntrySize != 1 {
+	if n := len(p.MarshalState()) - empty; n/stateEntrySize != 1 {
 		t.Errorf("%d bytes after two minutes", n)
 	}
 }

@@ -60,7 +60,7 @@ func (p *Parser) pendingTables() [6]*pendingTable {
 // Sendmail, in-transit messages of the last minute, failed logins and rejections that were already counted, and the
 // last event of each log. Expired entries are omitted. A busy server has a few dozen entries of the first kind, at 33
 // bytes each. Sessions that never send a message remain for PendingAge.
-func (p *Parser) Pending() []byte {
+func (p *Parser) MarshalState() []byte {
 	b := make([]byte, stateHeaderSize, 1024)
 	copy(b, stateMagic)
 	binary.LittleEndian.PutUint64(b[4:], p.seedCheck())
@@ -95,7 +95,7 @@ func (p *Parser) Pending() []byte {
 // RestoreState replaces the Parser's state with the output of MarshalState. If b is corrupt or was made with another
 // seed, it returns an error and changes nothing. Without the saved state, in-transit messages earn no credit, open
 // sessions yield no events, and a failed login of the last few minutes may count twice.
-func (p *Parser) Restore(b []byte) error {
+func (p *Parser) RestoreState(b []byte) error {
 	if len(b) < stateHeaderSize {
 		return errInvalidState
 	}
@@ -188,7 +188,7 @@ func (p *Parser) appendState(b []byte) []byte {
 	}
 	sort.Strings(names)
 	for _, name := range names {
-		if s := p.streams.byName[name]; s.lastEvent.Kind != None && s.lastEvent.Kind < Written && len(name) <= maxStreamNameLen { // release 0.1.0 rejects a state with newer kinds
+		if s := p.streams.byName[name]; s.lastEvent.Kind != None && s.lastEvent.Kind < OutboundDelivery && len(name) <= maxStreamNameLen { // release 0.1.0 rejects a state with newer kinds
 			b = appendStream(b, name, s)
 			n++
 		}

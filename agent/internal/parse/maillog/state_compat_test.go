@@ -43,21 +43,21 @@ func TestStateFromRelease010RoundTrips(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := Options{Seed: 7, Recipients: true, Several: true}
+	o := Options{Seed: 7, Recipients: true, MultipleLogs: true}
 	p, restored, e := New(o), New(o), Event{}
-	p.Switch("main", Auto)
+	p.SwitchLog("main", Auto)
 	for _, l := range strings.Split(strings.TrimSpace(beforeRestart), "\n") {
 		p.Parse([]byte(l), corpusRef, &e)
 	}
-	if err := restored.Restore(state); err != nil {
+	if err := restored.RestoreState(state); err != nil {
 		t.Fatal(err)
 	}
 	for _, p := range []*Parser{p, restored} {
-		if got := p.Pending(); !bytes.Equal(got, state) {
+		if got := p.MarshalState(); !bytes.Equal(got, state) {
 			t.Errorf("stored %x\nwant   %x", got, state)
 		}
 	}
-	restored.Switch("main", Auto)
+	restored.SwitchLog("main", Auto)
 	for _, c := range afterRestart {
 		var e Event
 		restored.Parse([]byte(c.line), corpusRef, &e)
@@ -75,17 +75,17 @@ func TestOutgoingSendersSurviveRestart(t *testing.T) {
 	o := Options{Seed: 7, Outgoing: true}
 	p := New(o)
 	collectOutgoing(p, fmt.Sprintf(client, 1, "anna"), fmt.Sprintf(postfixQueued, "4A00000001"), fmt.Sprintf(client, 2, "otto"))
-	state := p.Pending()
+	state := p.MarshalState()
 	rest := []string{fmt.Sprintf(postfixSent, "4A00000001"), fmt.Sprintf(postfixQueued, "4A00000002"), fmt.Sprintf(postfixSent, "4A00000002")}
 	for _, o := range []Options{o, {Seed: 7, Recipients: true}} {
 		p = New(o)
-		if err := p.Restore(state); err != nil {
+		if err := p.RestoreState(state); err != nil {
 			t.Fatal(err)
 		}
 		if len(p.streams.byName) != 0 {
 			t.Errorf("%d dummy logs were restored as real logs", len(p.streams.byName))
 		}
-		if o.Outgoing && !bytes.Equal(p.Pending(), state) {
+		if o.Outgoing && !bytes.Equal(p.MarshalState(), state) {
 			t.Error("state changed after a restart")
 		}
 		if got := fmt.Sprint(collectOutgoing(p, rest...)); o.Outgoing && got != want || !o.Outgoing && got != "[]" {
@@ -98,7 +98,7 @@ func TestOutgoingSendersSurviveRestart(t *testing.T) {
 // has an unknown kind.
 func TestStateOmitsKindsUnknownToRelease010(t *testing.T) {
 	p := New(Options{Seed: 7, Recipients: true})
-	p.Switch("main", Auto)
+	p.SwitchLog("main", Auto)
 	var e Event
 	for _, l := range []string{
 		"postfix/submission/smtpd[7]: 4A00000001: client=phone.example.net[198.51.100.1], sasl_method=PLAIN, sasl_username=anna",
@@ -107,10 +107,10 @@ func TestStateOmitsKindsUnknownToRelease010(t *testing.T) {
 	} {
 		p.Parse([]byte("Mar  2 10:00:00 mx "+l), corpusRef, &e)
 	}
-	if e.Kind != Written {
+	if e.Kind != OutboundDelivery {
 		t.Fatalf("the last event is %s", e.Kind)
 	}
-	if bytes.Contains(p.Pending(), []byte("main")) {
+	if bytes.Contains(p.MarshalState(), []byte("main")) {
 		t.Error("the state contains a kind that 0.1.0 does not support")
 	}
 }

@@ -32,7 +32,7 @@ type pendingEntry struct {
 	// The remaining fields describe the message rather than its client.
 	trapExempt      bool       // spamtraps do not count, because the sender is authenticated or automated
 	singleRecipient bool       // the message has exactly one recipient
-	senderKind      WriterKind // how the message was submitted, if it originated locally
+	senderKind      SenderKind // how the message was submitted, if it originated locally
 	muaHash         uint16     // fingerprint of the mail client; see Outgoing.MUAHash
 	senderHash      uint32     // hash of the local sender, or 0; see transitTable.recordSender
 }

@@ -87,12 +87,12 @@ func TestBounceAfterRestartRevokesDelivery(t *testing.T) {
 	p, q, e := New(o), New(o), Event{}
 	p.Parse(clientLine("AAAAAA", "192.0.2.1", at), at, &e)
 	p.Parse(activeLine("AAAAAA", at), at, &e)
-	if err := q.Restore(p.Pending()); err != nil {
+	if err := q.RestoreState(p.MarshalState()); err != nil {
 		t.Fatal(err)
 	}
 	line := fmt.Appendf(nil, `%s mx postfix/local[7]: AAAAAA: to=<x@example.org>, relay=local, delay=1, dsn=5.1.1, status=bounced (unknown user: "x")`,
 		at.Format(time.RFC3339))
-	if !q.Parse(line, at, &e) || e.Kind != UnknownRecipient || !e.Undone {
+	if !q.Parse(line, at, &e) || e.Kind != UnknownRecipient || !e.RevokesDelivery {
 		t.Errorf("%+v", e)
 	}
 }
@@ -104,13 +104,13 @@ func TestFailedLoginCountsOnceAcrossRestart(t *testing.T) {
 	if !p.Parse([]byte(failed), corpusRef, &e) || e.Kind != AuthFailure {
 		t.Fatalf("%+v", e)
 	}
-	if err := q.Restore(p.Pending()); err != nil {
+	if err := q.RestoreState(p.MarshalState()); err != nil {
 		t.Fatal(err)
 	}
 	for _, p := range []*Parser{p, q} {
 		for source, want := range map[string]Kind{"192.0.2.1": Disconnect, "192.0.2.2": AuthFailure} {
 			line := "Mar  2 10:00:09 mx postfix/smtpd[7]: disconnect from x[" + source + "] ehlo=1 auth=0/1 quit=1 commands=2/3"
-			if !p.Parse([]byte(line), corpusRef, &e) || e.Kind != want || e.Untried != (want == AuthFailure) {
+			if !p.Parse([]byte(line), corpusRef, &e) || e.Kind != want || e.PasswordUnchecked != (want == AuthFailure) {
 				t.Errorf("%s: %+v, want %s", source, e, want)
 			}
 		}
@@ -122,27 +122,27 @@ func TestPendingMessagesSurviveRestart(t *testing.T) {
 	var e Event
 	p.Parse(clientLine("AAAAAA", "192.0.2.1", at), at, &e)
 	p.Parse(clientLine("BBBBBB", "2001:db8::1", at), at, &e)
-	b := p.Pending()
+	b := p.MarshalState()
 	q := New(Options{Seed: 7})
-	if err := q.Restore(b); err != nil {
+	if err := q.RestoreState(b); err != nil {
 		t.Fatal(err)
 	}
-	if !bytes.Equal(q.Pending(), b) {
+	if !bytes.Equal(q.MarshalState(), b) {
 		t.Error("restored state encodes differently")
 	}
 	if !q.Parse(activeLine("BBBBBB", at), at, &e) || e.Source != netip.MustParseAddr("2001:db8::1") || e.Kind != Delivered {
 		t.Errorf("got %+v", e)
 	}
-	if err := New(Options{Seed: 8}).Restore(b); err == nil {
+	if err := New(Options{Seed: 8}).RestoreState(b); err == nil {
 		t.Error("state was restored with a different seed")
 	}
 	for i := range b {
-		if New(Options{Seed: 7}).Restore(b[:i]) == nil {
+		if New(Options{Seed: 7}).RestoreState(b[:i]) == nil {
 			t.Errorf("restored from %d of %d bytes", i, len(b))
 		}
 	}
 	small := New(Options{Seed: 7, MaxPending: 1})
-	if err := small.Restore(b); err != nil || !small.Parse(activeLine("BBBBBB", at), at, &e) {
+	if err := small.RestoreState(b); err != nil || !small.Parse(activeLine("BBBBBB", at), at, &e) {
 		t.Errorf("restoring into a smaller table: %v", err)
 	}
 }
@@ -150,20 +150,20 @@ func TestPendingMessagesSurviveRestart(t *testing.T) {
 func FuzzPending(f *testing.F) {
 	p := New(Options{})
 	var e Event
-	f.Add(p.Pending())
+	f.Add(p.MarshalState())
 	p.Parse(clientLine("AAAAAA", "192.0.2.1", corpusRef), corpusRef, &e)
 	p.Parse(clientLine("BBBBBB", "2001:db8::1", corpusRef), corpusRef, &e)
-	f.Add(p.Pending())
+	f.Add(p.MarshalState())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		p := New(Options{MaxPending: 16})
-		if err := p.Restore(b); err != nil {
+		if err := p.RestoreState(b); err != nil {
 			return
 		}
-		if b = p.Pending(); len(b) > stateHeaderSize+3*16*stateEntrySize {
+		if b = p.MarshalState(); len(b) > stateHeaderSize+3*16*stateEntrySize {
 			t.Errorf("%d bytes", len(b))
 		}
 		q := New(Options{MaxPending: 16})
-		if err := q.Restore(b); err != nil || !bytes.Equal(q.Pending(), b) {
+		if err := q.RestoreState(b); err != nil || !bytes.Equal(q.MarshalState(), b) {
 			t.Errorf("state does not survive a second round trip: %v", err)
 		}
 	})

@@ -28,7 +28,7 @@ func (p *Parser) encodeSenders() (names []string) {
 	for _, t := range []*pendingTable{&p.postfix.accepted, &p.transit.pendingTable} {
 		for i := range t.ring {
 			w := &t.ring[(t.head+i)%len(t.ring)]
-			if w.key == 0 || w.senderKind == ByNobody || w.senderKind == ByProgram || t.newestTime-w.addedAt > maxSavedTransitSeconds {
+			if w.key == 0 || w.senderKind == ExternalSender || w.senderKind == ByProgram || t.newestTime-w.addedAt > maxSavedTransitSeconds {
 				continue
 			}
 			name := p.outgoingState.senderNames.lookup(w.senderHash)
@@ -59,7 +59,7 @@ func (p *Parser) restoreSenders(log string) bool {
 		return ok
 	}
 	for b := []byte(log[1:]); len(b) >= senderRecordSize && len(b) >= senderRecordSize+int(b[senderRecordSize-1]); {
-		key, from, senderHash := binary.LittleEndian.Uint64(b), WriterKind(b[8]), binary.LittleEndian.Uint32(b[9:])
+		key, from, senderHash := binary.LittleEndian.Uint64(b), SenderKind(b[8]), binary.LittleEndian.Uint32(b[9:])
 		name := b[senderRecordSize : senderRecordSize+int(b[senderRecordSize-1])]
 		b = b[senderRecordSize+len(name):]
 		for _, t := range []*pendingTable{&p.postfix.accepted, &p.transit.pendingTable} {

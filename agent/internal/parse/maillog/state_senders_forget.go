@@ -4,7 +4,7 @@ import "strings"
 
 // ForgetSenders erases the given user names or paths from the sender table. Their in-transit messages are no longer
 // reported under these names.
-func (p *Parser) Forget(names ...string) {
+func (p *Parser) ForgetSenders(names ...string) {
 	for i := range p.outgoingState.senderNames.slots {
 		w := &p.outgoingState.senderNames.slots[i]
 		user, path, _ := strings.Cut(string(w.text), "\x00")

@@ -27,7 +27,7 @@ const maxStreams = 1024
 
 // SwitchLog selects the named log as the origin of the following lines. mta restricts parsing in that log, like
 // Options.MTA.
-func (p *Parser) Switch(name string, mta MTA) {
+func (p *Parser) SwitchLog(name string, mta MTA) {
 	s := p.streams.byName[name]
 	if s == nil {
 		s = p.streams.add(name, p.seed)

@@ -12,7 +12,7 @@ import (
 func feedLog(t *testing.T, p *Parser, name string, lines ...string) (sum map[Kind]int) {
 	t.Helper()
 	sum = map[Kind]int{}
-	p.Switch(name, Auto)
+	p.SwitchLog(name, Auto)
 	var e Event
 	for _, l := range lines {
 		if p.Parse([]byte(l), corpusRef, &e) {
@@ -38,13 +38,13 @@ func TestFailedLoginInTwoLogsCountsOnce(t *testing.T) {
 	parts := []part{{"mail.log", failedSMTPD}, {"dovecot.log", failedAuth}, {"mail.log", failedQuit}}
 	for _, order := range [][]int{{0, 1, 2}, {1, 0, 2}, {0, 2, 1}} {
 		for _, restart := range []bool{false, true} {
-			p, n := New(Options{Seed: 7, Several: true}), 0
+			p, n := New(Options{Seed: 7, MultipleLogs: true}), 0
 			for _, i := range order {
 				n += feedLog(t, p, parts[i].log, parts[i].line)[AuthFailure]
 				if restart {
-					b := p.Pending()
-					p = New(Options{Seed: 7, Several: true})
-					if err := p.Restore(b); err != nil {
+					b := p.MarshalState()
+					p = New(Options{Seed: 7, MultipleLogs: true})
+					if err := p.RestoreState(b); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -62,12 +62,12 @@ func TestRepeatedLineRefersToSameLog(t *testing.T) {
 	if n := feedLog(t, p, "b", repeated4); len(n) != 0 {
 		t.Errorf("repeat notice in another log yielded %v", n)
 	}
-	b := p.Pending()
+	b := p.MarshalState()
 	if n := feedLog(t, p, "a", repeated4)[UnknownRecipient]; n != 4 {
 		t.Errorf("repeat notice in the same log counted %d, want 4", n)
 	}
 	q := New(Options{Seed: 7})
-	if err := q.Restore(b); err != nil {
+	if err := q.RestoreState(b); err != nil {
 		t.Fatal(err)
 	}
 	if n := feedLog(t, q, "b", repeated4); len(n) != 0 {
@@ -82,14 +82,14 @@ func TestRepeatedLineRefersToSameLog(t *testing.T) {
 // times.
 func TestEximRejectionInMainAndRejectLogCountsOnce(t *testing.T) {
 	for _, n := range []int{1, 2, 40} {
-		p := New(Options{Seed: 7, Several: true})
+		p := New(Options{Seed: 7, MultipleLogs: true})
 		sum := 0
 		for range n {
 			sum += feedLog(t, p, "mainlog", eximUnknown)[UnknownRecipient]
 		}
-		b := p.Pending()
-		p = New(Options{Seed: 7, Several: true})
-		if err := p.Restore(b); err != nil {
+		b := p.MarshalState()
+		p = New(Options{Seed: 7, MultipleLogs: true})
+		if err := p.RestoreState(b); err != nil {
 			t.Fatal(err)
 		}
 		for range n {
@@ -103,7 +103,7 @@ func TestEximRejectionInMainAndRejectLogCountsOnce(t *testing.T) {
 		}
 	}
 	// Read one log far ahead of the other, as happens during the backfill at start-up.
-	p, sum := New(Options{Seed: 7, Several: true}), 0
+	p, sum := New(Options{Seed: 7, MultipleLogs: true}), 0
 	var lines []string
 	for i := range 30_000 {
 		at := time.Date(2026, 3, 2, 8, 0, i/10, 0, time.UTC)
@@ -127,14 +127,14 @@ func TestLogStreamTableIsBounded(t *testing.T) {
 }
 
 func TestSwitchDoesNotAllocate(t *testing.T) {
-	p := New(Options{Seed: 7, Several: true})
+	p := New(Options{Seed: 7, MultipleLogs: true})
 	feedLog(t, p, "a", eximUnknown, failedAuth)
 	feedLog(t, p, "b", eximUnknown, failedAuth)
 	lines := [][]byte{[]byte(eximUnknown), []byte(failedAuth), []byte(failedSMTPD)}
 	var e Event
 	if n := testing.AllocsPerRun(100, func() {
 		for _, s := range []string{"a", "b"} {
-			p.Switch(s, Auto)
+			p.SwitchLog(s, Auto)
 			for _, l := range lines {
 				p.Parse(l, corpusRef, &e)
 			}
@@ -147,12 +147,12 @@ func TestSwitchDoesNotAllocate(t *testing.T) {
 // FuzzState fuzzes the lists that follow the table entries in the saved state. Any accepted input must re-encode
 // stably.
 func FuzzState(f *testing.F) {
-	p := New(Options{Several: true})
+	p := New(Options{MultipleLogs: true})
 	empty := p.appendState(nil)
 	f.Add(empty)
 	var e Event
 	for _, name := range []string{"mail.log", "dovecot.log"} {
-		p.Switch(name, Auto)
+		p.SwitchLog(name, Auto)
 		for _, l := range []string{failedSMTPD, failedAuth, postfixReject, "Mar  2 10:00:01 mx exim[9]: H=(h) [192.0.2.1]:4711 F=<a@example.net> rejected RCPT <b@example.org>: Unrouteable address"} {
 			p.Parse([]byte(l), corpusRef, &e)
 		}

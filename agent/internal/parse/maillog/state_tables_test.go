@@ -13,7 +13,7 @@ import (
 func TestToLowerASCII8ChangesOnlyCapitals(t *testing.T) {
 	for c := range 256 {
 		for i := range 8 {
-			got, want := Lower8(uint64(c)<<(8*i)), uint64(bytes.ToLower([]byte{byte(c)})[0])
+			got, want := ToLowerASCII8(uint64(c)<<(8*i)), uint64(bytes.ToLower([]byte{byte(c)})[0])
 			if c >= 0x80 {
 				want = uint64(c) // non-ASCII bytes are unchanged
 			}
@@ -22,8 +22,8 @@ func TestToLowerASCII8ChangesOnlyCapitals(t *testing.T) {
 			}
 		}
 	}
-	if Lower8(0xff5a41407b5b6100) != 0xff7a61407b5b6100 {
-		t.Errorf("%x", Lower8(0xff5a41407b5b6100))
+	if ToLowerASCII8(0xff5a41407b5b6100) != 0xff7a61407b5b6100 {
+		t.Errorf("%x", ToLowerASCII8(0xff5a41407b5b6100))
 	}
 }
 

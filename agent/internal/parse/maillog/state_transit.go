@@ -51,7 +51,7 @@ func (t *transitTable) emitRecipient(w *pendingEntry, to, origTo []byte, sent bo
 		origTo = to
 	}
 	e.Kind = Recipient
-	e.User, e.Asked = t.names.deliveredHashes(to, origTo)
+	e.User, e.OrigRecipient = t.names.deliveredHashes(to, origTo)
 	return true
 }
 
@@ -80,8 +80,8 @@ func (t *transitTable) emitOutboundDelivery(w *pendingEntry, host netip.Addr, to
 	if w.senderHash == 0 || !t.emitRecipients || at < 0 || !host.IsGlobalUnicast() || host.IsPrivate() {
 		return false
 	}
-	e.Kind, e.Source, e.Count, e.Submission = Written, host, 1, w.senderKind == ByLogin
-	e.User, e.Asked = uint64(w.senderHash)<<32, uint64(uint32(t.names.domains.hash(t.names.seed, to[at:])))
+	e.Kind, e.Source, e.Count, e.Submission = OutboundDelivery, host, 1, w.senderKind == ByLogin
+	e.User, e.OrigRecipient = uint64(w.senderHash)<<32, uint64(uint32(t.names.domains.hash(t.names.seed, to[at:])))
 	return true
 }
 

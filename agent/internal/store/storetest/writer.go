@@ -24,7 +24,7 @@ func Open(t testing.TB, dir string) *store.Writer {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { w.Close() })
-	if _, err := w.Load(store.State{Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }}); err != nil {
+	if _, err := w.Load(store.LoadFuncs{Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }}); err != nil {
 		t.Fatal(err)
 	}
 	return w

@@ -17,7 +17,7 @@ import (
 
 // Server is a DNS server on loopback. It returns NXDOMAIN for names without a record and ignores queries for names
 // passed to DropQueries.
-type Names struct {
+type Server struct {
 	mu      sync.Mutex
 	records map[string]string // "NAME TYPE" -> record data
 	dropped map[string]bool   // names whose queries are dropped
@@ -25,7 +25,7 @@ type Names struct {
 }
 
 // Set sets the record of the given name and type.
-func (n *Names) Set(name, qtype, data string) {
+func (n *Server) Set(name, qtype, data string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.records[name+" "+qtype] = data
@@ -33,14 +33,14 @@ func (n *Names) Set(name, qtype, data string) {
 }
 
 // DropQueries makes the server ignore queries for a name.
-func (n *Names) Hush(name string) {
+func (n *Server) DropQueries(name string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.dropped[name] = true
 }
 
 // QueryCount returns the number of queries for a name, or for all names if name is empty.
-func (n *Names) Asked(name string) (times int) {
+func (n *Server) QueryCount(name string) (times int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for queried, x := range n.queries {
@@ -51,7 +51,7 @@ func (n *Names) Asked(name string) (times int) {
 	return times
 }
 
-func (n *Names) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
+func (n *Server) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	name := strings.ToLower(q.Question[0].Name)
 	n.mu.Lock()
 	n.queries[name]++
@@ -74,7 +74,7 @@ func (n *Names) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 }
 
 // ReverseName returns the name of the PTR record for an address.
-func Reverse(t testing.TB, a string) string {
+func ReverseName(t testing.TB, a string) string {
 	t.Helper()
 	s, err := dns.ReverseAddr(a)
 	if err != nil {
@@ -85,9 +85,9 @@ func Reverse(t testing.TB, a string) string {
 
 // Serve starts a server. It also returns a resolver that uses the server, and an offset that advances the resolver's
 // clock.
-func Serve(t testing.TB) (*Names, *resolve.Resolver, *atomic.Int64) {
+func Serve(t testing.TB) (*Server, *resolve.Resolver, *atomic.Int64) {
 	t.Helper()
-	n := &Names{records: map[string]string{}, dropped: map[string]bool{}, queries: map[string]int{}}
+	n := &Server{records: map[string]string{}, dropped: map[string]bool{}, queries: map[string]int{}}
 	up := make(chan struct{})
 	srv := &dns.Server{Addr: "127.0.0.1:0", Net: "udp", Handler: n, NotifyStartedFunc: func() { close(up) }}
 	done := make(chan error, 1)

@@ -1,0 +1,6 @@
+package manual
+
+// Place is the former name of [Match].
+//
+// Deprecated: Use Match.
+type Place = Match
