@@ -106,10 +106,10 @@ FIRE ?=
 SHIELDS ?=
 
 bench-flood: build ## floods on a real Postfix behind no shield, fail2ban and mxshield: how long honest mail takes (root; up to 17 minutes)
-	MXSHIELD_SHIELDS='$(SHIELDS)' MXSHIELD_FIRE='$(or $(FIRE),headline)' "$(GO)" test -count 1 -run '^TestFire$$' -timeout 4h -v ./scripts/e2e
+	MXSHIELD_SHIELDS='$(SHIELDS)' MXSHIELD_FIRE='$(or $(FIRE),headline)' "$(GO)" test -count 1 -run '^TestMailLatencyDuringFlood$$' -timeout 4h -v ./scripts/e2e
 
 footprint: ## what the agent takes of the processors, beside release 0.2.0 (root; 3 minutes)
-	MXSHIELD_FOOTPRINT=1 "$(GO)" test -count 1 -run '^TestFootprint$$' -v ./scripts/e2e
+	MXSHIELD_FOOTPRINT=1 "$(GO)" test -count 1 -run '^TestCPUFootprintComparedWithRelease020$$' -v ./scripts/e2e
 
 # Flags of scripts/bench/score; -h lists them: JUDGE='-old HEAD -v'
 JUDGE ?=

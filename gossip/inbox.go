@@ -18,7 +18,7 @@ type inbox struct {
 }
 
 type delivery struct {
-	kind      byte // kindOne, kindDigest, kindJoin or kindLeave
+	kind      byte // kindMessage, kindDigest, kindJoin or kindLeave
 	peer      string
 	msg       []byte
 	arrivedAt time.Time // set by inbox.push

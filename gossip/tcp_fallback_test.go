@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// simulatedPath drives udpPaths with a simulated clock. The path carries packets of up to mtu bytes.
+// simulatedPath drives udpMonitor with a simulated clock. The path carries packets of up to mtu bytes.
 type simulatedPath struct {
 	*udpMonitor
 	now      time.Time

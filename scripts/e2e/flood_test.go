@@ -34,7 +34,7 @@ func idleOnPort(ctx context.Context, h *lab.Host, from netip.Addr, to netip.Addr
 	return r
 }
 
-// makeKnownSender delivers enough mail from lab.Honest4 to make it a known sender.
+// makeKnownSender delivers enough mail from lab.Legitimate4 to make it a known sender.
 func (r *rig) makeKnownSender() {
 	r.t.Helper()
 	if h := lab.Legitimate(r.t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 10}); h.Accepted == 0 {

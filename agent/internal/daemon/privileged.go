@@ -76,7 +76,7 @@ func isStateFile(name, state string) bool {
 }
 
 // makeSyslogGroupDirs creates the directories that let the agent create sockets for groups that its user is not a
-// member of; see tail.GroupFolder. CAP_CHOWN would also allow that, but is equivalent to root, because it permits
+// member of; see tail.GroupDir. CAP_CHOWN would also allow that, but is equivalent to root, because it permits
 // changing the owner of files in /sys.
 func makeSyslogGroupDirs(logs []config.Log, uid int) (err error) {
 	for _, l := range logs {

@@ -8,8 +8,9 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// The agent's responses contain untrusted text. control.Screen prevents terminal escape injection. The functions in
-// this file also confine such text to its column and line, so that it cannot forge a table row or a warning.
+// The agent's responses contain untrusted text. control.NewTerminalWriter prevents terminal escape injection. The
+// functions in this file also confine such text to its column and line, so that it cannot forge a table row or a
+// warning.
 
 func (a *agentClient) sanitizeResponse(err error, v any) error {
 	if err == nil && !a.term.jsonMode { // JSON output has its own escaping and must keep the original values.

@@ -221,7 +221,7 @@ func (t *Tracker) findOrAddListLocked(name string) *trackedList {
 	}
 	n, err := dnslist.NewMTAList(name)
 	if err != nil && len(t.sites) > 0 && !slices.ContainsFunc(t.sites, func(s parsedSite) bool { return s.zone != t.sites[0].zone }) {
-		return t.lists[t.sites[0].zone] // the MTA hides the name of its only list; see mtaconf.RefusingLists
+		return t.lists[t.sites[0].zone] // the MTA hides the name of its only list; see mtaconf.RejectingDNSBLs
 	}
 	if err != nil || n.Zone == t.opts.OwnZone || l == nil && len(t.lists) >= maxLists {
 		return nil

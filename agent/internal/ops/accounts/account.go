@@ -261,7 +261,8 @@ func (p *accountSet) recordLogin(a *account, s source, at uint32) (isNew bool) {
 	return isNew
 }
 
-// sweep deletes a shard's records that are older than retention, and removes networks from the index after knownNetworkTTL.
+// sweep deletes a shard's records that are older than retention, and removes networks from the index after
+// knownNetworkTTL.
 func (p *accountSet) sweep(x *shard, now, retention uint32) {
 	for _, a := range x.accounts {
 		old := func(at uint32) bool { return !isRecent(at, now, retention) }

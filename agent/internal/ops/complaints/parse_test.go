@@ -18,7 +18,7 @@ func isInternal(a netip.Addr) bool {
 
 const messageTail = "From: News <news@shop.example>\nTo: anna@ours.example\nSubject: Buy\n\nBuy now.\n"
 
-// receivedSamples holds Received fields as various servers write them. The client is 198.51.100.7 or 2001:db8::7.
+// received holds Received fields as various servers write them. The client is 198.51.100.7 or 2001:db8::7.
 var received = map[string]string{
 	"Postfix": `Received: from mail.shop.example (mail.shop.example [198.51.100.7])
 	(using TLSv1.3 with cipher TLS_AES_256_GCM_SHA384 (256/256 bits))

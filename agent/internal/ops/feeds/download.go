@@ -26,7 +26,7 @@ const (
 	downloadTimeout          = 2 * time.Minute
 	filePollInterval         = time.Minute     // how often a file feed is checked for changes
 	fileSettleTime           = 5 * time.Second // how long a file must be unchanged before it is read
-	unreachableRetryInterval = 5 * time.Minute // retry delay; doubles up to config.MinEvery
+	unreachableRetryInterval = 5 * time.Minute // retry delay; doubles up to config.MinFeedInterval
 	maxErrorLength           = 200             // in characters
 )
 

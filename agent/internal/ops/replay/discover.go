@@ -19,7 +19,7 @@ import (
 // This file discovers the logs to replay if the command line has no files.
 
 // discoveredLogs lists this host's logs, including rotated files. Rotated files and the journal are read as far back as
-// inputs.PastSpan.
+// inputs.BackfillPeriod.
 type discoveredLogs struct {
 	names        []string // file paths, newest first, and journal IDs
 	descriptions []string // descriptions of the logs for messages

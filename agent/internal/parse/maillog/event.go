@@ -123,7 +123,7 @@ type Event struct {
 	Login []byte
 	// DNSBLZone is the zone of the DNSBL that caused the rejection, exactly as the server logged it, or nil if the line
 	// has none. It may contain a secret key. If the administrator hides the key, it may be any other name for the
-	// DNSBL; see mtaconf.RefusingLists. Like Login, it is valid until the next call to Parse.
+	// DNSBL; see mtaconf.RejectingDNSBLs. Like Login, it is valid until the next call to Parse.
 	//
 	// It is set only for a DNSBLReject in which the server itself found the client's address listed and replied with
 	// 5xx. The exception is that the event is Other if DNSBLFailed is set.
@@ -133,7 +133,7 @@ type Event struct {
 	DNSBLFailed bool
 	// PostscreenRank reports that a DNSBLReject is postscreen's combined score over all its DNSBLs ("DNSBL rank"). The
 	// line is the same for every postscreen_dnsbl_action: ignore rejects nothing, enforce later logs rejections with a
-	// DNSBLZone, and drop disconnects without logging more. mtaconf.RefusingLists determines whether postscreen
+	// DNSBLZone, and drop disconnects without logging more. mtaconf.RejectingDNSBLs determines whether postscreen
 	// rejects.
 	PostscreenRank bool
 	// OrigRecipient is a hash of the recipient before alias expansion. Its high 32 bits equal those of User in a
