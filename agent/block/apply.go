@@ -9,17 +9,18 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// A HeldError rejects an automatic block because the prefix was recently unblocked and is still in its grace period.
+// A HeldError is returned for an automatic block of a prefix that was recently unblocked and is still in the grace
+// period that follows an unblock.
 type HeldError struct {
-	Prefix netip.Prefix
-	Clear  Entry
+	Prefix netip.Prefix // prefix that could not be blocked
+	Clear  Entry        // unblock record whose grace period is still running
 }
 
 func (e *HeldError) Error() string {
 	return fmt.Sprintf("%s was unblocked and is held against automatic blocks until %s", e.Prefix, e.Clear.Until.Format(time.RFC3339))
 }
 
-// ErrManualBlock rejects an unblock that was not made by an operator, because it would cancel a manual block.
+// ErrManualBlock is returned for an unblock that would cancel a manual block but was not made by an operator.
 var ErrManualBlock = errors.New("only an operator can end a manual block")
 
 // Apply creates an entry that originates on this node. The caller sets Prefix and Kind, and for a block also Cause,
@@ -67,7 +68,7 @@ func (t *Table) apply(e Entry, now time.Time) (Result, error) {
 			e.extendFrom(t.records.at(auto), t.records.evidenceOf(t.records.at(auto)).hits, now)
 		}
 		res.Already = hasManual || hasAutomatic
-		res.Open = t.decider.never.rulesInside(k, e.Cause == Manual)
+		res.Open = t.decider.neverBlock.rulesInside(k, e.Cause == Manual)
 	}
 	var touched []overlappingBlock
 	if e.Kind == Clear || e.Kind == Allow {
@@ -80,7 +81,7 @@ func (t *Table) apply(e Entry, now time.Time) (Result, error) {
 		e.Seq = t.origins.nextSeq(log)
 	}
 	n, as := newRecord(&e), entryRole(&e, 0)
-	n.log, n.flags = log, n.flags|t.store.unusedListFlag(e.List)
+	n.log, n.flags = log, n.flags|t.store.unusedDNSBLFlag(e.List)
 	i := t.store.put(&n, as, &e)
 	if !e.Local {
 		t.store.queueForPersist(i)
@@ -137,19 +138,19 @@ func (t *Table) checkAllowedLocked(e *Entry, k prefixKey, now time.Time) error {
 	if e.Kind != Block {
 		return nil
 	}
-	if by := t.decider.never.absoluteRule(k); by != nil {
+	if by := t.decider.neverBlock.absoluteRule(k); by != nil {
 		return &NeverError{e.Prefix, *by}
 	}
 	if !e.Automatic() {
 		return nil
 	}
-	if by := t.decider.never.senderRule(k); by != nil {
+	if by := t.decider.neverBlock.dnsAllowRule(k); by != nil {
 		return &NeverError{e.Prefix, *by}
 	}
 	if c, ok := t.decider.findGracePeriod(k, StampAt(now)); ok {
 		return &HeldError{e.Prefix, t.records.entry(c)}
 	}
-	if n := t.records.live; n >= t.store.maxEntries {
+	if n := t.records.usedCount; n >= t.store.maxEntries {
 		return fmt.Errorf("%w: %d entries", ErrFull, n)
 	}
 	return nil
@@ -167,5 +168,5 @@ func (e *Entry) extendFrom(old *record, hits uint32, now time.Time) {
 	if u := fromUnix32(min(old.until, ceilUnix32(now.Add(MaxAutomatic)))); u.After(e.Until) {
 		e.Until = u
 	}
-	e.Hits = max(e.Hits, hits) // both counts start at the first event
+	e.Hits = max(e.Hits, hits) // both hit counts include the earlier events, so they are not added
 }

@@ -7,24 +7,25 @@ import (
 
 // Result describes what Apply changed. Each list is truncated to 100 entries; the totals are not truncated.
 type Result struct {
-	Entry Entry `json:"entry"`
-	// Already is set if the block already existed and only its expiry, scope or hits changed. For an allow that
-	// accompanies an unblock, it means that an existing longer allow was kept.
+	Entry Entry `json:"entry"` // entry as it was stored
+	// Already is set if the block already existed and only its expiry, scope or hit count changed. If the entry is an
+	// allow that was requested together with an unblock, Already means that an existing, longer allow was kept instead.
 	Already bool `json:"already,omitempty"`
 	// Cancelled lists the blocks that an unblock cancelled. A block that is wider than the unblock is cancelled only
 	// for the unblocked addresses.
 	Cancelled      []Entry `json:"cancelled,omitempty"`
-	CancelledTotal int     `json:"cancelled_total,omitempty"`
+	CancelledTotal int     `json:"cancelled_total,omitempty"` // number of cancelled blocks, before truncation
 	// Overridden lists the blocks that an allow makes ineffective. They drop packets again when the allow expires or is
 	// revoked.
 	Overridden      []Entry `json:"overridden,omitempty"`
-	OverriddenTotal int     `json:"overridden_total,omitempty"`
+	OverriddenTotal int     `json:"overridden_total,omitempty"` // number of overridden blocks, before truncation
 	// Remaining lists the blocks that overlap the prefix of an unblock or allow and still drop packets. For an allow,
 	// these are more specific manual blocks.
 	Remaining      []Entry `json:"remaining,omitempty"`
-	RemainingTotal int     `json:"remaining_total,omitempty"`
-	// Held is set for an unblock. It is the end of the prefix's grace period, which may come from a wider unblock
-	// record. An unblock never shortens an earlier grace period, unless its own Until is zero.
+	RemainingTotal int     `json:"remaining_total,omitempty"` // number of remaining blocks, before truncation
+	// Held is the end of the prefix's grace period, during which automatic blocks are rejected. It is set only for an
+	// unblock, and may come from a wider unblock record. An unblock never shortens an earlier grace period, unless its
+	// own Until is zero.
 	Held time.Time `json:"held,omitzero"`
 	// Open lists the never-block prefixes inside a blocked CIDR. Their packets still pass.
 	Open []Never `json:"open,omitempty"`
@@ -40,7 +41,7 @@ const maxResultEntries = 100
 
 // overlappingBlock is a block that was active when an overlapping unblock or allow was added.
 type overlappingBlock struct {
-	recordID    uint32 // 0 if the block is from a feed
+	recordID    uint32 // ID of the block's record; 0 if the block is from a feed
 	feed        *activeFeed
 	feedPrefix  prefixKey
 	overlap     prefixKey // the narrower of the block's prefix and the new entry's prefix
@@ -70,8 +71,8 @@ func (d *decider) overlappingBlocks(k prefixKey, at uint32) (list []overlappingB
 			return true
 		})
 	}
-	// The slice is cloned, because add also calls covering, which reuses its buffer.
-	for _, i := range slices.Clone(d.records.covering(k)) {
+	// The slice is cloned, because add also calls coveringRecords, which reuses its buffer.
+	for _, i := range slices.Clone(d.records.coveringRecords(k)) {
 		add(i)
 	}
 	d.records.eachInside(k, func(o prefixKey) bool {
@@ -83,7 +84,8 @@ func (d *decider) overlappingBlocks(k prefixKey, at uint32) (list []overlappingB
 	return list
 }
 
-// describeEffects records in r how the new entry with prefix k affected the overlapping blocks, and sets Held or Then.
+// describeEffects records in r how the new entry with prefix k affected the overlapping blocks. It also sets r.Held for
+// an unblock, and r.Then for a manual block that expires.
 func (r *Result) describeEffects(d *decider, k prefixKey, touched []overlappingBlock, at uint32) {
 	appendTo := func(to *[]Entry, total *int, b *overlappingBlock) {
 		if *total++; *total > maxResultEntries {
@@ -108,7 +110,7 @@ func (r *Result) describeEffects(d *decider, k prefixKey, touched []overlappingB
 	}
 	switch e := &r.Entry; {
 	case e.Kind == Clear:
-		for _, i := range d.records.covering(k) {
+		for _, i := range d.records.coveringRecords(k) {
 			if c := d.records.at(i); c.kind == Clear && fromUnix32(c.until).After(r.Held) {
 				r.Held = fromUnix32(c.until)
 			}

@@ -11,11 +11,11 @@ import (
 // A Cursor is a position in the sort order of [Table.List], directly after one entry. It remains valid when the table
 // changes. The zero Cursor is the start of the list.
 type Cursor struct {
-	Stamp  Stamp
+	Stamp  Stamp // timestamp of the entry before the cursor
 	Prefix netip.Prefix
 	Kind   Kind
 	Feed   string // name of the entry's feed; empty if the entry is not from a feed
-	Origin string
+	Origin string // name of the node that created the entry
 }
 
 // Cursor returns the list position directly after e.

@@ -9,7 +9,7 @@ import (
 // Rule identifies the rule that produced a Decision.
 type Rule string
 
-// These are the rules in order of precedence.
+// These are the rules that can decide whether an address is blocked, in order of precedence.
 const (
 	RuleNever       Rule = "never_block"
 	RuleConfig      Rule = "config_allow"
@@ -23,13 +23,13 @@ const (
 
 // A Decision describes what currently happens to packets from an address to the protected ports.
 type Decision struct {
-	Drop  bool      `json:"drop"`
-	Scope Scope     `json:"scope,omitzero"` // port groups that are blocked
-	Until time.Time `json:"until,omitzero"` // expiry of the block; zero means never
-	Rule  Rule      `json:"rule"`
-	By    *Entry    `json:"by,omitempty"`    // the deciding entry, if any
-	Never *Never    `json:"never,omitempty"` // the deciding never-block rule, if any
-	Clear *Entry    `json:"clear,omitempty"` // for RuleCleared, the unblock record that cancels By
+	Drop  bool      `json:"drop"`            // whether the packets are dropped
+	Scope Scope     `json:"scope,omitzero"`  // port groups that are blocked
+	Until time.Time `json:"until,omitzero"`  // expiry of the block; zero means never
+	Rule  Rule      `json:"rule"`            // rule that produced the decision
+	By    *Entry    `json:"by,omitempty"`    // the table entry that determined the decision, if any
+	Never *Never    `json:"never,omitempty"` // the never-block rule that determined the decision, if any
+	Clear *Entry    `json:"clear,omitempty"` // for RuleCleared, the unblock record that cancels the block
 	// Unenforced is the error text if the kernel rejected an update and therefore does not enforce this decision.
 	Unenforced string `json:"unenforced,omitempty"`
 }
@@ -66,7 +66,7 @@ func (t *Table) CoveringEntries(p netip.Prefix) []Entry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var list []Entry
-	for _, i := range t.records.allCovering(newPrefixKey(p)) {
+	for _, i := range t.records.allCoveringRecords(newPrefixKey(p)) {
 		list = append(list, t.records.entry(i))
 	}
 	for _, f := range t.decider.feeds {
@@ -78,11 +78,11 @@ func (t *Table) CoveringEntries(p netip.Prefix) []Entry {
 }
 
 // ClearedAt returns the timestamp of the newest unblock record that covers p and is not ignored on this node, or 0 if
-// there is none. Evidence older than that timestamp no longer counts.
+// there is none. Offences from before that timestamp no longer count towards a block.
 func (t *Table) ClearedAt(p netip.Prefix) (newest Stamp) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, i := range t.records.covering(newPrefixKey(p)) {
+	for _, i := range t.records.coveringRecords(newPrefixKey(p)) {
 		if n := t.records.at(i); n.kind == Clear {
 			newest = max(newest, n.stamp)
 		}
@@ -92,35 +92,35 @@ func (t *Table) ClearedAt(p netip.Prefix) (newest Stamp) {
 
 // decider computes which entries are in effect. It reads the entries and the never-block rules without modifying them.
 type decider struct {
-	records *recordSet
-	never   *neverRuleSet
-	feeds   feedSet // copy-on-write; never modified in place
+	records    *recordSet
+	neverBlock *neverBlockRules
+	feeds      feedSet // active feeds; the slice is replaced, never modified in place
 }
 
 // outcome is the internal form of a Decision. It refers to entries by ID instead of copying them, because the table may
 // compute a million decisions in a row.
 type outcome struct {
-	drop       bool
-	scope      Scope
-	until      uint32
-	rule       Rule
-	recordID   uint32 // ID of the deciding record
-	unblockID  uint32 // ID of the unblock record that cancels the block
-	never      *Never
-	feed       *activeFeed // the deciding feed, if recordID is 0
-	feedPrefix prefixKey   // the matching prefix in the deciding feed
+	drop           bool
+	scope          Scope
+	until          uint32
+	rule           Rule
+	recordID       uint32 // ID of the deciding record
+	unblockID      uint32 // ID of the unblock record that cancels the block
+	neverBlockRule *Never
+	feed           *activeFeed // the feed that determined the outcome, if recordID is 0
+	feedPrefix     prefixKey   // the matching prefix in the deciding feed
 }
 
 // decide returns the decision for those addresses in k that have no more specific entry.
 func (d *decider) decide(k prefixKey, at uint32) outcome {
-	if n := d.never.absoluteRule(k); n != nil {
+	if n := d.neverBlock.absoluteRule(k); n != nil {
 		rule := RuleNever
 		if n.Config {
 			rule = RuleConfig
 		}
-		return outcome{rule: rule, never: n}
+		return outcome{rule: rule, neverBlockRule: n}
 	}
-	covering := d.records.covering(k)
+	covering := d.records.coveringRecords(k)
 	var manual, auto, cleared, clear, foreign uint32
 	for _, i := range covering {
 		n := d.records.at(i)
@@ -136,13 +136,14 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 			if manual == 0 || n.overrides(d.records.at(manual)) {
 				manual = i
 			}
-		case d.records.origins.originID(n) != 0 && d.never.containsOwnAddr(n.key()):
+		case d.records.origins.originID(n) != 0 && d.neverBlock.containsOwnAddr(n.key()):
 			foreign = i
 		case auto == 0 || n.outranks(d.records.at(auto)):
 			auto = i
 		}
 	}
-	// The first candidate that exists decides, in the order of precedence given in the package comment.
+	// The entries found above are checked in order of precedence (see the package comment), and the first match
+	// decides.
 	if manual != 0 {
 		if n := d.records.at(manual); n.kind == Block {
 			return outcome{drop: true, scope: n.scope, until: n.until, rule: RuleManualBlock, recordID: manual}
@@ -150,9 +151,9 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 		return outcome{rule: RuleManualAllow, recordID: manual}
 	}
 	feed, part := d.feeds.findBlocking(k, at)
-	if n := d.never.senderRule(k); n != nil {
-		// recordID is the block that would apply without the allowlist entry.
-		return outcome{rule: RuleSender, never: n, recordID: auto, feed: feed, feedPrefix: part}
+	if n := d.neverBlock.dnsAllowRule(k); n != nil {
+		// The outcome also records the automatic block, if any, that would apply without the allowlist entry.
+		return outcome{rule: RuleSender, neverBlockRule: n, recordID: auto, feed: feed, feedPrefix: part}
 	}
 	if auto != 0 {
 		b := d.records.at(auto)
@@ -166,7 +167,7 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 		return outcome{rule: RuleCleared, recordID: cleared, unblockID: clear}
 	case foreign != 0:
 		own := &Never{Prefix: d.records.at(foreign).key().prefix(), Rule: ruleLocalNetwork, Sender: true}
-		return outcome{rule: RuleSender, never: own, recordID: foreign}
+		return outcome{rule: RuleSender, neverBlockRule: own, recordID: foreign}
 	}
 	return outcome{rule: RuleNone}
 }
@@ -174,10 +175,10 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 // applyPortExemptions removes from o the ports that a DNS-based allowlist entry keeps open. o must be the outcome of an
 // automatic block or a feed.
 func (d *decider) applyPortExemptions(k prefixKey, o outcome) outcome {
-	if n := d.never.portRule(k); n != nil {
-		o.never = n
+	if n := d.neverBlock.portLimitedRule(k); n != nil {
+		o.neverBlockRule = n
 		if o.scope &^= n.Ports; o.scope == ScopeNone {
-			return outcome{rule: RuleSender, never: n, recordID: o.recordID, feed: o.feed, feedPrefix: o.feedPrefix}
+			return outcome{rule: RuleSender, neverBlockRule: n, recordID: o.recordID, feed: o.feed, feedPrefix: o.feedPrefix}
 		}
 	}
 	return o
@@ -186,7 +187,7 @@ func (d *decider) applyPortExemptions(k prefixKey, o outcome) outcome {
 // decideFeed returns the decision for k, which is listed in feed f.
 func (d *decider) decideFeed(k prefixKey, f *activeFeed, part prefixKey, covering []uint32) outcome {
 	if f.Known.coveringIndex(k) >= 0 {
-		return outcome{rule: RuleSender, never: &Never{Prefix: k.prefix(), Rule: "mail from it was accepted before", Sender: true}, feed: f, feedPrefix: part}
+		return outcome{rule: RuleSender, neverBlockRule: &Never{Prefix: k.prefix(), Rule: "mail from it was accepted before", Sender: true}, feed: f, feedPrefix: part}
 	}
 	for _, i := range covering {
 		if c := d.records.at(i); c.kind == Clear && c.stamp >= f.stamp {
@@ -207,7 +208,8 @@ func (d *decider) cancelledBy(n *record, covering []uint32) uint32 {
 	return 0
 }
 
-// cancels reports whether c cancels n for the addresses that both cover.
+// cancels reports whether the unblock or disallow record c cancels the block or allow n for the addresses that both
+// cover.
 func (c *record) cancels(n *record) bool {
 	switch {
 	case c.kind == Clear && n.kind == Block:
@@ -256,27 +258,27 @@ func (d *decider) toDecision(o outcome) Decision {
 		e := d.records.entry(o.unblockID)
 		out.Clear = &e
 	}
-	if o.never != nil {
-		never := *o.never
+	if o.neverBlockRule != nil {
+		never := *o.neverBlockRule
 		out.Never = &never
 	}
 	return out
 }
 
-// hasExact reports whether an entry, a never-block rule or a feed has exactly the prefix k.
-func (d *decider) hasExact(k prefixKey) bool {
-	return d.records.firstRecord(k) != 0 || d.never.rules[k] != nil || d.feeds.hasExact(k)
+// hasExactPrefix reports whether an entry, a never-block rule or a feed has exactly the prefix k.
+func (d *decider) hasExactPrefix(k prefixKey) bool {
+	return d.records.firstRecord(k) != 0 || d.neverBlock.rules[k] != nil || d.feeds.hasExactPrefix(k)
 }
 
-// hasCovering reports whether an entry, a never-block rule or a feed covers k. Entries that are ignored on this node
-// are included.
-func (d *decider) hasCovering(k prefixKey) bool {
-	return d.never.exemptingRule(k) != nil || len(d.records.allCovering(k)) > 0 || d.feeds.covers(k)
+// hasCoveringPrefix reports whether an entry, a never-block rule or a feed covers k. Entries that are ignored on this
+// node are included.
+func (d *decider) hasCoveringPrefix(k prefixKey) bool {
+	return d.neverBlock.exemptingRule(k) != nil || len(d.records.allCoveringRecords(k)) > 0 || d.feeds.covers(k)
 }
 
 // findGracePeriod returns an unblock record that covers k and whose grace period includes stamp.
 func (d *decider) findGracePeriod(k prefixKey, stamp Stamp) (uint32, bool) {
-	for _, i := range d.records.covering(k) {
+	for _, i := range d.records.coveringRecords(k) {
 		if c := d.records.at(i); c.kind == Clear && stampAtUnix32(c.until) > stamp {
 			return i, true
 		}
@@ -288,14 +290,14 @@ func (d *decider) findGracePeriod(k prefixKey, stamp Stamp) (uint32, bool) {
 // unblock record that covers its prefix.
 func (d *decider) isActiveBlock(i, at uint32) bool {
 	b := d.records.at(i)
-	return !b.isExpired(at) && !d.records.origins.isIgnored(b) && d.cancelledBy(b, d.records.covering(b.key())) == 0
+	return !b.isExpired(at) && !d.records.origins.isIgnored(b) && d.cancelledBy(b, d.records.coveringRecords(b.key())) == 0
 }
 
 // overlapsManual reports whether unblocking k would cancel a manual block that is not already cancelled for those
 // addresses.
 func (d *decider) overlapsManual(k prefixKey, at uint32) bool {
 	return slices.ContainsFunc(d.overlappingBlocks(k, at), func(b overlappingBlock) bool {
-		return b.recordID != 0 && !d.records.at(b.recordID).isAutomatic() && d.cancelledBy(d.records.at(b.recordID), d.records.covering(b.overlap)) == 0
+		return b.recordID != 0 && !d.records.at(b.recordID).isAutomatic() && d.cancelledBy(d.records.at(b.recordID), d.records.coveringRecords(b.overlap)) == 0
 	})
 }
 

@@ -17,19 +17,19 @@ func (t *Table) SetRejectingLists(lists []uint16, now time.Time) bool {
 	for _, l := range lists {
 		rejecting[l] = true
 	}
-	if maps.Equal(rejecting, t.store.rejectingLists) {
+	if maps.Equal(rejecting, t.store.rejectingDNSBLs) {
 		return false
 	}
-	t.store.rejectingLists = rejecting
+	t.store.rejectingDNSBLs = rejecting
 	var changed []prefixKey
 	for i := uint32(1); i <= t.records.maxID; i++ {
 		n := t.records.at(i)
-		if list := n.dnsblID(); list != 0 && n.flags&flagUnusedDNSBL != t.store.unusedListFlag(list) {
+		if list := n.dnsblID(); list != 0 && n.flags&flagUnusedDNSBL != t.store.unusedDNSBLFlag(list) {
 			n.flags ^= flagUnusedDNSBL
 			changed = append(changed, n.key())
 		}
 	}
-	if !t.trust.initialized { // as after Load, the next ResyncEach updates the Sink
+	if !t.trust.initialized { // the table is still loading, so leave the Sink to the next ResyncEach
 		t.counter.stale = true
 		return true
 	}
@@ -42,13 +42,13 @@ func (t *Table) SetRejectingLists(lists []uint16, now time.Time) bool {
 func (t *Table) RejectsByList(list uint16) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.store.unusedListFlag(list) == 0
+	return t.store.unusedDNSBLFlag(list) == 0
 }
 
-// unusedListFlag returns flagUnusedDNSBL if blocks based only on the given DNSBL are ignored on this node, and 0
+// unusedDNSBLFlag returns flagUnusedDNSBL if blocks based only on the given DNSBL are ignored on this node, and 0
 // otherwise.
-func (l *entryStore) unusedListFlag(list uint16) recordFlags {
-	if list == 0 || l.rejectingLists[list] {
+func (l *entryStore) unusedDNSBLFlag(list uint16) recordFlags {
+	if list == 0 || l.rejectingDNSBLs[list] {
 		return 0
 	}
 	return flagUnusedDNSBL

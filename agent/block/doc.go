@@ -39,5 +39,5 @@
 //	feeds.go    external blocklists; prefix_set.go: their compact storage
 //	watch.go    change notifications
 //
-// parse.go, prefix_key.go and source.go contain helpers for prefixes and durations.
+// parse.go, prefix_key.go and source_prefix.go contain helpers for prefixes and durations.
 package block

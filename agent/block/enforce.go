@@ -7,14 +7,14 @@ import (
 
 // enforcer applies the decider's results to the Sink and to the entry counts after each change.
 type enforcer struct {
-	decider *decider
-	counter *entryCounts
-	allows  *allowlistSync
-	changes *changeLog
-	out     sinkWriter
+	decider   *decider
+	counter   *entryCounts
+	allowSync *allowlistSync
+	changes   *changeLog
+	writer    sinkWriter
 
-	lastExpire     uint32 // time of the last Expire call, in Unix seconds
-	mailboxesSince uint32 // when protection of the mailbox ports started; see ShieldMailboxes
+	lastExpireTime         uint32 // time of the last Expire call, in Unix seconds
+	mailboxProtectionStart uint32 // when protection of the mailbox ports started; see ShieldMailboxes
 
 	keyScratch    []prefixKey // scratch buffer reused by refresh
 	updateScratch []sinkUpdate
@@ -31,7 +31,7 @@ func (enf *enforcer) desiredState(k prefixKey, at uint32) sinkUpdate {
 
 // updateForOutcome is like desiredState, but takes the already computed decision o for k.
 func (enf *enforcer) updateForOutcome(k prefixKey, o *outcome, at uint32) sinkUpdate {
-	if !enf.decider.hasExact(k) {
+	if !enf.decider.hasExactPrefix(k) {
 		return sinkUpdate{key: k, remove: true} // the Sink falls back to the enclosing prefixes
 	}
 	if o.drop {
@@ -48,13 +48,14 @@ func (enf *enforcer) updateForOutcome(k prefixKey, o *outcome, at uint32) sinkUp
 // refresh recomputes the decision for keys and for every prefix inside them that has an entry, a never-block rule or a
 // feed listing, and updates the Sink.
 func (enf *enforcer) refresh(at uint32, keys ...prefixKey) error {
-	// A slow feed load or a delayed command passes an old time. Entries that have expired since must not come back.
-	at = max(at, enf.lastExpire)
+	// A slow feed load or a delayed command may pass an outdated time. Use at least the time of the last Expire call,
+	// so that entries that have expired since are not reinstated.
+	at = max(at, enf.lastExpireTime)
 	affected, updates := enf.affectedPrefixes(keys), enf.updateScratch[:0]
 	for _, k := range affected {
 		o := enf.decider.decide(k, at)
 		enf.counter.updatePrefix(k, &o, at)
-		if enf.out.sink != nil {
+		if enf.writer.sink != nil {
 			updates = append(updates, enf.updateForOutcome(k, &o, at))
 		}
 	}
@@ -62,8 +63,8 @@ func (enf *enforcer) refresh(at uint32, keys ...prefixKey) error {
 	if cap(affected) <= maxScratchLen {
 		enf.keyScratch, enf.updateScratch = affected, updates
 	}
-	_, err := enf.out.write(updates)
-	return cmp.Or(err, enf.allows.pushIfChanged(at))
+	_, err := enf.writer.write(updates)
+	return cmp.Or(err, enf.allowSync.pushIfChanged(at))
 }
 
 // affectedPrefixes returns keys and the known prefixes inside them, sorted and deduplicated. If there are many keys it
@@ -71,16 +72,16 @@ func (enf *enforcer) refresh(at uint32, keys ...prefixKey) error {
 func (enf *enforcer) affectedPrefixes(keys []prefixKey) []prefixKey {
 	list, records := enf.keyScratch[:0], enf.decider.records
 	add := func(k prefixKey) bool { list = append(list, k); return true }
-	var wide prefixSet // keys whose inner prefixes are left to the table scan
-	budget := records.live
+	var wide prefixSet // networks that are cheaper to expand with one scan of the table
+	budget := records.usedCount
 	for _, k := range keys {
 		add(k)
 		if k.bits == 128 {
 			continue
 		}
-		enf.decider.never.eachInside(k, func(o prefixKey) { add(o) })
+		enf.decider.neverBlock.eachInside(k, func(o prefixKey) { add(o) })
 		enf.decider.feeds.eachInside(k, add)
-		if budget -= records.insideCost(k); budget > 0 {
+		if budget -= records.subnetLookupCost(k); budget > 0 {
 			records.eachInside(k, add)
 		} else {
 			wide.add(k)
@@ -103,7 +104,7 @@ func (enf *enforcer) affectedPrefixes(keys []prefixKey) []prefixKey {
 // prefixSet is a set of prefixes that supports checking whether any member covers a given prefix.
 type prefixSet struct {
 	keys    map[prefixKey]struct{}
-	lengths [2]lengthCounts
+	lengths [2]prefixLengthCounts
 }
 
 func (s *prefixSet) add(k prefixKey) {
@@ -130,18 +131,18 @@ const maxRetriesPerPass = 1000
 // retryFailed repeats Sink updates that failed earlier.
 func (enf *enforcer) retryFailed(at uint32) {
 	tries := 0
-	for k := range enf.out.failed {
+	for k := range enf.writer.failed {
 		if tries++; tries > maxRetriesPerPass {
 			break
 		}
-		_, _ = enf.out.write([]sinkUpdate{enf.desiredState(k, at)})
+		_, _ = enf.writer.write([]sinkUpdate{enf.desiredState(k, at)})
 	}
 }
 
 // enforcementError returns the reason why the Sink does not enforce the decision for k, or "" if it does. It checks the
 // most specific prefix covering k that the Sink should hold or failed to remove.
 func (enf *enforcer) enforcementError(k prefixKey, at uint32) string {
-	if len(enf.out.failed) == 0 {
+	if len(enf.writer.failed) == 0 {
 		return ""
 	}
 	minBits := uint8(0)
@@ -150,7 +151,7 @@ func (enf *enforcer) enforcementError(k prefixKey, at uint32) string {
 	}
 	for bits := int(k.bits); bits >= int(minBits); bits-- {
 		w := k.masked(uint8(bits))
-		if err, ok := enf.out.failed[w]; ok {
+		if err, ok := enf.writer.failed[w]; ok {
 			return err.Error()
 		}
 		if !enf.desiredState(w, at).remove {

@@ -24,8 +24,8 @@ type allowlistSync struct {
 	lastPushed uint32 // when the list was last pushed, in Unix seconds
 }
 
-// allowlistThrottleSize is the list length above which the allowlist is pushed at most once per second. Otherwise a
-// bulk request with 50,000 allows would push it 50,000 times.
+// allowlistThrottleSize is the number of allows above which the allowlist is sent to the Allower at most once per
+// second. Otherwise a bulk request with 50,000 allows would send it 50,000 times.
 const allowlistThrottleSize = 1000
 
 func newAllowlistSync(d *decider, sink Sink) allowlistSync {
@@ -49,7 +49,7 @@ func (a *allowlistSync) trackRecord(i uint32, kind Kind, added bool) {
 // pushIfChanged sends the allowlist to the Allower if it has changed. Expire retries pushes that failed or were
 // throttled.
 func (a *allowlistSync) pushIfChanged(at uint32) error {
-	ended := a.nextExpiry != 0 && at >= a.nextExpiry // an expired entry may remain in the table for a while
+	ended := a.nextExpiry != 0 && at >= a.nextExpiry // check the time, since expired allows may stay in the table
 	if a.sink == nil || !a.stale && !ended || len(a.recordIDs) > allowlistThrottleSize && a.lastPushed == at {
 		return nil
 	}
@@ -61,7 +61,7 @@ func (a *allowlistSync) pushIfChanged(at uint32) error {
 
 // allowedPrefixes returns the allowlisted prefixes in sorted order.
 func (a *allowlistSync) allowedPrefixes(at uint32) []netip.Prefix {
-	rules := a.decider.never.rules
+	rules := a.decider.neverBlock.rules
 	list := make([]netip.Prefix, 0, len(rules)+len(a.recordIDs))
 	for k := range rules {
 		list = append(list, k.prefix())

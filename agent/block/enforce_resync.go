@@ -9,8 +9,8 @@ import (
 // Enforced describes one prefix that is currently installed in the Sink.
 type Enforced struct {
 	Prefix netip.Prefix
-	Scope  uint8
-	Until  time.Time
+	Scope  uint8     // blocked port groups; 0 for an exception
+	Until  time.Time // expiry; zero means never
 }
 
 // ResyncEach reconciles the Sink with the table. It calls each, which must call yield for every prefix in the Sink
@@ -27,26 +27,26 @@ func (t *Table) ResyncEach(each func(yield func(Enforced) bool) error, now time.
 }
 
 func (enf *enforcer) resync(each func(yield func(Enforced) bool) error, at uint32, removeOrphans bool) (changed int, err error) {
-	if enf.out.sink == nil {
+	if enf.writer.sink == nil {
 		enf.counter.stale = true
 		return 0, nil
 	}
 	records := enf.decider.records
-	// Most missing prefixes are single addresses, or a /64 with nothing inside. Their write order does not matter, so
-	// they are streamed to the Sink instead of being collected in a slice of up to a million. The rest are collected
-	// here.
+	// updates collects the changes whose write order matters. Most prefixes that are missing from the Sink are single
+	// addresses, or /64s with no entries inside. Their order does not matter, so they are streamed to the Sink instead,
+	// which avoids a slice of up to a million updates.
 	var updates []sinkUpdate
 	feeds := enf.decider.feeds
-	seen := keySet{records: records, recordBits: make([]uint64, records.maxID/64+1), feeds: feeds, feedBits: feeds.newBitmaps(), others: map[prefixKey]bool{}}
+	seen := visitedPrefixes{records: records, recordBits: make([]uint64, records.maxID/64+1), feeds: feeds, feedBits: feeds.newBitmaps(), otherPrefixes: map[prefixKey]bool{}}
 	have := 0
 	err = each(func(e Enforced) bool {
 		have++
 		k := newPrefixKey(e.Prefix)
 		want := enf.desiredState(k, at)
-		if enf.decider.hasExact(k) {
+		if enf.decider.hasExactPrefix(k) {
 			seen.add(k)
 		}
-		orphan := want.remove && !enf.decider.hasCovering(k)
+		orphan := want.remove && !enf.decider.hasCoveringPrefix(k)
 		same := !want.remove && e.Scope == uint8(want.scope) && sameExpiry(e.Until, fromUnix32(want.until))
 		if !same && (!orphan || removeOrphans) {
 			updates = append(updates, want)
@@ -56,7 +56,7 @@ func (enf *enforcer) resync(each func(yield func(Enforced) bool) error, at uint3
 	if err != nil {
 		return 0, err
 	}
-	atOnce, errOnce := enf.out.setEach(records.live+feeds.count().Sum()-have, func(yield func(sinkUpdate) bool) {
+	atOnce, errOnce := enf.writer.setEach(records.usedCount+feeds.count().Sum()-have, func(yield func(sinkUpdate) bool) {
 		set := func(k prefixKey, o *outcome) bool {
 			want := enf.updateForOutcome(k, o, at)
 			if want.remove {
@@ -74,7 +74,7 @@ func (enf *enforcer) resync(each func(yield func(Enforced) bool) error, at uint3
 			return !seen.add(k) || set(k, &o)
 		}
 		records.eachPrefix(missing)
-		for k := range enf.decider.never.rules {
+		for k := range enf.decider.neverBlock.rules {
 			missing(k)
 		}
 		feeds.each(func(k prefixKey) bool { // feeds may have a million prefixes, which entryCounts does not track
@@ -86,28 +86,29 @@ func (enf *enforcer) resync(each func(yield func(Enforced) bool) error, at uint3
 		})
 	})
 	enf.counter.stale, enf.counter.lastRecount = false, at
-	n, err := enf.out.write(updates)
-	return atOnce + n, cmp.Or(errOnce, err, enf.allows.pushIfChanged(at))
+	n, err := enf.writer.write(updates)
+	return atOnce + n, cmp.Or(errOnce, err, enf.allowSync.pushIfChanged(at))
 }
 
-// keySet is a compact set of prefixes. A prefix that has records or is in a feed, as most do, takes one bit.
-type keySet struct {
-	records    *recordSet
-	recordBits []uint64 // bitmap indexed by the ID of the prefix's first record
-	feeds      feedSet
-	feedBits   feedBitmaps
-	others     map[prefixKey]bool
+// visitedPrefixes is a compact set of the prefixes that a resync has already handled. A prefix that has records or is
+// in a feed, as most do, takes one bit.
+type visitedPrefixes struct {
+	records       *recordSet
+	recordBits    []uint64 // bitmap indexed by the ID of the prefix's first record
+	feeds         feedSet
+	feedBits      feedBitmaps
+	otherPrefixes map[prefixKey]bool
 }
 
 // add inserts k and reports whether it was not yet in the set.
-func (s *keySet) add(k prefixKey) bool {
+func (s *visitedPrefixes) add(k prefixKey) bool {
 	i := s.records.firstRecord(k)
 	if i == 0 {
 		if found, isNew := s.feeds.markVisited(s.feedBits, k); found {
 			return isNew
 		}
-		was := s.others[k]
-		s.others[k] = true
+		was := s.otherPrefixes[k]
+		s.otherPrefixes[k] = true
 		return !was
 	}
 	was := s.recordBits[i/64]>>(i%64)&1 == 1
@@ -122,7 +123,7 @@ func (enf *enforcer) hasNothingInside(k prefixKey) bool {
 		return false
 	}
 	alone := true
-	enf.decider.never.eachInside(k, func(o prefixKey) { alone = alone && o == k })
+	enf.decider.neverBlock.eachInside(k, func(o prefixKey) { alone = alone && o == k })
 	return alone
 }
 

@@ -13,28 +13,29 @@ import (
 // key, the one with the higher (Stamp, Epoch, Seq) wins. Manual and automatic blocks count as different kinds, so that
 // an automatic block never replaces an operator's decision.
 type Entry struct {
-	Origin string       `json:"origin"`
+	Origin string       `json:"origin"` // name of the node that created the entry
 	Prefix netip.Prefix `json:"prefix"`
 	Kind   Kind         `json:"kind"`
-	Cause  Cause        `json:"cause,omitzero"`
-	Scope  Scope        `json:"scope,omitzero"`
-	Since  time.Time    `json:"since"` // start time, rounded down to whole seconds
+	Cause  Cause        `json:"cause,omitzero"` // reason for a block
+	Scope  Scope        `json:"scope,omitzero"` // port groups that a block closes
+	Since  time.Time    `json:"since"`          // start time, rounded down to whole seconds
 	// Until is the expiry of a block or allow; zero means never. For an unblock record, it is the end of the grace
-	// period. For an OriginClear entry, the target's entries are void up to this time if it is later than Stamp. Until
-	// is rounded up to whole seconds.
+	// period. An OriginClear entry voids the entries that the node Target created up to Until or Stamp, whichever is
+	// later. Until is rounded up to whole seconds.
 	Until time.Time `json:"until,omitzero"`
-	Stamp Stamp     `json:"stamp"`
-	// Epoch and Seq identify the entry in its origin's replication log. Seq starts at 1. A node starts a new epoch
-	// whenever it may have lost entries that it numbered earlier. The epoch is the timestamp of its start. An entry
-	// with Seq 0 is not replicated.
+	Stamp Stamp     `json:"stamp"` // hybrid logical clock timestamp of the entry's creation
+	// Epoch and Seq identify the entry in the replication log of the node that created it. Seq is a sequence number
+	// that starts at 1; an entry with Seq 0 is not replicated. Epoch identifies one run of sequence numbers by the
+	// timestamp of its start. A node starts a new epoch whenever it may have lost entries that it numbered earlier.
 	Epoch uint64 `json:"epoch,omitzero"`
 	Seq   uint64 `json:"seq"`
-	// Hits is the number of events that led to the block, at most 65,535 if List is set. For an unblock record, see
-	// SelfService.
+	// Hits is the number of log events that led to the block. It is capped at 65,535 for a block based only on a DNSBL.
+	// In an unblock record, it distinguishes two kinds of delisting; see SelfService.
 	Hits uint32 `json:"hits,omitempty"`
 	// List is the ID of the DNSBL whose listing is the only reason for an automatic block; it is 0 for all other
-	// entries. Such a block applies only on hosts whose MTA rejects clients on that list; see SetRejectingLists. It
-	// coexists with other blocks of its prefix, without affecting them or being affected. Its Epoch is a ListEpoch.
+	// entries. Such a DNSBL-only block applies only on hosts whose MTA rejects clients on that list; see
+	// SetRejectingLists. It is independent of other blocks of its prefix, and is replicated in a separate log; see
+	// ListEpoch.
 	List uint16 `json:"list,omitzero"`
 	// Reason is the operator's comment on a manual entry. It is not replicated.
 	Reason string `json:"reason,omitempty"`
@@ -56,8 +57,8 @@ func (e *Entry) CanUnblock() bool { return e.Kind == Clear || e.Kind == Allow ||
 // of the cancelled block and has no grace period.
 func (e *Entry) IsDelisting() bool { return e.Kind == Clear && e.Cause != NoCause }
 
-// SelfService reports whether e is a delisting that the sender merely requested. A delisting that is backed by
-// evidence, an accepted message or a DNSBL response, has nonzero Hits.
+// SelfService reports whether e is an unblock that the blocked sender requested without any supporting evidence. An
+// unblock that is backed by an accepted message or a DNSBL response has nonzero Hits.
 func (e *Entry) SelfService() bool { return e.IsDelisting() && e.Hits == 0 }
 
 // MaxAutomatic is the maximum duration of an automatic block, measured from its timestamp. Every node enforces it.

@@ -50,19 +50,20 @@ func (c *hybridClock) observe(s Stamp) {
 	}
 }
 
-// NewEpoch returns the ID of an epoch that starts now. The ID is an HLC timestamp whose counter is taken from r, which
-// should be random.
+// NewEpoch returns the ID of a replication epoch that starts now. The ID is a hybrid logical clock timestamp whose
+// counter is taken from r, which should be random.
 func NewEpoch(now time.Time, r uint64) uint64 { return uint64(StampAt(now)) | r&0xffff }
 
 // EpochTime returns the start time of an epoch.
 func EpochTime(epoch uint64) time.Time { return Stamp(epoch &^ listEpochBit).Time() }
 
-// listEpochBit marks an epoch that holds DNSBL-only blocks. No timestamp of a realistic time has this bit set.
+// listEpochBit is set in the epoch ID of a replication log that holds blocks based only on a DNSBL. Other epoch IDs are
+// timestamps, in which this bit is 0 for any realistic time.
 const listEpochBit = 1 << 63
 
-// ListEpoch returns the epoch in which a node numbers its DNSBL-only blocks while it numbers its other entries in
-// epoch. Releases 0.1.0 and 0.2.0 do not understand these blocks and do not receive them. With a shared sequence, those
-// releases would see many gaps and request the missing entries forever.
+// ListEpoch returns the epoch of a node's replication log for DNSBL-only blocks, given the epoch of its main log. These
+// blocks need their own sequence numbers because releases 0.1.0 and 0.2.0 do not understand them and do not receive
+// them. With a shared sequence, those releases would see many gaps and request the missing entries forever.
 func ListEpoch(epoch uint64) uint64 { return epoch | listEpochBit }
 
 func isListEpoch(epoch uint64) bool { return epoch&listEpochBit != 0 }

@@ -18,7 +18,7 @@ const (
 	Clear
 	// Disallow cancels allows of exactly its prefix whose timestamp is not newer than its own.
 	Disallow
-	// OriginClear voids all entries of the node Target up to its timestamp. It has no prefix.
+	// OriginClear voids all entries that the node named in Entry.Target created before it. It has no prefix.
 	OriginClear
 )
 
@@ -76,8 +76,9 @@ func (c *Cause) UnmarshalText(b []byte) error {
 	return parseEnumName((*uint8)(c), causeNames[:], "cause", b)
 }
 
-// Scope returns the ports that a block with this cause closes. Offences on the MX ports leave the submission ports
-// open, because residential users are often on DNSBLs too, and share addresses with infected hosts.
+// Scope returns the ports that a block with this cause closes. A block for an offence on the MX ports leaves the
+// submission ports open, because legitimate users who submit mail from home are often on DNSBLs too, or share an
+// address with an infected host.
 func (c Cause) Scope() Scope {
 	switch c {
 	case AuthBrute, Manual:
@@ -93,12 +94,12 @@ type Scope uint8
 const (
 	// ScopeNone closes no ports. In the kernel it creates an exception inside a wider block.
 	ScopeNone Scope = 0
-	// ScopeMX closes the ports of the mx group (25).
+	// ScopeMX closes the ports on which other mail servers deliver mail (25).
 	ScopeMX Scope = 1
 	// ScopeSubmission closes the submission ports (465, 587). No block has this scope, but a DNS-based allowlist entry
 	// may keep only these ports open.
 	ScopeSubmission Scope = 2
-	// ScopeAll closes the mx and the submission groups.
+	// ScopeAll closes both the MX ports and the submission ports.
 	ScopeAll Scope = 3
 )
 

@@ -41,10 +41,10 @@ func (t *Table) expireEntries(now time.Time) (removed int, feeds []*activeFeed) 
 	defer t.mu.Unlock()
 	t.trust.initOnce(now)
 	at := ceilUnix32(now)
-	t.enforcer.lastExpire = at
+	t.enforcer.lastExpireTime = at
 	t.trust.applyBudgets(at)
 	t.enforcer.retryFailed(at)
-	_ = t.allows.pushIfChanged(at)
+	_ = t.allowSync.pushIfChanged(at)
 	clockTrusted := t.wallClock.isTrusted(now)
 	if clockTrusted {
 		feeds = t.decider.removeExpiredFeeds(at)
@@ -57,12 +57,12 @@ func (t *Table) expireEntries(now time.Time) (removed int, feeds []*activeFeed) 
 	}
 	t.store.nextSweep = 0
 	s := expirySweep{store: &t.store, now: at, clockTrusted: clockTrusted, maxRetainedManual: t.maxRetainedManual, lookupsLeft: maxRetentionLookups, feeds: t.decider.feeds}
-	if t.lastExpire <= at {
-		s.lastExpire = t.lastExpire
+	if t.lastExpireTime <= at {
+		s.lastExpireTime = t.lastExpireTime
 	}
 	s.run()
 	for _, i := range s.toRemove {
-		s.changed = append(s.changed, t.records.at(i).key())
+		s.changedPrefixes = append(s.changedPrefixes, t.records.at(i).key())
 		t.store.removeRecord(i)
 	}
 	for n, i := range s.toActivate {
@@ -73,12 +73,12 @@ func (t *Table) expireEntries(now time.Time) (removed int, feeds []*activeFeed) 
 		e := t.records.entry(i)
 		t.store.removeRecord(i)
 		_, _ = t.store.merge(&e, maxValidStamp(now))
-		s.changed = append(s.changed, newPrefixKey(e.Prefix))
+		s.changedPrefixes = append(s.changedPrefixes, newPrefixKey(e.Prefix))
 	}
 	t.trust.applyOriginClears(now)
-	_ = t.enforcer.refresh(at, s.changed...)
-	if len(s.changed) < maxExpirePerCall {
-		t.lastExpire = at
+	_ = t.enforcer.refresh(at, s.changedPrefixes...)
+	if len(s.changedPrefixes) < maxExpirePerCall {
+		t.lastExpireTime = at
 	}
 	return len(s.toRemove), feeds
 }
@@ -93,17 +93,17 @@ func (t *Table) ClockProblem() string {
 type expirySweep struct {
 	store *entryStore
 	now   uint32
-	// lastExpire is when expiries were last applied to the Sink. Count may have noticed later expiries, but it does not
-	// update the Sink.
-	lastExpire        uint32
+	// lastExpireTime is when expired entries were last removed from the Sink. Table.Count may have noticed later
+	// expiries, but it does not update the Sink.
+	lastExpireTime    uint32
 	clockTrusted      bool
 	maxRetainedManual int
 	lookupsLeft       int // remaining lookup budget for checking unblock records
 	feeds             feedSet
 
-	toRemove   []uint32    // IDs of records to remove
-	toActivate []uint32    // IDs of future-dated records whose time has come
-	changed    []prefixKey // prefixes of expired entries that are retained
+	toRemove        []uint32    // IDs of records to remove
+	toActivate      []uint32    // IDs of future-dated records whose time has come
+	changedPrefixes []prefixKey // prefixes of expired entries that are retained
 }
 
 func (s *expirySweep) run() {
@@ -111,8 +111,8 @@ func (s *expirySweep) run() {
 	for i := uint32(1); i <= records.maxID; i++ {
 		switch n := records.at(i); {
 		case n.kind == 0:
-		case n.flags&flagFuture != 0:
-			s.checkFuture(i, n)
+		case n.flags&flagFutureDated != 0:
+			s.checkFutureDated(i, n)
 		case n.until == 0:
 		case n.until > s.now:
 			s.store.nextSweep.schedule(n.until)
@@ -122,8 +122,8 @@ func (s *expirySweep) run() {
 	}
 }
 
-// checkFuture checks whether a future-dated entry can be activated.
-func (s *expirySweep) checkFuture(i uint32, n *record) {
+// checkFutureDated checks whether a future-dated entry can be activated.
+func (s *expirySweep) checkFutureDated(i uint32, n *record) {
 	switch {
 	case activationTime(n.stamp) > s.now:
 		s.store.nextSweep.schedule(activationTime(n.stamp))
@@ -136,7 +136,7 @@ func (s *expirySweep) checkFuture(i uint32, n *record) {
 
 // checkExpired decides whether an expired entry is removed or retained.
 func (s *expirySweep) checkExpired(i uint32, n *record) {
-	l, full := s.store, len(s.changed) >= maxExpirePerCall
+	l, full := s.store, len(s.changedPrefixes) >= maxExpirePerCall
 	switch {
 	case !s.clockTrusted:
 		l.nextSweep.schedule(n.until) // check again on the next call, because the clock may be set back
@@ -167,8 +167,8 @@ func (s *expirySweep) checkExpired(i uint32, n *record) {
 func (s *expirySweep) retainExpired(n *record) {
 	if n.kind == Clear {
 		s.store.counter.setCounted(n, false)
-	} else if n.counted || n.until > s.lastExpire {
-		s.changed = append(s.changed, n.key())
+	} else if n.countedInEffect || n.until > s.lastExpireTime {
+		s.changedPrefixes = append(s.changedPrefixes, n.key())
 	}
 }
 
@@ -184,13 +184,13 @@ func (s *expirySweep) unblockRemovalTime(i uint32) uint32 {
 		return 0
 	}
 	k := c.key()
-	s.lookupsLeft -= records.insideCost(k)
+	s.lookupsLeft -= records.subnetLookupCost(k)
 	needed := s.feeds.overlaps(k, s.now)
 	check := func(j uint32) {
 		b := records.at(j)
 		needed = needed || !b.isExpired(s.now) && c.cancels(b)
 	}
-	for _, j := range records.allCovering(k) {
+	for _, j := range records.allCoveringRecords(k) {
 		check(j)
 	}
 	if !needed {

@@ -31,18 +31,18 @@ type FeedList struct {
 	Since  time.Time // when this host first loaded a feed with this name
 	Until  time.Time // expiry, unless the feed is replaced earlier; zero means never
 	Reason string
-	Source string // the agent's description of the feed's source; empty for a manual feed
-	List   Prefixes
-	Known  Prefixes
+	Source string   // identifier of the feed's URL or file; empty if uploaded manually
+	List   Prefixes // prefixes that the feed blocks
+	Known  Prefixes // known senders, which are exempt although the feed lists them
 }
 
 // FeedInfo describes a feed.
 type FeedInfo struct {
 	Name     string    `json:"name"`
-	Since    time.Time `json:"since,omitzero"`
-	Until    time.Time `json:"until,omitzero"`
+	Since    time.Time `json:"since,omitzero"` // when this host first loaded the feed
+	Until    time.Time `json:"until,omitzero"` // expiry of the feed; zero means never
 	Reason   string    `json:"reason,omitempty"`
-	Prefixes int       `json:"prefixes"`
+	Prefixes int       `json:"prefixes"`      // number of prefixes in the feed
 	Known    int       `json:"known_senders"` // number of known senders that are listed but exempt
 }
 
@@ -52,7 +52,8 @@ type activeFeed struct {
 	since, until uint32
 	stamp        Stamp
 
-	// These fields cache the last search, because each change searches for the same prefix about five times.
+	// These fields cache the last search of the feed, because each table change looks up the same prefix about five
+	// times.
 	cachedKey   prefixKey
 	cachedIndex int
 	cachedFound bool
@@ -73,7 +74,7 @@ func (f *activeFeed) coveringIndex(k prefixKey) int {
 	if listed {
 		return i
 	}
-	return f.List.coveringBefore(i, k)
+	return f.List.precedingIndexIfCovers(i, k)
 }
 
 func (f *activeFeed) isExpired(at uint32) bool { return f.until != 0 && f.until <= at }
@@ -111,8 +112,8 @@ func (fs feedSet) eachCovering(k prefixKey, visit func(prefixKey)) {
 	}
 }
 
-// hasExact reports whether any feed has exactly k in its list or among its known senders.
-func (fs feedSet) hasExact(k prefixKey) bool {
+// hasExactPrefix reports whether any feed has exactly k in its list or among its known senders.
+func (fs feedSet) hasExactPrefix(k prefixKey) bool {
 	for _, f := range fs {
 		if _, listed := f.find(k); listed {
 			return true
@@ -272,7 +273,7 @@ func (enf *enforcer) applyFeedDiff(mu *sync.Mutex, old, next *activeFeed, now ti
 			flush()
 		}
 	}
-	// The known senders come first, because they are exceptions to the blocks.
+	// Write the feed's known senders first, because they are exceptions to its blocks.
 	for _, s := range [][2]*Prefixes{{&old.Known, &next.Known}, {&old.List, &next.List}} {
 		diffPrefixes(s[1], s[0], same, enqueue)
 		diffPrefixes(s[0], s[1], true, enqueue)

@@ -59,10 +59,11 @@ func BuiltinNever(private bool) []Never {
 func (t *Table) SetNever(list []Never, now time.Time) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	old, rules := t.decider.never, newNeverRuleSet(list)
-	t.decider.never, t.allows.stale = rules, true
+	old, rules := t.decider.neverBlock, newNeverBlockRules(list)
+	t.decider.neverBlock, t.allowSync.stale = rules, true
 	changed := rules.diff(old)
-	// Peer blocks that cover a local address are ignored, so they must be re-evaluated.
+	// A peer's block is ignored if it covers an address of this host, so such blocks must be re-evaluated when those
+	// addresses change.
 	if !slices.Equal(old.ownAddrs, rules.ownAddrs) {
 		for _, o := range slices.Concat(old.ownAddrs, rules.ownAddrs) {
 			t.records.eachCovering(o, func(w prefixKey) { changed = append(changed, w) })
@@ -82,16 +83,16 @@ func (t *Table) Never() []Never {
 	return list
 }
 
-func (t *Table) neverRules() *neverRuleSet {
+func (t *Table) neverRules() *neverBlockRules {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.decider.never
+	return t.decider.neverBlock
 }
 
 // A NeverError rejects a block that conflicts with a never-block rule.
 type NeverError struct {
 	Prefix netip.Prefix
-	By     Never
+	By     Never // never-block rule that covers Prefix
 }
 
 func (e *NeverError) Error() string {

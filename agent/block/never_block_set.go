@@ -5,20 +5,21 @@ import (
 	"slices"
 )
 
-// neverRuleSet finds the never-block rule that covers a prefix. It is immutable; changes replace the whole set.
-type neverRuleSet struct {
+// neverBlockRules is an immutable index of the never-block rules, for finding the rule that covers a prefix. A change
+// replaces the whole index.
+type neverBlockRules struct {
 	rules map[prefixKey]*Never
 	keys  []prefixKey // the prefixes of rules, sorted by address
-	// The next three lists are split by address family and sorted by address. Each omits prefixes that lie inside
-	// another prefix of the same list.
-	absolute    [2][]prefixKey // rules that no block overrides
-	senders     [2][]prefixKey // DNS-based allowlist entries for all ports
-	portLimited [2][]prefixKey // DNS-based allowlist entries for some ports only
-	ownAddrs    []prefixKey
+	// absolutePrefixes, senders and portLimited each hold an IPv4 and an IPv6 list of prefixes, sorted by address. Each
+	// list omits prefixes that lie inside another prefix of the same list.
+	absolutePrefixes    [2][]prefixKey // rules that no block overrides
+	senderPrefixes      [2][]prefixKey // DNS-based allowlist entries for all ports
+	portLimitedPrefixes [2][]prefixKey // DNS-based allowlist entries for some ports only
+	ownAddrs            []prefixKey
 }
 
-func newNeverRuleSet(list []Never) *neverRuleSet {
-	s := &neverRuleSet{rules: make(map[prefixKey]*Never, len(list))}
+func newNeverBlockRules(list []Never) *neverBlockRules {
+	s := &neverBlockRules{rules: make(map[prefixKey]*Never, len(list))}
 	for _, n := range list {
 		if !n.Prefix.IsValid() {
 			continue
@@ -39,12 +40,12 @@ func newNeverRuleSet(list []Never) *neverRuleSet {
 		}
 	}
 	for _, k := range s.keys { // of two keys with the same address, the wider one comes first
-		w := &s.absolute[familyIndex(k)]
+		w := &s.absolutePrefixes[familyIndex(k)]
 		switch n := s.rules[k]; {
 		case n.Sender && n.Ports != 0:
-			w = &s.portLimited[familyIndex(k)]
+			w = &s.portLimitedPrefixes[familyIndex(k)]
 		case n.Sender:
-			w = &s.senders[familyIndex(k)]
+			w = &s.senderPrefixes[familyIndex(k)]
 		}
 		if n := len(*w); n == 0 || !(*w)[n-1].covers(k) {
 			*w = append(*w, k)
@@ -54,7 +55,7 @@ func newNeverRuleSet(list []Never) *neverRuleSet {
 }
 
 // diff returns the prefixes whose rule was added, changed or removed since old.
-func (s *neverRuleSet) diff(old *neverRuleSet) (list []prefixKey) {
+func (s *neverBlockRules) diff(old *neverBlockRules) (list []prefixKey) {
 	for k, was := range old.rules {
 		if now := s.rules[k]; now == nil || *now != *was {
 			list = append(list, k)
@@ -69,12 +70,12 @@ func (s *neverRuleSet) diff(old *neverRuleSet) (list []prefixKey) {
 }
 
 // containsOwnAddr reports whether k is a network that contains one of this host's addresses or gateways.
-func (s *neverRuleSet) containsOwnAddr(k prefixKey) bool {
+func (s *neverBlockRules) containsOwnAddr(k prefixKey) bool {
 	return k.bits < 128 && slices.ContainsFunc(s.ownAddrs, k.covers)
 }
 
 // eachInside calls visit for each rule whose prefix is inside or equal to k.
-func (s *neverRuleSet) eachInside(k prefixKey, visit func(prefixKey)) {
+func (s *neverBlockRules) eachInside(k prefixKey, visit func(prefixKey)) {
 	i, _ := slices.BinarySearchFunc(s.keys, prefixKey{k.hi, k.lo, 0}, comparePrefixKeys)
 	for _, o := range s.keys[i:] {
 		if m := o.masked(k.bits); m.hi != k.hi || m.lo != k.lo {
@@ -88,7 +89,7 @@ func (s *neverRuleSet) eachInside(k prefixKey, visit func(prefixKey)) {
 
 // rulesInside returns the rules inside k that still apply if k is blocked. A manual block overrides DNS-based allowlist
 // entries.
-func (s *neverRuleSet) rulesInside(k prefixKey, manual bool) (list []Never) {
+func (s *neverBlockRules) rulesInside(k prefixKey, manual bool) (list []Never) {
 	s.eachInside(k, func(o prefixKey) {
 		if n := s.rules[o]; n.Ports == 0 && (!manual || !n.Sender) {
 			list = append(list, *n)
@@ -98,20 +99,26 @@ func (s *neverRuleSet) rulesInside(k prefixKey, manual bool) (list []Never) {
 }
 
 // absoluteRule returns the widest rule that covers k and that no block can override, or nil.
-func (s *neverRuleSet) absoluteRule(k prefixKey) *Never { return s.find(s.absolute[familyIndex(k)], k) }
-
-// senderRule returns the widest DNS-based allowlist entry that covers k, or nil.
-func (s *neverRuleSet) senderRule(k prefixKey) *Never { return s.find(s.senders[familyIndex(k)], k) }
-
-// portRule returns the DNS-based allowlist entry that keeps only some ports open for k, or nil.
-func (s *neverRuleSet) portRule(k prefixKey) *Never { return s.find(s.portLimited[familyIndex(k)], k) }
-
-// exemptingRule returns the rule that prevents an automatic block of k, or nil.
-func (s *neverRuleSet) exemptingRule(k prefixKey) *Never {
-	return cmp.Or(s.absoluteRule(k), s.senderRule(k))
+func (s *neverBlockRules) absoluteRule(k prefixKey) *Never {
+	return s.find(s.absolutePrefixes[familyIndex(k)], k)
 }
 
-func (s *neverRuleSet) find(wide []prefixKey, k prefixKey) *Never {
+// dnsAllowRule returns the widest DNS-based allowlist entry that covers k, or nil.
+func (s *neverBlockRules) dnsAllowRule(k prefixKey) *Never {
+	return s.find(s.senderPrefixes[familyIndex(k)], k)
+}
+
+// portLimitedRule returns the DNS-based allowlist entry that keeps only some ports open for k, or nil.
+func (s *neverBlockRules) portLimitedRule(k prefixKey) *Never {
+	return s.find(s.portLimitedPrefixes[familyIndex(k)], k)
+}
+
+// exemptingRule returns the rule that prevents an automatic block of k, or nil.
+func (s *neverBlockRules) exemptingRule(k prefixKey) *Never {
+	return cmp.Or(s.absoluteRule(k), s.dnsAllowRule(k))
+}
+
+func (s *neverBlockRules) find(wide []prefixKey, k prefixKey) *Never {
 	if len(wide) == 0 {
 		return nil
 	}

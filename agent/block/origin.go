@@ -4,27 +4,27 @@ import "fmt"
 
 // originRegistry tracks the nodes whose entries are in the table, including this node, and their replication logs.
 type originRegistry struct {
-	list         []*originState // indexed by origin ID; ID 0 is this node
+	origins      []*originState // indexed by origin ID; ID 0 is this node
 	ids          map[string]uint16
-	cachedOrigin uint16 // cached result of the last find call
+	cachedOrigin uint16 // origin ID that find returned last
 
-	logs       []*originLog
-	logIDs     map[logKey]uint16
-	cachedLog  uint16 // cached result of the last addLog call
-	ownLog     uint16 // ID of the log that this node currently writes to
-	ownListLog uint16 // ID of the log for this node's DNSBL-only blocks
+	logs        []*originLog
+	logIDs      map[logKey]uint16
+	cachedLog   uint16 // log ID that addLog returned last
+	ownLog      uint16 // ID of the log that this node currently writes to
+	ownDNSBLLog uint16 // ID of the log for this node's DNSBL-only blocks
 
-	budget     Budget // limit that applies to each peer
-	budgetTime uint32 // when budgets were last applied, in Unix seconds; 0 while the state file is loading
+	budget          Budget // limit on the automatic blocks enforced for each peer
+	lastBudgetCheck uint32 // when budgets were last applied, in Unix seconds; 0 while the state file is loading
 }
 
-// originState holds the per-node state of one origin.
+// originState holds what the table knows about one origin, which is a node that has created entries.
 type originState struct {
 	name           string
 	suspended      bool
 	voidUpTo       Stamp    // entries up to this timestamp were voided by an OriginClear entry
 	unblockedCount int      // number of active blocks that this origin has lifted since startup
-	entries        Families // number of entries from this origin in the table
+	entryCounts    Families // number of entries from this origin in the table
 	budget         budgetState
 }
 
@@ -42,32 +42,33 @@ type logKey struct {
 	epoch  uint64
 }
 
-// maxEpochs is the maximum number of logs per origin.
+// maxEpochs is the maximum number of replication logs, one per epoch, that the table keeps for one node.
 const maxEpochs = 256
 
 func newOriginRegistry(self string, epoch uint64, budget Budget) originRegistry {
 	return originRegistry{
-		budget: budget,
-		list:   []*originState{{name: self}}, ids: map[string]uint16{self: 0},
-		logs: []*originLog{{epoch: epoch}, {epoch: ListEpoch(epoch)}}, logIDs: map[logKey]uint16{{0, epoch}: 0, {0, ListEpoch(epoch)}: 1}, ownListLog: 1,
+		budget:  budget,
+		origins: []*originState{{name: self}}, ids: map[string]uint16{self: 0},
+		logs: []*originLog{{epoch: epoch}, {epoch: ListEpoch(epoch)}}, logIDs: map[logKey]uint16{{0, epoch}: 0, {0, ListEpoch(epoch)}: 1}, ownDNSBLLog: 1,
 	}
 }
 
 // self returns the state of the local node.
-func (o *originRegistry) self() *originState { return o.list[0] }
+func (o *originRegistry) self() *originState { return o.origins[0] }
 
 // currentLog returns the log that this node currently writes to.
 func (o *originRegistry) currentLog() *originLog { return o.logs[o.ownLog] }
 
 // isWritableLog reports whether this node currently writes to the given log.
 func (o *originRegistry) isWritableLog(log uint16) bool {
-	return log == o.ownLog || log == o.ownListLog
+	return log == o.ownLog || log == o.ownDNSBLLog
 }
 
-// logFor returns the ID of the log in which this node writes an entry with the given Entry.List value.
+// logFor returns the ID of the replication log for a new entry of this node. list is the entry's DNSBL ID, or 0 if it
+// has none.
 func (o *originRegistry) logFor(list uint16) uint16 {
 	if list != 0 {
-		return o.ownListLog
+		return o.ownDNSBLLog
 	}
 	return o.ownLog
 }
@@ -78,8 +79,8 @@ func (o *originRegistry) nextSeq(log uint16) uint64 {
 	return o.logs[log].lastSeq
 }
 
-// observeSeq records that seq is in use in a log. This node's own entries can come back from the state file and from
-// peers, and their numbers must not be reused.
+// observeSeq records that the sequence number seq is in use in a replication log. This node's own entries can come back
+// from the state file and from peers, and their numbers must not be reused.
 func (o *originRegistry) observeSeq(log uint16, seq uint64) {
 	if o.isWritableLog(log) {
 		o.logs[log].lastSeq = max(o.logs[log].lastSeq, seq)
@@ -89,7 +90,7 @@ func (o *originRegistry) observeSeq(log uint16, seq uint64) {
 // originID returns the ID of the origin of n. ID 0 is this node.
 func (o *originRegistry) originID(n *record) uint16 { return o.logs[n.log].origin }
 
-func (o *originRegistry) originOf(n *record) *originState { return o.list[o.originID(n)] }
+func (o *originRegistry) originOf(n *record) *originState { return o.origins[o.originID(n)] }
 
 // isIgnored reports whether n is stored but has no effect on this node.
 func (o *originRegistry) isIgnored(n *record) bool {
@@ -102,7 +103,7 @@ func (o *originRegistry) isIgnored(n *record) bool {
 
 // find returns the ID of the named origin.
 func (o *originRegistry) find(name string) (id uint16, ok bool) {
-	if o.list[o.cachedOrigin].name == name {
+	if o.origins[o.cachedOrigin].name == name {
 		return o.cachedOrigin, true
 	}
 	if id, ok = o.ids[name]; ok {
@@ -116,11 +117,11 @@ func (o *originRegistry) add(name string) (uint16, error) {
 	if id, ok := o.find(name); ok {
 		return id, nil
 	}
-	if len(o.list) >= 1<<16-1 {
+	if len(o.origins) >= 1<<16-1 {
 		return 0, fmt.Errorf("%w: too many origins", errMalformedEntry)
 	}
-	id := uint16(len(o.list))
-	o.list = append(o.list, &originState{name: name, budget: budgetState{limit: o.budget}})
+	id := uint16(len(o.origins))
+	o.origins = append(o.origins, &originState{name: name, budget: budgetState{limit: o.budget}})
 	o.ids[name] = id
 	return id, nil
 }
@@ -150,7 +151,7 @@ func (o *originRegistry) addLog(origin uint16, epoch uint64) (uint16, error) {
 		return uint16(empty), nil
 	}
 	if n >= maxEpochs || len(o.logs) >= 1<<16-1 {
-		return 0, fmt.Errorf("%w: origin %.40q has too many epochs", errMalformedEntry, o.list[origin].name)
+		return 0, fmt.Errorf("%w: origin %.40q has too many epochs", errMalformedEntry, o.origins[origin].name)
 	}
 	id := uint16(len(o.logs))
 	o.logs = append(o.logs, &originLog{origin: origin, epoch: epoch})
@@ -170,7 +171,7 @@ func (o *originRegistry) findLog(name string, epoch uint64) *originLog {
 
 func (o *originRegistry) logInfo(id int) LogInfo {
 	l := o.logs[id]
-	info := LogInfo{Origin: o.list[l.origin].name, Epoch: l.epoch, Live: l.seqs.live, Top: l.seqs.maxSeq()}
+	info := LogInfo{Origin: o.origins[l.origin].name, Epoch: l.epoch, Live: l.seqs.count, Top: l.seqs.maxSeq()}
 	if o.isWritableLog(uint16(id)) {
 		info.Top = l.lastSeq
 	}

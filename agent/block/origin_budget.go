@@ -8,11 +8,12 @@ import (
 // Budget limits how many of a peer's automatic blocks are enforced. The oldest blocks have priority, and the rest are
 // deferred.
 type Budget struct {
-	Minute int // burst size, and the number of further blocks per minute
+	Minute int // blocks admitted per minute, and also the size of the initial burst
 	Live   int // maximum number of blocks enforced at the same time
 }
 
-// DefaultBudget is far above what a legitimate host produces during an attack.
+// DefaultBudget is the default limit on the automatic blocks enforced for each peer. It is far above what a legitimate
+// host produces during an attack.
 var DefaultBudget = Budget{Minute: 100_000, Live: 500_000}
 
 // OverBudget returns the number of the named origin's automatic blocks that are deferred because they exceed its
@@ -21,7 +22,7 @@ func (t *Table) OverBudget(name string) (n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	id, ok := t.origins.ids[name]
-	if !ok || t.origins.list[id].budget.blockCount == 0 || !t.origins.list[id].budget.hasDeferred {
+	if !ok || t.origins.origins[id].budget.blockCount == 0 || !t.origins.origins[id].budget.hasDeferred {
 		return 0
 	}
 	t.records.eachFromOrigin(id, func(_ uint32, b *record) { n += boolToInt(b.flags&flagOverBudget != 0) })
@@ -29,28 +30,28 @@ func (t *Table) OverBudget(name string) (n int) {
 }
 
 // budgetState applies the Budget to the automatic blocks of one peer. Each block has an admission time, from which it
-// is enforced. That is its timestamp, or a later time if too many blocks have earlier timestamps. All nodes therefore
-// enforce the same blocks, regardless of arrival order.
+// is enforced. That is the block's timestamp, or a later time if earlier blocks have used up the rate limit. Admission
+// times depend only on timestamps, so all nodes enforce the same blocks, regardless of arrival order.
 //
-// An arriving block gets a provisional admission time, computed as if all blocks that arrived before it had earlier
-// timestamps. If that defers the block, recompute later determines the exact admission times of all blocks.
+// An arriving block gets a provisional admission time, computed as if blocks arrived in timestamp order. If that defers
+// the block, recompute later determines the exact admission times of all blocks.
 type budgetState struct {
 	limit         Budget
 	blockCount    int
 	rateUsedUntil Stamp  // time until which the rate limit is used up
 	hasDeferred   bool   // whether any block has flagOverBudget set
 	nextAdmission uint32 // earliest admission time of a deferred block, in Unix seconds; 0 if none
-	stale         bool   // whether recompute must be called
+	stale         bool   // whether the blocks' admission times must be recomputed
 	nextRecompute uint32 // earliest time to call recompute, which is costly because it sorts all blocks
 }
 
-const stampMinute = Stamp(60_000 << 16)
+const stampsPerMinute = Stamp(60_000 << 16)
 
 // reserve charges a block with timestamp s to the rate limit and returns its admission time.
 func (q *budgetState) reserve(s Stamp) (turn Stamp) {
-	each := stampMinute / Stamp(max(1, q.limit.Minute))
-	if turn = s; q.rateUsedUntil > s+stampMinute-each {
-		turn = q.rateUsedUntil - (stampMinute - each)
+	each := stampsPerMinute / Stamp(max(1, q.limit.Minute))
+	if turn = s; q.rateUsedUntil > s+stampsPerMinute-each {
+		turn = q.rateUsedUntil - (stampsPerMinute - each)
 	}
 	q.rateUsedUntil = max(q.rateUsedUntil, s) + each
 	return turn
@@ -66,11 +67,12 @@ func (o *originRegistry) budgetFor(n *record) *budgetState {
 	return nil
 }
 
-// add counts n, and sets flagOverBudget if n may have to be deferred. at is the current time in Unix seconds. It is 0
-// while the state file is loading, in which case originTrust.initOnce applies the budget later.
+// add charges the block n to the budget, and sets flagOverBudget if n may have to be deferred. at is the current time
+// in Unix seconds. It is 0 while the state file is loading, in which case originTrust.initOnce applies the budget
+// later.
 func (q *budgetState) add(n *record, at uint32) {
 	q.blockCount++
-	wait := n.flags&flagFuture == 0 && q.reserve(n.stamp) > max(n.stamp, stampAtUnix32(at)) || q.blockCount > q.limit.Live
+	wait := n.flags&flagFutureDated == 0 && q.reserve(n.stamp) > max(n.stamp, stampAtUnix32(at)) || q.blockCount > q.limit.Live
 	if q.blockCount <= min(q.limit.Minute, q.limit.Live) || !wait {
 		return
 	}
@@ -92,7 +94,7 @@ func (q *budgetState) recompute(r *recordSet, blocks []uint32, at uint32) (chang
 	for position, i := range blocks {
 		n := r.at(i)
 		wait := position >= q.limit.Live
-		if !wait && n.flags&flagFuture == 0 {
+		if !wait && n.flags&flagFutureDated == 0 {
 			turn := q.reserve(n.stamp)
 			if wait = turn > max(n.stamp, stampAtUnix32(at)); wait && q.nextAdmission == 0 {
 				q.nextAdmission = ceilUnix32(turn.Time())
@@ -108,7 +110,7 @@ func (q *budgetState) recompute(r *recordSet, blocks []uint32, at uint32) (chang
 	return changed
 }
 
-// needsRecompute reports whether recompute must be called now.
+// needsRecompute reports whether the admission times of the peer's blocks are due to be recomputed.
 func (q *budgetState) needsRecompute(at uint32) bool {
 	throttled := at < q.nextRecompute && q.nextRecompute-at < 60
 	return !throttled && (q.stale || q.nextAdmission != 0 && at >= q.nextAdmission)

@@ -15,7 +15,7 @@ func (t *Table) ClearOrigin(target string, now time.Time) (Entry, error) {
 	t.trust.initOnce(now)
 	e := Entry{Origin: t.origins.self().name, Kind: OriginClear, Target: target, Since: now, Stamp: t.store.clock.next(now)}
 	e.Epoch, e.Seq = t.origins.currentLog().epoch, t.origins.nextSeq(t.origins.ownLog)
-	// Future-dated entries must be voided too.
+	// Extend the entry so that it also voids the target's entries with timestamps in the future.
 	if id, ok := t.origins.ids[target]; ok {
 		t.records.eachFromOrigin(id, func(_ uint32, n *record) {
 			if at := n.stamp.Time().Add(time.Second); n.stamp > e.Stamp && at.After(e.Until) {
@@ -51,15 +51,16 @@ func (t *Table) OriginClears() []Entry {
 	return t.store.originClears.entries()
 }
 
-// originClear voids all entries of target with a timestamp up to max(stamp, until).
+// originClear is the stored form of an OriginClear entry. It voids the entries that the node target created up to stamp
+// or until, whichever is later.
 type originClear struct {
-	stamp  Stamp
-	seq    uint64
-	since  uint32
-	until  uint32
-	log    uint16 // ID of the log that contains this entry
-	target uint16
-	future bool // whether the timestamp is ahead of the local clock
+	stamp       Stamp
+	seq         uint64
+	since       uint32
+	until       uint32
+	log         uint16 // ID of the log that contains this entry
+	target      uint16
+	futureDated bool // whether the timestamp is ahead of the local clock
 }
 
 func (c *originClear) voidUpTo() Stamp { return max(c.stamp, stampAtUnix32(c.until)) }
@@ -72,8 +73,8 @@ type originClearSet struct {
 
 const maxOriginClears = 4096
 
-// originClearBit marks an ID in a log as referring to an OriginClear entry. The remaining bits are then an index into
-// originClearSet.list rather than a record ID.
+// originClearBit is set in an ID from a replication log if the ID refers to an OriginClear entry. The remaining bits
+// are then an index into originClearSet.list rather than a record ID.
 const originClearBit = 1 << 31
 
 // merge adds e, whose author is the origin with ID by. It returns the ID under which e appears in its log, or 0 if e is
@@ -89,7 +90,7 @@ func (c *originClearSet) merge(e *Entry, by uint16, early bool) (uint32, error) 
 	}
 	c.origins.observeSeq(log, e.Seq)
 	next := originClear{
-		stamp: e.Stamp, seq: e.Seq, since: floorUnix32(e.Since), until: ceilUnix32(originClearExpiry(e)), log: log, target: target, future: early,
+		stamp: e.Stamp, seq: e.Seq, since: floorUnix32(e.Since), until: ceilUnix32(originClearExpiry(e)), log: log, target: target, futureDated: early,
 	}
 	i := slices.IndexFunc(c.list, func(o originClear) bool { return o.target == target && c.authorOf(&o) == by })
 	if i < 0 {
@@ -141,7 +142,7 @@ func (c *originClearSet) entry(i int) Entry {
 	o := &c.list[i]
 	log := c.origins.logs[o.log]
 	return Entry{
-		Origin: c.origins.list[log.origin].name, Kind: OriginClear, Target: c.origins.list[o.target].name,
+		Origin: c.origins.origins[log.origin].name, Kind: OriginClear, Target: c.origins.origins[o.target].name,
 		Since: fromUnix32(o.since), Until: fromUnix32(o.until), Stamp: o.stamp, Epoch: log.epoch, Seq: o.seq,
 	}
 }
@@ -153,15 +154,15 @@ func (c *originClearSet) entries() (list []Entry) {
 	return list
 }
 
-// voidStamps returns, for each origin, the timestamp up to which its entries are void. It schedules wake for
-// future-dated OriginClear entries. A later OriginClear entry may void an earlier one, so they are evaluated newest
-// first.
+// voidStamps returns, for each origin, the timestamp up to which its entries are void. It sets wake to the time at
+// which the next future-dated OriginClear entry takes effect. A later OriginClear entry may void an earlier one, so
+// they are evaluated newest first.
 func (c *originClearSet) voidStamps(now time.Time, wake *wakeTime) map[uint16]Stamp {
 	order := make([]*originClear, len(c.list))
 	for i := range c.list {
 		order[i] = &c.list[i]
 	}
-	name := func(id uint16) string { return c.origins.list[id].name }
+	name := func(id uint16) string { return c.origins.origins[id].name }
 	slices.SortFunc(order, func(a, b *originClear) int {
 		return cmp.Or(
 			cmp.Compare(b.stamp, a.stamp), cmp.Compare(name(c.authorOf(b)), name(c.authorOf(a))), cmp.Compare(name(b.target), name(a.target)),
@@ -171,11 +172,11 @@ func (c *originClearSet) voidStamps(now time.Time, wake *wakeTime) map[uint16]St
 	for _, o := range order {
 		by := c.authorOf(o)
 		switch {
-		case c.origins.list[by].suspended || o.stamp <= void[by]:
-		case o.future && activationTime(o.stamp) > ceilUnix32(now):
+		case c.origins.origins[by].suspended || o.stamp <= void[by]:
+		case o.futureDated && activationTime(o.stamp) > ceilUnix32(now):
 			wake.schedule(activationTime(o.stamp))
 		default:
-			o.future = false
+			o.futureDated = false
 			void[o.target] = max(void[o.target], o.voidUpTo())
 		}
 	}

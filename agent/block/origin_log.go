@@ -8,20 +8,20 @@ import (
 
 // LogInfo describes a replication log, which holds the entries of one origin in one epoch.
 type LogInfo struct {
-	Origin string
+	Origin string // name of the node that writes the log
 	Epoch  uint64
 	Live   int    // number of entries that have a sequence number
 	Top    uint64 // highest sequence number in the log
 }
 
 // Logs returns the replication logs, sorted by origin and epoch. This node's current log is always included. For the
-// logs that this node writes to, Top is the last sequence number assigned.
+// logs that this node writes to, LogInfo.Top is the last sequence number assigned.
 func (t *Table) Logs() []LogInfo {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	list := make([]LogInfo, 0, len(t.origins.logs))
 	for id, l := range t.origins.logs {
-		if l.entryCount > 0 || id == int(t.origins.ownLog) || id == int(t.origins.ownListLog) && l.lastSeq > 0 {
+		if l.entryCount > 0 || id == int(t.origins.ownLog) || id == int(t.origins.ownDNSBLLog) && l.lastSeq > 0 {
 			list = append(list, t.origins.logInfo(id))
 		}
 	}
@@ -36,7 +36,7 @@ func (t *Table) LogLen(origin string, epoch uint64) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if l := t.origins.findLog(origin, epoch); l != nil {
-		return l.seqs.live
+		return l.seqs.count
 	}
 	return 0
 }
@@ -67,13 +67,14 @@ func (t *Table) LastSeq() (epoch, seq uint64) {
 func (t *Table) LastListSeq() (epoch, seq uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	l := t.origins.logs[t.origins.ownListLog]
+	l := t.origins.logs[t.origins.ownDNSBLLog]
 	return l.epoch, l.lastSeq
 }
 
-// Renumber starts a new epoch. From each of this node's earlier logs, it moves the entries with sequence numbers above
-// the result of move into the new epoch, and returns them. They get new sequence numbers and keep their timestamps.
-// DNSBL-only blocks move to ListEpoch(epoch). Renumber does nothing unless epoch is newer than the current one.
+// Renumber starts a new replication epoch, and moves some of this node's entries into it. For each of the node's
+// earlier logs, the callback move returns a sequence number, and the entries above that number are moved. They get new
+// sequence numbers, keep their timestamps, and are returned. DNSBL-only blocks move to ListEpoch(epoch). Renumber does
+// nothing unless epoch is newer than the current one.
 //
 // A node calls Renumber at startup, because its state file may lack the last entries that its peers received. It also
 // calls it when peers know sequence numbers that it never assigned, which means that another machine is using its name.
@@ -96,12 +97,12 @@ func (t *Table) Renumber(epoch uint64, move func(LogInfo) uint64) []Entry {
 	if err != nil {
 		return nil
 	}
-	// ownLog must be set before the next addLog call, which may reuse an empty log.
+	// Set ownLog first. Otherwise the next addLog call could reuse the new log, because it is still empty.
 	t.origins.ownLog = id
 	if id, err = t.origins.addLog(0, ListEpoch(epoch)); err != nil {
 		return nil
 	}
-	t.origins.ownListLog = id
+	t.origins.ownDNSBLLog = id
 	moved := make([]Entry, 0, len(list))
 	for _, i := range list {
 		if i >= originClearBit {

@@ -36,7 +36,7 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(i int, isNew b
 		e := &list[i]
 		if e.CanUnblock() {
 			refresh()
-			isNew, err := t.mergeUnblocking(e, now)
+			isNew, err := t.mergeUnblockingEntry(e, now)
 			done(i, isNew, err)
 			continue
 		}
@@ -51,8 +51,9 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(i int, isNew b
 	t.mergeScratch = changed
 }
 
-// mergeUnblocking merges an entry that can lift blocks, and adds the number of lifted blocks to its origin's counter.
-func (t *Table) mergeUnblocking(e *Entry, now time.Time) (isNew bool, err error) {
+// mergeUnblockingEntry merges an entry that can lift blocks, and adds the number of lifted blocks to its origin's
+// counter.
+func (t *Table) mergeUnblockingEntry(e *Entry, now time.Time) (isNew bool, err error) {
 	t.counter.recountIfStale(ceilUnix32(now))
 	before := t.counter.counts.Blocks
 	n, err := t.store.merge(e, maxValidStamp(now))
@@ -65,11 +66,12 @@ func (t *Table) mergeUnblocking(e *Entry, now time.Time) (isNew bool, err error)
 	} else {
 		_ = t.enforcer.refresh(ceilUnix32(now), t.records.at(n).key())
 	}
-	t.origins.list[t.origins.ids[e.Origin]].unblockedCount += max(0, before-t.counter.counts.Blocks)
+	t.origins.origins[t.origins.ids[e.Origin]].unblockedCount += max(0, before-t.counter.counts.Blocks)
 	return true, nil
 }
 
-// ContainsAll appends the result of Contains for each entry in list to held, and returns the extended slice.
+// ContainsAll calls Contains for each entry in list, appends the results to the slice held, and returns the extended
+// slice.
 func (t *Table) ContainsAll(list []Entry, held []bool) []bool {
 	for from := 0; from < len(list); from += mergeBatchSize {
 		part := list[from:min(from+mergeBatchSize, len(list))]

@@ -2,8 +2,8 @@ package block
 
 import "time"
 
-// Suspend stops enforcing all entries of an origin, including its unblocks and allows. Nothing is deleted, so calling
-// Suspend with on set to false enforces them again. It reports whether the state changed.
+// Suspend stops enforcing all entries created by the named node, including its unblocks and allows. Nothing is deleted,
+// so calling Suspend with on set to false enforces them again. It reports whether the state changed.
 func (t *Table) Suspend(name string, on bool, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -11,11 +11,11 @@ func (t *Table) Suspend(name string, on bool, now time.Time) bool {
 	return t.trust.suspend(name, on, now)
 }
 
-// Suspended returns the suspended origins.
+// Suspended returns the names of the nodes whose entries Suspend has disabled.
 func (t *Table) Suspended() (names []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, o := range t.origins.list {
+	for _, o := range t.origins.origins {
 		if o.suspended {
 			names = append(names, o.name)
 		}
@@ -29,7 +29,7 @@ func (t *Table) UnblockedBy(name string) (lifted, active int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if id, ok := t.origins.ids[name]; ok {
-		lifted = t.origins.list[id].unblockedCount
+		lifted = t.origins.origins[id].unblockedCount
 	}
 	return lifted, t.counter.counts.Blocks
 }
@@ -65,7 +65,7 @@ func (t *originTrust) flagFutureEntries(limit Stamp) {
 	l := t.store
 	for i := range l.originClears.list {
 		c := &l.originClears.list[i]
-		c.future = c.stamp > limit && l.originClears.authorOf(c) != 0
+		c.futureDated = c.stamp > limit && l.originClears.authorOf(c) != 0
 	}
 	for i := uint32(1); i <= l.records.maxID; i++ {
 		switch n := l.records.at(i); {
@@ -74,7 +74,7 @@ func (t *originTrust) flagFutureEntries(limit Stamp) {
 			l.clock.observe(n.stamp)
 		default:
 			l.counter.setCounted(n, false)
-			n.flags |= flagFuture
+			n.flags |= flagFutureDated
 			l.nextSweep.schedule(activationTime(n.stamp))
 		}
 	}
@@ -83,10 +83,10 @@ func (t *originTrust) flagFutureEntries(limit Stamp) {
 
 func (t *originTrust) suspend(name string, on bool, now time.Time) bool {
 	id, err := t.store.origins.add(name)
-	if err != nil || t.store.origins.list[id].suspended == on {
+	if err != nil || t.store.origins.origins[id].suspended == on {
 		return false
 	}
-	t.store.origins.list[id].suspended = on
+	t.store.origins.origins[id].suspended = on
 	t.refreshOrigin(id, now)
 	t.applyOriginClears(now) // suspension also affects the OriginClear entries created by this origin
 	return true
@@ -94,7 +94,7 @@ func (t *originTrust) suspend(name string, on bool, now time.Time) bool {
 
 // refreshOrigin recomputes the decision for every prefix that has an entry from the given origin.
 func (t *originTrust) refreshOrigin(origin uint16, now time.Time) {
-	t.enforcer.allows.stale = true
+	t.enforcer.allowSync.stale = true
 	var keys []prefixKey
 	t.store.records.eachFromOrigin(origin, func(_ uint32, n *record) { keys = append(keys, n.key()) })
 	_ = t.enforcer.refresh(ceilUnix32(now), keys...) // the enforcer retries failed Sink updates
@@ -106,24 +106,24 @@ func (t *originTrust) applyOriginClears(now time.Time) {
 		return
 	}
 	void := t.store.originClears.voidStamps(now, &t.store.nextSweep)
-	for i, o := range t.store.origins.list {
+	for i, o := range t.store.origins.origins {
 		id := uint16(i)
 		if void[id] == o.voidUpTo {
 			continue
 		}
 		o.voidUpTo = void[id]
-		// The set of blocks that fit into this origin's budget may have changed. Recompute it before any of them is
-		// enforced.
+		// Voided blocks do not count against the origin's budget, so other blocks may now be over or under it.
+		// Recompute the budget before any of them is enforced.
 		o.budget.stale, o.budget.nextRecompute = id != 0, 0
 		t.applyBudgets(ceilUnix32(now))
 		t.refreshOrigin(id, now)
 	}
 }
 
-// applyBudgets recomputes which blocks are enforced for each origin that is near its limit.
+// applyBudgets recomputes which automatic blocks are enforced for each peer that is close to or over its Budget.
 func (t *originTrust) applyBudgets(at uint32) {
-	t.store.origins.budgetTime = at
-	for id, o := range t.store.origins.list {
+	t.store.origins.lastBudgetCheck = at
+	for id, o := range t.store.origins.origins {
 		if !o.budget.needsRecompute(at) {
 			continue
 		}

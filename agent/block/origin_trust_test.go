@@ -93,8 +93,8 @@ func TestReplicatedStateConvergesInAnyMergeOrder(t *testing.T) {
 					t.Fatalf("%s: decisions differ: %+v and %+v", p, x, y)
 				}
 			}
-			for i := range a.origins.list {
-				o := a.origins.list[i]
+			for i := range a.origins.origins {
+				o := a.origins.origins[i]
 				n := 0
 				a.records.eachFromOrigin(uint16(i), func(_ uint32, b *record) { n += boolToInt(a.origins.budgetFor(b) != nil) })
 				if n != o.budget.blockCount {
@@ -173,9 +173,9 @@ func TestBudgetLimitsEnforcedPeerBlocks(t *testing.T) {
 	}
 }
 
-// TestBudgetAppliesWhenOriginClearIsLifted merges blocks while an OriginClear entry voids them. When that entry stops
-// applying, the budget must be applied before any of the blocks is enforced.
-func TestBudgetAppliesWhenOriginClearIsLifted(t *testing.T) {
+// TestPeerBlockLimitAppliesToReinstatedBlocks merges blocks while an OriginClear entry voids them. When that entry
+// stops applying, the budget must be applied before any of the blocks is enforced.
+func TestPeerBlockLimitAppliesToReinstatedBlocks(t *testing.T) {
 	s := newFakeSink()
 	tab := New(Options{Origin: "mx1", Sink: s, Budget: Budget{Minute: 10, Live: 10}})
 	now := t0.Add(5 * time.Minute)
@@ -363,13 +363,13 @@ func TestSeqIndexMatchesMap(t *testing.T) {
 				n--
 			}
 		}
-		if n != 0 || l.live != len(want) {
-			t.Fatalf("%d extra sequence numbers; live %d, want %d", n, l.live, len(want))
+		if n != 0 || l.count != len(want) {
+			t.Fatalf("%d extra sequence numbers; live %d, want %d", n, l.count, len(want))
 		}
 	})
 }
 
-func TestManualLimitRejectsOnlyManualBlocks(t *testing.T) {
+func TestMaxManualDoesNotLimitAutomaticBlocks(t *testing.T) {
 	tab, _ := newTable(t)
 	tab.store.manualRuleCount = MaxManual
 	if _, err := tab.Apply(manualBlock(hostAddr(1), time.Time{}), t0); err == nil || !strings.Contains(err.Error(), "manual") {

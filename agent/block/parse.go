@@ -7,11 +7,11 @@ import (
 	"time"
 )
 
-// These are the shortest prefix lengths accepted from any source, so that a single typo cannot block or unblock a
+// These are the shortest prefix lengths that the table accepts, so that a single typo cannot block or unblock a
 // continent.
 const (
-	MinBits4, MinBits6         = 16, 32 // for all entries, including unblocks and allows
-	MinAutoBits4, MinAutoBits6 = 24, 48 // for automatic blocks
+	MinBits4, MinBits6         = 16, 32 // minimum length for any entry, including unblocks and allows
+	MinAutoBits4, MinAutoBits6 = 24, 48 // minimum length for automatic blocks
 )
 
 // ErrPrefix is returned for a prefix that is malformed or too wide.

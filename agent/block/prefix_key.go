@@ -76,7 +76,7 @@ func comparePrefixKeys(a, b prefixKey) int {
 	return cmp.Compare(a.bits, b.bits)
 }
 
-// familyIndex returns 0 for IPv4 and 1 for IPv6, for indexing per-family arrays.
+// familyIndex returns 0 for IPv4 and 1 for IPv6, for indexing arrays with one element per address family.
 func familyIndex(k prefixKey) int {
 	if k.is4() {
 		return 0
@@ -84,25 +84,25 @@ func familyIndex(k prefixKey) int {
 	return 1
 }
 
-// lengthCounts counts the prefixes of one address family by length. A search for the prefixes that cover an address has
-// to try only the lengths in use, typically two or three and rarely more than ten.
-type lengthCounts struct {
-	count [129]uint32
-	used  [3]uint64 // bitmap of the prefix lengths in use
+// prefixLengthCounts counts the prefixes of one address family by length. A search for the prefixes that cover an
+// address has to try only the lengths in use, typically two or three and rarely more than ten.
+type prefixLengthCounts struct {
+	count      [129]uint32
+	usedBitmap [3]uint64 // bitmap of the prefix lengths in use
 }
 
-func (l *lengthCounts) add(bits uint8, by int) {
+func (l *prefixLengthCounts) add(bits uint8, by int) {
 	l.count[bits] += uint32(by)
 	if bit := uint64(1) << (bits % 64); l.count[bits] > 0 {
-		l.used[bits/64] |= bit
+		l.usedBitmap[bits/64] |= bit
 	} else {
-		l.used[bits/64] &^= bit
+		l.usedBitmap[bits/64] &^= bit
 	}
 }
 
-// eachCovering calls visit with k truncated to each length in use up to its own, widest first.
-func (l *lengthCounts) eachCovering(k prefixKey, visit func(prefixKey)) {
-	for i, used := range l.used {
+// eachCovering calls visit for each prefix that covers k and has one of the lengths in use, widest first.
+func (l *prefixLengthCounts) eachCovering(k prefixKey, visit func(prefixKey)) {
+	for i, used := range l.usedBitmap {
 		for ; used != 0; used &= used - 1 {
 			n := uint8(i*64 + bits.TrailingZeros64(used))
 			if n > k.bits {

@@ -6,7 +6,8 @@ import (
 	"slices"
 )
 
-// These are the shortest prefix lengths allowed in a feed. There are networks of this size without any mail server.
+// These are the shortest IPv4 and IPv6 prefix lengths allowed in a feed. They are shorter than for other entries,
+// because networks of this size exist that contain no mail server.
 const (
 	MinFeedBits4, MinFeedBits6 = 11, 24
 )
@@ -110,12 +111,12 @@ func (s *Prefixes) coveringIndex(k prefixKey) int {
 	if exact {
 		return i
 	}
-	return s.coveringBefore(i, k)
+	return s.precedingIndexIfCovers(i, k)
 }
 
-// coveringBefore returns i-1 if the prefix at that index covers k, and otherwise -1. i must be the result of search for
-// k.
-func (s *Prefixes) coveringBefore(i int, k prefixKey) int {
+// precedingIndexIfCovers returns i-1 if the prefix at that index covers k, and otherwise -1. i must be the result of
+// search for k.
+func (s *Prefixes) precedingIndexIfCovers(i int, k prefixKey) int {
 	i-- // step back to the last prefix that sorts before k
 	if i < 0 || i < len(s.v4) != k.is4() || !s.at(i).covers(k) {
 		return -1

@@ -8,7 +8,7 @@ import (
 
 // Counts holds the number of entries in the table, by category.
 type Counts struct {
-	Entries    int `json:"entries"`
+	Entries    int `json:"entries"`    // number of stored entries, whether in effect or not
 	Blocks     int `json:"blocks"`     // active blocks of any cause
 	Manual     int `json:"manual"`     // active manual blocks
 	Allows     int `json:"allows"`     // active allows, excluding those in the config file
@@ -33,8 +33,8 @@ func (t *Table) Count(now time.Time) Counts {
 		c.Blocks += fed.Sum()
 		c.Causes[Feed] = Families{c.Causes[Feed].IPv4 + fed.IPv4, c.Causes[Feed].IPv6 + fed.IPv6}
 	}
-	c.Entries, c.Unenforced = t.records.live, len(t.enforcer.out.failed)
-	for _, err := range t.enforcer.out.failed {
+	c.Entries, c.Unenforced = t.records.usedCount, len(t.enforcer.writer.failed)
+	for _, err := range t.enforcer.writer.failed {
 		c.WhyUnenforced = err.Error()
 		break
 	}
@@ -43,18 +43,18 @@ func (t *Table) Count(now time.Time) Counts {
 
 // entryCounts counts the entries that are in effect. Every component that changes a prefix updates it.
 type entryCounts struct {
-	decider     *decider
-	nextSweep   *wakeTime
-	changes     *changeLog
-	counts      Counts
-	causes      [len(causeNames)]Families
-	stale       bool             // set by Load, which does not update the counts
-	lastRecount uint32           // time of the last full recount, in Unix seconds
-	recent      *newestCollector // the newest blocks; nil until Latest needs them
+	decider      *decider
+	nextSweep    *wakeTime
+	changes      *changeLog
+	counts       Counts
+	causes       [len(causeNames)]Families
+	stale        bool                   // whether a recount is needed, because Load skips counting
+	lastRecount  uint32                 // time of the last full recount, in Unix seconds
+	recentBlocks *newestRecordCollector // cache of the newest blocks; nil until Latest is called
 }
 
-// recountIfStale recounts the table if the counts may be wrong. That is the case after Load, and when an entry expired
-// seconds ago but Expire has not run or does not trust the clock.
+// recountIfStale recounts the table if the counts may be wrong. That is the case after Load. It is also the case if an
+// entry expired a few seconds ago and is still in the table, because Expire has not run or does not trust the clock.
 func (c *entryCounts) recountIfStale(at uint32) {
 	late := *c.nextSweep != 0 && at >= uint32(*c.nextSweep)+2 && (at >= c.lastRecount+10 || at < c.lastRecount)
 	if c.stale || late {
@@ -76,9 +76,9 @@ func (c *entryCounts) recount(at uint32) {
 func (c *entryCounts) updatePrefix(k prefixKey, o *outcome, at uint32) {
 	for i := c.decider.records.firstRecord(k); i != 0; {
 		n := c.decider.records.at(i)
-		if before := n.counted; c.decider.inEffect(i, o, at) != before {
+		if before := n.countedInEffect; c.decider.inEffect(i, o, at) != before {
 			c.setCounted(n, !before)
-			c.trackRecent(i, n)
+			c.trackRecentBlock(i, n)
 		}
 		i = n.next
 	}
@@ -86,10 +86,10 @@ func (c *entryCounts) updatePrefix(k prefixKey, o *outcome, at uint32) {
 
 // setCounted adds n to the counts if inEffect is true, and removes it otherwise.
 func (c *entryCounts) setCounted(n *record, inEffect bool) {
-	if n.counted == inEffect {
+	if n.countedInEffect == inEffect {
 		return
 	}
-	n.counted = inEffect
+	n.countedInEffect = inEffect
 	c.changes.trackRecord(n, inEffect)
 	d := -1
 	if inEffect {
@@ -120,7 +120,7 @@ func (c *entryCounts) byCause() map[Cause]Families {
 	return m
 }
 
-// Families holds a count for each address family.
+// Families holds one count for IPv4 and one for IPv6.
 type Families struct {
 	IPv4 int `json:"ipv4"`
 	IPv6 int `json:"ipv6"`
@@ -139,7 +139,7 @@ func (f Families) Sum() int { return f.IPv4 + f.IPv6 }
 
 // OriginCount is the number of entries from one node in the table, whether or not they are in effect.
 type OriginCount struct {
-	Origin string `json:"origin"` // empty for the sum of all nodes that are not listed
+	Origin string `json:"origin"` // node name; empty in the row that sums all remaining nodes
 	Families
 }
 
@@ -148,10 +148,10 @@ const maxOriginCounts = 64
 
 // countByOrigin returns the number of entries per origin: this node first, then the others in descending order.
 func (o *originRegistry) countByOrigin() []OriginCount {
-	list := []OriginCount{{o.self().name, o.self().entries}}
-	for _, other := range o.list[1:] {
-		if other.entries != (Families{}) {
-			list = append(list, OriginCount{other.name, other.entries})
+	list := []OriginCount{{o.self().name, o.self().entryCounts}}
+	for _, other := range o.origins[1:] {
+		if other.entryCounts != (Families{}) {
+			list = append(list, OriginCount{other.name, other.entryCounts})
 		}
 	}
 	slices.SortFunc(list[1:], func(a, b OriginCount) int {

@@ -16,16 +16,16 @@ func (t *Table) Latest(limit int, now time.Time) []Listed {
 	at := ceilUnix32(now)
 	t.counter.recountIfStale(at)
 	limit = min(limit, MaxLatest)
-	if t.pruneRecent() < min(limit, t.counter.counts.Blocks) {
-		t.counter.recent = &newestCollector{records: &t.records, limit: 2 * MaxLatest}
-		t.eachMatch(&Query{All: true}, at, t.counter.trackRecent)
-		t.pruneRecent()
+	if t.pruneRecentBlocks() < min(limit, t.counter.counts.Blocks) {
+		t.counter.recentBlocks = &newestRecordCollector{records: &t.records, limit: 2 * MaxLatest}
+		t.eachMatch(&Query{All: true}, at, t.counter.trackRecentBlock)
+		t.pruneRecentBlocks()
 	}
 	list := []Listed{}
-	if t.counter.recent == nil {
+	if t.counter.recentBlocks == nil {
 		return list
 	}
-	for _, s := range t.counter.recent.list {
+	for _, s := range t.counter.recentBlocks.list {
 		if len(list) == limit {
 			break
 		}
@@ -37,22 +37,22 @@ func (t *Table) Latest(limit int, now time.Time) []Listed {
 	return list
 }
 
-// trackRecent adds record i to the cache of newest blocks if it is an active block and the cache is in use.
-func (c *entryCounts) trackRecent(i uint32, n *record) {
-	if c.recent != nil && n.kind == Block && n.counted {
-		c.recent.add(i)
+// trackRecentBlock adds record i to the cache of newest blocks if it is an active block and the cache is in use.
+func (c *entryCounts) trackRecentBlock(i uint32, n *record) {
+	if c.recentBlocks != nil && n.kind == Block && n.countedInEffect {
+		c.recentBlocks.add(i)
 	}
 }
 
-// pruneRecent removes inactive blocks from the cache of newest blocks, sorts the cache and returns its length.
-func (t *Table) pruneRecent() int {
-	c := t.counter.recent
+// pruneRecentBlocks removes inactive blocks from the cache of newest blocks, sorts the cache and returns its length.
+func (t *Table) pruneRecentBlocks() int {
+	c := t.counter.recentBlocks
 	if c == nil {
 		return 0
 	}
 	c.list = slices.DeleteFunc(c.list, func(s timedRecord) bool {
 		n := t.records.at(s.id)
-		return n.kind != Block || !n.counted || n.stamp != s.stamp
+		return n.kind != Block || !n.countedInEffect || n.stamp != s.stamp
 	})
 	slices.SortFunc(c.list, c.compare)
 	c.list = slices.Compact(c.list)

@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// TestLatestMatchesStartOfList compares Latest with List while blocks are created, renewed, expired and suspended.
-func TestLatestMatchesStartOfList(t *testing.T) {
+// TestLatestReturnsSameNewestBlocksAsList compares Latest with List while blocks are created, renewed, expired and
+// suspended.
+func TestLatestReturnsSameNewestBlocksAsList(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	tab, _ := newTable(t)
 	now := t0

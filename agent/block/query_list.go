@@ -24,7 +24,7 @@ type Listed struct {
 	Entry
 	// Effective reports whether the entry has not expired and no other entry overrides it for its own prefix.
 	Effective bool `json:"effective"`
-	Rule      Rule `json:"rule"`
+	Rule      Rule `json:"rule"` // rule that currently decides the entry's prefix
 }
 
 // List returns the matching entries, newest first, and the total number of matches. With a limit, it costs one scan of
@@ -55,7 +55,7 @@ func (t *Table) List(q Query, now time.Time) ([]Listed, int) {
 func (t *Table) listEntries(q *Query, at uint32) ([]Listed, int) {
 	after := q.After
 	for {
-		found := newestCollector{records: &t.records, limit: q.Limit, after: after}
+		found := newestRecordCollector{records: &t.records, limit: q.Limit, after: after}
 		t.eachMatch(q, at, func(i uint32, _ *record) { found.add(i) })
 		numbers := found.sortedIDs()
 		list := make([]Listed, 0, len(numbers))
@@ -92,7 +92,7 @@ func (d *decider) listFeeds(q *Query, within *prefixKey, list []Listed, total in
 				list = append(list, Listed{f.entry(own, k), effective, o.rule})
 				return true
 			}
-			return !part // the total is already known to be larger than the list
+			return !part // on later pages, stop as soon as it is known that more entries follow
 		}
 		first := 0
 		if f.Name == q.After.Feed {
@@ -147,7 +147,7 @@ func (t *Table) Allowed(p netip.Prefix, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i := t.records.firstRecord(newPrefixKey(p)); i != 0; i = t.records.at(i).next {
-		if n := t.records.at(i); n.kind == Allow && !n.isExpired(ceilUnix32(now)) && !t.allows.isRevoked(n) && !t.origins.isIgnored(n) {
+		if n := t.records.at(i); n.kind == Allow && !n.isExpired(ceilUnix32(now)) && !t.allowSync.isRevoked(n) && !t.origins.isIgnored(n) {
 			return true
 		}
 	}
@@ -161,10 +161,10 @@ func (t *Table) Inside(p netip.Prefix, limit int, now time.Time) ([]Entry, int) 
 	defer t.mu.Unlock()
 	at := ceilUnix32(now)
 	t.counter.recountIfStale(at)
-	found := newestCollector{records: &t.records, limit: limit}
+	found := newestRecordCollector{records: &t.records, limit: limit}
 	t.records.eachInside(newPrefixKey(p), func(o prefixKey) bool {
 		for i := t.records.firstRecord(o); i != 0; i = t.records.at(i).next {
-			if n := t.records.at(i); n.kind == Block && n.counted && !n.isExpired(at) {
+			if n := t.records.at(i); n.kind == Block && n.countedInEffect && !n.isExpired(at) {
 				found.add(i)
 			}
 		}
@@ -187,9 +187,9 @@ func (t *Table) Inside(p netip.Prefix, limit int, now time.Time) ([]Entry, int) 
 	return list, found.total
 }
 
-// newestCollector collects the records with the latest timestamps. It holds little more than twice its limit at any
-// time.
-type newestCollector struct {
+// newestRecordCollector collects the records with the latest timestamps. It holds little more than twice its limit at
+// any time.
+type newestRecordCollector struct {
 	records  *recordSet
 	limit    int    // maximum number of results; 0 means no limit
 	after    Cursor // collect only records after this cursor
@@ -204,7 +204,7 @@ type timedRecord struct {
 	id    uint32
 }
 
-func (c *newestCollector) add(i uint32) {
+func (c *newestRecordCollector) add(i uint32) {
 	n := c.records.at(i)
 	if a := &c.after; a.Stamp != 0 && (n.stamp > a.Stamp || n.stamp == a.Stamp && compareCursors(c.records.cursor(i), *a) <= 0) {
 		return
@@ -219,17 +219,17 @@ func (c *newestCollector) add(i uint32) {
 }
 
 // compare orders records newest first.
-func (c *newestCollector) compare(a, b timedRecord) int {
+func (c *newestRecordCollector) compare(a, b timedRecord) int {
 	if a.stamp != b.stamp {
 		return cmp.Compare(b.stamp, a.stamp)
 	}
 	return compareCursors(c.records.cursor(a.id), c.records.cursor(b.id))
 }
 
-// truncate drops the records beyond the limit. It runs often when records arrive oldest first, so it uses Hoare's
-// quickselect instead of a full sort: the last retained record moves to its final position, with all newer ones before
-// it.
-func (c *newestCollector) truncate() {
+// truncate keeps only the newest c.limit records. It runs often when records arrive oldest first, so it uses Hoare's
+// quickselect instead of a full sort. That moves the oldest retained record to its sorted position, with all newer ones
+// before it.
+func (c *newestRecordCollector) truncate() {
 	part, last := c.list, c.limit-1
 	for len(part) > 1 {
 		pivot, i, j := part[len(part)/2], 0, len(part)-1
@@ -259,7 +259,7 @@ func (c *newestCollector) truncate() {
 }
 
 // sortedIDs returns the IDs of the collected records, newest first, up to the limit.
-func (c *newestCollector) sortedIDs() []uint32 {
+func (c *newestRecordCollector) sortedIDs() []uint32 {
 	slices.SortFunc(c.list, c.compare)
 	if c.limit > 0 && len(c.list) > c.limit {
 		c.list = c.list[:c.limit]

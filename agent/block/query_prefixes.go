@@ -35,7 +35,7 @@ func (t *Table) eachMatch(q *Query, at uint32, visit func(uint32, *record)) {
 	for i := t.records.maxID; i > 0; i-- {
 		n := t.records.at(i)
 		if wanted.matches(n) && (q.Origin == "" || t.origins.originOf(n).name == q.Origin) &&
-			(q.All || !n.isExpired(at) && (n.counted || n.kind == Disallow)) {
+			(q.All || !n.isExpired(at) && (n.countedInEffect || n.kind == Disallow)) {
 			visit(i, n)
 		}
 	}

@@ -57,7 +57,7 @@ func (t *Table) walkEntries(q *Query, wanted *queryFilter, from, at uint32, part
 		if q.All {
 			return true
 		}
-		if n.isExpired(at) || !n.counted {
+		if n.isExpired(at) || !n.countedInEffect {
 			return false
 		}
 		o := t.decider.decide(n.key(), at)

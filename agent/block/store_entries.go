@@ -12,7 +12,7 @@ type entryStore struct {
 	records         *recordSet
 	origins         *originRegistry
 	counter         *entryCounts
-	allows          *allowlistSync
+	allowSync       *allowlistSync
 	originClears    originClearSet
 	clock           hybridClock
 	maxLoadedStamp  Stamp // latest peer timestamp passed to Load
@@ -21,8 +21,8 @@ type entryStore struct {
 	manualRuleCount int   // number of manual blocks and allows
 	unsaved         journal
 	nextSweep       wakeTime
-	rejectingLists  map[uint16]bool   // DNSBLs whose listed clients the local MTA rejects
-	retainUntil     map[uint32]uint32 // next check time for expired unblock records that are still needed, by ID
+	rejectingDNSBLs map[uint16]bool   // DNSBLs whose listed clients the local MTA rejects
+	retainUntil     map[uint32]uint32 // by record ID, when to recheck an expired unblock record
 }
 
 // wakeTime is the next time at which an entry becomes active or expires, in Unix seconds. 0 means never.
@@ -41,9 +41,9 @@ func (w wakeTime) isDue(at uint32) bool { return w != 0 && at >= uint32(w) }
 // MaxManual is the maximum number of manual blocks and allows in a cluster. Further ones are rejected.
 const MaxManual = 100_000
 
-// merge adds an entry created by this node or a peer. It returns the ID under which the entry appears in its log, or 0
-// if it is not newer than the stored entry. latest is the result of maxValidStamp. If latest is 0, originTrust.initOnce
-// checks the timestamp against the clock later.
+// merge adds an entry created by this node or a peer. It returns the ID under which the entry appears in its
+// replication log, or 0 if it is not newer than the stored entry. An entry with a timestamp after latest is deferred.
+// If latest is 0, originTrust.initOnce checks the timestamp against the clock later.
 func (l *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 	if e.Local {
 		return 0, fmt.Errorf("%w: it is local to another table", errMalformedEntry)
@@ -57,22 +57,22 @@ func (l *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 	}
 	flags := l.observeStamp(e.Stamp, by, latest)
 	if e.Kind == OriginClear {
-		return l.originClears.merge(e, by, flags&flagFuture != 0)
+		return l.originClears.merge(e, by, flags&flagFutureDated != 0)
 	}
 	n := newRecord(e)
 	k, as := n.key(), entryRole(e, by)
 	old, found := l.records.find(k, as)
 	if found && !l.supersedes(&n, e, old) {
-		return 0, nil // even if e is future-dated, because it would change nothing when activated
+		return 0, nil // a stale entry is dropped even if future-dated, as it could never win
 	}
-	if as.future = flags&flagFuture != 0; as.future {
+	if as.futureDated = flags&flagFutureDated != 0; as.futureDated {
 		if waits, ok := l.records.find(k, as); ok {
 			if found = true; !l.supersedes(&n, e, waits) {
 				return 0, nil
 			}
 		}
 	}
-	if n := l.records.live; !found && (n >= l.maxEntries && e.Automatic() || n >= l.maxEntries+2*MaxManual) {
+	if n := l.records.usedCount; !found && (n >= l.maxEntries && e.Automatic() || n >= l.maxEntries+2*MaxManual) {
 		return 0, fmt.Errorf("%w: %d entries", ErrFull, n)
 	}
 	if n.log, err = l.origins.addLog(by, e.Epoch); err != nil {
@@ -82,11 +82,11 @@ func (l *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 	if by != 0 && n.isTooWide() {
 		flags |= flagTooWide
 	}
-	n.flags |= flags | l.unusedListFlag(e.List)
+	n.flags |= flags | l.unusedDNSBLFlag(e.List)
 	return l.put(&n, as, e), nil
 }
 
-// contains implements Table.Contains.
+// contains reports whether the store has an entry with the same key as e.
 func (l *entryStore) contains(e *Entry) bool {
 	id, ok := l.origins.find(e.Origin)
 	if !ok || e.Kind == OriginClear {
@@ -94,7 +94,7 @@ func (l *entryStore) contains(e *Entry) bool {
 	}
 	k, as := newPrefixKey(e.Prefix), entryRole(e, id)
 	_, ok = l.records.find(k, as)
-	as.future = true
+	as.futureDated = true
 	_, waits := l.records.find(k, as)
 	return ok || waits
 }
@@ -105,9 +105,9 @@ func (n *record) isTooWide() bool {
 	return n.isAutomatic() && n.bits != 128 && (n.bits < 64 || n.key().is4())
 }
 
-// supersedes reports whether e, whose record form is en, replaces record i with the same key. The comparison is a total
-// order, so all nodes keep the same entry regardless of arrival order. Release 0.2.0 relays entries without their
-// evidence summary, so a copy with a summary wins over one without.
+// supersedes reports whether the entry e replaces record i, which has the same key. en is e converted to a record. The
+// comparison is a total order, so all nodes keep the same entry regardless of arrival order. Release 0.2.0 relays
+// entries without their evidence summary, so a copy with a summary wins over one without.
 func (l *entryStore) supersedes(en *record, e *Entry, i uint32) bool {
 	n := l.records.at(i)
 	a := l.records.evidenceOf(n)
@@ -121,14 +121,14 @@ func (l *entryStore) supersedes(en *record, e *Entry, i uint32) bool {
 // maxValidStamp returns the latest timestamp that is no more than MaxAhead after now.
 func maxValidStamp(now time.Time) Stamp { return StampAt(now.Add(MaxAhead)) | 0xffff }
 
-// observeStamp advances the hybrid clock to s. If s is too far in the future, it returns flagFuture instead, and the
-// entry must be deferred.
+// observeStamp advances the hybrid clock to s. If s is too far in the future, it returns flagFutureDated instead, and
+// the entry must be deferred.
 func (l *entryStore) observeStamp(s Stamp, by uint16, latest Stamp) recordFlags {
 	switch {
 	case latest == 0 && by != 0:
 		l.maxLoadedStamp = max(l.maxLoadedStamp, s)
 	case latest != 0 && s > latest:
-		return flagFuture
+		return flagFutureDated
 	default:
 		l.clock.observe(s)
 	}
@@ -138,8 +138,8 @@ func (l *entryStore) observeStamp(s Stamp, by uint16, latest Stamp) recordFlags 
 // activationTime returns when a future-dated entry with timestamp s takes effect, in Unix seconds, rounded up.
 func activationTime(s Stamp) uint32 { return ceilUnix32(s.Time().Add(-MaxAhead)) }
 
-// put stores the record e, which was built from the entry from, and adds it to its log. It replaces any record with the
-// same prefix and role.
+// put stores the record e and adds it to its replication log. It replaces any record with the same prefix and role. The
+// parameter from is the original entry, which supplies the reason and the evidence summary.
 func (l *entryStore) put(e *record, as recordRole, from *Entry) uint32 {
 	i, ok := l.records.find(e.key(), as)
 	if ok {
@@ -152,7 +152,7 @@ func (l *entryStore) put(e *record, as recordRole, from *Entry) uint32 {
 	} else {
 		i = l.records.add(e.key(), e.kind)
 	}
-	l.allows.trackRecord(i, e.kind, true)
+	l.allowSync.trackRecord(i, e.kind, true)
 	n := l.records.at(i)
 	e.next = n.next
 	l.records.evidencePool.attach(e, from.Grounds)
@@ -162,7 +162,7 @@ func (l *entryStore) put(e *record, as recordRole, from *Entry) uint32 {
 		l.records.reasons[i] = from.Reason
 	}
 	l.nextSweep.schedule(n.until)
-	if as.future {
+	if as.futureDated {
 		l.nextSweep.schedule(activationTime(n.stamp))
 	}
 	return i
@@ -171,7 +171,7 @@ func (l *entryStore) put(e *record, as recordRole, from *Entry) uint32 {
 // removeRecord removes record i from the store, its log and the counts.
 func (l *entryStore) removeRecord(i uint32) {
 	n := l.records.at(i)
-	l.allows.trackRecord(i, n.kind, false)
+	l.allowSync.trackRecord(i, n.kind, false)
 	l.counter.setCounted(n, false)
 	l.removeFromLog(i, n)
 	l.records.remove(i)
@@ -185,9 +185,9 @@ func (l *entryStore) addToLog(i uint32, n *record) {
 		log.seqs.put(n.seq, i)
 	}
 	l.countManual(n, 1)
-	l.origins.originOf(n).entries.add(n.key(), 1)
+	l.origins.originOf(n).entryCounts.add(n.key(), 1)
 	if q := l.origins.budgetFor(n); q != nil {
-		q.add(n, l.origins.budgetTime)
+		q.add(n, l.origins.lastBudgetCheck)
 	}
 }
 
@@ -198,7 +198,7 @@ func (l *entryStore) removeFromLog(i uint32, n *record) {
 		log.seqs.remove(n.seq, i)
 	}
 	l.countManual(n, -1)
-	l.origins.originOf(n).entries.add(n.key(), -1)
+	l.origins.originOf(n).entryCounts.add(n.key(), -1)
 	if q := l.origins.budgetFor(n); q != nil {
 		q.remove()
 	}
@@ -223,7 +223,8 @@ func (l *entryStore) logEntry(i uint32) Entry {
 	return l.records.entry(i)
 }
 
-// queueForPersist adds the entry with the log ID i to the journal, which the next Drain call returns.
+// queueForPersist queues an entry to be returned by the next Drain call and written to the state file. i is the ID
+// under which the entry appears in its replication log.
 func (l *entryStore) queueForPersist(i uint32) {
 	if i >= originClearBit || l.records.reasons[i] != "" {
 		e := l.logEntry(i)

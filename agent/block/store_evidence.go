@@ -27,7 +27,7 @@ func (t *Table) EachMissingEvidence(visit func(origin string, epoch, from, to ui
 	}
 	for id, e := range found {
 		if l := t.origins.logs[id]; e.from != 0 {
-			visit(t.origins.list[l.origin].name, l.epoch, e.from, e.to)
+			visit(t.origins.origins[l.origin].name, l.epoch, e.from, e.to)
 		}
 	}
 }

@@ -4,11 +4,15 @@ package block
 // thousand of them in a second, so it stores copies of records, which are a third of the size of entries, in chunks
 // that are never reallocated.
 type journal struct {
-	chunks       [][]record
-	len          int
-	logs         []logKey      // indexed by the next field of each copy, because log IDs can be reused
-	evidencePool               // separate pool for the copies, because evidence IDs can be reused
-	fullEntries  map[int]Entry // the few entries that do not fit into a record, by position
+	chunks [][]record
+	len    int
+	// logs identifies the replication log of each buffered record, whose next field is an index into this slice. The
+	// table's log IDs are not stored, because they can be reused.
+	logs []logKey
+	// evidencePool holds the evidence of the buffered records. It is separate from the table's pool, whose IDs can be
+	// reused.
+	evidencePool
+	fullEntries map[int]Entry // entries that do not fit into a record, by position in the journal
 }
 
 // maxJournalChunkLen is the maximum number of records in a journal chunk.

@@ -13,9 +13,9 @@ import (
 // The table is split into shards that grow independently, so that no caller has to wait while a million slots are
 // rehashed.
 type prefixIndex struct {
-	seed   maphash.Seed
-	shards [1 << shardBits]indexShard
-	n      int
+	seed        maphash.Seed
+	shards      [1 << shardBits]indexShard
+	prefixCount int
 
 	// cache holds the results of recent searches, because adding an entry searches for the same prefixes about eight
 	// times.
@@ -28,8 +28,8 @@ const shardBits = 6
 
 // indexShard is one shard of a prefixIndex. Its number of slots is a power of two.
 type indexShard struct {
-	slots []indexSlot
-	n     int
+	slots     []indexSlot
+	usedSlots int
 }
 
 // indexSlot holds a 32-bit hash in its high half and a record ID in its low half. An empty slot is 0.
@@ -104,7 +104,7 @@ func (idx *prefixIndex) set(s *recordPool, k prefixKey, i uint32) bool {
 	at, hash := idx.find(s, k)
 	isNew := *at == 0
 	if isNew {
-		idx.n++
+		idx.prefixCount++
 		if p := idx.shardFor(hash); p.reserveSlot() {
 			idx.generation++
 			at, _ = idx.find(s, k)
@@ -116,7 +116,7 @@ func (idx *prefixIndex) set(s *recordPool, k prefixKey, i uint32) bool {
 
 // reserveSlot makes room for one more prefix, growing the shard if necessary. It reports whether slots were moved.
 func (shard *indexShard) reserveSlot() bool {
-	if shard.n++; shard.n*4 <= len(shard.slots)*3 {
+	if shard.usedSlots++; shard.usedSlots*4 <= len(shard.slots)*3 {
 		return false
 	}
 	old := shard.slots
@@ -142,8 +142,8 @@ func (idx *prefixIndex) remove(s *recordPool, k prefixKey) {
 		return
 	}
 	t := idx.shardFor(hash)
-	t.n--
-	idx.n--
+	t.usedSlots--
+	idx.prefixCount--
 	idx.generation++
 	mask := uint32(len(t.slots) - 1)
 	hole := idx.cache[k.cacheIndex()].slot // the slot that find has just cached

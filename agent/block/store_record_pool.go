@@ -4,36 +4,36 @@ package block
 type record struct {
 	stamp  Stamp
 	seq    uint64
-	hi, lo uint64 // address of the prefix; its length is in bits
+	hi, lo uint64 // upper and lower half of the prefix's 128-bit address
 	since  uint32 // start time in Unix seconds
 	until  uint32 // expiry in Unix seconds; 0 means never
 	// hits is normally the hit count. With flagDNSBLOnly, it holds the DNSBL ID in the high 16 bits and the hit count
 	// in the low 16. With flagHasEvidence, it is an ID in the evidencePool.
-	hits    uint32
-	next    uint32 // next record with the same prefix, or next record in the free list
-	log     uint16 // ID of the replication log that contains the entry
-	bits    uint8
-	kind    Kind // 0 if the record is unused
-	cause   Cause
-	scope   Scope
-	counted bool // whether entryCounts counts the record as in effect
-	flags   recordFlags
+	hits            uint32
+	next            uint32 // next record with the same prefix, or next record in the free list
+	log             uint16 // ID of the replication log that contains the entry
+	bits            uint8
+	kind            Kind // 0 if the record is unused
+	cause           Cause
+	scope           Scope
+	countedInEffect bool // whether entryCounts counts the record as in effect
+	flags           recordFlags
 }
 
 // recordFlags is a bit set of a record's properties.
 type recordFlags uint8
 
 const (
-	flagFuture      recordFlags = 1 << iota // the timestamp is ahead of the local clock
+	flagFutureDated recordFlags = 1 << iota // the timestamp is ahead of the local clock
 	flagTooWide                             // a peer's automatic block that is wider than a /32 or /64
-	flagOverBudget                          // the block exceeds its origin's budget
+	flagOverBudget                          // the block exceeds the Budget of the peer that created it
 	flagLocal                               // the block is not replicated; see ApplyLocal
 	flagDNSBLOnly                           // an automatic block based only on a DNSBL listing
-	flagUnusedDNSBL                         // a DNSBL-only block whose list the local MTA does not use to reject
+	flagUnusedDNSBL                         // the block is based only on a DNSBL that the local MTA does not use
 	flagHasEvidence                         // an automatic block with an evidence summary
 
 	// flagsIgnored is the set of flags that make a stored entry ineffective on this node.
-	flagsIgnored = flagFuture | flagTooWide | flagOverBudget | flagUnusedDNSBL
+	flagsIgnored = flagFutureDated | flagTooWide | flagOverBudget | flagUnusedDNSBL
 )
 
 // newRecord converts e to a record. It sets neither the log ID nor any of flagsIgnored.
@@ -53,7 +53,8 @@ func newRecord(e *Entry) record {
 	return n
 }
 
-// fillEntry sets all fields of the empty entry e from n, except Reason. all is the pool that holds the evidence of n.
+// fillEntry sets all fields of the empty entry e from n, except Reason. It looks up the evidence of n in the given
+// pool.
 func (n *record) fillEntry(e *Entry, origin string, epoch uint64, all *evidencePool) {
 	e.Origin, e.Epoch, e.Seq, e.Stamp = origin, epoch, n.seq, n.stamp
 	e.Prefix, e.Kind, e.Cause, e.Scope, e.Hits = n.key().prefix(), n.kind, n.cause, n.scope, n.hits
@@ -89,10 +90,10 @@ const chunkBits = 12
 // recordPool allocates records and addresses them by ID, starting at 1. Records contain no pointers, so the garbage
 // collector does not scan them. They are stored in chunks, so growing the pool copies nothing.
 type recordPool struct {
-	chunks   []*[1 << chunkBits]record
-	maxID    uint32 // highest ID ever allocated
-	freeList uint32 // ID of the first record in the free list
-	live     int
+	chunks    []*[1 << chunkBits]record
+	maxID     uint32 // highest ID ever allocated
+	freeList  uint32 // ID of the first record in the free list
+	usedCount int
 }
 
 func (pool *recordPool) at(i uint32) *record {
@@ -101,7 +102,7 @@ func (pool *recordPool) at(i uint32) *record {
 }
 
 func (pool *recordPool) alloc() uint32 {
-	pool.live++
+	pool.usedCount++
 	if i := pool.freeList; i != 0 {
 		pool.freeList = pool.at(i).next
 		return i
@@ -116,5 +117,5 @@ func (pool *recordPool) alloc() uint32 {
 func (pool *recordPool) release(i uint32) {
 	*pool.at(i) = record{next: pool.freeList}
 	pool.freeList = i
-	pool.live--
+	pool.usedCount--
 }

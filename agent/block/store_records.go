@@ -6,11 +6,11 @@ type recordSet struct {
 	recordPool
 	origins      *originRegistry
 	index        prefixIndex
-	lengths      [2]lengthCounts        // number of prefixes by family and length
+	lengths      [2]prefixLengthCounts  // number of prefixes by address family and length
 	longPrefixes map[uint64][]prefixKey // IPv6 prefixes longer than /64, keyed by their /64
 	reasons      map[uint32]string      // operator comments on manual entries, by record ID
 	evidencePool
-	scratch []uint32 // scratch buffer reused by covering
+	scratch []uint32 // scratch buffer reused by coveringRecords
 }
 
 func newRecordSet(o *originRegistry) recordSet {
@@ -19,12 +19,12 @@ func newRecordSet(o *originRegistry) recordSet {
 
 // recordRole distinguishes the records that share a prefix.
 type recordRole struct {
-	origin    uint16
-	kind      Kind
-	automatic bool // separates automatic from manual blocks
-	local     bool
-	dnsblID   uint16
-	future    bool // a future-dated entry is stored alongside the one in effect
+	origin      uint16
+	kind        Kind
+	automatic   bool // separates automatic from manual blocks
+	local       bool
+	dnsblID     uint16
+	futureDated bool // a future-dated entry is kept in addition to the current one
 }
 
 func entryRole(e *Entry, origin uint16) recordRole {
@@ -38,7 +38,7 @@ func (r *recordSet) firstRecord(k prefixKey) uint32 { return r.index.get(&r.reco
 func (r *recordSet) find(k prefixKey, want recordRole) (uint32, bool) {
 	for i := r.firstRecord(k); i != 0; {
 		n := r.at(i)
-		if n.kind == want.kind && n.isAutomatic() == want.automatic && (n.flags&flagFuture != 0) == want.future &&
+		if n.kind == want.kind && n.isAutomatic() == want.automatic && (n.flags&flagFutureDated != 0) == want.futureDated &&
 			(n.flags&flagLocal != 0) == want.local && n.dnsblID() == want.dnsblID && r.origins.originID(n) == want.origin {
 			return i, true
 		}
@@ -76,7 +76,7 @@ func (r *recordSet) remove(i uint32) {
 		r.index.remove(&r.recordPool, k)
 		r.lengths[familyIndex(k)].add(k.bits, -1)
 		if !k.is4() && k.bits > 64 {
-			r.removeLong(k)
+			r.removeLongPrefix(k)
 		}
 	}
 	delete(r.reasons, i)
@@ -92,7 +92,7 @@ func (r *recordSet) releaseEvidence(n *record) {
 	}
 }
 
-func (r *recordSet) removeLong(k prefixKey) {
+func (r *recordSet) removeLongPrefix(k prefixKey) {
 	list := r.longPrefixes[k.hi]
 	for j := range list {
 		if list[j] == k {
@@ -113,12 +113,12 @@ func (r *recordSet) entry(i uint32) (e Entry) {
 	return e
 }
 
-// covering returns the IDs of the records whose prefix covers k, widest first, excluding ignored records. The slice is
-// valid until the next call.
-func (r *recordSet) covering(k prefixKey) []uint32 { return r.collectCovering(k, false) }
+// coveringRecords returns the IDs of the records whose prefix covers k, widest first, excluding ignored records. The
+// slice is valid until the next call.
+func (r *recordSet) coveringRecords(k prefixKey) []uint32 { return r.collectCovering(k, false) }
 
-// allCovering is like covering, but includes records that are ignored on this node.
-func (r *recordSet) allCovering(k prefixKey) []uint32 { return r.collectCovering(k, true) }
+// allCoveringRecords is like coveringRecords, but includes records that are ignored on this node.
+func (r *recordSet) allCoveringRecords(k prefixKey) []uint32 { return r.collectCovering(k, true) }
 
 func (r *recordSet) collectCovering(k prefixKey, hidden bool) []uint32 {
 	r.scratch = r.scratch[:0]
@@ -143,13 +143,13 @@ func (r *recordSet) eachCovering(k prefixKey, visit func(prefixKey)) {
 	})
 }
 
-// insideCost returns the number of lookups that eachInside makes for k. eachInside either probes every possible prefix
-// of the lengths in use, or scans the table if that is cheaper. A /24 takes a few hundred lookups, a /16 up to 131,071,
-// and an IPv6 /56 takes 511 to reach its /64s. Prefixes longer than /64 are rare, so they are kept in lists keyed by
-// their /64.
-func (r *recordSet) insideCost(k prefixKey) int {
+// subnetLookupCost returns the number of lookups that eachInside makes for k. eachInside either looks up every possible
+// subnet of k for each prefix length in use, or scans the table if that is cheaper. A /24 takes a few hundred lookups,
+// a /16 up to 131,071, and an IPv6 /56 takes 511 to reach its /64s. Prefixes longer than /64 are rare, so they are kept
+// in lists keyed by their /64.
+func (r *recordSet) subnetLookupCost(k prefixKey) int {
 	have, cost := &r.lengths[familyIndex(k)].count, 1
-	for l := k.bits + 1; l <= maxProbeBits(k) && cost <= r.live; l++ {
+	for l := k.bits + 1; l <= maxProbeBits(k) && cost <= r.usedCount; l++ {
 		if have[l] > 0 {
 			cost += 1 << min(l-k.bits, 32)
 		}
@@ -157,7 +157,7 @@ func (r *recordSet) insideCost(k prefixKey) int {
 	if !k.is4() && k.bits < 64 {
 		cost += min(len(r.longPrefixes), 1<<min(64-k.bits, 32))
 	}
-	return min(cost, r.live)
+	return min(cost, r.usedCount)
 }
 
 // maxProbeBits returns the longest prefix length that eachInside probes individually.
@@ -171,7 +171,7 @@ func maxProbeBits(k prefixKey) uint8 {
 // eachInside calls visit for every prefix strictly inside k that has entries, until visit returns false. visit must not
 // modify the table.
 func (r *recordSet) eachInside(k prefixKey, visit func(prefixKey) bool) {
-	if r.insideCost(k) >= r.live {
+	if r.subnetLookupCost(k) >= r.usedCount {
 		r.scanInside(k, visit)
 	} else {
 		r.probeInside(k, visit)
@@ -202,12 +202,12 @@ func (r *recordSet) probeInside(k prefixKey, visit func(prefixKey) bool) {
 		}
 	}
 	if !k.is4() {
-		r.probeLong(k, visit)
+		r.probeLongPrefixes(k, visit)
 	}
 }
 
-// probeLong is the part of probeInside that handles prefixes longer than /64.
-func (r *recordSet) probeLong(k prefixKey, visit func(prefixKey) bool) {
+// probeLongPrefixes is the part of probeInside that handles prefixes longer than /64.
+func (r *recordSet) probeLongPrefixes(k prefixKey, visit func(prefixKey) bool) {
 	list := func(hi uint64) bool {
 		for _, o := range r.longPrefixes[hi] {
 			if o != k && k.covers(o) && !visit(o) {

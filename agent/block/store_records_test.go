@@ -36,8 +36,8 @@ func TestPrefixIndexMatchesMap(t *testing.T) {
 					t.Fatalf("%v is at %d, want %d", k.prefix(), x.get(&s, k), i)
 				}
 			}
-			if x.n != len(want) || s.live != len(want) {
-				t.Fatalf("%d and %d, want %d", x.n, s.live, len(want))
+			if x.prefixCount != len(want) || s.usedCount != len(want) {
+				t.Fatalf("%d and %d, want %d", x.prefixCount, s.usedCount, len(want))
 			}
 			if i, ok := want[k]; x.get(&s, k) != i || !ok && i != 0 {
 				t.Fatalf("%v is at %d", k.prefix(), x.get(&s, k))
@@ -46,8 +46,8 @@ func TestPrefixIndexMatchesMap(t *testing.T) {
 	})
 }
 
-// TestProbeInsideMatchesFullScan compares the two search strategies before and after removals.
-func TestProbeInsideMatchesFullScan(t *testing.T) {
+// TestSubnetLookupMatchesFullScan compares the two search strategies before and after removals.
+func TestSubnetLookupMatchesFullScan(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 4))
 	tab := New(Options{Origin: "mx1"})
 	draw := func() netip.Prefix {
@@ -89,7 +89,7 @@ func TestProbeInsideMatchesFullScan(t *testing.T) {
 	tab.Expire(t0.Add(2 * time.Hour))
 	check()
 	tab.Expire(t0.Add(2 * time.Hour))
-	if l := tab.records.live; l == 0 || l != tab.Count(t0).Entries {
+	if l := tab.records.usedCount; l == 0 || l != tab.Count(t0).Entries {
 		t.Errorf("%d live", l)
 	}
 }
@@ -241,8 +241,8 @@ func BenchmarkTable(b *testing.B) {
 	}
 }
 
-// TestNeverRuleLookupFindsWidestCoveringRule also checks that a rule never matches the other address family.
-func TestNeverRuleLookupFindsWidestCoveringRule(t *testing.T) {
+// TestNeverBlockLookupFindsWidestCoveringRule also checks that a rule never matches the other address family.
+func TestNeverBlockLookupFindsWidestCoveringRule(t *testing.T) {
 	r := rand.New(rand.NewPCG(5, 6))
 	draw := func() netip.Prefix {
 		if r.IntN(2) == 0 {
@@ -258,7 +258,7 @@ func TestNeverRuleLookupFindsWidestCoveringRule(t *testing.T) {
 		for range r.IntN(8) {
 			list = append(list, Never{Prefix: draw(), Rule: "test"})
 		}
-		s, p := newNeverRuleSet(list), draw()
+		s, p := newNeverBlockRules(list), draw()
 		var want netip.Prefix
 		for _, n := range list {
 			if n.Prefix.Bits() <= p.Bits() && n.Prefix.Contains(p.Addr()) && (!want.IsValid() || n.Prefix.Bits() < want.Bits()) {

@@ -5,12 +5,12 @@ import (
 	"sort"
 )
 
-// seqIndex maps the sequence numbers of a log to record IDs, so that peers can fetch the entries they are missing.
-// Numbers of expired or replaced entries are removed, because no peer needs them. A number takes 8 bytes in a densely
-// used range, and about 60 otherwise.
+// seqIndex maps the sequence numbers of a replication log to record IDs, so that peers can fetch the entries they are
+// missing. Numbers of expired or replaced entries are removed, because no peer needs them. The index uses 8 bytes per
+// number where numbers are dense, and about 60 bytes where they are sparse.
 type seqIndex struct {
 	chunks []seqChunk // non-empty chunks, sorted by key
-	live   int
+	count  int
 }
 
 // seqChunk holds the sequence numbers in the range that starts at key<<seqChunkBits.
@@ -23,7 +23,7 @@ type seqChunk struct {
 const seqChunkBits = 10
 
 func (idx *seqIndex) find(key uint64) (int, bool) {
-	if n := len(idx.chunks); n > 0 && idx.chunks[n-1].key <= key { // fast path: most numbers are appended
+	if n := len(idx.chunks); n > 0 && idx.chunks[n-1].key <= key { // fast path for the usual append
 		return n - 1 + boolToInt(idx.chunks[n-1].key < key), idx.chunks[n-1].key == key
 	}
 	i := sort.Search(len(idx.chunks), func(i int) bool { return idx.chunks[i].key >= key })
@@ -61,7 +61,7 @@ func (idx *seqIndex) put(seq uint64, i uint32) {
 		return
 	}
 	r.items = slices.Insert(r.items, j, encodeSeqItem(seq, i))
-	idx.live++
+	idx.count++
 }
 
 // remove deletes seq if it maps to record i.
@@ -75,7 +75,7 @@ func (idx *seqIndex) remove(seq uint64, i uint32) {
 	if !ok || uint32(r.items[j]) != i {
 		return
 	}
-	idx.live--
+	idx.count--
 	switch n := len(r.items); {
 	case n == 1:
 		idx.chunks = slices.Delete(idx.chunks, at, at+1)

@@ -10,8 +10,8 @@ import (
 type Options struct {
 	Origin string // this node's name, 1 to 255 bytes
 	Sink   Sink   // nil means that nothing is enforced (dry run)
-	// Epoch is this node's current epoch. It must be a new one (see NewEpoch) if the state file may lack sequence
-	// numbers that this node has assigned. 0 means that the node has never been in a cluster.
+	// Epoch identifies this node's current replication log. It must be a new value (see NewEpoch) if the state file may
+	// lack sequence numbers that this node has assigned. 0 means that the node has never been in a cluster.
 	Epoch uint64
 	// MaxEntries is the capacity of the table. When it is full, automatic blocks are rejected. 0 means 2,097,152.
 	MaxEntries int
@@ -24,28 +24,28 @@ type Options struct {
 	Fault Fault
 }
 
-// ErrFull rejects an automatic block because the table already has MaxEntries entries.
+// ErrFull is returned for an automatic block if the table already has MaxEntries entries.
 var ErrFull = errors.New("the block table is full")
 
 // Table is the block table. It is safe for concurrent use; mu guards all of its components.
 type Table struct {
-	mu       sync.Mutex
-	origins  originRegistry
-	records  recordSet
-	store    entryStore
-	trust    originTrust
-	decider  decider
-	counter  entryCounts
-	allows   allowlistSync
-	enforcer enforcer
-	changes  changeLog
+	mu        sync.Mutex
+	origins   originRegistry
+	records   recordSet
+	store     entryStore
+	trust     originTrust
+	decider   decider
+	counter   entryCounts
+	allowSync allowlistSync
+	enforcer  enforcer
+	changes   changeLog
 
 	watchPaused chan struct{} // non-nil while Watch is paused; closed on resume
 	wallClock   wallClock
 
-	maxRetainedManual int         // number of manual entries up to which expired ones are retained
+	maxRetainedManual int         // expired manual entries are kept while there are at most this many
 	mergeScratch      []prefixKey // scratch buffer reused by mergeBatch
-	lastExpire        uint32      // last time at which Expire applied all expiries to the Sink
+	lastExpireTime    uint32      // last time at which Expire applied all expiries to the Sink
 }
 
 // New returns an empty table.
@@ -59,13 +59,13 @@ func New(o Options) *Table {
 	t := &Table{maxRetainedManual: MaxManual / 2, wallClock: wallClock{uptime: o.Uptime}}
 	t.origins = newOriginRegistry(o.Origin, o.Epoch, o.Budget)
 	t.records = newRecordSet(&t.origins)
-	t.decider = decider{records: &t.records, never: newNeverRuleSet(nil)}
+	t.decider = decider{records: &t.records, neverBlock: newNeverBlockRules(nil)}
 	t.changes = changeLog{decider: &t.decider}
 	t.counter = entryCounts{decider: &t.decider, nextSweep: &t.store.nextSweep, changes: &t.changes}
-	t.allows = newAllowlistSync(&t.decider, o.Sink)
-	t.enforcer = enforcer{decider: &t.decider, counter: &t.counter, allows: &t.allows, changes: &t.changes, out: sinkWriter{o.Sink, map[prefixKey]error{}}}
+	t.allowSync = newAllowlistSync(&t.decider, o.Sink)
+	t.enforcer = enforcer{decider: &t.decider, counter: &t.counter, allowSync: &t.allowSync, changes: &t.changes, writer: sinkWriter{o.Sink, map[prefixKey]error{}}}
 	t.store = entryStore{
-		records: &t.records, origins: &t.origins, counter: &t.counter, allows: &t.allows,
+		records: &t.records, origins: &t.origins, counter: &t.counter, allowSync: &t.allowSync,
 		originClears: originClearSet{origins: &t.origins}, maxEntries: o.MaxEntries, retainUntil: map[uint32]uint32{},
 	}
 	t.trust = originTrust{store: &t.store, enforcer: &t.enforcer}
@@ -87,7 +87,7 @@ func (t *Table) Load(e Entry) (bool, error) {
 // Drain returns the entries created or merged since the last call, so that the caller can persist them.
 func (t *Table) Drain() []Entry {
 	t.mu.Lock()
-	unsaved, origins := t.store.unsaved, t.origins.list
+	unsaved, origins := t.store.unsaved, t.origins.origins
 	t.store.unsaved = journal{}
 	t.mu.Unlock()
 	return unsaved.entries(origins) // safe without the lock: origin names never change, and the list is append-only
@@ -101,9 +101,9 @@ func (t *Table) Contains(e *Entry) bool {
 	return t.store.contains(e)
 }
 
-// Entries returns one batch of about limit entries, for writing a new state file. Pass 0 as from for the first batch,
-// and the previous value of next afterwards. Entries created or removed between calls may be missed or returned twice.
-// Drain returns them later, and its result is authoritative.
+// Entries returns the table's entries in batches of about limit, for writing a new state file. The parameter from must
+// be 0 for the first batch, and afterwards the value of next from the previous call. Entries created or removed between
+// calls may be missed or returned twice. Drain returns them later, and its result is authoritative.
 func (t *Table) Entries(from uint32, limit int) (list []Entry, next uint32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

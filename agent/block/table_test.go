@@ -690,7 +690,7 @@ func TestFullTableRejectsOnlyAutomaticBlocks(t *testing.T) {
 	mustApply(t, tab, manualBlock("198.51.100.9", time.Time{}), t0) // manual blocks are accepted even if the table is full
 }
 
-func TestResyncRemovesOrphansOnlyOnRequest(t *testing.T) {
+func TestResyncRemovesUnknownPrefixesOnlyOnRequest(t *testing.T) {
 	tab, s := newTable(t)
 	mustApply(t, tab, autoBlock("198.51.100.1", Dictionary, time.Hour, t0), t0)
 	mustApply(t, tab, Entry{Prefix: mustPrefix("198.51.100.2"), Kind: Clear, Until: t0.Add(time.Hour)}, t0)
@@ -1141,9 +1141,9 @@ func TestNAT64PrefixesAreNeverBlocked(t *testing.T) {
 	}
 }
 
-// TestSinkIsUpdatedWhenCountPrecedesExpire lets Count or a merged unblock notice an expired block before Expire does.
+// TestExpireUpdatesSinkEvenIfCountRanFirst lets Count or a merged unblock notice an expired block before Expire does.
 // The Sink must still receive the narrower blocks that now take effect.
-func TestSinkIsUpdatedWhenCountPrecedesExpire(t *testing.T) {
+func TestExpireUpdatesSinkEvenIfCountRanFirst(t *testing.T) {
 	for name, ask := range map[string]func(*Table, time.Time) error{
 		"count": func(tab *Table, now time.Time) error { tab.Count(now); return nil },
 		"merge": func(tab *Table, now time.Time) error {

@@ -22,19 +22,19 @@ import (
 type wallClock struct {
 	uptime func() time.Duration
 
-	mu              sync.Mutex // guards the fields below, so that trustedNow does not need the table lock
-	startTime       time.Time  // reference point for the elapsed time if uptime is nil
-	newestPersisted time.Time  // the newest time in the state file
-	hasSavedTime    bool       // whether Table.RestoreClock has supplied a saved time
+	mu                  sync.Mutex // guards the fields below, so that trustedNow does not need the table lock
+	startTime           time.Time  // reference point for the elapsed time if uptime is nil
+	newestPersistedTime time.Time  // the newest time in the state file
+	hasSavedTime        bool       // whether Table.RestoreClock has supplied a saved time
 
-	hasBaseline bool
-	trustedBase time.Time // wall time at uptime 0, according to the last trusted reading
-	firstRun    bool      // set during the first clockSettleTime of a run without earlier state
+	hasBaseline      bool
+	trustedStartTime time.Time // wall time at uptime 0, according to the last trusted reading
+	firstRun         bool      // whether the agent has no saved state and started within clockSettleTime
 
-	untrusted      bool
-	untrustedBase  time.Time     // wall time at uptime 0, according to the untrusted reading
-	untrustedSince time.Duration // uptime at which the clock became untrusted
-	problem        string        // description of why the clock is untrusted
+	untrusted          bool
+	untrustedStartTime time.Time     // wall time at uptime 0, according to the untrusted reading
+	untrustedSince     time.Duration // uptime at which the clock became untrusted
+	problem            string        // description of why the clock is untrusted
 }
 
 const (
@@ -59,9 +59,9 @@ func (w *wallClock) trustedNow(now time.Time) time.Time {
 	case right, w.firstRun, !w.hasBaseline && !w.hasSavedTime:
 		return now
 	case w.hasBaseline:
-		return w.trustedBase.Add(up)
+		return w.trustedStartTime.Add(up)
 	}
-	return w.newestPersisted.Add(up)
+	return w.newestPersistedTime.Add(up)
 }
 
 // elapsed returns how long the agent has been running.
@@ -72,31 +72,31 @@ func (w *wallClock) elapsed(now time.Time) time.Duration {
 	if w.startTime.IsZero() {
 		w.startTime = now
 	}
-	// The difference of two times with monotonic readings is monotonic. Without such readings, as in replay, it is that
-	// of the wall clock, and no step is noticed.
+	// If both times have monotonic clock readings, Sub uses them. Otherwise, as during a log replay, Sub uses the wall
+	// clock, so clock steps go undetected.
 	return now.Sub(w.startTime)
 }
 
 func (w *wallClock) isTrustedAt(now time.Time, up time.Duration) bool {
 	origin := now.Add(-up)
 	near := func(a time.Time) bool { return origin.Sub(a).Abs() <= maxClockStep }
-	lagging := now.Add(maxClockLag).Before(w.newestPersisted)
-	if !w.hasBaseline && w.newestPersisted.IsZero() {
+	lagging := now.Add(maxClockLag).Before(w.newestPersistedTime)
+	if !w.hasBaseline && w.newestPersistedTime.IsZero() {
 		w.firstRun = true
 		return w.acceptBaseline(origin, up)
 	}
-	if w.hasBaseline && near(w.trustedBase) || !w.hasBaseline && !lagging && !now.After(w.newestPersisted.Add(maxClockStep+up)) {
+	if w.hasBaseline && near(w.trustedStartTime) || !w.hasBaseline && !lagging && !now.After(w.newestPersistedTime.Add(maxClockStep+up)) {
 		return w.acceptBaseline(origin, up)
 	}
-	if !w.untrusted || !near(w.untrustedBase) {
-		w.untrusted, w.untrustedBase, w.untrustedSince = true, origin, up
+	if !w.untrusted || !near(w.untrustedStartTime) {
+		w.untrusted, w.untrustedStartTime, w.untrustedSince = true, origin, up
 		switch {
 		case w.hasBaseline:
-			w.problem = fmt.Sprintf("the clock was set by %s", origin.Sub(w.trustedBase).Round(time.Second))
+			w.problem = fmt.Sprintf("the clock was set by %s", origin.Sub(w.trustedStartTime).Round(time.Second))
 		case lagging:
-			w.problem = fmt.Sprintf("the clock is behind the newest entry (%s)", w.newestPersisted.Format(time.RFC3339))
+			w.problem = fmt.Sprintf("the clock is behind the newest entry (%s)", w.newestPersistedTime.Format(time.RFC3339))
 		default:
-			w.problem = fmt.Sprintf("the clock is %s ahead of the newest entry", now.Sub(w.newestPersisted).Round(time.Second))
+			w.problem = fmt.Sprintf("the clock is %s ahead of the newest entry", now.Sub(w.newestPersistedTime).Round(time.Second))
 		}
 	}
 	if up-w.untrustedSince >= clockSettleTime {
@@ -106,7 +106,7 @@ func (w *wallClock) isTrustedAt(now time.Time, up time.Duration) bool {
 }
 
 func (w *wallClock) acceptBaseline(origin time.Time, up time.Duration) bool {
-	w.hasBaseline, w.trustedBase, w.untrusted, w.problem = true, origin, false, ""
+	w.hasBaseline, w.trustedStartTime, w.untrusted, w.problem = true, origin, false, ""
 	w.firstRun = w.firstRun && up < clockSettleTime
 	return true
 }
@@ -122,26 +122,27 @@ func (w *wallClock) currentProblem() string {
 func (w *wallClock) observePersisted(at time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if at.After(w.newestPersisted) {
-		w.newestPersisted = at
+	if at.After(w.newestPersistedTime) {
+		w.newestPersistedTime = at
 	}
 }
 
-// RestoreClock supplies last, the wall time at which the state file was last written. Call it after Load. If the newest
-// loaded timestamp is after now, last replaces it as the reference, because that entry may have been created while the
-// clock was wrong. Otherwise a timestamp later than last is kept, because a release that does not save this time may
-// have run since.
+// RestoreClock passes in last, the wall time at which the state file was last written. Call it after Load. The table
+// checks the current clock against the later of last and the newest loaded timestamp, because a release that does not
+// save the write time may have run since. However, a loaded timestamp that is after now is ignored, because its entry
+// may have been created while the clock was wrong.
 func (t *Table) RestoreClock(last, now time.Time) {
 	w := &t.wallClock
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.hasSavedTime = true; w.newestPersisted.After(now) || last.After(w.newestPersisted) {
-		w.newestPersisted = last
+	if w.hasSavedTime = true; w.newestPersistedTime.After(now) || last.After(w.newestPersistedTime) {
+		w.newestPersistedTime = last
 	}
 }
 
 // TrustedNow returns the time to use for all age-based expiry. That is now, unless the clock is untrusted (see
 // ClockProblem). In that case time is extrapolated from the last trusted reading until the clock has been stable for an
-// hour, so that a temporarily wrong clock deletes nothing. On the first run there is nothing to lose, and the result is
-// always now. now must come from time.Now, because steps are detected through its monotonic reading.
+// hour, so that a temporarily wrong clock deletes nothing. On the agent's first run there is no saved data to protect,
+// so the result is always now. now must come from time.Now, because clock steps are detected through its monotonic
+// reading.
 func (t *Table) TrustedNow(now time.Time) time.Time { return t.wallClock.trustedNow(now) }

@@ -11,8 +11,8 @@ import (
 // state at each WatchAll, knows all active blocks and all exceptions inside them. An allow overrides the blocks that
 // enclose it.
 type Change struct {
-	What  ChangeKind
-	Place string // cursor to pass to Watch to resume after this Change
+	What  ChangeKind // kind of change
+	Place string     // cursor to pass to Watch to resume after this Change
 	// Entry contains the prefix. For a block or allow, it is the entry in effect. For WatchClear, it is the unblock
 	// record, if there is one.
 	Entry Entry
@@ -27,11 +27,11 @@ type ChangeKind string
 // These are the kinds of a Change.
 const (
 	WatchAll   ChangeKind = "all"   // the client must discard its state; a snapshot of all active blocks follows
-	WatchNow   ChangeKind = "now"   // the client is up to date, so this is a good time to apply the preceding changes
+	WatchNow   ChangeKind = "now"   // the client has caught up, and should apply the changes received so far
 	WatchBlock ChangeKind = "block" // the prefix is blocked, or the expiry of its block changed
 	WatchAllow ChangeKind = "allow" // the prefix was allowed manually, or is an exception inside a wider block
 	WatchClear ChangeKind = "clear" // the prefix is no longer blocked or allowed, or an operator unblocked it
-	WatchFeed  ChangeKind = "feed"  // a feed was loaded, replaced or removed (empty); its prefixes are not reported
+	WatchFeed  ChangeKind = "feed"  // a feed was loaded, replaced or removed; only its FeedInfo is reported
 )
 
 const (
@@ -40,9 +40,10 @@ const (
 	watchIdleTimeout   = 60 * 60 // seconds without a Watch call after which recording stops
 )
 
-// Watch returns approximately limit changes that follow the cursor after, in chronological order, and the cursor at
-// which to continue. If there are no changes and more is not nil, more is closed when the next change occurs. If after
-// is not a cursor of this table, or the changes after it have been discarded, the list starts with WatchAll.
+// Watch returns up to about limit changes in chronological order, starting at the cursor given in the parameter after.
+// It also returns the cursor at which to continue. If there are no changes and the channel more is not nil, that
+// channel is closed when the next change occurs. If the given cursor is not from this table, or the changes that follow
+// it have been discarded, the list starts with WatchAll.
 func (t *Table) Watch(after string, limit int, now time.Time) (list []Change, cursor string, more <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -76,14 +77,14 @@ func (t *Table) Watch(after string, limit int, now time.Time) (list []Change, cu
 	if p.seq += uint64(len(list)); len(list) > 0 && p.seq == w.lastSeq {
 		list = append(list, Change{What: WatchNow, At: now, Place: p.String()})
 	}
-	return list, p.String(), w.changed
+	return list, p.String(), w.changeSignal
 }
 
 // pausedCursor is the cursor that Watch returns while it is paused.
 const pausedCursor = "paused"
 
-// PauseWatch makes Watch report an empty set, as it must while no packets are to be dropped. After PauseWatch(false),
-// Watch reports the full set again.
+// PauseWatch makes Watch report that nothing is blocked, which is required while packet dropping is disabled. After
+// PauseWatch(false), Watch reports all blocks again.
 func (t *Table) PauseWatch(pause bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -102,14 +103,14 @@ func (t *Table) PauseWatch(pause bool) {
 
 // changeLog records changes to the entries in effect, but only while there are watchers.
 type changeLog struct {
-	decider    *decider
-	lastPolled uint32 // time of the last Watch call; 0 if there are no watchers
-	sessionID  uint64 // included in each cursor, because numbering restarts whenever recording starts
-	lastSeq    uint64 // sequence number of the newest change
-	recent     []Change
-	pending    []pendingChange
-	exceptions map[prefixKey]bool // prefixes that pass although a wider block covers them
-	changed    chan struct{}
+	decider      *decider
+	lastPolled   uint32 // time of the last Watch call; 0 if there are no watchers
+	sessionID    uint64 // identifies one recording, so that cursors from earlier ones are rejected
+	lastSeq      uint64 // sequence number of the newest change
+	recent       []Change
+	pending      []pendingChange
+	exceptions   map[prefixKey]bool // prefixes that pass although a wider block covers them
+	changeSignal chan struct{}
 }
 
 // pendingChange marks a prefix whose state may have changed.
@@ -122,18 +123,19 @@ type pendingChange struct {
 // startRecording starts recording changes if necessary, and resets the idle timeout. Watch calls it on every poll.
 func (cl *changeLog) startRecording(now time.Time) {
 	if cl.lastPolled == 0 {
-		*cl = changeLog{decider: cl.decider, sessionID: uint64(now.UnixNano()), exceptions: map[prefixKey]bool{}, changed: make(chan struct{})}
+		*cl = changeLog{decider: cl.decider, sessionID: uint64(now.UnixNano()), exceptions: map[prefixKey]bool{}, changeSignal: make(chan struct{})}
 	}
 	cl.lastPolled = ceilUnix32(now)
 }
 
 // stopRecording discards the recorded changes, which invalidates all cursors, and wakes the watchers.
 func (cl *changeLog) stopRecording() {
-	close(cl.changed)
+	close(cl.changeSignal)
 	*cl = changeLog{decider: cl.decider}
 }
 
-// trackRecord queues a pending change for n. It must be called when n takes effect or is about to lose it.
+// trackRecord queues a pending change for the prefix of n. It must be called when n takes effect, and just before n
+// stops being in effect.
 func (cl *changeLog) trackRecord(n *record, inEffect bool) {
 	if cl.lastPolled == 0 || n.kind == Clear && !inEffect || n.kind == Disallow {
 		return
@@ -182,8 +184,8 @@ func (cl *changeLog) flushPending(keys []prefixKey, at uint32) {
 
 // wakeWatchers wakes all watchers that are waiting for a change.
 func (cl *changeLog) wakeWatchers() {
-	close(cl.changed)
-	cl.changed = make(chan struct{})
+	close(cl.changeSignal)
+	cl.changeSignal = make(chan struct{})
 }
 
 // add assigns the next sequence number to c and appends it to the log.
@@ -210,11 +212,11 @@ func (cl *changeLog) currentState(k prefixKey, at uint32) Change {
 	block, allow, clear := uint32(0), uint32(0), uint32(0)
 	for i := d.records.firstRecord(k); i != 0; i = d.records.at(i).next {
 		switch n := d.records.at(i); {
-		case n.kind == Allow && n.counted:
+		case n.kind == Allow && n.countedInEffect:
 			allow = i
-		case n.kind == Clear && n.counted && (clear == 0 || n.stamp > d.records.at(clear).stamp):
+		case n.kind == Clear && n.countedInEffect && (clear == 0 || n.stamp > d.records.at(clear).stamp):
 			clear = i
-		case n.kind == Block && n.counted && (block == 0 || o.recordID == i || o.recordID != block && n.outranks(d.records.at(block))):
+		case n.kind == Block && n.countedInEffect && (block == 0 || o.recordID == i || o.recordID != block && n.outranks(d.records.at(block))):
 			block = i
 		}
 	}
@@ -244,14 +246,14 @@ func (cl *changeLog) currentState(k prefixKey, at uint32) Change {
 // blocked ports.
 func (cl *changeLog) isException(k prefixKey, at uint32) bool {
 	d, closed := cl.decider, ScopeNone
-	if !d.hasExact(k) {
+	if !d.hasExactPrefix(k) {
 		return false
 	}
 	own := false
 	d.records.eachCovering(k, func(o prefixKey) { // visits the widest prefix first and k last
 		for i := d.records.firstRecord(o); i != 0; i = d.records.at(i).next {
 			switch n := d.records.at(i); {
-			case !n.counted || n.kind != Block && n.kind != Allow:
+			case !n.countedInEffect || n.kind != Block && n.kind != Allow:
 			case o == k:
 				own = true
 			case n.kind == Allow:
@@ -288,7 +290,7 @@ func (cl *changeLog) appendSnapshot(list []Change, p watchCursor, limit int, now
 	if p.nextRecord <= r.maxID {
 		return list, p
 	}
-	for k := range cl.decider.never.rules {
+	for k := range cl.decider.neverBlock.rules {
 		if r.firstRecord(k) == 0 {
 			add(k)
 		}

@@ -18,7 +18,7 @@ type Request struct {
 	Command string            // full name of the command, such as "allow add"
 	Flags   map[string]string // values of the flags given so far, keyed by primary flag name
 	Args    []string          // positional arguments given so far
-	Wants   string            // placeholder to complete as named in the help (PREFIX, CAUSE), or a flag name
+	Wants   string            // value to complete: its placeholder in the help (PREFIX), or a flag name
 	Typed   string            // typed part of the word that is being completed
 }
 
@@ -99,10 +99,10 @@ func completionCandidates(app *cli.App, words []string, values func(*Request) []
 				return addPrefix(name+"=", r.candidatesFor(flagPlaceholder(f), values))
 			}
 		}
-		return r.filterByTyped(flagCandidates(flags))
+		return r.keepMatchingCandidates(flagCandidates(flags))
 	}
 	if len(commands) > 0 && len(r.Args) == 0 {
-		return r.filterByTyped(commandCandidates(commands))
+		return r.keepMatchingCandidates(commandCandidates(commands))
 	}
 	if placeholder := argPlaceholder(usage, len(r.Args)); placeholder != "" {
 		return r.candidatesFor(placeholder, values)
@@ -112,12 +112,12 @@ func completionCandidates(app *cli.App, words []string, values func(*Request) []
 
 func (r *Request) candidatesFor(placeholder string, values func(*Request) []Value) []Value {
 	r.Wants = placeholder
-	return r.filterByTyped(values(r))
+	return r.keepMatchingCandidates(values(r))
 }
 
-// filterByTyped removes the candidates that do not start with the typed text. The shells filter again by their own
-// rules.
-func (r *Request) filterByTyped(list []Value) []Value {
+// keepMatchingCandidates removes the candidates that do not start with the typed text. The shells filter again by their
+// own rules.
+func (r *Request) keepMatchingCandidates(list []Value) []Value {
 	return slices.DeleteFunc(list, func(v Value) bool { return !strings.HasPrefix(v.Word, r.Typed) && !strings.HasPrefix(v.Word, ":") })
 }
 

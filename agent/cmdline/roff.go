@@ -55,7 +55,7 @@ func (p *Page) Text(s string) {
 		if i > 0 {
 			p.writeMacro(".PP")
 		}
-		p.writeFilled(part)
+		p.writeWrappedText(part)
 	}
 }
 
@@ -63,7 +63,7 @@ func (p *Page) Text(s string) {
 func (p *Page) Item(term, text string) {
 	p.writeMacro(".TP")
 	p.buf.WriteString(formatSynopsis(term) + "\n")
-	p.writeFilled(text)
+	p.writeWrappedText(text)
 }
 
 // Indent calls f and nests the items that f writes under the previous item.
@@ -73,7 +73,7 @@ func (p *Page) Indent(f func()) {
 	p.writeMacro(".RE")
 }
 
-// Example writes lines verbatim, without filling them.
+// Example writes lines verbatim, without rewrapping them.
 func (p *Page) Example(lines ...string) {
 	p.writeMacro(".PP")
 	p.writeMacro(".nf")
@@ -86,7 +86,7 @@ func (p *Page) Example(lines ...string) {
 // maxLineLength is the maximum length of a line of generated roff source.
 const maxLineLength = 78
 
-func (p *Page) writeFilled(text string) {
+func (p *Page) writeWrappedText(text string) {
 	column := 0
 	for _, word := range strings.Fields(strings.Join(markupBackticks(text), "")) {
 		if column > 0 && column+1+len(word) > maxLineLength {

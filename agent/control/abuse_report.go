@@ -26,39 +26,39 @@ type SpamReporter interface {
 
 // AbuseReport is an email to the abuse contact of a source's network.
 type AbuseReport struct {
-	Address netip.Addr      `json:"address"`
+	Address netip.Addr      `json:"address"` // IP address that is being reported
 	From    string          `json:"from"`
-	To      string          `json:"to"`
-	By      string          `json:"by,omitempty"` // where the abuse contact was found
+	To      string          `json:"to"`           // email address of the abuse contact
+	By      string          `json:"by,omitempty"` // where the abuse contact's address was found
 	Subject string          `json:"subject"`
 	Lines   []string        `json:"lines"`             // body of the email
 	XARF    json.RawMessage `json:"xarf,omitempty"`    // XARF attachment, if any
-	Draft   string          `json:"draft"`             // draft ID for a SendRequest; valid for ten minutes
-	Earlier string          `json:"earlier,omitempty"` // reason why the report cannot be sent now
-	Sent    time.Time       `json:"sent,omitzero"`
-	Says    string          `json:"says,omitempty"` // the MTA's reply on accepting the email
+	Draft   string          `json:"draft"`             // ID to pass in a SendRequest; valid for ten minutes
+	Earlier string          `json:"earlier,omitempty"` // why the report cannot be sent now; empty if it can
+	Sent    time.Time       `json:"sent,omitzero"`     // when the email was sent; zero for a draft
+	Says    string          `json:"says,omitempty"`    // the MTA's reply on accepting the email
 }
 
 // SendRequest is the body of POST /v1/report, which sends a previously drafted abuse report.
 type SendRequest struct {
-	Draft string `json:"draft"`
+	Draft string `json:"draft"` // ID of the report to send, from AbuseReport.Draft
 }
 
 // AbuseIPDB is the result of looking up an address on AbuseIPDB.
 type AbuseIPDB struct {
-	Confidence int       `json:"confidence"` // abuse confidence score in percent
-	Reports    int       `json:"reports"`    // number of reports in the last 90 days
-	Reporters  int       `json:"reporters"`
-	Last       time.Time `json:"last,omitzero"`
-	Problem    string    `json:"problem,omitempty"` // set if the lookup failed
+	Confidence int       `json:"confidence"`        // abuse confidence score in percent
+	Reports    int       `json:"reports"`           // number of reports in the last 90 days
+	Reporters  int       `json:"reporters"`         // number of users that reported the address
+	Last       time.Time `json:"last,omitzero"`     // time of the latest report
+	Problem    string    `json:"problem,omitempty"` // error text if the lookup failed
 }
 
 // AbuseIPDBStatus is the status of automatic reporting to AbuseIPDB.
 type AbuseIPDBStatus struct {
-	Sent    int       `json:"sent"` // reports sent in the last 24 hours
-	Waiting int       `json:"waiting"`
-	Problem string    `json:"problem,omitempty"`
-	Next    time.Time `json:"next,omitzero"` // time of the next retry
+	Sent    int       `json:"sent"`              // reports sent in the last 24 hours
+	Waiting int       `json:"waiting"`           // number of reports queued for sending
+	Problem string    `json:"problem,omitempty"` // why reports cannot be sent, if they cannot
+	Next    time.Time `json:"next,omitzero"`     // time of the next retry
 }
 
 // reportTimeout limits the time spent waiting for registries and the MTA. It is shorter than the timeout of

@@ -2,15 +2,17 @@ package control
 
 // AccountMail describes an account's sending volume and any signs that it is compromised.
 type AccountMail struct {
-	Hour   int        `json:"hour"`            // number of recipients in the current hour
-	Usual  int        `json:"usual"`           // highest hourly number of recipients on earlier days
-	Points int        `json:"points"`          // compromise score; see Signs
-	Limit  int        `json:"limit"`           // alert threshold; higher in known networks and lower for programs
-	Signs  []MailSign `json:"signs,omitempty"` // empty if the account behaves normally
+	Hour   int `json:"hour"`   // number of recipients in the current hour
+	Usual  int `json:"usual"`  // highest hourly number of recipients on earlier days
+	Points int `json:"points"` // score for signs of compromise, as listed in Signs
+	// Limit is the value of Points at which an alert is raised. It is higher for logins from known networks and lower
+	// for programs.
+	Limit int        `json:"limit"`
+	Signs []MailSign `json:"signs,omitempty"` // empty if the account behaves normally
 }
 
 // MailSign is a behaviour that is more common in compromised accounts than in legitimate use.
 type MailSign struct {
-	Sign   string `json:"sign"`
-	Points int    `json:"points"`
+	Sign   string `json:"sign"`   // description of the suspicious behaviour
+	Points int    `json:"points"` // contribution to the account's compromise score
 }

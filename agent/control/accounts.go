@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// An AccountCleaner is an [AccountAgent] that lets operators close an account's cases.
+// An AccountCleaner is an [AccountAgent] that lets operators close the security findings (cases) about an account.
 type AccountCleaner interface {
-	// ClearAccount closes the cases of an account. If wasOwner is true, the activity was legitimate, and the same
-	// activity will not open a new case.
+	// ClearAccount closes the security cases of an account. If wasOwner is true, the activity was legitimate, and the
+	// same activity will not open a new case.
 	ClearAccount(actor, login string, wasOwner bool) (Done, error)
 }
 
@@ -26,7 +26,7 @@ type AccountAgent interface {
 // Accounts is the response to GET /v1/accounts.
 type Accounts struct {
 	Now      time.Time `json:"now"`
-	Days     int       `json:"days"`  // retention period for logins
+	Days     int       `json:"days"`  // number of days for which logins are retained
 	Known    int       `json:"known"` // number of accounts with a successful login
 	Accounts []Account `json:"accounts"`
 	Server   string    `json:"server,omitempty"` // this host's MTA: postfix, exim, sendmail, opensmtpd or courier
@@ -48,26 +48,26 @@ type Account struct {
 // AccountNetwork is a network from which an account has logged in successfully.
 type AccountNetwork struct {
 	Network netip.Prefix `json:"network"` // an IPv4 /24 or IPv6 /48
-	First   time.Time    `json:"first"`
-	Last    time.Time    `json:"last"`
-	Days    int          `json:"days"`   // number of days with a login
-	Others  int          `json:"others"` // number of other accounts that log in from this network
+	First   time.Time    `json:"first"`   // time of the first login from the network
+	Last    time.Time    `json:"last"`    // time of the latest login from the network
+	Days    int          `json:"days"`    // number of days with a login
+	Others  int          `json:"others"`  // number of other accounts that log in from this network
 }
 
 // AccountFailure describes consecutive failed logins to an account from one source.
 type AccountFailure struct {
-	Source netip.Prefix `json:"source"` // an IPv4 address or IPv6 /64
-	Since  time.Time    `json:"since"`
-	Last   time.Time    `json:"last"`
-	Times  int          `json:"times"`
+	Source netip.Prefix `json:"source"`          // an IPv4 address or IPv6 /64
+	Since  time.Time    `json:"since"`           // time of the first failed login
+	Last   time.Time    `json:"last"`            // time of the latest failed login
+	Times  int          `json:"times"`           // number of failed logins
 	Known  bool         `json:"known,omitempty"` // whether the account has logged in from this source or nearby
 	Others int          `json:"others"`          // number of other accounts that log in from the source's network
 }
 
 // AccountGuess describes a distributed brute force attack on an account.
 type AccountGuess struct {
-	Since    time.Time `json:"since"`
-	Last     time.Time `json:"last"`
+	Since    time.Time `json:"since"`              // start of the attack
+	Last     time.Time `json:"last"`               // time of the latest failed login
 	Sources  int       `json:"sources"`            // approximate number of attacking networks
 	Failures int       `json:"failures,omitempty"` // failed logins on this host during the attack
 	Members  int       `json:"members,omitempty"`  // number of peers that also see the attack
@@ -84,18 +84,18 @@ const (
 // AccountCase is a security finding about an account that needs an operator's attention.
 type AccountCase struct {
 	Login string    `json:"login"`
-	Kind  string    `json:"kind"`
-	Since time.Time `json:"since"`
-	Text  string    `json:"text"`
+	Kind  string    `json:"kind"`            // CaseGuessed, CaseNewNetwork, CaseHacked or CaseComplaint
+	Since time.Time `json:"since"`           // when the case was opened
+	Text  string    `json:"text"`            // description of the finding
 	Queue []string  `json:"queue,omitempty"` // queue IDs of the related messages
-	Of    string    `json:"of,omitempty"`    // OfMachine or OfProgram if the sender does not log in
-	Place string    `json:"place,omitempty"` // for OfProgram, the sending script's directory or file, if logged
+	Of    string    `json:"of,omitempty"`    // type of a sender without a login: OfMachine or OfProgram
+	Place string    `json:"place,omitempty"` // path of the sending script or its directory, if logged
 	Done  bool      `json:"done,omitempty"`  // whether the case is closed
 }
 
-// These are the values of AccountCase.Of, for senders that do not log in.
+// These are the values of AccountCase.Of. They identify the type of a sender that sends mail without logging in.
 const (
-	OfMachine = "machine" // a relay client; Login is its IP address
+	OfMachine = "machine" // a host that relays through this server; Login is its IP address
 	OfProgram = "program" // a local program; Login is its Unix user or the directory of a website
 )
 

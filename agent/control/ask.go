@@ -37,7 +37,7 @@ type AskResult string
 
 // These are the values of AskResult. Clients should treat unknown values like ResultUnclear.
 const (
-	ResultBlocked   AskResult = "blocked"   // mxshield blocks at least one of the senders
+	ResultBlocked   AskResult = "blocked"   // mxshield blocks at least one of the sending hosts
 	ResultRefused   AskResult = "refused"   // no sender is blocked, but the local MTA rejected or deferred the mail
 	ResultFree      AskResult = "free"      // no sender is blocked, and no rejection was found
 	ResultElsewhere AskResult = "elsewhere" // another server rejected the mail
@@ -49,7 +49,7 @@ const (
 type Answer struct {
 	Words   string           `json:"words"` // human-readable summary for the helpdesk
 	Result  AskResult        `json:"result"`
-	About   string           `json:"about"` // the queried address, CIDR, name or email address; "" if the text has none
+	About   string           `json:"about"` // the address, CIDR, name or email address queried, if any
 	Now     time.Time        `json:"now"`
 	Senders []AskSender      `json:"senders"`            // up to 100 sending hosts, blocked ones first
 	More    int              `json:"more,omitempty"`     // number of senders omitted from Senders
@@ -61,17 +61,18 @@ type Answer struct {
 	// respond. Logs.Bytes does not include peers.
 	PeersSearched    []string  `json:"peers_searched,omitempty"`
 	PeersNotSearched []string  `json:"peers_not_searched,omitempty"`
-	Passes           string    `json:"passes,omitempty"` // why packets from blocked senders currently pass, if they do
-	LetIn            time.Time `json:"let_in,omitzero"`  // time of an unblock after which no mail has arrived yet
+	Passes           string    `json:"passes,omitempty"` // why blocks are currently not enforced; empty if they are
+	LetIn            time.Time `json:"let_in,omitzero"`  // when the sender was unblocked, if no mail has arrived since
 	Notes            []string  `json:"notes,omitempty"`  // caveats and additional information
 }
 
 // AskSender is an address or network that sends mail for the queried domain, host or address.
 type AskSender struct {
 	Prefix netip.Prefix `json:"prefix"`
-	Name   string       `json:"name,omitempty"`
-	// Known lists how the sender was identified: address, spf, mx, text or mail_from. mail_from means that it used the
-	// name on a node of the cluster, without proof that it is authorized to.
+	Name   string       `json:"name,omitempty"` // host name of the sender, if known
+	// Known lists the methods by which this host was identified as a sender: address, spf, mx, text or mail_from.
+	// mail_from means only that it used the queried name in MAIL FROM on a node of the cluster, without proof that it
+	// is authorized to.
 	Known   []string `json:"known"`
 	Blocked bool     `json:"blocked"`
 	// Undo is the command that unblocks the sender. API clients can send Prefix to POST /v1/unblock instead.
@@ -85,29 +86,30 @@ func (s *AskSender) Claimed() bool { return len(s.Known) == 1 && s.Known[0] == "
 
 // Rejection describes a rejected message as parsed from a user-supplied text. The information is unverified.
 type Rejection struct {
-	By     string `json:"by,omitempty"`   // the host that rejected the message
-	Ours   bool   `json:"ours"`           // whether the rejecting host belongs to this site
-	Whom   string `json:"whom,omitempty"` // the client that was rejected
-	Reply  string `json:"reply,omitempty"`
+	By     string `json:"by,omitempty"`     // the host that rejected the message
+	Ours   bool   `json:"ours"`             // whether the rejecting host belongs to this site
+	Whom   string `json:"whom,omitempty"`   // the client that was rejected
+	Reply  string `json:"reply,omitempty"`  // SMTP reply of the rejecting host
 	Silent bool   `json:"silent,omitempty"` // whether the connection timed out without a reply
 }
 
 // LogMatch is a matching line from the MTA's log. Local parts of email addresses are shortened.
 type LogMatch struct {
 	Time   time.Time  `json:"time"`
-	Source netip.Addr `json:"source,omitzero"`
-	Words  string     `json:"words"` // summary, such as "accepted" or "user unknown"
+	Source netip.Addr `json:"source,omitzero"` // IP address of the SMTP client
+	Words  string     `json:"words"`           // summary, such as "accepted" or "user unknown"
 	Line   string     `json:"line"`
 	Log    string     `json:"log"` // the log input that contains the line
-	// Node is set if the line is in the log of a peer. Line and Log are then empty.
+	// Node is the name of the peer whose log contains the line, or empty for a local log. For a peer, Line and Log are
+	// empty.
 	Node string `json:"node,omitempty"`
 }
 
 // LogSearchExtent describes how much of the logs was searched.
 type LogSearchExtent struct {
 	Since time.Time `json:"since,omitzero"` // oldest time covered; zero if unknown
-	Bytes int64     `json:"bytes"`
-	Whole bool      `json:"whole"` // false if the search hit its time or size limit
+	Bytes int64     `json:"bytes"`          // number of log bytes searched
+	Whole bool      `json:"whole"`          // whether the search finished within its time and size limits
 }
 
 // registerAskRoute adds POST /v1/ask.

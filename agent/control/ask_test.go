@@ -15,7 +15,7 @@ func (fakeAskAgent) Ask(_ context.Context, text string) (Answer, error) {
 	return Answer{Words: "yes", About: text, Result: ResultFree}, nil
 }
 
-func TestAskValidatesTextLength(t *testing.T) {
+func TestAskRouteValidatesTextLength(t *testing.T) {
 	ask := func(a Agent, text string) (Answer, int) {
 		var got Answer
 		err := NewLocalClient(a).Post(t.Context(), "/v1/ask", AskRequest{Text: text}, &got)

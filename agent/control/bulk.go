@@ -25,14 +25,13 @@ type OrderAgent interface {
 type Order struct {
 	Kind   block.Kind   `json:"kind"` // block, allow, clear or disallow
 	Prefix netip.Prefix `json:"prefix"`
-	// For is the duration of a block, an allow or an unblock's grace period; "forever" means no expiry. Until gives the
-	// expiry as a time instead. If neither is set, a block lasts for the configured time, an allow is permanent, and a
-	// grace period lasts an hour.
+	// For is the duration of a block, an allow or an unblock's grace period; "forever" means no expiry. If neither For
+	// nor Until is set, a block lasts for the configured time, an allow is permanent, and a grace period lasts an hour.
 	For    string    `json:"for,omitempty"`
-	Until  time.Time `json:"until,omitzero"`
+	Until  time.Time `json:"until,omitzero"` // expiry as an absolute time, as an alternative to For
 	Reason string    `json:"reason,omitempty"`
-	// Scope applies to blocks only; "mx" leaves the submission ports open. By default all ports are closed, as for any
-	// manual block.
+	// Scope selects the ports that a block closes; "mx" leaves the submission ports open. By default all protected
+	// ports are closed, as for any manual block.
 	Scope block.Scope `json:"scope,omitzero"`
 	// SkipKnown skips a block that would affect a sender whose mail this host has accepted.
 	SkipKnown bool `json:"skip_known,omitempty"`
@@ -40,8 +39,8 @@ type Order struct {
 	duration time.Duration // parsed value of For
 }
 
-// End returns the expiry of the order, or the zero time if it has none. defaultBlock is the configured duration of a
-// block.
+// End returns when the requested block, allow or grace period expires, or the zero time if it does not. defaultBlock is
+// the configured duration of a block.
 func (o *Order) End(now time.Time, defaultBlock time.Duration) time.Time {
 	switch {
 	case !o.Until.IsZero():
@@ -81,24 +80,24 @@ func (o *Order) validate() error {
 
 // OrderSummary is the response to POST /v1/orders.
 type OrderSummary struct {
-	Done      int       `json:"done"`
-	Cancelled int       `json:"cancelled,omitempty"` // blocks cancelled by unblocks
-	Ended     int       `json:"ended,omitempty"`     // orders that had already expired
-	Refused   int       `json:"refused,omitempty"`
-	Why       []Refusal `json:"why,omitempty"` // details of the first 100 rejected orders
+	Done      int       `json:"done"`                // number of changes applied
+	Cancelled int       `json:"cancelled,omitempty"` // number of blocks cancelled by unblocks
+	Ended     int       `json:"ended,omitempty"`     // number of changes skipped because they had already expired
+	Refused   int       `json:"refused,omitempty"`   // number of changes rejected
+	Why       []Refusal `json:"why,omitempty"`       // details of the first 100 rejected changes
 
 	// KnownSenders counts the senders that are now blocked although their mail was accepted before. Known lists up to
 	// 100 of them.
 	KnownSenders int            `json:"known_senders,omitempty"`
-	Known        []netip.Prefix `json:"known,omitempty"`
+	Known        []netip.Prefix `json:"known,omitempty"` // up to 100 known senders that are now blocked
 
 	// Skipped counts the blocks that were skipped because of SkipKnown. SkippedKnown lists up to 100 of them.
 	Skipped      int            `json:"skipped,omitempty"`
-	SkippedKnown []netip.Prefix `json:"skipped_known,omitempty"`
+	SkippedKnown []netip.Prefix `json:"skipped_known,omitempty"` // up to 100 blocks skipped because of SkipKnown
 	// Unchecked is set if the blocks were not checked against known senders, which requires a running agent.
 	Unchecked bool `json:"unchecked,omitempty"`
 
-	Cluster *Confirmation `json:"cluster,omitempty"` // set in a cluster if the orders included an unblock
+	Cluster *Confirmation `json:"cluster,omitempty"` // which peers confirmed the unblocks; nil without a cluster
 }
 
 // Add accumulates the result of a later request into o.
@@ -111,7 +110,7 @@ func (o *OrderSummary) Add(more *OrderSummary) {
 	}
 }
 
-// Refusal describes an order that was rejected.
+// Refusal describes a change in a bulk request that was rejected.
 type Refusal struct {
 	Prefix netip.Prefix `json:"prefix"`
 	Error  string       `json:"error"`
@@ -119,8 +118,8 @@ type Refusal struct {
 }
 
 const (
-	maxOrders     = 200_000 // twice block.MaxManual, the limit of a cluster
-	maxOrdersSize = 128 << 20
+	maxBulkChanges  = 200_000 // maximum number of changes per request; twice block.MaxManual
+	maxBulkBodySize = 128 << 20
 )
 
 // registerOrderRoute adds POST /v1/orders if the agent implements OrderAgent.
@@ -131,7 +130,7 @@ func (s *Server) registerOrderRoute(mux *http.ServeMux) {
 	}
 	mux.HandleFunc("POST /v1/orders", func(w http.ResponseWriter, r *http.Request) {
 		s.serveBulk(w, r, func() (any, error) {
-			list, err := readOrders(http.MaxBytesReader(w, r.Body, maxOrdersSize))
+			list, err := readOrders(http.MaxBytesReader(w, r.Body, maxBulkBodySize))
 			if err != nil {
 				return nil, err
 			}
@@ -153,15 +152,15 @@ func (s *Server) registerOrderRoute(mux *http.ServeMux) {
 	})
 }
 
-// These are the timeouts for bulk requests. The read timeout stops an endless body from holding a slot. The write
-// timeout is longer, so that the client still receives the error.
+// These are the timeouts for bulk requests. The read timeout prevents a request with an endless body from delaying
+// other large requests indefinitely. The write timeout is longer, so that the client still receives the error.
 const (
 	bulkWriteTimeout = 2 * time.Minute
 	bulkReadTimeout  = 30 * time.Second
 )
 
-// serveBulk handles a request that uploads or processes a large list. It takes a slot from the response limiter and
-// extends the connection's deadlines.
+// serveBulk handles a request that uploads or processes a large list. It waits until the limit on concurrent large
+// responses permits the request, and extends the connection's deadlines.
 func (s *Server) serveBulk(w http.ResponseWriter, r *http.Request, answer func() (any, error)) {
 	release, err := s.limiter.acquire(r.Context())
 	if err != nil {
@@ -189,8 +188,8 @@ func readOrders(body io.Reader) (list []Order, err error) {
 			return list, nil
 		case err != nil:
 			return nil, badRequest(fmt.Sprintf("order %d: %s", len(list)+1, truncateError(err)), "nothing was done")
-		case len(list) == maxOrders:
-			return nil, badRequest(fmt.Sprintf("there are more than %d orders", maxOrders), "give long lists of addresses as a feed")
+		case len(list) == maxBulkChanges:
+			return nil, badRequest(fmt.Sprintf("there are more than %d orders", maxBulkChanges), "give long lists of addresses as a feed")
 		}
 		if err := o.validate(); err != nil {
 			return nil, badRequest(fmt.Sprintf("order %d: %v", len(list)+1, err), "nothing was done")

@@ -83,7 +83,7 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 		}
 		var no syscall.Errno
 		if errors.As(err, &no) {
-			err = no // the message below already has the rest of the context
+			err = no // keep only the errno, as the message below names the socket
 		}
 		e := &Error{Text: fmt.Sprintf("%v on %s: %v", ErrUnreachable, c.path, err), Hint: "is mxshield-agent running (systemctl status mxshield-agent)? --socket names another socket; `why`, `list`, `block`, `unblock` and `off` work without an agent"}
 		if errors.Is(err, fs.ErrPermission) {

@@ -18,24 +18,24 @@ type ClusterAgent interface {
 
 // ClusterStatus is a summary of Peers.
 type ClusterStatus struct {
-	Addr      string   `json:"addr,omitempty"` // advertised address of this node; empty until the port is open
-	Peers     int      `json:"peers"`          // other members, including departed ones and unreached configured peers
-	Alive     int      `json:"alive"`          // number of peers that are alive
-	Learned   int      `json:"learned"`        // entries received from peers, whether in effect or not
-	Lag       uint64   `json:"lag"`            // entries that peers are known to have and this node lacks
-	Suspended []string `json:"suspended,omitempty"`
-	// States counts the peers by state. ClockOffset and Counters have the same meaning as in Peers.
+	Addr      string   `json:"addr,omitempty"`      // advertised address of this node; empty until the port is open
+	Peers     int      `json:"peers"`               // number of other nodes, including departed and unreachable ones
+	Alive     int      `json:"alive"`               // number of peers that are alive
+	Learned   int      `json:"learned"`             // number of entries from peers, whether in effect or not
+	Lag       uint64   `json:"lag"`                 // number of entries that peers have and this node lacks
+	Suspended []string `json:"suspended,omitempty"` // peers whose entries this node ignores
+	// States maps each peer state, such as alive or failed, to the number of peers in it.
 	States      map[string]int    `json:"states"`
-	ClockOffset float64           `json:"clock_offset"`
-	Counters    map[string]uint64 `json:"counters"`
+	ClockOffset float64           `json:"clock_offset"` // seconds by which this node's clock is ahead of its peers
+	Counters    map[string]uint64 `json:"counters"`     // message, connection and error totals since startup
 }
 
 // Peers is the response to GET /v1/peers.
 type Peers struct {
-	Node      string `json:"node"`
+	Node      string `json:"node"`           // name of this node
 	Clustered bool   `json:"clustered"`      // whether a cluster is configured
 	Addr      string `json:"addr,omitempty"` // advertised address of this node; empty until the port is open
-	Encrypted bool   `json:"encrypted"`
+	Encrypted bool   `json:"encrypted"`      // whether cluster traffic is encrypted
 	// ClockOffset is how far this node's clock is ahead of the median of its peers' clocks, in seconds.
 	ClockOffset float64 `json:"clock_offset"`
 	// Muted is the reason why this node has stopped replicating its new entries. It is empty in normal operation.
@@ -49,43 +49,45 @@ type Peers struct {
 // Peer describes a node of the cluster. That includes this node, configured peers that do not respond, and former
 // members whose entries remain.
 type Peer struct {
-	Name    string    `json:"name"` // node name; for an unreached peer, the value from the config
-	Self    bool      `json:"self,omitempty"`
-	State   string    `json:"state"` // one of alive, failed, left, incompatible, unreached, gone
-	Since   time.Time `json:"since,omitzero"`
+	Name    string    `json:"name"`           // node name; the configured address if the peer was never reached
+	Self    bool      `json:"self,omitempty"` // whether this is the local node
+	State   string    `json:"state"`          // one of alive, failed, left, incompatible, unreached, gone
+	Since   time.Time `json:"since,omitzero"` // when the peer entered its current state
 	Addr    string    `json:"addr,omitempty"`
-	Version string    `json:"version,omitempty"` // the peer's agent version
-	Wire    uint32    `json:"wire,omitempty"`    // negotiated protocol version; 0 if there is none in common
-	WireMin uint32    `json:"wire_min,omitempty"`
-	WireMax uint32    `json:"wire_max,omitempty"`
-	Key     string    `json:"key,omitempty"` // ID of the key that the peer encrypts with
-	Keys    []string  `json:"keys,omitempty"`
+	Version string    `json:"version,omitempty"`  // the peer's agent version
+	Wire    uint32    `json:"wire,omitempty"`     // negotiated protocol version; 0 if there is none in common
+	WireMin uint32    `json:"wire_min,omitempty"` // oldest protocol version that the peer supports
+	WireMax uint32    `json:"wire_max,omitempty"` // newest protocol version that the peer supports
+	Key     string    `json:"key,omitempty"`      // ID of the key that the peer encrypts with
+	Keys    []string  `json:"keys,omitempty"`     // IDs of the encryption keys that the peer has
 	// ClockOffset is how far the peer's clock is ahead of the local one, in seconds, accurate to half of RTT. It is nil
 	// until measured.
 	ClockOffset *float64 `json:"clock_offset,omitempty"`
 	RTT         *float64 `json:"rtt,omitempty"`    // round-trip time in seconds
 	Queued      int      `json:"queued,omitempty"` // bytes queued for sending to the peer
-	// Entries is the number of the peer's entries on this node, and Lag the number known to be missing.
+	// Entries is the number of the peer's entries that this node has.
 	Entries   int    `json:"entries"`
-	Lag       uint64 `json:"lag"`
+	Lag       uint64 `json:"lag"`                 // number of the peer's entries that this node lacks
 	Suspended bool   `json:"suspended,omitempty"` // whether this node ignores all of the peer's entries
-	// OverBudget is the number of the peer's automatic blocks that are deferred because they exceed its budget.
+	// OverBudget is the number of the peer's automatic blocks that are not enforced yet because they exceed the
+	// per-peer limit (block.Budget).
 	OverBudget int    `json:"over_budget,omitempty"`
-	Problem    string `json:"problem,omitempty"`
-	// UDP is "blocked" or "large_lost" if messages to the peer are sent by TCP for that reason.
+	Problem    string `json:"problem,omitempty"` // description of a problem with the peer, if any
+	// UDP is the reason why messages to the peer are sent over TCP instead of UDP: "blocked", or "large_lost" if large
+	// datagrams are lost. It is empty if UDP works.
 	UDP string `json:"udp,omitempty"`
-	// LagSeconds is how long the oldest of the entries in Lag has been missing.
+	// LagSeconds is the longest time, in seconds, for which one of the peer's entries has been missing on this node.
 	LagSeconds float64 `json:"lag_seconds,omitempty"`
 }
 
 // Key describes a cluster encryption key and its distribution.
 type Key struct {
 	ID      string   `json:"id"`
-	Held    bool     `json:"held"` // whether this node has the key
-	Used    bool     `json:"used"` // whether this node encrypts with the key
-	HeldBy  []string `json:"held_by"`
-	UsedBy  []string `json:"used_by"`
-	Missing []string `json:"missing"` // members and configured peers not known to have the key
+	Held    bool     `json:"held"`    // whether this node has the key
+	Used    bool     `json:"used"`    // whether this node encrypts with the key
+	HeldBy  []string `json:"held_by"` // names of the nodes that have the key
+	UsedBy  []string `json:"used_by"` // names of the nodes that encrypt with the key
+	Missing []string `json:"missing"` // names of the nodes that are not known to have the key
 }
 
 // Keys is the response to GET /v1/cluster/keys.
@@ -95,10 +97,10 @@ type Keys struct {
 
 // KeyRequest changes this node's cluster keys. The action "add" requires Key; "use" and "remove" require ID.
 type KeyRequest struct {
-	Do    string `json:"do"` // action: add, use or remove
-	Key   string `json:"key,omitempty"`
-	ID    string `json:"id,omitempty"`
-	Force bool   `json:"force,omitempty"`
+	Do    string `json:"do"`              // action: add, use or remove
+	Key   string `json:"key,omitempty"`   // encryption key to add
+	ID    string `json:"id,omitempty"`    // ID of the key to use or remove
+	Force bool   `json:"force,omitempty"` // whether to proceed even if a peer could be cut off
 }
 
 // OriginRequest suspends, resumes or voids the entries of another node.

@@ -36,18 +36,18 @@ var complaintRights = Rights{
 //
 // It is sent as POST /v1/complain?reporter=NAME&address=ADDR&not_spam=1&later=1, with the text as the body.
 type Complaint struct {
-	Address  netip.Addr
-	Text     []byte
-	Reporter string // the complaining user; empty means the calling user
-	NotSpam  bool   // withdraws an earlier complaint
-	Later    bool   // respond without waiting for the log search
+	Address  netip.Addr // IP address that sent the unwanted mail
+	Text     []byte     // unwanted message, or a report that contains it
+	Reporter string     // the complaining user; empty means the calling user
+	NotSpam  bool       // whether this withdraws an earlier complaint
+	Later    bool       // whether to respond without waiting for the log search
 }
 
 // ComplaintResult is the response to POST /v1/complain.
 type ComplaintResult struct {
-	Words     string       `json:"words"`
-	Source    netip.Prefix `json:"source,omitzero"`
-	Reporters int          `json:"reporters,omitempty"` // users that complained about the source within a day
+	Words     string       `json:"words"`               // outcome of the complaint as a sentence
+	Source    netip.Prefix `json:"source,omitzero"`     // source that sent the unwanted mail
+	Reporters int          `json:"reporters,omitempty"` // number of users who complained about the source within a day
 	Blocked   bool         `json:"blocked,omitempty"`   // whether the source is blocked
 	Login     string       `json:"login,omitempty"`     // for a feedback loop report, the account that sent the message
 }

@@ -16,7 +16,7 @@ import (
 
 // clientCreds identifies the process at the other end of a Unix socket connection, as reported by the kernel.
 type clientCreds struct {
-	known bool
+	valid bool
 	uid   uint32
 	pid   int
 }
@@ -27,9 +27,9 @@ func connCreds(c net.Conn) clientCreds {
 }
 
 // clientDisconnected reports whether the client of a request has closed its connection. That happens if the request was
-// queued while the agent hung, and the client then applied the change through package offline. Executing the request
-// now could undo later commands. The kernel reports POLLHUP if the other end is closed, but not if it has only shut
-// down writing (unix_poll in net/unix/af_unix.c).
+// queued while the agent hung, and the client gave up and applied the change through package offline. Executing the
+// stale request now could undo later commands. The kernel reports POLLHUP if the other end is closed, but not if it has
+// only shut down writing (unix_poll in net/unix/af_unix.c).
 func clientDisconnected(ctx context.Context) bool {
 	c, ok := ctx.Value(connKey{}).(*door.Conn)
 	if !ok {
@@ -56,7 +56,7 @@ var errClientDisconnected = &Error{Status: http.StatusRequestTimeout, Text: "nob
 
 // String describes the client's user for the audit trail. It is not used for authorization.
 func (c clientCreds) String() string {
-	if !c.known {
+	if !c.valid {
 		return "unknown"
 	}
 	return DescribeUser(c.uid)
@@ -66,7 +66,7 @@ func (c clientCreds) String() string {
 // the key file, may do so. A member of the group mxshield could otherwise add a key and retain access after leaving the
 // group.
 func (c clientCreds) mayChangeKeys() bool {
-	return c.known && (c.uid == 0 || int(c.uid) == os.Geteuid())
+	return c.valid && (c.uid == 0 || int(c.uid) == os.Geteuid())
 }
 
 var errNotRoot = &Error{Status: http.StatusForbidden, Text: "only root may change the keys of the cluster", Hint: "sudo mxshieldctl cluster key ...; `cluster key list` is open to the group mxshield"}

@@ -30,18 +30,17 @@ type TokenRequest struct {
 	Token string `json:"token"`
 }
 
-// OwnBlock is the information about a block that is disclosed to the blocked sender. It identifies no operator and no
-// recipient.
+// OwnBlock describes a block to the sender that it affects. It identifies no operator and no recipient.
 type OwnBlock struct {
 	Source  netip.Prefix `json:"source"`
 	Now     time.Time    `json:"now"`
-	Blocked bool         `json:"blocked"`          // if false, the remaining fields are empty
-	Passes  bool         `json:"passes,omitempty"` // whether mail passes anyway, because the shield is off or in a dry run
+	Blocked bool         `json:"blocked"`          // whether the source is blocked; if not, the later fields are empty
+	Passes  bool         `json:"passes,omitempty"` // whether mail passes anyway, because dropping is off or a dry run
 	Network netip.Prefix `json:"network,omitzero"` // the blocked network; zero if only the source is blocked
 	Cause   block.Cause  `json:"cause,omitzero"`
-	Since   time.Time    `json:"since,omitzero"`
-	Until   time.Time    `json:"until,omitzero"` // expiry of the block; zero means never
-	Stays   DelistDenial `json:"stays,omitempty"`
+	Since   time.Time    `json:"since,omitzero"`    // start of the block
+	Until   time.Time    `json:"until,omitzero"`    // expiry of the block; zero means never
+	Stays   DelistDenial `json:"stays,omitempty"`   // why the sender cannot lift the block; empty if it can
 	Contact string       `json:"contact,omitempty"` // the operator's contact details from the config
 }
 
@@ -52,7 +51,7 @@ type DelistDenial string
 const (
 	StaysByHand  DelistDenial = "by_hand" // the block is manual, so only an operator can lift it
 	StaysLogins  DelistDenial = "logins"  // the block is for brute force and also closes the login ports
-	StaysUnknown DelistDenial = "unknown" // no mail from the source was accepted in recent weeks
+	StaysUnknown DelistDenial = "unknown" // the source is not a known sender: none of its recent mail was accepted
 	StaysMonth   DelistDenial = "month"   // the network has already been delisted within the last month
 	StaysToday   DelistDenial = "today"   // the daily limit on delistings has been reached
 )
@@ -62,8 +61,8 @@ const (
 type SenderAgent interface {
 	// OwnBlock returns the block that token identifies.
 	OwnBlock(token string) (OwnBlock, error)
-	// EndOwnBlock lifts the block that token identifies if its Stays field is empty, and otherwise changes nothing. It
-	// returns the resulting state.
+	// EndOwnBlock lifts the block that token identifies if self-service delisting is permitted for it, and otherwise
+	// changes nothing. It returns the resulting state.
 	EndOwnBlock(token string) (OwnBlock, error)
 }
 

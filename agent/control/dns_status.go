@@ -4,8 +4,8 @@ package control
 type DNS struct {
 	Resolvers []DNSServer `json:"resolvers"`
 	Lists     []DNSList   `json:"lists"`
-	Asked     uint64      `json:"asked"`   // sources looked up
-	Waiting   int         `json:"waiting"` // sources queued for lookup
+	Asked     uint64      `json:"asked"`   // number of sources looked up on DNSBLs or in reverse DNS
+	Waiting   int         `json:"waiting"` // number of sources queued for a DNS lookup
 	Dropped   uint64      `json:"dropped"` // sources skipped because the queue was full
 	Queries   uint64      `json:"queries"` // DNS queries sent
 }
@@ -13,26 +13,26 @@ type DNS struct {
 // DNSServer is the status of one DNS resolver.
 type DNSServer struct {
 	Server   string  `json:"server"`
-	Down     bool    `json:"down"`
+	Down     bool    `json:"down"`          // whether the resolver is considered unreachable
 	Why      string  `json:"why,omitempty"` // reason for the last failure
-	Failures uint64  `json:"failures"`
-	Millis   float64 `json:"ms"`
+	Failures uint64  `json:"failures"`      // number of failed queries
+	Millis   float64 `json:"ms"`            // query latency in milliseconds
 }
 
-// DNSList is the status of one DNSBL or DNSWL. IPv4 and IPv6 are each one of new, ok, suspended or unsupported.
+// DNSList is the status of one DNSBL or DNSWL.
 type DNSList struct {
 	Zone     string  `json:"zone"`
-	IPv4     string  `json:"ipv4"`
-	IPv6     string  `json:"ipv6"`
-	Refuses  bool    `json:"refuses,omitempty"` // whether the list comes from the MTA's reject rules, not the config
+	IPv4     string  `json:"ipv4"`              // state for IPv4: new, ok, suspended or unsupported
+	IPv6     string  `json:"ipv6"`              // state for IPv6: new, ok, suspended or unsupported
+	Refuses  bool    `json:"refuses,omitempty"` // whether the list was found in the MTA's config, not the agent's
 	Blocks   bool    `json:"blocks,omitempty"`  // whether clients that the MTA rejects by this list are blocked
 	Reason   string  `json:"reason,omitempty"`  // why the list is suspended
-	Hint     string  `json:"hint,omitempty"`
-	Asked    uint64  `json:"asked"`  // sources looked up on this list
-	Listed   uint64  `json:"listed"` // sources that this list penalized
-	Welcomed uint64  `json:"welcomed"`
+	Hint     string  `json:"hint,omitempty"`    // advice on how to fix the list's problem
+	Asked    uint64  `json:"asked"`             // number of sources looked up on this list
+	Listed   uint64  `json:"listed"`            // number of sources that this list reported as bad
+	Welcomed uint64  `json:"welcomed"`          // number of sources that this list reported as good
 	Errors   uint64  `json:"errors"`
-	Skipped  uint64  `json:"skipped"` // sources skipped because of the rate limit, budget or suspension
+	Skipped  uint64  `json:"skipped"` // lookups skipped due to the rate limit, daily budget or suspension
 	Left     int     `json:"left"`    // queries remaining in today's budget
-	Millis   float64 `json:"ms"`
+	Millis   float64 `json:"ms"`      // query latency in milliseconds
 }

@@ -25,20 +25,20 @@ type FeedAgent interface {
 type Feed struct {
 	block.FeedInfo
 	From    string         `json:"from,omitempty"`    // download source; empty for a manual feed
-	Senders []netip.Prefix `json:"senders,omitempty"` // the first few known senders that the feed lists
+	Senders []netip.Prefix `json:"senders,omitempty"` // the first few listed sources that are also known senders
 	Checked time.Time      `json:"checked,omitzero"`  // when the list was last confirmed to be current
 	Next    time.Time      `json:"next,omitzero"`     // time of the next download; zero if the agent polls continuously
 	Problem string         `json:"problem,omitempty"` // error of the last download attempt
-	Waiting *FeedWaiting   `json:"waiting,omitempty"`
+	Waiting *FeedWaiting   `json:"waiting,omitempty"` // new version that awaits an operator's approval, if any
 }
 
-// FeedWaiting is a new version of a feed that takes effect only after an operator approves it.
+// FeedWaiting describes a downloaded version of a feed that takes effect only after an operator approves it.
 type FeedWaiting struct {
-	Since    time.Time      `json:"since"`
-	Why      string         `json:"why"`
-	Prefixes int            `json:"prefixes"`
-	Known    int            `json:"known_senders"`
-	Senders  []netip.Prefix `json:"senders,omitempty"` // the first few known senders that the new version lists
+	Since    time.Time      `json:"since"`             // when the version started waiting for approval
+	Why      string         `json:"why"`               // reason why the version needs approval
+	Prefixes int            `json:"prefixes"`          // number of prefixes in the version
+	Known    int            `json:"known_senders"`     // number of known senders that the version lists
+	Senders  []netip.Prefix `json:"senders,omitempty"` // the first few listed sources that are also known senders
 }
 
 // FeedRequest activates a feed, replacing any feed with the same name. The request body is the list, with one prefix
@@ -53,7 +53,7 @@ type FeedRequest struct {
 // FeedDone is the response to PUT /v1/feeds/{name}.
 type FeedDone struct {
 	Feed  block.FeedInfo `json:"feed"`
-	Known []netip.Prefix `json:"known,omitempty"` // up to 100 listed known senders, which are not blocked
+	Known []netip.Prefix `json:"known,omitempty"` // up to 100 listed sources that are exempt as known senders
 	Words string         `json:"words,omitempty"` // description of the effect, for a dry run
 }
 
@@ -114,7 +114,8 @@ func readFeed(w http.ResponseWriter, r *http.Request) (req FeedRequest, list blo
 		}
 	}
 	list, err = ReadPrefixes(http.MaxBytesReader(w, r.Body, maxFeedSize))
-	// A failed download must not remove the blocks of the previous list.
+	// Reject an empty list. It may be the result of a failed download, and would remove all blocks of the previous
+	// list.
 	if err == nil && list.Len() == 0 {
 		err = badRequest("the list is empty, so the feed stays as it was", "was the list downloaded? `mxshieldctl feed remove` ends a feed")
 	}

@@ -88,8 +88,8 @@ func PortList(ports []uint16) string {
 	return "ports " + strings.Join(message[:last], ", ") + " and " + message[last]
 }
 
-// AddPassWarning rewords the explanation of a block while packets are not being dropped, so that a user reading only
-// the first line does not blame the block.
+// AddPassWarning changes the explanation from "is BLOCKED" to "would be BLOCKED" if dropping is switched off or this is
+// a dry run. A user who reads only the first line might otherwise blame the block for missing mail.
 func (w *Why) AddPassWarning(off, dryRun bool) {
 	if pass := PassReason(off, dryRun); pass != "" {
 		w.Words = strings.Replace(w.Words, " is BLOCKED", " would be BLOCKED", 1) + "; " + pass

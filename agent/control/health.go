@@ -25,8 +25,8 @@ func (h Health) String() string {
 	return [...]string{"OK", "WARNING", "CRITICAL", "UNKNOWN"}[h]
 }
 
-// Health returns the state and a short summary that contains no names or addresses. A dry run is a setting, and so is
-// healthy.
+// Health returns the agent's health and a short summary that contains no names or addresses. A dry run counts as
+// healthy, because the operator configured it.
 func (s *Status) Health() (Health, string) {
 	health, parts := HealthOK, []string{hint.Count(s.Blocks.Blocks, "block", "blocks")}
 	if n := len(s.Warnings); n > 0 {

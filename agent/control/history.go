@@ -19,9 +19,9 @@ type History struct {
 
 // HistorySample holds the statistics for one minute or hour. The last sample in a series is incomplete.
 type HistorySample struct {
-	Time   time.Time `json:"time"` // start of the interval
-	Drops  uint64    `json:"drops"`
-	Made   uint64    `json:"blocks_made"` // blocks created by this agent
+	Time   time.Time `json:"time"`        // start of the interval
+	Drops  uint64    `json:"drops"`       // number of packets dropped in the interval
+	Made   uint64    `json:"blocks_made"` // number of blocks that this agent created in the interval
 	Blocks int       `json:"blocks"`      // active blocks at the end of the interval
 }
 

@@ -13,16 +13,16 @@ type LiveAgent interface {
 	Live(newest int) Live
 }
 
-// Live is the status summary that a live display shows along with [Top].
+// Live is the status summary that a continuously updated display shows next to the top talkers ([Top]).
 type Live struct {
 	Node     string   `json:"node"`
 	DryRun   bool     `json:"dry_run"`
-	Off      *Off     `json:"off,omitempty"`      // set while `off` has disabled dropping
+	Off      *Off     `json:"off,omitempty"`      // set while `mxshieldctl off` has disabled dropping
 	Dropped  uint64   `json:"dropped"`            // packets dropped since the BPF maps were created
 	Blocks   int      `json:"blocks"`             // number of active blocks
 	Newest   []Listed `json:"newest"`             // the newest blocks, excluding feeds
 	Behind   []Input  `json:"behind,omitempty"`   // log inputs that are unreadable or lagging
-	Warnings []string `json:"warnings,omitempty"` // same as Status.Warnings
+	Warnings []string `json:"warnings,omitempty"` // current problems, as in Status.Warnings
 }
 
 // addLiveData sets t.Live if the query has the "newest" parameter. Older agents ignore the parameter and omit Live.

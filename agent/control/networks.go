@@ -32,10 +32,10 @@ var GroupOrders = []string{"blocks", "drops", "senders"}
 
 // Groups is the response to GET /v1/groups, which `mxshieldctl list --by` uses.
 type Groups struct {
-	By      string  `json:"by"`
+	By      string  `json:"by"` // grouping key: net, as, country or cause
 	Groups  []Group `json:"groups"`
-	Blocks  int     `json:"blocks"` // total over all groups
-	Drops   uint64  `json:"drops"`
+	Blocks  int     `json:"blocks"`             // number of blocks in all groups
+	Drops   uint64  `json:"drops"`              // number of packets dropped for all groups
 	LeftOut int     `json:"left_out,omitempty"` // number of groups omitted from Groups
 }
 
@@ -43,20 +43,22 @@ type Groups struct {
 // them.
 type Group struct {
 	Network netip.Prefix `json:"network,omitzero"`
-	Rest    bool         `json:"rest,omitempty"` // whether subnets that form their own groups are excluded
+	Rest    bool         `json:"rest,omitempty"` // whether the group omits /24s that are reported separately
 	Owner
 	Cause block.Cause `json:"cause,omitzero"`
 
-	Blocks int     `json:"blocks"`
-	Drops  uint64  `json:"drops"`         // packets dropped because of these blocks
-	Known  int     `json:"known_senders"` // known senders in the group, blocked or not; for a cause, only blocked ones
-	Share  float64 `json:"share"`         // fraction of all blocks, from 0 to 1
+	Blocks int    `json:"blocks"` // number of blocks in the group
+	Drops  uint64 `json:"drops"`  // packets dropped because of these blocks
+	// Known is the number of known senders in the group, whether blocked or not. When grouping by cause, only blocked
+	// ones are counted.
+	Known int     `json:"known_senders"`
+	Share float64 `json:"share"` // this group's fraction of all blocks, from 0 to 1
 }
 
 // Owner identifies the AS and country of a network, according to the local databases.
 type Owner struct {
-	AS      uint32 `json:"as,omitempty"`
-	Name    string `json:"as_name,omitempty"`
+	AS      uint32 `json:"as,omitempty"`      // autonomous system number
+	Name    string `json:"as_name,omitempty"` // name of the autonomous system
 	Country string `json:"country,omitempty"` // two-letter country code
 }
 
@@ -85,13 +87,13 @@ type NetworkSelector struct {
 
 // KnownSenders summarizes the senders in a prefix or AS whose mail was accepted in the last four weeks.
 type KnownSenders struct {
-	Senders int           `json:"known_senders"`
-	Last    time.Time     `json:"last,omitzero"` // day of the last accepted message
-	Latest  []KnownSender `json:"latest,omitempty"`
+	Senders int           `json:"known_senders"`    // number of known senders
+	Last    time.Time     `json:"last,omitzero"`    // day of the last accepted message
+	Latest  []KnownSender `json:"latest,omitempty"` // senders whose mail was accepted most recently
 
-	// Name and Networks are set only if an AS was queried.
+	// Name is the name of the AS. It is set only if an AS was queried.
 	Name     string `json:"as_name,omitempty"`
-	Networks int    `json:"networks,omitempty"`
+	Networks int    `json:"networks,omitempty"` // number of networks in the AS, if an AS was queried
 }
 
 // KnownSender is a source whose mail was recently accepted.
@@ -99,13 +101,13 @@ type KnownSender struct {
 	Source netip.Prefix `json:"source"`
 	Name   string       `json:"name,omitempty"` // forward-confirmed reverse DNS name
 	Days   int          `json:"days"`           // number of days with accepted mail
-	Last   time.Time    `json:"last"`
+	Last   time.Time    `json:"last"`           // day of the last accepted message
 }
 
 // ASRequest is the body of POST /v1/as, which blocks all networks of an AS.
 type ASRequest struct {
-	AS     uint32 `json:"as"`
-	For    string `json:"for,omitempty"`
+	AS     uint32 `json:"as"`            // number of the autonomous system to block
+	For    string `json:"for,omitempty"` // duration of the block, or "forever"
 	Reason string `json:"reason,omitempty"`
 }
 

@@ -20,10 +20,11 @@ type Marker struct {
 	Interfaces []Interface `json:"interfaces,omitempty"`
 }
 
-// OffUntilStart is the warning that `off` gives if the marker file could not be written.
+// OffUntilStart is the warning that `mxshieldctl off` prints if it could not write the marker file that keeps dropping
+// disabled across restarts.
 const OffUntilStart = "an agent that starts will drop again, because the marker that keeps the shield off could not be written"
 
-// MarkerName is the name of the marker file in the state directory.
+// MarkerName is the name of the file in the state directory that keeps dropping disabled.
 const MarkerName = "off"
 
 // DefaultStateDir is the default directory of the state file.
@@ -32,8 +33,8 @@ const DefaultStateDir = "/var/lib/mxshield"
 // maxMarkerSize is the maximum size of a valid marker file in bytes.
 const maxMarkerSize = 64 << 10
 
-// ReadMarker returns the marker in dir, or nil if there is none. A corrupt marker still means off, because an operator
-// intended to disable the shield.
+// ReadMarker returns the off marker in dir, or nil if there is none. A corrupt marker file also keeps the shield
+// disabled, because an operator must have run `mxshieldctl off` to create it.
 func ReadMarker(dir string) (*Marker, error) {
 	path := filepath.Join(dir, MarkerName)
 	b, err := os.ReadFile(path)

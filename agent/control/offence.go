@@ -11,8 +11,8 @@ import (
 
 // This file contains the descriptions of blocks that the agent, mxshieldctl and the web page share.
 
-// offenceDescriptions describes what a source did for each cause. A spammer that sends single messages must not learn
-// which address is a spamtrap, so spamtrap hits have the same text as complaints and spam filter hits.
+// offenceDescriptions maps each block cause to a description of what the source did. Spamtrap hits have the same text
+// as complaints and spam filter hits. Otherwise a spammer could identify spamtraps by sending to one address at a time.
 var offenceDescriptions = map[block.Cause]string{
 	block.Dictionary: "it wrote to addresses that do not exist", block.DNSBL: "public lists name it as a source of spam",
 	block.RelayProbe: "it tried to send mail to others through this server", block.AuthBrute: "it tried wrong passwords again and again",
@@ -31,7 +31,8 @@ const unwantedMailText = "it sent unwanted mail"
 func Offence(c block.Cause, rules string) string {
 	switch {
 	case c == block.AuthBrute && rules == GuessedAccount:
-		// This may have been a single attempt, for example by the account's owner in a hotel.
+		// The source may have failed to log in only once, and may be the account's owner on an unfamiliar network, such
+		// as in a hotel.
 		return "it tried a wrong password for an account that is being attacked"
 	case c == block.ProtocolAbuse && strings.HasPrefix(rules, "spam "):
 		return unwantedMailText

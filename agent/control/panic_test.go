@@ -19,8 +19,9 @@ func (*panickingAgent) List(block.Query) List                              { pan
 func (*panickingAgent) Lookup(context.Context, netip.Addr) (Lookup, error) { panic("test") }
 func (*panickingAgent) Reputation(netip.Addr, int) (Reputation, error)     { panic("test") }
 
-// TestPanicReleasesSlot checks that a panic in the agent does not leak a slot, which would block later requests.
-func TestPanicReleasesSlot(t *testing.T) {
+// TestHandlerPanicReleasesResponseSlot checks that a panic in the agent does not leak a slot, which would block later
+// requests.
+func TestHandlerPanicReleasesResponseSlot(t *testing.T) {
 	for _, target := range []string{"/v1/watch", "/v1/list", "/v1/reputation", "/v1/lookup?address=192.0.2.1"} {
 		s, w := NewServer(&panickingAgent{}, slog.New(slog.DiscardHandler)), httptest.NewRecorder()
 		s.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, target, nil))

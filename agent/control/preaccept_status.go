@@ -14,7 +14,7 @@ type PreAcceptStatus struct {
 	Unanswered uint64  `json:"unanswered"`    // sources admitted because the lookup timed out
 	Spared     uint64  `json:"spared"`        // sources admitted as known senders or by a never-block rule
 	Busy       uint64  `json:"busy"`          // sources admitted without a lookup because of overload
-	Untold     uint64  `json:"untold"`        // sources not delayed because the agent was too slow
+	Untold     uint64  `json:"untold"`        // sources not delayed because the agent could not keep up
 	Known      int     `json:"known"`         // number of known senders, which are never delayed
 	Millis     float64 `json:"ms"`            // smoothed lookup latency in milliseconds
 }

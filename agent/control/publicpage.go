@@ -12,16 +12,16 @@ import (
 // Policy is the public description of this host's blocking policy. Its only contact details are Contact and Spam, which
 // come from the config.
 type Policy struct {
-	Page    string       `json:"page"`              // URL of the public page
-	Contact string       `json:"contact,omitempty"` // the operator's contact details
-	Passes  bool         `json:"passes,omitempty"`  // whether dropping is currently disabled
-	Lists   []PublicList `json:"lists,omitempty"`   // lists on which a listing may cause a block
-	OwnList bool         `json:"own_list,omitempty"`
-	First   int          `json:"first"`            // duration of a first block in hours
-	Longest int          `json:"longest"`          // maximum duration of an automatic block in hours
-	Longer  bool         `json:"longer,omitempty"` // whether a block based on a list may exceed Longest
-	Reports bool         `json:"reports,omitempty"`
-	Spam    string       `json:"spam,omitempty"` // contact for reporting spam sent by local users
+	Page    string       `json:"page"`               // URL of the public page
+	Contact string       `json:"contact,omitempty"`  // the operator's contact details
+	Passes  bool         `json:"passes,omitempty"`   // whether dropping is currently disabled
+	Lists   []PublicList `json:"lists,omitempty"`    // DNSBLs and feeds whose listings may cause a block
+	OwnList bool         `json:"own_list,omitempty"` // whether a feed without a known publisher is in use
+	First   int          `json:"first"`              // duration of a first block in hours
+	Longest int          `json:"longest"`            // maximum duration of an automatic block in hours
+	Longer  bool         `json:"longer,omitempty"`   // whether a feed or DNSBL can cause a block longer than Longest
+	Reports bool         `json:"reports,omitempty"`  // whether this host may send abuse reports
+	Spam    string       `json:"spam,omitempty"`     // contact for reporting spam sent by local users
 }
 
 // PublicList identifies a DNSBL or feed by the name of its publisher.
@@ -65,7 +65,7 @@ type Visitor struct {
 // VisitorAnswer reports whether the visitor's address is blocked. Link is the token of the URL that has the details.
 type VisitorAnswer struct {
 	OwnBlock
-	Link string `json:"link,omitempty"`
+	Link string `json:"link,omitempty"` // token of the URL that has the block's details
 }
 
 // CheckRequest requests a check of the mail server that Token identifies. Domain is an optional sender domain for the
@@ -82,7 +82,7 @@ type SenderCheck struct {
 	RDNS   string       `json:"rdns,omitempty"`   // reverse DNS result: verified, none or mismatch
 	Name   string       `json:"name,omitempty"`   // name in the PTR record
 	Helo   string       `json:"helo,omitempty"`   // HELO name, as found in the log
-	Domain string       `json:"domain,omitempty"` // domain from the request
+	Domain string       `json:"domain,omitempty"` // sender domain that was used for the SPF check
 	SPF    string       `json:"spf,omitempty"`    // SPF result for Domain (RFC 7208, section 2.6)
 	Tries  bool         `json:"tries,omitempty"`  // whether the server has retried since it was blocked
 	Ended  bool         `json:"ended,omitempty"`  // whether the block was lifted because its DNSBL listing has ended

@@ -17,28 +17,29 @@ type OwnAgent interface {
 	AboutOwn(ctx context.Context, a netip.Addr) (OwnAddressDetails, error)
 }
 
-// These are the values of the Fit fields, which rate whether an address is suitable for a customer. Clients should
-// treat unknown values like FitUnknown.
+// These are the values of OwnAddress.Fit and OwnAddressDetails.Fit. They rate whether the DNSBL history of one of the
+// site's own addresses is clean enough to assign the address to a customer. Clients should treat unknown values like
+// FitUnknown.
 const (
 	FitYes     = "yes"
-	FitWait    = "wait" // the address was listed until recently
-	FitNo      = "no"   // the address is currently listed
+	FitWait    = "wait" // the address was on a DNSBL until recently
+	FitNo      = "no"   // the address is currently on a DNSBL
 	FitUnknown = "unknown"
 )
 
 // OwnAddressDetails holds the facts to check before one of the site's own addresses is assigned to a customer or used
 // to send mail.
 type OwnAddressDetails struct {
-	Address netip.Addr `json:"address"` // for IPv6, the address that represents its /64
-	Fit     string     `json:"fit"`     // whether the address is suitable for a customer
-	Words   string     `json:"words"`   // Fit as a sentence, including past listings
-	Watched []Period   `json:"watched"` // periods with DNSBL results; nothing is known about the gaps
-	Mail    []YearMail `json:"mail,omitempty"`
-	RDNS    string     `json:"rdns"` // reverse DNS result: verified, none, mismatch or temporary
-	Names   []Name     `json:"names,omitempty"`
-	Sends   bool       `json:"sends"` // whether the local MTA sends from the address; Helo and SPF require this
-	Helo    *OwnHelo   `json:"helo,omitempty"`
-	SPF     []OwnSPF   `json:"spf,omitempty"`
+	Address netip.Addr `json:"address"`         // for IPv6, the address that represents its /64
+	Fit     string     `json:"fit"`             // whether a customer should be given it: yes, wait, no or unknown
+	Words   string     `json:"words"`           // summary of the address's DNSBL history, as a sentence
+	Watched []Period   `json:"watched"`         // periods during which the address was monitored on DNSBLs
+	Mail    []YearMail `json:"mail,omitempty"`  // messages accepted from the address, by year
+	RDNS    string     `json:"rdns"`            // reverse DNS result: verified, none, mismatch or temporary
+	Names   []Name     `json:"names,omitempty"` // names from the address's PTR records
+	Sends   bool       `json:"sends"`           // whether the MTA sends from it; if not, Helo and SPF are empty
+	Helo    *OwnHelo   `json:"helo,omitempty"`  // result of checking the MTA's HELO name
+	SPF     []OwnSPF   `json:"spf,omitempty"`   // SPF results for the site's domains
 }
 
 // Period is a time interval.
@@ -69,12 +70,12 @@ type OwnSPF struct {
 // OwnListing is a period during which a DNSBL listed one of the site's own addresses.
 type OwnListing struct {
 	Address netip.Addr   `json:"address"`
-	List    string       `json:"list"`
-	From    time.Time    `json:"from"`
-	Until   time.Time    `json:"until"`          // for an open listing, the last time it was observed
-	Open    bool         `json:"open,omitempty"` // whether no delisting has been observed
-	Codes   []netip.Addr `json:"codes,omitempty"`
-	Words   string       `json:"words,omitempty"`
+	List    string       `json:"list"`            // DNSBL that listed the address
+	From    time.Time    `json:"from"`            // start of the listing
+	Until   time.Time    `json:"until"`           // for an open listing, the last time it was observed
+	Open    bool         `json:"open,omitempty"`  // whether the listing is still in effect, as far as is known
+	Codes   []netip.Addr `json:"codes,omitempty"` // return codes (A records) from the DNSBL
+	Words   string       `json:"words,omitempty"` // description of the listing
 }
 
 // handleReputation serves GET /v1/reputation. If the query specifies an address, it also runs DNS checks on that
@@ -114,8 +115,8 @@ func (s *Server) lookupOwnAddress(ctx context.Context, agent OwnAgent, a netip.A
 
 func parseReputationQuery(q url.Values) (a netip.Addr, limit int, err error) {
 	limit, err = strconv.Atoi(cmp.Or(q.Get("limit"), "100"))
-	if err != nil || limit < 0 || limit > maxEvents {
-		return a, 0, badRequest(fmt.Sprintf("limit %.20q is out of range", q.Get("limit")), fmt.Sprintf("0 to %d", maxEvents))
+	if err != nil || limit < 0 || limit > maxReputationEvents {
+		return a, 0, badRequest(fmt.Sprintf("limit %.20q is out of range", q.Get("limit")), fmt.Sprintf("0 to %d", maxReputationEvents))
 	}
 	if t := q.Get("address"); t != "" {
 		p, err := parsePrefix(t)

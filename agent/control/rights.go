@@ -73,8 +73,8 @@ func (r *Rights) authorizeUnblock(u *UnblockRequest) error {
 // maxHelpdeskAllowDuration is the longest time for which the helpdesk may allow an address.
 const maxHelpdeskAllowDuration = 30 * 24 * time.Hour
 
-// checkHelpdeskUnblock permits unblocking a single source, with a ticket. For IPv6 that may be a whole /64, because a
-// customer's address changes daily within it.
+// checkHelpdeskUnblock returns an error unless the request unblocks a single source and has a ticket number. For IPv6
+// the source may be a whole /64, because a customer's address changes daily within it.
 func checkHelpdeskUnblock(u *UnblockRequest) error {
 	forbidden := func(text, hint string) error { return &Error{Status: http.StatusForbidden, Text: text, Hint: hint} }
 	if u.isBulk() || len(u.Prefixes) != 1 {
@@ -102,8 +102,8 @@ func checkHelpdeskUnblock(u *UnblockRequest) error {
 // maxAuditFieldLen is the maximum length in bytes of a ticket number or an operator's name.
 const maxAuditFieldLen = 100
 
-// applyAuditFields prepends the ticket to the reason, and returns actor with the Person field appended. The
-// kernel-verified identity of the caller always comes first.
+// applyAuditFields prepends the ticket number to the reason, and returns actor with the staff member's name (u.Person)
+// appended. The kernel-verified identity of the caller always comes first.
 func (u *UnblockRequest) applyAuditFields(actor string) (string, error) {
 	for _, t := range []string{u.Ticket, u.Person} {
 		if len(t) > maxAuditFieldLen || Printable(t) != t {

@@ -28,13 +28,13 @@ import (
 
 // These constants limit the size and duration of requests.
 const (
-	maxBodySize   = 64 << 10
-	maxPrefixes   = 1000
-	maxRows       = 100_000 // maximum rows in a /v1/list response
-	maxTop        = 1000    // maximum rows in a /v1/top response
-	maxEvents     = 20_000  // maximum events in a /v1/reputation response
-	maxLookups    = 4       // maximum number of concurrent lookups
-	lookupTimeout = 15 * time.Second
+	maxBodySize         = 64 << 10
+	maxPrefixes         = 1000
+	maxListRows         = 100_000 // maximum rows in a /v1/list response
+	maxTopRows          = 1000    // maximum rows in a /v1/top response
+	maxReputationEvents = 20_000  // maximum events in a /v1/reputation response
+	maxLookups          = 4       // maximum number of concurrent lookups
+	lookupTimeout       = 15 * time.Second
 )
 
 // An Agent executes API requests. The actor parameter identifies the calling user for the audit trail. When a method
@@ -45,7 +45,7 @@ type Agent interface {
 	Why(netip.Prefix) (Why, error)
 	Top(limit int) (Top, error)
 	Lookup(ctx context.Context, a netip.Addr) (Lookup, error)
-	Reputation(a netip.Addr, limit int) (Reputation, error) // an invalid a selects all addresses
+	Reputation(a netip.Addr, limit int) (Reputation, error) // the zero Addr selects all monitored addresses
 	Block(actor string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error)
 	Unblock(actor string, p []netip.Prefix, hold time.Duration, reason string) ([]block.Result, error)
 	Allow(actor string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error)
@@ -171,8 +171,8 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 			return context.WithValue(context.WithValue(ctx, connKey{}, d), credsKey{}, connCreds(d.Conn))
 		},
 	}
-	// Each connection serves one request, because idle connections would occupy slots that other commands, such as
-	// `off`, need.
+	// Each connection serves one request. Idle connections would count against the connection limit and could crowd out
+	// urgent commands such as `mxshieldctl off`.
 	srv.SetKeepAlivesEnabled(false)
 	done := make(chan error, 1)
 	go func() { done <- door.Serve(srv, door.Listen(l, door.New(maxConns), identifyCaller)) }()
@@ -303,8 +303,8 @@ func (s *Server) registerManualRoutes(mux *http.ServeMux) {
 
 func (s *Server) handleTop(q url.Values) (any, error) {
 	limit, err := strconv.Atoi(cmp.Or(q.Get("limit"), "20"))
-	if err != nil || limit < 1 || limit > maxTop {
-		return nil, badRequest(fmt.Sprintf("limit %.20q is out of range", q.Get("limit")), fmt.Sprintf("1 to %d", maxTop))
+	if err != nil || limit < 1 || limit > maxTopRows {
+		return nil, badRequest(fmt.Sprintf("limit %.20q is out of range", q.Get("limit")), fmt.Sprintf("1 to %d", maxTopRows))
 	}
 	t, err := s.agent.Top(limit)
 	if err != nil {
@@ -387,8 +387,8 @@ func parseListQuery(q url.Values) (bq block.Query, err error) {
 			return bq, badRequest(fmt.Sprintf("limit %.20q is out of range", t), "0 gives as many as one answer can have")
 		}
 	}
-	if bq.Limit == 0 || bq.Limit > maxRows {
-		bq.Limit = maxRows
+	if bq.Limit == 0 || bq.Limit > maxListRows {
+		bq.Limit = maxListRows
 	}
 	if err := bq.After.UnmarshalText([]byte(q.Get("after"))); err != nil {
 		return bq, badRequest(err.Error(), `it is the "next" of an earlier answer`)

@@ -214,7 +214,7 @@ func TestOnlyRootMayChangeClusterKeys(t *testing.T) {
 	for _, c := range []struct {
 		p    clientCreds
 		want int
-	}{{clientCreds{known: true}, 200}, {clientCreds{known: true, uid: 1_000_001}, 403}, {clientCreds{}, 403}} {
+	}{{clientCreds{valid: true}, 200}, {clientCreds{valid: true, uid: 1_000_001}, 403}, {clientCreds{}, 403}} {
 		f := &fakeAgent{}
 		for _, body := range []string{`{"do":"add","key":"k"}`, `{"do":"use","id":"i"}`, `{"do":"remove","id":"i","force":true}`} {
 			r, err := http.NewRequestWithContext(context.WithValue(t.Context(), credsKey{}, c.p), "POST", "/v1/cluster/key", strings.NewReader(body))

@@ -8,25 +8,26 @@ import (
 	"time"
 )
 
-// Settings are the scoring settings that apply, after defaults and scaling.
+// Settings holds the effective scoring settings, after defaults and scaling have been applied.
 type Settings struct {
-	Threshold       float64 `json:"threshold"`
-	HalfLifeSeconds float64 `json:"half_life_seconds"`
-	ForSeconds      float64 `json:"for_seconds"` // duration of a first block
-	MaxSeconds      float64 `json:"max_seconds"` // maximum duration of a repeated block
-	IPv6Prefix      int     `json:"ipv6_prefix"`
-	// Points maps each rule to its points. For a rule that changes several scores, it has the largest change. Event
-	// kinds without a rule are listed with their weight.
+	Threshold       float64 `json:"threshold"`         // score at which a source is blocked
+	HalfLifeSeconds float64 `json:"half_life_seconds"` // time in which a score decays to half
+	ForSeconds      float64 `json:"for_seconds"`       // duration of a source's first block, in seconds
+	MaxSeconds      float64 `json:"max_seconds"`       // maximum duration of a repeated block, in seconds
+	IPv6Prefix      int     `json:"ipv6_prefix"`       // length of the IPv6 prefix that counts as one source
+	// Points maps each scoring rule to the points that it adds. For a rule that changes the scores of several
+	// categories, the value is the largest change. Event kinds without a rule are listed with their weight.
 	Points  map[string]float64 `json:"points"`
 	Changed []string           `json:"changed,omitempty"` // the keys of Points that differ from the default
 
-	NewInstallation *NewInstallation `json:"new_installation,omitempty"`
+	NewInstallation *NewInstallation `json:"new_installation,omitempty"` // set while the installation is new
 }
 
-// NewInstallation describes the limit on automatic blocks during the first days.
+// NewInstallation describes the limit on the duration of automatic blocks that applies during the first days after
+// installation.
 type NewInstallation struct {
-	ForSeconds float64   `json:"for_seconds"`
-	Until      time.Time `json:"until"`
+	ForSeconds float64   `json:"for_seconds"` // maximum duration of an automatic block, in seconds
+	Until      time.Time `json:"until"`       // when the installation stops counting as new
 }
 
 func formatSeconds(s float64) string { return FormatDuration(time.Duration(s * float64(time.Second))) }
@@ -49,7 +50,7 @@ func (s *Settings) PointList(names []string) string {
 	return strings.Join(list, ", ")
 }
 
-// String explains the limit.
+// String describes the limits that apply to automatic blocks while the installation is new.
 func (n *NewInstallation) String() string {
 	return fmt.Sprintf("this is a new installation: until %s its automatic blocks last at most %s, whatever block.for is, and cover no networks",
 		LocalTime(n.Until), formatSeconds(n.ForSeconds))

@@ -63,7 +63,7 @@ func escapeControls(s, except string) string {
 func NewTerminalWriter(w io.Writer) io.Writer { return &terminalWriter{w: w} }
 
 type terminalWriter struct {
-	mu          sync.Mutex // many goroutines write to the agent's log
+	mu          sync.Mutex // serializes writes, as many goroutines write to the agent's log
 	w           io.Writer
 	partialRune []byte // incomplete UTF-8 sequence, to be continued by the next Write
 }
@@ -72,7 +72,7 @@ func (tw *terminalWriter) Write(b []byte) (int, error) {
 	tw.mu.Lock()
 	defer tw.mu.Unlock()
 	if len(tw.partialRune) == 0 && !slices.ContainsFunc(b, func(c byte) bool { return (c < ' ' || c > '~') && c != '\n' && c != '\t' }) {
-		return tw.w.Write(b) // fast path for plain ASCII, which replay writes in bulk
+		return tw.w.Write(b) // fast path for plain ASCII, such as the bulk output of a log replay
 	}
 	text := append(tw.partialRune, b...)
 	end := len(text)

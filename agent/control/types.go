@@ -56,12 +56,12 @@ const DefaultSocket = "/run/mxshield/control.sock"
 // Status is the response to GET /v1/status.
 type Status struct {
 	Version string    `json:"version"`
-	Node    string    `json:"node"`
+	Node    string    `json:"node"` // name of this node
 	PID     int       `json:"pid"`
-	Started time.Time `json:"started"`
+	Started time.Time `json:"started"` // when the agent started
 	Now     time.Time `json:"now"`
 	DryRun  bool      `json:"dry_run"`
-	Off     *Off      `json:"off,omitempty"` // set while `off` has disabled dropping
+	Off     *Off      `json:"off,omitempty"` // set while `mxshieldctl off` has disabled dropping
 
 	Interfaces []Interface       `json:"interfaces"`
 	Ports      Ports             `json:"ports"`
@@ -69,28 +69,28 @@ type Status struct {
 	Accepted   int               `json:"blocked_with_accepted_mail"` // blocked sources that also had mail accepted
 	Packets    map[string]uint64 `json:"packets"`                    // packet counts by reason, since the BPF maps were created
 	Ended      uint64            `json:"sessions_ended"`             // open sessions of blocked sources closed since startup
-	Inputs     []Input           `json:"inputs"`
-	Kernel     []KernelTable     `json:"kernel,omitempty"`
-	Events     map[string]uint64 `json:"events"`      // event counts by kind, since the agent started
-	Made       map[string]uint64 `json:"blocks_made"` // blocks created by this agent since it started, by cause
-	Sources    int               `json:"sources"`
+	Inputs     []Input           `json:"inputs"`                     // status of each log input
+	Kernel     []KernelTable     `json:"kernel,omitempty"`           // fill level of each BPF map
+	Events     map[string]uint64 `json:"events"`                     // event counts by kind, since the agent started
+	Made       map[string]uint64 `json:"blocks_made"`                // blocks created by this agent since it started, by cause
+	Sources    int               `json:"sources"`                    // number of sources that have a score
 	// KnownSenders is the number of sources whose mail has been accepted.
 	KnownSenders int `json:"known_senders"`
 
-	EventsByMTA map[string]map[string]uint64 `json:"events_by_mta"` // Events, broken down by MTA
+	EventsByMTA map[string]map[string]uint64 `json:"events_by_mta"` // event counts by MTA and kind
 	SamplesLost uint64                       `json:"samples_lost"`  // drop samples lost because the agent was busy
 
-	State   State             `json:"state"`
+	State   State             `json:"state"`                // status of the state file
 	Never   []block.Never     `json:"never"`                // never-block rules, excluding DNS-based ones
 	Uses    map[string]uint64 `json:"allow_uses,omitempty"` // blocks prevented by each allowlist entry in the config
-	Senders []Sender          `json:"senders,omitempty"`
-	DNS     *DNS              `json:"dns,omitempty"`     // set if DNSBL or name lookups are enabled
-	Own     *OwnCount         `json:"own,omitempty"`     // set if the site's own addresses are monitored
-	Publish *Publish          `json:"publish,omitempty"` // set if the table is published as a DNSBL
-	Hold    *PreAcceptStatus  `json:"hold,omitempty"`    // set if dns.before_accept is enabled
-	Limits  *Limits           `json:"limits,omitempty"`  // nil if new connections are not rate-limited
-	Flood   *Flood            `json:"flood,omitempty"`   // set if limits.flood is enabled
-	Told    *ResponderStatus  `json:"told,omitempty"`    // set if tell_blocked is enabled
+	Senders []Sender          `json:"senders,omitempty"`    // DNS-based allowlist entries
+	DNS     *DNS              `json:"dns,omitempty"`        // DNS statistics; nil if DNS lookups are disabled
+	Own     *OwnCount         `json:"own,omitempty"`        // DNSBL status of the site's own addresses, if monitored
+	Publish *Publish          `json:"publish,omitempty"`    // status of the published DNSBL zone, if enabled
+	Hold    *PreAcceptStatus  `json:"hold,omitempty"`       // status of the pre-accept DNSBL check, if enabled
+	Limits  *Limits           `json:"limits,omitempty"`     // SYN rate limits; nil if there are none
+	Flood   *Flood            `json:"flood,omitempty"`      // status of admission control, if enabled
+	Told    *ResponderStatus  `json:"told,omitempty"`       // status of the SMTP rejection responder, if enabled
 	Cluster *ClusterStatus    `json:"cluster,omitempty"`
 	Metrics string            `json:"metrics,omitempty"` // listen address of the Prometheus endpoint
 	Notify  []NotifyChannel   `json:"notify,omitempty"`  // status of notification channels and hooks
@@ -102,25 +102,25 @@ type Status struct {
 	Warnings []string          `json:"warnings,omitempty"`
 	Notes    []string          `json:"notes,omitempty"` // informational messages that need no action
 
-	Complaints *Complaints `json:"complaints,omitempty"` // set if complaints have been received
+	Complaints *Complaints `json:"complaints,omitempty"` // spam complaint statistics; nil if there were none
 	Watchers   []Watcher   `json:"watchers,omitempty"`
 	Settings   *Settings   `json:"settings,omitempty"`
 
-	FloodSubmission *Flood `json:"flood_submission,omitempty"` // like Flood, but for the submission ports
+	FloodSubmission *Flood `json:"flood_submission,omitempty"` // status of admission control on the submission ports
 }
 
 // KernelTable is the fill level of a BPF map. exact_v4 and exact_v6 hold single addresses and /64s; cidr_v4 and cidr_v6
 // hold all other prefixes.
 type KernelTable struct {
-	Table    string `json:"table"`
-	Entries  int    `json:"entries"`
-	Capacity int    `json:"capacity"` // the exact maps grow before they reach this capacity
+	Table    string `json:"table"`    // name of the BPF map
+	Entries  int    `json:"entries"`  // number of entries in the map
+	Capacity int    `json:"capacity"` // maximum entries; the exact maps grow before they are full
 }
 
 // Off records when, why and by which user the shield was switched off.
 type Off struct {
-	Since  time.Time `json:"since"`
-	By     string    `json:"by"`
+	Since  time.Time `json:"since"` // when dropping was disabled
+	By     string    `json:"by"`    // user who disabled dropping
 	Reason string    `json:"reason,omitempty"`
 }
 
@@ -132,70 +132,70 @@ type Interface struct {
 
 // Ports lists the protected ports by group.
 type Ports struct {
-	MX         []uint16 `json:"mx"`
-	Submission []uint16 `json:"submission"`
+	MX         []uint16 `json:"mx"`                // ports on which other mail servers deliver mail
+	Submission []uint16 `json:"submission"`        // ports on which users submit mail
 	Mailbox    []uint16 `json:"mailbox,omitempty"` // IMAP, POP3 and ManageSieve ports detected on this host
 }
 
 // Input is the status of one log input.
 type Input struct {
 	ID         string    `json:"id"`
-	Of         string    `json:"of,omitempty"` // the glob pattern that matched this file
-	State      string    `json:"state"`
-	Detail     string    `json:"detail,omitempty"`
-	Lag        int64     `json:"lag_bytes"`
-	LagSeconds float64   `json:"lag_seconds"` // age of the last event read, while there is a backlog
-	Lines      uint64    `json:"lines"`
-	Truncated  uint64    `json:"truncated_lines,omitempty"`
-	Suppressed uint64    `json:"suppressed_messages,omitempty"`
-	Untrusted  uint64    `json:"untrusted_messages,omitempty"` // messages ignored because they did not come from an MTA user
-	Dropped    uint64    `json:"dropped_datagrams,omitempty"`
-	LastLine   time.Time `json:"last_line,omitzero"`
+	Of         string    `json:"of,omitempty"`                  // the glob pattern that matched this file
+	State      string    `json:"state"`                         // state of the reader, such as waiting or following
+	Detail     string    `json:"detail,omitempty"`              // human-readable explanation of the state
+	Lag        int64     `json:"lag_bytes"`                     // number of log bytes not yet read
+	LagSeconds float64   `json:"lag_seconds"`                   // age of the last event read, while there is a backlog
+	Lines      uint64    `json:"lines"`                         // number of lines read
+	Truncated  uint64    `json:"truncated_lines,omitempty"`     // number of lines that were too long to read in full
+	Suppressed uint64    `json:"suppressed_messages,omitempty"` // messages that rsyslog or journald reported as dropped
+	Untrusted  uint64    `json:"untrusted_messages,omitempty"`  // messages ignored because no MTA user sent them
+	Dropped    uint64    `json:"dropped_datagrams,omitempty"`   // syslog datagrams lost to a full receive buffer
+	LastLine   time.Time `json:"last_line,omitzero"`            // time of the last line read
 	LastError  string    `json:"last_error,omitempty"`
 }
 
 // Sender is a DNS-based allowlist entry: spf:NAME, domain:NAME or host:NAME.
 type Sender struct {
-	Rule      string    `json:"rule"`
-	Preset    bool      `json:"preset,omitempty"` // whether the entry is from the built-in list
-	Ranges    int       `json:"ranges"`           // ranges currently resolved; for domain:, the verified addresses
-	Refreshed time.Time `json:"refreshed,omitzero"`
-	Next      time.Time `json:"next,omitzero"`
-	Error     string    `json:"error,omitempty"`
-	Notes     []string  `json:"notes,omitempty"` // parts of the SPF record that were skipped, and why
+	Rule      string    `json:"rule"`               // allowlist entry, such as spf:example.org
+	Preset    bool      `json:"preset,omitempty"`   // whether the entry is from the built-in list
+	Ranges    int       `json:"ranges"`             // number of resolved ranges; for domain:, of verified addresses
+	Refreshed time.Time `json:"refreshed,omitzero"` // time of the last DNS refresh
+	Next      time.Time `json:"next,omitzero"`      // time of the next DNS refresh
+	Error     string    `json:"error,omitempty"`    // why the last DNS refresh failed
+	Notes     []string  `json:"notes,omitempty"`    // parts of the SPF record that were skipped, and why
 
-	// By, Reason, Since and Until are set for entries added at run time. Such entries apply only to this host.
+	// By is the user who added the entry at run time. Entries added that way apply only to this host.
 	By     string    `json:"by,omitempty"`
 	Reason string    `json:"reason,omitempty"`
-	Since  time.Time `json:"since,omitzero"`
-	Until  time.Time `json:"until,omitzero"`
+	Since  time.Time `json:"since,omitzero"` // when an entry was added at run time
+	Until  time.Time `json:"until,omitzero"` // expiry of an entry added at run time
 
-	Used     uint64    `json:"used,omitempty"` // blocks prevented, counted at most once per hour and source
-	LastUsed time.Time `json:"last_used,omitzero"`
+	Used     uint64    `json:"used,omitempty"`     // blocks prevented, counted at most once per hour for each source
+	LastUsed time.Time `json:"last_used,omitzero"` // when the entry last prevented a block
 }
 
 // OwnCount counts the site's own addresses that are monitored on DNSBLs, and those that are listed.
 type OwnCount struct {
-	Watched int            `json:"watched"`
-	Unknown int            `json:"unknown,omitempty"` // addresses for which some DNSBL has no recent result
-	Listed  int            `json:"listed"`
-	Lists   map[string]int `json:"lists"` // number of listed addresses per DNSBL
+	Watched int            `json:"watched"`           // number of addresses monitored
+	Unknown int            `json:"unknown,omitempty"` // number of addresses that lack a recent result from some DNSBL
+	Listed  int            `json:"listed"`            // number of addresses on at least one DNSBL
+	Lists   map[string]int `json:"lists"`             // number of listed addresses per DNSBL
 }
 
 // Publish is the status of dns.publish, which serves the block table as a DNSBL.
 type Publish struct {
-	Zone    string `json:"zone"`
+	Zone    string `json:"zone"`            // zone that lists the blocked sources
 	Known   string `json:"known,omitempty"` // zone that lists the known senders
-	Listen  string `json:"listen"`
-	Queries uint64 `json:"queries"`
-	Listed  uint64 `json:"listed"`  // responses that reported a listing
-	Refused uint64 `json:"refused"` // queries refused because the client is not in dns.publish.clients
+	Listen  string `json:"listen"`          // listen address of the DNS server
+	Queries uint64 `json:"queries"`         // number of DNS queries received
+	Listed  uint64 `json:"listed"`          // responses that reported a listing
+	Refused uint64 `json:"refused"`         // queries refused because the client is not in dns.publish.clients
 }
 
 // State is the status of the state file.
 type State struct {
 	Path  string `json:"path"`
-	Bytes int64  `json:"bytes"`
+	Bytes int64  `json:"bytes"`           // size of the state file
 	Error string `json:"error,omitempty"` // why the last write failed
 }
 
@@ -212,7 +212,7 @@ type Limits struct {
 type ResponderStatus struct {
 	Why     string `json:"why,omitempty"` // reason why the responder is inactive; empty if it is active
 	Knocks  uint64 `json:"knocks"`        // connection attempts by blocked sources reported to the agent
-	Invited uint64 `json:"invited"`       // attempts that were admitted to the responder
+	Invited uint64 `json:"invited"`       // connection attempts that were passed to the responder
 	Begun   uint64 `json:"begun"`         // SMTP sessions started
 	Heard   uint64 `json:"heard"`         // sessions in which the rejection was delivered
 }
@@ -222,18 +222,18 @@ type Flood struct {
 	Since     time.Time `json:"since,omitzero"`        // start of the current flood; zero if there is none
 	Share     float64   `json:"share,omitempty"`       // fraction of unknown clients admitted each second
 	Room      int       `json:"room,omitempty"`        // observed maximum of concurrent MTA sessions
-	Served    int       `json:"served"`                // sessions being served at the last count
-	Waiting   int       `json:"waiting"`               // connections waiting for an MTA process at the last count
-	Strangers int       `json:"strangers"`             // served and waiting connections from unknown clients
-	Few       bool      `json:"few_sources,omitempty"` // set if a few addresses cause most of the load, which is not a flood
+	Served    int       `json:"served"`                // number of SMTP sessions that the MTA is serving
+	Waiting   int       `json:"waiting"`               // number of connections waiting for an MTA process
+	Strangers int       `json:"strangers"`             // number of served or waiting connections from unknown clients
+	Few       bool      `json:"few_sources,omitempty"` // whether a few addresses cause most of the load (not a flood)
 	Known     int       `json:"known"`                 // number of known senders, which are never delayed
 	Floods    uint64    `json:"floods"`                // floods detected since the agent started
-	Ended     uint64    `json:"ended"`                 // sessions closed for exceeding the per-source limit or idling in a flood
-	KeptOut   int       `json:"kept_out,omitempty"`    // penalized clients and over-limit networks not currently admitted
+	Ended     uint64    `json:"ended"`                 // sessions closed as idle in a flood or over a per-source limit
+	KeptOut   int       `json:"kept_out,omitempty"`    // number of penalized clients and over-limit networks denied
 }
 
 // Top is the response to GET /v1/top, which lists the sources whose packets are currently dropped. Rates are in packets
-// per second. They are counted for blocks, and estimated from samples otherwise.
+// per second. For blocked sources they come from exact counters, and for other drops they are estimated from samples.
 type Top struct {
 	Now         time.Time          `json:"now"`
 	SampleEvery int                `json:"sample_every"`   // one in this many dropped packets is sampled
@@ -241,20 +241,20 @@ type Top struct {
 	Lost        uint64             `json:"samples_lost"`   // samples lost since startup because the agent was busy
 	Reasons     map[string]float64 `json:"reasons"`        // total drop rate by reason
 	Talkers     []Talker           `json:"talkers"`        // top talkers, highest rate first
-	Live        *Live              `json:"live,omitempty"` // set if the query has "newest"
+	Live        *Live              `json:"live,omitempty"` // status summary; set if the "newest" parameter was given
 }
 
 // Talker is a source or blocked network whose packets are dropped.
 type Talker struct {
-	Source  netip.Prefix       `json:"source"`          // IPv4 /32, IPv6 /64, or a blocked network with no identified source
+	Source  netip.Prefix       `json:"source"`          // an IPv4 /32 or IPv6 /64, or else the whole blocked network
 	Rate    float64            `json:"rate"`            // lower bound of the drop rate
 	Error   float64            `json:"error,omitempty"` // maximum amount by which Rate is underestimated
-	Reasons map[string]float64 `json:"reasons"`
-	Ports   []uint16           `json:"ports"` // destination ports; 0 if the port could not be read
-	Last    time.Time          `json:"last"`
-	Block   netip.Prefix       `json:"block,omitzero"` // prefix of the deciding entry, if any
+	Reasons map[string]float64 `json:"reasons"`         // drop rate by reason
+	Ports   []uint16           `json:"ports"`           // destination ports; 0 if the port could not be read
+	Last    time.Time          `json:"last"`            // time of the last observed drop
+	Block   netip.Prefix       `json:"block,omitzero"`  // prefix of the table entry that causes the drops, if any
 	Cause   string             `json:"cause,omitempty"`
-	Drops   uint64             `json:"drops,omitempty"` // exact number of packets dropped by the deciding entry
+	Drops   uint64             `json:"drops,omitempty"` // exact number of packets that the blocking entry dropped
 }
 
 // Listed is one row of a /v1/list response.
@@ -262,11 +262,11 @@ type Listed struct {
 	block.Listed
 	Drops uint64 `json:"drops"` // packets dropped since the prefix was installed in the kernel
 
-	// By, Used and LastUsed are set only for allows. By is empty for an allow created on another host or by an older
-	// agent.
+	// By is the user who created the entry. It is set only for allows, and is empty for one created on another host or
+	// by an older agent.
 	By       string    `json:"by,omitempty"`
-	Used     uint64    `json:"used,omitempty"` // blocks prevented or overridden, counted once per hour and source
-	LastUsed time.Time `json:"last_used,omitzero"`
+	Used     uint64    `json:"used,omitempty"`     // blocks averted by an allow, counted once per source and hour
+	LastUsed time.Time `json:"last_used,omitzero"` // when an allow last averted a block
 }
 
 // List is the response to GET /v1/list. Total counts all matching entries, and Entries holds the newest of them, at
@@ -274,7 +274,7 @@ type Listed struct {
 // indicate whether more entries follow.
 type List struct {
 	Entries []Listed `json:"entries"`
-	Total   int      `json:"total"`
+	Total   int      `json:"total"`              // number of matching entries
 	LeftOut int      `json:"left_out,omitempty"` // number of matching entries omitted from Entries
 	Next    string   `json:"next,omitempty"`     // cursor for the next page; empty on the last page
 }
@@ -286,10 +286,10 @@ type Lookup struct {
 	Node      string         `json:"node"`
 	Now       time.Time      `json:"now"`
 	Decision  block.Decision `json:"decision"`
-	Words     string         `json:"words"` // the decision as a sentence
-	Lists     []ListAnswer   `json:"lists"`
-	Sum       float64        `json:"sum"` // total points from all lists
-	Threshold float64        `json:"threshold"`
+	Words     string         `json:"words"`             // the blocking decision as a sentence
+	Lists     []ListAnswer   `json:"lists"`             // result of each DNSBL and DNSWL
+	Sum       float64        `json:"sum"`               // total points from all lists
+	Threshold float64        `json:"threshold"`         // score at which a source is blocked
 	RDNS      string         `json:"rdns"`              // reverse DNS result: verified, none, mismatch or temporary
 	Names     []Name         `json:"names,omitempty"`   // up to 8 names from PTR records
 	Allowed   string         `json:"allowed,omitempty"` // rule that exempts the address from automatic blocks
@@ -305,110 +305,110 @@ type Reputation struct {
 	Own      []OwnAddress       `json:"own"`             // monitored addresses, listed ones first
 	Events   []ReputationEvent  `json:"events"`          // listing changes, newest first
 	Listings []OwnListing       `json:"listings"`        // listing periods, newest first
-	About    *OwnAddressDetails `json:"about,omitempty"` // set if a single address was queried
+	About    *OwnAddressDetails `json:"about,omitempty"` // details of the address, if a single one was queried
 }
 
 // OwnAddress is one of the site's own addresses, which the agent monitors on DNSBLs.
 type OwnAddress struct {
 	Address netip.Addr      `json:"address"`
-	Asked   time.Time       `json:"asked,omitzero"`
-	Next    time.Time       `json:"next,omitzero"`
-	Lists   []OwnListStatus `json:"lists"`
-	Fit     string          `json:"fit,omitempty"`   // suitability for a customer: yes, wait, no or unknown
-	Words   string          `json:"words,omitempty"` // Fit as a sentence, including past listings
+	Asked   time.Time       `json:"asked,omitzero"`  // time of the last DNSBL query
+	Next    time.Time       `json:"next,omitzero"`   // time of the next DNSBL query
+	Lists   []OwnListStatus `json:"lists"`           // last known result of each DNSBL
+	Fit     string          `json:"fit,omitempty"`   // whether a customer should be given it: yes, wait, no or unknown
+	Words   string          `json:"words,omitempty"` // summary of the address's DNSBL history, as a sentence
 }
 
 // OwnListStatus is the last known result of one DNSBL for an address. If the latest query failed, Why holds the reason.
 type OwnListStatus struct {
 	ListAnswer
-	Since   time.Time `json:"since,omitzero"`
-	Checked time.Time `json:"checked,omitzero"`
+	Since   time.Time `json:"since,omitzero"`   // when the DNSBL first returned this result
+	Checked time.Time `json:"checked,omitzero"` // when the DNSBL last returned this result
 }
 
 // ReputationEvent is a change in the DNSBL listing of one of the site's own addresses.
 type ReputationEvent struct {
 	Time    time.Time    `json:"time"`
 	Address netip.Addr   `json:"address"`
-	List    string       `json:"list"`
-	What    string       `json:"what"` // one of listed, delisted, changed
-	Codes   []netip.Addr `json:"codes,omitempty"`
-	Words   string       `json:"words,omitempty"`
-	TXT     string       `json:"txt,omitempty"`
+	List    string       `json:"list"`            // DNSBL whose listing changed
+	What    string       `json:"what"`            // one of listed, delisted, changed
+	Codes   []netip.Addr `json:"codes,omitempty"` // return codes (A records) from the DNSBL
+	Words   string       `json:"words,omitempty"` // description of the listing
+	TXT     string       `json:"txt,omitempty"`   // TXT record returned by the DNSBL
 }
 
 // Name is a name from the PTR record of an address. It is trustworthy only if it is forward-confirmed (Verified).
 type Name struct {
 	Name     string `json:"name"`
-	Verified bool   `json:"verified"`
+	Verified bool   `json:"verified"` // whether the name resolves back to the address
 }
 
 // ListAnswer is the result of looking up an address on one DNSBL or DNSWL.
 type ListAnswer struct {
 	Zone   string       `json:"zone"`
-	Says   string       `json:"says"` // result: listed, welcome, neutral, clean, unknown or no_ipv6
-	Codes  []netip.Addr `json:"codes,omitempty"`
-	Points float64      `json:"points"`
-	Words  string       `json:"words,omitempty"`
-	TXT    string       `json:"txt,omitempty"`  // TXT record returned by the list
-	Page   string       `json:"page,omitempty"` // URL of the list's lookup and delisting page
-	Why    string       `json:"why,omitempty"`  // reason why the result is unknown
+	Says   string       `json:"says"`            // result: listed, welcome, neutral, clean, unknown or no_ipv6
+	Codes  []netip.Addr `json:"codes,omitempty"` // return codes (A records) from the list
+	Points float64      `json:"points"`          // points that the result adds to the score
+	Words  string       `json:"words,omitempty"` // description of the result
+	TXT    string       `json:"txt,omitempty"`   // TXT record returned by the list
+	Page   string       `json:"page,omitempty"`  // URL of the list's lookup and delisting page
+	Why    string       `json:"why,omitempty"`   // reason why the result is unknown
 }
 
 // Why is the response to GET /v1/why, which explains the decision for a prefix.
 type Why struct {
 	Prefix   netip.Prefix   `json:"prefix"`
 	Decision block.Decision `json:"decision"`
-	Words    string         `json:"words"`           // the decision as a sentence
-	Drops    uint64         `json:"drops"`           // packets dropped by the deciding entry
+	Words    string         `json:"words"`           // the blocking decision as a sentence
+	Drops    uint64         `json:"drops"`           // packets dropped by the entry that blocks the prefix
 	Owner    *Owner         `json:"owner,omitempty"` // AS and country of the prefix
 	Now      time.Time      `json:"now"`
 	Entries  []block.Entry  `json:"entries,omitempty"` // entries that cover the prefix, whether in effect or not
-	// Evidence is what the logs showed about the source up to the block. Known is the current evidence.
+	// Evidence is what the logs showed about the source up to the time it was blocked.
 	Evidence *Evidence `json:"evidence,omitempty"`
-	Known    *Evidence `json:"known,omitempty"`
+	Known    *Evidence `json:"known,omitempty"` // evidence that the logs currently show about the source
 	// Grounds is the replicated evidence summary of the deciding automatic block. It is nil for blocks created or
 	// relayed by a release without evidence summaries.
 	Grounds  *Grounds `json:"grounds,omitempty"`
 	Lists    string   `json:"lists,omitempty"`   // recent DNSBL results for the source
 	Before   string   `json:"before,omitempty"`  // DNSBL results of the pre-accept check
 	Ports    []uint16 `json:"ports,omitempty"`   // ports that the block closes
-	Waits    string   `json:"waits,omitempty"`   // admission control status, such as "has to wait until ..."
+	Waits    string   `json:"waits,omitempty"`   // how admission control delays the source, as text
 	NoWait   string   `json:"no_wait,omitempty"` // reason why the source is never delayed in a flood
-	History  []Audit  `json:"history,omitempty"`
+	History  []Audit  `json:"history,omitempty"` // audit trail of the prefix
 	Unblock  string   `json:"unblock,omitempty"` // description of what an unblock would do
-	Parole   string   `json:"parole,omitempty"`  // how a known sender can prove a false positive (probation)
+	Parole   string   `json:"parole,omitempty"`  // how the source can end its block through probation
 	Page     string   `json:"page,omitempty"`    // URL of the page that explains the block to the sender
 	Warnings []string `json:"warnings,omitempty"`
 
-	Shortened string `json:"shortened,omitempty"` // why the block is shorter than block.for
+	Shortened string `json:"shortened,omitempty"` // why the block is shorter than the configured duration
 }
 
 // Evidence explains the score of a source, with event counts and a few log lines without personal data.
 type Evidence struct {
 	Prefix    netip.Prefix      `json:"prefix"`
-	Words     string            `json:"words"`
-	Score     float64           `json:"score"`
-	Threshold float64           `json:"threshold"`
-	Counts    map[string]uint32 `json:"counts,omitempty"`
-	Accepted  uint32            `json:"accepted"`
-	First     time.Time         `json:"first,omitzero"`
-	Last      time.Time         `json:"last,omitzero"`
-	Samples   []string          `json:"samples,omitempty"`
-	Reason    string            `json:"reason,omitempty"` // the rules that contributed the most points
-	Sums      []Sum             `json:"sums,omitempty"`   // score breakdown by category, highest first
+	Words     string            `json:"words"`             // summary of the evidence as text
+	Score     float64           `json:"score"`             // points in the highest-scoring category
+	Threshold float64           `json:"threshold"`         // score at which a source is blocked
+	Counts    map[string]uint32 `json:"counts,omitempty"`  // number of log events by kind
+	Accepted  uint32            `json:"accepted"`          // accepted messages minus spam; decays over time
+	First     time.Time         `json:"first,omitzero"`    // time of the first offence
+	Last      time.Time         `json:"last,omitzero"`     // time of the latest offence
+	Samples   []string          `json:"samples,omitempty"` // example log lines
+	Reason    string            `json:"reason,omitempty"`  // the rules that contributed the most points
+	Sums      []Sum             `json:"sums,omitempty"`    // score breakdown by category, highest first
 }
 
 // Grounds is the decoded evidence summary of an automatic block. It contains no log lines.
 type Grounds struct {
-	Words  string      `json:"words"`
+	Words  string      `json:"words"`            // summary of the evidence as text
 	Reason string      `json:"reason,omitempty"` // the rules that contributed the most points
-	Sum    *Sum        `json:"sum,omitempty"`    // breakdown of the score
+	Sum    *Sum        `json:"sum,omitempty"`    // breakdown of the score that caused the block
 	Lists  []BlockList `json:"lists,omitempty"`  // DNSBLs that contributed to the block
 }
 
 // BlockList is a DNSBL that lists a blocked source.
 type BlockList struct {
-	Number uint16 `json:"number"`
+	Number uint16 `json:"number"`         // numeric ID of the DNSBL
 	Name   string `json:"name,omitempty"` // empty if this host does not know the list
 	Page   string `json:"page,omitempty"` // URL of the list's delisting page
 }
@@ -421,28 +421,27 @@ func (l *BlockList) Words() string {
 	return l.Name
 }
 
-// Sum breaks down a source's score in one category: the points by rule, the score before the first offence (Before),
-// and the points lost to decay (Faded).
+// Sum is the breakdown of a source's score in one category of offence.
 type Sum struct {
-	Charge string  `json:"charge"`
-	Points float64 `json:"points"`
-	Before float64 `json:"before,omitempty"`
-	Rules  []Rule  `json:"rules,omitempty"`
-	Faded  float64 `json:"faded,omitempty"`
-	Words  string  `json:"words"`
+	Charge string  `json:"charge"`           // category of offence
+	Points float64 `json:"points"`           // total points in the category
+	Before float64 `json:"before,omitempty"` // score before the first offence
+	Rules  []Rule  `json:"rules,omitempty"`  // points contributed by each scoring rule
+	Faded  float64 `json:"faded,omitempty"`  // points lost to decay
+	Words  string  `json:"words"`            // score breakdown as text
 }
 
 // Rule is the contribution of one scoring rule to a Sum.
 type Rule struct {
-	Rule   string  `json:"rule"`
-	Times  uint32  `json:"times"`
-	Points float64 `json:"points"`
+	Rule   string  `json:"rule"`   // name of the scoring rule
+	Times  uint32  `json:"times"`  // number of times that the rule matched
+	Points float64 `json:"points"` // total points that the rule contributed
 }
 
 // Audit is one record in the audit trail of an address.
 type Audit struct {
 	Time   time.Time    `json:"time"`
-	Who    string       `json:"who"`
+	Who    string       `json:"who"` // user or peer that performed the action
 	Action string       `json:"action"`
 	Prefix netip.Prefix `json:"prefix,omitzero"`
 	Detail string       `json:"detail,omitempty"`
@@ -461,7 +460,7 @@ func (a *Audit) By() string {
 // host:NAME.
 type BlockRequest struct {
 	Prefix string `json:"prefix"`
-	For    string `json:"for,omitempty"`
+	For    string `json:"for,omitempty"` // duration of the block or allow, or "forever"
 	Reason string `json:"reason,omitempty"`
 }
 
@@ -469,7 +468,7 @@ type BlockRequest struct {
 // during which no automatic block is created: one hour if empty, and none if "0s".
 type UnblockRequest struct {
 	Prefixes []string `json:"prefixes"`
-	Hold     string   `json:"hold,omitempty"`
+	Hold     string   `json:"hold,omitempty"` // duration of the grace period
 	Reason   string   `json:"reason,omitempty"`
 	Allow    string   `json:"allow,omitempty"` // duration for which to also allow the prefixes, or "forever"
 	// Ticket is a helpdesk ticket number, and Person is the name of the staff member. Both are recorded in the audit
@@ -477,7 +476,7 @@ type UnblockRequest struct {
 	Ticket string `json:"ticket,omitempty"`
 	Person string `json:"person,omitempty"`
 
-	Cause string    `json:"cause,omitempty"`
+	Cause string    `json:"cause,omitempty"` // select the blocks that have this cause
 	Since time.Time `json:"since,omitzero"`  // select blocks that started at or after this time
 	All   bool      `json:"all,omitempty"`   // select all blocks, including manual ones
 	Count bool      `json:"count,omitempty"` // count the selected blocks without lifting them
@@ -490,7 +489,7 @@ type OffRequest struct {
 
 // Done is the response to a request that changes state.
 type Done struct {
-	Words   string         `json:"words"`
+	Words   string         `json:"words"` // outcome of the request as a sentence
 	Results []block.Result `json:"results,omitempty"`
 	Senders []Sender       `json:"senders,omitempty"` // DNS-based allowlist entries that were added or removed
 	Total   int            `json:"total,omitempty"`   // number of blocks that a bulk unblock lifted or would lift
@@ -500,7 +499,7 @@ type Done struct {
 
 // Error is an error response of the API.
 type Error struct {
-	Status int    `json:"-"`
+	Status int    `json:"-"` // HTTP status code
 	Text   string `json:"error"`
 	Hint   string `json:"hint,omitempty"`
 }

@@ -20,15 +20,15 @@ type WatchAgent interface {
 // WatchResponse is the response to GET /v1/watch. To continue, pass Place as the "after" parameter.
 type WatchResponse struct {
 	Changes []Change  `json:"changes"`
-	Place   string    `json:"place"`
+	Place   string    `json:"place"` // cursor at which to continue watching
 	Now     time.Time `json:"now"`
 }
 
 // Change is the JSON form of a [block.Change]. Its entry has the same fields as in a /v1/list response.
 type Change struct {
-	What  block.ChangeKind `json:"what"`
-	Place string           `json:"place"`
-	At    time.Time        `json:"at"`
+	What  block.ChangeKind `json:"what"`  // kind of change
+	Place string           `json:"place"` // cursor at which to resume after this change
+	At    time.Time        `json:"at"`    // time of the change
 	*Listed
 	Feed *block.FeedInfo `json:"feed,omitempty"`
 }
@@ -83,8 +83,8 @@ func (s *Server) registerWatchRoute(mux *http.ServeMux) {
 }
 
 // pollWatch replies and returns nil if there are changes, ctx has expired or the server is busy. Otherwise it returns a
-// channel that signals the next change. It holds a slot for long responses only while it runs, even if the agent
-// panics.
+// channel that signals the next change. It counts against the limit on concurrent large responses only until it returns
+// or panics, and not during the wait for a change.
 func (s *Server) pollWatch(ctx context.Context, w http.ResponseWriter, r *http.Request, agent WatchAgent) <-chan struct{} {
 	release, err := s.limiter.acquire(r.Context())
 	if err != nil {

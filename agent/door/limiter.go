@@ -62,7 +62,7 @@ func New(n int) *Limiter {
 	return &Limiter{maxSlots: n, slots: map[*Slot]struct{}{}, slotsPerNet: map[string]int{}, slotsPerHost: map[string]int{}}
 }
 
-// Slot is one connection's share of a Limiter. A new slot is idle.
+// A Slot is the permit for one open connection, issued by a Limiter. A new slot counts as idle.
 type Slot struct {
 	limiter          *Limiter
 	client           Client
@@ -99,7 +99,7 @@ func (l *Limiter) add(n *Slot) (evicted *Slot) {
 	defer l.mu.Unlock()
 	l.slots[n] = struct{}{}
 	l.adjustCountsLocked(n.client, 1)
-	l.setStateLocked(n, true) // the client could not send a request yet, so idle clients are evicted first
+	l.setStateLocked(n, true) // count the new client as waiting, so that idle ones are evicted first
 	if len(l.slots) > l.maxSlots {
 		for c := range l.slots {
 			if evicted == nil || l.evictsBeforeLocked(c, evicted) {

@@ -48,7 +48,8 @@ func Addr(a net.Addr) netip.Addr {
 func (l *Listener) Accept() (net.Conn, error) {
 	for {
 		if l.saturated.Swap(false) {
-			// The longest idle connection is evicted first, so each pause extends the life of all the others.
+			// The limiter is full, so slow down accepting. Each new connection evicts the longest idle one, so the
+			// pause gives existing connections time to send their requests.
 			time.Sleep(evictionGracePeriod / time.Duration(l.limiter.maxSlots))
 		}
 		c, err := l.Listener.Accept()
@@ -88,7 +89,8 @@ func (c *Conn) WriteBlockedFor() time.Duration {
 	return 0
 }
 
-// Write marks the response as sent before it blocks, so that a client that does not read also counts as idle.
+// Write writes to the connection. It marks the response as sent even if the write blocks, so that a client that does
+// not read also counts as idle.
 func (c *Conn) Write(b []byte) (int, error) {
 	if c.multiWrite {
 		unread := time.AfterFunc(stalledWriteTimeout, c.slot.MarkResponded)

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// Count formats a number with its noun, as in "1 warning" or "2 warnings". It is in this package because all code that
-// produces messages for users imports it.
+// Count formats a number with its noun, as in "1 warning" or "2 warnings". It is in package hint because all code that
+// produces messages for users already imports that package.
 func Count[N ~int | ~int64 | ~uint32 | ~uint64](n N, singular, plural string) string {
 	if n == 1 {
 		return "1 " + singular

@@ -60,7 +60,7 @@ func IsUnroutable(p netip.Prefix) bool {
 type List struct {
 	Prefixes []netip.Prefix
 	LeftOut  int // number of prefixes omitted because they are private, loopback or otherwise unroutable
-	Spared   int // number of entries that the list itself exempts: exceptions, captchas and simulated decisions
+	Spared   int // number of entries skipped as exceptions, captchas or simulated bans
 
 	exceptions netipx.IPSetBuilder
 	jsonDepth  int // nesting depth of the JSON value being read
@@ -159,7 +159,7 @@ func (l *List) addRange(from, to netip.Addr) error {
 
 // trailingZeroBits returns the number of trailing zero bits in a.
 func trailingZeroBits(a netip.Addr) (n int) {
-	b := a.As16() // An IPv4 address is preceded by one bits, which end the count.
+	b := a.As16() // In this form, the ::ffff: prefix stops the count at 32 for IPv4.
 	for i := len(b) - 1; i >= 0; i-- {
 		if b[i] != 0 {
 			return n + bits.TrailingZeros8(b[i])
@@ -262,7 +262,7 @@ func (l *List) readLine(line string) error {
 		return l.addAll(strings.Fields(banned))
 	}
 	if strings.HasPrefix(line, "[{'") {
-		return l.addQuoted(line)
+		return l.addQuotedAddresses(line)
 	}
 	words := splitColumns(line)
 	switch {
@@ -348,9 +348,9 @@ func (l *List) addAll(words []string) error {
 	return nil
 }
 
-// addQuoted adds the addresses in a line such as [{'postfix': ['192.0.2.7']}]. A string before a colon is a jail name
-// and is skipped.
-func (l *List) addQuoted(line string) error {
+// addQuotedAddresses adds the addresses in a line such as [{'postfix': ['192.0.2.7']}]. A string before a colon is a
+// jail name and is skipped.
+func (l *List) addQuotedAddresses(line string) error {
 	parts := strings.Split(line, "'")
 	for i := 1; i+1 < len(parts); i += 2 {
 		if !strings.HasPrefix(parts[i+1], ":") {

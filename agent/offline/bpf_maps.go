@@ -13,7 +13,7 @@ import (
 // dropped.
 type kernelSink struct {
 	maps      *bpf.Pinned
-	replaying bool // set while saved orders are replayed, which the maps already reflect
+	replaying bool // set while reapplying saved changes that the maps already reflect
 }
 
 func openKernelSink(pins string) (*kernelSink, error) {

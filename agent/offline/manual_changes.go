@@ -14,9 +14,9 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file implements manual changes, which are saved as orders for the agent to apply at its next start.
+// This file implements manual changes. Each is saved to a file as an Order, which the agent applies at its next start.
 
-// Block implements the block command by saving an order for the agent.
+// Block implements the block command by saving the change for the agent's next start.
 func (a *Agent) Block(_ string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
 	o := a.newOrder(Block, reason, p)
 	if !forever {
@@ -25,7 +25,8 @@ func (a *Agent) Block(_ string, p netip.Prefix, d time.Duration, forever bool, r
 	return firstResult(a.applyAndSave(o))
 }
 
-// Unblock implements the unblock command. It ends the blocks in the kernel and saves an order for the agent.
+// Unblock implements the unblock command. It ends the blocks in the kernel and saves the change for the agent's next
+// start.
 func (a *Agent) Unblock(_ string, list []netip.Prefix, hold time.Duration, reason string) ([]block.Result, error) {
 	o := a.newOrder(Unblock, reason, list...)
 	o.Until = o.Time.Add(hold)
@@ -42,7 +43,8 @@ func (a *Agent) UnblockAll(_ string, q block.Query, hold time.Duration, reason s
 	return len(list), err
 }
 
-// Allow implements the "allow add" command. It lets p pass in the kernel and saves an order for the agent.
+// Allow implements the "allow add" command. It lets p pass in the kernel and saves the change for the agent's next
+// start.
 func (a *Agent) Allow(_ string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
 	o := a.newOrder(Allow, reason, p)
 	if !forever {
@@ -51,7 +53,7 @@ func (a *Agent) Allow(_ string, p netip.Prefix, d time.Duration, forever bool, r
 	return firstResult(a.applyAndSave(o))
 }
 
-// Disallow implements the "allow remove" command by saving an order for the agent.
+// Disallow implements the "allow remove" command by saving the change for the agent's next start.
 func (a *Agent) Disallow(_ string, p netip.Prefix) (block.Result, error) {
 	if a.table.Allowed(p, a.now()) {
 		return firstResult(a.applyAndSave(a.newOrder(Disallow, "", p)))
@@ -84,8 +86,8 @@ func (a *Agent) applyAndSave(o *Order) (results []block.Result, err error) {
 	return results, errors.Join(errs...)
 }
 
-// maxRefusalDetails is the maximum number of rejected orders for which a reason is returned.
-const maxRefusalDetails = 100
+// maxRejectionDetails is the maximum number of rejected changes in a bulk request for which a reason is returned.
+const maxRejectionDetails = 100
 
 // Orders applies a list of changes as far as is possible without an agent, and saves them in a single file for the
 // agent's next start.
@@ -105,7 +107,7 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 		}
 		r, err := a.table.Apply(o.Entry(from.Prefix), now)
 		if err != nil {
-			if summary.Refused++; len(summary.Why) < maxRefusalDetails {
+			if summary.Refused++; len(summary.Why) < maxRejectionDetails {
 				summary.Why = append(summary.Why, control.Refusal{Prefix: from.Prefix, Error: err.Error(), Hint: hint.Of(err)})
 			}
 			continue

@@ -43,10 +43,9 @@ const defaultBlockDuration = 72 * time.Hour
 type Agent struct {
 	control.Agent // always nil; all other requests need a running agent
 
-	// Saved is the time of the last write to the state file, or zero if the file could not be read. Trouble is the
-	// error, if any, from reading the saved state.
+	// Saved is the time of the last write to the state file, or zero if the file could not be read.
 	Saved   time.Time
-	Trouble error
+	Trouble error // error from reading the saved state, if any
 
 	stateDir, user string
 	node           string
@@ -100,9 +99,9 @@ func (a *Agent) load() {
 		}
 		for range maxLoadAttempts {
 			a.resetTable()
-			rejectingLists := map[uint16]bool{} // DNSBLs by which the MTA rejects, inferred from the BPF maps
+			rejectingLists := map[uint16]bool{} // DNSBLs that the MTA rejects by, inferred from the BPF maps
 			a.Trouble = a.state.Entries(func(e block.Entry) {
-				_, _ = a.table.Load(e) // The agent would reject an invalid entry too.
+				_, _ = a.table.Load(e) // Skip invalid entries, as the agent would.
 				if e.List != 0 && !rejectingLists[e.List] {
 					_, rejectingLists[e.List] = a.kernel.lookup(e.Prefix)
 				}
@@ -142,14 +141,14 @@ func (a *Agent) loadFeeds() {
 	}
 }
 
-// replayPendingOrders applies the saved orders to the block table. It leaves the BPF maps alone, which already reflect
-// them.
+// replayPendingOrders applies the manual changes that were saved for the agent to the in-memory block table. It does
+// not write to the BPF maps, which already reflect those changes.
 func (a *Agent) replayPendingOrders() {
 	if a.kernel != nil {
 		a.kernel.replaying = true
 		defer func() { a.kernel.replaying = false }()
 	}
-	list, _ := Orders(a.stateDir) // On error, responses are merely less up to date.
+	list, _ := Orders(a.stateDir) // On error, the table merely lacks the pending changes.
 	for _, w := range list {
 		if w.Err != nil {
 			continue
@@ -192,7 +191,7 @@ func (a *Agent) Attached() ([]bpf.Attachment, error) {
 
 // PendingChanges returns the number of changes that the agent will apply at its next start.
 func (a *Agent) PendingChanges() (n int) {
-	list, _ := Orders(a.stateDir) // An unreadable order does not count as pending.
+	list, _ := Orders(a.stateDir) // Changes in unreadable files do not count as pending.
 	for _, w := range list {
 		for _, o := range w.Orders {
 			n += len(o.Prefixes)
@@ -227,7 +226,7 @@ func (a *Agent) List(q block.Query) control.List {
 func decodeEvidence(b []byte) *control.Evidence {
 	e := new(control.Evidence)
 	if json.Unmarshal(b, e) != nil {
-		return new(control.Evidence) // The file was edited. The entry alone still explains the block.
+		return new(control.Evidence) // The stored evidence is corrupt. The entry alone still explains the block.
 	}
 	return e
 }

@@ -25,9 +25,9 @@ import (
 // An Order is a manual change that was made while the agent was unreachable. Each command writes one file of JSON
 // values to the state directory, with one Order for each group of prefixes that get the same change.
 type Order struct {
-	Time     time.Time      `json:"time"`
-	Who      string         `json:"who"`
-	Do       Action         `json:"do"`
+	Time     time.Time      `json:"time"` // when the command was run
+	Who      string         `json:"who"`  // user who ran the command
+	Do       Action         `json:"do"`   // change to apply to the prefixes
 	Prefixes []netip.Prefix `json:"prefixes"`
 	// Until is the expiry of a block or allow (zero for never), or the end of the grace period of an unblock.
 	Until  time.Time   `json:"until,omitzero"`
@@ -99,20 +99,20 @@ func saveOrders(dir string, orders []Order) error {
 	return nil
 }
 
-// wrapSaveError adds a hint that explains the consequences of failing to save an order.
+// wrapSaveError adds a hint that explains the consequences of failing to save a manual change for the agent.
 func wrapSaveError(dir string, err error) error {
 	return hint.New("whom you let in gets in until the agent starts; make room in "+dir+", or start the agent, and give the command again",
 		"keep the order for the agent: %w", err)
 }
 
-// OrderFile is a file of orders that the agent has not yet applied.
+// OrderFile is a file of manual changes that the agent has not yet applied.
 type OrderFile struct {
 	Orders []Order
 	Path   string
 	Err    error // why the file is unusable; nil if the orders can be applied
 }
 
-// Orders returns the pending order files in the state directory dir, oldest first.
+// Orders returns the files of pending manual changes in the state directory dir, oldest first.
 func Orders(dir string) ([]OrderFile, error) {
 	entries, err := os.ReadDir(dir) // ReadDir sorts by name, and thus by time.
 	if errors.Is(err, fs.ErrNotExist) {
@@ -166,7 +166,7 @@ func (o *Order) isValid() bool {
 		!slices.ContainsFunc(o.Prefixes, func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() })
 }
 
-// Remove deletes the file. Call it after the orders have been applied or rejected.
+// Remove deletes the file. Call it after its changes have been applied or rejected.
 func (w *OrderFile) Remove() error { return os.Remove(w.Path) }
 
 // Quarantine renames a corrupt file so that an operator can inspect it and the agent does not read it again. It returns

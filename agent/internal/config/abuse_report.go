@@ -62,6 +62,6 @@ func (c *checker) checkReport(f *rawConfig) {
 	case key == "":
 		c.errorf("$.abuseipdb", "key_file: /etc/mxshield/abuseipdb.key names a file with your key", "there is no key")
 	case !filepath.IsAbs(key):
-		c.errorf("$.abuseipdb.key_file", "give the whole path of a file; the key itself does not stand here", "this is no path") // the value is not quoted because it may be the API key itself
+		c.errorf("$.abuseipdb.key_file", "give the whole path of a file; the key itself does not stand here", "this is no path") // the error omits the value, which may be the API key itself
 	}
 }

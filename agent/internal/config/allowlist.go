@@ -9,9 +9,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 )
 
-// maxSenders limits the number of DNS-based allowlist entries, because each one is either resolved daily or compared
+// maxDNSAllows limits the number of DNS-based allowlist entries, because each one is either resolved daily or compared
 // with every client hostname.
-const maxSenders = 100
+const maxDNSAllows = 100
 
 // checkAllow validates the allow key, which lists the prefixes and DNS names that are never blocked automatically.
 func (c *checker) checkAllow(f *rawConfig) {
@@ -26,8 +26,8 @@ func (c *checker) checkAllow(f *rawConfig) {
 				c.errorf(at, "for example spf:example.org (the ranges of its SPF record), domain:example.org (hosts whose names lie under it) or host:mx.example.org (its addresses)", "%v", err)
 			case slices.Contains(cfg.DNSAllows, snd):
 				c.errorf(at, "take one out", "%s stands there twice", snd.Rule)
-			case len(cfg.DNSAllows) >= maxSenders:
-				c.errorf(at, "list ranges instead of names", "more than %d names", maxSenders)
+			case len(cfg.DNSAllows) >= maxDNSAllows:
+				c.errorf(at, "list ranges instead of names", "more than %d names", maxDNSAllows)
 			default:
 				cfg.DNSAllows = append(cfg.DNSAllows, snd)
 			}
@@ -45,12 +45,12 @@ func (c *checker) checkAllow(f *rawConfig) {
 		cfg.Allow = append(cfg.Allow, Allow{p, c.doc.lineForPath(at)})
 	}
 	if f.BigSenders == nil || *f.BigSenders {
-		cfg.DNSAllows = withPreset(cfg.DNSAllows)
+		cfg.DNSAllows = withBuiltinAllows(cfg.DNSAllows)
 	}
 }
 
-// withPreset appends the built-in allowlist entries that list does not already contain.
-func withPreset(list []dnsallow.Sender) []dnsallow.Sender {
+// withBuiltinAllows appends the built-in allowlist entries that list does not already contain.
+func withBuiltinAllows(list []dnsallow.Sender) []dnsallow.Sender {
 	for _, p := range dnsallow.Preset() {
 		if !slices.ContainsFunc(list, func(s dnsallow.Sender) bool { return s.Rule == p.Rule }) {
 			list = append(list, p)

@@ -30,42 +30,43 @@ const maxFileSize = 1 << 20
 // Config is a validated configuration with defaults filled in.
 type Config struct {
 	Interfaces      []string
-	Attach          string
+	Attach          string // attach mode of the eBPF program
 	MXPorts         []uint16
 	SubmissionPorts []uint16
 	// PortsExplicit is true if the file lists the ports. IMAP and POP3 ports are then not added automatically.
 	PortsExplicit bool
-	Exempt        []netip.Prefix
+	Exempt        []netip.Prefix // local addresses that are not protected
 	Logs          []Log
-	// NoLogs is set by "logs: none". The host then reads no logs and only enforces the blocks that it receives.
+	// NoLogs is set by "logs: none". The host then reads no logs and only enforces the blocks that it receives from
+	// peers.
 	NoLogs      bool
 	Block       Block
-	Weights     [maillog.NumKinds]float64
-	RulePoints  map[string]float64 // point overrides by scoring rule name; nil uses the defaults
-	Traps       *maillog.Traps     // spamtraps; nil if there are none
+	Weights     [maillog.NumKinds]float64 // points by kind of log event
+	RulePoints  map[string]float64        // point overrides by scoring rule name; nil uses the defaults
+	Traps       *maillog.Traps            // spamtraps; nil if there are none
 	Allow       []Allow
 	DNSAllows   []dnsallow.Sender // DNS-based allowlist entries: configured first, then built-in
-	State       string
-	Socket      string
-	Pins        string
+	State       string            // path of the state file
+	Socket      string            // path of the control socket
+	Pins        string            // directory of the pinned BPF objects
 	DryRun      bool
 	Cluster     *Cluster // nil for a standalone node
 	DNS         DNS
 	OwnDomains  []string // local mail domains in addition to those reported by Postfix
 	Limits      Limits
-	TellBlocked TellBlocked
+	TellBlocked TellBlocked    // settings of the SMTP rejection responder
 	Metrics     netip.AddrPort // address of the Prometheus endpoint; the zero value disables it
 	Notify      Notify
 	Feeds       []Feed
 	GeoIP       []string // paths of the ASN and country databases
-	Report      Report
+	Report      Report   // sender identity for abuse reports
 	AbuseIPDB   AbuseIPDB
 	Privacy     Privacy
 	AccountHook string      // program to run when an account is compromised
 	UnlockHook  string      // program to run when an operator clears a compromised account
 	BlockedPage string      // URL of the page for blocked senders, ending in a slash; may be empty
 	Formats     *format.Set // definitions of log formats that have no built-in parser
-	Frozen      bool        // not a config key; set by Fallback.FrozenConfig
+	Frozen      bool        // whether the agent adds no blocks; see Fallback.FrozenConfig
 
 	formatsDir string // directory of log formats; if empty, "formats" next to the config file
 }
@@ -73,13 +74,13 @@ type Config struct {
 // Log describes one log input. Exactly one of File, Journal, Docker, Syslog and Stdin is set. If no input is
 // configured, the agent detects one.
 type Log struct {
-	File    string // absolute path or filepath.Match pattern
-	Journal string // systemd unit, or "mail" for the units of all mail servers
-	Docker  string // container name
-	Syslog  string // listen address: a socket path, or a loopback address and port
-	Network string // network of the Syslog address: unixgram or udp
-	Users   []string
-	Group   string
+	File    string   // absolute path or filepath.Match pattern
+	Journal string   // systemd unit, or "mail" for the units of all mail servers
+	Docker  string   // container name
+	Syslog  string   // listen address: a socket path, or a loopback address and port
+	Network string   // network of the Syslog address: unixgram or udp
+	Users   []string // users besides root that may send to a Unix syslog socket
+	Group   string   // group that may write to a Unix syslog socket
 	Stdin   bool
 	MTA     maillog.MTA // maillog.Auto detects the MTA for each line
 }
@@ -204,7 +205,7 @@ func Default() *Config {
 		DNS:       DNS{DetectLists: true},
 		Limits:    Limits{Flood: true},
 		Privacy:   Privacy{Retention: defaultRetention},
-		DNSAllows: withPreset(nil),
+		DNSAllows: withBuiltinAllows(nil),
 		Formats:   shippedFormats(),
 		State:     "/var/lib/mxshield/state.db", Socket: "/run/mxshield/control.sock", Pins: "/sys/fs/bpf/mxshield",
 	}
@@ -261,8 +262,8 @@ func Parse(name string, src []byte) (*Config, error) {
 		for i, e := range c.errs {
 			all[i] = e
 		}
-		if c.omittedErrs > 0 {
-			all = append(all, &Error{File: name, Text: fmt.Sprintf("%d more faults", c.omittedErrs), Hint: "mend these first: they may be of one kind"})
+		if c.omittedErrCount > 0 {
+			all = append(all, &Error{File: name, Text: fmt.Sprintf("%d more faults", c.omittedErrCount), Hint: "mend these first: they may be of one kind"})
 		}
 		return nil, errors.Join(all...)
 	}

@@ -17,14 +17,14 @@ import (
 // DNS holds the settings for resolvers, DNSBLs and the published zones.
 type DNS struct {
 	Resolvers   []netip.AddrPort // if empty, the resolvers in /etc/resolv.conf are used
-	Lists       []dnslist.List   // access keys are not loaded yet; see dnslist.List.LoadKey
-	DetectLists bool             // dns.lists is unset, so the MTA's DNSBLs are detected; see package mtareject
+	Lists       []dnslist.List   // DNSBLs to query, without their access keys; see dnslist.List.LoadKey
+	DetectLists bool             // whether to detect the MTA's DNSBLs because dns.lists is unset
 	Publish     *Publish         // nil if no zone is published
 	OwnPrefixes []netip.Prefix   // the operator's own addresses, which are monitored for listings
 	OwnHook     string           // program to run when the listing of an own address changes
 
 	BeforeAccept       bool    // delay the first SYN of a new source while the DNSBLs are queried
-	BeforeAcceptPoints float64 // 0 means block.threshold; see BeforeAcceptThreshold
+	BeforeAcceptPoints float64 // DNSBL score that blocks before accept; 0 means block.threshold
 }
 
 // Publish holds the settings for serving the blocklist as a DNSBL zone.
@@ -93,7 +93,7 @@ func (c *checker) checkDNS(f *rawDNS) {
 		ok := false
 		switch v := item.(type) {
 		case string:
-			l, ok = c.parseDNSBLSite(at, v)
+			l, ok = c.parseDNSBLString(at, v)
 		case map[string]any:
 			l, ok = c.parseDNSBLMapping(at, v)
 		default:
@@ -218,9 +218,9 @@ func normalizeZone(s string) string { return strings.ToLower(strings.TrimSuffix(
 
 const dnsblHint = `for example {zone: zen.spamhaus.org}, {zone: bl.example.net, codes: {"127.0.0.2": 60}} or "bl.example.net=127.0.0.[2..11]*2"`
 
-// parseDNSBLSite parses a dns.lists item that is a string: either an entry in postscreen_dnsbl_sites syntax or the zone
-// name of a preset.
-func (c *checker) parseDNSBLSite(at, s string) (dnslist.List, bool) {
+// parseDNSBLString parses a dns.lists item that is a string: either an entry in postscreen_dnsbl_sites syntax or the
+// zone name of a preset.
+func (c *checker) parseDNSBLString(at, s string) (dnslist.List, bool) {
 	l, err := dnslist.ParseSite(s)
 	switch {
 	case err != nil:

@@ -18,8 +18,8 @@ var (
 )
 
 // normalizeText converts src to UTF-8 with no byte order mark and with LF line endings, so that line numbers match
-// those in any editor. Invalid bytes become U+FFFD. findInvisibleChar detects those where they matter, so a Latin-1
-// character in a comment is harmless.
+// those in any editor. Invalid bytes become U+FFFD. That character is rejected later unless it is in a comment, so a
+// Latin-1 character in a comment is harmless.
 func normalizeText(src []byte) string {
 	text := ""
 	if order := bomUTF16[string(src[:min(2, len(src))])]; order != nil {

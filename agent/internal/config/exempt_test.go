@@ -16,7 +16,7 @@ func TestParseExemptPrefixes(t *testing.T) {
 		t.Errorf("empty: %v, %v", c.Exempt, err)
 	}
 	many := "exempt:\n"
-	for i := range maxExempt + 1 {
+	for i := range maxExemptPrefixes + 1 {
 		many += fmt.Sprintf("  - 192.0.2.%d\n", i)
 	}
 	for _, bad := range []struct {

@@ -18,11 +18,12 @@ type Fallback struct {
 	Allow     []netip.Prefix
 	DNSAllows []dnsallow.Sender // spf:, domain: and host: allowlist entries
 
-	state, socket, pins string // paths of the state file, the control socket and the BPF pins
+	statePath, socketPath, pinDir string // paths of the state file, the control socket and the BPF pins
 }
 
-// ReadFallback extracts `dry_run: true` and the `allow` list line by line, because the file may not be valid YAML. It
-// accepts the common list notations, and allows nothing that the valid file would not have allowed.
+// ReadFallback extracts `dry_run: true` and the `allow` list from an invalid config file. It reads line by line,
+// because the file may not be valid YAML. It accepts the common list notations, and never allowlists an address that a
+// corrected file would not.
 func ReadFallback(path string) (m Fallback) {
 	src, err := os.ReadFile(path)
 	if err != nil || len(src) > maxFileSize {
@@ -56,20 +57,20 @@ func (m *Fallback) setPath(key, path string) {
 	}
 	switch key {
 	case "state":
-		m.state = filepath.Clean(path)
+		m.statePath = filepath.Clean(path)
 	case "socket":
-		m.socket = filepath.Clean(path)
+		m.socketPath = filepath.Clean(path)
 	case "pins":
-		m.pins = filepath.Clean(path)
+		m.pinDir = filepath.Clean(path)
 	}
 }
 
-// FrozenConfig returns the config for an agent that has no valid one. Such an agent keeps its existing blocks and adds
-// no new ones.
+// FrozenConfig returns the config with which the agent runs if its config file is invalid. Such an agent keeps its
+// existing blocks and adds no new ones.
 func (m *Fallback) FrozenConfig() *Config {
 	c := Default()
 	c.Frozen, c.NoLogs = true, true
-	c.State, c.Socket, c.Pins = cmp.Or(m.state, c.State), cmp.Or(m.socket, c.Socket), cmp.Or(m.pins, c.Pins)
+	c.State, c.Socket, c.Pins = cmp.Or(m.statePath, c.State), cmp.Or(m.socketPath, c.Socket), cmp.Or(m.pinDir, c.Pins)
 	return c
 }
 
@@ -79,7 +80,7 @@ func (m *Fallback) addAllowEntries(line string) {
 			if p.Bits() >= minAllowBits(p) && !slices.Contains(m.Allow, p) {
 				m.Allow = append(m.Allow, p)
 			}
-		} else if s, err := dnsallow.Parse(word); err == nil && len(m.DNSAllows) < maxSenders && !slices.Contains(m.DNSAllows, s) {
+		} else if s, err := dnsallow.Parse(word); err == nil && len(m.DNSAllows) < maxDNSAllows && !slices.Contains(m.DNSAllows, s) {
 			m.DNSAllows = append(m.DNSAllows, s)
 		}
 	}

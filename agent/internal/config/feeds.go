@@ -27,7 +27,7 @@ type Feed struct {
 // spamhaus.com). The same minimum applies to all other publishers.
 const (
 	MinFeedInterval     = time.Hour
-	MaxFeedInterval     = 2 * 24 * time.Hour // a feed expires if it is not refreshed in time
+	MaxFeedInterval     = 2 * 24 * time.Hour // longest download interval, since a feed expires if not refreshed
 	DefaultFeedInterval = 24 * time.Hour
 )
 

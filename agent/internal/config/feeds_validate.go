@@ -12,7 +12,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// maxFeeds is half of the blocklist's limit, which leaves room for feeds that operators create manually.
+// maxFeeds is the maximum number of feeds in the config. It is half of block.MaxFeeds, which leaves room for feeds that
+// operators upload manually.
 const maxFeeds = block.MaxFeeds / 2
 
 const feedHint = `spamhaus-drop, {name: bad, url: "https://lists.example.org/bad.txt"}, {name: own, file: /etc/mxshield/bad.txt} or {crowdsec: "http://127.0.0.1:8080", key_file: /etc/mxshield/crowdsec.key}`

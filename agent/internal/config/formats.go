@@ -17,9 +17,9 @@ import (
 // maxFormats limits the number of format files in a directory.
 const maxFormats = 100
 
-// formatName matches valid names of format files. It excludes the leftovers of editors and package managers, such as
-// .x.swp, x~ and x.dpkg-old.
-var formatName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]*(\.txt|\.conf|\.format)?$`)
+// formatNamePattern matches valid names of format files. It excludes the leftovers of editors and package managers,
+// such as .x.swp, x~ and x.dpkg-old.
+var formatNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]*(\.txt|\.conf|\.format)?$`)
 
 // shippedFormats returns the log formats that are embedded in the program.
 var shippedFormats = sync.OnceValue(func() *format.Set {
@@ -64,7 +64,7 @@ func readFormats(dir string, explicit bool) (*format.Set, error) {
 	for _, file := range files {
 		path := filepath.Join(dir, file.Name())
 		fi, err := os.Stat(path)
-		if !formatName.MatchString(file.Name()) || err == nil && fi.IsDir() {
+		if !formatNamePattern.MatchString(file.Name()) || err == nil && fi.IsDir() {
 			continue
 		}
 		if len(list)+len(errs) >= maxFormats {

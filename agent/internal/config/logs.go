@@ -10,15 +10,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// userName matches valid user and group names as defined by useradd(8), but also permits upper case.
-var userName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_-]{0,31}$`)
+// userNamePattern matches valid user and group names as defined by useradd(8), but also permits upper case.
+var userNamePattern = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_-]{0,31}$`)
 
-// containerName matches the container names that Docker and Podman accept.
-var containerName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}$`)
+// containerNamePattern matches the container names that Docker and Podman accept.
+var containerNamePattern = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}$`)
 
 // checkLogs validates the logs key, which lists the log inputs.
 func (c *checker) checkLogs(f *rawConfig) {
-	c.cfg.NoLogs = c.doc.setToNone["logs"]
+	c.cfg.NoLogs = c.doc.keysSetToNone["logs"]
 	seen := map[string]bool{}
 	for i := range f.Logs {
 		at := fmt.Sprintf("$.logs[%d]", i)
@@ -84,7 +84,7 @@ func (c *checker) parseLog(at string, l *rawLog) (out Log, ok bool) {
 	case strings.HasPrefix(l.Journal, "-"):
 		c.errorf(at+".journal", "mail for the units of all mail servers, or a unit name such as postfix@-.service", "%q is no unit name", l.Journal)
 		return out, false
-	case l.Docker != "" && !containerName.MatchString(l.Docker):
+	case l.Docker != "" && !containerNamePattern.MatchString(l.Docker):
 		c.errorf(at+".docker", "a name as `docker ps` shows it, such as mailserver", "%.120q is no name of a container", l.Docker)
 		return out, false
 	case l.Syslog != "":
@@ -98,7 +98,7 @@ func (c *checker) parseLog(at string, l *rawLog) (out Log, ok bool) {
 func (c *checker) checkUserNames(at string, names []string) (ok bool) {
 	ok = true
 	for _, u := range names {
-		if u != "" && !userName.MatchString(u) {
+		if u != "" && !userNamePattern.MatchString(u) {
 			c.errorf(at, "names as they stand in /etc/passwd and /etc/group", "%.40q is no name of a user or group", u)
 			ok = false
 		}

@@ -74,8 +74,8 @@ func (c *checker) parsePortList(path string, list []int) (out []uint16) {
 	return out
 }
 
-// maxExempt is the maximum number of exempt prefixes per address family that the eBPF program supports.
-const maxExempt = 16
+// maxExemptPrefixes is the maximum number of exempt prefixes per address family that the eBPF program supports.
+const maxExemptPrefixes = 16
 
 func (c *checker) checkExempt(list []string) {
 	var families [2]int // prefix counts for IPv4 and IPv6
@@ -97,8 +97,8 @@ func (c *checker) checkExempt(list []string) {
 		families[p.Addr().BitLen()/128]++
 	}
 	for i, name := range []string{"IPv4", "IPv6"} {
-		if families[i] > maxExempt {
-			c.errorf("$.exempt", "name a CIDR instead of its addresses", "%d %s prefixes are too many: at most %d", families[i], name, maxExempt)
+		if families[i] > maxExemptPrefixes {
+			c.errorf("$.exempt", "name a CIDR instead of its addresses", "%d %s prefixes are too many: at most %d", families[i], name, maxExemptPrefixes)
 		}
 	}
 }

@@ -8,7 +8,8 @@ type TellBlocked struct {
 	Contact string // contact shown to blocked senders; defaults to the postmaster
 }
 
-// maxContactLength keeps the rejection message, which ends with the contact, within one SMTP reply line.
+// maxContactLength limits the operator's contact details, so that the rejection message that ends with them fits into
+// one SMTP reply line.
 const maxContactLength = 150
 
 func (c *checker) checkTellBlocked(f *rawConfig) {

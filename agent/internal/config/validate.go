@@ -12,11 +12,11 @@ import (
 
 // A checker validates a decoded config file, fills in cfg and collects the errors.
 type checker struct {
-	fileName    string
-	doc         *document
-	cfg         *Config
-	errs        []*Error
-	omittedErrs int // number of errors beyond maxErrors
+	fileName        string
+	doc             *document
+	cfg             *Config
+	errs            []*Error
+	omittedErrCount int // number of errors beyond maxErrors
 }
 
 // maxErrors limits the number of errors reported at once. A list of hostnames where addresses are expected, for
@@ -25,7 +25,7 @@ const maxErrors = 100
 
 func (c *checker) errorf(path, hint, format string, args ...any) {
 	if len(c.errs) >= maxErrors {
-		c.omittedErrs++
+		c.omittedErrCount++
 		return
 	}
 	c.errs = append(c.errs, &Error{File: c.fileName, Line: c.doc.lineForPath(path), Text: strings.TrimPrefix(path, "$.") + ": " + fmt.Sprintf(format, args...), Hint: hint})

@@ -96,7 +96,7 @@ func yamlError(name string, err error) error {
 	var unknown *yaml.UnknownFieldError
 	switch {
 	case errors.As(err, &typeErr):
-		key, want := keyBefore(y), describeType(typeErr.DstType)
+		key, want := keyPrefixForError(y), describeType(typeErr.DstType)
 		e.Text = key + fmt.Sprintf("there is %s where %s is expected", describeType(typeErr.SrcType), want)
 		switch e.Hint = keysHint; want {
 		case "a number":
@@ -106,7 +106,7 @@ func yamlError(name string, err error) error {
 		}
 	case errors.As(err, &node):
 		e.Hint = keysHint
-		e.Text = keyBefore(y) + strings.NewReplacer("sequence", "list", "string", "text").Replace(e.Text)
+		e.Text = keyPrefixForError(y) + strings.NewReplacer("sequence", "list", "string", "text").Replace(e.Text)
 	case errors.As(err, &unknown) && unknown.Token != nil:
 		e.Text = fmt.Sprintf("%.40q is no key", unknown.Token.Value)
 		e.Hint = keysHint
@@ -114,8 +114,8 @@ func yamlError(name string, err error) error {
 	return e
 }
 
-// keyBefore returns "key: " for the key of the invalid value if both are on the same line, and otherwise "".
-func keyBefore(err yaml.Error) string {
+// keyPrefixForError returns "key: " for the key of the invalid value if both are on the same line, and otherwise "".
+func keyPrefixForError(err yaml.Error) string {
 	if t := err.GetToken(); t != nil && t.Prev != nil && t.Prev.Prev != nil && t.Prev.Value == ":" {
 		return fmt.Sprintf("%.40s: ", t.Prev.Prev.Value)
 	}
@@ -152,19 +152,19 @@ func describeValue(v any) string {
 
 // A document is a decoded config file together with its syntax tree, which provides line numbers.
 type document struct {
-	raw           rawConfig
-	root          ast.Node // nil for an empty file
-	anchors       map[string]*anchor
-	aliasedValues int // number of values inserted by aliases
+	raw               rawConfig
+	root              ast.Node // nil for an empty file
+	anchors           map[string]*anchor
+	aliasedValueCount int // number of values inserted by aliases
 
-	setToNone map[string]bool // keys of the lists set to "none", which for some keys differs from []
-	typeErrs  []*Error        // errors for values that could not be coerced
+	keysSetToNone map[string]bool // list keys whose value is "none", which may differ from []
+	typeErrs      []*Error        // errors for values that could not be coerced
 }
 
 // An anchor is a YAML value that is named with & and referenced with *.
 type anchor struct {
 	value ast.Node
-	size  int // number of values it contains; 0 while they are being counted
+	size  int // number of values in the anchored node; 0 while being counted
 }
 
 // maxAliasedValues limits the number of values that aliases insert. Nine lists of nine aliases each would expand to
@@ -172,7 +172,7 @@ type anchor struct {
 const maxAliasedValues = 100_000
 
 func newDocument(f *ast.File) (*document, error) {
-	t := &document{anchors: map[string]*anchor{}, setToNone: map[string]bool{}}
+	t := &document{anchors: map[string]*anchor{}, keysSetToNone: map[string]bool{}}
 	for _, d := range f.Docs {
 		if _, directive := d.Body.(*ast.DirectiveNode); directive || d.Body == nil {
 			continue
@@ -218,9 +218,9 @@ func (t *document) countValues(n ast.Node) (size int, err error) {
 			return 0, &Error{Line: lineOf(n), Text: fmt.Sprintf("the value of &%.40s has itself in it", n.Value.GetToken().Value), Hint: "write out what is meant"}
 		default:
 			size = a.size
-			t.aliasedValues += size
+			t.aliasedValueCount += size
 		}
-		if t.aliasedValues > maxAliasedValues {
+		if t.aliasedValueCount > maxAliasedValues {
 			return 0, &Error{Line: lineOf(n), Text: fmt.Sprintf("the aliases (*NAME) of this file stand for more than %d values", maxAliasedValues), Hint: "write out what is meant; long allow lists belong into `mxshieldctl allow add`"}
 		}
 	}

@@ -11,8 +11,8 @@ import (
 // 1.19.2, 200 kB of "[" took 18 seconds and 4.6 GB. The tokens are therefore checked first, against limits that no real
 // config reaches.
 const (
-	maxNestingDepth = 16   // nesting of lists and mappings; the deepest valid key, a DNSBL code, is at depth 6
-	maxMappingKeys  = 1000 // keys per mapping; a DNSBL in dns.lists has at most 256 codes
+	maxNestingDepth = 16   // maximum nesting depth; the deepest valid key is at depth 6
+	maxMappingKeys  = 1000 // maximum keys per mapping; the largest valid one has 256
 )
 
 // yamlIndicators maps the characters that cannot start an unquoted value to their meaning in YAML.
@@ -47,7 +47,7 @@ func (tc *tokenChecker) check(tokens token.Tokens) error {
 		if err := tc.checkCharacters(t); err != nil {
 			return err
 		}
-		if err := tc.checkIndicator(t); err != nil {
+		if err := tc.checkSpecialFirstChar(t); err != nil {
 			return err
 		}
 		if err := tc.checkSingleDocument(t); err != nil {
@@ -99,9 +99,9 @@ func (tc *tokenChecker) checkCharacters(t *token.Token) error {
 	return &Error{Line: line, Text: fmt.Sprintf("this line %s (%U)", what, r), Hint: invisibleCharHint(r)}
 }
 
-// checkIndicator rejects YAML indicator characters that were meant as literal text. For example, the library would
-// silently read !192.0.2.7 as an empty value.
-func (tc *tokenChecker) checkIndicator(t *token.Token) error {
+// checkSpecialFirstChar rejects an unquoted value that starts with a character that has a special meaning in YAML, such
+// as ! or *. For example, the library would silently read !192.0.2.7 as an empty value.
+func (tc *tokenChecker) checkSpecialFirstChar(t *token.Token) error {
 	indicator := strings.TrimSpace(t.Origin)
 	switch t.Type {
 	case token.AnchorType:

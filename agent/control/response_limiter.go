@@ -12,8 +12,9 @@ import (
 	"github.com/mxshield/mxshield/agent/door"
 )
 
-// An operator locked out of the mail server must be able to run `off`, however many other clients are connected and
-// stalled. Package door evicts stalled connections, and these constants limit how many large responses are in progress.
+// These constants limit connections and large responses. An operator who is locked out of the mail server must be able
+// to run `mxshieldctl off`, however many other clients are connected and stalled. Package door evicts stalled
+// connections.
 const (
 	maxConns          = 64
 	maxLargeResponses = 2           // large responses that are built and sent concurrently
@@ -21,10 +22,11 @@ const (
 	slowReaderTimeout = time.Second // how long a large response may stall while others are queued
 )
 
-// identifyCaller groups connections by UID, so that a user who occupies all slots is evicted first.
+// identifyCaller groups connections by UID, so that the connection limiter first evicts those of the user with the most
+// connections.
 func identifyCaller(c net.Conn) (door.Client, bool) {
 	p, user := connCreds(c), "unknown"
-	if p.known {
+	if p.valid {
 		user = strconv.FormatUint(uint64(p.uid), 10)
 	}
 	return door.Client{Net: user, Host: user}, true
@@ -35,8 +37,8 @@ type connKey struct{}
 // responseLimiter is a semaphore that limits concurrent large responses, because each holds about 30 MB until it has
 // been sent completely.
 type responseLimiter struct {
-	slots   chan struct{}
-	waiting atomic.Int32
+	slots       chan struct{}
+	queuedCount atomic.Int32
 
 	mu      sync.Mutex
 	readers map[*door.Conn]struct{} // connections that are receiving a large response
@@ -49,8 +51,8 @@ func newResponseLimiter() *responseLimiter {
 // acquire waits for a free slot. The caller must call release once the response has been sent.
 func (l *responseLimiter) acquire(ctx context.Context) (release func(), err error) {
 	busy := &Error{Status: http.StatusServiceUnavailable, Text: "too many long answers are asked for at once", Hint: "try again in a moment; `status`, `why`, `unblock` and `off` are answered meanwhile"}
-	defer l.waiting.Add(-1)
-	if l.waiting.Add(1) > maxQueuedRequests {
+	defer l.queuedCount.Add(-1)
+	if l.queuedCount.Add(1) > maxQueuedRequests {
 		return nil, busy
 	}
 	for {

@@ -8,8 +8,8 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// clusterSection matches the key `cluster` and all following lines that are indented, empty or comments.
-var clusterSection = regexp.MustCompile(`(?m)^["']?cluster["']?[ \t]*:.*(?:\n(?:[ \t#\-\]}].*)?$)*`)
+// clusterSectionPattern matches the key `cluster` and all following lines that are indented, empty or comments.
+var clusterSectionPattern = regexp.MustCompile(`(?m)^["']?cluster["']?[ \t]*:.*(?:\n(?:[ \t#\-\]}].*)?$)*`)
 
 var (
 	commentPattern = regexp.MustCompile(`(?m)#.*$`)
@@ -25,7 +25,7 @@ func ReadStandalone(path string) (cfg *Config, ok bool) {
 		return nil, false
 	}
 	var peers Fallback
-	rest := clusterSection.ReplaceAllStringFunc(normalizeText(src), func(section string) string {
+	rest := clusterSectionPattern.ReplaceAllStringFunc(normalizeText(src), func(section string) string {
 		for _, word := range addressPattern.FindAllString(commentPattern.ReplaceAllString(section, ""), -1) {
 			if a, ok := gossip.PeerAddr(word); ok {
 				peers.addAllowEntries(a.String())

@@ -11,12 +11,12 @@ type Watcher struct {
 	PID     int       `json:"pid,omitempty"` // 0 if the process is in another PID namespace
 	User    string    `json:"user"`
 	Program string    `json:"program,omitempty"` // the hook that the watcher runs, as reported by the watcher
-	Since   time.Time `json:"since"`
+	Since   time.Time `json:"since"`             // when the process started watching
 }
 
 // A WatcherRegistry is a [WatchAgent] that lists its watchers in the status.
 type WatcherRegistry interface {
-	// WatchStarted records the start of a request. The server calls done when the request ends.
+	// WatchStarted records the start of a watch request. The server calls done when the request ends.
 	WatchStarted(w Watcher) (done func())
 	// WatchFailed records that the hook of a watcher has ended with an error, or hangs.
 	WatchFailed(w Watcher, reason string)

@@ -16,7 +16,7 @@ import (
 //	bool       true, yes, on, false, no and off are accepted, ignoring case
 //	any        the same words become a bool; other values are unchanged
 //	list       a scalar is split at commas and newlines; none, off, no and false are an empty list
-//	mapping    any other value is assigned to the key whose field has the tag `alone:"yes"`, if there is one
+//	mapping    a value that is not a mapping is assigned to the field tagged `alone:"yes"`, if there is one
 
 var (
 	trueWords      = []string{"true", "yes", "on"}
@@ -34,8 +34,8 @@ func containsFold(words []string, value string) bool {
 	return false
 }
 
-// coerce converts n, the value of key, to the form that a field of type to requires. If that is impossible, it records
-// an error and returns a null node.
+// coerce converts n, the value of key, to the form that the target type requires. If that is impossible, it records an
+// error and returns a null node.
 func (t *document) coerce(key string, n ast.Node, to reflect.Type) ast.Node {
 	if a, ok := n.(*ast.AnchorNode); ok {
 		a.Value = t.coerce(key, a.Value, to)
@@ -88,7 +88,7 @@ func (t *document) coerceList(key string, n, value ast.Node, item reflect.Type) 
 	list := ast.Sequence(value.GetToken(), true)
 	switch {
 	case isText && containsFold(emptyListWords, text):
-		t.setToNone[key] = true
+		t.keysSetToNone[key] = true
 	case isText:
 		for _, v := range splitScalar(value) {
 			list.Values = append(list.Values, t.coerce(key, v, item))

@@ -9,13 +9,14 @@ import (
 
 // A ConfirmAgent is an [Agent] that finds out which peers have received a change.
 type ConfirmAgent interface {
-	// Confirm calls change and waits a few seconds at most. The result is nil if there is no cluster.
+	// Confirm calls change, and then waits up to a few seconds for the peers to confirm that they received it. The
+	// result is nil if there is no cluster.
 	Confirm(ctx context.Context, change func() error) (*Confirmation, error)
 }
 
 // Confirmation reports which peers have confirmed that they received a change.
 type Confirmation struct {
-	Confirmed   int      `json:"confirmed"`
+	Confirmed   int      `json:"confirmed"`             // number of peers that confirmed the change
 	Unconfirmed []string `json:"unconfirmed,omitempty"` // names of the peers that did not confirm, including those that are down
 }
 
