@@ -31,21 +31,21 @@ type HeldSYN struct {
 	Until  time.Time // end of the delay; a later SYN passes unless the source is blocked
 }
 
-// admission manages the maps that control rate limits, the first-SYN delay and admission control, and reads their
-// events. These maps are shared by all generations of a process, so it does not need the lock of the block tables. Only
-// the map of recently seen sources is pinned, so that no client is delayed again after the agent restarts.
+// admission manages the BPF maps that control rate limits, the first-SYN delay and admission control, and reads their
+// events. These maps are kept when the block tables are rebuilt, so admission does not need the lock of those tables.
+// Only the map of recently seen sources is pinned, so that no client is delayed again after the agent restarts.
 type admission struct {
 	jiffies       *jiffyClock
 	usesAllowlist bool // whether a rate limit, the first-SYN delay or admission control is enabled
 	holdEnabled   bool
 
-	mu           sync.Mutex // guards the fields below
-	closed       bool
-	maps         map[string]*ebpf.Map // maps of the process's first generation
-	mem          []byte
-	shared       *shieldAdmissionValue // points into mem, which the BPF programs read concurrently
-	allowed      map[netip.Prefix]struct{}
-	knownSenders *ebpf.Map // current map of known senders, or nil
+	mu              sync.Mutex // guards the fields below
+	closed          bool
+	maps            map[string]*ebpf.Map // BPF maps by name, as of the time the shield was opened
+	mmapped         []byte
+	kernelState     *shieldAdmissionValue // points into mem, which the BPF programs read concurrently
+	allowedPrefixes map[netip.Prefix]struct{}
+	knownSenders    *ebpf.Map // current map of known senders, or nil
 }
 
 func newAdmission(o Options, jiffies *jiffyClock, maps map[string]*ebpf.Map) (*admission, error) {
@@ -55,9 +55,9 @@ func newAdmission(o Options, jiffies *jiffyClock, maps map[string]*ebpf.Map) (*a
 	}
 	a := &admission{
 		jiffies: jiffies, usesAllowlist: o.usesAllowlist(), holdEnabled: o.Hold, maps: maps,
-		mem: mem, shared: (*shieldAdmissionValue)(unsafe.Pointer(&mem[0])), allowed: map[netip.Prefix]struct{}{},
+		mmapped: mem, kernelState: (*shieldAdmissionValue)(unsafe.Pointer(&mem[0])), allowedPrefixes: map[netip.Prefix]struct{}{},
 	}
-	a.storeBudget(o.HoldBudget)
+	a.storeHoldBudget(o.HoldBudget)
 	return a, nil
 }
 
@@ -66,7 +66,7 @@ func (a *admission) close() {
 	defer a.mu.Unlock()
 	a.closed = true
 	a.closeSenderMap()
-	_ = unix.Munmap(a.mem)
+	_ = unix.Munmap(a.mmapped)
 }
 
 // setAllowed implements [Shield.SetAllowed].
@@ -86,7 +86,7 @@ func (a *admission) setAllowed(list []netip.Prefix) error {
 		wanted[p] = struct{}{}
 	}
 	// Delete before adding, to free capacity. Only unwanted prefixes are deleted, so no wanted prefix is ever missing.
-	for p := range a.allowed {
+	for p := range a.allowedPrefixes {
 		if _, ok := wanted[p]; ok {
 			continue
 		}
@@ -94,10 +94,10 @@ func (a *admission) setAllowed(list []netip.Prefix) error {
 			errs = append(errs, fmt.Errorf("limit %s again: %w", p, err))
 			continue
 		}
-		delete(a.allowed, p)
+		delete(a.allowedPrefixes, p)
 	}
 	for p := range wanted {
-		if _, ok := a.allowed[p]; ok {
+		if _, ok := a.allowedPrefixes[p]; ok {
 			continue
 		}
 		err := checkPrefix(p)
@@ -110,7 +110,7 @@ func (a *admission) setAllowed(list []netip.Prefix) error {
 			}
 			continue
 		}
-		a.allowed[p] = struct{}{}
+		a.allowedPrefixes[p] = struct{}{}
 	}
 	return errors.Join(errs...)
 }
@@ -127,8 +127,9 @@ func allowedKey(p netip.Prefix) *shieldAllowedKey {
 	return k
 }
 
-// withHold calls f with the lock held. It fails if the shield is closed or Options.Hold is not set.
-func (a *admission) withHold(f func() error) error {
+// withSYNDelay calls f with a.mu held. It fails if the shield is closed or the first-SYN delay (Options.Hold) is
+// disabled.
+func (a *admission) withSYNDelay(f func() error) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	switch {
@@ -140,56 +141,57 @@ func (a *admission) withHold(f func() error) error {
 	return f()
 }
 
-// now returns the current time in jiffies, as the admission code in the kernel sees it. Tests can freeze this clock.
-func (a *admission) now() (uint64, error) {
-	if f := atomic.LoadUint64(&a.shared.Frozen); f != 0 {
+// nowJiffies returns the current time in jiffies, as the admission code in the kernel sees it. Tests can freeze this
+// clock.
+func (a *admission) nowJiffies() (uint64, error) {
+	if f := atomic.LoadUint64(&a.kernelState.Frozen); f != 0 {
 		return f, nil
 	}
 	j, _, err := a.jiffies.read()
 	return j, err
 }
 
-// setBudget implements [Shield.SetHoldBudget].
-func (a *admission) setBudget(perSecond int) error {
+// setHoldBudget implements [Shield.SetHoldBudget].
+func (a *admission) setHoldBudget(perSecond int) error {
 	if err := checkHoldBudget(perSecond); err != nil {
 		return err
 	}
 	if perSecond == 0 {
 		perSecond = defaultHoldBudget
 	}
-	return a.withHold(func() error { a.storeBudget(perSecond); return nil })
+	return a.withSYNDelay(func() error { a.storeHoldBudget(perSecond); return nil })
 }
 
-// storeBudget writes the rate limit for held SYNs. The two stores are not atomic together, so the programs may hold one
-// SYN more or fewer in between.
-func (a *admission) storeBudget(perSecond int) {
-	r, b := tokenBucketParams(perSecond, perSecond, a.jiffies.hz), &a.shared.Budget
+// storeHoldBudget sets how many first SYNs may be delayed per second. It writes two values that are not updated
+// atomically together, so the BPF programs may briefly delay one SYN too many or too few.
+func (a *admission) storeHoldBudget(perSecond int) {
+	r, b := tokenBucketParams(perSecond, perSecond, a.jiffies.hz), &a.kernelState.Budget
 	atomic.StoreUint64(&b.Each, r.Each)
 	atomic.StoreUint64(&b.Ahead, r.Ahead)
 }
 
 // renewHoldLease implements [Shield.HoldAlive].
 func (a *admission) renewHoldLease(v4, v6 time.Time) error {
-	return a.withHold(func() error {
-		now, err := a.now()
+	return a.withSYNDelay(func() error {
+		now, err := a.nowJiffies()
 		if err != nil {
 			return err
 		}
 		for i, until := range []time.Time{v4, v6} {
 			left := min(time.Until(until), maxHoldLease)
 			if left <= 0 {
-				atomic.StoreUint64(&a.shared.Alive[i], 0)
+				atomic.StoreUint64(&a.kernelState.Alive[i], 0)
 				continue
 			}
-			atomic.StoreUint64(&a.shared.Alive[i], now+mulDiv(uint64(left), a.jiffies.hz, uint64(time.Second))+1)
+			atomic.StoreUint64(&a.kernelState.Alive[i], now+mulDiv(uint64(left), a.jiffies.hz, uint64(time.Second))+1)
 		}
 		return nil
 	})
 }
 
-// release implements [Shield.Release].
-func (a *admission) release(addr netip.Addr) error {
-	return a.withHold(func() error {
+// releaseHeldSource implements [Shield.Release].
+func (a *admission) releaseHeldSource(addr netip.Addr) error {
+	return a.withSYNDelay(func() error {
 		m, key := a.maps[shieldMapSeen], sourceKey(addr)
 		var v shieldSeenValue
 		err := m.Lookup(&key, &v)
@@ -206,7 +208,7 @@ func (a *admission) release(addr netip.Addr) error {
 
 // forgetSource implements [Shield.Forget].
 func (a *admission) forgetSource(addr netip.Addr) error {
-	return a.withHold(func() error {
+	return a.withSYNDelay(func() error {
 		key := sourceKey(addr)
 		if err := a.maps[shieldMapSeen].Delete(&key); !errors.Is(err, ebpf.ErrKeyNotExist) {
 			return err
@@ -218,8 +220,8 @@ func (a *admission) forgetSource(addr netip.Addr) error {
 // markSeen implements [Shield.MarkSeen]. It works in chunks, so that it does not hold the lock for long.
 func (a *admission) markSeen(list []netip.Addr) error {
 	for part := range slices.Chunk(list, 256) {
-		err := a.withHold(func() error {
-			now, err := a.now()
+		err := a.withSYNDelay(func() error {
+			now, err := a.nowJiffies()
 			if err != nil {
 				return err
 			}
@@ -252,7 +254,7 @@ func sourceKey(a netip.Addr) (k shieldSource) {
 // readHeldSYNs implements [Shield.FirstSeen].
 func (a *admission) readHeldSYNs(ctx context.Context, f func(HeldSYN)) error {
 	var r *ringReader
-	err := a.withHold(func() (err error) {
+	err := a.withSYNDelay(func() (err error) {
 		r, err = openRing(ctx, a.maps[shieldMapFirsts], shieldMapFirsts)
 		return err
 	})
@@ -268,16 +270,16 @@ func (a *admission) readHeldSYNs(ctx context.Context, f func(HeldSYN)) error {
 	})
 }
 
-// heldUntil returns the end of the delay for a SYN that was held at the given time in jiffies. The event is recent, so
-// the low 32 bits of the time are sufficient.
+// heldUntil returns the time at which the first-SYN delay ends for a SYN that was dropped at the given time in jiffies.
+// The drop is recent, so the low 32 bits of its time are sufficient.
 func (a *admission) heldUntil(at uint32) (until time.Time, err error) {
-	err = a.withHold(func() error {
-		now, err := a.now()
+	err = a.withSYNDelay(func() error {
+		now, err := a.nowJiffies()
 		if err != nil {
 			return err
 		}
 		ago := time.Duration(int32(uint32(now)-at)) * time.Second / time.Duration(a.jiffies.hz)
-		until = time.Now().Add(holdDuration - max(0, ago))
+		until = time.Now().Add(firstSYNDelay - max(0, ago))
 		return nil
 	})
 	return until, err
@@ -290,5 +292,5 @@ func (a *admission) unreportedSYNs() uint64 {
 	if a.closed {
 		return 0
 	}
-	return atomic.LoadUint64(&a.shared.Untold)
+	return atomic.LoadUint64(&a.kernelState.Untold)
 }

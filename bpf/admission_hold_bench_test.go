@@ -59,7 +59,7 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 	shields := map[holdCell]*Shield{}
 	var ring *ringbuf.Reader
 	for _, c := range cells {
-		o := Options{MaxExact: blocked, Log: slog.New(slog.DiscardHandler), Hold: c.hold == "on", HoldBudget: maxRate}
+		o := Options{MaxExact: blocked, Log: slog.New(slog.DiscardHandler), Hold: c.hold == "on", HoldBudget: maxSYNRate}
 		if c.source == "new" {
 			o.HoldBudget = 1
 		}
@@ -76,7 +76,7 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 		}
 		flag := map[bool]uint32{true: 1}
 		must(b, errors.Join(
-			spec.Variables["clock"].Set(s.jiffies.constants()), setPorts(spec, s.builder.opts), setAdmission(spec, s.builder.opts, s.jiffies.hz),
+			spec.Variables["clock"].Set(s.jiffies.constants()), setPortConstants(spec, s.builder.opts), setAdmissionConstants(spec, s.builder.opts, s.jiffies.hz),
 			spec.Variables["bench_what"].Set(map[bool]uint32{false: 2}[c.hold == "none"]), // selects BENCH_TABLE or BENCH_DROP
 			spec.Variables["bench_miss"].Set(flag[c.source != "known"]),
 			spec.Variables["bench_size"].Set(uint32(KnownSources)),

@@ -62,7 +62,7 @@ func TestFirstSYNDelaySurvivesTableGrowth(t *testing.T) {
 	for _, a := range []string{waits, released, blocked} {
 		l.expect(t, DropHeld, synPacket(a))
 	}
-	must(t, l.shield.grow(true, 0))
+	must(t, l.shield.growTable(true, 0))
 	l.progs["xdp"] = xdpProgram(l.shield)
 	l.expect(t, DropHeld, synPacket(waits))
 	must(t, l.shield.Release(netip.MustParseAddr(released)))
@@ -100,7 +100,7 @@ func TestSeenSourcesAreNotEvictedWithinADay(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
-	l := newAdmissionFixture(t, Options{Hold: true, HoldBudget: maxRate}, nil).onlyProgram("xdp")
+	l := newAdmissionFixture(t, Options{Hold: true, HoldBudget: maxSYNRate}, nil).onlyProgram("xdp")
 	prog := l.progs["xdp"]
 	pkt := synPacket("10.0.0.1")
 	at := 14 + 12

@@ -12,22 +12,23 @@ import (
 // connections.
 
 const (
-	// SourceBurst and TotalBurst are the burst sizes of the per-source and the total rate limit, in seconds of the
-	// configured rate.
+	// SourceBurst and TotalBurst are the burst sizes of the per-source and the total connection rate limit, as
+	// multiples of the configured rate per second.
 	SourceBurst, TotalBurst = 5, 1
 
-	maxRate               = 1_000_000 // highest configurable rate, per second
+	maxSYNRate            = 1_000_000 // highest configurable limit, in SYNs per second
 	rateShift             = 20        // RATE_SHIFT in c/rate_limit.h
 	defaultHoldBudget     = 200
 	maxRateLimitedSources = 1 << 16 // capacity of the per-source rate limit map; 7 MB
 	maxSeenSources        = 1 << 18 // capacity of the map of recently seen sources; 27 MB
-	heldSYNRingSize       = 1 << 16 // size of the ring buffer for held SYNs, in bytes; 32 per event
-	holdDuration          = 900 * time.Millisecond
-	seenSourceTTL         = 24 * time.Hour
+	// heldSYNRingSize is the size in bytes of the ring buffer that reports delayed SYNs. Each event takes 32 bytes.
+	heldSYNRingSize = 1 << 16
+	firstSYNDelay   = 900 * time.Millisecond
+	seenSourceTTL   = 24 * time.Hour
 
-	// DailyHolds and KnownSources bound the number of sources that must be remembered. A host may hold a burst of
-	// DailyHolds SYNs and as many again during the day, and may mark KnownSources sources as seen. Within these limits,
-	// no source is evicted and delayed again within a day.
+	// DailyHolds and KnownSources bound the number of sources that the first-SYN delay must remember. Its map has room
+	// for a burst of DailyHolds delayed sources, as many again during the day, and KnownSources sources that are marked
+	// as seen. Within these limits, no source is evicted and delayed again within a day.
 	DailyHolds, KnownSources = 100_000, 40_000
 )
 
@@ -38,8 +39,8 @@ func CheckLimits(perSource, total int) error {
 		name string
 		n    int
 	}{{"SYNs per source", perSource}, {"SYNs in total", total}} {
-		if l.n < 0 || l.n > maxRate {
-			return withHint(fmt.Errorf("limits: %d %s", l.n, l.name), fmt.Sprintf("1 to %d a second, or 0 for no limit", maxRate))
+		if l.n < 0 || l.n > maxSYNRate {
+			return withHint(fmt.Errorf("limits: %d %s", l.n, l.name), fmt.Sprintf("1 to %d a second, or 0 for no limit", maxSYNRate))
 		}
 	}
 	if total > 0 && perSource > total {
@@ -50,7 +51,7 @@ func CheckLimits(perSource, total int) error {
 }
 
 func checkHoldBudget(perSecond int) error {
-	if perSecond < 0 || perSecond > maxRate {
+	if perSecond < 0 || perSecond > maxSYNRate {
 		return fmt.Errorf("hold: a budget of %d a second is out of range", perSecond)
 	}
 	return nil
@@ -65,15 +66,15 @@ func tokenBucketParams(perSecond, burst int, hz uint64) shieldRate {
 	return shieldRate{Each: each, Ahead: uint64(burst-1) * each}
 }
 
-// setAdmission writes the admission options into the programs' constants and sizes the related maps.
-func setAdmission(spec *ebpf.CollectionSpec, o Options, hz uint64) error {
+// setAdmissionConstants writes the admission options into the programs' constants and sizes the related maps.
+func setAdmissionConstants(spec *ebpf.CollectionSpec, o Options, hz uint64) error {
 	var on uint32
 	var hold shieldHold
 	if o.checksNewConnections() {
 		on = 1
 	}
 	if o.Hold {
-		hold = shieldHold{Time: hz * uint64(holdDuration) / uint64(time.Second), Lately: hz * uint64(seenSourceTTL/time.Second)}
+		hold = shieldHold{Time: hz * uint64(firstSYNDelay) / uint64(time.Second), Lately: hz * uint64(seenSourceTTL/time.Second)}
 		spec.Maps[shieldMapSeen].MaxEntries = maxSeenSources
 	}
 	if o.SYNPerSource > 0 {
@@ -88,7 +89,7 @@ func setAdmission(spec *ebpf.CollectionSpec, o Options, hz uint64) error {
 	var backlog uint32
 	if o.Flood {
 		spec.Maps[shieldMapWaits].MaxEntries = maxWaitingSources
-		backlog = backlogOffset()
+		backlog = acceptBacklogOffset()
 		spec.Maps[shieldMapUnlucky].MaxEntries = maxPenalizedSources
 		jiffiesPerDraw = hz
 	}

@@ -112,7 +112,7 @@ func (m *admissionModel) admit(src netip.Addr, scope uint8, pass Reason) Reason 
 }
 
 // freeze fixes the time that the programs use for rate limits and the first-SYN delay.
-func (a *admission) freeze(jiffies uint64) { atomic.StoreUint64(&a.shared.Frozen, jiffies) }
+func (a *admission) freeze(jiffies uint64) { atomic.StoreUint64(&a.kernelState.Frozen, jiffies) }
 
 // admissionFixture is a verdictFixture with a frozen clock. Tests use rates made of the factors 2 and 5, which divide
 // any HZ << 20, so that the rates are exact.
@@ -155,7 +155,7 @@ func (l *admissionFixture) setAllowlist(t testing.TB, list ...string) {
 func (l *admissionFixture) renewHoldLease(t testing.TB, d time.Duration) {
 	t.Helper()
 	must(t, l.shield.HoldAlive(time.Now().Add(d), time.Now().Add(d)))
-	l.model.leaseExpiry = atomic.LoadUint64(&l.shield.admission.shared.Alive[0])
+	l.model.leaseExpiry = atomic.LoadUint64(&l.shield.admission.kernelState.Alive[0])
 }
 
 // onlyProgram removes all programs but one, so that each packet is processed once.
@@ -433,7 +433,7 @@ func TestFirstSYNIsDelayedOncePerDay(t *testing.T) {
 }
 
 // SYNs pass if they exceed the budget or do not fit into the ring buffer.
-func TestFirstSYNPassesWhenBudgetOrRingIsExhausted(t *testing.T) {
+func TestFirstSYNIsNotDelayedOverRateLimitOrWithFullRingBuffer(t *testing.T) {
 	l := newAdmissionFixture(t, Options{Hold: true, HoldBudget: 1 << 12}, nil).onlyProgram("xdp")
 	l.renewHoldLease(t, 10*time.Second)
 	addr := func(i int) string { return netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}).String() }
@@ -450,7 +450,7 @@ func TestFirstSYNPassesWhenBudgetOrRingIsExhausted(t *testing.T) {
 	if held != ringCapacity && held != ringCapacity-1 {
 		t.Errorf("%d SYNs were held, want the ring buffer's capacity of %d", held, ringCapacity)
 	}
-	if n := atomic.LoadUint64(&l.shield.admission.shared.Untold); n != uint64(ringCapacity+100-held) {
+	if n := atomic.LoadUint64(&l.shield.admission.kernelState.Untold); n != uint64(ringCapacity+100-held) {
 		t.Errorf("%d unreported SYNs, want %d", n, ringCapacity+100-held)
 	}
 
@@ -476,7 +476,7 @@ func TestFirstSYNPassesWhenBudgetOrRingIsExhausted(t *testing.T) {
 	for i := range 5 {
 		l.expect(t, map[bool]Reason{true: DropHeld, false: PassNotBlocked}[i < 4], synPacket(addr(200+i)))
 	}
-	must(t, l.shield.grow(true, 0))
+	must(t, l.shield.growTable(true, 0))
 	l.progs["xdp"] = xdpProgram(l.shield)
 	l.advanceClock(5 * l.model.hz)
 	l.renewHoldLease(t, 10*time.Second)
@@ -484,7 +484,7 @@ func TestFirstSYNPassesWhenBudgetOrRingIsExhausted(t *testing.T) {
 	for i := range 33 {
 		l.expect(t, map[bool]Reason{true: DropHeld, false: PassNotBlocked}[i < 32], synPacket(addr(300+i)))
 	}
-	for _, n := range []int{-1, maxRate + 1} {
+	for _, n := range []int{-1, maxSYNRate + 1} {
 		if l.shield.SetHoldBudget(n) == nil {
 			t.Errorf("a budget of %d was accepted", n)
 		}
@@ -511,7 +511,7 @@ func TestSeenSourcesSurviveRestart(t *testing.T) {
 	if !held(s, "192.0.2.1") {
 		t.Fatal("the first SYN passed")
 	}
-	must(t, s.grow(true, 0))
+	must(t, s.growTable(true, 0))
 	s.admission.freeze(1<<40 + s.jiffies.hz)
 	if held(s, "192.0.2.1") {
 		t.Error("held again in the new generation")
@@ -554,7 +554,7 @@ func TestRateLimitStateSurvivesTableGrowth(t *testing.T) {
 	for range 5 {
 		l.expect(t, PassNotBlocked, synPacket("192.0.2.1"))
 	}
-	must(t, l.shield.grow(true, 0))
+	must(t, l.shield.growTable(true, 0))
 	l.progs["xdp"] = xdpProgram(l.shield)
 	for range 6 {
 		l.expect(t, PassNotBlocked, synPacket("203.0.113.7"))

@@ -18,11 +18,11 @@ import (
 type Mode string
 
 const (
-	Auto    Mode = "auto"    // native XDP where it is harmless, otherwise tcx, otherwise clsact
+	Auto    Mode = "auto"    // native XDP unless the driver has drawbacks, else tcx, else clsact
 	Native  Mode = "native"  // XDP in the network driver
-	TCX     Mode = "tcx"     // tcx hook, on the skb, before all other programs; since Linux 6.6
-	Clsact  Mode = "clsact"  // traffic control filter, on the skb; available on every kernel
-	Generic Mode = "generic" // XDP on the skb; slows down all traffic that the host receives
+	TCX     Mode = "tcx"     // tcx ingress hook, ahead of other programs; needs Linux 6.6
+	Clsact  Mode = "clsact"  // traffic control (tc) filter; available on every kernel
+	Generic Mode = "generic" // XDP emulated by the kernel; slows down all incoming traffic
 )
 
 // Modes lists all attach modes.
@@ -54,32 +54,34 @@ func Attachments(pins string) ([]Attachment, error) {
 	return all, err
 }
 
-// interfaceManager keeps the programs attached to exactly the configured interfaces. Its methods are called with
-// Shield.attachMu held. The notes have their own lock.
+// interfaceManager keeps the BPF programs attached to exactly the configured interfaces. Its methods are called with
+// Shield.attachMu held. The notes field has its own lock.
 type interfaceManager struct {
-	pins    string
-	specs   []string // names, globs or "auto", from Options.Interfaces
-	mode    Mode     // attach mode, from Options.Attach
-	log     *slog.Logger
-	program func(pin string) (*ebpf.Program, error)
-	uplinks uplinkFinder
+	pinDir       string
+	namePatterns []string // names, globs or "auto", from Options.Interfaces
+	mode         Mode     // attach mode, from Options.Attach
+	log          *slog.Logger
+	program      func(pin string) (*ebpf.Program, error)
+	uplinks      uplinkFinder
 
 	// The following maps are keyed by interface index.
-	linkIDs           map[int]uint32 // ID of the link that this Shield created or found
-	nativeUnsupported map[int]bool   // parents of VLAN devices that lack native XDP
-	nativeBroken      map[int]bool   // drivers that accept a native program but do not run it; see Shield.LeaveNative
-	notes             attachNotes
+	linkIDs           map[int]uint32 // ID of the BPF link that this Shield created or found
+	nativeUnsupported map[int]bool   // true for VLAN parent devices that lack native XDP
+	// nativeBroken marks interfaces whose driver accepts a native XDP program but does not run it. See
+	// Shield.LeaveNative.
+	nativeBroken map[int]bool
+	notes        attachNotes
 }
 
 func newInterfaceManager(o Options, program func(pin string) (*ebpf.Program, error)) *interfaceManager {
 	return &interfaceManager{
-		pins: o.Pins, specs: o.Interfaces, mode: o.Attach, log: o.Log, program: program,
+		pinDir: o.Pins, namePatterns: o.Interfaces, mode: o.Attach, log: o.Log, program: program,
 		linkIDs: map[int]uint32{}, nativeUnsupported: map[int]bool{}, nativeBroken: map[int]bool{},
 	}
 }
 
 func (s *interfaceManager) newAttacher() *attacher {
-	return &attacher{pins: s.pins, log: s.log, program: s.program, notes: &s.notes, linkIDs: s.linkIDs, nativeBroken: s.nativeBroken}
+	return &attacher{pinDir: s.pinDir, log: s.log, program: s.program, notes: &s.notes, linkIDs: s.linkIDs, nativeBroken: s.nativeBroken}
 }
 
 // attach implements [Shield.Attach].
@@ -89,11 +91,11 @@ func (s *interfaceManager) attach() error {
 		return err
 	}
 	errs := []error{s.followRenames()}
-	names, auto, resolveErr := s.uplinks.resolve(s.specs, links)
+	names, auto, resolveErr := s.uplinks.resolve(s.namePatterns, links)
 	errs = append(errs, resolveErr)
 	for _, link := range links {
-		// A program on a bond port prevents a native program on the bond. Detaching leaves the port unprotected only
-		// while its link is down, because it had to go down to join the bond.
+		// An XDP program on a port of a bond prevents native XDP on the bond itself, so detach from the port. The port
+		// is unprotected only while its link is down, because it had to go down to join the bond.
 		if bond := bondOf(links, link); bond != nil && slices.Contains(names, bond.Attrs().Name) {
 			errs = append(errs, s.detachBondPort(names, link.Attrs().Name, bond.Attrs().Name))
 		}
@@ -108,7 +110,8 @@ func (s *interfaceManager) attach() error {
 		if err == nil {
 			s.linkIDs[at.Index] = at.LinkID
 		} else if _, err := netlink.LinkByName(name); errors.As(err, &netlink.LinkNotFoundError{}) {
-			continue // the interface just disappeared; the next call reports it if it is configured
+			// The interface has just been removed. If the config names it, the next Attach reports it as missing.
+			continue
 		}
 		errs = append(errs, err)
 	}
@@ -126,8 +129,8 @@ func (s *interfaceManager) pruneRemovedInterfaces(links []netlink.Link) {
 	maps.DeleteFunc(s.nativeBroken, isRemoved)
 }
 
-// tryVLANParent attaches to the parent of a VLAN device that "auto" selected, if the parent is the better choice. It
-// returns the parent's name, or "" if it did not attach there. See attach_devices.go.
+// tryVLANParent attaches in native XDP mode to the parent of a VLAN device that "auto" selected, if the rules in
+// attach_devices.go allow that. It returns the parent's name, or "" if it did not attach to the parent.
 func (s *interfaceManager) tryVLANParent(a *attacher, links []netlink.Link, name string, auto bool) string {
 	dev := linkByName(links, name)
 	if dev == nil {
@@ -139,7 +142,7 @@ func (s *interfaceManager) tryVLANParent(a *attacher, links []netlink.Link, name
 	}
 	at, err := a.attach(parent.Attrs().Name, Native)
 	if err != nil {
-		// Do not retry, because some drivers take the link down on each attempt.
+		// Do not try native XDP on this device again, because some drivers take the link down on each attempt.
 		s.nativeUnsupported[parent.Attrs().Index] = true
 		s.log.Info("no native XDP on the device under a VLAN device; attaching to the VLAN device itself",
 			"interface", name, "under", parent.Attrs().Name, "err", err)
@@ -152,17 +155,17 @@ func (s *interfaceManager) tryVLANParent(a *attacher, links []netlink.Link, name
 	return at.Interface
 }
 
-// detachUnwanted detaches the programs from interfaces that should not be protected. complete reports whether names
-// lists all interfaces that should be.
+// detachUnwanted detaches the programs from interfaces that should not be protected. names lists the interfaces that
+// should be, and complete is false if an error may have left some out.
 func (s *interfaceManager) detachUnwanted(links []netlink.Link, names []string, complete bool) error {
-	pinned, err := pinnedInterfaces(s.pins)
+	pinned, err := pinnedInterfaces(s.pinDir)
 	errs := []error{err}
 	for _, name := range pinned {
 		if !slices.Contains(names, name) {
 			errs = append(errs, s.detachIfUnwanted(links, names, name, complete))
 		}
 	}
-	filters, err := listOwnFilters(s.pins)
+	filters, err := listOwnFilters(s.pinDir)
 	errs = append(errs, err)
 	for _, f := range filters {
 		if at, ok := f.attachment(); ok && complete && !slices.Contains(names, at.Interface) && !s.staysProtected(links, names, at) {
@@ -176,7 +179,7 @@ func (s *interfaceManager) detachUnwanted(links []netlink.Link, names []string, 
 
 // detachIfUnwanted removes the pinned link of one interface if the interface is gone or should not be protected.
 func (s *interfaceManager) detachIfUnwanted(links []netlink.Link, names []string, name string, complete bool) error {
-	l, err := openLink(filepath.Join(s.pins, linkPinName(name)))
+	l, err := openLink(filepath.Join(s.pinDir, linkPinName(name)))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -189,7 +192,7 @@ func (s *interfaceManager) detachIfUnwanted(links []netlink.Link, names []string
 	case !live && l.isInterfaceRemoved():
 		s.log.Info("an interface is gone", "interface", name)
 	case !live || !complete:
-		return nil // the information is incomplete, and an extra protected interface is harmless
+		return nil // if in doubt stay attached: protecting an extra interface is harmless
 	case s.staysProtected(links, names, at):
 		return nil
 	default:
@@ -202,14 +205,14 @@ func (s *interfaceManager) detachIfUnwanted(links []netlink.Link, names []string
 	return nil
 }
 
-// staysProtected reports whether an interface stays protected although it is not in names. That is the case if this
-// Shield attached to it, unless its parent device is now protected.
+// staysProtected reports whether an interface keeps its program although the config no longer selects it. That is the
+// case if this Shield attached to it, unless it is a VLAN device whose parent is now protected.
 func (s *interfaceManager) staysProtected(links []netlink.Link, names []string, at Attachment) bool {
 	id, known := s.linkIDs[at.Index]
 	return known && id == at.LinkID && !isParentProtected(links, names, at.Index)
 }
 
-// isParentProtected reports whether the parent of a VLAN device is in names.
+// isParentProtected reports whether the parent of a VLAN device is among the named protected interfaces.
 func isParentProtected(links []netlink.Link, names []string, index int) bool {
 	dev := linkByIndex(links, index)
 	if dev == nil {
@@ -235,9 +238,9 @@ func (s *interfaceManager) detachBondPort(names []string, port, bond string) err
 	return err
 }
 
-// detachMatching detaches the programs from the interfaces for whose name isChosen returns true.
+// detachMatching detaches the programs from each interface whose name satisfies isChosen.
 func (s *interfaceManager) detachMatching(isChosen func(name string) bool) error {
-	return forEachHook(s.pins, func(h hook) error {
+	return forEachHook(s.pinDir, func(h hook) error {
 		at, ok := h.attachment()
 		if !ok || !isChosen(at.Interface) {
 			return nil
@@ -249,7 +252,7 @@ func (s *interfaceManager) detachMatching(isChosen func(name string) bool) error
 
 // followRenames renames the link pins of interfaces that have been renamed.
 func (s *interfaceManager) followRenames() error {
-	names, err := pinnedInterfaces(s.pins)
+	names, err := pinnedInterfaces(s.pinDir)
 	if err != nil {
 		return err
 	}
@@ -257,7 +260,7 @@ func (s *interfaceManager) followRenames() error {
 	var moves []move
 	var errs []error
 	for _, name := range names {
-		l, err := openLink(filepath.Join(s.pins, linkPinName(name)))
+		l, err := openLink(filepath.Join(s.pinDir, linkPinName(name)))
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -267,13 +270,13 @@ func (s *interfaceManager) followRenames() error {
 		}
 		l.Close()
 	}
-	// Two interfaces may have swapped names, so all pins get a temporary name first. If the process dies in between,
-	// the next Attach recovers them.
+	// Two interfaces may have swapped names, so all pins get a temporary name first. If the process dies before the
+	// second rename, the next Attach recovers the pins.
 	for _, m := range moves {
-		errs = append(errs, os.Rename(filepath.Join(s.pins, linkPinName(m.from)), filepath.Join(s.pins, tempPinPrefix+linkPinName(m.to))))
+		errs = append(errs, os.Rename(filepath.Join(s.pinDir, linkPinName(m.from)), filepath.Join(s.pinDir, tempPinPrefix+linkPinName(m.to))))
 	}
 	for _, m := range moves {
-		if err := os.Rename(filepath.Join(s.pins, tempPinPrefix+linkPinName(m.to)), filepath.Join(s.pins, linkPinName(m.to))); err != nil {
+		if err := os.Rename(filepath.Join(s.pinDir, tempPinPrefix+linkPinName(m.to)), filepath.Join(s.pinDir, linkPinName(m.to))); err != nil {
 			errs = append(errs, err)
 			continue
 		}
@@ -282,8 +285,8 @@ func (s *interfaceManager) followRenames() error {
 	return errors.Join(errs...)
 }
 
-// leaveNative implements [Shield.LeaveNative].
-func (s *interfaceManager) leaveNative(names []string) {
+// markNativeBroken implements [Shield.LeaveNative].
+func (s *interfaceManager) markNativeBroken(names []string) {
 	for _, name := range names {
 		if dev, err := netlink.LinkByName(name); err == nil { // an error means that the interface no longer exists
 			s.nativeBroken[dev.Attrs().Index] = true
@@ -295,7 +298,7 @@ func (s *interfaceManager) leaveNative(names []string) {
 // detach implements [Shield.Detach].
 func (s *interfaceManager) detach() error {
 	clear(s.nativeUnsupported) // lets the next Attach try native XDP again
-	_, err := removeHooks(s.pins)
+	_, err := removeHooks(s.pinDir)
 	return err
 }
 

@@ -82,7 +82,7 @@ func clsactInterfaces() (indexes []int, err error) {
 // listFilters returns all ingress filters of an interface, including those of other software.
 func listFilters(index int) ([]*tcFilter, error) {
 	all, err := retryDump(func() (all []*tcFilter, err error) {
-		// The request is a struct tcmsg: family, padding, index, handle, parent, info.
+		// The request is a struct tcmsg: address family, padding, interface index, handle, parent, info.
 		request := make([]byte, nl.SizeofTcMsg)
 		binary.NativeEndian.PutUint32(request[4:], uint32(index))
 		binary.NativeEndian.PutUint32(request[12:], netlink.HANDLE_MIN_INGRESS)
@@ -149,16 +149,16 @@ func addFilter(dev netlink.Link, pins string, prog *ebpf.Program) (*tcFilter, er
 			return nil, withHint(fmt.Errorf("%w: another mxshield-agent has a filter there: %q", errOtherAgent, o.name), otherAgentHint)
 		}
 	}
-	f.priority = freePriority(others)
+	f.priority = lowestUsablePriority(others)
 	if err := f.Update(prog); err != nil {
 		return nil, clsactError(dev, err)
 	}
 	return f, nil
 }
 
-// freePriority returns the lowest priority number that the filter can use. All filters of a priority must have the same
-// kind and protocol. Among BPF filters, the newest runs first (cls_bpf_change in net/sched/cls_bpf.c).
-func freePriority(others []*tcFilter) uint16 {
+// lowestUsablePriority returns the lowest priority number that the filter can use. All filters of a priority must have
+// the same kind and protocol. Among BPF filters, the newest runs first (cls_bpf_change in net/sched/cls_bpf.c).
+func lowestUsablePriority(others []*tcFilter) uint16 {
 	for priority := uint16(1); ; priority++ {
 		taken := func(o *tcFilter) bool {
 			return o.priority == priority && (o.kind != "bpf" || o.protocol != ethPAllNetOrder)
@@ -175,7 +175,7 @@ func clsactError(dev netlink.Link, err error) error {
 	case errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EOPNOTSUPP):
 		return withHint(err, "this kernel lacks sch_ingress or cls_bpf: `modprobe -a sch_ingress cls_bpf`, or install the package with all of the kernel's modules")
 	case errors.Is(err, unix.EPERM):
-		return err // the caller adds the hint for EPERM
+		return err // attachError adds the hint for EPERM
 	}
 	return withHint(err, fmt.Sprintf("see what else is there: `tc qdisc show dev %s` and `tc filter show dev %[1]s ingress`", dev.Attrs().Name))
 }

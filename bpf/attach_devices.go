@@ -77,7 +77,7 @@ func vlanParent(links []netlink.Link, dev netlink.Link) netlink.Link {
 			return dev
 		}
 	}
-	return nil // not a VLAN device, or more tags than the program parses
+	return nil // not a VLAN device, or more VLAN tags than the BPF program parses
 }
 
 // nativeVLANParent returns the parent of a VLAN device if native XDP should be tried on it, or nil.

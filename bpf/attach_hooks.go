@@ -16,8 +16,8 @@ import (
 
 // hook attaches a program to an interface. It is a pinned link (attach_links.go) or a clsact filter (attach_clsact.go).
 type hook interface {
-	// attachment queries the kernel for the interface. It returns false if the program is not attached in this network
-	// namespace.
+	// attachment queries the kernel for the interface to which the hook is attached. It returns false if the program is
+	// not attached in this network namespace.
 	attachment() (Attachment, bool)
 	programID() (ebpf.ProgramID, error)
 	// Update replaces the program atomically.
@@ -61,8 +61,8 @@ func forEachHook(pins string, f func(h hook) error) error {
 	return nil
 }
 
-// countHooksByMap returns the number of hooks that use each map. Every generation has its own state map, so the ID of
-// that map yields the number of hooks that run the generation.
+// countHooksByMap returns, for each BPF map, the number of attached programs that use it. Every generation of the
+// tables has its own state map, so the count for that map shows whether the generation is in use.
 func countHooksByMap(pins string) (map[ebpf.MapID]int, error) {
 	n := map[ebpf.MapID]int{}
 	err := forEachHook(pins, func(h hook) error {
@@ -83,8 +83,8 @@ func mapIDs(h hook, pins string) ([]ebpf.MapID, error) {
 	}
 	prog, err := ebpf.NewProgramFromID(id)
 	if errors.Is(err, unix.EPERM) {
-		// Opening a program by ID requires CAP_SYS_ADMIN, which the agent lacks, so search the pins instead. If a crash
-		// left the program without a pin, the link gets a new program.
+		// Opening a program by ID requires CAP_SYS_ADMIN, which the agent lacks, so search the pinned programs instead.
+		// If a crash left the program without a pin, no maps are found, and switchHooks replaces the program.
 		return pinnedMapIDs(pins, id), nil
 	}
 	if errors.Is(err, fs.ErrNotExist) {
@@ -102,7 +102,8 @@ func mapIDs(h hook, pins string) ([]ebpf.MapID, error) {
 	return ids, nil
 }
 
-// pinnedMapIDs returns the IDs of the maps that a program uses, if the program is pinned in a generation.
+// pinnedMapIDs returns the IDs of the maps that a program uses, or nil if the program is not pinned in the pin
+// directory.
 func pinnedMapIDs(pins string, id ebpf.ProgramID) []ebpf.MapID {
 	var found []ebpf.MapID
 	_ = filepath.WalkDir(pins, func(path string, e fs.DirEntry, err error) error {
@@ -137,7 +138,8 @@ func mapID(m *ebpf.Map) (ebpf.MapID, error) {
 	return id, nil
 }
 
-// switchHooks installs the programs of g on all hooks that run another generation. It stops at the first error.
+// switchHooks installs the programs of generation g on all interfaces that still run those of another generation. It
+// stops at the first error.
 func (b *generationBuilder) switchHooks(g *generation) error {
 	id, err := mapID(g.maps[shieldMapState])
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// attachNotes holds explanations for the operator about protected interfaces, keyed by interface index.
+// attachNotes holds, by interface index, the explanation that the status shows for an interface's attach mode.
 type attachNotes struct {
 	mu      sync.Mutex
 	byIndex map[int]string
@@ -41,12 +41,12 @@ func (n *attachNotes) set(index int, text string) {
 
 // attacher attaches the programs to a single interface. Both Shield and On use it.
 type attacher struct {
-	pins    string
+	pinDir  string
 	log     *slog.Logger
 	program func(pin string) (*ebpf.Program, error)
 	notes   *attachNotes
-	// linkIDs maps an interface index to the link for which Auto has chosen a mode. The choice is not repeated, because
-	// some drivers take the link down on each attempt.
+	// linkIDs maps an interface index to the ID of its existing BPF link. For such a link, Auto does not choose the
+	// attach mode again, because some drivers take the interface down on each attempt.
 	linkIDs      map[int]uint32
 	nativeBroken map[int]bool // indexes of interfaces on which Auto avoids native XDP; see Shield.LeaveNative
 }
@@ -123,8 +123,8 @@ func (a *attacher) attachInMode(dev netlink.Link, want Mode, why string, old hoo
 // attachAuto uses the first mode that works. It removes the old program only after the new one is attached.
 func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, old hook, was Attachment) (Attachment, error) {
 	if old != nil && was.Mode == Generic && modes[0] == Native {
-		// The kernel rejects native XDP while generic XDP is attached. Switch to another mode first, and then try
-		// native XDP alongside that.
+		// The kernel rejects native XDP while generic XDP is attached. Switch to tcx or clsact first, which can coexist
+		// with native XDP, and then try native XDP.
 		at, err := a.attachAuto(dev, modes[1:], old, was)
 		if err != nil || at.Mode == Generic {
 			return at, err
@@ -231,7 +231,7 @@ func (a *attacher) currentHook(dev netlink.Link) (hook, Attachment, error) {
 		return nil, at, err
 	}
 	for _, f := range filters {
-		if f.name != filterName(a.pins) {
+		if f.name != filterName(a.pinDir) {
 			continue
 		}
 		if l == nil {
@@ -253,8 +253,8 @@ func (a *attacher) currentHook(dev netlink.Link) (hook, Attachment, error) {
 
 func (a *attacher) currentLink(dev netlink.Link) (*pinnedLink, Attachment, error) {
 	name := dev.Attrs().Name
-	path := filepath.Join(a.pins, linkPinName(name))
-	tmp := filepath.Join(a.pins, tempPinPrefix+linkPinName(name))
+	path := filepath.Join(a.pinDir, linkPinName(name))
+	tmp := filepath.Join(a.pinDir, tempPinPrefix+linkPinName(name))
 	old, err := openLink(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		old, err = nil, nil
@@ -264,14 +264,15 @@ func (a *attacher) currentLink(dev netlink.Link) (*pinnedLink, Attachment, error
 	}
 	if old != nil {
 		if at, ok := old.attachment(); ok && at.Index == dev.Attrs().Index {
-			// If a temporary link also exists, a process was killed before it removed the old one. Keep the old one.
-			if _, err := removePin(a.pins, tempPinPrefix+linkPinName(name)); err != nil {
+			// If a temporary link also exists, a process was killed while it replaced the link. Keep the old link and
+			// remove the temporary one.
+			if _, err := removePin(a.pinDir, tempPinPrefix+linkPinName(name)); err != nil {
 				return nil, at, err
 			}
 			return old, at, nil
 		}
 		a.log.Info("removing a link whose interface is gone or was made anew", "interface", name, "pin", path)
-		// The link may still be attached to an interface that was renamed.
+		// Detach explicitly, because the link may still be attached to an interface that was renamed.
 		_ = old.Detach()
 		old.Close()
 		if err := os.Remove(path); err != nil {
@@ -292,7 +293,7 @@ func (a *attacher) createHook(dev netlink.Link, mode Mode, old hook) (Attachment
 		return Attachment{}, err
 	}
 	if mode == Clsact {
-		f, err := addFilter(dev, a.pins, prog)
+		f, err := addFilter(dev, a.pinDir, prog)
 		if err != nil {
 			return Attachment{}, err
 		}
@@ -317,7 +318,7 @@ func (a *attacher) createHook(dev netlink.Link, mode Mode, old hook) (Attachment
 func (a *attacher) createLink(dev netlink.Link, mode Mode, prog *ebpf.Program) (link.Link, error) {
 	index := dev.Attrs().Index
 	if mode == TCX {
-		// Attach at the head of the list, because another program might otherwise consume the packet first.
+		// Run before all other tcx programs, because one of them might otherwise consume the packet first.
 		l, err := link.AttachTCX(link.TCXOptions{Program: prog, Interface: index, Attach: ebpf.AttachTCXIngress, Anchor: link.Head()})
 		if err != nil {
 			return nil, tcxError(err)
@@ -337,8 +338,8 @@ func (a *attacher) createLink(dev netlink.Link, mode Mode, prog *ebpf.Program) (
 
 // pinLink pins a new link and removes the old hook, if any.
 func (a *attacher) pinLink(l link.Link, old hook, name string) (Attachment, error) {
-	path := filepath.Join(a.pins, linkPinName(name))
-	tmp := filepath.Join(a.pins, tempPinPrefix+linkPinName(name))
+	path := filepath.Join(a.pinDir, linkPinName(name))
+	tmp := filepath.Join(a.pinDir, tempPinPrefix+linkPinName(name))
 	defer l.Close() // the pin keeps the link alive
 	if err := l.Pin(tmp); err != nil {
 		return Attachment{}, fmt.Errorf("pin link: %w", err)

@@ -62,7 +62,7 @@ func openLink(path string) (*pinnedLink, error) {
 	// Reading a program's name requires CAP_SYS_ADMIN, which the agent lacks. If the name is unavailable, the pin is
 	// trusted, because only root can write to the directory.
 	progName := programName(info.Program)
-	if info.XDP() == nil && info.TCX() == nil || progName != unknownName && !isOwnProgram(progName) {
+	if info.XDP() == nil && info.TCX() == nil || progName != unknownProgramName && !isOwnProgram(progName) {
 		l.Close()
 		return nil, withHint(fmt.Errorf("open pinned link %s: it belongs to another program: %q", path, progName),
 			"see what pinned it there; `rm "+path+"` detaches that program")
@@ -70,8 +70,8 @@ func openLink(path string) (*pinnedLink, error) {
 	return &pinnedLink{Link: l, path: path}, nil
 }
 
-// attachment queries the kernel for the link's interface. It returns false if the link is not attached in this network
-// namespace.
+// attachment queries the kernel for the interface to which the link is attached. It returns false if the link is not
+// attached in this network namespace.
 func (l *pinnedLink) attachment() (Attachment, bool) {
 	info, err := l.Info()
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 // Plan describes how an interface would be protected, as far as that can be determined without attaching.
 type Plan struct {
 	Interface string
-	Under     string // parent of this VLAN device, on which "auto" tries native XDP first
+	Under     string // name of the VLAN parent device on which native XDP is tried first
 	Ways      []Mode // attach modes, in the order in which they are tried
 	Why       string // why native XDP is excluded or not advisable; may be empty
 }
@@ -61,7 +61,7 @@ func Plans(interfaces []string, attach Mode) ([]Plan, error) {
 func predictNativeRejection(dev netlink.Link) string {
 	if x := dev.Attrs().Xdp; x != nil && x.ProgId != 0 {
 		// If the name cannot be read for lack of privileges, the program may be mxshield's own.
-		if progName := programName(ebpf.ProgramID(x.ProgId)); progName != unknownName && !isOwnProgram(progName) {
+		if progName := programName(ebpf.ProgramID(x.ProgId)); progName != unknownProgramName && !isOwnProgram(progName) {
 			return fmt.Sprintf("another XDP program is attached: %q", progName)
 		}
 	}
@@ -95,7 +95,7 @@ func candidateModes(dev netlink.Link, want Mode) (modes []Mode, why string, err 
 	return append([]Mode{Native}, skbModes()...), "", nil
 }
 
-// skbModes returns the skb-based attach modes, which work on every device.
+// skbModes returns the attach modes that run on socket buffers (tcx and clsact), which work on every device.
 func skbModes() []Mode {
 	if kernelAtLeast(6, 6) {
 		return []Mode{TCX, Clsact} // some kernels are built without tcx, so clsact remains a fallback
@@ -117,7 +117,7 @@ func hasEthernet(dev netlink.Link) bool {
 // nativeDrawback returns why native XDP is harmful on a device even if the kernel accepts it, or "" if it is not.
 func nativeDrawback(dev netlink.Link) string {
 	if t := dev.Type(); t == "bond" || t == "team" {
-		// See bond_enslave in drivers/net/bonding/bond_main.c.
+		// The kernel enforces this restriction in bond_enslave in drivers/net/bonding/bond_main.c.
 		return "with native XDP on a " + t + ", a card that has none is refused as a port"
 	}
 	return driverDrawbacks[driverOf(dev)]
@@ -125,10 +125,11 @@ func nativeDrawback(dev netlink.Link) string {
 
 // driverDrawbacks maps a driver name to the reason why native XDP is harmful with that driver.
 var driverDrawbacks = map[string]string{
-	// vmxnet3_reset_work and vmxnet3_change_mtu recreate the rings without the program.
+	// In the vmxnet3 driver, vmxnet3_reset_work and vmxnet3_change_mtu recreate the receive rings without the XDP
+	// program.
 	"vmxnet3": "vmxnet3 forgets native XDP when the link goes down or its MTU changes",
-	// veth_xdp_set in drivers/net/veth.c clears NETIF_F_GSO_SOFTWARE on the peer. Native XDP would also save little,
-	// because the skb already exists.
+	// Native XDP on a veth disables segmentation offload: veth_xdp_set in drivers/net/veth.c clears
+	// NETIF_F_GSO_SOFTWARE on the peer. It would also save little, because the socket buffer already exists.
 	"veth": "with native XDP on a veth, all that comes over it is cut into single packets first, which halves its throughput",
 }
 
@@ -151,9 +152,9 @@ func driverOf(dev netlink.Link) string {
 func programPin(dev netlink.Link, mode Mode) string {
 	switch {
 	case mode == Native || mode == Generic:
-		return pinXDP
+		return xdpProgramPin
 	case hasEthernet(dev):
-		return pinTC
+		return tcProgramPin
 	}
-	return pinIP
+	return rawIPProgramPin
 }

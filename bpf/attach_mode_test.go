@@ -259,7 +259,7 @@ func TestClsactKeepsForeignFilters(t *testing.T) {
 	opts := Options{Interfaces: []string{hostDev}, Attach: Clsact}
 	s := openTestShield(t, opts)
 	blockAttacker(t, s)
-	tc, err := s.program(pinTC)
+	tc, err := s.program(tcProgramPin)
 	must(t, err)
 	other := &netlink.BpfFilter{FilterAttrs: netlink.FilterAttrs{LinkIndex: index, Parent: netlink.HANDLE_MIN_INGRESS, Handle: 1, Priority: 1, Protocol: unix.ETH_P_ALL},
 		Fd: tc.FD(), Name: "somebody_else", DirectAction: true}
@@ -281,7 +281,7 @@ func TestClsactKeepsForeignFilters(t *testing.T) {
 	if all, err := listFilters(index); err != nil || fmt.Sprint(filterNames(all)) != "[somebody_else]" {
 		t.Errorf("after detaching: %q, %v", filterNames(all), err)
 	}
-	if f := freePriority([]*tcFilter{{priority: 1, kind: "u32"}, {priority: 2, kind: "bpf", protocol: 8}, {priority: 3, kind: "bpf", protocol: ethPAllNetOrder}}); f != 3 {
+	if f := lowestUsablePriority([]*tcFilter{{priority: 1, kind: "u32"}, {priority: 2, kind: "bpf", protocol: 8}, {priority: 3, kind: "bpf", protocol: ethPAllNetOrder}}); f != 3 {
 		t.Errorf("priority %d", f)
 	}
 }

@@ -30,7 +30,8 @@ func (u *uplinkFinder) uplinkNames(links []netlink.Link) ([]string, error) {
 	}
 	var names []string
 	for _, index := range indexes {
-		if link := linkByIndex(links, index); link != nil { // a missing link has just been added, and Watch reports it
+		// An interface that is not in links has just been added, and Watch will report it.
+		if link := linkByIndex(links, index); link != nil {
 			names = append(names, link.Attrs().Name)
 		}
 	}
@@ -105,7 +106,8 @@ func (u *uplinkFinder) resolve(specs []string, links []netlink.Link) (names []st
 
 func isGlob(spec string) bool { return strings.ContainsAny(spec, "*?[") }
 
-// matchInterfaces adds the interfaces that match spec to named or globbed, and reports whether there were any.
+// matchInterfaces adds the interfaces that match spec to one of two sets: named for an exact name, or globbed for a
+// pattern. It reports whether any interface matched.
 func matchInterfaces(spec string, links []netlink.Link, named, globbed map[string]bool) (found bool, err error) {
 	for _, link := range links {
 		name := link.Attrs().Name

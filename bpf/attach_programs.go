@@ -4,15 +4,15 @@ import "github.com/cilium/ebpf"
 
 // These are the pin names of the programs.
 const (
-	pinXDP = "prog-xdp"
-	pinTC  = "prog-tc" // program for tcx and clsact
-	pinIP  = "prog-ip" // program for tcx and clsact on interfaces without an Ethernet header
+	xdpProgramPin   = "prog-xdp"
+	tcProgramPin    = "prog-tc" // program for tcx and clsact
+	rawIPProgramPin = "prog-ip" // program for tcx and clsact on interfaces without an Ethernet header
 )
 
 const flagXDPFrags = 1 << 5 // BPF_F_XDP_HAS_FRAGS in <linux/bpf.h>
 
 // programNames maps the pin name of each program to its name in the ELF object and in the kernel.
-var programNames = map[string]string{pinXDP: shieldProgMxshieldXdp, pinTC: shieldProgMxshieldTc, pinIP: shieldProgMxshieldIp}
+var programNames = map[string]string{xdpProgramPin: shieldProgMxshieldXdp, tcProgramPin: shieldProgMxshieldTc, rawIPProgramPin: shieldProgMxshieldIp}
 
 // isOwnProgram reports whether a program name from the kernel is that of an mxshield program.
 func isOwnProgram(name string) bool {

@@ -41,15 +41,15 @@ type uplinkFinder struct {
 
 // routeSummary accumulates the uplinks and gateways found in a route dump.
 type routeSummary struct {
-	count    int
-	uplinks  []int // indexes of interfaces with a default route
-	gateways []netip.Addr
+	routeCount int
+	uplinks    []int // indexes of interfaces with a default route
+	gateways   []netip.Addr
 }
 
 // add parses one route message, which is a struct rtmsg followed by attributes.
 func (r *routeSummary) add(body []byte) {
-	r.count++
-	// The fields of struct rtmsg are family, dst_len, src_len, tos, table, protocol, scope, type and flags.
+	r.routeCount++
+	// The fields of struct rtmsg are address family, dst_len, src_len, tos, table, protocol, scope, type and flags.
 	if len(body) < unix.SizeofRtMsg || body[7] != unix.RTN_UNICAST {
 		return // skip unreachable, blackhole and local routes
 	}
@@ -61,7 +61,9 @@ func (r *routeSummary) add(body []byte) {
 			r.addUplink(byDefault, int(int32(binary.NativeEndian.Uint32(value))))
 		case kind == unix.RTA_GATEWAY:
 			gw, _ = netip.AddrFromSlice(value)
-		case kind == unix.RTA_VIA && len(value) > 2: // gateway of the other family (RFC 5549), prefixed with that family
+		// RTA_VIA holds a 2-byte address family and a gateway of that family, such as an IPv6 gateway for an IPv4 route
+		// (RFC 5549).
+		case kind == unix.RTA_VIA && len(value) > 2:
 			gw, _ = netip.AddrFromSlice(value[2:])
 		}
 		if gw.IsValid() && !slices.Contains(r.gateways, gw) {
@@ -91,7 +93,7 @@ func (r *routeSummary) addUplink(byDefault bool, index int) {
 	}
 }
 
-// readRoutes reads a routing table, or all tables if table is 0. It stops when more returns false.
+// readRoutes reads a routing table, or all tables if table is 0. It stops early if the callback returns false.
 func readRoutes(family uint8, table uint32, more func(r *routeSummary, body []byte) bool) (routeSummary, error) {
 	return retryDump(func() (routeSummary, error) {
 		var r routeSummary
@@ -116,7 +118,7 @@ func isFamilyUnsupported(err error) bool {
 	return errors.Is(err, unix.EAFNOSUPPORT) || errors.Is(err, unix.EOPNOTSUPP)
 }
 
-func belowRouteLimit(r *routeSummary, _ []byte) bool { return r.count < maxDumpedRoutes }
+func isBelowRouteLimit(r *routeSummary, _ []byte) bool { return r.routeCount < maxDumpedRoutes }
 
 // referencedTables returns the routing tables that routing rules or VRF devices refer to.
 func referencedTables(family uint8, links []netlink.Link) ([]uint32, error) {
@@ -153,8 +155,8 @@ func referencedTables(family uint8, links []netlink.Link) ([]uint32, error) {
 func (u *uplinkFinder) findUplinks(links []netlink.Link, now time.Time) ([]int, error) {
 	var found []int
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
-		r, err := readRoutes(family, 0, belowRouteLimit)
-		if err == nil && r.count >= maxDumpedRoutes {
+		r, err := readRoutes(family, 0, isBelowRouteLimit)
+		if err == nil && r.routeCount >= maxDumpedRoutes {
 			r.uplinks, err = u.findInLargeTables(family, links, now)
 		}
 		if err != nil {
@@ -207,7 +209,7 @@ func hasZeroDestination(body []byte) bool {
 func Gateways() ([]netip.Addr, error) {
 	var all []netip.Addr
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
-		r, err := readRoutes(family, 0, belowRouteLimit)
+		r, err := readRoutes(family, 0, isBelowRouteLimit)
 		if err != nil {
 			return nil, fmt.Errorf("list routes: %w", err)
 		}

@@ -127,8 +127,8 @@ func TestDefaultRouteLookupIsFastWithManyRoutes(t *testing.T) {
 		want = "[eth0 eth1 six0]"
 	}
 	all := averageCPUTime(t, 1, func() {
-		if r, err := readRoutes(unix.AF_INET, 0, nil); err != nil || r.count < n {
-			t.Fatalf("%d routes, %v", r.count, err)
+		if r, err := readRoutes(unix.AF_INET, 0, nil); err != nil || r.routeCount < n {
+			t.Fatalf("%d routes, %v", r.routeCount, err)
 		}
 	})
 	links, err := listLinks()

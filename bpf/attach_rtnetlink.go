@@ -80,7 +80,8 @@ func netlinkDump(request uint16, filter []byte, f func(body []byte) bool) error 
 	}
 }
 
-// forEachMessage calls f for each message in a datagram. It returns done when the dump has ended or f returns false.
+// forEachMessage calls f for each netlink message in a datagram. The result done is true if the dump has ended or f has
+// returned false.
 func forEachMessage(b []byte, interrupted *bool, f func(body []byte) bool) (done bool, err error) {
 	for len(b) >= unix.SizeofNlMsghdr {
 		size := int(binary.NativeEndian.Uint32(b))

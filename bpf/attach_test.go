@@ -411,7 +411,7 @@ func TestOpenRejectsLockedPinDirectory(t *testing.T) {
 func TestOpenHandlesForeignPins(t *testing.T) {
 	pins := testPins(t)
 	openTestShield(t, Options{Pins: pins}).Close()
-	gen := filepath.Join(pins, genName(1))
+	gen := filepath.Join(pins, generationDirName(1))
 	path := filepath.Join(gen, "exact-v4")
 	for _, spec := range []ebpf.MapSpec{
 		{Type: ebpf.Hash, KeySize: 4, ValueSize: 64, MaxEntries: 8, Flags: unix.BPF_F_NO_PREALLOC},
@@ -753,7 +753,7 @@ func TestAttachRecoversFromInterruptedLinkSwap(t *testing.T) {
 	must(t, s.Attach())
 	pin := filepath.Join(opts.Pins, linkPinName(hostDev))
 	tmp := filepath.Join(opts.Pins, tempPinPrefix+linkPinName(hostDev))
-	tc, err := s.program(pinTC)
+	tc, err := s.program(tcProgramPin)
 	must(t, err)
 	l, err := s.interfaces.newAttacher().createLink(w.dev, TCX, tc)
 	must(t, err)
@@ -772,7 +772,7 @@ func TestAttachRecoversFromInterruptedLinkSwap(t *testing.T) {
 	}
 
 	// If only the new link exists, it is adopted.
-	tc, err = s.program(pinTC)
+	tc, err = s.program(tcProgramPin)
 	must(t, err)
 	l, err = s.interfaces.newAttacher().createLink(w.dev, TCX, tc)
 	must(t, err)

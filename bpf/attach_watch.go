@@ -21,7 +21,7 @@ import (
 // periodically.
 func Watch(ctx context.Context, log *slog.Logger, changed func()) {
 	w := linkWatcher{
-		openSocket: func() (*os.File, error) { return subscribe(0) }, changed: changed, log: log,
+		openSocket: func() (*os.File, error) { return subscribeToLinkChanges(0) }, onChange: changed, log: log,
 		debounce: 50 * time.Millisecond, maxDelay: 300 * time.Millisecond, retryInterval: time.Second,
 	}
 	w.run(ctx)
@@ -29,15 +29,15 @@ func Watch(ctx context.Context, log *slog.Logger, changed func()) {
 
 type linkWatcher struct {
 	openSocket    func() (*os.File, error)
-	changed       func()
+	onChange      func()
 	log           *slog.Logger
-	debounce      time.Duration // changes less than this apart are coalesced
+	debounce      time.Duration // changes that are closer together than this are reported as one
 	maxDelay      time.Duration // longest time to wait for further changes
 	retryInterval time.Duration // pause between attempts to subscribe
 }
 
-// subscribe opens a netlink socket that receives link and route changes.
-func subscribe(rcvbuf int) (*os.File, error) {
+// subscribeToLinkChanges opens a netlink socket that receives link and route changes.
+func subscribeToLinkChanges(rcvbuf int) (*os.File, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_ROUTE)
 	if err != nil {
 		return nil, fmt.Errorf("open netlink socket: %w", err)
@@ -63,8 +63,8 @@ func (w *linkWatcher) run(ctx context.Context) {
 		f, err := w.openSocket()
 		if err == nil {
 			warned = false
-			// Changes made before the socket was opened were not reported.
-			w.changed()
+			// Report a change now, because any changes made before the socket was opened were missed.
+			w.onChange()
 			stop := context.AfterFunc(ctx, func() { f.Close() })
 			err = w.read(f)
 			if stop() {
@@ -117,10 +117,10 @@ func (w *linkWatcher) read(f *os.File) error {
 				break
 			}
 			if err != nil {
-				return err // run calls changed after it has opened a new socket
+				return err // linkWatcher.run reports the change after reopening the socket
 			}
 		}
-		w.changed()
+		w.onChange()
 	}
 }
 
@@ -136,7 +136,7 @@ func isRelevantChange(b []byte) bool {
 		case unix.RTM_NEWLINK, unix.RTM_DELLINK:
 			return true
 		case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
-			// struct rtmsg starts with family and dst_len.
+			// The first two bytes of struct rtmsg are the address family and the prefix length.
 			if len(m.Data) < unix.SizeofRtMsg || isDefaultRoute(m.Data[0], m.Data[1]) {
 				return true
 			}

@@ -326,13 +326,13 @@ func TestWatcherResubscribes(t *testing.T) {
 			if opens.Add(1) < 3 {
 				return nil, errors.New("not today")
 			}
-			f, err := subscribe(4096)
+			f, err := subscribeToLinkChanges(4096)
 			mu.Lock()
 			defer mu.Unlock()
 			last = f
 			return f, err
 		},
-		changed: func() {
+		onChange: func() {
 			calls.Add(1)
 			mu.Lock()
 			g := gate
@@ -378,7 +378,7 @@ func TestWatcherResubscribes(t *testing.T) {
 
 func TestWatcherIgnoresNonDefaultRoutes(t *testing.T) {
 	enterNewNS(t)
-	f, err := subscribe(0)
+	f, err := subscribeToLinkChanges(0)
 	must(t, err)
 	defer f.Close()
 	next := func() bool {

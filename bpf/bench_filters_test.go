@@ -154,7 +154,7 @@ func attachHash(b *testing.B, program string, tables legacyMaps) error {
 	for name, m := range tables {
 		spec.Maps[name].MaxEntries = m.MaxEntries()
 	}
-	if err := setPorts(spec, Options{MXPorts: []uint16{25}, SubmissionPorts: []uint16{465, 587}}); err != nil {
+	if err := setPortConstants(spec, Options{MXPorts: []uint16{25}, SubmissionPorts: []uint16{465, 587}}); err != nil {
 		return err
 	}
 	coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: tables})

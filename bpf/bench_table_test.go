@@ -145,7 +145,7 @@ func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func
 			s.tables.gen.v4.rebuildBloom()
 		}
 	})
-	timed("rebuild", func() { must(b, s.grow(!v6, 0)) })
+	timed("rebuild", func() { must(b, s.growTable(!v6, 0)) })
 	timed("restart", func() {
 		s.Close()
 		s, err = Open(s.builder.opts)

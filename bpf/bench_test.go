@@ -245,7 +245,7 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 		flag := map[bool]uint32{true: 1}
 		what := map[string]uint32{"drop": 0, "parse": 1, "cacheline": 2, "hash": 2, "lpm": 3, "load": 5}[c.table]
 		must(b, errors.Join(
-			setPorts(spec, s.builder.opts),
+			setPortConstants(spec, s.builder.opts),
 			spec.Variables["bench_what"].Set(what),
 			spec.Variables["bench_miss"].Set(flag[c.miss()]),
 			spec.Variables["bench_v6"].Set(flag[c.v6()]),

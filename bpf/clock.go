@@ -24,15 +24,15 @@ const (
 	timeNoExpiry = 0x1fffffff // TIME_NO_EXPIRY in c/maps.h
 	timeShift    = 3          // TIME_SHIFT in c/maps.h
 
-	// maxClockStep is how far the clock offset may change before all entries are rewritten. NTP slews both clocks
-	// equally.
+	// maxClockStep is how far the offset between wall time and jiffies may change before all blocks are rewritten.
+	// Gradual NTP adjustments do not count, because they affect both clocks equally.
 	maxClockStep = time.Second
 )
 
 // jiffyClock converts between wall time and the clock of the BPF programs.
 type jiffyClock struct {
 	hz    uint64        // jiffies per second
-	shift uint32        // one clock unit is 1<<shift jiffies
+	shift uint32        // one unit of the BPF clock is 1<<shift jiffies
 	prog  *ebpf.Program // mxshield_clock, the program that reads jiffies
 }
 
@@ -40,7 +40,8 @@ type jiffyClock struct {
 // minutes later.
 func bootJiffies(hz uint64) uint64 { return 1<<32 - 300*hz }
 
-// unitShift returns the shift that makes a clock unit at least half a second and less than a second long.
+// unitShift returns the base-2 logarithm of the number of jiffies in one unit of the BPF clock. It is chosen so that a
+// unit lasts at least half a second and less than a second.
 func unitShift(hz uint64) uint32 { return uint32(bits.Len64((hz+1)/2 - 1)) }
 
 // kernelHZ caches the kernel's HZ, which is constant and can take more than a second to measure.
@@ -68,8 +69,8 @@ func openClock(spec *ebpf.ProgramSpec) (*jiffyClock, error) {
 // ones 500, 600 or 750, so a smaller error still rounds to the right value.
 const maxHZError = 0.02
 
-// measureHZ derives HZ from the jiffies since boot. About five minutes after boot, every HZ gives the same jiffies
-// value, so it then counts jiffies over a short interval instead.
+// measureHZ derives the kernel's tick rate from the jiffies value and the uptime. That fails around five minutes after
+// boot, when jiffies has the same value for every HZ. In that case it counts jiffies over a short interval instead.
 func (c *jiffyClock) measureHZ() (uint64, error) {
 	j, mono, err := c.read()
 	if err != nil {
@@ -80,12 +81,12 @@ func (c *jiffyClock) measureHZ() (uint64, error) {
 	}
 	hz := uint64(0)
 	for range 5 { // retry, because a delayed reading on a busy machine gives an implausible value
-		j, mono, err := c.nextJiffy()
+		j, mono, err := c.waitForNextJiffy()
 		if err != nil {
 			return 0, err
 		}
 		time.Sleep(300 * time.Millisecond)
-		j2, mono2, err := c.nextJiffy()
+		j2, mono2, err := c.waitForNextJiffy()
 		if err != nil {
 			return 0, err
 		}
@@ -96,8 +97,8 @@ func (c *jiffyClock) measureHZ() (uint64, error) {
 	return hz, nil
 }
 
-// nextJiffy spins until the next jiffy starts, and returns both clocks at that moment.
-func (c *jiffyClock) nextJiffy() (jiffies, mono uint64, err error) {
+// waitForNextJiffy spins until the next jiffy starts, and returns jiffies and CLOCK_MONOTONIC at that moment.
+func (c *jiffyClock) waitForNextJiffy() (jiffies, mono uint64, err error) {
 	first, _, err := c.read()
 	for jiffies = first; jiffies == first && err == nil; {
 		jiffies, mono, err = c.read()
@@ -138,9 +139,9 @@ func (c *jiffyClock) constants() shieldClock {
 	return shieldClock{Base: bootJiffies(c.hz), Shift: c.shift}
 }
 
-// measureOffset returns wall time minus the jiffies since boot, in nanoseconds. The process may be preempted between
-// two readings, so it takes the best of three attempts. The current jiffy counts as complete, so that no block expires
-// early.
+// measureOffset returns wall time minus the time since boot according to jiffies, in nanoseconds. The process may be
+// preempted between reading the two clocks, so it uses the fastest of three attempts. The current jiffy counts as
+// complete, so that no block expires early.
 func (c *jiffyClock) measureOffset() (int64, error) {
 	var offset int64
 	best := int64(math.MaxInt64)
@@ -177,9 +178,9 @@ var (
 	maxWallTime = time.Unix(0, math.MaxInt64)
 )
 
-// toUnits converts wall time to units of the BPF clock, rounding up. The zero time means no expiry. The clock's range
-// ends 8.5 to 14 years after boot, and later times are clamped to its last unit.
-func (c *jiffyClock) toUnits(t time.Time, offset int64) uint32 {
+// toClockUnits converts wall time to units of the BPF clock, rounding up. The zero time means no expiry. The clock's
+// range ends 8.5 to 14 years after boot, and later times are clamped to its last unit.
+func (c *jiffyClock) toClockUnits(t time.Time, offset int64) uint32 {
 	switch {
 	case t.IsZero():
 		return timeNoExpiry
@@ -204,8 +205,8 @@ func (c *jiffyClock) toUnits(t time.Time, offset int64) uint32 {
 	return uint32(min(q, timeNoExpiry-1))
 }
 
-// toWall converts units of the BPF clock to wall time.
-func (c *jiffyClock) toWall(units uint32, offset int64) time.Time {
+// toWallTime converts units of the BPF clock to wall time.
+func (c *jiffyClock) toWallTime(units uint32, offset int64) time.Time {
 	if units == timeNoExpiry {
 		return time.Time{}
 	}

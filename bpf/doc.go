@@ -27,7 +27,7 @@
 //	pins*         the pin directory, and access to it without an agent (pins_read.go)
 //	sample*       samples of dropped packets
 //	responder.go  redirecting blocked sources to the SMTP responder
-//	probe.go      probe connections
+//	probe*        probe connections, which let a blocked source reach the MTA once
 //	exempt.go     local addresses that are not protected
 //	off_on.go     Off and On, which need no agent
 //	reason.go     verdict reasons and their counters

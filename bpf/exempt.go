@@ -8,8 +8,9 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// maxExempts is the maximum number of exempt prefixes per address family. The program searches them linearly.
-const maxExempts = 16
+// maxExemptPrefixes is the maximum number of exempt prefixes per address family. The BPF program searches them
+// linearly.
+const maxExemptPrefixes = 16
 
 // CheckExempt validates a list of exempt local prefixes for [Options]. It allows 16 per address family. It rejects a /0
 // prefix, which would silently disable the shield.
@@ -27,18 +28,18 @@ func CheckExempt(list []netip.Prefix) error {
 			v6++
 		}
 	}
-	if v4 > maxExempts || v6 > maxExempts {
-		return withHint(fmt.Errorf("exempt: %d IPv4 and %d IPv6 prefixes, at most %d of each can be", v4, v6, maxExempts),
+	if v4 > maxExemptPrefixes || v6 > maxExemptPrefixes {
+		return withHint(fmt.Errorf("exempt: %d IPv4 and %d IPv6 prefixes, at most %d of each can be", v4, v6, maxExemptPrefixes),
 			"name a CIDR instead of its addresses")
 	}
 	return nil
 }
 
-// setExempt writes the exempt prefixes into the programs' constants.
-func setExempt(spec *ebpf.CollectionSpec, list []netip.Prefix) error {
+// setExemptConstants writes the exempt prefixes into the programs' constants.
+func setExemptConstants(spec *ebpf.CollectionSpec, list []netip.Prefix) error {
 	var (
-		v4     [maxExempts]shieldExemptV4
-		v6     [maxExempts]shieldExemptV6
+		v4     [maxExemptPrefixes]shieldExemptV4
+		v6     [maxExemptPrefixes]shieldExemptV6
 		n4, n6 uint32
 	)
 	words := func(b []byte, to []uint32) {

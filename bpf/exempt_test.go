@@ -61,11 +61,11 @@ func TestExemptDestinationPassesBlockedSource(t *testing.T) {
 // All exempt slots of both address families work, and one more prefix is rejected.
 func TestExemptListCapacity(t *testing.T) {
 	var list []netip.Prefix
-	for i := range maxExempts {
+	for i := range maxExemptPrefixes {
 		list = append(list, prefixes(fmt.Sprintf("198.18.%d.0/24", 100+i), fmt.Sprintf("2001:db8:%x::/48", 0x100+i))...)
 	}
 	l := newVerdictFixtureWith(t, Options{Exempt: list}, testRules)
-	for i := range maxExempts {
+	for i := range maxExemptPrefixes {
 		for src, dst := range map[string]string{"198.18.0.2": fmt.Sprintf("198.18.%d.9", 100+i), "2001:db8:0:2::1": fmt.Sprintf("2001:db8:%x::9", 0x100+i)} {
 			l.expect(t, PassExempt, frame{src: src, dst: dst, port: 25}.bytes())
 		}
@@ -106,15 +106,15 @@ func TestExemptConstantsMatchCLayout(t *testing.T) {
 	spec, err := loadShield()
 	must(t, err)
 	for name, want := range map[string]uintptr{
-		shieldVarExemptV4: unsafe.Sizeof([maxExempts]shieldExemptV4{}), shieldVarExemptV6: unsafe.Sizeof([maxExempts]shieldExemptV6{}),
+		shieldVarExemptV4: unsafe.Sizeof([maxExemptPrefixes]shieldExemptV4{}), shieldVarExemptV6: unsafe.Sizeof([maxExemptPrefixes]shieldExemptV6{}),
 	} {
 		if got := spec.Variables[name].Size(); uintptr(got) != want {
 			t.Errorf("%s: %d bytes, want %d", name, got, want)
 		}
 	}
 	// The program's constants must hold the address and the mask in network order.
-	must(t, setExempt(spec, prefixes("198.18.255.6/31")))
-	var v4 [maxExempts]shieldExemptV4
+	must(t, setExemptConstants(spec, prefixes("198.18.255.6/31")))
+	var v4 [maxExemptPrefixes]shieldExemptV4
 	must(t, spec.Variables[shieldVarExemptV4].Get(&v4))
 	if got := unsafe.Slice((*byte)(unsafe.Pointer(&v4[0])), 8); !bytes.Equal(got, []byte{198, 18, 255, 6, 255, 255, 255, 254}) {
 		t.Errorf("%v", got)

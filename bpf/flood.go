@@ -33,14 +33,14 @@ func (s *Shield) AdmitMX(share float64, until time.Time) error {
 	return s.Admit(ScopeMX, share, 0, until)
 }
 
-// Admit enables admission control for the ports of a scope, [ScopeMX] or [ScopeSubmission]. Only the given share, from
-// 0 to 1, of unknown clients (IPv4 addresses or IPv6 /64s) may connect, and the admitted set changes every second. No
-// unknown client is admitted while the MTA's accept queue holds at least waiting connections; 0 means no limit. With a
-// queue limit, the admission probability of a client grows the longer it waits. Known senders and allowlisted sources
-// are always admitted.
+// Admit enables admission control for the ports of a scope, [ScopeMX] or [ScopeSubmission]. The share parameter, from 0
+// to 1, is the fraction of unknown clients (IPv4 addresses or IPv6 /64s) that may connect. The admitted set changes
+// every second. The waiting parameter limits the MTA's accept queue: while the queue has reached that length, no
+// unknown client is admitted. Zero means no limit. With a queue limit, the admission probability of a client grows the
+// longer it waits. Known senders and allowlisted sources are always admitted.
 //
-// Call Admit about once per second. The setting expires at until, and after ten seconds at most. A time in the past, or
-// a share of 1 without a queue limit, disables admission control immediately.
+// Call Admit about once per second. The setting expires at the given time, and after ten seconds at most. A time in the
+// past, or a share of 1 without a queue limit, disables admission control immediately.
 func (s *Shield) Admit(scope uint8, share float64, waiting int, until time.Time) error {
 	if !s.builder.opts.Flood {
 		return errFloodDisabled
@@ -64,7 +64,7 @@ func (s *Shield) Admit(scope uint8, share float64, waiting int, until time.Time)
 			atomic.StoreUint64(&to.Until, 0)
 			return nil
 		}
-		now, err := s.admission.now()
+		now, err := s.admission.nowJiffies()
 		if err != nil {
 			return err
 		}

@@ -16,7 +16,7 @@ func TestFullAcceptQueueAdmitsOnlyKnownSenders(t *testing.T) {
 	defer unix.Close(fd)
 	must(t, unix.Bind(fd, &unix.SockaddrInet6{Port: 25}))
 	must(t, unix.Listen(fd, 8)) // never accepts, so that the queue fills up
-	if backlogOffset() == 0 {
+	if acceptBacklogOffset() == 0 {
 		t.Skip("skipped: this kernel has no BTF")
 	}
 	for _, name := range []string{"xdp", "tc", "ip"} {

@@ -15,12 +15,12 @@ const maxPenalizedSources = 1 << 16
 
 const keyIsNetwork = 2 // KEY_IS_NETWORK in c/flood_admission.h
 
-// Penalize excludes a prefix from admission until the given time whenever [Shield.Admit] is in effect, regardless of
-// the share. The prefix is a source (an IPv4 address or IPv6 /64) or a network (an IPv4 /24 or IPv6 /48). Known senders
-// and allowlisted sources are still admitted. Penalize returns [ErrFull] if there are too many penalties.
+// Penalize makes admission control ([Shield.Admit]) drop all new connections from a prefix until the given time. The
+// prefix is a source (an IPv4 address or IPv6 /64) or a network (an IPv4 /24 or IPv6 /48). Known senders and
+// allowlisted sources are still admitted. Penalize returns [ErrFull] if there are too many penalties.
 func (s *Shield) Penalize(prefix netip.Prefix, until time.Time) error {
 	return s.withPenaltyMap(func(m *ebpf.Map) error {
-		now, err := s.admission.now()
+		now, err := s.admission.nowJiffies()
 		if err != nil {
 			return err
 		}

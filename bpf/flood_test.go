@@ -164,7 +164,7 @@ func TestPenalizedSourceIsNotAdmitted(t *testing.T) {
 }
 
 // With a share of 0, exactly the SYNs of unknown clients are dropped.
-func TestZeroShareDropsOnlyUnknownClients(t *testing.T) {
+func TestZeroAdmissionRateDropsOnlyUnknownClients(t *testing.T) {
 	for _, name := range []string{"xdp", "tc", "ip"} {
 		t.Run(name, func(t *testing.T) {
 			l := newAdmissionFixture(t, Options{Flood: true}, testRules).onlyProgram(name)
@@ -284,7 +284,7 @@ func TestAdmissionControlExpires(t *testing.T) {
 	}
 	l.admitMX(t, 0, 5*time.Second)
 	l.expect(t, DropStranger, synPacket(unknownClient))
-	must(t, l.shield.grow(true, 0))
+	must(t, l.shield.growTable(true, 0))
 	l.progs["xdp"] = xdpProgram(l.shield)
 	l.expect(t, DropStranger, synPacket(unknownClient))
 	l.advanceClock(5*hz + 2) // lets the setting expire

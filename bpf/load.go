@@ -14,38 +14,39 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// initialCapacity is the number of entries that each exact table of the first generation holds. The two tables and
-// their Bloom filters take 2.7 MB.
+// initialCapacity is the number of addresses that the IPv4 and the IPv6 hash table can each hold before they first
+// grow. The two tables and their Bloom filters take 2.7 MB.
 const initialCapacity = 1 << 16
 
-// generationBuilder creates generations: it applies the options to the ELF object, creates or opens the maps, and loads
-// the programs.
+// generationBuilder creates generations, which are sets of BPF maps together with the programs that use them. It
+// applies the options to the ELF object, creates or opens the maps, and loads the programs.
 type generationBuilder struct {
 	opts    Options // MailboxPorts can change at run time; see Shield.SetMailboxPorts
 	log     *slog.Logger
 	jiffies *jiffyClock
-	object  *ebpf.CollectionSpec
+	elfSpec *ebpf.CollectionSpec
 }
 
-// spec returns a copy of the ELF object with the options applied.
-func (b *generationBuilder) spec() (*ebpf.CollectionSpec, error) {
-	spec := b.object.Copy()
+// configuredSpec returns a copy of the ELF object with the options applied.
+func (b *generationBuilder) configuredSpec() (*ebpf.CollectionSpec, error) {
+	spec := b.elfSpec.Copy()
 	for _, name := range []string{shieldMapCidrV4, shieldMapCidrV6} {
-		spec.Maps[name].MaxEntries = uint32(b.opts.MaxCIDRs) + 1 // one spare slot; see blockTables.putCIDR
+		// One extra slot keeps the trie from becoming full; see blockTables.putCIDR.
+		spec.Maps[name].MaxEntries = uint32(b.opts.MaxCIDRs) + 1
 	}
-	if err := setPorts(spec, b.opts); err != nil {
+	if err := setPortConstants(spec, b.opts); err != nil {
 		return nil, err
 	}
-	if err := setExempt(spec, b.opts.Exempt); err != nil {
+	if err := setExemptConstants(spec, b.opts.Exempt); err != nil {
 		return nil, err
 	}
 	if err := spec.Variables[shieldVarClock].Set(b.jiffies.constants()); err != nil {
 		return nil, fmt.Errorf("set the clock: %w", err)
 	}
-	if err := setAdmission(spec, b.opts, b.jiffies.hz); err != nil {
+	if err := setAdmissionConstants(spec, b.opts, b.jiffies.hz); err != nil {
 		return nil, err
 	}
-	if err := setResponder(spec, b.opts, b.jiffies.hz); err != nil {
+	if err := setResponderConstants(spec, b.opts, b.jiffies.hz); err != nil {
 		return nil, fmt.Errorf("set what blocked sources hear: %w", err)
 	}
 	return spec, nil
@@ -54,7 +55,7 @@ func (b *generationBuilder) spec() (*ebpf.CollectionSpec, error) {
 // loadProgram loads the program with the given pin name, using the maps of generation g.
 func (b *generationBuilder) loadProgram(pin string, g *generation) (*ebpf.Program, error) {
 	name := programNames[pin]
-	spec, err := b.spec()
+	spec, err := b.configuredSpec()
 	if err != nil {
 		return nil, err
 	}
@@ -69,7 +70,7 @@ func (b *generationBuilder) loadProgram(pin string, g *generation) (*ebpf.Progra
 	opts := ebpf.CollectionOptions{MapReplacements: g.maps}
 	coll, err := ebpf.NewCollectionWithOptions(spec, opts)
 	if prog := spec.Programs[name]; err != nil && prog.Flags&flagXDPFrags != 0 {
-		// Kernels before 5.18 reject the flag. On them an interface cannot use both jumbo frames and XDP.
+		// Kernels before 5.18 reject BPF_F_XDP_HAS_FRAGS. On them an interface cannot use both jumbo frames and XDP.
 		b.log.Debug("loading without support for jumbo frames", "program", name, "err", err)
 		prog.Flags &^= flagXDPFrags
 		coll, err = ebpf.NewCollectionWithOptions(spec, opts)
@@ -102,11 +103,11 @@ func (b *generationBuilder) program(g *generation, pin string) (*ebpf.Program, e
 	return prog, nil
 }
 
-// loadPinned loads the XDP program, and each other program that an earlier process pinned, so that `mxshieldctl on`
-// never finds a program with outdated ports.
-func (b *generationBuilder) loadPinned(g *generation) (err error) {
+// reloadPrograms loads the XDP program, and a new version of each other program that an earlier process pinned.
+// `mxshieldctl on` attaches the pinned programs, and must not find one with outdated ports.
+func (b *generationBuilder) reloadPrograms(g *generation) (err error) {
 	for pin := range programNames {
-		if _, err := os.Lstat(g.pinPath(pin)); err != nil && pin != pinXDP {
+		if _, err := os.Lstat(g.pinPath(pin)); err != nil && pin != xdpProgramPin {
 			continue
 		}
 		if g.progs[pin], err = b.loadProgram(pin, g); err != nil {
@@ -117,13 +118,14 @@ func (b *generationBuilder) loadPinned(g *generation) (err error) {
 }
 
 func (b *generationBuilder) newGeneration(n int) *generation {
-	return &generation{number: n, dir: filepath.Join(b.opts.Pins, genName(n)), maps: map[string]*ebpf.Map{}, progs: programs{}}
+	return &generation{number: n, dir: filepath.Join(b.opts.Pins, generationDirName(n)), maps: map[string]*ebpf.Map{}, progs: programs{}}
 }
 
-// create creates a generation whose exact tables have the given capacities. It reuses the maps in given and creates the
-// others. A reused exact table takes its hash seeds from seeds, and a new one gets random seeds.
+// create creates generation n with the given capacities for its exact-match tables. Maps that the caller passes in are
+// reused, and the others are created. A reused table keeps its hash seeds, which the caller also passes in, and a new
+// one gets random seeds.
 func (b *generationBuilder) create(n, capacityV4, capacityV6 int, given map[string]*ebpf.Map, seeds *shieldStateValue) (_ *generation, err error) {
-	spec, err := b.spec()
+	spec, err := b.configuredSpec()
 	if err != nil {
 		return nil, err
 	}
@@ -168,7 +170,7 @@ func (b *generationBuilder) create(n, capacityV4, capacityV6 int, given map[stri
 
 // open opens the pinned maps of a generation without loading any program.
 func (b *generationBuilder) open(n int) (_ *generation, err error) {
-	spec, err := b.spec()
+	spec, err := b.configuredSpec()
 	if err != nil {
 		return nil, err
 	}
@@ -221,9 +223,9 @@ func (b *generationBuilder) repairExactTables(g *generation) error {
 	return nil
 }
 
-// nextGeneration creates the generation after old. The exact table of one address family is replaced by a copy with the
-// given capacity and new seeds, and the other tables are shared with old. The drop counters are copied later, by
-// mergeDrops.
+// nextGeneration creates the successor of a generation. The exact-match table of one address family is replaced by a
+// copy with the given capacity and new hash seeds, and the other tables are shared by both generations. The drop
+// counters are copied later, by mergeDrops.
 func (b *generationBuilder) nextGeneration(old *generation, v4 bool, capacity int) (*generation, error) {
 	given := maps.Clone(old.maps)
 	delete(given, shieldMapState)
@@ -245,7 +247,7 @@ func (b *generationBuilder) nextGeneration(old *generation, v4 bool, capacity in
 	st.CidrsV4, st.CidrsV6, st.Clock, st.Skew = old.state.CidrsV4, old.state.CidrsV6, old.state.Clock, old.state.Skew
 	st.Strangers = old.state.Strangers
 	shared, was := g.exactTableFor(!v4), old.exactTableFor(!v4)
-	shared.entryCount, shared.staleCount = was.entryCount, was.staleCount
+	shared.entryCount, shared.deletedSinceRebuild = was.entryCount, was.deletedSinceRebuild
 	if err := g.exactTableFor(v4).copyFrom(old.exactTableFor(v4)); err != nil {
 		g.close(given)
 		return nil, err
@@ -253,15 +255,15 @@ func (b *generationBuilder) nextGeneration(old *generation, v4 bool, capacity in
 	return g, nil
 }
 
-// switchGeneration replaces old with g: it loads and pins the programs, installs them on the links, and removes the old
-// pins. After an error, the old generation remains in use.
+// switchGeneration makes g the active generation: it loads and pins g's programs, installs them on the interfaces, and
+// removes the pins of the old generation. After an error, the old generation remains in use.
 func (b *generationBuilder) switchGeneration(old, g *generation) (err error) {
 	for pin := range old.progs {
 		if g.progs[pin], err = b.loadProgram(pin, g); err != nil {
 			return err
 		}
 	}
-	// If the pins were purged, do not pin now. Attach restores them.
+	// If `mxshieldctl off --purge` has removed the pins, do not pin the new generation. The next Attach does that.
 	if _, statErr := os.Lstat(old.pinPath(pinName(shieldMapState))); statErr == nil {
 		if err := g.pinAll(); err != nil {
 			return err
@@ -277,7 +279,7 @@ func (b *generationBuilder) switchGeneration(old, g *generation) (err error) {
 	if err := removeGeneration(old.dir); err != nil {
 		b.log.Warn("the pins of the old generation are left; the next start removes them", "err", err)
 	}
-	// `mxshieldctl on` may have attached the old program in the meantime.
+	// Switch again, because `mxshieldctl on` may have attached an old program before its pin was removed.
 	if err := b.switchHooks(g); err != nil {
 		b.log.Warn("a link was left behind", "err", err)
 	}
@@ -310,7 +312,8 @@ func openOrCreateMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 	return m, nil
 }
 
-// openMap opens a pinned map and checks that it matches want. It returns fs.ErrNotExist if the pin is missing.
+// openMap opens a pinned map and checks that it matches the given spec. It returns fs.ErrNotExist if the pin is
+// missing.
 func openMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 	m, err := ebpf.LoadPinnedMap(path, nil)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.EPERM) || errors.Is(err, unix.EACCES) {
@@ -319,16 +322,16 @@ func openMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 	if err != nil {
 		return nil, withHint(fmt.Errorf("open pinned map %s: this is no map: %w", path, err), resetPinsHint)
 	}
-	if diff := mapDifference(m, name, want); diff != "" {
+	if diff := describeMapMismatch(m, name, want); diff != "" {
 		m.Close()
 		return nil, withHint(fmt.Errorf("open pinned map %s: made by another version or program: %s", path, diff), resetPinsHint)
 	}
 	return m, nil
 }
 
-// mapDifference describes how a pinned map differs from want, or returns "" if the map is usable. The exact tables and
-// the CIDR tables may have any size.
-func mapDifference(m *ebpf.Map, name string, want *ebpf.MapSpec) string {
+// describeMapMismatch describes how a pinned map differs from the given spec, or returns "" if the map is usable. The
+// exact-match tables and the CIDR tables may have any size.
+func describeMapMismatch(m *ebpf.Map, name string, want *ebpf.MapSpec) string {
 	sized := slices.Contains([]string{shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6}, name)
 	switch {
 	case m.Type() != want.Type:

@@ -15,7 +15,8 @@ import (
 
 var (
 	errOtherProgram = errors.New("another XDP program is attached")
-	// errOtherAgent prevents any fallback, because the operator must decide which agent protects the interface.
+	// errOtherAgent means that another agent protects the interface. No other attach mode is tried, because the
+	// operator must choose between the two agents.
 	errOtherAgent = errors.New("another mxshield-agent shields it")
 	errNoEthernet = errors.New("native and generic XDP need packets with an Ethernet header")
 )
@@ -81,7 +82,8 @@ type nicSettings struct {
 	name, driver string
 	mtu          int
 	lro          bool
-	// These are the current and maximum channel counts. Zero means unknown.
+	// These are the NIC's current and maximum numbers of channels and queues, as ethtool reports them. Zero means
+	// unknown.
 	channels, maxChannels           int
 	rxQueues, txQueues, maxTXQueues int
 }
@@ -103,7 +105,7 @@ func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 		add(words, "ethtool -K %s %s off", d.name, feature)
 	}
 	switch d.driver {
-	case "ena": // ena_xdp_allowed in drivers/net/ethernet/amazon/ena/ena_xdp.h
+	case "ena": // limits from ena_xdp_allowed in drivers/net/ethernet/amazon/ena/ena_xdp.h
 		mtu(3498)
 		if d.maxChannels > 1 && 2*d.channels > d.maxChannels {
 			add(fmt.Sprintf("%d of %d channels are in use, and half of them must be free for XDP", d.channels, d.maxChannels),
@@ -116,7 +118,7 @@ func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 		if d.lro {
 			lro("lro", "LRO is on, which excludes XDP")
 		}
-	case "gve": // gve_verify_xdp_configuration in drivers/net/ethernet/google/gve/gve_main.c
+	case "gve": // limits from gve_verify_xdp_configuration in drivers/net/ethernet/google/gve/gve_main.c
 		mtu(2032)
 		if d.lro {
 			lro("lro", "LRO is on, which excludes XDP")
@@ -127,12 +129,12 @@ func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 			add(fmt.Sprintf("%d receive and %d send queues are in use; they must be as many, and at most %d", d.rxQueues, d.txQueues, half),
 				"ethtool -L %s rx %d tx %[2]d", d.name, min(half, max(d.rxQueues, 1)))
 		}
-	case "virtio_net": // virtnet_xdp_set in drivers/net/virtio_net.c
+	case "virtio_net": // limits from virtnet_xdp_set in drivers/net/virtio_net.c
 		switch {
 		case isXDPUnsupported(err):
 			return "the host puts packets together and does not let this machine switch that off",
 				"on the host, give the network card ctrl_guest_offloads=on, or guest_tso4=off,guest_tso6=off,guest_ecn=off,guest_ufo=off,guest_csum=off"
-		case errors.Is(err, unix.ENOMEM): // returned by kernels before 5.13
+		case errors.Is(err, unix.ENOMEM): // kernels before 5.13 return ENOMEM if queues are lacking
 			if half := d.maxChannels / 2; half > 0 && d.channels > half {
 				add(fmt.Sprintf("%d of %d channels are in use, and XDP needs its own", d.channels, d.maxChannels), "ethtool -L %s combined %d", d.name, half)
 			} else {
@@ -228,18 +230,18 @@ func fallbackNote(errs []error) string {
 	return text
 }
 
-// unknownName replaces the name of a program that this process is not permitted to inspect.
-const unknownName = "?"
+// unknownProgramName replaces the name of a BPF program that this process is not permitted to inspect.
+const unknownProgramName = "?"
 
 func programName(id ebpf.ProgramID) string {
 	prog, err := ebpf.NewProgramFromID(id)
 	if err != nil {
-		return unknownName
+		return unknownProgramName
 	}
 	defer prog.Close()
 	info, err := prog.Info()
 	if err != nil {
-		return unknownName
+		return unknownProgramName
 	}
 	return info.Name
 }

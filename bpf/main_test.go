@@ -124,7 +124,7 @@ func openTestShield(t testing.TB, opts Options) *Shield {
 }
 
 // xdpProgram returns the XDP program of a shield.
-func xdpProgram(s *Shield) *ebpf.Program { return s.tables.gen.progs[pinXDP] }
+func xdpProgram(s *Shield) *ebpf.Program { return s.tables.gen.progs[xdpProgramPin] }
 
 type testWriter struct{ t testing.TB }
 

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// bulkChunk is the number of entries that SetMany prefetches and writes per lock acquisition. It exceeds the number of
-// loads that any CPU can have in flight, and the prefetched lines still fit into the L1 cache.
-const bulkChunk = 128
+// bulkChunkSize is the number of entries that SetMany prefetches and writes per lock acquisition. It is large enough to
+// keep any CPU's memory loads busy, and small enough for the prefetched data to fit into the L1 cache.
+const bulkChunkSize = 128
 
 // bulkEntry is one entry passed to SetMany.
 type bulkEntry struct {
@@ -27,8 +27,8 @@ type bulkWriter struct {
 	pending   []bulkEntry
 
 	failures    []bulkFailure
-	locations   [bulkChunk]keyLocation
-	keys        [bulkChunk]uint64
+	locations   [bulkChunkSize]keyLocation
+	keys        [bulkChunkSize]uint64
 	prefetchSum uint64
 }
 
@@ -45,7 +45,7 @@ func (b *bulkWriter) flush() {
 		err := b.shield.withTables(func(t *blockTables) (err error) {
 			if done, err = b.writePending(t, done); err != nil {
 				x, _ := t.exactTable(b.pending[done].prefix)
-				needed = x.entryCount + max(1, min(b.remaining-done, t.maxExact-x.entryCount))
+				needed = x.entryCount + max(1, min(b.remaining-done, t.maxExactEntries-x.entryCount))
 			}
 			return err
 		})
@@ -57,14 +57,14 @@ func (b *bulkWriter) flush() {
 		case errors.Is(err, os.ErrClosed):
 			err = fmt.Errorf("set %s: %w", e.prefix, err)
 		case grown != done:
-			// The table has no room for this entry. Grow it once for all remaining entries.
+			// The table has no room for this entry. Grow it in one step to fit all remaining entries.
 			grown = done
-			if err = b.shield.grow(e.prefix.Addr().Is4(), needed); err == nil {
+			if err = b.shield.growTable(e.prefix.Addr().Is4(), needed); err == nil {
 				continue
 			}
 			err = growError(err)
 		default:
-			err = b.shield.Set(e.prefix, e.scope, e.until) // the rebuilt table did not help, so let Set retry
+			err = b.shield.Set(e.prefix, e.scope, e.until) // still no room after growing; Set grows the table again
 		}
 		if err != nil {
 			b.failures = append(b.failures, bulkFailure{done, err})
@@ -78,8 +78,8 @@ func (b *bulkWriter) flush() {
 	b.pending = b.pending[:0]
 }
 
-// writePending writes the pending entries, starting at index from. If the exact table must grow for an entry, it
-// returns the index of that entry and errNoRoom.
+// writePending writes the pending entries, starting at the given index. If the exact-match table must grow for an
+// entry, it returns the index of that entry and errNoRoom.
 func (b *bulkWriter) writePending(t *blockTables, from int) (done int, err error) {
 	for i := from; i < len(b.pending); i++ {
 		if p := b.pending[i].prefix; p.IsValid() && isExactSize(p) {
@@ -95,9 +95,9 @@ func (b *bulkWriter) writePending(t *blockTables, from int) (done int, err error
 		case err != nil:
 		case t.belongsInExact(e.prefix, e.scope):
 			x, _ := t.exactTable(e.prefix)
-			err = t.putExactAt(e.prefix, entry{expiryAndScope: t.packWord(e.scope, e.until)}, x, b.keys[i], b.locations[i])
+			err = t.putExactAt(e.prefix, entry{expiryAndScope: t.packExpiryAndScope(e.scope, e.until)}, x, b.keys[i], b.locations[i])
 		default:
-			err = t.set(e.prefix, t.packWord(e.scope, e.until))
+			err = t.set(e.prefix, t.packExpiryAndScope(e.scope, e.until))
 		}
 		if errors.Is(err, errNoRoom) {
 			return i, err

@@ -8,14 +8,14 @@ import (
 
 // cidrSet mirrors the contents of the CIDR tables, because an LPM trie supports neither counting nor exact lookups.
 type cidrSet struct {
-	prefixes   map[netip.Prefix]struct{}
-	countV4    int                  // number of IPv4 prefixes
-	longerBy64 map[netip.Prefix]int // number of longer prefixes inside each /64
-	staleCount int                  // number of prefixes deleted since the cidr_near bitmap was rebuilt
+	prefixes            map[netip.Prefix]struct{}
+	countV4             int                  // number of IPv4 prefixes
+	countInside64       map[netip.Prefix]int // for each IPv6 /64, the number of longer prefixes inside it
+	deletedSinceRebuild int                  // number of prefixes deleted since the cidr_near bitmap was rebuilt
 }
 
 func newCIDRSet() cidrSet {
-	return cidrSet{prefixes: map[netip.Prefix]struct{}{}, longerBy64: map[netip.Prefix]int{}}
+	return cidrSet{prefixes: map[netip.Prefix]struct{}{}, countInside64: map[netip.Prefix]int{}}
 }
 
 func (c *cidrSet) has(p netip.Prefix) bool {
@@ -38,20 +38,20 @@ func (c *cidrSet) add(p netip.Prefix) {
 		c.countV4++
 	}
 	if isLongerThan64(p) {
-		c.longerBy64[enclosing64(p)]++
+		c.countInside64[enclosing64(p)]++
 	}
 }
 
 // remove deletes a prefix that is in the set.
 func (c *cidrSet) remove(p netip.Prefix) {
 	delete(c.prefixes, p)
-	c.staleCount++
+	c.deletedSinceRebuild++
 	if p.Addr().Is4() {
 		c.countV4--
 	}
 	if isLongerThan64(p) {
-		if c.longerBy64[enclosing64(p)]--; c.longerBy64[enclosing64(p)] == 0 {
-			delete(c.longerBy64, enclosing64(p))
+		if c.countInside64[enclosing64(p)]--; c.countInside64[enclosing64(p)] == 0 {
+			delete(c.countInside64, enclosing64(p))
 		}
 	}
 }
@@ -79,7 +79,7 @@ func forEachBitmapWord(p netip.Prefix, f func(word int, mask uint64)) {
 	}
 	a := p.Addr().As4()
 	first := int(binary.BigEndian.Uint32(a[:]) >> 8)
-	n := 1 << max(0, 24-p.Bits()) // number of bits; a power of two that divides first
+	n := 1 << max(0, 24-p.Bits()) // number of /24s in p, one bit each; an aligned power of two
 	if n < 64 {
 		f(first>>6, (1<<n-1)<<(first&63))
 		return

@@ -14,7 +14,7 @@ import (
 // This file reads, writes and deletes single entries. Only these methods of blockTables modify the maps and their
 // bookkeeping.
 
-// exactTable returns the exact table and the key for an IPv4 /32 or IPv6 /64.
+// exactTable returns the exact-match hash table and the key for an IPv4 /32 or IPv6 /64.
 func (t *blockTables) exactTable(p netip.Prefix) (*exactTable, uint64) {
 	return t.gen.exactTableFor(p.Addr().Is4()), exactKey(p)
 }
@@ -34,10 +34,11 @@ func (t *blockTables) getExact(p netip.Prefix) (entry, bool) {
 		return entry{}, false
 	}
 	_, word := x.get(line, slot)
-	return entry{word, uint64(atomic.LoadUint32(x.drops(line, slot))) + t.overflowDrops[p]}, true
+	return entry{word, uint64(atomic.LoadUint32(x.dropCounter(line, slot))) + t.overflowDrops[p]}, true
 }
 
-// getCIDR reads the entry of a prefix that is in t.cidrs. For any other prefix the trie would return the longest match.
+// getCIDR reads the entry of a prefix from the LPM trie. The prefix must be in t.cidrs, because otherwise the trie
+// would return the entry of a wider prefix.
 func (t *blockTables) getCIDR(p netip.Prefix) (entry, bool, error) {
 	m, key := t.cidrTable(p)
 	var v shieldCidrValue
@@ -58,11 +59,11 @@ func (t *blockTables) putExactAt(p netip.Prefix, e entry, x *exactTable, key uin
 	line, slot, ok := x.findAt(at, key)
 	if ok {
 		x.set(line, slot, key, e.expiryAndScope)
-		t.addDrops(p, x.drops(line, slot), e.drops)
+		t.addDrops(p, x.dropCounter(line, slot), e.drops)
 		return nil
 	}
-	if x.entryCount >= t.maxExact {
-		return tableFullError(t.maxExact, "raise the maximum of exact entries")
+	if x.entryCount >= t.maxExactEntries {
+		return tableFullError(t.maxExactEntries, "raise the maximum of exact entries")
 	}
 	if x.entryCount >= x.capacity() {
 		return errNoRoom
@@ -80,8 +81,8 @@ func (t *blockTables) putExactAt(p netip.Prefix, e entry, x *exactTable, key uin
 	return nil
 }
 
-// maxKernelDrops is the value at which a 32-bit drop counter is drained. The upper half of the range is headroom until
-// the next collection.
+// maxKernelDrops is the value at which collectDrops moves the count of a 32-bit drop counter to user space. The
+// remaining half of the range prevents an overflow before that happens.
 const maxKernelDrops = 1 << 31
 
 func (t *blockTables) addDrops(p netip.Prefix, counter *uint32, n uint64) {
@@ -94,13 +95,13 @@ func (t *blockTables) addDrops(p netip.Prefix, counter *uint32, n uint64) {
 	}
 }
 
-// collectDrops moves large drop counts from the kernel to overflowDrops, once a minute. A counter needs 35 million
-// packets per second from one source to go from half full to full in that time.
+// collectDrops moves large drop counts from the kernel's 32-bit counters to overflowDrops, once a minute. That is often
+// enough, because one source would have to send 35 million packets per second to overflow a counter in between.
 func (t *blockTables) collectDrops(now time.Time) {
-	if now.Sub(t.lastCollected) <= time.Minute {
+	if now.Sub(t.dropsCollectedAt) <= time.Minute {
 		return
 	}
-	t.lastCollected = now
+	t.dropsCollectedAt = now
 	for _, c := range []struct {
 		x      *exactTable
 		prefix func(uint64) netip.Prefix
@@ -109,7 +110,7 @@ func (t *blockTables) collectDrops(now time.Time) {
 		{t.gen.v6, exactV6Prefix},
 	} {
 		c.x.forEach(func(line, slot int, key uint64, _ uint32) {
-			if n := c.x.drops(line, slot); atomic.LoadUint32(n) >= maxKernelDrops {
+			if n := c.x.dropCounter(line, slot); atomic.LoadUint32(n) >= maxKernelDrops {
 				atomic.AddUint32(n, ^uint32(maxKernelDrops-1))
 				t.overflowDrops[c.prefix(key)] += maxKernelDrops
 			}
@@ -131,7 +132,9 @@ func (t *blockTables) putCIDR(p netip.Prefix, e entry) error {
 	if limit := int(m.MaxEntries()) - 1; isNew && t.cidrs.count(p.Addr().Is4()) >= limit {
 		return tableFullError(limit, "raise the maximum of CIDRs")
 	}
-	t.setBitmapBits(p) // must precede the entry, because the programs skip the trie without these bits
+	// Set the bitmap bits before the entry is written, because the BPF programs skip the trie for addresses without
+	// them.
+	t.setBitmapBits(p)
 	if err := putMapEntry(m, key, &shieldCidrValue{Until: e.expiryAndScope, Drops: e.drops}, "raise the maximum of CIDRs"); err != nil {
 		return err
 	}
@@ -149,9 +152,9 @@ func (t *blockTables) deleteCIDR(p netip.Prefix) error {
 	}
 	t.cidrs.remove(p)
 	t.storeCIDRCounts()
-	// A very wide prefix leaves many stale bits, so the bitmap is rebuilt at once. For other prefixes it is rebuilt
-	// when a quarter of it is stale.
-	if t.cidrs.staleCount > 64+len(t.cidrs.prefixes)/4 || p.Bits() < 16 {
+	// A deleted prefix leaves its bits set in the CIDR bitmap. A very wide prefix leaves many, so the bitmap is rebuilt
+	// at once. Otherwise it is rebuilt when the deleted prefixes amount to about a quarter of the remaining ones.
+	if t.cidrs.deletedSinceRebuild > 64+len(t.cidrs.prefixes)/4 || p.Bits() < 16 {
 		t.rebuildBitmap()
 	}
 	return nil
@@ -163,7 +166,7 @@ func (t *blockTables) storeCIDRCounts() {
 	atomic.StoreUint32(&t.gen.state.CidrsV6, uint32(t.cidrs.count(false)))
 }
 
-// setBitmapBits sets the bits of a prefix in cidr_near.
+// setBitmapBits marks a prefix in cidr_near, the bitmap that the BPF programs check before the tries.
 func (t *blockTables) setBitmapBits(p netip.Prefix) {
 	near := t.gen.cidrBitmap
 	forEachBitmapWord(p, func(w int, mask uint64) {
@@ -186,14 +189,14 @@ func (t *blockTables) rebuildBitmap() {
 			atomic.StoreUint64(&near[i], w)
 		}
 	}
-	t.cidrs.staleCount = 0
+	t.cidrs.deletedSinceRebuild = 0
 }
 
 func tableFullError(size int, text string) error {
 	return withHint(fmt.Errorf("%w (%d entries)", ErrFull, size), text+", or let blocks end earlier")
 }
 
-// putMapEntry writes an entry to a map. If the map is full, it returns ErrFull with the hint ifFull.
+// putMapEntry writes an entry to a BPF map. If the map is full, it returns ErrFull with the given hint text.
 func putMapEntry(m *ebpf.Map, key, e any, ifFull string) error {
 	wait := 100 * time.Microsecond
 	for {

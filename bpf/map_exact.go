@@ -18,20 +18,20 @@ import (
 type exactTable struct {
 	v4          []shieldLineV4 // only one of v4 and v6 is set
 	v6          []shieldLineV6
-	bloom       []uint64 // Bloom filter, with one word per line
+	bloom       []uint64 // Bloom filter, with one 64-bit word per hash bucket
 	seeds       shieldSeeds
 	moveCounter *uint64
 
-	entryCount int // number of entries
-	staleCount int // number of entries deleted since the Bloom filter was rebuilt
+	entryCount          int // number of entries
+	deletedSinceRebuild int // number of entries deleted since the Bloom filter was rebuilt
 }
 
 const (
 	slotsV4 = len(shieldLineV4{}.Slot)
 	slotsV6 = len(shieldLineV6{}.Key)
 
-	// maxCuckooSearch is the number of lines that makeRoom searches for an empty slot. A dozen suffice at a load factor
-	// of three quarters.
+	// maxCuckooSearch is the maximum number of hash buckets that makeRoom searches for an empty slot. A dozen suffice
+	// at a load factor of three quarters.
 	maxCuckooSearch = 400
 )
 
@@ -47,8 +47,8 @@ func (t *exactTable) lineCount() int { return len(t.bloom) }
 // capacity returns the number of entries that a table of this size may hold, which is three quarters of its slots.
 func capacity(lines, slots int) int { return lines * slots * 3 / 4 }
 
-// linesFor returns the number of lines that a table needs for the given number of entries. The minimum is 16, because
-// with fewer lines both lines of a key are often full.
+// linesFor returns the number of lines (hash buckets) that a table needs for the given number of entries. The minimum
+// is 16, because in a smaller table both candidate buckets of a key are often full.
 func linesFor(entries, slots int) int { return max(16, (entries*4+slots*3-1)/(slots*3)) }
 
 func (t *exactTable) capacity() int { return capacity(t.lineCount(), t.slotsPerLine()) }
@@ -69,9 +69,9 @@ func hashKey(s *shieldSeeds, key uint64) uint64 {
 	return h ^ h>>32
 }
 
-// keyLocation holds the two candidate lines of a key, and its word and bits in the Bloom filter.
+// keyLocation holds the two lines (hash buckets) that may contain a key, and the key's position in the Bloom filter.
 type keyLocation struct {
-	firstLine, secondLine int // indexes of the candidate lines, which may be equal
+	firstLine, secondLine int // indexes of the key's two hash buckets, which may be equal
 	bloomWord             int
 	bloomMask             uint64
 }
@@ -92,7 +92,7 @@ func (t *exactTable) candidateLines(key uint64) (first, second int) {
 	return at.firstLine, at.secondLine
 }
 
-// get returns the key and the word in a slot. The word is 0 if the slot is empty.
+// get returns the key in a slot and its packed expiry and scope, which is 0 if the slot is empty.
 func (t *exactTable) get(line, slot int) (key uint64, word uint32) {
 	if t.v6 != nil {
 		l := &t.v6[line]
@@ -124,16 +124,16 @@ func (t *exactTable) erase(line, slot int) {
 	atomic.StoreUint64(&t.v4[line].Slot[slot], 0)
 }
 
-// drops returns the drop counter of a slot, which the BPF programs increment.
-func (t *exactTable) drops(line, slot int) *uint32 {
+// dropCounter returns the drop counter of a slot, which the BPF programs increment.
+func (t *exactTable) dropCounter(line, slot int) *uint32 {
 	if t.v6 != nil {
 		return &t.v6[line].Drops[slot]
 	}
 	return &t.v4[line].Drops[slot]
 }
 
-// freeSlot returns an empty slot of a line, or -1 if the line is full.
-func (t *exactTable) freeSlot(line int) int {
+// findFreeSlot returns the index of an empty slot in a line (hash bucket), or -1 if the line is full.
+func (t *exactTable) findFreeSlot(line int) int {
 	if t.v6 == nil {
 		l := &t.v4[line]
 		for i := range l.Slot {
@@ -151,7 +151,7 @@ func (t *exactTable) freeSlot(line int) int {
 	return -1
 }
 
-// findInLine returns the slot of a key in a line, or -1 if the key is not in it.
+// findInLine returns the slot of a key in a line (hash bucket), or -1 if the key is not in it.
 func (t *exactTable) findInLine(line int, key uint64) int {
 	for i := range t.slotsPerLine() {
 		if k, word := t.get(line, i); k == key && word != 0 {
@@ -176,7 +176,7 @@ func (t *exactTable) prefetch(locations []keyLocation) (sum uint64) {
 	return sum
 }
 
-// find returns the line and the slot of a key.
+// find returns the line (hash bucket) and the slot that hold a key.
 func (t *exactTable) find(key uint64) (line, slot int, ok bool) { return t.findAt(t.locate(key), key) }
 
 func (t *exactTable) findAt(at keyLocation, key uint64) (line, slot int, ok bool) {
@@ -200,9 +200,9 @@ func (t *exactTable) add(key uint64, word, drops uint32) bool {
 }
 
 func (t *exactTable) addAt(at keyLocation, key uint64, word, drops uint32) bool {
-	line, slot := at.firstLine, t.freeSlot(at.firstLine)
+	line, slot := at.firstLine, t.findFreeSlot(at.firstLine)
 	if slot < 0 {
-		line, slot = at.secondLine, t.freeSlot(at.secondLine)
+		line, slot = at.secondLine, t.findFreeSlot(at.secondLine)
 	}
 	if slot < 0 {
 		var ok bool
@@ -210,8 +210,9 @@ func (t *exactTable) addAt(at keyLocation, key uint64, word, drops uint32) bool 
 			return false
 		}
 	}
-	t.addToBloom(at) // must precede the entry, because the programs check the filter first
-	atomic.StoreUint32(t.drops(line, slot), drops)
+	// Update the Bloom filter before the entry is written, because the BPF programs check the filter first.
+	t.addToBloom(at)
+	atomic.StoreUint32(t.dropCounter(line, slot), drops)
 	t.set(line, slot, key, word)
 	t.entryCount++
 	return true
@@ -223,14 +224,14 @@ func (t *exactTable) addToBloom(at keyLocation) {
 	}
 }
 
-// makeRoom frees a slot in one of two full lines and returns it. It moves an entry to that entry's alternate line,
-// which may require another entry to move first, and so on. It searches for the shortest such path and applies the
-// moves from the end of the path backwards, so that every entry is in the table at all times.
+// makeRoom frees a slot in one of two full lines (hash buckets) and returns it. It moves an entry to that entry's
+// alternate line, which may require another entry to move first, and so on. It searches for the shortest such path and
+// applies the moves from the end of the path backwards, so that every entry is in the table at all times.
 func (t *exactTable) makeRoom(first, second int) (line, slot int, ok bool) {
 	type step struct {
 		line int
-		from int // index of the previous step in the path; -1 for the two starting lines
-		slot int // slot, in the previous step's line, of the entry that would move here
+		from int // index in path of the parent node; -1 for the two starting buckets
+		slot int // slot in the parent's bucket whose entry would move to this bucket
 	}
 	path := append(make([]step, 0, maxCuckooSearch+slotsV4), step{first, -1, 0}, step{second, -1, 0})
 	beenIn := func(at, line int) bool {
@@ -243,7 +244,7 @@ func (t *exactTable) makeRoom(first, second int) (line, slot int, ok bool) {
 	}
 	for at := 0; at < len(path) && len(path) < maxCuckooSearch; at++ {
 		here := path[at].line
-		if empty := t.freeSlot(here); empty >= 0 {
+		if empty := t.findFreeSlot(here); empty >= 0 {
 			for ; path[at].from >= 0; at = path[at].from {
 				from := path[path[at].from].line
 				t.move(from, path[at].slot, path[at].line, empty)
@@ -265,18 +266,18 @@ func (t *exactTable) makeRoom(first, second int) (line, slot int, ok bool) {
 	return 0, 0, false
 }
 
-// move copies an entry to an empty slot of its alternate line, increments the move counter so that concurrent lookups
-// retry, and erases the old copy.
+// move copies an entry to an empty slot of its alternate hash bucket, increments the move counter so that concurrent
+// lookups retry, and erases the old copy.
 func (t *exactTable) move(fromLine, fromSlot, toLine, toSlot int) {
 	key, word := t.get(fromLine, fromSlot)
-	was := atomic.LoadUint32(t.drops(fromLine, fromSlot))
-	atomic.StoreUint32(t.drops(toLine, toSlot), was)
+	was := atomic.LoadUint32(t.dropCounter(fromLine, fromSlot))
+	atomic.StoreUint32(t.dropCounter(toLine, toSlot), was)
 	t.set(toLine, toSlot, key, word)
 	atomic.AddUint64(t.moveCounter, 1)
 	t.erase(fromLine, fromSlot)
 	// Add the drops that were counted in the old slot during the move. Later increments of that slot are lost.
-	if more := atomic.LoadUint32(t.drops(fromLine, fromSlot)) - was; more > 0 {
-		atomic.AddUint32(t.drops(toLine, toSlot), more)
+	if more := atomic.LoadUint32(t.dropCounter(fromLine, fromSlot)) - was; more > 0 {
+		atomic.AddUint32(t.dropCounter(toLine, toSlot), more)
 	}
 }
 
@@ -297,8 +298,8 @@ func (t *exactTable) remove(key uint64) bool {
 		return false
 	}
 	t.entryCount--
-	t.staleCount++
-	if t.staleCount > 4096 && t.staleCount > t.capacity()/4 {
+	t.deletedSinceRebuild++
+	if t.deletedSinceRebuild > 4096 && t.deletedSinceRebuild > t.capacity()/4 {
 		t.rebuildBloom()
 	}
 	return true
@@ -315,7 +316,7 @@ func (t *exactTable) rebuildBloom() {
 	for i, w := range fresh {
 		atomic.StoreUint64(&t.bloom[i], w)
 	}
-	t.staleCount = 0
+	t.deletedSinceRebuild = 0
 }
 
 // copyFrom inserts all entries of another table, without their drop counts.
@@ -335,9 +336,9 @@ func (t *exactTable) copyFrom(from *exactTable) error {
 // mergeDrops adds the drop counts of another table to the same entries in t. No program may still use the other table.
 func (t *exactTable) mergeDrops(from *exactTable) {
 	from.forEach(func(line, slot int, key uint64, _ uint32) {
-		if n := atomic.LoadUint32(from.drops(line, slot)); n > 0 {
+		if n := atomic.LoadUint32(from.dropCounter(line, slot)); n > 0 {
 			if at, i, ok := t.find(key); ok {
-				atomic.AddUint32(t.drops(at, i), n)
+				atomic.AddUint32(t.dropCounter(at, i), n)
 			}
 		}
 	})
@@ -357,13 +358,14 @@ func (t *exactTable) forEach(f func(line, slot int, key uint64, word uint32)) {
 // recountAndRepair counts the entries of a table that an earlier process wrote. If that process was killed during a
 // move, it left two copies of an entry, and one is removed. It returns the number of repaired entries.
 func (t *exactTable) recountAndRepair() (repaired int) {
-	t.entryCount, t.staleCount = 0, 0
+	t.entryCount, t.deletedSinceRebuild = 0, 0
 	t.forEach(func(line, slot int, key uint64, _ uint32) {
 		p := t.locate(key)
 		at, i, ok := t.findInLines(p, key)
 		switch {
 		case line != p.firstLine && line != p.secondLine || !ok:
-			// The entry is in the wrong line, where no program can find it. A kill cannot cause this.
+			// The entry is in the wrong hash bucket, where no lookup can find it, so it is erased. An interrupted write
+			// cannot cause this.
 		case at == line && i == slot:
 			t.entryCount++
 			if t.bloom[p.bloomWord]&p.bloomMask == p.bloomMask {
@@ -374,13 +376,14 @@ func (t *exactTable) recountAndRepair() (repaired int) {
 			return
 		default:
 			// This is a duplicate. Lookups find the other copy first, so merge the drop counts and erase this one.
-			atomic.AddUint32(t.drops(at, i), atomic.LoadUint32(t.drops(line, slot)))
+			atomic.AddUint32(t.dropCounter(at, i), atomic.LoadUint32(t.dropCounter(line, slot)))
 			atomic.AddUint64(t.moveCounter, 1)
 		}
 		t.erase(line, slot)
 		repaired++
 	})
-	// The number of stale filter bits is unknown, so compare the fraction of set bits with its expected value.
+	// Deleted entries leave bits set in the Bloom filter, and their number is unknown after a restart. Rebuild the
+	// filter if clearly more bits are set than the entry count explains.
 	expected := 1 - math.Exp(-4*float64(t.entryCount)/float64(64*t.lineCount()))
 	if t.bloomFillRatio() > 1.25*expected+0.01 {
 		t.rebuildBloom()

@@ -101,8 +101,8 @@ func TestExactTableInsertRemoveAndRepair(t *testing.T) {
 			first, second := x.candidateLines(key)
 			line, slot, _ := x.find(key)
 			other := first + second - line
-			if empty := x.freeSlot(other); other != line && empty >= 0 {
-				*x.drops(line, slot), *x.drops(other, empty) = 3, 4
+			if empty := x.findFreeSlot(other); other != line && empty >= 0 {
+				*x.dropCounter(line, slot), *x.dropCounter(other, empty) = 3, 4
 				x.set(other, empty, key, word)
 				n++
 			}
@@ -119,7 +119,7 @@ func TestExactTableInsertRemoveAndRepair(t *testing.T) {
 
 // The owner of an IPv6 /32 can choose any of its 2^32 networks as sources. Without the seeds, no pattern of keys may
 // make an insert fail.
-func TestExactTableResistsChosenKeys(t *testing.T) {
+func TestExactTableResistsHashCollisionAttack(t *testing.T) {
 	const n = 100_000
 	prefix := uint64(0xb80d0120) // 2001:db8::/32 in memory order; the attacker chooses the upper half
 	patterns := map[string]func(i uint64) uint64{

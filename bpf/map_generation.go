@@ -32,7 +32,7 @@ type generation struct {
 	number int    // the N in the directory name gen-N
 	dir    string // directory of the generation's pins
 	maps   map[string]*ebpf.Map
-	progs  programs // programs loaded so far; always includes pinXDP
+	progs  programs // BPF programs loaded so far; always includes the XDP program
 
 	// These fields point into memory-mapped maps, which the BPF programs read concurrently.
 	v4, v6     *exactTable
@@ -41,7 +41,7 @@ type generation struct {
 	mappings   [][]byte
 }
 
-const genPrefix = "gen-"
+const generationDirPrefix = "gen-"
 
 // testHookStep is called between any two changes to pins and links. Tests use it to kill the process at that point.
 var testHookStep = func() {}
@@ -62,13 +62,13 @@ var unpinnedMaps = []string{
 
 func isPinned(mapName string) bool { return !slices.Contains(unpinnedMaps, mapName) }
 
-func genName(n int) string { return genPrefix + strconv.Itoa(n) }
+func generationDirName(n int) string { return generationDirPrefix + strconv.Itoa(n) }
 
-// genNumber parses a name of the form gen-N and returns N. It returns false for any other name.
-func genNumber(name string) (int, bool) {
-	digits, ok := strings.CutPrefix(name, genPrefix)
+// parseGenerationDirName parses a directory name of the form gen-N and returns N. It returns false for any other name.
+func parseGenerationDirName(name string) (int, bool) {
+	digits, ok := strings.CutPrefix(name, generationDirPrefix)
 	n, err := strconv.Atoi(digits)
-	return n, ok && err == nil && n > 0 && genName(n) == name
+	return n, ok && err == nil && n > 0 && generationDirName(n) == name
 }
 
 // listGenerations returns the sorted numbers of the pinned generations.
@@ -79,7 +79,7 @@ func listGenerations(pins string) ([]int, error) {
 	}
 	var all []int
 	for _, e := range entries {
-		if n, ok := genNumber(e.Name()); ok {
+		if n, ok := parseGenerationDirName(e.Name()); ok {
 			all = append(all, n)
 		}
 	}
@@ -87,7 +87,8 @@ func listGenerations(pins string) ([]int, error) {
 	return all, nil
 }
 
-// currentGeneration returns the number of the generation to continue with, or 0 if none is pinned.
+// currentGeneration returns the number of the newest pinned generation that is attached to an interface, or of the
+// newest one if none is attached. It returns 0 if none is pinned.
 func currentGeneration(pins string) (int, error) {
 	all, err := listGenerations(pins)
 	if err != nil || len(all) == 0 {
@@ -102,7 +103,7 @@ func currentGeneration(pins string) (int, error) {
 		return 0, err
 	}
 	for _, n := range slices.Backward(all) {
-		if links[stateMapID(filepath.Join(pins, genName(n)))] > 0 {
+		if links[stateMapID(filepath.Join(pins, generationDirName(n)))] > 0 {
 			return n, nil
 		}
 	}
@@ -123,7 +124,7 @@ func stateMapID(dir string) ebpf.MapID {
 	return id
 }
 
-// removeOtherGenerations removes the pins of all generations except keep.
+// removeOtherGenerations removes the pins of all generations except the given one.
 func removeOtherGenerations(pins string, keep int) error {
 	all, err := listGenerations(pins)
 	if err != nil {
@@ -133,15 +134,15 @@ func removeOtherGenerations(pins string, keep int) error {
 		if n == keep {
 			continue
 		}
-		if err := removeGeneration(filepath.Join(pins, genName(n))); err != nil {
+		if err := removeGeneration(filepath.Join(pins, generationDirName(n))); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// removeGeneration removes the pins of a generation and their directory, which may have any name. It leaves foreign
-// pins in place, and in that case also the directory.
+// removeGeneration removes the pins of a generation and their directory, which may have any name. If the directory
+// contains pins of other software, those pins and the directory remain.
 func removeGeneration(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -159,7 +160,7 @@ func removeGeneration(dir string) error {
 	})
 	left := false
 	for _, e := range entries {
-		if !isGenPin(e.Name()) {
+		if !isGenerationPin(e.Name()) {
 			left = true
 			continue
 		}
@@ -177,8 +178,8 @@ func removeGeneration(dir string) error {
 	return nil
 }
 
-// isGenPin reports whether name is one that mxshield uses for a pin in a generation directory.
-func isGenPin(name string) bool {
+// isGenerationPin reports whether name is one that mxshield uses for a pin in a generation directory.
+func isGenerationPin(name string) bool {
 	name = strings.TrimPrefix(name, tempPinPrefix)
 	return programNames[name] != "" || slices.ContainsFunc(mapNames, func(m string) bool { return isPinned(m) && pinName(m) == name })
 }
@@ -188,7 +189,7 @@ func (g *generation) pinPath(name string) string { return filepath.Join(g.dir, n
 
 // pinAll pins a complete generation in a temporary directory and then atomically renames that to gen-N.
 func (g *generation) pinAll() (err error) {
-	tmp := filepath.Join(filepath.Dir(g.dir), tempPinPrefix+genName(g.number))
+	tmp := filepath.Join(filepath.Dir(g.dir), tempPinPrefix+generationDirName(g.number))
 	if err := errors.Join(removeGeneration(tmp), removeGeneration(g.dir)); err != nil {
 		return err
 	}
@@ -223,7 +224,8 @@ func (g *generation) pinAll() (err error) {
 	return nil
 }
 
-// replacePins replaces the pins of the objects that this process recreated for an already pinned generation.
+// replacePins updates the pins of a generation that was reopened from an earlier process. It pins the newly loaded
+// programs and the map of seen sources, which may have been recreated.
 func (g *generation) replacePins() error {
 	err := replaceMapPin(g.maps[shieldMapSeen], g.pinPath(pinName(shieldMapSeen)))
 	for pin, prog := range g.progs {
@@ -232,8 +234,8 @@ func (g *generation) replacePins() error {
 	return err
 }
 
-// pinMissing restores missing pins, because an operator may have purged them while the agent was running.
-func (g *generation) pinMissing() error {
+// restoreMissingPins restores missing pins, because an operator may have purged them while the agent was running.
+func (g *generation) restoreMissingPins() error {
 	if err := os.MkdirAll(filepath.Dir(g.dir), 0o700); err != nil {
 		return fmt.Errorf("make pin directory: %w", err)
 	}
@@ -307,7 +309,7 @@ func (g *generation) mmapTables() error {
 	return nil
 }
 
-// close unmaps the memory and closes the programs and maps, except for the maps that are also in keep.
+// close unmaps the memory and closes the programs and maps. Maps that are in the keep argument stay open.
 func (g *generation) close(keep map[string]*ebpf.Map) {
 	if g == nil {
 		return

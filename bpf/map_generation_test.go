@@ -31,7 +31,7 @@ func checkSingleGeneration(t *testing.T, pins string) {
 	must(t, err)
 	gens := 0
 	for _, e := range entries {
-		if _, ok := genNumber(e.Name()); ok {
+		if _, ok := parseGenerationDirName(e.Name()); ok {
 			gens++
 		} else if !strings.HasPrefix(e.Name(), linkPinPrefix) {
 			t.Errorf("unexpected pin %s", e.Name())
@@ -59,7 +59,7 @@ func TestTableGrowthPreservesBlocksAndCounters(t *testing.T) {
 				t.Fatal("a packet of the blocked source passed")
 			}
 			first := singleAttachment(t, s)
-			s.tables.maxExact = 4000
+			s.tables.maxExactEntries = 4000
 			n := 1
 			for _, v6 := range []bool{false, true} {
 				for i := range 3900 {
@@ -231,9 +231,9 @@ func TestDropCountExceeds32Bits(t *testing.T) {
 	want := uint64(0)
 	for range 5 {
 		line, slot, _ := s.tables.gen.v4.find(exactKey(p))
-		*s.tables.gen.v4.drops(line, slot) += 5 << 28
+		*s.tables.gen.v4.dropCounter(line, slot) += 5 << 28
 		want += 5 << 28
-		s.tables.lastCollected = time.Time{}
+		s.tables.dropsCollectedAt = time.Time{}
 		s.ClockStepped()
 		if r, _, err := s.Lookup(p); err != nil || r.Drops != want {
 			t.Fatalf("%d drops, want %d: %v", r.Drops, want, err)
@@ -253,8 +253,8 @@ func TestDropCountExceeds32Bits(t *testing.T) {
 	}
 }
 
-// runKillVictim is the child process that TestGenerationSwitchSurvivesKill kills. It keeps adding blocks and switching
-// generations, and prints its progress. If MXSHIELD_TEST_AT is set, it prints HALT and stops at that step.
+// runKillVictim is the child process that TestTableRebuildSurvivesProcessKill kills. It keeps adding blocks and
+// switching generations, and prints its progress. If MXSHIELD_TEST_AT is set, it prints HALT and stops at that step.
 func runKillVictim(t *testing.T, pins string) {
 	s, err := Open(Options{Pins: pins, Interfaces: killTestDevs, Attach: Mode(os.Getenv("MXSHIELD_TEST_MODE")), MaxExact: 1 << 16, Log: slog.New(slog.DiscardHandler)})
 	must(t, err)
@@ -274,7 +274,7 @@ func runKillVictim(t *testing.T, pins string) {
 		must(t, s.Set(sourcePrefix(uint32(i)), ScopeMX, time.Time{}))
 		fmt.Println("SET", i)
 		if i%8 == 0 {
-			must(t, s.grow(true, 0))
+			must(t, s.growTable(true, 0))
 		}
 	}
 }
@@ -286,7 +286,7 @@ var killTestDevs = []string{hostDev, otherDev}
 // After a SIGKILL at any point of a generation switch, blocked sources are still dropped, the next start finds every
 // block, and no stale pin remains. The kill points are chosen to leave different states. With MXSHIELD_TEST_LONG=1
 // there are 200 kills per attach mode, half at a random step and half at a random time.
-func TestGenerationSwitchSurvivesKill(t *testing.T) {
+func TestTableRebuildSurvivesProcessKill(t *testing.T) {
 	if pins := os.Getenv("MXSHIELD_TEST_KILL"); pins != "" {
 		runKillVictim(t, pins)
 	}
@@ -312,7 +312,7 @@ func runKillRounds(t *testing.T, mode Mode) {
 	// Count the steps of one generation switch.
 	steps := 0
 	testHookStep = func() { steps++ }
-	must(t, s.grow(true, 0))
+	must(t, s.growTable(true, 0))
 	testHookStep = func() {}
 	s.Close()
 	// The first half of the steps pins the new generation, two steps switch the links, and the rest remove the old
@@ -330,7 +330,7 @@ func runKillRounds(t *testing.T, mode Mode) {
 	set, gens := 0, 0
 	var half, two, split, removing int // number of kills that left each kind of state
 	for round, at := range at {        // step 0 means a kill at a random time
-		cmd := exec.Command("/proc/self/exe", "-test.run=^TestGenerationSwitchSurvivesKill$")
+		cmd := exec.Command("/proc/self/exe", "-test.run=^TestTableRebuildSurvivesProcessKill$")
 		cmd.Env = append(os.Environ(), "MXSHIELD_TEST_KILL="+opts.Pins, "MXSHIELD_TEST_MODE="+string(mode), "MXSHIELD_TEST_FROM="+strconv.Itoa(set))
 		if at > 0 {
 			cmd.Env = append(cmd.Env, "MXSHIELD_TEST_AT="+strconv.Itoa(at))
@@ -365,11 +365,11 @@ func runKillRounds(t *testing.T, mode Mode) {
 
 		all, err := listGenerations(opts.Pins)
 		must(t, err)
-		tempGens, err := filepath.Glob(filepath.Join(opts.Pins, tempPinPrefix+genPrefix+"*"))
+		tempGens, err := filepath.Glob(filepath.Join(opts.Pins, tempPinPrefix+generationDirPrefix+"*"))
 		must(t, err)
 		links, err := countHooksByMap(opts.Pins)
 		must(t, err)
-		state := func(n int) ebpf.MapID { return stateMapID(filepath.Join(opts.Pins, genName(n))) }
+		state := func(n int) ebpf.MapID { return stateMapID(filepath.Join(opts.Pins, generationDirName(n))) }
 		switch {
 		case len(tempGens) > 0:
 			half++

@@ -10,14 +10,15 @@ import (
 
 // An exact table is resized by creating a new generation; see map_generation.go.
 
-// withGrowth applies a change to the tables. If the exact table has no room for p, it grows the table and retries.
-func (s *Shield) withGrowth(p netip.Prefix, change func(t *blockTables) error) error {
+// updateGrowingIfFull applies a change to the tables. If the exact table has no room for p, it grows the table and
+// retries.
+func (s *Shield) updateGrowingIfFull(p netip.Prefix, change func(t *blockTables) error) error {
 	for try := 0; ; try++ {
 		err := s.withTables(change)
 		if !errors.Is(err, errNoRoom) || try == 8 {
 			return err
 		}
-		if err := s.grow(p.Addr().Is4(), 0); err != nil {
+		if err := s.growTable(p.Addr().Is4(), 0); err != nil {
 			return growError(err)
 		}
 	}
@@ -27,15 +28,15 @@ func growError(err error) error {
 	return withHint(fmt.Errorf("%w: it cannot grow: %w", ErrFull, err), "let blocks end earlier")
 }
 
-// grow enlarges an exact table if it is full or must hold the given number of entries. Otherwise an insert has failed
-// because of hash collisions, and the table is rebuilt at the same size with new seeds.
-func (s *Shield) grow(v4 bool, entries int) error {
-	return s.rebuild(v4, func(x *exactTable) int { return grownCapacity(x, entries, s.tables.maxExact) })
+// growTable enlarges an exact table if it is full or must hold the given number of entries. Otherwise an insert has
+// failed because of hash collisions, and the table is rebuilt at the same size with new seeds.
+func (s *Shield) growTable(v4 bool, entries int) error {
+	return s.rebuildTable(v4, func(x *exactTable) int { return grownCapacity(x, entries, s.tables.maxExactEntries) })
 }
 
-// rebuild replaces an exact table with a copy that has new seeds. It calls next, with all writers locked out, to get
-// the new capacity. A capacity of 0 leaves the table unchanged.
-func (s *Shield) rebuild(v4 bool, next func(x *exactTable) int) error {
+// rebuildTable replaces an exact-match table with a copy that has new hash seeds. The callback runs with the tables
+// locked and returns the new capacity, or 0 to leave the table unchanged.
+func (s *Shield) rebuildTable(v4 bool, next func(x *exactTable) int) error {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
 	return s.withTables(func(t *blockTables) error {
@@ -81,8 +82,8 @@ func nextCapacity(c int) int {
 	return c + c/4
 }
 
-// shrinkDelay is how long a table must be mostly empty before it shrinks. A reloaded list refills the table sooner than
-// that, as does an agent that starts without its state file.
+// shrinkDelay is how long a table must be mostly empty before it shrinks. The delay avoids shrinking a table that is
+// about to be refilled, by a reloaded blocklist or by an agent that started without its state file.
 const shrinkDelay = 10 * time.Minute
 
 // shrinkTables shrinks the exact tables that are mostly empty after a wave of blocks. This frees memory, and the Bloom
@@ -92,7 +93,7 @@ func (s *Shield) shrinkTables(now time.Time) {
 		isDue := false
 		_ = s.withTables(func(t *blockTables) error {
 			switch {
-			case shrunkCapacity(t.gen.exactTableFor(v4), t.maxExact) == 0:
+			case shrunkCapacity(t.gen.exactTableFor(v4), t.maxExactEntries) == 0:
 				t.sparseSince[i] = time.Time{}
 			case t.sparseSince[i].IsZero():
 				t.sparseSince[i] = now
@@ -105,8 +106,8 @@ func (s *Shield) shrinkTables(now time.Time) {
 			continue
 		}
 		was, smaller := 0, 0
-		err := s.rebuild(v4, func(x *exactTable) int {
-			was, smaller = x.capacity(), shrunkCapacity(x, s.tables.maxExact)
+		err := s.rebuildTable(v4, func(x *exactTable) int {
+			was, smaller = x.capacity(), shrunkCapacity(x, s.tables.maxExactEntries)
 			s.tables.sparseSince[i] = time.Time{} // after a failure, wait shrinkDelay before retrying
 			return smaller
 		})

@@ -9,7 +9,7 @@ import (
 
 // This file converts between prefixes and map keys. Keys are in network order, as in the packet.
 
-// isExactSize reports whether p is an IPv4 /32 or an IPv6 /64, the sizes that the exact tables hold.
+// isExactSize reports whether p is an IPv4 /32 or an IPv6 /64, the prefix lengths that the exact-match tables hold.
 func isExactSize(p netip.Prefix) bool {
 	return p.Addr().Is4() && p.Bits() == 32 || p.Addr().Is6() && p.Bits() == 64
 }
@@ -23,7 +23,7 @@ func enclosing64(p netip.Prefix) netip.Prefix { return netip.PrefixFrom(p.Addr()
 func checkPrefix(p netip.Prefix) error {
 	switch {
 	case p.Addr().Is4() && p.Bits() == 32:
-		return nil // fast path for nearly all entries
+		return nil // fast path: nearly all entries are single IPv4 addresses
 	case !p.IsValid():
 		return withHint(errors.New("invalid prefix"), "give an address and a length, like 192.0.2.7/32 or 2001:db8::/64")
 	case p.Addr().Is4In6():

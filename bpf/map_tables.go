@@ -41,22 +41,25 @@ type Rule struct {
 // source stays blocked. Its drop count is copied, and drops in the microseconds between the read and the write are
 // lost. The same applies when Set updates a CIDR.
 type blockTables struct {
-	log      *slog.Logger
-	jiffies  *jiffyClock
-	maxExact int // maximum number of entries per exact table
+	log             *slog.Logger
+	jiffies         *jiffyClock
+	maxExactEntries int // maximum number of entries per exact table
 
-	gen           *generation             // current generation; changing it also requires attachMu
-	cidrs         cidrSet                 // prefixes in the tries
-	overflowDrops map[netip.Prefix]uint64 // drop counts drained from the 32-bit counters of exact entries
-	lastCollected time.Time               // when the counters were last drained into overflowDrops
-	clockOffset   int64                   // wall time minus jiffies, in ns, used to write the entries
-	sparseSince   [2]time.Time            // when exact_v4 and exact_v6 became mostly empty, or zero
+	// gen is the generation of maps and programs in use. Replacing it also requires Shield.attachMu.
+	gen   *generation
+	cidrs cidrSet // prefixes that are stored in the LPM tries
+	// overflowDrops holds the drop counts that were moved out of the kernel's 32-bit counters to prevent overflow.
+	overflowDrops    map[netip.Prefix]uint64
+	dropsCollectedAt time.Time // when the counters were last drained into overflowDrops
+	// clockOffset is wall time minus jiffies time, in nanoseconds. It converts expiry times to the BPF clock.
+	clockOffset int64
+	sparseSince [2]time.Time // when exact_v4 and exact_v6 became mostly empty, or zero
 }
 
 func newBlockTables(o Options, jiffies *jiffyClock) blockTables {
 	return blockTables{
-		log: o.Log, jiffies: jiffies, maxExact: o.MaxExact,
-		cidrs: newCIDRSet(), overflowDrops: map[netip.Prefix]uint64{}, lastCollected: time.Now(),
+		log: o.Log, jiffies: jiffies, maxExactEntries: o.MaxExact,
+		cidrs: newCIDRSet(), overflowDrops: map[netip.Prefix]uint64{}, dropsCollectedAt: time.Now(),
 	}
 }
 
@@ -78,17 +81,17 @@ func checkEntry(p netip.Prefix, scope uint8) error {
 	return checkPrefix(p)
 }
 
-// packWord packs the expiry and the scope of an entry; see c/maps.h.
-func (t *blockTables) packWord(scope uint8, until time.Time) uint32 {
-	return t.jiffies.toUnits(until, t.clockOffset)<<timeShift | uint32(scope)
+// packExpiryAndScope packs the expiry and the scope of an entry into one 32-bit word; see c/maps.h.
+func (t *blockTables) packExpiryAndScope(scope uint8, until time.Time) uint32 {
+	return t.jiffies.toClockUnits(until, t.clockOffset)<<timeShift | uint32(scope)
 }
 
 // toRule converts an entry that was written with the given clock offset to a Rule. It needs no lock.
 func (t *blockTables) toRule(p netip.Prefix, e entry, clock int64) Rule {
-	return Rule{Prefix: p, Scope: e.scope(), Until: t.jiffies.toWall(e.expiryAndScope>>timeShift, clock), Drops: e.drops}
+	return Rule{Prefix: p, Scope: e.scope(), Until: t.jiffies.toWallTime(e.expiryAndScope>>timeShift, clock), Drops: e.drops}
 }
 
-// set writes an entry to the appropriate table, moving it from the other table if necessary.
+// set writes an entry to the exact-match table or the CIDR trie, and removes it from the other if it was stored there.
 func (t *blockTables) set(p netip.Prefix, word uint32) error {
 	e := entry{expiryAndScope: word}
 	inCIDRs := t.cidrs.has(p)
@@ -106,7 +109,7 @@ func (t *blockTables) set(p netip.Prefix, word uint32) error {
 		return t.putCIDR(p, e)
 	}
 
-	if e.scope() == 0 || t.cidrs.longerBy64[p] > 0 {
+	if e.scope() == 0 || t.cidrs.countInside64[p] > 0 {
 		old, inExact := t.getExact(p)
 		e.drops += old.drops
 		if err := t.putCIDR(p, e); err != nil {
@@ -121,13 +124,14 @@ func (t *blockTables) set(p netip.Prefix, word uint32) error {
 		return err
 	}
 	if inCIDRs {
-		t.announceMove()
+		t.incrementMoveCounter()
 		return t.deleteCIDR(p)
 	}
 	return nil
 }
 
-// setInside64 adds a prefix longer than /64. If its /64 is in the exact table, the /64 moves to the trie first.
+// setInside64 adds an IPv6 prefix longer than /64. If the enclosing /64 is in the exact-match table, where it would
+// hide the longer prefix, it is moved to the trie first.
 func (t *blockTables) setInside64(p netip.Prefix, e entry) error {
 	around := enclosing64(p)
 	old, inExact := t.getExact(around)
@@ -137,7 +141,7 @@ func (t *blockTables) setInside64(p netip.Prefix, e entry) error {
 		}
 	}
 	if err := t.putCIDR(p, e); err != nil {
-		if inExact { // roll back; the exact entry is still in effect
+		if inExact { // undo the copy to the trie; the /64 is still in the exact table
 			return errors.Join(err, t.deleteCIDR(around))
 		}
 		return err
@@ -157,7 +161,7 @@ func (t *blockTables) remove(p netip.Prefix) error {
 			return err
 		}
 	}
-	if isLongerThan64(p) && t.cidrs.longerBy64[enclosing64(p)] == 0 {
+	if isLongerThan64(p) && t.cidrs.countInside64[enclosing64(p)] == 0 {
 		return t.moveToExact(enclosing64(p))
 	}
 	return nil
@@ -178,15 +182,15 @@ func (t *blockTables) moveToExact(p netip.Prefix) error {
 		}
 		return err
 	}
-	t.announceMove()
+	t.incrementMoveCounter()
 	return t.deleteCIDR(p)
 }
 
-// announceMove increments the move counter while an entry is in both tables and is about to leave the trie. A program
-// that read the exact table before the entry arrived then retries its lookup; see c/blocklist.h.
-func (t *blockTables) announceMove() { atomic.AddUint64(&t.gen.state.Moves, 1) }
+// incrementMoveCounter makes concurrent lookups retry. It is called when an entry has been copied to the exact table
+// and is about to be deleted from the trie, because a lookup could otherwise miss it in both; see c/blocklist.h.
+func (t *blockTables) incrementMoveCounter() { atomic.AddUint64(&t.gen.state.Moves, 1) }
 
-// get returns the entry for exactly p, from either table.
+// get returns the entry for exactly the prefix p, from the exact-match table or the CIDR trie.
 func (t *blockTables) get(p netip.Prefix) (e entry, found bool, err error) {
 	if isExactSize(p) {
 		e, found = t.getExact(p)
@@ -199,11 +203,11 @@ func (t *blockTables) get(p netip.Prefix) (e entry, found bool, err error) {
 
 // belongsInExact reports whether p belongs in the exact table and the tries hold neither p nor a longer prefix in it.
 func (t *blockTables) belongsInExact(p netip.Prefix, scope uint8) bool {
-	return isExactSize(p) && scope != 0 && (len(t.cidrs.prefixes) == 0 || !t.cidrs.has(p) && t.cidrs.longerBy64[p] == 0)
+	return isExactSize(p) && scope != 0 && (len(t.cidrs.prefixes) == 0 || !t.cidrs.has(p) && t.cidrs.countInside64[p] == 0)
 }
 
-// restore rebuilds the bookkeeping from the maps of an earlier process. It also repairs prefixes that are in both
-// tables because that process was killed during a move.
+// restore rebuilds the in-memory state from the pinned maps of an earlier process. If that process was killed while it
+// moved a prefix between the exact table and the trie, restore also removes the duplicate.
 func (t *blockTables) restore() error {
 	if t.clockOffset = t.gen.state.Clock; t.clockOffset == 0 {
 		var err error
@@ -225,8 +229,8 @@ func (t *blockTables) restore() error {
 			}
 		}
 	}
-	// Move each /64 that contains a longer prefix but is still in the exact table.
-	for p := range t.cidrs.longerBy64 {
+	// A /64 that contains a longer prefix belongs in the trie. Move any such /64 out of the exact table.
+	for p := range t.cidrs.countInside64 {
 		e, found := t.getExact(p)
 		if !found {
 			continue
@@ -261,26 +265,26 @@ func (t *blockTables) readCIDRs() error {
 	return nil
 }
 
-// repairDuplicate ensures that a /32 or /64 found in a trie is in only one table. It is unknown which of two copies is
-// newer, but the agent rewrites all entries after it starts. Until then an exception wins, to avoid false positives,
-// and a /64 stays in the trie if it contains a longer prefix.
+// repairDuplicate ensures that a /32 or /64 found in a trie is not also in the exact table. It is unknown which of two
+// copies is newer, but the agent rewrites all entries after it starts. Until then, the copy in the trie is kept if it
+// is an exception to a block, which avoids false positives, or if it is a /64 that contains a longer prefix.
 func (t *blockTables) repairDuplicate(p netip.Prefix) error {
 	e, _, err := t.getCIDR(p)
 	if err != nil {
 		return err
 	}
-	if e.scope() == 0 || t.cidrs.longerBy64[p] > 0 {
+	if e.scope() == 0 || t.cidrs.countInside64[p] > 0 {
 		t.deleteExact(p)
 		return nil
 	}
 	if _, both := t.getExact(p); both {
-		t.announceMove()
+		t.incrementMoveCounter()
 		return t.deleteCIDR(p)
 	}
 	if err := t.moveToExact(p); !errors.Is(err, errNoRoom) {
 		return err
 	}
-	return nil // the entry can stay in the trie
+	return nil // the exact table has no room, so the entry stays in the trie
 }
 
 // exactEntrySnapshot is a snapshot of one entry of an exact table.
@@ -303,7 +307,7 @@ func (t *blockTables) snapshot() tableSnapshot {
 	entries := func(x *exactTable) []exactEntrySnapshot {
 		all := make([]exactEntrySnapshot, 0, x.entryCount)
 		x.forEach(func(line, slot int, key uint64, word uint32) {
-			all = append(all, exactEntrySnapshot{key, word, atomic.LoadUint32(x.drops(line, slot))})
+			all = append(all, exactEntrySnapshot{key, word, atomic.LoadUint32(x.dropCounter(line, slot))})
 		})
 		return all
 	}

@@ -48,7 +48,7 @@ func randomPrefix(r *rand.Rand) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom16(a), []int{64, 64, 64, 128, 127, 65, 80, 63, 48, 40}[r.IntN(10)]).Masked()
 }
 
-func TestLongestPrefixDecides(t *testing.T) {
+func TestLongestMatchingPrefixDeterminesVerdict(t *testing.T) {
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	l := newVerdictFixture(t, nil)
 	s := l.shield
@@ -144,7 +144,7 @@ func TestLongestPrefixDecides(t *testing.T) {
 	if after := collectRules(t, again); !maps.Equal(before, after) {
 		t.Errorf("after a restart the rules are %v, were %v", after, before)
 	}
-	if !maps.Equal(again.tables.cidrs.longerBy64, s.tables.cidrs.longerBy64) || !maps.Equal(again.tables.cidrs.prefixes, s.tables.cidrs.prefixes) || again.tables.cidrs.countV4 != s.tables.cidrs.countV4 {
+	if !maps.Equal(again.tables.cidrs.countInside64, s.tables.cidrs.countInside64) || !maps.Equal(again.tables.cidrs.prefixes, s.tables.cidrs.prefixes) || again.tables.cidrs.countV4 != s.tables.cidrs.countV4 {
 		t.Error("the CIDR bookkeeping differs after a restart")
 	}
 	for p := range m {
@@ -194,10 +194,10 @@ func checkTablePlacement(t *testing.T, s *Shield) {
 		if inExact == s.tables.cidrs.has(p) {
 			t.Errorf("%s: in exact table %v, in CIDR table %v", p, inExact, s.tables.cidrs.has(p))
 		}
-		if inExact && (s.tables.cidrs.longerBy64[p] > 0 || e.scope() == 0) {
-			t.Errorf("%s is in the exact table, with %d longer ones, scope %d", p, s.tables.cidrs.longerBy64[p], e.scope())
+		if inExact && (s.tables.cidrs.countInside64[p] > 0 || e.scope() == 0) {
+			t.Errorf("%s is in the exact table, with %d longer ones, scope %d", p, s.tables.cidrs.countInside64[p], e.scope())
 		}
-		if !inExact && s.tables.cidrs.longerBy64[p] == 0 {
+		if !inExact && s.tables.cidrs.countInside64[p] == 0 {
 			if e, _, _ := s.tables.getCIDR(p); e.scope() != 0 {
 				t.Errorf("%s is in the CIDR table for no reason", p)
 			}
@@ -254,7 +254,7 @@ func TestMoveBetweenTablesLeaksNoPackets(t *testing.T) {
 }
 
 // Open repairs a prefix that a kill during a move left in both tables.
-func TestOpenRepairsInterruptedMove(t *testing.T) {
+func TestOpenRepairsInterruptedMoveBetweenTables(t *testing.T) {
 	l := newVerdictFixture(t, nil)
 	s := l.shield
 	set := func(p string, scope uint8) {
@@ -383,20 +383,20 @@ func TestClockConversionAndStepDetection(t *testing.T) {
 			{time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC), timeNoExpiry - 1},
 			{time.Date(1, 1, 2, 0, 0, 0, 0, time.UTC), 0},
 		} {
-			if got := c.toUnits(x.t, offset); got != x.units {
+			if got := c.toClockUnits(x.t, offset); got != x.units {
 				t.Errorf("HZ %d: toUnits(%s) = %d, want %d", hz, x.t, got, x.units)
 			}
 		}
-		if got := c.toUnits(time.Unix(0, math.MaxInt64), math.MinInt64+1); got != timeNoExpiry-1 {
+		if got := c.toClockUnits(time.Unix(0, math.MaxInt64), math.MinInt64+1); got != timeNoExpiry-1 {
 			t.Errorf("HZ %d: an overflow gives %d", hz, got)
 		}
 		for range 1000 {
 			units := uint32(rand.Uint64N(timeNoExpiry))
-			if back := c.toUnits(c.toWall(units, offset), offset); back != units {
+			if back := c.toClockUnits(c.toWallTime(units, offset), offset); back != units {
 				t.Fatalf("HZ %d: %d units come back as %d", hz, units, back)
 			}
 		}
-		if !c.toWall(timeNoExpiry, offset).IsZero() {
+		if !c.toWallTime(timeNoExpiry, offset).IsZero() {
 			t.Error("timeNoExpiry did not convert to the zero time")
 		}
 		// HZ is derived from the uptime both before and after the low 32 bits of jiffies wrap. Near the wrap, the

@@ -2,8 +2,10 @@ package bpf
 
 // A Fill describes the usage of one block table in the kernel.
 type Fill struct {
-	Table             string // map name: exact_v4, exact_v6, cidr_v4 or cidr_v6
-	Entries, Capacity int    // an exact table grows beyond its current capacity, but a CIDR table does not
+	Table string // map name: exact_v4, exact_v6, cidr_v4 or cidr_v6
+	// Entries and Capacity are the table's current number of entries and its size. An exact table grows when it is
+	// full, but a CIDR table does not.
+	Entries, Capacity int
 }
 
 func (t *blockTables) usage() []Fill {

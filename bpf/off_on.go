@@ -57,7 +57,7 @@ func Off(pins string, purge bool) ([]Attachment, error) {
 			return detached, err
 		}
 		if _, err := os.Lstat(path); err == nil {
-			left++ // the directory contains foreign pins
+			left++ // the directory remains because it has pins of other software
 		}
 	}
 	if left > 0 {
@@ -69,9 +69,9 @@ func Off(pins string, purge bool) ([]Attachment, error) {
 	return detached, nil
 }
 
-// On reattaches the pinned programs without an agent. want is the result of Off, or any list with Interface and Mode
-// set; an empty Mode means [Auto]. The programs protect the ports with which the agent loaded them. Existing
-// attachments are kept.
+// On reattaches the pinned programs without an agent. The second argument is the result of Off, or any list with
+// Interface and Mode set; an empty Mode means [Auto]. The programs protect the ports with which the agent loaded them.
+// Existing attachments are kept.
 func On(pins string, want []Attachment) ([]Attachment, error) {
 	pins = pinDir(pins)
 	if err := checkCapabilities(); err != nil {
@@ -81,13 +81,14 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 	if err != nil {
 		return nil, err
 	}
-	dir := filepath.Join(pins, genName(max(n, 1))) // if no generation exists, openProgram returns a hint
+	// If no generation is pinned, use gen-1, so that openProgram fails with a helpful hint.
+	dir := filepath.Join(pins, generationDirName(max(n, 1)))
 	loaded := programs{}
 	defer loaded.close()
 	program := func(pin string) (*ebpf.Program, error) {
 		if loaded[pin] == nil {
 			kind := ebpf.SchedCLS
-			if pin == pinXDP {
+			if pin == xdpProgramPin {
 				kind = ebpf.XDP
 			}
 			prog, err := openProgram(filepath.Join(dir, pin), kind)
@@ -98,11 +99,11 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 		}
 		return loaded[pin], nil
 	}
-	if _, err := program(pinXDP); err != nil {
-		return nil, err // nothing is pinned
+	if _, err := program(xdpProgramPin); err != nil {
+		return nil, err // the XDP program is not pinned or cannot be opened
 	}
 	// Logging is disabled, because the returned modes show the caller what happened.
-	a := &attacher{pins: pins, log: slog.New(slog.DiscardHandler), program: program, notes: new(attachNotes)}
+	a := &attacher{pinDir: pins, log: slog.New(slog.DiscardHandler), program: program, notes: new(attachNotes)}
 	var now []Attachment
 	var errs []error
 	for _, w := range want {

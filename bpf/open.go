@@ -25,8 +25,8 @@ func Open(opts Options) (_ *Shield, err error) {
 		return nil, err
 	}
 	if err := rlimit.RemoveMemlock(); err != nil {
-		// Raising the limit requires CAP_SYS_RESOURCE. It matters only before Linux 5.11; later kernels charge the
-		// cgroup.
+		// Raising the memlock limit requires CAP_SYS_RESOURCE. The limit matters only before Linux 5.11, because later
+		// kernels charge BPF memory to the cgroup.
 		opts.Log.Debug("cannot raise the memlock limit, going on", "err", err)
 	}
 
@@ -36,7 +36,7 @@ func Open(opts Options) (_ *Shield, err error) {
 			s.Close()
 		}
 	}()
-	if s.dir, err = lockPins(opts.Pins, s.log); err != nil {
+	if s.lockedPinDir, err = lockPins(opts.Pins, s.log); err != nil {
 		return nil, err
 	}
 	object, err := loadShield()
@@ -46,7 +46,7 @@ func Open(opts Options) (_ *Shield, err error) {
 	if s.jiffies, err = openClock(object.Programs[shieldProgMxshieldClock]); err != nil {
 		return nil, explainEPERM(err)
 	}
-	s.builder = generationBuilder{opts: opts, log: s.log, jiffies: s.jiffies, object: object}
+	s.builder = generationBuilder{opts: opts, log: s.log, jiffies: s.jiffies, elfSpec: object}
 	s.tables = newBlockTables(opts, s.jiffies)
 	s.interfaces = newInterfaceManager(opts, s.program)
 	if err := s.openTables(); err != nil {
@@ -86,7 +86,7 @@ func (s *Shield) openTables() error {
 	if s.admission, err = newAdmission(s.builder.opts, s.jiffies, g.maps); err != nil {
 		return err
 	}
-	if err := s.builder.loadPinned(g); err != nil {
+	if err := s.builder.reloadPrograms(g); err != nil {
 		return err
 	}
 	if n > 0 {

@@ -11,7 +11,8 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-const maxPorts = 16 // limit for all port groups together; the program searches them linearly
+// maxPorts is the maximum total number of protected ports. The BPF program searches them linearly.
+const maxPorts = 16
 
 // Options configures Open. A zero field selects its default.
 type Options struct {
@@ -30,7 +31,7 @@ type Options struct {
 	Flood           bool           // enables admission control; see [Shield.Admit]
 	Answers         bool           // enables redirection to the SMTP responder; see [Shield.Invite]
 	Chances         bool           // enables probe connections; see [Shield.AllowProbe]
-	HoldBudget      int            // maximum first SYNs held per second, the rest pass; default 200
+	HoldBudget      int            // maximum number of first SYNs delayed per second; default 200
 	Log             *slog.Logger   // logger; by default, log output is discarded
 }
 
@@ -118,13 +119,13 @@ func portTable(opts Options) (table [maxPorts]shieldPort, err error) {
 	return table, nil
 }
 
-// setPorts writes the protected ports into the program's constants.
-func setPorts(spec *ebpf.CollectionSpec, opts Options) error {
+// setPortConstants writes the protected ports into the program's constants.
+func setPortConstants(spec *ebpf.CollectionSpec, opts Options) error {
 	ports, err := portTable(opts)
 	if err != nil {
 		return err
 	}
-	var bits uint64 // see maybe_protected() in c/ports.h
+	var bits uint64 // bitmask for a quick port check; see maybe_protected() in c/ports.h
 	for _, p := range ports {
 		if p.Scope != 0 {
 			bits |= 1 << (p.Port >> 8 & 63)

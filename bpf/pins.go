@@ -23,7 +23,8 @@ const (
 	resetPinsHint = "`mxshieldctl off --purge && mxshieldctl on` (blocks come back from the agent's state file)"
 )
 
-// pinDir returns the canonical path of the pin directory. The names of clsact filters contain it, so it must be unique.
+// pinDir returns the canonical path of the pin directory. Clsact filters are found by a name that contains this path,
+// so it must always be spelled the same way.
 func pinDir(pins string) string {
 	if pins == "" {
 		return DefaultPins
@@ -63,10 +64,10 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 		path := filepath.Join(pins, name)
 		switch {
 		case strings.HasPrefix(name, tempPinPrefix+linkPinPrefix):
-			// Keep temporary links. Attach determines which of the two links is in use.
+			// Keep a temporary link. Attach later determines whether it or the link that it was to replace is in use.
 		case strings.HasPrefix(name, tempPinPrefix):
 			log.Info("removing a leftover pin", "pin", path)
-			if err := removeLeftover(path); err != nil {
+			if err := removeLeftoverPin(path); err != nil {
 				return nil, fmt.Errorf("remove leftover pin: %w", err)
 			}
 		case name == "maps.debug" || name == "progs.debug":
@@ -78,9 +79,9 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 	return dir, nil
 }
 
-// removeLeftover removes a temporary pin or generation directory that a killed process left behind.
-func removeLeftover(path string) error {
-	if _, ok := genNumber(strings.TrimPrefix(filepath.Base(path), tempPinPrefix)); ok {
+// removeLeftoverPin removes a temporary pin or generation directory that a killed process left behind.
+func removeLeftoverPin(path string) error {
+	if _, ok := parseGenerationDirName(strings.TrimPrefix(filepath.Base(path), tempPinPrefix)); ok {
 		return removeGeneration(path)
 	}
 	return os.Remove(path)
@@ -88,8 +89,8 @@ func removeLeftover(path string) error {
 
 // IsPin reports whether name is one that mxshield uses in the pin directory.
 func IsPin(name string) bool {
-	_, gen := genNumber(name)
-	return gen || name == pinResponder || strings.HasPrefix(name, linkPinPrefix) || strings.HasPrefix(name, tempPinPrefix)
+	_, gen := parseGenerationDirName(name)
+	return gen || name == responderLinkPin || strings.HasPrefix(name, linkPinPrefix) || strings.HasPrefix(name, tempPinPrefix)
 }
 
 // pinMap pins a map that may also be pinned elsewhere. It pins a clone, so that the other pin is not moved.

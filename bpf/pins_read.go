@@ -20,10 +20,10 @@ import (
 // writer and may merely be hung, so Pinned makes only minimal changes: it expires entries, using compare-and-swap, and
 // adds exceptions to CIDRs. It is not safe for concurrent use.
 type Pinned struct {
-	pins    string
+	pinDir  string
 	jiffies *jiffyClock
-	// generations holds the pinned generations. An agent that was killed during a rebuild leaves two, with the same
-	// contents.
+	// generations holds the tables of each pinned generation. There are two, with the same contents, if the agent was
+	// killed while it rebuilt a table.
 	generations []*pinnedTables
 }
 
@@ -39,8 +39,8 @@ type pinnedTables struct {
 // OpenPinned opens the tables that an agent has pinned. It returns fs.ErrNotExist if there are none, and ErrPermission
 // if the caller lacks the necessary privileges.
 func OpenPinned(pins string) (_ *Pinned, err error) {
-	p := &Pinned{pins: pinDir(pins)}
-	if _, err := os.Lstat(p.pins); errors.Is(err, fs.ErrNotExist) {
+	p := &Pinned{pinDir: pinDir(pins)}
+	if _, err := os.Lstat(p.pinDir); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("open the pinned tables: %w", err)
 	}
 	if err := checkCapabilities(); err != nil {
@@ -56,14 +56,14 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 	if err != nil {
 		return nil, err
 	}
-	all, err := listGenerations(p.pins)
+	all, err := listGenerations(p.pinDir)
 	if err != nil {
 		return nil, err
 	}
 	for _, n := range all {
-		dir := filepath.Join(p.pins, genName(n))
+		dir := filepath.Join(p.pinDir, generationDirName(n))
 		if _, err := os.Lstat(filepath.Join(dir, pinName(shieldMapState))); errors.Is(err, fs.ErrNotExist) {
-			continue // the generation is partly removed; its state pin is deleted first
+			continue // without its state map, which is removed first, the generation is incomplete
 		}
 		t := &pinnedTables{maps: map[string]*ebpf.Map{}, cidrs: map[netip.Prefix]struct{}{}}
 		p.generations = append(p.generations, t)
@@ -72,7 +72,7 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 		}
 	}
 	if len(p.generations) == 0 {
-		return nil, fmt.Errorf("open the pinned tables in %s: %w", p.pins, fs.ErrNotExist)
+		return nil, fmt.Errorf("open the pinned tables in %s: %w", p.pinDir, fs.ErrNotExist)
 	}
 	p.jiffies, err = openClock(object.Programs[shieldProgMxshieldClock])
 	return p, err
@@ -160,7 +160,7 @@ func (t *pinnedTables) readCIDRs() error {
 }
 
 // Attachments returns the interfaces to which the programs are attached. If there are none, no packets are dropped.
-func (p *Pinned) Attachments() ([]Attachment, error) { return Attachments(p.pins) }
+func (p *Pinned) Attachments() ([]Attachment, error) { return Attachments(p.pinDir) }
 
 // Each calls f for each rule, including expired ones, until f returns false.
 func (p *Pinned) Each(f func(Rule) bool) error {
@@ -171,7 +171,7 @@ func (p *Pinned) Each(f func(Rule) bool) error {
 		prefix func(uint64) netip.Prefix
 	}{{t.v4, func(k uint64) netip.Prefix { return exactV4Prefix(uint32(k)) }}, {t.v6, exactV6Prefix}} {
 		x.table.forEach(func(line, slot int, key uint64, word uint32) {
-			on = on && f(p.toRule(t, x.prefix(key), word, uint64(atomic.LoadUint32(x.table.drops(line, slot)))))
+			on = on && f(p.toRule(t, x.prefix(key), word, uint64(atomic.LoadUint32(x.table.dropCounter(line, slot)))))
 		})
 	}
 	for prefix := range t.cidrs {
@@ -187,7 +187,7 @@ func (p *Pinned) Each(f func(Rule) bool) error {
 }
 
 func (p *Pinned) toRule(t *pinnedTables, prefix netip.Prefix, word uint32, drops uint64) Rule {
-	return Rule{Prefix: prefix, Scope: uint8(word) & ScopeAll, Until: p.jiffies.toWall(word>>timeShift, atomic.LoadInt64(&t.state.Clock)), Drops: drops}
+	return Rule{Prefix: prefix, Scope: uint8(word) & ScopeAll, Until: p.jiffies.toWallTime(word>>timeShift, atomic.LoadInt64(&t.state.Clock)), Drops: drops}
 }
 
 // Lookup returns the rule for exactly this prefix, if there is one.
@@ -200,7 +200,7 @@ func (p *Pinned) Lookup(prefix netip.Prefix) (r Rule, found bool, err error) {
 		x, key := t.exactTableFor(prefix)
 		if line, slot, ok := x.find(key); ok {
 			_, word := x.get(line, slot)
-			return p.toRule(t, prefix, word, uint64(atomic.LoadUint32(x.drops(line, slot)))), true, nil
+			return p.toRule(t, prefix, word, uint64(atomic.LoadUint32(x.dropCounter(line, slot)))), true, nil
 		}
 	}
 	v, found, err := t.getCIDR(prefix)
@@ -271,8 +271,9 @@ func (p *Pinned) End(prefix netip.Prefix) error {
 	return nil
 }
 
-// Pass lets the addresses of a prefix pass until the given time, even if a wider prefix is blocked. If the prefix is
-// longer than /64 and its /64 is blocked, the whole /64 passes, because only the agent can add an exception to it.
+// Pass lets packets from a prefix pass until the given time, even if a wider prefix is blocked. If the prefix is longer
+// than /64 and the enclosing /64 is blocked, the whole /64 is unblocked, because only the agent can add an exception
+// inside a /64.
 func (p *Pinned) Pass(prefix netip.Prefix, until time.Time) error {
 	if err := p.End(prefix); err != nil {
 		return err
@@ -285,7 +286,7 @@ func (p *Pinned) Pass(prefix netip.Prefix, until time.Time) error {
 	for _, t := range p.generations {
 		for wide := range t.cidrs {
 			if wide.Bits() < prefix.Bits() && wide.Contains(prefix.Addr()) {
-				hole := shieldCidrValue{Until: p.jiffies.toUnits(until, atomic.LoadInt64(&t.state.Clock)) << timeShift}
+				hole := shieldCidrValue{Until: p.jiffies.toClockUnits(until, atomic.LoadInt64(&t.state.Clock)) << timeShift}
 				if err := t.putCIDR(prefix, &hole); err != nil {
 					return err
 				}
@@ -305,9 +306,9 @@ func (t *pinnedTables) putCIDR(p netip.Prefix, v *shieldCidrValue) error {
 	return nil
 }
 
-// expire sets the expiry of every copy of key to now. It is meant for processes other than the writer, which may be in
-// the middle of a change, and leaves a slot unchanged if it is reused concurrently. One race remains, for IPv6 only: if
-// the slot gets another key with the same expiry and scope between the two loads, that entry expires too.
+// expire sets the expiry of every copy of key to now. It is used outside the agent, which may be writing to the table
+// at the same time, so it uses compare-and-swap and skips a slot that has been reused. One race remains, for IPv6 only:
+// if the slot is reused for another key with the same expiry and scope, that entry may expire too.
 func (t *exactTable) expire(key uint64, now uint32) {
 	at := t.locate(key)
 	for _, line := range []int{at.firstLine, at.secondLine} {
@@ -322,7 +323,7 @@ func (t *exactTable) expire(key uint64, now uint32) {
 	}
 }
 
-// compareAndSwap replaces the word of a slot if it still has the given old value.
+// compareAndSwap replaces the packed expiry and scope in a slot if they still have the given old value.
 func (t *exactTable) compareAndSwap(line, slot int, key uint64, was, word uint32) bool {
 	if t.v6 != nil {
 		return atomic.CompareAndSwapUint32(&t.v6[line].Until[slot], was, word)

@@ -10,7 +10,7 @@ import (
 )
 
 // Pinned can unblock sources while an idle Shield is open, as with a hung agent.
-func TestPinnedUnblocksWithoutAgent(t *testing.T) {
+func TestPinnedTablesCanBeUnblockedWithoutAgent(t *testing.T) {
 	until := time.Now().Add(time.Hour)
 	pins := testPins(t)
 	l := newVerdictFixtureWith(t, Options{Pins: pins}, []Rule{

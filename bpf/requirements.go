@@ -63,10 +63,10 @@ func check64BitKernel() error {
 	if err := unix.Uname(&name); err != nil {
 		return fmt.Errorf("ask the kernel for its name: %w", err)
 	}
-	return checkMachine(unix.ByteSliceToString(name.Machine[:]))
+	return checkMachineIs64Bit(unix.ByteSliceToString(name.Machine[:]))
 }
 
-func checkMachine(machine string) error {
+func checkMachineIs64Bit(machine string) error {
 	// 32-bit kernels report i386 to i686, armv5tel to armv7l, mips or mipsel. A 64-bit kernel reports armv8l to a
 	// 32-bit process.
 	if ok, err := regexp.MatchString(`^(i[3-6]86|armv[1-7].*|mips|mipsel)$`, machine); !ok {
@@ -92,7 +92,8 @@ func checkBPFFS(dir string) error {
 		if err != nil {
 			return fmt.Errorf("pin to %s: %w", dir, &os.PathError{Op: "statfs", Path: at, Err: err})
 		}
-		if uint32(st.Type) == unix.BPF_FS_MAGIC { // the conversion is needed because the field is signed on 32-bit hosts
+		// Statfs_t.Type is signed on 32-bit hosts, so it is converted for the comparison.
+		if uint32(st.Type) == unix.BPF_FS_MAGIC {
 			return nil
 		}
 		return withHint(fmt.Errorf("pin to %s: %s is not on a bpf file system", dir, at),

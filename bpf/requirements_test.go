@@ -52,7 +52,7 @@ func TestOpenWorksWithMinimalCapabilities(t *testing.T) {
 		s, err := Open(Options{Pins: os.Getenv("MXSHIELD_TEST_LEAST")})
 		must(t, err)
 		if haveTCX() {
-			_, err = s.program(pinTC)
+			_, err = s.program(tcProgramPin)
 			must(t, err)
 		}
 		s.Close()
@@ -93,7 +93,7 @@ func TestCheckMachineRejects32BitKernels(t *testing.T) {
 		"x86_64": true, "aarch64": true, "armv8l": true, "riscv64": true, "mips64": true,
 		"i686": false, "i386": false, "armv7l": false, "armv6l": false, "armv5tel": false,
 	} {
-		if err := checkMachine(machine); ok != (err == nil) {
+		if err := checkMachineIs64Bit(machine); ok != (err == nil) {
 			t.Errorf("%s: %v", machine, err)
 		} else if !ok {
 			wantHint(t, err, machine, "64-bit kernel")

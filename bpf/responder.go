@@ -25,16 +25,18 @@ const (
 	// AnswersPerSecond is the maximum rate at which [Shield.BlockedSYNs] reports SYNs of blocked sources.
 	AnswersPerSecond = 20
 
-	pinResponder        = "answer" // pin of the link of the sk_lookup program
-	maxResponderSources = 1 << 17  // more than the blocked sources that connect in an hour
-	blockedSYNEventSize = 24       // size of struct blocked_syn_event
+	responderLinkPin = "answer" // pin name of the BPF link that attaches the sk_lookup program
+	// maxResponderSources is the capacity of the redirect map. It exceeds the number of blocked sources that connect in
+	// an hour.
+	maxResponderSources = 1 << 17
+	blockedSYNEventSize = 24 // size of struct blocked_syn_event
 	maxResponderLease   = time.Minute
 )
 
 var errResponderDisabled = errors.New("this shield was opened without Answers")
 
-// setResponder writes the constants of c/responder.h and sizes its maps.
-func setResponder(spec *ebpf.CollectionSpec, o Options, hz uint64) error {
+// setResponderConstants writes the constants of c/responder.h and sizes its maps.
+func setResponderConstants(spec *ebpf.CollectionSpec, o Options, hz uint64) error {
 	spec.Maps[shieldMapKnocks].MaxEntries = uint32(os.Getpagesize()) // minimum size of a ring buffer
 	var on uint32
 	if o.Chances {
@@ -89,13 +91,14 @@ func (s *Shield) AnswerAt(v4, v6 *net.TCPListener) error {
 	return s.attachResponder(prog)
 }
 
-// loadResponder loads the sk_lookup program with this shield's visits map and a new socket map.
+// loadResponder loads the sk_lookup program that redirects connections to the SMTP responder. The program uses this
+// shield's map of permitted connections and a new socket map.
 func (s *Shield) loadResponder() (prog *ebpf.Program, sockets *ebpf.Map, err error) {
 	spec, err := loadAnswer()
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := setPorts(spec, s.builder.opts); err != nil {
+	if err := setPortConstants(spec, s.builder.opts); err != nil {
 		return nil, nil, err
 	}
 	var visits *ebpf.Map
@@ -142,24 +145,24 @@ func (s *Shield) attachResponder(prog *ebpf.Program) error {
 		return explainEPERM(fmt.Errorf("attach the program that answers blocked sources: %w", err))
 	}
 	defer l.Close()
-	if err := l.Pin(filepath.Join(s.builder.opts.Pins, pinResponder)); err != nil {
+	if err := l.Pin(filepath.Join(s.builder.opts.Pins, responderLinkPin)); err != nil {
 		return fmt.Errorf("pin the program that answers blocked sources: %w", err)
 	}
 	return nil
 }
 
-// detachResponder detaches the sk_lookup program of an earlier process. At that point, the filter no longer passes the
-// connections that the earlier process permitted.
+// detachResponder detaches the sk_lookup program of an earlier process. This is safe because, by the time it is called,
+// the packet filter no longer passes the connections that the earlier process permitted.
 func detachResponder(pins string) error {
-	if err := os.Remove(filepath.Join(pins, pinResponder)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(filepath.Join(pins, responderLinkPin)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("detach the program that answers blocked sources: %w", err)
 	}
 	return nil
 }
 
-// Answering enables [Shield.BlockedSYNs] and lets permitted connections pass until the given time, for at most a
-// minute. Call it about once per second. After that time, all packets of blocked sources are dropped. A time in the
-// past takes effect immediately.
+// Answering is the heartbeat of the SMTP responder. Until the given time, and for at most a minute,
+// [Shield.BlockedSYNs] reports SYNs and permitted connections of blocked sources pass. Call it about once per second.
+// After that time, all packets of blocked sources are dropped. A time in the past takes effect immediately.
 func (s *Shield) Answering(until time.Time) error {
 	return s.withResponder(func(g *generation, now uint64) error {
 		word := uint64(0)
@@ -173,8 +176,8 @@ func (s *Shield) Answering(until time.Time) error {
 const responderLeaseIndex = 0 // ANSWERING_UNTIL in c/responder.h
 
 // BlockedSYNs calls f with the sender of each dropped SYN from a blocked source to an MX port, until ctx is done. It
-// reports at most [AnswersPerSecond] SYNs per second, and none from sources in their quiet period. The source address
-// may be spoofed.
+// reports at most [AnswersPerSecond] SYNs per second, and none from sources that [Shield.Ignore] or [Shield.Prolong]
+// has silenced. The source address may be spoofed.
 func (s *Shield) BlockedSYNs(ctx context.Context, f func(peer netip.AddrPort)) error {
 	var r *ringReader
 	err := s.withResponder(func(g *generation, _ uint64) (err error) {
@@ -196,13 +199,14 @@ func (s *Shield) Invite(peer netip.AddrPort, d time.Duration) error {
 	return s.putRedirectEntry(peer, false, d, d)
 }
 
-// Prolong lets an open responder connection continue for d. [Shield.BlockedSYNs] does not report its source during the
-// quiet period.
+// Prolong lets an open connection to the SMTP responder continue for d. The last argument is how long
+// [Shield.BlockedSYNs] does not report further SYNs from the same source.
 func (s *Shield) Prolong(peer netip.AddrPort, d, quiet time.Duration) error {
 	return s.putRedirectEntry(peer, true, d, quiet)
 }
 
-// Ignore revokes any permitted connection of a blocked source and stops reporting its SYNs for the quiet period.
+// Ignore revokes any permitted connection of a blocked source. [Shield.BlockedSYNs] does not report the source's SYNs
+// for the given duration.
 func (s *Shield) Ignore(source netip.Addr, quiet time.Duration) error {
 	return s.putRedirectEntry(netip.AddrPortFrom(source, 0), false, 0, quiet)
 }
@@ -239,13 +243,14 @@ func (s *Shield) toJiffies(d time.Duration) uint64 {
 	return mulDiv(uint64(d), s.jiffies.hz, uint64(time.Second)) + 1
 }
 
-// withResponder calls f with the current generation and time. It fails unless the responder or probes are enabled.
+// withResponder calls f with the current BPF maps and the time in jiffies. It fails unless the SMTP responder or probe
+// connections are enabled.
 func (s *Shield) withResponder(f func(g *generation, now uint64) error) error {
 	if !s.builder.opts.Answers && !s.builder.opts.Chances {
 		return errResponderDisabled
 	}
 	return s.withTables(func(t *blockTables) error {
-		now, err := s.admission.now()
+		now, err := s.admission.nowJiffies()
 		if err != nil {
 			return err
 		}

@@ -27,7 +27,9 @@ type Sample struct {
 const (
 	sampleSize         = 40 // size of struct drop_event in c/sample.h
 	samplePollInterval = 250 * time.Millisecond
-	idlePollInterval   = time.Second // the ring buffer holds the samples of five million packets
+	// idlePollInterval is the time between polls while no samples arrive. The ring buffer has room for the samples of
+	// five million dropped packets.
+	idlePollInterval = time.Second
 )
 
 // pollSamples calls f for each sample until ctx is done. It polls four times per second while samples arrive.

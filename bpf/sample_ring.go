@@ -9,13 +9,13 @@ import (
 	"github.com/cilium/ebpf/ringbuf"
 )
 
-// ringReader reads the events that the BPF programs write to a ring buffer. All generations of a process share the ring
-// buffer, so a table rebuild does not affect the reader.
+// ringReader reads the events that the BPF programs write to a ring buffer. The ring buffer is kept when a block table
+// is rebuilt, so a rebuild does not affect the reader.
 type ringReader struct {
 	*ringbuf.Reader
-	clone *ebpf.Map
-	stop  func() bool
-	rec   ringbuf.Record
+	ringMap           *ebpf.Map
+	stopCloseOnCancel func() bool
+	record            ringbuf.Record
 }
 
 // openRing opens a reader for a ring buffer. Reads fail once ctx is done.
@@ -29,23 +29,23 @@ func openRing(ctx context.Context, m *ebpf.Map, name string) (*ringReader, error
 		clone.Close()
 		return nil, fmt.Errorf("open ring %s: %w", name, err)
 	}
-	return &ringReader{Reader: rd, clone: clone, stop: context.AfterFunc(ctx, func() { rd.Close() })}, nil
+	return &ringReader{Reader: rd, ringMap: clone, stopCloseOnCancel: context.AfterFunc(ctx, func() { rd.Close() })}, nil
 }
 
 func (r *ringReader) close() {
-	r.stop()
+	r.stopCloseOnCancel()
 	r.Close()
-	r.clone.Close()
+	r.ringMap.Close()
 }
 
 // next waits for an event and returns its bytes, which are valid until the next call.
 func (r *ringReader) next() ([]byte, error) {
-	err := r.ReadInto(&r.rec)
-	return r.rec.RawSample, err
+	err := r.ReadInto(&r.record)
+	return r.record.RawSample, err
 }
 
 // forEach calls f with the bytes of each event until ctx is done, and then closes the reader. The slice has at least
-// size bytes and is valid only during the call. what names the events in error messages.
+// the given size and is valid only during the call. The string argument describes the events in error messages.
 func (r *ringReader) forEach(ctx context.Context, what string, size int, f func([]byte) error) error {
 	defer r.close()
 	for {

@@ -105,7 +105,7 @@ func TestSamplesDescribeDroppedPackets(t *testing.T) {
 }
 
 // Without a reader, the ring buffer fills up and lost samples are counted. A later reader gets the buffered samples.
-func TestFullRingCountsLostSamples(t *testing.T) {
+func TestSamplesLostToFullRingBufferAreCounted(t *testing.T) {
 	l := newVerdictFixture(t, testRules)
 	// Each ring buffer record has an 8-byte header.
 	const ringCapacity = 1 << 18 / (sampleSize + 8)

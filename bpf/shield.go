@@ -14,9 +14,9 @@ import (
 
 // Shield is a handle to the loaded BPF programs and their maps. Its methods are safe for concurrent use.
 type Shield struct {
-	log     *slog.Logger
-	dir     *os.File // pin directory, held open for its lock
-	jiffies *jiffyClock
+	log          *slog.Logger
+	lockedPinDir *os.File // pin directory, held open for its lock
+	jiffies      *jiffyClock
 
 	// attachMu is held while programs are attached or detached, and while the generation changes. Acquire it before mu.
 	attachMu   sync.Mutex
@@ -57,8 +57,8 @@ func (s *Shield) Close() {
 	if s.jiffies != nil {
 		s.jiffies.prog.Close()
 	}
-	if s.dir != nil {
-		s.dir.Close()
+	if s.lockedPinDir != nil {
+		s.lockedPinDir.Close()
 	}
 }
 
@@ -74,7 +74,7 @@ func (s *Shield) Close() {
 func (s *Shield) Set(p netip.Prefix, scope uint8, until time.Time) error {
 	err := checkEntry(p, scope)
 	if err == nil {
-		err = s.withGrowth(p, func(t *blockTables) error { return t.set(p, t.packWord(scope, until)) })
+		err = s.updateGrowingIfFull(p, func(t *blockTables) error { return t.set(p, t.packExpiryAndScope(scope, until)) })
 	}
 	if err != nil {
 		return fmt.Errorf("set %s: %w", p, err)
@@ -83,14 +83,14 @@ func (s *Shield) Set(p netip.Prefix, scope uint8, until time.Time) error {
 }
 
 // SetMany is equivalent to calling Set for each entry in order, but much faster: the tables grow only once, and the
-// memory for many entries is prefetched together. expected is the approximate number of entries, or 0 if it is unknown.
-// SetMany calls failed for each entry that cannot be set, and continues with the rest. Both functions may call other
-// methods of s, which then take effect between entries.
+// memory for many entries is prefetched together. The first argument is the approximate number of entries, or 0 if it
+// is unknown. For each entry that cannot be set, SetMany calls the error callback and continues. The iterator and the
+// callback may call other methods of s, which then take effect between entries.
 func (s *Shield) SetMany(expected int, entries func(yield func(p netip.Prefix, scope uint8, until time.Time) bool), failed func(p netip.Prefix, err error)) {
-	b := bulkWriter{shield: s, remaining: expected, onError: failed, pending: make([]bulkEntry, 0, bulkChunk)}
+	b := bulkWriter{shield: s, remaining: expected, onError: failed, pending: make([]bulkEntry, 0, bulkChunkSize)}
 	entries(func(p netip.Prefix, scope uint8, until time.Time) bool {
 		b.pending = append(b.pending, bulkEntry{p, scope, until})
-		if len(b.pending) == bulkChunk {
+		if len(b.pending) == bulkChunkSize {
 			b.flush()
 		}
 		return true
@@ -103,7 +103,7 @@ func (s *Shield) Remove(p netip.Prefix) error {
 	if err := checkPrefix(p); err != nil {
 		return fmt.Errorf("remove: %w", err)
 	}
-	if err := s.withGrowth(p, func(t *blockTables) error { return t.remove(p) }); err != nil {
+	if err := s.updateGrowingIfFull(p, func(t *blockTables) error { return t.remove(p) }); err != nil {
 		return fmt.Errorf("remove %s: %w", p, err)
 	}
 	return nil
@@ -194,7 +194,7 @@ func (s *Shield) ClockStepped() bool {
 func (s *Shield) SetMailboxPorts(ports []uint16) error {
 	var was []uint16
 	changed := false
-	err := s.rebuild(true, func(x *exactTable) int {
+	err := s.rebuildTable(true, func(x *exactTable) int {
 		if was = s.builder.opts.MailboxPorts; slices.Equal(was, ports) {
 			return 0
 		}
@@ -252,7 +252,7 @@ func (s *Shield) SamplesLost() (n uint64, err error) {
 func (s *Shield) Attach() error {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
-	if err := s.tables.gen.pinMissing(); err != nil {
+	if err := s.tables.gen.restoreMissingPins(); err != nil {
 		return err
 	}
 	return s.interfaces.attach()
@@ -278,12 +278,12 @@ func (s *Shield) DetachFrom(interfaces []string) error {
 func (s *Shield) LeaveNative(interfaces []string) {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
-	s.interfaces.leaveNative(interfaces)
+	s.interfaces.markNativeBroken(interfaces)
 }
 
 // Attachments returns the attachments that the kernel reports, which may differ from the configured ones.
 func (s *Shield) Attachments() ([]Attachment, error) {
-	all, err := Attachments(s.interfaces.pins)
+	all, err := Attachments(s.interfaces.pinDir)
 	for i := range all {
 		all[i].Note = s.interfaces.notes.get(all[i].Index)
 	}
@@ -299,7 +299,7 @@ func (s *Shield) Attachments() ([]Attachment, error) {
 func (s *Shield) SetAllowed(list []netip.Prefix) error { return s.admission.setAllowed(list) }
 
 // SetHoldBudget changes Options.HoldBudget. Zero selects the default.
-func (s *Shield) SetHoldBudget(perSecond int) error { return s.admission.setBudget(perSecond) }
+func (s *Shield) SetHoldBudget(perSecond int) error { return s.admission.setHoldBudget(perSecond) }
 
 // HoldAlive is the heartbeat of the first-SYN delay. It lets the programs hold first SYNs of IPv4 and IPv6 sources
 // until the given times, during which the caller must read [Shield.FirstSeen]. Call it about once per second. After
@@ -314,13 +314,14 @@ func (s *Shield) FirstSeen(ctx context.Context, f func(HeldSYN)) error {
 	return s.admission.readHeldSYNs(ctx, f)
 }
 
-// Release ends the 0.9 s delay of a source early, so that its next SYN passes. It succeeds if the source is not held.
-func (s *Shield) Release(a netip.Addr) error { return s.admission.release(a) }
+// Release ends the first-SYN delay (0.9 s) of a source early, so that its next SYN passes. It succeeds if the source is
+// not being delayed.
+func (s *Shield) Release(a netip.Addr) error { return s.admission.releaseHeldSource(a) }
 
-// Forget removes a source from the set of seen sources, so that its next SYN is held again.
+// Forget removes a source from the set of recently seen sources, so that the first-SYN delay applies to it again.
 func (s *Shield) Forget(a netip.Addr) error { return s.admission.forgetSource(a) }
 
-// MarkSeen records sources as just seen, so that their SYNs are not held for a day. If there are more than
+// MarkSeen exempts sources from the first-SYN delay for a day by recording them as just seen. If there are more than
 // [KnownSources], some may be evicted sooner.
 func (s *Shield) MarkSeen(list []netip.Addr) error { return s.admission.markSeen(list) }
 

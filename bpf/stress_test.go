@@ -38,7 +38,7 @@ func loadStressProgram(t testing.TB, s *Shield, load func() (*ebpf.CollectionSpe
 		spec.Maps[name].MaxEntries = m.MaxEntries()
 	}
 	must(t, errors.Join(
-		setPorts(spec, s.builder.opts),
+		setPortConstants(spec, s.builder.opts),
 		spec.Variables["clock"].Set(s.jiffies.constants()),
 		spec.Variables["bench_what"].Set(uint32(4)),
 		spec.Variables["bench_size"].Set(uint32(blocked)),
@@ -68,7 +68,7 @@ func (x *exactTable) moveToAlternateLine(key uint64) bool {
 	if !ok || other == line {
 		return false
 	}
-	empty := x.freeSlot(other)
+	empty := x.findFreeSlot(other)
 	if empty < 0 {
 		return false
 	}
@@ -90,7 +90,7 @@ func TestVerdictsStayCorrectDuringWrites(t *testing.T) {
 
 // The stress test must fail without the lookup retry, or it would be meaningless. It uses few entries, so that each
 // moves often. TestLookupRetryFindsMovingEntry shows the same for a single entry.
-func TestStressDetectsMissingLookupRetry(t *testing.T) {
+func TestStressTestFailsWithoutLookupRetry(t *testing.T) {
 	if !longTests() {
 		t.Skip("skipped: it may have to wait for a rare moment; MXSHIELD_TEST_LONG=1 runs it")
 	}
@@ -144,7 +144,7 @@ func runStress(t *testing.T, load func() (*ebpf.CollectionSpec, error), size, re
 					s.tables.gen.v4.rebuildBloom()
 					s.mu.Unlock()
 				default:
-					err = s.grow(true, 0)
+					err = s.growTable(true, 0)
 					rebuilds.Add(1)
 				}
 				if err != nil {
@@ -204,7 +204,7 @@ func TestLookupRetryFindsMovingEntry(t *testing.T) {
 	key := uint64(benchSource(0))
 	must(t, s.Set(sourcePrefix(0), ScopeAll, time.Time{}))
 	for !s.tables.gen.v4.moveToAlternateLine(key) {
-		must(t, s.grow(true, 0)) // both lines of the key are the same, so reseed the table
+		must(t, s.growTable(true, 0)) // both lines of the key are the same, so reseed the table
 	}
 	stop, done := make(chan struct{}), make(chan struct{})
 	go func() {

@@ -234,7 +234,7 @@ func newVerdictFixtureWith(t testing.TB, opts Options, rules []Rule) *verdictFix
 	}
 	l := &verdictFixture{shield: s, ref: referenceFilter{ports: testPorts, exempt: opts.Exempt, rules: rules, now: time.Now()},
 		progs: map[string]*ebpf.Program{"xdp": xdpProgram(s)}}
-	for name, pin := range map[string]string{"tc": pinTC, "ip": pinIP} {
+	for name, pin := range map[string]string{"tc": tcProgramPin, "ip": rawIPProgramPin} {
 		prog, err := s.program(pin)
 		if err != nil {
 			t.Fatal(err)
@@ -678,7 +678,7 @@ func FuzzVerdict(f *testing.F) {
 func TestVerifierAcceptsAllPrograms(t *testing.T) {
 	s := openTestShield(t, Options{})
 	for _, name := range programNames {
-		spec, err := s.builder.spec()
+		spec, err := s.builder.configuredSpec()
 		if err != nil {
 			t.Fatal(err)
 		}

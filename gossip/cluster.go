@@ -57,8 +57,8 @@ type Options struct {
 	// with one other member when it joins and once a minute. Digest may be called concurrently.
 	Digest func() []byte
 	Merge  func(peer string, digest []byte)
-	// Join is called when a member joins or rejoins, and Leave when it is lost. left is true if the member left
-	// gracefully and false if it failed.
+	// Join is called when a member joins or rejoins, and Leave when it leaves or fails. Leave's second argument is true
+	// if the member left gracefully.
 	Join  func(peer string)
 	Leave func(peer string, left bool)
 
@@ -84,13 +84,13 @@ type Options struct {
 // tuning holds the intervals and hooks that tests override.
 type tuning struct {
 	rejoinInterval, keyRemovalDelay, probeInterval, pushPullInterval, gossipToDeadTime time.Duration
-	lookup                                                                             func(ctx context.Context, host string) ([]netip.Addr, error)
+	lookupHost                                                                         func(ctx context.Context, host string) ([]netip.Addr, error)
 	onPacket                                                                           func(packet []byte)
 }
 
 // Cluster is this node's membership in the cluster. It is safe for concurrent use.
 type Cluster struct {
-	opt            Options
+	opts           Options
 	tuning         tuning
 	log            *slog.Logger
 	counters       counters
@@ -110,15 +110,17 @@ type Cluster struct {
 
 	session sessionID
 
-	keyMu      sync.Mutex
-	sentAlerts []uint32 // see Member.Told; guarded by keyMu like keys, as both are in the node metadata
+	keyMu sync.Mutex
+	// sentAlerts holds the IDs of the alerts that this node has sent; see Member.Told. It is part of the node metadata,
+	// like the key IDs, and is therefore also guarded by keyMu.
+	sentAlerts []uint32
 	keys       [][]byte
 
-	metaChanged chan struct{} // signals that this node's metadata changed
-	cancel      context.CancelFunc
-	wg          sync.WaitGroup
-	closeMu     sync.Mutex // held by Leave and Close
-	closed      bool
+	metaChangeSignal chan struct{} // signals that this node's metadata changed
+	cancel           context.CancelFunc
+	wg               sync.WaitGroup
+	closeMu          sync.Mutex // serializes calls of Leave and Close
+	closed           bool
 }
 
 // HintError is an error with advice on how to fix it. It duplicates hint.Error and remains because release 0.1.0
@@ -149,7 +151,7 @@ func (n networkError) Is(target error) bool { return target == ErrNetwork }
 // Open starts listening and connects to the peers in the background. A node whose peers are unreachable forms a cluster
 // of one. The caller must call Close.
 func Open(o Options) (*Cluster, error) {
-	c := &Cluster{opt: o, metaChanged: make(chan struct{}, 1), queries: newQueryTracker()}
+	c := &Cluster{opts: o, metaChangeSignal: make(chan struct{}, 1), queries: newQueryTracker()}
 	_, _ = rand.Read(c.session[:]) // rand.Read never fails
 	if err := c.applyOptions(); err != nil {
 		return nil, err
@@ -208,7 +210,7 @@ func (c *Cluster) Leave(timeout time.Duration) error {
 func (c *Cluster) sendGoodbye() {
 	for _, p := range c.Peers() {
 		if n, ok := c.members.liveNode(p); ok {
-			_ = c.memberlist.SendBestEffort(&n, append(appendEnvelope(nil, kindGoodbye, c.opt.Name), c.session[:]...))
+			_ = c.memberlist.SendBestEffort(&n, append(appendEnvelope(nil, kindGoodbye, c.opts.Name), c.session[:]...))
 		}
 	}
 }
@@ -224,18 +226,18 @@ func (c *Cluster) Close() error {
 	c.closed = true
 	c.cancel()
 	c.inbox.close()
-	err := c.memberlist.Shutdown() // also closes the connections on which the workers block
-	c.outbox.wait()
-	c.queries.wait()
+	err := c.memberlist.Shutdown() // also closes the connections, which unblocks the sending goroutines
+	c.outbox.closeAndWait()
+	c.queries.closeAndWait()
 	c.wg.Wait()
 	return err
 }
 
 // Addr returns the address at which peers reach this node.
-func (c *Cluster) Addr() netip.AddrPort { return c.transport.advertise }
+func (c *Cluster) Addr() netip.AddrPort { return c.transport.advertiseAddr }
 
 // Name returns the name of this node.
-func (c *Cluster) Name() string { return c.opt.Name }
+func (c *Cluster) Name() string { return c.opts.Name }
 
 // Peers lists the other members that are alive and share a protocol version with this node, sorted by name.
 func (c *Cluster) Peers() []string { return c.members.peers() }
@@ -258,13 +260,14 @@ func (c *Cluster) Send(peer string, msg []byte) bool {
 	if !ok {
 		return false
 	}
-	b := append(appendEnvelope(make([]byte, 0, maxEnvelope+len(msg)), kindMessage, c.opt.Name), msg...)
+	b := append(appendEnvelope(make([]byte, 0, maxEnvelope+len(msg)), kindMessage, c.opts.Name), msg...)
 	msg = b[len(b)-len(msg):]
 	if c.udpMonitor.usesTCP(peer) {
 		return c.Stream(peer, msg)
 	}
-	// The datagram is recorded even if sending fails, which happens when a local firewall rule blocks it.
-	c.udpMonitor.recordSent(peer, msg, packetOverhead+len(c.opt.Label)+len(b))
+	// Record the datagram before sending it, so that it is resent over TCP if a local firewall rule makes the send
+	// fail.
+	c.udpMonitor.recordSent(peer, msg, packetOverhead+len(c.opts.Label)+len(b))
 	if err := c.memberlist.SendBestEffort(&n, b); err != nil {
 		c.counters.sendErrors.Add(1)
 		return false
@@ -322,18 +325,18 @@ func (c *Cluster) Addrs() map[netip.Addr]string {
 // ClockOffset returns how far this node's clock is ahead of the median of its peers' clocks, and the number of clocks
 // compared. The offset is negative if this node's clock is slow.
 func (c *Cluster) ClockOffset() (ahead time.Duration, peers int) {
-	d, n := c.members.medianOffset()
+	d, n := c.members.medianClockOffset()
 	return -d, n
 }
 
 // Counters returns the totals since Open.
 func (c *Cluster) Counters() Counters { return c.counters.snapshot() }
 
-// receiveDatagram handles a user message that the transport received over UDP.
+// receiveDatagram handles an application message that the transport received over UDP.
 func (c *Cluster) receiveDatagram(b []byte) { c.enqueueEnvelope(b, false) }
 
-// enqueueEnvelope parses an envelope and queues its messages for the callbacks. If the inbox is full, it blocks if wait
-// is set and otherwise drops the messages. It does not retain b.
+// enqueueEnvelope parses an envelope and queues its messages for the callbacks. If the inbox is full, it blocks when
+// the wait parameter is true, and otherwise drops the messages. It does not retain b.
 func (c *Cluster) enqueueEnvelope(b []byte, wait bool) {
 	e, err := parseEnvelope(b)
 	if err != nil {
@@ -380,10 +383,11 @@ func (c *Cluster) enqueueEnvelope(b []byte, wait bool) {
 	}
 }
 
-// runCallback passes a delivery to its callback. If the callback panics, the message is not redelivered.
+// runCallback passes a queued message or membership event to the matching callback in Options. If the callback panics,
+// it is not called again for that item.
 func (c *Cluster) runCallback(d delivery) {
 	defer c.panics.recoverPanic()
-	o := &c.opt
+	o := &c.opts
 	switch d.kind {
 	case kindMessage:
 		if o.Handler != nil {
@@ -420,7 +424,7 @@ func (c *Cluster) AdvertiseAlerts(alertIDs []uint32) {
 // scheduleMetaUpdate signals publishMetaLoop to send this node's metadata to its peers.
 func (c *Cluster) scheduleMetaUpdate() {
 	select {
-	case c.metaChanged <- struct{}{}:
+	case c.metaChangeSignal <- struct{}{}:
 	default:
 	}
 }
@@ -430,7 +434,7 @@ func (c *Cluster) publishMetaLoop(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.metaChanged:
+		case <-c.metaChangeSignal:
 		}
 		// UpdateNode changes the local state immediately and then waits until the update has been broadcast.
 		if err := c.memberlist.UpdateNode(2 * time.Second); err != nil {

@@ -310,7 +310,7 @@ func TestClusterRecoversWhenAllSeedsRestart(t *testing.T) {
 // is never contacted.
 func TestRejoinOfRestartedMemberIsRateLimited(t *testing.T) {
 	table := newMemberTable("self", Wire{1, 1}, time.Now)
-	liar := memberlist.Node{Name: "liar", Addr: []byte{192, 0, 2, 7}, Port: 7946, Meta: nodeMeta{session: sessionID{1}, wire: Wire{1, 1}}.appendTo(nil)}
+	liar := memberlist.Node{Name: "liar", Addr: []byte{192, 0, 2, 7}, Port: 7946, Meta: nodeMeta{session: sessionID{1}, wireVersions: Wire{1, 1}}.appendTo(nil)}
 	table.update(&liar, Alive)
 	if table.recordAckSession("liar", sessionID{1}) || table.recordAckSession("liar", sessionID{}) || table.recordAckSession("nobody", sessionID{2}) || table.recordAckSession("self", sessionID{2}) {
 		t.Error("a restart was reported for an unchanged session or a non-member")
@@ -320,18 +320,18 @@ func TestRejoinOfRestartedMemberIsRateLimited(t *testing.T) {
 		if !table.recordAckSession("liar", sessionID{2, byte(i), byte(i >> 8)}) {
 			t.Fatal("the restart was not detected")
 		}
-		calls += len(table.takeRestarted(time.Hour))
+		calls += len(table.takeRestartedMembers(time.Hour))
 	}
 	if calls != 1 {
 		t.Errorf("%d join attempts, want 1", calls)
 	}
-	if n := len(table.takeRestarted(0)); n != 1 {
+	if n := len(table.takeRestartedMembers(0)); n != 1 {
 		t.Errorf("%d join attempts after the interval, want 1", n)
 	}
-	liar.Meta = nodeMeta{session: sessionID{2, 231, 3}, wire: Wire{1, 1}}.appendTo(nil)
+	liar.Meta = nodeMeta{session: sessionID{2, 231, 3}, wireVersions: Wire{1, 1}}.appendTo(nil)
 	table.update(&liar, Alive)
 	table.update(&liar, Failed)
-	if list := table.takeRestarted(0); len(list) != 0 {
+	if list := table.takeRestartedMembers(0); len(list) != 0 {
 		t.Errorf("a member that announced its session and then failed is contacted: %v", list)
 	}
 }
@@ -341,11 +341,11 @@ func TestRejoinOfRestartedMemberIsRateLimited(t *testing.T) {
 func TestMemberWithNewSessionIsContactedOnce(t *testing.T) {
 	table := newMemberTable("self", Wire{1, 1}, time.Now)
 	put := func(name string, s sessionID, state State) {
-		table.update(&memberlist.Node{Name: name, Addr: []byte{192, 0, 2, 7}, Port: 7946, Meta: nodeMeta{session: s, wire: Wire{1, 1}}.appendTo(nil)}, state)
+		table.update(&memberlist.Node{Name: name, Addr: []byte{192, 0, 2, 7}, Port: 7946, Meta: nodeMeta{session: s, wireVersions: Wire{1, 1}}.appendTo(nil)}, state)
 	}
 	wantCalls := func(when string, want int) {
 		t.Helper()
-		if got := len(table.takeRestarted(0)); got != want {
+		if got := len(table.takeRestartedMembers(0)); got != want {
 			t.Errorf("%s: %d join attempts, want %d", when, got, want)
 		}
 	}
@@ -381,7 +381,7 @@ func TestPeerHostNamesAreResolvedRepeatedly(t *testing.T) {
 	// Both nodes listen on the same port, as in production. Node a chooses it.
 	start := func(name, host, port string) *testNode {
 		return startNode(t, name, testKey(1), func(o *Options) {
-			o.Bind, o.tuning.lookup, o.Peers = host+":"+port, lookup, []string{"mx1.example.org", "mx2.example.org"}
+			o.Bind, o.tuning.lookupHost, o.Peers = host+":"+port, lookup, []string{"mx1.example.org", "mx2.example.org"}
 		})
 	}
 	a := start("a", ha, "0")

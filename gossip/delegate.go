@@ -9,93 +9,93 @@ import (
 
 // delegate implements memberlist's callbacks. Most of them run with memberlist's lock held, so they must not call into
 // memberlist. Each one recovers from panics because memberlist's goroutines do not.
-type delegate struct{ c *Cluster }
+type delegate struct{ cluster *Cluster }
 
-func (c *Cluster) selfMeta() []byte {
-	m := nodeMeta{session: c.session, wire: c.opt.Wire, keys: c.keyIDs(), version: c.opt.Version, sentAlerts: c.sentAlerts}
-	if c.opt.Query != nil {
+func (c *Cluster) encodeLocalMeta() []byte {
+	m := nodeMeta{session: c.session, wireVersions: c.opts.Wire, keys: c.keyIDs(), version: c.opts.Version, sentAlerts: c.sentAlerts}
+	if c.opts.Query != nil {
 		m.features |= featureQuery
 	}
 	return m.appendTo(nil)
 }
 
 func (d delegate) NodeMeta(int) []byte {
-	defer d.c.panics.recoverPanic()
-	d.c.keyMu.Lock()
-	defer d.c.keyMu.Unlock()
-	return d.c.selfMeta()
+	defer d.cluster.panics.recoverPanic()
+	d.cluster.keyMu.Lock()
+	defer d.cluster.keyMu.Unlock()
+	return d.cluster.encodeLocalMeta()
 }
 
-// NotifyMsg receives user messages from streams only, since the transport handles those from packets. If the inbox is
-// full, only the calling stream blocks.
+// NotifyMsg receives the application messages that arrive over TCP. The transport handles those that arrive over UDP.
+// If the inbox is full, only the calling TCP stream blocks.
 func (d delegate) NotifyMsg(b []byte) {
-	defer d.c.panics.recoverPanic()
-	d.c.enqueueEnvelope(b, true)
+	defer d.cluster.panics.recoverPanic()
+	d.cluster.enqueueEnvelope(b, true)
 }
 
 func (d delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
 func (d delegate) LocalState(bool) []byte {
-	defer d.c.panics.recoverPanic()
-	if d.c.opt.Digest == nil {
+	defer d.cluster.panics.recoverPanic()
+	if d.cluster.opts.Digest == nil {
 		return nil
 	}
-	digest := d.c.opt.Digest()
+	digest := d.cluster.opts.Digest()
 	if len(digest) == 0 {
 		return nil
 	}
 	if len(digest) > maxDigest {
-		d.c.log.Error("the digest is too long to be sent", "bytes", len(digest), "max", maxDigest)
+		d.cluster.log.Error("the digest is too long to be sent", "bytes", len(digest), "max", maxDigest)
 		return nil
 	}
-	return append(appendEnvelope(nil, kindDigest, d.c.opt.Name), digest...)
+	return append(appendEnvelope(nil, kindDigest, d.cluster.opts.Name), digest...)
 }
 
 func (d delegate) MergeRemoteState(b []byte, _ bool) {
-	defer d.c.panics.recoverPanic()
-	d.c.enqueueEnvelope(b, true)
+	defer d.cluster.panics.recoverPanic()
+	d.cluster.enqueueEnvelope(b, true)
 }
 
 func (d delegate) NotifyAlive(n *memberlist.Node) (err error) {
 	err = errPanicked // returned if checkAdmission panics, so that the node is rejected
-	defer d.c.panics.recoverPanic()
-	return d.c.members.checkAdmission(n)
+	defer d.cluster.panics.recoverPanic()
+	return d.cluster.members.checkAdmission(n)
 }
 
 func (d delegate) NotifyJoin(n *memberlist.Node) {
-	defer d.c.panics.recoverPanic()
-	joined := d.c.members.update(n, Alive)
-	if !joined || n.Name == d.c.opt.Name {
+	defer d.cluster.panics.recoverPanic()
+	joined := d.cluster.members.update(n, Alive)
+	if !joined || n.Name == d.cluster.opts.Name {
 		return
 	}
-	d.c.log.Info("member joined", "member", n.Name, "address", n.Address())
-	d.c.inbox.push(delivery{kind: kindJoin, peer: n.Name}, true)
+	d.cluster.log.Info("member joined", "member", n.Name, "address", n.Address())
+	d.cluster.inbox.push(delivery{kind: kindJoin, peer: n.Name}, true)
 }
 
 func (d delegate) NotifyUpdate(n *memberlist.Node) {
-	defer d.c.panics.recoverPanic()
-	d.c.members.update(n, Alive)
+	defer d.cluster.panics.recoverPanic()
+	d.cluster.members.update(n, Alive)
 }
 
 func (d delegate) NotifyLeave(n *memberlist.Node) {
-	defer d.c.panics.recoverPanic()
+	defer d.cluster.panics.recoverPanic()
 	// memberlist does not report whether the member left or failed.
 	state, leftFlag := Failed, []byte(nil)
-	if d.c.members.hasSentGoodbye(n.Name) {
+	if d.cluster.members.hasSentGoodbye(n.Name) {
 		state, leftFlag = Left, []byte{1}
 	}
-	d.c.members.update(n, state)
-	if n.Name == d.c.opt.Name {
+	d.cluster.members.update(n, state)
+	if n.Name == d.cluster.opts.Name {
 		return
 	}
-	d.c.log.Info("member gone", "member", n.Name, "address", n.Address(), "state", state)
-	d.c.inbox.push(delivery{kind: kindLeave, peer: n.Name, msg: leftFlag}, true)
+	d.cluster.log.Info("member gone", "member", n.Name, "address", n.Address(), "state", state)
+	d.cluster.inbox.push(delivery{kind: kindLeave, peer: n.Name, msg: leftFlag}, true)
 }
 
 func (d delegate) NotifyConflict(have, other *memberlist.Node) {
-	defer d.c.panics.recoverPanic()
-	d.c.log.Warn("two members of one name", "member", have.Name, "address", have.Address(), "other", other.Address())
-	d.c.members.recordNameConflict(have.Name, other.Address())
+	defer d.cluster.panics.recoverPanic()
+	d.cluster.log.Warn("two members of one name", "member", have.Name, "address", have.Address(), "other", other.Address())
+	d.cluster.members.recordNameConflict(have.Name, other.Address())
 }
 
 // ackVersion is the format version of a ping acknowledgement's payload. The payload is the version (1 byte), the
@@ -104,19 +104,19 @@ func (d delegate) NotifyConflict(have, other *memberlist.Node) {
 const ackVersion = 1
 
 func (d delegate) AckPayload() []byte {
-	defer d.c.panics.recoverPanic()
-	b := binary.BigEndian.AppendUint64([]byte{ackVersion}, uint64(d.c.opt.Now().UnixNano()))
-	return append(b, d.c.session[:]...)
+	defer d.cluster.panics.recoverPanic()
+	b := binary.BigEndian.AppendUint64([]byte{ackVersion}, uint64(d.cluster.opts.Now().UnixNano()))
+	return append(b, d.cluster.session[:]...)
 }
 
 func (d delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, b []byte) {
-	defer d.c.panics.recoverPanic()
+	defer d.cluster.panics.recoverPanic()
 	if len(b) < 9 || b[0] != ackVersion || rtt < 0 {
 		return
 	}
 	peerTime := time.Unix(0, int64(binary.BigEndian.Uint64(b[1:9])))
-	d.c.members.addClockSample(n.Name, clockSample{peerTime.Sub(d.c.opt.Now().Add(-rtt / 2)), rtt})
-	if b = b[9:]; len(b) >= len(sessionID{}) && d.c.members.recordAckSession(n.Name, sessionID(b[:len(sessionID{})])) {
-		d.c.rejoiner.notifyRestart()
+	d.cluster.members.addClockSample(n.Name, clockSample{peerTime.Sub(d.cluster.opts.Now().Add(-rtt / 2)), rtt})
+	if b = b[9:]; len(b) >= len(sessionID{}) && d.cluster.members.recordAckSession(n.Name, sessionID(b[:len(sessionID{})])) {
+		d.cluster.rejoiner.notifyRestart()
 	}
 }

@@ -17,7 +17,7 @@ const (
 	kindMessage = 1
 	kindBatch   = 2
 	kindDigest  = 3
-	kindGoodbye = 4 // the payload is the ID of the session that ends
+	kindGoodbye = 4 // announces a graceful leave; the payload is the sender's session ID
 
 	// Queries and responses are sent only to members that advertise featureQuery. See query.go.
 	kindQuery    = 5
@@ -30,7 +30,7 @@ const (
 	MaxPacket = 1200
 	// MaxStream is the size in bytes of the largest message that Stream sends, envelope included.
 	MaxStream = 1 << 20
-	// maxDigest is the size in bytes of the largest digest in a push/pull.
+	// maxDigest is the size in bytes of the largest digest in memberlist's state exchange (push/pull).
 	maxDigest = 8 << 10
 	// maxBatchBytes is the size up to which several messages are combined into one batch.
 	maxBatchBytes = 256 << 10

@@ -91,7 +91,7 @@ func TestConnectionFloodDoesNotLockOutMembers(t *testing.T) {
 	}
 	expectStreamsDelivered(t, b, a)
 	t.Logf("joined after %s; %d connections were evicted or denied", took, a.Counters().Busy)
-	if n := a.transport.unknownSlots.InUse(); n > maxUnknownStreams {
+	if n := a.transport.nonMemberSlots.InUse(); n > maxNonMemberStreams {
 		t.Errorf("%d connections from unknown addresses are open", n)
 	}
 }
@@ -111,7 +111,7 @@ func TestStreamIsRetriedWhenPeerHasNoFreeSlot(t *testing.T) {
 	nodes := startCluster(t, testKey(1), "a", "b")
 	a, b := nodes[0], nodes[1]
 	var held []*door.Slot
-	for limiter, n := range map[*door.Limiter]int{a.transport.memberSlots: maxMemberStreams, a.transport.unknownSlots: maxUnknownStreams} {
+	for limiter, n := range map[*door.Limiter]int{a.transport.memberSlots: maxMemberStreams, a.transport.nonMemberSlots: maxNonMemberStreams} {
 		for range n {
 			p := limiter.Acquire(door.ClientAt(b.Addr().Addr()), func() {})
 			p.MarkRequestReceived() // protect the slot from eviction by new connections
@@ -163,13 +163,13 @@ func TestIdleConnectionsReleaseTheirSlots(t *testing.T) {
 	// Evicted connections count as Busy, and those that keep their slot until the timeout count as Refused. On a slow
 	// machine, the first ones time out before the last ones connect.
 	waitFor(t, "all connections are closed", func() bool { c := a.Counters(); return c.Busy+c.Refused == 100 })
-	if c := a.Counters(); c.Refused < maxUnknownStreams {
-		t.Errorf("%d connections timed out, want at least %d", c.Refused, maxUnknownStreams)
+	if c := a.Counters(); c.Refused < maxNonMemberStreams {
+		t.Errorf("%d connections timed out, want at least %d", c.Refused, maxNonMemberStreams)
 	}
 	waitFor(t, "all slots are free", func() bool {
 		a.transport.mu.Lock()
 		defer a.transport.mu.Unlock()
-		return a.transport.unknownSlots.InUse() == 0 && len(a.transport.conns) == 0
+		return a.transport.nonMemberSlots.InUse() == 0 && len(a.transport.conns) == 0
 	})
 }
 

@@ -40,14 +40,14 @@ const (
 	nonceSize          = 12
 	tagSize            = 16
 	encryptionOverhead = 1 + nonceSize + tagSize
-	frameHeaderSize    = 5 // 1 byte for the type and 4 for the length
+	frameHeaderSize    = 5 // 1 byte for the message type and 4 for the frame length
 
 	// maxUDPPayload is the size of the largest accepted datagram. Members send less than 1400 bytes.
 	maxUDPPayload = 2048
 	// maxFrame is the size of the largest stream frame, which is a message of MaxStream bytes plus its headers.
 	maxFrame = MaxStream + 4096
-	// maxPushPullNodes is the maximum number of members in a push/pull. It exceeds maxMembers because a peer also lists
-	// dead members.
+	// maxPushPullNodes is the maximum number of members in memberlist's state exchange (push/pull). It exceeds
+	// maxMembers because a peer also lists dead members.
 	maxPushPullNodes = 4 * maxMembers
 )
 
@@ -95,7 +95,7 @@ func (c *frameCodec) setKeys(keys [][]byte) error {
 
 func (c *frameCodec) decrypt(dst, b, additionalData []byte) ([]byte, error) {
 	if len(b) <= encryptionOverhead || b[0] != encryptionVersion {
-		return nil, errDecrypt // an empty plaintext is rejected too
+		return nil, errDecrypt // too short to hold any plaintext, or wrong encryption version
 	}
 	for _, a := range *c.aeads.Load() {
 		if p, err := a.Open(dst[:0], b[1:1+nonceSize], b[1+nonceSize:], additionalData); err == nil {
@@ -128,7 +128,7 @@ func (c *frameCodec) encodeUserFrame(msg []byte) ([]byte, error) {
 	return (*c.aeads.Load())[0].Seal(b, nonce, plain.Bytes(), append(header, c.label...)), nil
 }
 
-// cutLabel checks the label of a packet and returns what follows it.
+// cutLabel checks the cluster label at the start of a packet and returns the rest of the packet.
 func (c *frameCodec) cutLabel(b []byte) ([]byte, error) {
 	n := len(c.label)
 	if len(b) < 2+n || b[0] != typeLabel || int(b[1]) != n || string(b[2:2+n]) != c.label {

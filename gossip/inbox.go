@@ -40,7 +40,8 @@ func newInbox() *inbox {
 	return b
 }
 
-// push queues a delivery. If the inbox is full, it blocks if wait is set and otherwise returns false.
+// push queues a message or membership event. If the inbox is full, it blocks when the wait parameter is true, and
+// otherwise returns false.
 func (b *inbox) push(d delivery, wait bool) bool {
 	cost := len(d.msg) + deliveryOverhead
 	b.mu.Lock()
@@ -63,7 +64,7 @@ func (b *inbox) push(d delivery, wait bool) bool {
 	return true
 }
 
-// run passes each delivery to call until the inbox is closed.
+// run passes each queued message or membership event to the callback until the inbox is closed.
 func (b *inbox) run(call func(delivery)) {
 	for {
 		b.mu.Lock()

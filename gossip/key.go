@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	keySize    = 32 // size in bytes of a new key (AES-256)
-	maxKeyFile = 4096
+	keySize        = 32 // size in bytes of a new key (AES-256)
+	maxKeyFileSize = 4096
 	// keyRemovalDelay is how long all members must have used the new key before the old one may be removed. Until then,
 	// messages encrypted with the old key may still arrive.
 	keyRemovalDelay = 2 * frameTimeout
@@ -97,7 +97,7 @@ func readKeys(path string) ([][]byte, error) {
 	if m := st.Mode().Perm(); m&0o077 != 0 {
 		return nil, withHint(fmt.Errorf("%s can be read by others (mode %04o)", path, m), "chmod 600 "+path+"; if they may have read it, replace the key on all hosts (`mxshieldctl manual cluster`)")
 	}
-	b, err := io.ReadAll(io.LimitReader(f, maxKeyFile+1))
+	b, err := io.ReadAll(io.LimitReader(f, maxKeyFileSize+1))
 	if err != nil {
 		return nil, fmt.Errorf("read the cluster key: %w", err)
 	}
@@ -109,7 +109,7 @@ func readKeys(path string) ([][]byte, error) {
 }
 
 func parseKeys(b []byte) (keys [][]byte, err error) {
-	if len(b) > maxKeyFile {
+	if len(b) > maxKeyFileSize {
 		return nil, withHint(errors.New("too long for a key file"), "one key per line, two at most")
 	}
 	for line := range strings.Lines(string(b)) {
@@ -134,8 +134,8 @@ func parseKeys(b []byte) (keys [][]byte, err error) {
 	return keys, nil
 }
 
-// ReplaceKeyFile replaces the keys in an existing key file with those in text, which has the format of a key file. It
-// is the privileged half of Options.SaveKeys.
+// ReplaceKeyFile replaces the keys in an existing key file with those in text, which has the format of a key file. A
+// privileged process calls it to implement Options.SaveKeys.
 func ReplaceKeyFile(path string, text []byte) error {
 	keys, err := parseKeys(text)
 	if err != nil {
@@ -154,9 +154,9 @@ func formatKeys(keys [][]byte) (text []byte) {
 	return text
 }
 
-// writeKeys overwrites the file in place, because the agent's user may own the file but not its directory. After a
-// crash the file has either the old or the new keys: they fit into one disk sector, and newlines overwrite the rest of
-// any longer content until the file is truncated.
+// writeKeys overwrites the key file in place, because the agent's user may own the file but not its directory. After a
+// crash the file has either the old or the new keys, because the write fits into one disk sector. The new content is
+// padded with newlines to the old length, so the file is valid even before it is truncated.
 func writeKeys(path string, keys [][]byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
@@ -237,7 +237,8 @@ func (c *Cluster) keyIDs() (ids []KeyID) {
 
 var errNoKeys = withHint(errors.New("this host's cluster has no key"), "name a key_file in the config's cluster section, on every host, and restart the agents")
 
-// AddKey adds a second key. From now on this node decrypts messages with it, but does not use it yet.
+// AddKey adds a second cluster key. This node then accepts messages encrypted with that key, but does not encrypt with
+// it until UseKey is called.
 func (c *Cluster) AddKey(key string) (KeyID, error) {
 	k, err := ParseKey(key)
 	if err != nil {
@@ -327,9 +328,9 @@ func (c *Cluster) RemoveKey(id KeyID, force bool) error {
 // more than two keys, because memberlist's Keyring.RemoveKey shifts the remaining keys in place while readers may be
 // using them.
 func (c *Cluster) installKeysLocked(keys [][]byte) error {
-	err := writeKeys(c.opt.KeyFile, keys)
-	if c.opt.SaveKeys != nil && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
-		err = c.opt.SaveKeys(formatKeys(keys))
+	err := writeKeys(c.opts.KeyFile, keys)
+	if c.opts.SaveKeys != nil && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
+		err = c.opts.SaveKeys(formatKeys(keys))
 	}
 	if err != nil {
 		return err
@@ -356,7 +357,7 @@ func (c *Cluster) installKeysLocked(keys [][]byte) error {
 			}
 		}
 	}
-	c.members.setSelfMeta(c.selfMeta())
+	c.members.setSelfMeta(c.encodeLocalMeta())
 	c.scheduleMetaUpdate()
 	return nil
 }

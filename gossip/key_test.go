@@ -22,7 +22,7 @@ func TestKeyFileParsingAndPermissions(t *testing.T) {
 	}{
 		{k1, 1}, {k1 + "\n", 1}, {k1 + "\n" + k2 + "\n", 2}, {" " + k1 + " \r\n\n" + k2, 2},
 		{"", 0}, {"\n\n", 0}, {k1 + "\n" + k1, 0}, {k1 + "\n" + k2 + "\n" + k3, 0}, {"secret", 0}, {k1[:20], 0}, {k1 + k2, 0},
-		{"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=", 0}, {strings.Repeat("\n", maxKeyFile+1), 0},
+		{"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=", 0}, {strings.Repeat("\n", maxKeyFileSize+1), 0},
 	} {
 		keys, err := parseKeys([]byte(c.text))
 		if len(keys) != c.keys || (err == nil) != (c.keys > 0) {
@@ -171,7 +171,7 @@ func TestKeyRotationLosesNoMessages(t *testing.T) {
 	}
 	waitForTraffic()
 	for _, n := range nodes {
-		if got, err := readKeys(n.opt.KeyFile); err != nil || len(got) != 1 || keyID(got[0]) != id {
+		if got, err := readKeys(n.opts.KeyFile); err != nil || len(got) != 1 || keyID(got[0]) != id {
 			t.Errorf("%s: key file: %v, %v", n.Name(), got, err)
 		}
 		if got := n.keyring.GetKeys(); len(got) != 1 || keyID(got[0]) != id {
@@ -300,7 +300,7 @@ func TestKeyOperationsFailWithoutEncryption(t *testing.T) {
 
 func TestAddKeyFailsIfKeyFileCannotBeWritten(t *testing.T) {
 	a := startNode(t, "a", testKey(1), nil)
-	if err := os.RemoveAll(filepath.Dir(a.opt.KeyFile)); err != nil {
+	if err := os.RemoveAll(filepath.Dir(a.opts.KeyFile)); err != nil {
 		t.Fatal(err)
 	}
 	_, err := a.AddKey(testKey(50))

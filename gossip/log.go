@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// lineWriter forwards memberlist's log lines, of the form "[LEVEL] memberlist: text", to slog. Remote hosts can trigger
-// such lines, so they are truncated, quoted and limited to 20 per minute. The next logged line reports how many were
-// suppressed.
-type lineWriter struct {
+// memberlistLogWriter forwards memberlist's log lines, of the form "[LEVEL] memberlist: text", to slog. Remote hosts
+// can trigger such lines, so they are truncated, quoted and limited to 20 per minute. The next logged line reports how
+// many were suppressed.
+type memberlistLogWriter struct {
 	log      *slog.Logger
 	counters *counters
 	panics   *panicHandler
@@ -30,11 +30,11 @@ const (
 	maxLogLineLen     = 300
 )
 
-func newLineLogger(to *slog.Logger, count *counters, crash *panicHandler) *log.Logger {
-	return log.New(&lineWriter{log: to, counters: count, panics: crash, now: time.Now, tokens: logBurst}, "", 0)
+func newMemberlistLogger(to *slog.Logger, count *counters, crash *panicHandler) *log.Logger {
+	return log.New(&memberlistLogWriter{log: to, counters: count, panics: crash, now: time.Now, tokens: logBurst}, "", 0)
 }
 
-func (w *lineWriter) Write(line []byte) (int, error) {
+func (w *memberlistLogWriter) Write(line []byte) (int, error) {
 	defer w.panics.recoverPanic()
 	n := len(line)
 	level := slog.LevelInfo
@@ -46,7 +46,7 @@ func (w *lineWriter) Write(line []byte) (int, error) {
 		case "WARN":
 			level = slog.LevelWarn
 		case "ERR", "ERROR":
-			level = slog.LevelWarn // the network or a peer causes these errors, and this node keeps working
+			level = slog.LevelWarn // logged as warnings: the network or a peer is at fault, not this node
 		}
 		text = bytes.TrimSpace(text[end+1:])
 	}
@@ -71,7 +71,7 @@ func (w *lineWriter) Write(line []byte) (int, error) {
 	return n, nil
 }
 
-func (w *lineWriter) allowLog() (suppressed uint64, ok bool) {
+func (w *memberlistLogWriter) allowLog() (suppressed uint64, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := w.now()

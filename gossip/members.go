@@ -54,14 +54,14 @@ type Member struct {
 	activeKeySince time.Time
 }
 
-// The member table is bounded, since an attacker with the key can invent members. To keep invented names from locking
-// out real hosts, a full table accepts up to maxMembers overflow members, but only from authenticated hosts. These are
-// addresses that recently sent or answered a stream encrypted with the cluster key.
+// The member table is bounded, since an attacker with the cluster key can invent members. So that invented names cannot
+// lock out real hosts, a full table accepts up to maxMembers additional members from authenticated hosts. A host is
+// authenticated if it recently sent or answered a TCP stream encrypted with the cluster key.
 const (
-	maxMembers            = 256         // the protocol is designed for up to 200 members
-	maxOverflowPerHost    = 8           // members that one host may add to a full table
-	authenticatedTTL      = time.Minute // how long a host stays authenticated after its last stream
-	maxAuthenticatedHosts = 256         // authenticated hosts that are remembered
+	maxMembers            = 256         // member table size; the protocol is designed for up to 200
+	maxOverflowPerHost    = 8           // limit on the members that one host may add to a full member table
+	authenticatedHostTTL  = time.Minute // how long a host stays authenticated after its last stream
+	maxAuthenticatedHosts = 256         // limit on the number of authenticated hosts that are remembered
 )
 
 // maxClockSamples is the number of clock measurements kept per peer. The one with the shortest round trip is used.
@@ -75,16 +75,18 @@ type member struct {
 	activeKeySince time.Time     // time at which this node learned of the member's active key
 	clockSamples   []clockSample // clock measurements, oldest first
 	conflictAddr   string        // the address of another node with the same name
-	sentGoodbye    bool          // true if the member sent a goodbye
-	endedSession   sessionID     // last session that sent a goodbye and was followed by a new one
+	sentGoodbye    bool          // true if the member announced that it is leaving
+	// endedSession is the ID of the member's last session that announced its departure before a new session began.
+	endedSession sessionID
 
-	overflow   bool      // true if the member was added to a full table
-	ackSession sessionID // session ID in the member's last ping acknowledgement, or zero
-	lastRejoin time.Time // time at which this node last contacted the member because of a restart
+	addedWhenFull bool      // true if the member was added while the member table was full
+	ackSession    sessionID // session ID in the member's last ping acknowledgement, or zero
+	// lastRejoin is the time at which this node last contacted the member because the member had restarted.
+	lastRejoin time.Time
 
-	// newSession is set when gossip reports a new session for a member that was never considered failed. It is cleared
-	// when this node contacts the member.
-	newSession bool
+	// hasNewSession is set when gossip reports a new session ID for a member that was never considered failed, which
+	// means that it restarted unnoticed. It is cleared when this node contacts the member.
+	hasNewSession bool
 }
 
 type clockSample struct{ offset, rtt time.Duration }
@@ -106,9 +108,9 @@ func (m *member) bestClockSample() (s clockSample, ok bool) {
 // memberTable holds this node's view of the members. It copies the data from memberlist, which keeps modifying its own
 // records after a callback returns.
 type memberTable struct {
-	selfName string
-	wire     Wire
-	now      func() time.Time
+	selfName     string
+	wireVersions Wire
+	now          func() time.Time
 
 	mu              sync.Mutex
 	members         map[string]*member
@@ -117,7 +119,7 @@ type memberTable struct {
 }
 
 func newMemberTable(self string, wire Wire, now func() time.Time) *memberTable {
-	return &memberTable{selfName: self, wire: wire, now: now, members: map[string]*member{}, membersPerAddr: map[netip.Addr]int{}, authenticatedAt: map[netip.Addr]time.Time{}}
+	return &memberTable{selfName: self, wireVersions: wire, now: now, members: map[string]*member{}, membersPerAddr: map[netip.Addr]int{}, authenticatedAt: map[netip.Addr]time.Time{}}
 }
 
 // checkAdmission returns an error if memberlist must reject the node announced by an alive message.
@@ -130,8 +132,8 @@ func (t *memberTable) checkAdmission(n *memberlist.Node) error {
 		return fmt.Errorf("%s:%d is no address of a host", a, n.Port)
 	case len(n.Meta) > maxMetaSize:
 		return fmt.Errorf("%d bytes of meta", len(n.Meta))
-	// A single member with a wrong version would make memberlist reject every later push/pull. All mxshield nodes send
-	// protocol version 2 and delegate version 0.
+	// Reject unexpected memberlist versions, because a single such member would make memberlist reject every later
+	// state exchange. All mxshield nodes send protocol version 2 and delegate version 0.
 	case n.PMin > memberlist.ProtocolVersion2Compatible || n.PMax < memberlist.ProtocolVersion2Compatible || n.PCur != memberlist.ProtocolVersion2Compatible || n.DMin != 0 || n.DMax != 0 || n.DCur != 0:
 		return fmt.Errorf("protocol version %d (%d to %d)", n.PCur, n.PMin, n.PMax)
 	}
@@ -164,12 +166,12 @@ func (t *memberTable) recordAuthenticated(a netip.Addr) {
 
 func (t *memberTable) allowsOverflowLocked(host netip.Addr) bool {
 	at, ok := t.authenticatedAt[host]
-	if !ok || time.Since(at) > authenticatedTTL || len(t.members) >= 2*maxMembers {
+	if !ok || time.Since(at) > authenticatedHostTTL || len(t.members) >= 2*maxMembers {
 		return false
 	}
 	n := 0
 	for _, m := range t.members {
-		n += boolToInt(m.overflow && hostOf(m.addr().Addr()) == host)
+		n += boolToInt(m.addedWhenFull && hostOf(m.addr().Addr()) == host)
 	}
 	return n < maxOverflowPerHost
 }
@@ -218,7 +220,7 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 	m := t.members[n.Name]
 	now := t.now()
 	if m == nil {
-		m = &member{stateSince: now, overflow: len(t.members) >= maxMembers}
+		m = &member{stateSince: now, addedWhenFull: len(t.members) >= maxMembers}
 		t.members[n.Name] = m
 	} else {
 		t.adjustAddrCountLocked(m.addr().Addr(), -1)
@@ -235,7 +237,7 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 	if m.sentGoodbye && m.meta.session != previous {
 		m.endedSession = previous
 	}
-	m.newSession = m.state == Alive && state == Alive && n.Name != t.selfName && (m.newSession || m.meta.session != previous)
+	m.hasNewSession = m.state == Alive && state == Alive && n.Name != t.selfName && (m.hasNewSession || m.meta.session != previous)
 	t.adjustAddrCountLocked(m.addr().Addr(), 1)
 	if len(m.meta.keys) > 0 && (m.activeKeySince.IsZero() || used != m.meta.keys[0]) {
 		m.activeKeySince = time.Now()
@@ -250,8 +252,9 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 	return joined
 }
 
-// recordGoodbye records that a member is leaving. memberlist may already have declared it failed. A replayed alive
-// message can restore an old session of a failed member, so the goodbye of an ended session is ignored.
+// recordGoodbye records that a member is leaving gracefully, even if memberlist has already declared it failed. A
+// goodbye for a session that has already ended is ignored, because an attacker could replay an alive message to restore
+// that session and then replay its goodbye.
 func (t *memberTable) recordGoodbye(name string, session sessionID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -282,14 +285,14 @@ func (m *member) hasRestarted() bool {
 	return m.state == Alive && m.ackSession != (sessionID{}) && m.ackSession != m.meta.session
 }
 
-// takeRestarted returns the restarted members to contact. Each is returned at most once per interval, in case its
-// session ID changes with every acknowledgement.
-func (t *memberTable) takeRestarted(interval time.Duration) (list []memberlist.Node) {
+// takeRestartedMembers returns the members that have restarted and must be contacted. Each is returned at most once per
+// interval, so that a member whose session ID keeps changing does not cause a flood of join attempts.
+func (t *memberTable) takeRestartedMembers(interval time.Duration) (list []memberlist.Node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range t.members {
-		if (m.hasRestarted() || m.newSession) && (m.lastRejoin.IsZero() || time.Since(m.lastRejoin) >= interval) {
-			m.lastRejoin, m.newSession = time.Now(), false
+		if (m.hasRestarted() || m.hasNewSession) && (m.lastRejoin.IsZero() || time.Since(m.lastRejoin) >= interval) {
+			m.lastRejoin, m.hasNewSession = time.Now(), false
 			list = append(list, m.node)
 		}
 	}
@@ -338,7 +341,7 @@ func (t *memberTable) wireVersionLocked(name string) uint32 {
 	if m == nil || name == t.selfName || m.state != Alive {
 		return 0
 	}
-	return t.wire.highestCommon(m.meta.wire)
+	return t.wireVersions.highestCommon(m.meta.wireVersions)
 }
 
 // liveNode returns memberlist's record of a peer, if the peer is alive and compatible.
@@ -367,7 +370,7 @@ func (t *memberTable) acceptsFrom(name string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.members[name]
-	return m != nil && name != t.selfName && t.wire.highestCommon(m.meta.wire) != 0
+	return m != nil && name != t.selfName && t.wireVersions.highestCommon(m.meta.wireVersions) != 0
 }
 
 func (t *memberTable) peers() (list []string) {
@@ -442,9 +445,9 @@ func (t *memberTable) addClockSample(name string, s clockSample) {
 	}
 }
 
-// medianOffset returns the median amount by which the clocks of live peers are ahead of the local clock, and the number
-// of those peers.
-func (t *memberTable) medianOffset() (time.Duration, int) {
+// medianClockOffset returns the median amount by which the clocks of live peers are ahead of the local clock, and the
+// number of those peers.
+func (t *memberTable) medianClockOffset() (time.Duration, int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var list []time.Duration
@@ -467,7 +470,7 @@ func (t *memberTable) snapshot() (list []Member) {
 	for name, m := range t.members {
 		s := Member{
 			Name: name, Addr: m.addr().String(), State: m.state, Self: name == t.selfName, Since: m.stateSince, Version: m.meta.version,
-			WireMin: m.meta.wire.Min, WireMax: m.meta.wire.Max, Wire: t.wire.highestCommon(m.meta.wire),
+			WireMin: m.meta.wireVersions.Min, WireMax: m.meta.wireVersions.Max, Wire: t.wireVersions.highestCommon(m.meta.wireVersions),
 			keys: m.meta.keys, activeKeySince: m.activeKeySince, Told: m.meta.sentAlerts,
 		}
 		for _, k := range m.meta.keys {

@@ -16,11 +16,11 @@ import (
 //
 // Later releases may append fields, which the parser ignores.
 type nodeMeta struct {
-	session    sessionID
-	wire       Wire
-	keys       []KeyID  // keys that the member holds, active key first
-	version    string   // agent version
-	sentAlerts []uint32 // IDs of the alerts that the member has sent; see Member.Told
+	session      sessionID
+	wireVersions Wire
+	keys         []KeyID  // keys that the member holds, active key first
+	version      string   // agent version
+	sentAlerts   []uint32 // IDs of the alerts that the member has sent; see Member.Told
 
 	features byte
 }
@@ -39,8 +39,8 @@ const (
 
 var errBadMeta = errors.New("node meta of no version known here")
 
-// sessionID is a random value chosen by each call of Open. A goodbye includes it, so that a replayed goodbye is invalid
-// after a restart.
+// sessionID is a random value that identifies one run of a node. The node includes it when it announces that it is
+// leaving, so that a replay of that message is invalid after a restart.
 type sessionID [8]byte
 
 // Wire is a range of versions of the replication protocol.
@@ -63,8 +63,8 @@ func (k KeyID) String() string { return hex.EncodeToString(k[:]) }
 func (m nodeMeta) appendTo(b []byte) []byte {
 	b = append(b, metaVersion)
 	b = append(b, m.session[:]...)
-	b = binary.AppendUvarint(b, uint64(m.wire.Min))
-	b = binary.AppendUvarint(b, uint64(m.wire.Max))
+	b = binary.AppendUvarint(b, uint64(m.wireVersions.Min))
+	b = binary.AppendUvarint(b, uint64(m.wireVersions.Max))
 	b = append(b, byte(len(m.keys)))
 	for _, k := range m.keys {
 		b = append(b, k[:]...)
@@ -89,14 +89,14 @@ func parseMeta(b []byte) (m nodeMeta, err error) {
 		return m, errBadMeta
 	}
 	b = b[1+copy(m.session[:], b[1:]):]
-	for _, to := range []*uint32{&m.wire.Min, &m.wire.Max} {
+	for _, to := range []*uint32{&m.wireVersions.Min, &m.wireVersions.Max} {
 		v, n := binary.Uvarint(b)
 		if n <= 0 || v > 1<<16 {
 			return nodeMeta{}, errBadMeta
 		}
 		*to, b = uint32(v), b[n:]
 	}
-	if m.wire.Min == 0 || m.wire.Min > m.wire.Max || len(b) == 0 {
+	if m.wireVersions.Min == 0 || m.wireVersions.Min > m.wireVersions.Max || len(b) == 0 {
 		return nodeMeta{}, errBadMeta
 	}
 	n := int(b[0])
@@ -122,12 +122,12 @@ func parseMeta(b []byte) (m nodeMeta, err error) {
 		}
 	}
 	m.version, b = string(b[:n]), b[n:]
-	m.parseOptional(b)
+	m.parseOptionalFields(b)
 	return m, nil
 }
 
-// parseOptional parses the optional fields and stops at the first unknown one.
-func (m *nodeMeta) parseOptional(b []byte) {
+// parseOptionalFields parses the optional fields and stops at the first unknown one.
+func (m *nodeMeta) parseOptionalFields(b []byte) {
 	if len(b) >= 2 && b[0] == tagSentAlerts && b[1] <= maxSentAlerts && len(b) >= 2+4*int(b[1]) {
 		m.sentAlerts = make([]uint32, b[1])
 		for i := range m.sentAlerts {

@@ -7,11 +7,11 @@ import (
 )
 
 const (
-	maxQueueBytes      = 4 << 20 // bytes queued for one peer
+	maxQueueBytes      = 4 << 20 // limit on the bytes queued for one peer
 	maxQueueMessages   = 1 << 16
-	maxTotalQueueBytes = 64 << 20 // bytes queued for all peers together
+	maxTotalQueueBytes = 64 << 20 // limit on the bytes queued for all peers together
 
-	sendTimeout    = 30 * time.Second // how long a batch is retried; the queue may fill meanwhile
+	sendTimeout    = 30 * time.Second // how long the sending of one batch is retried
 	initialBackoff = 50 * time.Millisecond
 	maxBackoff     = 2 * time.Second
 )
@@ -21,7 +21,7 @@ const (
 type outbox struct {
 	send        func(peer string, batch []byte) error
 	isAlive     func(peer string) bool
-	batchDelay  func(peer string) time.Duration // the pause after a batch that is not full
+	batchDelay  func(peer string) time.Duration // returns the pause to insert after sending a small batch
 	batchHeader []byte                          // envelope header that starts every batch
 	counters    *counters
 
@@ -63,9 +63,9 @@ func (o *outbox) push(peer string, msg []byte) bool {
 	return true
 }
 
-// wait prevents new workers from starting and waits for the running ones. The outbox's context must already be
+// closeAndWait prevents new workers from starting and waits for the running ones. The outbox's context must already be
 // canceled.
-func (o *outbox) wait() {
+func (o *outbox) closeAndWait() {
 	o.mu.Lock()
 	o.closed = true
 	o.mu.Unlock()
@@ -131,8 +131,9 @@ func (o *outbox) drainQueue(peer string, q *sendQueue) {
 	}
 }
 
-// sendWithRetry sends a batch and retries for up to sendTimeout while the peer is a member. A peer that is restarting,
-// or whose connection slots are occupied by unknown hosts, thus loses no messages. It may receive a message twice.
+// sendWithRetry sends a batch, and retries for up to sendTimeout as long as the peer is a member. No messages are
+// therefore lost if the peer is restarting or is flooded with connections from unknown hosts. The peer may receive a
+// message twice.
 func (o *outbox) sendWithRetry(peer string, batch []byte) bool {
 	end := time.Now().Add(sendTimeout)
 	for wait := initialBackoff; o.ctx.Err() == nil && o.isAlive(peer); wait = min(2*wait, maxBackoff) {

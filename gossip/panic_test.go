@@ -118,11 +118,11 @@ func TestTransportRecoversFromPanic(t *testing.T) {
 	tr.start()
 	defer tr.Shutdown()
 	sendTo(t, tcp.Addr().String(), false, encryptedPacket(testKey(1), 1, []byte{typePing}))
-	for range 2 * maxUnknownStreams { // sendTo waits until the stream is closed without a response
+	for range 2 * maxNonMemberStreams { // sendTo waits until the stream is closed without a response
 		sendTo(t, tcp.Addr().String(), true, withLabel(defaultLabel, encryptedStream(testKey(1), 1, []byte{typePing})))
 	}
-	waitFor(t, "all panics are counted", func() bool { return count.panics.Load() == 1+2*maxUnknownStreams })
-	waitFor(t, "all slots are free", func() bool { return tr.unknownSlots.InUse() == 0 })
+	waitFor(t, "all panics are counted", func() bool { return count.panics.Load() == 1+2*maxNonMemberStreams })
+	waitFor(t, "all slots are free", func() bool { return tr.nonMemberSlots.InUse() == 0 })
 	// The response on an outgoing stream is read in memberlist's goroutine, which must get an error rather than endless
 	// empty reads.
 	ours, theirs := net.Pipe()

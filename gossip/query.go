@@ -19,8 +19,8 @@ const (
 	// MaxQuery is the size in bytes of the largest request and of the largest response.
 	MaxQuery = 64 << 10
 
-	maxHandlers        = 2                // concurrent calls of Options.Query
-	maxResponders      = 16               // goroutines that handle or reject a query
+	maxQueryHandlers   = 2                // limit on concurrent calls of Options.Query
+	maxQueryResponders = 16               // limit on goroutines that respond to queries, including with "busy"
 	respondTimeout     = 10 * time.Second // time limit for running the handler and delivering its response
 	queryRetryInterval = 200 * time.Millisecond
 )
@@ -36,7 +36,7 @@ type queryID [8]byte
 
 // queryTracker holds the outgoing and incoming queries that are in progress.
 type queryTracker struct {
-	handlers, responders chan struct{} // semaphores of size maxHandlers and maxResponders
+	handlerSlots, responderSlots chan struct{} // semaphores; see maxQueryHandlers and maxQueryResponders
 
 	mu      sync.Mutex
 	pending map[pendingQuery]chan []byte
@@ -50,7 +50,7 @@ type pendingQuery struct {
 }
 
 func newQueryTracker() *queryTracker {
-	return &queryTracker{handlers: make(chan struct{}, maxHandlers), responders: make(chan struct{}, maxResponders), pending: map[pendingQuery]chan []byte{}}
+	return &queryTracker{handlerSlots: make(chan struct{}, maxQueryHandlers), responderSlots: make(chan struct{}, maxQueryResponders), pending: map[pendingQuery]chan []byte{}}
 }
 
 // Query sends a request over TCP to a peer's Options.Query handler and waits for the response until ctx is done.
@@ -76,7 +76,7 @@ func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byt
 	}()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	go c.sendUntilDone(ctx, peer, kindQuery, append(key.id[:], request...))
+	go c.sendWithRetryUntilDone(ctx, peer, kindQuery, append(key.id[:], request...))
 	select {
 	case <-ctx.Done():
 		return nil, ctx.Err()
@@ -88,9 +88,9 @@ func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byt
 	}
 }
 
-// sendUntilDone sends one message on a dedicated connection, and retries until it succeeds or ctx is done.
-func (c *Cluster) sendUntilDone(ctx context.Context, peer string, kind byte, payload []byte) {
-	msg := append(appendEnvelope(nil, kind, c.opt.Name), payload...)
+// sendWithRetryUntilDone sends one message on a dedicated connection, and retries until it succeeds or ctx is done.
+func (c *Cluster) sendWithRetryUntilDone(ctx context.Context, peer string, kind byte, payload []byte) {
+	msg := append(appendEnvelope(nil, kind, c.opts.Name), payload...)
 	for c.sendBatch(peer, msg) != nil {
 		select {
 		case <-ctx.Done():
@@ -103,7 +103,7 @@ func (c *Cluster) sendUntilDone(ctx context.Context, peer string, kind byte, pay
 // onQuery starts a goroutine that responds to a query. If too many responses are in progress, it drops the query, and
 // the peer times out.
 func (c *Cluster) onQuery(peer string, payload []byte) {
-	if c.opt.Query == nil || len(payload) < len(queryID{}) || len(payload) > len(queryID{})+MaxQuery {
+	if c.opts.Query == nil || len(payload) < len(queryID{}) || len(payload) > len(queryID{})+MaxQuery {
 		c.counters.malformed.Add(1)
 		return
 	}
@@ -114,27 +114,27 @@ func (c *Cluster) onQuery(peer string, payload []byte) {
 		return
 	}
 	select {
-	case q.responders <- struct{}{}:
+	case q.responderSlots <- struct{}{}:
 	default:
 		c.counters.overLimit.Add(1)
 		return
 	}
 	q.active.Go(func() {
-		defer func() { <-q.responders }()
+		defer func() { <-q.responderSlots }()
 		defer c.panics.recoverPanic()
 		ctx, cancel := context.WithTimeout(c.outbox.ctx, respondTimeout)
 		defer cancel()
 		id := queryID(payload)
-		c.sendUntilDone(ctx, peer, kindResponse, append(id[:], c.handleQuery(ctx, peer, payload[len(id):])...))
+		c.sendWithRetryUntilDone(ctx, peer, kindResponse, append(id[:], c.handleQuery(ctx, peer, payload[len(id):])...))
 	})
 }
 
 // handleQuery runs the query handler and returns a status code followed by the response.
 func (c *Cluster) handleQuery(ctx context.Context, peer string, request []byte) []byte {
 	select {
-	case c.queries.handlers <- struct{}{}:
-		defer func() { <-c.queries.handlers }()
-		return append([]byte{responseOK}, c.opt.Query(ctx, peer, request)...)
+	case c.queries.handlerSlots <- struct{}{}:
+		defer func() { <-c.queries.handlerSlots }()
+		return append([]byte{responseOK}, c.opts.Query(ctx, peer, request)...)
 	default:
 		return []byte{responseBusy}
 	}
@@ -155,8 +155,8 @@ func (c *Cluster) onResponse(peer string, payload []byte) {
 	}
 }
 
-// wait rejects further queries and waits for those in progress. The cluster's context must already be canceled.
-func (q *queryTracker) wait() {
+// closeAndWait rejects further queries and waits for those in progress. The cluster's context must already be canceled.
+func (q *queryTracker) closeAndWait() {
 	q.mu.Lock()
 	q.closed = true
 	q.mu.Unlock()

@@ -34,7 +34,7 @@ func TestQueryReturnsResponseOrError(t *testing.T) {
 
 	waiting, cancel := context.WithCancel(ctx)
 	results := make(chan error)
-	for range maxHandlers {
+	for range maxQueryHandlers {
 		go func() {
 			_, err := client.Query(waiting, "server", []byte("wait"))
 			results <- err
@@ -45,7 +45,7 @@ func TestQueryReturnsResponseOrError(t *testing.T) {
 		t.Errorf("with all handlers in use: %v", err)
 	}
 	cancel()
-	for range maxHandlers {
+	for range maxQueryHandlers {
 		if err := <-results; !errors.Is(err, context.Canceled) {
 			t.Errorf("a cancelled query: %v", err)
 		}
@@ -55,7 +55,7 @@ func TestQueryReturnsResponseOrError(t *testing.T) {
 
 func TestMetadataFeatureFlagsRoundTrip(t *testing.T) {
 	for _, alerts := range [][]uint32{nil, {}, {7, 8}} {
-		m, err := parseMeta(nodeMeta{wire: Wire{1, 3}, sentAlerts: alerts, features: featureQuery}.appendTo(nil))
+		m, err := parseMeta(nodeMeta{wireVersions: Wire{1, 3}, sentAlerts: alerts, features: featureQuery}.appendTo(nil))
 		if err != nil || m.features != featureQuery || len(m.sentAlerts) != len(alerts) || (m.sentAlerts == nil) != (alerts == nil) {
 			t.Errorf("alerts %v: %+v, %v", alerts, m, err)
 		}

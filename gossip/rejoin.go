@@ -16,11 +16,14 @@ import (
 const DefaultPort = 7946
 
 const (
-	resolveTimeout     = 5 * time.Second
-	resolveInterval    = 5 * time.Minute // between lookups of a name whose addresses are all members
-	aliasRetryInterval = time.Minute     // between attempts for an address that responds but is not a member's own
-	maxAddrsPerName    = 64              // addresses used per host name
-	maxConcurrentJoins = 16              // concurrent join attempts
+	resolveTimeout = 5 * time.Second
+	// resolveInterval is the time between DNS lookups of a peer's host name once all its addresses are members.
+	resolveInterval = 5 * time.Minute
+	// aliasRetryInterval is the time between join attempts for an address that responds, but that no member advertises,
+	// such as a second address of a member.
+	aliasRetryInterval = time.Minute
+	maxAddrsPerName    = 64 // limit on the addresses used from one peer's host name
+	maxConcurrentJoins = 16 // limit on concurrent join attempts
 )
 
 // rejoiner keeps contacting failed members, and configured peers that are not members, until they respond. memberlist
@@ -32,7 +35,7 @@ type rejoiner struct {
 	interval    time.Duration
 	defaultPort uint16 // port for peers configured without one
 	isSelf      func(netip.AddrPort) bool
-	lookup      func(ctx context.Context, host string) ([]netip.Addr, error)
+	lookupHost  func(ctx context.Context, host string) ([]netip.Addr, error)
 	join        func(peer string, at netip.AddrPort) error
 	members     *memberTable
 
@@ -40,9 +43,9 @@ type rejoiner struct {
 	joinSlots     chan struct{}
 	restartSignal chan struct{} // signals that a member was restarted
 
-	mu         sync.Mutex
-	configured []*configuredPeer
-	attempts   map[netip.AddrPort]*joinAttempt
+	mu              sync.Mutex
+	configuredPeers []*configuredPeer
+	attempts        map[netip.AddrPort]*joinAttempt
 }
 
 // configuredPeer is a peer listed in the config.
@@ -59,7 +62,7 @@ type configuredPeer struct {
 
 type joinAttempt struct {
 	inProgress  bool
-	respondedAt time.Time // time at which the address last responded without being a member
+	respondedAt time.Time // time of the last response, if no member advertises this address
 	err         error
 }
 
@@ -139,15 +142,15 @@ func validHost(s string) bool {
 		}
 		last = l
 	}
-	return strings.Trim(last, "0123456789") != "" // a numeric last label, as in 192.0.2, is invalid
+	return strings.Trim(last, "0123456789") != "" // rejects incomplete IP addresses such as 192.0.2
 }
 
 // run contacts missing peers immediately and then periodically, until ctx is done.
 func (r *rejoiner) run(ctx context.Context) {
 	wait := min(time.Second, r.interval)
 	for {
-		r.joinMissing(ctx)
-		// The first rounds are close together, since the other nodes may also be starting.
+		r.joinMissingPeers(ctx)
+		// The interval between join attempts starts short and doubles, since the other nodes may also be starting.
 		d := wait*4/5 + rand.N(wait*2/5+1)
 		wait = min(2*wait, r.interval)
 		for next := time.After(d); next != nil; {
@@ -156,7 +159,7 @@ func (r *rejoiner) run(ctx context.Context) {
 				r.wg.Wait()
 				return
 			case <-r.restartSignal:
-				r.joinRestarted(ctx)
+				r.joinRestartedMembers(ctx)
 			case <-next:
 				next = nil
 			}
@@ -172,16 +175,16 @@ func (r *rejoiner) notifyRestart() {
 	}
 }
 
-func (r *rejoiner) joinRestarted(ctx context.Context) {
-	for _, n := range r.members.takeRestarted(r.interval) {
+func (r *rejoiner) joinRestartedMembers(ctx context.Context) {
+	for _, n := range r.members.takeRestartedMembers(r.interval) {
 		if a, ok := netip.AddrFromSlice(n.Addr); ok {
-			r.wg.Go(func() { _ = r.joinLimited(ctx, n.Name, netip.AddrPortFrom(a.Unmap(), n.Port)) })
+			r.wg.Go(func() { _ = r.joinWithLimit(ctx, n.Name, netip.AddrPortFrom(a.Unmap(), n.Port)) })
 		}
 	}
 }
 
-// joinLimited contacts a peer as soon as fewer than maxConcurrentJoins attempts are in progress.
-func (r *rejoiner) joinLimited(ctx context.Context, peer string, at netip.AddrPort) error {
+// joinWithLimit contacts a peer as soon as fewer than maxConcurrentJoins attempts are in progress.
+func (r *rejoiner) joinWithLimit(ctx context.Context, peer string, at netip.AddrPort) error {
 	select {
 	case r.joinSlots <- struct{}{}:
 		defer func() { <-r.joinSlots }()
@@ -191,10 +194,10 @@ func (r *rejoiner) joinLimited(ctx context.Context, peer string, at netip.AddrPo
 	}
 }
 
-func (r *rejoiner) joinMissing(ctx context.Context) {
-	// All nodes learn of a new session through gossip at about the same time. Waiting for the next round staggers their
-	// join attempts.
-	r.joinRestarted(ctx)
+func (r *rejoiner) joinMissingPeers(ctx context.Context) {
+	// All nodes learn through gossip at about the same time that a member has restarted. Each contacts it only here, in
+	// its own periodic round, so that the join attempts are spread out.
+	r.joinRestartedMembers(ctx)
 	r.resolveNames(ctx)
 	type target struct {
 		peer string
@@ -207,7 +210,7 @@ func (r *rejoiner) joinMissing(ctx context.Context) {
 		}
 	}
 	r.mu.Lock()
-	for _, p := range r.configured {
+	for _, p := range r.configuredPeers {
 		for _, at := range p.addrs {
 			add("peer", at)
 		}
@@ -236,7 +239,7 @@ func (r *rejoiner) joinMissing(ctx context.Context) {
 		}
 		a.inProgress = true
 		r.wg.Go(func() {
-			err := r.joinLimited(ctx, t.peer, t.at)
+			err := r.joinWithLimit(ctx, t.peer, t.at)
 			// aliasRetryInterval applies only to an address that responded but is still not a member. A member that
 			// fails again is retried without that delay.
 			member := err == nil && r.members.isAlive(t.at)
@@ -252,7 +255,7 @@ func (r *rejoiner) joinMissing(ctx context.Context) {
 }
 
 func (r *rejoiner) isConfiguredLocked(at netip.AddrPort) bool {
-	return slices.ContainsFunc(r.configured, func(p *configuredPeer) bool { return slices.Contains(p.addrs, at) })
+	return slices.ContainsFunc(r.configuredPeers, func(p *configuredPeer) bool { return slices.Contains(p.addrs, at) })
 }
 
 // resolveNames looks up the configured host names concurrently. A name with an address that is not a member is looked
@@ -264,7 +267,7 @@ func (r *rejoiner) resolveNames(ctx context.Context) {
 	defer wg.Wait()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, p := range r.configured {
+	for _, p := range r.configuredPeers {
 		if p.isIP {
 			continue
 		}
@@ -275,7 +278,7 @@ func (r *rejoiner) resolveNames(ctx context.Context) {
 		wg.Add(1)
 		go func() {
 			defer wg.Done()
-			addrs, err := r.lookup(ctx, p.host)
+			addrs, err := r.lookupHost(ctx, p.host)
 			r.mu.Lock()
 			defer r.mu.Unlock()
 			p.err, p.resolvedAt = err, time.Now()
@@ -296,7 +299,7 @@ func (r *rejoiner) resolveNames(ctx context.Context) {
 func (r *rejoiner) hasAddr(a netip.Addr) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.ContainsFunc(r.configured, func(p *configuredPeer) bool {
+	return slices.ContainsFunc(r.configuredPeers, func(p *configuredPeer) bool {
 		return slices.ContainsFunc(p.addrs, func(o netip.AddrPort) bool { return o.Addr() == a })
 	})
 }
@@ -305,15 +308,16 @@ func (r *rejoiner) hasAddr(a netip.Addr) bool {
 func (r *rejoiner) collectAddrs(to map[netip.Addr]string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, p := range r.configured {
+	for _, p := range r.configuredPeers {
 		for _, at := range p.addrs {
 			to[at.Addr().WithZone("")] = p.configText
 		}
 	}
 }
 
-// printable sanitizes an error message for display on a terminal, since part of it may come from a remote host.
-func printable(text string) string {
+// sanitizeForTerminal truncates an error message and replaces unprintable characters, since part of the message may
+// come from a remote host.
+func sanitizeForTerminal(text string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' || r > '~' {
 			return '?'
@@ -326,7 +330,7 @@ func printable(text string) string {
 func (r *rejoiner) unreachedPeers(members []Member) (list []Member) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, p := range r.configured {
+	for _, p := range r.configuredPeers {
 		reached := false
 		var problem error
 		for _, at := range p.addrs {
@@ -345,7 +349,7 @@ func (r *rejoiner) unreachedPeers(members []Member) (list []Member) {
 		}
 		m := Member{Name: p.configText, State: Unreached}
 		if problem != nil {
-			m.Problem = printable(problem.Error())
+			m.Problem = sanitizeForTerminal(problem.Error())
 		}
 		list = append(list, m)
 	}

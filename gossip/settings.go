@@ -76,7 +76,7 @@ func ParseAdvertise(s string) (netip.AddrPort, error) {
 
 // applyOptions validates the options, sets the defaults and reads the keys.
 func (c *Cluster) applyOptions() error {
-	o := &c.opt
+	o := &c.opts
 	c.tuning = o.tuning
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
@@ -114,8 +114,8 @@ func (c *Cluster) applyOptions() error {
 	def(&c.tuning.probeInterval, time.Second)
 	def(&c.tuning.pushPullInterval, time.Minute)
 	def(&c.tuning.gossipToDeadTime, 30*time.Second)
-	if c.tuning.lookup == nil {
-		c.tuning.lookup = func(ctx context.Context, host string) ([]netip.Addr, error) {
+	if c.tuning.lookupHost == nil {
+		c.tuning.lookupHost = func(ctx context.Context, host string) ([]netip.Addr, error) {
 			return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		}
 	}
@@ -141,12 +141,12 @@ func (c *Cluster) listen() error {
 	if err != nil {
 		return err
 	}
-	tcp, udp, err := c.opt.listen(bind)
+	tcp, udp, err := c.opts.listen(bind)
 	if err != nil {
 		return withHint(networkError{fmt.Errorf("listen for the cluster: %w", err)}, "the cluster needs this port for TCP and UDP: see `ss -tulpn`, or choose another with bind")
 	}
 	port := udp.LocalAddr().(*net.UDPAddr).AddrPort().Port()
-	peers, err := parsePeers(c.opt.Peers, port)
+	peers, err := parsePeers(c.opts.Peers, port)
 	if err == nil && !adv.IsValid() {
 		adv = netip.AddrPortFrom(bind.Addr(), 0)
 		if bind.Addr().IsUnspecified() {
@@ -165,7 +165,7 @@ func (c *Cluster) listen() error {
 	if !bind.Addr().IsUnspecified() {
 		source = &net.TCPAddr{IP: bind.Addr().AsSlice(), Zone: bind.Addr().Zone()}
 	}
-	c.transport = &transport{codec: c.codec, counters: &c.counters, panics: c.panics, onPacket: c.tuning.onPacket, onUserMessage: c.receiveDatagram, tcp: tcp, udp: udp, sourceAddr: source, advertise: adv}
+	c.transport = &transport{codec: c.codec, counters: &c.counters, panics: c.panics, onPacket: c.tuning.onPacket, onUserMessage: c.receiveDatagram, tcp: tcp, udp: udp, sourceAddr: source, advertiseAddr: adv}
 	c.transport.onAuthenticated = c.members.recordAuthenticated
 	c.udpMonitor = &udpMonitor{
 		baseInterval: c.tuning.probeInterval, peers: c.Peers, sendProbe: c.sendProbe, sendTCP: c.Stream, paths: map[string]*udpPath{}, probes: map[uint32]pendingProbe{},
@@ -173,7 +173,7 @@ func (c *Cluster) listen() error {
 	c.transport.onProbeAck = func(seq uint32) { c.udpMonitor.recordAck(seq, time.Now()) }
 	c.transport.isKnownAddr = func(a netip.Addr) bool { return c.members.hasAddr(a) || c.rejoiner.hasAddr(a) }
 	c.rejoiner = &rejoiner{
-		interval: c.tuning.rejoinInterval, defaultPort: port, configured: peers, members: c.members, lookup: c.tuning.lookup, join: c.joinPeer,
+		interval: c.tuning.rejoinInterval, defaultPort: port, configuredPeers: peers, members: c.members, lookupHost: c.tuning.lookupHost, join: c.joinPeer,
 		isSelf: func(a netip.AddrPort) bool {
 			return a == adv || a.Port() == port && c.isLocalAddr(bind.Addr(), a.Addr())
 		},
@@ -183,14 +183,14 @@ func (c *Cluster) listen() error {
 	if adv.Addr().Is6() {
 		size = maxPayloadIPv6
 	}
-	c.safePacketSize = min(MaxPacket, size-packetOverhead-len(c.opt.Label)-3-len(c.opt.Name))
+	c.safePacketSize = min(MaxPacket, size-packetOverhead-len(c.opts.Label)-3-len(c.opts.Name))
 	return nil
 }
 
 // parseAddresses returns the listen address and the address to advertise. The latter is the zero value if it is not
 // configured.
 func (c *Cluster) parseAddresses() (bind, advertise netip.AddrPort, err error) {
-	o := &c.opt
+	o := &c.opts
 	if o.Bind == "" {
 		o.Bind = fmt.Sprintf("0.0.0.0:%d", DefaultPort)
 		if c.codec.unencrypted {
@@ -257,7 +257,7 @@ func (c *Cluster) detectAdvertiseAddr(bind netip.Addr, peers []*configuredPeer) 
 	for _, p := range peers {
 		if p.isIP {
 			to = append(to, p.addrs...)
-		} else if addrs, err := c.tuning.lookup(ctx, p.host); err == nil {
+		} else if addrs, err := c.tuning.lookupHost(ctx, p.host); err == nil {
 			for _, a := range addrs {
 				to = append(to, netip.AddrPortFrom(a.Unmap(), p.port))
 			}
@@ -286,19 +286,21 @@ func (c *Cluster) detectAdvertiseAddr(bind netip.Addr, peers []*configuredPeer) 
 
 func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m := memberlist.DefaultLANConfig()
-	m.Name = c.opt.Name
-	m.Label = c.opt.Label
+	m.Name = c.opts.Name
+	m.Label = c.opts.Label
 	m.Transport = c.transport
-	m.BindAddr, m.BindPort = c.transport.advertise.Addr().String(), int(c.transport.advertise.Port())
+	m.BindAddr, m.BindPort = c.transport.advertiseAddr.Addr().String(), int(c.transport.advertiseAddr.Port())
 	m.AdvertiseAddr, m.AdvertisePort = m.BindAddr, m.BindPort
 	m.Keyring = c.keyring
 	m.GossipVerifyIncoming, m.GossipVerifyOutgoing = true, true
 	m.RequireNodeNames = true
 	m.EnableCompression = false
 	m.HandoffQueueDepth = handoffQueueDepth
-	m.RetransmitMult *= 2 // probe acknowledgements also carry broadcasts and use up their retransmissions
+	// Double the retransmissions of broadcasts, because memberlist also piggybacks them on the acknowledgements of UDP
+	// probes, which uses some up.
+	m.RetransmitMult *= 2
 	m.UDPBufferSize = maxPayloadIPv4
-	if c.transport.advertise.Addr().Is6() {
+	if c.transport.advertiseAddr.Addr().Is6() {
 		m.UDPBufferSize = maxPayloadIPv6
 	}
 	m.PushPullInterval = c.tuning.pushPullInterval
@@ -310,7 +312,7 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	// they reject it, and its next push/pull rejoins it within a minute or two.
 	m.DeadNodeReclaimTime = time.Nanosecond
 	m.DNSConfigPath = "/dev/null" // the rejoiner resolves host names, not memberlist
-	m.LogOutput, m.Logger = nil, newLineLogger(c.log, &c.counters, c.panics)
+	m.LogOutput, m.Logger = nil, newMemberlistLogger(c.log, &c.counters, c.panics)
 	d := delegate{c}
 	m.Delegate, m.Events, m.Conflict, m.Alive, m.Ping = d, d, d, d, d
 	return m

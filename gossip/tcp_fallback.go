@@ -10,17 +10,18 @@ import (
 // UDPFault describes why messages to a member are sent by TCP.
 type UDPFault string
 
-// These are the possible faults of a UDP path. A probe needs both directions, so it cannot show which one is broken.
+// These are the possible faults of a UDP path. A probe and its acknowledgement travel in opposite directions, so it is
+// unknown which direction is broken.
 const (
-	UDPBlocked   UDPFault = "blocked"    // no probe is acknowledged
-	UDPLargeLost UDPFault = "large_lost" // only small probes are acknowledged
+	UDPBlocked   UDPFault = "blocked"    // the peer acknowledges no UDP probes
+	UDPLargeLost UDPFault = "large_lost" // the peer acknowledges small UDP probes but not large ones
 )
 
 const (
 	// fullProbeSize is the UDP payload size of a full-size probe, in bytes. Every IPv6 path must support it.
 	fullProbeSize = maxPayloadIPv6
-	// maxUnconfirmedBytes limits the data retained per peer for retransmission. The receiver must request anything
-	// beyond that.
+	// maxUnconfirmedBytes limits the size of the datagrams that are kept per peer for resending over TCP. If further
+	// datagrams are lost, the peer must request their content again.
 	maxUnconfirmedBytes = 64 << 10
 	// maxLostProbes is the number of consecutive lost probes after which messages to a peer are sent over TCP.
 	maxLostProbes = 3
@@ -49,16 +50,16 @@ type udpMonitor struct {
 }
 
 type udpPath struct {
-	awaitingAck   [][]byte // datagrams sent before the outstanding probe
-	recent        [][]byte // datagrams sent after the last probe
-	recentBytes   int      // total size of the datagrams in recent
-	largestRecent int      // size of the largest packet in recent
-	pendingSeq    uint32   // sequence number of the outstanding probe, or 0
-	lastProbe     time.Time
-	nextFullProbe time.Time // when the next full-size probe is due
-	lostProbes    int       // probes lost since the last full-size one was acknowledged
-	fallbackSince time.Time // start of the TCP fallback, or zero while UDP is in use
-	lastSmallAck  time.Time // when a smaller probe was last acknowledged
+	awaitingAck       [][]byte // datagrams that the outstanding probe will confirm
+	sentSinceProbe    [][]byte // datagrams sent after the last probe
+	bytesSinceProbe   int      // total size of the datagrams sent since the last probe
+	maxSizeSinceProbe int      // size of the largest packet sent since the last probe
+	pendingSeq        uint32   // sequence number of the outstanding probe, or 0
+	lastProbe         time.Time
+	nextFullProbe     time.Time // when the next full-size probe is due
+	lostProbes        int       // probes lost since the last full-size one was acknowledged
+	tcpFallbackSince  time.Time // start of the TCP fallback, or zero while UDP is in use
+	lastSmallAck      time.Time // when a probe of less than full size was last acknowledged
 }
 
 type pendingProbe struct {
@@ -89,20 +90,20 @@ func (u *udpMonitor) pathLocked(peer string) *udpPath {
 	return p
 }
 
-// usesTCP reports whether the fallback is in effect for peer.
+// usesTCP reports whether messages to a peer are sent over TCP because UDP does not work.
 func (u *udpMonitor) usesTCP(peer string) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	p := u.paths[peer]
-	return p != nil && !p.fallbackSince.IsZero()
+	return p != nil && !p.tcpFallbackSince.IsZero()
 }
 
 // recordSent records that msg was sent in a packet of size bytes. It retains msg.
 func (u *udpMonitor) recordSent(peer string, msg []byte, size int) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if p := u.pathLocked(peer); p.recentBytes+len(msg) <= maxUnconfirmedBytes {
-		p.recent, p.recentBytes, p.largestRecent = append(p.recent, msg), p.recentBytes+len(msg), max(p.largestRecent, size)
+	if p := u.pathLocked(peer); p.bytesSinceProbe+len(msg) <= maxUnconfirmedBytes {
+		p.sentSinceProbe, p.bytesSinceProbe, p.maxSizeSinceProbe = append(p.sentSinceProbe, msg), p.bytesSinceProbe+len(msg), max(p.maxSizeSinceProbe, size)
 	}
 }
 
@@ -119,15 +120,15 @@ func (u *udpMonitor) recordAck(seq uint32, now time.Time) {
 		p.pendingSeq, p.awaitingAck = 0, nil
 	}
 	if sent.fullSize {
-		p.lostProbes, p.fallbackSince = 0, time.Time{}
+		p.lostProbes, p.tcpFallbackSince = 0, time.Time{}
 	} else {
 		p.lastSmallAck = now
 	}
 }
 
-// idleInterval returns the time between full-size probes to one peer. It grows with the cluster size, so that a node
-// sends at most seven such probes per second.
-func (u *udpMonitor) idleInterval() time.Duration {
+// idleProbeInterval returns the time between full-size probes to one peer. It grows with the cluster size, so that a
+// node sends at most seven such probes per second.
+func (u *udpMonitor) idleProbeInterval() time.Duration {
 	return max(10*u.baseInterval, time.Duration(len(u.paths))*u.baseInterval*3/20)
 }
 
@@ -146,7 +147,7 @@ func (u *udpMonitor) tick(now time.Time) {
 		for _, msg := range p.expireProbe(now, u.baseInterval*3/4) {
 			sends = append(sends, func() { u.sendTCP(peer, msg) })
 		}
-		for _, size := range u.dueProbes(p, now) {
+		for _, size := range u.dueProbeSizes(p, now) {
 			u.seq++
 			seq := u.seq | firstProbeSeq
 			u.probes[seq], p.pendingSeq = pendingProbe{peer, size >= fullProbeSize, now}, seq
@@ -165,43 +166,44 @@ func (p *udpPath) expireProbe(now time.Time, timeout time.Duration) (resend [][]
 	if p.pendingSeq == 0 || now.Sub(p.lastProbe) < timeout {
 		return nil
 	}
-	resend = append(p.awaitingAck, p.recent...)
-	p.pendingSeq, p.awaitingAck, p.recent, p.recentBytes, p.largestRecent = 0, nil, nil, 0, 0
-	if p.lostProbes++; p.lostProbes >= maxLostProbes && p.fallbackSince.IsZero() {
-		p.fallbackSince = now
+	resend = append(p.awaitingAck, p.sentSinceProbe...)
+	p.pendingSeq, p.awaitingAck, p.sentSinceProbe, p.bytesSinceProbe, p.maxSizeSinceProbe = 0, nil, nil, 0, 0
+	if p.lostProbes++; p.lostProbes >= maxLostProbes && p.tcpFallbackSince.IsZero() {
+		p.tcpFallbackSince = now
 	}
 	return resend
 }
 
-// dueProbes returns the sizes of the probes to send now. The last one covers the recent datagrams.
-func (u *udpMonitor) dueProbes(p *udpPath, now time.Time) (sizes []int) {
+// dueProbeSizes returns the sizes of the UDP probes to send to a peer now. The last probe is at least as large as any
+// datagram sent since the previous probe, so its acknowledgement confirms them.
+func (u *udpMonitor) dueProbeSizes(p *udpPath, now time.Time) (sizes []int) {
 	age := now.Sub(p.lastProbe)
 	switch {
 	case p.pendingSeq != 0:
-	case !p.fallbackSince.IsZero():
-		if age >= u.idleInterval()/4 {
+	case !p.tcpFallbackSince.IsZero():
+		if age >= u.idleProbeInterval()/4 {
 			sizes = []int{0, fullProbeSize}
 		}
 	case p.lostProbes > 0 || !now.Before(p.nextFullProbe):
-		sizes, p.nextFullProbe = []int{max(fullProbeSize, p.largestRecent)}, now.Add(u.idleInterval())
-	case len(p.recent) > 0 && age >= u.baseInterval/2:
-		sizes = []int{p.largestRecent}
+		sizes, p.nextFullProbe = []int{max(fullProbeSize, p.maxSizeSinceProbe)}, now.Add(u.idleProbeInterval())
+	case len(p.sentSinceProbe) > 0 && age >= u.baseInterval/2:
+		sizes = []int{p.maxSizeSinceProbe}
 	}
 	if sizes != nil {
-		p.lastProbe, p.awaitingAck, p.recent, p.recentBytes, p.largestRecent = now, p.recent, nil, 0, 0
+		p.lastProbe, p.awaitingAck, p.sentSinceProbe, p.bytesSinceProbe, p.maxSizeSinceProbe = now, p.sentSinceProbe, nil, 0, 0
 	}
 	return sizes
 }
 
-// pathFault returns the fault of the UDP path to peer, or "". A fault is reported only after memberlist has had enough
-// time to declare a dead peer failed.
+// pathFault returns the fault of the UDP path to a peer, or "". A fault is reported only after memberlist has had time
+// to declare a dead peer failed, so that a dead peer is not mistaken for a UDP problem.
 func (u *udpMonitor) pathFault(peer string, now time.Time) UDPFault {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	switch p := u.paths[peer]; {
-	case p == nil || p.fallbackSince.IsZero() || now.Sub(p.fallbackSince) < 20*u.baseInterval:
+	case p == nil || p.tcpFallbackSince.IsZero() || now.Sub(p.tcpFallbackSince) < 20*u.baseInterval:
 		return ""
-	case now.Sub(p.lastSmallAck) < u.idleInterval():
+	case now.Sub(p.lastSmallAck) < u.idleProbeInterval():
 		return UDPLargeLost
 	}
 	return UDPBlocked
@@ -212,12 +214,12 @@ func (u *udpMonitor) pathFault(peer string, now time.Time) UDPFault {
 func (u *udpMonitor) batchDelay(peer string) time.Duration {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if p := u.paths[peer]; p == nil || p.fallbackSince.IsZero() {
+	if p := u.paths[peer]; p == nil || p.tcpFallbackSince.IsZero() {
 		return 0
 	}
 	down := 0
 	for _, p := range u.paths {
-		down += boolToInt(!p.fallbackSince.IsZero())
+		down += boolToInt(!p.tcpFallbackSince.IsZero())
 	}
 	return max(u.baseInterval/10, time.Duration(down)*u.baseInterval/200)
 }

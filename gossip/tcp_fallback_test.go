@@ -105,9 +105,9 @@ func TestProbeIsAcknowledged(t *testing.T) {
 			defer b.udpMonitor.mu.Unlock()
 			p := b.udpMonitor.pathLocked("a")
 			if p.lastSmallAck.IsZero() {
-				p.fallbackSince = time.Now()
+				p.tcpFallbackSince = time.Now()
 			}
-			return p.fallbackSince.IsZero()
+			return p.tcpFallbackSince.IsZero()
 		})
 	}
 }

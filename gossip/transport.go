@@ -24,8 +24,8 @@ const (
 	dialTimeout   = 10 * time.Second
 
 	// These are the limits on open streams from member addresses and from all other addresses.
-	maxMemberStreams  = 64
-	maxUnknownStreams = 32
+	maxMemberStreams    = 64
+	maxNonMemberStreams = 32
 
 	socketBufferSize = 4 << 20
 )
@@ -36,12 +36,12 @@ type Counters struct {
 	Streams      uint64 `json:"streams"`       // streams received, decrypted and validated
 	Refused      uint64 `json:"refused"`       // packets and streams that were truncated or had a wrong key or label
 	Malformed    uint64 `json:"malformed"`     // messages that were decrypted but failed validation
-	Busy         uint64 `json:"busy"`          // streams closed because too many were open; see package door
+	Busy         uint64 `json:"busy"`          // TCP streams closed because too many were open
 	Stranger     uint64 `json:"stranger"`      // messages from non-members or from nodes with no common protocol version
 	InboxFull    uint64 `json:"inbox_full"`    // messages dropped because the handler could not keep up
 	SentPackets  uint64 `json:"sent_packets"`  // messages sent over UDP
 	SentMessages uint64 `json:"sent_messages"` // messages sent over TCP
-	SentBatches  uint64 `json:"sent_batches"`  // TCP connections that carried SentMessages
+	SentBatches  uint64 `json:"sent_batches"`  // TCP connections used to send batches of messages
 	QueueFull    uint64 `json:"queue_full"`    // stream messages rejected because the peer's queue was full
 	Unsent       uint64 `json:"unsent"`        // queued stream messages dropped because the peer left or accepted nothing
 	SendErrors   uint64 `json:"send_errors"`   // packets that the kernel failed to send
@@ -72,10 +72,10 @@ type transport struct {
 	onProbeAck      func(seq uint32)          // called with the sequence number of each acknowledged probe
 	onPacket        func(handlePacket []byte) // test hook that sees each incoming packet; nil in production
 
-	tcp        *net.TCPListener
-	udp        *net.UDPConn
-	sourceAddr *net.TCPAddr // source address of outgoing streams, or nil to let the kernel choose
-	advertise  netip.AddrPort
+	tcp           *net.TCPListener
+	udp           *net.UDPConn
+	sourceAddr    *net.TCPAddr // source address of outgoing streams, or nil to let the kernel choose
+	advertiseAddr netip.AddrPort
 
 	packets chan *memberlist.Packet
 	streams chan net.Conn
@@ -84,7 +84,7 @@ type transport struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
-	memberSlots, unknownSlots *door.Limiter
+	memberSlots, nonMemberSlots *door.Limiter
 
 	mu    sync.Mutex
 	conns map[*streamConn]struct{} // open streams, dialed and accepted
@@ -122,7 +122,7 @@ func (t *transport) start() {
 	t.packets = make(chan *memberlist.Packet, 64)
 	t.streams = make(chan net.Conn)
 	t.conns = map[*streamConn]struct{}{}
-	t.memberSlots, t.unknownSlots = door.New(maxMemberStreams), door.New(maxUnknownStreams)
+	t.memberSlots, t.nonMemberSlots = door.New(maxMemberStreams), door.New(maxNonMemberStreams)
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.wg.Add(2)
 	go t.readPackets()
@@ -162,11 +162,13 @@ func (t *transport) handlePacket(b, scratch []byte, from netip.AddrPort) {
 	}
 	t.counters.packets.Add(1)
 	if msg[0] == typeUser {
-		t.onUserMessage(msg[1:]) // memberlist's own queue would reorder user messages and drop some
+		t.onUserMessage(msg[1:]) // bypasses memberlist's queue, which would reorder messages and drop some
 		return
 	}
 	if seq, ok := parseAckSeq(msg); ok && seq >= firstProbeSeq {
-		t.onProbeAck(seq) // memberlist ignores the acknowledgement, but needs the broadcasts that may come with it
+		// The packet is still passed to memberlist, which ignores the acknowledgement but needs any piggybacked
+		// broadcasts.
+		t.onProbeAck(seq)
 	}
 	p := &memberlist.Packet{Buf: append([]byte(nil), b...), From: net.UDPAddrFromAddrPort(from), Timestamp: at}
 	select {
@@ -177,7 +179,7 @@ func (t *transport) handlePacket(b, scratch []byte, from netip.AddrPort) {
 
 func (t *transport) countRejected(err error) {
 	switch {
-	case errors.Is(err, net.ErrClosed): // admit evicted the stream and has already counted it
+	case errors.Is(err, net.ErrClosed): // the stream was evicted, which acquireSlot has already counted
 	case errors.Is(err, errMalformed):
 		t.counters.malformed.Add(1)
 	default:
@@ -205,7 +207,7 @@ func (t *transport) acceptLoop() {
 			continue
 		}
 		stream := &streamConn{Conn: c, transport: t}
-		if !t.admit(stream) {
+		if !t.acquireSlot(stream) {
 			stream.reset()
 			stream.Close()
 			continue
@@ -218,10 +220,10 @@ func (t *transport) acceptLoop() {
 	}
 }
 
-// admit acquires a slot for an accepted stream. Member addresses have a separate pool of slots. If that pool is
-// exhausted, for example by unknown hosts behind the same NAT, a member uses the pool for unknown addresses. It keeps
-// that slot if its first frame arrives before newer connections evict it.
-func (t *transport) admit(stream *streamConn) bool {
+// acquireSlot acquires a connection slot for an accepted stream. Member addresses have a separate pool of slots. If
+// that pool is exhausted, for example by unknown hosts behind the same NAT, the stream uses the pool for unknown
+// addresses. There, newer connections can evict it until its first frame has arrived.
+func (t *transport) acquireSlot(stream *streamConn) bool {
 	defer t.panics.recoverPanic()
 	addr := door.Addr(stream.Conn.RemoteAddr())
 	onEvict := func() {
@@ -230,11 +232,11 @@ func (t *transport) admit(stream *streamConn) bool {
 	}
 	if t.isKnownAddr(addr) {
 		if stream.slot = t.memberSlots.Acquire(door.ClientAt(addr), onEvict); stream.slot != nil {
-			stream.slot.MarkRequestReceived() // later streams from members must not evict earlier ones
+			stream.slot.MarkRequestReceived() // protects the stream from eviction by later ones
 		}
 	}
 	if stream.slot == nil {
-		stream.slot = t.unknownSlots.Acquire(door.ClientAt(addr), onEvict)
+		stream.slot = t.nonMemberSlots.Acquire(door.ClientAt(addr), onEvict)
 	}
 	if stream.slot == nil {
 		t.counters.overLimit.Add(1)
@@ -307,26 +309,27 @@ type streamConn struct {
 	net.Conn
 	transport        *transport
 	reader           io.Reader
-	slot             *door.Slot // nil for an outgoing stream
+	slot             *door.Slot // connection limiter slot; nil for an outgoing stream
 	awaitingResponse bool       // true for an outgoing stream whose response has not been read yet
 }
 
 func (s *streamConn) setFrame(frame []byte) { s.reader = &frameReader{frame} }
 
-type frameReader struct{ b []byte }
+type frameReader struct{ unread []byte }
 
 func (r *frameReader) Read(p []byte) (int, error) {
-	if len(r.b) == 0 {
+	if len(r.unread) == 0 {
 		return 0, io.EOF
 	}
-	n := copy(p, r.b)
-	if r.b = r.b[n:]; len(r.b) == 0 {
-		r.b = nil // free the memory: the stream may stay open
+	n := copy(p, r.unread)
+	if r.unread = r.unread[n:]; len(r.unread) == 0 {
+		r.unread = nil // free the memory: the stream may stay open
 	}
 	return n, nil
 }
 
-// Read is called by a single goroutine, which obtained the stream by dialing or from StreamCh.
+// Read returns the bytes of the validated frame. It needs no lock, because only the goroutine that dialed the stream or
+// received it from StreamCh calls it.
 func (s *streamConn) Read(p []byte) (n int, err error) {
 	err = errPanicked // returned if read panics
 	defer s.transport.panics.recoverPanic()
@@ -371,7 +374,7 @@ func (s *streamConn) Close() error {
 }
 
 func (t *transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
-	return t.advertise.Addr().AsSlice(), int(t.advertise.Port()), nil
+	return t.advertiseAddr.Addr().AsSlice(), int(t.advertiseAddr.Port()), nil
 }
 
 func (t *transport) WriteToAddress(b []byte, a memberlist.Address) (at time.Time, err error) {

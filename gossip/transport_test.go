@@ -431,10 +431,10 @@ func TestReplayedGoodbyeIsIgnored(t *testing.T) {
 	}
 }
 
-func TestReplayedAliveDoesNotValidateOldGoodbye(t *testing.T) {
+func TestGoodbyeOfEndedSessionIsIgnoredAfterReplayedAliveMessage(t *testing.T) {
 	members := newMemberTable("a", Wire{1, 1}, time.Now)
 	node := func(s sessionID) *memberlist.Node {
-		return &memberlist.Node{Name: "b", Addr: []byte{127, 0, 0, 2}, Port: 7946, Meta: nodeMeta{session: s, wire: Wire{1, 1}}.appendTo(nil)}
+		return &memberlist.Node{Name: "b", Addr: []byte{127, 0, 0, 2}, Port: 7946, Meta: nodeMeta{session: s, wireVersions: Wire{1, 1}}.appendTo(nil)}
 	}
 	first, second := sessionID{1}, sessionID{2}
 	members.update(node(first), Alive)
@@ -471,7 +471,7 @@ func TestFakeMemberFloodDoesNotLockOutRealHosts(t *testing.T) {
 				Port        uint16
 				Meta        []byte
 				Vsn         []uint8
-			}{1, fmt.Sprintf("ghost%d", from+i), []byte{127, 99, byte((from + i) >> 8), byte(from + i)}, 7946, nodeMeta{session: sessionID{1}, wire: Wire{1, 1}}.appendTo(nil), []byte{1, 5, 2, 0, 0, 0}})
+			}{1, fmt.Sprintf("ghost%d", from+i), []byte{127, 99, byte((from + i) >> 8), byte(from + i)}, 7946, nodeMeta{session: sessionID{1}, wireVersions: Wire{1, 1}}.appendTo(nil), []byte{1, 5, 2, 0, 0, 0}})
 			if err != nil {
 				t.Fatal(err)
 			}

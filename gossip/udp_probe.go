@@ -27,10 +27,11 @@ func (c *Cluster) sendProbe(peer string, seq uint32, size int) {
 		return
 	}
 	self := c.Addr()
-	ping := paddedPing{SeqNo: seq, Node: peer, SourceAddr: self.Addr().AsSlice(), SourcePort: self.Port(), SourceNode: c.opt.Name}
+	ping := paddedPing{SeqNo: seq, Node: peer, SourceAddr: self.Addr().AsSlice(), SourcePort: self.Port(), SourceNode: c.opts.Name}
 	packet := c.codec.encodePing(&ping)
 	if missing := size - len(packet); missing > 0 {
-		// The length prefix of the padding grows by up to two bytes, which the second pass subtracts.
+		// Padding also enlarges its own length prefix by up to two bytes. Encode once to measure the excess, and then
+		// remove that much padding.
 		ping.Padding = make([]byte, missing)
 		ping.Padding = ping.Padding[min(missing, len(c.codec.encodePing(&ping))-size):]
 		packet = c.codec.encodePing(&ping)

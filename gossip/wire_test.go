@@ -17,7 +17,7 @@ import (
 
 // Metadata written by older agents must remain readable.
 func TestMetadataEncodingIsStable(t *testing.T) {
-	m := nodeMeta{session: sessionID{1, 2, 3, 4, 5, 6, 7, 8}, wire: Wire{1, 300}, keys: []KeyID{{0xde, 0xad, 0xbe, 0xef}, {1, 2, 3, 4}}, version: "1.2.3"}
+	m := nodeMeta{session: sessionID{1, 2, 3, 4, 5, 6, 7, 8}, wireVersions: Wire{1, 300}, keys: []KeyID{{0xde, 0xad, 0xbe, 0xef}, {1, 2, 3, 4}}, version: "1.2.3"}
 	const golden = "01" + "0102030405060708" + "01" + "ac02" + "02" + "deadbeef" + "01020304" + "05" + "312e322e33"
 	if got := hex.EncodeToString(m.appendTo(nil)); got != golden {
 		t.Errorf("%s\n%s", got, golden)
@@ -74,7 +74,7 @@ func TestHighestCommonWireVersion(t *testing.T) {
 }
 
 func FuzzMeta(f *testing.F) {
-	f.Add(nodeMeta{wire: Wire{1, 2}, keys: []KeyID{{1}}, version: "x"}.appendTo(nil))
+	f.Add(nodeMeta{wireVersions: Wire{1, 2}, keys: []KeyID{{1}}, version: "x"}.appendTo(nil))
 	f.Add([]byte{1})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m, err := parseMeta(b)
@@ -82,7 +82,7 @@ func FuzzMeta(f *testing.F) {
 			return
 		}
 		again, err := parseMeta(m.appendTo(nil))
-		if err != nil || !reflect.DeepEqual(m, again) || len(m.keys) > maxKeys || len(m.version) > maxVersionLen || m.wire.Min == 0 || m.wire.Min > m.wire.Max {
+		if err != nil || !reflect.DeepEqual(m, again) || len(m.keys) > maxKeys || len(m.version) > maxVersionLen || m.wireVersions.Min == 0 || m.wireVersions.Min > m.wireVersions.Max {
 			t.Fatalf("%+v, %+v, %v", m, again, err)
 		}
 	})
@@ -361,7 +361,7 @@ func TestMemberlistLogIsSanitizedAndRateLimited(t *testing.T) {
 	var out bytes.Buffer
 	var count counters
 	now := time.Unix(1e9, 0)
-	w := &lineWriter{log: slog.New(slog.NewTextHandler(&out, nil)), counters: &count, panics: &panicHandler{}, now: func() time.Time { return now }, tokens: logBurst}
+	w := &memberlistLogWriter{log: slog.New(slog.NewTextHandler(&out, nil)), counters: &count, panics: &panicHandler{}, now: func() time.Time { return now }, tokens: logBurst}
 	writeLine := func(s string) {
 		if n, err := w.Write([]byte(s)); n != len(s) || err != nil {
 			t.Fatal(n, err)

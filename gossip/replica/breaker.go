@@ -13,27 +13,28 @@ type MailVolume uint8
 // These are the possible mail volumes.
 const (
 	NoMail   MailVolume = iota // no mail was accepted, or the source also misbehaves on this host
-	SomeMail                   // a little mail was accepted
-	MuchMail                   // too much mail was accepted for it to be accidental
+	SomeMail                   // this host accepted a small amount of mail from the source
+	MuchMail                   // this host accepted more mail from the source than can be accidental
 )
 
-// breakers monitors the blocks and unblocks of each origin, and suspends an origin that blocks legitimate senders.
-type breakers struct {
+// originBreakers holds a circuit breaker for each node that originates entries. It monitors their blocks and unblocks,
+// and suspends a node that blocks legitimate senders.
+type originBreakers struct {
 	opts          *Options
 	alarms        alarmSet
 	stats         *Stats
-	blockCounts   map[string]*breaker
+	blockCounts   map[string]*blockCounter
 	unblockCounts map[string]*unblockCounter
 	inTable       []bool // scratch buffer reused by checkBlocks
 }
 
-// breaker counts the blocks of one origin within a time window.
-type breaker struct {
-	windowStart     time.Time
-	blocks          int       // all blocked sources
-	legitimate      int       // blocked sources with SomeMail or MuchMail
-	highVolume      int       // blocked sources with MuchMail
-	lastSenderCount time.Time // when Options.Senders was last called
+// blockCounter counts the blocks that one node has created within a time window.
+type blockCounter struct {
+	windowStart      time.Time
+	blockCount       int       // number of sources that the node blocked in this window
+	legitimateCount  int       // number of blocked sources whose mail this host has accepted
+	highVolumeCount  int       // number of blocked sources classified as MuchMail
+	sendersCountedAt time.Time // when Options.Senders was last called
 }
 
 // A large botnet includes some hosts whose mail was once accepted here, and an origin is right to block them. Sources
@@ -46,7 +47,7 @@ const (
 
 // checkBlocks suspends an origin if it blocks too many sources whose mail this host accepted recently. It is called
 // before the entries are merged, and ignores blocks that are already in the table.
-func (bs *breakers) checkBlocks(origin string, list []block.Entry, now time.Time) {
+func (bs *originBreakers) checkBlocks(origin string, list []block.Entry, now time.Time) {
 	if bs.opts.Accepted == nil || origin == bs.opts.Node {
 		return
 	}
@@ -58,51 +59,52 @@ func (bs *breakers) checkBlocks(origin string, list []block.Entry, now time.Time
 			continue
 		}
 		if b == nil {
-			b = &breaker{windowStart: now}
+			b = &blockCounter{windowStart: now}
 			bs.blockCounts[origin] = b
 		}
 		if d := now.Sub(b.windowStart); d < 0 || d > bs.opts.BreakerTime {
-			*b = breaker{windowStart: now}
+			*b = blockCounter{windowStart: now}
 		}
-		b.blocks++
+		b.blockCount++
 		switch bs.opts.Accepted(e.Prefix) {
 		case MuchMail:
-			b.highVolume++
-			b.legitimate++
+			b.highVolumeCount++
+			b.legitimateCount++
 		case SomeMail:
-			b.legitimate++
+			b.legitimateCount++
 		}
 	}
-	if b == nil || b.legitimate < bs.opts.BreakerHosts || !bs.shouldTrip(b, now) {
+	if b == nil || b.legitimateCount < bs.opts.BreakerHosts || !bs.shouldTrip(b, now) {
 		return
 	}
 	if bs.opts.Table.Suspend(origin, true, now) {
 		bs.stats.Suspensions++
 	}
-	bs.alarms.raise("breaker "+origin, fmt.Sprintf("host %.64q is suspended: it blocked %d sources from which mail was accepted here lately; nothing it says is enforced", origin, b.legitimate), now)
+	bs.alarms.raise("breaker "+origin, fmt.Sprintf("host %.64q is suspended: it blocked %d sources from which mail was accepted here lately; nothing it says is enforced", origin, b.legitimateCount), now)
 }
 
-func (bs *breakers) shouldTrip(b *breaker, now time.Time) bool {
-	if b.highVolume >= bs.opts.BreakerHosts || b.legitimate*tripBlocksDivisor >= b.blocks {
+func (bs *originBreakers) shouldTrip(b *blockCounter, now time.Time) bool {
+	if b.highVolumeCount >= bs.opts.BreakerHosts || b.legitimateCount*tripBlocksDivisor >= b.blockCount {
 		return true
 	}
-	if bs.opts.Senders == nil || now.Sub(b.lastSenderCount).Abs() < time.Second { // Senders iterates over all senders
+	// Options.Senders iterates over all senders, so it is called at most once per second.
+	if bs.opts.Senders == nil || now.Sub(b.sendersCountedAt).Abs() < time.Second {
 		return false
 	}
-	b.lastSenderCount = now
-	return b.legitimate*tripSendersDivisor >= bs.opts.Senders()
+	b.sendersCountedAt = now
+	return b.legitimateCount*tripSendersDivisor >= bs.opts.Senders()
 }
 
 // unblockCounter counts the blocked sources that one origin has unblocked or allowlisted.
 type unblockCounter struct {
 	windowStart time.Time
-	startTotal  int // cumulative count at the start of the window
-	lastTotal   int // cumulative count after the origin's latest unblock
+	startTotal  int // total number of the node's unblocks at the start of the window
+	lastTotal   int // total number of the node's unblocks so far
 }
 
-// An alarm is raised if an origin unblocks unblockAlarmCount sources, or at least minUnblocksForAlarm sources that make
-// up 1/unblockAlarmDivisor of all blocked ones. The origin is not suspended, because an operator requested each unblock
-// and a missing block harms no legitimate sender.
+// An alarm is raised if one node unblocks unblockAlarmCount sources. A lower count, from minUnblocksForAlarm up,
+// suffices if it is at least 1/unblockAlarmDivisor of all blocked sources. The node is not suspended, because an
+// operator requested each unblock and a missing block harms no legitimate sender.
 const (
 	minUnblocksForAlarm = 100
 	unblockAlarmDivisor = 4
@@ -110,7 +112,7 @@ const (
 )
 
 // checkUnblocks raises an alarm if an origin has recently unblocked many sources.
-func (bs *breakers) checkUnblocks(origin string, now time.Time) {
+func (bs *originBreakers) checkUnblocks(origin string, now time.Time) {
 	total, stillBlocked := bs.opts.Table.UnblockedBy(origin)
 	o := bs.unblockCounts[origin]
 	if o == nil {

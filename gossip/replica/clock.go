@@ -10,9 +10,13 @@ import (
 )
 
 const (
-	maxClockSkew   = 30 * time.Second               // a node whose clock is further from the median stops publishing
-	maxHLCLead     = block.MaxAhead + 5*time.Second // peers can advance the local HLC by at most MaxAhead
-	clockSampleTTL = 5 * time.Minute                // how long a peer's clock sample stays valid
+	// A node stops publishing entries if its clock differs from the median of its peers' clocks by more than
+	// maxClockSkew.
+	maxClockSkew = 30 * time.Second
+	// A node stops publishing entries if its hybrid logical clock is more than maxHLCLead ahead of its wall clock.
+	// Peers can advance it by at most block.MaxAhead, so a larger lead means that the wall clock was set back.
+	maxHLCLead     = block.MaxAhead + 5*time.Second
+	clockSampleTTL = 5 * time.Minute // how long a peer's clock sample stays valid
 )
 
 // clockMonitor compares the members' clocks with the local clock. If the local clock is wrong, the node is muted and
@@ -23,20 +27,20 @@ type clockMonitor struct {
 	alarms     alarmSet
 	peers      map[string]*peerClock
 	offset     time.Duration // median of the members' clocks minus the local clock
-	muteReason string        // why this node is muted, or empty if it is not
+	muteReason string        // why this node publishes no new entries, or empty if it does
 	muted      atomic.Bool   // true if muteReason is set; readable without the lock
 }
 
 type peerClock struct {
 	offset     time.Duration // the peer's clock minus the local clock
 	receivedAt time.Time
-	peerTime   time.Time // the peer's clock in its last message
+	peerTime   time.Time // the timestamp in the peer's last accepted message
 }
 
-// observe records a peer's clock reading. An on-path attacker can replay old packets, which must not make this node
-// distrust its own clock. A reading that is not later than the previous one is therefore ignored while the previous one
-// is valid. A peer whose clock was set back is accepted again after clockSampleTTL.
-func (c *clockMonitor) observe(name string, at, now time.Time) {
+// recordPeerClock records a peer's clock reading. An on-path attacker can replay old packets, which must not make this
+// node distrust its own clock. A reading that is not later than the previous one is therefore ignored while the
+// previous one is valid. A peer whose clock was set back is accepted again after clockSampleTTL.
+func (c *clockMonitor) recordPeerClock(name string, at, now time.Time) {
 	p := c.peers[name]
 	switch {
 	case p == nil && len(c.peers) < maxOriginLogs && name != c.selfName:
@@ -67,8 +71,9 @@ func (c *clockMonitor) medianOffset(now time.Time) time.Duration {
 	return b
 }
 
-// check mutes or unmutes this node, depending on whether its clock is accurate enough to publish entries.
-func (c *clockMonitor) check(now time.Time) {
+// updateMuteState stops or resumes the publishing of this node's entries, depending on whether its clock is accurate
+// enough.
+func (c *clockMonitor) updateMuteState(now time.Time) {
 	c.offset = c.medianOffset(now)
 	c.muteReason = ""
 	if c.offset.Abs() > maxClockSkew {
@@ -88,7 +93,7 @@ func (c *clockMonitor) check(now time.Time) {
 // table, and peers receive them later.
 func (c *clockMonitor) isMuted(now time.Time) bool {
 	if c.muteReason == "" && c.table.ClockLead(now) > maxHLCLead {
-		c.check(now)
+		c.updateMuteState(now)
 	}
 	return c.muteReason != ""
 }

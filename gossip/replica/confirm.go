@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 )
 
-// A Position is a point in the sequence of entries that this node creates. Blocks based on a single DNSBL are not part
-// of this sequence.
+// A Position is a point in the sequence of entries that this node creates. Blocks based on a single DNSBL are numbered
+// separately and are not covered.
 type Position struct{ epoch, seq uint64 }
 
 // Position returns the position after the newest entry.
@@ -14,19 +14,20 @@ func (n *Node) Position() Position {
 	return Position{epoch, seq}
 }
 
-// receipt holds the sequence numbers that a member has confirmed for one epoch of this node.
+// receipt records which of this node's entries a peer has confirmed, as sequence numbers within one epoch.
 type receipt struct {
 	epoch uint64
 	known rangeSet
 }
 
-// Confirmed returns the members that have confirmed all of this node's entries after from, up to and including to. It
+// Confirmed returns the members that have confirmed all entries that this node created between two positions. It
 // requests a confirmation from the remaining live members, so it should be called repeatedly.
 //
-// The request is a pull for no entries. In every protocol version, the reply lists the known sequence numbers.
+// The request is a pull with an empty range. In every protocol version, the reply lists the sequence numbers that the
+// member knows.
 func (n *Node) Confirmed(from, to Position) (confirmed []string) {
 	members := newMemberList(n.opts.Net.Peers(), n.opts.Node)
-	if from.epoch != to.epoch { // the entries were renumbered in between
+	if from.epoch != to.epoch { // a new epoch started between the two positions and renumbered the entries
 		from.seq = 0
 	}
 	want := rangeSet{}.add(from.seq+1, to.seq)

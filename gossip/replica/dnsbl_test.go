@@ -82,20 +82,20 @@ func TestDNSBLBlocksSkipVersion2Peers(t *testing.T) {
 func TestDNSBLRecordEncoding(t *testing.T) {
 	e := sampleEntries()[0]
 	e.Cause, e.List, e.Epoch = block.DNSBL, 0x1234, block.ListEpoch(e.Epoch)
-	var w runWriter
+	var w recordWriter
 	w.start(0, e.Stamp)
 	at := len(w.buf)
 	if w.add(&e, MaxDatagram); hex.EncodeToString(w.buf[at:]) != "10010001"+"6112c6336407"+"80d21f"+"00"+"0c"+"b424" {
 		t.Errorf("%x", w.buf[at:])
 	}
-	decoded := (&reader{buf: w.buf}).readRun(e.Origin, e.Epoch, nil)
+	decoded := (&reader{buf: w.buf}).readRecords(e.Origin, e.Epoch, nil)
 	if len(decoded.entries) != 1 || decoded.entries[0] != e {
 		t.Errorf("%+v became %+v", e, decoded.entries)
 	}
 	for _, bad := range []string{"00", "808004", "80"} { // invalid DNSBL IDs: 0, 65536 and a truncated varint
 		b := append(slices.Clone(w.buf[:len(w.buf)-2]), must(hex.DecodeString(bad))...)
 		b[at] = byte(len(b) - at - 1)
-		if decoded := (&reader{buf: b}).readRun(e.Origin, e.Epoch, nil); len(decoded.entries) != 0 || len(decoded.unsupportedSeqs) != 1 {
+		if decoded := (&reader{buf: b}).readRecords(e.Origin, e.Epoch, nil); len(decoded.entries) != 0 || len(decoded.unsupportedSeqs) != 1 {
 			t.Errorf("list %s: %+v", bad, decoded)
 		}
 	}

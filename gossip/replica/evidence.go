@@ -23,15 +23,21 @@ import (
 
 // EvidenceOptions configure how much the evidence of other nodes counts.
 type EvidenceOptions struct {
-	Threshold float64       // score at which a source is blocked; default 100; one peer adds at most half
-	HalfLife  time.Duration // half-life of points; default 1 h; a record expires after two half-lives
-	Floor     uint32        // minimum points that are shared; default 10
-	Max       int           // record limit; default 200,000; one peer may use 1/4 of it, all peers 3/4
+	// Threshold is the score at which a source is blocked. One peer's evidence counts for at most half of it. The
+	// default is 100.
+	Threshold float64
+	// HalfLife is the half-life of penalty points. Evidence expires after two half-lives. The default is one hour.
+	HalfLife time.Duration
+	// Floor is the minimum number of penalty points for which evidence is sent to the peers. The default is 10.
+	Floor uint32
+	// Max is the maximum number of stored evidence records. One peer may use a quarter of them, and all peers together
+	// three quarters. The default is 200,000.
+	Max int
 }
 
-// maxAccepted caps the number of accepted messages that one peer can claim for a source. The scorer applies the same
-// cap to mail accepted locally. It limits how much a malicious node can help an attacker.
-const maxAccepted = 5000
+// maxAcceptedMessages caps the number of accepted messages that one peer can claim for a source. The scorer applies the
+// same cap to mail accepted locally. It limits how much a malicious node can help an attacker.
+const maxAcceptedMessages = 5000
 
 // maxEvidencePackets is the maximum number of evidence packets per Flush.
 const maxEvidencePackets = 4
@@ -57,13 +63,13 @@ type sourceKey struct {
 }
 
 type evidenceRecord struct {
-	source    sourceKey
-	timestamp uint64 // Unix time in milliseconds
-	penalty   uint32
-	accepted  uint32
-	next      uint32 // 1-based index of the source's next record, or of the next free record; 0 if none
-	origin    uint16 // ID of the reporting node; 0 for this node
-	inUse     bool
+	source        sourceKey
+	timestamp     uint64 // Unix time in milliseconds
+	penalty       uint32
+	acceptedCount uint32
+	next          uint32 // 1-based index of the source's next record, or of the next free record; 0 if none
+	origin        uint16 // ID of the reporting node; 0 for this node
+	inUse         bool
 }
 
 type evidenceStore struct {
@@ -74,11 +80,11 @@ type evidenceStore struct {
 	freeCount    int
 	firstRecord  map[sourceKey]uint32
 	originIDs    map[string]uint16 // IDs of the peers, starting at 1
-	recordCounts map[uint16]int    // number of records per node ID
+	recordCounts map[uint16]int    // number of stored evidence records per reporting node
 	queue        []sourceKey
 	queued       map[sourceKey]bool
 
-	dropped uint64
+	droppedCount uint64
 }
 
 func (s *evidenceStore) init(o EvidenceOptions) {
@@ -130,18 +136,18 @@ func (s *evidenceStore) find(k sourceKey, origin uint16) *evidenceRecord {
 	return nil
 }
 
-// put stores a record unless a newer one exists. stored reports whether it did, and hasCapacity is false if a size
-// limit prevented it.
+// put stores an evidence record unless a newer one exists for the same source and node. Its results report whether the
+// record was stored and whether there was capacity for it.
 func (s *evidenceStore) put(k sourceKey, origin uint16, timestamp uint64, penalty, accepted uint32) (stored, hasCapacity bool) {
 	if r := s.find(k, origin); r != nil {
 		if timestamp <= r.timestamp {
 			return false, true
 		}
-		r.timestamp, r.penalty, r.accepted = timestamp, penalty, accepted
+		r.timestamp, r.penalty, r.acceptedCount = timestamp, penalty, accepted
 		return true, true
 	}
 	if used := len(s.records) - s.freeCount; origin != 0 && (s.recordCounts[origin] >= s.opts.Max/4 || used-s.recordCounts[0] >= s.opts.Max/4*3) {
-		return false, false // reserve capacity for this node and the other peers
+		return false, false // leave room for the records of this node and of other peers
 	}
 	i := s.freeHead
 	switch {
@@ -154,7 +160,7 @@ func (s *evidenceStore) put(k sourceKey, origin uint16, timestamp uint64, penalt
 		s.records = append(s.records, evidenceRecord{})
 		i = uint32(len(s.records))
 	}
-	s.records[i-1] = evidenceRecord{source: k, timestamp: timestamp, penalty: penalty, accepted: accepted, next: s.firstRecord[k], origin: origin, inUse: true}
+	s.records[i-1] = evidenceRecord{source: k, timestamp: timestamp, penalty: penalty, acceptedCount: accepted, next: s.firstRecord[k], origin: origin, inUse: true}
 	s.firstRecord[k] = i
 	s.recordCounts[origin]++
 	return true, true
@@ -225,7 +231,7 @@ func (n *Node) ShareEvidence(source netip.Prefix, penalty, accepted uint32) bool
 }
 
 // ReplyWithEvidence is like ShareEvidence, but for a source that a peer has penalized (see EvidenceUpdate.Asks). It
-// also sends points below the floor, and it resends unchanged values after a few seconds.
+// also sends points below EvidenceOptions.Floor, and it resends unchanged values after a few seconds.
 func (n *Node) ReplyWithEvidence(source netip.Prefix, penalty, accepted uint32) bool {
 	return !n.clock.muted.Load() && n.evidence.enqueue(n.opts.Clock(), source, penalty, accepted, true)
 }
@@ -241,7 +247,7 @@ func (s *evidenceStore) enqueue(now time.Time, source netip.Prefix, penalty, acc
 	timestamp := unixMillis(now)
 	if r := s.find(k, 0); r != nil {
 		was := float64(r.penalty) * math.Exp2(-float64(timestamp-min(timestamp, r.timestamp))/float64(s.opts.HalfLife.Milliseconds()))
-		same := math.Abs(float64(penalty)-was) < max(1, was/10) && accepted <= r.accepted+r.accepted/10
+		same := math.Abs(float64(penalty)-was) < max(1, was/10) && accepted <= r.acceptedCount+r.acceptedCount/10
 		if same && (!isReply || timestamp < r.timestamp+uint64(evidenceRepeatInterval/time.Millisecond)) {
 			return false
 		}
@@ -250,7 +256,7 @@ func (s *evidenceStore) enqueue(now time.Time, source netip.Prefix, penalty, acc
 		return false
 	}
 	if _, hasCapacity := s.put(k, 0, timestamp, penalty, accepted); !hasCapacity || len(s.queue) >= maxEvidenceQueue {
-		s.dropped++
+		s.droppedCount++
 		return false
 	}
 	if !s.queued[k] {
@@ -287,7 +293,7 @@ func (n *Node) RemoteEvidence(source netip.Prefix) (penalty float64, accepted ui
 		}
 		age := float64(at - min(at, r.timestamp))
 		penalty += min(float64(r.penalty)*math.Exp2(-age/float64(v.opts.HalfLife.Milliseconds())), v.opts.Threshold/2)
-		accepted += uint64(min(r.accepted, maxAccepted))
+		accepted += uint64(min(r.acceptedCount, maxAcceptedMessages))
 	}
 	return penalty, accepted
 }
@@ -329,7 +335,7 @@ func (n *Node) flushEvidence(now time.Time) {
 			}
 			b = binary.AppendVarint(b, int64(r.timestamp)-int64(base))
 			b = binary.AppendUvarint(b, uint64(r.penalty))
-			b = binary.AppendUvarint(b, uint64(r.accepted))
+			b = binary.AppendUvarint(b, uint64(r.acceptedCount))
 		}
 		for _, to := range n.members {
 			n.queueMessage(to, b)
@@ -382,17 +388,17 @@ func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
 	defer v.mu.Unlock()
 	id := v.originID(origin)
 	if id == 0 {
-		v.dropped += uint64(len(list))
+		v.droppedCount += uint64(len(list))
 		return nil
 	}
 	for _, it := range list {
 		if it.timestamp+v.ttlMillis() <= at || it.timestamp > at+uint64(block.MaxAhead/time.Millisecond) {
-			v.dropped++
+			v.droppedCount++
 			continue
 		}
 		stored, hasCapacity := v.put(it.k, id, it.timestamp, it.penalty, it.accepted)
 		if !hasCapacity {
-			v.dropped++
+			v.droppedCount++
 		}
 		if stored && n.opts.Heard != nil {
 			n.pendingEvidence = append(n.pendingEvidence, EvidenceUpdate{it.k.prefix(), it.penalty >= v.opts.Floor})

@@ -12,10 +12,12 @@ import (
 // members, one member at a time. A member responds for the blocks that it created or received with full information. If
 // it created a block without a summary, none exists, and the request is not repeated.
 const (
-	summaryRequestInterval = time.Second // time between summary requests
-	summaryRetryInterval   = time.Minute // pause after all members were queried without success
+	summaryRequestInterval = time.Second // time between requests for missing evidence summaries
+	summaryRetryInterval   = time.Minute // pause after no member could supply the missing summaries
 	maxSummaryReplyBytes   = 64 << 10    // size limit of a summary reply
-	maxSummaryScan         = 10_000      // entries scanned per reply, limited because the table is locked meanwhile
+	// maxSummaryScan limits the entries that are scanned for one reply, because the block table is locked during the
+	// scan.
+	maxSummaryScan = 10_000
 )
 
 // recordMissingSummaries remembers which of the entries arrived without an evidence summary.
@@ -63,18 +65,18 @@ func (n *Node) requestSummaries(now time.Time) {
 	}
 }
 
-// onSummaryRequest replies with the requested blocks that have an evidence summary, and with the sequence numbers for
-// which the reply is complete.
+// onSummaryRequest handles a request for evidence summaries. It replies with those of the requested blocks that have a
+// summary, and with the ranges of sequence numbers that it has searched completely.
 func (n *Node) onSummaryRequest(from string, r *reader, now time.Time) error {
 	origin, epoch, requested := r.readName(), r.readUint64(), r.readRanges()
 	if r.failed {
 		return malformedError(kindSummaryRequest)
 	}
 	l := n.logs[logKey{origin, epoch}]
-	if l == nil || !n.mayServe(now) {
+	if l == nil || !n.hasReplyBudget(now) {
 		return nil
 	}
-	var w runWriter
+	var w recordWriter
 	var complete rangeSet
 	scanned := 0
 	for _, a := range requested.intersect(l.known).minus(l.missingSummaries).firstRanges(maxRanges) {
@@ -107,10 +109,11 @@ func (n *Node) onSummaryRequest(from string, r *reader, now time.Time) error {
 	return nil
 }
 
-// onSummaryReply merges already known blocks again, this time with their evidence summaries.
+// onSummaryReply handles a reply with evidence summaries. It merges the blocks again, so that the table's copies gain
+// their summaries.
 func (n *Node) onSummaryReply(r *reader, now time.Time) error {
 	origin, epoch, complete := r.readName(), r.readUint64(), r.readRanges()
-	records := r.readRun(origin, epoch, nil)
+	records := r.readRecords(origin, epoch, nil)
 	if r.failed {
 		return malformedError(kindSummaryReply)
 	}
@@ -118,7 +121,7 @@ func (n *Node) onSummaryReply(r *reader, now time.Time) error {
 	if l == nil || len(l.missingSummaries.intersect(complete)) == 0 {
 		return nil
 	}
-	n.applyRun(l, records, now)
+	n.applyRecords(l, records, now)
 	l.missingSummaries = l.missingSummaries.minus(complete).coalesce()
 	l.summaryAttempts, n.lastSummaryRequest = max(0, l.summaryAttempts-1), time.Time{} // send the next request to the same member
 	return nil

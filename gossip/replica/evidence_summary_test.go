@@ -29,7 +29,7 @@ func (h *simHost) countWithoutSummary() (missing, all int) {
 }
 
 // Evidence summaries reach every version 3 member, even one that received the block from a version 2 member.
-func TestSummariesAreFetchedAfterRelayByOldPeer(t *testing.T) {
+func TestEvidenceSummariesAreFetchedAfterRelayByOldPeer(t *testing.T) {
 	const n = 300
 	w := newSimCluster(1, 4)
 	from, old, witness, late := w.hosts[0], w.hosts[1], w.hosts[2], w.hosts[3]
@@ -79,7 +79,7 @@ func TestSummariesAreFetchedAfterRelayByOldPeer(t *testing.T) {
 }
 
 // If no member has the summaries, each member is queried once a minute.
-func TestUnavailableSummariesAreRequestedOncePerMinute(t *testing.T) {
+func TestUnavailableEvidenceSummariesAreRequestedOncePerMinute(t *testing.T) {
 	w := newSimCluster(1, 5)
 	from, old := w.hosts[0], w.hosts[1]
 	old.wire = 2
@@ -107,7 +107,7 @@ func TestUnavailableSummariesAreRequestedOncePerMinute(t *testing.T) {
 	}
 }
 
-func TestManySummariesAreFetchedInParts(t *testing.T) {
+func TestManyEvidenceSummariesAreFetchedInParts(t *testing.T) {
 	n := byScale(200_000, 20_000)
 	w := newSimCluster(1, 3)
 	from, witness, late := w.hosts[0], w.hosts[1], w.hosts[2]

@@ -20,32 +20,34 @@ const (
 	knownSendersInterval       = time.Second
 	knownSendersResendInterval = time.Hour
 
-	// A member sends at most one message per second. The rate limit allows a burst, which can occur after a network
-	// stall.
+	// A member normally sends one message with known senders per second. The receiver accepts one per
+	// minKnownSendersInterval, and allows a burst, which can occur after a network stall.
 	minKnownSendersInterval = 500 * time.Millisecond
 	knownSendersBurstWindow = 10 * time.Second
 )
 
 // knownSenderSync is a node's state for the exchange of known senders.
 type knownSenderSync struct {
-	lastSent       time.Time // when the last message was sent
-	cursors        map[string]*senderCursor
-	quotaUsedUntil map[string]time.Time // per-member rate limiter state: the time up to which its quota is used
-	pending        []netip.Addr         // senders waiting to be passed to Options.HeardKnown
+	lastSent time.Time // when known senders were last sent to any member
+	cursors  map[string]*senderCursor
+	// quotaUsedUntil rate-limits each member's messages. Every accepted message advances the member's time by
+	// minKnownSendersInterval, and messages are ignored while that time is too far in the future.
+	quotaUsedUntil map[string]time.Time
+	pending        []netip.Addr // senders waiting to be passed to Options.HeardKnown
 }
 
 // senderCursor tracks how much of the list of known senders has been sent to one member.
 type senderCursor struct {
 	startedAt  time.Time
-	lastSent   time.Time    // time at which the last part was sent
-	nextPart   int          // next part to fetch from Options.Known
-	fetchedAll bool         // true if all parts have been fetched
+	lastSent   time.Time    // time at which this member was last sent known senders
+	nextPart   int          // index of the next part of the sender list; see Options.Known
+	fetchedAll bool         // true if Options.Known has returned the whole sender list
 	unsent     []netip.Addr // fetched addresses that did not fit into a datagram yet
 }
 
 func (c *senderCursor) isDone() bool { return c.fetchedAll && len(c.unsent) == 0 }
 
-// sendKnownSenders sends the next part of the list to the recipient that has waited longest.
+// sendKnownSenders sends the next part of this host's known senders to the member that has waited longest.
 func (n *Node) sendKnownSenders(recipients memberList, now time.Time) {
 	x := &n.knownSenders
 	if d := now.Sub(x.lastSent); n.opts.Known == nil || len(recipients) == 0 || d >= 0 && d < knownSendersInterval {
@@ -135,7 +137,7 @@ func (n *Node) onKnownSenders(from string, r *reader, now time.Time) error {
 // of its peers.
 func (s *knownSenderSync) allowMessage(from string, now time.Time) bool {
 	at := s.quotaUsedUntil[from]
-	if at.Before(now) || at.Sub(now) > 2*knownSendersBurstWindow { // the clock was set back
+	if at.Before(now) || at.Sub(now) > 2*knownSendersBurstWindow { // the quota is unused, or the clock was set back
 		at = now
 	}
 	if at.Sub(now) > knownSendersBurstWindow {

@@ -2,20 +2,20 @@ package replica
 
 import "time"
 
-// offerTTL is how long the entries that a peer has offered count as lag. Members repeat their offers at least once a
-// minute.
+// offerTTL is how long entries that a peer advertised in its digest, and that this node lacks, count as replication
+// lag. Members repeat their digests at least once a minute.
 const offerTTL = 150 * time.Second
 
-// missingSeqs returns the sequence numbers of l that this node lacks and a peer probably has. A number that no node has
-// any longer is not missing, so for past epochs only numbers offered by a peer count.
+// missingSeqs returns the sequence numbers of an origin log that this node lacks and a peer probably has. Entries of a
+// past epoch may no longer exist on any node, so they count only if a peer has advertised them.
 func (n *Node) missingSeqs(l *originLog, now time.Time) rangeSet {
 	var exist rangeSet
 	switch top := max(l.highestSeq, l.known.highest()); {
 	case n.isOwnLog(l):
 	case n.recipients(l).contains(l.origin) && l.baseEpoch() == n.newestEpoch[l.origin] && top > 0:
 		exist = rangeSet{{1, top}}
-	case now.Sub(l.offer.receivedAt).Abs() < offerTTL:
-		exist = l.offer.available
+	case now.Sub(l.peerOffer.receivedAt).Abs() < offerTTL:
+		exist = l.peerOffer.available
 	}
 	return exist.minus(l.known).minus(l.skipped)
 }

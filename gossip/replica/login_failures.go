@@ -13,13 +13,13 @@ import (
 // These messages are not sent to nodes of protocol version 1.
 const (
 	loginFailureInterval    = 5 * time.Second
-	minLoginFailureInterval = time.Second // more frequent messages from one member are ignored
+	minLoginFailureInterval = time.Second // minimum time between two accepted reports from one member
 	maxLoginFailureSize     = 16 + 5
 )
 
-// LoginFailures holds the number of addresses from which a login was tried in the last hour.
+// LoginFailures holds the number of IP addresses that failed to log in to one account in the last hour.
 type LoginFailures struct {
-	Mark    [16]byte // an HMAC of the login
+	Mark    [16]byte // HMAC of the login name
 	Sources int
 }
 

@@ -107,7 +107,7 @@ func TestExcessiveExpiryIsCapped(t *testing.T) {
 
 // Entries with future timestamps take effect only when that time comes, and do not advance the local HLC. In
 // particular, a future unblock cancels nothing now.
-func TestFutureEntriesAreDeferred(t *testing.T) {
+func TestEntriesWithFutureTimestampsAreDeferred(t *testing.T) {
 	now := simStart.Add(time.Second)
 	n, _ := newStandaloneNode(t, "mx2", &now, Options{})
 	l := maliciousPeer{target: n, now: &now}
@@ -200,7 +200,7 @@ func TestMaliciousEvidenceHasLimitedEffect(t *testing.T) {
 	if s := n.Stats(); s.Evidence != 100 {
 		t.Errorf("one node fills %d records", s.Evidence)
 	}
-	if bad, ok := n.RemoteEvidence(source(5)); bad > 50 || ok != maxAccepted {
+	if bad, ok := n.RemoteEvidence(source(5)); bad > 50 || ok != maxAcceptedMessages {
 		t.Errorf("%.1f points and %d messages", bad, ok)
 	}
 	if !n.ShareEvidence(source(5000), 50, 0) {

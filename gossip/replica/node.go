@@ -58,7 +58,7 @@ type Net interface {
 
 // Options configure a Node.
 type Options struct {
-	Node  string // the name of this node, which is also the origin of the table
+	Node  string // name of this node; must equal the origin name of Table
 	Clock func() time.Time
 	Rand  *rand.Rand
 	Net   Net
@@ -70,10 +70,10 @@ type Options struct {
 	Datagram int
 	// Wire is the highest protocol version that this node supports. The default is WireVersion.
 	Wire uint32
-	// Accepted returns how much mail was recently accepted from a source, and Senders returns the number of sources
-	// whose mail was accepted. The breaker uses both. It suspends a node that blocks BreakerHosts such sources within
-	// BreakerTime, provided that they sent much mail or make up a large share of that node's blocks or of all senders.
-	// If Accepted is nil, the breaker is disabled.
+	// Accepted returns how much mail this host recently accepted from a source, and Senders returns the number of such
+	// sources. The circuit breaker uses both to suspend a node that blocks BreakerHosts legitimate senders within
+	// BreakerTime. Senders of little mail count only if they make up a large share of that node's blocks or of all
+	// senders. If Accepted is nil, the breaker is disabled.
 	Accepted     func(netip.Prefix) MailVolume
 	Senders      func() int
 	BreakerHosts int           // blocked legitimate senders needed to trip the breaker; default 10
@@ -88,9 +88,10 @@ type Options struct {
 	// Heard is called with the sources for which peers sent new evidence. It is called without locks held and may
 	// retain the slice.
 	Heard func([]EvidenceUpdate)
-	// Known returns part n of this host's known senders, starting at 0, and the number of the next part, or 0 after the
-	// last one. It is called with the node's lock held. HeardKnown is called with the known senders of peers, without
-	// locks held, and may retain the slice. An IPv6 address represents its /64.
+	// Known returns part n of the list of this host's known senders. Parts are numbered from 0. It also returns the
+	// number of the next part, or 0 after the last one. It is called with the node's lock held. HeardKnown is called
+	// with the known senders of peers, without locks held, and may retain the slice. An IPv6 address represents its
+	// /64.
 	Known      func(n int) (list []netip.Addr, next int)
 	HeardKnown func([]netip.Addr)
 	// Guessed returns the accounts under brute force on this host, most attacked first. It is called with the node's
@@ -105,30 +106,35 @@ type Options struct {
 const (
 	syncInterval           = time.Second            // time between digest comparisons with a peer
 	tickInterval           = 250 * time.Millisecond // time between calls of Tick
-	pullDelay              = time.Second            // how long an announced entry may be in flight before it is pulled
-	seriesTimeout          = 5 * time.Second        // how long a peer may fail to send entries that it claimed to have
+	pullDelay              = time.Second            // how long to wait for an announced entry before requesting it
+	replySeriesTimeout     = 5 * time.Second        // how long to wait for a peer to deliver entries that it advertised
 	initialPullTimeout     = 500 * time.Millisecond // timeout of the first pull; doubles up to maxPullBackoff
 	maxPullBackoff         = 8 * time.Second
-	maxRTT                 = 15 * time.Second    // longest pull timeout for a peer that is consistently slow
-	maxPulls               = 8                   // concurrent pulls; each origin log has at most one
-	maxRangesPerPull       = 32                  // ranges requested in one pull
-	maxReplyBytesPerSecond = 16 << 20            // limit on the reply bytes sent per second
-	maxFlushBytes          = 8 << 20             // bytes that one Flush pushes to each member; the rest is pulled
-	maxSeqJump             = 1 << 22             // how far a new sequence number may exceed the highest known one
-	maxOriginLogs          = 4096                // limit on origin logs; also bounds other maps keyed by node name
-	emptyLogTTL            = 37 * 24 * time.Hour // retention of an empty epoch: longest grace period plus longest block
+	maxRTT                 = 15 * time.Second // longest pull timeout for a peer that is consistently slow
+	maxConcurrentPulls     = 8                // limit on concurrent pull requests; at most one per origin log
+	maxRangesPerPull       = 32               // limit on the sequence number ranges in one pull request
+	maxReplyBytesPerSecond = 16 << 20         // limit on the reply bytes sent per second
+	// maxFlushBytes limits the bytes that one Flush pushes to each member. Members pull the remaining entries.
+	maxFlushBytes = 8 << 20
+	maxSeqJump    = 1 << 22 // how far a new sequence number may exceed the highest known one
+	maxOriginLogs = 4096    // limit on origin logs; also bounds other maps keyed by node name
+	// emptyLogTTL is how long the state of an old epoch without entries is kept. It is the longest grace period after
+	// an unblock plus the longest block duration.
+	emptyLogTTL = 37 * 24 * time.Hour
 )
 
 // originLog is this node's replication state for one origin and epoch.
 type originLog struct {
-	origin            string
-	epoch             uint64
-	known             rangeSet                         // sequence numbers whose entries are in the table, expired or superseded
-	skipped           rangeSet                         // sequence numbers of unusable entries, which are neither requested nor advertised
+	origin string
+	epoch  uint64
+	known  rangeSet // sequence numbers whose entries are in the table, expired or superseded
+	// skipped holds the sequence numbers of entries that this node cannot use. They are neither requested again nor
+	// advertised.
+	skipped           rangeSet
 	highestSeq        uint64                           // highest sequence number that any node has announced
 	highestSeqHistory [pullDelay / tickInterval]uint64 // values of highestSeq at the last few ticks, newest first
 
-	offer struct { // a peer that has entries which this node lacks
+	peerOffer struct { // the last peer that advertised entries which this node lacks
 		peer       string
 		available  rangeSet
 		receivedAt time.Time
@@ -137,30 +143,36 @@ type originLog struct {
 		since          time.Time
 		highestMissing uint64
 	}
-	pull           pullRequest   // the pull in progress
+	pull           pullRequest   // the request for missing entries that is in progress
 	timedOutPull   pullRequest   // an earlier pull that timed out, whose reply may still arrive
 	minPullTimeout time.Duration // minimum timeout of the next pull, raised after each timeout
-	series         struct {      // consecutive replies from one peer; received becomes known once all of required has arrived
-		peer        string
-		received    rangeSet
-		required    map[uint64]rangeSet // the peer's known numbers by epoch, as an entry may supersede one of another epoch
-		lastReplyAt time.Time           // arrival time of the last reply
+	// replySeries tracks consecutive pull replies from one peer. The sequence numbers that they cover are marked as
+	// known only after this node has everything that the peer knew of the origin.
+	replySeries struct {
+		peer     string
+		received rangeSet
+		// required holds the sequence numbers that the peer knows, by epoch. All epochs matter, because an entry may
+		// supersede one of another epoch.
+		required    map[uint64]rangeSet
+		lastReplyAt time.Time // arrival time of the peer's last pull reply
 	}
 	nextPullAt time.Time // earliest time of the next pull
 	backoff    time.Duration
 
-	missingSummaries   rangeSet  // blocks received without an evidence summary, possibly with others in between
+	// missingSummaries holds the sequence numbers of blocks that arrived without an evidence summary. It may include
+	// others, because ranges are merged to limit its size.
+	missingSummaries   rangeSet
 	summaryAttempts    int       // number of members queried for the missing summaries
 	nextSummaryRequest time.Time // earliest time of the next summary request
 
 	// The following fields are used only for the logs that this node writes.
 	sentSeq           uint64    // highest sequence number pushed to the peers
 	flushedAt         time.Time // time of the last push
-	announcementsLeft int       // remaining announcements of sentSeq; see announceLastSeq
+	announcementsLeft int       // how many more times announceLastSeq sends sentSeq to the peers
 }
 
-// baseEpoch returns the epoch of l without the DNSBL flag, which is the epoch of the origin's regular entries in the
-// same run.
+// baseEpoch returns the epoch of l with the DNSBL flag cleared. One run of a node writes a regular log and a log of
+// DNSBL blocks, and both have the same base epoch.
 func (l *originLog) baseEpoch() uint64 { return l.epoch &^ block.ListEpoch(0) }
 
 // isDNSBL reports whether l holds blocks that are based on a single DNSBL.
@@ -195,26 +207,26 @@ type Node struct {
 	table       *block.Table
 	logs        originLogMap
 	newestEpoch map[string]uint64 // newest epoch per origin
-	ownLogs     [2]*originLog     // logs that this node writes: regular entries, then single-DNSBL blocks
+	ownLogs     [2]*originLog     // this node's logs: [0] for regular entries, [1] for DNSBL blocks
 	members     memberList
 	v3Members   memberList // members that support protocol version 3
 	clock       clockMonitor
 	rtts        map[string]*rttEstimator // round-trip time estimates by peer
 
-	receipts map[string]receipt // latest confirmations by peer
+	receipts map[string]receipt // the entries of this node that each peer has confirmed
 
 	msgArrivedAt                  time.Time // arrival time of the message being handled
-	msgFromV3                     bool      // true if that message's sender supports protocol version 3
+	msgFromV3                     bool      // true if the message being handled is from a version 3 peer
 	lastTick, nextSync, nextSweep time.Time
 	epochStartedAt                time.Time
 	lastPullID                    uint64
 	activePulls                   int
 	lastSummaryRequest            time.Time // time of the last request for evidence summaries
 	replyBytes                    int
-	replyBytesSecond              int64
+	replyWindowUnix               int64
 	tableFullAt                   time.Time
 
-	breakers        breakers
+	breakers        originBreakers
 	evidence        evidenceStore
 	knownSenders    knownSenderSync
 	loginFailures   loginFailureSync
@@ -237,7 +249,7 @@ func New(o Options) (*Node, error) {
 	if o.Wire == 0 {
 		o.Wire = WireVersion
 	}
-	o.Datagram = max(o.Datagram, 512) // the message header must fit
+	o.Datagram = max(o.Datagram, 512) // leave room for at least the message header
 	if o.News == nil && o.Learned != nil {
 		o.News = func(list []block.Entry) { o.Learned(slices.Clone(list)) }
 	}
@@ -251,7 +263,7 @@ func New(o Options) (*Node, error) {
 		opts: o, table: o.Table, logs: originLogMap{}, newestEpoch: map[string]uint64{}, rtts: map[string]*rttEstimator{}, receipts: map[string]receipt{}, alarms: alarmSet{},
 	}
 	n.clock.selfName, n.clock.table, n.clock.alarms, n.clock.peers = o.Node, o.Table, n.alarms, map[string]*peerClock{}
-	n.breakers = breakers{&n.opts, n.alarms, &n.stats, map[string]*breaker{}, map[string]*unblockCounter{}, nil}
+	n.breakers = originBreakers{&n.opts, n.alarms, &n.stats, map[string]*blockCounter{}, map[string]*unblockCounter{}, nil}
 	n.evidence.init(o.Evidence)
 	n.knownSenders.cursors, n.knownSenders.quotaUsedUntil = map[string]*senderCursor{}, map[string]time.Time{}
 	now := o.Clock()
@@ -266,8 +278,9 @@ func New(o Options) (*Node, error) {
 		return nil, err
 	}
 	for _, l := range ownEpochs {
-		// For the last epoch in this state file, the node has all of its own entries up to some sequence number. For
-		// its other epochs, it may have only what it pulled from peers after an earlier state file was lost.
+		// Mark this node's own entries as known only for the epoch in which the state file was written, because only
+		// that epoch is certain to have no gaps. Its other epochs may be incomplete: after an earlier state file was
+		// lost, they hold only what was pulled back from peers.
 		if x := n.getOrCreateLog(l.Origin, l.Epoch); x.baseEpoch() == savedEpoch || len(o.State) == 0 {
 			x.known = x.known.add(1, l.Top)
 			x.highestSeq = x.known.highest()
@@ -292,8 +305,8 @@ func New(o Options) (*Node, error) {
 	return n, nil
 }
 
-// startEpoch starts a new epoch for this node. Entries of an old epoch whose sequence numbers exceed the result of move
-// are renumbered into it.
+// startEpoch starts a new epoch for this node. For each old epoch, the callback returns a sequence number. Entries
+// above that number are renumbered into the new epoch.
 func (n *Node) startEpoch(now time.Time, move func(block.LogInfo) uint64) {
 	last, _ := n.table.LastSeq()
 	epoch := block.NewEpoch(now, n.opts.Rand.Uint64())
@@ -329,8 +342,8 @@ func (n *Node) getOrCreateLog(origin string, epoch uint64) *originLog {
 	return l
 }
 
-// admitLog returns the origin log that a message refers to, creating it if necessary. It returns nil if the epoch is
-// rejected.
+// admitLog returns the origin log that a message refers to, creating it if necessary. It returns nil if the epoch
+// starts in the future or there are too many logs.
 func (n *Node) admitLog(origin string, epoch uint64, now time.Time) *originLog {
 	if l := n.logs[logKey{origin, epoch}]; l != nil {
 		return l
@@ -348,7 +361,7 @@ func (n *Node) admitLog(origin string, epoch uint64, now time.Time) *originLog {
 	return n.getOrCreateLog(origin, epoch)
 }
 
-// observeSeq records that a peer announced the sequence number top for l.
+// observeSeq records the highest sequence number that a peer has announced for an origin log.
 func (n *Node) observeSeq(l *originLog, top uint64, now time.Time) {
 	if top <= l.highestSeq {
 		return
@@ -360,7 +373,8 @@ func (n *Node) observeSeq(l *originLog, top uint64, now time.Time) {
 		return
 	}
 	base := max(l.highestSeq, l.known.highest())
-	if limit := base + maxSeqJump; top > limit { // if top is correct, later messages reach it in several steps
+	// Limit the jump. If the announced number is genuine, later messages reach it in several steps.
+	if limit := base + maxSeqJump; top > limit {
 		n.stats.Refused++
 		n.alarms.raise("jump "+l.origin, fmt.Sprintf("the numbers of host %.64q jump from %d to %d", l.origin, base, top), now)
 		top = limit
@@ -510,14 +524,14 @@ func (n *Node) flushLog(l *originLog, now time.Time) {
 	}
 }
 
-// encodePackets encodes this node's entries of l in the inclusive range from..to as datagrams.
+// encodePackets encodes an inclusive range of this node's own entries as datagrams, and also returns their total size.
 func (n *Node) encodePackets(l *originLog, from, to uint64, now time.Time) (packets [][]byte, total int) {
 	head := appendHeader(nil, kindRecords)
 	head = appendString(head, n.opts.Node)
 	head = binary.BigEndian.AppendUint64(head, l.epoch)
 	head = binary.AppendUvarint(head, unixMillis(now))
 	head = binary.AppendUvarint(head, to)
-	w := runWriter{omitSummaries: len(n.v3Members) == 0}
+	w := recordWriter{omitSummaries: len(n.v3Members) == 0}
 	finishPacket := func() {
 		if w.count > 0 {
 			packets = append(packets, w.buf)
@@ -571,7 +585,7 @@ func (n *Node) announceLastSeq(l *originLog, now time.Time) {
 	b = binary.BigEndian.AppendUint64(b, l.epoch)
 	b = binary.AppendUvarint(b, unixMillis(now))
 	b = binary.AppendUvarint(b, l.sentSeq)
-	var w runWriter
+	var w recordWriter
 	w.buf = b
 	w.start(l.sentSeq, 0)
 	for _, to := range n.recipients(l) {
@@ -579,7 +593,8 @@ func (n *Node) announceLastSeq(l *originLog, now time.Time) {
 	}
 }
 
-// Tick runs the periodic work that is due: digest comparison, pulls and cleanup. Call it four times a second.
+// Tick runs the periodic work that is due: it compares digests with a peer, requests missing entries and removes old
+// state. Call it four times a second.
 func (n *Node) Tick(now time.Time) {
 	members, inboxDelay := newMemberList(n.opts.Net.Peers(), n.opts.Node), n.opts.Net.Behind()
 	recipients, v3Members := n.filterByVersion(members, 2), n.filterByVersion(members, 3)
@@ -594,7 +609,7 @@ func (n *Node) Tick(now time.Time) {
 			n.trackLag(l, now)
 		}
 	}
-	n.clock.check(now)
+	n.clock.updateMuteState(now)
 	n.flushOwnLogs(now)
 	for _, l := range n.ownLogs {
 		n.announceLastSeq(l, now)
@@ -618,7 +633,7 @@ func (n *Node) Tick(now time.Time) {
 			}
 			n.endPull(l)
 			l.minPullTimeout = min(max(2*l.minPullTimeout, 2*initialPullTimeout), maxPullBackoff)
-			l.offer.peer, l.series.peer = "", ""
+			l.peerOffer.peer, l.replySeries.peer = "", ""
 		}
 		n.tryPull(l, now)
 	}
@@ -639,14 +654,15 @@ func (m originLogMap) sorted() []*originLog {
 func (n *Node) sweep(now time.Time) {
 	for k, l := range n.logs {
 		old := l.baseEpoch() != n.newestEpoch[k.origin] && now.Sub(block.EpochTime(k.epoch)) > emptyLogTTL
-		empty := len(l.known) == 0 && len(l.skipped) == 0 && l.pull.id == 0 // announced, but no peer has any entries
+		// A log is empty if its epoch was announced but no entries were received.
+		empty := len(l.known) == 0 && len(l.skipped) == 0 && l.pull.id == 0
 		if !n.isOwnLog(l) && (old || empty) && n.table.LogLen(k.origin, k.epoch) == 0 {
 			if l.pull.id != 0 {
 				n.endPull(l)
 			}
 			delete(n.logs, k)
 		} else if !n.tableFullAt.IsZero() {
-			l.skipped = nil // the table may have free space again
+			l.skipped = nil // retry the skipped entries: the block table may have free space again
 		}
 	}
 	n.tableFullAt = time.Time{}
@@ -667,15 +683,16 @@ func (n *Node) sweep(now time.Time) {
 	n.loginFailures.sweep(n.members)
 }
 
-// These are the versions of the saved state. The second differs only in that it includes logs of single-DNSBL blocks.
-// Release 0.2.0 rejects it instead of mistaking their epochs for future ones.
+// These are the format versions of the saved replication state. Version 2 differs only in that it includes logs of
+// blocks based on a single DNSBL. The new number makes release 0.2.0 reject such a state, instead of mistaking the
+// epochs of those logs for future ones.
 const (
 	stateVersion      = 1
 	stateVersionDNSBL = 2
 )
 
-// State returns the replication state to persist with the table's entries. Call it before the table's Drain and save
-// both results in one transaction, so that the saved state never claims entries that the file lacks.
+// State returns the replication state to persist with the table's entries. Call it before block.Table.Drain and save
+// both results in one transaction. Otherwise the saved state could mark entries as known that the state file lacks.
 func (n *Node) State() []byte {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -755,8 +772,8 @@ func hashDigest(list []digestEntry) uint64 {
 	return h.Sum64()
 }
 
-// Digest returns a message of at most 8 KB with the sets of known sequence numbers, in a form that every protocol
-// version can read.
+// Digest returns a message of at most 8 KB that lists which entries this node has, as ranges of sequence numbers. Every
+// protocol version can read it.
 func (n *Node) Digest() []byte {
 	n.mu.Lock()
 	defer n.mu.Unlock()

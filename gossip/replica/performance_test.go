@@ -69,7 +69,7 @@ func (w *simCluster) runUntilConverged(t testing.TB, n int, timeout time.Duratio
 
 // The test measures the time from a block on one host to its enforcement on each of the others. Like the daemon, the
 // simulation batches the entries created within 25 ms. The packet delay of 1 to 3 ms is typical within a data centre.
-func TestFigureSingleBlockLatency(t *testing.T) {
+func TestMeasureSingleBlockLatency(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
@@ -116,7 +116,7 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-func TestFigureConvergenceUnderSustainedLoad(t *testing.T) {
+func TestMeasureConvergenceUnderSustainedLoad(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
@@ -145,7 +145,7 @@ func TestFigureConvergenceUnderSustainedLoad(t *testing.T) {
 	}
 }
 
-func TestFigureConvergenceAfterBurst(t *testing.T) {
+func TestMeasureConvergenceAfterBurst(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
@@ -165,7 +165,7 @@ func TestFigureConvergenceAfterBurst(t *testing.T) {
 	}
 }
 
-func TestFigureConvergenceAfterPartition(t *testing.T) {
+func TestMeasureConvergenceAfterPartition(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
@@ -192,7 +192,7 @@ func TestFigureConvergenceAfterPartition(t *testing.T) {
 	}
 }
 
-func TestFigureJoinTimeAndIdleTraffic(t *testing.T) {
+func TestMeasureJoinTimeAndIdleTraffic(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
@@ -235,7 +235,7 @@ func TestFigureJoinTimeAndIdleTraffic(t *testing.T) {
 }
 
 // The test compares the memory per entry of a table with sequence numbers to that of a table without them.
-func TestFigureMemoryPerEntry(t *testing.T) {
+func TestMeasureMemoryPerEntry(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: measures memory")
 	}

@@ -87,27 +87,27 @@ func (n *Node) onRecords(from string, r *reader, now time.Time) error {
 	if l := n.logs[logKey{origin, epoch}]; l != nil {
 		known = l.known
 	}
-	records := r.readRun(origin, epoch, known)
+	records := r.readRecords(origin, epoch, known)
 	if r.failed || top >= 1<<63 {
 		return malformedError(kindRecords)
 	}
-	if origin != from { // entries of other origins are relayed only in replies
+	if origin != from { // a node pushes only its own entries; those of others come in pull replies
 		return errForgedOrigin
 	}
-	n.clock.observe(from, at, now)
+	n.clock.recordPeerClock(from, at, now)
 	l := n.admitLog(origin, epoch, now)
 	if l == nil {
 		return nil
 	}
-	if n.applyRun(l, records, now); n.isOwnLog(l) || top <= max(l.highestSeq, l.known.highest())+maxSeqJump {
+	if n.applyRecords(l, records, now); n.isOwnLog(l) || top <= max(l.highestSeq, l.known.highest())+maxSeqJump {
 		n.observeSeq(l, top, now)
 	}
 	return nil
 }
 
-// applyRun merges the records of t into the table and queues the changes for Options.News. The caller must not use t
-// afterwards.
-func (n *Node) applyRun(l *originLog, t *recordRun, now time.Time) {
+// applyRecords merges a run of decoded records into the block table and queues the changes for Options.News. The caller
+// must not use the run afterwards.
+func (n *Node) applyRecords(l *originLog, t *recordRun, now time.Time) {
 	if t.entries = n.filterAndMerge(l, t, now); len(t.entries) > 0 && n.opts.News != nil {
 		n.pendingChanges = append(n.pendingChanges, t)
 	} else {
@@ -115,7 +115,8 @@ func (n *Node) applyRun(l *originLog, t *recordRun, now time.Time) {
 	}
 }
 
-// filterAndMerge drops the unacceptable records of t, merges the rest and returns the entries that changed the table.
+// filterAndMerge drops the invalid or unusable records of a run, merges the rest into the block table, and returns the
+// entries that changed the table.
 func (n *Node) filterAndMerge(l *originLog, t *recordRun, now time.Time) (changed []block.Entry) {
 	n.stats.UnknownRecords += uint64(len(t.unsupportedSeqs))
 	for _, seq := range t.unsupportedSeqs {
@@ -149,7 +150,7 @@ func (n *Node) filterAndMerge(l *originLog, t *recordRun, now time.Time) (change
 // list.
 func (n *Node) mergeEntries(l *originLog, list []block.Entry, now time.Time) (changed []block.Entry) {
 	unblocks, early := false, block.StampAt(now.Add(block.MaxAhead))|0xffff
-	changed = list[:0] // overwrites only entries that have already been merged
+	changed = list[:0] // filtering in place is safe: only already merged entries are overwritten
 	n.table.MergeAll(list, now, func(i int, isNew bool, err error) {
 		e := &list[i]
 		if err != nil {
@@ -216,7 +217,7 @@ func (n *Node) onHello(from string, r *reader, now time.Time) error {
 	if r.failed {
 		return malformedError(kindHello)
 	}
-	n.clock.observe(from, at, now)
+	n.clock.recordPeerClock(from, at, now)
 	if list := n.digestEntries(n.msgFromV3); hashDigest(list) != hash {
 		n.queueMessage(from, n.encodeDigest(list, digestWantsReply, now))
 	}
@@ -231,7 +232,7 @@ func (n *Node) onDigest(from string, r *reader, now time.Time) error {
 	if r.failed {
 		return malformedError(kindDigest)
 	}
-	n.clock.observe(from, at, now)
+	n.clock.recordPeerClock(from, at, now)
 	theirs := make(map[logKey]rangeSet, len(list))
 	for _, d := range list {
 		theirs[logKey{d.origin, d.epoch}] = d.known
@@ -244,7 +245,7 @@ func (n *Node) onDigest(from string, r *reader, now time.Time) error {
 			continue
 		}
 		if missing := d.known.minus(l.known).minus(l.skipped); len(missing) > 0 {
-			l.offer.peer, l.offer.available, l.offer.receivedAt = from, d.known, now
+			l.peerOffer.peer, l.peerOffer.available, l.peerOffer.receivedAt = from, d.known, now
 			n.tryPull(l, now)
 		}
 	}
@@ -265,25 +266,25 @@ func (n *Node) onDigest(from string, r *reader, now time.Time) error {
 	return nil
 }
 
-// tryPull requests missing entries of l. It prefers the peer of the open reply series, then a peer that offered the
-// entries, and finally the origin.
+// tryPull requests the missing entries of an origin log. It prefers the peer that sent the previous replies, then a
+// peer that advertised the entries, and finally the node that created them.
 func (n *Node) tryPull(l *originLog, now time.Time) {
-	if n.isOwnLog(l) || l.pull.id != 0 || n.activePulls >= maxPulls || now.Before(l.nextPullAt) && l.nextPullAt.Sub(now) < time.Hour {
+	if n.isOwnLog(l) || l.pull.id != 0 || n.activePulls >= maxConcurrentPulls || now.Before(l.nextPullAt) && l.nextPullAt.Sub(now) < time.Hour {
 		return
 	}
 	settledSeq := l.highestSeqHistory[len(l.highestSeqHistory)-1]
 	var to string
 	var missing rangeSet
-	if s := &l.series; s.peer != "" && len(s.received) > 0 && now.Sub(s.lastReplyAt).Abs() > seriesTimeout {
+	if s := &l.replySeries; s.peer != "" && len(s.received) > 0 && now.Sub(s.lastReplyAt).Abs() > replySeriesTimeout {
 		s.peer, s.received, s.required = "", nil, nil // the peer no longer has the entries, so try other peers
-		l.offer.peer = ""
+		l.peerOffer.peer = ""
 	}
-	if s := &l.series; s.peer != "" && !n.tryFinishSeries(l) {
+	if s := &l.replySeries; s.peer != "" && !n.tryFinishReplySeries(l) {
 		if to, missing = s.peer, s.required[l.epoch].minus(l.known).minus(l.skipped).minus(s.received).upTo(settledSeq); len(missing) == 0 {
 			return // the remaining entries are probably in flight
 		}
 	}
-	if o := &l.offer; o.peer != "" && len(missing) == 0 {
+	if o := &l.peerOffer; o.peer != "" && len(missing) == 0 {
 		if missing = o.available.minus(l.known).minus(l.skipped); len(missing) == 0 {
 			o.peer, o.available = "", nil
 		}
@@ -295,8 +296,8 @@ func (n *Node) tryPull(l *originLog, now time.Time) {
 	if len(missing) == 0 {
 		return
 	}
-	if to != l.series.peer {
-		l.series.peer, l.series.received, l.series.required = to, nil, nil
+	if to != l.replySeries.peer {
+		l.replySeries.peer, l.replySeries.received, l.replySeries.required = to, nil, nil
 	}
 	n.lastPullID++
 	wait := max(l.minPullTimeout, initialPullTimeout)
@@ -314,10 +315,11 @@ func (n *Node) tryPull(l *originLog, now time.Time) {
 	n.queueMessage(to, appendRanges(b, p.requested))
 }
 
-// tryFinishSeries closes the reply series of l if this node has everything that the peer knew. It reports whether no
+// tryFinishReplySeries ends the series of pull replies from one peer if this node now has every entry that the peer
+// knew of the origin. The sequence numbers that the replies covered are then marked as known. It reports whether no
 // series remains open.
-func (n *Node) tryFinishSeries(l *originLog) bool {
-	s := &l.series
+func (n *Node) tryFinishReplySeries(l *originLog) bool {
+	s := &l.replySeries
 	if s.peer == "" {
 		return true
 	}
@@ -330,8 +332,8 @@ func (n *Node) tryFinishSeries(l *originLog) bool {
 			return false
 		}
 		lack := need.minus(o.known).minus(o.skipped)
-		if o.series.peer == s.peer {
-			lack = lack.minus(o.series.received)
+		if o.replySeries.peer == s.peer {
+			lack = lack.minus(o.replySeries.received)
 		}
 		if len(lack) > 0 {
 			return false
@@ -344,14 +346,16 @@ func (n *Node) tryFinishSeries(l *originLog) bool {
 	return true
 }
 
-// isOverdue reports whether the pull has timed out. All messages that arrived before handledUntil have been processed,
-// and later ones may still be queued. live indicates that the peer is still a member.
+// isOverdue reports whether the pull request has timed out. The deadline is compared with handledUntil, the arrival
+// time up to which messages have been processed, because the reply may still be in the inbox. A shorter timeout applies
+// if the peer is no longer a member.
 func (p *pullRequest) isOverdue(now, handledUntil time.Time, live bool) bool {
 	wait := p.deadline
 	if !live {
 		wait = p.sentAt.Add(initialPullTimeout)
 	}
-	return handledUntil.After(wait) || p.deadline.Sub(now) > time.Minute // the clock was set back
+	// A deadline more than a minute ahead means that the clock was set back.
+	return handledUntil.After(wait) || p.deadline.Sub(now) > time.Minute
 }
 
 func (n *Node) endPull(l *originLog) {
@@ -359,8 +363,9 @@ func (n *Node) endPull(l *originLog) {
 	n.activePulls--
 }
 
-// matchReply finds and completes the pull that a reply belongs to. A late reply is accepted unless another peer has
-// been queried since, because that peer's series would not account for the sequence numbers in the reply.
+// matchReply finds and completes the pull request that a reply belongs to. A reply to a request that has timed out is
+// accepted too, unless another peer has been queried since. Progress is tracked for one peer at a time, so replies from
+// two peers must not be mixed.
 func (n *Node) matchReply(l *originLog, id uint64, from string) (requested rangeSet, ok bool) {
 	var p pullRequest
 	switch now := l.pull; {
@@ -370,8 +375,8 @@ func (n *Node) matchReply(l *originLog, id uint64, from string) (requested range
 		p = now
 	case l.timedOutPull.id == id && l.timedOutPull.peer == from && (now.id == 0 || now.peer == from):
 		p = l.timedOutPull
-		if l.series.peer != from {
-			l.series.peer, l.series.received, l.series.required = from, nil, nil
+		if l.replySeries.peer != from {
+			l.replySeries.peer, l.replySeries.received, l.replySeries.required = from, nil, nil
 		}
 	default:
 		return nil, false
@@ -389,10 +394,10 @@ func (n *Node) matchReply(l *originLog, id uint64, from string) (requested range
 	return p.requested, true
 }
 
-// mayServe reports whether this second's reply budget allows another reply.
-func (n *Node) mayServe(now time.Time) bool {
-	if s := now.Unix(); s != n.replyBytesSecond {
-		n.replyBytesSecond, n.replyBytes = s, 0
+// hasReplyBudget reports whether fewer than maxReplyBytesPerSecond bytes of replies have been sent in this second.
+func (n *Node) hasReplyBudget(now time.Time) bool {
+	if s := now.Unix(); s != n.replyWindowUnix {
+		n.replyWindowUnix, n.replyBytes = s, 0
 	}
 	if n.replyBytes >= maxReplyBytesPerSecond {
 		n.stats.Dropped++
@@ -406,12 +411,14 @@ func (n *Node) onPull(from string, r *reader, now time.Time) error {
 	if r.failed {
 		return malformedError(kindPull)
 	}
-	if !n.mayServe(now) { // the peer will retry
+	if !n.hasReplyBudget(now) { // over the reply rate limit; the peer will repeat its request
 		return nil
 	}
 	var known rangeSet
 	l := n.logs[logKey{origin, epoch}]
-	if origin == n.opts.Node && n.clock.isMuted(now) { // withheld entries may have superseded published ones
+	// While this node's clock is wrong, it serves none of its own entries, because entries that it is withholding may
+	// have superseded them.
+	if origin == n.opts.Node && n.clock.isMuted(now) {
 		l = nil
 	}
 	if l != nil {
@@ -422,7 +429,7 @@ func (n *Node) onPull(from string, r *reader, now time.Time) error {
 	}
 	have := requested.intersect(known)
 	size := int(min(limit, maxChunkSize)) - 1024 // reserve space for the reply header
-	w := runWriter{omitSummaries: !n.msgFromV3}
+	w := recordWriter{omitSummaries: !n.msgFromV3}
 	var complete rangeSet
 	for _, a := range have.firstRanges(maxRanges) {
 		cut := uint64(0)
@@ -459,7 +466,9 @@ func (n *Node) onPull(from string, r *reader, now time.Time) error {
 				continue
 			}
 			known := o.known
-			if n.isOwnLog(o) { // include the newest entries, which may supersede some that the reply lacks
+			// Also list the entries that have not been pushed yet, because they may have superseded entries that are
+			// missing from the reply.
+			if n.isOwnLog(o) {
 				if seq := n.lastAssignedSeq(o); seq > 0 {
 					known = rangeSet{{1, seq}}
 				}
@@ -489,32 +498,32 @@ func (n *Node) onReply(from string, r *reader, now time.Time) error {
 		return nil
 	}
 	waited := id == l.pull.id || id == l.timedOutPull.id
-	if !waited && len(complete.minus(l.known).minus(l.skipped).minus(l.series.received)) == 0 {
+	if !waited && len(complete.minus(l.known).minus(l.skipped).minus(l.replySeries.received)) == 0 {
 		n.stats.Late++ // all entries in the reply are already known
 		return nil
 	}
-	records := r.readRun(origin, epoch, l.known)
+	records := r.readRecords(origin, epoch, l.known)
 	if r.failed {
 		return malformedError(kindReply)
 	}
-	n.clock.observe(from, at, now)
+	n.clock.recordPeerClock(from, at, now)
 	none := len(records.entries) == 0 && records.knownCount == 0
 	l.recordMissingSummaries(records.entries)
 	requested, ok := n.matchReply(l, id, from)
 	if !ok {
 		n.stats.Late++
-		n.applyRun(l, records, now) // the entries are valid even if no pull matches
+		n.applyRecords(l, records, now) // merge the entries even though the reply matches no request
 		return nil
 	}
-	n.applyRun(l, records, now)
+	n.applyRecords(l, records, now)
 	// Entries that the table rejected do not count as known.
 	complete = complete.intersect(requested).minus(l.skipped)
 	for _, a := range complete {
-		l.series.received = l.series.received.add(a.from, a.to)
+		l.replySeries.received = l.replySeries.received.add(a.from, a.to)
 	}
 	for epoch, k := range known {
 		o := n.admitLog(origin, epoch, now)
-		if o == nil { // the epoch is rejected for now, and the series stays open
+		if o == nil { // admitLog rejected the epoch, so the reply series cannot finish yet
 			continue
 		}
 		if n.isOwnLog(o) {
@@ -524,14 +533,14 @@ func (n *Node) onReply(from string, r *reader, now time.Time) error {
 		k = k.upTo(max(o.highestSeq, o.known.highest(), requested.highest()) + maxSeqJump)
 		known[epoch] = k
 		n.observeSeq(o, k.highest(), now)
-		if o != l && o.offer.peer == "" && len(k.minus(o.known).minus(o.skipped)) > 0 {
-			o.offer.peer, o.offer.available, o.offer.receivedAt = from, k, now
+		if o != l && o.peerOffer.peer == "" && len(k.minus(o.known).minus(o.skipped)) > 0 {
+			o.peerOffer.peer, o.peerOffer.available, o.peerOffer.receivedAt = from, k, now
 		}
 	}
-	l.series.required, l.series.lastReplyAt = known, now
-	n.tryFinishSeries(l)
+	l.replySeries.required, l.replySeries.lastReplyAt = known, now
+	n.tryFinishReplySeries(l)
 	if len(complete) == 0 && none {
-		l.offer.peer, l.series.peer = "", ""
+		l.peerOffer.peer, l.replySeries.peer = "", ""
 		l.backoff = min(max(2*l.backoff, time.Second), time.Minute)
 		l.nextPullAt = now.Add(l.backoff)
 		return nil

@@ -337,7 +337,7 @@ func (h *history) sendMaliciousMessage() {
 	h.tracef("%s forges: %s", x.name, strings.TrimSpace(formatEntries(list[:1])))
 	b := binary.BigEndian.AppendUint64(appendString(appendHeader(nil, kindRecords), x.name), list[0].Epoch)
 	b = binary.AppendUvarint(binary.AppendUvarint(b, unixMillis(now)), list[len(list)-1].Seq)
-	w := runWriter{buf: b}
+	w := recordWriter{buf: b}
 	w.start(list[0].Seq-1, list[0].Stamp)
 	for i := range list {
 		if !w.add(&list[i], MaxDatagram) {

@@ -7,7 +7,7 @@ type Stats struct {
 	Sent, SentBytes         uint64 // messages passed to the network, and their total size
 	Received, ReceivedBytes uint64
 	Unsent                  uint64 // messages that the network did not accept
-	Dropped                 uint64 // bursts too large to push at once, and requests left unanswered
+	Dropped                 uint64 // bursts too large to push at once, and requests over the reply rate limit
 	Merged                  uint64 // entries of other nodes that were merged into the table
 	Early                   uint64 // merged entries whose HLC timestamps were in the future
 	Refused                 uint64 // rejected entries, epochs and sequence number jumps
@@ -22,7 +22,7 @@ type Stats struct {
 	Evidence                int    // evidence records currently stored
 
 	Offset  time.Duration // median of the members' clocks minus the local clock
-	Muted   string        // why this node publishes no new entries, or empty if it does
+	Muted   string        // why this node withholds new entries from its peers; normally empty
 	Origins []OriginStats
 	Alarms  []Alarm
 }
@@ -31,7 +31,7 @@ type Stats struct {
 type OriginStats struct {
 	Origin    string
 	Epoch     uint64
-	Live      int    // entries in the table
+	Live      int    // number of this origin's and epoch's entries in the block table
 	Top       uint64 // highest sequence number that any node has announced
 	Lag       uint64 // entries that this node lacks and a peer probably has
 	Suspended bool
@@ -72,7 +72,7 @@ func (n *Node) Stats() Stats {
 	s, now := n.stats, n.opts.Clock()
 	s.Offset, s.Muted = n.clock.offset, n.clock.muteReason
 	n.evidence.mu.Lock()
-	s.Evidence, s.EvidenceDropped = len(n.evidence.records)-n.evidence.freeCount, n.evidence.dropped
+	s.Evidence, s.EvidenceDropped = len(n.evidence.records)-n.evidence.freeCount, n.evidence.droppedCount
 	n.evidence.mu.Unlock()
 	suspended := map[string]bool{}
 	for _, name := range n.table.Suspended() {

@@ -69,10 +69,10 @@ const (
 
 // These are the size limits of the wire format, in bytes.
 const (
-	MaxDatagram     = 1200      // the largest message that is sent as a datagram
-	MaxMessage      = 512 << 10 // the largest message
+	MaxDatagram     = 1200      // size of the largest message that is sent as a datagram
+	MaxMessage      = 512 << 10 // size of the largest message of any kind
 	maxDigest       = 8 << 10
-	maxChunkSize    = 256 << 10 // size limit of a reply or bundle
+	maxChunkSize    = 256 << 10 // size limit of a pull reply or a bundle of pushed messages
 	maxSignatureLen = 64
 	maxNameLen      = 255
 )
@@ -86,8 +86,8 @@ var (
 
 func appendHeader(b []byte, kind byte) []byte { return append(b, WireMin, kind, 0) }
 
-// withVersion returns msg with its version byte set to one that the receiver supports. So far, nothing else needs
-// converting: later versions only add kinds of messages and records, which earlier versions skip and count.
+// withVersion returns msg with its version byte set to one that the receiver supports. The body needs no conversion,
+// because later versions only add kinds of messages and records, which earlier versions skip and count.
 func withVersion(msg []byte, version uint32) []byte {
 	if version < WireMin || msg[0] == byte(version) {
 		return msg
@@ -115,8 +115,8 @@ func appendRanges(b []byte, s rangeSet) []byte {
 
 func unixMillis(t time.Time) uint64 { return uint64(max(0, t.UnixMilli())) }
 
-// runWriter appends records to a message.
-type runWriter struct {
+// recordWriter appends records to a message.
+type recordWriter struct {
 	buf           []byte
 	prevSeq       uint64
 	prevTimestamp block.Stamp
@@ -126,7 +126,7 @@ type runWriter struct {
 }
 
 // start begins a run of records. Their sequence numbers and timestamps are delta-encoded, starting from seq and stamp.
-func (w *runWriter) start(seq uint64, stamp block.Stamp) {
+func (w *recordWriter) start(seq uint64, stamp block.Stamp) {
 	w.prevSeq, w.prevTimestamp, w.count = seq, stamp, 0
 	w.buf = binary.AppendUvarint(w.buf, seq)
 	w.buf = binary.BigEndian.AppendUint64(w.buf, uint64(stamp))
@@ -140,7 +140,7 @@ const (
 
 // add appends e, whose sequence number must exceed the previous one. It returns false if the message would exceed limit
 // bytes.
-func (w *runWriter) add(e *block.Entry, limit int) bool {
+func (w *recordWriter) add(e *block.Entry, limit int) bool {
 	r := binary.AppendUvarint(w.scratch[:0], e.Seq-w.prevSeq)
 	r = binary.AppendVarint(r, int64(e.Stamp>>16)-int64(w.prevTimestamp>>16))
 	r = binary.AppendUvarint(r, uint64(e.Stamp&0xffff))
@@ -326,17 +326,17 @@ type recordRun struct {
 	knownCount      int      // number of records skipped because they are already known
 }
 
-// runPool recycles recordRun buffers. Allocating one per message would take as long as merging the message.
-var runPool = sync.Pool{New: func() any { return new(recordRun) }}
+// recordRunPool recycles recordRun buffers. Allocating one per message would take as long as merging the message.
+var recordRunPool = sync.Pool{New: func() any { return new(recordRun) }}
 
 func (r *recordRun) release() {
 	*r = recordRun{entries: r.entries[:0]}
-	runPool.Put(r)
+	recordRunPool.Put(r)
 }
 
-// readRun decodes records up to the end of the message. It skips those whose sequence numbers are in known.
-func (r *reader) readRun(origin string, epoch uint64, known rangeSet) *recordRun {
-	t := runPool.Get().(*recordRun)
+// readRecords decodes records up to the end of the message. It skips those whose sequence numbers are in known.
+func (r *reader) readRecords(origin string, epoch uint64, known rangeSet) *recordRun {
+	t := recordRunPool.Get().(*recordRun)
 	seq, stamp := r.readUvarint(), block.Stamp(r.readUint64())
 	var grounds block.Grounds
 	for !r.failed && len(r.buf) > 0 {
@@ -367,9 +367,9 @@ func (r *reader) readRun(origin string, epoch uint64, known rangeSet) *recordRun
 	return t
 }
 
-// readRecord decodes the remainder of one record. It returns false if the record may need a later protocol version.
-// last holds the evidence summary of the previous record. Most records of a run have the same summary, so reusing it
-// avoids allocations.
+// readRecord decodes the fields of a record that follow its sequence number and timestamp. It returns false if the
+// record may need a later protocol version. The last argument points to the evidence summary of the previous record.
+// Most records in a message have the same summary, so reusing it avoids allocations.
 func (r *reader) readRecord(e *block.Entry, last *block.Grounds) bool {
 	head, cs := r.readUint8(), r.readUint8()
 	e.Kind, e.Cause, e.Scope = block.Kind(head&7), block.Cause(cs&15), block.Scope(cs>>4&3)
@@ -399,7 +399,8 @@ func (r *reader) readRecord(e *block.Entry, last *block.Grounds) bool {
 		e.List = uint16(list)
 	}
 	if len(r.buf) > 0 && e.Automatic() && e.List == 0 {
-		if n := int(r.readUint8()); n <= min(len(r.buf), block.MaxGrounds) { // a longer field belongs to a later version
+		// Data longer than block.MaxGrounds is not an evidence summary but a field of a later version.
+		if n := int(r.readUint8()); n <= min(len(r.buf), block.MaxGrounds) {
 			if b := r.readBytes(n); string(b) != string(*last) {
 				*last = block.Grounds(b)
 			}

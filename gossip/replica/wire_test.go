@@ -51,7 +51,7 @@ func recordsMessage(list []block.Entry) []byte {
 	b := appendString(appendHeader(nil, kindRecords), list[0].Origin)
 	b = binary.BigEndian.AppendUint64(b, list[0].Epoch)
 	b = binary.AppendUvarint(binary.AppendUvarint(b, unixMillis(simStart)), list[len(list)-1].Seq)
-	w := runWriter{buf: b}
+	w := recordWriter{buf: b}
 	w.start(list[0].Seq-1, list[0].Stamp)
 	for i := range list {
 		if !w.add(&list[i], MaxDatagram) {
@@ -149,7 +149,7 @@ func TestRecordsRoundTrip(t *testing.T) {
 		t.Fatal(kind, err)
 	}
 	origin, epoch, at, top := r.readName(), r.readUint64(), r.readTime(), r.readUvarint()
-	decoded := r.readRun(origin, epoch, nil)
+	decoded := r.readRecords(origin, epoch, nil)
 	got, unknown := decoded.entries, decoded.unsupportedSeqs
 	if r.failed || len(unknown) > 0 || origin != "mx1" || !at.Equal(simStart) || top != 301 {
 		t.Fatal(r.failed, unknown, origin, at, top)
@@ -213,7 +213,7 @@ func TestUnknownMessagesAndRecordsAreSkipped(t *testing.T) {
 	b := appendString(appendHeader(nil, kindRecords), "mx1")
 	b = binary.BigEndian.AppendUint64(b, list[0].Epoch)
 	b = binary.AppendUvarint(binary.AppendUvarint(b, unixMillis(simStart)), 5)
-	w := runWriter{buf: b}
+	w := recordWriter{buf: b}
 	w.start(0, list[0].Stamp)
 	w.add(&list[0], MaxDatagram)
 	w.buf = append(w.buf, 6, 1, 0, 5, 7, 0xaa, 0xbb)
@@ -316,7 +316,7 @@ func FuzzReceive(f *testing.F) {
 	withSummary[1].Grounds = typicalSummary
 	summaryRequest := appendRanges(binary.BigEndian.AppendUint64(appendString(appendHeader(nil, kindSummaryRequest), "mx1"), withSummary[0].Epoch), rangeSet{{1, 2}})
 	summaryReply := appendRanges(binary.BigEndian.AppendUint64(appendString(appendHeader(nil, kindSummaryReply), "mx1"), withSummary[0].Epoch), rangeSet{{1, 2}})
-	w := runWriter{buf: summaryReply}
+	w := recordWriter{buf: summaryReply}
 	w.start(0, withSummary[0].Stamp)
 	w.add(&withSummary[1], MaxDatagram)
 	f.Add(recordsMessage(withSummary), summaryRequest)

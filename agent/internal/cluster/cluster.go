@@ -41,10 +41,11 @@ const (
 	// ReplicaKey is the state file key under which the replication state is stored.
 	ReplicaKey = "replica"
 
-	tickInterval      = 250 * time.Millisecond // interval between calls of replica.Tick
-	publishDelay      = 25 * time.Millisecond  // new entries within this time are sent together
-	joinRetryInterval = 5 * time.Second        // delay before retrying to open the cluster port
-	leaveTimeout      = time.Second            // maximum wait for the peers when leaving the cluster
+	tickInterval = 250 * time.Millisecond // interval between calls of replica.Tick
+	// publishDelay is the minimum time between two batches of new entries that are sent to the peers.
+	publishDelay      = 25 * time.Millisecond
+	joinRetryInterval = 5 * time.Second // delay before retrying to open the cluster port
+	leaveTimeout      = time.Second     // maximum wait for the peers when leaving the cluster
 
 	// maxDatagramSize is the maximum datagram payload in bytes. With all headers and the longest node names, such a
 	// datagram fits the minimum MTU of IPv6 and of tunnels.
@@ -57,20 +58,20 @@ const (
 
 // Cluster connects this node to its peers. The replica and net fields are nil if no cluster is configured.
 type Cluster struct {
-	opts       Options
-	cfg        *config.Cluster
-	log        *slog.Logger
-	warnings   *health.Warnings
-	state      *store.Writer
-	evidence   *evidenceExchange
-	sockets    *fdstore.Sockets
-	replica    *replica.Node
-	net        *Transport
-	livePeers  atomic.Int32 // number of live peers at the last tick
-	newEntries wake.Signal  // signals that this node has new entries to send
-	// saved is the replication state that was last passed to the state file. It needs no lock, because only the state
-	// writer calls changedState.
-	saved []byte
+	opts          Options
+	cfg           *config.Cluster
+	log           *slog.Logger
+	warnings      *health.Warnings
+	state         *store.Writer
+	evidence      *evidenceExchange
+	sockets       *fdstore.Sockets
+	replica       *replica.Node
+	transport     *Transport
+	livePeerCount atomic.Int32 // number of live peers, updated every tickInterval
+	publishSignal wake.Signal  // signals that this node has new entries to send
+	// savedState is the replication state that was last passed to the state file. It needs no lock, because only the
+	// state writer calls changedState.
+	savedState []byte
 }
 
 // Transport implements replica.Net on top of the gossip layer. It has no peers until the cluster port is open.
@@ -119,7 +120,7 @@ type Options struct {
 	Known    *known.Sources
 	Warnings *health.Warnings
 	Log      *slog.Logger
-	// Accepted returns how much mail this host has recently accepted from a source.
+	// Accepted returns the volume of mail that this host has recently accepted from a source.
 	Accepted func(netip.Prefix) replica.MailVolume
 	// Senders returns the number of sources whose mail this host has accepted.
 	Senders func() int
@@ -135,8 +136,8 @@ type Options struct {
 	OnBulkBlock func()
 	// OnPeersChanged is called when the addresses of the peers have changed.
 	OnPeersChanged func()
-	// LoginFailures returns the logins that are attacked from many addresses, and MergeLoginFailures merges such a list
-	// from a peer.
+	// LoginFailures returns the accounts that are under distributed brute force on this host. MergeLoginFailures merges
+	// the corresponding list of a peer.
 	LoginFailures      func() []replica.LoginFailures
 	MergeLoginFailures func(member string, list []replica.LoginFailures)
 }
@@ -147,18 +148,18 @@ func New(o Options) (*Cluster, error) {
 	c := &Cluster{opts: o, sockets: o.Sockets, cfg: o.Config.Cluster, log: o.Log, warnings: o.Warnings, state: o.State}
 	c.evidence = newEvidenceExchange(c)
 	if c.cfg == nil {
-		c.state.Delete(ReplicaKey) // the state would be stale if the node rejoined a cluster
+		c.state.Delete(ReplicaKey) // the saved replication state would be stale in a later cluster
 		return c, nil
 	}
 	saved := c.state.TakeSaved(ReplicaKey)
 	var seed [16]byte
 	_, _ = cryptorand.Read(seed[:]) // crypto/rand.Read never fails
-	c.net, c.newEntries = &Transport{}, wake.New()
+	c.transport, c.publishSignal = &Transport{}, wake.New()
 	r := replica.Options{
-		Node: o.Node, Clock: time.Now, Net: c.net, Table: o.Table, State: saved, Datagram: maxDatagramSize,
+		Node: o.Node, Clock: time.Now, Net: c.transport, Table: o.Table, State: saved, Datagram: maxDatagramSize,
 		Rand:     rand.New(rand.NewPCG(binary.BigEndian.Uint64(seed[:]), binary.BigEndian.Uint64(seed[8:]))),
-		Accepted: o.Accepted, Senders: o.Senders, News: o.OnRemoteEntries, Heard: c.evidence.merge, Evidence: c.evidence.options(),
-		Known: c.knownSendersPart, HeardKnown: c.mergeKnownSenders, Guessed: o.LoginFailures, HeardGuessed: o.MergeLoginFailures,
+		Accepted: o.Accepted, Senders: o.Senders, News: o.OnRemoteEntries, Heard: c.evidence.handleUpdates, Evidence: c.evidence.options(),
+		Known: c.knownSendersShard, HeardKnown: c.mergeKnownSenders, Guessed: o.LoginFailures, HeardGuessed: o.MergeLoginFailures,
 	}
 	var err error
 	if c.replica, err = replica.New(r); err != nil && saved != nil {
@@ -173,19 +174,19 @@ func New(o Options) (*Cluster, error) {
 	return c, nil
 }
 
-// changedState returns the replication state for the next commit and reports whether it has changed. It must be called
-// before the table is drained for that commit.
+// changedState returns the replication state to write to the state file, and reports whether it has changed. It must be
+// called before the changes of the block table are collected for the same write.
 func (c *Cluster) changedState() ([]byte, bool) {
 	state := c.replica.State()
-	if slices.Equal(state, c.saved) {
+	if slices.Equal(state, c.savedState) {
 		return nil, false
 	}
-	c.saved = state
+	c.savedState = state
 	return state, true
 }
 
 // SchedulePublish arranges for new entries to be sent to the peers within publishDelay.
-func (c *Cluster) SchedulePublish() { c.newEntries.Notify() }
+func (c *Cluster) SchedulePublish() { c.publishSignal.Notify() }
 
 // RunReplication sends local entries to the peers and fetches missing entries from them until ctx is canceled.
 func (c *Cluster) RunReplication(ctx context.Context) {
@@ -201,9 +202,9 @@ func (c *Cluster) RunReplication(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
-			c.livePeers.Store(int32(len(c.net.Peers())))
+			c.livePeerCount.Store(int32(len(c.transport.Peers())))
 			c.replica.Tick(time.Now())
-		case <-c.newEntries:
+		case <-c.publishSignal:
 			// The first block of an attack is sent immediately. Later blocks are sent in batches.
 			if publish == nil {
 				publish = time.After(max(0, publishDelay-time.Since(last)))
@@ -217,14 +218,14 @@ func (c *Cluster) RunReplication(ctx context.Context) {
 
 // Query sends a request to a peer and waits for the response until ctx is canceled.
 func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byte, error) {
-	g := c.net.Gossip.Load()
+	g := c.transport.Gossip.Load()
 	if g == nil {
 		return nil, errors.New("this host is not connected to the cluster")
 	}
 	return g.Query(ctx, peer, request)
 }
 
-// A Responder handles a request that a peer sent with Query and returns the response.
+// A QueryHandler handles a request that a peer sent with Query and returns the response.
 type Responder = func(ctx context.Context, peer string, request []byte) []byte
 
 // RunMembership joins the cluster as soon as the key file and the port are usable, and leaves it when ctx is canceled.
@@ -252,7 +253,7 @@ func (c *Cluster) RunMembership(ctx context.Context, respond Responder) error {
 		g, err = gossip.Open(o)
 	}
 	c.warnings.Clear("cluster")
-	c.net.Gossip.Store(g)
+	c.transport.Gossip.Store(g)
 	c.log.Info("in the cluster", "node", cfg.Name, "address", g.Addr(), "peers", len(cfg.Peers))
 	c.opts.OnPeersChanged()
 	<-ctx.Done()
@@ -263,12 +264,12 @@ func (c *Cluster) RunMembership(ctx context.Context, respond Responder) error {
 	return g.Close()
 }
 
-// PeerRules returns the never-block rules for the addresses of the peers.
+// PeerRules returns allowlist rules that prevent the addresses of the peers from being blocked.
 func (c *Cluster) PeerRules() (list []block.Never) {
 	if c.replica == nil {
 		return nil
 	}
-	if g := c.net.Gossip.Load(); g != nil {
+	if g := c.transport.Gossip.Load(); g != nil {
 		for a, name := range g.Addrs() {
 			list = append(list, allowlist.PeerRule(a, name))
 		}
@@ -277,8 +278,9 @@ func (c *Cluster) PeerRules() (list []block.Never) {
 	return allowlist.PeerRules(c.cfg)
 }
 
-// knownSendersPart and mergeKnownSenders exchange the set of known senders with the peers.
-func (c *Cluster) knownSendersPart(n int) ([]netip.Addr, int) {
+// knownSendersShard returns shard n of this host's known senders, for sending to a peer, and the number of the next
+// shard.
+func (c *Cluster) knownSendersShard(n int) ([]netip.Addr, int) {
 	return c.opts.Known.LocalShard(n, c.opts.Table.TrustedNow(time.Now()))
 }
 func (c *Cluster) mergeKnownSenders(list []netip.Addr) {

@@ -9,17 +9,17 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// Confirm waits at most confirmTimeout. It polls the peers after firstConfirmPause and doubles the pause up to
-// maxConfirmPause.
+// Confirm waits at most confirmTimeout for the peers to acknowledge a change. The interval at which it polls them
+// doubles from minConfirmInterval to maxConfirmInterval.
 const (
-	confirmTimeout    = 3 * time.Second
-	firstConfirmPause = 20 * time.Millisecond
-	maxConfirmPause   = 400 * time.Millisecond
+	confirmTimeout     = 3 * time.Second
+	minConfirmInterval = 20 * time.Millisecond
+	maxConfirmInterval = 400 * time.Millisecond
 )
 
-// Confirm calls change and waits up to confirmTimeout until all live peers have acknowledged the resulting entries. The
-// result is nil if change fails or creates no entry, or if there is no cluster. Confirm implements
-// control.ConfirmAgent.
+// Confirm runs the function change, which modifies the block table, and waits up to confirmTimeout until all live peers
+// have acknowledged the new entries. The result is nil if the function fails or creates no entry, or if there is no
+// cluster. Confirm implements control.ConfirmAgent.
 func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Confirmation, error) {
 	if c.replica == nil {
 		return nil, change()
@@ -36,7 +36,7 @@ func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Co
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	confirmed := c.replica.Confirmed(from, to)
-	for pause := firstConfirmPause; len(confirmed) < len(c.net.Peers()) && ctx.Err() == nil; pause = min(2*pause, maxConfirmPause) {
+	for pause := minConfirmInterval; len(confirmed) < len(c.transport.Peers()) && ctx.Err() == nil; pause = min(2*pause, maxConfirmInterval) {
 		select {
 		case <-ctx.Done():
 		case <-time.After(pause):
@@ -61,7 +61,7 @@ func (c *Cluster) PeerNames() (names []string) {
 	if c.replica == nil {
 		return nil
 	}
-	g := c.net.Gossip.Load()
+	g := c.transport.Gossip.Load()
 	if g == nil {
 		return slices.DeleteFunc(slices.Clone(c.cfg.Peers), func(name string) bool { return name == c.opts.Node })
 	}

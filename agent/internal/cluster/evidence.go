@@ -21,27 +21,29 @@ import (
 // outdated recipients here but much accepted mail on other nodes.
 
 const (
-	replyTimeout       = 300 * time.Millisecond
-	verdictBatchWindow = 25 * time.Millisecond // sources due within this time are evaluated together
-	queryTTL           = 10 * time.Minute      // the peers are queried again after this time
-	maxQueriedSources  = 100_000
+	replyTimeout = 300 * time.Millisecond
+	// Delayed verdicts that become due within verdictBatchWindow of each other are evaluated together.
+	verdictBatchWindow = 25 * time.Millisecond
+	// queryTTL is the time after which the peers are queried about the same source again.
+	queryTTL          = 10 * time.Minute
+	maxQueriedSources = 100_000
 )
 
 // evidenceExchange exchanges evidence with the peers. It tracks the sources that the peers were queried about and the
 // verdicts that are waiting for replies.
 type evidenceExchange struct {
-	cluster        *Cluster
-	verdictDelayed wake.Signal // signals that a verdict is waiting for replies
+	cluster              *Cluster
+	delayedVerdictSignal wake.Signal // signals that a verdict is waiting for replies
 
 	// mu guards the fields below. It may be acquired with the scorer's lock held, but not the other way round.
-	mu        sync.Mutex
-	queriedAt map[netip.Prefix]time.Time // time of the last query about each source
-	waiting   map[netip.Prefix]struct{}
-	lastSweep time.Time
+	mu              sync.Mutex
+	queriedAt       map[netip.Prefix]time.Time // time of the last query about each source
+	awaitingReplies map[netip.Prefix]struct{}
+	lastSweep       time.Time
 }
 
 func newEvidenceExchange(c *Cluster) *evidenceExchange {
-	return &evidenceExchange{cluster: c, queriedAt: map[netip.Prefix]time.Time{}, waiting: map[netip.Prefix]struct{}{}, verdictDelayed: wake.New()}
+	return &evidenceExchange{cluster: c, queriedAt: map[netip.Prefix]time.Time{}, awaitingReplies: map[netip.Prefix]struct{}{}, delayedVerdictSignal: wake.New()}
 }
 
 // options returns the parameters that determine how much the evidence of peers counts on this node.
@@ -50,8 +52,8 @@ func (ex *evidenceExchange) options() replica.EvidenceOptions {
 	return replica.EvidenceOptions{Threshold: b.Threshold, HalfLife: b.HalfLife, Floor: uint32(max(1, b.Threshold/10))}
 }
 
-// sharedPrefix returns the prefix that identifies a source to the peers. ok is false if this node scores wider prefixes
-// than that.
+// sharedPrefix returns the prefix under which evidence about an address is exchanged with the peers. ok is false for an
+// IPv6 address if this node scores prefixes wider than /64, which the peers cannot use.
 func (ex *evidenceExchange) sharedPrefix(a netip.Addr) (p netip.Prefix, ok bool) {
 	if a.Is6() && ex.cluster.opts.Config.Block.IPv6Prefix < 64 {
 		return p, false
@@ -118,7 +120,7 @@ func (ex *evidenceExchange) recordQuery(p netip.Prefix, now time.Time) (at time.
 // ShouldDelayVerdict reports whether the verdict on a source must wait for replies from the peers. It is called by the
 // scorer.
 func (c *Cluster) ShouldDelayVerdict(source netip.Prefix, now time.Time) bool {
-	if c.replica == nil || c.livePeers.Load() == 0 {
+	if c.replica == nil || c.livePeerCount.Load() == 0 {
 		return false
 	}
 	h := c.evidence
@@ -131,9 +133,9 @@ func (c *Cluster) ShouldDelayVerdict(source netip.Prefix, now time.Time) bool {
 		return false
 	}
 	h.mu.Lock()
-	h.waiting[p] = struct{}{}
+	h.awaitingReplies[p] = struct{}{}
 	h.mu.Unlock()
-	h.verdictDelayed.Notify()
+	h.delayedVerdictSignal.Notify()
 	return true
 }
 
@@ -143,7 +145,7 @@ func (c *Cluster) RunDelayedVerdicts(ctx context.Context) {
 		return
 	}
 	next := func() (wait time.Duration) {
-		due, wait := c.evidence.popDue(time.Now())
+		due, wait := c.evidence.popDueSources(time.Now())
 		for _, p := range due {
 			c.opts.Reevaluate(p)
 		}
@@ -153,7 +155,7 @@ func (c *Cluster) RunDelayedVerdicts(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.evidence.verdictDelayed:
+		case <-c.evidence.delayedVerdictSignal:
 		}
 		for wait := next(); wait > 0; wait = next() {
 			select {
@@ -165,12 +167,12 @@ func (c *Cluster) RunDelayedVerdicts(ctx context.Context) {
 	}
 }
 
-// popDue removes and returns the sources whose wait has ended. It also returns the time until the next source is due,
-// or 0 if none is waiting.
-func (ex *evidenceExchange) popDue(now time.Time) (list []netip.Prefix, wait time.Duration) {
+// popDueSources removes and returns the sources that have waited replyTimeout for evidence from the peers. It also
+// returns the time until the next source is due, or 0 if none is waiting.
+func (ex *evidenceExchange) popDueSources(now time.Time) (list []netip.Prefix, wait time.Duration) {
 	ex.mu.Lock()
 	defer ex.mu.Unlock()
-	for p := range ex.waiting {
+	for p := range ex.awaitingReplies {
 		left := replyTimeout - now.Sub(ex.queriedAt[p])
 		if left > 0 && left <= replyTimeout {
 			if wait == 0 || left < wait {
@@ -178,7 +180,7 @@ func (ex *evidenceExchange) popDue(now time.Time) (list []netip.Prefix, wait tim
 			}
 			continue
 		}
-		delete(ex.waiting, p)
+		delete(ex.awaitingReplies, p)
 		list = append(list, p)
 	}
 	return list, wait
@@ -190,9 +192,9 @@ func (c *Cluster) RemoteEvidence(p netip.Prefix) (bad, good float64) {
 	return b, float64(g)
 }
 
-// merge processes evidence that has just arrived from peers: it replies where requested and evaluates each source
-// again.
-func (ex *evidenceExchange) merge(list []replica.EvidenceUpdate) {
+// handleUpdates processes evidence that has just arrived from peers. It replies with the local evidence where
+// requested, and evaluates each source again.
+func (ex *evidenceExchange) handleUpdates(list []replica.EvidenceUpdate) {
 	c, now := ex.cluster, time.Now()
 	for _, x := range list {
 		a := x.Source.Addr()

@@ -18,7 +18,7 @@ import (
 
 // This file implements control.ClusterAgent, which serves the cluster commands of mxshieldctl.
 
-// lagWarnThreshold is how long an entry of a peer may be missing before a warning is raised.
+// lagWarnThreshold is how long replication from a peer may lag before a warning is raised.
 const lagWarnThreshold = time.Minute
 
 // skewWarnThreshold is the clock difference between two nodes above which a warning is raised.
@@ -33,7 +33,7 @@ func (c *Cluster) Peers() control.Peers {
 	st := c.replica.Stats()
 	p.Muted = st.Muted
 	var offset time.Duration
-	if g := c.net.Gossip.Load(); g != nil {
+	if g := c.transport.Gossip.Load(); g != nil {
 		p.Addr, p.Encrypted = g.Addr().String(), c.cfg.KeyFile != ""
 		offset, _ = g.ClockOffset()
 		for _, m := range g.Members() {
@@ -72,7 +72,8 @@ func (c *Cluster) Peers() control.Peers {
 	return p
 }
 
-// findOrAddPeer returns the member of p with the given name. It adds a member if the node has left the cluster.
+// findOrAddPeer returns the member of p with the given name. If there is none, because that node has left the cluster,
+// it appends a placeholder.
 func findOrAddPeer(p *control.Peers, name string) *control.Peer {
 	i := slices.IndexFunc(p.Members, func(m control.Peer) bool { return m.Name == name && m.State != string(gossip.Unreached) })
 	if i < 0 {
@@ -239,7 +240,7 @@ func (c *Cluster) Gossip() (*gossip.Cluster, error) {
 	if c.replica == nil {
 		return nil, errNoCluster
 	}
-	g := c.net.Gossip.Load()
+	g := c.transport.Gossip.Load()
 	if g == nil {
 		return nil, &control.Error{Status: http.StatusConflict, Text: "this host is not in the cluster yet", Hint: "`mxshieldctl status` says why"}
 	}

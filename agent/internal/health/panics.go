@@ -17,8 +17,8 @@ import (
 type Panics struct {
 	log *slog.Logger
 
-	mu         sync.Mutex        // guards count; no other lock is taken while it is held
-	counts     map[string]uint64 // number of panics by kind of item being processed
+	mu         sync.Mutex        // guards the fields below; no other lock is taken while it is held
+	counts     map[string]uint64 // number of panics by kind of input, such as a log line
 	lastLogged time.Time
 }
 
@@ -36,7 +36,8 @@ func (p *Panics) Recover(what string, text []byte) {
 	}
 }
 
-// Guard calls f and recovers any panic in it. It isolates the caller from the callbacks of operator features.
+// Guard calls f and recovers any panic in it, so that a bug in an operator feature, such as notifications, does not
+// crash the caller.
 func (p *Panics) Guard(what string, f func()) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -64,7 +65,7 @@ func (p *Panics) Add(what string, now time.Time) (shouldLog bool) {
 	return shouldLog
 }
 
-// Counts returns the number of panics by kind of item, or nil if there were none.
+// Counts returns the number of recovered panics by kind of input, such as a log line, or nil if there were none.
 func (p *Panics) Counts() map[string]uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()

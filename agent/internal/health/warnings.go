@@ -18,11 +18,12 @@ import (
 type Warnings struct {
 	log *slog.Logger
 
-	mu          sync.Mutex // guards the fields below; no other lock is taken while it is held
-	warnings    map[string]string
-	lastLogged  map[string]time.Time // time at which each rate-limited message was last logged
-	lastSweep   time.Time            // time at which old entries were last removed from lastLogged
-	blockSecond int64                // Unix second to which blockCount applies
+	mu         sync.Mutex // guards the fields below; no other lock is taken while it is held
+	warnings   map[string]string
+	lastLogged map[string]time.Time // time at which each rate-limited message was last logged
+	lastSweep  time.Time            // time at which old entries were last removed from lastLogged
+	// blockSecond is the Unix second in which LogBlock was last called, and blockCount the number of calls in it.
+	blockSecond int64
 	blockCount  int
 }
 
@@ -75,7 +76,8 @@ func (w *Warnings) Check(key, text string, err error) {
 // Clear removes the warning with the given key.
 func (w *Warnings) Clear(key string) { w.Set(key, "", nil) }
 
-// WarnAll replaces all warnings whose keys start with prefix. The keys of all do not include the prefix.
+// WarnAll replaces all warnings whose keys start with prefix by those in the given map. The map's keys do not include
+// the prefix.
 func (w *Warnings) WarnAll(prefix string, all map[string]string) {
 	var stale []string
 	w.mu.Lock()
@@ -117,28 +119,28 @@ func (w *Warnings) ShouldLog(key string, interval time.Duration, now time.Time) 
 			maps.DeleteFunc(w.lastLogged, func(_ string, t time.Time) bool { return now.Sub(t) > time.Hour })
 		}
 		if len(w.lastLogged) >= maxTrackedMessages && strings.HasPrefix(key, "source ") {
-			return false // logging each of this many sources would only be noise
+			return false // with this many sources, a message about each would only be noise
 		}
 	}
 	w.lastLogged[key] = now
 	return true
 }
 
-// maxBlockLines is the number of blocks that are logged individually per second, so that a flood of attackers does not
-// flood the log.
-const maxBlockLines = 20
+// maxBlockLogsPerSecond is the number of blocks that are logged individually per second, so that a flood of attackers
+// does not flood the log.
+const maxBlockLogsPerSecond = 20
 
-// LogBlock logs a new block. Blocks beyond maxBlockLines per second are only counted and summarized.
+// LogBlock logs a new block. Blocks beyond maxBlockLogsPerSecond are only counted and summarized.
 func (w *Warnings) LogBlock(e block.Entry, evidence, rules string, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if s := now.Unix(); s != w.blockSecond {
-		if w.blockCount > maxBlockLines {
-			w.log.Info("blocked", "more", w.blockCount-maxBlockLines)
+		if w.blockCount > maxBlockLogsPerSecond {
+			w.log.Info("blocked", "more", w.blockCount-maxBlockLogsPerSecond)
 		}
 		w.blockSecond, w.blockCount = s, 0
 	}
-	if w.blockCount++; w.blockCount <= maxBlockLines {
+	if w.blockCount++; w.blockCount <= maxBlockLogsPerSecond {
 		w.log.Info("blocked", "prefix", e.Prefix, "cause", e.Cause, "scope", e.Scope, "until", e.Until, "evidence", evidence, "rules", rules)
 	}
 }

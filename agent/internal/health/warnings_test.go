@@ -54,11 +54,11 @@ func TestShouldLogLimitsRepeatsAndMemory(t *testing.T) {
 func TestLogBlockSummarizesAFlood(t *testing.T) {
 	var log strings.Builder
 	w, now := NewWarnings(slog.New(slog.NewTextHandler(&log, nil))), time.Now()
-	for range maxBlockLines + 7 {
+	for range maxBlockLogsPerSecond + 7 {
 		w.LogBlock(block.Entry{}, "", "", now)
 	}
 	w.LogBlock(block.Entry{}, "", "", now.Add(time.Second))
-	if n := strings.Count(log.String(), "\n"); n != maxBlockLines+2 || !strings.Contains(log.String(), "more=7") {
+	if n := strings.Count(log.String(), "\n"); n != maxBlockLogsPerSecond+2 || !strings.Contains(log.String(), "more=7") {
 		t.Errorf("%d lines:\n%s", n, log.String())
 	}
 }

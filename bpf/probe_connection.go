@@ -12,9 +12,9 @@ import (
 // slots, however few entries it holds.
 const maxProbeSources = 1 << 14
 
-// AllowProbe lets the next connection of a blocked source to an MX port reach the MTA, but no second concurrent one.
-// The permission ends after d, or when [Shield.Ignore] is called for the source. Like responder connections, it works
-// only while [Shield.Answering] is called regularly.
+// AllowProbe lets one connection from a blocked source to an MX port reach the MTA. Further concurrent connections are
+// still dropped. The permission ends after d, or when [Shield.Ignore] is called for the source. Like responder
+// connections, it works only while [Shield.Answering] is called regularly.
 func (s *Shield) AllowProbe(source netip.Addr, d time.Duration) error {
 	return s.withResponder(func(g *generation, now uint64) error {
 		key, until := sourceKey(source), now+s.toJiffies(d)
