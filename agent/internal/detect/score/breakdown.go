@@ -11,7 +11,7 @@ import (
 
 // This file itemizes scores by rule for display to operators.
 
-// Breakdowns holds the breakdown of each category, highest score first.
+// Breakdowns holds one itemized score for each abuse category, highest score first.
 type Breakdowns []Breakdown
 
 // A Breakdown itemizes the score of one category. Points is the sum of Initial, the points of all Rules, and Decayed.
@@ -49,7 +49,8 @@ func (s Breakdown) Describe() string {
 		}
 	}
 	if math.Round(s.Decayed) != 0 {
-		left := s.Points - s.Initial // recomputed so that the rounded numbers add up
+		// The decay is recomputed from the rounded points, so that the displayed numbers add up to the total.
+		left := s.Points - s.Initial
 		for _, i := range s.Rules {
 			left -= math.Round(i.Points)
 		}
@@ -58,22 +59,23 @@ func (s Breakdown) Describe() string {
 	return string(b)
 }
 
-// A snapshot is a copy of the state from which Breakdowns are computed. A verdict carries one, so that the breakdowns
-// are computed only on demand.
-type snapshot struct {
-	rules                   *[numRules]ruleDef // nil if the snapshot is empty
+// A scoreSnapshot is a copy of a source's scores and offence history. A verdict carries one, so that the per-rule
+// Breakdowns need to be computed only when they are displayed.
+type scoreSnapshot struct {
+	rules                   *[numRules]ruleDef // rule definitions; nil if the snapshot is empty
 	scores                  [numCategories]float32
 	dnsblPoints, peerPoints float32 // points from DNSBLs and from peers
 	complaintPoints         float32 // points from user complaints
-	reporters               uint32
-	ignoredCredit           float32 // cancels the other spam points if complaints alone decide the score
-	history                 offenceHistory
+	reporterCount           uint32
+	// ignoredCredit offsets the source's other spam points when user complaints alone determine its score.
+	ignoredCredit float32
+	history       offenceHistory
 }
 
-// addComplaints adds user complaints to the evidence. If alone is true, the complaints determine the spam score and all
-// other points are disregarded.
-func (e *Evidence) addComplaints(c *complaintRecord, points float64, alone bool) {
-	e.Counts[maillog.Complaint] = c.reporters
+// addComplaints adds user complaints to the evidence. If complaintsOnly is true, the complaints determine the spam
+// score and all other points are disregarded.
+func (e *Evidence) addComplaints(c *complaintRecord, points float64, complaintsOnly bool) {
+	e.Counts[maillog.Complaint] = c.reporterCount
 	last := timeFromUnix(c.updatedAt)
 	if e.First.IsZero() {
 		e.First = last
@@ -82,14 +84,14 @@ func (e *Evidence) addComplaints(c *complaintRecord, points float64, alone bool)
 		e.Last = last
 	}
 	x := &e.snapshot
-	x.complaintPoints, x.reporters = float32(points), c.reporters
-	if alone {
+	x.complaintPoints, x.reporterCount = float32(points), c.reporterCount
+	if complaintsOnly {
 		x.ignoredCredit, x.peerPoints = -x.scores[CategorySpam]-x.dnsblPoints, 0
 	}
 }
 
 // localPoints returns the score of a category including DNSBL listings and complaints, but excluding points from peers.
-func (s *snapshot) localPoints(c Category) float32 {
+func (s *scoreSnapshot) localPoints(c Category) float32 {
 	if c == CategorySpam {
 		return s.scores[c] + s.dnsblPoints + s.complaintPoints + s.ignoredCredit
 	}
@@ -97,7 +99,7 @@ func (s *snapshot) localPoints(c Category) float32 {
 }
 
 // highestCategory returns the category with the highest score, considering only categories up to and including last.
-func (s *snapshot) highestCategory(last Category) (best Category) {
+func (s *scoreSnapshot) highestCategory(last Category) (best Category) {
 	for c := range last + 1 {
 		if s.localPoints(c) > s.localPoints(best) {
 			best = c
@@ -106,9 +108,9 @@ func (s *snapshot) highestCategory(last Category) (best Category) {
 	return best
 }
 
-// peerPointsFor returns the points that peers add to category c. They apply only to the highest category other than
-// brute force.
-func (s *snapshot) peerPointsFor(c Category) float32 {
+// peerPointsFor returns the points that cluster peers add to category c. Peer points are added only to the source's
+// highest-scoring category, not counting brute force.
+func (s *scoreSnapshot) peerPointsFor(c Category) float32 {
 	if c == s.highestCategory(CategoryProtocol) && s.localPoints(c) > 0 {
 		return s.peerPoints
 	}
@@ -130,7 +132,7 @@ func (e *Evidence) Breakdowns() (all Breakdowns) {
 	return all
 }
 
-func (s *snapshot) breakdown(c Category) Breakdown {
+func (s *scoreSnapshot) breakdown(c Category) Breakdown {
 	points, left := float64(s.localPoints(c)+s.peerPointsFor(c)), float64(s.scores[c])-float64(s.history.initialScores[c])
 	sum := Breakdown{Category: c.String(), Initial: math.Round(float64(s.history.initialScores[c]))}
 	item := func(rule Rule, times uint32, points float64) {
@@ -146,7 +148,7 @@ func (s *snapshot) breakdown(c Category) Breakdown {
 		item(ruleDNSBLListed, 1, float64(s.dnsblPoints))
 	}
 	if c == CategorySpam && s.complaintPoints > 0 {
-		item(ruleComplaint, s.reporters, float64(s.complaintPoints))
+		item(ruleComplaint, s.reporterCount, float64(s.complaintPoints))
 		left += float64(s.ignoredCredit)
 	}
 	if points := s.peerPointsFor(c); points != 0 {

@@ -7,41 +7,47 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file scores complaints from local users about the mail of a source.
+// This file scores spam complaints from local users about the mail of a source.
 //
-// Complaint points are kept apart from the category scores. Users read their mail hours after it arrives, so complaints
-// count for a full day. Every message that draws a complaint was accepted, so a spammer that reaches many mailboxes has
-// a lot of credit. Complaints about an unknown source therefore ignore that credit. Complaints about a trusted source
-// add to other evidence, but never cause a block alone. A source is trusted if it is known from earlier days, or if few
-// of its messages draw a complaint.
+// Complaint points are stored separately from the category scores. Users read their mail hours after it arrives, so
+// complaints count for a full day.
+//
+// A source is trusted if it is a known sender from earlier days, or if few of its messages draw a complaint. Complaints
+// about a trusted source add to other evidence, but never cause a block alone. Complaints about any other source are
+// not offset by its credit for accepted mail, because a spammer that reaches many mailboxes has earned a lot of such
+// credit.
 
 // A complaintRecord summarizes the user complaints about one source.
 type complaintRecord struct {
-	reporters uint32
-	weight    float32 // multiplier for the points of the complaint rule
-	trusted   bool
-	updatedAt uint32 // time of the last complaint
+	reporterCount uint32
+	weight        float32 // multiplier for the points of the complaint rule
+	trusted       bool
+	updatedAt     uint32 // time of the last complaint
 }
 
 const (
-	complaintTTL               = 86400 // seconds for which complaints count after the last one
-	maxTrustedComplaintPenalty = 0.5   // cap on points for a trusted source, as a fraction of the threshold
+	// complaintTTL is how long the complaints about a source affect its score, in seconds after the latest complaint.
+	complaintTTL = 86400
+	// maxTrustedComplaintPenalty caps the points that complaints add to a trusted source, as a fraction of the block
+	// threshold.
+	maxTrustedComplaintPenalty = 0.5
 	maxComplaintSources        = 1 << 14
 
-	// messagesPerComplaint sets the complaint rate below which a source is trusted. A list server that moves to a new
-	// address sends thousands of messages on its first day, and some users always complain. Google's sender guidelines
-	// (2024) require a rate below 0.3%.
+	// messagesPerComplaint defines an acceptable complaint rate: a source that draws fewer than one complaint per 300
+	// messages is trusted. This protects a mailing list server that moves to a new address, sends thousands of messages
+	// on its first day, and inevitably draws a few complaints. Google's sender guidelines (2024) also require a rate
+	// below 0.3%.
 	messagesPerComplaint = 300
 )
 
 // complaintTable holds the sources that users have complained about within the last day.
 type complaintTable struct {
 	rules    *ruleSet
-	bySource map[key]complaintRecord
+	bySource map[sourceKey]complaintRecord
 }
 
 // lookup returns the complaints about a source at the given time, and the points that they add.
-func (t *complaintTable) lookup(k key, at uint32) (c complaintRecord, points float64) {
+func (t *complaintTable) lookup(k sourceKey, at uint32) (c complaintRecord, points float64) {
 	if len(t.bySource) == 0 {
 		return c, 0
 	}
@@ -57,13 +63,13 @@ func (t *complaintTable) lookup(k key, at uint32) (c complaintRecord, points flo
 }
 
 // set replaces the complaints about a source.
-func (t *complaintTable) set(k key, c complaintRecord) {
-	if c.reporters == 0 {
+func (t *complaintTable) set(k sourceKey, c complaintRecord) {
+	if c.reporterCount == 0 {
 		delete(t.bySource, k)
 		return
 	}
 	if t.bySource == nil {
-		t.bySource = map[key]complaintRecord{}
+		t.bySource = map[sourceKey]complaintRecord{}
 	}
 	if _, known := t.bySource[k]; !known && len(t.bySource) >= maxComplaintSources {
 		evictOldest(t.bySource, func(c complaintRecord) uint32 { return c.updatedAt })
@@ -72,15 +78,17 @@ func (t *complaintTable) set(k key, c complaintRecord) {
 }
 
 // SetComplaints sets the number of users who complained about a source within the last day, replacing the previous
-// value. weight is lower than reporters if some of the users complain about everything, and higher on a host with few
-// users. known indicates that the source is a known sender from earlier days. SetComplaints returns a verdict if the
-// source has reached the threshold.
-func (s *Scorer) SetComplaints(source netip.Addr, reporters int, weight float64, known bool, now time.Time) (v Verdict, ok bool) {
+// value. It returns a verdict if the source has reached the block threshold.
+//
+// The weight argument is the effective number of complaints. It is lower than reporters if some of the users complain
+// about everything, and higher on a host with few users. Set isKnownSender if the source is a known sender from earlier
+// days.
+func (s *Scorer) SetComplaints(source netip.Addr, reporters int, weight float64, isKnownSender bool, now time.Time) (v Verdict, ok bool) {
 	if !source.IsValid() {
 		return v, false
 	}
 	at, k := unixSeconds(now), s.keys.sourceKey(source)
-	trusted := known || int(s.site.volume.shareOf(k, at).fromSource) > reporters*messagesPerComplaint
+	trusted := isKnownSender || int(s.site.volume.shareOf(k, at).fromSource) > reporters*messagesPerComplaint
 	if trusted { // a few users must not outweigh the many who want the source's mail
 		weight = min(weight, float64(reporters))
 	}
@@ -95,7 +103,7 @@ func (s *Scorer) SetComplaints(source netip.Addr, reporters int, weight float64,
 }
 
 // categoryPoints returns the score of a category, including the points from complaints and DNSBL listings.
-func (s *Scorer) categoryPoints(k key, r *record, c Category) float64 {
+func (s *Scorer) categoryPoints(k sourceKey, r *sourceRecord, c Category) float64 {
 	points := r.categoryPoints(c)
 	if c == CategorySpam {
 		_, more := s.complaints.lookup(k, r.updatedAt)
@@ -104,9 +112,9 @@ func (s *Scorer) categoryPoints(k key, r *record, c Category) float64 {
 	return points
 }
 
-// untrustedComplaintPoints returns the points from complaints about an untrusted source. They count regardless of the
-// source's credit.
-func (s *Scorer) untrustedComplaintPoints(k key, r *record) float64 {
+// untrustedComplaintPoints returns the points from complaints about a source, or 0 if the source is trusted. Credit for
+// accepted mail does not offset these points.
+func (s *Scorer) untrustedComplaintPoints(k sourceKey, r *sourceRecord) float64 {
 	if c, points := s.complaints.lookup(k, r.updatedAt); !c.trusted {
 		return points
 	}
@@ -114,7 +122,7 @@ func (s *Scorer) untrustedComplaintPoints(k key, r *record) float64 {
 }
 
 // blockCause returns the cause to record for a block in category c.
-func (s *Scorer) blockCause(k key, r *record, hist *offenceHistory, c Category) block.Cause {
+func (s *Scorer) blockCause(k sourceKey, r *sourceRecord, hist *offenceHistory, c Category) block.Cause {
 	if _, points := s.complaints.lookup(k, r.updatedAt); c == CategorySpam && points > 0 && points >= r.categoryPoints(CategorySpam) {
 		return block.Complaint
 	}

@@ -8,9 +8,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// TestMassMailingCreatesFewFalseCorrespondents checks that a local user who writes to hundreds of thousands of hosts
+// TestMassMailingRarelyMarksHostsAsCorrespondents checks that a local user who writes to hundreds of thousands of hosts
 // causes hardly any false positives in the Bloom filter of correspondents.
-func TestMassMailingCreatesFewFalseCorrespondents(t *testing.T) {
+func TestMassMailingRarelyMarksHostsAsCorrespondents(t *testing.T) {
 	x := newServer()
 	for i := range 200_000 {
 		a := netip.AddrFrom4([4]byte{20, byte(i >> 16), byte(i >> 8), byte(i)})
@@ -27,9 +27,9 @@ func TestMassMailingCreatesFewFalseCorrespondents(t *testing.T) {
 	}
 }
 
-// TestCorrespondentMayUseStaleRecipients checks that a host to which three local users wrote on three days may send to
-// many unknown recipients, and that a host cannot gain this status by its own actions.
-func TestCorrespondentMayUseStaleRecipients(t *testing.T) {
+// TestHostThatLocalUsersMailIsNotBlockedForStaleRecipients checks that a host to which three local users wrote on three
+// days may send to many unknown recipients, and that a host cannot gain this status by its own actions.
+func TestHostThatLocalUsersMailIsNotBlockedForStaleRecipients(t *testing.T) {
 	const day = 24 * time.Hour
 	for name, c := range map[string]struct {
 		before func(x *server)

@@ -10,7 +10,7 @@ import (
 
 // observeCredit records an event that lowers the score of its source. Mail submitted by authenticated users earns no
 // credit, and its recipients are not treated as local.
-func (s *Scorer) observeCredit(k key, h uint64, e *maillog.Event, at, now uint32) {
+func (s *Scorer) observeCredit(k sourceKey, h uint64, e *maillog.Event, at, now uint32) {
 	if e.Submission && e.Kind != maillog.AuthSuccess {
 		return
 	}
@@ -28,7 +28,7 @@ func (s *Scorer) observeCredit(k key, h uint64, e *maillog.Event, at, now uint32
 	slot, r, _ := s.sources.getOrCreate(k, h, at, true)
 	decayFactor := s.rules.creditDecay.factor(s.rules.decay(r, at, now))
 	hadLogin := r.flags&flagLoginToday != 0
-	s.firstOfDay = r.markFirstOfDay(e, at)
+	s.lastEventWasFirstOfDay = r.markFirstOfDay(e, at)
 	s.site.recordLegitimate(k, e, at)
 	hist := s.sources.history(slot, h, r)
 	if e.Kind == maillog.AuthSuccess {
@@ -46,8 +46,8 @@ func (s *Scorer) observeCredit(k key, h uint64, e *maillog.Event, at, now uint32
 }
 
 // revokeCredit cancels the credit for a message that was rejected or discarded after it was accepted. See
-// maillog.Event.Undone.
-func (s *Scorer) revokeCredit(k key, h uint64, at, now uint32) {
+// maillog.Event.RevokesDelivery.
+func (s *Scorer) revokeCredit(k sourceKey, h uint64, at, now uint32) {
 	s.site.volume.removeMessage(k, at, now)
 	if _, slot, ok := s.sources.find(k, h); ok {
 		r := s.sources.recordAt(slot)
@@ -57,21 +57,21 @@ func (s *Scorer) revokeCredit(k key, h uint64, at, now uint32) {
 	}
 }
 
-// creditMail gives credit for count accepted messages. Up to maxAdvanceCredits messages whose recipients are not yet
-// logged receive full credit immediately.
-func (rs *ruleSet) creditMail(r *record, hist *offenceHistory, count int, decayFactor float64) {
+// creditMail lowers a source's scores for count accepted messages. Their recipients are logged later, so full credit is
+// given in advance, but for at most maxAdvanceCredits outstanding messages. Further messages earn less.
+func (rs *ruleSet) creditMail(r *sourceRecord, hist *offenceHistory, count int, decayFactor float64) {
 	rs.forgiveViolations(r, hist)
 	r.clearFloor(CategoryProtocol)
 	n := float64(count)
-	full := min(n, max(0, maxAdvanceCredits-float64(r.unresolvedMail)))
-	rs.apply(r, hist, ruleAccepted, full, decayFactor)
-	rs.apply(r, hist, ruleAcceptedUnresolved, n-full, decayFactor)
-	r.unresolvedMail = uint8(min(math.MaxUint8, float64(r.unresolvedMail)+n))
+	full := min(n, max(0, maxAdvanceCredits-float64(r.mailAwaitingRecipient)))
+	rs.applyRule(r, hist, ruleMessageAccepted, full, decayFactor)
+	rs.applyRule(r, hist, ruleAcceptedAwaitingRecipient, n-full, decayFactor)
+	r.mailAwaitingRecipient = uint8(min(math.MaxUint8, float64(r.mailAwaitingRecipient)+n))
 }
 
-// forgiveViolations removes points for earlier protocol violations. If the MTA accepted a message despite them, they
-// were not an attack.
-func (rs *ruleSet) forgiveViolations(r *record, hist *offenceHistory) {
+// forgiveViolations removes a source's points for earlier protocol violations. It is called when the MTA accepts a
+// message from the source, which suggests that the violations were not an attack.
+func (rs *ruleSet) forgiveViolations(r *sourceRecord, hist *offenceHistory) {
 	if hist == nil || r.scores[CategoryProtocol] <= 0 {
 		return
 	}
@@ -80,39 +80,39 @@ func (rs *ruleSet) forgiveViolations(r *record, hist *offenceHistory) {
 		left += rs.defs[rule].points[CategoryProtocol] * float32(hist.ruleCounts[rule])
 	}
 	if off := min(left, r.scores[CategoryProtocol], maxForgivenPerMessage); off >= 1 {
-		rs.apply(r, hist, ruleViolationForgiven, float64(off), 1)
+		rs.applyRule(r, hist, ruleViolationForgiven, float64(off), 1)
 	}
 }
 
-// creditRecipient records that a message was delivered to a recipient. If the message received its credit in advance
-// (see maxAdvanceCredits) and the recipient is not new, it reduces that credit.
-func (rs *ruleSet) creditRecipient(r *record, hist *offenceHistory, e *maillog.Event, decayFactor float64) {
-	isNew, hadLess, same := r.addRecipient(e), r.unresolvedMail > maxAdvanceCredits, ruleSameRecipient
+// creditRecipient adjusts a source's credit when one of its messages is delivered to a recipient. A new recipient earns
+// credit, unless creditMail already gave it in advance. A repeated recipient cancels most or all of the advance credit.
+func (rs *ruleSet) creditRecipient(r *sourceRecord, hist *offenceHistory, e *maillog.Event, decayFactor float64) {
+	isNew, hadLess, same := r.addRecipient(e), r.mailAwaitingRecipient > maxAdvanceCredits, ruleSameRecipient
 	if r.recipients.Len() >= minRegularRecipientBits {
 		same = ruleRegularRecipient
 	}
 	switch {
-	case isNew && (hadLess || r.unresolvedMail == 0):
-		rs.apply(r, hist, ruleNewRecipient, 1, decayFactor)
-	case isNew || r.unresolvedMail == 0:
+	case isNew && (hadLess || r.mailAwaitingRecipient == 0):
+		rs.applyRule(r, hist, ruleNewRecipient, 1, decayFactor)
+	case isNew || r.mailAwaitingRecipient == 0:
 	case hadLess:
-		rs.apply(r, hist, ruleRecipientLoggedLate, 1, decayFactor)
+		rs.applyRule(r, hist, ruleRecipientLoggedLate, 1, decayFactor)
 	default:
-		rs.apply(r, hist, same, 1, decayFactor)
+		rs.applyRule(r, hist, same, 1, decayFactor)
 	}
-	r.unresolvedMail -= min(1, r.unresolvedMail)
+	r.mailAwaitingRecipient -= min(1, r.mailAwaitingRecipient)
 }
 
 // revokeCredit cancels the credit for one accepted message.
-func (rs *ruleSet) revokeCredit(r *record, hist *offenceHistory) {
+func (rs *ruleSet) revokeCredit(r *sourceRecord, hist *offenceHistory) {
 	switch {
-	case r.unresolvedMail > maxAdvanceCredits:
-		rs.apply(r, hist, ruleRecipientLoggedLate, 1, 1)
+	case r.mailAwaitingRecipient > maxAdvanceCredits:
+		rs.applyRule(r, hist, ruleRecipientLoggedLate, 1, 1)
 		fallthrough
-	case r.unresolvedMail == 0:
-		r.add(CategorySpam, -float64(rs.defs[ruleAccepted].points[CategorySpam]))
+	case r.mailAwaitingRecipient == 0:
+		r.addPoints(CategorySpam, -float64(rs.defs[ruleMessageAccepted].points[CategorySpam]))
 	default:
-		rs.apply(r, hist, ruleCreditRevoked, 1, 1)
+		rs.applyRule(r, hist, ruleCreditRevoked, 1, 1)
 	}
-	r.unresolvedMail -= min(1, r.unresolvedMail)
+	r.mailAwaitingRecipient -= min(1, r.mailAwaitingRecipient)
 }

@@ -2,62 +2,67 @@ package score
 
 import "math"
 
-// Penalties halve every 90 minutes, so a client that pauses between attempts would never reach the threshold. Two kinds
-// of attempt are therefore remembered for weeks: a failed login under a new name, and AUTH from an unknown client where
-// it is not offered. Their points raise a floor below which the score does not decay.
+// Penalties halve every 90 minutes, so a client that pauses between attempts would never reach the block threshold. Two
+// kinds of attempt are therefore remembered for weeks: a failed login under a new login name, and an AUTH command from
+// an unknown client on a port that does not offer AUTH. Their points raise a floor, which is a level below which the
+// score does not decay.
 //
-// A floor is stored as a percentage of the threshold, and never raises a score. Repeated failures do not raise the
-// floor, so it brings a device with an outdated password no closer to a block.
+// A floor is stored as a percentage of the threshold, and never raises a score. Repeated failures under the same name
+// do not raise the floor, so a device with an outdated password does not drift towards a block.
 
 const (
-	// maxFloor is just below the threshold, so that a block always requires a new offence.
-	maxFloor = 99
+	// maxDecayFloor is the highest level at which a score can stop decaying, in percent of the block threshold. It is
+	// below 100, so that a block always requires a new offence.
+	maxDecayFloor = 99
 
-	floorDecayPerDay = 2 // percentage points by which a floor drops each day
+	// floorDecayPerDay is how much the lower bound of a score drops each day, in percent of the block threshold.
+	floorDecayPerDay = 2
 
-	// floorAfterBlock keeps the floor above maxFloor for 15 days, which covers the longest block and a week after it.
+	// floorAfterBlock is the decay floor that a source gets when it is blocked, in percent of the block threshold. It
+	// takes 15 days to drop to maxDecayFloor, which covers the longest block and the following week.
 	floorAfterBlock = 130
 
-	// floorAfterShortBlock is the floor after a block by a new installation, which may not know the source's users yet.
-	// A failure under a new login name causes another block, but a repeated name does not.
+	// floorAfterShortBlock replaces floorAfterBlock on a new installation, which may not know yet that legitimate users
+	// log in from the source. At 90% of the block threshold, a failure under a new login name causes another block, but
+	// a failure under a repeated name does not.
 	floorAfterShortBlock = 90
 )
 
-// floor returns the points below which the score of category c does not decay.
-func (rs *ruleSet) floor(r *record, c Category) float32 {
+// decayFloor returns the points below which the score of category c does not decay.
+func (rs *ruleSet) decayFloor(r *sourceRecord, c Category) float32 {
 	if c < CategoryProtocol {
 		return 0
 	}
-	return float32(min(r.floors[c-CategoryProtocol], maxFloor)) * float32(rs.cfg.Threshold) / 100
+	return float32(min(r.decayFloorPercent[c-CategoryProtocol], maxDecayFloor)) * float32(rs.cfg.Threshold) / 100
 }
 
-// moveFloor moves the floor of category c by the points that were just added to its score or subtracted from it. The
-// part of a penalty that was offset by credit does not raise the floor.
-func (rs *ruleSet) moveFloor(r *record, c Category, points float32) {
+// moveFloor raises or lowers the decay floor of category c by the points that were just applied to its score. The floor
+// is capped at the score, so a penalty that was offset by credit does not raise it.
+func (rs *ruleSet) moveFloor(r *sourceRecord, c Category, points float32) {
 	percent := func(p float32) float64 { return math.Ceil(float64(p) * 100 / rs.cfg.Threshold) }
-	f := &r.floors[c-CategoryProtocol]
+	f := &r.decayFloorPercent[c-CategoryProtocol]
 	*f = uint8(max(0, min(float64(*f)+percent(points), percent(r.scores[c]), floorAfterBlock)))
 }
 
-func (r *record) clearFloor(c Category) { r.floors[c-CategoryProtocol] = 0 }
+func (r *sourceRecord) clearFloor(c Category) { r.decayFloorPercent[c-CategoryProtocol] = 0 }
 
-// decayFloors lowers the floors by the decay for the given number of days.
-func (r *record) decayFloors(days uint32) {
-	for i, f := range r.floors {
-		r.floors[i] = f - uint8(min(uint32(f), days*floorDecayPerDay))
+// decayFloors lowers the source's decay floors by floorDecayPerDay for each elapsed day.
+func (r *sourceRecord) decayFloors(days uint32) {
+	for i, f := range r.decayFloorPercent {
+		r.decayFloorPercent[i] = f - uint8(min(uint32(f), days*floorDecayPerDay))
 	}
 }
 
-// setFloorsAfterBlock sets the floors of a source that was just blocked. A source without users is blocked again at its
-// first attempt after the block expires. A source with users starts from zero, because a misconfigured device would
-// otherwise lock them out again before they can log in.
-func (rs *ruleSet) setFloorsAfterBlock(r *record, hasUsers, shortened bool) {
+// setFloorsAfterBlock sets the decay floors of a source that was just blocked. If no users log in from the source, the
+// floors are set so high that its first attempt after the block expires blocks it again. Otherwise they are cleared, so
+// that one misconfigured device cannot lock the users out again before they can log in.
+func (rs *ruleSet) setFloorsAfterBlock(r *sourceRecord, hasUsers, shortened bool) {
 	if hasUsers {
-		r.floors = [2]uint8{}
+		r.decayFloorPercent = [2]uint8{}
 		return
 	}
 	for c := CategoryProtocol; c <= CategoryBruteForce; c++ {
-		if f := &r.floors[c-CategoryProtocol]; rs.reachesThreshold(float64(r.scores[c])) && (c == CategoryBruteForce || *f > 0) {
+		if f := &r.decayFloorPercent[c-CategoryProtocol]; rs.reachesThreshold(float64(r.scores[c])) && (c == CategoryBruteForce || *f > 0) {
 			if *f = floorAfterBlock; shortened {
 				*f = floorAfterShortBlock
 			}

@@ -10,7 +10,7 @@ import (
 
 const day = 24 * time.Hour
 
-func TestFirstLoginFailureAfterExpiryBlocksAgain(t *testing.T) {
+func TestAttackerIsReblockedByOneFailedLoginAfterBlockExpires(t *testing.T) {
 	names := func(x *server) { x.emit(maillog.AuthFailure, 1, 0) }
 	oneName := func(x *server) { x.login(1, false) }
 	nameless := func(x *server) { x.login(0, false) }
@@ -69,7 +69,7 @@ func TestSlowBruteForceRespectsConfiguredThreshold(t *testing.T) {
 	}
 }
 
-func TestNewInstallationDoesNotDoubleBlocks(t *testing.T) {
+func TestNewInstallationDoesNotDoubleBlockDuration(t *testing.T) {
 	x := newServer()
 	x.SetInstallTime(t0)
 	x.emit(maillog.AuthFailure, 4*24*3, 20*time.Minute)
@@ -88,7 +88,7 @@ func TestNewInstallationDoesNotDoubleBlocks(t *testing.T) {
 	}
 }
 
-func TestEvidenceCountsDistinctNames(t *testing.T) {
+func TestEvidenceCountsDistinctLoginNames(t *testing.T) {
 	x := newServer()
 	x.repeat(1000, 10*time.Minute, func(i int) { x.login(1+i%84, false) })
 	if a, _ := x.Lookup(src, x.now); a.Evidence.LoginNames != 84 {
@@ -96,17 +96,17 @@ func TestEvidenceCountsDistinctNames(t *testing.T) {
 	}
 }
 
-func TestRepeatedLoginNameIsToleratedWhenFilterIsFull(t *testing.T) {
+func TestRepeatedLoginNameIsToleratedWhenBloomFilterIsFull(t *testing.T) {
 	x := newServer()
-	x.site.rejected.advance(unixSeconds(t0))
-	g := &x.site.rejected.gens[0]
+	x.site.rejectedNames.rotateIfDue(unixSeconds(t0))
+	g := &x.site.rejectedNames.generations[0]
 	for range maxRecentLayers {
 		g.Layers = append(g.Layers, make([]uint64, 1))
 	}
 	g.Keys = 64
 	x.repeat(200, 5*time.Minute, func(int) { x.login(1, false) })
-	if !x.site.rejected.isFull() || len(x.blocks) > 0 {
-		t.Errorf("full: %v; %s", x.site.rejected.isFull(), x.explain())
+	if !x.site.rejectedNames.isFull() || len(x.blocks) > 0 {
+		t.Errorf("full: %v; %s", x.site.rejectedNames.isFull(), x.explain())
 	}
 }
 
@@ -129,7 +129,7 @@ func TestPasswordSprayingBlocksNetwork(t *testing.T) {
 	}
 }
 
-func TestMissingPTRDoesNotCountForUsers(t *testing.T) {
+func TestMissingPTRDoesNotPenalizeAddressWithLogins(t *testing.T) {
 	x := newServer()
 	x.login(1, true)
 	if v, blocked := x.ObserveMissingPTR(src, 100, x.now); blocked {

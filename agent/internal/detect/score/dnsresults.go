@@ -9,16 +9,17 @@ import (
 
 // This file scores the results of the agent's own DNS queries: DNSBL listings and PTR records.
 
-// ObserveListing records the DNSBL results for a source. points is the sum over all lists, and lists holds their names.
-// It returns a verdict if the source has reached the threshold, for which the listing alone may be enough.
+// ObserveListing records the DNSBL results for a source. The points argument is the sum over all DNSBLs that list the
+// source, and lists holds their names. ObserveListing returns a verdict if the source has reached the block threshold,
+// which a listing alone can cause.
 //
-// A listing counts once, however often it is found, so hourly queries do not add up to a block. If points is zero or
-// negative, nothing changes: the caller is responsible for DNSWL results.
+// A listing counts only once, so repeated hourly queries do not add up to a block. If points is zero or negative,
+// nothing changes, because the caller handles DNSWL results.
 func (s *Scorer) ObserveListing(source netip.Addr, points float64, lists string, now time.Time) (v Verdict, ok bool) {
 	if !source.IsValid() || !(points > 0) {
 		return v, false
 	}
-	ok = s.evaluateDNSResult(source, maillog.DNSListed, now, &v, func(r *record, _ *offenceHistory) Category {
+	ok = s.evaluateDNSResult(source, maillog.DNSListed, now, &v, func(r *sourceRecord, _ *offenceHistory) Category {
 		r.dnsblPoints = max(r.dnsblPoints, float32(min(points, 1e6))*s.rules.defs[ruleDNSBLListed].points[CategorySpam])
 		return CategorySpam
 	})
@@ -26,15 +27,15 @@ func (s *Scorer) ObserveListing(source netip.Addr, points float64, lists string,
 	return v, ok
 }
 
-// ObserveMissingPTR records that a source has no forward-confirmed PTR record. If its protocol score is between 0 and
-// points, the score is raised to points.
+// ObserveMissingPTR records that a source has no forward-confirmed PTR record. It raises the source's protocol score to
+// the given points, unless the score is already higher, is negative, or users log in from the source.
 func (s *Scorer) ObserveMissingPTR(source netip.Addr, points float64, now time.Time) (v Verdict, ok bool) {
 	if !source.IsValid() || !(points > 0) {
 		return v, false
 	}
-	ok = s.evaluateDNSResult(source, maillog.NoRDNS, now, &v, func(r *record, hist *offenceHistory) Category {
+	ok = s.evaluateDNSResult(source, maillog.NoRDNS, now, &v, func(r *sourceRecord, hist *offenceHistory) Category {
 		if more := points - float64(r.scores[CategoryProtocol]); more > 0 && r.scores[CategoryProtocol] >= 0 && !s.site.hasUsers(s.keys.sourceKey(source), r) {
-			s.rules.apply(r, hist, ruleMissingPTR, more, 1)
+			s.rules.applyRule(r, hist, ruleMissingPTR, more, 1)
 		}
 		return CategoryProtocol
 	})
@@ -47,14 +48,15 @@ func (s *Scorer) ObserveConfirmedRejects(source netip.Addr, n int, points float6
 	if !source.IsValid() || !(points > 0) {
 		return v, false
 	}
-	ok = s.evaluateDNSResult(source, maillog.DNSBLReject, now, &v, func(r *record, hist *offenceHistory) Category {
-		return s.rules.apply(r, hist, ruleDNSBLListed, min(points, 1e6)*float64(min(max(n, 1), maxEventsPerLine)), 1)
+	ok = s.evaluateDNSResult(source, maillog.DNSBLReject, now, &v, func(r *sourceRecord, hist *offenceHistory) Category {
+		return s.rules.applyRule(r, hist, ruleDNSBLListed, min(points, 1e6)*float64(min(max(n, 1), maxEventsPerLine)), 1)
 	})
 	return v, ok
 }
 
-// evaluateDNSResult calls change to update the scores of a source, and then evaluates the category that change returns.
-func (s *Scorer) evaluateDNSResult(source netip.Addr, kind maillog.Kind, now time.Time, v *Verdict, change func(*record, *offenceHistory) Category) bool {
+// evaluateDNSResult applies a DNS result to a source's scores by calling change, which returns the affected category.
+// If the source or its network must now be blocked, it writes the verdict to v and returns true.
+func (s *Scorer) evaluateDNSResult(source netip.Addr, kind maillog.Kind, now time.Time, v *Verdict, change func(*sourceRecord, *offenceHistory) Category) bool {
 	at, k := unixSeconds(now), s.keys.sourceKey(source)
 	h := s.keys.hash(k)
 	slot, r, _ := s.sources.getOrCreate(k, h, at, false)

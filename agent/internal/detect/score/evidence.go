@@ -14,14 +14,17 @@ import (
 
 // Evidence holds the observations that explain a verdict.
 type Evidence struct {
-	Score      float64 `json:"score"` // points in the highest-scoring category
-	Threshold  float64 `json:"threshold"`
-	Counts     Counts  `json:"counts"`           // events since the first offence
-	Accepted   uint32  `json:"accepted"`         // accepted messages minus spam; halves every 7 days
-	Logins     uint32  `json:"logins,omitempty"` // logins, once per user and day; halves every 7 days
-	Offenders  int     `json:"parts,omitempty"`  // offending hosts, /64s or /56s in a /24, /56 or /48
-	LoginNames int     `json:"names,omitempty"`  // distinct login names that failed
-	Lists      string  `json:"lists,omitempty"`  // DNSBL results, if they led to the verdict
+	Score     float64 `json:"score"` // points in the highest-scoring category
+	Threshold float64 `json:"threshold"`
+	Counts    Counts  `json:"counts"` // number of events of each kind since the source's first offence
+	// Accepted is the number of messages accepted from the source, less those rejected as spam. It halves every 7 days.
+	Accepted uint32 `json:"accepted"`
+	// Logins is the number of successful logins, counted once per user and day. It halves every 7 days.
+	Logins uint32 `json:"logins,omitempty"`
+	// Offenders is the number of offending hosts or subnets in a network. It is set only in a verdict on a network.
+	Offenders  int    `json:"parts,omitempty"`
+	LoginNames int    `json:"names,omitempty"` // distinct login names that failed
+	Lists      string `json:"lists,omitempty"` // DNSBLs that list the source, if they led to the verdict
 	// ListNumbers identifies the DNSBLs that added points to the score. See [dnslist.ListNumber].
 	ListNumbers []uint16  `json:"list_numbers,omitempty"`
 	First       time.Time `json:"first,omitzero"` // time of the first offence, in whole seconds
@@ -30,7 +33,7 @@ type Evidence struct {
 	// is set if a failed login to that account was the only reason for the verdict.
 	BruteForceSources int `json:"guessed_from,omitempty"`
 
-	snapshot snapshot
+	snapshot scoreSnapshot
 }
 
 // Counts holds the number of events of each kind; 65535 means that many or more. It is encoded in JSON as an object
@@ -143,14 +146,15 @@ func formatDuration(d time.Duration) string {
 
 // SourceStatus is the current score and block history of a source.
 type SourceStatus struct {
-	Prefix       netip.Prefix `json:"prefix"`
-	Evidence     Evidence     `json:"evidence"`         // evidence at the time of the lookup
-	Cause        block.Cause  `json:"cause"`            // cause that a block would have; none without offences
-	PriorBlocks  int          `json:"repeat"`           // number of earlier blocks
-	ExemptReason string       `json:"spared,omitempty"` // why the source is exempt from blocks, if it is
+	Prefix   netip.Prefix `json:"prefix"`
+	Evidence Evidence     `json:"evidence"` // evidence at the time of the lookup
+	// Cause is the cause that would be recorded if the source were blocked now. It is unset without offences.
+	Cause        block.Cause `json:"cause"`
+	PriorBlocks  int         `json:"repeat"`           // number of earlier blocks
+	ExemptReason string      `json:"spared,omitempty"` // why the source is exempt from blocks; empty if it is not
 }
 
-// Lookup returns the status at now of the source that contains a. It does not modify the scorer.
+// Lookup returns the current status of the source that contains the address a. It does not modify the scorer.
 func (s *Scorer) Lookup(a netip.Addr, now time.Time) (SourceStatus, bool) {
 	if !a.IsValid() {
 		return SourceStatus{}, false
@@ -171,7 +175,7 @@ func (s *Scorer) Lookup(a netip.Addr, now time.Time) (SourceStatus, bool) {
 }
 
 // highestCategory returns the category with the highest score.
-func (r *record) highestCategory() (best Category) {
+func (r *sourceRecord) highestCategory() (best Category) {
 	for c := range numCategories {
 		if r.scores[c] > r.scores[best] {
 			best = c
@@ -184,33 +188,34 @@ func (r *record) highestCategory() (best Category) {
 }
 
 // fillEvidence sets e to the evidence for the scores in r.
-func (s *Scorer) fillEvidence(k key, r *record, hist *offenceHistory, e *Evidence) {
+func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory, e *Evidence) {
 	_, score := s.decidingScore(k, r, r.highestCategory())
 	*e = Evidence{Score: max(0, score), Threshold: s.cfg.Threshold, Accepted: r.acceptedMessages(), Logins: r.loginCredit()}
-	e.snapshot = snapshot{rules: &s.rules.defs, scores: r.scores, dnsblPoints: r.dnsblPoints}
-	e.snapshot.peerPoints = float32(s.peers.points(k, r.updatedAt))
+	e.snapshot = scoreSnapshot{rules: &s.rules.defs, scores: r.scores, dnsblPoints: r.dnsblPoints}
+	e.snapshot.peerPoints = float32(s.peers.netPoints(k, r.updatedAt))
 	if hist != nil {
 		e.addHistory(hist)
 		e.snapshot.history = *hist
 	} else {
 		e.snapshot.history.initialScores = r.scores
 	}
-	if c, points := s.complaints.lookup(k, r.updatedAt); c.reporters > 0 {
+	if c, points := s.complaints.lookup(k, r.updatedAt); c.reporterCount > 0 {
 		e.addComplaints(&c, points, points > 0 && !c.trusted && score == points)
 	}
 }
 
-// acceptedMessages returns the source's credit as a number of accepted messages. Rejected spam reduces it.
-func (r *record) acceptedMessages() uint32 {
+// acceptedMessages estimates from the source's credit how many of its messages were accepted. Rejected spam lowers the
+// result.
+func (r *sourceRecord) acceptedMessages() uint32 {
 	if b := min(r.scores[CategorySpam], r.scores[CategoryDictionary]/1.2); b < 0 {
-		return uint32(max(1, math.Round(float64(b)/float64(defaultRules[ruleAccepted].points[CategorySpam]))))
+		return uint32(max(1, math.Round(float64(b)/float64(defaultRules[ruleMessageAccepted].points[CategorySpam]))))
 	}
 	return 0
 }
 
 // loginCredit returns the source's credit for successful logins, counted once per user and day. Failed logins reduce
 // it.
-func (r *record) loginCredit() uint32 {
+func (r *sourceRecord) loginCredit() uint32 {
 	if b := r.scores[CategoryBruteForce]; b < 0 {
 		return uint32(max(1, math.Round(float64(b)/float64(defaultRules[ruleLoginSuccess].points[CategoryBruteForce]))))
 	}

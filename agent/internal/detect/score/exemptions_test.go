@@ -58,9 +58,9 @@ func TestSharedAddressIsExempt(t *testing.T) {
 			x := newServer()
 			x.addBackgroundMail(c.others)
 			c.setUp(x)
-			own := x.site.ownMXs
+			own := x.site.localMXHosts
 			x.restart(t)
-			x.site.ownMXs = own // MX addresses are not saved; the agent looks them up again
+			x.site.localMXHosts = own // MX addresses are not saved; the agent looks them up again
 			x.emit(c.attack, 3000, 100*time.Millisecond)
 			if (len(x.blocks) == 0) != (c.wantNotice != "") || (len(x.exempted) == 0) != (c.wantNotice == "") {
 				t.Fatalf("%d blocks, %d exemptions: %s", len(x.blocks), len(x.exempted), x.explain())
@@ -99,21 +99,21 @@ func TestSharedAddressSurvivesSenderFlood(t *testing.T) {
 		for i := range 50_000 {
 			x.observe(maillog.Event{Kind: maillog.Delivered, Source: netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)}), User: nameHash(i % 100)})
 		}
-		if got := x.site.sharedAddrs.exemptionReason(x.keys.sourceKey(src), block.ScopeMX, unixSeconds(x.now), false) != ""; got != c.stays || len(x.site.sharedAddrs.sets) != sharedAddrSets {
+		if got := x.site.sharedAddrs.exemptionReason(x.keys.sourceKey(src), block.ScopeMX, unixSeconds(x.now), false) != ""; got != c.stays || len(x.site.sharedAddrs.sets) != sharedAddrCacheSets {
 			t.Errorf("after %v: still exempt %v, %d sets", c.later, got, len(x.site.sharedAddrs.sets))
 		}
 	}
 }
 
-// TestMailShareErrorIsBounded checks that a large share is never underestimated, and that no share is overestimated by
-// more than 1/64 of all mail.
-func TestMailShareErrorIsBounded(t *testing.T) {
+// TestMailShareEstimateHasBoundedError checks that a large share is never underestimated, and that no share is
+// overestimated by more than 1/64 of all mail.
+func TestMailShareEstimateHasBoundedError(t *testing.T) {
 	var s mailVolume
 	rnd := rand.New(rand.NewPCG(3, 3))
-	real, base := map[key]uint32{}, unixSeconds(t0)
+	real, base := map[sourceKey]uint32{}, unixSeconds(t0)
 	const total = 60_000
 	for i := range uint32(total) {
-		k := key{hi: uint64(rnd.ExpFloat64()*100) + 1}
+		k := sourceKey{hi: uint64(rnd.ExpFloat64()*100) + 1}
 		s.add(k, 1, base+i, base+i)
 		real[k]++
 	}
@@ -130,19 +130,19 @@ func TestRemoveMessageAffectsOnlyItsSource(t *testing.T) {
 	for removed := range 3 {
 		var h mailVolume
 		for i := range 3 {
-			h.add(key{1, uint64(i)}, uint32(i+1), now, now)
+			h.add(sourceKey{1, uint64(i)}, uint32(i+1), now, now)
 		}
 		for range removed + 2 { // one more than the source has sent
-			h.removeMessage(key{1, uint64(removed)}, now, now)
+			h.removeMessage(sourceKey{1, uint64(removed)}, now, now)
 		}
-		h.removeMessage(key{1, 9}, now, now)           // a source without any messages
-		h.removeMessage(key{1, 2}, now+7200, now+7200) // an hour without any messages
+		h.removeMessage(sourceKey{1, 9}, now, now)           // a source without any messages
+		h.removeMessage(sourceKey{1, 2}, now+7200, now+7200) // an hour without any messages
 		for i := range 3 {
 			want := uint32(i + 1)
 			if i == removed {
 				want = 0
 			}
-			if v := h.shareOf(key{1, uint64(i)}, now); v.fromSource != want || v.total != 6-uint32(removed+1) {
+			if v := h.shareOf(sourceKey{1, uint64(i)}, now); v.fromSource != want || v.total != 6-uint32(removed+1) {
 				t.Errorf("after removing the messages of source %d, source %d has %+v", removed, i, v)
 			}
 		}

@@ -7,28 +7,28 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// An offenceHistory explains the scores of a source. It records how often each rule has matched since the first
-// offence, and the scores before that offence. Any difference from the current scores is due to decay. Only the most
-// recent offenders have a history, at most one for every 55 slots in the source table. Scoring does not depend on it.
+// An offenceHistory explains the scores of a source to operators, and does not affect scoring. It holds the scores
+// before the first offence and the number of times each rule has matched since. Only the most recent offenders have a
+// history, because there is room for only one history per 55 slots of the source table.
 type offenceHistory struct {
 	firstOffence, lastOffence uint32 // times of the first and the last offence
 	initialScores             [numCategories]float32
 	ruleCounts                [numRules]uint16
-	counts                    [numCountedKinds - 1]uint16 // number of events by kind, indexed through countIndex
+	eventCounts               [numCountedKinds - 1]uint16 // number of events by kind, indexed through eventCountIndex
 }
 
 const numCountedKinds = 17
 
-// countIndex maps an event kind to its index in offenceHistory.counts, plus one. Zero means that the kind is not
-// counted.
-var countIndex = [maillog.NumKinds]uint8{
+// eventCountIndex maps an event kind to its index in offenceHistory.eventCounts, plus one. Zero means that the kind is
+// not counted.
+var eventCountIndex = [maillog.NumKinds]uint8{
 	maillog.UnknownRecipient: 1, maillog.DNSBLReject: 2, maillog.RelayDenied: 3, maillog.AuthFailure: 4,
 	maillog.NoRDNS: 5, maillog.HeloReject: 6, maillog.SenderReject: 7, maillog.Pregreet: 8, maillog.ProtocolError: 9,
 	maillog.TooManyErrors: 10, maillog.RateLimit: 11, maillog.Greylisted: 12, maillog.SpamReject: 13,
 	maillog.LostConnection: 14, maillog.Trap: 15, maillog.DNSListed: 16,
 }
 
-// historyTTL is the number of seconds after the last offence at which a source's history restarts.
+// historyTTL is the number of seconds without an offence after which a source's next offence starts a new history.
 const historyTTL = 86400
 
 // addRule records that a rule matched the given number of times. It does nothing on a nil history.
@@ -40,13 +40,13 @@ func (h *offenceHistory) addRule(rule Rule, times float64) {
 
 // addEvents records n events of kind k.
 func (h *offenceHistory) addEvents(k maillog.Kind, n int) {
-	if i := countIndex[k]; h != nil && i > 0 {
-		h.counts[i-1] = uint16(min(math.MaxUint16, int(h.counts[i-1])+n))
+	if i := eventCountIndex[k]; h != nil && i > 0 {
+		h.eventCounts[i-1] = uint16(min(math.MaxUint16, int(h.eventCounts[i-1])+n))
 	}
 }
 
-// dominantCause returns the block cause of the rule that contributed the most points to category c. listedPoints holds
-// the DNSBL points, which the history does not record.
+// dominantCause returns the block cause of the rule that contributed the most points to category c. The history does
+// not record DNSBL points, so the caller passes them as listedPoints.
 func (h *offenceHistory) dominantCause(defs *[numRules]ruleDef, c Category, listedPoints float32) block.Cause {
 	cause, maxPoints := defaultCause[c], float32(0)
 	if c == CategorySpam && listedPoints > 0 {
@@ -71,20 +71,21 @@ type historyCache struct {
 	sets []historySet
 }
 
-// A historySet is one set of the historyCache. The fields that a lookup reads come first, so that they share a CPU
-// cache line.
+// A historySet is one four-entry set of the set-associative historyCache. The fields that a lookup reads come first, so
+// that they share a CPU cache line.
 type historySet struct {
-	owner       [4]uint32 // source's slot plus one; 0 marks a free way
+	// sourceSlots holds, for each entry, the source's slot in the source table plus one. Zero marks a free entry.
+	sourceSlots [4]uint32
 	lastOffence [4]uint32 // time of each source's last offence
 	histories   [4]offenceHistory
 }
 
 func (t *historyCache) init(limit int) { t.sets = make([]historySet, max(64, limit/220)) }
 
-func (t *historyCache) setFor(h uint64) *historySet { return &t.sets[bucket(h, len(t.sets))] }
+func (t *historyCache) setFor(h uint64) *historySet { return &t.sets[bucketIndex(h, len(t.sets))] }
 
 func (set *historySet) find(slot int) int {
-	for i, o := range set.owner {
+	for i, o := range set.sourceSlots {
 		if o == uint32(slot+1) {
 			return i
 		}
@@ -92,8 +93,8 @@ func (set *historySet) find(slot int) int {
 	return -1
 }
 
-// oldest returns the index of the way whose last offence is the oldest.
-func (set *historySet) oldest() (i int) {
+// oldestIndex returns the index of the entry with the oldest last offence.
+func (set *historySet) oldestIndex() (i int) {
 	for j, u := range set.lastOffence {
 		if u < set.lastOffence[i] {
 			i = j
@@ -111,18 +112,18 @@ func (t *historyCache) get(slot int, h uint64) *offenceHistory {
 	return nil
 }
 
-// getOrCreate returns the history in which to record an offence at the given time. A new history evicts the oldest in
-// its set.
-func (t *historyCache) getOrCreate(slot int, h uint64, r *record, at uint32) *offenceHistory {
+// getOrCreate returns the offence history of a source, updated for an offence at the given time. If the source has
+// none, a new history replaces the oldest one in its cache set.
+func (t *historyCache) getOrCreate(slot int, h uint64, r *sourceRecord, at uint32) *offenceHistory {
 	set := t.setFor(h)
 	i := set.find(slot)
 	if i < 0 || set.histories[i].lastOffence+historyTTL < at {
 		if i < 0 {
-			i = set.oldest()
+			i = set.oldestIndex()
 		}
-		set.owner[i], set.histories[i] = uint32(slot+1), offenceHistory{firstOffence: at, lastOffence: at, initialScores: r.scores}
+		set.sourceSlots[i], set.histories[i] = uint32(slot+1), offenceHistory{firstOffence: at, lastOffence: at, initialScores: r.scores}
 	}
-	r.flags |= flagHistory
+	r.flags |= flagHasHistory
 	hist := &set.histories[i]
 	hist.firstOffence, hist.lastOffence = min(hist.firstOffence, at), max(hist.lastOffence, at)
 	set.lastOffence[i] = hist.lastOffence
@@ -132,13 +133,13 @@ func (t *historyCache) getOrCreate(slot int, h uint64, r *record, at uint32) *of
 func (t *historyCache) remove(slot int, h uint64) {
 	set := t.setFor(h)
 	if i := set.find(slot); i >= 0 {
-		set.owner[i], set.lastOffence[i], set.histories[i] = 0, 0, offenceHistory{}
+		set.sourceSlots[i], set.lastOffence[i], set.histories[i] = 0, 0, offenceHistory{}
 	}
 }
 
 // put inserts a restored history for a source that has none.
 func (t *historyCache) put(slot int, h uint64, hist offenceHistory) {
 	set := t.setFor(h)
-	i := set.oldest()
-	set.owner[i], set.lastOffence[i], set.histories[i] = uint32(slot+1), hist.lastOffence, hist
+	i := set.oldestIndex()
+	set.sourceSlots[i], set.lastOffence[i], set.histories[i] = uint32(slot+1), hist.lastOffence, hist
 }

@@ -9,8 +9,8 @@ import (
 )
 
 // An IPv6 /64 is scored as one source, because one host can use any address in it. However, some providers put many
-// customers into one /64, so package policy blocks single addresses first if the /64 contains a known sender. This file
-// keeps the offences of one address from counting against the others.
+// customers into one /64. If a /64 contains a known sender, package policy therefore starts by blocking single
+// addresses. This file keeps the offences of one address from counting against the other addresses in its /64.
 
 // HasHistory reports whether the source that contains a has recently had mail accepted or a successful login.
 func (s *Scorer) HasHistory(a netip.Addr) bool {
@@ -19,12 +19,13 @@ func (s *Scorer) HasHistory(a netip.Addr) bool {
 	return r != nil && (r.acceptedMessages() > 0 || s.site.hasUsers(k, r))
 }
 
-// addressHash returns the key of a single IPv6 address in siteProfile.legitimate.
+// addressHash returns the key under which a single IPv6 address is recorded in the set siteProfile.legitimateClients.
 func (s *siteProfile) addressHash(a netip.Addr) uint32 { return uint32(s.keys.hash(addressKey(a))) }
 
-// isBlockedIndividually reports whether an event comes from an address that is blocked while the rest of its source is
-// not. Such events come from sessions that were open at the time of the block, and from replay.
-func (s *Scorer) isBlockedIndividually(k key, e *maillog.Event, now time.Time) bool {
+// isBlockedIndividually reports whether an event comes from an IPv6 address that is blocked while the rest of its
+// prefix is not. A blocked address can still produce events through sessions that were already open, or when old logs
+// are replayed.
+func (s *Scorer) isBlockedIndividually(k sourceKey, e *maillog.Event, now time.Time) bool {
 	scope := block.ScopeMX
 	if e.Kind == maillog.AuthFailure && !e.PasswordUnchecked {
 		scope = block.ScopeAll
@@ -33,14 +34,15 @@ func (s *Scorer) isBlockedIndividually(k key, e *maillog.Event, now time.Time) b
 		!s.cfg.Blocked(s.keys.prefix(k), scope, now)
 }
 
-// isPenalizedForNeighbors reports whether a block of a would be based on the offences of other addresses in its source.
-// That is the case if a has sent mail or logged in and the other offenders have not, until the score reaches twice the
-// threshold. before is the source's highest score before the current offence.
-func (s *Scorer) isPenalizedForNeighbors(r *record, a netip.Addr, before float32) bool {
+// isPenalizedForNeighbors reports whether blocking the IPv6 address a would punish it for the offences of other
+// addresses in its prefix. That is assumed if a has delivered mail or logged in, some of the points come from an
+// address that has done neither, and the score is below twice the block threshold. The before argument is the source's
+// highest score before the current offence.
+func (s *Scorer) isPenalizedForNeighbors(r *sourceRecord, a netip.Addr, before float32) bool {
 	if before < 1 {
 		r.flags &^= flagUnknownNeighbor
 	}
-	if !s.site.legitimate.has(s.site.addressHash(a)) {
+	if !s.site.legitimateClients.has(s.site.addressHash(a)) {
 		r.flags |= flagUnknownNeighbor
 		return false
 	}

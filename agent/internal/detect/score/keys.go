@@ -8,10 +8,10 @@ import (
 	"net/netip"
 )
 
-// A key identifies a source by its masked prefix. hi holds the first 64 bits of an IPv6 address, or an IPv4 address
-// tagged with bits that no IPv6 network starts with. lo holds the remaining 64 bits, and is used only if
-// Config.IPv6Prefix is longer than 64.
-type key struct{ hi, lo uint64 }
+// A sourceKey identifies a source by its masked prefix. For IPv6, hi holds the first 64 bits of the address, and lo
+// holds the rest if Config.IPv6Prefix is longer than 64. For IPv4, hi holds the address combined with ipv4Tag, a bit
+// pattern that no IPv6 network starts with.
+type sourceKey struct{ hi, lo uint64 }
 
 const ipv4Tag = 0x0000ffff_00000000
 
@@ -22,29 +22,31 @@ type keyCodec struct {
 }
 
 // sourceKey returns the key of the source that contains a.
-func (c keyCodec) sourceKey(a netip.Addr) key {
+func (c keyCodec) sourceKey(a netip.Addr) sourceKey {
 	if a = a.Unmap(); a.Is4() {
 		b := a.As4()
-		return key{hi: ipv4Tag | uint64(b[0])<<24 | uint64(b[1])<<16 | uint64(b[2])<<8 | uint64(b[3])}
+		return sourceKey{hi: ipv4Tag | uint64(b[0])<<24 | uint64(b[1])<<16 | uint64(b[2])<<8 | uint64(b[3])}
 	}
 	k := addressKey(a)
 	if c.ipv6Bits <= 64 {
-		return key{hi: k.hi &^ (math.MaxUint64 >> c.ipv6Bits)}
+		return sourceKey{hi: k.hi &^ (math.MaxUint64 >> c.ipv6Bits)}
 	}
 	k.lo &^= math.MaxUint64 >> (c.ipv6Bits - 64)
 	return k
 }
 
 // addressKey returns a key that holds all 128 bits of an IPv6 address.
-func addressKey(a netip.Addr) key {
+func addressKey(a netip.Addr) sourceKey {
 	b := a.As16()
-	return key{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}
+	return sourceKey{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}
 }
 
 // isMultiAddress reports whether the source with key k covers more than one address.
-func (c keyCodec) isMultiAddress(k key) bool { return k.hi>>32 != ipv4Tag>>32 && c.ipv6Bits < 128 }
+func (c keyCodec) isMultiAddress(k sourceKey) bool {
+	return k.hi>>32 != ipv4Tag>>32 && c.ipv6Bits < 128
+}
 
-func (c keyCodec) prefix(k key) netip.Prefix {
+func (c keyCodec) prefix(k sourceKey) netip.Prefix {
 	if k.hi>>32 == ipv4Tag>>32 {
 		return netip.PrefixFrom(netip.AddrFrom4([4]byte{byte(k.hi >> 24), byte(k.hi >> 16), byte(k.hi >> 8), byte(k.hi)}), 32)
 	}
@@ -56,14 +58,14 @@ func (c keyCodec) prefix(k key) netip.Prefix {
 }
 
 // hash mixes a key with the secret seed, using two 128-bit multiplications.
-func (c keyCodec) hash(k key) uint64 {
+func (c keyCodec) hash(k sourceKey) uint64 {
 	hi, lo := bits.Mul64(k.hi^c.seed^0x9e6c63d0676a9a99, k.lo^bits.RotateLeft64(c.seed, 29)^0xa0b428db3b1f5c2d)
 	hi, lo = bits.Mul64(hi^lo^c.seed, 0xd1342543de82ef95^k.hi)
 	return hi ^ lo
 }
 
-// bucket maps a hash to an index in [0, n).
-func bucket(h uint64, n int) int {
+// bucketIndex maps a hash to an index in [0, n).
+func bucketIndex(h uint64, n int) int {
 	hi, _ := bits.Mul64(h, uint64(n))
 	return int(hi)
 }
@@ -76,8 +78,8 @@ func (c keyCodec) sourceBits(p netip.Prefix) int {
 	return c.ipv6Bits
 }
 
-// append appends the state file key of a source to b.
-func (c keyCodec) append(b []byte, k key) []byte {
+// appendKey appends the state file key of a source to b.
+func (c keyCodec) appendKey(b []byte, k sourceKey) []byte {
 	p := c.prefix(k)
 	b = append(b, byte(p.Bits()))
 	if p.Addr().Is4() {
@@ -88,29 +90,29 @@ func (c keyCodec) append(b []byte, k key) []byte {
 	return append(b, a[:]...)
 }
 
-// parse decodes a state file key that append produced.
-func (c keyCodec) parse(b []byte) (key, error) {
+// parseKey decodes a state file key that appendKey produced.
+func (c keyCodec) parseKey(b []byte) (sourceKey, error) {
 	var p netip.Prefix
 	switch len(b) {
 	case 5:
 		p = netip.PrefixFrom(netip.AddrFrom4([4]byte(b[1:])), int(b[0]))
 		if b[0] != 32 {
-			return key{}, fmt.Errorf("%w: IPv4 prefix of %d bits", errInvalidRecord, b[0])
+			return sourceKey{}, fmt.Errorf("%w: IPv4 prefix of %d bits", errInvalidRecord, b[0])
 		}
 	case 17:
 		p = netip.PrefixFrom(netip.AddrFrom16([16]byte(b[1:])), int(b[0]))
 		if int(b[0]) != c.ipv6Bits {
-			return key{}, fmt.Errorf("%w: IPv6 prefix of %d bits, configured are %d", errInvalidRecord, b[0], c.ipv6Bits)
+			return sourceKey{}, fmt.Errorf("%w: IPv6 prefix of %d bits, configured are %d", errInvalidRecord, b[0], c.ipv6Bits)
 		}
 	default:
-		return key{}, fmt.Errorf("%w: key of %d bytes", errInvalidRecord, len(b))
+		return sourceKey{}, fmt.Errorf("%w: key of %d bytes", errInvalidRecord, len(b))
 	}
 	k := c.sourceKey(p.Addr())
 	if c.prefix(k) != p {
-		return key{}, fmt.Errorf("%w: %v is not a source", errInvalidRecord, p)
+		return sourceKey{}, fmt.Errorf("%w: %v is not a source", errInvalidRecord, p)
 	}
 	return k, nil
 }
 
 // isValid reports whether k is a valid source key for the configured prefix length.
-func (c keyCodec) isValid(k key) bool { return c.sourceKey(c.prefix(k).Addr()) == k }
+func (c keyCodec) isValid(k sourceKey) bool { return c.sourceKey(c.prefix(k).Addr()) == k }

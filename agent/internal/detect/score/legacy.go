@@ -10,10 +10,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file reads score records in the format of release 0.1.0. They are no longer written, although 0.2.0 and 0.3.0
-// kept them up to date. Such a record is deleted when its source is evicted or saved in the current format.
+// This file reads score records in the format of release 0.1.0. Releases up to 0.3.0 wrote this format, but the current
+// one does not. A legacy record is deleted when its source is evicted or saved in the current format.
 //
-// A record is little endian (sizes in bytes):
+// A record is little endian and has the following fields, under their names in 0.1.0 (sizes in bytes):
 //
 //	version (1), at, until (4 each), points, offences, fails, accepted, logins (float32 each), names (8),
 //	acceptedNow, loginsNow (2 each), two shares of the points (2 each) and their causes (1 each),
@@ -30,7 +30,7 @@ const (
 	legacyDeliveriesSize = 4 + 4 + 16
 	legacyFlagHeld       = 1 << 6
 
-	legacyNetworkKeyTag = 'w' // used instead of networkKeyTag in the keys of 0.1.0
+	legacyNetworkKeyTag = 'w' // marks network records in the state file keys of release 0.1.0
 )
 
 // LoadLegacy restores a record in the format of 0.1.0, which holds a source's credit, offences and number of blocks.
@@ -50,7 +50,7 @@ func (s *Scorer) LoadLegacy(key, val []byte) error {
 }
 
 func (t *sourceTable) loadLegacy(key, val []byte) error {
-	k, err := t.keys.parse(key)
+	k, err := t.keys.parseKey(key)
 	if err != nil {
 		return err
 	}
@@ -66,26 +66,27 @@ func (t *sourceTable) loadLegacy(key, val []byte) error {
 	return nil
 }
 
-func parseLegacyRecord(k key, val []byte) (record, error) {
+func parseLegacyRecord(k sourceKey, val []byte) (sourceRecord, error) {
 	if len(val) < legacyFixedSize || val[0] != legacyVersion {
-		return record{}, fmt.Errorf("%w of this version", errInvalidRecord)
+		return sourceRecord{}, fmt.Errorf("%w of this version", errInvalidRecord)
 	}
 	le := binary.LittleEndian
 	float := func(at int) float32 { return math.Float32frombits(le.Uint32(val[at:])) }
 	points, fails, mails, logins := float(9), float(17), float(21), float(25)
 	for _, v := range [...]float32{points, fails, mails, logins} {
 		if !(v >= 0 && v <= 1e9) {
-			return record{}, fmt.Errorf("%w: impossible number %v", errInvalidRecord, v)
+			return sourceRecord{}, fmt.Errorf("%w: impossible number %v", errInvalidRecord, v)
 		}
 	}
-	r := record{key: k.hi, updatedAt: le.Uint32(val[1:]), priorBlocks: val[47], flags: flagLegacy}
+	r := sourceRecord{key: k.hi, updatedAt: le.Uint32(val[1:]), priorBlocks: val[47], flags: flagHasLegacyRecord}
 	if !isValidTime(r.updatedAt) {
-		return record{}, fmt.Errorf("%w: impossible field", errInvalidRecord)
+		return sourceRecord{}, fmt.Errorf("%w: impossible field", errInvalidRecord)
 	}
 	if until := le.Uint32(val[5:]); until != 0 && val[48]&legacyFlagHeld == 0 && r.priorBlocks < math.MaxUint8 {
 		r.priorBlocks++
 	}
-	// Release 0.1.0 counted only a tenth of the messages in a burst until the burst ended.
+	// Release 0.1.0 counted only a tenth of the messages in a burst until the burst ended, so add the other nine
+	// tenths.
 	mails += 0.9 * float32(max(0, int(le.Uint16(val[37:]))-30))
 	for i, at := range [...]int{41, 43} {
 		part := points * float32(le.Uint16(val[at:])) / math.MaxUint16
@@ -101,18 +102,18 @@ func parseLegacyRecord(k key, val []byte) (record, error) {
 	}
 	r.scores[CategoryBruteForce] = 20 * (fails - logins)
 	for _, c := range [...]Category{CategoryDictionary, CategorySpam} {
-		r.scores[c] += mails * defaultRules[ruleAccepted].points[c]
+		r.scores[c] += mails * defaultRules[ruleMessageAccepted].points[c]
 	}
 	for c := range r.scores {
 		r.scores[c] = min(max(r.scores[c], minScore), 1e6)
 	}
-	r.setsDay = uint8(r.updatedAt / 86400)
+	r.namesClearedDay = uint8(r.updatedAt / 86400)
 	return r, nil
 }
 
 // parseLegacyHistory decodes the event counts of a 0.1.0 record into a history. It also loads the source's rejected
 // names and delivered recipients into r.
-func (r *record) parseLegacyHistory(val []byte) (*offenceHistory, error) {
+func (r *sourceRecord) parseLegacyHistory(val []byte) (*offenceHistory, error) {
 	le := binary.LittleEndian
 	n, rest := int(val[49]), val[legacyFixedSize:]
 	if n == 0 && len(rest) == 0 {
@@ -128,10 +129,10 @@ func (r *record) parseLegacyHistory(val []byte) (*offenceHistory, error) {
 	}
 	for i := range n {
 		c := rest[8+3*i:]
-		if c[0] >= uint8(maillog.NumKinds) || countIndex[c[0]] == 0 {
+		if c[0] >= uint8(maillog.NumKinds) || eventCountIndex[c[0]] == 0 {
 			return nil, fmt.Errorf("%w: impossible kind", errInvalidRecord)
 		}
-		hist.counts[countIndex[c[0]]-1] = le.Uint16(c[1:])
+		hist.eventCounts[eventCountIndex[c[0]]-1] = le.Uint16(c[1:])
 	}
 	r.triedNames = sketch.Hashes64(le.Uint64(rest[len(rest)-8:]))
 	if len(rest) > size {
@@ -143,7 +144,7 @@ func (r *record) parseLegacyHistory(val []byte) (*offenceHistory, error) {
 
 // loadLegacy restores the block count of a network from a 0.1.0 record.
 func (t *networkTable) loadLegacy(k, b []byte) error {
-	n := network{net: binary.BigEndian.Uint64(k[1:]), bits: k[0], priorBlocks: b[1], updatedAt: binary.LittleEndian.Uint32(b[15:])}
+	n := networkScore{prefixKey: binary.BigEndian.Uint64(k[1:]), prefixLen: k[0], priorBlocks: b[1], updatedAt: binary.LittleEndian.Uint32(b[15:])}
 	if until := binary.LittleEndian.Uint32(b[11:]); until != 0 {
 		n.priorBlocks++
 	}

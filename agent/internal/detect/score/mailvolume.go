@@ -7,15 +7,23 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// These constants define when a source delivers so much of the mail that it is exempt from blocks. See isMajorSender.
+// These constants define a major sender, which is a source that delivers so much of the inbound mail that it is exempt
+// from blocks. See isMajorSender.
 const (
-	minMajorMessages   = 20 // messages required before a source's share counts
-	minMajorHours      = 3  // hours with mail required if the share is below one half
-	minMajorRecipients = 6  // a source with fewer recipients may be sending to its own mailbox
-	loadBalancerRatio  = 32 // if others send under 1/32 of all mail, the source is a load balancer
+	// minMajorSenderMessages is the number of messages that a major sender must have delivered in the last day.
+	minMajorSenderMessages = 20
+	// minMajorSenderHours is the number of different hours in which a major sender must have delivered mail, unless it
+	// delivers at least half of all mail.
+	minMajorSenderHours = 3
+	// minMajorSenderRecipients is the number of distinct recipients that a major sender needs. A source with fewer may
+	// be an attacker that sends to its own mailbox.
+	minMajorSenderRecipients = 6
+	// loadBalancerRatio identifies a load balancer: all other sources together deliver less than 1/32 of the mail.
+	loadBalancerRatio = 32
 
-	volumeHours       = 25 // the current hour and the 24 before it
-	maxSourcesPerHour = 64 // sources tracked per hour
+	// volumeHours is the number of hourly message counters, which cover the current hour and the 24 before it.
+	volumeHours       = 25
+	maxSourcesPerHour = 64 // sources whose messages are counted individually in each hour
 )
 
 // mailVolume counts the accepted messages of the last day by source and hour.
@@ -23,9 +31,9 @@ type mailVolume struct {
 	keys     keyCodec
 	hours    [volumeHours]hourlyVolume // ring buffer indexed by hour
 	dirty    [volumeHours]bool
-	revision uint64   // incremented on every change, to invalidate cached
+	revision uint64   // incremented on every change, which invalidates the cached result
 	cached   struct { // the last result of shareOf, and the inputs for which it is valid
-		key      key
+		key      sourceKey
 		revision uint64
 		hour     uint32
 		share    mailShare
@@ -35,15 +43,16 @@ type mailVolume struct {
 type hourlyVolume struct {
 	hour     uint32 // hours since the Unix epoch; 0 if unused
 	total    uint32 // messages accepted from all sources
-	bySource *sketch.Top[key, struct{}]
+	bySource *sketch.Top[sourceKey, struct{}]
 }
 
 func newHourlyVolume(hour uint32) hourlyVolume {
-	return hourlyVolume{hour: hour, bySource: sketch.NewTop[key, struct{}](maxSourcesPerHour)}
+	return hourlyVolume{hour: hour, bySource: sketch.NewTop[sourceKey, struct{}](maxSourcesPerHour)}
 }
 
-// add counts n messages from source k at the time at. It ignores messages that are more than a day old.
-func (m *mailVolume) add(k key, n uint32, at, now uint32) {
+// add counts n messages that were accepted from source k at the given time. It ignores messages that are more than a
+// day old.
+func (m *mailVolume) add(k sourceKey, n uint32, at, now uint32) {
 	hour := at / 3600
 	if hour+volumeHours <= now/3600 {
 		return
@@ -51,7 +60,7 @@ func (m *mailVolume) add(k key, n uint32, at, now uint32) {
 	h := &m.hours[hour%volumeHours]
 	if h.hour != hour || h.bySource == nil {
 		if h.hour > hour && h.hour <= (now+maxClockSkew)/3600 {
-			return // the slot already holds a later hour
+			return // this ring buffer position already holds the counts of a later hour
 		}
 		*h = newHourlyVolume(hour)
 	}
@@ -61,8 +70,8 @@ func (m *mailVolume) add(k key, n uint32, at, now uint32) {
 	h.bySource.Add(k, float64(n))
 }
 
-// removeMessage subtracts one message that was counted at, or shortly before, the time at.
-func (m *mailVolume) removeMessage(k key, at, now uint32) {
+// removeMessage subtracts one message from the counts of source k for the hour that contains the given time.
+func (m *mailVolume) removeMessage(k sourceKey, at, now uint32) {
 	hour := at / 3600
 	h := &m.hours[hour%volumeHours]
 	if hour+volumeHours <= now/3600 || h.hour != hour || !h.bySource.Remove(k, 1) {
@@ -76,10 +85,10 @@ func (m *mailVolume) removeMessage(k key, at, now uint32) {
 // A mailShare compares the messages accepted from one source in the last day with the total.
 type mailShare struct {
 	fromSource, total uint32
-	hours             int // hours in which the source delivered mail
+	activeHours       int // number of different hours in which the source delivered mail
 }
 
-func (m *mailVolume) shareOf(k key, now uint32) mailShare {
+func (m *mailVolume) shareOf(k sourceKey, now uint32) mailShare {
 	hour := now / 3600
 	if cached := &m.cached; cached.revision == m.revision && cached.key == k && cached.hour == hour && cached.share.total > 0 {
 		return cached.share
@@ -93,27 +102,27 @@ func (m *mailVolume) shareOf(k key, now uint32) mailShare {
 		v.total += h.total
 		if c := h.bySource.Get(k); c != nil {
 			v.fromSource += uint32(c.Weight)
-			v.hours++
+			v.activeHours++
 		}
 	}
 	m.cached.key, m.cached.revision, m.cached.hour, m.cached.share = k, m.revision, hour, v
 	return v
 }
 
-// isMajor reports whether blocking the source would stop a large part of all mail.
-func (v mailShare) isMajor() bool {
-	return v.fromSource >= minMajorMessages && (v.fromSource >= v.total-v.fromSource || v.hours >= minMajorHours && uint64(v.fromSource)*10 >= uint64(v.total))
+// isMajorShare reports whether blocking the source would stop a large part of all mail.
+func (v mailShare) isMajorShare() bool {
+	return v.fromSource >= minMajorSenderMessages && (v.fromSource >= v.total-v.fromSource || v.activeHours >= minMajorSenderHours && uint64(v.fromSource)*10 >= uint64(v.total))
 }
 
-// isMajorSender reports whether blocking a source would stop a large part of other senders' mail, and not just mail
-// that an attacker sends to its own mailbox.
-func (s *siteProfile) isMajorSender(k key, at uint32) bool {
+// isMajorSender reports whether a source delivers so much of the inbound mail that it must not be blocked. The source
+// must normally also reach several recipients, so that an attacker cannot qualify by sending to its own mailbox.
+func (s *siteProfile) isMajorSender(k sourceKey, at uint32) bool {
 	v := s.volume.shareOf(k, at)
-	if !v.isMajor() || uint64(v.total-v.fromSource)*loadBalancerRatio < uint64(v.total) {
-		return v.isMajor()
+	if !v.isMajorShare() || uint64(v.total-v.fromSource)*loadBalancerRatio < uint64(v.total) {
+		return v.isMajorShare()
 	}
 	c := s.sharedAddrs.get(k)
-	return c == nil || c.count(distinctRecipients) >= minMajorRecipients
+	return c == nil || c.countDistinct(distinctRecipients) >= minMajorSenderRecipients
 }
 
 // percent returns the share rounded down to a multiple of five, so that the displayed value does not change with every
@@ -129,8 +138,9 @@ func (v mailShare) describe() string {
 	return fmt.Sprintf("it brought %d%% or more of the mail accepted in the last 24 h (a load balancer, NAT or filtering service in front of this host?); if the logged address is not the client's, no block can work: turn on the PROXY protocol or shield the host in front", v.percent())
 }
 
-// A stored hour is little endian (sizes in bytes): version (1), the configured IPv6 prefix length (1), hour, total (4
-// each), and for each source its key (16) and message count (4). Its key is 0xff, 'h' and the index in the ring buffer.
+// The message counts of one hour are stored in the state file as follows (little endian, sizes in bytes): version (1),
+// configured IPv6 prefix length (1), hour (4), total (4), and for each source its key (16) and message count (4). The
+// record's key is 0xff, 'h' and the index in the ring buffer.
 const (
 	volumeKeyTag  = 'h'
 	volumeVersion = 1
@@ -167,7 +177,7 @@ func (m *mailVolume) load(i byte, b []byte) error {
 	h.total = le.Uint32(b[6:])
 	sum := uint64(0)
 	for b = b[10:]; len(b) > 0; b = b[20:] {
-		k, n := key{le.Uint64(b), le.Uint64(b[8:])}, le.Uint32(b[16:])
+		k, n := sourceKey{le.Uint64(b), le.Uint64(b[8:])}, le.Uint32(b[16:])
 		if n == 0 || !m.keys.isValid(k) || h.bySource.Get(k) != nil {
 			return fmt.Errorf("%w: an hour of accepted mail names no source", errInvalidRecord)
 		}

@@ -71,9 +71,9 @@ func TestNetworkWithManyOffendersIsBlocked(t *testing.T) {
 	}
 }
 
-// TestLegitimateOrQuietNetworkIsNotBlocked checks that in a network with accepted mail or a login, sources are only
-// blocked individually. A network whose sources offend slowly is not blocked either.
-func TestLegitimateOrQuietNetworkIsNotBlocked(t *testing.T) {
+// TestNetworkWithLegitimateTrafficOrFewOffencesIsNotBlocked checks that in a network with accepted mail or a login,
+// sources are only blocked individually. A network whose sources offend slowly is not blocked either.
+func TestNetworkWithLegitimateTrafficOrFewOffencesIsNotBlocked(t *testing.T) {
 	for _, part := range []func(int) netip.Addr{hostIn24, subnetIn56, subnetIn48} {
 		for _, k := range []maillog.Kind{maillog.Delivered, maillog.AuthSuccess} {
 			x := newServer()
@@ -103,9 +103,9 @@ func TestLegitimateOrQuietNetworkIsNotBlocked(t *testing.T) {
 	}
 }
 
-// TestAttackFromOneSubnetDoesNotBlockParent checks that an attacker that uses all of a /56 does not get the rest of the
-// /48 blocked.
-func TestAttackFromOneSubnetDoesNotBlockParent(t *testing.T) {
+// TestAttackFromOneSubnetDoesNotBlockEnclosingNetwork checks that an attacker that uses all of a /56 does not get the
+// rest of the /48 blocked.
+func TestAttackFromOneSubnetDoesNotBlockEnclosingNetwork(t *testing.T) {
 	x := newServer()
 	x.offendFromEach(maillog.UnknownRecipient, 0, 256, subnetIn56)
 	x.offendFromEach(maillog.UnknownRecipient, 0, 1, subnetIn48)
@@ -150,16 +150,16 @@ func TestOverlappingNetworksMatchFullScan(t *testing.T) {
 		p := netip.MustParsePrefix(text)
 		var want []int
 		for _, at := range all {
-			if x.networks.sets[at/networkWays][at%networkWays].prefix().Overlaps(p) {
+			if x.networks.sets[at/networkCacheWays][at%networkCacheWays].prefix().Overlaps(p) {
 				want = append(want, at)
 			}
 		}
-		got, narrow := x.networks.overlapping(p)
+		got, narrow := x.networks.overlappingSlots(p)
 		if slices.Sort(got); !narrow || !slices.Equal(got, want) {
 			t.Errorf("%s: %v, want %v", p, got, want)
 		}
 	}
-	if _, narrow := x.networks.overlapping(netip.MustParsePrefix("198.18.0.0/23")); narrow {
+	if _, narrow := x.networks.overlappingSlots(netip.MustParsePrefix("198.18.0.0/23")); narrow {
 		t.Error("a /23 counts as narrow, although it contains several networks")
 	}
 }

@@ -11,7 +11,7 @@ import (
 // A Notice is a warning for the operator about a likely misconfiguration, or about an offending source that is exempt
 // from blocks.
 type Notice struct {
-	Key   string    `json:"key"` // stable identifier of the condition
+	Key   string    `json:"key"` // stable identifier of the problem that the notice describes
 	Text  string    `json:"text"`
 	Since time.Time `json:"since"`
 }
@@ -21,13 +21,13 @@ const maxQueuedNotices = 100
 
 // noticeTracker detects the conditions that lead to a Notice.
 type noticeTracker struct {
-	queued     []Notice // notices raised since the last call of Scorer.DrainNotices
-	lost       lostRecipients
-	stray      strayDomain
-	exemptions recentExemptions
+	queued          []Notice // notices raised since the last call of Scorer.DrainNotices
+	validRecipients validRecipientMonitor
+	strayDomain     strayDomainMonitor
+	exemptions      recentExemptions
 }
 
-func (t *noticeTracker) raise(n Notice) {
+func (t *noticeTracker) enqueue(n Notice) {
 	if len(t.queued) < maxQueuedNotices {
 		t.queued = append(t.queued, n)
 	}
@@ -40,16 +40,16 @@ func (s *Scorer) DrainNotices() []Notice {
 	return n
 }
 
-// Notices returns the notices that apply at now: likely misconfigurations of this host, and sources that were exempted
-// from a block in the last 24 hours.
+// Notices returns the current warnings for the operator. They report likely misconfigurations of this host, and sources
+// that were exempted from a block in the last 24 hours.
 func (s *Scorer) Notices(now time.Time) (list []Notice) {
 	x, sec := &s.site.notices, unixSeconds(now)
 	within := func(at, period uint32) bool { return at != 0 && at+period > sec && at <= sec+maxClockSkew }
-	if within(x.lost.lastDetected, 3600) {
-		list = append(list, x.lost.notice())
+	if within(x.validRecipients.lastDetected, 3600) {
+		list = append(list, x.validRecipients.buildNotice())
 	}
-	if x.stray.hasEnoughSenders() && within(x.stray.lastReject, strayNoticeTTL) {
-		list = append(list, x.stray.notice())
+	if x.strayDomain.hasEnoughSenders() && within(x.strayDomain.lastReject, strayNoticeTTL) {
+		list = append(list, x.strayDomain.buildNotice())
 	}
 	for _, o := range x.exemptions {
 		if !within(o.last, 86400) {
@@ -62,14 +62,15 @@ func (s *Scorer) Notices(now time.Time) (list []Notice) {
 	return list
 }
 
-// recentExemptions holds the most recent sources that were not blocked because of the collateral damage.
+// recentExemptions holds the last 16 sources that were exempted from a block because it would have affected third
+// parties.
 type recentExemptions [16]struct {
-	key         key
+	key         sourceKey
 	since, last uint32
 }
 
-// add records an exemption and reports whether it is the source's first in 24 hours.
-func (s *recentExemptions) add(k key, now uint32) (isNew bool) {
+// add records that a source was exempted from a block, and reports whether this is its first exemption in 24 hours.
+func (s *recentExemptions) add(k sourceKey, now uint32) (isNew bool) {
 	oldest := 0
 	for i := range s {
 		if x := &s[i]; x.key == k && x.since != 0 && x.last+86400 > now && x.last <= now+maxClockSkew {

@@ -2,36 +2,38 @@ package score
 
 import "github.com/mxshield/mxshield/agent/internal/parse/maillog"
 
-// This file selects the rule for an offence. The rules for failed logins are in logins.go.
+// This file selects the scoring rule that applies to an offending log event. Failed logins are handled in logins.go.
 
-// An offence is an event together with the rule that applies to it.
+// An offence describes how an offending log event is scored: which rule applies, and how many times.
 type offence struct {
-	rule  Rule
-	count int     // number of events that the log line represents
-	times float64 // multiplier for the points of the rule
+	rule       Rule
+	eventCount int     // number of events that the log line represents
+	multiplier float64 // multiplier for the points of the rule
 
-	// rapidRule is the additional rule for retrying the same name many times without a pause.
-	rapidRule    Rule
-	rapidRetries int // how often rapidRule applies
+	// rapidRetryRule is an additional scoring rule that penalizes rapid retries of the same recipient or login name.
+	rapidRetryRule Rule
+	rapidRetries   int // number of retries that rapidRetryRule penalizes
 
-	raisesFloor  bool // the points also raise the decay floor; see decayfloor.go
-	newToNetwork bool // no address in the source's network has failed under this login name
+	raisesFloor       bool // the points also raise the level below which the score does not decay
+	loginNewToNetwork bool // no address in the source's network has failed under this login name
 }
 
-// An offender is the state of a source just before an offence.
-type offender struct {
-	*record
-	key  key
+// An offenderState is the state of a source just before an offence is scored.
+type offenderState struct {
+	*sourceRecord
+	key  sourceKey
 	hash uint64
 
-	gap        int64 // seconds since the source's last event
-	offenceGap int64 // seconds since the source's last offence, or gap if that is unknown
+	secondsSinceEvent int64 // seconds since the source's last event
+	// secondsSinceOffence is the time since the source's last offence. If unknown, it equals secondsSinceEvent.
+	secondsSinceOffence int64
 }
 
-// classify selects the rule for an event. weight is the configured weight of the event's kind.
-func (s *siteProfile) classify(r offender, e *maillog.Event, weight float64) offence {
+// classify selects the scoring rule for an offending event. The weight argument is the configured weight of the event's
+// kind.
+func (s *siteProfile) classify(r offenderState, e *maillog.Event, weight float64) offence {
 	n := min(max(e.Count, 1), maxEventsPerLine)
-	o := offence{rule: defaultRuleFor[e.Kind], count: n, times: float64(n)}
+	o := offence{rule: defaultRuleFor[e.Kind], eventCount: n, multiplier: float64(n)}
 	switch e.Kind {
 	case maillog.UnknownRecipient:
 		s.classifyUnknownRecipient(&o, r, e)
@@ -44,51 +46,58 @@ func (s *siteProfile) classify(r offender, e *maillog.Event, weight float64) off
 			o.rule = ruleRecentRecipient
 		}
 	case maillog.SpamReject:
-		if e.Submission { // the account is responsible, not the address
+		// Spam from an authenticated user is attributed to the account, so the client's IP address gets no points.
+		if e.Submission {
 			o.rule = ruleRepeatedMistake
 		}
 	case maillog.Pregreet:
 		o.raisesFloor = r.acceptedMessages() == 0
 	case maillog.ProtocolError:
-		if r.gap >= burstGapSeconds && r.isActiveSender() { // probably a legitimate device with a long-standing bug
+		// An occasional protocol error from a source whose mail is accepted is probably a bug in a legitimate device.
+		if r.secondsSinceEvent >= burstGapSeconds && r.isActiveSender() {
 			o.rule = ruleRepeatedMistake
 		}
 	case maillog.RateLimit:
-		// A provider that opens a hundred connections at once is rejected fifty times before its first message is
-		// accepted.
-		if r.gap == 0 {
-			o.times = 0
+		// Ignore rate limit hits within the same second. A large provider may open a hundred connections at once, and
+		// have fifty of them rejected before its first accepted message earns it any credit.
+		if r.secondsSinceEvent == 0 {
+			o.multiplier = 0
 		}
 	case maillog.SenderReject, maillog.HeloReject, maillog.NoRDNS:
-		if e.Temporary { // a deferred client retries for days, until its operator fixes it
+		// A deferral adds no points, because a legitimate client retries for days until its configuration is fixed.
+		if e.Temporary {
 			o.rule = ruleRepeatedMistake
 		}
 	case maillog.DNSBLReject:
-		if o.rule, o.times = ruleDNSBLListed, float64(n)*weight; e.AutomatedSender { // the DNSBL may apply only to bounces
-			o.times = 0
+		// Rejected bounces add no points, because the MTA may be using a DNSBL that applies only to bounces.
+		if o.rule, o.multiplier = ruleDNSBLListed, float64(n)*weight; e.AutomatedSender {
+			o.multiplier = 0
 		}
 	}
 	if e.Kind == maillog.UnknownRecipient || e.Kind == maillog.RelayDenied || e.Kind == maillog.Trap {
-		if s.notices.lost.addReject(e.User, o.rule == ruleRecentRecipient, r.updatedAt) {
-			s.notices.raise(s.notices.lost.notice())
+		if s.notices.validRecipients.addReject(e.User, o.rule == ruleRecentRecipient, r.updatedAt) {
+			s.notices.enqueue(s.notices.validRecipients.buildNotice())
 		}
 	}
 	if o.rule == noRule {
-		o.rule, o.times = ruleCustomWeight, float64(n)*weight
+		o.rule, o.multiplier = ruleCustomWeight, float64(n)*weight
 	}
-	if defaultRules[o.rule].points[CategoryProtocol] > 0 && s.hasUsers(r.key, r.record) { // a mail client need not behave like an MTA
-		o.rule, o.times, o.raisesFloor = ruleRepeatedMistake, float64(n), false
+	// Protocol violations add no points if users log in from the source, because mail clients do not behave like MTAs.
+	if defaultRules[o.rule].points[CategoryProtocol] > 0 && s.hasUsers(r.key, r.sourceRecord) {
+		o.rule, o.multiplier, o.raisesFloor = ruleRepeatedMistake, float64(n), false
 	}
 	return o
 }
 
-func (s *siteProfile) classifyUnknownRecipient(o *offence, r offender, e *maillog.Event) {
-	o.rapidRule = ruleRapidRecipientRetry
+func (s *siteProfile) classifyUnknownRecipient(o *offence, r offenderState, e *maillog.Event) {
+	o.rapidRetryRule = ruleRapidRecipientRetry
 	recipient := uint32(e.User >> 32)
 	switch {
 	case e.User != 0 && s.recipients.has(recipient):
 		o.rule = ruleRecentRecipient
-	case e.Submission && s.hasUsers(r.key, r.record): // most Postfix versions do not log the login name with a rejection
+	// This is probably a local user's typo. Most Postfix versions do not log the login name with a rejection, so the
+	// user is recognized by earlier logins from the source.
+	case e.Submission && s.hasUsers(r.key, r.sourceRecord):
 		o.rule = ruleRepeatedMistake
 	case e.AutomatedSender && !e.AfterAcceptedRecipient:
 		s.classifyBounce(o, r, e.User)
@@ -96,46 +105,47 @@ func (s *siteProfile) classifyUnknownRecipient(o *offence, r offender, e *maillo
 		o.rule = ruleUnknownFromCorrespondent
 	case e.User != 0 && s.formerRecipients.has(recipient):
 		o.rule = ruleFormerRecipient
-		o.countOnce(r, e.User)
+		o.countRecipientOnce(r, e.User)
 	default:
 		if e.AfterAcceptedRecipient {
-			o.rule = ruleUnknownWithValid
+			o.rule = ruleUnknownWithValidRecipient
 		}
-		o.countOnce(r, e.User)
+		o.countRecipientOnce(r, e.User)
 		if r.isTrusted() && o.rule != ruleRepeatedMistake && e.User != 0 {
 			s.formerRecipients.add(recipient, r.updatedAt)
 		}
 	}
 	// Do not penalize rapid retries from legitimate sources, such as a monitor that alerts a deleted mailbox or a mail
 	// client with a message stuck in its outbox.
-	if o.rapidRetries > 0 && (r.isActiveSender() || s.hasUsers(r.key, r.record)) {
+	if o.rapidRetries > 0 && (r.isActiveSender() || s.hasUsers(r.key, r.sourceRecord)) {
 		o.rapidRetries = 0
 	}
-	s.sharedAddrs.addRejects(r.key, r.hash, o.count, r.updatedAt)
+	s.sharedAddrs.addRejects(r.key, r.hash, o.eventCount, r.updatedAt)
 }
 
-// classifyBounce selects the rule for a bounce or a sender verification callout to an unknown recipient. All bounces of
-// a mailing may go to one address, which counts only once. A known server may send a burst of backscatter.
-func (s *siteProfile) classifyBounce(o *offence, r offender, recipient uint64) {
+// classifyBounce selects the scoring rule for a bounce or a sender verification callout to an unknown recipient. Each
+// recipient counts only once, because all bounces of a bulk mailing may go to one address. A burst of bounces gets a
+// higher penalty, unless the source's mail was recently accepted, which suggests backscatter from a legitimate server.
+func (s *siteProfile) classifyBounce(o *offence, r offenderState, recipient uint64) {
 	if recipient != 0 {
 		if s.recordReject(recipient, ^uint32(r.hash), r.updatedAt) {
 			o.rule = ruleRepeatedMistake
 			return
 		}
-		o.times = 1
+		o.multiplier = 1
 	}
-	if o.rule = ruleBounceToUnknown; r.addBounces(int(o.times), r.gap) && !r.isActiveSender() {
+	if o.rule = ruleBounceToUnknown; r.addBounces(int(o.multiplier), r.secondsSinceEvent) && !r.isActiveSender() {
 		o.rule = ruleBounceBurst
 	}
 }
 
-func (s *siteProfile) classifyRelayDenied(o *offence, r offender, e *maillog.Event) {
+func (s *siteProfile) classifyRelayDenied(o *offence, r offenderState, e *maillog.Event) {
 	if e.User == 0 {
 		return
 	}
 	domain, domainBits := uint32(e.User), e.User<<32 // the lower 32 bits of the hash identify the domain
-	if r.isTrusted() && !s.recipients.has(domain) && s.notices.stray.addReject(domain, r.hash, r.updatedAt) {
-		s.notices.raise(s.notices.stray.notice())
+	if r.isTrusted() && !s.recipients.has(domain) && s.notices.strayDomain.addReject(domain, r.hash, r.updatedAt) {
+		s.notices.enqueue(s.notices.strayDomain.buildNotice())
 	}
 	switch {
 	case s.recipients.has(domain):
@@ -148,25 +158,26 @@ func (s *siteProfile) classifyRelayDenied(o *offence, r offender, e *maillog.Eve
 	if r.isTrusted() && o.rule != ruleRecentRecipient {
 		s.formerRecipients.add(domain, r.updatedAt)
 	}
-	if !e.SameMessage { // the recipients of one large message would saturate the set
+	// Record only the first domain of a message, because a message with many recipients would fill the set of names.
+	if !e.SameMessage {
 		r.triedNames.Add(domainBits)
 	}
 }
 
-// countOnce makes a rejected recipient count only the first time, unless the source retries it many times without a
-// pause.
-func (o *offence) countOnce(r offender, name uint64) {
+// countRecipientOnce adjusts the offence so that a rejected recipient adds points only the first time. Later attempts
+// add points only if the source retries many times without a pause.
+func (o *offence) countRecipientOnce(r offenderState, name uint64) {
 	if name == 0 {
 		return
 	}
 	if r.hasTried(name) {
 		o.rule = ruleRepeatedMistake
-		o.rapidRetries = r.countRapidRetries(o.count, r.gap)
+		o.rapidRetries = r.countRapidRetries(o.eventCount, r.secondsSinceEvent)
 		return
 	}
 	r.triedNames.Add(name)
-	o.times = 1
-	if o.count > 1 {
-		o.rapidRetries = r.countRapidRetries(o.count-1, r.gap)
+	o.multiplier = 1
+	if o.eventCount > 1 {
+		o.rapidRetries = r.countRapidRetries(o.eventCount-1, r.secondsSinceEvent)
 	}
 }

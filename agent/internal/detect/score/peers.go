@@ -9,27 +9,30 @@ import (
 
 // A peerScore holds the penalty and the credit that peers report for a source.
 type peerScore struct {
-	penalty   float32 // points, which decay at the same rate as local ones
-	accepted  float32 // number of messages that peers accepted
-	updatedAt uint32
+	penalty          float32 // penalty points, which decay at the same rate as local points
+	acceptedMessages float32 // number of messages that peers accepted
+	updatedAt        uint32
 }
 
 const (
 	maxPeerScores      = 1 << 15
-	evictionSampleSize = 8    // entries sampled to choose one for eviction
-	maxPeerPenalty     = 0.75 // cap on the peers' penalty, in thresholds; package replica caps each peer at 0.5
-	maxPeerCredit      = 5    // cap on the peers' credit, in thresholds
-	pointsPerMessage   = 24   // credit for one accepted message
+	evictionSampleSize = 8 // entries sampled to choose one for eviction
+	// maxPeerPenalty caps the total penalty from all peers, as a fraction of the block threshold. Package replica also
+	// caps the penalty from each peer at 0.5.
+	maxPeerPenalty = 0.75
+	// maxPeerCredit caps the total credit from all peers, as a multiple of the block threshold.
+	maxPeerCredit    = 5
+	pointsPerMessage = 24 // credit for one accepted message
 )
 
 // peerScoreTable holds the scores that peers report for sources that have offended on this node.
 type peerScoreTable struct {
 	rules    *ruleSet
-	bySource map[key]peerScore
+	bySource map[sourceKey]peerScore
 }
 
-// points returns the net points that peers add to a source's local score at the given time.
-func (t *peerScoreTable) points(k key, at uint32) float64 {
+// netPoints returns the penalty minus the credit that peers report for a source, at the given time.
+func (t *peerScoreTable) netPoints(k sourceKey, at uint32) float64 {
 	if len(t.bySource) == 0 {
 		return 0
 	}
@@ -38,23 +41,23 @@ func (t *peerScoreTable) points(k key, at uint32) float64 {
 	if at > v.updatedAt {
 		penalty *= t.rules.penaltyDecay.factor(at - v.updatedAt)
 	}
-	return min(penalty, maxPeerPenalty*t.rules.cfg.Threshold) - min(pointsPerMessage*float64(v.accepted), maxPeerCredit*t.rules.cfg.Threshold)
+	return min(penalty, maxPeerPenalty*t.rules.cfg.Threshold) - min(pointsPerMessage*float64(v.acceptedMessages), maxPeerCredit*t.rules.cfg.Threshold)
 }
 
 // set stores the peers' penalty and credit for a source.
-func (t *peerScoreTable) set(k key, points, accepted float64, at uint32) {
+func (t *peerScoreTable) set(k sourceKey, points, accepted float64, at uint32) {
 	if _, known := t.bySource[k]; !known && len(t.bySource) >= maxPeerScores {
 		evictOldest(t.bySource, func(v peerScore) uint32 { return v.updatedAt })
 	}
 	if t.bySource == nil {
-		t.bySource = map[key]peerScore{}
+		t.bySource = map[sourceKey]peerScore{}
 	}
 	t.bySource[k] = peerScore{float32(min(points, 1e6)), float32(min(accepted, 1e6)), at}
 }
 
 // evictOldest deletes the oldest of a few sampled entries. Searching the whole map on every call would stall the agent.
-func evictOldest[V any](entries map[key]V, at func(V) uint32) {
-	var oldest key
+func evictOldest[V any](entries map[sourceKey]V, at func(V) uint32) {
+	var oldest sourceKey
 	n := 0
 	for k, v := range entries {
 		if n == 0 || at(v) < at(entries[oldest]) {
@@ -67,10 +70,10 @@ func evictOldest[V any](entries map[key]V, at func(V) uint32) {
 	delete(entries, oldest)
 }
 
-// SetPeerScore sets the penalty points and the number of accepted messages that peers report for a source at now,
-// replacing the previous values. This lets the cluster detect an attacker that spreads its attempts over all nodes, and
-// gives a host that delivers to one node credit on all of them. A source without local offences gets no verdict,
-// because the peers can block it themselves.
+// SetPeerScore sets the penalty points and the number of accepted messages that peers report for a source, replacing
+// the previous values. Shared scores let the cluster detect an attacker that spreads its attempts over all nodes, and
+// give a host that delivers to one node credit on all of them. SetPeerScore returns no verdict for a source that has
+// not offended on this node, because the peers that it attacks can block it themselves.
 func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now time.Time) (v Verdict, ok bool) {
 	if !source.IsValid() {
 		return v, false
@@ -105,9 +108,9 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 	return v, ok
 }
 
-// LocalScore returns this node's own score for a source at now, for replication to peers: the highest category score
-// other than brute force, and the number of accepted messages. It excludes DNSBL points, because each node queries the
-// lists itself.
+// LocalScore returns this node's own view of a source, for replication to peers. The results are its highest score in
+// any category except brute force, and its number of accepted messages. DNSBL points are excluded, because each node
+// queries the DNSBLs itself.
 func (s *Scorer) LocalScore(source netip.Addr, now time.Time) (points, accepted float64, ok bool) {
 	if !source.IsValid() {
 		return 0, 0, false
@@ -126,7 +129,7 @@ func (s *Scorer) LocalScore(source netip.Addr, now time.Time) (points, accepted 
 
 // SenderCount returns the number of sources with credit for accepted mail. It scans the whole table.
 func (s *Scorer) SenderCount() (n int) {
-	for slot := range s.sources.used {
+	for slot := range s.sources.usedSlots {
 		if s.sources.recordAt(slot).acceptedMessages() > 0 {
 			n++
 		}
@@ -134,11 +137,11 @@ func (s *Scorer) SenderCount() (n int) {
 	return n
 }
 
-// ScanSenders scans n slots, starting at from, and calls visit for each source with credit for accepted mail. It
-// returns the slot at which to continue, or 0 at the end. Scanning in steps keeps other users of the scorer from
-// waiting long. A source that is added or evicted between calls may be missed.
+// ScanSenders scans n slots of the source table, starting at slot from, and calls visit for each source that has credit
+// for accepted mail. It returns the slot at which to continue, or 0 at the end of the table. Scanning in batches avoids
+// holding up other callers of the scorer. A source that is added or evicted between calls may be missed.
 func (s *Scorer) ScanSenders(from, n int, _ time.Time, visit func(netip.Prefix)) (next int) {
-	for slot := from; slot < s.sources.used; slot++ {
+	for slot := from; slot < s.sources.usedSlots; slot++ {
 		if slot == from+n {
 			return slot
 		}

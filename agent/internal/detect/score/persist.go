@@ -29,7 +29,7 @@ import (
 const (
 	storeVersion           = 2
 	storeVersionWithFloors = 3
-	storedFloorsSize       = 3 // bytes that version 3 adds
+	storedFloorsSize       = 3 // size of the extra fields in a version 3 record, in bytes
 	savedFlags             = flagLoginToday | flagUnknownNeighbor
 	storedRecordSize       = 1 + 4 + 4*5 + 3*8 + 2 + 4
 	auxKeyPrefix           = 0xff // first byte of every key that does not identify a source
@@ -37,9 +37,10 @@ const (
 
 var errInvalidRecord = errors.New("not a record of the score")
 
-// SaveChanges passes each record that has changed since the last call to fn if Load reads it, or to legacy if
-// LoadLegacy does. A nil val means that the record must be deleted. key and val are valid only during the callback. For
-// sources and networks, legacy receives only deletions.
+// SaveChanges passes each record that has changed since the last call to one of two callbacks. Records in the current
+// format go to fn, and are restored by Load. Records in the format of release 0.1.0 go to legacy, and are restored by
+// LoadLegacy; for sources and networks, these are only deletions. A nil val means that the record must be deleted. The
+// key and val slices are valid only during the callback.
 func (s *Scorer) SaveChanges(fn, legacy func(key, val []byte)) {
 	s.site.save(fn, legacy)
 	s.networks.save(fn, legacy)
@@ -47,7 +48,7 @@ func (s *Scorer) SaveChanges(fn, legacy func(key, val []byte)) {
 }
 
 // Unsaved returns the number of sources that have changed since the last call of SaveChanges.
-func (s *Scorer) Unsaved() int { return len(s.sources.evicted) + s.sources.dirty.len() }
+func (s *Scorer) Unsaved() int { return len(s.sources.evictedKeys) + s.sources.dirty.len() }
 
 // Load restores a record that SaveChanges produced, replacing the current state for its key. If the record is corrupt,
 // has an unknown version, or uses another prefix length than the configured one, Load returns an error and changes
@@ -66,27 +67,29 @@ func (s *Scorer) Load(key, val []byte) error {
 func (t *sourceTable) save(fn, legacy func(key, val []byte)) {
 	var kb [17]byte
 	var vb [storedRecordSize + storedFloorsSize + 8 + 16 + 2 + 3*(int(numRules)+numCountedKinds)]byte
-	for _, k := range t.evicted {
+	for _, k := range t.evictedKeys {
 		if _, back := t.lookup(k); !back {
-			fn(t.keys.append(kb[:0], k), nil)
+			fn(t.keys.appendKey(kb[:0], k), nil)
 		}
-		legacy(t.keys.append(kb[:0], k), nil) // also if the source has returned, because eviction cleared flagLegacy
+		// Delete the 0.1.0 record even if the source is back in the table. Its new record lacks flagHasLegacyRecord, so
+		// nothing else would delete the old one.
+		legacy(t.keys.appendKey(kb[:0], k), nil)
 	}
-	t.evicted = t.evicted[:0]
+	t.evictedKeys = t.evictedKeys[:0]
 	t.dirty.drain(func(slot int) {
 		r, k := t.recordAt(slot), t.keyAt(slot)
-		key := t.keys.append(kb[:0], k)
-		if r.flags&flagLegacy != 0 {
+		key := t.keys.appendKey(kb[:0], k)
+		if r.flags&flagHasLegacyRecord != 0 {
 			legacy(key, nil)
 		}
-		r.flags = r.flags&^flagLegacy | flagStored
+		r.flags = r.flags&^flagHasLegacyRecord | flagInStateFile
 		fn(key, t.appendRecord(vb[:0], slot, k, r))
 	})
 }
 
 // load restores a source record that save passed to fn.
 func (t *sourceTable) load(key, val []byte) error {
-	k, err := t.keys.parse(key)
+	k, err := t.keys.parseKey(key)
 	if err != nil {
 		return err
 	}
@@ -99,16 +102,16 @@ func (t *sourceTable) load(key, val []byte) error {
 		return fmt.Errorf("%w: a damaged ledger", errInvalidRecord)
 	}
 	if slot, known := t.lookup(k); known && t.recordAt(slot).updatedAt > r.updatedAt {
-		return nil // release 0.1.0 has written a newer record in the meantime
+		return nil // keep the newer record that release 0.1.0 wrote after a downgrade
 	}
 	t.restore(k, r, hist)
 	return nil
 }
 
-func (t *sourceTable) appendRecord(b []byte, slot int, k key, r *record) []byte {
+func (t *sourceTable) appendRecord(b []byte, slot int, k sourceKey, r *sourceRecord) []byte {
 	le := binary.LittleEndian
 	version := byte(storeVersion)
-	if r.floors != [2]uint8{} || r.flags&savedFlags != 0 {
+	if r.decayFloorPercent != [2]uint8{} || r.flags&savedFlags != 0 {
 		version = storeVersionWithFloors
 	}
 	b = le.AppendUint32(append(b, version), r.updatedAt)
@@ -120,9 +123,9 @@ func (t *sourceTable) appendRecord(b []byte, slot int, k key, r *record) []byte 
 		b = le.AppendUint64(b, v)
 	}
 	day := uint16(r.updatedAt / 86400)
-	b = append(le.AppendUint16(b, day-uint16(uint8(day)-r.setsDay)), r.priorBlocks, r.burstLen, r.unresolvedMail, 0)
+	b = append(le.AppendUint16(b, day-uint16(uint8(day)-r.namesClearedDay)), r.priorBlocks, r.burstLen, r.mailAwaitingRecipient, 0)
 	if version == storeVersionWithFloors {
-		b = append(b, r.floors[0], r.floors[1], r.flags&savedFlags)
+		b = append(b, r.decayFloorPercent[0], r.decayFloorPercent[1], r.flags&savedFlags)
 	}
 	hist := t.history(slot, t.keys.hash(k), r)
 	if hist == nil {
@@ -132,10 +135,11 @@ func (t *sourceTable) appendRecord(b []byte, slot int, k key, r *record) []byte 
 	for _, v := range hist.initialScores {
 		b = le.AppendUint32(b, math.Float32bits(v))
 	}
-	return appendCounters(appendCounters(b, hist.ruleCounts[:]), hist.counts[:])
+	return appendCounters(appendCounters(b, hist.ruleCounts[:]), hist.eventCounts[:])
 }
 
-// appendCounters appends the non-zero counters to b: first their number, then the index and value of each.
+// appendCounters encodes the non-zero counters and appends them to b. It writes how many there are, followed by the
+// index and value of each.
 func appendCounters(b []byte, times []uint16) []byte {
 	at := len(b)
 	b = append(b, 0)
@@ -164,31 +168,31 @@ func parseCounters(b []byte, times []uint16) ([]byte, bool) {
 }
 
 // parseRecord decodes a stored source record. rest holds the encoded offenceHistory, if there is one.
-func parseRecord(k key, val []byte) (r record, rest []byte, err error) {
+func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err error) {
 	if len(val) < storedRecordSize || val[0] != storeVersion && (val[0] != storeVersionWithFloors || len(val) < storedRecordSize+storedFloorsSize) {
-		return record{}, nil, fmt.Errorf("%w of this version", errInvalidRecord)
+		return sourceRecord{}, nil, fmt.Errorf("%w of this version", errInvalidRecord)
 	}
 	le := binary.LittleEndian
-	r = record{
+	r = sourceRecord{
 		key: k.hi, updatedAt: le.Uint32(val[1:]), triedNames: sketch.Hashes64(le.Uint64(val[25:])),
-		recipients: sketch.Hashes128{le.Uint64(val[33:]), le.Uint64(val[41:])},
-		setsDay:    val[49], priorBlocks: val[51], burstLen: val[52], unresolvedMail: val[53], flags: flagStored,
+		recipients:      sketch.Hashes128{le.Uint64(val[33:]), le.Uint64(val[41:])},
+		namesClearedDay: val[49], priorBlocks: val[51], burstLen: val[52], mailAwaitingRecipient: val[53], flags: flagInStateFile,
 	}
 	if rest = val[storedRecordSize:]; val[0] == storeVersionWithFloors {
-		r.floors, r.flags, rest = [2]uint8(rest), r.flags|rest[2]&savedFlags, rest[storedFloorsSize:]
+		r.decayFloorPercent, r.flags, rest = [2]uint8(rest), r.flags|rest[2]&savedFlags, rest[storedFloorsSize:]
 	}
 	for c := range r.scores {
 		r.scores[c] = math.Float32frombits(le.Uint32(val[5+4*c:]))
 		if !isValidScore(r.scores[c]) {
-			return record{}, nil, fmt.Errorf("%w: impossible number %v", errInvalidRecord, r.scores[c])
+			return sourceRecord{}, nil, fmt.Errorf("%w: impossible number %v", errInvalidRecord, r.scores[c])
 		}
 	}
 	r.dnsblPoints = math.Float32frombits(le.Uint32(val[5+4*numCategories:]))
 	if !isValidScore(r.dnsblPoints) || r.dnsblPoints < 0 {
-		return record{}, nil, fmt.Errorf("%w: impossible number %v", errInvalidRecord, r.dnsblPoints)
+		return sourceRecord{}, nil, fmt.Errorf("%w: impossible number %v", errInvalidRecord, r.dnsblPoints)
 	}
 	if !isValidTime(r.updatedAt) {
-		return record{}, nil, fmt.Errorf("%w: impossible field", errInvalidRecord)
+		return sourceRecord{}, nil, fmt.Errorf("%w: impossible field", errInvalidRecord)
 	}
 	return r, rest, nil
 }
@@ -213,25 +217,25 @@ func parseHistory(b []byte) (hist *offenceHistory, ok bool) {
 		}
 	}
 	if b, ok = parseCounters(b[24:], hist.ruleCounts[:]); ok {
-		b, ok = parseCounters(b, hist.counts[:])
+		b, ok = parseCounters(b, hist.eventCounts[:])
 	}
 	return hist, ok && len(b) == 0 && hist.firstOffence > 0 && hist.lastOffence >= hist.firstOffence
 }
 
 // restore inserts a decoded record and its history into the table.
-func (t *sourceTable) restore(k key, r record, hist *offenceHistory) {
+func (t *sourceTable) restore(k sourceKey, r sourceRecord, hist *offenceHistory) {
 	slot, known := t.lookup(k)
 	if !known {
 		slot = t.insert(k, r.updatedAt)
 	}
-	r.flags |= t.recordAt(slot).flags & flagLegacy
+	r.flags |= t.recordAt(slot).flags & flagHasLegacyRecord
 	if r.flags |= 1; r.acceptedMessages() > 0 || r.loginCredit() > 0 {
 		r.flags |= clockCountMask
 	}
 	h := t.keys.hash(k)
 	t.histories.remove(slot, h)
 	if hist != nil {
-		r.flags |= flagHistory
+		r.flags |= flagHasHistory
 		t.histories.put(slot, h, *hist)
 	}
 	*t.recordAt(slot) = r

@@ -208,7 +208,7 @@ func TestLegacyRecordIsDeletedOnChange(t *testing.T) {
 	unblocked := netip.MustParsePrefix("198.51.100.1/32")
 	x.Reset(unblocked)
 	m.save(x.Scorer)
-	if _, ok := m.legacy[string(x.keys.append(nil, x.keys.sourceKey(unblocked.Addr())))]; ok || len(m.legacySourceKeys()) != before-1 {
+	if _, ok := m.legacy[string(x.keys.appendKey(nil, x.keys.sourceKey(unblocked.Addr())))]; ok || len(m.legacySourceKeys()) != before-1 {
 		t.Errorf("old record kept: %v; %d old records, want %d", ok, len(m.legacySourceKeys()), before-1)
 	}
 	x.Scorer = m.load(t, x.cfg)
@@ -292,7 +292,7 @@ func TestEvictionKeepsRegularSender(t *testing.T) {
 			continue
 		}
 		sources++
-		if key, err := x.keys.parse([]byte(k)); err != nil {
+		if key, err := x.keys.parseKey([]byte(k)); err != nil {
 			t.Error(err)
 		} else if _, ok := x.sources.lookup(key); !ok {
 			t.Errorf("%x is in the store but not in the table", k)

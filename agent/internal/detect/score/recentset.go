@@ -12,26 +12,26 @@ import (
 // current two-week period and one for the previous period. Callers must tolerate a false positive rate of a few
 // percent.
 //
-// No library is used, because only the changed chunks of a filter are saved, and the filter must grow without access to
-// its keys.
+// It does not use a third-party Bloom filter, because it must save only the changed chunks of a filter, and must grow
+// without access to the keys that were added.
 type recentSet struct {
-	keyTag  byte // identifies this set in state file keys
-	gens    [2]generation
-	expired [][]byte // state file keys of expired chunks, to be deleted
+	keyTag      byte // identifies this set in state file keys
+	generations [2]bloomGeneration
+	expiredKeys [][]byte // state file keys of expired chunks, to be deleted
 }
 
-// A generation holds the keys added in one period. It is a scalable Bloom filter: when the last layer is full, a layer
-// of twice its size is added.
-type generation struct {
-	period uint32 // index of the period since the Unix epoch
+// A bloomGeneration holds the keys added in one two-week period. It is a scalable Bloom filter: when the last layer is
+// full, a layer of twice its size is added.
+type bloomGeneration struct {
+	period uint32 // number of two-week periods since the Unix epoch
 	sketch.Bloom
-	dirty dirtySet // unsaved chunks, numbered across all layers
+	dirty dirtySet // filter chunks with unsaved changes, numbered across all layers
 }
 
 const (
 	recentPeriodSeconds = 14 * 86400 // length of one generation, in seconds
-	recentChunkWords    = 512        // words in the first layer, and in each saved chunk
-	maxRecentLayers     = 12         // allows 16 MB, enough for 10 million keys
+	recentChunkWords    = 512        // 64-bit words in the Bloom filter's first layer, and in each saved chunk
+	maxRecentLayers     = 12         // limits a Bloom filter to 16 MB, enough for 10 million keys
 	recentBitsPerKey    = 12         // filter bits per key
 )
 
@@ -40,59 +40,62 @@ var recentFilterParams = sketch.BloomParams{
 	WordShift: 29, WordMul: 0xbf58476d1ce4e5b9, MaskShift: 31, MaskMul: 0x94d049bb133111eb,
 }
 
-func (g *generation) has(x uint32) bool { return g.Has(&recentFilterParams, x) }
+func (g *bloomGeneration) has(x uint32) bool { return g.Has(&recentFilterParams, x) }
 
 func (t *recentSet) has(x uint32) bool {
-	return t.gens[0].has(x) || t.gens[1].period+1 >= t.gens[0].period && t.gens[1].has(x)
+	return t.generations[0].has(x) || t.generations[1].period+1 >= t.generations[0].period && t.generations[1].has(x)
 }
 
 // add inserts a key that was seen at the given time.
 func (t *recentSet) add(x uint32, at uint32) {
-	t.advance(at)
-	g := &t.gens[0]
+	t.rotateIfDue(at)
+	g := &t.generations[0]
 	if layer, word, ok := g.Add(&recentFilterParams, x); ok {
 		g.growDirtySet()
 		g.dirty.add(1<<layer - 1 + word/recentChunkWords)
 	}
 }
 
-// isFull reports whether add ignores new keys until the next period starts.
-func (t *recentSet) isFull() bool { return t.gens[0].Full(&recentFilterParams) }
+// isFull reports whether the current Bloom filter has reached its maximum size. If so, new keys are ignored until the
+// next two-week period starts.
+func (t *recentSet) isFull() bool { return t.generations[0].Full(&recentFilterParams) }
 
 // growDirtySet extends the dirty set to cover the chunks of all layers.
-func (g *generation) growDirtySet() {
+func (g *bloomGeneration) growDirtySet() {
 	for chunks := 1<<len(g.Layers) - 1; len(g.dirty)*64 < chunks; {
 		g.dirty = append(g.dirty, 0)
 	}
 }
 
-// advance starts a new generation if one is due. If the clock was temporarily ahead, it discards the generation from
-// that time and continues with the previous one.
-func (t *recentSet) advance(at uint32) {
+// rotateIfDue starts a new Bloom filter if the given time is in a new two-week period. If the current filter is dated
+// in the future, because the system clock was temporarily wrong, advance discards it and returns to the previous
+// filter.
+func (t *recentSet) rotateIfDue(at uint32) {
 	period := at / recentPeriodSeconds
-	if old := t.gens[1]; period+1 < t.gens[0].period && old.period <= period && len(old.Layers) > 0 {
-		t.discard(&t.gens[0])
-		t.gens[0], t.gens[1] = old, generation{}
+	if old := t.generations[1]; period+1 < t.generations[0].period && old.period <= period && len(old.Layers) > 0 {
+		t.discard(&t.generations[0])
+		t.generations[0], t.generations[1] = old, bloomGeneration{}
 	}
-	if period > t.gens[0].period {
+	if period > t.generations[0].period {
 		t.rotate(period)
 	}
 }
 
-// rotate discards the previous generation, moves the current one into its position and starts a new one.
+// rotate starts an empty Bloom filter for the given period. The current filter becomes the previous one, and the old
+// previous one is discarded.
 func (t *recentSet) rotate(period uint32) {
-	old := t.gens[0]
-	t.discard(&t.gens[1])
-	t.gens[1], t.gens[0] = old, generation{period: period}
+	old := t.generations[0]
+	t.discard(&t.generations[1])
+	t.generations[1], t.generations[0] = old, bloomGeneration{period: period}
 }
 
-func (t *recentSet) discard(g *generation) {
+func (t *recentSet) discard(g *bloomGeneration) {
 	for i := range g.Layers {
 		for c := range 1 << i {
-			t.expired = append(t.expired, t.storeKey(g.period, i, c))
+			t.expiredKeys = append(t.expiredKeys, t.storeKey(g.period, i, c))
 		}
 	}
-	*g = generation{}
+	*g = bloomGeneration{}
 }
 
 func (t *recentSet) storeKey(period uint32, layer, chunk int) []byte {
@@ -102,12 +105,12 @@ func (t *recentSet) storeKey(period uint32, layer, chunk int) []byte {
 
 // save calls fn for each changed or deleted chunk, as described at Scorer.SaveChanges.
 func (t *recentSet) save(fn func(key, val []byte)) {
-	for _, k := range t.expired {
+	for _, k := range t.expiredKeys {
 		fn(k, nil)
 	}
-	t.expired = nil
-	for i := range t.gens {
-		g := &t.gens[i]
+	t.expiredKeys = nil
+	for i := range t.generations {
+		g := &t.generations[i]
 		g.dirty.drain(func(n int) {
 			layer := bits.Len(uint(n+1)) - 1
 			chunk := n + 1 - 1<<layer
@@ -120,7 +123,7 @@ func (t *recentSet) save(fn func(key, val []byte)) {
 	}
 }
 
-// load restores a saved chunk. k is the part of its key after the tag.
+// load restores one saved chunk of a Bloom filter. k is the chunk's state file key without the prefix and tag bytes.
 func (t *recentSet) load(k, b []byte) error {
 	if len(k) != 7 || len(b) != 8*recentChunkWords || k[4] >= maxRecentLayers {
 		return fmt.Errorf("%w: what was seen lately", errInvalidRecord)
@@ -129,19 +132,19 @@ func (t *recentSet) load(k, b []byte) error {
 	if chunk >= 1<<layer {
 		return fmt.Errorf("%w: what was seen lately", errInvalidRecord)
 	}
-	switch g := &t.gens[0]; {
+	switch g := &t.generations[0]; {
 	case period > g.period && len(g.Layers) == 0:
 		g.period = period
 	case period > g.period:
 		t.rotate(period)
 	}
-	g := &t.gens[0]
+	g := &t.generations[0]
 	if period+1 == g.period {
-		g = &t.gens[1]
+		g = &t.generations[1]
 		g.period = period
 	}
 	if period != g.period {
-		t.expired = append(t.expired, t.storeKey(period, layer, chunk))
+		t.expiredKeys = append(t.expiredKeys, t.storeKey(period, layer, chunk))
 		return nil
 	}
 	for len(g.Layers) <= layer {
@@ -158,7 +161,7 @@ func (t *recentSet) load(k, b []byte) error {
 		if chunk == 0 {
 			g.Keys = 0
 		}
-		g.Keys += set / 4 // each key sets four bits
+		g.Keys += set / 4 // estimate the number of keys; each key sets four bits of the filter
 	}
 	return nil
 }

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestRecentFilterFormat checks that the state file encoding of a recentSet does not change.
-func TestRecentFilterFormat(t *testing.T) {
+// TestBloomFilterFormatIsStable checks that the state file encoding of a recentSet does not change.
+func TestBloomFilterFormatIsStable(t *testing.T) {
 	var r recentSet
 	for x := range uint32(20_000) {
 		r.add(x*7919, 1_800_000_000)

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// Reset clears the offences and the block count of all sources that overlap p, as required after an unblock. It keeps
-// their credit, and returns the number of sources that had anything to clear. If p covers only part of a source, the
-// whole source is reset, because its next offence would otherwise block it again. Unless p is a single source, Reset
-// scans the whole table.
+// Reset clears the offences and the block count of all sources that overlap p, and is called after an unblock. It keeps
+// their credit, and returns the number of sources that had anything to clear. If p is only part of a source, such as
+// one address in an IPv6 /64, the whole source is reset, because its next offence would otherwise block it again.
+// Unless p is a single source, Reset scans the whole table.
 func (s *Scorer) Reset(p netip.Prefix) int { return s.ResetMany([]netip.Prefix{p}) }
 
 // ResetMany is like Reset for several prefixes, but scans the table only once.
@@ -37,7 +37,7 @@ func (s *Scorer) ResetMany(list []netip.Prefix) (n int) {
 	if len(wide) == 0 {
 		return n
 	}
-	for slot := range s.sources.used {
+	for slot := range s.sources.usedSlots {
 		p := s.keys.prefix(s.sources.keyAt(slot))
 		for bits, in := range lengths[familyIndex(p)][:p.Bits()+1] {
 			if !in {
@@ -54,9 +54,9 @@ func (s *Scorer) ResetMany(list []netip.Prefix) (n int) {
 	return n
 }
 
-// Halve sets the score of source p to half of the points for which it was blocked, and at most half of the threshold.
-// Decay restarts at now. It is used when a sender has ended its own block: if the sender continues to offend, it is
-// blocked again sooner and for longer.
+// HalveScore sets the score of source p to half of the points for which it was blocked, but to no more than half of the
+// block threshold. It is called after a self-service delisting, so that a sender that continues to offend is blocked
+// again sooner and for longer. The new score starts to decay at the time now.
 func (s *Scorer) Halve(p netip.Prefix, now time.Time) {
 	s.networks.reset(p, nil)
 	k := s.keys.sourceKey(p.Addr())
@@ -72,8 +72,8 @@ func (s *Scorer) Halve(p netip.Prefix, now time.Time) {
 			r.scores[c] = points
 		}
 	}
-	r.dnsblPoints, r.floors = listed, [2]uint8{}
-	s.rules.halve(r)
+	r.dnsblPoints, r.decayFloorPercent = listed, [2]uint8{}
+	s.rules.halveScores(r)
 	delete(s.peers.bySource, k)
 	if c, ok := s.complaints.bySource[k]; ok {
 		c.weight /= 2
@@ -82,8 +82,8 @@ func (s *Scorer) Halve(p netip.Prefix, now time.Time) {
 	s.sources.dirty.add(slot)
 }
 
-// halve halves the positive scores of a source, and caps them at half of the threshold.
-func (rs *ruleSet) halve(r *record) {
+// halveScores halves the positive scores of a source, and caps them at half of the threshold.
+func (rs *ruleSet) halveScores(r *sourceRecord) {
 	half := func(points float32) float32 { return min(points, float32(rs.cfg.Threshold)) / 2 }
 	for c, points := range r.scores {
 		if points > 0 {
@@ -112,8 +112,8 @@ func (s *Scorer) resetSlot(slot int) bool {
 	for c := range r.scores {
 		r.scores[c] = min(0, r.scores[c])
 	}
-	r.dnsblPoints, r.priorBlocks, r.burstLen, r.triedNames, r.floors = 0, 0, 0, 0, [2]uint8{}
-	r.flags &^= flagHistory
+	r.dnsblPoints, r.priorBlocks, r.burstLen, r.triedNames, r.decayFloorPercent = 0, 0, 0, 0, [2]uint8{}
+	r.flags &^= flagHasHistory
 	s.sources.histories.remove(slot, s.keys.hash(k))
 	s.sources.dirty.add(slot)
 	return true

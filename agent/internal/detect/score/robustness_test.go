@@ -21,9 +21,9 @@ func (x *server) attemptsUntilBlocked(try func()) (n int) {
 	return n
 }
 
-// TestValidAccountGainsFewExtraGuesses checks that an attacker that uses its own account or mailbox after each guess
-// gains fewer than ten extra guesses.
-func TestValidAccountGainsFewExtraGuesses(t *testing.T) {
+// TestAttackerWithValidAccountGainsFewExtraPasswordGuesses checks that an attacker that uses its own account or mailbox
+// after each guess gains fewer than ten extra guesses.
+func TestAttackerWithValidAccountGainsFewExtraPasswordGuesses(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
@@ -172,9 +172,9 @@ func TestLocalMisconfigurationBlocksNoSenders(t *testing.T) {
 	}
 }
 
-// TestDictionaryAttackRaisesNoNotice checks that false positives of the recipient filter during a botnet attack do not
-// trigger the notice about lost recipients.
-func TestDictionaryAttackRaisesNoNotice(t *testing.T) {
+// TestDictionaryAttackRaisesNoMisconfigurationNotice checks that false positives of the recipient filter during a
+// botnet attack do not trigger the notice about lost recipients.
+func TestDictionaryAttackRaisesNoMisconfigurationNotice(t *testing.T) {
 	x := newServer()
 	for i := range 100_000 {
 		x.deliver(netip.AddrFrom4([4]byte{203, 0, 113, byte(i % 50)}), i+1)

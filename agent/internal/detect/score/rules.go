@@ -12,11 +12,12 @@ import (
 // A Category is a kind of abuse. A source has a separate score in each category.
 type Category uint8
 
-// The first three categories lead to a block of port 25. Brute force leads to a block of all protected ports.
+// Dictionary attacks, spam and protocol violations lead to a block of port 25. Brute force leads to a block of all
+// protected ports.
 const (
 	CategoryDictionary Category = iota // mail to unknown recipients
 	CategorySpam                       // mail rejected as spam, and DNSBL listings
-	CategoryProtocol                   // behaviour that a real MTA does not show
+	CategoryProtocol                   // SMTP protocol violations, relay attempts and similar misbehaviour
 	CategoryBruteForce                 // failed logins
 	numCategories
 )
@@ -33,12 +34,12 @@ func (c Category) String() string {
 // A Rule identifies a client behaviour that adds or removes points. defaultRules defines all rules.
 type Rule uint8
 
-// The rules are listed with penalties first. Their numbers are stored in the state file, so a new rule must be added at
+// These constants identify the scoring rules. Their values are stored in the state file, so a new rule must be added at
 // the end.
 const (
 	noRule Rule = iota
 	ruleUnknownRecipient
-	ruleUnknownWithValid
+	ruleUnknownWithValidRecipient
 	ruleFormerRecipient
 	ruleBounceToUnknown
 	ruleUnknownFromCorrespondent
@@ -67,8 +68,8 @@ const (
 	rulePeerScore
 	ruleRecentRecipient
 	ruleRepeatedMistake
-	ruleAccepted
-	ruleAcceptedUnresolved
+	ruleMessageAccepted
+	ruleAcceptedAwaitingRecipient
 	ruleRecipientLoggedLate
 	ruleNewRecipient
 	ruleSameRecipient
@@ -82,23 +83,26 @@ const (
 )
 
 type ruleDef struct {
-	name        string
-	points      [numCategories]float32 // points by category; ten more double the odds that the source is an attacker
-	kind        maillog.Kind           // event kind whose configured weight scales the points
-	cause       block.Cause            // block cause if this rule contributes the most points
-	description string                 // text for the manual; "..." continues the previous rule's text
+	name string
+	// points holds what the rule adds to each category. The scale is logarithmic: every ten points double the odds that
+	// the source is an attacker.
+	points [numCategories]float32
+	kind   maillog.Kind // event kind whose configured weight scales the points
+	cause  block.Cause  // block cause if this rule contributes the most points
+	// description is the rule's text in the manual. A leading "..." continues the previous rule's text.
+	description string
 }
 
-// defaultRules defines all scoring rules. Before adding one, use `make bench-score` to show that it helps on three
-// unrelated kinds of host.
+// defaultRules defines all scoring rules. Before adding a rule, use `make bench-score` to show that it improves the
+// results for three unrelated kinds of mail host.
 var defaultRules = [numRules]ruleDef{
-	ruleUnknownRecipient:         {"unknown-recipient", pointsIn(CategoryDictionary, 10), maillog.UnknownRecipient, block.Dictionary, "a recipient does not exist"},
-	ruleUnknownWithValid:         {"unknown-beside-good", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, "... and the message also has a valid recipient"},
-	ruleFormerRecipient:          {"unknown-former", pointsIn(CategoryDictionary, 3), maillog.UnknownRecipient, block.Dictionary, "... and a known sender has also written to it (probably a deleted mailbox)"},
-	ruleBounceToUnknown:          {"unknown-to-bounce", pointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, "... in a bounce or a sender verification callout"},
-	ruleUnknownFromCorrespondent: {"unknown-from-correspondent", pointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, "... and three local users have written to the client on three days"},
-	ruleBounceBurst:              {"unknown-in-a-rush", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, "... from the null sender to more than three different recipients in a burst"},
-	ruleSpamtrap:                 {"trap", pointsIn(CategoryDictionary, 1000), maillog.Trap, block.Trap, "mail to a spamtrap"},
+	ruleUnknownRecipient:          {"unknown-recipient", pointsIn(CategoryDictionary, 10), maillog.UnknownRecipient, block.Dictionary, "a recipient does not exist"},
+	ruleUnknownWithValidRecipient: {"unknown-beside-good", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, "... and the message also has a valid recipient"},
+	ruleFormerRecipient:           {"unknown-former", pointsIn(CategoryDictionary, 3), maillog.UnknownRecipient, block.Dictionary, "... and a known sender has also written to it (probably a deleted mailbox)"},
+	ruleBounceToUnknown:           {"unknown-to-bounce", pointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, "... in a bounce or a sender verification callout"},
+	ruleUnknownFromCorrespondent:  {"unknown-from-correspondent", pointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, "... and three local users have written to the client on three days"},
+	ruleBounceBurst:               {"unknown-in-a-rush", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, "... from the null sender to more than three different recipients in a burst"},
+	ruleSpamtrap:                  {"trap", pointsIn(CategoryDictionary, 1000), maillog.Trap, block.Trap, "mail to a spamtrap"},
 
 	ruleSpam:        {"spam", pointsIn(CategorySpam, 10), maillog.SpamReject, block.ProtocolAbuse, "a content filter rejects or discards a message"},
 	ruleDNSBLListed: {"listed", pointsIn(CategorySpam, 1), maillog.None, block.DNSBL, "DNSBL listings, times their configured points"},
@@ -127,16 +131,16 @@ var defaultRules = [numRules]ruleDef{
 	ruleRecentRecipient: {"known", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, "the rejected recipient has recently received mail, so the error is the server's"},
 	ruleRepeatedMistake: {"again", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, "a repeated mistake, or a mistake of a local user"},
 
-	ruleAccepted:            {"accepted", [numCategories]float32{CategoryDictionary: -24, CategorySpam: -20, CategoryProtocol: -15}, maillog.None, block.NoCause, "a message is accepted"},
-	ruleAcceptedUnresolved:  {"accepted-unnamed", [numCategories]float32{CategoryDictionary: -8, CategorySpam: -20}, maillog.None, block.NoCause, "... while the recipients of the last three are not yet logged"},
-	ruleRecipientLoggedLate: {"named-late", pointsIn(CategoryDictionary, 8), maillog.None, block.NoCause, "... cancels that credit if the recipient has recently had mail from the client"},
-	ruleNewRecipient:        {"new-reader", [numCategories]float32{CategoryDictionary: -24, CategoryProtocol: -15}, maillog.None, block.NoCause, "... for each further recipient"},
-	ruleSameRecipient:       {"same-reader", [numCategories]float32{CategoryDictionary: 24, CategoryProtocol: 15}, maillog.None, block.NoCause, "... cancels the credit if the recipient has recently had mail from the client"},
-	ruleRegularRecipient:    {"regular-reader", [numCategories]float32{CategoryDictionary: 22, CategoryProtocol: 14}, maillog.None, block.NoCause, "... or most of it, if the client sends to six or more recipients"},
-	ruleViolationForgiven:   {"forgiven", pointsIn(CategoryProtocol, -1), maillog.None, block.NoCause, "an accepted message or a login cancels points for earlier protocol violations"},
-	ruleCreditRevoked:       {"taken-back", [numCategories]float32{CategoryDictionary: 24, CategorySpam: 20, CategoryProtocol: 15}, maillog.None, block.NoCause, "cancels the credit for a message that is discarded later"},
-	ruleLoginSuccess:        {"login", pointsIn(CategoryBruteForce, -20), maillog.None, block.NoCause, "a user logs in from a new address, and on each day with a login, for each of the address's users"},
-	ruleMistypedPassword:    {"mistyped", pointsIn(CategoryBruteForce, -15), maillog.None, block.NoCause, "... under a name that had failed"},
+	ruleMessageAccepted:           {"accepted", [numCategories]float32{CategoryDictionary: -24, CategorySpam: -20, CategoryProtocol: -15}, maillog.None, block.NoCause, "a message is accepted"},
+	ruleAcceptedAwaitingRecipient: {"accepted-unnamed", [numCategories]float32{CategoryDictionary: -8, CategorySpam: -20}, maillog.None, block.NoCause, "... while the recipients of the last three are not yet logged"},
+	ruleRecipientLoggedLate:       {"named-late", pointsIn(CategoryDictionary, 8), maillog.None, block.NoCause, "... cancels that credit if the recipient has recently had mail from the client"},
+	ruleNewRecipient:              {"new-reader", [numCategories]float32{CategoryDictionary: -24, CategoryProtocol: -15}, maillog.None, block.NoCause, "... for each further recipient"},
+	ruleSameRecipient:             {"same-reader", [numCategories]float32{CategoryDictionary: 24, CategoryProtocol: 15}, maillog.None, block.NoCause, "... cancels the credit if the recipient has recently had mail from the client"},
+	ruleRegularRecipient:          {"regular-reader", [numCategories]float32{CategoryDictionary: 22, CategoryProtocol: 14}, maillog.None, block.NoCause, "... or most of it, if the client sends to six or more recipients"},
+	ruleViolationForgiven:         {"forgiven", pointsIn(CategoryProtocol, -1), maillog.None, block.NoCause, "an accepted message or a login cancels points for earlier protocol violations"},
+	ruleCreditRevoked:             {"taken-back", [numCategories]float32{CategoryDictionary: 24, CategorySpam: 20, CategoryProtocol: 15}, maillog.None, block.NoCause, "cancels the credit for a message that is discarded later"},
+	ruleLoginSuccess:              {"login", pointsIn(CategoryBruteForce, -20), maillog.None, block.NoCause, "a user logs in from a new address, and on each day with a login, for each of the address's users"},
+	ruleMistypedPassword:          {"mistyped", pointsIn(CategoryBruteForce, -15), maillog.None, block.NoCause, "... under a name that had failed"},
 
 	ruleComplaint: {"complaint", pointsIn(CategorySpam, 5), maillog.None, block.Complaint, "a local user [complains](complaints.md) about its mail; at most 50 points for a known sender"},
 }
@@ -154,30 +158,50 @@ func (r Rule) String() string {
 	return "unknown"
 }
 
-// These constants tune the scoring. Points are relative to a threshold of 100.
+// These constants tune the scoring. Values in points assume a block threshold of 100.
 const (
-	minScore           = -5000     // caps credit at 500 guesses, in case a long-trusted host is compromised
-	nameRetentionDays  = 4         // days after which a source's recipients and tried names are cleared
-	thresholdTolerance = 1.0 / 128 // fraction of the threshold allowed for rounding errors
+	// minScore caps a source's credit at the value of 500 unknown recipients, so that a long-trusted host can still be
+	// blocked if it is compromised.
+	minScore          = -5000
+	nameRetentionDays = 4 // days after which a source's recipients and tried names are cleared
+	// thresholdTolerance is the fraction by which a score may fall short of the block threshold and still count as
+	// reaching it. It allows for rounding errors.
+	thresholdTolerance = 1.0 / 128
 
-	maxRetriesPerName   = 6   // rapid retries of one name that a misconfigured client may make
-	maxDevicesPerSource = 4   // names that each get maxRetriesPerName; a family may have four phones
+	// maxRetriesPerName is the number of rapid retries of one recipient or login name that are not penalized.
+	maxRetriesPerName = 6
+	// maxDevicesPerSource is the number of different names that each get their own allowance of rapid retries, because
+	// a household may have four misconfigured phones.
+	maxDevicesPerSource = 4
 	burstGapSeconds     = 45  // seconds without an event that end a burst of retries
-	queueRetrySeconds   = 240 // seconds between two attempts by an MTA's queue or by a monitor
-	maxBounceBurst      = 3   // bounces or callouts at most a second apart; more count as guesses
+	queueRetrySeconds   = 240 // typical seconds between two retries by an MTA or a monitoring system
+	// maxBounceBurst is the number of rejected bounces or callouts that may arrive at most a second apart. Further ones
+	// count as a dictionary attack.
+	maxBounceBurst = 3
 
-	minTrustedCredit      = 80  // credit required by isTrusted: two messages to new recipients
-	minActiveSenderCredit = 100 // credit required by isActiveSender: more than five messages
-	maxForgivenPerMessage = 50  // protocol points that one accepted message cancels
-	maxAdvanceCredits     = 3   // accepted messages that get full credit before their recipients are logged
+	// minTrustedCredit is the credit above which a source is trusted. Two messages to new recipients earn that much.
+	minTrustedCredit = 80
+	// minActiveSenderCredit is the credit above which a source is an active sender. It takes more than five accepted
+	// messages.
+	minActiveSenderCredit = 100
+	maxForgivenPerMessage = 50 // most protocol violation points that one accepted message cancels
+	// maxAdvanceCredits is the number of accepted messages that can get full credit before their recipients are logged.
+	maxAdvanceCredits = 3
 
-	maxTriedNameBits        = 20 // bits set, out of 64, above which the set of tried names is unreliable
-	minRegularRecipientBits = 6  // bits set, out of 128; with fewer, the sender may own the recipient mailboxes
-	saturatedRecipientBits  = 64 // bits set, out of 128; from about 90 recipients on, each counts as new
+	// maxTriedNameBits is the number of set bits above which the 64-bit bitmap of rejected names gives too many false
+	// positives.
+	maxTriedNameBits = 20
+	// minRegularRecipientBits is the number of bits that must be set in a source's 128-bit recipient bitmap before
+	// repeated mail to a recipient earns credit. A source with fewer recipients may be sending to its own mailboxes.
+	minRegularRecipientBits = 6
+	// saturatedRecipientBits is the number of set bits at which the 128-bit recipient bitmap counts as full, and every
+	// recipient is treated as new. It takes about 90 recipients to set that many.
+	saturatedRecipientBits = 64
 )
 
-// configuredRules returns the rules with the config applied. A weight that differs from the default of 0.1.0 scales the
-// rules for its event kind. Points that are configured under a rule's name replace that rule's points.
+// configuredRules returns the scoring rules with the config applied. If the weight of an event kind differs from
+// DefaultWeights, the points of that kind's rules are scaled by the same ratio. Points that are configured under a
+// rule's name replace that rule's points.
 func configuredRules(w [maillog.NumKinds]float64, points map[string]float64) [numRules]ruleDef {
 	t, was := defaultRules, DefaultWeights()
 	for i := range t {
@@ -194,7 +218,7 @@ func configuredRules(w [maillog.NumKinds]float64, points map[string]float64) [nu
 			}
 		}
 	}
-	for back, gave := range map[Rule]Rule{ruleSameRecipient: ruleAccepted, ruleRegularRecipient: ruleAccepted, ruleCreditRevoked: ruleAccepted, ruleRecipientLoggedLate: ruleAcceptedUnresolved} {
+	for back, gave := range map[Rule]Rule{ruleSameRecipient: ruleMessageAccepted, ruleRegularRecipient: ruleMessageAccepted, ruleCreditRevoked: ruleMessageAccepted, ruleRecipientLoggedLate: ruleAcceptedAwaitingRecipient} {
 		for c, p := range t[gave].points { // never cancel more credit than was given, or accepted mail would be penalized
 			t[back].points[c] = min(t[back].points[c], max(0, -p))
 		}
@@ -219,7 +243,8 @@ func DefaultWeights() (w [maillog.NumKinds]float64) {
 	return w
 }
 
-// defaultRuleFor maps an event kind to its rule, unless siteProfile.classify selects a more specific one.
+// defaultRuleFor maps an event kind to the scoring rule that applies unless siteProfile.classify selects a more
+// specific one.
 var defaultRuleFor = [maillog.NumKinds]Rule{
 	maillog.UnknownRecipient: ruleUnknownRecipient, maillog.RelayDenied: ruleRelayAttempt, maillog.AuthFailure: ruleFailedLogin,
 	maillog.Trap: ruleSpamtrap, maillog.Pregreet: rulePregreet, maillog.TooManyErrors: ruleTooManyErrors, maillog.ProtocolError: ruleProtocolError,

@@ -32,7 +32,7 @@ var ruleTests = [numRules]struct {
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1)})
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(2)})
 	}, "guesses recipients 2x +20"},
-	ruleUnknownWithValid: {func(x *server) {
+	ruleUnknownWithValidRecipient: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1), AfterAcceptedRecipient: true})
 	}, "guesses recipients 1x +5"},
 	ruleFormerRecipient: {func(x *server) {
@@ -136,11 +136,11 @@ var ruleTests = [numRules]struct {
 	}, "guesses recipients 1x +0"},
 
 	// A breakdown lists credit only from the first offence on, so the following tests start with an offence.
-	ruleAccepted: {func(x *server) {
+	ruleMessageAccepted: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.RateLimit})
 		x.observe(maillog.Event{Kind: maillog.Delivered})
 	}, "is no mail server 1x -15, sends spam 1x -20, guesses recipients 1x -24"},
-	ruleAcceptedUnresolved: {func(x *server) {
+	ruleAcceptedAwaitingRecipient: {func(x *server) {
 		x.observe(maillog.Event{Kind: maillog.RateLimit})
 		x.observe(maillog.Event{Kind: maillog.Delivered, Count: maxAdvanceCredits + 2})
 	}, "guesses recipients 2x -16, sends spam 2x -40"},

@@ -12,8 +12,8 @@ import (
 type ruleSet struct {
 	cfg          *Config
 	defs         [numRules]ruleDef
-	penaltyDecay halfLife // decay of positive scores
-	creditDecay  halfLife // decay of negative scores
+	penaltyDecay decayTable // decay of positive scores
+	creditDecay  decayTable // decay of negative scores
 }
 
 func (rs *ruleSet) init(cfg *Config) {
@@ -33,23 +33,25 @@ func (rs *ruleSet) reachesThreshold(points float64) bool {
 	return points >= rs.cfg.Threshold*(1-thresholdTolerance)
 }
 
-// apply adds the points of a rule to the scores in r, and records the rule in the history. decayFactor is below 1 for
-// an event that arrives late. apply returns the category of the rule.
-func (rs *ruleSet) apply(r *record, hist *offenceHistory, rule Rule, times, decayFactor float64) (category Category) {
+// applyRule adds the points of a rule to the scores in r, records the rule in the history, and returns the rule's
+// category. The points are multiplied by times and by decayFactor, which is below 1 if the event is older than the
+// record's last update.
+func (rs *ruleSet) applyRule(r *sourceRecord, hist *offenceHistory, rule Rule, times, decayFactor float64) (category Category) {
 	hist.addRule(rule, times)
 	for c, p := range rs.defs[rule].points {
 		if p != 0 {
-			r.add(Category(c), float64(p)*times*decayFactor)
+			r.addPoints(Category(c), float64(p)*times*decayFactor)
 			category = Category(c)
 		}
 	}
 	return category
 }
 
-// decay applies the decay of the scores in r up to the time at. If r has already been decayed beyond that time, it
-// returns by how many seconds the event is late, so that the caller can discount it. A record dated in the future,
-// because the wall clock was wrong, is moved back without decay.
-func (rs *ruleSet) decay(r *record, at, now uint32) (late uint32) {
+// decay reduces the scores in r for the time that has passed between its last update and the event time at. If the
+// event is older than that update, decay returns the difference in seconds, so that the caller can discount the event's
+// points. If the record is dated in the future because the system clock was wrong, its time is reset to now without
+// decay.
+func (rs *ruleSet) decay(r *sourceRecord, at, now uint32) (late uint32) {
 	if r.updatedAt > now+maxClockSkew {
 		r.updatedAt, r.flags = now, r.flags&^(flagMailToday|flagLoginToday)
 	}
@@ -65,7 +67,7 @@ func (rs *ruleSet) decay(r *record, at, now uint32) (late uint32) {
 	for c, p := range r.scores {
 		switch {
 		case p > 0:
-			r.scores[c] = max(decayPoints(p, rs.penaltyDecay.factor(dt)), min(p, rs.floor(r, Category(c))))
+			r.scores[c] = max(decayPoints(p, rs.penaltyDecay.factor(dt)), min(p, rs.decayFloor(r, Category(c))))
 		case p < 0:
 			r.scores[c] = -decayPoints(-p, rs.creditDecay.factor(dt))
 		}
@@ -73,8 +75,8 @@ func (rs *ruleSet) decay(r *record, at, now uint32) (late uint32) {
 	if r.dnsblPoints > 0 {
 		r.dnsblPoints = decayPoints(r.dnsblPoints, rs.penaltyDecay.factor(dt))
 	}
-	if day := uint8(at / 86400); day-r.setsDay >= nameRetentionDays || dt >= nameRetentionDays*86400 {
-		r.setsDay, r.triedNames, r.recipients = day, 0, sketch.Hashes128{}
+	if day := uint8(at / 86400); day-r.namesClearedDay >= nameRetentionDays || dt >= nameRetentionDays*86400 {
+		r.namesClearedDay, r.triedNames, r.recipients = day, 0, sketch.Hashes128{}
 	}
 	return 0
 }
@@ -87,24 +89,25 @@ func decayPoints(points float32, factor float64) float32 {
 	return points
 }
 
-// halfLife computes the decay factor 2^(-seconds/half-life). It uses two lookup tables for intervals of up to 18 hours.
-type halfLife struct {
-	rate   float64 // reciprocal of the half-life in seconds
-	fine   [256]float64
-	coarse [256]float64
+// A decayTable computes the decay factor 2^(-seconds/half-life). It uses two lookup tables for intervals of up to 18
+// hours.
+type decayTable struct {
+	rate               float64 // reciprocal of the half-life in seconds
+	factorBySecond     [256]float64
+	factorBy256Seconds [256]float64
 }
 
-func (h *halfLife) init(half time.Duration) {
+func (h *decayTable) init(half time.Duration) {
 	h.rate = 1 / half.Seconds()
-	for i := range h.fine {
-		h.fine[i], h.coarse[i] = math.Exp2(-float64(i)*h.rate), math.Exp2(-float64(i<<8)*h.rate)
+	for i := range h.factorBySecond {
+		h.factorBySecond[i], h.factorBy256Seconds[i] = math.Exp2(-float64(i)*h.rate), math.Exp2(-float64(i<<8)*h.rate)
 	}
 }
 
 // factor returns the fraction of a score that remains after the given number of seconds.
-func (h *halfLife) factor(seconds uint32) float64 {
+func (h *decayTable) factor(seconds uint32) float64 {
 	if seconds < 1<<16 {
-		return h.fine[seconds&0xff] * h.coarse[seconds>>8]
+		return h.factorBySecond[seconds&0xff] * h.factorBy256Seconds[seconds>>8]
 	}
 	return math.Exp2(-float64(seconds) * h.rate)
 }

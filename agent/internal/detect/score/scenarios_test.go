@@ -291,9 +291,9 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 	}
 }
 
-// TestNewsletterPassesWithoutLoggedRecipients checks that a newsletter with many stale addresses is not blocked if the
-// log never names the delivered recipients.
-func TestNewsletterPassesWithoutLoggedRecipients(t *testing.T) {
+// TestNewsletterIsNotBlockedWhenRecipientsAreNotLogged checks that a newsletter with many stale addresses is not
+// blocked if the log never names the delivered recipients.
+func TestNewsletterIsNotBlockedWhenRecipientsAreNotLogged(t *testing.T) {
 	x := newServer()
 	x.repeat(300, time.Second, func(int) { x.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(77)}) })
 	x.wait(3 * time.Hour)

@@ -6,7 +6,7 @@
 //
 // A source is an IPv4 address or, by default, an IPv6 /64. It has one score for each Category. Offences raise a score,
 // accepted mail and logins lower it, and it decays exponentially. A verdict is returned when a score reaches the
-// threshold. The code in site.go detects sources whose block would cause collateral damage.
+// threshold. The code in siteprofile.go detects sources whose block would cause collateral damage.
 package score
 
 import (
@@ -23,19 +23,20 @@ type Config struct {
 	Threshold        float64                   // score at which a source is blocked
 	HalfLife         time.Duration             // half-life of penalty points
 	BlockDuration    time.Duration             // duration of a source's first block
-	MaxBlockDuration time.Duration             // limit for the duration, which doubles with each block
+	MaxBlockDuration time.Duration             // maximum duration of a block; each repeat block lasts twice as long
 	IPv6Prefix       int                       // prefix length of an IPv6 source, 16 to 128
-	Weights          [maillog.NumKinds]float64 // scale the rules by event kind, relative to DefaultWeights
+	Weights          [maillog.NumKinds]float64 // weight of each event kind; scales its rules relative to DefaultWeights
 	Points           map[string]float64        // overrides the points of rules, by rule name
-	MaxSources       int                       // capacity of the table; each source takes about 70 bytes
+	MaxSources       int                       // maximum number of tracked sources; each takes about 70 bytes
 	Seed             uint64                    // hash seed; secret, so that attackers cannot force collisions
-	// Blocked, if not nil, reports whether a source is already blocked on the ports of scope.
+	// Blocked, if not nil, reports whether a source is already blocked on the ports that scope covers.
 	Blocked func(source netip.Prefix, scope block.Scope, now time.Time) bool
-	// AwaitPeers, if not nil, reports whether the verdict on a source must wait until the peers have sent their scores.
-	// SetPeerScore then evaluates the source. AwaitPeers is not called for brute-force attacks, because peers do not
-	// share those scores.
+	// AwaitPeers, if not nil, reports whether the verdict on a source must be postponed until cluster peers have sent
+	// their scores for it. SetPeerScore evaluates the source again when they arrive. AwaitPeers is not called for
+	// brute-force attacks, because peers do not share brute-force scores.
 	AwaitPeers func(source netip.Prefix, now time.Time) bool
-	// OnNetworkSuppressed, if not nil, is called for a network that would be blocked if the installation were not new.
+	// OnNetworkSuppressed, if not nil, is called when a network reaches its block threshold but is not blocked, because
+	// the installation is younger than NewInstallPeriod.
 	OnNetworkSuppressed func(network netip.Prefix)
 }
 
@@ -84,7 +85,7 @@ func (cfg *Config) blockSeconds(d time.Duration, repeat uint8) uint32 {
 	return uint32(min(d, cfg.MaxBlockDuration) / time.Second)
 }
 
-// isTooOld reports whether an event that occurred at the time at is too old to cause a verdict at now.
+// isTooOld reports whether an event is too old to cause a verdict, which is the case after one half-life.
 func (cfg *Config) isTooOld(at, now uint32) bool {
 	return now > at && time.Duration(now-at)*time.Second > cfg.HalfLife
 }
@@ -92,36 +93,37 @@ func (cfg *Config) isTooOld(at, now uint32) bool {
 const (
 	creditHalfLife   = 7 * 24 * time.Hour // half-life of credit points
 	maxClockSkew     = 300                // seconds that a timestamp may be ahead before the clock counts as wrong
-	maxEventsPerLine = 1e5                // events that one log line may represent
+	maxEventsPerLine = 1e5                // maximum number of events that one log line may represent
 )
 
-// A Verdict is the scorer's request to block Prefix on the ports of Scope until the time Until.
+// A Verdict is the scorer's request to block a prefix on a set of ports until a given time.
 type Verdict struct {
 	Prefix      netip.Prefix `json:"prefix"` // a source, or a /24, /56 or /48 with many offending sources
 	Source      netip.Prefix `json:"source"` // the source whose offence triggered the verdict
 	Cause       block.Cause  `json:"cause"`
 	Scope       block.Scope  `json:"scope"`
 	Since       time.Time    `json:"since"`
-	Until       time.Time    `json:"until"`         // expiry, in whole seconds
-	PriorBlocks int          `json:"repeat"`        // earlier blocks of this source that are still on record
-	List        uint16       `json:"list,omitzero"` // see block.Entry.List; if set, the verdict is not score-based
-	Evidence    Evidence     `json:"evidence"`
+	Until       time.Time    `json:"until"`  // when the block expires, in whole seconds
+	PriorBlocks int          `json:"repeat"` // earlier blocks of this source that are still on record
+	// List is nonzero if the verdict is based on a DNSBL listing instead of a score. See block.Entry.List.
+	List     uint16   `json:"list,omitzero"`
+	Evidence Evidence `json:"evidence"`
 	// Shortened reports that the block lasts only three hours because the installation is new.
 	Shortened bool `json:"shortened,omitempty"`
 }
 
 // A Scorer keeps the scores of all sources. It is not safe for concurrent use.
 type Scorer struct {
-	cfg         Config
-	keys        keyCodec
-	rules       ruleSet
-	sources     sourceTable    // scores of individual sources
-	networks    networkTable   // scores of networks with offending sources
-	site        siteProfile    // local recipients, correspondents and shared addresses
-	peers       peerScoreTable // scores reported by peers
-	complaints  complaintTable // complaints from local users
-	firstOfDay  bool           // result of WasFirstOfDay
-	installedAt uint32         // see SetInstallTime; 0 means that the installation is not new
+	cfg                    Config
+	keys                   keyCodec
+	rules                  ruleSet
+	sources                sourceTable    // scores of individual sources
+	networks               networkTable   // scores of networks with offending sources
+	site                   siteProfile    // local recipients, correspondents and shared addresses
+	peers                  peerScoreTable // scores reported by peers
+	complaints             complaintTable // complaints from local users
+	lastEventWasFirstOfDay bool           // whether the last event was its source's first mail or login of the day
+	installedAt            uint32         // install time in Unix seconds; 0 disables the limits for new installations
 }
 
 // New returns an empty scorer. Its memory use grows with the number of sources, up to cfg.MaxSources.
@@ -137,7 +139,7 @@ func New(cfg Config) *Scorer {
 }
 
 // Len returns the number of sources in the table.
-func (s *Scorer) Len() int { return s.sources.used }
+func (s *Scorer) Len() int { return s.sources.usedSlots }
 
 // Observe scores one event that was read at now. It returns a verdict if the source or its network has reached the
 // threshold.
@@ -146,8 +148,8 @@ func (s *Scorer) Observe(e *maillog.Event, now time.Time) (v Verdict, ok bool) {
 	return v, ok
 }
 
-// IsRelevant reports whether events of kind k can affect the scorer. The result does not apply to events with Undone
-// set.
+// IsRelevant reports whether events of kind k can affect the scorer. An event with RevokesDelivery set may affect it
+// regardless of its kind.
 func (s *Scorer) IsRelevant(k maillog.Kind) bool {
 	switch k {
 	case maillog.None:
@@ -155,11 +157,11 @@ func (s *Scorer) IsRelevant(k maillog.Kind) bool {
 	case maillog.Delivered, maillog.AuthSuccess, maillog.Recipient, maillog.OutboundDelivery:
 		return true
 	}
-	return k < maillog.NumKinds && (s.rules.affectsScore(k) || countIndex[k] > 0)
+	return k < maillog.NumKinds && (s.rules.affectsScore(k) || eventCountIndex[k] > 0)
 }
 
-// ObserveInto is like Observe, but faster for callers with many events. Verdicts are large and rare, so it writes to v
-// only if there is one.
+// ObserveInto is like Observe, but writes the verdict to v, and only if there is one. This avoids copying a large
+// struct for every event.
 func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	if e.Kind == maillog.None || e.Kind >= maillog.NumKinds || !e.Source.IsValid() {
 		return false
@@ -180,46 +182,49 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 		s.revokeCredit(k, h, at, nowSec)
 	}
 	if !s.rules.affectsScore(e.Kind) {
-		s.sources.countUnscored(k, h, e)
+		s.sources.countUnscoredEvent(k, h, e)
 		return false
 	}
 	if s.keys.isMultiAddress(k) && s.isBlockedIndividually(k, e, now) {
 		return false
 	}
 	slot, r, isNew := s.sources.getOrCreate(k, h, at, false)
-	src := offender{record: r, key: k, hash: h, gap: int64(at) - int64(r.updatedAt)}
+	src := offenderState{sourceRecord: r, key: k, hash: h, secondsSinceEvent: int64(at) - int64(r.updatedAt)}
 	if isNew {
-		src.gap = math.MaxInt32
+		src.secondsSinceEvent = math.MaxInt32
 	}
-	if src.offenceGap = src.gap; e.Kind == maillog.AuthFailure {
+	if src.secondsSinceOffence = src.secondsSinceEvent; e.Kind == maillog.AuthFailure {
 		if hist := s.sources.history(slot, h, r); hist != nil {
-			src.offenceGap = max(src.gap, int64(at)-int64(hist.lastOffence)) // the history's timestamp may come from a wrong clock
+			// Never use less than secondsSinceEvent, because the history's timestamp may be in the future if the clock
+			// was wrong.
+			src.secondsSinceOffence = max(src.secondsSinceEvent, int64(at)-int64(hist.lastOffence))
 		}
 	}
-	decayed := r.highestScore() * float32(s.rules.penaltyDecay.factor(uint32(max(0, src.gap)))) // ignores the decay floors
+	// The network's points are based on the source's fully decayed score, without the decay floors.
+	decayed := r.highestScore() * float32(s.rules.penaltyDecay.factor(uint32(max(0, src.secondsSinceEvent))))
 	decayFactor := s.rules.penaltyDecay.factor(s.rules.decay(r, at, nowSec))
 	before := r.highestScore()
 	o := s.site.classify(src, e, s.cfg.Weights[e.Kind])
 	hist := s.sources.histories.getOrCreate(slot, h, r, at)
-	hist.addEvents(e.Kind, o.count)
+	hist.addEvents(e.Kind, o.eventCount)
 	oldScores := r.scores
-	category := s.rules.apply(r, hist, o.rule, o.times, decayFactor)
+	category := s.rules.applyRule(r, hist, o.rule, o.multiplier, decayFactor)
 	if o.raisesFloor && category >= CategoryProtocol { // a rule configured with zero points has no category
 		s.rules.moveFloor(r, category, r.scores[category]-oldScores[category])
 	}
 	if o.rapidRetries > 0 {
-		category = s.rules.apply(r, hist, o.rapidRule, float64(o.rapidRetries), decayFactor)
+		category = s.rules.applyRule(r, hist, o.rapidRetryRule, float64(o.rapidRetries), decayFactor)
 	}
 	if s.keys.isMultiAddress(k) && s.isPenalizedForNeighbors(r, e.Source, before) {
 		return false
 	}
-	more := networkPoints(decayed, r.highestScore()-before, o.newToNetwork)
+	more := networkPoints(decayed, r.highestScore()-before, o.loginNewToNetwork)
 	return s.evaluateNetworks(k, r, hist, more, at, nowSec, now, v) || s.evaluate(k, r, hist, category, at, nowSec, now, v)
 }
 
-// evaluate writes a verdict to v and returns true if the source has reached the threshold. category is that of its last
-// offence.
-func (s *Scorer) evaluate(k key, r *record, hist *offenceHistory, category Category, at, nowSec uint32, now time.Time, v *Verdict) bool {
+// evaluate checks whether a source has reached the block threshold. If so, it writes the verdict to v and returns true.
+// The category argument is the category of the source's latest offence.
+func (s *Scorer) evaluate(k sourceKey, r *sourceRecord, hist *offenceHistory, category Category, at, nowSec uint32, now time.Time, v *Verdict) bool {
 	category, points := s.decidingScore(k, r, category)
 	if !s.rules.reachesThreshold(points) || s.cfg.isTooOld(at, nowSec) {
 		return false
@@ -241,9 +246,9 @@ func (s *Scorer) evaluate(k key, r *record, hist *offenceHistory, category Categ
 	return true
 }
 
-// A new installation does not yet know where its users log in from, so a password change looks like an attack. During
-// NewInstallPeriod it therefore blocks no networks, and blocks a source only for NewInstallBlockDuration. Such a block
-// does not lengthen later ones.
+// A new installation has not yet learned where its users log in from, so the failed logins after a password change look
+// like an attack. During NewInstallPeriod, the scorer therefore blocks no networks, and blocks a source only for
+// NewInstallBlockDuration. Such a short block does not make later blocks longer.
 const (
 	NewInstallPeriod        = 3 * 24 * time.Hour
 	NewInstallBlockDuration = 3 * time.Hour
@@ -253,23 +258,25 @@ func (s *Scorer) isNewInstall(now uint32) bool {
 	return s.installedAt > 0 && (now < s.installedAt || time.Duration(now-s.installedAt)*time.Second < NewInstallPeriod)
 }
 
-// SetInstallTime sets the time at which the scorer's history starts. Events from older logs move that time back.
+// SetInstallTime sets the time from which NewInstallPeriod is measured. If the scorer later observes an older event, it
+// uses that event's time instead.
 func (s *Scorer) SetInstallTime(at time.Time) { s.installedAt = unixSeconds(at) }
 
 // InstallTime returns the time at which the scorer's history starts, or the zero time if SetInstallTime was not called.
 func (s *Scorer) InstallTime() time.Time { return timeFromUnix(s.installedAt) }
 
-// decidingScore returns the category by which a source is evaluated, and its points. It prefers first if that reaches
-// the threshold, then any other category that does, and otherwise the one with the most points.
-func (s *Scorer) decidingScore(k key, r *record, first Category) (Category, float64) {
-	best, points := first, s.categoryPoints(k, r, first)
+// decidingScore returns the category that decides whether a source is blocked, and its points. It selects the preferred
+// category if that reaches the block threshold, then any other category that does, and otherwise the category with the
+// most points.
+func (s *Scorer) decidingScore(k sourceKey, r *sourceRecord, preferred Category) (Category, float64) {
+	best, points := preferred, s.categoryPoints(k, r, preferred)
 	for c := Category(0); c < numCategories && !s.rules.reachesThreshold(points); c++ {
 		if p := s.categoryPoints(k, r, c); p > points {
 			best, points = c, p
 		}
 	}
 	if best != CategoryBruteForce && points > 0 {
-		points += s.peers.points(k, r.updatedAt)
+		points += s.peers.netPoints(k, r.updatedAt)
 	}
 	if p := s.untrustedComplaintPoints(k, r); p > max(0, points) {
 		return CategorySpam, p
@@ -277,8 +284,9 @@ func (s *Scorer) decidingScore(k key, r *record, first Category) (Category, floa
 	return best, points
 }
 
-// RecordBlock records that a verdict has led to a block, so that the next block lasts longer. It ignores a source that
-// merely failed on an account under a distributed brute-force attack, because that may have been the account's owner.
+// RecordBlock records that a verdict has led to a block, so that the source's next block lasts longer. It ignores a
+// block whose only reason is a failed login to an account under a distributed brute-force attack, because that login
+// may have come from the account's owner.
 func (s *Scorer) RecordBlock(v *Verdict) {
 	if v.Evidence.BruteForceSources > 0 || v.List != 0 {
 		return
@@ -297,7 +305,9 @@ func (s *Scorer) RecordBlock(v *Verdict) {
 		r.priorBlocks++
 	}
 	if v.Prefix.Bits() > s.keys.sourceBits(v.Prefix) {
-		s.rules.halve(r) // other addresses in the source must not be blocked for the same offences
+		// Only part of the source was blocked. Halve its score, so that its other addresses are not blocked for the
+		// same offences.
+		s.rules.halveScores(r)
 	} else {
 		s.rules.setFloorsAfterBlock(r, s.site.hasUsers(k, r), v.Shortened)
 	}

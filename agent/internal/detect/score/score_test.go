@@ -139,7 +139,7 @@ func TestResetManyMatchesIndividualResets(t *testing.T) {
 		if got := many.ResetMany(list); got != n {
 			t.Fatalf("%v: ResetMany reset %d sources, Reset %d", list, got, n)
 		}
-		for slot := range one.sources.used {
+		for slot := range one.sources.usedSlots {
 			a := one.keys.prefix(one.sources.keyAt(slot)).Addr()
 			x, _ := one.Lookup(a, t0)
 			if y, _ := many.Lookup(a, t0); !reflect.DeepEqual(x, y) {
@@ -216,7 +216,7 @@ func TestConfigOverridesRulePoints(t *testing.T) {
 	w[maillog.UnknownRecipient] *= 2
 	defs := configuredRules(w, map[string]float64{"spam": 33, "accepted": 7, "no such rule": 5})
 	for rule, want := range map[Rule][numCategories]float32{
-		ruleUnknownRecipient: {CategoryDictionary: 20}, ruleBounceToUnknown: {CategoryDictionary: 1}, ruleSpam: {CategorySpam: 33}, ruleAccepted: {-7, -7, -7}, ruleRelayAttempt: {CategoryProtocol: 15},
+		ruleUnknownRecipient: {CategoryDictionary: 20}, ruleBounceToUnknown: {CategoryDictionary: 1}, ruleSpam: {CategorySpam: 33}, ruleMessageAccepted: {-7, -7, -7}, ruleRelayAttempt: {CategoryProtocol: 15},
 	} {
 		if defs[rule].points != want {
 			t.Errorf("%s: %v, want %v", rule, defs[rule].points, want)
@@ -242,16 +242,16 @@ func TestEvidenceTextAndJSON(t *testing.T) {
 	}
 	var e Evidence
 	want := a.Evidence
-	want.snapshot = snapshot{}
+	want.snapshot = scoreSnapshot{}
 	if err := json.Unmarshal(b, &e); err != nil || !reflect.DeepEqual(e, want) {
 		t.Errorf("%s: %+v, %v", b, e, err)
 	}
 }
 
-// TestEveryCountedKindHasLabel checks that each counted event kind is described, in both singular and plural.
-func TestEveryCountedKindHasLabel(t *testing.T) {
+// TestEveryCountedEventKindHasLabel checks that each counted event kind is described, in both singular and plural.
+func TestEveryCountedEventKindHasLabel(t *testing.T) {
 	for k := range maillog.NumKinds {
-		if (countIndex[k] > 0 || k == maillog.Complaint) != (kindLabels[k][0] != "" && k != maillog.Connect) {
+		if (eventCountIndex[k] > 0 || k == maillog.Complaint) != (kindLabels[k][0] != "" && k != maillog.Connect) {
 			t.Errorf("%s is counted but has no label, or the reverse", k)
 		}
 		for n, word := range map[uint32]string{1: kindLabels[k][0], 2: kindLabels[k][1]} {
@@ -282,14 +282,14 @@ func TestStoredConstantsAreStable(t *testing.T) {
 	if maillog.Other != 19 || maillog.DNSListed != 22 || block.Manual != 10 || ruleSpamtrap != 7 || ruleMistypedPassword != 40 || numCategories != 4 {
 		t.Errorf("the numbers of kinds, rules or causes have changed: %d %d %d %d %d %d", maillog.Other, maillog.DNSListed, block.Manual, ruleSpamtrap, ruleMistypedPassword, numCategories)
 	}
-	if n := unsafe.Sizeof(record{}); n != 64 {
+	if n := unsafe.Sizeof(sourceRecord{}); n != 64 {
 		t.Errorf("a record has %d bytes, want one CPU cache line of 64", n)
 	}
 }
 
 func TestDecayTablesMatchExp2(t *testing.T) {
 	for _, half := range []time.Duration{time.Second, time.Hour, 7 * 24 * time.Hour} {
-		var h halfLife
+		var h decayTable
 		h.init(half)
 		for _, s := range []uint32{0, 1, 255, 256, 257, 3600, 65535, 65536, 1 << 20, math.MaxUint32} {
 			if got, want := h.factor(s), math.Exp2(-float64(s)/half.Seconds()); math.Abs(got-want) > 1e-12*want+1e-300 {

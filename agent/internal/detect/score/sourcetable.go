@@ -14,17 +14,17 @@ import (
 // source with an offence survives one sweep, and a source with accepted mail or a login survives three. A flood of
 // unknown clients therefore does not evict regular senders.
 type sourceTable struct {
-	keys      keyCodec
-	capacity  int
-	used      int // number of slots in use
-	clockHand int // next slot that the clock algorithm examines
-	chunks    []*[recordsPerChunk]record
-	lowKeys   []*[recordsPerChunk]uint64 // key.lo of each slot; used only if keys.ipv6Bits > 64
-	index     []uint32                   // see indexEntry; 0 marks a free position
-	slotBits  int
-	dirty     dirtySet // slots with unsaved changes
-	histories historyCache
-	evicted   []key // evicted sources to delete from the state file
+	keys        keyCodec
+	capacity    int
+	usedSlots   int // number of slots in use
+	clockHand   int // next slot that the clock algorithm examines
+	chunks      []*[recordsPerChunk]sourceRecord
+	keyLowBits  []*[recordsPerChunk]uint64 // last 64 bits of each slot's key; used only for IPv6 prefixes over /64
+	index       []uint32                   // open-addressing hash table of slot numbers; 0 marks a free position
+	slotBits    int
+	dirty       dirtySet // slots with unsaved changes
+	histories   historyCache
+	evictedKeys []sourceKey // evicted sources to delete from the state file
 }
 
 const recordsPerChunk = 4096
@@ -39,28 +39,29 @@ func (t *sourceTable) init(x keyCodec, limit int) {
 // maxIndexSize returns the index size that gives a load factor of 80% when all slots are in use.
 func (t *sourceTable) maxIndexSize() int { return t.capacity + t.capacity/4 + 8 }
 
-func (t *sourceTable) recordAt(slot int) *record {
+func (t *sourceTable) recordAt(slot int) *sourceRecord {
 	return &t.chunks[slot/recordsPerChunk][slot%recordsPerChunk]
 }
 
-func (t *sourceTable) keyAt(slot int) key {
-	k := key{hi: t.recordAt(slot).key}
-	if t.lowKeys != nil {
-		k.lo = t.lowKeys[slot/recordsPerChunk][slot%recordsPerChunk]
+func (t *sourceTable) keyAt(slot int) sourceKey {
+	k := sourceKey{hi: t.recordAt(slot).key}
+	if t.keyLowBits != nil {
+		k.lo = t.keyLowBits[slot/recordsPerChunk][slot%recordsPerChunk]
 	}
 	return k
 }
 
-// indexEntry returns the index entry for a slot whose key has hash h.
+// indexEntry returns the hash table entry for a slot. It holds the slot number plus one in the low bits, and part of
+// the key's hash h in the high bits.
 func (t *sourceTable) indexEntry(h uint64, slot int) uint32 {
 	return uint32(h)<<t.slotBits | uint32(slot+1)
 }
 
 // find returns the index position and the slot of a key. If the key is missing, pos is the position at which to insert
 // it.
-func (t *sourceTable) find(k key, h uint64) (pos, slot int, ok bool) {
+func (t *sourceTable) find(k sourceKey, h uint64) (pos, slot int, ok bool) {
 	tag, mask := uint32(h)<<t.slotBits, uint32(1)<<t.slotBits-1
-	for i := bucket(h, len(t.index)); ; {
+	for i := bucketIndex(h, len(t.index)); ; {
 		w := t.index[i]
 		if w == 0 {
 			return i, 0, false
@@ -76,13 +77,13 @@ func (t *sourceTable) find(k key, h uint64) (pos, slot int, ok bool) {
 	}
 }
 
-func (t *sourceTable) lookup(k key) (slot int, ok bool) {
+func (t *sourceTable) lookup(k sourceKey) (slot int, ok bool) {
 	_, slot, ok = t.find(k, t.keys.hash(k))
 	return slot, ok
 }
 
 // get returns the slot, record and history of a source. r is nil if the source is not in the table.
-func (t *sourceTable) get(k key) (slot int, r *record, hist *offenceHistory) {
+func (t *sourceTable) get(k sourceKey) (slot int, r *sourceRecord, hist *offenceHistory) {
 	h := t.keys.hash(k)
 	_, slot, ok := t.find(k, h)
 	if !ok {
@@ -92,43 +93,44 @@ func (t *sourceTable) get(k key) (slot int, r *record, hist *offenceHistory) {
 }
 
 // insert creates a record for a key that is not in the table, and returns its slot.
-func (t *sourceTable) insert(k key, at uint32) int {
+func (t *sourceTable) insert(k sourceKey, at uint32) int {
 	h := t.keys.hash(k)
-	slot := t.used
-	if t.used == t.capacity {
+	slot := t.usedSlots
+	if t.usedSlots == t.capacity {
 		slot = t.evict()
 	} else {
-		t.used++
-		if (t.used)*4 > len(t.index)*3 {
-			t.grow()
+		t.usedSlots++
+		if (t.usedSlots)*4 > len(t.index)*3 {
+			t.growIndex()
 		}
 		if slot/recordsPerChunk == len(t.chunks) {
-			t.chunks = append(t.chunks, new([recordsPerChunk]record))
+			t.chunks = append(t.chunks, new([recordsPerChunk]sourceRecord))
 			t.dirty = append(t.dirty, newDirtySet(recordsPerChunk)...)
 			if t.keys.ipv6Bits > 64 {
-				t.lowKeys = append(t.lowKeys, new([recordsPerChunk]uint64))
+				t.keyLowBits = append(t.keyLowBits, new([recordsPerChunk]uint64))
 			}
 		}
 	}
-	*t.recordAt(slot) = record{key: k.hi, updatedAt: at, setsDay: uint8(at / 86400)}
-	if t.lowKeys != nil {
-		t.lowKeys[slot/recordsPerChunk][slot%recordsPerChunk] = k.lo
+	*t.recordAt(slot) = sourceRecord{key: k.hi, updatedAt: at, namesClearedDay: uint8(at / 86400)}
+	if t.keyLowBits != nil {
+		t.keyLowBits[slot/recordsPerChunk][slot%recordsPerChunk] = k.lo
 	}
 	pos, _, _ := t.find(k, h)
 	t.index[pos] = t.indexEntry(h, slot)
 	return slot
 }
 
-// grow doubles the size of the index. It must be called before the new slot is filled.
-func (t *sourceTable) grow() {
+// growIndex doubles the size of the hash index. It rehashes all used slots except the last, so it must be called after
+// a new slot is reserved and before that slot is filled.
+func (t *sourceTable) growIndex() {
 	n := min(2*len(t.index), t.maxIndexSize())
 	if n == len(t.index) {
 		return
 	}
 	t.index = make([]uint32, n)
-	for slot := range t.used - 1 {
+	for slot := range t.usedSlots - 1 {
 		h := t.keys.hash(t.keyAt(slot))
-		i := bucket(h, n)
+		i := bucketIndex(h, n)
 		for t.index[i] != 0 {
 			if i++; i == n {
 				i = 0
@@ -138,7 +140,8 @@ func (t *sourceTable) grow() {
 	}
 }
 
-// evict frees a slot and returns it. No record survives more than three sweeps of the clock hand.
+// evict removes a source that was not recently used, as chosen by the clock algorithm, and returns its slot. An unused
+// record survives at most three sweeps.
 func (t *sourceTable) evict() int {
 	for {
 		slot := t.clockHand
@@ -151,8 +154,8 @@ func (t *sourceTable) evict() int {
 			continue
 		}
 		k := t.keyAt(slot)
-		if r.flags&(flagStored|flagLegacy) != 0 {
-			t.evicted = append(t.evicted, k)
+		if r.flags&(flagInStateFile|flagHasLegacyRecord) != 0 {
+			t.evictedKeys = append(t.evictedKeys, k)
 		}
 		t.removeFromIndex(k)
 		t.histories.remove(slot, t.keys.hash(k))
@@ -162,7 +165,7 @@ func (t *sourceTable) evict() int {
 }
 
 // removeFromIndex deletes a key from the index, and shifts later entries of the probe sequence back to close the gap.
-func (t *sourceTable) removeFromIndex(k key) {
+func (t *sourceTable) removeFromIndex(k sourceKey) {
 	i, _, ok := t.find(k, t.keys.hash(k))
 	if !ok {
 		return
@@ -176,7 +179,7 @@ func (t *sourceTable) removeFromIndex(k key) {
 		if w == 0 {
 			break
 		}
-		first := bucket(t.keys.hash(t.keyAt(int(w&mask)-1)), n)
+		first := bucketIndex(t.keys.hash(t.keyAt(int(w&mask)-1)), n)
 		if (j-first+n)%n >= (j-i+n)%n {
 			t.index[i] = w
 			i = j
@@ -185,9 +188,9 @@ func (t *sourceTable) removeFromIndex(k key) {
 	t.index[i] = 0
 }
 
-// getOrCreate returns the slot and record of a source, marks the source as used, and reports whether it is new.
-// legitimate indicates accepted mail or a login.
-func (t *sourceTable) getOrCreate(k key, h uint64, at uint32, legitimate bool) (slot int, r *record, isNew bool) {
+// getOrCreate returns the slot and record of a source, marks the source as recently used, and reports whether it is
+// new. Set legitimate for accepted mail or a login, which keeps the source in the table longer.
+func (t *sourceTable) getOrCreate(k sourceKey, h uint64, at uint32, legitimate bool) (slot int, r *sourceRecord, isNew bool) {
 	_, slot, found := t.find(k, h)
 	if !found {
 		slot = t.insert(k, at)
@@ -199,7 +202,7 @@ func (t *sourceTable) getOrCreate(k key, h uint64, at uint32, legitimate bool) (
 
 // touch marks a source as recently used. If legitimate is true, the source survives three eviction sweeps instead of
 // one.
-func (t *sourceTable) touch(slot int, r *record, legitimate bool) {
+func (t *sourceTable) touch(slot int, r *sourceRecord, legitimate bool) {
 	if legitimate {
 		r.flags |= clockCountMask
 	} else if r.flags&clockCountMask == 0 {
@@ -209,17 +212,17 @@ func (t *sourceTable) touch(slot int, r *record, legitimate bool) {
 }
 
 // history returns the offenceHistory of a source, or nil if it has none.
-func (t *sourceTable) history(slot int, h uint64, r *record) *offenceHistory {
-	if r.flags&flagHistory == 0 {
+func (t *sourceTable) history(slot int, h uint64, r *sourceRecord) *offenceHistory {
+	if r.flags&flagHasHistory == 0 {
 		return nil
 	}
 	return t.histories.get(slot, h)
 }
 
-// countUnscored counts an event without points in the history of its source, if there is one. The counts help operators
-// understand a verdict.
-func (t *sourceTable) countUnscored(k key, h uint64, e *maillog.Event) {
-	if countIndex[e.Kind] == 0 {
+// countUnscoredEvent counts an event that carries no points, such as a lost connection, in the offence history of its
+// source. It does nothing if the source has no history. The counts help operators understand a verdict.
+func (t *sourceTable) countUnscoredEvent(k sourceKey, h uint64, e *maillog.Event) {
+	if eventCountIndex[e.Kind] == 0 {
 		return
 	}
 	if _, slot, ok := t.find(k, h); ok {

@@ -27,10 +27,10 @@ type Summary struct {
 	Points    int           // score of the category
 	Initial   int           // score of the category before the first offence
 	Rules     []SummaryRule // contributing rules, largest penalty first
-	Truncated bool          // further rules contributed but were omitted
+	Truncated bool          // true if further rules contributed but were omitted
 	Lists     []uint16      // DNSBLs whose listings added points; see dnslist.ListByNumber
 
-	// If one of the following fields is set, it is the reason for the block and the fields above are empty.
+	// If BruteForceSources or Offenders is set, it is the only reason for the block, and all other fields are empty.
 	BruteForceSources int // approximate number of addresses attacking one account
 	Offenders         int // number of offending hosts or subnets in a network
 }
@@ -38,17 +38,17 @@ type Summary struct {
 // A SummaryRule holds the points that one rule contributed to a Summary.
 type SummaryRule struct {
 	Rule   Rule
-	Times  int // how often the rule matched; 0 for uncounted points, such as those from peers
+	Times  int // number of matches; 0 if the points have no count, as for peer scores
 	Points int
 }
 
 const (
-	formBruteForce  = 4
-	formNetwork     = 5
-	flagHasInitial  = 1 << 5
-	flagHasPoints   = 1 << 6
-	flagTruncated   = 1 << 7
-	maxSummaryLists = 3
+	summaryFormBruteForce = 4
+	summaryFormNetwork    = 5
+	flagHasInitialScore   = 1 << 5
+	flagHasPoints         = 1 << 6
+	flagTruncated         = 1 << 7
+	maxSummaryLists       = 3
 )
 
 // Summary returns the part of the evidence that is replicated to peers.
@@ -82,8 +82,8 @@ func (e *Evidence) Summary() (g Summary) {
 	return g
 }
 
-// rulePoints returns the points that a rule added to a category, and how often the rule matched.
-func (s *snapshot) rulePoints(i Rule, c Category) (points float32, times int) {
+// rulePoints returns the points that a rule added to a category, and the number of times the rule matched.
+func (s *scoreSnapshot) rulePoints(i Rule, c Category) (points float32, times int) {
 	times = int(s.history.ruleCounts[i])
 	points = s.rules[i].points[c] * float32(times)
 	switch {
@@ -92,7 +92,7 @@ func (s *snapshot) rulePoints(i Rule, c Category) (points float32, times int) {
 	case i == ruleDNSBLListed && c == CategorySpam:
 		points += s.dnsblPoints
 	case i == ruleComplaint && c == CategorySpam:
-		return s.complaintPoints, int(s.reporters)
+		return s.complaintPoints, int(s.reporterCount)
 	}
 	return points, times
 }
@@ -102,11 +102,11 @@ func (r *SummaryRule) isPenalty() bool {
 	return r.Points > 0 && (r.Rule >= numRules || defaultRules[r.Rule].cause != block.NoCause)
 }
 
-// impliedPoints holds the points per rule that the Summary encoding omits. Stored blocks and older peers rely on these
-// values, so they must remain those of release 0.3.0 even if defaultRules changes. Rules that are not listed imply zero
-// points.
+// impliedPoints holds the points that the Summary encoding assumes for one match of each rule, so that it can omit
+// them. Stored blocks and older peers rely on these values, so they must remain those of release 0.3.0 even if
+// defaultRules changes. Rules that are not listed imply zero points.
 var impliedPoints = [numRules][numCategories]float32{
-	ruleUnknownRecipient: pointsIn(CategoryDictionary, 10), ruleUnknownWithValid: pointsIn(CategoryDictionary, 5), ruleFormerRecipient: pointsIn(CategoryDictionary, 3),
+	ruleUnknownRecipient: pointsIn(CategoryDictionary, 10), ruleUnknownWithValidRecipient: pointsIn(CategoryDictionary, 5), ruleFormerRecipient: pointsIn(CategoryDictionary, 3),
 	ruleBounceToUnknown: pointsIn(CategoryDictionary, 0.5), ruleUnknownFromCorrespondent: pointsIn(CategoryDictionary, 0.5), ruleBounceBurst: pointsIn(CategoryDictionary, 5),
 	ruleSpamtrap: pointsIn(CategoryDictionary, 1000), ruleRapidRecipientRetry: pointsIn(CategoryDictionary, 5), ruleRecipientLoggedLate: pointsIn(CategoryDictionary, 8),
 
@@ -121,16 +121,16 @@ var impliedPoints = [numRules][numCategories]float32{
 	ruleAuthBeforeTLS: pointsIn(CategoryBruteForce, 2), ruleFailedLogin: pointsIn(CategoryBruteForce, 15), ruleFailedLoginNoName: pointsIn(CategoryBruteForce, 0.7),
 	ruleRapidLoginRetry: pointsIn(CategoryBruteForce, 5), ruleLoginSuccess: pointsIn(CategoryBruteForce, -20), ruleMistypedPassword: pointsIn(CategoryBruteForce, -15),
 
-	rulePeerScore:          {CategoryDictionary: 1, CategorySpam: 1, CategoryProtocol: 1},
-	ruleAccepted:           {CategoryDictionary: -24, CategorySpam: -20, CategoryProtocol: -15},
-	ruleAcceptedUnresolved: {CategoryDictionary: -8, CategorySpam: -20},
-	ruleNewRecipient:       {CategoryDictionary: -24, CategoryProtocol: -15},
-	ruleSameRecipient:      {CategoryDictionary: 24, CategoryProtocol: 15},
-	ruleRegularRecipient:   {CategoryDictionary: 22, CategoryProtocol: 14},
-	ruleCreditRevoked:      {CategoryDictionary: 24, CategorySpam: 20, CategoryProtocol: 15},
+	rulePeerScore:                 {CategoryDictionary: 1, CategorySpam: 1, CategoryProtocol: 1},
+	ruleMessageAccepted:           {CategoryDictionary: -24, CategorySpam: -20, CategoryProtocol: -15},
+	ruleAcceptedAwaitingRecipient: {CategoryDictionary: -8, CategorySpam: -20},
+	ruleNewRecipient:              {CategoryDictionary: -24, CategoryProtocol: -15},
+	ruleSameRecipient:             {CategoryDictionary: 24, CategoryProtocol: 15},
+	ruleRegularRecipient:          {CategoryDictionary: 22, CategoryProtocol: 14},
+	ruleCreditRevoked:             {CategoryDictionary: 24, CategorySpam: 20, CategoryProtocol: 15},
 }
 
-// defaultPoints returns the points that the encoding implies for r if it omits them.
+// defaultPoints returns the points that a decoder assumes for r if the encoded summary omits them.
 func (r *SummaryRule) defaultPoints(c Category) int {
 	if r.Rule >= numRules {
 		return 0
@@ -149,13 +149,14 @@ func (sm *Summary) pointsWithoutDecay() int {
 
 func roundPoints(points float32) int { return int(math.Round(float64(min(max(points, -1e9), 1e9)))) }
 
-// Encode returns the summary in the encoding that the block table stores. It omits rules that exceed the size limit.
+// Encode returns the summary in the encoding that the block table stores. It omits trailing rules if the result would
+// exceed block.MaxGrounds bytes.
 func (sm *Summary) Encode() block.Grounds {
 	switch {
 	case sm.BruteForceSources > 0:
-		return block.Grounds(binary.AppendUvarint([]byte{formBruteForce}, uint64(sm.BruteForceSources)))
+		return block.Grounds(binary.AppendUvarint([]byte{summaryFormBruteForce}, uint64(sm.BruteForceSources)))
 	case sm.Offenders > 0:
-		return block.Grounds(binary.AppendUvarint([]byte{formNetwork}, uint64(sm.Offenders)))
+		return block.Grounds(binary.AppendUvarint([]byte{summaryFormNetwork}, uint64(sm.Offenders)))
 	case sm.Points == 0:
 		return ""
 	}
@@ -163,7 +164,7 @@ func (sm *Summary) Encode() block.Grounds {
 	head, points := byte(sm.Category)|byte(len(lists))<<3, binary.AppendUvarint(nil, uint64(max(0, sm.Points)))
 	var rest []byte
 	if sm.Initial != 0 {
-		head |= flagHasInitial
+		head |= flagHasInitialScore
 		rest = binary.AppendVarint(rest, int64(sm.Initial))
 	}
 	for _, l := range lists {
@@ -220,9 +221,9 @@ func DecodeSummary(s block.Grounds) (g Summary, err error) {
 	head := b[0]
 	b = b[1:]
 	switch form := head & 7; {
-	case form == formBruteForce:
+	case form == summaryFormBruteForce:
 		g.BruteForceSources = max(1, number())
-	case form == formNetwork:
+	case form == summaryFormNetwork:
 		g.Offenders = max(1, number())
 	case form >= byte(numCategories):
 		bad = true
@@ -230,7 +231,7 @@ func DecodeSummary(s block.Grounds) (g Summary, err error) {
 		if g.Category, g.Truncated = Category(form), head&flagTruncated != 0; head&flagHasPoints != 0 {
 			g.Points = number()
 		}
-		if head&flagHasInitial != 0 {
+		if head&flagHasInitialScore != 0 {
 			g.Initial = signed()
 		}
 		for range head >> 3 & maxSummaryLists {
@@ -245,7 +246,7 @@ func DecodeSummary(s block.Grounds) (g Summary, err error) {
 			} else {
 				r.Points = r.defaultPoints(g.Category)
 			}
-			if r.Rule == noRule || r.Rule >= numRules { // a rule from a later release
+			if r.Rule == noRule || r.Rule >= numRules { // a rule that only a later release defines
 				g.Truncated = true
 				continue
 			}

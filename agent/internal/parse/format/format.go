@@ -9,12 +9,16 @@
 //	2026-03-02 10:00:00 refused 192.0.2.1: no such user bob@example.org
 //		= unknown_recipient 192.0.2.1
 //
-// Each line of a format file is one of the following: `read` and a log; an event kind and a pattern; a sample, with its
-// expected result on the next line; `missing KIND` and advice for when a log never contains such an event; or a comment
-// starting with #.
+// Each line of a format file is one of the following:
 //
-// Log lines contain untrusted input. A pattern is accepted only if a matching line cannot be attributed to any address
-// other than the client's. See pattern.go.
+//   - `read` and the log to read
+//   - an event kind and a pattern
+//   - a sample log line, with its expected result on the next line
+//   - `missing KIND` and advice to show if the log never contains such an event
+//   - a comment, starting with #
+//
+// Log lines contain untrusted input. A pattern is accepted only if a client cannot make a matching line appear to come
+// from another address. See pattern.go.
 package format
 
 import (
@@ -75,7 +79,7 @@ var (
 
 const examplePattern = "for example `auth_failure {time} login failed for {login} from {ip}`; `mxshieldctl manual formats` has more"
 
-// A KindLookup maps the name of an event kind to its nonzero number.
+// A KindLookup maps the name of an event kind, such as "auth_failure", to its nonzero numeric value.
 type KindLookup func(name string) (number uint8, ok bool)
 
 // Read parses the text of a format file. The format must not be used if any errors are returned.
@@ -89,7 +93,7 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 		line := lines[n]
 		word, rest, _ := strings.Cut(strings.TrimSpace(line), " ")
 		rest = strings.TrimSpace(rest)
-		if i := strings.IndexByte(word, '\t'); i >= 0 { // the first word ends with a tab
+		if i := strings.IndexByte(word, '\t'); i >= 0 { // the first word is followed by a tab instead of a space
 			word, rest = word[:i], strings.TrimSpace(strings.TrimSpace(line)[i:])
 		}
 		kind, isKind := kinds(word)
@@ -120,7 +124,7 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 				addError(n, hint.Of(err), "%v", err)
 				continue
 			}
-			p.line, p.format = n+1, f
+			p.lineNumber, p.format = n+1, f
 			f.patterns = append(f.patterns, p)
 		case strings.Contains(rest, "{ip}") || strings.Contains(rest, "{session}"):
 			addError(n, "the kinds are in `mxshieldctl manual formats`", "%.40q is no kind of event", word)
@@ -133,7 +137,7 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 		addError(0, "make several files of it", "there are %d patterns and %d samples, at most %d and %d fit", len(f.patterns), len(f.Samples), maxPatterns, maxSamples)
 	case len(f.patterns) == 0 && len(errs) == 0:
 		addError(0, examplePattern, "there is no pattern")
-	case len(f.Logs) == 0 && slices.ContainsFunc(f.patterns, func(p *pattern) bool { return p.tag == "" }):
+	case len(f.Logs) == 0 && slices.ContainsFunc(f.patterns, func(p *pattern) bool { return p.syslogTag == "" }):
 		addError(0, "for example `read /var/log/gateway.log`", "patterns with {time} are tried in those logs alone that the format names with `read`, and it names none")
 	}
 	return f, errs
@@ -164,23 +168,24 @@ func parseLogDirective(s string) (l Log, err error) {
 // Tags returns the syslog tags that the format's patterns apply to.
 func (f *Format) Tags() (tags []string) {
 	for _, p := range f.patterns {
-		if p.tag != "" && !slices.Contains(tags, p.tag) {
-			tags = append(tags, p.tag)
+		if p.syslogTag != "" && !slices.Contains(tags, p.syslogTag) {
+			tags = append(tags, p.syslogTag)
 		}
 	}
 	return tags
 }
 
-// CheckCoverage returns an error for each pattern that no sample matches, or that needs a sample with an escaped quote
-// and has none. matches holds the results of matching the samples.
+// CheckCoverage returns an error for each pattern that no sample line matches. It also returns one for each pattern
+// that relies on the program escaping quotes, unless a sample contains an escaped quote. The matches argument holds the
+// results of matching the samples.
 func (f *Format) CheckCoverage(matches []Match) (errs []*LineError) {
 	for _, p := range f.patterns {
 		isThisPattern := func(x Match) bool { return x.pattern == p }
 		switch {
 		case !slices.ContainsFunc(matches, isThisPattern):
-			errs = append(errs, &LineError{p.line, "no sample fits this pattern", "copy a line of the log into the file, and write below it what it means, such as `\t= unknown_recipient 192.0.2.1`"})
+			errs = append(errs, &LineError{p.lineNumber, "no sample fits this pattern", "copy a line of the log into the file, and write below it what it means, such as `\t= unknown_recipient 192.0.2.1`"})
 		case p.needsEscapeSample && !slices.ContainsFunc(matches, func(x Match) bool { return isThisPattern(x) && x.Escaped }):
-			errs = append(errs, &LineError{p.line, "a client's text stands in quotes in front of the address, and no sample shows that the program escapes quotes in it",
+			errs = append(errs, &LineError{p.lineNumber, "a client's text stands in quotes in front of the address, and no sample shows that the program escapes quotes in it",
 				`send a"b as that text, and add the line that is logged then: it must have a\"b`})
 		}
 	}

@@ -8,12 +8,13 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file implements patterns. These rules keep a client from forging the address in a matching line:
+// This file parses and matches log line patterns. These rules keep a client from forging the IP address in a matching
+// line:
 //
 //   - A pattern matches the whole line, and each placeholder has exactly one possible end. There is no backtracking, so
 //     matching takes linear time.
 //   - The address is located from one end of the line. Only text that a client cannot control may appear between that
-//     end and the address: literals, and placeholders whose character set ends where the next literal begins.
+//     end and the address: literals, and placeholders that cannot contain the first byte of the next literal.
 //   - Quoted client text may precede the address if a sample proves that the program escapes quotes in it.
 
 // A placeholder is a variable field of a pattern, such as {ip}.
@@ -21,9 +22,9 @@ type placeholder uint8
 
 const (
 	fieldIP      placeholder = iota // IPv4 or IPv6 address, with or without brackets
-	fieldSession                    // session or message ID, which links lines without an address to the client
+	fieldSession                    // session or message ID, which links a line without an IP address to its client
 	fieldNumber
-	fieldID // a single word
+	fieldID // a single word, such as a queue ID
 	fieldText
 	fieldLogin
 	fieldRecipient
@@ -45,14 +46,14 @@ type segment struct {
 }
 
 type pattern struct {
-	kind              uint8 // event kind from the KindLookup; 0 if the line only links a session to an address
-	line              int
-	format            *Format
-	tag               string // syslog tag; empty if the pattern begins with {time}
-	prefix            []byte // literal text before the first segment
-	segments          []segment
-	firstFromEnd      int // index of the first segment that is matched from the end of the line
-	needsEscapeSample bool
+	kind                 uint8 // event kind; 0 if the pattern only links a session ID to an IP address
+	lineNumber           int
+	format               *Format
+	syslogTag            string // syslog tag; empty if the pattern begins with {time}
+	prefix               []byte // literal text before the first segment
+	segments             []segment
+	firstBackwardSegment int // index of the first segment that is matched from the end of the line
+	needsEscapeSample    bool
 }
 
 // parsePattern parses a pattern of the form "{time} ..." or "TAG: ...".
@@ -64,7 +65,7 @@ func parsePattern(kind uint8, s string) (*pattern, error) {
 		if !ok || tag == "" || strings.Trim(tag, idBytes) != "" {
 			return nil, hint.New(examplePattern, "a pattern begins with {time}, or with the name of the program in syslog and a colon")
 		}
-		p.tag, s = tag, rest
+		p.syslogTag, s = tag, rest
 	}
 	words, placeholders, err := splitPlaceholders(strings.TrimSpace(s))
 	if err != nil {
@@ -102,8 +103,8 @@ func splitPlaceholders(s string) (words [][]byte, placeholders []placeholder, er
 	return append(words, []byte(word+s)), placeholders, nil
 }
 
-// validate rejects a pattern that would let a client forge the address, and decides from which end the pattern is
-// matched.
+// validate rejects a pattern that would let a client forge the logged IP address. It also decides whether the pattern
+// is matched from the start or from the end of the line.
 func (p *pattern) validate() error {
 	anchors, last := 0, -1
 	for i, x := range p.segments {
@@ -127,22 +128,22 @@ func (p *pattern) validate() error {
 	if anchors == 0 || p.kind == 0 && anchors < 2 {
 		return hint.New("the address of the client is {ip}; if another line has it, {session} is the name that both lines have", "the pattern does not say who it was")
 	}
-	// To match from the left, all client text before the last {ip} or {session} must be quoted. To match from the
-	// right, no client text may follow the first one.
+	// Client-controlled text must not be able to shift the {ip} and {session} fields. Matching from the left is safe if
+	// all such text before them is quoted. Matching from the right is safe if no such text follows them.
 	left := p.segments[:last+1]
 	open := func(x segment) bool { return x.placeholder.isClientControlled() && !x.quoted }
 	client := func(x segment) bool { return x.placeholder.isClientControlled() }
 	first := slices.IndexFunc(p.segments, func(x segment) bool { return x.placeholder == fieldIP || x.placeholder == fieldSession })
 	switch {
 	case !slices.ContainsFunc(left, client):
-		p.firstFromEnd = len(p.segments)
+		p.firstBackwardSegment = len(p.segments)
 	case !slices.ContainsFunc(p.segments[first:], client):
-		if p.firstFromEnd = first; len(p.prefix) == 0 {
+		if p.firstBackwardSegment = first; len(p.prefix) == 0 {
 			return hint.New("take more of the line into the pattern, from its beginning on", "a client's text stands at the beginning, so that a client could make other lines fit")
 		}
 		return p.validateFromEnd()
 	case !slices.ContainsFunc(left, open):
-		p.firstFromEnd, p.needsEscapeSample = len(p.segments), true
+		p.firstBackwardSegment, p.needsEscapeSample = len(p.segments), true
 	default:
 		return hint.New("leave this line out, and look for another one about the same; what cannot be blamed on anybody else has nothing of the client between the address and one end of the line",
 			"a client can write in front of the address and behind it, and so put another address there")
@@ -150,10 +151,10 @@ func (p *pattern) validate() error {
 	return nil
 }
 
-// validateFromEnd rejects a pattern that is matched from the end if a placeholder could extend into the preceding
-// literal.
+// validateFromEnd checks a pattern that is matched backwards from the end of the line. It returns an error if the start
+// of a placeholder is ambiguous, because the preceding literal could be part of its value.
 func (p *pattern) validateFromEnd() error {
-	for i := max(1, p.firstFromEnd); i < len(p.segments); i++ {
+	for i := max(1, p.firstBackwardSegment); i < len(p.segments); i++ {
 		before, of := p.segments[i-1].suffix, allowedBytes(p.segments[i].placeholder)
 		if strings.Trim(string(before), of) == "" || p.segments[i].placeholder != fieldIP && strings.IndexByte(of, before[len(before)-1]) >= 0 {
 			return hint.New("take more of the words in front of it into the pattern", "{%s} may begin in the %q in front of it", placeholderNames[p.segments[i].placeholder], before)
@@ -196,14 +197,14 @@ var allowedByteSets = [...]*byteSet{fieldIP: newByteSet(ipBytes), fieldSession: 
 // bytes, including its header (RFC 3164, section 4.1).
 const maxUntruncatedLen = 800
 
-// match reports whether b matches the pattern, and stores the placeholder values in f. b is the text after the
-// timestamp or syslog tag.
+// match reports whether b, the text after the timestamp or syslog tag, matches the pattern. It stores the placeholder
+// values in f.
 func (p *pattern) match(b []byte, f *Match) bool {
-	if !hasLiteralPrefix(b, p.prefix) || p.firstFromEnd < len(p.segments) && len(b) > maxUntruncatedLen {
+	if !hasLiteralPrefix(b, p.prefix) || p.firstBackwardSegment < len(p.segments) && len(b) > maxUntruncatedLen {
 		return false
 	}
 	b = b[len(p.prefix):]
-	for i := len(p.segments) - 1; i >= p.firstFromEnd; i-- {
+	for i := len(p.segments) - 1; i >= p.firstBackwardSegment; i-- {
 		x := &p.segments[i]
 		n := len(b) - len(x.suffix)
 		if n < 0 || !hasLiteralPrefix(b[n:], x.suffix) {
@@ -219,10 +220,12 @@ func (p *pattern) match(b []byte, f *Match) bool {
 		f.setField(x.placeholder, b[at:n])
 		b = b[:at]
 	}
-	for i := range p.firstFromEnd {
+	for i := range p.firstBackwardSegment {
 		x := &p.segments[i]
 		n := len(b) - len(x.suffix)
-		if i < p.firstFromEnd-1 || p.firstFromEnd == len(p.segments) { // otherwise the rest was already matched from the end
+		// Search for the end of the value, unless it borders on the part that was already matched from the end of the
+		// line.
+		if i < p.firstBackwardSegment-1 || p.firstBackwardSegment == len(p.segments) {
 			n = x.findEnd(b, f)
 		}
 		if n < 0 || n == 0 && !x.placeholder.isClientControlled() || !hasLiteralPrefix(b[n:], x.suffix) {
@@ -286,7 +289,9 @@ func (x *segment) findStart(b, before []byte) int {
 	for n > 0 && is[b[n-1]] {
 		n--
 	}
-	for i := len(before); i > 0 && is[before[i-1]]; i-- { // a literal such as "client:" ends with address characters
+	// The scan has run into the preceding literal if that ends with valid value bytes, as "client:" does before an IP
+	// address. Give those bytes back.
+	for i := len(before); i > 0 && is[before[i-1]]; i-- {
 		n++
 	}
 	return n
@@ -305,13 +310,13 @@ func (x *segment) isValidValue(b []byte) bool {
 	return true
 }
 
-// hasLiteralPrefix reports whether b begins with words. A space in words also matches a tab, because tabs become spaces
-// when a line is copied and pasted.
-func hasLiteralPrefix(b, words []byte) bool {
-	if len(b) < len(words) {
+// hasLiteralPrefix reports whether b begins with literal. A space in literal also matches a tab, because tabs become
+// spaces when a log line is copied and pasted into a pattern.
+func hasLiteralPrefix(b, literal []byte) bool {
+	if len(b) < len(literal) {
 		return false
 	}
-	for i, c := range words {
+	for i, c := range literal {
 		if b[i] != c && (c != ' ' || b[i] != '\t') {
 			return false
 		}
@@ -319,17 +324,17 @@ func hasLiteralPrefix(b, words []byte) bool {
 	return true
 }
 
-// indexLiteral returns the offset of the first occurrence of words in b, or -1.
-func indexLiteral(b, words []byte) int {
+// indexLiteral returns the offset of the first occurrence of literal in b, or -1.
+func indexLiteral(b, literal []byte) int {
 	for at := 0; ; at++ {
-		i := bytes.IndexByte(b[at:], words[0])
-		if words[0] == ' ' {
+		i := bytes.IndexByte(b[at:], literal[0])
+		if literal[0] == ' ' {
 			i = bytes.IndexAny(b[at:], " \t")
 		}
 		if i < 0 {
 			return -1
 		}
-		if at += i; hasLiteralPrefix(b[at:], words) {
+		if at += i; hasLiteralPrefix(b[at:], literal) {
 			return at
 		}
 	}

@@ -7,17 +7,17 @@ import (
 
 // A Set holds all formats configured on a host. It is immutable and safe for concurrent use.
 type Set struct {
-	Formats []*Format
-	tags    map[string]Patterns
+	Formats       []*Format
+	patternsByTag map[string]Patterns
 }
 
 // NewSet returns a Set that contains the given formats.
 func NewSet(formats []*Format) *Set {
-	s := &Set{Formats: formats, tags: map[string]Patterns{}}
+	s := &Set{Formats: formats, patternsByTag: map[string]Patterns{}}
 	for _, f := range formats {
 		for _, p := range f.patterns {
-			if p.tag != "" {
-				s.tags[p.tag] = append(s.tags[p.tag], p)
+			if p.syslogTag != "" {
+				s.patternsByTag[p.syslogTag] = append(s.patternsByTag[p.syslogTag], p)
 			}
 		}
 	}
@@ -32,7 +32,7 @@ func (s *Set) ForTag(tag []byte) Patterns {
 	if s == nil {
 		return nil
 	}
-	return s.tags[string(tag)]
+	return s.patternsByTag[string(tag)]
 }
 
 // ForLog returns the {time} patterns that apply to the log file at path, or all {time} patterns if path is empty.
@@ -45,7 +45,7 @@ func (s *Set) ForLog(path string) (list Patterns) {
 			continue
 		}
 		for _, p := range f.patterns {
-			if p.tag == "" {
+			if p.syslogTag == "" {
 				list = append(list, p)
 			}
 		}
@@ -55,9 +55,10 @@ func (s *Set) ForLog(path string) (list Patterns) {
 
 // A Match holds the fields that a pattern extracted from a line. The slices point into the line.
 type Match struct {
-	Format  string // format name; also set if only a pattern's prefix matches
+	// Format is the name of the matching format. It is also set if the line matches only the start of a pattern.
+	Format  string
 	Kind    uint8
-	IP      []byte // may include brackets; nil if Session identifies the client
+	IP      []byte // client address, possibly in brackets; nil if the line has only a session ID
 	Session []byte
 	Login   []byte
 	To      []byte // recipient address
@@ -81,11 +82,12 @@ func (f *Match) setField(p placeholder, b []byte) {
 	}
 }
 
-// minNearMatchLen is the minimum length of a pattern's literal prefix for a prefix-only match to be reported.
+// minNearMatchLen is the number of literal bytes that a pattern must start with to report a near match, which is a line
+// that matches those bytes but not the rest.
 const minNearMatchLen = 8
 
-// Match matches b, the text after the timestamp or syslog tag, against the patterns. The first matching pattern wins.
-// f.Format is empty if b does not even match a pattern's prefix.
+// Match reports whether b, the text after the timestamp or syslog tag, matches any of the patterns, and stores the
+// first match in f. If only the start of a pattern matches, it returns false but still sets f.Format.
 func (l Patterns) Match(b []byte, f *Match) bool {
 	nearMatch := ""
 	for _, p := range l {

@@ -6,15 +6,15 @@ import (
 )
 
 //go:embed shipped
-var shipped embed.FS
+var shippedFS embed.FS
 
 // Shipped returns the text of each built-in format, keyed by name.
 func Shipped() map[string]string {
 	texts := map[string]string{}
-	files, err := fs.Glob(shipped, "shipped/*")
+	files, err := fs.Glob(shippedFS, "shipped/*")
 	for _, path := range files {
 		var b []byte
-		if b, err = shipped.ReadFile(path); err != nil {
+		if b, err = shippedFS.ReadFile(path); err != nil {
 			break
 		}
 		texts[path[len("shipped/"):]] = string(b)

@@ -8,7 +8,7 @@ import (
 // parseAddr parses an IP address strictly, without leading zeros, host names or trailing text. It unmaps IPv4-mapped
 // addresses and drops a zone. It rejects the unspecified addresses 0.0.0.0 and ::.
 func parseAddr(b []byte) (netip.Addr, bool) {
-	// The longest IPv6 address has 45 bytes, and a zone ID may be about as long again.
+	// The longest IPv6 address has 45 bytes. The length limit allows about as many again for a zone ID.
 	if len(b) < 2 || len(b) > 96 {
 		return netip.Addr{}, false
 	}
@@ -86,7 +86,8 @@ func parseIPv4(b []byte, out *[4]byte) bool { return len(b) > 0 && scanIPv4(b, o
 // optional trailing dotted quad. It replaces netip.ParseAddr, which allocates a string and an error.
 func parseIPv6(b []byte) (netip.Addr, bool) {
 	var out [16]byte
-	n, gap, i := 0, -1, 0 // bytes written, offset of "::" in out, read position in b
+	// n counts the bytes written to out, gap is the offset of "::" in out, and i is the read position in b.
+	n, gap, i := 0, -1, 0
 	if len(b) >= 2 && b[0] == ':' {
 		if b[1] != ':' {
 			return netip.Addr{}, false
@@ -209,7 +210,7 @@ const (
 	classHex
 	classHost
 	classAlnum
-	classEchoSyntax // quotes, backslash and angle brackets; see skipEcho
+	classEchoSyntax // characters that delimit client input quoted in an SMTP reply: < > " \
 )
 
 func isDigit(c byte) bool    { return c-'0' < 10 }

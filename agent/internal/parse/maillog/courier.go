@@ -37,7 +37,7 @@ func (p *courierParser) parse(h *header, e *Event) bool {
 	return p.parseMailboxLine(h, tag, e)
 }
 
-// parseSourceUntil parses the IP address that precedes the delimiter end into e.Source.
+// parseSourceUntil parses the IP address at the start of b, up to the given delimiter byte, and stores it in e.Source.
 func parseSourceUntil(b []byte, end byte, e *Event) (rest []byte, ok bool) {
 	n := bytes.IndexByte(b[:min(len(b), 100)], end)
 	if n < 0 {
@@ -86,8 +86,9 @@ func (p *courierParser) parseSMTP(m []byte, e *Event) bool {
 	if !hasPrefix(b, "from=<") {
 		return true
 	}
-	// The reply follows the last ">: ". The sender and recipient cannot contain that string, because most Courier
-	// versions replace special characters in them with spaces. An address of 128 bytes or more ends in dots instead.
+	// The SMTP reply follows the last ">: ". The sender and recipient cannot contain that string, because most Courier
+	// versions replace special characters in them with spaces. Courier truncates an address of 128 bytes or more, and
+	// the reply then follows "...: " instead.
 	i, n := lastIndex(b, ">: "), len(">: ")
 	if i < 0 {
 		i, n = bytes.Index(b, []byte("...: ")), len("...: ")
@@ -96,16 +97,17 @@ func (p *courierParser) parseSMTP(m []byte, e *Event) bool {
 		return true
 	}
 	_, r, _ := bytes.Cut(b[:i+1], courierToMarker)
-	to := untilClosingAngle(r) // nil if truncated, because many recipients would then look the same
+	// A truncated recipient yields nil, because many different recipients would otherwise get the same hash.
+	to := untilClosingAngle(r)
 	switch e.Kind = classifyCourierReply(b[i+n:]); e.Kind {
 	case UnknownRecipient:
 		e.AutomatedSender, e.User = isAutomatedSender(untilClosingAngle(b[len("from=<"):])), p.recipientHash(to)
 	case RelayDenied:
-		if e.SameMessage = p.lastRelayDenied.repeats(e, session); len(to) > 0 {
+		if e.SameMessage = p.lastRelayDenied.isRepeat(e, session); len(to) > 0 {
 			e.User = p.relayRecipientHash(to, lastAtSign(to))
 		}
 	case ProtocolError:
-		e.Kind = Other // a syntax error here is a mistyped address
+		e.Kind = Other // a syntax error in MAIL or RCPT is probably a mistyped address
 	}
 	return true
 }
@@ -117,14 +119,14 @@ func (p *courierParser) parseRejectedCommand(b []byte, e *Event) {
 		return
 	}
 	if e.Kind = classifyCourierReply(b); e.Kind != AuthFailure {
-		if _, cmd, _ := bytes.Cut(b, []byte(`",cmd: `)); e.Kind == ProtocolError && inTransaction(cmd) {
+		if _, cmd, _ := bytes.Cut(b, []byte(`",cmd: `)); e.Kind == ProtocolError && isTransactionCommand(cmd) {
 			e.Kind = Other
 		}
 		return
 	}
 	if _, login, ok := bytes.Cut(b, []byte(`",cmd: AUTH `)); ok {
-		// The arguments are "MECHANISM[ INITIAL][ USER]". The user name is the second of two words, or else everything
-		// after the second word.
+		// The AUTH arguments are "MECHANISM[ INITIAL-RESPONSE][ USER]". If one word follows the mechanism, it is taken
+		// as the user name. If more follow, the first is skipped and the rest is the user name.
 		_, user, _ := bytes.Cut(login, []byte(" "))
 		_, u, both := bytes.Cut(user, []byte(" "))
 		if both {
@@ -147,7 +149,8 @@ func classifyCourierReply(b []byte) Kind {
 		}
 		return Other
 	case hasPrefix(b, "535"):
-		if hasPrefix(text, "Authentication required") || isAuthBackendError(text) { // no login was attempted
+		// These 535 replies do not indicate a wrong password.
+		if hasPrefix(text, "Authentication required") || isAuthBackendError(text) {
 			return Other
 		}
 		return AuthFailure
@@ -205,8 +208,9 @@ func (p *courierParser) parseQueueLine(m []byte, e *Event) bool {
 	return p.transit.emitRecipient(w, to, to, true, e)
 }
 
-// parseNewMessage parses "ID[, auth=USER]: dns; HELO (NAME [IP])" or "... ([IP])". The client controls HELO but not
-// NAME, and Courier writes the end of the line. If HELO is so long that the end is truncated, no client is credited.
+// parseNewMessage parses "ID[, auth=USER]: dns; HELO (NAME [IP])" or "... ([IP])". The client controls HELO, so the
+// address is read from the end of the line, which Courier writes. A line that is long enough to have been truncated
+// yields no event.
 func (p *courierParser) parseNewMessage(b []byte, e *Event) (id []byte, ok bool) {
 	n := bytes.IndexAny(b[:min(len(b), 80)], ":,")
 	if n < 0 || len(b) > maxUntruncatedLen {
@@ -245,7 +249,8 @@ func (p *courierParser) parseNewMessage(b []byte, e *Event) (id []byte, ok bool)
 		return nil, false
 	}
 	if e.Kind, e.Count = Delivered, 1; login {
-		e.Kind, e.WithMessage, e.Submission, e.loginOnMX = AuthSuccess, true, true, true // the log does not name the port
+		// Courier does not log the server port, so assume port 25.
+		e.Kind, e.WithMessage, e.Submission, e.loginOnMX = AuthSuccess, true, true, true
 		p.setLogin(user, e)
 	}
 	e.Source, ok = parseAddr(b[i+1:])

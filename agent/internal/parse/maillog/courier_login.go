@@ -5,10 +5,12 @@ import (
 	"net/netip"
 )
 
-// The courierlogger process used by imapd and pop3d reads 511 bytes at a time. The rest of a longer line becomes a
-// separate line with the same tag and no continuation marker. A login name of 500 characters therefore controls a log
-// line from its first byte. Since imapd truncates a line after 1023 bytes, the name can also control the line's last
-// byte. Without a defence, any client could get an arbitrary address blocked.
+// This file parses the login lines of Courier's imapd and pop3d, and guards against forged lines.
+//
+// These daemons log through courierlogger, which reads 511 bytes at a time. The rest of a longer line becomes a
+// separate line with the same tag and no continuation marker. A client with a 500-character login name can therefore
+// choose how that second line begins. Since imapd truncates a line after 1023 bytes, the client can also choose how it
+// ends. It could thus forge a failed login and get an arbitrary address blocked.
 //
 // A line from these daemons therefore counts only if both conditions hold:
 //
@@ -17,9 +19,9 @@ import (
 //   - The previous line from the same daemon, host and log was complete: it ended as expected and was shorter than the
 //     logger's limit.
 //
-// The logger also discards the line that follows, which the parser cannot fix.
+// After a long line, courierlogger also discards the next line, which the parser cannot recover.
 //
-// Cyrus logs under the same tags. It is recognized by never having written a Courier-style line.
+// Cyrus logs under the same tags. A daemon is assumed to be Cyrus until it writes a Courier-style line.
 
 // minTruncatedCourierLen is the minimum length of a line that courierlogger has split: 511 bytes minus the "DEBUG: "
 // prefix, which the logger strips.
@@ -27,24 +29,26 @@ const minTruncatedCourierLen = 511 - len("DEBUG: ")
 
 // A courierDaemonLog is the parser state for one IMAP or POP3 daemon on one host in one log.
 type courierDaemonLog struct {
-	maybeSplit      bool // the next line may be the remainder of the previous one
-	logsConnections bool // the daemon logs "Connection" lines
+	lastLineMaybeSplit bool // the next line may be the remainder of the previous one
+	logsConnections    bool // the daemon logs "Connection" lines
 }
 
 const (
-	maxCourierDaemonLogs = 256 // each host has four daemons
-	maxConnections       = 4096
+	maxCourierDaemonLogs  = 256 // each host runs up to four IMAP and POP3 daemons
+	maxCourierConnections = 4096
 )
 
 // courierDaemons holds the state of all Courier IMAP and POP3 daemons. The zero value is ready to use.
 type courierDaemons struct {
 	logs map[uint64]*courierDaemonLog
-	// connections is a direct-mapped table of hashes of daemon, address and port, so only another connection can evict
-	// an entry. Closed connections may stay, because no other client has learned their port.
+	// connections is a direct-mapped table that holds a hash of the daemon, client address and port of each logged
+	// connection. Only another connection can evict an entry. Closed connections need not be removed, because an
+	// attacker does not know their port either.
 	connections []uint64
 }
 
-// lookupLog returns the state of a daemon. If there is none, it creates it if add is set and otherwise returns nil.
+// lookupLog returns the parser state for one Courier daemon. Missing state is created if add is true; otherwise the
+// result is nil.
 func (x *courierDaemons) lookupLog(key uint64, add bool) *courierDaemonLog {
 	l := x.logs[key]
 	if l != nil || !add {
@@ -52,7 +56,7 @@ func (x *courierDaemons) lookupLog(key uint64, add bool) *courierDaemonLog {
 	}
 	if x.logs == nil {
 		x.logs = map[uint64]*courierDaemonLog{}
-		x.connections = make([]uint64, maxConnections)
+		x.connections = make([]uint64, maxCourierConnections)
 	}
 	if len(x.logs) >= maxCourierDaemonLogs {
 		for k := range x.logs {
@@ -66,28 +70,28 @@ func (x *courierDaemons) lookupLog(key uint64, add bool) *courierDaemonLog {
 }
 
 func (x *courierDaemons) hasConnection(sum uint64) bool {
-	return x.connections[sum%maxConnections] == sum
+	return x.connections[sum%maxCourierConnections] == sum
 }
-func (x *courierDaemons) addConnection(sum uint64) { x.connections[sum%maxConnections] = sum }
+func (x *courierDaemons) addConnection(sum uint64) { x.connections[sum%maxCourierConnections] = sum }
 
-// connectionHash identifies a connection to a daemon. port is the text from the log, and is empty if no port was
-// logged.
+// connectionHash returns a hash of a daemon's syslog tag and a client's address and port. The port is given as logged,
+// and is empty if the log omits it.
 func (p *courierParser) connectionHash(tag []byte, a netip.Addr, port []byte) uint64 {
 	b := a.As16()
-	return hash(hash(hash(p.seed^p.host, tag, false), b[:], false), port, false)
+	return hash(hash(hash(p.seed^p.hostHash, tag, false), b[:], false), port, false)
 }
 
 // parseMailboxLine parses a line from Courier's imapd or pop3d, or from Cyrus.
 func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 	m := h.msg
-	key := hash(p.seed^p.host^uint64(h.logID), tag, false)
+	key := hash(p.seed^p.hostHash^uint64(h.logID), tag, false)
 	l := p.daemons.lookupLog(key, hasPrefix(m, "Connection, ip=[") || hasPrefix(m, "LOGIN"))
 	if l == nil {
 		return p.parseCyrus(m, e)
 	}
-	trusted := !l.maybeSplit
-	l.maybeSplit = h.truncated || len(m)+h.trimmedSpaces >= minTruncatedCourierLen
-	if l.maybeSplit {
+	trusted := !l.lastLineMaybeSplit
+	l.lastLineMaybeSplit = h.truncated || len(m)+h.trimmedSpaces >= minTruncatedCourierLen
+	if l.lastLineMaybeSplit {
 		return false
 	}
 	if hasPrefix(m, "LOGIN") {
@@ -96,7 +100,7 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 	if b, ok := cutPrefix(m, "Connection, "); ok && hasPrefix(b, "ip=[") {
 		// The rest of the line is "ip=[IP][, port=[N]]".
 		a, port, rest, ok := parseCourierAddrPort(b)
-		if l.maybeSplit = !ok || len(rest) > 0; l.maybeSplit || !trusted {
+		if l.lastLineMaybeSplit = !ok || len(rest) > 0; l.lastLineMaybeSplit || !trusted {
 			return false
 		}
 		l.logsConnections = true
@@ -106,7 +110,7 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 	}
 	if b, ok := cutPrefix(m, "Disconnected, "); ok && hasPrefix(b, "ip=[") {
 		a, _, rest, ok := parseCourierAddrPort(b)
-		if l.maybeSplit = !ok || len(rest) > 0 && !hasPrefix(rest, ", time="); l.maybeSplit || !trusted {
+		if l.lastLineMaybeSplit = !ok || len(rest) > 0 && !hasPrefix(rest, ", time="); l.lastLineMaybeSplit || !trusted {
 			return false
 		}
 		e.Kind, e.Source = Disconnect, a
@@ -122,7 +126,7 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 //
 // The client controls U but nothing after it. The last ip= is therefore used, and only known fields may follow it.
 func (p *courierParser) parseLogin(tag, m []byte, l *courierDaemonLog, trusted bool, e *Event) bool {
-	l.maybeSplit = true
+	l.lastLineMaybeSplit = true
 	b, failed := cutPrefix(m, "LOGIN FAILED, ")
 	if !failed {
 		var ok bool
@@ -144,7 +148,7 @@ func (p *courierParser) parseLogin(tag, m []byte, l *courierDaemonLog, trusted b
 	if l.logsConnections && !p.daemons.hasConnection(p.connectionHash(tag, a, port)) && !p.daemons.hasConnection(p.connectionHash(tag, a, nil)) {
 		return false
 	}
-	if l.maybeSplit = false; !trusted {
+	if l.lastLineMaybeSplit = false; !trusted {
 		return false
 	}
 	e.Kind, e.Source = AuthSuccess, a

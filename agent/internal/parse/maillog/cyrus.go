@@ -45,15 +45,15 @@ func (n *nameHasher) parseCyrus(m []byte, e *Event) bool {
 //	MECH (USER) [REASON]
 //	plaintext (USER) invalid user
 //	APOP (<CHALLENGE>) REASON
-//	plaintext USER REASON            before 3.5
-//	MECH [REASON]                    before 3.5
+//	plaintext USER REASON            before Cyrus 3.5
+//	MECH [REASON]                    before Cyrus 3.5
 //	MECH REASON                      ManageSieve
 //
 // REASON may start with "SASL(-N): ". The client controls USER and MECH, and part of REASON if USER is -notset-. The
 // name of a nonexistent user may contain any text.
 func splitCyrusFailure(b []byte) (user, reason []byte) {
-	if bytes.HasSuffix(bytes.TrimSuffix(b, []byte("]")), noMechanism) {
-		return nil, noMechanism
+	if bytes.HasSuffix(bytes.TrimSuffix(b, []byte("]")), noMechanismReason) {
+		return nil, noMechanismReason
 	}
 	mech, b, _ := bytes.Cut(b, []byte(" "))
 	c, parens := cutPrefix(b, "(")
@@ -84,7 +84,7 @@ func splitCyrusFailure(b []byte) (user, reason []byte) {
 	return nil, reason
 }
 
-var noMechanism = []byte("no mechanism available")
+var noMechanismReason = []byte("no mechanism available")
 
 // classifyCyrusReason returns AuthFailure for a failed login, or Other if no password was checked.
 func classifyCyrusReason(reason []byte) Kind {
@@ -92,7 +92,7 @@ func classifyCyrusReason(reason []byte) Kind {
 		_, reason, _ = bytes.Cut(reason, []byte("): "))
 	}
 	switch {
-	case passwordUnchecked(reason):
+	case failedBeforePasswordCheck(reason):
 		return Other
 	case hasPrefix(reason, "generic failure: All-whitespace username"):
 		return AuthFailure

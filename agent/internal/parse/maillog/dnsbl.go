@@ -2,9 +2,9 @@ package maillog
 
 import "bytes"
 
-// classifyDNSBLReply returns DNSBLReject for a DNSBL rejection, or Other if the DNSBL returned an error. A failing
-// DNSBL (queried through a public resolver, over its query limit, or with a wrong zone) appears to list every client.
-// Only the DNSBL's text at the end of the rejection reveals this local problem.
+// classifyDNSBLReply returns DNSBLReject for a DNSBL rejection, or Other if the DNSBL returned an error. A DNSBL
+// appears to list every client if it is queried through a public resolver, over its query limit, or under a wrong zone.
+// The only sign of such a problem is the DNSBL's explanation at the end of the rejection text.
 func classifyDNSBLReply(text []byte) Kind {
 	if i := bytes.Index(text, []byte(" blocked using ")); i >= 0 {
 		text = text[i:] // skip the HELO name or sender, which the client controls

@@ -5,16 +5,17 @@ import (
 	"net/netip"
 )
 
-// A dnsblTemplate describes an MTA's DNSBL rejection text, which consists of before, the client's address, between, and
-// the DNSBL zone.
-type dnsblTemplate struct{ before, between string }
+// A dnsblTemplate describes an MTA's DNSBL rejection text, which has the form beforeAddr + client address + beforeZone
+// + DNSBL zone.
+type dnsblTemplate struct{ beforeAddr, beforeZone string }
 
-// These are the DNSBL rejection templates of each MTA. OpenSMTPD has none because only its filters query DNSBLs.
-// Courier has none because the DNSBL's own text may replace "Blacklisted by ZONE" (tcpd.c).
+// These are the texts with which each MTA rejects a client that is on a DNSBL. OpenSMTPD has no fixed text, because
+// only its filters query DNSBLs. Courier has none, because the DNSBL's own text may replace "Blacklisted by ZONE"
+// (tcpd.c).
 var (
-	// The first template is Postfix's default_rbl_reply. rbl_reject_reply in smtpd_check.c omits the filter after the
-	// zone. With reject_rhsbl_client, the client's host name appears instead of its address. The second template is the
-	// example for hiding a DNSBL key under rbl_reply_maps in postconf(5).
+	// The first template is Postfix's default_rbl_reply. Postfix logs the zone without any "=d.d.d.d" reply filter
+	// (rbl_reject_reply in smtpd_check.c), and with reject_rhsbl_client it logs the client's host name instead of its
+	// address. The second template is the example under rbl_reply_maps in postconf(5), which hides a DNSBL access key.
 	smtpdDNSBLTemplates = []dnsblTemplate{{"Service unavailable; Client host [", "] blocked using "}, {"Client host ", " blocked using "}}
 	// This template is from postscreen_early.c, which logs the DNSBL with the largest weight among those that list the
 	// client.
@@ -29,12 +30,12 @@ var (
 	sendmailDNSBLTemplates = []dnsblTemplate{{"Rejected: ", " listed at "}, {"Mail from ", " refused by blackhole site "}}
 )
 
-// extractDNSBLZone matches text against the templates and returns the DNSBL zone and the text after it. The zone is nil
-// if no template matches or the address in the text is not the client's. A client could have forged such a text, so the
-// caller must check rest.
+// extractDNSBLZone matches a rejection text against the templates, and returns the DNSBL zone and the text after it.
+// The zone is nil if no template matches or the address in the text is not the client's. A client can imitate a
+// template in its own input, so the caller must check that the remaining text is what the MTA would write.
 func extractDNSBLZone(text []byte, client netip.Addr, forms []dnsblTemplate) (zone, rest []byte) {
 	for i := range forms {
-		b, ok := cutPrefix(text, forms[i].before)
+		b, ok := cutPrefix(text, forms[i].beforeAddr)
 		if !ok {
 			continue
 		}
@@ -42,7 +43,7 @@ func extractDNSBLZone(text []byte, client netip.Addr, forms []dnsblTemplate) (zo
 		for n < len(b) && n < 46 && (isHex(b[n]) || b[n] == '.' || b[n] == ':') {
 			n++
 		}
-		c, ok := cutPrefix(b[n:], forms[i].between)
+		c, ok := cutPrefix(b[n:], forms[i].beforeZone)
 		if !ok {
 			continue
 		}
@@ -57,8 +58,8 @@ func extractDNSBLZone(text []byte, client netip.Addr, forms []dnsblTemplate) (zo
 	return nil, nil
 }
 
-// sendmailDNSBLZone returns the DNSBL zone at the end of a Sendmail reply, or nil. A recipient that imitates the
-// template does not match, because the real reply text follows it.
+// sendmailDNSBLZone returns the DNSBL zone at the end of a Sendmail reply, or nil. The zone must end the reply, so that
+// a client cannot forge it in a recipient address, which the real reply text would follow.
 func sendmailDNSBLZone(text []byte, client netip.Addr) []byte {
 	if zone, rest := extractDNSBLZone(text, client, sendmailDNSBLTemplates); len(rest) == 0 {
 		return zone
@@ -66,8 +67,8 @@ func sendmailDNSBLZone(text []byte, client netip.Addr) []byte {
 	return nil
 }
 
-// eximDNSBLZone returns the DNSBL zone that ends an Exim reply or is followed by " (VALUE: REASON)". A HELO name that
-// imitates the template does not match, because ") [" follows it.
+// eximDNSBLZone returns the DNSBL zone in an Exim reply, or nil. The zone must end the reply or be followed by "
+// (VALUE: REASON)". A zone forged in the HELO name is rejected, because Exim writes ") [" after that name.
 func eximDNSBLZone(text []byte, client netip.Addr) []byte {
 	zone, rest := extractDNSBLZone(text, client, eximDNSBLTemplates)
 	if len(rest) > 0 && (!hasPrefix(rest, " (") || bytes.Contains(rest, []byte(") ["))) {

@@ -23,7 +23,8 @@
 //	format.go     events from user-defined patterns; see package format
 //	state*        state kept between lines (queue IDs, logins, senders), and its encoding for restarts
 //	dnsbl*        DNSBL rejections; smtp_reply.go: SMTP replies; harmless_errors.go: errors that are not offences
-//	outgoing.go   outgoing mail; remote_reject.go: its rejection by other servers; mua.go: mail clients
+//	outgoing.go   outgoing mail; remote_reject.go: its rejection by other servers
+//	mua*          fingerprints of mail clients
 //	spamtraps.go  spamtrap addresses
 //	redact.go     removal of secrets from lines; excerpt.go: log excerpts for abuse reports
 //

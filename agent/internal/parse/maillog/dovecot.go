@@ -12,9 +12,9 @@ import (
 // most of that, but the parser does not rely on it.
 type dovecotParser struct {
 	*commonState
-	driver driverCache
-	// methodOmitted is set when a successful login was logged without method=. The administrator has then removed that
-	// field from login_log_format_elements, and its absence means nothing.
+	driverHashCache driverCache
+	// methodOmitted is set if a successful login was logged without method=. That means that the administrator has
+	// removed the field from login_log_format_elements, so nothing can be inferred from its absence in other lines.
 	methodOmitted bool
 }
 
@@ -129,8 +129,8 @@ func cutLogLevel(b []byte) ([]byte, bool) {
 	return b, false
 }
 
-// cutInfoLevel removes a leading "Info: ", the level of all relevant lines. It returns false for any other level,
-// because those lines quote library messages that may contain the client's certificate or requested TLS server name.
+// cutInfoLevel removes a leading "Info: ", which is the log level of all Dovecot login lines. It returns false for any
+// other level, because such lines may quote client-controlled text, such as a certificate or a TLS server name.
 func cutInfoLevel(b []byte) ([]byte, bool) {
 	c, other := cutLogLevel(b)
 	if d, ok := cutPrefix(b, "Info: "); ok {
@@ -160,13 +160,13 @@ func (p *dovecotParser) parseLogin(b []byte, e *Event) bool {
 			user, fields = user[:k], b[i-len(user)+k:]
 		}
 	}
-	if string(head) == "Login" || string(head) == "Logged in" { // "Logged in" is used since 2.4
+	if string(head) == "Login" || string(head) == "Logged in" { // Dovecot 2.4 and later write "Logged in"
 		e.Kind, p.methodOmitted = AuthSuccess, !hasMethod(fields)
 		p.setLogin(user, e)
 		return true
 	}
 	kind, n := classifyLoginEnd(head)
-	if kind == AuthFailure && p.cleartextRejected(head, user, fields) {
+	if kind == AuthFailure && p.isCleartextRejection(head, user, fields) {
 		kind = Other
 	}
 	if e.Kind = kind; kind == AuthFailure {
@@ -176,13 +176,14 @@ func (p *dovecotParser) parseLogin(b []byte, e *Event) bool {
 	return true
 }
 
-// cleartextRejected reports whether a session that ended with "auth failed" only tried to log in without TLS where that
-// is not allowed. No password was checked then. fields is the part of the line after the user name.
+// isCleartextRejection reports whether an "auth failed" line only means that the client tried to log in without the
+// required TLS, so that no password was checked. The fields argument is the part of the line after the user name.
 //
 // Dovecot 2.3 and 2.4 reject IMAP's LOGIN and POP3's USER before they choose a mechanism, so the line has no method=.
-// With ssl = required, 2.3 rejects AUTHENTICATE at once and before it reads the user name.
-func (p *dovecotParser) cleartextRejected(head, user, fields []byte) bool {
-	if fields == nil || !bytes.Contains(head, []byte(" secs)")) { // versions before 2.1 are not known to do this
+// With ssl = required, Dovecot 2.3 rejects AUTHENTICATE immediately, before it reads the user name.
+func (p *dovecotParser) isCleartextRejection(head, user, fields []byte) bool {
+	// Dovecot before 2.1 logs no duration, and is not known to log cleartext rejections as "auth failed".
+	if fields == nil || !bytes.Contains(head, []byte(" secs)")) {
 		return false
 	}
 	for _, secure := range [...]string{", TLS", ", SSL", ", secured"} {
@@ -228,8 +229,9 @@ func findRemoteIP(b []byte, e *Event) int {
 	return i
 }
 
-// isSafeLoginSuffix reports whether b, the text after the address, contains only fields that Dovecot generates: "[,
-// mpid=N][, TLS...][, secured][, session=<S>]". It is used if login_log_format_elements omits lip=.
+// isSafeLoginSuffix reports whether b, the text after the client's address, contains only fields that Dovecot
+// generates, such as mpid=N, TLS, secured and session=<S>. The check is needed if login_log_format_elements omits lip=,
+// which normally marks the real address.
 func isSafeLoginSuffix(b []byte) bool {
 	if i := lastIndex(b, ", session=<"); i >= 0 && b[len(b)-1] == '>' && bytes.IndexByte(b[i+len(", session=<"):len(b)-1], '>') < 0 {
 		b = b[:i]
@@ -264,12 +266,13 @@ func classifyLoginEnd(head []byte) (kind Kind, failed int) {
 			return AuthFailure, failed
 		}
 		proxied = proxied || hasPrefix(c, "(proxy dest auth failed)")                    // the proxy backend rejected the login
-		if hasPrefix(c, "(no auth attempts") || hasPrefix(c, "(disconnected before ") || // followed by "auth was ready" or "greeting"
+		if hasPrefix(c, "(no auth attempts") || hasPrefix(c, "(disconnected before ") || // "auth was ready" or "greeting" follows
 			hasPrefix(c, "(disconnected during TLS") || hasPrefix(c, "(client didn't finish") {
 			kind = LostConnection
 		}
 	}
-	if j := bytes.Index(head, []byte(" authentication attempts)")); j >= 0 || proxied { // format of Dovecot 1
+	// Dovecot 1 logs failed logins as "(N authentication attempts)".
+	if j := bytes.Index(head, []byte(" authentication attempts)")); j >= 0 || proxied {
 		for scale := 1; j > 0 && isDigit(head[j-1]) && scale <= 1000; scale *= 10 {
 			j--
 			failed += scale * int(head[j]-'0')
@@ -290,8 +293,8 @@ func (p *dovecotParser) parseAuthService(h *header, m, b []byte, e *Event) bool 
 	if worker {
 		h.loginReport.reporter = reporterWorker
 	}
-	// A worker's "(123): " and the "(default): " of Dovecot 1 are part of the service name. Since 2.4, any other
-	// parentheses contain the client.
+	// In "auth-worker(123): " and in Dovecot 1's "auth(default): ", the parentheses are part of the service name. Any
+	// other parentheses contain the user and client address, as logged since Dovecot 2.4.
 	if c, ok := cutPrefix(b, "("); ok {
 		if b, ok = cutPrefix(c[countLeading(c, classAlnum, 16):], "): "); !ok {
 			return p.parseAuth(h, m, e)
@@ -350,14 +353,14 @@ func (p *dovecotParser) parseAuth(h *header, b []byte, e *Event) bool {
 	if reason, ok = cutInfoLevel(reason); !ok {
 		return false
 	}
-	if string(driver) == "auth" || string(driver) == "auth-worker" { // since 2.4 the driver name follows the client
+	if string(driver) == "auth" || string(driver) == "auth-worker" { // Dovecot 2.4 logs the driver after the client
 		i := bytes.Index(reason[:min(len(reason), 40)], []byte(": "))
 		if i < 0 {
 			return false
 		}
 		driver, reason = reason[:i], reason[i+2:]
 	}
-	h.loginReport.database = p.driver.hash(p.seed, driver)
+	h.loginReport.database = p.driverHashCache.hash(p.seed, driver)
 	if !isCredentialFailure(reason) {
 		if reason, ok = cutPrefix(reason, "pam_authenticate() failed: "); !ok {
 			return false
@@ -372,7 +375,8 @@ func (p *dovecotParser) parseAuth(h *header, b []byte, e *Event) bool {
 	return true
 }
 
-// findAuthClient finds "U,IP...): REASON" in b. It fails unless there is exactly one match.
+// findAuthClient finds "USER,IP...): REASON" in a message of Dovecot's auth process, and stores the IP address in
+// e.Source. It fails unless there is exactly one match.
 func findAuthClient(b []byte, e *Event) (user, reason []byte, ok bool) {
 	for i := 0; i < len(b); {
 		j := bytes.IndexByte(b[i:], ')')
@@ -394,8 +398,9 @@ func findAuthClient(b []byte, e *Event) (user, reason []byte, ok bool) {
 	return user, reason, ok
 }
 
-// matchAuthClientAt checks whether the ')' at b[i] belongs to "U,IP): REASON", "U,IP,<S>): REASON" or
-// "U,IP,sasl:mech)<S>: REASON". The IP address is b[at:at+n]. It reads at most a few hundred bytes on either side.
+// matchAuthClientAt checks whether the ')' at b[i] closes the client field of a Dovecot auth message, as in "U,IP):
+// REASON", "U,IP,<S>): REASON" or "U,IP,sasl:mech)<S>: REASON". If so, the IP address is b[at:at+n]. The function
+// examines at most a few hundred bytes on either side of i.
 func matchAuthClientAt(b []byte, i int) (at, n int, reason []byte, ok bool) {
 	rest := b[i+1:]
 	if c, session := cutPrefix(rest, "<"); session {
@@ -457,19 +462,19 @@ func isPAMCredentialFailure(reason []byte) bool {
 
 // driverCache caches the hash of the most recent password database driver, since most servers use only one.
 type driverCache struct {
-	nameLen int // length of the driver name; 0 if nothing is cached
-	name    [40]byte
-	sum     uint32
+	nameLen  int // length of the driver name; 0 if nothing is cached
+	name     [40]byte
+	nameHash uint32
 }
 
 func (c *driverCache) hash(seed uint64, driver []byte) uint32 {
 	if c.nameLen == 0 || string(c.name[:c.nameLen]) != string(driver) {
-		c.nameLen, c.sum = copy(c.name[:], driver), uint32(hash(seed, driver, false))
+		c.nameLen, c.nameHash = copy(c.name[:], driver), uint32(hash(seed, driver, false))
 		if len(driver) > len(c.name) {
 			c.nameLen = 0
 		}
 	}
-	return c.sum
+	return c.nameHash
 }
 
 // parsePAM parses this line, in which the client controls U:

@@ -36,9 +36,9 @@ const (
 	LostConnection
 	Other
 	Trap             // the source sent mail to a spamtrap; see Traps
-	Recipient        // a message from the source reached one recipient; see Options.Recipients
+	Recipient        // a message from the source was delivered to one recipient
 	DNSListed        // produced by DNSBL lookups, not by the parser
-	OutboundDelivery // the source accepted a message from a local user; see Options.Recipients
+	OutboundDelivery // the source, a remote MTA, accepted a message from a local user
 	Complaint        // a user complained about the source's mail; not produced by the parser
 	NumKinds
 )
@@ -81,16 +81,19 @@ type Event struct {
 	MTA    MTA        // server that wrote the line
 	// Submission reports that the event occurred on a submission service (ports 465, 587) or concerns an authenticated
 	// user's message.
-	Submission        bool
-	loginOnMX         bool // Submission is set only because the client logged in; the port is 25 or was not logged
+	Submission bool
+	// loginOnMX means that the client authenticated on port 25 or an unknown port, so Submission is set although no
+	// submission port is known to be involved.
+	loginOnMX         bool
 	fromMailboxServer bool // the line is from the IMAP or POP3 server of Courier or Cyrus
 	// WithMessage reports that an AuthSuccess also represents an accepted message. Exim and Courier log both in one
 	// line, so no Delivered event follows.
 	WithMessage bool
-	// SameMessage reports that a RelayDenied event is for a further recipient of a message that already caused one.
+	// SameMessage reports that a RelayDenied event is for an additional recipient of a message whose relaying was
+	// already denied.
 	SameMessage bool
-	// AutomatedSender reports that an UnknownRecipient or DNSBLReject concerns a bounce or a sender verification
-	// callout. It can be false for such mail, because Sendmail and OpenSMTPD do not always log the sender.
+	// AutomatedSender reports that an UnknownRecipient or DNSBLReject event concerns a bounce or a sender verification
+	// callout. Such mail may go unrecognized with Sendmail and OpenSMTPD, which do not always log the sender.
 	AutomatedSender bool
 	// Temporary reports that Postfix or Sendmail replied with 4xx, so that the client tries again.
 	Temporary bool
@@ -101,9 +104,9 @@ type Event struct {
 	// Sendmail logs a message before its milters have run, Postfix before an after-queue filter has run, and Exim ACLs
 	// can discard mail.
 	RevokesDelivery bool
-	// PasswordUnchecked reports that an AuthFailure involved no password check, because the service does not offer
-	// AUTH, or not before STARTTLS. Brute-force bots cause this constantly; printers and old clients do whenever they
-	// have mail to send.
+	// PasswordUnchecked reports that an AuthFailure involved no password check, because the service does not offer AUTH
+	// at all or offers it only after STARTTLS. Brute-force bots cause such failures constantly, but so do printers and
+	// old clients whenever they have mail to send.
 	PasswordUnchecked bool
 	// User is a hash of the name that the event concerns, or 0 if the line has none:
 	//
@@ -122,22 +125,23 @@ type Event struct {
 	// An Other event with a Login supplies the name for Count failures that another program logged earlier without one.
 	Login []byte
 	// DNSBLZone is the zone of the DNSBL that caused the rejection, exactly as the server logged it, or nil if the line
-	// has none. It may contain a secret key. If the administrator hides the key, it may be any other name for the
-	// DNSBL; see mtaconf.RejectingDNSBLs. Like Login, it is valid until the next call to Parse.
+	// has none. It may contain a secret access key. If the administrator hides the key, it may be any other name for
+	// the DNSBL; see mtaconf.RejectingDNSBLs. Like Login, it is valid until the next call to Parse.
 	//
-	// It is set only for a DNSBLReject in which the server itself found the client's address listed and replied with
-	// 5xx. The exception is that the event is Other if DNSBLFailed is set.
+	// It is set only if the server itself found the client's address listed and replied with 5xx. The event's kind is
+	// then DNSBLReject, or Other if DNSBLFailed is set.
 	DNSBLZone []byte
 	// DNSBLFailed reports that the DNSBL returned an error code that Postfix treated as a listing. Postfix then rejects
 	// every client.
 	DNSBLFailed bool
-	// PostscreenRank reports that a DNSBLReject is postscreen's combined score over all its DNSBLs ("DNSBL rank"). The
-	// line is the same for every postscreen_dnsbl_action: ignore rejects nothing, enforce later logs rejections with a
-	// DNSBLZone, and drop disconnects without logging more. mtaconf.RejectingDNSBLs determines whether postscreen
-	// rejects.
+	// FromPostscreenRank reports that a DNSBLReject comes from postscreen's "DNSBL rank" line, which gives the combined
+	// score of all DNSBLs. That line does not prove a rejection, because it is the same for every
+	// postscreen_dnsbl_action, including "ignore". With "enforce", rejections with a DNSBLZone follow, and with "drop",
+	// nothing more is logged. mtaconf.RejectingDNSBLs determines whether postscreen rejects.
 	PostscreenRank bool
-	// OrigRecipient is a hash of the recipient before alias expansion. Its high 32 bits equal those of User in a
-	// rejection of the same address, and its low 32 bits hash the domain. An OutboundDelivery has only the low 32 bits.
+	// OrigRecipient is a hash of the recipient address before alias expansion. Its high 32 bits identify the address,
+	// and match the high 32 bits of User in an event that rejects the same address. Its low 32 bits identify the
+	// domain. An OutboundDelivery event sets only the low 32 bits.
 	OrigRecipient uint64
 }
 

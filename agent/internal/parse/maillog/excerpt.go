@@ -9,8 +9,9 @@ import (
 
 // An Excerpt is the part of a log line that may be shown to third parties.
 //
-// Its text is built from an allowlist rather than by redaction, which could miss something. It contains only phrases
-// from publicPhrases, SMTP status codes, and the address and port of the source, so it cannot contain a name.
+// Its text is built from an allowlist rather than by redaction, which could miss private data. It contains only phrases
+// from publicPhrases, SMTP status codes, and the address and port of the source, so it cannot contain a user or host
+// name.
 type Excerpt struct {
 	Time  time.Time
 	Text  string
@@ -21,13 +22,13 @@ type Excerpt struct {
 // omissionMarker replaces text that is left out of an excerpt.
 const omissionMarker = "[...]"
 
-// PublicExcerpt returns the part of a line about source that may be shown to third parties. It returns false if the
-// line is not direct evidence of what the source did; a DNSBL listing, for example, is not. ref is as for
-// [Parser.Parse].
+// PublicExcerpt returns the part of a log line about source that may be shown to third parties. It returns false if the
+// line is not direct evidence of an offence by the source, as is the case for a DNSBL rejection. The ref time completes
+// timestamps that lack a year or zone; see [Parser.Parse].
 func PublicExcerpt(line string, ref time.Time, source netip.Addr) (x Excerpt, ok bool) {
 	var r headerParser
-	h := header{ref: ref}
-	if !r.parse([]byte(line), &h) || h.repeatsLast || h.timestampKind == timestampNone {
+	h := header{readTime: ref}
+	if !r.parse([]byte(line), &h) || h.isRepeatNotice || h.timestampKind == timestampNone {
 		return x, false
 	}
 	if x.Time, ok = r.timestamps.parse(&h); !ok {
@@ -40,21 +41,21 @@ func PublicExcerpt(line string, ref time.Time, source netip.Addr) (x Excerpt, ok
 	if mta == Auto {
 		return x, false
 	}
-	e := excerpter{msg: string(h.msg), source: source, out: []string{mta.String() + ":"}}
+	e := excerptBuilder{msg: string(h.msg), source: source, outputWords: []string{mta.String() + ":"}}
 	for e.pos < len(e.msg) {
 		e.scanNext()
 	}
-	x.Text, x.Port, x.Login = strings.Join(e.out, " "), e.port, e.sawFailedLogin
+	x.Text, x.Port, x.Login = strings.Join(e.outputWords, " "), e.port, e.sawFailedLogin
 	return x, e.sawOffence && (e.sawSource || mta == OpenSMTPD) // OpenSMTPD logs the address only on connect
 }
 
-// An excerpter scans the message of a log line and builds its Excerpt.
-type excerpter struct {
+// An excerptBuilder scans the message of a log line and builds its Excerpt.
+type excerptBuilder struct {
 	msg    string
 	pos    int
 	source netip.Addr
 
-	out            []string
+	outputWords    []string
 	port           uint16
 	sawSource      bool // the message contains the source address
 	sawOffence     bool // the message contains a phrase that describes an offence
@@ -62,7 +63,7 @@ type excerpter struct {
 }
 
 // scanNext copies the next phrase, reply code or source address to the output, or else omits the next piece of text.
-func (e *excerpter) scanNext() {
+func (e *excerptBuilder) scanNext() {
 	rest := e.msg[e.pos:]
 	if e.pos > 0 && isWordByte(e.msg[e.pos-1]) {
 		e.omit(1)
@@ -78,7 +79,7 @@ func (e *excerpter) scanNext() {
 	}
 	if n == 0 {
 		if n = replyCodeLen(rest); n > 0 {
-			e.out = append(e.out, rest[:n])
+			e.outputWords = append(e.outputWords, rest[:n])
 		}
 	}
 	if n == 0 {
@@ -88,15 +89,15 @@ func (e *excerpter) scanNext() {
 	e.pos += n
 }
 
-func (e *excerpter) omit(n int) {
-	if (n > 1 || isWordByte(e.msg[e.pos])) && e.out[len(e.out)-1] != omissionMarker {
-		e.out = append(e.out, omissionMarker)
+func (e *excerptBuilder) omit(n int) {
+	if (n > 1 || isWordByte(e.msg[e.pos])) && e.outputWords[len(e.outputWords)-1] != omissionMarker {
+		e.outputWords = append(e.outputWords, omissionMarker)
 	}
 	e.pos += n
 }
 
-// quotedClientTextLen returns the length of the quoted or angle-bracketed text at the start of rest. Such text is
-// client-controlled, unless the preceding field name marks it as the server's reply, in which case the result is 0.
+// quotedClientTextLen returns the length of the quoted or angle-bracketed client input at the start of rest. It returns
+// 0 if there is none, or if the preceding field name shows that the quoted text is the server's own reply.
 func quotedClientTextLen(before, rest string) int {
 	end := byte('>')
 	switch rest[0] {
@@ -109,11 +110,11 @@ func quotedClientTextLen(before, rest string) int {
 	default:
 		return 0
 	}
-	return strings.IndexByte(rest[1:], end) + 2 // 1 if the closing delimiter is missing
+	return strings.IndexByte(rest[1:], end) + 2 // a missing closing delimiter yields 1, which skips only the opening one
 }
 
 // copyPhrase outputs the longest public phrase at the start of rest and returns its length.
-func (e *excerpter) copyPhrase(rest string) int {
+func (e *excerptBuilder) copyPhrase(rest string) int {
 	best := -1
 	for i, p := range publicPhrases {
 		if strings.HasPrefix(rest, p.text) && endsWord(rest, len(p.text)) && (best < 0 || len(p.text) > len(publicPhrases[best].text)) {
@@ -124,14 +125,14 @@ func (e *excerpter) copyPhrase(rest string) int {
 		return 0
 	}
 	p := publicPhrases[best]
-	e.out = append(e.out, p.text)
+	e.outputWords = append(e.outputWords, p.text)
 	e.sawOffence = e.sawOffence || p.kind != phraseContext
 	e.sawFailedLogin = e.sawFailedLogin || p.kind == phraseFailedLogin
 	return len(p.text)
 }
 
 // copySourceAddr outputs the source address and its port if rest begins with them, and returns their length.
-func (e *excerpter) copySourceAddr(rest string) int {
+func (e *excerptBuilder) copySourceAddr(rest string) int {
 	n := 0
 	for n < len(rest) && (isHex(rest[n]) || rest[n] == ':' || rest[n] == '.') {
 		n++
@@ -144,11 +145,11 @@ func (e *excerpter) copySourceAddr(rest string) int {
 	n = len(strings.TrimRight(rest[:n], ":."))
 	port, length := parsePortSuffix(rest[n:])
 	if port == 0 {
-		e.out = append(e.out, e.source.String())
+		e.outputWords = append(e.outputWords, e.source.String())
 		return n
 	}
 	e.port = port
-	e.out = append(e.out, netip.AddrPortFrom(e.source, port).String())
+	e.outputWords = append(e.outputWords, netip.AddrPortFrom(e.source, port).String())
 	return n + length
 }
 
@@ -248,7 +249,7 @@ var publicPhrases = []struct {
 	{"COMMAND COUNT LIMIT from", phraseOffence},
 	{"COMMAND LENGTH LIMIT from", phraseOffence},
 	{"DATA without valid RCPT from", phraseOffence},
-	{"PREGREET", phraseOffence}, // a single word, but not a plausible user name
+	{"PREGREET", phraseOffence}, // allowed as a single word because it is not a plausible user name
 	{"Blocked by SpamAssassin", phraseOffence},
 
 	// Phrases logged by Exim.
@@ -298,7 +299,8 @@ var publicPhrases = []struct {
 	{"Authentication failure", phraseFailedLogin},
 	{"Password mismatch", phraseFailedLogin},
 	{"password mismatch", phraseFailedLogin},
-	{"unknown user", phraseOffence}, // not a failed login, since Postfix also logs this for recipients
+	// "unknown user" is not classed as a failed login, because Postfix also logs it for recipients.
+	{"unknown user", phraseOffence},
 	{"invalid credentials", phraseFailedLogin},
 
 	// Phrases logged by Courier and Cyrus.

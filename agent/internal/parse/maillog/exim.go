@@ -22,9 +22,11 @@ import (
 // followed by NAME=value fields and the verdict.
 type eximParser struct {
 	*commonState
-	multipleLogs     bool         // copy of Options.MultipleLogs
-	untruncated      bool         // the current line is too short to have been truncated
-	fileDuplicates   pendingTable // rejections seen in only one log so far; see seenInOtherFile
+	readsMultipleLogs bool // copy of Options.MultipleLogs
+	lineIsComplete    bool // the current line is too short to have been truncated
+	// fileDuplicates holds the rejections that have appeared in only one of Exim's log files so far. See
+	// seenInOtherFile.
+	fileDuplicates   pendingTable
 	syslogDuplicates duplicateFilter
 	sendmailCalls    sendmailCallRing
 	pid              []byte // process ID in the current line
@@ -46,23 +48,24 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 		return false
 	}
 	p.pid = h.pid
-	// Truncation depends on the whole line, because a long sender can precede the HELO name. Exim's own files allow
-	// lines of up to 8 KB.
+	// The length of the whole line decides whether it may be truncated, because a long sender can push the client's
+	// address past the limit. Exim's own log files allow lines of up to 8 KB.
 	n := len(h.msg) + h.trimmedSpaces
-	p.untruncated = !part && n <= 7000 && (n <= maxUntruncatedLen || ownFile)
+	p.lineIsComplete = !part && n <= 7000 && (n <= maxUntruncatedLen || ownFile)
 	if start.kind == eximStartUnchecked {
 		start = classifyEximStart(m)
 	}
 	ok := p.parseMessage(start, m, e)
 	if !ownFile {
-		p.untrustedBytes = 0 // syslog gives each embedded line its own header
+		// A newline in a directory name cannot forge lines in syslog, which adds its own header to each line.
+		p.untrustedBytes = 0
 	}
 	if !ok {
 		return false
 	}
-	if mayBeInRejectLog(e.Kind) && (p.multipleLogs || !ownFile) && p.isDuplicate(h, m, e) {
+	if mayBeInRejectLog(e.Kind) && (p.readsMultipleLogs || !ownFile) && p.isDuplicate(h, m, e) {
 		e.Kind, e.Count, e.User = Other, 1, 0
-		p.hasOutgoing = false
+		p.lineHasOutgoing = false
 	}
 	return true
 }
@@ -90,10 +93,10 @@ func (h *header) skipEximSyslogPrefix(m []byte) (rest []byte, part, ok bool) {
 	return h.cutEximPID(m), part, true
 }
 
-// An eximStart describes the prefix of an Exim message.
-type eximStart struct {
+// An eximMessageStart describes how an Exim log message begins, which determines how the rest is parsed.
+type eximMessageStart struct {
 	kind      eximStartKind
-	ruleIndex uint8 // index into eximLineRules, for eximStartKnownPrefix
+	ruleIndex uint8 // index into eximLineRules; used only if the kind is eximStartKnownPrefix
 	prefixLen uint8 // length of the prefix
 }
 
@@ -112,10 +115,10 @@ const (
 // An eximLineRule matches a message that consists of a literal prefix and a client.
 type eximLineRule struct {
 	prefix string
-	// next selects what follows the prefix: 'i' for a bare IP address, 'h' for a host name, more text and HOSTTEXT, and
-	// 0 for HOSTTEXT.
-	next byte
-	kind Kind
+	// clientFormat selects how the client is written after the prefix. It is 'i' for a bare IP address, 'h' for a host
+	// name and more text before Exim's usual client description, and 0 for that description alone.
+	clientFormat byte
+	kind         Kind
 }
 
 var eximLineRules = [...]eximLineRule{
@@ -138,20 +141,20 @@ var eximSMTPKeywords = [...]string{"connection ", "call ", "syntax ", "protocol 
 
 const authenticatorFailedText = " authenticator failed for "
 
-// classifyEximStart classifies the prefix of m. No other program logs these prefixes after an Exim-style timestamp; see
-// headerParser.parseNativeLogLine.
-func classifyEximStart(m []byte) eximStart {
-	other := eximStart{kind: eximStartOther}
+// classifyEximStart determines the type of an Exim log message from its first words. A recognized prefix also
+// identifies the line as Exim's, because no other program logs these prefixes after an Exim-style timestamp.
+func classifyEximStart(m []byte) eximMessageStart {
+	other := eximMessageStart{kind: eximStartOther}
 	if len(m) < 12 {
 		return other
 	}
 	if m[0] == 'H' && m[1] == '=' {
-		return eximStart{kind: eximStartHost, prefixLen: 2}
+		return eximMessageStart{kind: eximStartHost, prefixLen: 2}
 	}
 	if n := eximMessageIDLen(m); n > 0 {
-		return eximStart{kind: eximStartMessageID, prefixLen: uint8(n)}
+		return eximMessageStart{kind: eximStartMessageID, prefixLen: uint8(n)}
 	}
-	if len(m) < 24 { // the shortest remaining message is "rejected EHLO from [::1]"
+	if len(m) < 24 { // the shortest message matched below is "rejected EHLO from [::1]"
 		return other
 	}
 	switch m[0] {
@@ -159,7 +162,7 @@ func classifyEximStart(m []byte) eximStart {
 		if b, ok := cutPrefix(m, "SMTP "); ok {
 			for _, s := range eximSMTPKeywords {
 				if hasPrefix(b, s) {
-					return eximStart{kind: eximStartSMTP, prefixLen: uint8(len("SMTP "))}
+					return eximMessageStart{kind: eximStartSMTP, prefixLen: uint8(len("SMTP "))}
 				}
 			}
 			return other
@@ -167,19 +170,20 @@ func classifyEximStart(m []byte) eximStart {
 	case 'n', 'u', 'r', 't':
 		for i := range eximLineRules {
 			if words := eximLineRules[i].prefix; hasPrefix(m, words) {
-				return eximStart{eximStartKnownPrefix, uint8(i), uint8(len(words))}
+				return eximMessageStart{eximStartKnownPrefix, uint8(i), uint8(len(words))}
 			}
 		}
 		if hasPrefix(m, "unqualified ") {
 			return other
 		}
 	}
-	// The authenticator's name is chosen by the administrator.
+	// An authentication failure starts with the authenticator's name, which can be any word that the administrator
+	// chose.
 	n := countLeading(m, classHost, 64)
 	if n == 0 || !hasPrefix(m[n:], authenticatorFailedText) || bytes.IndexByte(m[:n], '.') >= 0 {
 		return other
 	}
-	return eximStart{kind: eximStartAuthFailure, prefixLen: uint8(n + len(authenticatorFailedText))}
+	return eximMessageStart{kind: eximStartAuthFailure, prefixLen: uint8(n + len(authenticatorFailedText))}
 }
 
 // looksLikeEximMessage reports whether a message with an unknown prefix must be Exim's, because it starts with neither
@@ -209,7 +213,7 @@ func eximMessageIDLen(m []byte) int {
 	return 0
 }
 
-func (p *eximParser) parseMessage(start eximStart, m []byte, e *Event) bool {
+func (p *eximParser) parseMessage(start eximMessageStart, m []byte, e *Event) bool {
 	b := m[start.prefixLen:]
 	switch start.kind {
 	case eximStartHost:
@@ -229,7 +233,7 @@ func (p *eximParser) parseMessage(start eximStart, m []byte, e *Event) bool {
 // applyLineRule parses the text that follows the prefix of rule l.
 func (p *eximParser) applyLineRule(l *eximLineRule, b []byte, e *Event) (ok bool) {
 	e.Kind = l.kind
-	switch l.next {
+	switch l.clientFormat {
 	case 'i':
 		e.Source, ok = parseAddr(b[:wordLen(b)])
 		return ok
@@ -283,7 +287,7 @@ func (p *eximParser) parseSMTP(b []byte, e *Event) bool {
 		}
 		e.Kind = Other
 		if i := bytes.Index(c[:min(len(c), 256)], []byte(" dropped: too many ")); i >= 0 {
-			if cmd, ok := cutPrefix(c[i:], ` dropped: too many syntax or protocol errors (last command was "`); !ok || !inTransaction(cmd) {
+			if cmd, ok := cutPrefix(c[i:], ` dropped: too many syntax or protocol errors (last command was "`); !ok || !isTransactionCommand(cmd) {
 				e.Kind = TooManyErrors
 			}
 		}
@@ -319,22 +323,23 @@ func (p *eximParser) parseSMTP(b []byte, e *Event) bool {
 	if c, ok := cutPrefix(b, "protocol error in "); ok {
 		if bytes.HasSuffix(c, []byte(" AUTH command used when not advertised")) {
 			e.Kind, e.PasswordUnchecked = AuthFailure, true
-		} else if bytes.HasSuffix(c, []byte(" authentication mechanism not supported")) || quotesTransaction(c) {
+		} else if bytes.HasSuffix(c, []byte(" authentication mechanism not supported")) || quotesTransactionCommand(c) {
 			e.Kind = Other
 		}
 		return p.parseHostAfterQuotedText(c, e)
 	}
 	c, ok := cutPrefix(b, "syntax error in ")
-	if quotesTransaction(c) {
+	if quotesTransactionCommand(c) {
 		e.Kind = Other
 	}
 	return ok && p.parseHostAfterQuotedText(c, e)
 }
 
-// quotesTransaction reports whether b begins with a quoted command for which inTransaction is true.
-func quotesTransaction(b []byte) bool {
+// quotesTransactionCommand reports whether b begins with a double quote and a mail transaction command, such as MAIL,
+// RCPT or DATA.
+func quotesTransactionCommand(b []byte) bool {
 	cmd, ok := cutPrefix(b, `"`)
-	return ok && inTransaction(cmd)
+	return ok && isTransactionCommand(cmd)
 }
 
 // parseConnection parses the text that follows "SMTP connection ".
@@ -365,11 +370,12 @@ func (p *eximParser) parseConnection(b []byte, e *Event) bool {
 	return true
 }
 
-// isEximProbe reports whether `connection from H=... input="TEXT"` or `"EHLO X" H=... next input="TEXT"` is from a
-// client that only tests the server; see isProbe.
+// isEximProbe reports whether an Exim synchronization error comes from a client that only checks that the server is up,
+// such as a monitor that sends QUIT. b has the form `connection from H=... input="TEXT"` or `"EHLO X" H=... next
+// input="TEXT"`.
 func isEximProbe(b []byte) bool {
 	i := lastIndex(b, `input="`)
-	if i < 0 || !isProbe(b[i+len(`input="`):]) {
+	if i < 0 || !isLivenessProbe(b[i+len(`input="`):]) {
 		return false
 	}
 	for _, s := range [...]string{"connection from ", `"EHLO `, `"HELO `, `"NOOP`, `"QUIT`} {
@@ -380,8 +386,8 @@ func isEximProbe(b []byte) bool {
 	return false
 }
 
-// rareEximLineRules match infrequent messages that consist of a literal prefix and HOSTTEXT. If next is '"', a HELO
-// name that failed verification (helo_verify_hosts) and `" from ` appear between the two.
+// rareEximLineRules match infrequent Exim messages that consist of a literal prefix and a client description. A
+// clientFormat of '"' means that a quoted HELO name that failed verification (helo_verify_hosts) comes between the two.
 var rareEximLineRules = [...]eximLineRule{
 	{`rejected "EHLO `, '"', HeloReject},
 	{`rejected "HELO `, '"', HeloReject},
@@ -419,7 +425,8 @@ func (p *eximParser) parseRareMessage(m []byte, e *Event) bool {
 		}
 		b, ok = p.parseHostText(b, e)
 		e.Kind = Other
-		if hasPrefix(b, " refused: too many connections from that IP address") { // otherwise the limit is smtp_accept_max
+		// Only the per-address limit counts against the client. Other refusals are due to the global smtp_accept_max.
+		if hasPrefix(b, " refused: too many connections from that IP address") {
 			e.Kind = RateLimit
 		}
 		return ok && hasPrefix(b, " refused: ")
@@ -454,7 +461,7 @@ func (p *eximParser) parseRareMessage(m []byte, e *Event) bool {
 		if !ok {
 			continue
 		}
-		if e.Kind = l.kind; l.next != 0 {
+		if e.Kind = l.kind; l.clientFormat != 0 {
 			return p.parseHostAfterMarker(b, `" from `, e)
 		}
 		_, ok = p.parseHostText(b, e)
@@ -465,7 +472,8 @@ func (p *eximParser) parseRareMessage(m []byte, e *Event) bool {
 
 // ---- Client address
 
-// cutConnectionFrom removes "[Ci=ID ]from ", which precedes HOSTTEXT. Ci= is logged with log_selector +connection_id.
+// cutConnectionFrom removes the "[Ci=ID ]from " that precedes the client in an Exim connection message. Exim logs Ci=
+// with log_selector +connection_id.
 func cutConnectionFrom(b []byte) ([]byte, bool) {
 	if c, ok := cutPrefix(b, "Ci="); ok {
 		n := countLeading(c, classAlnum, 24)
@@ -486,7 +494,8 @@ func cutHostField(b []byte) ([]byte, bool) {
 	return cutPrefix(b, " DS H=")
 }
 
-// parseHostText parses HOSTTEXT up to and including the port. Only a host name and a HELO name may precede the address.
+// parseHostText parses Exim's description of a client, "[name ][(helo) ][IP][:PORT]", and stores the address in
+// e.Source. It returns the text that follows.
 func (p *eximParser) parseHostText(b []byte, e *Event) (rest []byte, ok bool) {
 	if n := countLeading(b, classHost, 256); n > 0 {
 		if b, ok = cutPrefix(b[n:], " "); !ok {
@@ -507,10 +516,11 @@ func (p *eximParser) parseHostText(b []byte, e *Event) (rest []byte, ok bool) {
 	return rest, true
 }
 
-// isHeloUnambiguous reports whether b contains no second ") [IP]" and none can have been truncated. A repetition of the
-// client's own address is allowed, because ACL texts may include $sender_fullhost.
+// isHeloUnambiguous reports whether the parsed client address cannot have been forged in the HELO name. That requires
+// that the line is not truncated and that b, the rest of the line, contains no further ") [IP]". A repetition of the
+// same address is allowed, because ACL texts may include $sender_fullhost.
 func (p *eximParser) isHeloUnambiguous(b []byte, client netip.Addr) bool {
-	if !p.untruncated {
+	if !p.lineIsComplete {
 		return false
 	}
 	for {
@@ -553,26 +563,26 @@ func skipHelo(b []byte) ([]byte, bool) {
 	return cutPrefix(b[n:], ") ")
 }
 
-// parseHostAfterMarker parses the HOSTTEXT that follows marker. The marker comes after client-controlled text that
-// could imitate it, so it must occur only once.
+// parseHostAfterMarker parses the client description that follows marker. Client-controlled text precedes the marker
+// and could imitate it, so parsing fails unless the marker occurs exactly once.
 func (p *eximParser) parseHostAfterMarker(b []byte, marker string, e *Event) bool {
 	i := bytes.Index(b, []byte(marker))
-	if i < 0 || !p.untruncated || lastIndex(b, marker) != i {
+	if i < 0 || !p.lineIsComplete || lastIndex(b, marker) != i {
 		return false
 	}
 	_, ok := p.parseHostText(b[i+len(marker):], e)
 	return ok
 }
 
-// parseHostAfterQuotedText parses `"TEXT" H=HOSTTEXT ...`. The client controls TEXT, in which Exim does not always
-// escape quotes, and possibly some of the text after it.
+// parseHostAfterQuotedText parses `"TEXT" H=CLIENT ...`. The client controls TEXT, in which Exim does not always escape
+// quotes, and possibly some of the text after it.
 //
-// If `" H=` occurs several times, the last occurrence is used, provided that only a known Exim phrase follows it. A `"
-// H=` forged in the HELO name fails this test, because the client's real address follows it. Other Exim phrases are not
-// accepted, because they may repeat client input ("malformed address: X may not follow Y").
+// If the marker `" H=` occurs several times, the last one is used, provided that only the client and a known Exim
+// phrase follow it. A marker forged in the HELO name fails this test, because the client's real address follows it.
+// Other Exim phrases are not accepted, because they may repeat client input ("malformed address: X may not follow Y").
 func (p *eximParser) parseHostAfterQuotedText(b []byte, e *Event) bool {
 	const marker = `" H=`
-	b, ok := cutPrefix(b, `"`) // the opening quote must not count as part of the marker
+	b, ok := cutPrefix(b, `"`) // otherwise a text starting with " H=" would form a false marker
 	if !ok {
 		return false
 	}
@@ -580,7 +590,7 @@ func (p *eximParser) parseHostAfterQuotedText(b []byte, e *Event) bool {
 		return true
 	}
 	i := lastIndex(b, marker)
-	if i < 0 || !p.untruncated {
+	if i < 0 || !p.lineIsComplete {
 		return false
 	}
 	b, ok = p.parseHostText(b[i+len(marker):], e)

@@ -21,8 +21,8 @@ func (p *eximParser) isDuplicate(h *header, m []byte, e *Event) bool {
 	return p.syslogDuplicates.checkAndAdd(sum, e.Time.Unix())
 }
 
-// A duplicateFilter detects the second of two identical syslog messages within one second. It remembers the most recent
-// messages, and each matches at most one duplicate.
+// A duplicateFilter detects the second of two identical syslog messages within one second. It remembers the last 16
+// messages, and forgets a message once its duplicate has been seen.
 type duplicateFilter struct {
 	hashes [16]uint64
 	times  [16]int64
@@ -41,12 +41,13 @@ func (t *duplicateFilter) checkAndAdd(sum uint64, now int64) bool {
 	return false
 }
 
-// duplicateTTLSeconds is how long, in log time, a rejection seen in only one log is included in the saved state.
+// duplicateTTLSeconds is how long an Exim rejection whose duplicate has not appeared yet is kept in the saved state. It
+// is measured by log timestamps.
 const duplicateTTLSeconds = 60
 
 // seenInOtherFile reports whether another of Exim's log files had the same rejection within one second. Each duplicate
-// cancels one original, so a rejection that appears twice in each log counts twice. The files are read alternately. If
-// one is more than MaxPending rejections ahead of the other, the excess counts in both.
+// cancels one original, so a rejection that appears twice in each of two logs counts twice. If reading one file gets
+// more than MaxPending rejections ahead of the other, the excess rejections are counted in both.
 func (p *eximParser) seenInOtherFile(sum uint64, log uint32, now int64) bool {
 	t := &p.fileDuplicates
 	w := t.get(sum)

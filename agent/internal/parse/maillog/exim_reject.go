@@ -7,14 +7,14 @@ import "bytes"
 func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 	c, ok := p.parseHostText(b, e)
 	if !ok || len(c) == 0 || c[0] != ' ' {
-		return false // a colon introduces the reply of a destination host
+		return false // a colon after the host marks a remote server's reply, not a client
 	}
 	if !parseEximVerdict(c, e) {
 		return false
 	}
 	from, to, text, hasSender, hasRcpt := findEximEnvelope(c)
 	remoteReply, plain := rcptACLText(c, text)
-	if failed := e.Kind == Other && IsDNSBLError(remoteReply); (e.Kind == DNSBLReject || failed) && p.untruncated {
+	if failed := e.Kind == Other && IsDNSBLError(remoteReply); (e.Kind == DNSBLReject || failed) && p.lineIsComplete {
 		if !plain {
 			remoteReply = connectACLText(b[:len(b)-len(c)], c)
 		}
@@ -25,7 +25,7 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 		p.recordOutgoingRejection(id, to, c, e)
 	}
 	if e.Kind == RelayDenied {
-		e.SameMessage = p.lastRelayDenied.repeats(e, 0)
+		e.SameMessage = p.lastRelayDenied.isRepeat(e, 0)
 	}
 	if e.Kind != UnknownRecipient && e.Kind != RelayDenied && e.Kind != DNSBLReject && (p.traps == nil || e.Submission) {
 		return true
@@ -58,8 +58,8 @@ func rcptACLText(b, rest []byte) (text []byte, ok bool) {
 	return text, true
 }
 
-// connectACLText returns the text of a rejection by the connect ACL, or nil for other lines. The client has sent
-// nothing at that stage, so HOSTTEXT must not contain a HELO name.
+// connectACLText returns the text of a rejection by Exim's connect ACL, or nil for other lines. The client has sent
+// nothing at that stage, so a line with a HELO name is ignored.
 func connectACLText(host, b []byte) []byte {
 	if bytes.IndexByte(host, '(') >= 0 {
 		return nil
@@ -86,7 +86,7 @@ func (p *eximParser) recordOutgoingRejection(id, to, fields []byte, e *Event) {
 		return
 	}
 	if p.recordLocalRejection(login, id, to, e); bytes.Contains(fields, []byte(" temporarily rejected ")) {
-		p.outgoingState.current.Result = Deferred
+		p.outgoingState.currentResult.Result = Deferred
 	}
 }
 
@@ -100,7 +100,8 @@ func findEximEnvelope(b []byte) (from, to, text []byte, hasSender, hasRcpt bool)
 	return untilClosingAngle(s), untilClosingAngle(text), text, hasSender, hasRcpt
 }
 
-// parseEximVerdict parses the fields and the verdict that follow HOSTTEXT at the start of a message.
+// parseEximVerdict parses the part of an Exim line that follows the client, such as "F=<S> rejected RCPT <R>: TEXT",
+// and sets the event's kind.
 func parseEximVerdict(b []byte, e *Event) bool {
 	b, sender, login := skipEximFields(b, e)
 	c, permanent, rejected := cutEximRejected(b)
@@ -109,7 +110,8 @@ func parseEximVerdict(b []byte, e *Event) bool {
 		return true
 	}
 	if sender && !rejected {
-		// The sender address contains an angle bracket, so search for the verdict.
+		// Field parsing stopped early, probably at an angle bracket inside the sender address, so search for "rejected"
+		// instead.
 		if i := bytes.Index(b, []byte("> rejected ")); i >= 0 {
 			c, permanent, rejected = b[i+len("> rejected "):], true, true
 		}
@@ -128,11 +130,12 @@ func parseEximVerdict(b []byte, e *Event) bool {
 		return true
 	}
 	if c, ok := cutPrefix(b, "RCPT "); ok {
-		// With "RCPT <R>: discarded by RCPT ACL", the recipient appeared to the client to be accepted.
+		// "RCPT <R>: discarded by RCPT ACL" is not an offence, because the client was told that the recipient was
+		// accepted.
 		return bytes.Contains(c, []byte(": discarded by "))
 	}
-	// Sender verification lines only give the reason for a rejection that is logged separately. A verification callout
-	// also causes "incomplete transaction".
+	// These lines are not offences. A sender verification line only explains a rejection that Exim logs separately, and
+	// "incomplete transaction" is also logged for legitimate verification callouts.
 	return hasPrefix(b, "sender verify fail for ") || hasPrefix(b, "sender verify defer for ") || hasPrefix(b, "incomplete transaction ")
 }
 
@@ -145,9 +148,9 @@ func cutEximRejected(b []byte) (rest []byte, permanent, ok bool) {
 	return c, false, ok
 }
 
-// skipEximFields skips " NAME=value" fields up to the first word without "=". Client-controlled values can hide the
-// verdict, but the address has already been parsed. sender reports whether there was a sender in angle brackets, and
-// login whether the client authenticated (A=).
+// skipEximFields skips the " NAME=value" fields of an Exim line, up to the first word without "=". A crafted value can
+// hide the rejection that follows, but cannot change the client's address, which has already been parsed. The results
+// report whether there was a sender in angle brackets, and whether the client authenticated (A=).
 func skipEximFields(b []byte, e *Event) (rest []byte, sender, login bool) {
 	ident := false
 	for len(b) > 0 && b[0] == ' ' {
@@ -217,9 +220,9 @@ func classifyEximRejection(b []byte, permanent bool) Kind {
 	if i := bytes.IndexByte(stage, ':'); i >= 0 {
 		stage = stage[:i]
 	}
-	text := textAfterEcho(b)
+	text := textAfterEchoedInput(b)
 	if hasPrefix(b, "RCPT ") {
-		text = textAfterEcho(b[len("RCPT "):])
+		text = textAfterEchoedInput(b[len("RCPT "):])
 	}
 	k := classifyEximACLText(text, permanent)
 	switch string(stage) {
@@ -247,10 +250,11 @@ func classifyEximRejection(b []byte, permanent bool) Kind {
 	return Other
 }
 
-// textAfterEcho returns the text after "<client input>: ", or else after the first ": ".
-func textAfterEcho(b []byte) []byte {
+// textAfterEchoedInput returns the reason in a rejection that begins by quoting client input, as in "<input>: reason".
+// Without such a quote, it returns the text after the first ": ".
+func textAfterEchoedInput(b []byte) []byte {
 	if i := bytes.IndexByte(b[:min(len(b), 32)], '<'); i >= 0 && (i == 0 || b[i-1] == ' ') {
-		if t, ok := skipEcho(b[i:]); ok {
+		if t, ok := skipEchoedInput(b[i:]); ok {
 			return t
 		}
 		return nil
@@ -266,9 +270,10 @@ var (
 	rateLimitPhrases    = []string{"ratelimit", "rate limit", "too many connections"}
 	greylistPhrases     = []string{"greylist", "graylist", "grey-list"}
 	calloutReplyPhrases = []string{"smtp error from remote mail server after rcpt to:<", "response to \"rcpt to:<"}
-	localErrorPhrases   = []string{"callout", "may be blacklisted"} // cPanel uses the second phrase for the recipient's domain
-	unrouteablePhrases  = []string{"unrouteable address", "unrouteable mail"}
-	relayDeniedPhrases  = []string{"relay not permitted", "not permitted to relay", "relaying denied", "relay access denied", "relaying not permitted",
+	// cPanel writes "may be blacklisted" about the recipient's domain, not about the client.
+	localErrorPhrases  = []string{"callout", "may be blacklisted"}
+	unrouteablePhrases = []string{"unrouteable address", "unrouteable mail"}
+	relayDeniedPhrases = []string{"relay not permitted", "not permitted to relay", "relaying denied", "relay access denied", "relaying not permitted",
 		"relay attempt", "smtp auth is required"}
 	dnsblListedPhrases = []string{"listed at ", "listed in ", "black list", "blacklist", "blocklist", "in an rbl", "dnsbl", "email blocked by ", "spamhaus"}
 	rdnsPhrases        = []string{"reverse dns", "host lookup failed", "reverse lookup", "no ptr", "rdns"}
@@ -317,9 +322,9 @@ func classifyEximACLText(text []byte, permanent bool) Kind {
 	return None
 }
 
-// calloutFoundNoMailbox reports whether a backend's callout reply means that the recipient does not exist. The text is
-// "... after RCPT TO:<R>: 550 5.1.1 ..." or `response to "RCPT TO:<R>" from H [A] was: 550 5.1.1 ...`. The client
-// controls R, but can use it only to hide its own attempt.
+// calloutFoundNoMailbox reports whether a backend server's reply to a recipient callout means that the recipient does
+// not exist. The text is "... after RCPT TO:<R>: 550 5.1.1 ..." or `response to "RCPT TO:<R>" from H [A] was: 550 5.1.1
+// ...`. The client controls R, but a crafted R can only prevent its own attempt from being counted.
 func calloutFoundNoMailbox(text []byte) bool {
 	_, remoteReply, ok := bytes.Cut(text, []byte(" was: "))
 	if !ok {
@@ -350,7 +355,7 @@ func (p *eximParser) parseAuthFailure(b []byte, e *Event) bool {
 	c, standard := cutPrefix(b, "535 Incorrect authentication data")
 	switch {
 	case standard:
-		if containsFold(c, "temporary", "internal error") { // the only backend errors possible here
+		if containsFold(c, "temporary", "internal error") { // the authentication backend failed, so the client is not at fault
 			return true
 		}
 	case !hasPrefix(b, "5") || isAuthBackendError(b[min(4, len(b)):]):

@@ -13,11 +13,14 @@ import (
 // formatParser uses the patterns of package format to parse the lines of programs that have no built-in parser.
 type formatParser struct {
 	*commonState
-	set          *format.Set
-	sessions     pendingTable // maps the program's session ID to the client
-	match        format.Match
-	timePatterns format.Patterns   // {time} patterns of all formats, for logs whose MTA is set to Format
-	matchCounts  map[string][2]int // per format: number of prefix-only matches and of full matches
+	formatSet *format.Set
+	sessions  pendingTable // maps the program's session ID to the client
+	match     format.Match
+	// timePatterns holds the patterns of all formats that begin with {time}. They apply to logs whose MTA is Format.
+	timePatterns format.Patterns
+	// matchCounts holds two line counts for each format: lines that matched only the start of a pattern, and full
+	// matches.
+	matchCounts map[string][2]int
 }
 
 // FormatKindNumber returns the number of the named event kind, if formats may use that kind. It is a format.KindLookup.
@@ -36,7 +39,7 @@ func (r *headerParser) parseCustomHeader(b []byte, lines format.Patterns, h *hea
 	if n == 0 || n >= len(b)-1 || b[n] != ' ' {
 		return false
 	}
-	h.mta, h.patterns, h.msg, h.count = Format, lines, b[n+1:], 1
+	h.mta, h.patterns, h.msg, h.repeatCount = Format, lines, b[n+1:], 1
 	return true
 }
 
@@ -96,14 +99,14 @@ func (r *headerParser) scanBareTimestamp(b []byte, h *header) int {
 // parse matches a line against the user-defined patterns and fills e.
 func (p *formatParser) parse(h *header, s *logStream, e *Event) bool {
 	// Loggers split long lines, and the second part may begin with client-controlled text.
-	if wasSplit := s.maybeSplit; wasSplit {
-		s.maybeSplit = len(h.msg) > maxUntruncatedLen
+	if wasSplit := s.lastLineMaybeSplit; wasSplit {
+		s.lastLineMaybeSplit = len(h.msg) > maxUntruncatedLen
 		return false
 	}
-	s.maybeSplit = len(h.msg) > maxUntruncatedLen
+	s.lastLineMaybeSplit = len(h.msg) > maxUntruncatedLen
 	f := &p.match
 	if !h.patterns.Match(h.msg, f) {
-		if f.Format != "" && !s.maybeSplit { // a possibly truncated line does not count as a mismatch
+		if f.Format != "" && !s.lastLineMaybeSplit { // a long line may be truncated, so it does not show that the format is wrong
 			p.countLine(f.Format, 0)
 		}
 		return false
@@ -125,7 +128,7 @@ func (p *formatParser) parse(h *header, s *logStream, e *Event) bool {
 	} else if w := p.sessions.getUnexpired(key, e.Time.Unix()); w != nil {
 		e.Source = w.source()
 	} else {
-		return false // the start of the session was not seen
+		return false // no earlier line has linked this session ID to a client address
 	}
 	p.countLine(f.Format, 1)
 	e.Kind = Kind(f.Kind)
@@ -163,8 +166,8 @@ func (p *formatParser) countLine(name string, event int) {
 	p.matchCounts[name] = n
 }
 
-// minMismatches is the number of lines that must match only a pattern's prefix before the format is reported as
-// mismatched.
+// minMismatches is the number of lines that must match the start of a pattern, but not the rest, before its format is
+// reported as not fitting the log.
 const minMismatches = 20
 
 // MismatchedFormats returns the formats for which most lines match only the prefix of a pattern. This suggests that the
@@ -217,9 +220,10 @@ func ReadFormat(name, text string) (*format.Format, []*format.LineError) {
 	return f, errs
 }
 
-// patternsForInput returns the {time} patterns for an input that is a program's own log file, or nil.
+// patternsForInput returns the user-defined patterns for a log file that a program writes itself, without syslog. It
+// returns nil for other inputs.
 func (p *Parser) patternsForInput(input string, mta MTA) format.Patterns {
-	if lines := p.formats.set.ForLog(strings.TrimPrefix(input, "file:")); lines != nil || mta != Format {
+	if lines := p.formats.formatSet.ForLog(strings.TrimPrefix(input, "file:")); lines != nil || mta != Format {
 		return lines
 	}
 	return p.formats.timePatterns

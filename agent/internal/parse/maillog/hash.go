@@ -14,15 +14,15 @@ import (
 // The value 0 means "no name", so no name hashes to 0.
 type nameHasher struct {
 	seed           uint64
-	host           uint64 // hash of the host that wrote the current line, since hosts may share a log
-	queueHashStart uint64 // precomputed hashStart for this host's queue IDs
-	domains        domainCache
+	hostHash       uint64 // hash of the host that wrote the current line, since hosts may share a log
+	queueHashState uint64 // precomputed initial hash state for the current host's queue IDs
+	domainHashes   domainCache
 	unquoteBuf     []byte // buffer for unquoteLogin
 }
 
 func (n *nameHasher) setHost(host uint64) {
-	if n.host != host || n.queueHashStart == 0 {
-		n.host, n.queueHashStart = host, hashStart(n.seed^host)
+	if n.hostHash != host || n.queueHashState == 0 {
+		n.hostHash, n.queueHashState = host, initialHashState(n.seed^host)
 	}
 }
 
@@ -43,19 +43,21 @@ func (n *nameHasher) senderDomainHash(sender []byte) uint64 {
 	return max(1, hash(n.seed, sender[i:], true))
 }
 
-// queueKey returns the hash of a queue ID and its host. It excludes the Postfix instance, because smtpd and qmgr of one
-// instance may log under different names. Two instances on one host can therefore swap the credit for a message if both
-// use the same short queue ID within half an hour.
-func (n *nameHasher) queueKey(id []byte) uint64 { return max(1, hashFrom(n.queueHashStart, id, false)) }
+// queueKey returns the hash of a queue ID and the host that logged it. The Postfix instance name is not included,
+// because smtpd and qmgr of one instance may log under different names. As a result, a message can be credited to the
+// wrong client if two instances on one host use the same short queue ID within half an hour.
+func (n *nameHasher) queueKey(id []byte) uint64 {
+	return max(1, hashFromState(n.queueHashState, id, false))
+}
 
 // processKey returns a hash that identifies the process that wrote a line. A process serves one client at a time.
 func (n *nameHasher) processKey(h *header) uint64 {
-	return max(1, mix64(hash(n.seed^n.host, h.tag, false)^hash(^n.seed, h.pid, false)))
+	return max(1, mix64(hash(n.seed^n.hostHash, h.tag, false)^hash(^n.seed, h.pid, false)))
 }
 
-// recipientHash returns the hash of a rejected recipient, or 0 if a is empty. Addresses that differ only in their +tag
-// have the same hash. A dash counts as part of the name, as it is at many sites, so info-sales and info-shop are
-// different recipients.
+// recipientHash returns the hash of a rejected recipient address, or 0 if it is empty. Addresses that differ only in
+// their +tag have the same hash. A dash is not treated as a tag delimiter, because at many sites info-sales and
+// info-shop are different recipients.
 func (n *nameHasher) recipientHash(a []byte) uint64 {
 	if len(a) == 0 {
 		return 0
@@ -63,26 +65,28 @@ func (n *nameHasher) recipientHash(a []byte) uint64 {
 	return n.recipientHashAt(a, lastAtSign(a))
 }
 
-// recipientHashAt is like recipientHash for a nonempty address whose last @ is at index at, or -1 if it has none.
+// recipientHashAt is like recipientHash, but the caller passes the index of the last @, or -1 if there is none. The
+// address must not be empty.
 func (n *nameHasher) recipientHashAt(a []byte, at int) uint64 {
-	local, domain := splitAt(a, at)
+	local, domain := splitAddressAt(a, at)
 	if i := bytes.IndexByte(local, '+'); i > 0 {
 		local = local[:i]
 	}
 	return n.addressHash(local, domain)
 }
 
-// deliveredHashes returns Event.User and Event.OrigRecipient for a Recipient event. The mailbox hash ignores everything
-// after the first + or -, so that a sender that knows one mailbox does not appear to know many.
+// deliveredHashes returns Event.User and Event.OrigRecipient for a Recipient event. The mailbox hash ignores the part
+// of the local part from the first + or - on, so that a sender cannot make one mailbox look like many by varying the
+// tag.
 func (n *nameHasher) deliveredHashes(to, origTo []byte) (mailbox, address uint64) {
 	at := lastAtSign(to)
-	local, domain := splitAt(to, at)
+	local, domain := splitAddressAt(to, at)
 	i := 1
 	for i < len(local) && local[i] != '+' && local[i] != '-' {
 		i++
 	}
 	mailbox = n.addressHash(local[:min(i, len(local))], domain)
-	if i >= len(local) && string(origTo) == string(to) { // common case: both hashes cover the same address
+	if i >= len(local) && string(origTo) == string(to) { // common case: no tag and no alias, so the mailbox hash can be reused
 		return mailbox, n.withDomainHash(mailbox, to, at)
 	}
 	return mailbox, n.relayRecipientHash(origTo, lastAtSign(origTo))
@@ -95,18 +99,19 @@ func (n *nameHasher) relayRecipientHash(a []byte, at int) uint64 {
 
 func (n *nameHasher) withDomainHash(h uint64, a []byte, at int) uint64 {
 	if at >= 0 {
-		h = h&^math.MaxUint32 | n.domains.hash(n.seed, a[at:])&math.MaxUint32
+		h = h&^math.MaxUint32 | n.domainHashes.hash(n.seed, a[at:])&math.MaxUint32
 	}
 	return max(1, h)
 }
 
 func (n *nameHasher) addressHash(local, domain []byte) uint64 {
-	n.domains.hash(n.seed, domain)
-	return max(1, hashFrom(n.domains.localPartStart, local, true))
+	n.domainHashes.hash(n.seed, domain)
+	return max(1, hashFromState(n.domainHashes.localPartHashState, local, true))
 }
 
-// splitAt splits an address before the @ at index at. If at is negative, the whole address is the local part.
-func splitAt(a []byte, at int) (local, domain []byte) {
+// splitAddressAt splits an email address into the local part and "@domain", given the index of the @. If the index is
+// negative, the whole address is the local part.
+func splitAddressAt(a []byte, at int) (local, domain []byte) {
 	if at < 0 {
 		return a, nil
 	}
@@ -115,31 +120,34 @@ func splitAt(a []byte, at int) (local, domain []byte) {
 
 // domainCache caches the hash of the most recent domain, since a site receives mail for few domains.
 type domainCache struct {
-	domainLen      int // length of the domain; 0 if nothing is cached
-	domain         [48]byte
-	sum            uint64
-	localPartStart uint64 // precomputed hashStart for local parts in this domain
+	domainLen          int // length of the domain; 0 if nothing is cached
+	domain             [48]byte
+	domainHash         uint64
+	localPartHashState uint64 // precomputed initial hash state for local parts in this domain
 }
 
 func (c *domainCache) hash(seed uint64, domain []byte) uint64 {
 	if n := c.domainLen; n == 0 || string(c.domain[:n]) != string(domain) {
-		c.domainLen, c.sum = copy(c.domain[:], domain), hash(seed, domain, true)
-		c.localPartStart = hashStart(seed ^ c.sum)
+		c.domainLen, c.domainHash = copy(c.domain[:], domain), hash(seed, domain, true)
+		c.localPartHashState = initialHashState(seed ^ c.domainHash)
 		if len(domain) > len(c.domain) {
 			c.domainLen = 0
 		}
 	}
-	return c.sum
+	return c.domainHash
 }
 
 // hash returns a seeded hash of b, mixing eight bytes at a time with a 128-bit multiplication. If fold is set, ASCII
 // letters are hashed as lower case.
-func hash(seed uint64, b []byte, fold bool) uint64 { return hashFrom(hashStart(seed), b, fold) }
+func hash(seed uint64, b []byte, fold bool) uint64 {
+	return hashFromState(initialHashState(seed), b, fold)
+}
 
-// hashStart returns the initial hash state for a seed. Callers that hash many names with one seed can precompute it.
-func hashStart(seed uint64) uint64 { return mix64(seed ^ 0xcbf29ce484222325) }
+// initialHashState returns the initial hash state for a seed. Callers that hash many names with one seed can precompute
+// it.
+func initialHashState(seed uint64) uint64 { return mix64(seed ^ 0xcbf29ce484222325) }
 
-func hashFrom(start uint64, b []byte, fold bool) uint64 {
+func hashFromState(start uint64, b []byte, fold bool) uint64 {
 	const spread, multiplier = 0x9fb21c651e98df25, 0xd6e8feb86659fd93
 	h := start + uint64(len(b))*spread
 	for len(b) > 0 {

@@ -9,26 +9,26 @@ import (
 
 // A header is a log line split into its syslog fields and message, with the context that the per-server parsers need.
 type header struct {
-	timestampKind timestampKind
-	timestamp     []byte
-	ref           time.Time // time at which the line was read
-	host          uint64    // hash of the host name; 0 if there is none
-	tag           []byte    // syslog tag, such as postfix/submission/smtpd
-	pid           []byte    // process ID; may be empty
-	role          tagRole   // server and daemon derived from the tag
-	mta           MTA       // set if the line format, rather than the tag, identifies the server
-	msg           []byte
-	count         int    // 1, or N of "message repeated N times"
-	repeatsLast   bool   // the line is "last message repeated N times" and has no tag or message
-	logID         uint32 // ID of the log that contains the line; see Parser.SwitchLog
+	timestampKind  timestampKind
+	timestamp      []byte
+	readTime       time.Time // time at which the line was read
+	host           uint64    // hash of the host name; 0 if there is none
+	tag            []byte    // syslog tag, such as postfix/submission/smtpd
+	pid            []byte    // process ID; may be empty
+	role           tagRole   // server and daemon derived from the tag
+	mta            MTA       // set if the line format, rather than the tag, identifies the server
+	msg            []byte
+	repeatCount    int    // number of occurrences: 1, or the N in "message repeated N times"
+	isRepeatNotice bool   // the line is "last message repeated N times" and has no tag or message
+	logID          uint32 // ID of the log that contains the line; see Parser.SwitchLog
 
 	trimmedSpaces int  // number of spaces trimmed from the end of the line
-	truncated     bool // journald removed whitespace or more from the message
+	truncated     bool // journald has stripped or truncated the message
 	hasPriority   bool // a facility and level preceded the tag or host
 
-	patterns    format.Patterns // user-defined patterns for a program without a built-in parser
-	eximStart   eximStart       // prefix of an Exim message, if parseNativeLogLine has classified it
-	loginReport loginReport     // program that reported a failed login; see loginDeduplicator
+	patterns    format.Patterns  // user-defined patterns for a program without a built-in parser
+	eximStart   eximMessageStart // type of Exim message, if the header parser has already determined it
+	loginReport loginReport      // program that reported a failed login; see loginDeduplicator
 }
 
 // A headerParser splits log lines into header fields and a message.
@@ -39,14 +39,16 @@ type headerParser struct {
 	tagCache   map[string]cachedTag
 }
 
-// A cachedTag is the parsed form of the "host tag" text before "[pid]: ". About a dozen such texts cover most lines.
+// A cachedTag is the parsed form of a syslog line's "host tag" prefix. Caching pays off because about a dozen distinct
+// prefixes cover most lines.
 type cachedTag struct {
 	host      uint64
 	tagOffset int // offset of the tag in the text
 	role      tagRole
 }
 
-// These constants bound headerParser.tagCache. A syslog server has many hosts, and a local user can log under any tag.
+// These constants limit the size of headerParser.tagCache. A limit is needed because a central syslog server receives
+// lines from many hosts, and a local user can log under any tag.
 const (
 	maxCachedTags   = 4096
 	maxCachedTagLen = 128 // maximum length of "host tag" in bytes
@@ -56,7 +58,7 @@ const (
 // by syslogd or the mail server, so spaces are reliable separators and each field is parsed by position, without
 // searching.
 //
-// Rare header formats are handled in header_rare.go.
+// Rare header formats are handled in header_uncommon_formats.go.
 func (r *headerParser) parse(b []byte, h *header) bool {
 	if n := len(b); n > 0 && b[n-1] <= ' ' {
 		b = h.trimLineEnd(b)
@@ -85,8 +87,9 @@ func (r *headerParser) parse(b []byte, h *header) bool {
 	return r.parseRareHeader(b, h)
 }
 
-// maxTrimmedSpaces is the maximum number of trailing spaces to remove. Syslog templates add one or two. A longer run
-// comes from the client, and removing it would make a truncated line look complete.
+// maxTrimmedSpaces is the maximum number of trailing spaces to remove from a line. Syslog templates add only one or
+// two. A longer run must come from client input, and removing it would make a truncated line look short enough to be
+// complete.
 const maxTrimmedSpaces = 8
 
 // trimLineEnd removes the line terminator and trailing whitespace. It keeps the space after a final colon, because the
@@ -125,16 +128,17 @@ func (r *headerParser) parseHostAndTag(b []byte, at int, h *header) bool {
 		return false
 	}
 	if isDovecotFileLine(m) {
-		h.mta, h.msg, h.count = Dovecot, m, 1
+		h.mta, h.msg, h.repeatCount = Dovecot, m, 1
 		return true
 	}
 	switch word := m[:n]; {
-	case !h.hasPriority && isSyslogPriority(word, true): // written by FreeBSD's syslogd -v, and by BusyBox if it omits the host
+	// FreeBSD's syslogd -v writes the facility and level in place of the host, as does BusyBox if it omits the host.
+	case !h.hasPriority && isSyslogPriority(word, true):
 		h.hasPriority = true
 		return r.parseHostAndTag(b, at+n+1, h)
 	case word[0] == '[' && word[n-1] == ']' && !isAddress(word[1:n-1]):
 		// metalog writes "[tag] message". A bracketed IP address is a host instead, and a tag follows it.
-		h.tag, h.msg, h.count = word[1:n-1], m[n+1:], 1
+		h.tag, h.msg, h.repeatCount = word[1:n-1], m[n+1:], 1
 		h.role = roleForTag(h.tag)
 		return true
 	case word[n-1] == ':' && !isAddress(word): // the line has a tag but no host
@@ -189,17 +193,18 @@ func (r *headerParser) hostHash(host []byte) uint64 {
 
 // setMessage stores b, the nonempty text after the tag, as the message.
 func (h *header) setMessage(b []byte) {
-	h.msg, h.count = b, 1
+	h.msg, h.repeatCount = b, 1
 	if c := b[0]; c == 'm' || c == ' ' || c == '[' {
 		h.msg = skipTagPadding(b)
 		h.expandRepeated()
 	}
 }
 
-// parseUntagged parses the forms that can follow the host instead of "tag[pid]: message".
+// parseUntagged parses a syslog line whose host is not followed by the usual "tag[pid]: ". It handles repeat notices, a
+// priority before the tag, truncated tags and RFC 5424 fields.
 func (r *headerParser) parseUntagged(b []byte, at, end int, h *header) bool {
 	if n, ok := parseLastRepeated(b[at:]); ok {
-		h.count, h.repeatsLast = n, true
+		h.repeatCount, h.isRepeatNotice = n, true
 		return true
 	}
 	if end < len(b) && !h.hasPriority && isSyslogPriority(b[at:end], false) {
@@ -217,11 +222,12 @@ func (r *headerParser) parseUntagged(b []byte, at, end int, h *header) bool {
 // rest, as RFC 3164 requires.
 const maxForwardedTagLen = 32
 
-// parseTruncatedTag parses a tag such as "postfix/submission/smtpd[123456]" that has lost its colon or more. Only
-// Postfix has such long tags.
+// parseTruncatedTag parses a syslog tag that rsyslog has cut short, such as "postfix/submission/smtpd[123456]" without
+// its colon. Only Postfix has such long tags.
 //
-// If the PID has lost digits, several processes of one service may share it. A rejection by a before-queue filter (see
-// postfixParser.parseProxyResult) can then be attributed to another client that authenticated on that service.
+// If the PID has lost digits, several processes of one service may appear to have the same PID. A rejection by a
+// before-queue filter (see postfixParser.parseProxyResult) can then be attributed to another client that authenticated
+// on that service.
 func (r *headerParser) parseTruncatedTag(word []byte, h *header) bool {
 	tag, pid, _ := bytes.Cut(word, []byte("["))
 	pid = pid[:countLeading(pid, classDigit, len(pid))]
@@ -240,7 +246,7 @@ func (r *headerParser) parseNativeLogLine(b []byte, h *header) bool {
 	if n == 0 {
 		return false
 	}
-	h.timestampKind, h.timestamp, h.count = timestampISO, b[:n], 1
+	h.timestampKind, h.timestamp, h.repeatCount = timestampISO, b[:n], 1
 	m := b[n+1:]
 	own := h.cutEximPID(m) // only Exim logs a PID in this position
 	h.eximStart = classifyEximStart(own)
@@ -250,7 +256,7 @@ func (r *headerParser) parseNativeLogLine(b []byte, h *header) bool {
 			return true
 		}
 		if hasHostAndTag(m) {
-			h.eximStart = eximStart{}
+			h.eximStart = eximMessageStart{}
 			return r.parseHostAndTag(b, n+1, h)
 		}
 	}
@@ -284,7 +290,7 @@ func parseLastRepeated(b []byte) (int, bool) {
 
 // expandRepeated extracts the count and the message from rsyslog's "message repeated N times: [ msg]".
 func (h *header) expandRepeated() {
-	h.count = 1
+	h.repeatCount = 1
 	b, ok := cutPrefix(h.msg, "message repeated ")
 	if !ok {
 		return
@@ -294,7 +300,7 @@ func (h *header) expandRepeated() {
 	if !ok || n == 0 || len(b) == 0 || b[len(b)-1] != ']' {
 		return
 	}
-	h.count, h.msg = n, b[:len(b)-1]
+	h.repeatCount, h.msg = n, b[:len(b)-1]
 }
 
 // parseCount parses a leading decimal number of up to seven digits.

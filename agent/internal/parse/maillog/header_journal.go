@@ -14,7 +14,7 @@ import (
 // Package tail reads the live journal and checks more strictly, because it knows the mail server's user.
 type journalDecoder struct {
 	buf          []byte                // decoded MESSAGE, reused between lines
-	timestampBuf [maxTimestampLen]byte // normalized timestamp; see headerParser.parseMonthFirst
+	timestampBuf [maxTimestampLen]byte // buffer for a timestamp that was converted to a standard layout
 }
 
 // maxJournalMessageLen is the maximum number of bytes decoded from a MESSAGE field.
@@ -232,7 +232,7 @@ func (r *journalDecoder) unescape(b []byte) ([]byte, bool) {
 				}
 				v = v<<4 | rune(unhex(c))
 			}
-			out = utf8.AppendRune(out, v) // surrogates become U+FFFD, which affects no text that is matched
+			out = utf8.AppendRune(out, v) // surrogates become U+FFFD, which is harmless because no pattern contains them
 			i += 4
 		default:
 			return nil, false

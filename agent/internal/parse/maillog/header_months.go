@@ -59,14 +59,14 @@ var monthsByName = func() map[string]uint16 {
 	return m
 }()
 
-// parseLocalizedMonth returns the month for a name in any supported language, or 0. For an ambiguous name, it returns
-// the most recent month that is not after ref.
+// parseLocalizedMonth returns the month for an abbreviated name in any supported language, or 0. If the name means
+// different months in different languages, it returns the most recent one as of the reference time.
 func parseLocalizedMonth(name []byte, ref time.Time) time.Month {
 	set := monthsByName[string(bytes.TrimSuffix(name, []byte(".")))]
 	if set == 0 {
 		return 0
 	}
-	m := ref.AddDate(0, 0, 1).Month() // a timestamp may be up to a day after ref
+	m := ref.AddDate(0, 0, 1).Month() // allow for a timestamp that is up to a day ahead of the reference time
 	for set>>(m-1)&1 == 0 {
 		if m--; m == 0 {
 			m = 12

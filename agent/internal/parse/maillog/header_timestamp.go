@@ -17,10 +17,10 @@ const (
 // A timestampParser converts timestamps to times. It caches the most recent second, because a busy log has many lines
 // per second.
 type timestampParser struct {
-	second, zone       [19]byte  // text of the cached timestamp and its time zone
-	secondLen, zoneLen int       // used lengths of second and zone
-	ref                time.Time // reference time for which the cached result is valid
-	parsed             time.Time
+	secondText, zoneText [19]byte  // text of the cached timestamp, up to the seconds, and of its time zone
+	secondLen, zoneLen   int       // number of bytes used in the two cached text buffers
+	refTime              time.Time // reference time for which the cached result is valid
+	cachedTime           time.Time
 }
 
 // isoTimestampLen returns the length of a leading "YYYY-MM-DD HH:MM:SS" with optional fraction and zone. It returns 0
@@ -44,7 +44,7 @@ func isoTimestampLen(b []byte) int {
 func (c *timestampParser) parse(h *header) (time.Time, bool) {
 	switch h.timestampKind {
 	case timestampNone:
-		return h.ref, true
+		return h.readTime, true
 	case timestampTAI:
 		return parseTAITime(h.timestamp)
 	case timestampMicro:
@@ -56,11 +56,11 @@ func (c *timestampParser) parse(h *header) (time.Time, bool) {
 	if h.timestampKind == timestampISO {
 		n = len("YYYY-MM-DDTHH:MM:SS")
 	}
-	return c.parseCached(h.timestamp, n, h.ref)
+	return c.parseCached(h.timestamp, n, h.readTime)
 }
 
-// parseCached parses SECOND[.f...][ZONE], where SECOND is n bytes long. It reuses the previous result if the second is
-// unchanged.
+// parseCached parses a timestamp with an optional fraction and zone. Its first n bytes hold the date and time up to the
+// seconds. If they and the zone are the same as in the previous call, the cached result is reused.
 func (c *timestampParser) parseCached(b []byte, n int, ref time.Time) (at time.Time, ok bool) {
 	if len(b) < n {
 		return ref, false
@@ -70,8 +70,8 @@ func (c *timestampParser) parseCached(b []byte, n int, ref time.Time) (at time.T
 		return ref, false
 	}
 	second, zone := b[:n], b[n+width:]
-	if string(second) == string(c.second[:c.secondLen]) && string(zone) == string(c.zone[:c.zoneLen]) && ref == c.ref {
-		return c.parsed.Add(frac), true
+	if string(second) == string(c.secondText[:c.secondLen]) && string(zone) == string(c.zoneText[:c.zoneLen]) && ref == c.refTime {
+		return c.cachedTime.Add(frac), true
 	}
 	if n == len("Mmm dd HH:MM:SS") {
 		at, ok = parseBSDTime(second, ref)
@@ -82,8 +82,8 @@ func (c *timestampParser) parseCached(b []byte, n int, ref time.Time) (at time.T
 	if !ok {
 		return ref, false
 	}
-	if len(zone) <= len(c.zone) {
-		c.secondLen, c.zoneLen, c.ref, c.parsed = copy(c.second[:], second), copy(c.zone[:], zone), ref, at
+	if len(zone) <= len(c.zoneText) {
+		c.secondLen, c.zoneLen, c.refTime, c.cachedTime = copy(c.secondText[:], second), copy(c.zoneText[:], zone), ref, at
 	}
 	return at.Add(frac), true
 }
@@ -104,8 +104,8 @@ func parseBSDTime(b []byte, ref time.Time) (time.Time, bool) {
 		return ref, false
 	}
 	second = min(second, 59) // clamp a leap second
-	// Choose the latest year that puts the timestamp at most one day after ref. The last 29 February can be eight years
-	// ago.
+	// The timestamp has no year, so choose the latest year that puts it at most one day after ref. The search goes back
+	// eight years, because that is the longest gap between two leap days.
 	for y := ref.Year() + 1; y >= ref.Year()-8; y-- {
 		at := time.Date(y, month, day, hour, minute, second, 0, ref.Location())
 		if at.Sub(ref) <= 24*time.Hour && (at.Add(time.Hour).Day() == day || at.Day() == day) {

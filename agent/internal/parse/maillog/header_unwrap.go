@@ -20,18 +20,20 @@ import (
 // lines without it are dropped. The wrapper of a live input is known in advance; for a file of unknown origin, use
 // DetectWrapper. An Unwrapper is not safe for concurrent use.
 type Unwrapper struct {
-	kind          WrapperKind
-	inner         *Unwrapper
-	hasLineNumber bool   // grep output includes line numbers
-	hasFileName   bool   // grep output includes file names
-	column        int    // offset of the | in docker compose output
-	name          []byte // container name and engine UID for WrapperJournalJSON; tag for WrapperJournal
-	timestampBuf  []byte // formatted time of the current journal record
-	json          journalDecoder
-	partialLines  [2][]byte // incomplete line of stdout and of stderr
-	partial       [2]bool
-	line          []byte // buffer for a line with the engine's timestamp prepended
-	headers       headerParser
+	kind            WrapperKind
+	inner           *Unwrapper
+	hasLineNumber   bool // grep output includes line numbers
+	hasFileName     bool // grep output includes file names
+	separatorColumn int  // offset of the | in docker compose output
+	// name identifies the records to unwrap. It is the container name and the engine's UID for WrapperJournalJSON, and
+	// the syslog tag for WrapperJournal.
+	name           []byte
+	timestampBuf   []byte // formatted time of the current journal record
+	jsonDecoder    journalDecoder
+	partialLines   [2][]byte // parts of an unfinished line, one buffer each for stdout and stderr
+	partialPending [2]bool
+	lineBuf        []byte // buffer for a line with the engine's timestamp prepended
+	headers        headerParser
 }
 
 // WrapperKind identifies a format that wraps log lines.
@@ -52,8 +54,8 @@ const (
 // maxJoinedLineLen is the maximum length in bytes of a line that is reassembled from parts.
 const maxJoinedLineLen = 64 << 10
 
-// NewUnwrapper returns an Unwrapper for WrapperCRI, WrapperTimestamp or WrapperDockerJSON, which need no information
-// from the file.
+// NewUnwrapper returns an Unwrapper for WrapperCRI, WrapperTimestamp or WrapperDockerJSON. The other kinds depend on a
+// file's layout and require DetectWrapper.
 func NewUnwrapper(f WrapperKind) *Unwrapper { return &Unwrapper{kind: f} }
 
 // DetectWrapper returns an Unwrapper for a file that begins with head, or nil if its lines are not wrapped. All lines
@@ -94,7 +96,7 @@ func detectWrapper(lines [][]byte, depth int) *Unwrapper {
 		}
 		if len(inner) > 0 && w.isPlausible(lines) {
 			if w.inner = detectWrapper(inner, depth-1); w.inner != nil || w.containsMailLog(inner) {
-				w.partialLines, w.partial = [2][]byte{}, [2]bool{}
+				w.partialLines, w.partialPending = [2][]byte{}, [2]bool{}
 				return w
 			}
 		}
@@ -102,7 +104,8 @@ func detectWrapper(lines [][]byte, depth int) *Unwrapper {
 	return nil
 }
 
-// isPlausible reports whether the supposed wrapper is distinct from the log's own header.
+// isPlausible reports whether the lines really need unwrapping. It returns false if they already parse as log lines, in
+// which case the supposed wrapper is just their syslog header.
 func (w *Unwrapper) isPlausible(lines [][]byte) bool {
 	switch w.kind {
 	case WrapperGrep:
@@ -116,8 +119,8 @@ func (w *Unwrapper) isPlausible(lines [][]byte) bool {
 }
 
 // containsMailLog reports whether the unwrapped lines are a mail server's log. For grep output, every line must have a
-// header. For the journal format, which any program can produce, most lines must have one. That holds for a mail
-// container, but in a web server's log only lines forged by a client have a header.
+// log header. For journal output, most lines must have one. This keeps a web server's journal from being mistaken for a
+// mail container's because a client injected a few forged lines.
 func (w *Unwrapper) containsMailLog(inner [][]byte) bool {
 	servers, headers := w.countHeaders(inner)
 	switch w.kind {
@@ -141,7 +144,7 @@ func (w *Unwrapper) countHeaders(lines [][]byte) (servers, headers int) {
 	}
 	return servers, headers
 }
-func (w *Unwrapper) hasPartialLine() bool { return w.partial[0] || w.partial[1] }
+func (w *Unwrapper) hasPartialLine() bool { return w.partialPending[0] || w.partialPending[1] }
 
 // initFromFirstLine derives the wrapper's layout from the first line. All other lines must have the same layout.
 func (w *Unwrapper) initFromFirstLine(b []byte) bool {
@@ -156,8 +159,8 @@ func (w *Unwrapper) initFromFirstLine(b []byte) bool {
 			}
 		}
 	case WrapperCompose:
-		w.column = bytes.Index(b[:min(len(b), 128)], []byte(" | ")) + 1
-		return w.column > 0
+		w.separatorColumn = bytes.Index(b[:min(len(b), 128)], []byte(" | ")) + 1
+		return w.separatorColumn > 0
 	case WrapperJournalJSON:
 		r, ok := parseContainerRecord(b)
 		w.name = slices.Concat(r.name, r.uid)
@@ -188,11 +191,11 @@ func (w *Unwrapper) unwrapOuter(b []byte) ([]byte, bool) {
 		return w.unwrapGrep(b)
 	case WrapperCompose:
 		// Container names are padded, so the | is in the same column on every line.
-		n := wordLen(b[:min(len(b), w.column)])
-		if len(b) < w.column+2 || n == 0 || len(bytes.TrimLeft(b[n:w.column], " ")) > 0 {
+		n := wordLen(b[:min(len(b), w.separatorColumn)])
+		if len(b) < w.separatorColumn+2 || n == 0 || len(bytes.TrimLeft(b[n:w.separatorColumn], " ")) > 0 {
 			return nil, false
 		}
-		return cutPrefix(b[w.column:], "| ")
+		return cutPrefix(b[w.separatorColumn:], "| ")
 	case WrapperTimestamp:
 		_, b, ok := w.cutEngineTimestamp(b)
 		return b, ok
@@ -273,8 +276,8 @@ func (w *Unwrapper) unwrapCRI(b []byte) ([]byte, bool) {
 // joinPartial reassembles a line that was logged in parts. Later parts can begin inside client-controlled text, so they
 // are never returned as separate lines.
 func (w *Unwrapper) joinPartial(stream int, timestamp, b []byte, partial bool) ([]byte, bool) {
-	rest, before := &w.partialLines[stream], w.partial[stream]
-	if w.partial[stream] = partial; !partial && !before {
+	rest, before := &w.partialLines[stream], w.partialPending[stream]
+	if w.partialPending[stream] = partial; !partial && !before {
 		return w.prependTimestamp(timestamp, b), true
 	}
 	*rest = append(*rest, b[:min(len(b), maxJoinedLineLen-len(*rest))]...)
@@ -292,8 +295,8 @@ func (w *Unwrapper) prependTimestamp(timestamp, line []byte) []byte {
 	if !ok || !bytes.HasSuffix(word, []byte("]:")) || mtaForTag(tag) == Auto || len(timestamp) == 0 {
 		return line
 	}
-	w.line = append(append(append(w.line[:0], timestamp...), ' '), line...)
-	return w.line
+	w.lineBuf = append(append(append(w.lineBuf[:0], timestamp...), ' '), line...)
+	return w.lineBuf
 }
 
 // unwrapDockerJSON parses {"log":"LINE\n","stream":"stdout","time":"..."}, optionally with "attrs":{...}. A LINE
@@ -326,7 +329,7 @@ func (w *Unwrapper) unwrapDockerJSON(b []byte) ([]byte, bool) {
 	if len(log) == 0 {
 		return nil, false
 	}
-	line, ok := w.json.decodeValue(log)
+	line, ok := w.jsonDecoder.decodeValue(log)
 	if !ok {
 		return nil, false
 	}
@@ -345,7 +348,7 @@ func (w *Unwrapper) unwrapJournalJSON(b []byte) ([]byte, bool) {
 	if uid, same := bytes.CutPrefix(w.name, r.name); !ok || !same || !bytes.Equal(uid, r.uid) {
 		return nil, false
 	}
-	line, ok := w.json.decodeValue(r.message)
+	line, ok := w.jsonDecoder.decodeValue(r.message)
 	if !ok {
 		return nil, false
 	}
@@ -355,8 +358,8 @@ func (w *Unwrapper) unwrapJournalJSON(b []byte) ([]byte, bool) {
 }
 
 // A containerRecord holds the raw JSON fields of a journal record written by a container engine (dockerd, conmon). Any
-// user can write a record with a container's name, but only under their own _UID, so the _UID must be the same in all
-// records.
+// local user can write a record with a container's name, but journald sets the _UID field. Requiring the same _UID in
+// all records therefore excludes forged ones.
 type containerRecord struct {
 	name, uid, message, realtime []byte
 	partial                      bool

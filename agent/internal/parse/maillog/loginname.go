@@ -44,7 +44,7 @@ func (n *nameHasher) unquoteLogin(name []byte) []byte {
 	return n.unquoteBuf
 }
 
-// mayBeBase64 reports whether word could be base64-encoded text, which few login names are.
+// mayBeBase64 reports whether word could be base64-encoded text. Real login names rarely decode to printable text.
 func mayBeBase64(word []byte) bool {
 	var text [512]byte
 	if len(word) == 0 || len(word) > len(text) {

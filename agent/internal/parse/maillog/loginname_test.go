@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestLoginNameIsExactOrAbsent(t *testing.T) {
+func TestLoginNameIsReportedVerbatimOrOmitted(t *testing.T) {
 	long := strings.Repeat("a", 61)
 	for line, want := range map[string]string{
 		`cyrus/imap[7]: event=login.bad r.clienthost=[192.0.2.1] u.username="EXAMPLE\\joe" login.mech=PLAIN error="invalid user"`: `EXAMPLE\joe`,

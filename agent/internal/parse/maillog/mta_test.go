@@ -670,8 +670,8 @@ func TestSessionTablesAreBounded(t *testing.T) {
 			n++
 		}
 	}
-	if n != 100 || len(p.opensmtpd.sessions.ring) != 100 || len(p.sendmail.rejected.ring) != 100 {
-		t.Errorf("%d sessions known, %d and %d entries", n, len(p.opensmtpd.sessions.ring), len(p.sendmail.rejected.ring))
+	if n != 100 || len(p.opensmtpd.sessions.ring) != 100 || len(p.sendmail.rejectedRecipients.ring) != 100 {
+		t.Errorf("%d sessions known, %d and %d entries", n, len(p.opensmtpd.sessions.ring), len(p.sendmail.rejectedRecipients.ring))
 	}
 	p.Parse(syslogLine("smtpd[1]: 0123456789abcdef smtp connected address=192.0.2.1 host=h"), corpusRef, &e)
 	at := corpusRef.Add(-time.Hour)

@@ -49,7 +49,7 @@ func (p *opensmtpdParser) parse(h *header, e *Event) bool {
 	case "envelope":
 		return p.transit.enabled && p.parseEnvelope(p.queueKey(id), b, e)
 	default:
-		return false // ignore other lines, such as tls and cert-check
+		return false // ignore other OpenSMTPD events, such as tls and cert-check
 	}
 	key := p.queueKey(id)
 	a, b := cutClientFields(b)
@@ -80,8 +80,8 @@ func (p *opensmtpdParser) parse(h *header, e *Event) bool {
 	return true
 }
 
-// parseConnected parses "address=IP host=NAME". A client without an IP address is local, and any older session with the
-// same ID is removed.
+// parseConnected parses "address=IP host=NAME" and records the client of a new OpenSMTPD session. For a local client,
+// which has no IP address, it only removes any older session with the same ID.
 func (p *opensmtpdParser) parseConnected(key uint64, b []byte, e *Event) bool {
 	c, ok := cutPrefix(b, "address=")
 	if !ok {
@@ -124,8 +124,8 @@ func (p *opensmtpdParser) parseV6(h *header, b []byte, e *Event) bool {
 	return p.parseSessionEvent(h, what, bytes.TrimPrefix(c, []byte(" ")), e)
 }
 
-// cutClientFields removes leading fields such as "addr=IP ", with which later versions may log the client on every
-// line.
+// cutClientFields removes leading fields such as "addr=IP " and returns the address in them. It allows for OpenSMTPD
+// versions that may log the client on every line.
 func cutClientFields(b []byte) (a netip.Addr, rest []byte) {
 	for len(b) > 0 && (b[0] == 'a' || b[0] == 'i' || b[0] == 's' || b[0] == 'h' || b[0] == 'p') {
 		word, c, ok := cutSpace(b)
@@ -180,13 +180,13 @@ func (p *opensmtpdParser) parseEnvelope(key uint64, b []byte, e *Event) bool {
 	if !ok || !p.setSessionSource(key, e) {
 		return false
 	}
-	j := lastIndex(s, string(toMarker))
+	j := lastIndex(s, string(recipientMarker))
 	if j < 0 {
 		return false
 	}
 	w := *p.sessions.get(key) // copy the entry, because the session may send more messages
 	w.trapExempt = w.trapExempt || isAutomatedSender(untilClosingAngle(s))
-	to := untilClosingAngle(s[j+len(toMarker):])
+	to := untilClosingAngle(s[j+len(recipientMarker):])
 	return p.transit.emitRecipient(&w, to, to, true, e)
 }
 
@@ -216,7 +216,7 @@ func (p *opensmtpdParser) parseSessionEvent(h *header, what, b []byte, e *Event)
 		case ok && i >= 0:
 			p.parseFailedCommand(b[:i], bytes.TrimSuffix(b[i+len(`" result="`):], []byte(`"`)), e)
 		case ok && len(b) > 512:
-			e.Kind = ProtocolError // the command is overlong and syslogd has truncated the result
+			e.Kind = ProtocolError // an overlong command has made syslogd cut off the result
 		default:
 			return false
 		}
@@ -257,7 +257,7 @@ func (p *opensmtpdParser) recordLogin(key uint64, e *Event) {
 		return
 	}
 	w.trapExempt, w.senderKind, w.senderHash = true, ByLogin, uint32(e.User>>32)
-	w.submission, w.loginOnMX = true, true // the log does not name the port
+	w.submission, w.loginOnMX = true, true // OpenSMTPD does not log the server port, so assume port 25
 	if p.outgoingState.enabled {
 		p.outgoingState.senderNames.put(w.senderHash, e.Login)
 	}
@@ -267,7 +267,7 @@ func (p *opensmtpdParser) recordLogin(key uint64, e *Event) {
 // "from=<S>[,] to=<R>" in that line.
 func (t *Traps) matchOpenSMTPDMessage(b []byte) bool {
 	i := bytes.Index(b, []byte("from=<"))
-	return t != nil && i >= 0 && !isAutomatedSender(untilClosingAngle(b[i+len("from=<"):])) && t.matchAfterMarker(b, toMarker)
+	return t != nil && i >= 0 && !isAutomatedSender(untilClosingAngle(b[i+len("from=<"):])) && t.matchAfterMarker(b, recipientMarker)
 }
 
 // parseFailedCommand classifies a rejected command. For "RCPT TO:<R>", it also hashes the recipient.
@@ -283,7 +283,7 @@ func (p *opensmtpdParser) parseFailedCommand(command, result []byte, e *Event) {
 	case e.Kind == UnknownRecipient:
 		e.User = p.recipientHash(to)
 	case e.Kind == RelayDenied:
-		e.User, e.SameMessage = p.relayRecipientHash(to, lastAtSign(to)), p.lastRelayDenied.repeats(e, 0)
+		e.User, e.SameMessage = p.relayRecipientHash(to, lastAtSign(to)), p.lastRelayDenied.isRepeat(e, 0)
 	}
 }
 
@@ -300,8 +300,8 @@ func classifyFailedCommand(command, result []byte) Kind {
 		return Other
 	}
 	if hasPrefix(text, "Invalid recipient") || hasPrefix(result, "524 5.2.4 Mailing list expansion problem") {
-		// "Invalid recipient" is also the reply if no rule matches, so it includes denied relaying. The 524 reply is
-		// for an address that is missing from a virtual user table.
+		// OpenSMTPD also replies "Invalid recipient" if no match rule applies, so denied relaying counts as an unknown
+		// recipient. It replies 524 for an address that is missing from a virtual user table.
 		return UnknownRecipient
 	}
 	switch string(result[:3]) {
@@ -314,7 +314,8 @@ func classifyFailedCommand(command, result []byte) Kind {
 		if hasPrefix(command, "EHLO") || hasPrefix(command, "HELO") {
 			return HeloReject
 		}
-		if inTransaction(command) || hasPrefix(command, "AUTH ") { // AUTH: mechanism unavailable or needs TLS
+		// These codes in reply to AUTH mean that the mechanism is unavailable or requires TLS.
+		if isTransactionCommand(command) || hasPrefix(command, "AUTH ") {
 			return Other
 		}
 		return ProtocolError

@@ -14,17 +14,21 @@ type Outgoing struct {
 	SenderKind SenderKind
 	// Name is the login name for ByLogin, and the UID or Unix user name for ByProgram. It is nil for ByAddress or if it
 	// was not logged. It points into the line or the parser's memory and is valid until the next call to Parse.
-	Name        []byte
-	Path        []byte     // directory or script for ByProgram, if logged; valid as long as Name
-	Client      netip.Addr // address that submitted the message; invalid for ByProgram
-	QueueID     []byte     // points into the line; nil if the message was rejected before it got a queue ID
-	Message     uint64     // hash of the host and QueueID, shared by all recipients; 0 without a QueueID
-	To          uint64     // hash of the original recipient without its +tag; 0 if the whole message was rejected
-	Domain      uint64     // hash of the recipient's domain
-	MUAHash     uint16     // fingerprint of the mail client for ByLogin and ByProgram; 0 if unknown
-	Count       int        // number of recipients in the line, of which To is the first; above 1 only for Sendmail
+	Name []byte
+	// Path is the directory or script of the sending program, if it was logged. It is valid until the next call to
+	// Parse.
+	Path    []byte
+	Client  netip.Addr // address that submitted the message; invalid for ByProgram
+	QueueID []byte     // points into the line; nil if the message was rejected before it got a queue ID
+	Message uint64     // hash of the host and QueueID, shared by all recipients; 0 without a QueueID
+	// To is a hash of the original recipient without its +tag. It is 0 if the whole message was rejected.
+	To      uint64
+	Domain  uint64 // hash of the recipient's domain
+	MUAHash uint16 // fingerprint of the mail client for ByLogin and ByProgram; 0 if unknown
+	// Count is the number of recipients in the line. Only Sendmail logs more than one, and To is then the first.
+	Count       int
 	Result      Result
-	WasDeferred bool // an earlier line deferred this recipient
+	WasDeferred bool // delivery to this recipient was already deferred by an earlier attempt
 	LocalDomain bool // this host receives mail for the domain, so the message stays local
 }
 
@@ -42,27 +46,30 @@ const (
 // Result is the outcome of a delivery attempt for one recipient.
 type Result uint8
 
-// These are the delivery results. A deferred recipient may be reported once per attempt, for up to Options.PendingAge.
+// These are the delivery results. A deferred recipient may be reported again for each delivery attempt, until
+// Options.PendingAge has passed.
 const (
 	Sent         Result = iota
-	Deferred            // the MTA will retry, or the client will after a local 4xx reply
+	Deferred            // delivery failed temporarily, or the local MTA replied with 4xx
 	Bounced             // the next hop rejected the message, or the recipient does not exist
 	Rejected            // the local MTA or its filter permanently rejected or discarded the message
-	HostRejected        // the next hop rejected this host, regardless of the sender
+	HostRejected        // the next hop rejected this host itself, for example because of a DNSBL
 )
 
-// outgoingTracker holds the state for locally originated messages that transitTable does not cover.
+// outgoingTracker holds the state that is needed to report delivery results for locally originated mail, in addition to
+// the transitTable.
 type outgoingTracker struct {
-	enabled     bool // copy of Options.Outgoing
-	current     Outgoing
-	senderNames senderNameTable
-	deferred    pendingTable // deferred recipients, keyed by a hash of message and recipient
-	// reinjected maps the new queue ID of a message that a content filter reinjected to its original client and sender.
-	reinjected pendingTable
-	phpScripts pendingTable        // PHP scripts, keyed by the recipient of their mail
-	nameBuf    []byte              // buffer for the name built by setProgramSender
-	networks   []netip.Prefix      // copy of Options.Networks
-	domains    map[uint64]struct{} // local domains, hashed like Outgoing.Domain
+	enabled            bool // copy of Options.Outgoing
+	currentResult      Outgoing
+	senderNames        senderNameTable
+	deferredRecipients pendingTable // deferred recipients, keyed by a hash of message and recipient
+	// reinjectedMessages maps the new queue ID of a message that a content filter reinjected to its original client and
+	// sender.
+	reinjectedMessages pendingTable
+	phpScripts         pendingTable        // PHP scripts, keyed by the recipient of their mail
+	nameBuf            []byte              // buffer for the name built by setProgramSender
+	trustedNetworks    []netip.Prefix      // copy of Options.Networks
+	localDomains       map[uint64]struct{} // local domains, hashed like Outgoing.Domain
 }
 
 const maxLocalDomains = 1 << 16
@@ -71,24 +78,24 @@ const maxLocalDomains = 1 << 16
 // because they cannot be read from the config of an MTA in a container.
 func (s *commonState) addLocalDomain(a []byte) {
 	at := lastAtSign(a)
-	if !s.outgoingState.enabled || at < 0 || len(s.outgoingState.domains) >= maxLocalDomains {
+	if !s.outgoingState.enabled || at < 0 || len(s.outgoingState.localDomains) >= maxLocalDomains {
 		return
 	}
-	s.outgoingState.domains[s.nameHasher.domains.hash(s.nameHasher.seed, a[at:])] = struct{}{}
+	s.outgoingState.localDomains[s.nameHasher.domainHashes.hash(s.nameHasher.seed, a[at:])] = struct{}{}
 }
 
 func (o *outgoingTracker) isLocalDomain(domain uint64) bool {
-	_, ok := o.domains[domain]
+	_, ok := o.localDomains[domain]
 	return ok
 }
 
 // Outgoing fills o and returns true if the last parsed line contains a delivery result for locally originated mail.
 // This can be the case even if Parse returned false. It always returns false unless Options.Outgoing is set.
 func (p *Parser) Outgoing(o *Outgoing) bool {
-	if !p.hasOutgoing {
+	if !p.lineHasOutgoing {
 		return false
 	}
-	*o = p.outgoingState.current
+	*o = p.outgoingState.currentResult
 	return true
 }
 
@@ -97,7 +104,7 @@ func (o *outgoingTracker) isTrustedClient(a netip.Addr) bool {
 	if a.IsLoopback() || a.IsPrivate() {
 		return true
 	}
-	for _, n := range o.networks {
+	for _, n := range o.trustedNetworks {
 		if n.Contains(a) {
 			return true
 		}
@@ -105,22 +112,23 @@ func (o *outgoingTracker) isTrustedClient(a netip.Addr) bool {
 	return false
 }
 
-// recordOutgoing records the result r for recipient to of message w, whose queue ID is id.
+// recordOutgoing records the delivery result for one recipient of a locally originated message, so that Parser.Outgoing
+// returns it.
 func (s *commonState) recordOutgoing(w *pendingEntry, id, to []byte, r Result, at time.Time) {
 	if !s.outgoingState.enabled {
 		return
 	}
 	key := w.key
-	if s.outgoingState.reinjected.liveCount > 0 {
-		if first := s.outgoingState.reinjected.get(key); first != nil {
+	if s.outgoingState.reinjectedMessages.liveCount > 0 {
+		if first := s.outgoingState.reinjectedMessages.get(key); first != nil {
 			w = first
 		}
 	}
 	if w.senderKind == ExternalSender {
 		return
 	}
-	s.hasOutgoing = true
-	o := &s.outgoingState.current
+	s.lineHasOutgoing = true
+	o := &s.outgoingState.currentResult
 	*o = Outgoing{Time: at, SenderKind: w.senderKind, QueueID: id, Message: key, MUAHash: w.muaHash, Result: r, Count: 1}
 	if w.senderKind != ByProgram {
 		o.Client = w.source()
@@ -145,12 +153,12 @@ func (s *commonState) recordOutgoing(w *pendingEntry, id, to []byte, r Result, a
 
 // wasDeferred reports whether a recipient was deferred before, and remembers the recipient if r is Deferred.
 func (o *outgoingTracker) wasDeferred(key uint64, r Result, now int64) bool {
-	if o.deferred.liveCount == 0 && r != Deferred {
+	if o.deferredRecipients.liveCount == 0 && r != Deferred {
 		return false
 	}
-	_, again := o.deferred.take(key, now)
+	_, again := o.deferredRecipients.take(key, now)
 	if r == Deferred {
-		o.deferred.add(key, netip.Addr{}, now, false)
+		o.deferredRecipients.add(key, netip.Addr{}, now, false)
 	}
 	return again
 }
@@ -164,9 +172,9 @@ func (s *commonState) recordLocalRejection(login, id, to []byte, e *Event) {
 			return
 		}
 	}
-	s.hasOutgoing = true
-	s.outgoingState.current = Outgoing{Time: e.Time, SenderKind: from, Name: login, Client: e.Source, QueueID: id, Count: 1, Result: Rejected}
-	o := &s.outgoingState.current
+	s.lineHasOutgoing = true
+	s.outgoingState.currentResult = Outgoing{Time: e.Time, SenderKind: from, Name: login, Client: e.Source, QueueID: id, Count: 1, Result: Rejected}
+	o := &s.outgoingState.currentResult
 	if e.Temporary {
 		o.Result = Deferred
 	}
@@ -176,13 +184,15 @@ func (s *commonState) recordLocalRejection(login, id, to []byte, e *Event) {
 	if len(to) > 0 {
 		o.To, o.Domain = s.nameHasher.outgoingHashes(to)
 	}
-	// External clients also appear with a trusted address if a proxy or container network hides theirs. A host that may
-	// really relay does not get these rejections.
+	// External clients appear to have a trusted address if a proxy or container network hides their own. A host that is
+	// really allowed to relay is not rejected for relaying or unknown recipients, so such rejections are not counted as
+	// outgoing mail.
 	o.LocalDomain = s.outgoingState.isLocalDomain(o.Domain) || from == ByAddress && (e.Kind == UnknownRecipient || e.Kind == RelayDenied)
 }
 
-// excludeAutoReply marks an unauthenticated message with the null sender as not locally originated. Bounces, vacation
-// replies and receipts are sent this way (RFC 3834, section 3.3), and external senders determine their recipients.
+// excludeAutoReply marks an unauthenticated message with the null sender as not locally originated. Such messages are
+// bounces, vacation replies and receipts (RFC 3834, section 3.3), which are triggered by external senders rather than
+// written by a local user.
 func (w *pendingEntry) excludeAutoReply(sender []byte) {
 	if len(sender) == 0 && w.senderKind != ByLogin {
 		w.senderKind = ExternalSender
@@ -192,11 +202,11 @@ func (w *pendingEntry) excludeAutoReply(sender []byte) {
 // trackReinjection records the sender of message w under the new queue ID that it got when a content filter reinjected
 // it.
 func (s *commonState) trackReinjection(key uint64, w *pendingEntry, now int64) {
-	if first := s.outgoingState.reinjected.get(w.key); first != nil {
+	if first := s.outgoingState.reinjectedMessages.get(w.key); first != nil {
 		w = first // the message already passed through another filter
 	}
 	from, senderHash, tool := w.senderKind, w.senderHash, w.muaHash
-	f := s.outgoingState.reinjected.add(key, w.source(), now, false)
+	f := s.outgoingState.reinjectedMessages.add(key, w.source(), now, false)
 	f.senderKind, f.senderHash, f.muaHash = from, senderHash, tool
 }
 
@@ -223,7 +233,7 @@ func (n *nameHasher) outgoingHashes(to []byte) (address, domain uint64) {
 	at := lastAtSign(to)
 	address = n.recipientHashAt(to, at)
 	if at >= 0 {
-		domain = n.domains.hash(n.seed, to[at:])
+		domain = n.domainHashes.hash(n.seed, to[at:])
 	}
 	return address, domain
 }

@@ -21,10 +21,11 @@ type sendmailCall struct {
 	dir      []byte
 }
 
-// maxPath is the maximum length of a directory path (PATH_MAX in Linux's limits.h). Exim logs the path unescaped, so a
-// local user could use a directory name with newlines to forge log lines and get other addresses blocked or trusted.
-// After such a name, the parser ignores as many bytes as the path could still span.
-const maxPath = 4096
+// maxPathLen is the maximum length of a directory path (PATH_MAX in Linux's limits.h). Exim logs a caller's working
+// directory unescaped, so a local user could put newlines in a directory name to forge log lines and get other
+// addresses blocked or trusted. When a logged path contains a newline, the parser therefore ignores the following lines
+// up to this many bytes.
+const maxPathLen = 4096
 
 // sendmailCallTTLSeconds is how long a program may take to submit its message after it invokes sendmail.
 const sendmailCallTTLSeconds = 60
@@ -35,7 +36,7 @@ func (p *eximParser) recordSendmailCall(b []byte, at int64) {
 	marker := []byte(" args: ")
 	i := bytes.Index(b, marker)
 	if i < 0 { // the directory name contains a newline
-		p.untrustedBytes = maxPath - len(b)
+		p.untrustedBytes = maxPathLen - len(b)
 		return
 	}
 	if !p.outgoingState.enabled || bytes.LastIndex(b, marker) != i || !submitsMessage(b[i+len(marker):]) {
@@ -62,9 +63,9 @@ func submitsMessage(args []byte) bool {
 	return true
 }
 
-// takeDir returns the working directory of the program that sent a message, or nil if it is ambiguous. pid is the
-// process that accepted the message. If the log has no PIDs, all candidate calls must have the same directory. The
-// result is valid until the next call.
+// takeDir returns the working directory of the program that submitted a message, and removes the matching sendmail call
+// from the ring. pid is the Exim process that accepted the message. If the log has no PIDs and the candidate calls have
+// different directories, it returns nil. The result is valid until the next call.
 func (c *sendmailCallRing) takeDir(pid, user []byte, now int64) []byte {
 	var best *sendmailCall
 	bestUserOwned, certain := false, true
@@ -139,16 +140,17 @@ func (p *postfixParser) parseOriginatingScript(id, b []byte, at int64) {
 	}
 }
 
-// parsePHPMail parses "mail() on [FILE:LINE]: To: R -- Headers: ..." (mail.log in php.ini), which precedes the MTA's
-// lines about a message to R. Code run by eval adds " : eval()'d code" after LINE. Every web site can write to this
-// file, so the config must declare it as a PHP log, and MTA lines in it are then ignored.
+// parsePHPMail parses "mail() on [FILE:LINE]: To: R -- Headers: ...", which PHP logs (mail.log in php.ini) before the
+// MTA logs the message to R. Code run by eval adds " : eval()'d code" after LINE. Every web site can write to PHP's log
+// file and could forge MTA lines there. The config must therefore declare it as a PHP log, in which MTA lines are
+// ignored.
 func (p *Parser) parsePHPMail(h *header) {
 	b, ok := cutPrefix(h.msg, "mail() on [")
 	end := bytes.Index(b, []byte("]: To: "))
 	if !ok || !p.outgoingState.enabled || end <= 0 {
 		return
 	}
-	p.hasContext = true
+	p.lineProvidesContext = true
 	file, to := b[:end], b[end+len("]: To: "):]
 	if i := bytes.Index(file, []byte("(")); i > 0 {
 		file = file[:i]
@@ -163,7 +165,7 @@ func (p *Parser) parsePHPMail(h *header) {
 			one = bytes.TrimSuffix(one[i+1:], []byte(">"))
 		}
 		key, _ := p.nameHasher.outgoingHashes(bytes.TrimSpace(one))
-		p.outgoingState.phpScripts.add(max(1, key), netip.Addr{}, h.ref.Unix(), false).senderHash = script
+		p.outgoingState.phpScripts.add(max(1, key), netip.Addr{}, h.readTime.Unix(), false).senderHash = script
 	}
 }
 

@@ -7,8 +7,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/month"
 )
 
-// TestSyntheticMonthAttributesMessagesToLogins parses a synthetic month of mail from 200 users.
-func TestSyntheticMonthAttributesMessagesToLogins(t *testing.T) {
+// TestMessagesInSyntheticLogAreAttributedToLogins parses a synthetic month of mail from 200 users.
+func TestMessagesInSyntheticLogAreAttributedToLogins(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}

@@ -88,7 +88,7 @@ func TestOutgoingIgnoresUnauthenticatedAutoReplies(t *testing.T) {
 	}
 }
 
-func TestOutgoingReportsDeliveriesOfOtherMTAs(t *testing.T) {
+func TestOutgoingReportsNonPostfixDeliveries(t *testing.T) {
 	for name, c := range map[string]struct {
 		lines string
 		want  string
@@ -197,9 +197,9 @@ func TestOutgoingReportsLocalRejections(t *testing.T) {
 	}
 }
 
-// TestRepeatedLineKeepsLoginName checks that "last message repeated" uses the login name of the directly preceding line
+// TestRepeatNoticeKeepsLoginName checks that "last message repeated" uses the login name of the directly preceding line
 // only.
-func TestRepeatedLineKeepsLoginName(t *testing.T) {
+func TestRepeatNoticeKeepsLoginName(t *testing.T) {
 	const failed = "Mar  2 10:00:00 mx1 postfix/smtpd[7]: warning: unknown[192.0.2.1]: SASL LOGIN authentication failed: x"
 	const again = "Mar  2 10:00:01 mx1 last message repeated 2 times"
 	p := New(Options{})

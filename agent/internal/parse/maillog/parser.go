@@ -16,18 +16,18 @@ type Options struct {
 	// MTA restricts parsing to the lines of one mail server. The zero value parses all servers, and distinguishes them
 	// by the syslog tag or, in the log files of Exim and Dovecot, by the line format.
 	MTA MTA
-	// MaxPending limits each table of messages and sessions; see MarshalState. The default is 65536. An entry takes 56
-	// bytes, and the tables of an unused mail server take no memory.
+	// MaxPending limits the number of entries in each table of unfinished messages and sessions. The default is 65536.
+	// An entry takes 56 bytes, and the tables of an unused mail server take no memory.
 	MaxPending int
-	// PendingAge is how long a message may take from its first accepted recipient to the queue. The default is 30
-	// minutes. OpenSMTPD sessions may last twice as long.
+	// PendingAge is how long the parser waits for a message to be queued after its first recipient was accepted. The
+	// default is 30 minutes. OpenSMTPD sessions are tracked for twice as long.
 	PendingAge time.Duration
 	// Traps are the spamtraps that recipients are checked against. The parser does not modify them. Traps may be nil.
 	Traps *Traps
 	// Recipients enables a Recipient event for each delivery of an accepted message.
 	Recipients bool
-	// AbuseReportSender is the sender address of the agent's abuse reports. Hosts that accept this mail earn no credit,
-	// because an attacker can run the abuse desk of its own network.
+	// AbuseReportSender is the sender address of the agent's abuse reports. A host earns no credit for accepting these
+	// reports, because an attacker may operate the abuse mailbox of its own network.
 	AbuseReportSender string
 	// Outgoing enables delivery results for mail from local users, trusted hosts and local programs; see
 	// Parser.Outgoing.
@@ -67,14 +67,14 @@ type Parser struct {
 // commonState is the state that all per-server parsers share.
 type commonState struct {
 	nameHasher
-	transit         transitTable      // accepted messages that await delivery
-	logins          loginDeduplicator // failed logins that were already counted
-	traps           *Traps            // nil if no spamtraps are configured
-	lastRelayDenied repeatDetector    // most recent RelayDenied event; see Event.SameMessage
-	outgoingState   *outgoingTracker
-	hasOutgoing     bool // the current line produced the Outgoing in outgoingState.current
-	hasContext      bool // the current line provides context for later lines
-	untrustedBytes  int  // number of following bytes that may belong to the current line; see maxPath
+	transit             transitTable      // accepted messages that await delivery
+	logins              loginDeduplicator // failed logins that were already counted
+	traps               *Traps            // nil if no spamtraps are configured
+	lastRelayDenied     repeatDetector    // most recent RelayDenied event; see Event.SameMessage
+	outgoingState       *outgoingTracker
+	lineHasOutgoing     bool // the current line produced a delivery result for outgoing mail
+	lineProvidesContext bool // the current line provides context for later lines
+	untrustedBytes      int  // bytes to ignore after the current line, which a local user may have forged
 }
 
 // New returns a Parser with the given options.
@@ -92,27 +92,27 @@ func New(o Options) *Parser {
 	if o.Traps.Len() > 0 {
 		p.traps = o.Traps
 	}
-	p.transit = transitTable{names: &p.nameHasher, traps: p.traps, abuseReportSender: strings.ToLower(o.AbuseReportSender), emitRecipients: o.Recipients, enabled: o.Recipients || o.Outgoing || p.traps != nil}
+	p.transit = transitTable{hasher: &p.nameHasher, traps: p.traps, abuseReportSender: strings.ToLower(o.AbuseReportSender), emitRecipients: o.Recipients, enabled: o.Recipients || o.Outgoing || p.traps != nil}
 	p.outgoingState = new(outgoingTracker)
-	p.transit.out = p.outgoingState
+	p.transit.outgoing = p.outgoingState
 	p.transit.init(n, age)
-	p.outgoingState.enabled, p.outgoingState.networks, p.outgoingState.domains = o.Outgoing, o.Networks, map[uint64]struct{}{}
+	p.outgoingState.enabled, p.outgoingState.trustedNetworks, p.outgoingState.localDomains = o.Outgoing, o.Networks, map[uint64]struct{}{}
 	for _, name := range o.Domains {
 		p.addLocalDomain([]byte("@" + name))
 	}
-	p.outgoingState.deferred.init(n, age)
-	p.outgoingState.reinjected.init(n, age)
+	p.outgoingState.deferredRecipients.init(n, age)
+	p.outgoingState.reinjectedMessages.init(n, age)
 	p.outgoingState.phpScripts.init(n, age)
 
 	p.postfix.commonState, p.exim.commonState, p.sendmail.commonState = &p.commonState, &p.commonState, &p.commonState
 	p.opensmtpd.commonState, p.dovecot.commonState, p.courier.commonState = &p.commonState, &p.commonState, &p.commonState
-	p.postfix.accepted.init(n, age)
-	p.sendmail.rejected.init(n, age)
+	p.postfix.clientsByQueueID.init(n, age)
+	p.sendmail.rejectedRecipients.init(n, age)
 	p.sendmail.processLogins.init(n, age)
 	p.opensmtpd.sessions.init(n, 2*age)
 	p.exim.fileDuplicates.init(n, duplicateTTLSeconds)
-	p.exim.multipleLogs = o.MultipleLogs
-	p.formats = formatParser{commonState: &p.commonState, set: o.Formats, timePatterns: o.Formats.ForLog(""), matchCounts: map[string][2]int{}}
+	p.exim.readsMultipleLogs = o.MultipleLogs
+	p.formats = formatParser{commonState: &p.commonState, formatSet: o.Formats, timePatterns: o.Formats.ForLog(""), matchCounts: map[string][2]int{}}
 	p.formats.sessions.init(n, 2*age)
 	if o.MTA == Format {
 		p.streams.defaultStream.patterns = p.formats.timePatterns
@@ -127,13 +127,13 @@ func New(o Options) *Parser {
 // zone from ref, and get the latest year that puts them at most one day after ref. A timestamp with its own zone yields
 // an event in UTC.
 func (p *Parser) Parse(line []byte, ref time.Time, e *Event) bool {
-	p.hasOutgoing, p.hasContext = false, false
+	p.lineHasOutgoing, p.lineProvidesContext = false, false
 	if s := p.streams.current; s.untrustedBytes > 0 {
 		s.untrustedBytes -= len(line) + 1
 		s.lastEvent.Kind = None
 		return false
 	}
-	h := header{ref: ref}
+	h := header{readTime: ref}
 	own := p.streams.current.patterns
 	if own != nil && p.headers.parseCustomHeader(line, own, &h) {
 		return p.dispatch(&h, e)
@@ -148,7 +148,7 @@ func (p *Parser) Parse(line []byte, ref time.Time, e *Event) bool {
 // Timestamp returns the time that Parse would assign to the line's event. It returns false if the line has no
 // timestamp.
 func (p *Parser) Timestamp(line []byte, ref time.Time) (time.Time, bool) {
-	h := header{ref: ref}
+	h := header{readTime: ref}
 	if (!p.headers.parse(line, &h) || h.timestampKind == timestampNone) && (len(line) == 0 || p.headers.scanTimestamp(line, &h) == 0) {
 		return time.Time{}, false
 	}
@@ -157,21 +157,21 @@ func (p *Parser) Timestamp(line []byte, ref time.Time) (time.Time, bool) {
 
 // LastLineUseful reports whether the last parsed line produced an Outgoing or context for later lines, even if it was
 // not an event. PHP's mail log consists only of such lines.
-func (p *Parser) LastLineUseful() bool { return p.hasOutgoing || p.hasContext }
+func (p *Parser) LastLineUseful() bool { return p.lineHasOutgoing || p.lineProvidesContext }
 
 // dispatch passes the message to the parser for the mail server that wrote it.
 func (p *Parser) dispatch(h *header, e *Event) bool {
 	p.setHost(h.host)
 	s := p.streams.current
-	if h.repeatsLast {
+	if h.isRepeatNotice {
 		return p.repeatLastEvent(h, e)
 	}
 	mta := h.role.mta
 	if h.mta != Auto {
 		mta = h.mta
 	}
-	if mta == Auto && p.formats.set != nil {
-		if h.patterns = p.formats.set.ForTag(h.tag); h.patterns != nil {
+	if mta == Auto && p.formats.formatSet != nil {
+		if h.patterns = p.formats.formatSet.ForTag(h.tag); h.patterns != nil {
 			mta = Format
 		}
 	}
@@ -183,14 +183,14 @@ func (p *Parser) dispatch(h *header, e *Event) bool {
 		}
 		return false
 	}
-	if mta == Auto || s.mta != Auto && s.mta != mta || mta == Postfix && !p.postfix.wantsDaemon(h.role.daemon) {
+	if mta == Auto || s.mta != Auto && s.mta != mta || mta == Postfix && !p.postfix.isRelevantDaemon(h.role.daemon) {
 		return false
 	}
 	at, ok := p.headers.timestamps.parse(h)
 	if !ok {
 		return false
 	}
-	*ev = Event{Count: h.count, MTA: mta, Time: at}
+	*ev = Event{Count: h.repeatCount, MTA: mta, Time: at}
 	h.logID = s.id
 	ok = false
 	switch mta {
@@ -209,7 +209,7 @@ func (p *Parser) dispatch(h *header, e *Event) bool {
 	case Format:
 		ok = p.formats.parse(h, s, ev)
 	}
-	p.outgoingState.current.MTA = mta
+	p.outgoingState.currentResult.MTA = mta
 	if p.untrustedBytes > 0 {
 		s.untrustedBytes, p.untrustedBytes = p.untrustedBytes, 0
 	}
@@ -225,7 +225,8 @@ func (p *Parser) dispatch(h *header, e *Event) bool {
 		ev.DNSBLZone = nil
 	}
 	*e = *ev
-	// Copy the login name, because a "repeated" line may need it after the line buffer is reused.
+	// Keep a copy of the login name, because a later "last message repeated" line needs it after the line buffer has
+	// been reused.
 	if ev.Kind == AuthFailure && len(ev.Login)+len(s.lastLogin) > 0 {
 		s.lastLogin = append(s.lastLogin[:0], ev.Login...)
 		ev.Login = nil
@@ -259,7 +260,7 @@ func (p *Parser) repeatLastEvent(h *header, e *Event) bool {
 		}
 		last.Time = at
 	}
-	last.Count, last.DNSBLZone = h.count, nil // the DNSBL zone points into a line that may have been overwritten
+	last.Count, last.DNSBLZone = h.repeatCount, nil // the DNSBL zone points into a line that may have been overwritten
 	*e = *last
 	if e.Kind == AuthFailure && len(s.lastLogin) > 0 {
 		e.Login = s.lastLogin

@@ -16,10 +16,10 @@ import (
 // The other daemons log only destinations, DNSBL responses or statistics, and yield no events.
 type postfixParser struct {
 	*commonState
-	accepted  pendingTable    // maps a queue ID to the client, from the first accepted recipient until queueing
-	clients   [64]smtpdClient // current client of each smtpd process, indexed by PID
-	current   *smtpdClient    // client of the process that wrote the current line
-	saslNames saslNameMatcher // login names that the SASL daemon logged for failed logins
+	clientsByQueueID pendingTable    // maps a queue ID to the client, from the first accepted recipient until queueing
+	clients          [64]smtpdClient // current client of each smtpd process, indexed by PID
+	currentClient    *smtpdClient    // client of the process that wrote the current line
+	saslNames        saslNameMatcher // login names that the SASL daemon logged for failed logins
 }
 
 // An smtpdClient caches the HOST[IP] text and parsed address of the client that an smtpd process is serving.
@@ -32,10 +32,12 @@ type smtpdClient struct {
 
 // smtpdSession holds what earlier lines have shown about a client's current session.
 type smtpdSession struct {
-	connected     bool   // the session's "connect from" line was seen
-	lostAfterAuth bool   // the client disconnected after AUTH
-	relayDenied   bool   // a recipient was rejected with "Relay access denied"
-	senderHash    uint32 // hash of the user that authenticated and sent a message; 0 unless Options.Outgoing is set
+	connected             bool // the session's "connect from" line was seen
+	disconnectedAfterAuth bool // the client disconnected after AUTH
+	relayDenied           bool // a recipient was rejected with "Relay access denied"
+	// senderHash is the hash of the user who authenticated and sent a message. It is set only if Options.Outgoing is
+	// set.
+	senderHash uint32
 }
 
 // A postfixDaemon identifies the Postfix daemon that wrote a line.
@@ -49,11 +51,11 @@ const (
 	daemonQmgr
 	daemonPickup
 	daemonDelivery
-	daemonSaslauthd // not part of Postfix; see saslNameMatcher
+	daemonSaslauthd // Cyrus or Plesk saslauthd, which checks passwords for Postfix
 )
 
-// daemonForName returns the daemon for the last element of a syslog tag. The preceding syslog_name is arbitrary. A bare
-// "smtpd" tag belongs to OpenSMTPD.
+// daemonForName returns the Postfix daemon for the last element of a syslog tag, such as "smtpd" in "postfix/smtpd".
+// The earlier elements are an arbitrary syslog_name. A tag that consists only of "smtpd" belongs to OpenSMTPD.
 func daemonForName(name []byte) postfixDaemon {
 	switch string(name) {
 	case "smtpd":
@@ -92,8 +94,9 @@ func isSubmissionService(path []byte) bool {
 	return false
 }
 
-// wantsDaemon reports whether the lines of daemon d can yield events. Most lines in a busy log cannot.
-func (p *postfixParser) wantsDaemon(d postfixDaemon) bool {
+// isRelevantDaemon reports whether the lines of a Postfix daemon can yield events. Most lines in a busy log come from
+// daemons that cannot.
+func (p *postfixParser) isRelevantDaemon(d postfixDaemon) bool {
 	return d != daemonIgnored && (d != daemonDelivery || p.transit.enabled)
 }
 
@@ -105,7 +108,7 @@ func (p *postfixParser) parse(h *header, e *Event) bool {
 		for _, c := range h.pid {
 			process = 10*process + uint(c)
 		}
-		p.current = &p.clients[process%uint(len(p.clients))]
+		p.currentClient = &p.clients[process%uint(len(p.clients))]
 		return p.parseSMTPD(h, e)
 	case daemonPostscreen:
 		return p.parsePostscreen(h.msg, e)
@@ -205,7 +208,7 @@ func (p *postfixParser) parseAfterQueueID(h *header, id, b []byte, e *Event) boo
 // parseClientCached parses HOST[IP] at the start of b. An smtpd process serves one client at a time, so the address can
 // usually be reused from the process's previous line.
 func (p *postfixParser) parseClientCached(k Kind, b []byte, e *Event) (rest []byte, ok bool) {
-	c := p.current
+	c := p.currentClient
 	if n := int(c.hostTextLen); n > 0 && n <= len(b) && string(b[:n]) == string(c.hostText[:n]) && !hasPortPrefix(b[n:]) {
 		e.Kind, e.Source, rest = k, c.addr, b[n:]
 	} else if rest, ok = parseClient(k, b, e); !ok {
@@ -244,8 +247,9 @@ func atFieldEnd(rest []byte, next byte) bool {
 	return len(rest) == 0 || next != 0 && rest[0] == next || len(bytes.TrimRight(rest, " ")) == 0
 }
 
-// parseTrailingClient parses "TEXT from CLIENT", where the client controls TEXT. Nothing follows CLIENT, so the last "
-// from " was written by Postfix. TEXT has at most 100 bytes, so syslogd does not truncate the line before CLIENT.
+// parseTrailingClient parses "TEXT from CLIENT", where the client controls TEXT. Nothing follows CLIENT, so the last
+// occurrence of "from" was written by Postfix. TEXT has at most 100 bytes, so syslogd does not truncate the line before
+// CLIENT.
 func parseTrailingClient(k Kind, b []byte, e *Event) bool {
 	i := lastIndex(b, " from ")
 	if i < 0 || i > 512 {
@@ -300,12 +304,13 @@ func cutQueueID(b []byte) (id, rest []byte, ok bool) {
 
 // ---- End of a session
 
-// parseDisconnect parses "CLIENT[ COMMAND=OK[/TOTAL]]...".
+// parseDisconnect parses the client and the command counters of a Postfix disconnect line, "CLIENT[
+// COMMAND=OK[/TOTAL]]...".
 //
-// "auth=0/5" is the only trace of login attempts on a service that does not offer AUTH, or not before STARTTLS. Other
-// failed logins have their own lines and were already counted. A client that goes on to MAIL in the same session only
-// tested whether a password is needed. Three attempts count as one, because printers try every mechanism that they
-// support.
+// A counter such as "auth=0/5" is the only trace of login attempts on a service that does not offer AUTH, or offers it
+// only after STARTTLS. Other failed logins have their own lines and were already counted. The attempts are ignored if a
+// MAIL command succeeded in the same session, because the client only tested whether a password is needed. Every three
+// attempts count as one, because printers try every mechanism that they support.
 //
 // "auth=1" is the only trace of a successful login if the session had no accepted recipient; see parseClientLine.
 //
@@ -317,8 +322,8 @@ func (p *postfixParser) parseDisconnect(b []byte, e *Event) bool {
 	}
 	n := 0
 	if len(b) == 0 {
-		if c := p.current; c.lostAfterAuth && c.addr == e.Source {
-			c.lostAfterAuth, n = false, 1
+		if c := p.currentClient; c.disconnectedAfterAuth && c.addr == e.Source {
+			c.disconnectedAfterAuth, n = false, 1
 		}
 	}
 	for len(b) > 5 && (b[1] == 'e' || b[1] == 'h' || b[1] == 's') { // skip the ehlo, helo and starttls counters
@@ -356,7 +361,7 @@ func (p *postfixParser) parseLostConnection(m []byte, e *Event) bool {
 				return false
 			}
 			kind = TooManyErrors
-			if inTransaction(b) {
+			if isTransactionCommand(b) {
 				kind = Other
 			}
 		}
@@ -367,7 +372,7 @@ func (p *postfixParser) parseLostConnection(m []byte, e *Event) bool {
 	}
 	rest, ok := p.parseClientCached(kind, c, e)
 	if disconnected && hasPrefix(b, "AUTH from ") {
-		p.current.lostAfterAuth = ok
+		p.currentClient.disconnectedAfterAuth = ok
 	}
 	return ok && atFieldEnd(rest, 0)
 }
@@ -381,7 +386,7 @@ func classifyPipelining(b []byte) Kind {
 		return Other
 	case "CONNECT", "EHLO", "HELO", "NOOP", "STARTTLS":
 		_, text, _ := bytes.Cut(b, []byte("]")) // skip past the client address
-		if _, text, ok := bytes.Cut(text, []byte(": ")); ok && isProbe(text) {
+		if _, text, ok := bytes.Cut(text, []byte(": ")); ok && isLivenessProbe(text) {
 			return Other
 		}
 	}
@@ -390,9 +395,9 @@ func classifyPipelining(b []byte) Kind {
 
 // ---- Accepted messages
 
-// parseClientLine parses "QUEUEID: client=CLIENT[, sasl_method=M][, sasl_username=U]...". Postfix logs it for the first
-// accepted recipient, before the message exists, so the client is stored until qmgr logs the message. Only a successful
-// login yields an event.
+// parseClientLine parses "QUEUEID: client=CLIENT[, sasl_method=M][, sasl_username=U]...". Postfix logs this line when
+// it accepts the first recipient, before it has received the message. The client is therefore stored until qmgr logs
+// the message. The line itself yields an event only for a successful login.
 func (p *postfixParser) parseClientLine(h *header, id, b []byte, e *Event) bool {
 	rest, ok := p.parseClientCached(AuthSuccess, b, e)
 	if !ok || len(rest) > 0 && rest[0] != ',' {
@@ -403,9 +408,10 @@ func (p *postfixParser) parseClientLine(h *header, id, b []byte, e *Event) bool 
 		key = p.processKey(h)
 	}
 	isUser := e.Submission || hasPrefix(rest, ", sasl_") // users can also authenticate on port 25
-	w := p.accepted.add(key, e.Source, e.Time.Unix(), isUser)
+	w := p.clientsByQueueID.add(key, e.Source, e.Time.Unix(), isUser)
 	w.trapExempt, w.loginOnMX = isUser, isUser && !e.Submission
-	// The fields have a fixed order. The later orig_client field is never used, because it may come from XFORWARD.
+	// The sasl_method and sasl_username fields come in a fixed order. The orig_client field after them is ignored,
+	// because another host may have supplied it with XFORWARD.
 	if m, ok := cutPrefix(rest, ", sasl_method="); ok {
 		i := bytes.IndexByte(m, ',')
 		if i < 0 {
@@ -426,8 +432,8 @@ func (p *postfixParser) parseClientLine(h *header, id, b []byte, e *Event) bool 
 	p.setLogin(u, e)
 	if w.senderHash, w.senderKind = uint32(e.User>>32), ByLogin; p.outgoingState.enabled {
 		p.outgoingState.senderNames.put(w.senderHash, u)
-		if p.current.addr == e.Source {
-			p.current.senderHash = w.senderHash
+		if p.currentClient.addr == e.Source {
+			p.currentClient.senderHash = w.senderHash
 		}
 	}
 	return true
@@ -445,15 +451,18 @@ func (p *postfixParser) parseReinjection(key uint64, b []byte, e *Event) {
 	}
 }
 
-const proxyAccept, proxyReject = "proxy-accept: END-OF-MESSAGE: ", "proxy-reject: END-OF-MESSAGE: "
+const proxyAcceptPrefix, proxyRejectPrefix = "proxy-accept: END-OF-MESSAGE: ", "proxy-reject: END-OF-MESSAGE: "
 
-func isProxyResult(b []byte) bool { return hasPrefix(b, proxyAccept) || hasPrefix(b, proxyReject) }
+func isProxyResult(b []byte) bool {
+	return hasPrefix(b, proxyAcceptPrefix) || hasPrefix(b, proxyRejectPrefix)
+}
 
-// parseProxyResult parses the verdict of a before-queue filter (smtpd_proxy_filter). The line has no client, so it is
-// taken from the "NOQUEUE: client=" line of the same process, which serves one client at a time.
+// parseProxyResult parses the verdict of a before-queue filter (smtpd_proxy_filter). The line does not name the client.
+// The client is taken from the earlier "NOQUEUE: client=" line of the same smtpd process, which serves one client at a
+// time.
 func (p *postfixParser) parseProxyResult(h *header, b []byte, e *Event) bool {
-	if reply, ok := cutPrefix(b, proxyReject); ok {
-		w, ok := p.accepted.take(p.processKey(h), e.Time.Unix())
+	if reply, ok := cutPrefix(b, proxyRejectPrefix); ok {
+		w, ok := p.clientsByQueueID.take(p.processKey(h), e.Time.Unix())
 		if !ok || len(reply) == 0 || reply[0] != '4' && reply[0] != '5' {
 			return false // the filter disconnected, which is a local error
 		}
@@ -468,7 +477,7 @@ func (p *postfixParser) parseProxyResult(h *header, b []byte, e *Event) bool {
 		}
 		return true
 	}
-	if reply, _ := cutPrefix(b, proxyAccept); len(reply) == 0 || reply[0] != '2' {
+	if reply, _ := cutPrefix(b, proxyAcceptPrefix); len(reply) == 0 || reply[0] != '2' {
 		return false
 	}
 	w, ok := p.emitDelivered(p.processKey(h), e)
@@ -485,7 +494,7 @@ func (p *postfixParser) parseProxyResult(h *header, b []byte, e *Event) bool {
 // emitDelivered fills e with a Delivered event for an accepted message. A message counts once, regardless of its number
 // of recipients or repetitions of the line.
 func (p *postfixParser) emitDelivered(key uint64, e *Event) (w pendingEntry, ok bool) {
-	if w, ok = p.accepted.take(key, e.Time.Unix()); !ok {
+	if w, ok = p.clientsByQueueID.take(key, e.Time.Unix()); !ok {
 		return w, false
 	}
 	w.copyClientTo(e)

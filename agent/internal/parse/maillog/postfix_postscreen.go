@@ -2,12 +2,12 @@ package maillog
 
 import "bytes"
 
-// postscreenLineRules match all postscreen lines except rejections. Each line has a literal prefix, then in some cases
-// a number or duration that ends at until, and then the client as [IP]:PORT.
+// postscreenLineRules match all postscreen lines except rejections. Each line has a literal prefix and then the client
+// as [IP]:PORT. In some lines, a number or duration and the separator beforeClient come between the two.
 var postscreenLineRules = [...]struct {
-	prefix string
-	until  []byte
-	kind   Kind
+	prefix       string
+	beforeClient []byte
+	kind         Kind
 }{
 	{"CONNECT from ", nil, Connect},
 	{"DISCONNECT ", nil, Disconnect},
@@ -20,7 +20,7 @@ var postscreenLineRules = [...]struct {
 	{"COMMAND TIME LIMIT from ", nil, ProtocolError},
 	{"COMMAND COUNT LIMIT from ", nil, ProtocolError},
 	{"COMMAND LENGTH LIMIT from ", nil, ProtocolError},
-	{postscreenPipelining, nil, ProtocolError},
+	{postscreenPipeliningPrefix, nil, ProtocolError},
 	{"NON-SMTP COMMAND from ", nil, ProtocolError},
 	{"DATA without valid RCPT from ", nil, ProtocolError},
 	{"BDAT without valid RCPT from ", nil, ProtocolError},
@@ -32,13 +32,14 @@ var postscreenLineRules = [...]struct {
 	{"ALLOWLIST VETO ", nil, Other},
 }
 
-const postscreenPipelining = "COMMAND PIPELINING from "
+const postscreenPipeliningPrefix = "COMMAND PIPELINING from "
 
-// isPipelinedProbe reports whether " after CMD: TEXT" is from a client that sent nothing but QUIT too early.
+// isPipelinedProbe reports whether a postscreen pipelining warning, " after CMD: TEXT", comes from a client that only
+// checks that the server is up, such as a monitor that sends QUIT early.
 func isPipelinedProbe(b []byte) bool {
 	b, ok := cutPrefix(b, " after ")
 	text, hasText := cutPrefix(b[commandLen(b):], ": ")
-	return ok && hasText && isProbe(text)
+	return ok && hasText && isLivenessProbe(text)
 }
 
 func (p *postfixParser) parsePostscreen(m []byte, e *Event) bool {
@@ -64,8 +65,8 @@ func (p *postfixParser) parsePostscreen(m []byte, e *Event) bool {
 		if !ok {
 			continue
 		}
-		if n := len(l.until); n > 0 {
-			i := bytes.Index(b[:min(len(b), 24+n)], l.until)
+		if n := len(l.beforeClient); n > 0 {
+			i := bytes.Index(b[:min(len(b), 24+n)], l.beforeClient)
 			if i < 0 {
 				return false
 			}
@@ -76,9 +77,9 @@ func (p *postfixParser) parsePostscreen(m []byte, e *Event) bool {
 			return false
 		}
 		e.Kind, e.Source, e.PostscreenRank = l.kind, a, l.kind == DNSBLReject
-		if l.kind == Pregreet && hasPrefix(rest, ": ") && isProbe(rest[2:]) {
+		if l.kind == Pregreet && hasPrefix(rest, ": ") && isLivenessProbe(rest[2:]) {
 			e.Kind = Other
-		} else if l.prefix == postscreenPipelining && isPipelinedProbe(rest) {
+		} else if l.prefix == postscreenPipeliningPrefix && isPipelinedProbe(rest) {
 			e.Kind = Other
 		}
 		return true
@@ -108,7 +109,9 @@ func parsePostscreenReject(b []byte, e *Event) bool {
 		e.Kind, e.DNSBLZone = classifyDNSBLReply(text), postfixDNSBLZone(r, a, postscreenDNSBLTemplates)
 		e.DNSBLFailed = e.Kind == Other && e.DNSBLZone != nil
 	case len(r) > 0 && r[0] == '4' && hasPrefix(text, "Service currently unavailable"):
-		e.Kind = Greylisted // the client must reconnect after its first deep protocol test
+		// postscreen defers a client that has just passed its deep protocol tests, which has the same effect as
+		// greylisting.
+		e.Kind = Greylisted
 	case hasPrefix(text, "Protocol error"):
 		e.Kind = ProtocolError
 	case hasPrefix(text, "too many connections"):

@@ -23,7 +23,7 @@ func (p *postfixParser) parseCleanup(m []byte, e *Event) bool {
 		return false
 	}
 	key := p.queueKey(id)
-	w, known := p.accepted.take(key, e.Time.Unix()) // the message will not be queued
+	w, known := p.clientsByQueueID.take(key, e.Time.Unix()) // the message will not be queued
 	reply := rule
 	switch {
 	case byMilter: // the text is "CMD from CLIENT: REPLY; ..."
@@ -76,7 +76,8 @@ func parseContentReject(b []byte, e *Event) bool {
 	}
 	marker := []byte("; from=<")
 	i := bytes.Index(b, marker)
-	if i < 0 || i > 560 || bytes.LastIndex(b, marker) != i { // TEXT has at most 200 bytes, so a later marker is forged
+	// The logged header or body text has at most 200 bytes, so a marker far into the line must be forged.
+	if i < 0 || i > 560 || bytes.LastIndex(b, marker) != i {
 		return false
 	}
 	head, after := b[:i], b[i+len(marker):]
@@ -125,8 +126,8 @@ func (p *postfixParser) parseQmgr(m []byte, e *Event) bool {
 	return false
 }
 
-// parsePickup parses "QUEUEID: uid=N from=<S>", which is logged for locally submitted mail. The message may reuse a
-// short queue ID left over from an abandoned session.
+// parsePickup parses "QUEUEID: uid=N from=<S>", which Postfix logs for locally submitted mail. It discards any state
+// for that queue ID, because Postfix may reuse the short ID of an abandoned SMTP session.
 func (p *postfixParser) parsePickup(m []byte, now int64) {
 	id, b, ok := cutQueueID(m)
 	if !ok {
@@ -144,10 +145,10 @@ func (p *postfixParser) parsePickup(m []byte, now int64) {
 
 func (p *postfixParser) forgetMessage(id []byte) {
 	key := p.queueKey(id)
-	p.accepted.remove(key)
+	p.clientsByQueueID.remove(key)
 	p.transit.remove(key)
 	if p.outgoingState.enabled {
-		p.outgoingState.reinjected.remove(key)
+		p.outgoingState.reinjectedMessages.remove(key)
 	}
 }
 
@@ -178,7 +179,7 @@ func (p *postfixParser) parseDelivery(m []byte, e *Event) bool {
 	}
 	relay, status, _ := bytes.Cut(b, []byte(", status="))
 	sent := hasPrefix(status, "sent (")
-	reason, discarded := discardedByFilter(relay, status)
+	reason, discarded := isDiscardedByFilter(relay, status)
 	if p.outgoingState.enabled {
 		if sent && isLocalDelivery(relay) {
 			p.addLocalDomain(origTo)
@@ -199,7 +200,8 @@ func (p *postfixParser) parseDelivery(m []byte, e *Event) bool {
 		if w.singleRecipient {
 			return p.revokeDelivery(key, w, origTo, nil, e)
 		}
-		return p.transit.emitRecipient(w, nil, origTo, false, e) // other recipients may have received the message
+		// The message's credit is kept, because its other recipients may have received it.
+		return p.transit.emitRecipient(w, nil, origTo, false, e)
 	}
 	if c, ok := cutPrefix(relay, "relay="); ok && w.senderHash != 0 && sent && p.transit.emitOutboundDelivery(w, parseNextHopAddr(c), to, e) {
 		return true
@@ -209,7 +211,9 @@ func (p *postfixParser) parseDelivery(m []byte, e *Event) bool {
 	}
 	text, bounced := cutPrefix(status, "bounced (")
 	if !bounced || w.trapExempt || aliased || len(to) == 0 || !isLocalUnknownRecipient(relay, text) {
-		return false // an alias may point to a former user, which is not the client's fault
+		// A bounce for an alias does not count, because the alias may point to a former user, which is not the client's
+		// fault.
+		return false
 	}
 	if e.Kind, e.User, e.RevokesDelivery = UnknownRecipient, p.recipientHash(to), w.singleRecipient; w.singleRecipient {
 		p.transit.remove(key)
@@ -229,7 +233,7 @@ func (p *postfixParser) checkReinjected(w *pendingEntry, relay, status []byte, n
 		return false
 	}
 	key := p.queueKey(id)
-	if key == w.key || p.accepted.get(key) == nil && p.transit.get(key) == nil {
+	if key == w.key || p.clientsByQueueID.get(key) == nil && p.transit.get(key) == nil {
 		return false // the next hop was an internal host, not a filter
 	}
 	p.trackReinjection(key, w, now)
@@ -267,9 +271,10 @@ func isLocalDelivery(relay []byte) bool {
 	return i < 0 || hasPrefix(relay[i:], "[private/") || bytes.HasSuffix(relay, []byte("]:24")) && isInternalHost(relay[i:])
 }
 
-// isLocalUnknownRecipient reports whether a local source states that the recipient of an accepted message does not
-// exist. text is `unknown user: "X"` (local, virtual), "user unknown" (pipe), or "host H[A] said: 550 ... (in reply to
-// RCPT TO command)" from an internal host or socket. Replies from external hosts are ignored.
+// isLocalUnknownRecipient reports whether a local delivery agent or an internal host bounced a message because its
+// recipient does not exist. The text is `unknown user: "X"` (local, virtual), "user unknown" (pipe), or "host H[A]
+// said: 550 ... (in reply to RCPT TO command)" from an internal host or socket. Replies from external hosts are
+// ignored.
 func isLocalUnknownRecipient(relay, text []byte) bool {
 	relay, ok := cutPrefix(relay, "relay=")
 	if !ok {
@@ -292,13 +297,13 @@ func isInternalHost(b []byte) bool {
 	return ok && (a.IsLoopback() || a.IsPrivate())
 }
 
-// discardedByFilter reports whether an after-queue content filter on an internal host discarded or rejected a message.
-// The statuses are:
+// isDiscardedByFilter reports whether an after-queue content filter on an internal host discarded or rejected a
+// message. The statuses are:
 //
 //	sent (250 2.7.0 Ok, discarded, id=19-9 - spam)                   amavis
 //	bounced (host H[A] said: 554 5.7.0 Reject, id=19-9 - spam ...    amavis
 //	sent (250 2.7.0 BLOCKED (1A2B))                                  Proxmox Mail Gateway
-func discardedByFilter(relay, status []byte) (reason []byte, ok bool) {
+func isDiscardedByFilter(relay, status []byte) (reason []byte, ok bool) {
 	c, ok := cutPrefix(status, "sent (250 2.7.")
 	if !ok {
 		if c, ok = cutPrefix(status, "bounced (host "); !ok {

@@ -26,8 +26,8 @@ func (p *postfixParser) parseAction(id, b []byte, e *Event) bool {
 	return ok
 }
 
-// parseActionDetails parses the text after "ACTION: CMD from ". content is set if the action applies to the whole
-// message rather than one recipient.
+// parseActionDetails parses the text after "ACTION: CMD from " in an smtpd line. The content argument is true if the
+// action applies to the whole message rather than to one recipient.
 func (p *postfixParser) parseActionDetails(id, b []byte, rejected, content bool, e *Event) bool {
 	b, ok := p.parseClientCached(Other, b, e)
 	if !ok {
@@ -41,7 +41,7 @@ func (p *postfixParser) parseActionDetails(id, b []byte, rejected, content bool,
 	if rejected {
 		e.Temporary = len(reply) > 0 && reply[0] == '4'
 		if content {
-			p.accepted.remove(p.queueKey(id))
+			p.clientsByQueueID.remove(p.queueKey(id))
 		}
 		if e.Kind = classifyPostfixReply(reply, content); e.Kind == DNSBLReject || e.Kind == Other {
 			e.DNSBLZone = postfixDNSBLZone(reply, e.Source, smtpdDNSBLTemplates)
@@ -59,7 +59,7 @@ func (p *postfixParser) parseActionDetails(id, b []byte, rejected, content bool,
 		e.Kind = Other // a mistake by an authenticated user is not an offence
 		return true
 	}
-	if c := p.current; e.Kind == RelayDenied && c.connected {
+	if c := p.currentClient; e.Kind == RelayDenied && c.connected {
 		e.SameMessage, c.relayDenied = c.relayDenied, true
 	}
 	if e.Kind != UnknownRecipient && e.Kind != RelayDenied && e.Kind != DNSBLReject && (e.Submission || p.traps == nil) {
@@ -84,7 +84,8 @@ func (p *postfixParser) parseActionDetails(id, b []byte, rejected, content bool,
 		}
 	}
 	if !e.Submission && !bounce && p.traps != nil && p.traps.matchAnyRecipient(to, at, rest) {
-		e.Kind = Trap // a hit needs no rejection, since spamtrap mail is often discarded or held
+		// A spamtrap hit counts for every action, because spamtrap mail is often discarded or held instead of rejected.
+		e.Kind = Trap
 	}
 	return true
 }
@@ -95,15 +96,15 @@ func (p *postfixParser) isAuthenticated(id []byte, e *Event) bool {
 	if len(id) == 0 || string(id) == "NOQUEUE" {
 		return false
 	}
-	w := p.accepted.get(p.queueKey(id))
+	w := p.clientsByQueueID.get(p.queueKey(id))
 	return w != nil && w.submission && w.source() == e.Source
 }
 
 // recordOutgoingRejection records the rejection of mail from a local user or trusted host. Only Postfix 3.10 and later
 // log the login in this line, but it is also known if the user sent a message earlier in the session.
 func (p *postfixParser) recordOutgoingRejection(id, reply, login []byte, e *Event) {
-	if login == nil && p.current.addr == e.Source {
-		login = p.outgoingState.senderNames.lookup(p.current.senderHash)
+	if login == nil && p.currentClient.addr == e.Source {
+		login = p.outgoingState.senderNames.lookup(p.currentClient.senderHash)
 	}
 	if login == nil && !p.outgoingState.isTrustedClient(e.Source) {
 		return
@@ -116,7 +117,8 @@ func (p *postfixParser) recordOutgoingRejection(id, reply, login []byte, e *Even
 }
 
 // trailingSASLUsername returns U if the line ends with "helo=<H> sasl_method=M sasl_username=U[ sasl_sender=X]". A
-// client can forge this text in or before H, but a closing angle bracket then follows it, which is checked.
+// client can imitate these fields in its HELO name or envelope, but Postfix then writes a closing angle bracket after
+// them. A user name that contains ">" is therefore rejected.
 func trailingSASLUsername(reply []byte) []byte {
 	const marker = "> sasl_method="
 	i := lastIndex(reply, marker)
@@ -142,14 +144,16 @@ func parseEnvelope(reply []byte) (from, to, rest []byte, ok bool) {
 	if i = indexAngleBracket(b); i == len(b) {
 		return nil, nil, nil, true
 	}
-	if b[i] == '<' { // the sender contains "<", so it may contain anything
+	// A sender address that contains "<" is malformed, so its end is uncertain. Search for the recipient from its
+	// start.
+	if b[i] == '<' {
 		from = untilClosingAngle(b)
 	} else {
 		from, b = b[:i], b[i+1:]
 	}
 	if c, ok := cutPrefix(b, " to=<"); ok {
 		rest = c
-	} else if i = bytes.Index(b, toMarker); i >= 0 {
+	} else if i = bytes.Index(b, recipientMarker); i >= 0 {
 		rest = b[i+len(" to=<"):]
 	} else {
 		return from, nil, nil, true

@@ -2,15 +2,15 @@ package maillog
 
 import "bytes"
 
-// smtpdWarnings are the warnings that consist of a literal prefix and a client, followed by the byte next or the end of
-// the line.
+// smtpdWarnings are the Postfix smtpd warnings that consist of a literal prefix and a client. The client must be
+// followed by the byte in the field next, or by the end of the line.
 var smtpdWarnings = [...]struct {
 	prefix string
 	next   byte
 	kind   Kind
 }{
 	{"non-SMTP command from ", ':', ProtocolError},
-	{"Illegal address syntax from ", ' ', Other}, // a mistyped address, which reveals nothing to an attacker
+	{"Illegal address syntax from ", ' ', Other}, // probably a mistyped address, so not an offence
 	{"Wrapper-mode request dropped from ", ' ', LostConnection},
 	{"Refusing STARTTLS request from ", ' ', Other}, // TLS is broken on the local server
 	{"Refusing TLS service request from ", ' ', Other},
@@ -58,7 +58,9 @@ func (p *postfixParser) parseWarning(h *header, b []byte, e *Event) bool {
 	if rest, ok = cutPrefix(rest, ": SASL "); !ok || !p.parseSASLFailure(rest, e) {
 		return false
 	}
-	if e.Kind != AuthFailure { // for an AuthFailure, loginDeduplicator.deduplicate records the line
+	// Record that this failure had its own line, so that the disconnect summary does not count it again. For an
+	// AuthFailure, loginDeduplicator.deduplicate does that.
+	if e.Kind != AuthFailure {
 		p.logins.getOrCreate(e.Source.As16()).recordReported(e.Count, e.Time.Unix())
 	} else if name := p.saslNames.takeName(h.logHostKey(), e.Time.Unix(), e.Count); e.User == 0 && name != nil {
 		p.setLogin(name, e)
@@ -84,14 +86,15 @@ func (p *postfixParser) parseSASLFailure(b []byte, e *Event) bool {
 		return bytes.Contains(b, []byte(" authentication failed")) || bytes.Contains(b, []byte(" authentication aborted"))
 	}
 	r = bytes.TrimPrefix(r, []byte(" "))
-	// REASON comes from the authentication server. The user name follows it and may contain any text.
+	// The failure reason comes from the authentication server, but the user name after it is client-controlled. Cut off
+	// the name before classifying the reason.
 	if u := bytes.Index(r, []byte("sasl_username=")); u >= 0 {
 		if u >= 2 && r[u-2] == ',' {
 			p.setLogin(r[u+len("sasl_username="):], e)
 		}
 		r = r[:u]
 	}
-	if isAuthBackendError(r) || passwordUnchecked(r) {
+	if isAuthBackendError(r) || failedBeforePasswordCheck(r) {
 		e.Kind, e.User = Other, 0
 	}
 	return true

@@ -87,7 +87,8 @@ func Redact(line []byte) string {
 	return string(out)
 }
 
-// passwordLen returns the length of the password at the start of rest, which follows out, or 0 if there is none.
+// passwordLen returns the length of the password at the start of rest, or 0 if there is none. The out argument holds
+// the preceding, already redacted part of the line.
 //
 // Dovecot logs passwords if it is configured to. The other servers log them by accident: as the argument of a failed
 // AUTH, or as an unrecognized command if the client sends its credentials although AUTH has failed.
@@ -110,7 +111,8 @@ func passwordLen(out, rest []byte) int {
 	return 0
 }
 
-// echoesCommand reports whether out ends with the words after which Exim, OpenSMTPD or Courier repeat a bad command.
+// echoesCommand reports whether out ends with a phrase that Exim, OpenSMTPD or Courier logs just before quoting a
+// client's invalid command.
 func echoesCommand(out []byte) bool {
 	for _, s := range [...]string{`syntax error in "`, `last command was "`, `last was "`, ` command="`, `",cmd: `} {
 		if bytes.HasSuffix(out, []byte(s)) {

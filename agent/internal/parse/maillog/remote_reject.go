@@ -16,7 +16,9 @@ func classifyRemoteRejection(remoteReply []byte) Result {
 	case len(remoteReply) > 4 && isSenderAuthStatus(remoteReply[4:]), containsFold(remoteReply, hostRejectionPhrases...):
 		return HostRejected
 	case mentionsSpam(remoteReply), containsFold(remoteReply, "url"):
-		return Bounced // Gmail includes the sending IP address even in content rejections
+		// Check for content rejections before looking for an IP address, because Gmail includes the sender's IP address
+		// in them.
+		return Bounced
 	case mentionsDNSBL(remoteReply), containsIPAddr(remoteReply):
 		return HostRejected
 	}

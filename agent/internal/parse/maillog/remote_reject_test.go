@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestRemoteRejectionOfHostDiffersFromBounce(t *testing.T) {
+func TestRejectionOfSendingHostIsDistinguishedFromBounce(t *testing.T) {
 	for _, remoteReply := range []string{
 		"550 5.7.1 Service unavailable, Client host [198.51.100.25] blocked using Spamhaus",
 		"550 5.7.1 Unfortunately, messages from [198.51.100.25] weren't sent. Please contact your Internet service provider since part of their network is on our block list (S3150).",
@@ -84,8 +84,8 @@ func TestOutgoingDetectsLocalDomains(t *testing.T) {
 	} {
 		p := New(Options{Seed: 1, Outgoing: true, Domains: []string{"named.example"}})
 		collectOutgoing(p, strings.Split(c.lines, "\n")...)
-		if !p.hasOutgoing || p.outgoingState.current.LocalDomain != c.isLocal {
-			t.Errorf("%s: has Outgoing = %v, local domain = %v", c.name, p.hasOutgoing, p.outgoingState.current.LocalDomain)
+		if !p.lineHasOutgoing || p.outgoingState.currentResult.LocalDomain != c.isLocal {
+			t.Errorf("%s: has Outgoing = %v, local domain = %v", c.name, p.lineHasOutgoing, p.outgoingState.currentResult.LocalDomain)
 		}
 	}
 }

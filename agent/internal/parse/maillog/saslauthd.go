@@ -2,60 +2,61 @@ package maillog
 
 import "bytes"
 
-// saslNameMatcher pairs a failed login that Postfix logs without a name with the line from the daemon that checked the
-// password, Plesk's plesk_saslauthd or Cyrus saslauthd. That line has the name but no address:
+// saslNameMatcher supplies the login name for a failed login that Postfix logs without one. The name comes from the
+// line of the daemon that checked the password, Plesk's plesk_saslauthd or Cyrus saslauthd, which has the name but no
+// address:
 //
 //	plesk_saslauthd[26433]: failed mail authentication attempt for user 'bob' (password len=7)
 //	postfix/smtpd[25361]: warning: unknown[192.0.2.7]: SASL LOGIN authentication failed: authentication failure
 //
-// The lines share no ID, but the daemon logs before it replies, and smtpd waits for the reply. A name is therefore used
-// if it is the only unmatched one and no unnamed failure preceded it within saslMatchWindowSeconds. Otherwise failures
-// stay unnamed until no such line has appeared for that long.
+// The lines share no ID, but the daemon's line comes first, because it logs before it replies to smtpd. A name is used
+// only if it is the only unmatched one, and no unnamed failure preceded it within saslMatchWindowSeconds. After any
+// ambiguity, failures stay unnamed until neither kind of line has appeared for saslMatchWindowSeconds.
 //
 // If two clients fail at nearly the same time and syslog reorders their lines, their names can be swapped.
 type saslNameMatcher struct {
-	logHostKey uint64 // identifies the log and host of the lines being paired
-	lastLineAt int64  // Unix time of the most recent line
-	name       []byte // login name that awaits Postfix's failure lines
-	unmatched  int    // number of failure lines still expected for name
-	ambiguous  bool   // failures cannot currently be matched to names
-	scratch    []byte // buffer for the next name
+	logHostKey     uint64 // identifies the log and host of the lines being paired
+	lastLineAt     int64  // Unix time of the most recent line
+	name           []byte // login name from saslauthd that is not yet matched to a Postfix line
+	unmatchedCount int    // number of Postfix failure lines still expected for that login name
+	ambiguous      bool   // failures cannot currently be matched to names
+	nameBuf        []byte // buffer for the next name
 }
 
 // saslMatchWindowSeconds is the maximum time between the SASL daemon's line and the matching Postfix line.
 const saslMatchWindowSeconds = 3
 
-// advance records the time of a new line and discards names that are too old to match.
-func (a *saslNameMatcher) advance(log uint64, now int64) {
+// expireOldNames records the time of a new line and discards names that are too old to match.
+func (a *saslNameMatcher) expireOldNames(log uint64, now int64) {
 	if d := now - a.lastLineAt; d > saslMatchWindowSeconds || d < -saslMatchWindowSeconds {
-		a.logHostKey, a.unmatched, a.ambiguous = log, 0, false
+		a.logHostKey, a.unmatchedCount, a.ambiguous = log, 0, false
 	}
 	a.lastLineAt, a.ambiguous = now, a.ambiguous || a.logHostKey != log
 }
 
 // addName records a login name whose password the SASL daemon rejected.
 func (a *saslNameMatcher) addName(log uint64, now int64, user, realm []byte) {
-	a.advance(log, now)
-	a.scratch = append(a.scratch[:0], user...)
+	a.expireOldNames(log, now)
+	a.nameBuf = append(a.nameBuf[:0], user...)
 	if len(realm) > 0 {
-		a.scratch = append(append(a.scratch, '@'), realm...)
+		a.nameBuf = append(append(a.nameBuf, '@'), realm...)
 	}
-	if a.unmatched > 0 && !bytes.Equal(a.name, a.scratch) {
+	if a.unmatchedCount > 0 && !bytes.Equal(a.name, a.nameBuf) {
 		a.ambiguous = true
 		return
 	}
-	a.name, a.scratch = a.scratch, a.name
-	a.unmatched++
+	a.name, a.nameBuf = a.nameBuf, a.name
+	a.unmatchedCount++
 }
 
 // takeName returns the login name for n Postfix failures, or nil if it is ambiguous. The result is valid until the next
 // line.
 func (a *saslNameMatcher) takeName(log uint64, now int64, n int) []byte {
-	if a.advance(log, now); a.ambiguous || n > a.unmatched {
+	if a.expireOldNames(log, now); a.ambiguous || n > a.unmatchedCount {
 		a.ambiguous = true
 		return nil
 	}
-	a.unmatched -= n
+	a.unmatchedCount -= n
 	return a.name
 }
 
@@ -86,8 +87,8 @@ func (p *postfixParser) parseSaslauthd(h *header, now int64) {
 	if !ok || i < 0 {
 		return // the failure is for another service, such as IMAP
 	}
-	// The SASL library splits a name at its last @ (saslauthd_verify_password in checkpw.c), and saslauthd -r joins it
-	// again.
+	// The SASL library splits a login name into user and realm at its last @ (saslauthd_verify_password in checkpw.c).
+	// With the -r option, saslauthd has already joined them again, so the realm must not be appended twice.
 	realm := b[:i]
 	if bytes.HasSuffix(user, realm) && bytes.IndexByte(user, '@') >= 0 {
 		realm = nil

@@ -10,19 +10,20 @@ import "bytes"
 // both sides of RELAY, the markers around RELAY must occur only once. If RELAY is the final field, the last occurrence
 // is used and must end the line. In both cases, a line that syslogd may have truncated yields no event.
 //
-// "QUEUEID: <R>... User unknown" has no client address. Such lines are counted in rejected until the summary "QUEUEID:
-// from=<S>, ... nrcpts=N, ... relay=RELAY", which Sendmail logs for every MAIL command; see parseFromLine.
+// "QUEUEID: <R>... User unknown" has no client address. Such lines are counted in rejectedRecipients until the summary
+// "QUEUEID: from=<S>, ... nrcpts=N, ... relay=RELAY", which Sendmail logs for every MAIL command; see parseFromLine.
 //
 // In "QUEUEID: to=<R>, ... relay=MX [IP], ..., stat=...", the relay is the destination.
 type sendmailParser struct {
 	*commonState
-	rejected      pendingTable // maps a queue ID to its rejected recipient count and dataAbortedFlag
-	processLogins pendingTable // maps a process to its authenticated user, if Options.Outgoing is set
+	rejectedRecipients pendingTable // maps a queue ID to its rejected recipient count and dataAbortedFlag
+	processLogins      pendingTable // maps a process to its authenticated user, if Options.Outgoing is set
 
 	lastPregreet repeatDetector
 }
 
-// dataAbortedFlag is added to the count of rejected recipients if the client disconnected in the middle of the message.
+// dataAbortedFlag is a bit in the stored count of rejected recipients. It is set if the client disconnected while
+// sending the message.
 const dataAbortedFlag = 1 << 19
 
 func (p *sendmailParser) parse(h *header, e *Event) bool {
@@ -38,7 +39,7 @@ func (p *sendmailParser) parse(h *header, e *Event) bool {
 	}
 	switch b[0] {
 	case 't':
-		if c, ok := cutPrefix(b, "to="); ok { // deliveries are the most common line
+		if c, ok := cutPrefix(b, "to="); ok { // delivery lines are the most common kind in a Sendmail log
 			return p.transit.enabled && p.parseDelivery(id, c, e)
 		}
 	case 'f':
@@ -108,7 +109,7 @@ func parseRelayPrefixedLine(b []byte, e *Event) bool {
 	case hasPrefix(c, ": probable open proxy: command="):
 		e.Kind = ProtocolError
 	case hasPrefix(c, ": ") && bytes.HasSuffix(c, []byte(" [rejected]")) && isAddressQueryCommand(c[2:]):
-		if e.Kind = ProtocolError; inTransaction(c[2:]) {
+		if e.Kind = ProtocolError; isTransactionCommand(c[2:]) {
 			e.Kind = Other
 		}
 	default:
@@ -126,12 +127,12 @@ func isAddressQueryCommand(b []byte) bool {
 // parsePregreet parses "commands from NAME [IP] ... due to pre-greeting traffic" and "server CMD from NAME [IP] due to
 // traffic before response".
 //
-// Sendmail does not log what the client sent, so isProbe cannot recognize Thunderbird's account wizard, which opens two
-// connections at once. The lines of one client within a second therefore count once.
+// Several such lines for one client within a second count as one. This protects Thunderbird's account wizard, which
+// opens two connections at once and cannot be recognized, because Sendmail does not log what the client sent.
 func (p *sendmailParser) parsePregreet(b []byte, e *Event) bool {
 	if c, ok := cutPrefix(b, "commands from "); ok {
 		c, ok = parseNameAndAddr(c, e)
-		if e.Kind = Pregreet; p.lastPregreet.repeats(e, 0) {
+		if e.Kind = Pregreet; p.lastPregreet.isRepeat(e, 0) {
 			e.Kind = Other
 		}
 		return ok && hasPrefix(c, " due to pre-greeting traffic")
@@ -153,7 +154,8 @@ func (p *sendmailParser) parsePregreet(b []byte, e *Event) bool {
 
 // ---- Client address
 
-// parseRelay parses RELAY at the start of b. The host name and ident contain no spaces or brackets.
+// parseRelay parses Sendmail's description of a client, "[ident@]NAME [IP]", at the start of b, and stores the address
+// in e.Source. The host name and ident must contain no spaces or brackets.
 func parseRelay(b []byte, e *Event) (rest []byte, ok bool) {
 	n := 0
 	for n < len(b) && n < 400 && b[n] > ' ' && b[n] != '[' && b[n] != ']' && b[n] != ',' && b[n] != '(' && b[n] != ')' {
@@ -180,11 +182,11 @@ func parseRelay(b []byte, e *Event) (rest []byte, ok bool) {
 	return c, true
 }
 
-// parseLeadingRelay parses a RELAY that is followed by client-controlled text. An ident with spaces and brackets could
-// imitate the address, so the line is ignored if another "@NAME [IP]" follows.
+// parseLeadingRelay parses a Sendmail client description that is followed by client-controlled text. A crafted ident
+// reply could imitate the address, so the line is ignored if another "@NAME [IP]" follows.
 //
-// Sendmail logs "ADDRESS... TEXT" for an email address that it rejects, normally with angle brackets. A line that could
-// be such a message without the brackets is also ignored.
+// A line that contains "... " is also ignored. Sendmail logs a rejected email address as "ADDRESS... TEXT", and an
+// address without angle brackets could imitate a client description.
 func parseLeadingRelay(b []byte, e *Event) (rest []byte, ok bool) {
 	rest, ok = parseRelay(b, e)
 	if !ok || len(rest) > maxUntruncatedLen || bytes.Contains(rest, []byte("... ")) {
@@ -262,7 +264,7 @@ func (p *sendmailParser) parseAuthFailure(b []byte, e *Event) bool {
 	}
 	e.Kind = AuthFailure
 	if _, reason, ok := bytes.Cut(head, []byte("): ")); ok {
-		if isAuthBackendError(reason) || passwordUnchecked(reason) || hasPrefix(reason, "no connection") || hasPrefix(reason, "can't connect") || hasPrefix(reason, "remote authentication server unavailable") {
+		if isAuthBackendError(reason) || failedBeforePasswordCheck(reason) || hasPrefix(reason, "no connection") || hasPrefix(reason, "can't connect") || hasPrefix(reason, "remote authentication server unavailable") {
 			e.Kind = Other
 			return true
 		}
@@ -318,10 +320,11 @@ func (p *sendmailParser) parseMessageRuleset(id, b []byte, e *Event) bool {
 	case e.Kind == UnknownRecipient:
 		e.User = p.recipientHash(to)
 	case e.Kind == RelayDenied:
-		e.User, e.SameMessage = p.relayRecipientHash(to, lastAtSign(to)), p.lastRelayDenied.repeats(e, p.queueKey(id))
+		e.User, e.SameMessage = p.relayRecipientHash(to, lastAtSign(to)), p.lastRelayDenied.isRepeat(e, p.queueKey(id))
 	}
 	if r, ok := cutPrefix(b, "check_rcpt, arg1=<"); ok && p.traps.match(untilClosingAngle(r)) {
-		p.addRejections(id, 0, 0, true, e) // the later from= line decides whether this is a spamtrap hit
+		// Only mark the message here. Its later from= line shows whether the sender is exempt from spamtraps.
+		p.addRejections(id, 0, 0, true, e)
 	}
 	return true
 }
@@ -373,24 +376,24 @@ func (p *sendmailParser) parseUnknownUser(h *header, id, b []byte, e *Event) boo
 
 func (p *sendmailParser) countRejectedRecipient(h *header, id, to []byte, e *Event) {
 	if p.traps.match(to) {
-		p.addRejections(id, h.count, 0, true, e)
+		p.addRejections(id, h.repeatCount, 0, true, e)
 	} else {
-		p.addRejections(id, h.count, p.recipientHash(to), false, e)
+		p.addRejections(id, h.repeatCount, p.recipientHash(to), false, e)
 	}
 }
 
-// addRejections adds n to the rejected recipients of a message. The recipient's hash is kept only while all recipients
-// are the same. trap indicates that the recipient is a spamtrap.
+// addRejections adds n to the number of rejected recipients of a message. The recipient's hash is kept only if every
+// rejection was for the same recipient. Set trap if the recipient is a spamtrap.
 func (p *sendmailParser) addRejections(id []byte, n int, rcptHash uint64, trap bool, e *Event) {
 	key, now := p.queueKey(id), e.Time.Unix()
-	if w := p.rejected.getUnexpired(key, now); w != nil {
-		n = min(n+w.count()%dataAbortedFlag, dataAbortedFlag-1)
+	if w := p.rejectedRecipients.getUnexpired(key, now); w != nil {
+		n = min(n+w.storedCount()%dataAbortedFlag, dataAbortedFlag-1)
 		trap = trap || w.submission
 		if w.recipientHash() != rcptHash {
 			rcptHash = 0
 		}
 	}
-	p.rejected.addRejectionCount(key, n, rcptHash, trap, now)
+	p.rejectedRecipients.addRejectionCount(key, n, rcptHash, trap, now)
 }
 
 // ---- Messages
@@ -403,9 +406,9 @@ func (p *sendmailParser) addRejections(id []byte, n int, rcptHash uint64, trap b
 // the event is UnknownRecipient with their count.
 func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
 	key, rejected, trap, rcptHash := p.queueKey(id), 0, false, uint64(0)
-	if w := p.rejected.getUnexpired(key, e.Time.Unix()); w != nil {
-		rejected, trap, rcptHash = w.count(), w.submission, w.recipientHash()
-		p.rejected.remove(key)
+	if w := p.rejectedRecipients.getUnexpired(key, e.Time.Unix()); w != nil {
+		rejected, trap, rcptHash = w.storedCount(), w.submission, w.recipientHash()
+		p.rejectedRecipients.remove(key)
 	}
 	head, ok := parseTrailingRelay(b, e)
 	if !ok {
@@ -420,10 +423,11 @@ func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
 		return false
 	}
 	accepted, tail := 0, head[i+len(marker):]
-	if bytes.LastIndex(head, marker) == i { // a second nrcpts= is forged, so nothing counts as accepted
+	// If nrcpts= occurs twice, the client has forged one of them, so no recipient counts as accepted.
+	if bytes.LastIndex(head, marker) == i {
 		accepted, tail = parseCount(tail)
 	}
-	// The text directly after the count is generated by Sendmail and cannot be forged.
+	// Sendmail itself writes the text directly after nrcpts=N, so a msgid field in that position cannot be forged.
 	hasMessage := accepted > 0 && rejected < dataAbortedFlag && hasPrefix(tail, ", msgid=")
 	rejected %= dataAbortedFlag
 	sender, _, ok := bytes.Cut(b, []byte(","))
@@ -504,10 +508,10 @@ func (p *sendmailParser) parseCollect(id, b []byte, e *Event) bool {
 		return false
 	}
 	key, n, trap := p.queueKey(id), 0, false
-	if w := p.rejected.getUnexpired(key, e.Time.Unix()); w != nil {
-		n, trap = w.count()%dataAbortedFlag, w.submission
+	if w := p.rejectedRecipients.getUnexpired(key, e.Time.Unix()); w != nil {
+		n, trap = w.storedCount()%dataAbortedFlag, w.submission
 	}
-	p.rejected.addRejectionCount(key, n+dataAbortedFlag, 0, trap, e.Time.Unix())
+	p.rejectedRecipients.addRejectionCount(key, n+dataAbortedFlag, 0, trap, e.Time.Unix())
 	if !ok {
 		return false
 	}
@@ -607,7 +611,7 @@ func (p *sendmailParser) recordDeliveryResult(w *pendingEntry, id, to []byte, n 
 	case hasPrefix(stat, "Deferred"), bytes.Contains(b[:len(b)-len(stat)], []byte(", dsn=4.")):
 		result = Deferred
 	}
-	if p.recordOutgoing(w, id, to, result, e.Time); p.hasOutgoing {
-		p.outgoingState.current.Count = n
+	if p.recordOutgoing(w, id, to, result, e.Time); p.lineHasOutgoing {
+		p.outgoingState.currentResult.Count = n
 	}
 }

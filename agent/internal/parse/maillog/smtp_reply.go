@@ -2,13 +2,14 @@ package maillog
 
 import "bytes"
 
-// classifyPostfixReply returns the event kind for r, the REPLY in "reject: CMD from CLIENT: REPLY; from=<S> ...".
-// content is set if the message content rather than the envelope was rejected. The source is already known, so crafted
-// text can at worst hide one of the client's own offences. That gains nothing, because a dictionary attack needs
-// realistic recipients.
+// classifyPostfixReply returns the event kind for the SMTP reply in a Postfix rejection, "reject: CMD from CLIENT:
+// REPLY; from=<S> ...". The content argument is true if the message content rather than the envelope was rejected.
+//
+// The client's address has already been parsed, so crafted text can at worst hide one of the client's own offences.
+// That does not help a dictionary attack, which must use realistic recipient addresses.
 func classifyPostfixReply(r []byte, content bool) Kind {
 	rc, text := splitReply(r)
-	text, ok := skipEcho(text)
+	text, ok := skipEchoedInput(text)
 	if !ok {
 		return classifyAmbiguousReply(rc, text)
 	}
@@ -52,7 +53,9 @@ func classifyPostfixReply(r []byte, content bool) Kind {
 		return ProtocolError
 	}
 	if i := bytes.Index(text, []byte("Error: too m")); i >= 0 && bytes.Contains(text[i:], []byte(" from ")) {
-		return RateLimit // without "from", the limit is on the recipients of one message
+		// Postfix's per-client limits include "from CLIENT". A similar error without it is about the recipients of one
+		// message.
+		return RateLimit
 	}
 	if rc.subject == '3' {
 		return Other
@@ -74,9 +77,9 @@ func isBlockedUsingReply(text []byte) bool {
 	return false
 }
 
-// classifyAmbiguousReply classifies a rejection in which the end of the echoed client input is uncertain, so that a "<"
-// in a local part does not evade detection. The status code comes from the server. The text may be forged, but that can
-// only misclassify the client's own offence.
+// classifyAmbiguousReply classifies a Postfix rejection in which the end of the quoted client input cannot be found,
+// for example because a local part contains "<". It relies mainly on the status code, which the client cannot forge, so
+// that such addresses do not evade detection. Forged text can only misclassify the client's own offence.
 func classifyAmbiguousReply(rc replyCode, text []byte) Kind {
 	switch {
 	case rc.permanent && rc.subject == '1' && rc.detail == '1':
@@ -108,10 +111,10 @@ func classifyRecipientRejection(reason []byte, rc replyCode) Kind {
 	return Other
 }
 
-// verificationFoundNoMailbox reports whether recipient verification failed because the mailbox does not exist. text is
-// "host H[A] said: 550 5.1.1 ... (in reply to RCPT TO command)" or a local delivery error. This result is final even if
-// the local reply is 450 (reject_unverified_recipient). Other failures are local problems: the backend denies relaying,
-// requires TLS or cannot be found.
+// verificationFoundNoMailbox reports whether Postfix's recipient verification failed because the mailbox does not
+// exist. The text is "host H[A] said: 550 5.1.1 ... (in reply to RCPT TO command)" or a local delivery error. A missing
+// mailbox counts even if Postfix replied to the client with 450 (reject_unverified_recipient). Other failures are local
+// problems, such as a backend that denies relaying, requires TLS or cannot be found.
 func verificationFoundNoMailbox(text []byte) bool {
 	_, remoteReply, ok := bytes.Cut(text, []byte(" said: "))
 	if !ok {
@@ -130,7 +133,7 @@ func isUnknownRecipientReply(remoteReply []byte) bool {
 	if rc.subject == '1' && rc.detail == '1' || hasPrefix(remoteReply[4:], "5.1.10 ") {
 		return true
 	}
-	text, _ = skipEcho(text)
+	text, _ = skipEchoedInput(text)
 	return mentionsUnknownRecipient(text, true)
 }
 
@@ -141,7 +144,8 @@ func mentionsUnknownRecipient(text []byte, permanent bool) bool {
 }
 
 var (
-	unknownUserPhrases          = []string{"user unknown", "unknown user", "no such user"} // these phrases also count in a 4xx reply
+	// unknownUserPhrases indicate an unknown recipient even in a temporary (4xx) reply.
+	unknownUserPhrases          = []string{"user unknown", "unknown user", "no such user"}
 	permanentUnknownUserPhrases = []string{"recipient address unknown", "unknown recipient", "recipient unknown", "invalid recipient", "no such recipient", "no such address",
 		"no such mailbox", "no mailbox here", "mailbox not found", "user not found", "mailbox does not exist", "user does not exist",
 		"user doesn't exist", "recipient does not exist", "account does not exist", "recipient not found", "account that you tried to reach does not exist"}
@@ -204,7 +208,7 @@ func mentionsSpam(text []byte) bool {
 // A replyCode holds the relevant parts of an SMTP reply code and enhanced status code, "NNN D.S.N".
 type replyCode struct {
 	permanent       bool // the code is 5xx, or 5.x.x if there is no three-digit code
-	subject, detail byte // second and third part of the enhanced status code, if one digit each
+	subject, detail byte // S and N of the enhanced status code D.S.N; 0 unless a single digit
 }
 
 // splitReply splits "NNN [D.S.N ]text" or "[D.S.N ]text" into its codes and text.
@@ -246,11 +250,13 @@ func hasSimpleReplyCode(b []byte) bool {
 	return len(b) > 10 && matchesLayout(b, "000 0.0.0 ")
 }
 
-// skipEcho skips the echoed client input, "<input>: ", at the start of b. The input may contain angle brackets, and
-// quoted strings with any byte. If it is unterminated, skipEcho returns b and false.
-func skipEcho(b []byte) ([]byte, bool) {
+// skipEchoedInput skips the client input that an SMTP reply quotes at its start, as in "<input>: ". The input may
+// contain angle brackets, and quoted strings with any byte. If it is unterminated, the result is b and false.
+func skipEchoedInput(b []byte) ([]byte, bool) {
 	if len(b) == 0 || b[0] != '<' {
-		c, _ := cutPrefix(b, ": ") // lines copied from a web page may have lost "<input>" as an HTML tag
+		// A log line copied from a web page may have lost "<input>", which looks like an HTML tag, leaving only the
+		// colon.
+		c, _ := cutPrefix(b, ": ")
 		return c, true
 	}
 	depth, quoted := 0, false

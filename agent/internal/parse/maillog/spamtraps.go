@@ -14,7 +14,8 @@ const MaxTraps = 100_000
 // maxRecipientLen is the longest address that is looked up. RFC 5321 allows 64 + 1 + 255 bytes.
 const maxRecipientLen = 320
 
-// maxSubaddressDelimiters is the number of + and - delimiters in a local part that a spamtrap lookup tries.
+// maxSubaddressDelimiters limits how many + and - characters of a local part are tried as the start of a subaddress tag
+// when looking for a spamtrap.
 const maxSubaddressDelimiters = 8
 
 // Traps is a set of spamtraps, which are addresses that no legitimate sender uses. All entries must be added before
@@ -126,7 +127,7 @@ func (t *Traps) match(a []byte) bool {
 	return t.matchAt(a, lastAtSign(a))
 }
 
-// matchAt is like match for an address whose last @ is at index at.
+// matchAt is like match, but the caller passes the index of the address's last @.
 func (t *Traps) matchAt(a []byte, at int) bool {
 	if at <= 0 || len(a) > maxRecipientLen {
 		return false
@@ -149,7 +150,8 @@ func (t *Traps) matchAt(a []byte, at int) bool {
 }
 
 func (t *Traps) contains(local, domain []byte) bool {
-	// buf holds local@domain, and short holds the address with a shortened local part.
+	// buf holds the lower-case local@domain. short holds the same address with its subaddress tag removed or replaced
+	// by a wildcard.
 	var buf, short [maxRecipientLen + 2]byte
 	n := copyLower(buf[:], local)
 	buf[n] = '@'
@@ -215,14 +217,14 @@ func (t *Traps) matchAfterMarker(b, marker []byte) bool {
 	}
 }
 
-// matchAnyRecipient reports whether to, whose last @ is at index at, or any address after " to=<" in rest is a
-// spamtrap.
+// matchAnyRecipient reports whether the recipient address to is a spamtrap, or any address that follows " to=<" in the
+// rest of the line is. The at argument is the index of the last @ in the recipient.
 func (t *Traps) matchAnyRecipient(to []byte, at int, rest []byte) bool {
 	if t.matchAt(to, at) {
 		return true
 	}
-	i := bytes.Index(rest, toMarker)
-	return i >= 0 && t.matchAfterMarker(rest[i:], toMarker)
+	i := bytes.Index(rest, recipientMarker)
+	return i >= 0 && t.matchAfterMarker(rest[i:], recipientMarker)
 }
 
 // matchList reports whether a space- or comma-separated list of addresses contains a spamtrap.
@@ -260,7 +262,7 @@ func isAutomatedSender(sender []byte) bool {
 
 var (
 	postfixFromMarker      = []byte("; from=<")
-	toMarker               = []byte(" to=<")
+	recipientMarker        = []byte(" to=<")
 	courierToMarker        = []byte(",to=<")
 	eximRejectedRcptMarker = []byte("rejected RCPT <")
 	eximAcceptedRcptMarker = []byte("> RCPT <")

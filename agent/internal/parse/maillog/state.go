@@ -41,9 +41,9 @@ const (
 	maxStreamNameLen    = 4096
 )
 
-// maxSavedTransitSeconds is the maximum age of an in-transit message that is saved. Sendmail and Courier do not log
-// when a message has reached all recipients, so saving half an hour of a busy server's messages would write megabytes
-// every second.
+// maxSavedTransitSeconds is the maximum age of an accepted, undelivered message that is included in the saved state.
+// Sendmail and Courier do not log when a message has reached all recipients, so their entries stay for half an hour.
+// Saving all of them on a busy server would write megabytes every second.
 const maxSavedTransitSeconds = 60
 
 var errInvalidState = errors.New("not a table of pending queue ids")
@@ -51,7 +51,7 @@ var errInvalidState = errors.New("not a table of pending queue ids")
 // pendingTables returns the tables that are saved. Their indexes are part of the state format, so the order must never
 // change.
 func (p *Parser) pendingTables() [6]*pendingTable {
-	return [...]*pendingTable{&p.postfix.accepted, &p.opensmtpd.sessions, &p.sendmail.rejected, &p.transit.pendingTable, &p.exim.fileDuplicates, &p.formats.sessions}
+	return [...]*pendingTable{&p.postfix.clientsByQueueID, &p.opensmtpd.sessions, &p.sendmail.rejectedRecipients, &p.transit.pendingTable, &p.exim.fileDuplicates, &p.formats.sessions}
 }
 
 // MarshalState encodes the state that later lines may depend on. It should be stored together with the log checkpoints.
@@ -68,7 +68,7 @@ func (p *Parser) MarshalState() []byte {
 	for n, t := range p.pendingTables() {
 		for i := range t.ring {
 			w := &t.ring[(t.head+i)%len(t.ring)]
-			if w.key == 0 || t.newestTime-w.addedAt > t.maxAge || t == &p.transit.pendingTable && t.newestTime-w.addedAt > maxSavedTransitSeconds || w.senderKind == ByProgram {
+			if w.key == 0 || t.newestEntryTime-w.addedAt > t.maxAge || t == &p.transit.pendingTable && t.newestEntryTime-w.addedAt > maxSavedTransitSeconds || w.senderKind == ByProgram {
 				continue
 			}
 			b = binary.LittleEndian.AppendUint64(b, w.key)
@@ -128,7 +128,7 @@ func (p *Parser) RestoreState(b []byte) error {
 	for _, t := range tables {
 		clear(t.ring)
 		clear(t.index)
-		t.head, t.liveCount, t.newestTime = 0, 0, 0
+		t.head, t.liveCount, t.newestEntryTime = 0, 0, 0
 	}
 	for e := b; len(e) > 0; e = e[stateEntrySize:] {
 		i := e[32] &^ entryFlagMask >> 1
@@ -144,7 +144,8 @@ func (p *Parser) RestoreState(b []byte) error {
 
 func (p *Parser) seedCheck() uint64 { return mix64(p.seed + 0x6d787368) }
 
-// savedState holds the four decoded lists that follow the table entries.
+// savedState holds the decoded parser state other than the pending tables: failed logins, Exim duplicates and the last
+// event of each log.
 type savedState struct {
 	logins     loginDeduplicator
 	duplicates duplicateFilter
@@ -188,7 +189,8 @@ func (p *Parser) appendState(b []byte) []byte {
 	}
 	sort.Strings(names)
 	for _, name := range names {
-		if s := p.streams.byName[name]; s.lastEvent.Kind != None && s.lastEvent.Kind < OutboundDelivery && len(name) <= maxStreamNameLen { // release 0.1.0 rejects a state with newer kinds
+		// Omit event kinds that release 0.1.0 does not know, because it would reject the whole state after a downgrade.
+		if s := p.streams.byName[name]; s.lastEvent.Kind != None && s.lastEvent.Kind < OutboundDelivery && len(name) <= maxStreamNameLen {
 			b = appendStream(b, name, s)
 			n++
 		}

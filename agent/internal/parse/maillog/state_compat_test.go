@@ -31,10 +31,10 @@ var afterRestart = []struct{ line, want string }{
 	{`Mar  2 10:00:01 mx dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<joe>, method=PLAIN, rip=192.0.2.6, lip=192.0.2.25`, "other 192.0.2.6"},
 }
 
-// TestStateFromRelease010RoundTrips checks that a state written by release 0.1.0 is fully restored and encodes to the
-// same bytes. testdata/pending-0.1.0.hex is that release's state after beforeRestart, with the same options and log
-// name.
-func TestStateFromRelease010RoundTrips(t *testing.T) {
+// TestSavedStateFromFirstReleaseRoundTrips checks that a state written by release 0.1.0 is fully restored and encodes
+// to the same bytes. testdata/pending-0.1.0.hex is that release's state after beforeRestart, with the same options and
+// log name.
+func TestSavedStateFromFirstReleaseRoundTrips(t *testing.T) {
 	text, err := os.ReadFile("testdata/pending-0.1.0.hex")
 	if err != nil {
 		t.Fatal(err)
@@ -94,9 +94,9 @@ func TestOutgoingSendersSurviveRestart(t *testing.T) {
 	}
 }
 
-// TestStateOmitsKindsUnknownToRelease010 guards downgrades, because 0.1.0 rejects the whole state if a log's last event
-// has an unknown kind.
-func TestStateOmitsKindsUnknownToRelease010(t *testing.T) {
+// TestSavedStateOmitsEventKindsUnknownToFirstRelease guards downgrades, because 0.1.0 rejects the whole state if a
+// log's last event has an unknown kind.
+func TestSavedStateOmitsEventKindsUnknownToFirstRelease(t *testing.T) {
 	p := New(Options{Seed: 7, Recipients: true})
 	p.SwitchLog("main", Auto)
 	var e Event

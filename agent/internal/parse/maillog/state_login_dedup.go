@@ -8,17 +8,17 @@ import (
 	"slices"
 )
 
-// A loginReporter is a program that logs failed logins. Up to four log the same failure, which must count once:
-// Dovecot's auth process, its worker, PAM, and the server that the client connected to (Postfix, Exim or a Dovecot
-// login process).
+// A loginReporter is a program that logs failed logins. Up to four programs may log the same failure, which must count
+// only once: Dovecot's auth process, its worker, PAM, and the server that the client connected to (Postfix, Exim or a
+// Dovecot login process).
 //
 // Each reporter writes at most one line per failure, or one summary per session, and not always with the same user
-// name. The number of failures of a source is therefore the maximum over all reporters. A line counts only by the
-// amount that it puts its reporter ahead of the others, so the order of the lines does not matter.
+// name. A source's number of failures is therefore the highest count of any one reporter. A line is counted only to the
+// extent that it raises this maximum, so the order of the lines does not matter.
 //
-// Two servers never log the same login, so all servers form one reporter. A reporter may query several databases for
-// one login and log a line for each, so a failure of the same user in another database within one second does not
-// count.
+// Two servers never log the same login, so all servers are treated as one reporter. A reporter may query several
+// password databases for one login and log a line for each. A failure of the same user in another database within one
+// second is therefore not counted.
 //
 // A few failures can be missed if a source fails on two servers at once and only one of them uses Dovecot. A failure
 // can count twice if more than maxLoginSources other sources fail between its lines, if the lines are more than
@@ -40,23 +40,29 @@ const (
 )
 
 const (
-	maxLoginSources    = 4096
-	loginWindowSeconds = 200 // a session that fails to log in is closed after 180 seconds
+	maxLoginSources = 4096
+	// loginWindowSeconds is the longest time between two log lines about the same failed login. It exceeds the 180
+	// seconds after which a session without a login is closed.
+	loginWindowSeconds = 200
 )
 
 // loginDeduplicator tracks the sources of recent failed logins, so that each failure counts once. It holds at least the
 // last maxLoginSources sources and at most twice as many. Each source has its own entry, so an attacker with a few
 // hundred addresses cannot evict another source.
 type loginDeduplicator struct {
-	seed              maphash.Seed
-	current, previous loginGeneration // allocated on first use; current replaces previous when it is full
-	lastEntry         *loginEntry     // most recently used entry, which the next lookup usually needs
+	seed maphash.Seed
+	// current and previous are allocated on first use. When current is full, it replaces previous and starts empty.
+	current, previous loginGeneration
+	lastEntry         *loginEntry // most recently used entry, which the next lookup usually needs
 }
 
-// A loginGeneration is a hash table of up to maxLoginSources sources. Unlike a map, it allows updates in place; copying
-// entries out of a map and back took half of the time spent on a failed login.
+// A loginGeneration is a hash table of up to maxLoginSources sources with recent failed logins. Unlike a Go map, it
+// allows updates in place. With a map, copying entries out and back took half of the time needed to parse a failed
+// login.
 type loginGeneration struct {
-	index   []uint16 // hash slots holding a list index + 1, or 0 if free; at most half are used
+	// index is an open-addressing table that is at most half full. A slot holds a position in entries plus one, or 0 if
+	// free.
+	index   []uint16
 	entries []loginEntry
 }
 
@@ -67,17 +73,20 @@ type loginEntry struct {
 
 // loginFailures is the recent failed-login state of one source.
 type loginFailures struct {
-	lastCountedAt   int64                             // Unix time of the last counted failure
-	expectedReports [numReporters]uint16              // per reporter, counted failures that it has not logged yet
-	lastDBFailure   [numReporters - 1]databaseFailure // most recent failure from each reporter except the server
-	// reportedCount is the number of recent failures for which Postfix logged a line, most recently at reportedAt; see
-	// countUnreported.
+	lastCountedAt int64 // Unix time of the last counted failure
+	// expectedReports holds, for each logging program, the number of already counted failures that it has yet to log.
+	expectedReports [numReporters]uint16
+	// lastDBFailure holds the most recent password database failure logged by Dovecot's auth process, its worker and
+	// PAM.
+	lastDBFailure [numReporters - 1]databaseFailure
+	// reportedCount is the number of recent failed logins that had their own Postfix log line. countUnreported
+	// subtracts it from the total in a disconnect line.
 	reportedCount uint16
 	unnamedCount  uint16 // failures that were counted without a login name
 	reportedAt    int64
 }
 
-// databaseFailure is the most recent failure logged by a reporter that queries password databases.
+// A databaseFailure is a login that one password database rejected, as logged by Dovecot or PAM.
 type databaseFailure struct {
 	user     uint64 // hash of the login name; 0 if there is none
 	failedAt int64
@@ -92,7 +101,7 @@ func (t *loginDeduplicator) deduplicate(h *header, e *Event) {
 	if e.MTA == Postfix {
 		l.recordReported(e.Count, now)
 	}
-	n := l.countNew(h, e.User, e.Count, now)
+	n := l.countNewFailures(h, e.User, e.Count, now)
 	if n > 0 {
 		if e.Count = n; e.Login == nil {
 			l.unnamedCount = uint16(min(int(l.unnamedCount)+n, math.MaxUint16))
@@ -111,7 +120,8 @@ func (t *loginDeduplicator) deduplicate(h *header, e *Event) {
 // maxSessionSeconds is how long a session may last after a failed login.
 const maxSessionSeconds = 3600
 
-// recordReported records that Postfix logged a line for n failures, whether or not they were counted.
+// recordReported records that n failed logins had their own Postfix log line, so that the session's disconnect line
+// does not count them again.
 func (l *loginFailures) recordReported(n int, now int64) {
 	if now-l.reportedAt > maxSessionSeconds {
 		l.reportedCount = 0
@@ -147,7 +157,7 @@ func (l *loginFailures) countUnreported(n int, now int64) int {
 	return n - known
 }
 
-func (l *loginFailures) countNew(h *header, user uint64, n int, now int64) int {
+func (l *loginFailures) countNewFailures(h *header, user uint64, n int, now int64) int {
 	if d := now - l.lastCountedAt; d > loginWindowSeconds || d < -loginWindowSeconds {
 		*l = loginFailures{lastCountedAt: now, reportedCount: l.reportedCount, reportedAt: l.reportedAt}
 	}
@@ -205,7 +215,8 @@ func (t *loginDeduplicator) lazyInit() {
 	}
 }
 
-// find returns the index slot i for a source and its position at in the list. at is -1 if the source is absent.
+// find looks up a source address. It returns the hash table slot, and the position in g.entries or -1 if the source is
+// absent.
 func (g *loginGeneration) find(h uint64, addr [16]byte) (i, at int) {
 	for i = int(h % (2 * maxLoginSources)); g.index[i] != 0; i = (i + 1) % (2 * maxLoginSources) {
 		if at = int(g.index[i]) - 1; g.entries[at].addr == addr {
@@ -215,15 +226,16 @@ func (g *loginGeneration) find(h uint64, addr [16]byte) (i, at int) {
 	return i, -1
 }
 
-// add inserts a new source at index slot i and returns its position in the list.
+// add inserts a new source into hash table slot i, and returns its position in g.entries.
 func (g *loginGeneration) add(i int, addr [16]byte, l loginFailures) int {
 	g.entries = append(g.entries, loginEntry{addr, l})
 	g.index[i] = uint16(len(g.entries))
 	return len(g.entries) - 1
 }
 
-// restore adds a saved source to the previous or current generation. The reported count is not saved, so all failures
-// in its open sessions are treated as already reported.
+// restore adds a source from the saved state to the previous table if old is true, and otherwise to the current one.
+// The saved state lacks reportedCount, so all failures in the source's open sessions are assumed to have had their own
+// log line.
 func (t *loginDeduplicator) restore(old bool, addr [16]byte, l loginFailures) {
 	t.lazyInit()
 	l.reportedCount, l.reportedAt = math.MaxUint16, l.lastCountedAt
@@ -238,8 +250,8 @@ func (t *loginDeduplicator) restore(old bool, addr [16]byte, l loginFailures) {
 	}
 }
 
-// forEach calls f for each source that failed within the window, in the previous generation if old is set and otherwise
-// in the current one. It sorts by address so that the encoded state is deterministic.
+// forEach calls f for each source with a failed login in the last loginWindowSeconds. It visits the previous table if
+// old is true, and otherwise the current one. It sorts by address so that the encoded state is deterministic.
 func (t *loginDeduplicator) forEach(old bool, f func([16]byte, *loginFailures)) {
 	newest := int64(0)
 	for i := range t.current.entries {

@@ -9,13 +9,13 @@ import (
 // it. It is a ring buffer in insertion order with a hash index. It grows on demand up to maxEntries, after which each
 // new entry evicts the oldest.
 type pendingTable struct {
-	maxEntries int
-	ring       []pendingEntry // allocated on first use
-	index      []uint32       // open-addressing hash table of ring position + 1; 0 is a free slot
-	head       int            // ring position of the next insertion
-	liveCount  int            // number of entries in use
-	maxAge     int64          // lifetime of an entry in seconds
-	newestTime int64          // Unix time of the newest entry added
+	maxEntries      int
+	ring            []pendingEntry // allocated on first use
+	index           []uint32       // open-addressing hash table of ring position + 1; 0 is a free slot
+	head            int            // ring position of the next insertion
+	liveCount       int            // number of entries in use
+	maxAge          int64          // lifetime of an entry in seconds
+	newestEntryTime int64          // Unix time of the newest entry added
 }
 
 // initialRingSize is small so that the ring of a quiet server fits in the CPU cache.
@@ -25,10 +25,10 @@ type pendingEntry struct {
 	key     uint64 // 0 marks an unused entry
 	addr    [16]byte
 	addedAt int64 // Unix time at which the entry was added
-	// submission is set for a submission service or an authenticated client. In sendmailParser.rejected, it instead
-	// means that a recipient is a spamtrap.
+	// submission is set for a submission service or an authenticated client. In sendmailParser.rejectedRecipients, it
+	// instead means that a recipient is a spamtrap.
 	submission bool
-	loginOnMX  bool // see Event.loginOnMX; not included in the saved state
+	loginOnMX  bool // the client authenticated on port 25 or an unknown port; not persisted
 	// The remaining fields describe the message rather than its client.
 	trapExempt      bool       // spamtraps do not count, because the sender is authenticated or automated
 	singleRecipient bool       // the message has exactly one recipient
@@ -91,9 +91,9 @@ func (t *pendingTable) add(key uint64, a netip.Addr, at int64, sub bool) *pendin
 	if t.index == nil {
 		t.resize(min(t.maxEntries, initialRingSize))
 	}
-	t.newestTime = max(t.newestTime, at)
+	t.newestEntryTime = max(t.newestEntryTime, at)
 	slot, moved := t.find(key)
-	if moved { // the queue ID was reused, so the old message never arrived
+	if moved { // the queue ID was reused, so replace the entry of the abandoned message
 		t.deleteSlot(slot)
 	}
 	if t.ring[t.head].key != 0 { // the oldest entry is still in use
@@ -159,11 +159,11 @@ func (t *pendingTable) getUnexpired(key uint64, now int64) *pendingEntry {
 	return w
 }
 
-// Some tables store numbers in the address field. addRejectionCount stores a count and a hash, and addCountPair stores
-// two numbers.
+// Some pending tables reuse the 16-byte address field of an entry to store numbers. addRejectionCount stores a count
+// and a recipient hash there, and addCountPair stores two numbers.
 
-// count returns the first number stored in the address field.
-func (w *pendingEntry) count() int { return int(binary.LittleEndian.Uint32(w.addr[:])) }
+// storedCount returns the count that addRejectionCount or addCountPair stored in the entry's address field.
+func (w *pendingEntry) storedCount() int { return int(binary.LittleEndian.Uint32(w.addr[:])) }
 
 // recipientHash returns the hash stored by addRejectionCount.
 func (w *pendingEntry) recipientHash() uint64 { return binary.LittleEndian.Uint64(w.addr[8:]) }
@@ -183,7 +183,7 @@ func (t *pendingTable) addCountPair(key uint64, n int, m uint32, at int64) {
 }
 
 func (w *pendingEntry) countPair() (int, uint32) {
-	return w.count(), binary.LittleEndian.Uint32(w.addr[4:])
+	return w.storedCount(), binary.LittleEndian.Uint32(w.addr[4:])
 }
 
 func (w *pendingEntry) setCountPair(n int, m uint32) {

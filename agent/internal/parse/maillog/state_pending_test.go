@@ -40,8 +40,8 @@ func TestPendingTableEvictsOldestAndExpired(t *testing.T) {
 	}
 }
 
-// TestPendingTableAgreesWithMap applies many random insertions and removals of a few keys to both.
-func TestPendingTableAgreesWithMap(t *testing.T) {
+// TestPendingTableMatchesMapImplementation applies many random insertions and removals of a few keys to both.
+func TestPendingTableMatchesMapImplementation(t *testing.T) {
 	var tab pendingTable
 	tab.init(64, 1000)
 	model, x := map[uint64]netip.Addr{}, uint64(1)

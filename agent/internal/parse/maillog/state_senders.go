@@ -1,8 +1,8 @@
 package maillog
 
-// senderNameTable stores the names of recent senders, because delivery lines do not contain them. It is a hash table
-// that grows up to maxSenderNames. After that, a new name evicts another, whose in-transit messages lose their sender
-// name.
+// senderNameTable maps hashes to the names of recent local senders, because delivery lines do not contain the names. It
+// is a hash table that grows up to maxSenderNames. After that, a new name evicts an older one, and the undelivered
+// messages of the evicted sender are reported without a name.
 type senderNameTable struct {
 	slots []senderName
 }

@@ -5,30 +5,32 @@ import (
 	"strings"
 )
 
-// The state format of release 0.1.0 has no field for a message's sender, and that release rejects additional data. It
-// does accept any log name, however. Senders are therefore encoded in the names of dummy logs, after senderRecordPrefix
-// and a one-byte sequence number. Each message has this record:
+// This file saves the senders of pending messages in a way that release 0.1.0 can still read. That release's state
+// format has no field for a sender and rejects additional data, but it accepts any log name. The senders are therefore
+// encoded in the names of dummy logs, after senderRecordPrefix and a one-byte sequence number. Each message has this
+// record:
 //
 //	key (8), sender kind (1), sender hash (4), name length (1), name
 //
-// An older release preserves the dummy logs. If a newer release reads them again later, their keys no longer match any
-// message.
+// An older release preserves the dummy logs. That is harmless after a later upgrade, because their keys no longer match
+// any message.
 const (
 	senderRecordPrefix = "\x00writers"
 	senderRecordSize   = 8 + 1 + 4 + 1
 	maxSenderChunks    = 200 // maximum number of dummy logs, enough for a few thousand messages
 )
 
-// encodeSenders returns the dummy log names that encode the senders of pending messages.
+// encodeSenders encodes the senders of pending messages as a list of strings. They are saved as the names of dummy
+// logs, for compatibility with the state format of release 0.1.0.
 func (p *Parser) encodeSenders() (names []string) {
 	if !p.outgoingState.enabled {
 		return nil
 	}
 	var b []byte
-	for _, t := range []*pendingTable{&p.postfix.accepted, &p.transit.pendingTable} {
+	for _, t := range []*pendingTable{&p.postfix.clientsByQueueID, &p.transit.pendingTable} {
 		for i := range t.ring {
 			w := &t.ring[(t.head+i)%len(t.ring)]
-			if w.key == 0 || w.senderKind == ExternalSender || w.senderKind == ByProgram || t.newestTime-w.addedAt > maxSavedTransitSeconds {
+			if w.key == 0 || w.senderKind == ExternalSender || w.senderKind == ByProgram || t.newestEntryTime-w.addedAt > maxSavedTransitSeconds {
 				continue
 			}
 			name := p.outgoingState.senderNames.lookup(w.senderHash)
@@ -52,7 +54,8 @@ func (p *Parser) encodeSenders() (names []string) {
 	return names
 }
 
-// restoreSenders decodes a log name made by encodeSenders. It returns false for the name of a real log.
+// restoreSenders restores the senders of pending messages from a dummy log name that encodeSenders produced. It returns
+// false for the name of a real log.
 func (p *Parser) restoreSenders(log string) bool {
 	log, ok := strings.CutPrefix(log, senderRecordPrefix)
 	if !ok || len(log) == 0 {
@@ -62,7 +65,7 @@ func (p *Parser) restoreSenders(log string) bool {
 		key, from, senderHash := binary.LittleEndian.Uint64(b), SenderKind(b[8]), binary.LittleEndian.Uint32(b[9:])
 		name := b[senderRecordSize : senderRecordSize+int(b[senderRecordSize-1])]
 		b = b[senderRecordSize+len(name):]
-		for _, t := range []*pendingTable{&p.postfix.accepted, &p.transit.pendingTable} {
+		for _, t := range []*pendingTable{&p.postfix.clientsByQueueID, &p.transit.pendingTable} {
 			if w := t.get(key); w != nil && p.outgoingState.enabled && (from == ByLogin || from == ByAddress) {
 				w.senderKind, w.senderHash = from, senderHash
 				if from == ByLogin {

@@ -11,15 +11,18 @@ type logStreams struct {
 
 // A logStream is the state of one log that its next line may depend on.
 type logStream struct {
-	id             uint32          // hash of the log's name
-	mta            MTA             // server whose lines are parsed in this log
-	lastEvent      Event           // event to use for "last message repeated"; Kind is None if there is none
-	lastReport     loginReport     // reporter of lastEvent, if it was a failed login
+	id  uint32 // hash of the log's name
+	mta MTA    // server whose lines are parsed in this log
+	// lastEvent is the event that a "last message repeated" line refers to. Its Kind is None if there is no such event.
+	lastEvent      Event
+	lastReport     loginReport     // program that logged the last event, if that was a failed login
 	lastHost       uint64          // hash of the host that logged lastEvent; 0 if unknown
 	lastLogin      []byte          // copy of the login name of lastEvent
 	patterns       format.Patterns // user-defined patterns, if this is a program's own log file
 	untrustedBytes int             // number of upcoming bytes that a local user may have forged
-	maybeSplit     bool            // the last line given to a format was so long that the next may be its remainder
+	// lastLineMaybeSplit means that the previous line was long enough for the logger to have split it, so the next line
+	// may be its remainder. It is used only for user-defined formats.
+	lastLineMaybeSplit bool
 }
 
 // maxStreams is the maximum number of logs whose state is kept.

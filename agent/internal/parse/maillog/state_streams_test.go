@@ -56,7 +56,7 @@ func TestFailedLoginInTwoLogsCountsOnce(t *testing.T) {
 	}
 }
 
-func TestRepeatedLineRefersToSameLog(t *testing.T) {
+func TestRepeatNoticeAppliesToPreviousLineOfSameLog(t *testing.T) {
 	p := New(Options{Seed: 7})
 	feedLog(t, p, "a", postfixReject)
 	if n := feedLog(t, p, "b", repeated4); len(n) != 0 {
@@ -126,7 +126,7 @@ func TestLogStreamTableIsBounded(t *testing.T) {
 	}
 }
 
-func TestSwitchDoesNotAllocate(t *testing.T) {
+func TestSwitchLogDoesNotAllocate(t *testing.T) {
 	p := New(Options{Seed: 7, MultipleLogs: true})
 	feedLog(t, p, "a", eximUnknown, failedAuth)
 	feedLog(t, p, "b", eximUnknown, failedAuth)

@@ -112,7 +112,7 @@ func TestEximMessageIDLenAgreesWithRegexp(t *testing.T) {
 	}
 }
 
-func TestFailedLoginTableAgreesWithMaps(t *testing.T) {
+func TestFailedLoginTableMatchesMapImplementation(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(19, 20))
 	var got loginDeduplicator
 	current, previous := map[[16]byte]loginFailures{}, map[[16]byte]loginFailures{}

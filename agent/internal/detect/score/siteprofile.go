@@ -12,27 +12,33 @@ import (
 // A siteProfile holds what the scorer has learned about the protected site: its recipients, where its legitimate mail
 // comes from, and which blocks would cause collateral damage.
 type siteProfile struct {
-	keys             keyCodec
-	recipients       recentSet // local recipients and domains with recent mail; rejecting them is not a guess
-	legitimate       recentSet // networks, IPv6 addresses and login names; see recordLegitimate
-	rejected         recentSet // failed login names and recipients of bounces; see recordReject
+	keys keyCodec
+	// recipients holds the local recipients and domains that recently received mail. If the MTA rejects one of them,
+	// the client is not penalized.
+	recipients recentSet
+	// legitimateClients holds the networks, IPv6 addresses and login names that were seen in accepted mail or
+	// successful logins.
+	legitimateClients recentSet
+	// rejectedNames holds the login names that failed and the unknown recipients of bounces, each combined with the
+	// client.
+	rejectedNames    recentSet
 	formerRecipients recentSet // nonexistent recipients and domains that trusted senders still use
 	volume           mailVolume
 	sharedAddrs      sharedAddrTable
-	ownMXs           map[key]netip.Addr // MX hosts of the local domains; see SetOwnMX
-	correspondents   correspondents
+	localMXHosts     map[sourceKey]netip.Addr // MX hosts of the local domains; see SetOwnMX
+	correspondents   correspondentTracker
 	notices          noticeTracker
 }
 
 func (s *siteProfile) init(k keyCodec) {
 	s.keys, s.volume.keys, s.sharedAddrs.keys = k, k, k
-	s.recipients.keyTag, s.legitimate.keyTag, s.formerRecipients.keyTag, s.correspondents.progress.keyTag = 'r', 'm', 'f', 'w'
-	s.rejected.keyTag = 'l'
+	s.recipients.keyTag, s.legitimateClients.keyTag, s.formerRecipients.keyTag, s.correspondents.progress.keyTag = 'r', 'm', 'f', 'w'
+	s.rejectedNames.keyTag = 'l'
 }
 
 // recentSets returns all of the profile's recentSet values, for saving and loading.
 func (s *siteProfile) recentSets() [5]*recentSet {
-	return [...]*recentSet{&s.recipients, &s.legitimate, &s.formerRecipients, &s.correspondents.progress, &s.rejected}
+	return [...]*recentSet{&s.recipients, &s.legitimateClients, &s.formerRecipients, &s.correspondents.progress, &s.rejectedNames}
 }
 
 // save calls fn and legacy for each changed record, as described at Scorer.SaveChanges.
@@ -44,7 +50,8 @@ func (s *siteProfile) save(fn, legacy func(key, val []byte)) {
 	}
 }
 
-// load restores a record that save passed to fn. k is the part of its key after the tag.
+// load restores one state file record of the site profile. The tag selects the recentSet, and k is the rest of the
+// record's key.
 func (s *siteProfile) load(tag byte, k, val []byte) error {
 	for _, t := range s.recentSets() {
 		if t.keyTag == tag {
@@ -54,61 +61,63 @@ func (s *siteProfile) load(tag byte, k, val []byte) error {
 	return fmt.Errorf("%w: %x", errInvalidRecord, append([]byte{auxKeyPrefix, tag}, k...))
 }
 
-// recordReject records that a name was rejected for a source or network. It reports whether the same happened before in
-// the last two to four weeks.
+// recordReject records that a login name or recipient was rejected for a client, which is the hash of a source or
+// network. It reports whether the same name was already rejected for that client in the last two to four weeks.
 func (s *siteProfile) recordReject(name uint64, client uint32, at uint32) bool {
 	k := uint32(name>>32) ^ client
-	seen := s.rejected.has(k)
-	s.rejected.add(k, at)
+	seen := s.rejectedNames.has(k)
+	s.rejectedNames.add(k, at)
 	return seen
 }
 
 // recordRecipient records the recipient of a delivered message, and its domain, as local.
 func (s *siteProfile) recordRecipient(e *maillog.Event, at uint32) {
 	s.recipients.add(uint32(e.OrigRecipient>>32), at)
-	if !e.Source.IsPrivate() && !e.Source.IsLoopback() { // a local webmail server also sends to external domains
+	// Do not record the domain for mail from a private address, because a local webmail server also sends to external
+	// domains.
+	if !e.Source.IsPrivate() && !e.Source.IsLoopback() {
 		s.recipients.add(uint32(e.OrigRecipient), at)
 	}
 }
 
 // recordLegitimate records the networks, the IPv6 address and the login name of an accepted message or a successful
 // login.
-func (s *siteProfile) recordLegitimate(k key, e *maillog.Event, at uint32) {
+func (s *siteProfile) recordLegitimate(k sourceKey, e *maillog.Event, at uint32) {
 	for _, l := range s.keys.parentNets(k) {
-		if l.bits > 0 {
-			s.legitimate.add(l.hash(), at)
+		if l.prefixLen > 0 {
+			s.legitimateClients.add(l.hash(), at)
 		}
 	}
 	if s.keys.isMultiAddress(k) {
-		s.legitimate.add(s.addressHash(e.Source), at)
+		s.legitimateClients.add(s.addressHash(e.Source), at)
 	}
 	if e.Kind != maillog.AuthSuccess {
 		return
 	}
-	s.legitimate.add(s.keys.parentNets(k)[0].hash()^loginSalt, at)
+	s.legitimateClients.add(s.keys.parentNets(k)[0].hash()^loginSalt, at)
 	if e.User != 0 {
-		s.legitimate.add(s.loginHash(e), at)
+		s.legitimateClients.add(s.loginHash(e), at)
 	}
 }
 
 // loginSalt is XORed with the hash of a network to form the key that marks a successful login from that network.
 const loginSalt = 0x6c6f6769
 
-// loginHash returns the key in siteProfile.legitimate for a login name and the network that it came from. Failures with
-// that name from that network do not count as guesses, because a phone with an outdated password retries for days.
+// loginHash returns the key that marks a successful login under the event's login name from the event's network. Later
+// failures with that key are not penalized, because a phone with an outdated password retries for days.
 func (s *siteProfile) loginHash(e *maillog.Event) uint32 {
 	return uint32(e.User>>32) ^ s.keys.parentNets(s.keys.sourceKey(e.Source))[0].hash()
 }
 
 // SetOwnMX sets the addresses of the MX hosts of the local domains, replacing the previous list. It keeps at most 1000.
 func (s *Scorer) SetOwnMX(list []netip.Addr) {
-	own := make(map[key]netip.Addr, len(list))
+	own := make(map[sourceKey]netip.Addr, len(list))
 	for _, a := range list {
 		if a = a.WithZone("").Unmap(); a.IsValid() && !a.IsUnspecified() && len(own) < 1000 {
 			own[s.keys.sourceKey(a)] = a
 		}
 	}
-	s.site.ownMXs = own
+	s.site.localMXHosts = own
 }
 
 // CheckCollateral returns why blocking p would affect the mail or logins of third parties, or "" if it would not. A
@@ -121,13 +130,13 @@ func (s *Scorer) CheckCollateral(p netip.Prefix, scope block.Scope, now time.Tim
 	k := s.keys.sourceKey(p.Addr())
 	why := s.exemptionReason(k, scope, at)
 	if why != "" && s.site.notices.exemptions.add(k, at) {
-		s.site.notices.raise(exemptionNotice(s.keys.prefix(k), at, why))
+		s.site.notices.enqueue(exemptionNotice(s.keys.prefix(k), at, why))
 	}
 	return why
 }
 
 func (s *siteProfile) networkExemptionReason(p netip.Prefix, scope block.Scope, at uint32) string {
-	for k, a := range s.ownMXs {
+	for k, a := range s.localMXHosts {
 		if p.Contains(a) {
 			return s.exemptionReason(k, scope, at, false)
 		}
@@ -142,15 +151,15 @@ func (s *siteProfile) networkExemptionReason(p netip.Prefix, scope block.Scope, 
 	return ""
 }
 
-// exemptionReason returns why blocking a source would affect third parties, or "" if it would not. If the source was
-// blocked before, its sender domains may be forged and are disregarded.
-func (s *Scorer) exemptionReason(k key, scope block.Scope, at uint32) string {
+// exemptionReason returns why blocking a source would affect third parties, or "" if it would not. A source that was
+// blocked before is not exempted as a relay, because its many sender domains may be forged.
+func (s *Scorer) exemptionReason(k sourceKey, scope block.Scope, at uint32) string {
 	slot, known := s.sources.lookup(k)
 	return s.site.exemptionReason(k, scope, at, known && s.sources.recordAt(slot).priorBlocks > 0)
 }
 
-func (s *siteProfile) exemptionReason(k key, scope block.Scope, at uint32, mayForge bool) string {
-	if a, ok := s.ownMXs[k]; ok {
+func (s *siteProfile) exemptionReason(k sourceKey, scope block.Scope, at uint32, mayForge bool) string {
+	if a, ok := s.localMXHosts[k]; ok {
 		return "it is an MX of our own domains (" + a.String() + ")"
 	}
 	if s.isMajorSender(k, at) {
@@ -167,14 +176,14 @@ type Exemption struct {
 	SubmissionOnly bool   // the exemption covers only the submission ports
 }
 
-// Exemptions returns the sources that are exempt at now. It omits the MX hosts of the local domains, which the caller
-// already has.
+// Exemptions returns the sources that are currently exempt from automatic blocks. It omits the MX hosts of the local
+// domains, because the caller supplied those through SetOwnMX.
 func (s *Scorer) Exemptions(now time.Time) []Exemption { return s.site.exemptions(unixSeconds(now)) }
 
 func (s *siteProfile) exemptions(at uint32) (list []Exemption) {
-	seen := map[key]bool{}
+	seen := map[sourceKey]bool{}
 	for c := range s.sharedAddrs.all() {
-		if c.isRelay() && !c.isOnlyGuessing(at) {
+		if c.isRelay() && !c.onlyTriesUnknownRecipients(at) {
 			seen[c.key] = true
 			list = append(list, Exemption{s.keys.prefix(c.key), "the mail of many senders that comes from it", false})
 		}

@@ -9,27 +9,30 @@ import (
 
 const (
 	maxSamplePrefixes = 4096
-	maxSampleLines    = 5  // lines kept per prefix
-	sampleInterval    = 64 // when a prefix is full, one line in this many replaces the oldest
+	maxSampleLines    = 5 // lines kept per prefix
+	// sampleInterval is the sampling rate once a prefix has maxSampleLines lines: every 64th new line replaces the
+	// oldest.
+	sampleInterval = 64
 )
 
 // Samples keeps up to 5 redacted log lines for each of the last 4096 offending prefixes, so that an operator can verify
 // a verdict. The lines stay in memory and never leave the host, except as sanitized by [maillog.PublicExcerpt]. The
 // zero value is ready to use. Samples is not safe for concurrent use.
 type Samples struct {
-	lru      list.List // *sample values, most recently used first
+	lru      list.List // *prefixSamples values, most recently used first
 	byPrefix map[netip.Prefix]*list.Element
 }
 
-type sample struct {
-	prefix  netip.Prefix
-	lines   []string // used as a ring buffer once it is full
-	next    int
-	offered uint
+type prefixSamples struct {
+	prefix    netip.Prefix
+	lines     []string // redacted log lines; used as a ring buffer once it is full
+	nextIndex int
+	linesSeen uint
 }
 
-// Add offers the log line of an offence as a sample. The first 5 lines are redacted and kept. After that, every 64th
-// replaces the oldest, so that the samples stay recent and a flood costs almost nothing. Add does not retain the slice.
+// Add considers the log line of an offence for the samples of prefix p. The first 5 lines are redacted and kept. After
+// that, every 64th line replaces the oldest, so that the samples stay recent and a flood costs almost nothing. Add does
+// not retain the slice.
 func (s *Samples) Add(p netip.Prefix, line []byte) {
 	el := s.byPrefix[p]
 	if el == nil {
@@ -38,23 +41,23 @@ func (s *Samples) Add(p netip.Prefix, line []byte) {
 		}
 		if len(s.byPrefix) == maxSamplePrefixes {
 			last := s.lru.Back()
-			delete(s.byPrefix, last.Value.(*sample).prefix)
+			delete(s.byPrefix, last.Value.(*prefixSamples).prefix)
 			s.lru.Remove(last)
 		}
-		el = s.lru.PushFront(&sample{prefix: p})
+		el = s.lru.PushFront(&prefixSamples{prefix: p})
 		s.byPrefix[p] = el
 	} else {
 		s.lru.MoveToFront(el)
 	}
-	x := el.Value.(*sample)
-	x.offered++
+	x := el.Value.(*prefixSamples)
+	x.linesSeen++
 	if len(x.lines) < maxSampleLines {
 		x.lines = append(x.lines, maillog.Redact(line))
 		return
 	}
-	if x.offered%sampleInterval == 0 {
-		x.lines[x.next] = maillog.Redact(line)
-		x.next = (x.next + 1) % maxSampleLines
+	if x.linesSeen%sampleInterval == 0 {
+		x.lines[x.nextIndex] = maillog.Redact(line)
+		x.nextIndex = (x.nextIndex + 1) % maxSampleLines
 	}
 }
 
@@ -64,6 +67,6 @@ func (s *Samples) Get(p netip.Prefix) []string {
 	if el == nil {
 		return nil
 	}
-	x := el.Value.(*sample)
-	return append(append([]string(nil), x.lines[x.next:]...), x.lines[:x.next]...)
+	x := el.Value.(*prefixSamples)
+	return append(append([]string(nil), x.lines[x.nextIndex:]...), x.lines[:x.nextIndex]...)
 }

@@ -7,19 +7,19 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// WasFirstOfDay reports whether the last event was the source's first accepted message or first login of that day. A
-// login under a name that is new for the source also counts as first. Callers that count days can skip all other
-// events.
-func (s *Scorer) WasFirstOfDay() bool { return s.firstOfDay }
+// WasFirstOfDay reports whether the last observed event was its source's first accepted message or first login of the
+// day. It also reports true for a login under a name that is new for the source. Callers that count a source's active
+// days can skip all other events.
+func (s *Scorer) WasFirstOfDay() bool { return s.lastEventWasFirstOfDay }
 
-// markFirstOfDay records accepted mail or a login, and returns the result for WasFirstOfDay. The record must already
-// have been decayed to the time of the event.
-func (r *record) markFirstOfDay(e *maillog.Event, at uint32) bool {
+// markFirstOfDay records an accepted message or a login, and reports whether it is the source's first of the day or
+// uses a new login name. The caller must already have applied decay up to the time of the event.
+func (r *sourceRecord) markFirstOfDay(e *maillog.Event, at uint32) bool {
 	flag, known := uint8(flagMailToday), true
 	if e.Kind == maillog.AuthSuccess {
 		flag, known = flagLoginToday, r.recipients.Has(e.User)
 	}
-	if at/86400 != r.updatedAt/86400 { // the event comes from an older log
+	if at/86400 != r.updatedAt/86400 { // the event is from an earlier day, as when old logs are read
 		return true
 	}
 	was := r.flags & flag
@@ -27,7 +27,7 @@ func (r *record) markFirstOfDay(e *maillog.Event, at uint32) bool {
 	return was == 0 || !known
 }
 
-// IsFromLocalUser reports whether the message of a Written event was sent by a local user, meaning one who
+// IsFromLocalUser reports whether the message of an OutboundDelivery event was sent by a local user, meaning one who
 // authenticated or who receives mail on this host.
 func (s *Scorer) IsFromLocalUser(e *maillog.Event) bool { return s.site.isFromLocalUser(e) }
 
@@ -39,7 +39,7 @@ func (s *siteProfile) isFromLocalUser(e *maillog.Event) bool {
 // EachSender calls visit for each source with credit for accepted mail, passing its message count and the time of its
 // last activity.
 func (s *Scorer) EachSender(visit func(a netip.Addr, messages uint32, last time.Time)) {
-	for slot := range s.sources.used {
+	for slot := range s.sources.usedSlots {
 		if r := s.sources.recordAt(slot); r.acceptedMessages() > 0 {
 			visit(s.keys.prefix(s.sources.keyAt(slot)).Addr(), r.acceptedMessages(), timeFromUnix(r.updatedAt))
 		}

@@ -42,7 +42,7 @@ func (p *postfixParser) recordMUA(queue, id []byte) {
 		return
 	}
 	key := p.queueKey(queue)
-	if w := p.accepted.get(key); w != nil && w.senderHash != 0 {
+	if w := p.clientsByQueueID.get(key); w != nil && w.senderHash != 0 {
 		w.muaHash = muaFingerprint(id)
 	} else if w := p.transit.get(key); w != nil && w.senderKind == ByProgram {
 		w.muaHash = muaFingerprint(id)

@@ -41,7 +41,7 @@ func (r *headerParser) parseRareHeader(b []byte, h *header) bool {
 		}
 	case c == '[':
 		if i := bytes.Index(b[:min(len(b), 80)], []byte("] mail() on [")); i > 0 {
-			h.tag, h.msg, h.count, h.role = phpTag, b[i+2:], 1, tagRole{}
+			h.tag, h.msg, h.repeatCount, h.role = phpTag, b[i+2:], 1, tagRole{}
 			return true
 		}
 	case c == 'd' && hasPrefix(b, "dovecot: "):
@@ -97,7 +97,7 @@ func (r *headerParser) parseMonthFirst(b []byte, h *header) bool {
 	n := wordLen(b[:min(len(b), 24)])
 	month := parseMonth(b)
 	if n != 3 || month == 0 {
-		if month = parseLocalizedMonth(b[:n], h.ref); month == 0 {
+		if month = parseLocalizedMonth(b[:n], h.readTime); month == 0 {
 			return false
 		}
 	}
@@ -175,7 +175,7 @@ func (h *header) parseDovecot1(b []byte) bool {
 	if !ok || !hasDovecotService(b) {
 		return false
 	}
-	h.mta, h.msg, h.count = Dovecot, b, 1
+	h.mta, h.msg, h.repeatCount = Dovecot, b, 1
 	return true
 }
 
@@ -185,7 +185,7 @@ func (h *header) parseMetalogRepeated(b []byte) bool {
 	if string(b) == "twice -" {
 		n, rest = 1, []byte(" times -")
 	}
-	h.timestampKind, h.count, h.repeatsLast = timestampNone, n, true
+	h.timestampKind, h.repeatCount, h.isRepeatNotice = timestampNone, n, true
 	return n > 0 && string(rest) == " times -"
 }
 
@@ -217,9 +217,9 @@ func timeZoneLen(b []byte) int {
 	return n
 }
 
-// hasHostAndTag reports whether b begins with "host tag[pid]: " for a known program. Exim's own files use the same
-// timestamp format, but no Exim message has such a tag as its second word, unless an administrator uses logwrite to log
-// client text in that position.
+// hasHostAndTag reports whether b begins with the syslog prefix "host tag[pid]: " of a known mail program. This
+// distinguishes syslog lines from lines in Exim's own files, which have the same timestamp format. No Exim message has
+// such a tag as its second word, unless an administrator uses logwrite to put client text there.
 func hasHostAndTag(b []byte) bool {
 	if eximMessageIDLen(b) > 0 {
 		return false
@@ -340,12 +340,12 @@ func isSyslogPriority(word []byte, both bool) bool {
 	}
 	i := bytes.IndexByte(word, '.')
 	if i < 0 {
-		return !both && oneOf(word, syslogLevels[:])
+		return !both && isOneOf(word, syslogLevels[:])
 	}
-	return oneOf(word[:i], syslogFacilities[:]) && oneOf(word[i+1:], syslogLevels[:])
+	return isOneOf(word[:i], syslogFacilities[:]) && isOneOf(word[i+1:], syslogLevels[:])
 }
 
-func oneOf(word []byte, list []string) bool {
+func isOneOf(word []byte, list []string) bool {
 	for _, s := range list {
 		if string(word) == s {
 			return true

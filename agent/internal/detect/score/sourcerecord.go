@@ -1,0 +1,139 @@
+package score
+
+import (
+	"math"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// A sourceRecord holds the scoring state of one source. It occupies 64 bytes, which is one CPU cache line, and contains
+// no pointers. Times are in Unix seconds.
+type sourceRecord struct {
+	key                   uint64                 // first 64 bits of the source's key
+	updatedAt             uint32                 // time at which decay was last applied to the scores
+	scores                [numCategories]float32 // penalty minus credit, by category; decays towards 0
+	dnsblPoints           float32                // DNSBL points, stored separately so that a listing counts only once
+	triedNames            sketch.Hashes64        // rejected recipients, relay domains and login names
+	recipients            sketch.Hashes128       // recipients of accepted mail, and names that logged in
+	decayFloorPercent     [2]uint8               // lower bounds for the decay of the protocol and brute-force scores
+	namesClearedDay       uint8                  // day on which triedNames and recipients were last cleared, modulo 256
+	priorBlocks           uint8                  // number of earlier blocks
+	burstLen              uint8                  // number of rejections in the source's current burst of attempts
+	mailAwaitingRecipient uint8                  // accepted messages whose recipients are not yet logged
+	flags                 uint8
+}
+
+const (
+	// clockCountMask selects a two-bit counter that holds how many more eviction sweeps the record survives.
+	clockCountMask      = 3
+	flagInStateFile     = 1 << 2 // the source is in the state file
+	flagHasLegacyRecord = 1 << 3 // the state file has a 0.1.0 record for the source
+	flagHasHistory      = 1 << 4 // the source has, or had, an offenceHistory
+	flagMailToday       = 1 << 5 // mail from the source was accepted on the day of the record's last update
+	flagLoginToday      = 1 << 6 // a user logged in from the source on the day of the record's last update
+	// flagUnknownNeighbor means that some points come from an IPv6 address that has neither delivered mail nor logged
+	// in. See isPenalizedForNeighbors.
+	flagUnknownNeighbor = 1 << 7
+)
+
+// hasTried reports whether the source was already rejected for this recipient, domain or login name. The set of names
+// is a 64-bit bitmap that gives too many false positives once it fills up, so hasTried then always returns false.
+func (r *sourceRecord) hasTried(name uint64) bool {
+	return r.triedNames.Has(name) && r.triedNames.Len() <= maxTriedNameBits
+}
+
+// isTrusted reports whether the source has enough credit that an unknown recipient in its mail is assumed to be a
+// former mailbox.
+func (r *sourceRecord) isTrusted() bool { return r.scores[CategoryDictionary] < -minTrustedCredit }
+
+// isActiveSender reports whether mail from the source was recently accepted. Unlike isTrusted, it ignores the number of
+// recipients, because a monitoring system may alert only one.
+func (r *sourceRecord) isActiveSender() bool { return r.scores[CategorySpam] < -minActiveSenderCredit }
+
+// countRapidRetries records n rejections of a recipient or login name that was rejected before. A misconfigured client
+// is allowed a few retries in one burst, and the result is how many of the n exceed that allowance. The gap argument is
+// the number of seconds since the source's last event.
+func (r *sourceRecord) countRapidRetries(n int, gap int64) int {
+	if gap >= burstGapSeconds {
+		r.burstLen = 0
+	}
+	free := max(0, maxRetriesPerName*max(1, min(maxDevicesPerSource, r.triedNames.Len()))-int(r.burstLen))
+	r.burstLen = uint8(min(math.MaxUint8, int(r.burstLen)+n))
+	return max(0, n-free)
+}
+
+// addBounces records n rejected bounces or callouts, and reports whether they arrive faster than an MTA would send
+// them.
+func (r *sourceRecord) addBounces(n int, gap int64) bool {
+	if gap > 1 {
+		r.burstLen = 0
+	}
+	r.burstLen = uint8(min(math.MaxUint8, int(r.burstLen)+n))
+	return r.burstLen > maxBounceBurst
+}
+
+// addLoginName records a login name that authenticated successfully, and reports whether it is new for the source. Once
+// the bitmap of names is too full to distinguish them, every name counts as new.
+func (r *sourceRecord) addLoginName(name uint64) (isNew bool) {
+	had := r.recipients.Has(name)
+	r.recipients.Add(name)
+	return !had || r.recipients.Len() >= saturatedRecipientBits
+}
+
+// addRecipient records the recipient of a message, and reports whether it is new. All members of a mailing list count
+// as one recipient, as do all aliases of a mailbox.
+func (r *sourceRecord) addRecipient(e *maillog.Event) (isNew bool) {
+	if r.recipients.Has(e.User) || e.OrigRecipient != 0 && r.recipients.Has(e.OrigRecipient) {
+		return r.recipients.Len() >= saturatedRecipientBits
+	}
+	r.recipients.Add(e.User)
+	if e.OrigRecipient != 0 {
+		r.recipients.Add(e.OrigRecipient)
+	}
+	return true
+}
+
+// addPoints adds points to the score of category c.
+func (r *sourceRecord) addPoints(c Category, points float64) {
+	r.scores[c] = float32(min(max(float64(r.scores[c])+points, minScore), 1e6))
+}
+
+// categoryPoints returns the score of category c, including DNSBL points.
+func (r *sourceRecord) categoryPoints(c Category) float64 {
+	if c == CategorySpam {
+		return float64(r.scores[c] + r.dnsblPoints)
+	}
+	return float64(r.scores[c])
+}
+
+// highestScore returns the highest score of any category, or 0 if none is positive.
+func (r *sourceRecord) highestScore() (points float32) {
+	for _, b := range r.scores {
+		points = max(points, b)
+	}
+	return max(points, r.dnsblPoints)
+}
+
+// eventTimes returns when an event occurred and when it was read, in Unix seconds. An event with a timestamp in the
+// future is treated as occurring now.
+func eventTimes(e *maillog.Event, now time.Time) (at, nowSec uint32) {
+	nowSec = unixSeconds(now)
+	if !e.Time.IsZero() {
+		if at = unixSeconds(e.Time); at <= nowSec+maxClockSkew {
+			return at, nowSec
+		}
+	}
+	return nowSec, nowSec
+}
+
+// unixSeconds returns t in Unix seconds, clamped to fit in 32 bits.
+func unixSeconds(t time.Time) uint32 { return uint32(min(max(t.Unix(), 1), math.MaxUint32-1<<20)) }
+
+func timeFromUnix(sec uint32) time.Time {
+	if sec == 0 {
+		return time.Time{}
+	}
+	return time.Unix(int64(sec), 0).UTC()
+}
