@@ -52,7 +52,7 @@ func TestCheckCommandReportsJSON(t *testing.T) {
 	}
 }
 
-func TestCheckRejectsOwnDomainAsTrap(t *testing.T) {
+func TestCheckRejectsOwnDomainAsSpamtrap(t *testing.T) {
 	conf := filepath.Join(t.TempDir(), "conf.yaml")
 	if err := os.WriteFile(conf, []byte("own_domains: [example.org]\ntraps: [\"@example.org\", honeypot@example.org]\n"+minimalConfig(t, filepath.Dir(conf))), 0o600); err != nil {
 		t.Fatal(err)

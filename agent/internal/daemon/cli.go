@@ -68,7 +68,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 				&cli.BoolFlag{Name: "stdin", Usage: "read the log from standard input, whatever logs the config names", Destination: &stdin},
 			}},
 		}, operations.commands(stdout, terminal, onUsage), []*cli.Command{
-			// The systemd units run these commands as root.
+			// The systemd units run the "own" and "hook" commands as root.
 			{Name: "own", Hidden: true, Usage: "give the agent's user what is his", Action: func(x *cli.Context) error {
 				return chownAgentFiles(x.String("config"), x.IsSet("config"))
 			}},

@@ -28,14 +28,15 @@ type configFile struct {
 	backupPath   string // path of the backup; empty if none is kept
 
 	fallbackReason string         // why the agent is not using the file on disk
-	lastStat       fileState      // modification time and size at the last comparison
-	running        *config.Config // config in use, including reloaded keys
-	previous       *config.Config // config in use before the last reload
+	lastStat       fileState      // modification time and size of the config file when it was last checked
+	runningConfig  *config.Config // config in use, including reloaded keys
+	previousConfig *config.Config // config in use before the last reload
 	reloadFailure  string         // why the reloaded config is not in use
 }
 
 // newConfigFile returns a configFile that keeps its backup in the state directory set by systemd (StateDirectory= in
-// systemd.exec(5)), because the configured directory cannot be read from an invalid file.
+// systemd.exec(5)). The state path in the config is not used for this, because it is unavailable when the config is
+// invalid.
 func newConfigFile(path string, explicit bool) *configFile {
 	f := &configFile{path: path, explicitPath: explicit}
 	if dir, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":"); filepath.IsAbs(dir) && startedBySystemd() {
@@ -54,7 +55,7 @@ func (f *configFile) loadForStart() (cfg *config.Config, err error) {
 	defer func() {
 		if err == nil {
 			running := *cfg
-			f.running = &running
+			f.runningConfig = &running
 		}
 	}()
 	cfg, err = f.read()
@@ -159,7 +160,7 @@ type fileState struct {
 
 // recordReload updates f.running with the reloadable keys of cfg.
 func (f *configFile) recordReload(cfg *config.Config) {
-	f.previous, f.running, f.lastStat, f.reloadFailure = f.running, mergeReloadable(f.running, cfg), fileState{}, ""
+	f.previousConfig, f.runningConfig, f.lastStat, f.reloadFailure = f.runningConfig, mergeReloadable(f.runningConfig, cfg), fileState{}, ""
 }
 
 // warnIfOutdated sets a status warning if the config on disk differs from the running one. The warning names the
@@ -176,7 +177,7 @@ func (f *configFile) warnIfOutdated(warnings *health.Warnings) {
 		warnings.Warn("config on disk", "the config on disk has an error; the agent goes on with the one that it read before", err)
 		return
 	}
-	keys := f.running.ChangedKeys(cfg)
+	keys := f.runningConfig.ChangedKeys(cfg)
 	reload, restart := 0, 0
 	for _, k := range keys {
 		if isReloadable(k) {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestBrokenClusterSectionIsIgnored(t *testing.T) {
+func TestInvalidClusterConfigIsIgnored(t *testing.T) {
 	for _, section := range []string{
 		"cluster: {peers: [mx2]}\n",
 		"cluster:\r\n  peer: mx2\r\n\r\n# a comment\r\n  key_file: /etc/key\r\n",
@@ -23,7 +23,7 @@ func TestBrokenClusterSectionIsIgnored(t *testing.T) {
 	}
 }
 
-func TestPeersOfBrokenClusterSectionAreAllowed(t *testing.T) {
+func TestPeersStayAllowlistedWithInvalidClusterConfig(t *testing.T) {
 	file, write := systemdConfigFile(t)
 	write("cluster:\n  bind: 0.0.0.0\n  peer: [192.0.2.7:7000, mx3, \"[2001:db8::7]:7946\", 2001:db8::8] # not 192.0.2.9\n")
 	cfg, err := file().loadForStart()

@@ -6,15 +6,15 @@
 //
 // # Files
 //
-//	cli.go          command line
-//	completion.go   shell completion and the man page
-//	privileged.go   commands that run as root
-//	run.go          startup and shutdown
-//	features.go     interface to the operator features, which ops.go implements
-//	maintenance.go  periodic work
-//	watchdog.go     systemd watchdog notifications
-//	configfile.go   the config file and the backup of its last valid version
-//	reload.go       config reload
+//	cli.go                command line
+//	completion.go         shell completion and the man page
+//	privileged.go         commands that run as root
+//	run.go                startup and shutdown
+//	operator_features.go  interface to the operator features, which ops.go implements
+//	maintenance.go        periodic work
+//	watchdog.go           systemd watchdog notifications
+//	configfile.go         the config file and the backup of its last valid version
+//	reload.go             config reload
 package daemon
 
 import (

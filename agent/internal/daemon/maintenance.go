@@ -16,23 +16,24 @@ import (
 // These constants set the schedule of the periodic work.
 const (
 	expireInterval         = time.Second
-	hostCheckInterval      = 5 * time.Second  // check of interfaces, clock and local addresses
-	postfixRefreshInterval = time.Hour        // refresh of Postfix's mynetworks
-	compactInterval        = 10 * time.Minute // compaction of the state file
+	hostCheckInterval      = 5 * time.Second  // how often interfaces, clock and local addresses are checked
+	postfixRefreshInterval = time.Hour        // how often Postfix's mynetworks is reread
+	compactInterval        = 10 * time.Minute // how often the state file is compacted
 	maxOrphanCleanupDelay  = 10 * time.Second // maximum time from startup until orphaned BPF map entries are removed
 )
 
-// maintenance runs the core's periodic jobs sequentially and handles config reloads.
+// maintenance runs the agent's periodic jobs, such as expiry and compaction, one at a time. It also handles config
+// reloads.
 type maintenance struct {
-	core          *wiring.Core
-	ops           features
-	cfg           *config.Config // includes the keys of the last reload
-	conf          *configFile    // nil in tests
-	shield        *bpf.Shield    // nil in dry-run mode
-	log           *slog.Logger
-	warnings      *health.Warnings
-	watchdogProbe <-chan struct{}     // the watchdog sends on this channel to check that the loop is running
-	restart       chan *config.Config // receives the config with which the agent must restart
+	core            *wiring.Core
+	ops             runningFeatures
+	cfg             *config.Config // config in use, including the changes of the last reload
+	configFile      *configFile    // nil in tests
+	shield          *bpf.Shield    // nil in dry-run mode
+	log             *slog.Logger
+	warnings        *health.Warnings
+	watchdogProbe   <-chan struct{}     // the watchdog sends on this channel to check that the loop is running
+	restartRequests chan *config.Config // receives the config with which the agent must restart
 }
 
 // run performs the periodic work until ctx is done. A signal on hup reloads the config.
@@ -60,8 +61,8 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 				m.warnings.Warn("clock", text, nil)
 			}
 			if !orphansRemoved && !m.cfg.Frozen && (m.core.Inputs.AllCaughtUp() && m.cfg.Cluster == nil || now.Sub(m.core.Started) > maxOrphanCleanupDelay) {
-				// By now the log lines from before a crash have been reread and the peers have resent their entries.
-				// BPF map entries that are still not in the blocklist can therefore be removed.
+				// By now, the log lines from before a crash have been reread and the peers have resent their entries,
+				// so the blocklist is complete. BPF map entries that are still not in it can be removed.
 				orphansRemoved = true
 				if err := m.core.Resync(true); err != nil {
 					m.warnings.Warn("kernel", "not every block is in the kernel", err)
@@ -87,8 +88,8 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 
 // checkHost adapts to changes in the config file, local addresses, clock, interfaces and ports.
 func (m *maintenance) checkHost(ctx context.Context) {
-	if m.conf != nil {
-		m.conf.warnIfOutdated(m.warnings)
+	if m.configFile != nil {
+		m.configFile.warnIfOutdated(m.warnings)
 	}
 	now := time.Now()
 	m.core.SelfCheck.UpdateWarnings(now)

@@ -14,12 +14,13 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/ops/replay"
 )
 
-// This is the only file in the package that uses the operator features. Without it, the agent still builds and blocks.
+// This is the only file in the package that imports the operator features under ops/. Without this file, the agent
+// still builds and blocks sources.
 
 func init() {
 	operations = operatorFeatures{
-		commands: operatorCommands, rewriteArgs: replay.AddDefaultAgainst, addresses: export.ListenAddrs,
-		open: func(c *wiring.Core) (features, error) { return wiring.NewOps(c) },
+		commands: operatorCommands, rewriteArgs: replay.AddDefaultAgainst, listenAddrs: export.ListenAddrs,
+		open: func(c *wiring.Core) (runningFeatures, error) { return wiring.NewOps(c) },
 	}
 }
 

@@ -64,7 +64,8 @@ func chownAgentFiles(path string, explicit bool) error {
 // offlineCommandFile matches the names of the command files that package offline writes.
 var offlineCommandFile = regexp.MustCompile(`^(\.|new-|damaged-)?order-`)
 
-// markerTempFile matches the temporary files of control.WriteMarker. Releases up to 0.3.0 used the second form.
+// markerTempFile matches the temporary files that control.WriteMarker creates. Releases up to 0.3.0 named them like the
+// second alternative of the pattern.
 var markerTempFile = regexp.MustCompile(`^(\.` + control.MarkerName + `[0-9]+$|` + control.MarkerName + `-)`)
 
 // isStateFile reports whether the agent or mxshieldctl creates a directory entry with this name next to the state file.
@@ -75,9 +76,9 @@ func isStateFile(name, state string) bool {
 	return strings.HasPrefix(name, state+".corrupt-") || markerTempFile.MatchString(name) || offlineCommandFile.MatchString(name)
 }
 
-// makeSyslogGroupDirs creates the directories that let the agent create sockets for groups that its user is not a
-// member of; see tail.GroupDir. CAP_CHOWN would also allow that, but is equivalent to root, because it permits
-// changing the owner of files in /sys.
+// makeSyslogGroupDirs creates the directories in which the agent can create syslog sockets owned by a group that it is
+// not a member of; see tail.GroupDir. Granting the agent CAP_CHOWN instead would be equivalent to granting it root,
+// because it could then take over files in /sys.
 func makeSyslogGroupDirs(logs []config.Log, uid int) (err error) {
 	for _, l := range logs {
 		if l.Group == "" || filepath.Dir(l.Syslog) != os.Getenv("RUNTIME_DIRECTORY") {
@@ -117,8 +118,9 @@ func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
 	})
 }
 
-// readTrustedConfig reads the config, with the same fallbacks as the agent if it is invalid. valid holds the text of
-// the file if it is valid, and is otherwise nil. It is an error if a user other than root could have written the file.
+// readTrustedConfig reads the config, with the same fallbacks as the agent if the file is invalid. The second result is
+// the text of the file, or nil if the file is invalid. It is an error if a user other than root could have written the
+// file.
 func readTrustedConfig(path string, explicit bool) (cfg *config.Config, valid []byte, err error) {
 	if _, err = privsep.ResolveTrusted(path, 0); errors.Is(err, os.ErrNotExist) {
 		path = "" // ignore a file created after the ownership check

@@ -13,9 +13,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
-// This file applies a changed config. Most reloadable keys are applied while the agent runs. However, limits and
-// dry_run are constants in the eBPF program, and formats have their own log inputs, so changing them restarts the agent
-// within the same process (see maintenance.restart). Blocked sources stay blocked.
+// This file applies a changed config. Most reloadable keys take effect while the agent runs. Changing `limits`,
+// `dry_run` or `formats` restarts the agent within the same process (see maintenance.restart), because the first two
+// are constants in the eBPF program and each log format can add log inputs. Blocked sources stay blocked.
 
 // isReloadable reports whether a reload applies key, which is a name returned by config.Config.ChangedKeys.
 func isReloadable(key string) bool {
@@ -38,27 +38,27 @@ func mergeReloadable(running, cfg *config.Config) *config.Config {
 func (m *maintenance) reload(ctx context.Context) {
 	sdNotify(m.log, sdnotify.Reloading)
 	defer sdNotify(m.log, sdnotify.Ready)
-	cfg, err := m.conf.read()
+	cfg, err := m.configFile.read()
 	if err != nil {
 		m.warnings.Warn("config", "the config was not reloaded, the old one stays", err)
 		return
 	}
-	m.warnings.Set("config", m.conf.fallbackReason, nil) // only a restart clears the fallback warning
+	m.warnings.Set("config", m.configFile.fallbackReason, nil) // only a restart clears the fallback warning
 	m.warnings.Clear("reload")
-	changed := m.conf.running.ChangedKeys(cfg)
-	m.conf.recordReload(cfg)
+	changed := m.configFile.runningConfig.ChangedKeys(cfg)
+	m.configFile.recordReload(cfg)
 	m.reportReload(changed)
 	next := mergeReloadable(m.cfg, cfg)
 	if next.Limits != m.cfg.Limits || !reflect.DeepEqual(next.Formats, m.cfg.Formats) || next.DryRun != m.cfg.DryRun || next.DNS.DetectLists != m.cfg.DNS.DetectLists || m.core.Lists.Engine() == nil && len(next.DNS.Lists) > 0 {
 		m.log.Info("the agent starts anew with the reloaded config; what is blocked stays blocked")
 		select {
-		case m.restart <- next:
+		case m.restartRequests <- next:
 		case <-ctx.Done(): // the agent is already stopping
 		}
 		return
 	}
 	m.applyConfig(ctx, next)
-	m.conf.warnIfOutdated(m.warnings)
+	m.configFile.warnIfOutdated(m.warnings)
 }
 
 // reportReload reports to the log and to `systemctl status` which keys were applied and which need a restart.
@@ -105,5 +105,5 @@ func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
 // rollBackReload records that the agent could not start with the reloaded config, and reverts to the previous one.
 func (f *configFile) rollBackReload(err error) {
 	f.reloadFailure = fmt.Sprintf("the agent does not start with the reloaded config, and goes on with the one before: %s", hint.Text(err))
-	f.running = f.previous
+	f.runningConfig = f.previousConfig
 }

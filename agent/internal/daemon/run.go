@@ -33,13 +33,13 @@ func Serve(ctx context.Context, cfg *config.Config, log *slog.Logger) error {
 // and reverts to the previous one if the restart fails.
 func serve(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.Logger) error {
 	hup := make(chan os.Signal, 1)
-	signal.Notify(hup, syscall.SIGHUP) // register first, because an unhandled SIGHUP terminates the process
+	signal.Notify(hup, syscall.SIGHUP) // register for SIGHUP first, because it terminates the process by default
 	defer signal.Stop(hup)
-	// Take over the sockets before any child process is started, because it would inherit them.
-	sockets := fdstore.Receive(log, operations.addresses(cfg)...)
+	// Take over the sockets passed by systemd before starting any child process, which would otherwise inherit them.
+	sockets := fdstore.Receive(log, operations.listenAddrs(cfg)...)
 	var previous *config.Config
 	for {
-		inst := instance{hup: hup, sockets: sockets}
+		inst := instance{sighup: hup, sockets: sockets}
 		err := inst.run(ctx, cfg, conf, log)
 		switch {
 		case ctx.Err() != nil:
@@ -57,7 +57,7 @@ func serve(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.
 
 // An instance is one run of the agent within the process, from startup until it stops or restarts.
 type instance struct {
-	hup        <-chan os.Signal
+	sighup     <-chan os.Signal
 	sockets    *fdstore.Sockets
 	started    bool           // startup succeeded
 	nextConfig *config.Config // config for the restart; nil if the agent is stopping
@@ -73,7 +73,8 @@ func acquireExclusiveResources(cfg *config.Config, sockets *fdstore.Sockets, log
 	if cfg.Cluster != nil {
 		o.Node = cfg.Cluster.Name
 	}
-	// The control socket is opened first, because it prevents a second agent from changing anything.
+	// The control socket is opened first, because a second agent fails to open it and thus exits before changing
+	// anything.
 	if admin, err = control.Listen(cfg.Socket); err != nil {
 		return o, nil, err
 	}
@@ -123,8 +124,8 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 
 	watchdog := newWatchdog(os.Getenv, func() { sdNotify(log, "WATCHDOG=1") })
 	maint := &maintenance{
-		core: core, ops: ops, cfg: cfg, conf: conf, shield: o.Shield, log: log, warnings: o.Warnings,
-		watchdogProbe: watchdog.maintenanceProbe, restart: make(chan *config.Config, 1),
+		core: core, ops: ops, cfg: cfg, configFile: conf, shield: o.Shield, log: log, warnings: o.Warnings,
+		watchdogProbe: watchdog.maintenanceProbe, restartRequests: make(chan *config.Config, 1),
 	}
 	t := newTaskGroup(ctx)
 	for _, task := range core.Tasks(watchdog.pipelineProbe) {
@@ -134,7 +135,7 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	for _, task := range ops.Tasks(admin) {
 		t.start(func(ctx context.Context) error { return supervisor.Run(ctx, task.Name, task.Run) })
 	}
-	t.startAll(func(ctx context.Context) { maint.run(ctx, inst.hup) }, watchdog.run)
+	t.startAll(func(ctx context.Context) { maint.run(ctx, inst.sighup) }, watchdog.run)
 	sdNotify(log, sdnotify.Ready)
 	if conf != nil {
 		conf.onStarted(o.Warnings, log)
@@ -143,15 +144,15 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	inst.started = true
 	select {
 	case <-ctx.Done():
-	case inst.nextConfig = <-maint.restart:
-	case err = <-t.failed:
+	case inst.nextConfig = <-maint.restartRequests:
+	case err = <-t.firstErr:
 	}
 	if inst.nextConfig == nil {
 		sdNotify(log, sdnotify.Stopping)
 	}
 	t.stopAndWait()
 	select {
-	case inst.nextConfig = <-maint.restart: // a second reload arrived during shutdown
+	case inst.nextConfig = <-maint.restartRequests: // a second reload arrived during shutdown
 	default:
 	}
 	ops.Flush()
@@ -162,14 +163,14 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 
 // A taskGroup manages the goroutines of the agent.
 type taskGroup struct {
-	ctx    context.Context
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
-	failed chan error // receives the first error, which stops the agent
+	ctx      context.Context
+	cancel   context.CancelFunc
+	wg       sync.WaitGroup
+	firstErr chan error // receives the first error, which stops the agent
 }
 
 func newTaskGroup(ctx context.Context) *taskGroup {
-	t := &taskGroup{failed: make(chan error, 1)}
+	t := &taskGroup{firstErr: make(chan error, 1)}
 	t.ctx, t.cancel = context.WithCancel(ctx)
 	return t
 }
@@ -179,7 +180,7 @@ func (t *taskGroup) start(f func(context.Context) error) {
 	t.wg.Go(func() {
 		if err := f(t.ctx); err != nil && t.ctx.Err() == nil {
 			select {
-			case t.failed <- err:
+			case t.firstErr <- err:
 			default: // an earlier error is already stopping the agent
 			}
 		}

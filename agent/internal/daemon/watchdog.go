@@ -18,12 +18,12 @@ import (
 type watchdog struct {
 	interval                        time.Duration // 0 if WatchdogSec= is not set
 	pipelineProbe, maintenanceProbe chan struct{} // each loop receives from its channel to show that it is alive
-	notify                          func()
+	sendKeepAlive                   func()
 }
 
 // newWatchdog configures a watchdog from the environment variables described in sd_watchdog_enabled(3).
 func newWatchdog(getenv func(string) string, notify func()) watchdog {
-	w := watchdog{pipelineProbe: make(chan struct{}), maintenanceProbe: make(chan struct{}), notify: notify}
+	w := watchdog{pipelineProbe: make(chan struct{}), maintenanceProbe: make(chan struct{}), sendKeepAlive: notify}
 	if pid := getenv("WATCHDOG_PID"); pid != "" && pid != strconv.Itoa(os.Getpid()) {
 		return w
 	}
@@ -52,7 +52,7 @@ func (w *watchdog) run(ctx context.Context) {
 			case loop <- struct{}{}:
 			}
 		}
-		w.notify()
+		w.sendKeepAlive()
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 const (
 	maxBackfillBytes    = 512 << 20        // bytes of rotated logs to read; this takes a few seconds
 	backfillTimeout     = 30 * time.Second // limits the backfill on a slow disk
-	ongoingAttackWindow = 10 * time.Minute // an attack this shortly before the first start is probably still running
+	ongoingAttackWindow = 10 * time.Minute // an attack within this time before the first start is probably still going on
 )
 
 // backfillKey is the state file key that marks the backfill as done.
@@ -24,23 +24,23 @@ const backfillKey = "past"
 // each line, from two different goroutines.
 type FileReader func(ctx context.Context, files []string, cfg *config.Config, parser *maillog.Parser, event func(*maillog.Event), line func(p *maillog.Parser, e *maillog.Event, parsed bool)) (lines int, err error)
 
-// JournalSpan returns how far back to read a journal that has no checkpoint. Zero means the default.
+// JournalBackfillPeriod returns how far back to read a journal that has no checkpoint. Zero means the default.
 func (l *Loaded) JournalSpan() time.Duration {
-	if !l.firstStart {
+	if !l.isFirstStart {
 		return 0
 	}
 	return tail.JournalBackfillPeriod(tail.JournalDirs, inputs.BackfillPeriod, maxBackfillBytes)
 }
 
 // Backfill reads the rotated logs on the agent's first start; the inputs read the current logs from the beginning.
-// Without it, a new agent would treat long-standing senders as unknown clients. The old logs cause no blocks, but their
-// offences count if the attacker returns. Backfill must be called before Run.
+// Without it, a new agent would treat long-standing senders as unknown clients. The old logs cause no blocks, but the
+// offences in them count if the attacker returns. Backfill must be called before Run.
 func (p *Pipeline) Backfill(ctx context.Context, read FileReader) {
-	if !p.o.Loaded.firstStart {
+	if !p.opts.Loaded.isFirstStart {
 		return
 	}
-	p.o.State.Put(backfillKey, []byte{1}) // stored first, because a second pass would count everything twice
-	files := tail.RotatedFiles(p.o.Inputs.ActiveInputs(), p.o.Started.Add(-inputs.BackfillPeriod), maxBackfillBytes)
+	p.opts.State.Put(backfillKey, []byte{1}) // mark the backfill as done first, because a second one would count events twice
+	files := tail.RotatedFiles(p.opts.Inputs.ActiveInputs(), p.opts.Started.Add(-inputs.BackfillPeriod), maxBackfillBytes)
 	if len(files) == 0 {
 		return
 	}
@@ -50,7 +50,7 @@ func (p *Pipeline) Backfill(ctx context.Context, read FileReader) {
 	parsing, observers := p.parserOptions, p.observers
 	p.mu.Unlock()
 	parsing.MultipleLogs = len(files) > 1
-	lines, err := read(ctx, files, p.o.Config, maillog.New(parsing), p.backfillEvent, func(parser *maillog.Parser, e *maillog.Event, parsed bool) {
+	lines, err := read(ctx, files, p.opts.Config, maillog.New(parsing), p.backfillEvent, func(parser *maillog.Parser, e *maillog.Event, parsed bool) {
 		if !parsed {
 			e = nil
 		}
@@ -60,9 +60,9 @@ func (p *Pipeline) Backfill(ctx context.Context, read FileReader) {
 	defer p.mu.Unlock()
 	p.scorer.DrainNotices() // discard the notices that the old logs raised
 	if err != nil {
-		p.o.Log.Warn("an older log could not be read to its end", "error", err)
+		p.opts.Log.Warn("an older log could not be read to its end", "error", err)
 	}
-	p.o.Log.Info("read older logs for what speaks for senders", "files", len(files), "lines", lines, "senders", p.scorer.SenderCount())
+	p.opts.Log.Info("read older logs for what speaks for senders", "files", len(files), "lines", lines, "senders", p.scorer.SenderCount())
 }
 
 // backfillEvent scores an event of a rotated log.
@@ -72,10 +72,10 @@ func (p *Pipeline) backfillEvent(e *maillog.Event) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	now := time.Now() // not the start time: the clock may have been set since
+	now := time.Now() // use the current time, because the clock may have been set since startup
 	var v score.Verdict
 	p.scorer.ObserveInto(e, e.Time, &v)
-	p.observeKnownLocked(e, now)
-	p.o.MTARejects.Observe(e, false, e.Time, now)
+	p.trackKnownSenderLocked(e, now)
+	p.opts.MTARejects.Observe(e, false, e.Time, now)
 	p.notifyLocked(func(o Observer) { o.OnEvent(e, Clock{Now: now, Backfill: true}) })
 }

@@ -30,8 +30,8 @@ const backlogWarnThreshold = 5000
 
 // DNSLists queries the configured DNSBLs and DNSWLs, and looks up the PTR names of sources.
 type DNSLists struct {
-	o         DNSListsOptions
-	hasLists  atomic.Bool        // if false, only PTR names are looked up
+	opts      DNSListsOptions
+	hasLists  atomic.Bool        // lists are configured; if false, only PTR names are looked up
 	engine    *dnslist.Engine    // nil if neither lists nor PTR names are needed
 	collector *dnslist.Collector // guarded by the pipeline's lock
 }
@@ -54,34 +54,34 @@ type DNSListsOptions struct {
 // NewDNSLists returns a DNSLists. It creates the query engine only if lists are configured or an allowlist entry needs
 // PTR names.
 func NewDNSLists(o DNSListsOptions) *DNSLists {
-	l := &DNSLists{o: o}
-	cfg, saved := o.Config, o.State.TakeSaved(budgetsKey)
+	l := &DNSLists{opts: o}
+	cfg, saved := o.Config, o.State.TakeSaved(queryCountsKey)
 	if len(cfg.DNS.Lists) == 0 && !o.NeedsReverseDNS {
 		return l
 	}
 	l.hasLists.Store(len(cfg.DNS.Lists) > 0)
 	l.engine = dnslist.NewEngine(dnslist.Options{
-		Lists: l.loadKeys(cfg.DNS.Lists), Saved: saved, Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, Log: o.Log,
+		Lists: l.loadAccessKeys(cfg.DNS.Lists), Saved: saved, Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, Log: o.Log,
 		OnFinding: o.Found, IsKnownSender: o.Known, Skip: o.Skip,
 	})
 	l.collector = l.engine.NewCollector()
-	o.State.Register(budgetsKey, l.engine.Save)
+	o.State.Register(queryCountsKey, l.engine.Save)
 	return l
 }
 
 // Engine returns the query engine, or nil if there is none.
 func (l *DNSLists) Engine() *dnslist.Engine { return l.engine }
 
-// loadKeys loads the access key of each list, and returns the lists that can be queried.
-func (l *DNSLists) loadKeys(all []dnslist.List) []dnslist.List {
+// loadAccessKeys loads the access key of each list, and returns the lists that can be queried.
+func (l *DNSLists) loadAccessKeys(all []dnslist.List) []dnslist.List {
 	lists := make([]dnslist.List, 0, len(all))
 	for _, x := range all {
 		if err := x.LoadKey(); err != nil {
 			// A missing key for one list must not disable the other lists or the agent.
-			l.o.Warnings.Warn("list "+x.Name, "the DNS list "+x.Name+" is not asked", err)
+			l.opts.Warnings.Warn("list "+x.Name, "the DNS list "+x.Name+" is not asked", err)
 			continue
 		}
-		l.o.Warnings.Clear("list " + x.Name)
+		l.opts.Warnings.Clear("list " + x.Name)
 		lists = append(lists, x)
 	}
 	return lists
@@ -93,13 +93,13 @@ func (l *DNSLists) Reload(lists []dnslist.List) bool {
 	if l.engine == nil {
 		return len(lists) == 0
 	}
-	l.engine.SetLists(l.loadKeys(lists))
+	l.engine.SetLists(l.loadAccessKeys(lists))
 	l.hasLists.Store(len(lists) > 0)
 	return true
 }
 
-// budgetsKey is the state file key of today's query counts.
-const budgetsKey = "dns_budgets"
+// queryCountsKey is the state file key of today's DNSBL query counts.
+const queryCountsKey = "dns_budgets"
 
 // HasLists reports whether any DNSBL or DNSWL is configured. Without lists, only PTR names are looked up.
 func (l *DNSLists) HasLists() bool { return l.hasLists.Load() }
@@ -121,9 +121,9 @@ func (l *DNSLists) recentFinding(a netip.Addr) (f dnslist.Finding, ok bool) {
 	return l.engine.CachedFinding(a)
 }
 
-// checkVerdict implements the policy's lists gate. It adds the DNSBL results to the verdict's evidence, and raises the
-// threshold for a source that a DNSWL lists.
-func (l *DNSLists) checkVerdict(c *policy.Case) (a policy.Result) {
+// applyListResults is the policy check that uses DNSBL and DNSWL results. It adds them to the verdict's evidence, and
+// raises the block threshold for a source that a DNSWL lists.
+func (l *DNSLists) applyListResults(c *policy.Case) (a policy.Result) {
 	f, ok := l.recentFinding(c.Source)
 	if !ok || !l.HasLists() {
 		return a
@@ -133,8 +133,8 @@ func (l *DNSLists) checkVerdict(c *policy.Case) (a policy.Result) {
 	if v.Evidence.Lists == "" {
 		v.Evidence.Lists = f.Describe()
 	}
-	t := l.o.Config.Block.Threshold
-	// A DNSWL listing at most doubles the threshold.
+	t := l.opts.Config.Block.Threshold
+	// A DNSWL listing at most doubles the score that is needed for a block.
 	if f.Sum >= 0 || v.Prefix != v.Source || v.Cause == block.Trap || v.Evidence.Score >= t+min(-f.Sum, t) {
 		return a
 	}
@@ -151,12 +151,12 @@ func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 	if l.engine == nil {
 		return
 	}
-	r, e := l.o.Resolver.Status(), l.engine.Status()
+	r, e := l.opts.Resolver.Status(), l.engine.Status()
 	st := &control.DNS{Asked: e.Queued, Dropped: e.Dropped, Waiting: e.Waiting, Queries: r.Queries, Lists: []control.DNSList{}}
 	for _, v := range r.Servers {
 		st.Resolvers = append(st.Resolvers, control.DNSServer{Server: v.Server.String(), Down: v.Down, Why: v.FailureReason, Failures: v.Failures, Millis: v.LatencyMillis})
 	}
-	if len(r.Servers) > 0 && l.o.Resolver.UnreachableFor() >= UnreachableWarnDelay {
+	if len(r.Servers) > 0 && l.opts.Resolver.UnreachableFor() >= UnreachableWarnDelay {
 		warnings["resolvers"] = fmt.Sprintf("no DNS server answers (%s: %s): DNS lists are not asked, and allows by name keep what they have", r.Servers[0].Server, r.Servers[0].FailureReason)
 	}
 	if e.Waiting > backlogWarnThreshold {

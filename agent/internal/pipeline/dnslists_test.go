@@ -157,9 +157,9 @@ func dnsblRejectLine(a string) string {
 	return fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%[1]s]: 554 5.7.1 Service unavailable; Client host [%[1]s] blocked using bl.example.net; from=<s@example.com> to=<r@example.org> proto=ESMTP helo=<h>", a)
 }
 
-// TestRejectionsNeedConfirmation checks that a DNSBL rejection by the MTA counts only if the agent's own query confirms
-// it, whichever comes first.
-func TestRejectionsNeedConfirmation(t *testing.T) {
+// TestDNSBLRejectionsCountOnlyAfterOwnLookup checks that a DNSBL rejection by the MTA counts only if the agent's own
+// query confirms it, whichever comes first.
+func TestDNSBLRejectionsCountOnlyAfterOwnLookup(t *testing.T) {
 	t.Parallel()
 	r := fakeDNSBL{func(n string) string {
 		if n == "1.0.18.198.bl.example.net." || n == "4.0.18.198.bl.example.net." {
@@ -193,7 +193,7 @@ func TestRejectionsNeedConfirmation(t *testing.T) {
 	}
 }
 
-func TestOldLinesCauseNoQueries(t *testing.T) {
+func TestOldLogLinesCauseNoDNSBLQueries(t *testing.T) {
 	t.Parallel()
 	d := newAgentWithLists(t, hangingResolver{make(chan struct{}, 1)}, "bl.example.net")
 	b := &tail.Batch{Input: "file:test", ReadTime: time.Now()}

@@ -12,25 +12,26 @@ import (
 // zeroTimeUnix is the Unix time of an event without a timestamp.
 var zeroTimeUnix = time.Time{}.Unix()
 
-// queryListsLocked queues DNSBL queries for the source of an event, without waiting for them. It reports whether the
-// event must not be scored: a DNSBL rejection by the MTA counts only once the agent's own query confirms it.
+// queryListsLocked queues DNSBL queries for the source of an event, without waiting for them. It returns true if the
+// caller must not score the event, because a DNSBL rejection by the MTA counts only once the agent's own query confirms
+// it.
 func (p *Pipeline) queryListsLocked(e *maillog.Event, now time.Time) (done bool) {
-	if p.o.Lists.engine == nil || e.Submission { // authenticated users often connect from listed residential addresses
+	if p.opts.Lists.engine == nil || e.Submission { // authenticated users often connect from listed residential addresses
 		return false
 	}
-	// Lines older than one half-life cause no queries, so that reading a log from the beginning does not use up the
-	// daily query budget. The times are compared in seconds, because subtracting two time.Time values would cost more
-	// than the rest of this function.
+	// Lines older than the score half-life cause no DNSBL queries, so that reading a log from the beginning does not
+	// use up the daily query budget. The times are compared in seconds, because subtracting two time.Time values would
+	// cost more than the rest of this function.
 	second, at := now.Unix(), e.Time.Unix()
-	old := second-at > int64(p.o.Config.Block.HalfLife/time.Second) && at != zeroTimeUnix
+	old := second-at > int64(p.opts.Config.Block.HalfLife/time.Second) && at != zeroTimeUnix
 	if e.Kind != maillog.DNSBLReject {
 		if e.Kind != maillog.Disconnect && !old {
-			p.o.Lists.collector.Add(e.Source, second)
+			p.opts.Lists.collector.Add(e.Source, second)
 		}
 		return false
 	}
-	// The MTA may query a DNSBL only for bounces, so a rejected bounce does not count.
-	if !old && !e.AutomatedSender && p.o.Lists.HasLists() && p.o.Lists.engine.ConfirmReject(e.Source, e.Count) {
+	// A rejected bounce does not count, because the MTA may apply that DNSBL to bounces only.
+	if !old && !e.AutomatedSender && p.opts.Lists.HasLists() && p.opts.Lists.engine.ConfirmReject(e.Source, e.Count) {
 		p.scoreConfirmedRejectsLocked(e.Source, e.Count, now)
 	}
 	return true
@@ -38,17 +39,17 @@ func (p *Pipeline) queryListsLocked(e *maillog.Event, now time.Time) (done bool)
 
 // scoreConfirmedRejectsLocked scores n DNSBL rejections by the MTA that the agent's own query has confirmed.
 func (p *Pipeline) scoreConfirmedRejectsLocked(a netip.Addr, n int, now time.Time) {
-	if v, ok := p.scorer.ObserveConfirmedRejects(a, n, p.o.Config.Weights[maillog.DNSBLReject], now); ok {
+	if v, ok := p.scorer.ObserveConfirmedRejects(a, n, p.opts.Config.Weights[maillog.DNSBLReject], now); ok {
 		p.EvaluateLocked(&v, a, now)
 	}
 }
 
-// OnFinding scores the DNSBL and PTR results for a source.
+// OnDNSFinding scores the DNSBL and PTR results for a source.
 func (p *Pipeline) OnFinding(f dnslist.Finding) {
-	defer p.o.Panics.Recover("DNS answer", nil) // recovers after the lock below has been released
+	defer p.opts.Panics.Recover("DNS answer", nil) // recovers after the lock below has been released
 	now := time.Now()
-	p.pending.learnNames(&f)
-	if !p.o.Lists.HasLists() {
+	p.ptrLookups.learnNames(&f)
+	if !p.opts.Lists.HasLists() {
 		return // PTR names that were looked up only for the allowlist add no points
 	}
 	p.mu.Lock()

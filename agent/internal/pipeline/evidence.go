@@ -10,7 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/policy"
 )
 
-// This file retrieves the evidence for blocks in its API representation.
+// This file retrieves the evidence for blocks, in the form that the control API returns.
 
 // FillReasons sets the Reason of each automatic block in rows to the rules that caused it.
 func (p *Pipeline) FillReasons(rows []control.Listed) {
@@ -21,7 +21,7 @@ func (p *Pipeline) FillReasons(rows []control.Listed) {
 		}
 		if g := p.ExplainBlock(&e.Entry, e.Prefix.Addr()); g != nil {
 			e.Reason = g.Reason
-		} else if ev := p.EvidenceForEntry(&e.Entry); ev != nil { // the block was made by release 0.2.0
+		} else if ev := p.EvidenceForEntry(&e.Entry); ev != nil { // blocks made by release 0.2.0 have only stored evidence
 			e.Reason = ev.Reason
 		}
 	}
@@ -29,14 +29,14 @@ func (p *Pipeline) FillReasons(rows []control.Listed) {
 
 // EvidenceForEntry returns the stored evidence for a score-based block made by this node, or nil for any other entry.
 func (p *Pipeline) EvidenceForEntry(e *block.Entry) *control.Evidence {
-	if !e.Automatic() || e.Origin != p.o.Node || e.Local || e.List != 0 {
+	if !e.Automatic() || e.Origin != p.opts.Node || e.Local || e.List != 0 {
 		return nil
 	}
 	return p.StoredEvidence(e.Prefix)
 }
 
 func (p *Pipeline) StoredEvidence(prefix netip.Prefix) *control.Evidence {
-	b := p.o.State.Evidence(prefix)
+	b := p.opts.State.Evidence(prefix)
 	if b == nil {
 		return nil
 	}
@@ -50,7 +50,7 @@ func (p *Pipeline) StoredEvidence(prefix netip.Prefix) *control.Evidence {
 // EvidenceForAddr returns the stored evidence for the block of a source if there is any, and otherwise its current
 // evidence.
 func (p *Pipeline) EvidenceForAddr(a netip.Addr, blocked bool) (e *control.Evidence) {
-	source, now := p.o.Config.SourceOf(a), time.Now()
+	source, now := p.opts.Config.SourceOf(a), time.Now()
 	if blocked {
 		e = p.StoredEvidence(source)
 	}
@@ -64,5 +64,5 @@ func (p *Pipeline) EvidenceForAddr(a netip.Addr, blocked bool) (e *control.Evide
 
 // ExplainBlock returns the evidence summary that is replicated with a block, or nil if the entry has none.
 func (p *Pipeline) ExplainBlock(e *block.Entry, a netip.Addr) *control.Grounds {
-	return policy.Explain(e, a, p.o.Lists.engine, p.o.MTARejects)
+	return policy.Explain(e, a, p.opts.Lists.engine, p.opts.MTARejects)
 }

@@ -16,20 +16,20 @@ var FirstRetry = retryDelays[0]
 func (p *Pipeline) Pending() map[netip.Prefix]PendingVerdict {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return maps.Clone(p.pending.verdicts)
+	return maps.Clone(p.ptrLookups.verdicts)
 }
 
 // Retries returns the number of blocked sources whose reverse lookup will be repeated.
 func (p *Pipeline) Retries() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.pending.retries)
+	return len(p.ptrLookups.retries)
 }
 
 // RetryLookups repeats the reverse lookups that are due at now.
 func (p *Pipeline) RetryLookups(ctx context.Context, now time.Time) {
-	for _, a := range p.pending.dueRetries(now) {
-		p.pending.retryLookup(ctx, a)
+	for _, a := range p.ptrLookups.dueRetries(now) {
+		p.ptrLookups.retryLookup(ctx, a)
 	}
 }
 
@@ -50,4 +50,4 @@ func (p *Pipeline) Parse(input, line string, read time.Time, e *maillog.Event) b
 }
 
 // Checkpoints returns the log positions that were read from the state file.
-func (p *Pipeline) Checkpoints() map[string][]byte { return p.o.Loaded.Checkpoints }
+func (p *Pipeline) Checkpoints() map[string][]byte { return p.opts.Loaded.Checkpoints }

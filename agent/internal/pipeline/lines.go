@@ -19,14 +19,15 @@ func (p *Pipeline) Run(ctx context.Context, lines <-chan tail.Batch, probe <-cha
 			return
 		case <-probe:
 		case b := <-lines:
-			p.o.OnLines()
+			p.opts.OnLines()
 			p.Process(&b)
-			p.o.State.WaitForDisk(ctx)
+			p.opts.State.WaitForDisk(ctx)
 		}
 	}
 }
 
-// linesPerLock is the number of lines that are processed before waiting requests can take the lock.
+// linesPerLock is the number of log lines processed per acquisition of Pipeline.mu, so that other goroutines can take
+// the lock in between.
 const linesPerLock = 64
 
 // Process handles a batch of log lines. The log checkpoint is saved in the same transaction as their results.
@@ -42,10 +43,10 @@ func (p *Pipeline) Process(b *tail.Batch) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.o.State.PutCheckpoint(b.Input, b.Checkpoint)
-	p.o.Inputs.RecordBatch(b, last)
-	if p.o.Lists.collector != nil {
-		p.o.Lists.collector.Flush()
+	p.opts.State.PutCheckpoint(b.Input, b.Checkpoint)
+	p.opts.Inputs.RecordBatch(b, last)
+	if p.opts.Lists.collector != nil {
+		p.opts.Lists.collector.Flush()
 	}
 }
 
@@ -53,7 +54,7 @@ func (p *Pipeline) Process(b *tail.Batch) {
 func (p *Pipeline) processChunk(b *tail.Batch, lines [][]byte, at Clock) (last time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.parser.SwitchLog(b.Input, p.o.Inputs.MTA(b))
+	p.parser.SwitchLog(b.Input, p.opts.Inputs.MTA(b))
 	var e maillog.Event // reused for all lines
 	recognized := 0
 	for _, line := range lines {
@@ -64,19 +65,19 @@ func (p *Pipeline) processChunk(b *tail.Batch, lines [][]byte, at Clock) (last t
 			recognized++ // the line is not an event, but shows that the input is a mail log
 		}
 	}
-	p.o.SelfCheck.CountLines(b.Input, len(lines), recognized)
+	p.opts.SelfCheck.CountLines(b.Input, len(lines), recognized)
 	return last
 }
 
 // processLineLocked handles one line and reports whether it was an event. A line that causes a panic is skipped;
 // otherwise a restarted agent would read it and crash again.
 func (p *Pipeline) processLineLocked(line []byte, read time.Time, e *maillog.Event, at Clock) bool {
-	defer p.o.Panics.Recover("log line", line)
+	defer p.opts.Panics.Recover("log line", line)
 	if !p.parser.Parse(line, read, e) {
 		p.notifyLocked(func(o Observer) { o.OnLine(p.parser, nil, at) })
 		return false
 	}
-	p.countLocked(line, e, at.Now)
+	p.countEventLocked(line, e, at.Now)
 	if !p.queryListsLocked(e, at.Now) {
 		if v, ok := p.scorer.Observe(e, at.Now); ok && !at.Stale(e.Time) {
 			p.EvaluateLocked(&v, e.Source, at.Now) // applies the policy and may block the source
@@ -88,32 +89,33 @@ func (p *Pipeline) processLineLocked(line []byte, read time.Time, e *maillog.Eve
 	return true
 }
 
-// countLocked records an event before it is scored. It updates the counters, the self-check, the sample lines and the
-// tracker of the MTA's DNSBL rejections.
-func (p *Pipeline) countLocked(line []byte, e *maillog.Event, now time.Time) {
-	p.events[e.MTA][e.Kind] += uint64(e.Count)
+// countEventLocked records an event before it is scored. It updates the counters, the self-check, the sample lines and
+// the tracker of the MTA's DNSBL rejections.
+func (p *Pipeline) countEventLocked(line []byte, e *maillog.Event, now time.Time) {
+	p.eventCounts[e.MTA][e.Kind] += uint64(e.Count)
 	p.loginNames.Observe(e)
-	p.o.SelfCheck.ObserveSession(e, now)
-	if p.o.Config.Weights[e.Kind] > 0 {
-		p.samples.Add(p.o.Config.SourceOf(e.Source), line)
+	p.opts.SelfCheck.ObserveSession(e, now)
+	if p.opts.Config.Weights[e.Kind] > 0 {
+		p.sampleLines.Add(p.opts.Config.SourceOf(e.Source), line)
 	}
-	p.o.MTARejects.Observe(e, e.MTA == maillog.Postfix || e.MTA == maillog.OpenSMTPD, e.Time, now)
+	p.opts.MTARejects.Observe(e, e.MTA == maillog.Postfix || e.MTA == maillog.OpenSMTPD, e.Time, now)
 }
 
 // trackSourceLocked passes a scored event to the known senders, the probation tracker and the cluster.
 func (p *Pipeline) trackSourceLocked(e *maillog.Event, now time.Time) {
-	p.observeKnownLocked(e, now)
-	p.o.Probation.ObserveEvent(e, p.o.Config.Weights[e.Kind] > 0, now)
-	if source, ok := p.o.Cluster.Share(e, p.scorer, now); ok {
-		p.applyRemoteLocked(source, now)
+	p.trackKnownSenderLocked(e, now)
+	p.opts.Probation.ObserveEvent(e, p.opts.Config.Weights[e.Kind] > 0, now)
+	if source, ok := p.opts.Cluster.Share(e, p.scorer, now); ok {
+		p.applyPeerScoresLocked(source, now)
 	}
 	p.logNoticesLocked()
 }
 
-// logNoticesLocked logs the scorer's new notices. The status shows each for as long as it applies.
+// logNoticesLocked logs the scorer's new warnings. The agent's status also shows each warning for as long as it
+// applies.
 func (p *Pipeline) logNoticesLocked() {
 	for _, n := range p.scorer.DrainNotices() {
-		p.o.Log.Warn(n.Text, "notice", n.Key)
+		p.opts.Log.Warn(n.Text, "notice", n.Key)
 	}
 }
 
@@ -125,7 +127,7 @@ func (p *Pipeline) newParserLocked(saved []byte) {
 	p.parser = maillog.New(p.parserOptions)
 	if saved != nil {
 		if err := p.parser.RestoreState(saved); err != nil {
-			p.o.Log.Warn("restore what the parser knew", "error", err)
+			p.opts.Log.Warn("restore what the parser knew", "error", err)
 		}
 	}
 }
@@ -134,10 +136,10 @@ func (p *Pipeline) newParserLocked(saved []byte) {
 func (p *Pipeline) validTraps(cfg *config.Config) *maillog.Traps {
 	traps, localDomains, err := allowlist.ValidTraps(cfg)
 	if err != nil {
-		p.o.Log.Info("Postfix did not tell its domains: traps are compared with own_domains only", "error", err)
+		p.opts.Log.Info("Postfix did not tell its domains: traps are compared with own_domains only", "error", err)
 	}
 	if len(localDomains) > 0 {
-		p.o.Warnings.Warn("traps", allowlist.TrapWarning(localDomains), nil)
+		p.opts.Warnings.Warn("traps", allowlist.TrapWarning(localDomains), nil)
 	}
 	return traps
 }
@@ -158,5 +160,5 @@ func (p *Pipeline) ForgetLogins(names []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.parser.ForgetSenders(names...)
-	p.o.State.Put(parserKey, p.parser.MarshalState())
+	p.opts.State.Put(parserKey, p.parser.MarshalState())
 }

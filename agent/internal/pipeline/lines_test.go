@@ -8,9 +8,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
-// TestPanicSkipsOnlyOneLine checks that a line that causes a panic is skipped and counted, and that later lines are
-// still processed.
-func TestPanicSkipsOnlyOneLine(t *testing.T) {
+// TestPanicSkipsOnlyOffendingLogLine checks that a line that causes a panic is skipped and counted, and that later
+// lines are still processed.
+func TestPanicSkipsOnlyOffendingLogLine(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)
 	d.Pipeline.WithoutScorer(func() {

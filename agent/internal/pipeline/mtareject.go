@@ -14,9 +14,9 @@ import (
 // OnMTAReject applies the policy to a source that the MTA rejects because of a DNSBL, after the listing has been
 // confirmed.
 func (p *Pipeline) OnMTAReject(r mtareject.Rejection) {
-	defer p.o.Panics.Recover("DNS answer", nil)
+	defer p.opts.Panics.Recover("DNS answer", nil)
 	now := time.Now()
-	prefix := p.o.Config.SourceOf(r.Source)
+	prefix := p.opts.Config.SourceOf(r.Source)
 	v := score.Verdict{Prefix: prefix, Source: prefix, Cause: block.DNSBL, Scope: block.ScopeMX, Since: now, Until: now.Add(mtareject.BlockDuration), List: dnslist.ListNumber(r.List)}
 	v.Evidence = score.Evidence{Lists: r.Description, First: r.First, Last: r.Last}
 	v.Evidence.Counts[maillog.DNSBLReject] = uint32(r.Sessions)
@@ -27,13 +27,13 @@ func (p *Pipeline) OnMTAReject(r mtareject.Rejection) {
 
 // MTARejectStatus adds the DNSBLs that the MTA uses for rejections to the status.
 func (p *Pipeline) MTARejectStatus(s *control.Status, warnings map[string]string) {
-	if p.o.MTARejects == nil {
+	if p.opts.MTARejects == nil {
 		return
 	}
 	if s.DNS == nil {
 		s.DNS = &control.DNS{Lists: []control.DNSList{}}
 	}
-	for _, l := range p.o.MTARejects.Status() {
+	for _, l := range p.opts.MTARejects.Status() {
 		x := listStatus(&l.ZoneStatus)
 		x.Refuses, x.Blocks, x.Reason = true, l.CanBlock, l.NoBlockReason
 		if l.Problem != "" {

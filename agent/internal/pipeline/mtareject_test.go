@@ -15,9 +15,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 )
 
-// TestMTARejectBlockSurvivesRestart checks that a block for a DNSBL rejection still applies after a restart, before any
-// query is made. It no longer applies once the config stops using the MTA's lists.
-func TestMTARejectBlockSurvivesRestart(t *testing.T) {
+// TestBlockAfterDNSBLRejectionSurvivesRestart checks that a block for a DNSBL rejection still applies after a restart,
+// before any query is made. It no longer applies once the config stops using the MTA's lists.
+func TestBlockAfterDNSBLRejectionSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)
 	d.State.Put(wiring.MTARejectsKey, fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, time.Now().Unix()))
@@ -40,9 +40,9 @@ func TestMTARejectBlockSurvivesRestart(t *testing.T) {
 	}
 }
 
-// TestWhyNamesDNSBLOfMTAReject checks that `why` names the DNSBL, and that the evidence for another block of the same
-// source is kept.
-func TestWhyNamesDNSBLOfMTAReject(t *testing.T) {
+// TestBlockExplanationNamesDNSBLUsedByMTA checks that `why` names the DNSBL, and that the evidence for another block of
+// the same source is kept.
+func TestBlockExplanationNamesDNSBLUsedByMTA(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)
 	d.State.PutEvidence(netip.MustParsePrefix("198.51.100.7/32"), []byte(`{"reason": "trap 1x"}`))

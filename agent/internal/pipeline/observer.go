@@ -12,8 +12,8 @@ import (
 // An Observer is notified after the pipeline has done its own work. A panic in an observer is counted and has no other
 // effect. The methods may be called with the pipeline's lock held, so they must be fast and must not call the Pipeline.
 type Observer interface {
-	// OnLine receives each log line that parser has just parsed. e is nil if the line is not an event. Lines of the
-	// backfill come from another goroutine than their events.
+	// OnLine receives each log line right after it was parsed. e is nil if the line is not an event. During the
+	// backfill, OnLine and OnEvent are called from different goroutines.
 	OnLine(parser *maillog.Parser, e *maillog.Event, at Clock)
 	// OnEvent receives each scored event, and returns any sources that take part in a distributed brute-force attack.
 	OnEvent(e *maillog.Event, at Clock) []BruteForcer
@@ -24,7 +24,7 @@ type Observer interface {
 	// OnReset receives prefixes whose scores were reset by an unblock.
 	OnReset(list []netip.Prefix)
 	// OnRemote receives the blocks and self-service delistings of peers. It reports whether the observer has added an
-	// allowlist rule that exempts the source from such a block on this host.
+	// allowlist rule so that the peer's block does not apply on this host.
 	OnRemote(e *block.Entry) (exempt bool)
 }
 
@@ -34,18 +34,19 @@ type Clock struct {
 	Now      time.Time
 	Backfill bool // the line is from a rotated log that is read at the first start
 
-	firstStart time.Time // zero unless this is the agent's first start
+	firstStartTime time.Time // start time of the agent if it has never run before; otherwise zero
 }
 
-// Stale reports whether t is so long before the agent's first start that it must cause no block and no alert. It
-// compares ages, because the wall clock may have been wrong at the start, while Now.Sub(firstStart) is monotonic.
+// IsStale reports whether an event at time t happened so long before the agent's first start that it must cause no
+// block or alert. It compares ages instead of times, because the wall clock may have been wrong at startup, whereas
+// Now.Sub(firstStartTime) uses the monotonic clock.
 func (c Clock) Stale(t time.Time) bool {
-	return c.Backfill || !c.firstStart.IsZero() && !t.IsZero() && c.Now.Sub(t) > c.Now.Sub(c.firstStart)+ongoingAttackWindow
+	return c.Backfill || !c.firstStartTime.IsZero() && !t.IsZero() && c.Now.Sub(t) > c.Now.Sub(c.firstStartTime)+ongoingAttackWindow
 }
 
 func (p *Pipeline) clock(now time.Time) Clock {
-	if p.o.Loaded.firstStart {
-		return Clock{Now: now, firstStart: p.o.Started}
+	if p.opts.Loaded.isFirstStart {
+		return Clock{Now: now, firstStartTime: p.opts.Started}
 	}
 	return Clock{Now: now}
 }
@@ -69,7 +70,7 @@ func (p *Pipeline) notifyLocked(f func(Observer)) { p.notify(p.observers, f) }
 
 func (p *Pipeline) notify(observers []Observer, f func(Observer)) {
 	for _, o := range observers {
-		p.o.Panics.Guard("notification", func() { f(o) })
+		p.opts.Panics.Guard("notification", func() { f(o) })
 	}
 }
 
@@ -78,7 +79,7 @@ func (p *Pipeline) notifyEventLocked(e *maillog.Event, at Clock) {
 	var guessers []BruteForcer
 	p.notifyLocked(func(o Observer) { guessers = append(guessers, o.OnEvent(e, at)...) })
 	for _, g := range guessers {
-		if source := p.o.Config.SourceOf(g.Addr); !p.o.Table.Blocks(source, block.AuthBrute.Scope(), at.Now) {
+		if source := p.opts.Config.SourceOf(g.Addr); !p.opts.Table.Blocks(source, block.AuthBrute.Scope(), at.Now) {
 			v := p.scorer.BruteForceVerdict(source, g.Addr, g.Sources, g.Until, at.Now)
 			p.EvaluateLocked(&v, g.Addr, at.Now)
 		}

@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// TestClockStaleAtFirstStart checks that only events from more than ten minutes before the agent's first start are
-// stale, whenever they are read.
-func TestClockStaleAtFirstStart(t *testing.T) {
+// TestEventsLongBeforeFirstStartAreStale checks that only events from more than ten minutes before the agent's first
+// start are stale, whenever they are read.
+func TestEventsLongBeforeFirstStartAreStale(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
-	p := &Pipeline{o: Options{Loaded: &Loaded{firstStart: true}, Started: now.Add(-time.Hour)}}
+	p := &Pipeline{opts: Options{Loaded: &Loaded{isFirstStart: true}, Started: now.Add(-time.Hour)}}
 	at := p.clock(now)
 	for age, want := range map[time.Duration]bool{0: false, 69 * time.Minute: false, 71 * time.Minute: true} {
 		if got := at.Stale(now.Add(-age).UTC().Round(0)); got != want {

@@ -2,15 +2,17 @@
 // verdict, records the block, and then notifies its observers. It owns the parser and the scorer, and the lock that
 // guards them.
 //
-//	lines.go      the path of a log line
-//	policy.go     verdicts to blocks; pending.go holds those that wait for a reverse DNS lookup
-//	dnsresults.go scores the results of the queries in dnslists.go; mtareject.go has the mail server's own rejections
-//	remote.go     entries and scores from other nodes of the cluster
-//	probation.go  ends the block of a known sender whose mail is accepted
-//	backfill.go   reads the rotated logs at the first start
-//	state.go      loads and saves the scores
-//	observer.go   the interface for operator features
-//	query.go      read-only access; evidence.go explains blocks
+//	lines.go         processes each log line
+//	policy.go        turns verdicts into blocks
+//	ptr_lookups.go   delays verdicts that need a reverse DNS lookup
+//	dnslists.go      queries DNSBLs and DNSWLs; dnsresults.go scores the results
+//	mtareject.go     handles the MTA's own DNSBL rejections
+//	peer_updates.go  applies entries and scores from other nodes of the cluster
+//	probation.go     ends the block of a known sender whose mail is accepted
+//	backfill.go      reads the rotated logs at the first start
+//	state.go         loads and saves the scores
+//	observer.go      defines the interface for operator features
+//	accessors.go     gives read-only access; evidence.go explains blocks
 //
 // Locks are taken in this order, and some may be skipped: that of datapath.Attachment; the write locks of store.Writer;
 // Pipeline.batchMu; those of package replica; Pipeline.mu; the batch lock of store.Writer; those of other components;
@@ -54,7 +56,7 @@ type Options struct {
 	Inputs     *inputs.Logs
 	Known      *known.Sources
 	Lists      *DNSLists
-	MTARejects *mtareject.Tracker // nil if dns.lists is set
+	MTARejects *mtareject.Tracker // tracks the MTA's DNSBL rejections; nil if dns.lists is configured
 	Resolver   *resolve.Resolver  // if nil, verdicts never wait for a PTR lookup
 	Names      *allowlist.Names
 	Registry   *allowlist.Registry
@@ -70,8 +72,8 @@ type Options struct {
 
 // A Pipeline turns log lines into blocks. It is safe for concurrent use.
 type Pipeline struct {
-	o       Options
-	pending *lookupQueue
+	opts       Options
+	ptrLookups *ptrLookupQueue
 
 	batchMu sync.Mutex // held while a batch of lines is processed, and while the state writer collects the results
 
@@ -81,21 +83,21 @@ type Pipeline struct {
 	scorer           *score.Scorer
 	policy           *policy.Policy
 	observers        []Observer
-	samples          score.Samples
+	sampleLines      score.Samples
 	loginNames       inputs.LoginNameStats
 	savedInstallTime []byte         // the last saved value of installTimeKey
 	ownAddrs         []netip.Addr   // this host's addresses and gateways
-	pendingResets    []netip.Prefix // wide prefixes unblocked by peers, awaiting a score reset
-	remoteSecond     int64          // the Unix second to which remoteCount applies
-	remoteCount      int
-	events           EventCounts
+	pendingResets    []netip.Prefix // networks that peers have unblocked and whose scores are not reset yet
+	peerChangeSecond int64          // Unix second in which the peer changes in peerChangeCount were received
+	peerChangeCount  int
+	eventCounts      EventCounts
 	blockCounts      [block.Manual + 1]uint64 // number of blocks made, by cause
 }
 
 // New returns a Pipeline that continues with the loaded state. The inputs must be open.
 func New(o Options) *Pipeline {
-	p := &Pipeline{o: o, scorer: o.Loaded.scorer, savedInstallTime: o.Loaded.savedInstallTime}
-	p.pending = newLookupQueue(p)
+	p := &Pipeline{opts: o, scorer: o.Loaded.scorer, savedInstallTime: o.Loaded.savedInstallTime}
+	p.ptrLookups = newPTRLookupQueue(p)
 	p.policy = p.newPolicy()
 	// All inputs share one parser, because a login or a rejection may appear in several logs and must count once.
 	p.parserOptions = maillog.Options{
@@ -110,7 +112,7 @@ func New(o Options) *Pipeline {
 // have subscribed.
 func (p *Pipeline) Resume() {
 	p.resumeProbations()
-	p.pending.resume()
+	p.ptrLookups.resume()
 }
 
 // WithScores calls f with exclusive access to the scorer. f must not call the Pipeline, except for EvaluateLocked.
@@ -120,7 +122,7 @@ func (p *Pipeline) WithScores(f func(*score.Scorer)) {
 	f(p.scorer)
 }
 
-// SetOwn sets the addresses and gateways of this host, and the addresses of the MX hosts of the local domains.
+// SetOwnAddrs sets the addresses and gateways of this host, and the addresses of the MX hosts of the local domains.
 func (p *Pipeline) SetOwn(own, mxs []netip.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

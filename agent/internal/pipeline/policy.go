@@ -15,22 +15,25 @@ import (
 
 // This file passes verdicts to the policy and records the outcomes.
 
-// newPolicy creates the policy of the live agent. Its gates are called with p.mu held.
+// newPolicy creates the policy that decides whether a verdict leads to a block. Its checks (gates) are called with p.mu
+// held.
 func (p *Pipeline) newPolicy() *policy.Policy {
-	known := func(a netip.Addr, now time.Time) bool { return p.o.Known.Lookup(a, p.o.Table.TrustedNow(now)).Known() }
-	return &policy.Policy{Table: p.o.Table, Scorer: p.scorer, CountHits: p.countScoredEvents, Known: known, Gates: policy.Gates(
-		p.o.Lists.checkVerdict,
-		policy.ProtectOwnNetwork(p.containsOwnAddrLocked, p.o.Config.SourceOf),
+	known := func(a netip.Addr, now time.Time) bool {
+		return p.opts.Known.Lookup(a, p.opts.Table.TrustedNow(now)).Known()
+	}
+	return &policy.Policy{Table: p.opts.Table, Scorer: p.scorer, CountHits: p.countScoredEvents, Known: known, Gates: policy.Gates(
+		p.opts.Lists.applyListResults,
+		policy.ProtectOwnNetwork(p.containsOwnAddrLocked, p.opts.Config.SourceOf),
 		policy.ExemptShared(p.scorer),
 		func(c *policy.Case) policy.Result {
-			return policy.Result{Wait: p.pending.enqueueLocked(c.Verdict, c.Source)}
+			return policy.Result{Wait: p.ptrLookups.enqueueLocked(c.Verdict, c.Source)}
 		},
-		policy.ExemptNames(p.o.Names.Allowed),
+		policy.ExemptNames(p.opts.Names.Allowed),
 	)}
 }
 
-// EvaluateLocked applies the policy to a verdict, and blocks the source if no gate exempts it. Other packages may call
-// it only from a function that they passed to WithScores.
+// EvaluateLocked applies the policy to a verdict, and blocks the source unless one of the policy's checks exempts it.
+// Other packages may call it only from a function that they passed to WithScores.
 func (p *Pipeline) EvaluateLocked(v *score.Verdict, source netip.Addr, now time.Time) {
 	c := policy.Case{Verdict: v, Source: source, Now: now}
 	p.recordOutcomeLocked(&c, p.policy.Evaluate(&c))
@@ -44,8 +47,8 @@ func (p *Pipeline) recordOutcomeLocked(c *policy.Case, o policy.Outcome) {
 	case o.Gate != "":
 		p.recordExemptionLocked(c, &o)
 	case o.Err != nil:
-		if p.o.Warnings.ShouldLog("apply", time.Minute, now) {
-			p.o.Log.Error("a source could not be blocked", "prefix", v.Prefix, "cause", v.Cause, "error", o.Err)
+		if p.opts.Warnings.ShouldLog("apply", time.Minute, now) {
+			p.opts.Log.Error("a source could not be blocked", "prefix", v.Prefix, "cause", v.Cause, "error", o.Err)
 		}
 	case o.Result.Entry.Cause == block.Manual: // an operator has already blocked the source
 	default:
@@ -55,49 +58,50 @@ func (p *Pipeline) recordOutcomeLocked(c *policy.Case, o policy.Outcome) {
 	}
 }
 
-// recordExemptionLocked records that a gate exempted a source. It logs this at most once an hour per source.
+// recordExemptionLocked records that a policy check exempted a source from a block. It logs this at most once an hour
+// per source.
 func (p *Pipeline) recordExemptionLocked(c *policy.Case, o *policy.Outcome) {
 	v := c.Verdict
 	if o.Gate == policy.GateNames {
-		p.o.Registry.CountUseOfEntry(o.ExemptReason, v.Prefix, c.Now)
+		p.opts.Registry.CountUseOfEntry(o.ExemptReason, v.Prefix, c.Now)
 	} else if o.Gate == policy.GateNever {
-		p.o.Registry.CountUse(v.Prefix, c.Now)
+		p.opts.Registry.CountUse(v.Prefix, c.Now)
 	}
-	if !p.o.Warnings.ShouldLog("source spared "+v.Prefix.String(), time.Hour, c.Now) {
+	if !p.opts.Warnings.ShouldLog("source spared "+v.Prefix.String(), time.Hour, c.Now) {
 		return
 	}
 	p.notifyLocked(Observer.OnExempt)
 	description := v.Evidence.Describe()
-	p.o.Log.Info("not blocked", "prefix", v.Prefix, "gate", o.Gate, "because", o.ExemptReason, "cause", v.Cause, "evidence", description)
+	p.opts.Log.Info("not blocked", "prefix", v.Prefix, "gate", o.Gate, "because", o.ExemptReason, "cause", v.Cause, "evidence", description)
 	by := o.Gate + " (" + o.ExemptReason + ")"
 	if o.Gate == policy.GateNames {
 		by = "allowed by " + o.ExemptReason
 	}
-	p.o.State.Audit(store.Audit{Time: c.Now.UTC(), Who: "agent", Action: "spare", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s; %s", v.Cause, description, by)})
+	p.opts.State.Audit(store.Audit{Time: c.Now.UTC(), Who: "agent", Action: "spare", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s; %s", v.Cause, description, by)})
 }
 
 // recordBlockLocked stores and logs a new block, replicates it to the peers, and has the source's open connections
 // closed.
 func (p *Pipeline) recordBlockLocked(v *score.Verdict, res *block.Result, now time.Time) {
-	if res.Unenforced != "" && p.o.Warnings.ShouldLog("unenforced", time.Minute, now) {
-		p.o.Log.Error("the kernel did not take a block", "prefix", v.Prefix, "error", res.Unenforced)
+	if res.Unenforced != "" && p.opts.Warnings.ShouldLog("unenforced", time.Minute, now) {
+		p.opts.Log.Error("the kernel did not take a block", "prefix", v.Prefix, "error", res.Unenforced)
 	}
 	description := v.Evidence.Describe()
-	ev := policy.Evidence(v.Prefix, &v.Evidence, p.samples.Get(p.o.Config.SourceOf(v.Source.Addr())))
+	ev := policy.Evidence(v.Prefix, &v.Evidence, p.sampleLines.Get(p.opts.Config.SourceOf(v.Source.Addr())))
 	// A block based only on a DNSBL needs no stored evidence, and must not overwrite that of another block.
 	if b, err := json.Marshal(ev); err == nil && v.List == 0 {
-		p.o.State.PutEvidence(v.Prefix, b)
+		p.opts.State.PutEvidence(v.Prefix, b)
 	}
-	p.o.State.Audit(store.Audit{Time: now.UTC(), Who: "agent", Action: "block", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s", v.Cause, description)})
+	p.opts.State.Audit(store.Audit{Time: now.UTC(), Who: "agent", Action: "block", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s", v.Cause, description)})
 	if !res.Already {
 		p.blockCounts[v.Cause]++
 	}
-	p.o.Warnings.LogBlock(res.Entry, description, ev.Reason, now)
-	p.o.State.ScheduleCommit()
-	p.o.Ports.CloseSessions(v.Prefix)
-	p.o.Probation.Enroll(&res.Entry, now)
-	p.o.Cluster.SchedulePublish()
-	p.o.Registry.CountUse(v.Prefix, now) // an allowlist entry may override the block
+	p.opts.Warnings.LogBlock(res.Entry, description, ev.Reason, now)
+	p.opts.State.ScheduleCommit()
+	p.opts.Ports.CloseSessions(v.Prefix)
+	p.opts.Probation.Enroll(&res.Entry, now)
+	p.opts.Cluster.SchedulePublish()
+	p.opts.Registry.CountUse(v.Prefix, now) // count a use of the allowlist entry that overrides the block, if any
 }
 
 // containsOwnAddrLocked reports whether a prefix contains an address or a gateway of this host.
@@ -108,39 +112,40 @@ func (p *Pipeline) containsOwnAddrLocked(prefix netip.Prefix) bool {
 // countScoredEvents returns the number of events in c whose kind has a positive weight.
 func (p *Pipeline) countScoredEvents(c *score.Counts) (n uint32) {
 	for k, x := range c {
-		if p.o.Config.Weights[k] > 0 {
+		if p.opts.Config.Weights[k] > 0 {
 			n += x
 		}
 	}
 	return n
 }
 
-// resetLocked clears the offences of all sources in the given prefixes after an unblock, and notifies the observers.
-func (p *Pipeline) resetLocked(list []netip.Prefix) {
+// resetScoresLocked clears the offences of all sources in the given prefixes after an unblock, and notifies the
+// observers.
+func (p *Pipeline) resetScoresLocked(list []netip.Prefix) {
 	p.scorer.ResetMany(list)
 	whole := make([]netip.Prefix, len(list))
 	for i, prefix := range list {
-		if whole[i] = prefix; prefix.Bits() > p.o.Config.SourceOf(prefix.Addr()).Bits() {
-			whole[i] = p.o.Config.SourceOf(prefix.Addr())
+		if whole[i] = prefix; prefix.Bits() > p.opts.Config.SourceOf(prefix.Addr()).Bits() {
+			whole[i] = p.opts.Config.SourceOf(prefix.Addr())
 		}
 	}
 	p.notifyLocked(func(o Observer) { o.OnReset(whole) })
 }
 
-// Reset resets the scores in prefixes that an operator has unblocked, and records the reset in the state file.
+// ResetScores resets the scores in prefixes that an operator has unblocked, and records the reset in the state file.
 func (p *Pipeline) Reset(list []netip.Prefix) {
 	if len(list) == 0 {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.resetLocked(list)
+	p.resetScoresLocked(list)
 	for _, prefix := range list {
-		p.o.State.RecordScoreReset(prefix)
+		p.opts.State.RecordScoreReset(prefix)
 	}
 }
 
-// HalveScore halves the score of a source that has ended its own block.
+// HalveScore halves the score of a source after its self-service delisting.
 func (p *Pipeline) HalveScore(source netip.Prefix, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -19,14 +19,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// Loaded holds the state that Load has read from the state file.
+// LoadedState holds the state that Load has read from the state file.
 type Loaded struct {
 	Known       *known.Sources
 	Checkpoints map[string][]byte // read position of each log input
 
 	scorer           *score.Scorer
 	savedInstallTime []byte
-	firstStart       bool // the agent has never run before; see Backfill
+	isFirstStart     bool // the agent has never run before; see Backfill
 }
 
 // LoadOptions holds the arguments of Load.
@@ -36,7 +36,8 @@ type LoadOptions struct {
 	Table    *block.Table
 	Warnings *health.Warnings
 	Log      *slog.Logger
-	// Wait reports whether a verdict must wait for the scores of other nodes. It is used only in a cluster.
+	// ShouldWaitForPeers reports whether a verdict must wait for the scores of other nodes. It is used only in a
+	// cluster.
 	Wait func(source netip.Prefix, now time.Time) bool
 }
 
@@ -69,12 +70,12 @@ func Load(o LoadOptions) (*Loaded, error) {
 	scores := loadScores(l.scorer, records, reject)
 	if len(l.savedInstallTime) == 8 {
 		l.scorer.SetInstallTime(parseInstallTime(l.savedInstallTime))
-	} else if entries+scores == 0 { // otherwise an older release wrote the state, and its first start is unknown
+	} else if entries+scores == 0 { // the state file is new; one from an older release has no install time
 		l.scorer.SetInstallTime(now)
 	}
 	l.scorer.ResetMany(o.State.PendingScoreResets())
-	l.firstStart = o.State.TakeSaved(backfillKey) == nil && len(checkpoints) == 0 && l.scorer.Len() == 0
-	if err := l.loadKnown(o.State, o.Table.TrustedNow(now)); err != nil {
+	l.isFirstStart = o.State.TakeSaved(backfillKey) == nil && len(checkpoints) == 0 && l.scorer.Len() == 0
+	if err := l.loadKnownSenders(o.State, o.Table.TrustedNow(now)); err != nil {
 		reject(err)
 	}
 	if bad > 0 {
@@ -96,9 +97,9 @@ func newScorer(o *LoadOptions) *score.Scorer {
 	return score.New(c)
 }
 
-// loadKnown restores the known senders. If none are stored, it derives them from the credit in the scores, which is all
-// that earlier releases saved.
-func (l *Loaded) loadKnown(state *store.Writer, now time.Time) error {
+// loadKnownSenders restores the known senders. Earlier releases did not save them, so if none are stored, it derives
+// them from the accepted mail recorded in the scores.
+func (l *Loaded) loadKnownSenders(state *store.Writer, now time.Time) error {
 	found, err := l.Known.Restore(state.TakeSaved, now)
 	if !found {
 		l.scorer.EachSender(func(a netip.Addr, messages uint32, last time.Time) { l.Known.ImportLegacy(a, last, messages, now) })
@@ -106,7 +107,7 @@ func (l *Loaded) loadKnown(state *store.Writer, now time.Time) error {
 	return err
 }
 
-// installTimeKey is the state file key of the time at which the scorer's history starts, in Unix seconds (8 bytes,
+// installTimeKey is the state file key of the time at which the agent started to keep scores, in Unix seconds (8 bytes,
 // little endian).
 const installTimeKey = "began"
 
@@ -134,7 +135,7 @@ func loadScores(scorer *score.Scorer, records []scoreRecord, reject func(error))
 
 // addChangesLocked adds all unsaved changes to a state file batch.
 func (p *Pipeline) addChangesLocked(b *store.Batch) {
-	b.Entries = append(b.Entries, p.o.Table.Drain()...)
+	b.Entries = append(b.Entries, p.opts.Table.Drain()...)
 	b.Balances, b.Scores = map[string][]byte{}, map[string][]byte{}
 	put := func(to map[string][]byte) func(k, v []byte) {
 		return func(k, v []byte) { to[string(k)] = slices.Clone(v) }
@@ -146,35 +147,35 @@ func (p *Pipeline) addChangesLocked(b *store.Batch) {
 			p.savedInstallTime = v
 		}
 	}
-	now := p.o.Table.TrustedNow(time.Now())
-	p.o.Known.Save(b.Put, now)
+	now := p.opts.Table.TrustedNow(time.Now())
+	p.opts.Known.Save(b.Put, now)
 	if len(b.Checkpoints) > 0 {
 		b.Put(parserKey, p.parser.MarshalState())
 	}
 }
 
-// liveWeights returns the weights for live log lines. DNSBL rejections get the weight 0, because they count only after
-// the agent has confirmed them.
+// liveWeights returns the event weights that the running agent scores with. DNSBL rejections get the weight 0, because
+// they count only after the agent has confirmed them.
 func liveWeights(w [maillog.NumKinds]float64) [maillog.NumKinds]float64 {
 	w[maillog.DNSBLReject] = 0
 	return w
 }
 
-// BetweenBatches implements store.Source.
+// BetweenBatches implements store.ChangeSource.
 func (p *Pipeline) BetweenBatches(f func()) {
 	p.batchMu.Lock()
 	defer p.batchMu.Unlock()
 	f()
 }
 
-// WithChanges implements store.Source.
+// WithChanges implements store.ChangeSource.
 func (p *Pipeline) WithChanges(f func(addChanges func(*store.Batch))) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f(p.addChangesLocked)
 }
 
-// Unsaved implements store.Source.
+// UnsavedCount implements store.ChangeSource.
 func (p *Pipeline) Unsaved() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()

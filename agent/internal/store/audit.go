@@ -24,9 +24,9 @@ const maxAuditRecords = 100_000
 // agentName is the value of Audit.Who for the agent's automatic actions.
 const agentName = "agent"
 
-// nodePrefix starts Audit.Who for changes replicated from peers. They go into the automatic bucket, so that they cannot
-// evict local manual changes.
-const nodePrefix = "node "
+// peerActorPrefix is the prefix of Audit.Who for changes replicated from peers. They go into the bucket of automatic
+// actions, so that they cannot evict local manual changes.
+const peerActorPrefix = "node "
 
 const (
 	manualAudit = iota
@@ -60,7 +60,7 @@ func auditPrefix(k []byte) (p netip.Prefix, known bool) {
 }
 
 func auditBucketIndex(a *Audit) int {
-	if a.Who == agentName || strings.HasPrefix(a.Who, nodePrefix) {
+	if a.Who == agentName || strings.HasPrefix(a.Who, peerActorPrefix) {
 		return automaticAudit
 	}
 	return manualAudit

@@ -9,20 +9,20 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Erase passes the detail of each audit record through edit and then copies the database to a new file, because bbolt
-// leaves deleted data in free pages until it reuses them. Other writers are blocked meanwhile.
+// Erase rewrites the Detail of each audit record with the edit function. It then copies the database to a new file,
+// because bbolt leaves deleted data in free pages until it reuses them. Other writers are blocked until it returns.
 func (s *Store) Erase(edit func(detail string) string) error {
-	return s.editAuditAndCopy(func(b *bolt.Bucket) (int, error) { return 0, editAudit(b, edit) })
+	return s.modifyAuditAndCopyFile(func(b *bolt.Bucket) (int, error) { return 0, rewriteAuditDetails(b, edit) })
 }
 
-// Purge deletes the audit records older than before and then copies the database to a new file, as Erase does.
+// Purge deletes the audit records older than the given time and then copies the database to a new file, as Erase does.
 func (s *Store) Purge(before time.Time) error {
-	return s.editAuditAndCopy(func(b *bolt.Bucket) (int, error) { return deleteAuditBefore(b, before) })
+	return s.modifyAuditAndCopyFile(func(b *bolt.Bucket) (int, error) { return deleteAuditBefore(b, before) })
 }
 
-// editAuditAndCopy calls change for both audit buckets and then copies the database to a new file. change returns the
-// number of records that it deleted.
-func (s *Store) editAuditAndCopy(change func(*bolt.Bucket) (int, error)) error {
+// modifyAuditAndCopyFile calls change for both audit buckets and then copies the database to a new file. change returns
+// the number of records that it deleted.
+func (s *Store) modifyAuditAndCopyFile(change func(*bolt.Bucket) (int, error)) error {
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	var deleted [2]int
@@ -72,7 +72,7 @@ func deleteAuditBefore(b *bolt.Bucket, before time.Time) (deleted int, err error
 	return len(old), nil
 }
 
-func editAudit(b *bolt.Bucket, edit func(string) string) error {
+func rewriteAuditDetails(b *bolt.Bucket, edit func(string) string) error {
 	changed := map[string][]byte{}
 	if err := b.ForEach(func(k, v []byte) error {
 		var a Audit

@@ -14,8 +14,9 @@ import (
 // recover.
 var ErrDamaged = errors.New("damaged")
 
-// isCorruption reports whether err proves that the file is not a valid state file. Other errors may be caused by the
-// host and do not count, because quarantining a good file would lose all blocks, scores and log checkpoints.
+// isCorruption reports whether err proves that the file is not a valid state file. Errors that the host may have
+// caused, such as I/O errors, do not count, because quarantining a good file would lose all blocks, scores and log
+// checkpoints.
 func isCorruption(err error, path string) bool {
 	for _, proof := range []error{ErrDamaged, bolterrors.ErrInvalid, bolterrors.ErrChecksum, bolterrors.ErrVersionMismatch} {
 		if errors.Is(err, proof) {

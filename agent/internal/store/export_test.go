@@ -9,7 +9,7 @@ import (
 
 // setVersion writes another version into the file, as a newer agent would.
 func (s *Store) setVersion(v string) error {
-	return s.update(func(tx *bolt.Tx) error { return tx.Bucket(bucketMeta).Put(keyVersion, []byte(v)) })
+	return s.update(func(tx *bolt.Tx) error { return tx.Bucket(bucketMeta).Put(formatVersionKey, []byte(v)) })
 }
 
 // failOpen lets the first n calls of openFile succeed and makes all later ones fail with err.

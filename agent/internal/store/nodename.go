@@ -11,9 +11,9 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// keyNode is the meta key for the name of this node. While entries are being renamed, the value also lists the previous
-// names, oldest first, separated by zero bytes.
-var keyNode = []byte("node")
+// nodeNameKey is the meta key for the name of this node. While entries are being renamed, the value also lists the
+// previous names, oldest first, separated by zero bytes.
+var nodeNameKey = []byte("node")
 
 // SetNode records the name of the node that owns the file and must be called before Load. If the node had another name
 // when it last ran, its entries are renamed, so that it can still replace or withdraw them. Entries of other nodes are
@@ -30,7 +30,7 @@ func (s *Store) SetNode(name string) (renamed int, err error) {
 	}
 	var names []string
 	if err := s.view(func(tx *bolt.Tx) error {
-		if v := tx.Bucket(bucketMeta).Get(keyNode); v != nil {
+		if v := tx.Bucket(bucketMeta).Get(nodeNameKey); v != nil {
 			names = strings.Split(string(v), "\x00")
 		}
 		return nil
@@ -42,7 +42,7 @@ func (s *Store) SetNode(name string) (renamed int, err error) {
 	}
 	put := func(names ...string) error {
 		return s.update(func(tx *bolt.Tx) error {
-			return tx.Bucket(bucketMeta).Put(keyNode, []byte(strings.Join(names, "\x00")))
+			return tx.Bucket(bucketMeta).Put(nodeNameKey, []byte(strings.Join(names, "\x00")))
 		})
 	}
 	// Record the new name before renaming any entry. If the process is killed halfway and the name changes again, both

@@ -67,7 +67,7 @@ func TestSetNodeRenamesOwnEntries(t *testing.T) {
 	}
 	// Simulate an agent that was killed during a rename, after which the node is renamed again.
 	if err := s.update(func(tx *bolt.Tx) error {
-		return tx.Bucket(bucketMeta).Put(keyNode, []byte("n0\x00a-longer-name.example.org"))
+		return tx.Bucket(bucketMeta).Put(nodeNameKey, []byte("n0\x00a-longer-name.example.org"))
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -91,7 +91,7 @@ func TestSetNodeRenamesOwnEntries(t *testing.T) {
 }
 
 // In a file without a node name, all entries belong to this node.
-func TestSetNodeClaimsAllEntriesOfLegacyFile(t *testing.T) {
+func TestSetNodeRenamesAllEntriesOfPreClusterFile(t *testing.T) {
 	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
 	if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(1), testEntry(2)}}); err != nil { // their origin is mx1
 		t.Fatal(err)

@@ -86,8 +86,7 @@ func repairFile(path string, now time.Time) (lost, quarantined string, err error
 	lost, serr := salvage(f, fresh)
 	if serr != nil {
 		os.Remove(fresh)
-		// The disk can be neither read nor written. After an I/O error the file may become readable again, so leave it
-		// in place.
+		// Salvaging failed with an I/O error. The file may become readable again, so leave it in place.
 		if errors.Is(serr, syscall.EIO) {
 			return "", "", fmt.Errorf("read state file %s: %w", path, serr)
 		}
@@ -157,7 +156,7 @@ func open(path string) (*Store, error) {
 		f.Close()
 		return nil, fmt.Errorf("state file %s: %w", path, err)
 	}
-	s := &Store{path: path, file: f, maxKeys: maxKeysPerPass, now: time.Now, auditCounts: [2]int{records[string(auditBuckets[manualAudit])], records[string(auditBuckets[automaticAudit])]}}
+	s := &Store{path: path, file: f, maxCompactKeys: maxKeysPerPass, now: time.Now, auditCounts: [2]int{records[string(auditBuckets[manualAudit])], records[string(auditBuckets[automaticAudit])]}}
 	err = catchFaults(func() (err error) {
 		// The freelist is stored in the file, because bbolt would otherwise scan all pages at startup.
 		s.db, err = bolt.Open(path, 0o600, &bolt.Options{
@@ -190,7 +189,7 @@ func (s *Store) initBuckets() error {
 			complete = tx.Bucket(bucketEntries).Sequence() >= entries && tx.Bucket(auditBuckets[manualAudit]).Sequence() >= audit
 		}
 		if meta := tx.Bucket(bucketMeta); meta != nil {
-			v := meta.Get(keyVersion)
+			v := meta.Get(formatVersionKey)
 			complete = complete && string(v) == version
 			if v != nil && string(v) != version && !isOneBitOff(v, version) {
 				return fmt.Errorf("open %s: %w: it has %.20q, this agent reads %q", s.path, ErrVersion, v, version)
@@ -209,13 +208,13 @@ func (s *Store) initBuckets() error {
 		}
 		entries, audit := highestSeqs(tx)
 		for b, n := range map[*bolt.Bucket]uint64{tx.Bucket(bucketEntries): entries, tx.Bucket(auditBuckets[manualAudit]): audit} {
-			if b.Sequence() < n { // otherwise new records would overwrite existing ones
+			if b.Sequence() < n { // a sequence number below the highest key would make new records overwrite old ones
 				if err := b.SetSequence(n); err != nil {
 					return err
 				}
 			}
 		}
-		return tx.Bucket(bucketMeta).Put(keyVersion, []byte(version))
+		return tx.Bucket(bucketMeta).Put(formatVersionKey, []byte(version))
 	})
 	if err != nil {
 		return fmt.Errorf("write state file %s: %w", s.path, err)
@@ -232,8 +231,8 @@ func highestSeqs(tx *bolt.Tx) (entries, audit uint64) {
 	return last(bucketEntries), max(last(auditBuckets[manualAudit]), last(auditBuckets[automaticAudit]))
 }
 
-// isOneBitOff reports whether v differs from version in exactly one bit. That indicates corruption, because real
-// versions differ in more bits.
+// isOneBitOff reports whether the stored format version differs from the expected one in exactly one bit. That
+// indicates corruption, because real versions differ in more bits.
 func isOneBitOff(v []byte, version string) bool {
 	off := 0
 	for i := range min(len(v), len(version)) {
@@ -256,7 +255,7 @@ func verifyFile(f *os.File) (records map[string]int, err error) {
 	if len(list) == 0 || !list[0].checksumOK {
 		return nil, fmt.Errorf("%w: it does not begin like one", ErrDamaged)
 	}
-	w, err := newWalker(f, list[0])
+	w, err := newPageWalker(f, list[0])
 	if err != nil {
 		return nil, err
 	}

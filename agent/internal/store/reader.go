@@ -60,13 +60,13 @@ func (r *Reader) forEachRecord(bucket []byte, f func(k, v []byte)) error {
 	if err != nil {
 		return err
 	}
-	w, err := newWalker(r.file, t)
+	w, err := newPageWalker(r.file, t)
 	if err != nil {
 		return fmt.Errorf("read state file %s: %w", r.path, err)
 	}
 	w.onlyBucket, w.onRecord = string(bucket), func(_ string, k, v []byte) { f(k, v) }
 	w.visitSubtree(nil, w.root, keyRange{}, 0)
-	// The next transaction does not touch the pages of this snapshot, but the one after that may overwrite them.
+	// The pages just read are intact after one concurrent transaction, but a second one may have overwritten them.
 	if now, err := newest(); err != nil || now.txid > t.txid+1 {
 		return cmp.Or(err, fmt.Errorf("read state file %s: %w", r.path, ErrConcurrentWrite))
 	}
@@ -92,7 +92,7 @@ func (r *Reader) Entries(f func(block.Entry)) error {
 // Node returns the name of the node that owns the file, or "" if the file does not record it.
 func (r *Reader) Node() (name string, err error) {
 	err = r.forEachRecord(bucketMeta, func(k, v []byte) {
-		if string(k) == string(keyNode) {
+		if string(k) == string(nodeNameKey) {
 			names := bytes.Split(v, []byte{0})
 			name = string(names[len(names)-1])
 		}
@@ -137,7 +137,7 @@ func (r *Reader) History(p netip.Prefix, limit int) ([]Audit, error) {
 	return list, errs
 }
 
-// Extra returns the value that a component of the agent has stored under name, or nil if there is none.
+// ComponentState returns the value that a component of the agent has stored under name, or nil if there is none.
 func (r *Reader) Extra(name string) (value []byte, err error) {
 	err = r.forEachRecord(bucketExtra, func(k, v []byte) {
 		if string(k) == name {

@@ -71,20 +71,20 @@ func (s *Store) Repair(now time.Time) (repaired bool, quarantined string, err er
 	if !s.broken.Load() {
 		return false, "", nil
 	}
-	s.abandon()
+	s.abandonFile()
 	n, quarantined, err := Open(s.path, now)
 	if err != nil {
 		return false, quarantined, err
 	}
 	s.db, s.file, s.lossSummary, s.auditCounts = n.db, n.file, n.lossSummary, n.auditCounts
-	s.obsoleteCount.Store(1 << 20) // an upper bound; Compact determines the real number
+	s.obsoleteCount.Store(1 << 20) // assume many obsolete records, so that the next Compact runs and counts them
 	s.broken.Store(false)
 	return true, quarantined, nil
 }
 
-// abandon releases the file without closing the database, because bbolt may hold its locks forever. The old memory
-// mapping is leaked.
-func (s *Store) abandon() {
+// abandonFile releases the file without closing the database, because after a fault bbolt may hold its locks forever.
+// The old memory mapping is leaked.
+func (s *Store) abandonFile() {
 	if s.file != nil {
 		_ = syscall.Flock(int(s.file.Fd()), syscall.LOCK_UN)
 		s.file.Close()
@@ -97,7 +97,7 @@ func (s *Store) Close() error {
 	s.dbMu.Lock()
 	defer s.dbMu.Unlock()
 	if s.broken.Load() {
-		s.abandon()
+		s.abandonFile()
 		return nil
 	}
 	return s.db.Close()

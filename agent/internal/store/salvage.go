@@ -33,13 +33,13 @@ func salvage(f *os.File, path string) (lost string, err error) {
 		return "", err
 	}
 	defer db.Close()
-	c := copier{db: db, sequences: map[string]uint64{}}
+	c := salvageWriter{db: db, sequences: map[string]uint64{}}
 	var gaps []keyRange
 	if len(states) == 0 {
 		gaps = []keyRange{{}}
 	}
 	for i, t := range states[:min(2, len(states))] {
-		w, err := newWalker(f, t)
+		w, err := newPageWalker(f, t)
 		if err != nil {
 			return "", err
 		}
@@ -50,7 +50,7 @@ func salvage(f *os.File, path string) (lost string, err error) {
 		whole := w.excludeFreePages()
 		w.visitSubtree(nil, w.root, keyRange{}, 0)
 		if i == 0 {
-			if gaps = w.gaps; len(gaps) == 0 {
+			if gaps = w.unreadableRanges; len(gaps) == 0 {
 				break // only the freelist was corrupt
 			}
 			if c.ranges = gaps; whole {
@@ -69,7 +69,7 @@ func salvage(f *os.File, path string) (lost string, err error) {
 
 // excludeFreePages marks the free pages as visited, so that a corrupt page pointer cannot lead to stale data. It
 // returns false if the freelist itself is corrupt.
-func (w *walker) excludeFreePages() bool {
+func (w *pageWalker) excludeFreePages() bool {
 	ids, err := w.readFreelist()
 	if err != nil || !slices.IsSorted(ids) || len(ids) > 0 && (ids[0] < 2 || ids[len(ids)-1] >= w.highWater) {
 		return false
@@ -82,8 +82,8 @@ func (w *walker) excludeFreePages() bool {
 
 // visitOrphans visits the leaf pages that are in use but unreachable because a page above them is corrupt. Each page is
 // assigned to the first unreadable range that contains its keys.
-func (w *walker) visitOrphans() {
-	gaps := w.gaps
+func (w *pageWalker) visitOrphans() {
+	gaps := w.unreadableRanges
 	for id := uint64(2); id < w.highWater; id++ {
 		if w.visited[id/64]>>(id%64)&1 == 1 {
 			continue
@@ -106,8 +106,8 @@ func (w *walker) visitOrphans() {
 	}
 }
 
-// copier writes salvaged records to the new file in batches.
-type copier struct {
+// salvageWriter writes salvaged records to the new file in batches.
+type salvageWriter struct {
 	db          *bolt.DB
 	ranges      []keyRange // key ranges to copy; nil means all
 	sequences   map[string]uint64
@@ -121,11 +121,11 @@ type salvagedRecord struct {
 	k, v   []byte
 }
 
-func (c *copier) addBucket(bucket string, sequence uint64) {
+func (c *salvageWriter) addBucket(bucket string, sequence uint64) {
 	c.sequences[bucket] = max(c.sequences[bucket], sequence)
 }
 
-func (c *copier) addRecord(bucket string, k, v []byte) {
+func (c *salvageWriter) addRecord(bucket string, k, v []byte) {
 	if c.ranges != nil && !slices.ContainsFunc(c.ranges, func(g keyRange) bool { return g.bucket == "" || g.bucket == bucket && g.contains(k) }) {
 		return
 	}
@@ -134,8 +134,9 @@ func (c *copier) addRecord(bucket string, k, v []byte) {
 	}
 }
 
-// flush writes the pending records. If two records have the same key, the first one wins, because it is newer.
-func (c *copier) flush() error {
+// flush writes the pending records. If two records have the same key, the first one wins, because the newest snapshot
+// is salvaged first.
+func (c *salvageWriter) flush() error {
 	err := c.db.Update(func(tx *bolt.Tx) error {
 		for name, n := range c.sequences {
 			b, err := tx.CreateBucketIfNotExists([]byte(name))

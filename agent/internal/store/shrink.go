@@ -68,8 +68,8 @@ func (s *Store) copyTo(tmp string) error {
 	return dst.Close()
 }
 
-// releaseInterval is how often commits release the mapped pages of the file.
-const releaseInterval = 10 * time.Second
+// pageReleaseInterval is how often commits release the mapped pages of the file.
+const pageReleaseInterval = 10 * time.Second
 
 // releasePages removes the pages of the memory-mapped file from the resident memory of the process. bbolt faults them
 // in again when needed, mostly from the page cache. Otherwise a large attack could leave a gigabyte of the file

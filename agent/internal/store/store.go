@@ -45,8 +45,8 @@ var (
 	bucketMeta, bucketEntries, bucketScores, bucketCheckpoints = []byte("meta"), []byte("entries"), []byte("scores"), []byte("marks")
 	bucketEvidence, bucketExtra, bucketBalances                = []byte("evidence"), []byte("extra"), []byte("balances")
 
-	buckets    = [][]byte{bucketMeta, bucketEntries, bucketScores, bucketCheckpoints, bucketEvidence, bucketExtra, auditBuckets[manualAudit], auditBuckets[automaticAudit]}
-	keyVersion = []byte("version")
+	buckets          = [][]byte{bucketMeta, bucketEntries, bucketScores, bucketCheckpoints, bucketEvidence, bucketExtra, auditBuckets[manualAudit], auditBuckets[automaticAudit]}
+	formatVersionKey = []byte("version")
 )
 
 const version = "1"
@@ -59,20 +59,20 @@ var ErrVersion = errors.New("the state file is of another version")
 
 // Store is an open state file. It is safe for concurrent use.
 type Store struct {
-	dbMu          sync.RWMutex // read-locked while db, file or broken is in use
-	db            *bolt.DB
-	file          *os.File // the locked file that underlies db
-	broken        atomic.Bool
-	lastRelease   time.Time // time of the last releasePages call; guarded by commitMu
-	path          string
-	lossSummary   string
-	obsoleteCount atomic.Int64 // upper bound of the superseded entry records since the last Compact
+	dbMu            sync.RWMutex // read-locked while db, file or broken is in use
+	db              *bolt.DB
+	file            *os.File // the locked file that underlies db
+	broken          atomic.Bool
+	lastPageRelease time.Time // time of the last releasePages call; guarded by commitMu
+	path            string
+	lossSummary     string
+	obsoleteCount   atomic.Int64 // upper bound on the number of entry records superseded since the last Compact
 
-	commitMu    sync.Mutex
-	auditCounts [2]int // number of records in each audit bucket
-	compactMu   sync.Mutex
-	maxKeys     uint64           // maxKeysPerPass, except in tests
-	now         func() time.Time // time.Now, except in tests
+	commitMu       sync.Mutex
+	auditCounts    [2]int // number of records in each audit bucket
+	compactMu      sync.Mutex
+	maxCompactKeys uint64           // keys per pass of Compact; maxKeysPerPass, except in tests
+	now            func() time.Time // time.Now, except in tests
 }
 
 // Audit is one record of the audit trail.
@@ -102,11 +102,11 @@ func (s *Store) Size() int64 {
 // Batch collects the changes for one transaction. The zero value is an empty batch.
 type Batch struct {
 	Entries     []block.Entry
-	Balances    map[string][]byte       // a nil value deletes the record
-	Scores      map[string][]byte       // like Balances, in the format of version 0.1.0
+	Balances    map[string][]byte       // score records by source; a nil value deletes the record
+	Scores      map[string][]byte       // score records in the format of version 0.1.0; a nil value deletes the record
 	Checkpoints map[string][]byte       // log checkpoints by input ID; a nil value deletes the record
-	Evidence    map[netip.Prefix][]byte // a nil value deletes the record
-	Extra       map[string][]byte       // a nil value deletes the record
+	Evidence    map[netip.Prefix][]byte // evidence by blocked prefix; a nil value deletes the record
+	Extra       map[string][]byte       // state of other components, by name; a nil value deletes the record
 	Audit       []Audit
 }
 
@@ -137,7 +137,7 @@ func (s *Store) Commit(b *Batch) error {
 	var auditCounts [2]int
 	err := s.update(func(tx *bolt.Tx) error {
 		entries := tx.Bucket(bucketEntries)
-		var buf []byte // shared by many records, which must stay valid until the transaction ends
+		var buf []byte // holds many encoded entries and is never overwritten, because bbolt keeps references
 		for i := range b.Entries {
 			if cap(buf)-len(buf) < typicalEntrySize {
 				buf = make([]byte, 0, min(len(b.Entries)-i, 1024)*typicalEntrySize)
@@ -181,8 +181,8 @@ func (s *Store) Commit(b *Batch) error {
 	}
 	s.auditCounts = auditCounts
 	s.obsoleteCount.Add(int64(len(b.Entries)))
-	if now := s.now(); now.Sub(s.lastRelease).Abs() > releaseInterval {
-		s.lastRelease = now
+	if now := s.now(); now.Sub(s.lastPageRelease).Abs() > pageReleaseInterval {
+		s.lastPageRelease = now
 		s.releasePages()
 	}
 	return nil
@@ -224,14 +224,14 @@ func appendRecord(b *bolt.Bucket, v []byte) error {
 type LoadFuncs struct {
 	Entry      func(block.Entry)
 	BadEntry   func(error)           // called for an entry that cannot be decoded
-	Score      func(key, val []byte) // optional; receives scores in the format of 0.1.0, before any Balance call
+	Score      func(key, val []byte) // optional; receives scores in the format of 0.1.0, before all other scores
 	Balance    func(key, val []byte) // optional; receives scores in the current format
 	Checkpoint func(id string, mark []byte)
 	Extra      func(name string, val []byte)
 }
 
-// Load reads the whole file and passes its records to the callbacks in to. It passes the newest entries first, so that
-// they are retained if the table cannot hold all entries.
+// Load reads the whole file and passes its records to the given callbacks. It passes the newest entries first, so that
+// they are retained if the block table cannot hold all entries.
 func (s *Store) Load(to LoadFuncs) error {
 	return s.view(func(tx *bolt.Tx) error {
 		entries := tx.Bucket(bucketEntries).Cursor()
@@ -323,7 +323,7 @@ func (s *Store) Compact(liveEntries int, inTable func(*block.Entry) bool, keepEv
 	}
 	// Process the keys in hash partitions, so that memory use does not grow with the file.
 	seed := maphash.MakeSeed()
-	parts := uint64(before)/s.maxKeys + 1
+	parts := uint64(before)/s.maxCompactKeys + 1
 	partOf := func(k entryKey) uint64 { return maphash.Comparable(seed, k.prefix) % parts }
 	keyOf := func(e *block.Entry) entryKey {
 		return entryKey{unique.Make(e.Origin), e.Prefix, e.Kind, e.Automatic(), e.List, unique.Make(e.Target)}
@@ -346,20 +346,21 @@ func (s *Store) Compact(liveEntries int, inTable func(*block.Entry) bool, keepEv
 		}); err != nil {
 			return removed, fmt.Errorf("compact state file %s: %w", s.path, err)
 		}
-		// Records committed from now on do not sort before the versions in newest, so the sweep keeps them.
+		// Records committed after the scan above are not older than the newest versions that it found, so the sweep
+		// keeps them.
 		if err := sweep(bucketEntries, func(at, v []byte) bool {
 			var e block.Entry
 			if e.UnmarshalBinary(v) != nil {
 				return true
 			}
-			// Keys of other partitions map to the zero version, so their records are kept.
+			// A key of another hash partition has no newest version in this pass, so its records are kept.
 			return recordVersion{e.Stamp, e.Epoch, e.Seq, keySeq(at)}.before(newest[keyOf(&e)])
 		}); err != nil {
 			return removed, err
 		}
 	}
-	// Remove expired records only now that each key has just its newest record. Otherwise a crash right after removing
-	// an expired record could resurrect an older one.
+	// Remove expired records last, when only the newest record of each key remains. Otherwise a crash right after
+	// removing an expired record could resurrect an older one.
 	now := s.now()
 	if err := sweep(bucketEntries, func(_, v []byte) bool {
 		var e block.Entry
@@ -378,12 +379,12 @@ func (s *Store) Compact(liveEntries int, inTable func(*block.Entry) bool, keepEv
 }
 
 type entryKey struct {
-	origin unique.Handle[string]
-	prefix netip.Prefix
-	kind   block.Kind
-	auto   bool
-	list   uint16                // see block.Entry.List
-	target unique.Handle[string] // target node of an origin clear
+	origin     unique.Handle[string]
+	prefix     netip.Prefix
+	kind       block.Kind
+	automatic  bool
+	listNumber uint16                // number of the DNSBL that caused the block; see block.Entry.List
+	target     unique.Handle[string] // node whose entries a block.OriginClear entry withdraws
 }
 
 // recordVersion orders the stored records that have the same entryKey.
@@ -391,7 +392,7 @@ type recordVersion struct {
 	timestamp block.Stamp
 	epoch     uint64
 	seq       uint64
-	position  uint64 // sequence number in the bucket; needed because manual changes are written twice
+	position  uint64 // sequence number in the bucket; breaks the tie when a manual change is written twice
 }
 
 func (a recordVersion) before(b recordVersion) bool {

@@ -232,7 +232,7 @@ func addGarbage(t *testing.T, s *Store, n, rounds int) {
 
 func TestCompactRemovesSupersededAndExpiredRecords(t *testing.T) {
 	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
-	s.maxKeys = 700 // forces several passes
+	s.maxCompactKeys = 700 // forces several passes
 	s.now = func() time.Time { return t0.Add(73 * time.Hour) }
 	addGarbage(t, s, 1000, 13)
 	n, err := s.Compact(1000, func(e *block.Entry) bool { return e.Prefix != testEntry(3).Prefix },
@@ -323,7 +323,7 @@ func TestCompactNeverResurrectsOlderEntry(t *testing.T) {
 	}
 }
 
-func TestAuditIsBounded(t *testing.T) {
+func TestAuditTrailSizeIsBounded(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}

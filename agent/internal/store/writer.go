@@ -28,18 +28,18 @@ import (
 // The Writer's lock is last in the lock order. If a registered function panics, the panic is recovered and the rest of
 // the batch is written.
 type Writer struct {
-	opts            WriterOptions
-	log             *slog.Logger
-	warnings        *health.Warnings
-	file            *Store
-	seed            uint64            // hash seed of the scorer; set by Load
-	loaded          map[string][]byte // records read by Load that no component has claimed yet
-	savers          map[string]func() ([]byte, bool)
-	unlockedSavers  map[string]func() ([]byte, bool)
-	multiSavers     []func(put func(string, []byte))
-	recreateHooks   []func() error
-	commitRequested wake.Signal // signals that a commit was requested
-	queueShrank     wake.Signal // signals that the queue has become shorter
+	opts             WriterOptions
+	log              *slog.Logger
+	warnings         *health.Warnings
+	file             *Store
+	seed             uint64            // hash seed of the scorer; set by Load
+	unclaimedRecords map[string][]byte // records read by Load that no component has claimed yet
+	savers           map[string]func() ([]byte, bool)
+	unlockedSavers   map[string]func() ([]byte, bool)
+	multiKeySavers   []func(put func(string, []byte))
+	recreateHooks    []func() error
+	commitRequested  wake.Signal // signals that a commit was requested
+	queueShrank      wake.Signal // signals that the queue has become shorter
 
 	nextPurge time.Time // time of the next Purge; used only by the maintenance loop
 
@@ -47,25 +47,27 @@ type Writer struct {
 	timePerRecord time.Duration // average time to write one record; guarded by commitMu
 	manualMu      sync.Mutex    // held by the request that writes manual changes
 
-	mu             sync.Mutex     // guards the fields below
-	batch          Batch          // content of the next batch, apart from the Source's changes
-	queue          []*Batch       // unwritten batches, oldest first
-	manual         Batch          // manual changes that have not been written yet
-	manualInFlight []*Batch       // manual changes that are being written
-	priority       []block.Entry  // entries queued by WritePriority
-	scoreResets    []netip.Prefix // manually unblocked prefixes whose score reset is not yet stored
-	lastErr        error          // error of the last write, or nil
+	mu              sync.Mutex     // guards the fields below
+	batch           Batch          // content of the next batch, apart from the ChangeSource's entries and scores
+	queue           []*Batch       // unwritten batches, oldest first
+	pendingManual   Batch          // manual changes that have not been written yet
+	manualInFlight  []*Batch       // manual changes that are being written
+	priorityEntries []block.Entry  // entries queued by WritePriority
+	scoreResets     []netip.Prefix // manually unblocked prefixes whose score reset is not yet stored
+	lastErr         error          // error of the last write, or nil
 }
 
 const scoreResetKey = "reset"
 
-// A Source provides the entries and scores that a Writer saves.
+// A ChangeSource provides the block entries and scores that a Writer saves.
 type Source interface {
-	// BetweenBatches calls f while no log lines are processed, so that their results share one transaction.
+	// BetweenBatches calls f while no batch of log lines is being processed, so that all results of a batch are saved
+	// in one transaction.
 	BetweenBatches(f func())
-	// WithChanges calls f while the scores are locked. addChanges adds what has changed since its last call.
+	// WithChanges calls f while the scores are locked. f receives a function that adds all changes since its last call
+	// to a Batch.
 	WithChanges(f func(addChanges func(*Batch)))
-	// Unsaved returns the number of sources with changes that WithChanges has not yet added to a batch.
+	// UnsavedCount returns the number of sources with changes that WithChanges has not yet added to a batch.
 	Unsaved() int
 }
 
@@ -77,16 +79,16 @@ type WriterOptions struct {
 	Warnings *health.Warnings
 	Panics   *health.Panics
 	Table    *block.Table
-	Source   func() Source // not called before the first commit
+	Source   func() Source // returns the provider of entries and scores; not called before the first commit
 	Publish  func()        // announces new entries to the cluster, before they are on disk
 }
 
-// Register adds a component whose state is stored under name. save is called for each batch, inside Source.WithChanges,
-// and reports whether the state has changed.
+// Register adds a component whose state is stored under name. The save function is called for each batch, inside
+// ChangeSource.WithChanges. It returns the state and reports whether that has changed.
 func (w *Writer) Register(name string, save func() (v []byte, changed bool)) { w.savers[name] = save }
 
-// RegisterUnlocked is like Register, but save is called without the Source's lock. It is for components whose lock
-// precedes the Source's in the lock order.
+// RegisterUnlocked is like Register, but the save function is called without the ChangeSource's lock. It is for
+// components whose own lock comes earlier in the lock order.
 func (w *Writer) RegisterUnlocked(name string, save func() (v []byte, changed bool)) {
 	w.unlockedSavers[name] = save
 }
@@ -95,9 +97,9 @@ func (w *Writer) RegisterUnlocked(name string, save func() (v []byte, changed bo
 // to restore their data.
 func (w *Writer) OnRecreate(f func() error) { w.recreateHooks = append(w.recreateHooks, f) }
 
-// RegisterMany is like Register, for a component that saves several keys.
+// RegisterMany is like Register, for a component that saves its state under several keys.
 func (w *Writer) RegisterMany(save func(put func(name string, v []byte))) {
-	w.multiSavers = append(w.multiSavers, save)
+	w.multiKeySavers = append(w.multiKeySavers, save)
 }
 
 // OpenWriter opens the state file. renamed reports whether stored entries were renamed because the node's name has
@@ -106,7 +108,7 @@ func OpenWriter(o WriterOptions) (w *Writer, renamed bool, err error) {
 	s, quarantined, err := Open(o.Path, time.Now())
 	if IsReadOnly(err) {
 		o.Log.Error("the state file cannot be written: the agent starts all the same, and what it learns is lost at its end", "error", err)
-		if c, cerr := OpenCopy(o.Path); cerr == nil { // the status shows a warning after the first write
+		if c, cerr := OpenCopy(o.Path); cerr == nil { // run on a temporary copy; the first failed write raises a status warning
 			s, err = c, nil
 		}
 	}
@@ -125,7 +127,7 @@ func OpenWriter(o WriterOptions) (w *Writer, renamed bool, err error) {
 		o.Warnings.Warn("state", "the state file was damaged: it is kept as "+quarantined+"; "+s.LossSummary(), nil)
 	}
 	return &Writer{
-		opts: o, log: o.Log, warnings: o.Warnings, file: s, loaded: map[string][]byte{},
+		opts: o, log: o.Log, warnings: o.Warnings, file: s, unclaimedRecords: map[string][]byte{},
 		savers: map[string]func() ([]byte, bool){}, unlockedSavers: map[string]func() ([]byte, bool){},
 		commitRequested: wake.New(), queueShrank: wake.New(),
 	}, n > 0, nil
@@ -137,10 +139,11 @@ func (w *Writer) Close() error { return w.file.Close() }
 // Seed returns the hash seed of this host's scores. It is valid after Load.
 func (w *Writer) Seed() uint64 { return w.seed }
 
-// Erase rewrites the state file so that no deleted record remains in it, and passes the audit trail through edit.
+// Erase rewrites the state file so that no deleted record remains in it, and applies the edit function to the detail of
+// each audit record.
 func (w *Writer) Erase(edit func(string) string) error { return w.file.Erase(edit) }
 
-// Load reads the state file, passes entries and scores to the callbacks in to, and returns the log checkpoints. It
+// Load reads the state file, passes entries and scores to the given callbacks, and returns the log checkpoints. It
 // retains the records of other components until they call TakeSaved.
 func (w *Writer) Load(to LoadFuncs) (checkpoints map[string][]byte, err error) {
 	checkpoints = map[string][]byte{}
@@ -152,7 +155,7 @@ func (w *Writer) Load(to LoadFuncs) (checkpoints map[string][]byte, err error) {
 		case name == scoreResetKey:
 			w.scoreResets = ParsePrefixes(v)
 		default:
-			w.loaded[name] = slices.Clone(v)
+			w.unclaimedRecords[name] = slices.Clone(v)
 		}
 	}
 	if err := w.file.Load(to); err != nil {
@@ -177,8 +180,8 @@ func (w *Writer) Load(to LoadFuncs) (checkpoints map[string][]byte, err error) {
 
 // TakeSaved returns the value that a previous agent stored under name. Later calls with the same name return nil.
 func (w *Writer) TakeSaved(name string) []byte {
-	b := w.loaded[name]
-	delete(w.loaded, name)
+	b := w.unclaimedRecords[name]
+	delete(w.unclaimedRecords, name)
 	return b
 }
 
@@ -189,7 +192,7 @@ func (w *Writer) Delete(name string) {
 	}
 }
 
-// The methods below add data to the next batch. They may be called with or without the Source's lock.
+// The methods below add data to the next batch. They may be called with or without the ChangeSource's lock.
 
 // Put stores v under name with the next commit.
 func (w *Writer) Put(name string, v []byte) {
@@ -198,7 +201,7 @@ func (w *Writer) Put(name string, v []byte) {
 	w.batch.Put(name, v)
 }
 
-// PutCheckpoint stores how far a log input has been read. The caller must hold the Source's lock, so that the
+// PutCheckpoint stores how far a log input has been read. The caller must hold the ChangeSource's lock, so that the
 // checkpoint goes into the same batch as the effects of the lines.
 func (w *Writer) PutCheckpoint(input string, at []byte) {
 	w.mu.Lock()
@@ -232,7 +235,7 @@ func (w *Writer) Audit(a Audit) {
 func (w *Writer) AuditManual(at time.Time, who, action string, p netip.Prefix, detail string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.manual.Audit = append(w.manual.Audit, Audit{Time: at.UTC(), Who: who, Action: action, Prefix: p, Detail: detail})
+	w.pendingManual.Audit = append(w.pendingManual.Audit, Audit{Time: at.UTC(), Who: who, Action: action, Prefix: p, Detail: detail})
 }
 
 // RecordManual adds a manual change to the audit trail and logs it.
@@ -253,26 +256,26 @@ func (w *Writer) LogManual(who, action string, p netip.Prefix, detail string) {
 	w.log.Info("by hand", args...)
 }
 
-// RecordScoreReset records that the scores within prefix p have been reset. The caller must have held the Source's lock
-// since the reset.
+// RecordScoreReset records that the scores within prefix p have been reset. The caller must have held the
+// ChangeSource's lock since the reset.
 func (w *Writer) RecordScoreReset(p netip.Prefix) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.scoreResets = append(w.scoreResets, p)
 }
 
-// Sync writes pending manual changes to disk and publishes them to the peers meanwhile. entries are the table entries
+// Sync publishes pending manual changes to the peers and writes them to disk. The arguments are the block table entries
 // that the change created. If Sync returns an error, the change is in effect but may be lost on restart.
 func (w *Writer) Sync(entries ...block.Entry) error {
 	w.opts.Publish()
 	w.mu.Lock()
-	w.manual.Entries = append(w.manual.Entries, entries...)
+	w.pendingManual.Entries = append(w.pendingManual.Entries, entries...)
 	w.mu.Unlock()
-	w.manualMu.Lock() // a concurrent request may write this change while this one waits
+	w.manualMu.Lock() // while this request waits for the lock, another one may write its change
 	defer w.manualMu.Unlock()
 	w.mu.Lock()
-	b := w.manual
-	w.manual = Batch{}
+	b := w.pendingManual
+	w.pendingManual = Batch{}
 	if w.scoreResets != nil {
 		b.Extra = map[string][]byte{scoreResetKey: FormatPrefixes(w.scoreResets)}
 	}
@@ -327,13 +330,13 @@ func exists(path string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// The methods below read both written and pending data.
+// The methods below read both the state file and the batches that are not written yet.
 
 // unwrittenLocked returns the batches that are not on disk yet, the newest first.
 func (w *Writer) unwrittenLocked() []*Batch {
 	list := append(slices.Clone(w.queue), &w.batch)
 	list = append(list, w.manualInFlight...)
-	list = append(list, &w.manual)
+	list = append(list, &w.pendingManual)
 	slices.Reverse(list)
 	return list
 }
@@ -383,11 +386,12 @@ func (w *Writer) History(p netip.Prefix, limit int) ([]Audit, error) {
 	return list, err
 }
 
-// maxAuditReorder is the longest time by which a manual change may overtake older automatic records on the way to disk.
+// maxAuditReorder is the maximum age difference at which fixAuditOrder swaps audit records. They can be out of order
+// because manual changes are written ahead of queued automatic ones.
 const maxAuditReorder = time.Minute
 
-// fixAuditOrder moves records that were written ahead of older ones to their place in time. Otherwise it keeps the
-// write order, even if the clock was set back.
+// fixAuditOrder restores the newest-first order of audit records that were written ahead of slightly older ones.
+// Records further apart than maxAuditReorder keep their write order, because the clock may have been set back.
 func fixAuditOrder(list []Audit) {
 	for i := range list {
 		for ; i > 0; i-- {
@@ -440,7 +444,7 @@ func (w *Writer) PendingScoreResets() []netip.Prefix {
 // TakeSavedWithPrefix is like TakeSaved for all names that start with prefix. The keys of the result omit the prefix.
 func (w *Writer) TakeSavedWithPrefix(prefix string) map[string][]byte {
 	found := map[string][]byte{}
-	for name := range w.loaded {
+	for name := range w.unclaimedRecords {
 		if rest, ok := strings.CutPrefix(name, prefix); ok {
 			found[rest] = w.TakeSaved(name)
 		}

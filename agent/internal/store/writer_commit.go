@@ -17,19 +17,19 @@ import (
 // 100,000 blocks to be written. Log reading pauses while the queue is full.
 
 const (
-	// After a crash, the log lines since the last commit are read again. The fixed cost of a commit exceeds that of its
-	// content, so blocks share a commit during a flood.
+	// These constants set how often commits happen. A commit has a high fixed cost, so during a flood many blocks share
+	// one. After a crash, the log lines since the last commit are read again.
 	commitDelay        = 50 * time.Millisecond  // minimum delay before a new block is written
 	minCommitInterval  = 250 * time.Millisecond // minimum time between two requested commits
 	idleCommitInterval = 5 * time.Second        // interval at which checkpoints and scores are written
 
 	// batchSize is the number of changed sources that fill a batch, and maxQueuedBatches is the number of batches that
-	// can wait. A source takes about 1,500 bytes.
+	// can wait to be written. The changes of one source take about 1,500 bytes.
 	batchSize        = 500
 	maxQueuedBatches = 40
 
-	// targetCommitTime is the longest time that a transaction should take. A manual change may have to wait for one
-	// background transaction and then for its own.
+	// targetCommitTime is the longest time that a transaction should take. It is short, because a manual change may
+	// have to wait for one background transaction and then for its own.
 	targetCommitTime = 40 * time.Millisecond
 
 	// clockKey is the state file key for the time of the last batch, in Unix seconds.
@@ -51,26 +51,27 @@ const (
 // ScheduleCommit requests a commit without waiting for it. Several requests may be served by one commit.
 func (w *Writer) ScheduleCommit() { w.commitRequested.Notify() }
 
-// WritePriority schedules e to be written in a small transaction of its own, like a manual change. On a full disk, that
-// may fit into the file's free pages when the queued batches do not. WritePriority does not wait for the write.
+// WritePriority schedules an entry to be written in a small transaction of its own, like a manual change. On a full
+// disk, a small transaction may still fit into the file's free pages when the queued batches do not. WritePriority does
+// not wait for the write.
 func (w *Writer) WritePriority(e block.Entry) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.priority = append(w.priority, e)
+	w.priorityEntries = append(w.priorityEntries, e)
 	w.ScheduleCommit()
 }
 
 // commitPriority writes the entries queued by WritePriority. After an error, the next call retries them.
 func (w *Writer) commitPriority() {
 	w.mu.Lock()
-	list := w.priority
+	list := w.priorityEntries
 	w.mu.Unlock()
 	if len(list) == 0 || w.write(&Batch{Entries: list}) != nil {
 		return // the next batch also contains the entries and reports the error
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.priority = w.priority[len(list):]
+	w.priorityEntries = w.priorityEntries[len(list):]
 }
 
 // Run commits changes to the state file until ctx is canceled.
@@ -126,13 +127,13 @@ func (w *Writer) QueueBatch() {
 	source := w.opts.Source()
 	source.BetweenBatches(func() {
 		var early Batch
-		w.collect(&early, w.unlockedSavers)
+		w.runSavers(&early, w.unlockedSavers)
 		source.WithChanges(func(addChanges func(*Batch)) { w.enqueue(early.Extra, addChanges) })
 	})
 }
 
-// collect calls each of the savers and adds the values that have changed to b.
-func (w *Writer) collect(b *Batch, savers map[string]func() ([]byte, bool)) {
+// runSavers calls each of the savers and adds the values that have changed to b.
+func (w *Writer) runSavers(b *Batch, savers map[string]func() ([]byte, bool)) {
 	for name, save := range savers {
 		w.opts.Panics.Guard(savePanicLabel, func() {
 			if v, changed := save(); changed {
@@ -155,11 +156,11 @@ func (w *Writer) enqueue(early map[string][]byte, addChanges func(*Batch)) {
 	for name, v := range early {
 		b.Put(name, v)
 	}
-	w.collect(&b, w.savers)
-	for _, save := range w.multiSavers {
+	w.runSavers(&b, w.savers)
+	for _, save := range w.multiKeySavers {
 		w.opts.Panics.Guard(savePanicLabel, func() { save(b.Put) })
 	}
-	if w.scoreResets != nil { // this batch contains the scores that were reset
+	if w.scoreResets != nil { // this batch saves the reset scores, so the list of pending resets can be deleted
 		b.Put(scoreResetKey, nil)
 		w.scoreResets = nil
 	}
@@ -167,8 +168,8 @@ func (w *Writer) enqueue(early map[string][]byte, addChanges func(*Batch)) {
 		return
 	}
 	b.Put(clockKey, encodeTime(w.opts.Table.TrustedNow(time.Now())))
-	// Peers can send 100,000 entries at once, so split them up. They do not have to share a batch with the log
-	// checkpoints.
+	// Peers can send 100,000 entries at once, so split them over several batches. Unlike the results of log lines, they
+	// need not be committed together with the log checkpoints.
 	for len(b.Entries) > len(b.Balances)+2*batchSize {
 		w.queue = append(w.queue, &Batch{Entries: b.Entries[:batchSize:batchSize]})
 		b.Entries = b.Entries[batchSize:]
@@ -202,7 +203,8 @@ func (w *Writer) Commit() error {
 		if w.lastErr = err; err == nil {
 			w.queue = slices.Delete(w.queue, 0, n)
 		} else {
-			w.queue = []*Batch{mergeBatches(w.queue)} // merge into one batch, because the disk may stay full for days
+			// Merge the queue into one batch to limit its size, because the disk may stay full for days.
+			w.queue = []*Batch{mergeBatches(w.queue)}
 		}
 		w.mu.Unlock()
 		w.queueShrank.Notify()
@@ -212,8 +214,9 @@ func (w *Writer) Commit() error {
 	}
 }
 
-// nextBatchLocked merges as many batches from the head of the queue as can be written in targetCommitTime, and returns
-// the result and their number. The batches stay queued, because readers search the queue for unwritten data.
+// nextBatchLocked merges as many batches from the head of the queue as can be written in targetCommitTime. It returns
+// the merged batch and the number of batches in it. They stay queued, because readers search the queue for unwritten
+// data.
 func (w *Writer) nextBatchLocked() (*Batch, int) {
 	n, records := 0, 0
 	for n < len(w.queue) {
@@ -320,16 +323,16 @@ func (w *Writer) Compact() {
 	}
 }
 
-// PurgeIfDue copies the state file once a week to purge deleted data. Log processing and blocking continue meanwhile,
-// but manual changes wait.
+// PurgeIfDue copies the state file once a week to purge deleted data. During the copy, log processing and blocking
+// continue, but manual changes wait.
 func (w *Writer) PurgeIfDue(now time.Time) {
 	if now.Before(w.nextPurge) {
 		return
 	}
 	w.nextPurge = now.Add(purgeRetryInterval)
 	w.Put(lastPurgeKey, encodeTime(now))
-	// Store the time first. If the disk is so slow that the watchdog kills the agent, the next agent must not repeat
-	// the copy.
+	// Store the time of the purge before starting it. If the disk is so slow that the watchdog kills the agent, the
+	// restarted agent must not repeat the copy.
 	err := w.Commit()
 	if err == nil {
 		err = w.file.Purge(now.Add(-auditRetention))

@@ -130,8 +130,8 @@ func TestWritePriorityBypassesQueuedBatches(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.WritePriority(r.Entry)
-	if err := w.Commit(); err != nil || len(w.priority) > 0 {
-		t.Fatalf("%v, %d entries still wait", err, len(w.priority))
+	if err := w.Commit(); err != nil || len(w.priorityEntries) > 0 {
+		t.Fatalf("%v, %d entries still wait", err, len(w.priorityEntries))
 	}
 	var stored []block.Entry
 	_, err = w.Load(LoadFuncs{Entry: func(e block.Entry) { stored = append(stored, e) }, BadEntry: func(err error) { t.Error(err) }})

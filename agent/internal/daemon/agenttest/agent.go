@@ -92,8 +92,8 @@ func (a *Agent) Commit(t testing.TB) {
 	}
 }
 
-// Restart returns a new agent with a copy of the current state file, as after SIGKILL. It has the options of a,
-// followed by more.
+// Restart returns a new agent with a copy of the current state file, as after SIGKILL. It applies the original agent's
+// options and then the additional ones.
 func (a *Agent) Restart(t testing.TB, more ...Option) *Agent {
 	t.Helper()
 	state, err := os.ReadFile(a.Config.State)
@@ -134,7 +134,8 @@ func Go(t testing.TB, tasks ...func(context.Context)) (stop func()) {
 	return stop
 }
 
-// Eventually waits until ok reports true. what completes the sentence "timed out waiting until".
+// Eventually waits until ok reports true, and fails the test after a minute. The parameter named "what" describes the
+// condition in the failure message.
 func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(5 * time.Millisecond) {

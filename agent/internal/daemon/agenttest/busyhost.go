@@ -81,14 +81,15 @@ func busySource(i int) netip.Addr {
 	if i%4 == 3 {
 		return netip.MustParseAddr(fmt.Sprintf("2001:db8:%x:1::1", i))
 	}
-	return netip.AddrFrom4([4]byte{101, byte(i >> 4), byte(i << 4), 7}) // addresses are far apart so that no network is blocked
+	// The addresses are far apart, so that no whole network gets blocked.
+	return netip.AddrFrom4([4]byte{101, byte(i >> 4), byte(i << 4), 7})
 }
 
 // Session writes the log lines of one random session.
 func (h *BusyHost) Session() error {
-	// Each kind of session has its own sources, so that scores do not depend on how the two logs are interleaved. They
-	// otherwise would: a score depends on the time between events and on the login name of a failure, and rejections of
-	// all known senders at once are treated as a local problem.
+	// Each kind of session has its own source addresses, so that scores do not depend on how the two logs are
+	// interleaved. With shared addresses they would, because a score depends on the time between events and on the
+	// login name of a failure. Also, the scorer treats simultaneous rejections of all known senders as a local problem.
 	kind := h.rnd.IntN(4)
 	a := busySource(200*kind + h.rnd.IntN(200))
 	h.Sessions++
@@ -108,7 +109,8 @@ func (h *BusyHost) Session() error {
 		}
 	case 1:
 		put("mail.log", "postfix/smtpd[7]: 4%09X: client=unknown[%s]", h.Sessions, a)
-		// Many messages are in progress at once, so that every kill falls between the log lines of some message.
+		// Many messages are in progress at once, so that whenever a test kills the agent, some message is only partly
+		// logged.
 		if h.pendingMessages = append(h.pendingMessages, h.Sessions); len(h.pendingMessages) > 30 {
 			put("mail.log", "postfix/qmgr[8]: 4%09X: from=<s@example.net>, size=300, nrcpt=1 (queue active)", h.pendingMessages[0])
 			h.pendingMessages = h.pendingMessages[1:]
@@ -126,15 +128,15 @@ func (h *BusyHost) Session() error {
 	return err
 }
 
-// BusyConfig returns the config for the logs of a BusyHost. With it, no source is blocked and no burst ends, because
-// either would make the results depend on how the logs are interleaved.
+// BusyConfig returns the config for the logs of a BusyHost. Its weights are so low that no source is blocked and no
+// burst of offences ends, because either would make the results depend on how the logs are interleaved.
 func BusyConfig() *config.Config {
 	cfg := config.Default()
 	cfg.Weights[maillog.UnknownRecipient], cfg.Weights[maillog.AuthFailure] = 2, 2
 	return cfg
 }
 
-// CleanPass scores all lines in a single pass, in the order written.
+// ScoreInOnePass scores all log lines in the order written and without restarts, as a reference for CompareScores.
 func (h *BusyHost) CleanPass(cfg *config.Config, seed uint64, now time.Time) *score.Scorer {
 	s := score.New(cfg.Scoring(cfg.Weights, seed))
 	p := maillog.New(maillog.Options{Seed: seed, MultipleLogs: true})

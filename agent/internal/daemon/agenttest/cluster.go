@@ -34,7 +34,7 @@ type ServeFunc func(ctx context.Context, cfg *config.Config, log *slog.Logger) e
 // sockets and gossip. Each Cluster has its own loopback network and DNS server, so tests can run in parallel.
 type Cluster struct {
 	Nodes   []*Node
-	Key     string       // key for nodes added later; empty disables encryption
+	Key     string       // gossip key for nodes added later; empty disables encryption
 	Network netip.Prefix // a /24 that contains the addresses of all nodes
 
 	t        *testing.T
@@ -57,7 +57,8 @@ type Node struct {
 	log         LogBuffer
 }
 
-// Networks are numbered from a random start, so that different test processes rarely use the same one.
+// Test clusters number their loopback networks from a random start, so that concurrent test processes rarely use the
+// same network.
 var (
 	firstNetwork = rand.Uint32()
 	networkCount atomic.Uint32
@@ -159,20 +160,20 @@ func (n *Node) Start() {
 
 // A LogBuffer collects an agent's log output. It is safe for concurrent use.
 type LogBuffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
+	mu  sync.Mutex
+	buf bytes.Buffer
 }
 
 func (l *LogBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.b.Write(p)
+	return l.buf.Write(p)
 }
 
 func (l *LogBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.b.String()
+	return l.buf.String()
 }
 
 // AppendLog appends lines to the node's mail log.
@@ -190,7 +191,7 @@ func (n *Node) AppendLog(lines string) {
 	}
 }
 
-// GuessRecipients appends a dictionary attack from source, with count unknown recipients, to the node's mail log.
+// LogDictionaryAttack appends a dictionary attack from source, with count unknown recipients, to the node's mail log.
 func (n *Node) GuessRecipients(source string, count int) {
 	n.t.Helper()
 	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
@@ -373,7 +374,7 @@ func (c *Cluster) AwaitRule(p string, rule block.Rule) {
 	}
 }
 
-// Warns reports whether a warning in the status contains text.
+// HasWarning reports whether a warning in the node's status contains text.
 func (n *Node) Warns(text string) bool {
 	s, err := n.TryStatus()
 	return err == nil && slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, text) })

@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Trap is an Option that makes trap@example.org a spamtrap, which AttackLines requires.
+// WithSpamtrap is an Option that makes trap@example.org a spamtrap, which AttackLines requires.
 func Trap(o *wiring.Options) {
 	o.Config.Traps = new(maillog.Traps)
 	if err := o.Config.Traps.Add("trap@example.org"); err != nil {
@@ -54,7 +54,7 @@ func rejectedRecipient(client, user string) string {
 		"User unknown in virtual mailbox table; from=<s@example.com> to=<%[2]s@example.org> proto=ESMTP helo=<h>", client, user)
 }
 
-// SMTPD processes the given Postfix smtpd messages as one batch of log lines with the current time.
+// ProcessSMTPD processes the given Postfix smtpd messages as one batch of log lines with the current time.
 func (a *Agent) SMTPD(messages ...string) {
 	b := &tail.Batch{Input: "file:test", ReadTime: time.Now()}
 	for _, m := range messages {
@@ -63,7 +63,7 @@ func (a *Agent) SMTPD(messages ...string) {
 	a.Pipeline.Process(b)
 }
 
-// GuessRecipients processes n lines in which client names an unknown recipient.
+// ProcessDictionaryAttack processes n log lines in which client names an unknown recipient.
 func (a *Agent) GuessRecipients(client string, n int) {
 	for range n {
 		a.SMTPD(UnknownRecipient(client))

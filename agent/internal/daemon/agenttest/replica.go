@@ -16,7 +16,7 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// A Replica is a cluster member without an agent. A test chooses its wire versions and its entries.
+// A Replica is a cluster member without an agent. A test chooses its protocol versions and its block entries.
 type Replica struct {
 	Gossip *gossip.Cluster
 	Node   *replica.Node

@@ -61,7 +61,7 @@ type Core struct {
 	Pipeline   *pipeline.Pipeline
 	Known      *known.Sources
 	Lists      *pipeline.DNSLists
-	MTARejects *mtareject.Tracker // nil if dns.lists is set
+	MTARejects *mtareject.Tracker // tracks the MTA's DNSBL rejections; nil if dns.lists is configured
 	Rules      *allowlist.Rules
 	Registry   *allowlist.Registry
 	Names      *allowlist.Names
@@ -69,23 +69,23 @@ type Core struct {
 	Attachment *datapath.Attachment
 	Ports      *datapath.Ports
 	SelfCheck  *datapath.SelfCheck
-	Preaccept  *preaccept.Checker // nil unless dns.before_accept is set
+	Preaccept  *preaccept.Checker // checks clients before the MTA accepts them; nil unless dns.before_accept is set
 	Floods     flood.PortGroups   // nil if limits.flood is off
 	Probation  *probation.Tracker // nil in dry-run mode
 	Cluster    *cluster.Cluster
 
 	Started      time.Time
-	RulesChanged wake.Signal // signals that Rules needs a refresh
+	RulesChanged wake.Signal // signals that the allowlist needs a refresh
 
-	opts       Options
-	loaded     *pipeline.Loaded
-	hooks      hooks
-	backfilled chan struct{} // closed when the rotated logs have been read
+	opts         Options
+	loadedState  *pipeline.Loaded
+	callbacks    opsCallbacks
+	backfillDone chan struct{} // closed when the rotated logs have been read
 }
 
-// hooks holds the callbacks from the core to the operator features, apart from the pipeline's observers. Each may be
-// nil.
-type hooks struct {
+// opsCallbacks holds the functions through which the core calls the operator features, apart from the pipeline's
+// observers. Each may be nil.
+type opsCallbacks struct {
 	isResponding       func(netip.Addr) bool // reports whether the SMTP responder has a session with a blocked source
 	exemptions         func() []block.Never
 	loginFailures      func() []replica.LoginFailures
@@ -96,7 +96,7 @@ type hooks struct {
 
 // NewCore reads the state file, opens the logs and constructs the core. Nothing runs until its Tasks are started.
 func NewCore(ctx context.Context, o Options) (*Core, error) {
-	c := &Core{opts: o, Started: time.Now(), RulesChanged: wake.New(), backfilled: make(chan struct{})}
+	c := &Core{opts: o, Started: time.Now(), RulesChanged: wake.New(), backfillDone: make(chan struct{})}
 	table := block.Options{Origin: o.Node}
 	if o.Shield != nil {
 		table.Sink = o.Shield
@@ -123,10 +123,10 @@ func NewCore(ctx context.Context, o Options) (*Core, error) {
 	c.initDNSBL()
 	c.initEnforcement(newLines)
 	c.Inputs = inputs.New(o.Config, o.Sockets, o.Log, o.Warnings)
-	c.Inputs.Open(ctx, c.loaded.Checkpoints, c.loaded.JournalSpan())
+	c.Inputs.Open(ctx, c.loadedState.Checkpoints, c.loadedState.JournalSpan())
 	c.Pipeline = pipeline.New(pipeline.Options{
 		Config: o.Config, Node: o.Node, Started: c.Started, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics,
-		State: c.State, Loaded: c.loaded, Inputs: c.Inputs, Known: c.Known, Lists: c.Lists, MTARejects: c.MTARejects,
+		State: c.State, Loaded: c.loadedState, Inputs: c.Inputs, Known: c.Known, Lists: c.Lists, MTARejects: c.MTARejects,
 		Resolver: o.Resolver, Names: c.Names, Registry: c.Registry, Table: c.Table, Ports: c.Ports,
 		SelfCheck: c.SelfCheck, Probation: c.Probation, Cluster: c.Cluster,
 		OnLines: newLines.Notify, RulesChanged: c.RulesChanged.Notify,
@@ -136,16 +136,16 @@ func NewCore(ctx context.Context, o Options) (*Core, error) {
 
 func (c *Core) loadState(renamed bool) (err error) {
 	o := &c.opts
-	c.loaded, err = pipeline.Load(pipeline.LoadOptions{
+	c.loadedState, err = pipeline.Load(pipeline.LoadOptions{
 		Config: o.Config, State: c.State, Table: c.Table, Warnings: o.Warnings, Log: o.Log,
 		Wait: func(source netip.Prefix, now time.Time) bool { return c.Cluster.ShouldDelayVerdict(source, now) },
 	})
 	if err != nil {
 		return err
 	}
-	c.Known = c.loaded.Known
+	c.Known = c.loadedState.Known
 	if renamed {
-		c.State.Delete(cluster.ReplicaKey) // the replica state has entries under this node's old name
+		c.State.Delete(cluster.ReplicaKey) // the saved replication state refers to this node's old name
 	}
 	return nil
 }
@@ -162,11 +162,11 @@ func (c *Core) initCluster() (err error) {
 		ResetScores:     func() { c.Pipeline.ResetAll() },
 		OnBulkBlock:     func() { c.Ports.CloseBlockedSessions() },
 		LoginFailures: func() (list []replica.LoginFailures) {
-			c.callHook(c.hooks.loginFailures != nil, func() { list = c.hooks.loginFailures() })
+			c.callOps(c.callbacks.loginFailures != nil, func() { list = c.callbacks.loginFailures() })
 			return list
 		},
 		MergeLoginFailures: func(node string, list []replica.LoginFailures) {
-			c.callHook(c.hooks.mergeLoginFailures != nil, func() { c.hooks.mergeLoginFailures(node, list) })
+			c.callOps(c.callbacks.mergeLoginFailures != nil, func() { c.callbacks.mergeLoginFailures(node, list) })
 		},
 	})
 	return err
@@ -180,7 +180,7 @@ func (c *Core) initAllowlist() {
 	c.MXs = allowlist.NewOwnMXs(o.Config.OwnDomains, o.Resolver, c.State, c.RulesChanged.Notify, o.Log)
 	shared := func() []block.Never { return c.Pipeline.SharedSourceRules() }
 	exemptions := func() (list []block.Never) {
-		c.callHook(c.hooks.exemptions != nil, func() { list = c.hooks.exemptions() })
+		c.callOps(c.callbacks.exemptions != nil, func() { list = c.callbacks.exemptions() })
 		return list
 	}
 	c.Rules = allowlist.New(allowlist.Options{
@@ -229,7 +229,7 @@ func (c *Core) initDNSBL() {
 func (c *Core) initEnforcement(newLines wake.Signal) {
 	o := &c.opts
 	responding := func(a netip.Addr) (yes bool) {
-		c.callHook(c.hooks.isResponding != nil, func() { yes = c.hooks.isResponding(a) })
+		c.callOps(c.callbacks.isResponding != nil, func() { yes = c.callbacks.isResponding(a) })
 		return yes
 	}
 	c.Attachment, c.Ports, c.SelfCheck = datapath.New(datapath.Options{
@@ -269,9 +269,10 @@ func (c *Core) withScores(f func(*score.Scorer)) { c.Pipeline.WithScores(f) }
 
 func (c *Core) isSwitchedOff() bool { return c.Attachment.Off() != nil }
 
-// callHook calls f if set is true, and recovers a panic in f so that it does not affect the core.
-func (c *Core) callHook(set bool, f func()) {
-	if set {
+// callOps calls f, a callback into the operator features, if isSet is true. It recovers a panic in f so that the core
+// keeps running.
+func (c *Core) callOps(isSet bool, f func()) {
+	if isSet {
 		c.opts.Panics.Guard("call of an operator feature", f)
 	}
 }

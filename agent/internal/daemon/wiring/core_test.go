@@ -97,7 +97,7 @@ func startPeer(t *testing.T, first *Core) *Core {
 	return c
 }
 
-func TestCoreBlocksAndGossipsWithoutOps(t *testing.T) {
+func TestAgentBlocksAndGossipsWithoutOperatorFeatures(t *testing.T) {
 	t.Parallel()
 	first := newCore(t, "mx1", func(*config.Config) {})
 	first.Resume(t.Context())
@@ -115,7 +115,7 @@ func TestPanickingCallbacksDoNotStopTheCore(t *testing.T) {
 	t.Parallel()
 	c := newCore(t, "mx1", func(*config.Config) {})
 	c.Pipeline.Subscribe(panickingObserver{})
-	c.hooks = hooks{
+	c.callbacks = opsCallbacks{
 		exemptions:         func() []block.Never { panic("injected") },
 		loginFailures:      func() []replica.LoginFailures { panic("injected") },
 		mergeLoginFailures: func(string, []replica.LoginFailures) { panic("injected") },

@@ -26,7 +26,8 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// Ops holds the operator features. The core calls them only through functions that recover a panic.
+// Ops holds the operator features, such as the control API, reports and notifications. Core calls them only through
+// functions that recover from a panic.
 type Ops struct {
 	Server          *api.Server
 	OfflineCommands *api.OfflineCommands
@@ -38,8 +39,8 @@ type Ops struct {
 	Inbox           *complaints.Inbox
 	Feeds           *feeds.Store
 	GeoIP           *geoip.DB
-	Responder       *responder.Responder // nil unless tell_blocked is set
-	Page            *responder.Page      // nil unless blocked_page is set
+	Responder       *responder.Responder // SMTP responder for blocked clients; nil unless tell_blocked is set
+	Page            *responder.Page      // web page for blocked senders; nil unless blocked_page is set
 	Publisher       *export.Publisher
 	Metrics         *export.MetricsServer
 
@@ -76,7 +77,7 @@ func NewOps(c *Core) (*Ops, error) {
 		Accounts: x.Accounts, Alerts: x.Alerts, Reporter: x.Reporter, Complaints: complained, Readers: readers,
 		Page: x.Page, OwnMail: x.Reputation.MailCounter(),
 	}))
-	c.hooks = hooks{
+	c.callbacks = opsCallbacks{
 		isResponding: x.Responder.HasSession, exemptions: x.Accounts.Exemptions, readRotatedLogs: replay.ReadLogs,
 		loginFailures: x.Accounts.LoginFailures, mergeLoginFailures: x.Accounts.MergeLoginFailures,
 		respondToPeer: func(ctx context.Context, peer string, request []byte) (response []byte) {
@@ -172,7 +173,7 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 		socket("watch", "the socket for `mxshieldctl watch`", control.WatchSocket(o.Config.Socket)),
 		{"metrics", x.Metrics.Run},
 		NewTask("feeds", func(ctx context.Context) {
-			<-x.core.backfilled // feeds are checked against the known senders found in the rotated logs
+			<-x.core.backfillDone // feeds are checked against the known senders found in the rotated logs
 			x.Feeds.Run(ctx)
 		}),
 		NewTask("offline commands", x.OfflineCommands.Run),
@@ -200,5 +201,5 @@ func (x *Ops) Reload(cfg *config.Config) {
 	x.core.opts.Panics.Guard("reload of the feeds", func() { x.Feeds.Fetcher.Configure(cfg.Feeds) })
 }
 
-// Flush makes the next commit include the changes that would otherwise be saved later.
+// Flush makes the next state file commit include the account data whose saving is normally delayed.
 func (x *Ops) Flush() { x.core.opts.Panics.Guard("state record", x.Accounts.ForceSave) }

@@ -59,8 +59,8 @@ func forEachFormatLog(cfg *config.Config, visit func(*format.Format, format.Log)
 	}
 }
 
-// CheckFormats samples the end of each format's log. If an expected kind of event is absent, it prints the format's
-// hint on how to enable that logging through p.
+// CheckFormats samples the end of the log of each log format. If an expected kind of event is absent, it calls p to
+// print the format's hint on how to enable logging of that event.
 func CheckFormats(ctx context.Context, cfg *config.Config, opened []tail.Input, p func(name, format string, a ...any)) {
 	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
 		isFormatLog := func(in tail.Input) bool { return in.ID() == "file:"+l.File || in.ID() == "journal:"+l.Unit }

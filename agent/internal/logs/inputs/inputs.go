@@ -31,28 +31,28 @@ type Logs struct {
 	log      *slog.Logger
 	warnings *health.Warnings
 	All      []tail.Input
-	// mtas holds the configured MTA by input ID. Without an entry, the MTA is detected from each line.
-	mtas map[string]maillog.MTA
+	// mtaByInput maps an input ID to the MTA configured for it. For other inputs, the MTA is detected from each line.
+	mtaByInput map[string]maillog.MTA
 
-	mu          sync.Mutex // guards the fields below
-	caughtUp    map[string]bool
-	newestEvent map[string]time.Time // time of the newest event, by input ID
+	mu              sync.Mutex // guards the fields below
+	caughtUp        map[string]bool
+	newestEventTime map[string]time.Time // time of the newest event, by input ID
 }
 
 func New(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *Logs {
-	return &Logs{cfg: cfg, sockets: sockets, log: log, warnings: warnings, mtas: map[string]maillog.MTA{}, caughtUp: map[string]bool{}, newestEvent: map[string]time.Time{}}
+	return &Logs{cfg: cfg, sockets: sockets, log: log, warnings: warnings, mtaByInput: map[string]maillog.MTA{}, caughtUp: map[string]bool{}, newestEventTime: map[string]time.Time{}}
 }
 
 // Open opens the configured logs or, if there are none, the discovered logs. checkpoints holds the log positions from
-// the state file. journal is how far back to read a journal that has no checkpoint; 0 means one hour.
-func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journal time.Duration) {
+// the state file. journalPeriod is how far back to read a journal that has no checkpoint; 0 means one hour.
+func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalPeriod time.Duration) {
 	parseTimestamp := newTimestampFunc()
-	fo, jo := tail.FileOptions{Synchronizer: tail.NewSynchronizer(parseTimestamp), ParseTimestamp: parseTimestamp, Log: r.log}, tail.JournalOptions{ParseTimestamp: parseTimestamp, Since: journal, Log: r.log}
+	fo, jo := tail.FileOptions{Synchronizer: tail.NewSynchronizer(parseTimestamp), ParseTimestamp: parseTimestamp, Log: r.log}, tail.JournalOptions{ParseTimestamp: parseTimestamp, Since: journalPeriod, Log: r.log}
 	r.migrateJournalCheckpoint(checkpoints)
 	for _, l := range r.cfg.Logs {
 		in := OpenInput(l, fo, jo, checkpoints, r.sockets)
 		r.All = append(r.All, in)
-		r.mtas[in.ID()] = l.MTA
+		r.mtaByInput[in.ID()] = l.MTA
 	}
 	if r.cfg.NoLogs {
 		return
@@ -151,7 +151,7 @@ func (r *Logs) HasMultipleLogs() bool {
 }
 
 // MTA returns the mail server that is configured for the batch's input, or Auto if none is configured.
-func (r *Logs) MTA(b *tail.Batch) maillog.MTA { return r.mtas[cmp.Or(b.Parent, b.Input)] }
+func (r *Logs) MTA(b *tail.Batch) maillog.MTA { return r.mtaByInput[cmp.Or(b.Parent, b.Input)] }
 
 // RecordBatch records that b has been read. at is the time of its newest event, or zero if it had no events.
 func (r *Logs) RecordBatch(b *tail.Batch, at time.Time) {
@@ -159,9 +159,9 @@ func (r *Logs) RecordBatch(b *tail.Batch, at time.Time) {
 	defer r.mu.Unlock()
 	switch {
 	case b.Checkpoint == nil: // the file no longer exists
-		delete(r.newestEvent, b.Input)
+		delete(r.newestEventTime, b.Input)
 	case !at.IsZero():
-		r.newestEvent[b.Input] = at
+		r.newestEventTime[b.Input] = at
 	}
 	if b.CaughtUp {
 		r.caughtUp[b.Input] = true
@@ -175,8 +175,8 @@ func (r *Logs) AllCaughtUp() bool {
 	return !slices.ContainsFunc(r.All, func(in tail.Input) bool { return !r.caughtUp[in.ID()] })
 }
 
-// AddStatus appends the status of each input to the agent's status and adds any problems to warnings. A glob pattern is
-// followed by its files.
+// AddStatus appends the status of each input to the agent's status and adds any problems to warnings. The files that
+// match a glob pattern are listed after the pattern.
 func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 	add := func(t tail.Status, parent string) {
 		in := control.Input{
@@ -187,7 +187,7 @@ func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 			in.Detail = strings.TrimPrefix(in.Detail+"; "+t.Zone, "; ")
 		}
 		r.mu.Lock()
-		newestEvent := r.newestEvent[t.Input]
+		newestEvent := r.newestEventTime[t.Input]
 		r.mu.Unlock()
 		if lag := to.Now.Sub(newestEvent); (t.State == tail.Reading || t.Lag > 0) && !newestEvent.IsZero() && lag > 0 {
 			in.LagSeconds = lag.Round(time.Millisecond).Seconds()
@@ -230,7 +230,7 @@ func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 // have a problem.
 const maxListedFiles = 64
 
-// sortForDisplay moves the most recently written files to the front if there are too many to list. A short list stays
+// sortForDisplay sorts file statuses by most recent line if there are more than maxListedFiles. A shorter list stays
 // sorted by name.
 func sortForDisplay(parts []tail.Status) []tail.Status {
 	if len(parts) > maxListedFiles {

@@ -16,8 +16,8 @@ import (
 type LoginNameStats [maillog.NumMTAs]struct{ failed, nameless int }
 
 const (
-	minNamelessFailures = 10  // failures without a user name that trigger a warning
-	loginFailureWindow  = 200 // approximate number of recent failures that are counted
+	minNamelessFailures = 10  // number of login failures without a user name that triggers a warning
+	loginFailureWindow  = 200 // approximate number of recent login failures that are counted
 )
 
 // loginNameHints explains, per MTA, how to enable the logging of user names. The manual has details in logs.md.
@@ -53,9 +53,8 @@ func (l *LoginNameStats) Warnings() (texts []string) {
 	return texts
 }
 
-// CheckLoginNames samples the end of the log for login failures without a user name and prints warnings through p. It
-// does nothing if there are several logs, because the names may be in another log, which only the running agent can
-// detect.
+// CheckLoginNames samples the end of the log and calls p to print a warning if login failures lack a user name. It does
+// nothing if there are several logs, because the names may be in another log, which only the running agent can detect.
 func CheckLoginNames(ctx context.Context, inputs []tail.Input, p func(name, format string, a ...any)) {
 	if len(inputs) != 1 {
 		return

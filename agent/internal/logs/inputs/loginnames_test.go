@@ -10,9 +10,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
-// TestCheckLoginNamesHintsWhenNamesAreMissing checks that a configuration hint is printed if most login failures lack a
-// user name.
-func TestCheckLoginNamesHintsWhenNamesAreMissing(t *testing.T) {
+// TestCheckWarnsOfLoginFailuresWithoutUserName checks that a configuration hint is printed if most login failures lack
+// a user name.
+func TestCheckWarnsOfLoginFailuresWithoutUserName(t *testing.T) {
 	const (
 		postfix = "Mar  2 10:00:%02d mx1 postfix/smtpd[1]: warning: x[192.0.2.%d]: SASL LOGIN authentication failed: x"
 		exim    = "2026-03-02 10:00:%02d login authenticator failed for (h) [192.0.2.%d]: 535 Incorrect authentication data"

@@ -19,8 +19,8 @@ type Message struct {
 	IDs []string
 	// MessageID is the Message-ID header without angle brackets. For outbound mail it can be used instead of IDs.
 	MessageID string
-	// Client is the required sending address. If it is invalid, the message is outbound and the search is for the user
-	// that sent it.
+	// Client is the IP address that the message must have come from. The zero value means that the message is outbound,
+	// and that the search is for the local user that sent it.
 	Client netip.Addr
 	// From and To bound the arrival time; a zero value means unknown. The bounds are needed because Postfix reuses
 	// short queue IDs.
@@ -62,13 +62,13 @@ func FindMessages(ctx context.Context, inputs []tail.Input, messages []Message) 
 	ctx, stop := context.WithTimeout(ctx, messageSearchTimeout)
 	defer stop()
 	s := messageSearch{
-		search:   search{oldestSeen: map[string]time.Time{}, parser: maillog.New(maillog.Options{})},
-		messages: messages, evidence: make([]MessageEvidence, len(messages)), byID: map[string][]int{}, byClient: map[netip.Addr][]int{}, byMessageID: map[string][]int{}, resolved: map[resolvedID]bool{}, oldestWanted: time.Now(),
+		search:   search{oldestTimestamps: map[string]time.Time{}, parser: maillog.New(maillog.Options{})},
+		messages: messages, evidence: make([]MessageEvidence, len(messages)), byID: map[string][]int{}, byClient: map[netip.Addr][]int{}, byMessageID: map[string][]int{}, resolvedIDs: map[resolvedID]bool{}, earliestArrival: time.Now(),
 	}
 	for i, l := range messages {
 		if len(l.IDs) == 0 && l.Client.IsValid() {
 			s.byClient[l.Client] = append(s.byClient[l.Client], i)
-			s.byID[l.Client.String()] = nil // makes blocks that contain the address relevant
+			s.byID[l.Client.String()] = nil // add the address as a search word, so that log blocks with it are parsed
 		}
 		for _, id := range l.IDs {
 			s.byID[id] = append(s.byID[id], i)
@@ -76,11 +76,11 @@ func FindMessages(ctx context.Context, inputs []tail.Input, messages []Message) 
 		if word := longestWord(l.MessageID); len(word) >= 5 {
 			s.byMessageID[word] = append(s.byMessageID[word], i)
 			if _, ok := s.byID[word]; !ok {
-				s.byID[word] = nil // makes blocks that contain the word relevant
+				s.byID[word] = nil // add a search word, so that log blocks with it are parsed
 			}
 		}
-		if l.From.Before(s.oldestWanted) {
-			s.oldestWanted = l.From
+		if l.From.Before(s.earliestArrival) {
+			s.earliestArrival = l.From
 		}
 	}
 	for id := range s.byID {
@@ -100,8 +100,8 @@ func FindMessages(ctx context.Context, inputs []tail.Input, messages []Message) 
 	return MessageResults{s.evidence, s.searchedSince(), s.result.Complete, unread}
 }
 
-// resolvedID is a queue ID that was found through the Message-ID of a wanted message. It is valid only for outbound
-// mail, because any sender can copy a Message-ID.
+// resolvedID is a queue ID that was found by searching for a message's Message-ID. It counts as a match only for
+// outbound mail, because any remote sender can copy a Message-ID.
 type resolvedID struct {
 	id           string
 	messageIndex int
@@ -109,17 +109,17 @@ type resolvedID struct {
 
 type messageSearch struct {
 	search
-	messages     []Message
-	evidence     []MessageEvidence
-	byID         map[string][]int
-	byClient     map[netip.Addr][]int // indexes of the messages that have no queue ID
-	byMessageID  map[string][]int     // message indexes by the longest word of the Message-ID
-	resolved     map[resolvedID]bool
-	idSuffixes   [1 << 16]bool // set of the suffixHash of all IDs; rules out most words quickly
-	oldestWanted time.Time
+	messages        []Message
+	evidence        []MessageEvidence
+	byID            map[string][]int
+	byClient        map[netip.Addr][]int // indexes of the messages without a queue ID, by client address
+	byMessageID     map[string][]int     // message indexes by the longest word of the Message-ID
+	resolvedIDs     map[resolvedID]bool
+	idSuffixes      [1 << 16]bool // set of the suffixHash of all IDs; rules out most words quickly
+	earliestArrival time.Time
 }
 
-// isRelevant reports whether a raw block contains one of the wanted IDs.
+// isRelevant reports whether an undecoded block of a log contains one of the IDs being searched for.
 func (s *messageSearch) isRelevant(raw []byte) bool {
 	if len(s.byID) <= 4 { // substring search is faster for a few IDs
 		for id := range s.byID {
@@ -158,7 +158,7 @@ func (s *messageSearch) idsIn(text []byte) iter.Seq2[int, string] {
 }
 
 // isQueueIDField reports whether the word at the given offset is in a position where an MTA logs the queue ID. Without
-// this check, a forged report could use a word that occurs in many lines, such as the date, as its ID.
+// this check, a forged abuse report could claim a word that occurs in many lines, such as the date, as its queue ID.
 func isQueueIDField(line []byte, at int, word string) bool {
 	before, after := line[:at], line[at+len(word):]
 	for _, s := range []string{"id=", "queued as "} { // OpenSMTPD, Courier, and Postfix with a before-queue filter
@@ -171,7 +171,7 @@ func isQueueIDField(line []byte, at int, word string) bool {
 			return true
 		}
 	}
-	// This is the format of Postfix and Sendmail.
+	// Postfix and Sendmail log the queue ID as " ID: ".
 	return bytes.HasPrefix(after, []byte(": ")) && bytes.HasSuffix(before, []byte(" ")) && strings.ContainsAny(word, "0123456789")
 }
 
@@ -189,7 +189,7 @@ var idBytes = func() (set [256]bool) {
 	return set
 }()
 
-// searchBlock searches one block and reports whether the search should continue.
+// searchBlock searches one block of a log and reports whether the search should continue.
 func (s *messageSearch) searchBlock(b *tail.Block) bool {
 	s.result.BytesSearched += int64(b.Size)
 	s.recordProgress(b)
@@ -201,7 +201,7 @@ func (s *messageSearch) searchBlock(b *tail.Block) bool {
 		s.parseLines(b, b.Text)
 	}
 	since := s.searchedSince()
-	return !s.allFound() && s.result.BytesSearched < maxSearchBytes && (since.IsZero() || since.After(s.oldestWanted))
+	return !s.allFound() && s.result.BytesSearched < maxSearchBytes && (since.IsZero() || since.After(s.earliestArrival))
 }
 
 func (s *messageSearch) allFound() bool {
@@ -232,7 +232,7 @@ func (s *messageSearch) parseLines(b *tail.Block, text []byte) {
 					continue
 				}
 				for _, i := range s.byID[id] {
-					if s.resolved[resolvedID{id, i}] && !isOutbound(&e) {
+					if s.resolvedIDs[resolvedID{id, i}] && !isOutbound(&e) {
 						continue
 					}
 					s.evidence[i].addLine(&s.messages[i], id, &e, line)
@@ -261,15 +261,15 @@ func (s *messageSearch) resolveMessageIDs(text []byte) {
 			for _, i := range s.byMessageID[word] {
 				if id := queueIDForMessageID(line, at, s.messages[i].MessageID); id != "" && !slices.Contains(s.byID[id], i) {
 					s.byID[id] = append(s.byID[id], i)
-					s.idSuffixes[suffixHash([]byte(id))], s.resolved[resolvedID{id, i}] = true, true
+					s.idSuffixes[suffixHash([]byte(id))], s.resolvedIDs[resolvedID{id, i}] = true, true
 				}
 			}
 		}
 	}
 }
 
-// queueIDForMessageID returns the queue ID of a line in which the longest word of the given Message-ID occurs at offset
-// at. It returns "" if that word is not part of the line's Message-ID field.
+// queueIDForMessageID returns the queue ID in a log line if the line's Message-ID field equals message, and ""
+// otherwise. The longest word of the Message-ID is at the given offset in the line.
 func queueIDForMessageID(line []byte, at int, message string) string {
 	start := at - strings.Index(message, longestWord(message))
 	if start < 0 || !bytes.HasPrefix(line[start:], []byte(message)) {
@@ -323,8 +323,8 @@ func (s *messageSearch) recordOutgoing(o *maillog.Outgoing) {
 	}
 }
 
-// addLine adds a log line that contains one of the message's IDs to the evidence. A client can inject an ID into a line
-// about its own session, so lines about other clients than the required one are ignored.
+// addLine adds a log line that contains one of the message's IDs to the evidence. If Message.Client is set, lines about
+// other clients are ignored, because a client can inject any ID into a line about its own session.
 func (p *MessageEvidence) addLine(l *Message, id string, e *maillog.Event, line []byte) {
 	outbound := isOutbound(e)
 	if l.Client.IsValid() && l.Client != e.Source || !l.inTimeRange(e.Time) {

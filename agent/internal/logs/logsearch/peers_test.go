@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestRespondSendsOnlyAddressesAndTimes(t *testing.T) {
+func TestPeerResponseContainsOnlyAddressesAndTimes(t *testing.T) {
 	inputs := writeLogInput(t, sampleLogs["postfix"])
 	response := Respond(t.Context(), inputs, []byte(`{"domain": "partner.example"}`))
 	found, err := parseResponse(response, "mx2", &Query{})

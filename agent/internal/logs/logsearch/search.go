@@ -20,8 +20,8 @@ import (
 
 // These constants limit a search.
 const (
-	searchTimeout           = 8 * time.Second         // applies while no accepted message has been found
-	searchTimeoutAfterMatch = 1500 * time.Millisecond // applies once an accepted message has been found
+	searchTimeout           = 8 * time.Second         // time limit while no accepted message has been found
+	searchTimeoutAfterMatch = 1500 * time.Millisecond // time limit once an accepted message has been found
 	maxSearchBytes          = 16 << 30
 	maxSources              = 50
 	maxUnauthorizedSources  = 10
@@ -29,8 +29,8 @@ const (
 
 // Query selects mail by its MAIL FROM address or by its client address. Names must be in lower case.
 type Query struct {
-	// Mailbox is the MAIL FROM address; empty matches any address in Domain. Newsletters use a different MAIL FROM
-	// address from the one that recipients see.
+	// Mailbox is the MAIL FROM address to search for; if it is empty, any address in Domain matches. For newsletters,
+	// it differs from the From address that recipients see.
 	Mailbox string
 	Domain  string // the MAIL FROM domain or one of its parent domains
 	Clients []netip.Prefix
@@ -57,7 +57,7 @@ type Source struct {
 	Unauthorized bool // the host is not authorized to use the domain
 }
 
-// Result is the result of a search for a sender.
+// Result holds what a log search found about a sender.
 type Result struct {
 	Accepted *Match // the most recently accepted message
 	Rejected *Match // the most recent rejection
@@ -77,7 +77,7 @@ type Result struct {
 func Search(ctx context.Context, inputs []tail.Input, q Query) Result {
 	ctx, stop := context.WithTimeout(ctx, searchTimeout)
 	defer stop()
-	s := search{query: q, startedAt: time.Now(), oldestSeen: map[string]time.Time{}, parser: maillog.New(maillog.Options{})}
+	s := search{query: q, startedAt: time.Now(), oldestTimestamps: map[string]time.Time{}, parser: maillog.New(maillog.Options{})}
 	if q.Domain != "" {
 		s.needles = append(s.needles, []byte(q.Domain))
 	}
@@ -105,25 +105,25 @@ func Search(ctx context.Context, inputs []tail.Input, q Query) Result {
 }
 
 type search struct {
-	query          Query
-	needles        [][]byte // every relevant block contains one of these substrings
-	startedAt      time.Time
-	lowerBuf       []byte
-	parser         *maillog.Parser
-	oldestSeen     map[string]time.Time // oldest timestamp reached, by input ID
-	result         Result
-	otherMailboxes latestMatches // matches for other addresses in the mailbox's domain
+	query            Query
+	needles          [][]byte // substrings to search for; a log block with none of them is not parsed
+	startedAt        time.Time
+	lowerBuf         []byte
+	parser           *maillog.Parser
+	oldestTimestamps map[string]time.Time // oldest timestamp reached, by input ID
+	result           Result
+	otherMailboxes   latestMatches // matches for other addresses in the mailbox's domain
 }
 
 type latestMatches struct{ accepted, rejected *Match }
 
-// isRelevant reports whether a raw block contains the sender's domain or address.
+// isRelevant reports whether an undecoded block of a log contains the sender's domain or IP address.
 func (s *search) isRelevant(raw []byte) bool {
 	low := s.toLower(raw)
 	return slices.ContainsFunc(s.needles, func(n []byte) bool { return bytes.Contains(low, n) })
 }
 
-// searchBlock searches one block and reports whether the search should continue.
+// searchBlock searches one block of a log and reports whether the search should continue.
 func (s *search) searchBlock(b *tail.Block) bool {
 	s.result.BytesSearched += int64(b.Size)
 	s.recordProgress(b)
@@ -140,8 +140,8 @@ func (s *search) searchBlock(b *tail.Block) bool {
 func (s *search) recordProgress(b *tail.Block) {
 	for line := range bytes.Lines(b.Text[:min(len(b.Text), 64<<10)]) {
 		if at, ok := s.parser.Timestamp(bytes.TrimRight(line, "\r\n"), b.RefTime); ok {
-			if was, known := s.oldestSeen[b.InputID]; !known || at.Before(was) {
-				s.oldestSeen[b.InputID] = at
+			if was, known := s.oldestTimestamps[b.InputID]; !known || at.Before(was) {
+				s.oldestTimestamps[b.InputID] = at
 			}
 			return
 		}
@@ -150,7 +150,7 @@ func (s *search) recordProgress(b *tail.Block) {
 
 // searchedSince returns the time from which all logs have been searched.
 func (s *search) searchedSince() (at time.Time) {
-	times := slices.SortedFunc(maps.Values(s.oldestSeen), time.Time.Compare)
+	times := slices.SortedFunc(maps.Values(s.oldestTimestamps), time.Time.Compare)
 	switch {
 	case len(times) == 0:
 		return at
@@ -160,13 +160,13 @@ func (s *search) searchedSince() (at time.Time) {
 	return times[len(times)-1]
 }
 
-// parseLines parses the lines of text. If count is false, the lines only prime the parser with the clients of open
-// sessions.
-func (s *search) parseLines(b *tail.Block, text []byte, count bool) {
+// parseLines parses the log lines in text. If recordMatches is false, the lines only tell the parser which clients have
+// open sessions.
+func (s *search) parseLines(b *tail.Block, text []byte, recordMatches bool) {
 	var e maillog.Event
 	for line := range bytes.Lines(text) {
 		line = bytes.TrimRight(line, "\r\n")
-		if !s.parser.Parse(line, b.RefTime, &e) || !count {
+		if !s.parser.Parse(line, b.RefTime, &e) || !recordMatches {
 			continue
 		}
 		if yes, others := s.matchesSender(line, &e); yes {
@@ -176,7 +176,7 @@ func (s *search) parseLines(b *tail.Block, text []byte, count bool) {
 }
 
 // addEvent adds an event about the sender to the result.
-func (s *search) addEvent(b *tail.Block, line []byte, e *maillog.Event, others bool) {
+func (s *search) addEvent(b *tail.Block, line []byte, e *maillog.Event, otherMailbox bool) {
 	// OpenSMTPD logs the sender only together with the recipient.
 	accepted := e.Kind == maillog.Delivered || e.Kind == maillog.Recipient && e.MTA == maillog.OpenSMTPD
 	if !accepted && !isRejection(e, line) {
@@ -191,9 +191,9 @@ func (s *search) addEvent(b *tail.Block, line []byte, e *maillog.Event, others b
 	}
 	to := &s.result.Rejected
 	switch {
-	case accepted && others:
+	case accepted && otherMailbox:
 		to = &s.otherMailboxes.accepted
-	case others:
+	case otherMailbox:
 		to = &s.otherMailboxes.rejected
 	case accepted:
 		to = &s.result.Accepted

@@ -40,8 +40,8 @@ func RejectingDNSBLs(ctx context.Context, o DiscoverOptions) (lists []DNSBL, thr
 			err = errors.Join(err, e)
 			continue
 		}
-		if i > 0 && p.main["multi_instance_enable"] != "yes" {
-			continue // a disabled instance is never started
+		if i > 0 && p.mainParams["multi_instance_enable"] != "yes" {
+			continue // a disabled Postfix instance is never started
 		}
 		more, sum := p.rejectingDNSBLs()
 		for _, l := range more {
@@ -49,16 +49,16 @@ func RejectingDNSBLs(ctx context.Context, o DiscoverOptions) (lists []DNSBL, thr
 				lists = append(lists, l)
 			}
 		}
-		threshold = lowerLimit(threshold, sum)
+		threshold = minNonZeroLimit(threshold, sum)
 	}
 	return lists, threshold, err
 }
 
 // postfixSettings holds the DNSBL-related settings of one Postfix instance.
 type postfixSettings struct {
-	main               map[string]string // parameters from main.cf
+	mainParams         map[string]string // parameters from main.cf
 	restrictionClasses []string          // names of restriction classes; their definitions are in main
-	master             string            // master.cf, one line per service
+	masterCF           string            // master.cf, one line per service
 	overrides          map[string]string // per-service parameters, keyed by SERVICE/TYPE/NAME
 }
 
@@ -78,12 +78,12 @@ func queryPostfix(ctx context.Context, postconf, dir string) (p postfixSettings,
 		}
 		return out
 	}
-	p.main = parseSettings(query(append([]string{"-x", "multi_instance_enable", "postscreen_dnsbl_action", "postscreen_dnsbl_sites",
+	p.mainParams = parseSettings(query(append([]string{"-x", "multi_instance_enable", "postscreen_dnsbl_action", "postscreen_dnsbl_sites",
 		"postscreen_dnsbl_threshold", "smtpd_restriction_classes"}, restrictionParams...)...))
-	if p.restrictionClasses = splitList(p.main["smtpd_restriction_classes"]); len(p.restrictionClasses) > 0 {
-		maps.Copy(p.main, parseSettings(query(append([]string{"-x"}, p.restrictionClasses...)...)))
+	if p.restrictionClasses = splitList(p.mainParams["smtpd_restriction_classes"]); len(p.restrictionClasses) > 0 {
+		maps.Copy(p.mainParams, parseSettings(query(append([]string{"-x"}, p.restrictionClasses...)...)))
 	}
-	p.master, p.overrides = query("-M"), parseSettings(query("-x", "-P"))
+	p.masterCF, p.overrides = query("-M"), parseSettings(query("-x", "-P"))
 	return p, err
 }
 
@@ -103,7 +103,7 @@ func (p *postfixSettings) serviceParam(service, name string) string {
 	if v, ok := p.overrides[service+"/"+name]; ok {
 		return v
 	}
-	return p.main[name]
+	return p.mainParams[name]
 }
 
 // rejectingDNSBLs returns the DNSBLs used by the services that handle port 25, and postscreen's threshold.
@@ -115,7 +115,7 @@ func (p *postfixSettings) rejectingDNSBLs() (lists []DNSBL, threshold int) {
 		}
 		if sites := parsePostscreenSites(p.serviceParam(s, "postscreen_dnsbl_sites")); len(sites) > 0 {
 			n, _ := strconv.Atoi(p.serviceParam(s, "postscreen_dnsbl_threshold"))
-			lists, threshold = append(lists, sites...), lowerLimit(threshold, max(n, 1))
+			lists, threshold = append(lists, sites...), minNonZeroLimit(threshold, max(n, 1))
 		}
 	}
 	var values []string
@@ -131,8 +131,8 @@ func (p *postfixSettings) rejectingDNSBLs() (lists []DNSBL, threshold int) {
 // smtpd service of type "pass".
 func (p *postfixSettings) port25Services() (screens, smtpds []string) {
 	var passServices []string
-	for line := range strings.Lines(p.master) {
-		f := strings.Fields(line) // the columns are described at parseServices
+	for line := range strings.Lines(p.masterCF) {
+		f := strings.Fields(line) // master.cf columns; see parseServices
 		if len(f) < 8 {
 			continue
 		}
@@ -185,7 +185,7 @@ func (p *postfixSettings) smtpdDNSBLs(values []string) (lists []DNSBL) {
 		classes = slices.DeleteFunc(classes, func(c string) bool { return warns(list, slices.Index(list, c)) })
 	}
 	for _, c := range classes {
-		values = append(values, p.main[c])
+		values = append(values, p.mainParams[c])
 	}
 	for _, v := range values {
 		list := splitList(v)

@@ -13,9 +13,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// TestRejectingDNSBLsWithRealPostfix queries a real Postfix with two instances. The second uses variables and overrides
+// TestDNSBLsAreReadFromRealPostfix queries a real Postfix with two instances. The second uses variables and overrides
 // in master.cf.
-func TestRejectingDNSBLsWithRealPostfix(t *testing.T) {
+func TestDNSBLsAreReadFromRealPostfix(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("skipped: not root")
 	}

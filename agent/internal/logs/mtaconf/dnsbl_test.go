@@ -36,7 +36,7 @@ const (
 	masterSubmission = "submission inet n - y - - smtpd -o syslog_name=postfix/submission\n"
 )
 
-func TestRejectingDNSBLsParsesPostfixConfig(t *testing.T) {
+func TestDNSBLsAreParsedFromPostfixConfig(t *testing.T) {
 	zen := DNSBL{Zone: "zen.example.net", Filter: "127.0.0.[2..11]"}
 	bl := DNSBL{Zone: "bl.example.net"}
 	for _, c := range []struct {
@@ -86,7 +86,7 @@ smtpd_client_restrictions = reject_rbl_client bl.example.net`},
 	}
 }
 
-func TestRejectingDNSBLsWithoutPostfix(t *testing.T) {
+func TestDNSBLQueryWithoutPostfixInstalled(t *testing.T) {
 	if lists, _, err := RejectingDNSBLs(t.Context(), DiscoverOptions{Postconf: "no-such-postconf"}); lists != nil || !errors.Is(err, exec.ErrNotFound) {
 		t.Errorf("got %v, %v", lists, err)
 	}

@@ -54,11 +54,10 @@ func postfixProcessLimit(ctx context.Context, ports []uint16, postconf string) (
 		return r, nil
 	}
 	// postscreen_pre_queue_limit is the number of clients that can wait for postscreen's tests; further clients get a
-	// 421 reply. As long as there are fewer clients than both this limit and the smtpd process limit, no client waits
-	// for an smtpd, so postscreen_post_queue_limit is irrelevant.
-	// postconf -x requires Postfix 2.10.
+	// 421 reply. postscreen_post_queue_limit can be ignored, because below the smtpd process limit no client has to
+	// wait for an smtpd. The -x flag of postconf requires Postfix 2.10.
 	n, err := parseIntOutput(privsep.Output(ctx, postconf, "-x", "-h", "postscreen_pre_queue_limit"))
-	r.Limit = lowerLimit(r.Limit, n)
+	r.Limit = minNonZeroLimit(r.Limit, n)
 	return r, err
 }
 
@@ -69,8 +68,8 @@ func parseIntOutput(text string, err error) (int, error) {
 	return strconv.Atoi(strings.TrimSpace(text))
 }
 
-// lowerLimit returns the lower of two limits, where 0 means unlimited.
-func lowerLimit(a, b int) int {
+// minNonZeroLimit returns the lower of two limits, where 0 means unlimited.
+func minNonZeroLimit(a, b int) int {
 	if a == 0 || b == 0 {
 		return max(a, b)
 	}
@@ -116,12 +115,12 @@ func parseServices(services string, ports []uint16, defaultValue int) (r Process
 				continue
 			}
 		}
-		limits[kind] = lowerLimit(limits[kind], max(n, 0))
+		limits[kind] = minNonZeroLimit(limits[kind], max(n, 0))
 	}
 	r.Limit = limits["inet"]
 	if screened {
 		r.Server, r.RejectsExcess = "postscreen", true
-		r.Limit = lowerLimit(r.Limit, limits["pass"])
+		r.Limit = minNonZeroLimit(r.Limit, limits["pass"])
 	}
 	return r, screened
 }

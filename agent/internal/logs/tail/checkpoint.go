@@ -13,12 +13,12 @@ import (
 
 // These constants define the version and the size limits of a checkpoint.
 const (
-	checkpointVersion = 1
-	maxCheckpointSize = 64 << 10
-	maxPositions      = 128
-	maxCursorLen      = 1024
-	maxHeadSize       = 256 // number of bytes at the start of a file that are hashed
-	headHashDigits    = 32  // number of hex digits of the hash that are stored
+	checkpointVersion  = 1
+	maxCheckpointSize  = 64 << 10
+	maxCheckpointFiles = 128
+	maxCursorLen       = 1024
+	maxHeadSize        = 256 // number of bytes at the start of a file that are hashed
+	headHashDigits     = 32  // number of hex digits of the hash that are stored
 )
 
 // errBadCheckpoint is wrapped by every error about an unusable checkpoint.
@@ -38,8 +38,8 @@ type checkpoint struct {
 	Time   int64      `json:"time"`
 	Files  []position `json:"files,omitempty"`
 	Cursor string     `json:"cursor,omitempty"`
-	// Zones is set if the files have timestamps in another time zone than the host's. Version 0.1.0 rejects such a
-	// checkpoint.
+	// Zones holds the detected time zone of each program in the log. It is set only if some zone differs from the
+	// host's. Version 0.1.0 rejects a checkpoint with this field.
 	Zones map[string]int `json:"zones,omitempty"`
 }
 
@@ -50,7 +50,7 @@ type position struct {
 	Ino    uint64 `json:"ino"`
 	Offset int64  `json:"off"`
 	N      int    `json:"n"`    // number of leading bytes that were hashed
-	Head   string `json:"head"` // first half of the SHA-256 of those bytes; empty if N is 0
+	Head   string `json:"head"` // first half of the SHA-256 of the file's first N bytes; empty if N is 0
 }
 
 func (m checkpoint) encode() []byte {
@@ -83,7 +83,7 @@ func decodeCheckpoint(b []byte) (checkpoint, error) {
 		return checkpoint{}, fmt.Errorf("%w: version %d, want %d", errBadCheckpoint, m.Version, checkpointVersion)
 	case m.Time < 0:
 		return checkpoint{}, fmt.Errorf("%w: time %d", errBadCheckpoint, m.Time)
-	case len(m.Files) > maxPositions:
+	case len(m.Files) > maxCheckpointFiles:
 		return checkpoint{}, fmt.Errorf("%w: %d files", errBadCheckpoint, len(m.Files))
 	case len(m.Files) > 0 && m.Cursor != "":
 		return checkpoint{}, fmt.Errorf("%w: both of files and of the journal", errBadCheckpoint)

@@ -31,19 +31,19 @@ type Container struct {
 	opts  ContainerOptions
 	files *Glob
 
-	mu      sync.Mutex
-	store   *containerStore
-	journal *Journal // nil until the container is found to log to the journal
-	running bool     // true while Run is executing
-	matches []container
-	err     error
+	mu                 sync.Mutex
+	store              *containerStore
+	journal            *Journal // nil until the container is found to log to the journal
+	running            bool     // true while Run is executing
+	matchingContainers []container
+	err                error
 }
 
 // NewContainer returns an input for the named container.
 func NewContainer(name string, opts ContainerOptions) *Container {
 	opts.PollInterval = positiveOr(opts.PollInterval, 2*time.Second)
 	c := &Container{name: name, opts: opts, store: newContainerStore(opts.Root)}
-	c.files = NewGlob("", GlobOptions{File: opts.File, Checkpoints: opts.Checkpoints, ScanInterval: opts.PollInterval, Log: opts.File.Log, id: c.ID(), list: c.logFiles, program: c.programFor})
+	c.files = NewGlob("", GlobOptions{File: opts.File, Checkpoints: opts.Checkpoints, ScanInterval: opts.PollInterval, Log: opts.File.Log, id: c.ID(), listFiles: c.logFiles, programForFile: c.programFor})
 	return c
 }
 
@@ -56,7 +56,7 @@ func (c *Container) lookup() []container {
 	found := slices.DeleteFunc(all, func(o container) bool { return o.name != c.name })
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.matches, c.err = found, err
+	c.matchingContainers, c.err = found, err
 	return found
 }
 
@@ -73,7 +73,7 @@ func (c *Container) logFiles() (paths []string) {
 func (c *Container) programFor(path string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, o := range c.matches {
+	for _, o := range c.matchingContainers {
 		if o.logPath == path || path == "" {
 			return o.program
 		}
@@ -91,18 +91,18 @@ func (c *Container) Check() error {
 func (c *Container) lookupError() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.matches) == 0 {
+	if len(c.matchingContainers) == 0 {
 		if c.err != nil {
 			return c.err
 		}
 		return hint.New("`docker ps` has the names", "there is no container named %s", c.name)
 	}
-	for _, o := range c.matches {
+	for _, o := range c.matchingContainers {
 		if o.logPath != "" || o.driver == "journald" {
 			return nil
 		}
 	}
-	return unsupportedDriverError(c.matches[0])
+	return unsupportedDriverError(c.matchingContainers[0])
 }
 
 func unsupportedDriverError(c container) error {
@@ -160,7 +160,7 @@ func (c *Container) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	if !c.dropStaleCheckpoints(ctx, out) {
 		return nil
 	}
-	all.Go(func() { _ = c.files.Run(ctx, nil, out) }) // it fails only for a bad pattern, and none is used
+	all.Go(func() { _ = c.files.Run(ctx, nil, out) }) // Glob.Run fails only for an invalid pattern, and no pattern is used here
 	tick := time.NewTicker(c.opts.PollInterval)
 	defer tick.Stop()
 	for {

@@ -147,8 +147,8 @@ func (d *containerStore) readDockerContainer(dir string) (container, error) {
 		return container{}, err
 	}
 	c := container{id: conf.ID, name: strings.TrimPrefix(conf.Name, "/"), driver: host.LogConfig.Type,
-		// A restart policy counts as running, because after boot the agent may start before Docker starts its
-		// containers.
+		// A container with a restart policy counts as running, because after boot the agent may start before Docker
+		// starts its containers.
 		running: conf.State.Running || host.RestartPolicy.Name != "" && host.RestartPolicy.Name != "no",
 		project: conf.Config.Labels["com.docker.compose.project"], service: conf.Config.Labels["com.docker.compose.service"]}
 	if c.driver == "" || c.driver == "json-file" {

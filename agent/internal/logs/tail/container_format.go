@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// A lineFormat is the envelope that a container runtime puts around each log line. It is the same throughout a file and
-// is detected from the start of the file. No other envelope is removed, because a client could send text that imitates
-// one.
+// A lineFormat is the envelope that a container runtime puts around each log line. It is detected from the start of a
+// file and applies to the whole file. Lines that look like another envelope are not unwrapped, because a client could
+// imitate one.
 type lineFormat uint8
 
 const (
@@ -83,7 +83,7 @@ type lineAssembler map[string]*partialLine // keyed by stream
 type partialLine struct {
 	text      []byte
 	startedAt time.Time
-	discarded bool // a fragment of this line is missing
+	discarded bool // the line is being dropped because one of its fragments is missing
 }
 
 // fragmentTimeout is how long to wait for the next fragment of a line. The container writes all fragments at once.
@@ -147,5 +147,5 @@ func (z *zoneDetector) containerLine(text []byte, at time.Time, program string) 
 	line = append(line, " localhost "...)
 	line = appendWord(line, program, "container", maxIdentLen)
 	line = append(line, ": "...)
-	return append(line, text...), z.host
+	return append(line, text...), z.hostLocation
 }

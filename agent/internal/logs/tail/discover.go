@@ -20,7 +20,7 @@ type DiscoverOptions struct {
 	Journalctl []string // command line that runs journalctl; default {"journalctl"}
 	Files      []string // syslog files for mail, most common first; default syslogFiles
 	Now        func() time.Time
-	OtherLogs  []DiscoveredLog // logs of programs unknown to this package; used if they exist
+	OtherLogs  []DiscoveredLog // logs of programs other than the known mail servers; used if they exist
 }
 
 // syslogFiles lists the mail log files in the syslog configs of Debian, Ubuntu, RHEL, Slackware, openSUSE,
@@ -58,7 +58,7 @@ type DiscoveredLog struct {
 	File        string // a path or glob pattern
 	Container   string
 	Units       []string
-	Users       []string // users that Units run as, if not mail server users; such units get a separate input
+	Users       []string // users that run the units, if not mail server users; such units get their own input
 	ActiveUnits []string // the subset of Units that has records in the journal
 	Reason      string   // human-readable reason for reading this log
 }
@@ -139,7 +139,7 @@ func (f DiscoveredLog) Open(fo FileOptions, g GlobOptions, jo JournalOptions) In
 		jo.Users = f.Users
 		return NewJournal(f.Units, jo)
 	}
-	jo.Name = cmp.Or(jo.Name, MailJournal) // the ID must stay the same if the set of units changes
+	jo.Name = cmp.Or(jo.Name, MailJournal) // use a fixed name, so that the input ID does not change with the set of units
 	return NewJournal(f.Units, jo)
 }
 
@@ -148,8 +148,8 @@ const MailJournal = "mail"
 
 const forgeableLogNote = "any local user can write lines into %s through syslog (logger -t postfix/smtpd): maillog_file in Postfix's main.cf avoids that for Postfix"
 
-// staleAfter is how long a log file must be unmodified before the journal is preferred, provided that the journal has
-// records of the same mail server.
+// staleAfter is how long a log file must go unmodified before discovery prefers the journal, provided that the journal
+// has records of the same mail server.
 const staleAfter = 24 * time.Hour
 
 // Discover finds the logs of all mail servers on this host. Each mail server is read from one source. In order of
@@ -203,9 +203,9 @@ func (s *discoverer) skipLog(what, why string, a ...any) {
 	s.Skipped = append(s.Skipped, SkippedLog{what, fmt.Sprintf(why, a...)})
 }
 
-// addDirectLog selects a file that a mail server writes directly. A stale file at a default path may date from before
-// the server was switched to syslog. Such a file is set aside, and resolveStaleLogs calls addDirectLog again with
-// lastResort set if there is no other log.
+// addDirectLog selects a file that a mail server writes directly. A stale file at a default path is only added to
+// staleLogs, because the server may have been switched to syslog since. If there is no other log, resolveStaleLogs
+// calls addDirectLog again with lastResort set.
 func (s *discoverer) addDirectLog(l directLog, lastResort bool) {
 	why := daemons[l.daemon].name + " writes it itself"
 	empty := false // if the file is empty, the server's lines may be in another file
@@ -229,7 +229,7 @@ func (s *discoverer) addDirectLog(l directLog, lastResort bool) {
 	}
 }
 
-// resolveStaleLogs selects or skips each stale file that addDirectLog has set aside.
+// resolveStaleLogs selects each file in staleLogs if its mail server has no other log, and skips it otherwise.
 func (s *discoverer) resolveStaleLogs(j journalState) {
 	for _, l := range s.staleLogs {
 		switch at := s.fileByDaemon[l.daemon]; {
@@ -259,7 +259,7 @@ func (s *discoverer) addSyslogFile(ctx context.Context, path string, j journalSt
 		return
 	}
 	var selected, twice, moved []string
-	for _, server := range p.writers() {
+	for _, server := range p.serverIndexes() {
 		name := daemons[server].name
 		switch {
 		case s.fileByDaemon[server] != "" && (catchAll || s.isReadElsewhere(p, server)):
@@ -293,7 +293,8 @@ func (s *discoverer) addSyslogFile(ctx context.Context, path string, j journalSt
 	}
 }
 
-// isReadElsewhere reports whether an already selected file has the mail server's lines from p, or newer ones.
+// isReadElsewhere reports whether an already selected log file has the same lines from the mail server as the sampled
+// file, or newer ones.
 func (s *discoverer) isReadElsewhere(p *logSample, server int) bool {
 	i := slices.IndexFunc(s.samples, func(o *logSample) bool { return o.path == s.fileByDaemon[server] })
 	if i < 0 {
@@ -310,7 +311,7 @@ func (s *discoverer) journalIsNewer(ctx context.Context, p *logSample, j journal
 		return false
 	}
 	age := s.opts.Now().Sub(p.mtime)
-	if age < 10*time.Minute { // the file was written too recently to decide
+	if age < 10*time.Minute { // the file was written too recently to conclude that it is no longer used
 		return false
 	}
 	last, ok := lastRecordTime(ctx, s.opts.Journalctl, daemons[server].units)
@@ -380,7 +381,7 @@ func joinWithAnd(list []string) string {
 	return strings.Join(list, "")
 }
 
-// formatApproxDuration formats d in the largest suitable unit, such as "3 days".
+// formatApproxDuration formats d in the largest unit that fits into it at least twice, such as "3 days".
 func formatApproxDuration(d time.Duration) string {
 	for _, u := range []struct {
 		d    time.Duration

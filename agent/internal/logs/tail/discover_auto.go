@@ -16,10 +16,11 @@ type AutoOptions struct {
 	File        FileOptions
 	Journal     JournalOptions
 	Checkpoints map[string][]byte // committed checkpoints by input ID; may include other inputs
-	// RescanInterval is the interval between discovery runs. Logs that were idle for this long may be replaced. The
-	// default is 10 min.
+	// RescanInterval is the interval between discovery runs. A followed log is replaced only if no lines arrived during
+	// the interval. The default is 10 min.
 	RescanInterval time.Duration
-	// InitialRescanInterval is the first interval after startup. It doubles up to RescanInterval. The default is 15 s.
+	// InitialRescanInterval is the delay before the first repeated discovery. Each further delay doubles, up to
+	// RescanInterval. The default is 15 s.
 	InitialRescanInterval time.Duration
 	OnChange              func(Discovered) // called when the set of followed logs changes
 	Log                   *slog.Logger     // logger; default: discard
@@ -38,13 +39,13 @@ type AutoDiscovery struct {
 	caughtUp bool // the initial logs were read to the end and a CaughtUp batch was sent
 
 	mu          sync.Mutex
-	parts       []*autoPart
+	followed    []*autoFollowedLog
 	checkpoints map[string][]byte
 	lastLineAt  time.Time // time at which the last line arrived
 }
 
-// autoPart is one log that an AutoDiscovery input follows.
-type autoPart struct {
+// autoFollowedLog is one log that an AutoDiscovery input follows.
+type autoFollowedLog struct {
 	log      DiscoveredLog
 	input    Input
 	caughtUp bool
@@ -68,19 +69,19 @@ func NewAutoDiscovery(found Discovered, opts AutoOptions) *AutoDiscovery {
 		}
 	}
 	for _, f := range found.Inputs {
-		a.parts = append(a.parts, a.newPart(f))
+		a.followed = append(a.followed, a.newFollowedLog(f))
 	}
 	return a
 }
 
-// ID returns "found".
+// ID returns "found", the fixed input ID of automatic discovery.
 func (a *AutoDiscovery) ID() string { return "found" }
 
 // Inputs returns the inputs that are currently followed.
 func (a *AutoDiscovery) Inputs() (list []Input) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, p := range a.parts {
+	for _, p := range a.followed {
 		list = append(list, p.input)
 	}
 	return list
@@ -106,15 +107,15 @@ func (a *AutoDiscovery) Status() Status {
 	return s
 }
 
-// newPart creates the input for a log. If the log has no checkpoint, it starts at the time that the other logs have
-// reached, so that no line is counted twice.
-func (a *AutoDiscovery) newPart(f DiscoveredLog) *autoPart {
+// newFollowedLog creates the input for a discovered log. If the log has no checkpoint, it starts at the time that the
+// other logs have reached, so that no line is counted twice.
+func (a *AutoDiscovery) newFollowedLog(f DiscoveredLog) *autoFollowedLog {
 	fo, jo := a.opts.File, a.opts.Journal
 	fo.SkipBefore = a.lastLineAt
 	if !a.lastLineAt.IsZero() {
 		jo.Since = min(time.Since(a.lastLineAt)+time.Second, time.Hour)
 	}
-	return &autoPart{log: f, input: f.Open(fo, GlobOptions{Checkpoints: maps.Clone(a.checkpoints), Log: a.opts.Log}, jo), done: make(chan struct{})}
+	return &autoFollowedLog{log: f, input: f.Open(fo, GlobOptions{Checkpoints: maps.Clone(a.checkpoints), Log: a.opts.Log}, jo), done: make(chan struct{})}
 }
 
 // Run implements Input. It forwards the batches of all followed logs, and sends one extra batch without lines once the
@@ -123,12 +124,12 @@ func (a *AutoDiscovery) Run(ctx context.Context, _ []byte, out chan<- Batch) err
 	ctx, stop := context.WithCancel(ctx)
 	defer func() {
 		stop()
-		for _, p := range a.parts {
+		for _, p := range a.followed {
 			<-p.done
 		}
 	}()
-	for _, p := range a.parts {
-		a.startPart(ctx, p)
+	for _, p := range a.followed {
+		a.startFollowing(ctx, p)
 	}
 	pause := a.opts.InitialRescanInterval
 	timer := time.NewTimer(pause)
@@ -156,7 +157,7 @@ func (a *AutoDiscovery) Run(ctx context.Context, _ []byte, out chan<- Batch) err
 			a.mu.Lock()
 			busy := time.Since(a.lastLineAt) < pause
 			a.mu.Unlock()
-			if !a.updateParts(ctx, found, busy, out) {
+			if !a.updateFollowedLogs(ctx, found, busy, out) {
 				return nil
 			}
 			if pause = min(2*pause, a.opts.RescanInterval); busy {
@@ -192,14 +193,14 @@ func (a *AutoDiscovery) recordBatch(b *Batch) (all bool) {
 		a.checkpoints[b.Input] = b.Checkpoint
 	}
 	all = true
-	for _, p := range a.parts {
+	for _, p := range a.followed {
 		p.caughtUp = p.caughtUp || b.CaughtUp && b.Input == p.input.ID()
 		all = all && p.caughtUp
 	}
 	return all
 }
 
-func (a *AutoDiscovery) startPart(ctx context.Context, p *autoPart) {
+func (a *AutoDiscovery) startFollowing(ctx context.Context, p *autoFollowedLog) {
 	ctx, p.cancel = context.WithCancel(ctx)
 	checkpointData := a.checkpoints[p.input.ID()]
 	go func() {
@@ -210,18 +211,18 @@ func (a *AutoDiscovery) startPart(ctx context.Context, p *autoPart) {
 	}()
 }
 
-// updateParts replaces the followed logs with the newly discovered ones. If busy is set, it only adds logs. It returns
-// false when ctx is done.
-func (a *AutoDiscovery) updateParts(ctx context.Context, found Discovered, busy bool, out chan<- Batch) bool {
-	same := func(p *autoPart) func(DiscoveredLog) bool {
+// updateFollowedLogs replaces the followed logs with the newly discovered ones. If busy is set because lines are
+// arriving, it never removes a log. It returns false when ctx is done.
+func (a *AutoDiscovery) updateFollowedLogs(ctx context.Context, found Discovered, busy bool, out chan<- Batch) bool {
+	same := func(p *autoFollowedLog) func(DiscoveredLog) bool {
 		return func(f DiscoveredLog) bool {
 			return f.File == p.log.File && f.Container == p.log.Container && slices.Equal(f.Units, p.log.Units)
 		}
 	}
 	a.mu.Lock()
-	old := a.parts
+	old := a.followed
 	a.mu.Unlock()
-	var parts []*autoPart
+	var parts []*autoFollowedLog
 	for _, p := range old {
 		if slices.ContainsFunc(found.Inputs, same(p)) {
 			parts = append(parts, p)
@@ -231,26 +232,26 @@ func (a *AutoDiscovery) updateParts(ctx context.Context, found Discovered, busy 
 		return true
 	}
 	for _, p := range old {
-		if !slices.Contains(parts, p) && !a.stopPart(ctx, p, out) {
+		if !slices.Contains(parts, p) && !a.stopFollowing(ctx, p, out) {
 			return false
 		}
 	}
 	for _, f := range found.Inputs {
-		if !slices.ContainsFunc(old, func(p *autoPart) bool { return same(p)(f) }) {
-			p := a.newPart(f)
-			a.startPart(ctx, p)
+		if !slices.ContainsFunc(old, func(p *autoFollowedLog) bool { return same(p)(f) }) {
+			p := a.newFollowedLog(f)
+			a.startFollowing(ctx, p)
 			parts = append(parts, p)
 		}
 	}
 	a.mu.Lock()
-	a.parts = parts
+	a.followed = parts
 	a.mu.Unlock()
 	a.opts.OnChange(found)
 	return true
 }
 
-// stopPart stops following a log and waits for its goroutine. It returns false when ctx is done.
-func (a *AutoDiscovery) stopPart(ctx context.Context, p *autoPart, out chan<- Batch) bool {
+// stopFollowing stops following a log and waits for its goroutine. It returns false when ctx is done.
+func (a *AutoDiscovery) stopFollowing(ctx context.Context, p *autoFollowedLog, out chan<- Batch) bool {
 	p.cancel()
 	for {
 		select {

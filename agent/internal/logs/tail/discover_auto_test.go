@@ -62,9 +62,9 @@ func TestAutoDiscoverySwitchesToNewLog(t *testing.T) {
 	r.wantLines(four)
 }
 
-// TestAutoDiscoveryOnlyAddsLogsWhileBusy checks that a busy log is never replaced, and that another server's log is
-// added next to it.
-func TestAutoDiscoveryOnlyAddsLogsWhileBusy(t *testing.T) {
+// TestAutoDiscoveryRemovesNoLogWhileLinesArrive checks that a busy log is never replaced, and that another server's log
+// is added next to it.
+func TestAutoDiscoveryRemovesNoLogWhileLinesArrive(t *testing.T) {
 	h := newMailHost(t)
 	h.writeFile("/var/log/exim_mainlog", 0, eximLine)
 	found, err := Discover(t.Context(), h.opts)
@@ -75,7 +75,7 @@ func TestAutoDiscoveryOnlyAddsLogsWhileBusy(t *testing.T) {
 	rescan := func() int {
 		found, err := Discover(ctx, h.opts)
 		must(t, err)
-		if !in.updateParts(ctx, found, true, nil) {
+		if !in.updateFollowedLogs(ctx, found, true, nil) {
 			t.Fatal("updateParts returned false")
 		}
 		return len(in.Inputs())
@@ -89,5 +89,5 @@ func TestAutoDiscoveryOnlyAddsLogsWhileBusy(t *testing.T) {
 		t.Errorf("%d logs are followed during a rotation, previously %d", n, before+1)
 	}
 	stop()
-	<-in.parts[before].done
+	<-in.followed[before].done
 }

@@ -63,7 +63,7 @@ func findDirectLogs(ctx context.Context, opts *DiscoverOptions) (logs []directLo
 func isWrittenBySyslog(path string) bool {
 	text := bytes.TrimSpace(sampleLog(path).text)
 	words := bytes.Fields(text[bytes.LastIndexByte(text, '\n')+1:])
-	// Only the first tag counts, because the text after it may be client-controlled.
+	// Only the first syslog tag counts, because a client may control the text after it.
 	tag := slices.IndexFunc(words, func(w []byte) bool { return w[len(w)-1] == ':' })
 	return tag > 0 && string(words[tag]) == "dovecot:"
 }
@@ -108,7 +108,7 @@ func eximLogs(ctx context.Context, programs []string, root string) (logs []strin
 		}
 		if m := eximLogPathPattern.FindSubmatch(text); m != nil {
 			logs = parseEximLogPath(string(m[1]))
-			return logs, len(logs) > 0 // a value without a path may be a macro
+			return logs, len(logs) > 0 // a setting without a path may be an Exim macro, so the location is unknown
 		}
 	}
 	return nil, false

@@ -13,8 +13,8 @@ type daemon struct {
 	// (nobody, vmail, dovenull).
 	users []string
 	tags  []string // syslog tags; "postfix" also matches postfix/smtpd and postfix-in/smtpd
-	units []string // systemd units for journalctl; only literal names match units that start later
-	files []string // files written directly, by default or as configured by a distribution or panel
+	units []string // systemd units for journalctl; patterns match only units that have already started
+	files []string // log files that the server writes itself, by default or as set by a distribution or hosting panel
 }
 
 // These constants are indexes into daemons.

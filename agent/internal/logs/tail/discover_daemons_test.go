@@ -9,9 +9,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// TestDaemonsCoverEverySupportedMTA checks that daemons has a user, a unit and a tag for every mail server that package
-// maillog parses, and that each line of maillog's corpus is attributed to a server.
-func TestDaemonsCoverEverySupportedMTA(t *testing.T) {
+// TestDaemonTableListsEverySupportedMTA checks that daemons has a user, a unit and a tag for every mail server that
+// package maillog parses, and that each line of maillog's corpus is attributed to a server.
+func TestDaemonTableListsEverySupportedMTA(t *testing.T) {
 	for _, name := range maillog.MTANames()[maillog.Auto+1 : maillog.Format] {
 		found := false
 		for _, d := range daemons {

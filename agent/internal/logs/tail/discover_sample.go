@@ -76,8 +76,8 @@ func readFileEnd(f *os.File, n int64) ([]byte, time.Time, error) {
 	return b, fi.ModTime(), nil
 }
 
-// writers returns the indexes of the mail servers that have lines in the sample.
-func (p *logSample) writers() (list []int) {
+// serverIndexes returns the indexes in daemons of the mail servers that have lines in the sample.
+func (p *logSample) serverIndexes() (list []int) {
 	for server := range p.lastMessages {
 		list = append(list, server)
 	}
@@ -85,8 +85,8 @@ func (p *logSample) writers() (list []int) {
 	return list
 }
 
-// sharesLines reports whether p contains one of the last lines that a mail server wrote to o. Syslog can write the same
-// line to several files.
+// sharesLines reports whether this sample contains one of the mail server's last lines in the other sample. Syslog can
+// write the same line to several files.
 func (p *logSample) sharesLines(o *logSample, server int) bool {
 	return slices.ContainsFunc(o.lastMessages[server], func(m []byte) bool { return len(m) > 0 && bytes.Contains(p.text, m) })
 }

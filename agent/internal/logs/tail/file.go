@@ -32,8 +32,8 @@ type FileOptions struct {
 	testHook     func()         // called between file system operations in tests
 }
 
-// Lines that arrive in quick succession are collected into one batch, because the overhead of a batch exceeds the cost
-// of its lines. The delay is longer after a large batch.
+// These constants control how long the reader waits to collect lines into one batch, because handling a batch costs
+// more than handling its lines. The delay is longer after a large batch.
 const (
 	batchDelay      = 5 * time.Millisecond
 	largeBatchDelay = 20 * time.Millisecond
@@ -116,7 +116,7 @@ func (f *File) Status() Status {
 func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- Batch) error {
 	fo := f.newFollower(out)
 	defer fo.close()
-	defer fo.leaveSync()
+	defer fo.leaveSynchronizer()
 	if err := f.Check(); errors.Is(err, errNotRegular) {
 		fo.status.update(func(s *Status) { s.State, s.LastError = Failed, describeError(err) })
 		return err
@@ -129,7 +129,7 @@ func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- Batch)
 	for ctx.Err() == nil {
 		w.update()
 		started := time.Now()
-		if err := fo.step(ctx); err != nil {
+		if err := fo.poll(ctx); err != nil {
 			if ctx.Err() != nil {
 				break
 			}
@@ -158,10 +158,10 @@ type follower struct {
 
 	files []*openFile // open files, oldest first; all but the last have been rotated
 	batchBuilder
-	freshStart bool       // started without a checkpoint, and the file has never been missing
-	resume     []position // positions from the checkpoint, until their files are found
-	// unreadSince is the checkpoint's time until its last file is found. Files that were rotated after this time are
-	// unread.
+	freshStart      bool       // started without a checkpoint, and the file has never been missing
+	resumePositions []position // positions from the checkpoint, until their files are found
+	// unreadSince holds the checkpoint's timestamp until the newest file in the checkpoint has been found. Files that
+	// were rotated after that time are still unread.
 	unreadSince        time.Time
 	finalPositions     []position // final positions in rotated files that have been closed
 	caughtUp           bool       // the last batch had CaughtUp set
@@ -170,26 +170,26 @@ type follower struct {
 	truncatedLines     uint64     // truncated lines not yet added to Status
 	suppressedMessages uint64     // suppressed messages not yet added to Status
 
-	zones        *zoneDetector // detects the time zone of the timestamps
+	zoneDetector *zoneDetector // detects the time zone of the timestamps
 	skipBefore   time.Time     // FileOptions.SkipBefore; cleared once a newer line is read
 	assembler    lineAssembler // reassembles fragmented container lines
-	synchronizer *Synchronizer // nil once the end of the file has been reached
+	synchronizer *Synchronizer // keeps this file in step with other logs; nil once its end has been reached
 	batchStart   time.Time     // timestamp of the batch's first line, while synchronizing
 
-	polledOnce      bool      // the first poll is complete
-	stepStart       time.Time // start time of the current step
-	prevStepStart   time.Time // start time of the previous step
-	lastPoll        time.Time // start time of the last complete poll; initially the checkpoint's time
-	absent          bool      // the last poll found no file at the path
-	loggedMissing   bool      // a warning about the missing file has been logged
-	lastLoggedError string    // the most recently logged error
+	rotationChecked   bool      // the first rotation check is complete
+	pollStart         time.Time // start time of the current call of poll
+	prevPollStart     time.Time // start time of the previous call of poll
+	lastRotationCheck time.Time // start time of the last complete rotation check; initially the checkpoint's time
+	fileMissing       bool      // the last rotation check found no file at the path
+	loggedMissing     bool      // a warning about the missing file has been logged
+	lastLoggedError   string    // the most recently logged error
 }
 
 func (f *File) newFollower(out chan<- Batch) *follower {
 	return &follower{
 		file: f, path: f.path, opts: f.opts, log: f.opts.Log, status: &f.status, id: f.ID(), out: out,
 		suppression: suppressionMonitor{log: f.opts.Log, input: f.ID()},
-		freshStart:  true, synchronizer: f.opts.Synchronizer, zones: newZoneDetector(f.opts.ParseTimestamp, f.opts.hostZone), assembler: lineAssembler{}, skipBefore: f.opts.SkipBefore,
+		freshStart:  true, synchronizer: f.opts.Synchronizer, zoneDetector: newZoneDetector(f.opts.ParseTimestamp, f.opts.hostZone), assembler: lineAssembler{}, skipBefore: f.opts.SkipBefore,
 	}
 }
 
@@ -203,10 +203,11 @@ func (fo *follower) restoreCheckpoint(checkpointData []byte) {
 		fo.log.Warn("starting without a checkpoint: lines may be counted twice", "input", fo.id, "error", err)
 		return
 	}
-	// resume must not be nil even if there are no positions, so that compressed files are searched.
-	fo.freshStart, fo.resume, fo.unreadSince, fo.lastPoll = false, append([]position{}, m.Files...), m.timestamp(), m.timestamp()
+	// resumePositions is non-nil even if the checkpoint has no positions, because only then does poll search the
+	// compressed rotated files.
+	fo.freshStart, fo.resumePositions, fo.unreadSince, fo.lastRotationCheck = false, append([]position{}, m.Files...), m.timestamp(), m.timestamp()
 	fo.skipBefore = time.Time{}
-	fo.zones.load(m.Zones)
+	fo.zoneDetector.load(m.Zones)
 }
 
 func (fo *follower) close() {
@@ -220,15 +221,15 @@ func (fo *follower) close() {
 	})
 }
 
-// step reads all available lines and checks once for rotation.
-func (fo *follower) step(ctx context.Context) error {
-	before := fo.stepStart
-	fo.stepStart = time.Now()
+// poll reads all available lines and checks once whether the log was rotated.
+func (fo *follower) poll(ctx context.Context) error {
+	before := fo.pollStart
+	fo.pollStart = time.Now()
 	if before.IsZero() {
-		before = fo.stepStart
+		before = fo.pollStart
 	}
-	fo.prevStepStart = before
-	if fo.resume != nil {
+	fo.prevPollStart = before
+	if fo.resumePositions != nil {
 		if ok, err := fo.openCheckpointFiles(ctx); !ok {
 			return err
 		}
@@ -238,10 +239,10 @@ func (fo *follower) step(ctx context.Context) error {
 	}
 	fo.runTestHook()
 	switched, err := fo.checkRotation()
-	if !fo.polledOnce && err == nil && len(fo.files) > 0 {
+	if !fo.rotationChecked && err == nil && len(fo.files) > 0 {
 		fo.recordOldFileEnds()
 	}
-	fo.polledOnce = true
+	fo.rotationChecked = true
 	if switched { // drain the old file once more, then read the new one
 		if derr := fo.drainAll(ctx); derr != nil {
 			return fo.reopen(ctx, derr)
@@ -267,32 +268,32 @@ func (fo *follower) runTestHook() {
 }
 
 // reopen handles a read error, such as a stale NFS handle or a disk failure. It flushes the pending lines and makes the
-// next step reopen the files.
+// next poll reopen the files.
 func (fo *follower) reopen(ctx context.Context, cause error) error {
 	if err := fo.flush(ctx, false); err != nil || len(fo.files) == 0 {
 		return cause
 	}
-	fo.resume = nil
+	fo.resumePositions = nil
 	for _, s := range fo.files {
-		fo.resume = append(fo.resume, s.position())
+		fo.resumePositions = append(fo.resumePositions, s.position())
 		s.close()
 	}
-	fo.files, fo.unreadSince, fo.polledOnce = nil, fo.lastPoll, false
+	fo.files, fo.unreadSince, fo.rotationChecked = nil, fo.lastRotationCheck, false
 	clear(fo.assembler) // the fragments will be reread from the checkpoint
 	return cause
 }
 
-// leaveSync stops synchronizing this file with other files.
-func (fo *follower) leaveSync() {
+// leaveSynchronizer stops synchronizing this file with other files.
+func (fo *follower) leaveSynchronizer() {
 	if fo.synchronizer != nil {
 		fo.synchronizer.leave(fo.id)
 		fo.synchronizer = nil
 	}
 }
 
-// reportError logs err and shows it in Status. The next step retries.
+// reportError logs err and shows it in Status. The next poll retries the read.
 func (fo *follower) reportError(err error) {
-	fo.leaveSync()
+	fo.leaveSynchronizer()
 	text := describeError(err)
 	if text != fo.lastLoggedError {
 		fo.log.Warn("cannot read the log; trying again", "input", fo.id, "error", err, "hint", hint.Of(err))
@@ -303,7 +304,7 @@ func (fo *follower) reportError(err error) {
 
 // reportMissing logs that the file does not exist yet and shows that in Status.
 func (fo *follower) reportMissing() {
-	fo.leaveSync()
+	fo.leaveSynchronizer()
 	if !fo.loggedMissing {
 		fo.log.Warn("the log file does not exist; waiting for it", "input", fo.id, "path", fo.path)
 		fo.loggedMissing = true

@@ -18,11 +18,11 @@ import (
 // openCompressed opens the compressed rotations of the log that have lines after the checkpoint, oldest first. found
 // lists the uncompressed files that are already open. failed is the number of files that could not be read.
 func (fo *follower) openCompressed(ctx context.Context, found []*openFile) (list []*openFile, failed int) {
-	files := slices.DeleteFunc(olderFiles(fo.path), func(path string) bool {
+	files := slices.DeleteFunc(rotatedPathsNewestFirst(fo.path), func(path string) bool {
 		_, err := os.Stat(strings.TrimSuffix(path, filepath.Ext(path)))
 		return !isCompressed(path) || err == nil // if the uncompressed file exists, compression is in progress
 	})
-	files = files[:min(len(files), maxRotated)]
+	files = files[:min(len(files), maxRotatedFiles)]
 	budget := fo.opts.MaxBackfill
 	for _, path := range slices.Backward(files) {
 		s, err := fo.decompressUnread(ctx, path, &budget)
@@ -40,8 +40,8 @@ func (fo *follower) openCompressed(ctx context.Context, found []*openFile) (list
 }
 
 // decompressUnread decompresses the data after the checkpoint into an unlinked temporary file, so that it can be read
-// like any other log. The data before the checkpoint becomes a hole. It returns nil if nothing follows the checkpoint.
-// budget is the number of bytes that all such files may still use.
+// like any other log. The data before the checkpoint becomes a hole in a sparse file. It returns nil if nothing follows
+// the checkpoint. budget is the number of bytes that all temporary files together may still use.
 func (fo *follower) decompressUnread(ctx context.Context, path string, budget *int64) (s *openFile, err error) {
 	compressedFile, _, err := openRegular(path)
 	if err != nil {
@@ -67,7 +67,7 @@ func (fo *follower) decompressUnread(ctx context.Context, path string, budget *i
 		return nil, nil
 	}
 	from, known := int64(0), false
-	for _, p := range fo.resume {
+	for _, p := range fo.resumePositions {
 		if p.N > 0 && p.N <= n && headHash(head[:p.N]) == p.Head {
 			from, known = max(from, p.Offset), true
 		}
@@ -115,12 +115,12 @@ func (fo *follower) decompressUnread(ctx context.Context, path string, budget *i
 		return nil, err
 	}
 	st := fi.Sys().(*syscall.Stat_t)
-	return &openFile{f: f, dev: uint64(st.Dev), ino: st.Ino, head: head, pos: from}, nil
+	return &openFile{file: f, dev: uint64(st.Dev), ino: st.Ino, head: head, pos: from}, nil
 }
 
 // countLostFiles returns the number of checkpoint positions that match none of the files in list.
 func (fo *follower) countLostFiles(list []*openFile) (lost int) {
-	for _, p := range fo.resume {
+	for _, p := range fo.resumePositions {
 		if p.N > 0 && !slices.ContainsFunc(list, func(s *openFile) bool { return s.matchesContent(p) }) {
 			lost++
 		}

@@ -30,9 +30,9 @@ type GlobOptions struct {
 	Log          *slog.Logger                    // logger; default: discard
 	newInput     func(string, FileOptions) Input // replaces NewFile in tests
 
-	id      string                   // overrides the pattern's ID; used with list
-	list    func() []string          // returns the files to follow instead of the pattern's matches
-	program func(path string) string // returns FileOptions.program for a file
+	id             string                   // input ID to use instead of the pattern if listFiles is set
+	listFiles      func() []string          // returns the files to follow instead of the pattern's matches
+	programForFile func(path string) string // returns FileOptions.program for a file
 }
 
 // Glob follows all files that match a [filepath.Match] pattern, including files created later. Each file is a File with
@@ -48,7 +48,7 @@ type Glob struct {
 
 	mu     sync.Mutex
 	status Status // status of the glob itself, without its files
-	parts  map[string]*globFile
+	files  map[string]*globFile
 }
 
 // globFile is one file that a Glob follows.
@@ -67,20 +67,20 @@ type globFile struct {
 func NewGlob(pattern string, opts GlobOptions) *Glob {
 	opts.ScanInterval = positiveOr(opts.ScanInterval, 500*time.Millisecond)
 	opts.ForgetAfter = positiveOr(opts.ForgetAfter, 5*time.Minute)
-	opts.MaxFiles = positiveOr(opts.MaxFiles, maxFiles())
+	opts.MaxFiles = positiveOr(opts.MaxFiles, defaultMaxFiles())
 	opts.File.MaxBackfill = positiveOr(opts.File.MaxBackfill, 256<<20)
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	opts.File.Log = opts.Log
 	if opts.newInput == nil {
 		opts.newInput = func(path string, o FileOptions) Input { return NewFile(path, o) }
 	}
-	g := &Glob{pattern: filepath.Clean(pattern), opts: opts, parts: map[string]*globFile{}}
+	g := &Glob{pattern: filepath.Clean(pattern), opts: opts, files: map[string]*globFile{}}
 	g.status = Status{Input: g.ID(), State: Stopped}
 	return g
 }
 
-// maxFiles returns the default limit on followed files. An idle file costs about 20 KiB and one poll per second.
-func maxFiles() int {
+// defaultMaxFiles returns the default limit on followed files. An idle file costs about 20 KiB and one poll per second.
+func defaultMaxFiles() int {
 	const limit = 4096
 	var l unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &l) != nil {
@@ -124,8 +124,8 @@ func (g *Glob) Status() Status {
 // Parts returns the status of each file, sorted by path.
 func (g *Glob) Parts() []Status {
 	g.mu.Lock()
-	list := make([]*globFile, 0, len(g.parts))
-	for _, p := range g.parts {
+	list := make([]*globFile, 0, len(g.files))
+	for _, p := range g.files {
 		list = append(list, p)
 	}
 	g.mu.Unlock()
@@ -138,21 +138,21 @@ func (g *Glob) Parts() []Status {
 }
 
 // Run implements Input. It forwards the batches of all files with Parent set. Once all initial files have been read to
-// the end, it sends one extra batch that has no lines and the glob's own ID.
+// the end, it sends one extra batch without lines under the glob's own ID.
 func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
-	if _, err := filepath.Match(g.pattern, ""); g.opts.list == nil && (err != nil || !filepath.IsAbs(g.pattern)) {
+	if _, err := filepath.Match(g.pattern, ""); g.opts.listFiles == nil && (err != nil || !filepath.IsAbs(g.pattern)) {
 		err := hint.New("for example /var/log/exim4/*log", "follow %.200q: not an absolute pattern", g.pattern)
 		g.updateStatus(func(s *Status) { s.State, s.LastError = Failed, describeError(err) })
 		return err
 	}
 	ctx, stop := context.WithCancel(ctx)
-	w := &globRunner{glob: g, opts: &g.opts, ctx: ctx, batches: make(chan Batch), closedFiles: make(chan position, 16), finalPositions: map[uint64]position{}, checkpoints: maps.Clone(g.opts.Checkpoints), excessFiles: map[string]bool{}, firstScan: true}
+	w := &globRunner{glob: g, opts: &g.opts, ctx: ctx, batches: make(chan Batch), closedFiles: make(chan position, 16), finalPositions: map[uint64]position{}, checkpoints: maps.Clone(g.opts.Checkpoints), excessFiles: map[string]bool{}, isFirstScan: true}
 	if w.checkpoints == nil {
 		w.checkpoints = map[string][]byte{}
 	}
 	defer func() {
 		stop()
-		for _, p := range w.parts() {
+		for _, p := range w.followedFiles() {
 			<-p.done
 		}
 		g.updateStatus(func(s *Status) { s.State, s.Detail = Stopped, "" })
@@ -180,7 +180,8 @@ func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 			if !w.scan(out) {
 				return nil
 			}
-			// Scanning thousands of files is slow, so scans are limited to a twentieth of the elapsed time.
+			// Scanning thousands of files is slow, so the pause is stretched until scans take at most about 5% of the
+			// time.
 			tick.Reset(max(g.opts.ScanInterval, 20*time.Since(started)))
 		}
 	}
@@ -199,13 +200,14 @@ type globRunner struct {
 	ctx            context.Context
 	batches        chan Batch
 	closedFiles    chan position
-	finalPositions map[uint64]position        // final positions in files that are no longer read, by inode
-	checkpoints    map[string][]byte          // initial checkpoints that have not been used yet
-	excessFiles    map[string]bool            // IDs of files over the limit; their checkpoints are kept while they exist
-	savedPositions map[uint64][]savedPosition // positions in checkpoints by inode; built on first use
-	firstScan      bool                       // true until the first scan is complete
-	caughtUp       bool
-	loggedTooMany  bool // the warning about too many files has been logged
+	finalPositions map[uint64]position // final positions in files that are no longer read, by inode
+	checkpoints    map[string][]byte   // initial checkpoints that have not been used yet
+	// excessFiles holds the IDs of the files beyond MaxFiles. Their checkpoints are kept while the files exist.
+	excessFiles        map[string]bool
+	savedPositions     map[uint64][]savedPosition // positions in checkpoints by inode; built on first use
+	isFirstScan        bool                       // true until the first scan is complete
+	caughtUp           bool
+	warnedTooManyFiles bool // the warning about too many files has been logged
 }
 
 // maxFinalPositions limits the size of globRunner.finalPositions.
@@ -234,11 +236,11 @@ func (w *globRunner) collectFinalPositions() {
 	}
 }
 
-func (w *globRunner) parts() []*globFile {
+func (w *globRunner) followedFiles() []*globFile {
 	w.glob.mu.Lock()
 	defer w.glob.mu.Unlock()
-	out := make([]*globFile, 0, len(w.glob.parts))
-	for _, p := range w.glob.parts {
+	out := make([]*globFile, 0, len(w.glob.files))
+	for _, p := range w.glob.files {
 		out = append(out, p)
 	}
 	return out
@@ -247,7 +249,7 @@ func (w *globRunner) parts() []*globFile {
 // forward sends a file's batch to out. It returns false when ctx is done.
 func (w *globRunner) forward(b Batch, out chan<- Batch) bool {
 	w.glob.mu.Lock()
-	p := w.glob.parts[strings.TrimPrefix(b.Input, "file:")]
+	p := w.glob.files[strings.TrimPrefix(b.Input, "file:")]
 	w.glob.mu.Unlock()
 	if p == nil {
 		return true // unreachable: a file's goroutine ends before the file is removed
@@ -270,7 +272,7 @@ func (w *globRunner) sendCaughtUp(out chan<- Batch) bool {
 	if w.caughtUp {
 		return true
 	}
-	for _, p := range w.parts() {
+	for _, p := range w.followedFiles() {
 		if p.caughtUp {
 			continue
 		}

@@ -35,7 +35,7 @@ func (w *globRunner) scan(out chan<- Batch) bool {
 		return false
 	}
 	found, ignored := w.newMatches(paths)
-	if w.firstScan {
+	if w.isFirstScan {
 		found = append(found, w.missingLogs(present)...)
 	}
 	found, left, err := w.selectFiles(found, out)
@@ -43,12 +43,13 @@ func (w *globRunner) scan(out chan<- Batch) bool {
 		return false
 	}
 	w.startFiles(found)
-	w.firstScan = false
+	w.isFirstScan = false
 	w.updateStatus(ignored, left)
 	return w.sendCaughtUp(out)
 }
 
-// forgetDeletedExcess forgets files that were over the limit and no longer exist. It returns false when ctx is done.
+// forgetDeletedExcess forgets files that were skipped because of MaxFiles and no longer exist. It returns false when
+// ctx is done.
 func (w *globRunner) forgetDeletedExcess(present map[string]bool, out chan<- Batch) bool {
 	for id := range w.excessFiles {
 		if present[strings.TrimPrefix(id, "file:")] {
@@ -68,7 +69,7 @@ func (w *globRunner) forgetDeletedExcess(present map[string]bool, out chan<- Bat
 // rotated logs. It returns false when ctx is done.
 func (w *globRunner) forgetObsolete(present map[string]bool, out chan<- Batch) bool {
 	now := time.Now()
-	for _, p := range w.parts() {
+	for _, p := range w.followedFiles() {
 		select {
 		case err := <-p.done: // Run has returned, so the path is not a regular file
 			p.done <- err
@@ -78,7 +79,8 @@ func (w *globRunner) forgetObsolete(present map[string]bool, out chan<- Batch) b
 		}
 		if present[p.path] {
 			p.missingSince = time.Time{}
-			// The original log of this file may have appeared only now, which reveals the file as a rotation.
+			// If the original log (mail.log) has appeared only now, this file (mail.log.1) turns out to be one of its
+			// rotations.
 			if st := p.input.Status(); st.State == Following && st.Lag == 0 && w.isRotated(p.path) && !w.forgetFile(p, out) {
 				return false
 			}
@@ -144,7 +146,7 @@ func (w *globRunner) missingLogs(present map[string]bool) (found []globMatch) {
 // selectFiles returns the files in found that fit within MaxFiles, preferring the most recently written, and the number
 // of files left out. It fails only if ctx is done.
 func (w *globRunner) selectFiles(found []globMatch, out chan<- Batch) (chosen []globMatch, left int, err error) {
-	left = max(0, len(found)+len(w.parts())-w.opts.MaxFiles)
+	left = max(0, len(found)+len(w.followedFiles())-w.opts.MaxFiles)
 	if left == 0 {
 		return found, 0, nil
 	}
@@ -155,10 +157,10 @@ func (w *globRunner) selectFiles(found []globMatch, out chan<- Batch) (chosen []
 	for _, m := range found[len(chosen):] {
 		w.excessFiles["file:"+m.path] = true
 	}
-	if !w.loggedTooMany {
+	if !w.warnedTooManyFiles {
 		w.opts.Log.Warn("more files match than can be followed", "input", w.glob.ID(), "left_out", left, "limit", w.opts.MaxFiles,
 			"hint", "narrow the pattern, or name several")
-		w.loggedTooMany = true
+		w.warnedTooManyFiles = true
 	}
 	return chosen, left, nil
 }
@@ -170,10 +172,11 @@ func (w *globRunner) startFiles(found []globMatch) {
 	}
 	slices.SortStableFunc(found, func(a, b globMatch) int { return strings.Compare(a.path, b.path) })
 	back := w.opts.File.MaxBackfill
-	if w.firstScan && len(found) > 1 {
+	if w.isFirstScan && len(found) > 1 {
 		back = max(back/int64(len(found)), 16<<20)
 	}
-	if synchronizer := w.opts.File.Synchronizer; synchronizer != nil { // no file may read ahead until all have joined
+	// Hold the other files back until all new files have joined the synchronizer.
+	if synchronizer := w.opts.File.Synchronizer; synchronizer != nil {
 		synchronizer.join(w.glob.ID())
 		defer synchronizer.leave(w.glob.ID())
 	}
@@ -185,7 +188,7 @@ func (w *globRunner) startFiles(found []globMatch) {
 
 // updateStatus updates the status of the glob itself.
 func (w *globRunner) updateStatus(ignored, left int) {
-	n := len(w.parts())
+	n := len(w.followedFiles())
 	w.glob.updateStatus(func(s *Status) {
 		s.State, s.Detail = Following, hint.Count(n, "file", "files")
 		s.Missing, s.Hidden = n == 0, false
@@ -206,8 +209,8 @@ func (w *globRunner) updateStatus(ignored, left int) {
 }
 
 func (w *globRunner) paths() ([]string, error) {
-	if w.opts.list != nil {
-		return w.opts.list(), nil
+	if w.opts.listFiles != nil {
+		return w.opts.listFiles(), nil
 	}
 	return filepath.Glob(w.glob.pattern)
 }
@@ -215,7 +218,7 @@ func (w *globRunner) paths() ([]string, error) {
 func (g *Glob) isFollowed(path string) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.parts[path] != nil
+	return g.files[path] != nil
 }
 
 // isRotated reports whether path is a rotated log: either it is compressed, or a log with its original name exists.
@@ -237,7 +240,7 @@ func (w *globRunner) isRotated(path string) bool {
 // matchingPath returns the path in a file input's ID if it matches the pattern, and "" otherwise.
 func (w *globRunner) matchingPath(id string) string {
 	path, ok := strings.CutPrefix(id, "file:")
-	if !ok || IsGlob(path) || w.opts.list != nil {
+	if !ok || IsGlob(path) || w.opts.listFiles != nil {
 		return ""
 	}
 	if ok, _ = filepath.Match(w.glob.pattern, path); !ok {
@@ -263,11 +266,11 @@ func rotatedBases(name string) (out []string) {
 	return out
 }
 
-// makeRoom returns the leading files of found, which is sorted newest first, that can be followed. To admit a newer
+// makeRoom returns as many of the candidate files, which are sorted newest first, as MaxFiles allows. To admit a newer
 // file, it stops following an older one that has been read to the end, and keeps that file's checkpoint.
 func (w *globRunner) makeRoom(found []globMatch, out chan<- Batch) ([]globMatch, error) {
 	idle := map[*globFile]time.Time{}
-	for _, p := range w.parts() {
+	for _, p := range w.followedFiles() {
 		if fi, err := os.Stat(p.path); err == nil {
 			if st := p.input.Status(); st.State == Following && st.Lag == 0 && st.Detail == "" && p.checkpoint != nil {
 				idle[p] = fi.ModTime()
@@ -275,7 +278,7 @@ func (w *globRunner) makeRoom(found []globMatch, out chan<- Batch) ([]globMatch,
 		}
 	}
 	for i, m := range found {
-		if len(w.parts())+i < w.opts.MaxFiles {
+		if len(w.followedFiles())+i < w.opts.MaxFiles {
 			continue
 		}
 		var oldest *globFile
@@ -300,7 +303,7 @@ func (w *globRunner) makeRoom(found []globMatch, out chan<- Batch) ([]globMatch,
 // symlink may just have changed.
 func (w *globRunner) inodesInUse() map[uint64]bool {
 	inos := map[uint64]bool{}
-	for _, p := range w.parts() {
+	for _, p := range w.followedFiles() {
 		for _, ino := range p.inodes {
 			inos[ino] = true
 		}
@@ -319,8 +322,8 @@ func (w *globRunner) startFile(m globMatch, back int64, taken map[uint64]bool) {
 		if taken[m.ino] {
 			return
 		}
-		if w.firstScan && w.inOtherCheckpoint(m) {
-			return // the log that owns the checkpoint finishes this file first
+		if w.isFirstScan && w.belongsToOtherLog(m) {
+			return // another log's follower resumes in this file and reads it to the end first
 		}
 		checkpointData = w.checkpointAfterRename(m)
 	}
@@ -328,8 +331,8 @@ func (w *globRunner) startFile(m globMatch, back int64, taken map[uint64]bool) {
 	delete(w.excessFiles, id)
 	o := w.opts.File
 	o.MaxBackfill = back
-	if w.opts.program != nil {
-		o.program = w.opts.program(m.path)
+	if w.opts.programForFile != nil {
+		o.program = w.opts.programForFile(m.path)
 	}
 	ctx, cancel := context.WithCancel(w.ctx)
 	o.onFileClosed = func(p position) {
@@ -351,7 +354,7 @@ func (w *globRunner) startFile(m globMatch, back int64, taken map[uint64]bool) {
 		taken[ino] = true
 	}
 	w.glob.mu.Lock()
-	w.glob.parts[m.path] = p
+	w.glob.files[m.path] = p
 	w.glob.mu.Unlock()
 	w.opts.Log.Info("following", "input", id, "of", w.glob.ID())
 	go func() { p.done <- p.input.Run(ctx, checkpointData, w.batches) }()
@@ -369,8 +372,8 @@ type savedPosition struct {
 	pos  position
 }
 
-// inOtherCheckpoint reports whether the checkpoint of another matching log has a position in this file.
-func (w *globRunner) inOtherCheckpoint(m globMatch) bool {
+// belongsToOtherLog reports whether the checkpoint of another log that matches the pattern has a position in this file.
+func (w *globRunner) belongsToOtherLog(m globMatch) bool {
 	if w.savedPositions == nil {
 		w.savedPositions = map[uint64][]savedPosition{}
 		for id, b := range w.checkpoints {
@@ -453,6 +456,6 @@ func (w *globRunner) removeFile(p *globFile) {
 		}
 	}
 	w.glob.mu.Lock()
-	delete(w.glob.parts, p.path)
+	delete(w.glob.files, p.path)
 	w.glob.mu.Unlock()
 }

@@ -226,7 +226,7 @@ func TestGlobForgetsDeletedFile(t *testing.T) {
 	r.wantLines("a.log", "1", "2")
 }
 
-func TestGlobFollowsNewestFilesOverLimit(t *testing.T) {
+func TestGlobPrefersNewestFilesWhenTooManyMatch(t *testing.T) {
 	dir := t.TempDir()
 	base := time.Now().Add(-time.Hour)
 	for i := range 10 {
@@ -391,14 +391,14 @@ func TestGlobSkipsNewTargetOfFollowedSymlink(t *testing.T) {
 	must(t, os.Symlink("new.log", at("linked.log")))
 	appendTo(t, at("new.log"), "2\n")
 	w.scan(out)
-	if p := w.parts(); len(p) != 1 || p[0].path != at("linked.log") {
+	if p := w.followedFiles(); len(p) != 1 || p[0].path != at("linked.log") {
 		t.Errorf("%d files are followed, %s", len(p), p[0].path)
 	}
 }
 
-// TestGlobScanUsesPendingFinalPosition checks that a scan uses a file's final position even if that is still queued.
-// Final positions and batches travel on separate channels.
-func TestGlobScanUsesPendingFinalPosition(t *testing.T) {
+// TestGlobResumesFileRenamedJustBeforeScan checks that a scan uses a file's final position even if that is still
+// queued. Final positions and batches travel on separate channels.
+func TestGlobResumesFileRenamedJustBeforeScan(t *testing.T) {
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
 	appendTo(t, at("b.log"), "1\n")
@@ -411,8 +411,8 @@ func TestGlobScanUsesPendingFinalPosition(t *testing.T) {
 	if !w.scan(make(chan Batch, 1)) {
 		t.Fatal("scan returned false")
 	}
-	if m, err := decodeCheckpoint(w.parts()[0].checkpoint); err != nil || len(m.Files) != 1 || m.Files[0].Offset != 2 {
-		t.Errorf("checkpoint %s, %v", w.parts()[0].checkpoint, err)
+	if m, err := decodeCheckpoint(w.followedFiles()[0].checkpoint); err != nil || len(m.Files) != 1 || m.Files[0].Offset != 2 {
+		t.Errorf("checkpoint %s, %v", w.followedFiles()[0].checkpoint, err)
 	}
 }
 

@@ -825,7 +825,7 @@ func (w *logModel) step() error {
 	if w.fo == nil {
 		return nil
 	}
-	if err := w.fo.step(context.Background()); err != nil {
+	if err := w.fo.poll(context.Background()); err != nil {
 		return fmt.Errorf("step: %w", err)
 	}
 	for len(w.out) > 0 {
@@ -903,15 +903,15 @@ func (w *logModel) advanceTime(d time.Duration) {
 		w.uncommitted[i].Checkpoint = old(w.uncommitted[i].Checkpoint)
 	}
 	if fo := w.fo; fo != nil {
-		for _, at := range []*time.Time{&fo.unreadSince, &fo.lastPoll, &fo.stepStart, &fo.prevStepStart} {
+		for _, at := range []*time.Time{&fo.unreadSince, &fo.lastRotationCheck, &fo.pollStart, &fo.prevPollStart} {
 			if !at.IsZero() {
 				*at = at.Add(-d)
 			}
 		}
 		for _, s := range fo.files { // deleted files can be reached only through their descriptors
-			if st := (unix.Stat_t{}); unix.Fstat(int(s.f.Fd()), &st) == nil && st.Nlink == 0 {
+			if st := (unix.Stat_t{}); unix.Fstat(int(s.file.Fd()), &st) == nil && st.Nlink == 0 {
 				at := unix.NsecToTimeval(unix.TimespecToNsec(st.Mtim) - d.Nanoseconds())
-				unix.Futimes(int(s.f.Fd()), []unix.Timeval{at, at})
+				unix.Futimes(int(s.file.Fd()), []unix.Timeval{at, at})
 			}
 		}
 	}

@@ -22,13 +22,13 @@ import (
 
 // openFile is an open log file and its read position. It is used only by the goroutine that executes Run.
 type openFile struct {
-	f            *os.File
+	file         *os.File
 	dev, ino     uint64
 	pos          int64       // offset of a line start; all earlier lines are delivered or in the pending batch
 	format       *lineFormat // envelope around each line; nil until detected
-	partial      []byte      // start of the incomplete line at pos, at most maxLine bytes
-	skippedBytes int64       // bytes of the incomplete line that were dropped after partial
-	pendingBytes int64       // bytes of records after pos that are fragments of an incomplete line
+	partialLine  []byte      // start of the incomplete line at pos, at most maxLine bytes
+	skippedBytes int64       // number of bytes dropped from the incomplete line because it exceeds maxLine
+	pendingBytes int64       // bytes read after pos that are container records with fragments of an incomplete line
 	size         int64       // file size at the time of the last batch
 	head         []byte      // first bytes of the file, at most maxHeadSize, as of the last read
 
@@ -79,7 +79,7 @@ func checkRegular(path string, fi fs.FileInfo) error {
 	}
 }
 
-// permissionHint adds a hint to a permission error that names the group with read access to the file.
+// permissionHint adds a hint to a permission error. The hint names the group that can read the file.
 func permissionHint(path string, err error) error {
 	if !errors.Is(err, fs.ErrPermission) {
 		return err
@@ -111,7 +111,7 @@ func newOpenFile(path string) (*openFile, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &openFile{f: f, dev: uint64(st.Dev), ino: st.Ino}
+	s := &openFile{file: f, dev: uint64(st.Dev), ino: st.Ino}
 	if s.head, err = readHead(f); err != nil {
 		f.Close()
 		return nil, err
@@ -130,7 +130,7 @@ func readHead(f *os.File) ([]byte, error) {
 
 // readOffset returns the offset at which the next read starts.
 func (s *openFile) readOffset() int64 {
-	return s.pos + s.pendingBytes + int64(len(s.partial)) + s.skippedBytes
+	return s.pos + s.pendingBytes + int64(len(s.partialLine)) + s.skippedBytes
 }
 
 func (s *openFile) position() position {
@@ -143,7 +143,7 @@ func (s *openFile) hasPosition(p position) bool { return s.ino == p.Ino && s.mat
 
 // matchesContent reports whether s starts with the same bytes as the file of p and extends at least to p.
 func (s *openFile) matchesContent(p position) bool {
-	fi, err := s.f.Stat()
+	fi, err := s.file.Stat()
 	return err == nil && fi.Size() >= p.Offset && len(s.head) >= p.N && headHash(s.head[:p.N]) == p.Head
 }
 
@@ -160,14 +160,14 @@ const (
 // validateRead checks for truncation and returns the file size. It must be called after n bytes were read at readOffset
 // and before they are used.
 func (s *openFile) validateRead(n int) (readValidity, int64, error) {
-	fi, err := s.f.Stat()
+	fi, err := s.file.Stat()
 	if err != nil {
 		return readValid, 0, err
 	}
 	if fi.Size() < s.readOffset()+int64(n) {
 		return readThenTruncated, fi.Size(), nil
 	}
-	head, err := readHead(s.f)
+	head, err := readHead(s.file)
 	if err != nil {
 		return readValid, 0, err
 	}
@@ -181,13 +181,13 @@ func (s *openFile) validateRead(n int) (readValidity, int64, error) {
 // skipNULs drops NUL bytes at the start of a line. They come from the hole that a writer without O_APPEND leaves after
 // its file is truncated. Large holes are skipped without being read.
 func (s *openFile) skipNULs(b []byte) []byte {
-	if len(s.partial) > 0 || s.skippedBytes > 0 || s.pendingBytes > 0 || len(b) == 0 || b[0] != 0 {
+	if len(s.partialLine) > 0 || s.skippedBytes > 0 || s.pendingBytes > 0 || len(b) == 0 || b[0] != 0 {
 		return b
 	}
 	rest := bytes.TrimLeft(b, "\x00")
 	s.pos += int64(len(b) - len(rest))
 	if len(rest) == 0 && len(b) >= 4096 {
-		if data, err := unix.Seek(int(s.f.Fd()), s.pos, unix.SEEK_DATA); err == nil && data > s.pos {
+		if data, err := unix.Seek(int(s.file.Fd()), s.pos, unix.SEEK_DATA); err == nil && data > s.pos {
 			s.pos = data
 		}
 	}
@@ -196,12 +196,12 @@ func (s *openFile) skipNULs(b []byte) []byte {
 
 // appendPartial appends b to the incomplete line.
 func (s *openFile) appendPartial(b []byte) {
-	free := maxLine - len(s.partial)
+	free := maxLine - len(s.partialLine)
 	if len(b) > free {
 		s.skippedBytes += int64(len(b) - free)
 		b = b[:free]
 	}
-	s.partial = append(s.partial, b...)
+	s.partialLine = append(s.partialLine, b...)
 }
 
 // nextLine splits the first line off b, which was read at readOffset. size is the line's length in the file, including
@@ -212,18 +212,18 @@ func (s *openFile) nextLine(b []byte) (line, rest []byte, size int64, ok bool) {
 		s.appendPartial(b)
 		return nil, nil, 0, false
 	}
-	if len(s.partial) == 0 && i <= maxLine {
+	if len(s.partialLine) == 0 && i <= maxLine {
 		return b[:i], b[i+1:], int64(i) + 1, true
 	}
 	s.appendPartial(b[:i])
-	return s.partial, b[i+1:], int64(len(s.partial)) + s.skippedBytes + 1, true
+	return s.partialLine, b[i+1:], int64(len(s.partialLine)) + s.skippedBytes + 1, true
 }
 
 // advance moves pos past a line of size bytes and reports whether the line was truncated.
 func (s *openFile) advance(size int64) (cut bool) {
 	cut = s.skippedBytes > 0
 	s.pos, s.pendingBytes = s.pos+s.pendingBytes+size, 0
-	s.partial, s.skippedBytes = s.partial[:0], 0
+	s.partialLine, s.skippedBytes = s.partialLine[:0], 0
 	return cut
 }
 
@@ -236,18 +236,19 @@ func (s *openFile) lineFormat() lineFormat {
 	return *s.format
 }
 
-// advancePending moves the read offset past a record of size bytes but leaves pos, and thus the checkpoint, before it.
+// advancePending moves the read offset past a record of the given size, but does not move pos. The checkpoint thus
+// stays before the record.
 func (s *openFile) advancePending(size int64) {
 	s.pendingBytes += size
-	s.partial, s.skippedBytes = s.partial[:0], 0
+	s.partialLine, s.skippedBytes = s.partialLine[:0], 0
 }
 
-func (s *openFile) close() { s.f.Close() }
+func (s *openFile) close() { s.file.Close() }
 
 // seekToLastLineEnd moves to the end of the last complete line before offset size.
 func (s *openFile) seekToLastLineEnd(size int64) error {
 	tail := make([]byte, min(size, maxLine))
-	n, err := s.f.ReadAt(tail, size-int64(len(tail)))
+	n, err := s.file.ReadAt(tail, size-int64(len(tail)))
 	if err != nil && err != io.EOF {
 		return err
 	}
@@ -257,14 +258,14 @@ func (s *openFile) seekToLastLineEnd(size int64) error {
 
 // seekToLastBytes moves to the first line that starts within the last n bytes.
 func (s *openFile) seekToLastBytes(n int64) error {
-	fi, err := s.f.Stat()
+	fi, err := s.file.Stat()
 	if err != nil || fi.Size() <= n {
 		return err
 	}
 	start := fi.Size() - n - 1 // start one byte early: a newline there means that a line starts at size-n
 	buf := make([]byte, 64<<10)
 	for start < fi.Size() {
-		k, err := s.f.ReadAt(buf, start)
+		k, err := s.file.ReadAt(buf, start)
 		if i := strings.IndexByte(string(buf[:k]), '\n'); i >= 0 {
 			s.pos = start + int64(i) + 1
 			return nil

@@ -18,7 +18,7 @@ func (fo *follower) checkRotation() (switched bool, err error) {
 	for range 10 {
 		started := time.Now()
 		if switched, err = fo.checkRotationOnce(started); err == nil {
-			fo.lastPoll = started
+			fo.lastRotationCheck = started
 		}
 		if err != errRotationInProgress {
 			return switched, err
@@ -35,7 +35,7 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 	if err != nil {
 		return false, permissionHint(fo.path, err)
 	}
-	fo.absent = false
+	fo.fileMissing = false
 	if fo.isAlreadyOpen(fi.Sys().(*syscall.Stat_t)) {
 		return false, nil
 	}
@@ -65,15 +65,16 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 	}
 	fo.seekToFinalPosition(next) // the file may be an old one that was moved back
 	if len(next.head) == 0 {
-		// logrotate has created the file, but the writer still uses the old one. An empty file could not be identified
-		// later, so it is not followed yet.
+		// logrotate has created the new log file, but the mail server still writes to the old one. The new file is not
+		// followed yet, because a checkpoint identifies a file by its first bytes and it has none.
 		next.close()
 		if first {
 			fo.unreadSince, fo.freshStart = now, false
 		}
 		next = nil
 	}
-	// If the log was rotated again after next was opened, between may contain files that are newer than next.
+	// If the log was rotated again after the current file was opened, the list of rotated files may include newer ones,
+	// so start over.
 	if now, err := statInode(fo.path); err != nil || now != nextIno {
 		if next != nil {
 			next.close()
@@ -85,9 +86,9 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 
 // checkRotationWhileMissing searches for rotated files while there is no file at the path.
 func (fo *follower) checkRotationWhileMissing(now time.Time) (switched bool, err error) {
-	fo.freshStart, fo.absent = false, true
+	fo.freshStart, fo.fileMissing = false, true
 	if len(fo.files) == 0 {
-		if fo.unreadSince.IsZero() { // the next file may be rotated before it is ever seen at the path
+		if fo.unreadSince.IsZero() { // record the time, because the next file may be rotated before a poll sees it
 			fo.unreadSince = now
 		}
 		if switched, err = fo.addFiles(fo.rotatedSince(nil), nil); !switched && err == nil {
@@ -100,8 +101,8 @@ func (fo *follower) checkRotationWhileMissing(now time.Time) (switched bool, err
 	return fo.addFiles(fo.rotatedSince(fo.openInodes()), nil)
 }
 
-// isAlreadyOpen reports whether the file at the path is already being read. If it is an old file that was moved back,
-// it becomes the current file.
+// isAlreadyOpen reports whether the file at the log's path is already being read. If it is a rotated file that was
+// renamed back to that path, it becomes the current file.
 func (fo *follower) isAlreadyOpen(at *syscall.Stat_t) bool {
 	for i, s := range fo.files {
 		if at.Ino != s.ino || uint64(at.Dev) != s.dev {
@@ -134,7 +135,7 @@ func (fo *follower) rotatedSince(skip map[uint64]bool) []rotatedFile {
 	idleCutoff := time.Now().Add(-fo.opts.Linger)
 	list := listRotated(logLocations(fo.path), false)
 	if n := len(fo.files); n > 0 {
-		newer, later := newerThan(list, fo.files[n-1].ino, fo.lastPoll), changedSince(fo.unreadSince)
+		newer, later := newerThan(list, fo.files[n-1].ino, fo.lastRotationCheck), changedSince(fo.unreadSince)
 		return filterRotated(list, idleCutoff, skip, func(r rotatedFile) bool { return newer(r) && (fo.unreadSince.IsZero() || later(r)) })
 	}
 	if fo.unreadSince.IsZero() {
@@ -143,10 +144,10 @@ func (fo *follower) rotatedSince(skip map[uint64]bool) []rotatedFile {
 	return filterRotated(list, idleCutoff, skip, changedSince(fo.unreadSince))
 }
 
-// addFiles appends the files in between, followed by next if it is not nil, to the files being read. It closes next on
-// failure.
+// addFiles adds the given rotated files to the files being read, followed by the new current file if that is not nil.
+// It closes the new current file on failure.
 func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bool, err error) {
-	if next == nil { // the last file needs content to be identifiable; empty ones are checked again later
+	if next == nil { // the newest file is identified by its content, so skip empty ones until a later poll
 		for len(between) > 0 && between[len(between)-1].size == 0 {
 			between = between[:len(between)-1]
 		}
@@ -154,7 +155,7 @@ func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bo
 			return false, nil
 		}
 	}
-	if cut := len(between) - maxRotated; cut > 0 {
+	if cut := len(between) - maxRotatedFiles; cut > 0 {
 		fo.log.Warn("too many rotated files since the last checkpoint; skipping the oldest", "input", fo.id, "skipped", cut)
 		between = between[cut:]
 	}
@@ -188,9 +189,9 @@ func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bo
 	if len(opened) == 0 {
 		return false, nil
 	}
-	if fo.polledOnce {
-		for _, s := range opened { // these files had no content when the previous step started
-			s.unreadSince = fo.prevStepStart
+	if fo.rotationChecked {
+		for _, s := range opened { // these files had no content when the previous poll started
+			s.unreadSince = fo.prevPollStart
 		}
 	}
 	if n := len(fo.files); n > 0 {
@@ -198,7 +199,7 @@ func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bo
 		cur.drained = false
 		switch {
 		case !cur.rotatedAt.IsZero(): // cur is the copy of a truncated file
-		case fo.polledOnce:
+		case fo.rotationChecked:
 			cur.rotatedAt = time.Now()
 		default: // cur was rotated while the agent was down, possibly long ago
 			_, cur.rotatedAt = changeTimes(cur)
@@ -209,8 +210,8 @@ func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bo
 	return true, nil
 }
 
-// isCopyOfOpenFile reports whether s starts with the same bytes as an open file or as next. If so, s is logrotate's
-// copy of a file that is about to be truncated.
+// isCopyOfOpenFile reports whether s starts with the same bytes as one of the open files or as the file passed in next.
+// If so, s is logrotate's copy of a file that is about to be truncated.
 func (fo *follower) isCopyOfOpenFile(s, next *openFile) bool {
 	for _, o := range append(fo.files[:len(fo.files):len(fo.files)], next) {
 		// The copy may still be incomplete, so a common prefix is enough.
@@ -226,7 +227,7 @@ func (fo *follower) recordFinalPosition(s *openFile) {
 	if len(s.head) == 0 {
 		return
 	}
-	if len(fo.finalPositions) == maxRotated {
+	if len(fo.finalPositions) == maxRotatedFiles {
 		fo.finalPositions = append(fo.finalPositions[:0], fo.finalPositions[1:]...)
 	}
 	fo.finalPositions = append(fo.finalPositions, s.position())
@@ -236,7 +237,7 @@ func (fo *follower) recordFinalPosition(s *openFile) {
 // appended to later, it is read from that position.
 func (fo *follower) recordOldFileEnds() {
 	list := filterRotated(listRotated(logLocations(fo.path), false), time.Time{}, fo.openInodes(), func(r rotatedFile) bool { return r.size > 0 })
-	for _, r := range list[max(0, len(list)-maxRotated):] {
+	for _, r := range list[max(0, len(list)-maxRotatedFiles):] {
 		s, err := newOpenFile(r.path)
 		if err != nil {
 			continue
@@ -265,7 +266,8 @@ func laterTime(a, b time.Time) time.Time {
 	return b
 }
 
-// handleTruncation handles the truncation of fo.files[i]. more reports whether there is now a file to read at index i.
+// handleTruncation closes fo.files[i], which was truncated, and switches to logrotate's copy of it if there is one. It
+// reports whether there is now a file to read at index i.
 func (fo *follower) handleTruncation(i int) (more bool, err error) {
 	s := fo.files[i]
 	fo.dirty = true
@@ -289,9 +291,9 @@ func (fo *follower) handleTruncation(i int) (more bool, err error) {
 		rest.pos, rest.rotatedAt = p.Offset, time.Unix(0, 0) // a copy is never appended to, so it need not linger
 		fo.files = append(fo.files, rest)
 	} else if i == 0 {
-		fo.unreadSince = fo.prevStepStart
-		if fo.lastPoll.Before(fo.unreadSince) {
-			fo.unreadSince = fo.lastPoll
+		fo.unreadSince = fo.prevPollStart
+		if fo.lastRotationCheck.Before(fo.unreadSince) {
+			fo.unreadSince = fo.lastRotationCheck
 		}
 	}
 	return len(fo.files) > i, nil // checkRotation opens the remaining files

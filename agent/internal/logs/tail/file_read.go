@@ -16,7 +16,7 @@ func (fo *follower) drainAll(ctx context.Context) error {
 		s := fo.files[i]
 		if len(s.head) == 0 && i < len(fo.files)-1 { // the file was empty when opened and may turn out to be a copy
 			var err error
-			if s.head, err = readHead(s.f); err != nil {
+			if s.head, err = readHead(s.file); err != nil {
 				return fmt.Errorf("read %s: %w", fo.path, err)
 			}
 			if fo.isCopyOfOpenFile(s, nil) {
@@ -27,7 +27,8 @@ func (fo *follower) drainAll(ctx context.Context) error {
 				continue
 			}
 		}
-		// Idleness must be determined before the final read.
+		// Check for idleness before reading, so that a rotated file is closed only after one more read has found
+		// nothing.
 		expired := i < len(fo.files)-1 && !s.rotatedAt.IsZero() && time.Since(laterTime(s.rotatedAt, s.lastGrowth)) > fo.opts.Linger
 		from := s.readOffset()
 		cut, err := fo.drain(ctx, s)
@@ -47,9 +48,9 @@ func (fo *follower) drainAll(ctx context.Context) error {
 		if !expired || s.readOffset() != from {
 			continue
 		}
-		if len(s.partial) > 0 { // the last line has no newline and will never get one
-			size := int64(len(s.partial)) + s.skippedBytes
-			if err := fo.addLine(ctx, s, s.partial, size); err != nil {
+		if len(s.partialLine) > 0 { // the last line has no newline and will never get one
+			size := int64(len(s.partialLine)) + s.skippedBytes
+			if err := fo.addLine(ctx, s, s.partialLine, size); err != nil {
 				return err
 			}
 		}
@@ -85,7 +86,7 @@ func (fo *follower) drain(ctx context.Context, s *openFile) (truncated bool, err
 	since, started := s.unreadSince, time.Now()
 	for {
 		fo.runTestHook()
-		n, err := s.f.ReadAt(chunk, s.readOffset())
+		n, err := s.file.ReadAt(chunk, s.readOffset())
 		if err != nil && err != io.EOF {
 			return false, fmt.Errorf("read %s: %w", fo.path, err)
 		}
@@ -102,7 +103,7 @@ func (fo *follower) drain(ctx context.Context, s *openFile) (truncated bool, err
 		if n > 0 && s.drained && !s.rotatedAt.IsZero() && len(fo.files) < 16 {
 			s.lastGrowth = time.Now()
 		}
-		fo.zones.recordArrival(since, time.Now(), chunk[:n])
+		fo.zoneDetector.recordArrival(since, time.Now(), chunk[:n])
 		if err := fo.addLines(ctx, s, chunk[:n]); err != nil {
 			return false, err
 		}
@@ -149,7 +150,7 @@ func (fo *follower) addLine(ctx context.Context, s *openFile, line []byte, size 
 	}
 	wrap := s.lineFormat()
 	if wrap == formatPlain {
-		zone := fo.zones.zoneForLine(line)
+		zone := fo.zoneDetector.zoneForLine(line)
 		if !fo.skipBefore.IsZero() && fo.isTooOld(line, zone) {
 			s.advance(size)
 			fo.dirty = true
@@ -174,16 +175,16 @@ func (fo *follower) addLine(ctx context.Context, s *openFile, line []byte, size 
 		}
 		return nil
 	}
-	text, zone := fo.zones.containerLine(text, w.writtenAt, fo.opts.program)
-	// While the other stream has an incomplete line, the checkpoint stays before that line. This line may therefore be
-	// read twice after a crash.
+	text, zone := fo.zoneDetector.containerLine(text, w.writtenAt, fo.opts.program)
+	// If the container's other output stream has an incomplete line, the checkpoint stays before it. The line added
+	// here may then be read twice after a crash.
 	return fo.appendToBatch(ctx, s, text, size, zone)
 }
 
 // isTooOld reports whether a line should be skipped because it is older than FileOptions.SkipBefore. Lines that were
 // just written are never skipped.
 func (fo *follower) isTooOld(line []byte, zone *time.Location) bool {
-	if fo.opts.ParseTimestamp != nil && fo.zones.arrival.writtenAfter.IsZero() {
+	if fo.opts.ParseTimestamp != nil && fo.zoneDetector.arrival.writtenAfter.IsZero() {
 		if at, ok := fo.opts.ParseTimestamp(line, time.Now().In(zone)); !ok || at.Before(fo.skipBefore.Truncate(time.Second)) {
 			return true
 		}
@@ -227,14 +228,14 @@ func (fo *follower) appendToBatch(ctx context.Context, s *openFile, line []byte,
 // reached.
 func (fo *follower) flush(ctx context.Context, end bool) error {
 	now := time.Now()
-	m := checkpoint{Time: fo.lastPoll.UnixMicro(), Zones: fo.zones.save()}
+	m := checkpoint{Time: fo.lastRotationCheck.UnixMicro(), Zones: fo.zoneDetector.save()}
 	if len(fo.files) == 0 {
 		m.Time = fo.unreadSince.UnixMicro()
 	}
 	lag := int64(0)
 	for _, s := range fo.files {
 		m.Files = append(m.Files, s.position())
-		if fi, err := s.f.Stat(); err == nil {
+		if fi, err := s.file.Stat(); err == nil {
 			lag += max(0, fi.Size()-s.pos)
 			s.size = fi.Size()
 		}
@@ -243,7 +244,7 @@ func (fo *follower) flush(ctx context.Context, end bool) error {
 	lines := fo.takeLines()
 	if fo.hasNoFile() || (len(lines) == 0 && !fo.dirty && (fo.caughtUp || !end)) {
 		if end {
-			fo.leaveSync()
+			fo.leaveSynchronizer()
 		}
 		fo.updateStatus(0, lag, end)
 		return nil
@@ -260,7 +261,7 @@ func (fo *follower) flush(ctx context.Context, end bool) error {
 	}
 	fo.caughtUp, fo.lastBatchLines, fo.dirty = end, len(lines), false
 	if end {
-		fo.leaveSync()
+		fo.leaveSynchronizer()
 	}
 	fo.updateStatus(len(lines), lag, end)
 	return nil
@@ -268,13 +269,13 @@ func (fo *follower) flush(ctx context.Context, end bool) error {
 
 // hasNoFile reports whether no file is open and there is not even an empty file at the path.
 func (fo *follower) hasNoFile() bool {
-	return len(fo.files) == 0 && (fo.unreadSince.IsZero() || fo.absent)
+	return len(fo.files) == 0 && (fo.unreadSince.IsZero() || fo.fileMissing)
 }
 
 // updateStatus updates Status. lines is the number of lines just delivered, and lag is the number of bytes remaining.
 func (fo *follower) updateStatus(lines int, lag int64, end bool) {
 	fo.status.update(func(s *Status) {
-		s.Lag, s.Zone = lag, fo.zones.describe(time.Now())
+		s.Lag, s.Zone = lag, fo.zoneDetector.describe(time.Now())
 		s.Lines += uint64(lines)
 		s.Truncated += fo.truncatedLines
 		s.Suppressed += fo.suppressedMessages

@@ -26,7 +26,7 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 		}
 		lost = max(lost, failed)
 	}
-	if missing && len(found) == 0 && len(fo.resume) > 0 && len(fo.rotatedSince(nil)) == 0 {
+	if missing && len(found) == 0 && len(fo.resumePositions) > 0 && len(fo.rotatedSince(nil)) == 0 {
 		fo.reportMissing() // the file system may not be mounted yet
 		return false, nil
 	}
@@ -35,8 +35,8 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 	}
 	if at != nil && (len(found) == 0 || found[len(found)-1] != at) {
 		if slices.Contains(found, at) {
-			// The file at the path was a rotated file in the checkpoint, so the checkpoint's order is no longer valid.
-			// Reading resumes in that file anyway.
+			// The file now at the log's path was a rotated file when the checkpoint was taken, so the checkpoint's
+			// order of files is no longer valid. Reading resumes in that file anyway.
 			fo.log.Warn("the log files changed order since the checkpoint", "input", fo.id)
 		} else {
 			at.close()
@@ -48,18 +48,19 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 	if last {
 		fo.unreadSince = time.Time{}
 	}
-	fo.files, fo.resume = found, nil
+	fo.files, fo.resumePositions = found, nil
 	return true, nil
 }
 
-// openPositions opens each file of the checkpoint at its position. at is the file at the path, or nil. lost is the
-// number of files that were not found, and last reports whether the last file was found.
-func (fo *follower) openPositions(at *openFile) (found []*openFile, lost int, last bool) {
+// openPositions opens each file of the checkpoint at its saved position. current is the file at the log's path, or nil.
+// lost is the number of files that were not found, and foundNewest reports whether the checkpoint's newest file was
+// found.
+func (fo *follower) openPositions(current *openFile) (found []*openFile, lost int, foundNewest bool) {
 	locations := logLocations(fo.path)
 	used := map[uint64]bool{}
 	var empty []*openFile // files that were empty when the checkpoint was taken
-	for i, p := range fo.resume {
-		s := fo.openPosition(p, at, locations, used)
+	for i, p := range fo.resumePositions {
+		s := fo.openPosition(p, current, locations, used)
 		if s == nil {
 			if p.N > 0 { // no lines are lost with a file that was empty
 				lost++
@@ -72,22 +73,22 @@ func (fo *follower) openPositions(at *openFile) (found []*openFile, lost int, la
 		if p.N == 0 {
 			empty = append(empty, s)
 		}
-		last = i == len(fo.resume)-1
+		foundNewest = i == len(fo.resumePositions)-1
 	}
-	// Without the last file, newer files are found by their modification time. Empty files are dropped, because their
-	// inodes may have been reused.
-	if !last {
+	// If the checkpoint's newest file is gone, later files are found by modification time. Files that were empty at the
+	// checkpoint are then dropped, because their inodes may have been reused.
+	if !foundNewest {
 		for _, s := range empty {
 			s.close()
 			found = slices.DeleteFunc(found, func(o *openFile) bool { return o == s })
 		}
 	}
-	return found, lost, last
+	return found, lost, foundNewest
 }
 
 // openPosition opens the file that contains position p, which is either the file at the path or a rotated file. It
 // returns nil if there is none.
-func (fo *follower) openPosition(p position, at *openFile, locations []location, used map[uint64]bool) *openFile {
+func (fo *follower) openPosition(p position, at *openFile, locations []logLocation, used map[uint64]bool) *openFile {
 	free := at != nil && !used[at.ino]
 	if free && p.N > 0 && at.hasPosition(p) { // an empty file cannot be identified by its content
 		return at
@@ -105,7 +106,7 @@ func (fo *follower) openPosition(p position, at *openFile, locations []location,
 // to the present.
 func changeTimes(s *openFile) (mtime, ctime time.Time) {
 	now := time.Now()
-	fi, err := s.f.Stat()
+	fi, err := s.file.Stat()
 	if err != nil {
 		return now, now
 	}
@@ -121,13 +122,14 @@ func changeTimes(s *openFile) (mtime, ctime time.Time) {
 
 // findRotated searches the log's directory for the file of p by inode, and otherwise for a copy of it. It returns nil
 // if there is none.
-func (fo *follower) findRotated(locations []location, p position, used map[uint64]bool) *openFile {
+func (fo *follower) findRotated(locations []logLocation, p position, used map[uint64]bool) *openFile {
 	s := openFirstMatch(locations, true, func(r rotatedFile) bool {
 		// Without a content hash, any file that reused the inode would match, so the name must match too.
 		return r.ino == p.Ino && !used[r.ino] && (p.N > 0 || r.suffix != "")
 	}, func(s *openFile) bool {
-		// A file without a hash must also not be a copy of another file in the checkpoint.
-		return s.hasPosition(p) && (p.N > 0 || !slices.ContainsFunc(fo.resume, func(o position) bool { return o.N > 0 && s.matchesContent(o) }))
+		// A file that was empty at the checkpoint has no hash, so also rule out that it is a copy of another file in
+		// the checkpoint.
+		return s.hasPosition(p) && (p.N > 0 || !slices.ContainsFunc(fo.resumePositions, func(o position) bool { return o.N > 0 && s.matchesContent(o) }))
 	})
 	if s == nil {
 		s = findCopy(locations, p, used)
@@ -137,7 +139,7 @@ func (fo *follower) findRotated(locations []location, p position, used map[uint6
 
 // findCopy searches for the copy that logrotate made before truncating the file of p. The copy starts with the same
 // bytes and extends at least to p. findCopy returns nil if there is none.
-func findCopy(locations []location, p position, used map[uint64]bool) *openFile {
+func findCopy(locations []logLocation, p position, used map[uint64]bool) *openFile {
 	if p.Offset == 0 || p.N == 0 {
 		return nil
 	}
@@ -146,7 +148,7 @@ func findCopy(locations []location, p position, used map[uint64]bool) *openFile 
 }
 
 // openFirstMatch opens the first file in the log's directory that satisfies both isCandidate and matches.
-func openFirstMatch(locations []location, all bool, isCandidate func(rotatedFile) bool, matches func(*openFile) bool) *openFile {
+func openFirstMatch(locations []logLocation, all bool, isCandidate func(rotatedFile) bool, matches func(*openFile) bool) *openFile {
 	for range 10 {
 		moving := false
 		for _, r := range listRotated(locations, all) {

@@ -12,16 +12,16 @@ import (
 	"time"
 )
 
-// maxRotated limits how many rotated files are read after a long downtime. The newest files are preferred.
-const maxRotated = 64
+// maxRotatedFiles limits how many rotated files are read after a long downtime. The newest files are preferred.
+const maxRotatedFiles = 64
 
-// location is the directory and base name of a log's path, or of the target of its symbolic link.
-type location struct{ dir, base string }
+// logLocation is the directory and base name of a log's path, or of the target of its symbolic link.
+type logLocation struct{ dir, base string }
 
-func logLocations(path string) []location {
-	out := []location{{filepath.Dir(path), filepath.Base(path)}}
+func logLocations(path string) []logLocation {
+	out := []logLocation{{filepath.Dir(path), filepath.Base(path)}}
 	if real, err := filepath.EvalSymlinks(path); err == nil {
-		if p := (location{filepath.Dir(real), filepath.Base(real)}); p != out[0] {
+		if p := (logLocation{filepath.Dir(real), filepath.Base(real)}); p != out[0] {
 			out = append(out, p)
 		}
 	}
@@ -41,7 +41,7 @@ type rotatedFile struct {
 
 // listRotated returns the regular, uncompressed files in the log's directory that are named like rotated logs. If all
 // is set, it returns them regardless of name. The log itself is excluded.
-func listRotated(locations []location, all bool) []rotatedFile {
+func listRotated(locations []logLocation, all bool) []rotatedFile {
 	// A listing taken during a rotation can have duplicates and omissions, so it is repeated until two consecutive
 	// results agree.
 	var last []rotatedFile
@@ -57,7 +57,7 @@ func listRotated(locations []location, all bool) []rotatedFile {
 	return last
 }
 
-func listRotatedOnce(locations []location, all bool) []rotatedFile {
+func listRotatedOnce(locations []logLocation, all bool) []rotatedFile {
 	var out []rotatedFile
 	for _, p := range locations {
 		entries, err := readDir(p.dir)
@@ -66,7 +66,7 @@ func listRotatedOnce(locations []location, all bool) []rotatedFile {
 		}
 		for _, e := range entries {
 			name := e.Name()
-			if slices.Contains(locations, location{p.dir, name}) || !e.Type().IsRegular() || isCompressed(name) {
+			if slices.Contains(locations, logLocation{p.dir, name}) || !e.Type().IsRegular() || isCompressed(name) {
 				continue
 			}
 			suffix := rotationSuffix(name, p.base)
@@ -150,7 +150,7 @@ func rotationSuffix(name, base string) string {
 		return ""
 	}
 	digits := len(s) - strings.Count(s, ".") - strings.Count(s, "-") - strings.Count(s, "_")
-	if _, ok := (rotatedFile{suffix: s}).number(); ok || digits >= 6 {
+	if _, ok := (rotatedFile{suffix: s}).rotationNumber(); ok || digits >= 6 {
 		return s
 	}
 	return ""
@@ -172,9 +172,9 @@ func trailingRotationSuffix(name, base string) string {
 	return suffix
 }
 
-// number returns N for a suffix of the form ".N". With logrotate, newsyslog and savelog, a higher number means an older
-// file.
-func (r rotatedFile) number() (int, bool) {
+// rotationNumber returns N for a suffix of the form ".N". With logrotate, newsyslog and savelog, a higher number means
+// an older file.
+func (r rotatedFile) rotationNumber() (int, bool) {
 	if len(r.suffix) > 5 || !strings.HasPrefix(r.suffix, ".") {
 		return 0, false
 	}
@@ -185,8 +185,8 @@ func (r rotatedFile) number() (int, bool) {
 // isNewerThan reports whether r was rotated later than o. It compares the suffixes if both are numbers or both are
 // dates. Modification times are only a fallback, because a program may keep writing to an old file.
 func (r rotatedFile) isNewerThan(o rotatedFile) bool {
-	rn, rok := r.number()
-	on, ook := o.number()
+	rn, rok := r.rotationNumber()
+	on, ook := o.rotationNumber()
 	switch {
 	case rok && ook:
 		return rn < on
@@ -196,12 +196,13 @@ func (r rotatedFile) isNewerThan(o rotatedFile) bool {
 	return r.mtime.After(o.mtime)
 }
 
-// staleSlack limits how far file names are trusted. A file whose name marks it as newer may be older than the last
-// poll, or than its predecessor, by this much. Any older file is considered a leftover from a previous naming scheme.
-const staleSlack = time.Minute
+// rotationTimeTolerance limits how far the names of rotated files are trusted. A file whose name marks it as newer is
+// ignored if it was last changed more than this long before both the last poll and the last write to its predecessor.
+// Such a file is a leftover from a previous naming scheme.
+const rotationTimeTolerance = time.Minute
 
-// newerThan returns a filter for the files in list that are newer than the file with inode ino, which was the newest
-// non-empty file at time seen.
+// newerThan returns a filter that selects the rotated files newer than the file with inode ino. That file was the
+// newest non-empty one at the given time.
 func newerThan(list []rotatedFile, ino uint64, seen time.Time) func(rotatedFile) bool {
 	for _, self := range list {
 		if self.ino != ino {
@@ -211,7 +212,9 @@ func newerThan(list []rotatedFile, ino uint64, seen time.Time) func(rotatedFile)
 		if self.mtime.Before(oldest) {
 			oldest = self.mtime
 		}
-		return func(r rotatedFile) bool { return r.isNewerThan(self) && r.changedAt().After(oldest.Add(-staleSlack)) }
+		return func(r rotatedFile) bool {
+			return r.isNewerThan(self) && r.changedAt().After(oldest.Add(-rotationTimeTolerance))
+		}
 	}
 	return changedSince(seen) // the file with inode ino no longer exists
 }

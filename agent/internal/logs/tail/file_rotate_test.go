@@ -31,7 +31,7 @@ func newSteppedFollower(t *testing.T, path string, checkpointData []byte) *stepp
 // step runs one step, checks that it delivers the wanted lines, and commits them.
 func (r *steppedFollower) step(want ...string) {
 	r.t.Helper()
-	must(r.t, r.fo.step(r.t.Context()))
+	must(r.t, r.fo.poll(r.t.Context()))
 	var got []string
 	for len(r.out) > 0 {
 		b := <-r.out
@@ -245,7 +245,7 @@ func TestFileOrdersRotationsByNameNotModTime(t *testing.T) {
 
 // The agent stops in the middle of a long rotated file, before it has searched for newer ones. That file is then
 // compressed.
-func TestFileFindsNewerRotationsAfterEarlyStop(t *testing.T) {
+func TestFileFindsNewerRotationsAfterStoppingInOldFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	appendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
@@ -257,7 +257,7 @@ func TestFileFindsNewerRotationsAfterEarlyStop(t *testing.T) {
 	appendTo(t, path, "three\n")
 	setModTime(t, path+".1", time.Now().Add(-time.Minute))
 	r = newSteppedFollower(t, path, ageCheckpoint(t, r.checkpoint, time.Hour))
-	must(t, r.fo.step(t.Context()))
+	must(t, r.fo.poll(t.Context()))
 	first := <-r.out
 	if first.CaughtUp {
 		t.Fatal("test setup: the first batch already reached the end")

@@ -488,8 +488,8 @@ func TestPartialLineBufferIsBounded(t *testing.T) {
 	for range 1000 {
 		s.appendPartial(chunk)
 	}
-	if cap(s.partial) > 2*maxLine || s.readOffset() != 1000*256<<10 {
-		t.Errorf("holds %d bytes, read offset %d", cap(s.partial), s.readOffset())
+	if cap(s.partialLine) > 2*maxLine || s.readOffset() != 1000*256<<10 {
+		t.Errorf("holds %d bytes, read offset %d", cap(s.partialLine), s.readOffset())
 	}
 }
 

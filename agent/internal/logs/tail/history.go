@@ -13,8 +13,8 @@ import (
 const gzipRatio = 10
 
 // RotatedFiles returns the rotated files of the inputs (mail.log.1, mail.log.2.gz) that were written after the given
-// time, oldest first. If their uncompressed size exceeds maxBytes, only the newest are returned. Only file and glob
-// inputs have rotated files.
+// time, oldest first. If their total uncompressed size exceeds maxBytes, only the newest are returned. Only file and
+// glob inputs have rotated files.
 func RotatedFiles(inputs []Input, after time.Time, maxBytes int64) (paths []string) {
 	var logs []string
 	for _, in := range inputs {

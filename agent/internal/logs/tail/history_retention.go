@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Retained returns the files, newest first, and the journals that still hold lines of an input. Rotated files are
+// RetainedLogs returns the files, newest first, and the journals that still hold lines of an input. Rotated files are
 // included if they were written after the given time. It returns nothing for an input that retains no lines, such as a
 // socket.
 func Retained(in Input, after time.Time) (files []string, journals []*Journal) {

@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// TestRetainedListsLogAndRecentRotations checks that the log comes first, followed by its rotated files, newest first.
-// Old and unrelated files are omitted.
-func TestRetainedListsLogAndRecentRotations(t *testing.T) {
+// TestRetainedLogsIncludeRecentRotatedFiles checks that the log comes first, followed by its rotated files, newest
+// first. Old and unrelated files are omitted.
+func TestRetainedLogsIncludeRecentRotatedFiles(t *testing.T) {
 	dir := t.TempDir()
 	for name, days := range map[string]int{"mail.log": 0, "mail.log.1": 1, "mail.log.2.gz": 8, "mail.log.3.gz": 15, "mail.log.offset": 0, "other.log": 0, "mail.err": 0} {
 		writeAgedFile(t, filepath.Join(dir, name), []byte("x\n"), time.Duration(days)*24*time.Hour)

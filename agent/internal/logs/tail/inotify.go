@@ -16,7 +16,7 @@ type watchHub struct {
 
 	mu    sync.Mutex
 	dirs  map[string]uint64             // watched directories and their inodes
-	files map[string]map[*dirWatch]bool // watchers by log path, which is also a prefix of its rotated files
+	files map[string]map[*dirWatch]bool // watchers by log path; the paths of a log's rotated files start with that path
 }
 
 func newWatchHub(log *slog.Logger) *watchHub {
@@ -62,7 +62,7 @@ func (h *watchHub) wake(name string) {
 func wakeAll(list map[*dirWatch]bool) {
 	for w := range list {
 		select {
-		case w.woken <- struct{}{}:
+		case w.wakeup <- struct{}{}:
 		default:
 		}
 	}
@@ -74,7 +74,7 @@ func (h *watchHub) watchDir(dir string, ino uint64, log *slog.Logger) {
 	defer h.mu.Unlock()
 	if h.watcher != nil && h.dirs[dir] != ino {
 		addDirWatch(h.watcher, dir, log)
-		h.dirs[dir] = ino // recorded even after a failure, to warn only once
+		h.dirs[dir] = ino // record the directory even if the watch failed, so that the warning is logged once
 	}
 }
 

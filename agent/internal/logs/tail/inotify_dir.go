@@ -18,13 +18,13 @@ type dirWatch struct {
 	log       *slog.Logger
 	watcher   *fsnotify.Watcher // nil if inotify is unavailable or hub is set
 	hub       *watchHub         // inotify instance shared with other files, or nil
-	woken     chan struct{}     // signaled by the hub
+	wakeup    chan struct{}     // signaled by the hub
 	dirs      map[string]uint64 // watched directories and their inodes
 	baseNames []string
 	hubPaths  []string // paths under which w is registered with the hub
 
 	lastUpdate time.Time // time of the last update of the watched directories
-	updateDue  bool      // the update was skipped before the last step
+	updateDue  bool      // the last update was skipped because of watchUpdateInterval
 }
 
 // watchUpdateInterval is the minimum time between updates of the watched directories. An update takes more system calls
@@ -34,7 +34,7 @@ const watchUpdateInterval = 100 * time.Millisecond
 func newDirWatch(path string, hub *watchHub, log *slog.Logger) *dirWatch {
 	w := &dirWatch{path: path, log: log, hub: hub, dirs: map[string]uint64{}}
 	if hub != nil {
-		w.woken = make(chan struct{}, 1)
+		w.wakeup = make(chan struct{}, 1)
 	} else {
 		w.watcher = newFSWatcher(log)
 	}
@@ -90,7 +90,7 @@ func (w *dirWatch) update() {
 			continue
 		}
 		addDirWatch(w.watcher, p.dir, w.log)
-		w.dirs[p.dir] = ino // recorded even after a failure, to warn only once
+		w.dirs[p.dir] = ino // record the directory even if the watch failed, so that the warning is logged once
 	}
 	for dir := range w.dirs {
 		if !want[dir] {
@@ -120,7 +120,7 @@ func (w *dirWatch) updateHub() {
 	w.hubPaths = names
 }
 
-// wait blocks until a change occurs or poll has elapsed. After a change, it does not return before notBefore.
+// wait blocks until the log changes or the poll interval has elapsed. After a change, it also waits until notBefore.
 func (w *dirWatch) wait(ctx context.Context, notBefore time.Time, poll time.Duration) {
 	if !w.waitForChange(ctx, poll) {
 		return
@@ -131,7 +131,7 @@ func (w *dirWatch) wait(ctx context.Context, notBefore time.Time, poll time.Dura
 	}
 }
 
-// waitForChange blocks until a change occurs or poll has elapsed, and reports whether there was a change.
+// waitForChange blocks until the log changes or the poll interval has elapsed, and reports whether there was a change.
 func (w *dirWatch) waitForChange(ctx context.Context, poll time.Duration) bool {
 	var events chan fsnotify.Event
 	var errs chan error
@@ -154,7 +154,7 @@ func (w *dirWatch) waitForChange(ctx context.Context, poll time.Duration) bool {
 			return false
 		case <-timer.C:
 			return false
-		case <-w.woken:
+		case <-w.wakeup:
 			return true
 		case ev := <-events:
 			if w.isRelevantPath(ev.Name) {

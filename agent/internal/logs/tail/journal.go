@@ -98,7 +98,7 @@ const (
 	maxBackoff        = 30 * time.Second
 	journalBatchDelay = 2 * time.Millisecond   // idle time after which a batch is delivered
 	journalIdleDelay  = 500 * time.Millisecond // idle time after which the end of the journal is assumed
-	recentRecordAge   = 5 * time.Second        // a record newer than this is considered near the end
+	recentRecordAge   = 5 * time.Second        // a record younger than this is assumed to be near the end of the journal
 	killDelay         = 2 * time.Second        // time between SIGTERM and SIGKILL
 )
 
@@ -128,7 +128,7 @@ func (j *Journal) Run(ctx context.Context, checkpointData []byte, out chan<- Bat
 	})
 	pause := j.opts.Backoff
 	for {
-		started := r.records
+		started := r.recordCount
 		err := r.follow(ctx)
 		if ctx.Err() != nil {
 			return nil
@@ -136,7 +136,7 @@ func (j *Journal) Run(ctx context.Context, checkpointData []byte, out chan<- Bat
 		if r.restarting = err == errRestartJournalctl; r.restarting {
 			continue
 		}
-		if r.records > started {
+		if r.recordCount > started {
 			pause = j.opts.Backoff
 		} else if r.checkpoint.Cursor != "" && strings.Contains(strings.ToLower(err.Error()), "cursor") {
 			r.log.Warn("the journal does not take the checkpoint's cursor; reading on behind its time", "input", r.id,
@@ -193,9 +193,9 @@ type journalReader struct {
 
 	batchBuilder
 	checkpoint      checkpoint // position after the lines in the pending batch
-	ignored         int        // records that yielded no line since the last batch
+	ignoredRecords  int        // number of records since the last batch that produced no log line
 	caughtUp        bool       // the last batch had CaughtUp set
-	records         uint64
+	recordCount     uint64
 	lastLoggedError string // the most recently logged error
 	restarting      bool   // journalctl is being restarted deliberately, not after a failure
 }
@@ -301,7 +301,7 @@ func (r *journalReader) follow(ctx context.Context) error {
 // handleCaughtUp is called at the end of the journal. It reports missing read permission, or recovery from an earlier
 // error.
 func (r *journalReader) handleCaughtUp(c *journalctl) {
-	if text := c.stderr.String(); r.records == 0 && strings.Contains(text, "not seeing messages") {
+	if text := c.stderr.String(); r.recordCount == 0 && strings.Contains(text, "not seeing messages") {
 		err := hint.New("make the agent's user a member of group systemd-journal, or run the agent as root", "follow the journal: may not read it")
 		if describeError(err) != r.lastLoggedError {
 			r.log.Warn("may not read the journal", "input", r.id, "hint", hint.Of(err))
@@ -321,24 +321,24 @@ func (r *journalReader) addEntry(ctx context.Context, e journalEntry) error {
 	if rec.cursor != "" && sameRecord(rec.cursor, r.checkpoint.Cursor) {
 		return nil // the checkpoint's own record was delivered before
 	}
-	r.records++
+	r.recordCount++
 	switch {
 	case e.err != nil && rec.cursor == "":
 		r.journal.status.update(func(s *Status) { s.Truncated++ })
 		return nil // the cursor of the next record also covers this one
 	case rec.uid < 0 || !slices.Contains(r.trustedUIDs, uint32(rec.uid)):
 		r.journal.status.update(func(s *Status) { s.Untrusted++ })
-		r.ignored++
+		r.ignoredRecords++
 	case e.err != nil:
 		r.journal.status.update(func(s *Status) { s.Truncated++ })
-		r.ignored++
+		r.ignoredRecords++
 		if rec.container != "" {
 			r.assembler.discard(rec.container)
 		}
 	default:
 		line, zone, whole := r.recordLine(&rec)
 		if !whole {
-			r.ignored++
+			r.ignoredRecords++
 			break
 		}
 		if !r.hasRoom(len(line)) || !r.acceptsZone(zone) {
@@ -356,7 +356,7 @@ func (r *journalReader) addEntry(ctx context.Context, e journalEntry) error {
 		return nil // the checkpoint must stay before an incomplete line
 	}
 	r.checkpoint.Cursor, r.checkpoint.Time = rec.cursor, rec.time.UnixMicro()
-	if r.ignored >= maxBatchLines { // flush so that the checkpoint advances
+	if r.ignoredRecords >= maxBatchLines { // flush so that the checkpoint advances
 		return r.flush(ctx, false)
 	}
 	return nil
@@ -380,16 +380,16 @@ func (r *journalReader) recordLine(rec *journalRecord) (line []byte, zone *time.
 	return line, zone, true
 }
 
-// flush sends the pending lines. It sends a batch without lines only if the checkpoint has advanced far or the end was
-// just reached.
+// flush sends the pending lines. It sends a batch without lines only after maxBatchLines ignored records, or when the
+// end of the journal was just reached.
 func (r *journalReader) flush(ctx context.Context, end bool) error {
 	lines := r.takeLines()
-	if len(lines) > 0 || r.ignored >= maxBatchLines || end && !r.caughtUp {
+	if len(lines) > 0 || r.ignoredRecords >= maxBatchLines || end && !r.caughtUp {
 		b := Batch{Input: r.id, Lines: lines, Checkpoint: r.checkpoint.encode(), CaughtUp: end, ReadTime: r.inBatchZone(time.Now())}
 		if !send(ctx, r.out, b) {
 			return ctx.Err()
 		}
-		r.caughtUp, r.ignored = end, 0
+		r.caughtUp, r.ignoredRecords = end, 0
 	}
 	r.journal.status.update(func(s *Status) {
 		s.Lines += uint64(len(lines))

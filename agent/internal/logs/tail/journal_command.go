@@ -35,7 +35,8 @@ type journalctl struct {
 // process when ctx is done. The returned error is never nil.
 func (c *journalctl) run(ctx context.Context, entries chan<- journalEntry) error {
 	defer close(entries)
-	// With Pdeathsig, the kernel kills journalctl when the thread that started it exits, so that thread must be kept.
+	// With Pdeathsig, the kernel kills journalctl when the thread that started it exits. Locking the thread keeps it
+	// alive.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 
@@ -103,7 +104,7 @@ func scanEntries(in io.Reader, fn func(journalEntry) bool) {
 	long := false
 	for {
 		part, err := br.ReadSlice('\n')
-		if !long && len(line)+len(part) > maxRecord {
+		if !long && len(line)+len(part) > maxJournalRecordSize {
 			long, line = true, nil
 		}
 		if !long {

@@ -18,7 +18,7 @@ import (
 // reader terminates journalctl. Text output is twice as fast as the JSON output that Run needs for its checkpoint.
 func (j *Journal) ReadRange(since, until time.Time) (io.ReadCloser, error) {
 	ctx, stop := context.WithCancel(context.Background())
-	t := &journalText{stop: stop}
+	t := &journalTextReader{stop: stop}
 	args := j.textArgs(since, until)
 	t.cmd = privsep.Command(ctx, args[0], args[1:]...)
 	t.cmd.Stderr = &t.stderr
@@ -51,8 +51,8 @@ func (j *Journal) textArgs(since, until time.Time) []string {
 	return args
 }
 
-// journalText is an io.ReadCloser for the text output of journalctl.
-type journalText struct {
+// journalTextReader is an io.ReadCloser for the text output of journalctl.
+type journalTextReader struct {
 	cmd     *privsep.Cmd
 	out     io.Reader
 	stderr  privsep.TailBuffer
@@ -62,7 +62,7 @@ type journalText struct {
 	readErr error // error that Read returns once the output is exhausted
 }
 
-func (t *journalText) Read(b []byte) (int, error) {
+func (t *journalTextReader) Read(b []byte) (int, error) {
 	if t.readErr != nil {
 		return 0, t.readErr
 	}
@@ -75,7 +75,7 @@ func (t *journalText) Read(b []byte) (int, error) {
 	return n, err
 }
 
-func (t *journalText) wait() {
+func (t *journalTextReader) wait() {
 	t.once.Do(func() {
 		if err := t.cmd.Wait(); err != nil {
 			t.err = fmt.Errorf("journalctl: %w: %q", err, t.stderr.String())
@@ -84,7 +84,7 @@ func (t *journalText) wait() {
 }
 
 // Close terminates journalctl. It may be called while Read is blocked.
-func (t *journalText) Close() error {
+func (t *journalTextReader) Close() error {
 	t.stop()
 	t.wait()
 	return nil

@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// maxRecord limits the size of one JSON object from journalctl. Without --all, journalctl writes null for fields over
-// 4096 bytes, so even a message encoded as an array of numbers is much shorter than this.
-const maxRecord = 256 << 10
+// maxJournalRecordSize limits the size of one JSON object from journalctl. Without --all, journalctl writes null for
+// fields over 4096 bytes, so even a message encoded as an array of numbers is much shorter than this.
+const maxJournalRecordSize = 256 << 10
 
 // maxIdentLen is the maximum length of the syslog identifier in a generated line.
 const maxIdentLen = 64
@@ -46,7 +46,7 @@ const journalFields = "MESSAGE,SYSLOG_IDENTIFIER,SYSLOG_RAW,_COMM,_PID,SYSLOG_PI
 // The sender controls all fields that do not start with an underscore, but the result is always a single line with this
 // header. If the error is errTooLong, the record's cursor, time and uid are still set.
 func decodeRecord(b []byte) (journalRecord, error) {
-	if len(b) > maxRecord {
+	if len(b) > maxJournalRecordSize {
 		return journalRecord{}, fmt.Errorf("%w: %d bytes long", errBadRecord, len(b))
 	}
 	var fields map[string]json.RawMessage // a struct would match keys case-insensitively
@@ -58,15 +58,15 @@ func decodeRecord(b []byte) (journalRecord, error) {
 		return journalRecord{}, fmt.Errorf("%w: cursor %.40q", errBadRecord, r.cursor)
 	}
 	micros, err := strconv.ParseInt(fieldString(fields["__REALTIME_TIMESTAMP"]), 10, 64)
-	if err != nil || micros < 0 || micros > 1<<53 { // 1<<53 is in the year 2255; the limit keeps the header format fixed
+	if err != nil || micros < 0 || micros > 1<<53 { // 1<<53 microseconds is in the year 2255, so the year always has four digits
 		return journalRecord{}, fmt.Errorf("%w: time %.40q", errBadRecord, fields["__REALTIME_TIMESTAMP"])
 	}
 	r.time = time.UnixMicro(micros).UTC()
 	if uid, err := strconv.ParseUint(fieldString(fields["_UID"]), 10, 32); err == nil {
 		r.uid = int64(uid)
 	}
-	// Both drivers set these fields (moby's daemon/logger/journald, conmon's ctr_logging.c) and distinguish stdout from
-	// stderr by priority.
+	// The journald drivers of Docker and podman set these fields (moby's daemon/logger/journald, conmon's
+	// ctr_logging.c). Both distinguish stdout from stderr by priority.
 	if r.containerName = fieldString(fields["CONTAINER_NAME"]); r.containerName != "" {
 		r.container = fieldString(fields["CONTAINER_ID"]) + " " + fieldString(fields["PRIORITY"])
 		r.partial = fieldString(fields["CONTAINER_PARTIAL_MESSAGE"]) == "true"

@@ -83,7 +83,7 @@ func TestDecodeRecordBuildsSanitizedLine(t *testing.T) {
 	}
 	for _, in := range []string{"", "{", "null", "[]", "{}", journalJSON() + journalJSON(), journalJSON("__CURSOR", nil), journalJSON("__CURSOR", "a b"),
 		journalJSON("__CURSOR", strings.Repeat("x", maxCursorLen+1)), journalJSON("__REALTIME_TIMESTAMP", nil), journalJSON("__REALTIME_TIMESTAMP", "-1"),
-		journalJSON("__REALTIME_TIMESTAMP", "9223372036854775807"), journalJSON("MESSAGE", strings.Repeat("x", maxRecord)), strings.Repeat("[", 1<<16)} {
+		journalJSON("__REALTIME_TIMESTAMP", "9223372036854775807"), journalJSON("MESSAGE", strings.Repeat("x", maxJournalRecordSize)), strings.Repeat("[", 1<<16)} {
 		if r, err := decodeRecord([]byte(in)); !errors.Is(err, errBadRecord) || r.line != nil {
 			t.Errorf("%.100q: %+v, %v", in, r, err)
 		}

@@ -398,7 +398,7 @@ exec sleep 1000`)
 	}
 }
 
-func TestSameRecordIgnoresSequenceID(t *testing.T) {
+func TestJournalCursorComparisonIgnoresSequenceID(t *testing.T) {
 	const rest = ";i=3;b=eb9d18;m=31170de6;t=660d4c55c8fb2;x=36e846a2247fd1da"
 	if !sameRecord("s=aa"+rest, "s=bb"+rest) || !sameRecord("s=2", "s=2") || sameRecord("s=1", "s=2") || sameRecord("s=aa"+rest, "s=aa;i=4"+rest[4:]) || sameRecord("", "s=1") {
 		t.Error("sameRecord returned a wrong result")

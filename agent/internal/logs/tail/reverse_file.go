@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	blockSize     = 4 << 20
-	precedingSize = 256 << 10
+	blockSize            = 4 << 20
+	precedingContextSize = 256 << 10
 )
 
 // reverseFileReader reads log files and their rotated files backwards.
@@ -43,8 +43,8 @@ func expandNewestFirst(path string) []string {
 	return paths
 }
 
-// olderFiles returns the rotated files of a log, compressed or not, newest first.
-func olderFiles(log string) (paths []string) {
+// rotatedPathsNewestFirst returns the rotated files of a log, compressed or not, newest first.
+func rotatedPathsNewestFirst(log string) (paths []string) {
 	var found []rotatedFile
 	for _, p := range logLocations(log) {
 		entries, _ := readDir(p.dir)
@@ -74,7 +74,7 @@ func olderFiles(log string) (paths []string) {
 func (f *reverseFileReader) blocks(yield func(Block) bool) {
 	files := slices.Clone(f.paths)
 	for _, log := range f.paths {
-		for _, old := range olderFiles(log) {
+		for _, old := range rotatedPathsNewestFirst(log) {
 			if !slices.Contains(files, old) { // a glob pattern may have matched the rotated file already
 				files = append(files, old)
 			}
@@ -95,7 +95,7 @@ func (f *reverseFileReader) isReadable() bool {
 			file.Close()
 			return true
 		}
-		if errors.Is(err, fs.ErrNotExist) && len(olderFiles(path)) > 0 {
+		if errors.Is(err, fs.ErrNotExist) && len(rotatedPathsNewestFirst(path)) > 0 {
 			return true
 		}
 	}
@@ -128,7 +128,7 @@ func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) bool {
 
 // scanBackward reads f from the end and calls yield for each block of whole lines.
 func scanBackward(f io.ReaderAt, end int64, yield func(lead, text []byte) bool) bool {
-	buf := make([]byte, min(end, precedingSize+blockSize))
+	buf := make([]byte, min(end, precedingContextSize+blockSize))
 	for end > 0 {
 		start := max(0, end-int64(len(buf)))
 		n, err := f.ReadAt(buf[:end-start], start)
@@ -138,7 +138,7 @@ func scanBackward(f io.ReaderAt, end int64, yield func(lead, text []byte) bool) 
 		b, lead := buf[:n], 0
 		if start > 0 {
 			b = b[bytes.IndexByte(b, '\n')+1:] // skip the partial first line
-			lead = nextLineStart(b, precedingSize)
+			lead = nextLineStart(b, precedingContextSize)
 		}
 		if !yield(b[:lead], b[lead:]) {
 			return false
@@ -168,7 +168,7 @@ func scanCompressed(ctx context.Context, f *os.File, name string, yield func(lea
 		return true
 	}
 	defer done()
-	buf := make([]byte, precedingSize+blockSize)
+	buf := make([]byte, precedingContextSize+blockSize)
 	lead, have := 0, 0
 	for {
 		n, err := io.ReadFull(in, buf[have:])
@@ -183,7 +183,7 @@ func scanCompressed(ctx context.Context, f *os.File, name string, yield func(lea
 		if err != nil {
 			return true
 		}
-		from := nextLineStart(buf[:whole], max(0, whole-precedingSize))
+		from := nextLineStart(buf[:whole], max(0, whole-precedingContextSize))
 		if from == 0 {
 			from = whole
 		}

@@ -69,7 +69,7 @@ func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	fd := int(s.opts.File.Fd())
 	r := &stdinReader{input: s, out: out, suppression: suppressionMonitor{log: s.opts.Log, input: s.ID()}, zones: newZoneDetector(s.opts.ParseTimestamp, nil)}
 	buf := make([]byte, 64<<10)
-	var empty time.Time // last time no data was available; later data was written after it
+	var empty time.Time // last time that the input was empty; data read later was written after it
 	for ctx.Err() == nil {
 		wait := fdPollTimeout
 		if len(r.lineEnds) > 0 {
@@ -148,8 +148,8 @@ func (r *stdinReader) addLine(ctx context.Context, line []byte, size int64) erro
 }
 
 func (r *stdinReader) handleEOF(ctx context.Context, cause error) error {
-	if len(r.lineBuf.partial) > 0 {
-		if r.addLine(ctx, r.lineBuf.partial, int64(len(r.lineBuf.partial))+r.lineBuf.skippedBytes) != nil {
+	if len(r.lineBuf.partialLine) > 0 {
+		if r.addLine(ctx, r.lineBuf.partialLine, int64(len(r.lineBuf.partialLine))+r.lineBuf.skippedBytes) != nil {
 			return nil
 		}
 	}

@@ -25,7 +25,7 @@ type SyslogOptions struct {
 	TrustedUIDs    []uint32      // UIDs of the trusted senders; overrides root and Users
 	Passwd         string        // path of the user database; default /etc/passwd
 	Group          string        // group that may write to the socket; default mxshield
-	RetryInterval  time.Duration // interval for retrying to create the socket and checking that it exists; default 1 s
+	RetryInterval  time.Duration // how often to retry creating the socket and to check that it still exists; default 1 s
 	BufferSize     int           // receive buffer size in bytes, subject to kernel limits; default 8 MiB
 	ParseTimestamp TimestampFunc // parses timestamps to detect the senders' time zones; optional
 	Log            *slog.Logger  // logger; default: discard
@@ -214,7 +214,8 @@ func (r *syslogReader) drain(ctx context.Context) {
 		return
 	}
 	for {
-		// Once a shut-down socket is empty, it may return empty datagrams without credentials indefinitely.
+		// Once a socket has been shut down and emptied, it may return empty datagrams without credentials forever, so
+		// stop at the first one.
 		if _, oobn, _, _, err := unix.Recvmsg(r.fd, nil, r.oob, unix.MSG_DONTWAIT|unix.MSG_PEEK); err == nil && oobn == 0 {
 			_ = r.flush(ctx)
 			return

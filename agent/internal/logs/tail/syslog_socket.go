@@ -132,8 +132,8 @@ func (r *syslogReader) listenUDP() error {
 		unix.Close(fd)
 		return fmt.Errorf("have the kernel count what it drops: %w", err)
 	}
-	// A socket that systemd kept across a restart still has the previous agent's drop count. Counting from zero ensures
-	// that drops during the restart are reported, even though older drops are reported twice.
+	// Count drops from zero, even though a socket that systemd kept across a restart still has the previous agent's
+	// drop count. Older drops are then reported twice, but drops during the restart are not missed.
 	r.fd, r.kernelDrops = fd, 0
 	return nil
 }

@@ -35,7 +35,7 @@ type Batch struct {
 	Lines      [][]byte  // lines without newlines; empty if only Checkpoint or CaughtUp changed
 	Checkpoint []byte    // position after these lines; nil means that the stored checkpoint can be deleted
 	CaughtUp   bool      // the end of the input was reached with this batch
-	ReadTime   time.Time // creation time of the batch, in the time zone for timestamps that have none
+	ReadTime   time.Time // time at which the batch was read; its zone applies to timestamps without one
 }
 
 // send sends b to out. It returns false if ctx is done first.
@@ -64,13 +64,13 @@ type Status struct {
 	Lag         int64     // bytes not yet delivered (for files, and for standard input if it is a pipe)
 	Lines       uint64    // number of lines delivered
 	Truncated   uint64    // number of lines over 64 KiB and of journal records too large to read
-	Suppressed  uint64    // messages that rsyslog or journald reported as dropped; 1 per notice without a count
+	Suppressed  uint64    // messages that rsyslog or journald reported as dropped; a notice without a number counts as 1
 	Untrusted   uint64    // journal records and datagrams ignored because their sender is not a trusted user
 	Dropped     uint64    // datagrams that the kernel dropped because the receive buffer was full (UDP only)
 	Missing     bool      // the path does not exist, or no file matches the pattern
 	Hidden      bool      // the file is missing because ProtectHome hides its directory from the agent
-	ExcessFiles int       // number of matching files that are not followed because of the limit
-	LostAt      time.Time // time at which a loss of lines from before startup was detected, or zero
+	ExcessFiles int       // number of matching files that are not followed because of GlobOptions.MaxFiles
+	LostAt      time.Time // when the input detected that lines from before startup were lost, or zero
 	Zone        string    // human-readable note on timestamps that are not in the host's time zone, if any
 	LastLine    time.Time
 	LastError   string
@@ -160,10 +160,10 @@ func (g *batchBuilder) takeLines() [][]byte {
 // suppressionMonitor detects notices from syslog daemons that messages were dropped by rate limiting, which mostly
 // happens during an attack.
 type suppressionMonitor struct {
-	log         *slog.Logger
-	input       string
-	lastWarning time.Time
-	unreported  uint64 // messages dropped since the last warning
+	log             *slog.Logger
+	input           string
+	lastWarning     time.Time
+	unreportedDrops uint64 // messages dropped since the last warning
 }
 
 // checkLine returns the number of dropped messages that line reports, and logs a warning at most once a minute.
@@ -172,11 +172,11 @@ func (w *suppressionMonitor) checkLine(line []byte, now time.Time) uint64 {
 	if n == 0 {
 		return 0
 	}
-	w.unreported += n
+	w.unreportedDrops += n
 	if now.Sub(w.lastWarning) >= time.Minute {
 		w.log.Warn("the log is incomplete: messages were dropped by rate limiting", "input", w.input,
-			"dropped", w.unreported, "hint", setting)
-		w.lastWarning, w.unreported = now, 0
+			"dropped", w.unreportedDrops, "hint", setting)
+		w.lastWarning, w.unreportedDrops = now, 0
 	}
 	return n
 }

@@ -27,7 +27,7 @@ type TimestampFunc func(line []byte, ref time.Time) (time.Time, bool)
 // Lines that are read before the zone is known, or were written while the agent was down, may get a wrong time.
 type zoneDetector struct {
 	parseTimestamp TimestampFunc
-	host           *time.Location // time zone of this host
+	hostLocation   *time.Location // time zone of this host
 	wholeLog       zoneState
 	byProgram      map[string]*zoneState // keyed by host name and program name
 	arrival        arrival
@@ -35,56 +35,56 @@ type zoneDetector struct {
 
 const (
 	zoneConfirmLines = 20
-	maxLiveLines     = 4                // a read with more lines may be a bulk copy
+	maxLiveLines     = 4                // a single read with more lines may be old lines copied into the log
 	zoneGranularity  = 15 * 60          // granularity of time zone offsets, in seconds
 	maxLogDelay      = 10 * time.Second // maximum delay between a line's timestamp and its appearance in the log
-	maxEvidenceDelay = 3 * time.Second  // maximum such delay for a line that counts as evidence of a zone
-	maxPrograms      = 64
+	maxEvidenceDelay = 3 * time.Second  // maximum logging delay of a line that counts as evidence of a time zone
+	maxZonePrograms  = 64
 	wholeLogKey      = "*"
 	hostZone         = 1 << 20 // sentinel for the host's zone; other values are seconds east of UTC
 )
 
 // zoneState holds the time zone evidence for one program or for a whole log.
 type zoneState struct {
-	known       bool
-	zone        int
-	candidate   int       // zone of the most recent lines
-	streak      int       // number of consecutive lines in the candidate zone
-	prevStreak  int       // value of streak before the last read
-	lastRead    time.Time // time of the last read
-	lastCounted time.Time // time at which streak was last incremented
+	known         bool
+	zone          int
+	candidateZone int       // zone of the most recent lines
+	streak        int       // number of consecutive lines in the candidate zone
+	prevStreak    int       // value of streak before the lines of the last read were counted
+	lastRead      time.Time // time of the last read
+	lastCountedAt time.Time // time at which streak was last incremented
 }
 
-// arrival describes the lines obtained by one read. They were written between writtenAfter and readAt. writtenAfter is
-// zero if unknown.
+// arrival describes the lines obtained by one read of the log. They were written between writtenAfter (zero if unknown)
+// and readAt.
 type arrival struct {
 	writtenAfter, readAt time.Time
-	lines                int
+	lineCount            int
 }
 
 func newZoneDetector(parseTimestamp TimestampFunc, host *time.Location) *zoneDetector {
 	if host == nil {
 		host = time.Local
 	}
-	return &zoneDetector{parseTimestamp: parseTimestamp, host: host, wholeLog: zoneState{known: true, zone: hostZone}, byProgram: map[string]*zoneState{}}
+	return &zoneDetector{parseTimestamp: parseTimestamp, hostLocation: host, wholeLog: zoneState{known: true, zone: hostZone}, byProgram: map[string]*zoneState{}}
 }
 
 // recordArrival records that the lines in b, which are processed next, were read at time now.
 func (z *zoneDetector) recordArrival(since, now time.Time, b []byte) {
 	z.arrival = arrival{writtenAfter: since, readAt: now}
 	if !since.IsZero() {
-		z.arrival.lines = bytes.Count(b, []byte("\n"))
+		z.arrival.lineCount = bytes.Count(b, []byte("\n"))
 	}
 }
 
 // zoneForLine returns the time zone to use for the line's timestamp if that has no zone of its own.
 func (z *zoneDetector) zoneForLine(line []byte) *time.Location {
 	if z.parseTimestamp == nil {
-		return z.host
+		return z.hostLocation
 	}
 	a := &z.arrival
 	if a.writtenAfter.IsZero() && len(z.byProgram) == 0 && z.wholeLog.zone == hostZone {
-		return z.host
+		return z.hostLocation
 	}
 	p := z.stateForLine(line)
 	zone := z.effectiveZone(p)
@@ -97,25 +97,26 @@ func (z *zoneDetector) zoneForLine(line []byte) *time.Location {
 		return loc
 	}
 	if !at.Before(a.writtenAfter.Add(-maxLogDelay)) && !at.After(a.readAt.Add(maxLogDelay)) {
-		// The line adds no evidence if the zone is already confirmed, or if another line from the same bulk read has
-		// been counted.
-		known := p.candidate == zone && z.wholeLog.candidate == zone && (p.streak >= zoneConfirmLines && z.wholeLog.streak >= zoneConfirmLines || a.lines > maxLiveLines && p.lastRead.Equal(a.readAt))
+		// The line adds no evidence for the time zone if that is already confirmed, or if it came in a large read from
+		// which a line was already counted.
+		known := p.candidateZone == zone && z.wholeLog.candidateZone == zone && (p.streak >= zoneConfirmLines && z.wholeLog.streak >= zoneConfirmLines || a.lineCount > maxLiveLines && p.lastRead.Equal(a.readAt))
 		if !known && z.lacksZone(line) {
 			z.recordEvidence(p, zone, true)
 		}
 		return loc
 	}
-	off, near, ok := z.measureOffset(line, p.candidate)
+	off, near, ok := z.measureOffset(line, p.candidateZone)
 	if !ok {
-		p.streak, z.wholeLog.streak = 0, 0 // the timestamp is not current in any zone, so the line was copied
+		p.streak, z.wholeLog.streak = 0, 0 // the timestamp is not current in any zone, so the line is an old one
 		return loc
 	}
 	if off == z.utcOffset(a.readAt) {
 		off = hostZone // when daylight saving time ends, the host's timestamps are ambiguous for an hour
 	}
 	z.recordEvidence(p, off, near)
-	// The offset is applied to a bulk read only if earlier single lines had the same offset.
-	if a.lines > maxLiveLines && (p.candidate != off || p.prevStreak < 2) {
+	// Many lines read at once may be copies of old lines, so the measured offset applies to them only if earlier lines
+	// had the same offset.
+	if a.lineCount > maxLiveLines && (p.candidateZone != off || p.prevStreak < 2) {
 		return loc
 	}
 	if off == hostZone {
@@ -124,9 +125,10 @@ func (z *zoneDetector) zoneForLine(line []byte) *time.Location {
 	return fixedZone(off)
 }
 
-// measureOffset returns the UTC offset at which the line's timestamp is the current time. If several offsets qualify,
-// it prefers likely.
-func (z *zoneDetector) measureOffset(line []byte, likely int) (off int, near, ok bool) {
+// measureOffset returns the UTC offset at which the line's timestamp equals the current time. If several offsets
+// qualify, it returns preferredOffset if that is among them. near reports whether the line is recent enough to count as
+// evidence.
+func (z *zoneDetector) measureOffset(line []byte, preferredOffset int) (off int, near, ok bool) {
 	a := &z.arrival
 	at, ok := z.parseTimestamp(line, a.readAt.UTC())
 	if !ok || !z.lacksZone(line) {
@@ -138,8 +140,8 @@ func (z *zoneDetector) measureOffset(line []byte, likely int) (off int, near, ok
 	if first > high || first < -12*3600 || first > 14*3600 {
 		return 0, false, false
 	}
-	if likely != hostZone && likely%zoneGranularity == 0 && likely >= low && likely <= high {
-		first = likely
+	if preferredOffset != hostZone && preferredOffset%zoneGranularity == 0 && preferredOffset >= low && preferredOffset <= high {
+		first = preferredOffset
 	}
 	return first, first <= ahead(a.writtenAfter.Add(-maxEvidenceDelay)), true
 }
@@ -160,8 +162,8 @@ func (z *zoneDetector) lacksZone(line []byte) bool {
 	return !x.Equal(y)
 }
 
-// recordEvidence counts a freshly written line as evidence for zone. Bulk reads count as one line, at most once per
-// second, because a large copied block may be read in several parts.
+// recordEvidence counts a freshly written line as evidence for a time zone. Reads of more than maxLiveLines lines count
+// as one line, and at most once per second, because old lines copied into the log may arrive in several reads.
 func (z *zoneDetector) recordEvidence(p *zoneState, zone int, near bool) {
 	if !near {
 		return
@@ -171,11 +173,11 @@ func (z *zoneDetector) recordEvidence(p *zoneState, zone int, near bool) {
 		if !p.lastRead.Equal(a.readAt) {
 			p.lastRead, p.prevStreak = a.readAt, p.streak
 		}
-		if p.candidate != zone {
-			p.candidate, p.streak, p.prevStreak = zone, 0, 0
+		if p.candidateZone != zone {
+			p.candidateZone, p.streak, p.prevStreak = zone, 0, 0
 		}
-		if a.lines <= maxLiveLines || a.readAt.Sub(p.lastCounted) >= time.Second {
-			p.streak, p.lastCounted = min(p.streak+1, zoneConfirmLines), a.readAt
+		if a.lineCount <= maxLiveLines || a.readAt.Sub(p.lastCountedAt) >= time.Second {
+			p.streak, p.lastCountedAt = min(p.streak+1, zoneConfirmLines), a.readAt
 		}
 		if p.streak >= zoneConfirmLines {
 			p.known, p.zone = true, zone
@@ -196,7 +198,7 @@ func (z *zoneDetector) stateForLine(line []byte) *zoneState {
 	name := hostAndProgram(skipPRI(line))
 	p := z.byProgram[string(name)]
 	if p == nil {
-		if len(z.byProgram) >= maxPrograms {
+		if len(z.byProgram) >= maxZonePrograms {
 			return &zoneState{}
 		}
 		p = &zoneState{}
@@ -223,7 +225,7 @@ func hostAndProgram(line []byte) []byte {
 }
 
 func (z *zoneDetector) utcOffset(t time.Time) int {
-	_, off := t.In(z.host).Zone()
+	_, off := t.In(z.hostLocation).Zone()
 	return off
 }
 
@@ -245,7 +247,7 @@ func fixedZone(off int) *time.Location {
 
 func (z *zoneDetector) location(zone int) *time.Location {
 	if zone == hostZone {
-		return z.host
+		return z.hostLocation
 	}
 	return fixedZone(zone)
 }
@@ -297,7 +299,7 @@ func (z *zoneDetector) save() map[string]int {
 
 func (z *zoneDetector) load(m map[string]int) {
 	for name, zone := range m {
-		p := &zoneState{known: true, zone: zone, candidate: zone, streak: zoneConfirmLines}
+		p := &zoneState{known: true, zone: zone, candidateZone: zone, streak: zoneConfirmLines}
 		if name == wholeLogKey {
 			z.wholeLog = *p
 		} else {
@@ -313,5 +315,5 @@ func validZones(m map[string]int) bool {
 			return false
 		}
 	}
-	return len(m) <= maxPrograms+1
+	return len(m) <= maxZonePrograms+1
 }

@@ -207,7 +207,7 @@ func TestZoneDetectorInfersTimeZone(t *testing.T) {
 		for range 30 {
 			l.now = l.now.Add(time.Second)
 			l.detector.recordArrival(l.now.Add(-time.Second), l.now, nil)
-			if loc := l.detector.zoneForLine([]byte(l.now.Add(-2*time.Hour).Format(time.RFC3339) + " mail postfix/smtpd[7]: x")); loc != l.detector.host {
+			if loc := l.detector.zoneForLine([]byte(l.now.Add(-2*time.Hour).Format(time.RFC3339) + " mail postfix/smtpd[7]: x")); loc != l.detector.hostLocation {
 				t.Fatalf("got zone %s, want the host's zone", loc)
 			}
 		}

@@ -11,7 +11,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// Open opens and loads the state file in dir, and closes it when the test ends. It has no entries and no scores.
+// Open opens and loads the state file in dir, and closes it when the test ends. The returned Writer saves no block
+// entries or scores.
 func Open(t testing.TB, dir string) *store.Writer {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)

@@ -32,7 +32,7 @@ const (
 
 	bucketLeafFlag = 1 // marks a leaf element as a bucket
 	maxKeySize     = 32768
-	maxTreeDepth   = 32 // even a binary tree this deep has more pages than any file
+	maxTreeDepth   = 32 // even a binary tree this deep would have more pages than any file
 	boltMagic      = 0xED0CDAED
 )
 
@@ -94,7 +94,7 @@ func boolToInt(b bool) int {
 }
 
 // A keyRange is a range of keys in a bucket, from lo up to but not including hi. A nil hi means no upper bound. The
-// walker uses it to describe unreadable parts.
+// pageWalker uses it to describe unreadable parts.
 type keyRange struct {
 	bucket string // an empty name means the whole file
 	lo, hi []byte
@@ -104,58 +104,58 @@ func (g *keyRange) contains(k []byte) bool {
 	return string(k) >= string(g.lo) && (g.hi == nil || string(k) < string(g.hi))
 }
 
-// walker visits all records of a snapshot and collects the key ranges that cannot be read.
-type walker struct {
+// pageWalker visits all records of a bbolt snapshot and collects the key ranges that cannot be read.
+type pageWalker struct {
 	snapshot
-	f            io.ReaderAt
-	fileSize     int64    // file size in bytes
-	visited      []uint64 // bitmap of visited pages
-	buffers      [maxTreeDepth][]byte
-	onRecord     func(visitBucket string, k, v []byte) // optional; k and v are valid only during the call
-	onBucket     func(visitBucket string, sequence uint64)
-	onlyBucket   string // name of the only bucket to visit; empty means all
-	gaps         []keyRange
-	firstErr     error // first inconsistency found
-	recordCounts map[string]int
+	file             io.ReaderAt
+	fileSize         int64    // file size in bytes
+	visited          []uint64 // bitmap of visited pages
+	buffers          [maxTreeDepth][]byte
+	onRecord         func(visitBucket string, k, v []byte) // optional; k and v are valid only during the call
+	onBucket         func(visitBucket string, sequence uint64)
+	onlyBucket       string // name of the only bucket to visit; empty means all
+	unreadableRanges []keyRange
+	firstErr         error // first inconsistency found
+	recordCounts     map[string]int
 }
 
-func newWalker(f *os.File, t snapshot) (*walker, error) {
+func newPageWalker(f *os.File, t snapshot) (*pageWalker, error) {
 	fi, err := f.Stat()
 	if err != nil {
 		return nil, err
 	}
 	t.highWater = min(t.highWater, uint64(fi.Size()/t.pageSize)+1) // a truncated file has fewer pages than its meta page claims
-	return &walker{snapshot: t, f: f, fileSize: fi.Size(), visited: make([]uint64, t.highWater/64+1), recordCounts: map[string]int{}}, nil
+	return &pageWalker{snapshot: t, file: f, fileSize: fi.Size(), visited: make([]uint64, t.highWater/64+1), recordCounts: map[string]int{}}, nil
 }
 
 // walk visits all records and then checks the freelist.
-func (w *walker) walk() {
+func (w *pageWalker) walk() {
 	w.visitSubtree(nil, w.root, keyRange{}, 0)
 	w.checkFreelist()
 }
 
-// recordError records an inconsistency that bbolt would not have written. Only the first one is kept.
-func (w *walker) recordError(err error) {
+// recordError records an inconsistency in the file's structure. Only the first one is kept.
+func (w *pageWalker) recordError(err error) {
 	if w.firstErr == nil {
 		w.firstErr = err
 	}
 }
 
-// recordGap records a key range that cannot be read.
-func (w *walker) recordGap(g keyRange, err error) {
+// recordUnreadableRange records a key range that cannot be read.
+func (w *pageWalker) recordUnreadableRange(g keyRange, err error) {
 	w.recordError(err)
-	w.gaps = append(w.gaps, keyRange{g.bucket, slices.Clone(g.lo), slices.Clone(g.hi)})
+	w.unreadableRanges = append(w.unreadableRanges, keyRange{g.bucket, slices.Clone(g.lo), slices.Clone(g.hi)})
 }
 
 // markVisited marks a page as visited and reports whether it already was.
-func (w *walker) markVisited(id uint64) bool {
+func (w *pageWalker) markVisited(id uint64) bool {
 	was := w.visited[id/64]>>(id%64)&1 == 1
 	w.visited[id/64] |= 1 << (id % 64)
 	return was
 }
 
 // readPage reads a page and its overflow pages into the buffer for the given tree depth.
-func (w *walker) readPage(id uint64, depth int) ([]byte, error) {
+func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 	if id < 2 || id >= w.highWater {
 		return nil, fmt.Errorf("%w: there is no page %d", errDamagedPage, id)
 	}
@@ -167,11 +167,12 @@ func (w *walker) readPage(id uint64, depth int) ([]byte, error) {
 	}
 	b := slices.Grow(w.buffers[depth][:0], int(w.pageSize))[:w.pageSize]
 	w.buffers[depth] = b
-	if _, err := w.f.ReadAt(b, int64(id)*w.pageSize); err != nil {
+	if _, err := w.file.ReadAt(b, int64(id)*w.pageSize); err != nil {
 		return nil, fmt.Errorf("%w %d: %w", errDamagedPage, id, err)
 	}
 	more := uint64(nativeEndian.Uint32(b[12:]))
-	if nativeEndian.Uint64(b) != id || more >= w.highWater-id { // only the header may be corrupt, so use the rest of the page
+	// The damage may be limited to the page header, so the rest of the page is still used.
+	if nativeEndian.Uint64(b) != id || more >= w.highWater-id {
 		w.recordError(fmt.Errorf("%w %d: it says that it is page %d, with %d more", errDamagedPage, id, nativeEndian.Uint64(b), more))
 		return b, nil
 	}
@@ -185,24 +186,24 @@ func (w *walker) readPage(id uint64, depth int) ([]byte, error) {
 	}
 	b = slices.Grow(b, int(more)*int(w.pageSize))[:int(more+1)*int(w.pageSize)]
 	w.buffers[depth] = b
-	if _, err := w.f.ReadAt(b[w.pageSize:], int64(id+1)*w.pageSize); err != nil {
+	if _, err := w.file.ReadAt(b[w.pageSize:], int64(id+1)*w.pageSize); err != nil {
 		return nil, fmt.Errorf("%w %d: %w", errDamagedPage, id, err)
 	}
 	return b, nil
 }
 
-// visitSubtree visits the subtree rooted at page id, whose keys should lie in the range in. b is the bucket's name, or
-// nil in the root tree that lists the buckets.
-func (w *walker) visitSubtree(b *string, id uint64, in keyRange, depth int) {
+// visitSubtree visits the B+tree below the page with the given ID, whose keys should lie in the given range. b is the
+// bucket's name, or nil in the root tree that lists the buckets.
+func (w *pageWalker) visitSubtree(b *string, id uint64, in keyRange, depth int) {
 	p, err := w.readPage(id, depth)
 	if err != nil {
-		w.recordGap(in, err)
+		w.recordUnreadableRange(in, err)
 		return
 	}
 	w.visitElements(b, p, in, depth)
 }
 
-func (w *walker) visitElements(b *string, p []byte, in keyRange, depth int) {
+func (w *pageWalker) visitElements(b *string, p []byte, in keyRange, depth int) {
 	n, leaf := w.parseHeader(p, in)
 	// end is the offset at which the previous element's data ends, and last is that element's key.
 	end, last := pageHeaderSize+n*elementSize, in.lo
@@ -217,7 +218,7 @@ func (w *walker) visitElements(b *string, p []byte, in keyRange, depth int) {
 		switch {
 		// A corrupt size or offset makes the element's data overlap its neighbours or leave a gap.
 		case !ok || e.start != end || more && next.start != e.end:
-			w.recordGap(part, fmt.Errorf("%w %d: element %d", errDamagedPage, nativeEndian.Uint64(p), i))
+			w.recordUnreadableRange(part, fmt.Errorf("%w %d: element %d", errDamagedPage, nativeEndian.Uint64(p), i))
 			if end = e.end; more {
 				end = next.start
 			}
@@ -225,7 +226,7 @@ func (w *walker) visitElements(b *string, p []byte, in keyRange, depth int) {
 				continue
 			}
 		case !in.isInOrder(e.key, last, i == 0): // the key is corrupt, but its value or subtree is still usable
-			w.recordGap(keyRange{in.bucket, last, last}, fmt.Errorf("%w %d: the order of keys", errDamagedPage, nativeEndian.Uint64(p)))
+			w.recordUnreadableRange(keyRange{in.bucket, last, last}, fmt.Errorf("%w %d: the order of keys", errDamagedPage, nativeEndian.Uint64(p)))
 			end = e.end
 		default:
 			end, last = e.end, e.key
@@ -241,7 +242,7 @@ func (w *walker) visitElements(b *string, p []byte, in keyRange, depth int) {
 
 // parseHeader returns the number of elements in a page and whether it is a leaf. If the header is corrupt, it infers
 // both from the elements.
-func (w *walker) parseHeader(p []byte, in keyRange) (n int, leaf bool) {
+func (w *pageWalker) parseHeader(p []byte, in keyRange) (n int, leaf bool) {
 	flags, n := nativeEndian.Uint16(p[8:]), int(nativeEndian.Uint16(p[10:]))
 	leaf = flags == leafPage
 	empty := leaf && n == 0 && (len(p) == pageHeaderSize || nativeEndian.Uint64(p[pageHeaderSize:]) == 0)
@@ -250,26 +251,26 @@ func (w *walker) parseHeader(p []byte, in keyRange) (n int, leaf bool) {
 	}
 	err := fmt.Errorf("%w %d: %d elements, flags %x", errDamagedPage, nativeEndian.Uint64(p), n, flags)
 	if n, leaf = guessElements(p); n == 0 {
-		w.recordGap(in, err)
+		w.recordUnreadableRange(in, err)
 	} else {
 		w.recordError(err)
 	}
 	return n, leaf
 }
 
-// isInOrder reports whether key k lies in the range and sorts after last. For the first key, last is the start of the
-// range, and k may equal it.
+// isInOrder reports whether key k lies in the range and sorts after the previous key. For the first key of a page, the
+// start of the range serves as the previous key, and k may equal it.
 func (g *keyRange) isInOrder(k, last []byte, first bool) bool {
 	return (string(k) > string(last) || first && string(k) == string(last)) && (g.hi == nil || string(k) < string(g.hi))
 }
 
 // visitLeafElement visits one element of a leaf page: a bucket if b is nil, and otherwise a record of bucket b.
-func (w *walker) visitLeafElement(b *string, e *element, part keyRange, page uint64, depth int) {
+func (w *pageWalker) visitLeafElement(b *string, e *element, part keyRange, page uint64, depth int) {
 	switch {
 	case b == nil:
 		w.visitBucket(string(e.key), e, depth)
 	case e.flags != 0:
-		w.recordGap(part, fmt.Errorf("%w %d: a bucket in bucket %.20q", errDamagedPage, page, *b))
+		w.recordUnreadableRange(part, fmt.Errorf("%w %d: a bucket in bucket %.20q", errDamagedPage, page, *b))
 	default:
 		w.recordCounts[*b]++
 		if w.onRecord != nil {
@@ -279,13 +280,13 @@ func (w *walker) visitLeafElement(b *string, e *element, part keyRange, page uin
 }
 
 // visitBucket visits the records of the bucket that element e of the root tree describes.
-func (w *walker) visitBucket(name string, e *element, depth int) {
+func (w *pageWalker) visitBucket(name string, e *element, depth int) {
 	if w.onlyBucket != "" && name != w.onlyBucket {
 		return
 	}
 	in := keyRange{bucket: name}
 	if e.flags != bucketLeafFlag || len(e.value) < 16 {
-		w.recordGap(in, fmt.Errorf("%w: %.20q is no bucket", errDamagedPage, name))
+		w.recordUnreadableRange(in, fmt.Errorf("%w: %.20q is no bucket", errDamagedPage, name))
 		return
 	}
 	root, sequence := nativeEndian.Uint64(e.value), nativeEndian.Uint64(e.value[8:])
@@ -295,7 +296,7 @@ func (w *walker) visitBucket(name string, e *element, depth int) {
 	if root != 0 {
 		w.visitSubtree(&name, root, in, depth+1)
 	} else if p := e.value[16:]; len(p) < pageHeaderSize || nativeEndian.Uint16(p[8:]) != leafPage {
-		w.recordGap(in, fmt.Errorf("%w: bucket %.20q", errDamagedPage, name))
+		w.recordUnreadableRange(in, fmt.Errorf("%w: bucket %.20q", errDamagedPage, name))
 	} else {
 		w.visitElements(&name, p, in, depth+1) // a small bucket stores its only page inline
 	}
@@ -354,7 +355,7 @@ func elementAt(p []byte, i int, leaf bool) (e element, ok bool) {
 }
 
 // checkFreelist verifies that no page in use is on the freelist, where bbolt would overwrite it.
-func (w *walker) checkFreelist() {
+func (w *pageWalker) checkFreelist() {
 	ids, err := w.readFreelist()
 	for _, id := range ids {
 		if err == nil && (id < 2 || id >= w.highWater || w.markVisited(id)) {
@@ -367,7 +368,7 @@ func (w *walker) checkFreelist() {
 }
 
 // readFreelist returns the IDs of the free pages.
-func (w *walker) readFreelist() ([]uint64, error) {
+func (w *pageWalker) readFreelist() ([]uint64, error) {
 	p, err := w.readPage(w.freelist, 0)
 	if err != nil {
 		return nil, err

@@ -19,7 +19,7 @@ type EventCounts [maillog.NumMTAs][maillog.NumKinds]uint64
 func (p *Pipeline) Events() EventCounts {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.events
+	return p.eventCounts
 }
 
 // Total returns the sum of all counts.
@@ -42,46 +42,47 @@ func (p *Pipeline) BlocksMade() (n uint64) {
 	return n
 }
 
-// Lookup returns the score of the source that contains a.
+// LookupScore returns the score of the source that contains the address.
 func (p *Pipeline) Lookup(a netip.Addr, now time.Time) (score.SourceStatus, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.scorer.Lookup(a, now)
 }
 
-// SampleLines returns recent log lines with offences of the source that contains a.
+// SampleLines returns recent log lines with offences by the source that contains the address.
 func (p *Pipeline) SampleLines(a netip.Addr) []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.samples.Get(p.o.Config.SourceOf(a))
+	return p.sampleLines.Get(p.opts.Config.SourceOf(a))
 }
 
-// InstallTime returns the time at which the scorer's history starts, or the zero time if that is unknown.
+// InstallTime returns the time at which the agent started to keep scores, or the zero time if that is unknown.
 func (p *Pipeline) InstallTime() time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.scorer.InstallTime()
 }
 
-// HasAcceptedMail reports whether the scorer has seen accepted mail from a.
+// HasAcceptedMail reports whether the scorer has seen accepted mail from the address.
 func (p *Pipeline) HasAcceptedMail(a netip.Addr) bool {
 	acc, ok := p.Lookup(a, time.Now())
 	return ok && acc.Evidence.Accepted > 0
 }
 
-// HasHistory reports whether a is a known sender, or has had mail accepted or a login succeed.
+// HasLegitimateHistory reports whether the address belongs to a known sender, or has had mail accepted or logged in
+// successfully.
 func (p *Pipeline) HasHistory(a netip.Addr) bool {
 	now := time.Now()
-	if p.o.Known.Lookup(a, p.o.Table.TrustedNow(now)).Known() {
+	if p.opts.Known.Lookup(a, p.opts.Table.TrustedNow(now)).Known() {
 		return true
 	}
 	acc, ok := p.Lookup(a, now)
 	return ok && (acc.Evidence.Accepted > 0 || acc.Evidence.Logins > 0)
 }
 
-// Allowlisted reports whether a can never be blocked, so that a DNSBL query for it would be useless.
+// Allowlisted reports whether the address can never be blocked, so that a DNSBL query for it would be useless.
 func (p *Pipeline) Allowlisted(a netip.Addr) bool {
-	switch p.o.Table.Decide(p.o.Config.SourceOf(a), time.Now()).Rule {
+	switch p.opts.Table.Decide(p.opts.Config.SourceOf(a), time.Now()).Rule {
 	case block.RuleNever, block.RuleConfig, block.RuleManualAllow:
 		return true
 	}
@@ -109,7 +110,7 @@ func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 		warnings["format "+name] = "the format " + name + ": most lines begin like one of its patterns and do not fit: the program may have another version (`mxshieldctl manual formats`)"
 	}
 	s.Events, s.EventsByMTA, s.Made = map[string]uint64{}, map[string]map[string]uint64{}, map[string]uint64{}
-	for m, kinds := range p.events {
+	for m, kinds := range p.eventCounts {
 		by := map[string]uint64{}
 		for k, n := range kinds {
 			if n > 0 {
@@ -129,11 +130,12 @@ func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 	s.Sources, s.KnownSenders = p.scorer.Len(), p.scorer.SenderCount()
 }
 
-// MayBeKnown reports whether mail from a may have been accepted before, by this host or by another node.
+// MayBeKnownSender reports whether mail from the address may have been accepted before, by this host or by another
+// node.
 func (p *Pipeline) MayBeKnown(a netip.Addr) bool {
-	if p.o.Config.Cluster != nil || p.HasAcceptedMail(a) || p.o.Known.Lookup(a, p.o.Table.TrustedNow(time.Now())).Known() {
+	if p.opts.Config.Cluster != nil || p.HasAcceptedMail(a) || p.opts.Known.Lookup(a, p.opts.Table.TrustedNow(time.Now())).Known() {
 		return true
 	}
-	e := p.StoredEvidence(p.o.Config.SourceOf(a))
+	e := p.StoredEvidence(p.opts.Config.SourceOf(a))
 	return e != nil && e.Accepted > 0
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file decides which lines are about the sender.
+// This file decides which log lines match the sender that is searched for.
 
-// addressNeedle returns the text with which all addresses in p start when they are logged.
+// addressNeedle returns the substring to search logs for: the text with which all addresses in p start.
 func addressNeedle(p netip.Prefix) []byte {
 	text := p.Addr().String()
 	if p.IsSingleIP() {
@@ -47,17 +47,17 @@ func (s *search) isQueriedClient(a netip.Addr) bool {
 	return slices.ContainsFunc(s.query.Clients, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// matchesSender reports whether an event matches the query, and whether it matches only another address in the
-// mailbox's domain.
-func (s *search) matchesSender(line []byte, e *maillog.Event) (yes, others bool) {
+// matchesSender reports whether an event matches the query. otherMailbox is true if the sender address is not
+// Query.Mailbox but another one in the same domain.
+func (s *search) matchesSender(line []byte, e *maillog.Event) (matches, otherMailbox bool) {
 	if s.isQueriedClient(e.Source) {
 		return true, false
 	}
 	sender := strings.ToLower(string(envelopeSender(line)))
 	domain := sender[strings.LastIndexByte(sender, '@')+1:]
 	front, ok := strings.CutSuffix(domain, s.query.Domain)
-	yes = ok && s.query.Domain != "" && len(domain) < len(sender) && (front == "" || strings.HasSuffix(front, "."))
-	return yes, s.query.Mailbox != "" && sender != s.query.Mailbox
+	matches = ok && s.query.Domain != "" && len(domain) < len(sender) && (front == "" || strings.HasSuffix(front, "."))
+	return matches, s.query.Mailbox != "" && sender != s.query.Mailbox
 }
 
 // envelopeSender returns the MAIL FROM address in a line: "from=<S>" for Postfix, Sendmail and OpenSMTPD, and "F=<S>"

@@ -23,8 +23,8 @@ import (
 
 const (
 	ptrLookupTimeout  = time.Second
-	MaxPending        = 256    // verdicts that can wait at once; further ones proceed immediately
-	maxRetrySources   = 10_000 // blocked sources whose PTR lookup awaits a retry
+	MaxPending        = 256    // number of verdicts that can wait for a PTR lookup; further ones do not wait
+	maxRetrySources   = 10_000 // maximum number of blocked sources whose PTR lookup awaits a retry
 	retryPollInterval = 2 * time.Second
 	maxRetriesPerTick = 16
 )
@@ -39,27 +39,27 @@ type PendingVerdict struct {
 	Source  netip.Addr    `json:"source"`
 }
 
-// A lookupQueue holds the verdicts that wait for a PTR lookup, and the blocked sources whose lookup must be retried.
-// The pipeline's lock guards the fields after requests, because a verdict must be removed in the same state file
-// transaction that stores its block.
-type lookupQueue struct {
-	p        *Pipeline
-	names    *allowlist.Names
-	resolver *resolve.Resolver // if nil, verdicts never wait
-	log      *slog.Logger
-	requests chan PendingVerdict
+// A ptrLookupQueue holds the verdicts that wait for a PTR lookup, and the blocked sources whose lookup must be retried.
+// Pipeline.mu guards verdicts, dirty and retries, because a verdict must be removed in the same state file transaction
+// that stores its block.
+type ptrLookupQueue struct {
+	pipeline     *Pipeline
+	dnsAllowlist *allowlist.Names
+	resolver     *resolve.Resolver // if nil, verdicts never wait
+	log          *slog.Logger
+	requests     chan PendingVerdict
 
 	verdicts map[netip.Prefix]PendingVerdict // waiting verdicts, by the prefix to block
 	dirty    bool                            // verdicts has unsaved changes
 	retries  map[netip.Addr]retryState       // blocked sources whose PTR lookup must be retried
 }
 
-func newLookupQueue(p *Pipeline) *lookupQueue {
-	q := &lookupQueue{
-		p: p, names: p.o.Names, resolver: p.o.Resolver, log: p.o.Log,
+func newPTRLookupQueue(p *Pipeline) *ptrLookupQueue {
+	q := &ptrLookupQueue{
+		pipeline: p, dnsAllowlist: p.opts.Names, resolver: p.opts.Resolver, log: p.opts.Log,
 		requests: make(chan PendingVerdict, MaxPending), verdicts: map[netip.Prefix]PendingVerdict{}, retries: map[netip.Addr]retryState{},
 	}
-	p.o.State.Register(PendingKey, q.saveLocked)
+	p.opts.State.Register(PendingKey, q.saveLocked)
 	return q
 }
 
@@ -71,23 +71,24 @@ type retryState struct {
 const PendingKey = "held"
 
 // learnNames passes the PTR names from a lookup to the DNS-based allowlist.
-func (q *lookupQueue) learnNames(f *dnslist.Finding) {
-	if rule, isNew := q.names.Learn(f.Source, &resolve.Names{State: f.RDNS, Verified: f.Names}); isNew {
+func (q *ptrLookupQueue) learnNames(f *dnslist.Finding) {
+	if rule, isNew := q.dnsAllowlist.Learn(f.Source, &resolve.Names{State: f.RDNS, Verified: f.Names}); isNew {
 		q.log.Debug("a source belongs to an allowed domain", "source", f.Source, "rule", rule)
 	}
 }
 
-// enqueueLocked reports whether a verdict must wait, which is the case if the allowlist needs the PTR names of its
-// source and they are not yet known. resolveVerdict later resumes the verdict.
-func (q *lookupQueue) enqueueLocked(v *score.Verdict, source netip.Addr) bool {
-	if !q.names.NeedsReverseDNS() || q.resolver == nil {
+// enqueueLocked queues a verdict for a PTR lookup if the allowlist needs the names of its source and they are not yet
+// known. It reports whether the verdict must wait; resolveVerdict later resumes it.
+func (q *ptrLookupQueue) enqueueLocked(v *score.Verdict, source netip.Addr) bool {
+	if !q.dnsAllowlist.NeedsReverseDNS() || q.resolver == nil {
 		return false
 	}
-	if _, ok := q.names.Allowed(source); ok {
+	if _, ok := q.dnsAllowlist.Allowed(source); ok {
 		return false
 	}
-	// All addresses of a /64 are one source, and the cached names belong to the address that was seen first.
-	if f, ok := q.p.o.Lists.recentFinding(source); ok && f.Source == source {
+	// All addresses of an IPv6 /64 are one source, but the cached PTR names belong to the address seen first, so
+	// compare the address too.
+	if f, ok := q.pipeline.opts.Lists.recentFinding(source); ok && f.Source == source {
 		switch f.RDNS {
 		case resolve.StateVerified, resolve.StateNone, resolve.StateMismatch:
 			q.learnNames(&f) // the allowlist may not have received this result yet
@@ -111,7 +112,7 @@ func (q *lookupQueue) enqueueLocked(v *score.Verdict, source netip.Addr) bool {
 }
 
 // saveLocked encodes the waiting verdicts for the state file. It returns false if they have not changed.
-func (q *lookupQueue) saveLocked() ([]byte, bool) {
+func (q *ptrLookupQueue) saveLocked() ([]byte, bool) {
 	if !q.dirty {
 		return nil, false
 	}
@@ -128,28 +129,28 @@ func (q *lookupQueue) saveLocked() ([]byte, bool) {
 }
 
 // resume evaluates the verdicts that were waiting when the previous agent process was killed.
-func (q *lookupQueue) resume() {
+func (q *ptrLookupQueue) resume() {
 	var list []PendingVerdict
-	saved := q.p.o.State.TakeSaved(PendingKey)
+	saved := q.pipeline.opts.State.TakeSaved(PendingKey)
 	if len(saved) > 0 {
 		if err := json.Unmarshal(saved, &list); err != nil {
 			q.log.Warn("verdicts that waited for a name cannot be read from the state file; the sources are watched on", "error", err)
 		}
 	}
 	now := time.Now()
-	q.p.mu.Lock()
-	defer q.p.mu.Unlock()
+	q.pipeline.mu.Lock()
+	defer q.pipeline.mu.Unlock()
 	for i := range list[:min(len(list), MaxPending)] {
 		h := &list[i]
 		if h.Source.IsValid() && h.Verdict.Prefix.IsValid() && h.Verdict.Source.IsValid() && h.Verdict.Cause != block.Manual && h.Verdict.Until.After(now) {
-			q.p.EvaluateLocked(&h.Verdict, h.Source, now)
+			q.pipeline.EvaluateLocked(&h.Verdict, h.Source, now)
 		}
 	}
 	q.dirty = len(saved) > 0
 }
 
 // run performs the PTR lookups for waiting verdicts, and retries failed lookups for blocked sources, until ctx is done.
-func (q *lookupQueue) run(ctx context.Context) {
+func (q *ptrLookupQueue) run(ctx context.Context) {
 	var all sync.WaitGroup
 	ticker := time.NewTicker(retryPollInterval)
 	defer ticker.Stop()
@@ -179,25 +180,25 @@ func (q *lookupQueue) run(ctx context.Context) {
 }
 
 // resolveVerdict looks up the PTR names of a source with a short timeout, and then resumes its verdict.
-func (q *lookupQueue) resolveVerdict(ctx context.Context, h PendingVerdict) {
+func (q *ptrLookupQueue) resolveVerdict(ctx context.Context, h PendingVerdict) {
 	lookupCtx, cancel := context.WithTimeout(ctx, ptrLookupTimeout)
 	names := q.resolver.FCrDNS(lookupCtx, h.Source)
 	cancel()
-	q.names.Learn(h.Source, &names)
+	q.dnsAllowlist.Learn(h.Source, &names)
 	now := time.Now()
-	q.p.mu.Lock()
-	defer q.p.mu.Unlock()
+	q.pipeline.mu.Lock()
+	defer q.pipeline.mu.Unlock()
 	delete(q.verdicts, h.Verdict.Prefix)
 	q.dirty = true
 	c := policy.Case{Verdict: &h.Verdict, Source: h.Source, Now: now}
-	q.p.recordOutcomeLocked(&c, q.p.policy.Resume(&c, policy.GateReverseDNS))
+	q.pipeline.recordOutcomeLocked(&c, q.pipeline.policy.Resume(&c, policy.GateReverseDNS))
 	if names.State == resolve.StateTemporary {
 		q.scheduleRetryLocked(h.Source, 0, now)
 	}
 }
 
 // scheduleRetryLocked schedules another PTR lookup for a source, unless its retries are used up or the queue is full.
-func (q *lookupQueue) scheduleRetryLocked(a netip.Addr, tries int, now time.Time) {
+func (q *ptrLookupQueue) scheduleRetryLocked(a netip.Addr, tries int, now time.Time) {
 	if _, known := q.retries[a]; tries >= len(retryDelays) || !known && len(q.retries) >= maxRetrySources {
 		delete(q.retries, a)
 		return
@@ -206,9 +207,9 @@ func (q *lookupQueue) scheduleRetryLocked(a netip.Addr, tries int, now time.Time
 }
 
 // dueRetries returns up to maxRetriesPerTick sources whose PTR lookup is due to be retried.
-func (q *lookupQueue) dueRetries(now time.Time) (list []netip.Addr) {
-	q.p.mu.Lock()
-	defer q.p.mu.Unlock()
+func (q *ptrLookupQueue) dueRetries(now time.Time) (list []netip.Addr) {
+	q.pipeline.mu.Lock()
+	defer q.pipeline.mu.Unlock()
 	for a, u := range q.retries {
 		if len(list) == maxRetriesPerTick {
 			break
@@ -216,7 +217,7 @@ func (q *lookupQueue) dueRetries(now time.Time) (list []netip.Addr) {
 		if now.Before(u.nextAttempt) && u.nextAttempt.Sub(now) <= retryDelays[len(retryDelays)-1] {
 			continue
 		}
-		if !q.p.o.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now).Drop {
+		if !q.pipeline.opts.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now).Drop {
 			delete(q.retries, a)
 			continue
 		}
@@ -226,15 +227,15 @@ func (q *lookupQueue) dueRetries(now time.Time) (list []netip.Addr) {
 	return list
 }
 
-func (q *lookupQueue) retryLookup(ctx context.Context, a netip.Addr) {
+func (q *ptrLookupQueue) retryLookup(ctx context.Context, a netip.Addr) {
 	lookupCtx, cancel := context.WithTimeout(ctx, 2*ptrLookupTimeout)
 	names := q.resolver.FCrDNS(lookupCtx, a)
 	cancel()
-	rule, isNew := q.names.Learn(a, &names)
+	rule, isNew := q.dnsAllowlist.Learn(a, &names)
 	now := time.Now()
-	was := q.p.o.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now)
-	q.p.mu.Lock()
-	defer q.p.mu.Unlock()
+	was := q.pipeline.opts.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now)
+	q.pipeline.mu.Lock()
+	defer q.pipeline.mu.Unlock()
 	if names.State == resolve.StateTemporary {
 		q.scheduleRetryLocked(a, q.retries[a].attempts+1, now)
 		return
@@ -245,19 +246,19 @@ func (q *lookupQueue) retryLookup(ctx context.Context, a netip.Addr) {
 	}
 }
 
-// maxRecheckedBlocks is the number of blocked sources, newest first, that are looked up when an operator adds a domain
-// to the allowlist. These lookups take two minutes.
+// maxRecheckedBlocks is the number of blocked sources, newest first, whose PTR names are looked up when an operator
+// adds a domain to the allowlist. That many lookups take two minutes.
 const maxRecheckedBlocks = 1000
 
 // lookUpBlocked schedules PTR lookups for blocked sources, because an operator may have allowlisted a domain in order
 // to unblock one of them.
-func (q *lookupQueue) lookUpBlocked(now time.Time) {
-	if !q.names.NeedsReverseDNS() {
+func (q *ptrLookupQueue) lookUpBlocked(now time.Time) {
+	if !q.dnsAllowlist.NeedsReverseDNS() {
 		return
 	}
-	blocks, _ := q.p.o.Table.List(block.Query{Limit: maxRecheckedBlocks}, now)
-	q.p.mu.Lock()
-	defer q.p.mu.Unlock()
+	blocks, _ := q.pipeline.opts.Table.List(block.Query{Limit: maxRecheckedBlocks}, now)
+	q.pipeline.mu.Lock()
+	defer q.pipeline.mu.Unlock()
 	for i := range blocks {
 		a := blocks[i].Prefix.Addr()
 		if _, known := q.retries[a]; blocks[i].Prefix.IsSingleIP() && blocks[i].Automatic() && (known || len(q.retries) < maxRetrySources) {
@@ -267,14 +268,14 @@ func (q *lookupQueue) lookUpBlocked(now time.Time) {
 }
 
 // RunLookups performs the reverse DNS lookups for pending verdicts and blocked sources until ctx is done.
-func (p *Pipeline) RunLookups(ctx context.Context) { p.pending.run(ctx) }
+func (p *Pipeline) RunLookups(ctx context.Context) { p.ptrLookups.run(ctx) }
 
-// LookUpBlocked schedules reverse DNS lookups for the newest blocks, after a domain was added to the allowlist.
-func (p *Pipeline) LookUpBlocked(now time.Time) { p.pending.lookUpBlocked(now) }
+// LookUpBlockedPTRs schedules reverse DNS lookups for the newest blocks, after a domain was added to the allowlist.
+func (p *Pipeline) LookUpBlocked(now time.Time) { p.ptrLookups.lookUpBlocked(now) }
 
-// LookUpLater schedules another reverse DNS lookup for a blocked source whose first one failed.
+// RetryPTRLookup schedules another reverse DNS lookup for a blocked source whose first one failed.
 func (p *Pipeline) LookUpLater(a netip.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.pending.scheduleRetryLocked(a, 0, time.Now())
+	p.ptrLookups.scheduleRetryLocked(a, 0, time.Now())
 }

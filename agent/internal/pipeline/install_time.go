@@ -9,8 +9,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// NewInstallation returns the limits that apply to blocks on a host installed at the given time. It returns nil if the
-// initial period has ended, or if installed is zero because the time is unknown.
+// NewInstallLimits returns the maximum block duration that applies during the first days after installation, and when
+// it stops applying. It returns nil if that period has ended, or if the installation time is zero (unknown).
 func NewInstallation(installed, now time.Time) *control.NewInstallation {
 	until := installed.Add(score.NewInstallPeriod)
 	if installed.IsZero() || !now.Before(until) {
@@ -19,8 +19,8 @@ func NewInstallation(installed, now time.Time) *control.NewInstallation {
 	return &control.NewInstallation{ForSeconds: score.NewInstallBlockDuration.Seconds(), Until: until.UTC().Truncate(time.Second)}
 }
 
-// InstallTime reads from a state file the time at which the agent's history starts. It returns the zero time if the
-// file does not record it.
+// InstallTime reads from a state file the time at which the agent started to keep scores. It returns the zero time if
+// the file does not record it.
 func InstallTime(path string) (time.Time, error) {
 	r, err := store.OpenReader(path)
 	if err != nil {

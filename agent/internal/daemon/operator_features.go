@@ -10,28 +10,30 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 )
 
-// operatorFeatures holds the entry points that the daemon needs from the packages under ops/.
+// operatorFeatures holds the daemon's entry points into the packages under ops/, which implement the control API,
+// reports, notifications and other features that blocking does not depend on.
 type operatorFeatures struct {
 	commands    func(stdout, terminal io.Writer, onUsage cli.OnUsageErrorFunc) []*cli.Command
 	rewriteArgs func(args []string) []string
-	addresses   func(*config.Config) []net.Addr // addresses of the listeners to inherit from the previous agent
-	open        func(*wiring.Core) (features, error)
+	listenAddrs func(*config.Config) []net.Addr // addresses of the listeners to inherit from the previous agent
+	open        func(*wiring.Core) (runningFeatures, error)
 }
 
-// features is the interface to the operator features of a running agent; see wiring.Ops.
-type features interface {
+// runningFeatures controls the operator features (control API, reports and so on) of a running agent; see wiring.Ops.
+type runningFeatures interface {
 	Resume()
 	Tasks(admin net.Listener) []wiring.Task
 	Reload(*config.Config)
 	Flush()
 }
 
-// operations is a no-op implementation until the init function in ops.go replaces it.
+// operations holds the entry points of the operator features. They do nothing until the init function in ops.go
+// replaces them.
 var operations = operatorFeatures{
 	commands:    func(io.Writer, io.Writer, cli.OnUsageErrorFunc) []*cli.Command { return nil },
 	rewriteArgs: func(args []string) []string { return args },
-	addresses:   func(*config.Config) []net.Addr { return nil },
-	open:        func(*wiring.Core) (features, error) { return noFeatures{}, nil },
+	listenAddrs: func(*config.Config) []net.Addr { return nil },
+	open:        func(*wiring.Core) (runningFeatures, error) { return noFeatures{}, nil },
 }
 
 type noFeatures struct{}

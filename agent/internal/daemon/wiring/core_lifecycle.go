@@ -41,12 +41,12 @@ func (c *Core) Attach() error {
 }
 
 // Tasks returns the goroutines of the core. They are not supervised: a panic ends the process, and systemd starts a new
-// one. The watchdog sends on probe to check that lines are being read.
+// one. The watchdog sends on the probe channel to check that the log reading loop is alive.
 func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 	lines := make(chan tail.Batch, 4)
 	for _, in := range c.Inputs.All {
 		tasks = append(tasks, Task{in.ID(), func(ctx context.Context) error {
-			return in.Run(ctx, c.loaded.Checkpoints[in.ID()], lines)
+			return in.Run(ctx, c.loadedState.Checkpoints[in.ID()], lines)
 		}})
 	}
 	if c.opts.Shield != nil {
@@ -60,14 +60,14 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 	}
 	return append(tasks,
 		NewTask("pipeline", func(ctx context.Context) {
-			c.callHook(c.hooks.readRotatedLogs != nil, func() { c.Pipeline.Backfill(ctx, c.hooks.readRotatedLogs) })
-			close(c.backfilled)
+			c.callOps(c.callbacks.readRotatedLogs != nil, func() { c.Pipeline.Backfill(ctx, c.callbacks.readRotatedLogs) })
+			close(c.backfillDone)
 			c.Pipeline.Run(ctx, lines, probe)
 		}),
 		NewTask("reverse lookups", c.Pipeline.RunLookups),
 		NewTask("state file", c.State.Run),
 		Task{"DNSBL queries", func(ctx context.Context) error { defer c.opts.Resolver.Close(); return c.Lists.Run(ctx) }},
-		Task{"cluster membership", func(ctx context.Context) error { return c.Cluster.RunMembership(ctx, c.hooks.respondToPeer) }},
+		Task{"cluster membership", func(ctx context.Context) error { return c.Cluster.RunMembership(ctx, c.callbacks.respondToPeer) }},
 		NewTask("replication", c.Cluster.RunReplication),
 		NewTask("cluster verdicts", c.Cluster.RunDelayedVerdicts),
 		NewTask("allowlist by name", c.Names.Run),

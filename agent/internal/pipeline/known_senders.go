@@ -6,8 +6,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// observeKnownLocked passes an event to the tracker of known senders. The scorer must have observed the event first.
-func (p *Pipeline) observeKnownLocked(e *maillog.Event, now time.Time) {
+// trackKnownSenderLocked passes an event to the tracker of known senders. The scorer must have observed the event
+// first.
+func (p *Pipeline) trackKnownSenderLocked(e *maillog.Event, now time.Time) {
 	switch e.Kind {
 	case maillog.Delivered, maillog.AuthSuccess:
 		if !p.scorer.WasFirstOfDay() {
@@ -18,5 +19,5 @@ func (p *Pipeline) observeKnownLocked(e *maillog.Event, now time.Time) {
 			return
 		}
 	}
-	p.o.Known.Observe(e, p.o.Table.TrustedNow(now))
+	p.opts.Known.Observe(e, p.opts.Table.TrustedNow(now))
 }

@@ -14,10 +14,10 @@ import (
 // This file applies the block entries and scores that peers replicate to this node, and answers their queries about
 // local scores.
 
-// SharedSourceRules returns never-block rules for the sources on which many users or much of this node's mail depend,
-// so that blocks from peers do not affect them.
+// SharedSourceRules returns never-block rules for sources that many local users share or that send much of this node's
+// mail, so that blocks from peers do not affect them.
 func (p *Pipeline) SharedSourceRules() (list []block.Never) {
-	if p.o.Config.Cluster == nil {
+	if p.opts.Config.Cluster == nil {
 		return nil
 	}
 	p.mu.Lock()
@@ -32,12 +32,12 @@ func (p *Pipeline) SharedSourceRules() (list []block.Never) {
 	return list
 }
 
-// minMuchMail is the number of accepted messages from which a source is rated replica.MuchMail, because that many
-// cannot be a coincidence. The message count halves every week.
-const minMuchMail = 20
+// highMailVolumeMin is the number of accepted messages at which a source is rated replica.MuchMail, because that many
+// cannot be a coincidence. A source's message count halves every week.
+const highMailVolumeMin = 20
 
-// AcceptedMail rates how much mail this node has recently accepted from a source. A source with local offences is rated
-// NoMail.
+// AcceptedMailVolume rates how much mail this node has recently accepted from a source. A source whose score is at
+// least a quarter of the block threshold is rated NoMail.
 func (p *Pipeline) AcceptedMail(prefix netip.Prefix) replica.MailVolume {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -45,7 +45,7 @@ func (p *Pipeline) AcceptedMail(prefix netip.Prefix) replica.MailVolume {
 	switch {
 	case !ok || a.Evidence.Accepted == 0 || a.Evidence.Score >= a.Evidence.Threshold/4:
 		return replica.NoMail
-	case a.Evidence.Accepted >= minMuchMail:
+	case a.Evidence.Accepted >= highMailVolumeMin:
 		return replica.MuchMail
 	}
 	return replica.SomeMail
@@ -62,11 +62,11 @@ func (p *Pipeline) SenderCount() int {
 // trail and the scores, and has open connections closed.
 func (p *Pipeline) OnRemoteEntries(list []block.Entry) {
 	now := time.Now()
-	suspended := p.o.Table.Suspended()
+	suspended := p.opts.Table.Suspended()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if s := now.Unix(); s != p.remoteSecond {
-		p.remoteSecond, p.remoteCount = s, 0
+	if s := now.Unix(); s != p.peerChangeSecond {
+		p.peerChangeSecond, p.peerChangeCount = s, 0
 	}
 	for i := range list {
 		e := &list[i]
@@ -75,52 +75,53 @@ func (p *Pipeline) OnRemoteEntries(list []block.Entry) {
 		}
 		switch e.Kind {
 		case block.Block:
-			if e.List != 0 && !p.o.Table.RejectsByList(e.List) {
+			if e.List != 0 && !p.opts.Table.RejectsByList(e.List) {
 				continue // the local MTA does not use this DNSBL, so the block does not apply
 			}
-			if p.notifyRemoteLocked(e) {
-				p.o.RulesChanged()
+			if p.notifyPeerEntryLocked(e) {
+				p.opts.RulesChanged()
 				continue
 			}
-			p.o.Ports.CloseSessions(e.Prefix)
-			p.o.Probation.Enroll(e, now)
-			p.o.Registry.CountUse(e.Prefix, now)
+			p.opts.Ports.CloseSessions(e.Prefix)
+			p.opts.Probation.Enroll(e, now)
+			p.opts.Registry.CountUse(e.Prefix, now)
 		case block.Clear:
 			// Old evidence must not cause a new block of a source that was unblocked.
 			switch {
 			case e.IsDelisting():
 				p.scorer.Halve(e.Prefix, now)
 				if e.SelfService() {
-					p.notifyRemoteLocked(e)
+					p.notifyPeerEntryLocked(e)
 				}
-			case p.o.Table.ClearedAt(e.Prefix) >= e.Stamp:
-				p.scheduleResetLocked(e.Prefix)
+			case p.opts.Table.ClearedAt(e.Prefix) >= e.Stamp:
+				p.scheduleScoreResetLocked(e.Prefix)
 			}
 		case block.OriginClear:
-			if e.Target == p.o.Node { // reset immediately, or the next offence would block with the old evidence
-				p.resetAllLocked()
+			if e.Target == p.opts.Node { // reset the scores now, or the next offence would block again with the old evidence
+				p.resetAllScoresLocked()
 			}
 		}
 		if e.Automatic() {
 			continue
 		}
-		if p.remoteCount++; p.remoteCount <= cluster.MaxRemoteAudits {
-			p.o.State.Audit(remoteAuditRecord(e, now))
+		if p.peerChangeCount++; p.peerChangeCount <= cluster.MaxRemoteAudits {
+			p.opts.State.Audit(remoteAuditRecord(e, now))
 		}
-		if p.remoteCount <= cluster.MaxRemoteLogLines {
-			p.o.Log.Info("by another node", "node", e.Origin, "action", auditAction(e), "prefix", e.Prefix, "target", e.Target)
+		if p.peerChangeCount <= cluster.MaxRemoteLogLines {
+			p.opts.Log.Info("by another node", "node", e.Origin, "action", auditAction(e), "prefix", e.Prefix, "target", e.Target)
 		}
 	}
 }
 
 var allIPv4, allIPv6 = netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")
 
-// maxPendingResets is the number of prefixes that can wait for FlushResets.
+// maxPendingResets is the number of unblocked prefixes that can wait for FlushScoreResets. Beyond it, all scores are
+// reset.
 const maxPendingResets = 10_000
 
-func (p *Pipeline) scheduleResetLocked(prefix netip.Prefix) {
-	if q := p.o.Config.SourceOf(prefix.Addr()); prefix.Bits() >= q.Bits() {
-		p.resetLocked([]netip.Prefix{prefix})
+func (p *Pipeline) scheduleScoreResetLocked(prefix netip.Prefix) {
+	if q := p.opts.Config.SourceOf(prefix.Addr()); prefix.Bits() >= q.Bits() {
+		p.resetScoresLocked([]netip.Prefix{prefix})
 	} else if len(p.pendingResets) < maxPendingResets {
 		p.pendingResets = append(p.pendingResets, prefix)
 	} else {
@@ -128,12 +129,12 @@ func (p *Pipeline) scheduleResetLocked(prefix netip.Prefix) {
 	}
 }
 
-// FlushResets resets the scores in all wide prefixes that peers have unblocked, in a single scan of the score table.
+// FlushScoreResets resets the scores in all networks that peers have unblocked, in a single scan of the score table.
 func (p *Pipeline) FlushResets() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.pendingResets) > 0 {
-		p.resetLocked(p.pendingResets)
+		p.resetScoresLocked(p.pendingResets)
 		p.pendingResets = nil
 	}
 }
@@ -164,36 +165,36 @@ func remoteAuditRecord(e *block.Entry, now time.Time) store.Audit {
 	return a
 }
 
-// applyRemoteLocked evaluates a source using the scores that peers have reported for it.
-func (p *Pipeline) applyRemoteLocked(prefix netip.Prefix, now time.Time) {
-	bad, good := p.o.Cluster.RemoteEvidence(prefix)
+// applyPeerScoresLocked evaluates a source using the scores that peers have reported for it.
+func (p *Pipeline) applyPeerScoresLocked(prefix netip.Prefix, now time.Time) {
+	bad, good := p.opts.Cluster.RemoteEvidence(prefix)
 	if v, ok := p.scorer.SetPeerScore(prefix.Addr(), bad, good, now); ok {
 		p.EvaluateLocked(&v, prefix.Addr(), now)
 	}
 	p.logNoticesLocked()
 }
 
-// ApplyRemote evaluates a source again, because other nodes have sent their scores for it.
+// ApplyPeerScores evaluates a source again, because other nodes have sent their scores for it.
 func (p *Pipeline) ApplyRemote(source netip.Prefix) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.applyRemoteLocked(source, time.Now())
+	p.applyPeerScoresLocked(source, time.Now())
 }
 
-// ResetAll resets the scores of all sources.
+// ResetAllScores resets the scores of all sources.
 func (p *Pipeline) ResetAll() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.resetAllLocked()
+	p.resetAllScoresLocked()
 }
 
-func (p *Pipeline) resetAllLocked() {
-	p.resetLocked([]netip.Prefix{allIPv4, allIPv6})
+func (p *Pipeline) resetAllScoresLocked() {
+	p.resetScoresLocked([]netip.Prefix{allIPv4, allIPv6})
 	p.pendingResets = nil
 }
 
-// notifyRemoteLocked passes an entry of another node to the observers, and reports whether one exempts its source.
-func (p *Pipeline) notifyRemoteLocked(e *block.Entry) (exempt bool) {
+// notifyPeerEntryLocked passes an entry of another node to the observers, and reports whether one exempts its source.
+func (p *Pipeline) notifyPeerEntryLocked(e *block.Entry) (exempt bool) {
 	p.notifyLocked(func(o Observer) { exempt = o.OnRemote(e) || exempt })
 	return exempt
 }

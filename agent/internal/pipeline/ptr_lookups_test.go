@@ -120,7 +120,8 @@ func TestVerdictDoesNotWaitForUnreachableResolver(t *testing.T) {
 	}
 }
 
-// TestPendingVerdictsAreLimited checks that many verdicts can wait concurrently, but no more than MaxPending.
+// TestPendingVerdictsAreLimited checks that many verdicts can wait concurrently, but no more than
+// MaxPendingVerdicts.
 func TestPendingVerdictsAreLimited(t *testing.T) {
 	t.Parallel()
 	n, r, _ := resolvetest.Serve(t)
