@@ -234,11 +234,11 @@ func TestDNSEntriesResolveAndWarnOnFailure(t *testing.T) {
 	f := newFixture(t, `example.org. TXT "v=spf1 ip4:45.9.60.0/24 -all"`)
 	n := f.newNames(f.newRegistry(), "spf:example.org", "spf:missing.example")
 	tasktest.Start(t, n.Run)
-	tasktest.Await(t, "both lookups", func() bool { return len(n.Rules()) > 0 && n.warning() != "" })
+	tasktest.Await(t, "both lookups", func() bool { return len(n.Rules()) > 0 && n.unresolvedWarning() != "" })
 	if got := formatRules(n.Rules()); got != "45.9.60.0/24 spf:example.org" {
 		t.Errorf("rules: %s", got)
 	}
-	if w := n.warning(); !strings.Contains(w, "spf:missing.example") {
+	if w := n.unresolvedWarning(); !strings.Contains(w, "spf:missing.example") {
 		t.Errorf("warning %q does not name the rule that failed", w)
 	}
 }
@@ -263,7 +263,7 @@ func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 	if r.Prune(n, later); len(n.List()) != 0 || r.Len() != 1 {
 		t.Errorf("after expiry: %+v, %d metadata records; want no rule and one record", n.List(), r.Len())
 	}
-	r.Prune(n, later.Add(expiredNameRetention))
+	r.Prune(n, later.Add(expiredEntryRetention))
 	r.Save(now, true)
 
 	f.restart()

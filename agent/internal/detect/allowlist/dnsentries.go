@@ -19,29 +19,29 @@ import (
 // This file manages DNS-based allowlist entries (spf:, domain: and host:). Package dnsallow resolves them to addresses,
 // which become never-block rules in the block table.
 
-// sendersKey is the state file key of the resolved addresses.
-const sendersKey = "senders"
+// resolvedAddrsStateKey is the state file key of the resolved addresses.
+const resolvedAddrsStateKey = "senders"
 
-// Names manages the DNS-based allowlist entries (spf:, domain: and host:) and their resolved addresses.
+// DNSEntries manages the DNS-based allowlist entries (spf:, domain: and host:) and their resolved addresses.
 type Names struct {
 	set      *dnsallow.Set
 	registry *Registry
 
-	mu         sync.Mutex        // guards the fields below; held while set is updated
-	configured []dnsallow.Sender // entries from the config, and the built-in ones
-	active     []dnsallow.Sender // entries last passed to set: those in config plus the manual ones
+	mu                sync.Mutex        // guards the fields below; held while the entries in n.set are replaced
+	configuredEntries []dnsallow.Sender // entries from the config, and the built-in ones
+	activeEntries     []dnsallow.Sender // entries currently being resolved: the configured ones plus the manual ones
 }
 
-// NewNames returns a Names that starts with the addresses saved in the state file. It calls changed whenever the
-// resolved addresses change.
+// NewDNSEntries returns a DNSEntries that starts with the addresses saved in the state file. It calls changed whenever
+// the resolved addresses change.
 func NewNames(config []dnsallow.Sender, registry *Registry, r dnsallow.Resolver, k *store.Writer, changed func(), log *slog.Logger) *Names {
-	n := &Names{registry: registry, configured: config, active: slices.Concat(config, registry.ManualNames(time.Now()))}
-	n.set = dnsallow.New(dnsallow.Options{Senders: n.active, Resolver: r, Saved: k.TakeSaved(sendersKey), Log: log, OnChange: changed})
-	k.Register(sendersKey, n.set.Save)
+	n := &Names{registry: registry, configuredEntries: config, activeEntries: slices.Concat(config, registry.ManualNames(time.Now()))}
+	n.set = dnsallow.New(dnsallow.Options{Senders: n.activeEntries, Resolver: r, Saved: k.TakeSaved(resolvedAddrsStateKey), Log: log, OnChange: changed})
+	k.Register(resolvedAddrsStateKey, n.set.Save)
 	return n
 }
 
-// Stop makes sure that the final commit saves all resolved addresses and all allowlist metadata.
+// Stop makes the last write to the state file before shutdown include all resolved addresses and allowlist metadata.
 func (n *Names) Stop() {
 	n.set.ForceSave()
 	n.registry.Save(time.Now(), true)
@@ -62,9 +62,9 @@ func (n *Names) Status(to *control.Status, _ map[string]string) {
 	to.Senders = n.List()
 }
 
-// warning returns a warning about entries that failed to resolve to any address, because mail from those senders may be
-// blocked. It returns "" if there are none.
-func (n *Names) warning() string {
+// unresolvedWarning returns a warning about entries that failed to resolve to any address, because mail from those
+// senders may be blocked. It returns "" if there are none.
+func (n *Names) unresolvedWarning() string {
 	count, first := 0, ""
 	for _, s := range n.set.Status() {
 		if !s.Preset && s.Ranges == 0 && s.Error != "" {
@@ -82,15 +82,15 @@ func (n *Names) warning() string {
 	return fmt.Sprintf("%d allows by name have no effect yet; the first: %s", count, first)
 }
 
-// Allowed returns the DNS-based entry that exempts a from automatic blocks, and reports whether there is one.
+// MatchingEntry returns the DNS-based entry that exempts a from automatic blocks, and reports whether there is one.
 func (n *Names) Allowed(a netip.Addr) (rule string, ok bool) { return n.set.Covers(a) }
 
 // Sync updates the set of entries to resolve, so that it holds those from the config and the unexpired manual ones.
 func (n *Names) Sync(now time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if list := slices.Concat(n.configured, n.registry.ManualNames(now)); !slices.Equal(list, n.active) {
-		n.active = list
+	if list := slices.Concat(n.configuredEntries, n.registry.ManualNames(now)); !slices.Equal(list, n.activeEntries) {
+		n.activeEntries = list
 		n.set.SetRules(list)
 	}
 }
@@ -98,7 +98,7 @@ func (n *Names) Sync(now time.Time) {
 // Configure applies the DNS-based allowlist entries of a reloaded config.
 func (n *Names) Configure(list []dnsallow.Sender) {
 	n.mu.Lock()
-	n.configured = list
+	n.configuredEntries = list
 	n.mu.Unlock()
 	n.Sync(time.Now())
 }
@@ -128,7 +128,8 @@ func (n *Names) Refresh(ctx context.Context, rule string) { n.set.Refresh(ctx, r
 // NeedsReverseDNS reports whether any entry is matched against the PTR names of clients.
 func (n *Names) NeedsReverseDNS() bool { return n.set.NeedsReverseDNS() }
 
-// Learn records the PTR names of a. It returns the entry that they match, and reports whether the match is new.
+// ObservePTRNames records the PTR names of address a. It returns the domain: entry that they match, and reports whether
+// the match is new.
 func (n *Names) Learn(a netip.Addr, names *resolve.Names) (rule string, added bool) {
 	return n.set.ObserveNames(a, names)
 }

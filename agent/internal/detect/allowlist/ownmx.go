@@ -32,10 +32,10 @@ import (
 const (
 	ownMXRefreshInterval   = time.Hour
 	ownMXRetryInterval     = 5 * time.Minute // delay after a refresh in which a lookup failed
-	maxConcurrentMXLookups = 4               // concurrent DNS lookups
-	maxOwnMXAddrs          = 1000            // MX addresses across all domains
-	MaxMXHosts             = 10              // MX hosts per domain
-	maxAddrsPerDomain      = 16              // MX addresses per domain
+	maxConcurrentMXLookups = 4               // maximum number of concurrent DNS lookups
+	maxOwnMXAddrs          = 1000            // maximum number of MX addresses across all domains
+	MaxMXHosts             = 10              // maximum number of MX hosts per domain
+	maxAddrsPerDomain      = 16              // maximum number of MX addresses per domain
 	ownMXKey               = "own_mx"
 	ownMXRulePrefix        = "MX of "
 )
@@ -49,16 +49,16 @@ type OwnMXs struct {
 
 	refreshSignal wake.Signal // triggers a refresh after the configured domains change
 
-	mu            sync.Mutex              // guards the fields below
-	configured    []string                // domains listed in the config
-	domains       []string                // all local domains, as of the last refresh
-	addrsByDomain map[string][]netip.Addr // MX addresses by domain; replaced, never modified in place
-	hosts         []string                // MX host names, as of the last refresh
+	mu                sync.Mutex              // guards the fields below
+	configuredDomains []string                // domains listed in the config
+	domains           []string                // all local domains, as of the last refresh
+	addrsByDomain     map[string][]netip.Addr // MX addresses by domain; replaced, never modified in place
+	hosts             []string                // MX host names, as of the last refresh
 }
 
 // NewOwnMXs returns an OwnMXs that starts with the addresses saved in the state file.
 func NewOwnMXs(configured []string, r Resolver, k *store.Writer, changed func(), log *slog.Logger) *OwnMXs {
-	o := &OwnMXs{configured: configured, resolver: r, state: k, onChange: changed, log: log, refreshSignal: wake.New(), addrsByDomain: map[string][]netip.Addr{}}
+	o := &OwnMXs{configuredDomains: configured, resolver: r, state: k, onChange: changed, log: log, refreshSignal: wake.New(), addrsByDomain: map[string][]netip.Addr{}}
 	if b := k.TakeSaved(ownMXKey); len(b) > 0 {
 		if err := json.Unmarshal(b, &o.addrsByDomain); err != nil {
 			log.Warn("the MXs of our own domains cannot be read from the state file; they are asked for anew", "error", err)
@@ -100,7 +100,7 @@ func (o *OwnMXs) Run(ctx context.Context) {
 // Configure applies the domains of a reloaded config and triggers a refresh.
 func (o *OwnMXs) Configure(configured []string) {
 	o.mu.Lock()
-	o.configured = configured
+	o.configuredDomains = configured
 	o.mu.Unlock()
 	o.refreshSignal.Notify()
 }
@@ -109,7 +109,7 @@ func (o *OwnMXs) Configure(configured []string) {
 func (o *OwnMXs) ConfiguredDomains() []string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.configured
+	return o.configuredDomains
 }
 
 // Domains returns the local domains as of the last refresh.
@@ -119,7 +119,7 @@ func (o *OwnMXs) Domains() []string {
 	return o.domains
 }
 
-// Domains returns the local domains: those for which Postfix accepts mail, plus the configured ones.
+// LocalDomains returns the domains for which Postfix accepts mail, plus the configured ones.
 func Domains(ctx context.Context, configured []string) (domains, notes []string, err error) {
 	domains, notes, err = mtaconf.MailDomains(ctx, mtaconf.DiscoverOptions{})
 	if errors.Is(err, exec.ErrNotFound) {
@@ -136,7 +136,7 @@ func Domains(ctx context.Context, configured []string) (domains, notes []string,
 // Refresh looks up the MXs of all domains. It reports whether all lookups succeeded.
 func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	o.mu.Lock()
-	configured, previous := o.configured, o.addrsByDomain
+	configured, previous := o.configuredDomains, o.addrsByDomain
 	o.mu.Unlock()
 	domains, notes, err := Domains(ctx, configured)
 	if err != nil {
@@ -282,7 +282,7 @@ func (o *OwnMXs) DomainsAndAddrs() (domains []string, addrs []netip.Addr) {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	domains = slices.Concat(o.configured, o.domains)
+	domains = slices.Concat(o.configuredDomains, o.domains)
 	for name, list := range o.addrsByDomain {
 		domains, addrs = append(domains, name), append(addrs, list...)
 	}

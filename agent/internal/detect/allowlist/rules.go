@@ -27,21 +27,22 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Rules collects the never-block rules and installs them in the block table. Only the maintenance loop queries Postfix.
+// Rules collects the never-block rules and installs them in the block table. Of its callers, only the agent's
+// maintenance loop makes it query Postfix.
 type Rules struct {
-	o              Options
-	mu             sync.Mutex // guards the fields below; held during a refresh
-	allow          []config.Allow
-	mynetworks     []netip.Prefix // Postfix mynetworks
-	queriedPostfix bool           // whether mynetworks came from Postfix rather than the state file
-	baseRules      []block.Never  // the last result of BaseRules
-	nextRefresh    time.Time      // when to refresh even if no change was detected
+	opts             Options
+	mu               sync.Mutex // guards the fields below; held during a refresh
+	configuredAllows []config.Allow
+	mynetworks       []netip.Prefix // networks in Postfix's mynetworks setting
+	queriedPostfix   bool           // whether mynetworks came from Postfix rather than the state file
+	baseRules        []block.Never  // the last result of BaseRules
+	nextRefresh      time.Time      // when to refresh even if no change was detected
 }
 
 const (
 	mynetworksKey = "mynetworks"
-	// idleFactor limits the cost of polling: if nothing changes, the next refresh waits this many times as long as the
-	// last one took.
+	// idleFactor limits the cost of polling: if nothing changes, the delay until the next refresh is idleFactor times
+	// the duration of the last refresh.
 	idleFactor = 200
 )
 
@@ -53,25 +54,26 @@ type Options struct {
 	Warnings      *health.Warnings
 	Names         *Names
 	RefreshSignal wake.Signal // signaled when another component has new rules
-	// ExtraRules return the rules of other components. If two rules have the same prefix, the first one wins.
+	// ExtraRules holds functions that return the never-block rules of other components. If two rules have the same
+	// prefix, the first one wins.
 	ExtraRules []func() []block.Never
-	// Changed is called after the rules change, with this host's addresses and gateways and the addresses of the MX
-	// hosts of the local domains.
+	// OnChange is called after the rules change. own holds this host's addresses and gateways, and mxs holds the
+	// addresses of the MX hosts of the local domains.
 	Changed func(own, mxs []netip.Addr)
 }
 
 // New returns a Rules that starts with the Postfix mynetworks saved in the state file.
 func New(o Options) *Rules {
-	return &Rules{o: o, allow: o.Config.Allow, mynetworks: store.ParsePrefixes(o.State.TakeSaved(mynetworksKey))}
+	return &Rules{opts: o, configuredAllows: o.Config.Allow, mynetworks: store.ParsePrefixes(o.State.TakeSaved(mynetworksKey))}
 }
 
 // ScheduleRefresh requests an asynchronous refresh of the rules.
-func (r *Rules) ScheduleRefresh() { r.o.RefreshSignal.Notify() }
+func (r *Rules) ScheduleRefresh() { r.opts.RefreshSignal.Notify() }
 
 // Refresh collects the rules and installs them in the block table if they have changed. If postfix is true, it first
 // runs postconf to read mynetworks.
 func (r *Rules) Refresh(ctx context.Context, postfix bool) {
-	warnings := r.o.Warnings
+	warnings := r.opts.Warnings
 	if postfix {
 		r.queryPostfix(ctx)
 	}
@@ -79,27 +81,27 @@ func (r *Rules) Refresh(ctx context.Context, postfix bool) {
 	defer r.mu.Unlock()
 	start := time.Now()
 	defer func() { r.nextRefresh = time.Now().Add(idleFactor * time.Since(start)) }()
-	list, notes := BaseRules(r.o.Config, r.allow, r.mynetworks)
+	list, notes := BaseRules(r.opts.Config, r.configuredAllows, r.mynetworks)
 	r.baseRules = slices.Clone(list)
-	for _, more := range r.o.ExtraRules {
+	for _, more := range r.opts.ExtraRules {
 		list = append(list, more()...)
 	}
-	warnings.Set("senders", r.o.Names.warning(), nil)
+	warnings.Set("senders", r.opts.Names.unresolvedWarning(), nil)
 	warnings.Set("never", strings.Join(notes, "; "), nil)
-	if slices.Equal(r.o.Table.Never(), normalizeRules(list)) {
+	if slices.Equal(r.opts.Table.Never(), normalizeRules(list)) {
 		return
 	}
-	if err := r.o.Table.SetNever(list, time.Now()); err != nil {
+	if err := r.opts.Table.SetNever(list, time.Now()); err != nil {
 		warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
-	r.o.Changed(OwnAddrs(list), ownMXAddrs(list))
+	r.opts.Changed(OwnAddrs(list), ownMXAddrs(list))
 }
 
 // RefreshIfStale refreshes the rules if the host's addresses have changed or the next refresh is due. It avoids
-// refreshing more often, because a DNS-based entry may resolve to 100,000 networks.
+// refreshing more often, because that is expensive: a DNS-based entry may resolve to 100,000 networks.
 func (r *Rules) RefreshIfStale(ctx context.Context) {
 	r.mu.Lock()
-	list, _ := BaseRules(r.o.Config, r.allow, r.mynetworks)
+	list, _ := BaseRules(r.opts.Config, r.configuredAllows, r.mynetworks)
 	same := r.queriedPostfix && slices.Equal(list, r.baseRules) && time.Now().Before(r.nextRefresh)
 	r.mu.Unlock()
 	if !same {
@@ -111,7 +113,7 @@ func (r *Rules) RefreshIfStale(ctx context.Context) {
 func (r *Rules) Configure(list []config.Allow) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.allow = list
+	r.configuredAllows = list
 }
 
 func (r *Rules) setMynetworks(nets []netip.Prefix) {
@@ -121,7 +123,7 @@ func (r *Rules) setMynetworks(nets []netip.Prefix) {
 }
 
 func (r *Rules) queryPostfix(ctx context.Context) {
-	warnings := r.o.Warnings
+	warnings := r.opts.Warnings
 	nets, notes, err := mtaconf.MyNetworks(ctx, mtaconf.DiscoverOptions{})
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
@@ -130,7 +132,7 @@ func (r *Rules) queryPostfix(ctx context.Context) {
 		warnings.Warn("mynetworks", "Postfix did not tell its mynetworks; what was known of them stays, and it is asked again", err)
 	default:
 		if !slices.Equal(nets, r.mynetworks) {
-			r.o.State.Put(mynetworksKey, store.FormatPrefixes(nets))
+			r.opts.State.Put(mynetworksKey, store.FormatPrefixes(nets))
 		}
 		r.setMynetworks(nets)
 		for _, x := range notes {
@@ -147,8 +149,8 @@ func (r *Rules) queryPostfix(ctx context.Context) {
 	}
 }
 
-// OwnAddrs returns the addresses of the rules in list that protect this host or a gateway. A block of a network that
-// contains one of them is narrowed.
+// OwnAddrs returns the addresses of the rules in list that protect this host or a gateway. The policy narrows a network
+// block that would cover one of these addresses.
 func OwnAddrs(list []block.Never) (own []netip.Addr) {
 	for _, n := range list {
 		if a := n.Prefix.Addr(); n.Own {
@@ -160,8 +162,8 @@ func OwnAddrs(list []block.Never) (own []netip.Addr) {
 
 // These rule names identify the rules that protect this host's own addresses and its gateways.
 const (
-	ruleOwn     = "own address"
-	ruleGateway = "gateway"
+	ruleOwnAddress = "own address"
+	ruleGateway    = "gateway"
 )
 
 // normalizeRules returns the rules in the form that the block table uses: sorted, with one rule per prefix.
@@ -181,14 +183,14 @@ func normalizeRules(list []block.Never) []block.Never {
 // BaseRules returns the never-block rules for the configured allowlist, this host's addresses, gateways and resolvers,
 // the built-in ranges and mynetworks. It also returns a warning for anything that it had to omit.
 func BaseRules(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (list []block.Never, notes []string) {
-	// The entries from the config come first, because the first rule for a prefix wins and only these have a line
-	// number.
+	// The entries from the config come first, because the first rule for a prefix wins, and only their rule names point
+	// the operator to a config line.
 	for _, a := range allow {
 		list = append(list, block.Never{Prefix: a.Prefix, Rule: fmt.Sprintf("allow in config line %d", a.Line), Config: true})
 	}
 	add := func(a netip.Addr, rule string) {
 		if a = a.WithZone("").Unmap(); a.IsValid() && !a.IsUnspecified() {
-			p, own := netip.PrefixFrom(a, a.BitLen()), rule == ruleOwn || rule == ruleGateway
+			p, own := netip.PrefixFrom(a, a.BitLen()), rule == ruleOwnAddress || rule == ruleGateway
 			if i := slices.IndexFunc(list, func(n block.Never) bool { return n.Prefix == p }); i >= 0 {
 				list[i].Own = list[i].Own || own
 				return
@@ -201,7 +203,7 @@ func BaseRules(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (l
 		notes = append(notes, fmt.Sprintf("own addresses are not known: %v", err))
 	}
 	for _, a := range addrs {
-		add(a, ruleOwn)
+		add(a, ruleOwnAddress)
 	}
 	gateways, err := bpf.Gateways()
 	if err != nil {

@@ -10,9 +10,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A domain for which this host accepts mail cannot be a spamtrap, because every sender to it would be blocked. The
-// `check` command rejects such a config. The agent only ignores the spamtrap and warns, because the domain may have
-// been added after the check.
+// A domain for which this host accepts mail cannot be a spamtrap, because every host that sends mail to it would be
+// blocked. The `check` command rejects such a config. The agent only ignores the spamtrap and warns, because the domain
+// may have been added to Postfix after the config was checked.
 
 const TrapHint = "name single recipients that nobody has (honeypot@%[1]s), or take the domain out of Postfix's and own_domains if it has no mailboxes"
 

@@ -9,10 +9,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-const maxAddresses = 16 // per host and address family
+const maxAddresses = 16 // maximum number of addresses per host, for each of IPv4 and IPv6
 
-// LookupAddresses returns the addresses of a host, at most 16 of each family. It calls failed for each lookup that
-// fails.
+// LookupAddresses returns at most 16 IPv4 and 16 IPv6 addresses of a host. It passes the error of each failed lookup to
+// the failed callback.
 func LookupAddresses(ctx context.Context, r Resolver, name string, failed func(error)) (list []netip.Addr) {
 	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
 		ans, err := r.Lookup(ctx, dns.Fqdn(name), qtype)

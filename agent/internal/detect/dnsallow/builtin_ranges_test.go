@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-func TestBuiltinRangesApplyUntilFirstAnswer(t *testing.T) {
+func TestBuiltinRangesApplyUntilFirstDNSAnswer(t *testing.T) {
 	for rule, text := range builtinRanges {
-		if !slices.Contains(preset, rule) || len(builtinRangesFor(rule)) == 0 {
+		if !slices.Contains(presetRules, rule) || len(builtinRangesFor(rule)) == 0 {
 			t.Errorf("%s: %d of %d networks are valid", rule, len(builtinRangesFor(rule)), len(strings.Fields(text)))
 		}
 	}

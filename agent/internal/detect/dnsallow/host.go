@@ -16,7 +16,7 @@ import (
 
 // A host:NAME rule allows the current addresses of NAME, for hosts with a dynamic address. The name is resolved again
 // when its TTL expires. The owner of the name controls which addresses are allowed, so a rule is limited to
-// maxHostAddrs addresses of each family.
+// maxHostAddrs addresses for each of IPv4 and IPv6.
 //
 // The last known addresses are kept while lookups fail. If the name no longer exists, its old address may have been
 // reassigned. The addresses are then dropped after an hour, provided that at least three consecutive lookups found
@@ -24,9 +24,9 @@ import (
 
 // Limits for host: rules.
 const (
-	maxHostAddrs           = 16          // per address family
-	minHostInterval        = time.Minute // minimum time between lookups, however short the TTL
-	maxHostInterval        = time.Hour
+	maxHostAddrs           = 16          // maximum number of addresses for each of IPv4 and IPv6
+	minHostLookupInterval  = time.Minute // minimum time between lookups, however short the TTL
+	maxHostLookupInterval  = time.Hour
 	deletedHostGracePeriod = time.Hour // time from the last successful lookup until a deleted name loses its addresses
 )
 
@@ -37,7 +37,7 @@ var errNoAddress = errors.New("it has no address")
 func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, err error) {
 	var b netipx.IPSetBuilder
 	var failed error
-	got.ttl = maxHostInterval
+	got.ttl = maxHostLookupInterval
 	for i, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
 		ans, err := r.Lookup(ctx, dns.Fqdn(name), qtype)
 		got.Lookups++
@@ -62,7 +62,7 @@ func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, er
 	if err != nil {
 		return got, err
 	}
-	got.ttl = max(got.ttl, minHostInterval)
+	got.ttl = max(got.ttl, minHostLookupInterval)
 	if got.Ranges = set.Prefixes(); len(got.Ranges) > 0 {
 		return got, nil
 	}
@@ -82,7 +82,7 @@ func (s *Set) applyHostLocked(e *rangeRule, got Expansion, err error) (changed b
 		}
 	}
 	if err != nil {
-		e.retryDelay = min(max(2*e.retryDelay, minHostInterval), maxHostInterval)
+		e.retryDelay = min(max(2*e.retryDelay, minHostLookupInterval), maxHostLookupInterval)
 		e.nextRefresh = now.Add(e.retryDelay)
 		s.recordFailureLocked(e, err)
 		return changed

@@ -8,7 +8,7 @@ import (
 	"go4.org/netipx"
 )
 
-const fileVersion = 1
+const stateFormatVersion = 1
 
 // savedState is the format of a Set in the state file.
 type savedState struct {
@@ -44,13 +44,13 @@ func (s *Set) Save() ([]byte, bool) {
 	if since := now.Sub(s.savedAt); !s.dirty && (!s.verifiedDirty || since >= 0 && since < saveInterval) {
 		return nil, false
 	}
-	f := savedState{Version: fileVersion, Senders: map[string]savedRule{}, Verified: map[netip.Addr]savedMatch{}}
+	f := savedState{Version: stateFormatVersion, Senders: map[string]savedRule{}, Verified: map[netip.Addr]savedMatch{}}
 	for _, e := range s.rangeRules {
 		if !e.refreshedAt.IsZero() {
 			f.Senders[e.Rule] = savedRule{e.refreshedAt, e.shrinkCount, e.ranges}
 		}
 	}
-	for a, p := range s.verified {
+	for a, p := range s.verifiedAddrs {
 		if now.Before(p.expiresAt) {
 			f.Verified[a] = savedMatch{p.rule, p.expiresAt}
 		}
@@ -63,9 +63,9 @@ func (s *Set) Save() ([]byte, bool) {
 	return b, true
 }
 
-// sanitizeRanges returns the saved ranges that Expand could have produced, because the state file may have been edited.
-// Adjacent ranges are merged when they are saved, so one range may be wider than Expand accepts. The function therefore
-// checks the number of addresses, not the prefix length.
+// sanitizeRanges filters saved ranges, because the state file may have been edited. It keeps only ranges that an SPF
+// expansion could have produced. Adjacent ranges are merged before they are saved, so a valid range may be wider than
+// Expand accepts. The function therefore checks the number of addresses, not the prefix length.
 func sanitizeRanges(list []netip.Prefix) []netip.Prefix {
 	var b netipx.IPSetBuilder
 	for _, p := range list[:min(len(list), maxRanges)] {

@@ -16,7 +16,7 @@ import (
 func (s *Set) SetRules(list []Sender) {
 	s.mu.Lock()
 	s.setRulesLocked(list, nil)
-	maps.DeleteFunc(s.verified, func(_ netip.Addr, p domainMatch) bool {
+	maps.DeleteFunc(s.verifiedAddrs, func(_ netip.Addr, p domainMatch) bool {
 		return !slices.Contains(s.domains, strings.TrimPrefix(p.rule, "domain:"))
 	})
 	s.dirty = true
@@ -30,7 +30,8 @@ func (s *Set) SetRules(list []Sender) {
 	}
 }
 
-// setRulesLocked installs list. A new rule starts with its saved ranges or, failing that, its built-in ranges.
+// setRulesLocked replaces the rules with those in list. A new rule starts with its saved ranges or, if there are none,
+// with its built-in ranges.
 func (s *Set) setRulesLocked(list []Sender, known map[string]savedRule) {
 	was := s.rangeRules
 	s.senders, s.domains, s.rangeRules = nil, nil, nil

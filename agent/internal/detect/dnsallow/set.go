@@ -33,15 +33,15 @@ import (
 )
 
 const (
-	refreshInterval     = 24 * time.Hour  // with 10% jitter
+	refreshInterval     = 24 * time.Hour  // time between refreshes of an SPF record, with 10% jitter
 	minRetryDelay       = 5 * time.Minute // delay after a failure; doubles up to maxRetryDelay
 	maxRetryDelay       = 6 * time.Hour
 	shrinkConfirmations = 3           // consecutive refreshes needed to accept a loss of more than half of the addresses
-	expandTimeout       = time.Minute // for expanding one SPF record
+	expandTimeout       = time.Minute // time limit for expanding one SPF record
 
-	verifiedTTL  = 24 * time.Hour
-	maxVerified  = 10_000           // addresses with an FCrDNS match for a domain: rule
-	saveInterval = 10 * time.Second // applies if the only changes are new FCrDNS matches
+	verifiedTTL      = 24 * time.Hour
+	maxVerifiedAddrs = 10_000           // maximum number of remembered FCrDNS matches for domain: rules
+	saveInterval     = 10 * time.Second // minimum time between saves if only FCrDNS matches were added
 )
 
 // Sender is an allowlist rule that identifies a sender by SPF record, domain or host name.
@@ -88,7 +88,7 @@ type Range struct {
 type Options struct {
 	Senders  []Sender
 	Resolver Resolver
-	Saved    []byte // result of Save before the restart
+	Saved    []byte // state that Save returned before the restart
 	// OnChange is called when the result of Ranges has changed.
 	OnChange func()
 	Now      func() time.Time
@@ -102,9 +102,9 @@ type Set struct {
 
 	mu            sync.Mutex // guards the fields below
 	senders       []Sender
-	domains       []string // domain: rules, without the prefix
+	domains       []string // domain names of the domain: rules
 	rangeRules    []*rangeRule
-	verified      map[netip.Addr]domainMatch
+	verifiedAddrs map[netip.Addr]domainMatch
 	dirty         bool
 	verifiedDirty bool             // whether an address was verified since the last Save
 	failures      []refreshFailure // refresh failures since the last call of logFailures
@@ -119,7 +119,7 @@ type rangeRule struct {
 	refreshedAt time.Time // time of the last successful expansion
 	nextRefresh time.Time
 	retryDelay  time.Duration // current retry delay after a failure
-	shrinkCount int           // consecutive refreshes that returned less than half of the addresses
+	shrinkCount int           // consecutive refreshes that returned less than half of the known addresses
 	lastError   string
 	warnings    []string
 }
@@ -137,9 +137,9 @@ func New(o Options) *Set {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	s := &Set{opts: o, wake: make(chan struct{}, 1), verified: map[netip.Addr]domainMatch{}}
+	s := &Set{opts: o, wake: make(chan struct{}, 1), verifiedAddrs: map[netip.Addr]domainMatch{}}
 	var saved savedState
-	if err := json.Unmarshal(o.Saved, &saved); len(o.Saved) > 0 && (err != nil || saved.Version != fileVersion) {
+	if err := json.Unmarshal(o.Saved, &saved); len(o.Saved) > 0 && (err != nil || saved.Version != stateFormatVersion) {
 		o.Log.Warn("the ranges of allowed senders in the state file cannot be read; they are asked for anew", "error", err)
 		saved = savedState{}
 	}
@@ -147,8 +147,8 @@ func New(o Options) *Set {
 	for a, was := range saved.Verified {
 		left := was.ExpiresAt.Sub(o.Now())
 		d, ok := strings.CutPrefix(was.Rule, "domain:")
-		if ok && slices.Contains(s.domains, d) && left > 0 && left <= verifiedTTL && a == sourcePrefix(a).Addr() && !a.Is4In6() && len(s.verified) < maxVerified {
-			s.verified[a] = domainMatch{was.Rule, was.ExpiresAt}
+		if ok && slices.Contains(s.domains, d) && left > 0 && left <= verifiedTTL && a == sourcePrefix(a).Addr() && !a.Is4In6() && len(s.verifiedAddrs) < maxVerifiedAddrs {
+			s.verifiedAddrs[a] = domainMatch{was.Rule, was.ExpiresAt}
 		}
 	}
 	return s
@@ -165,7 +165,7 @@ func (s *Set) Ranges() []Range {
 		}
 	}
 	n, now := len(list), s.opts.Now()
-	for a, p := range s.verified {
+	for a, p := range s.verifiedAddrs {
 		if now.Before(p.expiresAt) {
 			list = append(list, Range{sourcePrefix(a), p.rule})
 		}
@@ -178,7 +178,7 @@ func (s *Set) Ranges() []Range {
 func (s *Set) Covers(a netip.Addr) (rule string, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if p, ok := s.verified[sourcePrefix(a).Addr()]; ok && s.opts.Now().Before(p.expiresAt) {
+	if p, ok := s.verifiedAddrs[sourcePrefix(a).Addr()]; ok && s.opts.Now().Before(p.expiresAt) {
 		return p.rule, true
 	}
 	for _, e := range s.rangeRules {
@@ -230,11 +230,11 @@ func (s *Set) recordDomainMatch(a netip.Addr, names []string) (rule string, isNe
 		return "", false
 	}
 	now := s.opts.Now()
-	was, known := s.verified[a]
-	if !known && len(s.verified) >= maxVerified {
+	was, known := s.verifiedAddrs[a]
+	if !known && len(s.verifiedAddrs) >= maxVerifiedAddrs {
 		s.evictVerifiedLocked(now)
 	}
-	s.verified[a], s.verifiedDirty = domainMatch{rule, now.Add(verifiedTTL)}, true
+	s.verifiedAddrs[a], s.verifiedDirty = domainMatch{rule, now.Add(verifiedTTL)}, true
 	return rule, !known || was.rule != rule || !now.Before(was.expiresAt)
 }
 
@@ -244,16 +244,16 @@ func (s *Set) evictVerifiedLocked(now time.Time) {
 		a     netip.Addr
 		until time.Time
 	}
-	all := make([]aged, 0, len(s.verified))
-	for a, p := range s.verified {
+	all := make([]aged, 0, len(s.verifiedAddrs))
+	for a, p := range s.verifiedAddrs {
 		all = append(all, aged{a, p.expiresAt})
 	}
 	slices.SortFunc(all, func(x, y aged) int { return cmp.Or(x.until.Compare(y.until), x.a.Compare(y.a)) })
 	for i, x := range all {
-		if i >= maxVerified/100 && x.until.After(now) {
+		if i >= maxVerifiedAddrs/100 && x.until.After(now) {
 			break
 		}
-		delete(s.verified, x.a)
+		delete(s.verifiedAddrs, x.a)
 	}
 }
 
@@ -267,7 +267,7 @@ func inDomain(name, domain string) bool {
 // Run refreshes each rule when it is due, until ctx is done.
 func (s *Set) Run(ctx context.Context) {
 	for {
-		e, at := s.nextDue()
+		e, at := s.nextDueRule()
 		if e == nil {
 			select {
 			case <-ctx.Done():
@@ -296,8 +296,8 @@ func (s *Set) Run(ctx context.Context) {
 	}
 }
 
-// nextDue returns the rule to refresh next and the time at which it is due.
-func (s *Set) nextDue() (*rangeRule, time.Time) {
+// nextDueRule returns the rule to refresh next and the time at which it is due.
+func (s *Set) nextDueRule() (*rangeRule, time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var next *rangeRule
@@ -333,8 +333,9 @@ func (s *Set) applyExpansion(e *rangeRule, got Expansion, err error) (changed bo
 	if _, host := e.hostName(); host {
 		return s.applyHostLocked(e, got, err)
 	}
-	// A record that no longer authorizes any address is a valid result. It does not replace the built-in ranges,
-	// because the answer may come from a faulty resolver.
+	// An SPF record that no longer authorizes any address is a valid result for a rule that has been resolved before.
+	// For a rule that still has its built-in ranges it is a failure, because the answer may come from a faulty
+	// resolver.
 	none := errors.Is(err, errEmptyRecord) && !e.refreshedAt.IsZero() && len(e.ranges) > 0
 	if err != nil && !none {
 		e.retryDelay = min(max(2*e.retryDelay, minRetryDelay), maxRetryDelay)
@@ -343,7 +344,7 @@ func (s *Set) applyExpansion(e *rangeRule, got Expansion, err error) (changed bo
 		return false
 	}
 	e.retryDelay, e.nextRefresh = 0, now.Add(jitter(refreshInterval))
-	if !e.refreshedAt.IsZero() && lostOverHalf(e.ranges, got.Ranges) { // built-in ranges may be outdated and are not compared
+	if !e.refreshedAt.IsZero() && shrankByOverHalf(e.ranges, got.Ranges) { // built-in ranges may be outdated and are not compared
 		if e.shrinkCount++; e.shrinkCount < shrinkConfirmations {
 			e.lastError = fmt.Sprintf("the last answer names less than half of what was known (%d ranges, now %d): believed if it stays so for %d days", len(e.ranges), len(got.Ranges), shrinkConfirmations)
 			s.opts.Log.Warn(e.lastError, "rule", e.Rule)
@@ -388,8 +389,9 @@ func jitter(d time.Duration) time.Duration {
 	return d - d/10 + time.Duration(rand.Int64N(int64(d/5)+1))
 }
 
-// lostOverHalf reports whether now has less than half of the addresses of old in either address family.
-func lostOverHalf(old, now []netip.Prefix) bool {
+// shrankByOverHalf reports whether the new ranges contain less than half as many IPv4 addresses, or less than half as
+// many IPv6 /64s, as the old ranges.
+func shrankByOverHalf(old, now []netip.Prefix) bool {
 	a4, a6 := countAddresses(old)
 	b4, b6 := countAddresses(now)
 	return b4 < a4/2 || b6 < a6/2
@@ -411,7 +413,7 @@ func countAddresses(list []netip.Prefix) (v4, v6 float64) {
 type Status struct {
 	Rule        string
 	Preset      bool
-	Ranges      int // for a domain: rule, the number of verified addresses
+	Ranges      int // number of ranges or, for a domain: rule, of verified addresses
 	Refreshed   time.Time
 	NextRefresh time.Time
 	Error       string
@@ -427,7 +429,7 @@ func (s *Set) Status() []Status {
 		list = append(list, Status{Rule: e.Rule, Preset: e.Preset, Ranges: len(e.ranges), Refreshed: e.refreshedAt, NextRefresh: e.nextRefresh, Error: e.lastError, Warnings: e.warnings})
 	}
 	n, now := map[string]int{}, s.opts.Now()
-	for _, p := range s.verified {
+	for _, p := range s.verifiedAddrs {
 		if now.Before(p.expiresAt) {
 			n[p.rule]++
 		}

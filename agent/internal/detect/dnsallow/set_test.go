@@ -161,8 +161,9 @@ func TestForceSavePersistsRecentMatches(t *testing.T) {
 	})
 }
 
-// TestRunRefreshSchedule checks that Run queries each record once a day and retries a failing one after minutes.
-func TestRunRefreshSchedule(t *testing.T) {
+// TestRunRefreshesRulesOnSchedule checks that Run queries each record once a day and retries a failing one after
+// minutes.
+func TestRunRefreshesRulesOnSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		z := &countingResolver{fakeZone: newZone(t, `a.test. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"`), queries: map[string]int{}}
 		s := New(Options{Senders: parseRules(t, "spf:a.test", "spf:x.broken.test"), Resolver: z, Log: slog.New(slog.DiscardHandler)})
@@ -265,7 +266,7 @@ func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 		{resolve.StateMismatch, nil, ""},
 		{resolve.StateTemporary, nil, ""},
 	} {
-		clear(s.verified)
+		clear(s.verifiedAddrs)
 		rule, isNew := s.ObserveNames(a, &resolve.Names{State: c.state, Verified: c.names, Claimed: []string{"mail.yahoo.test"}})
 		if rule != c.want || isNew != (c.want != "") {
 			t.Errorf("%v %v: %q %v", c.state, c.names, rule, isNew)
@@ -298,7 +299,7 @@ func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 	if _, ok := s.Save(); ok {
 		t.Error("a newly verified address was saved before the save interval elapsed")
 	}
-	delete(s.verified, netip.MustParseAddr("198.18.0.8"))
+	delete(s.verifiedAddrs, netip.MustParseAddr("198.18.0.8"))
 	next := Options{Senders: s.opts.Senders, Now: s.opts.Now, Log: s.opts.Log, Saved: saved}
 	if got := formatRanges(New(next)); got != both {
 		t.Errorf("after a restart: %s", got)
@@ -316,12 +317,12 @@ func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 	if _, ok := s.Covers(a); ok || formatRanges(s) != "" {
 		t.Error("a verified address did not expire")
 	}
-	for i := range 3 * maxVerified {
+	for i := range 3 * maxVerifiedAddrs {
 		now = now.Add(time.Millisecond)
 		s.ObserveNames(netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)}), &resolve.Names{State: resolve.StateVerified, Verified: []string{fmt.Sprintf("m%d.yahoo.test", i)}})
 	}
-	last := netip.AddrFrom4([4]byte{198, 18 + byte((3*maxVerified-1)>>16), byte((3*maxVerified - 1) >> 8 & 255), byte((3*maxVerified - 1) & 255)})
-	if n := len(s.Ranges()); n > maxVerified || n < maxVerified*9/10 || !slices.ContainsFunc(s.Ranges(), func(r Range) bool { return r.Prefix.Addr() == last }) {
+	last := netip.AddrFrom4([4]byte{198, 18 + byte((3*maxVerifiedAddrs-1)>>16), byte((3*maxVerifiedAddrs - 1) >> 8 & 255), byte((3*maxVerifiedAddrs - 1) & 255)})
+	if n := len(s.Ranges()); n > maxVerifiedAddrs || n < maxVerifiedAddrs*9/10 || !slices.ContainsFunc(s.Ranges(), func(r Range) bool { return r.Prefix.Addr() == last }) {
 		t.Errorf("%d addresses are stored", n)
 	}
 }

@@ -21,22 +21,22 @@ type Resolver interface {
 	Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error)
 }
 
-// Limits for one expansion. The limit of ten lookups in RFC 7208 section 4.6.4 is meant for evaluating a message, and
-// large senders sometimes exceed it.
+// These constants limit the expansion of one SPF record. The limit of ten lookups in RFC 7208 section 4.6.4 is not
+// used, because it is meant for evaluating a message and large senders sometimes exceed it.
 const (
-	maxDepth      = 10      // nesting depth of includes
-	maxLookups    = 200     // DNS queries per expansion
-	maxRecordSize = 8 << 10 // size of one SPF record in bytes
-	maxTerms      = 500     // terms per record
-	maxMX         = 10      // hosts per mx term (RFC 7208 section 4.6.4)
-	maxRanges     = 5000    // ranges in the result
-	maxWarnings   = 20
+	maxIncludeDepth = 10      // nesting depth of includes
+	maxLookups      = 200     // DNS queries per expansion
+	maxRecordSize   = 8 << 10 // size of one SPF record in bytes
+	maxTerms        = 500     // terms per record
+	maxMX           = 10      // hosts per mx term (RFC 7208 section 4.6.4)
+	maxRanges       = 5000    // ranges in the result
+	maxWarnings     = 20
 )
 
-// A range that is too wide, or a record with too many addresses in total, is rejected regardless of the publisher. The
-// largest real senders have about a tenth of a /8.
+// An SPF range that is too wide, or a record with too many addresses in total, is rejected regardless of its domain.
+// The largest real senders have about a tenth of the addresses of a /8.
 const (
-	minPrefixLen4 = 12 // prefix length in bits
+	minPrefixLen4 = 12 // length of the shortest accepted IPv4 prefix
 	minPrefixLen6 = 29
 	maxTotalIPv4  = 1 << 24 // as many addresses as a /8
 	maxTotalIPv6  = 1 << 40 // as many /64s as a /24
@@ -44,7 +44,7 @@ const (
 
 // Expansion is the set of address ranges that an SPF record authorizes.
 type Expansion struct {
-	Ranges     []netip.Prefix // sorted, without overlaps; at most 5,000
+	Ranges     []netip.Prefix // authorized ranges, sorted and without overlaps; at most 5,000
 	Warnings   []string       // ignored terms with the reasons; at most 20
 	Lookups    int            // number of DNS queries made
 	Missing    []string       // terms that ExpandPartial could not resolve, with the reasons
@@ -75,7 +75,7 @@ func ExpandPartial(ctx context.Context, r Resolver, domain string) (Expansion, e
 
 func expand(e *expander, domain string) (Expansion, error) {
 	set, err := e.expandDomain(strings.ToLower(strings.TrimSuffix(domain, ".")), nil)
-	out := Expansion{Warnings: e.warnings, Lookups: e.lookups, Missing: e.missing, Incomplete: e.incomplete}
+	out := Expansion{Warnings: e.warnings, Lookups: e.lookups, Missing: e.unresolvedTerms, Incomplete: e.incomplete}
 	if err != nil {
 		return out, err
 	}
@@ -89,20 +89,20 @@ func expand(e *expander, domain string) (Expansion, error) {
 }
 
 type expander struct {
-	ctx          context.Context
-	resolver     Resolver
-	lookups      int
-	cache        map[string]*netipx.IPSet // results by domain, so that a record included twice is read once
-	warnings     []string
-	incomplete   bool // an ignored term may authorize more addresses
-	allowPartial bool // skip terms that cannot be resolved
-	missing      []string
+	ctx             context.Context
+	resolver        Resolver
+	lookups         int
+	cache           map[string]*netipx.IPSet // results by domain, so that a record included twice is read once
+	warnings        []string
+	incomplete      bool // an ignored term may authorize more addresses
+	allowPartial    bool // skip terms that cannot be resolved
+	unresolvedTerms []string
 }
 
 // skipUnresolved records that a term could not be resolved and reports whether the expansion continues without it.
 func (e *expander) skipUnresolved(part string, err error) bool {
-	if e.allowPartial && len(e.missing) < maxWarnings {
-		e.missing = append(e.missing, fmt.Sprintf("%.120s: %v", part, err))
+	if e.allowPartial && len(e.unresolvedTerms) < maxWarnings {
+		e.unresolvedTerms = append(e.unresolvedTerms, fmt.Sprintf("%.120s: %v", part, err))
 	}
 	return e.allowPartial
 }
@@ -129,14 +129,14 @@ func (e *expander) lookup(name string, qtype uint16) (resolve.Answer, error) {
 	return e.resolver.Lookup(e.ctx, dns.Fqdn(name), qtype)
 }
 
-// expandDomain returns the addresses that pass the SPF record of a domain. path is the chain of domains that include
-// it.
+// expandDomain returns the addresses that pass the SPF record of a domain. The path argument is the chain of domains
+// whose includes and redirects led to this one.
 func (e *expander) expandDomain(name string, path []string) (*netipx.IPSet, error) {
 	if set, ok := e.cache[name]; ok {
 		return set, nil
 	}
-	if len(path) > maxDepth {
-		return nil, fmt.Errorf("%w: SPF of %q includes more than %d levels", errLimitExceeded, path[0], maxDepth)
+	if len(path) > maxIncludeDepth {
+		return nil, fmt.Errorf("%w: SPF of %q includes more than %d levels", errLimitExceeded, path[0], maxIncludeDepth)
 	}
 	record, err := e.lookupRecord(name)
 	if err != nil {
@@ -206,7 +206,7 @@ func (e *expander) expandDomain(name string, path []string) (*netipx.IPSet, erro
 	return set, nil
 }
 
-// addUnmatched adds to pass the addresses of set that no earlier term has matched.
+// addUnmatched adds the addresses in set to the builder pass, except for those that an earlier SPF term has matched.
 func addUnmatched(pass *netipx.IPSetBuilder, set *netipx.IPSet, matched *netipx.IPSetBuilder) error {
 	done, err := matched.IPSet()
 	if err != nil {
@@ -456,7 +456,8 @@ func parseDualCIDR(arg string) (spec string, bits4, bits6 int, err error) {
 	return strings.TrimPrefix(spec, ":"), bits4, bits6, nil
 }
 
-// expandDomainSpec expands a domain-spec. Without a message, the only known macro is %{d}, the domain of the record.
+// expandDomainSpec expands the macros in an SPF domain-spec. It supports only %{d}, the domain of the record, because
+// the other macros depend on the message being evaluated.
 func expandDomainSpec(spec, domain string) (string, bool) {
 	spec = strings.ReplaceAll(strings.ReplaceAll(spec, "%{d}", domain), "%{D}", domain)
 	spec = strings.ToLower(strings.TrimSuffix(spec, "."))

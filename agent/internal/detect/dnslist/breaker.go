@@ -5,16 +5,16 @@ import (
 	"time"
 )
 
-// The circuit breaker suspends a list that lists nearly all sources while no other list agrees, allowlists nearly all
-// sources, or lists more than half of the known senders.
+// The circuit breaker suspends a DNSBL or DNSWL in three cases: it lists nearly all sources and no other list agrees,
+// it allowlists nearly all sources, or it lists more than half of the known senders.
 const (
-	breakerSuspension  = 30 * time.Minute
-	breakerWindow      = 128  // number of recent answers that the breaker evaluates
-	breakerMinSamples  = 64   // answers needed before breakerListedRatio applies
-	breakerListedRatio = 0.95 // fraction of sources that counts as nearly all
-	breakerMinKnown    = 5    // listed known senders needed before breakerKnownRatio applies
-	breakerKnownRatio  = 0.5
-	breakerAgreeRatio  = 0.5 // fraction of the listed sources that another list must list too
+	breakerSuspendDuration       = 30 * time.Minute
+	breakerWindow                = 128  // number of recent answers that the breaker evaluates
+	breakerMinSamples            = 64   // answers needed before breakerListedRatio applies
+	breakerListedRatio           = 0.95 // fraction of the queried sources from which a list is suspected of listing everything
+	breakerMinListedKnownSenders = 5    // listed known senders needed before breakerKnownSenderRatio applies
+	breakerKnownSenderRatio      = 0.5
+	breakerAgreeRatio            = 0.5 // fraction of a list's listings that another list must confirm
 )
 
 // breakerSample is the circuit breaker's record of one answer about a source.
@@ -53,7 +53,7 @@ func (z *zone) recordSample(m breakerSample) (reason, hint string) {
 		add(&agreed, s.listed && s.listedByOther)
 	}
 	switch {
-	case knownListedCount >= breakerMinKnown && float64(knownListedCount) > breakerKnownRatio*float64(known):
+	case knownListedCount >= breakerMinListedKnownSenders && float64(knownListedCount) > breakerKnownSenderRatio*float64(known):
 		return fmt.Sprintf("it lists %d of the last %d sources from which mail was accepted", knownListedCount, known), "look at the list's own news: one that lists the senders of your mail is of no use or in error"
 	case n >= breakerMinSamples && float64(listed) >= breakerListedRatio*float64(n) && float64(agreed) < breakerAgreeRatio*float64(listed):
 		return fmt.Sprintf("it lists %d of the last %d sources, and no other list agrees", listed, n), "a list that lists nearly everybody is in error, or all who come are bots: a second list would tell"

@@ -10,7 +10,8 @@ import (
 // Log processing must not wait for the engine's lock. A Collector therefore only gathers the sources of a batch of
 // lines, and a goroutine of the engine queues the new ones.
 
-// Limits for batches. A source that is dropped is queried when it next appears in the log.
+// These constants limit the batches of sources that wait for the engine. A source that is dropped because of a limit is
+// queried when it next appears in the log.
 const (
 	maxBatches     = 128
 	maxBatchSize   = 1024 // sources per batch
@@ -19,12 +20,12 @@ const (
 
 // Collector gathers the sources of log lines for an Engine. It is not safe for concurrent use.
 type Collector struct {
-	engine   *Engine
-	batch    []compactAddr
-	lastAddr compactAddr
-	second   int64
-	salt     uint64              // random value that changes every second
-	recent   [recentSlots]uint64 // sources seen in this second, XORed with the salt
+	engine        *Engine
+	batch         []compactAddr
+	lastAddr      compactAddr
+	currentSecond int64
+	salt          uint64              // random value that changes every second
+	recentSources [recentSlots]uint64 // sources seen in this second, XORed with the salt
 }
 
 const recentSlots = 2048
@@ -59,9 +60,10 @@ func (e *Engine) NewCollector() *Collector {
 // Add adds a source to the batch, at most once per second. second is the current Unix time.
 func (c *Collector) Add(a netip.Addr, second int64) {
 	n := toCompactAddr(a)
-	if second != c.second {
-		// Two sources may share a slot. The salt is secret, so an attacker cannot use collisions to hide a source.
-		c.second, c.salt = second, rand.Uint64()
+	if second != c.currentSecond {
+		// Two sources may map to the same slot of c.recentSources. The salt is secret, so an attacker cannot use such
+		// collisions to keep a source from being queried.
+		c.currentSecond, c.salt = second, rand.Uint64()
 	} else if n == c.lastAddr {
 		return
 	}
@@ -70,7 +72,7 @@ func (c *Collector) Add(a netip.Addr, second int64) {
 	if n.hi != 0 {
 		x = n.hi // an IPv6 /64 counts as one source
 	}
-	r := &c.recent[(x^x>>16^x>>32)%recentSlots]
+	r := &c.recentSources[(x^x>>16^x>>32)%recentSlots]
 	if x ^= c.salt; *r == x || !a.IsValid() {
 		return
 	}

@@ -4,8 +4,8 @@
 //	log processing -> Collector -> queue -> workers, which query all lists and reverse DNS -> Finding
 //
 // An answer is scored by the list's table of return codes (presets.go). A list that returns errors, fails its test
-// entries or lists nearly every source is suspended until it passes its tests again (zone.go). Each list has a rate
-// limit and a daily query budget, of which IPv6 may use half.
+// entries or lists nearly every source is suspended until it passes its health check again (health_check.go). Each list
+// has a rate limit and a daily query budget, of which IPv6 may use half.
 //
 // A list's access key is secret and never appears in a name, error, status or log line. DNS errors are formatted with
 // resolve.Error.Redacted, which omits the query name.
@@ -36,18 +36,19 @@ type Resolver interface {
 // Options configures an Engine. Lists (with their keys loaded) and Resolver must be set.
 type Options struct {
 	Lists         []List
-	Saved         []byte // result of Save before the restart: today's query counts
+	Saved         []byte // today's query counts, as Save returned them before the restart
 	Resolver      Resolver
-	OnFinding     func(Finding)         // called concurrently by the workers
+	OnFinding     func(Finding)         // receives the result for each source; called concurrently by the workers
 	IsKnownSender func(netip.Addr) bool // reports whether mail from a source was accepted before; called by the workers
 	Skip          func(netip.Addr) bool // reports whether a source need not be queried; called by the workers
 	QueryPrivate  bool                  // also query private addresses
-	// PublishedTXT is the TXT record of the test entry in DNSBLs that mxshield publishes. See NewMTAList.
+	// PublishedTXT is the TXT record that DNSBLs published by mxshield return for their RFC 5782 test entry. The engine
+	// uses it to recognize such lists; see checkMTAList.
 	PublishedTXT string
 	QueueSize    int           // maximum number of queued sources; default 10,000
 	Workers      int           // number of worker goroutines; default 32
-	MaxSources   int           // cached sources, about 300 bytes each; default 32,768
-	Timeout      time.Duration // limit for all queries about one source; default 5 s
+	MaxSources   int           // maximum number of cached sources, about 300 bytes each; default 32,768
+	Timeout      time.Duration // time limit for all queries about one source; default 5 s
 	Now          func() time.Time
 	Log          *slog.Logger
 }
@@ -68,14 +69,14 @@ type Engine struct {
 	mu           sync.Mutex
 	queue        sourceQueue
 	sources      sourceCache
-	epoch        uint32 // incremented when a list is suspended or removed, which invalidates older findings
+	findingEpoch uint32 // incremented when a list is suspended or removed, which invalidates older findings
 	queuedCount  uint64
 	droppedCount uint64
 	doneCount    uint64
 
-	savedAt   time.Time
-	lastSaved []byte // last result of Save
-	stopped   bool   // Run has returned
+	savedAt        time.Time
+	lastSavedState []byte // last result of Save
+	stopped        bool   // Run has returned
 }
 
 // NewEngine returns an Engine, with defaults for unset options. It starts no goroutine.
@@ -134,7 +135,7 @@ func (e *Engine) SetLists(lists []List) {
 		}
 		z := &zone{List: l, engine: e}
 		for i := range z.families {
-			z.families[i].state, z.families[i].tested = New, make(chan struct{})
+			z.families[i].state, z.families[i].firstCheckDone = New, make(chan struct{})
 		}
 		if i := slices.IndexFunc(was, func(o *zone) bool { return o.Zone == l.Zone }); i >= 0 {
 			if reflect.DeepEqual(was[i].List, l) {
@@ -187,11 +188,11 @@ func (e *Engine) Run(ctx context.Context) error {
 		for {
 			for _, z := range *e.zones.Load() {
 				for fam := range z.families {
-					if z.isProbeDue(fam, e.opts.Now()) {
+					if z.isHealthCheckDue(fam, e.opts.Now()) {
 						all.Go(func() {
-							ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+							ctx, cancel := context.WithTimeout(ctx, healthCheckTimeout)
 							defer cancel()
-							z.probe(ctx, fam)
+							z.runHealthCheck(ctx, fam)
 						})
 					}
 				}
@@ -227,7 +228,7 @@ func (e *Engine) enqueueLocked(a netip.Addr, now time.Time) *cachedSource {
 	k := toSourceKey(a)
 	s := e.sources.get(k)
 	if s != nil {
-		outdated := s.epoch != e.epoch && s.finding != nil && s.finding.Listed()
+		outdated := s.epoch != e.findingEpoch && s.finding != nil && s.finding.Listed()
 		if s.pending || !outdated && s.isFresh(now) {
 			return nil
 		}
@@ -248,7 +249,7 @@ func (s *cachedSource) isFresh(now time.Time) bool {
 	return left > 0 && left <= int64(maxTTL/time.Second)
 }
 
-// pushLocked queues a source. If that evicts another source, the evicted one can be queued again later.
+// pushLocked queues a source. If the queue is full, the oldest source is evicted and may be queued again later.
 func (e *Engine) pushLocked(a netip.Addr) {
 	e.queuedCount++
 	if evicted := e.queue.push(a); evicted.IsValid() {
@@ -267,8 +268,8 @@ func (e *Engine) pop() netip.Addr {
 }
 
 // ConfirmReject records n log lines in which the MTA rejected a source because of a DNSBL. It reports whether the
-// engine's own query has confirmed the listing. If there is no result yet, it queues the source, and Finding.Rejects
-// will hold the number of these lines.
+// engine's own query has confirmed the listing. If there is no result yet, it queues the source, and the resulting
+// Finding holds the number of these lines in PendingRejects.
 func (e *Engine) ConfirmReject(a netip.Addr, n int) (confirmed bool) {
 	a = a.Unmap().WithZone("")
 	if !e.isQueryable(a) {
@@ -285,13 +286,13 @@ func (e *Engine) ConfirmReject(a netip.Addr, n int) (confirmed bool) {
 		s = e.enqueueLocked(a, now)
 	}
 	if s != nil {
-		s.rejects = uint16(min(int(s.rejects)+n, maxRejects))
+		s.pendingRejects = uint16(min(int(s.pendingRejects)+n, maxPendingRejects))
 	}
 	return false
 }
 
 func (e *Engine) hasValidFindingLocked(s *cachedSource, now time.Time) bool {
-	return s.finding != nil && s.epoch == e.epoch && s.isFresh(now)
+	return s.finding != nil && s.epoch == e.findingEpoch && s.isFresh(now)
 }
 
 // CachedFinding returns the cached finding for a source, if it is still valid.
@@ -312,13 +313,13 @@ func (e *Engine) CachedFinding(a netip.Addr) (Finding, bool) {
 func (e *Engine) invalidateFindings() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.epoch++
+	e.findingEpoch++
 }
 
 // processSource queries the lists for one queued source and passes the finding to Options.OnFinding.
 func (e *Engine) processSource(ctx context.Context, a netip.Addr) {
 	e.mu.Lock()
-	epoch := e.epoch
+	epoch := e.findingEpoch
 	e.mu.Unlock()
 	f, skip := Finding{TTL: suspendedTTL}, e.opts.Skip(a)
 	if !skip {
@@ -327,23 +328,23 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr) {
 	if ctx.Err() != nil {
 		return
 	}
-	defer e.countDone() // runs after OnFinding, so that Status.Done includes its effects
+	defer e.countDone() // runs after OnFinding, so that a source counts as done only once its finding was handled
 	e.mu.Lock()
 	s := e.sources.get(toSourceKey(a))
 	if s == nil { // evicted from the cache during the queries
 		s = e.sources.add(toSourceKey(a))
 	}
 	s.pending, s.expiresAt, s.epoch, s.finding = false, e.opts.Now().Add(f.TTL).Unix(), epoch, nil
-	f.Rejects, s.rejects = int(s.rejects), 0
+	f.Rejects, s.pendingRejects = int(s.pendingRejects), 0
 	if !skip {
 		cached := f
 		cached.Rejects, cached.Unknown = 0, nil
 		s.finding = &cached
 	}
-	stale := e.epoch != epoch
+	stale := e.findingEpoch != epoch
 	e.mu.Unlock()
 	if skip || stale && f.Listed() {
-		return // a contributing list may have been suspended meanwhile; the next event queries again
+		return // a list in the finding may have been suspended during the queries; the source's next event queries again
 	}
 	e.opts.OnFinding(f)
 }
@@ -409,7 +410,7 @@ func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
 			m.listed, m.allowlisted, m.listedByOther = l.Points > 0, l.Points < 0, against > 1
 		}
 		if reason, hint := z.recordSample(m); reason != "" {
-			z.suspend(-1, reason, hint, breakerSuspension)
+			z.suspend(-1, reason, hint, breakerSuspendDuration)
 			f.Unknown = append(f.Unknown, z.Name+": "+reason)
 			continue
 		}
@@ -424,8 +425,8 @@ func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
 }
 
 // A source may control its own reverse DNS zone, and an unresponsive zone must not delay the DNSBL queries. Reverse
-// lookups are therefore limited in number and time. If no slot is free, the name is unknown, which does not affect the
-// score.
+// lookups are therefore limited in number and time. If too many are already running, the source's name stays unknown,
+// which does not affect its score.
 const (
 	maxRDNSLookups = 16
 	rdnsTimeout    = 2 * time.Second

@@ -405,7 +405,7 @@ func dropError(s []string, _ *resolve.Error) []string { return s }
 
 // A rejection by the MTA counts if the engine's own query confirms it, either from the cache or when the answer
 // arrives.
-func TestConfirmRejectRequiresOwnLookup(t *testing.T) {
+func TestMTARejectionIsConfirmedOnlyByDNSBLQuery(t *testing.T) {
 	f := &fakeDNS{answer: compliantList("bl.example.net", map[string]string{"1.2.0.192": "127.0.0.2"})}
 	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, b *testEngine) {
 		if b.ConfirmReject(addr("192.0.2.1"), 2) || b.ConfirmReject(addr("192.0.2.1"), 1) || b.ConfirmReject(addr("192.0.2.2"), 1) {
@@ -424,7 +424,7 @@ func TestConfirmRejectRequiresOwnLookup(t *testing.T) {
 }
 
 // A burst of 10,000 new sources must not exceed the query budget or the memory limits, and Enqueue must not block.
-func TestBurstStaysWithinBudget(t *testing.T) {
+func TestBurstOfSourcesStaysWithinQueryBudget(t *testing.T) {
 	f := &fakeDNS{answer: compliantList("bl.example.net", nil), delay: 20 * time.Millisecond}
 	l, err := ParseSite(testSite)
 	if err != nil {

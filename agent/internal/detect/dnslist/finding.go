@@ -9,9 +9,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// A Listing is the entry of one list for a source.
+// A Listing describes how one DNSBL or DNSWL lists a source.
 type Listing struct {
-	Zone        string       `json:"zone"` // never includes the access key
+	Zone        string       `json:"zone"` // zone of the list, without the access key
 	Codes       []netip.Addr `json:"codes"`
 	Points      float64      `json:"points"` // negative if the list allowlists the source
 	Description string       `json:"words,omitempty"`
@@ -26,17 +26,18 @@ type Finding struct {
 	Names    []string      `json:"names,omitempty"`   // forward-confirmed PTR names
 	Unknown  []string      `json:"unknown,omitempty"` // lists that could not be queried, with the reasons
 	TTL      time.Duration `json:"ttl"`               // how long the finding is valid
-	Rejects  int           `json:"-"`                 // DNSBLReject events that waited for this finding; see ConfirmReject
+	// PendingRejects is the number of logged DNSBL rejections that waited for this finding. See ConfirmReject.
+	Rejects int `json:"-"`
 }
 
-// Limits on how long a Finding is valid. postscreen uses the same limits.
+// These constants limit how long a Finding is valid. Postfix's postscreen uses the same limits for DNSBL results.
 const (
-	minTTL         = time.Minute
-	maxTTL         = time.Hour
-	queryFailedTTL = 2 * time.Minute  // TTL if a list could not be queried
-	suspendedTTL   = 10 * time.Minute // TTL if a list is suspended
-	rdnsFailedTTL  = 10 * time.Minute // TTL if the reverse DNS lookup failed
-	maxRejects     = 1000
+	minTTL            = time.Minute
+	maxTTL            = time.Hour
+	queryFailedTTL    = 2 * time.Minute  // TTL if a list could not be queried
+	suspendedTTL      = 10 * time.Minute // TTL if a list is suspended
+	rdnsFailedTTL     = 10 * time.Minute // TTL if the reverse DNS lookup failed
+	maxPendingRejects = 1000
 )
 
 // Listed reports whether at least one list penalizes the source.

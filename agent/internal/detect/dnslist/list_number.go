@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// A block identifies a DNSBL by number, so that no host names are sent between cluster nodes. Presets have numbers
-// below 256, which are stable across releases. Any other list gets a hash of its zone. Hashes can collide, but there
-// are 65,280 values and an MTA uses few lists.
+// A block identifies a DNSBL by number, so that no host names are sent between cluster nodes. Built-in lists (presets)
+// have numbers below 256, which are stable across releases. The number of any other list is a hash of its zone.
+// Collisions are unlikely, because there are 65,280 hash values and an MTA uses few lists.
 
 // zonesByNumber holds the zones of the presets, indexed by list number. Only append to it, because state files and
 // other releases use the numbers.
@@ -20,8 +20,8 @@ var zonesByNumber = []string{
 // firstHashedNumber is the lowest number that is derived from the hash of a zone.
 const firstHashedNumber = 256
 
-// ListNumber returns the number of a list, which is never 0. An access key in front of a preset's zone is ignored. The
-// caller must remove it from other zones.
+// ListNumber returns the number that identifies a list in blocks, which is never 0. An access key in front of a
+// preset's zone is ignored. For other zones, the caller must remove the key first.
 func ListNumber(zone string) uint16 {
 	zone = strings.ToLower(strings.TrimSuffix(zone, "."))
 	if strings.HasSuffix(zone, "zen.dq.spamhaus.net") { // the same list, for subscribers with a key
@@ -61,8 +61,8 @@ func ListByNumber(n uint16) (name, page string, ok bool) {
 	return zonesByNumber[n], page, true
 }
 
-// ByNumber is like ListByNumber for the lists that the engine uses. Both results are empty if none of them has the
-// number n.
+// ListByNumber returns the name and the delisting URL of the engine's list with number n. Both results are empty if the
+// engine has no such list.
 func (e *Engine) ByNumber(n uint16) (name, page string) {
 	if e == nil {
 		return "", ""

@@ -27,19 +27,19 @@ func NewMTAList(name string) (List, error) {
 	if len(l.Codes) > 0 && !slices.ContainsFunc(l.Codes, func(c Code) bool { return c.Points > 0 }) {
 		return l, fmt.Errorf("%s names good senders", l.Name)
 	}
-	l.key, l.usedByMTA, l.presetCodes, l.Codes = key, true, l.Codes, []Code{{Pattern: anyAnswer, Points: 1}}
+	l.key, l.usedByMTA, l.presetCodes, l.Codes = key, true, l.Codes, []Code{{Pattern: anyLoopbackCode, Points: 1}}
 	return l, nil
 }
 
-// anyAnswer matches every return code in 127/8. Error codes are filtered out earlier.
-var anyAnswer = mustPattern("127.[0..255].[0..255].[0..255]")
+// anyLoopbackCode matches every return code in 127/8. Error codes are filtered out earlier.
+var anyLoopbackCode = mustPattern("127.[0..255].[0..255].[0..255]")
 
 // keyedZoneSuffixes identifies the lists whose first label is a per-user access key. See docs.spamhaus.com (DQS) and
 // docs.abusix.com.
 var keyedZoneSuffixes = []string{".dq.spamhaus.net", ".mail.abusix.zone"}
 
-// minKeyLabelLen is the length from which a first label with both letters and digits is assumed to be an access key.
-// Spamhaus keys have 26 characters.
+// minKeyLabelLen is the minimum length at which the first label of a DNSBL name is assumed to be an access key,
+// provided that it has both letters and digits. Spamhaus keys have 26 characters.
 const minKeyLabelLen = 16
 
 // cutKey splits a DNSBL name into the access key, if any, and the zone.
@@ -65,8 +65,9 @@ func ZoneWithoutKey(name string) string {
 // IsMissingKey reports whether the list cannot be queried because only the MTA has its access key.
 func (l *List) IsMissingKey() bool { return l.needsKey && l.key == "" }
 
-// presetView returns a List with the codes that l would have in dns.lists, where they carry points and descriptions.
-func (l *List) presetView() *List { return &List{Codes: l.presetCodes} }
+// withPresetCodes returns a List with the return codes of l's preset. Unlike the catch-all code of a list that the MTA
+// uses, these codes have points and descriptions.
+func (l *List) withPresetCodes() *List { return &List{Codes: l.presetCodes} }
 
 // ResidentialZone returns the zone that contains only the list's residential and end-user ranges, or "" if there is
 // none.
@@ -87,8 +88,9 @@ type ListResult struct {
 	Unknown     string       // reason why there is no answer
 }
 
-// QueryList queries a single list for a source. All safeguards apply: the list's tests, its budget, and its suspension
-// if it lists known senders. known is true if mail from the source was accepted before.
+// QueryList queries a single list for a source. The list must have passed its health checks and have query budget left,
+// and it is suspended if it lists too many known senders. The known argument is true if mail from the source was
+// accepted before.
 func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, known bool) ListResult {
 	a = a.Unmap().WithZone("")
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Timeout)
@@ -107,11 +109,11 @@ func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, known
 		case o.reason != "":
 			return ListResult{Unknown: o.reason}
 		}
-		op := ListResult{Codes: o.codes, Residential: z.presetView().isPolicyListing(o.codes)}
-		_, op.Description = z.presetView().Points(o.codes)
+		op := ListResult{Codes: o.codes, Residential: z.withPresetCodes().isPolicyListing(o.codes)}
+		_, op.Description = z.withPresetCodes().Points(o.codes)
 		if known && len(o.codes) > 0 {
 			if reason, hint := z.recordSample(breakerSample{knownSender: true, listed: true}); reason != "" {
-				z.suspend(-1, reason, hint, breakerSuspension)
+				z.suspend(-1, reason, hint, breakerSuspendDuration)
 				return ListResult{Unknown: reason}
 			}
 		}
@@ -132,13 +134,13 @@ func (e *Engine) RecordAccepted() {
 	}
 }
 
-// maxRandomListed is the number of consecutive random addresses that a list must list to fail the test. Residential
-// ranges cover less than half of the internet, so a working list fails by chance once in 100,000 tests.
+// maxRandomListed is the number of consecutive random addresses that a list must list to fail its health check.
+// Residential ranges cover less than half of the internet, so a working list fails by chance once in 100,000 checks.
 const maxRandomListed = 16
 
-// checkMTAList runs additional tests on a list that the MTA uses. The other tests query only 127/8, which a list may
-// answer correctly while listing every other address. A list that mxshield publishes also fails, because it is not
-// independent evidence.
+// checkMTAList runs additional health checks on a list that the MTA uses. It queries random public addresses, because a
+// list may answer correctly for the test entries in 127/8 while listing every other address. It also rejects a list
+// that mxshield publishes, because such a list is not independent evidence.
 func (z *zone) checkMTAList(ctx context.Context) (reason, hint string) {
 	if !z.usedByMTA {
 		return "", ""

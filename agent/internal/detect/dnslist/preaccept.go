@@ -10,21 +10,21 @@ import (
 // This file implements the pre-accept check, which queries the DNSBLs before a source's first connection is accepted.
 //
 // A single packet, possibly with a spoofed address, triggers such a query. These queries may therefore use only part of
-// a list's budget, do not count toward its circuit breaker, and their findings are not stored.
+// a list's daily budget, and they do not count toward its circuit breaker. Their findings are not cached.
 
 // preAcceptBudgetDivisor limits pre-accept queries to half of a list's daily budget.
 const preAcceptBudgetDivisor = 2
 
 // preAcceptUsage counts the pre-accept queries to a list on one day. The zone's lock guards it.
 type preAcceptUsage struct {
-	day  int64  // days since 1970, UTC
-	used [2]int // queries for IPv4 and for IPv6
+	day  int64  // UTC day of the counts, in days since 1970
+	used [2]int // number of queries about IPv4 and about IPv6 addresses
 }
 
-// CheckBeforeAccept queries the lists for a source. It calls decided exactly once: as soon as it is certain whether the
-// total points reach threshold, or at the deadline. listed is true only if no outstanding answer could change the
-// result. Lists that are suspended or out of budget are skipped. The TTL of the Finding is that of the shortest listing
-// and may be below the usual minimum.
+// CheckBeforeAccept queries the lists for a source. It calls the decided callback exactly once: as soon as it is
+// certain whether the total points reach threshold, or at the deadline. The callback's listed argument is true only if
+// no outstanding answer could bring the total below threshold. Lists that are suspended or out of budget are skipped.
+// The TTL of the Finding is that of the shortest listing and may be below minTTL.
 //
 // CheckBeforeAccept returns when all lists have answered, which may take up to the engine's Timeout.
 func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline time.Time, threshold float64, decided func(f Finding, listed bool)) {
@@ -44,7 +44,7 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 	answers := make(chan answer, len(zones))
 	var all sync.WaitGroup
 	defer all.Wait()
-	var highest, lowest float64 // range of points that outstanding lists can still add
+	var highest, lowest float64 // most and fewest points that the lists that have not answered can still add
 	waiting := 0
 	for _, z := range zones {
 		if !z.reservePreAccept(familyIndex(a)) {
@@ -73,7 +73,7 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 				highest, lowest = highest-m, lowest-l
 			case o.err != nil:
 				f.Unknown = append(f.Unknown, o.z.Name+": "+o.err.Redacted())
-				highest -= m // the failed list might have allowlisted the source
+				highest -= m // lowest is unchanged, because the failed list might have allowlisted the source
 			default:
 				highest, lowest = highest-m, lowest-l
 				f.addListing(o.z, o.queryResult)
@@ -92,24 +92,24 @@ func (z *zone) pointsRange() (highest, lowest float64) {
 	return highest, lowest
 }
 
-// reservePreAccept reserves one pre-accept query. Half of the daily budget and half of the burst are kept for sources
-// that have connected.
+// reservePreAccept reserves one pre-accept query and reports whether one was available. Half of the list's daily budget
+// and half of its rate limiter's burst are kept for sources that have completed a connection.
 func (z *zone) reservePreAccept(fam int) bool {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	if !z.hasPreAcceptBudgetLocked(fam) {
 		return false
 	}
-	z.preAccept.used[fam]++
+	z.preAcceptUsage.used[fam]++
 	return true
 }
 
 func (z *zone) hasPreAcceptBudgetLocked(fam int) bool {
 	now := z.engine.opts.Now()
-	if day := now.Unix() / 86400; day != z.preAccept.day {
-		z.preAccept = preAcceptUsage{day: day}
+	if day := now.Unix() / 86400; day != z.preAcceptUsage.day {
+		z.preAcceptUsage = preAcceptUsage{day: day}
 	}
-	n := z.preAccept.used
+	n := z.preAcceptUsage.used
 	if z.families[fam].state != OK || n[0]+n[1] >= z.DailyBudget/preAcceptBudgetDivisor || fam == 1 && n[1] >= z.DailyBudget/preAcceptBudgetDivisor/ipv6BudgetDivisor {
 		return false
 	}
@@ -124,8 +124,8 @@ func (z *zone) hasPreAcceptBudgetLocked(fam int) bool {
 	return tokens-1 >= burst/2
 }
 
-// CanCheckBeforeAccept reports for which address families CheckBeforeAccept could currently reach threshold. If it
-// could for neither, why gives the reason.
+// CanCheckBeforeAccept reports, for IPv4 and for IPv6, whether the currently usable lists could give a source threshold
+// points. If both results are false, why gives the reason.
 func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why string) {
 	var highest [2]float64
 	for _, z := range *e.zones.Load() {
@@ -153,7 +153,8 @@ func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why strin
 	return v4, v6, why
 }
 
-// IsStillValid reports whether none of the lists that listed the source of f has been suspended since.
+// IsStillValid reports whether finding f still counts, which is the case unless a list that penalized its source is now
+// suspended.
 func (e *Engine) IsStillValid(f *Finding) bool {
 	for _, l := range f.Listings {
 		for _, z := range *e.zones.Load() {

@@ -62,7 +62,7 @@ func (b *testEngine) preAccept(a string, threshold float64) (f Finding, listed b
 
 // A pre-accept check blocks only if healthy lists return enough points in time and no outstanding answer could lower
 // the total below the threshold.
-func TestPreAcceptDecision(t *testing.T) {
+func TestPreAcceptCheckComparesPointsWithThreshold(t *testing.T) {
 	sites := []string{"black.example=127.0.0.2*2", "grey.example=127.0.0.2", "white.example=127.0.0.2*-2"}
 	for name, c := range map[string]struct {
 		black, grey, white string
@@ -208,7 +208,7 @@ func TestPreAcceptBudgetSurvivesRestart(t *testing.T) {
 
 // A SYN must not be delayed if the address family is unsupported, the list is suspended or the threshold is
 // unreachable.
-func TestPreAcceptAvailability(t *testing.T) {
+func TestPreAcceptCheckRequiresUsableLists(t *testing.T) {
 	f := &fakeDNS{}
 	six := false
 	f.answer = func(name string, qtype uint16) ([]string, *resolve.Error) {

@@ -19,29 +19,29 @@ type List struct {
 	Zone        string // DNS zone without the access key
 	KeyFile     string // file whose first line is the access key, a secret label in front of the zone
 	Codes       []Code
-	Rate        float64 // queries per second
-	DailyBudget int     // queries per day (UTC)
+	Rate        float64 // maximum number of queries per second
+	DailyBudget int     // maximum number of queries per day (UTC)
 
-	key               string
-	usedByMTA         bool   // the MTA rejects clients by this list; see NewMTAList
-	presetCodes       []Code // if usedByMTA is set, the preset's return codes
-	errorCodes        []errorCode
-	nonErrorCodes     Pattern // codes that are valid answers here but errors on other lists
-	noUnlistedEntry   bool    // the list has no address that is guaranteed to be unlisted
-	noListedEntry     bool    // the list has no listed test entry
-	needsKey          bool
-	hint              string // advice shown when the list returns an error code
-	needsRegistration bool   // the list ignores unregistered resolvers, so hint also applies to timeouts
-	delistURL         string // URL of the lookup and delisting page; {} stands for the address
+	key                    string
+	usedByMTA              bool   // the MTA uses this list to reject clients; see NewMTAList
+	presetCodes            []Code // return codes of the list's preset; only set if usedByMTA is true
+	errorCodes             []errorCode
+	nonErrorCodes          Pattern // codes that are valid answers here but errors on other lists
+	lacksUnlistedTestEntry bool    // the list has no address that is guaranteed to be unlisted
+	lacksListedTestEntry   bool    // the list has no listed test entry
+	needsKey               bool
+	hint                   string // advice shown when the list returns an error code
+	needsRegistration      bool   // the list ignores unregistered resolvers, so hint also applies to timeouts
+	delistURL              string // URL of the lookup and delisting page; {} stands for the address
 }
 
-// A Code assigns points to the return codes that match a pattern. It counts once per source, however many answers
-// match.
+// A Code assigns points to the return codes that match a pattern. The points count only once per source, even if
+// several return codes match.
 type Code struct {
 	Pattern     Pattern
-	Points      float64 // negative for a credit
+	Points      float64 // penalty if positive, credit if negative
 	Description string
-	isPolicy    bool // a policy listing; see List.isPolicyListing
+	isPolicy    bool // the code marks a policy listing such as the PBL, not abuse
 }
 
 type errorCode struct {
@@ -81,12 +81,13 @@ var zenCodes = []Code{
 	newCode("127.0.0.3", 60, "CSS"),
 	newCode("127.0.0.4", 60, "XBL"),
 	newCode("127.0.0.9", 100, "DROP"),
-	{Pattern: mustPattern("127.0.0.[10..11]"), Description: "PBL", isPolicy: true}, // end-user ranges: policy, not evidence
+	// The PBL lists end-user ranges by policy. A listing is not evidence of abuse.
+	{Pattern: mustPattern("127.0.0.[10..11]"), Description: "PBL", isPolicy: true},
 	newCode("127.0.0.30", 100, "BCL"),
 }
 
-// presets are the lists whose return codes are known. The points are chosen so that, with a threshold of 100, one list
-// alone rarely causes a block.
+// presets are the built-in DNSBLs and DNSWLs, with the meanings of their return codes. The points are chosen so that,
+// with a block threshold of 100, one list alone rarely causes a block.
 var presets = []List{
 	{Zone: "zen.spamhaus.org", delistURL: "https://check.spamhaus.org/results/?query={}", Codes: zenCodes, hint: publicResolverHint},
 	{Zone: "zen.dq.spamhaus.net", delistURL: "https://check.spamhaus.org/results/?query={}", Codes: zenCodes, needsKey: true},
@@ -103,28 +104,28 @@ var presets = []List{
 		newCode("127.0.0.[13..16]", 0, "Mailspike neutral"),
 		newCode("127.0.0.17", -10, "Mailspike fair"), newCode("127.0.0.18", -20, "Mailspike good"), newCode("127.0.0.19", -30, "Mailspike very good"), newCode("127.0.0.20", -40, "Mailspike excellent"),
 	}},
-	// DroneBL returns the class in the last octet (dronebl.org/classes). Only classes with the same meaning in all
-	// published tables are scored. On this list, 1 and 255 are classes, not errors.
+	// DroneBL returns the class of abuse in the last octet (dronebl.org/classes). Only classes with the same meaning in
+	// all published class tables are scored. On this list, 127.0.0.1 and 127.0.0.255 are classes, not error codes.
 	{Zone: "dnsbl.dronebl.org", delistURL: "https://dronebl.org/lookup?ip={}", Codes: []Code{
 		newCode("127.0.0.3", 40, "IRC drone"), newCode("127.0.0.8", 50, "SOCKS proxy"), newCode("127.0.0.9", 50, "HTTP proxy"), newCode("127.0.0.13", 45, "brute force"),
 		newCode("127.0.0.6", 0, "spambot or worm"), newCode("127.0.0.7", 0, "DDoS drone"), newCode("127.0.0.[15..16]", 0, "compromised router or worm"),
 		newCode("127.0.0.17", 0, "botnet, experimental"), newCode("127.0.0.19", 0, "abused VPN"), newCode("127.0.0.[2;4..5;10..12;14;18]", 0, "another class"),
 		newCode("127.0.0.1", 0, "test"), newCode("127.0.0.255", 0, "no class"),
 	}, nonErrorCodes: mustPattern("127.0.0.[1;255]")},
-	// DNSWL returns 127.0.category.trust. Category 10 is special: the test entry returns 127.0.10.0, and a client over
-	// the query limit gets trust 1 to 3 for every address (dnswl.org, "Over limit").
+	// DNSWL returns 127.0.<category>.<trust level>. Category 10 is special: the test entry returns 127.0.10.0, and a
+	// client over the query limit gets 127.0.10.1 to 127.0.10.3 for every address (dnswl.org, "Over limit").
 	{Zone: "list.dnswl.org", Codes: []Code{
 		newCode("127.0.[2..15;20].0", 0, "DNSWL none"), newCode("127.0.[2..15;20].1", -20, "DNSWL low"), newCode("127.0.[2..15;20].2", -60, "DNSWL medium"), newCode("127.0.[2..15;20].3", -100, "DNSWL high"),
 	}, errorCodes: []errorCode{{mustPattern("127.0.10.[1..3]"), "the list says: over the limit (127.0.10.x)", "register with the list, or use fewer queries"}}},
 	{Zone: "hostkarma.junkemailfilter.com", delistURL: "https://ipadmin.junkemailfilter.com/remove.php?ip={}", Codes: []Code{
 		newCode("127.0.0.1", -20, "white"), newCode("127.0.0.2", 40, "black"), newCode("127.0.0.3", 0, "yellow"), newCode("127.0.0.4", 15, "brown"), newCode("127.0.0.5", 0, "no blacklist"),
-	}, nonErrorCodes: mustPattern("127.0.0.1"), noUnlistedEntry: true},
-	// The last octet is a bit mask in the first Sender Score list and a score in the second. 10,000 queries in 30 days
-	// are free.
-	{Zone: "bl.score.senderscore.com", delistURL: "https://senderscore.org/", Codes: []Code{newCode("127.0.0.[1..254]", 30, "Sender Score blocklist")}, nonErrorCodes: mustPattern("127.0.0.1"), noUnlistedEntry: true, hint: "register at senderscore.org", DailyBudget: senderScoreDailyBudget},
+	}, nonErrorCodes: mustPattern("127.0.0.1"), lacksUnlistedTestEntry: true},
+	// The last octet of the return code is a bit mask in bl.score.senderscore.com and a score in score.senderscore.com.
+	// Sender Score allows 10,000 free queries in 30 days.
+	{Zone: "bl.score.senderscore.com", delistURL: "https://senderscore.org/", Codes: []Code{newCode("127.0.0.[1..254]", 30, "Sender Score blocklist")}, nonErrorCodes: mustPattern("127.0.0.1"), lacksUnlistedTestEntry: true, hint: "register at senderscore.org", DailyBudget: senderScoreDailyBudget},
 	{Zone: "score.senderscore.com", delistURL: "https://senderscore.org/", Codes: []Code{
 		newCode("127.0.4.[0..9]", 40, "score below 10"), newCode("127.0.4.[10..29]", 15, "score below 30"), newCode("127.0.4.[30..79]", 0, "score"), newCode("127.0.4.[80..89]", -10, "score above 80"), newCode("127.0.4.[90..100]", -20, "score above 90"),
-	}, noListedEntry: true, noUnlistedEntry: true, hint: "register at senderscore.org", DailyBudget: senderScoreDailyBudget},
+	}, lacksListedTestEntry: true, lacksUnlistedTestEntry: true, hint: "register at senderscore.org", DailyBudget: senderScoreDailyBudget},
 }
 
 const senderScoreDailyBudget = 300 // queries per day

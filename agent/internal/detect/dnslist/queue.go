@@ -8,22 +8,22 @@ import "net/netip"
 type sourceQueue struct {
 	ring   []netip.Addr
 	newest int // index of the newest source in ring
-	n      int
+	length int
 	ready  chan struct{} // holds one token per queued source
 }
 
-func newSourceQueue(highest int) sourceQueue {
-	return sourceQueue{ring: make([]netip.Addr, highest), ready: make(chan struct{}, highest)}
+func newSourceQueue(capacity int) sourceQueue {
+	return sourceQueue{ring: make([]netip.Addr, capacity), ready: make(chan struct{}, capacity)}
 }
 
 // push adds a source and returns the source that it evicted, if any.
 func (w *sourceQueue) push(a netip.Addr) (evicted netip.Addr) {
 	w.newest = (w.newest + 1) % len(w.ring)
 	evicted, w.ring[w.newest] = w.ring[w.newest], a
-	if w.n == len(w.ring) {
+	if w.length == len(w.ring) {
 		return evicted
 	}
-	w.n++
+	w.length++
 	w.ready <- struct{}{} // never blocks: the channel is as large as the ring
 	return netip.Addr{}
 }
@@ -32,6 +32,6 @@ func (w *sourceQueue) push(a netip.Addr) (evicted netip.Addr) {
 func (w *sourceQueue) pop() netip.Addr {
 	a := w.ring[w.newest]
 	w.newest = (w.newest + len(w.ring) - 1) % len(w.ring)
-	w.n--
+	w.length--
 	return a
 }

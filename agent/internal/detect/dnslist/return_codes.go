@@ -119,15 +119,16 @@ func parseOctet(s string) (int, error) {
 	return n, nil
 }
 
-// PointsPerWeight is the score for a postscreen weight of 1. With postscreen's default threshold, one list is enough to
-// reject a client. A block requires three, because it lasts for days. `replay --trust-lists` uses the same value.
+// PointsPerWeight is the score for a postscreen weight of 1. With postscreen's default threshold, one such listing is
+// enough to reject a client. A block requires three listings, because it lasts for days. `replay --trust-lists` uses
+// the same value.
 const PointsPerWeight = 35
 
 // MaxPoints is the largest penalty or credit that a return code may have.
 const MaxPoints = 1000
 
-// anyCode matches all answers except error codes and addresses outside 127/8.
-var anyCode = mustPattern("127.[0..254].[0..255].[2..254]")
+// anyNonErrorCode matches all answers except error codes and addresses outside 127/8.
+var anyNonErrorCode = mustPattern("127.[0..254].[0..255].[2..254]")
 
 func mustPattern(s string) Pattern {
 	p, err := ParsePattern(s)
@@ -140,8 +141,8 @@ func mustPattern(s string) Pattern {
 var errInvalidZone = errors.New("is no domain name")
 
 // ParseSite parses an item of postscreen_dnsbl_sites: zone[=filter][*weight]. The weight is an integer and defaults to
-// 1; see PointsPerWeight. If there is neither a filter nor a weight, the zone's preset applies, if it has one.
-// Otherwise, without a filter, all codes except error codes count.
+// 1; see PointsPerWeight. If there is neither a filter nor a weight and the zone has a preset, the preset applies. In
+// all other cases without a filter, every return code except error codes counts.
 func ParseSite(s string) (List, error) {
 	if len(s) > 1024 {
 		return List{}, errors.New("longer than 1024 bytes")
@@ -166,7 +167,7 @@ func ParseSite(s string) (List, error) {
 		return l, nil
 	}
 	if !filtered {
-		l.Codes = []Code{{Pattern: anyCode, Points: points}}
+		l.Codes = []Code{{Pattern: anyNonErrorCode, Points: points}}
 		return l, nil
 	}
 	p, err := ParsePattern(filter)

@@ -231,7 +231,7 @@ func FuzzAnswer(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var ans resolve.Answer
-		spoiled := len(b)/4 > maxAnswers
+		spoiled := len(b)/4 > maxCodesPerAnswer
 		for i := 0; i+4 <= len(b); i += 4 {
 			ans.Records = append(ans.Records, &dns.A{A: append([]byte(nil), b[i:i+4]...)})
 			a := netip.AddrFrom4([4]byte(b[i : i+4]))
@@ -239,7 +239,7 @@ func FuzzAnswer(f *testing.F) {
 			spoiled = spoiled || b[i] != 127 || bad
 		}
 		o := l.parseAnswer(ans)
-		if spoiled != (o.reason != "") || spoiled && len(o.codes) > 0 || len(o.codes) > maxAnswers || o.unlisted != (len(ans.Records) == 0) {
+		if spoiled != (o.reason != "") || spoiled && len(o.codes) > 0 || len(o.codes) > maxCodesPerAnswer || o.unlisted != (len(ans.Records) == 0) {
 			t.Fatalf("%v: %+v", b, o)
 		}
 	})

@@ -8,40 +8,40 @@ import (
 // sourceCache is an LRU cache of queried sources. Entries are allocated in chunks, so adding one usually does not
 // allocate. The caller must hold the engine's lock.
 type sourceCache struct {
-	capacity int
-	slots    map[sourceKey]uint32             // slot of each source
-	chunks   []*[sourceChunkSize]cachedSource // slots, which form a linked list with slot 0 as its head
-	used     uint32                           // number of slots in use
+	capacity  int
+	slots     map[sourceKey]uint32             // slot of each source
+	chunks    []*[sourceChunkSize]cachedSource // storage for the entries, which form a linked list with slot 0 as its head
+	usedSlots uint32                           // number of slots in use
 }
 
 const sourceChunkSize = 1024
 
-// sourceKey is an IPv4-mapped address or an IPv6 /64. DNSBLs list no longer prefixes, and an attacker may control a
-// whole /64.
+// sourceKey is an IPv4-mapped address or an IPv6 /64. DNSBLs do not list IPv6 prefixes longer than /64, and an attacker
+// may control a whole /64.
 type sourceKey struct{ hi, lo uint64 }
 
 // cachedSource is the cache entry of one source.
 type cachedSource struct {
-	key        sourceKey
-	expiresAt  int64    // Unix seconds
-	finding    *Finding // nil until there is a result
-	prev, next uint32   // slots of the next newer and the next older entry
-	epoch      uint32
-	rejects    uint16
-	pending    bool
+	key            sourceKey
+	expiresAt      int64    // Unix seconds
+	finding        *Finding // nil until there is a result
+	prev, next     uint32   // slots of the next newer and the next older entry
+	epoch          uint32
+	pendingRejects uint16
+	pending        bool
 }
 
 func toSourceKey(a netip.Addr) sourceKey {
 	b := a.As16()
 	k := sourceKey{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}
 	if !a.Is4() {
-		k.lo = 0 // cannot collide with an IPv4-mapped address
+		k.lo = 0 // a /64 key has zero low bits, so it cannot equal an IPv4-mapped key
 	}
 	return k
 }
 
 func newSourceCache(max int) sourceCache {
-	s := sourceCache{capacity: max, slots: make(map[sourceKey]uint32, max+1), used: 1}
+	s := sourceCache{capacity: max, slots: make(map[sourceKey]uint32, max+1), usedSlots: 1}
 	s.chunks = append(s.chunks, new([sourceChunkSize]cachedSource))
 	return s
 }
@@ -66,8 +66,8 @@ func (s *sourceCache) add(k sourceKey) *cachedSource {
 		delete(s.slots, old.key)
 		s.unlink(old)
 	} else {
-		slot = s.used
-		s.used++
+		slot = s.usedSlots
+		s.usedSlots++
 		if int(slot/sourceChunkSize) == len(s.chunks) {
 			s.chunks = append(s.chunks, new([sourceChunkSize]cachedSource))
 		}

@@ -17,7 +17,7 @@ type ZoneStatus struct {
 	Zone          string       `json:"zone"`
 	IPv4          FamilyStatus `json:"ipv4"`
 	IPv6          FamilyStatus `json:"ipv6"`
-	Queried       uint64       `json:"asked"` // sources that the list answered for
+	Queried       uint64       `json:"asked"` // number of sources for which the list returned an answer
 	Listed        uint64       `json:"listed"`
 	Allowlisted   uint64       `json:"welcomed"`
 	Errors        uint64       `json:"errors"`
@@ -34,18 +34,18 @@ type FamilyStatus struct {
 	Reason    string    `json:"reason,omitempty"`
 	Hint      string    `json:"hint,omitempty"`
 	Since     time.Time `json:"since,omitzero"`
-	NextProbe time.Time `json:"next,omitzero"` // time of the next test
+	NextProbe time.Time `json:"next,omitzero"` // time of the list's next health check
 }
 
 // Status returns the current status.
 func (e *Engine) Status() Status {
 	e.mu.Lock()
-	s := Status{Queued: e.queuedCount, Done: e.doneCount, Waiting: e.queue.n + int(e.batchedCount.Load()), Dropped: e.droppedCount + e.batchDropCount.Load(), Cached: len(e.sources.slots), Zones: []ZoneStatus{}}
+	s := Status{Queued: e.queuedCount, Done: e.doneCount, Waiting: e.queue.length + int(e.batchedCount.Load()), Dropped: e.droppedCount + e.batchDropCount.Load(), Cached: len(e.sources.slots), Zones: []ZoneStatus{}}
 	e.mu.Unlock()
 	for _, z := range *e.zones.Load() {
 		z.mu.Lock()
 		fam := func(f *familyState) FamilyStatus {
-			return FamilyStatus{State: f.state, Reason: f.reason, Hint: f.hint, Since: f.stateSince, NextProbe: f.nextProbe}
+			return FamilyStatus{State: f.state, Reason: f.reason, Hint: f.hint, Since: f.stateSince, NextProbe: f.nextCheckAt}
 		}
 		left := z.DailyBudget
 		if z.budgetDay == e.opts.Now().Unix()/86400 {

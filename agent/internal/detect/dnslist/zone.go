@@ -18,10 +18,10 @@ import (
 const (
 	minBackoff           = time.Minute // delay before a suspended list is retested; doubles up to maxBackoff
 	maxBackoff           = time.Hour
-	maxConsecutiveErrors = 5  // consecutive failed queries that suspend a list
-	maxAnswers           = 16 // return codes in one answer
-	// ipv6BudgetDivisor limits IPv6 to half of the daily budget, because an attacker with a /32 has a huge number of
-	// sources.
+	maxConsecutiveErrors = 5  // number of consecutive failed queries after which a list is suspended
+	maxCodesPerAnswer    = 16 // maximum number of return codes in one answer
+	// ipv6BudgetDivisor limits queries about IPv6 addresses to half of a list's daily budget, because an attacker with
+	// an IPv6 /32 could otherwise use up the budget with its many /64s.
 	ipv6BudgetDivisor = 2
 )
 
@@ -30,22 +30,22 @@ type State string
 
 // Values of State.
 const (
-	New         State = "new"         // not tested yet
-	OK          State = "ok"          // the list passed its tests
-	Suspended   State = "suspended"   // the list is faulty and is not used until it passes its tests again
+	New         State = "new"         // the list has not had a health check yet
+	OK          State = "ok"          // the list passed its last health check
+	Suspended   State = "suspended"   // the list is faulty and is not used until it passes a health check
 	Unsupported State = "unsupported" // the list does not support IPv6
 )
 
 // familyState is the state of a list for IPv4 or IPv6.
 type familyState struct {
-	state        State
-	reason, hint string
-	stateSince   time.Time
-	nextProbe    time.Time // time of the next test
-	backoff      time.Duration
-	lastCanary   time.Time // time of the last passed canary test
-	probing      bool
-	tested       chan struct{} // closed after the first test
+	state          State
+	reason, hint   string
+	stateSince     time.Time
+	nextCheckAt    time.Time // time of the list's next health check
+	backoff        time.Duration
+	lastCanaryAt   time.Time // time of the last canary query that the list answered correctly
+	checkRunning   bool
+	firstCheckDone chan struct{} // closed after the list's first health check
 }
 
 // zone is a List with its runtime state and query budget.
@@ -53,13 +53,13 @@ type zone struct {
 	List
 	engine *Engine
 
-	canaryMu          sync.Mutex // serializes canary tests
+	canaryMu          sync.Mutex // serializes canary queries
 	mu                sync.Mutex
 	families          [2]familyState // state for IPv4 and for IPv6
 	tokens            float64
 	refilledAt        time.Time
 	budgetDay         int64
-	budgetUsed        [2]int // today's queries for IPv4 and for IPv6
+	budgetUsed        [2]int // number of today's queries about IPv4 and about IPv6 addresses
 	queriedCount      uint64
 	listedCount       uint64
 	allowlistedCount  uint64
@@ -70,7 +70,7 @@ type zone struct {
 	latencyMillis     float64
 	samples           [breakerWindow]breakerSample // ring buffer of recent answers; see recordSample
 	sampleCount       int
-	preAccept         preAcceptUsage
+	preAcceptUsage    preAcceptUsage
 }
 
 func familyIndex(a netip.Addr) int {
@@ -80,16 +80,16 @@ func familyIndex(a netip.Addr) int {
 	return 1
 }
 
-// signalTested wakes the queries that wait for the first test, if that test has finished. The caller must hold the
-// zone's lock.
-func (f *familyState) signalTested() {
+// signalChecked wakes the queries that wait for the list's first health check, if that check has finished. The caller
+// must hold the zone's lock.
+func (f *familyState) signalChecked() {
 	if f.state == New {
 		return
 	}
 	select {
-	case <-f.tested:
+	case <-f.firstCheckDone:
 	default:
-		close(f.tested)
+		close(f.firstCheckDone)
 	}
 }
 
@@ -108,7 +108,7 @@ type queryResult struct {
 // address outside 127/8 makes the whole answer an error.
 func (l *List) parseAnswer(ans resolve.Answer) queryResult {
 	o := queryResult{ttl: ans.TTL, unlisted: ans.NXDomain || ans.NoData || len(ans.Records) == 0}
-	if len(ans.Records) > maxAnswers {
+	if len(ans.Records) > maxCodesPerAnswer {
 		return queryResult{reason: fmt.Sprintf("it answers with %d codes at once", len(ans.Records)), hint: "no list does; is the resolver's answer rewritten?"}
 	}
 	for _, rr := range ans.Records {
@@ -122,7 +122,7 @@ func (l *List) parseAnswer(ans resolve.Answer) queryResult {
 		if reason, hint, bad := l.ErrorCode(a); bad {
 			return queryResult{reason: reason, hint: hint}
 		}
-		// Use the record's own TTL, because the cache raises it to at least a minute.
+		// Use the record's own TTL, because the resolver raises the answer's TTL to at least a minute.
 		o.ttl = min(o.ttl, time.Duration(rr.Header().Ttl)*time.Second)
 		if !slices.Contains(o.codes, a) {
 			o.codes = append(o.codes, a)
@@ -197,7 +197,8 @@ func (z *zone) query(ctx context.Context, a netip.Addr, fresh bool) queryResult 
 }
 
 // reserveQuery takes one query from the daily budget and returns how long to wait for the rate limiter, a token bucket
-// with a burst of two seconds. Test queries are counted but never denied, because a list is not trusted without them.
+// that holds two seconds' worth of queries. Health check queries are counted but never denied, because a list is not
+// trusted without them.
 func (z *zone) reserveQuery(fam int, test bool) (wait time.Duration, ok bool) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
@@ -253,19 +254,19 @@ func (z *zone) suspend(fam int, reason, hint string, duration time.Duration) {
 		if fam >= 0 && i != fam || f.state == Unsupported {
 			continue
 		}
-		if f.state == Suspended && now.Before(f.nextProbe) {
+		if f.state == Suspended && now.Before(f.nextCheckAt) {
 			continue // a concurrent query already suspended the list
 		}
 		if f.state != Suspended {
 			newlySuspended, f.stateSince = true, now
 		}
 		if f.backoff = min(maxBackoff, max(minBackoff, 2*f.backoff)); duration == 0 {
-			f.nextProbe = now.Add(f.backoff)
+			f.nextCheckAt = now.Add(f.backoff)
 		} else {
-			f.nextProbe = now.Add(duration)
+			f.nextCheckAt = now.Add(duration)
 		}
-		f.state, f.reason, f.hint, f.lastCanary = Suspended, reason, hint, time.Time{}
-		f.signalTested()
+		f.state, f.reason, f.hint, f.lastCanaryAt = Suspended, reason, hint, time.Time{}
+		f.signalChecked()
 	}
 	z.consecutiveErrors, z.sampleCount = 0, 0
 	z.mu.Unlock()
@@ -275,11 +276,12 @@ func (z *zone) suspend(fam int, reason, hint string, duration time.Duration) {
 	}
 }
 
-// waitUntilUsable waits for the first test and reports whether the list may be queried for an address family.
+// waitUntilUsable waits for the list's first health check and reports whether the list may be queried for an address
+// family.
 func (z *zone) waitUntilUsable(ctx context.Context, fam int) bool {
 	f := &z.families[fam]
 	select {
-	case <-f.tested:
+	case <-f.firstCheckDone:
 	case <-ctx.Done():
 		return false
 	}

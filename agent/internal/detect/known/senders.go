@@ -20,12 +20,12 @@ func (s *Sources) ShardSenders(n int, now time.Time) (list []Sender, next int) {
 	defer s.mu.Unlock()
 	s.advanceDay(now)
 	for k, r := range s.shards[n%numShards].records {
-		if r.mailDay > s.today+1 {
+		if r.lastMailDay > s.today+1 {
 			continue // the record was written while the clock was wrong
 		}
 		if mail := r.mailDaysAt(s.today); mail != 0 {
 			ago := bits.TrailingZeros32(mail)
-			list = append(list, Sender{keyAddr(k), bits.OnesCount32(mail), time.Unix(int64(max(s.today, r.mailDay))*86400, 0).UTC().AddDate(0, 0, -ago)})
+			list = append(list, Sender{keyAddr(k), bits.OnesCount32(mail), time.Unix(int64(max(s.today, r.lastMailDay))*86400, 0).UTC().AddDate(0, 0, -ago)})
 		}
 	}
 	return list, (n + 1) % numShards
@@ -40,7 +40,7 @@ func (s *Sources) CountNeighbours(a netip.Addr, now time.Time) (n int) {
 	own := sourceKey(a)
 	for i := range uint64(256) {
 		k := own&^255 | i
-		if r, ok := s.shardFor(s.hash(k)).records[k]; ok && k != own && s.reasons(&r).Days > 0 {
+		if r, ok := s.shardFor(s.hash(k)).records[k]; ok && k != own && s.knownReasons(&r).Days > 0 {
 			n++
 		}
 	}

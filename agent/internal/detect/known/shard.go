@@ -15,7 +15,7 @@ const MaxSources = 1 << 20
 const (
 	numShards = 1 << 10
 	ipv4Tag   = 0xffff << 32 // tags the key of an IPv4 address; no IPv6 network starts with these bits
-	hostKey   = 0            // key of this host's own record; the only source that maps to it is ::1
+	hostKey   = 0            // key of the record for this host itself; the only address with this key is ::1
 )
 
 // A shard holds the sources in one range of hash values. Operations on all sources work shard by shard, so that the
@@ -76,10 +76,10 @@ func (s *Sources) put(x *shard, k uint64, r record) {
 	x.needsSync, x.unsaved = true, true
 }
 
-// priority ranks a source for eviction; higher values are kept longer. Ties are broken in favor of the most recent
-// mail.
-func (s *Sources) priority(r *record) int {
-	w, days := s.reasons(r), r.mailDaysAt(s.today)
+// retentionPriority ranks a source for eviction; sources with higher values are kept longer. Of two sources with the
+// same rank, the one that sent mail more recently is kept longer.
+func (s *Sources) retentionPriority(r *record) int {
+	w, days := s.knownReasons(r), r.mailDaysAt(s.today)
 	rank := 2 * bits.OnesCount32(days)
 	if w.Outbound {
 		rank += 3
@@ -90,7 +90,7 @@ func (s *Sources) priority(r *record) int {
 	return rank*32 + historyDays - min(historyDays, bits.TrailingZeros32(days))
 }
 
-// evict removes the eighth of a shard's records that have the lowest priority.
+// evict removes one eighth of a shard's records, starting with the lowest priority.
 func (s *Sources) evict(x *shard) {
 	type candidate struct {
 		priority int
@@ -98,14 +98,14 @@ func (s *Sources) evict(x *shard) {
 	}
 	list := make([]candidate, 0, len(x.records))
 	for k, r := range x.records {
-		list = append(list, candidate{s.priority(&r), k})
+		list = append(list, candidate{s.retentionPriority(&r), k})
 	}
 	slices.SortFunc(list, func(a, b candidate) int {
 		return cmp.Or(cmp.Compare(a.priority, b.priority), cmp.Compare(a.key, b.key))
 	})
 	for _, p := range list[:len(list)/8] {
 		r := x.records[p.key]
-		if s.reasons(&r).KnownLocally() {
+		if s.knownReasons(&r).KnownLocally() {
 			s.evictedToday++
 		}
 		s.remove(x, p.key, &r)
@@ -121,7 +121,8 @@ func (s *Sources) remove(x *shard, k uint64, r *record) {
 }
 
 // Changes returns the sources that have become known since the last call, and those that are no longer known. A source
-// that was evicted and has returned is in both lists. If all is true, Changes returns every known source instead.
+// that was evicted and has become known again is in both lists. If the all argument is true, Changes returns every
+// known source instead.
 func (s *Sources) Changes(now time.Time, all bool) (known, removed []netip.Addr) {
 	for i := range s.shards {
 		known, removed = s.appendShardChanges(&s.shards[i], now, all, known, removed)
@@ -144,7 +145,7 @@ func (s *Sources) appendShardChanges(x *shard, now time.Time, all bool, known, r
 	}
 	x.deleted = nil
 	for k, r := range x.records {
-		is, was := s.reasons(&r).Known(), r.mailDays&flagReported != 0
+		is, was := s.knownReasons(&r).Known(), r.mailDays&flagReported != 0
 		if is && (all || !was) {
 			known = append(known, keyAddr(k))
 		} else if was && !is && !all {
@@ -163,14 +164,14 @@ func (s *Sources) appendShardChanges(x *shard, now time.Time, all bool, known, r
 	return known, removed
 }
 
-// LocalShard returns the sources in shard n that are known from this host's own logs. It also returns the index of the
-// next shard, or 0 after the last one.
+// LocallyKnownInShard returns the sources in shard n that are known from this host's own logs. It also returns the
+// index of the next shard, or 0 after the last one.
 func (s *Sources) LocalShard(n int, now time.Time) (list []netip.Addr, next int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
 	for k, r := range s.shards[n%numShards].records {
-		if s.reasons(&r).KnownLocally() {
+		if s.knownReasons(&r).KnownLocally() {
 			list = append(list, keyAddr(k))
 		}
 	}

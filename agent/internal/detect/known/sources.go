@@ -30,11 +30,11 @@ import (
 const (
 	historyDays    = 28 // days of history kept for each source
 	minMailDays    = 2  // days with accepted mail that make a source known
-	newHostDays    = 7  // days after the host's first mail during which minMailDays is not required
-	peerReportDays = 7  // lifetime of a peer's report; a running peer repeats it every hour
+	newHostDays    = 7  // for this many days after the host's first mail, one day with mail makes a source known
+	peerReportDays = 7  // days for which a peer's report of a known sender is valid; peers resend hourly
 
-	maxLoginSources    = 10      // sources from which one account may log in per day
-	maxTrackedAccounts = 1 << 18 // accounts whose sources are counted; reaching it resets the counts
+	maxLoginSources    = 10      // an account that logs in from more sources in a day makes none of them known
+	maxTrackedAccounts = 1 << 18 // maximum number of accounts whose sources are counted; reaching it resets the counts
 )
 
 // Sources tracks which sources are known senders. It is safe for concurrent use.
@@ -43,11 +43,11 @@ type Sources struct {
 	seed            uint64
 	shardCapacity   int // maximum number of sources per shard
 	today           uint16
-	host            record // days on which this host accepted any mail
+	hostRecord      record // days on which this host accepted any mail
 	shards          [numShards]shard
 	loginSources    [2]map[uint32]sketch.Hashes64 // sources of each account, for today and yesterday
 	nextShardToSave int                           // shard at which the next Save starts
-	saveAll         bool                          // Save must write all unsaved shards
+	saveAll         bool                          // Save ignores maxShardsPerSave and writes all unsaved shards
 	reportedCount   int                           // sources that Changes has reported as known
 	evictedToday    int                           // known sources evicted today
 }
@@ -58,12 +58,12 @@ func New(seed uint64) *Sources { return &Sources{seed: seed, shardCapacity: MaxS
 
 // A record holds the history of one source. Days are counted from the Unix epoch, and 0 means never.
 type record struct {
-	mailDays    uint32 // bit n is set if mail was accepted n days before mailDay; also holds flagReported
-	account     uint32 // account of the last login; see loginKey
-	mailDay     uint16
-	outboundDay uint16 // last day on which a local user sent mail to the source
-	loginDay    uint16 // last day on which a user logged in from the source
-	peerDay     uint16 // last day on which a peer reported the source as known
+	mailDays          uint32 // bit n is set if mail was accepted n days before lastMailDay; bit 31 is flagReported
+	account           uint32 // hash of the account and the day of the last login; see loginKey
+	lastMailDay       uint16
+	lastOutboundDay   uint16 // last day on which a local user sent mail to the source
+	lastLoginDay      uint16 // last day on which a user logged in from the source
+	lastPeerReportDay uint16 // last day on which a peer reported the source as known
 }
 
 const (
@@ -73,21 +73,21 @@ const (
 
 // addMailDay records that mail was accepted on day.
 func (r *record) addMailDay(day uint16) {
-	if day > r.mailDay {
+	if day > r.lastMailDay {
 		r.mailDays = r.mailDays&flagReported | r.mailDaysAt(day)
-		r.mailDay = day
+		r.lastMailDay = day
 	}
-	if ago := r.mailDay - day; ago < historyDays {
+	if ago := r.lastMailDay - day; ago < historyDays {
 		r.mailDays |= 1 << ago
 	}
 }
 
-// clearAfter clears all dates later than day, which can only come from a wrong clock.
-func (r *record) clearAfter(day uint16) {
-	if r.mailDay > day {
-		r.mailDays, r.mailDay = r.mailDays&flagReported, 0
+// clearDaysAfter clears all dates later than day, which can only come from a wrong clock.
+func (r *record) clearDaysAfter(day uint16) {
+	if r.lastMailDay > day {
+		r.mailDays, r.lastMailDay = r.mailDays&flagReported, 0
 	}
-	for _, x := range [...]*uint16{&r.outboundDay, &r.loginDay, &r.peerDay} {
+	for _, x := range [...]*uint16{&r.lastOutboundDay, &r.lastLoginDay, &r.lastPeerReportDay} {
 		if *x > day {
 			*x = 0
 		}
@@ -96,19 +96,19 @@ func (r *record) clearAfter(day uint16) {
 
 // mailDaysAt returns the bitmap of days with accepted mail, shifted so that bit 0 is the given day.
 func (r *record) mailDaysAt(day uint16) uint32 {
-	if day <= r.mailDay {
+	if day <= r.lastMailDay {
 		return r.mailDays & mailDaysMask
 	}
-	return r.mailDays << (day - r.mailDay) & mailDaysMask // the shift discards flagReported
+	return r.mailDays << (day - r.lastMailDay) & mailDaysMask // the mask also discards flagReported
 }
 
-// isWithinDays reports whether day is one of the last n days. A day after tomorrow comes from a wrong clock and does
-// not count.
+// isWithinDays reports whether day is one of the last n days. A day later than tomorrow comes from a wrong clock and
+// does not count.
 func isWithinDays(day, today, n uint16) bool { return day != 0 && day <= today+1 && today < day+n }
 
 // Reasons describes why a source is known. The zero value means that it is unknown.
 type Reasons struct {
-	Days     int  // days with accepted mail in the last four weeks; 0 if too few to count
+	Days     int  // days with accepted mail in the last four weeks; 0 if too few to make the source known
 	Outbound bool // a local user sent mail to the source
 	Login    bool // a user logged in from the source
 	Peers    bool // a peer in the cluster knows the source
@@ -120,16 +120,16 @@ func (w Reasons) Known() bool { return w != Reasons{} }
 // KnownLocally reports whether the source is known from this host's own logs.
 func (w Reasons) KnownLocally() bool { return w.Days > 0 || w.Outbound || w.Login }
 
-// reasons returns why the source with record r is known.
-func (s *Sources) reasons(r *record) (w Reasons) {
-	if r.mailDay <= s.today+1 {
+// knownReasons returns why the source with record r is known.
+func (s *Sources) knownReasons(r *record) (w Reasons) {
+	if r.lastMailDay <= s.today+1 {
 		if w.Days = bits.OnesCount32(r.mailDaysAt(s.today)); w.Days < s.requiredMailDays() {
 			w.Days = 0
 		}
 	}
-	w.Outbound = isWithinDays(r.outboundDay, s.today, historyDays)
-	w.Login = isWithinDays(r.loginDay, s.today, historyDays) && !s.hasTooManySources(r.account)
-	w.Peers = isWithinDays(r.peerDay, s.today, peerReportDays)
+	w.Outbound = isWithinDays(r.lastOutboundDay, s.today, historyDays)
+	w.Login = isWithinDays(r.lastLoginDay, s.today, historyDays) && !s.hasTooManySources(r.account)
+	w.Peers = isWithinDays(r.lastPeerReportDay, s.today, peerReportDays)
 	return w
 }
 
@@ -154,7 +154,7 @@ func (w Reasons) String() string {
 
 // requiredMailDays returns the number of days with accepted mail that currently make a source known.
 func (s *Sources) requiredMailDays() int {
-	if bits.Len32(s.host.mailDaysAt(s.today)) <= newHostDays {
+	if bits.Len32(s.hostRecord.mailDaysAt(s.today)) <= newHostDays {
 		return 1
 	}
 	return minMailDays
@@ -173,25 +173,26 @@ func (s *Sources) Lookup(a netip.Addr, now time.Time) Reasons {
 	if !ok {
 		return Reasons{}
 	}
-	return s.reasons(&r)
+	return s.knownReasons(&r)
 }
 
-// EarlierDays returns the number of days in the last four weeks, excluding today, on which mail from a was accepted.
+// EarlierMailDays returns the number of days in the last four weeks, excluding today, on which mail from a was
+// accepted.
 func (s *Sources) EarlierDays(a netip.Addr, now time.Time) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
 	k := sourceKey(a)
 	r, ok := s.shardFor(s.hash(k)).records[k]
-	if !ok || r.mailDay > s.today {
+	if !ok || r.lastMailDay > s.today {
 		return 0
 	}
 	return bits.OnesCount32(r.mailDaysAt(s.today) &^ 1)
 }
 
-// Observe records an event that was read at now. The caller must omit Written events that are not about mail from local
-// users. To save time, it may also omit an event if it has passed an equivalent one for the same source on the same
-// day.
+// Observe records a log event that was read at time now. The caller must omit OutboundDelivery events that are not
+// about mail from local users. To save time, the caller may also omit an event if it has already passed an equivalent
+// one for the same source on the same day.
 func (s *Sources) Observe(e *maillog.Event, now time.Time) {
 	switch {
 	case e.Kind == maillog.AuthSuccess, e.Kind == maillog.OutboundDelivery, (e.Kind == maillog.Delivered || e.RevokesDelivery) && !e.Submission:
@@ -222,14 +223,14 @@ func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
 	x := s.shardFor(h)
 	r := x.records[k]
 	was := r
-	r.clearAfter(s.today + 1)
+	r.clearDaysAfter(s.today + 1)
 	switch e.Kind {
 	case maillog.AuthSuccess:
-		if account := loginKey(e.User, day); s.addLoginSource(account, h) && (day > r.loginDay || day == r.loginDay && s.hasTooManySources(r.account)) {
-			r.loginDay, r.account = day, account
+		if account := loginKey(e.User, day); s.addLoginSource(account, h) && (day > r.lastLoginDay || day == r.lastLoginDay && s.hasTooManySources(r.account)) {
+			r.lastLoginDay, r.account = day, account
 		}
 	case maillog.OutboundDelivery:
-		r.outboundDay = max(r.outboundDay, day)
+		r.lastOutboundDay = max(r.lastOutboundDay, day)
 	default:
 		r.addMailDay(day)
 		s.recordHostMailDay(day)
@@ -241,19 +242,19 @@ func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
 
 // recordHostMailDay records that this host accepted mail on day.
 func (s *Sources) recordHostMailDay(day uint16) {
-	was := s.host
-	s.host.clearAfter(s.today + 1)
-	if s.host.addMailDay(day); s.host != was {
+	was := s.hostRecord
+	s.hostRecord.clearDaysAfter(s.today + 1)
+	if s.hostRecord.addMailDay(day); s.hostRecord != was {
 		s.shards[0].unsaved = true // the host's record is stored in shard 0
 	}
 }
 
-// revokeMailDay clears a day with accepted mail, because a message from that day was later rejected. The next accepted
-// message on the same day sets it again.
+// revokeMailDay stops counting a day as one with accepted mail from the source, because a message from that day was
+// later rejected. The next accepted message on the same day makes the day count again.
 func (s *Sources) revokeMailDay(k uint64, day uint16) {
 	x := s.shardFor(s.hash(k))
-	if r, ok := x.records[k]; ok && day <= r.mailDay && r.mailDay-day < historyDays && r.mailDays>>(r.mailDay-day)&1 == 1 {
-		r.mailDays &^= 1 << (r.mailDay - day)
+	if r, ok := x.records[k]; ok && day <= r.lastMailDay && r.lastMailDay-day < historyDays && r.mailDays>>(r.lastMailDay-day)&1 == 1 {
+		r.mailDays &^= 1 << (r.lastMailDay - day)
 		s.put(x, k, r)
 	}
 }
@@ -273,7 +274,7 @@ func (s *Sources) addLoginSource(account uint32, source uint64) bool {
 			s.loginSources[0] = map[uint32]sketch.Hashes64{}
 		}
 		if s.loginSources[0][account] = from; from.Len() == maxLoginSources+1 {
-			s.markAllDirty() // the account's first ten sources lose their status, unless other users log in there
+			s.markAllDirty() // the account's earlier sources are no longer known, unless other users log in there
 		}
 	}
 	return from.Len() <= maxLoginSources
@@ -294,8 +295,8 @@ func (s *Sources) MergeFromPeer(list []netip.Addr, now time.Time) {
 		k := sourceKey(a)
 		x := s.shardFor(s.hash(k))
 		r, ok := x.records[k]
-		if k != hostKey && r.peerDay != s.today && (ok || len(x.records) < s.shardCapacity/8*7) {
-			r.peerDay = s.today
+		if k != hostKey && r.lastPeerReportDay != s.today && (ok || len(x.records) < s.shardCapacity/8*7) {
+			r.lastPeerReportDay = s.today
 			s.put(x, k, r)
 		}
 	}
@@ -307,8 +308,8 @@ func (s *Sources) ClearPeerReports() {
 	defer s.mu.Unlock()
 	for i := range s.shards {
 		for k, r := range s.shards[i].records {
-			if r.peerDay != 0 {
-				r.peerDay = 0
+			if r.lastPeerReportDay != 0 {
+				r.lastPeerReportDay = 0
 				s.put(&s.shards[i], k, r)
 			}
 		}
@@ -340,7 +341,7 @@ func (s *Sources) EvictedToday() int {
 	return s.evictedToday
 }
 
-// advanceDay starts a new day if now is past midnight. It does not step back by a single day, because a caller may
+// advanceDay starts a new day if now is past midnight. It does not go back to the previous day, because a caller may
 // still pass a time from just before midnight.
 func (s *Sources) advanceDay(now time.Time) {
 	if today := unixDay(now); today > s.today || today+1 < s.today {

@@ -97,9 +97,9 @@ func TestSourcesStayKnownForFourWeeks(t *testing.T) {
 	}
 }
 
-// TestNewHostRequiresOnlyOneMailDay checks that one day with accepted mail makes a source known during the host's first
-// week. A message that is later rejected does not count.
-func TestNewHostRequiresOnlyOneMailDay(t *testing.T) {
+// TestOneDayOfMailMakesSenderKnownOnNewHost checks that one day with accepted mail makes a source known during the
+// host's first week. A message that is later rejected does not count.
+func TestOneDayOfMailMakesSenderKnownOnNewHost(t *testing.T) {
 	h := &host{New(1), testStart}
 	h.observe(maillog.Delivered, "192.0.2.1")
 	h.observe(maillog.Delivered, "192.0.2.2")

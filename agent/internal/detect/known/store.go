@@ -9,14 +9,14 @@ import (
 
 // A stored shard consists of a version byte followed by one little-endian record per source (sizes in bytes):
 //
-//	key (8), mailDays, account (4 each), mailDay, outboundDay, loginDay, peerDay (2 each)
+//	key (8), mailDays, account (4 each), lastMailDay, lastOutboundDay, lastLoginDay, lastPeerReportDay (2 each)
 //
 // The record with hostKey holds the days on which this host accepted mail. It is stored in the first shard.
 const (
 	storeVersion     = 1
 	storedRecordSize = 8 + 2*4 + 4*2
 
-	maxShardsPerSave = 8 // keeps each write short, yet saves all shards within two minutes
+	maxShardsPerSave = 8 // keeps each write short, but still lets all shards be saved within two minutes
 )
 
 var errCorruptShard = errors.New("not a record of known senders")
@@ -46,20 +46,21 @@ func (s *Sources) ForceSave() {
 	s.saveAll = true
 }
 
-// encodeShard returns shard n in its stored format. It also deletes records that have expired or never counted.
+// encodeShard returns shard n in its stored format. It also deletes the records of sources that are not known and have
+// had no mail accepted in the last four weeks.
 func (s *Sources) encodeShard(n int) []byte {
 	x := &s.shards[n]
 	b := make([]byte, 1, 1+storedRecordSize*(len(x.records)+1))
 	b[0] = storeVersion
-	if n == 0 && s.host.mailDays != 0 {
-		b = appendRecord(b, hostKey, &s.host)
+	if n == 0 && s.hostRecord.mailDays != 0 {
+		b = appendRecord(b, hostKey, &s.hostRecord)
 	}
 	for k, r := range x.records {
-		if s.hasTooManySources(r.account) && r.loginDay != 0 {
-			r.loginDay, r.account = 0, 0
+		if s.hasTooManySources(r.account) && r.lastLoginDay != 0 {
+			r.lastLoginDay, r.account = 0, 0
 			x.records[k] = r
 		}
-		if r.mailDaysAt(s.today) == 0 && !s.reasons(&r).Known() {
+		if r.mailDaysAt(s.today) == 0 && !s.knownReasons(&r).Known() {
 			s.remove(x, k, &r)
 			continue
 		}
@@ -74,14 +75,14 @@ func (s *Sources) encodeShard(n int) []byte {
 func appendRecord(b []byte, k uint64, r *record) []byte {
 	le := binary.LittleEndian
 	b = le.AppendUint32(le.AppendUint32(le.AppendUint64(b, k), r.mailDays&mailDaysMask), r.account)
-	for _, day := range [...]uint16{r.mailDay, r.outboundDay, r.loginDay, r.peerDay} {
+	for _, day := range [...]uint16{r.lastMailDay, r.lastOutboundDay, r.lastLoginDay, r.lastPeerReportDay} {
 		b = le.AppendUint16(b, day)
 	}
 	return b
 }
 
-// Restore loads the shards that Save wrote. saved returns a shard by name, or nil if it is missing. If a shard is
-// corrupt, Restore loads the others and returns an error. It reports whether any shard was found.
+// Restore loads the shards that Save wrote. The saved callback returns a shard by name, or nil if it is missing. If a
+// shard is corrupt, Restore loads the others and returns an error. It reports whether any shard was found.
 func (s *Sources) Restore(saved func(name string) []byte, now time.Time) (found bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -102,10 +103,10 @@ func (s *Sources) Restore(saved func(name string) []byte, now time.Time) (found 
 			k := le.Uint64(b)
 			r := record{
 				mailDays: le.Uint32(b[8:]) & mailDaysMask, account: le.Uint32(b[12:]),
-				mailDay: le.Uint16(b[16:]), outboundDay: le.Uint16(b[18:]), loginDay: le.Uint16(b[20:]), peerDay: le.Uint16(b[22:]),
+				lastMailDay: le.Uint16(b[16:]), lastOutboundDay: le.Uint16(b[18:]), lastLoginDay: le.Uint16(b[20:]), lastPeerReportDay: le.Uint16(b[22:]),
 			}
 			if k == hostKey {
-				s.host = r
+				s.hostRecord = r
 				continue
 			}
 			s.put(s.shardFor(s.hash(k)), k, r)

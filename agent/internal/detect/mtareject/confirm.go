@@ -13,7 +13,7 @@ import (
 // A Rejection is a DNSBL rejection by the MTA that the agent's own query has confirmed.
 type Rejection struct {
 	Source      netip.Addr
-	List        string // zone without the access key, or List.ResidentialZone for a residential source
+	List        string // zone of the DNSBL without the access key; its ResidentialZone for a residential source
 	Description string // list name and meaning of the codes, as in "zen.spamhaus.org (XBL)"
 	Sessions    int    // number of sessions in which the MTA rejected the source
 	First, Last time.Time
@@ -29,14 +29,14 @@ type confirmRequest struct {
 // it. It is for replaying old logs without Run, because a DNSBL cannot be queried about the past.
 func (t *Tracker) NextAssumedRejection() (r Rejection, ok bool) {
 	select {
-	case q := <-t.requests:
+	case q := <-t.confirmRequests:
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		s := t.sources.get(q.addr)
 		if s == nil || q.list.hasExceptions() {
 			return r, false
 		}
-		s.nextQuery = s.lastRejected + int64(BlockDuration/time.Second)
+		s.nextQueryAt = s.lastRejected + int64(BlockDuration/time.Second)
 		return q.rejection(s, dnslist.ListResult{}), true
 	default:
 		return r, false
@@ -44,7 +44,7 @@ func (t *Tracker) NextAssumedRejection() (r Rejection, ok bool) {
 }
 
 func (q *confirmRequest) rejection(s *rejectedSource, result dnslist.ListResult) Rejection {
-	r := Rejection{Source: q.addr, List: q.list.Zone, Description: q.list.Name, Sessions: int(s.sessions), First: time.Unix(s.firstRejected, 0), Last: time.Unix(s.lastRejected, 0)}
+	r := Rejection{Source: q.addr, List: q.list.Zone, Description: q.list.Name, Sessions: int(s.sessionCount), First: time.Unix(s.firstRejected, 0), Last: time.Unix(s.lastRejected, 0)}
 	if result.Description != "" {
 		r.Description += " (" + result.Description + ")"
 	}
@@ -76,11 +76,12 @@ func (s *parsedSite) matches(codes []netip.Addr) bool {
 	return len(codes) > 0 && (s.filter == nil || slices.ContainsFunc(codes, s.filter.Match))
 }
 
-// confirm queries the lists for a source and calls Options.OnConfirmed if their answers justify the MTA's rejection.
-func (t *Tracker) confirm(ctx context.Context, q *confirmRequest) {
+// confirmRejection queries the lists for a source and calls Options.OnConfirmed if their answers justify the MTA's
+// rejection.
+func (t *Tracker) confirmRejection(ctx context.Context, q *confirmRequest) {
 	known := t.opts.IsKnownSender(q.addr)
 	if !t.engine.HasList(q.list.Zone) {
-		t.setLists() // the list has just appeared in the log, and Run may be busy reading the settings
+		t.updateEngineLists() // the list has just appeared in the log, and Run may not have passed it to the engine yet
 	}
 	result, rejected, conclusive := t.queryLists(ctx, q, known)
 	t.mu.Lock()
@@ -95,16 +96,17 @@ func (t *Tracker) confirm(ctx context.Context, q *confirmRequest) {
 		return
 	}
 	q.list.stats.confirmed++
-	s.nextQuery = s.lastRejected + int64(BlockDuration/time.Second)/2 // in a dry run, the source keeps connecting and being rejected
+	// Delay the next query, because in a dry run the source keeps connecting and the MTA keeps rejecting it.
+	s.nextQueryAt = s.lastRejected + int64(BlockDuration/time.Second)/2
 	s.blockedAddr = q.addr
 	r := q.rejection(s, result)
 	t.mu.Unlock()
 	if known {
 		return // a listed known sender is never blocked; only the MTA rejects it
 	}
-	t.enforce() // the list may not be in the enforced set yet
+	t.publishEnforcedLists() // the list may not be among those that are allowed to cause blocks yet
 	t.mu.Lock()
-	blocks := slices.Contains(t.enforced, r.List)
+	blocks := slices.Contains(t.enforcedZones, r.List)
 	t.mu.Unlock()
 	if blocks {
 		t.opts.OnConfirmed(r)
@@ -119,12 +121,12 @@ func (t *Tracker) queryLists(ctx context.Context, q *confirmRequest, known bool)
 		return result, false, false
 	}
 	t.mu.Lock()
-	sites, threshold := t.sites, max(1, t.threshold)
+	sites, threshold := t.sites, max(1, t.postscreenThreshold)
 	t.mu.Unlock()
 	weigh := func(zone string, codes []netip.Addr) (sum int) {
 		for _, s := range sites {
 			if s.zone == zone && s.matches(codes) {
-				sum += cmp.Or(s.weight, threshold) // for smtpd, one list is enough to reject
+				sum += cmp.Or(s.weight, threshold) // smtpd lists have weight 0, and one listing is enough for a rejection
 			}
 		}
 		return sum

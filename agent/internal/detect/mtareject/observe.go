@@ -9,14 +9,15 @@ import (
 // Observe records a log event. logsSessionEnd is true if the log reports the end of each session.
 func (t *Tracker) Observe(e *maillog.Event, logsSessionEnd bool, at, now time.Time) {
 	if t == nil || e.Submission || e.MTA == maillog.Dovecot || e.MTA == maillog.Courier {
-		return // IMAP and POP3 logins do not use port 25, and none of these events names a DNSBL
+		return // these events are not about port 25, and none of them names a DNSBL
 	}
 	if at.IsZero() || at.After(now) {
 		at = now
 	}
 	switch e.Kind {
 	case maillog.DNSBLReject:
-		// Lists of backscatter sources are queried for bounces only, and the client's other mail is accepted.
+		// Ignore rejected bounces. The MTA may check only bounces against a backscatter list and accept the client's
+		// other mail.
 		if (e.DNSBLZone != nil || e.PostscreenRank) && !e.AutomatedSender {
 			t.RecordRejection(e.Source, string(e.DNSBLZone), logsSessionEnd, at, now)
 		}

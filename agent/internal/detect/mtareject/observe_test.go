@@ -8,7 +8,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-func TestRejectedBouncesDoNotCount(t *testing.T) {
+func TestRejectedBouncesCauseNoBlock(t *testing.T) {
 	const rejection = `is in a black list at bl.example.net`
 	for _, c := range []struct {
 		line string

@@ -8,12 +8,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// saveInterval is the minimum time between two results of Save, except at shutdown.
+// saveInterval is the minimum time between two saves of the Tracker's state, except at shutdown.
 const saveInterval = time.Minute
 
 // savedState is the format of a Tracker in the state file. It contains no access keys.
 type savedState struct {
-	Budgets   json.RawMessage      `json:"budgets,omitempty"` // result of dnslist.Engine.Save
+	Budgets   json.RawMessage      `json:"budgets,omitempty"` // daily query counts, as returned by dnslist.Engine.Save
 	LastLogin int64                `json:"login,omitzero"`
 	HalvedAt  int64                `json:"halved,omitzero"`
 	Lists     map[string]savedList `json:"lists,omitempty"`
@@ -36,19 +36,19 @@ func (t *Tracker) Save() ([]byte, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := t.opts.Now()
-	blocking := strings.Join(t.enforced, " ") // a change is saved at once, or a crash would lift the blocks of these lists
-	if since := now.Sub(t.savedAt); !t.stopped && since >= 0 && since < saveInterval && blocking == t.savedEnforced || len(t.lists) == 0 && t.lastLogin == 0 {
+	blocking := strings.Join(t.enforcedZones, " ") // save a change of these lists at once, or a crash would lift their blocks
+	if since := now.Sub(t.savedAt); !t.stopped && since >= 0 && since < saveInterval && blocking == t.savedEnforcedZones || len(t.lists) == 0 && t.lastPort25Login == 0 {
 		return nil, false
 	}
-	s := savedState{Budgets: t.budgets, LastLogin: t.lastLogin, HalvedAt: t.halvedAt, Lists: map[string]savedList{}}
+	s := savedState{Budgets: t.budgets, LastLogin: t.lastPort25Login, HalvedAt: t.countersHalvedAt, Lists: map[string]savedList{}}
 	for zone, l := range t.lists {
 		s.Lists[zone] = savedList{LastRejected: l.lastRejected, Rejected: l.rejectedCount, Accepted: l.acceptedCount, OK: l.healthy}
 	}
 	out, err := json.Marshal(s)
-	if err != nil || string(out) == t.lastSaved {
+	if err != nil || string(out) == t.lastSavedState {
 		return nil, false
 	}
-	t.lastSaved, t.savedAt, t.savedEnforced = string(out), now, blocking
+	t.lastSavedState, t.savedAt, t.savedEnforcedZones = string(out), now, blocking
 	return out, true
 }
 
@@ -58,7 +58,7 @@ func (t *Tracker) restore(from []byte) []byte {
 	if json.Unmarshal(from, &s) != nil {
 		return nil
 	}
-	t.lastLogin, t.halvedAt, t.budgets = s.LastLogin, s.HalvedAt, s.Budgets
+	t.lastPort25Login, t.countersHalvedAt, t.budgets = s.LastLogin, s.HalvedAt, s.Budgets
 	for zone, x := range s.Lists {
 		if l, err := dnslist.NewMTAList(zone); err == nil && len(t.lists) < maxLists {
 			l.Rate = queryRate

@@ -8,7 +8,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
-// ReadPostfixSettings returns the DNSBLs that Postfix is configured to reject clients by.
+// ReadPostfixSettings returns the DNSBLs that Postfix is configured to use for rejecting clients.
 func ReadPostfixSettings(ctx context.Context) (s Settings, err error) {
 	lists, threshold, err := mtaconf.RejectingDNSBLs(ctx, mtaconf.DiscoverOptions{})
 	if errors.Is(err, exec.ErrNotFound) {

@@ -9,9 +9,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// confirmationStats counts how often a list's answers confirm the MTA's rejections.
+// confirmationStats counts the answers of a list that confirmed or contradicted the MTA's rejections.
 type confirmationStats struct {
-	lastErrorAt            int64   // Unix time of the last logged rejection that was caused by an error code
+	lastErrorAt            int64   // Unix time at which the MTA last rejected a client because the list returned an error
 	unconfirmed, confirmed float32 // numbers of answers that contradicted and that confirmed a rejection
 }
 
@@ -35,10 +35,11 @@ type Status struct {
 }
 
 const (
-	listErrorTTL = time.Hour // how long a list error is reported after its last log line
-	// minUnconfirmed is the number of contradicting answers from which a problem is reported. A few are normal: the
-	// source was delisted, or the MTA caches the listing longer.
-	minUnconfirmed = 10
+	listErrorTTL = time.Hour // how long the status reports a list error after it was last logged
+	// minUnconfirmedRejections is the number of MTA rejections that a list's answers must contradict before the status
+	// reports a problem. A few contradictions are normal: the source may have been delisted, or the MTA may cache the
+	// listing longer.
+	minUnconfirmedRejections = 10
 )
 
 // DescribeRejection describes the MTA's DNSBL rejections of a source in the last 12 to 24 hours. It returns "" if there
@@ -46,11 +47,11 @@ const (
 func (t *Tracker) DescribeRejection(a netip.Addr) string {
 	t.mu.Lock()
 	s := t.sources.get(a.Unmap())
-	if s == nil || s.sessions == 0 {
+	if s == nil || s.sessionCount == 0 {
 		t.mu.Unlock()
 		return ""
 	}
-	n, name, zone := s.sessions, s.list.Name, s.list.Zone
+	n, name, zone := s.sessionCount, s.list.Name, s.list.Zone
 	t.mu.Unlock()
 	text := fmt.Sprintf("the mail server refused it by %s in %s", name, hint.Count(int(n), "session", "sessions"))
 	for _, l := range t.Status() {
@@ -82,7 +83,7 @@ func (t *Tracker) Status() (all []Status) {
 			s.Problem, s.Hint = "only the mail server knows the key", "name the list and its key_file under dns.lists"
 		case v4.State == dnslist.Suspended:
 			s.Problem, s.Hint = v4.Reason, v4.Hint
-		case f.unconfirmed >= minUnconfirmed && f.unconfirmed > f.confirmed:
+		case f.unconfirmed >= minUnconfirmedRejections && f.unconfirmed > f.confirmed:
 			s.Problem, s.Hint = "the list does not name them when mxshield asks", "let both ask the same resolver (dns.resolvers)"
 		case l.hasExceptions():
 			s.NoBlockReason = "the mail server takes mail of sources that it refuses by this list, for other recipients perhaps"

@@ -13,7 +13,7 @@
 //     list.
 //   - A list causes no blocks if the MTA accepts mail from sources that it has rejected by that list
 //     (trackedList.hasExceptions). Residential ranges are not blocked if users log in on port 25 (port25LoginTTL).
-//   - If a list returns wrong answers, the blocks that it caused are suspended (Options.Enforce).
+//   - If a list returns wrong answers, the blocks that it caused are suspended (Options.OnEnforcedChange).
 //
 // The lists are not queried for any other source.
 package mtareject
@@ -43,7 +43,7 @@ type Settings struct {
 type Site struct {
 	Name   string // zone name, which may start with a secret access key
 	Filter string // return codes that count, in dnslist.ParsePattern syntax; empty for any
-	Weight int    // postscreen weight; 0 if this list alone causes a rejection
+	Weight int    // postscreen weight; 0 if a listing on this list alone causes a rejection
 }
 
 // Options configures a Tracker. QueryPrivate, Log and Now are optional.
@@ -52,11 +52,11 @@ type Options struct {
 	QueryPrivate  bool   // also query private addresses
 	PublishedTXT  string // TXT record that identifies lists published by mxshield; see dnslist.Options
 	OwnZone       string // DNSBL zone that this host publishes
-	Saved         []byte // result of Save before the restart
+	Saved         []byte // state that Save returned before the restart
 	Settings      func(context.Context) (Settings, error)
 	IsKnownSender func(netip.Addr) bool // reports whether a source is a known sender
 	OnConfirmed   func(Rejection)       // called for each source to block
-	Enforce       func(zones []string)  // called when the set of lists that may block changes; see Rejection.List
+	Enforce       func(zones []string)  // called when the set of lists that may cause blocks changes; see Rejection.List
 	Log           *slog.Logger
 	Now           func() time.Time
 }
@@ -64,53 +64,53 @@ type Options struct {
 // Tracker tracks and confirms the MTA's DNSBL rejections. It is safe for concurrent use, and its methods never block.
 // The callbacks in Options are called only by New and by the goroutines of Run.
 type Tracker struct {
-	opts         Options
-	engine       *dnslist.Engine
-	requests     chan confirmRequest
-	listsChanged chan struct{} // signals Run that the lists have changed
+	opts            Options
+	engine          *dnslist.Engine
+	confirmRequests chan confirmRequest
+	listsChanged    chan struct{} // signals Run that the lists have changed
 
-	setListsMu sync.Mutex // serializes setLists
+	engineListsMu sync.Mutex // serializes updateEngineLists
 
-	enforceMu sync.Mutex // held during Options.Enforce, so that the last call has the current set
+	enforceMu sync.Mutex // held during Options.OnEnforcedChange, so that its last call has the current lists
 
-	mu        sync.Mutex
-	lists     map[string]*trackedList // indexed by zone
-	sites     []parsedSite
-	threshold int
-	sources   sourceCache
-	lastLogin int64 // Unix time of the last port 25 login from a public address
-	halvedAt  int64 // Unix time at which the lists' counters were last halved
-	dropped   uint64
-	enforced  []string
+	mu                  sync.Mutex
+	lists               map[string]*trackedList // indexed by zone
+	sites               []parsedSite
+	postscreenThreshold int
+	sources             sourceCache
+	lastPort25Login     int64 // Unix time of the last port 25 login from a public address
+	countersHalvedAt    int64 // Unix time at which the lists' counters were last halved
+	droppedRequests     uint64
+	enforcedZones       []string
 
-	stopped       bool // Run has returned
-	lastSaved     string
-	savedAt       time.Time
-	savedEnforced string
-	budgets       []byte // last result of dnslist.Engine.Save
+	stopped            bool // Run has returned
+	lastSavedState     string
+	savedAt            time.Time
+	savedEnforcedZones string
+	budgets            []byte // last result of dnslist.Engine.Save
 }
 
 // Limits and intervals of a Tracker.
 const (
-	maxLists           = 16
-	maxPendingRequests = 4096
-	numWorkers         = 16
-	queryRate          = 500 // queries per second and list; most are cached, because the MTA has just made them
-	enforceInterval    = 5 * time.Second
-	settingsInterval   = time.Hour          // how often the MTA's settings are read
-	listInUseTTL       = 7 * 24 * time.Hour // how long a list counts as in use after its last rejection
+	maxLists               = 16
+	maxPendingRequests     = 4096
+	numWorkers             = 16
+	queryRate              = 500 // maximum queries per second to each list; the MTA's identical queries are usually cached
+	enforceInterval        = 5 * time.Second
+	settingsReloadInterval = time.Hour          // how often the MTA's settings are read
+	listInUseTTL           = 7 * 24 * time.Hour // how long a list counts as in use after its last rejection
 )
 
-// New returns a Tracker and calls Options.Enforce with the lists that may block according to the saved state. No
-// queries are made before Run.
+// New returns a Tracker. It calls Options.OnEnforcedChange with the lists that may cause blocks according to the saved
+// state. No queries are made before Run.
 func New(o Options) *Tracker {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	t := &Tracker{opts: o, requests: make(chan confirmRequest, maxPendingRequests), listsChanged: make(chan struct{}, 1), lists: map[string]*trackedList{}, sources: newSourceCache()}
+	t := &Tracker{opts: o, confirmRequests: make(chan confirmRequest, maxPendingRequests), listsChanged: make(chan struct{}, 1), lists: map[string]*trackedList{}, sources: newSourceCache()}
 	budgets := t.restore(o.Saved)
-	if t.halvedAt == 0 {
-		t.halvedAt = o.Now().Unix() // new counters need no decay yet
+	if t.countersHalvedAt == 0 {
+		t.countersHalvedAt = o.Now().Unix() // new counters need no decay yet
 	}
 	t.opts.Enforce(t.updateEnforcedLocked())
 	t.engine = dnslist.NewEngine(dnslist.Options{
@@ -135,43 +135,44 @@ func (t *Tracker) Run(ctx context.Context) {
 				select {
 				case <-ctx.Done():
 					return
-				case q := <-t.requests:
-					t.confirm(ctx, &q)
+				case q := <-t.confirmRequests:
+					t.confirmRejection(ctx, &q)
 				}
 			}
 		})
 	}
-	enforceTicker, settingsTicker := time.NewTicker(enforceInterval), time.NewTicker(settingsInterval)
+	enforceTicker, settingsTicker := time.NewTicker(enforceInterval), time.NewTicker(settingsReloadInterval)
 	defer enforceTicker.Stop()
 	defer settingsTicker.Stop()
 	t.readSettings(ctx)
 	for {
-		t.enforce()
+		t.publishEnforcedLists()
 		select {
 		case <-ctx.Done():
 			return
 		case <-enforceTicker.C:
 		case <-t.listsChanged:
-			t.setLists()
+			t.updateEngineLists()
 		case <-settingsTicker.C:
 			t.readSettings(ctx)
 		}
 	}
 }
 
-// Report queries all lists in use for an address, on behalf of an operator.
+// Report queries all of the MTA's lists for an address and returns their answers for display to an operator.
 func (t *Tracker) Report(ctx context.Context, a netip.Addr) []dnslist.Answer {
 	return t.engine.Report(ctx, a)
 }
 
-// setLists passes the lists in use to the engine.
-func (t *Tracker) setLists() {
-	t.setListsMu.Lock() // prevents an older set from replacing a newer one
-	defer t.setListsMu.Unlock()
+// updateEngineLists passes the lists that the MTA currently uses to the DNSBL engine.
+func (t *Tracker) updateEngineLists() {
+	t.engineListsMu.Lock() // prevents an older set of lists from replacing a newer one
+	defer t.engineListsMu.Unlock()
 	t.engine.SetLists(t.engineLists())
 }
 
-// ByNumber returns the zone and the delisting URL of a list in use. See [dnslist.Engine.ByNumber].
+// ListByNumber returns the zone and the delisting URL of the MTA's list with number n. See
+// [dnslist.Engine.ListByNumber].
 func (t *Tracker) ByNumber(n uint16) (name, page string) {
 	if t == nil {
 		return "", ""
@@ -197,8 +198,8 @@ func (t *Tracker) readSettings(ctx context.Context) {
 			sites = append(sites, parseSite(l.Zone, &x))
 		}
 	}
-	t.sites, t.threshold = sites, s.Threshold
-	signal(t.listsChanged) // a list may no longer be in use
+	t.sites, t.postscreenThreshold = sites, s.Threshold
+	notifyNonBlocking(t.listsChanged) // a list may no longer be in use
 }
 
 // trackedList is a DNSBL that the MTA uses, with its statistics.
@@ -206,10 +207,10 @@ type trackedList struct {
 	dnslist.List
 	configured    bool    // the list appears in the MTA's configuration
 	lastRejected  int64   // Unix time of the last rejection
-	rejectedCount float32 // sources rejected by this list; halved weekly, like the next two fields
-	acceptedCount float32 // rejected sources that later delivered mail or logged in
+	rejectedCount float32 // number of sources rejected because of this list; halved weekly
+	acceptedCount float32 // number of rejected sources that later delivered mail or logged in; halved weekly
 	stats         confirmationStats
-	healthy       bool // the list passed its last test
+	healthy       bool // the list passed its last health check
 }
 
 // findOrAddListLocked returns the list for a name from the MTA's configuration or log. It returns nil if the list
@@ -235,24 +236,24 @@ func (t *Tracker) findOrAddListLocked(name string) *trackedList {
 		t.lists[n.Zone] = l
 	}
 	l.List = n
-	signal(t.listsChanged)
+	notifyNonBlocking(t.listsChanged)
 	return l
 }
 
-// signal sends on c, a channel with a buffer of one, without blocking.
-func signal(c chan struct{}) {
+// notifyNonBlocking sends on c, a channel with a buffer of one, without blocking.
+func notifyNonBlocking(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
 	}
 }
 
-// maxAcceptedRatio is the fraction of rejected sources that the MTA may later accept by accident, for example after a
-// DNS timeout.
+// maxAcceptedRatio is the fraction of a list's rejected sources that the MTA may later accept by accident, for example
+// after a DNS timeout. Above this fraction, the list causes no blocks.
 const maxAcceptedRatio = 0.01
 
-// highestWeightListLocked returns the postscreen list with the highest weight. It is needed because postscreen logs
-// only the total weight when it drops a client.
+// highestWeightListLocked returns the postscreen list with the highest weight. Rejections by postscreen are attributed
+// to this list, because postscreen logs only the total weight when it drops a client.
 func (t *Tracker) highestWeightListLocked() *trackedList {
 	best := parsedSite{}
 	for _, s := range t.sites {
@@ -263,8 +264,8 @@ func (t *Tracker) highestWeightListLocked() *trackedList {
 	return t.lists[best.zone]
 }
 
-// hasExceptions reports whether the MTA accepts mail from sources that it also rejects by this list, perhaps because
-// some recipients are exempt. A block would then lose mail.
+// hasExceptions reports whether the MTA accepts mail from sources that it also rejects because of this list, perhaps
+// because some recipients are exempt. A block would then lose mail.
 func (l *trackedList) hasExceptions() bool {
 	return l.acceptedCount >= 0.5 && l.acceptedCount > maxAcceptedRatio*l.rejectedCount
 }
@@ -292,8 +293,8 @@ func (t *Tracker) engineLists() (all []dnslist.List) {
 	return all
 }
 
-// enforce calls Options.Enforce if the set of lists that may block has changed.
-func (t *Tracker) enforce() {
+// publishEnforcedLists calls Options.OnEnforcedChange if the set of lists that may cause blocks has changed.
+func (t *Tracker) publishEnforcedLists() {
 	t.enforceMu.Lock()
 	defer t.enforceMu.Unlock()
 	zones := t.engine.Status().Zones
@@ -305,7 +306,7 @@ func (t *Tracker) enforce() {
 			l.healthy = z.IPv4.State == dnslist.OK
 		}
 	}
-	was := t.enforced
+	was := t.enforcedZones
 	now := t.updateEnforcedLocked()
 	t.mu.Unlock()
 	if !slices.Equal(now, was) {
@@ -313,7 +314,7 @@ func (t *Tracker) enforce() {
 	}
 }
 
-// updateEnforcedLocked recomputes and returns the zones of the lists that may block.
+// updateEnforcedLocked recomputes and returns the zones of the lists that may cause blocks.
 func (t *Tracker) updateEnforcedLocked() (zones []string) {
 	for _, l := range t.listsInUseLocked() {
 		if !l.healthy || l.hasExceptions() {
@@ -323,17 +324,17 @@ func (t *Tracker) updateEnforcedLocked() (zones []string) {
 			zones = append(zones, l.ResidentialZone())
 		}
 	}
-	t.enforced = zones
+	t.enforcedZones = zones
 	return zones
 }
 
 // decayCountersLocked halves the counters of all lists once a week.
 func (t *Tracker) decayCountersLocked() {
 	now := t.opts.Now().Unix()
-	if now-t.halvedAt < int64(7*24*time.Hour/time.Second) {
+	if now-t.countersHalvedAt < int64(7*24*time.Hour/time.Second) {
 		return
 	}
-	t.halvedAt = now
+	t.countersHalvedAt = now
 	for _, l := range t.lists {
 		l.rejectedCount, l.acceptedCount = l.rejectedCount/2, l.acceptedCount/2
 		l.stats.confirmed, l.stats.unconfirmed = l.stats.confirmed/2, l.stats.unconfirmed/2

@@ -219,7 +219,7 @@ func TestBlockAfterSecondRejectedSession(t *testing.T) {
 
 // The first block covers only one address of a /64, so another listed address must be confirmed without waiting for
 // that block to end.
-func TestNextAddressOfPrefixIsConfirmed(t *testing.T) {
+func TestEachRejectedAddressInIPv6PrefixIsConfirmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := netip.MustParseAddr("2001:db8:1::7"), netip.MustParseAddr("2001:db8:1::8")
 		h := newTestHost(t, listOnly("127.0.0.4", first, second))
@@ -256,7 +256,7 @@ func TestRejectionIsConfirmedWhileSettingsLoad(t *testing.T) {
 		if h.blockCount() != 1 {
 			t.Errorf("%d blocks", h.blockCount())
 		}
-		for i := range byte(minUnconfirmed + 2) {
+		for i := range byte(minUnconfirmedRejections + 2) {
 			twice(netip.AddrFrom4([4]byte{198, 18, 1, i}))
 		}
 		time.Sleep(2 * h.settingsDelay)
@@ -290,7 +290,7 @@ func TestRejectionsInOneSessionCountOnce(t *testing.T) {
 }
 
 // A faulty list confirms no rejection, and its status includes a hint.
-func TestFaultyListConfirmsNothing(t *testing.T) {
+func TestFaultyDNSBLCausesNoBlocks(t *testing.T) {
 	inNet := func(code string) func(string, netip.Addr) string {
 		return func(_ string, a netip.Addr) string {
 			if a.IsLoopback() { // answer the test entries correctly
@@ -365,7 +365,7 @@ func TestLoggedListErrorAppearsInStatus(t *testing.T) {
 
 // If the MTA accepts mail from sources that it rejects by a list, that list causes no blocks and its existing blocks
 // are lifted.
-func TestListWithMTAExceptionsDoesNotBlock(t *testing.T) {
+func TestDNSBLCausesNoBlocksIfMTAAcceptsListedClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestHost(t, func(_ string, a netip.Addr) string {
 			if a.IsLoopback() || a.As4()[0] != 198 {
@@ -486,7 +486,7 @@ func TestConfirmationUsesPostfixFiltersAndWeights(t *testing.T) {
 }
 
 // Lists published by mxshield, DNSWLs, defunct lists and invalid names never confirm a block.
-func TestUnsuitableListsNeverConfirm(t *testing.T) {
+func TestSelfPublishedDefunctAndInvalidListsCauseNoBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestHost(t, listOnly("127.0.0.4", botAddr))
 		h.dns.txtRecord = "published"
@@ -571,7 +571,7 @@ func TestFloodOfSourcesUsesBoundedMemory(t *testing.T) {
 	if n := len(h.tracker.sources.current) + len(h.tracker.sources.previous); n > 2*maxGenerationSize {
 		t.Errorf("%d sources are stored", n)
 	}
-	if len(h.tracker.requests) != maxPendingRequests || h.tracker.dropped == 0 {
-		t.Errorf("%d requests are queued, %d were dropped", len(h.tracker.requests), h.tracker.dropped)
+	if len(h.tracker.confirmRequests) != maxPendingRequests || h.tracker.droppedRequests == 0 {
+		t.Errorf("%d requests are queued, %d were dropped", len(h.tracker.confirmRequests), h.tracker.droppedRequests)
 	}
 }

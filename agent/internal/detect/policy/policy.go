@@ -27,20 +27,21 @@ const (
 	GateLists      = "lists"
 	GateNeighbours = "neighbours"
 	GateOthers     = "others"
-	GateReverseDNS = "asked" // exempts nothing, but may delay a case until the source's PTR lookup completes
+	// GateReverseDNS exempts no source, but may delay the decision until the source's PTR lookup completes.
+	GateReverseDNS = "asked"
 	GateNames      = "names"
 	GateNever      = "never"
 	GateUnblocked  = "unblocked"
 )
 
-// A Case is a verdict that the gates are evaluating.
+// A Case is a verdict of the scorer that is being checked for exemptions before it becomes a block.
 type Case struct {
 	Verdict *score.Verdict
 	Source  netip.Addr // the address whose offence triggered the verdict
 	Now     time.Time
 }
 
-// A Result is the decision of one gate.
+// A Result is the decision of one exemption check (gate).
 type Result struct {
 	ExemptReason string // why the source is exempt; empty to continue with the next gate
 	Wait         bool   // the decision is pending; the caller must call Resume later
@@ -49,27 +50,28 @@ type Result struct {
 // A Check is the function of a gate. It can exempt the source of a verdict or narrow the prefix to be blocked.
 type Check func(*Case) Result
 
-// A Gate is a named Check.
+// A Gate is a named check that can exempt a source from a block.
 type Gate struct {
 	Name  string
 	Check Check
 }
 
-// Gates returns the gates in evaluation order. It skips nil checks, which replay passes for those that it cannot
-// perform.
+// Gates returns the exemption checks in evaluation order. It omits nil checks; the replay command passes nil for the
+// checks that it cannot perform.
 func Gates(lists, neighbours, others, reverseDNS, names Check) []Gate {
 	all := []Gate{{GateLists, lists}, {GateNeighbours, neighbours}, {GateOthers, others}, {GateReverseDNS, reverseDNS}, {GateNames, names}}
 	return slices.DeleteFunc(all, func(g Gate) bool { return g.Check == nil })
 }
 
-// A Policy passes verdicts through the gates and adds the resulting blocks to the block table.
+// A Policy passes the scorer's verdicts through the exemption checks (gates) and adds the resulting blocks to the block
+// table.
 type Policy struct {
 	Table     *block.Table
 	Scorer    *score.Scorer
 	Gates     []Gate // evaluated in order, before the block table's own rules
 	CountHits func(*score.Counts) uint32
-	// Known, if not nil, reports whether an address belongs to a known sender, including those that the scorer has not
-	// seen.
+	// IsKnownSender, if not nil, reports whether an address belongs to a known sender. It also covers known senders
+	// that the scorer has no record of.
 	Known func(netip.Addr, time.Time) bool
 }
 
@@ -77,9 +79,9 @@ type Policy struct {
 type Outcome struct {
 	Gate         string       // the gate that exempted the source, or empty if none did
 	ExemptReason string       // the reason that the gate gave for the exemption
-	Wait         bool         // the case is waiting at a gate
+	Wait         bool         // a gate has deferred its decision; the caller must call Resume later
 	Result       block.Result // the block table's result, if the source was blocked
-	Err          error        // set if the block table rejected the block for a reason other than a gate
+	Err          error        // set if the block table rejected the block for a reason other than an exemption
 }
 
 // Evaluate passes a case through all gates, and blocks the source if none exempts it.
@@ -88,12 +90,13 @@ func (p *Policy) Evaluate(c *Case) Outcome {
 	return p.runGates(c, p.Gates)
 }
 
-// maxSingleBlocks is the number of addresses in a shared IPv6 source that are blocked individually. The next offending
-// address causes a block of the whole source.
-const maxSingleBlocks = 3
+// maxSingleAddressBlocks is the number of addresses in a shared IPv6 network that are blocked individually. The next
+// offending address causes a block of the whole network.
+const maxSingleAddressBlocks = 3
 
-// narrowToAddress limits a verdict on an IPv6 source to the offending address if other hosts may share the source. It
-// assumes this if the source contains a known sender, or if the only evidence is a DNSBL listing of that one address.
+// narrowToAddress limits a verdict on an IPv6 network to the offending address if other hosts may share the network.
+// The network counts as shared if it contains a known sender, or if the only evidence is a DNSBL listing of that one
+// address.
 func (p *Policy) narrowToAddress(c *Case) {
 	v := c.Verdict
 	if v.Prefix != v.Source || v.Prefix.IsSingleIP() || !v.Prefix.Contains(c.Source) {
@@ -103,7 +106,7 @@ func (p *Policy) narrowToAddress(c *Case) {
 		return
 	}
 	single := netip.PrefixFrom(c.Source, c.Source.BitLen())
-	if _, n := p.Table.Inside(v.Prefix, 1, c.Now); n < maxSingleBlocks || p.Table.Blocks(single, block.ScopeMX, c.Now) {
+	if _, n := p.Table.Inside(v.Prefix, 1, c.Now); n < maxSingleAddressBlocks || p.Table.Blocks(single, block.ScopeMX, c.Now) {
 		v.Prefix, v.Source = single, single
 	}
 }
@@ -143,7 +146,7 @@ func (p *Policy) applyBlock(c *Case) Outcome {
 	case errors.As(err, &never):
 		return Outcome{Gate: GateNever, ExemptReason: never.By.Rule}
 	case errors.As(err, &held):
-		p.Scorer.Reset(v.Prefix) // old evidence must not cause a block when the grace period ends
+		p.Scorer.Reset(v.Prefix) // old evidence must not cause a block when the grace period after the unblock ends
 		return Outcome{Gate: GateUnblocked, ExemptReason: err.Error()}
 	case err != nil:
 		return Outcome{Err: err}
@@ -154,7 +157,7 @@ func (p *Policy) applyBlock(c *Case) Outcome {
 	return Outcome{Result: res}
 }
 
-// ExemptShared returns a check that exempts a source if a block would affect other senders or users. See
+// ExemptSharedSources returns a check that exempts a source if a block would affect other senders or users. See
 // score.Scorer.CheckCollateral.
 func ExemptShared(s *score.Scorer) Check {
 	return func(c *Case) Result {
@@ -162,8 +165,9 @@ func ExemptShared(s *score.Scorer) Check {
 	}
 }
 
-// ExemptNames returns a check that exempts sources on the DNS-based allowlist. covers returns the entry that matches an
-// address. If the verdict is for a wider prefix, the entry may match only the offending address.
+// ExemptDNSAllowlisted returns a check that exempts sources on the DNS-based allowlist. The covers callback returns the
+// entry that matches an address. If the verdict is for a wider prefix, a match of the offending address alone is
+// enough.
 func ExemptNames(covers func(netip.Addr) (rule string, ok bool)) Check {
 	return func(c *Case) Result {
 		rule, _ := covers(c.Source)
@@ -172,8 +176,8 @@ func ExemptNames(covers func(netip.Addr) (rule string, ok bool)) Check {
 }
 
 // ProtectOwnNetwork returns a check that keeps this host's own network reachable, including its backup and monitoring
-// hosts. A block that would cover this host is narrowed to the source, or to a single address if the source still
-// covers the host.
+// hosts. A block that would cover this host is narrowed to the offender's source prefix, or to its single address if
+// that prefix also covers this host.
 func ProtectOwnNetwork(own func(netip.Prefix) bool, source func(netip.Addr) netip.Prefix) Check {
 	return func(c *Case) Result {
 		if v := c.Verdict; own(v.Prefix) {

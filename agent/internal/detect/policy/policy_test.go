@@ -139,7 +139,7 @@ func TestInvalidBlockReturnsError(t *testing.T) {
 	}
 }
 
-func TestIPv6SourceIsNarrowed(t *testing.T) {
+func TestBlockInSharedIPv6NetworkIsNarrowedToAddress(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		known bool

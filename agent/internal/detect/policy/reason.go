@@ -20,7 +20,7 @@ type ListNamer interface {
 }
 
 // Explain returns the reason for an automatic block, or nil if the entry does not record one. DNSBL lookup URLs in the
-// result refer to address a. others supply the names of DNSBLs that are not built in.
+// result refer to address a. The ListNamers in others supply the names of DNSBLs that are not built in.
 func Explain(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds {
 	list := func(n uint16) control.BlockList {
 		name, page, _ := dnslist.ListByNumber(n)

@@ -18,46 +18,48 @@ import (
 // Attachment attaches the BPF program to the network interfaces and keeps it attached, unless an operator has switched
 // the shield off.
 type Attachment struct {
-	log         *slog.Logger
-	warnings    *health.Warnings
-	shield      *bpf.Shield // nil in a dry run
-	wantGeneric bool        // the config selects generic XDP
-	markerDir   string      // directory of the marker file that `mxshieldctl off` writes
-	socket      string      // path of the control socket
-	table       *block.Table
+	log            *slog.Logger
+	warnings       *health.Warnings
+	shield         *bpf.Shield // nil in a dry run
+	wantGenericXDP bool        // the config selects generic XDP
+	markerDir      string      // directory of the marker file that `mxshieldctl off` writes
+	socket         string      // path of the control socket
+	table          *block.Table
 	// onAttach is called when dropping resumes, because blocked sources may have opened sessions in the meantime.
 	onAttach func()
 
-	mu       sync.Mutex // serializes attaching and detaching
-	nextScan time.Time  // time of the next periodic interface scan; guarded by mu
-	marker   atomic.Pointer[control.Marker]
+	mu        sync.Mutex // serializes attaching and detaching
+	nextScan  time.Time  // time of the next periodic interface scan; guarded by mu
+	offMarker atomic.Pointer[control.Marker]
 	// markerUnsaved is set if the shield is off but the marker file could not be written. It is guarded by mu.
 	markerUnsaved bool
 	activatedAt   atomic.Pointer[time.Time]
 }
 
-// newAttachment returns an Attachment that starts with the off marker in o.Off, which a previous agent may have left.
+// newAttachment returns an Attachment. It starts switched off if o.OffMarker is set, which means that the shield was
+// switched off before the agent started.
 func newAttachment(o *Options, onAttach func()) *Attachment {
 	att := &Attachment{
-		log: o.Log, warnings: o.Warnings, shield: o.Shield, wantGeneric: o.Config.Attach == string(bpf.Generic), markerDir: filepath.Dir(o.Config.State), onAttach: onAttach,
+		log: o.Log, warnings: o.Warnings, shield: o.Shield, wantGenericXDP: o.Config.Attach == string(bpf.Generic), markerDir: filepath.Dir(o.Config.State), onAttach: onAttach,
 		socket: o.Config.Socket, table: o.Table,
 	}
-	att.setMarker(o.Off)
+	att.setOffMarker(o.Off)
 	return att
 }
 
-// setMarker records whether the shield is off (m is not nil) and pauses or resumes the table's watchers accordingly.
-func (att *Attachment) setMarker(m *control.Marker) {
-	att.marker.Store(m)
+// setOffMarker records whether the shield is off, which is the case if m is not nil. It pauses the block table's
+// watchers while the shield is off, and resumes them otherwise.
+func (att *Attachment) setOffMarker(m *control.Marker) {
+	att.offMarker.Store(m)
 	att.table.PauseWatch(m != nil || att.shield == nil)
 	if m == nil {
 		att.warnings.Check("watchers off", "watchers still report an empty set, although mxshield is on", control.ResumeWatchers(att.socket))
 	}
 }
 
-// Off returns the marker that records when and by which user the shield was switched off, or nil if it is on. It may be
+// OffMarker returns the record of when and by which user the shield was switched off, or nil if it is on. It may be
 // called with any lock held.
-func (att *Attachment) Off() *control.Marker { return att.marker.Load() }
+func (att *Attachment) Off() *control.Marker { return att.offMarker.Load() }
 
 // activeSince returns the time at which the shield was last switched on or reattached.
 func (att *Attachment) activeSince() time.Time {
@@ -92,16 +94,16 @@ func (att *Attachment) Attach() error {
 	return nil
 }
 
-// Rescan attaches the program to new and renamed interfaces. It also applies an off marker that mxshieldctl has changed
-// without contacting the agent.
+// Rescan attaches the program to new and renamed interfaces. It also switches the shield off or on if mxshieldctl has
+// changed the off marker file without contacting the agent.
 func (att *Attachment) Rescan() { att.Reconcile(true) }
 
 // idleFactor limits the cost of polling: if nothing changed, the next interface scan waits 200 times as long as the
 // last one took. With 500 interfaces, a scan takes half a second.
 const idleFactor = 200
 
-// Reconcile applies the off marker on disk. It also scans the interfaces if linksChanged is set or a periodic scan is
-// due.
+// Reconcile switches the shield off or on according to the marker file that `mxshieldctl off` writes. It also scans the
+// interfaces if linksChanged is set or a periodic scan is due.
 func (att *Attachment) Reconcile(linksChanged bool) {
 	if att.shield == nil {
 		return
@@ -109,8 +111,8 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 	att.mu.Lock()
 	defer att.mu.Unlock()
 	was := att.Off()
-	m := att.markerLocked()
-	att.setMarker(m)
+	m := att.readOffMarkerLocked()
+	att.setOffMarker(m)
 	if m != nil {
 		if was == nil {
 			att.log.Warn("the shield was switched OFF while this agent did not answer", "since", m.Since, "by", m.By, "reason", m.Reason)
@@ -131,9 +133,9 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 	}
 }
 
-// markerLocked returns the current off marker. `mxshieldctl off` and `on` do not wait for a hung agent, so the file on
-// disk is authoritative unless it could not be written.
-func (att *Attachment) markerLocked() *control.Marker {
+// readOffMarkerLocked returns the current off marker. `mxshieldctl off` and `on` do not wait for a hung agent, so the
+// file on disk is authoritative unless it could not be written.
+func (att *Attachment) readOffMarkerLocked() *control.Marker {
 	m, err := control.ReadMarker(att.markerDir)
 	if err != nil || m == nil && att.markerUnsaved {
 		return att.Off()
@@ -153,7 +155,8 @@ func (att *Attachment) attachLocked() (int, error) {
 	}
 	var generic []string
 	for _, a := range on {
-		if a.Mode == bpf.Generic && !att.wantGeneric { // configured generic XDP only gets a note in the status
+		// If the config selects generic XDP, the status shows a note instead of a warning.
+		if a.Mode == bpf.Generic && !att.wantGenericXDP {
 			generic = append(generic, a.Interface)
 		}
 	}
@@ -186,7 +189,7 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 	m := &control.Marker{Off: control.Off{Since: time.Now(), By: user, Reason: reason}}
 	att.mu.Lock()
 	defer att.mu.Unlock()
-	if was := att.Off(); was != nil { // keep the interfaces that an earlier `off` detached
+	if was := att.Off(); was != nil { // keep the record of the interfaces that an earlier `off` command detached
 		m.Interfaces = was.Interfaces
 	}
 	if att.shield != nil {
@@ -202,10 +205,11 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 			names = append(names, a.Interface)
 		}
 	}
-	// Write the marker first, because an agent that starts now must find it. Detach even if it cannot be written.
+	// Write the off marker before detaching, so that an agent that starts at this moment finds it. Detach even if the
+	// marker cannot be written.
 	markerErr = control.WriteMarker(att.markerDir, m)
 	att.markerUnsaved = markerErr != nil
-	att.setMarker(m)
+	att.setOffMarker(m)
 	if att.shield != nil {
 		if err := att.shield.Detach(); err != nil {
 			return nil, markerErr, err
@@ -222,7 +226,7 @@ func (att *Attachment) ClearOffMarker() (was bool, err error) {
 	if err := control.RemoveMarker(att.markerDir); err != nil {
 		return was, err
 	}
-	att.setMarker(nil)
+	att.setOffMarker(nil)
 	att.markerUnsaved = false
 	return was, nil
 }

@@ -24,14 +24,14 @@ func TestShieldStaysOffWhenMarkerCannotBeWritten(t *testing.T) {
 	if markerErr == nil || err != nil {
 		t.Fatalf("marker error: %v, error: %v", markerErr, err)
 	}
-	if m := p.markerLocked(); m == nil || m.By != "ann" {
+	if m := p.readOffMarkerLocked(); m == nil || m.By != "ann" {
 		t.Errorf("the shield switched itself on again: %+v", m)
 	}
 	p.markerDir = t.TempDir() // the marker directory is writable again
 	if _, err := p.ClearOffMarker(); err != nil {
 		t.Fatal(err)
 	}
-	if m := p.markerLocked(); m != nil {
+	if m := p.readOffMarkerLocked(); m != nil {
 		t.Errorf("the shield is still off: %+v", m)
 	}
 }

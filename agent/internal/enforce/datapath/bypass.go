@@ -11,25 +11,26 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file detects that attackers reach the mail server although the shield is on. It compares the kernel counters,
-// the logs and the block table, and turns each inconsistency into one warning with a hint.
+// This file detects when blocked sources reach the mail server although the shield is on. It compares the kernel
+// counters, the logs and the block table, and turns each inconsistency into one warning with a hint.
 //
-// The agent passes in its observations with their time and gets warnings back. An attack cannot be detected on a host
-// that sees neither packets nor log lines.
+// The agent passes in timestamped observations and gets warnings back. The detector cannot notice anything on a host
+// where the agent sees neither packets nor log lines.
 
 // These thresholds are chosen so that a quiet, correctly configured host raises no warning.
 const (
-	// inFlightGrace is the time after a block in which a new session is assumed to have been in flight already.
+	// inFlightGrace is the time after a block during which a new session does not count as a bypass, because its
+	// handshake may have started before the block.
 	inFlightGrace = 10 * time.Second
 	// minBypassSources is the number of blocked sources that must get through to raise a warning.
 	minBypassSources = 3
 	// bypassWindow is the period over which blocked sources that got through are counted.
 	bypassWindow = time.Hour
-	// maxUnparsedLines is the number of lines without any event after which a log is assumed to belong to another
-	// program or to have an unknown format.
+	// maxUnparsedLines is the number of lines that a log may deliver without a single parsed event. After that, the log
+	// is assumed to belong to another program or to have an unknown format.
 	maxUnparsedLines = 300
-	// minStallPackets is the number of packets that an interface must receive in a minute, unseen by the program, to
-	// count as stalled.
+	// minStallPackets is the minimum number of packets per minute that an interface must receive without the BPF
+	// program seeing them before the interface counts as stalled.
 	minStallPackets = 100
 	// stallRepeatWindow is the time after a reattach in which another stall counts as the same problem.
 	stallRepeatWindow = 10 * time.Minute
@@ -38,9 +39,9 @@ const (
 // BypassDetector detects traffic that bypasses the BPF program and logs that yield no events. It is not safe for
 // concurrent use. The zero value is ready to use.
 type BypassDetector struct {
-	bypasses []bypass
-	inputs   map[string]inputStats
-	silence  silentLogState
+	bypasses  []bypass
+	inputs    map[string]inputStats
+	silentLog silentLogState
 	stallDetector
 }
 
@@ -52,8 +53,8 @@ type bypass struct {
 
 type inputStats struct{ lines, events uint64 }
 
-// ObserveSession records a session of a blocked source that started at the log timestamp at. The kernel has been
-// dropping the source's packets from the time since. describePath explains how its packets appear to arrive.
+// ObserveSession records a session of a blocked source. at is the session's log timestamp, and since is the time at
+// which the kernel started to drop the source's packets. describePath explains how the packets appear to arrive.
 // ObserveSession reports whether the block should have prevented the session.
 func (d *BypassDetector) ObserveSession(source netip.Addr, at, since time.Time, describePath func() string) bool {
 	if at.Sub(since) < inFlightGrace {
@@ -104,7 +105,7 @@ func (d *BypassDetector) Warnings(now time.Time) map[string]string {
 			all["unread "+id] = id + ": this log brought hundreds of lines, and none of them tells what a client of a mail server did: name the mail server's own log under `logs` (`mxshield-agent check` shows what there is)"
 		}
 	}
-	if d.silence.confirmed {
+	if d.silentLog.confirmed {
 		all["silent"] = "clients talk to the mail server, and for minutes no log has told of any: nobody will be blocked. Name its log under `logs` (`mxshield-agent check` shows what there is), see whether what writes it still runs, or say `logs: none` if that is meant"
 	}
 	return all

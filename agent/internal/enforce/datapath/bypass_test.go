@@ -210,7 +210,7 @@ func TestStallEscalatesFromReattachToModeSwitch(t *testing.T) {
 }
 
 // Packets on a quiet interface must not mask the stall of a busy interface with native XDP.
-func TestQuietInterfaceDoesNotMaskStall(t *testing.T) {
+func TestStallIsDetectedDespiteTrafficOnOtherInterface(t *testing.T) {
 	for _, native := range [][]string{{"eth0", "wg0"}, nil} {
 		var w BypassDetector
 		now, c := t0, PacketCounts{NativeInterfaces: native}

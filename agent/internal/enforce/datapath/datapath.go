@@ -24,8 +24,8 @@ type Options struct {
 	State    *store.Writer
 	Warnings *health.Warnings
 	Log      *slog.Logger
-	// IsResponding reports whether the SMTP rejection responder is serving a blocked source. Such a session is not a
-	// bypass.
+	// IsResponding reports whether the SMTP rejection responder is serving a blocked source. Such a session is intended
+	// and does not mean that the source bypassed its block.
 	IsResponding func(netip.Addr) bool
 	// EventCount returns the number of events read from the logs so far.
 	EventCount func() uint64
@@ -33,7 +33,7 @@ type Options struct {
 	Resync func() error
 }
 
-// New returns the three datapath components. They do nothing until their methods are called.
+// New returns the Attachment, Ports and SelfCheck of the datapath. They do nothing until their methods are called.
 func New(o Options) (*Attachment, *Ports, *SelfCheck) {
 	ports := newPorts(&o)
 	ports.attachment = newAttachment(&o, ports.CloseBlockedSessions)

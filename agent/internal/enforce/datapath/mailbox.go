@@ -52,7 +52,7 @@ func (ps *Ports) DetectMailboxPorts() {
 	}
 	found, err := sessions.Listeners(mailboxPorts)
 	if err != nil {
-		return // a sock_diag error is reported when a session cannot be closed
+		return // no warning here; the session closer reports sock_diag errors
 	}
 	was := ps.detectedMailboxes()
 	m := mailboxState{Ports: slices.Clone(was.Ports), Since: was.Since}
@@ -75,7 +75,7 @@ func (ps *Ports) DetectMailboxPorts() {
 	if b, err := json.Marshal(m); err == nil {
 		ps.opts.State.Put(mailboxKey, b)
 	}
-	if err := ps.opts.Resync(); err != nil { // older manual blocks leave these ports open
+	if err := ps.opts.Resync(); err != nil { // update the BPF maps, because older manual blocks must leave these ports open
 		ps.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
 	ps.closer.ScanAll()

@@ -53,7 +53,7 @@ func (ps *Ports) CloseSessions(p netip.Prefix) {
 }
 
 // CloseBlockedSessions schedules the open sessions of all blocked sources to be closed. It is called after many blocks
-// at once, and after a period in which no packets were dropped.
+// were added at once, and after a period in which the BPF program was not attached.
 func (ps *Ports) CloseBlockedSessions() {
 	if ps.closer != nil && ps.attachment.Off() == nil {
 		ps.closer.ScanAll()
@@ -96,14 +96,15 @@ func (ps *Ports) BlockedPorts(d *block.Decision) (list []uint16) {
 // normal when the mail server runs in a container.
 func ListenerNote(cfg *config.Config) string {
 	on, err := sessions.Listeners(slices.Concat(cfg.MXPorts, cfg.SubmissionPorts))
-	if err != nil || len(on) > 0 { // a sock_diag error is reported when a session cannot be closed
+	if err != nil || len(on) > 0 { // no warning here; the session closer reports sock_diag errors
 		return ""
 	}
 	return "nothing listens on a protected port here, so the mail server is stopped or runs in a container; in a container, packets of blocked " +
 		"sources are dropped, but their open sessions last until the server's timeout, and floods are not detected"
 }
 
-// CheckListeners updates the status note that ListenerNote returns.
+// CheckListeners checks whether anything listens on the protected ports and updates the note in the status. See
+// ListenerNote.
 func (ps *Ports) CheckListeners() {
 	note := ListenerNote(ps.opts.Config)
 	ps.listenerNote.Store(&note)

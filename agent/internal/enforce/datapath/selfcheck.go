@@ -18,7 +18,8 @@ import (
 // This file collects the input of the BypassDetector, which detects that the agent reads no events or that packets
 // bypass the BPF program.
 
-// SelfCheckInterval is how often the packet counters are compared. The BypassDetector assumes one sample per minute.
+// SelfCheckInterval is how often the packet counters of the interfaces are compared with those of the BPF program. The
+// BypassDetector assumes one sample per minute.
 const SelfCheckInterval = time.Minute
 
 // SelfCheck feeds log statistics, sessions and packet counters to a BypassDetector and acts on its results.
@@ -26,7 +27,8 @@ type SelfCheck struct {
 	opts       *Options
 	attachment *Attachment
 	ports      *Ports
-	// nextClientScan is the earliest time at which the clients are listed again. Only the maintenance loop uses it.
+	// nextClientScan is the earliest time at which the mail server's connections are listed again. Only the maintenance
+	// loop uses it.
 	nextClientScan time.Time
 
 	mu       sync.Mutex
@@ -46,7 +48,8 @@ func (s *SelfCheck) CountLines(input string, lines, events int) {
 }
 
 // ObserveSession checks a connect event from the log. If its source is blocked, packets are bypassing the BPF program.
-// The check is skipped if some local addresses are exempt, because logs do not include the local address.
+// The check is skipped if the config exempts some local addresses, because the log does not show whether the client
+// connected to one of them.
 func (s *SelfCheck) ObserveSession(e *maillog.Event, now time.Time) {
 	if e.Kind != maillog.Connect || s.opts.Shield == nil || s.attachment.Off() != nil || len(s.opts.Config.Exempt) > 0 || now.Sub(e.Time).Abs() > time.Minute {
 		return
@@ -124,7 +127,8 @@ func (s *SelfCheck) scanClients(now time.Time) {
 		return
 	}
 	start := time.Now()
-	defer func() { s.nextClientScan = now.Add(20 * time.Since(start)) }() // limits the cost with thousands of connections
+	// Wait 20 times as long as this scan took, which limits the cost on a host with thousands of connections.
+	defer func() { s.nextClientScan = now.Add(20 * time.Since(start)) }()
 	all, err := sessions.Clients(s.ports.candidatePorts())
 	if err != nil {
 		s.opts.Log.Debug("ask the kernel for the mail server's clients", "error", err)

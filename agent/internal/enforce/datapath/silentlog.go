@@ -14,10 +14,11 @@ import (
 
 const (
 	minUnloggedSources = 3               // distinct client addresses required for the warning
-	minSilentDuration  = 5 * time.Minute // minimum time since the first unlogged client
+	minSilentDuration  = 5 * time.Minute // minimum time from the first unlogged client until the warning
 	maxTrackedConns    = 1 << 16         // maximum number of remembered connections
-	// unloggedClientTTL is how long an unlogged client counts. Exim logs nothing for a client that only sends HELO, as
-	// scanners and monitors do, so a few such clients per hour are normal.
+	// unloggedClientTTL is how long a client that no log reported counts toward the silent-log warning. Exim logs
+	// nothing for a client that only sends HELO, as scanners and monitors do, so a few such clients per hour are
+	// normal.
 	unloggedClientTTL = 15 * time.Minute
 )
 
@@ -36,25 +37,25 @@ type connection struct {
 type silentLogState struct {
 	eventCount      uint64                   // number of log events at the last check
 	seenConns       map[connection]bool      // connections seen since the last event; nil before the first scan
-	unlogged        map[netip.Addr]time.Time // clients that connected after the last event, with the time
+	unloggedClients map[netip.Addr]time.Time // time at which each client was seen that connected after the last log event
 	firstUnloggedAt time.Time                // time at which the first unlogged client was seen
 	confirmed       bool                     // the log is considered silent until the next event
 }
 
 // NeedsClientScan reports whether no log event has arrived since the last call, in which case the caller must call
-// ObserveClients. events is the total number of events so far. It should be called every few seconds. A busy host thus
-// never has to list its clients.
+// ObserveClients. The events argument is the total number of log events so far. NeedsClientScan should be called every
+// few seconds. A busy host logs events between any two calls, so it never has to list its clients.
 func (d *BypassDetector) NeedsClientScan(events uint64) bool {
-	if events != d.silence.eventCount {
-		d.silence = silentLogState{eventCount: events}
+	if events != d.silentLog.eventCount {
+		d.silentLog = silentLogState{eventCount: events}
 		return false
 	}
-	return !d.silence.confirmed
+	return !d.silentLog.confirmed
 }
 
 // ObserveClients records the clients that are currently connected.
 func (d *BypassDetector) ObserveClients(now time.Time, list []Client) {
-	s := &d.silence
+	s := &d.silentLog
 	first := s.seenConns == nil || len(s.seenConns) > maxTrackedConns
 	if first {
 		s.seenConns = map[connection]bool{}
@@ -69,15 +70,15 @@ func (d *BypassDetector) ObserveClients(now time.Time, list []Client) {
 			s.addUnlogged(c.Peer.Addr(), now)
 		}
 	}
-	maps.DeleteFunc(s.unlogged, func(_ netip.Addr, at time.Time) bool { return now.Sub(at) > unloggedClientTTL })
-	s.confirmed = len(s.unlogged) >= minUnloggedSources && now.Sub(s.firstUnloggedAt) >= minSilentDuration
+	maps.DeleteFunc(s.unloggedClients, func(_ netip.Addr, at time.Time) bool { return now.Sub(at) > unloggedClientTTL })
+	s.confirmed = len(s.unloggedClients) >= minUnloggedSources && now.Sub(s.firstUnloggedAt) >= minSilentDuration
 }
 
 func (s *silentLogState) addUnlogged(a netip.Addr, now time.Time) {
-	if len(s.unlogged) == 0 {
-		s.unlogged, s.firstUnloggedAt = map[netip.Addr]time.Time{}, now
+	if len(s.unloggedClients) == 0 {
+		s.unloggedClients, s.firstUnloggedAt = map[netip.Addr]time.Time{}, now
 	}
-	if _, known := s.unlogged[a]; known || len(s.unlogged) < minUnloggedSources { // more sources would not change the result
-		s.unlogged[a] = now
+	if _, known := s.unloggedClients[a]; known || len(s.unloggedClients) < minUnloggedSources { // more sources would not change the result
+		s.unloggedClients[a] = now
 	}
 }

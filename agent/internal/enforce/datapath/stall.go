@@ -26,17 +26,18 @@ const (
 	SwitchAttachMode        // attach in another mode on the stalled interfaces
 )
 
-// stallRatio is the factor by which the packets received on an interface must exceed those that the program sees on all
-// interfaces. The packets that it does see are then attributed to other interfaces.
+// stallRatio is the factor by which the packets received on an interface must outnumber those that the BPF program saw
+// on all interfaces for the interface to count as stalled. The few packets that the program saw are then assumed to
+// come from other interfaces.
 const stallRatio = 10
 
 type stallDetector struct {
-	lastCounts    PacketCounts
-	lastProcessed uint64   // packets that the program saw in the last minute
-	stalled       []string // names of the currently stalled interfaces
-	lastRemedy    Remedy
-	lastRemedyAt  time.Time // time at which lastRemedy was applied
-	recovered     bool      // the program has seen packets since the last remedy
+	lastCounts        PacketCounts
+	lastProcessed     uint64   // packets that the program saw in the last minute
+	stalledInterfaces []string // names of the currently stalled interfaces
+	lastRemedy        Remedy
+	lastRemedyAt      time.Time // time at which lastRemedy was applied
+	recovered         bool      // the program has seen packets since the last remedy
 }
 
 // ObserveCounters must be called once a minute with the current counters. It returns the remedy to apply and the
@@ -47,41 +48,41 @@ func (d *stallDetector) ObserveCounters(now time.Time, c PacketCounts) (Remedy, 
 		was = PacketCounts{} // the counters were reset
 	}
 	seen := c.Processed - was.Processed
-	recent := d.lastProcessed + seen // a NIC may update its counters a second late
-	d.lastCounts, d.lastProcessed, d.stalled = c, seen, nil
+	recent := d.lastProcessed + seen // use two samples, because a NIC may update its counters a second late
+	d.lastCounts, d.lastProcessed, d.stalledInterfaces = c, seen, nil
 	for name, n := range c.Received {
 		if recent > 0 && !slices.Contains(c.NativeInterfaces, name) {
-			// Without native XDP, packets are coalesced before the program sees them, and another XDP program may be
-			// dropping a flood.
+			// Without native XDP, the counts cannot be compared: packets are coalesced before the program sees them,
+			// and another XDP program may be dropping a flood.
 			continue
 		}
 		if before, known := was.Received[name]; known && n >= before+minStallPackets+stallRatio*recent {
-			d.stalled = append(d.stalled, name)
+			d.stalledInterfaces = append(d.stalledInterfaces, name)
 		}
 	}
-	slices.Sort(d.stalled)
-	if d.stalled == nil {
+	slices.Sort(d.stalledInterfaces)
+	if d.stalledInterfaces == nil {
 		d.recovered = d.recovered || seen > 0
 		return NoRemedy, nil
 	}
 	isRepeat := now.Sub(d.lastRemedyAt) <= stallRepeatWindow
 	switch {
 	case isRepeat && d.lastRemedy == SwitchAttachMode && !d.recovered:
-		return NoRemedy, d.stalled
+		return NoRemedy, d.stalledInterfaces
 	case d.lastRemedy == NoRemedy || !isRepeat && d.recovered:
 		d.lastRemedy = Reattach
 	default:
 		d.lastRemedy = SwitchAttachMode
 	}
 	d.lastRemedyAt, d.recovered = now, false
-	return d.lastRemedy, d.stalled
+	return d.lastRemedy, d.stalledInterfaces
 }
 
 func (d *stallDetector) stallWarning() string {
-	if d.stalled == nil {
+	if d.stalledInterfaces == nil {
 		return ""
 	}
-	text := strings.Join(d.stalled, ", ") + ": packets arrive, and the program in the kernel sees none of them: nothing is dropped there"
+	text := strings.Join(d.stalledInterfaces, ", ") + ": packets arrive, and the program in the kernel sees none of them: nothing is dropped there"
 	if d.lastRemedy == SwitchAttachMode {
 		return text + ", again. With `attach: auto` tcx or clsact is tried now: if this stays, `bpftool net` names other programs, which may take the packets before it, and `dmesg` what the driver says"
 	}

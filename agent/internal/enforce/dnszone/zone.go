@@ -69,26 +69,26 @@ const TTL = time.Minute
 
 // These constants limit the resources that TCP clients can use.
 const (
-	maxConns          = 256             // concurrent TCP connections; beyond that, the longest idle one is closed
+	maxConns          = 256             // maximum number of TCP connections; a new one evicts the one idle longest
 	idleTimeout       = 5 * time.Second // idle time after which a TCP connection is closed
-	maxQueriesPerConn = 128             // queries per TCP connection
+	maxQueriesPerConn = 128             // maximum number of queries per TCP connection
 )
 
 // ReturnCode returns the DNSBL return code for a cause, from 127.0.0.3 (dictionary) to 127.0.0.12 (manual). The code
 // 127.0.0.2 is reserved for the test entry.
 func ReturnCode(c block.Cause) netip.Addr { return netip.AddrFrom4([4]byte{127, 0, 0, 2 + byte(c)}) }
 
-// TestEntry is the TXT record of the RFC 5782 test entry. It identifies a DNSBL that is published by mxshield 0.1.0 or
-// later.
+// TestEntryTXT is the TXT record of the RFC 5782 test entry. It identifies a DNSBL that is published by mxshield 0.1.0
+// or later.
 const TestEntry = "the test entry of RFC 5782"
 
-var testCode = netip.AddrFrom4([4]byte{127, 0, 0, 2})
+var testReturnCode = netip.AddrFrom4([4]byte{127, 0, 0, 2})
 
 // Stats holds the query counters since the server started.
 type Stats struct {
 	Queries uint64 `json:"queries"`
 	Listed  uint64 `json:"listed"`
-	Refused uint64 `json:"refused"` // includes TCP connections from addresses that may not query
+	Refused uint64 `json:"refused"` // refused queries, plus TCP connections from addresses that may not query
 }
 
 // Server is an authoritative DNS server for the DNSBL and DNSWL zones.
@@ -103,7 +103,7 @@ type Server struct {
 
 // zone is one DNS zone with its lookup function.
 type zone struct {
-	name   string // lowercase, with the final dot
+	name   string // zone name in lower case, with the final dot
 	lookup func(netip.Addr) (code netip.Addr, text string, ok bool)
 }
 
@@ -155,7 +155,8 @@ func Listen(o Options) (*Server, error) {
 	return nil, fmt.Errorf("serve the DNS zone %s: %w", cmp.Or(o.Zone, o.KnownZone), err)
 }
 
-// maxZoneNameLen leaves space for 32 nibbles and their dots. RFC 1035 limits a name to 255 bytes on the wire.
+// maxZoneNameLen is the longest zone name that leaves space for the 32 nibbles of an IPv6 address and their dots. RFC
+// 1035 limits a name to 255 bytes on the wire.
 const maxZoneNameLen = 253 - 64
 
 // CheckName returns an error if name is not usable as a zone name.
@@ -253,7 +254,8 @@ func (s *Server) isAllowedClient(a netip.Addr) bool {
 	return slices.ContainsFunc(s.opts.Clients, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// admitConn reports whether a TCP connection comes from an allowed client. Other connections do not get a slot.
+// admitConn reports whether a TCP connection comes from an allowed client. Other connections are closed and do not
+// count toward maxConns.
 func (s *Server) admitConn(c net.Conn) (door.Client, bool) {
 	a := clientAddr(c.RemoteAddr())
 	if !s.isAllowedClient(a) {
@@ -346,8 +348,8 @@ func (s *Server) records(z *zone, subdomain, name string) (list []dns.RR, exists
 // addresses.
 func lookup(z *zone, a netip.Addr) (code netip.Addr, text string, ok bool) {
 	switch plain := a.Unmap(); {
-	case plain == testCode:
-		return testCode, TestEntry, true
+	case plain == testReturnCode:
+		return testReturnCode, TestEntry, true
 	case plain.IsLoopback():
 		return netip.Addr{}, "", false
 	}
@@ -355,12 +357,12 @@ func lookup(z *zone, a netip.Addr) (code netip.Addr, text string, ok bool) {
 	return code, text[:min(len(text), 255)], ok
 }
 
-// knownCode is the DNSWL return code for known senders.
-var knownCode = netip.AddrFrom4([4]byte{127, 0, 0, 3})
+// knownSenderReturnCode is the DNSWL return code for known senders.
+var knownSenderReturnCode = netip.AddrFrom4([4]byte{127, 0, 0, 3})
 
 func (s *Server) lookupKnown(a netip.Addr) (code netip.Addr, text string, ok bool) {
 	why := s.opts.KnownReason(a)
-	return knownCode, fmt.Sprintf("%s known to %s: %s", a, s.opts.Node, why), why != ""
+	return knownSenderReturnCode, fmt.Sprintf("%s known to %s: %s", a, s.opts.Node, why), why != ""
 }
 
 func (s *Server) lookupBlocked(a netip.Addr) (code netip.Addr, text string, ok bool) {
@@ -412,7 +414,7 @@ func parseReversedAddr(subdomain string) (a netip.Addr, partial bool) {
 	case len(labels) == 32 && nibbles:
 		return netip.AddrFrom16(v6), false
 	case len(labels) == 4 && octets:
-		return netip.AddrFrom4(v4), nibbles // 1.0.0.2 means 2.0.0.1, but is also the start of 2001::/16
+		return netip.AddrFrom4(v4), nibbles // 1.0.0.2 is the reversed address 2.0.0.1, but also the reversed nibbles of 2001::/16
 	}
 	return netip.Addr{}, nibbles || octets
 }

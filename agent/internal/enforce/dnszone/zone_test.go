@@ -154,7 +154,7 @@ func TestZoneAnswersQueriesOverUDPAndTCP(t *testing.T) {
 
 // Return codes must be distinct from each other and from the code of the test entry.
 func TestReturnCodesAreDistinctAndStable(t *testing.T) {
-	seen := map[netip.Addr]block.Cause{testCode: block.NoCause}
+	seen := map[netip.Addr]block.Cause{testReturnCode: block.NoCause}
 	for c := block.Dictionary; c <= block.Manual; c++ {
 		a := ReturnCode(c)
 		if was, dup := seen[a]; dup {
@@ -356,7 +356,7 @@ func FuzzAnswer(f *testing.F) {
 			}
 			subdomain := strings.TrimSuffix(strings.ToLower(a.Hdr.Name), ".bl.example.org.")
 			addr, _ := parseReversedAddr(subdomain)
-			if _, listed := lookupTestTable(addr.Unmap()); !listed && addr.Unmap() != testCode {
+			if _, listed := lookupTestTable(addr.Unmap()); !listed && addr.Unmap() != testReturnCode {
 				t.Fatalf("%s is listed", a.Hdr.Name)
 			}
 		}

@@ -3,21 +3,24 @@ package flood
 import "time"
 
 const (
-	overloadDelay             = 2 * FloodInterval      // time after which a queue that does not shrink means overload
-	burstOverloadDelay        = AlertInterval * 9 / 10 // replaces overloadDelay if the queue filled up in a burst
-	queueDrainRatio           = 0.8                    // a server that has drained a fifth of its queue is merely starting up
-	burstWindow, minBurstSize = time.Second, 60        // legitimate clients do not connect this fast
-	burstFraction             = 0.6                    // queue length of a burst, as a fraction of the process limit
-	saturatedFraction         = 0.9                    // fraction of processes that counts as all; the rest are between sessions
-	minSignificantSessions    = 5                      // below this, the server is starting up or the queue is negligible
+	overloadDelay      = 2 * FloodInterval               // an accept queue that does not shrink for this long means overload
+	burstOverloadDelay = SuspectedFloodInterval * 9 / 10 // replaces overloadDelay if the queue filled up in a burst
+	// A server whose accept queue falls below queueDrainRatio of its peak length is catching up, not overloaded.
+	queueDrainRatio = 0.8
+	// Legitimate clients do not queue minBurstSize connections within burstWindow.
+	burstWindow, minBurstSize = time.Second, 60
+	burstQueueFraction        = 0.6 // queue length that counts as a burst, as a fraction of the process limit
+	// The server counts as full once saturatedFraction of its processes are busy. The rest are between sessions.
+	saturatedFraction      = 0.9
+	minSignificantSessions = 5 // fewer accepted or queued sessions than this never indicate overload
 
 	// If the process limit is unknown, the processes count as exhausted once the number of accepted sessions has not
-	// grown for plateauDelay.
-	plateauDelay = 5 * time.Second
+	// grown for sessionPlateauDuration.
+	sessionPlateauDuration = 5 * time.Second
 
-	// A mail server that is stalled on a milter or on DNS is not being flooded. A stall counts after minStallDuration,
-	// and the queue then gets stallRecoveryTime to drain. Attackers can cause a stall too, so it suppresses detection
-	// for at most maxStallGrace.
+	// A mail server that is stalled on a milter or on DNS is not being flooded. A pause counts as a stall once it has
+	// lasted minStallDuration, and the accept queue then gets stallRecoveryTime to drain. Attackers can cause a stall
+	// too, so a stall suppresses flood detection for at most maxStallGrace.
 	minStallDuration  = 2 * time.Second
 	stallRecoveryTime = 10 * time.Second
 	maxStallGrace     = time.Minute
@@ -27,14 +30,14 @@ const (
 // zero value is ready to use.
 type queueMonitor struct {
 	queuedSince time.Time // time since which connections have been queued
-	burst       bool      // the queue reached burst size within burstWindow
+	isBurst     bool      // the queue grew long enough within burstWindow to count as a burst
 
-	periodStart  time.Time // start of the period in which the queue has not shrunk by a fifth
-	maxLength    int       // longest queue since periodStart
-	lastLength   int       // queue length at the last sample
-	lastShrankAt time.Time // time at which the queue last shrank or the burst began
-	maxServed    int       // most concurrent accepted sessions since periodStart
-	lastGrewAt   time.Time // time at which maxServed last increased
+	periodStart         time.Time // start of the period in which the queue has not shrunk by a fifth
+	maxLength           int       // longest queue since periodStart
+	lastLength          int       // queue length at the last sample
+	lastShrankAt        time.Time // time at which the queue last shrank or the burst began
+	maxAcceptedSessions int       // most concurrent accepted sessions since periodStart
+	acceptedGrewAt      time.Time // time at which maxAcceptedSessions last increased
 
 	stalledSince time.Time // time since which the server has not replied to any client
 	resumedAt    time.Time // time at which the server resumed after a stall
@@ -43,7 +46,7 @@ type queueMonitor struct {
 // isOverloaded processes a sample and reports whether the server has run out of processes. limit is 0 if the process
 // limit is unknown.
 func (q *queueMonitor) isOverloaded(now time.Time, c Sample, limit int) bool {
-	if q.isStalled(now, c) || c.Queued < minSignificantSessions || c.Served < minSignificantSessions {
+	if q.isStalled(now, c) || c.Queued < minSignificantSessions || c.Accepted < minSignificantSessions {
 		q.queuedSince = time.Time{}
 		return false
 	}
@@ -51,32 +54,34 @@ func (q *queueMonitor) isOverloaded(now time.Time, c Sample, limit int) bool {
 		*q = queueMonitor{queuedSince: now, stalledSince: q.stalledSince, resumedAt: q.resumedAt}
 	}
 	if q.periodStart.IsZero() || float64(c.Queued) < queueDrainRatio*float64(q.maxLength) {
-		q.periodStart, q.maxLength, q.maxServed, q.burst = now, c.Queued, 0, false // the server is working off the burst
+		// Start a new observation period, because the accept queue has just formed or is draining.
+		q.periodStart, q.maxLength, q.maxAcceptedSessions, q.isBurst = now, c.Queued, 0, false
 	}
 	if c.Queued < q.lastLength {
 		q.lastShrankAt = now
 	}
 	q.maxLength, q.lastLength = max(q.maxLength, c.Queued), c.Queued
-	if c.Served > q.maxServed {
-		q.maxServed, q.lastGrewAt = c.Served, now
+	if c.Accepted > q.maxAcceptedSessions {
+		q.maxAcceptedSessions, q.acceptedGrewAt = c.Accepted, now
 	}
-	if !q.burst && float64(c.Queued) >= max(burstFraction*float64(limit), minBurstSize) && now.Sub(q.queuedSince) <= burstWindow {
-		q.burst, q.lastShrankAt = true, now
+	if !q.isBurst && float64(c.Queued) >= max(burstQueueFraction*float64(limit), minBurstSize) && now.Sub(q.queuedSince) <= burstWindow {
+		q.isBurst, q.lastShrankAt = true, now
 	}
 	switch duration := now.Sub(q.periodStart); {
-	case q.burst && now.Sub(q.lastShrankAt) < burstOverloadDelay, !q.burst && duration < overloadDelay, duration < plateauDelay && now.Sub(q.resumedAt) < stallRecoveryTime:
+	case q.isBurst && now.Sub(q.lastShrankAt) < burstOverloadDelay, !q.isBurst && duration < overloadDelay, duration < sessionPlateauDuration && now.Sub(q.resumedAt) < stallRecoveryTime:
 		return false
 	case limit == 0:
-		return now.Sub(q.lastGrewAt) >= plateauDelay
+		return now.Sub(q.acceptedGrewAt) >= sessionPlateauDuration
 	}
-	// A loaded machine starts processes slowly, so legitimate clients queue up long before the limit is reached. The
-	// limit must therefore be nearly reached, unless the queue filled up in a burst.
-	return q.burst || float64(c.Served) >= saturatedFraction*float64(limit)
+	// A loaded machine starts processes slowly, so legitimate clients queue up long before the process limit is
+	// reached. A queue therefore means overload only if nearly all processes are busy, or if the queue filled up in a
+	// burst.
+	return q.isBurst || float64(c.Accepted) >= saturatedFraction*float64(limit)
 }
 
 // isStalled reports whether the mail server is replying to no client although most of them are waiting for a reply.
 func (q *queueMonitor) isStalled(now time.Time, c Sample) bool {
-	if c.RecentlyReplied > 0 || 2*c.AwaitingReply <= c.Served {
+	if c.RecentlyReplied > 0 || 2*c.AwaitingReply <= c.Accepted {
 		if !q.stalledSince.IsZero() && now.Sub(q.stalledSince) >= minStallDuration {
 			q.resumedAt = now
 		}

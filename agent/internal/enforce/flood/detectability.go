@@ -12,7 +12,8 @@ import (
 // flood would be detected. The kernel lists the sockets of another network namespace only to a process that enters it,
 // which requires CAP_SYS_ADMIN. The agent's systemd unit deliberately withholds that capability.
 func UndetectableReason(ports []uint16, limit mtaconf.ProcessLimit) string {
-	forwarded, _ := sessions.Forwarded(ports) // a missing listener does not imply a container; the MTA may be down
+	// Forwarded connections indicate a container. A missing listener does not, because the MTA may just be stopped.
+	forwarded, _ := sessions.Forwarded(ports)
 	setting, unlimited := limitSettings[limit.Server]
 	switch {
 	case len(forwarded) > 0:
@@ -30,7 +31,7 @@ var limitSettings = map[string]string{
 
 // checkDetectability determines whether a flood would be detected and saves the result for the status.
 func (ctl *controller) checkDetectability() {
-	why := UndetectableReason(ctl.group.ports, ctl.limit)
+	why := UndetectableReason(ctl.group.ports, ctl.processLimit)
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
 	ctl.undetectableReason = why

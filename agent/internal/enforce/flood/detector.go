@@ -6,18 +6,19 @@ import "time"
 //
 // The mail server is full when all its processes are busy and its accept queue does not shrink. That is a flood if most
 // sessions belong to unknown clients. A flood is detected earlier if a sudden burst of unknown clients exceeds their
-// process quota and does not shrink. During a flood, unknown clients get half of the session rate of the full server
-// and at most three quarters of its processes, which leaves capacity for known senders. The flood ends once all unknown
-// clients have been admitted for 30 seconds.
+// process quota and does not shrink. During a flood, unknown clients get half of the sessions per second that the
+// server can complete, and at most three quarters of its processes. That leaves capacity for known senders. The flood
+// ends once all unknown clients have been admitted for 30 seconds.
 //
-// A Detector does no measuring and has no clock. The caller passes in each sample and its time.
+// A Detector takes no measurements and reads no clock. The caller passes in each sample and its time.
 
-// Sessions are sampled every FloodInterval during a flood. They are sampled every AlertInterval while a flood may be
-// starting, because known senders are turned away until it is detected. IdleInterval applies at all other times.
+// Sessions are sampled every FloodInterval during a flood. They are sampled more often, every SuspectedFloodInterval,
+// while a flood may be starting, because a full server turns known senders away until the flood is detected.
+// IdleInterval applies at all other times.
 const (
-	FloodInterval = 200 * time.Millisecond
-	AlertInterval = 100 * time.Millisecond
-	IdleInterval  = 500 * time.Millisecond
+	FloodInterval          = 200 * time.Millisecond
+	SuspectedFloodInterval = 100 * time.Millisecond
+	IdleInterval           = 500 * time.Millisecond
 )
 
 // RecentReplyWindow is how long after a server reply a session counts in [Sample].RecentlyReplied.
@@ -26,46 +27,46 @@ const RecentReplyWindow = 2 * FloodInterval
 const (
 	floodEndDelay = 30 * time.Second
 
-	// These are fractions of the server's processes. The admission rate falls once unknown clients hold
-	// throttleFraction of them, and reaches zero at quotaFraction.
-	throttleFraction, quotaFraction = 0.5, 0.75
-	queueFraction                   = 0.02 // queue length at which no more unknown clients are admitted
+	// softLimitFraction and hardLimitFraction are fractions of the mail server's processes. The admission rate falls
+	// once unknown clients hold softLimitFraction of the processes, and reaches zero at hardLimitFraction.
+	softLimitFraction, hardLimitFraction = 0.5, 0.75
+	maxQueueFraction                     = 0.02 // queue length, relative to the process limit, that stops admission
 
-	minCongestedSamples = 3    // consecutive congested samples; a server that has just started is briefly congested too
-	burstDrainRatio     = 0.95 // a legitimate burst shrinks below this ratio from one sample to the next
+	minCongestedSamples = 3    // consecutive congested samples that start a flood; startup causes brief congestion too
+	burstDrainRatio     = 0.95 // a legitimate burst shrinks below this fraction of its size from one sample to the next
 )
 
 // Sample is one measurement of the mail server's sessions. The zero value is sufficient while the accept queue is empty
 // and there is no flood.
 type Sample struct {
-	Served          int     // sessions that a server process has accepted
-	AwaitingReply   int     // accepted sessions that are waiting for the server's reply
-	RecentlyReplied int     // accepted sessions in which the server replied recently
-	Queued          int     // connections in the accept queue
-	Full            bool    // the server has no queue and is rejecting clients, or soon will
-	UnknownClients  int     // accepted and queued sessions of unknown clients
-	Ended           int     // sessions of unknown clients that ended since the last sample, excluding evictions
-	IdleCPU         float64 // idle CPU fraction since the last sample, from 0 to 1
+	Accepted              int     // sessions that a server process has accepted
+	AwaitingReply         int     // accepted sessions that are waiting for the server's reply
+	RecentlyReplied       int     // accepted sessions in which the server replied recently
+	Queued                int     // connections in the accept queue
+	Full                  bool    // the server has no queue and is rejecting clients, or soon will
+	UnknownClientSessions int     // accepted and queued sessions of unknown clients
+	EndedSessions         int     // sessions of unknown clients that ended since the last sample, excluding evictions
+	IdleCPU               float64 // idle CPU fraction since the last sample, from 0 to 1
 }
 
 // State is the admission decision of a Detector.
 type State struct {
-	Since      time.Time // start of the flood; zero if there is none
+	FloodStart time.Time // start of the flood; zero if there is none
 	AdmitShare float64   // fraction of unknown clients to admit
 	Capacity   int       // maximum number of concurrent sessions of the mail server
 }
 
 // Active reports whether a flood is in progress.
-func (s State) Active() bool { return !s.Since.IsZero() }
+func (s State) Active() bool { return !s.FloodStart.IsZero() }
 
 // MaxQueued returns the accept queue length at which no more unknown clients are admitted. A longer queue would delay
-// known senders, and the kernel turns all clients away once the queue is full.
-func (s State) MaxQueued() int { return max(1, int(queueFraction*float64(s.Capacity))) }
+// known senders, and the kernel drops all new connections once the queue is full.
+func (s State) MaxQueued() int { return max(1, int(maxQueueFraction*float64(s.Capacity))) }
 
-// SoftLimit returns the number of processes that unknown clients may hold before the admission rate falls. HardLimit
-// returns the maximum number that they may hold.
-func (s State) SoftLimit() int { return int(throttleFraction * float64(s.Capacity)) }
-func (s State) HardLimit() int { return int(quotaFraction * float64(s.Capacity)) }
+// SoftLimit returns the number of mail server processes that unknown clients may hold before their admission rate
+// falls. HardLimit returns the maximum number of processes that they may hold.
+func (s State) SoftLimit() int { return int(softLimitFraction * float64(s.Capacity)) }
+func (s State) HardLimit() int { return int(hardLimitFraction * float64(s.Capacity)) }
 
 // Detector detects floods in a series of samples and computes the admission rate. The zero value is ready to use. It is
 // not safe for concurrent use.
@@ -96,9 +97,9 @@ func (d *Detector) Observe(now time.Time, c Sample) State {
 	if d.congestedSamples++; !d.isCongested(now, c) {
 		d.congestedSamples = 0
 	}
-	d.lastUnknownClients = c.UnknownClients
-	if full && 2*c.UnknownClients > c.Served+c.Queued || d.congestedSamples == minCongestedSamples {
-		*d = Detector{ProcessLimit: d.ProcessLimit, state: State{Since: now, AdmitShare: initialShare}, lastSampleAt: now, rate: newRateEstimator(now)}
+	d.lastUnknownClients = c.UnknownClientSessions
+	if full && 2*c.UnknownClientSessions > c.Accepted+c.Queued || d.congestedSamples == minCongestedSamples {
+		*d = Detector{ProcessLimit: d.ProcessLimit, state: State{FloodStart: now, AdmitShare: initialAdmitShare}, lastSampleAt: now, rate: newRateEstimator(now)}
 		d.updateCapacity(c)
 	}
 	return d.state
@@ -106,17 +107,18 @@ func (d *Detector) Observe(now time.Time, c Sample) State {
 
 // isCongested reports whether a burst of unknown clients has used up their process quota and is not shrinking.
 func (d *Detector) isCongested(now time.Time, c Sample) bool {
-	return d.ProcessLimit > 0 && d.queue.burst && c.UnknownClients >= State{Capacity: d.ProcessLimit}.HardLimit() && float64(c.UnknownClients) > burstDrainRatio*float64(d.lastUnknownClients) &&
+	return d.ProcessLimit > 0 && d.queue.isBurst && c.UnknownClientSessions >= State{Capacity: d.ProcessLimit}.HardLimit() && float64(c.UnknownClientSessions) > burstDrainRatio*float64(d.lastUnknownClients) &&
 		!d.queue.isStalled(now, c) && now.Sub(d.queue.resumedAt) >= stallRecoveryTime
 }
 
-// updateShare adjusts the admitted share during a flood, and ends the flood once it has subsided.
+// updateShare adjusts the fraction of unknown clients that is admitted during a flood, and ends the flood once it has
+// subsided.
 func (d *Detector) updateShare(now time.Time, elapsed time.Duration, c Sample) {
 	d.updateCapacity(c)
 	capacity := float64(d.state.Capacity)
 	d.rate.observe(now, elapsed, c, capacity)
-	free := (quotaFraction - float64(c.UnknownClients)/capacity) / (quotaFraction - throttleFraction)
-	d.state.AdmitShare = d.rate.share * min(max(free, 0), 1)
+	free := (hardLimitFraction - float64(c.UnknownClientSessions)/capacity) / (hardLimitFraction - softLimitFraction)
+	d.state.AdmitShare = d.rate.admitShare * min(max(free, 0), 1)
 	switch {
 	case d.state.AdmitShare < 1, c.Queued >= d.state.MaxQueued():
 		d.admitAllSince = time.Time{}
@@ -130,7 +132,7 @@ func (d *Detector) updateShare(now time.Time, elapsed time.Duration, c Sample) {
 // updateCapacity sets the server's capacity to its process limit or, if that is unknown, to the most sessions seen so
 // far.
 func (d *Detector) updateCapacity(c Sample) {
-	if d.state.Capacity = max(d.state.Capacity, c.Served); d.ProcessLimit > 0 {
+	if d.state.Capacity = max(d.state.Capacity, c.Accepted); d.ProcessLimit > 0 {
 		d.state.Capacity = d.ProcessLimit
 	}
 }

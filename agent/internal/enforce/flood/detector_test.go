@@ -84,12 +84,12 @@ func TestKnownSendersAreServedDuringFloods(t *testing.T) {
 
 // None of these is a flood: a brief queue, a queue that is draining, a hung server, or a server that is full of known
 // senders.
-func TestHarmlessQueuesAreNotFloods(t *testing.T) {
+func TestHarmlessAcceptQueueBacklogIsNotAFlood(t *testing.T) {
 	for name, samples := range map[string][]Sample{
-		"a moment":      {{Served: 50, RecentlyReplied: 50, Queued: 50, UnknownClients: 100}, {Served: 50, RecentlyReplied: 50, Queued: 0, UnknownClients: 50}, {Served: 50, RecentlyReplied: 50, Queued: 50, UnknownClients: 100}, {Served: 50, RecentlyReplied: 50, Queued: 0, UnknownClients: 50}, {Served: 50, RecentlyReplied: 50, Queued: 50, UnknownClients: 100}},
-		"it is started": {{Served: 5, RecentlyReplied: 5, Queued: 95, UnknownClients: 100}, {Served: 30, RecentlyReplied: 30, Queued: 70, UnknownClients: 100}, {Served: 55, RecentlyReplied: 55, Queued: 45, UnknownClients: 100}, {Served: 80, RecentlyReplied: 80, Queued: 20, UnknownClients: 100}, {Served: 95, RecentlyReplied: 95, Queued: 5, UnknownClients: 100}},
-		"it hangs":      {{Served: 0, RecentlyReplied: 0, Queued: 90, UnknownClients: 90}, {Served: 0, RecentlyReplied: 0, Queued: 92, UnknownClients: 92}, {Served: 0, RecentlyReplied: 0, Queued: 95, UnknownClients: 95}, {Served: 0, RecentlyReplied: 0, Queued: 100, UnknownClients: 100}, {Served: 0, RecentlyReplied: 0, Queued: 100, UnknownClients: 100}},
-		"known senders": {{Served: 100, RecentlyReplied: 100, Queued: 50, UnknownClients: 75}, {Served: 100, RecentlyReplied: 100, Queued: 50, UnknownClients: 75}, {Served: 100, RecentlyReplied: 100, Queued: 50, UnknownClients: 75}, {Served: 100, RecentlyReplied: 100, Queued: 50, UnknownClients: 75}, {Served: 100, RecentlyReplied: 100, Queued: 50, UnknownClients: 75}},
+		"a moment":      {{Accepted: 50, RecentlyReplied: 50, Queued: 50, UnknownClientSessions: 100}, {Accepted: 50, RecentlyReplied: 50, Queued: 0, UnknownClientSessions: 50}, {Accepted: 50, RecentlyReplied: 50, Queued: 50, UnknownClientSessions: 100}, {Accepted: 50, RecentlyReplied: 50, Queued: 0, UnknownClientSessions: 50}, {Accepted: 50, RecentlyReplied: 50, Queued: 50, UnknownClientSessions: 100}},
+		"it is started": {{Accepted: 5, RecentlyReplied: 5, Queued: 95, UnknownClientSessions: 100}, {Accepted: 30, RecentlyReplied: 30, Queued: 70, UnknownClientSessions: 100}, {Accepted: 55, RecentlyReplied: 55, Queued: 45, UnknownClientSessions: 100}, {Accepted: 80, RecentlyReplied: 80, Queued: 20, UnknownClientSessions: 100}, {Accepted: 95, RecentlyReplied: 95, Queued: 5, UnknownClientSessions: 100}},
+		"it hangs":      {{Accepted: 0, RecentlyReplied: 0, Queued: 90, UnknownClientSessions: 90}, {Accepted: 0, RecentlyReplied: 0, Queued: 92, UnknownClientSessions: 92}, {Accepted: 0, RecentlyReplied: 0, Queued: 95, UnknownClientSessions: 95}, {Accepted: 0, RecentlyReplied: 0, Queued: 100, UnknownClientSessions: 100}, {Accepted: 0, RecentlyReplied: 0, Queued: 100, UnknownClientSessions: 100}},
+		"known senders": {{Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}},
 	} {
 		w := newSimulation(100, FloodInterval.Seconds())
 		for _, c := range samples {
@@ -110,8 +110,8 @@ func TestBurstIsFloodOnlyIfQueueDoesNotShrink(t *testing.T) {
 	}{{[]int{8, 70, 60, 45, 30, 18, 18, 17, 12, 6}, false}, {[]int{70, 60, 50, 30, 18, 18, 17, 12}, false}, {[]int{8, 70, 75, 80}, true}, {[]int{70, 68, 72}, true}} {
 		w, now := Detector{ProcessLimit: 100}, time.Unix(0, 0)
 		for i, n := range c.waiting {
-			now = now.Add(AlertInterval)
-			w.Observe(now, Sample{Served: 20 + 3*i, RecentlyReplied: 20, Queued: n, UnknownClients: 20 + 3*i + n})
+			now = now.Add(SuspectedFloodInterval)
+			w.Observe(now, Sample{Accepted: 20 + 3*i, RecentlyReplied: 20, Queued: n, UnknownClientSessions: 20 + 3*i + n})
 		}
 		if w.Active() != c.flood {
 			t.Errorf("queue lengths %v: flood %v", c.waiting, w.Active())
@@ -128,11 +128,11 @@ func TestAdmissionRateRecoversAfterIdleClients(t *testing.T) {
 		return w.detector.Observe(w.time(), c)
 	}
 	for i := range 10 {
-		observe(Sample{Served: 100, RecentlyReplied: 1, Queued: 50, UnknownClients: 150, Ended: i % 2})
+		observe(Sample{Accepted: 100, RecentlyReplied: 1, Queued: 50, UnknownClientSessions: 150, EndedSessions: i % 2})
 	}
 	var s State
 	for range 40 { // 40 samples are eight seconds
-		s = observe(Sample{Served: 5, RecentlyReplied: 1, UnknownClients: 5, Ended: 1})
+		s = observe(Sample{Accepted: 5, RecentlyReplied: 1, UnknownClientSessions: 5, EndedSessions: 1})
 	}
 	if !s.Active() || s.AdmitShare < 0.5 {
 		t.Errorf("%+v", s)

@@ -10,25 +10,26 @@ import (
 )
 
 const (
-	maxUnknownSessions = 2 // concurrent sessions of an unknown client during a flood
-	// During a flood, a known sender may have knownSenderSessions sessions or the server's process limit divided by
-	// knownSenderDivisor, whichever is more.
-	knownSenderSessions = 20
-	knownSenderDivisor  = 10
+	maxSessionsPerUnknownClient = 2 // maximum number of concurrent sessions of an unknown client during a flood
+	// During a flood, the session limit of a known sender is the larger of minKnownSenderSessionLimit and the server's
+	// process limit divided by knownSenderProcessDivisor.
+	minKnownSenderSessionLimit = 20
+	knownSenderProcessDivisor  = 10
 
 	maxQueueTime = 300 * time.Millisecond // time in the accept queue after which a connection may be closed
 )
 
 // idleLimits holds how long an unknown client may be idle while unknown clients occupy many server processes.
 type idleLimits struct {
-	congested time.Duration // applies once the admission rate is being reduced
-	contended time.Duration // applies if unknown clients exceed their quota and others are waiting
+	congested time.Duration // idle limit while unknown clients hold more processes than State.SoftLimit
+	contended time.Duration // idle limit while unknown clients exceed State.HardLimit and other clients are waiting
 }
 
 // Legitimate senders respond to the greeting immediately, but may pause between commands for a sender verification
-// callout or a DNS lookup. In a simulation with 300 idle clients, uniform limits of 5 and 2 seconds disconnected a
-// third of such slow senders, and limits of 10 and 2 seconds a tenth. With a uniform limit of 10 seconds, known senders
-// had to wait for 10 seconds.
+// callout or a DNS lookup. The idle limits are therefore longer after HELO. In a simulation with 300 idle clients that
+// used the same limits before and after HELO, 5 seconds (congested) and 2 seconds (contended) disconnected a third of
+// such slow senders, and 10 and 2 seconds disconnected a tenth. With a single limit of 10 seconds, known senders had to
+// wait for 10 seconds.
 var (
 	idleLimitsBeforeHelo = idleLimits{3 * time.Second, time.Second}
 	idleLimitsAfterHelo  = idleLimits{10 * time.Second, 2 * time.Second}
@@ -48,11 +49,11 @@ func idleLimitsFor(s sessions.Session) idleLimits {
 //     delay known senders.
 //   - Unknown clients that are idle while other clients need their process.
 func selectEvictions(bySource map[netip.Prefix]*sourceSessions, state State, contended bool) (list []sessions.Session) {
-	var unknown, queue []sessions.Session // sessions of unknown clients: accepted, and queued for long
+	var unknown, queue []sessions.Session // sessions of unknown clients that were accepted, and that have been queued too long
 	for _, g := range bySource {
-		limit := cmp.Or(g.maxSessions, maxUnknownSessions)
+		limit := cmp.Or(g.maxSessions, maxSessionsPerUnknownClient)
 		if g.class == knownSender {
-			limit = max(knownSenderSessions, state.Capacity/knownSenderDivisor)
+			limit = max(minKnownSenderSessionLimit, state.Capacity/knownSenderProcessDivisor)
 		}
 		accepted := 0
 		for _, s := range g.sessions {
@@ -78,7 +79,7 @@ func selectEvictions(bySource map[netip.Prefix]*sourceSessions, state State, con
 	if contended {
 		excess = len(unknown) - state.HardLimit()
 	}
-	return append(list, selectIdle(unknown, excess)...)
+	return append(list, selectIdleSessions(unknown, excess)...)
 }
 
 // queueTail returns the queued sessions other than the n that have waited longest.
@@ -91,9 +92,10 @@ func queueTail(queue []sessions.Session, n int) []sessions.Session {
 // cause the message to be sent twice.
 func isBusy(s sessions.Session) bool { return s.SentData && s.IdleTime == 0 }
 
-// selectIdle returns the sessions that have been idle for longer than their congested limit. Up to excess sessions are
-// held to the shorter contended limit instead, the most idle ones first.
-func selectIdle(unknown []sessions.Session, excess int) (list []sessions.Session) {
+// selectIdleSessions returns the sessions of unknown clients that have been idle for too long. The limit is
+// idleLimits.congested, except that the shorter idleLimits.contended applies to the most idle sessions. The excess
+// argument is the number of those sessions.
+func selectIdleSessions(unknown []sessions.Session, excess int) (list []sessions.Session) {
 	slices.SortFunc(unknown, func(a, b sessions.Session) int {
 		return cmp.Compare(b.IdleTime-idleLimitsFor(b).contended, a.IdleTime-idleLimitsFor(a).contended)
 	})

@@ -50,38 +50,38 @@ func sourceOf(a netip.Addr) netip.Prefix { return block.SourceOf(a, block.Source
 
 const (
 	admissionLease = 3 * time.Second // the BPF program admits all clients if not updated within this time
-	maxFloodShare  = 1 - 1e-9        // a share of exactly 1 would also admit penalized sources
+	maxAdmitShare  = 1 - 1e-9        // highest admitted fraction in a flood; exactly 1 would also admit penalized sources
 )
 
 // controller applies admission control to one port group while unknown clients overload the mail server. There is no
 // controller unless limits.flood is enabled.
 type controller struct {
-	opts     *Options
-	log      *slog.Logger
-	warnings *health.Warnings
-	shield   *bpf.Shield
-	group    portGroup
-	limit    mtaconf.ProcessLimit
+	opts         *Options
+	log          *slog.Logger
+	warnings     *health.Warnings
+	shield       *bpf.Shield
+	group        portGroup
+	processLimit mtaconf.ProcessLimit
 
 	// The following fields are used only by the sampling loop.
-	lastPoll, nextPoll time.Time
-	detector           Detector
-	lastSnapshot       sessionSnapshot
-	cpu                cpuTimes
-	stopCounting       context.CancelFunc // stops the goroutine that counts ended sessions during a flood
-	wg                 sync.WaitGroup     // waits for the goroutine that counts ended sessions
-	dominatedSince     time.Time          // time since which there is a queue and a few sources hold most sessions
+	lastPoll, nextPoll      time.Time
+	detector                Detector
+	lastSnapshot            sessionSnapshot
+	cpu                     cpuTimes
+	stopCountingSessionEnds context.CancelFunc // stops the goroutine that counts ended sessions during a flood
+	wg                      sync.WaitGroup     // waits for the goroutine that counts ended sessions
+	fewSourcesDominateSince time.Time          // time since which there is a queue and a few sources hold most sessions
 
-	endedCount atomic.Int64 // sessions of unknown clients that have ended since the last sample
+	endedSessionCount atomic.Int64 // sessions of unknown clients that have ended since the last sample
 
-	mu        sync.Mutex // guards the fields below
-	classes   map[netip.Prefix]clientClass
-	evicted   map[sessions.ID]struct{} // sessions closed by the agent that the kernel has not reported yet
-	state     State
-	stats     control.Flood
-	penalties penalties
+	mu            sync.Mutex // guards the fields below
+	clientClasses map[netip.Prefix]clientClass
+	evicted       map[sessions.ID]struct{} // sessions that the agent closed and whose end the kernel has not reported yet
+	state         State
+	stats         control.Flood
+	penalties     penalties
 
-	suspendedNodes     []string // suspended nodes at the last call of forgetRemoteSenders
+	suspendedNodes     []string // cluster nodes that were suspended at the last call of forgetRemoteSenders
 	undetectableReason string   // reason why a flood would not be detected
 }
 
@@ -108,33 +108,33 @@ func (ctl *controller) poll(ctx context.Context, now time.Time) (again time.Dura
 	if len(all) == 0 && !ctl.detector.Active() {
 		ctl.detector.Observe(now, Sample{})
 		ctl.resetSessionStats()
-		if !ctl.limit.RejectsExcess {
+		if !ctl.processLimit.RejectsExcess {
 			return IdleInterval
 		}
-		return AlertInterval
+		return SuspectedFloodInterval
 	}
 	c, bySource := ctl.sampleSessions(all)
-	c.Full = ctl.isFull(c.Served)
-	c.Ended, c.IdleCPU = int(ctl.endedCount.Swap(0)), ctl.cpu.idleFraction()
+	c.Full = ctl.isFull(c.Accepted)
+	c.EndedSessions, c.IdleCPU = int(ctl.endedSessionCount.Swap(0)), ctl.cpu.idleFraction()
 	state := ctl.detector.Observe(now, c)
 	ctl.applyState(ctx, state)
 	if state.Active() {
 		ctl.penalize(bySource, now)
 		list := selectEvictions(bySource, state, c.Queued > 0 || c.Full)
-		if ctl.limit.RejectsExcess {
+		if ctl.processLimit.RejectsExcess {
 			list = evictOverQuota(bySource, state, list)
 		}
 		ctl.evict(list)
-		if !ctl.limit.RejectsExcess {
+		if !ctl.processLimit.RejectsExcess {
 			return FloodInterval
 		}
 	}
-	return AlertInterval // sample often, because a rejected known sender retries only after minutes
+	return SuspectedFloodInterval // sample often, because a known sender that the MTA rejects retries only minutes later
 }
 
 // resetSessionStats zeroes the session statistics while sessions are not being counted.
 func (ctl *controller) resetSessionStats() {
-	ctl.dominatedSince = time.Time{}
+	ctl.fewSourcesDominateSince = time.Time{}
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
 	ctl.stats.Served, ctl.stats.Waiting, ctl.stats.Strangers, ctl.stats.Few = 0, 0, 0, false
@@ -145,7 +145,7 @@ func (ctl *controller) applyState(ctx context.Context, state State) {
 	ctl.mu.Lock()
 	was := ctl.state
 	ctl.state = state
-	if ctl.stats.Since, ctl.stats.Share, ctl.stats.Room = state.Since.UTC(), state.AdmitShare, state.Capacity; state.Active() && !was.Active() {
+	if ctl.stats.Since, ctl.stats.Share, ctl.stats.Room = state.FloodStart.UTC(), state.AdmitShare, state.Capacity; state.Active() && !was.Active() {
 		ctl.stats.Floods++
 	}
 	served, waiting, unknown := ctl.stats.Served, ctl.stats.Waiting, ctl.stats.Strangers
@@ -153,10 +153,10 @@ func (ctl *controller) applyState(ctx context.Context, state State) {
 	switch {
 	case state.Active() && !was.Active():
 		ctl.log.Warn(ctl.group.name+" is full of strangers: a part of them waits", "served", served, "waiting", waiting, "strangers", unknown)
-		ctl.startCountingEnded(ctx)
+		ctl.startCountingSessionEnds(ctx)
 	case was.Active() && !state.Active():
-		ctl.log.Info(ctl.group.name+" is not full of strangers any more: nobody waits", "after", time.Since(was.Since).Round(time.Second))
-		ctl.stopCounting()
+		ctl.log.Info(ctl.group.name+" is not full of strangers any more: nobody waits", "after", time.Since(was.FloodStart).Round(time.Second))
+		ctl.stopCountingSessionEnds()
 		ctl.clearPenalties()
 	}
 	if state.Active() || was.Active() {
@@ -167,8 +167,8 @@ func (ctl *controller) applyState(ctx context.Context, state State) {
 func (ctl *controller) setAdmission(state State) {
 	share, waiting, until := 1., 0, time.Time{}
 	if state.Active() {
-		share, until = min(state.AdmitShare, maxFloodShare), time.Now().Add(admissionLease)
-		if !ctl.limit.RejectsExcess { // a server that rejects excess clients has no accept queue
+		share, until = min(state.AdmitShare, maxAdmitShare), time.Now().Add(admissionLease)
+		if !ctl.processLimit.RejectsExcess { // a server that rejects excess clients has no accept queue
 			waiting = state.MaxQueued()
 		}
 	}

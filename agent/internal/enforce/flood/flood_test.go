@@ -32,7 +32,7 @@ func queuedSessions(kind clientClass, n int, waits time.Duration) *sourceSession
 
 // With 300 processes, unknown clients have a soft limit of 150 sessions and a hard limit of 225.
 func TestSelectEvictionsEnforcesSessionAndIdleLimits(t *testing.T) {
-	state := State{Since: time.Now(), Capacity: 300}
+	state := State{FloodStart: time.Now(), Capacity: 300}
 	unknownSources := func(n int, silent time.Duration) map[netip.Prefix]*sourceSessions {
 		all := map[netip.Prefix]*sourceSessions{}
 		for i := range n {
@@ -104,7 +104,7 @@ func TestAllowlistedAddressIsNeverEvicted(t *testing.T) {
 	if f.stats.Served != 120 || f.stats.Strangers != 60 {
 		t.Errorf("%+v", f.stats)
 	}
-	for _, s := range selectEvictions(bySource, State{Since: time.Now(), Capacity: 100}, true) {
+	for _, s := range selectEvictions(bySource, State{FloodStart: time.Now(), Capacity: 100}, true) {
 		if a := s.Peer.Addr().String(); a == "192.0.2.7" || a == "2001:db8::7" {
 			t.Fatalf("a session of the allowlisted address %s was evicted", a)
 		}
@@ -129,11 +129,11 @@ func TestHasDominantSourcesDetectsProxy(t *testing.T) {
 
 // While the shield is off, the status must not show stale statistics or warnings.
 func TestFloodStatusIsResetWhileShieldIsOff(t *testing.T) {
-	f := &controller{opts: &Options{IsOff: func() bool { return true }}, dominatedSince: time.Now(), stats: control.Flood{Served: 100, Waiting: 20, Strangers: 110, Few: true}}
+	f := &controller{opts: &Options{IsOff: func() bool { return true }}, fewSourcesDominateSince: time.Now(), stats: control.Flood{Served: 100, Waiting: 20, Strangers: 110, Few: true}}
 	f.poll(t.Context(), time.Now())
 	warnings, status := map[string]string{}, control.Status{}
 	f.addStatus(&status, warnings)
-	if len(warnings) > 0 || *status.Flood != (control.Flood{}) || !f.dominatedSince.IsZero() {
+	if len(warnings) > 0 || *status.Flood != (control.Flood{}) || !f.fewSourcesDominateSince.IsZero() {
 		t.Errorf("%+v, %v", *status.Flood, warnings)
 	}
 }

@@ -15,9 +15,9 @@ import (
 type clientClass uint8
 
 const (
-	unknownClient clientClass = iota // may be delayed and gets few sessions
-	knownSender                      // is not delayed and gets a share of the processes
-	exemptClient                     // is exempt from blocking and has no session limit
+	unknownClient clientClass = iota // an unknown client may be delayed and gets few sessions
+	knownSender                      // a known sender is not delayed and gets a share of the server's processes
+	exemptClient                     // an exempt client is never blocked automatically and has no session limit
 )
 
 // syncKnownSenders updates the BPF map of known senders with the changes from package known. Sources that are exempt
@@ -27,7 +27,7 @@ func (ctl *controller) syncKnownSenders(context.Context) {
 	ctl.forgetRemoteSenders()
 	exempt := ctl.exemptSources(now)
 	known, removed := senders.Changes(now, false)
-	for p := range ctl.classes { // no lock needed: only syncKnownSenders changes the map
+	for p := range ctl.clientClasses { // no lock needed: only syncKnownSenders changes the map
 		if exempt[p] != exemptClient && !senders.Lookup(p.Addr(), now).Known() {
 			removed = append(removed, p.Addr())
 		}
@@ -49,10 +49,11 @@ func (ctl *controller) syncKnownSenders(context.Context) {
 	}
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.classes, ctl.stats.Known = exempt, senders.ReportedCount()
+	ctl.clientClasses, ctl.stats.Known = exempt, senders.ReportedCount()
 }
 
-// exemptSources returns the sources that are too important to be blocked automatically.
+// exemptSources returns the sources that the scorer exempts from automatic blocks, except those that are exempt only on
+// the submission ports.
 func (ctl *controller) exemptSources(now time.Time) map[netip.Prefix]clientClass {
 	all := map[netip.Prefix]clientClass{}
 	ctl.opts.WithScorer(func(score *score.Scorer) {
@@ -72,9 +73,9 @@ func appendExempt(list []netip.Addr, exempt map[netip.Prefix]clientClass) []neti
 	return list
 }
 
-// classify returns the class of an address. It takes an address because an allowlist entry may cover only part of an
-// IPv6 source. A sender that is known only to peers gets no more sessions than an unknown client, because a peer may
-// report false data.
+// classify returns how an address is treated during a flood. It takes an address and not a source prefix, because an
+// allowlist entry may cover only part of an IPv6 /64. A sender that is known only to peers gets no more sessions than
+// an unknown client, because a peer may report false data.
 func (ctl *controller) classify(a netip.Addr) clientClass {
 	a = a.Unmap()
 	now := time.Now()
@@ -83,7 +84,7 @@ func (ctl *controller) classify(a netip.Addr) clientClass {
 		return exemptClient
 	}
 	ctl.mu.Lock()
-	kind := ctl.classes[sourceOf(a)]
+	kind := ctl.clientClasses[sourceOf(a)]
 	ctl.mu.Unlock()
 	if kind == unknownClient && ctl.opts.Known.Lookup(a, ctl.opts.Table.TrustedNow(now)).KnownLocally() {
 		return knownSender
@@ -91,8 +92,8 @@ func (ctl *controller) classify(a netip.Addr) clientClass {
 	return kind
 }
 
-// explainKnown returns the reason why a source is never delayed during a flood, or "" if it may be delayed.
-func (ctl *controller) explainKnown(a netip.Addr) string {
+// explainKnownSender returns the reason why a source is never delayed during a flood, or "" if it may be delayed.
+func (ctl *controller) explainKnownSender(a netip.Addr) string {
 	if ctl == nil {
 		return ""
 	}
@@ -102,8 +103,8 @@ func (ctl *controller) explainKnown(a netip.Addr) string {
 	return ""
 }
 
-// forgetRemoteSenders discards the known senders learned from peers when a peer has been newly suspended. The remaining
-// peers send theirs again within an hour.
+// forgetRemoteSenders discards all known senders that were learned from peers if a peer has been suspended since the
+// last call. The remaining peers resend their known senders within an hour.
 func (ctl *controller) forgetRemoteSenders() {
 	now := ctl.opts.Table.Suspended()
 	if slices.ContainsFunc(now, func(name string) bool { return !slices.Contains(ctl.suspendedNodes, name) }) {

@@ -13,13 +13,14 @@ import (
 
 const (
 	penaltyThreshold      = 40.       // score at which an unknown client is no longer admitted
-	sourcePenaltyDuration = time.Hour // upper limit; a penalty also ends with the flood
-	logDelay              = time.Second
+	sourcePenaltyDuration = time.Hour // maximum duration of a source's penalty, which also ends with the flood
+	maxLogLatency         = time.Second
 
-	networkQuotaDivisor = 8  // a network may have 1/8 of the sessions of unknown clients
-	minNetworkQuota     = 10 // sessions that a network may have in any case
+	networkQuotaDivisor = 8  // one IPv6 /48 may have 1/8 of the sessions of unknown clients
+	minNetworkQuota     = 10 // number of sessions that one IPv6 /48 may always have
 
-	minNetworkPenalty, maxNetworkPenalty = 4 * time.Second, 32 * time.Second // the penalty doubles each time
+	// The penalty of a network starts at minNetworkPenalty and doubles each time it is renewed.
+	minNetworkPenalty, maxNetworkPenalty = 4 * time.Second, 32 * time.Second
 )
 
 // penalties tracks the prefixes that the BPF program does not admit during a flood, regardless of the admission rate:
@@ -43,18 +44,18 @@ type penalty struct {
 	offence   string // offence of a source (see control.Offence); empty for a network
 }
 
-// recordEnded records that a session of an unknown client has ended.
-func (ps *penalties) recordEnded(source netip.Addr, now time.Time) {
+// recordSessionEnd records that a session of an unknown client has ended.
+func (ps *penalties) recordSessionEnd(source netip.Addr, now time.Time) {
 	if len(ps.recentlyEnded) < maxTrackedSessions {
 		ps.recentlyEnded = append(ps.recentlyEnded, endedSession{source, now})
 	}
 }
 
-// popLogged removes and returns the sources whose sessions ended at least logDelay ago and must therefore be in the log
-// by now.
-func (ps *penalties) popLogged(now time.Time) (list []netip.Addr) {
+// popLoggedSources removes and returns the sources whose sessions ended at least maxLogLatency ago and must therefore
+// be in the log by now.
+func (ps *penalties) popLoggedSources(now time.Time) (list []netip.Addr) {
 	n := 0
-	for ; n < len(ps.recentlyEnded) && now.Sub(ps.recentlyEnded[n].at) >= logDelay; n++ {
+	for ; n < len(ps.recentlyEnded) && now.Sub(ps.recentlyEnded[n].at) >= maxLogLatency; n++ {
 		list = append(list, ps.recentlyEnded[n].source)
 	}
 	ps.recentlyEnded = slices.Delete(ps.recentlyEnded, 0, n)
@@ -82,8 +83,8 @@ func (ps *penalties) add(p netip.Prefix, duration time.Duration, offence string,
 	return nil
 }
 
-// networkOf returns the /48 of an IPv6 source, because an attacker may control all of it. An IPv4 address is its own
-// network, because an attacker rarely has many of them.
+// networkOf returns the /48 of an IPv6 source, because an attacker may control the whole /48. It returns an IPv4 source
+// unchanged, because an attacker rarely controls many IPv4 addresses.
 func networkOf(source netip.Prefix) netip.Prefix {
 	if source.Addr().Is4() {
 		return source
@@ -152,7 +153,7 @@ func (ps *penalties) countActive(now time.Time) (n int) {
 // penalize adds penalties for sources with offences in their recent sessions and for networks that exceed their quota.
 func (ctl *controller) penalize(bySource map[netip.Prefix]*sourceSessions, now time.Time) {
 	ctl.mu.Lock()
-	left := ctl.penalties.popLogged(now)
+	left := ctl.penalties.popLoggedSources(now)
 	ctl.mu.Unlock()
 	offences := map[netip.Prefix]string{}
 	if len(left) > 0 {

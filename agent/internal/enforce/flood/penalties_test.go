@@ -28,16 +28,16 @@ func TestOffenderIsPenalizedUntilUnblocked(t *testing.T) {
 		opts: &Options{
 			Config: &config.Config{}, Table: block.New(block.Options{Origin: "test"}), Known: new(known.Sources), WithScorer: func(f func(*score.Scorer)) { f(scorer) },
 		},
-		log: slog.New(slog.DiscardHandler), state: State{Since: now, AdmitShare: 0.25, Capacity: 100},
+		log: slog.New(slog.DiscardHandler), state: State{FloodStart: now, AdmitShare: 0.25, Capacity: 100},
 	}
 	for _, a := range []netip.Addr{suspect, other} {
-		f.penalties.recordEnded(a, now)
+		f.penalties.recordSessionEnd(a, now)
 	}
 	f.penalize(nil, now)
 	if w := f.explainDelay(suspect); !strings.Contains(w, "25%") {
 		t.Errorf("before the offence was logged: %q", w)
 	}
-	f.penalize(nil, now.Add(logDelay))
+	f.penalize(nil, now.Add(maxLogLatency))
 	if w := f.explainDelay(suspect); !strings.Contains(w, "has to wait until the flood is over") {
 		t.Errorf("penalized source: %q", w)
 	}

@@ -31,11 +31,12 @@ func New(o Options) (groups PortGroups) {
 		return nil
 	}
 	for _, d := range []portGroup{
-		{scope: bpf.ScopeMX, ports: o.Config.MXPorts, name: "the mail server", maxSessions: maxUnknownSessions},
+		{scope: bpf.ScopeMX, ports: o.Config.MXPorts, name: "the mail server", maxSessions: maxSessionsPerUnknownClient},
 		// A mail client (MUA) opens several connections at once.
 		{scope: bpf.ScopeSubmission, ports: o.Config.SubmissionPorts, name: "the submission service", maxSessions: 5},
 	} {
-		if d.scope == bpf.ScopeMX || len(d.ports) > 0 { // the MX group always exists, because it syncs the known senders
+		// The MX group always exists, because it updates the BPF map of known senders.
+		if d.scope == bpf.ScopeMX || len(d.ports) > 0 {
 			groups = append(groups, &controller{opts: &o, log: o.Log, warnings: o.Warnings, shield: o.Shield, group: d, penalties: penalties{shield: o.Shield}})
 		}
 	}
@@ -45,8 +46,8 @@ func New(o Options) (groups PortGroups) {
 // Active reports whether a flood is in progress on the MX ports.
 func (groups PortGroups) Active() bool { return len(groups) > 0 && groups[0].isActive() }
 
-// The known senders are refreshed every refreshInterval, or every floodRefreshInterval during a flood, so that a user
-// who has just logged in from a new address to read mail is not delayed when sending.
+// The known senders are refreshed every refreshInterval, and every floodRefreshInterval during a flood. The short
+// interval ensures that a user who has just logged in to read mail from a new address is not delayed when sending mail.
 const (
 	refreshInterval      = time.Minute
 	floodRefreshInterval = 2 * time.Second
@@ -76,8 +77,8 @@ func (groups PortGroups) Run(ctx context.Context) {
 	})
 }
 
-// runSampling samples the mail server's sessions until ctx is canceled. All groups share one timer, because a wakeup
-// costs more than a sample.
+// runSampling samples the mail server's sessions until ctx is canceled. All port groups share one timer, because waking
+// the goroutine costs more CPU time than taking a sample.
 func (groups PortGroups) runSampling(ctx context.Context) {
 	if len(groups) == 0 {
 		return
@@ -89,14 +90,14 @@ func (groups PortGroups) runSampling(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			for _, f := range groups {
-				f.setAdmission(State{}) // admit all clients now instead of when the lease expires
+				f.setAdmission(State{}) // admit all clients now, without waiting for admissionLease to expire
 				f.wg.Wait()
 			}
 			return
 		case <-groups[0].opts.LogActivity:
 			now = time.Now()
 			for _, f := range groups {
-				if earliest := f.lastPoll.Add(AlertInterval); !f.detector.Active() && earliest.Before(f.nextPoll) {
+				if earliest := f.lastPoll.Add(SuspectedFloodInterval); !f.detector.Active() && earliest.Before(f.nextPoll) {
 					f.nextPoll = earliest
 				}
 			}
@@ -143,7 +144,7 @@ func (ctl *controller) refreshExemptSources(now time.Time) {
 	})
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.classes, ctl.stats.Known = all, ctl.opts.Known.ReportedCount()
+	ctl.clientClasses, ctl.stats.Known = all, ctl.opts.Known.ReportedCount()
 }
 
 // Status adds the flood statistics and warnings of all port groups to the status.
@@ -163,10 +164,10 @@ func (groups PortGroups) ExplainDelay(a netip.Addr) string {
 	return ""
 }
 
-// ExplainKnown returns the reason why an address is never delayed during a flood, or "" if it may be delayed.
+// ExplainKnownSender returns the reason why an address is never delayed during a flood, or "" if it may be delayed.
 func (groups PortGroups) ExplainKnown(a netip.Addr) string {
 	if len(groups) == 0 {
 		return ""
 	}
-	return groups[0].explainKnown(a)
+	return groups[0].explainKnownSender(a)
 }

@@ -12,7 +12,8 @@ import (
 
 // This file handles mail servers that accept every connection immediately and reject clients when they are full: Exim,
 // Sendmail and postscreen. A known sender cannot wait in their accept queue. These servers therefore count as full
-// shortly before they are, and sessions of unknown clients above the quota are closed immediately.
+// shortly before they reach their process limit, and sessions of unknown clients above their quota are closed
+// immediately.
 
 const nearlyFullFraction = 0.9 // fraction of the process limit at which the server counts as full
 
@@ -25,7 +26,7 @@ func (ctl *controller) loadProcessLimit(ctx context.Context) {
 	if r.Limit == 0 {
 		r.RejectsExcess = false // a server without a limit is never full
 	}
-	ctl.limit, ctl.detector.ProcessLimit = r, r.Limit
+	ctl.processLimit, ctl.detector.ProcessLimit = r, r.Limit
 }
 
 // sessionSnapshot holds the number of sessions of a server that rejects excess clients, and the kernel's count of
@@ -35,26 +36,26 @@ type sessionSnapshot struct {
 	passiveOpens uint64
 }
 
-// mayBeFull reports whether a server that rejects excess clients could be full. It avoids listing the sessions, which
-// takes milliseconds: the server cannot have gained more sessions than clients have opened connections since the last
-// sample.
+// mayBeFull reports whether a server that rejects excess clients could have reached its process limit. It avoids
+// listing the sessions, which takes milliseconds. Instead it adds the connections opened since the last listing to the
+// number of sessions at that time, which gives an upper bound.
 func (ctl *controller) mayBeFull() bool {
-	if !ctl.limit.RejectsExcess {
+	if !ctl.processLimit.RejectsExcess {
 		return false
 	}
 	opened, err := sessions.PassiveOpens()
-	return err != nil || float64(ctl.lastSnapshot.sessions)+float64(opened-ctl.lastSnapshot.passiveOpens) >= nearlyFullFraction*float64(ctl.limit.Limit)
+	return err != nil || float64(ctl.lastSnapshot.sessions)+float64(opened-ctl.lastSnapshot.passiveOpens) >= nearlyFullFraction*float64(ctl.processLimit.Limit)
 }
 
 // listSessions returns the sessions on the group's ports. If the process limit is shared with other ports, it subtracts
 // their sessions from the Detector's limit.
 func (ctl *controller) listSessions() ([]sessions.Session, error) {
-	if !ctl.limit.RejectsExcess {
+	if !ctl.processLimit.RejectsExcess {
 		return sessions.List(ctl.group.ports)
 	}
-	opened, _ := sessions.PassiveOpens() // read before listing the sessions, so that none is missed
+	opened, _ := sessions.PassiveOpens() // read the counter before listing, so that no new session is missed
 	ports := ctl.group.ports
-	if ctl.limit.Shared {
+	if ctl.processLimit.Shared {
 		ports = slices.Concat(ctl.opts.Config.MXPorts, ctl.opts.Config.SubmissionPorts)
 	}
 	all, err := sessions.List(ports)
@@ -63,17 +64,17 @@ func (ctl *controller) listSessions() ([]sessions.Session, error) {
 	}
 	ctl.lastSnapshot = sessionSnapshot{len(all), opened}
 	here := slices.DeleteFunc(slices.Clone(all), func(s sessions.Session) bool { return !slices.Contains(ctl.group.ports, s.Port) })
-	ctl.detector.ProcessLimit = max(1, ctl.limit.Limit-(len(all)-len(here)))
+	ctl.detector.ProcessLimit = max(1, ctl.processLimit.Limit-(len(all)-len(here)))
 	return here, nil
 }
 
 // isFull reports whether the mail server is rejecting clients for lack of capacity, or soon will.
 func (ctl *controller) isFull(served int) bool {
-	return ctl.limit.RejectsExcess && float64(served) >= nearlyFullFraction*float64(ctl.detector.ProcessLimit)
+	return ctl.processLimit.RejectsExcess && float64(served) >= nearlyFullFraction*float64(ctl.detector.ProcessLimit)
 }
 
-// evictOverQuota appends to evicted the sessions by which unknown clients exceed their quota, the longest idle ones
-// first.
+// evictOverQuota adds sessions of unknown clients to the evicted list until the remaining ones fit within
+// State.HardLimit. It selects the longest idle sessions first.
 func evictOverQuota(bySource map[netip.Prefix]*sourceSessions, state State, evicted []sessions.Session) []sessions.Session {
 	isEvicted := map[sessions.ID]bool{}
 	for i := range evicted {

@@ -11,15 +11,15 @@ import (
 
 // A server that rejects excess clients counts as flooded shortly before it is full, but not while it has spare capacity
 // or while most clients are known senders.
-func TestRejectingServerIsFloodedWhenNearlyFull(t *testing.T) {
+func TestServerWithoutAcceptQueueIsFloodedWhenNearlyFull(t *testing.T) {
 	for _, c := range []struct {
 		served, unknown int
 		refuses, want   bool
 	}{{20, 18, true, true}, {18, 18, true, true}, {17, 17, true, false}, {20, 8, true, false}, {20, 18, false, false}} {
-		f := &controller{limit: mtaconf.ProcessLimit{Limit: 20, RejectsExcess: c.refuses}, detector: Detector{ProcessLimit: 20}}
+		f := &controller{processLimit: mtaconf.ProcessLimit{Limit: 20, RejectsExcess: c.refuses}, detector: Detector{ProcessLimit: 20}}
 		now := time.Now()
 		for i := range 5 {
-			f.detector.Observe(now.Add(time.Duration(i)*FloodInterval), Sample{Served: c.served, UnknownClients: c.unknown, Full: f.isFull(c.served)})
+			f.detector.Observe(now.Add(time.Duration(i)*FloodInterval), Sample{Accepted: c.served, UnknownClientSessions: c.unknown, Full: f.isFull(c.served)})
 		}
 		if f.detector.Active() != c.want {
 			t.Errorf("%+v: flood %v", c, f.detector.Active())
@@ -38,7 +38,7 @@ func TestEvictOverQuotaClosesLongestIdleFirst(t *testing.T) {
 		g.sessions = []sessions.Session{{ID: sessions.ID{byte(i)}, Accepted: true, IdleTime: time.Duration(i) * time.Millisecond}}
 		all[netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), 32)] = g
 	}
-	state := State{Since: time.Now(), Capacity: 20}
+	state := State{FloodStart: time.Now(), Capacity: 20}
 	evicted := []sessions.Session{{ID: sessions.ID{3}}}
 	list := evictOverQuota(all, state, evicted)
 	if len(list) != 3 || list[0].ID[0] != 3 || list[1].ID[0] != 17 || list[2].ID[0] != 16 {
@@ -65,7 +65,7 @@ func TestMayBeFullRequiresEnoughNewConnections(t *testing.T) {
 		{mtaconf.ProcessLimit{Limit: plenty, RejectsExcess: true}, sessionSnapshot{plenty, opened}, true},
 		{mtaconf.ProcessLimit{Limit: plenty}, sessionSnapshot{plenty, opened}, false},
 	} {
-		if f := (&controller{limit: c.processLimit, lastSnapshot: c.seen}); f.mayBeFull() != c.want {
+		if f := (&controller{processLimit: c.processLimit, lastSnapshot: c.seen}); f.mayBeFull() != c.want {
 			t.Errorf("%+v: %v", c, !c.want)
 		}
 	}

@@ -10,16 +10,19 @@ import (
 )
 
 const (
-	maxDominantSources      = 8               // if this many sources hold most unknown sessions, they may be a proxy and not a flood
-	minSessionsForDominance = 20              // below this many sessions, only a single source counts as dominant
-	dominanceWarnDelay      = 5 * time.Second // time before the status warns about dominant sources
+	// If at most maxDominantSources sources hold most sessions of unknown clients, they may be proxies and not a flood.
+	maxDominantSources = 8
+	// With fewer than minSessionsForDominance sessions of unknown clients, one source alone must hold most of them to
+	// be treated as a possible proxy.
+	minSessionsForDominance = 20
+	dominanceWarnDelay      = 5 * time.Second // how long a few sources must hold most sessions before the status warns
 	maxTrackedSessions      = 1 << 14         // maximum number of closed sessions that are remembered
 )
 
 // sourceSessions holds the open sessions of one source.
 type sourceSessions struct {
 	class       clientClass
-	maxSessions int // limit for an unknown client; 0 means maxUnknownSessions
+	maxSessions int // session limit if the source is an unknown client; 0 selects the default
 	sessions    []sessions.Session
 }
 
@@ -46,21 +49,21 @@ func (ctl *controller) sampleSessions(all []sessions.Session) (c Sample, bySourc
 		}
 		g.sessions = append(g.sessions, s)
 		if g.class == unknownClient {
-			c.UnknownClients++
+			c.UnknownClientSessions++
 		}
 	}
-	few, now := hasDominantSources(bySource, c.UnknownClients), time.Now()
+	few, now := hasDominantSources(bySource, c.UnknownClientSessions), time.Now()
 	if !few || c.Queued == 0 {
-		ctl.dominatedSince = time.Time{}
-	} else if ctl.dominatedSince.IsZero() {
-		ctl.dominatedSince = now
+		ctl.fewSourcesDominateSince = time.Time{}
+	} else if ctl.fewSourcesDominateSince.IsZero() {
+		ctl.fewSourcesDominateSince = now
 	}
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.stats.Few = !ctl.dominatedSince.IsZero() && now.Sub(ctl.dominatedSince) >= dominanceWarnDelay
-	ctl.stats.Served, ctl.stats.Waiting, ctl.stats.Strangers = c.Served, c.Queued, c.UnknownClients
+	ctl.stats.Few = !ctl.fewSourcesDominateSince.IsZero() && now.Sub(ctl.fewSourcesDominateSince) >= dominanceWarnDelay
+	ctl.stats.Served, ctl.stats.Waiting, ctl.stats.Strangers = c.Accepted, c.Queued, c.UnknownClientSessions
 	if few && !ctl.state.Active() {
-		c.UnknownClients = 0
+		c.UnknownClientSessions = 0
 	}
 	return c, bySource
 }
@@ -70,7 +73,7 @@ func addToSample(c *Sample, s sessions.Session) {
 		c.Queued++
 		return
 	}
-	c.Served++
+	c.Accepted++
 	if s.IdleTime == 0 {
 		c.AwaitingReply++
 	}
@@ -98,10 +101,11 @@ func hasDominantSources(bySource map[netip.Prefix]*sourceSessions, unknown int) 
 	return 2*topSessions > unknown
 }
 
-// startCountingEnded starts a goroutine that counts the ended sessions of unknown clients until the flood is over.
-func (ctl *controller) startCountingEnded(ctx context.Context) {
-	ctx, ctl.stopCounting = context.WithCancel(ctx)
-	ctl.endedCount.Store(0)
+// startCountingSessionEnds starts a goroutine that counts the ended sessions of unknown clients until the flood is
+// over.
+func (ctl *controller) startCountingSessionEnds(ctx context.Context) {
+	ctx, ctl.stopCountingSessionEnds = context.WithCancel(ctx)
+	ctl.endedSessionCount.Store(0)
 	ctl.mu.Lock()
 	ctl.evicted = map[sessions.ID]struct{}{}
 	ctl.mu.Unlock()
@@ -121,11 +125,11 @@ func (ctl *controller) handleSessionEnd(id sessions.ID, source netip.Addr) {
 		return
 	}
 	if !evicted {
-		ctl.endedCount.Add(1)
+		ctl.endedSessionCount.Add(1)
 	}
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.penalties.recordEnded(source, time.Now())
+	ctl.penalties.recordSessionEnd(source, time.Now())
 }
 
 // evict closes the given sessions. They do not count toward the server's session rate.
@@ -140,8 +144,9 @@ func (ctl *controller) evict(list []sessions.Session) {
 	ctl.stats.Ended += uint64(n)
 }
 
-// recordEvicted remembers the sessions that the agent closes until the kernel reports them, which normally takes a
-// moment. The set is bounded, because a report can be lost or the session may already have ended.
+// recordEvicted remembers the sessions that the agent closes until the kernel reports their end, which normally takes
+// only a moment. The set has a size limit, because a report may never arrive: it can be lost, or the session may
+// already have ended.
 func (ctl *controller) recordEvicted(list []sessions.Session) {
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()

@@ -107,7 +107,7 @@ func (sim *simulation) step() {
 			sim.attempts = append(sim.attempts, c)
 		}
 	}
-	interval := AlertInterval
+	interval := SuspectedFloodInterval
 	if sim.state.Active() {
 		interval = FloodInterval
 	}
@@ -134,7 +134,7 @@ func (sim *simulation) admits(c *connAttempt) bool {
 
 // sample models the agent: it passes a sample to the Detector and evicts sessions during a flood.
 func (sim *simulation) sample() {
-	c := Sample{Served: len(sim.served), AwaitingReply: sim.busy(), Queued: len(sim.waiting), Ended: sim.ended, IdleCPU: sim.idle / max(sim.sinceSample, sim.tick)}
+	c := Sample{Accepted: len(sim.served), AwaitingReply: sim.busy(), Queued: len(sim.waiting), EndedSessions: sim.ended, IdleCPU: sim.idle / max(sim.sinceSample, sim.tick)}
 	if sim.sinceReply <= RecentReplyWindow.Seconds() {
 		c.RecentlyReplied = 1
 	}
@@ -142,7 +142,7 @@ func (sim *simulation) sample() {
 	for _, list := range [][]simConn{sim.served, sim.waiting} {
 		for i := range list {
 			if list[i].unknown {
-				c.UnknownClients++
+				c.UnknownClientSessions++
 			}
 		}
 	}
@@ -175,10 +175,10 @@ func (sim *simulation) evict(c Sample) {
 		waiting = append(waiting, g)
 	}
 	sim.waiting = waiting
-	if c.UnknownClients <= sim.state.SoftLimit() {
+	if c.UnknownClientSessions <= sim.state.SoftLimit() {
 		return
 	}
-	contended := len(sim.waiting) > 0 && c.UnknownClients > sim.state.HardLimit()
+	contended := len(sim.waiting) > 0 && c.UnknownClientSessions > sim.state.HardLimit()
 	for i := range sim.served {
 		g := &sim.served[i]
 		long, short := 10., 2.

@@ -46,7 +46,7 @@ func (ctl *controller) explainDelay(a netip.Addr) string {
 	if !state.Active() || ctl.classify(a) != unknownClient {
 		return ""
 	}
-	full := ctl.group.name + " is full of strangers since " + control.FormatClock(state.Since, now)
+	full := ctl.group.name + " is full of strangers since " + control.FormatClock(state.FloodStart, now)
 	switch until := control.FormatClock(pen.expiresAt, now); {
 	case waits && pen.offence != "":
 		return fmt.Sprintf("has to wait until the flood is over, %s at the latest, because %s: %s", until, pen.offence, full)

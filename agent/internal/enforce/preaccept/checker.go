@@ -37,42 +37,42 @@ import (
 )
 
 const (
-	leaseRenewInterval   = 500 * time.Millisecond
-	holdLease            = 2 * time.Second // the BPF program stops holding SYNs this long after the last renewal
-	maxHoldRate          = 200             // first SYNs held per second, if the DNSBL rate limits allow it
-	maxConcurrentLookups = 256             // sources that are looked up at the same time
-	lookupDeadlineMargin = 20 * time.Millisecond
-	minBlockDuration     = 2 * time.Second  // a shorter block would expire before the SYN is retransmitted
-	saveInterval         = 10 * time.Second // minimum time between two saves of the limiter's state
-	knownSyncInterval    = 6 * time.Hour
-	knownSyncBatchSize   = 4096 // sources read from the scorer per lock acquisition
-	maxRetainedResults   = 8192 // lookup results retained for `mxshieldctl why`
+	leaseRenewInterval       = 500 * time.Millisecond
+	holdLease                = 2 * time.Second // the BPF program stops holding SYNs this long after the agent last renewed the lease
+	maxHoldRate              = 200             // maximum number of first SYNs held per second
+	maxConcurrentLookups     = 256             // maximum number of sources that are looked up at the same time
+	lookupDeadlineMargin     = 20 * time.Millisecond
+	minBlockDuration         = 2 * time.Second  // a shorter block would expire before the SYN is retransmitted
+	saveInterval             = 10 * time.Second // minimum time between two saves of the limiter's state
+	knownSenderSyncInterval  = 6 * time.Hour
+	knownSenderSyncBatchSize = 4096 // sources read from the scorer per lock acquisition
+	maxRetainedResults       = 8192 // maximum number of lookup results kept for `mxshieldctl why`
 )
 
 // Checker looks up new sources in the DNSBLs before their first connection is accepted. It is nil unless
 // dns.before_accept is enabled.
 type Checker struct {
-	opts        Options
-	log         *slog.Logger
-	warnings    *health.Warnings
-	shield      *bpf.Shield
-	resolver    *resolve.Resolver
-	lists       *dnslist.Engine
-	names       *allowlist.Names
-	lookupSlots chan struct{}
-	wake        wake.Signal // triggers renewLease when the limiter suspends holding
+	opts         Options
+	log          *slog.Logger
+	warnings     *health.Warnings
+	shield       *bpf.Shield
+	resolver     *resolve.Resolver
+	lists        *dnslist.Engine
+	dnsAllowlist *allowlist.Names
+	lookupSlots  chan struct{}
+	wake         wake.Signal // triggers renewLease when the limiter pauses the holding of SYNs
 
-	mu         sync.Mutex // guards the fields below
-	threshold  float64
-	limiter    holdLimiter
-	lastSaved  time.Time // time at which the limiter's state was last saved
-	stopped    bool      // Run has returned
-	readFailed bool      // the BPF program's reports of first SYNs cannot be read
-	inFlight   map[netip.Prefix]struct{}
-	results    map[netip.Prefix]*lookupResult
-	resultKeys []netip.Prefix // ring buffer of the keys of results; the oldest is at index next
-	next       int
-	stats      control.PreAcceptStatus
+	mu               sync.Mutex // guards the fields below
+	threshold        float64
+	limiter          holdLimiter
+	lastSaved        time.Time // time at which the limiter's state was last saved
+	stopped          bool      // Run has returned
+	synReportsFailed bool      // the BPF program's reports of first SYNs cannot be read
+	inFlight         map[netip.Prefix]struct{}
+	results          map[netip.Prefix]*lookupResult
+	resultKeys       []netip.Prefix // ring buffer of the keys in the results map; the oldest is at nextKeyIndex
+	nextKeyIndex     int
+	stats            control.PreAcceptStatus
 }
 
 // lookupResult is the outcome of the pre-accept check of one source.
@@ -99,7 +99,7 @@ type Options struct {
 	IsOff func() bool
 	// IsExempt reports whether a source could not be blocked even if it were listed.
 	IsExempt func(netip.Addr) bool
-	// ContainsLocal reports whether a prefix contains an address of this host or a gateway.
+	// ContainsOwnAddr reports whether a prefix contains an address of this host or a gateway.
 	ContainsLocal func(netip.Prefix) bool
 	// OnBlock is called for each new block.
 	OnBlock func(netip.Prefix)
@@ -117,7 +117,7 @@ func New(o Options) *Checker {
 		return nil
 	}
 	c := &Checker{
-		opts: o, log: o.Log, warnings: o.Warnings, shield: o.Shield, resolver: o.Resolver, lists: o.Lists, names: o.Names,
+		opts: o, log: o.Log, warnings: o.Warnings, shield: o.Shield, resolver: o.Resolver, lists: o.Lists, dnsAllowlist: o.Names,
 		lookupSlots: make(chan struct{}, maxConcurrentLookups), wake: wake.New(), threshold: cfg.DNS.BeforeAcceptThreshold(cfg.Block.Threshold),
 		limiter: newHoldLimiter(HoldBudget(cfg.DNS.Lists), time.Now()), inFlight: map[netip.Prefix]struct{}{}, results: map[netip.Prefix]*lookupResult{},
 	}
@@ -126,8 +126,8 @@ func New(o Options) *Checker {
 	return c
 }
 
-// HoldBudget returns how many first SYNs may be held per second. It is capped by the query rate of the DNSBLs, because
-// any further sources would be delayed without being checked.
+// HoldBudget returns how many first SYNs the BPF program may hold (drop until they are retransmitted) per second. It is
+// capped by the query rate of the DNSBLs, because any further sources would be delayed without being checked.
 func HoldBudget(lists []dnslist.List) int {
 	rate := 0.0
 	for _, l := range lists {
@@ -189,19 +189,20 @@ func (c *Checker) Run(ctx context.Context) {
 		err := c.shield.FirstSeen(ctx, func(f bpf.HeldSYN) { c.handleFirstSYN(ctx, &wg, f) })
 		if err != nil {
 			c.mu.Lock()
-			c.readFailed = true
+			c.synReportsFailed = true
 			c.mu.Unlock()
 			c.warnings.Warn("hold", "dns.before_accept has stopped: new sources are accepted before the DNS lists have answered", err)
 		}
 	})
-	beat, known := time.NewTicker(leaseRenewInterval), time.NewTicker(knownSyncInterval)
+	beat, known := time.NewTicker(leaseRenewInterval), time.NewTicker(knownSenderSyncInterval)
 	defer beat.Stop()
 	defer known.Stop()
 	for {
 		c.renewLease()
 		select {
 		case <-ctx.Done():
-			_ = c.shield.HoldAlive(time.Time{}, time.Time{}) // on failure, holding still stops after holdLease
+			// If this call fails, the BPF program still stops holding SYNs after holdLease.
+			_ = c.shield.HoldAlive(time.Time{}, time.Time{})
 			return
 		case <-beat.C:
 		case <-c.wake:
@@ -251,10 +252,11 @@ func (c *Checker) renewLease() {
 	}
 }
 
-// canHold reports for which address families SYNs may currently be held. If there are none, why is the reason.
+// canHold reports whether first SYNs may currently be held for IPv4 and for IPv6. If both results are false, why gives
+// the reason.
 func (c *Checker) canHold(now time.Time) (v4, v6 bool, why string) {
 	c.mu.Lock()
-	readFailed, why, points := c.readFailed, c.limiter.suspendReason(now), c.threshold
+	readFailed, why, points := c.synReportsFailed, c.limiter.suspendReason(now), c.threshold
 	c.mu.Unlock()
 	switch {
 	case readFailed:
@@ -287,7 +289,7 @@ func (c *Checker) syncKnownSenders(ctx context.Context) {
 	for from := 0; n < bpf.KnownSources && ctx.Err() == nil; {
 		var list []netip.Addr
 		c.opts.WithScorer(func(s *score.Scorer) {
-			from = s.ScanSenders(from, knownSyncBatchSize, time.Now(), func(p netip.Prefix) { list = append(list, p.Addr()) })
+			from = s.ScanSenders(from, knownSenderSyncBatchSize, time.Now(), func(p netip.Prefix) { list = append(list, p.Addr()) })
 		})
 		if n += len(list); n > bpf.KnownSources {
 			list = list[:len(list)-(n-bpf.KnownSources)]
@@ -338,17 +340,17 @@ func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, f bpf.
 func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 	start := time.Now()
 	result := &lookupResult{startedAt: start, finding: dnslist.Finding{Source: f.Source}}
-	if rule, ok := c.names.Allowed(f.Source); ok {
-		c.finish(result, &c.stats.Spared, "it is allowed by "+rule)
+	if rule, ok := c.dnsAllowlist.Allowed(f.Source); ok {
+		c.finishLookup(result, &c.stats.Spared, "it is allowed by "+rule)
 		return
 	}
 	if c.opts.IsExempt(f.Source) {
-		c.finish(result, &c.stats.Spared, "nothing the lists say could block it")
+		c.finishLookup(result, &c.stats.Spared, "nothing the lists say could block it")
 		return
 	}
 	until, nameUnresolved := f.Until.Add(-lookupDeadlineMargin), false
 	var names chan resolve.Names
-	if c.names.NeedsReverseDNS() { // a DNS-based allowlist entry may cover the source
+	if c.dnsAllowlist.NeedsReverseDNS() { // a DNS-based allowlist entry may cover the source
 		names = make(chan resolve.Names, 1)
 		var wg sync.WaitGroup
 		defer wg.Wait()
@@ -364,8 +366,8 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 	c.lists.CheckBeforeAccept(ctx, f.Source, until, points, func(found dnslist.Finding, listed bool) {
 		if listed && names != nil {
 			n := <-names
-			if rule, _ := c.names.Learn(f.Source, &n); rule != "" {
-				c.finish(result, &c.stats.Spared, "it is allowed by "+rule)
+			if rule, _ := c.dnsAllowlist.Learn(f.Source, &n); rule != "" {
+				c.finishLookup(result, &c.stats.Spared, "it is allowed by "+rule)
 				return
 			}
 			nameUnresolved = n.State == resolve.StateTemporary
@@ -375,26 +377,26 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 		switch {
 		case !now.Before(f.Until):
 			// The source has already been admitted, so it will be scored from the log like any other.
-			c.finish(result, &c.stats.Unanswered, "no answer in time")
+			c.finishLookup(result, &c.stats.Unanswered, "no answer in time")
 		case !listed && len(found.Unknown) > 0:
-			c.finish(result, &c.stats.Unanswered, "not enough is known: "+found.Unknown[0])
+			c.finishLookup(result, &c.stats.Unanswered, "not enough is known: "+found.Unknown[0])
 		case !listed:
-			c.finish(result, &c.stats.Clean, "not listed, or not enough")
+			c.finishLookup(result, &c.stats.Clean, "not listed, or not enough")
 		default:
-			if err := c.blockListed(result, now); err != nil {
-				c.finish(result, &c.stats.Spared, err.Error())
+			if err := c.blockListedSource(result, now); err != nil {
+				c.finishLookup(result, &c.stats.Spared, err.Error())
 				return
 			}
-			if nameUnresolved { // a later hostname lookup may lift the block, as it does for a verdict
+			if nameUnresolved { // a later lookup of its PTR name may match an allowlist entry and lift the block
 				c.opts.RetryNameLookup(f.Source)
 			}
-			c.finish(result, &c.stats.Listed, found.Describe())
+			c.finishLookup(result, &c.stats.Listed, found.Describe())
 		}
 	})
 }
 
-// blockListed creates a local block for a listed source.
-func (c *Checker) blockListed(result *lookupResult, now time.Time) error {
+// blockListedSource creates a local block for a listed source.
+func (c *Checker) blockListedSource(result *lookupResult, now time.Time) error {
 	f := &result.finding
 	e := block.Entry{Prefix: c.prefixToBlock(f.Source), Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: now.Add(max(f.TTL, minBlockDuration)), Hits: 1}
 	res, err := c.opts.Table.ApplyLocal(e, now)
@@ -410,8 +412,8 @@ func (c *Checker) blockListed(result *lookupResult, now time.Time) error {
 	return nil
 }
 
-// prefixToBlock returns the source prefix of address a, or only a itself if that prefix contains this host's own
-// network.
+// prefixToBlock returns the source prefix of address a. If that prefix contains an address of this host or a gateway,
+// it returns only the single address.
 func (c *Checker) prefixToBlock(a netip.Addr) netip.Prefix {
 	p := block.SourceOf(a, c.opts.Config.Block.IPv6Prefix)
 	if c.opts.ContainsLocal(p) {
@@ -420,8 +422,8 @@ func (c *Checker) prefixToBlock(a netip.Addr) netip.Prefix {
 	return p
 }
 
-// liftBlock ends a block that blockListed created. If the table rejects the change because of an unblock record or a
-// rule, the block is no longer in effect anyway.
+// liftBlock ends a block that blockListedSource created. If the table rejects the change because of an unblock record
+// or a rule, the block is no longer in effect anyway.
 func (c *Checker) liftBlock(a netip.Addr, now time.Time) {
 	p := c.prefixToBlock(a)
 	res, err := c.opts.Table.ApplyLocal(block.Entry{Prefix: p, Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: now, Hits: 1}, now)
@@ -431,9 +433,10 @@ func (c *Checker) liftBlock(a netip.Addr, now time.Time) {
 	c.StopHolding(sourceOf(a))
 }
 
-// finish completes a lookup. It instructs the BPF program to admit the source, or to report it again after its block
-// expires. It also increments count and retains the result for `mxshieldctl why`.
-func (c *Checker) finish(result *lookupResult, count *uint64, summary string) {
+// finishLookup completes the check of one source. It instructs the BPF program to admit the source or, if it was
+// blocked, to report it again after the block expires. It also increments the given status counter and retains the
+// result for `mxshieldctl why`.
+func (c *Checker) finishLookup(result *lookupResult, count *uint64, summary string) {
 	result.summary = summary
 	what := c.shield.Release
 	if !result.blockExpiry.IsZero() {
@@ -457,9 +460,9 @@ func (c *Checker) finish(result *lookupResult, count *uint64, summary string) {
 		if len(c.resultKeys) < maxRetainedResults {
 			c.resultKeys = append(c.resultKeys, key)
 		} else {
-			delete(c.results, c.resultKeys[c.next])
-			c.resultKeys[c.next] = key
-			c.next = (c.next + 1) % maxRetainedResults
+			delete(c.results, c.resultKeys[c.nextKeyIndex])
+			c.resultKeys[c.nextKeyIndex] = key
+			c.nextKeyIndex = (c.nextKeyIndex + 1) % maxRetainedResults
 		}
 	}
 	c.results[key] = result
@@ -502,7 +505,7 @@ func (c *Checker) Status(to *control.Status, warnings map[string]string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.stats
-	s.Points, s.Budget, s.Untold = c.threshold, int(c.limiter.budget), unreported
+	s.Points, s.Budget, s.Untold = c.threshold, int(c.limiter.holdsPerSecond), unreported
 	to.Hold = &s
 	if s.Why != "" {
 		warnings["hold off"] = "new sources are accepted before the DNS lists have answered: " + s.Why

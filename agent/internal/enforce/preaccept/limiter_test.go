@@ -12,7 +12,7 @@ import (
 func (l *holdLimiter) offer(now *time.Time, d time.Duration, n int) (held int) {
 	const step = time.Second
 	for end := now.Add(d); now.Before(end); *now = now.Add(step) {
-		for range min(n, int(l.budget)) {
+		for range min(n, int(l.holdsPerSecond)) {
 			if l.suspendReason(*now) == "" {
 				l.recordHeld(*now)
 				held++
@@ -24,7 +24,7 @@ func (l *holdLimiter) offer(now *time.Time, d time.Duration, n int) (held int) {
 
 // A normal rate of new sources is always held. A flood suspends holding within a minute, each time for longer, but
 // never permanently.
-func TestFloodSuspendsHoldingWithBackoff(t *testing.T) {
+func TestFloodPausesSYNHoldingWithBackoff(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}

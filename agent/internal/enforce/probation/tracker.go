@@ -24,15 +24,17 @@ import (
 
 const (
 	basePause        = 15 * time.Minute
-	emptyProbePause  = time.Minute      // pause after a probe connection without any event
+	emptyProbePause  = time.Minute      // pause after a probe connection in which nothing was accepted or rejected
 	maxProbeDuration = 5 * time.Minute  // maximum duration of a probe connection
-	disconnectGrace  = 15 * time.Second // after a disconnect, a message may still be queued or rejected by a filter
-	backoffThreshold = 3                // beyond this many blocks, the pause doubles and also follows empty probes
+	disconnectGrace  = 15 * time.Second // time after a disconnect in which the MTA may still accept or reject the message
+	// If a source has been blocked more than backoffThreshold times, its pause doubles with each further block, and
+	// also applies after a probe connection in which nothing was accepted or rejected.
+	backoffThreshold = 3
 	maxPause         = 24 * time.Hour
-	minAcceptedDays  = 2 // earlier days with accepted mail that qualify a sender
+	minAcceptedDays  = 2 // earlier days with accepted mail that a sender needs for probation
 
-	stepInterval = time.Second
-	probeLease   = 3 * time.Second // the BPF program admits no probes this long after the last renewal
+	probeUpdateInterval = time.Second
+	probeLease          = 3 * time.Second // the BPF program stops admitting probes this long after the agent last renewed the lease
 
 	maxSources = 10_000 // maximum number of sources on probation
 )
@@ -48,8 +50,9 @@ type Kernel interface {
 	Ignore(source netip.Addr, quiet time.Duration) error
 }
 
-// Options holds the dependencies and callbacks of a Tracker. Except for AcceptedDays, LiftBlock and CloseSessions, the
-// callbacks may take locks that the callers of Enroll and ObserveEvent hold.
+// Options holds the dependencies and callbacks of a Tracker. Enroll and ObserveEvent call AcceptedDays, LiftBlock and
+// CloseSessions, so these three must not take locks that the callers of those methods hold. The other callbacks may
+// take such locks.
 type Options struct {
 	Kernel Kernel
 	Log    *slog.Logger
@@ -70,11 +73,11 @@ type Options struct {
 // Tracker tracks the blocked sources that are on probation and schedules their probe connections. It is safe for
 // concurrent use.
 type Tracker struct {
-	opts        Options
-	speedup     time.Duration // parsed value of timeScale
-	leaseActive bool          // Step has enabled probe connections in the BPF program
-	enrolled    wake.Signal   // signals that a source was put on probation
-	openProbes  atomic.Int32  // probes currently allowed; lets most log events skip the lock
+	opts              Options
+	speedup           time.Duration // parsed value of timeScale
+	leaseActive       bool          // UpdateProbes has enabled probe connections in the BPF program
+	enrollSignal      wake.Signal   // signals that a source was put on probation
+	allowedProbeCount atomic.Int32  // number of probes currently allowed; while it is 0, log events skip the lock
 
 	mu      sync.Mutex
 	sources map[netip.Prefix]*sourceState
@@ -88,7 +91,7 @@ type sourceState struct {
 	probeAllowed   bool      // a probe is currently allowed
 	connectedAt    time.Time // time at which the probe connection was noticed
 	disconnectedAt time.Time // time at which the probe connection ended
-	failedProbes   int       // probe connections in which something was rejected
+	failedProbes   int       // number of probe connections in which the MTA rejected something
 }
 
 // New returns a Tracker with no sources on probation.
@@ -97,11 +100,11 @@ func New(o Options) *Tracker {
 	if err != nil || speedup < 1 {
 		speedup = 1
 	}
-	return &Tracker{opts: o, speedup: time.Duration(speedup), enrolled: wake.New(), sources: map[netip.Prefix]*sourceState{}}
+	return &Tracker{opts: o, speedup: time.Duration(speedup), enrollSignal: wake.New(), sources: map[netip.Prefix]*sourceState{}}
 }
 
-// isEligible reports whether accepted mail can prove block e to be a false positive. Brute-force blocks are excluded,
-// because the attacker could lift its block with the first password that it guessed.
+// isEligible reports whether accepted mail can prove that the block e is a false positive. Brute-force blocks are
+// excluded, because the attacker could lift its block with the first password that it guessed.
 func isEligible(e *block.Entry) bool {
 	return e.Kind == block.Block && e.Cause != block.Manual && e.Cause != block.Trap && e.Cause != block.Feed && e.Scope == block.ScopeMX && e.List == 0
 }
@@ -124,8 +127,9 @@ func (t *Tracker) Enroll(e *block.Entry, now time.Time) {
 		return
 	}
 	t.sources[e.Prefix] = &sourceState{acceptedDays: days}
-	t.enrolled.Notify()
-	// With tell_blocked, the source must get a probe connection instead of a reply from the responder.
+	t.enrollSignal.Notify()
+	// If tell_blocked is enabled, keep the SMTP rejection responder from answering this source, so that it gets a probe
+	// connection instead.
 	if err := t.opts.Kernel.Ignore(e.Prefix.Addr(), basePause); err != nil {
 		t.opts.Log.Warn("a known sender hears why he is blocked, although he may prove himself", "source", e.Prefix, "error", err)
 	}
@@ -140,19 +144,20 @@ func (t *Tracker) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-t.enrolled: // most of the time, no source is on probation
+		case <-t.enrollSignal: // sleep until a source is put on probation; usually there is none
 		}
 		for t.Step(time.Now()) {
 			select {
 			case <-ctx.Done():
 				return
-			case <-time.After(stepInterval):
+			case <-time.After(probeUpdateInterval):
 			}
 		}
 	}
 }
 
-// Step grants and revokes the probes that are due at now. It reports whether any source is on probation.
+// UpdateProbes grants and revokes the probe connections that are due at time now. It reports whether any source is on
+// probation.
 func (t *Tracker) Step(now time.Time) bool {
 	t.mu.Lock()
 	list := make([]netip.Prefix, 0, len(t.sources))
@@ -162,10 +167,10 @@ func (t *Tracker) Step(now time.Time) bool {
 	t.mu.Unlock()
 	flooded := len(list) > 0 && t.opts.IsFlooded()
 	for _, source := range list {
-		t.stepSource(source, flooded, now)
+		t.updateSourceProbe(source, flooded, now)
 	}
-	if open := t.openProbes.Load() > 0; open || t.leaseActive {
-		until := time.Time{} // disable when unused, because probes make each drop more expensive
+	if open := t.allowedProbeCount.Load() > 0; open || t.leaseActive {
+		until := time.Time{} // disable probes when none is allowed, because they make each packet drop more expensive
 		if t.leaseActive = open; open {
 			until = now.Add(probeLease)
 		}
@@ -176,8 +181,8 @@ func (t *Tracker) Step(now time.Time) bool {
 	return len(list) > 0
 }
 
-// stepSource grants or revokes the probe of one source if that is due.
-func (t *Tracker) stepSource(source netip.Prefix, flooded bool, now time.Time) {
+// updateSourceProbe grants or revokes the probe connection of one source if that is due.
+func (t *Tracker) updateSourceProbe(source netip.Prefix, flooded bool, now time.Time) {
 	t.mu.Lock()
 	st := t.sources[source]
 	waits, isNew := st == nil || !st.probeAllowed && now.Before(st.nextProbe), st != nil && st.nextProbe.IsZero()
@@ -218,7 +223,7 @@ func (t *Tracker) stepSource(source netip.Prefix, flooded bool, now time.Time) {
 			return
 		}
 		st.probeAllowed, st.connectedAt, st.disconnectedAt, st.nextProbe = true, time.Time{}, time.Time{}, now
-		t.openProbes.Add(1)
+		t.allowedProbeCount.Add(1)
 	}
 }
 
@@ -231,20 +236,21 @@ func (t *Tracker) pauseFor(st *sourceState) time.Duration {
 	return min(d, maxPause) / t.speedup
 }
 
-// revokeProbeLocked withdraws the source's permission to open a probe connection. The source gets no response for the
-// duration quiet.
+// revokeProbeLocked withdraws the source's permission to open a probe connection. The quiet argument is how long the
+// source's packets are then dropped without any response.
 func (t *Tracker) revokeProbeLocked(source netip.Prefix, st *sourceState, quiet time.Duration) {
 	if !st.probeAllowed {
 		return
 	}
 	st.probeAllowed = false
-	t.openProbes.Add(-1)
+	t.allowedProbeCount.Add(-1)
 	if err := t.opts.Kernel.Ignore(source.Addr(), quiet); err != nil {
 		t.opts.Log.Warn("the chance of a blocked sender lasts some minutes longer", "source", source, "error", err)
 	}
 }
 
-// finishEmptyProbeLocked ends a probe connection that produced no event and schedules the next one.
+// finishEmptyProbeLocked ends a probe connection in which nothing was accepted or rejected, and schedules the next
+// probe.
 func (t *Tracker) finishEmptyProbeLocked(source netip.Prefix, st *sourceState, now time.Time) {
 	wait := emptyProbePause / t.speedup
 	if st.blockCount > backoffThreshold {
@@ -257,7 +263,7 @@ func (t *Tracker) finishEmptyProbeLocked(source netip.Prefix, st *sourceState, n
 // ObserveEvent processes a log event that may belong to a probe connection. isOffence reports whether the event raises
 // the source's score.
 func (t *Tracker) ObserveEvent(e *maillog.Event, isOffence bool, now time.Time) {
-	if t == nil || t.openProbes.Load() == 0 || !isOffence && e.Kind != maillog.Delivered && e.Kind != maillog.Disconnect {
+	if t == nil || t.allowedProbeCount.Load() == 0 || !isOffence && e.Kind != maillog.Delivered && e.Kind != maillog.Disconnect {
 		return
 	}
 	source := t.sourceOf(e.Source)

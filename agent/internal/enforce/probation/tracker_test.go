@@ -69,7 +69,7 @@ func (fx *fixture) emitProbeEvent(st maillog.Kind) {
 
 // A known sender gets its first probe after 15 minutes. An offence ends that probe, and accepted mail in the next one,
 // 15 minutes later, lifts the block.
-func TestAcceptedMailInProbeLiftsBlock(t *testing.T) {
+func TestAcceptedMailOnProbeConnectionLiftsBlock(t *testing.T) {
 	g := newFixture()
 	g.Enroll(&g.entry, g.now)
 	g.advance(14 * time.Minute)
@@ -104,7 +104,7 @@ func TestAcceptedMailInProbeLiftsBlock(t *testing.T) {
 
 // After an empty probe, a sender waits one minute. From its fourth block on it waits for the full pause, which doubles
 // with each block.
-func TestPauseAfterEmptyProbeGrowsWithBlockCount(t *testing.T) {
+func TestPauseAfterProbeWithoutMailGrowsWithBlockCount(t *testing.T) {
 	for _, c := range []struct {
 		blocks int
 		day    int // expected probes per day if all are empty

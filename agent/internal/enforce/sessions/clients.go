@@ -23,7 +23,7 @@ func Clients(ports []uint16) (list []Client, err error) {
 		return nil, err
 	}
 	defer c.close()
-	err = c.dumpExt(extInfo, stateEstablished|stateCloseWait, ports, func(s *socket, attributes []byte) {
+	err = c.dumpWithExtensions(extInfo, stateEstablished|stateCloseWait, ports, func(s *socket, attributes []byte) {
 		list = append(list, Client{s.local.Port(), s.remote, hasReceivedData(findAttribute(attributes, attrInfo))})
 	})
 	return list, err
@@ -31,11 +31,11 @@ func Clients(ports []uint16) (list []Client, err error) {
 
 const (
 	attrInfo = 2                   // INET_DIAG_INFO: struct tcp_info
-	extInfo  = 1 << (attrInfo - 1) // in inet_diag_req.idiag_ext
+	extInfo  = 1 << (attrInfo - 1) // bit in inet_diag_req.idiag_ext that requests struct tcp_info
 )
 
-// hasReceivedData reports whether a struct tcp_info shows that data was received. The kernel counts a FIN as one byte,
-// and every command of a mail protocol is longer.
+// hasReceivedData reports whether a struct tcp_info shows that data was received. It requires more than one byte,
+// because the kernel counts a FIN as one byte and every command of a mail protocol is longer.
 func hasReceivedData(info []byte) bool {
 	const at = int(unsafe.Offsetof(unix.TCPInfo{}.Bytes_received))
 	return len(info) >= at+8 && binary.NativeEndian.Uint64(info[at:]) > 1

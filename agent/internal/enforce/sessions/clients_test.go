@@ -61,7 +61,8 @@ func TestFindAttributeRejectsTruncatedInput(t *testing.T) {
 	}
 }
 
-// Forwarded must return only the established connections to the given ports whose destination address is translated.
+// ForwardedClients must return only the established connections to the given ports whose destination address is
+// translated.
 func TestForwardedListsOnlyTranslatedConnections(t *testing.T) {
 	newTestNet(t)
 	if _, err := os.Stat("/proc/sys/net/netfilter/nf_conntrack_count"); err != nil {

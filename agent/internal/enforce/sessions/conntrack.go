@@ -11,16 +11,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxConntrackEntries is the largest conntrack table that Forwarded reads, because each entry takes about 25
-// microseconds. On a host with more connections, Forwarded finds no clients.
+// maxConntrackEntries is the largest conntrack table that ForwardedClients reads, because each entry takes about 25
+// microseconds. On a host with more connections, ForwardedClients finds no clients.
 const maxConntrackEntries = 1 << 15
 
 const tcpEstablished = 3 // TCP_CONNTRACK_ESTABLISHED in linux/netfilter/nf_conntrack_tcp.h
 
-// Forwarded returns the clients of a mail server in a container, whose sockets are in another network namespace. It
-// finds them in the conntrack table, as connections to one of the ports whose destination address this host translates
-// (DNAT). Purely routed connections are not included. Conntrack does not show whether data was received, so Forwarded
-// assumes that it was: a client that is connected at a random moment is seldom idle.
+// ForwardedClients returns the clients of a mail server in a container, whose sockets are in another network namespace.
+// It finds them in the conntrack table, as connections to one of the ports whose destination address this host
+// translates (DNAT). Purely routed connections are not included. Conntrack does not show whether data was received, so
+// ForwardedClients assumes that it was: a client that is connected at a random moment is seldom idle.
 func Forwarded(ports []uint16) (list []Client, err error) {
 	b, err := os.ReadFile("/proc/sys/net/netfilter/nf_conntrack_count")
 	if err != nil {

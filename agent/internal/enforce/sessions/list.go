@@ -25,7 +25,7 @@ func AcceptQueueLen(ports []uint16) (n int, err error) {
 	return n, err
 }
 
-// ID identifies a connection uniquely, even among later connections with the same addresses.
+// ID identifies a TCP connection. A later connection with the same addresses and ports has a different ID.
 type ID [sizeofSockID]byte
 
 // A Session is an open connection to the mail server.
@@ -33,7 +33,7 @@ type Session struct {
 	ID
 	Client
 	Local          netip.Addr    // local address to which the client connected
-	Accepted       bool          // a server process has accepted it; otherwise it is in the accept queue
+	Accepted       bool          // a server process has accepted the connection; otherwise it is in the accept queue
 	QueueTime      time.Duration // time spent in the accept queue; 0 once accepted
 	IdleTime       time.Duration // time since the server's last reply; 0 if the client has sent data since
 	SinceLastReply time.Duration // time since the server last sent data, or since the connection began
@@ -48,7 +48,7 @@ func List(ports []uint16) (list []Session, err error) {
 		return nil, err
 	}
 	defer c.close()
-	err = c.dumpExt(extInfo, stateEstablished|stateCloseWait, ports, func(s *socket, attributes []byte) {
+	err = c.dumpWithExtensions(extInfo, stateEstablished|stateCloseWait, ports, func(s *socket, attributes []byte) {
 		info := findAttribute(attributes, attrInfo)
 		sent, silent := parseIdleTimes(info)
 		queued := sent
@@ -67,19 +67,19 @@ func List(ports []uint16) (list []Session, err error) {
 }
 
 // parseIdleTimes reads from a struct tcp_info how long ago this host last sent data, and how long the client has been
-// idle since. A connection without data counts from its creation (see tcp_create_openreq_child in the kernel's
-// net/ipv4/tcp_minisocks.c).
+// idle since then. If no data was sent, the times count from the creation of the connection (see
+// tcp_create_openreq_child in the kernel's net/ipv4/tcp_minisocks.c).
 func parseIdleTimes(info []byte) (sent, silent time.Duration) {
 	var i unix.TCPInfo
-	if len(info) < int(unsafe.Offsetof(i.Data_segs_out))+4 { // the field exists since Linux 4.6
+	if len(info) < int(unsafe.Offsetof(i.Data_segs_out))+4 { // tcpi_data_segs_out was added in Linux 4.6
 		return 0, 0
 	}
 	field := func(at uintptr) uint32 { return binary.NativeEndian.Uint32(info[at:]) }
 	sentAgo, receivedAgo := field(unsafe.Offsetof(i.Last_data_sent)), field(unsafe.Offsetof(i.Last_data_recv))
 	sent = time.Duration(sentAgo) * time.Millisecond
-	// The two times can be equal, because the kernel's clock ticks in steps of up to 10 ms and a mail server replies
-	// faster than that. The server sends the first message, so it has sent more segments than the client if it has
-	// replied to everything.
+	// Determine whether the server sent data last. The send and receive times can be equal, because the kernel's clock
+	// ticks in steps of up to 10 ms and a mail server replies faster than that. The segment counts then decide: the
+	// server sends the first message, so it has sent more segments than the client if it has replied to everything.
 	last := sentAgo < receivedAgo || sentAgo == receivedAgo && field(unsafe.Offsetof(i.Data_segs_out)) > field(unsafe.Offsetof(i.Data_segs_in))
 	if last {
 		silent = sent

@@ -7,7 +7,7 @@
 //
 // Only connections to the protected local ports are closed, never the mail server's outgoing connections. Only the
 // network namespace of the calling thread is searched. If the mail server runs in another one, as in a container, its
-// sessions stay open until they time out; Listeners helps to detect that case.
+// sessions stay open until they time out; ListeningPorts helps to detect that case.
 package sessions
 
 import (
@@ -41,8 +41,9 @@ const (
 	// maxPendingPrefixes limits the prefixes that are remembered until the next scan. If there are more, the scan
 	// checks every source.
 	maxPendingPrefixes = 1 << 16
-	// maxScans is how many times a prefix is checked while it still has sessions. A packet in flight may just have
-	// completed a handshake, and a scan of a busy socket table may miss a socket.
+	// maxScans is how many times the sockets are scanned for a blocked prefix that still has sessions. One scan is not
+	// enough, because a packet in flight may just have completed a handshake, and a scan of a busy socket table may
+	// miss a socket.
 	maxScans = 3
 )
 
@@ -51,12 +52,12 @@ type Closer struct {
 	opts   Options
 	wakeup chan struct{}
 
-	mu            sync.Mutex
-	pending       map[netip.Prefix]int // remaining scans for each newly blocked prefix
-	fullScansLeft int                  // remaining scans that check every source
-	closedCount   uint64
-	lastErr       error // error of the last scan
-	unsupported   bool  // this host cannot close sessions at all
+	mu              sync.Mutex
+	pendingPrefixes map[netip.Prefix]int // remaining scans for each newly blocked prefix
+	fullScansLeft   int                  // remaining scans that check every source
+	closedCount     uint64
+	lastErr         error // error of the last scan
+	unsupported     bool  // this host cannot close sessions at all
 }
 
 // New returns a Closer. It does nothing until Run is called.
@@ -67,14 +68,14 @@ func New(o Options) *Closer {
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
-	return &Closer{opts: o, wakeup: make(chan struct{}, 1), pending: map[netip.Prefix]int{}}
+	return &Closer{opts: o, wakeup: make(chan struct{}, 1), pendingPrefixes: map[netip.Prefix]int{}}
 }
 
 // AddPrefix schedules a scan for the sessions of the newly blocked prefix p. It does not block.
 func (cl *Closer) AddPrefix(p netip.Prefix) {
 	cl.mu.Lock()
-	if len(cl.pending) < maxPendingPrefixes {
-		cl.pending[p] = maxScans
+	if len(cl.pendingPrefixes) < maxPendingPrefixes {
+		cl.pendingPrefixes[p] = maxScans
 	} else {
 		cl.fullScansLeft = maxScans
 	}
@@ -135,8 +136,8 @@ func (cl *Closer) Run(ctx context.Context) error {
 // scan checks all sockets once and reports whether another scan is needed.
 func (cl *Closer) scan() (again bool) {
 	cl.mu.Lock()
-	pending, all, permanent := cl.pending, cl.fullScansLeft, cl.unsupported
-	cl.pending, cl.fullScansLeft = map[netip.Prefix]int{}, 0
+	pending, all, permanent := cl.pendingPrefixes, cl.fullScansLeft, cl.unsupported
+	cl.pendingPrefixes, cl.fullScansLeft = map[netip.Prefix]int{}, 0
 	cl.mu.Unlock()
 	if permanent || len(pending) == 0 && all == 0 {
 		return false
@@ -155,8 +156,8 @@ func (cl *Closer) scan() (again bool) {
 		return false
 	}
 	for p, left := range pending {
-		if _, newer := cl.pending[p]; !newer && left > 1 && (err != nil || found[p]) {
-			cl.pending[p] = left - 1
+		if _, newer := cl.pendingPrefixes[p]; !newer && left > 1 && (err != nil || found[p]) {
+			cl.pendingPrefixes[p] = left - 1
 			again = true
 		}
 	}
@@ -167,9 +168,9 @@ func (cl *Closer) scan() (again bool) {
 	return again
 }
 
-// closeMatching closes the sessions in the pending prefixes, or of any source if all is set, that ShouldClose selects.
-// found contains the prefixes that had such a session. The zero prefix stands for sessions that matched only because of
-// all.
+// closeMatching closes the sessions that ShouldClose selects. It considers the sessions in the pending prefixes or, if
+// the all argument is true, those of every source. The found result contains each pending prefix that had a selected
+// session, and the zero prefix if there was a selected session outside of them.
 func (cl *Closer) closeMatching(pending *prefixSet, all bool) (ended int, found map[netip.Prefix]bool, err error) {
 	c, err := dialDiag()
 	if err != nil {
@@ -208,7 +209,7 @@ func (cl *Closer) closeMatching(pending *prefixSet, all bool) (ended int, found 
 	return ended, found, errors.Join(errs...)
 }
 
-// Listeners returns the ports on which a process listens, in the network namespace of the calling thread.
+// ListeningPorts returns the ports on which a process listens, in the network namespace of the calling thread.
 func Listeners(ports []uint16) (found []uint16, err error) {
 	c, err := dialDiag()
 	if err != nil {

@@ -12,15 +12,15 @@ import (
 
 // These constants come from linux/sock_diag.h and linux/inet_diag.h. They are part of the kernel's stable ABI.
 const (
-	tcpDiagGetSock = 18 // the older request type, and the only one that covers both address families
+	tcpDiagGetSock = 18 // TCPDIAG_GETSOCK, the only request type that covers both IPv4 and IPv6
 	sockDestroy    = 21
 
-	sizeofSockID   = 48 // struct inet_diag_sockid
-	sizeofReq      = 60 // struct inet_diag_req
-	sizeofReqV2    = 56 // struct inet_diag_req_v2
-	sizeofDiagMsg  = 72 // struct inet_diag_msg
+	sizeofSockID   = 48 // size of struct inet_diag_sockid
+	sizeofReq      = 60 // size of struct inet_diag_req
+	sizeofReqV2    = 56 // size of struct inet_diag_req_v2
+	sizeofDiagMsg  = 72 // size of struct inet_diag_msg
 	attrBytecode   = 1  // INET_DIAG_REQ_BYTECODE
-	sizeofBytecode = 4  // struct inet_diag_bc_op
+	sizeofBytecode = 4  // size of struct inet_diag_bc_op
 	opJump         = 1  // INET_DIAG_BC_JMP
 	opSourceGE     = 2  // INET_DIAG_BC_S_GE
 	opSourceLE     = 3  // INET_DIAG_BC_S_LE
@@ -30,7 +30,7 @@ const (
 // omitted: an orphaned connection occupies no process, and kernels before 6.12 may keep it forever if it is destroyed.
 const (
 	stateEstablished = 1 << 1
-	stateSynRecv     = 1<<3 | 1<<12 // TCP_SYN_RECV, as reported, and TCP_NEW_SYN_RECV, as stored
+	stateSynRecv     = 1<<3 | 1<<12 // the kernel reports TCP_SYN_RECV, but stores TCP_NEW_SYN_RECV
 	stateCloseWait   = 1 << 8
 	stateListen      = 1 << 10
 )
@@ -83,8 +83,8 @@ func (c *diagConn) sendRequest(typ, flags uint16, body []byte) error {
 
 var errMalformedResponse = errors.New("the kernel's answer cannot be read")
 
-// receive calls each for every message that responds to the last request, until the dump ends or an acknowledgement
-// arrives.
+// receive passes every message that responds to the last request to the callback, until the dump ends or an
+// acknowledgement arrives.
 func (c *diagConn) receive(each func([]byte)) error {
 	ne := binary.NativeEndian
 	buf := make([]byte, 64<<10)
@@ -127,14 +127,15 @@ func (c *diagConn) receive(each func([]byte)) error {
 	}
 }
 
-// dump calls each for every TCP socket that is in one of the states and has one of the local ports. The kernel filters
-// by port and covers both address families in one pass over its socket table.
+// dump passes every TCP socket that is in one of the states and has one of the local ports to the callback. The kernel
+// filters by port and covers both IPv4 and IPv6 in one pass over its socket table.
 func (c *diagConn) dump(states uint32, ports []uint16, each func(*socket)) error {
-	return c.dumpExt(0, states, ports, func(s *socket, _ []byte) { each(s) })
+	return c.dumpWithExtensions(0, states, ports, func(s *socket, _ []byte) { each(s) })
 }
 
-// dumpExt is like dump, but also requests the extensions in ext and passes their raw netlink attributes to each.
-func (c *diagConn) dumpExt(ext uint8, states uint32, ports []uint16, each func(s *socket, attributes []byte)) error {
+// dumpWithExtensions is like dump, but also requests the extensions in ext and passes their raw netlink attributes to
+// the callback.
+func (c *diagConn) dumpWithExtensions(ext uint8, states uint32, ports []uint16, each func(s *socket, attributes []byte)) error {
 	body := make([]byte, sizeofReq)
 	// struct inet_diag_req: family, src_len, dst_len, ext, id, states, dbs. This request ignores the family.
 	body[3] = ext
@@ -171,7 +172,7 @@ func (c *diagConn) dumpExt(ext uint8, states uint32, ports []uint16, each func(s
 // The last instruction jumps past the end, which rejects. The operand of a comparison is stored in the "no" field of a
 // second, otherwise empty instruction. Two comparisons are needed because only newer kernels have one for equality.
 func portFilter(ports []uint16) []byte {
-	const perPort = 5 * sizeofBytecode // two comparisons with operands, one jump
+	const perPort = 5 * sizeofBytecode // bytecode size per port: two comparisons with their operands, and one jump
 	total := len(ports)*perPort + sizeofBytecode
 	var b []byte
 	op := func(code byte, yes int, no uint16) {

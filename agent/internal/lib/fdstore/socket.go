@@ -18,7 +18,7 @@ type socket interface {
 	Close() error
 }
 
-// heldSocket is a socket that stays open. Servers get a duplicate, which they may close.
+// heldSocket is a listening socket that this package keeps open. Servers get a duplicate, which they may close.
 type heldSocket struct {
 	socket
 	network   string // tcp or udp
@@ -27,7 +27,7 @@ type heldSocket struct {
 	name      string // name of the socket in systemd
 }
 
-// matches reports whether package net would have opened an equivalent socket for network and at.
+// matches reports whether package net would have opened an equivalent socket for the given network and address.
 func (k *heldSocket) matches(network string, at netip.AddrPort) bool {
 	if network[:len("tcp")] != k.network || at.Port() != k.addr.Port() {
 		return false

@@ -29,8 +29,8 @@ type Sockets struct {
 	log     *slog.Logger
 	systemd notifySocket
 
-	mu   sync.Mutex
-	held []*heldSocket
+	mu          sync.Mutex
+	heldSockets []*heldSocket
 }
 
 // Receive adopts the sockets passed by systemd that listen on one of the wanted addresses. It closes the others and
@@ -53,7 +53,7 @@ func receive(log *slog.Logger, from notifySocket, files []*os.File, wanted []net
 		switch {
 		case err == nil:
 			k.name = name
-			s.held = append(s.held, k)
+			s.heldSockets = append(s.heldSockets, k)
 			log.Debug("took over a socket from systemd", "network", k.network, "listen", k.addr)
 		case isStoredName(name): // the config has changed since the socket was stored
 			unused = append(unused, name)
@@ -90,7 +90,7 @@ func (s *Sockets) listen(network string, at netip.AddrPort, open func() (socket,
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, k := range s.held {
+	for _, k := range s.heldSockets {
 		if k.matches(network, at) {
 			return duplicate(k)
 		}
@@ -126,7 +126,7 @@ func (s *Sockets) storeLocked(l socket) error {
 		k.Close()
 		return err
 	}
-	s.held = append(s.held, k)
+	s.heldSockets = append(s.heldSockets, k)
 	return nil
 }
 
@@ -134,7 +134,7 @@ func (s *Sockets) storeLocked(l socket) error {
 // sockets of a .socket unit always stay open.
 func (s *Sockets) releaseLocked(at netip.AddrPort) {
 	var unused []string
-	s.held = slices.DeleteFunc(s.held, func(k *heldSocket) bool {
+	s.heldSockets = slices.DeleteFunc(s.heldSockets, func(k *heldSocket) bool {
 		if !isStoredName(k.name) || !k.matches(k.network, at) {
 			return false
 		}

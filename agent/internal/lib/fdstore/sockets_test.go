@@ -105,10 +105,10 @@ func (s *fakeSystemd) startAgent(log *slog.Logger, more []*os.File, wanted ...ne
 	s.mu.Unlock()
 	a = receive(log, s.path, files, wanted)
 	end = func() {
-		for _, k := range a.held {
+		for _, k := range a.heldSockets {
 			k.Close()
 		}
-		a.held = nil
+		a.heldSockets = nil
 	}
 	s.t.Cleanup(end)
 	return a, end
@@ -218,8 +218,8 @@ func TestPortsStayOpenAcrossRestart(t *testing.T) {
 			}
 
 			next, _ := s.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
-			if len(next.held) != 2 {
-				t.Fatalf("adopted %d sockets, want 2", len(next.held))
+			if len(next.heldSockets) != 2 {
+				t.Fatalf("adopted %d sockets, want 2", len(next.heldSockets))
 			}
 			now := listen(t, next, at)
 			b := make([]byte, 100)
@@ -345,8 +345,8 @@ func TestSocketUnitSocketsAreAdopted(t *testing.T) {
 	}
 	silent := unit(unix.SOCK_STREAM, 0, false)
 	a, _ = s.startAgent(slog.New(slog.NewTextHandler(&log, nil)), []*os.File{pipe, connected, silent, dup(t, udp, "other.socket")}, net.TCPAddrFromAddrPort(at))
-	if len(a.held) != 0 {
-		t.Errorf("adopted the unsuitable socket %v", a.held[0])
+	if len(a.heldSockets) != 0 {
+		t.Errorf("adopted the unsuitable socket %v", a.heldSockets[0])
 	}
 	for _, want := range []string{"no TCP or UDP socket", "is connected", "does not listen", "other.socket error=\"no listener of the config is at udp " + at.String()} {
 		if !strings.Contains(log.String(), want) {

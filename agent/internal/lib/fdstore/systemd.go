@@ -13,17 +13,17 @@ import (
 )
 
 const (
-	firstPassedFD  = 3               // SD_LISTEN_FDS_START
-	barrierTimeout = 5 * time.Second // systemd replies almost at once; versions before 246 never reply
-	storePrefix    = "stored-"       // prefix of the names that this package assigns; unit sockets end in .socket
+	firstPassedFD    = 3               // SD_LISTEN_FDS_START
+	barrierTimeout   = 5 * time.Second // systemd replies almost at once; versions before 246 never reply
+	storedNamePrefix = "stored-"       // prefix of the socket names that this package assigns in systemd's store
 )
 
 // storedName returns the name of a socket in systemd's store. The name must not contain a colon.
 func storedName(network string, at netip.AddrPort) string {
-	return storePrefix + network + "-" + strings.ReplaceAll(at.String(), ":", "_")
+	return storedNamePrefix + network + "-" + strings.ReplaceAll(at.String(), ":", "_")
 }
 
-func isStoredName(name string) bool { return strings.HasPrefix(name, storePrefix) }
+func isStoredName(name string) bool { return strings.HasPrefix(name, storedNamePrefix) }
 
 // inheritedFiles returns the descriptors that systemd passed to this process, as sd_listen_fds_with_names(3) does.
 func inheritedFiles() (files []*os.File) {

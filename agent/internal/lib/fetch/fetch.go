@@ -27,7 +27,7 @@ import (
 type Options struct {
 	UserAgent       string        // User-Agent header; default "mxshield"
 	MaxBytes        int64         // maximum body size; default 1 MiB
-	Timeout         time.Duration // limit for the whole request, including the body; default 30 s
+	Timeout         time.Duration // time limit for the whole request, including the body; default 30 s
 	Secrets         []string      // keys and passwords sent with requests, which are redacted from errors
 	FollowRedirects bool          // whether to follow redirects
 }
@@ -98,14 +98,14 @@ func (c *Client) containsSecret(h http.Header) bool {
 	return false
 }
 
-// Do sends a request. If the status line was received, Do returns a response even along with an error, possibly without
-// the body.
+// Do sends a request. If the status line was received, Do returns a response even when it also returns an error. That
+// response may lack the body.
 func (c *Client) Do(ctx context.Context, r *http.Request) (*Response, error) {
 	return c.Stream(ctx, r, nil)
 }
 
-// Stream is like Do for responses that are too large to buffer. It passes the body of a 200 response to read as it
-// arrives.
+// Stream is like Do for responses that are too large to buffer. It passes the body of a 200 response to the read
+// callback as it arrives.
 func (c *Client) Stream(ctx context.Context, r *http.Request, read func(io.Reader) error) (*Response, error) {
 	if r.Header.Get("User-Agent") == "" {
 		r.Header.Set("User-Agent", c.opts.UserAgent)

@@ -33,7 +33,8 @@ func (c *Client) redactError(ctx context.Context, err error) error {
 		return &redactedError{"it takes too long to answer", context.DeadlineExceeded}
 	}
 	text := c.Redact(err.Error())
-	if strings.HasPrefix(text, "failed to parse Location header") { // this message quotes what may be part of the URL
+	// This net/http error quotes the redirect target, which may contain a secret.
+	if strings.HasPrefix(text, "failed to parse Location header") {
 		text = "it redirects to something that is no URL"
 	}
 	kind := ctx.Err()
@@ -44,7 +45,8 @@ func (c *Client) redactError(ctx context.Context, err error) error {
 	return &redactedError{text, kind}
 }
 
-// urlPattern matches a URL up to the end of the word. Anything before or after the host may be secret.
+// urlPattern matches a URL up to the next whitespace, quote or angle bracket. Any part of a URL other than its host may
+// be secret.
 var urlPattern = regexp.MustCompile(`[A-Za-z][A-Za-z0-9+.-]*://[^\s"'<>]*`)
 
 // Redact removes Options.Secrets from text and reduces each URL to its host. Use it on error messages from a server.

@@ -57,7 +57,7 @@ func parseRetryDelay(h http.Header, now time.Time) (time.Duration, bool) {
 			return t.Sub(server), true
 		}
 	}
-	const unixTime = 1_000_000_000 // larger values are Unix times, not delays
+	const unixTime = 1_000_000_000 // a value of at least this is a Unix time, not a delay in seconds
 	wait, ok := parseSeconds(strings.TrimSpace(h.Get("X-RateLimit-Reset")))
 	if ok && wait >= unixTime*time.Second {
 		return time.Unix(int64(wait/time.Second), 0).Sub(server), true
@@ -71,6 +71,6 @@ func parseSeconds(text string) (time.Duration, bool) {
 	if err != nil {
 		return 0, false
 	}
-	const maxSeconds = 1 << 33 // as a Unix time, later than the year 2200
+	const maxSeconds = 1 << 33 // large enough for Unix times until after the year 2200
 	return time.Duration(min(n, maxSeconds)) * time.Second, true
 }

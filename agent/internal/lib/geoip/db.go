@@ -21,11 +21,11 @@ type DB struct {
 
 // dbFile tracks a database file on disk and its loaded contents.
 type dbFile struct {
-	path          string
-	triedVersion  fileVersion // version of the file at the last load attempt
-	polledVersion fileVersion // version of the file at the last poll
-	loaded        *database   // last database that loaded successfully, or nil
-	loadErr       error       // reason why the file on disk is not in use
+	path                 string
+	lastAttemptedVersion fileVersion // version of the file at the last load attempt
+	polledVersion        fileVersion // version of the file at the last poll
+	loaded               *database   // last database that loaded successfully, or nil
+	loadErr              error       // reason why the file on disk is not in use
 }
 
 // fileVersion holds the attributes that are used to detect a changed file.
@@ -62,11 +62,11 @@ func (db *DB) Refresh() {
 		now := statVersion(f.path)
 		settled := now == f.polledVersion
 		f.polledVersion = now
-		if !settled || now == f.triedVersion && now != (fileVersion{}) {
+		if !settled || now == f.lastAttemptedVersion && now != (fileVersion{}) {
 			continue
 		}
 		next, err := readDatabase(f.path)
-		f.triedVersion = now
+		f.lastAttemptedVersion = now
 		db.mu.Lock()
 		if f.loadErr = err; err == nil {
 			f.loaded = next
@@ -160,7 +160,7 @@ func (r *Reader) Lookup(a netip.Addr) (n Network) {
 		}
 		network, known := p.decoded[found.Offset()]
 		if !known {
-			network, _ = decodeNetwork(found) // validate has already decoded every record
+			network, _ = decodeNetwork(found) // cannot fail, because every record was decoded when the database was loaded
 			p.decoded[found.Offset()] = network
 		}
 		n.fillMissing(network)

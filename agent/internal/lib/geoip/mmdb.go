@@ -12,7 +12,7 @@ import (
 	"github.com/oschwald/maxminddb-golang/v2"
 )
 
-// maxDatabaseSize is the size limit in bytes. The largest city databases have 150 MB.
+// maxDatabaseSize is the size limit of a database file in bytes. The largest city databases are about 150 MB.
 const maxDatabaseSize = 512 << 20
 
 // database is a loaded MaxMind DB file. It is read into memory, because overwriting a memory-mapped file would crash
@@ -60,7 +60,8 @@ func readDatabase(path string) (*database, error) {
 // used, because it also rejects intact databases that lack a description.
 func (d *database) validate() error {
 	read := map[uintptr]bool{}
-	// A tree has one more leaf than nodes. In a corrupt tree, countless paths may lead to the same leaf.
+	// A valid search tree has one more leaf than it has inner nodes. Stop after that many leaves, because in a corrupt
+	// tree countless paths may lead to the same leaf.
 	left := d.reader.Metadata.NodeCount + 1
 	for r := range d.reader.Networks(maxminddb.IncludeNetworksWithoutData()) {
 		if left == 0 {
@@ -94,11 +95,11 @@ func decodeNetwork(r maxminddb.Result) (Network, error) {
 
 // visitPrefixes calls visit for each prefix of an AS and returns the name of the AS.
 func (d *database) visitPrefixes(as uint32, visit func(netip.Prefix)) (name string) {
-	known := map[uintptr]bool{} // indexed by record offset, which many networks share
+	known := map[uintptr]bool{} // whether a record belongs to the AS, by record offset; many networks share a record
 	for r := range d.reader.Networks() {
 		matches, seen := known[r.Offset()]
 		if !seen {
-			n, _ := decodeNetwork(r) // validate has already decoded every record
+			n, _ := decodeNetwork(r) // cannot fail, because every record was decoded when the database was loaded
 			if matches = n.AS == as; matches {
 				name = n.Name
 			}

@@ -48,7 +48,7 @@ type hookResponse struct {
 	Error string `json:"error"`
 }
 
-// Do runs the hook or, if c.Check is set, only checks that it could run.
+// Do runs the hook or, if c.CheckOnly is set, only checks that it could run.
 func (c *HookCall) Do(ctx context.Context) error {
 	if os.Geteuid() == 0 {
 		return c.run(ctx, 0)
@@ -80,7 +80,8 @@ func (c *HookCall) send(ctx context.Context) error {
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	_ = conn.SetDeadline(time.Now().Add(hookTimeout + 5*time.Second)) // allow for a slow start of the unit on a busy host
+	// Allow extra time for systemd to start the helper on a busy host.
+	_ = conn.SetDeadline(time.Now().Add(hookTimeout + 5*time.Second))
 	var a hookResponse
 	if err = json.NewEncoder(conn).Encode(c); err == nil {
 		err = json.NewDecoder(io.LimitReader(conn, maxCallSize)).Decode(&a)
@@ -94,7 +95,8 @@ func (c *HookCall) send(ctx context.Context) error {
 	return nil
 }
 
-// HookPermissions describes what root's config allows the agent to request.
+// HookPermissions describes which programs and key writes the agent may request from the root helper, according to the
+// config.
 type HookPermissions struct {
 	Programs []string
 	SaveKeys func(text []byte) error // nil if no key file is configured
@@ -150,7 +152,7 @@ func (c *HookCall) run(ctx context.Context, uid int) error {
 	return nil
 }
 
-// HookProgram resolves path and checks that it is an executable that only root and uid can modify.
+// ResolveHookProgram resolves path and checks that it is an executable that only root and uid can modify.
 func HookProgram(path string, uid int) (string, error) {
 	path, err := ResolveTrusted(path, uid)
 	if err != nil {
@@ -165,11 +167,11 @@ func HookProgram(path string, uid int) (string, error) {
 }
 
 // cappedBuffer keeps the first 200 bytes written to it.
-type cappedBuffer struct{ b bytes.Buffer }
+type cappedBuffer struct{ buf bytes.Buffer }
 
 func (c *cappedBuffer) Write(p []byte) (int, error) {
-	c.b.Write(p[:min(len(p), 200-c.b.Len())])
+	c.buf.Write(p[:min(len(p), 200-c.buf.Len())])
 	return len(p), nil
 }
 
-func (c *cappedBuffer) String() string { return c.b.String() }
+func (c *cappedBuffer) String() string { return c.buf.String() }

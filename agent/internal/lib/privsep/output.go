@@ -31,28 +31,28 @@ func Output(ctx context.Context, name string, args ...string) (string, error) {
 
 // headBuffer keeps the first 64 KiB written to it. The buffer is not embedded, because its ReadFrom method would bypass
 // the limit.
-type headBuffer struct{ b bytes.Buffer }
+type headBuffer struct{ buf bytes.Buffer }
 
 func (f *headBuffer) Write(p []byte) (int, error) {
-	f.b.Write(p[:min(len(p), 64<<10-f.b.Len())])
+	f.buf.Write(p[:min(len(p), 64<<10-f.buf.Len())])
 	return len(p), nil
 }
 
-func (f *headBuffer) String() string { return f.b.String() }
+func (f *headBuffer) String() string { return f.buf.String() }
 
 // TailBuffer keeps the last 2 KiB written to it. It is safe for concurrent use.
 type TailBuffer struct {
-	mu sync.Mutex
-	b  []byte
+	mu  sync.Mutex
+	buf []byte
 }
 
 func (l *TailBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	const limit = 2 << 10
-	l.b = append(l.b, p[max(0, len(p)-limit):]...)
-	if cut := len(l.b) - limit; cut > 0 {
-		l.b = append(l.b[:0], l.b[cut:]...)
+	l.buf = append(l.buf, p[max(0, len(p)-limit):]...)
+	if cut := len(l.buf) - limit; cut > 0 {
+		l.buf = append(l.buf[:0], l.buf[cut:]...)
 	}
 	return len(p), nil
 }
@@ -60,5 +60,5 @@ func (l *TailBuffer) Write(p []byte) (int, error) {
 func (l *TailBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return string(l.b)
+	return string(l.buf)
 }

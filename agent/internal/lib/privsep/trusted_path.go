@@ -43,7 +43,7 @@ func resolvePath(path string, uid int) (string, error) {
 		if name, rest, _ = strings.Cut(rest, "/"); name == "" {
 			continue
 		}
-		next := filepath.Join(at, name) // at contains no links, so ".." can be resolved lexically
+		next := filepath.Join(at, name) // the path resolved so far has no symbolic links, so ".." can be resolved lexically
 		fi, err := lstatChecked(at, next, uid)
 		if err != nil {
 			return "", err

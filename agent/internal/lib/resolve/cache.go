@@ -15,12 +15,12 @@ type cache struct {
 }
 
 type cacheEntry struct {
-	q       question
-	ans     Answer
-	err     *Error
-	expires time.Time
-	ttl     time.Duration
-	bytes   int
+	question question
+	answer   Answer
+	err      *Error
+	expires  time.Time
+	ttl      time.Duration
+	bytes    int
 }
 
 const entryOverhead = 400 // bytes per entry without its records: structs, map cell and list element
@@ -49,7 +49,7 @@ func (c *cache) put(q question, a Answer, err *Error, now time.Time, ttl time.Du
 	if el := c.entries[q]; el != nil {
 		c.remove(el)
 	}
-	e := &cacheEntry{q: q, ans: a, err: err, expires: now.Add(ttl), ttl: ttl, bytes: entryOverhead + len(q.name)}
+	e := &cacheEntry{question: q, answer: a, err: err, expires: now.Add(ttl), ttl: ttl, bytes: entryOverhead + len(q.name)}
 	for _, rr := range a.Records {
 		e.bytes += 2*dns.Len(rr) + 64
 	}
@@ -65,6 +65,6 @@ func (c *cache) put(q question, a Answer, err *Error, now time.Time, ttl time.Du
 
 func (c *cache) remove(el *list.Element) {
 	e := c.lru.Remove(el).(*cacheEntry)
-	delete(c.entries, e.q)
+	delete(c.entries, e.question)
 	c.bytes -= e.bytes
 }

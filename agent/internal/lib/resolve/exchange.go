@@ -53,7 +53,7 @@ func (r *Resolver) queryServers(ctx context.Context, q question, order []*server
 	return Answer{}, r.finalError(q, last)
 }
 
-// isInformative reports whether an error of kind k describes what a server did wrong.
+// isInformative reports whether an error of kind k is more specific than a timeout or a missing server.
 func isInformative(k Kind) bool { return k != NoServer && k != Timeout }
 
 // finalError returns the error of a failed lookup: the last error, or Stopped if the resolver was closed.
@@ -74,7 +74,7 @@ func (r *Resolver) queryServer(total context.Context, q question, s netip.AddrPo
 		m, e = r.exchange(ctx, q, s, "udp", false)
 	}
 	if e == nil && m.Truncated {
-		// The TCP query gets its own timeout, because the UDP query may have used most of the first.
+		// The TCP query gets a new timeout, because the UDP query may have used up most of the first one.
 		ctx, cancel := context.WithTimeout(total, r.opts.Timeout)
 		m, e = r.exchange(ctx, q, s, "tcp", true)
 		cancel()
@@ -203,8 +203,9 @@ func decode(b []byte, query *dns.Msg) (*dns.Msg, *Error) {
 	return m, nil
 }
 
-// echoesQuestion reports whether a message repeats the question of query. With 0x20 encoding the case must match too,
-// because servers copy the question. Otherwise the comparison ignores case.
+// echoesQuestion reports whether a DNS message repeats the question section of the query. If the query name has
+// randomized case (0x20 encoding), the case must match too, because servers copy the question. Otherwise the comparison
+// ignores case.
 func echoesQuestion(b []byte, query *dns.Msg) bool {
 	name, off, err := dns.UnpackDomainName(b, 12)
 	if err != nil || len(b) < off+4 {
@@ -255,7 +256,7 @@ func (r *Resolver) parseResponse(q question, m *dns.Msg) (Answer, *Error) {
 	if err != nil {
 		return Answer{}, err
 	}
-	if m.Rcode == dns.RcodeNameError { // RFC 6604: the code refers to the end of the CNAME chain
+	if m.Rcode == dns.RcodeNameError { // RFC 6604: NXDOMAIN refers to the name at the end of the CNAME chain
 		negative, _ := negativeTTL(name, m.Ns)
 		return Answer{NXDomain: true, TTL: r.clampTTL(min(negative, ttl), true)}, nil
 	}

@@ -6,8 +6,8 @@ import (
 	"golang.org/x/net/idna"
 )
 
-// HostName returns the canonical form of a host or domain name: lower case, no trailing dot, and internationalized
-// labels in Punycode. It reports whether s is a valid name with at least two labels.
+// NormalizeHostName returns the canonical form of a host or domain name: lower case, no trailing dot, and
+// internationalized labels in Punycode. It reports whether s is a valid name with at least two labels.
 func HostName(s string) (string, bool) {
 	s = strings.TrimSuffix(s, ".")
 	if len(s) > 253 || !strings.Contains(s, ".") {

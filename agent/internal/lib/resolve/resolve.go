@@ -39,17 +39,17 @@ import (
 
 // Options configures a Resolver. Zero values select the defaults.
 type Options struct {
-	Servers      []netip.AddrPort // default: the servers in ResolvConf
-	ResolvConf   string           // default /etc/resolv.conf
-	Timeout      time.Duration    // limit for one attempt; default 2 s
-	TotalTimeout time.Duration    // limit for a lookup with all its attempts; default 8 s
+	Servers      []netip.AddrPort // DNS servers to query; default: those in ResolvConf
+	ResolvConf   string           // path of resolv.conf; default /etc/resolv.conf
+	Timeout      time.Duration    // time limit for one query to one server; default 2 s
+	TotalTimeout time.Duration    // time limit for a lookup with all its attempts; default 8 s
 	Concurrency  int              // maximum queries in flight; default 128
 	CacheBytes   int              // approximate cache size; default 16 MiB
-	MinTTL       time.Duration    // default 1 min
-	MaxTTL       time.Duration    // default 1 h
+	MinTTL       time.Duration    // minimum time for which an answer is cached; default 1 min
+	MaxTTL       time.Duration    // maximum time for which an answer is cached; default 1 h
 	NegativeTTL  time.Duration    // maximum TTL of a negative answer; default 1 h
 	MixCase      bool             // randomize the case of the query name and require it in the response (0x20)
-	Now          func() time.Time // default time.Now
+	Now          func() time.Time // clock; default time.Now
 	// OnPanic is called if a query panics in this package or a dependency. The lookup then fails as Malformed. If
 	// OnPanic is nil, the panic is not recovered.
 	OnPanic func(value any, stack []byte)
@@ -60,10 +60,10 @@ type Options struct {
 // Limits for responses and for the resolver's configuration.
 const (
 	ednsSize          = 1232
-	maxTCPSize        = 16 << 10 // size of a TCP response in bytes
-	maxRecords        = 256      // records per section of a response
-	maxCNAMEChain     = 8        // CNAMEs in one chain
-	maxStrayDatagrams = 64       // mismatched or malformed datagrams per attempt
+	maxTCPSize        = 16 << 10 // maximum size of a TCP response in bytes
+	maxRecords        = 256      // maximum number of records per section of a response
+	maxCNAMEChain     = 8        // maximum number of CNAMEs in one chain
+	maxStrayDatagrams = 64       // maximum number of mismatched or malformed datagrams ignored per query
 	maxServers        = 8
 	failureTTL        = 5 * time.Second
 	confCheckInterval = 5 * time.Second // how often resolv.conf is checked for changes
@@ -72,9 +72,9 @@ const (
 // Answer is the result of a lookup. Records is shared with the cache and must not be modified.
 type Answer struct {
 	Records  []dns.RR      // records of the requested type, after following CNAMEs
-	NXDomain bool          // the name (or the end of the chain) does not exist
+	NXDomain bool          // the name, or the target of its CNAME chain, does not exist
 	NoData   bool          // the name exists but has no record of this type
-	TTL      time.Duration // remaining time in the cache
+	TTL      time.Duration // time for which the answer remains cached
 	Cached   bool
 	Took     time.Duration // duration of the query; 0 if cached
 }
@@ -86,9 +86,9 @@ type Kind uint8
 const (
 	Timeout       Kind = iota + 1 // no response arrived in time
 	Network                       // the query could not be sent, or the connection broke
-	ServFail                      // RFC 1035 rcode 2
-	Refused                       // rcode 5
-	Rcode                         // any other rcode
+	ServFail                      // the server returned SERVFAIL (RFC 1035 rcode 2)
+	Refused                       // the server returned REFUSED (rcode 5)
+	Rcode                         // the server returned an error rcode other than SERVFAIL or REFUSED
 	Truncated                     // the UDP response was truncated and the TCP retry failed
 	Mismatch                      // all responses had the wrong ID or question: spoofing or a broken server
 	Malformed                     // the response is unparsable or inconsistent
@@ -117,7 +117,7 @@ func (k Kind) String() string {
 // Error describes a failed lookup.
 type Error struct {
 	Kind   Kind
-	Name   string // query name; if it may contain a DNSBL access key, log Redacted instead
+	Name   string // query name; may contain a DNSBL access key, which Redacted omits
 	Type   uint16
 	Server netip.AddrPort // last server queried; invalid if there was none
 	Err    error          // underlying error or nil; never contains the query name
@@ -192,9 +192,9 @@ type question struct {
 }
 
 type inflightQuery struct {
-	done chan struct{}
-	ans  Answer
-	err  error
+	done   chan struct{}
+	answer Answer
+	err    error
 }
 
 // New returns a Resolver. If o has no servers, it uses those in resolv.conf. If that file does not exist, it uses
@@ -293,7 +293,7 @@ func (r *Resolver) lookup(ctx context.Context, name string, qtype uint16, fresh 
 	}
 	select {
 	case <-f.done:
-		return f.ans, f.err
+		return f.answer, f.err
 	case <-ctx.Done():
 		return Answer{}, stopped(ctx.Err())
 	}
@@ -308,8 +308,9 @@ func deref(a *Answer) Answer {
 
 func truncateName(s string) string { return s[:min(len(s), 300)] }
 
-// joinOrStartQuery returns a cached result or the in-flight query to wait for. If hasSlot is true, the caller holds a
-// concurrency slot, which is used to start the query if necessary and is released otherwise.
+// joinOrStartQuery returns a cached result or the in-flight query to wait for. If hasSlot is true, the caller has
+// acquired a slot of the concurrency limit. The slot is used for a new query if one is needed, and is released
+// otherwise.
 func (r *Resolver) joinOrStartQuery(q question, fresh, hasSlot bool) (*inflightQuery, *Answer, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -334,7 +335,7 @@ func (r *Resolver) joinOrStartQuery(q question, fresh, hasSlot bool) (*inflightQ
 			if e.err != nil {
 				return nil, nil, e.err
 			}
-			a := e.ans
+			a := e.answer
 			a.TTL, a.Cached, a.Took = e.expires.Sub(now), true, 0
 			return nil, &a, nil
 		}
@@ -350,7 +351,7 @@ func (r *Resolver) joinOrStartQuery(q question, fresh, hasSlot bool) (*inflightQ
 	go func() {
 		defer r.wg.Done()
 		ctx, cancel := context.WithTimeout(r.ctx, r.opts.TotalTimeout)
-		f.ans, f.err = r.queryWithRecover(ctx, q, order)
+		f.answer, f.err = r.queryWithRecover(ctx, q, order)
 		cancel()
 		<-r.slots
 		r.finishQuery(q, f)
@@ -380,7 +381,7 @@ func (r *Resolver) finishQuery(q question, f *inflightQuery) {
 	var e *Error
 	switch {
 	case f.err == nil:
-		r.cache.put(q, f.ans, nil, now, f.ans.TTL)
+		r.cache.put(q, f.answer, nil, now, f.answer.TTL)
 	case errors.As(f.err, &e):
 		r.failures[e.Kind]++
 		if e.Kind != Stopped {
@@ -396,7 +397,7 @@ func (r *Resolver) clampTTL(seconds uint32, negative bool) time.Duration {
 	if negative {
 		limit = r.opts.NegativeTTL
 	}
-	if seconds > math.MaxInt32 { // RFC 2181 section 8: treat such a TTL as zero
+	if seconds > math.MaxInt32 { // RFC 2181 section 8: a TTL with the top bit set is treated as zero
 		seconds = 0
 	}
 	return max(r.opts.MinTTL, min(limit, time.Duration(seconds)*time.Second))
@@ -419,7 +420,7 @@ type ServerStatus struct {
 	Server        netip.AddrPort `json:"server"`
 	Queries       uint64         `json:"queries"`
 	Failures      uint64         `json:"failures"`
-	Down          bool           `json:"down"`            // the server is currently tried last
+	Down          bool           `json:"down"`            // the server failed recently and is tried after all others
 	FailureReason string         `json:"why,omitempty"`   // reason for the last failure
 	LatencyMillis float64        `json:"ms"`              // smoothed response time
 	LastFailure   time.Time      `json:"since,omitempty"` // time of the last failure
@@ -448,7 +449,7 @@ func (r *Resolver) Unreachable() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range r.servers {
-		if s.consecutiveFailures < unreachableFailures {
+		if s.consecutiveFailures < failuresUntilUnreachable {
 			return false
 		}
 	}

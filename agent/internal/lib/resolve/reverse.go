@@ -21,7 +21,7 @@ const (
 	StateVerified               // at least one PTR name resolves to the address
 	StateNone                   // the address has no PTR record (NXDOMAIN or no data)
 	StateMismatch               // none of the PTR names resolves to the address
-	StateTemporary              // the check failed temporarily and implies nothing
+	StateTemporary              // the check failed temporarily, so nothing is known about the name
 )
 
 var stateNames = [...]string{"unknown", "verified", "none", "mismatch", "temporary"}
@@ -45,11 +45,11 @@ type Names struct {
 	Verified []string // forward-confirmed names, in lower case without the trailing dot
 	Claimed  []string // at most 8 unverified PTR names, which the owner of the address controls
 	TTL      time.Duration
-	Err      error // cause of StateTemporary
+	Err      error // error that caused StateTemporary
 }
 
-// PTR returns up to max unverified PTR names of an address, in lower case without the trailing dot, and the total
-// number of names.
+// LookupPTR returns the unverified PTR names of an address, in lower case without the trailing dot. It returns at most
+// max names, and also the total number of names.
 func (r *Resolver) PTR(ctx context.Context, a netip.Addr, max int) (names []string, all int, ttl time.Duration, err error) {
 	rev, err := dns.ReverseAddr(a.Unmap().WithZone("").String())
 	if err != nil {
@@ -122,7 +122,7 @@ func (r *Resolver) FCrDNS(ctx context.Context, a netip.Addr) Names {
 	return n
 }
 
-// Addr returns the address of an A or AAAA record, unmapped.
+// RecordAddr returns the address of an A or AAAA record, unmapped.
 func Addr(rr dns.RR) (netip.Addr, bool) {
 	var b []byte
 	switch v := rr.(type) {

@@ -19,16 +19,16 @@ type server struct {
 	queries             uint64
 	failures            uint64
 	consecutiveFailures int       // number of consecutive failures
-	downUntil           time.Time // the server is tried last until this time
+	downUntil           time.Time // until this time, the server is tried after all others
 	lastFailure         time.Time
 	failureReason       string
 	rtt                 float64 // smoothed round-trip time in milliseconds
 }
 
 const (
-	minBackoff          = time.Second
-	maxBackoff          = time.Minute
-	unreachableFailures = 3 // consecutive failures of every server that make Unreachable true
+	minBackoff               = time.Second
+	maxBackoff               = time.Minute
+	failuresUntilUnreachable = 3 // the resolver is unreachable once every server has failed this many times in a row
 )
 
 func (s *server) isDown(now time.Time) bool {

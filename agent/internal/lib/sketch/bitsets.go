@@ -2,8 +2,8 @@ package sketch
 
 import "math/bits"
 
-// Hashes64 is an approximate set of 64-bit hashes. The upper six bits of a hash select one of 64 bits, so Has may
-// return a false positive and Len is a lower bound.
+// Hashes64 is an approximate set of hashes, stored as a 64-bit bitmap. The upper six bits of a hash select its position
+// in the bitmap, so Has may return a false positive and Len is a lower bound.
 type Hashes64 uint64
 
 // Add adds a hash.
@@ -18,7 +18,7 @@ func (s Hashes64) Has(hash uint64) bool { return s>>(hash>>58)&1 == 1 }
 // Len returns a lower bound on the number of distinct hashes.
 func (s Hashes64) Len() int { return bits.OnesCount64(uint64(s)) }
 
-// Hashes128 is like Hashes64 with 128 bits, which the upper seven bits of a hash select.
+// Hashes128 is like Hashes64, but has a 128-bit bitmap that is indexed by the upper seven bits of a hash.
 type Hashes128 [2]uint64
 
 // Add adds a hash.
@@ -30,7 +30,7 @@ func (s *Hashes128) Has(hash uint64) bool { return s[hash>>63]>>(hash>>57&63)&1 
 // Len returns a lower bound on the number of distinct hashes.
 func (s *Hashes128) Len() int { return bits.OnesCount64(s[0]) + bits.OnesCount64(s[1]) }
 
-// Bytes is an exact set of bytes.
+// ByteSet is an exact set of bytes.
 type Bytes [4]uint64
 
 // Add adds a byte.

@@ -2,9 +2,9 @@ package sketch
 
 import "math/bits"
 
-// A Bloom is a scalable Bloom filter of 32-bit keys. When its last layer is full, it adds one of twice the size. A key
-// sets four bits in one word, so each Add changes at most one word. The fields are exported for callers that store the
-// filter. The zero value is empty.
+// A Bloom is a scalable Bloom filter of 32-bit keys. When its last layer is full, it adds a layer of twice the size. A
+// key sets four bits in one 64-bit word, so each Add changes at most one word. The fields are exported for callers that
+// store the filter. The zero value is empty.
 type Bloom struct {
 	Layers [][]uint64
 	Keys   int // number of keys in the last layer
@@ -14,7 +14,7 @@ type Bloom struct {
 type BloomParams struct {
 	FirstWords int // size of the first layer in 64-bit words
 	MaxLayers  int
-	KeyBits    int // bits of capacity per key
+	KeyBits    int // number of filter bits reserved for each key
 
 	WordShift, MaskShift uint
 	WordMul, MaskMul     uint64

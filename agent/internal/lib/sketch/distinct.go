@@ -8,8 +8,9 @@ import (
 	"math/bits"
 )
 
-// Distinct estimates the number of distinct hashes by linear counting (Whang, Vander-Zanden and Taylor, 1990). It uses
-// 256 bytes. The error is about 2% for 60 hashes and about 4% for 5,000. The estimate saturates at about 15,000.
+// DistinctCounter estimates the number of distinct hashes by linear counting (Whang, Vander-Zanden and Taylor, 1990).
+// It uses 256 bytes. The error is about 2% for 60 hashes and about 4% for 5,000. The estimate saturates at about
+// 15,000.
 type Distinct [32]uint64
 
 // Add adds a hash.

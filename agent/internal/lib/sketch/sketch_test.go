@@ -7,7 +7,7 @@ import (
 
 // For any mix of additions and removals, no weight is underestimated, none is overestimated by more than its Error, and
 // the total weight is preserved.
-func TestTopErrorBounds(t *testing.T) {
+func TestTopKStaysWithinErrorBounds(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	const slots = 16
 	top, truth, sum := NewTop[int, string](slots), map[int]float64{}, 0.0
@@ -43,7 +43,7 @@ func TestTopErrorBounds(t *testing.T) {
 }
 
 // A key whose whole weight is removed frees its slot, and the next key inherits no weight.
-func TestTopRemoveFreesSlot(t *testing.T) {
+func TestTopKRemoveFreesSlot(t *testing.T) {
 	top := NewTop[string, int](1)
 	top.Add("a", 2)
 	for i, want := range []bool{true, true, false} {

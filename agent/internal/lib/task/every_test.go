@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-func TestEveryTicksUntilCanceled(t *testing.T) {
+func TestEveryCallsFuncUntilContextIsCanceled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 3500*time.Millisecond)
 		defer cancel()

@@ -13,9 +13,9 @@ import (
 // A Group is like a sync.WaitGroup, except that Wait re-raises the first panic of its goroutines. The zero value is
 // ready to use.
 type Group struct {
-	wg     sync.WaitGroup
-	cancel context.CancelFunc
-	first  atomic.Pointer[Panic]
+	wg         sync.WaitGroup
+	cancel     context.CancelFunc
+	firstPanic atomic.Pointer[Panic]
 }
 
 // WithContext returns a Group and a context that is canceled when one of its goroutines panics or Wait returns. Use it
@@ -41,8 +41,8 @@ func (g *Group) Go(f func()) {
 	})
 }
 
-// Recover passes a panic of the calling goroutine to Wait. Defer it in a callback that a library runs in a goroutine of
-// its own. Wait does not wait for that goroutine.
+// Recover catches a panic of the calling goroutine and passes it to Wait. Defer it in a callback that a library runs on
+// a goroutine that the Group did not start. Wait does not wait for such a goroutine.
 func (g *Group) Recover() {
 	v := recover()
 	if v == nil {
@@ -52,7 +52,7 @@ func (g *Group) Recover() {
 	if !nested {
 		p = &Panic{v, debug.Stack()}
 	}
-	g.first.CompareAndSwap(nil, p)
+	g.firstPanic.CompareAndSwap(nil, p)
 	if g.cancel != nil {
 		g.cancel()
 	}
@@ -64,7 +64,7 @@ func (g *Group) Wait() {
 	if g.cancel != nil {
 		g.cancel()
 	}
-	if p := g.first.Swap(nil); p != nil {
+	if p := g.firstPanic.Swap(nil); p != nil {
 		panic(p)
 	}
 }

@@ -10,10 +10,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// timeout ends a test that would otherwise hang.
+// timeout is how long the helpers wait before they fail a test that would otherwise hang.
 const timeout = 2 * time.Minute
 
-const injected = "injected panic"
+const injectedPanicValue = "injected panic"
 
 // A Fault injects a panic into a callback. The zero value is disarmed.
 type Fault struct{ armed atomic.Bool }
@@ -24,7 +24,7 @@ func (f *Fault) Arm() { f.armed.Store(true) }
 // Check panics once after each call of Arm.
 func (f *Fault) Check() {
 	if f.armed.CompareAndSwap(true, false) {
-		panic(injected)
+		panic(injectedPanicValue)
 	}
 }
 
@@ -32,7 +32,7 @@ func (f *Fault) Check() {
 type Task struct {
 	t     testing.TB
 	done  chan struct{}
-	panic any // valid once done is closed; nil after WantPanic
+	panic any // value that the task panicked with; set when done is closed, cleared by WantPanic
 }
 
 // Start calls run in a new goroutine and stops it when the test ends. The test fails if run panics and WantPanic is not
@@ -52,7 +52,7 @@ func Start(t testing.TB, run func(context.Context)) *Task {
 	return x
 }
 
-// WantPanic waits until the function has ended with the panic of a Fault.
+// WantPanic waits for the task to end and fails the test unless it ended with the panic that a Fault injected.
 func (x *Task) WantPanic() {
 	x.t.Helper()
 	select {
@@ -62,10 +62,10 @@ func (x *Task) WantPanic() {
 	}
 	v := x.panic
 	x.panic = nil
-	if p, ok := v.(*task.Panic); ok && p.Value == injected {
+	if p, ok := v.(*task.Panic); ok && p.Value == injectedPanicValue {
 		return
 	}
-	if v != injected {
+	if v != injectedPanicValue {
 		x.t.Fatalf("the task ended with %v, want the injected panic", v)
 	}
 }

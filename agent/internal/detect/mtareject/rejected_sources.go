@@ -11,16 +11,16 @@ type rejectedSource struct {
 	list          *trackedList // list that caused the last rejection
 	firstRejected int64        // Unix time of the first rejection
 	lastRejected  int64
-	nextQuery     int64      // Unix time before which the source is not queried again
-	blockedAddr   netip.Addr // last confirmed address; the first block covers only this address
-	sessions      uint8      // number of sessions with a rejection
-	sessionEnded  bool       // the last such session has ended
+	nextQueryAt   int64      // Unix time before which the source is not queried again
+	blockedAddr   netip.Addr // address last confirmed as listed; the first block in a /64 covers only this address
+	sessionCount  uint8      // number of sessions with a rejection
+	sessionEnded  bool       // the last session with a rejection has ended
 	accepted      bool       // the source delivered mail or logged in since its last rejection
 	exempt        bool       // the source was accepted between two rejections, so it is not always rejected
 }
 
-// sourceCache keeps sources for 12 to 24 hours. It has two generations and drops the previous one when the current one
-// is full or too old.
+// sourceCache keeps sources for 12 to 24 hours in two generations of maps. When the current generation is full or too
+// old, it replaces the previous one and a new generation starts.
 type sourceCache struct {
 	current, previous map[uint64]*rejectedSource
 	rotatedAt         int64
@@ -80,8 +80,8 @@ const (
 	sessionGapSeconds = 2
 	// maxSessionIdleSeconds is the idle time after which any session counts as ended.
 	maxSessionIdleSeconds = 600
-	// requerySeconds is the delay before a source is queried again after a missing or negative answer.
-	requerySeconds = 60
+	// requeryDelaySeconds is the delay before a source is queried again after a missing or negative answer.
+	requeryDelaySeconds = 60
 	// maxEventAgeSeconds is the age of the oldest log line that can trigger a query.
 	maxEventAgeSeconds = 3600
 )
@@ -100,7 +100,7 @@ func (t *Tracker) RecordRejection(a netip.Addr, name string, logsSessionEnd bool
 	}
 	sec := at.Unix()
 	s := t.sources.getOrCreate(a, sec)
-	if l.lastRejected = max(l.lastRejected, sec); s.sessions == 0 {
+	if l.lastRejected = max(l.lastRejected, sec); s.sessionCount == 0 {
 		l.rejectedCount++
 	}
 	if s.accepted {
@@ -110,21 +110,21 @@ func (t *Tracker) RecordRejection(a netip.Addr, name string, logsSessionEnd bool
 		s.exempt = true
 	}
 	idle := sec - s.lastRejected
-	if s.sessions == 0 || s.sessionEnded || idle >= maxSessionIdleSeconds || !logsSessionEnd && idle >= sessionGapSeconds {
-		s.sessions += min(1, 255-s.sessions)
+	if s.sessionCount == 0 || s.sessionEnded || idle >= maxSessionIdleSeconds || !logsSessionEnd && idle >= sessionGapSeconds {
+		s.sessionCount += min(1, 255-s.sessionCount)
 	}
 	s.list, s.lastRejected, s.sessionEnded = l, max(s.lastRejected, sec), false
 	if s.blockedAddr.IsValid() && s.blockedAddr != a {
-		s.blockedAddr, s.nextQuery = netip.Addr{}, 0
+		s.blockedAddr, s.nextQueryAt = netip.Addr{}, 0
 	}
-	if s.sessions < 2 || s.exempt || sec < s.nextQuery || now.Unix()-sec > maxEventAgeSeconds {
+	if s.sessionCount < 2 || s.exempt || sec < s.nextQueryAt || now.Unix()-sec > maxEventAgeSeconds {
 		return
 	}
-	s.nextQuery = sec + requerySeconds
+	s.nextQueryAt = sec + requeryDelaySeconds
 	select {
-	case t.requests <- confirmRequest{a, l}:
+	case t.confirmRequests <- confirmRequest{a, l}:
 	default:
-		t.dropped++
+		t.droppedRequests++
 	}
 }
 
@@ -148,7 +148,7 @@ func (t *Tracker) RecordAccepted(a netip.Addr, login bool, at time.Time) {
 		s.accepted = true
 	}
 	if login && !a.IsPrivate() && !a.IsLoopback() {
-		t.lastLogin = max(t.lastLogin, at.Unix())
+		t.lastPort25Login = max(t.lastPort25Login, at.Unix())
 	}
 }
 
@@ -156,5 +156,5 @@ func (t *Tracker) RecordAccepted(a netip.Addr, login bool, at time.Time) {
 const port25LoginTTL = 30 * 24 * time.Hour
 
 func (t *Tracker) hasPort25UsersLocked() bool {
-	return t.opts.Now().Unix()-t.lastLogin < int64(port25LoginTTL/time.Second)
+	return t.opts.Now().Unix()-t.lastPort25Login < int64(port25LoginTTL/time.Second)
 }

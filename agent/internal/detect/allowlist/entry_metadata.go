@@ -16,7 +16,7 @@ import (
 )
 
 // Registry records the author and the usage count of each allowlist entry. It also holds the DNS-based entries that
-// operators added with `allow add`. Each entry has its own record in the state file, so that one change writes one
+// operators added with `allow add`. Each entry has its own record in the state file, so that a change rewrites only one
 // record. Release 0.1.0 ignores these records.
 type Registry struct {
 	node     string
@@ -54,11 +54,12 @@ const (
 	metadataKeyPrefix    = "allow/" // prefix of the state file keys of Metadata records
 	metadataSaveInterval = time.Minute
 
-	// MaxManualNames limits the number of manual DNS-based entries. The config has a separate limit.
+	// MaxManualDNSEntries limits the number of DNS-based entries that operators can add with `allow add`. Entries in
+	// the config have a separate limit.
 	MaxManualNames = 100
-	// expiredNameRetention is how long a manual DNS-based entry is kept after it expires, in case the clock is
-	// temporarily wrong.
-	expiredNameRetention = 7 * 24 * time.Hour
+	// expiredEntryRetention is how long a manual DNS-based entry is kept after it expires. A system clock that is
+	// temporarily ahead therefore does not delete the entry.
+	expiredEntryRetention = 7 * 24 * time.Hour
 )
 
 func NewRegistry(node string, t *block.Table, k *store.Writer, a *health.Warnings) *Registry {
@@ -145,7 +146,7 @@ func (r *Registry) markAllDirty() error {
 	return nil
 }
 
-// ManualNames returns the manual DNS-based entries that have not expired.
+// ManualDNSEntries returns the manual DNS-based entries that have not expired.
 func (r *Registry) ManualNames(now time.Time) (list []dnsallow.Sender) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -192,7 +193,7 @@ func (r *Registry) Prune(names *Names, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for name, n := range r.metadata {
-		if !exists[name] && (n.Manual == nil || now.Sub(n.Manual.Until) > expiredNameRetention) {
+		if !exists[name] && (n.Manual == nil || now.Sub(n.Manual.Until) > expiredEntryRetention) {
 			delete(r.metadata, name)
 			r.dirty[name] = struct{}{}
 		}

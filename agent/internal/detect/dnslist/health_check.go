@@ -15,9 +15,9 @@ import (
 // any cache. The IPv6 tests use the IPv4-mapped forms. A list that does not list ::ffff:127.0.0.2 does not support
 // IPv6.
 const (
-	probeInterval  = 15 * time.Minute
-	probeTimeout   = 30 * time.Second // limit for all queries of one test
-	canaryInterval = time.Minute      // a listing counts only if the list passed a canary test this recently
+	healthCheckInterval = 15 * time.Minute
+	healthCheckTimeout  = 30 * time.Second // time limit for all queries of one health check
+	canaryInterval      = time.Minute      // a listing counts only if the list passed its last canary query within this time
 )
 
 var (
@@ -25,29 +25,29 @@ var (
 	unlistedTestAddr = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 )
 
-// isProbeDue reports whether the list should be tested for an address family.
-func (z *zone) isProbeDue(fam int, now time.Time) bool {
+// isHealthCheckDue reports whether the list should be tested for an address family.
+func (z *zone) isHealthCheckDue(fam int, now time.Time) bool {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	f := &z.families[fam]
-	return !f.probing && (f.state == New || !now.Before(f.nextProbe) || f.nextProbe.Sub(now) > maxBackoff)
+	return !f.checkRunning && (f.state == New || !now.Before(f.nextCheckAt) || f.nextCheckAt.Sub(now) > maxBackoff)
 }
 
-// probe tests the list for an address family and updates its state.
-func (z *zone) probe(ctx context.Context, fam int) {
+// runHealthCheck tests the list for an address family and updates its state.
+func (z *zone) runHealthCheck(ctx context.Context, fam int) {
 	z.mu.Lock()
 	f := &z.families[fam]
-	if f.probing {
+	if f.checkRunning {
 		z.mu.Unlock()
 		return
 	}
-	f.probing = true
+	f.checkRunning = true
 	was := f.state
 	z.mu.Unlock()
 	defer func() {
 		z.mu.Lock()
-		f.probing = false
-		f.signalTested()
+		f.checkRunning = false
+		f.signalChecked()
 		z.mu.Unlock()
 	}()
 	reason, hint, unsupported := z.checkTestEntries(ctx, fam)
@@ -67,7 +67,7 @@ func (z *zone) probe(ctx context.Context, fam int) {
 	if f.state != next {
 		f.stateSince = now
 	}
-	f.state, f.reason, f.hint, f.backoff, f.nextProbe, f.lastCanary = next, "", "", 0, now.Add(probeInterval), now
+	f.state, f.reason, f.hint, f.backoff, f.nextCheckAt, f.lastCanaryAt = next, "", "", 0, now.Add(healthCheckInterval), now
 	z.mu.Unlock()
 	if was == Suspended && next == OK {
 		z.engine.opts.Log.Info("a DNS list is right again", "list", z.Name, "family", familyNames[fam])
@@ -85,7 +85,7 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 		}
 		return a
 	}
-	if !z.noListedEntry {
+	if !z.lacksListedTestEntry {
 		o := z.query(ctx, at(listedTestAddr), true)
 		switch {
 		case o.err != nil:
@@ -98,7 +98,7 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 			return fmt.Sprintf("it does not list its test entry %s (RFC 5782)", listedTestAddr), "the list is dead, the zone's name is wrong, or this resolver is refused", false
 		}
 	}
-	if reason, hint = z.checkCanary(ctx, fam); reason != "" || z.noUnlistedEntry {
+	if reason, hint = z.checkCanary(ctx, fam); reason != "" || z.lacksUnlistedTestEntry {
 		return reason, hint, false
 	}
 	if reason, hint = z.checkMTAList(ctx); reason != "" {
@@ -118,7 +118,7 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 
 // checkCanary queries a random address in 127/8. It returns a reason if the query fails or the address is listed.
 func (z *zone) checkCanary(ctx context.Context, fam int) (reason, hint string) {
-	if z.noUnlistedEntry {
+	if z.lacksUnlistedTestEntry {
 		return "", ""
 	}
 	var b [4]byte
@@ -148,17 +148,17 @@ func (z *zone) wildcardHint() string {
 	return "a list that lists everything: its domain may have expired, or it punishes too many queries"
 }
 
-// isTrustworthy reports whether a listing from this list counts now. It repeats the canary test if the last one is too
-// old.
+// isTrustworthy reports whether listings from this list can currently be trusted. If the last canary query is older
+// than canaryInterval, it first checks again that the list does not list a random address in 127/8.
 func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
-	if z.noUnlistedEntry {
+	if z.lacksUnlistedTestEntry {
 		return true
 	}
-	z.canaryMu.Lock() // concurrent callers wait here and reuse the result
+	z.canaryMu.Lock() // concurrent callers wait here and reuse the result of one canary query
 	defer z.canaryMu.Unlock()
 	z.mu.Lock()
 	f := &z.families[fam]
-	since, state := z.engine.opts.Now().Sub(f.lastCanary), f.state
+	since, state := z.engine.opts.Now().Sub(f.lastCanaryAt), f.state
 	z.mu.Unlock()
 	if state != OK || since >= 0 && since < canaryInterval {
 		return state == OK
@@ -168,7 +168,7 @@ func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
 		z.mu.Lock()
 		defer z.mu.Unlock()
 		if f.state == OK {
-			f.lastCanary = z.engine.opts.Now()
+			f.lastCanaryAt = z.engine.opts.Now()
 		}
 		return f.state == OK
 	}

@@ -8,30 +8,30 @@ import (
 
 // This file persists the daily query counts, so that frequent restarts do not exceed a list's budget.
 
-// saveInterval is the minimum time between two results of Save while the engine runs.
+// saveInterval is the minimum time between two saves of the query counts while the engine runs.
 const saveInterval = 10 * time.Second
 
 // savedBudgets holds the day's query counts in the state file, indexed by zone name without the access key.
 type savedBudgets map[string]savedBudget
 
 type savedBudget struct {
-	Day       int64  `json:"day"`             // days since 1970, UTC
-	Used      [2]int `json:"used"`            // queries for IPv4 and for IPv6
-	PreAccept [2]int `json:"before,omitzero"` // pre-accept queries for IPv4 and for IPv6
+	Day       int64  `json:"day"`             // UTC day of the counts, in days since 1970
+	Used      [2]int `json:"used"`            // number of queries about IPv4 and about IPv6 addresses
+	PreAccept [2]int `json:"before,omitzero"` // number of pre-accept queries about IPv4 and about IPv6 addresses
 }
 
 func (z *zone) budgetUsage() savedBudget {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	s := savedBudget{Day: z.budgetDay, Used: z.budgetUsed}
-	if z.preAccept.day == z.budgetDay {
-		s.PreAccept = z.preAccept.used
+	if z.preAcceptUsage.day == z.budgetDay {
+		s.PreAccept = z.preAcceptUsage.used
 	}
 	return s
 }
 
 func (z *zone) restoreBudget(s savedBudget) {
-	z.budgetDay, z.budgetUsed, z.preAccept = s.Day, s.Used, preAcceptUsage{s.Day, s.PreAccept}
+	z.budgetDay, z.budgetUsed, z.preAcceptUsage = s.Day, s.Used, preAcceptUsage{s.Day, s.PreAccept}
 }
 
 // restoreBudgets restores today's query counts from the state file. It ignores data that is invalid or from another
@@ -77,9 +77,9 @@ func (e *Engine) Save() ([]byte, bool) {
 	b, err := json.Marshal(f)
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if err != nil || none && e.lastSaved == nil || bytes.Equal(b, e.lastSaved) {
+	if err != nil || none && e.lastSavedState == nil || bytes.Equal(b, e.lastSavedState) {
 		return nil, false
 	}
-	e.savedAt, e.lastSaved = now, b
+	e.savedAt, e.lastSavedState = now, b
 	return b, true
 }

@@ -15,11 +15,12 @@ import (
 // path that another user controls.
 
 // ChownTree changes the owner of a file, or of a directory and all of its contents. A missing file is not an error. The
-// user may modify the contents concurrently, so ChownTree follows no symbolic link below path. It also skips files with
-// several hard links, which may belong to another user.
+// agent's user may modify the contents concurrently, so ChownTree follows no symbolic link below path. It also skips
+// files with several hard links, which may belong to another user.
 //
-// If only is not nil, it selects among the direct entries of the directory. If there are other entries, the directory
-// keeps its owner and ChownTree returns an error, because the owner of a directory can replace every entry.
+// If the filter function only is not nil, it selects the direct entries of the directory that are changed. If any entry
+// is not selected, the directory keeps its owner and ChownTree returns an error, because the owner of a directory can
+// replace every entry.
 func ChownTree(path string, uid, gid int, only func(name string) bool) error {
 	resolved, err := resolvePath(path, 0)
 	if err == nil {
@@ -61,7 +62,7 @@ func chownAt(parent int, name string, uid, gid int, only func(string) bool) erro
 	return err
 }
 
-// chownEntries changes the owner of the directory entries that the only function selects. It returns the name of an
+// chownEntries changes the owner of the directory entries that the filter function selects. It returns the name of an
 // unselected entry, if there is one.
 func chownEntries(dir int, name string, uid, gid int, only func(string) bool) (foreign string, err error) {
 	fd, err := unix.Openat(dir, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)

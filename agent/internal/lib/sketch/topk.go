@@ -2,12 +2,12 @@
 // documents its error.
 package sketch
 
-// Top tracks the heaviest keys of a stream in a fixed number of slots, using the Space-Saving algorithm (Metwally,
+// TopK tracks the heaviest keys of a stream in a fixed number of slots, using the Space-Saving algorithm (Metwally,
 // Agrawal and El Abbadi, 2005). If no slot is free, a new key evicts the lightest key and inherits its weight. A
 // tracked key's weight is therefore never underestimated, and a key with more than 1/slots of the total weight is
-// always tracked. A nil Top has no keys.
+// always tracked. A nil TopK has no keys.
 type Top[K comparable, V any] struct {
-	heap  []*Counter[K, V] // min-heap by weight; the free counters are between its length and its capacity
+	heap  []*Counter[K, V] // min-heap by weight; unused counters are stored beyond its length
 	index map[K]*Counter[K, V]
 }
 
@@ -20,7 +20,7 @@ type Counter[K comparable, V any] struct {
 	heapIndex int     // position in the heap
 }
 
-// NewTop returns a Top with the given number of slots. It allocates nearly all of its memory up front.
+// NewTopK returns a TopK with the given number of slots. It allocates nearly all of its memory up front.
 func NewTop[K comparable, V any](slots int) *Top[K, V] {
 	t := &Top[K, V]{heap: make([]*Counter[K, V], slots), index: make(map[K]*Counter[K, V], slots)}
 	counters := make([]Counter[K, V], slots)
@@ -31,8 +31,8 @@ func NewTop[K comparable, V any](slots int) *Top[K, V] {
 	return t
 }
 
-// Add adds a positive weight to a key and returns its counter. If the key was not tracked, fresh is true and Value
-// still holds the data of the counter's previous key.
+// Add adds a positive weight to a key and returns its counter. If the key was not tracked before, fresh is true, and
+// the reused counter's Value still holds the data of its previous key.
 func (t *Top[K, V]) Add(key K, weight float64) (c *Counter[K, V], fresh bool) {
 	c = t.index[key]
 	if fresh = c == nil; fresh {

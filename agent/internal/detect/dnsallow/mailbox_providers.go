@@ -1,8 +1,8 @@
 package dnsallow
 
-// preset lists the mailbox providers that send mail for millions of users. Blocking one of their hosts blocks
-// legitimate mail, however much spam it also sends. Bulk mailers and hosting companies are not included.
-var preset = []string{
+// presetRules lists the mailbox providers that send mail for millions of users. Blocking one of their hosts would block
+// legitimate mail, even if that host also sends a lot of spam. Bulk mailers and hosting companies are not included.
+var presetRules = []string{
 	"spf:_spf.google.com",            // Gmail, Workspace
 	"spf:spf.protection.outlook.com", // Microsoft 365
 	"spf:outlook.com",                // Outlook.com, Hotmail
@@ -10,7 +10,8 @@ var preset = []string{
 	"spf:gmx.net", "spf:web.de",      // United Internet
 	"spf:fastmail.com",
 	"spf:_spf.protonmail.ch",
-	// These records cover Zoho's mailboxes. The record of zoho.com also includes its bulk mailer.
+	// These two SPF records cover Zoho's mailboxes. The record of zoho.com is not used, because it also includes Zoho's
+	// bulk mailer.
 	"spf:spf.zoho.com", "spf:spf.zohomail.com",
 	"spf:mailbox.org",
 	"spf:posteo.de",
@@ -21,8 +22,8 @@ var preset = []string{
 
 // Preset returns the built-in rules for large mailbox providers.
 func Preset() []Sender {
-	list := make([]Sender, 0, len(preset))
-	for _, p := range preset {
+	list := make([]Sender, 0, len(presetRules))
+	for _, p := range presetRules {
 		s, err := Parse(p)
 		if err != nil {
 			panic(err) // unreachable: a test parses every preset

@@ -16,9 +16,9 @@ type Result string
 
 // Values of Result.
 const (
-	Listed      Result = "listed"  // the entry is a penalty or a policy listing such as the PBL
-	Allowlisted Result = "welcome" // the entry is a credit
-	Neutral     Result = "neutral" // the entry has no points
+	Listed      Result = "listed"  // the list penalizes the address, or lists it by policy as the PBL does
+	Allowlisted Result = "welcome" // the list gives the address a credit
+	Neutral     Result = "neutral" // the list has the address, but with a return code that has no points
 	Clean       Result = "clean"   // the address is not listed
 	Unknown     Result = "unknown" // the list could not be queried or is not trusted; see Answer.Reason
 	NoIPv6      Result = "no_ipv6"
@@ -26,7 +26,7 @@ const (
 
 // An Answer is the detailed result of one list for an address.
 type Answer struct {
-	Zone        string       `json:"zone"` // never includes the access key
+	Zone        string       `json:"zone"` // zone of the list, without the access key
 	Result      Result       `json:"says"`
 	Codes       []netip.Addr `json:"codes,omitempty"`
 	Points      float64      `json:"points"`
@@ -36,8 +36,9 @@ type Answer struct {
 	Reason      string       `json:"why,omitempty"`   // explanation if the result is Unknown
 }
 
-// Report queries all lists for an address now, including their TXT records. The queries use the budget, but the answers
-// are neither scored nor stored. Report returns nil for an address that cannot be listed, such as a private one.
+// Report queries all lists for an address now and returns their answers, including the TXT records. The queries count
+// toward the daily budgets, but the answers are neither scored nor stored. Report returns nil for an address that
+// cannot be listed, such as a private one.
 func (e *Engine) Report(ctx context.Context, a netip.Addr) []Answer {
 	a = a.Unmap().WithZone("")
 	if !e.isQueryable(a) {
@@ -66,7 +67,7 @@ func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 	case len(o.codes) == 0:
 		r.Result = Clean
 	case z.usedByMTA:
-		_, r.Description = z.presetView().Points(o.codes)
+		_, r.Description = z.withPresetCodes().Points(o.codes)
 		r.Result, r.TXT = Listed, z.lookupTXT(ctx, a)
 	default:
 		r.Points, r.Description = z.Points(o.codes)
@@ -89,8 +90,8 @@ func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 	return r
 }
 
-// isPolicyListing reports whether one of the codes is a policy listing. Such a listing is not evidence of abuse, but a
-// mail server's address should not have one.
+// isPolicyListing reports whether one of the return codes marks a policy listing, such as an end-user range in the
+// Spamhaus PBL. Such a listing is not evidence of abuse, but a mail server's address should not have one.
 func (l *List) isPolicyListing(codes []netip.Addr) bool {
 	for i := range l.Codes {
 		for _, a := range codes {

@@ -5,16 +5,17 @@ import (
 	"strings"
 )
 
-// publishers maps the domains of the presets to their operators' common names. Subdomains belong to the same publisher.
-var publishers = []struct{ zone, name string }{
+// operatorNames maps the domains of the preset lists to the common names of the organizations that operate them. An
+// entry also covers the subdomains of its domain.
+var operatorNames = []struct{ zone, name string }{
 	{"spamhaus.org", "Spamhaus"}, {"spamhaus.net", "Spamhaus"}, {"spamcop.net", "SpamCop"}, {"psbl.surriel.com", "PSBL"}, {"barracudacentral.org", "Barracuda"}, {"blocklist.de", "blocklist.de"},
 	{"uceprotect.net", "UCEPROTECT"}, {"mailspike.net", "Mailspike"}, {"dronebl.org", "DroneBL"}, {"junkemailfilter.com", "Hostkarma"}, {"senderscore.com", "Sender Score"},
 }
 
-// Publisher returns the name and web site of a list's publisher. Both are empty unless the list is a DNSBL preset. zone
-// may start with an access key, which appears in neither result.
+// Publisher returns the name and web site of the organization that operates a list. Both are empty unless the list is a
+// DNSBL preset. The zone may start with an access key, which appears in neither result.
 func Publisher(zone string) (name, site string) {
-	for _, p := range publishers {
+	for _, p := range operatorNames {
 		if zone != p.zone && !strings.HasSuffix(zone, "."+p.zone) {
 			continue
 		}

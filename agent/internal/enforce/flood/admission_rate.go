@@ -1,0 +1,112 @@
+package flood
+
+import "time"
+
+const (
+	initialAdmitShare              = 1. / 8
+	minAdmitShare                  = 1. / 64
+	minShareFactor, maxShareFactor = 0.5, 4 // bounds of the factor applied to the admitted share each second
+
+	unknownClientRateFraction = 0.5 // fraction of the server's maximum session rate that unknown clients may use
+
+	// minRatePerProcess is a lower bound for the estimated session rate of a full server, in sessions per second per
+	// process. At most 100 processes are counted. A lower measured rate means that the clients were idle, not that the
+	// server was slow.
+	minRatePerProcess = 0.4
+
+	rateSmoothing = 0.5 // weight of the latest second in the moving average of the session rate
+	rateGrowth    = 1.1 // factor by which the estimated session rate grows for each second in which it is too low
+
+	// The estimate of the server's maximum session rate is too low if more than spareCPUFraction of the CPU is idle. It
+	// is also too low if unknown clients hold less than lowUsageFraction of the processes, because the server then
+	// finishes their sessions immediately.
+	spareCPUFraction = 0.5
+	lowUsageFraction = 0.02
+)
+
+// rateEstimator derives the share of unknown clients to admit from the number of their sessions that the server
+// completes per second. It ignores the SYN rate, because SYNs can be spoofed.
+type rateEstimator struct {
+	admitShare float64
+	updatedAt  time.Time // time at which the admitted share was last updated
+
+	maxRate          float64     // sessions per second that the full server completes; 0 if unknown
+	rateWhileFull    sessionRate // sessions ended since the last update while the server was full
+	rateWhileNotFull sessionRate // sessions ended since the last update while the server was not full
+	wasFull          bool        // the server was full at the last sample
+	congested        bool        // unknown clients exceeded State.SoftLimit since the last update
+	avgIdleCPU       float64     // moving average of the idle CPU fraction
+	avgSessions      float64     // moving average of the number of sessions of unknown clients
+}
+
+// A sessionRate counts the sessions that ended during a period.
+type sessionRate struct {
+	ended   int
+	elapsed time.Duration
+}
+
+func (r *sessionRate) add(n int, d time.Duration) { r.ended += n; r.elapsed += d }
+
+// perSecond returns the number of ended sessions per second, or 0 if no time has elapsed.
+func (r *sessionRate) perSecond() float64 {
+	if r.elapsed <= 0 {
+		return 0
+	}
+	return float64(r.ended) / r.elapsed.Seconds()
+}
+
+// newRateEstimator returns an estimator that assumes that the server is initially full.
+func newRateEstimator(now time.Time) rateEstimator {
+	return rateEstimator{admitShare: initialAdmitShare, updatedAt: now, wasFull: true}
+}
+
+// observe processes a sample. Once per second, it updates the share of unknown clients to admit.
+func (e *rateEstimator) observe(now time.Time, elapsed time.Duration, c Sample, capacity float64) {
+	if e.wasFull {
+		e.rateWhileFull.add(c.EndedSessions, elapsed)
+	} else {
+		e.rateWhileNotFull.add(c.EndedSessions, elapsed)
+	}
+	e.wasFull = c.Queued >= minSignificantSessions || c.Full
+	e.congested = e.congested || float64(c.UnknownClientSessions) > softLimitFraction*capacity
+	e.avgIdleCPU += (c.IdleCPU - e.avgIdleCPU) / 8
+	e.avgSessions += (float64(c.UnknownClientSessions) - e.avgSessions) / 8
+	if now.Sub(e.updatedAt) >= time.Second {
+		e.updateMaxRate(capacity)
+		change := e.shareFactor()
+		if e.congested { // do not raise the share: congestion, not a low share, is why few sessions end
+			change = min(change, 1)
+		}
+		e.admitShare = min(max(e.admitShare*change, minAdmitShare), 1)
+		e.updatedAt, e.rateWhileNotFull, e.rateWhileFull, e.congested = now, sessionRate{}, sessionRate{}, false
+	}
+}
+
+// updateMaxRate refines the estimated session rate of the full server.
+func (e *rateEstimator) updateMaxRate(capacity float64) {
+	switch {
+	case e.rateWhileFull.elapsed > 0 && e.maxRate == 0:
+		e.maxRate = e.rateWhileFull.perSecond()
+	case e.rateWhileFull.elapsed > 0: // weight the measurement by its duration, because the server may have been full only briefly
+		e.maxRate += (e.rateWhileFull.perSecond() - e.maxRate) * rateSmoothing * min(e.rateWhileFull.elapsed.Seconds(), 1)
+	case (e.avgIdleCPU > spareCPUFraction || e.avgSessions < lowUsageFraction*capacity) && e.rateWhileNotFull.perSecond() > unknownClientRateFraction*e.maxRate/2:
+		e.maxRate *= rateGrowth
+	}
+	if e.maxRate > 0 {
+		e.maxRate = max(e.maxRate, minRatePerProcess*min(capacity, 100))
+	}
+}
+
+// shareFactor returns the factor by which the admitted share must change.
+func (e *rateEstimator) shareFactor() float64 {
+	now, goal := e.rateWhileNotFull.perSecond(), unknownClientRateFraction*e.maxRate
+	switch {
+	case e.rateWhileNotFull.elapsed >= e.rateWhileFull.elapsed && (now == 0 || goal == 0):
+		return maxShareFactor
+	case e.rateWhileNotFull.elapsed >= e.rateWhileFull.elapsed:
+		return min(max(goal/now, minShareFactor), maxShareFactor)
+	case e.admitShare >= initialAdmitShare: // the server was mostly full, so too many clients were admitted
+		return minShareFactor
+	}
+	return 1 // keep the share: the sessions that filled the server were admitted under an earlier one
+}
