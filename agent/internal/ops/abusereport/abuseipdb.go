@@ -21,12 +21,12 @@ var AbuseIPDBURL = "https://api.abuseipdb.com/api/v2"
 
 // AbuseIPDB is a client for the AbuseIPDB API. It is safe for concurrent use.
 type AbuseIPDB struct {
-	baseURL, apiKey string
-	client          *fetch.Client
-	rateLimit       atomic.Pointer[fetch.RetryAfterError] // last rate limit error of Check
+	baseURL, apiKey  string
+	client           *fetch.Client
+	lastRateLimitErr atomic.Pointer[fetch.RetryAfterError] // last rate limit error of Check
 }
 
-// NewAbuseIPDB returns a client. api is usually [AbuseIPDBURL].
+// NewAbuseIPDB returns an AbuseIPDB client. The api parameter is the base URL, usually [AbuseIPDBURL].
 func NewAbuseIPDB(api, key, agent string) *AbuseIPDB {
 	return &AbuseIPDB{baseURL: api, apiKey: key, client: fetch.New(fetch.Options{UserAgent: agent, Secrets: []string{key}, MaxBytes: 64 << 10, Timeout: 10 * time.Second})}
 }
@@ -42,7 +42,7 @@ type Score struct {
 // Check looks up an IP address. After reaching the daily rate limit, it sends no request until the retry time that
 // AbuseIPDB specified.
 func (d *AbuseIPDB) Check(ctx context.Context, a netip.Addr) (s Score, err error) {
-	if l := d.rateLimit.Load(); l != nil && time.Now().Before(l.Until) {
+	if l := d.lastRateLimitErr.Load(); l != nil && time.Now().Before(l.Until) {
 		return s, l
 	}
 	q := url.Values{"ipAddress": {a.String()}, "maxAgeInDays": {"90"}}
@@ -53,7 +53,7 @@ func (d *AbuseIPDB) Check(ctx context.Context, a netip.Addr) (s Score, err error
 	err = d.do(ctx, r, &s)
 	var rateLimit *fetch.RetryAfterError
 	if errors.As(err, &rateLimit) {
-		d.rateLimit.Store(rateLimit)
+		d.lastRateLimitErr.Store(rateLimit)
 	}
 	return s, err
 }
@@ -104,7 +104,7 @@ func (d *AbuseIPDB) do(ctx context.Context, r *http.Request, v any) error {
 	decodeErr := json.Unmarshal(resp.Body, &body) // error pages are not JSON
 	switch {
 	case resp.Status == http.StatusTooManyRequests && len(body.Errors) > 0 && body.Errors[0].Source.Parameter == "ip":
-		return ErrDuplicateReport // a 429 for the daily limit has no source parameter
+		return ErrDuplicateReport // a 429 response caused by the daily rate limit would not name a parameter
 	case err != nil:
 		return err
 	case resp.Status == http.StatusUnauthorized || resp.Status == http.StatusForbidden:

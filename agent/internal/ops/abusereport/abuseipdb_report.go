@@ -30,10 +30,10 @@ func (r *Reporter) openAbuseIPDB() {
 		r.opts.Warnings.Warn("abuseipdb", "AbuseIPDB is neither asked nor told", err)
 		return
 	}
-	r.service = NewAbuseIPDB(AbuseIPDBURL, key, control.AgentName())
+	r.abuseIPDB = NewAbuseIPDB(AbuseIPDBURL, key, control.AgentName())
 	if c.Report && !r.opts.Config.DryRun {
 		may := func(a netip.Addr) bool { return !r.opts.Off() && r.checkReportable(a, false, time.Now()) == nil }
-		r.Outbox = NewOutbox(r.service, Policy{MayReport: may, UnblockedSince: r.unblockedSince}, k.TakeSaved(outboxKey))
+		r.Outbox = NewOutbox(r.abuseIPDB, Policy{MayReport: may, UnblockedSince: r.unblockedSince}, k.TakeSaved(outboxKey))
 		k.Register(outboxKey, r.Outbox.Save)
 	}
 }
@@ -46,12 +46,12 @@ func (r *Reporter) unblockedSince(a netip.Addr, since time.Time) bool {
 	})
 }
 
-// reportableCauses lists the block causes that are reported to third parties. DNSBLs and feeds are not first-hand
-// evidence, and the remaining causes are too weak.
+// reportableCauses lists the block causes that are reported to third parties. Blocks based on DNSBLs and feeds are not
+// first-hand evidence, and the evidence for the remaining causes is too weak.
 var reportableCauses = map[block.Cause]bool{block.Dictionary: true, block.RelayProbe: true, block.AuthBrute: true, block.Trap: true}
 
-// Blocked queues a report about a source that this host has just blocked, unless the block was only renewed or is based
-// on old log lines. The caller holds the pipeline's lock.
+// ReportBlock queues a report about a source that this host has just blocked, unless the block was only renewed or is
+// based on old log lines. The caller holds the pipeline's lock.
 func (r *Reporter) Blocked(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time) {
 	switch {
 	case r == nil || r.Outbox == nil || r.opts.Off() || res.Already || !reportableCauses[v.Cause] || v.Evidence.Accepted > 0:
@@ -71,7 +71,7 @@ func (r *Reporter) Run(ctx context.Context) {
 	}
 	const sendInterval = 5 * time.Second
 	task.Every(ctx, sendInterval, func(time.Time) {
-		if r.Outbox.Step(ctx, time.Now()) {
+		if r.Outbox.ProcessNext(ctx, time.Now()) {
 			r.opts.State.ScheduleCommit()
 		}
 	})
@@ -89,12 +89,12 @@ func (r *Reporter) Status(to *control.Status, warnings map[string]string) {
 	}
 }
 
-// Score queries AbuseIPDB about an IP address for the lookup command. It returns nil if there is no API key.
+// LookupScore queries AbuseIPDB about an IP address for the lookup command. It returns nil if there is no API key.
 func (r *Reporter) Score(ctx context.Context, a netip.Addr) *control.AbuseIPDB {
-	if r == nil || r.service == nil || a.IsPrivate() || !a.IsGlobalUnicast() {
+	if r == nil || r.abuseIPDB == nil || a.IsPrivate() || !a.IsGlobalUnicast() {
 		return nil
 	}
-	s, err := r.service.Check(ctx, a)
+	s, err := r.abuseIPDB.Check(ctx, a)
 	if err != nil {
 		return &control.AbuseIPDB{Problem: hint.Text(err)}
 	}

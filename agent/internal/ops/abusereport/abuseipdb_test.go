@@ -128,7 +128,7 @@ func (o *testOutbox) add(i int) { o.Add(NewIPReport(offender(i, o.now), o.now), 
 // advance moves the clock forward by d and sends the reports that become due.
 func (o *testOutbox) advance(t *testing.T, d time.Duration) {
 	for end := o.now.Add(d); o.now.Before(end); o.now = o.now.Add(time.Minute) {
-		for o.Step(t.Context(), o.now) {
+		for o.ProcessNext(t.Context(), o.now) {
 		}
 	}
 }
@@ -137,7 +137,7 @@ func allowAll(netip.Addr) bool { return true }
 
 // An address is reported once a day, even across a restart, and not at all if it was unblocked. The test also covers
 // both meanings of status 429: a duplicate report and the daily limit.
-func TestOutboxReportsAddressOncePerDay(t *testing.T) {
+func TestOutboxSendsOneReportPerAddressPerDay(t *testing.T) {
 	d, c := newFakeAbuseIPDB(t)
 	unblocked := netip.MustParseAddr("198.18.0.9")
 	may := func(a netip.Addr) bool { return a != unblocked }
@@ -145,7 +145,7 @@ func TestOutboxReportsAddressOncePerDay(t *testing.T) {
 	o.add(1)
 	o.add(1)
 	o.add(9)
-	if o.Step(t.Context(), o.now) {
+	if o.ProcessNext(t.Context(), o.now) {
 		t.Error("a report was sent before reportDelay had passed")
 	}
 	o.advance(t, 10*time.Minute)
@@ -260,7 +260,7 @@ func TestOutboxEnforcesDailyLimit(t *testing.T) {
 	o.Outbox = NewOutbox(serviceFunc(func() error { cancel(); return errors.New("canceled") }), policyWithoutUnblocks(allowAll), nil)
 	o.add(1)
 	o.now = o.now.Add(time.Hour)
-	if o.Step(ctx, o.now) || o.Status(o.now).Waiting != 1 {
+	if o.ProcessNext(ctx, o.now) || o.Status(o.now).Waiting != 1 {
 		t.Error("a report was lost on shutdown")
 	}
 }
@@ -295,17 +295,17 @@ func TestOutboxWithdrawsReportAfterUnblock(t *testing.T) {
 	o := NewOutbox(NewAbuseIPDB(srv.URL, "key", "mxshield"), rules, nil)
 	now := time.Now()
 	for i := range 3 {
-		o.Add(&IPReport{Source: netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), Due: now}, now)
+		o.Add(&IPReport{Source: netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), SendAfter: now}, now)
 	}
-	for o.Step(t.Context(), now) {
+	for o.ProcessNext(t.Context(), now) {
 	}
 	unblocked = true
 	for range 3 {
-		o.Step(t.Context(), now)
+		o.ProcessNext(t.Context(), now)
 	}
 	statusCode = http.StatusOK
 	for range 3 {
-		o.Step(t.Context(), now.Add(3*time.Hour))
+		o.ProcessNext(t.Context(), now.Add(3*time.Hour))
 	}
 	const back = "DELETE /clear-address?ipAddress=198.18.0.1"
 	if want := []string{"POST /report", "POST /report", "POST /report", back, back}; !slices.Equal(requests, want) {

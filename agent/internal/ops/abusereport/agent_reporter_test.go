@@ -251,7 +251,7 @@ func TestAttackerIsReportedToAbuseIPDBOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	rateLimit := time.Now().Add(5 * time.Minute)
-	for agent.Reporter.Outbox.Step(t.Context(), rateLimit) {
+	for agent.Reporter.Outbox.ProcessNext(t.Context(), rateLimit) {
 	}
 	if len(o.requests) != 1 || !strings.Contains(o.requests[0], "ip=198.18.0.1&") || !strings.Contains(o.requests[0], "categories=11&") || strings.Contains(o.requests[0], "secret") {
 		t.Errorf("%v", o.requests)
@@ -267,14 +267,14 @@ func TestAttackerIsReportedToAbuseIPDBOnce(t *testing.T) {
 		t.Errorf("%+v %v", s.AbuseIPDB, warnings)
 	}
 	o.requests = nil
-	agent.Reporter.Outbox.Step(t.Context(), time.Now()) // clamps the time of the sent report to now
+	agent.Reporter.Outbox.ProcessNext(t.Context(), time.Now()) // clamps the time of the sent report to now
 	if _, err := agent.Server.Unblock("root", []netip.Prefix{netip.MustParsePrefix("198.18.0.1/32")}, 0, "it was the printer"); err != nil {
 		t.Fatal(err)
 	}
 	guessUntilBlocked(t, agent, "198.18.0.3")
 	agent.Attachment.SwitchOff("root", "")
 	guessUntilBlocked(t, agent, "198.18.0.4") // filtering is off, and 198.18.0.3 is still queued
-	for agent.Reporter.Outbox.Step(t.Context(), rateLimit.Add(time.Hour)) {
+	for agent.Reporter.Outbox.ProcessNext(t.Context(), rateLimit.Add(time.Hour)) {
 	}
 	if len(o.requests) != 1 || o.requests[0] != "/clear-address ipAddress=198.18.0.1" {
 		t.Errorf("requests after an unblock, with filtering off: %v", o.requests)

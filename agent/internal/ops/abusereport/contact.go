@@ -55,21 +55,21 @@ type ContactFinder struct {
 }
 
 type cachedContact struct {
-	Address   string    `json:"address,omitempty"` // empty if the registry lists no contact
+	Address   string    `json:"address,omitempty"` // email address of the abuse contact; empty if the registry lists none
 	ExpiresAt time.Time `json:"until"`
 }
 
 const (
 	contactTTL        = 21 * 24 * time.Hour
-	negativeTTL       = 24 * time.Hour
+	noContactTTL      = 24 * time.Hour
 	maxCachedContacts = 2000
 )
 
 // RDAPBootstrapURL is the location of IANA's mapping from address ranges to registries (RFC 9224). Tests replace it.
 var RDAPBootstrapURL = bootstrap.DefaultBaseURL
 
-// NewContactFinder returns a ContactFinder. registries is usually [RDAPBootstrapURL]. saved is the result of Save
-// before the last restart.
+// NewContactFinder returns a ContactFinder. The registries parameter is the RDAP bootstrap URL, usually
+// [RDAPBootstrapURL]. The saved parameter holds the cache that Save returned before the last restart.
 func NewContactFinder(txt TXTLookup, agent, registries string, saved []byte) (*ContactFinder, error) {
 	base, err := url.Parse(registries)
 	if err != nil {
@@ -94,23 +94,23 @@ func (c *ContactFinder) Find(ctx context.Context, a netip.Addr, now time.Time) (
 		return Contact{s, ContactZone}, nil
 	}
 	if k, ok := c.lookupCache(a, now); ok {
-		return k.contact()
+		return k.toContact()
 	}
 	c.rdapMu.Lock()
 	defer c.rdapMu.Unlock()
 	if k, ok := c.lookupCache(a, now); ok { // another goroutine may have cached the result meanwhile
-		return k.contact()
+		return k.toContact()
 	}
 	network, k, err := c.queryRegistry(ctx, a, now)
 	if err != nil {
 		return Contact{}, err
 	}
 	c.addToCache(network, k, now)
-	return k.contact()
+	return k.toContact()
 }
 
-// isFresh reports whether the cache entry is still valid. An entry that would outlive the TTL was created while the
-// clock was wrong.
+// isFresh reports whether the cache entry is still valid. An entry that expires more than contactTTL from now was
+// created while the clock was wrong, and is invalid.
 func (k cachedContact) isFresh(now time.Time) bool {
 	return now.Before(k.ExpiresAt) && k.ExpiresAt.Sub(now) <= contactTTL
 }
@@ -154,7 +154,7 @@ func isUsableContact(address string) bool {
 	return !slices.Contains(placeholderLocalParts, name) && !slices.Contains(registryDomains, domain)
 }
 
-func (k cachedContact) contact() (Contact, error) {
+func (k cachedContact) toContact() (Contact, error) {
 	if k.Address == "" {
 		return Contact{}, errNoContact
 	}
@@ -206,7 +206,7 @@ func (c *ContactFinder) queryRegistry(ctx context.Context, a netip.Addr, now tim
 	var clientErr *rdap.ClientError
 	switch {
 	case errors.As(err, &clientErr) && (clientErr.Type == rdap.ObjectDoesNotExist || clientErr.Type == rdap.BootstrapNoMatch):
-		return Network(a), cachedContact{ExpiresAt: now.Add(negativeTTL)}, nil
+		return Network(a), cachedContact{ExpiresAt: now.Add(noContactTTL)}, nil
 	case err != nil:
 		var rateLimit *fetch.RetryAfterError
 		if errors.As(c.transport.lastErr, &rateLimit) {
@@ -223,7 +223,7 @@ func (c *ContactFinder) queryRegistry(ctx context.Context, a netip.Addr, now tim
 	}
 	k = cachedContact{Address: findAbuseAddress(network.Entities, 0), ExpiresAt: now.Add(contactTTL)}
 	if k.Address == "" {
-		k.ExpiresAt = now.Add(negativeTTL)
+		k.ExpiresAt = now.Add(noContactTTL)
 	}
 	return cachePrefix(network, a), k, nil
 }
@@ -266,8 +266,8 @@ func preferredAddress(emails []*rdap.VCardProperty) (best string) {
 	return best
 }
 
-// cachePrefix returns the prefix around a to which the contact of network n is assumed to apply. A large network may
-// contain customer networks with their own abuse contacts.
+// cachePrefix returns the prefix containing a under which the contact of network n is cached. The prefix is no wider
+// than a /24 or /48, because a large network may contain customer networks with their own abuse contacts.
 func cachePrefix(n *rdap.IPNetwork, a netip.Addr) netip.Prefix {
 	first, err1 := netip.ParseAddr(n.StartAddress)
 	last, err2 := netip.ParseAddr(n.EndAddress)

@@ -52,7 +52,7 @@ const (
 	categoryBruteForce = "18"
 )
 
-// An offenceCount is one line of a report: a type of offence and how often it occurred.
+// An offenceCount is one line of a report: a type of offence and the number of times it occurred.
 type offenceCount struct {
 	count       uint32
 	description string
@@ -77,7 +77,8 @@ func (e *Evidence) offences() (list []offenceCount) {
 	return list
 }
 
-// minOffences is the number of offences required for a report. A few can result from a mistyped address.
+// minOffences is the number of offences required for a report. A legitimate sender can cause a few offences by
+// mistyping an address.
 const minOffences = 5
 
 // IsSufficient reports whether the evidence justifies a report. A single spamtrap hit suffices, because there is no
@@ -90,8 +91,8 @@ func (e *Evidence) IsSufficient() bool {
 	return n >= minOffences || e.Counts[maillog.Trap] > 0
 }
 
-// summary returns a one-line description of the offences and their time range.
-func (e *Evidence) summary() string {
+// describeOffences returns a one-line description of the offences and their time range.
+func (e *Evidence) describeOffences() string {
 	var list []string
 	for _, d := range e.offences() {
 		list = append(list, fmt.Sprintf("%d %s", d.count, d.description))

@@ -19,36 +19,37 @@ type SentMail struct {
 const (
 	networkMailInterval = 24 * time.Hour
 	MaxMailsPerDay      = 50 // daily limit for all contacts together
-	// MaxMailsPerContact is a daily limit. It is needed because the owner of many networks can list a victim as their
-	// abuse contact.
+	// MaxMailsPerContact is the daily limit on reports to one abuse contact. Without it, the owner of many networks
+	// could list a victim as their abuse contact and have it flooded with reports.
 	MaxMailsPerContact = 10
 )
 
 // MailLimiter enforces the daily limits on report mails by recording which networks were reported in the last day. It
 // is safe for concurrent use.
 type MailLimiter struct {
-	mu    sync.Mutex
-	sent  map[netip.Prefix]SentMail
-	dirty bool
+	mu            sync.Mutex
+	sentByNetwork map[netip.Prefix]SentMail
+	dirty         bool
 }
 
 // NewMailLimiter returns a MailLimiter. saved is the result of Save before the last restart.
 func NewMailLimiter(saved []byte) *MailLimiter {
 	l := &MailLimiter{}
-	if json.Unmarshal(saved, &l.sent) != nil || l.sent == nil {
-		l.sent = map[netip.Prefix]SentMail{}
+	if json.Unmarshal(saved, &l.sentByNetwork) != nil || l.sentByNetwork == nil {
+		l.sentByNetwork = map[netip.Prefix]SentMail{}
 	}
 	return l
 }
 
 // MailUsage describes the mails of the last day. It explains which limit prevents another mail.
 type MailUsage struct {
-	NetworkMail  SentMail // the last day's mail about this network, if any
-	ContactCount int      // number of mails to this contact
-	TotalCount   int      // number of mails to all contacts
+	// NetworkMail is the report that was mailed about the same network in the last 24 hours, if any.
+	NetworkMail  SentMail
+	ContactCount int // number of mails to this contact
+	TotalCount   int // number of mails to all contacts
 }
 
-// Check returns nil if s may be sent now, and otherwise the usage that prevents it.
+// Check returns nil if the mail s may be sent now. Otherwise it returns the counts that show which limit was reached.
 func (l *MailLimiter) Check(s SentMail) *MailUsage {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -57,8 +58,8 @@ func (l *MailLimiter) Check(s SentMail) *MailUsage {
 
 func (l *MailLimiter) checkLocked(s SentMail) *MailUsage {
 	l.expireLocked(s.Time)
-	f := &MailUsage{NetworkMail: l.sent[Network(s.Source)], TotalCount: len(l.sent)}
-	for _, x := range l.sent {
+	f := &MailUsage{NetworkMail: l.sentByNetwork[Network(s.Source)], TotalCount: len(l.sentByNetwork)}
+	for _, x := range l.sentByNetwork {
 		if strings.EqualFold(x.To, s.To) {
 			f.ContactCount++
 		}
@@ -77,7 +78,7 @@ func (l *MailLimiter) Reserve(s SentMail) *MailUsage {
 	if f := l.checkLocked(s); f != nil {
 		return f
 	}
-	l.sent[Network(s.Source)], l.dirty = s, true
+	l.sentByNetwork[Network(s.Source)], l.dirty = s, true
 	return nil
 }
 
@@ -85,19 +86,19 @@ func (l *MailLimiter) Reserve(s SentMail) *MailUsage {
 func (l *MailLimiter) Release(a netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.sent, Network(a))
+	delete(l.sentByNetwork, Network(a))
 	l.dirty = true
 }
 
 // expireLocked removes records after a day. A record with a future time was made while the clock was wrong, and is
 // reset to now.
 func (l *MailLimiter) expireLocked(now time.Time) {
-	for p, s := range l.sent {
+	for p, s := range l.sentByNetwork {
 		if s.Time.After(now) {
 			s.Time = now
-			l.sent[p], l.dirty = s, true
+			l.sentByNetwork[p], l.dirty = s, true
 		} else if now.Sub(s.Time) >= networkMailInterval {
-			delete(l.sent, p)
+			delete(l.sentByNetwork, p)
 		}
 	}
 }
@@ -110,6 +111,6 @@ func (l *MailLimiter) Save() ([]byte, bool) {
 		return nil, false
 	}
 	l.dirty = false
-	b, err := json.Marshal(l.sent)
+	b, err := json.Marshal(l.sentByNetwork)
 	return b, err == nil
 }

@@ -45,14 +45,14 @@ func TestFutureTimestampsExpireWithinADay(t *testing.T) {
 
 	sent := 0
 	o := NewOutbox(serviceFunc(func() error { sent++; return nil }), policyWithoutUnblocks(allowAll), nil)
-	o.Add(&IPReport{Source: source, Due: ahead}, ahead)
-	o.Step(t.Context(), ahead)
+	o.Add(&IPReport{Source: source, SendAfter: ahead}, ahead)
+	o.ProcessNext(t.Context(), ahead)
 	o.state.RateLimitedUntil = ahead
-	o.Add(&IPReport{Source: netip.MustParseAddr("198.18.0.2"), Due: ahead}, ahead)
+	o.Add(&IPReport{Source: netip.MustParseAddr("198.18.0.2"), SendAfter: ahead}, ahead)
 	for h := range 26 {
 		at := now.Add(time.Duration(h) * time.Hour)
-		o.Add(&IPReport{Source: source, Due: at}, at)
-		o.Step(t.Context(), at)
+		o.Add(&IPReport{Source: source, SendAfter: at}, at)
+		o.ProcessNext(t.Context(), at)
 	}
 	if sent != 3 {
 		t.Errorf("%d reports were sent, want 3", sent)

@@ -18,8 +18,8 @@ import (
 // Sender is the identity under which reports are sent, as configured by the operator.
 type Sender struct {
 	Address   string // receives replies and bounces
-	Name      string // may be empty
-	Signature string // may be empty
+	Name      string // display name of the sender; may be empty
+	Signature string // text that ends each report; may be empty
 }
 
 // Message is a report mail to an abuse contact.
@@ -29,7 +29,7 @@ type Message struct {
 	Time    time.Time
 	Subject string
 	Text    string
-	XARF    []byte // empty if the log lacks data that XARF requires
+	XARF    []byte // machine-readable attachment; empty if the log lacks data that XARF requires
 }
 
 // ComposeReport returns the report mail about a source. others lists further attackers in the same network, because
@@ -76,7 +76,7 @@ func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now 
 		writeLine("Other attackers in %s:", Network(e.Source))
 		writeLine("")
 		for _, o := range others {
-			writeLine("%s: %s", o.Source, o.summary())
+			writeLine("%s: %s", o.Source, o.describeOffences())
 		}
 	}
 	writeLine("")

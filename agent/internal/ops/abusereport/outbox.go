@@ -21,7 +21,7 @@ type IPReport struct {
 	Categories string     `json:"categories"`
 	Comment    string     `json:"comment"`
 	Time       time.Time  `json:"time"` // time of the last offence
-	Due        time.Time  `json:"due"`  // earliest time to send the report
+	SendAfter  time.Time  `json:"due"`  // earliest time to send the report
 }
 
 // NewIPReport returns the AbuseIPDB report about a source, or nil if the evidence is insufficient.
@@ -36,7 +36,7 @@ func NewIPReport(e *Evidence, now time.Time) *IPReport {
 		}
 	}
 	return &IPReport{
-		Source: e.Source, Categories: strings.Join(categories, ","), Comment: "Mail server: " + e.summary(), Time: e.Last, Due: now.Add(reportDelay),
+		Source: e.Source, Categories: strings.Join(categories, ","), Comment: "Mail server: " + e.describeOffences(), Time: e.Last, SendAfter: now.Add(reportDelay),
 	}
 }
 
@@ -79,12 +79,12 @@ type Outbox struct {
 
 	mu      sync.Mutex // guards the fields below
 	state   outboxState
-	backoff time.Duration // delay after the last failure
+	backoff time.Duration // current retry delay, set by the last failure
 	// retryAt is the end of the backoff. It is not persisted, because the problem may have been fixed before a restart.
-	retryAt    time.Time
-	lastError  string
-	withdrawAt time.Time // earliest time for the next withdrawal
-	dirty      bool
+	retryAt          time.Time
+	lastError        string
+	nextWithdrawalAt time.Time // earliest time for the next withdrawal
+	dirty            bool
 }
 
 // outboxState is the persistent part of an Outbox.
@@ -122,20 +122,20 @@ func (o *Outbox) Add(n *IPReport, now time.Time) {
 	o.dirty = true
 }
 
-// Step withdraws one mistaken report, or else sends the next report that is due. It returns false if there is nothing
-// to do now.
-func (o *Outbox) Step(ctx context.Context, now time.Time) bool {
+// ProcessNext withdraws one mistaken report, or else sends the next report that is due. It returns false if there is
+// nothing to do now.
+func (o *Outbox) ProcessNext(ctx context.Context, now time.Time) bool {
 	if a, ok := o.nextWithdrawal(now); ok {
 		err := o.service.Withdraw(ctx, a)
 		o.recordWithdrawal(a, err, now)
 		return err == nil
 	}
-	n := o.nextDue(now)
+	n := o.nextDueReport(now)
 	if n == nil {
 		return false
 	}
 	if !o.policy.MayReport(n.Source) {
-		o.drop(n)
+		o.dropReport(n)
 		return true
 	}
 	err := o.service.Report(ctx, n)
@@ -150,7 +150,7 @@ func (o *Outbox) Step(ctx context.Context, now time.Time) bool {
 func (o *Outbox) nextWithdrawal(now time.Time) (netip.Addr, bool) {
 	o.mu.Lock()
 	done := maps.Clone(o.state.ReportedAt)
-	if left := o.withdrawAt.Sub(now); left > 0 && left <= maxRateLimitWait {
+	if left := o.nextWithdrawalAt.Sub(now); left > 0 && left <= maxRateLimitWait {
 		done = nil
 	}
 	o.mu.Unlock()
@@ -172,20 +172,20 @@ func (o *Outbox) recordWithdrawal(a netip.Addr, err error, now time.Time) {
 		delete(o.state.ReportedAt, a)
 		o.dirty = true
 	case errors.As(err, &rateLimit):
-		o.withdrawAt = rateLimit.Until
+		o.nextWithdrawalAt = rateLimit.Until
 	default:
-		o.withdrawAt = now.Add(minBackoff)
+		o.nextWithdrawalAt = now.Add(minBackoff)
 	}
 }
 
-func (o *Outbox) nextDue(now time.Time) *IPReport {
+func (o *Outbox) nextDueReport(now time.Time) *IPReport {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.expireLocked(now)
-	for len(o.state.Queue) > 0 && now.Sub(o.state.Queue[0].Due) >= maxReportAge {
+	for len(o.state.Queue) > 0 && now.Sub(o.state.Queue[0].SendAfter) >= maxReportAge {
 		o.state.Queue, o.dirty = o.state.Queue[1:], true
 	}
-	if len(o.state.Queue) == 0 || now.Before(o.state.Queue[0].Due) || now.Before(o.pausedUntilLocked()) || len(o.state.ReportedAt) >= MaxReportsPerDay {
+	if len(o.state.Queue) == 0 || now.Before(o.state.Queue[0].SendAfter) || now.Before(o.pausedUntilLocked()) || len(o.state.ReportedAt) >= MaxReportsPerDay {
 		return nil
 	}
 	return o.state.Queue[0]
@@ -202,8 +202,8 @@ func (o *Outbox) expireLocked(now time.Time) {
 		}
 	}
 	for _, n := range o.state.Queue {
-		if n.Due.Sub(now) > reportDelay {
-			n.Due, o.dirty = now.Add(reportDelay), true
+		if n.SendAfter.Sub(now) > reportDelay {
+			n.SendAfter, o.dirty = now.Add(reportDelay), true
 		}
 	}
 	if o.state.RateLimitedUntil.Sub(now) > maxRateLimitWait {
@@ -214,13 +214,13 @@ func (o *Outbox) expireLocked(now time.Time) {
 	}
 }
 
-func (o *Outbox) drop(n *IPReport) {
+func (o *Outbox) dropReport(n *IPReport) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.dropLocked(n)
 }
 
-// dropLocked removes n from the queue. Only Step removes reports, so n is still at the head.
+// dropLocked removes the report n from the queue. Only ProcessNext removes reports, so n is still at the head.
 func (o *Outbox) dropLocked(n *IPReport) {
 	if len(o.state.Queue) > 0 && o.state.Queue[0] == n {
 		o.state.Queue, o.dirty = o.state.Queue[1:], true

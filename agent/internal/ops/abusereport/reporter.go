@@ -25,12 +25,12 @@ import (
 
 // Reporter mails abuse reports at an operator's request. It also reports to AbuseIPDB; see abuseipdb_report.go.
 type Reporter struct {
-	opts     Options
-	From     Sender
-	contacts *ContactFinder
-	limiter  *MailLimiter
-	service  *AbuseIPDB // nil without an API key
-	Outbox   *Outbox    // nil unless reporting to AbuseIPDB is enabled
+	opts      Options
+	From      Sender
+	contacts  *ContactFinder
+	limiter   *MailLimiter
+	abuseIPDB *AbuseIPDB // nil without an API key
+	Outbox    *Outbox    // nil unless reporting to AbuseIPDB is enabled
 
 	mu     sync.Mutex
 	drafts []draft // previewed mails, newest last
@@ -38,8 +38,8 @@ type Reporter struct {
 
 // A draft is a report mail that the operator has previewed and that can be sent unchanged.
 type draft struct {
-	name         string
-	isSpamReport bool // reports a received spam message, so the source need not be blocked
+	id           string
+	isSpamReport bool // the mail is about received spam, so its source need not be blocked
 	source       netip.Addr
 	message      *Message
 }
@@ -139,8 +139,8 @@ func (r *Reporter) checkResponsibleNode(a netip.Addr, now time.Time) error {
 	return conflictError("`mxshieldctl report "+first.Prefix.Addr().String()+"` there writes the mail", "%.64s writes to the network %s: it was the first to block somebody there, %s", first.Origin, Network(a), blocked)
 }
 
-// FirstBlock returns the oldest active block that is based on evidence. Its origin is the node that reports the source.
-// All nodes have the same entries, so they agree on the result.
+// FirstBlock returns the oldest active block that is based on log evidence. The node that created this block is
+// responsible for reporting the source. All nodes have the same entries, so they agree on the result.
 func FirstBlock(entries []block.Entry, now time.Time) (first block.Entry) {
 	var unblockedAt block.Stamp // latest unblock, which cancels earlier blocks
 	for _, e := range entries {
@@ -159,9 +159,9 @@ func FirstBlock(entries []block.Entry, now time.Time) (first block.Entry) {
 	})
 }
 
-// evidence returns the evidence that led to the active block of a, or else the current evidence. Evidence for a block
-// that has expired or was removed by an operator is not used.
-func (r *Reporter) evidence(a netip.Addr, now time.Time) *Evidence {
+// evidenceAgainst returns the evidence that led to the active block of a, or else the current evidence. Evidence for a
+// block that has expired or was removed by an operator is not used.
+func (r *Reporter) evidenceAgainst(a netip.Addr, now time.Time) *Evidence {
 	e := r.opts.Evidence(a, FirstBlock(r.opts.Table.CoveringEntries(r.sourcePrefix(a)), now).Origin != "")
 	if e == nil {
 		return &Evidence{Source: a}
@@ -193,11 +193,11 @@ func (r *Reporter) DraftReport(ctx context.Context, a netip.Addr, to string, now
 	if err := cmp.Or(r.checkReportable(a, false, now), r.checkResponsibleNode(a, now)); err != nil {
 		return x, err
 	}
-	e := r.evidence(a, now)
+	e := r.evidenceAgainst(a, now)
 	if !e.IsSufficient() {
 		return x, conflictError("reports have only what this host has seen itself, and nobody is reported for a mistyped address", "there is too little evidence of our own against %s", a)
 	}
-	contact, err := r.contact(ctx, a, to, now)
+	contact, err := r.resolveContact(ctx, a, to, now)
 	if err != nil {
 		return x, err
 	}
@@ -217,8 +217,9 @@ func (r *Reporter) checkSenderConfigured() error {
 	return nil
 }
 
-// contact returns the address to if it is set, and otherwise looks up the abuse contact of a.
-func (r *Reporter) contact(ctx context.Context, a netip.Addr, to string, now time.Time) (Contact, error) {
+// resolveContact returns the recipient of a report about a. It uses the to parameter if that is set, and otherwise
+// looks up the abuse contact.
+func (r *Reporter) resolveContact(ctx context.Context, a netip.Addr, to string, now time.Time) (Contact, error) {
 	if to == "" {
 		defer r.opts.State.ScheduleCommit()
 		return r.contacts.Find(ctx, a, now)
@@ -245,7 +246,7 @@ func (r *Reporter) DraftSpamReport(ctx context.Context, a netip.Addr, at time.Ti
 	if err := cmp.Or(r.checkSenderConfigured(), r.checkReportable(a, true, now)); err != nil {
 		return x, err
 	}
-	contact, err := r.contact(ctx, a, to, now)
+	contact, err := r.resolveContact(ctx, a, to, now)
 	if err != nil {
 		return x, err
 	}
@@ -259,9 +260,9 @@ func (r *Reporter) DraftSpamReport(ctx context.Context, a netip.Addr, at time.Ti
 // maxNeighbours limits the number of additional attackers that a report mail lists.
 const maxNeighbours = 20
 
-// neighbourEvidence returns the evidence against other attackers in the network of a, newest first. same reports
-// whether an address has the same abuse contact, so that a small provider is not notified about another provider's
-// customers.
+// neighbourEvidence returns the evidence against other attackers in the network of a, newest first. It includes only
+// addresses with the same abuse contact, as reported by the function same, so that a small provider is not notified
+// about another provider's customers.
 func (r *Reporter) neighbourEvidence(a netip.Addr, same func(netip.Addr) bool, now time.Time) (list []*Evidence) {
 	lookups := 0
 	blocks, _ := r.opts.Table.Inside(Network(a), 10*maxNeighbours, now)
@@ -270,7 +271,7 @@ func (r *Reporter) neighbourEvidence(a netip.Addr, same func(netip.Addr) bool, n
 		if b.Prefix != r.sourcePrefix(o) || b.Prefix.Contains(a) || r.checkReportable(o, false, now) != nil {
 			continue
 		}
-		e := r.evidence(o, now)
+		e := r.evidenceAgainst(o, now)
 		if !e.IsSufficient() {
 			continue
 		}
@@ -316,7 +317,7 @@ func (r *Reporter) addDraft(a netip.Addr, spam bool, l *Message) string {
 func (r *Reporter) findDraft(name string, now time.Time) (draft, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	i := slices.IndexFunc(r.drafts, func(d draft) bool { return d.name == name && now.Sub(d.message.Time) < draftTTL })
+	i := slices.IndexFunc(r.drafts, func(d draft) bool { return d.id == name && now.Sub(d.message.Time) < draftTTL })
 	if i < 0 {
 		return draft{}, false
 	}
@@ -329,7 +330,8 @@ func (r *Reporter) Send(ctx context.Context, operator, name string, now time.Tim
 	if !ok {
 		return x, conflictError("`mxshieldctl report ADDR --send` writes it anew", "the mail was written too long ago")
 	}
-	if err := r.checkReportable(d.source, d.isSpamReport, now); err != nil { // the source may have been unblocked since
+	// The source may have been unblocked after the preview.
+	if err := r.checkReportable(d.source, d.isSpamReport, now); err != nil {
 		return x, err
 	}
 	if f := r.limiter.Reserve(SentMail{Source: d.source, To: d.message.To, Time: now}); f != nil {

@@ -31,7 +31,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		r.Outbox = NewOutbox(to, Policy{
 			MayReport: func(netip.Addr) bool { return true }, UnblockedSince: func(netip.Addr, time.Time) bool { return false },
 		}, nil)
-		r.Outbox.Add(&IPReport{Source: netip.MustParseAddr("198.18.0.1"), Due: time.Now()}, time.Now())
+		r.Outbox.Add(&IPReport{Source: netip.MustParseAddr("198.18.0.1"), SendAfter: time.Now()}, time.Now())
 
 		to.fault.Arm()
 		tasktest.Start(t, r.Run).WantPanic()

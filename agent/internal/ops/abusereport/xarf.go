@@ -72,7 +72,7 @@ func encodeXARF(e *Evidence, from Sender) []byte {
 		Evidence: []xarfEvidence{{"text/plain", "lines of the mail server's log", base64.StdEncoding.EncodeToString([]byte(strings.Join(lines, "\n") + "\n"))}},
 	}, "", "  ")
 	if err != nil {
-		return nil // the year is out of range for JSON; the text part suffices
+		return nil // encoding fails only if a year is out of range; the mail is then sent without XARF
 	}
 	return append(b, '\n')
 }

@@ -15,10 +15,12 @@ type account struct {
 	LastLogin       uint32           `json:"last"`
 	Networks        []loginNetwork   `json:"places,omitempty"`
 	FailingNetworks []failingNetwork `json:"failing,omitempty"`
-	Evicted         *distinctWindow  `json:"more,omitempty"`  // networks that were evicted from Networks
-	Attack          *attack          `json:"guess,omitempty"` // set only while saving and restoring
+	EvictedNetworks *distinctWindow  `json:"more,omitempty"` // networks that were evicted from Networks
+	// Attack is a copy of the ongoing brute-force attack. It is set only while the account is saved or restored.
+	Attack *attack `json:"guess,omitempty"`
 
-	currentDay, newNetworksToday uint32 // a day number, and the new networks on that day
+	// newNetworksToday counts the networks that were first used on currentDay, which is in days since the Unix epoch.
+	currentDay, newNetworksToday uint32
 }
 
 // A loginNetwork is a network with successful logins to an account.
@@ -27,20 +29,20 @@ type loginNetwork struct {
 	FirstLogin uint32 `json:"first"`
 	LastLogin  uint32 `json:"last"`
 	ActiveDays uint32 `json:"days"`
-	// Untrusted is set if the account had too many new networks on one day. Such a network earns no trust for other
-	// accounts.
+	// Untrusted is set if the account had too many new networks on one day. Logins from such a network do not make it a
+	// known network for other accounts.
 	Untrusted bool `json:"doubt,omitempty"`
 
-	indexed bool
+	isIndexed bool
 }
 
 // A failingNetwork is a network with failed logins to an account.
 type failingNetwork struct {
-	Source      source `json:"source"` // most recent source in the network
-	Since       uint32 `json:"since"`
-	LastFailure uint32 `json:"last"`
-	Count       uint32 `json:"times"`
-	Known       bool   `json:"known,omitempty"` // the network also has successful logins
+	Source       source `json:"source"` // most recent source in the network
+	FirstFailure uint32 `json:"since"`
+	LastFailure  uint32 `json:"last"`
+	Count        uint32 `json:"times"`
+	HasLogins    bool   `json:"known,omitempty"` // the network also has successful logins
 }
 
 // findNetwork returns the account's record for the network of s, or nil if there is none.
@@ -55,7 +57,7 @@ func (a *account) findNetwork(s source) *loginNetwork {
 
 // hasEvictedNetwork reports whether the network of s had successful logins but was evicted from the account's list.
 func (a *account) hasEvictedNetwork(s source, at uint32) bool {
-	return a.Evicted != nil && a.Evicted.has(s.networkHash(), at)
+	return a.EvictedNetworks != nil && a.EvictedNetworks.has(s.networkHash(), at)
 }
 
 // recordFailures records n failed logins from s.
@@ -66,22 +68,23 @@ func (a *account) recordFailures(s source, n int, at uint32, known bool) {
 			return
 		}
 		i = len(a.FailingNetworks)
-		a.FailingNetworks = append(a.FailingNetworks, failingNetwork{Since: at})
+		a.FailingNetworks = append(a.FailingNetworks, failingNetwork{FirstFailure: at})
 	}
 	f := &a.FailingNetworks[i]
 	if at > f.LastFailure+failureStreakGap {
-		f.Since, f.Count = at, 0
+		f.FirstFailure, f.Count = at, 0
 	}
-	f.Source, f.LastFailure, f.Known = s, max(f.LastFailure, at), known
+	f.Source, f.LastFailure, f.HasLogins = s, max(f.LastFailure, at), known
 	f.Count += uint32(n)
 }
 
-// evictFailingNetwork removes the oldest unknown network and reports whether it made room. Failures from a known
-// network indicate an outdated saved password, so only another known network may evict them.
+// evictFailingNetwork removes the oldest record of failures from a network without successful logins, and reports
+// whether it made room. Failures from a network with successful logins indicate an outdated saved password, so they are
+// evicted only for another such network (forKnown).
 func (a *account) evictFailingNetwork(forKnown bool) bool {
 	oldest := -1
 	for i, f := range a.FailingNetworks {
-		if !f.Known && (oldest < 0 || f.LastFailure < a.FailingNetworks[oldest].LastFailure) {
+		if !f.HasLogins && (oldest < 0 || f.LastFailure < a.FailingNetworks[oldest].LastFailure) {
 			oldest = i
 		}
 	}
@@ -101,18 +104,18 @@ func (a *account) evictFailingNetwork(forKnown bool) bool {
 
 // An accountSet holds all accounts, indexed by name, source and network.
 type accountSet struct {
-	shards        [numShards]shard
-	count         int
-	evictedWindow uint32                  // window length of account.Evicted, in seconds
-	aliases       map[string]string       // maps an alias to the account's name
-	sources       map[source]int          // number of accounts that log in from each source
-	networks      map[source]networkUsers // accounts per network, excluding untrusted records
+	shards               [numShards]shard
+	count                int
+	evictedWindowSeconds uint32                  // window length of account.EvictedNetworks, in seconds
+	aliases              map[string]string       // maps an alias to the account's name
+	accountsPerSource    map[source]int          // number of accounts that log in from each source
+	usersPerNetwork      map[source]networkUsers // accounts per network, excluding networks marked as untrusted
 }
 
 // networkUsers records how many accounts log in from a network, and since when.
 type networkUsers struct {
-	accounts   int
-	firstLogin uint32
+	accountCount int
+	firstLogin   uint32
 }
 
 const numShards = 256
@@ -121,17 +124,17 @@ const numShards = 256
 type shard struct {
 	accounts     map[string]*account
 	dirty        bool
-	urgent       bool   // the next Save must include the shard
+	mustSaveNow  bool   // the next Save must include the shard
 	lastSaved    uint32 // Unix time of the last save
 	saveInterval uint32 // minimum number of seconds between saves
 }
 
 func (p *accountSet) init(retention uint32) {
-	p.evictedWindow = min(retention, knownNetworkTTL) / 2
-	p.aliases, p.sources, p.networks = map[string]string{}, map[source]int{}, map[source]networkUsers{}
+	p.evictedWindowSeconds = min(retention, knownNetworkTTL) / 2
+	p.aliases, p.accountsPerSource, p.usersPerNetwork = map[string]string{}, map[source]int{}, map[source]networkUsers{}
 }
 
-func (p *accountSet) shard(name string) *shard {
+func (p *accountSet) shardFor(name string) *shard {
 	h := fnv.New32a()
 	h.Write([]byte(name))
 	return &p.shards[h.Sum32()%numShards]
@@ -142,12 +145,12 @@ func (p *accountSet) find(name string) *account {
 	if as, ok := p.aliases[name]; ok {
 		name = as
 	}
-	return p.shard(name).accounts[name]
+	return p.shardFor(name).accounts[name]
 }
 
 // add inserts an account. If its shard is full, the account with the oldest last login is evicted.
 func (p *accountSet) add(a *account) {
-	x := p.shard(a.Name)
+	x := p.shardFor(a.Name)
 	if x.accounts == nil {
 		x.accounts = map[string]*account{}
 	}
@@ -171,7 +174,7 @@ func (p *accountSet) add(a *account) {
 }
 
 func (p *accountSet) remove(a *account) {
-	x := p.shard(a.Name)
+	x := p.shardFor(a.Name)
 	delete(x.accounts, a.Name)
 	x.dirty = true
 	p.count--
@@ -185,30 +188,30 @@ func (p *accountSet) remove(a *account) {
 
 // setIndexed adds x to the per-source and per-network counts, or removes it from them.
 func (p *accountSet) setIndexed(x *loginNetwork, on bool) {
-	if x.indexed == on {
+	if x.isIndexed == on {
 		return
 	}
-	x.indexed = on
+	x.isIndexed = on
 	n := 1
 	if !on {
 		n = -1
 	}
-	if p.sources[x.Source] += n; p.sources[x.Source] <= 0 {
-		delete(p.sources, x.Source)
+	if p.accountsPerSource[x.Source] += n; p.accountsPerSource[x.Source] <= 0 {
+		delete(p.accountsPerSource, x.Source)
 	}
 	if x.Untrusted {
 		return
 	}
 	network := x.Source.network()
-	c := p.networks[network]
-	if c.accounts += n; c.accounts <= 0 {
-		delete(p.networks, network)
+	c := p.usersPerNetwork[network]
+	if c.accountCount += n; c.accountCount <= 0 {
+		delete(p.usersPerNetwork, network)
 		return
 	}
 	if c.firstLogin == 0 || x.FirstLogin < c.firstLogin {
 		c.firstLogin = x.FirstLogin
 	}
-	p.networks[network] = c
+	p.usersPerNetwork[network] = c
 }
 
 // evictNetwork moves the account's least recently used network into its sketch of evicted networks. Some accounts have
@@ -221,11 +224,11 @@ func (p *accountSet) evictNetwork(a *account, at uint32) {
 		}
 	}
 	x := &a.Networks[oldest]
-	if a.Evicted == nil {
-		a.Evicted = &distinctWindow{periodSeconds: p.evictedWindow}
+	if a.EvictedNetworks == nil {
+		a.EvictedNetworks = &distinctWindow{periodSeconds: p.evictedWindowSeconds}
 	}
-	if isRecent(x.LastLogin, at, 2*p.evictedWindow) {
-		a.Evicted.add(x.Source.networkHash(), at)
+	if isRecent(x.LastLogin, at, 2*p.evictedWindowSeconds) {
+		a.EvictedNetworks.add(x.Source.networkHash(), at)
 	}
 	p.setIndexed(x, false)
 	a.Networks = slices.Delete(a.Networks, oldest, oldest+1)
@@ -257,7 +260,7 @@ func (p *accountSet) recordLogin(a *account, s source, at uint32) (isNew bool) {
 	if a.FirstLogin == 0 || at < a.FirstLogin {
 		a.FirstLogin = at
 	}
-	p.shard(a.Name).dirty = true
+	p.shardFor(a.Name).dirty = true
 	return isNew
 }
 
@@ -274,12 +277,12 @@ func (p *accountSet) sweep(x *shard, now, retention uint32) {
 		}
 		a.Networks = slices.DeleteFunc(a.Networks, func(x loginNetwork) bool { return old(x.LastLogin) })
 		a.FailingNetworks = slices.DeleteFunc(a.FailingNetworks, func(f failingNetwork) bool { return old(f.LastFailure) })
-		if a.Evicted != nil {
-			number := a.Evicted.Period
-			if a.Evicted.len(now) == 0 {
-				a.Evicted = nil
+		if a.EvictedNetworks != nil {
+			number := a.EvictedNetworks.Period
+			if a.EvictedNetworks.len(now) == 0 {
+				a.EvictedNetworks = nil
 			}
-			x.dirty = x.dirty || a.Evicted == nil || a.Evicted.Period != number
+			x.dirty = x.dirty || a.EvictedNetworks == nil || a.EvictedNetworks.Period != number
 		}
 		if len(a.Networks) == 0 {
 			p.remove(a)

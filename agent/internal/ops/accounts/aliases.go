@@ -7,19 +7,19 @@ import (
 
 // An aliasDetector finds accounts with two names, such as "anna" for SMTP and "anna@example.org" for IMAP. Two names
 // are merged if both log in from one source at the same moment on two different days, and no other account logs in from
-// it. Similar names alone prove nothing: "info" and "info@example.org" may be different users.
+// that source. Similar names alone prove nothing: "info" and "info@example.org" may be different users.
 type aliasDetector struct {
-	lastLogins [1024]lastLogin     // indexed by the low bits of the source
-	candidates map[namePair]uint32 // day on which each pair was seen
+	lastLogins [1024]lastLogin     // latest logins, indexed by a hash of the source
+	candidates map[namePair]uint32 // day on which each pair of names logged in together
 }
 
 type lastLogin struct {
-	source source
-	at     uint32
-	name   string
+	source   source
+	unixTime uint32
+	name     string
 }
 
-type namePair struct{ short, long string }
+type namePair struct{ shortName, longName string }
 
 const maxAliasCandidates = 4096
 
@@ -28,14 +28,14 @@ func (t *aliasDetector) observeLogin(p *accountSet, a *account, s source, at uin
 	last := &t.lastLogins[(s^s>>16)%source(len(t.lastLogins))]
 	was := *last
 	*last = lastLogin{s, at, a.Name}
-	if was.source != s || was.name == a.Name || max(at, was.at)-min(at, was.at) > aliasLoginGap || p.sources[s] > 2 {
+	if was.source != s || was.name == a.Name || max(at, was.unixTime)-min(at, was.unixTime) > maxAliasLoginGap || p.accountsPerSource[s] > 2 {
 		return
 	}
 	x := namePair{a.Name, was.name}
-	if len(x.short) > len(x.long) {
-		x.short, x.long = x.long, x.short
+	if len(x.shortName) > len(x.longName) {
+		x.shortName, x.longName = x.longName, x.shortName
 	}
-	if local, _, ok := strings.Cut(x.long, "@"); !ok || local != x.short {
+	if local, _, ok := strings.Cut(x.longName, "@"); !ok || local != x.shortName {
 		return
 	}
 	if then, seen := t.candidates[x]; !seen || then == at/day {
@@ -46,8 +46,8 @@ func (t *aliasDetector) observeLogin(p *accountSet, a *account, s source, at uin
 		return
 	}
 	delete(t.candidates, x)
-	*last = lastLogin{s, at, x.long}
-	p.mergeAccounts(x.short, x.long)
+	*last = lastLogin{s, at, x.longName}
+	p.mergeAccounts(x.shortName, x.longName)
 }
 
 // mergeAccounts merges the account named short into the account named long.
@@ -67,8 +67,8 @@ func (p *accountSet) mergeAccounts(short, long string) {
 			y.FirstLogin, y.LastLogin, y.ActiveDays = min(x.FirstLogin, y.FirstLogin), max(x.LastLogin, y.LastLogin), max(x.ActiveDays, y.ActiveDays)
 		}
 	}
-	if to.Evicted == nil {
-		to.Evicted = from.Evicted
+	if to.EvictedNetworks == nil {
+		to.EvictedNetworks = from.EvictedNetworks
 	}
 	newest := func(a, b uint32) int { return int(int64(b) - int64(a)) }
 	slices.SortFunc(to.Networks, func(x, y loginNetwork) int { return newest(x.LastLogin, y.LastLogin) })

@@ -4,13 +4,15 @@ import "net/netip"
 
 // These are the trust levels of a source that fails to log in.
 const (
-	trustNone         = iota // its network has no successful login
-	trustUnknownName         // neither its network nor the name has a successful login
-	trustKnownNetwork        // its network has a successful login
-	trustOwnNetwork          // its network logs in to this account, or the source itself to any
+	trustNone         = iota // the source's network has no successful login
+	trustUnknownName         // neither the source's network nor the login name has a successful login
+	trustKnownNetwork        // the source's network has a successful login
+	// trustOwnNetwork means that the source's network has logged in to this account, or that the source itself has
+	// logged in to any account.
+	trustOwnNetwork
 )
 
-// An attemptLimiter tracks how much of its attemptLimit each source has used.
+// An attemptLimiter holds a token bucket of failed login attempts for each pair of login name and source.
 type attemptLimiter map[attemptKey]uint32 // Unix time at which the token bucket is full again
 
 type attemptKey struct {
@@ -18,8 +20,8 @@ type attemptKey struct {
 	source   source
 }
 
-// consume records n failures and reports whether the source has no attempts left.
-func (t *attemptLimiter) consume(k attemptKey, kind, n int, now uint32) (over bool) {
+// consumeAttempts records n failures and reports whether the source has no attempts left.
+func (t *attemptLimiter) consumeAttempts(k attemptKey, kind, n int, now uint32) (over bool) {
 	a := &attemptLimits[kind]
 	if a.burst == 1 {
 		return true
@@ -28,7 +30,7 @@ func (t *attemptLimiter) consume(k attemptKey, kind, n int, now uint32) (over bo
 		*t = attemptLimiter{}
 	}
 	free := max((*t)[k], now)
-	if free > now+uint32(a.burst)*a.refillInterval { // the clock was set back, or the trust level rose
+	if free > now+uint32(a.burst)*a.refillInterval { // the clock was set back, or the source has become more trusted
 		free = now
 	}
 	free += uint32(min(n, a.burst)) * a.refillInterval
@@ -62,12 +64,12 @@ func (t *attemptLimiter) evict(now uint32) {
 func (tr *Tracker) HasLoginsFrom(a netip.Addr) bool {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	return tr.accounts.networks[sourceOf(a).network()].accounts > 0
+	return tr.accounts.usersPerNetwork[sourceOf(a).network()].accountCount > 0
 }
 
-// trustLevel classifies a source that fails to log in to the account a, which may be nil. attackStart is the start of
-// the attack on a, or 0. A network whose first login came after that is trusted less, because the attacker may have
-// found the password.
+// trustLevel classifies a source that fails to log in to the account a, which may be nil. attackStart is the start time
+// of the attack on the account, or 0. A network whose first login came after the attack started is trusted less,
+// because the attacker may have found the password.
 func (tr *Tracker) trustLevel(a *account, s source, attackStart, now uint32) int {
 	if a != nil {
 		if p := a.findNetwork(s); p != nil && isRecent(p.LastLogin, now, knownNetworkTTL) {
@@ -81,9 +83,9 @@ func (tr *Tracker) trustLevel(a *account, s source, attackStart, now uint32) int
 		}
 	}
 	switch {
-	case tr.accounts.sources[s] > 0 && tr.accounts.networks[s.network()].accounts > 0:
+	case tr.accounts.accountsPerSource[s] > 0 && tr.accounts.usersPerNetwork[s.network()].accountCount > 0:
 		return trustOwnNetwork
-	case tr.accounts.networks[s.network()].accounts > 0:
+	case tr.accounts.usersPerNetwork[s.network()].accountCount > 0:
 		return trustKnownNetwork
 	case a == nil:
 		return trustUnknownName

@@ -8,38 +8,38 @@ import (
 
 // An attack is a distributed brute-force attack on one account. Times are Unix times in seconds.
 type attack struct {
-	Since       uint32 `json:"since"`
-	LastFailure uint32 `json:"last"`
-	Until       uint32 `json:"until"` // end of the attack unless more failures arrive
-	Failures    uint32 `json:"failures"`
-	Sources     uint32 `json:"sources,omitempty"` // source count before the last restart, which reset the counting
+	StartedAt        uint32 `json:"since"`
+	LastFailure      uint32 `json:"last"`
+	ExpiresAt        uint32 `json:"until"` // end of the attack unless more failures arrive
+	Failures         uint32 `json:"failures"`
+	SavedSourceCount uint32 `json:"sources,omitempty"` // number of attacking sources counted before the last agent restart
 }
 
-// activeSince returns the start time of the attack, or 0 if it is not active.
-func (a *attack) activeSince(now uint32) uint32 {
+// startTimeIfActive returns the start time of the attack, or 0 if it is not active.
+func (a *attack) startTimeIfActive(now uint32) uint32 {
 	if a.isActive(now) {
-		return a.Since
+		return a.StartedAt
 	}
 	return 0
 }
 
 func (a *attack) isActive(now uint32) bool {
-	return a.Since != 0 && now < a.Until && a.Since <= now+hour
+	return a.StartedAt != 0 && now < a.ExpiresAt && a.StartedAt <= now+hour
 }
 
-// A failureCount counts the sources and networks that fail to log in under a name, excluding those with successful
-// logins.
+// A failureCount counts the sources and networks that fail to log in under one name. Sources and networks that also
+// have successful logins are not counted.
 type failureCount struct {
-	sources     distinctWindow
-	networks    distinctWindow
-	early       []earlyFailure // latest failures before the attack was detected
-	oldestEarly int            // index of the oldest element once early is full
-	attack      attack
+	sources          distinctWindow
+	networks         distinctWindow
+	earlyFailures    []earlyFailure // latest failures before the attack was detected
+	oldestEarlyIndex int            // index of the oldest element once the ring buffer earlyFailures is full
+	attack           attack
 }
 
 type earlyFailure struct {
-	source source
-	at     uint32
+	source   source
+	unixTime uint32
 }
 
 func newFailureCount() *failureCount {
@@ -141,7 +141,8 @@ func (t *failureTable) forget(name string) (any bool) {
 	return any
 }
 
-// decay halves the weights once an hour, so that old failures do not occupy a slot forever.
+// decay halves the failure count of each name once an hour, so that names with only old failures do not stay in the
+// table forever.
 func (t *failureTable) decay(now uint32) {
 	if now/hour == t.lastDecayHour {
 		return
@@ -157,21 +158,21 @@ func (t *failureTable) decay(now uint32) {
 // countUntrustedFailure counts a failed login from a source that is not trusted for the account, and starts or extends
 // an attack if a threshold is reached.
 func (tr *Tracker) countUntrustedFailure(t *failureCount, name string, s source, at uint32) {
-	t.sources.add(tr.hash(uint64(s)), at)
-	t.networks.add(tr.hash(uint64(s.network())), at)
+	t.sources.add(tr.seededHash(uint64(s)), at)
+	t.networks.add(tr.seededHash(uint64(s.network())), at)
 	n, g := t.sources.len(at), &t.attack
 	all := n
-	if n >= minLocalSources && n < attackSourceThreshold {
-		others, _ := tr.peers.count(tr.hashLogin, name, at)
+	if n >= minLocalFailingSources && n < attackSourceThreshold {
+		others, _ := tr.peerFailures.countFailingSources(tr.hashLogin, name, at)
 		all += others
 	}
 	networks := t.networks.len(at)
 	switch {
 	case g.isActive(at) && (n >= ongoingAttackThreshold || networks >= attackNetworkThreshold), all >= attackSourceThreshold, networks >= attackNetworkThreshold:
 		if !g.isActive(at) {
-			*g = attack{Since: at}
+			*g = attack{StartedAt: at}
 		}
-		g.Until = max(g.Until, at+uint32(BlockDuration.Seconds()))
+		g.ExpiresAt = max(g.ExpiresAt, at+uint32(BlockDuration.Seconds()))
 	case !g.isActive(at):
 		t.addEarlyFailure(earlyFailure{s, at})
 	}
@@ -182,16 +183,16 @@ func (tr *Tracker) countUntrustedFailure(t *failureCount, name string, s source,
 
 // sourceCount returns the estimated number of addresses that take part in the attack.
 func (t *failureCount) sourceCount(now uint32) int {
-	return max(t.sources.len(now), int(t.attack.Sources))
+	return max(t.sources.len(now), int(t.attack.SavedSourceCount))
 }
 
 func (t *failureCount) addEarlyFailure(e earlyFailure) {
-	if len(t.early) < maxEarlyFailures {
-		t.early = append(t.early, e)
+	if len(t.earlyFailures) < maxEarlyFailures {
+		t.earlyFailures = append(t.earlyFailures, e)
 		return
 	}
-	t.early[t.oldestEarly] = e
-	t.oldestEarly = (t.oldestEarly + 1) % maxEarlyFailures
+	t.earlyFailures[t.oldestEarlyIndex] = e
+	t.oldestEarlyIndex = (t.oldestEarlyIndex + 1) % maxEarlyFailures
 }
 
 // all iterates over the names with failed logins, accounts first.
@@ -207,8 +208,8 @@ func (t *failureTable) all() iter.Seq2[string, *failureCount] {
 	}
 }
 
-// promote moves the failureCount of name to the table of accounts after its first successful login.
-func (t *failureTable) promote(name string) {
+// promoteToAccount moves the failureCount of name to the table of accounts after its first successful login.
+func (t *failureTable) promoteToAccount(name string) {
 	c := t.otherNames.Get(name)
 	if c == nil {
 		return

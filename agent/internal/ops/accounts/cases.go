@@ -8,12 +8,12 @@ import (
 )
 
 const (
-	maxQueueIDs       = 2000    // queue IDs per case; the newest are retained
+	maxQueueIDs       = 2000    // maximum number of queue IDs per case; the newest are retained
 	newNetworkCaseTTL = 7 * day // how long a case about a new network stays open
 )
 
-// Open opens a case at the time c.Since, or updates the open case with the same login and kind. It reports whether the
-// case is new.
+// OpenCase opens a case, which is an incident for an operator to review, at the time c.Since. If a case with the same
+// login and kind is already open, OpenCase updates it. It reports whether the case is new.
 func (tr *Tracker) Open(c control.AccountCase) (isNew bool) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
@@ -22,7 +22,7 @@ func (tr *Tracker) Open(c control.AccountCase) (isNew bool) {
 	return len(result.Cases) > 0
 }
 
-// Close closes the login's open case of the given kind, if there is one.
+// CloseCase closes the login's open case of the given kind, if there is one.
 func (tr *Tracker) Close(login, kind string) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()

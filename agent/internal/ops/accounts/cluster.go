@@ -15,10 +15,10 @@ type LoginFailures struct {
 }
 
 const (
-	maxPeers        = 256
-	maxSharedLogins = 48              // logins per message to the peers, to fit a datagram
-	ShareInterval   = 5 * time.Second // how often a node should send its counts
-	peerReportTTL   = 60              // seconds for which a peer's counts are valid
+	maxPeers                = 256
+	maxLoginsPerPeerMessage = 48              // maximum number of logins in a message to peers, so that it fits in a datagram
+	ShareInterval           = 5 * time.Second // interval at which a node should send its login failure counts
+	peerReportTTL           = 60              // seconds for which a peer's counts are valid
 )
 
 // peerReports holds the latest failure counts of each peer, by node name.
@@ -29,8 +29,9 @@ type peerReport struct {
 	failures   []LoginFailures
 }
 
-// count returns the number of addresses that peers saw failing on name, and the number of those peers.
-func (m peerReports) count(hashLogin func(string) LoginHash, name string, now uint32) (sources, members int) {
+// countFailingSources returns the number of addresses that failed to log in as name on peers, and the number of peers
+// that reported such failures.
+func (m peerReports) countFailingSources(hashLogin func(string) LoginHash, name string, now uint32) (sources, members int) {
 	if hashLogin == nil || len(m) == 0 {
 		return 0, 0
 	}
@@ -41,7 +42,7 @@ func (m peerReports) count(hashLogin func(string) LoginHash, name string, now ui
 		}
 		for _, t := range h.failures {
 			if t.Hash == hash {
-				sources += min(t.Sources, maxPeerSources)
+				sources += min(t.Sources, maxSourcesPerPeer)
 				members++
 				break
 			}
@@ -62,13 +63,13 @@ func (m peerReports) sweep(now uint32) {
 func (tr *Tracker) MergeLoginFailures(peer string, list []LoginFailures, now time.Time) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	if tr.peers == nil {
-		tr.peers = peerReports{}
+	if tr.peerFailures == nil {
+		tr.peerFailures = peerReports{}
 	}
-	if _, ok := tr.peers[peer]; !ok && len(tr.peers) >= maxPeers {
+	if _, ok := tr.peerFailures[peer]; !ok && len(tr.peerFailures) >= maxPeers {
 		return
 	}
-	tr.peers[peer] = peerReport{unixSeconds(now), append([]LoginFailures(nil), list[:min(len(list), maxSharedLogins)]...)}
+	tr.peerFailures[peer] = peerReport{unixSeconds(now), append([]LoginFailures(nil), list[:min(len(list), maxLoginsPerPeerMessage)]...)}
 }
 
 // LoginFailures returns the counts to send to the peers: the logins that fail from many addresses on this node.
@@ -84,12 +85,12 @@ func (tr *Tracker) LoginFailures(now time.Time) (list []LoginFailures) {
 	}
 	var all []tried
 	for name, t := range tr.failures.all() {
-		if n := t.sources.len(unixSeconds(now)); n >= minLocalSources {
+		if n := t.sources.len(unixSeconds(now)); n >= minLocalFailingSources {
 			all = append(all, tried{name, n})
 		}
 	}
-	slices.SortFunc(all, func(a, tr tried) int { return tr.sources - a.sources })
-	for _, t := range all[:min(len(all), maxSharedLogins)] {
+	slices.SortFunc(all, func(a, b tried) int { return b.sources - a.sources })
+	for _, t := range all[:min(len(all), maxLoginsPerPeerMessage)] {
 		list = append(list, LoginFailures{tr.hashLogin(t.name), t.sources})
 	}
 	return list

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Forget deletes all records of a login. It returns the deleted names, which always include the given one.
+// Forget deletes all records of a login. It returns the login name and its aliases, even if there were no records.
 func (tr *Tracker) Forget(login string) (names []string) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
@@ -14,7 +14,7 @@ func (tr *Tracker) Forget(login string) (names []string) {
 	if a := tr.accounts.find(name); a != nil {
 		names = append([]string{a.Name}, a.Aliases...)
 		tr.accounts.remove(a)
-		tr.accounts.shard(a.Name).urgent = true
+		tr.accounts.shardFor(a.Name).mustSaveNow = true
 	}
 	for _, name := range names {
 		tr.failures.forget(name)

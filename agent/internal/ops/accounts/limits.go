@@ -5,8 +5,8 @@ import "time"
 // These thresholds define a distributed brute-force attack. Networks with successful logins to the account are not
 // counted, nor are sources with successful logins to any account.
 const (
-	// Five phones with an outdated password retry every five minutes. If each attempt comes from a different address of
-	// a mobile network, that makes 60 addresses an hour, which must stay below the threshold.
+	// The source threshold must not be reached by legitimate devices. Five phones that retry an outdated password every
+	// five minutes, each time from a different address of a mobile network, produce 60 addresses an hour.
 	attackSourceThreshold = 80 // distinct sources per hour
 
 	// The network threshold allows for five phones that each get a new IPv6 network about twenty times a day.
@@ -15,14 +15,15 @@ const (
 	// An active attack continues at a lower threshold. Otherwise a slow attack would start and end every hour.
 	ongoingAttackThreshold = attackSourceThreshold / 4
 
-	// Peers may contribute to the source count once this node has seen minLocalSources. Each contributes at most
-	// maxPeerSources, so a lying peer can at most halve the threshold.
-	minLocalSources = attackSourceThreshold / 4
-	maxPeerSources  = attackSourceThreshold / 2
+	// Once this node has seen minLocalFailingSources failing sources for a login, it adds the counts of its peers. Each
+	// peer contributes at most maxSourcesPerPeer, so a peer that sends false counts can at most halve the attack
+	// threshold.
+	minLocalFailingSources = attackSourceThreshold / 4
+	maxSourcesPerPeer      = attackSourceThreshold / 2
 )
 
-// BlockDuration is how long a source is blocked after using up its attempts. It equals the window in which sources are
-// counted.
+// BlockDuration is how long a source is blocked after using up its login attempts. It equals the time window in which
+// failing sources are counted.
 const BlockDuration = time.Hour
 
 // An attemptLimit is the token bucket that limits a source's failed logins during an attack.
@@ -31,36 +32,38 @@ type attemptLimit struct {
 	refillInterval uint32 // seconds until one more failure is allowed
 }
 
-// attemptLimits holds the limit for each trust level.
+// attemptLimits holds the limit on failed logins for each trust level, as {burst size, seconds per additional attempt}.
 var attemptLimits = [...]attemptLimit{
 	trustNone: {1, 3600}, // each address of an attacker gets one guess
 	// Names such as "info" are under constant attack. A user who sets up a phone with info instead of info@example.org
 	// needs a few attempts, because the mail client tries several login methods.
 	trustUnknownName:  {4, 900},
 	trustKnownNetwork: {5, 120}, // allows for typos, and for a phone that retries IMAP and SMTP every five minutes
-	// After a password change, all devices of a family fail at once and again every few minutes. In addition, a user
-	// who shares a carrier-grade NAT address with an attacker must not be locked out.
+	// After a password change, all devices in a household fail at once and again every few minutes, so this limit
+	// allows 20 failures and one more every 30 seconds. It also keeps a user who shares a carrier-grade NAT address
+	// with an attacker from being locked out.
 	trustOwnNetwork: {20, 30},
 }
 
 const (
-	// knownNetworkTTL is how long a successful login makes its network a known one.
+	// knownNetworkTTL is how long a network counts as known after a successful login from it.
 	knownNetworkTTL = 30 * day
 
-	// A source that logs in to at least sharedSourceAccounts accounts is a webmail server, an office or a large family.
-	sharedSourceAccounts = 3
+	// A source that logs in to at least minSharedSourceAccounts accounts is assumed to be shared by several users, such
+	// as a webmail server, an office or a large household.
+	minSharedSourceAccounts = 3
 
-	// maxNewNetworksPerDay prevents an attacker with a valid account from making every network a known one. A traveller
-	// uses fewer new networks in a day.
+	// maxNewNetworksPerDay limits how many networks one account can make known in a day. Otherwise an attacker with a
+	// valid account could gain trust for every network by logging in from it. Travelling users stay below the limit.
 	maxNewNetworksPerDay = 10
 
 	// learningPeriod is the time after the first recorded login during which a Tracker cannot tell which networks are
 	// new.
 	learningPeriod = 7 * day
 
-	// Two names that log in from one source within aliasLoginGap belong to one mail client, which sends a message and
-	// then stores a copy.
-	aliasLoginGap = 2 // in seconds
+	// Two names that log in from one source within maxAliasLoginGap are assumed to belong to one mail client, which
+	// sends a message by SMTP and then stores a copy by IMAP.
+	maxAliasLoginGap = 2 // in seconds
 )
 
 // These limits bound the memory use of a Tracker.
@@ -80,7 +83,7 @@ const (
 	hour = 3600 // in seconds
 	day  = 24 * hour
 
-	// After failureStreakGap without a failure, the next one starts a new streak. The gap is long enough to span a
-	// weekend, when offices are closed.
+	// A failed login starts a new streak of failures if the previous one is more than failureStreakGap ago. The gap is
+	// long enough to span a weekend, when offices are closed.
 	failureStreakGap = 4 * day
 )

@@ -10,17 +10,17 @@ import (
 )
 
 const (
-	maxResponseAccounts = 200 // accounts in one API response
+	maxResponseAccounts = 200 // maximum number of accounts in one API response
 
-	// A failure counts as an outdated saved password if it repeats this often over this period. Unlike a user who
-	// mistypes, a mail client keeps failing for hours.
+	// Failed logins are attributed to an outdated saved password if there are at least savedPasswordMinFailures of them
+	// over at least savedPasswordMinDuration. Unlike a user who mistypes, a mail client keeps failing for hours.
 	savedPasswordMinFailures = 5
 	savedPasswordMinDuration = hour
 )
 
-// About returns the records of a login. A login without a domain also matches that name in any domain. If login is
-// empty, About returns the accounts that need attention: those under a brute-force attack, with an open case, or with a
-// failing saved password.
+// QueryAccounts returns the records of a login. A login without a domain also matches that name in any domain. If login
+// is empty, QueryAccounts returns the accounts that need attention: those under a brute-force attack, with an open
+// case, or with a failing saved password.
 func (tr *Tracker) About(login string, now time.Time) control.Accounts {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
@@ -88,7 +88,7 @@ func (tr *Tracker) namesNeedingAttention(now uint32) (names []string) {
 	for i := range tr.accounts.shards {
 		for name, a := range tr.accounts.shards[i].accounts {
 			for _, f := range a.FailingNetworks {
-				if f.isSavedPassword() && isRecent(f.LastFailure, now, day) {
+				if f.looksLikeSavedPassword() && isRecent(f.LastFailure, now, day) {
 					record(name, f.LastFailure)
 				}
 			}
@@ -97,13 +97,14 @@ func (tr *Tracker) namesNeedingAttention(now uint32) (names []string) {
 	for name := range last {
 		names = append(names, name)
 	}
-	slices.SortFunc(names, func(a, tr string) int { return cmp.Or(cmp.Compare(last[tr], last[a]), cmp.Compare(a, tr)) })
+	slices.SortFunc(names, func(a, b string) int { return cmp.Or(cmp.Compare(last[b], last[a]), cmp.Compare(a, b)) })
 	return names
 }
 
-// isSavedPassword reports whether the failures look like an outdated saved password rather than a user who mistypes.
-func (f *failingNetwork) isSavedPassword() bool {
-	return f.Known && f.Count >= savedPasswordMinFailures && f.LastFailure-f.Since >= savedPasswordMinDuration
+// looksLikeSavedPassword reports whether the failures look like an outdated saved password rather than a user who
+// mistypes.
+func (f *failingNetwork) looksLikeSavedPassword() bool {
+	return f.HasLogins && f.Count >= savedPasswordMinFailures && f.LastFailure-f.FirstFailure >= savedPasswordMinDuration
 }
 
 // describeAccount returns the API view of an account, or of a name that has only failed logins.
@@ -119,11 +120,11 @@ func (tr *Tracker) describeAccount(name string, now uint32) control.Account {
 		}
 		for _, f := range a.FailingNetworks {
 			x.Failures = append(x.Failures, control.AccountFailure{
-				Source: f.Source.prefix(), Since: timeFromUnix(f.Since), Last: timeFromUnix(f.LastFailure), Times: int(f.Count), Known: f.Known, Others: tr.countOtherAccounts(a, f.Source),
+				Source: f.Source.prefix(), Since: timeFromUnix(f.FirstFailure), Last: timeFromUnix(f.LastFailure), Times: int(f.Count), Known: f.HasLogins, Others: tr.countOtherAccounts(a, f.Source),
 			})
 		}
-		slices.SortFunc(x.Networks, func(a, tr control.AccountNetwork) int { return tr.Last.Compare(a.Last) })
-		slices.SortFunc(x.Failures, func(a, tr control.AccountFailure) int { return tr.Last.Compare(a.Last) })
+		slices.SortFunc(x.Networks, func(a, b control.AccountNetwork) int { return b.Last.Compare(a.Last) })
+		slices.SortFunc(x.Failures, func(a, b control.AccountFailure) int { return b.Last.Compare(a.Last) })
 	}
 	x.Guessed = tr.describeAttack(name, now)
 	for _, c := range slices.Backward(tr.cases) {
@@ -137,8 +138,8 @@ func (tr *Tracker) describeAccount(name string, now uint32) control.Account {
 
 // countOtherAccounts returns the number of accounts other than a that log in from the network of s.
 func (tr *Tracker) countOtherAccounts(a *account, s source) int {
-	n := tr.accounts.networks[s.network()].accounts
-	if p := a.findNetwork(s); p != nil && p.indexed && !p.Untrusted {
+	n := tr.accounts.usersPerNetwork[s.network()].accountCount
+	if p := a.findNetwork(s); p != nil && p.isIndexed && !p.Untrusted {
 		n--
 	}
 	return n
@@ -150,14 +151,14 @@ func (tr *Tracker) describeAttack(name string, now uint32) *control.AccountGuess
 	if t == nil || !t.attack.isActive(now) {
 		return nil
 	}
-	_, members := tr.peers.count(tr.hashLogin, name, now)
+	_, members := tr.peerFailures.countFailingSources(tr.hashLogin, name, now)
 	return &control.AccountGuess{
-		Since: timeFromUnix(t.attack.Since), Last: timeFromUnix(t.attack.LastFailure), Sources: t.sourceCount(now), Failures: int(t.attack.Failures), Members: members,
+		Since: timeFromUnix(t.attack.StartedAt), Last: timeFromUnix(t.attack.LastFailure), Sources: t.sourceCount(now), Failures: int(t.attack.Failures), Members: members,
 	}
 }
 
-// UnderAttack returns the accounts that are under a brute-force attack, sorted by name. It omits names without a
-// successful login, because they are attacked constantly and no user is at risk.
+// AccountsUnderAttack returns the accounts that are under a brute-force attack, sorted by name. It omits names without
+// a successful login, because they are attacked constantly and no user is at risk.
 func (tr *Tracker) UnderAttack(now time.Time) (list []control.Account) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
@@ -167,11 +168,11 @@ func (tr *Tracker) UnderAttack(now time.Time) (list []control.Account) {
 			list = append(list, control.Account{Login: c.Key, Guessed: tr.describeAttack(c.Key, at)})
 		}
 	}
-	slices.SortFunc(list, func(a, tr control.Account) int { return strings.Compare(a.Login, tr.Login) })
+	slices.SortFunc(list, func(a, b control.Account) int { return strings.Compare(a.Login, b.Login) })
 	return list
 }
 
-// Cases returns the open cases of the given kind that began after since, oldest first.
+// OpenCases returns the open cases of the given kind that began after since, oldest first.
 func (tr *Tracker) Cases(kind string, since time.Time) (list []control.AccountCase) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()

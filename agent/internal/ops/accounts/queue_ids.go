@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// validQueueIDs returns the elements of list that are well-formed MTA queue IDs. Operators pass them to commands such
-// as xargs.
+// validQueueIDs returns the elements of list that are well-formed MTA queue IDs. Other strings are dropped because
+// operators pass the IDs to commands such as xargs.
 func validQueueIDs(list []string) []string {
 	return slices.DeleteFunc(slices.Clone(list), func(id string) bool {
 		return id == "" || id[0] == '-' || len(id) > 64 || strings.ContainsFunc(id, func(r rune) bool {

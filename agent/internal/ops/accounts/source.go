@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// A source is the upper 64 bits of an IPv6 address, or an IPv4 address combined with ipv4Tag. No IPv6 network begins
-// with that tag.
+// A source identifies a client. It holds the upper 64 bits of an IPv6 address, or an IPv4 address combined with
+// ipv4Tag. The two cannot collide, because no IPv6 network begins with that tag.
 type source uint64
 
 const ipv4Tag = 0xffff << 32
@@ -70,6 +70,6 @@ func timeFromUnix(sec uint32) time.Time {
 	return time.Unix(int64(sec), 0).UTC()
 }
 
-// isRecent reports whether at lies in the last span seconds. It rejects times more than an hour in the future, which
-// come from a wrong wall clock.
+// isRecent reports whether the timestamp at is less than span seconds old. It returns false for timestamps more than an
+// hour in the future, which come from a wrong wall clock.
 func isRecent(at, now, span uint32) bool { return at != 0 && at <= now+hour && now < at+span }

@@ -12,12 +12,12 @@ import (
 // A Tracker is stored as JSON, with one record per shard of accounts and one record of metadata.
 const (
 	metadataKey      = "accounts/rest"
-	maxShardsPerSave = 8  // limits the duration of a write
-	minSaveInterval  = 60 // seconds between writes of a shard, which every login changes
+	maxShardsPerSave = 8  // limits how long one call of Save takes
+	minSaveInterval  = 60 // minimum seconds between saves of a shard, because every login changes it
 
-	// On a large site a shard has 100 kB, and all shards change every minute. The save interval therefore grows with
-	// the size of the shard, so that all shards together write 16 kB a second. It is capped because an attack must be
-	// saved again before it expires.
+	// On a large site a shard takes 100 kB, and all shards change every minute. The save interval therefore grows with
+	// the size of the shard, so that all shards together write 16 kB a second. The interval is capped so that the saved
+	// record of an ongoing attack is refreshed before it expires.
 	saveBytesPerSecond = 64 // average write rate of one shard
 	maxSaveInterval    = hour / 2
 )
@@ -36,16 +36,16 @@ func (tr *Tracker) Save(put func(name string, val []byte), now time.Time) {
 	defer tr.mu.Unlock()
 	at := unixSeconds(now)
 	saved := 0
-	first := tr.nextSave
+	first := tr.nextShardToSave
 	for i := range numShards {
 		n := (first + i) % numShards
-		if x := &tr.accounts.shards[n]; x.dirty && (x.urgent || tr.forceSave || saved < maxShardsPerSave && !isRecent(x.lastSaved, at, x.saveInterval)) {
-			x.dirty, x.urgent, x.lastSaved = false, false, at
+		if x := &tr.accounts.shards[n]; x.dirty && (x.mustSaveNow || tr.forceSave || saved < maxShardsPerSave && !isRecent(x.lastSaved, at, x.saveInterval)) {
+			x.dirty, x.mustSaveNow, x.lastSaved = false, false, at
 			saved++
 			v := tr.encodeShard(x)
 			x.saveInterval = min(max(minSaveInterval, uint32(len(v)/saveBytesPerSecond)), maxSaveInterval)
 			put(shardKey(n), v)
-			tr.nextSave = n + 1
+			tr.nextShardToSave = n + 1
 		}
 	}
 	if tr.metadataDirty {
@@ -71,9 +71,9 @@ func (tr *Tracker) encodeShard(x *shard) []byte {
 	list := make([]*account, 0, len(x.accounts))
 	for name, a := range x.accounts {
 		a.Attack = nil
-		if c := tr.failures.accounts.Get(name); c != nil && c.Value.attack.Since != 0 {
+		if c := tr.failures.accounts.Get(name); c != nil && c.Value.attack.StartedAt != 0 {
 			g := c.Value.attack
-			g.Sources = max(g.Sources, uint32(c.Value.sources.count))
+			g.SavedSourceCount = max(g.SavedSourceCount, uint32(c.Value.sources.count))
 			a.Attack = &g
 		}
 		list = append(list, a)
@@ -106,8 +106,8 @@ func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) (err e
 		damaged := read(shardKey(n), &list)
 		list = slices.DeleteFunc(list, func(a *account) bool { return a == nil || a.Name == "" || tr.accounts.find(a.Name) != nil })
 		for _, a := range list {
-			if a.Evicted != nil {
-				a.Evicted.periodSeconds = tr.accounts.evictedWindow
+			if a.EvictedNetworks != nil {
+				a.EvictedNetworks.periodSeconds = tr.accounts.evictedWindowSeconds
 			}
 			tr.accounts.add(a)
 			if a.Attack != nil && a.Attack.isActive(unixSeconds(now)) {

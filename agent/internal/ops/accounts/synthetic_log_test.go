@@ -10,7 +10,7 @@ import (
 
 // A synthetic month of 200 users who mistype and travel triggers no attack detection. At the end, every account that
 // logged in is known.
-func TestSyntheticMonthHasNoFalseAttacks(t *testing.T) {
+func TestNoFalseAttackDetectedInSyntheticMonthOfLogs(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}

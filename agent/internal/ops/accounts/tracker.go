@@ -12,22 +12,22 @@ import (
 
 // A Tracker records the successful and failed logins of all accounts. It is safe for concurrent use.
 type Tracker struct {
-	hashLogin func(recordLogin string) LoginHash // nil without a cluster
+	hashLogin func(login string) LoginHash // hashes login names for peers; nil without a cluster
 
-	mu            sync.Mutex
-	seed          maphash.Seed
-	retention     uint32 // retention period in seconds
-	firstLogin    uint32 // time of the first login ever recorded
-	accounts      accountSet
-	failures      failureTable
-	attempts      attemptLimiter
-	aliases       aliasDetector
-	peers         peerReports
-	cases         []control.AccountCase
-	nextSweep     int  // index of the next shard to sweep
-	nextSave      int  // index of the next shard to save
-	metadataDirty bool // cases or firstLogin changed since the last Save
-	forceSave     bool // Save must write every change
+	mu               sync.Mutex
+	seed             maphash.Seed
+	retention        uint32 // retention period in seconds
+	firstLogin       uint32 // time of the first login ever recorded
+	accounts         accountSet
+	failures         failureTable
+	attempts         attemptLimiter
+	aliases          aliasDetector
+	peerFailures     peerReports
+	cases            []control.AccountCase
+	nextShardToSweep int  // index of the next shard to sweep
+	nextShardToSave  int  // index of the next shard to save
+	metadataDirty    bool // cases or firstLogin changed since the last Save
+	forceSave        bool // Save must write every change
 }
 
 // New returns a Tracker that deletes personal data after the given retention period.
@@ -44,7 +44,7 @@ func NewShared(retention time.Duration, hashLogin func(login string) LoginHash) 
 	return tr
 }
 
-func (tr *Tracker) hash(x uint64) uint64 { return maphash.Comparable(tr.seed, x) }
+func (tr *Tracker) seededHash(x uint64) uint64 { return maphash.Comparable(tr.seed, x) }
 
 // Result lists the blocks and notifications that an event requires. It is empty for most events.
 type Result struct {
@@ -86,7 +86,7 @@ func (tr *Tracker) Observe(e *maillog.Event, now time.Time) (result Result) {
 		tr.recordFailures(name, s, max(e.Count, 1), at, &result)
 	}
 	if read-at > uint32(BlockDuration/time.Second) {
-		return Result{} // the event comes from an old log
+		return Result{} // the event is too old to cause a block or notification
 	}
 	return result
 }
@@ -101,12 +101,12 @@ func (tr *Tracker) recordLogin(name string, s source, at uint32, result *Result)
 	if isFirst {
 		a = &account{Name: name}
 		tr.accounts.add(a)
-		tr.failures.promote(name)
+		tr.failures.promoteToAccount(name)
 	}
 	t := tr.failures.find(a.Name)
 	isNew := tr.accounts.recordLogin(a, s, at)
 	delete(tr.attempts, tr.attemptKeyFor(a.Name, s))
-	if isNew && t != nil && t.attack.isActive(at) && (!isFirst || at > tr.firstLogin+learningPeriod) && !tr.isSharedNetwork(a, s, t.attack.Since, at) {
+	if isNew && t != nil && t.attack.isActive(at) && (!isFirst || at > tr.firstLogin+learningPeriod) && !tr.isSharedNetwork(a, s, t.attack.StartedAt, at) {
 		tr.openCase(control.AccountCase{
 			Login: a.Name, Kind: control.CaseNewNetwork, Since: timeFromUnix(at),
 			Text: "somebody logged in from " + s.networkPrefix().String() + ", where nobody had logged in to this account, while its password was guessed",
@@ -116,11 +116,11 @@ func (tr *Tracker) recordLogin(name string, s source, at uint32, result *Result)
 }
 
 // isSharedNetwork reports whether several other accounts have logged in from the network of s since before the attack,
-// or for a long time. That indicates a mobile network or an office, which any user may visit. An attacker who uses many
-// stolen passwords from one network cannot meet the condition so quickly.
+// or for a long time. That indicates a mobile network or an office, from which any user may log in. An attacker who has
+// only just started to use stolen passwords from one network does not meet this condition.
 func (tr *Tracker) isSharedNetwork(a *account, s source, attackStart, now uint32) bool {
-	c := tr.accounts.networks[s.network()]
-	return tr.countOtherAccounts(a, s) >= sharedSourceAccounts && (c.firstLogin < attackStart || c.firstLogin+learningPeriod < now)
+	c := tr.accounts.usersPerNetwork[s.network()]
+	return tr.countOtherAccounts(a, s) >= minSharedSourceAccounts && (c.firstLogin < attackStart || c.firstLogin+learningPeriod < now)
 }
 
 func (tr *Tracker) attemptKeyFor(name string, s source) attemptKey {
@@ -135,10 +135,10 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 	}
 	t := tr.failures.add(name, a != nil, n)
 	was := t.attack.isActive(at)
-	kind := tr.trustLevel(a, s, t.attack.activeSince(at), at)
+	kind := tr.trustLevel(a, s, t.attack.startTimeIfActive(at), at)
 	if a != nil {
 		a.recordFailures(s, n, at, kind != trustNone)
-		tr.accounts.shard(name).dirty = true
+		tr.accounts.shardFor(name).dirty = true
 	}
 	if kind != trustOwnNetwork {
 		tr.countUntrustedFailure(t, name, s, at)
@@ -148,30 +148,31 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 	}
 	t.attack.Failures += uint32(n)
 	result.AttackSources = t.sourceCount(at)
-	if tr.attempts.consume(tr.attemptKeyFor(name, s), kind, n, at) {
-		tr.requestBlock(s, result)
+	if tr.attempts.consumeAttempts(tr.attemptKeyFor(name, s), kind, n, at) {
+		tr.addSourceToBlock(s, result)
 	}
 	if was {
 		return
 	}
-	for _, e := range t.early { // the earlier sources have had their one guess
-		if isRecent(e.at, at, hour) && e.source != s && tr.trustLevel(a, e.source, 0, at) == trustNone {
-			tr.requestBlock(e.source, result)
+	for _, e := range t.earlyFailures { // also block the sources that failed before the attack was detected
+		if isRecent(e.unixTime, at, hour) && e.source != s && tr.trustLevel(a, e.source, 0, at) == trustNone {
+			tr.addSourceToBlock(e.source, result)
 		}
 	}
-	t.early, t.oldestEarly = nil, 0
+	t.earlyFailures, t.oldestEarlyIndex = nil, 0
 	if a != nil {
-		tr.accounts.shard(name).urgent = true
+		tr.accounts.shardFor(name).mustSaveNow = true
 		tr.openCase(control.AccountCase{Login: name, Kind: control.CaseGuessed, Since: timeFromUnix(at), Text: attackCaseText}, result)
 	}
 }
 
-// attackCaseText omits the number of addresses, which would change every minute.
+// attackCaseText describes a brute-force case to operators. It omits the number of attacking addresses, which would
+// change every minute.
 const attackCaseText = "its password is guessed from many addresses"
 
-// requestBlock adds s to the sources to block, unless many accounts log in from it.
-func (tr *Tracker) requestBlock(s source, result *Result) {
-	if tr.accounts.sources[s] < sharedSourceAccounts {
+// addSourceToBlock adds s to result.SourcesToBlock, unless many accounts log in from that source.
+func (tr *Tracker) addSourceToBlock(s source, result *Result) {
+	if tr.accounts.accountsPerSource[s] < minSharedSourceAccounts {
 		result.Block = append(result.Block, s.addr())
 	}
 }
@@ -182,10 +183,10 @@ func (tr *Tracker) Tick(now time.Time) {
 	defer tr.mu.Unlock()
 	at := unixSeconds(now)
 	tr.failures.decay(at)
-	tr.peers.sweep(at)
+	tr.peerFailures.sweep(at)
 	tr.sweepCases(at)
 	for range numShards / 16 {
-		tr.accounts.sweep(&tr.accounts.shards[tr.nextSweep], at, tr.retention)
-		tr.nextSweep = (tr.nextSweep + 1) % numShards
+		tr.accounts.sweep(&tr.accounts.shards[tr.nextShardToSweep], at, tr.retention)
+		tr.nextShardToSweep = (tr.nextShardToSweep + 1) % numShards
 	}
 }

@@ -407,7 +407,7 @@ func TestStateSurvivesRestartAndExpires(t *testing.T) {
 	for range 32 {
 		s.advance(time.Minute)
 	}
-	if a := s.tracker.About("", s.now); a.Known != 0 || len(a.Accounts) != 0 || len(s.tracker.accounts.sources)+len(s.tracker.accounts.networks) != 0 {
+	if a := s.tracker.About("", s.now); a.Known != 0 || len(a.Accounts) != 0 || len(s.tracker.accounts.accountsPerSource)+len(s.tracker.accounts.usersPerNetwork) != 0 {
 		t.Errorf("after a month: %+v", a)
 	}
 }
@@ -549,8 +549,8 @@ func TestLoginSharedByManyNetworksIsNotBlocked(t *testing.T) {
 	for range 2 * numShards / 16 {
 		s.advance(time.Hour)
 	}
-	if a := s.tracker.accounts.find("tills@example.org"); len(a.Networks) > 1 || a.Evicted != nil {
-		t.Errorf("after a month: %d networks, evicted networks %v", len(a.Networks), a.Evicted)
+	if a := s.tracker.accounts.find("tills@example.org"); len(a.Networks) > 1 || a.EvictedNetworks != nil {
+		t.Errorf("after a month: %d networks, evicted networks %v", len(a.Networks), a.EvictedNetworks)
 	}
 }
 
@@ -572,7 +572,7 @@ func TestBruteForceCasesDoNotEvictOtherCases(t *testing.T) {
 
 // "info" is under attack and has no successful login. A user who sets up a phone with this name by mistake still gets a
 // few attempts.
-func TestUnknownNameGetsSeveralAttempts(t *testing.T) {
+func TestNonexistentLoginGetsSeveralAttemptsBeforeBlock(t *testing.T) {
 	s := newScenario(t)
 	s.logIn("info@example.org", "203.0.113.7")
 	s.bruteForce("info", 0, 500)

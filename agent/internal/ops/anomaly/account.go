@@ -25,7 +25,7 @@ type signalRate struct{ Total, Hits uint8 }
 
 func (t *signalRate) halve() { t.Total, t.Hits = t.Total-t.Total/2, t.Hits-t.Hits/2 }
 
-func (t *signalRate) count(present bool) {
+func (t *signalRate) recordObservation(present bool) {
 	if t.Total == math.MaxUint8 {
 		t.halve()
 	}
@@ -57,17 +57,17 @@ func (p *profile) add(o *profile) {
 
 // A sender holds the baseline and the anomaly score of an account that sends mail.
 type sender struct {
-	History         [numPeriods]profile // profiles of the days before today, by period
-	Period          uint32              // number of the newest period since the Unix epoch
-	Day             uint16              // current day since the Unix epoch
-	Today           profile
-	RecipientsToday sketch.Hashes128    // recipients seen today
-	Hour            uint32              // current hour since the Unix epoch
-	PrevHourCount   uint32              // recipients in the previous hour
-	HourCount       uint32              // recipients in the current hour
-	Points          [numSignals]float32 // anomaly score of each signal
-	DecayedAt       uint32              // Unix time of the last score decay
-	AlarmedAt       uint32              // Unix time when the alarm was raised, or 0 if there is none
+	History            [numPeriods]profile // profiles of the days before today, by period
+	Period             uint32              // number of the newest period since the Unix epoch
+	Day                uint16              // current day since the Unix epoch
+	Today              profile
+	RecipientsToday    sketch.Hashes128    // recipients seen today
+	Hour               uint32              // current hour since the Unix epoch
+	RecipientsPrevHour uint32              // recipients in the previous hour
+	RecipientsThisHour uint32              // recipients in the current hour
+	Points             [numSignals]float32 // anomaly score of each signal
+	DecayedAt          uint32              // Unix time of the last score decay
+	AlarmedAt          uint32              // Unix time when the alarm was raised, or 0 if there is none
 }
 
 // baseline returns the combined profile of all retained periods.
@@ -126,23 +126,24 @@ func (s *sender) scoreVolume(ratio float64) {
 	}
 }
 
-// countRecipient counts a recipient and returns the approximate number of recipients in the last 60 minutes. first
-// reports whether this is the first recipient in the current clock hour.
+// countRecipient counts a recipient and returns the approximate number of recipients in the last 60 minutes. The result
+// first reports whether this is the first recipient in the current clock hour.
 func (s *sender) countRecipient(now uint32) (lastHour uint32, first bool) {
 	hour := now / 3600
-	first = hour > s.Hour || s.HourCount == 0
+	first = hour > s.Hour || s.RecipientsThisHour == 0
 	switch {
 	case hour == s.Hour+1:
-		s.PrevHourCount, s.HourCount, s.Hour = s.HourCount, 0, hour
+		s.RecipientsPrevHour, s.RecipientsThisHour, s.Hour = s.RecipientsThisHour, 0, hour
 	case hour > s.Hour, hour+1 < s.Hour:
-		s.PrevHourCount, s.HourCount, s.Hour = 0, 0, hour
+		s.RecipientsPrevHour, s.RecipientsThisHour, s.Hour = 0, 0, hour
 	}
-	s.HourCount++
-	s.Today.PeakPerHour = max(s.Today.PeakPerHour, s.HourCount)
-	return s.HourCount + uint32(uint64(s.PrevHourCount)*uint64(3600-now%3600)/3600), first
+	s.RecipientsThisHour++
+	s.Today.PeakPerHour = max(s.Today.PeakPerHour, s.RecipientsThisHour)
+	return s.RecipientsThisHour + uint32(uint64(s.RecipientsPrevHour)*uint64(3600-now%3600)/3600), first
 }
 
-// isUnusualHour reports whether the bitmap hours lacks the hour now and both adjacent hours.
+// isUnusualHour reports whether the account has been inactive at this time of day. It checks the bits for the current
+// hour (now) and both adjacent hours in the bitmap of active hours.
 func isUnusualHour(hours, now uint32) bool {
 	near := uint32(1)<<(now%24) | 1<<((now+1)%24) | 1<<((now+23)%24)
 	return hours&near == 0

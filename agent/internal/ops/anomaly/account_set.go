@@ -13,16 +13,16 @@ const numShards = 1 << 10
 
 // An accountSet holds all accounts by the hash of their name. Operations on all accounts proceed shard by shard.
 type accountSet struct {
-	shardCapacity int // maximum number of accounts per shard
-	shards        [numShards]shard
-	nextSweep     int // index of the next shard that Tick sweeps
-	nextSave      int // index of the next shard that Save checks
+	shardCapacity    int // maximum number of accounts per shard
+	shards           [numShards]shard
+	nextShardToSweep int // index of the next shard that Tick sweeps
+	nextShardToSave  int // index of the next shard that Save checks
 }
 
 type shard struct {
-	accounts map[uint64]*account
-	dirty    bool
-	urgent   bool // the next Save must include the shard, so that no alarm is raised twice
+	accounts    map[uint64]*account
+	dirty       bool
+	mustSaveNow bool // the next Save must include the shard, so that a restart does not repeat an alarm
 }
 
 // getOrCreate returns the account with the given key, creating it if necessary, and marks its shard as changed.
@@ -46,7 +46,7 @@ func (p *accountSet) getOrCreate(key uint64, now uint32) *account {
 // find returns the account with the given key, or nil.
 func (p *accountSet) find(key uint64) *account { return p.shards[key%numShards].accounts[key] }
 
-func (p *accountSet) markUrgent(key uint64) { p.shards[key%numShards].urgent = true }
+func (p *accountSet) markUrgent(key uint64) { p.shards[key%numShards].mustSaveNow = true }
 
 // remove deletes an account and reports whether it existed.
 func (p *accountSet) remove(key uint64) bool {
@@ -55,7 +55,7 @@ func (p *accountSet) remove(key uint64) bool {
 		return false
 	}
 	delete(x.accounts, key)
-	x.dirty, x.urgent = true, true
+	x.dirty, x.mustSaveNow = true, true
 	return true
 }
 

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// Clear ends the alarm about an account after an operator has reviewed it, and reports whether there was one. If the
-// owner sent the mail, the activity joins the baseline immediately. Otherwise the networks first used since the alarm
-// are discarded.
+// ClearAlarm ends the alarm about an account after an operator has reviewed it, and reports whether there was one. If
+// the account's owner sent the mail, the activity is added to the baseline immediately. Otherwise the networks first
+// used since the alarm are discarded.
 func (d *Detector) Clear(at time.Time, owner bool, names ...string) (was bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -22,7 +22,7 @@ func (d *Detector) Clear(at time.Time, owner bool, names ...string) (was bool) {
 			if x == nil {
 				x = &suspect{}
 			}
-			h := x.profile(&s.Today)
+			h := x.currentProfile(&s.Today)
 			s.History[now/d.periodSeconds%numPeriods].add(&h)
 			for _, to := range x.alarmRecipients {
 				d.recipients.add(to, uint16(now/day))
@@ -39,18 +39,19 @@ func (d *Detector) Clear(at time.Time, owner bool, names ...string) (was bool) {
 	return was
 }
 
-// profile returns the account's behaviour since it became a suspect. After a restart, only today's is available.
-func (x *suspect) profile(today *profile) profile {
+// currentProfile returns the account's sending behaviour since it became a suspect. After a restart, only today's
+// behaviour is available.
+func (x *suspect) currentProfile(today *profile) profile {
 	h := *today
 	if x.recipientCount == 0 {
 		return h
 	}
-	h.Rates[sigNewRecipient], h.Rates[sigDeliveryFailure] = scaledRate(x.newRecipients, x.recipientCount), scaledRate(x.failures, x.finalResults)
+	h.Rates[sigNewRecipient], h.Rates[sigDeliveryFailure] = scaledRate(x.newRecipients, x.recipientCount), scaledRate(x.failures, x.finalResultCount)
 	h.PeakPerHour = max(h.PeakPerHour, x.peakPerHour)
 	return h
 }
 
-// scaledRate returns a signalRate for the given counts, scaling them down if they do not fit.
+// scaledRate returns a signalRate for the given counts, scaling them down if they do not fit in a uint8.
 func scaledRate(hits, total int) signalRate {
 	if total > math.MaxUint8 {
 		hits, total = (hits*math.MaxUint8+total-1)/total, math.MaxUint8

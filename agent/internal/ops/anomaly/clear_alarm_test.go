@@ -11,7 +11,7 @@ import (
 // A club secretary mails 300 members, and every fifth address bounces. After an operator confirms that the owner sent
 // it, the next mailing raises no alarm, whether to the same or to other recipients. If it was an attacker, the next
 // mailing raises another alarm.
-func TestClearUpdatesBaselineOnlyForOwner(t *testing.T) {
+func TestClearAlarmUpdatesBaselineOnlyIfOwnerSentMail(t *testing.T) {
 	mailing := func(x *testSender, at time.Time, first int) (alarmed bool) {
 		for i := range 300 {
 			r := maillog.Sent

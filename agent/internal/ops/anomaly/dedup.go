@@ -23,26 +23,26 @@ func (r *recentSet) add(k uint64) {
 	r[0][k] = struct{}{}
 }
 
-// isFirstResult reports whether o is the first delivery result for its message and recipient. A deferred delivery has
-// several results but must be counted once.
-func (d *Detector) isFirstResult(o *maillog.Outgoing) bool {
+// isFirstDeliveryResult reports whether o is the first delivery result for its message and recipient. A deferred
+// delivery has several results but must be counted once.
+func (d *Detector) isFirstDeliveryResult(o *maillog.Outgoing) bool {
 	k := o.Message ^ o.To*0x9e3779b97f4a7c15
-	known := d.deferred.has(k)
+	known := d.deferredDeliveries.has(k)
 	if o.Result == maillog.Deferred {
-		d.deferred.add(k)
+		d.deferredDeliveries.add(k)
 	}
 	return !known
 }
 
-// isRepeatedFailure records a failure and reports whether the account's mail to this recipient has failed before. A
-// program that mails a dead mailbox every minute has one failing recipient, not many.
+// isRepeatedFailure records a delivery failure and reports whether the account's mail to this recipient has failed
+// before. This way, a program that mails a nonexistent mailbox every minute is charged with only one failure.
 func (d *Detector) isRepeatedFailure(account uint64, o *maillog.Outgoing) bool {
 	to := o.To
 	if to == 0 { // the whole message was rejected
 		to = o.Message
 	}
 	k := account ^ to*0x9e3779b97f4a7c15
-	known := d.failures.has(k)
-	d.failures.add(k)
+	known := d.failedRecipients.has(k)
+	d.failedRecipients.add(k)
 	return known
 }

@@ -2,7 +2,7 @@
 // baseline: the number of recipients per hour, the share of recipients that are new to this host, the share that fail,
 // the networks that it logs in from, and the time of day.
 //
-//	d := anomaly.New(anomaly.Options{Seed: seed, Keep: 30 * 24 * time.Hour})
+//	d := anomaly.New(anomaly.Options{Seed: seed, Retention: 30 * 24 * time.Hour})
 //	d.ObserveLogin(name, client, at)                       // for each login
 //	if alarm, ok := d.ObserveDelivery(&out); ok { ... }    // for each delivery result of outgoing mail
 //	d.Tick(now)                                            // every minute
@@ -10,8 +10,8 @@
 // An account is a login, a machine that sends without authentication, such as a web server, or the local user of a
 // program on this host. The scoring model is in signals.go.
 //
-// An account's data is deleted after Options.Keep. Its activity joins the baseline only on the next day, and not during
-// an alarm.
+// An account's data is deleted after Options.Retention. Its activity joins the baseline only on the next day, and not
+// during an alarm.
 package anomaly
 
 import (
@@ -39,15 +39,15 @@ type Detector struct {
 	seed          uint64
 	periodSeconds uint32 // length of a period in seconds
 
-	mu         sync.Mutex
-	accounts   accountSet
-	site       siteBaseline
-	recipients recipientSet
-	rejections domainRejections
-	deferred   recentSet // pairs of message and recipient that were deferred
-	failures   recentSet // pairs of account and recipient that failed
-	suspects   map[uint64]*suspect
-	forceSave  bool // Save must write every change
+	mu                 sync.Mutex
+	accounts           accountSet
+	siteBaseline       siteBaseline
+	recipients         recipientSet
+	rejections         domainRejections
+	deferredDeliveries recentSet // pairs of message and recipient that were deferred
+	failedRecipients   recentSet // pairs of account and recipient that failed
+	suspects           map[uint64]*suspect
+	forceSave          bool // Save must write every change
 }
 
 // New returns an empty Detector.
@@ -55,7 +55,7 @@ func New(o Options) *Detector {
 	keep := max(o.Keep, numPeriods*time.Hour)
 	return &Detector{
 		seed: o.Seed, periodSeconds: uint32(keep / time.Second / numPeriods), accounts: accountSet{shardCapacity: MaxAccounts / numShards},
-		site: newSiteBaseline(), suspects: map[uint64]*suspect{},
+		siteBaseline: newSiteBaseline(), suspects: map[uint64]*suspect{},
 	}
 }
 
@@ -76,7 +76,7 @@ func (d *Detector) ObserveLogin(name string, client netip.Addr, at time.Time) {
 	defer d.mu.Unlock()
 	now := uint32(at.Unix())
 	a := d.accounts.getOrCreate(d.accountKey(maillog.ByLogin, name), now)
-	d.advance(a, now)
+	d.advanceAccount(a, now)
 	a.lastSeen = max(a.lastSeen, now)
 	d.recordNetwork(a, client, now)
 }
@@ -92,13 +92,13 @@ func (d *Detector) ObserveDelivery(o *maillog.Outgoing) (alarm Alarm, ok bool) {
 	defer d.mu.Unlock()
 	now := uint32(o.Time.Unix())
 	d.recipients.advance(now, d.periodSeconds)
-	first, key := d.isFirstResult(o), d.accountKey(o.SenderKind, name)
+	first, key := d.isFirstDeliveryResult(o), d.accountKey(o.SenderKind, name)
 	if !first && o.Result == maillog.Deferred {
 		d.recordDeferred(key, o)
 		return alarm, false
 	}
 	a := d.accounts.getOrCreate(key, now)
-	d.advance(a, now)
+	d.advanceAccount(a, now)
 	a.lastSeen = max(a.lastSeen, now)
 	if a.sender == nil {
 		d.initSender(a, now)
@@ -106,17 +106,18 @@ func (d *Detector) ObserveDelivery(o *maillog.Outgoing) (alarm Alarm, ok bool) {
 	if o.SenderKind == maillog.ByLogin && o.Client.IsValid() {
 		d.recordNetwork(a, o.Client, now)
 	}
-	isFirstClient := o.MUAHash != 0 && now-a.firstSeen > day && a.clients.noneBefore(uint16(now/day))
+	isFirstClient := o.MUAHash != 0 && now-a.firstSeen > day && a.clients.noneUsedBefore(uint16(now/day))
 	knownClient := a.clients.record(o.MUAHash, uint16(now/day))
-	if isInternal(o.Client) { // a webmail server looks the same for attackers and owners
+	if isInternal(o.Client) { // via webmail, attackers and owners use the same mail client
 		isFirstClient, knownClient = false, false
 	}
-	d.scoreResult(key, a, o, now)
+	d.scoreDeliveryResult(key, a, o, now)
 	if first {
 		d.scoreRecipient(a, o, now)
 	}
 	s := a.sender
-	knownClient = knownClient || isFirstClient && s.networkPoints() <= 0 // an infrequent sender on a usual network
+	// The first mail client recorded for an account counts as known if the account is used from a usual network.
+	knownClient = knownClient || isFirstClient && s.networkPoints() <= 0
 	x := d.suspectFor(key, s, o, name)
 	x.record(o, s, first, !d.recipients.isKnown(recipientHash(o)))
 	limit := d.alarmThreshold(a, o, now)
@@ -128,7 +129,7 @@ func (d *Detector) ObserveDelivery(o *maillog.Outgoing) (alarm Alarm, ok bool) {
 	}
 	s.AlarmedAt = now
 	d.accounts.markUrgent(key)
-	return x.alarm(s), true
+	return x.buildAlarm(s), true
 }
 
 // senderName returns the name of the account that sent a message.
@@ -142,14 +143,14 @@ func senderName(o *maillog.Outgoing) string {
 	return string(o.Name)
 }
 
-// initSender sets up the sending state of an account. Today's logins are scored as if they had followed its first
-// message.
+// initSender sets up the sending state of an account when it sends its first message. It also scores the networks of
+// today's earlier logins, which could not be scored without that state.
 func (d *Detector) initSender(a *account, now uint32) {
 	a.sender = &sender{Day: uint16(now / day), Period: now / d.periodSeconds, Hour: now / 3600, DecayedAt: now}
-	if d.site.FirstMailAt == 0 {
-		d.site.FirstMailAt = now
+	if d.siteBaseline.FirstMailAt == 0 {
+		d.siteBaseline.FirstMailAt = now
 	}
-	for _, is := range a.networks.noveltiesToday(a.sender.Day) {
+	for _, is := range a.networks.classifyTodaysNetworks(a.sender.Day) {
 		d.scoreNetwork(a, now, is)
 	}
 }
@@ -174,24 +175,24 @@ func isInternal(a netip.Addr) bool {
 
 // scoreNetwork scores the first use of a network today. An account that is still learning its usual networks gets only
 // a few points.
-func (d *Detector) scoreNetwork(a *account, now uint32, is novelty) {
+func (d *Detector) scoreNetwork(a *account, now uint32, is networkNovelty) {
 	s := a.sender
 	if !a.isLearning(now) {
-		d.scoreSignal(s, sigNewProvider, is == newRegion)
-		if is != newRegion {
-			d.scoreSignal(s, sigNewNetwork, is == newInRegion)
+		d.scoreSignal(s, sigNewProvider, is == networkOfNewProvider)
+		if is != networkOfNewProvider {
+			d.scoreSignal(s, sigNewNetwork, is == newNetworkOfKnownProvider)
 		}
 		return
 	}
-	s.Today.Rates[sigNewProvider].count(is == newRegion)
-	s.Today.Rates[sigNewNetwork].count(is == newInRegion)
-	if is == newRegion {
+	s.Today.Rates[sigNewProvider].recordObservation(is == networkOfNewProvider)
+	s.Today.Rates[sigNewNetwork].recordObservation(is == newNetworkOfKnownProvider)
+	if is == networkOfNewProvider {
 		s.addPoints(sigNewProvider, learningNetworkPoints)
 	}
 }
 
-// scoreResult scores whether a recipient accepted the message.
-func (d *Detector) scoreResult(key uint64, a *account, o *maillog.Outgoing, now uint32) {
+// scoreDeliveryResult updates the account's delivery failure score with the result for one recipient.
+func (d *Detector) scoreDeliveryResult(key uint64, a *account, o *maillog.Outgoing, now uint32) {
 	if o.Result == maillog.Deferred || o.Result == maillog.HostRejected {
 		return // neither result indicates whether the recipient exists
 	}
@@ -218,7 +219,7 @@ func (d *Detector) scoreRecipient(a *account, o *maillog.Outgoing, now uint32) {
 		}
 		s.Today.ActiveHours |= 1 << (now / 3600 % 24)
 	}
-	s.scoreVolume(float64(lastHour) / d.usualPeak(&usual))
+	s.scoreVolume(float64(lastHour) / d.usualPeakPerHour(&usual))
 	to := recipientHash(o)
 	if bit := uint64(to) << 32; !s.RecipientsToday.Has(bit) { // each recipient counts once a day
 		s.RecipientsToday.Add(bit)
@@ -235,8 +236,8 @@ func (d *Detector) scoreRecipient(a *account, o *maillog.Outgoing, now uint32) {
 
 // scoreSignal counts one observation of a signal and adds its points.
 func (d *Detector) scoreSignal(s *sender, x signal, present bool) {
-	s.Today.Rates[x].count(present)
-	total, hits := signalModel[x].priorWeight, signalModel[x].priorWeight*d.site.Rates[x]
+	s.Today.Rates[x].recordObservation(present)
+	total, hits := signalModel[x].priorWeight, signalModel[x].priorWeight*d.siteBaseline.Rates[x]
 	for i := range s.History {
 		t := s.History[i].Rates[x]
 		total, hits = total+float64(t.Total), hits+float64(t.Hits)
@@ -246,30 +247,30 @@ func (d *Detector) scoreSignal(s *sender, x signal, present bool) {
 
 // alarmThreshold returns the score at which the account raises an alarm.
 func (d *Detector) alarmThreshold(a *account, o *maillog.Outgoing, now uint32) float64 {
-	limit := float64(alarmPoints)
+	limit := float64(alarmThresholdPoints)
 	switch {
 	case o.SenderKind != maillog.ByLogin:
-		limit -= programDiscount
+		limit -= programThresholdReduction
 	case !a.isLearning(now):
 		limit += usualNetworkMargin * max(0, 1-a.sender.networkPoints()/fullRoamingPoints)
 	}
-	if now-d.site.FirstMailAt < warmupDays*day {
+	if now-d.siteBaseline.FirstMailAt < warmupDays*day {
 		limit += warmupMargin
 	}
 	return limit
 }
 
-// usualPeak returns the number of recipients per hour that is unremarkable for an account with the given baseline.
-func (d *Detector) usualPeak(usual *profile) float64 {
+// usualPeakPerHour returns the number of recipients per hour that is normal for an account with the given baseline.
+func (d *Detector) usualPeakPerHour(usual *profile) float64 {
 	if usual.PeakPerHour == 0 {
-		return d.site.PeakPerHour
+		return d.siteBaseline.PeakPerHour
 	}
 	return max(float64(usual.PeakPerHour), minPeakPerHour)
 }
 
-// advance updates an account to the time now. The activity of an earlier day joins the baseline, unless the account is
-// considered compromised.
-func (d *Detector) advance(a *account, now uint32) {
+// advanceAccount updates an account to the current time. When a new day has begun, the previous day's activity is added
+// to the baseline, unless the account is considered compromised.
+func (d *Detector) advanceAccount(a *account, now uint32) {
 	d.expire(a, now)
 	s := a.sender
 	if s == nil {
@@ -282,13 +283,13 @@ func (d *Detector) advance(a *account, now uint32) {
 	}
 	period := uint32(s.Day) * day / d.periodSeconds
 	switch {
-	case s.AlarmedAt != 0 && now-s.AlarmedAt < alarmAcceptanceDelay:
+	case s.AlarmedAt != 0 && now-s.AlarmedAt < ignoredAlarmTimeout:
 		a.networks.forgetSince(uint16(s.AlarmedAt / day))
 		a.clients.forget(0, uint16(s.AlarmedAt/day))
 	case now/d.periodSeconds-period < numPeriods:
 		h := s.Today
 		s.History[period%numPeriods].add(&h)
-		d.site.learn(&s.Today)
+		d.siteBaseline.addDailyProfile(&s.Today)
 	}
 	s.Day, s.Today, s.RecipientsToday = today, profile{}, [2]uint64{}
 }

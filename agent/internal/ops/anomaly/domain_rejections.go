@@ -1,12 +1,12 @@
 package anomaly
 
 // domainRejections detects domains that reject the mail of all accounts, for example because this host is listed on a
-// DNSBL. Such a rejection is no evidence against an account. Only mail to known recipients is counted, because spammers
-// have few of them.
+// DNSBL. Such a rejection is no evidence against an account. Only mail to previously seen recipients is counted,
+// because spam rarely goes to them and so cannot distort the counts.
 type domainRejections map[uint64]*deliveryCounts
 
 type deliveryCounts struct {
-	since              uint32 // Unix time at which counting started
+	startedAt          uint32 // Unix time at which counting started
 	accepted, rejected uint32
 }
 
@@ -27,11 +27,11 @@ func (r *domainRejections) record(domain uint64, fails bool, now uint32) {
 		if *r == nil || len(*r) >= maxRejectingDomains {
 			*r = domainRejections{}
 		}
-		x = &deliveryCounts{since: now}
+		x = &deliveryCounts{startedAt: now}
 		(*r)[domain] = x
 	}
-	if now-x.since > rejectionWindow {
-		*x = deliveryCounts{since: now}
+	if now-x.startedAt > rejectionWindow {
+		*x = deliveryCounts{startedAt: now}
 	}
 	if fails {
 		x.rejected++
@@ -43,5 +43,5 @@ func (r *domainRejections) record(domain uint64, fails bool, now uint32) {
 // rejectsAll reports whether domain appears to reject this host's mail regardless of the account.
 func (r domainRejections) rejectsAll(domain uint64, now uint32) bool {
 	x := r[domain]
-	return x != nil && now-x.since <= rejectionWindow && x.rejected >= minRejections && float64(x.rejected) > minRejectionRate*float64(x.accepted+x.rejected)
+	return x != nil && now-x.startedAt <= rejectionWindow && x.rejected >= minRejections && float64(x.rejected) > minRejectionRate*float64(x.accepted+x.rejected)
 }

@@ -23,7 +23,8 @@ func (t *mailClients) record(fingerprint, day uint16) (known bool) {
 			x.LastDay = max(x.LastDay, day)
 			return x.FirstDay < day
 		}
-		if x.LastDay < oldest.LastDay || x.LastDay == oldest.LastDay && x.FirstDay > oldest.FirstDay { // evict the newer on a tie
+		// Evict the least recently used mail client, or on a tie the one that was added later.
+		if x.LastDay < oldest.LastDay || x.LastDay == oldest.LastDay && x.FirstDay > oldest.FirstDay {
 			oldest = x
 		}
 	}
@@ -31,8 +32,9 @@ func (t *mailClients) record(fingerprint, day uint16) (known bool) {
 	return false
 }
 
-// noneBefore reports whether no mail client was used before the given day. In that case a new client is no evidence.
-func (t *mailClients) noneBefore(day uint16) bool {
+// noneUsedBefore reports whether no mail client was recorded before the given day. In that case, a new client does not
+// indicate a compromised account.
+func (t *mailClients) noneUsedBefore(day uint16) bool {
 	for i := range t {
 		if t[i].LastDay != 0 && t[i].FirstDay < day {
 			return false
@@ -41,7 +43,7 @@ func (t *mailClients) noneBefore(day uint16) bool {
 	return true
 }
 
-// forget removes the clients that were last used before the day before, or first used on or after the day since.
+// forget removes the mail clients with LastDay < before or FirstDay >= since.
 func (t *mailClients) forget(before, since uint16) {
 	for i := range t {
 		if t[i].LastDay < before || t[i].FirstDay >= since {

@@ -15,8 +15,8 @@ type networkUse struct {
 
 const (
 	maxNetworks          = 12
-	maxNetworksPerRegion = 4 // limits the slots of one provider, which may change addresses constantly
-	maxNewNetworksPerDay = 3 // limits the networks new today, so a botnet cannot evict the owner's
+	maxNetworksPerRegion = 4 // keeps a provider that changes addresses often from filling all slots
+	maxNewNetworksPerDay = 3 // keeps a botnet's new networks from evicting the owner's networks
 )
 
 // A network identifies an IPv4 /24 or an IPv6 /48. Its region, the IPv4 /16 or IPv6 /32, roughly corresponds to a
@@ -39,17 +39,18 @@ func (n network) region() network {
 	return n >> 8
 }
 
-// novelty describes how new a network is to an account.
-type novelty uint8
+// networkNovelty describes how new a network is to an account.
+type networkNovelty uint8
 
 const (
-	knownNetwork novelty = iota
-	newInRegion          // a new network of a known provider
-	newRegion            // a network of a new provider
+	knownNetwork              networkNovelty = iota
+	newNetworkOfKnownProvider                // a new network of a known provider
+	networkOfNewProvider                     // a network of a new provider
 )
 
-// record records that the account is used from a network. first reports whether this is the network's first use today.
-func (u *usualNetworks) record(net network, day uint16) (first bool, is novelty) {
+// record records that the account is used from a network, and returns how new the network is. The result first reports
+// whether this is the network's first use today.
+func (u *usualNetworks) record(net network, day uint16) (first bool, is networkNovelty) {
 	for i := range u {
 		if x := &u[i]; x.LastDay != 0 && x.Net == net {
 			first = x.LastDay < day
@@ -67,13 +68,13 @@ func (u *usualNetworks) record(net network, day uint16) (first bool, is novelty)
 }
 
 // classify returns the novelty of a network compared with those that were known before the given day.
-func (u *usualNetworks) classify(net network, before uint16) novelty {
+func (u *usualNetworks) classify(net network, before uint16) networkNovelty {
 	for _, x := range u {
 		if x.LastDay != 0 && x.FirstDay < before && x.Net.region() == net.region() {
-			return newInRegion
+			return newNetworkOfKnownProvider
 		}
 	}
-	return newRegion
+	return networkOfNewProvider
 }
 
 // slotFor returns the slot in which to store a new network, which may evict another.
@@ -110,8 +111,9 @@ func (u *usualNetworks) slotFor(net network, day uint16) *networkUse {
 	return all.oldest
 }
 
-// noveltiesToday returns the novelty of each network first used today, omitting the account's very first network.
-func (u *usualNetworks) noveltiesToday(day uint16) (list []novelty) {
+// classifyTodaysNetworks returns the novelty of each network first used today, omitting the account's very first
+// network.
+func (u *usualNetworks) classifyTodaysNetworks(day uint16) (list []networkNovelty) {
 	old := false
 	for _, x := range u {
 		switch {

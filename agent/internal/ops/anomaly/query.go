@@ -21,15 +21,15 @@ func (d *Detector) accountKeys(names []string) (list []uint64) {
 	return list
 }
 
-// About returns the sending statistics of an account, or nil if it has sent no mail. names are logins, an IP address or
-// a local user name.
+// MailStats returns the sending statistics of an account, or nil if it has sent no mail. Each name is a login, an IP
+// address or a local user name.
 func (d *Detector) About(at time.Time, names ...string) *control.AccountMail {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now := uint32(at.Unix())
 	for _, key := range d.accountKeys(names) {
 		if a := d.accounts.find(key); a != nil && a.sender != nil {
-			d.advance(a, now)
+			d.advanceAccount(a, now)
 			return a.sender.mailStats(now)
 		}
 	}
@@ -38,9 +38,9 @@ func (d *Detector) About(at time.Time, names ...string) *control.AccountMail {
 
 func (s *sender) mailStats(now uint32) *control.AccountMail {
 	usual := s.baseline()
-	m := &control.AccountMail{Usual: int(usual.PeakPerHour), Points: int(s.totalPoints()), Limit: alarmPoints}
+	m := &control.AccountMail{Usual: int(usual.PeakPerHour), Points: int(s.totalPoints()), Limit: alarmThresholdPoints}
 	if now/3600 == s.Hour {
-		m.Hour = int(s.HourCount)
+		m.Hour = int(s.RecipientsThisHour)
 	}
 	for x, p := range s.Points {
 		if p >= 1 {
@@ -63,7 +63,7 @@ func (d *Detector) alarmedSender(key uint64, now uint32) *sender {
 	if a == nil || a.sender == nil {
 		return nil
 	}
-	if d.advance(a, now); a.sender.AlarmedAt == 0 {
+	if d.advanceAccount(a, now); a.sender.AlarmedAt == 0 {
 		return nil
 	}
 	return a.sender
@@ -90,7 +90,7 @@ func (d *Detector) UpdatedAlarms(at time.Time) (list []Alarm) {
 		}
 		if s := d.alarmedSender(key, uint32(at.Unix())); s != nil {
 			x.updated = false
-			list = append(list, x.alarm(s))
+			list = append(list, x.buildAlarm(s))
 		}
 	}
 	return list
@@ -106,27 +106,27 @@ func (d *Detector) Tick(at time.Time) {
 	now := uint32(at.Unix())
 	d.recipients.advance(now, d.periodSeconds)
 	for range shardsPerTick {
-		x := &d.accounts.shards[d.accounts.nextSweep]
-		d.accounts.nextSweep = (d.accounts.nextSweep + 1) % numShards
+		x := &d.accounts.shards[d.accounts.nextShardToSweep]
+		d.accounts.nextShardToSweep = (d.accounts.nextShardToSweep + 1) % numShards
 		for key, a := range x.accounts {
 			if now > a.lastSeen && now-a.lastSeen >= numPeriods*d.periodSeconds {
 				delete(x.accounts, key)
 				delete(d.suspects, key)
 				x.dirty = true
-			} else if now-a.lastSeen > day && d.advanceIdle(a, now) {
+			} else if now-a.lastSeen > day && d.advanceIdleAccount(a, now) {
 				x.dirty = true
 			}
 		}
 	}
 }
 
-// advanceIdle advances an idle account to now and reports whether that changed it.
-func (d *Detector) advanceIdle(a *account, now uint32) bool {
+// advanceIdleAccount advances an idle account to now and reports whether that changed it.
+func (d *Detector) advanceIdleAccount(a *account, now uint32) bool {
 	was := *a
 	if a.sender != nil {
 		s := *a.sender
 		was.sender = &s
 	}
-	d.advance(a, now)
+	d.advanceAccount(a, now)
 	return a.networks != was.networks || a.sender != nil && *a.sender != *was.sender
 }

@@ -3,14 +3,14 @@ package anomaly
 import "github.com/mxshield/mxshield/agent/internal/lib/sketch"
 
 // A recipientSet records the recipients of outgoing mail in one Bloom filter per period. About one new recipient in
-// twenty is mistaken for a known one. A recipient becomes known only on the next day, so that accounts compromised on
-// the same day cannot vouch for each other's recipients.
+// twenty is mistaken for a known one. A recipient becomes known only on the next day. Otherwise, spam from one
+// compromised account would make the recipients look familiar when another account mails them on the same day.
 type recipientSet struct {
-	filters [numPeriods]periodFilter
-	period  uint32 // number of the current period
-	day     uint16
-	today   []uint32
-	changed map[chunk]struct{} // chunks changed since the last save
+	filters          [numPeriods]periodFilter
+	period           uint32 // number of the current period
+	day              uint16
+	todaysRecipients []uint32
+	changedChunks    map[chunk]struct{} // chunks changed since the last save
 }
 
 // A periodFilter holds the recipients of one period in a layered Bloom filter. When a layer is full, another of twice
@@ -21,14 +21,14 @@ type periodFilter struct {
 }
 
 const (
-	firstLayerWords     = 512 // size of the first layer in 64-bit words
-	maxLayers           = 11  // 8 MB, enough for 4 million recipients
-	bitsPerRecipient    = 16  // filter bits per recipient
-	maxRecipientsPerDay = 1 << 21
+	firstFilterLayerWords = 512 // size of the first layer in 64-bit words
+	maxFilterLayers       = 11  // all layers together take 8 MB, enough for 4 million recipients
+	bitsPerRecipient      = 16  // filter bits per recipient
+	maxRecipientsPerDay   = 1 << 21
 )
 
 var recipientFilterParams = sketch.BloomParams{
-	FirstWords: firstLayerWords, MaxLayers: maxLayers, KeyBits: bitsPerRecipient,
+	FirstWords: firstFilterLayerWords, MaxLayers: maxFilterLayers, KeyBits: bitsPerRecipient,
 	WordShift: 32, WordMul: 0xd6e8feb86659fd93, MaskShift: 29, MaskMul: 0x9e3779b97f4a7c15,
 }
 
@@ -49,9 +49,9 @@ func (r *recipientSet) add(x uint32, on uint16) {
 		r.markKnown(x)
 		return
 	}
-	if len(r.today) < maxRecipientsPerDay && !r.filters[r.period%numPeriods].Has(&recipientFilterParams, x) {
-		r.markChanged(chunk{slot: todaySlot, index: uint16(len(r.today) / (2 * chunkWords))})
-		r.today = append(r.today, x)
+	if len(r.todaysRecipients) < maxRecipientsPerDay && !r.filters[r.period%numPeriods].Has(&recipientFilterParams, x) {
+		r.markChanged(chunk{slot: todaySlot, index: uint16(len(r.todaysRecipients) / (2 * wordsPerChunk))})
+		r.todaysRecipients = append(r.todaysRecipients, x)
 	}
 }
 
@@ -60,7 +60,7 @@ func (r *recipientSet) markKnown(x uint32) {
 	i := r.period % numPeriods
 	r.filters[i].period = r.period
 	if layer, word, ok := r.filters[i].Add(&recipientFilterParams, x); ok {
-		r.markChanged(chunk{uint8(i), uint8(layer), uint16(word / chunkWords)})
+		r.markChanged(chunk{uint8(i), uint8(layer), uint16(word / wordsPerChunk)})
 	}
 }
 
@@ -70,13 +70,13 @@ func (r *recipientSet) advance(now, span uint32) {
 	if today <= r.day {
 		return
 	}
-	for i := 0; i < len(r.today); i += 2 * chunkWords {
-		r.markChanged(chunk{slot: todaySlot, index: uint16(i / (2 * chunkWords))})
+	for i := 0; i < len(r.todaysRecipients); i += 2 * wordsPerChunk {
+		r.markChanged(chunk{slot: todaySlot, index: uint16(i / (2 * wordsPerChunk))})
 	}
-	for _, x := range r.today {
+	for _, x := range r.todaysRecipients {
 		r.markKnown(x)
 	}
-	r.day, r.today = today, nil
+	r.day, r.todaysRecipients = today, nil
 	if period <= r.period {
 		return
 	}

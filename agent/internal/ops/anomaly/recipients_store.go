@@ -9,7 +9,7 @@ import (
 //
 //	habits/to/SLOT/LAYER/CHUNK  period number (4 bytes), then the filter words
 //	habits/to/today/CHUNK       day number (4 bytes), then the day's recipient hashes
-const chunkWords = firstLayerWords
+const wordsPerChunk = firstFilterLayerWords
 
 // A chunk identifies a part of a filter by period slot, layer and index. The chunks of today's recipients use
 // todaySlot.
@@ -29,20 +29,20 @@ func (c chunk) name() string {
 
 // markChanged schedules a chunk for the next save.
 func (r *recipientSet) markChanged(c chunk) {
-	if r.changed == nil {
-		r.changed = map[chunk]struct{}{}
+	if r.changedChunks == nil {
+		r.changedChunks = map[chunk]struct{}{}
 	}
-	r.changed[c] = struct{}{}
+	r.changedChunks[c] = struct{}{}
 }
 
-// save calls put for up to maxChunksPerSave changed chunks, or for all of them if all is set.
+// save calls put for up to maxChunksPerSave changed chunks. If the all parameter is true, it saves every changed chunk.
 func (r *recipientSet) save(put func(name string, val []byte), all bool) {
 	n := 0
-	for c := range r.changed {
+	for c := range r.changedChunks {
 		if n++; n > maxChunksPerSave && !all {
 			return
 		}
-		delete(r.changed, c)
+		delete(r.changedChunks, c)
 		put(c.name(), r.encodeChunk(c))
 	}
 }
@@ -50,35 +50,36 @@ func (r *recipientSet) save(put func(name string, val []byte), all bool) {
 // encodeChunk returns the content of a chunk, or nil if the chunk no longer exists.
 func (r *recipientSet) encodeChunk(c chunk) []byte {
 	if c.slot == todaySlot {
-		from := int(c.index) * 2 * chunkWords
-		if from >= len(r.today) {
+		from := int(c.index) * 2 * wordsPerChunk
+		if from >= len(r.todaysRecipients) {
 			return nil
 		}
-		return appendBinary(byteOrder.AppendUint32(nil, uint32(r.day)), r.today[from:min(from+2*chunkWords, len(r.today))])
+		return appendBinary(byteOrder.AppendUint32(nil, uint32(r.day)), r.todaysRecipients[from:min(from+2*wordsPerChunk, len(r.todaysRecipients))])
 	}
 	s := &r.filters[c.slot]
 	if int(c.layer) >= len(s.Layers) {
 		return nil
 	}
-	return appendBinary(byteOrder.AppendUint32(nil, s.period), s.Layers[c.layer][int(c.index)*chunkWords:][:chunkWords])
+	return appendBinary(byteOrder.AppendUint32(nil, s.period), s.Layers[c.layer][int(c.index)*wordsPerChunk:][:wordsPerChunk])
 }
 
-// restore loads the chunks that save wrote, skips expired ones, and reports whether all were valid. It keeps the saved
-// day as the current one, because the next log lines may be older than now: the first start reads the last two weeks.
+// restore loads the chunks that save wrote, skips expired ones, and reports whether all were valid. It resumes at the
+// saved day instead of today, because the next log lines may be old: on its first start, the agent reads the last two
+// weeks of logs.
 func (r *recipientSet) restore(saved func(name string) []byte, now, span uint32) (valid bool) {
 	valid = true
 	for i := range r.filters {
-		for layer := range maxLayers {
+		for layer := range maxFilterLayers {
 			for n := range 1 << layer {
 				c := chunk{uint8(i), uint8(layer), uint16(n)}
 				if v := saved(c.name()); v != nil && !r.loadChunk(c, v, now/span) {
 					r.markChanged(c) // the next save deletes the chunk
-					valid = valid && len(v) == 4+8*chunkWords
+					valid = valid && len(v) == 4+8*wordsPerChunk
 				}
 			}
 		}
 	}
-	for n := range maxRecipientsPerDay / (2 * chunkWords) {
+	for n := range maxRecipientsPerDay / (2 * wordsPerChunk) {
 		c := chunk{slot: todaySlot, index: uint16(n)}
 		v := saved(c.name())
 		if v == nil {
@@ -99,16 +100,17 @@ func (r *recipientSet) restore(saved func(name string) []byte, now, span uint32)
 			}
 			continue
 		}
-		r.today = append(r.today, list...)
+		r.todaysRecipients = append(r.todaysRecipients, list...)
 	}
 	return valid
 }
 
 func decodeAll(b []byte, to any) bool { return decodeNext(&b, to) && len(b) == 0 }
 
-// loadChunk loads a chunk and returns false if it is expired or damaged. present is the number of the current period.
+// loadChunk loads a chunk and returns false if it is expired or damaged. The present parameter is the number of the
+// current period.
 func (r *recipientSet) loadChunk(c chunk, v []byte, present uint32) bool {
-	if len(v) != 4+8*chunkWords {
+	if len(v) != 4+8*wordsPerChunk {
 		return false
 	}
 	period := byteOrder.Uint32(v)
@@ -119,9 +121,9 @@ func (r *recipientSet) loadChunk(c chunk, v []byte, present uint32) bool {
 	s := &r.filters[c.slot]
 	s.period = period
 	for len(s.Layers) <= int(c.layer) {
-		s.Layers, s.Keys = append(s.Layers, make([]uint64, firstLayerWords<<len(s.Layers))), 0
+		s.Layers, s.Keys = append(s.Layers, make([]uint64, firstFilterLayerWords<<len(s.Layers))), 0
 	}
-	words := s.Layers[c.layer][int(c.index)*chunkWords:][:chunkWords]
+	words := s.Layers[c.layer][int(c.index)*wordsPerChunk:][:wordsPerChunk]
 	if !decodeAll(v[4:], words) {
 		return false
 	}

@@ -22,36 +22,38 @@ const (
 //
 //	(rate for a compromised account) / (rate in the account's own baseline)
 //
-// The logarithm of this ratio is the evidence in bits. An alarm requires alarmPoints from all signals together.
+// The logarithm of this ratio is the evidence in bits. An alarm requires alarmThresholdPoints from all signals
+// together.
 var signalModel = [numSignals]struct {
 	name            string  // name shown to operators
-	compromisedRate float64 // rate for a compromised account
-	defaultRate     float64 // initial rate for legitimate accounts, until the site's is learned
+	compromisedRate float64 // probability of the signal for a compromised account
+	defaultRate     float64 // probability for legitimate accounts, used until this host's own rate is learned
 	minRate         float64 // lower bound of an account's baseline rate
-	priorWeight     float64 // observations at which the account's rate weighs as much as the site's
+	priorWeight     float64 // weight of the host-wide rate in an account's baseline, in observations
 	pointsPerBit    float64 // points per bit of evidence
-	maxCredit       float64 // limit of the negative score, which does not offset other signals
-	maxPoints       float64 // limit of the positive score
+	maxCredit       float64 // maximum negative score; it does not offset the points of other signals
+	maxPoints       float64 // maximum positive score of this signal
 }{
-	// Spammers send to arbitrary addresses. The recipients of one mailing are correlated, so each carries little
-	// evidence.
+	// Spammers send to arbitrary addresses. The recipients of one mailing are not independent observations, so each new
+	// recipient earns few points.
 	sigNewRecipient: {
 		name: "strangers", compromisedRate: 0.95, defaultRate: 0.3, minRate: 0.1,
 		priorWeight: 50, pointsPerBit: 1, maxPoints: 25,
 	},
-	// Bought and guessed address lists are outdated, and large providers reject spam. A Christmas mailing to an old
-	// address book has failures too. In a large mailing a few failures coincide by chance, so earlier successful
-	// deliveries earn credit.
+	// Spam often fails, because purchased or guessed address lists are outdated and large providers reject it.
+	// Legitimate mail to an old address book has failures too, and in a large mailing a few of them coincide by chance.
+	// Earlier successful deliveries therefore earn credit.
 	sigDeliveryFailure: {
 		name: "failures", compromisedRate: 0.2, defaultRate: 0.03, minRate: 0.03,
 		priorWeight: 100, pointsPerBit: 5, maxCredit: 30, maxPoints: 150,
 	},
-	// A travelling user sends mail to known recipients.
+	// A travelling user also logs in from new networks, but unlike an attacker sends mail to known recipients.
 	sigRoamingRecipient: {
 		name: "strangers from a new network", compromisedRate: 0.95, defaultRate: 0.3, minRate: 0.1,
 		priorWeight: 50, pointsPerBit: 0.35, maxPoints: 45,
 	},
-	// One new provider indicates travel or a new phone. Several in one day indicate a botnet.
+	// A login from one new provider indicates travel or a new phone. Several new providers in one day indicate a
+	// botnet.
 	sigNewProvider: {
 		name: "new networks", compromisedRate: 0.9, defaultRate: 0.1, minRate: 0.05,
 		priorWeight: 10, pointsPerBit: 12, maxPoints: 60,
@@ -72,33 +74,42 @@ var signalModel = [numSignals]struct {
 }
 
 const (
-	alarmPoints        = 100
-	alarmEndPoints     = 50 // an alarm ends when the score falls below this
-	usualNetworkMargin = 45 // raises the threshold for a login from its usual networks
-	knownClientMargin  = 90 // raises the threshold for a login that uses a known mail client
+	alarmThresholdPoints = 100
+	alarmEndPoints       = 50 // an alarm ends when the score falls below this
+	usualNetworkMargin   = 45 // added to the alarm threshold if the account uses its usual networks
+	knownClientMargin    = 90 // added to the alarm threshold if the account uses a known mail client
 	// maxMailingSize is the number of new recipients up to which knownClientMargin applies. An attacker who has stolen
-	// the password or controls the mail client does not stop there.
+	// the password or controls the mail client sends to more recipients than this.
 	maxMailingSize = 500
 	// maxBccMessages is how many messages to new recipients a known mail client may send without an alarm, whatever
 	// their number of recipients. This allows a Bcc mailing to an old list.
 	maxBccMessages = 5
-	// fullRoamingPoints is the network score at which usualNetworkMargin shrinks to zero. One hotel scores about two
-	// thirds of it.
-	fullRoamingPoints     = 60
-	programDiscount       = 25 // lowers the threshold for machines and programs, which have no network signals
-	minRoamingPoints      = 20 // network score from which an account counts as roaming
-	warmupMargin          = 40 // raises the threshold in this host's first days, when everything is new
-	warmupDays            = 3
-	halfLifeHours         = 24      // half-life of an account's score
-	networkLearningDays   = 7       // days in which a new account's usual networks are learned
-	learningNetworkPoints = 5       // points for each network but the first during networkLearningDays
-	alarmAcceptanceDelay  = 7 * day // seconds after which the activity of an ignored alarm joins the baseline
+	// fullRoamingPoints is the score from new networks at which usualNetworkMargin shrinks to zero. Logging in from one
+	// hotel scores about two thirds of this value.
+	fullRoamingPoints = 60
+	// programThresholdReduction is subtracted from the alarm threshold for machines and programs, because they have no
+	// logins that could score points for new networks.
+	programThresholdReduction = 25
+	minRoamingPoints          = 20 // score from new networks at which an account counts as roaming
+	// warmupMargin is added to the alarm threshold for the first warmupDays after this host's first observed message,
+	// while all recipients and networks are still new.
+	warmupMargin        = 40
+	warmupDays          = 3
+	halfLifeHours       = 24 // half-life of an account's score
+	networkLearningDays = 7  // days in which a new account's usual networks are learned
+	// learningNetworkPoints is the score for each new provider, other than the first, while an account's usual networks
+	// are being learned.
+	learningNetworkPoints = 5
+	// ignoredAlarmTimeout is the time in seconds after which an alarm that no operator has cleared stops keeping the
+	// account's activity out of its baseline.
+	ignoredAlarmTimeout = 7 * day
 )
 
-// points returns the score for one observation of the signal, for an account whose baseline rate is own.
+// points returns the score for one observation of the signal. The own parameter is the rate of the signal in the
+// account's baseline.
 func (s signal) points(present bool, own float64) float64 {
 	t := &signalModel[s]
-	own = min(max(own, t.minRate), t.compromisedRate) // what an account always does is no evidence
+	own = min(max(own, t.minRate), t.compromisedRate) // behaviour that is normal for the account scores no points
 	if present {
 		return t.pointsPerBit * math.Log2(t.compromisedRate/own)
 	}

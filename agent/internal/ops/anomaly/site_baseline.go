@@ -3,7 +3,8 @@ package anomaly
 import "math"
 
 // siteBaseline is the typical behaviour of this host's accounts, with which a new account is compared. Each account
-// counts once a day, so that a hundred compromised accounts do not shift it.
+// contributes one sample a day, regardless of its volume, so that even a hundred compromised accounts do not shift the
+// baseline.
 type siteBaseline struct {
 	FirstMailAt uint32                  // Unix time of the first observed message
 	Rates       [numRateSignals]float64 // average rate of each signal
@@ -13,7 +14,7 @@ type siteBaseline struct {
 const (
 	siteAveragingDays  = 2000 // time constant of the moving average, in account-days
 	defaultPeakPerHour = 20   // recipients per hour, until the site's peak is learned
-	minPeakPerHour     = 5    // occasional mail to a few recipients is never unusual
+	minPeakPerHour     = 5    // lower bound of the usual peak, so that mail to a few recipients is never unusual
 	peakQuantile       = 0.9
 )
 
@@ -25,8 +26,8 @@ func newSiteBaseline() siteBaseline {
 	return s
 }
 
-// learn updates the site baseline with one account's profile of one day.
-func (s *siteBaseline) learn(h *profile) {
+// addDailyProfile updates the site baseline with one account's profile of one day.
+func (s *siteBaseline) addDailyProfile(h *profile) {
 	for i, t := range h.Rates {
 		if t.Total > 0 {
 			weight := min(float64(t.Total), 20) / 20 / siteAveragingDays

@@ -19,8 +19,8 @@ import (
 const (
 	siteVersion      = 1 // format version of the siteBaseline record
 	shardVersion     = 2
-	maxShardsPerSave = 4  // limits the duration of a write
-	maxChunksPerSave = 32 // each chunk has 4 kB
+	maxShardsPerSave = 4  // limits how long one call of Save takes
+	maxChunksPerSave = 32 // limits the 4 kB recipient chunks that one call of Save writes
 	siteKey          = "habits/site"
 )
 
@@ -44,18 +44,18 @@ func shardKey(n int) string { return fmt.Sprintf("habits/%03x", n) }
 func (d *Detector) Save(put func(name string, val []byte)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	saved, first := 0, d.accounts.nextSave
+	saved, first := 0, d.accounts.nextShardToSave
 	for i := range numShards {
 		n := (first + i) % numShards
-		if x := &d.accounts.shards[n]; x.dirty && (saved < maxShardsPerSave || x.urgent || d.forceSave) {
-			x.dirty, x.urgent = false, false
+		if x := &d.accounts.shards[n]; x.dirty && (saved < maxShardsPerSave || x.mustSaveNow || d.forceSave) {
+			x.dirty, x.mustSaveNow = false, false
 			put(shardKey(n), x.encode())
-			d.accounts.nextSave = n + 1
+			d.accounts.nextShardToSave = n + 1
 			saved++
 		}
 	}
 	if saved > 0 {
-		put(siteKey, appendBinary([]byte{siteVersion}, &d.site))
+		put(siteKey, appendBinary([]byte{siteVersion}, &d.siteBaseline))
 	}
 	d.recipients.save(put, d.forceSave)
 }
@@ -123,8 +123,8 @@ func (x *shard) decode(b []byte) bool {
 	return true
 }
 
-// restore loads the output of encode and reports whether it was valid. A damaged shard is marked for the next Save, so
-// that only one start reports it.
+// restore loads the output of encode and reports whether it was valid. A damaged shard is emptied and overwritten by
+// the next Save, so that the error is not reported again on every start.
 func (x *shard) restore(b []byte) bool {
 	if b == nil || x.decode(b) {
 		return true
@@ -151,7 +151,7 @@ func (d *Detector) Restore(saved func(name string) []byte, at time.Time) (err er
 	if v := saved(siteKey); v != nil {
 		s := newSiteBaseline()
 		if len(v) > 0 && v[0] == siteVersion && decodeAll(v[1:], &s) && s.isValid() {
-			d.site = s
+			d.siteBaseline = s
 		} else {
 			err = errCorruptState
 			d.accounts.shards[0].dirty = true // saving any shard also saves the site baseline

@@ -13,30 +13,30 @@ import (
 // A suspect collects the details for an alarm about an account with an elevated score. Collection starts early, because
 // an alarm must list the messages that preceded it.
 type suspect struct {
-	kind            maillog.SenderKind
-	name            string
-	lastActive      time.Time // time of the latest delivery result
-	recipientCount  int
-	newRecipients   int // recipients that no local account has mailed before
-	finalResults    int // deliveries with a final result
-	failures        int
-	newNetworks     int
-	peakPerHour     uint32 // maximum number of recipients in an hour
-	baselinePeak    uint32 // the baseline's maximum of recipients in an hour
-	unusualHour     bool
-	paths           map[string]int // recipient count by path of the sending program
-	queueIDs        []string
-	alarmRecipients []uint32 // recipients during the alarm; see Detector.Clear
-	predatesRestart bool     // the alarm predates a restart, so its details are lost
-	updated         bool     // changed since the last call of UpdatedAlarms
+	kind              maillog.SenderKind
+	name              string
+	lastActive        time.Time // time of the latest delivery result
+	recipientCount    int
+	newRecipients     int // recipients that no local account has mailed before
+	finalResultCount  int // deliveries with a final result
+	failures          int
+	newNetworks       int
+	peakPerHour       uint32 // maximum number of recipients in an hour
+	baselinePeak      uint32 // the baseline's maximum of recipients in an hour
+	sentAtUnusualHour bool
+	recipientsByPath  map[string]int // recipient count by path of the sending program
+	queueIDs          []string
+	alarmRecipients   []uint32 // recipients during the alarm; see Detector.ClearAlarm
+	predatesRestart   bool     // the alarm predates a restart, so its details are lost
+	updated           bool     // changed since the last call of UpdatedAlarms
 }
 
 const (
 	maxSuspects        = 1 << 12
-	maxPaths           = 100
+	maxProgramPaths    = 100
 	maxQueueIDs        = 2000          // limits the queue IDs in an alarm
-	maxDeliveredIDs    = 200           // beyond this, only messages that are still queued are added for deletion
-	suspectIdleTimeout = 6 * time.Hour // idle time after which a suspect's details start afresh
+	maxDeliveredIDs    = 200           // once a suspect has this many queue IDs, only those of undelivered messages are added
+	suspectIdleTimeout = 6 * time.Hour // idle time after which a suspect's collected details are discarded
 	minSuspectPoints   = 5             // score at which an account becomes a suspect
 )
 
@@ -89,27 +89,27 @@ func (x *suspect) record(o *maillog.Outgoing, s *sender, first, isNew bool) {
 		if s.AlarmedAt != 0 && len(x.alarmRecipients) < maxQueueIDs {
 			x.alarmRecipients = append(x.alarmRecipients, recipientHash(o))
 		}
-		if path := string(o.Path); path != "" && (x.paths[path] > 0 || len(x.paths) < maxPaths) {
-			if x.paths == nil {
-				x.paths = map[string]int{}
+		if path := string(o.Path); path != "" && (x.recipientsByPath[path] > 0 || len(x.recipientsByPath) < maxProgramPaths) {
+			if x.recipientsByPath == nil {
+				x.recipientsByPath = map[string]int{}
 			}
-			x.paths[path]++
+			x.recipientsByPath[path]++
 		}
 		if isNew {
 			x.newRecipients++
 		}
 	}
 	if o.Result != maillog.Deferred && o.Result != maillog.HostRejected {
-		x.finalResults++
+		x.finalResultCount++
 	}
 	if isDeliveryFailure(o) {
 		x.failures++
 	}
 	x.newNetworks = max(x.newNetworks, int(s.Today.Rates[sigNewProvider].Hits+s.Today.Rates[sigNewNetwork].Hits))
-	x.peakPerHour = max(x.peakPerHour, s.HourCount)
+	x.peakPerHour = max(x.peakPerHour, s.RecipientsThisHour)
 	usual := s.baseline()
 	x.baselinePeak = usual.PeakPerHour
-	x.unusualHour = s.Points[sigUnusualHour] > 0
+	x.sentAtUnusualHour = s.Points[sigUnusualHour] > 0
 	if isNew {
 		x.addQueueID(string(o.QueueID), s.AlarmedAt != 0 && o.Result == maillog.Deferred)
 	}
@@ -135,14 +135,14 @@ func (d *Detector) recordDeferred(key uint64, o *maillog.Outgoing) {
 	}
 }
 
-// alarm builds the Alarm from the suspect's details.
-func (x *suspect) alarm(s *sender) Alarm {
-	return Alarm{Kind: x.kind, Name: x.name, Path: x.mainPath(), Since: time.Unix(int64(s.AlarmedAt), 0), Text: x.describe(s), Queue: slices.Clone(x.queueIDs)}
+// buildAlarm builds the Alarm from the suspect's details.
+func (x *suspect) buildAlarm(s *sender) Alarm {
+	return Alarm{Kind: x.kind, Name: x.name, Path: x.dominantProgramPath(), Since: time.Unix(int64(s.AlarmedAt), 0), Text: x.describe(s), Queue: slices.Clone(x.queueIDs)}
 }
 
-// mainPath returns the program path that sent to more than half of the recipients, or "" if there is none.
-func (x *suspect) mainPath() string {
-	for path, n := range x.paths {
+// dominantProgramPath returns the program path that sent to more than half of the recipients, or "" if there is none.
+func (x *suspect) dominantProgramPath() string {
+	for path, n := range x.recipientsByPath {
 		if 2*n > x.recipientCount {
 			return path
 		}
@@ -165,13 +165,13 @@ func (x *suspect) describe(s *sender) string {
 	if s.Points[sigNewRecipient] > 0 && x.recipientCount > 0 {
 		list = append(list, fmt.Sprintf("%d%% of them new here", 100*x.newRecipients/x.recipientCount))
 	}
-	if x.failures > 0 && x.finalResults > 0 {
-		list = append(list, fmt.Sprintf("%d%% bounced or refused", 100*x.failures/x.finalResults))
+	if x.failures > 0 && x.finalResultCount > 0 {
+		list = append(list, fmt.Sprintf("%d%% bounced or refused", 100*x.failures/x.finalResultCount))
 	}
 	if x.newNetworks > 0 {
 		list = append(list, "logins from "+hint.Count(x.newNetworks, "new network", "new networks"))
 	}
-	if x.unusualHour {
+	if x.sentAtUnusualHour {
 		list = append(list, "at an unusual hour")
 	}
 	return strings.Join(list, "; ")

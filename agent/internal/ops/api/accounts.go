@@ -55,7 +55,8 @@ func (h *AccountHandler) Accounts(login string) (control.Accounts, error) {
 	return a, nil
 }
 
-// otherMatchingLogins returns the other accounts in list that a login without a domain matches.
+// otherMatchingLogins returns the logins in list that are neither the given login nor an alias of it. Such entries
+// occur when a login without a domain matches accounts in several domains.
 func otherMatchingLogins(list []control.Account, login string) (others []string) {
 	login = strings.ToLower(strings.TrimSpace(login))
 	for i := range list {

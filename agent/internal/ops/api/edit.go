@@ -49,8 +49,8 @@ func NewEditor(o EditorOptions) *Editor { return &Editor{o} }
 // auditActions maps each entry kind to its action name in the audit trail.
 var auditActions = map[block.Kind]string{block.Block: "block", block.Allow: "allow", block.Clear: "unblock", block.Disallow: "disallow"}
 
-// applyEntry applies a manual change and records it in the audit trail. e must have its kind, prefix, expiry and reason
-// set. The caller must then call resetScoresAndSync or State.Sync.
+// applyEntry applies a manual change and records it in the audit trail. The entry e must have its kind, prefix, expiry
+// and reason set. To persist the change, the caller must then call resetScoresAndSync or State.Sync.
 func (h *Editor) applyEntry(who string, e block.Entry, at time.Time) (block.Result, error) {
 	switch e.Kind {
 	case block.Block:

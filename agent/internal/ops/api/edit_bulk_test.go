@@ -33,7 +33,7 @@ func TestBulkBlockPreservesPortScope(t *testing.T) {
 
 // The response to a bulk block must name the known senders that it affects. A feed exempts them, but a manual block
 // does not.
-func TestBlockListReportsKnownSenders(t *testing.T) {
+func TestBulkBlockReportsAffectedKnownSenders(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	now := time.Now()

@@ -161,7 +161,7 @@ func TestAllowNameRejectsInvalidRequests(t *testing.T) {
 }
 
 // The list must show which user allowlisted a prefix, and how often the rule prevented a block.
-func TestAllowPrefixCountsUses(t *testing.T) {
+func TestAllowlistedPrefixRecordsUsageCount(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	p := netip.MustParsePrefix("198.18.1.0/24")

@@ -45,8 +45,8 @@ func overlappingRange(sorted []netip.Prefix, p netip.Prefix) (from, to int) {
 // maxListedSenders is the maximum number of known senders listed in a response.
 const maxListedSenders = 100
 
-// filterKnownSenders removes the commands that have SkipKnown set and would block a known sender. It records the
-// skipped prefixes and the remaining affected senders in sum.
+// filterKnownSenders removes the commands that have SkipKnown set and would block a known sender. It records in sum
+// which prefixes were skipped, and which known senders the remaining commands will block.
 func (h *Editor) filterKnownSenders(list []control.Order, sum *control.OrderSummary) []control.Order {
 	known := h.affectedKnownSenders(list)
 	blocked := make([]bool, len(known))

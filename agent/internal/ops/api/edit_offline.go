@@ -21,16 +21,16 @@ const offlinePollInterval = 5 * time.Second // time between scans for new comman
 // OfflineCommands applies the commands that were issued while no agent was responding. It checks for them at startup,
 // before the BPF maps are filled, and periodically afterwards, because an agent may hang and recover.
 type OfflineCommands struct {
-	editor    *Editor
-	dir       string
-	log       *slog.Logger
-	warnings  *health.Warnings
-	processed map[string]bool // files that were processed but could not be persisted or removed
+	editor         *Editor
+	dir            string
+	log            *slog.Logger
+	warnings       *health.Warnings
+	processedFiles map[string]bool // command files that were applied but could not be persisted or removed
 }
 
 // NewOfflineCommands returns an OfflineCommands that reads command files from dir.
 func NewOfflineCommands(editor *Editor, dir string, warnings *health.Warnings, log *slog.Logger) *OfflineCommands {
-	return &OfflineCommands{editor: editor, dir: dir, log: log, warnings: warnings, processed: map[string]bool{}}
+	return &OfflineCommands{editor: editor, dir: dir, log: log, warnings: warnings, processedFiles: map[string]bool{}}
 }
 
 // Run polls for new command files until ctx is done.
@@ -47,7 +47,7 @@ func (o *OfflineCommands) ApplyPending() {
 	}
 	o.warnings.Clear("orders")
 	for _, w := range list {
-		if o.processed[w.Path] {
+		if o.processedFiles[w.Path] {
 			continue
 		}
 		if w.Err != nil {
@@ -55,12 +55,12 @@ func (o *OfflineCommands) ApplyPending() {
 			continue
 		}
 		if err := o.Apply(w.Orders...); err != nil {
-			o.processed[w.Path] = true // keep the file, so that the next agent applies it again
+			o.processedFiles[w.Path] = true // keep the file, so that the next agent applies it again
 			o.warnings.Warn("order "+w.Path, "an order that was given without an agent could not be written to the state file", err)
 			continue
 		}
 		if err := w.Remove(); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			o.processed[w.Path] = true
+			o.processedFiles[w.Path] = true
 			o.warnings.Warn("order "+w.Path, "an order that was given without an agent is carried out and cannot be removed", err)
 		}
 	}
@@ -69,7 +69,7 @@ func (o *OfflineCommands) ApplyPending() {
 func (o *OfflineCommands) quarantineFile(w *offline.OrderFile) {
 	newPath, err := w.Quarantine()
 	if err != nil {
-		o.processed[w.Path], newPath = true, w.Path
+		o.processedFiles[w.Path], newPath = true, w.Path
 	}
 	o.warnings.Warn("order "+w.Path, "an order that was given without an agent cannot be read: give it again; the file is "+newPath, w.Err)
 }
@@ -77,8 +77,8 @@ func (o *OfflineCommands) quarantineFile(w *offline.OrderFile) {
 // maxLoggedCommands limits how many commands of one file are logged individually, because a file may hold 200,000.
 const maxLoggedCommands = 10
 
-// Apply applies commands as if the agent had received them when they were issued. It returns an error if they are in
-// effect but may be lost at a restart.
+// Apply applies offline commands as if the agent had received them when they were issued. It returns an error if the
+// commands took effect but could not be persisted.
 func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 	var entries []block.Entry
 	var cleared []netip.Prefix
@@ -124,8 +124,8 @@ func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (b
 	return r.Entry, nil
 }
 
-// newerManualEntry returns a manual entry for exactly the prefix p that was created after at, or nil. It does not
-// compare HLC timestamps, because they may be ahead of the wall clock.
+// newerManualEntry returns a manual entry for exactly the prefix p that was created after the given time, or nil. It
+// compares creation times and not HLC timestamps, which may be ahead of the wall clock.
 func newerManualEntry(about []block.Entry, p netip.Prefix, at time.Time) *block.Entry {
 	for i := range about {
 		if e := &about[i]; e.Prefix == p && !e.Automatic() && e.Since.After(at) {

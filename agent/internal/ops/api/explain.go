@@ -116,15 +116,15 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 	return w, nil
 }
 
-// addScoreDetails adds the scorer's data about p to w. It returns the off marker if filtering is switched off, and
-// otherwise nil.
+// addScoreDetails adds the score and evidence for p to the response w. If filtering is switched off, it returns the
+// marker that records this. Otherwise it returns nil.
 func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Time) *control.Marker {
 	source := h.opts.Config.SourceOf(p.Addr())
 	if a, ok := h.opts.Pipeline.Lookup(p.Addr(), now); ok {
 		w.Known = policy.Evidence(source, &a.Evidence, h.opts.Pipeline.SampleLines(p.Addr()))
 		c := w.Decision.Clear
 		if e := w.Evidence; e != nil && (c == nil || !c.IsDelisting()) && e.Last.Equal(w.Known.Last) && maps.Equal(e.Counts, w.Known.Counts) {
-			w.Known = nil // no events since the block, so this would repeat its evidence
+			w.Known = nil // nothing happened since the block, so Known would duplicate Evidence
 		} else if w.Known.Score == 0 && w.Known.Accepted == 0 && len(w.Known.Counts) == 0 {
 			w.Known = nil // the score was reset by an unblock
 		}
@@ -183,13 +183,13 @@ func DescribeDecision(w *control.Why, node string, now time.Time) string {
 		if d.By.Prefix != w.Prefix {
 			by = control.ShortPrefix(d.By.Prefix) + " is"
 		}
-		return fmt.Sprintf("%s is not blocked: %s allowed%s since %s%s", subject, by, on(d.By), control.FormatClock(d.By.Since, now), retryNoticeOr(d, now, seeMTALog))
+		return fmt.Sprintf("%s is not blocked: %s allowed%s since %s%s", subject, by, on(d.By), control.FormatClock(d.By.Since, now), deliveryNoticeOrDefault(d, now, seeMTALog))
 	case block.RuleCleared:
 		hold := ""
 		if d.Clear.Until.After(now) {
 			hold = ", and will not be blocked automatically before " + control.FormatClock(d.Clear.Until, now)
 		}
-		return fmt.Sprintf("%s is not blocked any more: it was unblocked%s at %s%s%s", subject, on(d.Clear), control.FormatClock(d.Clear.Since, now), hold, retryNoticeOr(d, now, seeMTALog))
+		return fmt.Sprintf("%s is not blocked any more: it was unblocked%s at %s%s%s", subject, on(d.Clear), control.FormatClock(d.Clear.Since, now), hold, deliveryNoticeOrDefault(d, now, seeMTALog))
 	}
 	known := "nothing is known against it"
 	if w.Known != nil {
@@ -198,9 +198,9 @@ func DescribeDecision(w *control.Why, node string, now time.Time) string {
 	return fmt.Sprintf("%s is not blocked: %s%s", subject, known, seeMTALog)
 }
 
-// retryNoticeOr returns a sentence about when deferred mail will arrive if the sender was recently unblocked or
-// allowlisted, and fallback otherwise.
-func retryNoticeOr(d *block.Decision, now time.Time, fallback string) string {
+// deliveryNoticeOrDefault returns a sentence about when deferred mail will arrive if the sender was recently unblocked
+// or allowlisted. Otherwise it returns fallback.
+func deliveryNoticeOrDefault(d *block.Decision, now time.Time, fallback string) string {
 	if control.RecentUnblockTime(d, now).IsZero() {
 		return fallback
 	}

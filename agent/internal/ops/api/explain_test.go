@@ -13,7 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/ops/api"
 )
 
-func TestWhyMentionsDryRunInFirstLine(t *testing.T) {
+func TestWhyCommandMentionsDryRunInFirstLine(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.DryRun = true }))
 	now, p := time.Now(), netip.MustParsePrefix("198.18.0.1/32")

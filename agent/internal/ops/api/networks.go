@@ -31,7 +31,7 @@ type NetworkOptions struct {
 	GeoIP    *geoip.DB
 }
 
-// Networks groups blocks by network, AS and country. It implements control.NetworkAgent.
+// Networks serves the API requests that group blocks by network, AS and country. It implements control.NetworkAgent.
 type Networks struct{ opts NetworkOptions }
 
 // NewNetworks returns a new Networks that uses the dependencies in o.
@@ -76,7 +76,7 @@ func (n *Networks) lookupOwner(a netip.Addr) *control.Owner {
 // Groups serves `mxshieldctl list --by`.
 func (n *Networks) Groups(q block.Query, by, order string, limit int) (control.Groups, error) {
 	now := time.Now()
-	g, err := n.newGrouper(by)
+	g, err := n.newBlockGrouper(by)
 	if err != nil {
 		return control.Groups{}, err
 	}
@@ -97,13 +97,13 @@ func (n *Networks) Groups(q block.Query, by, order string, limit int) (control.G
 	return all, nil
 }
 
-func (n *Networks) newGrouper(by string) (grouper, error) {
+func (n *Networks) newBlockGrouper(by string) (blockGrouper, error) {
 	geo := n.opts.GeoIP.Reader()
 	ases, countries := n.opts.GeoIP.Coverage()
 	switch by {
 	case "net":
-		blocks := make([]netBlock, 0, n.opts.Table.Count(time.Now()).Blocks)
-		return &networkGrouper{blocks: blocks, groups: groupTotals{}, geo: geo, splitNetworks: map[uint64]bool{}}, nil
+		blocks := make([]groupedBlock, 0, n.opts.Table.Count(time.Now()).Blocks)
+		return &networkGrouper{blocks: blocks, groups: groupTotals{}, geo: geo, splitSlash16s: map[uint64]bool{}}, nil
 	case "as":
 		if !ases {
 			return nil, n.missingDatabaseError("the AS of a network")
@@ -129,14 +129,15 @@ func (n *Networks) forEachKnownSender(now time.Time, visit func(*known.Sender)) 
 	}
 }
 
-// maxRecentSenders is the number of senders that Writers lists, and reverseLookupTimeout limits the lookup of their
-// hostnames.
+// maxRecentSenders is the number of known senders that are listed for a network or AS, and reverseLookupTimeout limits
+// the lookup of their hostnames.
 const (
 	maxRecentSenders     = 5
 	reverseLookupTimeout = time.Second
 )
 
-// Writers returns the known senders in a network or AS, whose mail would be affected if it were blocked.
+// Writers returns the known senders in a network or AS, whose mail would be affected if it were blocked. It implements
+// control.NetworkAgent.
 func (n *Networks) Writers(ctx context.Context, area control.NetworkSelector) (w control.KnownSenders, err error) {
 	var nets block.Prefixes
 	if area.Prefix.IsValid() {
@@ -196,7 +197,8 @@ func (n *Networks) resolveSenderNames(ctx context.Context, list []control.KnownS
 	lookups.Wait()
 }
 
-// prefixesOfAS returns the prefixes and the name of an AS. It fails if a prefix is wider than a feed permits.
+// prefixesOfAS returns the prefixes and the name of an AS. It fails if the AS has a prefix that is too wide to be
+// stored in a feed.
 func (n *Networks) prefixesOfAS(as uint32) (nets block.Prefixes, name string, err error) {
 	if ases, _ := n.opts.GeoIP.Coverage(); !ases {
 		return nets, "", n.missingDatabaseError("the networks of an AS")

@@ -14,11 +14,11 @@ import (
 // This file aggregates blocks by group. There may be a million blocks, so groups are represented as integers until the
 // result is built.
 
-// A grouper assigns blocks and known senders to groups and counts the blocks.
-type grouper interface {
+// A blockGrouper assigns blocks and known senders to groups, such as networks or countries, and counts the blocks.
+type blockGrouper interface {
 	addBlock(b *block.Blocked, drops uint64)
-	totals() groupTotals                                // called after the last addBlock
-	groupOfSender(a netip.Addr) (group uint64, ok bool) // called after totals
+	totals() groupTotals                                // returns the counters of all groups; call it after the last addBlock
+	groupOfSender(a netip.Addr) (group uint64, ok bool) // returns the group of a known sender; call it after totals
 	describe(group uint64) control.Group
 }
 
@@ -41,11 +41,12 @@ func (t groupTotals) add(group uint64, more groupCounts) {
 	t[group] = s
 }
 
-// totals returns t. It implements that method of grouper for the types that embed a groupTotals.
+// totals returns t. Types that embed a groupTotals inherit this method, which the blockGrouper interface requires.
 func (t groupTotals) totals() groupTotals { return t }
 
-// topGroups returns up to limit groups in descending order.
-func (t groupTotals) topGroups(by grouper, order string, limit int) control.Groups {
+// topGroups returns up to limit groups, sorted in descending order by drops, known senders or blocks, as selected by
+// the order parameter.
+func (t groupTotals) topGroups(by blockGrouper, order string, limit int) control.Groups {
 	g := control.Groups{Groups: []control.Group{}}
 	groups := make([]uint64, 0, len(t))
 	for group, s := range t {
@@ -149,17 +150,17 @@ func (g countryGrouper) describe(group uint64) control.Group {
 	return control.Group{Owner: control.Owner{Country: string([]byte{byte(group >> 8), byte(group)})}}
 }
 
-// networkGrouper groups blocks by network: /24 or /16 for IPv4, and /48 for IPv6. A wider block forms its own group. It
-// sorts the blocks, because a map of a million networks takes three times as long.
+// networkGrouper groups blocks by network: /24 or /16 for IPv4, and /48 for IPv6. A wider block forms its own group.
+// Blocks are grouped by sorting, because building a map of a million networks takes three times as long.
 type networkGrouper struct {
-	blocks        []netBlock
+	blocks        []groupedBlock
 	groups        groupTotals
 	geo           *geoip.Reader
 	prefixLengths [49]bool        // prefix lengths that occur among the groups
-	splitNetworks map[uint64]bool // /16s in which some /24s form separate groups
+	splitSlash16s map[uint64]bool // /16s in which some /24s form separate groups
 }
 
-type netBlock struct{ group, drops uint64 }
+type groupedBlock struct{ group, drops uint64 }
 
 // minBlocksPerSlash24 is the number of blocks at which a /24 forms its own group. A /24 with fewer counts toward its
 // /16.
@@ -195,14 +196,15 @@ func maxGroupBits(a netip.Addr) int {
 
 func (g *networkGrouper) addBlock(b *block.Blocked, drops uint64) {
 	bits := min(maxGroupBits(b.Prefix.Addr()), b.Prefix.Bits())
-	g.blocks = append(g.blocks, netBlock{encodeNetworkKey(b.Prefix.Addr(), bits), drops})
+	g.blocks = append(g.blocks, groupedBlock{encodeNetworkKey(b.Prefix.Addr(), bits), drops})
 }
 
-// totals builds the groups. The /24s with few blocks in one /16 are merged into a single group, unless there is only
-// one of them.
+// totals builds the groups. Within each /16, the /24s with fewer than minBlocksPerSlash24 blocks are merged into one
+// group for the /16. If there is only one such /24, it keeps its own group.
 func (g *networkGrouper) totals() groupTotals {
-	slices.SortFunc(g.blocks, func(a, b netBlock) int { return cmp.Compare(a.group, b.group) })
-	// wide is the current /16, few is the number of its /24s that have few blocks, and last is the last of those.
+	slices.SortFunc(g.blocks, func(a, b groupedBlock) int { return cmp.Compare(a.group, b.group) })
+	// The variable wide is the current /16. The variable few counts its /24s with fewer than minBlocksPerSlash24
+	// blocks, and last is the most recent of those /24s.
 	var wide, few, last uint64
 	var rest groupCounts
 	finish := func() {
@@ -229,7 +231,7 @@ func (g *networkGrouper) totals() groupTotals {
 			wide = around
 		}
 		if s.blocks >= minBlocksPerSlash24 {
-			g.splitNetworks[wide] = true
+			g.splitSlash16s[wide] = true
 			g.addToGroup(group, s)
 			continue
 		}
@@ -262,5 +264,5 @@ func (g *networkGrouper) groupOfSender(a netip.Addr) (uint64, bool) {
 
 func (g *networkGrouper) describe(group uint64) control.Group {
 	p := decodeNetworkKey(group)
-	return control.Group{Network: p, Rest: g.splitNetworks[group], Owner: control.Owner(g.geo.Lookup(p.Addr()))}
+	return control.Group{Network: p, Rest: g.splitSlash16s[group], Owner: control.Owner(g.geo.Lookup(p.Addr()))}
 }

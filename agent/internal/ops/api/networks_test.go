@@ -117,7 +117,7 @@ func TestGroupingByASOrCountryRequiresGeoIP(t *testing.T) {
 	}
 }
 
-func TestGroupsCountsBlocksAndKnownSenders(t *testing.T) {
+func TestBlockGroupsCountBlocksAndKnownSenders(t *testing.T) {
 	t.Parallel()
 	agent := withGeoIP(t, "198.51.100.0/24 64496 DE", "198.18.0.0/15 64497 FR", "2001:db8::/32 64497 FR")
 	if w, err := agent.Server.Why(netip.MustParsePrefix("198.18.1.1/32")); err != nil || w.Owner.Words() != "AS64497 Net 64497, FR" {

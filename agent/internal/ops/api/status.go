@@ -34,7 +34,7 @@ type StatusOptions struct {
 	Pipeline   *pipeline.Pipeline
 	Registry   *allowlist.Registry
 	Watchers   *Watchers
-	Sections   []Section
+	Sections   []StatusSection
 }
 
 // StatusHandler collects the status of all components.
@@ -47,7 +47,8 @@ func NewStatusHandler(o StatusOptions) *StatusHandler { return &StatusHandler{o}
 func (h *StatusHandler) Status() control.Status {
 	s := h.QuickStatus()
 	now := time.Now()
-	// Listing scans the blocklist, which is too slow to do on every metrics scrape.
+	// The number of blocked sources with accepted mail is computed only here, because it requires a scan of the
+	// blocklist, which is too slow for every metrics scrape.
 	blocks, _ := h.opts.Table.List(block.Query{Limit: 10_000}, now)
 	h.opts.Pipeline.WithScores(func(scorer *score.Scorer) {
 		for _, b := range blocks {
@@ -149,5 +150,5 @@ func rateLimitStatus(cfg *config.Config) *control.Limits {
 	}
 }
 
-// A Section adds one component's data and warnings to the status. It is called without any lock held.
-type Section = func(s *control.Status, warnings map[string]string)
+// A StatusSection adds one component's data and warnings to the status. It is called without any lock held.
+type StatusSection = func(s *control.Status, warnings map[string]string)

@@ -59,13 +59,13 @@ func (h *TimeSeries) Snapshot(now time.Time) control.History {
 }
 
 // A timeBucket holds the counts for one minute or hour. number is the index of that interval since 1970.
-type timeBucket struct{ number, drops, blocksCreated, blocks uint64 }
+type timeBucket struct{ intervalNumber, drops, blocksCreated, activeBlocks uint64 }
 
-// A bucketRing is a ring buffer of time buckets. A bucket is kept until another one needs its position, so clock jumps
-// are harmless.
+// A bucketRing is a ring buffer of time buckets. A bucket is overwritten only when another interval maps to its
+// position, so a clock jump does not erase the history.
 type bucketRing struct {
-	step    time.Duration
-	buckets []timeBucket
+	bucketDuration time.Duration
+	buckets        []timeBucket
 }
 
 func newBucketRing(step time.Duration, n int) bucketRing {
@@ -73,7 +73,7 @@ func newBucketRing(step time.Duration, n int) bucketRing {
 }
 
 func (r *bucketRing) bucketNumber(t time.Time) uint64 {
-	return uint64(max(t.Unix(), 0)) / uint64(r.step/time.Second)
+	return uint64(max(t.Unix(), 0)) / uint64(r.bucketDuration/time.Second)
 }
 
 func (r *bucketRing) bucketFor(number uint64) *timeBucket {
@@ -83,19 +83,19 @@ func (r *bucketRing) bucketFor(number uint64) *timeBucket {
 func (r *bucketRing) add(now time.Time, drops, made, blocks uint64) {
 	n := r.bucketNumber(now)
 	s := r.bucketFor(n)
-	if s.number != n {
-		*s = timeBucket{number: n}
+	if s.intervalNumber != n {
+		*s = timeBucket{intervalNumber: n}
 	}
-	s.drops, s.blocksCreated, s.blocks = s.drops+drops, s.blocksCreated+made, blocks
+	s.drops, s.blocksCreated, s.activeBlocks = s.drops+drops, s.blocksCreated+made, blocks
 }
 
 func (r *bucketRing) dataPoints(now time.Time) []control.HistorySample {
 	list := []control.HistorySample{}
 	last := r.bucketNumber(now)
 	for n := last - min(last, uint64(len(r.buckets)-1)); n <= last; n++ {
-		if s := r.bucketFor(n); s.number == n && n > 0 {
-			startTime := time.Unix(int64(n)*int64(r.step/time.Second), 0).UTC()
-			list = append(list, control.HistorySample{Time: startTime, Drops: s.drops, Made: s.blocksCreated, Blocks: int(s.blocks)})
+		if s := r.bucketFor(n); s.intervalNumber == n && n > 0 {
+			startTime := time.Unix(int64(n)*int64(r.bucketDuration/time.Second), 0).UTC()
+			list = append(list, control.HistorySample{Time: startTime, Drops: s.drops, Made: s.blocksCreated, Blocks: int(s.activeBlocks)})
 		}
 	}
 	return list
@@ -113,10 +113,10 @@ func (h *TimeSeries) Encode() []byte {
 	defer h.mu.Unlock()
 	b := []byte{encodingVersion}
 	for _, r := range h.rings {
-		used := slices.DeleteFunc(slices.Clone(r.buckets), func(s timeBucket) bool { return s.number == 0 })
+		used := slices.DeleteFunc(slices.Clone(r.buckets), func(s timeBucket) bool { return s.intervalNumber == 0 })
 		b = binary.AppendUvarint(b, uint64(len(used)))
 		for _, s := range used {
-			for _, v := range []uint64{s.number, s.drops, s.blocksCreated, s.blocks} {
+			for _, v := range []uint64{s.intervalNumber, s.drops, s.blocksCreated, s.activeBlocks} {
 				b = binary.AppendUvarint(b, v)
 			}
 		}
@@ -144,7 +144,7 @@ func (h *TimeSeries) Decode(b []byte) error {
 	for i := range read.rings {
 		for left := next(); left > 0 && ok; left-- {
 			s := timeBucket{next(), next(), next(), next()}
-			*read.rings[i].bucketFor(s.number) = s
+			*read.rings[i].bucketFor(s.intervalNumber) = s
 		}
 	}
 	if !ok || len(b) > 0 {

@@ -11,7 +11,7 @@ import (
 var noon = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 
 // An increase is attributed to the minute and hour in which it was observed, and old buckets expire.
-func TestHistoryBucketsAndExpiry(t *testing.T) {
+func TestHistoryAggregatesByIntervalAndExpiresOldData(t *testing.T) {
 	h := NewTimeSeries()
 	h.Record(noon, Totals{Drops: 1000, BlocksCreated: 5, ActiveBlocks: 5}) // these drops predate the first sample
 	h.Record(noon.Add(30*time.Second), Totals{Drops: 1010, BlocksCreated: 6, ActiveBlocks: 6})

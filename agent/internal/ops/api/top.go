@@ -21,16 +21,16 @@ type TopOptions struct {
 
 // TopHandler reports the sources with the most dropped packets.
 type TopHandler struct {
-	opts    TopOptions
-	samples *dropSamples
-	drops   *dropCounterPoller // nil in dry-run mode
+	opts         TopOptions
+	samples      *dropSamples
+	dropCounters *dropCounterPoller // nil in dry-run mode
 }
 
 // NewTopHandler returns a new TopHandler that uses the dependencies in o.
 func NewTopHandler(o TopOptions) *TopHandler {
 	h := &TopHandler{opts: o, samples: newDropSamples(o.Shield, o.Warnings)}
 	if o.Shield != nil {
-		h.drops = newDropCounterPoller(o.Shield)
+		h.dropCounters = newDropCounterPoller(o.Shield)
 	}
 	return h
 }
@@ -80,10 +80,10 @@ func (h *TopHandler) Top(limit int) (control.Top, error) {
 	if t.Lost, err = h.opts.Shield.SamplesLost(); err != nil {
 		return t, err
 	}
-	if err := h.drops.Poll(now); err != nil {
+	if err := h.dropCounters.Poll(now); err != nil {
 		return t, err
 	}
-	exact, reasons := h.drops.Top(limit, now)
+	exact, reasons := h.dropCounters.Top(limit, now)
 	t.Reasons = reasons
 	list, _ := h.samples.top(limit, now)
 	for _, k := range list {
@@ -107,4 +107,4 @@ func (h *TopHandler) Top(limit int) (control.Top, error) {
 func (h *TopHandler) RunSamples(ctx context.Context) { h.samples.Run(ctx) }
 
 // RunCounters polls the drop counters of the blocks until ctx ends. It must not be called in a dry run.
-func (h *TopHandler) RunCounters(ctx context.Context) { h.drops.Run(ctx) }
+func (h *TopHandler) RunCounters(ctx context.Context) { h.dropCounters.Run(ctx) }

@@ -15,10 +15,11 @@ import (
 
 const (
 	maxWatchers = 64
-	// watcherIdleTimeout is how long a watcher without a hook stays listed between two requests.
+	// watcherIdleTimeout is how long a watch client that runs no hook program stays listed in the status between two
+	// requests.
 	watcherIdleTimeout = 2 * time.Second
-	// hookFailureTTL is how long the status shows a warning after a hook has failed. A persistent failure is reported
-	// again within that time.
+	// hookFailureTTL is how long the status shows a warning after a watch hook has failed. If the hook keeps failing,
+	// its client reports that again before the warning expires.
 	hookFailureTTL = time.Minute
 )
 
@@ -28,8 +29,8 @@ type Watchers struct {
 	isRunning func(pid int) bool
 
 	mu       sync.Mutex
-	clients  map[control.Watcher]*watcherState // the Since field of each key is zero
-	failures map[string]hookFailure            // keyed by hook program
+	clients  map[control.Watcher]*watcherState // active watch clients; the Since field of each key is zero
+	failures map[string]hookFailure            // last failure of each hook program
 }
 
 type watcherState struct {
@@ -38,11 +39,11 @@ type watcherState struct {
 }
 
 type hookFailure struct {
-	at     time.Time
-	reason string
+	failedAt time.Time
+	reason   string
 }
 
-// NewWatchers returns an empty registry.
+// NewWatchers returns a Watchers that tracks no clients yet.
 func NewWatchers() *Watchers {
 	return &Watchers{isRunning: processExists, clients: map[control.Watcher]*watcherState{}, failures: map[string]hookFailure{}}
 }
@@ -83,7 +84,7 @@ func (t *Watchers) WatchFailed(w control.Watcher, reason string) {
 }
 
 func (t *Watchers) expireLocked(now time.Time) {
-	maps.DeleteFunc(t.failures, func(_ string, f hookFailure) bool { return now.Sub(f.at) > hookFailureTTL })
+	maps.DeleteFunc(t.failures, func(_ string, f hookFailure) bool { return now.Sub(f.failedAt) > hookFailureTTL })
 	maps.DeleteFunc(t.clients, func(w control.Watcher, s *watcherState) bool {
 		switch {
 		case s.activeRequests > 0:

@@ -24,7 +24,8 @@ func fetchAgentStatus(ctx context.Context, cfg *config.Config) (*control.Status,
 	return &s, nil
 }
 
-// printAgentStatus prints the result of fetchAgentStatus. Some problems appear only while packets and log lines arrive.
+// printAgentStatus prints the result of fetchAgentStatus, including the running agent's warnings. They reveal problems
+// that appear only while packets and log lines arrive.
 func printAgentStatus(s *control.Status, err error, cfg *config.Config, p func(name, format string, a ...any)) {
 	switch {
 	case errors.Is(err, fs.ErrPermission):

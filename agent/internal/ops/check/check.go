@@ -34,8 +34,8 @@ import (
 // Run prints what the agent would do with this config and why, followed by the warnings of the running agent. It
 // returns the same information as a Report, and the errors that it found. It changes nothing.
 func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (Report, error) {
-	c := checker{cfg: cfg, path: path}
-	c.print = func(name, format string, a ...any) {
+	c := checker{cfg: cfg, configPath: path}
+	c.printLine = func(name, format string, a ...any) {
 		line := fmt.Sprintf(format, a...)
 		c.report.add(name, line)
 		fmt.Fprintf(out, "%-12s %s\n", name, line)
@@ -47,39 +47,39 @@ func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (R
 	if cfg.Limits.Flood {
 		c.checkFloodProtection(ctx)
 	}
-	c.errs = append(c.errs, checkInputs(ctx, cfg, c.print))
+	c.errs = append(c.errs, checkInputs(ctx, cfg, c.printLine))
 	c.printScoring()
 	c.checkAllowlist(ctx)
 	c.checkDNSBLs(ctx)
 	c.checkIntegrations()
-	c.errs = append(c.errs, notify.Check(ctx, c.cfg, c.path, c.print)...)
+	c.errs = append(c.errs, notify.Check(ctx, c.cfg, c.configPath, c.printLine)...)
 	c.checkFeeds(ctx)
 	c.printPreAccept()
 	if cfg.TellBlocked.Enabled {
-		c.print("told", "%s", responder.DescribePlan(ctx, cfg))
+		c.printLine("told", "%s", responder.DescribePlan(ctx, cfg))
 	}
 	c.printPaths()
 	c.checkFail2ban(ctx)
-	printAgentStatus(running, runningErr, cfg, c.print)
+	printAgentStatus(running, runningErr, cfg, c.printLine)
 	c.errs = slices.DeleteFunc(c.errs, func(err error) bool { return err == nil })
 	switch n := len(c.errs); {
 	case n > 0: // the caller prints the errors and exits
-		c.print("result", "%s to fix:", hint.Count(n, "fault", "faults"))
+		c.printLine("result", "%s to fix:", hint.Count(n, "fault", "faults"))
 	case c.cannotLoadBPF:
-		c.print("result", "the config is valid, but the agent cannot start here as this user: see the warnings about the kernel")
+		c.printLine("result", "the config is valid, but the agent cannot start here as this user: see the warnings about the kernel")
 	default:
 		c.report.CanStart = true
-		c.print("result", "good: the agent can start with this config")
+		c.printLine("result", "good: the agent can start with this config")
 	}
 	return c.report, errors.Join(c.errs...)
 }
 
 // A checker prints what the agent would do, section by section, and collects errors.
 type checker struct {
-	cfg   *config.Config
-	path  string
-	print func(name, format string, a ...any)
-	errs  []error // nil elements are ignored
+	cfg        *config.Config
+	configPath string
+	printLine  func(name, format string, a ...any)
+	errs       []error // errors found so far; nil elements are ignored
 
 	agentStatus   *control.Status // status of the running agent, or nil if none responds
 	report        Report
@@ -88,22 +88,22 @@ type checker struct {
 
 // checkDatapath prints the config path and which packets are filtered.
 func (c *checker) checkDatapath() {
-	if _, err := os.Stat(c.path); errors.Is(err, os.ErrNotExist) {
-		c.print("config", "%s does not exist: all defaults", c.path)
+	if _, err := os.Stat(c.configPath); errors.Is(err, os.ErrNotExist) {
+		c.printLine("config", "%s does not exist: all defaults", c.configPath)
 	} else {
-		c.print("config", "%s", c.path)
+		c.printLine("config", "%s", c.configPath)
 	}
 	if c.cfg.DryRun {
-		c.print("mode", "dry run: nothing will be dropped")
+		c.printLine("mode", "dry run: nothing will be dropped")
 	}
 	plans, err := bpf.Plans(c.cfg.Interfaces, bpf.Mode(c.cfg.Attach))
 	c.errs = append(c.errs, err)
 	for _, plan := range plans {
-		c.print("interface", "%s", describePlan(plan))
+		c.printLine("interface", "%s", describePlan(plan))
 	}
 	c.printPorts()
 	if len(c.cfg.Exempt) > 0 {
-		c.print("exempt", "%v: packets to these local addresses are never dropped", c.cfg.Exempt)
+		c.printLine("exempt", "%v: packets to these local addresses are never dropped", c.cfg.Exempt)
 	}
 	for _, l := range []struct {
 		what     string
@@ -113,7 +113,7 @@ func (c *checker) checkDatapath() {
 		{"from all sources together", c.cfg.Limits.SYNTotal, bpf.TotalBurst * c.cfg.Limits.SYNTotal},
 	} {
 		if l.n > 0 {
-			c.print("limit", "%s a second %s, %d at once after a pause; allowed sources and open sessions are not counted", hint.Count(l.n, "new connection", "new connections"), l.what, l.burst)
+			c.printLine("limit", "%s a second %s, %d at once after a pause; allowed sources and open sessions are not counted", hint.Count(l.n, "new connection", "new connections"), l.what, l.burst)
 		}
 	}
 }
@@ -125,15 +125,15 @@ func (c *checker) checkAllowlist(ctx context.Context) {
 		notes = append(notes, err.Error())
 	}
 	never, more := allowlist.BaseRules(c.cfg, c.cfg.Allow, nets)
-	c.print("never block", "%s:", hint.Count(len(never), "rule", "rules"))
+	c.printLine("never block", "%s:", hint.Count(len(never), "rule", "rules"))
 	for _, n := range never {
-		c.print("", "%-24s %s", n.Prefix, n.Rule)
+		c.printLine("", "%-24s %s", n.Prefix, n.Rule)
 	}
 	for _, n := range append(notes, more...) {
-		c.print("", "note: %s", n)
+		c.printLine("", "note: %s", n)
 	}
 	if open := mtaconf.CheckOpenRelay(ctx, mtaconf.DiscoverOptions{}); open != "" {
-		c.print("relay", "WARNING: %s", open)
+		c.printLine("relay", "WARNING: %s", open)
 	}
 	domains, notes, err := allowlist.Domains(ctx, c.cfg.OwnDomains)
 	if err != nil {
@@ -141,11 +141,11 @@ func (c *checker) checkAllowlist(ctx context.Context) {
 	}
 	_, found := c.cfg.Traps.WithoutDomains(domains)
 	for _, domain := range found {
-		c.errs = append(c.errs, &config.Error{File: c.path, Text: allowlist.OwnDomainTrapMessage(domain), Hint: fmt.Sprintf(allowlist.TrapHint, domain)})
+		c.errs = append(c.errs, &config.Error{File: c.configPath, Text: allowlist.OwnDomainTrapMessage(domain), Hint: fmt.Sprintf(allowlist.TrapHint, domain)})
 	}
-	c.print("own MXs", "never blocked automatically are those of: %s", cmp.Or(strings.Join(domains[:min(len(domains), 10)], ", "), "name them under own_domains"))
+	c.printLine("own MXs", "never blocked automatically are those of: %s", cmp.Or(strings.Join(domains[:min(len(domains), 10)], ", "), "name them under own_domains"))
 	for _, n := range notes {
-		c.print("", "note: %s", n)
+		c.printLine("", "note: %s", n)
 	}
 }
 
@@ -154,17 +154,17 @@ func (c *checker) checkDNSBLs(ctx context.Context) {
 	if c.cfg.DNS.DetectLists && c.cfg.Weights[maillog.DNSBLReject] > 0 {
 		s, err := mtareject.ReadPostfixSettings(ctx)
 		if err != nil {
-			c.print("", "note: %v", err)
+			c.printLine("", "note: %v", err)
 		}
 		var names []string
 		for _, x := range s.Sites {
 			names = append(names, dnslist.ZoneWithoutKey(x.Name))
 		}
 		slices.Sort(names)
-		c.print("lists", "those by which the mail server refuses: %s", cmp.Or(strings.Join(slices.Compact(names), ", "), "none in its settings; its log may name some"))
+		c.printLine("lists", "those by which the mail server refuses: %s", cmp.Or(strings.Join(slices.Compact(names), ", "), "none in its settings; its log may name some"))
 	}
 	for _, l := range c.cfg.DNS.Lists {
-		c.print("list", "%s, at most %s a day", l.Name, hint.Count(l.DailyBudget, "query", "queries"))
+		c.printLine("list", "%s, at most %s a day", l.Name, hint.Count(l.DailyBudget, "query", "queries"))
 		c.errs = append(c.errs, l.LoadKey())
 	}
 }
@@ -177,38 +177,38 @@ func (c *checker) checkIntegrations() {
 			key = "key " + cl.KeyFile
 			c.errs = append(c.errs, gossip.CheckKeyFile(cl.KeyFile))
 		}
-		c.print("cluster", "this host is %s; peers %s; %s", cl.Name, cmp.Or(strings.Join(cl.Peers, ", "), "none, others may name this host as theirs"), key)
+		c.printLine("cluster", "this host is %s; peers %s; %s", cl.Name, cmp.Or(strings.Join(cl.Peers, ", "), "none, others may name this host as theirs"), key)
 	}
 	if z := c.cfg.DNS.Publish; z != nil {
-		c.print("publish", "%s on %s, for %s", strings.Trim(z.Zone+", "+z.KnownSendersZone, ", "), z.Listen, cmp.Or(strings.Trim(fmt.Sprint(z.Clients), "[]"), "this host"))
+		c.printLine("publish", "%s on %s, for %s", strings.Trim(z.Zone+", "+z.KnownSendersZone, ", "), z.Listen, cmp.Or(strings.Trim(fmt.Sprint(z.Clients), "[]"), "this host"))
 	}
 	if a := c.cfg.AbuseIPDB; a.KeyFile != "" {
 		_, err := privsep.ReadKeyFile(a.KeyFile)
 		c.errs = append(c.errs, err)
-		c.print("abuseipdb", "key %s; new attackers are reported there: %s", a.KeyFile, map[bool]string{true: "yes", false: "no"}[a.Report && !c.cfg.DryRun])
+		c.printLine("abuseipdb", "key %s; new attackers are reported there: %s", a.KeyFile, map[bool]string{true: "yes", false: "no"}[a.Report && !c.cfg.DryRun])
 	}
 	if c.cfg.Metrics.IsValid() {
-		c.errs = append(c.errs, export.CheckMetrics(c.cfg.Metrics, control.IsListening(c.cfg.Socket), c.print))
+		c.errs = append(c.errs, export.CheckMetrics(c.cfg.Metrics, control.IsListening(c.cfg.Socket), c.printLine))
 	}
 }
 
 // printPreAccept prints the checks that run before a connection is accepted.
 func (c *checker) printPreAccept() {
 	if c.cfg.DNS.BeforeAccept {
-		c.print("before", "%s", preaccept.Describe(c.cfg.DNS.BeforeAcceptThreshold(c.cfg.Block.Threshold), c.cfg.DNS.Lists))
+		c.printLine("before", "%s", preaccept.Describe(c.cfg.DNS.BeforeAcceptThreshold(c.cfg.Block.Threshold), c.cfg.DNS.Lists))
 		if c.cfg.DryRun {
-			c.print("", "note: off in a dry run, because it would make senders wait")
+			c.printLine("", "note: off in a dry run, because it would make senders wait")
 		}
 	}
 }
 
 // printPaths prints where the agent stores its data, and whether filtering is switched off.
 func (c *checker) printPaths() {
-	c.print("state", "%s", c.cfg.State)
-	c.print("socket", "%s", c.cfg.Socket)
-	c.print("pins", "%s", c.cfg.Pins)
+	c.printLine("state", "%s", c.cfg.State)
+	c.printLine("socket", "%s", c.cfg.Socket)
+	c.printLine("pins", "%s", c.cfg.Pins)
 	if m, err := control.ReadMarker(filepath.Dir(c.cfg.State)); err == nil && m != nil {
-		c.print("OFF", "since %s by %s: the agent would stay detached until `mxshieldctl on`", control.LocalTime(m.Since), m.By)
+		c.printLine("OFF", "since %s by %s: the agent would stay detached until `mxshieldctl on`", control.LocalTime(m.Since), m.By)
 	}
 }
 
@@ -220,7 +220,7 @@ func describePlan(plan bpf.Plan) string {
 	}
 	for _, mode := range plan.Ways {
 		if mode == bpf.Native && plan.Under != "" {
-			continue // a VLAN device does not support native XDP
+			continue // native XDP was already listed for the VLAN's parent device
 		}
 		modes = append(modes, map[bpf.Mode]string{bpf.Native: "native XDP", bpf.Generic: "generic XDP"}[mode])
 		if modes[len(modes)-1] == "" {
@@ -239,14 +239,14 @@ func describePlan(plan bpf.Plan) string {
 
 // checkFloodProtection prints what limits.flood does, and whether it can work on this host.
 func (c *checker) checkFloodProtection(ctx context.Context) {
-	c.print("flood", "%s", flood.Describe(os.ReadFile))
+	c.printLine("flood", "%s", flood.Describe(os.ReadFile))
 	capacity, err := mtaconf.QueryProcessLimit(ctx, c.cfg.MXPorts, mtaconf.DiscoverOptions{})
 	if err != nil {
-		c.print("", "note: the mail server did not tell how many clients it serves; that is learnt: %s", hint.OneLine(err))
+		c.printLine("", "note: the mail server did not tell how many clients it serves; that is learnt: %s", hint.OneLine(err))
 	}
 	if why := flood.UndetectableReason(c.cfg.MXPorts, capacity); why != "" {
-		c.print("", "WARNING: %s", why)
+		c.printLine("", "WARNING: %s", why)
 	} else if capacity.Limit > 0 {
-		c.print("", "%s serves %s at a time", capacity.Server, hint.Count(capacity.Limit, "client", "clients"))
+		c.printLine("", "%s serves %s at a time", capacity.Server, hint.Count(capacity.Limit, "client", "clients"))
 	}
 }

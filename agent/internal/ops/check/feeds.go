@@ -23,6 +23,6 @@ func (c *checker) checkFeeds(ctx context.Context) {
 			c.errs = append(c.errs, fmt.Errorf("feed %s: %s: %w", f.Name, f.Location(), err))
 			continue
 		}
-		c.print("feed", "%s, from %s", f.Name, f.Location())
+		c.printLine("feed", "%s, from %s", f.Name, f.Location())
 	}
 }

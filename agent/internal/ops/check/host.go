@@ -19,7 +19,7 @@ func (c *checker) checkKernel() {
 		return
 	}
 	for _, err := range bpf.CheckHost(c.cfg.Pins) {
-		c.print("kernel", "WARNING: %s", hint.Text(err))
+		c.printLine("kernel", "WARNING: %s", hint.Text(err))
 		c.cannotLoadBPF = true
 	}
 }
@@ -27,30 +27,31 @@ func (c *checker) checkKernel() {
 // printPorts prints the protected ports.
 func (c *checker) printPorts() {
 	p := datapath.PlanPorts(c.cfg)
-	if c.agentStatus != nil && !c.cfg.PortsExplicit { // the agent retains the ports of a stopped IMAP/POP3 server
+	if c.agentStatus != nil && !c.cfg.PortsExplicit { // a running agent still protects the ports of a stopped IMAP/POP3 server
 		p.Mailbox = slices.Compact(slices.Sorted(slices.Values(append(p.Mailbox, c.agentStatus.Ports.Mailbox...))))
 	}
 	c.report.Ports = &p
 	switch {
 	case len(p.Mailbox) > 0:
-		c.print("ports", "mx %v, submission %v, mailbox %v", p.MX, p.Submission, p.Mailbox)
+		c.printLine("ports", "mx %v, submission %v, mailbox %v", p.MX, p.Submission, p.Mailbox)
 	case c.cfg.PortsExplicit:
-		c.print("ports", "mx %v, submission %v; no mailbox ports are added, because the config names the ports", p.MX, p.Submission)
+		c.printLine("ports", "mx %v, submission %v; no mailbox ports are added, because the config names the ports", p.MX, p.Submission)
 	default:
-		c.print("ports", "mx %v, submission %v; IMAP, POP3 and ManageSieve ports are added when a server listens on them", p.MX, p.Submission)
+		c.printLine("ports", "mx %v, submission %v; IMAP, POP3 and ManageSieve ports are added when a server listens on them", p.MX, p.Submission)
 	}
 	if note := datapath.ListenerNote(c.cfg); note != "" {
-		c.print("", "note: %s", note)
+		c.printLine("", "note: %s", note)
 	}
 }
 
-// checkFail2ban lists the active fail2ban jails for mail ports, because `why` and `unblock` do not cover their bans.
+// checkFail2ban lists the active fail2ban jails for mail ports, because the `why` and `unblock` commands do not cover
+// their bans.
 func (c *checker) checkFail2ban(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	out, err := privsep.Command(ctx, "fail2ban-client", "status").Output()
 	if jails := mailJails(string(out)); err == nil && len(jails) > 0 {
-		c.print("fail2ban", "note: these jails for mail are active: %s; unless their banaction is mxshield, `why` and `unblock` do not cover their bans (`mxshieldctl manual fail2ban`)",
+		c.printLine("fail2ban", "note: these jails for mail are active: %s; unless their banaction is mxshield, `why` and `unblock` do not cover their bans (`mxshieldctl manual fail2ban`)",
 			strings.Join(jails, ", "))
 	}
 }

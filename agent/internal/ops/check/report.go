@@ -13,7 +13,7 @@ import (
 // Report is the output of `check -o json`.
 type Report struct {
 	OK       bool              `json:"ok"`        // no errors were found
-	CanStart bool              `json:"can_start"` // OK, and this user could load the BPF program; false with --config-only
+	CanStart bool              `json:"can_start"` // OK is true and this user could load the BPF program; false with --config-only
 	Errors   []control.Error   `json:"errors"`
 	Warnings []string          `json:"warnings"`
 	Settings *control.Settings `json:"settings,omitempty"` // absent if the config cannot be read
@@ -27,7 +27,7 @@ type Section struct {
 	Lines []string `json:"lines"`
 }
 
-// add appends a line. An empty name continues the last section.
+// add appends a line to the report. A non-empty name starts a new section, and an empty name continues the last one.
 func (r *Report) add(name, line string) {
 	if name != "" || len(r.Sections) == 0 {
 		r.Sections = append(r.Sections, Section{Name: name})

@@ -16,7 +16,7 @@ import (
 func (c *checker) printScoring() {
 	s := c.cfg.Settings()
 	c.report.Settings = &s
-	c.print("block", "%s", &s)
+	c.printLine("block", "%s", &s)
 	now := time.Now()
 	switch _, err := os.Stat(c.cfg.State); {
 	case c.agentStatus != nil && c.agentStatus.Settings != nil:
@@ -26,18 +26,18 @@ func (c *checker) printScoring() {
 	default:
 		installed, err := pipeline.InstallTime(c.cfg.State)
 		if err != nil {
-			c.print("", "note: the state file cannot be read to find out whether this is a new installation, whose blocks last at most %s: %s", control.FormatDuration(score.NewInstallBlockDuration), hint.OneLine(err))
+			c.printLine("", "note: the state file cannot be read to find out whether this is a new installation, whose blocks last at most %s: %s", control.FormatDuration(score.NewInstallBlockDuration), hint.OneLine(err))
 		}
 		s.NewInstallation = pipeline.NewInstallation(installed, now)
 	}
 	if s.NewInstallation != nil {
-		c.print("", "note: %s; old logs that it reads at its first start bring that date forward", s.NewInstallation)
+		c.printLine("", "note: %s; old logs that it reads at its first start bring that date forward", s.NewInstallation)
 	}
-	c.print("points", "%s", s.PointList(nil))
+	c.printLine("points", "%s", s.PointList(nil))
 	if len(s.Changed) > 0 {
-		c.print("", "changed by the config: %s", s.PointList(s.Changed))
+		c.printLine("", "changed by the config: %s", s.PointList(s.Changed))
 	}
 	if n := c.cfg.Traps.Len(); n > 0 {
-		c.print("traps", "%s; one hit weighs %g of %g", hint.Count(n, "recipient or domain", "recipients and domains"), s.Points["trap"], s.Threshold)
+		c.printLine("traps", "%s; one hit weighs %g of %g", hint.Count(n, "recipient or domain", "recipients and domains"), s.Points["trap"], s.Threshold)
 	}
 }

@@ -13,14 +13,14 @@ import (
 // of its name. A Counter is safe for concurrent use.
 type Counter struct {
 	mu         sync.Mutex
-	sources    map[netip.Prefix][]entry
+	sources    map[netip.Prefix][]complaintRecord
 	reporters  map[uint64]reporterActivity
 	entryCount int
 	changed    bool
 }
 
-// An entry is one counted complaint.
-type entry struct {
+// An complaintRecord is one counted complaint.
+type complaintRecord struct {
 	Reporter uint64    `json:"r"`
 	At       time.Time `json:"t"`
 	Weight   float64   `json:"w"`
@@ -28,28 +28,28 @@ type entry struct {
 
 // reporterActivity is the number of sources that a reporter has complained about since a given time.
 type reporterActivity struct {
-	since       time.Time
+	windowStart time.Time
 	sourceCount int
 }
 
-// Sum is the total of the complaints about a source.
-type Sum struct {
-	Reporters int     // number of users who complained in the last day
-	Weight    float64 // sum of their weights; a frequent complainer weighs less than 1
-	Last      time.Time
+// Totals summarizes the complaints about a source.
+type Totals struct {
+	Reporters       int     // number of users who complained in the last day
+	Weight          float64 // sum of their weights; a frequent complainer weighs less than 1
+	LastComplaintAt time.Time
 }
 
 const (
 	day                     = 24 * time.Hour
-	maxFullWeightComplaints = 3   // daily complaints of a reporter that count with full weight
-	maxComplaintsPerDay     = 100 // limits the sources that one reporter can complain about
+	maxFullWeightComplaints = 3   // number of complaints per reporter and day that count with full weight
+	maxComplaintsPerDay     = 100 // maximum number of sources that one reporter can complain about in a day
 	maxReportersPerSource   = 200
 	maxEntries              = 50_000
 )
 
 // NewCounter returns an empty Counter.
 func NewCounter() *Counter {
-	return &Counter{sources: map[netip.Prefix][]entry{}, reporters: map[uint64]reporterActivity{}}
+	return &Counter{sources: map[netip.Prefix][]complaintRecord{}, reporters: map[uint64]reporterActivity{}}
 }
 
 // Check returns the reason why a complaint would be rejected, or nil if it would count.
@@ -65,50 +65,51 @@ func (c *Counter) checkLocked(source netip.Prefix, reporter uint64, now time.Tim
 			return rejectf(CauseDuplicate, "", "this reporter has complained about %s within a day; that counts once", source)
 		}
 	}
-	if c.activityOf(reporter, now).sourceCount >= maxComplaintsPerDay {
+	if c.recentActivity(reporter, now).sourceCount >= maxComplaintsPerDay {
 		return rejectf(CauseTooMany, "", "this reporter has complained about %d sources within a day; more do not count", maxComplaintsPerDay)
 	}
 	return nil
 }
 
-// isRecent reports whether at is within a day of now. Times far in the future come from a wrong clock.
+// isRecent reports whether the given time is within a day of now. Times further in the future come from a wrong clock
+// and are not considered recent.
 func isRecent(at, now time.Time) bool { return now.Sub(at) < day && at.Sub(now) < day }
 
-func (c *Counter) activityOf(reporter uint64, now time.Time) reporterActivity {
-	if a := c.reporters[reporter]; isRecent(a.since, now) {
+func (c *Counter) recentActivity(reporter uint64, now time.Time) reporterActivity {
+	if a := c.reporters[reporter]; isRecent(a.windowStart, now) {
 		return a
 	}
-	return reporterActivity{since: now}
+	return reporterActivity{windowStart: now}
 }
 
 // Add records a complaint and returns the source's new total.
-func (c *Counter) Add(source netip.Prefix, reporter uint64, now time.Time) (Sum, *RejectError) {
+func (c *Counter) Add(source netip.Prefix, reporter uint64, now time.Time) (Totals, *RejectError) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if r := c.checkLocked(source, reporter, now); r != nil {
-		return c.sumLocked(source, now), r
+		return c.totalsLocked(source, now), r
 	}
 	if c.entryCount >= maxEntries {
 		c.evict(now)
 	}
-	a := c.activityOf(reporter, now)
+	a := c.recentActivity(reporter, now)
 	a.sourceCount++
 	c.reporters[reporter], c.changed = a, true
 	if len(c.sources[source]) < maxReportersPerSource {
-		c.sources[source] = append(c.sources[source], entry{reporter, now, min(1, maxFullWeightComplaints/float64(a.sourceCount))})
+		c.sources[source] = append(c.sources[source], complaintRecord{reporter, now, min(1, maxFullWeightComplaints/float64(a.sourceCount))})
 		c.entryCount++
 	}
-	return c.sumLocked(source, now), nil
+	return c.totalsLocked(source, now), nil
 }
 
 // Withdraw removes a complaint that the reporter has retracted. It returns false if there was no such complaint in the
 // last day.
-func (c *Counter) Withdraw(source netip.Prefix, reporter uint64, now time.Time) (Sum, bool) {
+func (c *Counter) Withdraw(source netip.Prefix, reporter uint64, now time.Time) (Totals, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	was := c.entryCount
-	c.filterEntries(source, func(e *entry) bool { return e.Reporter != reporter })
-	return c.sumLocked(source, now), c.entryCount < was
+	c.filterEntries(source, func(e *complaintRecord) bool { return e.Reporter != reporter })
+	return c.totalsLocked(source, now), c.entryCount < was
 }
 
 // Forget removes all complaints about sources inside the given prefixes. It is called on an unblock.
@@ -125,26 +126,26 @@ func (c *Counter) Forget(list []netip.Prefix) {
 	for source := range c.sources {
 		for bits := range source.Bits() + 1 {
 			if p, err := source.Addr().Prefix(bits); err == nil && unblocked[p] {
-				c.filterEntries(source, func(*entry) bool { return false })
+				c.filterEntries(source, func(*complaintRecord) bool { return false })
 				break
 			}
 		}
 	}
 }
 
-// Sum returns the total of the last day's complaints about a source.
-func (c *Counter) Sum(source netip.Prefix, now time.Time) Sum {
+// Totals returns the totals of the last day's complaints about a source.
+func (c *Counter) Totals(source netip.Prefix, now time.Time) Totals {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.sumLocked(source, now)
+	return c.totalsLocked(source, now)
 }
 
-func (c *Counter) sumLocked(source netip.Prefix, now time.Time) (s Sum) {
+func (c *Counter) totalsLocked(source netip.Prefix, now time.Time) (s Totals) {
 	for _, e := range c.sources[source] {
 		if isRecent(e.At, now) {
 			s.Reporters++
 			s.Weight += e.Weight
-			s.Last = e.At
+			s.LastComplaintAt = e.At
 		}
 	}
 	return s
@@ -176,19 +177,19 @@ func (c *Counter) Expire(now time.Time) {
 
 func (c *Counter) expireLocked(now time.Time) {
 	for source := range c.sources {
-		c.filterEntries(source, func(e *entry) bool { return isRecent(e.At, now) })
+		c.filterEntries(source, func(e *complaintRecord) bool { return isRecent(e.At, now) })
 	}
 	for r, a := range c.reporters {
-		if !isRecent(a.since, now) {
+		if !isRecent(a.windowStart, now) {
 			delete(c.reporters, r)
 		}
 	}
 }
 
 // filterEntries removes the entries of a source for which keep returns false.
-func (c *Counter) filterEntries(source netip.Prefix, keep func(*entry) bool) {
+func (c *Counter) filterEntries(source netip.Prefix, keep func(*complaintRecord) bool) {
 	list := c.sources[source]
-	left := slices.DeleteFunc(list, func(e entry) bool { return !keep(&e) })
+	left := slices.DeleteFunc(list, func(e complaintRecord) bool { return !keep(&e) })
 	if len(left) == len(list) {
 		return
 	}
@@ -211,14 +212,14 @@ func (c *Counter) evict(now time.Time) {
 			return
 		}
 		if len(list) == 1 {
-			c.filterEntries(source, func(*entry) bool { return false })
+			c.filterEntries(source, func(*complaintRecord) bool { return false })
 		}
 	}
 	for source := range c.sources {
 		if c.entryCount < maxEntries*9/10 {
 			return
 		}
-		c.filterEntries(source, func(*entry) bool { return false })
+		c.filterEntries(source, func(*complaintRecord) bool { return false })
 	}
 }
 
@@ -238,7 +239,7 @@ func (c *Counter) Save() ([]byte, bool) {
 func (c *Counter) Load(text []byte, now time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	sources := map[netip.Prefix][]entry{}
+	sources := map[netip.Prefix][]complaintRecord{}
 	if err := json.Unmarshal(text, &sources); err != nil {
 		return fmt.Errorf("read the complaints: %w", err)
 	}
@@ -246,9 +247,9 @@ func (c *Counter) Load(text []byte, now time.Time) error {
 	for _, list := range sources {
 		c.entryCount += len(list)
 		for _, e := range list {
-			a := c.activityOf(e.Reporter, now)
-			if e.At.Before(a.since) {
-				a.since = e.At
+			a := c.recentActivity(e.Reporter, now)
+			if e.At.Before(a.windowStart) {
+				a.windowStart = e.At
 			}
 			a.sourceCount++
 			c.reporters[e.Reporter] = a

@@ -22,7 +22,7 @@ func TestCounterLimitsSingleReporter(t *testing.T) {
 			t.Fatalf("complaint %d: %v", i, err)
 		}
 	}
-	if s := b.Sum(source(0), now); s.Reporters != 1 || s.Weight != 1 {
+	if s := b.Totals(source(0), now); s.Reporters != 1 || s.Weight != 1 {
 		t.Errorf("%+v", s)
 	}
 	counted := 0
@@ -33,7 +33,7 @@ func TestCounterLimitsSingleReporter(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if s := b.Sum(source(50), now); counted != maxComplaintsPerDay-1 || s.Weight > 0.1 {
+	if s := b.Totals(source(50), now); counted != maxComplaintsPerDay-1 || s.Weight > 0.1 {
 		t.Errorf("%d counted, the fiftieth has %+v", counted, s)
 	}
 	if _, err := b.Add(source(0), 7, now.Add(day)); err != nil {
@@ -53,7 +53,7 @@ func TestCounterWithdrawAndForgetRemoveComplaints(t *testing.T) {
 		t.Error("a reporter without a complaint withdrew one")
 	}
 	b.Forget([]netip.Prefix{netip.MustParsePrefix("198.18.0.0/24")})
-	if s := b.Sum(source(1), now); s.Reporters != 0 || b.Len() != 0 {
+	if s := b.Totals(source(1), now); s.Reporters != 0 || b.Len() != 0 {
 		t.Errorf("after an unblock: %+v", s)
 	}
 }
@@ -88,7 +88,7 @@ func TestCounterSurvivesSaveAndLoad(t *testing.T) {
 	if err := c.Load(text, now); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := fmt.Sprint(c.Sum(source(1), now)), fmt.Sprint(b.Sum(source(1), now)); got != want || c.entryCount != 6 {
+	if got, want := fmt.Sprint(c.Totals(source(1), now)), fmt.Sprint(b.Totals(source(1), now)); got != want || c.entryCount != 6 {
 		t.Errorf("%s with %d entries, want %s", got, c.entryCount, want)
 	}
 	if err := c.Check(source(1), 2, now); err == nil || err.Cause != CauseDuplicate {

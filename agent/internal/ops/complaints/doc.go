@@ -1,7 +1,7 @@
 // Package complaints processes spam complaints and feedback loop reports. It parses them, looks up the message in the
 // mail log (inbox.go), and counts the complaints per source. A complaint counts only if the log confirms the message.
 //
-//	input -> header and MIME parts (mail.go) -> Received fields (received.go) -> client (sender.go) -> counter.go
+//	input -> header and MIME parts (mime.go) -> Received fields (received_header.go) -> client (parse.go) -> counter.go
 //
 // The input is a message, a message with another one attached, or a report in the Abuse Reporting Format (RFC 5965).
 // All of it is untrusted. Parse therefore only extracts what the input claims: a client address and the queue IDs under

@@ -34,10 +34,10 @@ type Inbox struct {
 	opts   InboxOptions
 	wakeup wake.Signal
 
-	mu    sync.Mutex // guards the fields below
-	queue []*pendingComplaint
-	batch []*pendingComplaint // complaints in the current log search
-	stats control.Complaints
+	mu           sync.Mutex // guards the fields below
+	queue        []*pendingComplaint
+	currentBatch []*pendingComplaint // complaints in the current log search
+	stats        control.Complaints
 }
 
 // A pendingComplaint is a complaint that awaits verification against the log.
@@ -53,14 +53,16 @@ type pendingComplaint struct {
 
 const (
 	complaintsKey        = "complaints" // key in the state file
-	readersKey           = "readers"
-	saveInterval         = 5 * time.Minute // a crash loses at most this period of complaints
+	userEstimatorKey     = "readers"
+	saveInterval         = 5 * time.Minute // time between saves; a crash loses the complaints since the last save
 	maxPendingComplaints = 20_000          // limits the queue of unverified complaints
 	maxBatchSize         = 2000            // complaints per log search
 	maxMessageAge        = 30 * 24 * time.Hour
 	addressLookback      = 7 * 24 * time.Hour // how far back to search for a complaint that gives only an IP address
-	minKnownNeighbours   = 5                  // known senders in a /24 that vouch for another address in it
-	maxClockSkew         = 24 * time.Hour     // a log without time zones may be 14 hours off
+	// minKnownNeighbours is the number of known senders in a /24 that exempts its other addresses from being blocked by
+	// complaints alone.
+	minKnownNeighbours = 5
+	maxClockSkew       = 24 * time.Hour // tolerance for log times, which may be 14 hours off if they lack a time zone
 )
 
 // InboxOptions holds the dependencies of an Inbox.
@@ -78,9 +80,9 @@ type InboxOptions struct {
 	Logs func() []tail.Input
 	// UserName resolves the logged name or UID of a local user whose programs send mail.
 	UserName func(logged string) string
-	// Score calls its argument with exclusive access to the scorer.
+	// WithScorer calls its argument with exclusive access to the scorer.
 	Score func(func(s *score.Scorer))
-	// Judge applies the blocking policy to a verdict. It is called from within the function passed to Score.
+	// ApplyPolicy applies the blocking policy to a verdict. It is called from within the function passed to WithScorer.
 	Judge func(v *score.Verdict, source netip.Addr, now time.Time)
 }
 
@@ -94,15 +96,15 @@ func NewInbox(o InboxOptions) *Inbox {
 			o.Log.Warn("what users complained about is forgotten", "error", err)
 		}
 	}
-	if b := o.State.TakeSaved(readersKey); b != nil {
+	if b := o.State.TakeSaved(userEstimatorKey); b != nil {
 		if err := o.Readers.Load(b); err != nil {
 			o.Log.Warn("how many people read mail here is counted anew", "error", err)
 		}
 	}
 	o.Score(func(score *score.Scorer) {
 		for _, source := range o.Counter.Sources() {
-			sum := o.Counter.Sum(source, now)
-			score.SetComplaints(source.Addr(), sum.Reporters, in.scaledWeight(&sum, now), in.exemptionReason(source.Addr(), now) != "", sum.Last)
+			sum := o.Counter.Totals(source, now)
+			score.SetComplaints(source.Addr(), sum.Reporters, in.scaledWeight(&sum, now), in.exemptionReason(source.Addr(), now) != "", sum.LastComplaintAt)
 		}
 	})
 	return in
@@ -112,7 +114,9 @@ func NewInbox(o InboxOptions) *Inbox {
 func (in *Inbox) Complain(ctx context.Context, caller string, r control.Complaint) (control.ComplaintResult, error) {
 	response, err := in.submit(ctx, caller, r)
 	var apiErr *control.Error
-	if r.Later && errors.As(err, &apiErr) { // a script cannot act on the error, and its MTA might bounce it
+	// Report success for an asynchronous complaint. The script that submitted it cannot act on an error, and the MTA
+	// that runs the script might bounce the mail.
+	if r.Later && errors.As(err, &apiErr) {
 		return control.ComplaintResult{Words: apiErr.Text}, nil
 	}
 	return response, err
@@ -124,7 +128,7 @@ func (in *Inbox) submit(ctx context.Context, caller string, r control.Complaint)
 		return control.ComplaintResult{}, in.recordRejection(err)
 	}
 	now := time.Now()
-	if !a.Feedback {
+	if !a.IsFeedbackReport {
 		source := in.sourcePrefix(a.Client)
 		if r.NotSpam || a.NotSpam {
 			return in.withdraw(source, a.reporter, now), nil
@@ -171,13 +175,13 @@ func (in *Inbox) parseRequest(caller string, r control.Complaint) (*pendingCompl
 	return a, nil
 }
 
-// logQueryFor returns the description of the message that the log must contain.
+// logQueryFor returns the log query that finds the message that a complaint is about.
 func logQueryFor(c *Complaint) logsearch.Message {
-	l := logsearch.Message{IDs: c.IDs, MessageID: c.MessageID, Client: c.Client, From: time.Now().Add(-maxMessageAge)}
-	if !c.At.IsZero() {
-		l.To = c.At.Add(maxClockSkew)
+	l := logsearch.Message{IDs: c.QueueIDs, MessageID: c.MessageID, Client: c.Client, From: time.Now().Add(-maxMessageAge)}
+	if !c.LatestArrival.IsZero() {
+		l.To = c.LatestArrival.Add(maxClockSkew)
 	}
-	if from := c.Since.Add(-maxClockSkew); from.After(l.From) {
+	if from := c.EarliestArrival.Add(-maxClockSkew); from.After(l.From) {
 		l.From = from
 	}
 	return l
@@ -213,9 +217,9 @@ func (in *Inbox) withdraw(source netip.Prefix, reporter uint64, now time.Time) c
 func (in *Inbox) withdrawPending(source netip.Prefix, reporter uint64) (any bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	for _, list := range [...][]*pendingComplaint{in.queue, in.batch} {
+	for _, list := range [...][]*pendingComplaint{in.queue, in.currentBatch} {
 		for _, a := range list {
-			if !a.withdrawn && !a.Feedback && a.reporter == reporter && source.Contains(a.Client) {
+			if !a.withdrawn && !a.IsFeedbackReport && a.reporter == reporter && source.Contains(a.Client) {
 				a.withdrawn, any = true, true
 			}
 		}
@@ -223,8 +227,9 @@ func (in *Inbox) withdrawPending(source netip.Prefix, reporter uint64) (any bool
 	return any
 }
 
-// retryAlternative queues a report again under its alternative interpretation.
-func (in *Inbox) retryAlternative(a *pendingComplaint) error {
+// requeueAsFeedback queues a report again after the log did not confirm it as a complaint about incoming mail. This
+// time it is verified as a provider's feedback about outgoing mail.
+func (in *Inbox) requeueAsFeedback(a *pendingComplaint) error {
 	query := logQueryFor(a.Alternative)
 	in.mu.Lock()
 	a.Complaint, a.query = a.Alternative, query
@@ -285,8 +290,9 @@ func (in *Inbox) Run(ctx context.Context) {
 	}
 }
 
-// throttle waits after a log search, which limits searching to a fifth of a CPU. A busy host writes gigabytes of log a
-// day and receives complaints every minute. Those that arrive during the wait share the next search.
+// throttle pauses after a log search, so that searching takes at most a fifth of a CPU. A busy host writes gigabytes of
+// log a day and receives complaints every minute. Complaints that arrive during the pause are verified together in the
+// next search.
 func (in *Inbox) throttle(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
@@ -299,7 +305,7 @@ func (in *Inbox) save() {
 		in.opts.State.Put(complaintsKey, b)
 	}
 	if b, changed := in.opts.Readers.Save(); changed {
-		in.opts.State.Put(readersKey, b)
+		in.opts.State.Put(userEstimatorKey, b)
 	}
 }
 
@@ -312,7 +318,7 @@ func (in *Inbox) nextBatch() []*pendingComplaint {
 	if in.queue = in.queue[n:]; len(in.queue) == 0 {
 		in.queue = nil
 	}
-	in.batch = list
+	in.currentBatch = list
 	return list
 }
 
@@ -334,13 +340,13 @@ func (in *Inbox) verifyBatch(ctx context.Context, list []*pendingComplaint) {
 		proof, err := &found.Evidence[i], error(nil)
 		switch {
 		case !proof.Found && a.Alternative != nil:
-			if err = in.retryAlternative(a); err == nil {
+			if err = in.requeueAsFeedback(a); err == nil {
 				handled++
 				continue
 			}
 		case !proof.Found:
 			err = notFoundError(a, &found)
-		case a.Feedback:
+		case a.IsFeedbackReport:
 			a.response, err = in.handleFeedback(a, proof)
 		case proof.Outbound:
 			err = &RejectError{Cause: CauseLocalSender, Text: "one of your own users sent this mail", Hint: "`mxshieldctl accounts` shows accounts that may be hacked"}
@@ -350,7 +356,7 @@ func (in *Inbox) verifyBatch(ctx context.Context, list []*pendingComplaint) {
 				Hint: "complain to who runs the list",
 			}
 		default:
-			a.response, err = in.countVerified(a)
+			a.response, err = in.countVerifiedComplaint(a)
 		}
 		if err != nil {
 			a.err = in.recordRejection(err)
@@ -367,8 +373,8 @@ var errInternal = &control.Error{
 
 // notFoundError explains why the log does not confirm a complaint.
 func notFoundError(a *pendingComplaint, found *logsearch.MessageResults) error {
-	what := "message " + strings.Join(a.IDs, " or ")
-	if len(a.IDs) == 0 {
+	what := "message " + strings.Join(a.QueueIDs, " or ")
+	if len(a.QueueIDs) == 0 {
 		what = "mail"
 	}
 	if a.MessageID != "" {
@@ -380,10 +386,10 @@ func notFoundError(a *pendingComplaint, found *logsearch.MessageResults) error {
 	switch {
 	case found.SearchedSince.IsZero():
 		return &RejectError{Cause: CauseOlderThanLog, Text: "there is no log to look up " + what, Hint: "complaints need a mail log in files or in the journal"}
-	case !a.At.IsZero() && a.At.Before(found.SearchedSince) && !found.Complete:
-		return &RejectError{Cause: CauseOlderThanLog, Text: fmt.Sprintf("the mail came at %s, and the log is so large that it was only searched back to %s", control.LocalTime(a.At), control.LocalTime(found.SearchedSince))}
-	case !a.At.IsZero() && a.At.Before(found.SearchedSince):
-		return &RejectError{Cause: CauseOlderThanLog, Text: fmt.Sprintf("the mail came at %s, and the log begins at %s", control.LocalTime(a.At), control.LocalTime(found.SearchedSince)), Hint: "logs that are kept longer help: `rotate` in logrotate's config"}
+	case !a.LatestArrival.IsZero() && a.LatestArrival.Before(found.SearchedSince) && !found.Complete:
+		return &RejectError{Cause: CauseOlderThanLog, Text: fmt.Sprintf("the mail came at %s, and the log is so large that it was only searched back to %s", control.LocalTime(a.LatestArrival), control.LocalTime(found.SearchedSince))}
+	case !a.LatestArrival.IsZero() && a.LatestArrival.Before(found.SearchedSince):
+		return &RejectError{Cause: CauseOlderThanLog, Text: fmt.Sprintf("the mail came at %s, and the log begins at %s", control.LocalTime(a.LatestArrival), control.LocalTime(found.SearchedSince)), Hint: "logs that are kept longer help: `rotate` in logrotate's config"}
 	}
 	help := ""
 	if a.ReceivedBy != "" {
@@ -392,8 +398,8 @@ func notFoundError(a *pendingComplaint, found *logsearch.MessageResults) error {
 	return &RejectError{Cause: CauseNotInLog, Text: fmt.Sprintf("the log has no accepted %s since %s", what, control.LocalTime(found.SearchedSince)), Hint: help}
 }
 
-// countVerified counts a complaint that the log has confirmed, and updates the source's score.
-func (in *Inbox) countVerified(a *pendingComplaint) (control.ComplaintResult, error) {
+// countVerifiedComplaint counts a complaint that the log has confirmed, and updates the source's score.
+func (in *Inbox) countVerifiedComplaint(a *pendingComplaint) (control.ComplaintResult, error) {
 	now, source := time.Now(), in.sourcePrefix(a.Client)
 	sum, withdrawn, rejection := in.addUnlessWithdrawn(a, source, now)
 	switch {
@@ -422,9 +428,9 @@ func (in *Inbox) countVerified(a *pendingComplaint) (control.ComplaintResult, er
 	return response, nil
 }
 
-// scaledWeight converts a sum to the equivalent number of complaints on a large host. On a host with few mailboxes,
-// each complaint weighs more.
-func (in *Inbox) scaledWeight(sum *Sum, now time.Time) float64 {
+// scaledWeight converts the total weight of complaints to the equivalent number of complaints on a large host. On a
+// host with few mailboxes, each complaint weighs more.
+func (in *Inbox) scaledWeight(sum *Totals, now time.Time) float64 {
 	return sum.Weight * MaxReporters / float64(in.opts.Readers.RequiredReporters(now))
 }
 
@@ -441,12 +447,12 @@ func (in *Inbox) exemptionReason(a netip.Addr, now time.Time) string {
 	return ""
 }
 
-// addUnlessWithdrawn adds a complaint to the Counter, unless the reporter has retracted it meanwhile.
-func (in *Inbox) addUnlessWithdrawn(a *pendingComplaint, source netip.Prefix, now time.Time) (sum Sum, withdrawn bool, err *RejectError) {
+// addUnlessWithdrawn adds a complaint to the Counter, unless the reporter retracted it while it awaited verification.
+func (in *Inbox) addUnlessWithdrawn(a *pendingComplaint, source netip.Prefix, now time.Time) (sum Totals, withdrawn bool, err *RejectError) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if a.withdrawn {
-		return in.opts.Counter.Sum(source, now), true, nil
+		return in.opts.Counter.Totals(source, now), true, nil
 	}
 	sum, err = in.opts.Counter.Add(source, a.reporter, now)
 	return sum, false, err

@@ -104,10 +104,10 @@ func TestParseFindsClientInReceivedFields(t *testing.T) {
 				t.Errorf("%s, %s: %v", name, form, err)
 				continue
 			}
-			if a := c.Client.String(); a != "198.51.100.7" && a != "2001:db8::7" || c.Feedback || len(c.IDs) == 0 {
+			if a := c.Client.String(); a != "198.51.100.7" && a != "2001:db8::7" || c.IsFeedbackReport || len(c.QueueIDs) == 0 {
 				t.Errorf("%s, %s: %+v", name, form, c)
 			}
-			if strings.Contains(fmt.Sprint(c.IDs), "FORGED") || !c.At.Equal(time.Date(2026, 12, 23, 9, 12, 0, 0, time.UTC)) {
+			if strings.Contains(fmt.Sprint(c.QueueIDs), "FORGED") || !c.LatestArrival.Equal(time.Date(2026, 12, 23, 9, 12, 0, 0, time.UTC)) {
 				t.Errorf("%s, %s: %+v", name, form, c)
 			}
 		}
@@ -176,7 +176,7 @@ func TestParseRecognizesFeedbackReport(t *testing.T) {
 Received: from laptop (home.example [192.0.2.200]) by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZW2cJh
 DKIM-Signature: v=1; d=bank.example
 `+messageTail)), isInternal, false)
-	if err != nil || !c.Feedback || c.Client.IsValid() || !slices.Contains(c.IDs, "4Xk1ZW2cJh") {
+	if err != nil || !c.IsFeedbackReport || c.Client.IsValid() || !slices.Contains(c.QueueIDs, "4Xk1ZW2cJh") {
 		t.Errorf("%+v, %v", c, err)
 	}
 }
@@ -206,13 +206,13 @@ func TestParseAcceptsProviderARFVariants(t *testing.T) {
 		text := "From: <fbl@provider.example>\nContent-Type: multipart/report; boundary=\"b\"; report-type=feedback-report\n\n--b\nContent-Type: message/feedback-report\n\n" +
 			form.report + "\n--b\nContent-Type: " + form.kind + "\n\n" + form.mail + "Subject: x\n\n--b--\n"
 		c, err := Parse([]byte(text), isInternal, false)
-		if err != nil || !c.Feedback || c.NotSpam || !slices.Contains(c.IDs, "4Xk1ZW2cJh") || !c.Since.Equal(time.Date(2026, 12, 23, 9, 12, 0, 0, time.UTC)) {
+		if err != nil || !c.IsFeedbackReport || c.NotSpam || !slices.Contains(c.QueueIDs, "4Xk1ZW2cJh") || !c.EarliestArrival.Equal(time.Date(2026, 12, 23, 9, 12, 0, 0, time.UTC)) {
 			t.Errorf("%s: %+v, %v", name, c, err)
 		}
 	}
 }
 
-func TestParseRejectsInvalidComplaintsWithCause(t *testing.T) {
+func TestParseReturnsCauseForInvalidComplaints(t *testing.T) {
 	login := "Received: from laptop (home.example [192.0.2.200]) by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZW2cJh\n"
 	for text, want := range map[string]Cause{
 		"":                         CauseNotMail,
@@ -267,11 +267,11 @@ func FuzzRead(f *testing.F) {
 		f.Add([]byte(forwardedMessage("message/rfc822", "quoted-printable", lines+messageTail)))
 	}
 	f.Fuzz(func(t *testing.T, text []byte) {
-		if c, err := Parse(text, isInternal, false); err == nil && !c.Feedback && (!c.Client.IsValid() || isInternal(c.Client) || len(c.IDs) == 0) {
+		if c, err := Parse(text, isInternal, false); err == nil && !c.IsFeedbackReport && (!c.Client.IsValid() || isInternal(c.Client) || len(c.QueueIDs) == 0) {
 			t.Errorf("%+v", c)
 		}
 		c, err := Parse(slices.Concat([]byte(received["Postfix"]), text), isInternal, false)
-		if err == nil && !c.Feedback && len(c.IDs) == 1 && c.IDs[0] == "4Xk1ZW2cJh" && c.Client.String() != "198.51.100.7" {
+		if err == nil && !c.IsFeedbackReport && len(c.QueueIDs) == 1 && c.QueueIDs[0] == "4Xk1ZW2cJh" && c.Client.String() != "198.51.100.7" {
 			t.Errorf("%+v", c)
 		}
 	})
@@ -308,7 +308,7 @@ func TestParseDistinguishesReportsFromSpam(t *testing.T) {
 			if errors.As(err, &r) {
 				got = string(r.Cause)
 			}
-		case x.Feedback:
+		case x.IsFeedbackReport:
 			got = "report " + x.MessageID
 		default:
 			got = "about " + x.Client.String()

@@ -34,9 +34,9 @@ func RedactedHeader(text []byte, domains []string) (lines []string) {
 }
 
 const (
-	maxDisclosedLen  = 300 // bytes per disclosed header value
-	maxMaskedWords   = 200
-	minMaskedWordLen = 3 // shorter words do not identify a recipient
+	maxDisclosedValueLen = 300 // maximum length in bytes of a header value in a report
+	maxMaskedWords       = 200
+	minMaskedWordLen     = 3 // shorter words do not identify a recipient
 )
 
 // identifyingWords returns the words that identify the recipient of a message: display names, mailbox names and
@@ -54,7 +54,7 @@ func identifyingWords(h header, domains []string) (list []string) {
 		switch f.name {
 		case "received":
 			hop := parseReceived(f.value)
-			to = hop.to
+			to = hop.recipient
 		case "to", "cc", "delivered-to", "x-original-to", "envelope-to":
 		default:
 			continue
@@ -84,7 +84,7 @@ func identifyingWords(h header, domains []string) (list []string) {
 func maskWords(text string, secret []string) string {
 	text = strings.TrimSpace(text)
 	if len(secret) > maxMaskedWords {
-		return "" // a spammer can list any number of recipients
+		return "" // omit the value instead of masking a huge recipient list
 	}
 	if len(secret) > 0 {
 		var words []string
@@ -93,8 +93,8 @@ func maskWords(text string, secret []string) string {
 		}
 		text = regexp.MustCompile("(?i)"+strings.Join(words, "|")).ReplaceAllString(text, "xxx")
 	}
-	if len(text) > maxDisclosedLen {
-		text = strings.ToValidUTF8(text[:maxDisclosedLen], "") + "…"
+	if len(text) > maxDisclosedValueLen {
+		text = strings.ToValidUTF8(text[:maxDisclosedValueLen], "") + "…"
 	}
 	return text
 }

@@ -23,7 +23,7 @@ func TestRedactedHeaderMasksRecipient(t *testing.T) {
 			t.Errorf("the output lacks %q:\n%s", words, got)
 		}
 	}
-	if got := RedactedHeader([]byte("Subject: "+strings.Repeat("x", 10_000)), nil); len(got) != 1 || len(got[0]) > 2*maxDisclosedLen {
+	if got := RedactedHeader([]byte("Subject: "+strings.Repeat("x", 10_000)), nil); len(got) != 1 || len(got[0]) > 2*maxDisclosedValueLen {
 		t.Errorf("%d lines", len(got))
 	}
 }

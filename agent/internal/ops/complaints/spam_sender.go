@@ -15,7 +15,7 @@ import (
 // message, because Received fields can be forged.
 func (in *Inbox) SenderOf(ctx context.Context, text []byte) (client netip.Addr, at time.Time, err error) {
 	a, rejection := in.parseRequest("", control.Complaint{Text: text, Reporter: "report"})
-	if rejection == nil && a.Feedback {
+	if rejection == nil && a.IsFeedbackReport {
 		rejection = &RejectError{Text: "this is a report of a provider about a mail from here", Hint: "`mxshieldctl complain` finds out who sent it"}
 	}
 	if rejection == nil {

@@ -9,29 +9,30 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// Readers estimates the number of users on this host from the mailboxes that received mail in the last one to two
+// UserEstimator estimates the number of users on this host from the mailboxes that received mail in the last one to two
 // weeks. The zero value is ready to use.
 type Readers struct {
 	mu      sync.Mutex
-	state   readersState
+	state   userEstimatorState
 	changed bool
 }
 
-type readersState struct {
-	Since     time.Time       `json:"since"` // time of the first delivery
-	WeekStart time.Time       `json:"week"`  // start of the current week
-	ThisWeek  sketch.Distinct `json:"this"`  // mailbox hashes of the current week
-	LastWeek  sketch.Distinct `json:"last"`
+type userEstimatorState struct {
+	FirstDeliveryAt   time.Time       `json:"since"` // time of the first delivery
+	WeekStart         time.Time       `json:"week"`  // start of the current week
+	MailboxesThisWeek sketch.Distinct `json:"this"`  // mailbox hashes of the current week
+	MailboxesLastWeek sketch.Distinct `json:"last"`
 }
 
 // The number of users who must complain about a source within a day to block it ranges from minReporters on a small
 // host to MaxReporters on a large one.
 const (
-	MaxReporters   = 20
-	minReporters   = 2
-	week           = 7 * day
-	smallSiteUsers = 30 // site size at which minReporters suffice; four times the users need twice as many
-
+	MaxReporters = 20
+	minReporters = 2
+	week         = 7 * day
+	// smallSiteUsers is the number of users at which minReporters complaints block a source. The required number of
+	// complaints grows with the square root of the number of users.
+	smallSiteUsers = 30
 )
 
 // RecordDelivery records that a mailbox received a message.
@@ -39,17 +40,17 @@ func (r *Readers) RecordDelivery(mailbox uint64, at time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	k := &r.state
-	if k.Since.IsZero() || at.Before(k.Since) {
-		k.Since = at
+	if k.FirstDeliveryAt.IsZero() || at.Before(k.FirstDeliveryAt) {
+		k.FirstDeliveryAt = at
 	}
 	if at.Sub(k.WeekStart) >= week {
-		if k.LastWeek = k.ThisWeek; at.Sub(k.WeekStart) >= 2*week {
-			k.LastWeek = sketch.Distinct{}
+		if k.MailboxesLastWeek = k.MailboxesThisWeek; at.Sub(k.WeekStart) >= 2*week {
+			k.MailboxesLastWeek = sketch.Distinct{}
 		}
-		k.WeekStart, k.ThisWeek = at, sketch.Distinct{}
+		k.WeekStart, k.MailboxesThisWeek = at, sketch.Distinct{}
 	}
-	if !k.ThisWeek.Has(mailbox) {
-		k.ThisWeek.Add(mailbox)
+	if !k.MailboxesThisWeek.Has(mailbox) {
+		k.MailboxesThisWeek.Add(mailbox)
 		r.changed = true
 	}
 }
@@ -59,9 +60,9 @@ func (r *Readers) RecordDelivery(mailbox uint64, at time.Time) {
 func (r *Readers) RequiredReporters(now time.Time) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	both := r.state.ThisWeek.Union(&r.state.LastWeek)
+	both := r.state.MailboxesThisWeek.Union(&r.state.MailboxesLastWeek)
 	n := both.Len()
-	if n == 0 || now.Sub(r.state.Since) < week {
+	if n == 0 || now.Sub(r.state.FirstDeliveryAt) < week {
 		return MaxReporters
 	}
 	return min(max(int(math.Round(minReporters*math.Sqrt(float64(n)/smallSiteUsers))), minReporters), MaxReporters)
@@ -83,7 +84,7 @@ func (r *Readers) Save() ([]byte, bool) {
 func (r *Readers) Load(text []byte) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	var state readersState
+	var state userEstimatorState
 	if err := json.Unmarshal(text, &state); err != nil {
 		return err
 	}

@@ -12,23 +12,23 @@ import (
 const (
 	maxSenders          = 100
 	maxBlocksPerNetwork = 20 // maximum number of blocks listed within one network
-	byMailFrom          = "mail_from"
+	foundByMailFrom     = "mail_from"
 )
 
-// checkSenders adds senders to the answer, each with its block status. The senders in known come from the DNS or the
-// question; those in logged used the domain in MAIL FROM according to the logs.
+// checkSenders adds senders to the answer, each with its block status. The known parameter lists senders found in the
+// DNS or in the question. The logged parameter lists clients that used the domain in MAIL FROM according to the logs.
 func (c *inquiry) checkSenders(known []Sender, logged []logsearch.Source) {
 	for _, s := range known {
 		c.addSender(s.Prefix, s.Name, s.FoundBy)
 	}
 	for _, s := range logged {
-		foundBy := []string{byMailFrom}
+		foundBy := []string{foundByMailFrom}
 		if i := slices.IndexFunc(known, func(k Sender) bool { return k.Prefix.Contains(s.Addr) }); i >= 0 {
 			foundBy = append(foundBy, known[i].FoundBy...)
 		}
 		c.addSender(netip.PrefixFrom(s.Addr, s.Addr.BitLen()), "", foundBy)
 	}
-	slices.SortStableFunc(c.answer.Senders, func(a, b control.AskSender) int { return cmp.Compare(sortRank(&a), sortRank(&b)) })
+	slices.SortStableFunc(c.answer.Senders, func(a, b control.AskSender) int { return cmp.Compare(senderSortRank(&a), senderSortRank(&b)) })
 	if more := len(c.answer.Senders) - maxSenders; more > 0 {
 		c.answer.More += more
 		c.answer.Senders = c.answer.Senders[:maxSenders]
@@ -60,8 +60,9 @@ func (c *inquiry) senderIndex(p netip.Prefix) int {
 	return slices.IndexFunc(c.answer.Senders, func(s control.AskSender) bool { return s.Prefix == p })
 }
 
-// sortRank orders blocked senders first. Within each group, senders known only from an unverified MAIL FROM come last.
-func sortRank(s *control.AskSender) int {
+// senderSortRank orders blocked senders first. Within each group, senders known only from an unverified MAIL FROM come
+// last.
+func senderSortRank(s *control.AskSender) int {
 	r := 0
 	if !s.Blocked {
 		r += 2
@@ -90,8 +91,9 @@ func (c *inquiry) senderEntries(p netip.Prefix, name string, known []string) []c
 	return list
 }
 
-// maxExplained limits how many blocked senders get a full explanation, because the history of each is read from disk.
-const maxExplained = 5
+// maxExplainedSenders limits how many blocked senders get a full explanation, because the history of each is read from
+// disk.
+const maxExplainedSenders = 5
 
 func (c *inquiry) explainSenders() {
 	for i := range c.answer.Senders {
@@ -99,7 +101,7 @@ func (c *inquiry) explainSenders() {
 		if s.Blocked {
 			s.Undo = "mxshieldctl unblock " + control.ShortPrefix(s.Prefix)
 		}
-		if s.Why != nil || i >= maxExplained || !s.Blocked && len(c.answer.Senders) > 1 {
+		if s.Why != nil || i >= maxExplainedSenders || !s.Blocked && len(c.answer.Senders) > 1 {
 			continue
 		}
 		if w, err := c.Shield.Why(s.Prefix); err != nil {
@@ -110,7 +112,8 @@ func (c *inquiry) explainSenders() {
 	}
 }
 
-// blockedSenders returns the blocked senders of the domain, except those that its SPF record shows to be forgers.
+// blockedSenders returns the blocked senders of the domain. It omits hosts that used the domain in MAIL FROM although
+// its SPF record forbids that.
 func (c *inquiry) blockedSenders() (list []control.AskSender) {
 	for _, s := range c.answer.Senders {
 		if s.Blocked && !(s.Claimed() && c.strictSPF) {

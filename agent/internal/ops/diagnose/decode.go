@@ -11,12 +11,12 @@ import (
 	"golang.org/x/text/encoding/charmap"
 )
 
-// decode converts pasted text to plain lines. It removes carriage returns, "> " quote prefixes, quoted-printable
-// encoding and HTML.
-func decode(text string) string {
+// decodePastedText converts pasted text to plain lines. It removes carriage returns, "> " quote prefixes,
+// quoted-printable encoding and HTML.
+func decodePastedText(text string) string {
 	text = strings.NewReplacer("\r\n", "\n", "\r", "\n", "\u00a0", " ", "\u200b", "", "\ufeff", "").Replace(text)
 	text = unquote(text)
-	if softBreak().MatchString(text) {
+	if quotedPrintableMarker().MatchString(text) {
 		text = decodeQuotedPrintable(text)
 	}
 	if htmlMarkup().MatchString(text) {
@@ -30,9 +30,9 @@ var quotePrefix = lazyRegexp(`(?m)^(?:[>|] ?)+`)
 
 func unquote(text string) string { return quotePrefix().ReplaceAllString(text, "") }
 
-// softBreak detects text that is still in quoted-printable encoding (RFC 2045, section 6.7): a line ends with "=", or
-// an "=" is written as =3D.
-var softBreak = lazyRegexp(`(?m)[^\s=]=$|=3D`)
+// quotedPrintableMarker detects text that is still in quoted-printable encoding (RFC 2045, section 6.7): a line ends
+// with "=", or an "=" is written as =3D.
+var quotedPrintableMarker = lazyRegexp(`(?m)[^\s=]=$|=3D`)
 
 func decodeQuotedPrintable(text string) string {
 	var b strings.Builder

@@ -27,22 +27,22 @@ func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 		c.addNote("The log " + id + " cannot be searched, because it is not kept where the agent can read it.")
 	}
 	g.Wait()
-	c.mergePeers(&found, remote, q.Mailbox != "")
-	if c.mailLabel = "its last mail"; found.FromOtherMailbox {
-		c.mailLabel = "the last mail of " + q.Domain
+	c.mergePeerResults(&found, remote, q.Mailbox != "")
+	if c.loggedMailPhrase = "its last mail"; found.FromOtherMailbox {
+		c.loggedMailPhrase = "the last mail of " + q.Domain
 	}
-	c.answer.Passed, c.answer.Refused = toLogFind(found.Accepted), toLogFind(found.Rejected)
+	c.answer.Passed, c.answer.Refused = toAPILogMatch(found.Accepted), toAPILogMatch(found.Rejected)
 	return found.Sources
 }
 
-// mergePeers merges the search results of the peers into the local result. Peers search only by domain, so their events
-// do not replace a local event for the exact email address.
-func (c *inquiry) mergePeers(found *logsearch.Result, peers []logsearch.PeerResult, mailbox bool) {
+// mergePeerResults merges the search results of the peers into the local result. Peers search only by domain, so their
+// events do not replace a local event for the exact email address.
+func (c *inquiry) mergePeerResults(found *logsearch.Result, peers []logsearch.PeerResult, mailbox bool) {
 	exact := mailbox && !found.FromOtherMailbox && (found.Accepted != nil || found.Rejected != nil)
 	logs := c.answer.Logs
 	failed := map[string][]string{} // node names by error message
 	var reasons []string
-	var newer *logsearch.Match // a rejection on a peer after the last local event for the email address
+	var newer *logsearch.Match // a peer's rejection that is newer than the last local event for the email address
 	for i := range peers {
 		p := &peers[i]
 		found.Sources = append(found.Sources, p.Sources...)
@@ -88,7 +88,7 @@ func laterEvent(a, b *logsearch.Match) *logsearch.Match {
 	return a
 }
 
-func toLogFind(f *logsearch.Match) *control.LogMatch {
+func toAPILogMatch(f *logsearch.Match) *control.LogMatch {
 	if f == nil {
 		return nil
 	}

@@ -33,7 +33,7 @@ func (f fakePeers) Query(ctx context.Context, peer string, request []byte) ([]by
 	return []byte(f[peer]), nil
 }
 
-func TestAskSearchesPeerLogs(t *testing.T) {
+func TestDiagnoseSearchesPeerLogs(t *testing.T) {
 	const (
 		blocked  = `{"events": [{"source": "192.0.2.20", "time": "2026-12-23T08:00:00Z", "kind": "unknown_recipient"}], "whole": true}`
 		accepted = `{"events": [{"source": "198.51.100.7", "time": "2026-12-23T08:00:00Z", "kind": "delivered", "accepted": true}], "whole": true}`
@@ -72,7 +72,7 @@ func TestAskSearchesPeerLogs(t *testing.T) {
 	}
 }
 
-func TestAskReportsLaterRejectionOnPeer(t *testing.T) {
+func TestDiagnoseReportsLaterRejectionOnPeer(t *testing.T) {
 	d := newTestService(t, logsearch.Result{Accepted: &logsearch.Match{Time: now.AddDate(0, 0, -7), Kind: maillog.Delivered}})
 	d.Peers = fakePeers{"mx2": `{"events": [{"source": "198.51.100.7", "time": "2026-12-22T08:00:00Z", "kind": "greylisted"}]}`}
 	if got := d.Ask(t.Context(), "joe@friend.example"); !strings.Contains(strings.Join(got.Notes, ""), "mx2 rejected mail of this domain from 198.51.100.7") {

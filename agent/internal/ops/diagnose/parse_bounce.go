@@ -13,7 +13,7 @@ import (
 // controls the content of the message.
 func parseText(text string) Question {
 	q, rest := parseReport(text)
-	for range maxForwards {
+	for range maxForwardingDepth {
 		if len(q.Rejections) > 0 || rest == "" {
 			break
 		}
@@ -34,7 +34,7 @@ func parseText(text string) Question {
 	return q
 }
 
-const maxForwards = 3
+const maxForwardingDepth = 3
 
 // parseReport parses the delivery report in text. It also returns the original message attached to the report.
 func parseReport(text string) (q Question, message string) {
@@ -50,18 +50,19 @@ func parseReport(text string) (q Question, message string) {
 	if message == "" {
 		q.From = appendUnique(q.From, findMailboxes(report, headerFrom))
 	}
-	rejected := findMailboxes(report, rejectedSender)
+	rejected := findMailboxes(report, rejectedSenderPattern)
 	q.From = appendUnique(q.From, rejected)
 	q.From = slices.DeleteFunc(q.From, isMailerDaemon)
 	q.To = appendUnique(findMailboxes(report, envelopeTo), findMailboxes(message, headerTo))
-	// Outside a bounce, an address on its own line may be a signature above the quoted text.
+	// An address at the start of a line counts as a recipient only in a bounce. In other text, it may be part of a
+	// signature.
 	if q.ReportingMTA != "" || message != "" {
-		q.To = appendUnique(q.To, findMailboxes(aboveReply(report), addressAtLineStart))
+		q.To = appendUnique(q.To, findMailboxes(textBeforeSMTPReply(report), addressAtLineStart))
 	}
 	q.To = slices.DeleteFunc(q.To, func(m string) bool { return slices.Contains(rejected, m) })
 	// As a fallback, look for the recipient in a provider's explanatory sentences.
 	if len(q.To) == 0 {
-		q.To = slices.DeleteFunc(findMailboxes(report, recipientPhrase), func(m string) bool { return slices.Contains(q.From, m) })
+		q.To = slices.DeleteFunc(findMailboxes(report, recipientPhrasePattern), func(m string) bool { return slices.Contains(q.From, m) })
 	}
 	if q.Rejections = parseLoggedRejections(report); len(q.Rejections) == 0 {
 		q.Rejections = parseReportedRejections(flatText, q.ReportingMTA)
@@ -69,8 +70,8 @@ func parseReport(text string) (q Question, message string) {
 	if len(q.Rejections) == 0 {
 		q.AcceptedBy = findAcceptingHost(flatText)
 	}
-	words := withoutReplies(report)
-	q.Unclassified = slices.DeleteFunc(findMailboxes(words, anyMailbox), func(m string) bool {
+	words := removeSMTPReplies(report)
+	q.Unclassified = slices.DeleteFunc(findMailboxes(words, anyMailboxPattern), func(m string) bool {
 		return isMailerDaemon(m) || slices.Contains(q.From, m) || slices.Contains(q.To, m)
 	})
 	q.Names = findNames(words, len(q.Rejections) == 0)
@@ -108,26 +109,28 @@ var (
 	headerFrom   = lazyRegexp(`(?im)^(?:from|von|de|da|van): *(?:[^\n<]*<)?` + mailboxExpr)
 	headerTo     = lazyRegexp(`(?im)^to: *(?:[^\n<]*<)?` + mailboxExpr)
 	envelopeTo   = lazyRegexp(`(?im)(?:^(?:final|original)-recipient: *rfc822; *|\brcpt to: ?<|\bto=<|\brejected RCPT <|\b[45]\d\d(?:[ -][45]\.\d{1,3}\.\d{1,3})? <|(?:=>|->|\*\*|==) |^\s*"?<)` + mailboxExpr)
-	// rejectedSender matches the reply of Postfix and other MTAs to a rejected MAIL FROM address.
-	rejectedSender = lazyRegexp(`(?i)` + mailboxExpr + `>?:? sender address rejected`)
-	// addressAtLineStart matches how many bounces list a recipient. It also matches signatures.
+	// rejectedSenderPattern matches the reply of Postfix and other MTAs to a rejected MAIL FROM address.
+	rejectedSenderPattern = lazyRegexp(`(?i)` + mailboxExpr + `>?:? sender address rejected`)
+	// addressAtLineStart matches an email address at the start of a line, which is how many bounces list a recipient.
+	// It also matches addresses in signatures.
 	addressAtLineStart = lazyRegexp(`(?m)^\s*"?` + mailboxExpr)
-	// recipientPhrase matches a recipient in a sentence in English, German, French, Spanish, Italian or Dutch. It does
-	// not match "reply to", which refers to a sender.
-	recipientPhrase = lazyRegexp(`(?i)(?:messages?|e?-?mails?|delivered|deliver|sent|wrote|nachricht|zugestellt|zustellung|remis|parvenu|distribué|mensaje|correo|entregado|messaggio|consegnato|bericht|bezorgd)` +
+	// recipientPhrasePattern matches a recipient in a sentence in English, German, French, Spanish, Italian or Dutch.
+	// It does not match "reply to", which refers to a sender.
+	recipientPhrasePattern = lazyRegexp(`(?i)(?:messages?|e?-?mails?|delivered|deliver|sent|wrote|nachricht|zugestellt|zustellung|remis|parvenu|distribué|mensaje|correo|entregado|messaggio|consegnato|bericht|bezorgd)` +
 		`(?: (?:to|for|an|für|à|pour|a|para|per|aan|voor)):? ["'<(]*` + mailboxExpr)
-	anyMailbox = lazyRegexp(mailboxExpr)
+	anyMailboxPattern = lazyRegexp(mailboxExpr)
 )
 
-// withoutReplies removes the paragraphs that are SMTP replies, because the names in them refer to services that the
-// server uses, not to the sender.
-func withoutReplies(text string) string {
-	parts := slices.DeleteFunc(strings.Split(text, "\n\n"), replyParagraph().MatchString)
+// removeSMTPReplies removes the paragraphs that are SMTP replies. Host names in a reply refer to services that the
+// rejecting server uses, so they must not be mistaken for the sender.
+func removeSMTPReplies(text string) string {
+	parts := slices.DeleteFunc(strings.Split(text, "\n\n"), replyParagraphPattern().MatchString)
 	return strings.Join(parts, "\n\n")
 }
 
-// aboveReply returns the text before the first SMTP reply. An email address after the reply may be part of a signature.
-func aboveReply(text string) string {
+// textBeforeSMTPReply returns the text before the first SMTP reply. An email address after the reply may be part of a
+// signature.
+func textBeforeSMTPReply(text string) string {
 	if at := replyCode().FindStringIndex(text); at != nil {
 		return text[:at[0]]
 	}
@@ -135,16 +138,16 @@ func aboveReply(text string) string {
 }
 
 var (
-	replyParagraph  = lazyRegexp(`^\s*[45]\d\d[ -]`)
-	replyCode       = lazyRegexp(`(?m)(?:^|[\s:;'"<(>#])(?:[45]\d\d[ -]|#?[45]\.\d{1,3}\.\d{1,3}\b)`)
-	hostNamePattern = lazyRegexp(hostNameExpr)
-	urlPattern      = lazyRegexp(`(?i)\bhttps?://\S+`)
+	replyParagraphPattern = lazyRegexp(`^\s*[45]\d\d[ -]`)
+	replyCode             = lazyRegexp(`(?m)(?:^|[\s:;'"<(>#])(?:[45]\d\d[ -]|#?[45]\.\d{1,3}\.\d{1,3}\b)`)
+	hostNamePattern       = lazyRegexp(hostNameExpr)
+	urlPattern            = lazyRegexp(`(?i)\bhttps?://\S+`)
 )
 
-// findNames returns the host and domain names in text. Names in URLs count only if web is true, because bounces link to
-// help pages.
+// findNames returns the host and domain names in text. Names in URLs are included only if the web parameter is true,
+// because the URLs in a bounce point to help pages and not to the sender.
 func findNames(text string, web bool) (list []string) {
-	text = anyMailbox().ReplaceAllString(text, " ")
+	text = anyMailboxPattern().ReplaceAllString(text, " ")
 	if !web {
 		text = urlPattern().ReplaceAllString(text, " ")
 	}
@@ -178,9 +181,9 @@ func isMailerDaemon(mailbox string) bool {
 	return local == "mailer-daemon" || local == "postmaster" || strings.HasPrefix(local, "microsoftexchange")
 }
 
-// reporterPatterns match the host that generated a bounce, for Postfix, qmail, Exchange in four languages, and any DSN
-// (RFC 3464, section 2.2.2).
-var reporterPatterns = []func() *regexp.Regexp{
+// reportingMTAPatterns match the host that generated a bounce, for Postfix, qmail, Exchange in four languages, and any
+// DSN (RFC 3464, section 2.2.2).
+var reportingMTAPatterns = []func() *regexp.Regexp{
 	lazyRegexp(`(?i)mail system at host ` + hostNameExpr),
 	lazyRegexp(`(?i)qmail-send program at ` + hostNameExpr),
 	lazyRegexp(`(?i)(?:generating server|generierender server|serveur de génération|server di generazione|dsn generated by) ?: ` + hostNameExpr),
@@ -190,7 +193,7 @@ var reporterPatterns = []func() *regexp.Regexp{
 }
 
 func findReportingMTA(flatText string) string {
-	for _, r := range reporterPatterns {
+	for _, r := range reportingMTAPatterns {
 		if m := r().FindStringSubmatch(flatText); m != nil {
 			if name, ok := resolve.HostName(m[1]); ok {
 				return name
@@ -215,10 +218,10 @@ func findAddrs(text string) (found []netip.Addr) {
 // These patterns parse a Received header (RFC 5321, section 4.4). The address in brackets is the one that the server
 // observed; the name after "from" is the client's HELO name.
 var (
-	receivedHeader   = lazyRegexp(`(?im)^received: +from `)
-	headerFieldStart = lazyRegexp(`(?m)^[A-Za-z][\w-]*: `)
-	receivedBy       = lazyRegexp(`(?i)\bby ` + hostNameExpr)
-	receivedName     = lazyRegexp(`(?i)\(` + hostNameExpr + `\.? [\[(]`)
+	receivedHeader      = lazyRegexp(`(?im)^received: +from `)
+	headerFieldStart    = lazyRegexp(`(?m)^[A-Za-z][\w-]*: `)
+	receivedByPattern   = lazyRegexp(`(?i)\bby ` + hostNameExpr)
+	receivedNamePattern = lazyRegexp(`(?i)\(` + hostNameExpr + `\.? [\[(]`)
 )
 
 func parseReceivedHeaders(text string) (list []Hop) {
@@ -229,7 +232,7 @@ func parseReceivedHeaders(text string) (list []Hop) {
 			field = field[:end[0]]
 		}
 		line := strings.Join(strings.Fields(field), " ")
-		by := receivedBy().FindStringSubmatchIndex(line)
+		by := receivedByPattern().FindStringSubmatchIndex(line)
 		if by == nil {
 			continue
 		}
@@ -238,7 +241,7 @@ func parseReceivedHeaders(text string) (list []Hop) {
 		if addrs := findAddrs(client); len(addrs) > 0 {
 			h.From.Addr = addrs[len(addrs)-1]
 		}
-		if n := receivedName().FindStringSubmatch(client); n != nil {
+		if n := receivedNamePattern().FindStringSubmatch(client); n != nil {
 			h.From.Name, _ = resolve.HostName(n[1])
 		} else if word, _, _ := strings.Cut(client, " "); word != "" {
 			h.From.Name, _ = resolve.HostName(word)

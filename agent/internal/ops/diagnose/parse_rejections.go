@@ -164,32 +164,32 @@ func parseReportedRejections(flatText, reporter string) (list []Rejection) {
 	// Drop hosts without an error: they accepted the mail or are mentioned for another reason.
 	list = slices.DeleteFunc(list, func(r Rejection) bool { return r.Reply == "" && !r.NoResponse })
 	if len(list) > 1 {
-		list = slices.DeleteFunc(list, func(r Rejection) bool { return exchangeExpired().MatchString(r.Reply) })
-	} else if len(list) == 1 && exchangeExpired().MatchString(list[0].Reply) {
+		list = slices.DeleteFunc(list, func(r Rejection) bool { return exchangeExpiredPattern().MatchString(r.Reply) })
+	} else if len(list) == 1 && exchangeExpiredPattern().MatchString(list[0].Reply) {
 		list[0].By = Host{}
 	}
-	own := localMailboxError().FindString(flatText)
+	own := localMailboxErrorPattern().FindString(flatText)
 	switch {
 	case len(list) > 0:
 	case own != "":
 		list = []Rejection{{By: Host{Name: reporter}, Reply: cmp.Or(reply, own)}}
-	case reply != "", connectionFailure().MatchString(flatText):
+	case reply != "", connectionFailurePattern().MatchString(flatText):
 		list = []Rejection{{Reply: reply, NoResponse: reply == ""}}
 	}
 	for i := range list {
 		r := &list[i]
-		r.ReplyAddrs, r.NoResponse = findAddrs(r.Reply), r.NoResponse || noResponseReply().MatchString(r.Reply)
+		r.ReplyAddrs, r.NoResponse = findAddrs(r.Reply), r.NoResponse || noResponsePattern().MatchString(r.Reply)
 	}
 	return list
 }
 
-// noResponseReply matches the pseudo-replies that a sending MTA generates when it gets no response: the codes of RFC
+// noResponsePattern matches the pseudo-replies that a sending MTA generates when it gets no response: the codes of RFC
 // 3463, section 3.5, and those of Exchange Online.
-var noResponseReply = lazyRegexp(`(?i)\b4\.4\.1\b|\b[45]\.4\.(?:7|316|317)\b|\b(?:unable to|cannot|could not) connect\b|connection (?:timed out|refused)|message (?:expired|delayed)`)
+var noResponsePattern = lazyRegexp(`(?i)\b4\.4\.1\b|\b[45]\.4\.(?:7|316|317)\b|\b(?:unable to|cannot|could not) connect\b|connection (?:timed out|refused)|message (?:expired|delayed)`)
 
-// exchangeExpired matches the error that Exchange attributes to one of its own hosts when the destination never
-// responded.
-var exchangeExpired = lazyRegexp(`(?i)message (?:expired|delayed)`)
+// exchangeExpiredPattern matches Exchange's error for a message whose destination never responded. Exchange reports it
+// under the name of one of its own hosts, which must not be taken for the rejecting server.
+var exchangeExpiredPattern = lazyRegexp(`(?i)message (?:expired|delayed)`)
 
 // deliveredPatterns match successful deliveries in the logs of Postfix, Sendmail, OpenSMTPD and Exim.
 var deliveredPatterns = lazyRegexpsIgnoreCase(
@@ -208,9 +208,9 @@ func findAcceptingHost(flatText string) (h Host) {
 	return h
 }
 
-// localMailboxError matches a failed local mailbox lookup by Exchange or by Postfix's local, virtual and pipe delivery
-// agents.
-var localMailboxError = lazyRegexp(`RESOLVER\.\w+\.\w+|>: unknown user: "|>: user unknown`)
+// localMailboxErrorPattern matches a failed local mailbox lookup by Exchange or by Postfix's local, virtual and pipe
+// delivery agents.
+var localMailboxErrorPattern = lazyRegexp(`RESOLVER\.\w+\.\w+|>: unknown user: "|>: user unknown`)
 
 // hostFromMatch returns the host in the submatches of a regular expression. They hold a name, an address, or both in
 // any order.
@@ -260,21 +260,21 @@ func textAfter(flatText string, at int) string {
 	return flatText[at:min(len(flatText), at+maxReplyDistance)]
 }
 
-// connectionFailure matches the phrases that MTAs use for a failed or lost connection.
-var connectionFailure = lazyRegexp(`(?i)timed? ?out|timeout|no route to host|network is unreachable|connection refused|lost connection|socket error|` +
+// connectionFailurePattern matches the phrases that MTAs use for a failed or lost connection.
+var connectionFailurePattern = lazyRegexp(`(?i)timed? ?out|timeout|no route to host|network is unreachable|connection refused|lost connection|socket error|` +
 	`did not accept our requests to connect|able to establish an SMTP connection|not responding|antwortet nicht|zeitüberschreitung|ne répond pas|délai d'attente`)
 
 func isConnectionFailure(flatText string, from, to int) bool {
 	text := flatText[max(0, from-40):min(len(flatText), to+120)]
-	return connectionFailure().MatchString(text) && findReply(text) == ""
+	return connectionFailurePattern().MatchString(text) && findReply(text) == ""
 }
 
 // These patterns match an SMTP reply: a reply code, an enhanced status code (RFC 3463) or both, followed by text.
 var (
-	basicReply    = lazyRegexp(`(?:^|[\s:;'"<(>#])([45]\d\d(?:[ -]#?[45]\.\d{1,3}\.\d{1,3})?[ :-]+[\pL<\[(].*)`)
-	enhancedReply = lazyRegexp(`(?:^|[\s:;'"<(])(#?[45]\.\d{1,3}\.\d{1,3}[ :]+[\pL<\[(].*)`)
-	// replyEnd matches the point where an SMTP reply ends and the surrounding text resumes.
-	replyEnd = lazyRegexp(`(?i) \(in reply to | --[\w=-]{6}| >>> | <<< |\) -+ Transcript|' |'$| (?:final-recipient|last-attempt-date|remote-mta|original message|generating server|reporting-mta|giving up on):?| #SMTP#|; from=<|##|"[.,;}\]]| -> `)
+	basicReplyPattern    = lazyRegexp(`(?:^|[\s:;'"<(>#])([45]\d\d(?:[ -]#?[45]\.\d{1,3}\.\d{1,3})?[ :-]+[\pL<\[(].*)`)
+	enhancedReplyPattern = lazyRegexp(`(?:^|[\s:;'"<(])(#?[45]\.\d{1,3}\.\d{1,3}[ :]+[\pL<\[(].*)`)
+	// replyEndPattern matches the point where an SMTP reply ends and the surrounding text resumes.
+	replyEndPattern = lazyRegexp(`(?i) \(in reply to | --[\w=-]{6}| >>> | <<< |\) -+ Transcript|' |'$| (?:final-recipient|last-attempt-date|remote-mta|original message|generating server|reporting-mta|giving up on):?| #SMTP#|; from=<|##|"[.,;}\]]| -> `)
 )
 
 const maxReplyLength = 200
@@ -282,15 +282,15 @@ const maxReplyLength = 200
 // findReply returns the first SMTP reply in text.
 func findReply(text string) string {
 	text = strings.TrimSpace(text)
-	m := basicReply().FindStringSubmatch(text)
+	m := basicReplyPattern().FindStringSubmatch(text)
 	if m == nil {
-		m = enhancedReply().FindStringSubmatch(text)
+		m = enhancedReplyPattern().FindStringSubmatch(text)
 	}
 	if m == nil {
 		return ""
 	}
 	replyText := m[1]
-	if end := replyEnd().FindStringIndex(replyText); end != nil {
+	if end := replyEndPattern().FindStringIndex(replyText); end != nil {
 		replyText = replyText[:end[0]]
 	}
 	if len(replyText) > maxReplyLength {

@@ -74,7 +74,7 @@ type Rejection struct {
 	Reply      string       // the server's SMTP reply, including its code
 	ReplyAddrs []netip.Addr // IP addresses in Reply, usually the client's
 	NoResponse bool         // the server did not respond in time
-	Kind       maillog.Kind // the reason; None unless the text is from the server's own log
+	Kind       maillog.Kind // reason for the rejection; None unless the text is from the rejecting server's log
 }
 
 // Hop is a parsed Received header: the host By received the message from the host From.
@@ -84,7 +84,7 @@ const maxMatches = 20
 
 // ParseQuestion classifies text and extracts the hosts, addresses and rejections that it mentions.
 func ParseQuestion(text string) Question {
-	text = decode(text)
+	text = decodePastedText(text)
 	if q, ok := parseSingleValue(text); ok {
 		return q
 	}

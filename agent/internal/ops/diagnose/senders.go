@@ -40,7 +40,7 @@ type Sender struct {
 
 // Senders is the result of looking up the senders of a domain.
 type Senders struct {
-	All          []Sender // senders, sorted by prefix
+	All          []Sender // all senders found, sorted by prefix
 	StrictSPF    bool     // the SPF record was fully resolved and forbids all other hosts
 	Incomplete   bool     // there may be more senders, for example because of SPF macros or a DNS timeout
 	NXDomain     bool     // the name does not exist in the DNS

@@ -19,13 +19,13 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
 )
 
-// dnsTimeout limits all DNS queries for one question. A domain with dead name servers must leave time for looking up
-// the sender, so ownNamesTimeout limits all queries that check whether names belong to this site, and candidateTimeout
-// limits the queries for each candidate sender domain.
+// dnsTimeout limits all DNS queries for one question. Two shorter timeouts keep a domain with unresponsive name servers
+// from using up that time: ownershipLookupTimeout limits all queries that check whether names belong to this site, and
+// candidateDomainTimeout limits the queries for each candidate sender domain.
 const (
-	dnsTimeout       = 5 * time.Second
-	ownNamesTimeout  = 2 * time.Second
-	candidateTimeout = time.Second
+	dnsTimeout             = 5 * time.Second
+	ownershipLookupTimeout = 2 * time.Second
+	candidateDomainTimeout = time.Second
 )
 
 // BlockChecker reports which prefixes are blocked, and why.
@@ -42,22 +42,22 @@ type Service struct {
 	Search   func(context.Context, logsearch.Query) logsearch.Result // nil if the logs cannot be searched
 	Peers    logsearch.Peers                                         // nil if this node is not in a cluster
 	Site     Site
-	// DelayReason returns why admission control may delay new connections from an address, such as "waits: ...". It is
-	// nil if no client is ever delayed.
+	// DelayReason returns why admission control may delay new connections from an address, as a phrase such as "waits:
+	// ...". The field is nil if no client is ever delayed.
 	DelayReason func(netip.Addr) string
 	// PassReason explains why packets of blocked senders are not dropped. It is empty if they are dropped.
 	PassReason string
 	Now        func() time.Time
 }
 
-// Ask answers one helpdesk question. It takes at most a few seconds.
+// Diagnose answers one helpdesk question. It takes at most a few seconds.
 func (s *Service) Ask(ctx context.Context, text string) control.Answer {
 	q := ParseQuestion(control.AskText(text))
 	dns, stop := context.WithTimeout(ctx, dnsTimeout)
 	defer stop()
-	us, stopUs := context.WithTimeout(dns, ownNamesTimeout)
+	us, stopUs := context.WithTimeout(dns, ownershipLookupTimeout)
 	defer stopUs()
-	c := &inquiry{Service: s, ctx: ctx, dnsCtx: dns, ownNamesCtx: us, now: s.Now()}
+	c := &inquiry{Service: s, ctx: ctx, dnsCtx: dns, ownershipLookupCtx: us, now: s.Now()}
 	switch q.Kind {
 	case Address:
 		c.diagnosePrefix(q.Prefix)
@@ -82,16 +82,16 @@ func (s *Service) Ask(ctx context.Context, text string) control.Answer {
 // inquiry holds the state for answering one helpdesk question.
 type inquiry struct {
 	*Service
-	ctx               context.Context // context of the whole question
-	dnsCtx            context.Context // context for all DNS queries
-	ownNamesCtx       context.Context // context for queries that check whether names belong to this site
-	now               time.Time
-	ownLookups        int      // number of names looked up to check whether they belong to this site
-	unresolved        []string // names that may belong to this site but could not be resolved
-	sendersIncomplete bool     // the DNS does not list all senders of the domain
-	strictSPF         bool     // the SPF record forbids all hosts that it does not list
-	mailLabel         string   // phrase for the mail found in the logs, such as "its last mail"
-	answer            control.Answer
+	ctx                  context.Context // context of the whole question
+	dnsCtx               context.Context // context for all DNS queries
+	ownershipLookupCtx   context.Context // context for queries that check whether names belong to this site
+	now                  time.Time
+	ownershipLookupCount int      // number of names looked up to check whether they belong to this site
+	unresolvedNames      []string // names that may belong to this site but could not be resolved
+	sendersIncomplete    bool     // the DNS does not list all senders of the domain
+	strictSPF            bool     // the SPF record forbids all hosts that it does not list
+	loggedMailPhrase     string   // phrase for the mail found in the logs, such as "its last mail"
+	answer               control.Answer
 }
 
 func (c *inquiry) addNote(text string) {
@@ -109,7 +109,7 @@ func (c *inquiry) diagnosePrefix(p netip.Prefix) {
 		c.concludeOwnSite(c.answer.About + " is one of your own mail servers. Ask about the sender whose mail is missed.")
 		return
 	}
-	c.conclude()
+	c.concludeFromFindings()
 }
 
 // diagnoseName answers a question about a host name, a mail domain or one email address in that domain.
@@ -118,7 +118,7 @@ func (c *inquiry) diagnoseName(name, mailbox string) {
 	if mailbox != "" {
 		c.answer.About = mailbox
 	}
-	// Check ownership first, because the log search may outlast the DNS timeout.
+	// Check first whether the name belongs to this site, because the DNS timeout may expire during the log search.
 	own := c.Site.hasName(name) || c.acceptsMailFor(name)
 	unknown := c.checkSendersOf(name, mailbox)
 	switch {
@@ -130,11 +130,12 @@ func (c *inquiry) diagnoseName(name, mailbox string) {
 		c.answer.Result, c.answer.Words = control.ResultUnclear, "The DNS does not know "+name+". Is it spelled right?"
 		return
 	}
-	c.conclude()
+	c.concludeFromFindings()
 }
 
-// maxClients limits how many addresses of a host name are searched for in the logs, because each search takes time.
-const maxClients = 4
+// maxSearchedClientAddrs limits how many addresses of a host name are searched for in the logs, because each search
+// takes time.
+const maxSearchedClientAddrs = 4
 
 // checkSendersOf finds the hosts that send mail for name, in the DNS and in the logs, and checks whether they are
 // blocked. It reports whether the name does not exist in the DNS.
@@ -152,7 +153,7 @@ func (c *inquiry) checkSendersOf(name, mailbox string) (unknown bool) {
 	}
 	for _, s := range found.All {
 		// Also search by client address, because a host sends mail for domains other than its own name.
-		if mailbox == "" && len(q.Clients) < maxClients && slices.Contains(s.FoundBy, ByName) {
+		if mailbox == "" && len(q.Clients) < maxSearchedClientAddrs && slices.Contains(s.FoundBy, ByName) {
 			q.Clients = append(q.Clients, s.Prefix)
 		}
 	}

@@ -104,8 +104,8 @@ func (s fakeShield) block(t *testing.T, p string) {
 	}
 }
 
-// TestAskPastedTexts checks each text in testdata in every form in which users may paste it.
-func TestAskPastedTexts(t *testing.T) {
+// TestDiagnoseHandlesPastedTexts checks each text in testdata in every form in which users may paste it.
+func TestDiagnoseHandlesPastedTexts(t *testing.T) {
 	files, _ := filepath.Glob("testdata/texts/*.txt")
 	if len(files) < 25 {
 		t.Fatalf("found %d test texts, want at least 25", len(files))
@@ -187,7 +187,7 @@ func wrapLines(s string) string {
 	return b.String()
 }
 
-func TestAskNamesAndAddresses(t *testing.T) {
+func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 	accepted := &logsearch.Match{Time: now.Add(-18 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.Delivered}
 	rejected := &logsearch.Match{Time: now.Add(-10 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.UnknownRecipient}
 	forger := []logsearch.Source{{Addr: netip.MustParseAddr("192.0.2.20"), LastSeen: now}}
@@ -270,7 +270,7 @@ func TestResultUnclearBehindNAT(t *testing.T) {
 	}
 }
 
-func TestAskReportsSenderDelayedByFlood(t *testing.T) {
+func TestDiagnoseReportsSenderDelayedByFlood(t *testing.T) {
 	d := newTestService(t, logsearch.Result{})
 	d.DelayReason = func(a netip.Addr) string {
 		if a == netip.MustParseAddr("198.51.100.7") {
@@ -354,9 +354,9 @@ func (h hangingResolver) Lookup(ctx context.Context, name string, qtype uint16) 
 	return h.zoneResolver.Lookup(ctx, name, qtype)
 }
 
-// TestHangingLookupLeavesTimeForSender checks that a domain with dead name servers does not use up the whole DNS
-// timeout.
-func TestHangingLookupLeavesTimeForSender(t *testing.T) {
+// TestHangingDNSLookupLeavesTimeToResolveSender checks that a domain with dead name servers does not use up the whole
+// DNS timeout.
+func TestHangingDNSLookupLeavesTimeToResolveSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newTestService(t, logsearch.Result{})
 		d.Resolver = hangingResolver{newZoneResolver(t)}

@@ -23,7 +23,7 @@ var kindDescriptions = map[maillog.Kind]string{
 	maillog.SpamReject: "it looks like spam", maillog.TooManyErrors: "too many errors in one connection",
 }
 
-var dnsblReply = regexp.MustCompile(`(?i)blocked using|black ?list|block ?list|listed (?:at|by|in|on) `)
+var dnsblReplyPattern = regexp.MustCompile(`(?i)blocked using|black ?list|block ?list|listed (?:at|by|in|on) `)
 
 // replyKinds maps common phrases in SMTP replies to event kinds. The first match wins.
 var replyKinds = []struct {
@@ -32,7 +32,7 @@ var replyKinds = []struct {
 }{
 	{maillog.Greylisted, regexp.MustCompile(`(?i)gr[ea]y.?list`)},
 	{maillog.UnknownRecipient, regexp.MustCompile(`(?i)[45]\.1\.1\b|(?:user|recipient|mailbox|address)(?: is)? (?:unknown|not found)|unknown (?:user|recipient|mailbox)|no such (?:user|recipient|mailbox)|RecipNotFound`)},
-	{maillog.DNSBLReject, dnsblReply},
+	{maillog.DNSBLReject, dnsblReplyPattern},
 	{maillog.RelayDenied, regexp.MustCompile(`(?i)relay`)},
 	{maillog.NoRDNS, regexp.MustCompile(`(?i)find your (?:reverse )?hostname|reverse (?:dns|lookup)|\bptr\b`)},
 	{maillog.SenderReject, regexp.MustCompile(`(?i)sender address rejected|\bSPF\b|\bDMARC\b`)},
@@ -45,13 +45,13 @@ var replyKinds = []struct {
 const dnsblErrorText = "a DNS list refuses to answer the mail server, which then refuses everybody; the sender is not to blame. The list must be asked through a " +
 	"resolver of your own"
 
-// mailboxFullReply matches over-quota replies. The log parser has no event kind for them, because the client is not at
-// fault.
+// mailboxFullReply matches over-quota replies. The log parser has no event kind for them, because a full mailbox is no
+// evidence against the client.
 var mailboxFullReply = regexp.MustCompile(`(?i)[45]\.2\.2\b|quota|mailbox (?:is )?full`)
 
 // describeRejection explains in plain words why an MTA rejected a message.
 func describeRejection(kind maillog.Kind, reply string) string {
-	if (kind == maillog.DNSBLReject || kind == maillog.None || kind == maillog.Other) && dnsblReply.MatchString(reply) && maillog.IsDNSBLError([]byte(reply)) {
+	if (kind == maillog.DNSBLReject || kind == maillog.None || kind == maillog.Other) && dnsblReplyPattern.MatchString(reply) && maillog.IsDNSBLError([]byte(reply)) {
 		return dnsblErrorText
 	}
 	if w := kindDescriptions[kind]; w != "" {
@@ -83,8 +83,8 @@ func describeLogEvent(f *logsearch.Match) string {
 	return describeRejection(f.Kind, Reply(f.Line))
 }
 
-// conclude sets the result and the summary sentence from the senders and log events found.
-func (c *inquiry) conclude() {
+// concludeFromFindings sets the result and the summary sentence from the senders and log events found.
+func (c *inquiry) concludeFromFindings() {
 	blocked := c.blockedSenders()
 	if len(blocked) > 0 {
 		c.answer.Result, c.answer.Words, c.answer.Passes = control.ResultBlocked, c.blockedText(blocked), c.PassReason
@@ -104,8 +104,8 @@ func (c *inquiry) conclude() {
 		return
 	}
 	if sender, at := c.lastUnblock(rejected); !at.IsZero() {
-		// Both times have a resolution of one second. Within the same second, assume that the unblock followed the
-		// rejection.
+		// Compare whole seconds, which is the resolution of both timestamps. If the rejection and the unblock fall in
+		// the same second, assume that the unblock came later.
 		if rejected != nil && !rejected.Time.Truncate(time.Second).After(at) {
 			rejected = nil // a rejection before the unblock is irrelevant to new mail
 		}
@@ -118,9 +118,9 @@ func (c *inquiry) conclude() {
 	switch {
 	case rejected != nil && (passed == nil || !rejected.Time.Before(passed.Time)):
 		c.answer.Result = control.ResultRefused
-		c.answer.Words += fmt.Sprintf(", but your mail server refused %s at %s: %s.", c.mailLabel, control.FormatClock(rejected.Time, c.now), rejected.Words)
+		c.answer.Words += fmt.Sprintf(", but your mail server refused %s at %s: %s.", c.loggedMailPhrase, control.FormatClock(rejected.Time, c.now), rejected.Words)
 	case passed != nil:
-		c.answer.Words += fmt.Sprintf("; %s was accepted at %s.", c.mailLabel, control.FormatClock(passed.Time, c.now))
+		c.answer.Words += fmt.Sprintf("; %s was accepted at %s.", c.loggedMailPhrase, control.FormatClock(passed.Time, c.now))
 	// No sender is known. The DNS may have failed, so a blocked sender cannot be ruled out.
 	case c.senderCount() == 0:
 		c.answer.Result = control.ResultUnclear
@@ -214,7 +214,8 @@ func (c *inquiry) subject() string {
 	return c.answer.About
 }
 
-// senderCount returns the number of senders of the domain, excluding forgers.
+// senderCount returns the number of senders of the domain, excluding hosts that forged the domain according to its SPF
+// record.
 func (c *inquiry) senderCount() (n int) {
 	for _, s := range c.answer.Senders {
 		if !(s.Claimed() && c.strictSPF) {
@@ -283,26 +284,26 @@ func isNetwork(about string) bool {
 	return err == nil
 }
 
-// responderReply matches the SMTP reply that the agent sends to blocked senders if tell_blocked is set.
-var responderReply = regexp.MustCompile(`\brefuses mail from .{7,100} since [\d-]+ [\d:]+ UTC because `)
+// responderReplyPattern matches the SMTP reply that the agent sends to blocked senders if tell_blocked is set.
+var responderReplyPattern = regexp.MustCompile(`\brefuses mail from .{7,100} since [\d-]+ [\d:]+ UTC because `)
 
 // concludeRejection sets the result and the summary for a pasted rejection by one of this site's servers.
 func (c *inquiry) concludeRejection(r Rejection) {
-	c.conclude()
+	c.concludeFromFindings()
 	known := len(c.answer.Senders) > 0
 	switch {
 	case c.answer.Result == control.ResultBlocked:
 		// The MTA itself rejected this message, so unblocking the sender is not enough.
-		if !r.NoResponse && !responderReply.MatchString(r.Reply) {
+		if !r.NoResponse && !responderReplyPattern.MatchString(r.Reply) {
 			c.answer.Words = "Your mail server refused this mail: " + describeRejection(r.Kind, r.Reply) + ". Besides, " + c.answer.Words
 		}
-	case responderReply.MatchString(r.Reply):
+	case responderReplyPattern.MatchString(r.Reply):
 		c.answer.Words = "The sender was blocked then, and was told so. Now: " + c.answer.Words + c.resendHint()
 	case r.NoResponse && c.answer.Result == control.ResultUnclear:
 		c.answer.Words = "Your mail server did not answer, and this is what blocked senders see. " + c.answer.Words
 	case r.NoResponse:
 		then := "Your mail server did not answer then. Now: "
-		if sender, at := c.recentlyBlocked(); sender != "" {
+		if sender, at := c.lastBlockedSender(); sender != "" {
 			then = fmt.Sprintf("Your mail server did not answer then: %s was blocked at %s. Now: ", sender, control.FormatClock(at, c.now))
 		}
 		c.answer.Words = then + c.answer.Words + c.resendHint()
@@ -326,14 +327,14 @@ func (c *inquiry) resendHint() string {
 // maxBounceDelay is slightly more than the longest retry period of an MTA that follows RFC 5321, section 4.5.4.1.
 const maxBounceDelay = 7 * 24 * time.Hour
 
-// recentlyBlocked returns the sender that was blocked last, if the block is recent enough to have caused a bounce.
-func (c *inquiry) recentlyBlocked() (sender string, at time.Time) {
-	for _, s := range c.answer.Senders[:min(len(c.answer.Senders), maxExplained)] {
+// lastBlockedSender returns the sender that was blocked last, if the block is recent enough to have caused a bounce.
+func (c *inquiry) lastBlockedSender() (sender string, at time.Time) {
+	for _, s := range c.answer.Senders[:min(len(c.answer.Senders), maxExplainedSenders)] {
 		w := s.Why
 		if w == nil {
 			found, err := c.Shield.Why(s.Prefix)
 			if err != nil {
-				continue // the history is optional for the answer
+				continue // the answer is still useful without this sender's block history
 			}
 			w = &found
 		}

@@ -39,14 +39,14 @@ type AccountOptions struct {
 
 // An AccountMonitor watches the accounts of local users for brute-force attacks and for abuse.
 type AccountMonitor struct {
-	o           AccountOptions
+	opts        AccountOptions
 	exemptions  loginExemptions
 	outgoingMTA atomic.Uint32 // maillog.MTA that sent the last outgoing message
 }
 
 // NewAccountMonitor returns an AccountMonitor. Call Restore before the first event.
 func NewAccountMonitor(o AccountOptions) *AccountMonitor {
-	m := &AccountMonitor{o: o}
+	m := &AccountMonitor{opts: o}
 	o.State.RegisterMany(func(put func(string, []byte)) {
 		o.Logins.Save(put, o.Table.TrustedNow(time.Now()))
 		o.Anomalies.Save(put)
@@ -56,53 +56,54 @@ func NewAccountMonitor(o AccountOptions) *AccountMonitor {
 
 // Restore loads the state that the previous agent saved.
 func (m *AccountMonitor) Restore() error {
-	now := m.o.Table.TrustedNow(time.Now())
-	return errors.Join(m.o.Logins.Restore(m.o.State.TakeSaved, now), m.o.Anomalies.Restore(m.o.State.TakeSaved, now))
+	now := m.opts.Table.TrustedNow(time.Now())
+	return errors.Join(m.opts.Logins.Restore(m.opts.State.TakeSaved, now), m.opts.Anomalies.Restore(m.opts.State.TakeSaved, now))
 }
 
-// ForceSave makes the next commit include the changes that would otherwise be saved later.
+// ForceSave makes all later commits of the state file include every pending change to account data.
 func (m *AccountMonitor) ForceSave() {
-	m.o.Logins.ForceSave()
-	m.o.Anomalies.ForceSave()
+	m.opts.Logins.ForceSave()
+	m.opts.Anomalies.ForceSave()
 }
 
 // Run calls Tick once a minute until ctx ends.
 func (m *AccountMonitor) Run(ctx context.Context) {
-	task.Every(ctx, time.Minute, func(now time.Time) { m.Tick(m.o.Table.TrustedNow(now)) })
+	task.Every(ctx, time.Minute, func(now time.Time) { m.Tick(m.opts.Table.TrustedNow(now)) })
 }
 
 // Tick expires old records and updates the open cases.
 func (m *AccountMonitor) Tick(now time.Time) {
-	m.tickLogins(now)
-	m.tickAnomalies(now)
+	m.maintainLogins(now)
+	m.maintainAnomalyCases(now)
 }
 
-// Exemptions returns the allowlist rules for sources that other nodes block although local users log in from their
-// network.
+// Exemptions returns allowlist rules for sources that a peer has blocked for a failed login, but that share a network
+// with local users.
 func (m *AccountMonitor) Exemptions() []block.Never { return m.exemptions.rules() }
 
 // observeEvent records a successful or failed login, and returns the sources to block for brute force.
 func (m *AccountMonitor) observeEvent(e *maillog.Event, at pipeline.Clock) (guessers []pipeline.BruteForcer) {
-	result := m.o.Logins.Observe(e, m.o.Table.TrustedNow(at.Now))
+	result := m.opts.Logins.Observe(e, m.opts.Table.TrustedNow(at.Now))
 	if at.Stale(e.Time) {
 		return nil
 	}
 	for _, a := range result.Block {
-		source := m.o.Config.SourceOf(a)
+		source := m.opts.Config.SourceOf(a)
 		if source.Contains(e.Source) {
 			a = e.Source
 		}
 		switch {
-		case m.o.Table.Blocks(source, block.AuthBrute.Scope(), at.Now):
+		case m.opts.Table.Blocks(source, block.AuthBrute.Scope(), at.Now):
 		case m.exemptions.revoke(source):
-			m.o.RulesChanged() // the rule applies until the refresh; the next failure leads to the block
+			// The source stays exempt until the allowlist is refreshed, so it is blocked on its next failed login.
+			m.opts.RulesChanged()
 		default:
 			guessers = append(guessers, pipeline.BruteForcer{Addr: a, Sources: result.AttackSources, Until: at.Now.Add(accounts.BlockDuration)})
 		}
 	}
 	for i := range result.Cases {
-		m.o.Log.Warn("an account needs somebody: `mxshieldctl accounts` names it", "case", result.Cases[i].Kind)
-		m.o.Alerts.ReportAccountCase(&result.Cases[i], at.Now)
+		m.opts.Log.Warn("an account needs somebody: `mxshieldctl accounts` names it", "case", result.Cases[i].Kind)
+		m.opts.Alerts.ReportAccountCase(&result.Cases[i], at.Now)
 	}
 	return guessers
 }
@@ -115,13 +116,13 @@ const (
 // Status warns about accounts that are compromised or under a brute-force attack.
 func (m *AccountMonitor) Status(_ *control.Status, warnings map[string]string) {
 	m.warnCompromised(warnings)
-	now := m.o.Table.TrustedNow(time.Now())
+	now := m.opts.Table.TrustedNow(time.Now())
 	var guessed, logins, entered []string
-	for _, a := range m.o.Logins.UnderAttack(now) {
+	for _, a := range m.opts.Logins.UnderAttack(now) {
 		logins = append(logins, a.Login)
 		guessed = append(guessed, fmt.Sprintf("%s (from about %s)", a.Login, hint.Count(a.Guessed.Sources, "address", "addresses")))
 	}
-	for _, c := range m.o.Logins.Cases(control.CaseNewNetwork, now.Add(-newNetworkWarningTTL)) {
+	for _, c := range m.opts.Logins.Cases(control.CaseNewNetwork, now.Add(-newNetworkWarningTTL)) {
 		entered = append(entered, c.Login)
 	}
 	if len(guessed) > 0 {

@@ -17,9 +17,9 @@ import (
 // detectAnomaly passes the line that p has just parsed to the anomaly detector and returns any resulting alarm. e is
 // the line's event, or nil.
 func (m *AccountMonitor) detectAnomaly(p *maillog.Parser, e *maillog.Event, now time.Time) (alarm anomaly.Alarm, ok bool) {
-	maxTime := m.o.Table.TrustedNow(now).Add(time.Hour) // a line dated in the future would expire all baselines
+	maxTime := m.opts.Table.TrustedNow(now).Add(time.Hour) // ignore lines dated in the future, which would expire all baselines
 	if e != nil && e.Kind == maillog.AuthSuccess && e.Time.Before(maxTime) {
-		m.o.Anomalies.ObserveLogin(string(e.Login), e.Source, e.Time)
+		m.opts.Anomalies.ObserveLogin(string(e.Login), e.Source, e.Time)
 	}
 	var o maillog.Outgoing
 	if !p.Outgoing(&o) || o.LocalDomain || !o.Time.Before(maxTime) {
@@ -27,12 +27,12 @@ func (m *AccountMonitor) detectAnomaly(p *maillog.Parser, e *maillog.Event, now 
 	}
 	m.outgoingMTA.Store(uint32(o.MTA))
 	if o.SenderKind == maillog.ByProgram {
-		o.Name = m.o.Users.Name(o.Name)
+		o.Name = m.opts.Users.Name(o.Name)
 		if site := webSiteDir(o.Name, o.Path); site != "" {
 			o.Name = []byte(site)
 		}
 	}
-	return m.o.Anomalies.ObserveDelivery(&o)
+	return m.opts.Anomalies.ObserveDelivery(&o)
 }
 
 // webServerUsers lists the users under which distributions run web servers and PHP. All sites on a host may share one
@@ -66,7 +66,8 @@ func (u *LocalUsers) Name(logged []byte) []byte {
 	return name
 }
 
-// observeLine looks for a compromised account in a line. tickAnomalies reports a stale alarm if it still applies then.
+// observeLine checks a log line for signs of a compromised account and reports any alarm. An alarm caused by an old log
+// line is left to maintainAnomalyCases, which reports it if it is still active.
 func (m *AccountMonitor) observeLine(parser *maillog.Parser, e *maillog.Event, at pipeline.Clock) {
 	if a, ok := m.detectAnomaly(parser, e, at.Now); ok && !at.Stale(a.Since) {
 		m.reportCompromised(&a, at.Now)
@@ -76,20 +77,20 @@ func (m *AccountMonitor) observeLine(parser *maillog.Parser, e *maillog.Event, a
 // reportCompromised opens or updates the case about a compromised account. For a new case about a login, it triggers
 // account_hook.
 func (m *AccountMonitor) reportCompromised(a *anomaly.Alarm, now time.Time) {
-	if !m.o.Logins.Open(caseFromAlarm(a)) {
+	if !m.opts.Logins.Open(caseFromAlarm(a)) {
 		return
 	}
-	m.o.Log.Warn("somebody else seems to send mail with an account: `mxshieldctl accounts` names it")
+	m.opts.Log.Warn("somebody else seems to send mail with an account: `mxshieldctl accounts` names it")
 	if a.Kind == maillog.ByLogin {
-		m.o.Alerts.CallAccountHook(now, a.Name, a.Text)
+		m.opts.Alerts.CallAccountHook(now, a.Name, a.Text)
 	}
-	m.o.State.ScheduleCommit()
+	m.opts.State.ScheduleCommit()
 }
 
 func caseFromAlarm(a *anomaly.Alarm) control.AccountCase {
 	c := control.AccountCase{Login: a.Name, Kind: control.CaseHacked, Since: a.Since.UTC(), Text: a.Text, Queue: a.Queue}
 	switch {
-	case a.Text == "": // a case from before a restart keeps its text
+	case a.Text == "": // the alarm predates a restart, so the case keeps its saved text
 	case a.Kind == maillog.ByAddress:
 		c.Of = control.OfMachine
 		c.Text += "; it is a machine that sends without a login"
@@ -109,19 +110,19 @@ func caseFromAlarm(a *anomaly.Alarm) control.AccountCase {
 
 // UpdateCompromisedCases adds the latest messages of compromised accounts to their cases.
 func (m *AccountMonitor) UpdateCompromisedCases(now time.Time) {
-	for _, a := range m.o.Anomalies.UpdatedAlarms(now) {
+	for _, a := range m.opts.Anomalies.UpdatedAlarms(now) {
 		m.reportCompromised(&a, now)
 	}
 }
 
-// tickAnomalies updates the cases about compromised accounts and closes those whose alarm has ended. It is called once
-// a minute.
-func (m *AccountMonitor) tickAnomalies(now time.Time) {
-	m.o.Anomalies.Tick(now)
+// maintainAnomalyCases updates the cases about compromised accounts and closes those whose alarm has ended. It is
+// called once a minute.
+func (m *AccountMonitor) maintainAnomalyCases(now time.Time) {
+	m.opts.Anomalies.Tick(now)
 	m.UpdateCompromisedCases(now)
-	for _, c := range m.o.Logins.Cases(control.CaseHacked, time.Time{}) {
-		if !m.o.Anomalies.IsCompromised(now, m.accountNames(c.Login, now)...) {
-			m.o.Logins.Close(c.Login, control.CaseHacked)
+	for _, c := range m.opts.Logins.Cases(control.CaseHacked, time.Time{}) {
+		if !m.opts.Anomalies.IsCompromised(now, m.accountNames(c.Login, now)...) {
+			m.opts.Logins.Close(c.Login, control.CaseHacked)
 		}
 	}
 }
@@ -129,17 +130,17 @@ func (m *AccountMonitor) tickAnomalies(now time.Time) {
 // ClearCase closes a case after an operator has reviewed it. For a login that account_hook has locked, it triggers
 // unlock_hook.
 func (m *AccountMonitor) ClearCase(c *control.AccountCase, owner bool, why string, now time.Time) {
-	m.o.Anomalies.Clear(now, owner, m.accountNames(c.Login, now)...)
-	m.o.Logins.Close(c.Login, c.Kind)
+	m.opts.Anomalies.Clear(now, owner, m.accountNames(c.Login, now)...)
+	m.opts.Logins.Close(c.Login, c.Kind)
 	if c.Kind == control.CaseHacked && c.Of == "" {
-		m.o.Alerts.CallUnlockHook(now, c.Login, why)
+		m.opts.Alerts.CallUnlockHook(now, c.Login, why)
 	}
 }
 
 // accountNames returns a login and its aliases. Some users read mail under a different name than they send it.
 func (m *AccountMonitor) accountNames(login string, now time.Time) []string {
 	names := []string{login}
-	for _, a := range m.o.Logins.About(login, now).Accounts {
+	for _, a := range m.opts.Logins.About(login, now).Accounts {
 		if a.Login == login {
 			names = append(names, a.Also...)
 		}
@@ -150,7 +151,7 @@ func (m *AccountMonitor) accountNames(login string, now time.Time) []string {
 // warnCompromised adds a status warning about compromised accounts.
 func (m *AccountMonitor) warnCompromised(warnings map[string]string) {
 	var names, logins []string
-	for _, c := range m.o.Logins.Cases(control.CaseHacked, time.Time{}) {
+	for _, c := range m.opts.Logins.Cases(control.CaseHacked, time.Time{}) {
 		names, logins = append(names, c.Login+" ("+c.Text+")"), append(logins, c.Login)
 	}
 	if len(names) > 0 {
@@ -162,21 +163,23 @@ func (m *AccountMonitor) warnCompromised(warnings map[string]string) {
 func (m *AccountMonitor) AddMailStats(a *control.Accounts, now time.Time) {
 	for i := range a.Accounts {
 		x := &a.Accounts[i]
-		x.Mail = m.o.Anomalies.About(now, append([]string{x.Login}, x.Also...)...)
+		x.Mail = m.opts.Anomalies.About(now, append([]string{x.Login}, x.Also...)...)
 	}
-	if by := maillog.MTA(m.outgoingMTA.Load()); by != maillog.Auto { // an MTA that only sends mail produces no events
+	// Prefer the MTA seen in outgoing mail, because an MTA that only sends mail produces no events to identify it by.
+	if by := maillog.MTA(m.outgoingMTA.Load()); by != maillog.Auto {
 		a.Server = by.String()
 	}
 }
 
 // Forget deletes all records of an account and returns all of its names.
 func (m *AccountMonitor) Forget(login string) (names []string) {
-	names = m.o.Logins.Forget(login)
-	m.o.Anomalies.Forget(names...)
+	names = m.opts.Logins.Forget(login)
+	m.opts.Anomalies.Forget(names...)
 	return names
 }
 
-// About returns the accounts that match login, or all that need attention if it is empty.
+// QueryAccounts returns the accounts that match login. If login is empty, it returns all accounts that need an
+// operator's attention.
 func (m *AccountMonitor) About(login string, now time.Time) control.Accounts {
-	return m.o.Logins.About(login, now)
+	return m.opts.Logins.About(login, now)
 }

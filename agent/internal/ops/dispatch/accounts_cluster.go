@@ -29,7 +29,7 @@ func (m *LoginHasher) refresh() {
 	if m == nil {
 		return
 	}
-	var key []byte // a cluster without a key is confined to this host
+	var key []byte // the key stays empty for a cluster that uses loopback only
 	if file := m.keyFile; file != "" {
 		keys, err := gossip.DeriveKeys(file, "login names")
 		if err != nil {
@@ -54,7 +54,7 @@ func (m *LoginHasher) Hash(login string) (hash accounts.LoginHash) {
 
 // LoginFailures returns the logins that fail from many addresses, for replication to the peers.
 func (m *AccountMonitor) LoginFailures() (list []replica.LoginFailures) {
-	for _, t := range m.o.Logins.LoginFailures(m.o.Table.TrustedNow(time.Now())) {
+	for _, t := range m.opts.Logins.LoginFailures(m.opts.Table.TrustedNow(time.Now())) {
 		list = append(list, replica.LoginFailures{Mark: t.Hash, Sources: t.Sources})
 	}
 	return list
@@ -66,15 +66,15 @@ func (m *AccountMonitor) MergeLoginFailures(peer string, list []replica.LoginFai
 	for _, g := range list {
 		tried = append(tried, accounts.LoginFailures{Hash: g.Mark, Sources: g.Sources})
 	}
-	m.o.Logins.MergeLoginFailures(peer, tried, m.o.Table.TrustedNow(time.Now()))
+	m.opts.Logins.MergeLoginFailures(peer, tried, m.opts.Table.TrustedNow(time.Now()))
 }
 
-// tickLogins reloads the cluster key, discards the counts of suspended peers and expires login records. It is called
-// once a minute.
-func (m *AccountMonitor) tickLogins(now time.Time) {
-	m.o.Hasher.refresh()
-	for _, name := range m.o.Table.Suspended() {
-		m.o.Logins.MergeLoginFailures(name, nil, now)
+// maintainLogins reloads the cluster key, discards the counts of suspended peers and expires login records. It is
+// called once a minute.
+func (m *AccountMonitor) maintainLogins(now time.Time) {
+	m.opts.Hasher.refresh()
+	for _, name := range m.opts.Table.Suspended() {
+		m.opts.Logins.MergeLoginFailures(name, nil, now)
 	}
-	m.o.Logins.Tick(now)
+	m.opts.Logins.Tick(now)
 }

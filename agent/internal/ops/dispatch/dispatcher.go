@@ -17,7 +17,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
-// Options lists the receivers of a Dispatcher.
+// Options lists the components to which a Dispatcher forwards events.
 type Options struct {
 	Accounts   *AccountMonitor
 	Alerts     *notify.Collector
@@ -29,7 +29,7 @@ type Options struct {
 }
 
 // A Dispatcher implements pipeline.Observer.
-type Dispatcher struct{ o Options }
+type Dispatcher struct{ opts Options }
 
 // New returns a Dispatcher.
 func New(o Options) *Dispatcher { return &Dispatcher{o} }
@@ -37,39 +37,39 @@ func New(o Options) *Dispatcher { return &Dispatcher{o} }
 // OnLine counts local recipients and outgoing mail, and checks for compromised accounts.
 func (d *Dispatcher) OnLine(parser *maillog.Parser, e *maillog.Event, at pipeline.Clock) {
 	if e != nil && e.Kind == maillog.Recipient {
-		d.o.Readers.RecordDelivery(e.User, e.Time)
+		d.opts.Readers.RecordDelivery(e.User, e.Time)
 	}
-	d.o.Accounts.observeLine(parser, e, at)
-	if e != nil && !at.Backfill && d.o.OwnMail != nil {
-		d.o.OwnMail(e)
+	d.opts.Accounts.observeLine(parser, e, at)
+	if e != nil && !at.Backfill && d.opts.OwnMail != nil {
+		d.opts.OwnMail(e)
 	}
 }
 
-// OnEvent tracks logins.
+// OnEvent records login events and returns the sources to block for brute force.
 func (d *Dispatcher) OnEvent(e *maillog.Event, at pipeline.Clock) []pipeline.BruteForcer {
-	return d.o.Accounts.observeEvent(e, at)
+	return d.opts.Accounts.observeEvent(e, at)
 }
 
-// OnBlock passes a block to the alerts and the abuse reports.
+// OnBlock forwards a block to the alert collector and the abuse reporter.
 func (d *Dispatcher) OnBlock(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time) {
 	if !res.Already {
-		d.o.Alerts.RecordBlock(v, &res.Entry, now)
+		d.opts.Alerts.RecordBlock(v, &res.Entry, now)
 	}
-	d.o.Reporter.Blocked(v, source, res, now)
+	d.opts.Reporter.Blocked(v, source, res, now)
 }
 
 // OnExempt counts an exempt source for the weekly summary.
-func (d *Dispatcher) OnExempt() { d.o.Alerts.RecordExemption() }
+func (d *Dispatcher) OnExempt() { d.opts.Alerts.RecordExemption() }
 
 // OnReset discards the complaints about unblocked sources.
-func (d *Dispatcher) OnReset(list []netip.Prefix) { d.o.Complaints.Forget(list) }
+func (d *Dispatcher) OnReset(list []netip.Prefix) { d.opts.Complaints.Forget(list) }
 
 // OnRemote records a self-service unblock, or exempts a source in a local user's network from a peer's brute-force
 // block.
 func (d *Dispatcher) OnRemote(e *block.Entry) (exempt bool) {
 	if e.Kind == block.Clear {
-		d.o.Page.RecordRemote(e)
+		d.opts.Page.RecordRemote(e)
 		return false
 	}
-	return d.o.Accounts.exemptions.add(e, d.o.Accounts.o.Logins)
+	return d.opts.Accounts.exemptions.add(e, d.opts.Accounts.opts.Logins)
 }

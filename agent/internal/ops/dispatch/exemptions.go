@@ -10,8 +10,8 @@ import (
 )
 
 // loginExemptions holds sources that a peer has blocked for a single failed login on an account under attack. That is
-// too little evidence to lock out this host's users, who may share the source's NAT. The block therefore does not apply
-// here if users log in from the source's network, and the source gets its own attempts on this host.
+// too little evidence to lock out this host's users, who may share the source's NAT. If local users log in from the
+// source's network, the block therefore does not apply here, and this host counts the source's failed logins itself.
 type loginExemptions struct {
 	mu        sync.Mutex
 	expiresAt map[netip.Prefix]time.Time

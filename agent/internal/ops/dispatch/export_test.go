@@ -3,4 +3,4 @@ package dispatch
 import "github.com/mxshield/mxshield/agent/internal/ops/anomaly"
 
 // Anomalies returns the monitor's detector of compromised accounts.
-func (m *AccountMonitor) Anomalies() *anomaly.Detector { return m.o.Anomalies }
+func (m *AccountMonitor) Anomalies() *anomaly.Detector { return m.opts.Anomalies }

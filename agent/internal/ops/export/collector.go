@@ -66,8 +66,8 @@ func (c *collector) Collect(to chan<- prometheus.Metric) {
 	}
 	emit(samplesLost, float64(s.SamplesLost))
 	for _, t := range s.Kernel {
-		emit(tableEntries, float64(t.Entries), t.Table)
-		emit(tableCapacity, float64(t.Capacity), t.Table)
+		emit(bpfMapEntries, float64(t.Entries), t.Table)
+		emit(bpfMapCapacity, float64(t.Capacity), t.Table)
 	}
 	collectBlocks(emit, &s)
 	for mta, kinds := range s.EventsByMTA {
@@ -78,11 +78,11 @@ func (c *collector) Collect(to chan<- prometheus.Metric) {
 	emit(scoredSources, float64(s.Sources))
 	emit(sessionsEnded, float64(s.Ended))
 	for what, n := range s.Skipped {
-		emit(skippedItems, float64(n), what)
+		emit(itemsSkippedAfterPanic, float64(n), what)
 	}
 	collectInputs(emit, s.Inputs)
-	emit(stateBytes, float64(s.State.Bytes))
-	emit(stateFailed, boolToFloat(s.State.Error != ""))
+	emit(stateFileBytes, float64(s.State.Bytes))
+	emit(stateWriteFailed, boolToFloat(s.State.Error != ""))
 	failing := 0
 	for _, r := range s.Senders {
 		if r.Error != "" {
@@ -101,7 +101,7 @@ func (c *collector) Collect(to chan<- prometheus.Metric) {
 	if t := s.Told; t != nil {
 		emit(responderActive, boolToFloat(t.Why == ""))
 		for step, n := range map[string]uint64{"knocked": t.Knocks, "invited": t.Invited, "begun": t.Begun, "heard": t.Heard} {
-			emit(responderSteps, float64(n), step)
+			emit(responderSourcesByStage, float64(n), step)
 		}
 	}
 	if s.FloodSubmission != nil {
@@ -115,15 +115,15 @@ func (c *collector) Collect(to chan<- prometheus.Metric) {
 	}
 	if o := s.Own; o != nil {
 		emit(ownAddresses, float64(o.Watched))
-		emit(ownListed, float64(o.Listed))
+		emit(ownAddressesListed, float64(o.Listed))
 		for list, n := range o.Lists {
-			emit(ownListings, float64(n), list)
+			emit(ownListingsByDNSBL, float64(n), list)
 		}
 	}
 	if p := s.Publish; p != nil {
-		emit(publishQueries, float64(p.Queries))
-		emit(publishListed, float64(p.Listed))
-		emit(publishRefused, float64(p.Refused))
+		emit(publishedDNSBLQueries, float64(p.Queries))
+		emit(publishedDNSBLHits, float64(p.Listed))
+		emit(publishedDNSBLRefusedQueries, float64(p.Refused))
 	}
 	collectNotify(emit, s.Notify)
 	if k := s.Cluster; k != nil {
@@ -142,9 +142,9 @@ func collectNotify(emit emitFunc, channels []control.NotifyChannel) {
 		s.Sent, s.Failed, s.Waiting = s.Sent+w.Sent, s.Failed+w.Failed, s.Waiting+w.Waiting
 	}
 	for kind, s := range sum {
-		emit(notifySent, float64(s.Sent), kind)
-		emit(notifyFailed, float64(s.Failed), kind)
-		emit(notifyWaiting, float64(s.Waiting), kind)
+		emit(notificationsSent, float64(s.Sent), kind)
+		emit(notificationsFailed, float64(s.Failed), kind)
+		emit(notificationsQueued, float64(s.Waiting), kind)
 	}
 }
 
@@ -169,9 +169,9 @@ func collectBlocks(emit emitFunc, s *control.Status) {
 		emit(blocksCreated, float64(s.Made[c.String()]), c.String())
 	}
 	for _, o := range s.Blocks.Origins {
-		collectByFamily(emit, tableEntriesByOrigin, o.Families, o.Origin)
+		collectByFamily(emit, blocklistEntriesByOrigin, o.Families, o.Origin)
 	}
-	emit(manualAllows, float64(s.Blocks.Allows))
+	emit(manualAllowlistEntries, float64(s.Blocks.Allows))
 	emit(unblockRecords, float64(s.Blocks.Clears))
 	emit(unenforcedPrefixes, float64(s.Blocks.Unenforced))
 }
@@ -195,12 +195,12 @@ func collectInputs(emit emitFunc, list []control.Input) {
 	}
 	for id, i := range sum {
 		emit(inputLines, float64(i.Lines), id)
-		emit(inputLag, float64(i.Lag), id)
+		emit(inputLagBytes, float64(i.Lag), id)
 		emit(inputLagSeconds, i.LagSeconds, id)
-		emit(inputTruncated, float64(i.Truncated), id)
-		emit(inputSuppressed, float64(i.Suppressed), id)
-		emit(inputUntrusted, float64(i.Untrusted), id)
-		emit(inputDropped, float64(i.Dropped), id)
+		emit(inputTruncatedLines, float64(i.Truncated), id)
+		emit(inputSuppressedMessages, float64(i.Suppressed), id)
+		emit(inputUntrustedMessages, float64(i.Untrusted), id)
+		emit(inputDroppedDatagrams, float64(i.Dropped), id)
 		emit(inputFailing, boolToFloat(i.LastError != ""), id)
 	}
 }
@@ -208,8 +208,8 @@ func collectInputs(emit emitFunc, list []control.Input) {
 func collectDNS(emit emitFunc, d *control.DNS) {
 	emit(dnsQueries, float64(d.Queries))
 	emit(dnsSourcesQueried, float64(d.Asked))
-	emit(dnsWaiting, float64(d.Waiting))
-	emit(dnsDropped, float64(d.Dropped))
+	emit(dnsQueuedSources, float64(d.Waiting))
+	emit(dnsDroppedSources, float64(d.Dropped))
 	for _, r := range d.Resolvers {
 		emit(resolverUp, boolToFloat(!r.Down), r.Server)
 		emit(resolverFailures, float64(r.Failures), r.Server)
@@ -217,10 +217,10 @@ func collectDNS(emit emitFunc, d *control.DNS) {
 	}
 	for _, l := range d.Lists {
 		emit(dnsblQueries, float64(l.Asked), l.Zone)
-		emit(dnsblListed, float64(l.Listed), l.Zone)
-		emit(dnswlListed, float64(l.Welcomed), l.Zone)
+		emit(dnsblHits, float64(l.Listed), l.Zone)
+		emit(dnswlHits, float64(l.Welcomed), l.Zone)
 		emit(dnsblErrors, float64(l.Errors), l.Zone)
-		emit(dnsblSkipped, float64(l.Skipped), l.Zone)
+		emit(dnsblSkippedLookups, float64(l.Skipped), l.Zone)
 		emit(dnsblQuotaLeft, float64(l.Left), l.Zone)
 		emit(dnsblLatency, l.Millis/1000, l.Zone)
 		emit(dnsblSuspended, boolToFloat(l.IPv4 == "suspended"), l.Zone, "ipv4")
@@ -232,7 +232,7 @@ func collectPreAccept(emit emitFunc, h *control.PreAcceptStatus) {
 	emit(preAcceptActive, boolToFloat(h.IPv4), "ipv4")
 	emit(preAcceptActive, boolToFloat(h.IPv6), "ipv6")
 	emit(preAcceptRateLimit, float64(h.Budget))
-	emit(preAcceptDelayed, float64(h.Held))
+	emit(preAcceptDelayedConnections, float64(h.Held))
 	for result, n := range map[string]uint64{
 		"listed": h.Listed, "clean": h.Clean, "unanswered": h.Unanswered, "spared": h.Spared, "busy": h.Busy, "untold": h.Untold,
 	} {
@@ -257,7 +257,7 @@ func collectFloodCommon(emit emitFunc, f *control.Flood, active, ratio, sessions
 func collectFlood(emit emitFunc, f *control.Flood) {
 	collectFloodCommon(emit, f, floodActive, floodAdmitRatio, floodSessions)
 	emit(floodKnownSenders, float64(f.Known))
-	emit(floods, float64(f.Floods))
+	emit(floodsDetected, float64(f.Floods))
 	emit(floodSessionsEnded, float64(f.Ended))
 }
 
@@ -265,10 +265,10 @@ func collectCluster(emit emitFunc, k *control.ClusterStatus) {
 	for _, state := range slices.Sorted(maps.Keys(k.States)) {
 		emit(clusterNodes, float64(k.States[state]), state)
 	}
-	emit(clusterLearned, float64(k.Learned))
-	emit(clusterLag, float64(k.Lag))
-	emit(clusterSuspended, float64(len(k.Suspended)))
-	emit(clusterOffset, k.ClockOffset)
+	emit(clusterLearnedEntries, float64(k.Learned))
+	emit(clusterLagEntries, float64(k.Lag))
+	emit(clusterSuspendedNodes, float64(len(k.Suspended)))
+	emit(clusterClockOffset, k.ClockOffset)
 	for name, f := range clusterCounters {
 		emit(f, float64(k.Counters[name]))
 	}

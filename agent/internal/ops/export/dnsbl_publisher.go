@@ -20,22 +20,23 @@ import (
 // loopbackPrefixes are always allowed to query the published zone.
 var loopbackPrefixes = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
 
-// Publisher serves the block table as a DNSBL.
+// DNSBLPublisher serves the blocklist as a DNSBL.
 type Publisher struct {
-	node     string
-	table    *block.Table
-	known    *known.Sources
-	isOff    func() bool     // reports whether filtering is disabled
-	cfg      *config.Publish // nil if publishing is disabled
-	log      *slog.Logger
-	warnings *health.Warnings
-	sockets  *fdstore.Sockets
-	Server   atomic.Pointer[dnszone.Server] // nil until the DNS server is listening
+	node           string
+	table          *block.Table
+	knownSenders   *known.Sources
+	isFilteringOff func() bool     // reports whether filtering is disabled
+	cfg            *config.Publish // nil if publishing is disabled
+	log            *slog.Logger
+	warnings       *health.Warnings
+	sockets        *fdstore.Sockets
+	Server         atomic.Pointer[dnszone.Server] // nil until the DNS server is listening
 }
 
-// NewPublisher returns a Publisher for the zone and address in cfg. off reports whether filtering is disabled.
+// NewDNSBLPublisher returns a DNSBLPublisher for the zone and address in cfg. The off function reports whether
+// filtering is disabled.
 func NewPublisher(cfg *config.Publish, node string, t *block.Table, known *known.Sources, off func() bool, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *Publisher {
-	return &Publisher{cfg: cfg, node: node, table: t, known: known, isOff: off, sockets: sockets, log: log, warnings: warnings}
+	return &Publisher{cfg: cfg, node: node, table: t, knownSenders: known, isFilteringOff: off, sockets: sockets, log: log, warnings: warnings}
 }
 
 // Run serves the zone until ctx is canceled. A failure to serve does not affect packet filtering.
@@ -59,7 +60,7 @@ func (p *Publisher) Run(ctx context.Context) {
 // Lookup returns the DNSBL listing for a. An address is listed if this host drops its packets. Nothing is listed in a
 // dry run or while filtering is off, because other servers would then reject mail that this host accepts.
 func (p *Publisher) Lookup(a netip.Addr) (dnszone.Listing, bool) {
-	if p.isOff() {
+	if p.isFilteringOff() {
 		return dnszone.Listing{}, false
 	}
 	by := p.table.Decide(netip.PrefixFrom(a, a.BitLen()), time.Now())
@@ -74,7 +75,7 @@ func (p *Publisher) Lookup(a netip.Addr) (dnszone.Listing, bool) {
 // source never qualifies.
 func (p *Publisher) KnownSenderReason(a netip.Addr) string {
 	now := time.Now()
-	why := p.known.Lookup(a, p.table.TrustedNow(now))
+	why := p.knownSenders.Lookup(a, p.table.TrustedNow(now))
 	if why = (known.Reasons{Days: why.Days, Outbound: why.Outbound}); why.Days < 2 && !why.Outbound || p.table.Blocks(netip.PrefixFrom(a, a.BitLen()), block.ScopeMX, now) {
 		return ""
 	}

@@ -19,14 +19,15 @@ import (
 
 // These limits protect the metrics endpoint from slow or abusive clients.
 const (
-	// maxConns limits open connections. At the limit, the one that was idle longest is closed; see package door.
+	// maxConns limits the number of open connections. At the limit, the connection that has been idle longest is
+	// closed; see package door.
 	maxConns        = 64
 	maxScrapes      = 2 // concurrent scrapes; further requests wait
 	maxHeaderBytes  = 8 << 10
 	readTimeout     = 5 * time.Second
-	scrapeTimeout   = 10 * time.Second // includes queueing; equals Prometheus's default scrape timeout
+	scrapeTimeout   = 10 * time.Second // includes time spent queued; equals Prometheus's default scrape timeout
 	writeTimeout    = 15 * time.Second // measured from the end of the request header
-	idleTimeout     = 90 * time.Second // Prometheus reuses its connection and scrapes once a minute
+	idleTimeout     = 90 * time.Second // keeps the connection open between Prometheus's scrapes, once a minute
 	shutdownTimeout = time.Second
 )
 
@@ -76,8 +77,8 @@ func newHandler(gatherer prometheus.Gatherer, status func() control.Status) http
 	return mux
 }
 
-// healthz responds with 503 in the critical state and otherwise with 200. The body has the state, but not the text of
-// warnings.
+// healthz returns a handler that responds with 503 if the agent's health is critical, and otherwise with 200. The body
+// contains the health state, but not the text of warnings.
 func healthz(status func() control.Status) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		s := status()

@@ -35,7 +35,7 @@ func ListenAddrs(cfg *config.Config) (list []net.Addr) {
 		}
 	}
 	for _, l := range cfg.Logs {
-		if addr, err := netip.ParseAddrPort(l.Syslog); err == nil { // other values are Unix socket paths
+		if addr, err := netip.ParseAddrPort(l.Syslog); err == nil { // other syslog addresses are Unix socket paths
 			list = append(list, net.UDPAddrFromAddrPort(addr))
 		}
 	}

@@ -24,8 +24,8 @@ const (
 	// TalkerTTL is how long a source stays listed after its last sample.
 	TalkerTTL = time.Minute
 
-	maxPorts  = 8 // ports recorded per source
-	maxWeight = 1e9
+	maxPorts        = 8 // maximum number of destination ports recorded per source
+	maxSampleWeight = 1e9
 )
 
 // Talker holds the traffic statistics of one source. Rates are in samples per second.
@@ -40,10 +40,10 @@ type Talker struct {
 
 // Talkers tracks the sources with the highest packet rates. It is not safe for concurrent use.
 type Talkers struct {
-	maxSources int
-	epoch      time.Time // time at which a sample has weight 1
-	sources    *sketch.Top[netip.Prefix, talkerDetails]
-	total      map[string]float64 // total weight for each drop reason
+	maxSources     int
+	epoch          time.Time // time at which a sample has weight 1
+	sources        *sketch.Top[netip.Prefix, talkerDetails]
+	weightByReason map[string]float64 // total weight for each drop reason
 }
 
 // talkerDetails holds the data of a source other than its total weight.
@@ -55,7 +55,7 @@ type talkerDetails struct {
 
 // NewTalkers returns a Talkers that tracks at most max sources.
 func NewTalkers(max int) *Talkers {
-	return &Talkers{maxSources: max, sources: sketch.NewTop[netip.Prefix, talkerDetails](max), total: map[string]float64{}}
+	return &Talkers{maxSources: max, sources: sketch.NewTop[netip.Prefix, talkerDetails](max), weightByReason: map[string]float64{}}
 }
 
 // Add records one sample. Samples may be slightly out of order. reason must come from a fixed set of strings.
@@ -65,7 +65,7 @@ func (t *Talkers) Add(source netip.Addr, reason string, port uint16, at time.Tim
 		return
 	}
 	weight := t.weightAt(at)
-	t.total[reason] += weight
+	t.weightByReason[reason] += weight
 	d := t.addWeight(p, reason, weight, at)
 	if i, ok := slices.BinarySearch(d.ports, port); !ok && len(d.ports) < maxPorts {
 		d.ports = slices.Insert(d.ports, i, port)
@@ -79,12 +79,13 @@ func (t *Talkers) AddPackets(p netip.Prefix, reason string, n uint64, at time.Ti
 
 // AddToTotal adds n packets to the total for reason, without attributing them to a source.
 func (t *Talkers) AddToTotal(reason string, n uint64, at time.Time) {
-	t.total[reason] += float64(n) * t.weightAt(at)
+	t.weightByReason[reason] += float64(n) * t.weightAt(at)
 }
 
 // weightAt returns the weight of a packet received at the given time.
 func (t *Talkers) weightAt(at time.Time) float64 {
-	// If the clock was set back, start over. New samples would otherwise have no weight until it caught up.
+	// If the clock was set back, discard all data. Otherwise new samples would have almost no weight until the clock
+	// caught up.
 	if at.Sub(t.epoch) < -TalkerTTL {
 		*t = *NewTalkers(t.maxSources)
 	}
@@ -92,7 +93,7 @@ func (t *Talkers) weightAt(at time.Time) float64 {
 		t.epoch = at
 	}
 	weight := math.Exp2(float64(at.Sub(t.epoch)) / float64(HalfLife))
-	if weight > maxWeight {
+	if weight > maxSampleWeight {
 		t.rescale(at)
 		weight = 1
 	}
@@ -124,7 +125,7 @@ func (t *Talkers) rescale(now time.Time) {
 		c.Error *= factor
 		scaleValues(c.Value.reasons, factor)
 	}
-	scaleValues(t.total, factor)
+	scaleValues(t.weightByReason, factor)
 	t.epoch = now
 }
 
@@ -146,7 +147,7 @@ func (t *Talkers) Top(n int, now time.Time) (list []Talker, total map[string]flo
 	}
 	// The weight of a constant rate r converges to r * HalfLife / ln 2.
 	perSecond := math.Exp2(-float64(now.Sub(t.epoch))/float64(HalfLife)) * math.Ln2 / HalfLife.Seconds()
-	for reason, weight := range t.total {
+	for reason, weight := range t.weightByReason {
 		if rate := weight * perSecond; rate > 1e-3 {
 			total[reason] = rate
 		}

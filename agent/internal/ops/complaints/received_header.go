@@ -13,17 +13,17 @@ import (
 //	from NAME ([ADDRESS] helo=HELO) by ...  Exim, if the client has a DNS name
 //	from [ADDRESS] (helo=HELO) by ...       Exim, otherwise
 type hop struct {
-	client netip.Addr // zero if the field has no client address
-	by     string
-	with   string // protocol, such as ESMTP
-	id     string
-	to     string // the recipient, if there was only one
-	at     time.Time
+	client     netip.Addr // zero if the field has no client address
+	receivedBy string
+	protocol   string // protocol, such as ESMTP
+	queueID    string
+	recipient  string // the recipient, if there was only one
+	receivedAt time.Time
 }
 
-// authenticated reports whether the client used SMTP AUTH (RFC 3848).
-func (h *hop) authenticated() bool {
-	with := strings.ToUpper(h.with)
+// isAuthenticated reports whether the client used SMTP AUTH (RFC 3848).
+func (h *hop) isAuthenticated() bool {
+	with := strings.ToUpper(h.protocol)
 	return strings.HasSuffix(with, "SMTPA") || strings.HasSuffix(with, "SMTPSA")
 }
 
@@ -39,26 +39,27 @@ func parseReceived(text string) (h hop) {
 		}
 		switch {
 		case i < by && strings.EqualFold(w, "by"):
-			by, h.by = i, next
+			by, h.receivedBy = i, next
 		case i <= by:
-		case h.with == "" && strings.EqualFold(w, "with"):
-			h.with = next
-		case h.id == "" && strings.EqualFold(w, "id"):
-			h.id = queueID(next)
-		case h.to == "" && strings.EqualFold(w, "for"):
-			h.to = next
+		case h.protocol == "" && strings.EqualFold(w, "with"):
+			h.protocol = next
+		case h.queueID == "" && strings.EqualFold(w, "id"):
+			h.queueID = queueID(next)
+		case h.recipient == "" && strings.EqualFold(w, "for"):
+			h.recipient = next
 		}
 	}
 	if by > 0 && strings.EqualFold(words[0], "from") {
 		h.client = parseClientAddr(words[1:by])
 	}
 	if i := strings.LastIndexByte(text, ';'); i >= 0 {
-		h.at = parseDate(text[i+1:])
+		h.receivedAt = parseDate(text[i+1:])
 	}
 	return h
 }
 
-// maxDateLen limits the length of a date with its comments, because mail.ParseDate takes quadratic time for a comment.
+// maxDateLen limits the length of a date string, including parenthesized comments, because mail.ParseDate takes
+// quadratic time to parse such a comment.
 const maxDateLen = 200
 
 func parseDate(text string) (at time.Time) {
@@ -68,12 +69,12 @@ func parseDate(text string) (at time.Time) {
 	return at
 }
 
-// maxWords limits the words parsed from one Received field. A server writes about 30.
-const maxWords = 200
+// maxReceivedWords limits the number of words parsed from one Received field. A typical field has about 30.
+const maxReceivedWords = 200
 
 // splitWords splits text at whitespace and semicolons. A parenthesized comment or a quoted string is a single word.
 func splitWords(text string) (words []string) {
-	for len(words) < maxWords {
+	for len(words) < maxReceivedWords {
 		text = strings.TrimLeft(text, " \t\r\n;")
 		if text == "" {
 			return words
@@ -138,7 +139,7 @@ func parseClientAddr(words []string) (a netip.Addr) {
 		text, _, _ := strings.Cut(words[0], "]")
 		return parseAddr(text)
 	}
-	i := strings.LastIndexByte(comment, '[') // the client controls the preceding name through ident
+	i := strings.LastIndexByte(comment, '[') // take the last bracket: the client can forge earlier text through ident
 	if i < 0 {
 		return a
 	}
@@ -146,7 +147,8 @@ func parseClientAddr(words []string) (a netip.Addr) {
 	return parseAddr(text)
 }
 
-// parseAddr parses address literals such as "[192.0.2.7" and "[IPv6:2001:db8::7".
+// parseAddr parses an address literal whose closing bracket has been removed, such as "[192.0.2.7" or
+// "[IPv6:2001:db8::7".
 func parseAddr(text string) netip.Addr {
 	text = strings.TrimPrefix(text, "[")
 	if len(text) > 5 && strings.EqualFold(text[:5], "IPv6:") {

@@ -16,7 +16,7 @@ import (
 )
 
 // A link that is forged, expired or from another site is rejected.
-func TestOwnBlockRejectsInvalidLinks(t *testing.T) {
+func TestBlockedSenderPageRejectsInvalidLinks(t *testing.T) {
 	t.Parallel()
 	agent, other := newPageAgent(t), newPageAgent(t)
 	source, now := netip.MustParseAddr("198.18.0.1"), time.Now()
@@ -62,7 +62,7 @@ func TestSelfDelistingCannotRemoveManualOrLoginBlock(t *testing.T) {
 
 // The page must not claim that mail is rejected while nothing is dropped. If a whole network is blocked, the page must
 // name it, because the visitor's own server may have done nothing wrong.
-func TestOwnBlockReportsBlockedNetworkAndDisabledFiltering(t *testing.T) {
+func TestBlockedSenderPageShowsBlockedNetworkAndDisabledFiltering(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
 	until := time.Now().Add(time.Hour)

@@ -30,11 +30,11 @@ func (u *Site) hasName(name string) bool {
 	}))
 }
 
-// maxOwnLookups limits how many names are looked up per question to check whether they belong to this site.
-const maxOwnLookups = 12
+// maxOwnershipLookups limits how many names are looked up per question to check whether they belong to this site.
+const maxOwnershipLookups = 12
 
-// isOwnHost reports whether h belongs to this site. With NAT, the address in the text may be unknown here, so it also
-// resolves the name.
+// isOwnHost reports whether h belongs to this site. It also resolves the host's name, because behind NAT this host may
+// not know the public address that appears in the text.
 func (c *inquiry) isOwnHost(h Host) bool {
 	if c.Site.hasAddr(h.Addr) || c.Site.hasName(h.Name) {
 		return true
@@ -42,17 +42,17 @@ func (c *inquiry) isOwnHost(h Host) bool {
 	if !strings.Contains(h.Name, ".") {
 		return false
 	}
-	if c.ownLookups >= maxOwnLookups {
-		c.unresolved = append(c.unresolved, h.Name)
+	if c.ownershipLookupCount >= maxOwnershipLookups {
+		c.unresolvedNames = append(c.unresolvedNames, h.Name)
 		return false
 	}
-	c.ownLookups++
-	return slices.ContainsFunc(c.lookupAddrs(c.ownNamesCtx, h.Name), c.Site.hasAddr)
+	c.ownershipLookupCount++
+	return slices.ContainsFunc(c.lookupAddrs(c.ownershipLookupCtx, h.Name), c.Site.hasAddr)
 }
 
 func (c *inquiry) lookupAddrs(ctx context.Context, name string) []netip.Addr {
 	return dnsallow.LookupAddresses(ctx, c.Resolver, name, func(error) {
-		c.unresolved = append(c.unresolved, name)
+		c.unresolvedNames = append(c.unresolvedNames, name)
 		c.addNote("The DNS did not tell in time: the addresses of " + name + ".")
 	})
 }
@@ -63,17 +63,17 @@ func (c *inquiry) acceptsMailFor(domain string) bool {
 	if c.Site.hasDomain(domain) {
 		return true
 	}
-	if c.ownLookups >= maxOwnLookups {
-		c.unresolved = append(c.unresolved, domain)
+	if c.ownershipLookupCount >= maxOwnershipLookups {
+		c.unresolvedNames = append(c.unresolvedNames, domain)
 		return false
 	}
-	c.ownLookups++
-	hosts, _, err := LookupMX(c.ownNamesCtx, c.Resolver, domain)
+	c.ownershipLookupCount++
+	hosts, _, err := LookupMX(c.ownershipLookupCtx, c.Resolver, domain)
 	if slices.ContainsFunc(hosts, func(h string) bool { return c.isOwnHost(Host{Name: h}) }) {
 		return true
 	}
-	if err != nil || slices.ContainsFunc(hosts, func(h string) bool { return slices.Contains(c.unresolved, h) }) {
-		c.unresolved = append(c.unresolved, domain)
+	if err != nil || slices.ContainsFunc(hosts, func(h string) bool { return slices.Contains(c.unresolvedNames, h) }) {
+		c.unresolvedNames = append(c.unresolvedNames, domain)
 	}
 	return false
 }
@@ -91,7 +91,7 @@ func (c *inquiry) ownershipCaveat(by Host, to []string) string {
 		}
 	}
 	switch {
-	case slices.ContainsFunc(names, func(n string) bool { return slices.Contains(c.unresolved, n) }):
+	case slices.ContainsFunc(names, func(n string) bool { return slices.Contains(c.unresolvedNames, n) }):
 		return "The DNS does not tell now whether that is one of your servers. Ask again in a minute."
 	case len(c.Site.Domains) == 0 && !slices.ContainsFunc(c.Site.Addrs, isPublicAddr):
 		return "Whether that is one of your servers is not known, because this host has no public address. Name your domains in the config: own_domains."

@@ -18,11 +18,11 @@ import (
 // those counters.
 
 const (
-	dropPollInterval    = 5 * time.Second // background polling gives the first `top` request a baseline
-	minDropPollInterval = time.Second     // limits the polls that `top` requests trigger
+	dropPollInterval    = 5 * time.Second // time between background polls, which let the first `top` request show rates
+	minDropPollInterval = time.Second     // minimum time between polls that `top` requests trigger
 
-	// maxPolledBlocks is the number of blocks above which reading every counter takes too much time and memory. Only
-	// samples are used then.
+	// maxPolledBlocks is the number of blocks above which reading every drop counter takes too much time and memory.
+	// With more blocks, rates are estimated from samples only.
 	maxPolledBlocks = 1 << 16
 )
 
@@ -73,7 +73,7 @@ func (c *dropCounterPoller) Poll(now time.Time) error {
 	}
 	was := c.drops
 	c.drops = nil
-	if few, err := c.withinPollLimit(); err != nil || !few {
+	if few, err := c.hasFewEnoughBlocks(); err != nil || !few {
 		return err
 	}
 	drops := map[netip.Prefix]uint64{}
@@ -92,7 +92,7 @@ func (c *dropCounterPoller) Poll(now time.Time) error {
 	return err
 }
 
-func (c *dropCounterPoller) withinPollLimit() (bool, error) {
+func (c *dropCounterPoller) hasFewEnoughBlocks() (bool, error) {
 	fills, err := c.readMapUsage()
 	sum := 0
 	for _, f := range fills {

@@ -40,7 +40,7 @@ func (h *Explainer) RespondToPeer(ctx context.Context, _ string, request []byte)
 // Decide returns the current blocklist decision for packets from p.
 func (h *Explainer) Decide(p netip.Prefix) block.Decision { return h.opts.Table.Decide(p, time.Now()) }
 
-// Inside returns up to limit blocks within p, and their total number.
+// Inside returns up to limit blocks within the prefix p, and their total number. It implements diagnose.BlockChecker.
 func (h *Explainer) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
 	return h.opts.Table.Inside(p, limit, time.Now())
 }
@@ -53,7 +53,7 @@ func (h *Explainer) localIdentity() (us diagnose.Site) {
 			us.Hosts = append(us.Hosts, name)
 		}
 	}
-	host, _ := os.Hostname() // on error, the node name is still added
+	host, _ := os.Hostname() // on error, the node name is still added as a hostname
 	add(host)
 	add(h.opts.Node)
 	own, _ := bpf.Addresses() // on error, the MX addresses are still included

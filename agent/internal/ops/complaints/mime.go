@@ -10,14 +10,14 @@ import (
 	"strings"
 )
 
-// These constants limit parsing, and anything beyond them is ignored. The relevant fields are at the top of a message,
-// where the local MTA adds them.
+// These constants limit how much of a message is parsed; the rest is ignored. That is safe because the relevant fields
+// are at the top of a message, where the local MTA adds them.
 const (
-	MaxSize       = 1 << 20 // bytes of input
+	MaxSize       = 1 << 20 // maximum size of the input in bytes
 	maxHeaderSize = 256 << 10
-	maxFields     = 1000 // fields per header
-	maxParts      = 50   // MIME parts per input, at all depths
-	maxDepth      = 5    // nesting depth of MIME parts
+	maxFields     = 1000 // maximum number of fields per header
+	maxMIMEParts  = 50   // maximum number of MIME parts per input, at all depths
+	maxMIMEDepth  = 5    // maximum nesting depth of MIME parts
 )
 
 // A field is a header field with its continuation lines unfolded.
@@ -38,8 +38,8 @@ func (h header) get(name string) string {
 // splitMail splits a message into its header and body. It skips malformed header lines, because a spammer could add one
 // to make the message unparsable. net/mail rejects such headers and is therefore not used.
 func splitMail(text []byte) (h header, body []byte) {
-	// value accumulates the last field. It is converted to a string only once, because a field may have a hundred
-	// thousand lines.
+	// The value buffer accumulates the value of the current header field. It is converted to a string only once,
+	// because a field may have a hundred thousand continuation lines.
 	var value []byte
 	end := func() {
 		if len(h) > 0 {
@@ -96,14 +96,15 @@ func trimPreamble(text []byte) []byte {
 
 // mimeParts collects the relevant MIME parts of a message.
 type mimeParts struct {
-	partCount int
-	attached  header // header of the first attached message
-	report    header // fields of the message/feedback-report part
+	partCount      int
+	attachedHeader header // header of the first attached message
+	feedbackFields header // fields of the message/feedback-report part
 }
 
-// search walks a MIME body to find an attached message and a feedback report. h is the header that belongs to body.
-func (p *mimeParts) search(h header, body io.Reader, depth int) {
-	if depth > maxDepth || p.partCount >= maxParts || p.attached != nil && p.report != nil {
+// collectParts walks a MIME body to find an attached message and a feedback report. h is the header that belongs to
+// body.
+func (p *mimeParts) collectParts(h header, body io.Reader, depth int) {
+	if depth > maxMIMEDepth || p.partCount >= maxMIMEParts || p.attachedHeader != nil && p.feedbackFields != nil {
 		return
 	}
 	p.partCount++
@@ -111,7 +112,7 @@ func (p *mimeParts) search(h header, body io.Reader, depth int) {
 	switch {
 	case strings.HasPrefix(kind, "multipart/") && params["boundary"] != "":
 		in := multipart.NewReader(body, params["boundary"])
-		for p.partCount < maxParts {
+		for p.partCount < maxMIMEParts {
 			part, err := in.NextRawPart()
 			if err != nil {
 				return // the remaining input is truncated or malformed
@@ -120,16 +121,16 @@ func (p *mimeParts) search(h header, body io.Reader, depth int) {
 			for _, name := range []string{"Content-Type", "Content-Transfer-Encoding", "Content-Disposition"} {
 				inner = append(inner, field{strings.ToLower(name), part.Header.Get(name)})
 			}
-			p.search(inner, part, depth+1)
+			p.collectParts(inner, part, depth+1)
 		}
 	case kind == "message/feedback-report":
-		if p.report == nil {
-			p.report, _ = splitMail(trimPreamble(decodeBody(h, body)))
+		if p.feedbackFields == nil {
+			p.feedbackFields, _ = splitMail(trimPreamble(decodeBody(h, body)))
 		}
 	case kind == "message/rfc822", kind == "message/global", kind == "text/rfc822-headers", kind == "message/rfc822-headers", isMailFile(h, params):
-		if p.attached == nil {
+		if p.attachedHeader == nil {
 			if inner, _ := splitMail(trimPreamble(decodeBody(h, body))); isMail(inner) {
-				p.attached = inner
+				p.attachedHeader = inner
 			}
 		}
 	}

@@ -17,24 +17,24 @@ func (c *inquiry) diagnoseText(q *Question) {
 		c.diagnoseWithoutRejection(q)
 		return
 	}
-	c.assignRoles(q)
+	c.classifyMailboxes(q)
 	r, ours := c.pickRejection(q)
 	if !ours && !r.By.Known() && len(q.To) == 0 && !c.isOwnMailRejected(r) {
-		c.diagnoseUnattributed(q, r)
+		c.diagnoseUnattributedRejection(q, r)
 		return
 	}
 	c.answer.Refusal = &control.Rejection{By: r.By.String(), Ours: ours, Whom: r.Client.String(), Reply: r.Reply, Silent: r.NoResponse}
 	if !ours {
-		c.diagnoseExternal(q, r)
+		c.diagnoseExternalRejection(q, r)
 		return
 	}
 	c.checkRejectedSender(q, r)
 	c.concludeRejection(r)
 }
 
-// assignRoles classifies the email addresses that the text does not mark as sender or recipient. It assumes that one
-// side of the exchange belongs to this site.
-func (c *inquiry) assignRoles(q *Question) {
+// classifyMailboxes classifies the email addresses that the text does not mark as sender or recipient. It assumes that
+// one side of the exchange belongs to this site.
+func (c *inquiry) classifyMailboxes(q *Question) {
 	toOthers := slices.ContainsFunc(q.To, func(m string) bool { return !c.isOwnMailbox(m) })
 	for _, m := range q.Unclassified {
 		switch ours := c.isOwnMailbox(m); {
@@ -47,9 +47,9 @@ func (c *inquiry) assignRoles(q *Question) {
 	q.Unclassified = nil
 }
 
-// diagnoseUnattributed handles an SMTP reply that identifies neither the rejecting server nor a recipient. The text may
-// still identify the client.
-func (c *inquiry) diagnoseUnattributed(q *Question, r Rejection) {
+// diagnoseUnattributedRejection handles an SMTP reply that identifies neither the rejecting server nor a recipient. The
+// text may still identify the client.
+func (c *inquiry) diagnoseUnattributedRejection(q *Question, r Rejection) {
 	c.answer.Refusal = &control.Rejection{Reply: r.Reply, Silent: r.NoResponse}
 	if len(q.Addrs) == 0 && len(q.From) == 0 && len(q.Names) == 0 {
 		c.answer.Result = control.ResultUnclear
@@ -80,7 +80,8 @@ func (c *inquiry) rejectedByOwnServer(q *Question, r Rejection) bool {
 	}
 	toUs := slices.ContainsFunc(q.To, c.isOwnMailbox)
 	switch {
-	// A log line may have an internal host name that cannot be resolved, or no host name.
+	// The rejection comes from a log line, whose host name may be missing or internal and unresolvable, so the
+	// recipients decide.
 	case r.Kind != maillog.None:
 		return toUs || len(q.To) == 0 || !r.By.Known()
 	case r.By.Known():
@@ -100,8 +101,8 @@ func (c *inquiry) isOwnMailRejected(r Rejection) bool {
 	return !byUs && !r.NoResponse && slices.ContainsFunc(r.ReplyAddrs, c.Site.hasAddr)
 }
 
-// diagnoseExternal writes the answer for mail that another site's server rejected.
-func (c *inquiry) diagnoseExternal(q *Question, r Rejection) {
+// diagnoseExternalRejection writes the answer for mail that another site's server rejected.
+func (c *inquiry) diagnoseExternalRejection(q *Question, r Rejection) {
 	by := r.By.String()
 	if by == "" && len(q.To) > 0 {
 		if d, ok := DomainOf(q.To[0]); ok {
@@ -168,8 +169,8 @@ func (c *inquiry) externalSenders(addrs []netip.Addr) (list []Sender) {
 	return list
 }
 
-// maxCandidates limits how many domains in a text have their senders looked up in the DNS.
-const maxCandidates = 4
+// maxCandidateDomains limits how many domains in a text have their senders looked up in the DNS.
+const maxCandidateDomains = 4
 
 // pickSender selects the sender that a text is about: the first blocked one, else the first email address, else the
 // first name that exists in the DNS. The result own is the first name or email address in the text that belongs to this
@@ -188,11 +189,11 @@ func (c *inquiry) pickSender(q *Question) (name, mailbox, own string) {
 		case c.Site.hasName(d), c.acceptsMailFor(d):
 			own = cmp.Or(own, word)
 			continue
-		case lookups >= maxCandidates:
+		case lookups >= maxCandidateDomains:
 			return name, mailbox, own
 		}
 		lookups++
-		ctx, stop := context.WithTimeout(c.dnsCtx, candidateTimeout)
+		ctx, stop := context.WithTimeout(c.dnsCtx, candidateDomainTimeout)
 		found := FindSenders(ctx, c.Resolver, d)
 		stop()
 		if c.anyBlocked(found.All) {
@@ -244,7 +245,7 @@ func (c *inquiry) diagnoseWithoutRejection(q *Question) {
 		c.diagnosePrefix(list[0].Prefix)
 	case len(list) > 1:
 		c.checkSenders(list, nil)
-		c.conclude()
+		c.concludeFromFindings()
 	case len(q.Addrs) > 0:
 		c.diagnosePrefix(netip.PrefixFrom(q.Addrs[0], q.Addrs[0].BitLen()))
 	case own != "" && c.answer.Refusal != nil && c.answer.Refusal.Silent:

@@ -120,7 +120,7 @@ func (h *PublicHandler) ReadMessage(text string) (m control.MessageAnswer, err e
 	}
 	for _, r := range q.Rejections {
 		if r.By.Name != "" && !strings.Contains(r.By.Name, ".") || r.Reply == "" && !r.NoResponse {
-			continue // a log line, which could come from any server
+			continue // skip log lines, because they could come from any server
 		}
 		ours := slices.Contains(addrs, r.By.Addr) || r.By.Name != "" && (takesMail(r.By.Name) || slices.Contains(hosts, r.By.Name)) || !r.By.Known() && toUs
 		switch {
@@ -189,7 +189,7 @@ func (h *PublicHandler) checkSender(ctx context.Context, source netip.Prefix, do
 	})
 	var answers []dnslist.Answer
 	if e := h.opts.Lists.Engine(); e != nil && !slices.ContainsFunc(e.Status().Zones, func(z dnslist.ZoneStatus) bool { return 2*z.BudgetLeft < z.DailyBudget }) {
-		answers = e.Report(ctx, a) // half of each daily query quota is reserved for filtering
+		answers = e.Report(ctx, a) // queried only while half of each list's daily quota remains for filtering
 	}
 	if h.opts.MTARejects != nil {
 		answers = append(answers, h.opts.MTARejects.Report(ctx, a)...)

@@ -66,7 +66,7 @@ func TestReadMessageIdentifiesRejectingServer(t *testing.T) {
 }
 
 // The link in a bounce must be found even if a mail client has wrapped, quoted or encoded it.
-func TestReadMessageFindsLink(t *testing.T) {
+func TestReadMessageFindsDelistingLinkInBounce(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
 	until := time.Now().Add(time.Hour)

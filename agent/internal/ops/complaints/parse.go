@@ -13,31 +13,34 @@ import (
 type Complaint struct {
 	// Client is the SMTP client that delivered the message here. It is zero for a provider's feedback report.
 	Client netip.Addr
-	// IDs are the queue IDs that the local MTA assigned. There are several if a content filter reinjected the message.
-	IDs []string
+	// QueueIDs are the queue IDs that the local MTA assigned. There are several if a content filter reinjected the
+	// message.
+	QueueIDs []string
 	// MessageID is the Message-ID without angle brackets. It is set only for feedback reports, because some providers
 	// omit this host's Received fields.
 	MessageID string
-	// Since and At are the earliest and latest arrival times, or zero if the message has none. They differ in a
-	// feedback report if the message was delayed in transit.
-	Since, At  time.Time
-	ReceivedBy string // host that added the Received field
+	// EarliestArrival and LatestArrival are the earliest and latest arrival times recorded in the message, or zero if
+	// it has none. They differ in a feedback report if the message was delayed in transit.
+	EarliestArrival, LatestArrival time.Time
+	ReceivedBy                     string // host that added the Received field
 	// Sender is the envelope sender at final delivery, or "" if the message does not record it. See WasResent.
 	Sender string
-	// Feedback is set if a provider reports mail that this host sent. IDs then holds the queue IDs of all hops.
-	Feedback bool
-	NotSpam  bool // the report's feedback type is not-spam
-	// Alternative is the meaning of a report if Client turns out to be this site's own address, such as the public
-	// address of a NAT. It is nil if the report is unambiguous.
+	// IsFeedbackReport is set if the complaint is a provider's report about mail that this host sent. QueueIDs then
+	// holds the queue IDs of all hops.
+	IsFeedbackReport bool
+	NotSpam          bool // the report's feedback type is not-spam
+	// Alternative is the same report parsed as a provider's feedback about outgoing mail. That reading applies if
+	// Client turns out to be this site's own address, such as the public address of a NAT. It is nil if the report is
+	// unambiguous.
 	Alternative *Complaint
 }
 
 const (
-	maxInternalHops = 10 // Received fields of internal servers above the one with the client
+	maxInternalHops = 10 // maximum number of Received fields from internal servers
 	maxQueueIDs     = 20
-	maxHostNameLen  = 255 // bytes in a host name
-	maxSenderLen    = 320 // bytes in an email address
-	maxMessageIDLen = 250 // bytes in a Message-ID
+	maxHostNameLen  = 255 // maximum length of a host name in bytes
+	maxSenderLen    = 320 // maximum length of an email address in bytes
+	maxMessageIDLen = 250 // maximum length of a Message-ID in bytes
 )
 
 // Parse parses a complaint. isInternal reports whether an address belongs to this host, its content filters or the
@@ -52,17 +55,18 @@ func Parse(text []byte, isInternal func(netip.Addr) bool, junk bool) (*Complaint
 		return nil, rejectf(CauseNotMail, "give an address, or the whole mail with its header: in most mail programs \"show source\" or \"save as\"", "this is no mail: it has no header")
 	}
 	var in mimeParts
-	in.search(h, bytes.NewReader(body), 0)
-	// Microsoft's older reports do not use ARF. They add this field to the reported message.
-	if in.report != nil || !junk && in.attached.get("x-hmxmroriginalrecipient") != "" {
+	in.collectParts(h, bytes.NewReader(body), 0)
+	// Microsoft's older reports do not use ARF. They are recognized by the X-HmXmrOriginalRecipient field in the
+	// attached message.
+	if in.feedbackFields != nil || !junk && in.attachedHeader.get("x-hmxmroriginalrecipient") != "" {
 		return parseReport(&in, isInternal)
 	}
 	c, err := findClient(h, isInternal)
 	switch {
-	case err != nil && err.Cause == CauseLocalSender && in.attached != nil: // a local user forwarded the spam
-		c, err = findClient(in.attached, isInternal)
+	case err != nil && err.Cause == CauseLocalSender && in.attachedHeader != nil: // a local user forwarded the spam
+		c, err = findClient(in.attachedHeader, isInternal)
 	case err != nil || junk || !sentToAbuseDesk(h, isInternal):
-	case in.attached != nil:
+	case in.attachedHeader != nil:
 		return parseReport(&in, isInternal)
 	default:
 		return nil, rejectf(CauseNotComplaint, "to complain about its sender, give his address", "this is a letter to the abuse desk, and no mail is attached to it")
@@ -83,7 +87,7 @@ func sentToAbuseDesk(h header, isInternal func(netip.Addr) bool) bool {
 		case "delivered-to", "x-original-to":
 		case "received":
 			hop := parseReceived(f.value)
-			if to = hop.to; hop.client.IsValid() && !isInternal(hop.client) {
+			if to = hop.recipient; hop.client.IsValid() && !isInternal(hop.client) {
 				return isAbuseMailbox(to)
 			}
 		default:
@@ -103,24 +107,25 @@ func isAbuseMailbox(to string) bool {
 
 // parseReport parses a report about the attached message, usually in the Abuse Reporting Format. Reports from a local
 // user's spam button concern incoming mail. Reports from a provider concern outgoing mail, and most of them name one of
-// this site's addresses. Since June 2026, Microsoft's do not: they have only Feedback-Type, User-Agent and Version.
+// this site's addresses. Since June 2026, Microsoft's reports name no address: they have only the fields Feedback-Type,
+// User-Agent and Version.
 func parseReport(in *mimeParts, isInternal func(netip.Addr) bool) (*Complaint, error) {
-	kind := strings.ToLower(in.report.get("feedback-type"))
+	kind := strings.ToLower(in.feedbackFields.get("feedback-type"))
 	if kind == "auth-failure" { // an authentication failure report (RFC 6591)
 		return nil, rejectf(CauseNotComplaint, "", "the report is about a failed check of SPF, DKIM or DMARC")
 	}
-	if in.attached == nil {
+	if in.attachedHeader == nil {
 		return nil, rejectf(CauseNotMail, "", "the report has neither the mail nor its header")
 	}
 	about := parseFeedback(in)
 	about.NotSpam = kind == "not-spam"
-	if len(about.IDs) == 0 && about.MessageID == "" {
+	if len(about.QueueIDs) == 0 && about.MessageID == "" {
 		return nil, rejectf(CauseNotMail, "", "the mail in the report has neither a Received line with an id nor a Message-ID")
 	}
-	if source := parseAddr(in.report.get("source-ip")); source.IsValid() && isInternal(source) {
+	if source := parseAddr(in.feedbackFields.get("source-ip")); source.IsValid() && isInternal(source) {
 		return about, nil
 	}
-	c, err := findClient(in.attached, isInternal)
+	c, err := findClient(in.attachedHeader, isInternal)
 	if err != nil { // the attached message shows no external client
 		return about, nil
 	}
@@ -130,17 +135,17 @@ func parseReport(in *mimeParts, isInternal func(netip.Addr) bool) (*Complaint, e
 
 // parseFeedback parses a provider's report about mail that this host sent.
 func parseFeedback(in *mimeParts) *Complaint {
-	c := &Complaint{Feedback: true}
-	if id := strings.Trim(in.attached.get("message-id"), "<> "); len(id) <= maxMessageIDLen && !strings.ContainsAny(id, " <>") {
+	c := &Complaint{IsFeedbackReport: true}
+	if id := strings.Trim(in.attachedHeader.get("message-id"), "<> "); len(id) <= maxMessageIDLen && !strings.ContainsAny(id, " <>") {
 		c.MessageID = strings.Clone(id)
 	}
 	// Received-Date is the older name of the Arrival-Date field.
-	c.addTime(parseDate(cmp.Or(in.report.get("arrival-date"), in.report.get("received-date"))))
-	for _, f := range in.attached {
-		if f.name == "received" && len(c.IDs) < maxQueueIDs {
+	c.addTime(parseDate(cmp.Or(in.feedbackFields.get("arrival-date"), in.feedbackFields.get("received-date"))))
+	for _, f := range in.attachedHeader {
+		if f.name == "received" && len(c.QueueIDs) < maxQueueIDs {
 			hop := parseReceived(f.value)
-			c.addID(hop.id)
-			c.addTime(hop.at)
+			c.addID(hop.queueID)
+			c.addTime(hop.receivedAt)
 		}
 	}
 	return c
@@ -150,11 +155,11 @@ func (c *Complaint) addTime(at time.Time) {
 	if at.IsZero() {
 		return
 	}
-	if c.Since.IsZero() || at.Before(c.Since) {
-		c.Since = at
+	if c.EarliestArrival.IsZero() || at.Before(c.EarliestArrival) {
+		c.EarliestArrival = at
 	}
-	if at.After(c.At) {
-		c.At = at
+	if at.After(c.LatestArrival) {
+		c.LatestArrival = at
 	}
 }
 
@@ -171,8 +176,10 @@ func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *Reject
 			continue
 		}
 		hop := parseReceived(f.value)
-		c.addID(hop.id)
-		if hop.authenticated() { // even for an internal client: that user wrote the fields below
+		c.addID(hop.queueID)
+		// An authenticated client is a local user even if its address is internal. That user could have forged the
+		// remaining Received fields, so they are not read.
+		if hop.isAuthenticated() {
 			return nil, rejectf(CauseLocalSender, "`mxshieldctl accounts` shows accounts that may be hacked", "one of your own users had logged in to send this mail")
 		}
 		if !hop.client.IsValid() || isInternal(hop.client) {
@@ -181,10 +188,10 @@ func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *Reject
 			}
 			continue
 		}
-		if len(c.IDs) == 0 {
+		if len(c.QueueIDs) == 0 {
 			return nil, rejectf(CauseNotReceivedHere, "was it fetched from a mailbox elsewhere?", "the mail did not come in by SMTP: its Received line has no id")
 		}
-		c.Client, c.ReceivedBy, c.Since, c.At = hop.client, strings.Clone(hop.by[:min(len(hop.by), maxHostNameLen)]), hop.at, hop.at
+		c.Client, c.ReceivedBy, c.EarliestArrival, c.LatestArrival = hop.client, strings.Clone(hop.receivedBy[:min(len(hop.receivedBy), maxHostNameLen)]), hop.receivedAt, hop.receivedAt
 		return c, nil
 	}
 	if own == 0 {
@@ -193,11 +200,11 @@ func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *Reject
 	return nil, rejectf(CauseLocalSender, "`mxshieldctl accounts` shows accounts that may be hacked", "the mail came from one of your own hosts or programs")
 }
 
-// addID adds a copy of a queue ID. Thousands of complaints may be queued, and none should retain the whole header field
-// that contains the ID.
+// addID adds a copy of a queue ID. The copy avoids keeping the whole header field in memory for each of the thousands
+// of complaints that may be queued.
 func (c *Complaint) addID(id string) {
-	if id != "" && !slices.Contains(c.IDs, id) {
-		c.IDs = append(c.IDs, strings.Clone(id))
+	if id != "" && !slices.Contains(c.QueueIDs, id) {
+		c.QueueIDs = append(c.QueueIDs, strings.Clone(id))
 	}
 }
 
@@ -214,8 +221,9 @@ func isSRSAddress(a string) bool {
 	return len(a) > 5 && (strings.EqualFold(a[:4], "SRS0") || strings.EqualFold(a[:4], "SRS1")) && strings.IndexByte("=+-", a[4]) >= 0
 }
 
-// isPlainAddress reports whether a is written identically in a log and in a header. A spammer could craft other
-// addresses so that the two differ.
+// isPlainAddress reports whether the email address a contains only characters that look the same in a log and in a
+// header. With other characters, a spammer could make the two forms differ, so that the message appears to have been
+// resent.
 func isPlainAddress(a string) bool {
 	for i := range len(a) {
 		if c := a[i]; (c < '0' || c > '9') && (c|0x20 < 'a' || c|0x20 > 'z') && strings.IndexByte("@.-_+=", c) < 0 {
