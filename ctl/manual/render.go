@@ -12,7 +12,7 @@ import (
 
 const (
 	sgrBold, sgrReset = "\x1b[1m", "\x1b[m"
-	maxLineWidth      = 100 // Longer lines are hard to read.
+	maxLineWidth      = 100 // limit in columns; longer lines are hard to read
 	columnGap         = "  "
 )
 
@@ -135,8 +135,8 @@ func wrapWords(words []word, width int) (lines []word) {
 	return lines
 }
 
-// writeParagraph writes words as wrapped lines. marker is the list item marker for the first line, and later lines are
-// indented to match.
+// writeParagraph writes words as wrapped lines. The first line starts with marker, such as a list bullet, and later
+// lines are indented to match.
 func (r *renderer) writeParagraph(marker string, words []word) {
 	for _, l := range wrapWords(words, r.width-len(marker)) {
 		r.out.WriteString(marker + l.text + "\n")

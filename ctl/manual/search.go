@@ -19,7 +19,7 @@ type Match struct {
 // These weights rank a match by how the search term occurs.
 const (
 	weightHeading   = 100
-	weightConfigKey = 50 // the term is a config key, as in "term:"
+	weightConfigKey = 50 // the term appears as a config key, followed by a colon
 	weightWholeWord = 2
 	weightSubstring = 1
 )
@@ -65,7 +65,9 @@ func Find(pages []Page, text string) (found []Match) {
 			}
 		}
 		endSection()
-		if hasConfig { // The config mentions everything, and other pages have more detail.
+		// Halve the weight of the config page. The sample config mentions every feature, but the other pages have more
+		// detail.
+		if hasConfig {
 			best.weight = (best.weight + 1) / 2
 		}
 		if best.weight > 0 {

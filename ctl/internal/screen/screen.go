@@ -131,7 +131,9 @@ func (s *Screen) renderFrame(page []Line) string {
 			text = Pad(text, s.Width)
 		}
 		fmt.Fprintf(&b, "\x1b[%d;1H%s%s\x1b[0m", row+1, l.Style, text)
-		if Width(text) < s.Width { // On a full line, erasing would remove the last character under the cursor.
+		// Erase the rest of the line, unless the text fills it. The cursor is then on the last character, which would
+		// be erased.
+		if Width(text) < s.Width {
 			b.WriteString("\x1b[K")
 		}
 	}

@@ -17,8 +17,8 @@ func Width(s string) (n int) {
 	return n
 }
 
-// runeWidth returns the number of columns that most terminals use for r. If a terminal differs, only the end of the
-// line is lost, because Draw disables line wrapping.
+// runeWidth returns the number of columns that most terminals use for r. If a terminal uses more, the line is cut off
+// but the layout stays intact, because Draw disables line wrapping.
 func runeWidth(r rune) int {
 	if unicode.In(r, unicode.Mn, unicode.Me, unicode.Cf) {
 		return 0

@@ -15,11 +15,13 @@ import (
 type answerView struct {
 	*control.Answer
 	banner
-	Blocked         []blockedSender
-	OtherSenders    []control.AskSender // the other senders of the domain
-	NotBlocked      *control.Why        // details of a single sender that is not blocked
-	DelayedForm     *unblockForm        // form to allowlist a delayed sender; nil if there is none or the user may not allow it
-	BlockablePrefix string              // prefix that an admin may block from this page
+	Blocked      []blockedSender
+	OtherSenders []control.AskSender // the domain's senders that are not shown in Blocked
+	NotBlocked   *control.Why        // details of a single sender that is not blocked
+	// DelayedForm is the form that allowlists a sender that is being delayed during a flood. It is nil if there is no
+	// such sender or the user may not allowlist it.
+	DelayedForm     *unblockForm
+	BlockablePrefix string // prefix that an admin may block from this page
 }
 
 // banner is the colored summary at the top of a result page. Icon conveys the status without relying on color.
@@ -40,7 +42,7 @@ var (
 	unblockedBanner   = banner{"good", "✓", "This sender is let in", ""} // the answer text already states when mail will arrive
 )
 
-// newestErrorAdvice is shown if the caller has a bounce but the sender is not blocked.
+// newestErrorAdvice is the advice shown if the helpdesk has pasted a bounce but the sender is not blocked.
 const newestErrorAdvice = "If new mail does not arrive either, ask the caller for the newest error message, and paste it above."
 
 // blockedSender is the template data for one blocked sender.
@@ -55,7 +57,9 @@ type blockedSender struct {
 
 // unblockForm is the template data for the form that unblocks a sender.
 type unblockForm struct {
-	UnblockPrefix string // IPv4 address or IPv6 network to unblock; empty if the user must look up a single address
+	// UnblockPrefix is the address or network to unblock. It is empty if the sender is a whole network and the user is
+	// not an admin.
+	UnblockPrefix string
 	Visitor       visitor
 }
 
@@ -84,7 +88,8 @@ func newAnswerView(a *control.Answer, v visitor) *answerView {
 			p.NotBlocked = x.Why
 		}
 	}
-	if words, _, ok := strings.Cut(a.Words, "; this lets it in"); ok { // the page has a button instead of the unblock command
+	// Remove the suggested unblock command from the text, because the page has a button for that.
+	if words, _, ok := strings.Cut(a.Words, "; this lets it in"); ok {
 		a.Words = words + "."
 	}
 	switch {

@@ -20,10 +20,10 @@ const (
 // visitor is an authenticated user of the helpdesk UI.
 type visitor struct {
 	Role string // "helpdesk" or "admin"; empty before authentication
-	Name string // login name from the reverse proxy; empty on a loopback port
+	Name string // login name from the reverse proxy; empty if there is no proxy
 }
 
-// IsAdmin reports whether the visitor's changes are sent to the agent's control socket.
+// IsAdmin reports whether the visitor has the admin role, whose changes are sent to the agent's control socket.
 func (v visitor) IsAdmin() bool { return v.Role == "admin" }
 
 type peerCredKey struct{}
@@ -43,8 +43,8 @@ func (s *Server) authenticate(r *http.Request) (v visitor, err error) {
 	if !p.known { // the request arrived on a loopback port
 		// A request from a local browser is indistinguishable from one forwarded by an open reverse proxy, so the
 		// access key is required.
-		if !s.hasKey(r) {
-			return v, errNoKey
+		if !s.hasAccessKey(r) {
+			return v, errNoAccessKey
 		}
 		return visitor{Role: "helpdesk"}, nil
 	}
@@ -74,10 +74,11 @@ func sanitizeUserName(header string) string {
 	return strings.ToValidUTF8(name[:min(len(name), maxUserNameLength)], "")
 }
 
-// serveLogin moves the access key from the printed URL, where a colleague could read it, into a cookie.
+// serveLogin handles the login URL that is printed at startup. It stores the URL's access key in a cookie and
+// redirects, so that the key does not stay visible in the address bar.
 func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) {
 	if !s.isValidKey(r.PathValue("key")) {
-		s.renderError(w, pageData{}, errNoKey)
+		s.renderError(w, pageData{}, errNoAccessKey)
 		return
 	}
 	http.SetCookie(w, &http.Cookie{Name: keyCookieName(r), Value: s.accessKey, Path: "/", HttpOnly: true, SameSite: http.SameSiteStrictMode})
@@ -86,8 +87,8 @@ func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) {
 	w.WriteHeader(http.StatusSeeOther)
 }
 
-// hasKey reports whether the request has the cookie that serveLogin sets.
-func (s *Server) hasKey(r *http.Request) bool {
+// hasAccessKey reports whether the request has a cookie with the valid access key.
+func (s *Server) hasAccessKey(r *http.Request) bool {
 	c, err := r.Cookie(keyCookieName(r))
 	return err == nil && s.isValidKey(c.Value)
 }
@@ -96,14 +97,15 @@ func (s *Server) isValidKey(key string) bool {
 	return subtle.ConstantTimeCompare([]byte(key), []byte(s.accessKey)) == 1
 }
 
-// keyCookieName returns the name of the access key cookie, which includes the port. Browsers send a cookie to all ports
-// of a host (RFC 6265, section 8.5), and with ssh -L the pages of several hosts are ports of one host.
+// keyCookieName returns the name of the access key cookie. The name includes the port, because browsers share cookies
+// among all ports of a host (RFC 6265, section 8.5). With ssh -L, different localhost ports lead to different servers,
+// whose cookies would otherwise overwrite each other.
 func keyCookieName(r *http.Request) string {
 	_, port, _ := net.SplitHostPort(r.Host)
 	return "mxshield-" + port
 }
 
-var errNoKey = &control.Error{
+var errNoAccessKey = &control.Error{
 	Status: http.StatusForbidden, Text: "this address lacks the key that opens the page, or has an old one",
 	Hint: "Open the address that `mxshieldctl web` printed at its last start. If you have done that and came here by a link, go to the address line and press Enter. " +
 		"A web server in front must use the unix socket: `mxshieldctl manual web`",

@@ -19,7 +19,7 @@ func toSentence(clause string) string {
 	return strings.ToUpper(clause[:1]) + clause[1:] + "."
 }
 
-// describeOffence returns a sentence that explains why a listed entry was blocked.
+// describeOffence returns a sentence that explains why the source of a blocklist entry was blocked.
 func describeOffence(e *control.Listed) string { return toSentence(control.Offence(e.Cause, e.Reason)) }
 
 // backticksToHTML escapes s for HTML and wraps text in `backticks` in code elements.

@@ -40,11 +40,12 @@ type pageData struct {
 // errorView is an error as shown to the user.
 type errorView struct {
 	Text, Hint string
-	OutageText string // what remains in effect; set only if the agent is unreachable
+	OutageText string // how mail is filtered while the agent is down; otherwise empty
 }
 
-// securityHeaders are set on every response. Same-origin referrers stay enabled, because browsers otherwise omit the
-// Origin header (Fetch, "serializing a request origin"), on which CSRF protection relies for older browsers.
+// securityHeaders are set on every response. The referrer policy is same-origin rather than no-referrer, because the
+// latter makes browsers withhold the Origin header (Fetch, "serializing a request origin"). CSRF protection relies on
+// that header for older browsers.
 var securityHeaders = map[string]string{
 	"Content-Security-Policy":      "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
 	"X-Content-Type-Options":       "nosniff",
@@ -108,7 +109,8 @@ func (s *Server) withAuth(f func(http.ResponseWriter, *http.Request, pageData)) 
 	}
 }
 
-// render sends a page. It executes the template before writing, so a slow client holds only the rendered bytes.
+// render sends a page. It executes the template into a buffer first, so that a slow client ties up only that buffer and
+// not the page data.
 func (s *Server) render(w http.ResponseWriter, status int, p pageData) {
 	p.MaxTextSize, p.TimeZone = maxTextSize, time.Now().Format("MST")
 	var b bytes.Buffer
@@ -125,7 +127,8 @@ func (s *Server) render(w http.ResponseWriter, status int, p pageData) {
 	}
 }
 
-// renderError shows an error page. If the agent is unreachable, the page also explains what remains in effect.
+// renderError shows an error page. If the agent is unreachable, the page also explains how mail is filtered while it is
+// down.
 func (s *Server) renderError(w http.ResponseWriter, p pageData, err error) {
 	p.Problem = s.newErrorView(err)
 	s.render(w, httpStatus(err), p)
@@ -177,8 +180,8 @@ func (s *Server) serveLookup(w http.ResponseWriter, r *http.Request, _ pageData)
 	redirectHome(w, url.Values{"asked": {s.questions.add(strings.ToValidUTF8(text[:min(len(text), maxTextSize)], "?"))}})
 }
 
-// redirectHome redirects to the home page with the query q. The URL is relative, because only the reverse proxy has the
-// full one.
+// redirectHome redirects to the home page with the query q. The redirect is relative, because the public URL is known
+// only to the reverse proxy.
 func redirectHome(w http.ResponseWriter, q url.Values) {
 	w.Header().Set("Location", "./?"+q.Encode())
 	w.WriteHeader(http.StatusSeeOther)

@@ -41,7 +41,7 @@ type landingBanner struct {
 	CSSClass, Icon, Headline, Text string
 	Code                           string // text for the visitor to copy
 	NextStep                       string
-	Link                           string // token of the details page, used as a relative URL
+	Link                           string // token that serves as the relative URL of the block details page
 }
 
 // policyTTL is how long the agent's policy is cached. If the agent is unreachable, the cached policy remains in use.
@@ -74,8 +74,8 @@ func (s *SenderServer) policy(ctx context.Context) *control.Policy {
 	return s.policyCache.policy
 }
 
-// isLandingPath reports whether name, the last path segment, selects the landing page. A reverse proxy may mount the
-// page under any path, and may or may not strip that path.
+// isLandingPath reports whether name, the last segment of the request path, selects the landing page. Only the last
+// segment is compared, because a reverse proxy may mount the page under any path and may or may not strip that path.
 func isLandingPath(name string, p *control.Policy) bool {
 	if p == nil {
 		return false
@@ -85,9 +85,9 @@ func isLandingPath(name string, p *control.Policy) bool {
 }
 
 const (
-	maxViewsPerVisitor    = 30 // limits are per minute
-	maxMessagesPerVisitor = 5
-	maxPastedSize         = 16 << 10 // size limit of a pasted bounce, in bytes
+	maxViewsPerVisitor         = 30 // page views allowed per visitor and minute
+	maxPastedBouncesPerVisitor = 5
+	maxPastedSize              = 16 << 10 // size limit of a pasted bounce, in bytes
 )
 
 // serveLanding handles GET and POST requests for the landing page.
@@ -95,7 +95,7 @@ func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, p *c
 	t, from := negotiateLanguage(r), forwardedFor(r)
 	keyPrefix, limit := "front ", uint8(maxViewsPerVisitor)
 	if r.Method == http.MethodPost {
-		keyPrefix, limit = "message ", maxMessagesPerVisitor
+		keyPrefix, limit = "message ", maxPastedBouncesPerVisitor
 	}
 	// Without X-Forwarded-For, visitors cannot be told apart and are not rate limited.
 	if addr := from.String(); from.IsValid() && !s.limiter.allow(keyPrefix+addr, limit, time.Now()) {
@@ -179,7 +179,7 @@ func (s *SenderServer) servePlainText(w http.ResponseWriter, r *http.Request, t 
 			if s.checkSender(r.Context(), own.Link, "", &c) == nil {
 				fmt.Fprintln(&b)
 				rows := tabwriter.NewWriter(&b, 0, 0, 3, ' ', 0)
-				for _, row := range t.checkRows(&c) {
+				for _, row := range t.senderCheckRows(&c) {
 					fmt.Fprintf(rows, "%s\t%s\n", row.Name, row.plainText())
 				}
 				rows.Flush()
@@ -215,11 +215,11 @@ func (t *language) newLandingPage(p *control.Policy) landingPage {
 	if spam := cmp.Or(p.Spam, p.Contact); spam != "" {
 		page.AbuseText = fmt.Sprintf(f.abuseHint, spam)
 	}
-	page.DurationText = fmt.Sprintf(f.blockDurations, t.formatBlockDuration(p.First), t.formatBlockDuration(p.Longest)) + " "
+	page.DurationText = fmt.Sprintf(f.blockDurationsFormat, t.formatBlockDuration(p.First), t.formatBlockDuration(p.Longest)) + " "
 	if p.Longer {
-		page.DurationText += f.longerIfManualOrListed
+		page.DurationText += f.manualOrListedBlockNote
 	} else {
-		page.DurationText += f.longerIfManual
+		page.DurationText += f.manualBlockNote
 	}
 	return page
 }
@@ -242,7 +242,7 @@ func (t *language) addVisitorStatus(page *landingPage, v *control.VisitorAnswer)
 		page.VisitorStatus = fmt.Sprintf(t.landing.visitorNotBlocked, control.ShortPrefix(v.Source))
 		return
 	}
-	p := t.blockPage(&v.OwnBlock)
+	p := t.newBlockPage(&v.OwnBlock)
 	page.Banner = &landingBanner{CSSClass: p.CSSClass, Icon: p.Icon, Headline: p.Headline, Text: t.landing.visitorBlocked + " " + p.Text, NextStep: p.ExpiryText, Link: v.Link}
 	page.Title = p.Headline
 }
@@ -276,13 +276,13 @@ func (t *language) bounceBanner(m *control.MessageAnswer, p *control.Policy) *la
 	return box
 }
 
-// checkRow is one row in the table of a mail server's public reputation and DNS setup.
-type checkRow struct {
+// senderCheckRow is one row in the table of a mail server's public reputation and DNS setup.
+type senderCheckRow struct {
 	Name, Text string
 	Lists      []control.PublicList
 }
 
-func (r *checkRow) plainText() string {
+func (r *senderCheckRow) plainText() string {
 	text := r.Text
 	for i, l := range r.Lists {
 		if i > 0 {
@@ -293,10 +293,12 @@ func (r *checkRow) plainText() string {
 	return control.Printable(text) // DNS names are untrusted, and the output goes to a terminal
 }
 
-// checkRows converts the check results for a mail server to table rows.
-func (t *language) checkRows(c *control.SenderCheck) (rows []checkRow) {
+// senderCheckRows converts the check results for a mail server to table rows.
+func (t *language) senderCheckRows(c *control.SenderCheck) (rows []senderCheckRow) {
 	f := t.landing
-	add := func(name, text string, lists ...control.PublicList) { rows = append(rows, checkRow{name, text, lists}) }
+	add := func(name, text string, lists ...control.PublicList) {
+		rows = append(rows, senderCheckRow{name, text, lists})
+	}
 	if len(c.Lists) > 0 {
 		add(f.dnsblLabel, "", c.Lists...)
 	} else if c.Asked {
@@ -322,7 +324,7 @@ func (t *language) checkRows(c *control.SenderCheck) (rows []checkRow) {
 		add(f.spfLabel, fmt.Sprintf(f.spfFail, c.Domain))
 	}
 	if c.Tries {
-		add(f.retryLabel, f.retriesDelivery)
+		add(f.retryLabel, f.retriesDeliveryText)
 	}
 	return rows
 }
@@ -332,12 +334,12 @@ func (t *language) checkRows(c *control.SenderCheck) (rows []checkRow) {
 func (t *language) delistingRequest(o *control.OwnBlock, link, why string) (subject, text string) {
 	f, source := t.landing, control.ShortPrefix(o.Source)
 	var b strings.Builder
-	fmt.Fprintln(&b, fmt.Sprintf(f.requestServer, source))
+	fmt.Fprintln(&b, fmt.Sprintf(f.delistRequestServerLine, source))
 	if !o.Since.IsZero() {
-		fmt.Fprintln(&b, fmt.Sprintf(f.requestSince, o.Since.UTC().Format(t.dateLayout)))
+		fmt.Fprintln(&b, fmt.Sprintf(f.delistRequestSinceLine, o.Since.UTC().Format(t.dateLayout)))
 	}
-	fmt.Fprintf(&b, "\"%s\"\n%s\n\n%s\n", why, link, f.requestQuestion)
-	return fmt.Sprintf(f.requestSubject, source), strings.ReplaceAll(b.String(), "\u00a0", " ")
+	fmt.Fprintf(&b, "\"%s\"\n%s\n\n%s\n", why, link, f.delistRequestQuestion)
+	return fmt.Sprintf(f.delistRequestSubject, source), strings.ReplaceAll(b.String(), "\u00a0", " ")
 }
 
 // blockDetailsPage is the template data for sender.html. For a blocked server, it adds the check results and a
@@ -345,16 +347,16 @@ func (t *language) delistingRequest(o *control.OwnBlock, link, why string) (subj
 type blockDetailsPage struct {
 	senderPage
 	ChecksTitle  string
-	Checks       []checkRow
+	Checks       []senderCheckRow
 	RequestIntro string
 	Subject      string
-	MailTo       string // mailto URL of the request; empty if the contact is not an email address
+	MailTo       string // mailto URL of the delisting request; empty without a contact email
 	RequestBody  string
 }
 
-// blockDetails builds the page that explains a block to the affected sender.
-func (s *SenderServer) blockDetails(r *http.Request, t *language, token string, o *control.OwnBlock) blockDetailsPage {
-	page := blockDetailsPage{senderPage: t.blockPage(o)}
+// buildBlockDetailsPage builds the page that explains a block to the affected sender.
+func (s *SenderServer) buildBlockDetailsPage(r *http.Request, t *language, token string, o *control.OwnBlock) blockDetailsPage {
+	page := blockDetailsPage{senderPage: t.newBlockPage(o)}
 	p := s.policy(r.Context())
 	if p == nil || !o.Blocked || o.Passes {
 		return page
@@ -363,16 +365,16 @@ func (s *SenderServer) blockDetails(r *http.Request, t *language, token string, 
 	if s.checkSender(r.Context(), token, r.URL.Query().Get("from"), &c) == nil {
 		if c.Ended {
 			o.Blocked = false
-			page.senderPage = t.blockPage(o)
+			page.senderPage = t.newBlockPage(o)
 			page.Text = fmt.Sprintf(t.landing.blockEnded, control.ShortPrefix(o.Source)) + " " + page.Text
 			return page
 		}
-		page.ChecksTitle, page.Checks = t.landing.checksTitle, t.checkRows(&c)
+		page.ChecksTitle, page.Checks = t.landing.checksTitle, t.senderCheckRows(&c)
 	}
 	if page.Contact == "" {
 		return page
 	}
-	page.RequestIntro = t.landing.requestIntro
+	page.RequestIntro = t.landing.delistRequestIntro
 	page.Subject, page.RequestBody = t.delistingRequest(o, p.Page+token, page.Text+" "+page.ExpiryText)
 	if local, domain, ok := strings.Cut(o.Contact, "@"); ok && local != "" && strings.Contains(domain, ".") && !strings.ContainsAny(o.Contact, " /<>?&") {
 		page.MailTo = "mailto:" + o.Contact + "?subject=" + url.PathEscape(page.Subject) + "&body=" + url.PathEscape(strings.ReplaceAll(page.RequestBody, "\n", "\r\n"))

@@ -235,7 +235,7 @@ func TestLandingPageRateLimitsPerVisitor(t *testing.T) {
 		counts[status]++
 	}
 	// The loop may span two rate limit windows.
-	if counts[http.StatusOK] < maxMessagesPerVisitor || counts[http.StatusOK] > 2*maxMessagesPerVisitor {
+	if counts[http.StatusOK] < maxPastedBouncesPerVisitor || counts[http.StatusOK] > 2*maxPastedBouncesPerVisitor {
 		t.Errorf("status counts for 100 messages: %v", counts)
 	}
 	from("192.0.2.2").wantResponse(http.StatusOK, "This address does not exist here", "/blocked/", url.Values{"message": {"nobody"}})
@@ -281,7 +281,7 @@ func TestLandingTranslationsAreComplete(t *testing.T) {
 	for _, l := range languages {
 		for _, c := range []block.Cause{block.Trap, block.Dictionary} {
 			o := control.OwnBlock{Source: attackerPrefix, Blocked: true, Cause: c, Stays: control.StaysUnknown, Since: time.Now(), Until: time.Now().Add(time.Hour)}
-			p := l.blockPage(&o)
+			p := l.newBlockPage(&o)
 			if subject, text := l.delistingRequest(&o, "https://mx.example.org/blocked/x", p.Text); !strings.Contains(subject, "198.18.0.1") || strings.Contains(subject+text, "%!") {
 				t.Errorf("%s: %s\n%s", l.code, subject, text)
 			}

@@ -18,14 +18,14 @@ type landingTexts struct {
 	PolicyHeading              string
 	PolicyIntro                string
 	BlockCriteria              [4]string
-	ListedOnDNSBL              string // followed by the names of the DNSBLs
+	ListedOnDNSBL              string // label that precedes the names of the DNSBLs
 	DNSBLRemoval               string
 	ListedLocally              string
-	blockDurations             string       // format string that takes the first and the longest block duration
+	blockDurationsFormat       string       // format string that takes the first and the longest block duration
 	durationUnits              [2][2]string // singular and plural forms of hours and days
-	longerIfManual             string
-	longerIfManualOrListed     string
-	NotEnforcing               string // shown while no packets are dropped
+	manualBlockNote            string
+	manualOrListedBlockNote    string
+	NotEnforcing               string // notice shown in a dry run or while filtering is off
 	PrivacyHeading             string
 	abuseHint                  string // format string that takes the abuse contact
 	ComplaintPolicy            string
@@ -39,12 +39,14 @@ type landingTexts struct {
 
 	checksTitle                                                      string // heading of the check results
 	dnsblLabel, notListed, ptrLabel, heloLabel, spfLabel, retryLabel string
-	// ptrMismatch takes the PTR name, heloMismatch the HELO and PTR names, and spfPass and spfFail the domain.
+	// Several of these texts are format strings: ptrMismatch takes the PTR name, heloMismatch takes the HELO and PTR
+	// names, and spfPass and spfFail take the domain.
 	ptrMissing, ptrMismatch, heloMismatch, spfPass, spfFail string
-	// blockEnded takes the IP address.
-	retriesDelivery, blockEnded string
-	// requestSubject and requestServer take the IP address, and requestSince takes the start of the block.
-	requestIntro, requestSubject, requestServer, requestSince, requestQuestion, curlTip string
+	// blockEnded is a format string that takes the IP address.
+	retriesDeliveryText, blockEnded string
+	// These texts make up the delisting request. delistRequestSubject and delistRequestServerLine are format strings
+	// that take the IP address, and delistRequestSinceLine takes the start time of the block.
+	delistRequestIntro, delistRequestSubject, delistRequestServerLine, delistRequestSinceLine, delistRequestQuestion, curlTip string
 }
 
 type bounceText struct{ headline, text, nextStep string }
@@ -60,8 +62,8 @@ var landingEnglish = landingTexts{
 		"opens far too many connections",
 	},
 	ListedOnDNSBL: "stands on a public list:", DNSBLRemoval: "Only they can remove it there.", ListedLocally: "stands on our own list of attackers",
-	blockDurations: "The first block ends by itself after %s, and a later one after %s at most.",
-	durationUnits:  [2][2]string{{"an hour", "%d hours"}, {"a day", "%d days"}}, longerIfManual: "Only a block by hand can last longer.", longerIfManualOrListed: "A block by hand, or because of a list, can last longer.",
+	blockDurationsFormat: "The first block ends by itself after %s, and a later one after %s at most.",
+	durationUnits:        [2][2]string{{"an hour", "%d hours"}, {"a day", "%d days"}}, manualBlockNote: "Only a block by hand can last longer.", manualOrListedBlockNote: "A block by hand, or because of a list, can last longer.",
 	NotEnforcing: "At the moment we block nobody.", PrivacyHeading: "Complaints, and what we keep about you",
 	abuseHint:       "You got spam from one of our users? Send it to %s, with its whole header.",
 	ComplaintPolicy: "If our users complain about your mail, that counts against your server. We do not tell you who complained.",
@@ -77,9 +79,9 @@ var landingEnglish = landingTexts{
 	checksTitle: "What others see of your server",
 	dnsblLabel:  "Public lists", notListed: "not listed", ptrLabel: "Reverse name", heloLabel: "Name in HELO", spfLabel: "SPF", retryLabel: "Tries again",
 	ptrMissing: "none: other servers refuse such mail", ptrMismatch: "%s, which does not lead back to the address", heloMismatch: "%s: it should be %s", spfPass: "%s allows it", spfFail: "%s does not allow it",
-	retriesDelivery: "yes, so mail that waits there can still arrive", blockEnded: "No public list names %s any more, so the block is over.",
-	requestIntro: "Is it mended? Then ask us to let your server in:", requestSubject: "Please let %s in", requestServer: "Our mail server: %s", requestSince: "Blocked since: %s",
-	requestQuestion: "What was wrong, and what have you done about it?", curlTip: "Your server has more addresses? Try curl -4, curl -6 or curl --interface ADDRESS.",
+	retriesDeliveryText: "yes, so mail that waits there can still arrive", blockEnded: "No public list names %s any more, so the block is over.",
+	delistRequestIntro: "Is it mended? Then ask us to let your server in:", delistRequestSubject: "Please let %s in", delistRequestServerLine: "Our mail server: %s", delistRequestSinceLine: "Blocked since: %s",
+	delistRequestQuestion: "What was wrong, and what have you done about it?", curlTip: "Your server has more addresses? Try curl -4, curl -6 or curl --interface ADDRESS.",
 }
 
 var landingGerman = landingTexts{
@@ -93,8 +95,8 @@ var landingGerman = landingTexts{
 		"viel zu viele Verbindungen öffnet",
 	},
 	ListedOnDNSBL: "auf einer öffentlichen Liste steht:", DNSBLRemoval: "Nur deren Betreiber können ihn streichen.", ListedLocally: "auf unserer eigenen Liste von Angreifern steht",
-	blockDurations: "Die erste Sperre endet von selbst nach %s, eine spätere nach höchstens %s.",
-	durationUnits:  [2][2]string{{"einer Stunde", "%d Stunden"}, {"einem Tag", "%d Tagen"}}, longerIfManual: "Nur eine Sperre von Hand kann länger dauern.", longerIfManualOrListed: "Eine Sperre von Hand oder wegen einer Liste kann länger dauern.",
+	blockDurationsFormat: "Die erste Sperre endet von selbst nach %s, eine spätere nach höchstens %s.",
+	durationUnits:        [2][2]string{{"einer Stunde", "%d Stunden"}, {"einem Tag", "%d Tagen"}}, manualBlockNote: "Nur eine Sperre von Hand kann länger dauern.", manualOrListedBlockNote: "Eine Sperre von Hand oder wegen einer Liste kann länger dauern.",
 	NotEnforcing: "Zurzeit sperren wir niemanden.", PrivacyHeading: "Beschwerden, und was wir speichern",
 	abuseHint:       "Sie haben Spam von einem unserer Nutzer bekommen? Schicken Sie ihn mit allen Kopfzeilen an %s.",
 	ComplaintPolicy: "Beschweren sich unsere Nutzer über Ihre Mail, zählt das gegen Ihren Server. Wer es war, sagen wir nicht.",
@@ -110,9 +112,9 @@ var landingGerman = landingTexts{
 	checksTitle: "Was andere von Ihrem Server sehen",
 	dnsblLabel:  "Öffentliche Listen", notListed: "steht auf keiner", ptrLabel: "Reverse-Name", heloLabel: "Name in HELO", spfLabel: "SPF", retryLabel: "Versucht es wieder",
 	ptrMissing: "keiner: andere Server lehnen solche Mail ab", ptrMismatch: "%s, der nicht zu der Adresse zurückführt", heloMismatch: "%s: er sollte %s sein", spfPass: "%s erlaubt es", spfFail: "%s erlaubt es nicht",
-	retriesDelivery: "ja, wartende Mail kann also noch ankommen", blockEnded: "Keine öffentliche Liste nennt %s mehr. Die Sperre ist beendet.",
-	requestIntro: "Ist es behoben? Dann bitten Sie uns, Ihren Server freizugeben:", requestSubject: "Bitte %s freigeben", requestServer: "Unser Mailserver: %s", requestSince: "Gesperrt seit: %s",
-	requestQuestion: "Was war die Ursache, und was haben Sie getan?", curlTip: "Ihr Server hat mehrere Adressen? Versuchen Sie curl -4, curl -6 oder curl --interface ADRESSE.",
+	retriesDeliveryText: "ja, wartende Mail kann also noch ankommen", blockEnded: "Keine öffentliche Liste nennt %s mehr. Die Sperre ist beendet.",
+	delistRequestIntro: "Ist es behoben? Dann bitten Sie uns, Ihren Server freizugeben:", delistRequestSubject: "Bitte %s freigeben", delistRequestServerLine: "Unser Mailserver: %s", delistRequestSinceLine: "Gesperrt seit: %s",
+	delistRequestQuestion: "Was war die Ursache, und was haben Sie getan?", curlTip: "Ihr Server hat mehrere Adressen? Versuchen Sie curl -4, curl -6 oder curl --interface ADRESSE.",
 }
 
 var landingFrench = landingTexts{
@@ -126,8 +128,8 @@ var landingFrench = landingTexts{
 		"ouvre beaucoup trop de connexions",
 	},
 	ListedOnDNSBL: "figure sur une liste publique :", DNSBLRemoval: "Seuls ses gérants peuvent l’en retirer.", ListedLocally: "figure sur notre propre liste d’attaquants",
-	blockDurations: "Le premier blocage prend fin de lui-même après %s, un suivant après %s au plus.",
-	durationUnits:  [2][2]string{{"une heure", "%d heures"}, {"un jour", "%d jours"}}, longerIfManual: "Seul un blocage fait à la main peut durer plus longtemps.", longerIfManualOrListed: "Un blocage fait à la main, ou à cause d’une liste, peut durer plus longtemps.",
+	blockDurationsFormat: "Le premier blocage prend fin de lui-même après %s, un suivant après %s au plus.",
+	durationUnits:        [2][2]string{{"une heure", "%d heures"}, {"un jour", "%d jours"}}, manualBlockNote: "Seul un blocage fait à la main peut durer plus longtemps.", manualOrListedBlockNote: "Un blocage fait à la main, ou à cause d’une liste, peut durer plus longtemps.",
 	NotEnforcing: "En ce moment, nous ne bloquons personne.", PrivacyHeading: "Plaintes, et ce que nous gardons",
 	abuseHint:       "Un de nos utilisateurs vous a envoyé du spam ? Transmettez-le à %s avec tous ses en-têtes.",
 	ComplaintPolicy: "Si nos utilisateurs se plaignent de votre courrier, cela compte contre votre serveur. Nous ne disons pas qui s’est plaint.",
@@ -143,7 +145,7 @@ var landingFrench = landingTexts{
 	checksTitle: "Ce que les autres voient de votre serveur",
 	dnsblLabel:  "Listes publiques", notListed: "sur aucune", ptrLabel: "Nom inverse", heloLabel: "Nom dans HELO", spfLabel: "SPF", retryLabel: "Réessaie",
 	ptrMissing: "aucun : d’autres serveurs refusent un tel courrier", ptrMismatch: "%s, qui ne ramène pas à l’adresse", heloMismatch: "%s : ce devrait être %s", spfPass: "%s l’autorise", spfFail: "%s ne l’autorise pas",
-	retriesDelivery: "oui, le courrier qui y attend peut donc encore arriver", blockEnded: "Aucune liste publique ne cite plus %s : le blocage a pris fin.",
-	requestIntro: "Est-ce corrigé ? Demandez-nous alors de débloquer votre serveur :", requestSubject: "Merci de débloquer %s", requestServer: "Notre serveur de courrier : %s", requestSince: "Bloqué depuis : %s",
-	requestQuestion: "Quelle était la cause, et qu’avez-vous fait ?", curlTip: "Votre serveur a plusieurs adresses ? Essayez curl -4, curl -6 ou curl --interface ADRESSE.",
+	retriesDeliveryText: "oui, le courrier qui y attend peut donc encore arriver", blockEnded: "Aucune liste publique ne cite plus %s : le blocage a pris fin.",
+	delistRequestIntro: "Est-ce corrigé ? Demandez-nous alors de débloquer votre serveur :", delistRequestSubject: "Merci de débloquer %s", delistRequestServerLine: "Notre serveur de courrier : %s", delistRequestSinceLine: "Bloqué depuis : %s",
+	delistRequestQuestion: "Quelle était la cause, et qu’avez-vous fait ?", curlTip: "Votre serveur a plusieurs adresses ? Essayez curl -4, curl -6 ou curl --interface ADRESSE.",
 }

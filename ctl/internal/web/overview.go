@@ -15,13 +15,13 @@ import (
 )
 
 const (
-	statusTTL       = 5 * time.Second // maximum age of the status shown, regardless of the number of users
+	statusTTL       = 5 * time.Second // how long the agent's status is cached for all users
 	statusTimeout   = 5 * time.Second
 	maxRecentBlocks = 10 // number of recent blocks listed
 )
 
-// snapshot is the agent's status at one point in time.
-type snapshot struct {
+// statusSnapshot is the agent's status at one point in time.
+type statusSnapshot struct {
 	fetchedAt time.Time
 	status    control.Status
 	history   control.History
@@ -35,25 +35,25 @@ type statusCache struct {
 	log     *slog.Logger
 	timeout time.Duration // time limit for one refresh
 
-	mu          sync.Mutex // held during a refresh, so that concurrent callers share its result
-	last        *snapshot  // last successfully fetched status
-	err         error      // error of the last refresh, or nil
-	lastRefresh time.Time
+	mu           sync.Mutex      // held during a refresh, so that concurrent callers share its result
+	lastSnapshot *statusSnapshot // last successfully fetched status
+	err          error           // error of the last refresh, or nil
+	lastRefresh  time.Time
 }
 
 func newStatusCache(c *control.Client, log *slog.Logger) *statusCache {
 	return &statusCache{client: c, log: log, timeout: statusTimeout}
 }
 
-func (c *statusCache) get() (*snapshot, error) {
+func (c *statusCache) get() (*statusSnapshot, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if time.Since(c.lastRefresh) < statusTTL {
-		return c.last, c.err
+		return c.lastSnapshot, c.err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), c.timeout)
 	defer cancel()
-	now, before := &snapshot{fetchedAt: time.Now()}, c.err
+	now, before := &statusSnapshot{fetchedAt: time.Now()}, c.err
 	for _, q := range []struct {
 		path  string
 		query url.Values
@@ -73,12 +73,12 @@ func (c *statusCache) get() (*snapshot, error) {
 	}
 	switch {
 	case c.err == nil:
-		c.last = now
+		c.lastSnapshot = now
 	case before == nil:
 		c.log.Warn("the agent does not tell how things are", "error", c.err, "hint", hint.Of(c.err))
 	}
 	c.lastRefresh = time.Now()
-	return c.last, c.err
+	return c.lastSnapshot, c.err
 }
 
 // outageText describes how traffic is filtered while the agent is down.
@@ -86,37 +86,37 @@ func (c *statusCache) outageText() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	const rest = "Who is blocked stays blocked until the end of the block. Nobody new is blocked. Mail of all others arrives as usual."
-	if c.last == nil {
+	if c.lastSnapshot == nil {
 		return rest
 	}
-	if c.last.status.Off != nil || c.last.status.DryRun {
-		return fmt.Sprintf("At %s nothing was dropped, so mail of everybody arrives as usual.", formatTime(c.last.fetchedAt))
+	if c.lastSnapshot.status.Off != nil || c.lastSnapshot.status.DryRun {
+		return fmt.Sprintf("At %s nothing was dropped, so mail of everybody arrives as usual.", formatTime(c.lastSnapshot.fetchedAt))
 	}
-	return fmt.Sprintf("At %s there were %s blocked senders. %s", formatTime(c.last.fetchedAt), formatCount(c.last.status.Blocks.Blocks), rest)
+	return fmt.Sprintf("At %s there were %s blocked senders. %s", formatTime(c.lastSnapshot.fetchedAt), formatCount(c.lastSnapshot.status.Blocks.Blocks), rest)
 }
 
 // overview is the template data for the status section of the home page.
 type overview struct {
 	control.Status
-	CSSClass, State string // CSS class and headline that show whether packets are dropped
-	LastHour        control.HistorySample
-	Charts          []chart
-	Peers           control.Peers
-	RecentBlocks    []control.Listed
+	CSSClass, Headline string // CSS class and headline that show whether packets are dropped
+	LastHour           control.HistorySample
+	Charts             []chart
+	Peers              control.Peers
+	RecentBlocks       []control.Listed
 }
 
-func newOverview(now *snapshot) *overview {
+func newOverview(now *statusSnapshot) *overview {
 	s := &now.status
-	o := &overview{Status: *s, CSSClass: "good", State: "The shield is on", Peers: now.peers, RecentBlocks: now.blocks.Entries}
+	o := &overview{Status: *s, CSSClass: "good", Headline: "The shield is on", Peers: now.peers, RecentBlocks: now.blocks.Entries}
 	switch {
 	case s.Off != nil:
-		o.CSSClass, o.State = "bad", fmt.Sprintf("The shield is OFF since %s: everybody is let in", formatTime(s.Off.Since))
+		o.CSSClass, o.Headline = "bad", fmt.Sprintf("The shield is OFF since %s: everybody is let in", formatTime(s.Off.Since))
 	case s.DryRun:
-		o.CSSClass, o.State = "warn", "This is a dry run: everybody is let in"
+		o.CSSClass, o.Headline = "warn", "This is a dry run: everybody is let in"
 	case s.Flood != nil && !s.Flood.Since.IsZero():
-		o.CSSClass, o.State = "warn", "The mail server is full of strangers. They have to wait, and known senders do not"
+		o.CSSClass, o.Headline = "warn", "The mail server is full of strangers. They have to wait, and known senders do not"
 	case s.FloodSubmission != nil && !s.FloodSubmission.Since.IsZero():
-		o.CSSClass, o.State = "warn", "Strangers fill the submission ports. Users with a new address may have to try several times until they can log in"
+		o.CSSClass, o.Headline = "warn", "Strangers fill the submission ports. Users with a new address may have to try several times until they can log in"
 	}
 	for _, m := range now.history.Day {
 		if now.history.Now.Sub(m.Time) <= time.Hour {

@@ -8,8 +8,9 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// questionStore keeps recent questions under unguessable IDs. A page URL carries the ID instead of the email address or
-// message, which must not appear in web server logs. The browser can therefore reload the page and navigate back to it.
+// questionStore keeps the texts of recent helpdesk lookups under unguessable IDs. A page URL carries only the ID,
+// because the text may be an email address or a message, which must not appear in web server logs. With the ID in the
+// URL, the browser can reload the page and navigate back to it.
 type questionStore struct {
 	mu    sync.Mutex
 	texts map[string]string
@@ -17,7 +18,7 @@ type questionStore struct {
 	next  int
 }
 
-const maxQuestions = 200 // each question has at most maxTextSize bytes
+const maxQuestions = 200 // number of questions kept, each of at most maxTextSize bytes
 
 func (q *questionStore) add(text string) (id string) {
 	id = rand.Text()

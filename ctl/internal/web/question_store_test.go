@@ -23,9 +23,9 @@ func TestQuestionStoreEvictsOldest(t *testing.T) {
 	}
 }
 
-// TestBackButtonWorksWithoutEmailInURL looks up an email address, opens one of its senders and navigates back. No URL
-// may contain the email address.
-func TestBackButtonWorksWithoutEmailInURL(t *testing.T) {
+// TestBackButtonWorksWithoutEmailAddressInURL looks up an email address, opens one of its senders and navigates back.
+// No URL may contain the email address.
+func TestBackButtonWorksWithoutEmailAddressInURL(t *testing.T) {
 	b := openBrowser(t)
 	socket, _ := runAgent(t, newFakeAgent(t))
 	at := freePort(t)

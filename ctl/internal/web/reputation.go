@@ -19,15 +19,15 @@ const maxOwnListings = 20_000
 // reputationView is the template data for the DNSBL status of all or one of the site's own addresses.
 type reputationView struct {
 	banner
-	QueryAddress   string // the address that the user entered
-	About          *control.OwnAddressDetails
-	MonitoredCount int
-	Listed         []control.OwnAddress
-	OmittedCount   int // number of listed addresses omitted from Listed
-	Lists          []control.OwnListStatus
-	PastListings   []control.OwnListing
-	Timeline       *timeline
-	Months         *monthlyListings
+	QueryAddress    string // the address that the user entered
+	AddressDetails  *control.OwnAddressDetails
+	MonitoredCount  int
+	Listed          []control.OwnAddress
+	OmittedCount    int // number of listed addresses omitted from Listed
+	Lists           []control.OwnListStatus
+	PastListings    []control.OwnListing
+	Timeline        *timeline
+	MonthlyListings *monthlyListings
 }
 
 const maxListedRows = 200
@@ -60,7 +60,7 @@ func (s *Server) serveReputation(w http.ResponseWriter, r *http.Request, p pageD
 
 // summarizeReputation builds the view for all of the site's own addresses.
 func summarizeReputation(r *control.Reputation) *reputationView {
-	o := &reputationView{MonitoredCount: len(r.Own), Months: countMonthlyListings(r.Listings, r.Now)}
+	o := &reputationView{MonitoredCount: len(r.Own), MonthlyListings: countMonthlyListings(r.Listings, r.Now)}
 	for _, a := range r.Own {
 		if a.Lists = slices.DeleteFunc(a.Lists, func(l control.OwnListStatus) bool { return l.Says != "listed" }); len(a.Lists) > 0 {
 			o.Listed = append(o.Listed, a)
@@ -86,7 +86,7 @@ func summarizeReputation(r *control.Reputation) *reputationView {
 
 // addressReputation builds the view for one of the site's own addresses.
 func addressReputation(r *control.Reputation, address string) *reputationView {
-	o := &reputationView{QueryAddress: address, About: r.About, PastListings: r.Listings, banner: banner{"info", "?", "Not known now", "Lists are asked about it every few hours."}}
+	o := &reputationView{QueryAddress: address, AddressDetails: r.About, PastListings: r.Listings, banner: banner{"info", "?", "Not known now", "Lists are asked about it every few hours."}}
 	if r.About != nil {
 		if v, ok := suitabilityBanners[r.About.Fit]; ok {
 			o.banner = v

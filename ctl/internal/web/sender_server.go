@@ -22,11 +22,12 @@ import (
 // a block.
 type SenderServer struct {
 	Options
-	agent          *control.Client
-	requestSlots   chan struct{}
-	limiter        rateLimiter
-	policyCache    policyCache
-	guessingMu     sync.Mutex   // held while serving a network that has sent many invalid tokens
+	agent        *control.Client
+	requestSlots chan struct{}
+	limiter      rateLimiter
+	policyCache  policyCache
+	// guessingMu serializes the requests from networks that have sent many invalid tokens.
+	guessingMu     sync.Mutex
 	lastWarnMinute atomic.Int64 // Unix minute of the last warning that the agent is unreachable
 }
 
@@ -94,32 +95,32 @@ func (s *SenderServer) serveRequest(w http.ResponseWriter, r *http.Request) {
 	}
 	t, from := negotiateLanguage(r), clientNetwork(r)
 	token := strings.TrimRight(name, `.,;:!?>)]'"`) // mail clients include trailing punctuation in the URL
-	release, ok := s.admit(token, from, time.Now())
+	release, ok := s.admitRequest(token, from, time.Now())
 	if !ok {
 		w.Header().Set("Retry-After", "60")
 		s.renderPage(w, http.StatusTooManyRequests, t.noticePage(noticeRateLimited))
 		return
 	}
 	defer release()
-	o, err := s.requestBlock(r.Context(), token, !read)
+	o, err := s.fetchOrLiftBlock(r.Context(), token, !read)
 	switch {
 	case isNotFound(err):
-		s.limiter.recordInvalid(from)
+		s.limiter.recordInvalidToken(from)
 		s.renderPage(w, http.StatusNotFound, t.noticePage(noticeInvalidLink))
 	case err != nil:
 		s.renderAgentError(w, t, err)
 	case read:
-		s.renderTemplate(w, http.StatusOK, "sender.html", t.code, s.blockDetails(r, t, token, &o))
+		s.renderTemplate(w, http.StatusOK, "sender.html", t.code, s.buildBlockDetailsPage(r, t, token, &o))
 	default: // redirect, so that a reload does not resubmit the form
 		w.Header().Set("Location", "./"+token)
 		w.WriteHeader(http.StatusSeeOther)
 	}
 }
 
-// admit reports whether a request for a token may proceed, and returns a function to call when it is done. Only the
-// agent can validate tokens, and a client with a valid token may share a network with one that is guessing. Such a
-// network is therefore still served, but only one request at a time.
-func (s *SenderServer) admit(token, network string, now time.Time) (release func(), ok bool) {
+// admitRequest reports whether a request for a token may proceed, and returns a function to call when the request is
+// done. A network that has sent many invalid tokens is still served, one request at a time, because it may also contain
+// a client with a valid token, and only the agent can tell valid tokens from invalid ones.
+func (s *SenderServer) admitRequest(token, network string, now time.Time) (release func(), ok bool) {
 	opens, isGuessing := s.limiter.allowToken(token, network, now)
 	switch {
 	case !opens || isGuessing && !s.guessingMu.TryLock():
@@ -130,8 +131,9 @@ func (s *SenderServer) admit(token, network string, now time.Time) (release func
 	return func() {}, true
 }
 
-// requestBlock gets the block for a token from the agent. If end is true, it requests that the block be lifted.
-func (s *SenderServer) requestBlock(ctx context.Context, token string, end bool) (o control.OwnBlock, err error) {
+// fetchOrLiftBlock asks the agent for the block that a token refers to. If lift is true, it also asks the agent to lift
+// the block.
+func (s *SenderServer) fetchOrLiftBlock(ctx context.Context, token string, lift bool) (o control.OwnBlock, err error) {
 	ctx, cancel := context.WithTimeout(ctx, senderAgentTimeout)
 	defer cancel()
 	select {
@@ -141,7 +143,7 @@ func (s *SenderServer) requestBlock(ctx context.Context, token string, end bool)
 		return o, ctx.Err()
 	}
 	route := "/v1/own-block"
-	if end {
+	if lift {
 		route += "/end"
 	}
 	return o, s.agent.Post(ctx, route, control.TokenRequest{Token: token}, &o)
@@ -192,15 +194,19 @@ type rateLimiter struct {
 
 	mu               sync.Mutex // guards the fields below
 	minute           int64
-	requests         [1 << 16]uint8 // request counts by hash of the key
+	requests         [1 << 16]uint8 // requests in this minute, by hash of the token or visitor
 	invalidByNetwork [1 << 16]uint8 // invalid token counts by hash of the network
-	invalidTotal     int            // invalid tokens from all networks
+	invalidTotal     int            // number of invalid tokens from all networks in this minute
 }
 
 const (
-	maxRequestsPerToken  = 30
-	maxInvalidPerNetwork = 30   // a network at this limit is treated as guessing tokens
-	maxInvalidTotal      = 1200 // at this total, one invalid token marks a network as guessing
+	maxRequestsPerToken = 30
+	// maxInvalidTokensPerNetwork is the number of invalid tokens per minute at which a network is considered to be
+	// guessing tokens.
+	maxInvalidTokensPerNetwork = 30
+	// maxInvalidTokensTotal is the number of invalid tokens per minute, from all networks, at which a single invalid
+	// token marks a network as guessing.
+	maxInvalidTokensTotal = 1200
 )
 
 // allowToken counts a request for a token. It reports whether the request is within the limit, and whether the network
@@ -209,11 +215,11 @@ func (l *rateLimiter) allowToken(token, network string, now time.Time) (ok, isGu
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.resetIfNewMinuteLocked(now)
-	limit := uint8(maxInvalidPerNetwork)
-	if l.invalidTotal >= maxInvalidTotal {
+	limit := uint8(maxInvalidTokensPerNetwork)
+	if l.invalidTotal >= maxInvalidTokensTotal {
 		limit = 1
 	}
-	isGuessing = l.invalidByNetwork[l.slot(network)] >= limit
+	isGuessing = l.invalidByNetwork[l.counterIndex(network)] >= limit
 	return l.allowLocked(token, maxRequestsPerToken), isGuessing
 }
 
@@ -234,7 +240,7 @@ func (l *rateLimiter) resetIfNewMinuteLocked(now time.Time) {
 }
 
 func (l *rateLimiter) allowLocked(key string, limit uint8) bool {
-	n := &l.requests[l.slot(key)]
+	n := &l.requests[l.counterIndex(key)]
 	if *n >= limit {
 		return false
 	}
@@ -242,14 +248,14 @@ func (l *rateLimiter) allowLocked(key string, limit uint8) bool {
 	return true
 }
 
-// recordInvalid counts an invalid token from a network.
-func (l *rateLimiter) recordInvalid(network string) {
+// recordInvalidToken counts an invalid token from a network.
+func (l *rateLimiter) recordInvalidToken(network string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.invalidTotal++
-	if n := &l.invalidByNetwork[l.slot(network)]; *n < maxInvalidPerNetwork {
+	if n := &l.invalidByNetwork[l.counterIndex(network)]; *n < maxInvalidTokensPerNetwork {
 		*n++
 	}
 }
 
-func (l *rateLimiter) slot(key string) uint16 { return uint16(maphash.String(l.seed, key)) }
+func (l *rateLimiter) counterIndex(key string) uint16 { return uint16(maphash.String(l.seed, key)) }

@@ -156,10 +156,10 @@ func TestSenderPageDescribesDryRunAndNetworkBlock(t *testing.T) {
 	a := newSenderAgent()
 	for _, l := range languages {
 		dry, network := a.cases["dry"], a.cases["network"]
-		if p := l.blockPage(&dry); p.Headline != fmt.Sprintf(l.notBlocked.headline, "198.51.100.7") || p.DelistButton != "" {
+		if p := l.newBlockPage(&dry); p.Headline != fmt.Sprintf(l.notBlocked.headline, "198.51.100.7") || p.DelistButton != "" {
 			t.Errorf("%s, in a dry run: %+v", l.code, p)
 		}
-		if p := l.blockPage(&network); !strings.Contains(p.Text, "198.51.100.0/24") {
+		if p := l.newBlockPage(&network); !strings.Contains(p.Text, "198.51.100.0/24") {
 			t.Errorf("%s, for a network block: %+v", l.code, p)
 		}
 	}
@@ -170,9 +170,9 @@ func TestSenderPageDescribesDryRunAndNetworkBlock(t *testing.T) {
 func TestSenderPageHidesSpamtrap(t *testing.T) {
 	for _, l := range languages {
 		o := control.OwnBlock{Source: attackerPrefix, Blocked: true, Cause: block.Trap, Stays: control.StaysUnknown, Contact: "+41 1 234 56 78"}
-		trap := l.blockPage(&o)
+		trap := l.newBlockPage(&o)
 		o.Cause = block.Complaint
-		if complaint := l.blockPage(&o); trap != complaint || !strings.HasSuffix(trap.Contact, ": "+o.Contact) {
+		if complaint := l.newBlockPage(&o); trap != complaint || !strings.HasSuffix(trap.Contact, ": "+o.Contact) {
 			t.Errorf("%+v\n%+v", trap, complaint)
 		}
 	}
@@ -191,33 +191,33 @@ func TestInvalidTokensDoNotLockOutValidOnes(t *testing.T) {
 			t.Errorf("%s gets status %d for %s, want %d", from, w.Code, link, status)
 		}
 	}
-	for i := range 2 * maxInvalidTotal {
+	for i := range 2 * maxInvalidTokensTotal {
 		want(http.StatusNotFound, fmt.Sprint("wrong", i), fmt.Sprintf("192.0.2.1, 198.51.100.%d", i%256))
 	}
 	want(http.StatusOK, "known", "198.51.100.1, 192.0.2.1")
 	want(http.StatusOK, "known", "198.51.100.1")
 }
 
-// TestTokenGuessingNetworkIsSerialized checks that a network with many invalid tokens gets one request at a time, while
-// other networks are unaffected.
-func TestTokenGuessingNetworkIsSerialized(t *testing.T) {
+// TestRequestsFromTokenGuessingNetworkRunOneAtATime checks that a network with many invalid tokens gets one request at
+// a time, while other networks are unaffected.
+func TestRequestsFromTokenGuessingNetworkRunOneAtATime(t *testing.T) {
 	s, now := NewSenderServer(Options{}), time.Unix(60, 0)
-	for range maxInvalidPerNetwork {
+	for range maxInvalidTokensPerNetwork {
 		s.limiter.allowToken("wrong", "guesser", now) // starts the rate limit window
-		s.limiter.recordInvalid("guesser")
+		s.limiter.recordInvalidToken("guesser")
 	}
-	release, first := s.admit("one", "guesser", now)
-	_, second := s.admit("two", "guesser", now)
-	_, other := s.admit("two", "honest", now)
+	release, first := s.admitRequest("one", "guesser", now)
+	_, second := s.admitRequest("two", "guesser", now)
+	_, other := s.admitRequest("two", "honest", now)
 	if !first || second || !other {
 		t.Errorf("admitted: first guessing request %v, second %v, other network %v; want true, false, true", first, second, other)
 	}
 	release()
-	if _, ok := s.admit("two", "guesser", now); !ok {
+	if _, ok := s.admitRequest("two", "guesser", now); !ok {
 		t.Error("the guessing network is still rejected after its request finished")
 	}
-	for i := range maxInvalidTotal {
-		s.limiter.recordInvalid(fmt.Sprint("crowd ", i))
+	for i := range maxInvalidTokensTotal {
+		s.limiter.recordInvalidToken(fmt.Sprint("crowd ", i))
 	}
 	if _, isGuessing := s.limiter.allowToken("three", "crowd 7", now); !isGuessing {
 		t.Error("many networks with one invalid token each are not throttled")
@@ -256,7 +256,7 @@ func TestSenderTranslationsAreComplete(t *testing.T) {
 		for _, d := range []time.Duration{0, time.Minute, 50 * time.Minute, 3 * time.Hour, 60 * time.Hour} {
 			o := newSenderAgent().cases["known"]
 			o.Until = o.Now.Add(d)
-			if p := l.blockPage(&o); strings.Contains(fmt.Sprint(p, l.noticePage(noticeInvalidLink)), "%!") {
+			if p := l.newBlockPage(&o); strings.Contains(fmt.Sprint(p, l.noticePage(noticeInvalidLink)), "%!") {
 				t.Errorf("%+v", p)
 			}
 		}

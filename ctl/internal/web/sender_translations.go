@@ -12,8 +12,8 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file has the translations of the page for blocked senders. Its readers run a mail server or merely have an
-// account on one, and do not know mxshield.
+// This file has the translations of the page for blocked senders. The texts are written for people who run a mail
+// server or only have an account on one, and who have never heard of mxshield.
 
 // senderPage holds the block status or notice that sender.html shows.
 type senderPage struct {
@@ -44,39 +44,39 @@ const (
 
 // language holds all texts of the page for blocked senders in one language.
 type language struct {
-	code            string
-	blockedHeadline string // format string that takes the IP address
-	networkBlocked  string // format string that takes the IP address and the blocked network
-	dateLayout      string // layout for time.Format
-	expiresAt       string // format string that takes the expiry time and the time remaining
-	noExpiry        string
-	timeUnits       [3][2]string // singular and plural forms of minutes, hours and days
-	adviceHeading   string
-	delistButton    string // format string that takes the IP address
-	contact         string // format string that takes the contact address
-	delistOffer     string
-	notBlocked      notice // the headline is a format string that takes the IP address
-	delistDenied    map[control.DelistDenial]string
-	reasons         map[block.Cause]blockReason
-	notices         [4]notice
-	defaultReason   blockReason
-	landing         *landingTexts
+	code                 string
+	blockedHeadline      string // format string that takes the IP address
+	networkBlockedFormat string // format string that takes the IP address and the blocked network
+	dateLayout           string // layout for time.Format
+	expiryFormat         string // format string that takes the expiry time and the time remaining
+	noExpiryText         string
+	timeUnits            [3][2]string // singular and plural forms of minutes, hours and days
+	adviceHeading        string
+	delistButton         string // format string that takes the IP address
+	contactFormat        string // format string that takes the contact address
+	delistOffer          string
+	notBlocked           notice // the headline is a format string that takes the IP address
+	delistDenied         map[control.DelistDenial]string
+	reasons              map[block.Cause]blockReason
+	notices              [4]notice
+	defaultReason        blockReason
+	landing              *landingTexts
 }
 
 var english = language{
-	code:            "en",
-	landing:         &landingEnglish,
-	blockedHeadline: "We refuse mail from %s",
-	networkBlocked:  "%s belongs to the network %s, which we block as a whole.",
-	dateLayout:      "2\u00a0Jan\u00a02006, 15:04\u00a0UTC",
-	expiresAt:       "The block ends by itself on %s (%s). Your server can deliver its mail then.",
-	noExpiry:        "The block has no end.",
-	timeUnits:       [3][2]string{{"in a minute", "in %d minutes"}, {"in an hour", "in %d hours"}, {"in a day", "in %d days"}},
-	adviceHeading:   "What you can do",
-	delistButton:    "Let %s in now",
-	contact:         "To reach us: %s",
-	delistOffer:     "We know your server, so you can end the block now. Mend the cause first: if it goes on, we block it again, sooner and for longer. This button works once a month.",
-	notBlocked:      notice{"We do not block %s", "Send your mail again, or wait: most servers try again within an hour. If it is refused again, the new error message says why."},
+	code:                 "en",
+	landing:              &landingEnglish,
+	blockedHeadline:      "We refuse mail from %s",
+	networkBlockedFormat: "%s belongs to the network %s, which we block as a whole.",
+	dateLayout:           "2\u00a0Jan\u00a02006, 15:04\u00a0UTC",
+	expiryFormat:         "The block ends by itself on %s (%s). Your server can deliver its mail then.",
+	noExpiryText:         "The block has no end.",
+	timeUnits:            [3][2]string{{"in a minute", "in %d minutes"}, {"in an hour", "in %d hours"}, {"in a day", "in %d days"}},
+	adviceHeading:        "What you can do",
+	delistButton:         "Let %s in now",
+	contactFormat:        "To reach us: %s",
+	delistOffer:          "We know your server, so you can end the block now. Mend the cause first: if it goes on, we block it again, sooner and for longer. This button works once a month.",
+	notBlocked:           notice{"We do not block %s", "Send your mail again, or wait: most servers try again within an hour. If it is refused again, the new error message says why."},
 	delistDenied: map[control.DelistDenial]string{
 		control.StaysByHand:  "Only we can end this block. Ask the person whom you want to reach, by phone or from another mail address.",
 		control.StaysLogins:  "Only we can end this block. Ask the people who run the mail server here.",
@@ -105,19 +105,19 @@ var english = language{
 }
 
 var german = language{
-	code:            "de",
-	landing:         &landingGerman,
-	blockedHeadline: "Wir nehmen keine Mail von %s an",
-	networkBlocked:  "%s gehört zum Netz %s, das wir als Ganzes sperren.",
-	dateLayout:      "2.1.2006, 15:04\u00a0UTC",
-	expiresAt:       "Die Sperre endet von selbst am %s (%s). Dann kann Ihr Server seine Mail zustellen.",
-	noExpiry:        "Die Sperre hat kein Ende.",
-	timeUnits:       [3][2]string{{"in einer Minute", "in %d Minuten"}, {"in einer Stunde", "in %d Stunden"}, {"in einem Tag", "in %d Tagen"}},
-	adviceHeading:   "Was Sie tun können",
-	delistButton:    "%s jetzt freigeben",
-	contact:         "So erreichen Sie uns: %s",
-	delistOffer:     "Wir kennen Ihren Server. Deshalb können Sie die Sperre selbst beenden. Beheben Sie zuerst die Ursache: Sonst sperren wir ihn wieder, schneller und für länger. Dieser Knopf wirkt einmal im Monat.",
-	notBlocked:      notice{"%s ist nicht gesperrt", "Senden Sie Ihre Mail noch einmal, oder warten Sie: Die meisten Server versuchen es innerhalb einer Stunde wieder. Wird sie erneut abgelehnt, steht der Grund in der neuen Fehlermeldung."},
+	code:                 "de",
+	landing:              &landingGerman,
+	blockedHeadline:      "Wir nehmen keine Mail von %s an",
+	networkBlockedFormat: "%s gehört zum Netz %s, das wir als Ganzes sperren.",
+	dateLayout:           "2.1.2006, 15:04\u00a0UTC",
+	expiryFormat:         "Die Sperre endet von selbst am %s (%s). Dann kann Ihr Server seine Mail zustellen.",
+	noExpiryText:         "Die Sperre hat kein Ende.",
+	timeUnits:            [3][2]string{{"in einer Minute", "in %d Minuten"}, {"in einer Stunde", "in %d Stunden"}, {"in einem Tag", "in %d Tagen"}},
+	adviceHeading:        "Was Sie tun können",
+	delistButton:         "%s jetzt freigeben",
+	contactFormat:        "So erreichen Sie uns: %s",
+	delistOffer:          "Wir kennen Ihren Server. Deshalb können Sie die Sperre selbst beenden. Beheben Sie zuerst die Ursache: Sonst sperren wir ihn wieder, schneller und für länger. Dieser Knopf wirkt einmal im Monat.",
+	notBlocked:           notice{"%s ist nicht gesperrt", "Senden Sie Ihre Mail noch einmal, oder warten Sie: Die meisten Server versuchen es innerhalb einer Stunde wieder. Wird sie erneut abgelehnt, steht der Grund in der neuen Fehlermeldung."},
 	delistDenied: map[control.DelistDenial]string{
 		control.StaysByHand:  "Diese Sperre können nur wir beenden. Fragen Sie die Person, die Sie erreichen wollen: am Telefon oder von einer anderen Mailadresse aus.",
 		control.StaysLogins:  "Diese Sperre können nur wir beenden. Fragen Sie die Betreiber des Mailservers hier.",
@@ -146,19 +146,19 @@ var german = language{
 }
 
 var french = language{
-	code:            "fr",
-	landing:         &landingFrench,
-	blockedHeadline: "Nous refusons le courrier de %s",
-	networkBlocked:  "%s fait partie du réseau %s, que nous bloquons en entier.",
-	dateLayout:      "02/01/2006 à 15:04\u00a0UTC",
-	expiresAt:       "Le blocage prend fin de lui-même le %s (%s). Votre serveur pourra alors remettre son courrier.",
-	noExpiry:        "Le blocage n’a pas de fin.",
-	timeUnits:       [3][2]string{{"dans une minute", "dans %d minutes"}, {"dans une heure", "dans %d heures"}, {"dans un jour", "dans %d jours"}},
-	adviceHeading:   "Ce que vous pouvez faire",
-	delistButton:    "Débloquer %s maintenant",
-	contact:         "Pour nous joindre : %s",
-	delistOffer:     "Nous connaissons votre serveur : vous pouvez donc mettre fin au blocage vous-même. Corrigez d’abord la cause, sinon nous le bloquerons de nouveau, plus vite et plus longtemps. Ce bouton fonctionne une fois par mois.",
-	notBlocked:      notice{"Nous ne bloquons pas %s", "Renvoyez votre message, ou attendez : la plupart des serveurs réessaient dans l’heure. S’il est de nouveau refusé, le nouveau message d’erreur dit pourquoi."},
+	code:                 "fr",
+	landing:              &landingFrench,
+	blockedHeadline:      "Nous refusons le courrier de %s",
+	networkBlockedFormat: "%s fait partie du réseau %s, que nous bloquons en entier.",
+	dateLayout:           "02/01/2006 à 15:04\u00a0UTC",
+	expiryFormat:         "Le blocage prend fin de lui-même le %s (%s). Votre serveur pourra alors remettre son courrier.",
+	noExpiryText:         "Le blocage n’a pas de fin.",
+	timeUnits:            [3][2]string{{"dans une minute", "dans %d minutes"}, {"dans une heure", "dans %d heures"}, {"dans un jour", "dans %d jours"}},
+	adviceHeading:        "Ce que vous pouvez faire",
+	delistButton:         "Débloquer %s maintenant",
+	contactFormat:        "Pour nous joindre : %s",
+	delistOffer:          "Nous connaissons votre serveur : vous pouvez donc mettre fin au blocage vous-même. Corrigez d’abord la cause, sinon nous le bloquerons de nouveau, plus vite et plus longtemps. Ce bouton fonctionne une fois par mois.",
+	notBlocked:           notice{"Nous ne bloquons pas %s", "Renvoyez votre message, ou attendez : la plupart des serveurs réessaient dans l’heure. S’il est de nouveau refusé, le nouveau message d’erreur dit pourquoi."},
 	delistDenied: map[control.DelistDenial]string{
 		control.StaysByHand:  "Nous seuls pouvons mettre fin à ce blocage. Demandez à la personne que vous voulez joindre, par téléphone ou depuis une autre adresse.",
 		control.StaysLogins:  "Nous seuls pouvons mettre fin à ce blocage. Demandez à ceux qui gèrent le serveur de courrier ici.",
@@ -213,8 +213,8 @@ func (t *language) noticePage(k noticeKind) senderPage {
 	return senderPage{Lang: t.code, CSSClass: "warn", Icon: "!", Headline: n.headline, Text: n.text}
 }
 
-// blockPage describes a block to the affected sender.
-func (t *language) blockPage(o *control.OwnBlock) senderPage {
+// newBlockPage describes a block to the affected sender.
+func (t *language) newBlockPage(o *control.OwnBlock) senderPage {
 	source := control.ShortPrefix(o.Source)
 	if !o.Blocked || o.Passes {
 		return senderPage{Lang: t.code, CSSClass: "good", Icon: "✓", Headline: fmt.Sprintf(t.notBlocked.headline, source), Text: t.notBlocked.text}
@@ -227,18 +227,18 @@ func (t *language) blockPage(o *control.OwnBlock) senderPage {
 	if !known {
 		r = t.defaultReason
 	}
-	p := senderPage{Lang: t.code, CSSClass: "bad", Icon: "✕", Headline: fmt.Sprintf(t.blockedHeadline, source), Text: r.explanation, ExpiryText: t.noExpiry, AdviceHeading: t.adviceHeading, Advice: r.advice}
+	p := senderPage{Lang: t.code, CSSClass: "bad", Icon: "✕", Headline: fmt.Sprintf(t.blockedHeadline, source), Text: r.explanation, ExpiryText: t.noExpiryText, AdviceHeading: t.adviceHeading, Advice: r.advice}
 	if o.Network.IsValid() {
-		p.Text = fmt.Sprintf(t.networkBlocked, source, o.Network) + " " + r.explanation
+		p.Text = fmt.Sprintf(t.networkBlockedFormat, source, o.Network) + " " + r.explanation
 	}
 	if !o.Until.IsZero() {
-		p.ExpiryText = fmt.Sprintf(t.expiresAt, o.Until.UTC().Format(t.dateLayout), t.formatRemaining(o.Until.Sub(o.Now)))
+		p.ExpiryText = fmt.Sprintf(t.expiryFormat, o.Until.UTC().Format(t.dateLayout), t.formatRemaining(o.Until.Sub(o.Now)))
 	}
 	if o.Stays == "" {
 		p.DelistText, p.DelistButton = t.delistOffer, fmt.Sprintf(t.delistButton, source)
 	} else {
 		if o.Contact != "" {
-			p.Contact = fmt.Sprintf(t.contact, o.Contact)
+			p.Contact = fmt.Sprintf(t.contactFormat, o.Contact)
 		}
 		p.DelistText = cmp.Or(t.delistDenied[o.Stays], t.delistDenied[control.StaysUnknown])
 	}

@@ -41,7 +41,7 @@ const DefaultListen = "/run/mxshield-web/web.sock"
 const (
 	maxConns         = 64
 	maxTextSize      = 64 << 10             // longer questions are truncated to this many bytes
-	maxFormSize      = 3*maxTextSize + 4096 // URL encoding may triple the size
+	maxFormSize      = 3*maxTextSize + 4096 // URL encoding may triple the size of the question
 	maxAgentRequests = 8                    // maximum number of concurrent requests to the agent
 	agentTimeout     = 30 * time.Second     // time limit for a request to the agent, including queueing
 )
@@ -65,12 +65,12 @@ type Server struct {
 	status                      *statusCache
 	questions                   questionStore
 	requestSlots                chan struct{}
-	accessKey                   string // grants access on a loopback port
+	accessKey                   string // secret that authenticates users on a loopback port
 }
 
 // New returns a server for the helpdesk UI. Call Run to start it.
 func New(o Options) *Server {
-	const clientTimeout = 2 * agentTimeout // longer than the timeout in callAgent, which should fire first
+	const clientTimeout = 2 * agentTimeout // longer than agentTimeout, so that callAgent times out first
 	helpdesk := control.NewClient(control.HelpdeskSocket(o.Socket).Path, clientTimeout)
 	return &Server{Options: o, helpdeskClient: helpdesk, adminClient: control.NewClient(o.Socket, clientTimeout), status: newStatusCache(helpdesk, o.Log), requestSlots: make(chan struct{}, maxAgentRequests), accessKey: rand.Text()}
 }

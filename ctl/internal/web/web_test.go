@@ -287,9 +287,9 @@ func TestForgedSenderIsNotOfferedForUnblock(t *testing.T) {
 	}
 }
 
-// TestAnswerShowsThatTrafficPassesWhileOff checks that the page does not claim that mail is blocked while the shield is
-// off.
-func TestAnswerShowsThatTrafficPassesWhileOff(t *testing.T) {
+// TestLookupShowsThatTrafficPassesWhileShieldIsOff checks that the page does not claim that mail is blocked while the
+// shield is off.
+func TestLookupShowsThatTrafficPassesWhileShieldIsOff(t *testing.T) {
 	now := time.Now()
 	by := block.Entry{Kind: block.Block, Cause: block.Dictionary, Prefix: netip.MustParsePrefix("2001:db8::/48")}
 	x := control.AskSender{Prefix: netip.MustParsePrefix("2001:db8::7/128"), Known: []string{"address"}, Blocked: true, Why: &control.Why{Now: now, Decision: block.Decision{Drop: true, By: &by}}}
@@ -303,8 +303,8 @@ func TestAnswerShowsThatTrafficPassesWhileOff(t *testing.T) {
 	}
 }
 
-// TestAnswerShowsSenderDelayedByFlood covers an unknown client that is not blocked but is delayed by admission control.
-func TestAnswerShowsSenderDelayedByFlood(t *testing.T) {
+// TestLookupShowsSenderDelayedByFlood covers an unknown client that is not blocked but is delayed by admission control.
+func TestLookupShowsSenderDelayedByFlood(t *testing.T) {
 	w := &control.Why{Prefix: attackerPrefix, Waits: "has to wait until the flood is over"}
 	a := control.Answer{Result: control.ResultRefused, Words: "It has to wait; this lets it in at once: mxshieldctl allow", Senders: []control.AskSender{{Why: w}}}
 	if p := newAnswerView(&a, visitor{}); p.CSSClass != "warn" || !strings.Contains(p.Headline, "has to wait") || p.DelayedForm == nil || p.Words != "It has to wait." {
@@ -313,14 +313,14 @@ func TestAnswerShowsSenderDelayedByFlood(t *testing.T) {
 }
 
 func TestOverviewWarnsAboutSubmissionFlood(t *testing.T) {
-	now := &snapshot{status: control.Status{Flood: &control.Flood{}, FloodSubmission: &control.Flood{Since: time.Now()}}}
-	if o := newOverview(now); o.CSSClass != "warn" || !strings.Contains(o.State, "log in") {
-		t.Errorf("%s: %s", o.CSSClass, o.State)
+	now := &statusSnapshot{status: control.Status{Flood: &control.Flood{}, FloodSubmission: &control.Flood{Since: time.Now()}}}
+	if o := newOverview(now); o.CSSClass != "warn" || !strings.Contains(o.Headline, "log in") {
+		t.Errorf("%s: %s", o.CSSClass, o.Headline)
 	}
 }
 
-// TestAnswerConfirmsUnblock checks that the page confirms an unblock instead of showing an earlier rejection.
-func TestAnswerConfirmsUnblock(t *testing.T) {
+// TestLookupConfirmsUnblock checks that the page confirms an unblock instead of showing an earlier rejection.
+func TestLookupConfirmsUnblock(t *testing.T) {
 	a := control.Answer{Result: control.ResultFree, LetIn: time.Now(), Words: "198.18.0.2 is not blocked any more: it was let in at 12:05. " + control.NextTry}
 	if p := newAnswerView(&a, visitor{}); p.Headline != "This sender is let in" || p.NextStep != "" {
 		t.Errorf("%+v", p.banner)

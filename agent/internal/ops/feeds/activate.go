@@ -11,12 +11,13 @@ import (
 const (
 	defaultListTTL = 7 * 24 * time.Hour // lifetime of a list after it was last confirmed to be current
 	lapiListTTL    = 24 * time.Hour     // CrowdSec's own decisions last four hours by default
-	// pendingRecheckInterval is how often a pending list is reassessed. The known senders may have changed, or the
-	// active list may have expired.
+	// pendingRecheckInterval is how often a list that awaits approval is assessed again. The result can differ because
+	// the known senders have changed or the active list has expired.
 	pendingRecheckInterval = time.Hour
 	activeRecheckInterval  = 20 * time.Hour // how often an active list is compared with the known senders
 
-	// lapiStoreInterval is how often CrowdSec decisions are written to disk. A restart fetches them all again.
+	// lapiStoreInterval is how often CrowdSec decisions are written to disk. Rare writes suffice, because the agent
+	// fetches all decisions again after a restart.
 	lapiStoreInterval = 10 * time.Minute
 )
 
@@ -27,9 +28,9 @@ func (w *feedWorker) submitList(r *sourceRecord, list *block.Prefixes, now time.
 		previous = computeListStats(&old.List, &Impact{KnownSenders: old.Known})
 	}
 	r.LastAssessed = now
-	t := w.feeds.o.Table.Assess(list)
+	t := w.feeds.opts.Table.Assess(list)
 	current := computeListStats(list, &t)
-	why := approvalReason(current, &t, previous, r.Approved)
+	why := approvalReason(current, &t, previous, r.ApprovedStats)
 	if why == "" {
 		w.activateList(r, list, &t, now)
 		return
@@ -38,14 +39,15 @@ func (w *feedWorker) submitList(r *sourceRecord, list *block.Prefixes, now time.
 	if r.Pending != nil {
 		since = r.Pending.Since
 	} else {
-		w.feeds.o.Log.Warn("a new list of a feed waits until somebody agrees", "feed", w.Name, "why", why)
+		w.feeds.opts.Log.Warn("a new list of a feed waits until somebody agrees", "feed", w.Name, "why", why)
 	}
 	r.LastError, r.FailingSince, r.Failures = "", time.Time{}, 0
 	r.Pending = &PendingList{Since: since, Reason: why, Senders: firstPrefixes(&t.KnownSenders, 10), listStats: current}
 	w.pendingList = list
 }
 
-// confirmUnchanged records that the list is still current, and reassesses it if that is due.
+// confirmUnchanged records that the feed's list has not changed at its source. If an assessment is due, it compares the
+// list with the known senders again.
 func (w *feedWorker) confirmUnchanged(r *sourceRecord, now time.Time) {
 	if r.Pending != nil && w.pendingList != nil {
 		r.LastError, r.FailingSince, r.Failures = "", time.Time{}, 0
@@ -62,7 +64,7 @@ func (w *feedWorker) confirmUnchanged(r *sourceRecord, now time.Time) {
 	}
 	r.recordSuccess(now)
 	if now.Sub(r.LastActivated).Abs() >= activeRecheckInterval || l.Until.Sub(now) < w.listTTL()/2 {
-		t := w.feeds.o.Table.Assess(&l.List)
+		t := w.feeds.opts.Table.Assess(&l.List)
 		w.activateList(r, &l.List, &t, now)
 	}
 }
@@ -74,20 +76,23 @@ func (w *feedWorker) listTTL() time.Duration {
 	return defaultListTTL
 }
 
-// activateList puts a list into the table and updates its record.
+// activateList puts a list into the block table, so that it is enforced, and updates the feed's record r.
 func (w *feedWorker) activateList(r *sourceRecord, list *block.Prefixes, t *Impact, now time.Time) {
 	l := block.FeedList{Name: w.Name, Source: w.SourceHash(), Reason: w.Location(), List: *list, Known: t.KnownSenders, Until: now.Add(w.listTTL()).Round(time.Second)}
 	store := true
 	if w.LAPI != "" {
 		if old, _ := w.activeList(); old.Until.Sub(now) > lapiListTTL*3/4 {
-			l.Until = old.Until // a new expiry would rewrite all prefixes in the kernel every ten seconds
+			// Keep the old expiry. A new one would rewrite all prefixes in the kernel at every poll, which is every ten
+			// seconds.
+			l.Until = old.Until
 		}
 		if store = now.Sub(w.lastStored).Abs() >= lapiStoreInterval; store {
 			w.lastStored = now
 		}
 	}
-	stored, err := w.feeds.o.Table.Put(l, store)
-	if err != nil || !stored { // the active list differs from this one, or will after a restart
+	stored, err := w.feeds.opts.Table.Put(l, store)
+	// If the list was not activated or not saved, clear the HTTP cache validators so that it is downloaded again.
+	if err != nil || !stored {
 		r.ETag, r.LastModified = "", ""
 	}
 	if err != nil {
@@ -96,14 +101,16 @@ func (w *feedWorker) activateList(r *sourceRecord, list *block.Prefixes, t *Impa
 	}
 	r.recordSuccess(now)
 	r.LastActivated, r.Pending, w.pendingList = now, nil, nil
-	r.Approved.Prefixes = 0 // the next list is compared with this one, not with the approved size
+	// Forget the approved size, so that the size of the next list is compared with the size of this one.
+	r.ApprovedStats.Prefixes = 0
 	if w.LAPI == "" {
-		w.feeds.o.Log.Info("a feed is in force", "feed", w.Name, "prefixes", list.Len(), "known_senders", t.KnownSenders.Len())
+		w.feeds.opts.Log.Info("a feed is in force", "feed", w.Name, "prefixes", list.Len(), "known_senders", t.KnownSenders.Len())
 	}
 }
 
-// Accept approves and activates the pending list of a feed. If that list is no longer in memory, Accept returns the
-// time of the next fetch. The list is activated then, unless it has become more suspicious.
+// Accept approves and activates the list of the named feed that awaits approval. If that list is no longer in memory,
+// Accept returns the time of the next download. The downloaded list is then activated, unless it is more suspicious
+// than the approved one.
 func (f *Feeds) Accept(name string, now time.Time) (next time.Time, err error) {
 	for _, w := range f.currentWorkers() {
 		if w.Name != name {
@@ -114,7 +121,7 @@ func (f *Feeds) Accept(name string, now time.Time) (next time.Time, err error) {
 				err = hint.New("`mxshieldctl feed list` shows how it fares", "no list of the feed %s waits", name)
 				return
 			}
-			r.Approved = r.Pending.listStats
+			r.ApprovedStats = r.Pending.listStats
 			if w.pendingList != nil {
 				w.submitList(r, w.pendingList, now)
 				return

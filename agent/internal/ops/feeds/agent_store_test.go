@@ -18,7 +18,7 @@ import (
 
 // A feed in the config applies until it is removed from the config, and commands cannot change it. Feeds that were
 // added manually are not affected.
-func TestConfiguredFeedFollowsConfig(t *testing.T) {
+func TestFeedIsAddedAndRemovedWithConfig(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	now := time.Now()

@@ -12,7 +12,7 @@ import (
 const checkTimeout = 10 * time.Second
 
 // Check verifies that a feed is available without downloading its list. It reads a file feed, connects to the server of
-// a URL feed, or verifies the API key of a CrowdSec feed. agent is the User-Agent, as in Options.
+// a URL feed, or verifies the API key of a CrowdSec feed. The agent argument is sent as the User-Agent header.
 func Check(ctx context.Context, f Feed, agent string) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()

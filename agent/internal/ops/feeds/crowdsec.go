@@ -17,13 +17,17 @@ import (
 // added or deleted since the previous request. It tracks the time of that request per API key. Updates are therefore
 // missed if another client uses the same key or a response is lost. A periodic full sync repairs both cases.
 const (
-	pollInterval        = 10 * time.Second // the default of CrowdSec's own firewall bouncer
-	pollRetryInterval   = 30 * time.Second // delay after a failure; doubles up to maxPollInterval
-	maxPollInterval     = 5 * time.Minute
-	fullSyncInterval    = time.Hour
-	partialSyncTimeout  = 3 * time.Minute // how long a suspiciously small full sync is distrusted
-	minMissingDecisions = 10              // a full sync is suspicious if it lacks this many and 10% of all
-	expiryGracePeriod   = time.Minute     // delay before an expired decision is dropped locally
+	pollInterval      = 10 * time.Second // the default of CrowdSec's own firewall bouncer
+	pollRetryInterval = 30 * time.Second // delay after a failed poll; doubles up to maxPollInterval
+	maxPollInterval   = 5 * time.Minute
+	fullSyncInterval  = time.Hour
+	// partialSyncTimeout is how long the agent distrusts full syncs that lack many active decisions before it accepts
+	// one.
+	partialSyncTimeout = 3 * time.Minute
+	// minMissingDecisions is how many active decisions a full sync must lack to be considered incomplete. The missing
+	// decisions must also be at least 10% of all known decisions.
+	minMissingDecisions = 10
+	expiryGracePeriod   = time.Minute // delay before an expired decision is dropped locally
 )
 
 // decision is an active CrowdSec ban.
@@ -36,11 +40,13 @@ type decision struct {
 // decisionSet is the local copy of CrowdSec's active bans.
 type decisionSet struct {
 	decisions map[netip.Prefix]decision
-	synced    bool // a full sync has completed; until then the active list may be stale
-	changed   bool
+	// fullySynced reports whether all decisions have been fetched at least once. Until then, the enforced list may be
+	// stale.
+	fullySynced bool
+	changed     bool
 }
 
-// apply merges a LAPI response into the set. If full is true, the response replaces the set.
+// apply merges a response from CrowdSec's local API into the set. If full is true, the response replaces the set.
 func (ds *decisionSet) apply(s *decisionStream, full bool, now time.Time) {
 	old := ds.decisions
 	if full || ds.decisions == nil {
@@ -61,8 +67,8 @@ func (ds *decisionSet) apply(s *decisionStream, full bool, now time.Time) {
 		ds.decisions[b.prefix] = decision{origin: b.origin, expiresAt: until, reportedDrops: was.reportedDrops}
 	}
 	if full {
-		ds.changed = ds.changed || !ds.synced || len(old) != len(ds.decisions)
-		ds.synced = true
+		ds.changed = ds.changed || !ds.fullySynced || len(old) != len(ds.decisions)
+		ds.fullySynced = true
 	}
 	for p, d := range ds.decisions {
 		if now.Sub(d.expiresAt) > expiryGracePeriod {
@@ -81,7 +87,7 @@ func (ds *decisionSet) remove(p netip.Prefix) {
 func (ds *decisionSet) prefixes() *block.Prefixes {
 	list := new(block.Prefixes)
 	for p := range ds.decisions {
-		_ = list.Add(p) // cannot fail: lapiDecision.prefix filters out wide prefixes
+		_ = list.Add(p) // cannot fail: too wide prefixes were dropped during decoding
 	}
 	return list
 }
@@ -115,7 +121,7 @@ func (d *lapiDecision) originLabel() string {
 	return d.Origin
 }
 
-// pollCrowdSec polls the LAPI until ctx is canceled.
+// pollCrowdSec polls CrowdSec's local API for decisions until ctx is canceled.
 func (w *feedWorker) pollCrowdSec(ctx context.Context) {
 	f := newCrowdSecPoller(w, time.Now())
 	for {
@@ -129,16 +135,17 @@ func (w *feedWorker) pollCrowdSec(ctx context.Context) {
 // crowdSecPoller holds the state of a CrowdSec feed between polls.
 type crowdSecPoller struct {
 	*feedWorker
-	state        decisionSet
+	decisionSet  decisionSet
 	lapi         *lapiClient
 	failures     int       // consecutive failed polls
-	lastFullSync time.Time // time of the last full sync; zero forces a new one
-	partialSince time.Time // when full syncs began to lack many decisions; zero if they do not
-	usage        usageReporter
+	lastFullSync time.Time // time of the last fetch of all decisions; zero forces a new one
+	// partialSince is when full syncs began to lack many active decisions. It is zero while they are complete.
+	partialSince  time.Time
+	usageReporter usageReporter
 }
 
 func newCrowdSecPoller(w *feedWorker, now time.Time) *crowdSecPoller {
-	return &crowdSecPoller{feedWorker: w, usage: usageReporter{startedAt: now, lastSent: now}}
+	return &crowdSecPoller{feedWorker: w, usageReporter: usageReporter{startedAt: now, lastSent: now}}
 }
 
 // poll fetches and applies the decisions made since the last call. It returns the delay until the next poll.
@@ -152,8 +159,8 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 		return 0
 	}
 	if err != nil {
-		p.state.apply(new(decisionStream), false, now) // drops the decisions that have expired
-		p.applyDecisions(&p.state, err, now)
+		p.decisionSet.apply(new(decisionStream), false, now) // drops the decisions that have expired
+		p.applyDecisions(&p.decisionSet, err, now)
 		p.lastFullSync = time.Time{}
 		var later *fetch.RetryAfterError
 		if errors.As(err, &later) {
@@ -165,36 +172,38 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 	p.failures = 0
 	if p.lastFullSync.IsZero() {
 		if missing := p.countMissing(s, now); missing > 0 {
-			if p.state.decisions != nil { // nil after a restart, when only the active list is known
-				p.state.apply(&decisionStream{bans: s.bans}, false, now)
+			if p.decisionSet.decisions != nil { // the map is nil after a restart, until the first full sync
+				p.decisionSet.apply(&decisionStream{bans: s.bans}, false, now)
 			}
-			p.applyDecisions(&p.state, fmt.Errorf("its answer lacks %d decisions whose end has not come, as if its database were busy; it is asked again, and believed if it stays so", missing), now)
+			p.applyDecisions(&p.decisionSet, fmt.Errorf("its answer lacks %d decisions whose end has not come, as if its database were busy; it is asked again, and believed if it stays so", missing), now)
 			return pollRetryInterval
 		}
 		p.lastFullSync = now
-		p.state.apply(s, true, now)
+		p.decisionSet.apply(s, true, now)
 	} else {
-		p.state.apply(s, false, now)
+		p.decisionSet.apply(s, false, now)
 	}
-	p.applyDecisions(&p.state, nil, now)
-	p.usage.send(ctx, p.lapi, p.feeds, &p.state, now)
-	return min(max(pollInterval, 20*time.Since(start)), maxPollInterval) // a million decisions take seconds to process
+	p.applyDecisions(&p.decisionSet, nil, now)
+	p.usageReporter.send(ctx, p.lapi, p.feeds, &p.decisionSet, now)
+	// The delay grows with the duration of the poll, because a million decisions take seconds to process.
+	return min(max(pollInterval, 20*time.Since(start)), maxPollInterval)
 }
 
 // countMissing returns how many active decisions a full sync lacks, or 0 if the response should be trusted. While its
-// database is unavailable, the LAPI returns an empty or partial list as if it were complete (CrowdSec issue 4691).
+// database is unavailable, CrowdSec's local API returns an empty or partial list as if it were complete (CrowdSec issue
+// 4691).
 func (p *crowdSecPoller) countMissing(s *decisionStream, now time.Time) (n int) {
 	received := make(map[netip.Prefix]bool, len(s.bans))
 	for _, b := range s.bans {
 		received[b.prefix] = true
 	}
-	known := len(p.state.decisions)
-	for prefix, d := range p.state.decisions {
+	known := len(p.decisionSet.decisions)
+	for prefix, d := range p.decisionSet.decisions {
 		if !received[prefix] && d.expiresAt.After(now.Add(expiryGracePeriod)) {
 			n++
 		}
 	}
-	if p.state.decisions == nil { // after a restart only the stored list is available
+	if p.decisionSet.decisions == nil { // after a restart, compare with the list restored from disk
 		l, _ := p.activeList()
 		known = l.List.Len()
 		l.List.Each(func(prefix netip.Prefix) bool {
@@ -227,17 +236,18 @@ func (p *crowdSecPoller) fetchDecisions(ctx context.Context) (s *decisionStream,
 		if err != nil {
 			return nil, err
 		}
-		p.lapi = newLAPI(p.LAPI, key, p.feeds.o.UserAgent)
+		p.lapi = newLAPI(p.LAPI, key, p.feeds.opts.UserAgent)
 	}
 	return p.lapi.fetchStream(ctx, p.lastFullSync.IsZero())
 }
 
-// applyDecisions activates the decisions if they have changed. err is the error of the poll, if any.
+// applyDecisions activates the CrowdSec decisions in c if they have changed, and records err, the error of the poll, if
+// any.
 func (w *feedWorker) applyDecisions(c *decisionSet, err error, now time.Time) {
 	_ = w.updateRecord(func(r *sourceRecord) {
 		was := *r
 		switch {
-		case c.changed || err == nil && !w.hasCopy(r):
+		case c.changed || err == nil && !w.hasLocalCopy(r):
 			w.submitList(r, c.prefixes(), now)
 			if r.Pending != nil {
 				w.removeDeleted(c, now)
@@ -253,7 +263,8 @@ func (w *feedWorker) applyDecisions(c *decisionSet, err error, now time.Time) {
 	})
 }
 
-// removeDeleted removes the bans that CrowdSec has deleted from the active list while a new list awaits approval.
+// removeDeleted removes from the active list the bans that CrowdSec has since deleted. It is used while a new list
+// awaits approval.
 func (w *feedWorker) removeDeleted(c *decisionSet, now time.Time) {
 	l, _ := w.activeList()
 	var rest block.Prefixes
@@ -267,7 +278,7 @@ func (w *feedWorker) removeDeleted(c *decisionSet, now time.Time) {
 		return
 	}
 	l.List = rest
-	if _, err := w.feeds.o.Table.Put(l, true); err != nil {
-		w.feeds.o.Log.Warn("deleted decisions of CrowdSec are still in force", "feed", w.Name, "error", err)
+	if _, err := w.feeds.opts.Table.Put(l, true); err != nil {
+		w.feeds.opts.Log.Warn("deleted decisions of CrowdSec are still in force", "feed", w.Name, "error", err)
 	}
 }

@@ -29,7 +29,7 @@ type lapiClient struct {
 }
 
 const (
-	maxStreamBytes = 512 << 20 // enough for about two million decisions
+	maxStreamBytes = 512 << 20 // response size limit; enough for about two million decisions
 	streamTimeout  = 2 * time.Minute
 	newKeyHint     = "`cscli bouncers add mxshield` prints a new key"
 )
@@ -40,7 +40,7 @@ func newLAPI(url, key, agent string) *lapiClient {
 	return &lapiClient{strings.TrimSuffix(url, "/"), key, client}
 }
 
-// decisionStream holds the relevant decisions from one LAPI response.
+// decisionStream holds the new and the deleted IP bans from one response of CrowdSec's local API.
 type decisionStream struct {
 	bans    []banDecision
 	deleted []netip.Prefix
@@ -53,7 +53,8 @@ type banDecision struct {
 	duration time.Duration
 }
 
-// decode parses a LAPI response incrementally. It may hold a million decisions, so the raw ones are not retained.
+// decode parses a LAPI response one decision at a time. A response may hold a million decisions, so they are not kept
+// in their JSON form.
 func (s *decisionStream) decode(from io.Reader) error {
 	d := json.NewDecoder(from)
 	if first, err := d.Token(); err != nil || first != json.Delim('{') {
@@ -125,8 +126,9 @@ type lapiDecision struct {
 	Simulated bool   `json:"simulated"`
 }
 
-// fetchStream requests all decisions if full is true, and otherwise the changes since the last request. The LAPI
-// returns only the longest decision for each address, and reports a deletion only when no other decision remains.
+// fetchStream requests all decisions if full is true, and otherwise the changes since the last request. For each
+// address, the LAPI returns only the decision that expires last, and reports a deletion only when no other decision
+// remains.
 func (l *lapiClient) fetchStream(ctx context.Context, full bool) (*decisionStream, error) {
 	s := new(decisionStream)
 	_, err := l.do(ctx, http.MethodGet, fmt.Sprintf("/v1/decisions/stream?startup=%t&scopes=ip,range", full), nil, func(from io.Reader) error {
@@ -142,14 +144,16 @@ func (l *lapiClient) fetchStream(ctx context.Context, full bool) (*decisionStrea
 	return s, err
 }
 
-// checkKey verifies that the LAPI accepts the API key. It does not make a running agent miss updates: since version
-// 1.4, this request, unlike any request to the stream endpoint, leaves the key's last-used time unchanged.
+// checkKey verifies that the LAPI accepts the API key. It avoids the stream endpoint, where any request updates the
+// key's last-used time and so makes a running agent miss updates. Since CrowdSec 1.4, the request used here leaves that
+// time unchanged.
 func (l *lapiClient) checkKey(ctx context.Context) error {
 	_, err := l.do(ctx, http.MethodHead, "/v1/decisions?ip=127.0.0.1", nil, nil)
 	return err
 }
 
-// do sends a request and treats any status from 300 up as an error. read is as in [fetch.Client.Stream].
+// do sends a request to the LAPI and treats any status of 300 or above as an error. The read callback is passed to
+// [fetch.Client.Stream] and consumes the response body.
 func (l *lapiClient) do(ctx context.Context, method, path string, body any, read func(io.Reader) error) (*fetch.Response, error) {
 	var text []byte
 	if body != nil {
@@ -160,7 +164,7 @@ func (l *lapiClient) do(ctx context.Context, method, path string, body any, read
 	}
 	r, err := http.NewRequest(method, l.url+path, bytes.NewReader(text))
 	if err != nil {
-		return nil, errors.New("its URL cannot be used") // err would reveal the full URL
+		return nil, errors.New("its URL cannot be used") // err is not wrapped, because it contains the full URL
 	}
 	r.Header.Set("X-Api-Key", l.key)
 	r.Header.Set("Content-Type", "application/json")

@@ -43,8 +43,8 @@ func newLAPIFixture(t *testing.T) *lapiFixture {
 
 func (l *lapiFixture) restart() {
 	l.start(l.feed)
-	l.feeds.o.DroppedPackets = func(netip.Prefix) uint64 { return l.drops }
-	l.feeds.o.TotalPackets = func() uint64 { return 10 * l.drops }
+	l.feeds.opts.DroppedPackets = func(netip.Prefix) uint64 { return l.drops }
+	l.feeds.opts.TotalPackets = func() uint64 { return 10 * l.drops }
 	l.poller = newCrowdSecPoller(l.feeds.currentWorkers()[0], testStart)
 }
 

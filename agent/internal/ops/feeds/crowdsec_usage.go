@@ -16,7 +16,7 @@ const usageReportInterval = 30 * time.Minute
 // usageReporter reports to CrowdSec how many packets its decisions have dropped.
 type usageReporter struct {
 	startedAt, lastSent time.Time
-	lastPacketTotal     uint64 // total packet count at the last report
+	lastPacketTotal     uint64 // number of packets inspected as of the last report
 	unsupported         bool   // the LAPI is too old to accept usage metrics
 }
 
@@ -57,30 +57,30 @@ type metricItem struct {
 
 // send posts the usage metrics to the LAPI if a report is due.
 func (u *usageReporter) send(ctx context.Context, l *lapiClient, f *Feeds, c *decisionSet, now time.Time) {
-	if u.unsupported || now.Sub(u.lastSent) < usageReportInterval || f.o.DroppedPackets == nil {
+	if u.unsupported || now.Sub(u.lastSent) < usageReportInterval || f.opts.DroppedPackets == nil {
 		return
 	}
 	m := metricsWindow{Items: c.usageItems(f)}
 	m.Meta.Window, m.Meta.Now = int64(now.Sub(u.lastSent).Seconds()), now.Unix()
-	packets := f.o.TotalPackets()
+	packets := f.opts.TotalPackets()
 	if packets >= u.lastPacketTotal { // a lower value means that the kernel counters were reset
 		m.Items = append(m.Items, metricItem{Name: "processed", Unit: "packet", Value: float64(packets - u.lastPacketTotal)})
 	}
 	u.lastPacketTotal, u.lastSent = packets, now
-	name, version, _ := strings.Cut(f.o.UserAgent, "/")
+	name, version, _ := strings.Cut(f.opts.UserAgent, "/")
 	kernel, _ := os.ReadFile("/proc/sys/kernel/osrelease")
 	a, err := l.do(ctx, "POST", "/v1/usage-metrics", usagePayload{Processors: []string{}, Components: []remediationComponent{{
 		Type: name, Version: version, StartedAt: u.startedAt.Unix(), Flags: []string{}, OS: osInfo{"linux", strings.TrimSpace(string(kernel))}, Metrics: []metricsWindow{m},
 	}}}, nil)
 	if u.unsupported = a != nil && a.Status == 404; u.unsupported {
-		f.o.Log.Info("this CrowdSec takes no usage metrics: they came with 1.6.3")
+		f.opts.Log.Info("this CrowdSec takes no usage metrics: they came with 1.6.3")
 	} else if err != nil {
-		f.o.Log.Warn("CrowdSec was not told what its decisions did", "error", err)
+		f.opts.Log.Warn("CrowdSec was not told what its decisions did", "error", err)
 	}
 }
 
-// usageItems returns the number of active decisions and of the packets that they dropped since the last call, by origin
-// and address family.
+// usageItems returns two metrics for each combination of decision origin and IP version: the number of active
+// decisions, and the number of packets that they dropped since the last call.
 func (ds *decisionSet) usageItems(f *Feeds) (items []metricItem) {
 	type kind struct{ origin, family string }
 	active, dropped := map[kind]int{}, map[kind]uint64{}
@@ -89,9 +89,9 @@ func (ds *decisionSet) usageItems(f *Feeds) (items []metricItem) {
 		if p.Addr().Is4() {
 			k.family = "ipv4"
 		}
-		drops := f.o.DroppedPackets(p)
+		drops := f.opts.DroppedPackets(p)
 		more := drops
-		if drops >= d.reportedDrops { // a lower value means that the prefix was blocked again
+		if drops >= d.reportedDrops { // a lower count means that the prefix's counter was reset by a new block
 			more -= d.reportedDrops
 		}
 		active[k]++

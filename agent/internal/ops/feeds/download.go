@@ -22,12 +22,16 @@ import (
 )
 
 const (
-	maxListBytes             = 16 << 20 // a million addresses; parsed JSON needs ten times this much memory
-	downloadTimeout          = 2 * time.Minute
-	filePollInterval         = time.Minute     // how often a file feed is checked for changes
-	fileSettleTime           = 5 * time.Second // how long a file must be unchanged before it is read
-	unreachableRetryInterval = 5 * time.Minute // retry delay; doubles up to config.MinFeedInterval
-	maxErrorLength           = 200             // in characters
+	// maxListBytes limits the size of a list. It is enough for a million addresses. Parsing a JSON list takes ten times
+	// this much memory.
+	maxListBytes     = 16 << 20
+	downloadTimeout  = 2 * time.Minute
+	filePollInterval = time.Minute     // how often a file feed is checked for changes
+	fileSettleTime   = 5 * time.Second // how long a file must be unchanged before it is read
+	// unreachableRetryInterval is the first retry delay if the server is unreachable. It doubles up to
+	// config.MinFeedInterval.
+	unreachableRetryInterval = 5 * time.Minute
+	maxErrorLength           = 200 // length limit for error texts, in characters
 )
 
 // nextFetch returns the time at which the list should be fetched next.
@@ -42,11 +46,14 @@ func (w *feedWorker) nextFetchLocked(r *sourceRecord, now time.Time) time.Time {
 	if w.File != "" {
 		return r.LastRequest.Add(filePollInterval)
 	}
-	if latest := now.Add(2 * config.MaxFeedInterval); r.NextRequest.After(latest) { // the time was saved while the clock was wrong
+	// A request time this far in the future was saved while the system clock was wrong.
+	if latest := now.Add(2 * config.MaxFeedInterval); r.NextRequest.After(latest) {
 		return now
 	}
-	if earliest := r.LastRequest.Add(config.MinFeedInterval); earliest.Before(r.NextRequest) && r.LastError == "" && !w.hasCopy(r) {
-		return earliest // no local copy: the feed was re-added, or a restart lost the pending list
+	if earliest := r.LastRequest.Add(config.MinFeedInterval); earliest.Before(r.NextRequest) && r.LastError == "" && !w.hasLocalCopy(r) {
+		// Fetch as early as allowed, because the list is not available locally: the feed was removed and added again,
+		// or a restart lost the list that awaited approval.
+		return earliest
 	}
 	return r.NextRequest
 }
@@ -63,7 +70,7 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 	// limit.
 	err := w.updateRecord(func(r *sourceRecord) {
 		r.LastRequest, r.NextRequest = now, now.Add(config.MinFeedInterval)
-		before, known = *r, w.hasCopy(r)
+		before, known = *r, w.hasLocalCopy(r)
 	})
 	if err != nil {
 		_ = w.updateRecord(func(r *sourceRecord) { r.recordFailure(now, "it is not asked: the state file cannot be written") })
@@ -74,7 +81,7 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 		return
 	}
 	list, err := w.parseResponse(a, err)
-	_ = w.updateRecord(func(r *sourceRecord) { // the state writer already warns about a full disk
+	_ = w.updateRecord(func(r *sourceRecord) { // a write error is ignored: the state writer already warns about a full disk
 		if err != nil {
 			w.scheduleRetry(r, err, now)
 			return
@@ -89,8 +96,8 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 	})
 }
 
-// hasCopy reports whether the list that r.ETag and r.LastModified refer to is available locally.
-func (w *feedWorker) hasCopy(r *sourceRecord) bool {
+// hasLocalCopy reports whether the list that r.ETag and r.LastModified refer to is available locally.
+func (w *feedWorker) hasLocalCopy(r *sourceRecord) bool {
 	if r.Pending != nil {
 		return w.pendingList != nil
 	}
@@ -98,24 +105,24 @@ func (w *feedWorker) hasCopy(r *sourceRecord) bool {
 	return ok
 }
 
-// download requests the list. If known is true, the request is conditional (RFC 9110, section 13.1).
-func (w *feedWorker) download(ctx context.Context, r *sourceRecord, known bool) (*fetch.Response, error) {
+// download requests the feed's list. If hasCopy is true, the request is conditional (RFC 9110, section 13.1).
+func (w *feedWorker) download(ctx context.Context, r *sourceRecord, hasCopy bool) (*fetch.Response, error) {
 	q, err := http.NewRequest(http.MethodGet, w.URL, nil)
 	if err != nil {
-		return nil, errors.New("its URL cannot be used") // err would reveal the full URL
+		return nil, errors.New("its URL cannot be used") // err is not wrapped, because it contains the full URL
 	}
 	q.Close = true
-	if known && r.ETag != "" {
+	if hasCopy && r.ETag != "" {
 		q.Header.Set("If-None-Match", r.ETag)
 	}
-	if known && r.LastModified != "" {
+	if hasCopy && r.LastModified != "" {
 		q.Header.Set("If-Modified-Since", r.LastModified)
 	}
 	return w.newClient().Do(ctx, q)
 }
 
 func (w *feedWorker) newClient() *fetch.Client {
-	return fetch.New(fetch.Options{UserAgent: w.feeds.o.UserAgent, MaxBytes: maxListBytes, Timeout: downloadTimeout, Secrets: urlSecrets(w.URL), FollowRedirects: true})
+	return fetch.New(fetch.Options{UserAgent: w.feeds.opts.UserAgent, MaxBytes: maxListBytes, Timeout: downloadTimeout, Secrets: urlSecrets(w.URL), FollowRedirects: true})
 }
 
 // parseResponse returns the list in an HTTP response, or nil if the list has not changed.
@@ -185,13 +192,13 @@ func (w *feedWorker) pollFile(now time.Time) {
 	info, err := os.Stat(w.File)
 	if err == nil {
 		if age := now.Sub(info.ModTime()); age >= 0 && age < fileSettleTime {
-			return // the file may still be being written; run retries in a second
+			return // the file may still be incomplete; it is checked again in a second
 		}
 		version = fmt.Sprint(info.ModTime().UnixNano(), " ", info.Size())
 	}
 	_ = w.updateRecord(func(r *sourceRecord) {
 		r.LastRequest = now
-		if err == nil && version == r.ETag && w.hasCopy(r) {
+		if err == nil && version == r.ETag && w.hasLocalCopy(r) {
 			w.confirmUnchanged(r, now)
 			return
 		}

@@ -12,7 +12,7 @@
 //	store.go     writes it to a file and to the block table, exempting known senders
 //
 // After any failure, the last good list stays active. It expires a week after it was last confirmed to be current, or
-// immediately when its source is removed from the config. record.go defines the state that survives restarts.
+// immediately when its source is removed from the config. source_record.go defines the state that survives restarts.
 package feeds
 
 import (
@@ -41,7 +41,8 @@ type Feed = config.Feed
 type Table interface {
 	Lists() []block.FeedList // callers must not modify the returned prefixes
 	Assess(list *block.Prefixes) Impact
-	// Put activates a list. If the list is not stored on disk, a restart restores the previous one.
+	// Put activates a list and, if store is true, writes it to disk. If the list was not written, a restart restores
+	// the previous one.
 	Put(list block.FeedList, store bool) (stored bool, err error)
 	Remove(name string)
 }
@@ -54,7 +55,8 @@ type Options struct {
 	Save      func([]byte) error // returns once the data is on disk
 	Table     Table
 	Log       *slog.Logger
-	// Panics records a panic while a list is read; that list is skipped. If it is nil, the panic is not recovered.
+	// Panics records panics that occur while a list is parsed; the list is then skipped. If Panics is nil, panics are
+	// not recovered.
 	Panics *health.Panics
 
 	// DroppedPackets and TotalPackets supply CrowdSec's usage metrics. If they are nil, no metrics are sent.
@@ -64,13 +66,13 @@ type Options struct {
 
 // Feeds keeps the configured lists up to date. It is safe for concurrent use.
 type Feeds struct {
-	o       Options
-	changed chan struct{}
-	applyMu sync.Mutex // held while a list is assessed and activated
+	opts          Options
+	configChanged chan struct{}
+	applyMu       sync.Mutex // held while a list is assessed and activated
 
 	mu      sync.Mutex // guards the fields below
 	workers []*feedWorker
-	records map[string]*sourceRecord // keyed by feed source
+	records map[string]*sourceRecord // state of each feed, keyed by Feed.SourceHash
 }
 
 // feedWorker fetches one configured feed.
@@ -80,12 +82,13 @@ type feedWorker struct {
 
 	// pendingList is the list that awaits approval. It is nil after a restart. Feeds.applyMu guards it.
 	pendingList *block.Prefixes
-	lastStored  time.Time // when Put last stored the list; guarded by Feeds.applyMu
+	// lastStored is when the list was last written to disk. Feeds.applyMu guards it.
+	lastStored time.Time
 }
 
 // New returns a Feeds with the saved state restored. Call Run to start fetching.
 func New(o Options) *Feeds {
-	f := &Feeds{o: o, changed: make(chan struct{}, 1), records: decodeRecords(o.Saved)}
+	f := &Feeds{opts: o, configChanged: make(chan struct{}, 1), records: decodeRecords(o.Saved)}
 	f.Configure(o.Feeds)
 	return f
 }
@@ -108,7 +111,7 @@ func (f *Feeds) Configure(list []Feed) {
 		}
 	}
 	select {
-	case f.changed <- struct{}{}:
+	case f.configChanged <- struct{}{}:
 	default:
 	}
 }
@@ -146,7 +149,7 @@ func (f *Feeds) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-f.changed:
+		case <-f.configChanged:
 		}
 	}
 }
@@ -159,7 +162,8 @@ func startWorker(ctx context.Context, g *task.Group, run func(context.Context)) 
 	return func() { cancel(); <-done }
 }
 
-// SyncWithConfig removes the lists whose source is no longer configured, and renames those whose feed was renamed.
+// SyncWithConfig removes the active lists whose source is no longer in the config. If the config has a new name for a
+// source, it renames the list.
 func (f *Feeds) SyncWithConfig(now time.Time) {
 	f.applyMu.Lock()
 	defer f.applyMu.Unlock()
@@ -168,17 +172,19 @@ func (f *Feeds) SyncWithConfig(now time.Time) {
 		return slices.IndexFunc(feeds, func(w *feedWorker) bool { return w.SourceHash() == l.Source })
 	}
 	var renamed []block.FeedList
-	for _, l := range f.o.Table.Lists() {
+	for _, l := range f.opts.Table.Lists() {
 		if i := workerIndex(l); l.Source == "" || i >= 0 && feeds[i].Name == l.Name { // manual lists have no source
 			continue
 		} else if i >= 0 {
 			renamed = append(renamed, l)
 		} else {
-			f.o.Log.Info("a feed is out of force: the config names it no more", "feed", l.Name)
+			f.opts.Log.Info("a feed is out of force: the config names it no more", "feed", l.Name)
 		}
-		f.o.Table.Remove(l.Name)
+		f.opts.Table.Remove(l.Name)
 	}
-	for _, l := range renamed { // runs after the removals, because two feeds may have swapped names
+	// Lists are added under their new names only after all old names were removed, because two feeds may have swapped
+	// names.
+	for _, l := range renamed {
 		f.renameList(l, feeds[workerIndex(l)])
 	}
 	f.mu.Lock()
@@ -193,10 +199,10 @@ func (f *Feeds) renameList(l block.FeedList, w *feedWorker) {
 	if _, found := w.activeList(); found { // the agent stopped halfway through an earlier rename
 		return
 	}
-	f.o.Log.Info("a feed has another name now", "feed", w.Name, "before", l.Name)
+	f.opts.Log.Info("a feed has another name now", "feed", w.Name, "before", l.Name)
 	l.Name = w.Name
-	if _, err := f.o.Table.Put(l, true); err != nil {
-		f.o.Log.Warn("a feed could not be renamed", "feed", l.Name, "error", err)
+	if _, err := f.opts.Table.Put(l, true); err != nil {
+		f.opts.Log.Warn("a feed could not be renamed", "feed", l.Name, "error", err)
 	}
 }
 
@@ -207,9 +213,11 @@ func (w *feedWorker) loadRecord() sourceRecord {
 	return *w.feeds.records[w.SourceHash()]
 }
 
-// updateRecord applies change to the source's record and returns once it is on disk. It also serializes list activation
-// across all feeds. Nothing is written if a list was only confirmed. For files and CrowdSec, which are polled
-// frequently, changed timestamps do not cause a write either.
+// updateRecord applies change to the record of the feed's source, and returns once the record is on disk. It holds
+// Feeds.applyMu, so only one list is activated at a time.
+//
+// The write is skipped if only LastConfirmed has changed. For file and CrowdSec feeds, which are polled frequently, it
+// is also skipped if only request and activation times or the failure count have changed.
 func (w *feedWorker) updateRecord(change func(r *sourceRecord)) error {
 	f := w.feeds
 	f.applyMu.Lock()
@@ -225,10 +233,10 @@ func (w *feedWorker) updateRecord(change func(r *sourceRecord)) error {
 	if err != nil || r == was {
 		return err
 	}
-	return f.o.Save(b)
+	return f.opts.Save(b)
 }
 
-// setRecord replaces the record of a source and returns the encoding of all records.
+// setRecord replaces the record of a source and returns all records encoded as JSON.
 func (f *Feeds) setRecord(source string, r *sourceRecord) ([]byte, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -238,18 +246,18 @@ func (f *Feeds) setRecord(source string, r *sourceRecord) ([]byte, error) {
 
 // recoverPanic converts a panic while parsing untrusted input into an error. It must be deferred.
 func (f *Feeds) recoverPanic(err *error) {
-	if f.o.Panics == nil {
+	if f.opts.Panics == nil {
 		return
 	}
 	if v := recover(); v != nil {
-		f.o.Panics.Record("feed", v, debug.Stack())
+		f.opts.Panics.Record("feed", v, debug.Stack())
 		*err = errors.New("a fault of the agent keeps it from being read")
 	}
 }
 
 // activeList returns the list that is currently enforced for this feed.
 func (w *feedWorker) activeList() (l block.FeedList, ok bool) {
-	for _, l := range w.feeds.o.Table.Lists() {
+	for _, l := range w.feeds.opts.Table.Lists() {
 		if l.Name == w.Name && l.Source == w.SourceHash() {
 			return l, true
 		}
@@ -257,7 +265,8 @@ func (w *feedWorker) activeList() (l block.FeedList, ok bool) {
 	return l, false
 }
 
-// startupJitter is the period over which the first requests are spread, because many hosts start at the same time.
+// startupJitter is the maximum random delay before a feed's first download. It spreads the load on the publisher when
+// many hosts start at the same time.
 const startupJitter = time.Minute
 
 // run refreshes the list periodically until ctx is canceled.

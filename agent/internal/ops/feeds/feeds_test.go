@@ -349,7 +349,7 @@ func TestListCoveringMuchAddressSpaceNeedsApproval(t *testing.T) {
 }
 
 // On a large site, a list can cover many known senders that are still less than a tenth of all.
-func TestJumpInListedKnownSendersNeedsApproval(t *testing.T) {
+func TestListWithManyMoreKnownSendersNeedsApproval(t *testing.T) {
 	s := newFeedFixture(t)
 	for i := range 1000 {
 		s.table.senders = append(s.table.senders, fmt.Sprintf("203.0.%d.%d", i/250, i%250))

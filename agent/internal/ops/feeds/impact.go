@@ -8,11 +8,14 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// Impact describes the legitimate senders that a list covers.
+// Impact describes the legitimate senders that appear on a blocklist.
 type Impact struct {
-	KnownSenders block.Prefixes // listed senders with recently accepted mail; they are exempt
-	TotalSenders int            // number of all senders with recently accepted mail
-	AllowRule    string         // an allowlist rule, such as spf:google.com, with a whole network on the list
+	// KnownSenders holds the senders on the list from which mail was recently accepted. They are exempt from the list.
+	KnownSenders block.Prefixes
+	TotalSenders int // number of senders with recently accepted mail, listed or not
+	// AllowRule names an allowlist rule, such as spf:google.com, if the list covers one of that rule's networks
+	// entirely.
+	AllowRule string
 }
 
 // listStats summarizes a list. It is used to compare versions and to record what an operator approved.
@@ -27,9 +30,9 @@ func computeListStats(list *block.Prefixes, t *Impact) listStats {
 	return listStats{list.Len(), addressShare(list), t.KnownSenders.Len(), t.AllowRule != ""}
 }
 
-// addressShare returns the fraction of the IPv4 or IPv6 address space that a list covers, whichever is larger. The IPv6
-// space is taken to be the five /12s that the regional registries received in 2006, which contain most hosts (IANA,
-// "IPv6 Global Unicast Address Assignments").
+// addressShare returns the fraction of the IPv4 or IPv6 address space that a list covers, whichever is larger. For
+// IPv6, the space counted is the five /12 networks that the regional registries received in 2006, because they contain
+// most hosts (IANA, "IPv6 Global Unicast Address Assignments").
 func addressShare(list *block.Prefixes) float64 {
 	var v4, v6 float64
 	list.Each(func(p netip.Prefix) bool {
@@ -45,25 +48,29 @@ func addressShare(list *block.Prefixes) float64 {
 
 // These thresholds decide whether a list is suspicious and needs approval.
 const (
-	minKnownSenders     = 3   // a list is suspicious if it has this many known senders and a large share of them
-	knownSendersDivisor = 10  // a large share of the known senders is one tenth
-	maxGrowthFactor     = 2   // tolerated growth of prefixes, known senders or addresses, and shrinkage of prefixes
-	maxPrefixDelta      = 200 // a change by up to this many prefixes is always tolerated
-	maxNewKnownSenders  = 25  // an increase by up to this many known senders does not count as growth
-	maxShareIncrease    = 1.0 / (1 << 13)
-	// maxAddressShare is six times the share that Spamhaus DROP had in 2015 (spamhaus_drop.netset in
-	// firehol/blocklist-ipsets).
+	// A list is suspicious if it contains at least minKnownSenders known senders and they make up at least
+	// 1/knownSendersDivisor of all known senders.
+	minKnownSenders     = 3
+	knownSendersDivisor = 10
+	// maxGrowthFactor is the factor by which a list's number of prefixes, known senders or addresses may grow without
+	// approval. The number of prefixes may also shrink by this factor.
+	maxGrowthFactor               = 2
+	toleratedPrefixDelta          = 200 // a list may always grow or shrink by this many prefixes
+	toleratedNewKnownSenders      = 25  // a list may always gain this many known senders
+	toleratedAddressShareIncrease = 1.0 / (1 << 13)
+	// maxAddressShare is the fraction of the address space that a list may cover without approval. It is six times what
+	// Spamhaus DROP covered in 2015 (spamhaus_drop.netset in firehol/blocklist-ipsets).
 	maxAddressShare = 1.0 / (1 << 5)
 )
 
-// approvalReason returns why a list needs an operator's approval, or "" if it does not. previous describes the active
-// list, and approved the list that an operator last approved.
+// approvalReason returns why a new list needs an operator's approval, or "" if it does not. It compares the list with
+// the active list (previous) and with the list that an operator last approved (approved).
 func approvalReason(current listStats, t *Impact, previous, approved listStats) string {
 	known := current.KnownSenders > maxGrowthFactor*approved.KnownSenders
 	if known && current.KnownSenders >= minKnownSenders && current.KnownSenders*knownSendersDivisor >= t.TotalSenders {
 		return fmt.Sprintf("it has %d of the %d senders whose mail was accepted lately", current.KnownSenders, t.TotalSenders)
 	}
-	if known && previous.Prefixes > 0 && current.KnownSenders > maxGrowthFactor*previous.KnownSenders && current.KnownSenders > previous.KnownSenders+maxNewKnownSenders {
+	if known && previous.Prefixes > 0 && current.KnownSenders > maxGrowthFactor*previous.KnownSenders && current.KnownSenders > previous.KnownSenders+toleratedNewKnownSenders {
 		return fmt.Sprintf("it has %d senders whose mail was accepted lately, and the one before had %d", current.KnownSenders, previous.KnownSenders)
 	}
 	if current.CoversAllowlisted && !approved.CoversAllowlisted {
@@ -73,7 +80,7 @@ func approvalReason(current listStats, t *Impact, previous, approved listStats) 
 		if current.AddressShare > maxAddressShare {
 			return fmt.Sprintf("it has %.0f%% of all addresses", 100*current.AddressShare)
 		}
-		if previous.Prefixes > 0 && current.AddressShare > maxGrowthFactor*previous.AddressShare && current.AddressShare > previous.AddressShare+maxShareIncrease {
+		if previous.Prefixes > 0 && current.AddressShare > maxGrowthFactor*previous.AddressShare && current.AddressShare > previous.AddressShare+toleratedAddressShareIncrease {
 			return fmt.Sprintf("it has %.0f times as many addresses as the one before", current.AddressShare/previous.AddressShare)
 		}
 	}
@@ -81,7 +88,7 @@ func approvalReason(current listStats, t *Impact, previous, approved listStats) 
 	if approved.Prefixes > 0 {
 		before = approved.Prefixes
 	}
-	if n := current.Prefixes; before > 0 && (n > maxGrowthFactor*before && n > before+maxPrefixDelta || maxGrowthFactor*n < before && n+maxPrefixDelta < before) {
+	if n := current.Prefixes; before > 0 && (n > maxGrowthFactor*before && n > before+toleratedPrefixDelta || maxGrowthFactor*n < before && n+toleratedPrefixDelta < before) {
 		return fmt.Sprintf("it has %d prefixes, and the one before had %d", n, before)
 	}
 	return ""

@@ -14,7 +14,7 @@ type State struct {
 	LastConfirmed time.Time // when the list was last confirmed to be current
 	NextRequest   time.Time // zero for files and CrowdSec, which are polled continuously
 	LastError     string    // error of the last attempt
-	FailingSince  time.Time // time of the first consecutive failure
+	FailingSince  time.Time // when the current run of failures began
 	Pending       *PendingList
 }
 
@@ -32,8 +32,8 @@ func (f *Feeds) States() (list []State) {
 	return list
 }
 
-// A file or CrowdSec feed causes a warning after failing for failureWarningDelay. A URL feed with an active list causes
-// one after maxMissedRefreshes refresh intervals.
+// These constants determine when a failing feed causes a warning. For a URL feed with an active list, that is after
+// maxMissedRefreshes refresh intervals. For all other feeds, it is after failureWarningDelay.
 const (
 	failureWarningDelay = 10 * time.Minute
 	maxMissedRefreshes  = 3

@@ -20,15 +20,16 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Store stores the feeds in files beside the state file (store.ReadFeed). It implements control.FeedAgent.
+// Store keeps each feed in a file next to the state file, in the format that store.ReadFeed reads. It implements
+// control.FeedAgent.
 type Store struct {
-	o   StoreOptions
-	dir string
-	mu  sync.Mutex // serializes manual changes
+	opts StoreOptions
+	dir  string
+	mu   sync.Mutex // serializes manual changes
 
 	Fetcher *Feeds // fetches the configured feeds
-	// filesMu is held while a feed is changed in the table and in its file. The state writer also acquires it, so its
-	// holder must not wait for the state writer.
+	// filesMu is held while a feed is changed in the block table and in its file. The state writer also acquires
+	// filesMu, so waiting for the state writer while holding it would deadlock.
 	filesMu sync.Mutex
 }
 
@@ -45,7 +46,7 @@ type StoreOptions struct {
 }
 
 func NewStore(o StoreOptions) *Store {
-	f := &Store{o: o, dir: filepath.Join(filepath.Dir(o.Config.State), store.FeedDir)}
+	f := &Store{opts: o, dir: filepath.Join(filepath.Dir(o.Config.State), store.FeedDir)}
 	f.initFetcher()
 	o.State.OnRecreate(f.rewriteAll)
 	return f
@@ -58,15 +59,15 @@ func (s *Store) Load(now time.Time) {
 	for _, path := range files {
 		list, err := store.ReadFeed(path)
 		if err == nil && !list.Until.IsZero() && !list.Until.After(now) {
-			s.o.Log.Info("a feed has ended", "feed", list.Name, "until", list.Until)
+			s.opts.Log.Info("a feed has ended", "feed", list.Name, "until", list.Until)
 			_ = os.Remove(path)
 			continue
 		}
 		if err == nil {
-			err = s.o.Table.LoadFeed(list)
+			err = s.opts.Table.LoadFeed(list)
 		}
 		if err != nil {
-			s.o.Warnings.Warn("feed "+filepath.Base(path), "a feed could not be read, and blocks nobody: load it again", err)
+			s.opts.Warnings.Warn("feed "+filepath.Base(path), "a feed could not be read, and blocks nobody: load it again", err)
 		}
 	}
 }
@@ -75,7 +76,7 @@ func (s *Store) Load(now time.Time) {
 func (s *Store) rewriteAll() error {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
-	for _, list := range s.o.Table.FeedLists() {
+	for _, list := range s.opts.Table.FeedLists() {
 		if err := store.WriteFeed(s.Path(list.Name), &list); err != nil {
 			return err
 		}
@@ -98,10 +99,10 @@ func firstPrefixes(all *block.Prefixes, limit int) (list []netip.Prefix) {
 func (s *Store) KnownSendersIn(list *block.Prefixes, now time.Time) (known block.Prefixes) {
 	const batchSize = 4096
 	for from := 0; ; {
-		s.o.Score(func(score *score.Scorer) {
+		s.opts.Score(func(score *score.Scorer) {
 			from = score.ScanSenders(from, batchSize, now, func(p netip.Prefix) {
 				if list.Covers(p) {
-					_ = known.Add(p) // cannot fail: a source is never too wide
+					_ = known.Add(p) // cannot fail: Add rejects only wide networks, and p is one sender
 				}
 			})
 		})
@@ -111,7 +112,8 @@ func (s *Store) KnownSendersIn(list *block.Prefixes, now time.Time) (known block
 	}
 }
 
-// SetFeed activates a manual feed in the table and in the kernel, and then stores it.
+// SetFeed activates a list that an operator has uploaded, in the block table and in the kernel, and then writes it to
+// disk.
 func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes) (control.FeedDone, error) {
 	now := time.Now()
 	if err := s.rejectIfConfigured(r.Name); err != nil && !r.DryRun {
@@ -134,22 +136,22 @@ func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes)
 		return done, err
 	}
 	if err != nil {
-		s.o.Warnings.Warn("kernel", "not every block is in the kernel", err) // the table retries the kernel update
+		s.opts.Warnings.Warn("kernel", "not every block is in the kernel", err) // the table retries the kernel update
 	}
 	done.Feed = info
-	s.o.State.RecordManual(user, "feed", netip.Prefix{}, fmt.Sprintf("%s: %s, %s spared", r.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), hint.Count(info.Known, "known sender", "known senders")))
+	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, fmt.Sprintf("%s: %s, %s spared", r.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), hint.Count(info.Known, "known sender", "known senders")))
 	if writeErr != nil {
-		return done, s.o.State.WrapWriteError(writeErr)
+		return done, s.opts.State.WrapWriteError(writeErr)
 	}
-	return done, s.o.State.Sync()
+	return done, s.opts.State.Sync()
 }
 
-// setAndWrite puts a feed into the table and, if write is set, into its file. err comes from the table and writeErr
-// from the file.
+// setAndWrite puts a feed into the block table and, if write is true, writes it to its file. It returns the table's
+// error as err and the file's error as writeErr.
 func (s *Store) setAndWrite(feed *block.FeedList, now time.Time, write bool) (info block.FeedInfo, err, writeErr error) {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
-	info, err = s.o.Table.SetFeed(*feed, now)
+	info, err = s.opts.Table.SetFeed(*feed, now)
 	if err != nil && info.Name == "" || !write {
 		return info, err, nil
 	}
@@ -157,12 +159,12 @@ func (s *Store) setAndWrite(feed *block.FeedList, now time.Time, write bool) (in
 	return info, err, store.WriteFeed(s.Path(feed.Name), feed)
 }
 
-// removeFeedAndFile removes a feed from the table and deletes its file. err comes from the table and writeErr from the
-// file.
+// removeFeedAndFile removes a feed from the block table and deletes its file. It returns the table's error as err and
+// the file's error as writeErr.
 func (s *Store) removeFeedAndFile(name string, now time.Time) (found bool, err, writeErr error) {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
-	if found, err = s.o.Table.RemoveFeed(name, now); !found {
+	if found, err = s.opts.Table.RemoveFeed(name, now); !found {
 		return false, err, nil
 	}
 	if writeErr = os.Remove(s.Path(name)); os.IsNotExist(writeErr) {
@@ -171,7 +173,7 @@ func (s *Store) removeFeedAndFile(name string, now time.Time) (found bool, err, 
 	return found, err, writeErr
 }
 
-// RemoveFeed removes a manual feed.
+// RemoveFeed removes a feed that an operator added manually.
 func (s *Store) RemoveFeed(user, name string) error {
 	if err := s.rejectIfConfigured(name); err != nil {
 		return err
@@ -183,11 +185,11 @@ func (s *Store) RemoveFeed(user, name string) error {
 		return &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("there is no feed %.64q", name), Hint: "mxshieldctl feed list shows all"}
 	}
 	if err != nil {
-		s.o.Warnings.Warn("kernel", "not every block is in the kernel", err)
+		s.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
-	s.o.State.RecordManual(user, "feed", netip.Prefix{}, name+": removed")
+	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, name+": removed")
 	if writeErr != nil {
-		return s.o.State.WrapWriteError(writeErr)
+		return s.opts.State.WrapWriteError(writeErr)
 	}
-	return s.o.State.Sync()
+	return s.opts.State.Sync()
 }

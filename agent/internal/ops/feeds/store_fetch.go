@@ -21,38 +21,40 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file connects Feeds, which fetches the lists, to the block table. Store implements Table.
+// This file connects the Feeds type, which fetches the lists, to the block table. For that, Store implements the Table
+// interface.
 
-// fetchStateFile holds the persistent state of Feeds. It is in the same directory as the feed files.
+// fetchStateFile is the name of the file that holds the download state of all feeds. It is in the same directory as the
+// feed files.
 const fetchStateFile = "fetched.json"
 
-// initFetcher creates the Feeds that fetches the configured lists.
+// initFetcher creates s.Fetcher, which fetches the lists of the configured feeds.
 func (s *Store) initFetcher() {
 	path := filepath.Join(s.dir, fetchStateFile)
 	saved, _ := os.ReadFile(path) // if the file is missing, all lists are fetched again
 	s.Fetcher = New(Options{
-		Feeds: s.o.Config.Feeds, UserAgent: control.AgentName(), Saved: saved, Table: s, Log: s.o.Log,
+		Feeds: s.opts.Config.Feeds, UserAgent: control.AgentName(), Saved: saved, Table: s, Log: s.opts.Log,
 		Save:           func(b []byte) error { return store.WriteAtomically(path, func(to io.Writer) { _, _ = to.Write(b) }) },
-		DroppedPackets: func(p netip.Prefix) uint64 { return datapath.DropCount(s.o.Shield, p) }, TotalPackets: s.totalPackets,
-		Panics: s.o.Panics,
+		DroppedPackets: func(p netip.Prefix) uint64 { return datapath.DropCount(s.opts.Shield, p) }, TotalPackets: s.totalPackets,
+		Panics: s.opts.Panics,
 	})
 }
 
 // Run fetches the configured feeds until ctx is canceled.
 func (s *Store) Run(ctx context.Context) {
-	if !s.o.Config.Frozen { // an unreadable config must not cause feeds to be removed
+	if !s.opts.Config.Frozen { // Frozen: the config is unreadable, which must not remove any feeds
 		s.Fetcher.Run(ctx)
 	}
 }
 
 // Lists implements Table.
-func (s *Store) Lists() []block.FeedList { return s.o.Table.FeedLists() }
+func (s *Store) Lists() []block.FeedList { return s.opts.Table.FeedLists() }
 
 // Assess reports which known senders and allowlisted networks a list covers.
 func (s *Store) Assess(list *block.Prefixes) Impact {
 	t := Impact{KnownSenders: s.KnownSendersIn(list, time.Now())}
-	s.o.Score(func(score *score.Scorer) { t.TotalSenders = score.SenderCount() })
-	for _, n := range s.o.Table.Never() {
+	s.opts.Score(func(score *score.Scorer) { t.TotalSenders = score.SenderCount() })
+	for _, n := range s.opts.Table.Never() {
 		if n.Sender && dnsallow.HasRulePrefix(n.Rule) && n.Prefix.Bits() < block.SourceOf(n.Prefix.Addr(), block.SourceBits6).Bits() && list.Covers(n.Prefix) {
 			t.AllowRule = n.Rule
 			break
@@ -68,10 +70,10 @@ func (s *Store) Put(list block.FeedList, write bool) (stored bool, err error) {
 		return false, err
 	}
 	if err != nil {
-		s.o.Warnings.Warn("kernel", "not every block is in the kernel", err) // the table retries the kernel update
+		s.opts.Warnings.Warn("kernel", "not every block is in the kernel", err) // the table retries the kernel update
 	}
 	if writeErr != nil {
-		s.o.Log.Warn("a feed could not be written: it is gone after a restart, until it is there anew", "feed", list.Name, "error", writeErr)
+		s.opts.Log.Warn("a feed could not be written: it is gone after a restart, until it is there anew", "feed", list.Name, "error", writeErr)
 	}
 	return write && writeErr == nil, nil
 }
@@ -80,19 +82,19 @@ func (s *Store) Put(list block.FeedList, write bool) (stored bool, err error) {
 func (s *Store) Remove(name string) {
 	_, err, writeErr := s.removeFeedAndFile(name, time.Now())
 	if err != nil {
-		s.o.Warnings.Warn("kernel", "not every block is in the kernel", err)
+		s.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
 	if writeErr != nil {
-		s.o.Log.Warn("the file of a feed could not be removed", "feed", name, "error", writeErr)
+		s.opts.Log.Warn("the file of a feed could not be removed", "feed", name, "error", writeErr)
 	}
 }
 
 // totalPackets returns the number of packets that the BPF program has inspected.
 func (s *Store) totalPackets() (n uint64) {
-	if s.o.Shield == nil {
+	if s.opts.Shield == nil {
 		return 0
 	}
-	counters, err := s.o.Shield.Counters()
+	counters, err := s.opts.Shield.Counters()
 	if err != nil {
 		return 0 // the count is best effort
 	}
@@ -104,7 +106,7 @@ func (s *Store) totalPackets() (n uint64) {
 
 // Feeds returns the active feeds and the configured feeds that are not active yet.
 func (s *Store) Feeds() (list []control.Feed) {
-	for _, l := range s.o.Table.FeedLists() {
+	for _, l := range s.opts.Table.FeedLists() {
 		list = append(list, control.Feed{FeedInfo: l.Info(), Senders: firstPrefixes(&l.Known, 10)})
 	}
 	for _, state := range s.Fetcher.States() {
@@ -150,14 +152,14 @@ func (s *Store) AcceptFeed(user, name string) (control.Done, error) {
 	if err != nil {
 		return control.Done{}, &control.Error{Status: http.StatusConflict, Text: err.Error(), Hint: hint.Of(err)}
 	}
-	s.o.State.RecordManual(user, "feed", netip.Prefix{}, name+": new list accepted")
+	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, name+": new list accepted")
 	if !next.IsZero() {
-		return control.Done{Words: fmt.Sprintf("the new list of %s comes into force when it is fetched, at %s", name, control.LocalTime(next))}, s.o.State.Sync()
+		return control.Done{Words: fmt.Sprintf("the new list of %s comes into force when it is fetched, at %s", name, control.LocalTime(next))}, s.opts.State.Sync()
 	}
 	words := "the new list of " + name + " is in force"
 	all := s.Feeds()
 	if i := slices.IndexFunc(all, func(x control.Feed) bool { return x.Name == name && x.Known > 0 }); i >= 0 {
 		words += fmt.Sprintf("; known senders on it that are not blocked: %d", all[i].Known)
 	}
-	return control.Done{Words: words}, s.o.State.Sync()
+	return control.Done{Words: words}, s.opts.State.Sync()
 }

@@ -181,7 +181,7 @@ func TestBlockOfKnownSenderIsReported(t *testing.T) {
 }
 
 // Password guessing causes a message. A login from a new network during the attack causes another one at once.
-func TestPasswordGuessingIsReported(t *testing.T) {
+func TestBruteForceOnAccountIsReported(t *testing.T) {
 	t.Parallel()
 	agent, in := newWebhookAgent(t)
 	now := time.Now()
@@ -203,7 +203,7 @@ func TestPasswordGuessingIsReported(t *testing.T) {
 }
 
 // The number of guessed accounts in messages is limited, to leave room for other problems. The earliest are kept.
-func TestGuessedAccountsAreLimited(t *testing.T) {
+func TestBruteForceAlertCountIsLimited(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	now := time.Now().Truncate(time.Second)
@@ -227,7 +227,7 @@ func TestGuessedAccountsAreLimited(t *testing.T) {
 }
 
 // A failed delivery is a warning in the status, and that warning does not cause another message.
-func TestFailedDeliveryIsAWarning(t *testing.T) {
+func TestFailedDeliveryRaisesStatusWarning(t *testing.T) {
 	t.Parallel()
 	c := runCollector(t, func(o *notify.CollectorOptions) {
 		o.Config.Notify.Command = "/nowhere/secret"

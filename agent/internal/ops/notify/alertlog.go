@@ -16,10 +16,11 @@ type Topic struct {
 	Subject     string // short phrase for the subject line, such as "own address on a DNS list"
 	NeedsAction bool   // an operator has to take action
 	Delay       time.Duration
-	OneShot     bool   // alerts are single events and get no resolution message
-	ClusterWide bool   // all nodes see the same condition, so only one notifies
-	Impact      string // describes the consequences and what mxshield does meanwhile
-	Command     string // command that shows or fixes the problem
+	OneShot     bool // alerts are single events, so no "resolved" message follows
+	ClusterWide bool // all nodes see the same problem, so only one sends a message
+	// Impact describes the consequences of the problem and what mxshield does until it is fixed.
+	Impact  string
+	Command string // command that shows or fixes the problem
 }
 
 // Alert is a problem that currently exists.
@@ -33,18 +34,20 @@ type Alert struct {
 }
 
 const (
-	resolveTimeout      = 30 * time.Minute // an alert that is absent for this long is resolved
-	minNotifyInterval   = time.Hour        // per topic; doubles with each message, up to a day
+	resolveTimeout = 30 * time.Minute // an alert that is absent for this long is resolved
+	// minNotifyInterval is the initial minimum time between two messages on one topic. The interval doubles with each
+	// message, up to a day.
+	minNotifyInterval   = time.Hour
 	day                 = 24 * time.Hour
 	maxAlertRecords     = 1000
-	maxAlertsPerMessage = 3 // further alerts are only counted
+	maxAlertsPerMessage = 3 // a message lists this many alerts and gives the number of the rest
 )
 
-// alertLog tracks which alerts have been notified. For each topic, it groups the alerts that fire together into one
-// message, and likewise those that resolve together.
+// alertLog tracks the alerts for which messages have been sent. Alerts of one topic that fire at the same time share
+// one message, and so do alerts that resolve at the same time.
 type alertLog struct {
 	Records  map[string]*alertRecord  `json:"records,omitempty"`
-	Backoffs map[string]*topicBackoff `json:"pauses,omitempty"` // keyed by topic name
+	Backoffs map[string]*topicBackoff `json:"pauses,omitempty"` // rate limit for messages, keyed by topic name
 }
 
 // alertRecord is the state of an alert that is active or was resolved within the last day.
@@ -55,14 +58,16 @@ type alertRecord struct {
 	Subject     string    `json:"subject,omitempty"`
 	Since       time.Time `json:"since"`
 	MessageID   string    `json:"message,omitempty"` // ID of the message that reported the alert
-	Ended       time.Time `json:"ended,omitzero"`
-	Recurrences int       `json:"again,omitempty"` // times the alert fired again within a day
+	ResolvedAt  time.Time `json:"ended,omitzero"`
+	Recurrences int       `json:"again,omitempty"` // number of times the alert fired again within a day of resolving
 	OneShot     bool      `json:"once,omitempty"`
 	Hash        uint32    `json:"mark,omitempty"` // identifies a cluster-wide alert to peers
 
-	peerStoppedAt time.Time // when the peer that reported the alert stopped announcing it
-	// absentSince is when the alert was first found missing. It is not persisted, because an agent that has just
-	// started has not detected all alerts yet.
+	// peerStoppedAt is when the peer that sent the notification for this alert stopped announcing the alert to the
+	// cluster.
+	peerStoppedAt time.Time
+	// absentSince is when the alert first disappeared from the list of current alerts. It is not persisted, because
+	// after a restart an alert may be absent only because it has not been detected again yet.
 	absentSince time.Time
 }
 
@@ -71,17 +76,18 @@ type topicBackoff struct {
 	Interval time.Duration `json:"for"`
 }
 
-// takeoverDelay is how long this node waits before it reports an alert that a peer reported but no longer announces. It
-// allows for DNSBL listings, which may be checked only once an hour.
+// takeoverDelay is how long this node waits before it sends its own notification for an alert that a peer has stopped
+// announcing. The delay is an hour because this node may check DNSBL listings only that often.
 const takeoverDelay = time.Hour
 
-// deferToPeers suppresses the notification for an alert while a peer that has reported it still considers it active.
+// deferToPeers suppresses this node's notification for an alert if a peer has already sent one and still considers the
+// alert active.
 func (r *alertRecord) deferToPeers(now time.Time, peers PeerState) {
 	notified := r.Hash != 0 && peers.Notified[r.Hash]
 	switch {
 	case notified && r.MessageID == "":
 		r.MessageID = sentByPeer
-	case notified || r.MessageID != sentByPeer || !r.Ended.IsZero():
+	case notified || r.MessageID != sentByPeer || !r.ResolvedAt.IsZero():
 		r.peerStoppedAt = time.Time{}
 	case r.peerStoppedAt.IsZero() || r.peerStoppedAt.After(now):
 		r.peerStoppedAt = now
@@ -96,7 +102,7 @@ const sentByPeer = "other"
 // PeerState describes the notifications that other cluster nodes have sent.
 type PeerState struct {
 	Notified map[uint32]bool // hashes of the alerts that peers have reported
-	Delay    time.Duration   // extra delay for this node, so that nodes do not notify at once
+	Delay    time.Duration   // how long this node waits for a peer to send a notification first
 }
 
 // update compares the current alerts with the recorded ones and returns the messages to send.
@@ -116,8 +122,8 @@ func (l *alertLog) update(now time.Time, topics []*Topic, alerts []Alert, peers 
 			case r.Topic != t.Name:
 			case r.MessageID == "" && (r.absentSince.IsZero() || r.OneShot) && now.Sub(r.Since) >= after:
 				firing = append(firing, r)
-			case r.MessageID != "" && r.Ended.IsZero() && !r.absentSince.IsZero() && now.Sub(r.absentSince) >= r.resolveDelay():
-				r.Ended = r.absentSince
+			case r.MessageID != "" && r.ResolvedAt.IsZero() && !r.absentSince.IsZero() && now.Sub(r.absentSince) >= r.resolveDelay():
+				r.ResolvedAt = r.absentSince
 				if !t.OneShot && r.MessageID != sentByPeer {
 					ended = append(ended, r)
 				}
@@ -153,7 +159,7 @@ func (l *alertLog) observe(now time.Time, alerts []Alert) {
 		if r.absentSince.IsZero() || r.absentSince.After(now) {
 			r.absentSince = now
 		}
-		if r.MessageID == "" && !r.OneShot && now.Sub(r.absentSince) >= resolveTimeout || !r.Ended.IsZero() && now.Sub(r.Ended) >= day {
+		if r.MessageID == "" && !r.OneShot && now.Sub(r.absentSince) >= resolveTimeout || !r.ResolvedAt.IsZero() && now.Sub(r.ResolvedAt) >= day {
 			delete(l.Records, id)
 		}
 	}
@@ -176,7 +182,7 @@ func (l *alertLog) add(now time.Time, t *Alert) (id string) {
 	case r == nil:
 		r = &alertRecord{Topic: t.Topic.Name, Since: since, OneShot: t.Topic.OneShot}
 		l.Records[id] = r
-	case !r.Ended.IsZero():
+	case !r.ResolvedAt.IsZero():
 		*r = alertRecord{Topic: r.Topic, Since: since, OneShot: r.OneShot, Recurrences: r.Recurrences + 1}
 	}
 	if t.Topic.ClusterWide {
@@ -189,7 +195,7 @@ func (l *alertLog) add(now time.Time, t *Alert) (id string) {
 // hasActiveAlerts reports whether any alert in the message with the given ID is still unresolved.
 func (l *alertLog) hasActiveAlerts(message string) bool {
 	for _, r := range l.Records {
-		if r.MessageID == message && r.Ended.IsZero() {
+		if r.MessageID == message && r.ResolvedAt.IsZero() {
 			return true
 		}
 	}
@@ -204,7 +210,8 @@ func (r *alertRecord) resolveDelay() time.Duration {
 	return min(resolveTimeout<<min(r.Recurrences, 10), day)
 }
 
-// allowNotification reports whether the topic's backoff allows another message. If so, it records that one is sent.
+// allowNotification reports whether the topic's rate limit allows a message now. If so, it counts the message as sent
+// and lengthens the interval until the next one.
 func (l *alertLog) allowNotification(now time.Time, topic string) bool {
 	p := l.Backoffs[topic]
 	if p == nil {
@@ -250,10 +257,10 @@ func firingMessage(now time.Time, t *Topic, list []*alertRecord) Message {
 }
 
 func resolvedMessage(now time.Time, t *Topic, list []*alertRecord) Message {
-	first, last := list[0].Since, list[0].Ended
+	first, last := list[0].Since, list[0].ResolvedAt
 	for _, r := range list {
-		if r.Ended.After(last) {
-			last = r.Ended
+		if r.ResolvedAt.After(last) {
+			last = r.ResolvedAt
 		}
 	}
 	lasted := FormatDuration(last.Sub(first))

@@ -178,8 +178,8 @@ func TestDropCountSurvivesRestartAndCounterReset(t *testing.T) {
 	d.wantSubjects(d.advance(time.Hour))
 	d.packets = 500
 	d.wantSubjects(d.advance(time.Hour))
-	if d.week.Dropped != 30_001_500 {
-		t.Errorf("%d dropped", d.week.Dropped)
+	if d.weeklySummary.Dropped != 30_001_500 {
+		t.Errorf("%d dropped", d.weeklySummary.Dropped)
 	}
 	d.packets += 1_000_000
 	d.wantSubjects(d.advance(time.Hour), "under attack: 1.0 million packets dropped; held, nothing to do", "over after 10 min: attack")
@@ -209,7 +209,7 @@ func TestOnlyOneNodeSendsClusterWideAlert(t *testing.T) {
 	var members []*notifierFixture
 	for i := range 50 {
 		d := newNotifierFixture(t)
-		d.o.Topics = append(d.o.Topics, shared)
+		d.opts.Topics = append(d.opts.Topics, shared)
 		d.now = d.now.Add(time.Duration(i*7%30) * time.Second)
 		members = append(members, d)
 	}
@@ -246,10 +246,10 @@ func TestOnlyOneNodeSendsClusterWideAlert(t *testing.T) {
 	}
 }
 
-func TestUndeliveredAlertDoesNotSilencePeers(t *testing.T) {
+func TestUndeliveredAlertDoesNotSuppressPeerNotifications(t *testing.T) {
 	shared := &Topic{Name: "shared", Subject: "attack", ClusterWide: true}
 	d := newNotifierFixture(t)
-	d.o.Topics = []*Topic{shared}
+	d.opts.Topics = []*Topic{shared}
 	d.Update(d.now, Snapshot{Alerts: []Alert{{Topic: shared}}, AttackTopic: testAttackTopic})
 	if hashes := d.NotifiedHashes(); len(d.outboxes[0].queue) != 1 || len(hashes) > 0 {
 		t.Errorf("%d messages are queued, and peers are sent %v", len(d.outboxes[0].queue), hashes)
@@ -265,10 +265,10 @@ func TestUndeliveredAlertDoesNotSilencePeers(t *testing.T) {
 }
 
 // A peer has reported an attack and its end. The attack continues on this node, which therefore reports it.
-func TestNodeTakesOverAlertThatPeerResolved(t *testing.T) {
+func TestNodeNotifiesAfterPeerStopsAnnouncingAlert(t *testing.T) {
 	shared := &Topic{Name: "shared", Subject: "attack", ClusterWide: true}
 	d := newNotifierFixture(t)
-	d.o.Topics = []*Topic{shared}
+	d.opts.Topics = []*Topic{shared}
 	alert := Alert{Topic: shared}
 	advance := func(span time.Duration, peers PeerState) (subjects []string) {
 		for end := d.now.Add(span); d.now.Before(end); {

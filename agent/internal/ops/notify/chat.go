@@ -12,13 +12,13 @@ import (
 type chatService int
 
 const (
-	otherChat     chatService = iota
-	teamsChat                 // accepts any message but displays only cards
-	discordNative             // rejects a message without a "content" key
+	genericChat       chatService = iota
+	teamsChat                     // Microsoft Teams accepts any message but displays only cards
+	discordNativeChat             // Discord's own API rejects a message without a "content" key
 )
 
-// errDiscordNeedsSlackSuffix is returned for a webhook URL as copied from Discord. See "Execute Slack-Compatible
-// Webhook" in Discord's API documentation.
+// errDiscordNeedsSlackSuffix is returned for a Discord webhook URL that lacks the /slack suffix, without which Discord
+// does not accept Slack's format. See "Execute Slack-Compatible Webhook" in Discord's API documentation.
 var errDiscordNeedsSlackSuffix = errors.New("the URL lacks /slack at its end, which Discord needs")
 
 func detectChatService(u *url.URL) chatService {
@@ -28,9 +28,9 @@ func detectChatService(u *url.URL) chatService {
 	case in("logic.azure.com"), in("powerplatform.com"), in("webhook.office.com"):
 		return teamsChat
 	case (in("discord.com") || in("discordapp.com")) && !strings.HasSuffix(u.Path, "/slack"):
-		return discordNative
+		return discordNativeChat
 	}
-	return otherChat
+	return genericChat
 }
 
 // adaptiveCard returns the attachment that Teams displays; see "Send Adaptive Cards using an Incoming Webhook" in its
@@ -48,8 +48,8 @@ func adaptiveCard(lines []string) any {
 	}
 }
 
-// displayHint describes what the operator should see in the chat after m was accepted. Many services accept messages
-// that they cannot display.
+// displayHint describes what the operator should see in the chat after the service has accepted m. The hint is needed
+// because many services accept messages that they cannot display.
 func (w *webhook) displayHint(m *Message) string {
 	subject := chatLines(w.node, m)[0]
 	if w.chat == teamsChat {

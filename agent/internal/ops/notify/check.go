@@ -10,8 +10,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// Check prints the notification recipients and verifies that each is reachable, without sending a message. path is the
-// path of the config file.
+// Check prints the notification recipients and verifies that each is reachable, without sending a message. The path
+// argument names the config file.
 func Check(ctx context.Context, cfg *config.Config, path string, print func(name, format string, a ...any)) (problems []error) {
 	channels := configuredChannels(cfg, "localhost")
 	errs := make([]error, len(channels))
@@ -31,7 +31,8 @@ func Check(ctx context.Context, cfg *config.Config, path string, print func(name
 		print("messages", "by %s to %s", w.Kind, w.To)
 	}
 	if _, err := os.Stat(privsep.HookSocket); err == nil && cfg.Notify.Command+cfg.DNS.OwnHook+cfg.AccountHook+cfg.UnlockHook != "" {
-		if _, err := privsep.ResolveTrusted(path, 0); err != nil { // see the hook subcommand in package daemon
+		// The agent's hook subcommand runs programs only if nobody but root can change the config file.
+		if _, err := privsep.ResolveTrusted(path, 0); err != nil {
 			problems = append(problems, fmt.Errorf("programs that the config names would not run, since others than root can change it: %w", err))
 		}
 	}

@@ -32,13 +32,13 @@ import (
 // warning. The Notifier deduplicates and delivers them.
 
 const (
-	stateKey     = "messages" // key in the state file
+	stateFileKey = "messages" // key in the state file
 	pollInterval = 30 * time.Second
-	ownHook      = "own_hook"
+	listingHook  = "own_hook"
 	accountHook  = "account_hook"
 	unlockHook   = "unlock_hook"
-	// MaxAttackEventAge excludes older events from attack detection. They come from a log backlog that is read in a
-	// burst.
+	// MaxAttackEventAge is the maximum age of a log event that counts toward attack detection. Older events come from a
+	// log backlog, which is read in a burst and would look like an attack.
 	MaxAttackEventAge = 10 * time.Minute
 )
 
@@ -57,7 +57,7 @@ type CollectorOptions struct {
 
 // Collector gathers alerts from the agent's components and passes them to a Notifier.
 type Collector struct {
-	o        CollectorOptions
+	opts     CollectorOptions
 	Notifier *Notifier
 }
 
@@ -66,11 +66,11 @@ func NewCollector(o CollectorOptions) *Collector {
 	if o.Listed == nil {
 		o.Listed = func() []reputation.OwnAddress { return nil }
 	}
-	m := &Collector{o: o}
+	m := &Collector{opts: o}
 	m.Notifier = New(Options{
-		Node: o.Node, Channels: configuredChannels(o.Config, o.Node), Topics: topics, Saved: o.State.TakeSaved(stateKey), ScheduleSave: o.State.ScheduleCommit, OnSent: m.announceToPeers, Log: o.Log,
+		Node: o.Node, Channels: configuredChannels(o.Config, o.Node), Topics: topics, Saved: o.State.TakeSaved(stateFileKey), ScheduleSave: o.State.ScheduleCommit, OnSent: m.announceToPeers, Log: o.Log,
 	})
-	o.State.Register(stateKey, m.Notifier.Save)
+	o.State.Register(stateFileKey, m.Notifier.Save)
 	return m
 }
 
@@ -88,7 +88,7 @@ func configuredChannels(cfg *config.Config, node string) (list []Channel) {
 		list = append(list, CommandChannel(c.Command, node))
 	}
 	if cfg.DNS.OwnHook != "" {
-		list = append(list, HookChannel(ownHook, cfg.DNS.OwnHook, node))
+		list = append(list, HookChannel(listingHook, cfg.DNS.OwnHook, node))
 	}
 	if cfg.AccountHook != "" {
 		list = append(list, HookChannel(accountHook, cfg.AccountHook, node))
@@ -99,8 +99,9 @@ func configuredChannels(cfg *config.Config, node string) (list []Channel) {
 	return list
 }
 
-// senderAddress returns the sender address for notifications to the given recipient. It is the recipient's own address
-// if that is in a local domain. Other providers reject mail that uses their domain as the sender (RFC 7208, RFC 7489).
+// senderAddress returns the From address for notifications to the given recipient. The recipient's own address is used
+// if it is in a local domain. An address at another provider is avoided, because that provider would reject the mail as
+// forged (RFC 7208, RFC 7489).
 func senderAddress(cfg *config.Config, host, to string) string {
 	_, domain, _ := strings.Cut(strings.ToLower(to), "@")
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
@@ -118,7 +119,7 @@ func senderAddress(cfg *config.Config, host, to string) string {
 }
 
 // timeScale is the factor by which the notification clock runs faster than real time. End-to-end tests set it with the
-// linker, because an alert takes half an hour to resolve.
+// linker's -X flag, because an alert otherwise takes half an hour to resolve.
 var timeScale = "1"
 
 // Run collects alerts and delivers notifications until ctx is canceled. It may be called again after a panic.
@@ -140,37 +141,38 @@ func (c *Collector) pollLoop(ctx context.Context) {
 	}
 	start, first := time.Now(), true
 	task.Every(ctx, pollInterval/time.Duration(scale), func(now time.Time) {
-		// The first round only announces this node. Otherwise, after a restart of the whole cluster, every node would
-		// assume that it is the only one that sends notifications.
+		// The first tick sends no notifications and only tells the peers that this node can send them. Otherwise, after
+		// a restart of the whole cluster, every node would assume that it is the only sender.
 		if first {
 			first = false
 			c.announceToPeers()
 			return
 		}
-		// The scaled time is derived from now, because start.Add would miss clock changes and system suspends.
+		// The accelerated time is computed as an offset from now. An offset from start would ignore clock changes and
+		// system suspends.
 		c.Collect(now.Add(now.Sub(start) * time.Duration(scale-1)))
 	})
 }
 
 // Collect gathers the current alerts and passes them to the Notifier.
 func (c *Collector) Collect(now time.Time) {
-	s, warnings := c.o.Status()
+	s, warnings := c.opts.Status()
 	v := Snapshot{AttackTopic: attackTopic, DroppedPackets: totalDropped(s.Packets), PassReason: control.PassReason(s.Off != nil, s.DryRun)}
 	v.Alerts = slices.Concat(alertsFromStatus(&s, warnings), c.listingAlerts(), c.BruteForceAlerts(now), c.CompromisedAlerts())
 	if v.PassReason == "" && slices.ContainsFunc(v.Alerts, func(t Alert) bool { return t.Topic == unenforcedTopic }) {
 		v.PassReason = "some of them get through"
 	}
-	v.NextStep = nextStep(&s, v.Alerts)
-	if g := c.o.Members(); g != nil {
+	v.NextStep = recommendedAction(&s, v.Alerts)
+	if g := c.opts.Members(); g != nil {
 		v.Peers = peerStateFrom(g.Members(), s.Cluster.Suspended)
 	}
 	c.Notifier.Update(now, v)
 	c.announceToPeers()
 }
 
-// announceToPeers gossips which cluster-wide alerts this node has sent notifications for.
+// announceToPeers informs the other nodes of the cluster-wide alerts for which this node has sent notifications.
 func (c *Collector) announceToPeers() {
-	if g := c.o.Members(); g != nil && c.Notifier.HasRecipients() {
+	if g := c.opts.Members(); g != nil && c.Notifier.HasRecipients() {
 		g.AdvertiseAlerts(c.Notifier.NotifiedHashes())
 	}
 }
@@ -178,8 +180,9 @@ func (c *Collector) announceToPeers() {
 // maxPeerDelay limits how long a node waits for a peer to send the notification for a cluster-wide alert.
 const maxPeerDelay = 10 * time.Minute
 
-// peerStateFrom returns the alerts that peers have reported and how long this node should wait for them. Nodes take
-// turns in name order. Suspended peers are ignored, because they could suppress the alert about themselves.
+// peerStateFrom returns the alerts that peers have reported, and how long this node should wait for a peer to report a
+// new one. The wait grows with the number of peers whose names sort before this node's. Suspended peers are ignored,
+// because they could otherwise suppress the alert about their own suspension.
 func peerStateFrom(list []gossip.Member, suspended []string) PeerState {
 	o := PeerState{Notified: map[uint32]bool{}}
 	self := slices.IndexFunc(list, func(m gossip.Member) bool { return m.Self })
@@ -226,14 +229,14 @@ func alertsFromStatus(s *control.Status, warnings map[string]string) (list []Ale
 		if off.Reason != "" {
 			text += ": " + off.Reason
 		}
-		list = append(list, Alert{Topic: offTopic, Text: text, Since: off.Since})
+		list = append(list, Alert{Topic: shieldOffTopic, Text: text, Since: off.Since})
 	}
 	if k := s.Cluster; k != nil {
 		for _, name := range k.Suspended {
 			list = append(list, Alert{Topic: suspendedPeerTopic, Key: name, Text: "The host " + name + " would have blocked known senders, or somebody suspended it.", Hint: "`mxshieldctl origin resume " + name + "` trusts it again."})
 		}
 		if unreachable := k.Peers - k.Alive - k.States["left"]; unreachable > k.Alive {
-			list = append(list, Alert{Topic: clusterTopic, Text: fmt.Sprintf("This host reaches %d of %d other hosts.", k.Alive, k.Alive+unreachable)})
+			list = append(list, Alert{Topic: clusterSplitTopic, Text: fmt.Sprintf("This host reaches %d of %d other hosts.", k.Alive, k.Alive+unreachable)})
 		}
 	}
 	return list
@@ -250,23 +253,23 @@ func floodAlerts(f *control.Flood, service string) []Alert {
 	}}
 }
 
-// listingAlerts returns an alert for each DNSBL listing of our own addresses. The status warnings cover only the first
-// few.
+// listingAlerts returns an alert for each DNSBL listing of the site's own addresses. These alerts are not derived from
+// the status warnings, because only the first few listings get a warning.
 func (c *Collector) listingAlerts() (list []Alert) {
-	for _, o := range c.o.Listed() {
+	for _, o := range c.opts.Listed() {
 		for _, l := range o.Lists {
 			if l.Result == dnslist.Listed {
 				text := fmt.Sprintf("Your address %s is listed by %s%s.", o.Address, l.List, control.Parenthesize(l.Answer.Description))
 				remedy := fmt.Sprintf("`mxshieldctl lookup %s` says where to ask for removal.", o.Address)
-				list = append(list, Alert{Topic: listedTopic, Key: o.Address.String() + " " + l.List, Text: text, Hint: remedy, Since: l.Since})
+				list = append(list, Alert{Topic: ownAddressListedTopic, Key: o.Address.String() + " " + l.List, Text: text, Hint: remedy, Since: l.Since})
 			}
 		}
 	}
 	return list
 }
 
-// nextStep returns the recommended action for the weekly summary, or "" if there is none.
-func nextStep(s *control.Status, alerts []Alert) string {
+// recommendedAction returns the recommended action for the weekly summary, or "" if there is none.
+func recommendedAction(s *control.Status, alerts []Alert) string {
 	act := slices.IndexFunc(alerts, func(t Alert) bool { return t.Topic.NeedsAction })
 	switch {
 	case act >= 0:
@@ -283,7 +286,7 @@ func nextStep(s *control.Status, alerts []Alert) string {
 // the pipeline's lock.
 func (c *Collector) RecordBlock(v *score.Verdict, e *block.Entry, now time.Time) {
 	if !c.Notifier.HasRecipients() {
-		return // a recipient that is configured later must not get stale alerts
+		return // record nothing, so that a recipient added later gets no stale alerts
 	}
 	c.Notifier.RecordBlock(v.Prefix, now, now.Sub(v.Evidence.Last) < MaxAttackEventAge)
 	if v.Evidence.Accepted > 0 {
@@ -298,8 +301,8 @@ func (c *Collector) RecordBlock(v *score.Verdict, e *block.Entry, now time.Time)
 // RecordExemption counts a source that would have been blocked but is exempt.
 func (c *Collector) RecordExemption() { c.Notifier.AddCounts(WeeklyCounts{Exempted: 1}) }
 
-// RecordUnblock counts the automatic blocks that an operator removed, which are false positives. Self-service
-// delistings are recorded by address instead.
+// RecordUnblock updates the weekly summary after an unblock. Automatic blocks that an operator removed are counted as
+// false positives. For a self-service delisting, the sender's address is recorded instead.
 func (c *Collector) RecordUnblock(r *block.Result) {
 	if r.Entry.IsDelisting() {
 		c.Notifier.AddCounts(WeeklyCounts{SelfDelisted: []string{control.ShortPrefix(r.Entry.Prefix)}})
@@ -328,12 +331,13 @@ func (c *Collector) CallUnlockHook(now time.Time, login, text string) {
 	c.Notifier.CallHook(unlockHook, now, login, text)
 }
 
-// Redact applies without to all stored notification texts, to erase personal data.
-func (c *Collector) Redact(without func(string) string) { c.Notifier.Redact(without) }
+// Redact erases personal data by passing every stored notification text through the function redact.
+func (c *Collector) Redact(redact func(string) string) { c.Notifier.Redact(redact) }
 
-// CallOwnHook runs dns.own_hook.
+// CallListingHook runs the dns.own_hook program, which is notified of changes in the DNSBL listings of the site's own
+// addresses.
 func (c *Collector) CallOwnHook(now time.Time, args ...string) {
-	c.Notifier.CallHook(ownHook, now, args...)
+	c.Notifier.CallHook(listingHook, now, args...)
 }
 
 // Report adds the notification channels to the status, with a warning for each that is failing.

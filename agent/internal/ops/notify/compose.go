@@ -20,7 +20,8 @@ type Composer struct {
 	domain string // the sender's domain, used in message IDs
 }
 
-// NewComposer starts a message with the header fields that every message has. id is the left part of its Message-ID.
+// NewComposer starts a message with the Date, From, To, Subject and Message-ID header fields. The id argument is the
+// part of the Message-ID before the @.
 func NewComposer(date time.Time, from mail.Address, to, subject, id string) *Composer {
 	c := new(Composer)
 	_, c.domain, _ = strings.Cut(from.Address, "@")

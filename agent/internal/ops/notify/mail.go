@@ -13,9 +13,9 @@ import (
 	"github.com/emersion/go-smtp"
 )
 
-// mailSender composes notification emails and submits them over SMTP. The envelope sender is not null: RFC 5321,
-// section 4.5.5, reserves that for messages whose standard requires it, and RFC 3834 uses it only for automatic
-// replies.
+// mailSender composes notification emails and submits them over SMTP. It does not use the null envelope sender. RFC
+// 5321, section 4.5.5, reserves that for messages whose standard requires it, and RFC 3834 calls for it only in
+// automatic replies.
 type mailSender struct {
 	server         string // SMTP server as host:port
 	node           string
@@ -23,14 +23,14 @@ type mailSender struct {
 	allowPlaintext func(net.Addr) bool // reports whether a server address needs no TLS
 }
 
-// MailChannel returns a channel that sends email to one recipient. server is the host:port of an SMTP server that
-// accepts mail for it without authentication.
+// MailChannel returns a channel that sends email to one recipient. The server, given as host:port, must accept mail for
+// that recipient without authentication.
 func MailChannel(server, node, from, to string) Channel {
 	l := &mailSender{server: server, node: node, from: from, to: to, allowPlaintext: isLoopback}
 	return Channel{Kind: "mail", To: to, timeout: mailTimeout, send: l.send, check: l.check}
 }
 
-// compose formats m according to RFC 5322 and RFC 2045. The header contains only our own text and sanitized text.
+// compose formats m as an email (RFC 5322, RFC 2045). All variable text in the header is sanitized.
 func (s *mailSender) compose(m *Message) []byte {
 	from := mail.Address{Name: "mxshield on " + Sanitize(s.node, 64), Address: s.from}
 	c := NewComposer(m.Time.Local(), from, s.to, subjectWithNode(s.node, m), m.ID)
@@ -46,8 +46,8 @@ func (s *mailSender) send(ctx context.Context, m *Message) (reply string, err er
 	return s.deliver(ctx, s.compose(m))
 }
 
-// Deliver makes one attempt to submit a complete message. server is the host:port of an SMTP server that accepts it
-// without authentication. The name of this host is not sent in EHLO.
+// Deliver makes one attempt to submit a complete message over SMTP. The server, given as host:port, must accept the
+// message without authentication. Deliver does not send this host's name in EHLO.
 func Deliver(ctx context.Context, server, from, to string, raw []byte) (reply string, err error) {
 	l := &mailSender{server: server, from: from, to: to, allowPlaintext: isLoopback}
 	return l.deliver(ctx, raw)
@@ -76,8 +76,8 @@ func (s *mailSender) check(ctx context.Context) error {
 	return s.withSession(ctx, func(c *smtp.Client) error { return c.Reset() })
 }
 
-// withSession opens an SMTP session, sends MAIL and RCPT, and calls f. TLS is opportunistic, as between MTAs: if it
-// fails, the message is sent in plaintext. A local server gets TLS only if it requires it.
+// withSession opens an SMTP session, sends MAIL and RCPT, and calls f. TLS is opportunistic, as between MTAs: if the
+// handshake fails, the message is sent in plaintext. On a loopback address, TLS is used only if the server requires it.
 func (s *mailSender) withSession(ctx context.Context, f func(*smtp.Client) error) error {
 	err := s.runSession(ctx, func(to net.Addr) bool { return !s.allowPlaintext(to) }, f)
 	var (

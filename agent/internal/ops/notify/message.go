@@ -11,7 +11,7 @@ import (
 const (
 	StateBegins = "begins"
 	StateEnds   = "ends"
-	StateReport = "report" // informational: the weekly summary or a test message
+	StateReport = "report" // an informational message: the weekly summary or a test
 )
 
 // Message is a notification for an operator or a program.

@@ -7,8 +7,8 @@
 //
 // A [Collector] (collector.go) finds the conditions that topics.go lists and passes them to a [Notifier].
 //
-// attack.go detects attacks and weekly_summary.go keeps the weekly counts. alertlog.go deduplicates and groups alerts
-// into messages (message.go), and outbox.go queues and retries them. mail.go, webhook.go, chat.go and command.go
+// attack_detector.go detects attacks and weekly_summary.go keeps the weekly counts. alertlog.go deduplicates and groups
+// alerts into messages (message.go), and outbox.go queues and retries them. mail.go, webhook.go, chat.go and command.go
 // implement the delivery channels.
 //
 // Delivery is at least once. A message is persisted before it is sent, and if the agent crashes before it records the
@@ -33,12 +33,14 @@ type Channel struct {
 	Kind string // "mail", "webhook", "command" or the name of a hook
 	To   string // destination for display, without credentials
 
-	timeout time.Duration // per delivery attempt; zero means sendTimeout
+	timeout time.Duration // time limit for one delivery attempt; zero means sendTimeout
 
-	isHook      bool // receives only messages from [Notifier.CallHook], without retries
-	send        func(context.Context, *Message) (answer string, err error)
-	check       func(context.Context) error
-	displayHint func(*Message) string // nil if an accepted message is certain to be shown
+	isHook bool // receives only messages from [Notifier.CallHook], without retries
+	send   func(context.Context, *Message) (answer string, err error)
+	check  func(context.Context) error
+	// displayHint describes what the operator should see once a message is accepted. It is nil if accepted messages are
+	// always displayed.
+	displayHint func(*Message) string
 }
 
 // Check verifies that the channel is usable, without sending a message.
@@ -55,23 +57,25 @@ type Options struct {
 	Topics       []*Topic // topics of all alerts that may be passed to Update
 	Saved        []byte   // data that Save returned before the restart
 	ScheduleSave func()   // requests that Save be called soon
-	OnSent       func()   // called after each delivery, which may change NotifiedHashes
-	Log          *slog.Logger
+	// OnSent is called after each delivery, because a delivery may change the result of NotifiedHashes.
+	OnSent func()
+	Log    *slog.Logger
 }
 
 // Notifier turns alerts into messages and delivers them. It is safe for concurrent use.
 type Notifier struct {
-	o        Options
+	opts     Options
 	outboxes []*outbox
 
-	mu              sync.Mutex // guards the fields below and the contents of the outboxes
-	alertLog        alertLog
-	attacks         attackDetector
-	week            weeklySummary
-	lastDropTotal   *uint64 // kernel drop counter at the last Update, possibly before a restart
-	hasUpdated      bool    // Update has been called since the agent started
+	mu             sync.Mutex // guards the fields below and the contents of the outboxes
+	alertLog       alertLog
+	attackDetector attackDetector
+	weeklySummary  weeklySummary
+	// lastDropTotal is the kernel's count of dropped packets at the last Update, which may have been before a restart.
+	lastDropTotal   *uint64
+	hasUpdated      bool // Update has been called since the agent started
 	dirty           bool
-	lastSaveRequest time.Time // when Update last set dirty
+	lastSaveRequest time.Time // when Update last marked the state as needing a save
 }
 
 // saveInterval is how often the counters are saved when nothing else changes.
@@ -79,11 +83,11 @@ const saveInterval = 5 * time.Minute
 
 // savedState is the part of a Notifier that is persisted.
 type savedState struct {
-	AlertLog alertLog              `json:"diary"`
-	Attacks  attackDetector        `json:"attacks"`
-	Week     weeklySummary         `json:"week"`
-	Packets  *uint64               `json:"packets,omitempty"`
-	Queued   map[string][]*Message `json:"waiting,omitempty"` // keyed by channel kind and destination
+	AlertLog      alertLog              `json:"diary"`
+	Attacks       attackDetector        `json:"attacks"`
+	Week          weeklySummary         `json:"week"`
+	LastDropTotal *uint64               `json:"packets,omitempty"`
+	Queued        map[string][]*Message `json:"waiting,omitempty"` // undelivered messages by channel kind and destination
 }
 
 // New returns a Notifier with the saved state restored. Call Run to start delivery.
@@ -99,7 +103,7 @@ func New(o Options) *Notifier {
 	if o.OnSent == nil {
 		o.OnSent = func() {}
 	}
-	n := &Notifier{o: o, alertLog: was.AlertLog, attacks: was.Attacks, week: was.Week, lastDropTotal: was.Packets}
+	n := &Notifier{opts: o, alertLog: was.AlertLog, attackDetector: was.Attacks, weeklySummary: was.Week, lastDropTotal: was.LastDropTotal}
 	for i := range o.Channels {
 		w := &o.Channels[i]
 		n.outboxes = append(n.outboxes, &outbox{channel: w, queue: was.Queued[w.Kind+" "+w.To], wakeup: make(chan struct{}, 1)})
@@ -117,24 +121,24 @@ func (n *Notifier) HasRecipients() bool {
 	return false
 }
 
-// RecordBlock counts a source that this host has blocked. Only a fresh block, whose cause is recent, counts toward
-// attack detection.
+// RecordBlock counts a source that this host has blocked. The block counts toward attack detection only if fresh is
+// true, meaning that the log event behind it is recent.
 func (n *Notifier) RecordBlock(p netip.Prefix, now time.Time, fresh bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if fresh {
-		n.attacks.recordBlock(p, now)
+		n.attackDetector.recordBlock(p, now)
 	}
-	n.week.Blocked++
+	n.weeklySummary.Blocked++
 }
 
 // AddCounts adds the unblocks, exemptions and delistings in c to the weekly summary.
 func (n *Notifier) AddCounts(c WeeklyCounts) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.week.Unblocked += c.Unblocked
-	n.week.Exempted += c.Exempted
-	n.week.SelfDelisted = append(n.week.SelfDelisted, c.SelfDelisted...)
+	n.weeklySummary.Unblocked += c.Unblocked
+	n.weeklySummary.Exempted += c.Exempted
+	n.weeklySummary.SelfDelisted = append(n.weeklySummary.SelfDelisted, c.SelfDelisted...)
 }
 
 // Snapshot is the state of the agent that Update evaluates.
@@ -142,7 +146,7 @@ type Snapshot struct {
 	Alerts         []Alert // all currently active alerts
 	DroppedPackets uint64  // packets dropped since the BPF maps were created
 	AttackTopic    *Topic  // topic for the attacks that Update detects
-	PassReason     string  // why packets of blocked sources pass; empty if they are dropped
+	PassReason     string  // why blocked sources' packets are not dropped; empty if they are
 	NextStep       string  // recommended action for the weekly summary
 	Peers          PeerState
 }
@@ -152,7 +156,7 @@ func (n *Notifier) Update(now time.Time, v Snapshot) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.countDropsLocked(v.DroppedPackets)
-	if text, subject, since := n.attacks.evaluate(now); text != "" {
+	if text, subject, since := n.attackDetector.evaluate(now); text != "" {
 		if v.PassReason == "" {
 			subject, text = subject+"; held, nothing to do", text+" Mail of others is not blocked."
 		} else {
@@ -161,15 +165,15 @@ func (n *Notifier) Update(now time.Time, v Snapshot) {
 		v.Alerts = append(v.Alerts, Alert{Topic: v.AttackTopic, Text: text, Subject: subject, Since: since})
 	}
 	known := len(n.alertLog.Records)
-	list := n.alertLog.update(now, n.o.Topics, v.Alerts, v.Peers)
-	if m, due := n.week.summaryIfDue(now, v.NextStep); due {
+	list := n.alertLog.update(now, n.opts.Topics, v.Alerts, v.Peers)
+	if m, due := n.weeklySummary.summaryIfDue(now, v.NextStep); due {
 		list = append(list, m)
 	}
 	if len(list) > 0 || len(n.alertLog.Records) != known || now.Sub(n.lastSaveRequest).Abs() >= saveInterval {
 		n.dirty, n.lastSaveRequest = true, now
 	}
 	for i := range list {
-		n.o.Log.Info("message", "event", list[i].Event, "state", list[i].State, "subject", list[i].Subject)
+		n.opts.Log.Info("message", "event", list[i].Event, "state", list[i].State, "subject", list[i].Subject)
 		for _, b := range n.outboxes {
 			if !b.channel.isHook {
 				if list[i].State == StateEnds {
@@ -180,7 +184,7 @@ func (n *Notifier) Update(now time.Time, v Snapshot) {
 		}
 	}
 	if len(list) > 0 {
-		n.o.ScheduleSave()
+		n.opts.ScheduleSave()
 	}
 }
 
@@ -190,7 +194,7 @@ func (n *Notifier) NotifiedHashes() (hashes []uint32) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, r := range n.alertLog.Records {
-		if r.Hash != 0 && r.MessageID != "" && r.MessageID != sentByPeer && r.Ended.IsZero() && n.wasDeliveredLocked(r.MessageID) {
+		if r.Hash != 0 && r.MessageID != "" && r.MessageID != sentByPeer && r.ResolvedAt.IsZero() && n.wasDeliveredLocked(r.MessageID) {
 			hashes = append(hashes, r.Hash)
 		}
 	}
@@ -213,9 +217,11 @@ func (n *Notifier) countDropsLocked(total uint64) {
 		if total >= *n.lastDropTotal {
 			more -= *n.lastDropTotal
 		}
-		n.week.Dropped += more
-		if n.hasUpdated { // the rate of drops while the agent was stopped is unknown
-			n.attacks.recordDrops(more)
+		n.weeklySummary.Dropped += more
+		// Drops from before the first Update are excluded from attack detection, because it is unknown over what period
+		// they occurred.
+		if n.hasUpdated {
+			n.attackDetector.recordDrops(more)
 		}
 	}
 	n.lastDropTotal, n.hasUpdated = &total, true
@@ -253,7 +259,7 @@ func (n *Notifier) CallHook(kind string, now time.Time, args ...string) {
 		if b.channel.isHook && b.channel.Kind == kind {
 			b.addLocked(&Message{ID: newID(), Time: now, Args: args})
 			n.dirty = true
-			n.o.ScheduleSave()
+			n.opts.ScheduleSave()
 		}
 	}
 }
@@ -265,7 +271,7 @@ func (n *Notifier) Save() ([]byte, bool) {
 	if !n.dirty {
 		return nil, false
 	}
-	f := savedState{n.alertLog, n.attacks, n.week, n.lastDropTotal, map[string][]*Message{}}
+	f := savedState{n.alertLog, n.attackDetector, n.weeklySummary, n.lastDropTotal, map[string][]*Message{}}
 	for _, b := range n.outboxes {
 		if len(b.queue) > 0 {
 			f.Queued[b.channel.Kind+" "+b.channel.To] = b.queue
@@ -273,7 +279,7 @@ func (n *Notifier) Save() ([]byte, bool) {
 	}
 	b, err := json.Marshal(f)
 	if err != nil {
-		n.o.Log.Error("store what was told", "error", err)
+		n.opts.Log.Error("store what was told", "error", err)
 		return nil, false
 	}
 	n.dirty = false
@@ -298,7 +304,7 @@ func (n *Notifier) Run(ctx context.Context) {
 // TestResult is the outcome of sending a test message on one channel.
 type TestResult struct {
 	Kind, To, Response string
-	DisplayHint        string // what the operator should see; empty if display is certain
+	DisplayHint        string // what the operator should now see in the chat, if any
 	Err                error
 }
 
@@ -307,7 +313,7 @@ type TestResult struct {
 func (n *Notifier) SendTest(ctx context.Context, now time.Time) []TestResult {
 	m := &Message{
 		ID: newID(), Time: now, Event: "test", State: StateReport, Subject: "test; nothing to do",
-		Lines: []string{"This is a test. Messages of mxshield on " + Sanitize(n.o.Node, 64) + " arrive here."},
+		Lines: []string{"This is a test. Messages of mxshield on " + Sanitize(n.opts.Node, 64) + " arrive here."},
 	}
 	var list []TestResult
 	for _, b := range n.outboxes {

@@ -9,16 +9,19 @@ import (
 )
 
 const (
-	sendTimeout = 20 * time.Second // per delivery attempt
-	// mailTimeout exceeds go-smtp's own reply timeout. An overloaded server replies late, and a client that disconnects
-	// before the final reply causes duplicate delivery (RFC 5321, section 4.5.3.2.6).
-	mailTimeout        = 20 * time.Minute
-	minRetryInterval   = time.Minute // doubles after each failed attempt
-	maxRetryInterval   = time.Hour
-	maxMessageAge      = 3 * day // older messages are discarded after a failed attempt
-	maxQueuedMessages  = 100     // per channel
-	maxQueuedHookCalls = 10_000  // larger because each call matters, such as an account to lock
-	maxErrorLength     = 300     // in characters
+	sendTimeout = 20 * time.Second // time limit for one delivery attempt
+	// mailTimeout is the time limit for one attempt to deliver an email. It is longer than go-smtp's own reply timeout,
+	// because an overloaded server replies late, and disconnecting before its final reply causes duplicate delivery
+	// (RFC 5321, section 4.5.3.2.6).
+	mailTimeout       = 20 * time.Minute
+	minRetryInterval  = time.Minute // first retry delay; doubles after each failed attempt
+	maxRetryInterval  = time.Hour
+	maxMessageAge     = 3 * day // older messages are discarded after a failed attempt
+	maxQueuedMessages = 100     // queue length limit for each channel
+	// maxQueuedHookCalls is the queue length limit for hooks. It is high because no call should be lost: each may lock
+	// a compromised account, for example.
+	maxQueuedHookCalls = 10_000
+	maxErrorLength     = 300 // length limit for error texts, in characters
 )
 
 // permanentError wraps an error that a retry would not fix.
@@ -34,15 +37,15 @@ type outbox struct {
 	attempts    int // consecutive failed attempts for the oldest message
 	nextAttempt time.Time
 
-	sent, failed uint64
-	lastError    string // error of the last attempt; empty after a success
-	failingSince time.Time
+	sentCount, discardedCount uint64
+	lastError                 string // error of the last attempt; empty after a success
+	failingSince              time.Time
 }
 
 // ChannelState is the delivery status of a channel.
 type ChannelState struct {
 	Kind, To                  string
-	Sent, Failed              uint64 // messages delivered and discarded since the agent started
+	Sent, Failed              uint64 // numbers of messages delivered and discarded since startup
 	Waiting                   int
 	LastError                 string // error of the last attempt; empty after a success
 	FailingSince, NextAttempt time.Time
@@ -53,7 +56,7 @@ func (n *Notifier) States() (list []ChannelState) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, b := range n.outboxes {
-		list = append(list, ChannelState{b.channel.Kind, b.channel.To, b.sent, b.failed, len(b.queue), b.lastError, b.failingSince, b.nextAttempt})
+		list = append(list, ChannelState{b.channel.Kind, b.channel.To, b.sentCount, b.discardedCount, len(b.queue), b.lastError, b.failingSince, b.nextAttempt})
 	}
 	return list
 }
@@ -67,13 +70,13 @@ func (b *outbox) addLocked(m *Message) {
 	}
 	if len(b.queue) > limit {
 		b.queue = b.queue[1:]
-		b.failed++
+		b.discardedCount++
 	}
 	b.wake()
 }
 
-// dropResolvedLocked removes undelivered messages whose alerts have all resolved. The resolution message supersedes
-// them.
+// dropResolvedLocked removes undelivered messages whose alerts have all resolved, because the message that reports the
+// resolution replaces them.
 func (b *outbox) dropResolvedLocked(event string, d *alertLog) {
 	b.queue = slices.DeleteFunc(b.queue, func(m *Message) bool { return m.State == StateBegins && m.Event == event && !d.hasActiveAlerts(m.ID) })
 }
@@ -99,13 +102,13 @@ func (n *Notifier) deliverLoop(ctx context.Context, b *outbox) {
 			return // the message stays queued and is retried after the restart
 		}
 		if n.recordAttempt(b, m, err, time.Now()); err == nil {
-			n.o.OnSent()
+			n.opts.OnSent()
 		}
 	}
 }
 
-// send makes one delivery attempt. A message that causes a panic is discarded, so that it does not block the queue
-// after the restart.
+// send makes one delivery attempt. If that panics, the message is discarded, so that it cannot cause another panic when
+// the delivery loop restarts.
 func (n *Notifier) send(ctx context.Context, b *outbox, m *Message) error {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(b.channel.timeout, sendTimeout))
 	defer cancel()
@@ -140,7 +143,7 @@ func (b *outbox) redact(edit func(string) string) {
 	changes := func(arg string) bool { return edit(arg) != arg }
 	b.queue = slices.DeleteFunc(b.queue, func(m *Message) bool { return slices.ContainsFunc(m.Args, changes) })
 	for i, m := range b.queue {
-		changed := *m // copied because m may be in the middle of being sent
+		changed := *m // copy m, because another goroutine may be sending it
 		changed.Subject, changed.Lines = edit(m.Subject), make([]string, len(m.Lines))
 		for j, line := range m.Lines {
 			changed.Lines[j] = edit(line)
@@ -167,12 +170,12 @@ func (n *Notifier) recordAttempt(b *outbox, m *Message, err error, now time.Time
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.dirty = true
-	n.o.ScheduleSave()
+	n.opts.ScheduleSave()
 	var last permanentError
 	done := true
 	switch {
 	case err == nil:
-		b.sent++
+		b.sentCount++
 		b.resetBackoffLocked()
 	default:
 		if b.lastError == "" {
@@ -180,13 +183,13 @@ func (n *Notifier) recordAttempt(b *outbox, m *Message, err error, now time.Time
 		}
 		b.lastError = Sanitize(err.Error(), maxErrorLength)
 		if done = b.channel.isHook || errors.As(err, &last) || now.Sub(m.Time) >= maxMessageAge; done {
-			b.failed++
+			b.discardedCount++
 			b.attempts, b.nextAttempt = 0, time.Time{}
 		} else {
 			b.nextAttempt = now.Add(min(minRetryInterval<<min(b.attempts, 10), maxRetryInterval))
 			b.attempts++
 		}
-		n.o.Log.Warn("a message was not delivered", "way", b.channel.Kind, "to", b.channel.To, "given_up", done, "error", b.lastError)
+		n.opts.Log.Warn("a message was not delivered", "way", b.channel.Kind, "to", b.channel.To, "given_up", done, "error", b.lastError)
 	}
 	if done && len(b.queue) > 0 && b.queue[0].ID == m.ID { // m may have been evicted from a full queue
 		b.queue = b.queue[1:]

@@ -47,9 +47,9 @@ func TestCollectorRestartsAfterPanic(t *testing.T) {
 		tasktest.Start(t, c.Run).WantPanic()
 
 		tasktest.Start(t, c.Run)
-		time.Sleep(offTopic.Delay + 3*pollInterval)
+		time.Sleep(shieldOffTopic.Delay + 3*pollInterval)
 		synctest.Wait()
-		if len(sent) != 1 || (<-sent).Event != offTopic.Name {
+		if len(sent) != 1 || (<-sent).Event != shieldOffTopic.Name {
 			t.Errorf("no message about the disabled shield after the restart: %+v", c.Notifier.States())
 		}
 	})

@@ -28,8 +28,9 @@ func WebhookChannel(to *url.URL, node string) Channel {
 	return Channel{Kind: "webhook", To: to.Host, send: w.send, check: w.check, displayHint: w.displayHint}
 }
 
-// webhookPayload is the JSON body of a webhook request. Slack, Mattermost and matrix-hookshot display Text. The other
-// keys must not collide with those that Mattermost interprets (IncomingWebhookRequest in its server/public/model).
+// webhookPayload is the JSON body of a webhook request. Slack, Mattermost and matrix-hookshot display the Text field.
+// The other JSON keys must differ from those that Mattermost interprets (see IncomingWebhookRequest in its
+// server/public/model).
 type webhookPayload struct {
 	Text        string    `json:"text"`
 	Host        string    `json:"host"`
@@ -68,9 +69,9 @@ func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 	}
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, w.url.String(), bytes.NewReader(body))
 	if err != nil {
-		return "", errors.New("the URL cannot be used") // err would reveal the full URL
+		return "", errors.New("the URL cannot be used") // err is not wrapped, because it contains the full URL
 	}
-	r.Close = true // the next message may not be sent for days
+	r.Close = true // no keep-alive: the next message may be days away
 	r.Header.Set("Content-Type", "application/json")
 	a, err := w.client.Do(ctx, r)
 	if a == nil {
@@ -81,7 +82,7 @@ func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 	case code < 300:
 		return reply, nil
 	case code < 500 && code != http.StatusTooManyRequests && code != http.StatusRequestTimeout:
-		if w.chat == discordNative {
+		if w.chat == discordNativeChat {
 			reply += "; " + errDiscordNeedsSlackSuffix.Error()
 		}
 		return "", permanentError{errors.New("it answers " + reply)}
@@ -91,7 +92,7 @@ func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 
 // check verifies that the server is reachable, without posting a message.
 func (w *webhook) check(ctx context.Context) error {
-	if w.chat == discordNative {
+	if w.chat == discordNativeChat {
 		return errDiscordNeedsSlackSuffix
 	}
 	return fetch.CheckReachable(ctx, w.url)

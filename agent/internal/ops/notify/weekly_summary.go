@@ -15,35 +15,37 @@ type WeeklyCounts struct {
 	Dropped   uint64 `json:"dropped"` // packets dropped
 	Blocked   uint64 `json:"blocked"` // sources blocked by this host
 	Unblocked uint64 `json:"let_in"`  // sources unblocked by an operator (false positives)
-	Exempted  uint64 `json:"spared"`  // exempt sources that would have been blocked, counted once an hour
+	// Exempted counts the sources that would have been blocked but were exempt. Each source is counted at most once an
+	// hour.
+	Exempted uint64 `json:"spared"`
 	// SelfDelisted lists the senders that used self-service delisting. Rate limits keep the list short.
 	SelfDelisted []string `json:"own_wish,omitempty"`
 }
 
 type weeklySummary struct {
 	WeeklyCounts
-	Since time.Time `json:"since,omitzero"`
-	Next  time.Time `json:"next,omitzero"`
+	CountingSince time.Time `json:"since,omitzero"`
+	NextDue       time.Time `json:"next,omitzero"`
 }
 
-// summaryIfDue returns the weekly summary and resets the counts if the summary is due. next is the recommended action,
-// or "".
+// summaryIfDue returns the weekly summary and resets the counts if the summary is due. The next argument is the action
+// to recommend to the operator, or "".
 func (w *weeklySummary) summaryIfDue(now time.Time, next string) (m Message, due bool) {
-	if w.Since.IsZero() || w.Since.After(now) || w.Next.Sub(now) > 8*day {
-		w.Since, w.Next = now, nextMonday(now)
+	if w.CountingSince.IsZero() || w.CountingSince.After(now) || w.NextDue.Sub(now) > 8*day {
+		w.CountingSince, w.NextDue = now, nextMonday(now)
 	}
-	if now.Before(w.Next) {
+	if now.Before(w.NextDue) {
 		return m, false
 	}
-	if now.Sub(w.Since) < day { // too little data for a summary
-		w.Next = nextMonday(now)
+	if now.Sub(w.CountingSince) < day { // too little data for a summary
+		w.NextDue = nextMonday(now)
 		return m, false
 	}
 	m = Message{
 		ID: newID(), Time: now, Event: "week", State: StateReport, NeedsAction: next != "",
 		Subject: fmt.Sprintf("weekly: %s blocked, %s let in by hand", FormatCount(w.Blocked), FormatCount(w.Unblocked)),
 		Lines: []string{
-			"Since " + formatTime(w.Since) + ":",
+			"Since " + formatTime(w.CountingSince) + ":",
 			fmt.Sprintf("%s packets dropped", FormatCount(w.Dropped)),
 			fmt.Sprintf("%s sources blocked", FormatCount(w.Blocked)),
 			fmt.Sprintf("%s let in by hand (wrongly blocked)", FormatCount(w.Unblocked)),
@@ -59,7 +61,7 @@ func (w *weeklySummary) summaryIfDue(now time.Time, next string) (m Message, due
 	if next != "" {
 		m.Lines = append(m.Lines, "Next step: "+Sanitize(next, maxLineLength))
 	}
-	*w = weeklySummary{Since: now, Next: nextMonday(now)}
+	*w = weeklySummary{CountingSince: now, NextDue: nextMonday(now)}
 	return m, true
 }
 

@@ -14,8 +14,8 @@ func (r *replay) checkDistributedBruteForce(e *maillog.Event, at time.Time) {
 	if e.Login == nil {
 		return
 	}
-	if at.Sub(r.lastTick) >= time.Minute {
-		r.lastTick = at
+	if at.Sub(r.lastAccountsTick) >= time.Minute {
+		r.lastAccountsTick = at
 		r.accounts.Tick(at)
 	}
 	result := r.accounts.Observe(e, at)

@@ -15,15 +15,16 @@ import (
 // This file counts the accepted mail and the successful logins of each client, and what a block would have stopped.
 // These figures show which blocks may be false positives.
 
-// usage is the legitimate use that a client made of the server. The field names are those of the JSON output.
-type usage struct {
+// usageCounts counts the legitimate use that a client made of the server. Its fields appear in the JSON output.
+type usageCounts struct {
 	Accepted      int32 `json:"accepted"`      // accepted messages, including authenticated ones
 	Authenticated int32 `json:"authenticated"` // messages sent after a login or on a submission port
 	Logins        int32 `json:"logins"`
 }
 
-// usageOf returns the usage that an event adds. It is negative if the server discarded a message that it had accepted.
-func usageOf(e *maillog.Event) (u usage) {
+// usageOf returns the accepted messages and logins that an event represents. The message count is negative if the
+// server discarded a message that it had accepted.
+func usageOf(e *maillog.Event) (u usageCounts) {
 	switch {
 	case e.Kind == maillog.AuthSuccess:
 		if u.Logins = int32(e.Count); e.WithMessage {
@@ -41,19 +42,20 @@ func usageOf(e *maillog.Event) (u usage) {
 	return u
 }
 
-func (u *usage) add(x usage) {
+func (u *usageCounts) add(x usageCounts) {
 	u.Accepted, u.Authenticated = max(0, u.Accepted+x.Accepted), max(0, u.Authenticated+x.Authenticated)
 	u.Logins += x.Logins
 }
 
-// maxClients limits the number of clients whose usage is tracked. Further clients are tracked only from their first
-// block on, starting with the scorer's estimate.
+// maxClients limits the number of clients whose accepted messages and logins are counted. Beyond the limit, counting
+// starts only when a client is blocked, and the scorer's estimate is the initial value.
 const maxClients = 1 << 16
 
-// countUsage adds an event to the usage of its client, and to the counters of the block that would have prevented it.
+// countUsage adds an event to its client's counts of accepted messages and logins. If a simulated block would have
+// prevented the event, the event is also counted for that block.
 func (r *replay) countUsage(e *maillog.Event, at time.Time) {
 	u := usageOf(e)
-	if u != (usage{}) {
+	if u != (usageCounts{}) {
 		r.totalUsage.add(u)
 		a := e.Source.As16()
 		if c, ok := r.clientUsage[a]; ok || len(r.clientUsage) < maxClients || r.narrowestBlock(e.Source) != nil {
@@ -78,8 +80,8 @@ func (r *replay) countUsage(e *maillog.Event, at time.Time) {
 	}
 }
 
-// blocksService reports whether a block of the given scope drops packets to a service. If the config lists the ports,
-// IMAP and POP3 are protected only if they are among them.
+// blocksService reports whether a block of the given scope drops packets to a service. If the config lists the
+// protected ports explicitly, IMAP and POP3 are affected only if their ports are listed.
 func (r *replay) blocksService(scope block.Scope, s maillog.Service) bool {
 	if s == maillog.ServiceMailbox && r.cfg.PortsExplicit {
 		isMailbox := func(port uint16) bool { return port == 110 || port == 143 || port == 993 || port == 995 }
@@ -88,18 +90,19 @@ func (r *replay) blocksService(scope block.Scope, s maillog.Service) bool {
 	return s == maillog.ServiceMX || scope == block.ScopeAll
 }
 
-// estimateUsage takes the usage of a blocked client from the scorer's evidence if maxClients prevented tracking it.
+// estimateUsage initializes a blocked client's message and login counts from the scorer's evidence. It does so only if
+// the client was not tracked because maxClients had been reached.
 func (r *replay) estimateUsage(a netip.Addr, e *score.Evidence) {
 	if _, ok := r.clientUsage[a.As16()]; !ok && len(r.clientUsage) >= maxClients && e.Accepted+e.Logins > 0 {
-		r.clientUsage[a.As16()] = usage{Accepted: int32(e.Accepted), Logins: int32(e.Logins)}
+		r.clientUsage[a.As16()] = usageCounts{Accepted: int32(e.Accepted), Logins: int32(e.Logins)}
 	}
 }
 
-// sumUsage adds to each block the total usage of the clients that it covers.
+// sumUsage adds to each block the accepted messages and logins of all clients that it covers.
 func (r *replay) sumUsage() {
-	inside := map[netip.Prefix]map[netip.Prefix]usage{}
+	inside := map[netip.Prefix]map[netip.Prefix]usageCounts{}
 	for a16, u := range r.clientUsage {
-		if u == (usage{}) {
+		if u == (usageCounts{}) {
 			continue
 		}
 		a := netip.AddrFrom16(a16).Unmap()
@@ -109,7 +112,7 @@ func (r *replay) sumUsage() {
 				source = r.sourcePrefix(a)
 			}
 			if inside[b.Prefix] == nil {
-				inside[b.Prefix] = map[netip.Prefix]usage{}
+				inside[b.Prefix] = map[netip.Prefix]usageCounts{}
 			}
 			sum := inside[b.Prefix][source]
 			sum.add(u)
@@ -125,23 +128,23 @@ func (r *replay) sumUsage() {
 	r.clientUsage = nil
 }
 
-// activeSource is a blocked source that has had mail accepted or has logged in.
-type activeSource struct {
+// sourceWithUsage is a blocked source that has had mail accepted or has logged in.
+type sourceWithUsage struct {
 	Source netip.Prefix `json:"source"`
-	usage
+	usageCounts
 }
 
-// activeSources returns the blocked sources with accepted mail or logins, most active first.
-func (r *replay) activeSources() []activeSource {
-	all := map[netip.Prefix]usage{}
+// blockedSourcesWithUsage returns the blocked sources with accepted mail or logins, most active first.
+func (r *replay) blockedSourcesWithUsage() []sourceWithUsage {
+	all := map[netip.Prefix]usageCounts{}
 	for _, b := range r.blocks {
 		maps.Copy(all, b.usageBySource)
 	}
-	var list []activeSource
+	var list []sourceWithUsage
 	for p, u := range all {
-		list = append(list, activeSource{p, u})
+		list = append(list, sourceWithUsage{p, u})
 	}
-	slices.SortFunc(list, func(a, b activeSource) int {
+	slices.SortFunc(list, func(a, b sourceWithUsage) int {
 		return cmp.Or(cmp.Compare(b.Accepted, a.Accepted), cmp.Compare(b.Logins, a.Logins), a.Source.Compare(b.Source))
 	})
 	return list

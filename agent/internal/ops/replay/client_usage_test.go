@@ -38,7 +38,7 @@ func wantText(t *testing.T, out string, parts ...string) {
 	}
 }
 
-func TestBlockCountsOnlyItsPorts(t *testing.T) {
+func TestBlockStatsCountOnlyEventsOnBlockedPorts(t *testing.T) {
 	afterwards := func(s *scenario) {
 		s.submit("smtpd")
 		s.submit("submission/smtpd")
@@ -73,7 +73,7 @@ func TestBlockCountsOnlyItsPorts(t *testing.T) {
 			if len(r.blocks) != 1 {
 				t.Fatalf("want one block:\n%s", out)
 			}
-			if b := r.blocks[0]; b.AcceptedWhileBlocked != c.messages || b.LoginsWhileBlocked != c.logins || b.LaterOffences != c.later || b.usage != (usage{4, 4, 5}) {
+			if b := r.blocks[0]; b.AcceptedWhileBlocked != c.messages || b.LoginsWhileBlocked != c.logins || b.LaterOffences != c.later || b.usageCounts != (usageCounts{4, 4, 5}) {
 				t.Errorf("%+v", b)
 			}
 			wantText(t, out, "5 successful logins, 4 authenticated messages", "1 with logins", "192.0.2.7 (4 messages, 5 logins)")
@@ -117,7 +117,7 @@ func TestReportWarnsAboutPrivateProxy(t *testing.T) {
 	}
 }
 
-func TestUsageBeyondMaxClientsIsEstimated(t *testing.T) {
+func TestMessageCountsAreEstimatedBeyondClientLimit(t *testing.T) {
 	r, err := newReplay(config.Default(), options{}, nil, io.Discard, io.Discard)
 	if err != nil {
 		t.Fatal(err)
@@ -130,7 +130,7 @@ func TestUsageBeyondMaxClientsIsEstimated(t *testing.T) {
 	r.scoreEvent(&maillog.Event{Kind: maillog.Trap, Source: a, Time: at, Count: 1})
 	r.scoreEvent(&maillog.Event{Kind: maillog.AuthSuccess, Source: a, Time: at, Count: 1, User: 1})
 	r.sumUsage()
-	if users := r.activeSources(); len(users) != 1 || users[0].Source.Addr() != a || users[0].Logins != 2 {
+	if users := r.blockedSourcesWithUsage(); len(users) != 1 || users[0].Source.Addr() != a || users[0].Logins != 2 {
 		t.Errorf("%+v", users)
 	}
 }

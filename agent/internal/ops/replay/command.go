@@ -74,9 +74,9 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 	}
 }
 
-// loadConfig returns the config for a replay. Any user may replay a log that they can read, but the host's config is
-// restricted because it lists the spamtraps. If the default config is unreadable, loadConfig returns the built-in
-// defaults.
+// loadConfig returns the config for a replay. Unprivileged users may run a replay, but cannot read the host's config,
+// which is restricted because it lists the spamtraps. If the default config file is unreadable, loadConfig therefore
+// returns the built-in defaults.
 func loadConfig(path string, named bool, stderr io.Writer) (*config.Config, error) {
 	cfg, err := config.Read(path, named)
 	if !named && errors.Is(err, os.ErrPermission) {

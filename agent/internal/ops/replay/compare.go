@@ -12,22 +12,24 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file compares the sources that two configs block, or a config and fail2ban.
+// This file compares the sources that the current config blocks with those that another config or fail2ban blocks.
 
 // A blockSet is one side of a comparison: the sources blocked by a config or by fail2ban.
 type blockSet struct {
 	name          string
 	hosts         map[netip.Prefix]*blockedSource
-	exempt        map[netip.Prefix]*exemptSource
-	prefixLengths [129]bool // prefix lengths that occur in hosts
+	exemptSources map[netip.Prefix]*exemptSource
+	prefixLengths [129]bool // whether the hosts map has a prefix of each length
 }
 
 // blockedSource is a source or network in a blockSet.
 type blockedSource struct {
 	accepted             int // number of messages accepted from the source in the logs
-	acceptedWhileBlocked int // number of those messages that arrived during a block
+	acceptedWhileBlocked int // number of accepted messages that arrived during a block
 	reason               string
-	hasNarrowerBlock     bool // the other side blocks a narrower prefix, which is listed instead
+	// hasNarrowerBlock is true if the other side of the comparison blocks only a part of this prefix. The output then
+	// lists that part instead.
+	hasNarrowerBlock bool
 }
 
 func (s *blockSet) getOrAdd(p netip.Prefix) *blockedSource {
@@ -40,7 +42,7 @@ func (s *blockSet) getOrAdd(p netip.Prefix) *blockedSource {
 }
 
 func blockSetOfReplay(r *replay, name string) *blockSet {
-	s := &blockSet{name: name, hosts: map[netip.Prefix]*blockedSource{}, exempt: r.exempt}
+	s := &blockSet{name: name, hosts: map[netip.Prefix]*blockedSource{}, exemptSources: r.exemptSources}
 	for _, b := range r.blocks {
 		h := s.getOrAdd(b.Prefix) // a prefix may have been blocked several times
 		h.accepted = max(h.accepted, int(b.Accepted))
@@ -50,8 +52,8 @@ func blockSetOfReplay(r *replay, name string) *blockSet {
 	return s
 }
 
-// blockSetOfBans converts fail2ban's bans, which cover single addresses, to a blockSet. source maps an address to the
-// prefix that mxshield treats as one source.
+// blockSetOfBans converts fail2ban's bans, which cover single addresses, to a blockSet. The source function maps an
+// address to the prefix that mxshield treats as one client.
 func blockSetOfBans(b *banIndex, source func(netip.Addr) netip.Prefix) *blockSet {
 	s := &blockSet{name: "fail2ban", hosts: map[netip.Prefix]*blockedSource{}}
 	for a, x := range b.hosts {
@@ -78,20 +80,20 @@ func (s *blockSet) findCovering(p netip.Prefix) (netip.Prefix, *blockedSource) {
 
 // These values indicate in the JSON output which side of a comparison blocks a source.
 const (
-	blockedHere  = "here"  // blocked only by the current config
-	blockedThere = "there" // blocked only by the other config or by fail2ban
-	blockedBoth  = "both"
+	blockedByCurrentOnly = "here"  // blocked only by the current config
+	blockedByOtherOnly   = "there" // blocked only by the other config or by fail2ban
+	blockedByBoth        = "both"
 )
 
 // comparisonRow is a source that at least one side blocks. It is written as one line of the JSON output.
 type comparisonRow struct {
-	Source                    netip.Prefix `json:"source"`
-	BlockedBy                 string       `json:"blocked"`
-	Accepted                  int          `json:"accepted"` // number of messages accepted from the source in the logs
-	AcceptedWhileBlockedHere  int          `json:"accepted_while_blocked_here"`
-	AcceptedWhileBlockedThere int          `json:"accepted_while_blocked_there"`
-	ReasonHere                string       `json:"here,omitempty"` // why the current config blocks or exempts the source
-	ReasonThere               string       `json:"there,omitempty"`
+	Source                     netip.Prefix `json:"source"`
+	BlockedBy                  string       `json:"blocked"`
+	Accepted                   int          `json:"accepted"` // number of messages accepted from the source in the logs
+	AcceptedDuringCurrentBlock int          `json:"accepted_while_blocked_here"`
+	AcceptedDuringOtherBlock   int          `json:"accepted_while_blocked_there"`
+	CurrentReason              string       `json:"here,omitempty"` // why the current config blocks or exempts the source
+	OtherReason                string       `json:"there,omitempty"`
 }
 
 // compareBlockSets lists the sources that either side blocks, those with the most accepted mail first.
@@ -110,19 +112,19 @@ func compareBlockSets(here, there *blockSet) (list []*comparisonRow) {
 		case t != nil:
 			list = append(list, rowBlockedByBoth(p, h, t))
 		case !h.hasNarrowerBlock:
-			x := &comparisonRow{Source: p, BlockedBy: blockedHere, Accepted: h.accepted, AcceptedWhileBlockedHere: h.acceptedWhileBlocked, ReasonHere: h.reason}
-			x.ReasonThere = there.describeExemption(p)
+			x := &comparisonRow{Source: p, BlockedBy: blockedByCurrentOnly, Accepted: h.accepted, AcceptedDuringCurrentBlock: h.acceptedWhileBlocked, CurrentReason: h.reason}
+			x.OtherReason = there.describeExemption(p)
 			list = append(list, x)
 		}
 	}
 	for p, t := range there.hosts {
 		switch w, h := here.findCovering(p); {
-		case w == p: // already listed by the first loop
+		case w == p: // the loop over here.hosts has already listed p
 		case h != nil:
 			list = append(list, rowBlockedByBoth(p, h, t))
 		case !t.hasNarrowerBlock:
-			x := &comparisonRow{Source: p, BlockedBy: blockedThere, Accepted: t.accepted, AcceptedWhileBlockedThere: t.acceptedWhileBlocked, ReasonThere: t.reason}
-			x.ReasonHere = here.describeExemption(p)
+			x := &comparisonRow{Source: p, BlockedBy: blockedByOtherOnly, Accepted: t.accepted, AcceptedDuringOtherBlock: t.acceptedWhileBlocked, OtherReason: t.reason}
+			x.CurrentReason = here.describeExemption(p)
 			list = append(list, x)
 		}
 	}
@@ -133,17 +135,17 @@ func compareBlockSets(here, there *blockSet) (list []*comparisonRow) {
 }
 
 func rowBlockedByBoth(p netip.Prefix, here, there *blockedSource) *comparisonRow {
-	x := &comparisonRow{Source: p, BlockedBy: blockedBoth, Accepted: max(here.accepted, there.accepted), AcceptedWhileBlockedHere: here.acceptedWhileBlocked, AcceptedWhileBlockedThere: there.acceptedWhileBlocked, ReasonHere: here.reason, ReasonThere: there.reason}
+	x := &comparisonRow{Source: p, BlockedBy: blockedByBoth, Accepted: max(here.accepted, there.accepted), AcceptedDuringCurrentBlock: here.acceptedWhileBlocked, AcceptedDuringOtherBlock: there.acceptedWhileBlocked, CurrentReason: here.reason, OtherReason: there.reason}
 	if here.hasNarrowerBlock { // the counts are for the enclosing network, not for this source
-		x.Accepted, x.AcceptedWhileBlockedHere = there.accepted, min(here.acceptedWhileBlocked, there.accepted)
+		x.Accepted, x.AcceptedDuringCurrentBlock = there.accepted, min(here.acceptedWhileBlocked, there.accepted)
 	} else if there.hasNarrowerBlock {
-		x.Accepted, x.AcceptedWhileBlockedThere = here.accepted, min(there.acceptedWhileBlocked, here.accepted)
+		x.Accepted, x.AcceptedDuringOtherBlock = here.accepted, min(there.acceptedWhileBlocked, here.accepted)
 	}
 	return x
 }
 
 func (s *blockSet) describeExemption(p netip.Prefix) string {
-	if x := s.exempt[p]; x != nil {
+	if x := s.exemptSources[p]; x != nil {
 		return "spared: " + x.Rule
 	}
 	return ""
@@ -151,30 +153,30 @@ func (s *blockSet) describeExemption(p netip.Prefix) string {
 
 // comparisonSummary holds the totals of a comparison.
 type comparisonSummary struct {
-	NameHere  string       `json:"here"`
-	NameThere string       `json:"there"`
-	OnlyHere  sourceCounts `json:"only_here"`
-	OnlyThere sourceCounts `json:"only_there"`
-	Both      sourceCounts `json:"both"`
+	CurrentName string       `json:"here"`
+	OtherName   string       `json:"there"`
+	OnlyCurrent sourceCounts `json:"only_here"`
+	OnlyOther   sourceCounts `json:"only_there"`
+	Both        sourceCounts `json:"both"`
 }
 
 type sourceCounts struct {
-	Sources  int `json:"sources"`
-	WithMail int `json:"with_accepted_mail"`
+	Sources          int `json:"sources"`
+	WithAcceptedMail int `json:"with_accepted_mail"`
 }
 
 func (c *sourceCounts) add(x *comparisonRow) {
 	if c.Sources++; x.Accepted > 0 {
-		c.WithMail++
+		c.WithAcceptedMail++
 	}
 }
 
 // printComparison prints the comparison as a table or as JSON.
 func (r *replay) printComparison(took time.Duration, here, there *blockSet) error {
 	list := compareBlockSets(here, there)
-	sum := &comparisonSummary{NameHere: here.name, NameThere: there.name}
+	sum := &comparisonSummary{CurrentName: here.name, OtherName: there.name}
 	for _, x := range list {
-		map[string]*sourceCounts{blockedHere: &sum.OnlyHere, blockedThere: &sum.OnlyThere, blockedBoth: &sum.Both}[x.BlockedBy].add(x)
+		map[string]*sourceCounts{blockedByCurrentOnly: &sum.OnlyCurrent, blockedByOtherOnly: &sum.OnlyOther, blockedByBoth: &sum.Both}[x.BlockedBy].add(x)
 	}
 	if r.opts.json {
 		j := json.NewEncoder(r.stdout)
@@ -182,12 +184,12 @@ func (r *replay) printComparison(took time.Duration, here, there *blockSet) erro
 			_ = j.Encode(x) // Flush reports any write error
 		}
 		s := r.summarize(took)
-		s.Against = sum
+		s.Comparison = sum
 		_ = j.Encode(s)
 		return r.stdout.Flush()
 	}
 	r.printComparisonTable(list, sum)
-	fmt.Fprintf(r.stdout, "blocked only by %s: %s; only by %s: %s; by both: %s\n", sum.NameHere, &sum.OnlyHere, sum.NameThere, &sum.OnlyThere, &sum.Both)
+	fmt.Fprintf(r.stdout, "blocked only by %s: %s; only by %s: %s; by both: %s\n", sum.CurrentName, &sum.OnlyCurrent, sum.OtherName, &sum.OnlyOther, &sum.Both)
 	if r.bans != nil {
 		r.printConclusion(here.name)
 	}
@@ -195,12 +197,13 @@ func (r *replay) printComparison(took time.Duration, here, there *blockSet) erro
 }
 
 func (c *sourceCounts) String() string {
-	return fmt.Sprintf("%d (%d with accepted mail)", c.Sources, c.WithMail)
+	return fmt.Sprintf("%d (%d with accepted mail)", c.Sources, c.WithAcceptedMail)
 }
 
-// printComparisonTable prints the sources on which the sides differ, and those that both block despite accepted mail.
+// printComparisonTable prints the sources that only one side blocks, and those that both sides block even though mail
+// from them was accepted.
 func (r *replay) printComparisonTable(list []*comparisonRow, sum *comparisonSummary) {
-	list = slices.DeleteFunc(slices.Clone(list), func(x *comparisonRow) bool { return x.BlockedBy == blockedBoth && x.Accepted == 0 })
+	list = slices.DeleteFunc(slices.Clone(list), func(x *comparisonRow) bool { return x.BlockedBy == blockedByBoth && x.Accepted == 0 })
 	if len(list) == 0 {
 		return
 	}
@@ -208,19 +211,19 @@ func (r *replay) printComparisonTable(list []*comparisonRow, sum *comparisonSumm
 	defer w.Flush()
 	fmt.Fprintln(w, "SOURCE\tACCEPTED\tWHILE BLOCKED\tBLOCKED BY\tWHY")
 	for _, x := range list {
-		by, why := "both", x.ReasonHere
+		by, why := "both", x.CurrentReason
 		switch x.BlockedBy {
-		case blockedHere:
-			by = "only " + sum.NameHere
-			if x.ReasonThere != "" {
-				why += "; " + sum.NameThere + ": " + x.ReasonThere
+		case blockedByCurrentOnly:
+			by = "only " + sum.CurrentName
+			if x.OtherReason != "" {
+				why += "; " + sum.OtherName + ": " + x.OtherReason
 			}
-		case blockedThere:
-			by, why = "only "+sum.NameThere, x.ReasonThere
-			if x.ReasonHere != "" {
-				why += "; " + sum.NameHere + ": " + x.ReasonHere
+		case blockedByOtherOnly:
+			by, why = "only "+sum.OtherName, x.OtherReason
+			if x.CurrentReason != "" {
+				why += "; " + sum.CurrentName + ": " + x.CurrentReason
 			}
 		}
-		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\n", control.ShortPrefix(x.Source), x.Accepted, max(x.AcceptedWhileBlockedHere, x.AcceptedWhileBlockedThere), by, why)
+		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\n", control.ShortPrefix(x.Source), x.Accepted, max(x.AcceptedDuringCurrentBlock, x.AcceptedDuringOtherBlock), by, why)
 	}
 }

@@ -19,7 +19,8 @@ import (
 // This file implements replay --against. It compares the blocks that the current config produces from the mail logs
 // with those of another config, or with fail2ban's bans.
 
-// replayAgainst replays the logs and prints how the result differs from that of another config or of fail2ban.
+// replayAgainst replays the logs and prints how the resulting blocks differ from another config's blocks or from
+// fail2ban's bans.
 func replayAgainst(ctx context.Context, cfg *config.Config, name string, o options, files []string, in io.Reader, stdout, stderr io.Writer) error {
 	if o.printEvents {
 		return cmdline.UsageError{Err: errors.New("--events and --against do not go together")}
@@ -34,7 +35,7 @@ func replayAgainst(ctx context.Context, cfg *config.Config, name string, o optio
 	if err != nil {
 		return err
 	}
-	other, found, err := here.loadBaseline(files)
+	other, found, err := here.loadComparisonInput(files)
 	if err != nil {
 		return err
 	}
@@ -53,8 +54,8 @@ func replayAgainst(ctx context.Context, cfg *config.Config, name string, o optio
 	return here.printComparison(took, blockSetOfReplay(here, "mxshield"), blockSetOfBans(found, here.sourcePrefix))
 }
 
-// compareWithConfig replays the logs with the current config and then with other. The replays run in sequence to limit
-// peak memory.
+// compareWithConfig replays the logs twice, with the current config and with the config to compare against, and prints
+// the differences. The replays run in sequence to limit peak memory.
 func (r *replay) compareWithConfig(ctx context.Context, stopExit func() bool, name string, other *config.Config, file string) error {
 	if slices.Contains(r.opts.files, "-") {
 		return hint.New("write them to a file first", "replay --against a config reads the logs twice, which standard input does not allow")
@@ -81,12 +82,12 @@ func (r *replay) compareWithConfig(ctx context.Context, stopExit func() bool, na
 	return r.printComparison(took+again, blockSetOfReplay(r, name), blockSetOfReplay(second, file))
 }
 
-// configKey matches a config line that begins with a top-level key.
-var configKey = regexp.MustCompile(`(?m)^[a-z_]+:(\s|$)`)
+// configKeyPattern matches a config line that begins with a top-level key.
+var configKeyPattern = regexp.MustCompile(`(?m)^[a-z_]+:(\s|$)`)
 
-// loadBaseline reads the files given to --against. It detects from the content whether they are a config or fail2ban
-// logs.
-func (r *replay) loadBaseline(files []string) (*config.Config, *banIndex, error) {
+// loadComparisonInput reads the files given to --against. It detects from the content whether they are a config or
+// fail2ban logs.
+func (r *replay) loadComparisonInput(files []string) (*config.Config, *banIndex, error) {
 	found := newBanIndex(r.opts.jails)
 	var logs []*logFile
 	defer func() {
@@ -100,12 +101,12 @@ func (r *replay) loadBaseline(files []string) (*config.Config, *banIndex, error)
 		}
 		l, err := r.openLog(name, &progressBar{})
 		if err != nil {
-			return nil, nil, fixHintForAgainst(err)
+			return nil, nil, adaptHintToAgainstFlag(err)
 		}
 		logs = append(logs, l)
-		head, _ := l.in.Peek(headSize) // the next read reports any error again
+		head, _ := l.in.Peek(headSize) // an error is ignored here, because the next read returns it again
 		if !isFail2banLog(name, head) {
-			cfg, err := readBaselineConfig(name, l, head)
+			cfg, err := readComparisonConfig(name, l, head)
 			if err == nil && len(files) > 1 {
 				err = cmdline.UsageError{Err: fmt.Errorf("--against %s is a config: give one, and no log of fail2ban beside it", name)}
 			}
@@ -127,11 +128,11 @@ func isFail2banLog(name string, head []byte) bool {
 	if len(head) == 0 {
 		return !slices.Contains([]string{".yaml", ".yml"}, filepath.Ext(name))
 	}
-	return fail2banLine.Match(head)
+	return fail2banLinePattern.Match(head)
 }
 
-// readBaselineConfig reads and parses the config given to --against.
-func readBaselineConfig(name string, l *logFile, head []byte) (*config.Config, error) {
+// readComparisonConfig reads and parses the config given to --against.
+func readComparisonConfig(name string, l *logFile, head []byte) (*config.Config, error) {
 	utf16Err := l.rejectUTF16()
 	src, err := io.ReadAll(io.LimitReader(l.in, maxConfigSize))
 	if err != nil {
@@ -141,11 +142,11 @@ func readBaselineConfig(name string, l *logFile, head []byte) (*config.Config, e
 	if len(src) < maxConfigSize {
 		cfg, err = config.Parse(name, src)
 	}
-	if cfg != nil || err != nil && configKey.Match(head) {
+	if cfg != nil || err != nil && configKeyPattern.Match(head) {
 		return cfg, err
 	}
 	if utf16Err != nil {
-		return nil, fixHintForAgainst(utf16Err)
+		return nil, adaptHintToAgainstFlag(utf16Err)
 	}
 	return nil, hint.Add(cmdline.UsageError{Err: fmt.Errorf("--against %s: it is neither a log of fail2ban nor a config", name)},
 		"for fail2ban's own log: mxshield-agent replay --against fail2ban FILE")
@@ -154,9 +155,9 @@ func readBaselineConfig(name string, l *logFile, head []byte) (*config.Config, e
 // maxConfigSize is the size limit in bytes for the config given to --against. The agent has the same limit.
 const maxConfigSize = 1 << 20
 
-// fixHintForAgainst rewrites the hint for a compressed file so that it pipes the file to --against, not to the mail log
-// input.
-func fixHintForAgainst(err error) error {
+// adaptHintToAgainstFlag adapts the hint in an error about an unreadable file format. The original hint pipes the
+// converted file into the mail log input; the new one pipes it into --against.
+func adaptHintToAgainstFlag(err error) error {
 	if decompress, _, piped := strings.Cut(hint.Of(err), " | "); piped {
 		return &hint.Error{Err: err, Hint: decompress + " | mxshield-agent replay --against - FILE..."}
 	}

@@ -15,8 +15,9 @@ import (
 // This file summarizes a replay in plain language, to help the operator decide whether to enable blocking. The
 // distribution package prints this summary after installation.
 
-// conclusion states how many sources would have been blocked, and lists those with accepted mail or logins. subject is
-// "It" or the name of this side of a comparison. The result is empty if the logs contain no event.
+// conclusion returns a text that states how many sources would have been blocked, and lists those with accepted mail or
+// logins. The text begins with subject, which is "It" or the name of a config. It is empty if the logs contain no
+// event.
 func (r *replay) conclusion(subject string) string {
 	if r.eventCount == 0 {
 		return ""
@@ -38,14 +39,14 @@ func (r *replay) conclusion(subject string) string {
 	}
 	text := fmt.Sprintf("%s would have blocked %s in %s.", subject, cmp.Or(joinWithAnd(blocked), "nobody"), formatDuration(r.now.Sub(r.firstEventAt)))
 	if all > 0 {
-		text += " " + describeActiveSources(r.activeSources(), all == 1 && networks == 0)
+		text += " " + describeSourcesWithUsage(r.blockedSourcesWithUsage(), all == 1 && networks == 0)
 	}
-	return text + r.describeIfListed(all > 0)
+	return text + r.describeUnconfirmedDNSBLClients(all > 0)
 }
 
-// describeActiveSources lists the blocked sources with accepted mail or logins. single is true if only one address was
-// blocked.
-func describeActiveSources(users []activeSource, single bool) string {
+// describeSourcesWithUsage returns a sentence that lists the blocked sources with accepted mail or logins. The single
+// argument is true if only one address was blocked.
+func describeSourcesWithUsage(users []sourceWithUsage, single bool) string {
 	var names []string
 	for _, u := range users {
 		var counts []string
@@ -71,13 +72,13 @@ func describeActiveSources(users []activeSource, single bool) string {
 	}
 }
 
-// describeIfListed states how many more sources would be blocked if the DNSBLs that made the MTA reject them still
-// listed them.
-func (r *replay) describeIfListed(more bool) string {
+// describeUnconfirmedDNSBLClients returns a sentence about the sources that the MTA rejected because of a DNSBL and
+// that the replay did not block. The live agent would block them if the DNSBL confirmed the listing.
+func (r *replay) describeUnconfirmedDNSBLClients(more bool) string {
 	sources, lists := map[netip.Addr]bool{}, []string{}
-	for _, list := range slices.Sorted(maps.Keys(r.ifListed)) {
+	for _, list := range slices.Sorted(maps.Keys(r.unconfirmedDNSBLClients)) {
 		named := len(sources)
-		for a := range r.ifListed[list] {
+		for a := range r.unconfirmedDNSBLClients[list] {
 			if r.narrowestBlock(a) == nil {
 				sources[a] = true
 			}

@@ -12,7 +12,7 @@ func TestConclusionHandlesSingularAndPlural(t *testing.T) {
 		for i := range sources {
 			b := &simulatedBlock{Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i + 1)}), 32)}
 			if i < accepted {
-				b.usageBySource = map[netip.Prefix]usage{b.Prefix: {Accepted: int32(accepted - i), Logins: int32(i)}}
+				b.usageBySource = map[netip.Prefix]usageCounts{b.Prefix: {Accepted: int32(accepted - i), Logins: int32(i)}}
 			}
 			list = append(list, b, b) // each source is blocked twice
 		}
@@ -44,7 +44,7 @@ func TestConclusionHandlesSingularAndPlural(t *testing.T) {
 		{blocks(4, 0), map[string]map[netip.Addr]bool{"a.example": listed(2), "zen.example": listed(3)}, 2 * day, "It would have blocked 4 addresses in 2 days. None of them has had mail accepted or a successful login in that time. " +
 			"Your mail server refuses 3 more addresses by a.example and zen.example: mxshield would block them for some hours, if the lists confirm it."},
 	} {
-		r := &replay{eventCount: 1, blocks: c.blocks, ifListed: c.lists, firstEventAt: time.Unix(0, 0), now: time.Unix(0, 0).Add(c.took)}
+		r := &replay{eventCount: 1, blocks: c.blocks, unconfirmedDNSBLClients: c.lists, firstEventAt: time.Unix(0, 0), now: time.Unix(0, 0).Add(c.took)}
 		if got := r.conclusion("It"); got != c.want {
 			t.Errorf("got  %s\nwant %s", got, c.want)
 		}

@@ -68,9 +68,9 @@ func TestUnreadableConfigFallsBackToDefaults(t *testing.T) {
 	}
 }
 
-// TestTrustListsIgnoresOpenResolverError checks that --trust-lists counts DNSBL rejections, except those caused by a
-// DNSBL error.
-func TestTrustListsIgnoresOpenResolverError(t *testing.T) {
+// TestTrustListsFlagIgnoresOpenResolverError checks that --trust-lists counts DNSBL rejections, except those caused by
+// a DNSBL error.
+func TestTrustListsFlagIgnoresOpenResolverError(t *testing.T) {
 	var b strings.Builder
 	for i := range 20 {
 		for _, x := range []struct{ a, more string }{{"198.18.0.1", ""}, {"198.18.0.2", "; Error: open resolver; https://check.spamhaus.org/returnc/pub/192.0.2.53"}} {
@@ -89,9 +89,9 @@ func TestTrustListsIgnoresOpenResolverError(t *testing.T) {
 	}
 }
 
-// TestOwnDomainIsIgnoredAsSpamtrap checks that configuring one of the site's own domains as a spamtrap causes no
+// TestSpamtrapCoveringOwnDomainIsIgnored checks that configuring one of the site's own domains as a spamtrap causes no
 // blocks.
-func TestOwnDomainIsIgnoredAsSpamtrap(t *testing.T) {
+func TestSpamtrapCoveringOwnDomainIsIgnored(t *testing.T) {
 	h := newTestHost(t)
 	h.appendConfig("own_domains: [example.org]\ntraps: [\"@example.org\", honeypot@example.org]\nlogs: none\ninterfaces: [lo]")
 	h.dictionaryAttack("198.18.0.1", 2)

@@ -17,17 +17,16 @@ import (
 
 const (
 	dnsTimeout = 10 * time.Second // time limit for all lookups together
-	// maxConcurrentLookups limits how many sources are looked up at a time. The resolver can handle twice as many
-	// lookups.
+	// maxConcurrentLookups limits how many sources are looked up at a time. It is half of the resolver's capacity.
 	maxConcurrentLookups = 64
 )
 
 // dnsResults holds the results of a replay's DNS lookups. Skipped and failed lookups have no entry.
 type dnsResults struct {
-	names       map[netip.Addr]resolve.Names
-	mxs         map[string][]netip.Addr // addresses of MX hosts, by domain
-	mxsComplete bool
-	unresolved  []*replay // replays whose allowlisted sender networks were not fully resolved
+	names             map[netip.Addr]resolve.Names
+	mxAddrs           map[string][]netip.Addr // addresses of MX hosts, by domain
+	mxLookupsComplete bool
+	incompleteReplays []*replay // replays whose allowlisted sender networks were not fully resolved
 }
 
 // lookupAll makes the DNS lookups that the replays need, until ctx ends. Without a resolver, the result is empty.
@@ -36,7 +35,7 @@ func lookupAll(ctx context.Context, dns *resolve.Resolver, all []*replay) *dnsRe
 	if dns == nil {
 		for _, r := range all {
 			if r.allowedSenders.HasRangeRules() {
-				a.unresolved = append(a.unresolved, r)
+				a.incompleteReplays = append(a.incompleteReplays, r)
 			}
 		}
 		return a
@@ -52,7 +51,7 @@ func lookupAll(ctx context.Context, dns *resolve.Resolver, all []*replay) *dnsRe
 			domains = append(domains, r.ownDomains...)
 		}
 		slices.Sort(domains)
-		a.mxs, _, a.mxsComplete = allowlist.LookUpMXs(ctx, dns, slices.Compact(domains), nil)
+		a.mxAddrs, _, a.mxLookupsComplete = allowlist.LookUpMXs(ctx, dns, slices.Compact(domains), nil)
 	})
 	var mu sync.Mutex
 	for _, r := range all {
@@ -60,7 +59,7 @@ func lookupAll(ctx context.Context, dns *resolve.Resolver, all []*replay) *dnsRe
 			if whole := r.allowedSenders.RefreshAll(ctx); !whole {
 				mu.Lock()
 				defer mu.Unlock()
-				a.unresolved = append(a.unresolved, r)
+				a.incompleteReplays = append(a.incompleteReplays, r)
 			}
 		})
 	}
@@ -126,11 +125,11 @@ func (a *dnsResults) lookupNames(ctx context.Context, dns *resolve.Resolver, sou
 	}
 }
 
-// mxsOf returns the MX addresses of the given domains.
-func (a *dnsResults) mxsOf(domains []string) map[string][]netip.Addr {
+// mxAddrsOf returns the MX addresses of the given domains.
+func (a *dnsResults) mxAddrsOf(domains []string) map[string][]netip.Addr {
 	some := map[string][]netip.Addr{}
 	for _, d := range domains {
-		if list := a.mxs[d]; len(list) > 0 {
+		if list := a.mxAddrs[d]; len(list) > 0 {
 			some[d] = list
 		}
 	}

@@ -29,7 +29,7 @@ func (r *replay) initPolicy() error {
 	r.allowedSenders = dnsallow.New(dnsallow.Options{Senders: r.cfg.DNSAllows, Resolver: r.opts.resolver, Log: slog.New(slog.DiscardHandler)})
 	own := allowlist.OwnAddrs(r.neverBlockRules)
 	r.policy = &policy.Policy{Table: r.table, Scorer: r.scorer, Gates: policy.Gates(
-		nil, // no DNS list check: lists reflect today's state, not that at the time of the log
+		nil, // no DNS list check: today's listings say nothing about the time of the log
 		policy.ProtectOwnNetwork(func(p netip.Prefix) bool { return slices.ContainsFunc(own, p.Contains) }, r.sourcePrefix),
 		policy.ExemptShared(r.scorer),
 		nil, // no FCrDNS check: applyDNSExemptions looks up the names later
@@ -38,7 +38,8 @@ func (r *replay) initPolicy() error {
 	return r.setNeverBlock(nil)
 }
 
-// setNeverBlock installs the never-block rules in the table. They take effect in 1970, before any log line.
+// setNeverBlock installs the never-block rules in the table. Their start time is the Unix epoch, so that they apply to
+// every log line.
 func (r *replay) setNeverBlock(mxs []block.Never) error {
 	return r.table.SetNever(slices.Concat(r.neverBlockRules, mxs, allowlist.SenderRules(r.allowedSenders)), time.Unix(0, 0))
 }
@@ -58,9 +59,8 @@ const (
 	missingMXLookup  = "MXs of our own domains"
 )
 
-// applyDNSExemptions looks up the sources that would be blocked, and removes the blocks that the live agent would not
-// have made given the results. Replays of the same files share the lookups. Without a resolver, it only records which
-// lookups were skipped.
+// applyDNSExemptions makes DNS lookups for the sources that would be blocked, and removes the blocks of those that the
+// results exempt. All given replays share the lookups. Without a resolver, it only records which lookups were skipped.
 func applyDNSExemptions(ctx context.Context, dns *resolve.Resolver, all ...*replay) {
 	withBlocks := slices.DeleteFunc(slices.Clone(all), func(r *replay) bool { return len(r.blocks) == 0 })
 	if len(withBlocks) == 0 {
@@ -80,11 +80,12 @@ func applyDNSExemptions(ctx context.Context, dns *resolve.Resolver, all ...*repl
 
 // applyDNSResults checks the blocks again, using the exemptions that depend on DNS results.
 func (r *replay) applyDNSResults(a *dnsResults) {
-	rules, mxs := allowlist.MXRules(a.mxsOf(r.ownDomains))
+	rules, mxs := allowlist.MXRules(a.mxAddrsOf(r.ownDomains))
 	if err := r.setNeverBlock(rules); err != nil {
 		r.printNote(err.Error())
 	}
-	// This scorer has only the site's own MX hosts. The first pass has already applied the evidence from the log.
+	// This scorer is given only the site's own MX hosts. It needs no evidence from the log, which was already applied
+	// while the lines were scored.
 	scorer := score.New(score.Config{MaxSources: 64, IPv6Prefix: r.cfg.Block.IPv6Prefix})
 	scorer.SetOwnMX(mxs)
 	again := policy.Policy{Table: r.table, Scorer: scorer,
@@ -94,8 +95,8 @@ func (r *replay) applyDNSResults(a *dnsResults) {
 		v := score.Verdict{Prefix: b.Prefix, Source: b.Prefix, Cause: b.Cause, Scope: b.Scope, Since: b.BlockedAt, Until: b.Until}
 		c := policy.Case{Verdict: &v, Now: b.BlockedAt}
 		b.MissingLookups = known
-		// If a whole network is blocked, the name of one host in it does not exempt the network, because the next
-		// offending host there would trigger the block again.
+		// A network block is not lifted because one host in the network has an allowlisted name. The next offending
+		// host in that network would trigger the block again.
 		if !b.isNetwork {
 			c.Source = b.source
 			if n, ok := a.names[b.source]; ok && n.State != resolve.StateTemporary {
@@ -108,19 +109,20 @@ func (r *replay) applyDNSResults(a *dnsResults) {
 		if o.Gate == "" {
 			return false
 		}
-		if r.exempt[b.Prefix] == nil {
-			r.exempt[b.Prefix] = newExemptSource(&o, b.Prefix, b.Cause, b.BlockedAt, b.Evidence)
+		if r.exemptSources[b.Prefix] == nil {
+			r.exemptSources[b.Prefix] = newExemptSource(&o, b.Prefix, b.Cause, b.BlockedAt, b.Evidence)
 		}
 		return true
 	})
 }
 
-// missingLookups returns the labels of the failed or skipped lookups, for sources with and without a resolved name.
+// missingLookups returns the labels of the DNS lookups that failed or were skipped. The first list applies to sources
+// whose reverse name was resolved, and the second to all other sources.
 func (r *replay) missingLookups(a *dnsResults) (known, unknown []string) {
-	if slices.Contains(a.unresolved, r) {
+	if slices.Contains(a.incompleteReplays, r) {
 		known = append(known, missingSPFLookup)
 	}
-	if len(r.ownDomains) > 0 && !a.mxsComplete {
+	if len(r.ownDomains) > 0 && !a.mxLookupsComplete {
 		known = append(known, missingMXLookup)
 	}
 	if r.allowedSenders.NeedsReverseDNS() {

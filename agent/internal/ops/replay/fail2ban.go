@@ -23,12 +23,12 @@ import (
 // "Restore Ban" reinstates a ban after a restart, "Reban" one that the firewall had lost, and "Repeal Ban" lifts one
 // when fail2ban stops. In syslog and the journal, the same text follows their own timestamps.
 
-// fail2banLine matches the start of a fail2ban log line, with or without a syslog header.
-var fail2banLine = regexp.MustCompile(`(?m)^[^#\n]*\bfail2ban(-server|\.[a-z]+)?\s*(\[\d+\])?\s*: `)
+// fail2banLinePattern matches the start of a fail2ban log line, with or without a syslog header.
+var fail2banLinePattern = regexp.MustCompile(`(?m)^[^#\n]*\bfail2ban(-server|\.[a-z]+)?\s*(\[\d+\])?\s*: `)
 
-// mailJails are substrings of the names of fail2ban jails that protect mail ports. Bans by other jails, such as sshd,
-// are irrelevant to mail.
-var mailJails = []string{"postfix", "exim", "sendmail", "smtp", "sasl", "dovecot", "courier", "cyrus", "imap", "pop3", "sieve", "mail", "spam", "recidive"}
+// mailJailKeywords are substrings of the names of fail2ban jails that protect mail ports. Bans by other jails, such as
+// sshd, are irrelevant to mail.
+var mailJailKeywords = []string{"postfix", "exim", "sendmail", "smtp", "sasl", "dovecot", "courier", "cyrus", "imap", "pop3", "sieve", "mail", "spam", "recidive"}
 
 // banIndex holds the bans found in fail2ban's logs, by address.
 type banIndex struct {
@@ -44,7 +44,7 @@ type banIndex struct {
 type bannedHost struct {
 	bans                []ban
 	accepted            int // number of messages accepted from the host in the mail logs
-	acceptedWhileBanned int // number of those messages that arrived during a ban
+	acceptedWhileBanned int // number of accepted messages that arrived during a ban
 }
 
 // ban is one fail2ban ban. If until is zero, the ban lasts to the end of the log.
@@ -89,7 +89,8 @@ func parseBanTime(line []byte, parser *maillog.Parser, ref time.Time) (time.Time
 	return parser.Timestamp(line, ref)
 }
 
-// addLine records the ban or unban in a line. Other lines only serve to determine when the log starts.
+// addLine records the ban or unban in a fail2ban log line. Lines without either are used only to find the start time of
+// the log.
 func (b *banIndex) addLine(line []byte, timestamp func() (time.Time, bool)) {
 	jail, begins, a, ok := parseBanLine(line)
 	if !ok && !b.startTime.IsZero() {
@@ -122,7 +123,7 @@ func (b *banIndex) addLine(line []byte, timestamp func() (time.Time, bool)) {
 		h.bans = append(h.bans, ban{jail: jail, from: b.endTime})
 	case !begins && open >= 0:
 		h.bans[open].until = b.endTime
-	case !begins: // the ban started before the log does
+	case !begins: // an unban without a ban: the ban began before the start of the log
 		b.bansByJail[jail]++
 		h.bans = append(h.bans, ban{jail: jail, until: b.endTime})
 	}
@@ -140,7 +141,7 @@ func (b *banIndex) includesJail(jail string) bool {
 // IsMailJail reports whether the name of a fail2ban jail suggests that it protects mail ports.
 func IsMailJail(jail string) bool {
 	name := strings.ToLower(jail)
-	return slices.ContainsFunc(mailJails, func(word string) bool { return strings.Contains(name, word) })
+	return slices.ContainsFunc(mailJailKeywords, func(word string) bool { return strings.Contains(name, word) })
 }
 
 // parseBanLine parses the jail name and the action that follows it, such as "Ban 192.0.2.1".
@@ -171,7 +172,8 @@ func parseBanLine(line []byte) (jail string, begins bool, a netip.Addr, ok bool)
 	return "", false, a, false
 }
 
-// countAccepted adds n to the accepted messages of a banned source. n is negative if the MTA later discarded a message.
+// countAccepted adds n to the number of messages accepted from a banned source. The value n is negative if the MTA
+// discarded a message after accepting it.
 func (b *banIndex) countAccepted(source netip.Addr, at time.Time, n int) {
 	h := b.hosts[source]
 	if h == nil {
@@ -194,7 +196,7 @@ func (b *banIndex) trimToPeriod(since, until time.Time) {
 	}
 }
 
-// describe returns how often the host was banned and by which jails.
+// describe returns a text that states how many times the host was banned and by which jails.
 func (h *bannedHost) describe() string {
 	var jails []string
 	for _, x := range h.bans {
@@ -224,7 +226,7 @@ func formatCounts(m map[string]int) string {
 	return strings.Join(names, ", ")
 }
 
-// firstBanTime returns the first timestamp in the head of a fail2ban log.
+// firstBanTime returns the first timestamp in head, the first bytes of a fail2ban log.
 func firstBanTime(head []byte, parser *maillog.Parser, ref time.Time) (time.Time, bool) {
 	for line := range bytes.Lines(head) {
 		if at, ok := parseBanTime(line, parser, ref); ok {

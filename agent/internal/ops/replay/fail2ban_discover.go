@@ -12,11 +12,11 @@ import (
 
 // This file locates fail2ban's log when --against is given without a file.
 
-// defaultAgainst is the --against value that selects fail2ban's log at its configured location.
-const defaultAgainst = "fail2ban"
+// defaultAgainstValue is the --against value that selects fail2ban's log at its configured location.
+const defaultAgainstValue = "fail2ban"
 
-// AddDefaultAgainst inserts defaultAgainst after an --against flag that is the last argument or is followed by another
-// flag. Package flag does not support optional values.
+// AddDefaultAgainst returns args with the value "fail2ban" inserted after an --against flag that has no value. This is
+// needed because package flag does not support optional values.
 func AddDefaultAgainst(args []string) []string {
 	for i, a := range args {
 		if a == "--" {
@@ -24,20 +24,20 @@ func AddDefaultAgainst(args []string) []string {
 		}
 		last := i+1 == len(args)
 		if (a == "--against" || a == "-against") && (last || len(args[i+1]) > 1 && args[i+1][0] == '-') {
-			return slices.Insert(slices.Clone(args), i+1, defaultAgainst)
+			return slices.Insert(slices.Clone(args), i+1, defaultAgainstValue)
 		}
 	}
 	return args
 }
 
-// expandFail2banLogs replaces defaultAgainst in against with fail2ban's log and its rotated files. configDir is
-// fail2ban's configuration directory.
+// expandFail2banLogs replaces the keyword "fail2ban" among the --against values with fail2ban's log and its rotated
+// files. The log's location is read from fail2ban's configuration in configDir.
 func (o *options) expandFail2banLogs(against []string, configDir string) ([]string, error) {
-	i := slices.Index(against, defaultAgainst)
+	i := slices.Index(against, defaultAgainstValue)
 	if i < 0 {
 		return against, nil
 	}
-	if _, err := os.Stat(defaultAgainst); err == nil { // a file named "fail2ban" takes precedence
+	if _, err := os.Stat(defaultAgainstValue); err == nil { // a file named "fail2ban" takes precedence
 		return against, nil
 	}
 	var in tail.Input = tail.NewJournal([]string{"fail2ban.service"}, tail.JournalOptions{})
@@ -49,14 +49,14 @@ func (o *options) expandFail2banLogs(against []string, configDir string) ([]stri
 	switch o.addInputLogs(&f, in); {
 	case len(f.names) > 0:
 		return slices.Replace(slices.Clone(against), i, i+1, f.names...), nil
-	case len(f.denied) > 0:
+	case len(f.unreadable) > 0:
 		return nil, f.permissionError("mxshield-agent replay --against")
 	}
 	return nil, hint.New("name its log: --against FILE", "there is no log of fail2ban at %s", target)
 }
 
-// logTargetLine matches the logtarget setting in fail2ban's configuration. Options in brackets may follow the value.
-var logTargetLine = regexp.MustCompile(`(?m)^logtarget\s*[=:]\s*([^\s\[]+)`)
+// logTargetPattern matches the logtarget setting in fail2ban's configuration. Options in brackets may follow the value.
+var logTargetPattern = regexp.MustCompile(`(?m)^logtarget\s*[=:]\s*([^\s\[]+)`)
 
 // fail2banLogTarget returns where fail2ban logs: a path, or a keyword such as SYSTEMD-JOURNAL. Later configuration
 // files override earlier ones.
@@ -66,7 +66,7 @@ func fail2banLogTarget(configDir string) string {
 		files, _ := filepath.Glob(filepath.Join(configDir, pattern))
 		for _, name := range files {
 			text, _ := os.ReadFile(name)
-			for _, m := range logTargetLine.FindAllSubmatch(text, -1) {
+			for _, m := range logTargetPattern.FindAllSubmatch(text, -1) {
 				target = string(m[1])
 			}
 		}

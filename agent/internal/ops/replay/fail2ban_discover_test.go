@@ -33,7 +33,7 @@ func TestExpandFail2banLogsIncludesRotatedFiles(t *testing.T) {
 	log := filepath.Join(h.dir, "f.log")
 	h.writeFile("fail2ban.conf", "[DEFAULT]\nlogtarget = "+log+"\n")
 	o := options{startTime: time.Now()}
-	if _, err := o.expandFail2banLogs([]string{defaultAgainst}, h.dir); err == nil || !strings.Contains(err.Error(), log) {
+	if _, err := o.expandFail2banLogs([]string{defaultAgainstValue}, h.dir); err == nil || !strings.Contains(err.Error(), log) {
 		t.Errorf("without a log: %v", err)
 	}
 	h.writeFile("f.log", "x\n")
@@ -44,7 +44,7 @@ func TestExpandFail2banLogsIncludesRotatedFiles(t *testing.T) {
 		}
 	}
 	h.writeFile("fail2ban.local", "[DEFAULT]\nlogtarget = SYSLOG\n")
-	if got, err := o.expandFail2banLogs([]string{defaultAgainst}, h.dir); err != nil || len(got) != 1 || o.journals[got[0]] == nil {
+	if got, err := o.expandFail2banLogs([]string{defaultAgainstValue}, h.dir); err != nil || len(got) != 1 || o.journals[got[0]] == nil {
 		t.Errorf("with fail2ban logging to the journal: got %q, %v", got, err)
 	}
 }

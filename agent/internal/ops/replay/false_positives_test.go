@@ -209,8 +209,8 @@ func TestLegitimateClientsAreNotBlocked(t *testing.T) {
 			s := newScenario()
 			write(s)
 			r := replayLines(t, s.lines)
-			if len(r.blocks)+len(r.exempt) > 0 {
-				t.Errorf("%d exempted, blocks: %+v", len(r.exempt), r.blocks)
+			if len(r.blocks)+len(r.exemptSources) > 0 {
+				t.Errorf("%d exempted, blocks: %+v", len(r.exemptSources), r.blocks)
 			}
 			if r.eventCount < len(s.lines)/2 {
 				t.Errorf("only %d events in %d lines", r.eventCount, len(s.lines))
@@ -219,8 +219,8 @@ func TestLegitimateClientsAreNotBlocked(t *testing.T) {
 	}
 }
 
-// TestSimilarAttackersAreBlocked has the control cases for TestLegitimateClientsAreNotBlocked.
-func TestSimilarAttackersAreBlocked(t *testing.T) {
+// TestAttackersResemblingLegitimateClientsAreBlocked has the control cases for TestLegitimateClientsAreNotBlocked.
+func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 	slowly := func(pause time.Duration, n int, tag, line string) func(*scenario) {
 		return func(s *scenario) { s.repeat(pause, n, func(int) { s.logf(tag, "%s", line) }) }
 	}

@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	// maxLineLength is the number of bytes used of each line. The rest is skipped, as in the live agent.
+	// maxLineLength is the length in bytes to which log lines are truncated, as in the live agent.
 	maxLineLength = 64 << 10
 	// chunkSize is the number of bytes read at a time, and numChunks is the number of buffers: one is filled while the
 	// lines of the other are parsed.
@@ -19,7 +19,7 @@ const (
 type lineReader struct {
 	freeChunks, fullChunks chan *lineChunk
 	quit, done             chan struct{}
-	chunk                  *lineChunk // the chunk from which next returns lines
+	chunk                  *lineChunk // chunk from which lines are currently returned
 	lineIndex              int        // index of the next line in the chunk
 	offset                 int        // offset of the next line in the chunk
 	err                    error      // io.EOF or the read error to return after the last line
@@ -92,10 +92,14 @@ func (l *lineReader) readLoop(r io.Reader) {
 	}
 }
 
-// fill reads until the chunk has at least one line or the stream ends.
+// fill reads from r until the chunk has at least one line or the stream ends. It starts with rest, the incomplete last
+// line of the previous chunk. If skip is true, it first discards the remainder of an overlong line. It returns rest and
+// skip for the next chunk.
 func (c *lineChunk) fill(r io.Reader, rest []byte, skip bool) ([]byte, bool) {
 	c.firstOffset, c.err = 0, nil
-	ends := c.lineEnds[:0] // p.ends is written only once, to avoid false sharing with the parser
+	// Collect the offsets in a local variable and assign c.lineEnds only once, to avoid false sharing with the parser
+	// goroutine.
+	ends := c.lineEnds[:0]
 	filled := copy(c.buf, rest)
 	scanned := filled // bytes before this offset have been searched for newlines
 	for len(ends) == 0 && c.err == nil {

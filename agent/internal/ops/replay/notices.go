@@ -15,8 +15,8 @@ import (
 
 // This file generates the notices that explain why a replay blocks less than the operator might expect.
 
-// newInstallationNotice reports the blocks that were shortened or withheld because a replay starts as a new
-// installation.
+// newInstallationNotice reports the blocks that were shortened or withheld because the scorer treats the first three
+// days of the logs as a new installation.
 func (r *replay) newInstallationNotice() []score.Notice {
 	shortened, times := 0, slices.Collect(maps.Values(r.withheldBlocks))
 	for _, b := range r.blocks {
@@ -43,13 +43,13 @@ func (r *replay) newInstallationNotice() []score.Notice {
 		Text: "replay treats the first three days of the logs as a new installation, which " + joinWithAnd(effects)}}
 }
 
-// minProxyFailures is the number of failed logins from a private address that suggests that it is a proxy.
+// minProxyFailures is the number of failed logins at which a private address is reported as a probable proxy.
 const minProxyFailures = 50
 
 // proxyNotices reports the private addresses that would have been blocked for brute force if they were not exempt.
 func (r *replay) proxyNotices() (notes []score.Notice) {
-	for _, p := range slices.SortedFunc(maps.Keys(r.exempt), netip.Prefix.Compare) {
-		if x := r.exempt[p]; x.failedLogins >= minProxyFailures {
+	for _, p := range slices.SortedFunc(maps.Keys(r.exemptSources), netip.Prefix.Compare) {
+		if x := r.exemptSources[p]; x.failedLogins >= minProxyFailures {
 			notes = append(notes, score.Notice{Key: "proxy " + p.String(), Since: x.ExemptedAt, Text: fmt.Sprintf(
 				"%s is a private address with %d failed logins. It is probably a proxy, NAT or webmail server that hides the clients' "+
 					"addresses, so they cannot be blocked here: enable the PROXY protocol, and run mxshield on that host",
@@ -62,10 +62,10 @@ func (r *replay) proxyNotices() (notes []score.Notice) {
 // isInternal reports whether an address is private, loopback or link-local.
 func isInternal(a netip.Addr) bool { return a.IsPrivate() || a.IsLoopback() || a.IsLinkLocalUnicast() }
 
-// countProxyFailures counts the failed logins of an exempt internal address. v is the verdict that the event caused, or
-// nil.
+// countProxyFailures adds n failed logins to the count for an exempt internal address. Counting starts when the address
+// gets a brute-force verdict v, which is nil for events that cause no verdict.
 func (r *replay) countProxyFailures(a netip.Addr, n int, v *score.Verdict) {
-	switch x := r.exempt[r.sourcePrefix(a)]; {
+	switch x := r.exemptSources[r.sourcePrefix(a)]; {
 	case x == nil:
 	case x.failedLogins > 0:
 		x.failedLogins += n

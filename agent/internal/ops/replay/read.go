@@ -32,17 +32,18 @@ type logFile struct {
 	fileInfo   os.FileInfo // nil unless the log is a regular file
 	gzipReader *gzip.Reader
 	in         *bufio.Reader
-	lines      *lineReader        // line splitter; nil until the first line is read
-	refTime    time.Time          // reference time for timestamps without a year
-	firstTime  time.Time          // first timestamp in the head of the log, or zero
-	lineNumber int                // number of the last line read
-	wrapper    *maillog.Unwrapper // wrapper that grep or a container runtime added to each line, or nil
+	lines      *lineReader // line splitter; nil until the first line is read
+	refTime    time.Time   // reference time for timestamps without a year
+	firstTime  time.Time   // first timestamp near the start of the log, or zero
+	lineNumber int         // number of the last line read
+	// unwrapper removes the framing that grep or a container runtime added to each line. It is nil for a plain log.
+	unwrapper *maillog.Unwrapper
 
 	// line is the next line. It is read ahead so that its timestamp can be compared with those of other logs.
-	line     []byte
-	peeked   bool      // whether a line has been read ahead
-	lineTime time.Time // timestamp of that line, or of an earlier one
-	err      error     // io.EOF or the read error that ended the log
+	line          []byte
+	hasPeekedLine bool      // whether a line has been read ahead
+	lineTime      time.Time // latest timestamp seen, up to and including the read-ahead line
+	err           error     // io.EOF or the read error that ended the log
 }
 
 // readLogs parses the logs in timestamp order. Rotated logs are read in sequence, oldest first. Logs that cover the
@@ -58,12 +59,12 @@ func (r *replay) readLogs() error {
 	defer bar.finish()
 	for _, name := range r.opts.files {
 		l, err := r.openLog(name, bar)
-		if r.opts.discovered && errors.Is(err, os.ErrNotExist) {
+		if r.opts.filesDiscovered && errors.Is(err, os.ErrNotExist) {
 			continue // log rotation removed the file after it was discovered
 		} else if err != nil {
 			return addNotFoundHint(name, err)
 		}
-		if logs = append(logs, l); r.opts.discovered && slices.ContainsFunc(logs[:len(logs)-1], l.isSameFile) {
+		if logs = append(logs, l); r.opts.filesDiscovered && slices.ContainsFunc(logs[:len(logs)-1], l.isSameFile) {
 			l.close() // log rotation renamed a file that is already open
 			logs = logs[:len(logs)-1]
 			continue
@@ -84,7 +85,7 @@ func (r *replay) readLogs() error {
 			}
 			return a.firstTime.Compare(b.firstTime)
 		})
-		if !slices.Equal(given, logs) && bar.bar == nil && !r.opts.discovered {
+		if !slices.Equal(given, logs) && bar.bar == nil && !r.opts.filesDiscovered {
 			names := make([]string, len(logs))
 			for i, l := range logs {
 				names[i] = l.name
@@ -117,7 +118,7 @@ func (r *replay) readLogs() error {
 		// Select the log whose next line is the oldest.
 		var l *logFile
 		for _, o := range open {
-			if r.peekLine(o); !o.peeked {
+			if r.peekLine(o); !o.hasPeekedLine {
 				l = o // this log has ended
 				break
 			}
@@ -125,7 +126,7 @@ func (r *replay) readLogs() error {
 				l = o
 			}
 		}
-		if !l.peeked {
+		if !l.hasPeekedLine {
 			if err := l.readError(); err != nil {
 				return err
 			}
@@ -137,7 +138,7 @@ func (r *replay) readLogs() error {
 			open, rest = append(open, rest[0]), rest[1:]
 			continue
 		}
-		l.peeked = false
+		l.hasPeekedLine = false
 		r.parseLine(l, l.line)
 	}
 	return nil
@@ -153,31 +154,32 @@ func boolToInt(b bool) int {
 // peekLine reads ahead the next line of a log and parses its timestamp. A line with a missing or out-of-order timestamp
 // gets the time of the previous line.
 func (r *replay) peekLine(l *logFile) {
-	if l.peeked || l.err != nil {
+	if l.hasPeekedLine || l.err != nil {
 		return
 	}
 	l.line, l.err = l.next()
-	if l.peeked = len(l.line) > 0 || l.err == nil; l.peeked {
+	if l.hasPeekedLine = len(l.line) > 0 || l.err == nil; l.hasPeekedLine {
 		if at, ok := r.parser.Timestamp(l.line, l.refTime); ok && at.After(l.lineTime) {
 			l.lineTime = at
 		}
 	}
 }
 
-// readUntil parses a single log to its end or up to the time next, at which another log starts.
+// readUntil parses one log until it ends or until it reaches the time next, when another log begins. A zero next means
+// no limit.
 func (r *replay) readUntil(l *logFile, next time.Time) (ended bool, err error) {
 	for !next.IsZero() {
-		if r.peekLine(l); !l.peeked {
+		if r.peekLine(l); !l.hasPeekedLine {
 			return true, l.readError()
 		}
 		if !l.lineTime.Before(next) {
 			return false, nil
 		}
-		l.peeked = false
+		l.hasPeekedLine = false
 		r.parseLine(l, l.line)
 	}
-	if l.peeked { // the line was read ahead while several logs were merged
-		l.peeked = false
+	if l.hasPeekedLine { // the line was read ahead while several logs were merged
+		l.hasPeekedLine = false
 		r.parseLine(l, l.line)
 	}
 	for l.err == nil {
@@ -220,7 +222,8 @@ func (r *replay) parseLine(l *logFile, line []byte) {
 	if e.Kind == maillog.DNSBLReject && r.opts.trustDNSBLs && isDNSBLError(line) {
 		e.Kind = maillog.Other
 	}
-	// Copy the slices, because the event is scored after the line buffer is reused. Most events have neither.
+	// Copy Login and DNSBLZone, because they point into the line buffer, which is reused before the event is scored.
+	// Most events have neither field.
 	e.Login, e.DNSBLZone = bytes.Clone(e.Login), bytes.Clone(e.DNSBLZone)
 	r.eventCount++
 	r.emitEvent()
@@ -250,15 +253,15 @@ func (r *replay) openLog(name string, bar *progressBar) (*logFile, error) {
 		if fi, err := s.Stat(); err == nil && fi.Mode().IsRegular() {
 			l.refTime, l.fileInfo = fi.ModTime(), fi
 			bar.addTotal(fi.Size())
-			f = r.limitToFirstSize(name, f, fi.Size())
+			f = r.limitToInitialSize(name, f, fi.Size())
 		} else if err == nil && fi.IsDir() {
 			l.close()
 			return nil, fmt.Errorf("replay %s: it is a directory", name)
 		}
 	}
 	if y := r.opts.year; y != 0 {
-		// The parser accepts timestamps up to a day after the reference, so the reference is one day before the end of
-		// the year.
+		// The parser accepts timestamps up to a day after the reference time, so December 30 as the reference covers
+		// the whole year.
 		l.refTime = time.Date(y, 12, 30, 23, 59, 59, 0, time.Local)
 	}
 	if r.quit != nil {
@@ -282,15 +285,16 @@ func (r *replay) openLog(name string, bar *progressBar) (*logFile, error) {
 	return l, nil
 }
 
-// readHead detects the wrapper of a log that has not been read yet and, if timed is set, its first timestamp.
-func (l *logFile) readHead(p *maillog.Parser, timed bool) {
-	head, err := l.in.Peek(headSize) // the next read reports any error again
-	if timed {
-		l.wrapper = maillog.DetectWrapper(head, err != nil)
+// readHead inspects the first bytes of a log before any line is read. It detects whether grep or a container runtime
+// has wrapped the lines and, if findTime is true, sets l.firstTime.
+func (l *logFile) readHead(p *maillog.Parser, findTime bool) {
+	head, err := l.in.Peek(headSize) // an error is ignored here, because the next read returns it again
+	if findTime {
+		l.unwrapper = maillog.DetectWrapper(head, err != nil)
 		l.firstTime = l.firstTimestamp(p, head)
 	}
-	// Use a new wrapper, because the one above keeps state about partial lines.
-	l.wrapper = maillog.DetectWrapper(head, err != nil)
+	// Create a fresh Unwrapper, because the one used to find the first timestamp may still hold a partial line.
+	l.unwrapper = maillog.DetectWrapper(head, err != nil)
 }
 
 // isSameFile reports whether both logs refer to the same file.
@@ -324,8 +328,9 @@ func (e *cancelableReader) Read(b []byte) (int, error) {
 	}
 }
 
-// limitToFirstSize makes the second of two replays stop where the first did, even if the log has grown.
-func (r *replay) limitToFirstSize(name string, f io.Reader, size int64) io.Reader {
+// limitToInitialSize limits f to the size that the file had when it was first opened. In a comparison, both replays
+// thus read the same lines even if the log grows.
+func (r *replay) limitToInitialSize(name string, f io.Reader, size int64) io.Reader {
 	if r.opts.sizeLimits == nil {
 		return f
 	}
@@ -347,8 +352,8 @@ func (l *logFile) firstTimestamp(p *maillog.Parser, head []byte) time.Time {
 // unwrap removes the wrapper that grep, Docker or another program added to a line. It returns an empty line if the line
 // does not have the expected wrapper.
 func (l *logFile) unwrap(line []byte) []byte {
-	if l.wrapper != nil {
-		line, _ = l.wrapper.Unwrap(line)
+	if l.unwrapper != nil {
+		line, _ = l.unwrapper.Unwrap(line)
 	}
 	return line
 }
@@ -443,7 +448,8 @@ func (p *progressBar) finish() {
 	}
 }
 
-// progressReader advances the progress bar by the number of bytes read. If a live log grows, the bar stays at its end.
+// progressReader advances the progress bar by the number of bytes read. If a log grows while it is read, the bar stops
+// just short of 100%.
 type progressReader struct {
 	f   io.Reader
 	bar *progressbar.ProgressBar

@@ -133,9 +133,9 @@ func TestReplayRejectsUnsupportedFileFormats(t *testing.T) {
 	}
 }
 
-// TestTrustListsIgnoresDNSBLErrors checks that an error that a DNSBL returns for every query does not count against the
-// client.
-func TestTrustListsIgnoresDNSBLErrors(t *testing.T) {
+// TestTrustListsFlagIgnoresDNSBLErrors checks that an error that a DNSBL returns for every query does not count against
+// the client.
+func TestTrustListsFlagIgnoresDNSBLErrors(t *testing.T) {
 	reject := func(a, why string) string {
 		return fmt.Sprintf("2026-03-01T10:00:00Z mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 554 5.7.1 Service unavailable; Client host [%s] blocked using zen.example; %s; from=<open.resolver@example.net> to=<u@example.org> proto=ESMTP helo=<error: h>\n", a, a, why)
 	}

@@ -32,18 +32,20 @@ import (
 
 // options holds the flags of the replay command and the settings derived from the host.
 type options struct {
-	files       []string  // logs to read; "-" means standard input
-	discovered  bool      // the files were discovered automatically, so rotation may remove one before it is read
-	startTime   time.Time // start time of the command; zero means now
-	printEvents bool      // print events instead of blocks
-	json        bool
-	year        int // year of the first line if timestamps have none; for 0, see openLog
-	mta         maillog.MTA
-	trustDNSBLs bool                     // count DNSBL rejections without confirming the listing
-	myNetworks  []netip.Prefix           // Postfix's mynetworks
-	resolver    *resolve.Resolver        // nil disables DNS lookups
-	jails       stringList               // fail2ban jails selected with --jail
-	journals    map[string]*tail.Journal // journals to read, keyed by their entry in files
+	files []string // logs to read; "-" means standard input
+	// filesDiscovered is true if the files were found automatically. Log rotation may then remove one before it is
+	// read.
+	filesDiscovered bool
+	startTime       time.Time // start time of the command; zero means now
+	printEvents     bool      // print events instead of blocks
+	json            bool
+	year            int // year of the first line if timestamps lack one; 0 means infer it
+	mta             maillog.MTA
+	trustDNSBLs     bool                     // count DNSBL rejections without confirming the listing
+	myNetworks      []netip.Prefix           // Postfix's mynetworks
+	resolver        *resolve.Resolver        // nil disables DNS lookups
+	jails           stringList               // fail2ban jails selected with --jail
+	journals        map[string]*tail.Journal // systemd journals to read, keyed by their name in files
 	// sizeLimits holds the number of bytes to read of each file, so that two replays read the same lines. If it is nil,
 	// files are read to the end.
 	sizeLimits map[string]int64
@@ -70,19 +72,22 @@ type replay struct {
 	lineNumber int // line number in the current file
 	fileName   string
 	currentLog *logFile
-	// The following fields pass events from the parser goroutine to the scoring goroutine. The fields that each of them
-	// writes are kept far apart to avoid false sharing.
+	// The following fields pass events from the parser goroutine to the scoring goroutine. To avoid false sharing, the
+	// fields that one goroutine writes are kept far from those that the other writes.
 	skipKinds                [maillog.NumKinds]bool // event kinds that cannot affect the result
 	batch                    []maillog.Event
-	singleEvent              maillog.Event // the only event slot, used with --events
+	singleEvent              maillog.Event // event buffer that replaces the batches with --events
 	fullBatches, freeBatches chan []maillog.Event
 	onEvent                  func(*maillog.Event)                                   // called for each event
 	onLine                   func(p *maillog.Parser, e *maillog.Event, parsed bool) // called for each line; may be nil
 
-	dnsblRejects *mtareject.Tracker             // nil unless DNSBLs are discovered from the MTA's rejections
-	ifListed     map[string]map[netip.Addr]bool // clients that would be blocked if still listed, by DNSBL
-	accounts     *accounts.Tracker
-	lastTick     time.Time // time of the last call to accounts.Tick
+	// dnsblRejects tracks the MTA's DNSBL rejections. It is nil unless the DNSBLs are discovered from those rejections.
+	dnsblRejects *mtareject.Tracker
+	// unconfirmedDNSBLClients holds, for each DNSBL, the clients that would be blocked if the DNSBL confirmed their
+	// listing.
+	unconfirmedDNSBLClients map[string]map[netip.Addr]bool
+	accounts                *accounts.Tracker
+	lastAccountsTick        time.Time // time of the last call to accounts.Tick
 
 	scorer          *score.Scorer
 	policy          *policy.Policy
@@ -95,44 +100,48 @@ type replay struct {
 	now             time.Time     // latest event time so far
 	blocks          []*simulatedBlock
 	blockByPrefix   map[netip.Prefix]*simulatedBlock
-	exempt          map[netip.Prefix]*exemptSource
+	exemptSources   map[netip.Prefix]*exemptSource
 	bans            *banIndex // fail2ban's bans, with --against
 	hasNetworkBlock bool      // whether any block covers a whole network
-	blockFilter     [filterBits / 64]uint64
+	blockFilter     [blockFilterBits / 64]uint64
 	lastLookup      struct { // cached result of the last call to coveringBlocks
 		addr   netip.Addr
 		blocks []*simulatedBlock
 	}
-	newestBlock    *simulatedBlock
-	withheldBlocks map[netip.Prefix]time.Time // network blocks withheld in the first three days, with their time
-	clientUsage    map[[16]byte]usage
-	totalUsage     usage
+	newestBlock *simulatedBlock
+	// withheldBlocks holds the networks that were not blocked because the logs' first three days count as a new
+	// installation, and when each block was due.
+	withheldBlocks map[netip.Prefix]time.Time
+	clientUsage    map[[16]byte]usageCounts
+	totalUsage     usageCounts
 	notices        []score.Notice
 	verdict        score.Verdict // verdict buffer, reused for each event
 }
 
 // simulatedBlock is a block that the agent would have made. It is written as one line of the JSON output.
 type simulatedBlock struct {
-	Prefix               netip.Prefix `json:"prefix"`
-	Cause                block.Cause  `json:"cause"`
-	Scope                block.Scope  `json:"scope"`
-	BlockedAt            time.Time    `json:"at"`            // time at which the block would have started
-	FirstOffence         time.Time    `json:"first"`         // time of the first offence of the burst
-	SecondsToBlock       float64      `json:"after_seconds"` // seconds from the first offence to the block
-	Until                time.Time    `json:"until"`
-	Evidence             string       `json:"evidence"`
-	LaterOffences        int          `json:"offences_later"`  // offences on the blocked ports during the block
-	Rules                string       `json:"rules,omitempty"` // rules that contributed the most points
-	usage                             // legitimate use in all logs; if nonzero, the block may be a false positive
-	AcceptedWhileBlocked int          `json:"accepted_while_blocked"` // messages accepted on the blocked ports during the block
-	LoginsWhileBlocked   int          `json:"logins_while_blocked"`
+	Prefix         netip.Prefix `json:"prefix"`
+	Cause          block.Cause  `json:"cause"`
+	Scope          block.Scope  `json:"scope"`
+	BlockedAt      time.Time    `json:"at"`            // time at which the block would have started
+	FirstOffence   time.Time    `json:"first"`         // time of the first offence that led to the block
+	SecondsToBlock float64      `json:"after_seconds"` // seconds from the first offence to the block
+	Until          time.Time    `json:"until"`
+	Evidence       string       `json:"evidence"`
+	LaterOffences  int          `json:"offences_later"`  // offences on the blocked ports during the block
+	Rules          string       `json:"rules,omitempty"` // rules that contributed the most points
+	// usageCounts holds the accepted messages and logins of the blocked prefix in all logs. If it is nonzero, the block
+	// may be a false positive.
+	usageCounts
+	AcceptedWhileBlocked int `json:"accepted_while_blocked"` // messages accepted on the blocked ports during the block
+	LoginsWhileBlocked   int `json:"logins_while_blocked"`
 	// MissingLookups lists the failed or skipped DNS lookups, whose results might have exempted the source.
 	MissingLookups []string `json:"not_asked,omitempty"`
 
-	source        netip.Addr             // address whose offence triggered the block
-	isNetwork     bool                   // whether the block covers a network, not just one source
-	shortened     bool                   // whether the duration was capped; see score.Verdict.Shortened
-	usageBySource map[netip.Prefix]usage // legitimate use by each source within the block
+	source        netip.Addr                   // address whose offence triggered the block
+	isNetwork     bool                         // whether the block covers a network, not just one source
+	shortened     bool                         // the duration was capped because the installation counts as new
+	usageBySource map[netip.Prefix]usageCounts // legitimate use by each source within the block
 }
 
 // exemptSource is a source that would have been blocked but for an exemption.
@@ -147,8 +156,8 @@ type exemptSource struct {
 	failedLogins int // failed logins of an internal address; see countProxyFailures
 }
 
-// summary holds the totals printed at the end of a replay.
-type summary struct {
+// replaySummary holds the totals printed at the end of a replay.
+type replaySummary struct {
 	Lines            int `json:"lines"`
 	Events           int `json:"events"`
 	Blocks           int `json:"blocks"`
@@ -157,16 +166,18 @@ type summary struct {
 	Logins           int `json:"logins"`        // successful logins of all clients
 	Authenticated    int `json:"authenticated_messages"`
 	BlocksWithLogins int `json:"blocks_with_logins"`
-	// ActiveSources lists the blocked sources with accepted mail or successful logins.
-	ActiveSources []activeSource `json:"blocked_with_mail_or_logins,omitempty"`
-	// IfListed counts, for each DNSBL, the additional sources that the MTA rejected and that would be blocked if they
-	// were still listed. A DNSBL cannot be queried about the past.
-	IfListed map[string]int `json:"blocks_if_listed,omitempty"`
+	// SourcesWithUsage lists the blocked sources with accepted mail or successful logins.
+	SourcesWithUsage []sourceWithUsage `json:"blocked_with_mail_or_logins,omitempty"`
+	// UnconfirmedDNSBLCounts counts, for each DNSBL, the sources that the MTA rejected because of it and that the
+	// replay did not block. The live agent would block them after confirming the listing, but a replay cannot query
+	// past listings.
+	UnconfirmedDNSBLCounts map[string]int `json:"blocks_if_listed,omitempty"`
 	// Exempt lists the exempt sources in chronological order.
 	Exempt []*exemptSource `json:"spared,omitempty"`
-	// Against holds the totals of the comparison. It is nil without --against.
-	Against *comparisonSummary `json:"against,omitempty"`
-	// Notices holds warnings, including those about sources that were not blocked because they send most of the mail.
+	// Comparison holds the totals of the comparison. It is nil without --against.
+	Comparison *comparisonSummary `json:"against,omitempty"`
+	// Notices holds warnings for the operator, for example about a source that was not blocked because it delivers most
+	// of the site's mail.
 	Notices        []score.Notice `json:"notices,omitempty"`
 	Seconds        float64        `json:"seconds"`
 	LinesPerSecond float64        `json:"lines_per_second"`
@@ -181,8 +192,8 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 	r := &replay{
 		opts: o, cfg: cfg, stdin: in, stdout: bufio.NewWriterSize(stdout, 1<<16), stderr: control.NewTerminalWriter(stderr), terminal: term,
 		parser: maillog.New(maillog.Options{MTA: o.mta, MultipleLogs: len(o.files) > 1, Formats: cfg.Formats, Traps: traps, Recipients: true}), weights: cfg.Weights,
-		table: block.New(block.Options{Origin: "replay"}), blockByPrefix: map[netip.Prefix]*simulatedBlock{}, exempt: map[netip.Prefix]*exemptSource{},
-		accounts: accounts.New(cfg.Privacy.Retention), withheldBlocks: map[netip.Prefix]time.Time{}, clientUsage: map[[16]byte]usage{},
+		table: block.New(block.Options{Origin: "replay"}), blockByPrefix: map[netip.Prefix]*simulatedBlock{}, exemptSources: map[netip.Prefix]*exemptSource{},
+		accounts: accounts.New(cfg.Privacy.Retention), withheldBlocks: map[netip.Prefix]time.Time{}, clientUsage: map[[16]byte]usageCounts{},
 	}
 	if len(ours) > 0 {
 		r.printNote(allowlist.TrapWarning(ours))
@@ -193,13 +204,13 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 	}
 	r.onEvent = r.scoreEvent
 	if cfg.DNS.DetectLists && cfg.Weights[maillog.DNSBLReject] > 0 && !o.trustDNSBLs {
-		r.dnsblRejects, r.ifListed = mtareject.New(mtareject.Options{Enforce: func([]string) {}}), map[string]map[netip.Addr]bool{}
+		r.dnsblRejects, r.unconfirmedDNSBLClients = mtareject.New(mtareject.Options{Enforce: func([]string) {}}), map[string]map[netip.Addr]bool{}
 	}
 	scoring := cfg.Scoring(r.weights, 0)
 	scoring.MaxSources = maxSources
 	scoring.Blocked = func(p netip.Prefix, scope block.Scope, now time.Time) bool {
-		// Most queries are for the newest block. No operator can remove it during a replay, so the table lookup can be
-		// skipped.
+		// Most calls concern the newest block, so check it first to save a table lookup. This is safe because nothing
+		// removes a block during a replay.
 		if b := r.newestBlock; b != nil && b.Prefix == p && b.Scope >= scope && now.Before(b.Until) {
 			return true
 		}
@@ -217,12 +228,13 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 	return r, r.initPolicy()
 }
 
-// maxSources is the number of sources tracked at a time, half the agent's limit. They take 35 MB. By the time half a
-// million other sources have been active, the score of a source has decayed anyway.
+// maxSources is the number of sources that the scorer tracks at a time, which takes 35 MB. It is half the live agent's
+// limit. Evicting a source loses little, because its score has decayed by the time half a million other sources have
+// been active.
 const maxSources = 1 << 19
 
-// memoryLimit is the soft memory limit of the garbage collector during a replay, in bytes. The source table takes most
-// of it. Parsing allocates almost nothing, so there is little to collect.
+// memoryLimit is the garbage collector's soft memory limit during a replay, in bytes. The scorer's source table takes
+// most of it. A tight limit is cheap, because parsing allocates almost nothing.
 const memoryLimit = 64 << 20
 
 func (r *replay) run(ctx context.Context) error {
@@ -253,8 +265,8 @@ func (r *replay) processLogs() (took time.Duration, err error) {
 
 func (r *replay) printNote(text string) { fmt.Fprintf(r.stderr, "note: %s\n", text) }
 
-// ReadLogs parses log files in chronological order until ctx ends. It calls event for each event and line for each
-// line. The two callbacks run in different goroutines.
+// ReadLogs parses log files in chronological order until ctx is canceled. It calls the event callback for each parsed
+// event and the line callback for each line. The two callbacks run in different goroutines.
 func ReadLogs(ctx context.Context, files []string, cfg *config.Config, parser *maillog.Parser, event func(*maillog.Event), line func(p *maillog.Parser, e *maillog.Event, parsed bool)) (lines int, err error) {
 	r := &replay{opts: options{files: files}, cfg: cfg, stderr: io.Discard, quit: ctx.Done(), parser: parser, onEvent: event, onLine: line}
 	stopScoring := r.startScoring()

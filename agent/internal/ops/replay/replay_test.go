@@ -249,7 +249,7 @@ func TestAppendJSONMatchesEncodingJSON(t *testing.T) {
 		for _, evidence := range []string{"", "10 unknown recipients, 0 accepted, in 41 s", "3 failed logins (about 3 names), 0 accepted; on other nodes 20 points, 1 accepted", `a "b" \ <c> & é` + "\x01\x7f\xff"} {
 			b := simulatedBlock{Prefix: netip.MustParsePrefix("2001:db8::/64"), Cause: block.Dictionary, Scope: block.ScopeMX, BlockedAt: at, FirstOffence: at.Truncate(time.Second),
 				SecondsToBlock: after, Until: at.Add(72 * time.Hour).Truncate(time.Second), Evidence: evidence, LaterOffences: 3, Rules: "relay 7x",
-				usage: usage{5, 2, 4}, AcceptedWhileBlocked: 1, LoginsWhileBlocked: 6, MissingLookups: missing[:len(evidence)%3]}
+				usageCounts: usageCounts{5, 2, 4}, AcceptedWhileBlocked: 1, LoginsWhileBlocked: 6, MissingLookups: missing[:len(evidence)%3]}
 			want, err := json.Marshal(b)
 			if err != nil {
 				t.Fatal(err)

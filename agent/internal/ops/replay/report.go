@@ -104,12 +104,12 @@ func isPlainJSON(s string) bool {
 }
 
 // summarize sorts the blocks and the exempt sources, and returns the summary.
-func (r *replay) summarize(took time.Duration) *summary {
+func (r *replay) summarize(took time.Duration) *replaySummary {
 	slices.SortStableFunc(r.blocks, func(a, b *simulatedBlock) int {
 		return cmp.Or(a.BlockedAt.Compare(b.BlockedAt), a.Prefix.Compare(b.Prefix))
 	})
-	s := &summary{Lines: r.lineCount, Events: r.eventCount, Blocks: len(r.blocks), ExemptCount: len(r.exempt), Seconds: took.Seconds()}
-	s.Logins, s.Authenticated, s.ActiveSources = int(r.totalUsage.Logins), int(r.totalUsage.Authenticated), r.activeSources()
+	s := &replaySummary{Lines: r.lineCount, Events: r.eventCount, Blocks: len(r.blocks), ExemptCount: len(r.exemptSources), Seconds: took.Seconds()}
+	s.Logins, s.Authenticated, s.SourcesWithUsage = int(r.totalUsage.Logins), int(r.totalUsage.Authenticated), r.blockedSourcesWithUsage()
 	s.Notices = slices.Concat(r.notices, r.newInstallationNotice(), r.proxyNotices())
 	if s.Seconds > 0 {
 		s.LinesPerSecond = float64(r.lineCount) / s.Seconds
@@ -122,17 +122,17 @@ func (r *replay) summarize(took time.Duration) *summary {
 			s.BlocksWithLogins++
 		}
 	}
-	for list, sources := range r.ifListed {
+	for list, sources := range r.unconfirmedDNSBLClients {
 		for a := range sources {
 			if r.narrowestBlock(a) == nil {
-				if s.IfListed == nil {
-					s.IfListed = map[string]int{}
+				if s.UnconfirmedDNSBLCounts == nil {
+					s.UnconfirmedDNSBLCounts = map[string]int{}
 				}
-				s.IfListed[list]++
+				s.UnconfirmedDNSBLCounts[list]++
 			}
 		}
 	}
-	s.Exempt = slices.SortedFunc(maps.Values(r.exempt), func(a, b *exemptSource) int {
+	s.Exempt = slices.SortedFunc(maps.Values(r.exemptSources), func(a, b *exemptSource) int {
 		return cmp.Or(a.ExemptedAt.Compare(b.ExemptedAt), a.Source.Compare(b.Source))
 	})
 	return s
@@ -186,15 +186,15 @@ func (b *simulatedBlock) missingLookupsSuffix() string {
 	return "; not asked: " + strings.Join(b.MissingLookups, ", ")
 }
 
-// printExemptions prints the exempt sources and the notices. A source that is exempt because of its share of the mail
-// is printed only once.
-func (r *replay) printExemptions(s *summary) {
+// printExemptions prints the exempt sources and the notices. It omits the notice that a source delivers a large share
+// of the mail if that source is already printed as exempt.
+func (r *replay) printExemptions(s *replaySummary) {
 	for _, x := range s.Exempt {
 		fmt.Fprintf(r.stdout, "spared: %s %s: %s (%s: %s)\n", formatLocalTime(x.ExemptedAt), control.ShortPrefix(x.Source), x.Rule, x.Cause, x.Evidence)
 	}
 	for _, n := range s.Notices {
 		if source, ok := strings.CutPrefix(n.Key, "share "); ok {
-			if p, err := netip.ParsePrefix(source); err == nil && r.exempt[p] != nil {
+			if p, err := netip.ParsePrefix(source); err == nil && r.exemptSources[p] != nil {
 				continue
 			}
 		}

@@ -48,7 +48,7 @@ func (r *replay) startScoring() (stop func()) {
 	}
 }
 
-// nextEvent returns the slot into which the next event is parsed. emitEvent submits it.
+// nextEvent returns the Event into which the next line is parsed. Call emitEvent to submit it for scoring.
 func (r *replay) nextEvent() *maillog.Event {
 	if r.opts.printEvents {
 		return &r.singleEvent
@@ -57,8 +57,8 @@ func (r *replay) nextEvent() *maillog.Event {
 	return &r.batch[:n+1][n]
 }
 
-// emitEvent submits the event from nextEvent for scoring, unless it cannot affect the result. Connects and disconnects,
-// a third of a day's events, are skipped in this way.
+// emitEvent submits the event that nextEvent returned for scoring. It drops events that cannot affect the result, such
+// as connects and disconnects, which make up a third of all events.
 func (r *replay) emitEvent() {
 	if r.opts.printEvents {
 		r.printEvent(&r.singleEvent)
@@ -103,8 +103,8 @@ func (r *replay) scoreEvent(e *maillog.Event) {
 	r.trackDNSBLRejects(e, at)
 }
 
-// trackDNSBLRejects records the clients that the MTA rejects in a second session because of a DNSBL. The ends of
-// sessions are unknown here, because emitEvent skips disconnects.
+// trackDNSBLRejects records the clients that the MTA has rejected because of a DNSBL in more than one session. It
+// cannot see where a session ends, because emitEvent drops disconnect events.
 func (r *replay) trackDNSBLRejects(e *maillog.Event, at time.Time) {
 	if r.dnsblRejects == nil {
 		return
@@ -115,10 +115,10 @@ func (r *replay) trackDNSBLRejects(e *maillog.Event, at time.Time) {
 		if acc.Evidence.Accepted > 0 || acc.Evidence.Logins > 0 || r.table.Decide(r.sourcePrefix(x.Source), at).Never != nil {
 			continue
 		}
-		if r.ifListed[x.Description] == nil {
-			r.ifListed[x.Description] = map[netip.Addr]bool{}
+		if r.unconfirmedDNSBLClients[x.Description] == nil {
+			r.unconfirmedDNSBLClients[x.Description] = map[netip.Addr]bool{}
 		}
-		r.ifListed[x.Description][x.Source] = true
+		r.unconfirmedDNSBLClients[x.Description][x.Source] = true
 	}
 }
 
@@ -126,8 +126,8 @@ func (r *replay) trackDNSBLRejects(e *maillog.Event, at time.Time) {
 func (r *replay) applyVerdict(v *score.Verdict, source netip.Addr, at time.Time) {
 	o := r.policy.Evaluate(&policy.Case{Verdict: v, Source: source, Now: at})
 	if o.Gate != "" || o.Err != nil {
-		if r.exempt[v.Prefix] == nil {
-			r.exempt[v.Prefix] = newExemptSource(&o, v.Prefix, v.Cause, at, v.Evidence.Describe())
+		if r.exemptSources[v.Prefix] == nil {
+			r.exemptSources[v.Prefix] = newExemptSource(&o, v.Prefix, v.Cause, at, v.Evidence.Describe())
 		}
 		return
 	}
@@ -136,7 +136,7 @@ func (r *replay) applyVerdict(v *score.Verdict, source netip.Addr, at time.Time)
 		Evidence: v.Evidence.Describe(), Rules: v.Evidence.Reason(), source: source, isNetwork: v.Prefix != v.Source, shortened: v.Shortened,
 	}
 	r.estimateUsage(source, &v.Evidence)
-	if b.FirstOffence.IsZero() { // with very many sources, the time of the first offence may have been evicted
+	if b.FirstOffence.IsZero() { // the scorer may have evicted this time if there are very many sources
 		b.FirstOffence = at.UTC()
 	}
 	b.SecondsToBlock = max(0, at.Sub(b.FirstOffence).Seconds())
@@ -150,10 +150,10 @@ func (r *replay) indexBlock(b *simulatedBlock) {
 	r.lastLookup.addr, r.newestBlock = netip.Addr{}, b
 	a, hosts := b.Prefix.Addr(), 1
 	if a.Is4() {
-		hosts = 1 << (32 - b.Prefix.Bits()) // at most 256, for a /24
+		hosts = 1 << (32 - b.Prefix.Bits()) // at most 256 addresses, because the widest IPv4 block is a /24
 	}
 	for range hosts {
-		x := filterHash(a)
+		x := blockFilterHash(a)
 		r.blockFilter[x/64] |= 1 << (x % 64)
 		a = a.Next()
 	}
@@ -167,10 +167,10 @@ func (r *replay) narrowestBlock(a netip.Addr) *simulatedBlock {
 	return nil
 }
 
-// coveringBlocks returns the latest block, expired or not, for the address, its source prefix and each enclosing
-// network, narrowest first. The slice is valid until the next call.
+// coveringBlocks returns the blocks whose prefix contains the address a, narrowest first. For each prefix it returns
+// the latest block, even if that has expired. The slice is valid until the next call.
 func (r *replay) coveringBlocks(a netip.Addr) []*simulatedBlock {
-	if x := filterHash(a); r.blockFilter[x/64]>>(x%64)&1 == 0 {
+	if x := blockFilterHash(a); r.blockFilter[x/64]>>(x%64)&1 == 0 {
 		return nil
 	}
 	if a == r.lastLookup.addr {
@@ -191,11 +191,11 @@ func (r *replay) coveringBlocks(a netip.Addr) []*simulatedBlock {
 	return r.lastLookup.blocks
 }
 
-// filterBits is the size of a bitmap that shows whether an IPv4 address or an IPv6 /48 may contain a block. It avoids
-// the map lookup for most sources.
-const filterBits = 1 << 18
+// blockFilterBits is the size of replay.blockFilter, a bitmap with one hashed bit set for each IPv4 address or IPv6 /48
+// that a block touches. The bitmap saves the map lookup for most sources.
+const blockFilterBits = 1 << 18
 
-func filterHash(a netip.Addr) uint64 {
+func blockFilterHash(a netip.Addr) uint64 {
 	b := a.As16()
 	x := binary.BigEndian.Uint64(b[:]) >> 16
 	if a.Is4() {

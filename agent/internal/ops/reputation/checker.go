@@ -9,8 +9,8 @@
 //	c, err := reputation.NewChecker(reputation.Options{Own: own, Lists: engine, Log: log})
 //	c.Run(ctx)
 //
-// A [Monitor] (monitor.go) passes the events to the audit trail, the log, the status and the hook. inspect.go checks
-// the reverse DNS, HELO name and SPF records for one address.
+// A [Monitor] (monitor.go) passes the events to the audit trail, the log, the status and the hook. inspect_address.go
+// checks the reverse DNS, HELO name and SPF records for one address.
 package reputation
 
 import (
@@ -27,11 +27,11 @@ import (
 )
 
 const (
-	minCheckInterval    = time.Hour              // between checks of one address, with 5% jitter
-	minQueryDelay       = 200 * time.Millisecond // between queries for different addresses
-	queryTimeout        = 30 * time.Second       // covers all DNSBL queries for one address
-	saveInterval        = 5 * time.Minute        // applies if only the query times have changed
-	historySaveInterval = 15 * time.Minute       // applies if no DNSBL result has changed
+	minCheckInterval    = time.Hour              // time between checks of one address, with 5% jitter
+	minQueryDelay       = 200 * time.Millisecond // minimum pause between the checks of two addresses
+	queryTimeout        = 30 * time.Second       // time limit for all DNSBL queries about one address
+	saveInterval        = 5 * time.Minute        // time between saves if only the query times have changed
+	historySaveInterval = 15 * time.Minute       // time between history saves if no DNSBL result has changed
 )
 
 // These limits bound the query volume and the event log.
@@ -39,7 +39,7 @@ const (
 	MaxDailyChecks   = 12_288               // address checks per day, each against all DNSBLs
 	eventRetention   = 365 * 24 * time.Hour // how long events are kept
 	maxEvents        = 20_000
-	maxEventsPerPair = 100 // per combination of address and DNSBL
+	maxEventsPerPair = 100 // events kept for each combination of address and DNSBL
 )
 
 // ListQuerier looks up an address on all DNSBLs. *dnslist.Engine implements it.
@@ -47,7 +47,7 @@ type ListQuerier interface {
 	Report(ctx context.Context, a netip.Addr) []dnslist.Answer
 }
 
-// The values of Event.What.
+// These constants are the kinds of listing event, as stored in Event.What.
 const (
 	Listed   = "listed"
 	Delisted = "delisted"
@@ -68,11 +68,11 @@ type Event struct {
 // ListStatus is the status of one address on one DNSBL.
 type ListStatus struct {
 	List      string         `json:"list"`
-	Result    dnslist.Result `json:"says"` // last definite result; Unknown if there has been none
+	Result    dnslist.Result `json:"says"` // last conclusive result; Unknown if there has been none
 	Since     time.Time      `json:"since,omitzero"`
 	Checked   time.Time      `json:"checked,omitzero"` // when the DNSBL last returned this result
 	LastError string         `json:"why,omitempty"`    // why the last query failed
-	Answer    dnslist.Answer `json:"answer"`           // last definite response
+	Answer    dnslist.Answer `json:"answer"`           // DNSBL response that gave the last conclusive result
 }
 
 // OwnAddress is a monitored address with its status on each DNSBL.
@@ -98,18 +98,18 @@ type Options struct {
 
 // Checker periodically looks up the site's own addresses on DNSBLs. It is safe for concurrent use.
 type Checker struct {
-	o        Options
-	interval time.Duration // time between checks of one address
+	opts          Options
+	checkInterval time.Duration // time between checks of one address
 
-	mu             sync.Mutex // guards the fields below
-	own            []*OwnAddress
-	index          map[netip.Addr]*OwnAddress
-	history        *historyStore
-	historySavedAt time.Time // when SaveHistory last returned data
-	events         []Event   // listing events, oldest first
-	dirty          bool      // an event occurred since the last Save
-	queried        bool      // a query was made since the last Save
-	savedAt        time.Time
+	mu               sync.Mutex // guards the fields below
+	addresses        []*OwnAddress
+	byAddress        map[netip.Addr]*OwnAddress
+	history          *historyStore
+	historySavedAt   time.Time // when SaveHistory last returned data
+	events           []Event   // listing events, oldest first
+	dirty            bool      // an event occurred since the last Save
+	queriedSinceSave bool      // a query was made since the last Save
+	savedAt          time.Time
 }
 
 // NewChecker returns a Checker with the saved state restored. Call Run to start the queries.
@@ -124,17 +124,18 @@ func NewChecker(o Options) (*Checker, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &Checker{o: o, interval: checkInterval(len(list), o.DailyLimit), index: map[netip.Addr]*OwnAddress{}}
+	w := &Checker{opts: o, checkInterval: checkInterval(len(list), o.DailyLimit), byAddress: map[netip.Addr]*OwnAddress{}}
 	w.load(list, o.Now())
 	return w, nil
 }
 
-// checkInterval returns the time between checks of one address that keeps the total within daily checks per day.
-func checkInterval(addresses, daily int) time.Duration {
-	if daily <= 0 || daily > MaxDailyChecks {
-		daily = MaxDailyChecks
+// checkInterval returns the time between checks of one address. It is long enough that all addresses together need at
+// most dailyLimit checks per day.
+func checkInterval(addresses, dailyLimit int) time.Duration {
+	if dailyLimit <= 0 || dailyLimit > MaxDailyChecks {
+		dailyLimit = MaxDailyChecks
 	}
-	return max(minCheckInterval, time.Duration(addresses)*24*time.Hour/time.Duration(daily))
+	return max(minCheckInterval, time.Duration(addresses)*24*time.Hour/time.Duration(dailyLimit))
 }
 
 // pruneEventsLocked drops events that are over a year old or, because of a wrong clock, over a year in the future. It
@@ -150,7 +151,7 @@ func (c *Checker) pruneEventsLocked(now time.Time) {
 func (c *Checker) Run(ctx context.Context) {
 	defer func() {
 		c.mu.Lock()
-		c.savedAt, c.historySavedAt = time.Time{}, time.Time{} // lets the final save bypass the throttle
+		c.savedAt, c.historySavedAt = time.Time{}, time.Time{} // zero times let the save at shutdown bypass the rate limit
 		c.mu.Unlock()
 	}()
 	for {
@@ -159,7 +160,7 @@ func (c *Checker) Run(ctx context.Context) {
 		if own == nil {
 			wait = minCheckInterval
 		} else {
-			wait = max(wait, min(at.Sub(c.o.Now()), time.Minute)) // wakes each minute to notice clock changes
+			wait = max(wait, min(at.Sub(c.opts.Now()), time.Minute)) // wakes each minute to notice clock changes
 		}
 		t := time.NewTimer(wait)
 		select {
@@ -168,27 +169,28 @@ func (c *Checker) Run(ctx context.Context) {
 			return
 		case <-t.C:
 		}
-		if own == nil || c.o.Now().Before(at) && at.Sub(c.o.Now()) <= 2*c.interval {
+		if own == nil || c.opts.Now().Before(at) && at.Sub(c.opts.Now()) <= 2*c.checkInterval {
 			continue
 		}
 		one, cancel := context.WithTimeout(ctx, queryTimeout)
-		answers := c.o.Lists.Report(one, own.Address)
+		answers := c.opts.Lists.Report(one, own.Address)
 		cancel()
 		if ctx.Err() != nil {
 			return
 		}
 		for _, e := range c.applyResults(own, answers) {
-			c.o.OnEvent(e)
+			c.opts.OnEvent(e)
 		}
 	}
 }
 
-// queryDelay returns the pause between two addresses, which spreads thousands of checks over the day.
+// queryDelay returns the pause between the checks of two addresses. With thousands of addresses, it spreads the checks
+// evenly over the check interval.
 func (c *Checker) queryDelay() time.Duration {
-	if c.interval == minCheckInterval {
+	if c.checkInterval == minCheckInterval {
 		return minQueryDelay
 	}
-	return c.interval / time.Duration(len(c.own))
+	return c.checkInterval / time.Duration(len(c.addresses))
 }
 
 // nextDue returns the next address to check and the time at which it is due.
@@ -196,7 +198,7 @@ func (c *Checker) nextDue() (*OwnAddress, time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var next *OwnAddress
-	for _, o := range c.own {
+	for _, o := range c.addresses {
 		if next == nil || o.NextQuery.Before(next.NextQuery) {
 			next = o
 		}
@@ -211,9 +213,9 @@ func (c *Checker) nextDue() (*OwnAddress, time.Time) {
 func (c *Checker) applyResults(own *OwnAddress, answers []dnslist.Answer) (events []Event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := c.o.Now()
-	own.LastQuery, own.NextQuery = now, now.Add(c.interval-c.interval/20+time.Duration(rand.Int64N(int64(c.interval/10))))
-	c.queried = true
+	now := c.opts.Now()
+	own.LastQuery, own.NextQuery = now, now.Add(c.checkInterval-c.checkInterval/20+time.Duration(rand.Int64N(int64(c.checkInterval/10))))
+	c.queriedSinceSave = true
 	// Rebuilding the slice drops DNSBLs that were removed from the config.
 	lists := make([]ListStatus, 0, len(answers))
 	for _, a := range answers {
@@ -259,8 +261,8 @@ func (c *Checker) applyResults(own *OwnAddress, answers []dnslist.Answer) (event
 	return events
 }
 
-// isStaleListing reports whether a listing should end because its DNSBL has stopped responding, either right after it
-// listed the address or for a long time.
+// isStaleListing reports whether a listing should be ended because its DNSBL has stopped responding. A listing that was
+// never confirmed ends after unconfirmedListingTTL, and any other after confirmedListingTTL.
 func (s *ListStatus) isStaleListing(now time.Time) bool {
 	silent := now.Sub(s.Checked)
 	return s.Result == dnslist.Listed && (silent > confirmedListingTTL || silent > unconfirmedListingTTL && s.Checked.Sub(s.Since) < confirmationDelay)
@@ -282,5 +284,5 @@ func (c *Checker) addEventLocked(e Event) {
 		c.events = slices.Delete(c.events, first, first+1)
 	}
 	c.events = append(c.events, e)
-	c.pruneEventsLocked(c.o.Now())
+	c.pruneEventsLocked(c.opts.Now())
 }

@@ -9,14 +9,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// This file contains the Checker's query methods.
+// This file contains the methods that read the Checker's results and history.
 
 // Addresses returns the monitored addresses with their DNSBL status, those with the most listings first.
 func (c *Checker) Addresses() []OwnAddress {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	list := make([]OwnAddress, 0, len(c.own))
-	for _, o := range c.own {
+	list := make([]OwnAddress, 0, len(c.addresses))
+	for _, o := range c.addresses {
 		x := *o
 		x.Lists = slices.Clone(o.Lists)
 		list = append(list, x)
@@ -30,7 +30,7 @@ func (c *Checker) Listed() (watched int, by map[string]int, list []OwnAddress) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	by = map[string]int{}
-	for _, o := range c.own {
+	for _, o := range c.addresses {
 		for _, s := range o.Lists {
 			by[s.List] += 0
 			if s.Result == dnslist.Listed {
@@ -44,15 +44,15 @@ func (c *Checker) Listed() (watched int, by map[string]int, list []OwnAddress) {
 		}
 	}
 	slices.SortStableFunc(list, func(a, b OwnAddress) int { return cmp.Compare(b.listingCount(), a.listingCount()) })
-	return len(c.own), by, list
+	return len(c.addresses), by, list
 }
 
-// CountUnknown returns the number of addresses for which at least one DNSBL has no recent result.
-func (c *Checker) CountUnknown() (n int) {
+// CountUnknownStatus returns the number of addresses for which at least one DNSBL has no recent result.
+func (c *Checker) CountUnknownStatus() (n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := c.o.Now()
-	for _, o := range c.own {
+	now := c.opts.Now()
+	for _, o := range c.addresses {
 		if len(o.Lists) == 0 || slices.ContainsFunc(o.Lists, func(s ListStatus) bool { return c.history.isUnresponsive(&s, now) }) {
 			n++
 		}
@@ -78,25 +78,25 @@ func (c *Checker) CanonicalAddr(a netip.Addr) (known netip.Addr, ok bool) {
 }
 
 func (c *Checker) canonicalAddrLocked(a netip.Addr) (known netip.Addr, ok bool) {
-	if c.index[a] != nil || c.history.addresses[a] != nil {
+	if c.byAddress[a] != nil || c.history.addresses[a] != nil {
 		return a, true
 	}
 	if a.Is4() {
 		return a, false
 	}
 	p, err := a.Prefix(64)
-	return p.Addr(), err == nil && (c.index[p.Addr()] != nil || c.history.addresses[p.Addr()] != nil)
+	return p.Addr(), err == nil && (c.byAddress[p.Addr()] != nil || c.history.addresses[p.Addr()] != nil)
 }
 
-// History returns the history of each address, including addresses that were removed from the config.
+// History returns the DNSBL history of each given address, even if the address has been removed from the config.
 func (c *Checker) History(list ...netip.Addr) []AddressHistory {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now, answers := c.o.Now(), c.history.responsePeriods()
+	now, answers := c.opts.Now(), c.history.responsePeriods()
 	out := make([]AddressHistory, len(list))
 	for i, a := range list {
 		var result []ListStatus
-		if o := c.index[a]; o != nil {
+		if o := c.byAddress[a]; o != nil {
 			result = o.Lists
 		}
 		out[i] = c.history.summarize(a, result, answers, now)
@@ -104,7 +104,8 @@ func (c *Checker) History(list ...netip.Addr) []AddressHistory {
 	return out
 }
 
-// Listings returns up to limit listings of a, newest first. If a is invalid, it returns those of all addresses.
+// Listings returns up to limit DNSBL listings of the address a, newest first. If a is the zero Addr, it returns the
+// listings of all addresses.
 func (c *Checker) Listings(a netip.Addr, limit int) (list []OwnListing) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -131,14 +132,15 @@ func (c *Checker) CountMail(a netip.Addr, at time.Time, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if at.IsZero() {
-		at = c.o.Now()
+		at = c.opts.Now()
 	}
-	if a, _ := c.canonicalAddrLocked(a); c.index[a] != nil {
+	if a, _ := c.canonicalAddrLocked(a); c.byAddress[a] != nil {
 		c.history.ensureRecord(a).countMail(at.UTC().Year(), n)
 	}
 }
 
-// Events returns up to limit events for a, newest first. If a is invalid, it returns those of all addresses.
+// Events returns up to limit listing events for the address a, newest first. If a is the zero Addr, it returns the
+// events of all addresses.
 func (c *Checker) Events(a netip.Addr, limit int) (list []Event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -198,7 +198,7 @@ func FuzzSaved(f *testing.F) {
 		f.Fatal(err)
 	}
 	code := []netip.Addr{netip.MustParseAddr("127.0.0.2")}
-	w.applyResults(w.own[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Listed, Codes: code}, {Zone: "b.test", Result: dnslist.Clean}})
+	w.applyResults(w.addresses[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Listed, Codes: code}, {Zone: "b.test", Result: dnslist.Clean}})
 	b, ok := w.Save()
 	if !ok {
 		f.Fatal("nothing to save")
@@ -217,7 +217,7 @@ func FuzzSaved(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if o, at := w.nextDue(); o == nil || at.Sub(now) > 2*w.interval {
+		if o, at := w.nextDue(); o == nil || at.Sub(now) > 2*w.checkInterval {
 			t.Fatalf("the next query is at %s", at)
 		}
 		for _, e := range w.Events(netip.Addr{}, 1<<30) {
@@ -226,10 +226,10 @@ func FuzzSaved(f *testing.F) {
 			}
 		}
 		before := len(w.Events(own, 1<<30))
-		w.applyResults(w.own[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Listed, Codes: code}})
-		w.applyResults(w.own[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Clean}})
-		if n := len(w.Events(own, 1<<30)) - before; n < 1 || n > 2 || len(w.own[0].Lists) != 1 {
-			t.Fatalf("%d events for a listing and a delisting: %+v", n, w.own[0])
+		w.applyResults(w.addresses[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Listed, Codes: code}})
+		w.applyResults(w.addresses[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Clean}})
+		if n := len(w.Events(own, 1<<30)) - before; n < 1 || n > 2 || len(w.addresses[0].Lists) != 1 {
+			t.Fatalf("%d events for a listing and a delisting: %+v", n, w.addresses[0])
 		}
 		if _, ok := w.Save(); !ok {
 			t.Fatal("Save returned no state")

@@ -19,26 +19,27 @@ import (
 // An address was clean on a DNSBL whenever it was monitored, the DNSBL responded, and it was not listed.
 
 const (
-	// confirmationDelay is how long a listing must last to be recorded. A broken DNSBL lists every address, but package
-	// dnslist detects that with a health check every 15 minutes.
+	// confirmationDelay is how long a listing must last before it is recorded in the history. The delay filters out a
+	// broken DNSBL that lists every address, which package dnslist detects with a health check every 15 minutes.
 	confirmationDelay     = 16 * time.Minute
-	minGap                = 24 * time.Hour      // shorter interruptions do not count as gaps
+	minMonitoringGap      = 24 * time.Hour      // shorter interruptions in monitoring are not recorded
 	unconfirmedListingTTL = 3 * time.Hour       // lifetime of a new listing if its DNSBL stops responding
 	confirmedListingTTL   = 30 * 24 * time.Hour // lifetime of a confirmed listing if its DNSBL stops responding
 )
 
 // These limits bound the size of the history.
 const (
-	maxPeriods          = 500     // per DNSBL and per address
-	maxZones            = 64      // DNSBLs in the history, including former ones
-	maxAddresses        = 16_384  // includes addresses that were removed from the config
-	maxListingsPerPair  = 50      // per combination of address and DNSBL
-	maxTotalListings    = 100_000 // across all addresses
-	maxDescriptionBytes = 100     // length limit for a listing's description
-	maxMailYears        = 20      // years for which message counts are kept
+	maxHistoryPeriods    = 500     // periods kept for each DNSBL and for each address
+	maxZones             = 64      // DNSBLs kept in the history, including those no longer used
+	maxAddresses         = 16_384  // addresses kept, including those removed from the config
+	maxListingsPerPair   = 50      // listings kept for each combination of address and DNSBL
+	maxTotalListings     = 100_000 // listings kept for all addresses together
+	maxDescriptionBytes  = 100     // length limit for a listing's description
+	maxMessageCountYears = 20      // years for which message counts are kept
 )
 
-// A Period is a time span from a first to a last DNSBL response. A zero Until means that it is still open.
+// A Period is a time span in which an address was monitored or a DNSBL responded. A zero Until means that it has not
+// ended.
 type Period struct {
 	From  time.Time `json:"from"`
 	Until time.Time `json:"until,omitzero"`
@@ -56,9 +57,9 @@ type Listing struct {
 
 // addressRecord is the stored history of one address.
 type addressRecord struct {
-	Watched  []Period    // the last period is open while the address is configured
-	Listings []Listing   // DNSBL listings, oldest first
-	Mail     map[int]int // messages accepted from the address, by year
+	MonitoredPeriods []Period    // monitoring periods; the last is open while the address is configured
+	Listings         []Listing   // DNSBL listings, oldest first
+	MessagesByYear   map[int]int // messages accepted from the address, by year
 }
 
 // An OwnListing is a listing of one of our addresses.
@@ -68,28 +69,30 @@ type OwnListing struct {
 }
 
 func (r *addressRecord) countMail(year, n int) {
-	if r.Mail == nil {
-		r.Mail = map[int]int{}
+	if r.MessagesByYear == nil {
+		r.MessagesByYear = map[int]int{}
 	}
-	if r.Mail[year] = max(0, r.Mail[year]+n); len(r.Mail) > maxMailYears {
-		delete(r.Mail, slices.Min(slices.Collect(maps.Keys(r.Mail))))
+	if r.MessagesByYear[year] = max(0, r.MessagesByYear[year]+n); len(r.MessagesByYear) > maxMessageCountYears {
+		delete(r.MessagesByYear, slices.Min(slices.Collect(maps.Keys(r.MessagesByYear))))
 	}
 }
 
 // historyStore holds the history of all addresses. Checker.mu guards it.
 type historyStore struct {
-	lists        map[string][]Period
-	addresses    map[netip.Addr]*addressRecord
-	listingCount int           // total across all addresses
-	maxGap       time.Duration // a longer interval between responses starts a new period
-	changed      bool          // there are unsaved changes other than extended periods
+	responsePeriodsByZone map[string][]Period
+	addresses             map[netip.Addr]*addressRecord
+	listingCount          int           // number of listings of all addresses
+	maxGap                time.Duration // a longer pause between DNSBL responses starts a new period
+	// changed is true if there are unsaved changes. Merely extending the end of a period does not set it.
+	changed bool
 }
 
 func newHistoryStore(interval time.Duration) *historyStore {
-	return &historyStore{lists: map[string][]Period{}, addresses: map[netip.Addr]*addressRecord{}, maxGap: max(minGap, 2*interval+time.Hour)}
+	return &historyStore{responsePeriodsByZone: map[string][]Period{}, addresses: map[netip.Addr]*addressRecord{}, maxGap: max(minMonitoringGap, 2*interval+time.Hour)}
 }
 
-// recordResult adds a DNSBL result to the history. since is when the DNSBL first returned this result.
+// recordResult adds a DNSBL's result for the address a to the history. The DNSBL has returned the same result from
+// since until now.
 func (h *historyStore) recordResult(a netip.Addr, ans dnslist.Answer, since, now time.Time) {
 	if ans.Result == dnslist.NoIPv6 || ans.Result == dnslist.Unknown {
 		return
@@ -125,17 +128,19 @@ func maxTime(a, b time.Time) time.Time {
 	return b
 }
 
-// extendResponsePeriod records that a DNSBL responded at now.
+// extendResponsePeriod records that a DNSBL responded at the given time.
 func (h *historyStore) extendResponsePeriod(list string, now time.Time) {
-	all := h.lists[list]
+	all := h.responsePeriodsByZone[list]
 	if n := len(all); n > 0 && now.Sub(all[n-1].Until) <= h.maxGap {
 		all[n-1].Until = maxTime(all[n-1].Until, now)
 		return
 	}
 	h.changed = true
-	h.lists[list] = lastN(append(all, Period{now, now}), maxPeriods)
-	if len(h.lists) > maxZones {
-		delete(h.lists, slices.MinFunc(slices.Collect(maps.Keys(h.lists)), func(a, b string) int { return lastPeriodEnd(h.lists[a]).Compare(lastPeriodEnd(h.lists[b])) }))
+	h.responsePeriodsByZone[list] = lastN(append(all, Period{now, now}), maxHistoryPeriods)
+	if len(h.responsePeriodsByZone) > maxZones {
+		delete(h.responsePeriodsByZone, slices.MinFunc(slices.Collect(maps.Keys(h.responsePeriodsByZone)), func(a, b string) int {
+			return lastPeriodEnd(h.responsePeriodsByZone[a]).Compare(lastPeriodEnd(h.responsePeriodsByZone[b]))
+		}))
 	}
 }
 
@@ -200,25 +205,25 @@ func (h *historyStore) dropOldest() {
 // updateMonitored opens and closes monitoring periods at startup to match the config. Removed addresses keep their
 // history.
 func (h *historyStore) updateMonitored(own map[netip.Addr]*OwnAddress, now time.Time) {
-	stopped := h.lastResponse()
+	stopped := h.lastResponseTime()
 	for a, r := range h.addresses {
-		n := len(r.Watched)
+		n := len(r.MonitoredPeriods)
 		if n == 0 {
 			continue
 		}
-		l := &r.Watched[n-1]
+		l := &r.MonitoredPeriods[n-1]
 		if open := l.Until.IsZero(); open && own[a] == nil {
 			l.Until, h.changed = maxTime(l.From, stopped), true
 		} else if !open && own[a] != nil {
-			r.Watched, h.changed = lastN(append(r.Watched, Period{From: now}), maxPeriods), true
+			r.MonitoredPeriods, h.changed = lastN(append(r.MonitoredPeriods, Period{From: now}), maxHistoryPeriods), true
 		}
 	}
 	h.evictRemoved(own)
 }
 
-// lastResponse returns the time of the most recent response from any DNSBL.
-func (h *historyStore) lastResponse() (t time.Time) {
-	for _, list := range h.lists {
+// lastResponseTime returns the time of the most recent response from any DNSBL.
+func (h *historyStore) lastResponseTime() (t time.Time) {
+	for _, list := range h.responsePeriodsByZone {
 		t = maxTime(t, lastPeriodEnd(list))
 	}
 	return t
@@ -232,7 +237,7 @@ func (h *historyStore) evictRemoved(own map[netip.Addr]*OwnAddress) {
 	}
 	removed := slices.DeleteFunc(slices.Collect(maps.Keys(h.addresses)), func(a netip.Addr) bool { return own[a] != nil })
 	slices.SortFunc(removed, func(a, b netip.Addr) int {
-		return cmp.Or(lastPeriodEnd(h.addresses[a].Watched).Compare(lastPeriodEnd(h.addresses[b].Watched)), a.Compare(b))
+		return cmp.Or(lastPeriodEnd(h.addresses[a].MonitoredPeriods).Compare(lastPeriodEnd(h.addresses[b].MonitoredPeriods)), a.Compare(b))
 	})
 	for _, a := range removed[:min(more, len(removed))] {
 		h.listingCount -= len(h.addresses[a].Listings)
@@ -240,7 +245,7 @@ func (h *historyStore) evictRemoved(own map[netip.Addr]*OwnAddress) {
 	}
 }
 
-// ensureRecord returns the record of a, creating an empty one if necessary.
+// ensureRecord returns the history record of an address, creating an empty one if necessary.
 func (h *historyStore) ensureRecord(a netip.Addr) *addressRecord {
 	r := h.addresses[a]
 	if r == nil {
@@ -250,11 +255,12 @@ func (h *historyStore) ensureRecord(a netip.Addr) *addressRecord {
 	return r
 }
 
-// monitoredRecord returns the record of a, and opens its first monitoring period at now if it has none.
+// monitoredRecord returns the history record of an address. If the address has no monitoring period yet, it starts one
+// at the given time.
 func (h *historyStore) monitoredRecord(a netip.Addr, now time.Time) *addressRecord {
 	r := h.ensureRecord(a)
-	if len(r.Watched) == 0 {
-		r.Watched = []Period{{From: now}}
+	if len(r.MonitoredPeriods) == 0 {
+		r.MonitoredPeriods = []Period{{From: now}}
 	}
 	return r
 }

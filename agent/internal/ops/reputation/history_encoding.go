@@ -20,35 +20,35 @@ import (
 // Times are in Unix seconds. An end time of 0 marks an open period. Readers skip unknown lines and fields.
 
 type historyLine struct {
-	Format  int            `json:"format,omitempty"`
-	Zone    string         `json:"answers,omitempty"`
-	Times   [][2]int64     `json:"times,omitempty"`
-	Address netip.Addr     `json:"address,omitzero"`
-	Watched [][2]int64     `json:"watched,omitempty"`
-	Listed  []savedListing `json:"listed,omitempty"`
-	Mail    map[int]int    `json:"mail,omitempty"`
+	FormatVersion    int            `json:"format,omitempty"`
+	Zone             string         `json:"answers,omitempty"`
+	ResponsePeriods  [][2]int64     `json:"times,omitempty"`
+	Address          netip.Addr     `json:"address,omitzero"`
+	MonitoredPeriods [][2]int64     `json:"watched,omitempty"`
+	Listings         []savedListing `json:"listed,omitempty"`
+	MessagesByYear   map[int]int    `json:"mail,omitempty"`
 }
 
 type savedListing struct {
-	List  string       `json:"list"`
-	From  int64        `json:"from"`
-	Until int64        `json:"until"`
-	Open  bool         `json:"open,omitempty"`
-	Codes []netip.Addr `json:"codes,omitempty"`
-	Words string       `json:"words,omitempty"`
+	List        string       `json:"list"`
+	From        int64        `json:"from"`
+	Until       int64        `json:"until"`
+	Open        bool         `json:"open,omitempty"`
+	Codes       []netip.Addr `json:"codes,omitempty"`
+	Description string       `json:"words,omitempty"`
 }
 
 // toLines returns the history in its storage format. Later changes to the history do not affect the result.
 func (h *historyStore) toLines() []historyLine {
-	lines := []historyLine{{Format: 1}}
-	for _, name := range slices.Sorted(maps.Keys(h.lists)) {
-		lines = append(lines, historyLine{Zone: name, Times: periodsToUnix(h.lists[name])})
+	lines := []historyLine{{FormatVersion: 1}}
+	for _, name := range slices.Sorted(maps.Keys(h.responsePeriodsByZone)) {
+		lines = append(lines, historyLine{Zone: name, ResponsePeriods: periodsToUnix(h.responsePeriodsByZone[name])})
 	}
 	for _, a := range slices.SortedFunc(maps.Keys(h.addresses), netip.Addr.Compare) {
 		r := h.addresses[a]
-		l := historyLine{Address: a, Watched: periodsToUnix(r.Watched), Mail: maps.Clone(r.Mail)}
+		l := historyLine{Address: a, MonitoredPeriods: periodsToUnix(r.MonitoredPeriods), MessagesByYear: maps.Clone(r.MessagesByYear)}
 		for _, x := range r.Listings {
-			l.Listed = append(l.Listed, savedListing{x.List, x.From.Unix(), x.Until.Unix(), x.Open, x.Codes, x.Words})
+			l.Listings = append(l.Listings, savedListing{x.List, x.From.Unix(), x.Until.Unix(), x.Open, x.Codes, x.Words})
 		}
 		lines = append(lines, l)
 	}
@@ -85,18 +85,18 @@ func (h *historyStore) load(saved []byte, now time.Time) (damaged int) {
 			damaged++
 			continue
 		}
-		if l.Zone != "" && len(h.lists) < maxZones {
-			h.lists[strings.Clone(l.Zone)] = periodsFromUnix(l.Times, false, now)
+		if l.Zone != "" && len(h.responsePeriodsByZone) < maxZones {
+			h.responsePeriodsByZone[strings.Clone(l.Zone)] = periodsFromUnix(l.ResponsePeriods, false, now)
 		}
 		if l.Address.IsValid() && len(h.addresses) < 2*maxAddresses && h.addresses[l.Address] == nil {
-			r := &addressRecord{Watched: periodsFromUnix(l.Watched, true, now)}
-			for _, x := range l.Listed {
+			r := &addressRecord{MonitoredPeriods: periodsFromUnix(l.MonitoredPeriods, true, now)}
+			for _, x := range l.Listings {
 				from, until := time.Unix(x.From, 0).UTC(), time.Unix(x.Until, 0).UTC()
 				if x.List != "" && isPlausiblePeriod(from, until, now) && len(r.Listings) < maxZones*maxListingsPerPair {
-					r.Listings = append(r.Listings, Listing{x.List, from, until, x.Open, x.Codes, truncateDescription(x.Words)})
+					r.Listings = append(r.Listings, Listing{x.List, from, until, x.Open, x.Codes, truncateDescription(x.Description)})
 				}
 			}
-			for year, n := range l.Mail {
+			for year, n := range l.MessagesByYear {
 				r.countMail(year, max(n, 0))
 			}
 			h.addresses[l.Address] = r
@@ -106,17 +106,17 @@ func (h *historyStore) load(saved []byte, now time.Time) (damaged int) {
 	return damaged
 }
 
-// isPlausiblePeriod reports whether from and until form a valid period that is not in the future. A clock that was
-// temporarily wrong can leave future timestamps.
+// isPlausiblePeriod reports whether the two times form a valid period that does not end in the future. Future
+// timestamps occur if the clock was temporarily wrong.
 func isPlausiblePeriod(from, until, now time.Time) bool {
 	return from.Unix() > 0 && !until.Before(from) && until.Sub(now) < time.Hour
 }
 
 func periodsFromUnix(list [][2]int64, open bool, now time.Time) (out []Period) {
-	for i, t := range lastN(list, maxPeriods) {
+	for i, t := range lastN(list, maxHistoryPeriods) {
 		from, until := time.Unix(t[0], 0).UTC(), time.Unix(t[1], 0).UTC()
 		switch {
-		case t[1] == 0 && open && i == len(lastN(list, maxPeriods))-1 && isPlausiblePeriod(from, from, now):
+		case t[1] == 0 && open && i == len(lastN(list, maxHistoryPeriods))-1 && isPlausiblePeriod(from, from, now):
 			out = append(out, Period{From: from})
 		case t[1] != 0 && isPlausiblePeriod(from, until, now):
 			out = append(out, Period{from, until})

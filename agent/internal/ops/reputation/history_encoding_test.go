@@ -15,7 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-func TestStateOfVersion010IsMigrated(t *testing.T) {
+func TestStateFromFirstReleaseIsMigrated(t *testing.T) {
 	saved, err := os.ReadFile("testdata/release-0.1.0.json")
 	if err != nil {
 		t.Fatal(err)
@@ -67,7 +67,7 @@ func TestEventsFromDowngradeAreMergedIntoHistory(t *testing.T) {
 		t.Fatal(err)
 	}
 	clean := []dnslist.Answer{{Zone: "a.test", Result: dnslist.Clean}}
-	w.applyResults(w.own[0], clean)
+	w.applyResults(w.addresses[0], clean)
 	o.SavedHistory, _ = w.SaveHistory()
 	f, _ := w.stateToSave()
 	event := func(day int, after time.Duration, what string) {
@@ -84,7 +84,7 @@ func TestEventsFromDowngradeAreMergedIntoHistory(t *testing.T) {
 	if w, err = NewChecker(o); err != nil {
 		t.Fatal(err)
 	}
-	w.applyResults(w.own[0], clean)
+	w.applyResults(w.addresses[0], clean)
 	if p := w.History(own)[0]; p.Suitability != RecentlyListed || len(p.Listings) != 1 || w.history.listingCount != 1 {
 		t.Errorf("%+v", p)
 	}
@@ -110,7 +110,7 @@ func fiveYearHistory() (*historyStore, time.Time) {
 	for i := range 5 {
 		for month := range 60 { // the agent was stopped once a month
 			from := now.AddDate(-5, month, 0)
-			p.lists[fmt.Sprintf("list%d.example.net", i)] = append(p.lists[fmt.Sprintf("list%d.example.net", i)], Period{from, from.AddDate(0, 0, 25)})
+			p.responsePeriodsByZone[fmt.Sprintf("list%d.example.net", i)] = append(p.responsePeriodsByZone[fmt.Sprintf("list%d.example.net", i)], Period{from, from.AddDate(0, 0, 25)})
 		}
 	}
 	return p, now
@@ -127,7 +127,7 @@ func TestLargeHistoryIsCompactAndToleratesDamage(t *testing.T) {
 		t.Errorf("%d bytes", len(b))
 	}
 	again := newHistoryStore(8 * time.Hour)
-	if n := again.load(b, now); n != 0 || !reflect.DeepEqual(again.addresses, p.addresses) || !reflect.DeepEqual(again.lists, p.lists) || again.listingCount != p.listingCount {
+	if n := again.load(b, now); n != 0 || !reflect.DeepEqual(again.addresses, p.addresses) || !reflect.DeepEqual(again.responsePeriodsByZone, p.responsePeriodsByZone) || again.listingCount != p.listingCount {
 		t.Errorf("%d corrupt lines, or the restored history differs", n)
 	}
 	broken := bytes.Clone(b)
@@ -195,7 +195,7 @@ func FuzzPast(f *testing.F) {
 			t.Fatal(err)
 		}
 		again := newHistoryStore(time.Hour)
-		if n := again.load(out, now); n != 0 || strings.Count(string(out), "\n") != 1+len(p.lists)+len(p.addresses) {
+		if n := again.load(out, now); n != 0 || strings.Count(string(out), "\n") != 1+len(p.responsePeriodsByZone)+len(p.addresses) {
 			t.Fatalf("%d lines cannot be read again:\n%s", n, out)
 		}
 	})

@@ -261,10 +261,10 @@ func TestUnqueriedAddressIsNotReportedClean(t *testing.T) {
 		t.Fatal(err)
 	}
 	own := netip.MustParseAddr("198.51.100.25")
-	w.applyResults(w.own[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Clean}})
+	w.applyResults(w.addresses[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Clean}})
 	w.CountMail(own, now, 1)
 	for range 2 {
-		if p := w.History(own)[0]; p.Suitability != SuitabilityUnknown || p.Mail[2023] != 1 || len(w.index[own].Lists) != 0 {
+		if p := w.History(own)[0]; p.Suitability != SuitabilityUnknown || p.Mail[2023] != 1 || len(w.byAddress[own].Lists) != 0 {
 			t.Errorf("%+v", p)
 		}
 		o.Saved, _ = w.Save()
@@ -284,10 +284,10 @@ func TestIPv4OnlyDNSBLIsIgnoredForIPv6Address(t *testing.T) {
 	for _, result := range []dnslist.Result{dnslist.Clean, dnslist.Unknown} {
 		for range 48 {
 			now = now.Add(time.Hour)
-			w.applyResults(w.own[0], []dnslist.Answer{{Zone: "a.test", Result: result}, {Zone: "ipv4.test", Result: dnslist.NoIPv6}})
+			w.applyResults(w.addresses[0], []dnslist.Answer{{Zone: "a.test", Result: result}, {Zone: "ipv4.test", Result: dnslist.NoIPv6}})
 			w.history.extendResponsePeriod("ipv4.test", now) // the DNSBL responds for IPv4 addresses
 		}
-		if p := w.History(w.own[0].Address)[0]; (p.Suitability == Suitable) != (result == dnslist.Clean) {
+		if p := w.History(w.addresses[0].Address)[0]; (p.Suitability == Suitable) != (result == dnslist.Clean) {
 			t.Errorf("a.test returns %s: %+v", result, p)
 		}
 	}

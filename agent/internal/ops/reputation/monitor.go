@@ -20,9 +20,9 @@ import (
 // This file forwards the Checker's findings to the audit trail, the log, the status and the hook.
 
 const (
-	ReputationKey      = "reputation"
-	historyKey         = "own_past" // version 0.1.0 ignores and preserves this key
-	maxListingWarnings = 5          // most listings that get their own status warning
+	statusStateKey     = "reputation"
+	historyStateKey    = "own_past" // state file key; version 0.1.0 ignores but preserves it
+	maxListingWarnings = 5          // limit on the number of listings that get their own status warning
 	dailyBudgetDivisor = 4          // monitoring uses at most a quarter of a DNSBL's daily query budget
 )
 
@@ -38,7 +38,7 @@ type Monitor struct {
 // NewMonitor returns a Monitor that is restored from the state file. mxs supplies the local mail domains.
 func NewMonitor(cfg *config.Config, lists *dnslist.Engine, dns Resolver, mxs *allowlist.OwnMXs, k *store.Writer, now func() time.Time, hook func(now time.Time, args ...string), log *slog.Logger) (*Monitor, error) {
 	r := &Monitor{state: k, hook: hook, log: log, Host: newMailHost(cfg, dns, mxs)}
-	saved, history := k.TakeSaved(ReputationKey), k.TakeSaved(historyKey)
+	saved, history := k.TakeSaved(statusStateKey), k.TakeSaved(historyStateKey)
 	if len(cfg.DNS.OwnPrefixes) == 0 || lists == nil {
 		return r, nil
 	}
@@ -49,12 +49,13 @@ func NewMonitor(cfg *config.Config, lists *dnslist.Engine, dns Resolver, mxs *al
 	}); err != nil {
 		return nil, err
 	}
-	k.RegisterUnlocked(ReputationKey, r.Checker.Save)
-	k.RegisterUnlocked(historyKey, r.Checker.SaveHistory)
+	k.RegisterUnlocked(statusStateKey, r.Checker.Save)
+	k.RegisterUnlocked(historyStateKey, r.Checker.SaveHistory)
 	return r, nil
 }
 
-// dailyCheckLimit returns how many address checks per day leave enough of each DNSBL's budget for SMTP clients.
+// dailyCheckLimit returns how many of the site's own addresses may be checked per day. The limit leaves most of each
+// DNSBL's daily query budget for looking up SMTP clients.
 func dailyCheckLimit(lists []dnslist.List) int {
 	n := MaxDailyChecks
 	for _, l := range lists {
@@ -101,7 +102,7 @@ func errNeverMonitored(a netip.Addr) error {
 	}
 }
 
-// Report implements `mxshieldctl reputation` for the address a, or for all addresses if a is invalid.
+// Report implements `mxshieldctl reputation` for the address a, or for all addresses if a is the zero Addr.
 func (m *Monitor) Report(a netip.Addr, limit int) (control.Reputation, error) {
 	w := m.Checker
 	if w == nil {
@@ -150,7 +151,7 @@ func (m *Monitor) Status(s *control.Status, warnings map[string]string) {
 		return
 	}
 	watched, by, listed := w.Listed()
-	st := &control.OwnCount{Watched: watched, Unknown: w.CountUnknown(), Listed: len(listed), Lists: by}
+	st := &control.OwnCount{Watched: watched, Unknown: w.CountUnknownStatus(), Listed: len(listed), Lists: by}
 	more := 0
 	for _, o := range listed {
 		for _, l := range o.Lists {

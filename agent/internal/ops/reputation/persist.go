@@ -16,66 +16,69 @@ import (
 const stateVersion = 1
 
 type savedState struct {
-	Version int          `json:"version"`
-	Own     []OwnAddress `json:"own"`
-	Events  []Event      `json:"events"`
+	Version   int          `json:"version"`
+	Addresses []OwnAddress `json:"own"`
+	Events    []Event      `json:"events"`
 }
 
 // load restores the saved status and history of the given addresses.
 func (c *Checker) load(list []netip.Addr, now time.Time) {
-	c.history = newHistoryStore(c.interval)
-	if n := c.history.load(c.o.SavedHistory, now); n > 0 {
-		c.o.Log.Warn("a part of the past of our own addresses cannot be read from the state file; the rest is kept", "lines", n)
+	c.history = newHistoryStore(c.checkInterval)
+	if n := c.history.load(c.opts.SavedHistory, now); n > 0 {
+		c.opts.Log.Warn("a part of the past of our own addresses cannot be read from the state file; the rest is kept", "lines", n)
 	}
 	var was savedState
-	if err := json.Unmarshal(c.o.Saved, &was); len(c.o.Saved) > 0 && (err != nil || was.Version != stateVersion) {
-		c.o.Log.Warn("the reputation of our own addresses cannot be read from the state file; it is forgotten", "error", err)
+	if err := json.Unmarshal(c.opts.Saved, &was); len(c.opts.Saved) > 0 && (err != nil || was.Version != stateVersion) {
+		c.opts.Log.Warn("the reputation of our own addresses cannot be read from the state file; it is forgotten", "error", err)
 		was, c.dirty = savedState{}, true // the next Save overwrites the corrupt data
 	}
-	if len(c.o.SavedHistory) == 0 {
+	if len(c.opts.SavedHistory) == 0 {
 		c.history.migrateResponses(&was, now)
 		c.history.migrateListings(&was, time.Time{}, now)
-	} else { // version 0.1.0, which writes no history, may have run in between
-		c.history.migrateListings(&was, c.history.lastResponse(), now)
+		// The agent may have been downgraded to version 0.1.0 since the history was saved. That version records only
+		// events, so import the newer ones.
+	} else {
+		c.history.migrateListings(&was, c.history.lastResponseTime(), now)
 	}
 	before := map[netip.Addr]*OwnAddress{}
-	for i := range was.Own {
-		before[was.Own[i].Address] = &was.Own[i]
+	for i := range was.Addresses {
+		before[was.Addresses[i].Address] = &was.Addresses[i]
 	}
 	for _, a := range list {
 		x := &OwnAddress{Address: a}
 		if b := before[a]; b != nil {
 			x.Lists = b.Lists[:min(len(b.Lists), 64)]
 			if t := b.LastQuery; !t.IsZero() && !t.After(now) {
-				x.LastQuery, x.NextQuery = t, t.Add(c.interval)
+				x.LastQuery, x.NextQuery = t, t.Add(c.checkInterval)
 				x.Lists = c.history.restoreCleanStatuses(a, x.Lists, t)
 			}
 		}
-		c.index[a], c.own = x, append(c.own, x)
+		c.byAddress[a], c.addresses = x, append(c.addresses, x)
 	}
-	c.history.updateMonitored(c.index, now)
+	c.history.updateMonitored(c.byAddress, now)
 	for _, e := range was.Events {
 		if e.Address.IsValid() && len(c.events) < maxEvents {
 			c.events = append(c.events, e)
 		}
 	}
 	c.pruneEventsLocked(now)
-	c.o.Saved, c.o.SavedHistory = nil, nil
+	c.opts.Saved, c.opts.SavedHistory = nil, nil
 }
 
-// migrateResponses initializes the history from the state of version 0.1.0, which did not record its downtime.
+// migrateResponses initializes the monitoring and response periods from the state file of version 0.1.0. That version
+// did not record its downtime, so the periods have no gaps.
 func (h *historyStore) migrateResponses(f *savedState, now time.Time) {
-	for _, o := range f.Own {
+	for _, o := range f.Addresses {
 		for _, s := range o.Lists {
 			if s.Result == dnslist.Unknown || s.Result == dnslist.NoIPv6 || !o.Address.IsValid() || !isPlausiblePeriod(s.Since, s.Checked, now) {
 				continue
 			}
 			r := h.monitoredRecord(o.Address, s.Since)
-			if s.Since.Before(r.Watched[0].From) {
-				r.Watched[0].From = s.Since
+			if s.Since.Before(r.MonitoredPeriods[0].From) {
+				r.MonitoredPeriods[0].From = s.Since
 			}
-			if list := h.lists[s.List]; len(list) == 0 {
-				h.lists[s.List] = []Period{{s.Since, s.Checked}}
+			if list := h.responsePeriodsByZone[s.List]; len(list) == 0 {
+				h.responsePeriodsByZone[s.List] = []Period{{s.Since, s.Checked}}
 			} else if s.Since.Before(list[0].From) {
 				list[0].From = s.Since
 			} else {
@@ -102,7 +105,7 @@ func (h *historyStore) migrateListings(f *savedState, written, now time.Time) {
 			h.addListing(r, Listing{List: e.List, From: e.Time, Until: e.Time, Open: true, Codes: e.Codes, Words: truncateDescription(e.Words)})
 		}
 	}
-	for _, o := range f.Own {
+	for _, o := range f.Addresses {
 		for _, s := range o.Lists {
 			if r := h.addresses[o.Address]; r != nil && s.Result == dnslist.Listed && isPlausiblePeriod(s.Since, s.Checked, now) {
 				if i := slices.IndexFunc(r.Listings, func(l Listing) bool { return l.Open && l.List == s.List }); i >= 0 {
@@ -118,18 +121,19 @@ func (h *historyStore) migrateListings(f *savedState, written, now time.Time) {
 	}
 }
 
-// restoreCleanStatuses adds the DNSBLs on which a was clean at its last check, which the saved status omits.
+// restoreCleanStatuses appends a clean status for each DNSBL that did not list the address a at its last check. Clean
+// results are not saved, so they are derived from the history.
 func (h *historyStore) restoreCleanStatuses(a netip.Addr, lists []ListStatus, asked time.Time) []ListStatus {
 	r := h.addresses[a]
-	if r == nil || len(r.Watched) == 0 {
+	if r == nil || len(r.MonitoredPeriods) == 0 {
 		return lists
 	}
-	for _, name := range slices.Sorted(maps.Keys(h.lists)) {
+	for _, name := range slices.Sorted(maps.Keys(h.responsePeriodsByZone)) {
 		if slices.ContainsFunc(lists, func(s ListStatus) bool { return s.List == name }) || len(lists) >= maxZones {
 			continue
 		}
-		if times := h.lists[name]; len(times) > 0 && asked.Sub(lastPeriodEnd(times)) <= h.maxGap {
-			since := maxTime(times[len(times)-1].From, r.Watched[len(r.Watched)-1].From)
+		if times := h.responsePeriodsByZone[name]; len(times) > 0 && asked.Sub(lastPeriodEnd(times)) <= h.maxGap {
+			since := maxTime(times[len(times)-1].From, r.MonitoredPeriods[len(r.MonitoredPeriods)-1].From)
 			for _, l := range r.Listings {
 				if l.List == name {
 					since = maxTime(since, l.Until)
@@ -156,25 +160,25 @@ func (c *Checker) Save() ([]byte, bool) {
 func (c *Checker) stateToSave() (f savedState, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := c.o.Now()
+	now := c.opts.Now()
 	since := now.Sub(c.savedAt)
-	if c.isSaveThrottled(since) || !c.dirty && (!c.queried || since >= 0 && since < max(saveInterval, c.interval/12)) {
+	if c.isSaveThrottled(since) || !c.dirty && (!c.queriedSinceSave || since >= 0 && since < max(saveInterval, c.checkInterval/12)) {
 		return f, false
 	}
 	f = savedState{Version: stateVersion, Events: slices.Clone(c.events)}
-	for _, o := range c.own {
+	for _, o := range c.addresses {
 		x := *o // clean results are omitted, because the history implies them
 		x.Lists = slices.DeleteFunc(slices.Clone(o.Lists), func(s ListStatus) bool { return s.Result == dnslist.Clean && s.LastError == "" })
-		f.Own = append(f.Own, x)
+		f.Addresses = append(f.Addresses, x)
 	}
-	c.dirty, c.queried, c.savedAt = false, false, now
+	c.dirty, c.queriedSinceSave, c.savedAt = false, false, now
 	return f, true
 }
 
-// isSaveThrottled reports whether a save must be delayed even after an event. A DNSBL can list thousands of addresses
-// in sequence, and each save writes all of them.
+// isSaveThrottled reports whether a save must wait even though a listing has changed. Each save writes all addresses,
+// so saving after every event would be too costly when a DNSBL lists thousands of them one after another.
 func (c *Checker) isSaveThrottled(since time.Duration) bool {
-	return c.interval > minCheckInterval && since >= 0 && since < saveInterval
+	return c.checkInterval > minCheckInterval && since >= 0 && since < saveInterval
 }
 
 // SaveHistory returns the history to persist. It returns false if no save is due.
@@ -191,7 +195,7 @@ func (c *Checker) SaveHistory() ([]byte, bool) {
 func (c *Checker) historyToSave() ([]historyLine, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := c.o.Now()
+	now := c.opts.Now()
 	since := now.Sub(c.historySavedAt)
 	if c.isSaveThrottled(since) || !c.history.changed && since >= 0 && since < historySaveInterval {
 		return nil, false

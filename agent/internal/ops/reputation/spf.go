@@ -18,9 +18,9 @@ type Resolver interface {
 	FCrDNS(ctx context.Context, a netip.Addr) resolve.Names
 }
 
-// CheckSPF evaluates the SPF record of domain for a as a receiving server would (RFC 7208), including the limits of ten
-// lookups and two void lookups. result is a value from section 2.6, such as pass or permerror. why explains an error
-// result.
+// CheckSPF evaluates the SPF record of domain for the address a as a receiving server would (RFC 7208), including the
+// limits of ten lookups and two void lookups. The result is a value from section 2.6, such as pass or permerror. For an
+// error result, the second return value gives the reason.
 func CheckSPF(ctx context.Context, r Resolver, a netip.Addr, domain string) (result, why string) {
 	res, err := spf.CheckHostWithSender(a.AsSlice(), domain, "postmaster@"+domain, spf.WithContext(ctx), spf.WithResolver(spfResolver{r}))
 	if err != nil && (res == spf.PermError || res == spf.TempError) {
@@ -29,11 +29,12 @@ func CheckSPF(ctx context.Context, r Resolver, a netip.Addr, domain string) (res
 	return string(res), why
 }
 
-// spfResolver adapts a Resolver to package spf, which requires errors to be unwrapped *net.DNSError values.
-type spfResolver struct{ r Resolver }
+// spfResolver adapts a Resolver to package spf, which requires each error to be a plain *net.DNSError, not a wrapped
+// one.
+type spfResolver struct{ resolver Resolver }
 
 func (s spfResolver) lookup(ctx context.Context, name string, qtype uint16) ([]dns.RR, error) {
-	ans, err := s.r.Lookup(ctx, dns.Fqdn(name), qtype)
+	ans, err := s.resolver.Lookup(ctx, dns.Fqdn(name), qtype)
 	switch {
 	case resolve.Temporary(err):
 		return nil, &net.DNSError{Err: "the DNS does not tell now", Name: name, IsTemporary: true}
@@ -87,7 +88,7 @@ func (s spfResolver) LookupAddr(ctx context.Context, addr string) ([]string, err
 	if err != nil {
 		return nil, &net.DNSError{Err: "no address", Name: addr, IsNotFound: true}
 	}
-	names := s.r.FCrDNS(ctx, ip)
+	names := s.resolver.FCrDNS(ctx, ip)
 	if names.State == resolve.StateTemporary {
 		return nil, &net.DNSError{Err: "the DNS does not tell now", Name: addr, IsTemporary: true}
 	}

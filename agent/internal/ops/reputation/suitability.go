@@ -18,29 +18,29 @@ type Suitability string
 // These are the possible values of Suitability.
 const (
 	Suitable           Suitability = "yes"
-	RecentlyListed     Suitability = "wait" // receivers still remember the listing, and relisting is likely
+	RecentlyListed     Suitability = "wait" // receivers still remember a recent listing, and relisting is likely
 	Unsuitable         Suitability = "no"   // currently listed on a DNSBL
 	SuitabilityUnknown Suitability = "unknown"
 )
 
 const (
-	cooldownPeriod     = 30 * 24 * time.Hour // how long an address counts as recently listed
-	maxSummaryListings = 3                   // most past listings that a summary mentions
+	delistingCooldown  = 30 * 24 * time.Hour // how long an address counts as recently listed
+	maxSummaryListings = 3                   // limit on the number of past listings that a summary mentions
 )
 
-// AddressHistory is the DNSBL history of one address, with an assessment.
+// AddressHistory is the DNSBL history of one address, with an assessment of whether it can be assigned to a customer.
 type AddressHistory struct {
 	Address     netip.Addr
 	Suitability Suitability
 	Summary     string      // one-sentence assessment
-	Watched     []Period    // periods with DNSBL results; the status in between is unknown
+	Watched     []Period    // periods in which the address was monitored and a DNSBL responded
 	Listings    []Listing   // past and current listings, newest first
 	Mail        map[int]int // messages accepted from the address, by year
 }
 
-// summarize returns the history and assessment of a. lists is its current status on each DNSBL, and answers holds the
-// periods in which at least one DNSBL responded.
-func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, answers []Period, now time.Time) AddressHistory {
+// summarize returns the history and assessment of the address a. The lists argument is its current status on each
+// DNSBL, and responsePeriods holds the periods in which at least one DNSBL responded.
+func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, responsePeriods []Period, now time.Time) AddressHistory {
 	x, name := AddressHistory{Address: a, Suitability: SuitabilityUnknown}, a.String()
 	if h, err := a.Prefix(64); err == nil && a.Is6() && h.Addr() == a {
 		name = h.String()
@@ -49,8 +49,8 @@ func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, answers []Per
 	if r != nil {
 		x.Listings = slices.Clone(r.Listings)
 		slices.SortStableFunc(x.Listings, func(a, b Listing) int { return b.From.Compare(a.From) })
-		x.Watched = intersectPeriods(r.Watched, answers, lastChecked(lists))
-		x.Mail = maps.Clone(r.Mail)
+		x.Watched = intersectPeriods(r.MonitoredPeriods, responsePeriods, lastChecked(lists))
+		x.Mail = maps.Clone(r.MessagesByYear)
 	}
 	var on, by []string
 	for _, s := range lists {
@@ -73,11 +73,11 @@ func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, answers []Per
 		}
 		silent := h.unresponsiveLists(lists, now)
 		switch {
-		case !left.IsZero() && now.Sub(left) < cooldownPeriod:
-			x.Suitability, x.Summary = RecentlyListed, fmt.Sprintf("%s should rest until %s: clean only since %s", name, formatDate(left.Add(cooldownPeriod)), formatDate(clean))
+		case !left.IsZero() && now.Sub(left) < delistingCooldown:
+			x.Suitability, x.Summary = RecentlyListed, fmt.Sprintf("%s should rest until %s: clean only since %s", name, formatDate(left.Add(delistingCooldown)), formatDate(clean))
 		case silent != "":
 			x.Summary = name + " may be listed: no answer about it from " + silent + "; clean on the other lists since " + formatDate(clean)
-		case left.IsZero() && now.Sub(clean) < cooldownPeriod:
+		case left.IsZero() && now.Sub(clean) < delistingCooldown:
 			x.Suitability, x.Summary = Suitable, name+" can be given out: on no list, but watched only since "+formatDate(clean)
 		default:
 			x.Suitability, x.Summary = Suitable, name+" can be given out: clean since "+formatDate(clean)
@@ -92,7 +92,8 @@ func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, answers []Per
 	return x
 }
 
-// unresponsiveLists formats the DNSBLs that have no recent result for an address and so might list it.
+// unresponsiveLists returns a comma-separated list of the DNSBLs that have no recent result for an address, and so
+// might be listing it unnoticed.
 func (h *historyStore) unresponsiveLists(lists []ListStatus, now time.Time) string {
 	var names []string
 	for i := range lists {
@@ -164,7 +165,7 @@ func describeEndedListings(all []Listing) string {
 
 // responsePeriods returns the periods in which at least one DNSBL responded.
 func (h *historyStore) responsePeriods() (all []Period) {
-	for _, list := range h.lists {
+	for _, list := range h.responsePeriodsByZone {
 		all = append(all, list...)
 	}
 	slices.SortFunc(all, func(a, b Period) int { return a.From.Compare(b.From) })
@@ -189,7 +190,8 @@ func lastChecked(lists []ListStatus) (t time.Time) {
 	return t
 }
 
-// intersectPeriods returns the periods that are covered by both a and b. An open period in a ends at until.
+// intersectPeriods returns the periods that are covered by both a and b. A period in a that has no end is treated as
+// ending at the time until.
 func intersectPeriods(a, b []Period, until time.Time) (out []Period) {
 	for _, x := range a {
 		if x.Until.IsZero() {
@@ -208,7 +210,8 @@ func intersectPeriods(a, b []Period, until time.Time) (out []Period) {
 	return out
 }
 
-// unmonitoredDuration returns the total length of the gaps between the periods after since.
+// unmonitoredDuration returns the total length of the gaps between the given periods, ignoring everything before the
+// time since.
 func unmonitoredDuration(list []Period, since time.Time) (d time.Duration) {
 	for i := 1; i < len(list); i++ {
 		if from := maxTime(since, list[i-1].Until); list[i].From.After(from) {

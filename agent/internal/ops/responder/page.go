@@ -15,24 +15,24 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// Page is the backend of the web page that explains a block to the sender. mxshieldctl serves the page itself. A Page
+// Page is the backend of the web page that explains a block to the sender. The HTML is served by mxshieldctl. The *Page
 // is nil if blocked_page is not set.
 type Page struct {
-	o PageOptions
+	opts PageOptions
 
 	mu    sync.Mutex // guards the fields below
 	saved pageState
 	dirty bool
 
-	checks checkLimiter
+	checkLimiter checkLimiter
 }
 
-const PageKey = "blocked page" // key in the state file
+const pageStateKey = "blocked page" // key in the state file
 
 // pageState is the part of a Page that is persisted.
 type pageState struct {
-	Key        []byte      `json:"key"`              // signs links on a host that is not in a cluster
-	Delistings []delisting `json:"let_in,omitempty"` // delistings on all nodes in the last month
+	SigningKey []byte      `json:"key"`              // signs links on a host that is not in a cluster
+	Delistings []delisting `json:"let_in,omitempty"` // self-service delistings on any node in the last month
 }
 
 // delisting records one self-service delisting.
@@ -56,12 +56,12 @@ func NewPage(o PageOptions) *Page {
 	if o.Config.BlockedPage == "" {
 		return nil
 	}
-	p := &Page{o: o}
-	if err := json.Unmarshal(o.State.TakeSaved(PageKey), &p.saved); err != nil || len(p.saved.Key) == 0 {
-		p.saved, p.dirty = pageState{Key: make([]byte, 32)}, true
-		_, _ = rand.Read(p.saved.Key) // crypto/rand.Read never fails
+	p := &Page{opts: o}
+	if err := json.Unmarshal(o.State.TakeSaved(pageStateKey), &p.saved); err != nil || len(p.saved.SigningKey) == 0 {
+		p.saved, p.dirty = pageState{SigningKey: make([]byte, 32)}, true
+		_, _ = rand.Read(p.saved.SigningKey) // crypto/rand.Read never fails
 	}
-	o.State.Register(PageKey, p.Save)
+	o.State.Register(pageStateKey, p.Save)
 	return p
 }
 
@@ -76,18 +76,19 @@ func (p *Page) Save() ([]byte, bool) {
 	return b, err == nil
 }
 
-// keys returns the keys that verify links. The first also signs new links. All nodes of a cluster share them.
-func (p *Page) keys() [][]byte {
-	c := p.o.Config.Cluster
+// linkKeys returns the keys that verify the signature in a link to the page. The first key also signs new links. All
+// nodes of a cluster share the keys.
+func (p *Page) linkKeys() [][]byte {
+	c := p.opts.Config.Cluster
 	if c == nil || c.KeyFile == "" {
-		return [][]byte{p.saved.Key} // the key is immutable, so no lock is needed
+		return [][]byte{p.saved.SigningKey} // the key is immutable, so no lock is needed
 	}
 	keys, err := gossip.DeriveKeys(c.KeyFile, "links for blocked senders")
 	if err != nil {
-		p.o.Warnings.Warn("blocked page", "blocked senders get no links", err)
+		p.opts.Warnings.Warn("blocked page", "blocked senders get no links", err)
 		return nil
 	}
-	p.o.Warnings.Clear("blocked page")
+	p.opts.Warnings.Clear("blocked page")
 	return keys
 }
 
@@ -96,18 +97,18 @@ func (p *Page) Link(source netip.Addr, until time.Time) string {
 	if p == nil {
 		return ""
 	}
-	keys := p.keys()
+	keys := p.linkKeys()
 	if len(keys) == 0 {
 		return ""
 	}
-	return p.o.Config.BlockedPage + MakeToken(keys[0], p.SourceOf(source), until)
+	return p.opts.Config.BlockedPage + MakeToken(keys[0], p.SourceOf(source), until)
 }
 
-// SourceOf returns the prefix that identifies a in a link. For IPv6 this is the /64, unless only the single address is
-// blocked.
+// SourceOf returns the prefix that represents the address a in a link. For IPv6 this is the /64, unless only the single
+// address is blocked.
 func (p *Page) SourceOf(a netip.Addr) netip.Prefix {
 	source := block.SourceOf(a, block.SourceBits6)
-	if one := block.SourceOf(a, 128); one != source && !p.o.Table.Decide(source, time.Now()).Drop && p.o.Table.Decide(one, time.Now()).Drop {
+	if one := block.SourceOf(a, 128); one != source && !p.opts.Table.Decide(source, time.Now()).Drop && p.opts.Table.Decide(one, time.Now()).Drop {
 		return one
 	}
 	return source

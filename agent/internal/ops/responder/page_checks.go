@@ -11,20 +11,20 @@ import (
 
 // checkLimiter caches and rate-limits the DNS checks that blocked senders request for themselves.
 type checkLimiter struct {
-	mu         sync.Mutex
-	last       map[netip.Prefix]cachedCheck
-	startTimes []time.Time // start times of the checks in the last 24 hours
-	active     int
+	mu           sync.Mutex
+	cache        map[netip.Prefix]cachedCheck
+	startTimes   []time.Time // start times of the checks in the last 24 hours
+	activeChecks int
 }
 
 type cachedCheck struct {
-	at     time.Time
-	domain string
-	result control.SenderCheck
+	checkedAt time.Time
+	domain    string
+	result    control.SenderCheck
 }
 
 const (
-	checkCacheTTL       = 10 * time.Minute // how long a source is served its cached result
+	checkCacheTTL       = 10 * time.Minute // how long the result of a sender's check is cached
 	maxConcurrentChecks = 2
 	maxChecksPerMinute  = 10
 	maxChecksPerDay     = 300
@@ -32,47 +32,47 @@ const (
 
 // CheckSender returns the cached result for source, or else calls check. It fails if a rate limit is reached.
 func (p *Page) CheckSender(source netip.Prefix, domain string, now time.Time, check func() control.SenderCheck) (control.SenderCheck, error) {
-	c := &p.checks
+	c := &p.checkLimiter
 	if l, ok := c.tryStart(source, domain, now); ok {
 		return l.result, nil
-	} else if l.at.IsZero() {
+	} else if l.checkedAt.IsZero() {
 		return l.result, &control.Error{Status: http.StatusTooManyRequests, Text: "too many senders are checked at the moment", Hint: "try again later"}
 	}
 	var result control.SenderCheck
 	defer func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.active--
-		c.last[source] = cachedCheck{now, domain, result}
+		c.activeChecks--
+		c.cache[source] = cachedCheck{now, domain, result}
 	}()
 	result = check()
 	return result, nil
 }
 
-// tryStart returns the cached result and true if there is one. Otherwise it registers a new check, or returns a result
-// with a zero time if a rate limit is reached.
+// tryStart returns the cached result for source and true if there is one. Otherwise it returns false, and registers the
+// start of a new check if the rate limits allow it. If they do not, the at field of the result is zero.
 func (c *checkLimiter) tryStart(source netip.Prefix, domain string, now time.Time) (l cachedCheck, good bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for s, l := range c.last {
-		if now.Sub(l.at) >= checkCacheTTL {
-			delete(c.last, s)
+	for s, l := range c.cache {
+		if now.Sub(l.checkedAt) >= checkCacheTTL {
+			delete(c.cache, s)
 		}
 	}
-	if l, ok := c.last[source]; ok && (l.domain == domain || domain == "") {
+	if l, ok := c.cache[source]; ok && (l.domain == domain || domain == "") {
 		return l, true
 	}
 	for len(c.startTimes) > 0 && now.Sub(c.startTimes[0]) >= Day {
 		c.startTimes = c.startTimes[1:]
 	}
 	n := len(c.startTimes)
-	if c.active >= maxConcurrentChecks || n >= maxChecksPerDay || n >= maxChecksPerMinute && now.Sub(c.startTimes[n-maxChecksPerMinute]) < time.Minute {
+	if c.activeChecks >= maxConcurrentChecks || n >= maxChecksPerDay || n >= maxChecksPerMinute && now.Sub(c.startTimes[n-maxChecksPerMinute]) < time.Minute {
 		return l, false
 	}
-	if c.last == nil {
-		c.last = map[netip.Prefix]cachedCheck{}
+	if c.cache == nil {
+		c.cache = map[netip.Prefix]cachedCheck{}
 	}
-	c.active++
+	c.activeChecks++
 	c.startTimes = append(c.startTimes, now)
-	return cachedCheck{at: now}, false
+	return cachedCheck{checkedAt: now}, false
 }

@@ -17,9 +17,9 @@ import (
 const (
 	Day               = 24 * time.Hour
 	LinkGracePeriod   = 7 * Day  // how long a link stays valid after its block expires
-	MinDelistInterval = 30 * Day // between delistings from one network
-	MaxDelistsPerDay  = 10       // across all networks
-	maxDelistRecords  = 1000     // bounds the records that peers can add
+	MinDelistInterval = 30 * Day // minimum time between two delistings from one network
+	MaxDelistsPerDay  = 10       // daily limit for all networks together
+	maxDelistRecords  = 1000     // limit on stored delistings, which peers can also add
 )
 
 // CheckEnabled returns an error if blocked_page is not configured.
@@ -40,9 +40,9 @@ func (p *Page) FindToken(text string) string {
 		}
 		return r
 	}, plain)
-	keys := p.keys()
-	for range maxLinks {
-		_, rest, ok := strings.Cut(plain, p.o.Config.BlockedPage)
+	keys := p.linkKeys()
+	for range maxLinksExamined {
+		_, rest, ok := strings.Cut(plain, p.opts.Config.BlockedPage)
 		if !ok {
 			return ""
 		}
@@ -61,14 +61,14 @@ func (p *Page) FindToken(text string) string {
 
 var quotedPrintableUnfolder = strings.NewReplacer("=\r\n", "", "=\n", "", "=3D", "=", "=3d", "=")
 
-const maxLinks = 5 // most links that FindToken examines
+const maxLinksExamined = 5 // limit on the number of links that FindToken examines
 
 // VerifyToken parses the token of a link, and checks its signature and age.
 func (p *Page) VerifyToken(token string, now time.Time) (t Token, err error) {
 	if err := p.CheckEnabled(); err != nil {
 		return t, err
 	}
-	t, ok := ParseToken(p.keys(), token)
+	t, ok := ParseToken(p.linkKeys(), token)
 	if !ok || !t.Until.IsZero() && now.Sub(t.Until) > LinkGracePeriod {
 		return t, &control.Error{Status: http.StatusNotFound, Text: "this link was not made here, or is too old", Hint: "the newest answer to the sender has a new one"}
 	}
@@ -78,21 +78,22 @@ func (p *Page) VerifyToken(token string, now time.Time) (t Token, err error) {
 // BlockInfo returns the details of a block that may be disclosed to the blocked sender.
 func (p *Page) BlockInfo(source netip.Prefix, now time.Time) control.OwnBlock {
 	o := control.OwnBlock{Source: source, Now: now.UTC()}
-	d := p.o.Table.Decide(source, now)
+	d := p.opts.Table.Decide(source, now)
 	if !d.Drop || d.By == nil {
 		return o
 	}
-	o.Contact = p.o.Config.TellBlocked.Contact
-	o.Passes = p.o.Off() || p.o.Config.DryRun
+	o.Contact = p.opts.Config.TellBlocked.Contact
+	o.Passes = p.opts.Off() || p.opts.Config.DryRun
 	if d.By.Prefix.Bits() < source.Bits() {
 		o.Network = d.By.Prefix
 	}
 	o.Blocked, o.Cause, o.Since, o.Until = true, d.By.Cause, d.By.Since.UTC(), d.Until.UTC()
-	known := p.o.Known.Lookup(source.Addr(), p.o.Table.TrustedNow(now))
+	known := p.opts.Known.Lookup(source.Addr(), p.opts.Table.TrustedNow(now))
 	switch {
-	case p.o.Table.OverlapsManual(source, now):
+	case p.opts.Table.OverlapsManual(source, now):
 		o.Stays = control.StaysByHand
-	case d.By.Scope != block.ScopeMX: // d.Scope omits the ports that a DNS-based allowlist entry keeps open
+	// Use the scope of the block entry, because d.Scope omits the ports that a DNS-based allowlist entry keeps open.
+	case d.By.Scope != block.ScopeMX:
 		o.Stays = control.StaysLogins
 	case known.Days == 0 && !known.Peers:
 		o.Stays = control.StaysUnknown

@@ -24,37 +24,41 @@ import (
 )
 
 const (
-	heartbeatInterval = time.Second
-	leaseDuration     = 3 * time.Second // the kernel stops redirecting this long after the last heartbeat
-	inviteTTL         = 10 * time.Second
-	minReplyInterval  = time.Hour       // between explanations to the same source
-	closeGracePeriod  = 3 * time.Second // lets the final packets of a session through
+	heartbeatInterval     = time.Second
+	redirectLeaseDuration = 3 * time.Second // the kernel stops redirecting this long after the last heartbeat
+	inviteTTL             = 10 * time.Second
+	minReplyInterval      = time.Hour       // minimum time between two explanations to the same source
+	closeGracePeriod      = 3 * time.Second // time for which packets still pass after a session ends
 
 	dryRunReason = "nobody is blocked in a dry run"
 
-	maxSessions    = 200
-	maxLostPackets = 20 // this many invited packets without a connection indicate misrouting
+	maxSessions = 200
+	// maxLostPackets is how many packets may be passed toward the responder without any connection arriving before the
+	// agent suspects that they are routed elsewhere.
+	maxLostPackets = 20
 )
 
 // sessionTimeouts allow for senders with a slow DNS resolver, which may pause for several seconds.
 var sessionTimeouts = Timeouts{Command: 15 * time.Second, Session: time.Minute}
 
-// Responder explains blocks to senders in an SMTP reply. It is nil if tell_blocked is off.
+// Responder explains blocks to senders in an SMTP reply. The *Responder is nil if tell_blocked is off.
 type Responder struct {
-	o      Options
-	shield kernel // nil in a dry run
+	opts   Options
+	shield kernelShield // nil in a dry run
 
-	mu             sync.Mutex // guards the fields below
-	name           string     // MX name of this host
-	unsafeReason   string     // why replies are unsafe; empty if they are safe
-	failure        string     // why the server failed; empty if it works
-	server         *Server
-	passedBaseline uint64 // value of the PassAnswered counter from which lost packets are counted
+	mu            sync.Mutex // guards the fields below
+	name          string     // MX name of this host
+	unsafeReason  string     // why replying to blocked senders is unsafe; empty if it is safe
+	failureReason string     // why the server failed; empty if it works
+	server        *Server
+	// passedBaseline is the value of the kernel's PassAnswered counter when detection of misrouted connections last
+	// started.
+	passedBaseline uint64
 	stats          control.ResponderStatus
 }
 
-// kernel is the part of [bpf.Shield] that a Responder uses.
-type kernel interface {
+// kernelShield is the part of [bpf.Shield] that a Responder uses.
+type kernelShield interface {
 	AnswerAt(v4, v6 *net.TCPListener) error
 	Answering(until time.Time) error
 	BlockedSYNs(ctx context.Context, f func(peer netip.AddrPort)) error
@@ -80,7 +84,8 @@ type Options struct {
 	Flooded  func() bool          // reports whether admission control is delaying unknown clients
 	Own      func() []netip.Addr  // returns the addresses of this host
 	Peers    func() []block.Never // returns the other nodes of the cluster
-	// Known reports whether this host or a peer may have accepted mail from a source.
+	// Known reports whether this host or a peer may have accepted mail from a source, which makes the source a known
+	// sender.
 	Known func(netip.Addr) bool
 	// Rules returns the rules that caused a block, or "" if they are unknown.
 	Rules func(e *block.Entry, a netip.Addr) string
@@ -96,7 +101,7 @@ func New(o Options) *Responder {
 	if o.Config.DryRun {
 		initialReason = dryRunReason
 	}
-	r := &Responder{o: o, name: o.Node, unsafeReason: initialReason, stats: control.ResponderStatus{Why: initialReason}}
+	r := &Responder{opts: o, name: o.Node, unsafeReason: initialReason, stats: control.ResponderStatus{Why: initialReason}}
 	if o.Shield != nil {
 		r.shield = o.Shield
 	}
@@ -113,7 +118,7 @@ func (r *Responder) Run(ctx context.Context) {
 	all, ctx := task.WithContext(ctx)
 	all.Go(func() { r.monitorSafety(ctx) })
 	all.Go(func() {
-		defer func() { _ = r.shield.Answering(time.Time{}) }() // ends the lease early
+		defer func() { _ = r.shield.Answering(time.Time{}) }() // stops the kernel's redirection at once
 		r.heartbeat(ctx, all)
 		task.Every(ctx, heartbeatInterval, func(time.Time) { r.heartbeat(ctx, all) })
 	})
@@ -124,10 +129,11 @@ func (r *Responder) Run(ctx context.Context) {
 func (r *Responder) reset() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.server, r.failure = nil, ""
+	r.server, r.failureReason = nil, ""
 }
 
-// heartbeat renews the lease under which the kernel reports blocked SYNs and passes invited connections.
+// heartbeat tells the kernel to keep reporting the SYNs of blocked sources, and redirecting selected connections to the
+// responder, for another redirectLeaseDuration. If the responder is disabled, it stops both.
 func (r *Responder) heartbeat(ctx context.Context, all *task.Group) {
 	why := r.disabledReason()
 	if why == "" {
@@ -135,7 +141,7 @@ func (r *Responder) heartbeat(ctx context.Context, all *task.Group) {
 	}
 	until := time.Time{}
 	if why == "" {
-		until = time.Now().Add(leaseDuration)
+		until = time.Now().Add(redirectLeaseDuration)
 	}
 	if err := r.shield.Answering(until); err != nil {
 		why = cmp.Or(why, err.Error())
@@ -144,34 +150,35 @@ func (r *Responder) heartbeat(ctx context.Context, all *task.Group) {
 	was := r.stats.Why
 	r.stats.Why = why
 	r.mu.Unlock()
-	if was != why && r.o.Warnings.ShouldLog("answers", time.Minute, time.Now()) {
+	if was != why && r.opts.Warnings.ShouldLog("answers", time.Minute, time.Now()) {
 		if why == "" {
-			r.o.Log.Info("blocked senders hear why they are blocked")
+			r.opts.Log.Info("blocked senders hear why they are blocked")
 		} else {
-			r.o.Log.Info("blocked senders hear nothing", "why", why)
+			r.opts.Log.Info("blocked senders hear nothing", "why", why)
 		}
 	}
 }
 
 // disabledReason returns why the responder is currently inactive, or "" if it is active.
 func (r *Responder) disabledReason() string {
-	if r.o.Off() {
+	if r.opts.Off() {
 		return "the shield is off"
 	}
-	if r.o.Flooded() { // only a flood on the MX ports counts
+	if r.opts.Flooded() { // a flood on the submission ports does not disable the responder
 		return "the mail server is full of strangers"
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.stats.Begun == 0 && r.invitesLostLocked() {
-		r.passedBaseline += maxLostPackets // detection restarts after the next safety check
+	if r.stats.Begun == 0 && r.isMisroutedLocked() {
+		r.passedBaseline += maxLostPackets // reset the count, so that the next safety check can re-enable replies
 		r.unsafeReason = "connections that the agent invites do not reach it: they are passed on, as to a container"
 	}
-	return cmp.Or(r.failure, r.unsafeReason)
+	return cmp.Or(r.failureReason, r.unsafeReason)
 }
 
-// invitesLostLocked reports whether invited connections are being routed somewhere other than the responder.
-func (r *Responder) invitesLostLocked() bool {
+// isMisroutedLocked reports whether connections that the kernel passes for the responder are being routed somewhere
+// else.
+func (r *Responder) isMisroutedLocked() bool {
 	if r.stats.Invited == 0 {
 		return false
 	}
@@ -179,7 +186,8 @@ func (r *Responder) invitesLostLocked() bool {
 	if err != nil || c[bpf.PassAnswered]-r.passedBaseline < maxLostPackets {
 		return false
 	}
-	// Packets without a connection may also come from a port scanner, so check whether the kernel redirected any.
+	// A port scanner also sends packets without completing a connection. The routing is at fault only if the kernel has
+	// not redirected any packet to the responder.
 	steered, err := r.shield.HasRedirected()
 	if steered {
 		r.passedBaseline = c[bpf.PassAnswered]
@@ -196,9 +204,9 @@ func (r *Responder) ensureListening(ctx context.Context, all *task.Group) (why s
 	}
 	v4, v6, err := r.listen(ctx)
 	if err != nil {
-		r.failure = hint.Text(err)
-		r.o.Warnings.Warn("answers", "tell_blocked does not work here", err)
-		return r.failure
+		r.failureReason = hint.Text(err)
+		r.opts.Warnings.Warn("answers", "tell_blocked does not work here", err)
+		return r.failureReason
 	}
 	if c, err := r.shield.Counters(); err == nil {
 		r.passedBaseline = c[bpf.PassAnswered]
@@ -218,17 +226,18 @@ func (r *Responder) recordFailure(err error) {
 		return
 	}
 	r.mu.Lock()
-	r.failure = err.Error()
+	r.failureReason = err.Error()
 	r.mu.Unlock()
-	r.o.Warnings.Warn("answers", "tell_blocked has stopped", err)
+	r.opts.Warnings.Warn("answers", "tell_blocked has stopped", err)
 }
 
-// listen creates the server and its listeners, and makes the kernel redirect invited connections to them.
+// listen creates the SMTP server and its listeners, and registers the listeners as the target of the connections that
+// the kernel redirects.
 func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err error) {
 	server, err := NewServer(ServerOptions{
 		Name: r.name, MaxSessions: maxSessions, Timeouts: sessionTimeouts,
 		Accept: r.acceptSession, Reject: r.rejectionFor, OnClose: r.endSession,
-		OnPanic: func(v any, stack []byte) { r.o.Panics.Record("answer to a blocked sender", v, stack) },
+		OnPanic: func(v any, stack []byte) { r.opts.Panics.Record("answer to a blocked sender", v, stack) },
 	})
 	if err != nil {
 		return nil, nil, err
@@ -246,7 +255,7 @@ func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err er
 		return nil, nil, fmt.Errorf("listen for blocked senders: %w", err)
 	}
 	if v6, err = open("tcp6", "[::1]:0"); err != nil {
-		r.o.Log.Debug("no IPv6 here: blocked senders hear why by IPv4 only", "error", err)
+		r.opts.Log.Debug("no IPv6 here: blocked senders hear why by IPv4 only", "error", err)
 	}
 	if err := r.shield.AnswerAt(v4, v6); err != nil {
 		v4.Close()
@@ -259,13 +268,13 @@ func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err er
 	return v4, v6, nil
 }
 
-// decide returns the block decision for source, and whether the source is eligible for an explanation.
-func (r *Responder) decide(source netip.Addr) (d block.Decision, mayReply bool) {
-	if r.o.Off() { // a session can still be open after filtering is switched off
+// lookupBlock returns the block decision for source, and whether the source is eligible for an explanation.
+func (r *Responder) lookupBlock(source netip.Addr) (d block.Decision, mayReply bool) {
+	if r.opts.Off() { // a session can still be open after filtering is switched off
 		return d, false
 	}
 	p, now := netip.PrefixFrom(source, source.BitLen()), time.Now()
-	d = r.o.Table.Decide(p, now)
+	d = r.opts.Table.Decide(p, now)
 	if !d.Drop || d.By == nil {
 		return d, false
 	}
@@ -273,12 +282,13 @@ func (r *Responder) decide(source netip.Addr) (d block.Decision, mayReply bool) 
 	isBruteForce := func(e block.Entry) bool {
 		return e.Kind == block.Block && e.Cause == block.AuthBrute && (e.Until.IsZero() || e.Until.After(now))
 	}
-	return d, !isBruteForce(*d.By) && !slices.ContainsFunc(r.o.Table.CoveringEntries(p), isBruteForce)
+	return d, !isBruteForce(*d.By) && !slices.ContainsFunc(r.opts.Table.CoveringEntries(p), isBruteForce)
 }
 
-// handleBlockedSYN decides whether to invite a blocked source, which redirects its retransmitted SYN to the responder.
+// handleBlockedSYN handles a SYN that the kernel dropped. If the source is eligible for an explanation, it invites the
+// source, which means that the kernel redirects its retransmitted SYN to the responder.
 func (r *Responder) handleBlockedSYN(peer netip.AddrPort) {
-	d, mayReply := r.decide(peer.Addr())
+	d, mayReply := r.lookupBlock(peer.Addr())
 	var err error
 	invited := false
 	switch {
@@ -288,8 +298,8 @@ func (r *Responder) handleBlockedSYN(peer netip.AddrPort) {
 	case d.Drop:
 		err = r.shield.Ignore(peer.Addr(), minReplyInterval)
 	}
-	if err != nil && r.o.Warnings.ShouldLog("invite", time.Minute, time.Now()) {
-		r.o.Log.Warn("a blocked sender cannot be told why", "error", err)
+	if err != nil && r.opts.Warnings.ShouldLog("invite", time.Minute, time.Now()) {
+		r.opts.Log.Warn("a blocked sender cannot be told why", "error", err)
 		return
 	}
 	r.mu.Lock()
@@ -309,32 +319,32 @@ func (r *Responder) acceptSession(peer netip.AddrPort) bool {
 	r.mu.Lock()
 	r.stats.Begun++
 	r.mu.Unlock()
-	if d, mayReply := r.decide(peer.Addr()); d.Drop && !mayReply { // blocked for brute force since the invitation
-		_ = r.shield.Ignore(peer.Addr(), minReplyInterval) // on error, the invitation expires in a few seconds
+	if d, mayReply := r.lookupBlock(peer.Addr()); d.Drop && !mayReply { // the source was blocked for brute force after its SYN
+		_ = r.shield.Ignore(peer.Addr(), minReplyInterval) // on error, the redirection expires in a few seconds anyway
 		return false
 	}
 	return r.shield.Prolong(peer, sessionTimeouts.Session+closeGracePeriod, minReplyInterval) == nil
 }
 
 func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
-	d, _ := r.decide(peer.Addr())
+	d, _ := r.lookupBlock(peer.Addr())
 	r.mu.Lock()
 	name := r.name
 	r.mu.Unlock()
-	contact := r.o.Config.TellBlocked.Contact
-	if link := r.o.Link(peer.Addr(), d.Until); link != "" {
+	contact := r.opts.Config.TellBlocked.Contact
+	if link := r.opts.Link(peer.Addr(), d.Until); link != "" {
 		contact = strings.TrimSuffix(link+" or "+contact, " or ")
 	}
 	rules := ""
 	if d.Drop && d.By != nil {
-		rules = r.o.Rules(d.By, peer.Addr())
+		rules = r.opts.Rules(d.By, peer.Addr())
 	}
-	return buildRejection(&d, rules, peer.Addr(), name, contact, !r.o.Known(peer.Addr()))
+	return buildRejection(&d, rules, peer.Addr(), name, contact, !r.opts.Known(peer.Addr()))
 }
 
 // endSession stops passing the packets of a finished session after a short grace period.
 func (r *Responder) endSession(peer netip.AddrPort, rejected bool) {
-	_ = r.shield.Prolong(peer, closeGracePeriod, minReplyInterval) // on error, the invitation expires in a minute
+	_ = r.shield.Prolong(peer, closeGracePeriod, minReplyInterval) // on error, the redirection expires in a minute anyway
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if rejected {
@@ -342,7 +352,8 @@ func (r *Responder) endSession(peer netip.AddrPort, rejected bool) {
 	}
 }
 
-// HasSession reports whether source is connected to the responder. Such a connection looks like one to the MTA.
+// HasSession reports whether source is connected to the responder. Callers need this because such a connection appears
+// to be a connection to the MTA's port.
 func (r *Responder) HasSession(source netip.Addr) bool {
 	if r == nil {
 		return false

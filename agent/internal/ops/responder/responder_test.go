@@ -38,7 +38,7 @@ func (f fakeDNS) Lookup(_ context.Context, name string, qtype uint16) (ans resol
 }
 
 // Replies are safe only if no sender verifies the certificate and no other MX would have accepted the mail.
-func TestSafetyCheckDetectsForeignMXAndCertVerification(t *testing.T) {
+func TestSafetyCheckDetectsExternalMXAndCertVerification(t *testing.T) {
 	r := fakeDNS{
 		"mx.example.org. A":               {"198.18.0.1"},
 		"mx2.example.org. A":              {"198.18.0.2"},
@@ -151,11 +151,11 @@ func TestNoRejectionWhileFilteringIsOff(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := New(Options{Config: cfg, Table: table, Off: func() bool { return off }})
-	if v, may := r.decide(source); !v.Drop || !may {
+	if v, may := r.lookupBlock(source); !v.Drop || !may {
 		t.Errorf("%+v, %v", v, may)
 	}
 	off = true
-	if v, may := r.decide(source); v.Drop || may {
+	if v, may := r.lookupBlock(source); v.Drop || may {
 		t.Errorf("while the shield is off: %+v, %v", v, may)
 	}
 }

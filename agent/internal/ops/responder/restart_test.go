@@ -22,7 +22,7 @@ import (
 
 // fakeKernel records the listener and the lease, and reports one SYN in each call of BlockedSYNs.
 type fakeKernel struct {
-	kernel
+	kernelShield
 	listener  atomic.Pointer[net.TCPListener]
 	answering atomic.Bool
 	fault     tasktest.Fault

@@ -24,7 +24,7 @@ import (
 // ServerOptions are the options of NewServer.
 type ServerOptions struct {
 	Name        string // MX name of this host
-	MaxSessions int    // at the limit, a new client evicts an old one; see package door
+	MaxSessions int    // session limit; beyond it, a new client evicts an existing one
 	Timeouts    Timeouts
 	// Accept is called for each new connection. If it returns false, the connection is closed without a greeting.
 	Accept func(peer netip.AddrPort) bool
@@ -56,8 +56,9 @@ func NewServer(o ServerOptions) (*Server, error) {
 		options: o, slots: door.New(o.MaxSessions), sessions: map[netip.Addr]int{},
 		config: sessionConfig{name: o.Name, timeouts: o.Timeouts, tls: &tls.Config{
 			Certificates: []tls.Certificate{cert},
-			// TLS 1.0 is allowed for old MTAs with opportunistic TLS. After a failed handshake they would reconnect,
-			// and be dropped for an hour. The session carries no secrets.
+			// TLS 1.0 is allowed for old MTAs that use opportunistic TLS. If the handshake failed, they would
+			// reconnect, but the kernel drops a source's further connections for an hour. The session carries no
+			// secrets.
 			MinVersion:             tls.VersionTLS10,
 			SessionTicketsDisabled: true,
 		}},

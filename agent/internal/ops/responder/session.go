@@ -10,16 +10,16 @@ import (
 )
 
 const (
-	maxCommandLength  = 2048 // in bytes; RFC 5321 allows 512, and extensions add to that
-	maxCommands       = 300  // a message to 100 recipients needs about a third of this
+	maxCommandLength  = 2048 // line length limit in bytes; RFC 5321 allows 512, plus more for extensions
+	maxCommands       = 300  // commands per session; a message to 100 recipients needs about 100
 	maxProtocolErrors = 10
 )
 
 // Timeouts limit how long a client may take. RFC 5321, section 4.5.3.2, allows minutes, but legitimate MTAs respond at
 // once.
 type Timeouts struct {
-	Command time.Duration // for receiving each command and sending each reply
-	Session time.Duration // for the whole session
+	Command time.Duration // time limit for receiving one command or sending one reply
+	Session time.Duration // time limit for the whole session
 }
 
 // sessionConfig holds the settings that all SMTP sessions share.
@@ -49,8 +49,8 @@ var (
 	errLimitExceeded = errors.New("the client sends too much")
 )
 
-// runSession conducts an SMTP session until the client quits or a limit is reached. It calls rejection for each
-// recipient. rejected reports whether a rejection was sent. The caller closes conn.
+// runSession conducts an SMTP session until the client quits or exceeds a time or command limit. It gets the reply for
+// each recipient from the rejection callback, and reports whether it sent one. The caller closes conn.
 func (cfg *sessionConfig) runSession(conn net.Conn, rejection func() Rejection) (rejected bool, err error) {
 	c := &session{sessionConfig: cfg, deadline: time.Now().Add(cfg.timeouts.Session), rejection: rejection}
 	c.setConn(conn)
@@ -155,7 +155,8 @@ func (s *session) handleCommand(line string) error {
 		if !s.hasSender {
 			return s.protocolError("503 5.5.1 Say MAIL first")
 		}
-		// RFC 5321, section 4.3.2, allows 450 and 550 after DATA. A 554 might turn the earlier 450 into a bounce.
+		// Repeat the reply to RCPT, since RFC 5321, section 4.3.2, allows 450 and 550 after DATA. The usual 554 might
+		// make the sender bounce a message that was only deferred.
 		return s.reject()
 	case "RSET":
 		s.hasSender = false
@@ -199,7 +200,8 @@ func (s *session) startTLS() error {
 	if s.tls == nil || s.isTLS {
 		return s.protocolError("503 5.5.1 Not now")
 	}
-	if s.in.Buffered() > 0 { // may be plaintext injected by an attacker (RFC 3207, section 6)
+	// Input that was pipelined after STARTTLS may be plaintext injected by an attacker (RFC 3207, section 6).
+	if s.in.Buffered() > 0 {
 		return errors.Join(s.reply("501 5.5.4 STARTTLS is the last command of a group"), s.flush(), errLimitExceeded)
 	}
 	if err := errors.Join(s.reply("220 2.0.0 Go ahead"), s.flush(), s.setDeadline()); err != nil {

@@ -24,7 +24,7 @@ import (
 // Token is the decoded content of a link token.
 type Token struct {
 	Source netip.Prefix // an IPv4 address, or an IPv6 /64 or address
-	Until  time.Time    // expiry in whole seconds; zero for a permanent block
+	Until  time.Time    // expiry of the block, in whole seconds; zero if it is permanent
 }
 
 const (
@@ -35,10 +35,10 @@ const (
 // TokenLengths lists the possible lengths of an encoded token.
 var TokenLengths = []int{40, 30, 24}
 
-// tokenEncoding is strict, so that each token has exactly one encoding.
+// tokenEncoding is base64url in strict mode, so that each token has exactly one valid spelling.
 var tokenEncoding = base64.RawURLEncoding.Strict()
 
-// MakeToken returns the signed token for a block. source must be a valid value for Token.Source.
+// MakeToken returns the signed token for a block. The source must be an IPv4 address, an IPv6 /64 or an IPv6 address.
 func MakeToken(key []byte, source netip.Prefix, until time.Time) string {
 	b := source.Addr().AsSlice()[:source.Bits()/8]
 	end := uint32(0)

@@ -11,17 +11,17 @@ import (
 // are reported by BruteForceAlerts instead.
 func (c *Collector) ReportAccountCase(ac *control.AccountCase, now time.Time) {
 	if ac.Kind == control.CaseNewNetwork && c.Notifier.HasRecipients() {
-		c.Notifier.AddOneShot(now, Alert{Topic: loginTopic, Key: ac.Login, Text: ac.Login + ": " + ac.Text + ".", Hint: "If the owner does not know of it, give the account a new password and end its sessions."})
+		c.Notifier.AddOneShot(now, Alert{Topic: suspiciousLoginTopic, Key: ac.Login, Text: ac.Login + ": " + ac.Text + ".", Hint: "If the owner does not know of it, give the account a new password and end its sessions."})
 	}
 }
 
-// maxBruteForceAlerts leaves room for other alerts. The notifier tracks 1,000 in total, and attackers can target that
-// many accounts.
+// maxBruteForceAlerts limits the number of alerts about accounts under attack. The notifier tracks at most 1,000
+// alerts, so an attack on that many accounts would otherwise displace all other alerts.
 const maxBruteForceAlerts = 100
 
 // BruteForceAlerts returns an alert for each account under a distributed brute force attack, oldest attack first.
 func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
-	all := c.o.Accounts.UnderAttack(c.o.Table.TrustedNow(now))
+	all := c.opts.Accounts.UnderAttack(c.opts.Table.TrustedNow(now))
 	slices.SortStableFunc(all, func(a, b control.Account) int { return a.Guessed.Since.Compare(b.Guessed.Since) })
 	for _, a := range all[:min(len(all), maxBruteForceAlerts)] {
 		list = append(list, Alert{Topic: bruteForceTopic, Key: a.Login, Text: "The password of " + a.Login + " is guessed from many addresses.", Since: a.Guessed.Since})
@@ -31,7 +31,7 @@ func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
 
 // CompromisedAlerts returns an alert for each account that appears to be compromised.
 func (c *Collector) CompromisedAlerts() (list []Alert) {
-	for _, ac := range c.o.Accounts.Cases(control.CaseHacked, time.Time{}) {
+	for _, ac := range c.opts.Accounts.Cases(control.CaseHacked, time.Time{}) {
 		list = append(list, Alert{Topic: compromisedTopic, Key: ac.Login, Text: "Somebody else seems to send mail as " + ac.Login + ": " + ac.Text + ".", Since: ac.Since})
 	}
 	return list

@@ -5,11 +5,12 @@ import (
 	"time"
 )
 
-// alignYears makes --year the year of the earliest line, so that logs can run across New Year. Until it is called, each
-// log's first timestamp is in that year.
+// alignYears sets the reference time of each log so that the earliest line falls in the year given with --year and
+// later lines can fall in the next year. Before the call, every log's first timestamp is assumed to be in the given
+// year.
 //
-// Rotated logs are in order around the calendar. If their first lines leave a gap of more than half a year, the oldest
-// log is the one after that gap.
+// If the logs' first timestamps have a gap of more than half a year, the logs span New Year, and the log after the gap
+// is the oldest.
 func (r *replay) alignYears(logs []*logFile) {
 	var firsts []time.Time
 	for _, l := range logs {
@@ -27,8 +28,9 @@ func (r *replay) alignYears(logs []*logFile) {
 			start = at
 		}
 	}
-	// Lines are not strictly in order, so the twelve months begin a day early. The parser accepts timestamps up to a
-	// day after the reference.
+	// The twelve months in which timestamps are placed begin a day before the earliest one, because lines are not
+	// strictly in order. The reference time is a day before their end, because the parser accepts timestamps up to a
+	// day after it.
 	start = start.AddDate(0, 0, -1)
 	ref := start.AddDate(1, 0, -1).Add(-time.Second)
 	for _, l := range logs {

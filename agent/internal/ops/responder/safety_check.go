@@ -30,14 +30,14 @@ import (
 
 const (
 	safetyCheckInterval   = time.Hour
-	unsafeRecheckInterval = 5 * time.Minute // applies while replies are unsafe or their safety is unknown
-	peerPollInterval      = 5 * time.Second // how often to look for added or removed peers, which may be MXs
+	unsafeRecheckInterval = 5 * time.Minute // used while replying is unsafe or not yet known to be safe
+	peerPollInterval      = 5 * time.Second // how often to check for added or removed peers, which may be MX hosts
 )
 
-// monitorSafety repeats the safety check periodically until ctx is canceled.
+// monitorSafety periodically checks whether it is safe to reply to blocked senders, until ctx is canceled.
 func (r *Responder) monitorSafety(ctx context.Context) {
 	for {
-		peers := r.o.Peers()
+		peers := r.opts.Peers()
 		name, risk := r.checkSafety(ctx)
 		r.mu.Lock()
 		if r.unsafeReason = risk; name != "" && r.server == nil {
@@ -48,14 +48,14 @@ func (r *Responder) monitorSafety(ctx context.Context) {
 		if risk != "" {
 			wait = unsafeRecheckInterval
 		}
-		if !waitForPeerChange(ctx, wait, peers, r.o.Peers) {
+		if !waitForPeerChange(ctx, wait, peers, r.opts.Peers) {
 			return
 		}
 	}
 }
 
-// waitForPeerChange waits until wait has elapsed or the set of peers differs from previous. It returns false if ctx is
-// canceled.
+// waitForPeerChange blocks for the given duration, or until the set of cluster peers differs from previous. It returns
+// false if ctx is canceled.
 func waitForPeerChange(ctx context.Context, wait time.Duration, previous []block.Never, peers func() []block.Never) bool {
 	same := func(list []block.Never) bool { // the comparison ignores order
 		return len(list) == len(previous) && !slices.ContainsFunc(list, func(n block.Never) bool { return !slices.Contains(previous, n) })
@@ -70,10 +70,11 @@ func waitForPeerChange(ctx context.Context, wait time.Duration, previous []block
 	return true
 }
 
-// checkSafety returns this host's MX name, or the reason why replies are unsafe.
+// checkSafety returns this host's MX name if it is safe to reply to blocked senders, and otherwise the reason why it is
+// not.
 func (r *Responder) checkSafety(ctx context.Context) (name, risk string) {
-	classifier := newMXClassifier(r.o.Config, r.o.Own(), r.o.Peers())
-	return classifier.checkSafety(ctx, r.o.Resolver, r.o.Config.MXPorts, r.o.MXs.ConfiguredDomains())
+	classifier := newMXClassifier(r.opts.Config, r.opts.Own(), r.opts.Peers())
+	return classifier.checkSafety(ctx, r.opts.Resolver, r.opts.Config.MXPorts, r.opts.MXs.ConfiguredDomains())
 }
 
 // DescribePlan describes what tell_blocked would do, for `mxshield-agent check`.
@@ -96,7 +97,8 @@ func DescribePlan(ctx context.Context, cfg *config.Config) string {
 	return "blocked senders hear from " + name + " why they are blocked, once an hour"
 }
 
-// checkSafety returns this host's MX name, or the reason why replies are unsafe.
+// checkSafety returns this host's MX name if it is safe to reply to blocked senders, and otherwise the reason why it is
+// not.
 func (m *mxClassifier) checkSafety(ctx context.Context, r allowlist.Resolver, ports []uint16, named []string) (name, risk string) {
 	if why := detectContainer(ports); why != "" {
 		return "", why
@@ -152,8 +154,8 @@ func (m *mxClassifier) isPeer(name string, addrs []netip.Addr) bool {
 	})
 }
 
-// checkDomains inspects the MX records of each domain. It returns this host's MX name, or the first reason why replies
-// are unsafe.
+// checkDomains inspects the MX records of each domain. It returns this host's MX name if it is safe to reply to blocked
+// senders, and otherwise the first reason why it is not.
 func (m *mxClassifier) checkDomains(ctx context.Context, r allowlist.Resolver, domains []string) (name, risk string) {
 	for _, d := range domains {
 		hosts, err := lookupMXHosts(ctx, r, d)

@@ -18,19 +18,19 @@ import (
 
 // This file discovers the logs to replay if the command line has no files.
 
-// discoveredLogs lists this host's logs, including rotated files. Rotated files and the journal are read as far back as
-// inputs.BackfillPeriod.
+// discoveredLogs lists this host's mail logs, including rotated files. Rotated files and the journal are included only
+// if they are within inputs.BackfillPeriod.
 type discoveredLogs struct {
 	names        []string // file paths, newest first, and journal IDs
 	descriptions []string // descriptions of the logs for messages
-	denied       []string // logs that the user has no permission to read
-	readGroup    string   // group whose members can read those logs
+	unreadable   []string // logs that the user has no permission to read
+	readGroup    string   // group whose members can read the denied logs
 }
 
-// addInputLogs adds the files and journals that retain the lines of an input to f.
+// addInputLogs adds to f the files and journals that hold the past lines of a log input.
 func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
 	files, journals := tail.Retained(in, o.startTime.Add(-inputs.BackfillPeriod))
-	files = slices.DeleteFunc(files, func(name string) bool { return slices.Contains(f.names, name) || f.checkDenied(name, name) })
+	files = slices.DeleteFunc(files, func(name string) bool { return slices.Contains(f.names, name) || f.recordIfUnreadable(name, name) })
 	if n := len(files); n > 0 {
 		name := strings.TrimPrefix(in.ID(), "file:")
 		if n > 1 {
@@ -39,7 +39,7 @@ func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
 		f.names, f.descriptions = append(f.names, files...), append(f.descriptions, name)
 	}
 	for _, j := range journals {
-		if closed := tail.UnreadableJournalFile(tail.JournalDirs); closed != "" && f.checkDenied(closed, "the journal") {
+		if closed := tail.UnreadableJournalFile(tail.JournalDirs); closed != "" && f.recordIfUnreadable(closed, "the journal") {
 			continue
 		}
 		if o.journals == nil {
@@ -50,8 +50,8 @@ func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
 	}
 }
 
-// checkDenied reports whether the user lacks permission to read path, and records the file if so.
-func (f *discoveredLogs) checkDenied(path, description string) bool {
+// recordIfUnreadable reports whether the user lacks permission to read path, and records the file if so.
+func (f *discoveredLogs) recordIfUnreadable(path, description string) bool {
 	file, err := os.Open(path)
 	if err == nil {
 		file.Close()
@@ -59,8 +59,8 @@ func (f *discoveredLogs) checkDenied(path, description string) bool {
 	if !errors.Is(err, os.ErrPermission) {
 		return false
 	}
-	if !slices.Contains(f.denied, description) {
-		f.denied = append(f.denied, description)
+	if !slices.Contains(f.unreadable, description) {
+		f.unreadable = append(f.unreadable, description)
 	}
 	if f.readGroup == "" {
 		f.readGroup = tail.FileGroup(path)
@@ -68,14 +68,13 @@ func (f *discoveredLogs) checkDenied(path, description string) bool {
 	return true
 }
 
-// permissionError returns the error for the case that no log is readable. command is the command line to suggest in the
-// hint.
+// permissionError returns the error for the case that no log is readable. Its hint suggests running command with sudo.
 func (f *discoveredLogs) permissionError(command string) error {
 	remedy := fmt.Sprintf("run `sudo %s`", command)
 	if f.readGroup != "" {
 		remedy += ", or become a member of the group " + f.readGroup
 	}
-	return hint.New(remedy+", or name a log that you may read: "+command+" FILE", "you may not read %s: %w", joinWithAnd(f.denied), os.ErrPermission)
+	return hint.New(remedy+", or name a log that you may read: "+command+" FILE", "you may not read %s: %w", joinWithAnd(f.unreadable), os.ErrPermission)
 }
 
 // discoverLogs selects the logs that `mxshield-agent check` would find, and prints them in one line.
@@ -101,21 +100,21 @@ func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr i
 			o.addInputLogs(&f, in.Open(tail.FileOptions{}, tail.GlobOptions{}, tail.JournalOptions{}))
 		}
 		for _, l := range found.Skipped {
-			f.checkDenied(l.Name, l.Name)
+			f.recordIfUnreadable(l.Name, l.Name)
 		}
 	}
 	switch {
 	case len(f.names) > 0:
 		fmt.Fprintf(stderr, "note: reading %s\n", joinWithAnd(f.descriptions))
-		if len(f.denied) > 0 {
-			fmt.Fprintf(stderr, "note: you may not read %s (sudo does)\n", joinWithAnd(f.denied))
+		if len(f.unreadable) > 0 {
+			fmt.Fprintf(stderr, "note: you may not read %s (sudo does)\n", joinWithAnd(f.unreadable))
 		}
-	case len(f.denied) > 0:
+	case len(f.unreadable) > 0:
 		return f.permissionError("mxshield-agent replay")
 	default:
 		return hint.Add(cmdline.UsageError{Err: errors.New("replay needs a FILE: this host has no log of a mail server, neither a file nor in the journal")},
 			"name one: mxshield-agent replay FILE, or - for standard input")
 	}
-	o.files, o.discovered = f.names, true
+	o.files, o.filesDiscovered = f.names, true
 	return nil
 }

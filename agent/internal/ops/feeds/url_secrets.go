@@ -12,7 +12,7 @@ func urlSecrets(text string) (list []string) {
 		return []string{text}
 	}
 	add := func(s string) {
-		if len(s) >= 6 { // shorter strings would match unrelated text
+		if len(s) >= 6 { // redacting shorter strings would also hit unrelated text
 			list = append(list, s)
 		}
 	}

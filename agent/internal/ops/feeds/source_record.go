@@ -20,10 +20,10 @@ type sourceRecord struct {
 	LastModified string `json:"modified,omitempty"` // value of the Last-Modified header
 
 	LastError    string    `json:"problem,omitempty"` // error of the last attempt
-	FailingSince time.Time `json:"since,omitzero"`    // time of the first consecutive failure
+	FailingSince time.Time `json:"since,omitzero"`    // when the current run of failures began
 
-	Pending  *PendingList `json:"waiting,omitempty"`
-	Approved listStats    `json:"agreed,omitzero"`
+	Pending       *PendingList `json:"waiting,omitempty"`
+	ApprovedStats listStats    `json:"agreed,omitzero"`
 }
 
 // PendingList describes a list that is not activated until an operator approves it.
@@ -48,8 +48,8 @@ func (r *sourceRecord) recordSuccess(now time.Time) {
 	r.LastConfirmed, r.LastError, r.FailingSince, r.Failures = now, "", time.Time{}, 0
 }
 
-// removedSourceTTL is how long the rate limit state of a source is kept after it leaves the config, in case it is added
-// again.
+// removedSourceTTL is how long the record of a source is kept after the source is removed from the config. If it is
+// added again, the saved request times still enforce the publisher's rate limit.
 const removedSourceTTL = 2 * 24 * time.Hour
 
 // decodeRecords decodes the records that setRecord encoded. Invalid data is ignored.

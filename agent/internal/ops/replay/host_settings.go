@@ -50,9 +50,9 @@ func (o *options) prepareLookups(ctx context.Context, cfg *config.Config, noDNS 
 	return o.resolver.Close, nil
 }
 
-// exitOnCancel exits the process when ctx ends, until stopExit is called. A replay changes nothing, so it can exit at
-// any point, even while it waits for standard input. After all lines are read, a signal only cancels the DNS lookups,
-// and the result is still printed.
+// exitOnCancel makes the process exit when ctx is canceled, unless stopExit has been called. A replay changes nothing,
+// so it is safe to exit at any point, even while waiting for standard input. The caller calls stopExit after the last
+// line, so that a signal then only cancels the DNS lookups and the result is still printed.
 func exitOnCancel(ctx context.Context) (stopExit func() bool) {
 	return context.AfterFunc(ctx, func() { os.Exit(1) })
 }

@@ -19,14 +19,14 @@ import (
 // and, if the local MTA sends from it, the HELO name and the SPF records of our domains.
 
 const (
-	maxSPFDomains    = 50 // most domains whose SPF record is evaluated
-	maxConcurrentSPF = 8
+	maxSPFDomains          = 50 // limit on the number of domains whose SPF record is evaluated
+	maxConcurrentSPFChecks = 8
 )
 
 // MailHost provides the information about the local MTA that the checks need.
 type MailHost struct {
 	Resolver    Resolver
-	OwnPrefixes []netip.Prefix                        // the prefixes in dns.own
+	OwnPrefixes []netip.Prefix                        // the site's own networks, from the dns.own setting
 	Domains     func() []string                       // returns the local mail domains
 	Helo        func(context.Context) (string, error) // returns the MTA's HELO name
 }
@@ -35,8 +35,9 @@ func newMailHost(cfg *config.Config, r Resolver, mxs *allowlist.OwnMXs) MailHost
 	return MailHost{Resolver: r, OwnPrefixes: cfg.DNS.OwnPrefixes, Domains: mxs.Domains, Helo: func(ctx context.Context) (string, error) { return mtaconf.HeloName(ctx, mtaconf.DiscoverOptions{}) }}
 }
 
-// sendsFrom reports whether the local MTA sends from a. That is assumed if a is on a local interface, or if the config
-// lists it as a single address, as for a host behind NAT. Most addresses of a configured network belong to customers.
+// sendsFrom reports whether the local MTA sends mail from the address a. It assumes so if a is on a local interface, or
+// if dns.own lists a as a single address, as it does for a host behind NAT. Being inside a configured network is not
+// enough, because most such addresses belong to customers.
 func (h *MailHost) sendsFrom(a netip.Addr) bool {
 	if slices.ContainsFunc(h.OwnPrefixes, func(p netip.Prefix) bool { return p.IsSingleIP() && p.Addr() == a }) {
 		return true
@@ -48,7 +49,8 @@ func (h *MailHost) sendsFrom(a netip.Addr) bool {
 	})
 }
 
-// InspectAddress returns the history of a and the results of live DNS checks, for `mxshieldctl reputation ADDR`.
+// InspectAddress returns the DNSBL history of an address and the results of live DNS checks, for `mxshieldctl
+// reputation ADDR`.
 func (m *Monitor) InspectAddress(ctx context.Context, a netip.Addr) (control.OwnAddressDetails, error) {
 	if m.Checker == nil {
 		return control.OwnAddressDetails{}, errNoOwnAddresses
@@ -82,7 +84,7 @@ func (m *Monitor) InspectAddress(ctx context.Context, a netip.Addr) (control.Own
 	return about, nil
 }
 
-// checkHelo checks whether the HELO name resolves to a, which many receiving servers require.
+// checkHelo checks whether the MTA's HELO name resolves to the address a, which many receiving servers require.
 func (h *MailHost) checkHelo(ctx context.Context, a netip.Addr) *control.OwnHelo {
 	name, err := h.Helo(ctx)
 	if err != nil || name == "" {
@@ -99,12 +101,12 @@ func (h *MailHost) checkHelo(ctx context.Context, a netip.Addr) *control.OwnHelo
 	return &control.OwnHelo{Name: name, Fits: matches}
 }
 
-// checkSPF evaluates the SPF records of the local domains for a.
+// checkSPF evaluates whether the SPF record of each local domain authorizes the address a.
 func (h *MailHost) checkSPF(ctx context.Context, a netip.Addr) []control.OwnSPF {
 	domains := h.Domains()
 	list := make([]control.OwnSPF, min(len(domains), maxSPFDomains))
 	var all task.Group
-	slots := make(chan struct{}, maxConcurrentSPF)
+	slots := make(chan struct{}, maxConcurrentSPFChecks)
 	for i := range list {
 		slots <- struct{}{}
 		all.Go(func() {

@@ -84,7 +84,7 @@ func TestReplayToleratesLogRotation(t *testing.T) {
 	if err := os.Link(log, log+".1"); err != nil {
 		t.Fatal(err)
 	}
-	r, err := newReplay(config.Default(), options{files: []string{log, log + ".1", log + ".2.gz"}, discovered: true}, nil, io.Discard, io.Discard)
+	r, err := newReplay(config.Default(), options{files: []string{log, log + ".1", log + ".2.gz"}, filesDiscovered: true}, nil, io.Discard, io.Discard)
 	if err != nil {
 		t.Fatal(err)
 	}
