@@ -33,10 +33,10 @@ type mailHost struct {
 	clusterAddr string                                         // the agent's cluster address
 	config      string                                         // host-specific part of the agent's config
 
-	mtaName         string // name of the MTA
-	logPath         string // path of the MTA's log
-	sessionsWritten int    // number of sessions that writeSession has added to the log
-	fakeRejections  bool   // the MTA has no DNSBL support, so the demo logs the rejections itself
+	mtaName             string // name of the MTA
+	logPath             string // path of the MTA's log
+	sessionsWritten     int    // number of sessions that writeSession has added to the log
+	simulatesRejections bool   // whether the demo must log DNSBL rejections for an MTA that cannot
 
 	client      *control.Client
 	agent       *exec.Cmd
@@ -137,7 +137,7 @@ func (h *mailHost) status(ctx context.Context) (*control.Status, error) {
 	return &s, h.client.Get(ctx, "/v1/status", nil, &s)
 }
 
-// checkBlocked returns an error for the first source whose state on this host (blocked or not) differs from block.
+// checkBlocked returns an error unless this host blocks all sources or, if block is false, none of them.
 func (h *mailHost) checkBlocked(ctx context.Context, block bool, sources []netip.Addr) error {
 	var l control.List
 	if err := h.client.Get(ctx, "/v1/list", url.Values{"limit": {"0"}}, &l); err != nil {

@@ -70,7 +70,7 @@ func startServers(ctx context.Context, l *lab.Lab, top *lab.Topology) ([]*mailHo
 			if err == nil {
 				mta, err = lab.StartPostfix(ctx, top.MX[i], root, h.filePath("mta"), o)
 			}
-			if h.fakeRejections = err != nil; h.fakeRejections {
+			if h.simulatesRejections = err != nil; h.simulatesRejections {
 				once.Do(func() {
 					reason, _, _ := strings.Cut(err.Error(), "\n")
 					fmt.Printf("Postfix cannot run here, so the demo uses a small SMTP server of its own (%s).\n", reason)
@@ -110,8 +110,8 @@ func countAnsweredConnects(ctx context.Context, clientHost *lab.Host, clients []
 }
 
 // runDictionaryAttack has the attackers guess recipients at mx1 until ctx ends, even after timeouts. Each session
-// pipelines 20 recipients, which is enough for a block. With fewer, an attacker might not get another session until
-// flood mode ends.
+// pipelines 20 recipients, which is enough for a block. An attacker that needed a second session might be kept out by
+// admission control, and so stay unblocked, until the flood ends.
 func runDictionaryAttack(ctx context.Context, clientHost *lab.Host, attackers []netip.Addr) {
 	var names []string
 	for i := range 20 {

@@ -25,7 +25,7 @@ var attackers = lab.Sources(lab.Attack4, 100)
 // scenario holds the state of a running demo.
 type scenario struct {
 	hosts      []*mailHost
-	clientHost *lab.Host // namespace of all clients; nil in log-only mode
+	clientHost *lab.Host // network namespace of all clients; nil if the demo only writes logs
 }
 
 // runDemo creates the mail hosts, runs the scenario and cleans up.
@@ -164,7 +164,7 @@ func (s *scenario) showDNSBL(ctx context.Context) error {
 
 // triggerDNSBLReject makes listedAddr try to send mail to host i, which rejects it.
 func (s *scenario) triggerDNSBLReject(ctx context.Context, i int) error {
-	if s.hosts[i].fakeRejections {
+	if s.hosts[i].simulatesRejections {
 		return s.hosts[i].writeSession(listedAddr, 1, replyDNSBLListed)
 	}
 	r := lab.Dictionary(ctx, s.clientHost, listedAddr, smtpAddr(i), lab.DictionaryOptions{Recipients: 1, Rcpt: []string{"<user1@example.org>"}})
@@ -188,7 +188,8 @@ func (s *scenario) showUnblock(ctx context.Context) error {
 	return nil
 }
 
-// showAgentCrash kills an agent and checks that its blocks stay in force. It does nothing in log-only mode.
+// showAgentCrash kills an agent and checks that its blocks stay in force. It does nothing if the demo runs without
+// network namespaces and only writes logs.
 func (s *scenario) showAgentCrash(ctx context.Context) error {
 	if s.clientHost == nil {
 		return nil
@@ -214,8 +215,8 @@ func (s *scenario) waitForBlockState(ctx context.Context, blocked bool, sources 
 	})
 }
 
-// waitForAnsweredConnects connects from each source to each host until exactly want attempts get a response. It does
-// nothing in log-only mode.
+// waitForAnsweredConnects repeatedly connects from each source to each host until the number of attempts that get a
+// response equals want. It does nothing if the demo runs without network namespaces and only writes logs.
 func (s *scenario) waitForAnsweredConnects(ctx context.Context, want int, sources ...netip.Addr) error {
 	if s.clientHost == nil {
 		return nil

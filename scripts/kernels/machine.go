@@ -26,12 +26,12 @@ var requiredModules = []string{
 	"inet_diag", "tcp_diag", "unix_diag", "nf_tables", "algif_hash", "crc32c_generic",
 }
 
-// machine is an emulated machine that consists only of a kernel and an initramfs with the test binaries.
-type machine struct {
+// virtualMachine is an emulated machine that consists only of a kernel and an initramfs with the test binaries.
+type virtualMachine struct {
 	testBinaries []string
 	runPattern   string
 	timeout      time.Duration
-	logPath      string // path of the log file
+	logPath      string // file that receives the test and kernel output
 	kernelPath   string
 	initrdPath   string // path of the file that buildInitramfs writes
 
@@ -71,7 +71,7 @@ poweroff -f
 `
 
 // buildInitramfs writes the initramfs and returns the kernel version.
-func (m *machine) buildInitramfs(root string) (version string, err error) {
+func (m *virtualMachine) buildInitramfs(root string) (version string, err error) {
 	dirs, err := filepath.Glob(filepath.Join(root, "usr/lib/modules/*"))
 	if err != nil || len(dirs) != 1 {
 		return "", fmt.Errorf("there should be one kernel in %s: %v", root, dirs)
@@ -79,7 +79,7 @@ func (m *machine) buildInitramfs(root string) (version string, err error) {
 	version = filepath.Base(dirs[0])
 	m.kernelPath = filepath.Join(dirs[0], "vmlinuz")
 	if _, err := os.Stat(m.kernelPath); err != nil {
-		m.kernelPath = filepath.Join(root, "boot/vmlinuz-"+version) // location before Linux 7.0
+		m.kernelPath = filepath.Join(root, "boot/vmlinuz-"+version) // path of the kernel image before Linux 7.0
 	}
 	busybox, err := os.ReadFile(filepath.Join(root, "usr/bin/busybox"))
 	if err != nil {
@@ -182,7 +182,7 @@ func readModule(path string) ([]byte, error) {
 
 // run runs the tests, and restarts the machine if it crashes before they begin. The kernel patches its own code during
 // boot, and the emulator occasionally lets one CPU execute code that another has only partly written.
-func (m *machine) run(ctx context.Context) (results []result, err error) {
+func (m *virtualMachine) run(ctx context.Context) (results []testResult, err error) {
 	ctx, cancel := context.WithTimeout(ctx, m.timeout)
 	defer cancel()
 	for range 3 {
@@ -196,7 +196,7 @@ func (m *machine) run(ctx context.Context) (results []result, err error) {
 }
 
 // runOnce boots the machine and waits until it exits or the timeout expires.
-func (m *machine) runOnce(ctx context.Context) (results []result, started bool, err error) {
+func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, started bool, err error) {
 	log, err := os.Create(m.logPath)
 	if err != nil {
 		return nil, false, err
@@ -208,9 +208,9 @@ func (m *machine) runOnce(ctx context.Context) (results []result, started bool, 
 	}
 	defer testOutput.Close()
 	cmd := exec.CommandContext(ctx, qemu,
-		// Some tests need two CPUs. They share one emulator thread, because with separate threads one CPU can execute
-		// code that the other is patching, and then hang or crash on the temporary int3. la57 is off because emulated
-		// five-level paging is slow.
+		// Some tests need two CPUs. The CPUs share one emulator thread, because with separate threads one CPU can
+		// execute code that the other is patching, and then hang or crash on the temporary int3 breakpoint. Five-level
+		// paging (la57) is off because it is slow to emulate.
 		"-accel", "tcg,thread=single", "-cpu", "max,la57=off", "-smp", "2", "-m", "3000",
 		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
 		"-kernel", m.kernelPath, "-initrd", m.initrdPath,
@@ -248,33 +248,33 @@ func (m *machine) runOnce(ctx context.Context) (results []result, started bool, 
 	return results, started, nil
 }
 
-type status string
+type testStatus string
 
 const (
-	passed  status = "PASS"
-	failed  status = "FAIL"
-	skipped status = "SKIP"
+	passed  testStatus = "PASS"
+	failed  testStatus = "FAIL"
+	skipped testStatus = "SKIP"
 )
 
-// result is the outcome of one top-level test.
-type result struct {
+// testResult is the outcome of one top-level test.
+type testResult struct {
 	name   string
-	status status
+	status testStatus
 }
 
 var resultLine = regexp.MustCompile(`^--- (PASS|FAIL|SKIP): (\S+)`)
 
 // parseTestOutput parses the machine's test output. started reports whether the tests began, and done whether all of
 // them ran to completion. A test binary that exits with an error but no failed test (a crash) counts as one failure.
-func parseTestOutput(r io.Reader) (results []result, started, done bool) {
+func parseTestOutput(r io.Reader) (results []testResult, started, done bool) {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, 1<<20)
 	pkg, running, failures := "", "", 0
 	for lines.Scan() {
 		line := strings.TrimRight(lines.Text(), "\r")
 		if m := resultLine.FindStringSubmatch(line); m != nil {
-			results = append(results, result{m[2], status(m[1])})
-			if status(m[1]) == failed {
+			results = append(results, testResult{m[2], testStatus(m[1])})
+			if testStatus(m[1]) == failed {
 				failures++
 			}
 			running = ""
@@ -287,7 +287,7 @@ func parseTestOutput(r io.Reader) (results []result, started, done bool) {
 		}
 		if code, ok := strings.CutPrefix(line, "EXIT "); ok {
 			if code != "0" && failures == 0 {
-				results = append(results, result{fmt.Sprintf("%s, exit code %s, %s", pkg, code, running), failed})
+				results = append(results, testResult{fmt.Sprintf("%s, exit code %s, %s", pkg, code, running), failed})
 			}
 		}
 		done = done || line == doneMarker

@@ -97,7 +97,7 @@ func run(ctx context.Context) error {
 	var rows []kernelReport
 	for _, k := range wanted {
 		logProgress("%s: making the machine", k.name)
-		m := machine{testBinaries: tests, runPattern: match, timeout: limit, logPath: filepath.Join(logDir, k.name+".log"), verbose: verbose}
+		m := virtualMachine{testBinaries: tests, runPattern: match, timeout: limit, logPath: filepath.Join(logDir, k.name+".log"), verbose: verbose}
 		r := kernelReport{kernel: k.name}
 		root, err := lab.Root(ctx, lab.CacheDir(), k.kind, func(s string) { logProgress("%s: %s", k.name, s) })
 		if err == nil {
@@ -151,12 +151,12 @@ func buildTests(ctx context.Context, dir string) ([]string, error) {
 // kernelReport holds the test results for one kernel, which form one row of the summary table.
 type kernelReport struct {
 	kernel   string
-	results  []result
+	results  []testResult
 	duration time.Duration
 	err      error
 }
 
-func (r kernelReport) count(s status) int {
+func (r kernelReport) count(s testStatus) int {
 	n := 0
 	for _, x := range r.results {
 		if x.status == s {

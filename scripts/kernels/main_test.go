@@ -24,10 +24,10 @@ func TestParseTestOutputCountsResultsAndCrashes(t *testing.T) {
 PASS
 EXIT 0
 `
-	all := []result{{"TestA", passed}, {"TestB", skipped}}
+	all := []testResult{{"TestA", passed}, {"TestB", skipped}}
 	for _, c := range []struct {
 		name, text    string
-		want          []result
+		want          []testResult
 		started, done bool
 	}{
 		{"good", good + doneMarker + "\n", all, true, true},
@@ -35,12 +35,12 @@ EXIT 0
 		{"died in between", good, all, true, false},
 		{"died before", "[    0.1] panic\n", nil, false, false},
 		{"a failed one counts once", "PACKAGE bpf.test\n--- FAIL: TestC (0.00s)\nFAIL\nEXIT 1\n" + doneMarker,
-			[]result{{"TestC", failed}}, true, true},
+			[]testResult{{"TestC", failed}}, true, true},
 		{"a crash is a failure", "PACKAGE bpf.test\n=== RUN   TestD\n=== RUN   TestD/x\npanic: oops\nEXIT 2\n" + doneMarker,
-			[]result{{"bpf.test, exit code 2, TestD", failed}}, true, true},
+			[]testResult{{"bpf.test, exit code 2, TestD", failed}}, true, true},
 		{"the failures of one package do not hide the crash of the next",
 			"PACKAGE a\n--- FAIL: TestC (0.00s)\nEXIT 1\nPACKAGE b\n=== RUN   TestD\nEXIT 2\n" + doneMarker,
-			[]result{{"TestC", failed}, {"b, exit code 2, TestD", failed}}, true, true},
+			[]testResult{{"TestC", failed}, {"b, exit code 2, TestD", failed}}, true, true},
 	} {
 		got, started, done := parseTestOutput(strings.NewReader(c.text))
 		if !slices.Equal(got, c.want) || started != c.started || done != c.done {
@@ -51,7 +51,7 @@ EXIT 0
 
 func TestSummaryShowsCountsAndErrors(t *testing.T) {
 	got := formatSummary([]kernelReport{
-		{kernel: "5.10.0", results: []result{{"A", passed}, {"B", passed}, {"C", failed}, {"D", skipped}}},
+		{kernel: "5.10.0", results: []testResult{{"A", passed}, {"B", passed}, {"C", failed}, {"D", skipped}}},
 		{kernel: "6.1.0", err: errors.New("boom\nand more")},
 	})
 	for _, line := range []string{"| 5.10.0 | 2 | 1 | 1 |", "| 6.1.0 | 0 | 0 | 0 | 0.0 | did not come to the end: boom |"} {

@@ -37,18 +37,18 @@ func SendCommands(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPo
 	return replies
 }
 
-// MailboxOptions configures MailboxBrute, which logs in on port 143 (IMAP LOGIN), 110 (POP3 USER and PASS) or 4190
-// (ManageSieve PLAIN). With Mechanism PLAIN, it uses AUTHENTICATE for IMAP and AUTH for POP3.
+// MailboxOptions configures RunMailboxBruteForce, which logs in on port 143 (IMAP LOGIN), 110 (POP3 USER and PASS) or
+// 4190 (ManageSieve PLAIN). With Mechanism PLAIN, it uses AUTHENTICATE for IMAP and AUTH for POP3.
 type MailboxOptions = SASLOptions
 
-// MailboxBrute selects the protocol by these port numbers.
+// RunMailboxBruteForce selects the protocol by these port numbers.
 const (
 	portIMAP  = 143
 	portPOP3  = 110
 	portSieve = 4190
 )
 
-// MailboxBrute is like SASLBrute, but for ports 143 (IMAP), 110 (POP3) and 4190 (ManageSieve).
+// RunMailboxBruteForce is like RunSASLBruteForce, but for ports 143 (IMAP), 110 (POP3) and 4190 (ManageSieve).
 func MailboxBrute(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o MailboxOptions) Result {
 	o = o.withDefaults()
 	c := newClient(h, from, to, o.ClientOptions)
@@ -68,7 +68,7 @@ func (c *client) tryMailboxLogins(ctx context.Context, n int, o MailboxOptions, 
 	}
 	defer s.close()
 	port := c.to.Port()
-	if line, err := s.readMailboxGreeting(port); err != nil || !mailboxOK(line) {
+	if line, err := s.readMailboxGreeting(port); err != nil || !isMailboxReplyOK(line) {
 		c.Refused++
 		return 0
 	}
@@ -91,7 +91,7 @@ func (c *client) tryMailboxLogins(ctx context.Context, n int, o MailboxOptions, 
 	return n
 }
 
-func mailboxOK(line string) bool {
+func isMailboxReplyOK(line string) bool {
 	return strings.HasPrefix(line, "+OK") || strings.HasPrefix(line, "a OK") || strings.HasPrefix(line, "* OK") || strings.HasPrefix(line, "OK")
 }
 
@@ -136,7 +136,7 @@ func (s *session) mailboxLogin(port uint16, mechanism, user, password string) (b
 		}
 		line, err = s.mailboxCommand(port, plain)
 	case port == portPOP3:
-		if line, err = s.mailboxCommand(port, "USER "+user); err == nil && mailboxOK(line) {
+		if line, err = s.mailboxCommand(port, "USER "+user); err == nil && isMailboxReplyOK(line) {
 			line, err = s.mailboxCommand(port, "PASS "+password)
 		}
 	case strings.ContainsAny(user, "\r\n"): // only an IMAP literal can contain line breaks
@@ -148,5 +148,5 @@ func (s *session) mailboxLogin(port uint16, mechanism, user, password string) (b
 		quoted := strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(user)
 		line, err = s.mailboxCommand(port, `a LOGIN "`+quoted+`" "`+password+`"`)
 	}
-	return mailboxOK(line), err
+	return isMailboxReplyOK(line), err
 }

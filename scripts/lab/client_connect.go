@@ -43,7 +43,7 @@ func ConnectTimesOut(ctx context.Context, h *Host, from netip.Addr, to netip.Add
 		case err == unix.EINTR:
 		case err != nil || n > 0:
 			return false
-		case wait == 0: // this poll started after the deadline
+		case wait == 0: // the final poll, made after the deadline, found no response
 			return true
 		}
 	}

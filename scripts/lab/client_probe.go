@@ -84,8 +84,8 @@ func ProbeUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 	return all, err
 }
 
-// DroppedSince returns the start time of the first probe in the final run of unanswered probes, or the zero time if
-// there is no such run. The drops began less than one probe interval earlier.
+// DroppedSince returns the start time of the first probe after the last answered one, or the zero time if there is no
+// such probe. The packet drops began less than one probe interval before that time.
 func DroppedSince(all []Probe) (at time.Time) {
 	for _, k := range slices.Backward(all) {
 		if !k.AnsweredAt.IsZero() {

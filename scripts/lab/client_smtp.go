@@ -22,14 +22,14 @@ import (
 // the time to wait for it. net/smtp is unsuitable because it has no such limits, validates commands and rejects line
 // breaks.
 type session struct {
-	conn          net.Conn
-	reader        *bufio.Reader
-	timeout       time.Duration // timeout for each reply
-	stopAfterFunc func() bool
+	conn              net.Conn
+	reader            *bufio.Reader
+	timeout           time.Duration // timeout for each reply
+	stopCloseOnCancel func() bool
 }
 
 const (
-	maxReplyLine  = 2048 // RFC 5321 4.5.3.1.5 specifies 512
+	maxReplyLine  = 2048 // generous; RFC 5321 section 4.5.3.1.5 allows only 512 bytes
 	maxReplyLines = 100
 )
 
@@ -45,12 +45,12 @@ func dialSession(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPor
 // newSession returns an SMTP session over conn. When ctx ends, conn is closed, which interrupts any pending read.
 func newSession(ctx context.Context, conn net.Conn, timeout time.Duration) *session {
 	s := &session{conn: conn, reader: bufio.NewReaderSize(conn, maxReplyLine), timeout: timeout}
-	s.stopAfterFunc = context.AfterFunc(ctx, func() { conn.Close() })
+	s.stopCloseOnCancel = context.AfterFunc(ctx, func() { conn.Close() })
 	return s
 }
 
 func (s *session) close() {
-	s.stopAfterFunc()
+	s.stopCloseOnCancel()
 	s.conn.Close()
 }
 
@@ -109,8 +109,8 @@ func (s *session) readReply() (code int, text string, err error) {
 		return 0, "", err
 	}
 	for n := range maxReplyLines {
-		// After a pregreet, postscreen leaves its teaser banner ("220-") unfinished and continues with the reply to the
-		// early command.
+		// After a pregreet, postscreen leaves its multi-line greeting ("220-") unfinished and continues with the reply
+		// to the early command. A different code therefore ends the reply.
 		if n > 0 {
 			next, err := s.reader.Peek(3)
 			if err != nil {

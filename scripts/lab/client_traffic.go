@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// ClientOptions configures an SMTP client. The strings are sent verbatim and may contain anything, so any sanitizing
-// that shows in the log is done by the server. A CR LF in a string starts another command.
+// ClientOptions configures an SMTP client. The client does not validate or escape the strings, so any sanitizing that
+// shows in the log is done by the server. A CR LF in a string starts another command.
 type ClientOptions struct {
 	Helo                 string        // EHLO argument; default "client.example.net"
 	From                 string        // MAIL FROM argument with angle brackets; default "<sender@example.net>"
@@ -41,16 +41,16 @@ func (o ClientOptions) withDefaults() ClientOptions {
 	return o
 }
 
-// Result holds the counts that one client observed, or the totals of several clients (see Sum).
+// Result holds the counts that one client observed, or the totals of several clients (see SumResults).
 type Result struct {
-	Sessions        int // connections greeted with 220
-	Refused         int // connections greeted with another code or closed before the greeting
-	Accepted        int // recipients, messages or logins (depending on the client) that got a 2xx reply
-	Rejected        int // recipients, messages or logins that got a 4xx or 5xx reply
-	ClosedByServer  int // sessions that the server ended early, with 421 or by closing
-	ReplyTimeouts   int // sessions in which a reply timed out because packets were dropped
-	ConnectTimeouts int // connection attempts that got no response
-	ConnectErrors   int // connection attempts that failed otherwise (refused, unreachable)
+	Sessions        int // number of connections that were greeted with 220
+	Refused         int // number of connections that got no 220 greeting
+	Accepted        int // number of recipients, messages or logins that got a 2xx reply
+	Rejected        int // number of recipients, messages or logins that got a 4xx or 5xx reply
+	ClosedByServer  int // number of sessions that the server ended early, with 421 or by closing
+	ReplyTimeouts   int // number of sessions in which a reply timed out because of packet drops
+	ConnectTimeouts int // number of connection attempts that got no response
+	ConnectErrors   int // number of connection attempts that failed without a timeout
 
 	FirstOffence time.Time // time of the first rejection or pregreet
 	FirstTimeout time.Time // send time of the first SYN or command that got no response
@@ -62,7 +62,7 @@ type Result struct {
 // clients than processes, its accept queue (100 for Postfix) fills up and the kernel drops SYNs.
 func (r Result) Blocked() bool { return r.ConnectTimeouts+r.ReplyTimeouts > 0 }
 
-// Sum combines results. It adds the counts and keeps the earliest times and the longest duration.
+// SumResults combines results. It adds the counts and keeps the earliest times and the longest duration.
 func Sum(all []Result) Result {
 	var t Result
 	for _, r := range all {
@@ -74,8 +74,8 @@ func Sum(all []Result) Result {
 		t.ReplyTimeouts += r.ReplyTimeouts
 		t.ConnectTimeouts += r.ConnectTimeouts
 		t.ConnectErrors += r.ConnectErrors
-		t.FirstOffence = earlier(t.FirstOffence, r.FirstOffence)
-		t.FirstTimeout = earlier(t.FirstTimeout, r.FirstTimeout)
+		t.FirstOffence = earlierTime(t.FirstOffence, r.FirstOffence)
+		t.FirstTimeout = earlierTime(t.FirstTimeout, r.FirstTimeout)
 		t.Elapsed = max(t.Elapsed, r.Elapsed)
 		if r.LastReply != "" {
 			t.LastReply = r.LastReply
@@ -84,7 +84,7 @@ func Sum(all []Result) Result {
 	return t
 }
 
-func earlier(a, b time.Time) time.Time {
+func earlierTime(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b
 	}
@@ -134,7 +134,7 @@ func (c *client) connect(ctx context.Context) *session {
 	case contextEnded(ctx): // canceled by the caller, so not a server failure
 	case isTimeout(err):
 		c.ConnectTimeouts++
-		c.FirstTimeout = earlier(c.FirstTimeout, c.lastSentAt)
+		c.FirstTimeout = earlierTime(c.FirstTimeout, c.lastSentAt)
 	default:
 		c.ConnectErrors++
 	}
@@ -181,7 +181,7 @@ func (c *client) failSession(ctx context.Context, s *session, err error) {
 	case contextEnded(ctx):
 	case isTimeout(err):
 		c.ReplyTimeouts++
-		c.FirstTimeout = earlier(c.FirstTimeout, c.lastSentAt)
+		c.FirstTimeout = earlierTime(c.FirstTimeout, c.lastSentAt)
 	default:
 		c.ClosedByServer++
 	}
@@ -229,7 +229,7 @@ type DictionaryOptions struct {
 	Pause      time.Duration // delay between sessions
 }
 
-// Dictionary runs a dictionary attack. In the result, Accepted and Rejected count recipients.
+// RunDictionaryAttack runs a dictionary attack. In the result, Accepted and Rejected count recipients.
 func Dictionary(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o DictionaryOptions) Result {
 	if o.Recipients == 0 {
 		o.Recipients = 20
@@ -320,8 +320,8 @@ type SASLOptions struct {
 	Pause      time.Duration // delay between sessions
 }
 
-// SASLBrute runs a brute-force attack with SMTP AUTH. In the result, Accepted counts successful logins and Rejected
-// failed ones. A port that does not offer AUTH rejects every attempt with 503.
+// RunSASLBruteForce runs a brute-force attack with SMTP AUTH. In the result, Accepted counts successful logins and
+// Rejected failed ones. A port that does not offer AUTH rejects every attempt with 503.
 func SASLBrute(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o SASLOptions) Result {
 	o = o.withDefaults()
 	c := newClient(h, from, to, o.ClientOptions)
@@ -445,10 +445,10 @@ func (c *client) pregreet(ctx context.Context, text string) {
 	}
 }
 
-// LegitimateOptions configures Legitimate. The client sends Messages messages (default 1), Interval apart. Each goes to
-// all addresses in To, which have no angle brackets (default user1@example.org), and to Unknown additional nonexistent
-// recipients. If User and Password are set, the client logs in first, as port 587 requires. Body is sent verbatim
-// except for dot-stuffing.
+// LegitimateOptions configures SendLegitimateMail. The client sends Messages messages (default 1), Interval apart. Each
+// goes to all addresses in To, which have no angle brackets (default user1@example.org), and to Unknown additional
+// nonexistent recipients. If User and Password are set, the client logs in first, as port 587 requires. Body is sent
+// verbatim except for dot-stuffing.
 type LegitimateOptions struct {
 	ClientOptions
 	Messages int
@@ -460,7 +460,7 @@ type LegitimateOptions struct {
 	Body     string
 }
 
-// LegitimateResult is the result of Legitimate. Its Accepted and Rejected fields count messages.
+// LegitimateResult is the result of SendLegitimateMail. Its Accepted and Rejected fields count messages.
 type LegitimateResult struct {
 	Result
 	Latencies []time.Duration // for each accepted message, the time from connect to the final reply
@@ -476,9 +476,9 @@ func (r LegitimateResult) Quantile(q float64) time.Duration {
 	return s[min(max(i, 0), len(s)-1)]
 }
 
-// Legitimate delivers mail like a well-behaved sender, with one session per message. A message counts as Accepted if
-// the server accepted it, and as Rejected if the server rejected the sender, the login, all recipients or the content.
-// A message that failed earlier appears in one of the other counts.
+// SendLegitimateMail delivers mail like a well-behaved sender, with one session per message. A message counts as
+// Accepted if the server accepted it, and as Rejected if the server rejected the sender, the login, all recipients or
+// the content. A message that failed earlier appears in one of the other counts.
 func Legitimate(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o LegitimateOptions) LegitimateResult {
 	if len(o.To) == 0 {
 		o.To = []string{userAddress(1)}
@@ -510,7 +510,8 @@ func (c *client) deliver(ctx context.Context, o LegitimateOptions, n int) time.D
 	if c.sendCommand(ctx, s, "EHLO "+c.opts.Helo) == 0 {
 		return 0
 	}
-	// abort counts a reply that ends the transaction. Code 0 has already been counted.
+	// abort counts a reply that ends the transaction, and quits. Code 0 means that the session has already failed and
+	// been counted.
 	abort := func(code int) time.Duration {
 		if code != 0 {
 			c.countReply(code)

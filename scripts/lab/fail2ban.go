@@ -20,7 +20,7 @@ type Fail2ban struct {
 	server
 	version, nftVersion string
 	banLog, banMarker   string // file that records the bans, and the string that occurs in it once per ban
-	lastJail            string // name of the jail that starts last
+	lastStartedJail     string // name of the jail that starts last
 }
 
 // fail2banJail is the jail for a Postfix host. It watches mail.log in LogDir with the distribution's filter in
@@ -38,8 +38,8 @@ banaction = lab
 banaction_allports = lab
 `
 
-// fail2banNft selects the distribution's nftables ban actions.
-const fail2banNft = `[DEFAULT]
+// fail2banNftablesConfig selects the distribution's nftables ban actions.
+const fail2banNftablesConfig = `[DEFAULT]
 banaction = nftables
 banaction_allports = nftables[type=allports]
 `
@@ -55,7 +55,7 @@ actionunban =
 // StartFail2ban starts fail2ban-server on host and returns once it is watching the log, which is created if necessary.
 // The ban action only appends the address to a file and changes no firewall rules, not even in the namespace.
 func StartFail2ban(ctx context.Context, host *Host, rootDir, workDir string) (*Fail2ban, error) {
-	f := &Fail2ban{banLog: "log/bans", banMarker: "\n", lastJail: "postfix"}
+	f := &Fail2ban{banLog: "log/bans", banMarker: "\n", lastStartedJail: "postfix"}
 	return f, f.configureAndStart(ctx, host, rootDir, workDir, fail2banLabAction, "")
 }
 
@@ -63,8 +63,8 @@ func StartFail2ban(ctx context.Context, host *Host, rootDir, workDir string) (*F
 // bans with nftables in the host's namespace. The log is hard-linked into workDir, so both must be on the same file
 // system.
 func StartFail2banWithNftables(ctx context.Context, host *Host, rootDir, workDir, log string) (*Fail2ban, error) {
-	f := &Fail2ban{banLog: "log/fail2ban.log", banMarker: "] Ban ", lastJail: "postfix"}
-	return f, f.configureAndStart(ctx, host, rootDir, workDir, fail2banNft, log)
+	f := &Fail2ban{banLog: "log/fail2ban.log", banMarker: "] Ban ", lastStartedJail: "postfix"}
+	return f, f.configureAndStart(ctx, host, rootDir, workDir, fail2banNftablesConfig, log)
 }
 
 func (f *Fail2ban) configureAndStart(ctx context.Context, host *Host, rootDir, workDir, action, log string) error {
@@ -120,7 +120,7 @@ func (f *Fail2ban) startAndWait(ctx context.Context, rootDir string, o Options) 
 	defer cancel()
 	for {
 		text, _ := os.ReadFile(f.path("log/fail2ban.log"))
-		if bytes.Contains(text, []byte("Jail '"+f.lastJail+"' started")) {
+		if bytes.Contains(text, []byte("Jail '"+f.lastStartedJail+"' started")) {
 			return nil
 		}
 		select {
@@ -142,7 +142,7 @@ func (f *Fail2ban) NftablesVersion() string { return f.nftVersion }
 // LogDir returns the directory that contains mail.log, as a path outside the private root.
 func (f *Fail2ban) LogDir() string { return f.path("log") }
 
-// Bans returns the number of addresses that fail2ban has banned so far.
+// BanCount returns the number of addresses that fail2ban has banned so far.
 func (f *Fail2ban) Bans() int { return f.countInBanLog(f.banMarker) }
 
 // BansWithPrefix returns the number of banned addresses whose text begins with start. It requires a server from
@@ -154,7 +154,7 @@ func (f *Fail2ban) countInBanLog(marker string) int {
 	return bytes.Count(text, []byte(marker))
 }
 
-// CPU returns the CPU time that the server and its ban actions have used so far.
+// CPUTime returns the CPU time that the server and its ban actions have used so far.
 func (f *Fail2ban) CPU() (time.Duration, error) { return ProcessCPU(f.cmd.Process.Pid) }
 
 // RunRegex runs fail2ban-regex with the Postfix filter on a file in LogDir. It returns the CPU time used, including
@@ -178,13 +178,13 @@ func ProcessCPU(pid int) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	// The command name may contain spaces and parentheses.
+	// Parse only the fields after the command name, which may contain spaces and parentheses.
 	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 	if len(fields) < 15 {
 		return 0, fmt.Errorf("short /proc/%d/stat", pid)
 	}
 	var sum time.Duration
-	for _, s := range fields[11:15] { // utime, stime, cutime, cstime
+	for _, s := range fields[11:15] { // user and system time of the process and of its children
 		n, err := strconv.Atoi(s)
 		if err != nil {
 			return 0, err

@@ -19,7 +19,7 @@ func StartJails(ctx context.Context, host *Host, rootDir, workDir, jails, last, 
 	if err != nil {
 		return nil, err
 	}
-	f := &Fail2ban{version: info.version("fail2ban"), banLog: "log/fail2ban.log", banMarker: "] Ban ", lastJail: last}
+	f := &Fail2ban{version: info.version("fail2ban"), banLog: "log/fail2ban.log", banMarker: "] Ban ", lastStartedJail: last}
 	f.server = server{
 		host: host, workDir: workDir, name: "fail2ban", diagnosticLogs: []string{"console.log", "log/fail2ban.log"},
 		bindMounts: []string{"conf:etc/lab", "log:var/log", dir + ":" + target},
@@ -31,7 +31,7 @@ func StartJails(ctx context.Context, host *Host, rootDir, workDir, jails, last, 
 	return f, f.startAndWait(ctx, rootDir, o)
 }
 
-// Client runs fail2ban-client with args and returns its output.
+// RunClient runs fail2ban-client with args and returns its output.
 func (f *Fail2ban) Client(ctx context.Context, args ...string) (string, error) {
 	in := []string{fmt.Sprintf("--target=%d", f.cmd.Process.Pid), "--mount", "--pid", "--net", "--uts", "--ipc", "--", "fail2ban-client"}
 	out, err := exec.CommandContext(ctx, "nsenter", slices.Concat(in, args)...).CombinedOutput()
@@ -50,5 +50,5 @@ func (f *Fail2ban) Restart(ctx context.Context) error {
 	return err
 }
 
-// Log returns the path of fail2ban's own log.
+// LogPath returns the path of fail2ban's own log.
 func (f *Fail2ban) Log() string { return filepath.Join(f.LogDir(), "fail2ban.log") }

@@ -5,15 +5,15 @@
 // StartPostfix and StartDaemon), and clients that use real SMTP. The demo and the end-to-end tests are built on it.
 //
 // The lab needs root privileges for namespaces and mounts. It installs no packages, starts no services and changes no
-// interfaces on the machine. The names of its resources include the creator's PID (mxshield-lab-PID-...), so Sweep can
-// distinguish the leftovers of a killed run from resources that are in use.
+// interfaces on the machine. The names of its resources include the creator's PID (mxshield-lab-PID-...), so
+// RemoveOrphanedLabs can distinguish the leftovers of a killed run from resources that are in use.
 //
 //	l, err := lab.New()
 //	defer l.Close()
-//	top, err := l.Standard()
+//	top, err := l.StandardTopology()
 //	root, err := lab.PostfixRoot(ctx, lab.CacheDir(), log.Print)
 //	pf, err := lab.StartPostfix(ctx, top.MX[0], root, l.Dir()+"/postfix", lab.Options{})
-//	r := lab.Dictionary(ctx, top.Net, lab.Sources(lab.Attack4, 1)[0],
+//	r := lab.RunDictionaryAttack(ctx, top.Net, lab.Sources(lab.Attack4, 1)[0],
 //		netip.AddrPortFrom(lab.MX4, 25), lab.DictionaryOptions{Recipients: 20})
 //
 // The lab is not a sandbox. A mail server runs as root in its own mount, PID and network namespaces, and its options
@@ -50,7 +50,7 @@ var labCounter atomic.Uint32
 // Lab owns all hosts and servers that are created in it. Its methods are safe for concurrent use, and Close may be
 // called from a goroutine that handles signals.
 type Lab struct {
-	id  string // has the form mxshield-lab-PID-N
+	id  string // unique lab name of the form mxshield-lab-PID-N
 	dir string
 
 	mu       sync.Mutex
@@ -62,8 +62,8 @@ type Lab struct {
 
 type stopper interface{ Stop() error }
 
-// New creates an empty lab with a private directory, and removes the leftovers of dead runs. A failure to remove them
-// is only reported on stderr, because each lab uses unique names and cannot conflict with them.
+// New creates an empty lab with a private directory, and removes resources left by labs whose process has died. A
+// failure to remove them is only reported on stderr, because each lab uses unique names and cannot conflict with them.
 func New() (*Lab, error) {
 	if os.Geteuid() != 0 {
 		return nil, ErrNotRoot
@@ -86,8 +86,8 @@ func New() (*Lab, error) {
 // Dir returns the lab's private directory, which Close removes.
 func (l *Lab) Dir() string { return l.dir }
 
-// stopOnClose registers s to be stopped by Close. It must be called before s can create anything that its own error
-// handling does not remove.
+// stopOnClose registers s to be stopped by Close. Call it before s creates any resource that s would not clean up
+// itself after an error.
 func (l *Lab) stopOnClose(s stopper) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -125,8 +125,9 @@ func (l *Lab) Close() error {
 	return l.closeErr
 }
 
-// Sweep removes the leftovers of labs whose process has died: the processes in their namespaces, the namespaces, and
-// their directories with any mounts below them. It skips a lab whose PID exists, even if the PID has been reused.
+// RemoveOrphanedLabs removes the leftovers of labs whose process has died: the processes in their namespaces, the
+// namespaces, and their directories with any mounts below them. It skips a lab whose PID exists, even if the PID has
+// been reused.
 func Sweep() error {
 	var errs []error
 	var namespaces []string

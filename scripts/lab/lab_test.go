@@ -655,7 +655,7 @@ func TestCloseRemovesShadowedNamespaces(t *testing.T) {
 }
 
 // An interrupted download must leave no partial root, and the temporary directory of a dead run must be removed.
-func TestInterruptedDownloadLeavesNoPartialRoot(t *testing.T) {
+func TestInterruptedDownloadLeavesNoPartialRootFS(t *testing.T) {
 	newLab(t)
 	cache := t.TempDir()
 	rel, err := hostRelease()

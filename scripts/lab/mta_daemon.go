@@ -35,20 +35,20 @@ var _ MTA = (*Daemon)(nil)
 
 // daemonRecipe describes how to configure and start one kind of mail server.
 type daemonRecipe struct {
-	title       string
+	displayName string
 	packageName string
 	bindMounts  []string
-	files       func(o Options) (map[string]string, error)
-	script      string
+	configFiles func(o Options) (map[string]string, error)
+	startScript string
 	logFile     string // path of the server's own log file, relative to the working directory
-	syslogOnly  bool   // the server can only log through syslog
+	syslogOnly  bool   // whether the server can log only through syslog
 }
 
 var daemonRecipes = map[Kind]daemonRecipe{
 	KindExim: {
-		title: "Exim", packageName: "exim4-daemon-light",
-		bindMounts: []string{"conf:etc/exim4", "log:var/log"}, files: eximFiles, logFile: "log/exim/mainlog",
-		script: `
+		displayName: "Exim", packageName: "exim4-daemon-light",
+		bindMounts: []string{"conf:etc/exim4", "log:var/log"}, configFiles: eximFiles, logFile: "log/exim/mainlog",
+		startScript: `
 			install -d -o Debian-exim -g Debian-exim -m 755 /var/log/exim
 			exec /usr/sbin/exim4 -bdf -q30m`,
 	},
@@ -57,9 +57,9 @@ var daemonRecipes = map[Kind]daemonRecipe{
 	KindOpenSMTPD:  opensmtpdRecipe,
 	KindOpenSMTPD7: opensmtpdRecipe,
 	KindSendmail: {
-		title: "Sendmail", packageName: "sendmail-bin",
-		bindMounts: []string{"conf:etc/lab", "log:var/log"}, files: sendmailFiles, syslogOnly: true,
-		script: `
+		displayName: "Sendmail", packageName: "sendmail-bin",
+		bindMounts: []string{"conf:etc/lab", "log:var/log"}, configFiles: sendmailFiles, syslogOnly: true,
+		startScript: `
 			cp /etc/lab/Sendmail.conf /usr/lib/sasl2/Sendmail.conf
 			cp /etc/lab/Sendmail.conf /etc/mail/sasl/Sendmail.conf
 			cp /etc/lab/local-host-names /etc/lab/submit.cf /etc/mail/
@@ -81,9 +81,9 @@ var daemonRecipes = map[Kind]daemonRecipe{
 }
 
 var courierRecipe = daemonRecipe{
-	title: "Courier", packageName: "courier-mta",
-	bindMounts: []string{"conf:etc/lab", "log:var/log"}, files: courierFiles, syslogOnly: true,
-	script: `
+	displayName: "Courier", packageName: "courier-mta",
+	bindMounts: []string{"conf:etc/lab", "log:var/log"}, configFiles: courierFiles, syslogOnly: true,
+	startScript: `
 		install -d -o root -g courier -m 775 /run/courier
 		install -d -o courier -g courier -m 750 /run/courier/authdaemon
 		cd /etc/lab
@@ -116,9 +116,9 @@ var courierRecipe = daemonRecipe{
 }
 
 var cyrusRecipe = daemonRecipe{
-	title: "Cyrus", packageName: "cyrus-imapd",
-	bindMounts: []string{"conf:etc/lab", "log:var/log"}, files: cyrusFiles, syslogOnly: true,
-	script: `
+	displayName: "Cyrus", packageName: "cyrus-imapd",
+	bindMounts: []string{"conf:etc/lab", "log:var/log"}, configFiles: cyrusFiles, syslogOnly: true,
+	startScript: `
 		cp /etc/lab/imapd.conf /etc/lab/cyrus.conf /etc/
 		install -d -o cyrus -g mail -m 755 /run/cyrus /run/cyrus/proc /run/cyrus/lock /run/cyrus/socket
 		install -d -o cyrus -g mail /var/lib/cyrus/db /var/lib/cyrus/socket
@@ -130,9 +130,9 @@ var cyrusRecipe = daemonRecipe{
 }
 
 var opensmtpdRecipe = daemonRecipe{
-	title: "OpenSMTPD", packageName: "opensmtpd",
-	bindMounts: []string{"conf:etc/lab", "log:var/log"}, files: opensmtpdFiles, syslogOnly: true,
-	script: `
+	displayName: "OpenSMTPD", packageName: "opensmtpd",
+	bindMounts: []string{"conf:etc/lab", "log:var/log"}, configFiles: opensmtpdFiles, syslogOnly: true,
+	startScript: `
 		install -d -o vmail -g vmail /var/vmail
 		mkdir -p /etc/ssl/certs
 		cp /etc/lab/mx.crt /etc/ssl/certs/ca-certificates.crt
@@ -167,19 +167,19 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 	if !d.usesSyslog {
 		d.logFile = r.logFile
 	}
-	d.server = server{host: host, workDir: workDir, name: r.title, bindMounts: r.bindMounts, diagnosticLogs: []string{"console.log", d.logFile}}
-	files, err := r.files(o)
+	d.server = server{host: host, workDir: workDir, name: r.displayName, bindMounts: r.bindMounts, diagnosticLogs: []string{"console.log", d.logFile}}
+	files, err := r.configFiles(o)
 	if err != nil {
 		return nil, err
 	}
-	script := r.script
+	script := r.startScript
 	if d.usesSyslog {
 		files["conf/rsyslog.conf"] = rsyslogConf(o)
 		target, _, _ := strings.Cut(r.bindMounts[0][len("conf:"):], ":")
-		script = startSyslog + " /" + target + "/rsyslog.conf\n" + script
+		script = startSyslogScript + " /" + target + "/rsyslog.conf\n" + script
 	}
 	if err := d.writeWorkDir(files, o); err != nil {
-		return nil, fmt.Errorf("configure %s: %w", r.title, err)
+		return nil, fmt.Errorf("configure %s: %w", r.displayName, err)
 	}
 	if kind == KindSendmail && !strings.Contains(o.ExtraConfig, "Family=inet6") {
 		// Sendmail binds separate IPv4 and IPv6 sockets to the same port.
@@ -188,7 +188,7 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 		}
 	}
 	if err := d.start(rootDir, script, o); err != nil {
-		return nil, fmt.Errorf("start %s: %w", r.title, err)
+		return nil, fmt.Errorf("start %s: %w", r.displayName, err)
 	}
 	if err := host.lab.stopOnClose(d); err != nil {
 		return nil, errors.Join(err, d.Stop())
@@ -202,7 +202,7 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 	}
 	for _, port := range ports {
 		if err := d.awaitGreeting(ctx, port); err != nil {
-			return nil, errors.Join(fmt.Errorf("start %s: %w", r.title, err), d.Stop())
+			return nil, errors.Join(fmt.Errorf("start %s: %w", r.displayName, err), d.Stop())
 		}
 	}
 	return d, nil
@@ -214,7 +214,7 @@ func (d *Daemon) Name() string { return d.name + " " + d.version }
 // LogPath returns the path, outside the private root, of Exim's main log or of the file that rsyslog writes.
 func (d *Daemon) LogPath() string { return d.path(d.logFile) }
 
-// Bin returns an empty directory, because these servers have no postconf.
+// Bin returns the directory to prepend to PATH. It is empty, because only Postfix has a postconf command.
 func (d *Daemon) Bin() string { return d.path("bin") }
 
 // Rotate renames the log by appending ".1" to its path. If the server logs through rsyslog, Rotate waits for the new
@@ -237,7 +237,8 @@ func (o Options) inboxPath() string {
 
 // Inbox returns the concatenated text of all delivered messages. It requires Options.Inbox.
 func (d *Daemon) Inbox() string {
-	for _, root := range []string{"upper", "root"} { // "root" is used if there is no overlay
+	// The file is in the overlay's upper directory, or in the copied root if no overlay is used.
+	for _, root := range []string{"upper", "root"} {
 		if b, err := os.ReadFile(d.path(root + "/tmp/inbox")); err == nil {
 			return string(b)
 		}
@@ -360,7 +361,8 @@ func courierFiles(o Options) (map[string]string, error) {
 // login, which would slow down the tests.
 func cyrusFiles(o Options) (map[string]string, error) {
 	var passwords strings.Builder
-	for i := range min(o.Recipients, 6) { // creating each user starts a process
+	// Create only a few users, because each one needs a saslpasswd2 process.
+	for i := range min(o.Recipients, 6) {
 		fmt.Fprintf(&passwords, "user%d %s\n", i+1, o.Password)
 	}
 	return map[string]string{
@@ -453,7 +455,8 @@ func selfSignedCert(name string) (cert, key string, err error) {
 
 func sendmailFiles(o Options) (map[string]string, error) {
 	var passwords strings.Builder
-	for i := range min(o.Recipients, 3) { // creating each user starts a process
+	// Create only a few users, because each one needs a saslpasswd2 process.
+	for i := range min(o.Recipients, 3) {
 		fmt.Fprintf(&passwords, "user%d %s\n", i+1, o.Password)
 	}
 	return map[string]string{

@@ -132,7 +132,7 @@ func (f *Fallback) Rotate() error {
 // Stop closes all connections. It is safe to call more than once.
 func (f *Fallback) Stop() error {
 	for i, s := range f.servers {
-		_ = s.Close() // returns an "already closed" error on the second call
+		_ = s.Close() // Close fails only if the server is already closed.
 		// Close the listener too, because the server only tracks it once Serve has started.
 		_ = f.listeners[i].Close()
 	}
@@ -193,8 +193,8 @@ type loggedConn struct {
 	once     sync.Once
 
 	// mu guards the command counters for the disconnect line, because Close may run in another goroutine.
-	mu                                  sync.Mutex
-	auth, authOK, rcpt, rcptOK, otherOK int
+	mu                                                           sync.Mutex
+	authCount, authOKCount, rcptCount, rcptOKCount, otherOKCount int
 }
 
 func (c *loggedConn) Close() error {
@@ -202,14 +202,14 @@ func (c *loggedConn) Close() error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		text := ""
-		if c.auth > 0 {
-			text += " auth=" + formatCommandCount(c.authOK, c.auth)
+		if c.authCount > 0 {
+			text += " auth=" + formatCommandCount(c.authOKCount, c.authCount)
 		}
-		if c.rcpt > 0 {
-			text += " rcpt=" + formatCommandCount(c.rcptOK, c.rcpt)
+		if c.rcptCount > 0 {
+			text += " rcpt=" + formatCommandCount(c.rcptOKCount, c.rcptCount)
 		}
 		c.listener.server.logf(c.listener.tag, c.pid, "disconnect from %s%s commands=%s",
-			c.peer, text, formatCommandCount(c.otherOK+c.authOK+c.rcptOK, c.otherOK+c.auth+c.rcpt))
+			c.peer, text, formatCommandCount(c.otherOKCount+c.authOKCount+c.rcptOKCount, c.otherOKCount+c.authCount+c.rcptCount))
 	})
 	return c.Conn.Close()
 }
@@ -255,7 +255,7 @@ func (s *serverSession) Logout() error { return nil }
 
 func (s *serverSession) Mail(from string, _ *smtp.MailOptions) error {
 	s.from = from
-	s.conn.addCount(&s.conn.otherOK, 1)
+	s.conn.addCount(&s.conn.otherOKCount, 1)
 	return nil
 }
 
@@ -267,7 +267,7 @@ func (c *loggedConn) addCount(n *int, d int) {
 }
 
 func (s *serverSession) Rcpt(to string, _ *smtp.RcptOptions) error {
-	s.conn.addCount(&s.conn.rcpt, 1)
+	s.conn.addCount(&s.conn.rcptCount, 1)
 	f := s.backend.server
 	local, domain, _ := strings.Cut(to, "@")
 	var n int
@@ -290,7 +290,7 @@ func (s *serverSession) Rcpt(to string, _ *smtp.RcptOptions) error {
 		f.logf(s.backend.tag, s.conn.pid, "%s: client=%s%s", s.queueID, s.conn.peer, login)
 	}
 	s.rcptCount++
-	s.conn.addCount(&s.conn.rcptOK, 1)
+	s.conn.addCount(&s.conn.rcptOKCount, 1)
 	return nil
 }
 
@@ -313,7 +313,7 @@ func (s *serverSession) Data(r io.Reader) error {
 	f.logf("postfix/cleanup", s.conn.pid, "%s: message-id=<>", s.queueID)
 	f.logf("postfix/qmgr", 999, "%s: from=<%s>, size=%d, nrcpt=%d (queue active)", s.queueID, s.from, size, s.rcptCount)
 	f.logf("postfix/qmgr", 999, "%s: removed", s.queueID)
-	s.conn.addCount(&s.conn.otherOK, 1)
+	s.conn.addCount(&s.conn.otherOKCount, 1)
 	return nil
 }
 
@@ -324,14 +324,14 @@ func (s *authSession) AuthMechanisms() []string { return []string{sasl.Plain, sa
 
 func (s *authSession) Auth(mech string) (sasl.Server, error) {
 	check := func(user, password string) error {
-		s.conn.addCount(&s.conn.auth, 1)
+		s.conn.addCount(&s.conn.authCount, 1)
 		f := s.backend.server
 		if password != f.opts.Password || !strings.HasSuffix(user, "@example.org") {
 			f.logf(s.backend.tag, s.conn.pid, "warning: %s: SASL %s authentication failed: (reason unavailable), sasl_username=%s", s.conn.peer, mech, user)
 			return &smtp.SMTPError{Code: 535, EnhancedCode: smtp.EnhancedCode{5, 7, 8}, Message: "Error: authentication failed: (reason unavailable)"}
 		}
 		s.user, s.mechanism = user, mech
-		s.conn.addCount(&s.conn.authOK, 1)
+		s.conn.addCount(&s.conn.authOKCount, 1)
 		return nil
 	}
 	switch mech {

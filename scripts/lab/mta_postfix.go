@@ -17,9 +17,9 @@ import (
 
 // MTA is a mail server that runs in a lab, such as Postfix or Fallback.
 type MTA interface {
-	Name() string    // for example "Postfix 3.7.11" or "built-in SMTP server"
-	LogPath() string // path of the log outside the private root
-	Bin() string     // directory with a postconf, to be prepended to PATH
+	Name() string    // returns a name such as "Postfix 3.7.11"
+	LogPath() string // returns the path of the log outside the private root file system
+	Bin() string     // returns a directory with a postconf command, to be prepended to PATH
 	Rotate() error   // renames the log as logrotate would, and waits for the new file
 	Stop() error     // removes all processes and mounts, but keeps the log
 }
@@ -47,11 +47,11 @@ type Options struct {
 	// Syslog makes the server log through rsyslog, with "traditional" (RFC 3164) or "iso" timestamps. If it is empty,
 	// Postfix, Dovecot and Exim write their own log files, and the other servers use "iso".
 	Syslog      string
-	Mailboxes   bool   // serve IMAP (143) and POP3 (110) with Dovecot; needs a KindDovecot root
+	Mailboxes   bool   // also serve IMAP and POP3; needs a KindDovecot root file system
 	Inbox       bool   // keep delivered mail for Daemon.Inbox (Exim, OpenSMTPD and Courier only)
 	ExtraConfig string // extra config lines for Dovecot or, with StartDaemon, for that server
 
-	copyRoot bool // copy the root instead of using an overlay, to test that fallback
+	copyRoot bool // copy the root file system instead of using an overlay; for tests
 }
 
 func (o Options) withDefaults() Options {
@@ -93,8 +93,8 @@ func userAddress(n int) string { return fmt.Sprintf("user%d@example.org", n) }
 // Postfix is a running Postfix instance that uses Dovecot for SASL authentication.
 type Postfix struct {
 	server
-	version string
-	syslog  string
+	version      string
+	syslogFormat string
 }
 
 // StartPostfix starts the Postfix from rootDir (see PostfixRoot) on host and returns once ports 25 and 587 send a
@@ -104,8 +104,8 @@ type Postfix struct {
 // nothing leaves the lab.
 //
 // Postfix runs in its own PID and mount namespaces. It may survive if this process is killed with SIGKILL, because the
-// kernel clears the parent-death signal when master changes its user ID. The next call of New or Sweep then terminates
-// it.
+// kernel clears the parent-death signal when master changes its user ID. The next call of New or RemoveOrphanedLabs
+// then terminates it.
 func StartPostfix(ctx context.Context, host *Host, rootDir, workDir string, o Options) (*Postfix, error) {
 	o = o.withDefaults()
 	info, err := readRootInfo(rootDir)
@@ -118,7 +118,7 @@ func StartPostfix(ctx context.Context, host *Host, rootDir, workDir string, o Op
 	if workDir, err = filepath.Abs(workDir); err != nil {
 		return nil, err
 	}
-	p := &Postfix{version: info.version("postfix"), syslog: o.Syslog, server: server{
+	p := &Postfix{version: info.version("postfix"), syslogFormat: o.Syslog, server: server{
 		host: host, workDir: workDir, name: "Postfix", diagnosticLogs: []string{"console.log", "log/dovecot.log", "log/mail.log"},
 		bindMounts: []string{"conf:etc/postfix", "dovecot:etc/dovecot", "log:var/log"},
 	}}
@@ -188,7 +188,8 @@ func (p *Postfix) smtpdProcesses() ([]string, error) {
 	return pids, nil
 }
 
-// writeFiles populates the working directory: conf, dovecot and log, which are mounted into the private root, and bin.
+// writeFiles populates the server's working directory with the subdirectories conf, dovecot and log, which are mounted
+// into the private root file system, and with the postconf wrapper in bin.
 func (p *Postfix) writeFiles(info rootInfo, rootDir string, o Options) error {
 	files := map[string]string{
 		"conf/main.cf":         p.mainCf(info, o),
@@ -198,7 +199,8 @@ func (p *Postfix) writeFiles(info rootInfo, rootDir string, o Options) error {
 		"dovecot/dovecot.conf": dovecotConf(info.Dovecot, o),
 		"conf/rsyslog.conf":    rsyslogConf(o),
 	}
-	// Copy these files from the root's /etc/postfix, because conf is mounted over that directory.
+	// Copy these files from /etc/postfix of the private root file system, because the generated configuration is
+	// mounted over that directory and would hide them.
 	for _, name := range []string{"postfix-files", "dynamicmaps.cf", "post-install", "postfix-script"} {
 		if text, err := os.ReadFile(filepath.Join(rootDir, "etc/postfix", name)); err == nil {
 			files["conf/"+name] = string(text)
@@ -421,7 +423,7 @@ exit $rc
 func postfixScript(o Options) string {
 	log := ""
 	if o.Syslog != "" {
-		log = startSyslog + " /etc/postfix/rsyslog.conf\n"
+		log = startSyslogScript + " /etc/postfix/rsyslog.conf\n"
 	}
 	return log + `
 	# Create the queue directories as postfix-files describes them. The quick-start file then makes postfix-script
@@ -457,14 +459,14 @@ func (p *Postfix) LogPath() string { return p.path("log/mail.log") }
 // Bin returns a directory with a postconf wrapper (see postconfScript), to be prepended to PATH.
 func (p *Postfix) Bin() string { return p.path("bin") }
 
-// Conf returns the directory that the server sees as /etc/postfix.
+// ConfDir returns the directory that the server sees as /etc/postfix.
 func (p *Postfix) Conf() string { return p.path("conf") }
 
 // Rotate runs `postfix logrotate`, which renames the log to mail.log.YYYYMMDD-hhmmss and restarts all services. Lines
 // still go to the old file until the logger has restarted, which takes about a second. Rotate returns once the new file
 // exists.
 func (p *Postfix) Rotate() error {
-	if p.syslog != "" {
+	if p.syslogFormat != "" {
 		return p.rotateSyslog(p.LogPath())
 	}
 	p.mu.Lock()

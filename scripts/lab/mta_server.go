@@ -23,7 +23,7 @@ import (
 // namespaces.
 type server struct {
 	host           *Host
-	workDir        string   // working directory; holds root, upper and work (the overlay) and the bind mounts
+	workDir        string   // directory for the overlay file system and the bind-mounted files
 	name           string   // server name for error messages
 	bindMounts     []string // bind mounts as DIR:TARGET, see mta_start.sh
 	diagnosticLogs []string // files in workDir whose last lines are included in errors
@@ -36,9 +36,9 @@ type server struct {
 //go:embed mta_start.sh
 var startScript string
 
-// startSyslog is a shell fragment that starts rsyslogd in the private root and waits for its socket. The caller appends
-// the path of the configuration file. Without systemd, rsyslogd creates /dev/log itself.
-const startSyslog = `
+// startSyslogScript is a shell fragment that starts rsyslogd in the private root and waits for its socket. The caller
+// appends the path of the configuration file. Without systemd, rsyslogd creates /dev/log itself.
+const startSyslogScript = `
 	waitlog() {
 		tries=0
 		until [ -S /dev/log ]; do
@@ -80,7 +80,7 @@ func (s *server) writeWorkDir(files map[string]string, o Options) error {
 	files["resolv.conf"] = "nameserver " + o.Resolver + "\noptions timeout:1 attempts:1\n"
 	dirs := []string{"root", "upper", "work", "log", "bin"}
 	for _, d := range s.bindMounts {
-		if d, _, _ = strings.Cut(d, ":"); !filepath.IsAbs(d) { // an absolute directory is managed by the caller
+		if d, _, _ = strings.Cut(d, ":"); !filepath.IsAbs(d) { // the caller creates directories with absolute paths
 			dirs = append(dirs, d)
 		}
 	}
@@ -134,7 +134,7 @@ func (s *server) start(rootDir, script string, o Options) error {
 		err := s.host.Do(s.cmd.Start)
 		started <- err
 		if err == nil {
-			_ = s.cmd.Wait() // usually returns "signal: killed"
+			_ = s.cmd.Wait() // The error is expected; it is usually "signal: killed".
 		}
 		close(s.done)
 	}()
@@ -217,7 +217,7 @@ func (s *server) rotateSyslog(path string) error {
 		}
 		// rsyslogd only creates the new file when a line is logged.
 		if c, err := s.host.Dial(context.Background(), netip.Addr{}, netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), 25)); err == nil {
-			c.Close() // most servers log every connection
+			c.Close() // Most servers log every connection, even an empty one.
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
@@ -228,8 +228,8 @@ func (s *server) rotateSyslog(path string) error {
 func (s *server) Stop() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// The Postfix master stops its children on SIGTERM. Until the master runs, PID 1 is a shell, and PID 1 only
-	// receives signals for which it has a handler.
+	// Try SIGTERM first, on which the Postfix master stops its children. The signal has no effect during startup, when
+	// PID 1 is still a shell without a handler for it.
 	_ = s.cmd.Process.Signal(syscall.SIGTERM)
 	select {
 	case <-s.done:

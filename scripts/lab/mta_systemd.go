@@ -9,9 +9,9 @@ import (
 	"strings"
 )
 
-// MailHost returns the options that make StartSystemd boot a mail host. They add units for the Postfix and Dovecot from
-// rootDir (KindDovecot or KindDovecot24), which serve SMTP, IMAP and POP3 and log to the journal as on Debian. They
-// also add postconf, doveconf and the mail users. The unit names match the Debian release of rootDir.
+// MailHostOptions returns the options that make StartSystemd boot a mail host. They add units for the Postfix and
+// Dovecot from rootDir (KindDovecot or KindDovecot24), which serve SMTP, IMAP and POP3 and log to the journal as on
+// Debian. They also add postconf, doveconf and the mail users. The unit names match the Debian release of rootDir.
 func MailHost(rootDir string, o Options) (SystemdOptions, error) {
 	info, err := readRootInfo(rootDir)
 	if err != nil {
@@ -28,7 +28,8 @@ func MailHost(rootDir string, o Options) (SystemdOptions, error) {
 		"/usr/sbin/postconf":        wrapperScript(rootDir, "/usr/sbin/postconf"),
 		"/usr/bin/doveconf":         wrapperScript(rootDir, "/usr/bin/doveconf"),
 	}
-	// The agent's systemd unit makes /etc/dovecot/users inaccessible, so use another name.
+	// Store the Dovecot accounts under another file name, because the agent's systemd unit makes /etc/dovecot/users
+	// inaccessible.
 	files["/etc/dovecot/dovecot.conf"] = strings.ReplaceAll(files["/etc/dovecot/dovecot.conf"], "/etc/dovecot/users", "/etc/dovecot/accounts")
 	for _, name := range []string{"postfix-files", "dynamicmaps.cf", "post-install", "postfix-script"} {
 		if text, err := os.ReadFile(filepath.Join(rootDir, "etc/postfix", name)); err == nil {
@@ -43,7 +44,7 @@ func MailHost(rootDir string, o Options) (SystemdOptions, error) {
 		files[name] = string(here) + filterMailUsers(rootFiles[name[1:]])
 	}
 	postfix := "postfix@-.service"
-	if !strings.HasPrefix(info.Dovecot, "2.3") { // Debian 13 or later
+	if !strings.HasPrefix(info.Dovecot, "2.3") { // Dovecot 2.4 implies Debian 13 or later.
 		postfix = "postfix.service"
 	}
 	const inRoot = `[Service]

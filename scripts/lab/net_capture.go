@@ -29,10 +29,10 @@ type Capture struct {
 	stopping atomic.Bool
 	done     chan struct{}
 
-	mu       sync.Mutex
-	segments []Segment
-	size     int
-	err      error
+	mu            sync.Mutex
+	segments      []Segment
+	capturedBytes int
+	err           error
 }
 
 // maxCaptureBytes limits the memory that a Capture uses.
@@ -109,7 +109,7 @@ func (c *Capture) readPackets() {
 		}
 		s.Payload = append([]byte(nil), s.Payload...)
 		c.mu.Lock()
-		if c.size += len(s.Payload) + 100; c.size <= maxCaptureBytes {
+		if c.capturedBytes += len(s.Payload) + 100; c.capturedBytes <= maxCaptureBytes {
 			c.segments = append(c.segments, s)
 		} else if c.err == nil {
 			c.err = fmt.Errorf("more than %d MB: the rest was not kept", maxCaptureBytes>>20)

@@ -14,8 +14,9 @@ import (
 	"time"
 )
 
-// DNSRoot is like PostfixRoot, but the root contains the resolver unbound and the DNSBL server rbldnsd. They are run
-// with the root's own dynamic loader; see DNSServer.
+// DNSRoot returns a private root file system that contains the resolver unbound and the DNSBL server rbldnsd; see
+// PostfixRoot for how it is built and cached. The programs are run with that file system's own dynamic loader; see
+// DNSServer.
 func DNSRoot(ctx context.Context, cacheDir string, log func(string)) (string, error) {
 	return Root(ctx, cacheDir, KindDNS, log)
 }
@@ -102,11 +103,11 @@ func StartRBLDNSD(ctx context.Context, host *Host, root, dir string, at netip.Ad
 	if err != nil {
 		return nil, err
 	}
-	return s, s.waitReady(ctx, func() bool { return host.udpBound(at.Port()) })
+	return s, s.waitReady(ctx, func() bool { return host.isUDPPortBound(at.Port()) })
 }
 
 // StartUnbound starts a resolver on port 53 of an address of host. It sends queries for the zones in stubs to their
-// servers, and forwards all other queries to rest.
+// servers, and forwards all other queries to the address given in rest.
 func StartUnbound(ctx context.Context, host *Host, root, dir string, at netip.Addr, stubs map[string]netip.AddrPort, rest netip.AddrPort) (*DNSServer, error) {
 	var b strings.Builder
 	fmt.Fprintf(&b, `server:
@@ -143,11 +144,11 @@ remote-control:
 	if err != nil {
 		return nil, err
 	}
-	return s, s.waitReady(ctx, func() bool { return host.udpBound(53) })
+	return s, s.waitReady(ctx, func() bool { return host.isUDPPortBound(53) })
 }
 
-// udpBound reports whether a socket on the host is bound to the UDP port.
-func (h *Host) udpBound(port uint16) bool {
+// isUDPPortBound reports whether a socket on the host is bound to the UDP port.
+func (h *Host) isUDPPortBound(port uint16) bool {
 	bound := false
 	_ = h.Do(func() error {
 		b, err := os.ReadFile("/proc/thread-self/net/udp")

@@ -48,8 +48,8 @@ type Host struct {
 	path string
 
 	// mu guards nl, because a signal can trigger Close while the host is being set up.
-	mu sync.Mutex
-	nl *netlink.Handle // nil after close
+	mu            sync.Mutex
+	netlinkHandle *netlink.Handle // nil after close
 }
 
 // NewHost creates a host that has only a loopback interface. name must be short and unique within the lab.
@@ -78,13 +78,13 @@ func (h *Host) create(full string) error {
 			return err
 		}
 		defer ns.Close()
-		h.nl, err = netlink.NewHandleAt(ns, unix.NETLINK_ROUTE)
+		h.netlinkHandle, err = netlink.NewHandleAt(ns, unix.NETLINK_ROUTE)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	// Set these first, because interfaces that are added later inherit the `default` values.
+	// Set these sysctls before any interface is added, because new interfaces inherit the `default` values.
 	for _, s := range [][2]string{
 		{"net/ipv4/conf/all/rp_filter", "0"},
 		{"net/ipv4/conf/default/rp_filter", "0"},
@@ -103,9 +103,9 @@ func (h *Host) create(full string) error {
 func (h *Host) close() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.nl != nil {
-		h.nl.Close()
-		h.nl = nil
+	if h.netlinkHandle != nil {
+		h.netlinkHandle.Close()
+		h.netlinkHandle = nil
 	}
 	return removeNetns(h.path)
 }
@@ -114,12 +114,12 @@ func (h *Host) close() error {
 func (h *Host) withLink(ifname string, fn func(*netlink.Handle, netlink.Link) error) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.nl == nil {
+	if h.netlinkHandle == nil {
 		return ErrClosed
 	}
-	link, err := h.nl.LinkByName(ifname)
+	link, err := h.netlinkHandle.LinkByName(ifname)
 	if err == nil {
-		err = fn(h.nl, link)
+		err = fn(h.netlinkHandle, link)
 	}
 	if err != nil {
 		return fmt.Errorf("%s of %s: %w", ifname, h.name, err)
@@ -279,7 +279,7 @@ func (h *Host) setLinkUp(ifname string) error {
 	return h.withLink(ifname, (*netlink.Handle).LinkSetUp)
 }
 
-// SetUp brings an interface up or down.
+// SetLinkState brings an interface up or down.
 func (h *Host) SetUp(ifname string, up bool) error {
 	if up {
 		return h.setLinkUp(ifname)
@@ -312,7 +312,7 @@ func (h *Host) AddRoute(ifname string, dst netip.Prefix, via netip.Addr) error {
 	})
 }
 
-// AddLocal makes every address in p local to the host with a single route, like `ip route add local P dev lo`.
+// AddLocalRoute makes every address in p local to the host with a single route, like `ip route add local P dev lo`.
 func (h *Host) AddLocal(p netip.Prefix) error {
 	return h.withLink("lo", func(nl *netlink.Handle, lo netlink.Link) error {
 		r := &netlink.Route{
@@ -333,14 +333,14 @@ func ipNet(p netip.Prefix) *net.IPNet {
 	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
 }
 
-// Topology is the standard lab network. The mail hosts share one segment, and a single namespace acts as their router
-// and as all clients.
+// Topology is the standard lab network. The mail hosts share one Ethernet segment, and a single network namespace acts
+// as their router and as all clients.
 type Topology struct {
 	MX  []*Host // mail hosts, named "mx" or "mx1", "mx2", ..., with addresses from MX4 and MX6 upward on eth0
-	Net *Host   // the host "net", which is the router, the legitimate senders and the attackers
+	Net *Host   // namespace that acts as the router, the legitimate senders and the attackers
 }
 
-// Standard creates a topology with a single mail host.
+// StandardTopology creates a topology with a single mail host.
 func (l *Lab) Standard() (*Topology, error) { return l.Cluster(1) }
 
 // Cluster creates a topology with n mail hosts (1 to 100). Host i, counted from 0, has the addresses MXAddr4(i) and
@@ -356,7 +356,8 @@ func (l *Lab) Cluster(n int) (*Topology, error) {
 	}
 	t := &Topology{Net: netHost}
 	for _, s := range [][2]string{
-		// IPv4 can bind to any address of an AnyIP route, but IPv6 also needs this setting.
+		// IPv4 sockets can bind to any address of a local route (see AddLocalRoute), but IPv6 sockets also need this
+		// setting.
 		{"net/ipv6/ip_nonlocal_bind", "1"},
 		// The clients open thousands of short connections per second.
 		{"net/ipv4/ip_local_port_range", "1024 65535"},

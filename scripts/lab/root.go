@@ -16,10 +16,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// recipeVersion is part of the cache key of a root. Increment it whenever the contents of a root change.
+// recipeVersion is part of the cache key of a private root file system. Increment it whenever the way in which these
+// file systems are built changes their contents.
 const recipeVersion = "r3"
 
-// rootInfo is the content of lab.json in the top directory of a root.
+// rootInfo describes a private root file system. It is stored in lab.json in the top directory.
 type rootInfo struct {
 	Packages []string // package file names, as NAME_VERSION_ARCH.deb
 	Dovecot  string   // Dovecot version
@@ -48,7 +49,8 @@ func PostfixRoot(ctx context.Context, cacheDir string, log func(string)) (string
 	return Root(ctx, cacheDir, KindPostfix, log)
 }
 
-// Root is like PostfixRoot, but for any kind of root. The directory names of the other kinds begin with the kind.
+// Root returns the directory of a private root file system of the given kind, and builds it on first use as PostfixRoot
+// describes. Except for KindPostfix, the directory name begins with the kind.
 func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (string, error) {
 	if rootPackages[kind] == nil {
 		return "", fmt.Errorf("no kind of root is called %q", kind)
@@ -77,7 +79,7 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 	if dir := newestRoot(cacheDir, kind, rel); dir != "" {
 		return dir, nil // another process built the root while this one waited for the lock
 	}
-	// This process holds the lock, so any temporary directory here was left by a dead run.
+	// This process holds the lock, so any temporary directory in the cache was left by a process that has died.
 	for _, name := range dirNames(cacheDir) {
 		if strings.HasPrefix(name, "tmp-") {
 			if err := removeTree(filepath.Join(cacheDir, name)); err != nil {
@@ -95,7 +97,7 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 		return "", fmt.Errorf("the root for %s is made from Debian %s, and this is %s", kind, suite, rel.id)
 	}
 	b := rootBuilder{
-		kind: kind, suite: suite, tmp: tmp, root: filepath.Join(tmp, "root"), release: rel, log: log,
+		kind: kind, suite: suite, tempDir: tmp, rootDir: filepath.Join(tmp, "root"), release: rel, log: log,
 		listsDir: filepath.Join(cacheDir, "apt-"+rel.cacheKey()+cmp.Or(suite, rel.codename)),
 	}
 	name, err := b.build(ctx)
@@ -103,14 +105,14 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 		return "", fmt.Errorf("make a private root for %s: %w", kind, err)
 	}
 	dir := filepath.Join(cacheDir, name)
-	if err := os.Rename(b.root, dir); err != nil {
+	if err := os.Rename(b.rootDir, dir); err != nil {
 		return "", err
 	}
 	return dir, nil
 }
 
-// newestRoot returns the most recently built root of the given kind, or "" if there is none. A root is renamed into
-// place when it is complete, so partial roots never match.
+// newestRoot returns the most recently built root file system of the given kind, or "" if there is none. Each one is
+// renamed into place when it is complete, so the result is never partly built.
 func newestRoot(cacheDir string, kind Kind, rel osRelease) string {
 	key := rootNamePrefix(kind, rel)
 	var best string
@@ -185,8 +187,8 @@ func hostRelease() (osRelease, error) {
 	return r, nil
 }
 
-// rootNamePrefix returns the beginning of a root's directory name. For compatibility with existing caches, the names of
-// Postfix roots do not begin with the kind.
+// rootNamePrefix returns the beginning of the directory name of a cached root file system. For compatibility with
+// existing caches, the name does not begin with the kind for KindPostfix.
 func rootNamePrefix(kind Kind, rel osRelease) string {
 	name := rel.cacheKey() + rootPackages[kind][0] + "_"
 	if kind != KindPostfix {

@@ -21,19 +21,19 @@ import (
 )
 
 type rootBuilder struct {
-	kind      Kind
-	tmp, root string
-	suite     string // Debian suite to use instead of the machine's, if not empty
-	listsDir  string // directory of the apt package lists, shared by all kinds of root
-	release   osRelease
-	log       func(string)
+	kind             Kind
+	tempDir, rootDir string
+	suite            string // Debian suite to use instead of the machine's, if not empty
+	listsDir         string // directory of the apt package lists, shared between builds
+	release          osRelease
+	log              func(string)
 }
 
 // packageListTTL is the age after which the apt package lists are downloaded again.
 const packageListTTL = time.Hour
 
-// download downloads the packages into tmp. It makes up to three attempts and refreshes the package lists before each
-// retry, because networks fail occasionally and a mirror that is being updated returns 404 for listed packages.
+// download downloads the packages into b.tempDir. It makes up to three attempts and refreshes the package lists before
+// each retry, because networks fail occasionally and a mirror that is being updated returns 404 for listed packages.
 func (b *rootBuilder) download(ctx context.Context) error {
 	want := append(slices.Clone(rootPackages[b.kind]), basePackages...)
 	updatedFile := filepath.Join(b.listsDir, "read")
@@ -59,7 +59,7 @@ func (b *rootBuilder) download(ctx context.Context) error {
 		if rootPackages[b.kind][0] == linuxMetapackage {
 			// Request the kernel package directly. For a release that is no longer updated, a mirror may keep the
 			// kernel but drop the empty metapackage.
-			if want[0], err = b.linuxImage(ctx); err != nil {
+			if want[0], err = b.newestKernelPackage(ctx); err != nil {
 				return err
 			}
 		}
@@ -71,10 +71,10 @@ func (b *rootBuilder) download(ctx context.Context) error {
 	return fmt.Errorf("%w\nhint: apt must reach the mirrors in /etc/apt (apt-config dump Acquire shows its proxies); packages are kept in %s once they are there", err, filepath.Dir(b.listsDir))
 }
 
-// linuxImage returns the name of the newest kernel package.
-func (b *rootBuilder) linuxImage(ctx context.Context) (string, error) {
+// newestKernelPackage returns the name of the newest kernel package.
+func (b *rootBuilder) newestKernelPackage(ctx context.Context) (string, error) {
 	cmd := exec.CommandContext(ctx, "apt-cache", "depends", linuxMetapackage)
-	cmd.Env = append(os.Environ(), "APT_CONFIG="+filepath.Join(b.tmp, "apt.conf"), "LC_ALL=C")
+	cmd.Env = append(os.Environ(), "APT_CONFIG="+filepath.Join(b.tempDir, "apt.conf"), "LC_ALL=C")
 	out, err := cmd.Output()
 	if err != nil {
 		return "", fmt.Errorf("apt-cache depends %s: %w", linuxMetapackage, err)
@@ -86,7 +86,7 @@ func (b *rootBuilder) linuxImage(ctx context.Context) (string, error) {
 	return string(m[1]), nil
 }
 
-// build populates b.root and returns the directory name that it should have in the cache.
+// build populates b.rootDir and returns the directory name that it should have in the cache.
 func (b *rootBuilder) build(ctx context.Context) (string, error) {
 	if err := b.writeAptConf(ctx); err != nil {
 		return "", err
@@ -94,7 +94,7 @@ func (b *rootBuilder) build(ctx context.Context) (string, error) {
 	if err := b.download(ctx); err != nil {
 		return "", err
 	}
-	debs, err := filepath.Glob(filepath.Join(b.tmp, "cache/archives/*.deb"))
+	debs, err := filepath.Glob(filepath.Join(b.tempDir, "cache/archives/*.deb"))
 	if err != nil || len(debs) == 0 {
 		return "", errors.Join(errors.New("apt-get downloaded nothing"), err)
 	}
@@ -130,7 +130,7 @@ func (b *rootBuilder) build(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if err := os.WriteFile(filepath.Join(b.root, "lab.json"), text, 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(b.rootDir, "lab.json"), text, 0o644); err != nil {
 		return "", err
 	}
 	sum := sha256.Sum256([]byte(strings.Join(info.Packages, "\n")))
@@ -143,14 +143,14 @@ func (b *rootBuilder) build(ctx context.Context) (string, error) {
 // apt.conf.d, some of which would empty the machine's own cache.
 func (b *rootBuilder) writeAptConf(ctx context.Context) error {
 	for _, dir := range []string{"state", "cache/archives/partial", "sources", "log"} {
-		if err := os.MkdirAll(filepath.Join(b.tmp, dir), 0o755); err != nil {
+		if err := os.MkdirAll(filepath.Join(b.tempDir, dir), 0o755); err != nil {
 			return err
 		}
 	}
 	if err := os.MkdirAll(filepath.Join(b.listsDir, "partial"), 0o755); err != nil {
 		return err
 	}
-	if err := os.WriteFile(filepath.Join(b.tmp, "status"), nil, 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(b.tempDir, "status"), nil, 0o644); err != nil {
 		return err
 	}
 	if err := b.copySources(); err != nil {
@@ -178,8 +178,8 @@ APT::Install-Suggests "0";
 APT::Sandbox::User "root";
 Acquire::Languages "none";
 Acquire::Retries "3";
-`, b.tmp, acquire, b.release.arch, b.listsDir)
-	return os.WriteFile(filepath.Join(b.tmp, "apt.conf"), []byte(conf), 0o644)
+`, b.tempDir, acquire, b.release.arch, b.listsDir)
+	return os.WriteFile(filepath.Join(b.tempDir, "apt.conf"), []byte(conf), 0o644)
 }
 
 // copySources copies the apt source files that mention this release, to avoid reading many third-party archives. If
@@ -210,7 +210,7 @@ func (b *rootBuilder) copySources() error {
 		if b.suite != "" {
 			text = bytes.ReplaceAll(text, []byte(b.release.codename), []byte(b.suite))
 		}
-		if err := os.WriteFile(filepath.Join(b.tmp, "sources", filepath.Base(path)), text, 0o644); err != nil {
+		if err := os.WriteFile(filepath.Join(b.tempDir, "sources", filepath.Base(path)), text, 0o644); err != nil {
 			return err
 		}
 	}
@@ -220,7 +220,7 @@ func (b *rootBuilder) copySources() error {
 // run runs a command in its own process group, so that canceling apt-get also kills its download helpers.
 func (b *rootBuilder) run(ctx context.Context, name string, args ...string) error {
 	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Env = append(os.Environ(), "APT_CONFIG="+filepath.Join(b.tmp, "apt.conf"), "LC_ALL=C", "DEBIAN_FRONTEND=noninteractive")
+	cmd.Env = append(os.Environ(), "APT_CONFIG="+filepath.Join(b.tempDir, "apt.conf"), "LC_ALL=C", "DEBIAN_FRONTEND=noninteractive")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = 5 * time.Second
@@ -243,10 +243,10 @@ func (b *rootBuilder) extractPackages(ctx context.Context, debs []string) error 
 	// Create the merged-/usr symlinks that current packages expect. tar must not replace them with directories when it
 	// extracts a package that still ships /bin.
 	for _, d := range []string{"bin", "sbin", "lib", "lib64"} {
-		if err := os.MkdirAll(filepath.Join(b.root, "usr", d), 0o755); err != nil {
+		if err := os.MkdirAll(filepath.Join(b.rootDir, "usr", d), 0o755); err != nil {
 			return err
 		}
-		if err := os.Symlink("usr/"+d, filepath.Join(b.root, d)); err != nil {
+		if err := os.Symlink("usr/"+d, filepath.Join(b.rootDir, d)); err != nil {
 			return err
 		}
 	}
@@ -254,7 +254,7 @@ func (b *rootBuilder) extractPackages(ctx context.Context, debs []string) error 
 	const script = `dpkg-deb --fsys-tarfile "$1" | tar -x --keep-directory-symlink -C "$2" \
 		--exclude=./usr/share/doc --exclude=./usr/share/man --exclude=./usr/share/locale`
 	for _, deb := range debs {
-		if err := b.run(ctx, "sh", "-c", script, "sh", deb, b.root); err != nil {
+		if err := b.run(ctx, "sh", "-c", script, "sh", deb, b.rootDir); err != nil {
 			return err
 		}
 	}
@@ -264,20 +264,20 @@ func (b *rootBuilder) extractPackages(ctx context.Context, debs []string) error 
 // postInstall performs the steps of the packages' maintainer scripts that the lab depends on.
 func (b *rootBuilder) postInstall() error {
 	for _, dir := range []string{"dev", "proc", "tmp", "run", "root", "old-root", "var/log", "var/lib", "var/spool/rsyslog", "etc"} {
-		if err := os.MkdirAll(filepath.Join(b.root, dir), 0o755); err != nil {
+		if err := os.MkdirAll(filepath.Join(b.rootDir, dir), 0o755); err != nil {
 			return err
 		}
 	}
 	for name, text := range rootFiles {
-		if err := os.WriteFile(filepath.Join(b.root, name), []byte(text), 0o644); err != nil {
+		if err := os.WriteFile(filepath.Join(b.rootDir, name), []byte(text), 0o644); err != nil {
 			return err
 		}
 	}
-	if err := os.Chmod(filepath.Join(b.root, "tmp"), 0o777|os.ModeSticky); err != nil {
+	if err := os.Chmod(filepath.Join(b.rootDir, "tmp"), 0o777|os.ModeSticky); err != nil {
 		return err
 	}
 	for _, step := range postInstallSteps[b.kind] {
-		if err := step(b.root); err != nil {
+		if err := step(b.rootDir); err != nil {
 			return err
 		}
 	}
@@ -290,11 +290,11 @@ func (b *rootBuilder) fillServerInfo(ctx context.Context, info *rootInfo) error 
 	if info.version("postfix") == "" {
 		return nil
 	}
-	conf := filepath.Join(b.root, "etc/postfix/main.cf")
+	conf := filepath.Join(b.rootDir, "etc/postfix/main.cf")
 	if err := os.WriteFile(conf, []byte("compatibility_level = 3.6\n"), 0o644); err != nil {
 		return err
 	}
-	out, err := exec.CommandContext(ctx, "chroot", b.root, "/usr/sbin/postconf", "-m").CombinedOutput()
+	out, err := exec.CommandContext(ctx, "chroot", b.rootDir, "/usr/sbin/postconf", "-m").CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("postconf -m: %w: %s", err, lastBytes(out, 300))
 	}

@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 )
 
-// These kinds are complete Debian installations, for which the maintainer scripts are run. They have a package
-// database, systemd, and Postfix with Debian's default settings. StartSystemd boots them.
+// These kinds of root file system are complete Debian installations, for which the maintainer scripts are run. They
+// have a package database, systemd, and Postfix with Debian's default settings. StartSystemd boots them.
 const (
 	KindDebian12 Kind = "debian12"
 	KindDebian13 Kind = "debian13"
@@ -30,10 +30,10 @@ var debianScript string
 func (b *rootBuilder) install(ctx context.Context) error {
 	b.log("installing them")
 	for _, dir := range []string{"old-root", "debs"} {
-		if err := os.MkdirAll(filepath.Join(b.root, dir), 0o755); err != nil {
+		if err := os.MkdirAll(filepath.Join(b.rootDir, dir), 0o755); err != nil {
 			return err
 		}
 	}
 	return b.run(ctx, "unshare", "--mount", "--net", "--uts", "--ipc", "--pid", "--fork", "--kill-child",
-		"sh", "-c", debianScript, "sh", b.root, filepath.Join(b.tmp, "cache/archives"))
+		"sh", "-c", debianScript, "sh", b.rootDir, filepath.Join(b.tempDir, "cache/archives"))
 }

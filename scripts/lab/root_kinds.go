@@ -7,7 +7,7 @@ import "fmt"
 // A Kind identifies the set of packages in a private root file system.
 type Kind string
 
-// These are the available kinds of root. Conflicting packages need separate roots.
+// These constants select the software in a private root file system. Conflicting packages need separate file systems.
 const (
 	KindPostfix   Kind = "postfix"      // Postfix, with Dovecot for SASL
 	KindDovecot   Kind = "dovecot"      // KindPostfix plus Dovecot's IMAP and POP3 servers and rsyslog
@@ -26,28 +26,30 @@ const (
 	KindHooks     Kind = "hooks"   // nft and sqlite3, for testing hooks
 	KindConfigs   Kind = "configs" // nginx, Apache and syslog-ng, to validate config files written for them
 
-	// The following kinds come from a newer release and are only available on Debian; see suiteByKind.
+	// The following root file systems are built from a newer Debian release, and are available only on Debian machines;
+	// see suiteByKind.
 	KindDovecot24  Kind = "dovecot24"  // Dovecot 2.4, which has different config and log formats
 	KindSieve24    Kind = "sieve24"    // KindDovecot24 plus the plugins of KindSieve
-	KindOpenSMTPD7 Kind = "opensmtpd7" // OpenSMTPD 7; with OpenSSL 3, version 6.8 has no TLS and thus no logins
+	KindOpenSMTPD7 Kind = "opensmtpd7" // OpenSMTPD 7; version 6.8 supports no TLS or logins with OpenSSL 3
 
-	// The following kinds contain a kernel for an emulated machine, each from the Debian release that ships it.
+	// The following root file systems contain a kernel for an emulated machine, each from the Debian release that ships
+	// it.
 	KindLinux510 Kind = "linux5.10"
 	KindLinux61  Kind = "linux6.1"
 	KindLinux612 Kind = "linux6.12"
 	KindLinux7   Kind = "linux7" // newest kernel in a named Debian release
 )
 
-// suiteByKind gives the Debian suite for the kinds that are not built from the machine's own release. This works
-// because each root has its own C library.
+// suiteByKind gives the Debian suite for each kind of root file system that is not built from the machine's own
+// release. Programs from another release can run because each file system has its own C library.
 var suiteByKind = map[Kind]string{
 	KindDovecot24: "trixie", KindSieve24: "trixie", KindOpenSMTPD7: "trixie", KindDebian12: "bookworm", KindDebian13: "trixie",
 	KindLinux510: "bullseye", KindLinux61: "bookworm", KindLinux612: "trixie", KindLinux7: "forky",
 }
 
-// rootPackages lists the packages of each kind of root. The first package determines the root's name. Each root also
-// contains the tools that the startup scripts of the lab and the servers call (see basePackages). mount is needed to
-// detach the old root (see mta_start.sh).
+// rootPackages lists the packages of each kind of root file system. The first package determines the directory name in
+// the cache. Each file system also contains basePackages, the tools that the startup scripts call, including mount,
+// which mta_start.sh needs to detach the old root.
 var rootPackages = map[Kind][]string{
 	KindPostfix: {"postfix", "postfix-lmdb", "dovecot-core", "sed", "grep", "findutils", "gawk", "diffutils"},
 	KindDovecot: {"dovecot-core", "dovecot-imapd", "dovecot-pop3d", "postfix", "postfix-lmdb", "rsyslog",
@@ -63,7 +65,7 @@ var rootPackages = map[Kind][]string{
 	KindOpenSMTPD7: {"opensmtpd", "rsyslog"},
 	KindSendmail:   {"sendmail-bin", "sendmail-cf", "sensible-mda", "m4", "sasl2-bin", "libsasl2-modules", "rsyslog", "sed", "grep"},
 	KindCourier:    {"courier-mta", "courier-imap", "courier-pop", "courier-authlib-userdb", "rsyslog", "sed", "grep", "findutils"},
-	// Cyrus depends on an MTA, and dma is a small one.
+	// The Cyrus packages depend on an MTA, so install dma, which is a small one.
 	KindCyrus: {"cyrus-imapd", "cyrus-pop3d", "sasl2-bin", "libsasl2-modules", "dma", "rsyslog"},
 	// netbase provides the service names of ports.
 	KindFail2ban:  {"fail2ban", "python3", "python3-pyinotify", "nftables", "netbase", "sed", "grep"},

@@ -11,9 +11,9 @@ import (
 	"strings"
 )
 
-// RunInRoot runs a shell script in a temporary copy of a root, with files added to it, and returns the output. It is
-// meant for programs that validate a configuration. The script runs in a network namespace without interfaces, so it
-// cannot contact other hosts.
+// RunInRoot runs a shell script in a temporary copy of the root file system rootDir, to which it adds the given files,
+// and returns the output. It is meant for programs that validate a configuration. The script runs in a network
+// namespace without interfaces, so it cannot contact other hosts.
 func RunInRoot(ctx context.Context, rootDir string, files map[string]string, script string) (string, error) {
 	dir, err := os.MkdirTemp("", "check")
 	if err != nil {

@@ -12,9 +12,9 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// TestHostNamesResolveOnlyForQueries checks that queries expand a host name to its addresses, and that commands that
-// make changes reject it.
-func TestHostNamesResolveOnlyForQueries(t *testing.T) {
+// TestOnlyReadOnlyCommandsAcceptHostNames checks that queries expand a host name to its addresses, and that commands
+// that make changes reject it.
+func TestOnlyReadOnlyCommandsAcceptHostNames(t *testing.T) {
 	var output bytes.Buffer
 	c := &ctl{terminal: &terminal{err: &output}, resolve: func(_ context.Context, name string) ([]string, error) {
 		if name == "mail.example.org" {

@@ -23,13 +23,13 @@ import (
 )
 
 // This file implements the client for the agent. If the agent is stopped or hung, the client falls back to package
-// offline for the requests that it supports.
+// offline, which can serve some requests from the state file and the pinned BPF maps.
 
 // slowRequestTimeout is how long a request may take before the client checks whether the agent is alive, and
 // livenessTimeout limits that check. An agent under attack may be slow without being hung.
 var slowRequestTimeout, livenessTimeout = 2 * time.Second, 5 * time.Second
 
-// offlinePaths lists the requests that can be served without an agent. The value is true if the request makes a change.
+// offlinePaths lists the API paths that can be served without an agent. The value is true if the request changes state.
 var offlinePaths = map[string]bool{
 	"/v1/list": false, "/v1/why": false, "/v1/ask": false,
 	"/v1/block": true, "/v1/unblock": true, "/v1/allow": true, "/v1/disallow": true, "/v1/orders": true,
@@ -65,7 +65,7 @@ func inheritedFlag(x *cli.Context, flag string) string {
 
 // agentClient sends requests to the agent, or to the offline fallback if the agent is unreachable.
 type agentClient struct {
-	term            *terminal // receives the notice about the limits of offline responses
+	term            *terminal // terminal that shows the notice that the agent is offline
 	client          *control.Client
 	explicitTimeout bool             // whether the timeout was set explicitly, which disables hang detection
 	fallback        *offlineFallback // nil until a request finds the agent unreachable
@@ -76,21 +76,23 @@ type agentClient struct {
 
 // offlineFallback holds the client's state after the agent was found to be unreachable.
 type offlineFallback struct {
-	err         error           // why the agent is unreachable
-	client      *control.Client // serves requests instead of the agent; nil if unavailable
-	close       func()
-	notice      string // explains the limits of offline responses and what the kernel still drops
-	noticeShown bool   // whether the user has seen the notice
+	err    error           // why the agent is unreachable
+	client *control.Client // serves requests offline, in place of the agent; may be nil
+	close  func()
+	// notice warns that responses are produced without the agent, and states what the kernel still drops.
+	notice      string
+	noticeShown bool // whether the offline notice has been printed
 }
 
-// serviceSocket is the control socket of the systemd service. systemd removes its directory when the agent stops.
+// serviceSocket is the path of the control socket when the agent runs as a systemd service. systemd removes the
+// socket's directory when the agent stops.
 var serviceSocket = control.DefaultSocket
 
 // startupTimeout is how long a command waits for a starting agent to create its socket.
 const startupTimeout = 3 * time.Second
 
-// isAgentStarting reports whether err means that the agent is about to open its socket. This also happens briefly when
-// a reload changes dry_run or limits.
+// isAgentStarting reports whether err means that the agent is about to open its socket. The socket is also missing
+// briefly when a config reload changes the dry_run or limits settings.
 func (a *agentClient) isAgentStarting(err error) bool {
 	if a.socket != serviceSocket || !errors.Is(err, control.ErrUnreachable) || !errors.Is(err, fs.ErrNotExist) {
 		return false
@@ -146,8 +148,8 @@ func (a *agentClient) sendOnce(ctx context.Context, client *control.Client, send
 		"%w: the one on %s takes requests and hangs", control.ErrUnreachable, a.socket)
 }
 
-// isAgentAlive reports whether the agent responds at all. No agent implements the probed path, so an error response
-// counts as alive.
+// isAgentAlive reports whether the agent responds at all. It requests an API path that does not exist, so an error
+// response also proves that the agent is alive.
 func (a *agentClient) isAgentAlive(ctx context.Context) bool {
 	var apiErr *control.Error
 	err := control.NewClient(a.socket, livenessTimeout).Get(ctx, "/v1/alive", nil, new(struct{}))
@@ -182,8 +184,8 @@ func (a *agentClient) request(ctx context.Context, client *control.Client, path 
 	return err
 }
 
-// openFallback opens the state file and the pinned BPF maps, and prepares the notice about the limits of offline
-// responses.
+// openFallback opens the state file and the pinned BPF maps, and prepares the notice that tells the user that responses
+// are produced without the agent.
 func (a *agentClient) openFallback(changes bool) {
 	offlineAgent, err := offline.Open(a.stateDir, a.pins, control.DescribeUser(uint32(os.Getuid())))
 	if err != nil {
@@ -191,7 +193,7 @@ func (a *agentClient) openFallback(changes bool) {
 		return
 	}
 	a.fallback.client, a.fallback.close = control.NewLocalClient(offlineAgent), offlineAgent.Close
-	a.fallback.notice = fmt.Sprintf("note: %v; %s\nnote: %s\n", a.fallback.err, offlineCaveat(offlineAgent, changes), formatStillDropped(offlineAgent.Dropped()))
+	a.fallback.notice = fmt.Sprintf("note: %v; %s\nnote: %s\n", a.fallback.err, offlineCaveat(offlineAgent, changes), formatStillDroppedCount(offlineAgent.Dropped()))
 }
 
 // offlineCaveat returns a sentence that explains the limits of a response that was produced without an agent.
@@ -226,8 +228,8 @@ func sudoCommandLine() string {
 	return "`" + strings.Join(words, " ") + "`"
 }
 
-// formatStillDropped returns a message that the kernel continues to drop n sources without the agent.
-func formatStillDropped(n int) string {
+// formatStillDroppedCount returns a message that the kernel continues to drop n sources without the agent.
+func formatStillDroppedCount(n int) string {
 	switch n {
 	case 0:
 		return "the kernel drops nothing now"
@@ -237,9 +239,10 @@ func formatStillDropped(n int) string {
 	return fmt.Sprintf("the kernel goes on dropping %d sources until their blocks end; `mxshieldctl off` lets all in at once", n)
 }
 
-// printStillDropped prints how many sources the kernel still drops. It follows the error that the agent is unreachable.
-func (a *agentClient) printStillDropped(err error) {
-	// The user has no access to the agent, or has already seen the count.
+// printStillDroppedCount prints how many sources the kernel still drops. It is called after the error that the agent is
+// unreachable has been printed.
+func (a *agentClient) printStillDroppedCount(err error) {
+	// Print nothing if the user has no access to the agent, or has already seen the number of dropped sources.
 	if errors.Is(err, fs.ErrPermission) || a.fallback != nil && a.fallback.noticeShown {
 		return
 	}
@@ -248,7 +251,7 @@ func (a *agentClient) printStillDropped(err error) {
 		fmt.Fprintln(a.term.err, "note: what is blocked stays blocked until its end; `sudo mxshieldctl off` lets all in at once")
 		return
 	}
-	fmt.Fprintln(a.term.err, "note: "+formatStillDropped(n))
+	fmt.Fprintln(a.term.err, "note: "+formatStillDroppedCount(n))
 }
 
 // isOffline reports whether responses come from the offline fallback.

@@ -16,7 +16,7 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// These exit codes are described in the package documentation.
+// These are the exit codes of mxshieldctl. The package documentation describes them.
 const (
 	exitOK, exitFailed, exitUsage, exitNoAgent, exitRefused, exitBlocked = 0, 1, 2, 3, 4, 5
 )
@@ -24,8 +24,8 @@ const (
 // errBlocked makes `why --exit-code` exit with exitBlocked. It does not indicate a failure.
 var errBlocked = errors.New("blocked")
 
-// errUnknownName makes the why command exit with exitUsage after it has reported that a name matches no sender.
-var errUnknownName = errors.New("nobody has this name")
+// errUnknownSenderName makes the why command exit with exitUsage after it has reported that a name matches no sender.
+var errUnknownSenderName = errors.New("nobody has this name")
 
 // usageError reports an invalid command line.
 type usageError struct{ error }
@@ -43,7 +43,7 @@ type ctl struct {
 	*agentClient
 	// resolve returns the IP addresses of a host name.
 	resolve    func(ctx context.Context, name string) ([]string, error)
-	longOutput bool // whether why was called with --long
+	longOutput bool // whether the why command was run with --long
 }
 
 func newCtl(stdout, stderr io.Writer) *ctl {
@@ -64,7 +64,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		err = app.RunContext(ctx, ordered)
 	}
 	defer c.closeFallback()
-	var health healthExit
+	var health healthExitError
 	switch {
 	case err == nil:
 		return exitOK
@@ -72,20 +72,21 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return int(health)
 	case errors.Is(err, errBlocked):
 		return exitBlocked
-	case errors.Is(err, errUnknownName):
+	case errors.Is(err, errUnknownSenderName):
 		return exitUsage
 	}
 	control.PrintError(stderr, err)
 	var usage usageError
 	var apiErr *control.Error
 	switch {
-	// A monitoring system would interpret exitUsage as CRITICAL.
+	// Monitoring systems interpret exit code 2 (exitUsage) as CRITICAL, so a failed `status --check` exits with
+	// UNKNOWN.
 	case slices.Contains(args, "status") && slices.Contains(args, "--check"):
 		return int(control.HealthUnknown)
 	case errors.As(err, &usage):
 		return exitUsage
 	case errors.Is(err, control.ErrUnreachable):
-		c.printStillDropped(err)
+		c.printStillDroppedCount(err)
 		return exitNoAgent
 	case errors.As(err, &apiErr) && (apiErr.Status == http.StatusConflict || apiErr.Status == http.StatusForbidden):
 		return exitRefused
@@ -114,7 +115,7 @@ func (c *ctl) newApp() *cli.App {
 			return usageError{hint.Add(err, helpHint(x))}
 		},
 		Before: func(x *cli.Context) error {
-			c.socket = selectSocket(x)
+			c.socket = selectControlSocket(x)
 			c.client, c.explicitTimeout = control.NewClient(c.socket, x.Duration("timeout")), x.IsSet("timeout")
 			return nil
 		},
@@ -127,7 +128,7 @@ func (c *ctl) newApp() *cli.App {
 		Commands: slices.Concat(
 			statusCommands(c), listCommands(c), []*cli.Command{whyCommand(c)}, lookupCommands(c), topCommands(c), []*cli.Command{watchCommand(c)},
 			blockCommands(c), allowCommands(c), feedCommands(c), []*cli.Command{fail2banCommand(c)},
-			accountCommands(c), complainCommands(c), []*cli.Command{reportCommand(c)}, notifyCommands(c), exportImportCommands(c),
+			accountCommands(c), complainCommands(c), []*cli.Command{abuseReportCommand(c)}, notifyCommands(c), exportImportCommands(c),
 			clusterCommands(c), onOffCommands(c), webCommands(c), manualCommands(c), shellCommands(c),
 		),
 	}
@@ -178,12 +179,13 @@ func (c *ctl) addCommonFlags(app *cli.App, cmd *cli.Command, output cli.Flag) {
 // moveFlagsBeforeArgs moves the flags of a command before its positional arguments. Users write `block 192.0.2.7 --for
 // 3h`, but the cli library stops parsing flags at the first argument. Arguments after `--` are not reordered.
 func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
-	if len(args) == 0 || args[len(args)-1] == "--generate-bash-completion" { // This flag must remain last.
+	if len(args) == 0 || args[len(args)-1] == "--generate-bash-completion" { // The cli library needs this flag last.
 		return args, nil
 	}
 	out := []string{args[0]}
-	flags, commands, group := app.Flags, app.Commands, true // A group has subcommands and takes no arguments.
-	var positional []string                                 // positional arguments of the current command
+	// group is true while the current command has only subcommands and takes no arguments.
+	flags, commands, group := app.Flags, app.Commands, true
+	var positional []string // positional arguments of the current command
 	for i := 1; i < len(args); i++ {
 		a := args[i]
 		switch {

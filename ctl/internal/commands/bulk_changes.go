@@ -25,7 +25,7 @@ import (
 
 // This file implements changes to many prefixes at once.
 
-// feedThreshold is the number of prefixes above which a list to block is stored as a feed.
+// feedThreshold is the number of prefixes above which a list is blocked as one feed rather than as individual entries.
 const feedThreshold = 1000
 
 var (
@@ -40,8 +40,8 @@ func isBulkChange(x *cli.Context) bool {
 	return x.IsSet("file") || x.NArg() > 1 || x.Bool("dry-run") || x.Bool("skip-known")
 }
 
-// openList opens the named file, or standard input if path is "-".
-func openList(path string) (io.ReadCloser, error) {
+// openFileOrStdin opens the named file, or standard input if path is "-".
+func openFileOrStdin(path string) (io.ReadCloser, error) {
 	if path == "-" {
 		return io.NopCloser(os.Stdin), nil
 	}
@@ -79,7 +79,7 @@ func collectPrefixes(c *ctl, x *cli.Context, command string) (all []netip.Prefix
 // readPrefixFile returns the prefixes in the file named by --file.
 func readPrefixFile(to *terminal, x *cli.Context) ([]netip.Prefix, error) {
 	path := x.String("file")
-	f, err := openList(path)
+	f, err := openFileOrStdin(path)
 	if err != nil {
 		return nil, err
 	}
@@ -124,8 +124,8 @@ func runBulkChange(c *ctl, x *cli.Context, command string, kind block.Kind, dura
 // pastTenseByKind holds the verb that reports a completed change of each kind.
 var pastTenseByKind = map[block.Kind]string{block.Block: "blocked", block.Allow: "allowed", block.Clear: "unblocked"}
 
-// sendOrders sends the orders in body in batches and prints a summary. verb describes the change in that summary, for
-// example "blocked".
+// sendOrders sends the change requests in body, one JSON control.Order per line, in batches and prints a summary. verb
+// describes the change in that summary, for example "blocked".
 func sendOrders(c *ctl, x *cli.Context, body []byte, verb string) error {
 	var sum control.OrderSummary
 	for len(body) > 0 {
@@ -160,7 +160,7 @@ func sendOrders(c *ctl, x *cli.Context, body []byte, verb string) error {
 		if sum.Unchecked {
 			fmt.Fprintln(c.out, "  WARNING: no agent answers, so the list was not checked for senders whose mail was accepted before")
 		}
-		printConfirmation(c.terminal, sum.Cluster)
+		printClusterConfirmation(c.terminal, sum.Cluster)
 	})
 	if err == nil && sum.Refused > 0 {
 		return &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%s refused", pluralizeWithVerb(sum.Refused, "prefix", "prefixes")), Hint: sum.Why[0].Hint}
@@ -168,7 +168,7 @@ func sendOrders(c *ctl, x *cli.Context, body []byte, verb string) error {
 	return err
 }
 
-// printRefusals prints the first ten distinct reasons for which the agent rejected orders.
+// printRefusals prints the first ten distinct reasons for which the agent rejected requested changes.
 func printRefusals(to *terminal, refusals []control.Refusal) {
 	var printed []string
 	for _, r := range refusals {
@@ -179,7 +179,8 @@ func printRefusals(to *terminal, refusals []control.Refusal) {
 	}
 }
 
-// maxOrdersPerRequest is the number of orders sent in one request. The agent accepts twice as many.
+// maxOrdersPerRequest is the maximum number of changes (control.Order) sent in one request. The agent accepts twice as
+// many.
 const maxOrdersPerRequest = 100_000
 
 // firstLines returns the first n lines of text.
@@ -204,8 +205,8 @@ func wrapOldAgentError(err error) error {
 	return err
 }
 
-// feedName returns the name of the feed that a long list becomes. A list from standard input gets a unique name,
-// because replacing an earlier feed would unblock all of its prefixes.
+// feedName returns the name of the feed under which a long prefix list is stored. A list from standard input gets a
+// unique name, because reusing a name would replace the earlier feed and unblock all of its prefixes.
 func feedName(x *cli.Context) string {
 	if n := x.String("name"); n != "" {
 		return n

@@ -13,7 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-func reportCommand(c *ctl) *cli.Command {
+func abuseReportCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name: "report", Usage: "write to the abuse desk of an attacker's network", ArgsUsage: "ADDR|FILE|-",
 		Description: "About an attacker, or about a spam that a user has got: FILE is the spam with its header.\nShows the mail. With --send it goes out; on a terminal you are asked first.",
@@ -22,28 +22,28 @@ func reportCommand(c *ctl) *cli.Command {
 			&cli.StringFlag{Name: "to", Usage: "send it to `ADDRESS` instead of the contact that the network names"},
 			&cli.BoolFlag{Name: "yes", Usage: "do not ask"},
 		},
-		Action: func(x *cli.Context) error { return runReport(c, x) },
+		Action: func(x *cli.Context) error { return runAbuseReport(c, x) },
 	}
 }
 
-func runReport(c *ctl, x *cli.Context) error {
+func runAbuseReport(c *ctl, x *cli.Context) error {
 	if err := checkArgCount(x, 1, 1, "report ADDR|FILE|- [--send] [--to ADDRESS]"); err != nil {
 		return err
 	}
 	var r control.AbuseReport
-	if err := draftReport(c, x, x.Args().First(), url.Values{"to": {x.String("to")}}, &r); err != nil {
+	if err := draftAbuseReport(c, x, x.Args().First(), url.Values{"to": {x.String("to")}}, &r); err != nil {
 		return err
 	}
 	if !x.Bool("send") {
 		return c.render(r, func() {
-			printReport(c.terminal, &r)
+			printAbuseReport(c.terminal, &r)
 			if r.Earlier == "" {
 				fmt.Fprintln(c.err, "Nothing was sent. --send sends it.")
 			}
 		})
 	}
 	if r.Earlier == "" && !x.Bool("yes") && !c.jsonMode && term.IsTerminal(int(os.Stdin.Fd())) {
-		printReport(c.terminal, &r)
+		printAbuseReport(c.terminal, &r)
 		yes, err := promptYesNo(c.terminal, "Send this to "+r.To+"?")
 		if err != nil {
 			return err
@@ -62,9 +62,9 @@ func runReport(c *ctl, x *cli.Context) error {
 	})
 }
 
-// draftReport requests a draft abuse report from the agent. about is an IP address, the file name of a spam message, or
-// "-" for standard input.
-func draftReport(c *ctl, x *cli.Context, about string, q url.Values, r *control.AbuseReport) error {
+// draftAbuseReport requests a draft abuse report from the agent. about is an IP address, the file name of a spam
+// message, or "-" for standard input.
+func draftAbuseReport(c *ctl, x *cli.Context, about string, q url.Values, r *control.AbuseReport) error {
 	if isAddress(about) {
 		q.Set("address", about)
 		return c.get(x.Context, "/v1/report", q, r)
@@ -76,7 +76,7 @@ func draftReport(c *ctl, x *cli.Context, about string, q url.Values, r *control.
 	return c.send(x.Context, http.MethodPost, "/v1/report/spam", q, text, r)
 }
 
-func printReport(to *terminal, r *control.AbuseReport) {
+func printAbuseReport(to *terminal, r *control.AbuseReport) {
 	p := to.newFieldPrinter("", 8)
 	p("From", "%s", r.From)
 	by := ""

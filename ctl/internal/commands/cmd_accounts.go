@@ -28,11 +28,11 @@ func accountCommands(c *ctl) []*cli.Command {
 				if login == "" {
 					printAccounts(c.terminal, &a)
 				} else {
-					printLogin(c.terminal, &a, login)
+					printMatchingAccounts(c.terminal, &a, login)
 				}
 			})
 		},
-		Subcommands: []*cli.Command{clearCommand(c), {
+		Subcommands: []*cli.Command{accountsClearCommand(c), {
 			Name: "forget", Usage: "delete what is known of a login", ArgsUsage: "LOGIN",
 			Action: func(x *cli.Context) error {
 				if err := checkArgCount(x, 1, 1, "accounts forget LOGIN"); err != nil {
@@ -44,7 +44,7 @@ func accountCommands(c *ctl) []*cli.Command {
 				}
 				return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
 			},
-		}, queueCommand(c)},
+		}, accountsQueueCommand(c)},
 	}}
 }
 
@@ -63,7 +63,7 @@ func printAccounts(to *terminal, a *control.Accounts) {
 		}
 		for _, k := range x.Cases {
 			if !k.Done && k.Kind != control.CaseGuessed {
-				fmt.Fprintf(w, "%s\t%s\t%s\n", quoteLogin(x.Login), formatTimeCell(k.Since), formatCase(&k))
+				fmt.Fprintf(w, "%s\t%s\t%s\n", quoteLogin(x.Login), formatTimeCell(k.Since), formatAccountCase(&k))
 			}
 		}
 		for _, f := range x.Failures {
@@ -75,9 +75,9 @@ func printAccounts(to *terminal, a *control.Accounts) {
 	w.Flush()
 }
 
-// formatCase describes an account case. For a compromised account it adds an introduction, because the case text lists
-// only the symptoms.
-func formatCase(k *control.AccountCase) string {
+// formatAccountCase describes a case, which is an incident recorded for an account. For a compromised account it adds
+// an introduction, because the text of the case lists only the symptoms.
+func formatAccountCase(k *control.AccountCase) string {
 	if k.Kind == control.CaseHacked {
 		return "somebody else seems to send mail with it: " + k.Text
 	}
@@ -86,8 +86,8 @@ func formatCase(k *control.AccountCase) string {
 
 func formatBruteForce(g *control.AccountGuess) string {
 	t := "its password is guessed from about " + pluralize(g.Sources, "address", "addresses")
-	// Fewer failures than sources means that the sources were counted across the cluster, but the failures only on this
-	// host.
+	// Omit the failure count if it is below the source count. That happens when the sources were counted across the
+	// cluster, but the failures only on this host.
 	if g.Failures >= g.Sources {
 		t += fmt.Sprintf(", %s so far", pluralize(g.Failures, "try", "tries"))
 	}
@@ -105,8 +105,8 @@ func formatLoginFailure(f *control.AccountFailure) string {
 	return t
 }
 
-// printLogin prints the details of every account that matches login.
-func printLogin(to *terminal, a *control.Accounts, login string) {
+// printMatchingAccounts prints the details of every account that matches login.
+func printMatchingAccounts(to *terminal, a *control.Accounts, login string) {
 	if len(a.Accounts) == 0 {
 		fmt.Fprintf(to.out, "nobody has logged in as %s in the last %s\n", quoteLogin(login), pluralize(a.Days, "day", "days"))
 		return
@@ -135,13 +135,13 @@ func printAccount(to *terminal, x *control.Account, server string) {
 	}
 	for _, k := range x.Cases {
 		if k.Kind == control.CaseGuessed && x.Guessed != nil && !k.Done {
-			continue // The GUESSED line already describes this case.
+			continue // The brute-force attack was already printed above.
 		}
 		over := ""
 		if k.Done {
 			over = " (over)"
 		}
-		p("case", "%s: %s%s", control.LocalTime(k.Since), formatCase(&k), over)
+		p("case", "%s: %s%s", control.LocalTime(k.Since), formatAccountCase(&k), over)
 		if len(k.Queue) > 0 {
 			p("", "messages %s", formatQueueIDs(k.Queue))
 		}

@@ -12,8 +12,8 @@ import (
 
 // This file shows an account's outbound mail statistics and the steps to stop the abuse of a compromised account.
 
-// clearCommand returns the `accounts clear` command, which closes the cases of an account.
-func clearCommand(c *ctl) *cli.Command {
+// accountsClearCommand returns the `accounts clear` command, which closes the open incidents (cases) of an account.
+func accountsClearCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name: "clear", Usage: "close the cases of an account", ArgsUsage: "LOGIN",
 		Description: "With --was-him the account's owner sent the mail, and the same is no case again. With --mended somebody else did, and cannot any more.\n" +
@@ -38,9 +38,9 @@ func clearCommand(c *ctl) *cli.Command {
 	}
 }
 
-// queueCommand returns the `accounts queue` command, which prints the queue IDs of suspect messages as input for the
-// MTA's queue tools.
-func queueCommand(c *ctl) *cli.Command {
+// accountsQueueCommand returns the `accounts queue` command, which prints the queue IDs of suspect messages as input
+// for the MTA's queue tools.
+func accountsQueueCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name: "queue", Usage: "print the ids of the messages in the cases of an account", ArgsUsage: "LOGIN",
 		Description: "It prints one id a line, for the command that takes them out of the queue. `accounts LOGIN` says which one that is here.",

@@ -18,7 +18,7 @@ func allowCommands(c *ctl) []*cli.Command {
 		Name: "allow", Usage: "who is never blocked automatically",
 		Subcommands: []*cli.Command{
 			{
-				Name: "add", Usage: "allow addresses, CIDRs or a name", ArgsUsage: "PREFIX...|NAME", Flags: []cli.Flag{forFlag, reasonFlag, fileFlag},
+				Name: "add", Usage: "allow addresses, CIDRs or a name", ArgsUsage: "PREFIX...|NAME", Flags: []cli.Flag{durationFlag, reasonFlag, fileFlag},
 				Description: "NAME is spf:example.org (the addresses in its SPF record), domain:example.org (hosts whose names lie under it) or\n" +
 					"host:home.example.org (the addresses that it has at the time). Allows by name hold on this host only.",
 				Action: func(x *cli.Context) error { return addAllow(c, x) },
@@ -121,15 +121,16 @@ func listAllows(c *ctl, x *cli.Context) error {
 	})
 }
 
-// Allowlist entries are listed in groups by their source, in this order.
+// These constants identify where an allowlist entry comes from. `allow list` groups the entries in this order.
 const (
 	allowSourceManual = iota
 	allowSourceConfig
-	allowSourceProviders // large providers on the list that ships with mxshield
-	allowSourceBuiltin   // this host's addresses, private ranges and similar
+	allowSourceProviders // large mail providers on the list that ships with mxshield
+	allowSourceBuiltin   // built-in entries, such as this host's addresses and private ranges
 )
 
-// printAllows prints the allowlist. Unless all is set, the large providers that ship with mxshield are only counted.
+// printAllows prints the allowlist. Unless all is true, it prints only the number of built-in entries for large mail
+// providers, not the entries themselves.
 func printAllows(to *terminal, s *control.Status, allows []control.Listed, config []block.Never, all bool) {
 	var rows [allowSourceBuiltin + 1][]string
 	var reviewHints []string

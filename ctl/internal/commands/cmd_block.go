@@ -12,8 +12,8 @@ import (
 )
 
 var (
-	forFlag    = &cli.StringFlag{Name: "for", Usage: "`D`: for example 90m, 72h, 3d, forever"}
-	reasonFlag = &cli.StringFlag{Name: "reason", Usage: "`TEXT` for the colleagues; stays on this host"}
+	durationFlag = &cli.StringFlag{Name: "for", Usage: "`D`: for example 90m, 72h, 3d, forever"}
+	reasonFlag   = &cli.StringFlag{Name: "reason", Usage: "`TEXT` for the colleagues; stays on this host"}
 )
 
 func blockCommands(c *ctl) []*cli.Command {
@@ -21,7 +21,7 @@ func blockCommands(c *ctl) []*cli.Command {
 		{
 			Name: "block", Usage: "block addresses or CIDRs", ArgsUsage: "PREFIX...",
 			Description: "A bare IPv6 address blocks itself only; append /64 for the network. The default time is block.for of the config. A list of more than 1,000 becomes a feed of this host, see `mxshieldctl feed`.",
-			Flags:       []cli.Flag{forFlag, reasonFlag, fileFlag, dryRunFlag, skipKnownFlag, &cli.StringFlag{Name: "name", Usage: "`NAME` of the feed that a long list becomes; default: that of the file"}, asFlag, yesFlag},
+			Flags:       []cli.Flag{durationFlag, reasonFlag, fileFlag, dryRunFlag, skipKnownFlag, &cli.StringFlag{Name: "name", Usage: "`NAME` of the feed that a long list becomes; default: that of the file"}, asNumberFlag, yesFlag},
 			Action: func(x *cli.Context) error {
 				if x.IsSet("as") {
 					return blockAS(c, x)
@@ -29,15 +29,15 @@ func blockCommands(c *ctl) []*cli.Command {
 				if isBulkChange(x) {
 					return runBulkChange(c, x, "block", block.Block, x.String("for"))
 				}
-				return blockOne(c, x, "block", "/v1/block")
+				return blockSinglePrefix(c, x, "block", "/v1/block")
 			},
 		},
 		unblockCommand(c),
 	}
 }
 
-// blockOne blocks the single prefix that is given as the command's argument.
-func blockOne(c *ctl, x *cli.Context, command, path string) error {
+// blockSinglePrefix blocks the single prefix that is given as the command's argument.
+func blockSinglePrefix(c *ctl, x *cli.Context, command, path string) error {
 	if err := checkArgCount(x, 1, 1, command+" PREFIX [--for D] [--reason TEXT]"); err != nil {
 		return err
 	}
@@ -51,10 +51,10 @@ func blockOne(c *ctl, x *cli.Context, command, path string) error {
 	return postChange(c, x, path, control.BlockRequest{Prefix: p[0], For: x.String("for"), Reason: x.String("reason")})
 }
 
-// printClusterAndWarnings prints the replication status of a change, and warns about a new block if no packets are
+// printReplicationAndWarnings prints the replication status of a change, and warns about a new block if no packets are
 // being dropped. s is nil if the agent's status is unavailable.
-func printClusterAndWarnings(c *ctl, s *control.Status, results []block.Result, confirmation *control.Confirmation) {
-	printConfirmation(c.terminal, confirmation)
+func printReplicationAndWarnings(c *ctl, s *control.Status, results []block.Result, confirmation *control.Confirmation) {
+	printClusterConfirmation(c.terminal, confirmation)
 	if len(results) == 0 || s == nil {
 		return
 	}
@@ -73,7 +73,7 @@ func printClusterAndWarnings(c *ctl, s *control.Status, results []block.Result, 
 	}
 }
 
-func printConfirmation(to *terminal, c *control.Confirmation) {
+func printClusterConfirmation(to *terminal, c *control.Confirmation) {
 	switch {
 	case c == nil:
 	case len(c.Unconfirmed) > 0:
@@ -107,7 +107,7 @@ func postChange(c *ctl, x *cli.Context, path string, req any) error {
 			status = fetchStatus(c, x)
 		}
 		for i := range d.Results {
-			printResult(c.terminal, &d.Results[i], status)
+			printChangeResult(c.terminal, &d.Results[i], status)
 		}
 		for i := range d.Senders {
 			printNameAllowResult(c.terminal, path, &d.Senders[i])
@@ -116,7 +116,7 @@ func postChange(c *ctl, x *cli.Context, path string, req any) error {
 			warnNotReplicated(c, x)
 		}
 		printOverriddenAllows(c, x, d.Results)
-		printClusterAndWarnings(c, status, d.Results, d.Cluster)
+		printReplicationAndWarnings(c, status, d.Results, d.Cluster)
 	})
 }
 
@@ -143,8 +143,8 @@ func formatExpiry(t time.Time) string {
 	return "until " + formatTime(t)
 }
 
-// printResult prints the effect of a change. status supplies this host's protected ports and may be nil.
-func printResult(to *terminal, r *block.Result, status *control.Status) {
+// printChangeResult prints the effect of a change. status supplies this host's protected ports and may be nil.
+func printChangeResult(to *terminal, r *block.Result, status *control.Status) {
 	e := &r.Entry
 	switch e.Kind {
 	case block.Block:
@@ -173,19 +173,21 @@ func printResult(to *terminal, r *block.Result, status *control.Status) {
 			}
 		}
 		again := "will not be blocked automatically before " + formatTime(e.Until)
-		if e.Until.Sub(e.Since) <= time.Second { // The block table rounds the expiry up.
+		// An unblock without a grace period can appear to last up to a second, because the block table rounds the
+		// expiry up.
+		if e.Until.Sub(e.Since) <= time.Second {
 			again = "can be blocked again at once"
 		}
 		fmt.Fprintf(to.out, "%s %s, and %s%s\n", formatEntryPrefix(*e), was, again, mail)
 	}
-	printAffected(to, r.Cancelled, r.CancelledTotal, func(b *block.Entry) string {
+	printAffectedBlocks(to, r.Cancelled, r.CancelledTotal, func(b *block.Entry) string {
 		if e.Prefix.Bits() > b.Prefix.Bits() {
 			return "no longer covers it"
 		}
 		return "cancelled"
 	})
-	printAffected(to, r.Overridden, r.OverriddenTotal, func(*block.Entry) string { return "does not hold while this lasts; unblock ends it for good" })
-	printAffected(to, r.Remaining, r.RemainingTotal, func(*block.Entry) string { return "still holds: it is more specific; unblock ends it" })
+	printAffectedBlocks(to, r.Overridden, r.OverriddenTotal, func(*block.Entry) string { return "does not hold while this lasts; unblock ends it for good" })
+	printAffectedBlocks(to, r.Remaining, r.RemainingTotal, func(*block.Entry) string { return "still holds: it is more specific; unblock ends it" })
 	if !r.Held.IsZero() && r.Held.After(e.Until) {
 		fmt.Fprintf(to.out, "  an earlier hold goes on until %s\n", formatTime(r.Held))
 	}
@@ -200,8 +202,9 @@ func printResult(to *terminal, r *block.Result, status *control.Status) {
 	}
 }
 
-// printAffected prints the first ten blocks that a change affects, each with the text that outcome returns for it.
-func printAffected(to *terminal, blocks []block.Entry, total int, outcome func(*block.Entry) string) {
+// printAffectedBlocks prints the first ten blocks that a change affects, each with the text that outcome returns for
+// it.
+func printAffectedBlocks(to *terminal, blocks []block.Entry, total int, outcome func(*block.Entry) string) {
 	const maxShown = 10
 	for i := range blocks[:min(len(blocks), maxShown)] {
 		b := &blocks[i]

@@ -59,7 +59,7 @@ func runComplain(c *ctl, x *cli.Context) error {
 		return err
 	}
 	c.useComplainSocket(x)
-	// The mail server waits for this command while a user moves mail, so use a short timeout.
+	// The mail server waits for this command while a user moves mail to Junk, so use a short timeout.
 	if x.Bool("later") && !x.IsSet("timeout") {
 		c.client, c.explicitTimeout = control.NewClient(c.socket, slowRequestTimeout), true
 	}
@@ -137,7 +137,8 @@ func readMessage(name string, to *terminal) ([]byte, error) {
 	return text, nil
 }
 
-// useComplainSocket switches to the complaint socket if the current user has no access to the control socket.
+// useComplainSocket switches to the socket that accepts only spam complaints if the current user has no access to the
+// control socket.
 func (c *ctl) useComplainSocket(x *cli.Context) {
 	usual := x.String("socket")
 	own := control.ComplainSocket(usual).Path

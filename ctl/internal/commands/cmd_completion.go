@@ -54,8 +54,8 @@ func shellCommands(c *ctl) []*cli.Command {
 	}}
 }
 
-// maxCompletions is the maximum number of addresses offered as completions. The typed prefix narrows the selection
-// first.
+// maxCompletions is the maximum number of addresses offered as shell completions. It applies after the addresses have
+// been filtered by the text typed so far.
 const maxCompletions = 1000
 
 // newCompleter returns a function that supplies the completion candidates for flag values and arguments.
@@ -186,8 +186,8 @@ func (c *agentCompleter) matchingPrefixes(kind block.Kind, typed string) (list [
 	return list
 }
 
-// prefixOfPartialAddr returns the network that contains all addresses starting with typed. It uses only complete octets
-// or IPv6 groups.
+// prefixOfPartialAddr returns the network that contains all addresses that start with the partial address in typed. It
+// uses only complete octets or IPv6 groups.
 func prefixOfPartialAddr(typed string) (netip.Prefix, bool) {
 	if i := strings.LastIndexByte(typed, '.'); i > 0 {
 		n := strings.Count(typed[:i], ".") + 1

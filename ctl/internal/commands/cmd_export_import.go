@@ -49,12 +49,12 @@ func exportImportCommands(c *ctl) []*cli.Command {
 				if err := checkArgCount(x, 1, 1, "import FILE"); err != nil {
 					return err
 				}
-				f, err := openList(x.Args().First())
+				f, err := openFileOrStdin(x.Args().First())
 				if err != nil {
 					return err
 				}
 				defer f.Close()
-				body, err := importOrders(f, x.Bool("skip-known"))
+				body, err := convertExportToOrders(f, x.Bool("skip-known"))
 				if err != nil {
 					return hint.New("nothing was done; `mxshieldctl block --file` takes lists of other programs", "read %s: %w", x.Args().First(), err)
 				}
@@ -85,14 +85,14 @@ func exportAll(c *ctl, x *cli.Context) error {
 			return err
 		}
 		if sum.agentTooOld {
-			return hint.New("restart it first: systemctl restart mxshield-agent", "%s missing: the agent that runs is older than this program and cannot list all", pluralize(sum.omitted, "entry is", "entries are"))
+			return hint.New("restart it first: systemctl restart mxshield-agent", "%s missing: the agent that runs is older than this program and cannot list all", pluralize(sum.omittedCount, "entry is", "entries are"))
 		}
 	}
 	return nil
 }
 
-// importOrders converts the output of the export command into a request body of JSON orders.
-func importOrders(r io.Reader, skipKnown bool) ([]byte, error) {
+// convertExportToOrders converts the output of the export command into a request body of JSON orders.
+func convertExportToOrders(r io.Reader, skipKnown bool) ([]byte, error) {
 	var body bytes.Buffer
 	d, e := json.NewDecoder(r), json.NewEncoder(&body)
 	for n := 1; ; n++ {
@@ -108,7 +108,8 @@ func importOrders(r io.Reader, skipKnown bool) ([]byte, error) {
 			return nil, fmt.Errorf("entry %d: %w", n, err)
 		}
 		o := control.Order{Kind: b.Kind, Prefix: b.Prefix, Until: b.Until, Reason: b.Reason, SkipKnown: skipKnown && b.Kind == block.Block}
-		if b.Scope != block.Manual.Scope() { // The agent uses the manual scope by default.
+		// Omit the scope if it is that of a manual block, which the agent uses by default.
+		if b.Scope != block.Manual.Scope() {
 			o.Scope = b.Scope
 		}
 		if b.Until.IsZero() {

@@ -60,9 +60,9 @@ type jail struct {
 // banReasonPrefix is the start of the block reason of every fail2ban ban.
 const banReasonPrefix = "fail2ban "
 
-// mayBeLocal reports whether e originated on this host. It also returns true if the agent is unreachable and the origin
-// cannot be checked.
-func (j jail) mayBeLocal(e *block.Entry) bool {
+// mayOriginateHere reports whether entry e originated on this host. It also returns true if the agent is unreachable
+// and the origin cannot be checked.
+func (j jail) mayOriginateHere(e *block.Entry) bool {
 	s := fetchStatus(j.ctl, j.cliCtx)
 	return s == nil || s.Node == e.Origin
 }
@@ -96,8 +96,8 @@ func newBanRejectedError(text, help string) error {
 	return &control.Error{Status: http.StatusConflict, Text: text, Hint: help}
 }
 
-// parseBanPrefix returns the prefix to block for addr. A single IPv6 address is widened to the network that its owner
-// can use.
+// parseBanPrefix returns the prefix to block for addr. A single IPv6 address is widened to its enclosing network,
+// because one client can use any address in that network.
 func parseBanPrefix(addr string) (netip.Prefix, error) {
 	p, err := block.ParsePrefix(addr)
 	if err != nil {
@@ -109,8 +109,8 @@ func parseBanPrefix(addr string) (netip.Prefix, error) {
 	return p, nil
 }
 
-// parseDuration parses the --for flag in fail2ban's format: a number of seconds, or -1 for a permanent ban.
-func (j jail) parseDuration() (d time.Duration, forever bool, err error) {
+// parseBanDuration parses the --for flag in fail2ban's format: a number of seconds, or -1 for a permanent ban.
+func (j jail) parseBanDuration() (d time.Duration, forever bool, err error) {
 	n, err := strconv.ParseInt(j.cliCtx.String("for"), 10, 64)
 	if err != nil || n == 0 || n > 1<<31 {
 		return 0, false, newUsageError("seconds, or -1", "--for %.40q is no time", j.cliCtx.String("for"))
@@ -126,7 +126,7 @@ func (j jail) ban(addr string) error {
 	if err != nil {
 		return err
 	}
-	duration, forever, err := j.parseDuration()
+	duration, forever, err := j.parseBanDuration()
 	if err != nil {
 		return err
 	}
@@ -146,8 +146,9 @@ func (j jail) ban(addr string) error {
 		return j.printMessage(addr + " is blocked already, and for longer")
 	}
 	r := control.BlockRequest{Prefix: p.String(), For: duration.String(), Reason: j.reason}
-	if d.Rule == block.RuleManualBlock && d.By.Prefix == p && !strings.HasPrefix(d.By.Reason, banReasonPrefix) && j.mayBeLocal(d.By) {
-		// The ban replaces an operator's block. Keep the operator's reason, so that an unban does not end it.
+	if d.Rule == block.RuleManualBlock && d.By.Prefix == p && !strings.HasPrefix(d.By.Reason, banReasonPrefix) && j.mayOriginateHere(d.By) {
+		// The ban replaces an operator's block. Keep the operator's reason, because an unban ends only blocks that
+		// carry the jail's reason.
 		r.Reason = d.By.Reason
 	}
 	if forever {
@@ -168,8 +169,8 @@ func (j jail) printMessage(message string) error {
 	return j.render(control.Done{Words: message}, func() { fmt.Fprintln(j.out, message) })
 }
 
-// unbanDuration is the remaining duration to which an unban shortens a ban. A real unblock would also end mxshield's
-// automatic blocks and suppress new ones.
+// unbanDuration is how long a ban still lasts after an unban. An unban shortens the block instead of unblocking,
+// because an unblock would also end mxshield's automatic blocks and suppress new ones.
 const unbanDuration = "1s"
 
 func (j jail) unban(addr string) error {

@@ -22,7 +22,7 @@ func feedCommands(c *ctl) []*cli.Command {
 			{
 				Name: "set", Usage: "block what is on a list; it replaces the feed of the same name", ArgsUsage: "NAME",
 				Description: "A feed blocks port 25 on this host alone, for a week unless --for says else: replace it daily. It does not block senders whose mail was accepted before.",
-				Flags:       []cli.Flag{fileFlag, forFlag, reasonFlag, dryRunFlag},
+				Flags:       []cli.Flag{fileFlag, durationFlag, reasonFlag, dryRunFlag},
 				Action: func(x *cli.Context) error {
 					if err := checkArgCount(x, 1, 1, "feed set NAME --file FILE"); err != nil {
 						return err
@@ -107,8 +107,8 @@ func printFeeds(to *terminal, all []control.Feed) {
 	}
 }
 
-// feedNotices returns messages about a feed's exempted known senders, its update that awaits approval, and its last
-// error.
+// feedNotices returns messages about a feed: which known senders are exempt from it, whether an update awaits approval,
+// and its last error.
 func feedNotices(f *control.Feed) (lines []string) {
 	if f.Known > 0 {
 		lines = append(lines, fmt.Sprintf("it would have blocked %s whose mail was accepted, and spares them: %s", pluralize(f.Known, "sender", "senders"), formatFirstPrefixes(f.Senders, f.Known)))
@@ -158,7 +158,8 @@ func putFeed(c *ctl, x *cli.Context, name string, list []netip.Prefix) error {
 		fmt.Fprintln(c.out)
 		if f.Known > 0 {
 			label := "  not blocked: "
-			// Only a feed exempts known senders. A short list would be blocked in full.
+			// A dry run must not report the known senders as "not blocked": only feeds exempt them, and a short list
+			// does not become a feed.
 			if x.Bool("dry-run") {
 				label = "  on it: "
 			}

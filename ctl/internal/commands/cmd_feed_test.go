@@ -11,9 +11,9 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// TestFeedOutputShowsSendersErrorsAndHints checks that `feed list` and status report exempted known senders, pending
+// TestFeedOutputShowsExemptSendersAndErrors checks that `feed list` and status report exempted known senders, pending
 // updates and download errors.
-func TestFeedOutputShowsSendersErrorsAndHints(t *testing.T) {
+func TestFeedOutputShowsExemptSendersAndErrors(t *testing.T) {
 	senders := []netip.Prefix{netip.MustParsePrefix("198.18.0.1/32"), netip.MustParsePrefix("198.18.0.2/32")}
 	now := time.Now()
 	all := []control.Feed{

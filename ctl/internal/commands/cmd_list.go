@@ -22,7 +22,7 @@ func listCommands(c *ctl) []*cli.Command {
 			Flags: []cli.Flag{
 				&cli.StringFlag{Name: "cause", Usage: "only this `CAUSE`: dictionary, manual, ..."},
 				&cli.StringFlag{Name: "origin", Usage: "only what this `HOST` of the cluster made"},
-				byFlag,
+				groupByFlag,
 				&cli.StringFlag{Name: "sort", Value: "since", Usage: "by since, until, drops, hits or prefix; with --by by blocks, drops or senders: a `COLUMN`"},
 				&cli.BoolFlag{Name: "all", Usage: "also blocks that have ended, are cancelled or overridden"},
 				&cli.IntFlag{Name: "limit", Value: 1000, Usage: "at most `N` rows; 0 for all"},
@@ -60,12 +60,12 @@ func runList(c *ctl, x *cli.Context) error {
 	}
 	filtered := x.NArg() > 0 || x.IsSet("cause") || x.IsSet("origin")
 	switch {
-	case sum.returned == 0 && filtered:
+	case sum.returnedCount == 0 && filtered:
 		fmt.Fprintln(c.out, "no block matches")
 	case sum.agentTooOld:
-		fmt.Fprintf(c.out, "%d more, which this agent cannot list: it is older than this program; systemctl restart mxshield-agent\n", sum.omitted)
-	case sum.omitted > 0:
-		fmt.Fprintf(c.out, "%d more; --limit 0 lists all\n", sum.omitted)
+		fmt.Fprintf(c.out, "%d more, which this agent cannot list: it is older than this program; systemctl restart mxshield-agent\n", sum.omittedCount)
+	case sum.omittedCount > 0:
+		fmt.Fprintf(c.out, "%d more; --limit 0 lists all\n", sum.omittedCount)
 	}
 	if filtered {
 		return nil
@@ -73,7 +73,7 @@ func runList(c *ctl, x *cli.Context) error {
 	// Feed entries are listed only on request, because there may be a million of them.
 	if n := countFeedPrefixes(c, x); n > 0 {
 		fmt.Fprintf(c.out, "feeds block %s: mxshieldctl list --cause feed\n", pluralize(n, "prefix", "prefixes"))
-	} else if sum.returned == 0 {
+	} else if sum.returnedCount == 0 {
 		fmt.Fprintln(c.out, "nothing is blocked")
 	}
 	return nil
@@ -133,7 +133,7 @@ func (l *listPrinter) printRows(rows []control.Listed) error {
 		e := &rows[i]
 		fmt.Fprintf(l.table, "%s\t%s\t%s\t%s\t%s\t%d\t%d\t%s\t%s", formatEntryPrefix(e.Entry), e.Cause, e.Scope, formatTimeCell(e.Since), formatExpiryCell(e.Until), e.Hits, e.Drops, e.Origin, formatEntryReason(e))
 		if l.includeInactive {
-			fmt.Fprint(l.table, "\t"+formatEffective(e))
+			fmt.Fprint(l.table, "\t"+formatInEffectCell(e))
 		}
 		fmt.Fprintln(l.table)
 	}
@@ -150,7 +150,7 @@ func formatEntryReason(e *control.Listed) string {
 	return quoteIfNonEmpty(e.Reason)
 }
 
-func formatEffective(e *control.Listed) string {
+func formatInEffectCell(e *control.Listed) string {
 	if e.Effective {
 		return "yes"
 	}
@@ -181,9 +181,9 @@ func (l *listPrinter) endJSON(sum listSummary) error {
 	if !l.jsonStarted {
 		end = "{\n  \"entries\": []"
 	}
-	end += fmt.Sprintf(",\n  \"total\": %d", sum.returned+sum.omitted)
-	if sum.omitted > 0 {
-		end += fmt.Sprintf(",\n  \"left_out\": %d", sum.omitted)
+	end += fmt.Sprintf(",\n  \"total\": %d", sum.returnedCount+sum.omittedCount)
+	if sum.omittedCount > 0 {
+		end += fmt.Sprintf(",\n  \"left_out\": %d", sum.omittedCount)
 	}
 	_, err := io.WriteString(l.term.out, end+"\n}\n")
 	return err

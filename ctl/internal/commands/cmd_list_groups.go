@@ -23,13 +23,13 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file groups blocks by network, AS, country or cause, and shows which known senders a block of a whole network
-// would affect.
+// This file groups blocks by network, autonomous system (AS), country or cause. It also shows which known senders would
+// be affected if a whole network were blocked.
 
 var (
-	byFlag  = &cli.StringFlag{Name: "by", Usage: "count the blocks by `WHAT`: net, as, country or cause"}
-	asFlag  = &cli.StringFlag{Name: "as", Usage: "close the networks of the AS with this `NUMBER`; takes a database (geoip in the config)"}
-	yesFlag = &cli.BoolFlag{Name: "yes", Usage: "do not ask, whoever writes from there"}
+	groupByFlag  = &cli.StringFlag{Name: "by", Usage: "count the blocks by `WHAT`: net, as, country or cause"}
+	asNumberFlag = &cli.StringFlag{Name: "as", Usage: "close the networks of the AS with this `NUMBER`; takes a database (geoip in the config)"}
+	yesFlag      = &cli.BoolFlag{Name: "yes", Usage: "do not ask, whoever writes from there"}
 )
 
 // defaultGroupLimit is the number of groups that `list --by` prints if --limit is not given.
@@ -212,8 +212,8 @@ func isInteractive() bool {
 	return group == os.Getpid() || group == os.Getppid() && filepath.Base(command) == filepath.Base(os.Args[0])
 }
 
-// promptTimeout is how long the block confirmation waits before it assumes yes. Release 0.1.0 had no prompt, so an
-// existing script that appears to be interactive must not hang.
+// promptTimeout is how long the prompt that confirms a block waits before it assumes yes. Release 0.1.0 had no prompt,
+// so scripts written for it must not hang if they are mistaken for an interactive session.
 const promptTimeout = 30 * time.Second
 
 // promptDefaultYes prompts for confirmation of a block and reports whether to proceed. An empty reply or a timeout

@@ -10,7 +10,7 @@ import (
 )
 
 // manPages maps the name of each man page of mxshieldctl to its generator. The agent generates its own man page.
-var manPages = map[string]func(*cli.App) *cmdline.Page{"mxshieldctl.1": programManPage, "mxshield.yaml.5": configPage}
+var manPages = map[string]func(*cli.App) *cmdline.Page{"mxshieldctl.1": programManPage, "mxshield.yaml.5": configManPage}
 
 func programManPage(app *cli.App) *cmdline.Page {
 	p := cmdline.NewProgramPage(app, 1)
@@ -32,8 +32,8 @@ func programManPage(app *cli.App) *cmdline.Page {
 	return p
 }
 
-// configPage generates mxshield.yaml(5) from the sample config, in which each comment describes the keys below it.
-func configPage(app *cli.App) *cmdline.Page {
+// configManPage generates mxshield.yaml(5) from the sample config, in which each comment describes the keys below it.
+func configManPage(app *cli.App) *cmdline.Page {
 	p := cmdline.NewPage("mxshield.yaml", 5, app.Version, "the config of mxshield-agent")
 	p.Section("DESCRIPTION")
 	p.Text("`/etc/mxshield/mxshield.yaml` is a YAML file. Every key is optional, and an empty file is a good one. Unknown keys are errors. " +

@@ -52,8 +52,8 @@ func printManualPage(to *terminal, p *manual.Page) {
 // maxSearchResults is the maximum number of pages listed by a search of the manual.
 const maxSearchResults = 8
 
-// findInManual prints the pages of the manual that mention word. If there are none and word is another tool's name for
-// a command, it searches for the mxshieldctl command instead.
+// findInManual prints the pages of the manual that mention word. If there are none and word is a synonym of a command,
+// such as "ban" for "block", it searches for that command instead.
 func findInManual(to *terminal, all []manual.Page, word string) error {
 	found := manual.Find(all, word)
 	if other := commandSynonyms[word]; len(found) == 0 && other != "" {

@@ -16,9 +16,9 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// offTimeout is how long the off command waits for the agent before it detaches the eBPF program itself. An operator
-// who is locked out must not wait for a hung agent. The on command is not urgent and uses the normal timeout.
-const offTimeout = 3 * time.Second
+// offCommandTimeout is how long the off command waits for the agent before it detaches the eBPF program itself. An
+// operator who is locked out must not wait for a hung agent. The on command is not urgent and uses the normal timeout.
+const offCommandTimeout = 3 * time.Second
 
 func onOffCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{
@@ -49,7 +49,7 @@ func onOffCommands(c *ctl) []*cli.Command {
 }
 
 func switchOff(c *ctl, x *cli.Context) error {
-	client := control.NewClient(c.socket, offTimeout)
+	client := control.NewClient(c.socket, offCommandTimeout)
 	var d control.Done
 	err := c.post(x.Context, client, "/v1/off", control.OffRequest{Reason: x.String("reason")}, &d)
 	if err == nil && !x.Bool("purge") {
@@ -88,23 +88,24 @@ func switchOff(c *ctl, x *cli.Context) error {
 	return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
 }
 
-// pauseWatchers creates the pause file and returns once the watchers have had time to notice it. It retries because
-// systemd deletes the file whenever the agent exits, which can happen at any moment in a crash loop.
+// pauseWatchers creates the file that pauses all running watch commands, and returns once they have had time to notice
+// it. It retries because systemd deletes the file whenever the agent exits, which can happen at any moment in a crash
+// loop.
 func pauseWatchers(ctx context.Context, socket string) error {
 	for range 5 {
 		if err := control.PauseWatchers(socket); err != nil {
 			return err
 		}
-		if !sleep(ctx, pauseCheckInterval*3/2) || control.WatchersPaused(socket) {
+		if !sleepContext(ctx, pauseCheckInterval*3/2) || control.WatchersPaused(socket) {
 			return ctx.Err()
 		}
 	}
 	return errors.New("the agent's runtime directory is deleted again and again")
 }
 
-// detachWithoutAgent detaches the eBPF programs directly. It writes the off marker first, so that an agent that starts
-// at the same moment finds it. A failure to write the marker is returned as markerErr and does not prevent detaching,
-// because a full disk must not keep an operator locked out.
+// detachWithoutAgent detaches the eBPF programs directly. It first writes the marker file that keeps the shield off, so
+// that an agent that starts at the same moment stays detached. A failure to write that file is returned as markerErr
+// and does not prevent detaching, because a full disk must not keep an operator locked out.
 func detachWithoutAgent(c *ctl, reason string, purge bool) (detached []bpf.Attachment, markerErr, err error) {
 	m := &control.Marker{Off: control.Off{Since: time.Now(), By: control.DescribeUser(uint32(os.Getuid())), Reason: reason}}
 	if old, err := control.ReadMarker(c.stateDir); err == nil && old != nil {
@@ -121,7 +122,8 @@ func detachWithoutAgent(c *ctl, reason string, purge bool) (detached []bpf.Attac
 	if markerErr == nil && (len(detached) > 0 || purge) {
 		markerErr = control.WriteMarker(c.stateDir, m)
 	}
-	// The user is not root. bpf.Off reports the same error if a program is attached.
+	// A permission error on the marker file means that the user is not root, so report it as a failure. bpf.Off returns
+	// the same error, but only if a program is attached.
 	if errors.Is(markerErr, fs.ErrPermission) {
 		return detached, nil, errors.Join(err, markerErr)
 	}

@@ -33,7 +33,7 @@ func reputationCommand(c *ctl) *cli.Command {
 			}
 			return c.render(r, func() {
 				if r.About != nil {
-					printOwnAddress(c.terminal, &r)
+					printOwnAddressReputation(c.terminal, &r)
 					return
 				}
 				printReputation(c.terminal, &r, x.NArg() == 1)
@@ -42,8 +42,8 @@ func reputationCommand(c *ctl) *cli.Command {
 	}
 }
 
-// printOwnAddress prints the reputation details of one of the operator's own addresses.
-func printOwnAddress(to *terminal, r *control.Reputation) {
+// printOwnAddressReputation prints the reputation details of one of the operator's own addresses.
+func printOwnAddressReputation(to *terminal, r *control.Reputation) {
 	a := r.About
 	fmt.Fprintln(to.out, a.Words)
 	p := to.newFieldPrinter("  ", 6)
@@ -137,9 +137,9 @@ func joinAddrs(codes []netip.Addr) string {
 // maxSPFPassDomains is the maximum number of domains with an SPF pass that are printed by name.
 const maxSPFPassDomains = 5
 
-// maxCleanRows is the number of addresses above which unlisted addresses are only counted instead of getting a row
-// each.
-const maxCleanRows = 50
+// maxUnlistedAddrRows is the largest number of monitored addresses for which the reputation table has a row for each
+// address that no DNSBL lists. With more addresses, only the number of unlisted ones is printed.
+const maxUnlistedAddrRows = 50
 
 // printReputation prints a row for each address and each DNSBL that lists it. If all is set, it prints a row for every
 // DNSBL.
@@ -171,7 +171,7 @@ func printReputation(to *terminal, r *control.Reputation, all bool) {
 			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", o.Address, l.Zone, result, formatTimeCell(l.Since), formatTimeCell(l.Checked))
 			rows++
 		}
-		if rows == 0 && len(r.Own) > maxCleanRows {
+		if rows == 0 && len(r.Own) > maxUnlistedAddrRows {
 			switch {
 			case o.Asked.IsZero():
 				waiting++

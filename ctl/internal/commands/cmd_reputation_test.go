@@ -9,8 +9,9 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// TestReputationSummarizesCleanAddresses checks that, with thousands of own addresses, only the listed ones get a row.
-func TestReputationSummarizesCleanAddresses(t *testing.T) {
+// TestReputationSummarizesUnlistedAddresses checks that, with thousands of own addresses, only the listed ones get a
+// row.
+func TestReputationSummarizesUnlistedAddresses(t *testing.T) {
 	r := control.Reputation{}
 	a := netip.MustParseAddr("198.18.0.0")
 	for i := range 4096 {

@@ -59,7 +59,7 @@ func printOfflineStatus(c *ctl, err error) error {
 	if off, _ := control.ReadMarker(c.stateDir); off != nil {
 		p("", "it was switched OFF at %s by %s%s; `mxshieldctl on` ends that", formatTime(off.Since), off.By, parenthesize(off.Reason))
 	}
-	p("blocks", "%s", formatStillDropped(offlineAgent.Dropped()))
+	p("blocks", "%s", formatStillDroppedCount(offlineAgent.Dropped()))
 	if offlineAgent.Saved.IsZero() {
 		p("state", "the state file cannot be read: %v", offlineAgent.Trouble)
 	} else {
@@ -208,7 +208,7 @@ func printInputStatus(i *control.Input, now time.Time, p fieldPrinter) {
 		t += ", " + formatDuration(time.Duration(i.LagSeconds*float64(time.Second))) + " behind"
 	}
 	name := "input"
-	if i.Of != "" { // This input is a file matched by the preceding glob.
+	if i.Of != "" { // The input is a file that matches a glob printed above.
 		name = ""
 	}
 	p(name, "%s", t)

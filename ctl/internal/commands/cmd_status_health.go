@@ -11,10 +11,11 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// healthExit ends the program with the exit code of a Nagios plugin. The result has already been printed.
-type healthExit control.Health
+// healthExitError is an error that ends the program with the exit code of a Nagios plugin. It is returned after the
+// result of the health check has been printed.
+type healthExitError control.Health
 
-func (h healthExit) Error() string { return control.Health(h).String() }
+func (h healthExitError) Error() string { return control.Health(h).String() }
 
 // healthReport is the JSON output of `status --check`.
 type healthReport struct {
@@ -50,5 +51,5 @@ func checkHealth(ctx context.Context, c *ctl) error {
 	if err != nil {
 		health = control.HealthUnknown
 	}
-	return healthExit(health)
+	return healthExitError(health)
 }

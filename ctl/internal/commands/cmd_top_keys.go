@@ -74,8 +74,8 @@ func (p *topPage) handleCommandKey(k screen.Key) bool {
 	return !quit
 }
 
-func (p *topPage) newPrompt(text string, args ...string) *prompt {
-	q := &prompt{text: text, commandArgs: args}
+func (p *topPage) newPrompt(text string, args ...string) *confirmPrompt {
+	q := &confirmPrompt{text: text, commandArgs: args}
 	if p.isHelpdesk {
 		q.ticket = new(string)
 	}

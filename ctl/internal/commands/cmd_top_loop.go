@@ -24,7 +24,7 @@ import (
 type topLoop struct {
 	ctl        *ctl
 	ctx        context.Context
-	baseArgs   []string    // program name and global flags with which every command is run
+	baseArgs   []string    // program name and global flags for commands run from the view
 	callbacks  chan func() // callbacks from background work, to be run on the event loop
 	refreshing bool
 	topPage
@@ -73,8 +73,8 @@ func (l *topLoop) run(in, out *os.File) error {
 					return nil
 				}
 				if l.prompt != previousPrompt {
-					// Discard the remaining keys. Pasted text must not confirm a new prompt, and keys after a reply are
-					// not commands.
+					// A prompt has opened or closed, so discard the remaining buffered keys. Otherwise pasted text
+					// could confirm a new prompt, or the rest of a reply could run as commands.
 					break
 				}
 			}
@@ -135,7 +135,8 @@ func (l *topLoop) runCommand(args []string) {
 		var out bytes.Buffer
 		run(l.ctx, append(l.baseArgs[:len(l.baseArgs):len(l.baseArgs)], args...), &out, &out)
 		return func() {
-			if l.textView != nil && l.textView.title == title { // The user may have closed the view in the meantime.
+			// The user may have closed the text view while the command was running.
+			if l.textView != nil && l.textView.title == title {
 				l.textView.lines = strings.Split(strings.TrimRight(out.String(), "\n"), "\n")
 			}
 		}

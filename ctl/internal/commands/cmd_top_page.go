@@ -14,19 +14,23 @@ import (
 
 // topPage holds the state of the interactive view of the top command.
 type topPage struct {
-	latest     *control.Top // most recent response from the agent
-	receivedAt time.Time    // local time at which the latest response arrived
-	dropRate   float64      // dropped packets per second between the last two responses; negative if unknown
-	refreshErr error        // error of the last refresh, or nil
+	latestResponse *control.Top // most recent response from the agent
+	receivedAt     time.Time    // local time at which the latest response arrived
+	dropRate       float64      // dropped packets per second between the last two responses; negative if unknown
+	refreshErr     error        // error of the last refresh, or nil
 
-	rows        []topRow // rows of the most recent frame
+	rows        []topRow // selectable rows that were last drawn
 	selectedRow int
-	keyPressed  bool // After the first key press, the selection follows its source instead of the row.
-	paused      bool
-	isHelpdesk  bool // whether the user is on the helpdesk socket, with fewer rights and mandatory tickets
-	prompt      *prompt
+	// keyPressed is set by the first key press. From then on, the selection stays on the same source when the rows are
+	// reordered.
+	keyPressed bool
+	paused     bool
+	// isHelpdesk is true if the user is connected to the helpdesk socket, which grants fewer rights and requires a
+	// ticket number for changes.
+	isHelpdesk  bool
+	prompt      *confirmPrompt
 	pendingArgs []string  // arguments of the command to run next
-	textView    *textPage // text view that covers the page, or nil
+	textView    *textPage // text that is shown in place of the tables, or nil
 }
 
 // topRow is a selectable row that shows one source.
@@ -36,14 +40,14 @@ type topRow struct {
 	cells        []string
 }
 
-// prompt requests confirmation before the top command makes a change.
-type prompt struct {
+// confirmPrompt requests confirmation before the top command makes a change.
+type confirmPrompt struct {
 	text        string
 	commandArgs []string
 	ticket      *string // ticket number typed so far by a helpdesk user; nil for a yes/no prompt
 }
 
-func (q *prompt) displayText() string {
+func (q *confirmPrompt) displayText() string {
 	if q.ticket != nil {
 		return q.text + " Ticket number: " + *q.ticket
 	}
@@ -57,10 +61,10 @@ func (p *topPage) update(t *control.Top, now time.Time) {
 		return
 	}
 	rate := -1.
-	if old := p.latest; old != nil && t.Now.After(old.Now) && t.Live.Dropped >= old.Live.Dropped {
+	if old := p.latestResponse; old != nil && t.Now.After(old.Now) && t.Live.Dropped >= old.Live.Dropped {
 		rate = float64(t.Live.Dropped-old.Live.Dropped) / t.Now.Sub(old.Now).Seconds()
 	}
-	p.latest, p.receivedAt, p.dropRate = t, now, rate
+	p.latestResponse, p.receivedAt, p.dropRate = t, now, rate
 }
 
 const topKeyHelp = "w why  u unblock  a allow  s status  space pause  h help  q quit"
@@ -85,7 +89,7 @@ func (p *topPage) draw(width, height int, now time.Time) []screen.Line {
 
 // headerLines returns the state of the shield and any problems. It stops adding problems once it has maxLines lines.
 func (p *topPage) headerLines(width, maxLines int, now time.Time) (page []screen.Line) {
-	t, l := p.latest, p.latest.Live
+	t, l := p.latestResponse, p.latestResponse.Live
 	state := "on"
 	switch {
 	case l.Off != nil:
@@ -102,7 +106,7 @@ func (p *topPage) headerLines(width, maxLines int, now time.Time) (page []screen
 		rate = fmt.Sprintf("%.0f", p.dropRate)
 	}
 	page = []screen.Line{{Text: title, Style: screen.Bold}, {Text: fmt.Sprintf("%s packets/s dropped, %s blocked", rate, pluralize(l.Blocks, "source", "sources"))}}
-	for _, text := range p.problems(now) {
+	for _, text := range p.listProblems(now) {
 		if len(page) >= maxLines {
 			return append(page, screen.Line{Text: "There is more: s shows it."})
 		}
@@ -113,17 +117,17 @@ func (p *topPage) headerLines(width, maxLines int, now time.Time) (page []screen
 	return page
 }
 
-// problems returns the conditions that need the operator's attention, most important first.
-func (p *topPage) problems(now time.Time) (list []string) {
+// listProblems returns the conditions that need the operator's attention, most important first.
+func (p *topPage) listProblems(now time.Time) (list []string) {
 	if old := now.Sub(p.receivedAt); p.refreshErr != nil {
 		list = append(list, fmt.Sprintf("NOTHING NEW for %s: %v. What is blocked stays blocked.", formatDuration(old), p.refreshErr))
 	} else if old > 5*time.Second {
 		list = append(list, fmt.Sprintf("NOTHING NEW for %s: the agent does not answer. What is blocked stays blocked.", formatDuration(old)))
 	}
-	for _, i := range p.latest.Live.Behind {
+	for _, i := range p.latestResponse.Live.Behind {
 		list = append(list, formatInputLag(&i))
 	}
-	for _, w := range p.latest.Live.Warnings {
+	for _, w := range p.latestResponse.Live.Warnings {
 		list = append(list, "WARNING "+w)
 	}
 	return list
@@ -136,10 +140,10 @@ func formatInputLag(i *control.Input) string {
 	return fmt.Sprintf("BEHIND %s: %s, %s", i.ID, formatDuration(time.Duration(i.LagSeconds*float64(time.Second))), pluralize(i.Lag, "byte", "bytes"))
 }
 
-// layoutRows fills up to maxRows rows: a third with the top talkers and the rest with the newest blocks. The selected
+// layoutRows builds up to maxRows rows: a third for the top talkers and the rest for the newest blocks. The selected
 // source stays selected if it is still shown.
 func (p *topPage) layoutRows(maxRows int) {
-	t, previous := p.latest, topRow{}
+	t, previous := p.latestResponse, topRow{}
 	if p.selectedRow < len(p.rows) {
 		previous = p.rows[p.selectedRow]
 	}
@@ -149,7 +153,8 @@ func (p *topPage) layoutRows(maxRows int) {
 	for i := range t.Talkers[:talkerCount] {
 		p.rows = append(p.rows, talkerRow(&t.Talkers[i]))
 	}
-	rest := max(maxRows-max(talkerCount, 1), 0) // An empty list needs one line for its placeholder.
+	// An empty list of top talkers still needs one line for its placeholder text.
+	rest := max(maxRows-max(talkerCount, 1), 0)
 	for i := range t.Live.Newest[:min(len(t.Live.Newest), rest)] {
 		p.rows = append(p.rows, newestBlockRow(t.Now, &t.Live.Newest[i]))
 	}
@@ -184,7 +189,7 @@ func newestBlockRow(now time.Time, e *control.Listed) topRow {
 	return topRow{e.Prefix, true, []string{control.ShortPrefix(e.Prefix), formatDuration(now.Sub(e.Since)), strconv.FormatUint(e.Drops, 10), why}}
 }
 
-// tableLines returns both lists with their headings, aligned in columns.
+// tableLines returns the tables of top talkers and of newest blocks with their headings, aligned in columns.
 func (p *topPage) tableLines() (page []screen.Line) {
 	talkerCount := slices.IndexFunc(p.rows, func(r topRow) bool { return r.inNewestList })
 	if talkerCount < 0 {

@@ -93,7 +93,7 @@ func unblockAll(c *ctl, x *cli.Context, req control.UnblockRequest) (err error) 
 			return
 		}
 		fmt.Fprintf(c.out, "%s ended, and these addresses will not be blocked automatically for %s\n", formatBlockCount(d.Total), req.Hold)
-		printClusterAndWarnings(c, fetchStatus(c, x), []block.Result{{Entry: block.Entry{Kind: block.Clear}}}, d.Cluster)
+		printReplicationAndWarnings(c, fetchStatus(c, x), []block.Result{{Entry: block.Entry{Kind: block.Clear}}}, d.Cluster)
 	})
 }
 

@@ -38,7 +38,9 @@ func watchCommand(c *ctl) *cli.Command {
 				return c.streamChanges(ctx, x.String("after"), "", c.out)
 			}
 			program := x.Args().First()
-			report := func(reason string) { // Errors are ignored, because the reason is also printed.
+			// report sends the reason for a hook failure to the agent. It ignores errors, because the reason is also
+			// printed.
+			report := func(reason string) {
 				failure := control.WatchFailure{Program: program, Error: reason}
 				_ = control.NewClient(selectWatchSocket(c.socket), time.Second).Post(x.Context, "/v1/watch/failure", failure, new(control.Done))
 			}
@@ -60,19 +62,19 @@ func watchCommand(c *ctl) *cli.Command {
 const (
 	watchPollTimeout   = 50 * time.Second       // how long one long poll waits for a change
 	watchRetryInterval = time.Second            // delay between attempts to reach the agent
-	pauseCheckInterval = 250 * time.Millisecond // interval of the check whether `off` has paused the watchers
+	pauseCheckInterval = 250 * time.Millisecond // how often to check whether `off` has paused watching
 )
 
-// streamChanges writes blocklist changes until ctx is done or a write fails. It reports an empty set while `off` has
-// paused the watchers, which `off` does if the agent is unreachable. program is the name of the hook, which the agent
-// shows in its status.
+// streamChanges writes blocklist changes until ctx is done or a write fails. If the agent is unreachable, the off
+// command pauses all watch commands, and streamChanges then reports that nothing is blocked. program is the name of the
+// hook program, which the agent shows in its status.
 func (c *ctl) streamChanges(ctx context.Context, cursor, program string, to io.Writer) error {
 	s := changeStreamer{ctl: c, out: bufio.NewWriter(to), program: program}
 	for ; ctx.Err() == nil; cursor = "" {
 		paused := control.WatchersPaused(c.socket)
 		phase, cancel := context.WithCancel(ctx)
 		go func() {
-			for sleep(phase, pauseCheckInterval) && control.WatchersPaused(c.socket) == paused {
+			for sleepContext(phase, pauseCheckInterval) && control.WatchersPaused(c.socket) == paused {
 			}
 			cancel()
 		}()
@@ -89,8 +91,8 @@ func (c *ctl) streamChanges(ctx context.Context, cursor, program string, to io.W
 	return nil
 }
 
-// sleep waits for d and reports whether d elapsed before ctx was done.
-func sleep(ctx context.Context, d time.Duration) bool {
+// sleepContext waits for d and reports whether d elapsed before ctx was done.
+func sleepContext(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
 		return false
@@ -101,9 +103,9 @@ func sleep(ctx context.Context, d time.Duration) bool {
 
 type changeStreamer struct {
 	*ctl
-	out     *bufio.Writer
-	program string
-	started bool // set after the first write; from then on, an unreachable agent is retried
+	out        *bufio.Writer
+	program    string
+	hasWritten bool // whether any output was written; if so, connection errors are retried
 }
 
 // writeEmptySet writes an empty set of blocks and waits until ctx is done.
@@ -127,12 +129,12 @@ func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case s.started && errors.Is(err, control.ErrUnreachable), errors.As(err, &apiErr) && apiErr.Status == http.StatusServiceUnavailable:
+		case s.hasWritten && errors.Is(err, control.ErrUnreachable), errors.As(err, &apiErr) && apiErr.Status == http.StatusServiceUnavailable:
 			if !lost {
 				fmt.Fprintln(s.err, "no agent answers; waiting for one")
 			}
 			lost = true
-			sleep(ctx, watchRetryInterval)
+			sleepContext(ctx, watchRetryInterval)
 			continue
 		case errors.As(err, &apiErr) && apiErr.Status == http.StatusNotFound:
 			return hint.New("systemctl restart mxshield-agent", "the agent is older than this program, and cannot be watched")
@@ -147,7 +149,7 @@ func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 }
 
 func (s *changeStreamer) writeChanges(w *control.WatchResponse) error {
-	s.started = true
+	s.hasWritten = true
 	for i := range w.Changes {
 		if err := s.writeChange(s.out, &w.Changes[i], w.Now); err != nil {
 			return err
@@ -156,7 +158,8 @@ func (s *changeStreamer) writeChanges(w *control.WatchResponse) error {
 	return s.out.Flush()
 }
 
-// selectWatchSocket returns the watch socket if the current user can access it but not path. Otherwise it returns path.
+// selectWatchSocket returns the path of the watch-only socket if the current user can access that socket but not the
+// control socket at path. Otherwise it returns path.
 func selectWatchSocket(path string) string {
 	if watch := control.WatchSocket(path).Path; unix.Access(path, unix.W_OK) == unix.EACCES && unix.Access(watch, unix.W_OK) == nil {
 		return watch
@@ -175,7 +178,7 @@ func (c *ctl) writeChange(to io.Writer, ch *control.Change, now time.Time) error
 	}
 	if ch.Listed == nil {
 		if ch.What == block.WatchFeed {
-			return nil // Each line describes one prefix, and a feed's prefixes are not sent.
+			return nil // Text output omits feed changes, because they carry no prefixes.
 		}
 		_, err := fmt.Fprintln(to, ch.What)
 		return err

@@ -16,7 +16,8 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// hookStallTimeout is how long a hook may leave its input unread. A longer stall is reported at this interval.
+// hookStallTimeout is how long a hook program may leave its input unread before it is reported as stalled. The report
+// is repeated at this interval.
 const hookStallTimeout = 30 * time.Second
 
 // A watchHook is a program that reads the output of watch.
@@ -45,7 +46,7 @@ func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writ
 	if r.Close(); err != nil {
 		return hint.Add(fmt.Errorf("start the program: %w", err), "the program is the first word behind --")
 	}
-	in := &countedPipe{file: w}
+	in := &countingPipe{file: w}
 	go h.detectStalls(running, in)
 	written := make(chan error, 1)
 	go func() {
@@ -66,9 +67,9 @@ func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writ
 }
 
 // detectStalls calls h.onStall whenever input has been pending for a whole interval in which the program read nothing.
-func (h *watchHook) detectStalls(ctx context.Context, in *countedPipe) {
-	for last := int64(-1); sleep(ctx, h.stallTimeout); {
-		read, waiting := in.progress()
+func (h *watchHook) detectStalls(ctx context.Context, in *countingPipe) {
+	for last := int64(-1); sleepContext(ctx, h.stallTimeout); {
+		read, waiting := in.readProgress()
 		switch {
 		case !waiting:
 			read = -1
@@ -79,24 +80,24 @@ func (h *watchHook) detectStalls(ctx context.Context, in *countedPipe) {
 	}
 }
 
-// countedPipe wraps the write end of a pipe and counts the bytes written.
-type countedPipe struct {
-	file    *os.File
-	written atomic.Int64
+// countingPipe wraps the write end of a pipe and counts the bytes written.
+type countingPipe struct {
+	file         *os.File
+	bytesWritten atomic.Int64
 }
 
-func (p *countedPipe) Write(b []byte) (int, error) {
+func (p *countingPipe) Write(b []byte) (int, error) {
 	n, err := p.file.Write(b)
-	p.written.Add(int64(n))
+	p.bytesWritten.Add(int64(n))
 	return n, err
 }
 
-// progress returns how many bytes the reader has consumed, and whether more are pending (FIONREAD in pipe(7)).
-func (p *countedPipe) progress() (read int64, waiting bool) {
+// readProgress returns how many bytes the reader has consumed, and whether more are pending (FIONREAD in pipe(7)).
+func (p *countingPipe) readProgress() (read int64, waiting bool) {
 	unread := 0
 	if raw, err := p.file.SyscallConn(); err == nil {
 		// TIOCINQ is the same ioctl as FIONREAD.
 		_ = raw.Control(func(fd uintptr) { unread, _ = unix.IoctlGetInt(int(fd), unix.TIOCINQ) })
 	}
-	return p.written.Load() - int64(unread), unread > 0
+	return p.bytesWritten.Load() - int64(unread), unread > 0
 }

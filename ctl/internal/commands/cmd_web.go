@@ -63,8 +63,8 @@ func (c *ctl) announceURL(address string) error {
 	return err
 }
 
-// lookupProxyUIDs returns the UIDs of the named users. If names is empty, it uses those of defaultProxyUsers that
-// exist.
+// lookupProxyUIDs returns the UIDs of the named users. If names is empty, it looks up defaultProxyUsers instead and
+// skips the users that do not exist.
 func lookupProxyUIDs(names []string) (list []uint32, err error) {
 	useDefaults := len(names) == 0
 	if useDefaults {

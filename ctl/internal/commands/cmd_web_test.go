@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// TestAnnounceURLKeepsKeyOutOfJournal checks that the URL with its secret key is printed for a user, but written to a
+// TestWebURLSecretIsNotLoggedToJournal checks that the URL with its secret key is printed for a user, but written to a
 // file when running as a service.
-func TestAnnounceURLKeepsKeyOutOfJournal(t *testing.T) {
+func TestWebURLSecretIsNotLoggedToJournal(t *testing.T) {
 	const address = "http://127.0.0.1:8025/key/SECRET"
 	var out bytes.Buffer
 	t.Setenv("RUNTIME_DIRECTORY", "")

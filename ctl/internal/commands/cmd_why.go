@@ -79,7 +79,7 @@ func (c *ctl) explainSender(ctx context.Context, s string) (blocked bool, err er
 func (c *ctl) showDiagnosis(question string, a *control.Answer) (blocked bool, err error) {
 	err = c.render(whyOutput{Answer: a}, func() { printDiagnosis(c.terminal, a, c.longOutput) })
 	if err == nil && isDomainName(question) && a.Result == control.ResultUnclear && len(a.Senders) == 0 {
-		err = errUnknownName // This keeps the exit code of release 0.1.0.
+		err = errUnknownSenderName // As in release 0.1.0, an unknown name exits with exitUsage.
 	}
 	return a.Result == control.ResultBlocked, err
 }
@@ -91,12 +91,12 @@ type whyOutput struct {
 	Answer *control.Answer `json:"answer,omitempty"`
 }
 
-// explainHost explains each address of a host name, which keeps the output compatible with release 0.1.0. The diagnosis
-// a of the name is printed with the first address.
+// explainHost runs the why command for each address of a host name, as release 0.1.0 did. If a is not nil, it is the
+// agent's diagnosis of the name and is printed with the first address.
 func (c *ctl) explainHost(ctx context.Context, name string, a *control.Answer) (blocked bool, err error) {
 	list, err := c.resolveNames(ctx, []string{name})
 	if err != nil && a != nil {
-		if list, err = addrsOfName(a), nil; len(list) == 0 { // The name is a domain without an address record.
+		if list, err = resolvedAddrs(a), nil; len(list) == 0 { // The name is a domain without an address record.
 			return c.showDiagnosis(name, a)
 		}
 	}
@@ -113,8 +113,8 @@ func (c *ctl) explainHost(ctx context.Context, name string, a *control.Answer) (
 	return blocked, err
 }
 
-// addrsOfName returns the addresses to which the agent resolved the queried name itself.
-func addrsOfName(a *control.Answer) (list []string) {
+// resolvedAddrs returns the addresses in the diagnosis that are the queried name's own address records.
+func resolvedAddrs(a *control.Answer) (list []string) {
 	for _, s := range a.Senders {
 		if slices.Contains(s.Known, "address") {
 			list = append(list, control.ShortPrefix(s.Prefix))
@@ -217,7 +217,8 @@ func printWhyLong(to *terminal, w *control.Why) {
 	printEvidence("evidence", w.Evidence, samples, p)
 	printEvidence("known", w.Known, samples, p)
 	if w.Grounds != nil {
-		if w.Evidence == nil { // The full evidence is on another node.
+		// The full evidence is stored on another node, so print the replicated summary.
+		if w.Evidence == nil {
 			p("evidence", "%s", w.Grounds.Words)
 		}
 		for _, l := range w.Grounds.Lists {
@@ -231,7 +232,7 @@ func printWhyLong(to *terminal, w *control.Why) {
 	if w.Lists != "" {
 		p("lists", "%s", w.Lists)
 	}
-	if words := w.Waits + w.NoWait; words != "" { // At most one of the two fields is set.
+	if words := w.Waits + w.NoWait; words != "" { // At most one of Waits and NoWait is set.
 		p("flood", "%s", words)
 	}
 	if w.Before != "" {
@@ -269,7 +270,8 @@ func printDecidingEntry(w *control.Why, p fieldPrinter) {
 		return
 	}
 	switch {
-	case d.Drop: // The summary sentence already has the other details.
+	// The sentence that opens the output already has the other details of the block.
+	case d.Drop:
 		p("entry", "%s", formatEntry(e))
 		p("drops", "%s", pluralize(w.Drops, "packet", "packets"))
 	case e.Kind == block.Block: // An unblock, an allowlist entry or a rule overrides the block.
@@ -285,9 +287,9 @@ func printDecidingEntry(w *control.Why, p fieldPrinter) {
 	}
 }
 
-// printEvidence prints the score and the sample log lines of a source. It skips the samples in printed, and adds the
-// others to it. Duplicates are common: the lines of a dictionary attack are often identical after redaction, and the
-// current evidence repeats the evidence from the time of the block.
+// printEvidence prints the score and the sample log lines of a source. It uses the set printed to print each line only
+// once. Duplicates are common: the lines of a dictionary attack are often identical after redaction, and the current
+// evidence repeats the evidence from the time of the block.
 func printEvidence(name string, e *control.Evidence, printed map[string]bool, p fieldPrinter) {
 	if e == nil {
 		return
@@ -330,7 +332,8 @@ func stripSyslogPrefix(line string) string {
 	return line
 }
 
-// maxOtherEntries is the maximum number of additional entries that the why command prints.
+// maxOtherEntries is the maximum number of entries that the why command prints besides the one that decides whether the
+// address is blocked.
 const maxOtherEntries = 10
 
 // printOtherEntries prints the other entries that cover the address: blocks from other nodes or of other prefixes, and

@@ -84,7 +84,7 @@ func hostOrPlaceholder(host string) string {
 	return quoteIfUnsafe(host)
 }
 
-// maxUnblockedSenders limits how many senders that are not blocked are listed.
+// maxUnblockedSenders is the number of rows after which the why command stops listing senders that are not blocked.
 const maxUnblockedSenders = 10
 
 // printSenders prints the blocked senders of a diagnosis. If long is set, it also prints the senders that are not
@@ -93,7 +93,9 @@ func printSenders(a *control.Answer, long bool, p fieldPrinter) {
 	name, more := "senders", a.More
 	for i, s := range a.Senders {
 		if !s.Blocked && !long {
-			break // Blocked senders sort first, except for those that may have forged the name.
+			// Blocked senders sort first, so the rest can be skipped. The only blocked senders that sort later are
+			// those that may have forged the queried name.
+			break
 		}
 		if !s.Blocked && i >= maxUnblockedSenders {
 			more += len(a.Senders) - i

@@ -36,7 +36,8 @@ func sanitizeValue(v reflect.Value) {
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
-			if f := v.Field(i); f.CanInterface() { // The unexported fields belong to time.Time and netip.Addr.
+			// Skip unexported fields, which occur only in time.Time and netip.Addr.
+			if f := v.Field(i); f.CanInterface() {
 				sanitizeValue(f)
 			}
 		}
@@ -75,8 +76,8 @@ func quoteIfNonEmpty(s string) string {
 	return quoteText(s)
 }
 
-// quoteRuleNames returns a list of rule names unchanged, or quoted if it has unexpected characters. A peer can send
-// arbitrary text in this field.
+// quoteRuleNames returns a list of rule names unchanged, or quoted if it has unexpected characters. The list is
+// untrusted, because a peer can send arbitrary text as the reason of a block.
 func quoteRuleNames(s string) string {
 	if strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789-., ") == "" {
 		return s

@@ -20,7 +20,7 @@ type table struct {
 	termWidth    int // terminal width; 0 if the output is not a terminal
 	header       []string
 	columnWidths []int // width of the widest cell so far in each column
-	folded       bool
+	wrapsRows    bool
 }
 
 const (
@@ -35,10 +35,10 @@ var fullTimestampRE = regexp.MustCompile(`\b\d{4}-(\d\d-\d\d \d\d:\d\d):\d\d\b`)
 func (t *table) Flush() {
 	text := t.String()
 	t.Reset()
-	if !t.folded && t.termWidth > 0 && lineWidth(t.growColumns(splitCells(text))) > t.termWidth {
-		t.folded, t.columnWidths = true, nil
+	if !t.wrapsRows && t.termWidth > 0 && lineWidth(t.growColumns(splitCells(text))) > t.termWidth {
+		t.wrapsRows, t.columnWidths = true, nil
 	}
-	if t.folded {
+	if t.wrapsRows {
 		text = fullTimestampRE.ReplaceAllString(text, "$1")
 	}
 	rows := splitCells(text)
@@ -51,7 +51,7 @@ func (t *table) Flush() {
 	}
 	var b bytes.Buffer
 	for i, row := range rows {
-		if t.folded {
+		if t.wrapsRows {
 			t.writeFoldedRow(&b, row, columns, first && i == 0)
 		} else {
 			fmt.Fprintln(&b, alignRow(row, columns))

@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// terminal is the output of a command, which prints either human-readable text or JSON.
+// terminal holds the output streams of a command, and whether the command prints human-readable text or JSON.
 type terminal struct {
 	out, err io.Writer
 	file     *os.File // file underlying out, or nil if out is not a file

@@ -16,17 +16,17 @@ var entriesPerPage = 10_000
 
 // listSummary counts the entries of a list that were returned and those that were omitted.
 type listSummary struct {
-	returned, omitted int
-	agentTooOld       bool // whether the agent is too old to return further pages
+	returnedCount, omittedCount int
+	agentTooOld                 bool // whether the agent is too old to return further pages
 }
 
-// fetchEntries fetches the entries that match q, newest first, and calls each for every page. A limit of 0 means no
-// limit.
+// fetchEntries fetches the entries that match q, newest first, and passes every page to the callback. A limit of 0
+// means no limit.
 func (a *agentClient) fetchEntries(ctx context.Context, q url.Values, limit int, each func([]control.Listed) error) (sum listSummary, err error) {
 	for q.Del("after"); ; {
 		n := entriesPerPage
 		if limit != 0 {
-			n = min(n, limit-sum.returned)
+			n = min(n, limit-sum.returnedCount)
 		}
 		q.Set("limit", strconv.Itoa(n))
 		var l control.List
@@ -37,16 +37,16 @@ func (a *agentClient) fetchEntries(ctx context.Context, q url.Values, limit int,
 			return sum, err
 		}
 		if !q.Has("after") { // Only the first page reports the total count.
-			sum.omitted = l.Total
+			sum.omittedCount = l.Total
 		}
-		sum.returned += len(l.Entries)
-		sum.omitted -= len(l.Entries)
+		sum.returnedCount += len(l.Entries)
+		sum.omittedCount -= len(l.Entries)
 		switch {
 		case l.Total <= len(l.Entries):
-			sum.omitted = 0
+			sum.omittedCount = 0
 			return sum, nil
-		case sum.returned == limit:
-			sum.omitted = max(sum.omitted, 1)
+		case sum.returnedCount == limit:
+			sum.omittedCount = max(sum.omittedCount, 1)
 			return sum, nil
 		case l.Next == "":
 			sum.agentTooOld = true
@@ -79,7 +79,7 @@ func (a *agentClient) fetchSortedEntries(ctx context.Context, q url.Values, limi
 		return sum, err
 	}
 	cut()
-	sum.omitted += sum.returned - len(first)
-	sum.returned = len(first)
+	sum.omittedCount += sum.returnedCount - len(first)
+	sum.returnedCount = len(first)
 	return sum, each(first)
 }

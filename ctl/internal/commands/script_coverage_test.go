@@ -10,9 +10,9 @@ import (
 	"testing"
 )
 
-// TestEveryCommandHasScripts checks that the scripts cover each command's success, JSON output, invalid arguments, an
-// unreachable agent and missing permission. Coverage of empty results cannot be detected automatically.
-func TestEveryCommandHasScripts(t *testing.T) {
+// TestEveryCommandIsCoveredByTestScript checks that the scripts cover each command's success, JSON output, invalid
+// arguments, an unreachable agent and missing permission. Coverage of empty results cannot be detected automatically.
+func TestEveryCommandIsCoveredByTestScript(t *testing.T) {
 	commands := leafCommands(newCtl(io.Discard, io.Discard).newApp().Commands)
 	files, err := filepath.Glob(filepath.Join("testdata", "script", "*.txtar"))
 	if err != nil || len(files) == 0 {

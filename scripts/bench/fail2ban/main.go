@@ -88,7 +88,7 @@ func run() error {
 	b.host = top.MX[0]
 	b.agentPath = filepath.Join(b.lab.Dir(), "mxshield-agent")
 	build := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-trimpath", "-o", b.agentPath, "github.com/mxshield/mxshield/agent")
-	build.Env = append(os.Environ(), "CGO_ENABLED=0") // same setting as in make build
+	build.Env = append(os.Environ(), "CGO_ENABLED=0") // build without cgo, as `make build` does
 	if out, err := build.CombinedOutput(); err != nil {
 		return fmt.Errorf("build the agent: %w: %s", err, out)
 	}
@@ -238,7 +238,8 @@ func (b *bench) compareLive(ctx context.Context) error {
 		return fmt.Errorf("the agent blocked %d of %d sources", blocked, b.sources)
 	}
 	suffix := ""
-	if fail2banTime == 0 { // timed out: the time so far is a lower bound
+	// fail2ban did not finish before the timeout, so the elapsed time is a lower bound.
+	if fail2banTime == 0 {
 		fail2banTime, suffix = time.Since(start), fmt.Sprintf(" and more (%d of %d banned)", banned, b.sources)
 		if fail2banCPU, err = b.fail2ban.CPU(); err != nil {
 			return err
@@ -305,7 +306,7 @@ func (b *bench) startAgent(ctx context.Context, log string) (pid int, client *co
 	}
 	stop = func() {
 		_ = cmd.Process.Kill()
-		_ = cmd.Wait() // always returns "signal: killed"
+		_ = cmd.Wait() // Wait always returns "signal: killed" here.
 		// The BPF program is removed with the namespace's interfaces, and its pins are removed with this file system.
 		_ = unix.Unmount(fs, unix.MNT_DETACH)
 	}

@@ -14,20 +14,20 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
-// builds holds the two agent binaries that are compared, and their settings.
-type builds struct {
+// buildPair holds the two agent binaries that are compared, and their settings.
+type buildPair struct {
 	dir         string      // directory for the generated logs
-	agents      [2]string   // paths of the old and the new binary
+	agentPaths  [2]string   // paths of the old and the new binary
 	configPaths [2]string   // paths of the config files
-	baseConfigs [2]string   // config text that is the same for every log
+	baseConfigs [2]string   // parts of the two configs that are the same for every log
 	noDNSFlags  [2][]string // flags that stop replay from querying DNS for synthetic hosts
 }
 
-func prepareBuilds(ctx context.Context, dir string, o options) (*builds, error) {
-	b := &builds{dir: dir}
-	for i, spec := range []string{o.old, o.new} {
+func prepareBuilds(ctx context.Context, dir string, o options) (*buildPair, error) {
+	b := &buildPair{dir: dir}
+	for i, spec := range []string{o.oldBuild, o.newBuild} {
 		var err error
-		if b.agents[i], err = resolveAgent(ctx, dir, spec); err != nil {
+		if b.agentPaths[i], err = resolveAgent(ctx, dir, spec); err != nil {
 			return nil, err
 		}
 		text := "traps: [honeypot@example.org, \"@old.example.org\"]\n"
@@ -35,7 +35,7 @@ func prepareBuilds(ctx context.Context, dir string, o options) (*builds, error) 
 			text += o.extraConfig + "\n"
 		}
 		b.configPaths[i], b.baseConfigs[i] = filepath.Join(dir, fmt.Sprintf("mxshield%d.yaml", i)), text
-		if help, _ := exec.CommandContext(ctx, b.agents[i], "replay", "--help").Output(); strings.Contains(string(help), "--no-dns") {
+		if help, _ := exec.CommandContext(ctx, b.agentPaths[i], "replay", "--help").Output(); strings.Contains(string(help), "--no-dns") {
 			b.noDNSFlags[i] = []string{"--no-dns"}
 		}
 	}
@@ -47,7 +47,7 @@ func prepareBuilds(ctx context.Context, dir string, o options) (*builds, error) 
 const roleBackupMX = "backup MX or filtering service"
 
 // writeConfigs writes the config files of both builds for a log with the given hosts.
-func (b *builds) writeConfigs(hosts []traffic.Host) error {
+func (b *buildPair) writeConfigs(hosts []traffic.Host) error {
 	var allow []string
 	for _, h := range hosts {
 		if h.Role == roleBackupMX {

@@ -15,19 +15,19 @@ type comparison struct {
 	falsePositives []string // legitimate hosts that the new build blocked, with the reasons
 }
 
-func (b *builds) compare(ctx context.Context, o options, progress io.Writer) (*comparison, error) {
+func (b *buildPair) compare(ctx context.Context, o options, progress io.Writer) (*comparison, error) {
 	var c comparison
 	for i := range o.seedCount {
 		l, err := b.generateLog(o, o.seed+uint64(i))
 		if err != nil {
 			return nil, err
 		}
-		outs, err := b.simulateBoth(ctx, l, o.personas)
+		outs, err := b.simulateBoth(ctx, l, o.useScriptedHosts)
 		if err != nil {
 			return nil, err
 		}
 		for j, out := range outs {
-			c.statsByLog[j] = append(c.statsByLog[j], measure(l.Truth.Hosts, out, o.firstDay))
+			c.statsByLog[j] = append(c.statsByLog[j], measureByRole(l.Truth.Hosts, out, o.firstDay))
 			if j == 1 {
 				c.falsePositives = append(c.falsePositives, falsePositives(o.seed+uint64(i), l.Truth.Hosts, blocksSince(out.blocks, o.firstDay))...)
 			}
@@ -40,14 +40,15 @@ func (b *builds) compare(ctx context.Context, o options, progress io.Writer) (*c
 
 // metrics defines the rows of the report. Lower values are better in all of them.
 var metrics = []struct {
-	name       string
-	gating     bool // a regression in this metric fails the comparison
-	needsTimes bool // needs event times, which logs of scripted hosts do not have
+	name   string
+	gating bool // whether a regression in this metric fails the comparison
+	// needsTimes is true if the metric needs the times of events, which logs of scripted hosts do not record.
+	needsTimes bool
 	value      func(stats) float64
 }{
-	{"honest messages later by 4 h or more", true, true, func(f stats) float64 { return float64(f.delayed[1]) }},
-	{"... by a day or more, or returned", true, true, func(f stats) float64 { return float64(f.delayed[2]) }},
-	{"... later at all", true, true, func(f stats) float64 { return float64(f.delayed[0]) }},
+	{"honest messages later by 4 h or more", true, true, func(f stats) float64 { return float64(f.delayedMessages[1]) }},
+	{"... by a day or more, or returned", true, true, func(f stats) float64 { return float64(f.delayedMessages[2]) }},
+	{"... later at all", true, true, func(f stats) float64 { return float64(f.delayedMessages[0]) }},
 	{"honest hosts blocked", true, false, func(f stats) float64 { return float64(f.falsePositives) }},
 	{"honest logins lost", true, true, func(f stats) float64 { return float64(f.lostLogins) }},
 	{"attackers missed", true, false, func(f stats) float64 { return float64(f.missedAttackers) }},
@@ -74,14 +75,14 @@ func (c *comparison) report(out io.Writer, personas bool) (worse []string) {
 		if m.gating && d.sign() > 0 {
 			worse = append(worse, m.name)
 		}
-		fmt.Fprintf(w, "%s\t%.1f\t%.1f\t%+.2f\t%.2f\t%s\t\n", m.name, mean(values[0]), mean(values[1]), d.mean, d.err, verdict)
+		fmt.Fprintf(w, "%s\t%.1f\t%.1f\t%+.2f\t%.2f\t%s\t\n", m.name, mean(values[0]), mean(values[1]), d.mean, d.standardError, verdict)
 	}
 	w.Flush()
 	var all stats
 	for _, byRole := range c.statsByLog[0] {
 		all.add(sumRoles(byRole))
 	}
-	fmt.Fprintf(out, "%d honest hosts and %d attackers in %d logs. A difference below two standard errors is none.\n", all.legitimate, all.attackers, len(c.statsByLog[0]))
+	fmt.Fprintf(out, "%d honest hosts and %d attackers in %d logs. A difference below two standard errors is none.\n", all.legitimateHosts, all.attackers, len(c.statsByLog[0]))
 	return worse
 }
 
@@ -117,8 +118,8 @@ func (c *comparison) printByRole(out io.Writer) {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "HONEST\tHOSTS\tBLOCKED\tMESSAGES 4 H LATE\tLOGINS LOST")
 	for _, kind := range slices.Sorted(maps.Keys(all[0])) {
-		if o, n := all[0][kind], all[1][kind]; o.legitimate > 0 {
-			fmt.Fprintf(w, "%s\t%d\t%d -> %d\t%d -> %d\t%d -> %d\n", kind, o.legitimate, o.falsePositives, n.falsePositives, o.delayed[1], n.delayed[1], o.lostLogins, n.lostLogins)
+		if o, n := all[0][kind], all[1][kind]; o.legitimateHosts > 0 {
+			fmt.Fprintf(w, "%s\t%d\t%d -> %d\t%d -> %d\t%d -> %d\n", kind, o.legitimateHosts, o.falsePositives, n.falsePositives, o.delayedMessages[1], n.delayedMessages[1], o.lostLogins, n.lostLogins)
 		}
 	}
 	fmt.Fprintln(w, "\nATTACKERS\tHOSTS\tMISSED\tOFFENCES\tMEDIAN BEFORE THE BLOCK")

@@ -16,23 +16,23 @@ import (
 // firstLogResult holds the hosts of the first log and the outcomes of both builds for that log.
 type firstLogResult struct {
 	hosts    []traffic.Host
-	outcomes [2]*outcome
+	outcomes [2]*replayOutcome
 }
 
-func (b *builds) simulateFirstLog(ctx context.Context, o options) (*firstLogResult, error) {
+func (b *buildPair) simulateFirstLog(ctx context.Context, o options) (*firstLogResult, error) {
 	l, err := b.generateLog(o, o.seed)
 	if err != nil {
 		return nil, err
 	}
 	e := firstLogResult{hosts: l.Truth.Hosts}
-	e.outcomes, err = b.simulateBoth(ctx, l, o.personas)
+	e.outcomes, err = b.simulateBoth(ctx, l, o.useScriptedHosts)
 	return &e, err
 }
 
 var buildNames = [2]string{"old", "new"}
 
 // explainHost prints the log lines of one host under the new build, and the blocks that each build made for it.
-func (b *builds) explainHost(ctx context.Context, o options, out io.Writer) error {
+func (b *buildPair) explainHost(ctx context.Context, o options, out io.Writer) error {
 	addr, err := netip.ParseAddr(o.host)
 	if err != nil {
 		return err
@@ -57,7 +57,7 @@ func (b *builds) explainHost(ctx context.Context, o options, out io.Writer) erro
 }
 
 // explainRole prints a row for each host with the selected role, showing its first block by each build.
-func (b *builds) explainRole(ctx context.Context, o options, out io.Writer) error {
+func (b *buildPair) explainRole(ctx context.Context, o options, out io.Writer) error {
 	e, err := b.simulateFirstLog(ctx, o)
 	if err != nil {
 		return err

@@ -27,23 +27,23 @@ import (
 	"time"
 )
 
-// errWorse is returned if the new build performs worse than the old one.
-var errWorse = errors.New("the new build is worse")
+// errNewBuildWorse is returned if the new build performs worse than the old one.
+var errNewBuildWorse = errors.New("the new build is worse")
 
 // baselineCommit is the commit of release 0.3.0.
 const baselineCommit = "3087e3ec"
 
 type options struct {
-	old, new    string
-	extraConfig string
-	seed        uint64
-	seedCount   int
-	days        int
-	firstDay    int
-	personas    bool
-	verbose     bool
-	host        string
-	role        string
+	oldBuild, newBuild string
+	extraConfig        string
+	seed               uint64
+	seedCount          int
+	days               int
+	firstDay           int
+	useScriptedHosts   bool
+	verbose            bool
+	host               string
+	role               string
 }
 
 func main() {
@@ -53,7 +53,7 @@ func main() {
 	stop()
 	switch {
 	case err == nil || errors.Is(err, flag.ErrHelp):
-	case errors.Is(err, errWorse):
+	case errors.Is(err, errNewBuildWorse):
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	default:
@@ -66,21 +66,21 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	var o options
 	f := flag.NewFlagSet("judge", flag.ContinueOnError)
 	f.SetOutput(stderr)
-	f.StringVar(&o.old, "old", baselineCommit, "the build to compare with: a git revision, or the path of an agent")
-	f.StringVar(&o.new, "new", ".", "the build to judge: the same, or . for this working tree")
+	f.StringVar(&o.oldBuild, "old", baselineCommit, "the build to compare with: a git revision, or the path of an agent")
+	f.StringVar(&o.newBuild, "new", ".", "the build to judge: the same, or . for this working tree")
 	f.StringVar(&o.extraConfig, "with", "", "a line of config that only the new build gets, such as 'block: {threshold: 80}'")
 	f.Uint64Var(&o.seed, "seed", 0, "the first seed (default: from the clock)")
 	f.IntVar(&o.seedCount, "seeds", 10, "how many logs")
 	f.IntVar(&o.days, "days", 10, "how long each log is")
 	f.IntVar(&o.firstDay, "from", 3, "compare what happens after so many days: a new installation is careful first")
-	f.BoolVar(&o.personas, "personas", false, "use the hosts that loggen has without -habits, which the score was tuned on")
+	f.BoolVar(&o.useScriptedHosts, "personas", false, "use the hosts that loggen has without -habits, which the score was tuned on")
 	f.BoolVar(&o.verbose, "v", false, "show each kind of host")
 	f.StringVar(&o.host, "host", "", "print the lines of this address in the first log, and its blocks, and compare nothing")
 	f.StringVar(&o.role, "kind", "", "print what both builds make of each host of this kind (or a part of its name) in the first log, and compare nothing")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
-	if o.personas {
+	if o.useScriptedHosts {
 		o.days, o.firstDay = 1, 0
 	}
 	if f.NArg() > 0 || o.seedCount < 1 || o.firstDay < 0 || o.firstDay >= o.days {
@@ -104,7 +104,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	case o.role != "":
 		return b.explainRole(ctx, o, stdout)
 	}
-	fmt.Fprintf(stdout, "old %s, new %s, seeds %d to %d\n", o.old, o.new, o.seed, o.seed+uint64(o.seedCount)-1)
+	fmt.Fprintf(stdout, "old %s, new %s, seeds %d to %d\n", o.oldBuild, o.newBuild, o.seed, o.seed+uint64(o.seedCount)-1)
 	c, err := b.compare(ctx, o, stderr)
 	if err != nil {
 		return err
@@ -112,8 +112,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if o.verbose {
 		c.printByRole(stdout)
 	}
-	if worse := c.report(stdout, o.personas); len(worse) > 0 {
-		return fmt.Errorf("%w: %s", errWorse, strings.Join(worse, ", "))
+	if worse := c.report(stdout, o.useScriptedHosts); len(worse) > 0 {
+		return fmt.Errorf("%w: %s", errNewBuildWorse, strings.Join(worse, ", "))
 	}
 	return nil
 }

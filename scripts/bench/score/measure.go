@@ -8,12 +8,13 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
-// stats describes the effect of a build on the hosts of one role, or on all hosts, in one log.
+// stats describes how a build's blocks affected a set of hosts in one log: either all hosts, or those with one role,
+// such as newsletter senders.
 type stats struct {
-	legitimate, attackers int // numbers of legitimate hosts and of attackers
-	falsePositives        int // number of legitimate hosts that were blocked
-	// delayed counts the legitimate messages that were delayed by at least the corresponding value of delayHours.
-	delayed             [3]int
+	legitimateHosts, attackers int // numbers of legitimate hosts and of attackers
+	falsePositives             int // number of legitimate hosts that were blocked
+	// delayedMessages[i] is the number of legitimate messages that were delayed by at least delayHours[i] hours.
+	delayedMessages     [3]int
 	lostLogins          int   // number of legitimate logins that a block prevented
 	missedAttackers     int   // number of attackers that were never blocked
 	offences            int   // number of offences that reached the MTA
@@ -23,10 +24,10 @@ type stats struct {
 var delayHours = [3]int{0, 4, 24}
 
 func (s *stats) add(o stats) {
-	s.legitimate, s.attackers, s.falsePositives, s.missedAttackers = s.legitimate+o.legitimate, s.attackers+o.attackers, s.falsePositives+o.falsePositives, s.missedAttackers+o.missedAttackers
+	s.legitimateHosts, s.attackers, s.falsePositives, s.missedAttackers = s.legitimateHosts+o.legitimateHosts, s.attackers+o.attackers, s.falsePositives+o.falsePositives, s.missedAttackers+o.missedAttackers
 	s.lostLogins, s.offences, s.offencesBeforeBlock = s.lostLogins+o.lostLogins, s.offences+o.offences, append(s.offencesBeforeBlock, o.offencesBeforeBlock...)
-	for i, n := range o.delayed {
-		s.delayed[i] += n
+	for i, n := range o.delayedMessages {
+		s.delayedMessages[i] += n
 	}
 }
 
@@ -40,9 +41,9 @@ func (f stats) medianOffencesBeforeBlock() float64 {
 	return float64(s[(len(s)-1)/2]+s[len(s)/2]) / 2
 }
 
-// measure compares the outcome of a build with the ground truth and returns statistics by host role. from is the first
-// day that counts.
-func measure(hosts []traffic.Host, out *outcome, from int) map[string]stats {
+// measureByRole compares the outcome of a build with the ground truth and returns statistics by host role. The
+// parameter from is the first day that counts.
+func measureByRole(hosts []traffic.Host, out *replayOutcome, from int) map[string]stats {
 	after := map[netip.Prefix]traffic.Host{}
 	for _, h := range out.log.Truth.Hosts {
 		after[h.Prefix] = h
@@ -56,19 +57,19 @@ func measure(hosts []traffic.Host, out *outcome, from int) map[string]stats {
 	return byRole
 }
 
-// evaluateHost returns the statistics for one host. h is its activity without blocks, and after is its activity with
-// the blocks in force.
+// evaluateHost returns the statistics for one host. The parameter h describes the host's activity without blocks, and
+// the parameter after describes it with the blocks in force.
 func evaluateHost(h, after traffic.Host, blocks []replayBlock, from int) stats {
 	hostBlocks, begin := blocksAffecting(h, blocks), from*86400
 	include := func(at int) bool { return at >= begin }
 	if h.Attacker {
-		return stats{attackers: 1, missedAttackers: 1 - min(1, len(hostBlocks)), offences: countFunc(after.Offences, func(o traffic.Offence) bool { return include(o.At) }), offencesBeforeBlock: []int{countBeforeBlock(after.Offences, hostBlocks)}}
+		return stats{attackers: 1, missedAttackers: 1 - min(1, len(hostBlocks)), offences: countFunc(after.Offences, func(o traffic.Offence) bool { return include(o.At) }), offencesBeforeBlock: []int{countOffencesBeforeBlock(after.Offences, hostBlocks)}}
 	}
-	f := stats{legitimate: 1, falsePositives: min(1, len(blocksSince(hostBlocks, from))), lostLogins: countFunc(h.Logins, include) - countFunc(after.Logins, include)}
+	f := stats{legitimateHosts: 1, falsePositives: min(1, len(blocksSince(hostBlocks, from))), lostLogins: countFunc(h.Logins, include) - countFunc(after.Logins, include)}
 	for _, m := range after.Delays {
 		for i, hours := range delayHours {
 			if m.Seconds >= hours*3600 && include(m.At) {
-				f.delayed[i]++
+				f.delayedMessages[i]++
 			}
 		}
 	}
@@ -105,12 +106,12 @@ func onlyLogsIn(h traffic.Host) bool {
 	if h.Attacker {
 		return len(h.Offences) > 0 && !h.UsesMX
 	}
-	// An office with an infected PC may be blocked on port 25 without harm.
+	// An office that only logs in is not harmed if port 25 is blocked because of an infected PC.
 	return len(h.Logins) > 0 && len(h.Messages) == 0
 }
 
-// countBeforeBlock returns the number of offences that precede the first block.
-func countBeforeBlock(offences []traffic.Offence, blocks []replayBlock) int {
+// countOffencesBeforeBlock returns the number of offences that precede the first block.
+func countOffencesBeforeBlock(offences []traffic.Offence, blocks []replayBlock) int {
 	n := 0
 	for _, o := range offences {
 		if !slices.ContainsFunc(blocks, func(b replayBlock) bool { return b.At.Before(logTime(o.At)) }) {

@@ -14,7 +14,7 @@ import (
 
 // checkEventsMatchTruth checks, for each host, that the events that the agent parses from a log match the offences in
 // the ground truth.
-func (b *builds) checkEventsMatchTruth(t *testing.T, o options) {
+func (b *buildPair) checkEventsMatchTruth(t *testing.T, o options) {
 	t.Helper()
 	l, err := b.generateLog(o, o.seed)
 	if err != nil {
@@ -24,7 +24,7 @@ func (b *builds) checkEventsMatchTruth(t *testing.T, o options) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := exec.CommandContext(t.Context(), b.agents[0], "--config", b.configPaths[0], "replay", "--events", "-o", "json", log).Output()
+	out, err := exec.CommandContext(t.Context(), b.agentPaths[0], "--config", b.configPaths[0], "replay", "--events", "-o", "json", log).Output()
 	if err != nil {
 		t.Fatal(err)
 	}

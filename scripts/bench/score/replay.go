@@ -30,8 +30,8 @@ type replayBlock struct {
 }
 
 // generateLog generates a synthetic log and writes the matching config files for both builds.
-func (b *builds) generateLog(o options, seed uint64) (l *traffic.Log, err error) {
-	if o.personas {
+func (b *buildPair) generateLog(o options, seed uint64) (l *traffic.Log, err error) {
+	if o.useScriptedHosts {
 		l, err = traffic.New(traffic.Options{Seed: seed, Lines: 100_000})
 	} else {
 		l, err = traffic.NewRandomized(traffic.RandomizedOptions{Seed: seed, Days: o.days})
@@ -42,20 +42,20 @@ func (b *builds) generateLog(o options, seed uint64) (l *traffic.Log, err error)
 	return l, b.writeConfigs(l.Truth.Hosts)
 }
 
-// writeLog writes l to the log file of the build with index which, and returns the path.
-func (b *builds) writeLog(l *traffic.Log, which int) (path string, err error) {
+// writeLog writes l to the log file of the old (0) or the new (1) build, and returns the path.
+func (b *buildPair) writeLog(l *traffic.Log, which int) (path string, err error) {
 	path = filepath.Join(b.dir, fmt.Sprintf("mail%d.log", which))
 	return path, os.WriteFile(path, []byte(strings.Join(l.Lines, "\n")+"\n"), 0o600)
 }
 
 // replay runs the replay command of the old (0) or the new (1) agent and returns the blocks that it would have made.
-func (b *builds) replay(ctx context.Context, which int, log string) ([]replayBlock, error) {
+func (b *buildPair) replay(ctx context.Context, which int, log string) ([]replayBlock, error) {
 	var out, errs bytes.Buffer
 	args := slices.Concat([]string{"--config", b.configPaths[which], "replay", "-o", "json"}, b.noDNSFlags[which], []string{log})
-	cmd := exec.CommandContext(ctx, b.agents[which], args...)
+	cmd := exec.CommandContext(ctx, b.agentPaths[which], args...)
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	if err := cmd.Run(); err != nil {
-		return nil, fmt.Errorf("%s replay: %w\n%s", b.agents[which], err, errs.Bytes())
+		return nil, fmt.Errorf("%s replay: %w\n%s", b.agentPaths[which], err, errs.Bytes())
 	}
 	return parseReplayOutput(&out)
 }

@@ -48,18 +48,18 @@ func TestMeasureCountsFalsePositivesAndMissedAttackers(t *testing.T) {
 		block  replayBlock
 		want   stats
 	}{
-		{"late mail", server, traffic.Host{Prefix: a, Delays: []traffic.Delay{{Seconds: 300}, {Seconds: 4 * 3600}, {Seconds: 5 * 86400}}}, newBlock("198.18.0.1/32", "mx", 15, 35), stats{legitimate: 1, falsePositives: 1, delayed: [3]int{3, 2, 1}}},
-		{"a network's block holds for its hosts", server, server, newBlock("198.18.0.0/24", "mx", 35, 99), stats{legitimate: 1, falsePositives: 1}},
-		{"somebody else's does not", server, server, newBlock("198.18.1.0/24", "mx", 0, 99), stats{legitimate: 1}},
-		{"port 25 is nothing to who logs in", mailClient, mailClient, newBlock("198.18.0.1/32", "mx", 0, 99), stats{legitimate: 1}},
-		{"all ports are", mailClient, traffic.Host{Prefix: a, Logins: []int{10, 30}}, newBlock("198.18.0.1/32", "all", 15, 25), stats{legitimate: 1, falsePositives: 1, lostLogins: 1}},
+		{"late mail", server, traffic.Host{Prefix: a, Delays: []traffic.Delay{{Seconds: 300}, {Seconds: 4 * 3600}, {Seconds: 5 * 86400}}}, newBlock("198.18.0.1/32", "mx", 15, 35), stats{legitimateHosts: 1, falsePositives: 1, delayedMessages: [3]int{3, 2, 1}}},
+		{"a network's block holds for its hosts", server, server, newBlock("198.18.0.0/24", "mx", 35, 99), stats{legitimateHosts: 1, falsePositives: 1}},
+		{"somebody else's does not", server, server, newBlock("198.18.1.0/24", "mx", 0, 99), stats{legitimateHosts: 1}},
+		{"port 25 is nothing to who logs in", mailClient, mailClient, newBlock("198.18.0.1/32", "mx", 0, 99), stats{legitimateHosts: 1}},
+		{"all ports are", mailClient, traffic.Host{Prefix: a, Logins: []int{10, 30}}, newBlock("198.18.0.1/32", "all", 15, 25), stats{legitimateHosts: 1, falsePositives: 1, lostLogins: 1}},
 		{"found at the second offence", attacker, traffic.Host{Prefix: a, Offences: attacker.Offences[:2]}, newBlock("198.18.0.1/32", "mx", 25, 99), stats{attackers: 1, offences: 2, offencesBeforeBlock: []int{2}}},
 		{"never found", attacker, attacker, newBlock("198.18.0.4/32", "mx", 0, 99), stats{attackers: 1, missedAttackers: 1, offences: 3, offencesBeforeBlock: []int{3}}},
 		{"port 25 does not stop a password guesser", login, login, newBlock("198.18.0.1/32", "mx", 0, 99), stats{attackers: 1, missedAttackers: 1, offences: 2, offencesBeforeBlock: []int{2}}},
 	} {
 		var l traffic.Log
 		l.Truth.Hosts = []traffic.Host{c.after}
-		got := measure([]traffic.Host{c.before}, &outcome{[]replayBlock{c.block}, &l}, 0)["k"]
+		got := measureByRole([]traffic.Host{c.before}, &replayOutcome{[]replayBlock{c.block}, &l}, 0)["k"]
 		if !reflect.DeepEqual(got, c.want) {
 			t.Errorf("%s: got %+v, want %+v", c.spec, got, c.want)
 		}
@@ -69,7 +69,7 @@ func TestMeasureCountsFalsePositivesAndMissedAttackers(t *testing.T) {
 // A build fails if it blocks one more legitimate host in each log or misses more attackers. A build that only takes
 // longer to block attackers passes.
 func TestReportFlagsOnlyHarmfulRegressions(t *testing.T) {
-	old := stats{legitimate: 10, attackers: 10, falsePositives: 1, missedAttackers: 1, offencesBeforeBlock: []int{5}}
+	old := stats{legitimateHosts: 10, attackers: 10, falsePositives: 1, missedAttackers: 1, offencesBeforeBlock: []int{5}}
 	for _, c := range []struct {
 		spec  string
 		new   stats
@@ -78,7 +78,7 @@ func TestReportFlagsOnlyHarmfulRegressions(t *testing.T) {
 		{"the same", old, false},
 		{"blocks more", stats{falsePositives: 2, missedAttackers: 1, offencesBeforeBlock: []int{5}}, true},
 		{"misses more", stats{falsePositives: 1, missedAttackers: 2, offencesBeforeBlock: []int{5}}, true},
-		{"loses mail", stats{falsePositives: 1, missedAttackers: 1, delayed: [3]int{1, 1}, offencesBeforeBlock: []int{5}}, true},
+		{"loses mail", stats{falsePositives: 1, missedAttackers: 1, delayedMessages: [3]int{1, 1}, offencesBeforeBlock: []int{5}}, true},
 		{"is slower", stats{falsePositives: 1, missedAttackers: 1, offencesBeforeBlock: []int{9}}, false},
 		{"is better", stats{offencesBeforeBlock: []int{5}}, false},
 	} {
@@ -106,7 +106,7 @@ func TestParseReplayOutputSkipsTotalsAndRejectsTruncatedJSON(t *testing.T) {
 
 // This test builds the agent of the working tree. The agent must parse every offence that loggen records, and must
 // score worse with a very low block threshold than with the default.
-func TestAgentParsesAllOffencesAndLowThresholdScoresWorse(t *testing.T) {
+func TestAgentParsesAllOffencesAndLowThresholdFailsComparison(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: builds the agent")
 	}
@@ -114,7 +114,7 @@ func TestAgentParsesAllOffencesAndLowThresholdScoresWorse(t *testing.T) {
 		t.Skip("skipped: ", err)
 	}
 	ctx, dir := t.Context(), t.TempDir()
-	o := options{old: filepath.Join("..", "..", ".."), new: filepath.Join(dir, "agent"), extraConfig: "block: {threshold: 20}", days: 1}
+	o := options{oldBuild: filepath.Join("..", "..", ".."), newBuild: filepath.Join(dir, "agent"), extraConfig: "block: {threshold: 20}", days: 1}
 	b, err := prepareBuilds(ctx, dir, o)
 	if err != nil {
 		t.Fatal(err)

@@ -11,14 +11,14 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
-// outcome is the result of replaying a log with one build.
-type outcome struct {
+// replayOutcome is the result of replaying a log with one build.
+type replayOutcome struct {
 	blocks []replayBlock
 	log    *traffic.Log // the log as the MTA would write it with these blocks in force
 }
 
 // simulateBoth runs simulate for the old and the new build concurrently.
-func (b *builds) simulateBoth(ctx context.Context, l *traffic.Log, personas bool) (outs [2]*outcome, err error) {
+func (b *buildPair) simulateBoth(ctx context.Context, l *traffic.Log, personas bool) (outs [2]*replayOutcome, err error) {
 	var errs [2]error
 	var all sync.WaitGroup
 	for i := range outs {
@@ -28,18 +28,19 @@ func (b *builds) simulateBoth(ctx context.Context, l *traffic.Log, personas bool
 	return outs, errors.Join(errs[:]...)
 }
 
-// maxRounds limits how often a log is regenerated. Each round settles one more block of the host with the most blocks.
-const maxRounds = 8
+// maxSimulationRounds limits how many times simulate regenerates a log. A block changes a host's later lines, so a host
+// that is blocked n times needs n rounds.
+const maxSimulationRounds = 8
 
 // simulate returns the blocks that a build makes when the blocks affect the clients. The replay command reads the whole
 // log, including the lines of hosts that it would have blocked. simulate therefore regenerates the log as the MTA would
 // have written it with those blocks in force, and repeats until the blocks no longer change.
 //
 // Logs of scripted hosts (personas) do not record which host produced each line, so they are replayed only once.
-func (b *builds) simulate(ctx context.Context, which int, l *traffic.Log, personas bool) (*outcome, error) {
+func (b *buildPair) simulate(ctx context.Context, which int, l *traffic.Log, personas bool) (*replayOutcome, error) {
 	current := l
 	var last []replayBlock
-	for range maxRounds {
+	for range maxSimulationRounds {
 		path, err := b.writeLog(current, which)
 		if err != nil {
 			return nil, err
@@ -56,17 +57,18 @@ func (b *builds) simulate(ctx context.Context, which int, l *traffic.Log, person
 		}
 		current = l.WithFirewall(newBlocklist(l.Truth.Hosts, blocks))
 	}
-	return &outcome{last, current}, nil
+	return &replayOutcome{last, current}, nil
 }
 
 // blocklist implements traffic.Firewall. It admits every connection that no block covers.
-type blocklist map[netip.Prefix][]replayBlock // keyed by traffic.SourcePrefix
+type blocklist map[netip.Prefix][]replayBlock // blocks by source prefix (see traffic.SourcePrefix)
 
 func newBlocklist(hosts []traffic.Host, blocks []replayBlock) blocklist {
 	d := blocklist{}
 	for _, h := range hosts {
 		for _, b := range blocks {
-			// The line that caused the block was still logged, and its timestamp is rounded down.
+			// Start the block slightly later, so that the line that caused it stays in the log. That line's timestamp
+			// is rounded down.
 			b.At = b.At.Add(time.Microsecond)
 			if area := traffic.SourcePrefix(h.Prefix.Addr()); b.Prefix.Overlaps(h.Prefix) {
 				d[area] = append(d[area], b)
@@ -76,7 +78,7 @@ func newBlocklist(hosts []traffic.Host, blocks []replayBlock) blocklist {
 	return d
 }
 
-// firstBlock returns the earliest block that applies to a connection from a between the times from and to.
+// firstBlock returns the earliest block that applies to a connection from address a during the given time range.
 func (l blocklist) firstBlock(a netip.Addr, login bool, from, to time.Duration) (first replayBlock, ok bool) {
 	for _, b := range l[traffic.SourcePrefix(a)] {
 		if b.Prefix.Contains(a) && (b.Scope == "all" || !login) && b.At.Before(traffic.Start.Add(to)) && b.Until.After(traffic.Start.Add(from)) && (!ok || b.At.Before(first.At)) {

@@ -4,7 +4,7 @@ import "math"
 
 // difference is the mean paired difference (new build minus old build) of a metric over all logs.
 type difference struct {
-	mean, err float64 // err is the standard error of the mean
+	mean, standardError float64 // mean difference and its standard error
 }
 
 func pairedDifference(old, new []float64) difference {
@@ -12,22 +12,22 @@ func pairedDifference(old, new []float64) difference {
 	for i := range old {
 		sum += new[i] - old[i]
 	}
-	// A single log gives no estimate of the variance.
-	d := difference{mean: sum / n, err: math.Inf(1)}
+	// Start with an infinite standard error, because a single log gives no estimate of the variance.
+	d := difference{mean: sum / n, standardError: math.Inf(1)}
 	if n < 2 {
 		return d
 	}
 	for i := range old {
 		squares += math.Pow(new[i]-old[i]-d.mean, 2)
 	}
-	d.err = math.Sqrt(squares / (n - 1) / n)
+	d.standardError = math.Sqrt(squares / (n - 1) / n)
 	return d
 }
 
 // sign returns the sign of the difference, or 0 if it is not significant (less than two standard errors).
 func (d difference) sign() int {
 	switch {
-	case d.mean == 0 || math.Abs(d.mean) < 2*d.err:
+	case d.mean == 0 || math.Abs(d.mean) < 2*d.standardError:
 		return 0
 	case d.mean < 0:
 		return -1

@@ -25,7 +25,7 @@ func parseLine(line string) (cell, bool) {
 	parts := strings.Split(strings.TrimPrefix(f[0], "Benchmark"), "/")
 	last := &parts[len(parts)-1]
 	if i := strings.LastIndexByte(*last, '-'); i > 0 {
-		if _, err := strconv.Atoi((*last)[i+1:]); err == nil { // GOMAXPROCS suffix
+		if _, err := strconv.Atoi((*last)[i+1:]); err == nil { // Strip the GOMAXPROCS suffix, such as "-8".
 			*last = (*last)[:i]
 		}
 	}
@@ -51,12 +51,14 @@ func parseLine(line string) (cell, bool) {
 type table struct {
 	title     string
 	benchmark string
-	metric    string // unit to show; if empty, columnKey is "metric" and columns lists the units
+	// metric is the benchmark unit to show, such as "ns/op". If it is empty, the table has one column per unit:
+	// columnKey is "metric", and columns lists the units.
+	metric    string
 	rowKeys   []string
 	columnKey string
 	columns   []string          // values of columnKey to show, in order; nil shows all
-	rowFilter map[string]string // maps a key to the space-separated values whose rows are shown
-	baseline  map[string]string // maps a key to its value in the baseline row; nil disables ratios
+	rowFilter map[string]string // for each benchmark key, the space-separated values to show
+	baseline  map[string]string // benchmark keys that select the baseline row; nil disables ratios
 	footnote  string
 }
 
@@ -112,7 +114,7 @@ var tables = []table{
 	},
 }
 
-// splitByMetric returns a separate cell for each metric of each cell.
+// splitByMetric splits each benchmark result into several results that hold one metric each.
 func splitByMetric(cells []cell) (list []cell) {
 	for _, c := range cells {
 		for name, v := range c.metrics {
@@ -198,7 +200,8 @@ func (t table) includesCell(c cell, column string) bool {
 	return t.columns == nil || slices.Contains(t.columns, column)
 }
 
-// rowLabel returns the leading columns of a row. If base is not empty, it returns those of the row's baseline.
+// rowLabel returns the label columns of the row with the given keys. If base is not empty, it returns the label of the
+// baseline row with which that row is compared.
 func (t table) rowLabel(keys map[string]string, base string) string {
 	var head []string
 	for _, k := range t.rowKeys {

@@ -14,20 +14,20 @@ var accountAbuses = []accountAbuse{
 	{101, "a botnet sends one message to each of 900 recipients at night; half of them do not exist", dayStart(11).Add(3 * time.Hour), func(g *generator, a *attacker) {
 		for range 900 {
 			a.sendSpam(g.botClient(g.rnd.IntN(25)), 1, 2)
-			a.at = a.at.Add(g.randomDuration(8 * time.Second))
+			a.nextSendAt = a.nextSendAt.Add(g.randomDuration(8 * time.Second))
 		}
 	}},
 	{142, "one rented server sends all day, to fifteen recipients in each message", dayStart(17).Add(9 * time.Hour), func(g *generator, a *attacker) {
 		for range 200 {
 			a.sendSpam(g.botClient(30), 15, 6)
-			a.at = a.at.Add(2*time.Minute + g.randomDuration(time.Minute))
+			a.nextSendAt = a.nextSendAt.Add(2*time.Minute + g.randomDuration(time.Minute))
 		}
 	}},
 	{163, "a few servers send to thirty recipients in each message; our own filter refuses one message in five", dayStart(24).Add(14 * time.Hour), func(g *generator, a *attacker) {
 		for range 150 {
-			a.rejectNext = g.oneIn(5)
+			a.rejectNextMessage = g.oneIn(5)
 			a.sendSpam(g.botClient(40+g.rnd.IntN(3)), 30, 12)
-			a.at = a.at.Add(3*time.Minute + g.randomDuration(4*time.Minute))
+			a.nextSendAt = a.nextSendAt.Add(3*time.Minute + g.randomDuration(4*time.Minute))
 		}
 	}},
 }
@@ -35,22 +35,22 @@ var accountAbuses = []accountAbuse{
 // An attacker sends spam through a compromised account.
 type attacker struct {
 	*generator
-	victim       *user
-	at           time.Time
-	rejectNext   bool // the local spam filter rejects the next message
-	spamQueueIDs []string
+	victim            *user
+	nextSendAt        time.Time
+	rejectNextMessage bool // whether the local spam filter rejects the next message
+	spamQueueIDs      []string
 }
 
-// sendSpam sends a message to n recipients. Each has a probability of 1/unknown of not existing.
-func (a *attacker) sendSpam(from client, n, unknown int) {
-	a.spamQueueIDs = append(a.spamQueueIDs, a.mta.logMessage(&message{at: a.at, login: a.victim.login, from: a.victim.login, client: from, rejectedAsSpam: a.rejectNext,
-		to: a.assignOutcomes(makeRecipients(n, a.newExternalAddress), unknown, 10)}))
+// sendSpam sends a spam message to n recipients. On average, one in bounceOneIn recipients does not exist.
+func (a *attacker) sendSpam(from client, n, bounceOneIn int) {
+	a.spamQueueIDs = append(a.spamQueueIDs, a.mta.logMessage(&message{at: a.nextSendAt, login: a.victim.login, from: a.victim.login, client: from, rejectedAsSpam: a.rejectNextMessage,
+		to: a.assignOutcomes(makeRecipients(n, a.newExternalAddress), bounceOneIn, 10)}))
 }
 
 // addCompromisedAccounts generates the spam runs. Five hours before each, the attacker logs in to the mailbox.
 func (g *generator) addCompromisedAccounts() {
 	for _, h := range accountAbuses {
-		a := &attacker{generator: g, victim: g.users[h.userIndex], at: h.start}
+		a := &attacker{generator: g, victim: g.users[h.userIndex], nextSendAt: h.start}
 		g.mta.logLogin(h.start.Add(-5*time.Hour), a.victim.login, g.botClient(60), true)
 		h.run(g, a)
 		g.month.Compromised = append(g.month.Compromised, CompromisedAccount{Login: a.victim.login, Description: h.description, FirstSpamAt: h.start, SpamQueueIDs: a.spamQueueIDs})

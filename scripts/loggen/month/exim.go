@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// exim writes the main log of Exim 4.97, which does not include IMAP logins.
-type exim struct{ *generator }
+// eximLogWriter writes the main log of Exim 4.97, which does not include IMAP logins.
+type eximLogWriter struct{ *generator }
 
-func (e *exim) logf(at time.Time, format string, args ...any) {
+func (e *eximLogWriter) logf(at time.Time, format string, args ...any) {
 	e.addLine(at, at.Format("2006-01-02 15:04:05.000 -0700 ")+fmt.Sprintf(format, args...))
 }
 
-func (e *exim) logMessage(msg *message) string {
+func (e *eximLogWriter) logMessage(msg *message) string {
 	e.queueIDCount++
 	id := fmt.Sprintf("1v%04d-%011d-%04d", e.queueIDCount%10_000, e.queueIDCount, e.queueIDCount%10_000)
 	host := formatEximHost(msg.client)
@@ -44,7 +44,7 @@ func formatEximHost(c client) string {
 }
 
 // logDeliveries logs the delivery result for each recipient.
-func (e *exim) logDeliveries(id string, msg *message) {
+func (e *eximLogWriter) logDeliveries(id string, msg *message) {
 	at := msg.at
 	retryDelay := 10 * time.Minute
 	end := at
@@ -67,7 +67,7 @@ func maxTime(a, b time.Time) time.Time {
 	return b
 }
 
-func (e *exim) logAttempt(id string, at time.Time, to string, f outcome) {
+func (e *eximLogWriter) logAttempt(id string, at time.Time, to string, f outcome) {
 	local, domain, _ := strings.Cut(to, "@")
 	if domain == "example.org" {
 		e.logf(at, "%s => %s <%s> R=local_user T=maildir_home", id, local, to)
@@ -86,7 +86,7 @@ func (e *exim) logAttempt(id string, at time.Time, to string, f outcome) {
 	}
 }
 
-func (e *exim) logLogin(at time.Time, login string, from client, ok bool) {
+func (e *eximLogWriter) logLogin(at time.Time, login string, from client, ok bool) {
 	if !ok {
 		e.logf(at, "plain authenticator failed for %s: 535 Incorrect authentication data (set_id=%s)", formatEximHost(from), login)
 	}

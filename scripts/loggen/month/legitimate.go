@@ -10,7 +10,7 @@ type user struct {
 	index          int
 	login          string
 	messagesPerDay float64 // average number of messages on a working day
-	inOffice       bool    // sends from the office on working days
+	inOffice       bool    // whether the user sends from the office on working days
 	startHour      int     // hour at which the user's day starts
 	contacts       []string
 	travelClient   func(at time.Time) (client, bool) // returns the client address during a trip; nil if the user never travels
@@ -40,8 +40,8 @@ func (g *generator) randomContact() string {
 	return g.newExternalAddress()
 }
 
-// newTrip returns a travelClient function for a trip from day from until day to. The user connects from a different
-// hotel each day, and is active at the hours of another continent.
+// newTrip returns a travelClient function for a trip that covers the given range of days, excluding the last. The user
+// connects from a different hotel each day, and is active at the hours of another continent.
 func (g *generator) newTrip(from, to int) func(time.Time) (client, bool) {
 	return func(at time.Time) (client, bool) {
 		d := int(at.Sub(Start) / (24 * time.Hour))
@@ -140,14 +140,14 @@ func (g *generator) sendAsUser(p *user, at time.Time, to []string) string {
 	return g.mta.logMessage(&message{at: at, login: p.login, from: p.login, client: g.clientAt(p, at), to: g.assignOutcomes(to, 120, 50)})
 }
 
-// assignOutcomes picks a delivery outcome for each recipient. On average, one in unknown bounces and one in deferred is
-// deferred.
-func (g *generator) assignOutcomes(to []string, unknown, deferred int) (list []recipient) {
+// assignOutcomes picks a delivery outcome for each recipient. A recipient bounces with probability 1/bounceOneIn.
+// Otherwise it is deferred with probability 1/deferOneIn.
+func (g *generator) assignOutcomes(to []string, bounceOneIn, deferOneIn int) (list []recipient) {
 	for _, a := range to {
 		f := outcomeSent
-		if g.oneIn(unknown) {
+		if g.oneIn(bounceOneIn) {
 			f = outcomeBounced
-		} else if g.oneIn(deferred) {
+		} else if g.oneIn(deferOneIn) {
 			f = outcomeDeferred
 		}
 		list = append(list, recipient{a, f})

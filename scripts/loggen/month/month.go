@@ -46,9 +46,9 @@ const dayCount = 31
 // New generates the log for one month.
 func New(o Options) *Month {
 	g := &generator{rnd: rand.New(rand.NewPCG(o.Seed, 2512)), month: new(Month)}
-	g.mta = &postfix{generator: g}
+	g.mta = &postfixLogWriter{generator: g}
 	if o.Exim {
-		g.mta = &exim{generator: g}
+		g.mta = &eximLogWriter{generator: g}
 	}
 	g.createUsers()
 	g.addDailyActivity()
@@ -95,7 +95,7 @@ type message struct {
 	client         client
 	from           string
 	to             []recipient
-	rejectedAsSpam bool // the local spam filter rejects the message
+	rejectedAsSpam bool // whether the local spam filter rejects the message
 }
 
 type client struct{ name, addr string }
@@ -110,7 +110,7 @@ type outcome uint8
 
 const (
 	outcomeSent     outcome = iota
-	outcomeDeferred         // deferred, then delivered ten minutes later
+	outcomeDeferred         // the message is deferred, and delivered ten minutes later
 	outcomeBounced          // the remote server rejects the recipient or the message
 )
 

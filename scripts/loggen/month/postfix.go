@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// postfix writes log lines in the format of Postfix 3.7 and Dovecot 2.3.
-type postfix struct{ *generator }
+// postfixLogWriter writes log lines in the format of Postfix 3.7 and Dovecot 2.3.
+type postfixLogWriter struct{ *generator }
 
-func (p *postfix) logf(at time.Time, tag, format string, args ...any) {
+func (p *postfixLogWriter) logf(at time.Time, tag, format string, args ...any) {
 	p.addLine(at, p.formatTimestamp(at)+" mx1 "+tag+": "+fmt.Sprintf(format, args...))
 }
 
-func (p *postfix) logMessage(msg *message) string {
+func (p *postfixLogWriter) logMessage(msg *message) string {
 	p.queueIDCount++
 	id := fmt.Sprintf("4%09X", p.queueIDCount*7)
 	at := msg.at
@@ -47,7 +47,7 @@ func (p *postfix) logMessage(msg *message) string {
 }
 
 // logDeliveries logs the delivery result for each recipient.
-func (p *postfix) logDeliveries(id string, at time.Time, msg *message) {
+func (p *postfixLogWriter) logDeliveries(id string, at time.Time, msg *message) {
 	anyDeferred := false
 	for _, r := range msg.to {
 		at = at.Add(p.randomDuration(200 * time.Millisecond))
@@ -67,7 +67,7 @@ func (p *postfix) logDeliveries(id string, at time.Time, msg *message) {
 	p.logf(at.Add(100*time.Millisecond), "postfix/qmgr[500]", "%s: removed", id)
 }
 
-func (p *postfix) logAttempt(id string, at time.Time, to string, f outcome) {
+func (p *postfixLogWriter) logAttempt(id string, at time.Time, to string, f outcome) {
 	_, domain, _ := strings.Cut(to, "@")
 	if domain == "example.org" {
 		p.logf(at, "postfix/lmtp[600]", "%s: to=<%s>, relay=mx1.example.org[private/dovecot-lmtp], delay=0.2, delays=0.1/0/0/0.1, dsn=2.0.0, status=sent (250 2.0.0 <%s> Saved)", id, to, to)
@@ -87,7 +87,7 @@ func (p *postfix) logAttempt(id string, at time.Time, to string, f outcome) {
 	}
 }
 
-func (p *postfix) logLogin(at time.Time, login string, from client, ok bool) {
+func (p *postfixLogWriter) logLogin(at time.Time, login string, from client, ok bool) {
 	if ok {
 		p.logf(at, "dovecot", "imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, session=<%x>", login, from.addr, 4000+p.rnd.IntN(9000), p.rnd.Uint32())
 		return

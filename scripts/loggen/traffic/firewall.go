@@ -7,21 +7,21 @@ import (
 	"time"
 )
 
-// This file replays a log as if a firewall were in front of the MTA. A blocked client produces no log lines. A
-// legitimate MTA keeps its message queued and retries, even if the message will be rejected, which can get it blocked a
-// second time. All other clients return at their originally scheduled times.
+// This file replays a log as if a firewall were in front of the MTA. A blocked client produces no log lines. A blocked
+// legitimate MTA keeps its message queued and retries. If the retry is rejected, that can get it blocked a second time.
+// All other clients return at their originally scheduled times.
 
 // A connection is one client connection, with its log lines and ground truth.
 type connection struct {
-	host     *Host
-	addr     netip.Addr
-	start    time.Duration
-	login    bool // the connection is to a login port instead of port 25
-	queue    *queuedMessage
-	lines    []logEntry
-	messages []time.Duration
-	logins   []time.Duration
-	offences []offence
+	host         *Host
+	addr         netip.Addr
+	start        time.Duration
+	isLoginPort  bool // whether the connection is to an IMAP or submission port, not port 25
+	queue        *queuedMessage
+	lines        []logEntry
+	messageTimes []time.Duration
+	loginTimes   []time.Duration
+	offences     []offence
 }
 
 type offence struct {
@@ -58,7 +58,8 @@ const (
 
 // A Firewall decides which connections reach the mail server. Its methods are called in chronological order.
 type Firewall interface {
-	// Admit reports whether a connection that starts at now is allowed. login is true if it is not to port 25.
+	// Admit reports whether a connection that starts at the time now is allowed. login is true for connections to an
+	// IMAP or submission port, and false for port 25.
 	Admit(addr netip.Addr, login bool, now time.Duration) bool
 	// InterruptedAt is called for each admitted connection, with its start and end time. It returns the time at which a
 	// block interrupted the connection, or false if none did.
@@ -68,9 +69,9 @@ type Firewall interface {
 // An attempt is a connection scheduled for a particular time in the replay.
 type attempt struct {
 	*connection
-	now    time.Duration
-	waited time.Duration // time since the message was first blocked
-	seq    int           // creation order, which breaks ties between simultaneous attempts
+	now         time.Duration
+	timeInQueue time.Duration // time since the message was first blocked
+	seq         int           // creation order, which breaks ties between simultaneous attempts
 }
 
 type attemptHeap []attempt
@@ -116,7 +117,7 @@ func (l *Log) WithFirewall(fw Firewall) *Log {
 
 // run simulates the attempt against the firewall. It returns the next attempt for the same message, if there is one.
 func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more bool) {
-	open := fw.Admit(a.addr, a.login, a.now)
+	open := fw.Admit(a.addr, a.isLoginPort, a.now)
 	shift := a.now - a.start
 	length := time.Duration(0)
 	if n := len(a.lines); n > 0 {
@@ -125,11 +126,11 @@ func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more boo
 	until := a.now
 	if open {
 		until += length
-		if cut, ok := fw.InterruptedAt(a.addr, a.login, a.now, until); ok {
+		if cut, ok := fw.InterruptedAt(a.addr, a.isLoginPort, a.now, until); ok {
 			open, until = false, cut
 		}
 		a.record(g, h, shift, until)
-		open = open || len(a.messages) > 0 && a.messages[len(a.messages)-1]+shift <= until
+		open = open || len(a.messageTimes) > 0 && a.messageTimes[len(a.messageTimes)-1]+shift <= until
 	}
 	if a.queue == nil {
 		return a, false
@@ -139,12 +140,12 @@ func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more boo
 		if left = left[1:]; len(left) == 0 {
 			return a, false
 		}
-		return attempt{connection: left[0], now: left[0].start + shift, waited: a.waited, seq: a.seq}, true
+		return attempt{connection: left[0], now: left[0].start + shift, timeInQueue: a.timeInQueue, seq: a.seq}, true
 	}
-	pause := min(max(a.waited, minBackoff), maxBackoff)
-	if a.waited += pause; a.waited > maxQueueLifetime {
+	pause := min(max(a.timeInQueue, minBackoff), maxBackoff)
+	if a.timeInQueue += pause; a.timeInQueue > maxQueueLifetime {
 		for _, x := range left {
-			for _, at := range x.messages {
+			for _, at := range x.messageTimes {
 				h.Delays = append(h.Delays, Delay{int(at / time.Second), int(maxQueueLifetime / time.Second)})
 			}
 		}
@@ -154,7 +155,8 @@ func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more boo
 	return a, true
 }
 
-// record adds the connection's lines and ground truth, shifted in time, up to the time until.
+// record adds the connection's log lines and ground truth to the new log, delayed by shift. It omits the events that
+// happen later than the time until.
 func (a attempt) record(g *generator, h *Host, shift, until time.Duration) {
 	in := func(at time.Duration) bool { return at+shift <= until && !g.isAfterEnd(at+shift) }
 	for _, x := range a.lines {
@@ -163,15 +165,16 @@ func (a attempt) record(g *generator, h *Host, shift, until time.Duration) {
 			h.hasLines = true
 		}
 	}
-	for _, at := range a.messages {
-		if at+shift <= until { // includes deliveries after the end of the log, whose delay still counts
+	for _, at := range a.messageTimes {
+		// Include deliveries after the end of the log, because their delay still counts.
+		if at+shift <= until {
 			h.Messages = append(h.Messages, int((at+shift)/time.Second))
 			if shift > 0 {
 				h.Delays = append(h.Delays, Delay{int(at / time.Second), int(shift / time.Second)})
 			}
 		}
 	}
-	for _, at := range a.logins {
+	for _, at := range a.loginTimes {
 		if in(at) {
 			h.Logins = append(h.Logins, int((at+shift)/time.Second))
 		}

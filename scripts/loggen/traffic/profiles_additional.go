@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// additionalProfiles are kinds of hosts that were added after the first scoring rules had been tuned. Add new profiles
-// here, with wide ranges.
+// additionalProfiles describes kinds of hosts that were added after the first scoring rules had been tuned. Add new
+// profiles here, and draw their random parameters from wide ranges.
 var additionalProfiles = []profile{
 	{"returns a flood of forged mail", false, 12, (*site).addBackscatterFlood},
 	{"device with a fault", false, 15, (*site).addFaultyDevice},

@@ -20,11 +20,14 @@ var bruteForceProfiles = []profile{
 	{"speaks no SMTP", true, 10, (*site).addNonSMTPClient},
 }
 
-// runDictionaryAttack has the actor try n recipients. The fraction hits of them exists and may receive the message.
-func (s *site) runDictionaryAttack(a *actor, n int, gap time.Duration, hits float64) {
+// runDictionaryAttack has the actor try n recipients. validFraction is the fraction of them that exist and may receive
+// the message.
+func (s *site) runDictionaryAttack(a *actor, n int, gap time.Duration, validFraction float64) {
 	from := randomElement(s.rnd, []string{"", "s@example.com", "%"})
-	if s.bouncesUnknown {
-		from = "%" // a post-queue bounce of a null-sender message leaves no trace
+	if s.bouncesUnknownRecipients {
+		// Use a random sender address ("%") instead of the null sender, because a null-sender message that bounces
+		// after being queued leaves no trace.
+		from = "%"
 	}
 	batchSize, rotatesAddr := s.randInt(1, 30), s.withProbability(0.5)
 	for n > 0 {
@@ -33,7 +36,7 @@ func (s *site) runDictionaryAttack(a *actor, n int, gap time.Duration, hits floa
 		}
 		var to []string
 		for range min(batchSize, n) {
-			if to = append(to, s.randomUnknownUser()); s.withProbability(hits) {
+			if to = append(to, s.randomUnknownUser()); s.withProbability(validFraction) {
 				to[len(to)-1] = s.randomUser()
 			}
 		}
@@ -64,7 +67,8 @@ func (s *site) addSubnetDictionary(role string) {
 	}
 }
 
-// addBotnetDictionary adds this site's share of a botnet attack that other nodes also see.
+// addBotnetDictionary adds the part of a botnet's dictionary attack that reaches this site. The rest of the attack is
+// aimed at other nodes.
 func (s *site) addBotnetDictionary(role string) {
 	start, gap, n := s.randomTime()/2, s.randDuration(time.Second, 10*time.Minute), s.randInt(4, 40)
 	for range s.randInt(5, 40) {

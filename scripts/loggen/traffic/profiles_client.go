@@ -29,8 +29,8 @@ var clientProfiles = []profile{
 	{"tries one login name from each address of a network", true, 1, (*site).addPasswordSprayer},
 }
 
-// submitOnPort25 writes a session on port 25 in which a user logs in and sends a message. If during is not nil, it
-// writes further lines of the session and reports whether the message is accepted.
+// submitOnPort25 writes a session on port 25 in which a user logs in and sends a message. The optional callback writes
+// further lines of the session and reports whether the message is accepted.
 func (s *site) submitOnPort25(a *actor, user string, during func(queueID string) bool) {
 	a.connect()
 	a.enqueue(nil)
@@ -45,8 +45,9 @@ func (s *site) submitOnPort25(a *actor, user string, during func(queueID string)
 	a.logPostfix("smtpd", "disconnect from %s ehlo=2 starttls=1 auth=1 mail=1 rcpt=1 data=1 quit=1 commands=8", a.client())
 }
 
-// keepSending has a user send a few more messages, which a false positive would delay.
-func (s *site) keepSending(a *actor, user string) {
+// sendFollowUpMessages has a user send a few more messages, which would be delayed if the user had been blocked by
+// mistake.
+func (s *site) sendFollowUpMessages(a *actor, user string) {
 	for range s.randInt(2, 10) {
 		a.waitExponential(time.Hour)
 		s.submitOnPort25(a, user, nil)
@@ -84,7 +85,7 @@ func (s *site) addMistypedRecipients(role string) {
 		})
 		a.waitExponential(time.Minute)
 	}
-	s.keepSending(a, user)
+	s.sendFollowUpMessages(a, user)
 }
 
 func (s *site) addUnauthenticatedUser(role string) {
@@ -98,7 +99,7 @@ func (s *site) addUnauthenticatedUser(role string) {
 		a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d", a.client(), recipients, 3+recipients)
 		a.waitExponential(gap)
 	}
-	s.keepSending(a, user)
+	s.sendFollowUpMessages(a, user)
 }
 
 func (s *site) addSpamFilteredUser(role string) {
@@ -111,7 +112,7 @@ func (s *site) addSpamFilteredUser(role string) {
 		})
 		a.waitExponential(gap)
 	}
-	s.keepSending(a, user)
+	s.sendFollowUpMessages(a, user)
 }
 
 // addAccountWizard adds a Thunderbird account wizard. It probes port 25 twice without waiting for the greeting, and
@@ -127,7 +128,7 @@ func (s *site) addAccountWizard(role string) {
 		s.attemptLogin(a, user[:len(user)-len("@example.org")], false, false)
 		a.waitExponential(time.Minute)
 	}
-	s.keepSending(a, user)
+	s.sendFollowUpMessages(a, user)
 }
 
 func (s *site) addUnsupportedMechanismClient(role string) {
@@ -179,7 +180,7 @@ func (s *site) addSmallOffice(role string) {
 	a.now = s.end/2 + a.now/2
 	for i := range tries {
 		s.attemptLogin(a, fmt.Sprintf("old%d@example.org", i%names), false, s.withProbability(0.5))
-		a.waitAbout(gap)
+		a.waitWithJitter(gap)
 	}
 }
 
@@ -189,7 +190,7 @@ func (s *site) addPhoneWithOldPassword(role string) {
 	a, user, gap, submission := s.newHost(role), s.randomUser(), s.randDuration(80*time.Second, time.Hour), s.withProbability(0.5)
 	for range s.randInt(20, 600) {
 		s.attemptLogin(a, user, false, submission)
-		a.waitAbout(gap)
+		a.waitWithJitter(gap)
 	}
 	s.attemptLogin(a, user, true, submission)
 }
@@ -211,7 +212,7 @@ func (s *site) addSenderAtConnectionLimit(role string) {
 	for range s.randInt(100, 600) {
 		a.beginConnection(false)
 		a.logLine("exim[%d]: Connection from [%s] refused: too many connections", a.pid, a.addr)
-		a.waitAbout(5 * time.Second)
+		a.waitWithJitter(5 * time.Second)
 	}
 	s.runMailings(x, a.now, 10)
 }
@@ -241,7 +242,7 @@ func (s *site) tryLoginNames(a *actor, n int, gap time.Duration, between func())
 		if between != nil {
 			between()
 		}
-		a.waitAbout(gap)
+		a.waitWithJitter(gap)
 	}
 }
 
@@ -278,19 +279,20 @@ func (s *site) addSlowAuthProber(role string) {
 			a.recordOffence("auth_failure")
 			at := a.now
 			a.logPostfix("smtpd", "lost connection after AUTH from %s", a.client())
-			a.now = at // smtpd writes both lines at once
+			a.now = at // smtpd logs the lost connection and the disconnect at the same time
 			a.logPostfix("smtpd", "disconnect from %s", a.client())
 		} else {
 			s.logUnofferedAuth(a)
 		}
-		a.waitAbout(gap)
+		a.waitWithJitter(gap)
 	}
 }
 
 // addPasswordSprayer adds attackers in one /24 that each try one login per round. The rounds are hours apart.
 func (s *site) addPasswordSprayer(role string) {
 	start, rounds, gap := s.randomTime()*4/5, s.randInt(2, 6), s.randDuration(time.Hour, 4*time.Hour)
-	network := netip.MustParsePrefix("198.51.100.0/24") // nearly every network from randomNetwork has a legitimate sender
+	// Use a fixed network, because nearly every network from randomNetwork also contains a legitimate sender.
+	network := netip.MustParsePrefix("198.51.100.0/24")
 	for range s.randInt(16, 40) {
 		a := s.newHostIn(network, role)
 		a.now = start + s.randDuration(time.Second, 10*time.Minute)

@@ -10,20 +10,20 @@ var spammerProfiles = []profile{
 	{"spammer with a bad list", true, 30, (*site).addStaleListSpammer},
 	{"spammer of a rented network", true, 30, (*site).addSnowshoeSpammer},
 	{"writes to a trap", true, 15, (*site).addSpamtrapHitter},
-	{"guesses recipients and buys credit", true, 10, (*site).addCreditFarmer},
+	{"guesses recipients and buys credit", true, 10, (*site).addGuesserWithOwnMailboxes},
 }
 
-// sendSpam sends spam to n recipients. The fraction stale of them does not exist, and the smaller fraction traps
-// consists of spamtraps.
-func (s *site) sendSpam(a *actor, n int, gap time.Duration, stale, traps float64) {
+// sendSpam sends spam to n recipients. staleFraction is the fraction of them that do not exist, and the smaller
+// trapFraction is the fraction that are spamtraps.
+func (s *site) sendSpam(a *actor, n int, gap time.Duration, staleFraction, trapFraction float64) {
 	batchSize := s.randInt(1, 10)
 	for i := 0; i < n; i += batchSize {
 		to, trapped := s.recipientList(batchSize, 0), false
 		for j := range to {
 			switch {
-			case !trapped && s.withProbability(traps): // the agent counts at most one spamtrap hit per message
+			case !trapped && s.withProbability(trapFraction): // the agent counts at most one spamtrap hit per message
 				to[j], trapped = s.randomSpamtrap(), true
-			case s.withProbability(stale):
+			case s.withProbability(staleFraction):
 				to[j] = s.randomUnknownUser()
 			}
 		}
@@ -63,9 +63,9 @@ func (s *site) addSpamtrapHitter(role string) {
 	}
 }
 
-// addCreditFarmer adds an attacker that controls a few mailboxes at the site. It sends harmless mail to them between
-// its guesses, to earn credit.
-func (s *site) addCreditFarmer(role string) {
+// addGuesserWithOwnMailboxes adds an attacker that controls a few mailboxes at the site. Between its recipient guesses,
+// it sends harmless mail to those mailboxes, because accepted mail lowers its score.
+func (s *site) addGuesserWithOwnMailboxes(role string) {
 	a := s.newHost(role)
 	own, share, gap := s.recipientList(s.randInt(1, 20), 0), 0.5*s.rnd.Float64(), s.randDuration(time.Second, 5*time.Minute)
 	for range s.randInt(40, 800) {

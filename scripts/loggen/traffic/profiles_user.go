@@ -13,16 +13,16 @@ var userProfiles = []profile{
 	{"carrier's pool", false, 25, (*site).addCarrierPool},
 }
 
-// A device is a mail client that logs in periodically. During the interval wrongPeriod, its password is wrong because
-// it has expired or was changed elsewhere.
+// A device is a mail client that logs in periodically. During wrongPasswordPeriod, its password is wrong because it has
+// expired or was changed elsewhere.
 type device struct {
-	user           string
-	usesSubmission bool // the device uses submission instead of IMAP
-	loginInterval  time.Duration
-	retryInterval  time.Duration // interval between attempts while the password is wrong
-	wrongPeriod    [2]time.Duration
-	typoRate       float64
-	network        *userNetwork
+	user                string
+	usesSubmission      bool // whether the device logs in on the submission port instead of IMAP
+	loginInterval       time.Duration
+	retryInterval       time.Duration // interval between attempts while the password is wrong
+	wrongPasswordPeriod [2]time.Duration
+	typoRate            float64
+	network             *userNetwork
 }
 
 // A userNetwork is an address that several users share, or a pool of addresses through which they rotate.
@@ -42,25 +42,25 @@ func (s *site) newDevice(p *userNetwork, wrong float64) device {
 	return d
 }
 
-// expirePassword makes the password wrong from the time at until the owner fixes it.
+// expirePassword makes the device's password wrong for a random period that starts at the given time.
 func (d *device) expirePassword(s *site, at time.Duration) {
-	d.wrongPeriod = [2]time.Duration{at, at + s.randDuration(2*time.Minute, 4*day)}
+	d.wrongPasswordPeriod = [2]time.Duration{at, at + s.randDuration(2*time.Minute, 4*day)}
 }
 
 func (d *device) hasWrongPassword(at time.Duration) bool {
-	return at >= d.wrongPeriod[0] && at < d.wrongPeriod[1]
+	return at >= d.wrongPasswordPeriod[0] && at < d.wrongPasswordPeriod[1]
 }
 
 // runDevice generates the logins of d for the duration of the log.
 func (s *site) runDevice(d device) {
-	const maxLogins = 300 // limits devices that retry every ten seconds for days
+	const maxLogins = 300 // bounds the log output of a device that retries every ten seconds for days
 	clock := actor{gen: s.generator}
 	for range maxLogins {
 		before := clock.now
 		if d.hasWrongPassword(before) {
 			clock.waitExponential(d.retryInterval)
-		} else if clock.waitExponential(d.loginInterval); before < d.wrongPeriod[0] {
-			clock.now = min(clock.now, d.wrongPeriod[0]) // the device reconnects as soon as the password changes
+		} else if clock.waitExponential(d.loginInterval); before < d.wrongPasswordPeriod[0] {
+			clock.now = min(clock.now, d.wrongPasswordPeriod[0]) // the device reconnects as soon as the password changes
 		}
 		if clock.now >= s.end {
 			return

@@ -12,22 +12,22 @@ type remoteMTA struct {
 	pool             []*actor      // the sender's hosts; each delivery attempt comes from a random one
 	recipients       []string      // addresses to which the server sends
 	mailingInterval  time.Duration // mean interval between mailings
-	sendsToAll       bool          // each mailing goes to all recipients instead of a few
-	separateMessages bool          // each recipient gets a separate message
+	sendsToAll       bool          // whether each mailing goes to all recipients instead of a few
+	separateMessages bool          // whether each recipient gets a separate message
 	messageInterval  time.Duration // interval between the messages of one mailing
 	retryDelay       time.Duration // delay before the first retry
-	removesRejected  bool          // rejected recipients are removed from the list
-	domainCount      int           // number of sender domains for which it relays
+	removesRejected  bool          // whether the server stops sending to rejected recipients
+	domainCount      int           // number of sender domains for which the server relays mail
 	anomalyRates
 }
 
 // anomalyRates gives the fractions of a legitimate server's messages that look suspicious.
 type anomalyRates struct {
-	spamRate        float64 // forwarded spam
-	backscatterRate float64 // bounces to forged senders
-	calloutRate     float64 // sender verification callouts, possibly for forged senders
-	relayRate       float64 // mail for a domain that has moved to another host
-	errorRate       float64 // messages that follow a session with a technical error
+	spamRate        float64 // fraction of messages that are forwarded spam
+	backscatterRate float64 // fraction that are bounces to forged senders
+	calloutRate     float64 // fraction that are sender verification callouts
+	relayRate       float64 // fraction addressed to a domain that has moved to another host
+	errorRate       float64 // fraction preceded by a session with a technical error
 }
 
 // newRemoteMTA returns a typical sender, with a few stale recipients and rare anomalies. Profiles then override the
@@ -44,16 +44,17 @@ func (s *site) newRemoteMTA(pool []*actor, readers int) remoteMTA {
 		retryDelay: s.randDuration(10*time.Second, 2*time.Hour), removesRejected: s.withProbability(0.5), separateMessages: s.withProbability(0.5), domainCount: 1,
 		anomalyRates: anomalyRates{spamRate: randomRate(), backscatterRate: randomRate(), calloutRate: randomRate(), relayRate: randomRate(), errorRate: randomRate()},
 	}
-	if s.withProbability(0.3) { // the list starts with the oldest recipients, which no longer exist
+	if s.withProbability(0.3) { // Put the oldest recipients, which no longer exist, first.
 		slices.SortStableFunc(x.recipients, func(a, b string) int { return cmp.Compare(a[0], b[0]) })
 	}
 	return x
 }
 
-// staleFraction returns a random fraction, up to 15%, of a legitimate recipient list that no longer exists.
+// staleFraction returns a random value of up to 15% for the share of a legitimate recipient list that no longer exists.
 func (s *site) staleFraction() float64 { return 0.15 * s.rnd.Float64() }
 
-// runMailings has x send up to limit mailings, between the time from and the end of the log.
+// runMailings has x send up to limit mailings, from the given start time to the end of the log. A mailing is a batch of
+// messages to one or more recipients.
 func (s *site) runMailings(x remoteMTA, from time.Duration, limit int) {
 	removed := map[string]bool{}
 	clock := actor{gen: s.generator, now: from}
@@ -73,7 +74,7 @@ func (s *site) runMailings(x remoteMTA, from time.Duration, limit int) {
 			for _, r := range to {
 				removed[r] = x.removesRejected && !s.mailboxExists(r, mailing.now)
 			}
-			mailing.waitAbout(x.messageInterval)
+			mailing.waitWithJitter(x.messageInterval)
 		}
 		clock.waitExponential(x.mailingInterval)
 	}
@@ -100,7 +101,8 @@ func (m remoteMTA) splitIntoMessages(to []string) [][]string {
 	return slices.Collect(slices.Chunk(slices.Clone(to), maxRecipients))
 }
 
-// sendMessage sends one message from x, or an anomaly in its place.
+// sendMessage sends one message from x. With the probabilities in x.anomalyRates, it produces suspicious traffic
+// instead, such as a bounce or a relay attempt.
 func (s *site) sendMessage(a *actor, x remoteMTA, to []string) {
 	msg := message{from: fmt.Sprintf("s%d@%s", s.rnd.IntN(20), a.heloName()), to: to, retryDelay: x.retryDelay, pool: x.pool}
 	if x.domainCount > 1 {
@@ -145,7 +147,7 @@ func (s *site) attemptRelay(a *actor, to string) {
 
 // logPregreet logs a client that sends commands before the greeting.
 func (s *site) logPregreet(a *actor) {
-	if s.postscreen {
+	if s.usesPostscreen {
 		a.recordOffence("pregreet")
 		a.logPostfix("postscreen", "PREGREET 11 after 0.07 from [%s]:%d: EHLO User\\r\\n", a.addr, 1024+s.rnd.IntN(60000))
 		return

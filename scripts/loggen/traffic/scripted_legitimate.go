@@ -5,20 +5,21 @@ import (
 	"time"
 )
 
-// scale reduces the message count n of a large legitimate host for logs of fewer than 100,000 lines.
-func (g *generator) scale(n int) int { return min(n, n*g.opts.Lines/100_000) }
+// scaleToLogSize reduces the message count n of a large legitimate host in proportion for logs of fewer than 100,000
+// lines.
+func (g *generator) scaleToLogSize(n int) int { return min(n, n*g.opts.Lines/100_000) }
 
 // addSuspiciousLegitimateHosts generates legitimate hosts whose behavior resembles an attack.
 func (g *generator) addSuspiciousLegitimateHosts() {
 	a := g.newActor("192.0.2.1", "mailing-list host, 3% stale recipients", false)
-	for n, gap := g.scale(1500), day/time.Duration(g.scale(1500)+1)*4/5; n > 0; {
-		a.session(func() {
+	for n, gap := g.scaleToLogSize(1500), day/time.Duration(g.scaleToLogSize(1500)+1)*4/5; n > 0; {
+		a.runSession(func() {
 			for range min(n, 5) {
 				n--
-				if g.withPercent(3) {
+				if g.withPercentChance(3) {
 					a.reject(replyUnknownUser)
 				} else {
-					a.sendRandom(true)
+					a.sendToRandomUser(true)
 				}
 				a.wait(gap)
 			}
@@ -26,72 +27,72 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 	}
 
 	a = g.newActor("192.0.2.2", "forwarder, a fifth of it spam or of dead senders", false)
-	for range g.scale(500) {
-		a.session(func() {
+	for range g.scaleToLogSize(500) {
+		a.runSession(func() {
 			switch {
-			case g.withPercent(12):
+			case g.withPercentChance(12):
 				a.host.Rejected++
 				a.logPostfix("cleanup", "%s: milter-reject: END-OF-MESSAGE from %s: 5.7.1 Spam message rejected; from=<s@example.com> to=<u@example.org> proto=ESMTP helo=<%s>", a.nextQueueID(), a.client(), a.name)
-			case g.withPercent(8):
+			case g.withPercentChance(8):
 				a.reject(replyUnknownSenderDomain)
 			default:
-				a.sendRandom(false)
+				a.sendToRandomUser(false)
 			}
 		})
-		a.waitAbout(150 * time.Second)
+		a.waitWithJitter(150 * time.Second)
 	}
 
 	a = g.newActor("192.0.2.206", "alumni forwarder, more than half of it spam that is thrown away behind the queue", false)
-	for range g.scale(300) {
+	for range g.scaleToLogSize(300) {
 		switch {
-		case g.withPercent(60):
+		case g.withPercentChance(60):
 			a.host.Rejected++
-			a.session(func() { a.sendThroughFilter(filterSpam) })
+			a.runSession(func() { a.sendThroughFilter(filterReplySpam) })
 		default:
 			a.host.Accepted++
-			a.session(func() { a.sendThroughFilter(filterAccepted) })
+			a.runSession(func() { a.sendThroughFilter(filterReplyAccepted) })
 		}
-		a.waitAbout(3 * time.Minute)
+		a.waitWithJitter(3 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.208", "mailing-list host, a tenth of whose recipients are bounced after they were accepted", false)
-	for range g.scale(400) {
-		a.session(func() {
-			if g.withPercent(10) {
+	for range g.scaleToLogSize(400) {
+		a.runSession(func() {
+			if g.withPercentChance(10) {
 				a.sendAndBounce()
 			} else {
-				a.sendRandom(false)
+				a.sendToRandomUser(false)
 			}
 		})
-		a.waitAbout(2 * time.Minute)
+		a.waitWithJitter(2 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.207", "sends programs, all of which are thrown away behind the queue", false)
-	for range g.scale(60) {
+	for range g.scaleToLogSize(60) {
 		a.host.Rejected++
-		a.session(func() { a.sendThroughFilter(filterBanned) })
-		a.waitAbout(10 * time.Minute)
+		a.runSession(func() { a.sendThroughFilter(filterReplyBanned) })
+		a.waitWithJitter(10 * time.Minute)
 	}
 
 	for i := range 4 {
 		a = g.newActor(fmt.Sprintf("203.0.113.%d", 10+i), "ESP, one of its four addresses", false)
-		for range g.scale(300) {
-			a.session(func() {
-				if g.withPercent(2) {
+		for range g.scaleToLogSize(300) {
+			a.runSession(func() {
+				if g.withPercentChance(2) {
 					a.reject(replyUnknownUser)
 				}
-				a.sendRandom(true)
+				a.sendToRandomUser(true)
 			})
-			if g.withPercent(1) {
+			if g.withPercentChance(1) {
 				a.host.Rejected++
 				a.logPostfix("smtpd", "warning: Connection rate limit exceeded: 61 from %s for service smtp", a.client())
 			}
-			a.waitAbout(4 * time.Minute)
+			a.waitWithJitter(4 * time.Minute)
 		}
 	}
 
 	a = g.newActor("192.0.2.3", "monitor, connects and quits every 10 s", false)
-	for range g.scale(2500) {
+	for range g.scaleToLogSize(2500) {
 		a.connect()
 		a.logPostfix("smtpd", "lost connection after CONNECT from %s", a.client())
 		a.logPostfix("smtpd", "disconnect from %s commands=0/0", a.client())
@@ -100,10 +101,10 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 
 	a = g.newActor("192.0.2.4", "obeys greylisting", false)
 	for range 150 {
-		a.session(func() { a.rejectUncounted(replyGreylisted) })
-		a.waitAbout(6 * time.Minute)
-		a.session(func() { a.sendRandom(false) })
-		a.waitAbout(3 * time.Minute)
+		a.runSession(func() { a.rejectUncounted(replyGreylisted) })
+		a.waitWithJitter(6 * time.Minute)
+		a.runSession(func() { a.sendToRandomUser(false) })
+		a.waitWithJitter(3 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.5", "TLS fails, then it delivers in clear", false)
@@ -113,47 +114,47 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 		a.logPostfix("smtpd", "lost connection after STARTTLS from %s", a.client())
 		a.logPostfix("smtpd", "disconnect from %s ehlo=1 starttls=0/1 commands=1/2", a.client())
 		a.wait(time.Second)
-		a.session(func() { a.sendRandom(false) })
-		a.waitAbout(10 * time.Minute)
+		a.runSession(func() { a.sendToRandomUser(false) })
+		a.waitWithJitter(10 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.6", "backup MX, relays others' dictionary attack", false)
 	for i := range 500 {
-		a.session(func() {
-			if i >= 200 && g.withPercent(45) {
+		a.runSession(func() {
+			if i >= 200 && g.withPercentChance(45) {
 				a.reject(replyUnknownUser)
 				return
 			}
-			a.sendRandom(true)
+			a.sendToRandomUser(true)
 		})
-		a.waitAbout(2 * time.Minute)
+		a.waitWithJitter(2 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.7", "NAT of an office, one infected PC", false)
 	for i := range 400 {
 		a.saslLogin(1+i%40, true)
-		a.waitAbout(40 * time.Second)
+		a.waitWithJitter(40 * time.Second)
 	}
 	for i := range 300 {
 		a.saslLogin(1000+i, false)
 		if i%4 == 0 {
 			a.saslLogin(1+i%40, true)
 		}
-		a.waitAbout(30 * time.Second)
+		a.waitWithJitter(30 * time.Second)
 	}
 
 	a = g.newActor("192.0.2.8", "newsletter, 40% of the second issue to dead addresses", false)
 	a.wait(10 * time.Hour)
-	for range g.scale(3000) {
-		a.sendRandom(true)
+	for range g.scaleToLogSize(3000) {
+		a.sendToRandomUser(true)
 		a.wait(time.Second)
 	}
 	a.wait(3 * time.Hour)
-	for i := range g.scale(2000) * 10 / 6 {
-		if g.withPercent(40) {
+	for i := range g.scaleToLogSize(2000) * 10 / 6 {
+		if g.withPercentChance(40) {
 			a.reject(replyUnknownUser)
 		} else {
-			a.sendRandom(true)
+			a.sendToRandomUser(true)
 		}
 		if i%100 == 99 {
 			a.host.Rejected++
@@ -164,8 +165,9 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 
 	a = g.newActor("192.0.2.12", "newsletter nobody has heard of, 40% of it to dead addresses", false)
 	a.now = g.randomStart(4 * time.Hour)
-	for i, n := 0, min(5000, g.opts.Lines/50); i < n; { // reaches 5000 in a log of 250,000 lines
-		if g.withPercent(40) {
+	// The number of readers grows with the log size, and reaches 5000 in a log of 250,000 lines.
+	for i, n := 0, min(5000, g.opts.Lines/50); i < n; {
+		if g.withPercentChance(40) {
 			a.reject(replyUnknownUser)
 		} else {
 			a.send("news@example.net", fmt.Sprintf("reader%d@example.org", i))
@@ -176,13 +178,13 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 
 	a = g.newActor("192.0.2.13", "backup MX after an outage of ours: half of what it brings is others' dictionary attack", false)
 	a.now = g.randomStart(4 * time.Hour)
-	for range g.scale(800) {
-		if g.withPercent(50) {
+	for range g.scaleToLogSize(800) {
+		if g.withPercentChance(50) {
 			a.reject(replyUnknownUser)
 		} else {
 			a.send(fmt.Sprintf("s%d@example.com", g.rnd.IntN(1e6)), fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
 		}
-		a.waitAbout(500 * time.Millisecond)
+		a.waitWithJitter(500 * time.Millisecond)
 	}
 
 	a = g.newActor("192.0.2.14", "list host whom somebody gave a trap to", false)
@@ -190,34 +192,34 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 		a.send("list@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
 		if i == 250 {
 			a.send("list@example.net", "honeypot@example.org")
-			a.rejectUnknown("list@example.net", "info@old.example.org")
+			a.rejectUnknownRecipient("list@example.net", "info@old.example.org")
 		}
-		a.waitAbout(2 * time.Minute)
+		a.waitWithJitter(2 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.15", "bounces what a trap is said to have sent", false)
 	a.now = g.randomStart(2 * time.Hour)
 	for range 5 {
-		a.session(func() { a.send("", "honeypot@example.org") })
-		a.session(func() { a.rejectUnknown("", "info@old.example.org") })
-		a.waitAbout(10 * time.Minute)
+		a.runSession(func() { a.send("", "honeypot@example.org") })
+		a.runSession(func() { a.rejectUnknownRecipient("", "info@old.example.org") })
+		a.waitWithJitter(10 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.16", "asks whether a trap exists that wrote to it", false)
 	a.now = g.randomStart(2 * time.Hour)
 	for _, s := range []string{"", "double-bounce@mail.example.net", "postmaster@example.net"} {
-		a.session(func() { a.rejectUnknown(s, "info@old.example.org") })
-		a.waitAbout(time.Minute)
+		a.runSession(func() { a.rejectUnknownRecipient(s, "info@old.example.org") })
+		a.waitWithJitter(time.Minute)
 	}
 
 	a = g.newActor("192.0.2.17", "comes back every 5 s while it is greylisted", false)
 	a.now = g.randomStart(3 * time.Hour)
 	for range 3 {
 		for range 60 {
-			a.session(func() { a.rejectUncounted(replyGreylisted) })
-			a.waitAbout(5 * time.Second)
+			a.runSession(func() { a.rejectUncounted(replyGreylisted) })
+			a.waitWithJitter(5 * time.Second)
 		}
-		a.session(func() { a.sendRandom(false) })
+		a.runSession(func() { a.sendToRandomUser(false) })
 	}
 
 	a = g.newActor("100.200.1.9", "user of ours who writes to a trap", false)
@@ -232,13 +234,13 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 		a = g.newActor(fmt.Sprintf("100.200.1.%d", i+1), "user with a wrong saved password", false)
 		for range 270 {
 			a.saslLogin(user, false)
-			a.waitAbout(5 * time.Minute)
+			a.waitWithJitter(5 * time.Minute)
 		}
 	}
 
 	a = g.newActor("192.0.2.10", "postmaster with telnet", false)
 	a.wait(9 * time.Hour)
-	a.session(func() {
+	a.runSession(func() {
 		a.host.Rejected += 2
 		a.logPostfix("smtpd", "improper command pipelining after EHLO from %s: QUIT\\r\\n", a.client())
 		a.wait(time.Minute)
@@ -254,18 +256,19 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 
 	a = g.newActor("192.0.2.11", "verification callbacks", false)
 	for range 200 {
-		a.session(func() {
-			if g.withPercent(25) {
+		a.runSession(func() {
+			if g.withPercentChance(25) {
 				a.reject(replyUnknownUser)
 			} else {
 				a.logPostfix("smtpd", "%s: client=%s", a.nextQueueID(), a.client())
 			}
 		})
-		a.waitAbout(6 * time.Minute)
+		a.waitWithJitter(6 * time.Minute)
 	}
 
 	a = g.newActor("2001:db8:600d:1::1", "load balancer for a part of the mail, and of an attack from 08:00 to 09:30", false)
-	share := max(1800, g.scale(3000)) // a tenth of all mail, even in small logs
+	// The load balancer carries about a tenth of all mail, even in small logs.
+	share := max(1800, g.scaleToLogSize(3000))
 	for range share {
 		a.relayMessage(200, 100)
 		if a.now > 8*time.Hour && a.now < 9*time.Hour+30*time.Minute {
@@ -275,15 +278,15 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 			}
 			a.quit()
 		}
-		a.waitAbout(day / time.Duration(share) * 9 / 10)
+		a.waitWithJitter(day / time.Duration(share) * 9 / 10)
 	}
 
 	a = g.newActor("2001:db8:600d:2::1", "no reverse name, delivers", false)
 	a.name = "unknown"
 	for range 60 {
 		a.logPostfix("smtpd", "warning: hostname mail.example.edu does not resolve to address %s: Name or service not known", a.addr)
-		a.session(func() { a.sendRandom(false) })
-		a.waitAbout(20 * time.Minute)
+		a.runSession(func() { a.sendToRandomUser(false) })
+		a.waitWithJitter(20 * time.Minute)
 	}
 }
 
@@ -298,17 +301,17 @@ func (g *generator) addOrdinarySender(i int) {
 	n := 1 + g.rnd.IntN(8)
 	a.now = g.randomStart(12 * time.Hour)
 	for range n {
-		a.session(func() {
-			if g.withPercent(3) {
+		a.runSession(func() {
+			if g.withPercentChance(3) {
 				a.reject(replyUnknownUser)
 			}
-			if g.withPercent(10) {
+			if g.withPercentChance(10) {
 				a.rejectUncounted(replyGreylisted)
 				return
 			}
-			a.sendRandom(false)
+			a.sendToRandomUser(false)
 		})
-		a.waitAbout(time.Hour)
+		a.waitWithJitter(time.Hour)
 	}
 }
 
@@ -317,7 +320,7 @@ func (g *generator) addLoadBalancerOnly() {
 	a := g.newActor("192.0.2.20", "load balancer, everything comes through it", false)
 	gap := day / time.Duration(g.opts.Lines) * 9
 	for len(g.lines) < g.opts.Lines && a.now < day {
-		a.session(func() { a.sendRandom(false) })
+		a.runSession(func() { a.sendToRandomUser(false) })
 		if a.now > time.Hour {
 			a.connect()
 			for range 4 {
@@ -325,6 +328,6 @@ func (g *generator) addLoadBalancerOnly() {
 			}
 			a.quit()
 		}
-		a.waitAbout(gap)
+		a.waitWithJitter(gap)
 	}
 }

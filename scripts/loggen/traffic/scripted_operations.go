@@ -21,9 +21,9 @@ const (
 	replyRelayDeniedTo = "554 5.7.1 <%s>: Relay access denied"
 )
 
-// sendInvitation writes one message whose first recipients are all unknown, followed by the valid ones. No accepted
-// recipient precedes the rejections.
-func (a *actor) sendInvitation(from string, invalid, valid int) {
+// sendWithInvalidRecipientsFirst writes one message whose nonexistent recipients all come before the valid ones, so
+// that no accepted recipient precedes the rejections.
+func (a *actor) sendWithInvalidRecipientsFirst(from string, invalid, valid int) {
 	a.connect()
 	for i := range invalid {
 		a.rejectWithReply("NOQUEUE", replyNoSuchUser, from, fmt.Sprintf("a.left%d@example.org", i))
@@ -55,93 +55,93 @@ func (g *generator) addOperationalCases() {
 		a := g.newActor(fmt.Sprintf("100.205.%d.%d", i/30, 10+i%30*3), "large provider's pool: 120 addresses of four /24s, another one at each try", false)
 		a.now = 9*time.Hour + time.Duration(g.rnd.Int64N(int64(2*time.Hour)))
 		for range 1 + g.rnd.IntN(4) {
-			a.session(func() {
+			a.runSession(func() {
 				switch {
-				case g.withPercent(45):
+				case g.withPercentChance(45):
 					a.rejectUncounted(replyGreylisted)
-				case g.withPercent(25):
+				case g.withPercentChance(25):
 					a.reject(replyUnknownUser)
 				default:
 					a.send(fmt.Sprintf("s@tenant%d.example", g.rnd.IntN(50)), fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
 				}
 			})
-			a.waitAbout(10 * time.Minute)
+			a.waitWithJitter(10 * time.Minute)
 		}
 	}
 
 	a := g.newActor("192.0.2.60", "hoster's outbound: thirty forwards, one of them to a mailbox that was deleted", false)
 	a.now = g.randomStart(5 * time.Hour)
 	for i := range 240 {
-		a.session(func() {
+		a.runSession(func() {
 			if i%3 > 0 {
-				a.rejectUnknown(fmt.Sprintf("s@dom%d.example", i), "boss@example.org")
+				a.rejectUnknownRecipient(fmt.Sprintf("s@dom%d.example", i), "boss@example.org")
 			} else {
 				a.send(fmt.Sprintf("s@dom%d.example", i%60), fmt.Sprintf("u%d@example.org", i%30))
 			}
 		})
-		a.waitAbout(time.Minute)
+		a.waitWithJitter(time.Minute)
 	}
 
 	a = g.newActor("192.0.2.61", "filtering service, new today: asks for each recipient before it takes a message", false)
 	a.now = g.randomStart(8 * time.Hour)
 	for i := range 150 {
-		valid := g.withPercent(60)
+		valid := g.withPercentChance(60)
 		a.verifyRecipient("verify@filter.example.net", valid)
 		if valid {
-			a.waitAbout(5 * time.Second)
-			a.session(func() { a.send(fmt.Sprintf("s@dom%d.example", i%80), fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+			a.waitWithJitter(5 * time.Second)
+			a.runSession(func() { a.send(fmt.Sprintf("s@dom%d.example", i%80), fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
 		}
-		a.waitAbout(3 * time.Minute)
+		a.waitWithJitter(3 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.62", "helpdesk, answers spam that was forged in our name, and a customer now and then", false)
 	for i := range 60 {
-		a.session(func() {
+		a.runSession(func() {
 			if i%15 == 5 {
 				a.send("support@tickets.example", "u7@example.org")
 			} else {
-				a.rejectUnknown("support@tickets.example", fmt.Sprintf("x%d@example.org", g.rnd.IntN(1e6)))
+				a.rejectUnknownRecipient("support@tickets.example", fmt.Sprintf("x%d@example.org", g.rnd.IntN(1e6)))
 			}
 		})
-		a.waitAbout(20 * time.Minute)
+		a.waitWithJitter(20 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.63", "list host, probes those of its subscribers that bounced", false)
 	for i := range 300 {
-		a.session(func() { a.send("list-bounces@example.net", fmt.Sprintf("u%d@example.org", i%90)) })
-		a.waitAbout(2 * time.Minute)
+		a.runSession(func() { a.send("list-bounces@example.net", fmt.Sprintf("u%d@example.org", i%90)) })
+		a.waitWithJitter(2 * time.Minute)
 	}
 	for i := range 60 {
-		a.session(func() {
-			a.rejectUnknown(fmt.Sprintf("list-bounces+%08x@example.net", g.rnd.Uint32()), fmt.Sprintf("gone%d@example.org", i))
+		a.runSession(func() {
+			a.rejectUnknownRecipient(fmt.Sprintf("list-bounces+%08x@example.net", g.rnd.Uint32()), fmt.Sprintf("gone%d@example.org", i))
 		})
-		a.waitAbout(time.Second)
+		a.waitWithJitter(time.Second)
 	}
 
 	a = g.newActor("192.0.2.64", "calendar robot, a message to each of forty invited, of whom the first nine have left", false)
 	a.now = g.randomStart(time.Hour)
 	for i := range 40 {
 		if i < 9 {
-			a.session(func() { a.rejectUnknown("calendar@example.net", fmt.Sprintf("a.left%d@example.org", i)) })
+			a.runSession(func() { a.rejectUnknownRecipient("calendar@example.net", fmt.Sprintf("a.left%d@example.org", i)) })
 		} else {
-			a.session(func() { a.send("calendar@example.net", fmt.Sprintf("b.colleague%d@example.org", i)) })
+			a.runSession(func() { a.send("calendar@example.net", fmt.Sprintf("b.colleague%d@example.org", i)) })
 		}
-		a.waitAbout(400 * time.Millisecond)
+		a.waitWithJitter(400 * time.Millisecond)
 	}
 
 	a = g.newActor("192.0.2.65", "partner, one message to forty of us, of whom the first nine have left", false)
 	a.now = g.randomStart(time.Hour)
-	a.sendInvitation("sales@partner.example", 9, 31)
+	a.sendWithInvalidRecipientsFirst("sales@partner.example", 9, 31)
 
 	a = g.newActor("192.0.2.66", "shop, sorted by customer number: the oldest nine are gone, later every fourth", false)
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 300 {
 		if i < 9 || i > 60 && i%4 == 0 {
-			a.session(func() { a.rejectUnknown("shop@example.net", fmt.Sprintf("customer%d@example.org", i)) })
+			a.runSession(func() { a.rejectUnknownRecipient("shop@example.net", fmt.Sprintf("customer%d@example.org", i)) })
 		} else {
-			a.session(func() { a.send("shop@example.net", fmt.Sprintf("customer%d@example.org", i)) })
+			a.runSession(func() { a.send("shop@example.net", fmt.Sprintf("customer%d@example.org", i)) })
 		}
-		a.waitAbout(700 * time.Millisecond)
+		a.waitWithJitter(700 * time.Millisecond)
 	}
 
 	a = g.newActor("100.204.0.10", "copier with an old password: three mechanisms for each page, then without", false)
@@ -152,8 +152,8 @@ func (g *generator) addOperationalCases() {
 			a.logPostfix("submission/smtpd", "warning: %s: SASL %s authentication failed: UGFzc3dvcmQ6, sasl_username=copier@example.org", a.client(), mech)
 			a.wait(time.Second)
 		}
-		a.session(func() { a.send("copier@example.org", "u1@example.org") })
-		a.waitAbout(20 * time.Minute)
+		a.runSession(func() { a.send("copier@example.org", "u1@example.org") })
+		a.waitWithJitter(20 * time.Minute)
 	}
 
 	a = g.newActor("100.204.0.11", "mail program that looks for its settings: two names, four services", false)
@@ -175,7 +175,7 @@ func (g *generator) addOperationalCases() {
 		a.addr = netip.MustParseAddr(fmt.Sprintf("2001:db8:600d:8:%x:%x:%x:1", 0x1000+i/3*97, i/3, i/3*31))
 		a.imapLogin(6200, false)
 		a.saslLogin(6200, false)
-		a.waitAbout(3 * time.Minute)
+		a.waitWithJitter(3 * time.Minute)
 	}
 
 	for i := range 16 {
@@ -187,7 +187,7 @@ func (g *generator) addOperationalCases() {
 				a.imapLogin(6400, false)
 				a.saslLogin(6400, false)
 			}
-			a.waitAbout(20 * time.Minute)
+			a.waitWithJitter(20 * time.Minute)
 		}
 	}
 
@@ -195,25 +195,26 @@ func (g *generator) addOperationalCases() {
 		a = g.newActor(fmt.Sprintf("203.0.113.%d", 130+i), "writes to the former staff of a firm whose mail we took over", false)
 		a.now = g.randomStart(12 * time.Hour)
 		for range 8 {
-			a.session(func() {
-				a.rejectUnknown("office@partner.example", fmt.Sprintf("former%d@firm.example.org", g.rnd.IntN(60)))
+			a.runSession(func() {
+				a.rejectUnknownRecipient("office@partner.example", fmt.Sprintf("former%d@firm.example.org", g.rnd.IntN(60)))
 			})
-			a.waitAbout(15 * time.Minute)
-			if g.withPercent(30) {
-				a.session(func() { a.send("office@partner.example", fmt.Sprintf("firm%d@firm.example.org", g.rnd.IntN(8))) })
-				a.waitAbout(30 * time.Minute)
+			a.waitWithJitter(15 * time.Minute)
+			if g.withPercentChance(30) {
+				a.runSession(func() { a.send("office@partner.example", fmt.Sprintf("firm%d@firm.example.org", g.rnd.IntN(8))) })
+				a.waitWithJitter(30 * time.Minute)
 			}
 		}
 	}
 
-	// The domain has moved to another host but its MX record still points here, or it is about to move here.
+	// These senders write to a domain whose MX record points to this site, although the domain has moved away or has
+	// not been set up here yet.
 	for i := range 40 {
 		a = g.newActor(fmt.Sprintf("203.0.113.%d", 160+i), "writes to a domain that has left us, whose MX record has not", false)
 		a.now = time.Duration(g.rnd.Int64N(int64(3 * time.Hour)))
 		if i < 12 {
 			for range 4 {
-				a.session(func() { a.send("office@customer.example", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
-				a.waitAbout(time.Hour)
+				a.runSession(func() { a.send("office@customer.example", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+				a.waitWithJitter(time.Hour)
 			}
 		}
 		a.now = 9*time.Hour + time.Duration(g.rnd.Int64N(int64(2*time.Hour)))
@@ -221,27 +222,27 @@ func (g *generator) addOperationalCases() {
 			a.now += 2 * time.Hour
 		}
 		for range 8 {
-			a.session(func() {
+			a.runSession(func() {
 				a.rejectWithReply("NOQUEUE", replyRelayDeniedTo, "office@customer.example", fmt.Sprintf("p%d@left.example.com", g.rnd.IntN(40)))
 			})
-			a.waitAbout(5 * time.Minute)
+			a.waitWithJitter(5 * time.Minute)
 		}
 	}
 
 	a = g.newActor("192.0.2.67", "monitor that asks every five minutes whether we relay", false)
 	for range 270 {
-		a.session(func() {
+		a.runSession(func() {
 			a.rejectWithReply("NOQUEUE", replyRelayDeniedTo, "monitor@diagnosis.example", "test@diagnosis.example")
 		})
-		a.waitAbout(5 * time.Minute)
+		a.waitWithJitter(5 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.68", "backup server, eight reports at once to an administrator who has left, three times a day", false)
 	a.now = 2 * time.Hour
 	for range 3 {
 		for range 8 {
-			a.session(func() { a.rejectUnknown("backup@office.example", "admin@example.org") })
-			a.waitAbout(2 * time.Second)
+			a.runSession(func() { a.rejectUnknownRecipient("backup@office.example", "admin@example.org") })
+			a.waitWithJitter(2 * time.Second)
 		}
 		a.now += 7 * time.Hour
 	}
@@ -255,14 +256,14 @@ func (g *generator) addOperationalCases() {
 
 	a = g.newActor("192.0.2.69", "shop, confirms orders, every tenth address is mistyped", false)
 	for range 200 {
-		a.session(func() {
-			if g.withPercent(10) {
-				a.rejectUnknown("orders@shop.example", fmt.Sprintf("typo%d@example.org", g.rnd.IntN(1e6)))
+		a.runSession(func() {
+			if g.withPercentChance(10) {
+				a.rejectUnknownRecipient("orders@shop.example", fmt.Sprintf("typo%d@example.org", g.rnd.IntN(1e6)))
 			} else {
 				a.send("orders@shop.example", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
 			}
 		})
-		a.waitAbout(7 * time.Minute)
+		a.waitWithJitter(7 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.70", "maps the Internet: EHLO, STARTTLS, HELP, a web request, four times a day", false)
@@ -273,30 +274,32 @@ func (g *generator) addOperationalCases() {
 		a.logPostfix("smtpd", "SSL_accept error from %s: lost connection", a.client())
 		a.logPostfix("smtpd", "lost connection after STARTTLS from %s", a.client())
 		a.logPostfix("smtpd", "disconnect from %s ehlo=1 starttls=0/1 help=1 unknown=0/1 commands=2/4", a.client())
-		a.waitAbout(5 * time.Hour)
+		a.waitWithJitter(5 * time.Hour)
 	}
 
 	for i := range 80 {
 		a = g.newActor(fmt.Sprintf("2001:db8:600d:9%02x::1", i), "tenant of a hoster's /48, new here, with a typo", false)
 		a.now = 14*time.Hour + time.Duration(g.rnd.Int64N(int64(30*time.Minute)))
-		a.session(func() { a.rejectUnknown("s@tenant.example", fmt.Sprintf("typo%d@example.org", g.rnd.IntN(1e6))) })
-		a.waitAbout(3 * time.Minute)
-		a.session(func() { a.send("s@tenant.example", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+		a.runSession(func() {
+			a.rejectUnknownRecipient("s@tenant.example", fmt.Sprintf("typo%d@example.org", g.rnd.IntN(1e6)))
+		})
+		a.waitWithJitter(3 * time.Minute)
+		a.runSession(func() { a.send("s@tenant.example", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
 	}
 
 	a = g.newActor("192.0.2.71", "asks about forged senders: a name that cannot be, then the one it is about", false)
 	a.now = g.randomStart(8 * time.Hour)
 	for range 120 {
-		a.session(func() {
-			a.rejectUnknown("", fmt.Sprintf("probe-%08x@example.org", g.rnd.Uint32()))
+		a.runSession(func() {
+			a.rejectUnknownRecipient("", fmt.Sprintf("probe-%08x@example.org", g.rnd.Uint32()))
 			a.wait(200 * time.Millisecond)
-			if g.withPercent(50) {
+			if g.withPercentChance(50) {
 				a.logPostfix("smtpd", "%s: client=%s", a.nextQueueID(), a.client())
 			} else {
-				a.rejectUnknown("", fmt.Sprintf("x%d@example.org", g.rnd.IntN(1e6)))
+				a.rejectUnknownRecipient("", fmt.Sprintf("x%d@example.org", g.rnd.IntN(1e6)))
 			}
 		})
-		a.waitAbout(4 * time.Minute)
+		a.waitWithJitter(4 * time.Minute)
 	}
 }
 
@@ -305,29 +308,29 @@ func (g *generator) addEvasiveAttackers() {
 	a := g.newActor("198.51.100.30", "dictionary of double names, one in ninety seconds", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 150 {
-		a.session(func() { a.rejectUnknown("s@example.com", fmt.Sprintf("anna-%d@example.org", i)) })
-		a.waitAbout(90 * time.Second)
+		a.runSession(func() { a.rejectUnknownRecipient("s@example.com", fmt.Sprintf("anna-%d@example.org", i)) })
+		a.waitWithJitter(90 * time.Second)
 	}
 
 	for i := range 150 {
 		a = g.newActor(fmt.Sprintf("2001:db8:31:%x::1", i*0x183&0xffff), "two guesses from each of 150 /64s of a /48", true)
 		a.now = 3*time.Hour + time.Duration(i)*20*time.Second
 		for range 2 {
-			a.session(func() { a.reject(replyUnknownUser) })
-			a.waitAbout(5 * time.Second)
+			a.runSession(func() { a.reject(replyUnknownUser) })
+			a.waitWithJitter(5 * time.Second)
 		}
 	}
 	for i := range 100 {
 		a = g.newActor(fmt.Sprintf("2001:db8:32:11%02x::1", i), "one guess from each of 100 /64s of a /56", true)
 		a.now = 5*time.Hour + time.Duration(i)*30*time.Second
-		a.session(func() { a.reject(replyUnknownUser) })
+		a.runSession(func() { a.reject(replyUnknownUser) })
 	}
 	for i := range 230 {
 		a = g.newActor(fmt.Sprintf("198.18.254.%d", 1+i), "two guesses from each of 230 hosts of a /24", true)
 		a.now = 6*time.Hour + time.Duration(g.rnd.Int64N(int64(50*time.Minute)))
 		for range 2 {
-			a.session(func() { a.reject(replyUnknownUser) })
-			a.waitAbout(2 * time.Minute)
+			a.runSession(func() { a.reject(replyUnknownUser) })
+			a.waitWithJitter(2 * time.Minute)
 		}
 	}
 
@@ -343,13 +346,13 @@ func (g *generator) addEvasiveAttackers() {
 	a = g.newActor("198.51.100.32", "harvester: asks for one recipient in each connection, a fifth are there", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for range 200 {
-		a.verifyRecipient("s@example.com", g.withPercent(20))
-		a.waitAbout(20 * time.Second)
+		a.verifyRecipient("s@example.com", g.withPercentChance(20))
+		a.waitWithJitter(20 * time.Second)
 	}
 
 	a = g.newActor("198.51.100.33", "asks with VRFY", true)
 	a.now = g.randomStart(4 * time.Hour)
-	a.session(func() {
+	a.runSession(func() {
 		for i := range 19 {
 			a.host.Rejected++
 			a.logPostfix("smtpd", "NOQUEUE: reject: VRFY from %s: 550 5.1.1 <v%d>: Recipient address rejected: User unknown in local recipient table; to=<v%d> proto=SMTP helo=<h>", a.client(), i, i)
@@ -360,21 +363,21 @@ func (g *generator) addEvasiveAttackers() {
 	a = g.newActor("198.51.100.34", "dictionary that obeys greylisting", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 40 {
-		a.session(func() { a.rejectUncounted(replyGreylisted) })
-		a.waitAbout(2 * time.Minute)
-		a.session(func() { a.rejectUnknown("s@example.com", fmt.Sprintf("g%d@example.org", i)) })
-		a.waitAbout(time.Minute)
+		a.runSession(func() { a.rejectUncounted(replyGreylisted) })
+		a.waitWithJitter(2 * time.Minute)
+		a.runSession(func() { a.rejectUnknownRecipient("s@example.com", fmt.Sprintf("g%d@example.org", i)) })
+		a.waitWithJitter(time.Minute)
 	}
 
 	a = g.newActor("198.51.100.35", "newsletter to fifteen accounts of its own all morning, then a dictionary", true)
 	for i := range 180 {
-		a.session(func() { a.send("news@example.com", fmt.Sprintf("own%d@example.org", i%15)) })
-		a.waitAbout(time.Minute)
+		a.runSession(func() { a.send("news@example.com", fmt.Sprintf("own%d@example.org", i%15)) })
+		a.waitWithJitter(time.Minute)
 	}
 	a.wait(time.Hour)
 	for range 1500 {
 		a.reject(replyUnknownUser)
-		a.waitAbout(2 * time.Second)
+		a.waitWithJitter(2 * time.Second)
 	}
 
 	for i := range 200 {
@@ -382,7 +385,7 @@ func (g *generator) addEvasiveAttackers() {
 		a.now = 8*time.Hour + time.Duration(g.rnd.Int64N(int64(50*time.Minute)))
 		for j := range 3 {
 			a.saslLogin(7000+3*i+j, false)
-			a.waitAbout(2 * time.Minute)
+			a.waitWithJitter(2 * time.Minute)
 		}
 	}
 
@@ -393,42 +396,42 @@ func (g *generator) addEvasiveAttackers() {
 		a.connect()
 		a.logPostfix("smtpd", "improper command pipelining after EHLO from %s: MAIL FROM:<s@example.com>\\r\\nRCPT TO:<u1@example.org>\\r\\n", a.client())
 		a.quit()
-		a.waitAbout(time.Minute)
+		a.waitWithJitter(time.Minute)
 	}
 
 	a = g.newActor("198.51.100.37", "passwords every thirty seconds, names not in the log", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for range 300 {
 		a.saslLogin(0, false)
-		a.waitAbout(30 * time.Second)
+		a.waitWithJitter(30 * time.Second)
 	}
 
 	a = g.newActor("198.51.100.38", "one of twenty valid recipients per eight guesses", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 60 {
 		for range 8 {
-			a.session(func() { a.reject(replyUnknownUser) })
-			a.waitAbout(5 * time.Second)
+			a.runSession(func() { a.reject(replyUnknownUser) })
+			a.waitWithJitter(5 * time.Second)
 		}
-		a.session(func() { a.send("s@example.com", fmt.Sprintf("u%d@example.org", i%20)) })
-		a.waitAbout(5 * time.Second)
+		a.runSession(func() { a.send("s@example.com", fmt.Sprintf("u%d@example.org", i%20)) })
+		a.waitWithJitter(5 * time.Second)
 	}
 
 	a = g.newActor("198.51.100.39", "relay prober, another domain each time, refused for now", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 20 {
-		a.session(func() {
+		a.runSession(func() {
 			a.rejectWithReply("NOQUEUE", "454 4.7.1 <%s>: Relay access denied", "s@example.com", fmt.Sprintf("t%d@target%d.example", i, i))
 		})
-		a.waitAbout(5 * time.Minute)
+		a.waitWithJitter(5 * time.Minute)
 	}
 
 	a = g.newActor("198.51.100.40", "relay prober, while known senders are refused for another domain", true)
 	a.now = 14 * time.Hour
 	for i := range 20 {
-		a.session(func() {
+		a.runSession(func() {
 			a.rejectWithReply("NOQUEUE", replyRelayDeniedTo, "s@example.com", fmt.Sprintf("t%d@elsewhere.example", i))
 		})
-		a.waitAbout(time.Minute)
+		a.waitWithJitter(time.Minute)
 	}
 }

@@ -12,14 +12,14 @@ import (
 // relayMessage writes one message from a host that relays for the given numbers of sender domains and recipients.
 func (a *actor) relayMessage(senders, rcpts int) {
 	n := a.gen.rnd.IntN(1e6)
-	a.session(func() {
+	a.runSession(func() {
 		a.send(fmt.Sprintf("s%d@dom%d.example", n, n%senders), fmt.Sprintf("u%d@example.org", n%rcpts))
 	})
 }
 
 // relayDictionaryAttack writes a session with n unknown recipients, from an attack that passes through the host.
 func (a *actor) relayDictionaryAttack(n int) {
-	a.session(func() {
+	a.runSession(func() {
 		for range n {
 			a.reject(replyUnknownUser)
 		}
@@ -41,59 +41,59 @@ func (a *actor) imapLogin(user int, ok bool) {
 
 func (g *generator) addSharedHosts() {
 	a := g.newActor("2001:db8:600d:3::1", "load balancer for a twentieth of the mail, and of an attack from 10:00 on", false)
-	n := max(150, g.scale(700))
+	n := max(150, g.scaleToLogSize(700))
 	for range n {
 		a.relayMessage(40, 100)
 		if a.now > 10*time.Hour {
 			a.relayDictionaryAttack(20)
 		}
-		a.waitAbout(day / time.Duration(n) * 9 / 10)
+		a.waitWithJitter(day / time.Duration(n) * 9 / 10)
 	}
 
 	for i := range 4 {
 		a = g.newActor(fmt.Sprintf("203.0.113.%d", 40+i), "filtering service, one of its four addresses, attacked from 09:00 to 15:00", false)
-		n := max(100, g.scale(300))
+		n := max(100, g.scaleToLogSize(300))
 		for range n {
 			a.relayMessage(60, 100)
 			if a.now > 9*time.Hour && a.now < 15*time.Hour {
 				a.relayDictionaryAttack(5)
 			}
-			a.waitAbout(day / time.Duration(n) * 9 / 10)
+			a.waitWithJitter(day / time.Duration(n) * 9 / 10)
 		}
 	}
 
 	a = g.newActor("2001:db8:600d:4::1", "campus, one /64: most log in, some have an old password", false)
 	a.wait(8 * time.Hour)
 	for i := range 240 {
-		a.addr = netip.MustParseAddr(fmt.Sprintf("2001:db8:600d:4:%x::%x", i*7, 1+i)) // IPv6 privacy addresses
+		a.addr = netip.MustParseAddr(fmt.Sprintf("2001:db8:600d:4:%x::%x", i*7, 1+i)) // simulate IPv6 privacy addresses
 		if i%6 == 5 {
 			for range 4 {
 				a.imapLogin(1000+i, false)
-				a.waitAbout(3 * time.Second)
+				a.waitWithJitter(3 * time.Second)
 			}
 		} else {
 			a.imapLogin(i, true)
 		}
-		a.waitAbout(15 * time.Second)
+		a.waitWithJitter(15 * time.Second)
 	}
 
 	a = g.newActor("100.200.2.1", "moves 150 mailboxes over, every tenth password is wrong", false)
 	a.wait(13 * time.Hour)
 	for i := range 150 {
 		a.imapLogin(i, i%10 != 9)
-		a.waitAbout(8 * time.Second)
+		a.waitWithJitter(8 * time.Second)
 	}
 
 	a = g.newActor("100.200.2.2", "webmail of somebody else, users mistype", false)
 	a.wait(6 * time.Hour)
 	for range 300 {
 		user := g.rnd.IntN(60)
-		for g.withPercent(15) {
+		for g.withPercentChance(15) {
 			a.imapLogin(user, false)
-			a.waitAbout(5 * time.Second)
+			a.waitWithJitter(5 * time.Second)
 		}
 		a.imapLogin(user, true)
-		a.waitAbout(2 * time.Minute)
+		a.waitWithJitter(2 * time.Minute)
 	}
 
 	for i := range 90 { // each host on this campus has its own /64
@@ -101,7 +101,7 @@ func (g *generator) addSharedHosts() {
 		a.now = g.randomStart(2 * time.Hour)
 		for range 6 {
 			a.imapLogin(3000+i, i%3 != 2)
-			a.waitAbout(10 * time.Minute)
+			a.waitWithJitter(10 * time.Minute)
 		}
 	}
 
@@ -111,7 +111,7 @@ func (g *generator) addSharedHosts() {
 		for range 4 {
 			a.imapLogin(4000, false)
 			a.saslLogin(4000, false)
-			a.waitAbout(3 * time.Minute)
+			a.waitWithJitter(3 * time.Minute)
 		}
 	}
 
@@ -121,7 +121,7 @@ func (g *generator) addSharedHosts() {
 		if i%10 == 9 {
 			a.saslLogin(5001+i/10%3, true)
 		}
-		a.waitAbout(2 * time.Minute)
+		a.waitWithJitter(2 * time.Minute)
 	}
 }
 
@@ -132,74 +132,74 @@ func (g *generator) addBystanders() {
 		a := g.newActor(fmt.Sprintf("100.201.%d.%d", i%7, 1+i), "returns spam that was sent in our name", false)
 		a.now = start + time.Duration(g.rnd.Int64N(int64(time.Hour)))
 		for range 8 + g.rnd.IntN(30) {
-			a.session(func() { a.rejectUnknown("", fmt.Sprintf("x%d@example.org", g.rnd.IntN(1e6))) })
-			a.waitAbout(90 * time.Second)
+			a.runSession(func() { a.rejectUnknownRecipient("", fmt.Sprintf("x%d@example.org", g.rnd.IntN(1e6))) })
+			a.waitWithJitter(90 * time.Second)
 		}
 	}
 
 	a := g.newActor("192.0.2.30", "asks about senders that were forged, once a minute", false)
 	a.now = g.randomStart(7 * time.Hour)
 	for range 300 {
-		a.session(func() {
-			if g.withPercent(70) {
-				a.rejectUnknown([]string{"", "postmaster@example.net", "double-bounce@example.net"}[g.rnd.IntN(3)], fmt.Sprintf("x%d@example.org", g.rnd.IntN(1e6)))
+		a.runSession(func() {
+			if g.withPercentChance(70) {
+				a.rejectUnknownRecipient([]string{"", "postmaster@example.net", "double-bounce@example.net"}[g.rnd.IntN(3)], fmt.Sprintf("x%d@example.org", g.rnd.IntN(1e6)))
 			} else {
 				a.logPostfix("smtpd", "%s: client=%s", a.nextQueueID(), a.client())
 			}
 		})
-		a.waitAbout(time.Minute)
+		a.waitWithJitter(time.Minute)
 	}
 
 	a = g.newActor("192.0.2.31", "list host, of whose subscribers 300 accounts were deleted", false)
 	for range 400 {
 		a.send("list-bounces@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
-		a.waitAbout(2 * time.Minute)
+		a.waitWithJitter(2 * time.Minute)
 	}
 	for i := range 400 {
 		if i%4 == 3 {
 			a.send("list-bounces@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
 		} else {
-			a.rejectUnknown("list-bounces@example.net", fmt.Sprintf("gone%d@example.org", i))
+			a.rejectUnknownRecipient("list-bounces@example.net", fmt.Sprintf("gone%d@example.org", i))
 		}
-		a.waitAbout(time.Second / 2)
+		a.waitWithJitter(time.Second / 2)
 	}
 
 	a = g.newActor("192.0.2.32", "relay of a provider, new today, many of its customers mistype", false)
 	a.now = g.randomStart(4 * time.Hour)
 	for range 120 {
-		if g.withPercent(45) {
-			a.session(func() { a.reject(replyUnknownUser) })
+		if g.withPercentChance(45) {
+			a.runSession(func() { a.reject(replyUnknownUser) })
 		} else {
-			a.session(func() {
+			a.runSession(func() {
 				a.send(fmt.Sprintf("c%d@dom%d.example", g.rnd.IntN(99), g.rnd.IntN(30)), fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
 			})
 		}
-		a.waitAbout(90 * time.Second)
+		a.waitWithJitter(90 * time.Second)
 	}
 
 	a = g.newActor("192.0.2.33", "rewrites senders and forwards, a third to aliases that are gone", false)
 	for i := range 150 {
 		from := fmt.Sprintf("SRS0=%04x=TT=dom%d.example=s@forward.example.net", i, i%40)
-		a.session(func() {
+		a.runSession(func() {
 			if i%3 == 2 {
-				a.rejectUnknown(from, fmt.Sprintf("gone%d@example.org", i%7))
+				a.rejectUnknownRecipient(from, fmt.Sprintf("gone%d@example.org", i%7))
 			} else {
 				a.send(from, fmt.Sprintf("u%d@example.org", i%20))
 			}
 		})
-		a.waitAbout(8 * time.Minute)
+		a.waitWithJitter(8 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.34", "sends what was queued for a day, all of it greylisted at first", false)
 	a.now = g.randomStart(3 * time.Hour)
 	for range 400 {
-		a.session(func() { a.rejectUncounted(replyGreylisted) })
-		a.waitAbout(time.Second)
+		a.runSession(func() { a.rejectUncounted(replyGreylisted) })
+		a.waitWithJitter(time.Second)
 	}
 	a.wait(10 * time.Minute)
 	for range 400 {
-		a.session(func() { a.send("s@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
-		a.waitAbout(time.Second)
+		a.runSession(func() { a.send("s@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+		a.waitWithJitter(time.Second)
 	}
 
 	a = g.newActor("192.0.2.35", "surveys TLS, never says anything", false)
@@ -210,7 +210,7 @@ func (g *generator) addBystanders() {
 		a.logPostfix("smtpd", "warning: TLS library problem: error:1417A0C1:SSL routines:tls_post_process_client_hello:no shared cipher:../ssl/statem/statem_srvr.c:2285:")
 		a.logPostfix("smtpd", "lost connection after STARTTLS from %s", a.client())
 		a.logPostfix("smtpd", "disconnect from %s ehlo=1 starttls=0/1 commands=1/2", a.client())
-		a.waitAbout(10 * time.Second)
+		a.waitWithJitter(10 * time.Second)
 	}
 
 	for i := range 80 {
@@ -218,18 +218,18 @@ func (g *generator) addBystanders() {
 		a.now = 11*time.Hour + time.Duration(g.rnd.Int64N(int64(time.Hour)))
 		for j := range 16 {
 			if j%4 == 3 {
-				a.session(func() { a.reject(replyUnknownUser) })
+				a.runSession(func() { a.reject(replyUnknownUser) })
 			} else {
-				a.session(func() { a.send("bounce@esp.example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+				a.runSession(func() { a.send("bounce@esp.example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
 			}
-			a.waitAbout(3 * time.Minute)
+			a.waitWithJitter(3 * time.Minute)
 		}
 	}
 
 	a = g.newActor("192.0.2.36", "reports to an account that was deleted, every ten minutes", false)
 	for range 140 {
-		a.session(func() { a.rejectUnknown("root@host.example.net", "ops@example.org") })
-		a.waitAbout(10 * time.Minute)
+		a.runSession(func() { a.rejectUnknownRecipient("root@host.example.net", "ops@example.org") })
+		a.waitWithJitter(10 * time.Minute)
 	}
 }
 
@@ -238,33 +238,33 @@ func (g *generator) addRetryingSenders() {
 	a := g.newActor("192.0.2.40", "its DNS is down for two hours, and what it has queued is refused for now", false)
 	a.now = g.randomStart(8 * time.Hour)
 	for range 40 {
-		a.session(func() { a.send("s@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
-		a.waitAbout(2 * time.Minute)
+		a.runSession(func() { a.send("s@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+		a.waitWithJitter(2 * time.Minute)
 	}
 	for range 8 {
 		for range 60 {
-			a.session(func() { a.reject(replyUnknownSenderDomain) })
-			a.waitAbout(time.Second)
+			a.runSession(func() { a.reject(replyUnknownSenderDomain) })
+			a.waitWithJitter(time.Second)
 		}
 		a.wait(15 * time.Minute)
 	}
 	for range 60 {
-		a.session(func() { a.send("s@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
-		a.waitAbout(time.Second)
+		a.runSession(func() { a.send("s@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+		a.waitWithJitter(time.Second)
 	}
 
 	a = g.newActor("192.0.2.41", "tries again for days what a host that is set up anew refuses for now", false)
 	for range 70 {
 		for i := range 7 {
-			a.session(func() {
+			a.runSession(func() {
 				a.host.Rejected++
 				a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: 450 4.1.1 <old%d@example.org>: Recipient address rejected: User unknown in local recipient table; from=<list@example.net> to=<old%d@example.org> proto=ESMTP helo=<%s>",
 					a.client(), i, i, a.name)
 			})
-			a.waitAbout(2 * time.Second)
+			a.waitWithJitter(2 * time.Second)
 		}
-		a.session(func() { a.send("list@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
-		a.waitAbout(20 * time.Minute)
+		a.runSession(func() { a.send("list@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+		a.waitWithJitter(20 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.42", "provider that opens 150 connections at once, with a limit of 50", false)
@@ -287,7 +287,7 @@ func (g *generator) addRetryingSenders() {
 			a.logPostfix("qmgr", "%s: from=<bounce@esp.example.net>, size=3000, nrcpt=1 (queue active)", q)
 			a.host.Accepted++
 		}
-		a.waitAbout(time.Hour)
+		a.waitWithJitter(time.Hour)
 	}
 }
 
@@ -295,13 +295,13 @@ func (g *generator) addRetryingSenders() {
 func (g *generator) addSlowAttackers() {
 	a := g.newActor("198.51.100.20", "dictionary, a guess every ten minutes all day", true)
 	for range 140 {
-		a.session(func() { a.reject(replyUnknownUser) })
-		a.waitAbout(10 * time.Minute)
+		a.runSession(func() { a.reject(replyUnknownUser) })
+		a.waitWithJitter(10 * time.Minute)
 	}
 	a = g.newActor("198.51.100.21", "passwords, a name every twenty minutes all day", true)
 	for i := range 70 {
 		a.saslLogin(1+i, false)
-		a.waitAbout(20 * time.Minute)
+		a.waitWithJitter(20 * time.Minute)
 	}
 	a = g.newActor("198.51.100.22", "passwords, over submission and IMAP in turns", true)
 	a.now = g.randomStart(2 * time.Hour)
@@ -311,20 +311,20 @@ func (g *generator) addSlowAttackers() {
 		} else {
 			a.imapLogin(1+i, false)
 		}
-		a.waitAbout(30 * time.Second)
+		a.waitWithJitter(30 * time.Second)
 	}
 	a = g.newActor("198.51.100.23", "dictionary in the name of the null sender", true)
 	a.now = g.randomStart(2 * time.Hour)
-	a.session(func() {
+	a.runSession(func() {
 		for range 40 {
-			a.rejectUnknown("", fmt.Sprintf("n%d@example.org", g.rnd.IntN(1e6)))
+			a.rejectUnknownRecipient("", fmt.Sprintf("n%d@example.org", g.rnd.IntN(1e6)))
 		}
 	})
 	a = g.newActor("198.51.100.24", "dictionary in the name of the null sender, a connection each", true)
 	a.now = g.randomStart(2 * time.Hour)
 	for range 200 {
-		a.session(func() { a.rejectUnknown("", fmt.Sprintf("n%d@example.org", g.rnd.IntN(1e6))) })
-		a.waitAbout(5 * time.Second)
+		a.runSession(func() { a.rejectUnknownRecipient("", fmt.Sprintf("n%d@example.org", g.rnd.IntN(1e6))) })
+		a.waitWithJitter(5 * time.Second)
 	}
 	a = g.newActor("198.51.100.25", "seen by postscreen only: newlines, pipelining, web requests", true)
 	a.now = g.randomStart(2 * time.Hour)
@@ -340,24 +340,24 @@ func (g *generator) addSlowAttackers() {
 			a.logPostfix("postscreen", "NON-SMTP COMMAND from %s after CONNECT: GET / HTTP/1.1", client)
 		}
 		a.logPostfix("postscreen", "HANGUP after 0.3 from %s in tests after SMTP handshake", client)
-		a.waitAbout(20 * time.Second)
+		a.waitWithJitter(20 * time.Second)
 	}
 	a = g.newActor("198.51.100.26", "spammer, mail of 40 domains to the one address it knows, then a dictionary", true)
 	a.now = g.randomStart(12 * time.Hour)
 	for i := range 80 {
-		a.session(func() { a.send(fmt.Sprintf("s@dom%d.example", i%40), "u7@example.org") })
-		a.waitAbout(6 * time.Minute)
+		a.runSession(func() { a.send(fmt.Sprintf("s@dom%d.example", i%40), "u7@example.org") })
+		a.waitWithJitter(6 * time.Minute)
 	}
 	for range 600 {
 		a.reject(replyUnknownUser)
-		a.waitAbout(2 * time.Second)
+		a.waitWithJitter(2 * time.Second)
 	}
 	for i := range 40 {
 		a := g.newActor(fmt.Sprintf("198.51.101.%d", 1+i), "botnet, one of 40 hosts of a /24, a probe per connection", true)
 		a.now = g.randomStart(3 * time.Hour)
 		for range 15 {
-			a.session(func() { a.reject(replyUnknownUser) })
-			a.waitAbout(3 * time.Minute)
+			a.runSession(func() { a.reject(replyUnknownUser) })
+			a.waitWithJitter(3 * time.Minute)
 		}
 	}
 }

@@ -14,7 +14,7 @@ func (g *generator) addEverydayMistakes() {
 	a.now = g.randomStart(time.Hour)
 	for _, name := range names {
 		a.imapLoginAs(name, false)
-		a.waitAbout(15 * time.Second)
+		a.waitWithJitter(15 * time.Second)
 	}
 	a.imapLoginAs("juser@example.org", true)
 
@@ -24,7 +24,7 @@ func (g *generator) addEverydayMistakes() {
 		for i := range 4 {
 			a.imapLogin(6000+i, false)
 			a.imapLogin(6000+i, false)
-			a.waitAbout(15 * time.Second)
+			a.waitWithJitter(15 * time.Second)
 		}
 		a.wait(4 * time.Minute)
 	}
@@ -45,7 +45,7 @@ func (g *generator) addEverydayMistakes() {
 			a.saslLogin(6020, false)
 			a.wait(2 * time.Second)
 		}
-		a.waitAbout(5 * time.Minute)
+		a.waitWithJitter(5 * time.Minute)
 	}
 
 	a = g.newActor("100.204.0.5", "office on the day that passwords expire, never seen before", false)
@@ -54,67 +54,67 @@ func (g *generator) addEverydayMistakes() {
 		a.imapLogin(6100+i, false)
 		a.wait(3 * time.Second)
 		a.imapLogin(6100+i, false)
-		a.waitAbout(20 * time.Second)
+		a.waitWithJitter(20 * time.Second)
 		a.imapLogin(6100+i, true)
-		a.waitAbout(20 * time.Second)
+		a.waitWithJitter(20 * time.Second)
 	}
 
 	a = g.newActor("192.0.2.50", "monitor, says EHLO, STARTTLS and QUIT every 15 s", false)
-	for range g.scale(2000) {
+	for range g.scaleToLogSize(2000) {
 		a.connect()
 		a.logPostfix("smtpd", "disconnect from %s ehlo=2 starttls=1 quit=1 commands=4", a.client())
-		a.waitAbout(15 * time.Second)
+		a.waitWithJitter(15 * time.Second)
 	}
 
 	a = g.newActor("192.0.2.51", "cron job, every four minutes to a mailbox that was deleted", false)
 	for range 300 {
-		a.session(func() { a.rejectUnknown("root@host.example.net", "ops@example.org") })
-		a.waitAbout(4 * time.Minute)
+		a.runSession(func() { a.rejectUnknownRecipient("root@host.example.net", "ops@example.org") })
+		a.waitWithJitter(4 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.52", "monitor whose three mailboxes were deleted, one every two minutes", false)
 	for i := range 600 {
-		a.session(func() { a.rejectUnknown("mon@host.example.net", fmt.Sprintf("probe%d@example.org", i%3)) })
-		a.waitAbout(2 * time.Minute)
+		a.runSession(func() { a.rejectUnknownRecipient("mon@host.example.net", fmt.Sprintf("probe%d@example.org", i%3)) })
+		a.waitWithJitter(2 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.53", "teacher, one message to sixty pupils, of whom fifteen have left", false)
 	a.now = g.randomStart(2 * time.Hour)
-	a.sendToClass(15, 45)
+	a.sendWithValidRecipientFirst(15, 45)
 
 	a = g.newActor("192.0.2.54", "queue with two messages for a domain that has left us", false)
 	a.now = g.randomStart(14 * time.Hour)
 	for _, wait := range []int{5, 10, 20, 40, 66, 66, 66, 66, 66} {
 		for i := range 2 {
-			a.session(func() {
+			a.runSession(func() {
 				a.host.Rejected++
 				a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: 454 4.7.1 <u%d@gone.example.com>: Relay access denied; from=<s@example.net> to=<u%d@gone.example.com> proto=ESMTP helo=<%s>",
 					a.client(), i, i, a.name)
 			})
-			a.waitAbout(3 * time.Second)
+			a.waitWithJitter(3 * time.Second)
 		}
-		a.waitAbout(time.Duration(wait) * time.Minute)
+		a.waitWithJitter(time.Duration(wait) * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.55", "program with a bad HELO, every two minutes", false)
 	for range 600 {
-		a.session(func() { a.reject(replyBadHelo) })
-		a.waitAbout(2 * time.Minute)
+		a.runSession(func() { a.reject(replyBadHelo) })
+		a.waitWithJitter(2 * time.Minute)
 	}
 
 	a = g.newActor("192.0.2.56", "returns mail to rewritten senders that have expired", false)
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 60 {
-		a.session(func() { a.rejectUnknown("", fmt.Sprintf("SRS0=%04x=TT=dom%d.example=s@example.org", i, i)) })
-		a.waitAbout(time.Minute)
+		a.runSession(func() { a.rejectUnknownRecipient("", fmt.Sprintf("SRS0=%04x=TT=dom%d.example=s@example.org", i, i)) })
+		a.waitWithJitter(time.Minute)
 	}
 
 	for i := range 20 {
 		a = g.newActor(fmt.Sprintf("203.0.113.%d", 100+i), "sends a DMARC report a day to an address that is gone", false)
 		a.now = g.randomStart(time.Hour)
 		for range 3 {
-			a.session(func() { a.rejectUnknown("noreply-dmarc@example.net", "dmarc@example.org") })
-			a.waitAbout(10 * time.Minute)
+			a.runSession(func() { a.rejectUnknownRecipient("noreply-dmarc@example.net", "dmarc@example.org") })
+			a.waitWithJitter(10 * time.Minute)
 		}
 	}
 
@@ -122,11 +122,11 @@ func (g *generator) addEverydayMistakes() {
 	for i := range 240 {
 		a.addr = netip.MustParseAddr(fmt.Sprintf("2001:db8:600d:7::%x", 1+i%6))
 		a.relayMessage(30, 60)
-		a.waitAbout(5 * time.Minute)
+		a.waitWithJitter(5 * time.Minute)
 		if i == 200 {
 			for range 40 {
 				a.reject(replyUnknownUser)
-				a.waitAbout(3 * time.Second)
+				a.waitWithJitter(3 * time.Second)
 			}
 		}
 	}
@@ -142,9 +142,9 @@ func (a *actor) imapLoginAs(name string, ok bool) {
 	a.logLine("dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, TLS, session=<s>", name, a.addr)
 }
 
-// sendToClass writes one message to many recipients, of which unknown do not exist and valid do. The first recipient is
-// valid.
-func (a *actor) sendToClass(invalid, valid int) {
+// sendWithValidRecipientFirst writes one message from a teacher to the given numbers of nonexistent and valid
+// recipients. The first recipient is valid.
+func (a *actor) sendWithValidRecipientFirst(invalid, valid int) {
 	q := a.nextQueueID()
 	a.connect()
 	a.logPostfix("smtpd", "%s: client=%s", q, a.client())

@@ -26,8 +26,8 @@ type greylistKey struct {
 }
 
 type connectionRate struct {
-	minute   time.Duration
-	connects int
+	minute          time.Duration
+	connectionCount int
 }
 
 // hardErrorLimit is the number of rejections in one session after which Postfix disconnects.
@@ -60,7 +60,7 @@ func (s *site) attemptDelivery(a *actor, x message) {
 	data := min(1, len(good))
 	a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=%d/%d data=%d quit=1 commands=%d/%d",
 		a.client(), len(good), len(good)+len(bad), data, 3+len(good)+data, 3+len(good)+len(bad)+data)
-	if s.defersUnknown && len(bad) > 0 {
+	if s.defersUnknownRecipients && len(bad) > 0 {
 		x.to = bad
 		s.retryLater(a, x)
 	}
@@ -77,7 +77,7 @@ func (s *site) retryLater(a *actor, x message) {
 		later = *randomElement(s.rnd, x.pool)
 		later.now = a.now
 	}
-	later.waitAbout(x.retryDelay)
+	later.waitWithJitter(x.retryDelay)
 	x.retryDelay = x.retryDelay * 3 / 2
 	s.attemptDelivery(&later, x)
 }
@@ -86,15 +86,15 @@ func (s *site) retryLater(a *actor, x message) {
 // logs a warning.
 func (s *site) exceedsRateLimit(a *actor) bool {
 	now := connectionRate{minute: a.now / time.Minute}
-	if rate := s.connects[a.addr]; rate.minute == now.minute {
+	if rate := s.connectionRates[a.addr]; rate.minute == now.minute {
 		now = rate
 	}
-	now.connects++
-	s.connects[a.addr] = now
-	if s.connectionRateLimit == 0 || now.connects <= s.connectionRateLimit {
+	now.connectionCount++
+	s.connectionRates[a.addr] = now
+	if s.connectionRateLimit == 0 || now.connectionCount <= s.connectionRateLimit {
 		return false
 	}
-	a.logPostfix("smtpd", "warning: Connection rate limit exceeded: %d from %s for service smtp", now.connects, a.client())
+	a.logPostfix("smtpd", "warning: Connection rate limit exceeded: %d from %s for service smtp", now.connectionCount, a.client())
 	return true
 }
 
@@ -111,7 +111,9 @@ func (s *site) applyGreylisting(a *actor, x message) bool {
 	if first, ok := s.greylistedAt[key]; !ok {
 		s.greylistedAt[key] = a.now
 	} else if a.now-first >= s.greylistDelay {
-		s.greylistPassedAt[net] = a.now // hosts are not generated in time order, so this may replace another time
+		// Hosts are not generated in time order, so this may overwrite the time that another host in the network
+		// recorded.
+		s.greylistPassedAt[net] = a.now
 		return false
 	}
 	for _, to := range x.to {
@@ -127,12 +129,12 @@ func (s *site) applyGreylisting(a *actor, x message) bool {
 // before that.
 func (s *site) handleRecipients(a *actor, x message) (q string, good, bad []string) {
 	reply := "550"
-	if s.defersUnknown {
+	if s.defersUnknownRecipients {
 		reply = "450"
 	}
 	q = "NOQUEUE"
 	for _, to := range x.to {
-		if s.bouncesUnknown || s.mailboxExists(to, a.now) {
+		if s.bouncesUnknownRecipients || s.mailboxExists(to, a.now) {
 			if good = append(good, to); len(good) == 1 {
 				q = a.nextQueueID()
 				a.logPostfix("smtpd", "%s: client=%s", q, a.client())
@@ -225,7 +227,7 @@ func (s *site) attemptLogin(a *actor, user string, right, submission bool) {
 	case submission:
 		a.recordOffence("auth_failure")
 		name := ", sasl_username=" + user
-		if s.omitsFailedUser {
+		if s.omitsFailedLoginName {
 			name = ""
 		}
 		a.logPostfix("submission/smtpd", "warning: %s: SASL LOGIN authentication failed: UGFzc3dvcmQ6%s", a.client(), name)
@@ -257,13 +259,13 @@ func (a *actor) recordDelivery(wanted bool) {
 	a.host.Accepted++
 	if wanted && !a.host.Attacker {
 		a.host.Messages = append(a.host.Messages, int(a.now/time.Second))
-		a.conn.messages = append(a.conn.messages, a.now)
+		a.conn.messageTimes = append(a.conn.messageTimes, a.now)
 	}
 }
 
 func (a *actor) recordLogin() {
 	if !a.gen.isAfterEnd(a.now) && !a.host.Attacker {
 		a.host.Logins = append(a.host.Logins, int(a.now/time.Second))
-		a.conn.logins = append(a.conn.logins, a.now)
+		a.conn.loginTimes = append(a.conn.loginTimes, a.now)
 	}
 }

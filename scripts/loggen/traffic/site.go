@@ -10,19 +10,19 @@ import (
 // A site is the receiving mail host of a randomized log. Its configuration is also random.
 type site struct {
 	*generator
-	addingAttackers bool // the hosts that are currently being generated are attackers
+	addingAttackers bool // whether the hosts that are currently being generated are attackers
 
 	userCount, deletedUserCount int                            // number of accounts, and of deleted accounts that still get mail
 	greylistDelay               time.Duration                  // greylisting delay for unknown clients; 0 disables it
 	greylistedAt                map[greylistKey]time.Duration  // time at which each message was first greylisted
 	greylistPassedAt            map[netip.Prefix]time.Duration // time at which each network passed greylisting
 	connectionRateLimit         int                            // connections per minute from one address; 0 means no limit
-	connects                    map[netip.Addr]connectionRate
+	connectionRates             map[netip.Addr]connectionRate
 	spamRejectRate              float64 // fraction of spam that the content filter rejects
-	postscreen                  bool
-	bouncesUnknown              bool // unknown recipients are accepted and bounced later
-	defersUnknown               bool // unknown recipients are deferred (4xx), as during a migration
-	omitsFailedUser             bool // failed logins are logged without the user name
+	usesPostscreen              bool
+	bouncesUnknownRecipients    bool // whether unknown recipients are accepted and bounced later
+	defersUnknownRecipients     bool // whether unknown recipients are deferred (4xx), as during a migration
+	omitsFailedLoginName        bool // whether failed logins are logged without the user name
 	userDBOutage                [2]time.Duration
 	usedPrefixes                map[netip.Prefix]bool
 }
@@ -30,7 +30,7 @@ type site struct {
 func newSite(o RandomizedOptions) *site {
 	g := &generator{rnd: rand.New(rand.NewPCG(o.Seed, 0x686162697473)), hostByPrefix: map[netip.Prefix]*Host{}}
 	g.opts.Seed, g.end = o.Seed, time.Duration(o.Days)*day
-	s := &site{generator: g, usedPrefixes: map[netip.Prefix]bool{}, greylistedAt: map[greylistKey]time.Duration{}, greylistPassedAt: map[netip.Prefix]time.Duration{}, connects: map[netip.Addr]connectionRate{}}
+	s := &site{generator: g, usedPrefixes: map[netip.Prefix]bool{}, greylistedAt: map[greylistKey]time.Duration{}, greylistPassedAt: map[netip.Prefix]time.Duration{}, connectionRates: map[netip.Addr]connectionRate{}}
 	s.userCount = s.randInt(30, 2000)
 	s.deletedUserCount = 1 + int(float64(s.userCount)*s.logUniform(0.05, 1))
 	if s.withProbability(0.4) {
@@ -42,7 +42,7 @@ func newSite(o RandomizedOptions) *site {
 	if s.withProbability(0.3) {
 		s.connectionRateLimit = s.randInt(20, 300)
 	}
-	s.postscreen, s.bouncesUnknown, s.defersUnknown, s.omitsFailedUser = s.withProbability(0.4), s.withProbability(0.1), s.withProbability(0.1), s.withProbability(0.4)
+	s.usesPostscreen, s.bouncesUnknownRecipients, s.defersUnknownRecipients, s.omitsFailedLoginName = s.withProbability(0.4), s.withProbability(0.1), s.withProbability(0.1), s.withProbability(0.4)
 	if s.withProbability(0.2) { // during a user database outage, all recipients are unknown
 		s.userDBOutage[0] = s.randomTime()
 		s.userDBOutage[1] = s.userDBOutage[0] + s.randDuration(time.Minute, time.Hour)
@@ -88,7 +88,8 @@ func (s *site) newHostIn(net netip.Prefix, role string) *actor {
 		a.name = fmt.Sprintf("h%d.example.%s", len(s.hosts), randomElement(s.rnd, []string{"com", "net"}))
 	}
 	if a.now = s.randomTime(); s.addingAttackers {
-		a.now = a.now * 4 / 5 // start early enough for the log to cover more than the attack's beginning
+		// Start an attack in the first 80% of the log, so that the log covers more than its beginning.
+		a.now = a.now * 4 / 5
 	}
 	return a
 }
@@ -138,11 +139,11 @@ func (s *site) randomSpamtrap() string {
 	return randomElement(s.rnd, []string{"honeypot@example.org", "info@old.example.org"})
 }
 
-// recipientList returns n random recipients, of which the fraction stale are deleted accounts.
-func (s *site) recipientList(n int, stale float64) []string {
+// recipientList returns n random recipients. staleFraction is the fraction of them that are deleted accounts.
+func (s *site) recipientList(n int, staleFraction float64) []string {
 	list := make([]string, n)
 	for i := range list {
-		if list[i] = s.randomUser(); s.withProbability(stale) {
+		if list[i] = s.randomUser(); s.withProbability(staleFraction) {
 			list[i] = s.randomDeletedUser()
 		}
 	}

@@ -19,8 +19,8 @@ import (
 // Options configures New.
 type Options struct {
 	Seed uint64
-	// Lines is the approximate number of lines, at least 20000. The scripted hosts alone produce about 135000 lines, or
-	// 205000 if Lines is 100000.
+	// Lines is the approximate number of log lines to generate, and must be at least 20000. The log can be longer,
+	// because the scripted hosts alone produce about 135000 lines, or 205000 if Lines is 100000.
 	Lines int
 	// Balancer makes all lines come from one address, a load balancer that hides its clients from the MTA. The attack
 	// starts one hour after the legitimate mail.
@@ -29,7 +29,7 @@ type Options struct {
 
 // Host is the ground truth about one source in the log. It is also written to the JSON truth file.
 type Host struct {
-	Prefix   netip.Prefix `json:"prefix"` // /32 or /64; /128 if the host shares its /64
+	Prefix   netip.Prefix `json:"prefix"` // the host's /32 or /64, or its /128 if it shares a /64
 	Role     string       `json:"role"`
 	Attacker bool         `json:"attacker"`
 	Accepted int          `json:"accepted"` // number of accepted messages
@@ -39,9 +39,9 @@ type Host struct {
 	Logins   []int     `json:"logins,omitempty"`   // times of legitimate logins
 	Offences []Offence `json:"offences,omitempty"` // offences, if the host is an attacker
 	Delays   []Delay   `json:"late,omitempty"`     // messages delayed by a block, see Log.WithFirewall
-	UsesMX   bool      `json:"uses_mx,omitempty"`  // the host connects to port 25
+	UsesMX   bool      `json:"uses_mx,omitempty"`  // whether the host connects to port 25
 
-	hasLines bool // the log contains at least one line for the host
+	hasLines bool // whether the log contains at least one line for the host
 }
 
 // Offence is one malicious action of an attacker. Event is the name that the agent's config uses for it.
@@ -92,9 +92,9 @@ type generator struct {
 	hosts        []*Host
 	hostByPrefix map[netip.Prefix]*Host
 	lastQueueID  uint64
-	end          time.Duration // later events are omitted from the log; 0 means no limit
+	end          time.Duration // time after which events are omitted from the log; 0 means no limit
 
-	connections []*connection // only recorded for randomized hosts
+	connections []*connection // all connections, recorded only for randomized hosts
 }
 
 func (g *generator) isAfterEnd(at time.Duration) bool { return g.end > 0 && at >= g.end }
@@ -113,7 +113,7 @@ func New(o Options) (*Log, error) {
 		g.addBystanders()
 		g.addRetryingSenders()
 		g.addEverydayMistakes()
-		g.addUniqueAttackers()
+		g.addOneOffAttackers()
 		g.addSlowAttackers()
 		g.addOperationalCases()
 		g.addEvasiveAttackers()
@@ -157,7 +157,7 @@ func (g *generator) newActor(addr, role string, attacker bool) *actor {
 	return g.newActorInPrefix(SourcePrefix(ip), ip, role, attacker)
 }
 
-// newActorInPrefix returns an actor with the address a for the host that owns the prefix p. It creates the host if
+// newActorInPrefix returns an actor with the address addr for the host that owns the prefix p. It creates the host if
 // necessary.
 func (g *generator) newActorInPrefix(p netip.Prefix, addr netip.Addr, role string, attacker bool) *actor {
 	h := g.hostByPrefix[p]
@@ -194,8 +194,8 @@ func (a *actor) client() string { return fmt.Sprintf("%s[%s]", a.name, a.addr) }
 
 func (a *actor) wait(d time.Duration) { a.now += d }
 
-// waitAbout advances the actor's clock by d, plus or minus 20%.
-func (a *actor) waitAbout(d time.Duration) {
+// waitWithJitter advances the actor's clock by d, plus or minus 20%.
+func (a *actor) waitWithJitter(d time.Duration) {
 	a.now += d*4/5 + time.Duration(a.gen.rnd.Int64N(int64(d)*2/5+1))
 }
 
@@ -211,7 +211,7 @@ func (a *actor) beginConnection(login bool) {
 		return
 	}
 	a.host.UsesMX = a.host.UsesMX || !login
-	a.conn = &connection{host: a.host, addr: a.addr, start: a.now, login: login}
+	a.conn = &connection{host: a.host, addr: a.addr, start: a.now, isLoginPort: login}
 	a.gen.connections = append(a.gen.connections, a.conn)
 }
 
@@ -232,8 +232,8 @@ func (a *actor) rejectUncounted(reply string) {
 		a.client(), fmt.Sprintf(reply, n), n%977, n, a.name)
 }
 
-// rejectUnknown logs the rejection of an unknown recipient, with the given sender and recipient addresses.
-func (a *actor) rejectUnknown(sender, rcpt string) {
+// rejectUnknownRecipient logs the rejection of an unknown recipient, with the given sender and recipient addresses.
+func (a *actor) rejectUnknownRecipient(sender, rcpt string) {
 	a.host.Rejected++
 	a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: 550 5.1.1 <%s>: Recipient address rejected: User unknown in virtual mailbox table; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
 		a.client(), rcpt, sender, rcpt, a.name)
@@ -253,8 +253,8 @@ func (a *actor) nextQueueID() string {
 	return fmt.Sprintf("4%09X", a.gen.lastQueueID)
 }
 
-// sendRandom writes an accepted message to a random user. Bulk messages produce fewer log lines.
-func (a *actor) sendRandom(bulk bool) {
+// sendToRandomUser writes an accepted message to a random user. Bulk messages produce fewer log lines.
+func (a *actor) sendToRandomUser(bulk bool) {
 	rcpt := ""
 	if !bulk {
 		rcpt = fmt.Sprintf("u%d@example.org", a.gen.rnd.IntN(300))
@@ -283,7 +283,7 @@ func (a *actor) sendThroughFilter(reply string) {
 	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
 	a.logPostfix("qmgr", "%s: from=<s@example.net>, size=%d, nrcpt=1 (queue active)", q, 1000+a.gen.rnd.IntN(50000))
 	later := *a
-	later.waitAbout(5 * time.Second)
+	later.waitWithJitter(5 * time.Second)
 	later.logPostfix("smtp", "%s: to=<u%d@example.org>, relay=127.0.0.1[127.0.0.1]:10024, delay=5, delays=0.1/0/0/4.9, dsn=2.7.0, status=sent (%s)", q, a.gen.rnd.IntN(300), reply)
 	later.logPostfix("qmgr", "%s: removed", q)
 }
@@ -301,12 +301,12 @@ func (a *actor) sendAndBounce() {
 
 // These are the replies of the post-queue content filter.
 const (
-	filterAccepted = "250 2.0.0 from MTA(smtp:[127.0.0.1]:10025): 250 2.0.0 Ok: queued as 4E00000000"
-	filterSpam     = "250 2.7.0 Ok, discarded, id=09876-03 - spam"
-	filterBanned   = "250 2.7.0 Ok, discarded, id=09876-04 - BANNED: .exe"
+	filterReplyAccepted = "250 2.0.0 from MTA(smtp:[127.0.0.1]:10025): 250 2.0.0 Ok: queued as 4E00000000"
+	filterReplySpam     = "250 2.7.0 Ok, discarded, id=09876-03 - spam"
+	filterReplyBanned   = "250 2.7.0 Ok, discarded, id=09876-04 - BANNED: .exe"
 )
 
-func (a *actor) session(f func()) {
+func (a *actor) runSession(f func()) {
 	a.connect()
 	f()
 	a.quit()
@@ -334,4 +334,4 @@ func (g *generator) randomStart(d time.Duration) time.Duration {
 	return time.Duration(g.rnd.Int64N(int64(day - d)))
 }
 
-func (g *generator) withPercent(percent int) bool { return g.rnd.IntN(100) < percent }
+func (g *generator) withPercentChance(percent int) bool { return g.rnd.IntN(100) < percent }
