@@ -369,7 +369,7 @@ func TestConnectionFloodFromOnePrefixDoesNotBlockJoin(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, p := range []string{"2001:db8:1::/64", "2001:db8:2::/64", "2001:db8:bad::/48"} {
-		if err := host.AddLocal(netip.MustParsePrefix(p)); err != nil {
+		if err := host.AddLocalRoute(netip.MustParsePrefix(p)); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -10,8 +10,8 @@ import (
 type neverBlockRules struct {
 	rules map[prefixKey]*Never
 	keys  []prefixKey // the prefixes of rules, sorted by address
-	// absolutePrefixes, senders and portLimited each hold an IPv4 and an IPv6 list of prefixes, sorted by address. Each
-	// list omits prefixes that lie inside another prefix of the same list.
+	// absolutePrefixes, senders and portLimitedPrefixes each hold an IPv4 and an IPv6 list of prefixes, sorted by
+	// address. Each list omits prefixes that lie inside another prefix of the same list.
 	absolutePrefixes    [2][]prefixKey // rules that no block overrides
 	senderPrefixes      [2][]prefixKey // DNS-based allowlist entries for all ports
 	portLimitedPrefixes [2][]prefixKey // DNS-based allowlist entries for some ports only

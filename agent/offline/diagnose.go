@@ -22,11 +22,11 @@ func (a *Agent) Ask(ctx context.Context, text string) (control.Answer, error) {
 		return control.Answer{}, err
 	}
 	defer r.Close()
-	service := diagnose.Service{Shield: a, Resolver: r, Site: a.localIdentity(), Now: a.now}
+	service := diagnose.Service{Blocklist: a, Resolver: r, Site: a.localIdentity(), Now: a.now}
 	if off, err := control.ReadMarker(a.stateDir); err == nil && off != nil {
 		service.PassReason = control.PassReason(true, false)
 	}
-	return service.Ask(ctx, text), nil
+	return service.Diagnose(ctx, text), nil
 }
 
 // Decide returns the decision for packets from p. A block counts as dropping only if the kernel currently enforces it.
@@ -60,7 +60,7 @@ func (a *Agent) localIdentity() (identity diagnose.Site) {
 		return identity
 	}
 	var mxs map[string][]netip.Addr // MX addresses of the local domains, as saved by the agent
-	if b, err := a.state.Extra("own_mx"); err == nil && json.Unmarshal(b, &mxs) == nil {
+	if b, err := a.state.ComponentState("own_mx"); err == nil && json.Unmarshal(b, &mxs) == nil {
 		for domain, list := range mxs {
 			identity.Domains, identity.Addrs = append(identity.Domains, domain), append(identity.Addrs, list...)
 		}

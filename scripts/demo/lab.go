@@ -122,7 +122,7 @@ func runDictionaryAttack(ctx context.Context, clientHost *lab.Host, attackers []
 		Recipients:    1e6, PerSession: 1, Rcpt: []string{strings.Join(names, "\r\nRCPT TO:")}, Pause: 100 * time.Millisecond,
 	}
 	lab.RunClients(ctx, attackers, len(attackers), func(ctx context.Context, a netip.Addr) lab.Result {
-		return lab.Dictionary(ctx, clientHost, a, smtpAddr(0), o)
+		return lab.RunDictionaryAttack(ctx, clientHost, a, smtpAddr(0), o)
 	})
 }
 
@@ -131,7 +131,7 @@ func runDictionaryAttack(ctx context.Context, clientHost *lab.Host, attackers []
 func sendLegitimateMail(ctx context.Context, clientHost *lab.Host, stop <-chan struct{}) (took []time.Duration) {
 	for {
 		start := time.Now()
-		for lab.Legitimate(ctx, clientHost, lab.Legitimate4, smtpAddr(0), lab.LegitimateOptions{}).Accepted == 0 {
+		for lab.SendLegitimateMail(ctx, clientHost, lab.Legitimate4, smtpAddr(0), lab.LegitimateOptions{}).Accepted == 0 {
 			if ctx.Err() != nil {
 				return took
 			}

@@ -167,7 +167,7 @@ func (s *scenario) triggerDNSBLReject(ctx context.Context, i int) error {
 	if s.hosts[i].simulatesRejections {
 		return s.hosts[i].writeSession(listedAddr, 1, replyDNSBLListed)
 	}
-	r := lab.Dictionary(ctx, s.clientHost, listedAddr, smtpAddr(i), lab.DictionaryOptions{Recipients: 1, Rcpt: []string{"<user1@example.org>"}})
+	r := lab.RunDictionaryAttack(ctx, s.clientHost, listedAddr, smtpAddr(i), lab.DictionaryOptions{Recipients: 1, Rcpt: []string{"<user1@example.org>"}})
 	if r.Rejected == 0 {
 		return fmt.Errorf("%s does not refuse %s: %s", s.hosts[i].name, listedAddr, r.LastReply)
 	}

@@ -354,7 +354,7 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	}
 	deliver := func(r *rig, a netip.Addr) {
 		t.Helper()
-		if h := lab.Legitimate(ctx, c.topology.Net, a, r.smtpAddr(a), lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
+		if h := lab.SendLegitimateMail(ctx, c.topology.Net, a, r.smtpAddr(a), lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
 			t.Errorf("the mail of %s to %s: %+v", a, r.host.Name(), h.Result)
 		}
 	}
@@ -409,7 +409,7 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	t.Logf("%d bogus blocks: %d enforced where no mail goes, none where it does; %d rounds of mail went through meanwhile", total, blocks(idle)-before[idle], rounds)
 	// Blocks from the other nodes still replicate.
 	a := c.nextSources(1)[0]
-	lab.Dictionary(ctx, c.topology.Net, a, mail[0].smtpAddr(a), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
+	lab.RunDictionaryAttack(ctx, c.topology.Net, a, mail[0].smtpAddr(a), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
 	c.awaitDropping(all, true, a)
 
 	idle.mustCtl("origin", "clear", malicious.name)

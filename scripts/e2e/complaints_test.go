@@ -91,7 +91,7 @@ func testJunkFolder(t *testing.T, kind lab.Kind, config string) {
 	}
 
 	sender := netip.MustParseAddr("198.18.7.7")
-	if x := lab.Legitimate(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ReplyTimeout: waitTimeout}}); x.Accepted != 1 {
+	if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ReplyTimeout: waitTimeout}}); x.Accepted != 1 {
 		t.Fatalf("the mail was not accepted: %+v", x)
 	}
 	r.awaitLogRead()
@@ -173,7 +173,7 @@ func TestComplainAboutDeliveredMessage(t *testing.T) {
 	r := d.newRig(t)
 	r.start()
 	sender := netip.MustParseAddr("198.18.7.7")
-	if x := lab.Legitimate(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ReplyTimeout: waitTimeout}}); x.Accepted != 1 {
+	if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ReplyTimeout: waitTimeout}}); x.Accepted != 1 {
 		t.Fatalf("the mail was not accepted: %+v", x)
 	}
 	r.awaitLogRead()
@@ -213,7 +213,7 @@ func TestComplainWorksWithOtherMTAs(t *testing.T) {
 			r := d.newRig(t)
 			r.start()
 			sender := netip.MustParseAddr("198.18.7.7")
-			if x := lab.Legitimate(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ReplyTimeout: waitTimeout}}); x.Accepted != 1 {
+			if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ReplyTimeout: waitTimeout}}); x.Accepted != 1 {
 				t.Fatalf("the mail was not accepted: %+v", x)
 			}
 			r.awaitLogRead()

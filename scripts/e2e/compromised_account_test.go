@@ -30,7 +30,7 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 	r.start()
 	send := func(user int, from netip.Addr, to string) {
 		o := lab.LegitimateOptions{ClientOptions: longTimeouts, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{to}}
-		if x := lab.Legitimate(t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted != 1 {
+		if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted != 1 {
 			t.Fatalf("%s could not send to %s: %+v", from, to, x)
 		}
 	}
@@ -102,7 +102,7 @@ func TestShippedHooksLockAndUnlockAccount(t *testing.T) {
 		doveadm reload`)
 	sends := func(user int) bool {
 		o := lab.LegitimateOptions{ClientOptions: longTimeouts, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{"user3@example.org"}}
-		return lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, submissionAddr, o).Accepted == 1
+		return lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, submissionAddr, o).Accepted == 1
 	}
 	r.eventually("both can send", func() bool { return sends(1) && sends(2) })
 	hook("lock-account", "user1@example.org", "spam")

@@ -30,7 +30,7 @@ func TestCPUFootprintComparedWithRelease020(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { l.Close() })
-		top, err := l.Standard()
+		top, err := l.StandardTopology()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -17,7 +17,7 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// These variables list the Cyrus ports and the login mechanisms that lab.MailboxBrute can use on each.
+// These variables list the Cyrus ports and the login mechanisms that lab.RunMailboxBruteForce can use on each.
 var (
 	imap        = netip.AddrPortFrom(lab.MX4, 143)
 	imap6       = netip.AddrPortFrom(lab.MX6, 143)
@@ -51,7 +51,7 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 		busy <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-busy }()
-			x := lab.MailboxBrute(ctx, net, from, to, o)
+			x := lab.RunMailboxBruteForce(ctx, net, from, to, o)
 			saw := x.Rejected
 			if event == "auth_success" {
 				saw = x.Accepted
@@ -110,7 +110,7 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 	try("ManageSieve that works", light[29], manageSieve, "auth_success", lab.MailboxOptions{Attempts: 1, Users: []string{"user1"}, Password: "secret"})
 	wg.Wait()
 
-	// These dialogues are beyond what lab.MailboxBrute can send. The digest is a 16-byte value that matches no
+	// These dialogues are beyond what lab.RunMailboxBruteForce can send. The digest is a 16-byte value that matches no
 	// password.
 	digest := strings.Repeat("0", 32)
 	for _, c := range []struct {
@@ -144,7 +144,7 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 	for i, from := range heavy {
 		l := cyrusLogins[i]
 		wg.Go(func() {
-			lab.MailboxBrute(brutes, net, from, l.to, lab.MailboxOptions{
+			lab.RunMailboxBruteForce(brutes, net, from, l.to, lab.MailboxOptions{
 				ClientOptions: lab.ClientOptions{ConnectTimeout: time.Second, ReplyTimeout: 2 * time.Second}, Attempts: 40, PerSession: 2, Mechanism: l.mechanism})
 		})
 	}

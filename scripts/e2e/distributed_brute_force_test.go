@@ -51,7 +51,7 @@ func (s *sprayAttack) runRound(n int) {
 		all.Go(func() {
 			defer func() { <-slots }()
 			o := lab.SASLOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: time.Second, ReplyTimeout: 5 * time.Second}, Attempts: 1, PerSession: 1, Users: []string{"user1@example.org"}}
-			if x := lab.SASLBrute(s.t.Context(), s.topology.Net, a, s.hosts[(i+n)%len(s.hosts)], o); x.Rejected > 0 {
+			if x := lab.RunSASLBruteForce(s.t.Context(), s.topology.Net, a, s.hosts[(i+n)%len(s.hosts)], o); x.Rejected > 0 {
 				s.mu.Lock()
 				defer s.mu.Unlock()
 				s.guessTimes[a] = append(s.guessTimes[a], time.Since(s.start))
@@ -95,7 +95,7 @@ func (s *sprayAttack) startOwnerLogins(ctx context.Context) (done func()) {
 	var all sync.WaitGroup
 	logIn := func(from netip.Addr, i int) {
 		o := lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: 5 * time.Second, ReplyTimeout: waitTimeout}, User: "user1@example.org", Password: "secret"}
-		if x := lab.Legitimate(s.t.Context(), s.topology.Net, from, s.hosts[i%len(s.hosts)], o); x.Accepted != 1 {
+		if x := lab.SendLegitimateMail(s.t.Context(), s.topology.Net, from, s.hosts[i%len(s.hosts)], o); x.Accepted != 1 {
 			s.t.Errorf("the owner cannot send from %s: %+v", from, x)
 		}
 	}
@@ -128,7 +128,7 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 	s.run()
 	cancel()
 	done()
-	if x := lab.SASLBrute(t.Context(), r.topology.Net, lab.Legitimate4, submissionAddr, lab.SASLOptions{ClientOptions: longTimeouts, Attempts: 1, Users: []string{"user1@example.org"}}); x.Rejected != 1 {
+	if x := lab.RunSASLBruteForce(t.Context(), r.topology.Net, lab.Legitimate4, submissionAddr, lab.SASLOptions{ClientOptions: longTimeouts, Attempts: 1, Users: []string{"user1@example.org"}}); x.Rejected != 1 {
 		t.Errorf("wrong password from the usual address: %+v", x)
 	}
 	r.awaitLogRead()
@@ -160,7 +160,7 @@ func TestDistributedBruteForceAcrossCluster(t *testing.T) {
 	for i, r := range c.nodes {
 		hosts = append(hosts, netip.AddrPortFrom(lab.MXAddr4(i), 587))
 		o := lab.LegitimateOptions{ClientOptions: longTimeouts, User: "user1@example.org", Password: "secret"}
-		if x := lab.Legitimate(t.Context(), c.topology.Net, lab.Legitimate4, hosts[i], o); x.Accepted != 1 {
+		if x := lab.SendLegitimateMail(t.Context(), c.topology.Net, lab.Legitimate4, hosts[i], o); x.Accepted != 1 {
 			t.Fatalf("user1 cannot log in: %+v", x)
 		}
 		r.awaitLogRead()

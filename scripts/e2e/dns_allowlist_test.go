@@ -68,11 +68,11 @@ func TestLargeProvidersAreAllowlistedBySPFAndDomain(t *testing.T) {
 		return len(s.Senders) == 2 && s.Senders[0].Ranges > 0
 	})
 	for _, a := range []netip.Addr{google, yahoo} {
-		if res := lab.Dictionary(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 500, PerSession: 50}); res.Rejected < 500 || res.Blocked() {
+		if res := lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 500, PerSession: 50}); res.Rejected < 500 || res.Blocked() {
 			t.Fatalf("invalid test setup: %+v", res)
 		}
 	}
-	lab.Dictionary(ctx, r.topology.Net, impostor, mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30, PerSession: 15})
+	lab.RunDictionaryAttack(ctx, r.topology.Net, impostor, mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30, PerSession: 15})
 	r.awaitBlock(impostor)
 	r.awaitLogRead()
 	for a, rule := range map[netip.Addr]string{google: "spf:google.example", yahoo: "domain:yahoo.example"} {
@@ -80,7 +80,7 @@ func TestLargeProvidersAreAllowlistedBySPFAndDomain(t *testing.T) {
 		if w.Decision.Drop || !strings.Contains(w.Words, "would be blocked because of 500 unknown recipients") || !strings.Contains(w.Words, "allowed by "+rule) {
 			t.Errorf("%s", w.Words)
 		}
-		if res := lab.Legitimate(ctx, r.topology.Net, a, mxAddr, lab.LegitimateOptions{Messages: 1}); res.Accepted != 1 {
+		if res := lab.SendLegitimateMail(ctx, r.topology.Net, a, mxAddr, lab.LegitimateOptions{Messages: 1}); res.Accepted != 1 {
 			t.Errorf("%s: %+v", a, res)
 		}
 	}

@@ -196,10 +196,10 @@ func TestRepeatedDNSBLRejectionLeadsToBlock(t *testing.T) {
 	q := r.serveSplitDNSBLs(lists.code, lists.code)
 	r.start()
 
-	if h := lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
+	if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
 		t.Errorf("legitimate sender: %+v", h.Result)
 	}
-	if x := lab.Dictionary(t.Context(), r.topology.Net, guesser, mxAddr, lab.DictionaryOptions{Recipients: 4, PerSession: 2}); x.Rejected != 4 {
+	if x := lab.RunDictionaryAttack(t.Context(), r.topology.Net, guesser, mxAddr, lab.DictionaryOptions{Recipients: 4, PerSession: 2}); x.Rejected != 4 {
 		t.Errorf("client rejected for another reason: %+v", x)
 	}
 	r.runRejectedSession(mtaDNSBL, once)
@@ -303,7 +303,7 @@ func TestPostscreenDNSBLBlocksOnlyWhenEnforced(t *testing.T) {
 			r.start()
 			if action == "ignore" {
 				for _, a := range src[:2] {
-					if h := lab.Legitimate(t.Context(), r.topology.Net, a, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 2}); h.Accepted != 2 {
+					if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, a, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 2}); h.Accepted != 2 {
 						t.Errorf("postscreen rejected the client: %+v", h.Result)
 					}
 				}
@@ -366,13 +366,13 @@ func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 				}
 			}
 			// The client reconnects every few seconds until it is dropped.
-			again := lab.Dictionary(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 10, PerSession: 1, Pause: 3 * time.Second})
+			again := lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 10, PerSession: 1, Pause: 3 * time.Second})
 			if again.Sessions == 0 || again.Accepted > 0 {
 				t.Errorf("%+v", again)
 			}
 			r.expectDNSBLBlock(mtaDNSBL, src[0])
 			r.expectNotBlocked("after one session", src[1])
-			if h := lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
+			if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
 				t.Errorf("legitimate sender: %+v", h.Result)
 			}
 		})
@@ -396,7 +396,7 @@ func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 	r.start()
 	deliver := func(a netip.Addr, to ...string) {
 		t.Helper()
-		if h := lab.Legitimate(t.Context(), r.topology.Net, a, mxAddr, lab.LegitimateOptions{ClientOptions: shortTimeouts, To: to}); h.Accepted != 1 {
+		if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, a, mxAddr, lab.LegitimateOptions{ClientOptions: shortTimeouts, To: to}); h.Accepted != 1 {
 			t.Fatalf("a message of %s to %s is lost: %+v\n%s", a, to, h.Result, r.mustCtl("why", a.String()))
 		}
 		r.awaitLogRead()
@@ -435,7 +435,7 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 	r.start()
 	deliver := func() {
 		t.Helper()
-		if h := lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: shortTimeouts, Messages: 2}); h.Accepted != 2 {
+		if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: shortTimeouts, Messages: 2}); h.Accepted != 2 {
 			t.Fatalf("its mail is lost: %+v\n%s", h.Result, r.mustCtl("why", lab.Legitimate4.String()))
 		}
 	}
@@ -472,7 +472,7 @@ func TestResidentialListingCausesNoBlocks(t *testing.T) {
 	r.serveSplitDNSBLs(lists.code, lists.code)
 	r.start()
 	for range 3 {
-		h := lab.Legitimate(t.Context(), r.topology.Net, home, mxAddr, lab.LegitimateOptions{ClientOptions: shortTimeouts, User: "user1@example.org", Password: "secret"})
+		h := lab.SendLegitimateMail(t.Context(), r.topology.Net, home, mxAddr, lab.LegitimateOptions{ClientOptions: shortTimeouts, User: "user1@example.org", Password: "secret"})
 		if h.Accepted != 1 {
 			t.Fatalf("the user cannot send: %+v\n%s", h.Result, r.mustCtl("why", home.String()))
 		}
@@ -513,7 +513,7 @@ func TestDNSBLDiscoveryCanBeDisabled(t *testing.T) {
 			for range 4 {
 				r.runRejectedSession(mtaDNSBL, listed)
 			}
-			lab.Dictionary(t.Context(), r.topology.Net, trapped, mxAddr, lab.DictionaryOptions{Recipients: 1, Rcpt: []string{"<honeypot@example.org>"}})
+			lab.RunDictionaryAttack(t.Context(), r.topology.Net, trapped, mxAddr, lab.DictionaryOptions{Recipients: 1, Rcpt: []string{"<honeypot@example.org>"}})
 			r.awaitBlock(trapped) // proves that the earlier lines have been processed
 			r.expectNotBlocked("it is switched off", listed)
 			mu.Lock()
@@ -545,7 +545,7 @@ func TestAgentStaysResponsiveInFloodOfListedSources(t *testing.T) {
 	r.writeConfig(fmt.Sprintf("logs: [{file: %q}]\n", path) + resolverOnlyConfig + "limits: {flood: off}\n")
 	// Spread the sources like a botnet, with one in each /24. No packet leaves the lab.
 	wide := netip.MustParsePrefix("11.0.0.0/10")
-	if err := r.topology.Net.AddLocal(wide); err != nil {
+	if err := r.topology.Net.AddLocalRoute(wide); err != nil {
 		t.Fatal(err)
 	}
 	src := lab.Sources(wide, sources)

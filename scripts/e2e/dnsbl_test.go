@@ -112,7 +112,7 @@ func TestDNSBLReturningErrorCodeIsSuspended(t *testing.T) {
 	r.start()
 	src := lab.Sources(lab.Attack4, 5)
 	for _, a := range src {
-		if res := lab.Dictionary(t.Context(), r.topology.Net, a, mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 30}); res.Rejected < 30 {
+		if res := lab.RunDictionaryAttack(t.Context(), r.topology.Net, a, mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 30}); res.Rejected < 30 {
 			t.Fatalf("Postfix did not reject: %+v", res)
 		}
 	}
@@ -158,7 +158,7 @@ func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 	})
 	r.start()
 	ctx := t.Context()
-	lab.Dictionary(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 5})
+	lab.RunDictionaryAttack(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 5})
 	w := r.awaitBlock(src[0])
 	if w.Decision.By.Cause != block.DNSBL || w.Decision.Scope != block.ScopeMX || !strings.Contains(w.Lists+w.Evidence.Words, "bl.example.net") {
 		t.Errorf("%+v", w)
@@ -166,14 +166,14 @@ func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 	if !r.connectTimesOut(src[0], mxAddr) || r.connectTimesOut(src[0], submissionAddr) {
 		t.Error("want the MX port closed and the submission port open")
 	}
-	lab.Legitimate(ctx, r.topology.Net, src[2], mxAddr, lab.LegitimateOptions{Messages: 1})
+	lab.SendLegitimateMail(ctx, r.topology.Net, src[2], mxAddr, lab.LegitimateOptions{Messages: 1})
 	w = r.awaitBlock(src[2])
 	if w.Decision.By.Cause != block.DNSBL || !strings.Contains(w.Evidence.Words, "heavy.example.net +100") {
 		t.Errorf("%+v", w)
 	}
 	// A 60-point listing and one rejection score 80 points, below the threshold of 100.
-	lab.Dictionary(ctx, r.topology.Net, src[1], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 1})
-	h := lab.Legitimate(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
+	lab.RunDictionaryAttack(ctx, r.topology.Net, src[1], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 1})
+	h := lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
 	r.awaitLogRead()
 	r.eventually("all DNSBL lookups have finished", func() bool { s := r.status(); return s.DNS.Waiting == 0 && s.DNS.Lists[1].Asked >= 4 })
 	for _, a := range []netip.Addr{src[1], lab.Legitimate4} {

@@ -50,14 +50,14 @@ func TestFail2banActionBlocksAndUnblocks(t *testing.T) {
 	}
 	client := func(args ...string) {
 		t.Helper()
-		if _, err := f.Client(t.Context(), args...); err != nil {
+		if _, err := f.RunClient(t.Context(), args...); err != nil {
 			t.Error(err)
 		}
 	}
 	awaitLog := func(words string) {
 		t.Helper()
 		r.eventually("fail2ban's log contains: "+words, func() bool {
-			b, _ := os.ReadFile(f.Log())
+			b, _ := os.ReadFile(f.LogPath())
 			return strings.Contains(string(b), words)
 		})
 	}
@@ -88,7 +88,7 @@ func TestFail2banActionBlocksAndUnblocks(t *testing.T) {
 		t.Errorf("a restart of fail2ban changed the blocks:\n%s\n%s", before, after)
 	}
 	r.eventually("an unban after the restart unblocks the address", func() bool {
-		_, err := f.Client(t.Context(), "unban", "198.18.1.2")
+		_, err := f.RunClient(t.Context(), "unban", "198.18.1.2")
 		return err == nil && !drops("198.18.1.2")
 	})
 

@@ -119,7 +119,7 @@ func (r *rig) startPostfix(o lab.Options) {
 func newRigWithoutMTA(t *testing.T, config string) *rig {
 	t.Helper()
 	l := newLab(t)
-	top, err := l.Standard()
+	top, err := l.StandardTopology()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -36,10 +36,10 @@ type floodClient struct {
 
 var attacks = []attack{
 	{name: "dictionary", description: "five unknown recipients", session: func(ctx context.Context, c floodClient) {
-		c.recordResult(lab.Dictionary(ctx, c.host, c.from, c.to, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 5}))
+		c.recordResult(lab.RunDictionaryAttack(ctx, c.host, c.from, c.to, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 5}))
 	}},
 	{name: "password", description: "three wrong passwords", session: func(ctx context.Context, c floodClient) {
-		c.recordResult(lab.SASLBrute(ctx, c.host, c.from, c.to, lab.SASLOptions{Attempts: 3}))
+		c.recordResult(lab.RunSASLBruteForce(ctx, c.host, c.from, c.to, lab.SASLOptions{Attempts: 3}))
 	}},
 	{name: "silent", description: "connects and says nothing", session: func(ctx context.Context, c floodClient) {
 		c.withConn(ctx, func(conn net.Conn, in *bufio.Reader) {

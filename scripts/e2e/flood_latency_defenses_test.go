@@ -43,11 +43,11 @@ var defenses = []defense{
 			r.t.Fatal(err)
 		}
 		r.t.Logf("%s, nftables %s", f.Name(), f.NftablesVersion())
-		return runningDefense{f.CPU, func() (all, legitimate int) {
+		return runningDefense{f.CPUTime, func() (all, legitimate int) {
 			for _, n := range legitimatePrefixes {
 				legitimate += f.BansWithPrefix(n)
 			}
-			return f.Bans(), legitimate
+			return f.BanCount(), legitimate
 		}}
 	}},
 	{name: "mxshield, flood: off", config: "limits: {flood: off}\n", start: startAgentDefense},
@@ -89,7 +89,7 @@ func startAgentDefense(r *rig) runningDefense {
 func (r *rig) verifyDefenseBlocks(guesser netip.Addr, to netip.AddrPort) {
 	r.t.Helper()
 	r.eventually(guesser.String()+" is locked out", func() bool {
-		lab.Dictionary(r.t.Context(), r.topology.Net, guesser, to, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30})
+		lab.RunDictionaryAttack(r.t.Context(), r.topology.Net, guesser, to, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30})
 		ctx, cancel := context.WithTimeout(r.t.Context(), 700*time.Millisecond)
 		defer cancel()
 		c, err := r.topology.Net.Dial(ctx, guesser, to)

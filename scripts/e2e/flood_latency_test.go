@@ -151,9 +151,9 @@ func runFloodScenario(t *testing.T, f floodScenario, s defense) *floodResult {
 			t.Error(err)
 		}
 	})
-	top, err := l.Standard()
+	top, err := l.StandardTopology()
 	if err == nil {
-		err = top.Net.AddLocal(manySitesPrefix)
+		err = top.Net.AddLocalRoute(manySitesPrefix)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -173,7 +173,7 @@ func runFloodScenario(t *testing.T, f floodScenario, s defense) *floodResult {
 	}
 	if r.agent != nil {
 		if f.ipv6Spread != "" {
-			lab.Legitimate(t.Context(), top.Net, lab.Legitimate6, mxAddr6, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 10})
+			lab.SendLegitimateMail(t.Context(), top.Net, lab.Legitimate6, mxAddr6, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 10})
 		}
 		r.makeKnownSender()
 		r.kill() // the agent loads its known senders at startup
@@ -276,7 +276,7 @@ func (r *rig) runFlood(f floodScenario, forged netip.Prefix, res *floodResult, e
 			}
 			all.Go(func() {
 				since, took := time.Since(startTime), time.Duration(-1)
-				x := lab.Legitimate(queue, r.topology.Net, from[i%len(from)], mx, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: waitTimeout, ReplyTimeout: 5 * time.Minute}})
+				x := lab.SendLegitimateMail(queue, r.topology.Net, from[i%len(from)], mx, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: waitTimeout, ReplyTimeout: 5 * time.Minute}})
 				if x.Accepted == 1 {
 					took = x.Latencies[0]
 				} else {

@@ -17,7 +17,7 @@ import (
 
 // guessPasswords tries three wrong passwords on the submission port, as a botnet client would.
 func guessPasswords(ctx context.Context, h *lab.Host, from netip.Addr) lab.Result {
-	return lab.SASLBrute(ctx, h, from, submissionAddr, lab.SASLOptions{ClientOptions: shortTimeouts, Attempts: 3, PerSession: 3})
+	return lab.RunSASLBruteForce(ctx, h, from, submissionAddr, lab.SASLOptions{ClientOptions: shortTimeouts, Attempts: 3, PerSession: 3})
 }
 
 // submitAsUser logs in as the n-th user from the given address and submits a message. It returns the time that this
@@ -25,7 +25,7 @@ func guessPasswords(ctx context.Context, h *lab.Host, from netip.Addr) lab.Resul
 func (r *rig) submitAsUser(n int, from netip.Addr, connect time.Duration) time.Duration {
 	o := lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: connect, ReplyTimeout: waitTimeout}, User: fmt.Sprintf("user%d@example.org", n), Password: "secret"}
 	startTime := time.Now()
-	if x := lab.Legitimate(r.t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted == 0 {
+	if x := lab.SendLegitimateMail(r.t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted == 0 {
 		return 0
 	}
 	return time.Since(startTime)
@@ -71,7 +71,7 @@ func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 		t.Errorf("unknown client: %q", w.Waits)
 	}
 	o := lab.MailboxOptions{Attempts: 1, Users: []string{"user2@example.org"}, Password: "secret"}
-	if x := lab.MailboxBrute(ctx, r.topology.Net, roaming[0], netip.AddrPortFrom(lab.MX4, 143), o); x.Accepted != 1 {
+	if x := lab.RunMailboxBruteForce(ctx, r.topology.Net, roaming[0], netip.AddrPortFrom(lab.MX4, 143), o); x.Accepted != 1 {
 		t.Fatalf("user2 cannot log in over IMAP: %+v", x)
 	}
 	r.eventually("user2 is known", func() bool { return r.why(roaming[0]).NoWait != "" })
@@ -81,7 +81,7 @@ func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 	if s := r.status(); !s.Flood.Since.IsZero() {
 		t.Errorf("admission control is also active on the MX port: %+v", s.Flood)
 	}
-	if h := lab.Legitimate(ctx, r.topology.Net, roaming[1], mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts}); h.Accepted != 1 {
+	if h := lab.SendLegitimateMail(ctx, r.topology.Net, roaming[1], mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts}); h.Accepted != 1 {
 		t.Errorf("unknown client on the MX port: %+v", h)
 	}
 }

@@ -35,11 +35,11 @@ func TestLogIsFollowedWhenContainerIsRecreated(t *testing.T) {
 	src := lab.Sources(lab.Attack4, 2)
 	legitimate := make(chan lab.LegitimateResult, 1)
 	go func() {
-		legitimate <- lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 20, Interval: 50 * time.Millisecond})
+		legitimate <- lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 20, Interval: 50 * time.Millisecond})
 	}()
 	const few = 5 // too few unknown recipients for a block
 	guess := func(i, n int) {
-		lab.Dictionary(t.Context(), r.topology.Net, src[i], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: n})
+		lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[i], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: n})
 	}
 	guess(0, few)
 	r.eventually("the first container's log is read", func() bool { return eventCount(r.why(src[0]), "unknown_recipient") == few })

@@ -217,9 +217,9 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 	}
 
 	// Each attack stays below the block threshold, so that nothing is dropped and every count is exact.
-	x := lab.Dictionary(ctx, net, light[0], mxAddr, lab.DictionaryOptions{Recipients: 5, PerSession: 3})
+	x := lab.RunDictionaryAttack(ctx, net, light[0], mxAddr, lab.DictionaryOptions{Recipients: 5, PerSession: 3})
 	expect("dictionary", light[0], "unknown_recipient", 5, x.Rejected)
-	x = lab.Dictionary(ctx, net, six[0], mxAddr6, lab.DictionaryOptions{Recipients: 4})
+	x = lab.RunDictionaryAttack(ctx, net, six[0], mxAddr6, lab.DictionaryOptions{Recipients: 4})
 	expect("dictionary over IPv6", six[0], "unknown_recipient", 4, x.Rejected)
 	x = lab.RelayProbe(ctx, net, light[1], mxAddr, lab.RelayOptions{Attempts: 2})
 	expect("relay probe", light[1], d.relayEvent, 2, x.Rejected)
@@ -227,10 +227,10 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 	var logins [4]lab.Result
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		logins[0] = lab.SASLBrute(ctx, net, light[2], submissionAddr, lab.SASLOptions{ClientOptions: login, Attempts: 4, PerSession: 2})
+		logins[0] = lab.RunSASLBruteForce(ctx, net, light[2], submissionAddr, lab.SASLOptions{ClientOptions: login, Attempts: 4, PerSession: 2})
 	})
 	wg.Go(func() {
-		logins[1] = lab.SASLBrute(ctx, net, light[3], submissionAddr, lab.SASLOptions{ClientOptions: login, Attempts: 2, Mechanism: "PLAIN"})
+		logins[1] = lab.RunSASLBruteForce(ctx, net, light[3], submissionAddr, lab.SASLOptions{ClientOptions: login, Attempts: 2, Mechanism: "PLAIN"})
 	})
 	tries := 3
 	if d.delaysFailedLogins {
@@ -238,10 +238,10 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 	}
 	if d.hasMailboxes {
 		wg.Go(func() {
-			logins[2] = lab.MailboxBrute(ctx, net, light[4], mailbox(143), lab.MailboxOptions{Attempts: tries, PerSession: 2})
+			logins[2] = lab.RunMailboxBruteForce(ctx, net, light[4], mailbox(143), lab.MailboxOptions{Attempts: tries, PerSession: 2})
 		})
 		wg.Go(func() {
-			logins[3] = lab.MailboxBrute(ctx, net, light[5], mailbox(110), lab.MailboxOptions{Attempts: tries, PerSession: 2, Mechanism: "PLAIN"})
+			logins[3] = lab.RunMailboxBruteForce(ctx, net, light[5], mailbox(110), lab.MailboxOptions{Attempts: tries, PerSession: 2, Mechanism: "PLAIN"})
 		})
 	}
 	wg.Wait()
@@ -250,9 +250,9 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 	if d.hasMailboxes {
 		expect("IMAP LOGIN", light[4], "auth_failure", tries, logins[2].Rejected)
 		expect("POP3 AUTH", light[5], "auth_failure", tries, logins[3].Rejected)
-		x = lab.MailboxBrute(ctx, net, light[6], mailbox(143), lab.MailboxOptions{Attempts: 1, Users: []string{d.user}, Password: "secret"})
+		x = lab.RunMailboxBruteForce(ctx, net, light[6], mailbox(143), lab.MailboxOptions{Attempts: 1, Users: []string{d.user}, Password: "secret"})
 		expect("IMAP login that works", light[6], "auth_success", 1, x.Accepted)
-		x = lab.MailboxBrute(ctx, net, light[6], mailbox(110), lab.MailboxOptions{Attempts: 1, Users: []string{d.user}, Password: "secret"})
+		x = lab.RunMailboxBruteForce(ctx, net, light[6], mailbox(110), lab.MailboxOptions{Attempts: 1, Users: []string{d.user}, Password: "secret"})
 		want[len(want)-1].count += x.Accepted
 	}
 	n := countRejections(lab.SendCommands(ctx, net, light[7], mxAddr, lab.ClientOptions{}, []string{"EHLO x", "BLURB x", "BLURB y", "QUIT"}))
@@ -271,13 +271,13 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 	lab.SendCommands(ctx, net, light[8], mxAddr, lab.ClientOptions{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "RSET", "QUIT"})
 	expect("a recipient and no message", light[8], "delivered", 0, 0)
 
-	h := lab.Legitimate(ctx, net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
+	h := lab.SendLegitimateMail(ctx, net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
 	expect("legitimate mail", lab.Legitimate4, "delivered", 3, h.Accepted)
-	h = lab.Legitimate(ctx, net, lab.Legitimate6, mxAddr6, lab.LegitimateOptions{Messages: 1})
+	h = lab.SendLegitimateMail(ctx, net, lab.Legitimate6, mxAddr6, lab.LegitimateOptions{Messages: 1})
 	expect("legitimate mail over IPv6", lab.Legitimate6, "delivered", 1, h.Accepted)
 	if d.user != "" {
 		user := netip.MustParseAddr("203.0.113.20")
-		h = lab.Legitimate(ctx, net, user, submissionAddr, lab.LegitimateOptions{ClientOptions: login, User: d.user, Password: "secret"})
+		h = lab.SendLegitimateMail(ctx, net, user, submissionAddr, lab.LegitimateOptions{ClientOptions: login, User: d.user, Password: "secret"})
 		event := "delivered"
 		if d.submissionEvent != "" {
 			event = d.submissionEvent
@@ -290,17 +290,17 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 	// Finally, attack until the sources are blocked.
 	plain := lab.ClientOptions{ConnectTimeout: time.Second, ReplyTimeout: 2 * time.Second}
 	guess := lab.DictionaryOptions{ClientOptions: plain, Recipients: 40, PerSession: 4}
-	wg.Go(func() { lab.Dictionary(ctx, net, heavy[0], mxAddr, guess) })
-	wg.Go(func() { lab.Dictionary(ctx, net, six[1], mxAddr6, guess) })
+	wg.Go(func() { lab.RunDictionaryAttack(ctx, net, heavy[0], mxAddr, guess) })
+	wg.Go(func() { lab.RunDictionaryAttack(ctx, net, six[1], mxAddr6, guess) })
 	// Without auth_verbose, Dovecot logs only the last user name of a session with several failures, and a repeated
 	// name scores little.
 	brute := lab.SASLOptions{ClientOptions: plain, Attempts: 20, PerSession: 2}
 	switch {
 	case d.hasMailboxes && !d.delaysFailedLogins:
-		wg.Go(func() { lab.MailboxBrute(ctx, net, heavy[1], mailbox(143), brute) })
+		wg.Go(func() { lab.RunMailboxBruteForce(ctx, net, heavy[1], mailbox(143), brute) })
 	case d.user != "":
 		brute.TLS = d.loginNeedsTLS
-		wg.Go(func() { lab.SASLBrute(ctx, net, heavy[1], submissionAddr, brute) })
+		wg.Go(func() { lab.RunSASLBruteForce(ctx, net, heavy[1], submissionAddr, brute) })
 	}
 	wg.Wait()
 	d.expectBlocked(r, heavy[0], mxAddr, block.Dictionary)
@@ -308,7 +308,7 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 	if d.user != "" { // a server without logins cannot be brute-forced
 		d.expectBlocked(r, heavy[1], mxAddr, block.AuthBrute)
 	}
-	if h := lab.Legitimate(ctx, net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 1}); h.Accepted != 1 || r.why(lab.Legitimate4).Decision.Drop {
+	if h := lab.SendLegitimateMail(ctx, net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 1}); h.Accepted != 1 || r.why(lab.Legitimate4).Decision.Drop {
 		t.Errorf("legitimate sender after the attacks: %+v", h.Result)
 	}
 }
@@ -418,11 +418,11 @@ func (d *daemon) injectForgedLogText(r *rig) {
 		}
 		if d.user != "" && i%3 == 0 {
 			o := lab.SASLOptions{ClientOptions: lab.ClientOptions{TLS: d.loginNeedsTLS}, Attempts: 1, Users: []string{text}, Mechanism: "PLAIN"}
-			do(func() { lab.SASLBrute(ctx, net, source(i, 4), submissionAddr, o) })
+			do(func() { lab.RunSASLBruteForce(ctx, net, source(i, 4), submissionAddr, o) })
 		}
 		if d.hasMailboxes && (i == 2 || i == 3 || i == 8) { // only three texts, because each takes Dovecot half a second
 			o := lab.MailboxOptions{ClientOptions: hasty, Attempts: 1, Users: []string{text}}
-			do(func() { lab.MailboxBrute(ctx, net, source(i, 5), netip.AddrPortFrom(lab.MX4, 143), o) })
+			do(func() { lab.RunMailboxBruteForce(ctx, net, source(i, 5), netip.AddrPortFrom(lab.MX4, 143), o) })
 		}
 	}
 	if d.kind == lab.KindCourier {
@@ -438,7 +438,9 @@ func (d *daemon) injectForgedLogText(r *rig) {
 		} {
 			for n, port := range []uint16{143, 110} {
 				o := lab.MailboxOptions{ClientOptions: hasty, Attempts: 1, Users: []string{courierLinePadding + text}}
-				wg.Go(func() { lab.MailboxBrute(ctx, net, source(len(texts)+i, n), netip.AddrPortFrom(lab.MX4, port), o) })
+				wg.Go(func() {
+					lab.RunMailboxBruteForce(ctx, net, source(len(texts)+i, n), netip.AddrPortFrom(lab.MX4, port), o)
+				})
 			}
 		}
 	}

@@ -85,7 +85,7 @@ func TestMetricsMatchStatus(t *testing.T) {
 	r.serveDNSBLs(func(string, netip.Addr) string { return "" })
 	r.start()
 	src := lab.Sources(lab.Attack4, 3)
-	lab.Dictionary(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30, PerSession: 15})
+	lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30, PerSession: 15})
 	r.awaitBlock(src[0])
 	r.mustCtl("block", "2001:db8:66::/64")
 	r.mustCtl("block", "198.18.200.0/24")
@@ -194,7 +194,7 @@ func TestIdleHostFiresNoPrometheusAlerts(t *testing.T) {
 		t.Fatalf("%d series, %v", len(series), err)
 	}
 	quiet := lab.PromTest{Interval: "1m", Series: series, Queries: []lab.PromQuery{{Expr: "ALERTS", At: "3h"}}}
-	if err := lab.TestRules(t.Context(), tool, "../../agent/internal/ops/export/share/alerts.yaml", []lab.PromTest{quiet}); err != nil {
+	if err := lab.RunPromRuleTests(t.Context(), tool, "../../agent/internal/ops/export/share/alerts.yaml", []lab.PromTest{quiet}); err != nil {
 		t.Errorf("%v; status warns of %q", err, r.status().Warnings)
 	}
 }

@@ -74,7 +74,7 @@ func (r *rig) testUserMistakes() {
 	talk := lab.ClientOptions{ReplyTimeout: waitTimeout, ConnectTimeout: waitTimeout}
 	send := func(from netip.Addr, to netip.AddrPort, user int, o lab.LegitimateOptions) int {
 		o.ClientOptions, o.User, o.Password = talk, fmt.Sprintf("user%d@example.org", user), "secret"
-		return lab.Legitimate(ctx, net, from, to, o).Accepted
+		return lab.SendLegitimateMail(ctx, net, from, to, o).Accepted
 	}
 	session := func(to netip.AddrPort, lines ...string) {
 		lab.SendCommands(ctx, net, sharedAddr, to, talk, slices.Concat([]string{"EHLO pc.example.org"}, lines, []string{"QUIT"}))
@@ -125,7 +125,7 @@ func (r *rig) testUserMistakes() {
 			}
 		}},
 		{"user=<user20@example.org>", func() {
-			lab.MailboxBrute(ctx, net, sharedAddr, netip.AddrPortFrom(lab.MX4, 143), lab.MailboxOptions{
+			lab.RunMailboxBruteForce(ctx, net, sharedAddr, netip.AddrPortFrom(lab.MX4, 143), lab.MailboxOptions{
 				ClientOptions: talk, Attempts: 21, PerSession: 1, Users: numbered(21, "user%d@example.org"), Password: "secret",
 			})
 		}},
@@ -133,7 +133,7 @@ func (r *rig) testUserMistakes() {
 			var devices sync.WaitGroup
 			for range 10 { // concurrent, because Dovecot responds to only two failures per second
 				devices.Go(func() {
-					lab.SASLBrute(ctx, net, sharedAddr, submissionAddr, lab.SASLOptions{ClientOptions: talk, Attempts: 4, Users: []string{"former@example.org"}})
+					lab.RunSASLBruteForce(ctx, net, sharedAddr, submissionAddr, lab.SASLOptions{ClientOptions: talk, Attempts: 4, Users: []string{"former@example.org"}})
 				})
 			}
 			devices.Wait()
@@ -156,7 +156,7 @@ func (r *rig) testUserMistakes() {
 		if i < 7 && send(guesser, submissionAddr, 9, lab.LegitimateOptions{}) != 1 {
 			t.Errorf("blocked before %s", name)
 		}
-		lab.SASLBrute(ctx, net, guesser, submissionAddr, lab.SASLOptions{ClientOptions: shortTimeouts, Attempts: 1, Users: []string{name}})
+		lab.RunSASLBruteForce(ctx, net, guesser, submissionAddr, lab.SASLOptions{ClientOptions: shortTimeouts, Attempts: 1, Users: []string{name}})
 	}
 	if w := r.awaitBlock(guesser); w.Decision.By.Cause != block.AuthBrute || !r.connectTimesOut(guesser, submissionAddr) {
 		t.Errorf("the brute-force source is not blocked on port 587: %s", w.Words)

@@ -78,7 +78,7 @@ func bootDebian(t *testing.T, kind lab.Kind, more map[string]string) *systemdMac
 func (m *systemdMachine) attackUntilDropped(from netip.Addr) {
 	m.t.Helper()
 	m.eventually(from.String()+" is dropped", func() bool {
-		lab.Dictionary(m.t.Context(), m.topology.Net, from, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
+		lab.RunDictionaryAttack(m.t.Context(), m.topology.Net, from, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
 		return m.connectTimesOut(from, mxAddr)
 	})
 	if m.connectTimesOut(lab.Legitimate4, mxAddr) {
@@ -189,7 +189,7 @@ func (m *systemdMachine) testBlockedSenderPage(from netip.Addr) {
 func (m *systemdMachine) testDryRunInstall(old netip.Addr) {
 	m.t.Helper()
 	guess := func() {
-		lab.Dictionary(m.t.Context(), m.topology.Net, old, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
+		lab.RunDictionaryAttack(m.t.Context(), m.topology.Net, old, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
 	}
 	guess()
 	m.run("sh", "-ec", "mkdir -p /etc/mxshield && echo 'dry_run: true' | tee /etc/mxshield/mxshield.yaml")

@@ -212,7 +212,7 @@ func TestPreAcceptCheckDropsListedSources(t *testing.T) {
 	// Create a known sender before enabling the pre-accept check.
 	r.writeConfig(strings.Replace(preAcceptConfig, "before_accept: true", "before_accept: false", 1))
 	r.start()
-	if h := lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
+	if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); h.Accepted != 3 {
 		t.Fatalf("%+v", h)
 	}
 	r.awaitLogRead()

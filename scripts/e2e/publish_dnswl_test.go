@@ -33,8 +33,8 @@ func TestPublishedDNSWLLetsKnownSenderSkipPostscreen(t *testing.T) {
 	r.logPastDeliveries(src[0].String(), 3)
 	r.start()
 	r.awaitLogRead()
-	known := lab.Legitimate(t.Context(), r.topology.Net, src[0], mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 1})
-	unknown := lab.Legitimate(t.Context(), r.topology.Net, src[1], mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 1})
+	known := lab.SendLegitimateMail(t.Context(), r.topology.Net, src[0], mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 1})
+	unknown := lab.SendLegitimateMail(t.Context(), r.topology.Net, src[1], mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 1})
 	if known.Accepted != 1 || unknown.Accepted != 0 || !strings.HasPrefix(unknown.LastReply, "450 ") || known.Elapsed >= unknown.Elapsed {
 		t.Errorf("known: %+v\nunknown: %+v", known, unknown)
 	}

@@ -251,7 +251,7 @@ func TestResponderFailureKeepsBlockedClientsFromMTA(t *testing.T) {
 			if b, _ := os.ReadFile(r.mta.LogPath()); strings.Contains(string(b), "connect from unknown[198.18.") {
 				t.Errorf("a blocked source reached the mail server:\n%s", lastBytes(b, 2000))
 			}
-			if res := lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); res.Accepted != 3 {
+			if res := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3}); res.Accepted != 3 {
 				t.Errorf("legitimate mail: %+v", res)
 			}
 			if how == "hangs" {
@@ -269,7 +269,7 @@ func TestResponderStaysWithinBudgetUnderLoad(t *testing.T) {
 	r := newResponderRig(t)
 	r.mustCtl("block", lab.Attack4.String())
 	sendMail := func() lab.LegitimateResult {
-		return lab.Legitimate(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 20, ClientOptions: lab.ClientOptions{ConnectTimeout: waitTimeout, ReplyTimeout: waitTimeout}})
+		return lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 20, ClientOptions: lab.ClientOptions{ConnectTimeout: waitTimeout, ReplyTimeout: waitTimeout}})
 	}
 	before, alone := r.residentMB(), sendMail()
 	startTime := time.Now()

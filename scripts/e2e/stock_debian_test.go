@@ -40,7 +40,7 @@ func TestStockDebianHostWorksWithoutConfig(t *testing.T) {
 			if err != nil {
 				t.Skip("skipped: ", err)
 			}
-			o, err := lab.MailHost(root, lab.Options{})
+			o, err := lab.MailHostOptions(root, lab.Options{})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -58,10 +58,10 @@ func TestStockDebianHostWorksWithoutConfig(t *testing.T) {
 			}
 			// Retry, because Postfix depends on Dovecot's authentication service, which may not be ready yet.
 			m.eventually("legitimate mail is accepted", func() bool {
-				return lab.Legitimate(t.Context(), m.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 1}).Accepted == 1
+				return lab.SendLegitimateMail(t.Context(), m.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 1}).Accepted == 1
 			})
 			attacker := netip.MustParseAddr("198.18.1.1")
-			lab.MailboxBrute(t.Context(), m.topology.Net, attacker, imap, lab.MailboxOptions{Attempts: 60})
+			lab.RunMailboxBruteForce(t.Context(), m.topology.Net, attacker, imap, lab.MailboxOptions{Attempts: 60})
 			m.eventually("the attacker is blocked", func() bool { return m.isBlocked(attacker) })
 			// Shortly after startup, the agent may not have detected the IMAP server yet.
 			m.eventually("the attacker is dropped on the IMAP port", func() bool { return m.connectTimesOut(attacker, imap) })

@@ -25,7 +25,7 @@ import (
 // takes over the default route.
 func TestAllUplinksAreProtectedAutomatically(t *testing.T) {
 	l := newLab(t)
-	top, err := l.Standard()
+	top, err := l.StandardTopology()
 	if err != nil {
 		t.Fatal(err)
 	}

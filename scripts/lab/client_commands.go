@@ -49,7 +49,7 @@ const (
 )
 
 // RunMailboxBruteForce is like RunSASLBruteForce, but for ports 143 (IMAP), 110 (POP3) and 4190 (ManageSieve).
-func MailboxBrute(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o MailboxOptions) Result {
+func RunMailboxBruteForce(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o MailboxOptions) Result {
 	o = o.withDefaults()
 	c := newClient(h, from, to, o.ClientOptions)
 	for tried := 0; tried < o.Attempts && c.shouldContinue(ctx); {

@@ -63,7 +63,7 @@ type Result struct {
 func (r Result) Blocked() bool { return r.ConnectTimeouts+r.ReplyTimeouts > 0 }
 
 // SumResults combines results. It adds the counts and keeps the earliest times and the longest duration.
-func Sum(all []Result) Result {
+func SumResults(all []Result) Result {
 	var t Result
 	for _, r := range all {
 		t.Sessions += r.Sessions
@@ -230,7 +230,7 @@ type DictionaryOptions struct {
 }
 
 // RunDictionaryAttack runs a dictionary attack. In the result, Accepted and Rejected count recipients.
-func Dictionary(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o DictionaryOptions) Result {
+func RunDictionaryAttack(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o DictionaryOptions) Result {
 	if o.Recipients == 0 {
 		o.Recipients = 20
 	}
@@ -304,7 +304,7 @@ func RelayProbe(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 	for i := 1; i < o.Attempts; i++ {
 		recipients = append(recipients, strings.Replace(o.Rcpt, "@", fmt.Sprintf("@d%d.", i), 1))
 	}
-	return Dictionary(ctx, h, from, to, DictionaryOptions{ClientOptions: o.ClientOptions, Recipients: len(recipients), PerSession: 1, Rcpt: recipients})
+	return RunDictionaryAttack(ctx, h, from, to, DictionaryOptions{ClientOptions: o.ClientOptions, Recipients: len(recipients), PerSession: 1, Rcpt: recipients})
 }
 
 // SASLOptions configures a brute-force attack. The client makes Attempts logins (default 10), PerSession of them in
@@ -322,7 +322,7 @@ type SASLOptions struct {
 
 // RunSASLBruteForce runs a brute-force attack with SMTP AUTH. In the result, Accepted counts successful logins and
 // Rejected failed ones. A port that does not offer AUTH rejects every attempt with 503.
-func SASLBrute(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o SASLOptions) Result {
+func RunSASLBruteForce(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o SASLOptions) Result {
 	o = o.withDefaults()
 	c := newClient(h, from, to, o.ClientOptions)
 	for tried := 0; tried < o.Attempts && c.shouldContinue(ctx); {
@@ -479,7 +479,7 @@ func (r LegitimateResult) Quantile(q float64) time.Duration {
 // SendLegitimateMail delivers mail like a well-behaved sender, with one session per message. A message counts as
 // Accepted if the server accepted it, and as Rejected if the server rejected the sender, the login, all recipients or
 // the content. A message that failed earlier appears in one of the other counts.
-func Legitimate(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o LegitimateOptions) LegitimateResult {
+func SendLegitimateMail(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o LegitimateOptions) LegitimateResult {
 	if len(o.To) == 0 {
 		o.To = []string{userAddress(1)}
 	}

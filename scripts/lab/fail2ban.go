@@ -143,7 +143,7 @@ func (f *Fail2ban) NftablesVersion() string { return f.nftVersion }
 func (f *Fail2ban) LogDir() string { return f.path("log") }
 
 // BanCount returns the number of addresses that fail2ban has banned so far.
-func (f *Fail2ban) Bans() int { return f.countInBanLog(f.banMarker) }
+func (f *Fail2ban) BanCount() int { return f.countInBanLog(f.banMarker) }
 
 // BansWithPrefix returns the number of banned addresses whose text begins with start. It requires a server from
 // StartFail2banWithNftables.
@@ -155,7 +155,7 @@ func (f *Fail2ban) countInBanLog(marker string) int {
 }
 
 // CPUTime returns the CPU time that the server and its ban actions have used so far.
-func (f *Fail2ban) CPU() (time.Duration, error) { return ProcessCPU(f.cmd.Process.Pid) }
+func (f *Fail2ban) CPUTime() (time.Duration, error) { return ProcessCPU(f.cmd.Process.Pid) }
 
 // RunRegex runs fail2ban-regex with the Postfix filter on a file in LogDir. It returns the CPU time used, including
 // startup, and the output.

@@ -32,7 +32,7 @@ func StartJails(ctx context.Context, host *Host, rootDir, workDir, jails, last, 
 }
 
 // RunClient runs fail2ban-client with args and returns its output.
-func (f *Fail2ban) Client(ctx context.Context, args ...string) (string, error) {
+func (f *Fail2ban) RunClient(ctx context.Context, args ...string) (string, error) {
 	in := []string{fmt.Sprintf("--target=%d", f.cmd.Process.Pid), "--mount", "--pid", "--net", "--uts", "--ipc", "--", "fail2ban-client"}
 	out, err := exec.CommandContext(ctx, "nsenter", slices.Concat(in, args)...).CombinedOutput()
 	if err != nil {
@@ -46,9 +46,9 @@ func (f *Fail2ban) Restart(ctx context.Context) error {
 	if err := os.WriteFile(f.path("conf/again"), nil, 0o644); err != nil {
 		return err
 	}
-	_, err := f.Client(ctx, "stop")
+	_, err := f.RunClient(ctx, "stop")
 	return err
 }
 
 // LogPath returns the path of fail2ban's own log.
-func (f *Fail2ban) Log() string { return filepath.Join(f.LogDir(), "fail2ban.log") }
+func (f *Fail2ban) LogPath() string { return filepath.Join(f.LogDir(), "fail2ban.log") }

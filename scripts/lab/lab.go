@@ -68,7 +68,7 @@ func New() (*Lab, error) {
 	if os.Geteuid() != 0 {
 		return nil, ErrNotRoot
 	}
-	if err := Sweep(); err != nil {
+	if err := RemoveOrphanedLabs(); err != nil {
 		fmt.Fprintf(os.Stderr, "note: something of a dead lab is left: %v\n", err)
 	}
 	id := fmt.Sprintf("%s%d-%d", namePrefix, os.Getpid(), labCounter.Add(1))
@@ -128,7 +128,7 @@ func (l *Lab) Close() error {
 // RemoveOrphanedLabs removes the leftovers of labs whose process has died: the processes in their namespaces, the
 // namespaces, and their directories with any mounts below them. It skips a lab whose PID exists, even if the PID has
 // been reused.
-func Sweep() error {
+func RemoveOrphanedLabs() error {
 	var errs []error
 	var namespaces []string
 	for _, name := range dirNames(netnsDir) {

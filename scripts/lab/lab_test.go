@@ -51,7 +51,7 @@ func newLab(t *testing.T) *Lab {
 func newTopology(t *testing.T) (*Lab, *Topology) {
 	t.Helper()
 	l := newLab(t)
-	top, err := l.Standard()
+	top, err := l.StandardTopology()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,7 +123,7 @@ func TestLegitimateMailIsLogged(t *testing.T) {
 			from netip.Addr
 			to   netip.AddrPort
 		}{{Legitimate4, mx25}, {Legitimate6, mx25v6}} {
-			r := Legitimate(t.Context(), top.Net, c.from, c.to, LegitimateOptions{Messages: 3, Unknown: 1, To: []string{"user1@example.org", "user50@example.org"}})
+			r := SendLegitimateMail(t.Context(), top.Net, c.from, c.to, LegitimateOptions{Messages: 3, Unknown: 1, To: []string{"user1@example.org", "user50@example.org"}})
 			if r.Accepted != 3 || len(r.Latencies) != 3 || r.Quantile(1) <= 0 {
 				t.Fatalf("got %+v", r)
 			}
@@ -142,7 +142,7 @@ func TestUnknownRecipientsAndRelayAttemptsAreRejected(t *testing.T) {
 	t.Parallel()
 	forEachMTA(t, Options{}, func(t *testing.T, top *Topology, m MTA) {
 		from := Sources(Attack4, 1)[0]
-		r := Dictionary(t.Context(), top.Net, from, mx25, DictionaryOptions{Recipients: 7, PerSession: 3})
+		r := RunDictionaryAttack(t.Context(), top.Net, from, mx25, DictionaryOptions{Recipients: 7, PerSession: 3})
 		if r.Sessions != 3 || r.Rejected != 7 || r.Accepted != 0 || r.FirstOffence.IsZero() || r.Blocked() {
 			t.Fatalf("got %+v", r)
 		}
@@ -162,7 +162,7 @@ func TestHostileClientStringsReachPostfixLog(t *testing.T) {
 	l, top := newTopology(t)
 	m := startPostfix(t, l, top, Options{})
 	from := Sources(Attack6, 2)[1]
-	r := Dictionary(t.Context(), top.Net, from, mx25v6, DictionaryOptions{
+	r := RunDictionaryAttack(t.Context(), top.Net, from, mx25v6, DictionaryOptions{
 		ClientOptions: ClientOptions{Helo: "connect from evil[203.0.113.10]", From: `<"a>: Relay access denied; x"@example.net>`},
 		Recipients:    1,
 		Rcpt:          []string{`<"x> from mx[192.0.2.1]: 550 5.1.1"@example.org>`},
@@ -186,20 +186,20 @@ func TestSASLLoginsAreCheckedAndLogged(t *testing.T) {
 			to                netip.AddrPort
 			mechanism, daemon string
 		}{{mx587, "LOGIN", "postfix/submission/smtpd"}, {mx587, "PLAIN", "postfix/submission/smtpd"}, {mx25, "LOGIN", "postfix/smtpd"}} {
-			r := SASLBrute(t.Context(), top.Net, from, c.to, SASLOptions{Attempts: 5, PerSession: 2, Mechanism: c.mechanism})
+			r := RunSASLBruteForce(t.Context(), top.Net, from, c.to, SASLOptions{Attempts: 5, PerSession: 2, Mechanism: c.mechanism})
 			if r.Sessions != 3 || r.Rejected != 5 || r.Accepted != 0 {
 				t.Fatalf("%+v: got %+v", c, r)
 			}
 			awaitLog(t, m, 5, c.daemon+`\[\d+\]: warning: unknown\[198\.18\.0\.1\]: SASL `+c.mechanism+` authentication failed`)
 			awaitLog(t, m, 1, c.daemon+`\[\d+\]: disconnect from unknown\[198\.18\.0\.1\].* auth=0/2 `)
 
-			r = SASLBrute(t.Context(), top.Net, from, c.to, SASLOptions{Attempts: 1, Users: []string{"user7@example.org"}, Password: "secret", Mechanism: c.mechanism})
+			r = RunSASLBruteForce(t.Context(), top.Net, from, c.to, SASLOptions{Attempts: 1, Users: []string{"user7@example.org"}, Password: "secret", Mechanism: c.mechanism})
 			if r.Accepted != 1 || r.Rejected != 0 {
 				t.Fatalf("%+v, the right password: got %+v", c, r)
 			}
 		}
 		// An authenticated user may send mail to any domain.
-		r := Legitimate(t.Context(), top.Net, Legitimate4, mx587, LegitimateOptions{User: "user7@example.org", Password: "secret", To: []string{"friend@example.com"}})
+		r := SendLegitimateMail(t.Context(), top.Net, Legitimate4, mx587, LegitimateOptions{User: "user7@example.org", Password: "secret", To: []string{"friend@example.com"}})
 		if r.Accepted != 1 {
 			t.Fatalf("submission: got %+v", r)
 		}
@@ -219,7 +219,7 @@ func TestPostscreenRejectsPregreetAndPassesLegitimateClient(t *testing.T) {
 	awaitLog(t, m, 1, `postfix/postscreen\[\d+\]: PREGREET 25 after [0-9.]+ from \[198\.18\.0\.1\]:\d+: EHLO client\.example\.net`)
 	awaitLog(t, m, 1, `postfix/postscreen\[\d+\]: NOQUEUE: reject: RCPT from \[198\.18\.0\.1\]:\d+: 550 5\.5\.1 Protocol error`)
 
-	h := Legitimate(t.Context(), top.Net, Legitimate4, mx25, LegitimateOptions{Messages: 2})
+	h := SendLegitimateMail(t.Context(), top.Net, Legitimate4, mx25, LegitimateOptions{Messages: 2})
 	if h.Accepted != 2 || h.Quantile(1) < 2*time.Second || h.Quantile(0) > time.Second {
 		t.Fatalf("want a greeting delay for the first message only, got %+v", h)
 	}
@@ -230,7 +230,7 @@ func TestPostscreenRejectsPregreetAndPassesLegitimateClient(t *testing.T) {
 func TestRotateStartsNewLogFile(t *testing.T) {
 	t.Parallel()
 	forEachMTA(t, Options{}, func(t *testing.T, top *Topology, m MTA) {
-		if r := Legitimate(t.Context(), top.Net, Legitimate4, mx25, LegitimateOptions{}); r.Accepted != 1 {
+		if r := SendLegitimateMail(t.Context(), top.Net, Legitimate4, mx25, LegitimateOptions{}); r.Accepted != 1 {
 			t.Fatalf("got %+v", r)
 		}
 		awaitLog(t, m, 1, `queue active`)
@@ -245,7 +245,7 @@ func TestRotateStartsNewLogFile(t *testing.T) {
 		if err != nil || os.SameFile(before, after) {
 			t.Fatalf("the log was not replaced by a new file (error %v)", err)
 		}
-		if r := Legitimate(t.Context(), top.Net, Legitimate6, mx25v6, LegitimateOptions{}); r.Accepted != 1 {
+		if r := SendLegitimateMail(t.Context(), top.Net, Legitimate6, mx25v6, LegitimateOptions{}); r.Accepted != 1 {
 			t.Fatalf("after the rotation: got %+v", r)
 		}
 		awaitLog(t, m, 1, `client=unknown\[2001:db8:600d::10\]`)
@@ -280,9 +280,9 @@ func TestDictionaryAttackFromFiftySourcesIsLogged(t *testing.T) {
 		to      netip.AddrPort
 	}{{Sources(Attack4, 50), mx25}, {Sources(Attack6, 50), mx25v6}} {
 		all := RunClients(t.Context(), c.sources, 20, func(ctx context.Context, from netip.Addr) Result {
-			return Dictionary(ctx, top.Net, from, c.to, DictionaryOptions{Recipients: 5, PerSession: 5})
+			return RunDictionaryAttack(ctx, top.Net, from, c.to, DictionaryOptions{Recipients: 5, PerSession: 5})
 		})
-		if r := Sum(all); r.Sessions != 50 || r.Rejected != 250 || r.Blocked() || r.ConnectErrors != 0 {
+		if r := SumResults(all); r.Sessions != 50 || r.Rejected != 250 || r.Blocked() || r.ConnectErrors != 0 {
 			t.Fatalf("got %+v", r)
 		}
 		for _, a := range c.sources {
@@ -311,14 +311,14 @@ func TestConnectTimesOutOnlyWhenPacketsAreDropped(t *testing.T) {
 	if ConnectTimesOut(t.Context(), top.Net, from[1], netip.AddrPortFrom(MX4, 26), 300*time.Millisecond) {
 		t.Error("a refused connection was reported as a timeout")
 	}
-	r := Dictionary(t.Context(), top.Net, from[0], mx25, DictionaryOptions{ClientOptions: ClientOptions{ConnectTimeout: 200 * time.Millisecond}})
+	r := RunDictionaryAttack(t.Context(), top.Net, from[0], mx25, DictionaryOptions{ClientOptions: ClientOptions{ConnectTimeout: 200 * time.Millisecond}})
 	if r.ConnectTimeouts != 1 || !r.Blocked() || r.FirstTimeout.IsZero() || r.Sessions != 0 {
 		t.Errorf("got %+v", r)
 	}
 	// Canceling the context stops the client and must not be counted as a block.
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	r = Dictionary(ctx, top.Net, from[0], mx25, DictionaryOptions{ClientOptions: ClientOptions{ContinueAfterTimeout: true}, Recipients: 1000})
+	r = RunDictionaryAttack(ctx, top.Net, from[0], mx25, DictionaryOptions{ClientOptions: ClientOptions{ContinueAfterTimeout: true}, Recipients: 1000})
 	if r.Blocked() || r.Rejected >= 1000 {
 		t.Errorf("cancelled: got %+v", r)
 	}
@@ -335,13 +335,13 @@ func TestClusterHostsAreReachable(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, c := range []struct{ from, to netip.Addr }{{Legitimate4, MXAddr4(i)}, {Legitimate6, MXAddr6(i)}} {
-			if r := Legitimate(t.Context(), top.Net, c.from, netip.AddrPortFrom(c.to, 25), LegitimateOptions{}); r.Accepted != 1 {
+			if r := SendLegitimateMail(t.Context(), top.Net, c.from, netip.AddrPortFrom(c.to, 25), LegitimateOptions{}); r.Accepted != 1 {
 				t.Fatalf("%s to %s: got %+v", c.from, c.to, r)
 			}
 		}
 	}
 	// The mail hosts can reach each other.
-	if r := Legitimate(t.Context(), top.MX[0], MXAddr4(0), netip.AddrPortFrom(MXAddr4(2), 25), LegitimateOptions{}); r.Accepted != 1 {
+	if r := SendLegitimateMail(t.Context(), top.MX[0], MXAddr4(0), netip.AddrPortFrom(MXAddr4(2), 25), LegitimateOptions{}); r.Accepted != 1 {
 		t.Fatalf("mx1 to mx3: got %+v", r)
 	}
 }
@@ -446,7 +446,7 @@ func TestPostfixRunsWithoutOverlayFS(t *testing.T) {
 	t.Parallel()
 	l, top := newTopology(t)
 	m := startPostfix(t, l, top, Options{copyRoot: true})
-	if r := Legitimate(t.Context(), top.Net, Legitimate4, mx25, LegitimateOptions{}); r.Accepted != 1 {
+	if r := SendLegitimateMail(t.Context(), top.Net, Legitimate4, mx25, LegitimateOptions{}); r.Accepted != 1 {
 		t.Fatalf("got %+v", r)
 	}
 	awaitLog(t, m, 1, `queue active`)
@@ -548,7 +548,7 @@ func TestCloseRemovesAllResources(t *testing.T) {
 	if _, err := l.NewHost("late"); !errors.Is(err, ErrClosed) {
 		t.Errorf("NewHost after Close: got %v, want ErrClosed", err)
 	}
-	if err := top.Net.AddLocal(netip.MustParsePrefix("198.51.100.0/24")); !errors.Is(err, ErrClosed) {
+	if err := top.Net.AddLocalRoute(netip.MustParsePrefix("198.51.100.0/24")); !errors.Is(err, ErrClosed) {
 		t.Errorf("AddLocal after Close: got %v, want ErrClosed", err)
 	}
 }
@@ -561,7 +561,7 @@ func TestMain(m *testing.M) {
 	}
 	l, err := New()
 	exitOnError(err)
-	top, err := l.Standard()
+	top, err := l.StandardTopology()
 	exitOnError(err)
 	root, err := PostfixRoot(context.Background(), CacheDir(), nil)
 	exitOnError(err)
@@ -603,7 +603,7 @@ func TestSweepCleansUpAfterKilledProcess(t *testing.T) {
 	if got := findLeftovers(t, child.Process.Pid, namespaces); len(got) < 4 {
 		t.Fatalf("findLeftovers does not detect the killed lab: %q", got)
 	}
-	if err := Sweep(); err != nil {
+	if err := RemoveOrphanedLabs(); err != nil {
 		t.Fatal(err)
 	}
 	if got := findLeftovers(t, child.Process.Pid, namespaces); len(got) != 0 {
@@ -648,7 +648,7 @@ func TestCloseRemovesShadowedNamespaces(t *testing.T) {
 
 	stuck := filepath.Join(netnsDir, namePrefix+"999999999-1-mx")
 	exitOnError(os.MkdirAll(filepath.Join(stuck, "full"), 0o755))
-	if err := Sweep(); err == nil {
+	if err := RemoveOrphanedLabs(); err == nil {
 		t.Error("Sweep returned no error for a non-empty directory")
 	}
 	newLab(t)

@@ -460,7 +460,7 @@ func (p *Postfix) LogPath() string { return p.path("log/mail.log") }
 func (p *Postfix) Bin() string { return p.path("bin") }
 
 // ConfDir returns the directory that the server sees as /etc/postfix.
-func (p *Postfix) Conf() string { return p.path("conf") }
+func (p *Postfix) ConfDir() string { return p.path("conf") }
 
 // Rotate runs `postfix logrotate`, which renames the log to mail.log.YYYYMMDD-hhmmss and restarts all services. Lines
 // still go to the old file until the logger has restarted, which takes about a second. Rotate returns once the new file

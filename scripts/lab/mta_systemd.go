@@ -12,7 +12,7 @@ import (
 // MailHostOptions returns the options that make StartSystemd boot a mail host. They add units for the Postfix and
 // Dovecot from rootDir (KindDovecot or KindDovecot24), which serve SMTP, IMAP and POP3 and log to the journal as on
 // Debian. They also add postconf, doveconf and the mail users. The unit names match the Debian release of rootDir.
-func MailHost(rootDir string, o Options) (SystemdOptions, error) {
+func MailHostOptions(rootDir string, o Options) (SystemdOptions, error) {
 	info, err := readRootInfo(rootDir)
 	if err != nil {
 		return SystemdOptions{}, err

@@ -280,7 +280,7 @@ func (h *Host) setLinkUp(ifname string) error {
 }
 
 // SetLinkState brings an interface up or down.
-func (h *Host) SetUp(ifname string, up bool) error {
+func (h *Host) SetLinkState(ifname string, up bool) error {
 	if up {
 		return h.setLinkUp(ifname)
 	}
@@ -313,7 +313,7 @@ func (h *Host) AddRoute(ifname string, dst netip.Prefix, via netip.Addr) error {
 }
 
 // AddLocalRoute makes every address in p local to the host with a single route, like `ip route add local P dev lo`.
-func (h *Host) AddLocal(p netip.Prefix) error {
+func (h *Host) AddLocalRoute(p netip.Prefix) error {
 	return h.withLink("lo", func(nl *netlink.Handle, lo netlink.Link) error {
 		r := &netlink.Route{
 			LinkIndex: lo.Attrs().Index,
@@ -341,7 +341,7 @@ type Topology struct {
 }
 
 // StandardTopology creates a topology with a single mail host.
-func (l *Lab) Standard() (*Topology, error) { return l.Cluster(1) }
+func (l *Lab) StandardTopology() (*Topology, error) { return l.Cluster(1) }
 
 // Cluster creates a topology with n mail hosts (1 to 100). Host i, counted from 0, has the addresses MXAddr4(i) and
 // MXAddr6(i) on eth0 and default routes through Net. A single mail host is connected to Net by a veth pair, and several
@@ -368,7 +368,7 @@ func (l *Lab) Cluster(n int) (*Topology, error) {
 		}
 	}
 	for _, p := range []netip.Prefix{Attack4, Attack6, Senders4, Senders6} {
-		if err := netHost.AddLocal(p); err != nil {
+		if err := netHost.AddLocalRoute(p); err != nil {
 			return nil, err
 		}
 	}

@@ -73,7 +73,7 @@ func SimulateScrapes(minutes int, host string, page []byte) (list []PromSeries, 
 }
 
 // RunPromRuleTests runs `promtool test rules` with the given tests on the rule file rules.
-func TestRules(ctx context.Context, promtool, rules string, tests []PromTest) error {
+func RunPromRuleTests(ctx context.Context, promtool, rules string, tests []PromTest) error {
 	dir, err := os.MkdirTemp("", "promtool")
 	if err != nil {
 		return err

@@ -226,10 +226,10 @@ func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byt
 }
 
 // A QueryHandler handles a request that a peer sent with Query and returns the response.
-type Responder = func(ctx context.Context, peer string, request []byte) []byte
+type QueryHandler = func(ctx context.Context, peer string, request []byte) []byte
 
 // RunMembership joins the cluster as soon as the key file and the port are usable, and leaves it when ctx is canceled.
-func (c *Cluster) RunMembership(ctx context.Context, respond Responder) error {
+func (c *Cluster) RunMembership(ctx context.Context, respond QueryHandler) error {
 	if c.replica == nil {
 		return nil
 	}
@@ -281,7 +281,7 @@ func (c *Cluster) PeerRules() (list []block.Never) {
 // knownSendersShard returns shard n of this host's known senders, for sending to a peer, and the number of the next
 // shard.
 func (c *Cluster) knownSendersShard(n int) ([]netip.Addr, int) {
-	return c.opts.Known.LocalShard(n, c.opts.Table.TrustedNow(time.Now()))
+	return c.opts.Known.LocallyKnownInShard(n, c.opts.Table.TrustedNow(time.Now()))
 }
 func (c *Cluster) mergeKnownSenders(list []netip.Addr) {
 	c.opts.Known.MergeFromPeer(list, c.opts.Table.TrustedNow(time.Now()))

@@ -121,8 +121,8 @@ func TestUnusableKeyDoesNotStopProtection(t *testing.T) {
 			t.Fatal(err)
 		}
 		a.Serve(cfg)
-		a.Await("warns: "+hint, func() bool { return a.Warns(hint) })
-		a.GuessRecipients("198.18.0.1", 20)
+		a.Await("warns: "+hint, func() bool { return a.HasWarning(hint) })
+		a.LogDictionaryAttack("198.18.0.1", 20)
 		a.AwaitRule("198.18.0.1", block.RuleBlock)
 	}
 }

@@ -33,7 +33,7 @@ func TestNodeJoinsClusterOncePortIsFree(t *testing.T) {
 		s, err := x.TryStatus()
 		return err == nil && s.Cluster.Addr == "" && slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, "cannot join the cluster") })
 	})
-	x.GuessRecipients("198.18.0.1", 20)
+	x.LogDictionaryAttack("198.18.0.1", 20)
 	x.AwaitRule("198.18.0.1", block.RuleBlock)
 	a.Stop()
 	x.Await("joins", func() bool { s := x.Status(); return s.Cluster.Addr != "" && len(s.Warnings) == 0 })

@@ -37,10 +37,10 @@ func TestNoPersonalDataOnWire(t *testing.T) {
 		now + " mx postfix/smtp[9]: 4000000001: to=<therecipient@example.org>, relay=inner.example.org[10.0.0.1]:25, delay=1, dsn=2.0.0, status=sent (250 ok)",
 		"",
 	}, "\n"))
-	a.GuessRecipients("198.18.0.1", 20)
+	a.LogDictionaryAttack("198.18.0.1", 20)
 	// Neither node sees enough to block on its own. Some of the recipients may be counted as repeats.
-	b.GuessRecipients("198.18.0.2", 8)
-	d.GuessRecipients("198.18.0.2", 8)
+	b.LogDictionaryAttack("198.18.0.2", 8)
+	d.LogDictionaryAttack("198.18.0.2", 8)
 	b.AppendLog(now + " mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.4]: 550 5.1.1 <honeypot@trap.example.org>: Recipient address rejected: User unknown; from=<trapped@example.net> to=<honeypot@trap.example.org> proto=ESMTP helo=<evil.helo.example.net>\n")
 	for _, p := range []string{"198.18.0.1", "198.18.0.2", "198.18.0.4"} {
 		c.AwaitRule(p, block.RuleBlock)

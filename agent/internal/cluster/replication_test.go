@@ -27,7 +27,7 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 
 	// With peers the verdict would wait for their scores, and the number of lines in its reason would vary.
 	a := c.Add("")
-	a.GuessRecipients("198.18.0.1", 20)
+	a.LogDictionaryAttack("198.18.0.1", 20)
 	a.AwaitRule("198.18.0.1", block.RuleBlock)
 	b, d := c.Add("allow: [198.18.9.0/24]"), c.Add("")
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
@@ -49,7 +49,7 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 		t.Errorf("%q %+v", w.Words, w.History)
 	}
 	// The grace period after an unblock also applies on the other nodes.
-	b.GuessRecipients("198.18.0.1", 30)
+	b.LogDictionaryAttack("198.18.0.1", 30)
 	b.Await("reads on", func() bool { return b.Status().Events["unknown_recipient"] >= 30 })
 	c.AwaitRule("198.18.0.1", block.RuleCleared)
 
@@ -65,7 +65,7 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	c.AwaitRule("198.18.1.77", block.RuleCleared)
 
 	// Unblocking a network on another node resets the scores of the addresses in it.
-	b.GuessRecipients("198.18.2.5", 6)
+	b.LogDictionaryAttack("198.18.2.5", 6)
 	b.Await("scores", func() bool { return b.Why("198.18.2.5").Known != nil })
 	d.Unblock("198.18.2.0/24")
 	b.Await("forgets the score", func() bool { k := b.Why("198.18.2.5").Known; return k == nil || k.Score < 1 })
@@ -86,7 +86,7 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	a.Await("keeps mx3 open", func() bool { return never(a.Status()) })
 
 	// A node that was down keeps its stored entries and catches up on the new ones.
-	a.GuessRecipients("198.18.0.2", 20)
+	a.LogDictionaryAttack("198.18.0.2", 20)
 	c.AwaitRule("198.18.0.2", block.RuleBlock)
 	if here, there := a.Why("198.18.0.2").Grounds, b.Why("198.18.0.2").Grounds; here == nil || !reflect.DeepEqual(here, there) {
 		t.Errorf("reason %+v, on the other node %+v", here, there)
@@ -95,7 +95,7 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	b.Await("has written all", func() bool { return entriesOnDisk(t, b) >= known })
 	b.Stop()
 	a.Unblock("198.18.0.2")
-	d.GuessRecipients("198.18.0.3", 20)
+	d.LogDictionaryAttack("198.18.0.3", 20)
 	b.Start()
 	c.AwaitRule("198.18.0.1", block.RuleCleared)
 	c.AwaitRule("198.18.0.2", block.RuleCleared)
@@ -169,7 +169,7 @@ func TestSuspendResumeAndClearOrigin(t *testing.T) {
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a, b, d := c.Add(""), c.Add(""), c.Add("")
 	var done control.Done
-	a.GuessRecipients("198.18.0.1", 20)
+	a.LogDictionaryAttack("198.18.0.1", 20)
 	a.Post("/v1/allow", control.BlockRequest{Prefix: "198.18.5.5"}, &done)
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	c.AwaitRule("198.18.5.5", block.RuleManualAllow)
@@ -186,7 +186,7 @@ func TestSuspendResumeAndClearOrigin(t *testing.T) {
 		t.Errorf("%q %+v", b.Status().Warnings, b.Peer("mx1"))
 	}
 	d.AwaitRule("198.18.0.1", block.RuleBlock)
-	a.GuessRecipients("198.18.0.2", 20)
+	a.LogDictionaryAttack("198.18.0.2", 20)
 	d.AwaitRule("198.18.0.2", block.RuleBlock)
 	b.Await("has it too", func() bool { return len(b.Why("198.18.0.2").Entries) > 0 })
 	b.AwaitRule("198.18.0.2", block.RuleNone)
@@ -206,7 +206,7 @@ func TestSuspendResumeAndClearOrigin(t *testing.T) {
 		c.AwaitRule(p, block.RuleNone)
 	}
 	a.Await("forgets the scores", func() bool { k := a.Why("198.18.0.1").Known; return k == nil || k.Score < 1 })
-	a.GuessRecipients("198.18.0.1", 20)
+	a.LogDictionaryAttack("198.18.0.1", 20)
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	awaitSameEntries(t, c)
 
@@ -226,7 +226,7 @@ func TestNodeThatBlocksKnownSendersIsSuspended(t *testing.T) {
 	}
 	b.Await("knows its senders", func() bool { k := b.Why(good(11)).Known; return k != nil && k.Accepted >= 3 })
 	for i := range 12 {
-		a.GuessRecipients(good(i), 30) // these offences outweigh the mail that b has accepted
+		a.LogDictionaryAttack(good(i), 30) // these offences outweigh the mail that b has accepted
 	}
 	for i := range 12 {
 		d.AwaitRule(good(i), block.RuleBlock)
@@ -290,7 +290,7 @@ func TestPeerSendingManyFalseBlocksIsSuspended(t *testing.T) {
 			t.Errorf("%s enforces %d blocks", x.Name, s.Blocks.Blocks)
 		}
 	}
-	b.GuessRecipients("198.18.0.1", 20) // the other nodes keep replicating normally
+	b.LogDictionaryAttack("198.18.0.1", 20) // the other nodes keep replicating normally
 	a.AwaitRule("198.18.0.1", block.RuleBlock)
 
 	var done control.Done
@@ -333,7 +333,7 @@ func TestSenderLookupSearchesLogsOfPeers(t *testing.T) {
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a, b := c.Add(""), c.Add("")
 	c.AwaitMembers()
-	a.GuessRecipients("198.18.0.1", 20) // the envelope sender is s@example.net
+	a.LogDictionaryAttack("198.18.0.1", 20) // the envelope sender is s@example.net
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	ask := func(at *agenttest.Node) (answer control.Answer) {
 		at.Post("/v1/ask", control.AskRequest{Text: "s@example.net"}, &answer)

@@ -33,9 +33,9 @@ func TestDistributedDictionaryAttackIsBlocked(t *testing.T) {
 	}
 	c.AwaitMembers()
 	for i, a := range c.Nodes {
-		a.GuessRecipients("198.18.0.1", 4)
+		a.LogDictionaryAttack("198.18.0.1", 4)
 		if i < 2 {
-			a.GuessRecipients("198.18.0.2", 4)
+			a.LogDictionaryAttack("198.18.0.2", 4)
 		}
 	}
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
@@ -76,13 +76,13 @@ func TestAcceptedMailCountsOnOtherNodes(t *testing.T) {
 	b.Deliver("198.18.77.1", 100) // keeps the list server from being exempt as a major sender
 	b.Deliver(list, 40)
 	b.Await("credits it", func() bool { k := b.Why(list).Known; return k != nil && k.Accepted >= 40 })
-	a.GuessRecipients(list, 1)
+	a.LogDictionaryAttack(list, 1)
 	a.Await("hears of its credit", func() bool {
 		k := a.Why(list).Known
 		return k != nil && strings.Contains(scoreBreakdown(k), "elsewhere 1x -")
 	})
-	a.GuessRecipients(list, 25)
-	a.GuessRecipients(spam, 25)
+	a.LogDictionaryAttack(list, 25)
+	a.LogDictionaryAttack(spam, 25)
 	a.AwaitRule(spam, block.RuleBlock)
 	a.Await("reads on", func() bool { return a.Status().Events["unknown_recipient"] == 51 })
 	if k := a.Why(list).Known; k == nil || k.Score > 1 {
@@ -90,7 +90,7 @@ func TestAcceptedMailCountsOnOtherNodes(t *testing.T) {
 	}
 	c.AwaitRule(list, block.RuleNone)
 	// Enough further offences still get the list server blocked.
-	a.GuessRecipients(list, 60)
+	a.LogDictionaryAttack(list, 60)
 	c.AwaitRule(list, block.RuleBlock)
 }
 
@@ -102,7 +102,7 @@ func TestMajorSenderIsExemptFromRemoteBlock(t *testing.T) {
 	b.Deliver("198.18.0.1", 30)
 	b.Await("spares it", func() bool { return b.Why("198.18.0.1").Decision.Rule == block.RuleSender })
 	d.Await("knows all", func() bool { return d.Status().Cluster.Alive == 2 })
-	a.GuessRecipients("198.18.0.1", 250)
+	a.LogDictionaryAttack("198.18.0.1", 250)
 	a.AwaitRule("198.18.0.1", block.RuleBlock)
 	d.AwaitRule("198.18.0.1", block.RuleBlock)
 	b.Await("has it too", func() bool { return len(b.Why("198.18.0.1").Entries) > 0 })
@@ -148,7 +148,7 @@ func knownReasonOnDisk(t *testing.T, state, source string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return agenttest.Open(t, b).Known.Lookup(netip.MustParseAddr(source), time.Now()).String()
+	return agenttest.Open(t, b).KnownSenders.Lookup(netip.MustParseAddr(source), time.Now()).String()
 }
 
 // A sender that is known to one node becomes known to its peers, which persist it.

@@ -42,7 +42,7 @@ func TestSelfServiceUnblockAppliesOnAllNodes(t *testing.T) {
 	}
 	tokens := map[string]string{}
 	for _, s := range []string{source, neighbour, unknown} {
-		a.GuessRecipients(s, 60)
+		a.LogDictionaryAttack(s, 60)
 		c.AwaitRule(s, block.RuleBlock)
 		page := b.Why(s).Page
 		if page != a.Why(s).Page || !strings.HasPrefix(page, "https://mx.example.org/blocked/") {
@@ -81,7 +81,7 @@ func TestSelfServiceUnblockAppliesOnAllNodes(t *testing.T) {
 
 	// The unblock record suppresses events from the second in which it was created, so wait for the next one.
 	a.Await("the next second", func() bool { return time.Now().After(w.Decision.Clear.Until) })
-	a.GuessRecipients(source, 40)
+	a.LogDictionaryAttack(source, 40)
 	c.AwaitRule(source, block.RuleBlock)
 	expectBlocked(a, source, control.StaysMonth)
 	expectBlocked(b, source, control.StaysMonth)
@@ -107,7 +107,7 @@ func TestProbationDoesNotUseUpSelfServiceDelisting(t *testing.T) {
 	peer := c.AddReplica("mx9", gossip.Wire{Min: replica.WireMin, Max: replica.WireVersion}, a.Bind)
 	a.Await("meets the peer", func() bool { return a.Status().Cluster.Alive == 1 })
 	a.Deliver("198.18.0.1", 1)
-	a.GuessRecipients("198.18.0.1", 60)
+	a.LogDictionaryAttack("198.18.0.1", 60)
 	a.AwaitRule("198.18.0.1", block.RuleBlock)
 	link := a.Why("198.18.0.1").Page
 	for i, c := range []struct {

@@ -131,7 +131,7 @@ func compareSavedScores(t *testing.T, state string, h *agenttest.BusyHost) {
 	var scores []record
 	err = st.Load(store.LoadFuncs{
 		Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }, Checkpoint: func(string, []byte) {},
-		Balance: func(k, v []byte) { scores = append(scores, record{slices.Clone(k), slices.Clone(v)}) },
+		ScoreRecord: func(k, v []byte) { scores = append(scores, record{slices.Clone(k), slices.Clone(v)}) },
 		Extra: func(name string, v []byte) {
 			if name == "seed" {
 				seed = binary.BigEndian.Uint64(v)
@@ -148,7 +148,7 @@ func compareSavedScores(t *testing.T, state string, h *agenttest.BusyHost) {
 			t.Fatal(err)
 		}
 	}
-	events := agenttest.CompareScores(t, got, h.CleanPass(cfg, seed, now), now)
+	events := agenttest.CompareScores(t, got, h.ScoreInOnePass(cfg, seed, now), now)
 	t.Logf("%d lines, %d and %d rotations, %d events of %d sources", len(h.Lines), h.Rotations["mail.log"], h.Rotations["dovecot.log"], events, agenttest.BusySources)
 	if events < 500 {
 		t.Errorf("got only %d events, want at least 500", events)

@@ -54,13 +54,13 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 		case <-m.watchdogProbe:
 		case now := <-expire.C:
 			m.core.Table.Expire(now)
-			m.core.Pipeline.FlushResets()
+			m.core.Pipeline.FlushScoreResets()
 			if text := m.core.Table.ClockProblem(); text == "" {
 				m.warnings.Clear("clock")
 			} else {
 				m.warnings.Warn("clock", text, nil)
 			}
-			if !orphansRemoved && !m.cfg.Frozen && (m.core.Inputs.AllCaughtUp() && m.cfg.Cluster == nil || now.Sub(m.core.Started) > maxOrphanCleanupDelay) {
+			if !orphansRemoved && !m.cfg.Frozen && (m.core.Inputs.AllCaughtUp() && m.cfg.Cluster == nil || now.Sub(m.core.StartTime) > maxOrphanCleanupDelay) {
 				// By now, the log lines from before a crash have been reread and the peers have resent their entries,
 				// so the blocklist is complete. BPF map entries that are still not in it can be removed.
 				orphansRemoved = true
@@ -71,15 +71,15 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 		case <-inspect.C:
 			m.checkHost(ctx)
 		case <-m.core.RulesChanged:
-			m.core.Rules.Refresh(ctx, false)
+			m.core.AllowlistRules.Refresh(ctx, false)
 		case <-compare.C:
 			m.core.SelfCheck.CompareCounters()
 		case <-postfix.C:
-			m.core.Rules.Refresh(ctx, true)
+			m.core.AllowlistRules.Refresh(ctx, true)
 		case <-compact.C:
 			m.core.State.Compact()
 			m.core.State.PurgeIfDue(m.core.Table.TrustedNow(time.Now()))
-			m.core.Registry.Prune(m.core.Names, m.core.Table.TrustedNow(time.Now()))
+			m.core.AllowlistRegistry.Prune(m.core.DNSAllowlist, m.core.Table.TrustedNow(time.Now()))
 		case <-hup:
 			m.reload(ctx)
 		}
@@ -93,9 +93,9 @@ func (m *maintenance) checkHost(ctx context.Context) {
 	}
 	now := time.Now()
 	m.core.SelfCheck.UpdateWarnings(now)
-	m.core.Names.Sync(now)
-	m.core.Registry.Save(now, false)
-	m.core.Rules.RefreshIfStale(ctx)
+	m.core.DNSAllowlist.Sync(now)
+	m.core.AllowlistRegistry.Save(now, false)
+	m.core.AllowlistRules.RefreshIfStale(ctx)
 	if m.shield == nil {
 		return
 	}

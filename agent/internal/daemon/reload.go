@@ -49,7 +49,7 @@ func (m *maintenance) reload(ctx context.Context) {
 	m.configFile.recordReload(cfg)
 	m.reportReload(changed)
 	next := mergeReloadable(m.cfg, cfg)
-	if next.Limits != m.cfg.Limits || !reflect.DeepEqual(next.Formats, m.cfg.Formats) || next.DryRun != m.cfg.DryRun || next.DNS.DetectLists != m.cfg.DNS.DetectLists || m.core.Lists.Engine() == nil && len(next.DNS.Lists) > 0 {
+	if next.Limits != m.cfg.Limits || !reflect.DeepEqual(next.Formats, m.cfg.Formats) || next.DryRun != m.cfg.DryRun || next.DNS.DetectLists != m.cfg.DNS.DetectLists || m.core.DNSLists.Engine() == nil && len(next.DNS.Lists) > 0 {
 		m.log.Info("the agent starts anew with the reloaded config; what is blocked stays blocked")
 		select {
 		case m.restartRequests <- next:
@@ -86,16 +86,16 @@ func (m *maintenance) reportReload(changed []string) {
 func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
 	was := m.cfg
 	m.cfg = next
-	m.core.Rules.Configure(next.Allow)
-	m.core.Names.Configure(next.DNSAllows)
+	m.core.AllowlistRules.Configure(next.Allow)
+	m.core.DNSAllowlist.Configure(next.DNSAllows)
 	if !slices.Equal(was.OwnDomains, next.OwnDomains) {
-		m.core.MXs.Configure(next.OwnDomains)
+		m.core.OwnMXs.Configure(next.OwnDomains)
 	}
 	if !slices.Equal(was.OwnDomains, next.OwnDomains) || !reflect.DeepEqual(was.Traps, next.Traps) {
 		m.core.Pipeline.SetTraps(next)
 	}
-	m.core.Rules.Refresh(ctx, true)
-	m.core.Lists.Reload(next.DNS.Lists)
+	m.core.AllowlistRules.Refresh(ctx, true)
+	m.core.DNSLists.Reload(next.DNS.Lists)
 	m.ops.Reload(next)
 	if m.core.Preaccept != nil {
 		m.core.Preaccept.Reconfigure(next)

@@ -78,7 +78,7 @@ func acquireExclusiveResources(cfg *config.Config, sockets *fdstore.Sockets, log
 	if admin, err = control.Listen(cfg.Socket); err != nil {
 		return o, nil, err
 	}
-	if o.Off, err = control.ReadMarker(filepath.Dir(cfg.State)); err == nil {
+	if o.OffMarker, err = control.ReadMarker(filepath.Dir(cfg.State)); err == nil {
 		o.Shield, err = datapath.OpenShield(cfg, preaccept.HoldBudget(cfg.DNS.Lists), log, o.Warnings)
 	}
 	if err != nil {

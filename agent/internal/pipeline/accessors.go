@@ -43,7 +43,7 @@ func (p *Pipeline) BlocksMade() (n uint64) {
 }
 
 // LookupScore returns the score of the source that contains the address.
-func (p *Pipeline) Lookup(a netip.Addr, now time.Time) (score.SourceStatus, bool) {
+func (p *Pipeline) LookupScore(a netip.Addr, now time.Time) (score.SourceStatus, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.scorer.Lookup(a, now)
@@ -65,18 +65,18 @@ func (p *Pipeline) InstallTime() time.Time {
 
 // HasAcceptedMail reports whether the scorer has seen accepted mail from the address.
 func (p *Pipeline) HasAcceptedMail(a netip.Addr) bool {
-	acc, ok := p.Lookup(a, time.Now())
+	acc, ok := p.LookupScore(a, time.Now())
 	return ok && acc.Evidence.Accepted > 0
 }
 
 // HasLegitimateHistory reports whether the address belongs to a known sender, or has had mail accepted or logged in
 // successfully.
-func (p *Pipeline) HasHistory(a netip.Addr) bool {
+func (p *Pipeline) HasLegitimateHistory(a netip.Addr) bool {
 	now := time.Now()
-	if p.opts.Known.Lookup(a, p.opts.Table.TrustedNow(now)).Known() {
+	if p.opts.KnownSenders.Lookup(a, p.opts.Table.TrustedNow(now)).Known() {
 		return true
 	}
-	acc, ok := p.Lookup(a, now)
+	acc, ok := p.LookupScore(a, now)
 	return ok && (acc.Evidence.Accepted > 0 || acc.Evidence.Logins > 0)
 }
 
@@ -132,8 +132,8 @@ func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 
 // MayBeKnownSender reports whether mail from the address may have been accepted before, by this host or by another
 // node.
-func (p *Pipeline) MayBeKnown(a netip.Addr) bool {
-	if p.opts.Config.Cluster != nil || p.HasAcceptedMail(a) || p.opts.Known.Lookup(a, p.opts.Table.TrustedNow(time.Now())).Known() {
+func (p *Pipeline) MayBeKnownSender(a netip.Addr) bool {
+	if p.opts.Config.Cluster != nil || p.HasAcceptedMail(a) || p.opts.KnownSenders.Lookup(a, p.opts.Table.TrustedNow(time.Now())).Known() {
 		return true
 	}
 	e := p.StoredEvidence(p.opts.Config.SourceOf(a))

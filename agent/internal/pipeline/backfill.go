@@ -25,7 +25,7 @@ const backfillKey = "past"
 type FileReader func(ctx context.Context, files []string, cfg *config.Config, parser *maillog.Parser, event func(*maillog.Event), line func(p *maillog.Parser, e *maillog.Event, parsed bool)) (lines int, err error)
 
 // JournalBackfillPeriod returns how far back to read a journal that has no checkpoint. Zero means the default.
-func (l *Loaded) JournalSpan() time.Duration {
+func (l *LoadedState) JournalBackfillPeriod() time.Duration {
 	if !l.isFirstStart {
 		return 0
 	}
@@ -40,7 +40,7 @@ func (p *Pipeline) Backfill(ctx context.Context, read FileReader) {
 		return
 	}
 	p.opts.State.Put(backfillKey, []byte{1}) // mark the backfill as done first, because a second one would count events twice
-	files := tail.RotatedFiles(p.opts.Inputs.ActiveInputs(), p.opts.Started.Add(-inputs.BackfillPeriod), maxBackfillBytes)
+	files := tail.RotatedFiles(p.opts.Inputs.ActiveInputs(), p.opts.StartTime.Add(-inputs.BackfillPeriod), maxBackfillBytes)
 	if len(files) == 0 {
 		return
 	}

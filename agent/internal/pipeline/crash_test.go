@@ -147,7 +147,7 @@ func TestScoresSurviveCrashAtEverySave(t *testing.T) {
 				c.State.Close()
 				now := time.Now()
 				last := openCrashAgent(t, c.state()) // verify the final content of the state file
-				want, events := h.CleanPass(agenttest.BusyConfig(), last.State.Seed(), now), 0
+				want, events := h.ScoreInOnePass(agenttest.BusyConfig(), last.State.Seed(), now), 0
 				last.Pipeline.WithScores(func(got *score.Scorer) { events = agenttest.CompareScores(t, got, want, now) })
 				last.State.Close()
 				if events < 30 {

@@ -46,9 +46,9 @@ type DNSListsOptions struct {
 	Querier         dnslist.Resolver  // used to send the queries
 	NeedsReverseDNS bool              // an allowlist entry needs the PTR names of sources
 
-	Found func(dnslist.Finding) // receives the query results for each source
-	Known func(netip.Addr) bool // reports whether mail from a source was accepted
-	Skip  func(netip.Addr) bool // reports whether a source is exempt from all blocks
+	OnFinding       func(dnslist.Finding) // receives the query results for each source
+	HasAcceptedMail func(netip.Addr) bool // reports whether mail from a source was accepted
+	IsAllowlisted   func(netip.Addr) bool // reports whether a source is exempt from all blocks
 }
 
 // NewDNSLists returns a DNSLists. It creates the query engine only if lists are configured or an allowlist entry needs
@@ -62,7 +62,7 @@ func NewDNSLists(o DNSListsOptions) *DNSLists {
 	l.hasLists.Store(len(cfg.DNS.Lists) > 0)
 	l.engine = dnslist.NewEngine(dnslist.Options{
 		Lists: l.loadAccessKeys(cfg.DNS.Lists), Saved: saved, Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, Log: o.Log,
-		OnFinding: o.Found, IsKnownSender: o.Known, Skip: o.Skip,
+		OnFinding: o.OnFinding, IsKnownSender: o.HasAcceptedMail, Skip: o.IsAllowlisted,
 	})
 	l.collector = l.engine.NewCollector()
 	o.State.Register(queryCountsKey, l.engine.Save)
@@ -135,7 +135,7 @@ func (l *DNSLists) applyListResults(c *policy.Case) (a policy.Result) {
 	}
 	t := l.opts.Config.Block.Threshold
 	// A DNSWL listing at most doubles the score that is needed for a block.
-	if f.Sum >= 0 || v.Prefix != v.Source || v.Cause == block.Trap || v.Evidence.Score >= t+min(-f.Sum, t) {
+	if f.TotalPoints >= 0 || v.Prefix != v.Source || v.Cause == block.Trap || v.Evidence.Score >= t+min(-f.TotalPoints, t) {
 		return a
 	}
 	a.ExemptReason = "welcome lists speak for it: " + f.Describe()
@@ -172,7 +172,7 @@ func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 				continue
 			}
 			x.Reason, x.Hint = f.Reason, f.Hint
-			warnings[fmt.Sprintf("list %s %d", z.Zone, i)] = fmt.Sprintf("the DNS list %s is suspended since %s: %s%s; it is tested again at %s", z.Zone, control.LocalTime(f.Since), f.Reason, control.Parenthesize(f.Hint), control.LocalTime(f.NextProbe))
+			warnings[fmt.Sprintf("list %s %d", z.Zone, i)] = fmt.Sprintf("the DNS list %s is suspended since %s: %s%s; it is tested again at %s", z.Zone, control.LocalTime(f.Since), f.Reason, control.Parenthesize(f.Hint), control.LocalTime(f.NextHealthCheck))
 		}
 		st.Lists = append(st.Lists, x)
 	}
@@ -194,7 +194,7 @@ func (l *DNSLists) Describe(a netip.Addr) string {
 	}
 	s := "reverse name " + f.RDNS.String()
 	if w := f.Describe(); w != "" {
-		s = fmt.Sprintf("%s (%+g points together); ", w, f.Sum) + s
+		s = fmt.Sprintf("%s (%+g points together); ", w, f.TotalPoints) + s
 	}
 	return s
 }

@@ -96,7 +96,7 @@ func listsOption(t testing.TB, r dnslist.Resolver, sites ...string) agenttest.Op
 // newAgentWithLists returns an agent that is configured with the given DNSBLs and runs their queries.
 func newAgentWithLists(t testing.TB, r dnslist.Resolver, sites ...string) *agenttest.Agent {
 	d := agenttest.New(t, listsOption(t, r, sites...))
-	agenttest.Go(t, func(ctx context.Context) { _ = d.Lists.Run(ctx) })
+	agenttest.Go(t, func(ctx context.Context) { _ = d.DNSLists.Run(ctx) })
 	return d
 }
 
@@ -125,7 +125,7 @@ func TestProcessDoesNotWaitForDNS(t *testing.T) {
 	d := newAgentWithLists(t, r, "bl.example.net")
 	d.Pipeline.Process(newSourcesBatch(20_000, 0, false))
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) {
-		s := d.Lists.Engine().Status()
+		s := d.DNSLists.Engine().Status()
 		if s.Queued+s.Dropped == 20_000 && s.Waiting <= 10_000 && s.Dropped > 0 {
 			break
 		}
@@ -142,13 +142,13 @@ func TestProcessDoesNotWaitForDNS(t *testing.T) {
 // processAndWait processes smtpd messages, and waits until the queries for their sources have finished.
 func processAndWait(t *testing.T, d *agenttest.Agent, text ...string) {
 	t.Helper()
-	d.SMTPD(text...)
+	d.ProcessSMTPD(text...)
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) {
-		if s := d.Lists.Engine().Status(); s.Waiting == 0 && s.Done == s.Queued {
+		if s := d.DNSLists.Engine().Status(); s.Waiting == 0 && s.Done == s.Queued {
 			break
 		}
 		if time.Now().After(end) {
-			t.Fatalf("%+v", d.Lists.Engine().Status())
+			t.Fatalf("%+v", d.DNSLists.Engine().Status())
 		}
 	}
 }
@@ -203,7 +203,7 @@ func TestOldLogLinesCauseNoDNSBLQueries(t *testing.T) {
 		}
 	}
 	d.Pipeline.Process(b)
-	if s := d.Lists.Engine().Status(); s.Queued != 0 || d.Pipeline.Events()[maillog.Postfix][maillog.DNSBLReject] != 2 {
+	if s := d.DNSLists.Engine().Status(); s.Queued != 0 || d.Pipeline.Events()[maillog.Postfix][maillog.DNSBLReject] != 2 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -298,7 +298,7 @@ func TestStatusWarnsOfUnreachableResolver(t *testing.T) {
 	warns := func() bool {
 		var s control.Status
 		warnings := map[string]string{}
-		d.Lists.Status(&s, warnings)
+		d.DNSLists.Status(&s, warnings)
 		return strings.Contains(warnings["resolvers"], "no DNS server answers")
 	}
 	if warns() {

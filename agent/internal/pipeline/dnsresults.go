@@ -16,7 +16,7 @@ var zeroTimeUnix = time.Time{}.Unix()
 // caller must not score the event, because a DNSBL rejection by the MTA counts only once the agent's own query confirms
 // it.
 func (p *Pipeline) queryListsLocked(e *maillog.Event, now time.Time) (done bool) {
-	if p.opts.Lists.engine == nil || e.Submission { // authenticated users often connect from listed residential addresses
+	if p.opts.DNSLists.engine == nil || e.Submission { // authenticated users often connect from listed residential addresses
 		return false
 	}
 	// Lines older than the score half-life cause no DNSBL queries, so that reading a log from the beginning does not
@@ -26,12 +26,12 @@ func (p *Pipeline) queryListsLocked(e *maillog.Event, now time.Time) (done bool)
 	old := second-at > int64(p.opts.Config.Block.HalfLife/time.Second) && at != zeroTimeUnix
 	if e.Kind != maillog.DNSBLReject {
 		if e.Kind != maillog.Disconnect && !old {
-			p.opts.Lists.collector.Add(e.Source, second)
+			p.opts.DNSLists.collector.Add(e.Source, second)
 		}
 		return false
 	}
 	// A rejected bounce does not count, because the MTA may apply that DNSBL to bounces only.
-	if !old && !e.AutomatedSender && p.opts.Lists.HasLists() && p.opts.Lists.engine.ConfirmReject(e.Source, e.Count) {
+	if !old && !e.AutomatedSender && p.opts.DNSLists.HasLists() && p.opts.DNSLists.engine.ConfirmReject(e.Source, e.Count) {
 		p.scoreConfirmedRejectsLocked(e.Source, e.Count, now)
 	}
 	return true
@@ -45,11 +45,11 @@ func (p *Pipeline) scoreConfirmedRejectsLocked(a netip.Addr, n int, now time.Tim
 }
 
 // OnDNSFinding scores the DNSBL and PTR results for a source.
-func (p *Pipeline) OnFinding(f dnslist.Finding) {
+func (p *Pipeline) OnDNSFinding(f dnslist.Finding) {
 	defer p.opts.Panics.Recover("DNS answer", nil) // recovers after the lock below has been released
 	now := time.Now()
 	p.ptrLookups.learnNames(&f)
-	if !p.opts.Lists.HasLists() {
+	if !p.opts.DNSLists.HasLists() {
 		return // PTR names that were looked up only for the allowlist add no points
 	}
 	p.mu.Lock()
@@ -64,13 +64,13 @@ func (p *Pipeline) OnFinding(f dnslist.Finding) {
 			p.EvaluateLocked(&v, f.Source, now)
 		}
 	}
-	if f.Sum > 0 {
-		if v, ok := p.scorer.ObserveListing(f.Source, f.Sum, f.Describe(), now); ok {
+	if f.TotalPoints > 0 {
+		if v, ok := p.scorer.ObserveListing(f.Source, f.TotalPoints, f.Describe(), now); ok {
 			p.EvaluateLocked(&v, f.Source, now)
 		}
 	}
-	if f.Rejects > 0 && f.Listed() {
-		p.scoreConfirmedRejectsLocked(f.Source, f.Rejects, now)
+	if f.PendingRejects > 0 && f.Listed() {
+		p.scoreConfirmedRejectsLocked(f.Source, f.PendingRejects, now)
 	}
 	p.logNoticesLocked()
 }

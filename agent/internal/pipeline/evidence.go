@@ -55,7 +55,7 @@ func (p *Pipeline) EvidenceForAddr(a netip.Addr, blocked bool) (e *control.Evide
 		e = p.StoredEvidence(source)
 	}
 	if e == nil {
-		if x, ok := p.Lookup(a, now); ok {
+		if x, ok := p.LookupScore(a, now); ok {
 			e = policy.Evidence(source, &x.Evidence, p.SampleLines(a))
 		}
 	}
@@ -64,5 +64,5 @@ func (p *Pipeline) EvidenceForAddr(a netip.Addr, blocked bool) (e *control.Evide
 
 // ExplainBlock returns the evidence summary that is replicated with a block, or nil if the entry has none.
 func (p *Pipeline) ExplainBlock(e *block.Entry, a netip.Addr) *control.Grounds {
-	return policy.Explain(e, a, p.opts.Lists.engine, p.opts.MTARejects)
+	return policy.Explain(e, a, p.opts.DNSLists.engine, p.opts.MTARejects)
 }

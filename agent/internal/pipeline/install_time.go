@@ -11,7 +11,7 @@ import (
 
 // NewInstallLimits returns the maximum block duration that applies during the first days after installation, and when
 // it stops applying. It returns nil if that period has ended, or if the installation time is zero (unknown).
-func NewInstallation(installed, now time.Time) *control.NewInstallation {
+func NewInstallLimits(installed, now time.Time) *control.NewInstallation {
 	until := installed.Add(score.NewInstallPeriod)
 	if installed.IsZero() || !now.Before(until) {
 		return nil
@@ -27,7 +27,7 @@ func InstallTime(path string) (time.Time, error) {
 		return time.Time{}, err
 	}
 	defer r.Close()
-	b, err := r.Extra(installTimeKey)
+	b, err := r.ComponentState(installTimeKey)
 	return parseInstallTime(b), err
 }
 

@@ -19,5 +19,5 @@ func (p *Pipeline) trackKnownSenderLocked(e *maillog.Event, now time.Time) {
 			return
 		}
 	}
-	p.opts.Known.Observe(e, p.opts.Table.TrustedNow(now))
+	p.opts.KnownSenders.Observe(e, p.opts.Table.TrustedNow(now))
 }

@@ -45,8 +45,8 @@ func (p *Pipeline) Process(b *tail.Batch) {
 	defer p.mu.Unlock()
 	p.opts.State.PutCheckpoint(b.Input, b.Checkpoint)
 	p.opts.Inputs.RecordBatch(b, last)
-	if p.opts.Lists.collector != nil {
-		p.opts.Lists.collector.Flush()
+	if p.opts.DNSLists.collector != nil {
+		p.opts.DNSLists.collector.Flush()
 	}
 }
 
@@ -79,7 +79,7 @@ func (p *Pipeline) processLineLocked(line []byte, read time.Time, e *maillog.Eve
 	}
 	p.countEventLocked(line, e, at.Now)
 	if !p.queryListsLocked(e, at.Now) {
-		if v, ok := p.scorer.Observe(e, at.Now); ok && !at.Stale(e.Time) {
+		if v, ok := p.scorer.Observe(e, at.Now); ok && !at.IsStale(e.Time) {
 			p.EvaluateLocked(&v, e.Source, at.Now) // applies the policy and may block the source
 		}
 		p.trackSourceLocked(e, at.Now)

@@ -12,7 +12,7 @@ import (
 // lines are still processed.
 func TestPanicSkipsOnlyOffendingLogLine(t *testing.T) {
 	t.Parallel()
-	d := agenttest.New(t, agenttest.Trap)
+	d := agenttest.New(t, agenttest.WithSpamtrap)
 	d.Pipeline.WithoutScorer(func() {
 		d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 3), Checkpoint: []byte("1")})
 	})

@@ -19,7 +19,7 @@ import (
 // before any query is made. It no longer applies once the config stops using the MTA's lists.
 func TestBlockAfterDNSBLRejectionSurvivesRestart(t *testing.T) {
 	t.Parallel()
-	d := agenttest.New(t, agenttest.Trap)
+	d := agenttest.New(t, agenttest.WithSpamtrap)
 	d.State.Put(wiring.MTARejectsKey, fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, time.Now().Unix()))
 	d.Commit(t)
 	d = d.Restart(t)
@@ -44,7 +44,7 @@ func TestBlockAfterDNSBLRejectionSurvivesRestart(t *testing.T) {
 // the same source is kept.
 func TestBlockExplanationNamesDNSBLUsedByMTA(t *testing.T) {
 	t.Parallel()
-	d := agenttest.New(t, agenttest.Trap)
+	d := agenttest.New(t, agenttest.WithSpamtrap)
 	d.State.PutEvidence(netip.MustParsePrefix("198.51.100.7/32"), []byte(`{"reason": "trap 1x"}`))
 	defer func() {
 		if e := d.Pipeline.StoredEvidence(netip.MustParsePrefix("198.51.100.7/32")); e == nil || e.Reason != "trap 1x" {

@@ -40,22 +40,22 @@ type Clock struct {
 // IsStale reports whether an event at time t happened so long before the agent's first start that it must cause no
 // block or alert. It compares ages instead of times, because the wall clock may have been wrong at startup, whereas
 // Now.Sub(firstStartTime) uses the monotonic clock.
-func (c Clock) Stale(t time.Time) bool {
+func (c Clock) IsStale(t time.Time) bool {
 	return c.Backfill || !c.firstStartTime.IsZero() && !t.IsZero() && c.Now.Sub(t) > c.Now.Sub(c.firstStartTime)+ongoingAttackWindow
 }
 
 func (p *Pipeline) clock(now time.Time) Clock {
 	if p.opts.Loaded.isFirstStart {
-		return Clock{Now: now, firstStartTime: p.opts.Started}
+		return Clock{Now: now, firstStartTime: p.opts.StartTime}
 	}
 	return Clock{Now: now}
 }
 
 // A BruteForcer is a source that failed to log in to an account under a distributed brute-force attack.
 type BruteForcer struct {
-	Addr    netip.Addr
-	Sources int       // number of addresses attacking the account
-	Until   time.Time // expiry of the block
+	Addr          netip.Addr
+	AttackerCount int       // number of addresses attacking the account
+	Until         time.Time // expiry of the block
 }
 
 // Subscribe adds an observer.
@@ -80,7 +80,7 @@ func (p *Pipeline) notifyEventLocked(e *maillog.Event, at Clock) {
 	p.notifyLocked(func(o Observer) { guessers = append(guessers, o.OnEvent(e, at)...) })
 	for _, g := range guessers {
 		if source := p.opts.Config.SourceOf(g.Addr); !p.opts.Table.Blocks(source, block.AuthBrute.Scope(), at.Now) {
-			v := p.scorer.BruteForceVerdict(source, g.Addr, g.Sources, g.Until, at.Now)
+			v := p.scorer.BruteForceVerdict(source, g.Addr, g.AttackerCount, g.Until, at.Now)
 			p.EvaluateLocked(&v, g.Addr, at.Now)
 		}
 	}

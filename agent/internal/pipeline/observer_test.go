@@ -10,14 +10,14 @@ import (
 func TestEventsLongBeforeFirstStartAreStale(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
-	p := &Pipeline{opts: Options{Loaded: &Loaded{isFirstStart: true}, Started: now.Add(-time.Hour)}}
+	p := &Pipeline{opts: Options{Loaded: &LoadedState{isFirstStart: true}, StartTime: now.Add(-time.Hour)}}
 	at := p.clock(now)
 	for age, want := range map[time.Duration]bool{0: false, 69 * time.Minute: false, 71 * time.Minute: true} {
-		if got := at.Stale(now.Add(-age).UTC().Round(0)); got != want {
+		if got := at.IsStale(now.Add(-age).UTC().Round(0)); got != want {
 			t.Errorf("%s: %v", age, got)
 		}
 	}
-	if at.Stale(time.Time{}) {
+	if at.IsStale(time.Time{}) {
 		t.Error("a line without a timestamp counts as stale")
 	}
 }

@@ -38,7 +38,7 @@ const highMailVolumeMin = 20
 
 // AcceptedMailVolume rates how much mail this node has recently accepted from a source. A source whose score is at
 // least a quarter of the block threshold is rated NoMail.
-func (p *Pipeline) AcceptedMail(prefix netip.Prefix) replica.MailVolume {
+func (p *Pipeline) AcceptedMailVolume(prefix netip.Prefix) replica.MailVolume {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	a, ok := p.scorer.Lookup(prefix.Addr(), time.Now())
@@ -84,12 +84,12 @@ func (p *Pipeline) OnRemoteEntries(list []block.Entry) {
 			}
 			p.opts.Ports.CloseSessions(e.Prefix)
 			p.opts.Probation.Enroll(e, now)
-			p.opts.Registry.CountUse(e.Prefix, now)
+			p.opts.AllowlistRegistry.CountUse(e.Prefix, now)
 		case block.Clear:
 			// Old evidence must not cause a new block of a source that was unblocked.
 			switch {
 			case e.IsDelisting():
-				p.scorer.Halve(e.Prefix, now)
+				p.scorer.HalveScore(e.Prefix, now)
 				if e.SelfService() {
 					p.notifyPeerEntryLocked(e)
 				}
@@ -130,7 +130,7 @@ func (p *Pipeline) scheduleScoreResetLocked(prefix netip.Prefix) {
 }
 
 // FlushScoreResets resets the scores in all networks that peers have unblocked, in a single scan of the score table.
-func (p *Pipeline) FlushResets() {
+func (p *Pipeline) FlushScoreResets() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.pendingResets) > 0 {
@@ -175,14 +175,14 @@ func (p *Pipeline) applyPeerScoresLocked(prefix netip.Prefix, now time.Time) {
 }
 
 // ApplyPeerScores evaluates a source again, because other nodes have sent their scores for it.
-func (p *Pipeline) ApplyRemote(source netip.Prefix) {
+func (p *Pipeline) ApplyPeerScores(source netip.Prefix) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.applyPeerScoresLocked(source, time.Now())
 }
 
 // ResetAllScores resets the scores of all sources.
-func (p *Pipeline) ResetAll() {
+func (p *Pipeline) ResetAllScores() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.resetAllScoresLocked()

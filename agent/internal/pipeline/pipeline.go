@@ -44,27 +44,27 @@ import (
 
 // Options holds the dependencies of a Pipeline.
 type Options struct {
-	Config   *config.Config
-	Node     string
-	Started  time.Time
-	Log      *slog.Logger
-	Warnings *health.Warnings
-	Panics   *health.Panics
-	State    *store.Writer
-	Loaded   *Loaded // state that Load read from the state file
+	Config    *config.Config
+	Node      string
+	StartTime time.Time
+	Log       *slog.Logger
+	Warnings  *health.Warnings
+	Panics    *health.Panics
+	State     *store.Writer
+	Loaded    *LoadedState // state that Load read from the state file
 
-	Inputs     *inputs.Logs
-	Known      *known.Sources
-	Lists      *DNSLists
-	MTARejects *mtareject.Tracker // tracks the MTA's DNSBL rejections; nil if dns.lists is configured
-	Resolver   *resolve.Resolver  // if nil, verdicts never wait for a PTR lookup
-	Names      *allowlist.Names
-	Registry   *allowlist.Registry
-	Table      *block.Table
-	Ports      *datapath.Ports
-	SelfCheck  *datapath.SelfCheck
-	Probation  *probation.Tracker // nil in a dry run
-	Cluster    *cluster.Cluster
+	Inputs            *inputs.Logs
+	KnownSenders      *known.Sources
+	DNSLists          *DNSLists
+	MTARejects        *mtareject.Tracker // tracks the MTA's DNSBL rejections; nil if dns.lists is configured
+	Resolver          *resolve.Resolver  // if nil, verdicts never wait for a PTR lookup
+	DNSAllowlist      *allowlist.DNSEntries
+	AllowlistRegistry *allowlist.Registry
+	Table             *block.Table
+	Ports             *datapath.Ports
+	SelfCheck         *datapath.SelfCheck
+	Probation         *probation.Tracker // nil in a dry run
+	Cluster           *cluster.Cluster
 
 	OnLines      func() // called for each batch of lines
 	RulesChanged func() // requests a refresh of the allowlist
@@ -123,7 +123,7 @@ func (p *Pipeline) WithScores(f func(*score.Scorer)) {
 }
 
 // SetOwnAddrs sets the addresses and gateways of this host, and the addresses of the MX hosts of the local domains.
-func (p *Pipeline) SetOwn(own, mxs []netip.Addr) {
+func (p *Pipeline) SetOwnAddrs(own, mxs []netip.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.ownAddrs = own

@@ -19,16 +19,16 @@ import (
 // held.
 func (p *Pipeline) newPolicy() *policy.Policy {
 	known := func(a netip.Addr, now time.Time) bool {
-		return p.opts.Known.Lookup(a, p.opts.Table.TrustedNow(now)).Known()
+		return p.opts.KnownSenders.Lookup(a, p.opts.Table.TrustedNow(now)).Known()
 	}
-	return &policy.Policy{Table: p.opts.Table, Scorer: p.scorer, CountHits: p.countScoredEvents, Known: known, Gates: policy.Gates(
-		p.opts.Lists.applyListResults,
+	return &policy.Policy{Table: p.opts.Table, Scorer: p.scorer, CountHits: p.countScoredEvents, IsKnownSender: known, Gates: policy.Gates(
+		p.opts.DNSLists.applyListResults,
 		policy.ProtectOwnNetwork(p.containsOwnAddrLocked, p.opts.Config.SourceOf),
-		policy.ExemptShared(p.scorer),
+		policy.ExemptSharedSources(p.scorer),
 		func(c *policy.Case) policy.Result {
 			return policy.Result{Wait: p.ptrLookups.enqueueLocked(c.Verdict, c.Source)}
 		},
-		policy.ExemptNames(p.opts.Names.Allowed),
+		policy.ExemptDNSAllowlisted(p.opts.DNSAllowlist.MatchingEntry),
 	)}
 }
 
@@ -63,9 +63,9 @@ func (p *Pipeline) recordOutcomeLocked(c *policy.Case, o policy.Outcome) {
 func (p *Pipeline) recordExemptionLocked(c *policy.Case, o *policy.Outcome) {
 	v := c.Verdict
 	if o.Gate == policy.GateNames {
-		p.opts.Registry.CountUseOfEntry(o.ExemptReason, v.Prefix, c.Now)
+		p.opts.AllowlistRegistry.CountUseOfEntry(o.ExemptReason, v.Prefix, c.Now)
 	} else if o.Gate == policy.GateNever {
-		p.opts.Registry.CountUse(v.Prefix, c.Now)
+		p.opts.AllowlistRegistry.CountUse(v.Prefix, c.Now)
 	}
 	if !p.opts.Warnings.ShouldLog("source spared "+v.Prefix.String(), time.Hour, c.Now) {
 		return
@@ -101,7 +101,7 @@ func (p *Pipeline) recordBlockLocked(v *score.Verdict, res *block.Result, now ti
 	p.opts.Ports.CloseSessions(v.Prefix)
 	p.opts.Probation.Enroll(&res.Entry, now)
 	p.opts.Cluster.SchedulePublish()
-	p.opts.Registry.CountUse(v.Prefix, now) // count a use of the allowlist entry that overrides the block, if any
+	p.opts.AllowlistRegistry.CountUse(v.Prefix, now) // count a use of the allowlist entry that overrides the block, if any
 }
 
 // containsOwnAddrLocked reports whether a prefix contains an address or a gateway of this host.
@@ -133,7 +133,7 @@ func (p *Pipeline) resetScoresLocked(list []netip.Prefix) {
 }
 
 // ResetScores resets the scores in prefixes that an operator has unblocked, and records the reset in the state file.
-func (p *Pipeline) Reset(list []netip.Prefix) {
+func (p *Pipeline) ResetScores(list []netip.Prefix) {
 	if len(list) == 0 {
 		return
 	}
@@ -149,5 +149,5 @@ func (p *Pipeline) Reset(list []netip.Prefix) {
 func (p *Pipeline) HalveScore(source netip.Prefix, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.scorer.Halve(source, now)
+	p.scorer.HalveScore(source, now)
 }

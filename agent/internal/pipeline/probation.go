@@ -25,7 +25,7 @@ func (p *Pipeline) EndProbationLocked(source netip.Prefix, now time.Time) {
 		p.opts.Log.Warn("a known sender has proven himself, and stays blocked", "source", source, "error", err)
 		return
 	}
-	p.scorer.Halve(source, now)
+	p.scorer.HalveScore(source, now)
 	p.opts.State.Audit(store.Audit{Time: now.UTC(), Who: "agent", Action: "unblock", Prefix: source, Detail: ProbationPassedReason})
 	p.opts.State.WritePriority(r.Entry)
 	p.opts.Cluster.SchedulePublish()
@@ -50,7 +50,7 @@ func (p *Pipeline) resumeProbations() {
 
 // LookupBlockForProbation returns the entry that blocks source, and reports whether a probation on this host may end
 // that block.
-func (p *Pipeline) ProbationBlock(source netip.Prefix, now time.Time) (*block.Entry, bool) {
+func (p *Pipeline) LookupBlockForProbation(source netip.Prefix, now time.Time) (*block.Entry, bool) {
 	x := p.opts.Table.Decide(source, now)
 	if !x.Drop || x.By == nil || p.opts.Table.OverlapsManual(source, now) {
 		return x.By, false

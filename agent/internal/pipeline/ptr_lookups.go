@@ -22,11 +22,11 @@ import (
 // needs a timer, because a blocked source produces no more log lines.
 
 const (
-	ptrLookupTimeout  = time.Second
-	MaxPending        = 256    // number of verdicts that can wait for a PTR lookup; further ones do not wait
-	maxRetrySources   = 10_000 // maximum number of blocked sources whose PTR lookup awaits a retry
-	retryPollInterval = 2 * time.Second
-	maxRetriesPerTick = 16
+	ptrLookupTimeout   = time.Second
+	MaxPendingVerdicts = 256    // number of verdicts that can wait for a PTR lookup; further ones do not wait
+	maxRetrySources    = 10_000 // maximum number of blocked sources whose PTR lookup awaits a retry
+	retryPollInterval  = 2 * time.Second
+	maxRetriesPerTick  = 16
 )
 
 // retryDelays holds the delay before each retry of a failed PTR lookup.
@@ -44,7 +44,7 @@ type PendingVerdict struct {
 // that stores its block.
 type ptrLookupQueue struct {
 	pipeline     *Pipeline
-	dnsAllowlist *allowlist.Names
+	dnsAllowlist *allowlist.DNSEntries
 	resolver     *resolve.Resolver // if nil, verdicts never wait
 	log          *slog.Logger
 	requests     chan PendingVerdict
@@ -56,10 +56,10 @@ type ptrLookupQueue struct {
 
 func newPTRLookupQueue(p *Pipeline) *ptrLookupQueue {
 	q := &ptrLookupQueue{
-		pipeline: p, dnsAllowlist: p.opts.Names, resolver: p.opts.Resolver, log: p.opts.Log,
-		requests: make(chan PendingVerdict, MaxPending), verdicts: map[netip.Prefix]PendingVerdict{}, retries: map[netip.Addr]retryState{},
+		pipeline: p, dnsAllowlist: p.opts.DNSAllowlist, resolver: p.opts.Resolver, log: p.opts.Log,
+		requests: make(chan PendingVerdict, MaxPendingVerdicts), verdicts: map[netip.Prefix]PendingVerdict{}, retries: map[netip.Addr]retryState{},
 	}
-	p.opts.State.Register(PendingKey, q.saveLocked)
+	p.opts.State.Register(PendingVerdictsKey, q.saveLocked)
 	return q
 }
 
@@ -68,11 +68,11 @@ type retryState struct {
 	attempts    int
 }
 
-const PendingKey = "held"
+const PendingVerdictsKey = "held"
 
 // learnNames passes the PTR names from a lookup to the DNS-based allowlist.
 func (q *ptrLookupQueue) learnNames(f *dnslist.Finding) {
-	if rule, isNew := q.dnsAllowlist.Learn(f.Source, &resolve.Names{State: f.RDNS, Verified: f.Names}); isNew {
+	if rule, isNew := q.dnsAllowlist.ObservePTRNames(f.Source, &resolve.Names{State: f.RDNS, Verified: f.Names}); isNew {
 		q.log.Debug("a source belongs to an allowed domain", "source", f.Source, "rule", rule)
 	}
 }
@@ -83,12 +83,12 @@ func (q *ptrLookupQueue) enqueueLocked(v *score.Verdict, source netip.Addr) bool
 	if !q.dnsAllowlist.NeedsReverseDNS() || q.resolver == nil {
 		return false
 	}
-	if _, ok := q.dnsAllowlist.Allowed(source); ok {
+	if _, ok := q.dnsAllowlist.MatchingEntry(source); ok {
 		return false
 	}
 	// All addresses of an IPv6 /64 are one source, but the cached PTR names belong to the address seen first, so
 	// compare the address too.
-	if f, ok := q.pipeline.opts.Lists.recentFinding(source); ok && f.Source == source {
+	if f, ok := q.pipeline.opts.DNSLists.recentFinding(source); ok && f.Source == source {
 		switch f.RDNS {
 		case resolve.StateVerified, resolve.StateNone, resolve.StateMismatch:
 			q.learnNames(&f) // the allowlist may not have received this result yet
@@ -99,7 +99,7 @@ func (q *ptrLookupQueue) enqueueLocked(v *score.Verdict, source netip.Addr) bool
 		return true
 	}
 	h := PendingVerdict{*v, source}
-	if len(q.verdicts) < MaxPending && !q.resolver.Unreachable() {
+	if len(q.verdicts) < MaxPendingVerdicts && !q.resolver.Unreachable() {
 		select {
 		case q.requests <- h:
 			q.verdicts[v.Prefix], q.dirty = h, true
@@ -131,7 +131,7 @@ func (q *ptrLookupQueue) saveLocked() ([]byte, bool) {
 // resume evaluates the verdicts that were waiting when the previous agent process was killed.
 func (q *ptrLookupQueue) resume() {
 	var list []PendingVerdict
-	saved := q.pipeline.opts.State.TakeSaved(PendingKey)
+	saved := q.pipeline.opts.State.TakeSaved(PendingVerdictsKey)
 	if len(saved) > 0 {
 		if err := json.Unmarshal(saved, &list); err != nil {
 			q.log.Warn("verdicts that waited for a name cannot be read from the state file; the sources are watched on", "error", err)
@@ -140,7 +140,7 @@ func (q *ptrLookupQueue) resume() {
 	now := time.Now()
 	q.pipeline.mu.Lock()
 	defer q.pipeline.mu.Unlock()
-	for i := range list[:min(len(list), MaxPending)] {
+	for i := range list[:min(len(list), MaxPendingVerdicts)] {
 		h := &list[i]
 		if h.Source.IsValid() && h.Verdict.Prefix.IsValid() && h.Verdict.Source.IsValid() && h.Verdict.Cause != block.Manual && h.Verdict.Until.After(now) {
 			q.pipeline.EvaluateLocked(&h.Verdict, h.Source, now)
@@ -184,7 +184,7 @@ func (q *ptrLookupQueue) resolveVerdict(ctx context.Context, h PendingVerdict) {
 	lookupCtx, cancel := context.WithTimeout(ctx, ptrLookupTimeout)
 	names := q.resolver.FCrDNS(lookupCtx, h.Source)
 	cancel()
-	q.dnsAllowlist.Learn(h.Source, &names)
+	q.dnsAllowlist.ObservePTRNames(h.Source, &names)
 	now := time.Now()
 	q.pipeline.mu.Lock()
 	defer q.pipeline.mu.Unlock()
@@ -231,7 +231,7 @@ func (q *ptrLookupQueue) retryLookup(ctx context.Context, a netip.Addr) {
 	lookupCtx, cancel := context.WithTimeout(ctx, 2*ptrLookupTimeout)
 	names := q.resolver.FCrDNS(lookupCtx, a)
 	cancel()
-	rule, isNew := q.dnsAllowlist.Learn(a, &names)
+	rule, isNew := q.dnsAllowlist.ObservePTRNames(a, &names)
 	now := time.Now()
 	was := q.pipeline.opts.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now)
 	q.pipeline.mu.Lock()
@@ -271,10 +271,10 @@ func (q *ptrLookupQueue) lookUpBlocked(now time.Time) {
 func (p *Pipeline) RunLookups(ctx context.Context) { p.ptrLookups.run(ctx) }
 
 // LookUpBlockedPTRs schedules reverse DNS lookups for the newest blocks, after a domain was added to the allowlist.
-func (p *Pipeline) LookUpBlocked(now time.Time) { p.ptrLookups.lookUpBlocked(now) }
+func (p *Pipeline) LookUpBlockedPTRs(now time.Time) { p.ptrLookups.lookUpBlocked(now) }
 
 // RetryPTRLookup schedules another reverse DNS lookup for a blocked source whose first one failed.
-func (p *Pipeline) LookUpLater(a netip.Addr) {
+func (p *Pipeline) RetryPTRLookup(a netip.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.ptrLookups.scheduleRetryLocked(a, 0, time.Now())

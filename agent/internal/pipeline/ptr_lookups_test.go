@@ -33,7 +33,7 @@ func TestAllowlistedDomainRequiresFCrDNS(t *testing.T) {
 	}
 	stop := d.RunLookups(t)
 	for _, a := range []string{"198.18.0.1", "198.18.0.2", "198.18.0.3", "198.18.0.4"} {
-		d.GuessRecipients(a, 500)
+		d.ProcessDictionaryAttack(a, 500)
 	}
 	for _, a := range []string{"198.18.0.2", "198.18.0.3", "198.18.0.4"} {
 		agenttest.Eventually(t, a+" is blocked", func() bool { return d.Drops(a) })
@@ -51,7 +51,7 @@ func TestAllowlistedDomainRequiresFCrDNS(t *testing.T) {
 	// The allowlist match survives a restart without any DNS query.
 	stop()
 	d.Commit(t)
-	if rule, ok := d.Restart(t).Names.Allowed(p.Addr()); !ok || rule != "domain:yahoo.test" {
+	if rule, ok := d.Restart(t).DNSAllowlist.MatchingEntry(p.Addr()); !ok || rule != "domain:yahoo.test" {
 		t.Errorf("after a restart: %q", rule)
 	}
 }
@@ -64,7 +64,7 @@ func TestVerdictWaitsForReverseLookup(t *testing.T) {
 	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
 	rev := resolvetest.ReverseName(t, "198.18.0.1")
 	n.DropQueries(rev)
-	d.GuessRecipients("198.18.0.1", 100) // no lookups run yet, so this would hang if processing waited for one
+	d.ProcessDictionaryAttack("198.18.0.1", 100) // no lookups run yet, so this would hang if processing waited for one
 	if d.Drops("198.18.0.1") || len(d.Pipeline.Pending()) != 1 {
 		t.Fatal("the verdict does not wait")
 	}
@@ -111,7 +111,7 @@ func TestVerdictDoesNotWaitForUnreachableResolver(t *testing.T) {
 	if !r.Unreachable() {
 		t.Error("the resolver is not marked unreachable")
 	}
-	d.GuessRecipients("198.18.0.1", 50)
+	d.ProcessDictionaryAttack("198.18.0.1", 50)
 	if !d.Drops("198.18.0.1") || d.Pipeline.Retries() != 1 {
 		t.Error("want an immediate block and one scheduled retry")
 	}
@@ -127,15 +127,15 @@ func TestPendingVerdictsAreLimited(t *testing.T) {
 	n, r, _ := resolvetest.Serve(t)
 	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
 	var list []string
-	for i := range 2 * pipeline.MaxPending {
+	for i := range 2 * pipeline.MaxPendingVerdicts {
 		a := fmt.Sprintf("198.%d.%d.1", 18+i/200, i%200)
 		n.DropQueries(resolvetest.ReverseName(t, a))
 		list = append(list, a)
 	}
 	for _, a := range list {
-		d.GuessRecipients(a, 50)
+		d.ProcessDictionaryAttack(a, 50)
 	}
-	if len(d.Pipeline.Pending()) != pipeline.MaxPending || !d.Drops(list[len(list)-1]) {
+	if len(d.Pipeline.Pending()) != pipeline.MaxPendingVerdicts || !d.Drops(list[len(list)-1]) {
 		t.Fatalf("%d verdicts are pending", len(d.Pipeline.Pending()))
 	}
 	stop := d.RunLookups(t)
@@ -158,14 +158,14 @@ func TestAllowlistLookupAddsNoPoints(t *testing.T) {
 	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
 	d.RunLookups(t)
 	for range 30 {
-		d.SMTPD("connect from unknown[198.18.0.9]")
+		d.ProcessSMTPD("connect from unknown[198.18.0.9]")
 	}
-	agenttest.Eventually(t, "the PTR lookup has finished", func() bool { s := d.Lists.Engine().Status(); return s.Done == 1 })
+	agenttest.Eventually(t, "the PTR lookup has finished", func() bool { s := d.DNSLists.Engine().Status(); return s.Done == 1 })
 	asked := n.QueryCount(resolvetest.ReverseName(t, "198.18.0.9"))
 	if asked != 1 {
 		t.Errorf("%d PTR queries, want 1", asked)
 	}
-	if acc, ok := d.Pipeline.Lookup(netip.MustParseAddr("198.18.0.9"), time.Now()); ok && acc.Evidence.Score > 0 {
+	if acc, ok := d.Pipeline.LookupScore(netip.MustParseAddr("198.18.0.9"), time.Now()); ok && acc.Evidence.Score > 0 {
 		t.Errorf("%+v", acc)
 	}
 }
@@ -188,7 +188,7 @@ func FuzzHeld(f *testing.F) {
 	f.Add([]byte(`[{},{"verdict":{"Prefix":"::/0","Source":"::/0","Until":"9999-12-31T23:59:59Z"},"source":"::1"}]`))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		d := agenttest.New(t)
-		d.State.Put(pipeline.PendingKey, b)
+		d.State.Put(pipeline.PendingVerdictsKey, b)
 		d.Commit(t)
 		d = d.Restart(t)
 		list, _ := d.Table.List(block.Query{All: true}, time.Now())

@@ -20,9 +20,9 @@ import (
 )
 
 // LoadedState holds the state that Load has read from the state file.
-type Loaded struct {
-	Known       *known.Sources
-	Checkpoints map[string][]byte // read position of each log input
+type LoadedState struct {
+	KnownSenders *known.Sources
+	Checkpoints  map[string][]byte // read position of each log input
 
 	scorer           *score.Scorer
 	savedInstallTime []byte
@@ -38,11 +38,11 @@ type LoadOptions struct {
 	Log      *slog.Logger
 	// ShouldWaitForPeers reports whether a verdict must wait for the scores of other nodes. It is used only in a
 	// cluster.
-	Wait func(source netip.Prefix, now time.Time) bool
+	ShouldWaitForPeers func(source netip.Prefix, now time.Time) bool
 }
 
 // Load fills the block table from the state file, and creates the scorer and the known senders with their saved state.
-func Load(o LoadOptions) (*Loaded, error) {
+func Load(o LoadOptions) (*LoadedState, error) {
 	var bad, entries int
 	var firstBad error
 	var records []scoreRecord
@@ -58,15 +58,15 @@ func Load(o LoadOptions) (*Loaded, error) {
 			}
 			entries++
 		},
-		BadEntry: reject,
-		Score:    func(k, v []byte) { records = append(records, scoreRecord{slices.Clone(k), slices.Clone(v), true}) },
-		Balance:  func(k, v []byte) { records = append(records, scoreRecord{slices.Clone(k), slices.Clone(v), false}) },
+		BadEntry:    reject,
+		LegacyScore: func(k, v []byte) { records = append(records, scoreRecord{slices.Clone(k), slices.Clone(v), true}) },
+		ScoreRecord: func(k, v []byte) { records = append(records, scoreRecord{slices.Clone(k), slices.Clone(v), false}) },
 	})
 	if err != nil {
 		return nil, err
 	}
 	now := time.Now()
-	l := &Loaded{Known: known.New(o.State.Seed()), Checkpoints: checkpoints, scorer: newScorer(&o), savedInstallTime: o.State.TakeSaved(installTimeKey)}
+	l := &LoadedState{KnownSenders: known.New(o.State.Seed()), Checkpoints: checkpoints, scorer: newScorer(&o), savedInstallTime: o.State.TakeSaved(installTimeKey)}
 	scores := loadScores(l.scorer, records, reject)
 	if len(l.savedInstallTime) == 8 {
 		l.scorer.SetInstallTime(parseInstallTime(l.savedInstallTime))
@@ -91,7 +91,7 @@ func Load(o LoadOptions) (*Loaded, error) {
 func newScorer(o *LoadOptions) *score.Scorer {
 	c := o.Config.Scoring(liveWeights(o.Config.Weights), o.State.Seed())
 	if o.Config.Cluster != nil {
-		c.AwaitPeers = o.Wait
+		c.AwaitPeers = o.ShouldWaitForPeers
 	}
 	c.Blocked = o.Table.Blocks
 	return score.New(c)
@@ -99,10 +99,12 @@ func newScorer(o *LoadOptions) *score.Scorer {
 
 // loadKnownSenders restores the known senders. Earlier releases did not save them, so if none are stored, it derives
 // them from the accepted mail recorded in the scores.
-func (l *Loaded) loadKnownSenders(state *store.Writer, now time.Time) error {
-	found, err := l.Known.Restore(state.TakeSaved, now)
+func (l *LoadedState) loadKnownSenders(state *store.Writer, now time.Time) error {
+	found, err := l.KnownSenders.Restore(state.TakeSaved, now)
 	if !found {
-		l.scorer.EachSender(func(a netip.Addr, messages uint32, last time.Time) { l.Known.ImportLegacy(a, last, messages, now) })
+		l.scorer.EachSender(func(a netip.Addr, messages uint32, last time.Time) {
+			l.KnownSenders.ImportLegacy(a, last, messages, now)
+		})
 	}
 	return err
 }
@@ -136,11 +138,11 @@ func loadScores(scorer *score.Scorer, records []scoreRecord, reject func(error))
 // addChangesLocked adds all unsaved changes to a state file batch.
 func (p *Pipeline) addChangesLocked(b *store.Batch) {
 	b.Entries = append(b.Entries, p.opts.Table.Drain()...)
-	b.Balances, b.Scores = map[string][]byte{}, map[string][]byte{}
+	b.ScoreRecords, b.LegacyScores = map[string][]byte{}, map[string][]byte{}
 	put := func(to map[string][]byte) func(k, v []byte) {
 		return func(k, v []byte) { to[string(k)] = slices.Clone(v) }
 	}
-	p.scorer.SaveChanges(put(b.Balances), put(b.Scores))
+	p.scorer.SaveChanges(put(b.ScoreRecords), put(b.LegacyScores))
 	if at := p.scorer.InstallTime(); !at.IsZero() {
 		if v := binary.LittleEndian.AppendUint64(nil, uint64(at.Unix())); !bytes.Equal(v, p.savedInstallTime) {
 			b.Put(installTimeKey, v)
@@ -148,7 +150,7 @@ func (p *Pipeline) addChangesLocked(b *store.Batch) {
 		}
 	}
 	now := p.opts.Table.TrustedNow(time.Now())
-	p.opts.Known.Save(b.Put, now)
+	p.opts.KnownSenders.Save(b.Put, now)
 	if len(b.Checkpoints) > 0 {
 		b.Put(parserKey, p.parser.MarshalState())
 	}
@@ -176,7 +178,7 @@ func (p *Pipeline) WithChanges(f func(addChanges func(*store.Batch))) {
 }
 
 // UnsavedCount implements store.ChangeSource.
-func (p *Pipeline) Unsaved() int {
+func (p *Pipeline) UnsavedCount() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.scorer.Unsaved()

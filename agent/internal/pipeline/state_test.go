@@ -34,7 +34,7 @@ func openFixture(t *testing.T, path string) *agenttest.Agent {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := agenttest.Open(t, b, agenttest.Trap)
+	d := agenttest.Open(t, b, agenttest.WithSpamtrap)
 	if w := d.Warnings.All()["state"]; w != "" {
 		t.Errorf("%s", w)
 	}
@@ -76,7 +76,7 @@ func TestLoadsStateOfRelease030(t *testing.T) {
 	}
 
 	evidence := func(a string) score.Evidence {
-		x, _ := d.Pipeline.Lookup(netip.MustParseAddr(a), then)
+		x, _ := d.Pipeline.LookupScore(netip.MustParseAddr(a), then)
 		return x.Evidence
 	}
 	if e := evidence("198.18.4.4"); e.Counts[maillog.AuthFailure] != 3 || math.Round(e.Score) != 45 {
@@ -85,7 +85,7 @@ func TestLoadsStateOfRelease030(t *testing.T) {
 	if e := evidence("192.0.2.99"); e.Logins == 0 {
 		t.Errorf("address with users: %s", e.Describe())
 	}
-	if got, want := d.Known.Lookup(netip.MustParseAddr("192.0.2.10"), then).String(), "mail accepted on 4 days"; got != want {
+	if got, want := d.KnownSenders.Lookup(netip.MustParseAddr("192.0.2.10"), then).String(), "mail accepted on 4 days"; got != want {
 		t.Errorf("known sender: %q, want %q", got, want)
 	}
 
@@ -117,7 +117,7 @@ func TestLoadsStateOfRelease010(t *testing.T) {
 		accepted, unknown uint32
 		exemption         string
 	}) {
-		x, ok := d.Pipeline.Lookup(netip.MustParseAddr(a), then)
+		x, ok := d.Pipeline.LookupScore(netip.MustParseAddr(a), then)
 		if !ok {
 			t.Errorf("%s is not known", a)
 		}
@@ -136,7 +136,7 @@ func TestLoadsStateOfRelease010(t *testing.T) {
 
 	// Release 0.1.0 did not store the number of days with accepted mail.
 	for a, why := range map[string]string{"192.0.2.10": "mail accepted on 2 days", "198.18.1.1": ""} {
-		if got := d.Known.Lookup(netip.MustParseAddr(a), then).String(); got != why {
+		if got := d.KnownSenders.Lookup(netip.MustParseAddr(a), then).String(); got != why {
 			t.Errorf("%s is known: %q, want %q", a, got, why)
 		}
 	}
@@ -153,7 +153,7 @@ func TestLoadsStateOfRelease010(t *testing.T) {
 // it.
 func TestInstallTimeSurvivesRestart(t *testing.T) {
 	t.Parallel()
-	d := agenttest.New(t, agenttest.Trap)
+	d := agenttest.New(t, agenttest.WithSpamtrap)
 	start := d.Pipeline.InstallTime()
 	if age := time.Since(start); age < 0 || age > time.Minute {
 		t.Fatalf("installed %v ago", age)
@@ -170,10 +170,10 @@ func TestInstallTimeSurvivesRestart(t *testing.T) {
 func TestWrongClockExpiresNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client := netip.MustParseAddr("198.18.0.1")
-		d := agenttest.New(t, agenttest.Trap)
+		d := agenttest.New(t, agenttest.WithSpamtrap)
 		e := maillog.Event{Kind: maillog.AuthSuccess, Source: client, Login: []byte("anna"), User: 7, Time: time.Now()}
 		d.Logins.Observe(&e, e.Time)
-		d.Known.Observe(&e, e.Time)
+		d.KnownSenders.Observe(&e, e.Time)
 		d.Pipeline.Process(batchAt(e.Time,
 			"submission/smtpd[7]: 4F00000A01: client=home[198.18.0.1], sasl_method=PLAIN, sasl_username=anna",
 			"qmgr[8]: 4F00000A01: from=<anna@example.org>, size=2000, nrcpt=1 (queue active)",
@@ -183,10 +183,10 @@ func TestWrongClockExpiresNothing(t *testing.T) {
 			now := d.Table.TrustedNow(time.Now())
 			anna := control.Accounts{Accounts: []control.Account{{Login: "anna"}}}
 			d.Accounts.AddMailStats(&anna, now)
-			return len(d.Logins.About("anna", now).Accounts), d.Known.Lookup(client, now).Login, anna.Accounts[0].Mail != nil
+			return len(d.Logins.QueryAccounts("anna", now).Accounts), d.KnownSenders.Lookup(client, now).Login, anna.Accounts[0].Mail != nil
 		}
 		save := func(d *agenttest.Agent) {
-			d.Known.ForceSave()
+			d.KnownSenders.ForceSave()
 			d.Accounts.ForceSave()
 			d.Commit(t)
 		}

@@ -22,12 +22,12 @@ func makePopulatedFile(t *testing.T, entries int) ([]byte, fileContents) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
 	for from := 0; from < entries; from += 100 {
-		b := Batch{Scores: map[string][]byte{}, Evidence: map[netip.Prefix][]byte{}, Checkpoints: map[string][]byte{"file:/var/log/mail.log": fmt.Appendf(nil, "mark %d", from)}}
+		b := Batch{LegacyScores: map[string][]byte{}, Evidence: map[netip.Prefix][]byte{}, Checkpoints: map[string][]byte{"file:/var/log/mail.log": fmt.Appendf(nil, "mark %d", from)}}
 		b.Extra = map[string][]byte{"parser": bytes.Repeat([]byte{byte(from)}, 6000)}
 		for i := from; i < min(from+100, entries); i++ {
 			e := testEntry(i)
 			b.Entries = append(b.Entries, e)
-			b.Scores[e.Prefix.String()] = bytes.Repeat([]byte{byte(i)}, 60)
+			b.LegacyScores[e.Prefix.String()] = bytes.Repeat([]byte{byte(i)}, 60)
 			b.Evidence[e.Prefix] = []byte(`{"counts":{"unknown_recipient":10}}`)
 			b.Audit = append(b.Audit, Audit{Time: t0, Who: "agent", Action: "block", Prefix: e.Prefix})
 		}
@@ -66,7 +66,7 @@ func openAndExercise(t *testing.T, file []byte) (s *Store, c fileContents, quara
 		t.Fatal(err)
 	}
 	e := testEntry(60_000)
-	if err := s.Commit(&Batch{Entries: []block.Entry{e}, Scores: map[string][]byte{"new": {1}}, Audit: []Audit{{Time: t0, Who: "root"}}}); err != nil {
+	if err := s.Commit(&Batch{Entries: []block.Entry{e}, LegacyScores: map[string][]byte{"new": {1}}, Audit: []Audit{{Time: t0, Who: "root"}}}); err != nil {
 		t.Fatal(err)
 	}
 	s.obsoleteCount.Store(100_000)

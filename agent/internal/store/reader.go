@@ -138,7 +138,7 @@ func (r *Reader) History(p netip.Prefix, limit int) ([]Audit, error) {
 }
 
 // ComponentState returns the value that a component of the agent has stored under name, or nil if there is none.
-func (r *Reader) Extra(name string) (value []byte, err error) {
+func (r *Reader) ComponentState(name string) (value []byte, err error) {
 	err = r.forEachRecord(bucketExtra, func(k, v []byte) {
 		if string(k) == name {
 			value = bytes.Clone(v)

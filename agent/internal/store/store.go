@@ -101,13 +101,13 @@ func (s *Store) Size() int64 {
 
 // Batch collects the changes for one transaction. The zero value is an empty batch.
 type Batch struct {
-	Entries     []block.Entry
-	Balances    map[string][]byte       // score records by source; a nil value deletes the record
-	Scores      map[string][]byte       // score records in the format of version 0.1.0; a nil value deletes the record
-	Checkpoints map[string][]byte       // log checkpoints by input ID; a nil value deletes the record
-	Evidence    map[netip.Prefix][]byte // evidence by blocked prefix; a nil value deletes the record
-	Extra       map[string][]byte       // state of other components, by name; a nil value deletes the record
-	Audit       []Audit
+	Entries      []block.Entry
+	ScoreRecords map[string][]byte       // score records by source; a nil value deletes the record
+	LegacyScores map[string][]byte       // score records in the format of version 0.1.0; a nil value deletes the record
+	Checkpoints  map[string][]byte       // log checkpoints by input ID; a nil value deletes the record
+	Evidence     map[netip.Prefix][]byte // evidence by blocked prefix; a nil value deletes the record
+	Extra        map[string][]byte       // state of other components, by name; a nil value deletes the record
+	Audit        []Audit
 }
 
 // Put adds a named record to b.Extra.
@@ -120,7 +120,7 @@ func (b *Batch) Put(name string, v []byte) {
 
 // Empty reports whether the batch contains no changes.
 func (b *Batch) Empty() bool {
-	return len(b.Entries) == 0 && len(b.Balances) == 0 && len(b.Scores) == 0 && len(b.Checkpoints) == 0 && len(b.Evidence) == 0 && len(b.Extra) == 0 && len(b.Audit) == 0
+	return len(b.Entries) == 0 && len(b.ScoreRecords) == 0 && len(b.LegacyScores) == 0 && len(b.Checkpoints) == 0 && len(b.Evidence) == 0 && len(b.Extra) == 0 && len(b.Audit) == 0
 }
 
 // Commit writes the batch in one transaction, which is durable when Commit returns. An empty batch writes nothing.
@@ -160,7 +160,7 @@ func (s *Store) Commit(b *Batch) error {
 		for _, part := range []struct {
 			bucket  []byte
 			records map[string][]byte
-		}{{bucketBalances, b.Balances}, {bucketScores, b.Scores}, {bucketCheckpoints, b.Checkpoints}, {bucketExtra, b.Extra}, {bucketEvidence, evidence}} {
+		}{{bucketBalances, b.ScoreRecords}, {bucketScores, b.LegacyScores}, {bucketCheckpoints, b.Checkpoints}, {bucketExtra, b.Extra}, {bucketEvidence, evidence}} {
 			if len(part.records) == 0 {
 				continue
 			}
@@ -222,12 +222,12 @@ func appendRecord(b *bolt.Bucket, v []byte) error {
 
 // LoadFuncs holds the callbacks to which Load passes the stored records. Byte slices are valid only during the call.
 type LoadFuncs struct {
-	Entry      func(block.Entry)
-	BadEntry   func(error)           // called for an entry that cannot be decoded
-	Score      func(key, val []byte) // optional; receives scores in the format of 0.1.0, before all other scores
-	Balance    func(key, val []byte) // optional; receives scores in the current format
-	Checkpoint func(id string, mark []byte)
-	Extra      func(name string, val []byte)
+	Entry       func(block.Entry)
+	BadEntry    func(error)           // called for an entry that cannot be decoded
+	LegacyScore func(key, val []byte) // optional; receives scores in the format of 0.1.0, before all other scores
+	ScoreRecord func(key, val []byte) // optional; receives scores in the current format
+	Checkpoint  func(id string, mark []byte)
+	Extra       func(name string, val []byte)
 }
 
 // Load reads the whole file and passes its records to the given callbacks. It passes the newest entries first, so that
@@ -247,7 +247,7 @@ func (s *Store) Load(to LoadFuncs) error {
 		for _, b := range []struct {
 			name []byte
 			to   func(k, v []byte)
-		}{{bucketScores, to.Score}, {bucketBalances, to.Balance}} {
+		}{{bucketScores, to.LegacyScore}, {bucketBalances, to.ScoreRecord}} {
 			if all := tx.Bucket(b.name); all != nil && b.to != nil {
 				if err := all.ForEach(func(k, v []byte) error { b.to(k, v); return nil }); err != nil {
 					return err

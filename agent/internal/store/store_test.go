@@ -38,11 +38,11 @@ func loadAll(t *testing.T, s *Store) fileContents {
 	t.Helper()
 	c := fileContents{scores: map[string]string{}, checkpoints: map[string]string{}, extra: map[string]string{}}
 	err := s.Load(LoadFuncs{
-		Entry:      func(e block.Entry) { c.entries = append(c.entries, e) },
-		BadEntry:   func(error) { c.badEntries++ },
-		Score:      func(k, v []byte) { c.scores[string(k)] = string(v) },
-		Checkpoint: func(id string, m []byte) { c.checkpoints[id] = string(m) },
-		Extra:      func(n string, v []byte) { c.extra[n] = string(v) },
+		Entry:       func(e block.Entry) { c.entries = append(c.entries, e) },
+		BadEntry:    func(error) { c.badEntries++ },
+		LegacyScore: func(k, v []byte) { c.scores[string(k)] = string(v) },
+		Checkpoint:  func(id string, m []byte) { c.checkpoints[id] = string(m) },
+		Extra:       func(n string, v []byte) { c.extra[n] = string(v) },
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -90,7 +90,7 @@ func TestCommittedBatchIsLoadedAfterReopen(t *testing.T) {
 	s := mustOpen(t, path)
 	p := netip.MustParsePrefix("198.18.0.1/32")
 	err := s.Commit(&Batch{
-		Entries: []block.Entry{testEntry(1), testEntry(2)}, Scores: map[string][]byte{"k": []byte("v")},
+		Entries: []block.Entry{testEntry(1), testEntry(2)}, LegacyScores: map[string][]byte{"k": []byte("v")},
 		Checkpoints: map[string][]byte{"file:/x": []byte("m1")}, Extra: map[string][]byte{"seed": []byte("s")},
 		Evidence: map[netip.Prefix][]byte{p: []byte("{}")}, Audit: []Audit{{Time: t0, Who: "root", Action: "block", Prefix: p}},
 	})
@@ -216,12 +216,12 @@ func TestFileOfOtherVersionIsNotQuarantined(t *testing.T) {
 func addGarbage(t *testing.T, s *Store, n, rounds int) {
 	t.Helper()
 	for round := range rounds {
-		b := Batch{Scores: map[string][]byte{}, Evidence: map[netip.Prefix][]byte{}}
+		b := Batch{LegacyScores: map[string][]byte{}, Evidence: map[netip.Prefix][]byte{}}
 		for i := range n {
 			e := testEntry(i)
 			e.Seq += uint64(round * n)
 			b.Entries = append(b.Entries, e)
-			b.Scores[strconv.Itoa(i)] = []byte{1}
+			b.LegacyScores[strconv.Itoa(i)] = []byte{1}
 			b.Evidence[e.Prefix] = []byte("{}")
 		}
 		if err := s.Commit(&b); err != nil {
@@ -240,7 +240,7 @@ func TestCompactRemovesSupersededAndExpiredRecords(t *testing.T) {
 	if want := 12*1000 + 2; err != nil || n != want {
 		t.Errorf("removed %d, %v; want %d", n, err, want)
 	}
-	if err := s.Commit(&Batch{Scores: map[string][]byte{"7": nil}}); err != nil {
+	if err := s.Commit(&Batch{LegacyScores: map[string][]byte{"7": nil}}); err != nil {
 		t.Fatal(err)
 	}
 	c := loadAll(t, s)

@@ -60,7 +60,7 @@ type Writer struct {
 const scoreResetKey = "reset"
 
 // A ChangeSource provides the block entries and scores that a Writer saves.
-type Source interface {
+type ChangeSource interface {
 	// BetweenBatches calls f while no batch of log lines is being processed, so that all results of a batch are saved
 	// in one transaction.
 	BetweenBatches(f func())
@@ -68,7 +68,7 @@ type Source interface {
 	// to a Batch.
 	WithChanges(f func(addChanges func(*Batch)))
 	// UnsavedCount returns the number of sources with changes that WithChanges has not yet added to a batch.
-	Unsaved() int
+	UnsavedCount() int
 }
 
 // WriterOptions holds the arguments of OpenWriter.
@@ -79,8 +79,8 @@ type WriterOptions struct {
 	Warnings *health.Warnings
 	Panics   *health.Panics
 	Table    *block.Table
-	Source   func() Source // returns the provider of entries and scores; not called before the first commit
-	Publish  func()        // announces new entries to the cluster, before they are on disk
+	Source   func() ChangeSource // returns the provider of entries and scores; not called before the first commit
+	Publish  func()              // announces new entries to the cluster, before they are on disk
 }
 
 // Register adds a component whose state is stored under name. The save function is called for each batch, inside

@@ -13,7 +13,7 @@ import (
 // A manual change reaches the disk ahead of many queued blocks and survives a kill.
 func TestUnblockSurvivesKill(t *testing.T) {
 	t.Parallel()
-	d := agenttest.New(t, agenttest.Trap)
+	d := agenttest.New(t, agenttest.WithSpamtrap)
 	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 100), Checkpoint: []byte("1")})
 	d.Commit(t)
 	for i := range 5 {
@@ -32,7 +32,7 @@ func TestUnblockSurvivesKill(t *testing.T) {
 	if next.Table.Decide(unblocked, now).Drop || !next.Table.Decide(other, now).Drop {
 		t.Errorf("after a kill: %+v and %+v", next.Table.Decide(unblocked, now), next.Table.Decide(other, now))
 	}
-	if a, ok := next.Pipeline.Lookup(unblocked.Addr(), now); ok && a.Evidence.Score > 0 {
+	if a, ok := next.Pipeline.LookupScore(unblocked.Addr(), now); ok && a.Evidence.Score > 0 {
 		t.Errorf("after a kill it has its old score of %.0f again", a.Evidence.Score)
 	}
 	if h, err := next.State.History(unblocked, 10); err != nil || len(h) != 2 || h[0].Action != "unblock" {
@@ -52,7 +52,7 @@ func TestUnblockSurvivesKill(t *testing.T) {
 // If a source is blocked and immediately unblocked, the history shows both in that order.
 func TestHistoryOrdersBlockBeforeUnblock(t *testing.T) {
 	t.Parallel()
-	d := agenttest.New(t, agenttest.Trap)
+	d := agenttest.New(t, agenttest.WithSpamtrap)
 	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 1), Checkpoint: []byte("1")})
 	p := netip.MustParsePrefix("20.0.0.0/32")
 	if _, err := d.Server.Unblock("root", []netip.Prefix{p}, 0, ""); err != nil {
@@ -70,7 +70,7 @@ func TestHistoryOrdersBlockBeforeUnblock(t *testing.T) {
 // If the state file of a running agent is truncated, the agent writes all blocks to a new file.
 func TestTruncatedFileIsRecreated(t *testing.T) {
 	t.Parallel()
-	d := agenttest.New(t, agenttest.Trap)
+	d := agenttest.New(t, agenttest.WithSpamtrap)
 	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 400), Checkpoint: []byte("1")})
 	d.Commit(t)
 	if err := os.Truncate(d.Config.State, 8192); err != nil {
@@ -94,7 +94,7 @@ func TestTruncatedFileIsRecreated(t *testing.T) {
 // The weekly schedule for copying the state file also holds across a restart.
 func TestStateFileIsPurgedWeekly(t *testing.T) {
 	t.Parallel()
-	d := agenttest.New(t, agenttest.Trap)
+	d := agenttest.New(t, agenttest.WithSpamtrap)
 	now := time.Now()
 	is := func() os.FileInfo {
 		fi, err := os.Stat(d.Config.State)

@@ -102,7 +102,7 @@ func (w *Writer) Run(ctx context.Context) {
 // waits while the queue is full. It does not wait while writes are failing, so that the agent keeps working without the
 // disk.
 func (w *Writer) WaitForDisk(ctx context.Context) {
-	if w.opts.Source().Unsaved() < batchSize {
+	if w.opts.Source().UnsavedCount() < batchSize {
 		return
 	}
 	w.QueueBatch()
@@ -170,7 +170,7 @@ func (w *Writer) enqueue(early map[string][]byte, addChanges func(*Batch)) {
 	b.Put(clockKey, encodeTime(w.opts.Table.TrustedNow(time.Now())))
 	// Peers can send 100,000 entries at once, so split them over several batches. Unlike the results of log lines, they
 	// need not be committed together with the log checkpoints.
-	for len(b.Entries) > len(b.Balances)+2*batchSize {
+	for len(b.Entries) > len(b.ScoreRecords)+2*batchSize {
 		w.queue = append(w.queue, &Batch{Entries: b.Entries[:batchSize:batchSize]})
 		b.Entries = b.Entries[batchSize:]
 	}
@@ -233,7 +233,7 @@ func (w *Writer) nextBatchLocked() (*Batch, int) {
 }
 
 func countRecords(b *Batch) int {
-	return len(b.Entries) + len(b.Balances) + len(b.Scores) + len(b.Evidence) + len(b.Audit) + len(b.Checkpoints) + len(b.Extra)
+	return len(b.Entries) + len(b.ScoreRecords) + len(b.LegacyScores) + len(b.Evidence) + len(b.Audit) + len(b.Checkpoints) + len(b.Extra)
 }
 
 // mergeBatches returns a new batch with the combined content of the given ones.
@@ -242,7 +242,7 @@ func mergeBatches(list []*Batch) *Batch {
 	for _, b := range list {
 		j.Entries = append(j.Entries, b.Entries...)
 		j.Audit = append(j.Audit, b.Audit...)
-		j.Balances, j.Scores = mergeMaps(j.Balances, b.Balances), mergeMaps(j.Scores, b.Scores)
+		j.ScoreRecords, j.LegacyScores = mergeMaps(j.ScoreRecords, b.ScoreRecords), mergeMaps(j.LegacyScores, b.LegacyScores)
 		j.Checkpoints = mergeMaps(j.Checkpoints, b.Checkpoints)
 		j.Extra = mergeMaps(j.Extra, b.Extra)
 		j.Evidence = mergeMaps(j.Evidence, b.Evidence)

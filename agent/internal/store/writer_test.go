@@ -21,7 +21,7 @@ type testWriter struct {
 }
 
 func (w *testWriter) BetweenBatches(f func()) { f() }
-func (w *testWriter) Unsaved() int            { return w.changed }
+func (w *testWriter) UnsavedCount() int       { return w.changed }
 
 func (w *testWriter) WithChanges(f func(func(*Batch))) {
 	f(func(b *Batch) {
@@ -40,7 +40,7 @@ func openTestWriter(t *testing.T) *testWriter {
 	w.Writer, _, err = OpenWriter(WriterOptions{
 		Path: filepath.Join(t.TempDir(), "state.db"), Node: "test", Log: log, Warnings: health.NewWarnings(log),
 		Panics: health.NewPanics(log), Table: block.New(block.Options{Origin: "test"}),
-		Source: func() Source { return w }, Publish: func() {},
+		Source: func() ChangeSource { return w }, Publish: func() {},
 	})
 	if err != nil {
 		t.Fatal(err)

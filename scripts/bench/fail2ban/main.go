@@ -81,7 +81,7 @@ func run() error {
 		return err
 	}
 	defer b.lab.Close()
-	top, err := b.lab.Standard()
+	top, err := b.lab.StandardTopology()
 	if err != nil {
 		return err
 	}
@@ -189,7 +189,7 @@ func (b *bench) compareLive(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	banBefore, err := b.fail2ban.CPU()
+	banBefore, err := b.fail2ban.CPUTime()
 	if err != nil {
 		return err
 	}
@@ -222,9 +222,9 @@ func (b *bench) compareLive(ctx context.Context) error {
 			}
 		}
 		if fail2banTime == 0 {
-			if banned = b.fail2ban.Bans(); banned >= b.sources {
+			if banned = b.fail2ban.BanCount(); banned >= b.sources {
 				fail2banTime = time.Since(start)
-				if fail2banCPU, err = b.fail2ban.CPU(); err != nil {
+				if fail2banCPU, err = b.fail2ban.CPUTime(); err != nil {
 					return err
 				}
 			}
@@ -241,7 +241,7 @@ func (b *bench) compareLive(ctx context.Context) error {
 	// fail2ban did not finish before the timeout, so the elapsed time is a lower bound.
 	if fail2banTime == 0 {
 		fail2banTime, suffix = time.Since(start), fmt.Sprintf(" and more (%d of %d banned)", banned, b.sources)
-		if fail2banCPU, err = b.fail2ban.CPU(); err != nil {
+		if fail2banCPU, err = b.fail2ban.CPUTime(); err != nil {
 			return err
 		}
 	}

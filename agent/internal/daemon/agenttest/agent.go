@@ -110,11 +110,11 @@ func (a *Agent) Drops(addr string) bool {
 
 // RunLookups starts the tasks that query the DNS and refresh the allowlist.
 func (a *Agent) RunLookups(t testing.TB) (stop func()) {
-	return Go(t, a.Names.Run, a.Pipeline.RunLookups, func(ctx context.Context) { _ = a.Lists.Run(ctx) }, func(ctx context.Context) {
+	return Go(t, a.DNSAllowlist.Run, a.Pipeline.RunLookups, func(ctx context.Context) { _ = a.DNSLists.Run(ctx) }, func(ctx context.Context) {
 		for {
 			select {
 			case <-a.RulesChanged:
-				a.Rules.Refresh(ctx, false)
+				a.AllowlistRules.Refresh(ctx, false)
 			case <-ctx.Done():
 				return
 			}

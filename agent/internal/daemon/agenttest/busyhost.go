@@ -137,7 +137,7 @@ func BusyConfig() *config.Config {
 }
 
 // ScoreInOnePass scores all log lines in the order written and without restarts, as a reference for CompareScores.
-func (h *BusyHost) CleanPass(cfg *config.Config, seed uint64, now time.Time) *score.Scorer {
+func (h *BusyHost) ScoreInOnePass(cfg *config.Config, seed uint64, now time.Time) *score.Scorer {
 	s := score.New(cfg.Scoring(cfg.Weights, seed))
 	p := maillog.New(maillog.Options{Seed: seed, MultipleLogs: true})
 	var e maillog.Event

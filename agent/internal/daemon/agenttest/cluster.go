@@ -192,7 +192,7 @@ func (n *Node) AppendLog(lines string) {
 }
 
 // LogDictionaryAttack appends a dictionary attack from source, with count unknown recipients, to the node's mail log.
-func (n *Node) GuessRecipients(source string, count int) {
+func (n *Node) LogDictionaryAttack(source string, count int) {
 	n.t.Helper()
 	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
 	var b strings.Builder
@@ -375,7 +375,7 @@ func (c *Cluster) AwaitRule(p string, rule block.Rule) {
 }
 
 // HasWarning reports whether a warning in the node's status contains text.
-func (n *Node) Warns(text string) bool {
+func (n *Node) HasWarning(text string) bool {
 	s, err := n.TryStatus()
 	return err == nil && slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, text) })
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // WithSpamtrap is an Option that makes trap@example.org a spamtrap, which AttackLines requires.
-func Trap(o *wiring.Options) {
+func WithSpamtrap(o *wiring.Options) {
 	o.Config.Traps = new(maillog.Traps)
 	if err := o.Config.Traps.Add("trap@example.org"); err != nil {
 		panic(err)
@@ -55,7 +55,7 @@ func rejectedRecipient(client, user string) string {
 }
 
 // ProcessSMTPD processes the given Postfix smtpd messages as one batch of log lines with the current time.
-func (a *Agent) SMTPD(messages ...string) {
+func (a *Agent) ProcessSMTPD(messages ...string) {
 	b := &tail.Batch{Input: "file:test", ReadTime: time.Now()}
 	for _, m := range messages {
 		b.Lines = append(b.Lines, []byte(b.ReadTime.Format(time.Stamp)+" mx postfix/smtpd[7]: "+m))
@@ -64,8 +64,8 @@ func (a *Agent) SMTPD(messages ...string) {
 }
 
 // ProcessDictionaryAttack processes n log lines in which client names an unknown recipient.
-func (a *Agent) GuessRecipients(client string, n int) {
+func (a *Agent) ProcessDictionaryAttack(client string, n int) {
 	for range n {
-		a.SMTPD(UnknownRecipient(client))
+		a.ProcessSMTPD(UnknownRecipient(client))
 	}
 }

@@ -34,7 +34,7 @@ func (l *MailLog) FailedLogin(at time.Time, login, source string) {
 }
 
 // DistributedBruteForce adds one failed login from each of n addresses: 198.18.0.1, 198.18.1.1 and so on.
-func (l *MailLog) GuessPassword(at time.Time, login string, n int) {
+func (l *MailLog) DistributedBruteForce(at time.Time, login string, n int) {
 	for i := range n {
 		l.FailedLogin(at, login, fmt.Sprintf("198.18.%d.%d", i%250, 1+i/250))
 	}

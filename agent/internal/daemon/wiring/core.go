@@ -41,44 +41,44 @@ import (
 
 // Options holds the dependencies that the process provides to the components.
 type Options struct {
-	Config   *config.Config
-	Node     string
-	Log      *slog.Logger
-	Warnings *health.Warnings
-	Panics   *health.Panics
-	Shield   *bpf.Shield      // nil in dry-run mode
-	Off      *control.Marker  // non-nil if filtering was switched off before this start
-	Sockets  *fdstore.Sockets // may be nil
-	Resolver *resolve.Resolver
-	Querier  dnslist.Resolver // sends the DNSBL queries; usually Resolver
+	Config    *config.Config
+	Node      string
+	Log       *slog.Logger
+	Warnings  *health.Warnings
+	Panics    *health.Panics
+	Shield    *bpf.Shield      // nil in dry-run mode
+	OffMarker *control.Marker  // non-nil if filtering was switched off before this start
+	Sockets   *fdstore.Sockets // may be nil
+	Resolver  *resolve.Resolver
+	Querier   dnslist.Resolver // sends the DNSBL queries; usually Resolver
 }
 
 // Core holds the components that read logs, block sources and replicate blocks.
 type Core struct {
-	Table      *block.Table
-	State      *store.Writer
-	Inputs     *inputs.Logs
-	Pipeline   *pipeline.Pipeline
-	Known      *known.Sources
-	Lists      *pipeline.DNSLists
-	MTARejects *mtareject.Tracker // tracks the MTA's DNSBL rejections; nil if dns.lists is configured
-	Rules      *allowlist.Rules
-	Registry   *allowlist.Registry
-	Names      *allowlist.Names
-	MXs        *allowlist.OwnMXs
-	Attachment *datapath.Attachment
-	Ports      *datapath.Ports
-	SelfCheck  *datapath.SelfCheck
-	Preaccept  *preaccept.Checker // checks clients before the MTA accepts them; nil unless dns.before_accept is set
-	Floods     flood.PortGroups   // nil if limits.flood is off
-	Probation  *probation.Tracker // nil in dry-run mode
-	Cluster    *cluster.Cluster
+	Table             *block.Table
+	State             *store.Writer
+	Inputs            *inputs.Logs
+	Pipeline          *pipeline.Pipeline
+	KnownSenders      *known.Sources
+	DNSLists          *pipeline.DNSLists
+	MTARejects        *mtareject.Tracker // tracks the MTA's DNSBL rejections; nil if dns.lists is configured
+	AllowlistRules    *allowlist.Rules
+	AllowlistRegistry *allowlist.Registry
+	DNSAllowlist      *allowlist.DNSEntries
+	OwnMXs            *allowlist.OwnMXs
+	Attachment        *datapath.Attachment
+	Ports             *datapath.Ports
+	SelfCheck         *datapath.SelfCheck
+	Preaccept         *preaccept.Checker // checks clients before the MTA accepts them; nil unless dns.before_accept is set
+	FloodControl      flood.PortGroups   // nil if limits.flood is off
+	Probation         *probation.Tracker // nil in dry-run mode
+	Cluster           *cluster.Cluster
 
-	Started      time.Time
+	StartTime    time.Time
 	RulesChanged wake.Signal // signals that the allowlist needs a refresh
 
 	opts         Options
-	loadedState  *pipeline.Loaded
+	loadedState  *pipeline.LoadedState
 	callbacks    opsCallbacks
 	backfillDone chan struct{} // closed when the rotated logs have been read
 }
@@ -90,13 +90,13 @@ type opsCallbacks struct {
 	exemptions         func() []block.Never
 	loginFailures      func() []replica.LoginFailures
 	mergeLoginFailures func(node string, list []replica.LoginFailures)
-	respondToPeer      cluster.Responder
+	respondToPeer      cluster.QueryHandler
 	readRotatedLogs    pipeline.FileReader
 }
 
 // NewCore reads the state file, opens the logs and constructs the core. Nothing runs until its Tasks are started.
 func NewCore(ctx context.Context, o Options) (*Core, error) {
-	c := &Core{opts: o, Started: time.Now(), RulesChanged: wake.New(), backfillDone: make(chan struct{})}
+	c := &Core{opts: o, StartTime: time.Now(), RulesChanged: wake.New(), backfillDone: make(chan struct{})}
 	table := block.Options{Origin: o.Node}
 	if o.Shield != nil {
 		table.Sink = o.Shield
@@ -106,7 +106,7 @@ func NewCore(ctx context.Context, o Options) (*Core, error) {
 	var err error
 	c.State, renamed, err = store.OpenWriter(store.WriterOptions{
 		Path: o.Config.State, Node: o.Node, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics, Table: c.Table,
-		Source: func() store.Source { return c.Pipeline }, Publish: func() { c.Cluster.SchedulePublish() },
+		Source: func() store.ChangeSource { return c.Pipeline }, Publish: func() { c.Cluster.SchedulePublish() },
 	})
 	if err != nil {
 		return nil, err
@@ -123,11 +123,11 @@ func NewCore(ctx context.Context, o Options) (*Core, error) {
 	c.initDNSBL()
 	c.initEnforcement(newLines)
 	c.Inputs = inputs.New(o.Config, o.Sockets, o.Log, o.Warnings)
-	c.Inputs.Open(ctx, c.loadedState.Checkpoints, c.loadedState.JournalSpan())
+	c.Inputs.Open(ctx, c.loadedState.Checkpoints, c.loadedState.JournalBackfillPeriod())
 	c.Pipeline = pipeline.New(pipeline.Options{
-		Config: o.Config, Node: o.Node, Started: c.Started, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics,
-		State: c.State, Loaded: c.loadedState, Inputs: c.Inputs, Known: c.Known, Lists: c.Lists, MTARejects: c.MTARejects,
-		Resolver: o.Resolver, Names: c.Names, Registry: c.Registry, Table: c.Table, Ports: c.Ports,
+		Config: o.Config, Node: o.Node, StartTime: c.StartTime, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics,
+		State: c.State, Loaded: c.loadedState, Inputs: c.Inputs, KnownSenders: c.KnownSenders, DNSLists: c.DNSLists, MTARejects: c.MTARejects,
+		Resolver: o.Resolver, DNSAllowlist: c.DNSAllowlist, AllowlistRegistry: c.AllowlistRegistry, Table: c.Table, Ports: c.Ports,
 		SelfCheck: c.SelfCheck, Probation: c.Probation, Cluster: c.Cluster,
 		OnLines: newLines.Notify, RulesChanged: c.RulesChanged.Notify,
 	})
@@ -138,12 +138,12 @@ func (c *Core) loadState(renamed bool) (err error) {
 	o := &c.opts
 	c.loadedState, err = pipeline.Load(pipeline.LoadOptions{
 		Config: o.Config, State: c.State, Table: c.Table, Warnings: o.Warnings, Log: o.Log,
-		Wait: func(source netip.Prefix, now time.Time) bool { return c.Cluster.ShouldDelayVerdict(source, now) },
+		ShouldWaitForPeers: func(source netip.Prefix, now time.Time) bool { return c.Cluster.ShouldDelayVerdict(source, now) },
 	})
 	if err != nil {
 		return err
 	}
-	c.Known = c.loadedState.Known
+	c.KnownSenders = c.loadedState.KnownSenders
 	if renamed {
 		c.State.Delete(cluster.ReplicaKey) // the saved replication state refers to this node's old name
 	}
@@ -153,13 +153,13 @@ func (c *Core) loadState(renamed bool) (err error) {
 func (c *Core) initCluster() (err error) {
 	o := &c.opts
 	c.Cluster, err = cluster.New(cluster.Options{
-		Config: o.Config, Node: o.Node, Sockets: o.Sockets, Table: c.Table, State: c.State, Known: c.Known,
+		Config: o.Config, Node: o.Node, Sockets: o.Sockets, Table: c.Table, State: c.State, Known: c.KnownSenders,
 		Warnings: o.Warnings, Log: o.Log, WithScorer: c.withScores, OnPeersChanged: c.RulesChanged.Notify,
-		Accepted:        func(p netip.Prefix) replica.MailVolume { return c.Pipeline.AcceptedMail(p) },
+		Accepted:        func(p netip.Prefix) replica.MailVolume { return c.Pipeline.AcceptedMailVolume(p) },
 		Senders:         func() int { return c.Pipeline.SenderCount() },
 		OnRemoteEntries: func(list []block.Entry) { c.Pipeline.OnRemoteEntries(list) },
-		Reevaluate:      func(p netip.Prefix) { c.Pipeline.ApplyRemote(p) },
-		ResetScores:     func() { c.Pipeline.ResetAll() },
+		Reevaluate:      func(p netip.Prefix) { c.Pipeline.ApplyPeerScores(p) },
+		ResetScores:     func() { c.Pipeline.ResetAllScores() },
 		OnBulkBlock:     func() { c.Ports.CloseBlockedSessions() },
 		LoginFailures: func() (list []replica.LoginFailures) {
 			c.callOps(c.callbacks.loginFailures != nil, func() { list = c.callbacks.loginFailures() })
@@ -174,19 +174,19 @@ func (c *Core) initCluster() (err error) {
 
 func (c *Core) initAllowlist() {
 	o := &c.opts
-	c.Registry = allowlist.NewRegistry(o.Node, c.Table, c.State, o.Warnings)
-	c.Registry.Load()
-	c.Names = allowlist.NewNames(o.Config.DNSAllows, c.Registry, o.Resolver, c.State, c.RulesChanged.Notify, o.Log)
-	c.MXs = allowlist.NewOwnMXs(o.Config.OwnDomains, o.Resolver, c.State, c.RulesChanged.Notify, o.Log)
+	c.AllowlistRegistry = allowlist.NewRegistry(o.Node, c.Table, c.State, o.Warnings)
+	c.AllowlistRegistry.Load()
+	c.DNSAllowlist = allowlist.NewDNSEntries(o.Config.DNSAllows, c.AllowlistRegistry, o.Resolver, c.State, c.RulesChanged.Notify, o.Log)
+	c.OwnMXs = allowlist.NewOwnMXs(o.Config.OwnDomains, o.Resolver, c.State, c.RulesChanged.Notify, o.Log)
 	shared := func() []block.Never { return c.Pipeline.SharedSourceRules() }
 	exemptions := func() (list []block.Never) {
 		c.callOps(c.callbacks.exemptions != nil, func() { list = c.callbacks.exemptions() })
 		return list
 	}
-	c.Rules = allowlist.New(allowlist.Options{
-		Config: o.Config, Table: c.Table, State: c.State, Warnings: o.Warnings, Names: c.Names, RefreshSignal: c.RulesChanged,
-		Changed:    func(own, mxs []netip.Addr) { c.Pipeline.SetOwn(own, mxs) },
-		ExtraRules: []func() []block.Never{c.Cluster.PeerRules, c.MXs.Rules, c.Names.Rules, shared, exemptions},
+	c.AllowlistRules = allowlist.New(allowlist.Options{
+		Config: o.Config, Table: c.Table, State: c.State, Warnings: o.Warnings, DNSEntries: c.DNSAllowlist, RefreshSignal: c.RulesChanged,
+		OnChange:   func(own, mxs []netip.Addr) { c.Pipeline.SetOwnAddrs(own, mxs) },
+		ExtraRules: []func() []block.Never{c.Cluster.PeerRules, c.OwnMXs.Rules, c.DNSAllowlist.Rules, shared, exemptions},
 	})
 }
 
@@ -195,12 +195,12 @@ const MTARejectsKey = "refusals"
 
 func (c *Core) initDNSBL() {
 	o, cfg := &c.opts, c.opts.Config
-	c.Lists = pipeline.NewDNSLists(pipeline.DNSListsOptions{
+	c.DNSLists = pipeline.NewDNSLists(pipeline.DNSListsOptions{
 		Config: cfg, State: c.State, Log: o.Log, Warnings: o.Warnings, Resolver: o.Resolver, Querier: o.Querier,
-		NeedsReverseDNS: c.Names.NeedsReverseDNS(),
-		Found:           func(f dnslist.Finding) { c.Pipeline.OnFinding(f) },
-		Known:           func(a netip.Addr) bool { return c.Pipeline.HasAcceptedMail(a) },
-		Skip:            func(a netip.Addr) bool { return c.Pipeline.Allowlisted(a) },
+		NeedsReverseDNS: c.DNSAllowlist.NeedsReverseDNS(),
+		OnFinding:       func(f dnslist.Finding) { c.Pipeline.OnDNSFinding(f) },
+		HasAcceptedMail: func(a netip.Addr) bool { return c.Pipeline.HasAcceptedMail(a) },
+		IsAllowlisted:   func(a netip.Addr) bool { return c.Pipeline.Allowlisted(a) },
 	})
 	if !cfg.DNS.DetectLists || cfg.Weights[maillog.DNSBLReject] == 0 {
 		c.Table.SetRejectingLists(nil, time.Now())
@@ -211,11 +211,11 @@ func (c *Core) initDNSBL() {
 		own = cfg.DNS.Publish.Zone
 	}
 	c.MTARejects = mtareject.New(mtareject.Options{
-		Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, PublishedTXT: dnszone.TestEntry, OwnZone: own,
-		Saved: c.State.TakeSaved(MTARejectsKey), Log: o.Log, Settings: mtareject.ReadPostfixSettings,
-		IsKnownSender: func(a netip.Addr) bool { return c.Pipeline.HasHistory(a) },
+		Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, PublishedTXT: dnszone.TestEntryTXT, OwnZone: own,
+		Saved: c.State.TakeSaved(MTARejectsKey), Log: o.Log, ReadSettings: mtareject.ReadPostfixSettings,
+		IsKnownSender: func(a netip.Addr) bool { return c.Pipeline.HasLegitimateHistory(a) },
 		OnConfirmed:   func(r mtareject.Rejection) { c.Pipeline.OnMTAReject(r) },
-		Enforce: func(zones []string) {
+		OnEnforcedChange: func(zones []string) {
 			var numbers []uint16
 			for _, z := range zones {
 				numbers = append(numbers, dnslist.ListNumber(z))
@@ -233,33 +233,37 @@ func (c *Core) initEnforcement(newLines wake.Signal) {
 		return yes
 	}
 	c.Attachment, c.Ports, c.SelfCheck = datapath.New(datapath.Options{
-		Config: o.Config, Shield: o.Shield, Off: o.Off, Table: c.Table, State: c.State, Warnings: o.Warnings,
+		Config: o.Config, Shield: o.Shield, OffMarker: o.OffMarker, Table: c.Table, State: c.State, Warnings: o.Warnings,
 		Log: o.Log, IsResponding: responding,
 		EventCount: func() uint64 { return c.Pipeline.Events().Total() },
 		Resync:     func() error { return c.Resync(false) },
 	})
 	c.Preaccept = preaccept.New(preaccept.Options{
-		Config: o.Config, Shield: o.Shield, Lists: c.Lists.Engine(), Resolver: o.Resolver, Names: c.Names,
+		Config: o.Config, Shield: o.Shield, Lists: c.DNSLists.Engine(), Resolver: o.Resolver, DNSAllowlist: c.DNSAllowlist,
 		Table: c.Table, State: c.State, Warnings: o.Warnings, Log: o.Log,
 		IsOff: c.isSwitchedOff, OnBlock: c.Ports.CloseSessions, WithScorer: c.withScores,
 		IsExempt:        func(a netip.Addr) bool { return c.Pipeline.Allowlisted(a) || c.Pipeline.HasAcceptedMail(a) },
-		ContainsLocal:   func(p netip.Prefix) bool { return slices.ContainsFunc(c.Pipeline.OwnAddrs(), p.Contains) },
-		RetryNameLookup: func(a netip.Addr) { c.Pipeline.LookUpLater(a) },
+		ContainsOwnAddr: func(p netip.Prefix) bool { return slices.ContainsFunc(c.Pipeline.OwnAddrs(), p.Contains) },
+		RetryNameLookup: func(a netip.Addr) { c.Pipeline.RetryPTRLookup(a) },
 	})
-	c.Floods = flood.New(flood.Options{
-		Config: o.Config, Shield: o.Shield, Table: c.Table, Known: c.Known, Warnings: o.Warnings, Log: o.Log,
+	c.FloodControl = flood.New(flood.Options{
+		Config: o.Config, Shield: o.Shield, Table: c.Table, KnownSenders: c.KnownSenders, Warnings: o.Warnings, Log: o.Log,
 		IsOff: c.isSwitchedOff, IsResponding: responding, WithScorer: c.withScores, LogActivity: newLines,
 	})
 	if o.Shield == nil {
 		return
 	}
 	c.Probation = probation.New(probation.Options{
-		Kernel: o.Shield, Log: o.Log, IsFlooded: c.Floods.Active, CloseSessions: c.Ports.CloseSessions,
-		LiftBlock:    func(p netip.Prefix, now time.Time) { c.Pipeline.EndProbationLocked(p, now) },
-		AcceptedDays: func(a netip.Addr, now time.Time) int { return c.Known.EarlierDays(a, c.Table.TrustedNow(now)) },
-		LookupBlock:  func(p netip.Prefix, now time.Time) (*block.Entry, bool) { return c.Pipeline.ProbationBlock(p, now) },
+		Kernel: o.Shield, Log: o.Log, IsFlooded: c.FloodControl.Active, CloseSessions: c.Ports.CloseSessions,
+		LiftBlock: func(p netip.Prefix, now time.Time) { c.Pipeline.EndProbationLocked(p, now) },
+		AcceptedDays: func(a netip.Addr, now time.Time) int {
+			return c.KnownSenders.EarlierMailDays(a, c.Table.TrustedNow(now))
+		},
+		LookupBlock: func(p netip.Prefix, now time.Time) (*block.Entry, bool) {
+			return c.Pipeline.LookupBlockForProbation(p, now)
+		},
 		BlockCount: func(a netip.Addr, now time.Time) int {
-			acc, _ := c.Pipeline.Lookup(a, now)
+			acc, _ := c.Pipeline.LookupScore(a, now)
 			return acc.PriorBlocks
 		},
 	})
@@ -267,7 +271,7 @@ func (c *Core) initEnforcement(newLines wake.Signal) {
 
 func (c *Core) withScores(f func(*score.Scorer)) { c.Pipeline.WithScores(f) }
 
-func (c *Core) isSwitchedOff() bool { return c.Attachment.Off() != nil }
+func (c *Core) isSwitchedOff() bool { return c.Attachment.OffMarker() != nil }
 
 // callOps calls f, a callback into the operator features, if isSet is true. It recovers a panic in f so that the core
 // keeps running.

@@ -24,7 +24,7 @@ func NewTask(name string, run func(context.Context)) Task {
 func (c *Core) Resume(ctx context.Context) {
 	c.Pipeline.Resume()
 	c.Ports.RestoreMailboxPorts()
-	c.Rules.Refresh(ctx, true)
+	c.AllowlistRules.Refresh(ctx, true)
 }
 
 // Resync updates the BPF maps to match the blocklist; see datapath.Resync.
@@ -66,14 +66,14 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 		}),
 		NewTask("reverse lookups", c.Pipeline.RunLookups),
 		NewTask("state file", c.State.Run),
-		Task{"DNSBL queries", func(ctx context.Context) error { defer c.opts.Resolver.Close(); return c.Lists.Run(ctx) }},
+		Task{"DNSBL queries", func(ctx context.Context) error { defer c.opts.Resolver.Close(); return c.DNSLists.Run(ctx) }},
 		Task{"cluster membership", func(ctx context.Context) error { return c.Cluster.RunMembership(ctx, c.callbacks.respondToPeer) }},
 		NewTask("replication", c.Cluster.RunReplication),
 		NewTask("cluster verdicts", c.Cluster.RunDelayedVerdicts),
-		NewTask("allowlist by name", c.Names.Run),
-		NewTask("own MX hosts", c.MXs.Run),
+		NewTask("allowlist by name", c.DNSAllowlist.Run),
+		NewTask("own MX hosts", c.OwnMXs.Run),
 		NewTask("pre-accept check", c.Preaccept.Run),
-		NewTask("flood control", c.Floods.Run),
+		NewTask("flood control", c.FloodControl.Run),
 		NewTask("probation", c.Probation.Run),
 	)
 }
@@ -85,18 +85,18 @@ func (c *Core) statusSections() []func(*control.Status, map[string]string) {
 		c.Ports.Status,
 		c.Inputs.AddStatus,
 		c.Cluster.Status,
-		c.Names.Status,
-		c.Lists.Status,
+		c.DNSAllowlist.Status,
+		c.DNSLists.Status,
 		c.Pipeline.MTARejectStatus,
 		c.Preaccept.Status,
-		c.Floods.Status,
+		c.FloodControl.Status,
 		c.Pipeline.Status,
 	}
 }
 
 // Save writes the last changes to the state file. Call it after the tasks have stopped.
 func (c *Core) Save() error {
-	c.Names.Stop()
-	c.Known.ForceSave()
+	c.DNSAllowlist.Stop()
+	c.KnownSenders.ForceSave()
 	return c.State.Commit()
 }

@@ -29,20 +29,20 @@ import (
 // Ops holds the operator features, such as the control API, reports and notifications. Core calls them only through
 // functions that recover from a panic.
 type Ops struct {
-	Server          *api.Server
-	OfflineCommands *api.OfflineCommands
-	Logins          *accounts.Tracker
-	Accounts        *dispatch.AccountMonitor
-	Alerts          *notify.Collector
-	Reporter        *abusereport.Reporter
-	Reputation      *reputation.Monitor
-	Inbox           *complaints.Inbox
-	Feeds           *feeds.Store
-	GeoIP           *geoip.DB
-	Responder       *responder.Responder // SMTP responder for blocked clients; nil unless tell_blocked is set
-	Page            *responder.Page      // web page for blocked senders; nil unless blocked_page is set
-	Publisher       *export.Publisher
-	Metrics         *export.MetricsServer
+	Server            *api.Server
+	OfflineCommands   *api.OfflineCommands
+	Logins            *accounts.Tracker
+	Accounts          *dispatch.AccountMonitor
+	Alerts            *notify.Collector
+	AbuseReporter     *abusereport.Reporter
+	Reputation        *reputation.Monitor
+	ComplaintInbox    *complaints.Inbox
+	Feeds             *feeds.Store
+	GeoIP             *geoip.DB
+	Responder         *responder.Responder // SMTP responder for blocked clients; nil unless tell_blocked is set
+	BlockedSenderPage *responder.Page      // web page for blocked senders; nil unless blocked_page is set
+	DNSBLPublisher    *export.DNSBLPublisher
+	Metrics           *export.MetricsServer
 
 	core *Core
 }
@@ -51,31 +51,31 @@ type Ops struct {
 func NewOps(c *Core) (*Ops, error) {
 	o := &c.opts
 	x := &Ops{core: c, GeoIP: geoip.New(o.Config.GeoIP)}
-	users, complained, readers := new(dispatch.LocalUsers), complaints.NewCounter(), new(complaints.Readers)
+	users, complained, readers := new(dispatch.LocalUsers), complaints.NewCounter(), new(complaints.UserEstimator)
 	x.initAccounts(users)
 	x.initResponder()
 	if err := x.initReports(); err != nil {
 		return nil, err
 	}
-	x.Inbox = complaints.NewInbox(complaints.InboxOptions{
-		Config: o.Config, Table: c.Table, State: c.State, Known: c.Known, Accounts: x.Logins, Counter: complained,
-		Readers: readers, Warnings: o.Warnings, Log: o.Log, Logs: c.Inputs.ActiveInputs,
-		Score: c.Pipeline.WithScores, Judge: c.Pipeline.EvaluateLocked,
+	x.ComplaintInbox = complaints.NewInbox(complaints.InboxOptions{
+		Config: o.Config, Table: c.Table, State: c.State, KnownSenders: c.KnownSenders, Accounts: x.Logins, Counter: complained,
+		UserEstimator: readers, Warnings: o.Warnings, Log: o.Log, Logs: c.Inputs.ActiveInputs,
+		WithScorer: c.Pipeline.WithScores, ApplyPolicy: c.Pipeline.EvaluateLocked,
 		UserName: func(logged string) string { return string(users.Name([]byte(logged))) },
 	})
 	x.Feeds = feeds.NewStore(feeds.StoreOptions{
 		Config: o.Config, Table: c.Table, State: c.State, Warnings: o.Warnings, Panics: o.Panics, Log: o.Log,
-		Shield: o.Shield, Score: c.Pipeline.WithScores,
+		Shield: o.Shield, WithScorer: c.Pipeline.WithScores,
 	})
 	passes := func() bool { return o.Config.DryRun || c.isSwitchedOff() }
-	x.Publisher = export.NewPublisher(o.Config.DNS.Publish, o.Node, c.Table, c.Known, passes, o.Sockets, o.Log, o.Warnings)
+	x.DNSBLPublisher = export.NewDNSBLPublisher(o.Config.DNS.Publish, o.Node, c.Table, c.KnownSenders, passes, o.Sockets, o.Log, o.Warnings)
 	x.Metrics = export.NewMetricsServer(o.Config.Metrics, o.Sockets, func() control.Status { return x.Server.QuickStatus() }, o.Log, o.Warnings)
 	x.initServer()
 	x.OfflineCommands = api.NewOfflineCommands(x.Server.Editor, filepath.Dir(o.Config.State), o.Warnings, o.Log)
 
 	c.Pipeline.Subscribe(dispatch.New(dispatch.Options{
-		Accounts: x.Accounts, Alerts: x.Alerts, Reporter: x.Reporter, Complaints: complained, Readers: readers,
-		Page: x.Page, OwnMail: x.Reputation.MailCounter(),
+		Accounts: x.Accounts, Alerts: x.Alerts, Reporter: x.AbuseReporter, Complaints: complained, UserEstimator: readers,
+		Page: x.BlockedSenderPage, CountOwnMail: x.Reputation.MailCounter(),
 	}))
 	c.callbacks = opsCallbacks{
 		isResponding: x.Responder.HasSession, exemptions: x.Accounts.Exemptions, readRotatedLogs: replay.ReadLogs,
@@ -100,14 +100,14 @@ func (x *Ops) initAccounts(users *dispatch.LocalUsers) {
 	}
 	x.Alerts = notify.NewCollector(notify.CollectorOptions{
 		Config: o.Config, Node: o.Node, State: c.State, Table: c.Table, Accounts: x.Logins, Log: o.Log,
-		Status:  func() (control.Status, map[string]string) { return x.Server.Collect() },
-		Listed:  func() []reputation.OwnAddress { return x.Reputation.Listed() },
-		Members: func() *gossip.Cluster { g, _ := c.Cluster.Gossip(); return g },
+		Status:          func() (control.Status, map[string]string) { return x.Server.Collect() },
+		ListedAddresses: func() []reputation.OwnAddress { return x.Reputation.ListedAddresses() },
+		Cluster:         func() *gossip.Cluster { g, _ := c.Cluster.Gossip(); return g },
 	})
 	x.Accounts = dispatch.NewAccountMonitor(dispatch.AccountOptions{
 		Config: o.Config, Table: c.Table, State: c.State, Log: o.Log, Logins: x.Logins, Hasher: hasher,
-		Anomalies: anomaly.New(anomaly.Options{Seed: c.State.Seed(), Keep: keep}), Alerts: x.Alerts, Users: users,
-		RulesChanged: c.RulesChanged.Notify,
+		Anomalies: anomaly.New(anomaly.Options{Seed: c.State.Seed(), Retention: keep}), Alerts: x.Alerts, Users: users,
+		RefreshAllowlist: c.RulesChanged.Notify,
 	})
 	o.Panics.Guard("state record", func() {
 		if err := x.Accounts.Restore(); err != nil {
@@ -118,13 +118,13 @@ func (x *Ops) initAccounts(users *dispatch.LocalUsers) {
 
 func (x *Ops) initResponder() {
 	c, o := x.core, &x.core.opts
-	x.Page = responder.NewPage(responder.PageOptions{
-		Config: o.Config, Table: c.Table, State: c.State, Known: c.Known, Warnings: o.Warnings, Off: c.isSwitchedOff,
+	x.BlockedSenderPage = responder.NewPage(responder.PageOptions{
+		Config: o.Config, Table: c.Table, State: c.State, Known: c.KnownSenders, Warnings: o.Warnings, IsShieldOff: c.isSwitchedOff,
 	})
 	x.Responder = responder.New(responder.Options{
-		Config: o.Config, Node: o.Node, Shield: o.Shield, Table: c.Table, Resolver: o.Resolver, MXs: c.MXs,
-		Warnings: o.Warnings, Panics: o.Panics, Log: o.Log, Off: c.isSwitchedOff, Flooded: c.Floods.Active,
-		Peers: c.Cluster.PeerRules, Own: c.Pipeline.OwnAddrs, Link: x.Page.Link, Known: c.Pipeline.MayBeKnown,
+		Config: o.Config, Node: o.Node, Shield: o.Shield, Table: c.Table, Resolver: o.Resolver, MXs: c.OwnMXs,
+		Warnings: o.Warnings, Panics: o.Panics, Log: o.Log, IsShieldOff: c.isSwitchedOff, IsFlooded: c.FloodControl.Active,
+		Peers: c.Cluster.PeerRules, OwnAddrs: c.Pipeline.OwnAddrs, Link: x.BlockedSenderPage.Link, IsKnownSender: c.Pipeline.MayBeKnownSender,
 		Rules: func(e *block.Entry, a netip.Addr) string {
 			if g := c.Pipeline.ExplainBlock(e, a); g != nil {
 				return g.Reason
@@ -137,17 +137,17 @@ func (x *Ops) initResponder() {
 func (x *Ops) initReports() (err error) {
 	c, o := x.core, &x.core.opts
 	now := func() time.Time { return c.Table.TrustedNow(time.Now()) }
-	x.Reporter, err = abusereport.New(abusereport.Options{
+	x.AbuseReporter, err = abusereport.New(abusereport.Options{
 		Config: o.Config, Node: o.Node, Resolver: o.Resolver, Table: c.Table, State: c.State, Warnings: o.Warnings,
-		Off: c.isSwitchedOff, Evidence: c.Pipeline.EvidenceForAddr,
-		Known: func(a netip.Addr) bool {
-			return c.Known.Lookup(a, now()).KnownLocally() || c.Pipeline.HasAcceptedMail(a)
+		IsFilteringOff: c.isSwitchedOff, Evidence: c.Pipeline.EvidenceForAddr,
+		IsKnownSender: func(a netip.Addr) bool {
+			return c.KnownSenders.Lookup(a, now()).KnownLocally() || c.Pipeline.HasAcceptedMail(a)
 		},
 	})
 	if err != nil {
 		return err
 	}
-	x.Reputation, err = reputation.NewMonitor(o.Config, c.Lists.Engine(), o.Resolver, c.MXs, c.State, now, x.Alerts.CallOwnHook, o.Log)
+	x.Reputation, err = reputation.NewMonitor(o.Config, c.DNSLists.Engine(), o.Resolver, c.OwnMXs, c.State, now, x.Alerts.CallListingHook, o.Log)
 	return err
 }
 
@@ -179,15 +179,15 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 		NewTask("offline commands", x.OfflineCommands.Run),
 		NewTask("SMTP responder", x.Responder.Run),
 		NewTask("reputation", x.Reputation.Run),
-		NewTask("abuse reports", x.Reporter.Run),
-		NewTask("complaints", x.Inbox.Run),
+		NewTask("abuse reports", x.AbuseReporter.Run),
+		NewTask("complaints", x.ComplaintInbox.Run),
 		NewTask("accounts", x.Accounts.Run),
 		NewTask("history", x.Server.DropHistory.Run),
 		NewTask("geoip", x.Server.Networks.Run),
-		NewTask("DNSBL zone", x.Publisher.Run),
+		NewTask("DNSBL zone", x.DNSBLPublisher.Run),
 		NewTask("notifications", x.Alerts.Run),
 	}
-	if x.Page != nil {
+	if x.BlockedSenderPage != nil {
 		tasks = append(tasks, socket("sender", "the socket for blocked senders", control.SenderSocket(o.Config.Socket)))
 	}
 	if o.Shield != nil {

@@ -7,12 +7,12 @@ func (x *Ops) initServer() {
 	c, o := x.core, &x.core.opts
 	watchers := api.NewWatchers()
 	networks := api.NewNetworks(api.NetworkOptions{
-		Config: o.Config, Table: c.Table, Shield: o.Shield, Resolver: o.Resolver, Known: c.Known, Feeds: x.Feeds,
+		Config: o.Config, Table: c.Table, Shield: o.Shield, Resolver: o.Resolver, Known: c.KnownSenders, Feeds: x.Feeds,
 		GeoIP: x.GeoIP,
 	})
 	editor := api.NewEditor(api.EditorOptions{
 		Config: o.Config, State: c.State, Table: c.Table, Ports: c.Ports, Pipeline: c.Pipeline, Resolver: o.Resolver,
-		Rules: c.Rules, Registry: c.Registry, Names: c.Names, Preaccept: c.Preaccept, Alerts: x.Alerts, Feeds: x.Feeds,
+		Rules: c.AllowlistRules, Registry: c.AllowlistRegistry, Names: c.DNSAllowlist, Preaccept: c.Preaccept, Alerts: x.Alerts, Feeds: x.Feeds,
 	})
 	x.Server = &api.Server{
 		Watchers:       watchers,
@@ -21,22 +21,22 @@ func (x *Ops) initServer() {
 		ClusterHandler: api.NewClusterHandler(c.Cluster),
 		FeedHandler:    api.NewFeedHandler(x.Feeds),
 		StatusHandler: api.NewStatusHandler(api.StatusOptions{
-			Config: o.Config, Node: o.Node, Started: c.Started, Settings: o.Config.Settings(), Warnings: o.Warnings,
+			Config: o.Config, Node: o.Node, Started: c.StartTime, Settings: o.Config.Settings(), Warnings: o.Warnings,
 			Panics: o.Panics, Table: c.Table, Shield: o.Shield, Attachment: c.Attachment, Pipeline: c.Pipeline,
-			Registry: c.Registry, Watchers: watchers,
+			Registry: c.AllowlistRegistry, Watchers: watchers,
 			Sections: append(c.statusSections(),
-				x.Feeds.Status, x.Responder.Status, x.Accounts.Status, x.Inbox.Status, x.Reputation.Status,
-				x.Reporter.Status, networks.ReportStatus, x.Publisher.Status, x.Metrics.Status, x.Alerts.Report,
+				x.Feeds.Status, x.Responder.Status, x.Accounts.Status, x.ComplaintInbox.Status, x.Reputation.Status,
+				x.AbuseReporter.Status, networks.ReportStatus, x.DNSBLPublisher.Status, x.Metrics.Status, x.Alerts.Report,
 			),
 		}),
 		ListHandler: api.NewListHandler(api.ListOptions{
-			Table: c.Table, Shield: o.Shield, Pipeline: c.Pipeline, Registry: c.Registry,
+			Table: c.Table, Shield: o.Shield, Pipeline: c.Pipeline, Registry: c.AllowlistRegistry,
 		}),
 		Explainer: api.NewExplainer(api.ExplainerOptions{
 			Config: o.Config, Node: o.Node, State: c.State, Table: c.Table, Shield: o.Shield, Attachment: c.Attachment,
 			Ports: c.Ports, Pipeline: c.Pipeline, Inputs: c.Inputs, Cluster: c.Cluster, Resolver: o.Resolver,
-			Lists: c.Lists, MTARejects: c.MTARejects, Names: c.Names, MXs: c.MXs, Preaccept: c.Preaccept,
-			Floods: c.Floods, Probation: c.Probation, Reporter: x.Reporter, Page: x.Page, Networks: networks,
+			Lists: c.DNSLists, MTARejects: c.MTARejects, Names: c.DNSAllowlist, MXs: c.OwnMXs, Preaccept: c.Preaccept,
+			Floods: c.FloodControl, Probation: c.Probation, Reporter: x.AbuseReporter, Page: x.BlockedSenderPage, Networks: networks,
 		}),
 		Switch: api.NewSwitch(api.SwitchOptions{
 			Config: o.Config, Log: o.Log, Warnings: o.Warnings, State: c.State, Table: c.Table, Shield: o.Shield,
@@ -50,12 +50,12 @@ func (x *Ops) initServer() {
 			Config: o.Config, State: c.State, Table: c.Table, Pipeline: c.Pipeline, Alerts: x.Alerts, Monitor: x.Accounts,
 		}),
 		ReportHandler: api.NewReportHandler(api.ReportOptions{
-			MXs: c.MXs, Alerts: x.Alerts, Reporter: x.Reporter, Reputation: x.Reputation, Inbox: x.Inbox,
+			MXs: c.OwnMXs, Alerts: x.Alerts, Reporter: x.AbuseReporter, Reputation: x.Reputation, Inbox: x.ComplaintInbox,
 		}),
 		PublicHandler: api.NewPublicHandler(api.PublicOptions{
 			Config: o.Config, Log: o.Log, State: c.State, Table: c.Table, Shield: o.Shield, Attachment: c.Attachment,
-			Pipeline: c.Pipeline, Resolver: o.Resolver, Lists: c.Lists, MTARejects: c.MTARejects, MXs: c.MXs,
-			Page: x.Page, Editor: editor,
+			Pipeline: c.Pipeline, Resolver: o.Resolver, Lists: c.DNSLists, MTARejects: c.MTARejects, MXs: c.OwnMXs,
+			Page: x.BlockedSenderPage, Editor: editor,
 		}),
 	}
 }

@@ -29,14 +29,14 @@ func TestOwnMXIsNotBlocked(t *testing.T) {
 	t.Setenv("PATH", t.TempDir()) // hide postconf from the agent
 	own := []string{"example.org", "bare.example.org", "nomail.example.org", "odd.example.org", "gone.example.org"}
 	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"), agenttest.Config(func(c *config.Config) { c.OwnDomains = own }))
-	mxs := d.MXs
+	mxs := d.OwnMXs
 	if !mxs.Refresh(t.Context()) {
 		t.Error("Refresh reported a failed lookup")
 	}
-	d.Rules.Refresh(t.Context(), false)
+	d.AllowlistRules.Refresh(t.Context(), false)
 	stop := d.RunLookups(t)
 	for _, a := range []string{"198.18.0.2", "198.18.0.3", "198.18.0.9"} {
-		d.GuessRecipients(a, 300)
+		d.ProcessDictionaryAttack(a, 300)
 	}
 	agenttest.Eventually(t, "the host that is not an MX is blocked", func() bool { return d.Drops("198.18.0.9") })
 	stop()
@@ -60,7 +60,7 @@ func TestOwnMXIsNotBlocked(t *testing.T) {
 	}
 
 	d.Commit(t)
-	mxs = d.Restart(t, agenttest.Config(func(c *config.Config) { c.OwnDomains = own[:2] })).MXs
+	mxs = d.Restart(t, agenttest.Config(func(c *config.Config) { c.OwnDomains = own[:2] })).OwnMXs
 	n.DropQueries("example.org.")
 	n.Set("bare.example.org.", "A", "198.18.0.4")
 	ahead.Store(int64(2 * time.Hour))

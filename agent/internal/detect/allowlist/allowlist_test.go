@@ -107,18 +107,18 @@ func (f *fixture) newRegistry() *Registry {
 	return r
 }
 
-func (f *fixture) newNames(r *Registry, rules ...string) *Names {
+func (f *fixture) newNames(r *Registry, rules ...string) *DNSEntries {
 	var list []dnsallow.Sender
 	for _, rule := range rules {
 		list = append(list, dnsallow.Sender{Rule: rule})
 	}
-	return NewNames(list, r, f.dns, f.state, func() {}, discard)
+	return NewDNSEntries(list, r, f.dns, f.state, func() {}, discard)
 }
 
 func (f *fixture) newRules(cfg *config.Config, changed func(own, mxs []netip.Addr), others ...func() []block.Never) *Rules {
 	return New(Options{
-		Config: cfg, Table: f.table, State: f.state, Warnings: f.warnings, Names: f.newNames(f.newRegistry()), RefreshSignal: wake.New(),
-		ExtraRules: others, Changed: changed,
+		Config: cfg, Table: f.table, State: f.state, Warnings: f.warnings, DNSEntries: f.newNames(f.newRegistry()), RefreshSignal: wake.New(),
+		ExtraRules: others, OnChange: changed,
 	})
 }
 
@@ -248,7 +248,7 @@ func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 	f, now := newFixture(t), time.Now()
 	r := f.newRegistry()
 	r.Edit(rule, func(n *Metadata) {
-		n.By, n.Manual = "root", &ManualName{Reason: "partner", Since: now, Until: now.Add(time.Hour)}
+		n.By, n.Manual = "root", &ManualDNSEntry{Reason: "partner", Since: now, Until: now.Add(time.Hour)}
 	})
 	r.Save(now, true)
 

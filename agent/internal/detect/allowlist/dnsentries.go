@@ -23,7 +23,7 @@ import (
 const resolvedAddrsStateKey = "senders"
 
 // DNSEntries manages the DNS-based allowlist entries (spf:, domain: and host:) and their resolved addresses.
-type Names struct {
+type DNSEntries struct {
 	set      *dnsallow.Set
 	registry *Registry
 
@@ -34,21 +34,21 @@ type Names struct {
 
 // NewDNSEntries returns a DNSEntries that starts with the addresses saved in the state file. It calls changed whenever
 // the resolved addresses change.
-func NewNames(config []dnsallow.Sender, registry *Registry, r dnsallow.Resolver, k *store.Writer, changed func(), log *slog.Logger) *Names {
-	n := &Names{registry: registry, configuredEntries: config, activeEntries: slices.Concat(config, registry.ManualNames(time.Now()))}
+func NewDNSEntries(config []dnsallow.Sender, registry *Registry, r dnsallow.Resolver, k *store.Writer, changed func(), log *slog.Logger) *DNSEntries {
+	n := &DNSEntries{registry: registry, configuredEntries: config, activeEntries: slices.Concat(config, registry.ManualDNSEntries(time.Now()))}
 	n.set = dnsallow.New(dnsallow.Options{Senders: n.activeEntries, Resolver: r, Saved: k.TakeSaved(resolvedAddrsStateKey), Log: log, OnChange: changed})
 	k.Register(resolvedAddrsStateKey, n.set.Save)
 	return n
 }
 
 // Stop makes the last write to the state file before shutdown include all resolved addresses and allowlist metadata.
-func (n *Names) Stop() {
+func (n *DNSEntries) Stop() {
 	n.set.ForceSave()
 	n.registry.Save(time.Now(), true)
 }
 
 // Rules returns a never-block rule for each address range that the DNS-based entries resolve to.
-func (n *Names) Rules() []block.Never { return SenderRules(n.set) }
+func (n *DNSEntries) Rules() []block.Never { return SenderRules(n.set) }
 
 func SenderRules(s *dnsallow.Set) (list []block.Never) {
 	for _, r := range s.Ranges() {
@@ -58,13 +58,13 @@ func SenderRules(s *dnsallow.Set) (list []block.Never) {
 }
 
 // Status adds the DNS-based allowlist entries to the status.
-func (n *Names) Status(to *control.Status, _ map[string]string) {
+func (n *DNSEntries) Status(to *control.Status, _ map[string]string) {
 	to.Senders = n.List()
 }
 
 // unresolvedWarning returns a warning about entries that failed to resolve to any address, because mail from those
 // senders may be blocked. It returns "" if there are none.
-func (n *Names) unresolvedWarning() string {
+func (n *DNSEntries) unresolvedWarning() string {
 	count, first := 0, ""
 	for _, s := range n.set.Status() {
 		if !s.Preset && s.Ranges == 0 && s.Error != "" {
@@ -83,20 +83,20 @@ func (n *Names) unresolvedWarning() string {
 }
 
 // MatchingEntry returns the DNS-based entry that exempts a from automatic blocks, and reports whether there is one.
-func (n *Names) Allowed(a netip.Addr) (rule string, ok bool) { return n.set.Covers(a) }
+func (n *DNSEntries) MatchingEntry(a netip.Addr) (rule string, ok bool) { return n.set.Covers(a) }
 
 // Sync updates the set of entries to resolve, so that it holds those from the config and the unexpired manual ones.
-func (n *Names) Sync(now time.Time) {
+func (n *DNSEntries) Sync(now time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if list := slices.Concat(n.configuredEntries, n.registry.ManualNames(now)); !slices.Equal(list, n.activeEntries) {
+	if list := slices.Concat(n.configuredEntries, n.registry.ManualDNSEntries(now)); !slices.Equal(list, n.activeEntries) {
 		n.activeEntries = list
 		n.set.SetRules(list)
 	}
 }
 
 // Configure applies the DNS-based allowlist entries of a reloaded config.
-func (n *Names) Configure(list []dnsallow.Sender) {
+func (n *DNSEntries) Configure(list []dnsallow.Sender) {
 	n.mu.Lock()
 	n.configuredEntries = list
 	n.mu.Unlock()
@@ -104,7 +104,7 @@ func (n *Names) Configure(list []dnsallow.Sender) {
 }
 
 // List returns all DNS-based allowlist entries with their lookup status and usage counts.
-func (n *Names) List() (list []control.Sender) {
+func (n *DNSEntries) List() (list []control.Sender) {
 	for _, s := range n.set.Status() {
 		meta := n.registry.Get(s.Rule)
 		c := control.Sender{
@@ -120,16 +120,16 @@ func (n *Names) List() (list []control.Sender) {
 }
 
 // Run keeps the resolved addresses up to date until ctx is done.
-func (n *Names) Run(ctx context.Context) { n.set.Run(ctx) }
+func (n *DNSEntries) Run(ctx context.Context) { n.set.Run(ctx) }
 
 // Refresh resolves one entry immediately.
-func (n *Names) Refresh(ctx context.Context, rule string) { n.set.Refresh(ctx, rule) }
+func (n *DNSEntries) Refresh(ctx context.Context, rule string) { n.set.Refresh(ctx, rule) }
 
 // NeedsReverseDNS reports whether any entry is matched against the PTR names of clients.
-func (n *Names) NeedsReverseDNS() bool { return n.set.NeedsReverseDNS() }
+func (n *DNSEntries) NeedsReverseDNS() bool { return n.set.NeedsReverseDNS() }
 
 // ObservePTRNames records the PTR names of address a. It returns the domain: entry that they match, and reports whether
 // the match is new.
-func (n *Names) Learn(a netip.Addr, names *resolve.Names) (rule string, added bool) {
+func (n *DNSEntries) ObservePTRNames(a netip.Addr, names *resolve.Names) (rule string, added bool) {
 	return n.set.ObserveNames(a, names)
 }

@@ -35,18 +35,18 @@ type Registry struct {
 type Metadata struct {
 	By string `json:"by,omitempty"`
 	// Used counts the blocks that the entry prevented or overrode. Each source counts at most once an hour.
-	Used     uint64      `json:"used,omitempty"`
-	LastUsed time.Time   `json:"last,omitzero"`
-	Manual   *ManualName `json:"name,omitempty"` // nil unless this is a manual DNS-based entry
+	Used     uint64          `json:"used,omitempty"`
+	LastUsed time.Time       `json:"last,omitzero"`
+	Manual   *ManualDNSEntry `json:"name,omitempty"` // nil unless this is a manual DNS-based entry
 }
 
-type ManualName struct {
+type ManualDNSEntry struct {
 	Reason string    `json:"reason,omitempty"`
 	Since  time.Time `json:"since"`
 	Until  time.Time `json:"until,omitzero"`
 }
 
-func (o *ManualName) isActive(now time.Time) bool {
+func (o *ManualDNSEntry) isActive(now time.Time) bool {
 	return o != nil && (o.Until.IsZero() || now.Before(o.Until))
 }
 
@@ -56,7 +56,7 @@ const (
 
 	// MaxManualDNSEntries limits the number of DNS-based entries that operators can add with `allow add`. Entries in
 	// the config have a separate limit.
-	MaxManualNames = 100
+	MaxManualDNSEntries = 100
 	// expiredEntryRetention is how long a manual DNS-based entry is kept after it expires. A system clock that is
 	// temporarily ahead therefore does not delete the entry.
 	expiredEntryRetention = 7 * 24 * time.Hour
@@ -147,7 +147,7 @@ func (r *Registry) markAllDirty() error {
 }
 
 // ManualDNSEntries returns the manual DNS-based entries that have not expired.
-func (r *Registry) ManualNames(now time.Time) (list []dnsallow.Sender) {
+func (r *Registry) ManualDNSEntries(now time.Time) (list []dnsallow.Sender) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(r.metadata)) {
@@ -178,7 +178,7 @@ func (r *Registry) CountUseOfEntry(name string, p netip.Prefix, now time.Time) {
 }
 
 // Prune removes the metadata of allowlist entries that no longer exist. names supplies the current DNS-based entries.
-func (r *Registry) Prune(names *Names, now time.Time) {
+func (r *Registry) Prune(names *DNSEntries, now time.Time) {
 	allows, _ := r.table.List(block.Query{Kinds: []block.Kind{block.Allow}}, now)
 	exists := map[string]bool{}
 	for i := range allows {

@@ -120,7 +120,7 @@ func (o *OwnMXs) Domains() []string {
 }
 
 // LocalDomains returns the domains for which Postfix accepts mail, plus the configured ones.
-func Domains(ctx context.Context, configured []string) (domains, notes []string, err error) {
+func LocalDomains(ctx context.Context, configured []string) (domains, notes []string, err error) {
 	domains, notes, err = mtaconf.MailDomains(ctx, mtaconf.DiscoverOptions{})
 	if errors.Is(err, exec.ErrNotFound) {
 		err = nil
@@ -138,7 +138,7 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	o.mu.Lock()
 	configured, previous := o.configuredDomains, o.addrsByDomain
 	o.mu.Unlock()
-	domains, notes, err := Domains(ctx, configured)
+	domains, notes, err := LocalDomains(ctx, configured)
 	if err != nil {
 		o.log.Info("Postfix did not tell its domains; what was known of their MXs stays", "error", err)
 	}

@@ -52,14 +52,14 @@ type Options struct {
 	Table         *block.Table
 	State         *store.Writer
 	Warnings      *health.Warnings
-	Names         *Names
+	DNSEntries    *DNSEntries
 	RefreshSignal wake.Signal // signaled when another component has new rules
 	// ExtraRules holds functions that return the never-block rules of other components. If two rules have the same
 	// prefix, the first one wins.
 	ExtraRules []func() []block.Never
 	// OnChange is called after the rules change. own holds this host's addresses and gateways, and mxs holds the
 	// addresses of the MX hosts of the local domains.
-	Changed func(own, mxs []netip.Addr)
+	OnChange func(own, mxs []netip.Addr)
 }
 
 // New returns a Rules that starts with the Postfix mynetworks saved in the state file.
@@ -86,7 +86,7 @@ func (r *Rules) Refresh(ctx context.Context, postfix bool) {
 	for _, more := range r.opts.ExtraRules {
 		list = append(list, more()...)
 	}
-	warnings.Set("senders", r.opts.Names.unresolvedWarning(), nil)
+	warnings.Set("senders", r.opts.DNSEntries.unresolvedWarning(), nil)
 	warnings.Set("never", strings.Join(notes, "; "), nil)
 	if slices.Equal(r.opts.Table.Never(), normalizeRules(list)) {
 		return
@@ -94,7 +94,7 @@ func (r *Rules) Refresh(ctx context.Context, postfix bool) {
 	if err := r.opts.Table.SetNever(list, time.Now()); err != nil {
 		warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
-	r.opts.Changed(OwnAddrs(list), ownMXAddrs(list))
+	r.opts.OnChange(OwnAddrs(list), ownMXAddrs(list))
 }
 
 // RefreshIfStale refreshes the rules if the host's addresses have changed or the next refresh is due. It avoids

@@ -28,7 +28,7 @@ func ValidTraps(cfg *config.Config) (traps *maillog.Traps, localDomains []string
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	domains, _, err := Domains(ctx, cfg.OwnDomains)
+	domains, _, err := LocalDomains(ctx, cfg.OwnDomains)
 	traps, localDomains = cfg.Traps.WithoutDomains(domains)
 	return traps, localDomains, err
 }

@@ -48,7 +48,7 @@ func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, er
 		got.ttl = min(got.ttl, ans.TTL)
 		n := 0
 		for _, rr := range ans.Records {
-			a, ok := resolve.Addr(rr)
+			a, ok := resolve.RecordAddr(rr)
 			if !ok || a.Is4() != (qtype == dns.TypeA) || !a.IsGlobalUnicast() {
 				continue
 			}

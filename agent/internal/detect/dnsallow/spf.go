@@ -355,7 +355,7 @@ func (e *expander) expandHosts(name, term, host string, mx bool, bits4, bits6 in
 				continue
 			}
 			for _, rr := range ans.Records {
-				a, ok := resolve.Addr(rr)
+				a, ok := resolve.RecordAddr(rr)
 				if !ok || a.Is4() != (qtype == dns.TypeA) {
 					continue
 				}

@@ -230,7 +230,7 @@ func (o oracleResolver) LookupIPAddr(ctx context.Context, name string) (list []n
 	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
 		a, _ := o.z.Lookup(ctx, name, qtype)
 		for _, rr := range a.Records {
-			ip, _ := resolve.Addr(rr)
+			ip, _ := resolve.RecordAddr(rr)
 			list = append(list, net.IPAddr{IP: ip.AsSlice()})
 		}
 	}

@@ -131,11 +131,11 @@ func (e *Engine) SetLists(lists []List) {
 			l.Rate = DefaultRate
 		}
 		if l.DailyBudget <= 0 {
-			l.DailyBudget = DefaultDaily
+			l.DailyBudget = DefaultDailyBudget
 		}
 		z := &zone{List: l, engine: e}
 		for i := range z.families {
-			z.families[i].state, z.families[i].firstCheckDone = New, make(chan struct{})
+			z.families[i].state, z.families[i].firstCheckDone = Untested, make(chan struct{})
 		}
 		if i := slices.IndexFunc(was, func(o *zone) bool { return o.Zone == l.Zone }); i >= 0 {
 			if reflect.DeepEqual(was[i].List, l) {
@@ -335,10 +335,10 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr) {
 		s = e.sources.add(toSourceKey(a))
 	}
 	s.pending, s.expiresAt, s.epoch, s.finding = false, e.opts.Now().Add(f.TTL).Unix(), epoch, nil
-	f.Rejects, s.pendingRejects = int(s.pendingRejects), 0
+	f.PendingRejects, s.pendingRejects = int(s.pendingRejects), 0
 	if !skip {
 		cached := f
-		cached.Rejects, cached.Unknown = 0, nil
+		cached.PendingRejects, cached.FailedLists = 0, nil
 		s.finding = &cached
 	}
 	stale := e.findingEpoch != epoch
@@ -377,10 +377,10 @@ func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
 		z := zones[i]
 		switch {
 		case o.err != nil:
-			f.Unknown = append(f.Unknown, z.Name+": "+o.err.Redacted())
+			f.FailedLists = append(f.FailedLists, z.Name+": "+o.err.Redacted())
 			f.TTL = min(f.TTL, queryFailedTTL)
 		case o.reason != "":
-			f.Unknown = append(f.Unknown, z.Name+": "+o.reason)
+			f.FailedLists = append(f.FailedLists, z.Name+": "+o.reason)
 			if o.suspended {
 				f.TTL = min(f.TTL, suspendedTTL)
 			} else {
@@ -411,14 +411,14 @@ func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
 		}
 		if reason, hint := z.recordSample(m); reason != "" {
 			z.suspend(-1, reason, hint, breakerSuspendDuration)
-			f.Unknown = append(f.Unknown, z.Name+": "+reason)
+			f.FailedLists = append(f.FailedLists, z.Name+": "+reason)
 			continue
 		}
 		if l == nil {
 			continue
 		}
 		f.Listings = append(f.Listings, *l)
-		f.Sum += l.Points
+		f.TotalPoints += l.Points
 	}
 	f.TTL = max(minTTL, min(f.TTL, maxTTL))
 	return f

@@ -52,7 +52,7 @@ func (f *fakeDNS) Lookup(ctx context.Context, name string, qtype uint16) (resolv
 		err.Name = name
 		return resolve.Answer{}, err
 	}
-	a := resolve.Answer{TTL: 5 * time.Minute, NXDomain: len(list) == 0, Took: time.Millisecond}
+	a := resolve.Answer{TTL: 5 * time.Minute, NXDomain: len(list) == 0, QueryDuration: time.Millisecond}
 	for _, s := range list {
 		if qtype == dns.TypeTXT {
 			a.Records = append(a.Records, &dns.TXT{Txt: []string{s}})
@@ -175,10 +175,10 @@ func TestEngineDeliversAndCachesFindings(t *testing.T) {
 			}
 			synctest.Wait()
 			g := b.findings()
-			if len(g) != 1 || g[0].Sum != c.sum || g[0].Source != addr(c.source).Unmap() || g[0].RDNS != resolve.StateMismatch || g[0].TTL != 5*time.Minute {
+			if len(g) != 1 || g[0].TotalPoints != c.sum || g[0].Source != addr(c.source).Unmap() || g[0].RDNS != resolve.StateMismatch || g[0].TTL != 5*time.Minute {
 				t.Errorf("%s: %+v", c.source, g)
 			}
-			if r, ok := b.CachedFinding(addr(c.source)); !ok || r.Sum != c.sum {
+			if r, ok := b.CachedFinding(addr(c.source)); !ok || r.TotalPoints != c.sum {
 				t.Errorf("%s: %+v", c.source, r)
 			}
 		}
@@ -260,7 +260,7 @@ func TestFaultyListIsSuspended(t *testing.T) {
 				time.Sleep(10 * time.Second)
 				synctest.Wait()
 				for _, g := range b.findings() {
-					if g.Listed() || g.Sum != 0 || len(g.Listings) > 0 {
+					if g.Listed() || g.TotalPoints != 0 || len(g.Listings) > 0 {
 						t.Fatalf("%+v", g)
 					}
 				}
@@ -413,7 +413,7 @@ func TestMTARejectionIsConfirmedOnlyByDNSBLQuery(t *testing.T) {
 		}
 		synctest.Wait()
 		for _, g := range b.findings() {
-			if want := map[string]int{"192.0.2.1": 3, "192.0.2.2": 1}[g.Source.String()]; g.Rejects != want || g.Listed() != (want == 3) {
+			if want := map[string]int{"192.0.2.1": 3, "192.0.2.2": 1}[g.Source.String()]; g.PendingRejects != want || g.Listed() != (want == 3) {
 				t.Errorf("%+v", g)
 			}
 		}
@@ -461,7 +461,7 @@ func TestBurstOfSourcesStaysWithinQueryBudget(t *testing.T) {
 			time.Sleep(time.Second)
 			synctest.Wait()
 		}
-		if g := b.findings(); len(g[len(g)-1].Unknown) > 0 {
+		if g := b.findings(); len(g[len(g)-1].FailedLists) > 0 {
 			t.Errorf("the budget was not reset on the next day: %+v", g[len(g)-1])
 		}
 	})
@@ -648,14 +648,14 @@ func TestSetListsKeepsStateOfUnchangedLists(t *testing.T) {
 			b.Enqueue(addr("192.0.2.1"))
 			time.Sleep(20 * time.Second)
 			synctest.Wait()
-			if got, ok := b.CachedFinding(addr("192.0.2.1")); !ok || got.Sum != want {
-				t.Errorf("%v, want %v: %+v", got.Sum, want, b.Status().Zones)
+			if got, ok := b.CachedFinding(addr("192.0.2.1")); !ok || got.TotalPoints != want {
+				t.Errorf("%v, want %v: %+v", got.TotalPoints, want, b.Status().Zones)
 			}
 		}
 		sum(35)
 		queried := b.Status().Zones[0].Queried
 		b.SetLists([]List{a, c})
-		if z := b.Status().Zones; len(z) != 2 || z[0].IPv4.State != OK || z[0].Queried != queried || z[1].IPv4.State != New {
+		if z := b.Status().Zones; len(z) != 2 || z[0].IPv4.State != OK || z[0].Queried != queried || z[1].IPv4.State != Untested {
 			t.Errorf("%+v", z)
 		}
 		time.Sleep(2 * time.Hour)

@@ -19,15 +19,15 @@ type Listing struct {
 
 // A Finding is the combined result of all lists and of reverse DNS for a source.
 type Finding struct {
-	Source   netip.Addr    `json:"source"`
-	Listings []Listing     `json:"listings,omitempty"`
-	Sum      float64       `json:"sum"` // total points of all listings
-	RDNS     resolve.State `json:"rdns"`
-	Names    []string      `json:"names,omitempty"`   // forward-confirmed PTR names
-	Unknown  []string      `json:"unknown,omitempty"` // lists that could not be queried, with the reasons
-	TTL      time.Duration `json:"ttl"`               // how long the finding is valid
+	Source      netip.Addr    `json:"source"`
+	Listings    []Listing     `json:"listings,omitempty"`
+	TotalPoints float64       `json:"sum"` // total points of all listings
+	RDNS        resolve.State `json:"rdns"`
+	Names       []string      `json:"names,omitempty"`   // forward-confirmed PTR names
+	FailedLists []string      `json:"unknown,omitempty"` // lists that could not be queried, with the reasons
+	TTL         time.Duration `json:"ttl"`               // how long the finding is valid
 	// PendingRejects is the number of logged DNSBL rejections that waited for this finding. See ConfirmReject.
-	Rejects int `json:"-"`
+	PendingRejects int `json:"-"`
 }
 
 // These constants limit how long a Finding is valid. Postfix's postscreen uses the same limits for DNSBL results.
@@ -73,7 +73,7 @@ func (f *Finding) addListing(z *zone, o queryResult) {
 	}
 	l := Listing{Zone: z.Name, Codes: o.codes}
 	l.Points, l.Description = z.Points(o.codes)
-	if f.Listings, f.Sum = append(f.Listings, l), f.Sum+l.Points; l.Points > 0 {
+	if f.Listings, f.TotalPoints = append(f.Listings, l), f.TotalPoints+l.Points; l.Points > 0 {
 		f.TTL = min(f.TTL, o.ttl)
 	}
 }

@@ -30,7 +30,7 @@ func (z *zone) isHealthCheckDue(fam int, now time.Time) bool {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	f := &z.families[fam]
-	return !f.checkRunning && (f.state == New || !now.Before(f.nextCheckAt) || f.nextCheckAt.Sub(now) > maxBackoff)
+	return !f.checkRunning && (f.state == Untested || !now.Before(f.nextCheckAt) || f.nextCheckAt.Sub(now) > maxBackoff)
 }
 
 // runHealthCheck tests the list for an address family and updates its state.

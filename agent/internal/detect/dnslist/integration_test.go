@@ -292,7 +292,7 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 			}
 			eventually("all lists are tested", func() bool {
 				for _, z := range e.Status().Zones {
-					if z.IPv4.State == dnslist.New || z.IPv6.State == dnslist.New {
+					if z.IPv4.State == dnslist.Untested || z.IPv6.State == dnslist.Untested {
 						return false
 					}
 				}
@@ -323,8 +323,8 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 				want = map[string]float64{"198.18.0.1": 175, "198.18.0.2": -70, "2001:db8:1::5": 35}
 			}
 			for _, s := range sources {
-				if f := found[netip.MustParseAddr(s)]; f.Sum != want[s] {
-					t.Errorf("%s: %v points, want %v: %+v", s, f.Sum, want[s], f)
+				if f := found[netip.MustParseAddr(s)]; f.TotalPoints != want[s] {
+					t.Errorf("%s: %v points, want %v: %+v", s, f.TotalPoints, want[s], f)
 				}
 			}
 			if via.name == "unbound" {
@@ -341,7 +341,7 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 					// The list passed its tests, so every source was queried, but none of its answers may be trusted.
 					for _, s := range sources[:4] {
 						f := found[netip.MustParseAddr(s)]
-						if !slices.ContainsFunc(f.Unknown, func(u string) bool { return strings.HasPrefix(u, z.Zone+": ") }) {
+						if !slices.ContainsFunc(f.FailedLists, func(u string) bool { return strings.HasPrefix(u, z.Zone+": ") }) {
 							t.Errorf("%s about %s: %+v", z.Zone, s, f)
 						}
 					}

@@ -63,7 +63,7 @@ func ListByNumber(n uint16) (name, page string, ok bool) {
 
 // ListByNumber returns the name and the delisting URL of the engine's list with number n. Both results are empty if the
 // engine has no such list.
-func (e *Engine) ByNumber(n uint16) (name, page string) {
+func (e *Engine) ListByNumber(n uint16) (name, page string) {
 	if e == nil {
 		return "", ""
 	}

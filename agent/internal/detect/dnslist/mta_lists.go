@@ -82,10 +82,10 @@ const pblZone = "pbl.spamhaus.org"
 
 // A ListResult is the answer for one source from a DNSBL that the MTA uses.
 type ListResult struct {
-	Codes       []netip.Addr // return codes; empty if the source is not listed
-	Residential bool         // the source is in a residential range; see List.isPolicyListing
-	Description string       // meaning of the codes, if known
-	Unknown     string       // reason why there is no answer
+	Codes         []netip.Addr // return codes; empty if the source is not listed
+	Residential   bool         // the source is in a residential range; see List.isPolicyListing
+	Description   string       // meaning of the codes, if known
+	FailureReason string       // reason why there is no answer
 }
 
 // QueryList queries a single list for a source. The list must have passed its health checks and have query budget left,
@@ -100,26 +100,26 @@ func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, known
 			continue
 		}
 		if !e.isQueryable(a) {
-			return ListResult{Unknown: "no list can have this address"}
+			return ListResult{FailureReason: "no list can have this address"}
 		}
 		o := z.lookupSource(ctx, a)
 		switch {
 		case o.err != nil:
-			return ListResult{Unknown: o.err.Redacted()}
+			return ListResult{FailureReason: o.err.Redacted()}
 		case o.reason != "":
-			return ListResult{Unknown: o.reason}
+			return ListResult{FailureReason: o.reason}
 		}
 		op := ListResult{Codes: o.codes, Residential: z.withPresetCodes().isPolicyListing(o.codes)}
 		_, op.Description = z.withPresetCodes().Points(o.codes)
 		if known && len(o.codes) > 0 {
 			if reason, hint := z.recordSample(breakerSample{knownSender: true, listed: true}); reason != "" {
 				z.suspend(-1, reason, hint, breakerSuspendDuration)
-				return ListResult{Unknown: reason}
+				return ListResult{FailureReason: reason}
 			}
 		}
 		return op
 	}
-	return ListResult{Unknown: "the list is not asked"}
+	return ListResult{FailureReason: "the list is not asked"}
 }
 
 // HasList reports whether the engine uses the list with the given zone.

@@ -48,7 +48,7 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 	waiting := 0
 	for _, z := range zones {
 		if !z.reservePreAccept(familyIndex(a)) {
-			f.Unknown = append(f.Unknown, z.Name+": not asked")
+			f.FailedLists = append(f.FailedLists, z.Name+": not asked")
 			continue
 		}
 		m, l := z.pointsRange()
@@ -58,10 +58,10 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 	}
 	timer := time.NewTimer(deadline.Sub(e.opts.Now()))
 	defer timer.Stop()
-	for waiting > 0 && f.Sum+lowest < threshold && f.Sum+highest >= threshold {
+	for waiting > 0 && f.TotalPoints+lowest < threshold && f.TotalPoints+highest >= threshold {
 		select {
 		case <-timer.C:
-			f.Unknown = append(f.Unknown, "no answer in time")
+			f.FailedLists = append(f.FailedLists, "no answer in time")
 			decided(f, false)
 			return
 		case o := <-answers:
@@ -69,10 +69,10 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 			m, l := o.z.pointsRange()
 			switch {
 			case o.reason != "":
-				f.Unknown = append(f.Unknown, o.z.Name+": "+o.reason)
+				f.FailedLists = append(f.FailedLists, o.z.Name+": "+o.reason)
 				highest, lowest = highest-m, lowest-l
 			case o.err != nil:
-				f.Unknown = append(f.Unknown, o.z.Name+": "+o.err.Redacted())
+				f.FailedLists = append(f.FailedLists, o.z.Name+": "+o.err.Redacted())
 				highest -= m // lowest is unchanged, because the failed list might have allowlisted the source
 			default:
 				highest, lowest = highest-m, lowest-l
@@ -80,7 +80,7 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 			}
 		}
 	}
-	decided(f, f.Sum+lowest >= threshold)
+	decided(f, f.TotalPoints+lowest >= threshold)
 }
 
 // pointsRange returns the highest and the lowest score that a list can give a source: the sum of all penalties, and the
@@ -136,7 +136,7 @@ func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why strin
 				highest[fam] += best
 			} else if f := &z.families[fam]; fam == 0 && best > 0 && why == "" {
 				switch f.state {
-				case New:
+				case Untested:
 					why = z.Name + " is not tested yet"
 				case Suspended:
 					why = z.Name + " is suspended: " + f.reason

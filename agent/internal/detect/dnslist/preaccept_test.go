@@ -94,7 +94,7 @@ func TestPreAcceptCheckComparesPointsWithThreshold(t *testing.T) {
 			serveZones(f, map[string]map[string]string{"black.example": {"7": c.black}, "grey.example": {"7": c.grey}, "white.example": {"7": c.white}})
 			withEngine(t, Options{}, f, sites, func(t *testing.T, b *testEngine) {
 				got, listed, after := b.preAccept("192.0.2.7", c.threshold)
-				if listed != c.listed || listed && got.Sum != c.sum || (after >= 900*time.Millisecond) != c.late {
+				if listed != c.listed || listed && got.TotalPoints != c.sum || (after >= 900*time.Millisecond) != c.late {
 					t.Errorf("listed %v after %s: %+v", listed, after, got)
 				}
 				if n := len(b.findings()); n != 0 {
@@ -147,7 +147,7 @@ func TestPreAcceptLeavesBudgetForLoggedSources(t *testing.T) {
 		// A source from the log is still queried and found to be listed.
 		b.Enqueue(netip.MustParseAddr("192.0.2.9"))
 		time.Sleep(10 * time.Second)
-		if g := b.findings(); len(g) != 1 || g[0].Sum != 70 {
+		if g := b.findings(); len(g) != 1 || g[0].TotalPoints != 70 {
 			t.Errorf("%+v", g)
 		}
 		time.Sleep(24 * time.Hour)
@@ -196,7 +196,7 @@ func TestPreAcceptBudgetSurvivesRestart(t *testing.T) {
 		spent("with other codes")
 		b.Enqueue(netip.MustParseAddr("192.0.2.9"))
 		time.Sleep(10 * time.Second)
-		if g := b.findings(); len(g) != 1 || g[0].Sum != 90 {
+		if g := b.findings(); len(g) != 1 || g[0].TotalPoints != 90 {
 			t.Errorf("a connected source was not queried: %+v", g)
 		}
 		time.Sleep(24 * time.Hour)

@@ -51,8 +51,8 @@ type errorCode struct {
 
 // The defaults for List.Rate and List.DailyBudget.
 const (
-	DefaultRate  = 50
-	DefaultDaily = 100_000
+	DefaultRate        = 50
+	DefaultDailyBudget = 100_000
 )
 
 const publicResolverHint = "ask through a resolver of your own (unbound, bind) that does not forward, or use a registered key"
@@ -176,7 +176,7 @@ func NewList(zone string) (List, error) {
 		l = presets[i]
 		l.Name, l.Codes = z, slices.Clone(l.Codes)
 	}
-	l.key, l.Rate, l.DailyBudget, l.errorCodes = key, DefaultRate, cmp.Or(l.DailyBudget, DefaultDaily), slices.Concat(l.errorCodes, commonErrors)
+	l.key, l.Rate, l.DailyBudget, l.errorCodes = key, DefaultRate, cmp.Or(l.DailyBudget, DefaultDailyBudget), slices.Concat(l.errorCodes, commonErrors)
 	return l, nil
 }
 

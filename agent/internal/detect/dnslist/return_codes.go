@@ -16,7 +16,7 @@ import (
 // Pattern matches DNSBL return codes. It holds a set of values for each of the four octets.
 type Pattern struct {
 	text   string
-	octets [4]sketch.Bytes
+	octets [4]sketch.ByteSet
 }
 
 func (p Pattern) String() string { return p.text }

@@ -30,11 +30,11 @@ type ZoneStatus struct {
 
 // FamilyStatus is the state of a list for IPv4 or IPv6.
 type FamilyStatus struct {
-	State     State     `json:"state"`
-	Reason    string    `json:"reason,omitempty"`
-	Hint      string    `json:"hint,omitempty"`
-	Since     time.Time `json:"since,omitzero"`
-	NextProbe time.Time `json:"next,omitzero"` // time of the list's next health check
+	State           State     `json:"state"`
+	Reason          string    `json:"reason,omitempty"`
+	Hint            string    `json:"hint,omitempty"`
+	Since           time.Time `json:"since,omitzero"`
+	NextHealthCheck time.Time `json:"next,omitzero"` // time of the list's next health check
 }
 
 // Status returns the current status.
@@ -45,7 +45,7 @@ func (e *Engine) Status() Status {
 	for _, z := range *e.zones.Load() {
 		z.mu.Lock()
 		fam := func(f *familyState) FamilyStatus {
-			return FamilyStatus{State: f.state, Reason: f.reason, Hint: f.hint, Since: f.stateSince, NextProbe: f.nextCheckAt}
+			return FamilyStatus{State: f.state, Reason: f.reason, Hint: f.hint, Since: f.stateSince, NextHealthCheck: f.nextCheckAt}
 		}
 		left := z.DailyBudget
 		if z.budgetDay == e.opts.Now().Unix()/86400 {

@@ -30,7 +30,7 @@ type State string
 
 // Values of State.
 const (
-	New         State = "new"         // the list has not had a health check yet
+	Untested    State = "new"         // the list has not had a health check yet
 	OK          State = "ok"          // the list passed its last health check
 	Suspended   State = "suspended"   // the list is faulty and is not used until it passes a health check
 	Unsupported State = "unsupported" // the list does not support IPv6
@@ -83,7 +83,7 @@ func familyIndex(a netip.Addr) int {
 // signalChecked wakes the queries that wait for the list's first health check, if that check has finished. The caller
 // must hold the zone's lock.
 func (f *familyState) signalChecked() {
-	if f.state == New {
+	if f.state == Untested {
 		return
 	}
 	select {
@@ -112,7 +112,7 @@ func (l *List) parseAnswer(ans resolve.Answer) queryResult {
 		return queryResult{reason: fmt.Sprintf("it answers with %d codes at once", len(ans.Records)), hint: "no list does; is the resolver's answer rewritten?"}
 	}
 	for _, rr := range ans.Records {
-		a, ok := resolve.Addr(rr)
+		a, ok := resolve.RecordAddr(rr)
 		if !ok || !a.Is4() {
 			continue
 		}
@@ -186,7 +186,7 @@ func (z *zone) query(ctx context.Context, a netip.Addr, fresh bool) queryResult 
 		z.releaseQuery(familyIndex(a)) // a cached answer uses no budget
 	} else {
 		z.mu.Lock()
-		if ms := float64(ans.Took) / float64(time.Millisecond); z.latencyMillis == 0 {
+		if ms := float64(ans.QueryDuration) / float64(time.Millisecond); z.latencyMillis == 0 {
 			z.latencyMillis = ms
 		} else {
 			z.latencyMillis += (ms - z.latencyMillis) / 16

@@ -8,9 +8,9 @@ import (
 
 // A Sender is a source from which mail was accepted in the last four weeks.
 type Sender struct {
-	Source netip.Addr // IPv4 address, or the first address of an IPv6 /64
-	Days   int        // number of days with accepted mail
-	Last   time.Time  // most recent day with accepted mail, in UTC
+	Source      netip.Addr // IPv4 address, or the first address of an IPv6 /64
+	MailDays    int        // number of days with accepted mail
+	LastMailDay time.Time  // most recent day with accepted mail, in UTC
 }
 
 // ShardSenders returns the senders in shard n, whether or not they qualify as known. It also returns the index of the
@@ -40,7 +40,7 @@ func (s *Sources) CountNeighbours(a netip.Addr, now time.Time) (n int) {
 	own := sourceKey(a)
 	for i := range uint64(256) {
 		k := own&^255 | i
-		if r, ok := s.shardFor(s.hash(k)).records[k]; ok && k != own && s.knownReasons(&r).Days > 0 {
+		if r, ok := s.shardFor(s.hash(k)).records[k]; ok && k != own && s.knownReasons(&r).MailDays > 0 {
 			n++
 		}
 	}

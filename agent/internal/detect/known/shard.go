@@ -166,7 +166,7 @@ func (s *Sources) appendShardChanges(x *shard, now time.Time, all bool, known, r
 
 // LocallyKnownInShard returns the sources in shard n that are known from this host's own logs. It also returns the
 // index of the next shard, or 0 after the last one.
-func (s *Sources) LocalShard(n int, now time.Time) (list []netip.Addr, next int) {
+func (s *Sources) LocallyKnownInShard(n int, now time.Time) (list []netip.Addr, next int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)

@@ -108,7 +108,7 @@ func isWithinDays(day, today, n uint16) bool { return day != 0 && day <= today+1
 
 // Reasons describes why a source is known. The zero value means that it is unknown.
 type Reasons struct {
-	Days     int  // days with accepted mail in the last four weeks; 0 if too few to make the source known
+	MailDays int  // days with accepted mail in the last four weeks; 0 if too few to make the source known
 	Outbound bool // a local user sent mail to the source
 	Login    bool // a user logged in from the source
 	Peers    bool // a peer in the cluster knows the source
@@ -118,13 +118,13 @@ type Reasons struct {
 func (w Reasons) Known() bool { return w != Reasons{} }
 
 // KnownLocally reports whether the source is known from this host's own logs.
-func (w Reasons) KnownLocally() bool { return w.Days > 0 || w.Outbound || w.Login }
+func (w Reasons) KnownLocally() bool { return w.MailDays > 0 || w.Outbound || w.Login }
 
 // knownReasons returns why the source with record r is known.
 func (s *Sources) knownReasons(r *record) (w Reasons) {
 	if r.lastMailDay <= s.today+1 {
-		if w.Days = bits.OnesCount32(r.mailDaysAt(s.today)); w.Days < s.requiredMailDays() {
-			w.Days = 0
+		if w.MailDays = bits.OnesCount32(r.mailDaysAt(s.today)); w.MailDays < s.requiredMailDays() {
+			w.MailDays = 0
 		}
 	}
 	w.Outbound = isWithinDays(r.lastOutboundDay, s.today, historyDays)
@@ -136,10 +136,10 @@ func (s *Sources) knownReasons(r *record) (w Reasons) {
 // String lists the reasons for display. It returns "" if the source is unknown.
 func (w Reasons) String() string {
 	var list []string
-	if w.Days == 1 {
+	if w.MailDays == 1 {
 		list = append(list, "mail accepted on one day")
-	} else if w.Days > 1 {
-		list = append(list, fmt.Sprintf("mail accepted on %d days", w.Days))
+	} else if w.MailDays > 1 {
+		list = append(list, fmt.Sprintf("mail accepted on %d days", w.MailDays))
 	}
 	for _, x := range []struct {
 		applies bool
@@ -178,7 +178,7 @@ func (s *Sources) Lookup(a netip.Addr, now time.Time) Reasons {
 
 // EarlierMailDays returns the number of days in the last four weeks, excluding today, on which mail from a was
 // accepted.
-func (s *Sources) EarlierDays(a netip.Addr, now time.Time) int {
+func (s *Sources) EarlierMailDays(a netip.Addr, now time.Time) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)

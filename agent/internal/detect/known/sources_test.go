@@ -353,7 +353,7 @@ func TestPeerReportsExpireAndAreNotForwarded(t *testing.T) {
 	var offered []netip.Addr
 	for n := 0; ; {
 		var list []netip.Addr
-		if list, n = h.LocalShard(n, h.now); true {
+		if list, n = h.LocallyKnownInShard(n, h.now); true {
 			offered = append(offered, list...)
 		}
 		if n == 0 {

@@ -117,7 +117,7 @@ func (t *Tracker) confirmRejection(ctx context.Context, q *confirmRequest) {
 // lists until their weights reach the threshold. conclusive is false if a needed answer is missing.
 func (t *Tracker) queryLists(ctx context.Context, q *confirmRequest, known bool) (result dnslist.ListResult, rejected, conclusive bool) {
 	result = t.engine.QueryList(ctx, q.list.Zone, q.addr, known)
-	if result.Unknown != "" {
+	if result.FailureReason != "" {
 		return result, false, false
 	}
 	t.mu.Lock()
@@ -149,7 +149,7 @@ func (t *Tracker) queryLists(ctx context.Context, q *confirmRequest, known bool)
 			queried[s.zone] = true
 			o := t.engine.QueryList(ctx, s.zone, q.addr, known)
 			sum += weigh(s.zone, o.Codes)
-			conclusive = conclusive && o.Unknown == ""
+			conclusive = conclusive && o.FailureReason == ""
 		}
 	}
 	return result, sum >= threshold, conclusive || sum >= threshold

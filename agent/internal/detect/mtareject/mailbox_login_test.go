@@ -17,11 +17,11 @@ func TestMailboxLoginDoesNotDisablePBL(t *testing.T) {
 	now := time.Now()
 	for mta, want := range map[maillog.MTA]bool{maillog.Dovecot: true, maillog.Courier: true, maillog.Postfix: false, maillog.Exim: false} {
 		saved := fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, now.Unix())
-		b := mtareject.New(mtareject.Options{Saved: saved, Enforce: func([]string) {}})
+		b := mtareject.New(mtareject.Options{Saved: saved, OnEnforcedChange: func([]string) {}})
 		b.Observe(&maillog.Event{Kind: maillog.AuthSuccess, Source: netip.MustParseAddr("198.18.3.3"), MTA: mta, Time: now}, true, now, now)
 		again, _ := b.Save()
 		var lists []string
-		mtareject.New(mtareject.Options{Saved: again, Enforce: func(zones []string) { lists = zones }})
+		mtareject.New(mtareject.Options{Saved: again, OnEnforcedChange: func(zones []string) { lists = zones }})
 		if got := slices.Contains(lists, "pbl.spamhaus.org"); got != want {
 			t.Errorf("%v: residential ranges may be blocked: %t, want %t (%v)", mta, got, want, lists)
 		}

@@ -18,7 +18,7 @@ func (t *Tracker) Observe(e *maillog.Event, logsSessionEnd bool, at, now time.Ti
 	case maillog.DNSBLReject:
 		// Ignore rejected bounces. The MTA may check only bounces against a backscatter list and accept the client's
 		// other mail.
-		if (e.DNSBLZone != nil || e.PostscreenRank) && !e.AutomatedSender {
+		if (e.DNSBLZone != nil || e.FromPostscreenRank) && !e.AutomatedSender {
 			t.RecordRejection(e.Source, string(e.DNSBLZone), logsSessionEnd, at, now)
 		}
 	case maillog.Other:

@@ -48,17 +48,17 @@ type Site struct {
 
 // Options configures a Tracker. QueryPrivate, Log and Now are optional.
 type Options struct {
-	Resolver      dnslist.Resolver
-	QueryPrivate  bool   // also query private addresses
-	PublishedTXT  string // TXT record that identifies lists published by mxshield; see dnslist.Options
-	OwnZone       string // DNSBL zone that this host publishes
-	Saved         []byte // state that Save returned before the restart
-	Settings      func(context.Context) (Settings, error)
-	IsKnownSender func(netip.Addr) bool // reports whether a source is a known sender
-	OnConfirmed   func(Rejection)       // called for each source to block
-	Enforce       func(zones []string)  // called when the set of lists that may cause blocks changes; see Rejection.List
-	Log           *slog.Logger
-	Now           func() time.Time
+	Resolver         dnslist.Resolver
+	QueryPrivate     bool   // also query private addresses
+	PublishedTXT     string // TXT record that identifies lists published by mxshield; see dnslist.Options
+	OwnZone          string // DNSBL zone that this host publishes
+	Saved            []byte // state that Save returned before the restart
+	ReadSettings     func(context.Context) (Settings, error)
+	IsKnownSender    func(netip.Addr) bool // reports whether a source is a known sender
+	OnConfirmed      func(Rejection)       // called for each source to block
+	OnEnforcedChange func(zones []string)  // called when the set of lists that may cause blocks changes; see Rejection.List
+	Log              *slog.Logger
+	Now              func() time.Time
 }
 
 // Tracker tracks and confirms the MTA's DNSBL rejections. It is safe for concurrent use, and its methods never block.
@@ -112,7 +112,7 @@ func New(o Options) *Tracker {
 	if t.countersHalvedAt == 0 {
 		t.countersHalvedAt = o.Now().Unix() // new counters need no decay yet
 	}
-	t.opts.Enforce(t.updateEnforcedLocked())
+	t.opts.OnEnforcedChange(t.updateEnforcedLocked())
 	t.engine = dnslist.NewEngine(dnslist.Options{
 		Resolver: o.Resolver, QueryPrivate: o.QueryPrivate, PublishedTXT: o.PublishedTXT, Saved: budgets, Log: o.Log, Now: o.Now, Workers: 1, QueueSize: 1, MaxSources: 1,
 	})
@@ -173,16 +173,16 @@ func (t *Tracker) updateEngineLists() {
 
 // ListByNumber returns the zone and the delisting URL of the MTA's list with number n. See
 // [dnslist.Engine.ListByNumber].
-func (t *Tracker) ByNumber(n uint16) (name, page string) {
+func (t *Tracker) ListByNumber(n uint16) (name, page string) {
 	if t == nil {
 		return "", ""
 	}
-	return t.engine.ByNumber(n)
+	return t.engine.ListByNumber(n)
 }
 
 // readSettings loads the lists from the MTA's configuration.
 func (t *Tracker) readSettings(ctx context.Context) {
-	s, err := t.opts.Settings(ctx)
+	s, err := t.opts.ReadSettings(ctx)
 	if err != nil {
 		return // keep the previous settings; lists are also discovered from the log
 	}
@@ -302,7 +302,7 @@ func (t *Tracker) publishEnforcedLists() {
 	t.decayCountersLocked()
 	for _, z := range zones {
 		// An unresponsive list keeps its previous status.
-		if l := t.lists[z.Zone]; l != nil && z.IPv4.State != dnslist.New && !z.Unresponsive {
+		if l := t.lists[z.Zone]; l != nil && z.IPv4.State != dnslist.Untested && !z.Unresponsive {
 			l.healthy = z.IPv4.State == dnslist.OK
 		}
 	}
@@ -310,7 +310,7 @@ func (t *Tracker) publishEnforcedLists() {
 	now := t.updateEnforcedLocked()
 	t.mu.Unlock()
 	if !slices.Equal(now, was) {
-		t.opts.Enforce(now)
+		t.opts.OnEnforcedChange(now)
 	}
 }
 

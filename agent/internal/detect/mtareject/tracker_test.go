@@ -114,14 +114,14 @@ func newTestHost(t *testing.T, code func(string, netip.Addr) string) *testHost {
 
 func (h *testHost) start(saved []byte) *testHost {
 	h.tracker = New(Options{
-		Resolver: h.dns, PublishedTXT: "published", OwnZone: "bl.example.org", Saved: saved, Settings: func(context.Context) (Settings, error) { time.Sleep(h.settingsDelay); return h.settings, nil },
+		Resolver: h.dns, PublishedTXT: "published", OwnZone: "bl.example.org", Saved: saved, ReadSettings: func(context.Context) (Settings, error) { time.Sleep(h.settingsDelay); return h.settings, nil },
 		IsKnownSender: func(a netip.Addr) bool { return h.known[a] },
 		OnConfirmed: func(r Rejection) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
 			h.blocked = append(h.blocked, r)
 		},
-		Enforce: func(zones []string) {
+		OnEnforcedChange: func(zones []string) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
 			h.enforced = zones
@@ -542,12 +542,12 @@ func TestEnforcedListsSurviveRestart(t *testing.T) {
 			t.Fatal("nothing to save")
 		}
 		next := newTestHost(t, func(string, netip.Addr) string { return "silent" })
-		next.tracker = New(Options{Resolver: next.dns, Saved: saved, Enforce: func(z []string) { next.enforced = z }})
+		next.tracker = New(Options{Resolver: next.dns, Saved: saved, OnEnforcedChange: func(z []string) { next.enforced = z }})
 		if got := strings.Join(next.enforced, " "); got != "zen.spamhaus.org pbl.spamhaus.org" {
 			t.Errorf("may block: %q", got)
 		}
 		for _, bad := range []string{"", "{", `{"lists":{"":{}, "x y":{"ok":true}}}`, "null"} {
-			New(Options{Resolver: next.dns, Saved: []byte(bad), Enforce: func(z []string) {
+			New(Options{Resolver: next.dns, Saved: []byte(bad), OnEnforcedChange: func(z []string) {
 				if len(z) > 0 {
 					t.Errorf("%q: %v", bad, z)
 				}
@@ -559,7 +559,7 @@ func TestEnforcedListsSurviveRestart(t *testing.T) {
 // Memory is bounded during a flood, and recording rejections does not wait for the lists.
 func TestFloodOfSourcesUsesBoundedMemory(t *testing.T) {
 	h := newTestHost(t, listOnly(""))
-	h.tracker = New(Options{Resolver: h.dns, Enforce: func([]string) {}})
+	h.tracker = New(Options{Resolver: h.dns, OnEnforcedChange: func([]string) {}})
 	now := time.Now()
 	for i := range 4 * maxGenerationSize {
 		a := netip.AddrFrom4([4]byte{11, byte(i >> 16), byte(i >> 8), byte(i)})

@@ -72,7 +72,7 @@ type Policy struct {
 	CountHits func(*score.Counts) uint32
 	// IsKnownSender, if not nil, reports whether an address belongs to a known sender. It also covers known senders
 	// that the scorer has no record of.
-	Known func(netip.Addr, time.Time) bool
+	IsKnownSender func(netip.Addr, time.Time) bool
 }
 
 // An Outcome is the result of evaluating a Case.
@@ -102,7 +102,7 @@ func (p *Policy) narrowToAddress(c *Case) {
 	if v.Prefix != v.Source || v.Prefix.IsSingleIP() || !v.Prefix.Contains(c.Source) {
 		return
 	}
-	if v.List == 0 && !p.Scorer.HasHistory(c.Source) && (p.Known == nil || !p.Known(c.Source, c.Now)) {
+	if v.List == 0 && !p.Scorer.HasHistory(c.Source) && (p.IsKnownSender == nil || !p.IsKnownSender(c.Source, c.Now)) {
 		return
 	}
 	single := netip.PrefixFrom(c.Source, c.Source.BitLen())
@@ -159,7 +159,7 @@ func (p *Policy) applyBlock(c *Case) Outcome {
 
 // ExemptSharedSources returns a check that exempts a source if a block would affect other senders or users. See
 // score.Scorer.CheckCollateral.
-func ExemptShared(s *score.Scorer) Check {
+func ExemptSharedSources(s *score.Scorer) Check {
 	return func(c *Case) Result {
 		return Result{ExemptReason: s.CheckCollateral(c.Verdict.Prefix, c.Verdict.Scope, c.Now)}
 	}
@@ -168,7 +168,7 @@ func ExemptShared(s *score.Scorer) Check {
 // ExemptDNSAllowlisted returns a check that exempts sources on the DNS-based allowlist. The covers callback returns the
 // entry that matches an address. If the verdict is for a wider prefix, a match of the offending address alone is
 // enough.
-func ExemptNames(covers func(netip.Addr) (rule string, ok bool)) Check {
+func ExemptDNSAllowlisted(covers func(netip.Addr) (rule string, ok bool)) Check {
 	return func(c *Case) Result {
 		rule, _ := covers(c.Source)
 		return Result{ExemptReason: rule}

@@ -31,9 +31,9 @@ func newFixture(t *testing.T) *fixture {
 	x.Policy = &Policy{Table: table, Scorer: score, Gates: Gates(
 		nil,
 		ProtectOwnNetwork(func(p netip.Prefix) bool { return p.Contains(home) }, func(a netip.Addr) netip.Prefix { p, _ := a.Prefix(64); return p }),
-		ExemptShared(score),
+		ExemptSharedSources(score),
 		func(*Case) Result { return Result{Wait: x.wait} },
-		ExemptNames(func(netip.Addr) (string, bool) { return x.allowRule, x.allowRule != "" }),
+		ExemptDNSAllowlisted(func(netip.Addr) (string, bool) { return x.allowRule, x.allowRule != "" }),
 	)}
 	return x
 }
@@ -151,7 +151,7 @@ func TestBlockInSharedIPv6NetworkIsNarrowedToAddress(t *testing.T) {
 		{"DNSBL listing", false, 7, []int{128, 128, 128, 64}},
 	} {
 		x := newFixture(t)
-		x.Known = func(netip.Addr, time.Time) bool { return c.known }
+		x.IsKnownSender = func(netip.Addr, time.Time) bool { return c.known }
 		x.Table.SetRejectingLists([]uint16{7}, now)
 		a := netip.MustParseAddr("2001:db8:2::")
 		source := netip.PrefixFrom(a, 64)

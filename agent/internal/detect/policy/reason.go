@@ -16,7 +16,7 @@ import (
 // A ListNamer maps the number of a DNSBL that is not built in to its name and web page. Package mtareject implements it
 // for the MTA's lists, and package dnslist for the configured ones.
 type ListNamer interface {
-	ByNumber(uint16) (name, page string)
+	ListByNumber(uint16) (name, page string)
 }
 
 // Explain returns the reason for an automatic block, or nil if the entry does not record one. DNSBL lookup URLs in the
@@ -26,7 +26,7 @@ func Explain(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds
 		name, page, _ := dnslist.ListByNumber(n)
 		for _, o := range others {
 			if name == "" {
-				name, page = o.ByNumber(n)
+				name, page = o.ListByNumber(n)
 			}
 		}
 		return control.BlockList{Number: n, Name: name, Page: strings.ReplaceAll(page, "{}", a.String())}

@@ -43,11 +43,11 @@ type mailVolume struct {
 type hourlyVolume struct {
 	hour     uint32 // hours since the Unix epoch; 0 if unused
 	total    uint32 // messages accepted from all sources
-	bySource *sketch.Top[sourceKey, struct{}]
+	bySource *sketch.TopK[sourceKey, struct{}]
 }
 
 func newHourlyVolume(hour uint32) hourlyVolume {
-	return hourlyVolume{hour: hour, bySource: sketch.NewTop[sourceKey, struct{}](maxSourcesPerHour)}
+	return hourlyVolume{hour: hour, bySource: sketch.NewTopK[sourceKey, struct{}](maxSourcesPerHour)}
 }
 
 // add counts n messages that were accepted from source k at the given time. It ignores messages that are more than a

@@ -22,7 +22,7 @@ type networkScore struct {
 	prefixLen   uint8
 	priorBlocks uint8
 	flags       uint8
-	offenders   sketch.Bytes // bitmap of the offending hosts, /64s or /56s
+	offenders   sketch.ByteSet // bitmap of the offending hosts, /64s or /56s
 }
 
 const (
@@ -129,7 +129,7 @@ func (n *networkScore) decay(at, now uint32, decay *decayTable) {
 		return
 	}
 	if n.points = decayPoints(n.points, decay.factor(at-n.updatedAt)); n.points < 1 {
-		n.points, n.offenders = 0, sketch.Bytes{}
+		n.points, n.offenders = 0, sketch.ByteSet{}
 	}
 	n.updatedAt = at
 }

@@ -16,7 +16,7 @@ import (
 // Its value is little endian:
 //
 //	version (1), updatedAt (4), scores (float32 each), dnsblPoints (float32), triedNames (8), recipients (16),
-//	setsDay (2), priorBlocks, burstLen, unresolvedMail, unused (1 each)
+//	namesClearedDay (2), priorBlocks, burstLen, mailAwaitingRecipient, unused (1 each)
 //
 // Version 3 adds the two floors and savedFlags (1 each). If these are all zero, the record is written as version 2,
 // which older releases can read. The source's offenceHistory follows, if it has one:

@@ -43,7 +43,7 @@ func newAttachment(o *Options, onAttach func()) *Attachment {
 		log: o.Log, warnings: o.Warnings, shield: o.Shield, wantGenericXDP: o.Config.Attach == string(bpf.Generic), markerDir: filepath.Dir(o.Config.State), onAttach: onAttach,
 		socket: o.Config.Socket, table: o.Table,
 	}
-	att.setOffMarker(o.Off)
+	att.setOffMarker(o.OffMarker)
 	return att
 }
 
@@ -59,7 +59,7 @@ func (att *Attachment) setOffMarker(m *control.Marker) {
 
 // OffMarker returns the record of when and by which user the shield was switched off, or nil if it is on. It may be
 // called with any lock held.
-func (att *Attachment) Off() *control.Marker { return att.offMarker.Load() }
+func (att *Attachment) OffMarker() *control.Marker { return att.offMarker.Load() }
 
 // activeSince returns the time at which the shield was last switched on or reattached.
 func (att *Attachment) activeSince() time.Time {
@@ -82,7 +82,7 @@ func (att *Attachment) Attach() error {
 	}
 	att.mu.Lock()
 	defer att.mu.Unlock()
-	if m := att.Off(); m != nil {
+	if m := att.OffMarker(); m != nil {
 		att.log.Warn("the shield is OFF: nothing is dropped until `mxshieldctl on`", "since", m.Since, "by", m.By, "reason", m.Reason)
 		return att.shield.Detach()
 	}
@@ -110,7 +110,7 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 	}
 	att.mu.Lock()
 	defer att.mu.Unlock()
-	was := att.Off()
+	was := att.OffMarker()
 	m := att.readOffMarkerLocked()
 	att.setOffMarker(m)
 	if m != nil {
@@ -138,7 +138,7 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 func (att *Attachment) readOffMarkerLocked() *control.Marker {
 	m, err := control.ReadMarker(att.markerDir)
 	if err != nil || m == nil && att.markerUnsaved {
-		return att.Off()
+		return att.OffMarker()
 	}
 	att.markerUnsaved = false
 	return m
@@ -172,7 +172,7 @@ func (att *Attachment) attachLocked() (int, error) {
 func (att *Attachment) Reattach(interfaces []string) {
 	att.mu.Lock()
 	defer att.mu.Unlock()
-	if att.Off() != nil {
+	if att.OffMarker() != nil {
 		return // the shield has just been switched off
 	}
 	if err := att.shield.DetachFrom(interfaces); err != nil {
@@ -189,7 +189,7 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 	m := &control.Marker{Off: control.Off{Since: time.Now(), By: user, Reason: reason}}
 	att.mu.Lock()
 	defer att.mu.Unlock()
-	if was := att.Off(); was != nil { // keep the record of the interfaces that an earlier `off` command detached
+	if was := att.OffMarker(); was != nil { // keep the record of the interfaces that an earlier `off` command detached
 		m.Interfaces = was.Interfaces
 	}
 	if att.shield != nil {
@@ -222,7 +222,7 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 func (att *Attachment) ClearOffMarker() (was bool, err error) {
 	att.mu.Lock()
 	defer att.mu.Unlock()
-	was = att.Off() != nil
+	was = att.OffMarker() != nil
 	if err := control.RemoveMarker(att.markerDir); err != nil {
 		return was, err
 	}

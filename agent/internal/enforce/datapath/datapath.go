@@ -17,13 +17,13 @@ import (
 
 // Options holds the dependencies of the components that New creates.
 type Options struct {
-	Config   *config.Config
-	Shield   *bpf.Shield     // nil in a dry run
-	Off      *control.Marker // off marker left by a previous agent, or nil
-	Table    *block.Table
-	State    *store.Writer
-	Warnings *health.Warnings
-	Log      *slog.Logger
+	Config    *config.Config
+	Shield    *bpf.Shield     // nil in a dry run
+	OffMarker *control.Marker // off marker left by a previous agent, or nil
+	Table     *block.Table
+	State     *store.Writer
+	Warnings  *health.Warnings
+	Log       *slog.Logger
 	// IsResponding reports whether the SMTP rejection responder is serving a blocked source. Such a session is intended
 	// and does not mean that the source bypassed its block.
 	IsResponding func(netip.Addr) bool

@@ -50,7 +50,7 @@ func (ps *Ports) DetectMailboxPorts() {
 	if ps.opts.Config.PortsExplicit || ps.opts.Shield == nil {
 		return
 	}
-	found, err := sessions.Listeners(mailboxPorts)
+	found, err := sessions.ListeningPorts(mailboxPorts)
 	if err != nil {
 		return // no warning here; the session closer reports sock_diag errors
 	}

@@ -47,7 +47,7 @@ func (ps *Ports) candidatePorts() []uint16 {
 
 // CloseSessions schedules the open sessions of a newly blocked prefix to be closed.
 func (ps *Ports) CloseSessions(p netip.Prefix) {
-	if ps.closer != nil && ps.attachment.Off() == nil {
+	if ps.closer != nil && ps.attachment.OffMarker() == nil {
 		ps.closer.AddPrefix(p)
 	}
 }
@@ -55,14 +55,14 @@ func (ps *Ports) CloseSessions(p netip.Prefix) {
 // CloseBlockedSessions schedules the open sessions of all blocked sources to be closed. It is called after many blocks
 // were added at once, and after a period in which the BPF program was not attached.
 func (ps *Ports) CloseBlockedSessions() {
-	if ps.closer != nil && ps.attachment.Off() == nil {
+	if ps.closer != nil && ps.attachment.OffMarker() == nil {
 		ps.closer.ScanAll()
 	}
 }
 
 // shouldClose reports whether a session must be closed, which is the case if the block table drops its packets.
 func (ps *Ports) shouldClose(local netip.AddrPort, peer netip.Addr) bool {
-	if ps.attachment.Off() != nil || ps.opts.IsResponding(peer) || slices.ContainsFunc(ps.opts.Config.Exempt, func(p netip.Prefix) bool { return p.Contains(local.Addr()) }) {
+	if ps.attachment.OffMarker() != nil || ps.opts.IsResponding(peer) || slices.ContainsFunc(ps.opts.Config.Exempt, func(p netip.Prefix) bool { return p.Contains(local.Addr()) }) {
 		return false
 	}
 	decision := ps.opts.Table.Decide(netip.PrefixFrom(peer, peer.BitLen()), time.Now())
@@ -95,7 +95,7 @@ func (ps *Ports) BlockedPorts(d *block.Decision) (list []uint16) {
 // ListenerNote returns a status note if nothing listens on the protected ports. This is not a warning, because it is
 // normal when the mail server runs in a container.
 func ListenerNote(cfg *config.Config) string {
-	on, err := sessions.Listeners(slices.Concat(cfg.MXPorts, cfg.SubmissionPorts))
+	on, err := sessions.ListeningPorts(slices.Concat(cfg.MXPorts, cfg.SubmissionPorts))
 	if err != nil || len(on) > 0 { // no warning here; the session closer reports sock_diag errors
 		return ""
 	}
@@ -114,7 +114,7 @@ func (ps *Ports) CheckListeners() {
 func PlanPorts(cfg *config.Config) control.Ports {
 	p := control.Ports{MX: cfg.MXPorts, Submission: cfg.SubmissionPorts}
 	if !cfg.PortsExplicit {
-		p.Mailbox, _ = sessions.Listeners(mailboxPorts) // on error, the agent would not detect any ports either
+		p.Mailbox, _ = sessions.ListeningPorts(mailboxPorts) // on error, the agent would not detect any ports either
 		slices.Sort(p.Mailbox)
 	}
 	return p

@@ -51,7 +51,7 @@ func (s *SelfCheck) CountLines(input string, lines, events int) {
 // The check is skipped if the config exempts some local addresses, because the log does not show whether the client
 // connected to one of them.
 func (s *SelfCheck) ObserveSession(e *maillog.Event, now time.Time) {
-	if e.Kind != maillog.Connect || s.opts.Shield == nil || s.attachment.Off() != nil || len(s.opts.Config.Exempt) > 0 || now.Sub(e.Time).Abs() > time.Minute {
+	if e.Kind != maillog.Connect || s.opts.Shield == nil || s.attachment.OffMarker() != nil || len(s.opts.Config.Exempt) > 0 || now.Sub(e.Time).Abs() > time.Minute {
 		return
 	}
 	on := s.opts.Table.Decide(netip.PrefixFrom(e.Source, e.Source.BitLen()), now)
@@ -92,7 +92,7 @@ func (s *SelfCheck) describePath(a netip.Addr) string {
 // CompareCounters compares the packet counters of the interfaces with those of the BPF program. If the program no
 // longer sees packets, it is reattached, if necessary in another attach mode.
 func (s *SelfCheck) CompareCounters() {
-	if s.opts.Shield == nil || s.attachment.Off() != nil {
+	if s.opts.Shield == nil || s.attachment.OffMarker() != nil {
 		return
 	}
 	c, err := s.readCounters()
@@ -134,7 +134,7 @@ func (s *SelfCheck) scanClients(now time.Time) {
 		s.opts.Log.Debug("ask the kernel for the mail server's clients", "error", err)
 		return
 	}
-	more, err := sessions.Forwarded(s.ports.candidatePorts())
+	more, err := sessions.ForwardedClients(s.ports.candidatePorts())
 	if err != nil { // some kernels do not support listing conntrack entries
 		s.opts.Log.Debug("ask the kernel for the clients of containers", "error", err)
 	}

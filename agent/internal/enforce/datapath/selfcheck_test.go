@@ -70,7 +70,7 @@ func TestWarnsWhenLogStops(t *testing.T) {
 	connect("EHLO x\r\n")
 	minutes(4, false)
 	minutes(2, true)
-	d.SMTPD("connect from unknown[198.18.0.1]")
+	d.ProcessSMTPD("connect from unknown[198.18.0.1]")
 	minutes(1, false)
 	d = agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Logs, c.NoLogs = nil, true }))
 	minutes(1, false)

@@ -80,7 +80,7 @@ func ReturnCode(c block.Cause) netip.Addr { return netip.AddrFrom4([4]byte{127, 
 
 // TestEntryTXT is the TXT record of the RFC 5782 test entry. It identifies a DNSBL that is published by mxshield 0.1.0
 // or later.
-const TestEntry = "the test entry of RFC 5782"
+const TestEntryTXT = "the test entry of RFC 5782"
 
 var testReturnCode = netip.AddrFrom4([4]byte{127, 0, 0, 2})
 
@@ -349,7 +349,7 @@ func (s *Server) records(z *zone, subdomain, name string) (list []dns.RR, exists
 func lookup(z *zone, a netip.Addr) (code netip.Addr, text string, ok bool) {
 	switch plain := a.Unmap(); {
 	case plain == testReturnCode:
-		return testReturnCode, TestEntry, true
+		return testReturnCode, TestEntryTXT, true
 	case plain.IsLoopback():
 		return netip.Addr{}, "", false
 	}

@@ -371,7 +371,7 @@ func TestKnownSendersAreServedInSeparateZone(t *testing.T) {
 	for name, want := range map[string]string{
 		"8.2.0.192.known.example.org.": `"192.0.2.8 known to mx1: our users write to it"`, "8.2.0.192.bl.example.org.": "", "9.2.0.192.known.example.org.": "",
 		reverseNibbles("2001:db8::8") + ".known.example.org.": `"2001:db8::8 known to mx1: mail accepted on 2 days"`,
-		"2.0.0.127.known.example.org.":                        `"` + TestEntry + `"`, "1.0.0.127.known.example.org.": "",
+		"2.0.0.127.known.example.org.":                        `"` + TestEntryTXT + `"`, "1.0.0.127.known.example.org.": "",
 	} {
 		m := query(t, s, "udp", name, dns.TypeTXT)
 		got := ""

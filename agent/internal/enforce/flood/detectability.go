@@ -13,7 +13,7 @@ import (
 // which requires CAP_SYS_ADMIN. The agent's systemd unit deliberately withholds that capability.
 func UndetectableReason(ports []uint16, limit mtaconf.ProcessLimit) string {
 	// Forwarded connections indicate a container. A missing listener does not, because the MTA may just be stopped.
-	forwarded, _ := sessions.Forwarded(ports)
+	forwarded, _ := sessions.ForwardedClients(ports)
 	setting, unlimited := limitSettings[limit.Server]
 	switch {
 	case len(forwarded) > 0:

@@ -28,12 +28,12 @@ import (
 
 // Options holds the dependencies and callbacks for New.
 type Options struct {
-	Config   *config.Config
-	Shield   *bpf.Shield
-	Table    *block.Table
-	Known    *known.Sources // known senders, which are never delayed
-	Warnings *health.Warnings
-	Log      *slog.Logger
+	Config       *config.Config
+	Shield       *bpf.Shield
+	Table        *block.Table
+	KnownSenders *known.Sources // known senders, which are never delayed
+	Warnings     *health.Warnings
+	Log          *slog.Logger
 	// IsOff reports whether the shield is switched off.
 	IsOff func() bool
 	// IsResponding reports whether the SMTP rejection responder is serving a blocked source. Such a session occupies no

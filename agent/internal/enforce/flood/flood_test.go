@@ -91,7 +91,7 @@ func TestAllowlistedAddressIsNeverEvicted(t *testing.T) {
 	if err := table.SetNever(list, time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	f := &controller{opts: &Options{Config: &config.Config{}, Table: table, Known: new(known.Sources), IsResponding: func(netip.Addr) bool { return false }}}
+	f := &controller{opts: &Options{Config: &config.Config{}, Table: table, KnownSenders: new(known.Sources), IsResponding: func(netip.Addr) bool { return false }}}
 	var all []sessions.Session
 	for range 30 {
 		for _, a := range []string{"2001:db8::bad", "2001:db8::7", "192.0.2.7", "192.0.2.8"} {

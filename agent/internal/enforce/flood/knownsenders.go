@@ -23,7 +23,7 @@ const (
 // syncKnownSenders updates the BPF map of known senders with the changes from package known. Sources that are exempt
 // from automatic blocks count as known too. Allowlisted sources are in a separate BPF map.
 func (ctl *controller) syncKnownSenders(context.Context) {
-	now, senders := ctl.opts.Table.TrustedNow(time.Now()), ctl.opts.Known
+	now, senders := ctl.opts.Table.TrustedNow(time.Now()), ctl.opts.KnownSenders
 	ctl.forgetRemoteSenders()
 	exempt := ctl.exemptSources(now)
 	known, removed := senders.Changes(now, false)
@@ -86,7 +86,7 @@ func (ctl *controller) classify(a netip.Addr) clientClass {
 	ctl.mu.Lock()
 	kind := ctl.clientClasses[sourceOf(a)]
 	ctl.mu.Unlock()
-	if kind == unknownClient && ctl.opts.Known.Lookup(a, ctl.opts.Table.TrustedNow(now)).KnownLocally() {
+	if kind == unknownClient && ctl.opts.KnownSenders.Lookup(a, ctl.opts.Table.TrustedNow(now)).KnownLocally() {
 		return knownSender
 	}
 	return kind
@@ -97,7 +97,7 @@ func (ctl *controller) explainKnownSender(a netip.Addr) string {
 	if ctl == nil {
 		return ""
 	}
-	if why := ctl.opts.Known.Lookup(a, ctl.opts.Table.TrustedNow(time.Now())); why.Known() {
+	if why := ctl.opts.KnownSenders.Lookup(a, ctl.opts.Table.TrustedNow(time.Now())); why.Known() {
 		return "known, so it does not wait: " + why.String()
 	}
 	return ""
@@ -108,7 +108,7 @@ func (ctl *controller) explainKnownSender(a netip.Addr) string {
 func (ctl *controller) forgetRemoteSenders() {
 	now := ctl.opts.Table.Suspended()
 	if slices.ContainsFunc(now, func(name string) bool { return !slices.Contains(ctl.suspendedNodes, name) }) {
-		ctl.opts.Known.ClearPeerReports()
+		ctl.opts.KnownSenders.ClearPeerReports()
 	}
 	ctl.suspendedNodes = now
 }

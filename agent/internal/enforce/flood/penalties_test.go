@@ -26,7 +26,7 @@ func TestOffenderIsPenalizedUntilUnblocked(t *testing.T) {
 	}
 	f := &controller{
 		opts: &Options{
-			Config: &config.Config{}, Table: block.New(block.Options{Origin: "test"}), Known: new(known.Sources), WithScorer: func(f func(*score.Scorer)) { f(scorer) },
+			Config: &config.Config{}, Table: block.New(block.Options{Origin: "test"}), KnownSenders: new(known.Sources), WithScorer: func(f func(*score.Scorer)) { f(scorer) },
 		},
 		log: slog.New(slog.DiscardHandler), state: State{FloodStart: now, AdmitShare: 0.25, Capacity: 100},
 	}

@@ -144,7 +144,7 @@ func (ctl *controller) refreshExemptSources(now time.Time) {
 	})
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.clientClasses, ctl.stats.Known = all, ctl.opts.Known.ReportedCount()
+	ctl.clientClasses, ctl.stats.Known = all, ctl.opts.KnownSenders.ReportedCount()
 }
 
 // Status adds the flood statistics and warnings of all port groups to the status.
@@ -165,7 +165,7 @@ func (groups PortGroups) ExplainDelay(a netip.Addr) string {
 }
 
 // ExplainKnownSender returns the reason why an address is never delayed during a flood, or "" if it may be delayed.
-func (groups PortGroups) ExplainKnown(a netip.Addr) string {
+func (groups PortGroups) ExplainKnownSender(a netip.Addr) string {
 	if len(groups) == 0 {
 		return ""
 	}

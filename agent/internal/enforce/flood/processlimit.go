@@ -55,7 +55,7 @@ func (ctl *controller) listSessions() ([]sessions.Session, error) {
 	}
 	opened, _ := sessions.PassiveOpens() // read the counter before listing, so that no new session is missed
 	ports := ctl.group.ports
-	if ctl.processLimit.Shared {
+	if ctl.processLimit.SharedByAllPorts {
 		ports = slices.Concat(ctl.opts.Config.MXPorts, ctl.opts.Config.SubmissionPorts)
 	}
 	all, err := sessions.List(ports)

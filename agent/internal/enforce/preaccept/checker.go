@@ -58,7 +58,7 @@ type Checker struct {
 	shield       *bpf.Shield
 	resolver     *resolve.Resolver
 	lists        *dnslist.Engine
-	dnsAllowlist *allowlist.Names
+	dnsAllowlist *allowlist.DNSEntries
 	lookupSlots  chan struct{}
 	wake         wake.Signal // triggers renewLease when the limiter pauses the holding of SYNs
 
@@ -86,21 +86,21 @@ type lookupResult struct {
 
 // Options holds the dependencies and callbacks of a Checker.
 type Options struct {
-	Config   *config.Config
-	Shield   *bpf.Shield // nil in a dry run
-	Lists    *dnslist.Engine
-	Resolver *resolve.Resolver
-	Names    *allowlist.Names
-	Table    *block.Table
-	State    *store.Writer
-	Warnings *health.Warnings
-	Log      *slog.Logger
+	Config       *config.Config
+	Shield       *bpf.Shield // nil in a dry run
+	Lists        *dnslist.Engine
+	Resolver     *resolve.Resolver
+	DNSAllowlist *allowlist.DNSEntries
+	Table        *block.Table
+	State        *store.Writer
+	Warnings     *health.Warnings
+	Log          *slog.Logger
 	// IsOff reports whether the shield is switched off.
 	IsOff func() bool
 	// IsExempt reports whether a source could not be blocked even if it were listed.
 	IsExempt func(netip.Addr) bool
 	// ContainsOwnAddr reports whether a prefix contains an address of this host or a gateway.
-	ContainsLocal func(netip.Prefix) bool
+	ContainsOwnAddr func(netip.Prefix) bool
 	// OnBlock is called for each new block.
 	OnBlock func(netip.Prefix)
 	// RetryNameLookup schedules another hostname lookup for a blocked source after a temporary failure.
@@ -117,7 +117,7 @@ func New(o Options) *Checker {
 		return nil
 	}
 	c := &Checker{
-		opts: o, log: o.Log, warnings: o.Warnings, shield: o.Shield, resolver: o.Resolver, lists: o.Lists, dnsAllowlist: o.Names,
+		opts: o, log: o.Log, warnings: o.Warnings, shield: o.Shield, resolver: o.Resolver, lists: o.Lists, dnsAllowlist: o.DNSAllowlist,
 		lookupSlots: make(chan struct{}, maxConcurrentLookups), wake: wake.New(), threshold: cfg.DNS.BeforeAcceptThreshold(cfg.Block.Threshold),
 		limiter: newHoldLimiter(HoldBudget(cfg.DNS.Lists), time.Now()), inFlight: map[netip.Prefix]struct{}{}, results: map[netip.Prefix]*lookupResult{},
 	}
@@ -340,7 +340,7 @@ func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, f bpf.
 func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 	start := time.Now()
 	result := &lookupResult{startedAt: start, finding: dnslist.Finding{Source: f.Source}}
-	if rule, ok := c.dnsAllowlist.Allowed(f.Source); ok {
+	if rule, ok := c.dnsAllowlist.MatchingEntry(f.Source); ok {
 		c.finishLookup(result, &c.stats.Spared, "it is allowed by "+rule)
 		return
 	}
@@ -366,7 +366,7 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 	c.lists.CheckBeforeAccept(ctx, f.Source, until, points, func(found dnslist.Finding, listed bool) {
 		if listed && names != nil {
 			n := <-names
-			if rule, _ := c.dnsAllowlist.Learn(f.Source, &n); rule != "" {
+			if rule, _ := c.dnsAllowlist.ObservePTRNames(f.Source, &n); rule != "" {
 				c.finishLookup(result, &c.stats.Spared, "it is allowed by "+rule)
 				return
 			}
@@ -378,8 +378,8 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 		case !now.Before(f.Until):
 			// The source has already been admitted, so it will be scored from the log like any other.
 			c.finishLookup(result, &c.stats.Unanswered, "no answer in time")
-		case !listed && len(found.Unknown) > 0:
-			c.finishLookup(result, &c.stats.Unanswered, "not enough is known: "+found.Unknown[0])
+		case !listed && len(found.FailedLists) > 0:
+			c.finishLookup(result, &c.stats.Unanswered, "not enough is known: "+found.FailedLists[0])
 		case !listed:
 			c.finishLookup(result, &c.stats.Clean, "not listed, or not enough")
 		default:
@@ -416,7 +416,7 @@ func (c *Checker) blockListedSource(result *lookupResult, now time.Time) error {
 // it returns only the single address.
 func (c *Checker) prefixToBlock(a netip.Addr) netip.Prefix {
 	p := block.SourceOf(a, c.opts.Config.Block.IPv6Prefix)
-	if c.opts.ContainsLocal(p) {
+	if c.opts.ContainsOwnAddr(p) {
 		return netip.PrefixFrom(a, a.BitLen())
 	}
 	return p

@@ -36,7 +36,7 @@ func newPatientAttacker(on bool) *patientAttacker {
 		BlockCount:   func(a netip.Addr, now time.Time) int { x, _ := f.score.Lookup(a, now); return x.PriorBlocks },
 		LiftBlock: func(p netip.Prefix, now time.Time) {
 			f.blocked = false
-			f.score.Halve(p, now)
+			f.score.HalveScore(p, now)
 		},
 	})
 	return f
@@ -72,7 +72,7 @@ func (atk *patientAttacker) attack(days int) int {
 		if atk.blocked && !atk.now.Before(atk.blockExpiry) {
 			atk.blocked = false
 		}
-		atk.Step(atk.now)
+		atk.UpdateProbes(atk.now)
 		switch {
 		case !atk.blocked:
 			atk.guesses++

@@ -146,7 +146,7 @@ func (t *Tracker) Run(ctx context.Context) {
 			return
 		case <-t.enrollSignal: // sleep until a source is put on probation; usually there is none
 		}
-		for t.Step(time.Now()) {
+		for t.UpdateProbes(time.Now()) {
 			select {
 			case <-ctx.Done():
 				return
@@ -158,7 +158,7 @@ func (t *Tracker) Run(ctx context.Context) {
 
 // UpdateProbes grants and revokes the probe connections that are due at time now. It reports whether any source is on
 // probation.
-func (t *Tracker) Step(now time.Time) bool {
+func (t *Tracker) UpdateProbes(now time.Time) bool {
 	t.mu.Lock()
 	list := make([]netip.Prefix, 0, len(t.sources))
 	for source := range t.sources {

@@ -58,7 +58,7 @@ func (fx *fixture) Ignore(netip.Addr, time.Duration) error { fx.probeAllowed = f
 
 func (fx *fixture) advance(d time.Duration) {
 	for end := fx.now.Add(d); fx.now.Before(end); fx.now = fx.now.Add(time.Second) {
-		fx.Step(fx.now)
+		fx.UpdateProbes(fx.now)
 	}
 }
 

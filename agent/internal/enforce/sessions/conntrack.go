@@ -21,7 +21,7 @@ const tcpEstablished = 3 // TCP_CONNTRACK_ESTABLISHED in linux/netfilter/nf_conn
 // It finds them in the conntrack table, as connections to one of the ports whose destination address this host
 // translates (DNAT). Purely routed connections are not included. Conntrack does not show whether data was received, so
 // ForwardedClients assumes that it was: a client that is connected at a random moment is seldom idle.
-func Forwarded(ports []uint16) (list []Client, err error) {
+func ForwardedClients(ports []uint16) (list []Client, err error) {
 	b, err := os.ReadFile("/proc/sys/net/netfilter/nf_conntrack_count")
 	if err != nil {
 		return nil, nil // without conntrack there is no address translation

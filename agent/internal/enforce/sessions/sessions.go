@@ -210,7 +210,7 @@ func (cl *Closer) closeMatching(pending *prefixSet, all bool) (ended int, found 
 }
 
 // ListeningPorts returns the ports on which a process listens, in the network namespace of the calling thread.
-func Listeners(ports []uint16) (found []uint16, err error) {
+func ListeningPorts(ports []uint16) (found []uint16, err error) {
 	c, err := dialDiag()
 	if err != nil {
 		return nil, err

@@ -488,7 +488,7 @@ func TestClassifyErrorDetectsPermanentErrors(t *testing.T) {
 
 func TestListenersFindsOnlyGivenPorts(t *testing.T) {
 	p := newTestNet(t)
-	listening := func() bool { t.Helper(); on, err := Listeners(ports); must(t, err); return len(on) > 0 }
+	listening := func() bool { t.Helper(); on, err := ListeningPorts(ports); must(t, err); return len(on) > 0 }
 	if listening() {
 		t.Error("found a listener in an empty namespace")
 	}

@@ -35,10 +35,10 @@ const (
 
 // HookCall is a request to run a hook.
 type HookCall struct {
-	Program string   `json:"program"`
-	Args    []string `json:"args"`
-	Node    string   `json:"node"`            // passed to the hook as MXSHIELD_NODE
-	Check   bool     `json:"check,omitempty"` // only check that the hook could run
+	Program   string   `json:"program"`
+	Args      []string `json:"args"`
+	Node      string   `json:"node"`            // passed to the hook as MXSHIELD_NODE
+	CheckOnly bool     `json:"check,omitempty"` // only check that the hook could run
 
 	ClusterKeys string `json:"cluster_keys,omitempty"` // if set, written to the cluster key file instead of running a hook
 }
@@ -129,8 +129,8 @@ func ServeHook(ctx context.Context, conn io.ReadWriter, permissions func() (Hook
 
 // run executes the hook without a shell and kills it after hookTimeout.
 func (c *HookCall) run(ctx context.Context, uid int) error {
-	path, err := HookProgram(c.Program, uid)
-	if err != nil || c.Check {
+	path, err := ResolveHookProgram(c.Program, uid)
+	if err != nil || c.CheckOnly {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, hookTimeout)
@@ -153,7 +153,7 @@ func (c *HookCall) run(ctx context.Context, uid int) error {
 }
 
 // ResolveHookProgram resolves path and checks that it is an executable that only root and uid can modify.
-func HookProgram(path string, uid int) (string, error) {
+func ResolveHookProgram(path string, uid int) (string, error) {
 	path, err := ResolveTrusted(path, uid)
 	if err != nil {
 		return "", err

@@ -33,8 +33,8 @@ func (r *Resolver) queryServers(ctx context.Context, q question, order []*server
 			start := r.opts.Now()
 			ans, err := r.queryServer(ctx, q, s.addr)
 			if err == nil {
-				ans.Took = r.opts.Now().Sub(start)
-				r.recordResult(s, nil, ans.Took)
+				ans.QueryDuration = r.opts.Now().Sub(start)
+				r.recordResult(s, nil, ans.QueryDuration)
 				return ans, nil
 			}
 			err.Name, err.Type, err.Server = q.name, q.qtype, s.addr

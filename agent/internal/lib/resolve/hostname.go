@@ -8,7 +8,7 @@ import (
 
 // NormalizeHostName returns the canonical form of a host or domain name: lower case, no trailing dot, and
 // internationalized labels in Punycode. It reports whether s is a valid name with at least two labels.
-func HostName(s string) (string, bool) {
+func NormalizeHostName(s string) (string, bool) {
 	s = strings.TrimSuffix(s, ".")
 	if len(s) > 253 || !strings.Contains(s, ".") {
 		return "", false

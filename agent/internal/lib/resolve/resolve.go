@@ -71,12 +71,12 @@ const (
 
 // Answer is the result of a lookup. Records is shared with the cache and must not be modified.
 type Answer struct {
-	Records  []dns.RR      // records of the requested type, after following CNAMEs
-	NXDomain bool          // the name, or the target of its CNAME chain, does not exist
-	NoData   bool          // the name exists but has no record of this type
-	TTL      time.Duration // time for which the answer remains cached
-	Cached   bool
-	Took     time.Duration // duration of the query; 0 if cached
+	Records       []dns.RR      // records of the requested type, after following CNAMEs
+	NXDomain      bool          // the name, or the target of its CNAME chain, does not exist
+	NoData        bool          // the name exists but has no record of this type
+	TTL           time.Duration // time for which the answer remains cached
+	Cached        bool
+	QueryDuration time.Duration // duration of the query; 0 if cached
 }
 
 // Kind classifies the failure of a lookup.
@@ -336,7 +336,7 @@ func (r *Resolver) joinOrStartQuery(q question, fresh, hasSlot bool) (*inflightQ
 				return nil, nil, e.err
 			}
 			a := e.answer
-			a.TTL, a.Cached, a.Took = e.expires.Sub(now), true, 0
+			a.TTL, a.Cached, a.QueryDuration = e.expires.Sub(now), true, 0
 			return nil, &a, nil
 		}
 	}

@@ -50,7 +50,7 @@ type Names struct {
 
 // LookupPTR returns the unverified PTR names of an address, in lower case without the trailing dot. It returns at most
 // max names, and also the total number of names.
-func (r *Resolver) PTR(ctx context.Context, a netip.Addr, max int) (names []string, all int, ttl time.Duration, err error) {
+func (r *Resolver) LookupPTR(ctx context.Context, a netip.Addr, max int) (names []string, all int, ttl time.Duration, err error) {
 	rev, err := dns.ReverseAddr(a.Unmap().WithZone("").String())
 	if err != nil {
 		return nil, 0, 0, &Error{Kind: BadName, Type: dns.TypePTR}
@@ -83,7 +83,7 @@ func (r *Resolver) FCrDNS(ctx context.Context, a netip.Addr) Names {
 	if a.Is6() {
 		qtype = dns.TypeAAAA
 	}
-	claimed, all, ttl, err := r.PTR(ctx, a, maxPTRNames)
+	claimed, all, ttl, err := r.LookupPTR(ctx, a, maxPTRNames)
 	n := Names{Claimed: claimed, TTL: ttl}
 	if err != nil {
 		n.State, n.Err, n.TTL = StateTemporary, err, r.opts.MinTTL
@@ -103,7 +103,7 @@ func (r *Resolver) FCrDNS(ctx context.Context, a netip.Addr) Names {
 		}
 		n.TTL = min(n.TTL, ans.TTL)
 		for _, rr := range ans.Records {
-			if got, ok := Addr(rr); ok && got == a {
+			if got, ok := RecordAddr(rr); ok && got == a {
 				n.Verified = append(n.Verified, name)
 				break
 			}
@@ -123,7 +123,7 @@ func (r *Resolver) FCrDNS(ctx context.Context, a netip.Addr) Names {
 }
 
 // RecordAddr returns the address of an A or AAAA record, unmapped.
-func Addr(rr dns.RR) (netip.Addr, bool) {
+func RecordAddr(rr dns.RR) (netip.Addr, bool) {
 	var b []byte
 	switch v := rr.(type) {
 	case *dns.A:

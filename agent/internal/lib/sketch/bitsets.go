@@ -31,16 +31,16 @@ func (s *Hashes128) Has(hash uint64) bool { return s[hash>>63]>>(hash>>57&63)&1 
 func (s *Hashes128) Len() int { return bits.OnesCount64(s[0]) + bits.OnesCount64(s[1]) }
 
 // ByteSet is an exact set of bytes.
-type Bytes [4]uint64
+type ByteSet [4]uint64
 
 // Add adds a byte.
-func (s *Bytes) Add(b byte) { s[b>>6] |= 1 << (b & 63) }
+func (s *ByteSet) Add(b byte) { s[b>>6] |= 1 << (b & 63) }
 
 // Has reports whether b is in the set.
-func (s *Bytes) Has(b byte) bool { return s[b>>6]>>(b&63)&1 == 1 }
+func (s *ByteSet) Has(b byte) bool { return s[b>>6]>>(b&63)&1 == 1 }
 
 // Len returns the number of bytes in the set.
-func (s *Bytes) Len() (n int) {
+func (s *ByteSet) Len() (n int) {
 	for _, w := range s {
 		n += bits.OnesCount64(w)
 	}

@@ -11,16 +11,16 @@ import (
 // DistinctCounter estimates the number of distinct hashes by linear counting (Whang, Vander-Zanden and Taylor, 1990).
 // It uses 256 bytes. The error is about 2% for 60 hashes and about 4% for 5,000. The estimate saturates at about
 // 15,000.
-type Distinct [32]uint64
+type DistinctCounter [32]uint64
 
 // Add adds a hash.
-func (s *Distinct) Add(hash uint64) { s[hash>>59] |= 1 << (hash >> 53 & 63) }
+func (s *DistinctCounter) Add(hash uint64) { s[hash>>59] |= 1 << (hash >> 53 & 63) }
 
 // Has reports whether the hash, or another one that maps to the same bit, was added.
-func (s *Distinct) Has(hash uint64) bool { return s[hash>>59]>>(hash>>53&63)&1 == 1 }
+func (s *DistinctCounter) Has(hash uint64) bool { return s[hash>>59]>>(hash>>53&63)&1 == 1 }
 
 // Union returns the union of s and o.
-func (s *Distinct) Union(o *Distinct) (union Distinct) {
+func (s *DistinctCounter) Union(o *DistinctCounter) (union DistinctCounter) {
 	for i := range s {
 		union[i] = s[i] | o[i]
 	}
@@ -28,7 +28,7 @@ func (s *Distinct) Union(o *Distinct) (union Distinct) {
 }
 
 // MarshalText returns the set as base64.
-func (s Distinct) MarshalText() ([]byte, error) {
+func (s DistinctCounter) MarshalText() ([]byte, error) {
 	b := make([]byte, 0, 8*len(s))
 	for _, w := range s {
 		b = binary.BigEndian.AppendUint64(b, w)
@@ -37,7 +37,7 @@ func (s Distinct) MarshalText() ([]byte, error) {
 }
 
 // UnmarshalText decodes the output of MarshalText.
-func (s *Distinct) UnmarshalText(text []byte) error {
+func (s *DistinctCounter) UnmarshalText(text []byte) error {
 	b, err := base64.StdEncoding.AppendDecode(nil, text)
 	if err != nil || len(b) != 8*len(s) {
 		return errors.New("this is no set of hashes")
@@ -49,7 +49,7 @@ func (s *Distinct) UnmarshalText(text []byte) error {
 }
 
 // Len returns the estimated number of distinct hashes.
-func (s *Distinct) Len() int {
+func (s *DistinctCounter) Len() int {
 	const slots = 64 * 32.0
 	free := slots
 	for _, w := range s {

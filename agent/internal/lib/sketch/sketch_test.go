@@ -10,7 +10,7 @@ import (
 func TestTopKStaysWithinErrorBounds(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	const slots = 16
-	top, truth, sum := NewTop[int, string](slots), map[int]float64{}, 0.0
+	top, truth, sum := NewTopK[int, string](slots), map[int]float64{}, 0.0
 	for i := range 20_000 {
 		key := int(r.ExpFloat64() * 20)
 		if i%10 == 0 && truth[key] > 0 && top.Remove(key, 1) {
@@ -44,7 +44,7 @@ func TestTopKStaysWithinErrorBounds(t *testing.T) {
 
 // A key whose whole weight is removed frees its slot, and the next key inherits no weight.
 func TestTopKRemoveFreesSlot(t *testing.T) {
-	top := NewTop[string, int](1)
+	top := NewTopK[string, int](1)
 	top.Add("a", 2)
 	for i, want := range []bool{true, true, false} {
 		if got := top.Remove("a", 1); got != want {
@@ -66,7 +66,7 @@ func TestBitSetsContainAddedValues(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	var small Hashes64
 	var large Hashes128
-	var all Bytes
+	var all ByteSet
 	for i := range 256 {
 		h := r.Uint64()
 		small.Add(h)
@@ -90,7 +90,7 @@ func TestBitSetsContainAddedValues(t *testing.T) {
 func TestDistinctEstimatesCardinality(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, n := range []int{0, 1, 60, 2000, 5000} {
-		var a, b Distinct
+		var a, b DistinctCounter
 		for i := range n {
 			h := r.Uint64()
 			if a.Add(h); i%2 == 0 {
@@ -102,7 +102,7 @@ func TestDistinctEstimatesCardinality(t *testing.T) {
 		}
 		union := a.Union(&b)
 		text, err := union.MarshalText()
-		var again Distinct
+		var again DistinctCounter
 		if e := again.UnmarshalText(text); err != nil || e != nil || again != union || again.UnmarshalText(text[4:]) == nil {
 			t.Errorf("%s is read as %v: %v, %v", text, again, err, e)
 		}

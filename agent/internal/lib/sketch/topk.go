@@ -6,7 +6,7 @@ package sketch
 // Agrawal and El Abbadi, 2005). If no slot is free, a new key evicts the lightest key and inherits its weight. A
 // tracked key's weight is therefore never underestimated, and a key with more than 1/slots of the total weight is
 // always tracked. A nil TopK has no keys.
-type Top[K comparable, V any] struct {
+type TopK[K comparable, V any] struct {
 	heap  []*Counter[K, V] // min-heap by weight; unused counters are stored beyond its length
 	index map[K]*Counter[K, V]
 }
@@ -21,8 +21,8 @@ type Counter[K comparable, V any] struct {
 }
 
 // NewTopK returns a TopK with the given number of slots. It allocates nearly all of its memory up front.
-func NewTop[K comparable, V any](slots int) *Top[K, V] {
-	t := &Top[K, V]{heap: make([]*Counter[K, V], slots), index: make(map[K]*Counter[K, V], slots)}
+func NewTopK[K comparable, V any](slots int) *TopK[K, V] {
+	t := &TopK[K, V]{heap: make([]*Counter[K, V], slots), index: make(map[K]*Counter[K, V], slots)}
 	counters := make([]Counter[K, V], slots)
 	for i := range counters {
 		t.heap[i] = &counters[i]
@@ -33,7 +33,7 @@ func NewTop[K comparable, V any](slots int) *Top[K, V] {
 
 // Add adds a positive weight to a key and returns its counter. If the key was not tracked before, fresh is true, and
 // the reused counter's Value still holds the data of its previous key.
-func (t *Top[K, V]) Add(key K, weight float64) (c *Counter[K, V], fresh bool) {
+func (t *TopK[K, V]) Add(key K, weight float64) (c *Counter[K, V], fresh bool) {
 	c = t.index[key]
 	if fresh = c == nil; fresh {
 		if n := len(t.heap); n < cap(t.heap) {
@@ -55,7 +55,7 @@ func (t *Top[K, V]) Add(key K, weight float64) (c *Counter[K, V], fresh bool) {
 
 // Remove subtracts weight from a key and reports whether the key was tracked. A key whose weight drops to zero is
 // removed.
-func (t *Top[K, V]) Remove(key K, weight float64) (ok bool) {
+func (t *TopK[K, V]) Remove(key K, weight float64) (ok bool) {
 	c := t.Get(key)
 	if c == nil {
 		return false
@@ -76,7 +76,7 @@ func (t *Top[K, V]) Remove(key K, weight float64) (ok bool) {
 }
 
 // siftUp restores the heap order after the weight of c has decreased.
-func (t *Top[K, V]) siftUp(c *Counter[K, V]) {
+func (t *TopK[K, V]) siftUp(c *Counter[K, V]) {
 	i := c.heapIndex
 	for i > 0 && c.Weight < t.heap[(i-1)/2].Weight {
 		t.setHeapEntry(t.heap[(i-1)/2], i)
@@ -86,7 +86,7 @@ func (t *Top[K, V]) siftUp(c *Counter[K, V]) {
 }
 
 // siftDown restores the heap order after the weight of c has increased.
-func (t *Top[K, V]) siftDown(c *Counter[K, V]) {
+func (t *TopK[K, V]) siftDown(c *Counter[K, V]) {
 	i := c.heapIndex
 	for {
 		child := 2*i + 1
@@ -105,10 +105,10 @@ func (t *Top[K, V]) siftDown(c *Counter[K, V]) {
 	t.setHeapEntry(c, i)
 }
 
-func (t *Top[K, V]) setHeapEntry(c *Counter[K, V], i int) { t.heap[i], c.heapIndex = c, i }
+func (t *TopK[K, V]) setHeapEntry(c *Counter[K, V], i int) { t.heap[i], c.heapIndex = c, i }
 
 // Get returns the counter of a key, or nil if the key is not tracked.
-func (t *Top[K, V]) Get(key K) *Counter[K, V] {
+func (t *TopK[K, V]) Get(key K) *Counter[K, V] {
 	if t == nil {
 		return nil
 	}
@@ -117,7 +117,7 @@ func (t *Top[K, V]) Get(key K) *Counter[K, V] {
 
 // Counters returns the counters in use, in no particular order. Callers may modify each Value and may scale all weights
 // by the same factor.
-func (t *Top[K, V]) Counters() []*Counter[K, V] {
+func (t *TopK[K, V]) Counters() []*Counter[K, V] {
 	if t == nil {
 		return nil
 	}

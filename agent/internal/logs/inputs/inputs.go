@@ -181,10 +181,10 @@ func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 	add := func(t tail.Status, parent string) {
 		in := control.Input{
 			ID: t.Input, Of: parent, State: t.State, Detail: t.Detail, Lag: t.Lag, Lines: t.Lines, Truncated: t.Truncated,
-			Suppressed: t.Suppressed, Untrusted: t.Untrusted, Dropped: t.Dropped, LastLine: t.LastLine, LastError: t.LastError,
+			Suppressed: t.Suppressed, Untrusted: t.Untrusted, Dropped: t.Dropped, LastLine: t.LastLineAt, LastError: t.LastError,
 		}
-		if t.Zone != "" {
-			in.Detail = strings.TrimPrefix(in.Detail+"; "+t.Zone, "; ")
+		if t.TimeZoneNote != "" {
+			in.Detail = strings.TrimPrefix(in.Detail+"; "+t.TimeZoneNote, "; ")
 		}
 		r.mu.Lock()
 		newestEvent := r.newestEventTime[t.Input]
@@ -195,7 +195,7 @@ func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 		if t.Suppressed > 0 {
 			warnings["suppressed "+t.Input] = fmt.Sprintf("%s: the log says that %s suppressed: raise RateLimitBurst in journald.conf, or the rate limit of imuxsock in rsyslog.conf", t.Input, hint.Count(t.Suppressed, "message was", "messages were"))
 		}
-		if !t.LostAt.IsZero() && to.Now.Sub(t.LostAt) < 24*time.Hour {
+		if !t.LossDetectedAt.IsZero() && to.Now.Sub(t.LossDetectedAt) < 24*time.Hour {
 			warnings["lost "+t.Input] = t.Input + ": lines from the time when the agent was stopped may be missing, because their file is gone or could not be unpacked: write delaycompress into the config of logrotate"
 		}
 		if t.Dropped > 0 {
@@ -217,9 +217,9 @@ func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 			continue
 		}
 		// Error counters and warnings are reported for the individual files, not for the pattern.
-		to.Inputs = append(to.Inputs, control.Input{ID: t.Input, State: t.State, Detail: t.Detail, Lag: t.Lag, Lines: t.Lines, LastLine: t.LastLine, LastError: t.LastError})
+		to.Inputs = append(to.Inputs, control.Input{ID: t.Input, State: t.State, Detail: t.Detail, Lag: t.Lag, Lines: t.Lines, LastLine: t.LastLineAt, LastError: t.LastError})
 		for i, p := range sortForDisplay(g.Parts()) {
-			if i < maxListedFiles || p.Suppressed > 0 || !p.LostAt.IsZero() || p.State == tail.Failed {
+			if i < maxListedFiles || p.Suppressed > 0 || !p.LossDetectedAt.IsZero() || p.State == tail.Failed {
 				add(p, t.Input)
 			}
 		}
@@ -234,7 +234,7 @@ const maxListedFiles = 64
 // sorted by name.
 func sortForDisplay(parts []tail.Status) []tail.Status {
 	if len(parts) > maxListedFiles {
-		slices.SortStableFunc(parts, func(a, b tail.Status) int { return b.LastLine.Compare(a.LastLine) })
+		slices.SortStableFunc(parts, func(a, b tail.Status) int { return b.LastLineAt.Compare(a.LastLineAt) })
 	}
 	return parts
 }

@@ -16,7 +16,7 @@ func describeProblem(t *tail.Status) string {
 		return t.Input + ": " + t.LastError
 	case t.ExcessFiles > 0:
 		return fmt.Sprintf("%s: %s than can be followed, and some are not read: narrow the pattern, or name several", t.Input, hint.Count(t.ExcessFiles, "more file matches", "more files match"))
-	case t.Hidden:
+	case t.HiddenByProtectHome:
 		return t.Input + ": " + t.Detail
 	case t.Missing && t.LastError != "": // for a container, LastError describes what is missing
 		return t.Input + ": " + t.LastError

@@ -57,7 +57,7 @@ func TestStatusWarnsOfLostLinesForOneDay(t *testing.T) {
 	r := inputs.New(config.Default(), nil, log, health.NewWarnings(log))
 	now := time.Now()
 	for ago, want := range map[time.Duration]int{time.Hour: 1, 25 * time.Hour: 0} {
-		r.All = []tail.Input{fixedInput(tail.Status{Input: "file:/mail.log", State: tail.Following, LostAt: now.Add(-ago)})}
+		r.All = []tail.Input{fixedInput(tail.Status{Input: "file:/mail.log", State: tail.Following, LossDetectedAt: now.Add(-ago)})}
 		warnings := map[string]string{}
 		r.AddStatus(&control.Status{Now: now}, warnings)
 		if len(warnings) != want {

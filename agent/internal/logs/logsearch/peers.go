@@ -67,7 +67,7 @@ func Respond(ctx context.Context, inputs []tail.Input, request []byte) []byte {
 func respond(ctx context.Context, inputs []tail.Input, request []byte) (r peerResponse) {
 	var q peerRequest
 	err := json.Unmarshal(request, &q)
-	domain, ok := resolve.HostName(q.Domain)
+	domain, ok := resolve.NormalizeHostName(q.Domain)
 	if err != nil || !ok {
 		return peerResponse{Error: "it does not understand the request"}
 	}
@@ -124,7 +124,7 @@ func parseResponse(b []byte, node string, q *Query) (found Result, err error) {
 		return found, errors.New("its response is malformed")
 	}
 	slices.SortFunc(r.Events, func(a, b peerEvent) int { return cmp.Or(b.Time.Compare(a.Time), a.Source.Compare(b.Source)) })
-	s := search{query: Query{Allowed: q.Allowed}}
+	s := search{query: Query{IsAuthorized: q.IsAuthorized}}
 	for _, e := range r.Events {
 		if !e.Source.IsValid() || e.Source.Zone() != "" || e.Source.Is4In6() {
 			continue

@@ -34,9 +34,9 @@ type Query struct {
 	Mailbox string
 	Domain  string // the MAIL FROM domain or one of its parent domains
 	Clients []netip.Prefix
-	// Allowed reports whether a host is authorized to use the domain; nil authorizes all hosts. Mail from unauthorized
-	// hosts is not attributed to the sender, but those hosts are still listed in Result.Sources.
-	Allowed func(netip.Addr) bool
+	// IsAuthorized reports whether a host is authorized to use the domain; nil authorizes all hosts. Mail from
+	// unauthorized hosts is not attributed to the sender, but those hosts are still listed in Result.Sources.
+	IsAuthorized func(netip.Addr) bool
 }
 
 // Match is a log line about the sender.
@@ -204,7 +204,7 @@ func (s *search) addEvent(b *tail.Block, line []byte, e *maillog.Event, otherMai
 }
 
 func (s *search) isAuthorized(a netip.Addr) bool {
-	return s.query.Allowed == nil || s.isQueriedClient(a) || s.query.Allowed(a)
+	return s.query.IsAuthorized == nil || s.isQueriedClient(a) || s.query.IsAuthorized(a)
 }
 
 // recordSource records that a host used the sender's domain and reports whether the host is in Sources. Unauthorized

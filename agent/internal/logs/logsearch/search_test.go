@@ -113,7 +113,7 @@ func TestSearchLimitsUnauthorizedSources(t *testing.T) {
 		text += fmt.Sprintf("Dec 23 11:00:00 mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.%d.%d]: 550 5.1.1 <gone@ours.example>: Recipient address rejected: User unknown; from=<news@partner.example> to=<gone@ours.example> proto=ESMTP helo=<x>\n", i>>8, i&255)
 	}
 	outbound := netip.MustParsePrefix("192.0.2.0/24")
-	got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "partner.example", Allowed: outbound.Contains})
+	got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "partner.example", IsAuthorized: outbound.Contains})
 	if got.Accepted == nil || got.Rejected == nil || got.Rejected.Source.String() != "192.0.2.20" || len(got.Sources) != 2+maxUnauthorizedSources {
 		t.Errorf("%+v, %d sources", got.Rejected, len(got.Sources))
 	}

@@ -32,7 +32,7 @@ func TestDNSBLsAreReadFromRealPostfix(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	top, err := l.Standard()
+	top, err := l.StandardTopology()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,12 +45,12 @@ func TestDNSBLsAreReadFromRealPostfix(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	main, err := os.ReadFile(filepath.Join(p.Conf(), "main.cf"))
+	main, err := os.ReadFile(filepath.Join(p.ConfDir(), "main.cf"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for name, text := range map[string]string{
-		"main.cf": string(main) + fmt.Sprintf("multi_instance_directories = %[1]s/second %[1]s/off\n", p.Conf()),
+		"main.cf": string(main) + fmt.Sprintf("multi_instance_directories = %[1]s/second %[1]s/off\n", p.ConfDir()),
 		"second/main.cf": `compatibility_level = 3.6
 multi_instance_enable = yes
 key = secret
@@ -72,7 +72,7 @@ submission inet n - n - - smtpd
 		"off/main.cf":   "compatibility_level = 3.6\nsmtpd_client_restrictions = reject_rbl_client off.example.net\n",
 		"off/master.cf": "smtp inet n - n - - smtpd\n",
 	} {
-		path := filepath.Join(p.Conf(), name)
+		path := filepath.Join(p.ConfDir(), name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			t.Fatal(err)
 		}

@@ -19,8 +19,8 @@ type ProcessLimit struct {
 	Limit  int    // maximum number of clients; 0 if unlimited or unknown
 	// RejectsExcess is set if the mail server rejects clients above the limit. Otherwise they wait in the kernel's
 	// accept queue until a process is free.
-	RejectsExcess bool
-	Shared        bool // the limit applies to all ports combined
+	RejectsExcess    bool
+	SharedByAllPorts bool // the limit applies to all ports combined
 }
 
 // QueryProcessLimit returns how many clients the local mail server serves concurrently on the given ports. It returns
@@ -152,7 +152,7 @@ func eximProcessLimit(ctx context.Context, programs []string, root string) Proce
 		b, _ := os.ReadFile(filepath.Join(root, path))
 		text = string(b)
 	}
-	r := ProcessLimit{Server: "Exim", Limit: eximDefaultLimit, RejectsExcess: true, Shared: true}
+	r := ProcessLimit{Server: "Exim", Limit: eximDefaultLimit, RejectsExcess: true, SharedByAllPorts: true}
 	reserved := 0
 	for _, m := range eximLimitPattern.FindAllStringSubmatch(text, -1) {
 		n, err := strconv.Atoi(m[2])
@@ -180,7 +180,7 @@ func sendmailProcessLimit(path string) ProcessLimit {
 	if errors.Is(err, os.ErrNotExist) {
 		return ProcessLimit{}
 	}
-	r := ProcessLimit{Server: "Sendmail", RejectsExcess: true, Shared: true}
+	r := ProcessLimit{Server: "Sendmail", RejectsExcess: true, SharedByAllPorts: true}
 	if m := sendmailLimitPattern.FindSubmatch(b); m != nil {
 		r.Limit, _ = strconv.Atoi(string(m[1]))
 	}

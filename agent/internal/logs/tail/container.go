@@ -122,7 +122,7 @@ func (c *Container) Status() Status {
 	if j != nil {
 		o := j.Status()
 		s.Lines, s.Truncated, s.Suppressed, s.Untrusted = s.Lines+o.Lines, s.Truncated+o.Truncated, s.Suppressed+o.Suppressed, s.Untrusted+o.Untrusted
-		s.LastLine = laterTime(s.LastLine, o.LastLine)
+		s.LastLineAt = laterTime(s.LastLineAt, o.LastLineAt)
 		s.State, s.Detail, s.LastError, s.Missing = o.State, o.Detail, o.LastError, false
 	}
 	if err := c.lookupError(); err != nil {

@@ -102,7 +102,7 @@ func (a *AutoDiscovery) Status() Status {
 		if i == 0 || p.State == Failed || p.State == Reading && s.State == Following {
 			s.State = p.State
 		}
-		s.Lines, s.Lag, s.LastLine = s.Lines+p.Lines, s.Lag+p.Lag, laterTime(s.LastLine, p.LastLine)
+		s.Lines, s.Lag, s.LastLineAt = s.Lines+p.Lines, s.Lag+p.Lag, laterTime(s.LastLineAt, p.LastLineAt)
 	}
 	return s
 }

@@ -314,6 +314,6 @@ func (fo *follower) reportMissing() {
 		detail += ": " + ProtectHomeHint(home)
 	}
 	fo.status.update(func(s *Status) {
-		s.State, s.Detail, s.LastError, s.Missing, s.Hidden = Waiting, detail, "", true, home != ""
+		s.State, s.Detail, s.LastError, s.Missing, s.HiddenByProtectHome = Waiting, detail, "", true, home != ""
 	})
 }

@@ -132,5 +132,5 @@ func (fo *follower) countLostFiles(list []*openFile) (lost int) {
 func (fo *follower) reportLostLines(files int) {
 	fo.log.Warn("cannot find the file that the checkpoint is in; lines after the checkpoint may be missed", "input", fo.id,
 		"files", files, "hint", "rotate with delaycompress")
-	fo.status.update(func(s *Status) { s.LostAt = time.Now() })
+	fo.status.update(func(s *Status) { s.LossDetectedAt = time.Now() })
 }

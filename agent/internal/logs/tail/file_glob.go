@@ -110,7 +110,7 @@ func (g *Glob) Status() Status {
 		s.Lines += p.Lines
 		s.Truncated += p.Truncated
 		s.Suppressed += p.Suppressed
-		s.LastLine = laterTime(s.LastLine, p.LastLine)
+		s.LastLineAt = laterTime(s.LastLineAt, p.LastLineAt)
 		if p.State == Failed || p.State == Reading && s.State == Following {
 			s.State = p.State
 		}

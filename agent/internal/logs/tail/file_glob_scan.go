@@ -89,7 +89,7 @@ func (w *globRunner) forgetObsolete(present map[string]bool, out chan<- Batch) b
 		if p.missingSince.IsZero() {
 			p.missingSince = now
 		}
-		if now.Sub(laterTime(p.missingSince, p.input.Status().LastLine)) >= w.opts.ForgetAfter && !w.forgetFile(p, out) {
+		if now.Sub(laterTime(p.missingSince, p.input.Status().LastLineAt)) >= w.opts.ForgetAfter && !w.forgetFile(p, out) {
 			return false
 		}
 	}
@@ -191,11 +191,11 @@ func (w *globRunner) updateStatus(ignored, left int) {
 	n := len(w.followedFiles())
 	w.glob.updateStatus(func(s *Status) {
 		s.State, s.Detail = Following, hint.Count(n, "file", "files")
-		s.Missing, s.Hidden = n == 0, false
+		s.Missing, s.HiddenByProtectHome = n == 0, false
 		if n == 0 {
 			s.State, s.Detail = Waiting, "waiting for a file that matches"
 			if home := hiddenHome(w.glob.pattern); home != "" {
-				s.Detail, s.Hidden = s.Detail+": "+ProtectHomeHint(home), true
+				s.Detail, s.HiddenByProtectHome = s.Detail+": "+ProtectHomeHint(home), true
 			}
 		}
 		if ignored > 0 {

@@ -20,7 +20,7 @@ func TestProtectedHomeDirMatchesPathsAndSymlinks(t *testing.T) {
 func TestFileStatusReportsMissingPath(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	r := startInput(t, NewFile(path, FileOptions{}), nil)
-	if s := r.waitStatus("waiting", func(s Status) bool { return s.State == Waiting }); !s.Missing || s.Hidden {
+	if s := r.waitStatus("waiting", func(s Status) bool { return s.State == Waiting }); !s.Missing || s.HiddenByProtectHome {
 		t.Errorf("status %+v", s)
 	}
 	appendTo(t, path, "x\n")

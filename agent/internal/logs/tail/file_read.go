@@ -275,16 +275,16 @@ func (fo *follower) hasNoFile() bool {
 // updateStatus updates Status. lines is the number of lines just delivered, and lag is the number of bytes remaining.
 func (fo *follower) updateStatus(lines int, lag int64, end bool) {
 	fo.status.update(func(s *Status) {
-		s.Lag, s.Zone = lag, fo.zoneDetector.describe(time.Now())
+		s.Lag, s.TimeZoneNote = lag, fo.zoneDetector.describe(time.Now())
 		s.Lines += uint64(lines)
 		s.Truncated += fo.truncatedLines
 		s.Suppressed += fo.suppressedMessages
 		fo.truncatedLines, fo.suppressedMessages = 0, 0
 		if lines > 0 {
-			s.LastLine = time.Now()
+			s.LastLineAt = time.Now()
 		}
 		if !fo.hasNoFile() {
-			s.Missing, s.Hidden = false, false
+			s.Missing, s.HiddenByProtectHome = false, false
 		}
 		switch {
 		case fo.hasNoFile():

@@ -205,7 +205,7 @@ func TestFileDeliversAppendedLines(t *testing.T) {
 	r.wantLines("one", "two", "", "four", "five!", "six")
 	// Status is updated only after a batch has been received, so the test must wait for it.
 	s := r.waitStatus("following", func(s Status) bool { return s.State == Following && s.Lines == 6 && s.Lag == 3 })
-	if s.LastLine.IsZero() || s.Input != "file:"+path {
+	if s.LastLineAt.IsZero() || s.Input != "file:"+path {
 		t.Errorf("status %+v", s)
 	}
 	r.stop()
@@ -856,7 +856,7 @@ func TestFileReadsCompressedRotationsAfterDowntime(t *testing.T) {
 			in := newFastFile(path)
 			r = startInput(t, in, r.checkpoint)
 			r.wantLines(numberedLines(c.first, w.next)...)
-			if !in.Status().LostAt.IsZero() {
+			if !in.Status().LossDetectedAt.IsZero() {
 				t.Error("Status reports lost lines")
 			}
 			r.stop()
@@ -881,7 +881,7 @@ func TestFileReportsLossForCorruptCompressedLog(t *testing.T) {
 	in := newFastFile(path)
 	r = startInput(t, in, r.checkpoint)
 	r.wantLines(numberedLines(50, 55)...)
-	if in.Status().LostAt.IsZero() {
+	if in.Status().LossDetectedAt.IsZero() {
 		t.Error("Status does not report lost lines")
 	}
 }

@@ -11,7 +11,7 @@ import (
 // RetainedLogs returns the files, newest first, and the journals that still hold lines of an input. Rotated files are
 // included if they were written after the given time. It returns nothing for an input that retains no lines, such as a
 // socket.
-func Retained(in Input, after time.Time) (files []string, journals []*Journal) {
+func RetainedLogs(in Input, after time.Time) (files []string, journals []*Journal) {
 	logs, journals := backingLogs(in)
 	for _, log := range logs {
 		if fi, err := os.Stat(log); err == nil && fi.Mode().IsRegular() {

@@ -26,16 +26,16 @@ func TestRetainedLogsIncludeRecentRotatedFiles(t *testing.T) {
 		if IsGlob(pattern) {
 			in = NewGlob(pattern, GlobOptions{})
 		}
-		files, journals := Retained(in, after)
+		files, journals := RetainedLogs(in, after)
 		if !slices.Equal(files, want) || journals != nil {
 			t.Errorf("%s: %q %v", pattern, files, journals)
 		}
 	}
 	j := NewJournal([]string{"postfix.service"}, JournalOptions{})
-	if files, journals := Retained(j, after); files != nil || len(journals) != 1 || journals[0] != j {
+	if files, journals := RetainedLogs(j, after); files != nil || len(journals) != 1 || journals[0] != j {
 		t.Errorf("journal: %q %v", files, journals)
 	}
-	if files, journals := Retained(NewStdin(StdinOptions{}), after); files != nil || journals != nil {
+	if files, journals := RetainedLogs(NewStdin(StdinOptions{}), after); files != nil || journals != nil {
 		t.Errorf("standard input: %q %v", files, journals)
 	}
 }

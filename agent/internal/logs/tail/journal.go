@@ -394,7 +394,7 @@ func (r *journalReader) flush(ctx context.Context, end bool) error {
 	r.journal.status.update(func(s *Status) {
 		s.Lines += uint64(len(lines))
 		if len(lines) > 0 {
-			s.LastLine = time.Now()
+			s.LastLineAt = time.Now()
 		}
 		s.State, s.Detail = Reading, ""
 		if end {

@@ -177,7 +177,7 @@ func (r *stdinReader) flush(ctx context.Context, end bool) error {
 		r.caughtUp = end
 	}
 	r.input.status.update(func(st *Status) {
-		st.State, st.Zone = Reading, r.zones.describe(time.Now())
+		st.State, st.TimeZoneNote = Reading, r.zones.describe(time.Now())
 		if end {
 			st.State = Following
 		}
@@ -186,7 +186,7 @@ func (r *stdinReader) flush(ctx context.Context, end bool) error {
 		st.Suppressed += r.suppressedMessages
 		r.truncatedLines, r.suppressedMessages = 0, 0
 		if len(lines) > 0 {
-			st.LastLine = time.Now()
+			st.LastLineAt = time.Now()
 		}
 	})
 	return nil

@@ -329,9 +329,9 @@ func (r *syslogReader) updateStatus(lines int) {
 		s.Suppressed += r.suppressed
 		r.truncatedLines, r.dropped, r.untrusted, r.suppressed = 0, 0, 0, 0
 		if lines > 0 {
-			s.LastLine = time.Now()
+			s.LastLineAt = time.Now()
 		}
-		s.Detail, s.Zone = "", r.zones.describe(time.Now())
+		s.Detail, s.TimeZoneNote = "", r.zones.describe(time.Now())
 		if s.Untrusted > 0 {
 			s.Detail = fmt.Sprintf("ignored %s that other users sent", hint.Count(s.Untrusted, "datagram", "datagrams"))
 		}

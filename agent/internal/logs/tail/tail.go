@@ -58,22 +58,22 @@ func positiveOr[T int | int64 | time.Duration](v, def T) T {
 
 // Status describes the state of an input. Its counters start at zero when the process starts.
 type Status struct {
-	Input       string
-	State       string    // Stopped, Waiting, Reading, Following, Failed or Ended
-	Detail      string    // human-readable detail, e.g. "waiting for /var/log/mail.log to appear"
-	Lag         int64     // bytes not yet delivered (for files, and for standard input if it is a pipe)
-	Lines       uint64    // number of lines delivered
-	Truncated   uint64    // number of lines over 64 KiB and of journal records too large to read
-	Suppressed  uint64    // messages that rsyslog or journald reported as dropped; a notice without a number counts as 1
-	Untrusted   uint64    // journal records and datagrams ignored because their sender is not a trusted user
-	Dropped     uint64    // datagrams that the kernel dropped because the receive buffer was full (UDP only)
-	Missing     bool      // the path does not exist, or no file matches the pattern
-	Hidden      bool      // the file is missing because ProtectHome hides its directory from the agent
-	ExcessFiles int       // number of matching files that are not followed because of GlobOptions.MaxFiles
-	LostAt      time.Time // when the input detected that lines from before startup were lost, or zero
-	Zone        string    // human-readable note on timestamps that are not in the host's time zone, if any
-	LastLine    time.Time
-	LastError   string
+	Input               string
+	State               string    // Stopped, Waiting, Reading, Following, Failed or Ended
+	Detail              string    // human-readable detail, e.g. "waiting for /var/log/mail.log to appear"
+	Lag                 int64     // bytes not yet delivered (for files, and for standard input if it is a pipe)
+	Lines               uint64    // number of lines delivered
+	Truncated           uint64    // number of lines over 64 KiB and of journal records too large to read
+	Suppressed          uint64    // messages that rsyslog or journald reported as dropped; a notice without a number counts as 1
+	Untrusted           uint64    // journal records and datagrams ignored because their sender is not a trusted user
+	Dropped             uint64    // datagrams that the kernel dropped because the receive buffer was full (UDP only)
+	Missing             bool      // the path does not exist, or no file matches the pattern
+	HiddenByProtectHome bool      // the file is missing because ProtectHome hides its directory from the agent
+	ExcessFiles         int       // number of matching files that are not followed because of GlobOptions.MaxFiles
+	LossDetectedAt      time.Time // when the input detected that lines from before startup were lost, or zero
+	TimeZoneNote        string    // human-readable note on timestamps that are not in the host's time zone, if any
+	LastLineAt          time.Time
+	LastError           string
 }
 
 // Input is a source of log lines. Only one Run may be active at a time. Status may be called from any goroutine.

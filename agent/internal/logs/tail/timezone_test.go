@@ -250,7 +250,7 @@ func TestFileDetectsTimeZoneAndPersistsIt(t *testing.T) {
 		}
 		r.commit(b)
 	}
-	if s := r.in.Status(); !strings.Contains(s.Zone, "5h30m behind") {
+	if s := r.in.Status(); !strings.Contains(s.TimeZoneNote, "5h30m behind") {
 		t.Errorf("status %+v", s)
 	}
 	r.stop()

@@ -32,7 +32,9 @@ func (r *Reporter) openAbuseIPDB() {
 	}
 	r.abuseIPDB = NewAbuseIPDB(AbuseIPDBURL, key, control.AgentName())
 	if c.Report && !r.opts.Config.DryRun {
-		may := func(a netip.Addr) bool { return !r.opts.Off() && r.checkReportable(a, false, time.Now()) == nil }
+		may := func(a netip.Addr) bool {
+			return !r.opts.IsFilteringOff() && r.checkReportable(a, false, time.Now()) == nil
+		}
 		r.Outbox = NewOutbox(r.abuseIPDB, Policy{MayReport: may, UnblockedSince: r.unblockedSince}, k.TakeSaved(outboxKey))
 		k.Register(outboxKey, r.Outbox.Save)
 	}
@@ -52,9 +54,9 @@ var reportableCauses = map[block.Cause]bool{block.Dictionary: true, block.RelayP
 
 // ReportBlock queues a report about a source that this host has just blocked, unless the block was only renewed or is
 // based on old log lines. The caller holds the pipeline's lock.
-func (r *Reporter) Blocked(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time) {
+func (r *Reporter) ReportBlock(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time) {
 	switch {
-	case r == nil || r.Outbox == nil || r.opts.Off() || res.Already || !reportableCauses[v.Cause] || v.Evidence.Accepted > 0:
+	case r == nil || r.Outbox == nil || r.opts.IsFilteringOff() || res.Already || !reportableCauses[v.Cause] || v.Evidence.Accepted > 0:
 		return
 	case now.Sub(v.Evidence.Last) >= notify.MaxAttackEventAge || v.Prefix != v.Source || !v.Source.Contains(source) || source.IsPrivate():
 		return
@@ -90,7 +92,7 @@ func (r *Reporter) Status(to *control.Status, warnings map[string]string) {
 }
 
 // LookupScore queries AbuseIPDB about an IP address for the lookup command. It returns nil if there is no API key.
-func (r *Reporter) Score(ctx context.Context, a netip.Addr) *control.AbuseIPDB {
+func (r *Reporter) LookupScore(ctx context.Context, a netip.Addr) *control.AbuseIPDB {
 	if r == nil || r.abuseIPDB == nil || a.IsPrivate() || !a.IsGlobalUnicast() {
 		return nil
 	}

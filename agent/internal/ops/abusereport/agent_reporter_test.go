@@ -99,7 +99,7 @@ func newReportingAgent(t *testing.T) (*agenttest.Agent, *remoteServers, *resolve
 func guessUntilBlocked(t *testing.T, agent *agenttest.Agent, a string) {
 	t.Helper()
 	for i := range 20 {
-		agent.SMTPD(fmt.Sprintf("NOQUEUE: reject: RCPT from host%d.secret.example[%s]:4711: 550 5.1.1 <secret%d@secret.example>: Recipient address rejected: User unknown in local recipient table; from=<s@example.net> to=<secret%d@secret.example> proto=ESMTP helo=<secret>", i, a, i, i))
+		agent.ProcessSMTPD(fmt.Sprintf("NOQUEUE: reject: RCPT from host%d.secret.example[%s]:4711: 550 5.1.1 <secret%d@secret.example>: Recipient address rejected: User unknown in local recipient table; from=<s@example.net> to=<secret%d@secret.example> proto=ESMTP helo=<secret>", i, a, i, i))
 	}
 	if !agent.Drops(a) {
 		t.Fatalf("%s is not blocked", a)
@@ -202,7 +202,7 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	if _, err := agent.Server.Unblock("root", []netip.Prefix{netip.MustParsePrefix("198.18.0.8/32")}, 0, ""); err != nil {
 		t.Fatal(err)
 	}
-	agent.SMTPD("NOQUEUE: reject: RCPT from unknown[198.18.0.8]:4711: 550 5.1.1 <bbo@secret.example>: Recipient address rejected: User unknown in local recipient table; from=<s@example.net> to=<bbo@secret.example> proto=ESMTP helo=<h>")
+	agent.ProcessSMTPD("NOQUEUE: reject: RCPT from unknown[198.18.0.8]:4711: 550 5.1.1 <bbo@secret.example>: Recipient address rejected: User unknown in local recipient table; from=<s@example.net> to=<bbo@secret.example> proto=ESMTP helo=<h>")
 	if _, err := agent.Server.Block("root", netip.MustParsePrefix("198.18.0.8/32"), time.Hour, false, ""); err != nil {
 		t.Fatal(err)
 	}
@@ -213,7 +213,7 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	try("10.1.2.3", "no address of the Internet")
 
 	guessUntilBlocked(t, agent, "198.18.0.5")
-	agent.Known.ImportLegacy(netip.MustParseAddr("198.18.0.5"), now, 10, now)
+	agent.KnownSenders.ImportLegacy(netip.MustParseAddr("198.18.0.5"), now, 10, now)
 	try("198.18.0.5", "is a known sender")
 
 	guessUntilBlocked(t, agent, "198.18.0.6")
@@ -251,7 +251,7 @@ func TestAttackerIsReportedToAbuseIPDBOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	rateLimit := time.Now().Add(5 * time.Minute)
-	for agent.Reporter.Outbox.ProcessNext(t.Context(), rateLimit) {
+	for agent.AbuseReporter.Outbox.ProcessNext(t.Context(), rateLimit) {
 	}
 	if len(o.requests) != 1 || !strings.Contains(o.requests[0], "ip=198.18.0.1&") || !strings.Contains(o.requests[0], "categories=11&") || strings.Contains(o.requests[0], "secret") {
 		t.Errorf("%v", o.requests)
@@ -262,19 +262,19 @@ func TestAttackerIsReportedToAbuseIPDBOnce(t *testing.T) {
 	}
 	s := control.Status{}
 	warnings := map[string]string{}
-	agent.Reporter.Status(&s, warnings)
+	agent.AbuseReporter.Status(&s, warnings)
 	if s.AbuseIPDB == nil || s.AbuseIPDB.Sent != 1 || s.AbuseIPDB.Waiting != 0 || len(warnings) != 0 {
 		t.Errorf("%+v %v", s.AbuseIPDB, warnings)
 	}
 	o.requests = nil
-	agent.Reporter.Outbox.ProcessNext(t.Context(), time.Now()) // clamps the time of the sent report to now
+	agent.AbuseReporter.Outbox.ProcessNext(t.Context(), time.Now()) // clamps the time of the sent report to now
 	if _, err := agent.Server.Unblock("root", []netip.Prefix{netip.MustParsePrefix("198.18.0.1/32")}, 0, "it was the printer"); err != nil {
 		t.Fatal(err)
 	}
 	guessUntilBlocked(t, agent, "198.18.0.3")
 	agent.Attachment.SwitchOff("root", "")
 	guessUntilBlocked(t, agent, "198.18.0.4") // filtering is off, and 198.18.0.3 is still queued
-	for agent.Reporter.Outbox.ProcessNext(t.Context(), rateLimit.Add(time.Hour)) {
+	for agent.AbuseReporter.Outbox.ProcessNext(t.Context(), rateLimit.Add(time.Hour)) {
 	}
 	if len(o.requests) != 1 || o.requests[0] != "/clear-address ipAddress=198.18.0.1" {
 		t.Errorf("requests after an unblock, with filtering off: %v", o.requests)

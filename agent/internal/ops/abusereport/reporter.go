@@ -55,14 +55,14 @@ const (
 
 // Options holds the dependencies of a Reporter.
 type Options struct {
-	Config   *config.Config
-	Node     string
-	Resolver *resolve.Resolver
-	Table    *block.Table
-	State    *store.Writer
-	Warnings *health.Warnings
-	Off      func() bool           // reports whether filtering is switched off
-	Known    func(netip.Addr) bool // reports whether a source is a known sender
+	Config         *config.Config
+	Node           string
+	Resolver       *resolve.Resolver
+	Table          *block.Table
+	State          *store.Writer
+	Warnings       *health.Warnings
+	IsFilteringOff func() bool           // reports whether filtering is switched off
+	IsKnownSender  func(netip.Addr) bool // reports whether a source is a known sender
 	// Evidence returns this host's evidence against a source: the evidence for its block if blocked is set, and
 	// otherwise the current evidence. It returns nil if there is none.
 	Evidence func(source netip.Addr, blocked bool) *control.Evidence
@@ -118,7 +118,7 @@ func (r *Reporter) checkReportable(a netip.Addr, spam bool, now time.Time) error
 	if x := r.opts.Table.Decide(p, now); !x.Drop {
 		return conflictError("`mxshieldctl why "+a.String()+"` says more", "%s is not blocked: only attackers are reported", a)
 	}
-	if r.opts.Known(a) {
+	if r.opts.IsKnownSender(a) {
 		return conflictError("write to its postmaster instead: it may be a mail server with one bad user", "%s is a known sender", a)
 	}
 	if first := FirstBlock(r.opts.Table.CoveringEntries(p), now); first.Origin != "" && first.Origin != r.opts.Node {

@@ -49,9 +49,9 @@ func newFailureCount() *failureCount {
 // A distinctWindow estimates the number of distinct values in the current and the previous period. Its exported fields
 // can be stored as JSON.
 type distinctWindow struct {
-	Period   uint32          `json:"number"` // number of the current period since the Unix epoch
-	Current  sketch.Distinct `json:"now"`
-	Previous sketch.Distinct `json:"old"`
+	Period   uint32                 `json:"number"` // number of the current period since the Unix epoch
+	Current  sketch.DistinctCounter `json:"now"`
+	Previous sketch.DistinctCounter `json:"old"`
 
 	periodSeconds uint32 // length of a period in seconds
 	count         int    // cached count for both periods, if countValid is set
@@ -66,9 +66,9 @@ func (w *distinctWindow) rotate(at uint32) {
 	w.countValid = false
 	switch {
 	case n == w.Period+1:
-		w.Previous, w.Current, w.Period = w.Current, sketch.Distinct{}, n
+		w.Previous, w.Current, w.Period = w.Current, sketch.DistinctCounter{}, n
 	case n > w.Period || n+2 < w.Period: // time jumped forward, or the clock was set back
-		w.Previous, w.Current, w.Period = sketch.Distinct{}, sketch.Distinct{}, n
+		w.Previous, w.Current, w.Period = sketch.DistinctCounter{}, sketch.DistinctCounter{}, n
 	}
 }
 
@@ -101,14 +101,14 @@ func (w *distinctWindow) len(at uint32) int {
 // A failureTable tracks the names with the most failed logins. Accounts and other names are stored separately, so that
 // nonexistent names cannot evict accounts.
 type failureTable struct {
-	accounts, otherNames *sketch.Top[string, *failureCount]
+	accounts, otherNames *sketch.TopK[string, *failureCount]
 	lastDecayHour        uint32
 }
 
 // add counts n more failures for name and returns its failureCount.
 func (t *failureTable) add(name string, isAccount bool, n int) *failureCount {
 	if t.accounts == nil {
-		t.accounts, t.otherNames = sketch.NewTop[string, *failureCount](maxCountedAccounts), sketch.NewTop[string, *failureCount](maxCountedOtherNames)
+		t.accounts, t.otherNames = sketch.NewTopK[string, *failureCount](maxCountedAccounts), sketch.NewTopK[string, *failureCount](maxCountedOtherNames)
 	}
 	top := t.otherNames
 	if isAccount {
@@ -123,7 +123,7 @@ func (t *failureTable) add(name string, isAccount bool, n int) *failureCount {
 
 // find returns the failureCount of name, or nil if there is none.
 func (t *failureTable) find(name string) *failureCount {
-	for _, top := range []*sketch.Top[string, *failureCount]{t.accounts, t.otherNames} {
+	for _, top := range []*sketch.TopK[string, *failureCount]{t.accounts, t.otherNames} {
 		if c := top.Get(name); c != nil {
 			return c.Value
 		}
@@ -132,7 +132,7 @@ func (t *failureTable) find(name string) *failureCount {
 }
 
 func (t *failureTable) forget(name string) (any bool) {
-	for _, top := range []*sketch.Top[string, *failureCount]{t.accounts, t.otherNames} {
+	for _, top := range []*sketch.TopK[string, *failureCount]{t.accounts, t.otherNames} {
 		if c := top.Get(name); c != nil {
 			c.Value, any = nil, true
 			top.Remove(name, c.Weight)
@@ -148,7 +148,7 @@ func (t *failureTable) decay(now uint32) {
 		return
 	}
 	t.lastDecayHour = now / hour
-	for _, top := range []*sketch.Top[string, *failureCount]{t.accounts, t.otherNames} {
+	for _, top := range []*sketch.TopK[string, *failureCount]{t.accounts, t.otherNames} {
 		for _, c := range top.Counters() {
 			c.Weight, c.Error = c.Weight/2, c.Error/2
 		}
@@ -198,7 +198,7 @@ func (t *failureCount) addEarlyFailure(e earlyFailure) {
 // all iterates over the names with failed logins, accounts first.
 func (t *failureTable) all() iter.Seq2[string, *failureCount] {
 	return func(yield func(string, *failureCount) bool) {
-		for _, top := range []*sketch.Top[string, *failureCount]{t.accounts, t.otherNames} {
+		for _, top := range []*sketch.TopK[string, *failureCount]{t.accounts, t.otherNames} {
 			for _, c := range top.Counters() {
 				if !yield(c.Key, c.Value) {
 					return

@@ -14,7 +14,7 @@ const (
 
 // OpenCase opens a case, which is an incident for an operator to review, at the time c.Since. If a case with the same
 // login and kind is already open, OpenCase updates it. It reports whether the case is new.
-func (tr *Tracker) Open(c control.AccountCase) (isNew bool) {
+func (tr *Tracker) OpenCase(c control.AccountCase) (isNew bool) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	var result Result
@@ -23,7 +23,7 @@ func (tr *Tracker) Open(c control.AccountCase) (isNew bool) {
 }
 
 // CloseCase closes the login's open case of the given kind, if there is one.
-func (tr *Tracker) Close(login, kind string) {
+func (tr *Tracker) CloseCase(login, kind string) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	if c := tr.findOpenCase(tr.canonicalName(login), kind); c != nil {

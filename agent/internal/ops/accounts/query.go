@@ -21,7 +21,7 @@ const (
 // QueryAccounts returns the records of a login. A login without a domain also matches that name in any domain. If login
 // is empty, QueryAccounts returns the accounts that need attention: those under a brute-force attack, with an open
 // case, or with a failing saved password.
-func (tr *Tracker) About(login string, now time.Time) control.Accounts {
+func (tr *Tracker) QueryAccounts(login string, now time.Time) control.Accounts {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	at := unixSeconds(now)
@@ -159,7 +159,7 @@ func (tr *Tracker) describeAttack(name string, now uint32) *control.AccountGuess
 
 // AccountsUnderAttack returns the accounts that are under a brute-force attack, sorted by name. It omits names without
 // a successful login, because they are attacked constantly and no user is at risk.
-func (tr *Tracker) UnderAttack(now time.Time) (list []control.Account) {
+func (tr *Tracker) AccountsUnderAttack(now time.Time) (list []control.Account) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	at := unixSeconds(now)
@@ -173,7 +173,7 @@ func (tr *Tracker) UnderAttack(now time.Time) (list []control.Account) {
 }
 
 // OpenCases returns the open cases of the given kind that began after since, oldest first.
-func (tr *Tracker) Cases(kind string, since time.Time) (list []control.AccountCase) {
+func (tr *Tracker) OpenCases(kind string, since time.Time) (list []control.AccountCase) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	for _, c := range tr.cases {

@@ -26,7 +26,7 @@ func TestNoFalseAttackDetectedInSyntheticMonthOfLogs(t *testing.T) {
 			if e.Kind == maillog.AuthFailure {
 				failures += e.Count
 			}
-			if result := b.Observe(&e, e.Time); len(result.Block)+len(result.Cases) > 0 {
+			if result := b.Observe(&e, e.Time); len(result.SourcesToBlock)+len(result.Cases) > 0 {
 				t.Fatalf("%s: %+v", line, result)
 			}
 			if now := e.Time.Unix() / 60; now != minute {

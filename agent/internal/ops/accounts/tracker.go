@@ -48,9 +48,9 @@ func (tr *Tracker) seededHash(x uint64) uint64 { return maphash.Comparable(tr.se
 
 // Result lists the blocks and notifications that an event requires. It is empty for most events.
 type Result struct {
-	Block         []netip.Addr          // sources to block for BlockDuration
-	AttackSources int                   // estimated number of addresses in the attack
-	Cases         []control.AccountCase // newly opened cases
+	SourcesToBlock []netip.Addr          // sources to block for BlockDuration
+	AttackSources  int                   // estimated number of addresses in the attack
+	Cases          []control.AccountCase // newly opened cases
 }
 
 // Observe records a login event that was read at now.
@@ -173,7 +173,7 @@ const attackCaseText = "its password is guessed from many addresses"
 // addSourceToBlock adds s to result.SourcesToBlock, unless many accounts log in from that source.
 func (tr *Tracker) addSourceToBlock(s source, result *Result) {
 	if tr.accounts.accountsPerSource[s] < minSharedSourceAccounts {
-		result.Block = append(result.Block, s.addr())
+		result.SourcesToBlock = append(result.SourcesToBlock, s.addr())
 	}
 }
 

@@ -32,11 +32,11 @@ func (s *scenario) observe(kind maillog.Kind, login, from string) (stopped bool)
 
 func (s *scenario) observeAddr(kind maillog.Kind, login string, from netip.Addr) (stopped bool) {
 	result := s.tracker.Observe(&maillog.Event{Kind: kind, Login: []byte(login), Source: from, Time: s.now, Count: 1}, s.now)
-	for _, a := range result.Block {
+	for _, a := range result.SourcesToBlock {
 		s.blocked[a]++
 	}
 	s.cases = append(s.cases, result.Cases...)
-	return slices.Contains(result.Block, sourceOf(from).addr())
+	return slices.Contains(result.SourcesToBlock, sourceOf(from).addr())
 }
 
 func (s *scenario) logIn(login, from string) { s.observe(maillog.AuthSuccess, login, from) }
@@ -59,7 +59,7 @@ func (s *scenario) restart() {
 
 func (s *scenario) lookupAccount(login string) (a control.Account) {
 	s.Helper()
-	list := s.tracker.About(login, s.now).Accounts
+	list := s.tracker.QueryAccounts(login, s.now).Accounts
 	if len(list) != 1 {
 		s.Fatalf("%q: %+v", login, list)
 	}
@@ -94,7 +94,7 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 	if a := s.lookupAccount("anna@example.org"); a.Guessed == nil || a.Guessed.Sources < 1800 || a.Guessed.Sources > 2200 || len(a.Cases) != 1 || a.Cases[0].Kind != control.CaseGuessed {
 		t.Errorf("%+v", a)
 	}
-	if list := s.tracker.UnderAttack(s.now); len(list) != 1 || list[0].Login != "anna@example.org" {
+	if list := s.tracker.AccountsUnderAttack(s.now); len(list) != 1 || list[0].Login != "anna@example.org" {
 		t.Errorf("%+v", list)
 	}
 	if s.failLogin("anna@example.org", "203.0.113.9") {
@@ -235,9 +235,9 @@ func TestNamesWithControlCharactersAreIgnored(t *testing.T) {
 	for _, login := range []string{"anna\x1b[2J", "anna\nberta", "anna\u202eatreb"} {
 		s.logIn(login, "203.0.113.7")
 		s.bruteForce(login, 0, 200)
-		s.tracker.Open(control.AccountCase{Login: login, Kind: control.CaseComplaint, Since: s.now})
+		s.tracker.OpenCase(control.AccountCase{Login: login, Kind: control.CaseComplaint, Since: s.now})
 	}
-	if a := s.tracker.About("", s.now); a.Known != 0 || len(a.Accounts) != 0 || len(s.cases)+len(s.tracker.cases) != 0 {
+	if a := s.tracker.QueryAccounts("", s.now); a.Known != 0 || len(a.Accounts) != 0 || len(s.cases)+len(s.tracker.cases) != 0 {
 		t.Errorf("%+v, %+v", a, s.tracker.cases)
 	}
 }
@@ -340,7 +340,7 @@ func TestFailingSavedPasswordIsReported(t *testing.T) {
 	if i := slices.IndexFunc(a.Failures, func(f control.AccountFailure) bool { return f.Known }); i < 0 || !a.Failures[i].Since.Equal(since) || a.Failures[i].Times != 300 || a.Failures[i].Others != 1 {
 		t.Errorf("%+v", a.Failures)
 	}
-	if list := s.tracker.About("", s.now).Accounts; len(list) != 1 || list[0].Login != "anna@example.org" {
+	if list := s.tracker.QueryAccounts("", s.now).Accounts; len(list) != 1 || list[0].Login != "anna@example.org" {
 		t.Errorf("%+v", list)
 	}
 }
@@ -359,7 +359,7 @@ func TestLoginAliasesAreMerged(t *testing.T) {
 	if a := s.lookupAccount("anna"); a.Login != "anna@example.org" || !slices.Equal(a.Also, []string{"anna"}) {
 		t.Errorf("%+v", a)
 	}
-	if list := s.tracker.About("info", s.now).Accounts; len(list) != 2 {
+	if list := s.tracker.QueryAccounts("info", s.now).Accounts; len(list) != 2 {
 		t.Errorf("the two info accounts were merged: %+v", list)
 	}
 }
@@ -370,7 +370,7 @@ func TestStateSurvivesRestartAndExpires(t *testing.T) {
 	s.logIn("anna", "203.0.113.7")
 	s.failLogin("anna", "203.0.113.7")
 	s.bruteForce("anna", 0, 500)
-	s.tracker.Open(control.AccountCase{Login: "berta", Kind: control.CaseComplaint, Since: s.now, Text: "x", Queue: []string{"1"}})
+	s.tracker.OpenCase(control.AccountCase{Login: "berta", Kind: control.CaseComplaint, Since: s.now, Text: "x", Queue: []string{"1"}})
 	stored := map[string][]byte{}
 	save := func() {
 		s.tracker.Save(func(name string, v []byte) {
@@ -407,7 +407,7 @@ func TestStateSurvivesRestartAndExpires(t *testing.T) {
 	for range 32 {
 		s.advance(time.Minute)
 	}
-	if a := s.tracker.About("", s.now); a.Known != 0 || len(a.Accounts) != 0 || len(s.tracker.accounts.accountsPerSource)+len(s.tracker.accounts.usersPerNetwork) != 0 {
+	if a := s.tracker.QueryAccounts("", s.now); a.Known != 0 || len(a.Accounts) != 0 || len(s.tracker.accounts.accountsPerSource)+len(s.tracker.accounts.usersPerNetwork) != 0 {
 		t.Errorf("after a month: %+v", a)
 	}
 }
@@ -435,7 +435,7 @@ func TestDamagedRecordIsSkippedAndReportedOnce(t *testing.T) {
 		if err := s.tracker.Restore(func(name string) []byte { return stored[name] }, s.now); (err != nil) != damaged {
 			t.Errorf("start %d: %v", start, err)
 		}
-		if n := s.tracker.About("", s.now).Known; n < 50 || n == 100 {
+		if n := s.tracker.QueryAccounts("", s.now).Known; n < 50 || n == 100 {
 			t.Errorf("start %d: %d of 100 accounts are known", start, n)
 		}
 		save()
@@ -460,18 +460,18 @@ func TestAttacksAndDeletionsSurviveCrash(t *testing.T) {
 		return b
 	}
 	s.bruteForce("user7@example.org", 1<<15, 200)
-	if save(); len(killed().UnderAttack(s.now)) != 1 {
+	if save(); len(killed().AccountsUnderAttack(s.now)) != 1 {
 		t.Error("the attack was not saved immediately")
 	}
 	for range 3 * 60 {
 		s.bruteForce("user7@example.org", 1<<15, 30)
 		save()
 	}
-	if b := killed(); len(b.UnderAttack(s.now)) != 1 {
+	if b := killed(); len(b.AccountsUnderAttack(s.now)) != 1 {
 		t.Error("the saved attack has expired after three hours")
 	}
 	s.tracker.Forget("user7@example.org")
-	if save(); len(killed().About("user7@example.org", s.now).Accounts) != 0 {
+	if save(); len(killed().QueryAccounts("user7@example.org", s.now).Accounts) != 0 {
 		t.Error("the deleted account reappeared")
 	}
 }
@@ -557,7 +557,7 @@ func TestLoginSharedByManyNetworksIsNotBlocked(t *testing.T) {
 // Attacks on a thousand accounts do not evict a case that needs an operator.
 func TestBruteForceCasesDoNotEvictOtherCases(t *testing.T) {
 	s := newScenario(t)
-	s.tracker.Open(control.AccountCase{Login: "anna", Kind: control.CaseHacked, Since: s.now, Text: "x"})
+	s.tracker.OpenCase(control.AccountCase{Login: "anna", Kind: control.CaseHacked, Since: s.now, Text: "x"})
 	for i := range maxCases + 10 {
 		login := fmt.Sprint("user", i)
 		s.logIn(login, "203.0.113.7")
@@ -565,7 +565,7 @@ func TestBruteForceCasesDoNotEvictOtherCases(t *testing.T) {
 			s.observeAddr(maillog.AuthFailure, login, attacker(j))
 		}
 	}
-	if list := s.tracker.Cases(control.CaseHacked, time.Time{}); len(list) != 1 || len(s.tracker.cases) != maxCases {
+	if list := s.tracker.OpenCases(control.CaseHacked, time.Time{}); len(list) != 1 || len(s.tracker.cases) != maxCases {
 		t.Errorf("%d cases in total; cases of the compromised account: %v", len(s.tracker.cases), list)
 	}
 }

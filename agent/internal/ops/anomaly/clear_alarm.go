@@ -8,7 +8,7 @@ import (
 // ClearAlarm ends the alarm about an account after an operator has reviewed it, and reports whether there was one. If
 // the account's owner sent the mail, the activity is added to the baseline immediately. Otherwise the networks first
 // used since the alarm are discarded.
-func (d *Detector) Clear(at time.Time, owner bool, names ...string) (was bool) {
+func (d *Detector) ClearAlarm(at time.Time, owner bool, names ...string) (was bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now := uint32(at.Unix())

@@ -29,14 +29,14 @@ func TestClearAlarmUpdatesBaselineOnlyIfOwnerSentMail(t *testing.T) {
 			if !owner && next == 1000 {
 				continue // recipients from before the alarm have become known
 			}
-			x := testSender{detector: New(Options{Keep: testRetention})}
+			x := testSender{detector: New(Options{Retention: testRetention})}
 			x.buildBaseline(t, "anna", 12)
 			at := testStart.AddDate(0, 0, 12)
 			if !mailing(&x, at, 1000) {
 				t.Fatal("the mailing raised no alarm")
 			}
 			now := at.Add(time.Hour)
-			if !x.detector.Clear(now, owner, "Anna") || x.detector.IsCompromised(now, "anna") || x.detector.Clear(now, owner, "anna") {
+			if !x.detector.ClearAlarm(now, owner, "Anna") || x.detector.IsCompromised(now, "anna") || x.detector.ClearAlarm(now, owner, "anna") {
 				t.Error("the alarm was not cleared, or was cleared twice")
 			}
 			if got := mailing(&x, at.AddDate(0, 0, 7), next); got == owner {
@@ -45,13 +45,13 @@ func TestClearAlarmUpdatesBaselineOnlyIfOwnerSentMail(t *testing.T) {
 		}
 	}
 	for _, owner := range []bool{true, false} {
-		x := testSender{detector: New(Options{Keep: testRetention})}
+		x := testSender{detector: New(Options{Retention: testRetention})}
 		x.buildBaseline(t, "anna", 12)
 		at := testStart.AddDate(0, 0, 12)
 		for range 5 {
 			x.spam(at, "anna")
 		}
-		x.detector.Clear(at.Add(time.Hour), owner, "anna")
+		x.detector.ClearAlarm(at.Add(time.Hour), owner, "anna")
 		if _, ok := x.spam(at.AddDate(0, 0, 7), "anna"); ok == owner {
 			t.Errorf("mail from many networks, cleared as owner: %v; alarm a week later: %v", owner, ok)
 		}
@@ -60,7 +60,7 @@ func TestClearAlarmUpdatesBaselineOnlyIfOwnerSentMail(t *testing.T) {
 
 // A shard in format version 1, which has no mail clients, is restored completely.
 func TestRestoreReadsShardVersion1(t *testing.T) {
-	x := testSender{detector: New(Options{Keep: testRetention})}
+	x := testSender{detector: New(Options{Retention: testRetention})}
 	x.buildBaseline(t, "anna", 12)
 	var was shard
 	for i := range x.detector.accounts.shards {
@@ -88,7 +88,7 @@ func TestRestoreReadsShardVersion1(t *testing.T) {
 // client were unknown.
 func TestCompromisedWebmailAccountIsDetected(t *testing.T) {
 	for client, maxMessages := range map[string]int{"127.0.0.1": 150, "10.0.0.7": 150, "::ffff:10.0.0.7": 150, "203.0.113.7": 700} {
-		x, from := testSender{detector: New(Options{Keep: testRetention}), mailClient: 7}, netip.MustParseAddr(client)
+		x, from := testSender{detector: New(Options{Retention: testRetention}), mailClient: 7}, netip.MustParseAddr(client)
 		for d := range 12 {
 			for i := range 5 {
 				x.send(testStart.AddDate(0, 0, d), "anna", from, i, maillog.Sent)

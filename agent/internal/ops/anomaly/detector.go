@@ -30,8 +30,8 @@ const day = 24 * 3600 // in seconds
 
 // Options configure a Detector.
 type Options struct {
-	Seed uint64        // hash seed; must not change between Save and Restore
-	Keep time.Duration // retention time of account data
+	Seed      uint64        // hash seed; must not change between Save and Restore
+	Retention time.Duration // retention time of account data
 }
 
 // A Detector holds the baselines and anomaly scores of all accounts. It is safe for concurrent use.
@@ -52,7 +52,7 @@ type Detector struct {
 
 // New returns an empty Detector.
 func New(o Options) *Detector {
-	keep := max(o.Keep, numPeriods*time.Hour)
+	keep := max(o.Retention, numPeriods*time.Hour)
 	return &Detector{
 		seed: o.Seed, periodSeconds: uint32(keep / time.Second / numPeriods), accounts: accountSet{shardCapacity: MaxAccounts / numShards},
 		siteBaseline: newSiteBaseline(), suspects: map[uint64]*suspect{},

@@ -62,20 +62,20 @@ func (x *testSender) spam(at time.Time, name string) (Alarm, bool) {
 
 // An alarm describes the change and lists the messages. It is raised once, and ends when the abuse stops.
 func TestAlarmIsRaisedOnceAndExpires(t *testing.T) {
-	x := testSender{detector: New(Options{Keep: testRetention})}
+	x := testSender{detector: New(Options{Retention: testRetention})}
 	x.buildBaseline(t, "anna", 12)
 	at := testStart.AddDate(0, 0, 12)
 	a, ok := x.spam(at, "anna")
-	if !ok || a.Name != "anna" || len(a.Queue) < 3 || !strings.Contains(a.Text, "in an hour, usually up to 5; 100% of them new here; ") || !strings.Contains(a.Text, "new networks") {
+	if !ok || a.Name != "anna" || len(a.QueueIDs) < 3 || !strings.Contains(a.Text, "in an hour, usually up to 5; 100% of them new here; ") || !strings.Contains(a.Text, "new networks") {
 		t.Fatalf("%v %+v", ok, a)
 	}
 	if _, ok := x.spam(at.Add(time.Minute), "anna"); ok || !x.detector.IsCompromised(at, "Anna") {
 		t.Error("the alarm was raised twice or is no longer active")
 	}
-	if list := x.detector.UpdatedAlarms(at); len(list) != 1 || len(list[0].Queue) < 50 || len(x.detector.UpdatedAlarms(at)) != 0 {
+	if list := x.detector.UpdatedAlarms(at); len(list) != 1 || len(list[0].QueueIDs) < 50 || len(x.detector.UpdatedAlarms(at)) != 0 {
 		t.Errorf("%+v", list)
 	}
-	if m := x.detector.About(at, "anna"); m == nil || m.Usual != 5 || m.Points < m.Limit || len(m.Signs) < 3 {
+	if m := x.detector.MailStats(at, "anna"); m == nil || m.Usual != 5 || m.Points < m.Limit || len(m.Signs) < 3 {
 		t.Errorf("%+v", m)
 	}
 	for d := range 4 {
@@ -94,7 +94,7 @@ func TestAlarmIsRaisedOnceAndExpires(t *testing.T) {
 // An alarm lists the spam that is still queued, however much was delivered before. Messages that the MTA retries are
 // listed again.
 func TestAlarmListsQueuedMessages(t *testing.T) {
-	x := testSender{detector: New(Options{Keep: testRetention})}
+	x := testSender{detector: New(Options{Retention: testRetention})}
 	x.buildBaseline(t, "anna", 12)
 	at := testStart.AddDate(0, 0, 12)
 	x.spam(at, "anna")
@@ -105,7 +105,7 @@ func TestAlarmListsQueuedMessages(t *testing.T) {
 	for i := range 3000 {
 		x.send(at, "anna", homeAddr, 10_000+i, maillog.Deferred)
 	}
-	ids := x.detector.UpdatedAlarms(at)[0].Queue
+	ids := x.detector.UpdatedAlarms(at)[0].QueueIDs
 	if len(ids) != maxQueueIDs || ids[maxQueueIDs-1] != fmt.Sprintf("4Zk%dz", x.messageCount) {
 		t.Errorf("%d messages, the last is %s", len(ids), ids[len(ids)-1])
 	}
@@ -113,24 +113,24 @@ func TestAlarmListsQueuedMessages(t *testing.T) {
 	for i := range 1000 { // the MTA retries the oldest messages
 		x.send(at.Add(time.Hour), "anna", homeAddr, 10_000+i, maillog.Deferred)
 	}
-	if list := x.detector.UpdatedAlarms(at.Add(time.Hour)); len(list) != 1 || !slices.Contains(list[0].Queue, fmt.Sprintf("4Zk%dz", first+1)) {
+	if list := x.detector.UpdatedAlarms(at.Add(time.Hour)); len(list) != 1 || !slices.Contains(list[0].QueueIDs, fmt.Sprintf("4Zk%dz", first+1)) {
 		t.Error("retried messages are not listed")
 	}
 }
 
 // No data remains of an account that was deleted, or that was idle for the whole retention time.
 func TestForgetAndExpiryDeleteAccountData(t *testing.T) {
-	x := testSender{detector: New(Options{Keep: testRetention})}
+	x := testSender{detector: New(Options{Retention: testRetention})}
 	x.buildBaseline(t, "anna", 3)
 	x.buildBaseline(t, "berta", 1)
 	x.detector.Forget("ANNA")
-	if x.detector.About(testStart, "anna") != nil || x.detector.About(testStart, "berta") == nil {
+	if x.detector.MailStats(testStart, "anna") != nil || x.detector.MailStats(testStart, "berta") == nil {
 		t.Error("Forget deleted the wrong account")
 	}
 	for range numShards / shardsPerTick {
 		x.detector.Tick(testStart.Add(testRetention).AddDate(0, 0, 3))
 	}
-	if x.detector.About(testStart, "berta") != nil {
+	if x.detector.MailStats(testStart, "berta") != nil {
 		t.Error("berta is still known")
 	}
 	for i := range x.detector.recipients.filters {
@@ -142,7 +142,7 @@ func TestForgetAndExpiryDeleteAccountData(t *testing.T) {
 
 // Restoring the saved records yields the same state, and a damaged record does not affect the others.
 func TestStateSurvivesRestart(t *testing.T) {
-	x := testSender{detector: New(Options{Keep: testRetention})}
+	x := testSender{detector: New(Options{Retention: testRetention})}
 	x.buildBaseline(t, "anna", 12)
 	x.buildBaseline(t, "berta", 12)
 	at := testStart.AddDate(0, 0, 12)
@@ -159,7 +159,7 @@ func TestStateSurvivesRestart(t *testing.T) {
 	}
 	save(x.detector) // the first Save includes the alarm
 	restart := func() *Detector {
-		b := New(Options{Keep: testRetention})
+		b := New(Options{Retention: testRetention})
 		if err := b.Restore(func(name string) []byte { return state[name] }, at); err != nil {
 			t.Fatal(err)
 		}
@@ -171,7 +171,7 @@ func TestStateSurvivesRestart(t *testing.T) {
 	x.detector.ForceSave()
 	save(x.detector)
 	y := testSender{detector: restart(), messageCount: x.messageCount}
-	if a, b := x.detector.About(at, "berta"), y.detector.About(at, "berta"); b == nil || a.Usual != b.Usual {
+	if a, b := x.detector.MailStats(at, "berta"), y.detector.MailStats(at, "berta"); b == nil || a.Usual != b.Usual {
 		t.Errorf("%+v, after the restart %+v", a, b)
 	}
 	if to := recipientHash(&maillog.Outgoing{To: 0xff51afd7ed558ccd}); !y.detector.recipients.isKnown(to) {
@@ -184,7 +184,7 @@ func TestStateSurvivesRestart(t *testing.T) {
 		whole := state[name]
 		for _, broken := range [][]byte{{}, whole[:1], whole[:len(whole)-1], append([]byte{9}, whole[1:]...)} {
 			state[name] = broken
-			b := New(Options{Keep: testRetention})
+			b := New(Options{Retention: testRetention})
 			_ = b.Restore(func(name string) []byte { return state[name] }, at)
 			b.Tick(at)
 		}
@@ -194,7 +194,7 @@ func TestStateSurvivesRestart(t *testing.T) {
 
 // The number of accounts stays within the limit, and accounts that send mail are evicted last.
 func TestAccountLimitEvictsNonSendersFirst(t *testing.T) {
-	x := testSender{detector: New(Options{Keep: testRetention})}
+	x := testSender{detector: New(Options{Retention: testRetention})}
 	x.detector.accounts.shardCapacity = 8
 	for i := range 2 * numShards {
 		x.send(testStart, fmt.Sprint("sender", i), homeAddr, i, maillog.Sent)
@@ -218,7 +218,7 @@ func TestAccountLimitEvictsNonSendersFirst(t *testing.T) {
 // A hundred accounts are compromised in the same minute. They share networks and recipients, but do not vouch for each
 // other.
 func TestSimultaneouslyCompromisedAccountsAreDetected(t *testing.T) {
-	x := testSender{detector: New(Options{Keep: testRetention})}
+	x := testSender{detector: New(Options{Retention: testRetention})}
 	const accounts = 100
 	for i := range accounts {
 		x.buildBaseline(t, fmt.Sprint("user", i), 12)
@@ -246,7 +246,7 @@ func TestDamagedRecordIsReportedOnce(t *testing.T) {
 	for _, name := range []string{shardKey(7), siteKey, chunk{slot: todaySlot}.name()} {
 		state := map[string][]byte{name: {9}}
 		restore := func() (*Detector, error) {
-			b := New(Options{Keep: testRetention})
+			b := New(Options{Retention: testRetention})
 			return b, b.Restore(func(name string) []byte { return state[name] }, testStart)
 		}
 		b, err := restore()

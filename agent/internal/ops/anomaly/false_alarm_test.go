@@ -19,7 +19,7 @@ type testSite struct {
 }
 
 func newTestSite(t *testing.T, days int) *testSite {
-	x := &testSite{t: t, detector: New(Options{Keep: testRetention})}
+	x := &testSite{t: t, detector: New(Options{Retention: testRetention})}
 	for range days {
 		x.runOrdinaryDay()
 	}

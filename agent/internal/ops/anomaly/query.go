@@ -23,7 +23,7 @@ func (d *Detector) accountKeys(names []string) (list []uint64) {
 
 // MailStats returns the sending statistics of an account, or nil if it has sent no mail. Each name is a login, an IP
 // address or a local user name.
-func (d *Detector) About(at time.Time, names ...string) *control.AccountMail {
+func (d *Detector) MailStats(at time.Time, names ...string) *control.AccountMail {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now := uint32(at.Unix())

@@ -63,7 +63,7 @@ const undetected = 9999 // message count that stands for an undetected attack
 
 // run runs a simulation and records its alarms.
 func (x *simulationResults) run(w *simulation) {
-	b := New(Options{Seed: 1, Keep: 30 * 24 * time.Hour})
+	b := New(Options{Seed: 1, Retention: 30 * 24 * time.Hour})
 	w.scheduleAttacks()
 	x.accounts += len(w.users)
 	bad, found := map[*simUser]map[uint64]bool{}, map[*simUser]bool{}

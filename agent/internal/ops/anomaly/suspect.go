@@ -42,12 +42,12 @@ const (
 
 // An Alarm reports that an account appears to be compromised.
 type Alarm struct {
-	Kind  maillog.SenderKind
-	Name  string // login, IP address, local user or web site
-	Path  string // directory or script that sent most of the mail, if logged
-	Since time.Time
-	Text  string   // description of the changed behaviour
-	Queue []string // MTA queue IDs of the messages, oldest first
+	Kind     maillog.SenderKind
+	Name     string // login, IP address, local user or web site
+	Path     string // directory or script that sent most of the mail, if logged
+	RaisedAt time.Time
+	Text     string   // description of the changed behaviour
+	QueueIDs []string // MTA queue IDs of the messages, oldest first
 }
 
 // suspectFor returns the suspect record of a sender. The record is retained only if the sender has an alarm or at least
@@ -137,7 +137,7 @@ func (d *Detector) recordDeferred(key uint64, o *maillog.Outgoing) {
 
 // buildAlarm builds the Alarm from the suspect's details.
 func (x *suspect) buildAlarm(s *sender) Alarm {
-	return Alarm{Kind: x.kind, Name: x.name, Path: x.dominantProgramPath(), Since: time.Unix(int64(s.AlarmedAt), 0), Text: x.describe(s), Queue: slices.Clone(x.queueIDs)}
+	return Alarm{Kind: x.kind, Name: x.name, Path: x.dominantProgramPath(), RaisedAt: time.Unix(int64(s.AlarmedAt), 0), Text: x.describe(s), QueueIDs: slices.Clone(x.queueIDs)}
 }
 
 // dominantProgramPath returns the program path that sent to more than half of the recipients, or "" if there is none.

@@ -35,7 +35,7 @@ func checkSyntheticMonth(t *testing.T, o month.Options) {
 			bad[id] = h.Login
 		}
 	}
-	b := New(Options{Seed: 1, Keep: 30 * 24 * time.Hour})
+	b := New(Options{Seed: 1, Retention: 30 * 24 * time.Hour})
 	p := maillog.New(maillog.Options{Seed: 1, Outgoing: true})
 	var e maillog.Event
 	var out maillog.Outgoing

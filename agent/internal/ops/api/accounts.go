@@ -40,7 +40,7 @@ func NewAccountHandler(o AccountOptions) *AccountHandler { return &AccountHandle
 func (h *AccountHandler) Accounts(login string) (control.Accounts, error) {
 	now := h.opts.Table.TrustedNow(time.Now())
 	h.opts.Monitor.UpdateCompromisedCases(now) // lets `accounts queue` see the messages of the last minute
-	a := h.opts.Monitor.About(login, now)
+	a := h.opts.Monitor.QueryAccounts(login, now)
 	h.opts.Monitor.AddMailStats(&a, now)
 	events, maxEvents := h.opts.Pipeline.Events(), uint64(0)
 	for _, mta := range []maillog.MTA{maillog.Postfix, maillog.Exim, maillog.Sendmail, maillog.OpenSMTPD, maillog.Courier} {
@@ -71,7 +71,7 @@ func otherMatchingLogins(list []control.Account, login string) (others []string)
 func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control.Done, error) {
 	now := h.opts.Table.TrustedNow(time.Now())
 	var open []control.AccountCase
-	for _, a := range h.opts.Monitor.About(login, now).Accounts {
+	for _, a := range h.opts.Monitor.QueryAccounts(login, now).Accounts {
 		for _, c := range a.Cases {
 			if !c.Done && c.Kind != control.CaseGuessed {
 				open = append(open, c)
@@ -105,7 +105,7 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 // ForgetAccount serves `mxshieldctl accounts forget`. It also erases the remains of deleted records from the state
 // file. The audit trail records that an account was forgotten, but not which one.
 func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) {
-	others := otherMatchingLogins(h.opts.Monitor.About(login, h.opts.Table.TrustedNow(time.Now())).Accounts, login)
+	others := otherMatchingLogins(h.opts.Monitor.QueryAccounts(login, h.opts.Table.TrustedNow(time.Now())).Accounts, login)
 	names := h.opts.Monitor.Forget(login)
 	h.opts.Pipeline.ForgetLogins(names)
 	redact := func(text string) string { return accounts.RedactLogins(text, names) }

@@ -19,7 +19,7 @@ func TestForgetAccountErasesLogin(t *testing.T) {
 	var log agenttest.MailLog
 	log.Login(now, "anna@example.org", "203.0.113.7")
 	log.Login(now, "joanna@example.org", "203.0.113.8")
-	log.GuessPassword(now, "anna@example.org", 200)
+	log.DistributedBruteForce(now, "anna@example.org", 200)
 	log.Login(now, "anna@example.org", "192.0.2.7")
 	agent.ProcessLog(&log)
 	agent.State.RecordManual("root", "block", netip.MustParsePrefix("192.0.2.9/32"), "guesses anna@example.org. Not Joanna@example.org")
@@ -30,7 +30,7 @@ func TestForgetAccountErasesLogin(t *testing.T) {
 	if a, err := agent.Server.Accounts("anna"); err != nil || len(a.Accounts) != 1 || len(a.Accounts[0].Cases) != 2 {
 		t.Fatalf("%+v, %v", a, err)
 	}
-	if a := agent.Restart(t).Accounts.About("anna", now); len(a.Accounts) != 1 || a.Accounts[0].Guessed == nil {
+	if a := agent.Restart(t).Accounts.QueryAccounts("anna", now); len(a.Accounts) != 1 || a.Accounts[0].Guessed == nil {
 		t.Fatalf("after a restart: %+v", a)
 	}
 	if done, err := agent.Server.ForgetAccount("root", "anna"); err != nil || !strings.HasSuffix(done.Words, ": anna@example.org") {
@@ -52,7 +52,7 @@ func TestForgetAccountErasesLogin(t *testing.T) {
 		t.Errorf("%+v, %v", h, err)
 	}
 	for login, want := range map[string]int{"anna": 0, "joanna": 1} {
-		if a := agent.Restart(t).Accounts.About(login, now); len(a.Accounts) != want {
+		if a := agent.Restart(t).Accounts.QueryAccounts(login, now); len(a.Accounts) != want {
 			t.Errorf("%s: %+v", login, a)
 		}
 	}

@@ -25,13 +25,13 @@ func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, e
 	newlyAllowed := false
 	lookups.Go(func() {
 		names := h.opts.Resolver.FCrDNS(ctx, a)
-		_, newlyAllowed = h.opts.Names.Learn(a, &names)
+		_, newlyAllowed = h.opts.Names.ObservePTRNames(a, &names)
 		l.RDNS = names.State.String()
 		for _, n := range names.Claimed {
 			l.Names = append(l.Names, control.Name{Name: n, Verified: slices.Contains(names.Verified, n)})
 		}
 	})
-	lookups.Go(func() { l.AbuseIPDB = h.opts.Reporter.Score(ctx, a) })
+	lookups.Go(func() { l.AbuseIPDB = h.opts.Reporter.LookupScore(ctx, a) })
 	if h.opts.Lists.Engine() != nil {
 		for _, r := range h.opts.Lists.Engine().Report(ctx, a) {
 			l.Lists = append(l.Lists, policy.ListAnswer(r))
@@ -60,7 +60,7 @@ func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, e
 	case len(l.Lists) == 0:
 		l.Warnings = append(l.Warnings, "no DNS list can know this address, so none was asked")
 	}
-	if rule, ok := h.opts.Names.Allowed(a); ok {
+	if rule, ok := h.opts.Names.MatchingEntry(a); ok {
 		l.Allowed = rule
 	}
 	if n := l.Decision.Never; n != nil && (l.Allowed == "" || l.Decision.Rule != block.RuleSender) {

@@ -76,7 +76,7 @@ func TestLookupReportsDNSBLsAndReverseDNS(t *testing.T) {
 	if own, err := agent.Server.Lookup(ctx, netip.MustParseAddr("127.0.0.1")); err != nil || len(own.Lists) != 0 || len(own.Warnings) == 0 {
 		t.Errorf("%v %+v", err, own)
 	}
-	if b, _ := json.Marshal([]any{l, other, r.Status(), agent.Lists.Engine().Status()}); strings.Contains(string(b), key) {
+	if b, _ := json.Marshal([]any{l, other, r.Status(), agent.DNSLists.Engine().Status()}); strings.Contains(string(b), key) {
 		t.Errorf("the output contains the key: %s", b)
 	}
 }

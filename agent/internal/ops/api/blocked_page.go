@@ -59,7 +59,7 @@ func (h *PublicHandler) Policy() (control.Policy, error) {
 	}
 	p := control.Policy{
 		Page: c.BlockedPage, Contact: c.TellBlocked.Contact, Spam: c.Report.From, Reports: c.Report.From != "" || c.AbuseIPDB.Report,
-		Passes: h.opts.Attachment.Off() != nil || c.DryRun, First: int(c.Block.Duration.Hours()), Longest: int(c.Block.MaxDuration.Hours()),
+		Passes: h.opts.Attachment.OffMarker() != nil || c.DryRun, First: int(c.Block.Duration.Hours()), Longest: int(c.Block.MaxDuration.Hours()),
 		Longer: len(c.Feeds) > 0 || c.DNS.BeforeAccept,
 	}
 	add := func(zone string) {
@@ -164,7 +164,7 @@ func (h *PublicHandler) CheckSender(ctx context.Context, token, domain string) (
 	if err != nil {
 		return c, err
 	}
-	if name, ok := resolve.HostName(domain); ok && strings.Contains(name, ".") {
+	if name, ok := resolve.NormalizeHostName(domain); ok && strings.Contains(name, ".") {
 		domain = name
 	} else {
 		domain = ""

@@ -20,7 +20,9 @@ func TestBlockedSenderPageRejectsInvalidLinks(t *testing.T) {
 	t.Parallel()
 	agent, other := newPageAgent(t), newPageAgent(t)
 	source, now := netip.MustParseAddr("198.18.0.1"), time.Now()
-	link := func(of *agenttest.Agent, until time.Time) string { return path.Base(of.Page.Link(source, until)) }
+	link := func(of *agenttest.Agent, until time.Time) string {
+		return path.Base(of.BlockedSenderPage.Link(source, until))
+	}
 	for name, x := range map[string]struct {
 		token string
 		ok    bool
@@ -53,7 +55,7 @@ func TestSelfDelistingCannotRemoveManualOrLoginBlock(t *testing.T) {
 		if _, err := agent.Table.Apply(e, time.Now()); err != nil {
 			t.Fatal(err)
 		}
-		o, err := agent.Server.EndOwnBlock(path.Base(agent.Page.Link(a, e.Until)))
+		o, err := agent.Server.EndOwnBlock(path.Base(agent.BlockedSenderPage.Link(a, e.Until)))
 		if err != nil || !o.Blocked || o.Stays != x.want {
 			t.Errorf("%s: %+v, %v", source, o, err)
 		}
@@ -73,7 +75,7 @@ func TestBlockedSenderPageShowsBlockedNetworkAndDisabledFiltering(t *testing.T) 
 	}
 	reads := func(source, network string, passes bool) {
 		t.Helper()
-		o, err := agent.Server.OwnBlock(path.Base(agent.Page.Link(netip.MustParseAddr(source), until)))
+		o, err := agent.Server.OwnBlock(path.Base(agent.BlockedSenderPage.Link(netip.MustParseAddr(source), until)))
 		var want netip.Prefix
 		if network != "" {
 			want = netip.MustParsePrefix(network)
@@ -101,7 +103,7 @@ func TestSelfDelistingCannotRemoveBlockThatContainsManualBlock(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	o, err := agent.Server.EndOwnBlock(path.Base(agent.Page.Link(netip.MustParseAddr("2001:db8:1:2::8"), until)))
+	o, err := agent.Server.EndOwnBlock(path.Base(agent.BlockedSenderPage.Link(netip.MustParseAddr("2001:db8:1:2::8"), until)))
 	if err != nil || o.Stays != control.StaysByHand {
 		t.Errorf("%+v, %v", o, err)
 	}

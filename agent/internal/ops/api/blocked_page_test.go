@@ -33,7 +33,7 @@ func TestReadMessageIdentifiesRejectingServer(t *testing.T) {
 	n.Set("ours.example.", "MX", "10 mx1.ours.example.")
 	n.Set("mx1.ours.example.", "A", "203.0.113.5")
 	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) { c.OwnDomains = []string{"ours.example"} }))
-	if !agent.MXs.Refresh(t.Context()) {
+	if !agent.OwnMXs.Refresh(t.Context()) {
 		t.Fatal("the MX was not found")
 	}
 	asked := n.QueryCount("")
@@ -71,7 +71,7 @@ func TestReadMessageFindsDelistingLinkInBounce(t *testing.T) {
 	agent := newPageAgent(t)
 	until := time.Now().Add(time.Hour)
 	for _, source := range []string{"198.18.0.1", "2001:db8:1:2::7"} {
-		link := agent.Page.Link(netip.MustParseAddr(source), until)
+		link := agent.BlockedSenderPage.Link(netip.MustParseAddr(source), until)
 		want := path.Base(link)
 		bounce := "<sales@ours.example>: host mx1.ours.example[203.0.113.5] said: 450 4.7.1 mx1 refuses mail from you; see " + link + " or ask us\n\nFrom: Jane <jane@partner.example>\n"
 		for name, text := range map[string]string{
@@ -85,7 +85,7 @@ func TestReadMessageFindsDelistingLinkInBounce(t *testing.T) {
 			}
 		}
 	}
-	if m, _ := newPageAgent(t).Server.ReadMessage(agent.Page.Link(netip.MustParseAddr("198.18.0.1"), until)); m.Verdict == control.VerdictLink {
+	if m, _ := newPageAgent(t).Server.ReadMessage(agent.BlockedSenderPage.Link(netip.MustParseAddr("198.18.0.1"), until)); m.Verdict == control.VerdictLink {
 		t.Errorf("accepted a link from another site: %+v", m)
 	}
 }
@@ -185,7 +185,7 @@ func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
 		if _, err := agent.Table.Apply(e, time.Now()); err != nil {
 			t.Fatal(err)
 		}
-		c, err := agent.Server.CheckSender(t.Context(), path.Base(agent.Page.Link(a, until)), domain)
+		c, err := agent.Server.CheckSender(t.Context(), path.Base(agent.BlockedSenderPage.Link(a, until)), domain)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -205,7 +205,7 @@ func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
 		t.Errorf("sender blocked for a dictionary attack: %+v", c)
 	}
 	asked := n.QueryCount("")
-	if again, err := agent.Server.CheckSender(t.Context(), path.Base(agent.Page.Link(netip.MustParseAddr("198.18.0.1"), until)), ""); err != nil || len(again.Lists) != 1 || n.QueryCount("") != asked {
+	if again, err := agent.Server.CheckSender(t.Context(), path.Base(agent.BlockedSenderPage.Link(netip.MustParseAddr("198.18.0.1"), until)), ""); err != nil || len(again.Lists) != 1 || n.QueryCount("") != asked {
 		t.Errorf("the second check: %+v, %v, and %d queries", again, err, n.QueryCount("")-asked)
 	}
 }

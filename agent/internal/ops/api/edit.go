@@ -34,7 +34,7 @@ type EditorOptions struct {
 	Resolver  *resolve.Resolver
 	Rules     *allowlist.Rules
 	Registry  *allowlist.Registry
-	Names     *allowlist.Names
+	Names     *allowlist.DNSEntries
 	Preaccept *preaccept.Checker // nil unless dns.before_accept is set
 	Alerts    *notify.Collector
 	Feeds     *feeds.Store
@@ -79,7 +79,7 @@ func (h *Editor) applyEntry(who string, e block.Entry, at time.Time) (block.Resu
 
 // resetScoresAndSync resets the scores within the unblocked prefixes, and waits until the entries are on disk.
 func (h *Editor) resetScoresAndSync(unblocked []netip.Prefix, entries []block.Entry) error {
-	h.opts.Pipeline.Reset(unblocked)
+	h.opts.Pipeline.ResetScores(unblocked)
 	return h.opts.State.Sync(entries...)
 }
 

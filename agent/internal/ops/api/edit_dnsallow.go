@@ -33,17 +33,17 @@ func (h *Editor) AllowName(ctx context.Context, who, name string, dur time.Durat
 	if _, err := dnsallow.ExpandRule(ctx, h.opts.Resolver, snd); err != nil && !resolve.Temporary(err) && ctx.Err() == nil {
 		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: fmt.Sprintf("%s is not allowed: %v", snd.Rule, err), Hint: "check how the name is written; an address or CIDR can be allowed too"}
 	}
-	if held := h.opts.Registry.ManualNames(now); len(held) >= allowlist.MaxManualNames && !slices.Contains(held, snd) {
-		return control.Sender{}, &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%d names are allowed by hand already", allowlist.MaxManualNames), Hint: "`mxshieldctl allow list` shows which of them are not used"}
+	if held := h.opts.Registry.ManualDNSEntries(now); len(held) >= allowlist.MaxManualDNSEntries && !slices.Contains(held, snd) {
+		return control.Sender{}, &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%d names are allowed by hand already", allowlist.MaxManualDNSEntries), Hint: "`mxshieldctl allow list` shows which of them are not used"}
 	}
-	order := allowlist.ManualName{Reason: reason, Since: now.UTC()}
+	order := allowlist.ManualDNSEntry{Reason: reason, Since: now.UTC()}
 	if !forever {
 		order.Until = now.Add(dur).UTC()
 	}
 	h.opts.Registry.Edit(snd.Rule, func(n *allowlist.Metadata) { n.By, n.Manual = who, &order })
 	names.Sync(now)
 	names.Refresh(ctx, snd.Rule)
-	h.opts.Pipeline.LookUpBlocked(now)
+	h.opts.Pipeline.LookUpBlockedPTRs(now)
 	return h.commitNameChange(who, "allow", snd.Rule, reason)
 }
 

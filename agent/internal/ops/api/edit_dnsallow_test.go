@@ -21,10 +21,10 @@ import (
 // restartWithRules saves the state of agent, and returns a new agent that has loaded it and built its allowlist.
 func restartWithRules(t testing.TB, agent *agenttest.Agent) *agenttest.Agent {
 	t.Helper()
-	agent.Names.Stop()
+	agent.DNSAllowlist.Stop()
 	agent.Commit(t)
 	next := agent.Restart(t)
-	next.Rules.Refresh(t.Context(), false)
+	next.AllowlistRules.Refresh(t.Context(), false)
 	return next
 }
 
@@ -35,7 +35,7 @@ func TestAllowlistedHostAppliesUntilExpiryOrRemoval(t *testing.T) {
 	n, r, _ := resolvetest.Serve(t)
 	agent := agenttest.New(t, agenttest.Resolver(r))
 	n.Set("home.example.net.", "A", "198.18.0.1")
-	agent.GuessRecipients("198.18.0.1", 100)
+	agent.ProcessDictionaryAttack("198.18.0.1", 100)
 	if !agent.Drops("198.18.0.1") {
 		t.Fatal("the host is not blocked")
 	}
@@ -46,27 +46,27 @@ func TestAllowlistedHostAppliesUntilExpiryOrRemoval(t *testing.T) {
 	if agent.Drops("198.18.0.1") {
 		t.Error("the host is still blocked after the command returned")
 	}
-	agent.GuessRecipients("198.18.0.1", 100)
+	agent.ProcessDictionaryAttack("198.18.0.1", 100)
 	next := restartWithRules(t, agent)
-	if list := next.Names.List(); len(list) != 1 || list[0].By != "root" || list[0].Used != 1 || list[0].Reason != s.Reason || !list[0].Until.Equal(s.Until) {
+	if list := next.DNSAllowlist.List(); len(list) != 1 || list[0].By != "root" || list[0].Used != 1 || list[0].Reason != s.Reason || !list[0].Until.Equal(s.Until) {
 		t.Errorf("after a restart: %+v", list)
 	}
-	next.GuessRecipients("198.18.0.1", 100)
+	next.ProcessDictionaryAttack("198.18.0.1", 100)
 	if next.Drops("198.18.0.1") {
 		t.Error("the host is blocked after a restart")
 	}
 
 	// The rule must stop applying once it expires or is removed.
-	agent.Names.Sync(s.Until)
-	agent.Rules.Refresh(t.Context(), false)
+	agent.DNSAllowlist.Sync(s.Until)
+	agent.AllowlistRules.Refresh(t.Context(), false)
 	if !agent.Drops("198.18.0.1") {
 		t.Error("the rule did not expire")
 	}
 	if _, err := next.Server.DisallowName("root", "host:home.example.net"); err != nil {
 		t.Fatal(err)
 	}
-	if last := restartWithRules(t, next); len(last.Names.List()) != 0 || last.Registry.Len() != 0 {
-		t.Errorf("rules after the removal: %+v", last.Names.List())
+	if last := restartWithRules(t, next); len(last.DNSAllowlist.List()) != 0 || last.AllowlistRegistry.Len() != 0 {
+		t.Errorf("rules after the removal: %+v", last.DNSAllowlist.List())
 	}
 }
 
@@ -81,9 +81,9 @@ func TestAbusedSPFRuleCanBeOverridden(t *testing.T) {
 		t.Fatalf("%+v, %v", s, err)
 	}
 	for i := range 30 {
-		agent.GuessRecipients(fmt.Sprintf("198.18.0.%d", i), 100)
+		agent.ProcessDictionaryAttack(fmt.Sprintf("198.18.0.%d", i), 100)
 	}
-	if s := agent.Names.List()[0]; s.Used < 30 || agent.Drops("198.18.0.1") {
+	if s := agent.DNSAllowlist.List()[0]; s.Used < 30 || agent.Drops("198.18.0.1") {
 		t.Errorf("use count = %d, want at least 30 and no block", s.Used)
 	}
 	if _, err := agent.Server.Block("root", netip.MustParsePrefix("198.18.0.1/32"), time.Hour, false, ""); err != nil || !agent.Drops("198.18.0.1") {
@@ -92,7 +92,7 @@ func TestAbusedSPFRuleCanBeOverridden(t *testing.T) {
 	if _, err := agent.Server.DisallowName("root", "spf:sold.test"); err != nil {
 		t.Fatal(err)
 	}
-	agent.GuessRecipients("198.18.0.2", 100)
+	agent.ProcessDictionaryAttack("198.18.0.2", 100)
 	if !agent.Drops("198.18.0.2") {
 		t.Error("the source is not blocked after the rule was removed")
 	}
@@ -105,7 +105,7 @@ func TestAllowDomainUnblocksItsServer(t *testing.T) {
 	n.Set(resolvetest.ReverseName(t, "198.18.0.1"), "PTR", "mx.partner.test.")
 	n.Set("mx.partner.test.", "A", "198.18.0.1")
 	agent.RunLookups(t)
-	agent.GuessRecipients("198.18.0.1", 100)
+	agent.ProcessDictionaryAttack("198.18.0.1", 100)
 	agenttest.Eventually(t, "the server is blocked", func() bool { return agent.Drops("198.18.0.1") })
 	if _, err := agent.Server.AllowName(t.Context(), "root", "domain:partner.test", 0, true, ""); err != nil {
 		t.Fatal(err)
@@ -147,14 +147,14 @@ func TestAllowNameRejectsInvalidRequests(t *testing.T) {
 			t.Errorf("%+v, want %d %q", c.err, c.status, c.wantText)
 		}
 	}
-	if agent.Registry.Len() > 0 {
-		t.Errorf("%+v", agent.Registry)
+	if agent.AllowlistRegistry.Len() > 0 {
+		t.Errorf("%+v", agent.AllowlistRegistry)
 	}
 	if err := add("host:silent.test"); err != nil {
 		t.Errorf("the rule was rejected because of a DNS timeout: %v", err)
 	}
-	for i := range allowlist.MaxManualNames {
-		if err := add(fmt.Sprintf("domain:d%d.test", i)); (err != nil) != (i == allowlist.MaxManualNames-1) {
+	for i := range allowlist.MaxManualDNSEntries {
+		if err := add(fmt.Sprintf("domain:d%d.test", i)); (err != nil) != (i == allowlist.MaxManualDNSEntries-1) {
 			t.Fatalf("name %d: %v", i, err)
 		}
 	}
@@ -170,10 +170,10 @@ func TestAllowlistedPrefixRecordsUsageCount(t *testing.T) {
 	}
 	for i := range 3 {
 		for range 2 { // each source is counted at most once per hour
-			agent.GuessRecipients(fmt.Sprintf("198.18.1.%d", i), 100)
+			agent.ProcessDictionaryAttack(fmt.Sprintf("198.18.1.%d", i), 100)
 		}
 	}
-	agent.Registry.Save(time.Now(), true)
+	agent.AllowlistRegistry.Save(time.Now(), true)
 	list := func(agent *agenttest.Agent) control.Listed {
 		t.Helper()
 		l := agent.Server.List(block.Query{Kinds: []block.Kind{block.Allow}})
@@ -186,20 +186,20 @@ func TestAllowlistedPrefixRecordsUsageCount(t *testing.T) {
 		t.Errorf("%+v", e)
 	}
 	// Uses of a rule from the config file are counted too.
-	agent.Rules.Configure([]config.Allow{{Prefix: netip.MustParsePrefix("198.18.2.0/24"), Line: 3}})
-	agent.Rules.Refresh(t.Context(), false)
-	agent.GuessRecipients("198.18.2.7", 100)
-	if uses := agent.Registry.UsageCounts(agent.Table.Never()); len(uses) != 1 || uses["198.18.2.0/24"] != 1 {
+	agent.AllowlistRules.Configure([]config.Allow{{Prefix: netip.MustParsePrefix("198.18.2.0/24"), Line: 3}})
+	agent.AllowlistRules.Refresh(t.Context(), false)
+	agent.ProcessDictionaryAttack("198.18.2.7", 100)
+	if uses := agent.AllowlistRegistry.UsageCounts(agent.Table.Never()); len(uses) != 1 || uses["198.18.2.0/24"] != 1 {
 		t.Errorf("uses of the config rule: %v", uses)
 	}
-	agent.Registry.Prune(agent.Names, time.Now())
-	if agent.Registry.Len() != 2 {
-		t.Errorf("%+v", agent.Registry)
+	agent.AllowlistRegistry.Prune(agent.DNSAllowlist, time.Now())
+	if agent.AllowlistRegistry.Len() != 2 {
+		t.Errorf("%+v", agent.AllowlistRegistry)
 	}
 	if _, err := agent.Server.Disallow("root", p); err != nil {
 		t.Fatal(err)
 	}
-	if agent.Registry.Len() != 1 {
-		t.Errorf("%+v", agent.Registry)
+	if agent.AllowlistRegistry.Len() != 1 {
+		t.Errorf("%+v", agent.AllowlistRegistry)
 	}
 }

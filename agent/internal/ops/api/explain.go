@@ -44,7 +44,7 @@ type ExplainerOptions struct {
 	Resolver   *resolve.Resolver
 	Lists      *pipeline.DNSLists
 	MTARejects *mtareject.Tracker // nil if dns.lists is set
-	Names      *allowlist.Names
+	Names      *allowlist.DNSEntries
 	MXs        *allowlist.OwnMXs
 	Preaccept  *preaccept.Checker // nil unless dns.before_accept is set
 	Floods     flood.PortGroups   // nil if limits.flood is off
@@ -79,7 +79,7 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 	}
 	off := h.addScoreDetails(&w, p, now)
 	w.Before = h.opts.Preaccept.Explain(p)
-	if w.NoWait = h.opts.Floods.ExplainKnown(p.Addr()); !w.Decision.Drop && w.NoWait == "" {
+	if w.NoWait = h.opts.Floods.ExplainKnownSender(p.Addr()); !w.Decision.Drop && w.NoWait == "" {
 		w.Waits = h.opts.Floods.ExplainDelay(p.Addr())
 	}
 	w.Ports = h.opts.Ports.BlockedPorts(&w.Decision)
@@ -120,7 +120,7 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 // marker that records this. Otherwise it returns nil.
 func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Time) *control.Marker {
 	source := h.opts.Config.SourceOf(p.Addr())
-	if a, ok := h.opts.Pipeline.Lookup(p.Addr(), now); ok {
+	if a, ok := h.opts.Pipeline.LookupScore(p.Addr(), now); ok {
 		w.Known = policy.Evidence(source, &a.Evidence, h.opts.Pipeline.SampleLines(p.Addr()))
 		c := w.Decision.Clear
 		if e := w.Evidence; e != nil && (c == nil || !c.IsDelisting()) && e.Last.Equal(w.Known.Last) && maps.Equal(e.Counts, w.Known.Counts) {
@@ -135,7 +135,7 @@ func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Tim
 	if by := w.Decision.By; w.Decision.Drop && by != nil {
 		w.Shortened = h.explainShortenedBlock(by)
 	}
-	return h.opts.Attachment.Off()
+	return h.opts.Attachment.OffMarker()
 }
 
 // explainShortenedBlock explains an automatic block whose duration was capped because the installation is new. It
@@ -149,7 +149,7 @@ func (h *Explainer) explainShortenedBlock(e *block.Entry) string {
 	if e.Origin != h.opts.Node {
 		return fmt.Sprintf("host %.64s blocked it for %s, as a new installation does: `mxshieldctl status` there shows its settings", e.Origin, control.FormatDuration(score.NewInstallBlockDuration))
 	}
-	if n := pipeline.NewInstallation(h.opts.Pipeline.InstallTime(), made); n != nil {
+	if n := pipeline.NewInstallLimits(h.opts.Pipeline.InstallTime(), made); n != nil {
 		return n.String()
 	}
 	return ""

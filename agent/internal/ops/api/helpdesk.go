@@ -19,17 +19,17 @@ import (
 func (h *Explainer) Ask(ctx context.Context, text string) (control.Answer, error) {
 	inputs := h.opts.Inputs.ActiveInputs()
 	a := diagnose.Service{
-		Shield: h, Resolver: h.opts.Resolver, Site: h.localIdentity(), Now: time.Now, PassReason: control.PassReason(h.opts.Attachment.Off() != nil, h.opts.Config.DryRun),
+		Blocklist: h, Resolver: h.opts.Resolver, Site: h.localIdentity(), Now: time.Now, PassReason: control.PassReason(h.opts.Attachment.OffMarker() != nil, h.opts.Config.DryRun),
 		DelayReason: func(a netip.Addr) string {
-			if h.opts.Floods.ExplainKnown(a) != "" {
+			if h.opts.Floods.ExplainKnownSender(a) != "" {
 				return ""
 			}
 			return h.opts.Floods.ExplainDelay(a)
 		},
-		Peers:  h.opts.Cluster,
-		Search: func(ctx context.Context, q logsearch.Query) logsearch.Result { return logsearch.Search(ctx, inputs, q) },
+		Peers:      h.opts.Cluster,
+		SearchLogs: func(ctx context.Context, q logsearch.Query) logsearch.Result { return logsearch.Search(ctx, inputs, q) },
 	}
-	return a.Ask(ctx, text), nil
+	return a.Diagnose(ctx, text), nil
 }
 
 // RespondToPeer serves a peer's request to search the local logs for the senders of a domain.

@@ -155,7 +155,7 @@ func (n *Networks) Writers(ctx context.Context, area control.NetworkSelector) (w
 			return
 		}
 		w.Senders++
-		w.Latest = append(w.Latest, control.KnownSender{Source: source, Days: m.Days, Last: m.Last})
+		w.Latest = append(w.Latest, control.KnownSender{Source: source, Days: m.MailDays, Last: m.LastMailDay})
 		if len(w.Latest) >= 100*maxRecentSenders {
 			w.Latest = mostRecentSenders(w.Latest)
 		}

@@ -117,11 +117,11 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		warnings["unenforced"] = fmt.Sprintf("%s not in the kernel: %s", hint.Count(s.Blocks.Unenforced, "prefix is", "prefixes are"), s.Blocks.WhyUnenforced)
 	}
 	settings := h.opts.Settings
-	if settings.NewInstallation = pipeline.NewInstallation(h.opts.Pipeline.InstallTime(), now); settings.NewInstallation != nil {
+	if settings.NewInstallation = pipeline.NewInstallLimits(h.opts.Pipeline.InstallTime(), now); settings.NewInstallation != nil {
 		s.Notes = append(s.Notes, settings.NewInstallation.String())
 	}
 	s.Settings = &settings
-	if m := h.opts.Attachment.Off(); m != nil {
+	if m := h.opts.Attachment.OffMarker(); m != nil {
 		off := m.Off
 		s.Off = &off
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // This file finds the sources with the highest current packet rates, from samples or from exact counts. It tracks a
-// fixed number of sources (see [sketch.Top]), so spoofed addresses cannot increase its memory use.
+// fixed number of sources (see [sketch.TopK]), so spoofed addresses cannot increase its memory use.
 //
 // The weight of a sample halves every HalfLife. Instead of decaying all weights continuously, newer samples are given
 // larger weights, which yields the same order. All weights are scaled down occasionally.
@@ -42,7 +42,7 @@ type Talker struct {
 type Talkers struct {
 	maxSources     int
 	epoch          time.Time // time at which a sample has weight 1
-	sources        *sketch.Top[netip.Prefix, talkerDetails]
+	sources        *sketch.TopK[netip.Prefix, talkerDetails]
 	weightByReason map[string]float64 // total weight for each drop reason
 }
 
@@ -55,7 +55,7 @@ type talkerDetails struct {
 
 // NewTalkers returns a Talkers that tracks at most max sources.
 func NewTalkers(max int) *Talkers {
-	return &Talkers{maxSources: max, sources: sketch.NewTop[netip.Prefix, talkerDetails](max), weightByReason: map[string]float64{}}
+	return &Talkers{maxSources: max, sources: sketch.NewTopK[netip.Prefix, talkerDetails](max), weightByReason: map[string]float64{}}
 }
 
 // Add records one sample. Samples may be slightly out of order. reason must come from a fixed set of strings.

@@ -135,7 +135,7 @@ func (c *checker) checkAllowlist(ctx context.Context) {
 	if open := mtaconf.CheckOpenRelay(ctx, mtaconf.DiscoverOptions{}); open != "" {
 		c.printLine("relay", "WARNING: %s", open)
 	}
-	domains, notes, err := allowlist.Domains(ctx, c.cfg.OwnDomains)
+	domains, notes, err := allowlist.LocalDomains(ctx, c.cfg.OwnDomains)
 	if err != nil {
 		notes = append(notes, err.Error())
 	}

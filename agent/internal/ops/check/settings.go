@@ -22,13 +22,13 @@ func (c *checker) printScoring() {
 	case c.agentStatus != nil && c.agentStatus.Settings != nil:
 		s.NewInstallation = c.agentStatus.Settings.NewInstallation
 	case errors.Is(err, fs.ErrNotExist):
-		s.NewInstallation = pipeline.NewInstallation(now, now)
+		s.NewInstallation = pipeline.NewInstallLimits(now, now)
 	default:
 		installed, err := pipeline.InstallTime(c.cfg.State)
 		if err != nil {
 			c.printLine("", "note: the state file cannot be read to find out whether this is a new installation, whose blocks last at most %s: %s", control.FormatDuration(score.NewInstallBlockDuration), hint.OneLine(err))
 		}
-		s.NewInstallation = pipeline.NewInstallation(installed, now)
+		s.NewInstallation = pipeline.NewInstallLimits(installed, now)
 	}
 	if s.NewInstallation != nil {
 		c.printLine("", "note: %s; old logs that it reads at its first start bring that date forward", s.NewInstallation)

@@ -67,23 +67,23 @@ const (
 
 // InboxOptions holds the dependencies of an Inbox.
 type InboxOptions struct {
-	Config   *config.Config
-	Table    *block.Table
-	State    *store.Writer
-	Known    *known.Sources
-	Accounts *accounts.Tracker
-	Counter  *Counter // counts the verified complaints
-	Readers  *Readers
-	Warnings *health.Warnings
-	Log      *slog.Logger
+	Config        *config.Config
+	Table         *block.Table
+	State         *store.Writer
+	KnownSenders  *known.Sources
+	Accounts      *accounts.Tracker
+	Counter       *Counter // counts the verified complaints
+	UserEstimator *UserEstimator
+	Warnings      *health.Warnings
+	Log           *slog.Logger
 	// Logs returns the logs in which messages are looked up.
 	Logs func() []tail.Input
 	// UserName resolves the logged name or UID of a local user whose programs send mail.
 	UserName func(logged string) string
 	// WithScorer calls its argument with exclusive access to the scorer.
-	Score func(func(s *score.Scorer))
+	WithScorer func(func(s *score.Scorer))
 	// ApplyPolicy applies the blocking policy to a verdict. It is called from within the function passed to WithScorer.
-	Judge func(v *score.Verdict, source netip.Addr, now time.Time)
+	ApplyPolicy func(v *score.Verdict, source netip.Addr, now time.Time)
 }
 
 // NewInbox returns an Inbox and restores the complaints from the state file.
@@ -97,11 +97,11 @@ func NewInbox(o InboxOptions) *Inbox {
 		}
 	}
 	if b := o.State.TakeSaved(userEstimatorKey); b != nil {
-		if err := o.Readers.Load(b); err != nil {
+		if err := o.UserEstimator.Load(b); err != nil {
 			o.Log.Warn("how many people read mail here is counted anew", "error", err)
 		}
 	}
-	o.Score(func(score *score.Scorer) {
+	o.WithScorer(func(score *score.Scorer) {
 		for _, source := range o.Counter.Sources() {
 			sum := o.Counter.Totals(source, now)
 			score.SetComplaints(source.Addr(), sum.Reporters, in.scaledWeight(&sum, now), in.exemptionReason(source.Addr(), now) != "", sum.LastComplaintAt)
@@ -206,7 +206,7 @@ func (in *Inbox) withdraw(source netip.Prefix, reporter uint64, now time.Time) c
 	if !ok && !counted {
 		return control.ComplaintResult{Source: source, Words: "there was no complaint of this reporter about " + control.ShortPrefix(source) + ", so nothing changes"}
 	}
-	in.opts.Score(func(score *score.Scorer) {
+	in.opts.WithScorer(func(score *score.Scorer) {
 		score.SetComplaints(source.Addr(), sum.Reporters, in.scaledWeight(&sum, now), in.exemptionReason(source.Addr(), now) != "", now)
 	})
 	return control.ComplaintResult{Source: source, Reporters: sum.Reporters, Words: "the complaint about " + control.ShortPrefix(source) + " is taken back"}
@@ -304,7 +304,7 @@ func (in *Inbox) save() {
 	if b, changed := in.opts.Counter.Save(); changed {
 		in.opts.State.Put(complaintsKey, b)
 	}
-	if b, changed := in.opts.Readers.Save(); changed {
+	if b, changed := in.opts.UserEstimator.Save(); changed {
 		in.opts.State.Put(userEstimatorKey, b)
 	}
 }
@@ -409,9 +409,9 @@ func (in *Inbox) countVerifiedComplaint(a *pendingComplaint) (control.ComplaintR
 		return control.ComplaintResult{Source: source, Reporters: sum.Reporters, Words: "the complaint was taken back"}, nil
 	}
 	exemption := in.exemptionReason(a.Client, now)
-	in.opts.Score(func(score *score.Scorer) {
+	in.opts.WithScorer(func(score *score.Scorer) {
 		if v, ok := score.SetComplaints(a.Client, sum.Reporters, in.scaledWeight(&sum, now), exemption != "", now); ok {
-			in.opts.Judge(&v, a.Client, now)
+			in.opts.ApplyPolicy(&v, a.Client, now)
 		}
 	})
 	in.mu.Lock()
@@ -431,17 +431,17 @@ func (in *Inbox) countVerifiedComplaint(a *pendingComplaint) (control.ComplaintR
 // scaledWeight converts the total weight of complaints to the equivalent number of complaints on a large host. On a
 // host with few mailboxes, each complaint weighs more.
 func (in *Inbox) scaledWeight(sum *Totals, now time.Time) float64 {
-	return sum.Weight * MaxReporters / float64(in.opts.Readers.RequiredReporters(now))
+	return sum.Weight * MaxReporters / float64(in.opts.UserEstimator.RequiredReporters(now))
 }
 
 // exemptionReason returns why complaints alone must not block a source, or "" if they may. Neighbours of known senders
 // are exempt, because newsletter services and large providers have many adjacent hosts, some of which connect for the
 // first time each day.
 func (in *Inbox) exemptionReason(a netip.Addr, now time.Time) string {
-	if known := in.opts.Known.Lookup(a, in.opts.Table.TrustedNow(now)); known.Known() {
+	if known := in.opts.KnownSenders.Lookup(a, in.opts.Table.TrustedNow(now)); known.Known() {
 		return "it is known: " + known.String()
 	}
-	if n := in.opts.Known.CountNeighbours(a, in.opts.Table.TrustedNow(now)); n >= minKnownNeighbours {
+	if n := in.opts.KnownSenders.CountNeighbours(a, in.opts.Table.TrustedNow(now)); n >= minKnownNeighbours {
 		return fmt.Sprintf("%d hosts beside it are known for their mail", n)
 	}
 	return ""
@@ -476,7 +476,7 @@ func (in *Inbox) handleFeedback(a *pendingComplaint, proof *logsearch.MessageEvi
 	if proof.FromProgram {
 		login, of = in.opts.UserName(login), control.OfProgram
 	}
-	in.opts.Accounts.Open(control.AccountCase{
+	in.opts.Accounts.OpenCase(control.AccountCase{
 		Of: of, Login: login, Kind: control.CaseComplaint, Since: time.Now().UTC(), Queue: []string{proof.ID},
 		Text: "readers complain about mail of this account, as a feedback report says",
 	})

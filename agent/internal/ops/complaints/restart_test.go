@@ -24,9 +24,9 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		log := slog.New(slog.DiscardHandler)
 		inbox := NewInbox(InboxOptions{
 			Config: config.Default(), Table: block.New(block.Options{Origin: "mx1"}), State: storetest.Open(t, t.TempDir()),
-			Counter: NewCounter(), Readers: new(Readers), Warnings: health.NewWarnings(log), Log: log,
-			Score: func(func(*score.Scorer)) {},
-			Logs:  func() []tail.Input { fault.Check(); return nil },
+			Counter: NewCounter(), UserEstimator: new(UserEstimator), Warnings: health.NewWarnings(log), Log: log,
+			WithScorer: func(func(*score.Scorer)) {},
+			Logs:       func() []tail.Input { fault.Check(); return nil },
 		})
 		complain := func(later bool) error {
 			_, err := inbox.Complain(t.Context(), "joe", control.Complaint{Address: netip.MustParseAddr("45.9.20.7"), Later: later})

@@ -11,17 +11,17 @@ import (
 
 // UserEstimator estimates the number of users on this host from the mailboxes that received mail in the last one to two
 // weeks. The zero value is ready to use.
-type Readers struct {
+type UserEstimator struct {
 	mu      sync.Mutex
 	state   userEstimatorState
 	changed bool
 }
 
 type userEstimatorState struct {
-	FirstDeliveryAt   time.Time       `json:"since"` // time of the first delivery
-	WeekStart         time.Time       `json:"week"`  // start of the current week
-	MailboxesThisWeek sketch.Distinct `json:"this"`  // mailbox hashes of the current week
-	MailboxesLastWeek sketch.Distinct `json:"last"`
+	FirstDeliveryAt   time.Time              `json:"since"` // time of the first delivery
+	WeekStart         time.Time              `json:"week"`  // start of the current week
+	MailboxesThisWeek sketch.DistinctCounter `json:"this"`  // mailbox hashes of the current week
+	MailboxesLastWeek sketch.DistinctCounter `json:"last"`
 }
 
 // The number of users who must complain about a source within a day to block it ranges from minReporters on a small
@@ -36,7 +36,7 @@ const (
 )
 
 // RecordDelivery records that a mailbox received a message.
-func (r *Readers) RecordDelivery(mailbox uint64, at time.Time) {
+func (r *UserEstimator) RecordDelivery(mailbox uint64, at time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	k := &r.state
@@ -45,9 +45,9 @@ func (r *Readers) RecordDelivery(mailbox uint64, at time.Time) {
 	}
 	if at.Sub(k.WeekStart) >= week {
 		if k.MailboxesLastWeek = k.MailboxesThisWeek; at.Sub(k.WeekStart) >= 2*week {
-			k.MailboxesLastWeek = sketch.Distinct{}
+			k.MailboxesLastWeek = sketch.DistinctCounter{}
 		}
-		k.WeekStart, k.MailboxesThisWeek = at, sketch.Distinct{}
+		k.WeekStart, k.MailboxesThisWeek = at, sketch.DistinctCounter{}
 	}
 	if !k.MailboxesThisWeek.Has(mailbox) {
 		k.MailboxesThisWeek.Add(mailbox)
@@ -57,7 +57,7 @@ func (r *Readers) RecordDelivery(mailbox uint64, at time.Time) {
 
 // RequiredReporters returns how many users must complain to block a source. In the first week the number of users is
 // unknown, so it returns MaxReporters.
-func (r *Readers) RequiredReporters(now time.Time) int {
+func (r *UserEstimator) RequiredReporters(now time.Time) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	both := r.state.MailboxesThisWeek.Union(&r.state.MailboxesLastWeek)
@@ -69,7 +69,7 @@ func (r *Readers) RequiredReporters(now time.Time) int {
 }
 
 // Save returns the encoded state for Load. It returns false if nothing has changed since the last call.
-func (r *Readers) Save() ([]byte, bool) {
+func (r *UserEstimator) Save() ([]byte, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.changed {
@@ -81,7 +81,7 @@ func (r *Readers) Save() ([]byte, bool) {
 }
 
 // Load restores the state that Save returned.
-func (r *Readers) Load(text []byte) error {
+func (r *UserEstimator) Load(text []byte) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var state userEstimatorState

@@ -10,7 +10,7 @@ import (
 func TestRequiredReportersScalesWithSiteSize(t *testing.T) {
 	start := time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)
 	for users, want := range map[int]int{0: 20, 1: 2, 30: 2, 120: 4, 500: 8, 5000: 20, 50_000: 20} {
-		var r Readers
+		var r UserEstimator
 		for day := range 9 {
 			for i := range users {
 				r.RecordDelivery(uint64(i+1)*0x9e3779b97f4a7c15, start.AddDate(0, 0, day))
@@ -20,13 +20,13 @@ func TestRequiredReportersScalesWithSiteSize(t *testing.T) {
 			}
 		}
 		saved, _ := r.Save()
-		var again Readers
+		var again UserEstimator
 		if saved != nil {
 			if err := again.Load(saved); err != nil {
 				t.Fatal(err)
 			}
 		}
-		for _, x := range []*Readers{&r, &again} {
+		for _, x := range []*UserEstimator{&r, &again} {
 			if got := x.RequiredReporters(start.AddDate(0, 0, 8)); got < want-1 || got > want+1 {
 				t.Errorf("%d users: %d reporters required, want %d", users, got, want)
 			}

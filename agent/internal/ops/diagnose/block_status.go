@@ -76,14 +76,14 @@ func senderSortRank(s *control.AskSender) int {
 // senderEntries returns the entry for p with its block status. If p is a network that is not blocked as a whole,
 // entries for the blocks inside it follow.
 func (c *inquiry) senderEntries(p netip.Prefix, name string, known []string) []control.AskSender {
-	d := c.Shield.Decide(p)
+	d := c.Blocklist.Decide(p)
 	list := []control.AskSender{{Prefix: p, Name: name, Known: known, Blocked: d.Drop}}
 	if p.IsSingleIP() || d.Drop {
 		return list
 	}
-	inside, total := c.Shield.Inside(p, maxBlocksPerNetwork)
+	inside, total := c.Blocklist.Inside(p, maxBlocksPerNetwork)
 	for _, e := range inside {
-		if c.Shield.Decide(e.Prefix).Drop {
+		if c.Blocklist.Decide(e.Prefix).Drop {
 			list = append(list, control.AskSender{Prefix: e.Prefix, Known: known, Blocked: true})
 		}
 	}
@@ -104,7 +104,7 @@ func (c *inquiry) explainSenders() {
 		if s.Why != nil || i >= maxExplainedSenders || !s.Blocked && len(c.answer.Senders) > 1 {
 			continue
 		}
-		if w, err := c.Shield.Why(s.Prefix); err != nil {
+		if w, err := c.Blocklist.Why(s.Prefix); err != nil {
 			c.addNote("Not everything is known about " + control.ShortPrefix(s.Prefix) + ": " + err.Error())
 		} else {
 			s.Why = &w

@@ -8,7 +8,7 @@ import (
 
 // DomainOf returns the domain of an email address.
 func DomainOf(mailbox string) (string, bool) {
-	return resolve.HostName(mailbox[strings.LastIndexByte(mailbox, '@')+1:])
+	return resolve.NormalizeHostName(mailbox[strings.LastIndexByte(mailbox, '@')+1:])
 }
 
 // InDomain reports whether name is domain or one of its subdomains.

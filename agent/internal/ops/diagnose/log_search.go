@@ -12,7 +12,7 @@ import (
 // searchLogs searches the local logs and, for a domain, the logs of the peers. It returns the clients that used the
 // domain in MAIL FROM.
 func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
-	if c.Search == nil {
+	if c.SearchLogs == nil {
 		c.addNote("The logs were not searched: this takes an agent that runs.")
 		return nil
 	}
@@ -21,7 +21,7 @@ func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 	if c.Peers != nil && q.Domain != "" {
 		g.Go(func() { remote = logsearch.SearchPeers(c.ctx, c.Peers, q) })
 	}
-	found := c.Search(c.ctx, q)
+	found := c.SearchLogs(c.ctx, q)
 	c.answer.Logs = &control.LogSearchExtent{Since: found.SearchedSince, Bytes: found.BytesSearched, Whole: found.Complete}
 	for _, id := range found.Unsearchable {
 		c.addNote("The log " + id + " cannot be searched, because it is not kept where the agent can read it.")

@@ -60,7 +60,7 @@ func TestDiagnoseSearchesPeerLogs(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			d, start := newTestService(t, logsearch.Result{Complete: true}), time.Now()
 			d.Peers = c.peers
-			got := d.Ask(t.Context(), c.text)
+			got := d.Diagnose(t.Context(), c.text)
 			notes := strings.Join(got.Notes, "\n")
 			if got.Result != c.result || !strings.Contains(got.Words, c.words) || !strings.Contains(notes, c.note) || c.note == "" && notes != "" {
 				t.Errorf("%s with %v: %s: %s\n%s", c.text, c.peers, got.Result, got.Words, notes)
@@ -75,7 +75,7 @@ func TestDiagnoseSearchesPeerLogs(t *testing.T) {
 func TestDiagnoseReportsLaterRejectionOnPeer(t *testing.T) {
 	d := newTestService(t, logsearch.Result{Accepted: &logsearch.Match{Time: now.AddDate(0, 0, -7), Kind: maillog.Delivered}})
 	d.Peers = fakePeers{"mx2": `{"events": [{"source": "198.51.100.7", "time": "2026-12-22T08:00:00Z", "kind": "greylisted"}]}`}
-	if got := d.Ask(t.Context(), "joe@friend.example"); !strings.Contains(strings.Join(got.Notes, ""), "mx2 rejected mail of this domain from 198.51.100.7") {
+	if got := d.Diagnose(t.Context(), "joe@friend.example"); !strings.Contains(strings.Join(got.Notes, ""), "mx2 rejected mail of this domain from 198.51.100.7") {
 		t.Errorf("%s\n%q", got.Words, got.Notes)
 	}
 }

@@ -152,7 +152,7 @@ func findNames(text string, web bool) (list []string) {
 		text = urlPattern().ReplaceAllString(text, " ")
 	}
 	for _, s := range hostNamePattern().FindAllString(text, 4*maxMatches) {
-		if name, ok := resolve.HostName(s); ok {
+		if name, ok := resolve.NormalizeHostName(s); ok {
 			list = appendUnique(list, []string{strings.TrimPrefix(name, "www.")})
 		}
 	}
@@ -195,7 +195,7 @@ var reportingMTAPatterns = []func() *regexp.Regexp{
 func findReportingMTA(flatText string) string {
 	for _, r := range reportingMTAPatterns {
 		if m := r().FindStringSubmatch(flatText); m != nil {
-			if name, ok := resolve.HostName(m[1]); ok {
+			if name, ok := resolve.NormalizeHostName(m[1]); ok {
 				return name
 			}
 		}
@@ -242,9 +242,9 @@ func parseReceivedHeaders(text string) (list []Hop) {
 			h.From.Addr = addrs[len(addrs)-1]
 		}
 		if n := receivedNamePattern().FindStringSubmatch(client); n != nil {
-			h.From.Name, _ = resolve.HostName(n[1])
+			h.From.Name, _ = resolve.NormalizeHostName(n[1])
 		} else if word, _, _ := strings.Cut(client, " "); word != "" {
-			h.From.Name, _ = resolve.HostName(word)
+			h.From.Name, _ = resolve.NormalizeHostName(word)
 		}
 		list = append(list, h)
 	}
@@ -255,7 +255,7 @@ func parseHost(name, addr string) (h Host) {
 	if a, ok := parseAddr(name); ok {
 		return Host{Addr: a}
 	}
-	h.Name, _ = resolve.HostName(name)
+	h.Name, _ = resolve.NormalizeHostName(name)
 	h.Addr, _ = parseAddr(addr)
 	return h
 }

@@ -222,7 +222,7 @@ func hostFromMatch(flatText string, match []int) (h Host) {
 		word := flatText[match[i]:match[i+1]]
 		if a, ok := parseAddr(word); ok {
 			h.Addr = a
-		} else if name, ok := resolve.HostName(word); ok {
+		} else if name, ok := resolve.NormalizeHostName(word); ok {
 			h.Name = name
 		}
 	}

@@ -104,11 +104,11 @@ func parseSingleValue(text string) (q Question, ok bool) {
 	if p, ok := parsePrefix(word); ok {
 		return Question{Kind: Address, Prefix: p}, true
 	}
-	if name, ok := resolve.HostName(word); ok {
+	if name, ok := resolve.NormalizeHostName(word); ok {
 		return Question{Kind: Name, Name: name}, true
 	}
 	if i := strings.LastIndexByte(word, '@'); i >= 0 {
-		if name, ok := resolve.HostName(word[i+1:]); ok {
+		if name, ok := resolve.NormalizeHostName(word[i+1:]); ok {
 			if i == 0 {
 				return Question{Kind: Name, Name: name}, true
 			}

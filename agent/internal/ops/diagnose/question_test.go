@@ -56,7 +56,7 @@ func FuzzRead(f *testing.F) {
 			names = append(names, h.By.Name, h.From.Name)
 		}
 		for _, n := range names {
-			if same, ok := resolve.HostName(n); n != "" && (!ok || same != n) {
+			if same, ok := resolve.NormalizeHostName(n); n != "" && (!ok || same != n) {
 				t.Errorf("invalid host name %q", n)
 			}
 		}

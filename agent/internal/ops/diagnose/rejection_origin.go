@@ -210,9 +210,9 @@ func (c *inquiry) anyBlocked(list []Sender) bool {
 	return slices.ContainsFunc(list, func(s Sender) bool {
 		inside := 0
 		if !s.Prefix.IsSingleIP() {
-			_, inside = c.Shield.Inside(s.Prefix, 1)
+			_, inside = c.Blocklist.Inside(s.Prefix, 1)
 		}
-		return inside > 0 || c.Shield.Decide(s.Prefix).Drop
+		return inside > 0 || c.Blocklist.Decide(s.Prefix).Drop
 	})
 }
 

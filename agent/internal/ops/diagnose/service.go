@@ -37,11 +37,11 @@ type BlockChecker interface {
 
 // Service answers helpdesk questions about blocked or rejected senders.
 type Service struct {
-	Shield   BlockChecker
-	Resolver dnsallow.Resolver
-	Search   func(context.Context, logsearch.Query) logsearch.Result // nil if the logs cannot be searched
-	Peers    logsearch.Peers                                         // nil if this node is not in a cluster
-	Site     Site
+	Blocklist  BlockChecker
+	Resolver   dnsallow.Resolver
+	SearchLogs func(context.Context, logsearch.Query) logsearch.Result // nil if the logs cannot be searched
+	Peers      logsearch.Peers                                         // nil if this node is not in a cluster
+	Site       Site
 	// DelayReason returns why admission control may delay new connections from an address, as a phrase such as "waits:
 	// ...". The field is nil if no client is ever delayed.
 	DelayReason func(netip.Addr) string
@@ -51,7 +51,7 @@ type Service struct {
 }
 
 // Diagnose answers one helpdesk question. It takes at most a few seconds.
-func (s *Service) Ask(ctx context.Context, text string) control.Answer {
+func (s *Service) Diagnose(ctx context.Context, text string) control.Answer {
 	q := ParseQuestion(control.AskText(text))
 	dns, stop := context.WithTimeout(ctx, dnsTimeout)
 	defer stop()
@@ -147,7 +147,7 @@ func (c *inquiry) checkSendersOf(name, mailbox string) (unknown bool) {
 	c.sendersIncomplete = found.Incomplete
 	q := logsearch.Query{Domain: name, Mailbox: strings.ToLower(mailbox)}
 	if c.strictSPF = found.StrictSPF; c.strictSPF {
-		q.Allowed = func(a netip.Addr) bool {
+		q.IsAuthorized = func(a netip.Addr) bool {
 			return slices.ContainsFunc(found.All, func(s Sender) bool { return s.Prefix.Contains(a) })
 		}
 	}

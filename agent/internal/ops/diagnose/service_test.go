@@ -90,9 +90,9 @@ func newTestService(t *testing.T, logs logsearch.Result) *Service {
 	s := fakeShield{block.New(block.Options{Origin: "mx1"}), now}
 	s.block(t, "192.0.2.20/32")
 	return &Service{
-		Shield: s, Resolver: newZoneResolver(t), Now: func() time.Time { return now },
-		Site:   Site{Domains: []string{"ours.example"}, Hosts: []string{"mx1"}, Addrs: []netip.Addr{netip.MustParseAddr("203.0.113.5"), netip.MustParseAddr("203.0.113.6")}},
-		Search: func(context.Context, logsearch.Query) logsearch.Result { return logs },
+		Blocklist: s, Resolver: newZoneResolver(t), Now: func() time.Time { return now },
+		Site:       Site{Domains: []string{"ours.example"}, Hosts: []string{"mx1"}, Addrs: []netip.Addr{netip.MustParseAddr("203.0.113.5"), netip.MustParseAddr("203.0.113.6")}},
+		SearchLogs: func(context.Context, logsearch.Query) logsearch.Result { return logs },
 	}
 }
 
@@ -123,7 +123,7 @@ func TestDiagnoseHandlesPastedTexts(t *testing.T) {
 		}
 		for form, change := range pasteForms {
 			t.Run(strings.TrimSuffix(filepath.Base(f), ".txt")+"/"+form, func(t *testing.T) {
-				got := newTestService(t, logsearch.Result{}).Ask(t.Context(), change(text))
+				got := newTestService(t, logsearch.Result{}).Diagnose(t.Context(), change(text))
 				by := ""
 				if got.Refusal != nil {
 					by = got.Refusal.By
@@ -221,7 +221,7 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 		{"mx1.ours.example", logsearch.Result{}, control.ResultOwn, "belongs to you"},
 	} {
 		t.Run(tt.question, func(t *testing.T) {
-			got := newTestService(t, tt.logs).Ask(t.Context(), tt.question)
+			got := newTestService(t, tt.logs).Diagnose(t.Context(), tt.question)
 			if got.Result != tt.result || !strings.Contains(got.Words, tt.words) {
 				t.Errorf("%s: %s\nwant %s: %s\nsenders %+v, notes %q", got.Result, got.Words, tt.result, tt.words, got.Senders, got.Notes)
 			}
@@ -238,23 +238,23 @@ func TestDNSTimeoutMakesResultUnclear(t *testing.T) {
 		"Dec 23 10:00:00 out postfix/smtp[9]: 4Xk1ZX0aBc: to=<joe@far.example>, relay=mx.silent.example[198.51.100.99]:25, delay=1, dsn=2.0.0, status=sent (250 ok)": "mx.silent.example took this mail. The DNS does not tell now whether that is one of your servers.",
 		"<joe@silent.example>: 550 5.1.1 User unknown": "The DNS does not tell now whether that is one of your servers.",
 	} {
-		if got := newTestService(t, logsearch.Result{}).Ask(t.Context(), question); got.Result != control.ResultUnclear || !strings.Contains(got.Words, words) {
+		if got := newTestService(t, logsearch.Result{}).Diagnose(t.Context(), question); got.Result != control.ResultUnclear || !strings.Contains(got.Words, words) {
 			t.Errorf("%s\n%s: %s\nwant %s", question, got.Result, got.Words, words)
 		}
 	}
 	accepted := &logsearch.Match{Time: now.Add(-18 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.Delivered}
-	if got := newTestService(t, logsearch.Result{Accepted: accepted}).Ask(t.Context(), "silent.example"); got.Result != control.ResultFree {
+	if got := newTestService(t, logsearch.Result{Accepted: accepted}).Diagnose(t.Context(), "silent.example"); got.Result != control.ResultFree {
 		t.Errorf("with accepted mail in the log: got %s: %s, want not blocked", got.Result, got.Words)
 	}
 }
 
 func TestSPFMacrosMakeSenderListIncomplete(t *testing.T) {
-	got := newTestService(t, logsearch.Result{}).Ask(t.Context(), "macro.example")
+	got := newTestService(t, logsearch.Result{}).Diagnose(t.Context(), "macro.example")
 	if want := "The only known sender of macro.example is not blocked. The DNS does not tell all its senders: if the mail does not arrive, ask with the address of its mail server."; got.Words != want {
 		t.Errorf("%s: %s\nnotes %q", got.Result, got.Words, got.Notes)
 	}
 	found := logsearch.Result{Sources: []logsearch.Source{{Addr: netip.MustParseAddr("192.0.2.20"), LastSeen: now}}}
-	if got := newTestService(t, found).Ask(t.Context(), "macro.example"); got.Result != control.ResultBlocked {
+	if got := newTestService(t, found).Diagnose(t.Context(), "macro.example"); got.Result != control.ResultBlocked {
 		t.Errorf("the macro may allow the blocked host: %s: %s", got.Result, got.Words)
 	}
 }
@@ -264,7 +264,7 @@ func TestSPFMacrosMakeSenderListIncomplete(t *testing.T) {
 func TestResultUnclearBehindNAT(t *testing.T) {
 	d := newTestService(t, logsearch.Result{})
 	d.Site = Site{Hosts: []string{"mail"}, Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.5")}}
-	got := d.Ask(t.Context(), "<joe@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown")
+	got := d.Diagnose(t.Context(), "<joe@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown")
 	if got.Result != control.ResultUnclear || !strings.Contains(got.Words, "own_domains") {
 		t.Errorf("%s: %s", got.Result, got.Words)
 	}
@@ -278,7 +278,7 @@ func TestDiagnoseReportsSenderDelayedByFlood(t *testing.T) {
 		}
 		return ""
 	}
-	got := d.Ask(t.Context(), "friend.example")
+	got := d.Diagnose(t.Context(), "friend.example")
 	if want := "The only known sender of friend.example is not blocked, but 198.51.100.7 may have to wait: the mail server is full of strangers since 10:20. Its mail arrives later by itself; this lets it in at once: mxshieldctl allow add 198.51.100.7 --for 1d"; got.Result != control.ResultRefused || got.Words != want {
 		t.Errorf("%s: %s", got.Result, got.Words)
 	}
@@ -305,11 +305,11 @@ func TestUnblockSupersedesEarlierRejection(t *testing.T) {
 		d := newTestService(t, c.logs)
 		for _, e := range []block.Entry{{Kind: block.Clear, Until: now.Add(time.Hour)}, {Kind: block.Allow, Until: now.AddDate(0, 0, 30)}} {
 			e.Prefix = netip.MustParsePrefix("192.0.2.20/32")
-			if _, err := d.Shield.(fakeShield).Apply(e, now); err != nil {
+			if _, err := d.Blocklist.(fakeShield).Apply(e, now); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if got := d.Ask(t.Context(), c.question); got.Result != c.result || !strings.Contains(got.Words, c.words) || got.LetIn.IsZero() == strings.Contains(got.Words, "let in") {
+		if got := d.Diagnose(t.Context(), c.question); got.Result != c.result || !strings.Contains(got.Words, c.words) || got.LetIn.IsZero() == strings.Contains(got.Words, "let in") {
 			t.Errorf("%s: %s\nwant %s: %s", got.Result, got.Words, c.result, c.words)
 		}
 	}
@@ -318,8 +318,8 @@ func TestUnblockSupersedesEarlierRejection(t *testing.T) {
 // TestTimeoutBounceMentionsEarlierBlock pastes a bounce from a sender that was blocked then and is not blocked now.
 func TestTimeoutBounceMentionsEarlierBlock(t *testing.T) {
 	d := newTestService(t, logsearch.Result{})
-	d.Shield = shieldWithHistory{d.Shield.(fakeShield)}
-	got := d.Ask(t.Context(), "<info@ours.example>: connect to mx1.ours.example[203.0.113.5]:25: Connection timed out\nFrom: news@friend.example")
+	d.Blocklist = shieldWithHistory{d.Blocklist.(fakeShield)}
+	got := d.Diagnose(t.Context(), "<info@ours.example>: connect to mx1.ours.example[203.0.113.5]:25: Connection timed out\nFrom: news@friend.example")
 	if want := "Your mail server did not answer then: 198.51.100.7 was blocked at 09:50. Now: The only known sender of news@friend.example is not blocked. A message that came back must be sent again."; got.Words != want {
 		t.Errorf("%s: %s", got.Result, got.Words)
 	}
@@ -335,7 +335,7 @@ func (s shieldWithHistory) Why(p netip.Prefix) (control.Why, error) {
 func TestDryRunAnswerDoesNotSuggestUnblock(t *testing.T) {
 	d := newTestService(t, logsearch.Result{})
 	d.PassReason = control.PassReason(false, true)
-	if got := d.Ask(t.Context(), "partner.example"); !strings.Contains(got.Words, "would be BLOCKED") || !strings.HasSuffix(got.Words, "; this is a dry run: its packets pass.") || got.Passes != d.PassReason {
+	if got := d.Diagnose(t.Context(), "partner.example"); !strings.Contains(got.Words, "would be BLOCKED") || !strings.HasSuffix(got.Words, "; this is a dry run: its packets pass.") || got.Passes != d.PassReason {
 		t.Error(got.Words)
 	}
 }
@@ -366,7 +366,7 @@ func TestHangingDNSLookupLeavesTimeToResolveSender(t *testing.T) {
 			"Our mails to joe@hang.example and from news@partner.example do not arrive",
 		} {
 			start := time.Now()
-			got := d.Ask(t.Context(), question)
+			got := d.Diagnose(t.Context(), question)
 			if got.Result != control.ResultBlocked || time.Since(start) > dnsTimeout {
 				t.Errorf("after %s: %s: %s, notes %q", time.Since(start), got.Result, got.Words, got.Notes)
 			}
@@ -378,11 +378,11 @@ func TestOwnDomainDetectedDespiteSlowLogSearch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newTestService(t, logsearch.Result{})
 		d.Resolver = hangingResolver{newZoneResolver(t)}
-		d.Search = func(context.Context, logsearch.Query) logsearch.Result {
+		d.SearchLogs = func(context.Context, logsearch.Query) logsearch.Result {
 			time.Sleep(8 * time.Second)
 			return logsearch.Result{}
 		}
-		if got := d.Ask(t.Context(), "info@hosted.example"); got.Result != control.ResultOwn {
+		if got := d.Diagnose(t.Context(), "info@hosted.example"); got.Result != control.ResultOwn {
 			t.Errorf("%s: %s", got.Result, got.Words)
 		}
 	})

@@ -147,7 +147,7 @@ func (c *inquiry) lastUnblock(rejected *control.LogMatch) (sender string, at tim
 		if rejected != nil && rejected.Source.IsValid() && !s.Prefix.Contains(rejected.Source) {
 			continue
 		}
-		d := c.Shield.Decide(s.Prefix)
+		d := c.Blocklist.Decide(s.Prefix)
 		if t := control.RecentUnblockTime(&d, c.now); t.After(at) {
 			sender, at = control.ShortPrefix(s.Prefix), t
 		}
@@ -332,7 +332,7 @@ func (c *inquiry) lastBlockedSender() (sender string, at time.Time) {
 	for _, s := range c.answer.Senders[:min(len(c.answer.Senders), maxExplainedSenders)] {
 		w := s.Why
 		if w == nil {
-			found, err := c.Shield.Why(s.Prefix)
+			found, err := c.Blocklist.Why(s.Prefix)
 			if err != nil {
 				continue // the answer is still useful without this sender's block history
 			}

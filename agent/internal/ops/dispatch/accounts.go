@@ -34,7 +34,7 @@ type AccountOptions struct {
 	Alerts    *notify.Collector
 	Users     *LocalUsers
 
-	RulesChanged func() // requests a refresh of the allowlist, which includes Exemptions
+	RefreshAllowlist func() // requests a refresh of the allowlist, which includes Exemptions
 }
 
 // An AccountMonitor watches the accounts of local users for brute-force attacks and for abuse.
@@ -84,10 +84,10 @@ func (m *AccountMonitor) Exemptions() []block.Never { return m.exemptions.rules(
 // observeEvent records a successful or failed login, and returns the sources to block for brute force.
 func (m *AccountMonitor) observeEvent(e *maillog.Event, at pipeline.Clock) (guessers []pipeline.BruteForcer) {
 	result := m.opts.Logins.Observe(e, m.opts.Table.TrustedNow(at.Now))
-	if at.Stale(e.Time) {
+	if at.IsStale(e.Time) {
 		return nil
 	}
-	for _, a := range result.Block {
+	for _, a := range result.SourcesToBlock {
 		source := m.opts.Config.SourceOf(a)
 		if source.Contains(e.Source) {
 			a = e.Source
@@ -96,9 +96,9 @@ func (m *AccountMonitor) observeEvent(e *maillog.Event, at pipeline.Clock) (gues
 		case m.opts.Table.Blocks(source, block.AuthBrute.Scope(), at.Now):
 		case m.exemptions.revoke(source):
 			// The source stays exempt until the allowlist is refreshed, so it is blocked on its next failed login.
-			m.opts.RulesChanged()
+			m.opts.RefreshAllowlist()
 		default:
-			guessers = append(guessers, pipeline.BruteForcer{Addr: a, Sources: result.AttackSources, Until: at.Now.Add(accounts.BlockDuration)})
+			guessers = append(guessers, pipeline.BruteForcer{Addr: a, AttackerCount: result.AttackSources, Until: at.Now.Add(accounts.BlockDuration)})
 		}
 	}
 	for i := range result.Cases {
@@ -118,11 +118,11 @@ func (m *AccountMonitor) Status(_ *control.Status, warnings map[string]string) {
 	m.warnCompromised(warnings)
 	now := m.opts.Table.TrustedNow(time.Now())
 	var guessed, logins, entered []string
-	for _, a := range m.opts.Logins.UnderAttack(now) {
+	for _, a := range m.opts.Logins.AccountsUnderAttack(now) {
 		logins = append(logins, a.Login)
 		guessed = append(guessed, fmt.Sprintf("%s (from about %s)", a.Login, hint.Count(a.Guessed.Sources, "address", "addresses")))
 	}
-	for _, c := range m.opts.Logins.Cases(control.CaseNewNetwork, now.Add(-newNetworkWarningTTL)) {
+	for _, c := range m.opts.Logins.OpenCases(control.CaseNewNetwork, now.Add(-newNetworkWarningTTL)) {
 		entered = append(entered, c.Login)
 	}
 	if len(guessed) > 0 {

@@ -69,7 +69,7 @@ func (u *LocalUsers) Name(logged []byte) []byte {
 // observeLine checks a log line for signs of a compromised account and reports any alarm. An alarm caused by an old log
 // line is left to maintainAnomalyCases, which reports it if it is still active.
 func (m *AccountMonitor) observeLine(parser *maillog.Parser, e *maillog.Event, at pipeline.Clock) {
-	if a, ok := m.detectAnomaly(parser, e, at.Now); ok && !at.Stale(a.Since) {
+	if a, ok := m.detectAnomaly(parser, e, at.Now); ok && !at.IsStale(a.RaisedAt) {
 		m.reportCompromised(&a, at.Now)
 	}
 }
@@ -77,7 +77,7 @@ func (m *AccountMonitor) observeLine(parser *maillog.Parser, e *maillog.Event, a
 // reportCompromised opens or updates the case about a compromised account. For a new case about a login, it triggers
 // account_hook.
 func (m *AccountMonitor) reportCompromised(a *anomaly.Alarm, now time.Time) {
-	if !m.opts.Logins.Open(caseFromAlarm(a)) {
+	if !m.opts.Logins.OpenCase(caseFromAlarm(a)) {
 		return
 	}
 	m.opts.Log.Warn("somebody else seems to send mail with an account: `mxshieldctl accounts` names it")
@@ -88,7 +88,7 @@ func (m *AccountMonitor) reportCompromised(a *anomaly.Alarm, now time.Time) {
 }
 
 func caseFromAlarm(a *anomaly.Alarm) control.AccountCase {
-	c := control.AccountCase{Login: a.Name, Kind: control.CaseHacked, Since: a.Since.UTC(), Text: a.Text, Queue: a.Queue}
+	c := control.AccountCase{Login: a.Name, Kind: control.CaseHacked, Since: a.RaisedAt.UTC(), Text: a.Text, Queue: a.QueueIDs}
 	switch {
 	case a.Text == "": // the alarm predates a restart, so the case keeps its saved text
 	case a.Kind == maillog.ByAddress:
@@ -120,9 +120,9 @@ func (m *AccountMonitor) UpdateCompromisedCases(now time.Time) {
 func (m *AccountMonitor) maintainAnomalyCases(now time.Time) {
 	m.opts.Anomalies.Tick(now)
 	m.UpdateCompromisedCases(now)
-	for _, c := range m.opts.Logins.Cases(control.CaseHacked, time.Time{}) {
+	for _, c := range m.opts.Logins.OpenCases(control.CaseHacked, time.Time{}) {
 		if !m.opts.Anomalies.IsCompromised(now, m.accountNames(c.Login, now)...) {
-			m.opts.Logins.Close(c.Login, control.CaseHacked)
+			m.opts.Logins.CloseCase(c.Login, control.CaseHacked)
 		}
 	}
 }
@@ -130,8 +130,8 @@ func (m *AccountMonitor) maintainAnomalyCases(now time.Time) {
 // ClearCase closes a case after an operator has reviewed it. For a login that account_hook has locked, it triggers
 // unlock_hook.
 func (m *AccountMonitor) ClearCase(c *control.AccountCase, owner bool, why string, now time.Time) {
-	m.opts.Anomalies.Clear(now, owner, m.accountNames(c.Login, now)...)
-	m.opts.Logins.Close(c.Login, c.Kind)
+	m.opts.Anomalies.ClearAlarm(now, owner, m.accountNames(c.Login, now)...)
+	m.opts.Logins.CloseCase(c.Login, c.Kind)
 	if c.Kind == control.CaseHacked && c.Of == "" {
 		m.opts.Alerts.CallUnlockHook(now, c.Login, why)
 	}
@@ -140,7 +140,7 @@ func (m *AccountMonitor) ClearCase(c *control.AccountCase, owner bool, why strin
 // accountNames returns a login and its aliases. Some users read mail under a different name than they send it.
 func (m *AccountMonitor) accountNames(login string, now time.Time) []string {
 	names := []string{login}
-	for _, a := range m.opts.Logins.About(login, now).Accounts {
+	for _, a := range m.opts.Logins.QueryAccounts(login, now).Accounts {
 		if a.Login == login {
 			names = append(names, a.Also...)
 		}
@@ -151,7 +151,7 @@ func (m *AccountMonitor) accountNames(login string, now time.Time) []string {
 // warnCompromised adds a status warning about compromised accounts.
 func (m *AccountMonitor) warnCompromised(warnings map[string]string) {
 	var names, logins []string
-	for _, c := range m.opts.Logins.Cases(control.CaseHacked, time.Time{}) {
+	for _, c := range m.opts.Logins.OpenCases(control.CaseHacked, time.Time{}) {
 		names, logins = append(names, c.Login+" ("+c.Text+")"), append(logins, c.Login)
 	}
 	if len(names) > 0 {
@@ -163,7 +163,7 @@ func (m *AccountMonitor) warnCompromised(warnings map[string]string) {
 func (m *AccountMonitor) AddMailStats(a *control.Accounts, now time.Time) {
 	for i := range a.Accounts {
 		x := &a.Accounts[i]
-		x.Mail = m.opts.Anomalies.About(now, append([]string{x.Login}, x.Also...)...)
+		x.Mail = m.opts.Anomalies.MailStats(now, append([]string{x.Login}, x.Also...)...)
 	}
 	// Prefer the MTA seen in outgoing mail, because an MTA that only sends mail produces no events to identify it by.
 	if by := maillog.MTA(m.outgoingMTA.Load()); by != maillog.Auto {
@@ -180,6 +180,6 @@ func (m *AccountMonitor) Forget(login string) (names []string) {
 
 // QueryAccounts returns the accounts that match login. If login is empty, it returns all accounts that need an
 // operator's attention.
-func (m *AccountMonitor) About(login string, now time.Time) control.Accounts {
-	return m.opts.Logins.About(login, now)
+func (m *AccountMonitor) QueryAccounts(login string, now time.Time) control.Accounts {
+	return m.opts.Logins.QueryAccounts(login, now)
 }

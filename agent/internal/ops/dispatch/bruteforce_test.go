@@ -28,7 +28,7 @@ func TestBruteForceSourcesAreBlocked(t *testing.T) {
 		log.Login(now.Add(-time.Hour), fmt.Sprintf("user%d@example.org", i), webmail)
 	}
 	log.Login(now.Add(-time.Hour), "anna@example.org", "203.0.113.7")
-	log.GuessPassword(now, "anna@example.org", 500)
+	log.DistributedBruteForce(now, "anna@example.org", 500)
 	agent.ProcessLog(&log)
 	// 198.18.0.2 gets more attempts, because users log in from its network.
 	if n := agent.Table.Count(time.Now()).Blocks; n != 500-4 {
@@ -74,8 +74,8 @@ func TestUserNetworkIsExemptFromRemoteLoginBlock(t *testing.T) {
 			t.Errorf("%s until %s: %v", c.entry.Prefix, c.entry.Until, got)
 		}
 	}
-	agent.Rules.Refresh(t.Context(), false)
-	log.GuessPassword(now, "berta@example.org", 100)
+	agent.AllowlistRules.Refresh(t.Context(), false)
+	log.DistributedBruteForce(now, "berta@example.org", 100)
 	for range 5 {
 		log.FailedLogin(now, "berta@example.org", "203.0.113.9")
 	}
@@ -83,7 +83,7 @@ func TestUserNetworkIsExemptFromRemoteLoginBlock(t *testing.T) {
 	if rules := agent.Accounts.Exemptions(); len(rules) != 0 {
 		t.Errorf("exemptions after the last attempt = %v, want none", rules)
 	}
-	agent.Rules.Refresh(t.Context(), false)
+	agent.AllowlistRules.Refresh(t.Context(), false)
 	log.FailedLogin(now, "berta@example.org", "203.0.113.9")
 	agent.ProcessLog(&log)
 	if !agent.Table.Decide(netip.MustParsePrefix("203.0.113.9/32"), time.Now()).Drop {

@@ -63,11 +63,11 @@ func TestCompromisedAccountIsReportedOnce(t *testing.T) {
 	if err := agent.State.SyncAll(); err != nil {
 		t.Fatal(err)
 	}
-	was := agent.Logins.Cases(control.CaseHacked, time.Time{})
+	was := agent.Logins.OpenCases(control.CaseHacked, time.Time{})
 	again := agent.Restart(t)
 	spam(again)
 	again.Accounts.Tick(now.Add(time.Minute))
-	c := again.Logins.Cases(control.CaseHacked, time.Time{})
+	c := again.Logins.OpenCases(control.CaseHacked, time.Time{})
 	if len(c) != 1 || len(was) != 1 || c[0].Text != was[0].Text || len(c[0].Queue) < 50 || again.Alerts.Notifier.States()[0].Waiting != 0 {
 		t.Errorf("after a restart: %+v, %+v", c, again.Alerts.Notifier.States())
 	}
@@ -76,7 +76,7 @@ func TestCompromisedAccountIsReportedOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	agent.Accounts.Tick(now)
-	if a, err := agent.Server.Accounts(login); err != nil || len(a.Accounts) != 0 || agent.Restart(t).Accounts.Anomalies().About(now, login) != nil {
+	if a, err := agent.Server.Accounts(login); err != nil || len(a.Accounts) != 0 || agent.Restart(t).Accounts.Anomalies().MailStats(now, login) != nil {
 		t.Errorf("forgotten: %+v, %v", a, err)
 	}
 }
@@ -99,7 +99,7 @@ func TestInboundMailThroughProxyIsNotOutgoing(t *testing.T) {
 			log.Printf(now, "smtp[9]: %s: to=<u%d@%s>, relay=inner[10.0.0.3]:25, delay=0.1, delays=0/0/0/0.1, dsn=2.0.0, status=%s", id, i, domain, status)
 		}
 		agent.ProcessLog(&log)
-		if c := agent.Logins.Cases(control.CaseHacked, time.Time{}); len(c) != alarms || alarms == 1 && c[0].Of != control.OfMachine {
+		if c := agent.Logins.OpenCases(control.CaseHacked, time.Time{}); len(c) != alarms || alarms == 1 && c[0].Of != control.OfMachine {
 			t.Errorf("%s: %+v", domain, c)
 		}
 	}

@@ -19,13 +19,13 @@ import (
 
 // Options lists the components to which a Dispatcher forwards events.
 type Options struct {
-	Accounts   *AccountMonitor
-	Alerts     *notify.Collector
-	Reporter   *abusereport.Reporter
-	Complaints *complaints.Counter
-	Readers    *complaints.Readers
-	Page       *responder.Page      // nil without blocked_page
-	OwnMail    func(*maillog.Event) // counts mail from the site's own addresses; nil without dns.own
+	Accounts      *AccountMonitor
+	Alerts        *notify.Collector
+	Reporter      *abusereport.Reporter
+	Complaints    *complaints.Counter
+	UserEstimator *complaints.UserEstimator
+	Page          *responder.Page      // nil without blocked_page
+	CountOwnMail  func(*maillog.Event) // counts mail from the site's own addresses; nil without dns.own
 }
 
 // A Dispatcher implements pipeline.Observer.
@@ -37,11 +37,11 @@ func New(o Options) *Dispatcher { return &Dispatcher{o} }
 // OnLine counts local recipients and outgoing mail, and checks for compromised accounts.
 func (d *Dispatcher) OnLine(parser *maillog.Parser, e *maillog.Event, at pipeline.Clock) {
 	if e != nil && e.Kind == maillog.Recipient {
-		d.opts.Readers.RecordDelivery(e.User, e.Time)
+		d.opts.UserEstimator.RecordDelivery(e.User, e.Time)
 	}
 	d.opts.Accounts.observeLine(parser, e, at)
-	if e != nil && !at.Backfill && d.opts.OwnMail != nil {
-		d.opts.OwnMail(e)
+	if e != nil && !at.Backfill && d.opts.CountOwnMail != nil {
+		d.opts.CountOwnMail(e)
 	}
 }
 
@@ -55,7 +55,7 @@ func (d *Dispatcher) OnBlock(v *score.Verdict, source netip.Addr, res *block.Res
 	if !res.Already {
 		d.opts.Alerts.RecordBlock(v, &res.Entry, now)
 	}
-	d.opts.Reporter.Blocked(v, source, res, now)
+	d.opts.Reporter.ReportBlock(v, source, res, now)
 }
 
 // OnExempt counts an exempt source for the weekly summary.
@@ -68,7 +68,7 @@ func (d *Dispatcher) OnReset(list []netip.Prefix) { d.opts.Complaints.Forget(lis
 // block.
 func (d *Dispatcher) OnRemote(e *block.Entry) (exempt bool) {
 	if e.Kind == block.Clear {
-		d.opts.Page.RecordRemote(e)
+		d.opts.Page.RecordRemoteDelisting(e)
 		return false
 	}
 	return d.opts.Accounts.exemptions.add(e, d.opts.Accounts.opts.Logins)

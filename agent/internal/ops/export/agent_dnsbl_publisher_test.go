@@ -28,7 +28,7 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	p := agent.Publisher
+	p := agent.DNSBLPublisher
 	agenttest.Go(t, p.Run)
 	agenttest.Eventually(t, "the zone is served", func() bool { return p.Server.Load() != nil })
 
@@ -85,7 +85,7 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 	if !dry.Drops("198.18.0.1") {
 		t.Fatal("the block was lost in the restart")
 	}
-	if _, listed := dry.Publisher.Lookup(netip.MustParseAddr("198.18.0.1")); listed {
+	if _, listed := dry.DNSBLPublisher.Lookup(netip.MustParseAddr("198.18.0.1")); listed {
 		t.Error("listed in a dry run")
 	}
 }

@@ -139,7 +139,7 @@ func TestDashboardQueriesReturnData(t *testing.T) {
 	for _, expr := range loadDashboardQueries(t) {
 		test.Queries = append(test.Queries, lab.PromQuery{Expr: "count(" + expr + ") > bool 0", At: "1h", Samples: []lab.PromSample{{Labels: "{}", Value: 1}}})
 	}
-	if err := lab.TestRules(t.Context(), tool, alertsFile, []lab.PromTest{test}); err != nil {
+	if err := lab.RunPromRuleTests(t.Context(), tool, alertsFile, []lab.PromTest{test}); err != nil {
 		t.Error(err)
 	}
 }
@@ -182,7 +182,7 @@ func TestAlertRulesFireOnlyForAffectedHost(t *testing.T) {
 		{Series: `mxshield_warnings{job="mx", instance="removed"}`, Values: "0x10"}, {Series: `up{job="mx", instance="removed"}`, Values: "1x10 0x10"},
 		{Series: `up{job="node", instance="other"}`, Values: "0x610"},
 	}, Queries: []lab.PromQuery{{Expr: query.Expr, At: "2d", Samples: []lab.PromSample{{Labels: `{alertname="MxshieldGone", instance="down"}`, Value: 1}}}}}
-	if err := lab.TestRules(t.Context(), tool, alertsFile, []lab.PromTest{test, outage}); err != nil {
+	if err := lab.RunPromRuleTests(t.Context(), tool, alertsFile, []lab.PromTest{test, outage}); err != nil {
 		t.Error(err)
 	}
 	for name := range loadAlertRules(t) {

@@ -21,7 +21,7 @@ import (
 var loopbackPrefixes = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
 
 // DNSBLPublisher serves the blocklist as a DNSBL.
-type Publisher struct {
+type DNSBLPublisher struct {
 	node           string
 	table          *block.Table
 	knownSenders   *known.Sources
@@ -35,12 +35,12 @@ type Publisher struct {
 
 // NewDNSBLPublisher returns a DNSBLPublisher for the zone and address in cfg. The off function reports whether
 // filtering is disabled.
-func NewPublisher(cfg *config.Publish, node string, t *block.Table, known *known.Sources, off func() bool, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *Publisher {
-	return &Publisher{cfg: cfg, node: node, table: t, knownSenders: known, isFilteringOff: off, sockets: sockets, log: log, warnings: warnings}
+func NewDNSBLPublisher(cfg *config.Publish, node string, t *block.Table, known *known.Sources, off func() bool, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *DNSBLPublisher {
+	return &DNSBLPublisher{cfg: cfg, node: node, table: t, knownSenders: known, isFilteringOff: off, sockets: sockets, log: log, warnings: warnings}
 }
 
 // Run serves the zone until ctx is canceled. A failure to serve does not affect packet filtering.
-func (p *Publisher) Run(ctx context.Context) {
+func (p *DNSBLPublisher) Run(ctx context.Context) {
 	if p.cfg == nil {
 		return
 	}
@@ -59,7 +59,7 @@ func (p *Publisher) Run(ctx context.Context) {
 
 // Lookup returns the DNSBL listing for a. An address is listed if this host drops its packets. Nothing is listed in a
 // dry run or while filtering is off, because other servers would then reject mail that this host accepts.
-func (p *Publisher) Lookup(a netip.Addr) (dnszone.Listing, bool) {
+func (p *DNSBLPublisher) Lookup(a netip.Addr) (dnszone.Listing, bool) {
 	if p.isFilteringOff() {
 		return dnszone.Listing{}, false
 	}
@@ -73,17 +73,17 @@ func (p *Publisher) Lookup(a netip.Addr) (dnszone.Listing, bool) {
 // KnownSenderReason describes why a is a known sender, or returns "" if it is not one. An address qualifies if its mail
 // was accepted on two days or if local users send mail to it. A login is no evidence of legitimate mail, and a blocked
 // source never qualifies.
-func (p *Publisher) KnownSenderReason(a netip.Addr) string {
+func (p *DNSBLPublisher) KnownSenderReason(a netip.Addr) string {
 	now := time.Now()
 	why := p.knownSenders.Lookup(a, p.table.TrustedNow(now))
-	if why = (known.Reasons{Days: why.Days, Outbound: why.Outbound}); why.Days < 2 && !why.Outbound || p.table.Blocks(netip.PrefixFrom(a, a.BitLen()), block.ScopeMX, now) {
+	if why = (known.Reasons{MailDays: why.MailDays, Outbound: why.Outbound}); why.MailDays < 2 && !why.Outbound || p.table.Blocks(netip.PrefixFrom(a, a.BitLen()), block.ScopeMX, now) {
 		return ""
 	}
 	return why.String()
 }
 
 // Status adds the served zone to the status.
-func (p *Publisher) Status(to *control.Status, _ map[string]string) {
+func (p *DNSBLPublisher) Status(to *control.Status, _ map[string]string) {
 	if p.cfg == nil {
 		return
 	}

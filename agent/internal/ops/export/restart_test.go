@@ -62,7 +62,7 @@ func TestPublisherRestartsAfterPanic(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
 	cfg := &config.Publish{Listen: netip.MustParseAddrPort("127.0.0.1:0"), Zone: "bl.example.org"}
 	off := func() bool { fault.Check(); return false }
-	p := NewPublisher(cfg, "mx1", block.New(block.Options{Origin: "mx1"}), known.New(1), off, nil, log, health.NewWarnings(log))
+	p := NewDNSBLPublisher(cfg, "mx1", block.New(block.Options{Origin: "mx1"}), known.New(1), off, nil, log, health.NewWarnings(log))
 	dial := func() *mdns.Conn {
 		tasktest.Await(t, "the listener", func() bool { return p.Server.Load() != nil })
 		c, err := net.Dial("tcp", p.Server.Load().Addr().String())

@@ -35,14 +35,14 @@ type Store struct {
 
 // StoreOptions are the options of NewStore.
 type StoreOptions struct {
-	Config   *config.Config
-	Table    *block.Table
-	State    *store.Writer
-	Warnings *health.Warnings
-	Panics   *health.Panics
-	Log      *slog.Logger
-	Shield   *bpf.Shield                 // nil in a dry run
-	Score    func(func(s *score.Scorer)) // runs a function with exclusive access to the scorer
+	Config     *config.Config
+	Table      *block.Table
+	State      *store.Writer
+	Warnings   *health.Warnings
+	Panics     *health.Panics
+	Log        *slog.Logger
+	Shield     *bpf.Shield                 // nil in a dry run
+	WithScorer func(func(s *score.Scorer)) // runs a function with exclusive access to the scorer
 }
 
 func NewStore(o StoreOptions) *Store {
@@ -99,7 +99,7 @@ func firstPrefixes(all *block.Prefixes, limit int) (list []netip.Prefix) {
 func (s *Store) KnownSendersIn(list *block.Prefixes, now time.Time) (known block.Prefixes) {
 	const batchSize = 4096
 	for from := 0; ; {
-		s.opts.Score(func(score *score.Scorer) {
+		s.opts.WithScorer(func(score *score.Scorer) {
 			from = score.ScanSenders(from, batchSize, now, func(p netip.Prefix) {
 				if list.Covers(p) {
 					_ = known.Add(p) // cannot fail: Add rejects only wide networks, and p is one sender

@@ -53,7 +53,7 @@ func (s *Store) Lists() []block.FeedList { return s.opts.Table.FeedLists() }
 // Assess reports which known senders and allowlisted networks a list covers.
 func (s *Store) Assess(list *block.Prefixes) Impact {
 	t := Impact{KnownSenders: s.KnownSendersIn(list, time.Now())}
-	s.opts.Score(func(score *score.Scorer) { t.TotalSenders = score.SenderCount() })
+	s.opts.WithScorer(func(score *score.Scorer) { t.TotalSenders = score.SenderCount() })
 	for _, n := range s.opts.Table.Never() {
 		if n.Sender && dnsallow.HasRulePrefix(n.Rule) && n.Prefix.Bits() < block.SourceOf(n.Prefix.Addr(), block.SourceBits6).Bits() && list.Covers(n.Prefix) {
 			t.AllowRule = n.Rule

@@ -21,7 +21,7 @@ const maxBruteForceAlerts = 100
 
 // BruteForceAlerts returns an alert for each account under a distributed brute force attack, oldest attack first.
 func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
-	all := c.opts.Accounts.UnderAttack(c.opts.Table.TrustedNow(now))
+	all := c.opts.Accounts.AccountsUnderAttack(c.opts.Table.TrustedNow(now))
 	slices.SortStableFunc(all, func(a, b control.Account) int { return a.Guessed.Since.Compare(b.Guessed.Since) })
 	for _, a := range all[:min(len(all), maxBruteForceAlerts)] {
 		list = append(list, Alert{Topic: bruteForceTopic, Key: a.Login, Text: "The password of " + a.Login + " is guessed from many addresses.", Since: a.Guessed.Since})
@@ -31,7 +31,7 @@ func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
 
 // CompromisedAlerts returns an alert for each account that appears to be compromised.
 func (c *Collector) CompromisedAlerts() (list []Alert) {
-	for _, ac := range c.opts.Accounts.Cases(control.CaseHacked, time.Time{}) {
+	for _, ac := range c.opts.Accounts.OpenCases(control.CaseHacked, time.Time{}) {
 		list = append(list, Alert{Topic: compromisedTopic, Key: ac.Login, Text: "Somebody else seems to send mail as " + ac.Login + ": " + ac.Text + ".", Since: ac.Since})
 	}
 	return list

@@ -77,7 +77,7 @@ func runCollector(t *testing.T, edit func(*notify.CollectorOptions)) *notify.Col
 	t.Cleanup(func() { state.Close() })
 	o := notify.CollectorOptions{
 		Config: config.Default(), Node: "test", State: state, Table: table, Log: log,
-		Members: func() *gossip.Cluster { return nil },
+		Cluster: func() *gossip.Cluster { return nil },
 	}
 	o.Accounts = accounts.New(o.Config.Privacy.Retention)
 	edit(&o)
@@ -98,7 +98,7 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	agent := agenttest.New(t, agenttest.Trap, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
+	agent := agenttest.New(t, agenttest.WithSpamtrap, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
 		c.Notify.Webhook, c.DNS.Lists = url, []dnslist.List{l}
 		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32")}
 	}))
@@ -129,7 +129,7 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	want(pass(time.Hour))
 
 	stopLookups, stopMonitor := agent.RunLookups(t), agenttest.Go(t, agent.Reputation.Run)
-	agenttest.Eventually(t, "the address is listed", func() bool { return len(agent.Reputation.Listed()) == 1 })
+	agenttest.Eventually(t, "the address is listed", func() bool { return len(agent.Reputation.ListedAddresses()) == 1 })
 	stopMonitor()
 	stopLookups()
 	agent.Pipeline.Process(&tail.Batch{Input: "mail.log", Lines: agenttest.AttackLines(0, 10_000)})
@@ -187,7 +187,7 @@ func TestBruteForceOnAccountIsReported(t *testing.T) {
 	now := time.Now()
 	var log agenttest.MailLog
 	log.Login(now, "anna@example.org", "203.0.113.7")
-	log.GuessPassword(now, "anna@example.org", 100)
+	log.DistributedBruteForce(now, "anna@example.org", 100)
 	log.Login(now, "anna@example.org", "192.0.2.7")
 	agent.ProcessLog(&log)
 	agent.Alerts.Collect(time.Now())
@@ -239,7 +239,7 @@ func TestFailedDeliveryRaisesStatusWarning(t *testing.T) {
 	if err != nil || len(a.Answers) != 1 || !strings.Contains(a.Answers[0].Error, "no such file") {
 		t.Errorf("%+v %v", a, err)
 	}
-	c.CallOwnHook(time.Now(), "listed") // no hook is configured
+	c.CallListingHook(time.Now(), "listed") // no hook is configured
 	c.Collect(time.Now())
 	c.Collect(time.Now().Add(time.Hour))
 	warnings := map[string]string{}

@@ -44,15 +44,15 @@ const (
 
 // CollectorOptions are the options of NewCollector.
 type CollectorOptions struct {
-	Config   *config.Config
-	Node     string
-	State    *store.Writer
-	Table    *block.Table
-	Accounts *accounts.Tracker
-	Log      *slog.Logger
-	Status   func() (control.Status, map[string]string)
-	Listed   func() []reputation.OwnAddress // returns our addresses that are listed on a DNSBL
-	Members  func() *gossip.Cluster         // returns nil while this host is not in a cluster
+	Config          *config.Config
+	Node            string
+	State           *store.Writer
+	Table           *block.Table
+	Accounts        *accounts.Tracker
+	Log             *slog.Logger
+	Status          func() (control.Status, map[string]string)
+	ListedAddresses func() []reputation.OwnAddress // returns our addresses that are listed on a DNSBL
+	Cluster         func() *gossip.Cluster         // returns nil while this host is not in a cluster
 }
 
 // Collector gathers alerts from the agent's components and passes them to a Notifier.
@@ -63,8 +63,8 @@ type Collector struct {
 
 // NewCollector returns a Collector that restores its notification history from the state file.
 func NewCollector(o CollectorOptions) *Collector {
-	if o.Listed == nil {
-		o.Listed = func() []reputation.OwnAddress { return nil }
+	if o.ListedAddresses == nil {
+		o.ListedAddresses = func() []reputation.OwnAddress { return nil }
 	}
 	m := &Collector{opts: o}
 	m.Notifier = New(Options{
@@ -163,7 +163,7 @@ func (c *Collector) Collect(now time.Time) {
 		v.PassReason = "some of them get through"
 	}
 	v.NextStep = recommendedAction(&s, v.Alerts)
-	if g := c.opts.Members(); g != nil {
+	if g := c.opts.Cluster(); g != nil {
 		v.Peers = peerStateFrom(g.Members(), s.Cluster.Suspended)
 	}
 	c.Notifier.Update(now, v)
@@ -172,7 +172,7 @@ func (c *Collector) Collect(now time.Time) {
 
 // announceToPeers informs the other nodes of the cluster-wide alerts for which this node has sent notifications.
 func (c *Collector) announceToPeers() {
-	if g := c.opts.Members(); g != nil && c.Notifier.HasRecipients() {
+	if g := c.opts.Cluster(); g != nil && c.Notifier.HasRecipients() {
 		g.AdvertiseAlerts(c.Notifier.NotifiedHashes())
 	}
 }
@@ -256,7 +256,7 @@ func floodAlerts(f *control.Flood, service string) []Alert {
 // listingAlerts returns an alert for each DNSBL listing of the site's own addresses. These alerts are not derived from
 // the status warnings, because only the first few listings get a warning.
 func (c *Collector) listingAlerts() (list []Alert) {
-	for _, o := range c.opts.Listed() {
+	for _, o := range c.opts.ListedAddresses() {
 		for _, l := range o.Lists {
 			if l.Result == dnslist.Listed {
 				text := fmt.Sprintf("Your address %s is listed by %s%s.", o.Address, l.List, control.Parenthesize(l.Answer.Description))
@@ -336,7 +336,7 @@ func (c *Collector) Redact(redact func(string) string) { c.Notifier.Redact(redac
 
 // CallListingHook runs the dns.own_hook program, which is notified of changes in the DNSBL listings of the site's own
 // addresses.
-func (c *Collector) CallOwnHook(now time.Time, args ...string) {
+func (c *Collector) CallListingHook(now time.Time, args ...string) {
 	c.Notifier.CallHook(listingHook, now, args...)
 }
 

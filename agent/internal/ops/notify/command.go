@@ -24,5 +24,5 @@ func HookChannel(kind, path, node string) Channel {
 }
 
 func checkProgram(path string) func(context.Context) error {
-	return (&privsep.HookCall{Program: path, Check: true}).Do
+	return (&privsep.HookCall{Program: path, CheckOnly: true}).Do
 }

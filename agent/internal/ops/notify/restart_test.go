@@ -34,7 +34,7 @@ func TestCollectorRestartsAfterPanic(t *testing.T) {
 		c := NewCollector(CollectorOptions{
 			Config: cfg, Node: "mx1", State: storetest.Open(t, t.TempDir()), Log: log,
 			Table: block.New(block.Options{Origin: "mx1"}), Accounts: accounts.New(day),
-			Members: func() *gossip.Cluster { return nil },
+			Cluster: func() *gossip.Cluster { return nil },
 			Status: func() (control.Status, map[string]string) {
 				fault.Check()
 				return control.Status{Off: &control.Off{By: "root"}}, nil

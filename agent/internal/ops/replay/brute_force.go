@@ -19,7 +19,7 @@ func (r *replay) checkDistributedBruteForce(e *maillog.Event, at time.Time) {
 		r.accounts.Tick(at)
 	}
 	result := r.accounts.Observe(e, at)
-	for _, a := range result.Block {
+	for _, a := range result.SourcesToBlock {
 		p := block.SourceOf(a, r.cfg.Block.IPv6Prefix)
 		if p.Contains(e.Source) {
 			a = e.Source

@@ -29,7 +29,7 @@ type discoveredLogs struct {
 
 // addInputLogs adds to f the files and journals that hold the past lines of a log input.
 func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
-	files, journals := tail.Retained(in, o.startTime.Add(-inputs.BackfillPeriod))
+	files, journals := tail.RetainedLogs(in, o.startTime.Add(-inputs.BackfillPeriod))
 	files = slices.DeleteFunc(files, func(name string) bool { return slices.Contains(f.names, name) || f.recordIfUnreadable(name, name) })
 	if n := len(files); n > 0 {
 		name := strings.TrimPrefix(in.ID(), "file:")

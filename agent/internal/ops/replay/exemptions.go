@@ -31,9 +31,9 @@ func (r *replay) initPolicy() error {
 	r.policy = &policy.Policy{Table: r.table, Scorer: r.scorer, Gates: policy.Gates(
 		nil, // no DNS list check: today's listings say nothing about the time of the log
 		policy.ProtectOwnNetwork(func(p netip.Prefix) bool { return slices.ContainsFunc(own, p.Contains) }, r.sourcePrefix),
-		policy.ExemptShared(r.scorer),
+		policy.ExemptSharedSources(r.scorer),
 		nil, // no FCrDNS check: applyDNSExemptions looks up the names later
-		policy.ExemptNames(r.allowedSenders.Covers),
+		policy.ExemptDNSAllowlisted(r.allowedSenders.Covers),
 	)}
 	return r.setNeverBlock(nil)
 }
@@ -70,7 +70,7 @@ func applyDNSExemptions(ctx context.Context, dns *resolve.Resolver, all ...*repl
 	defer cancel()
 	for _, r := range withBlocks {
 		// If Postfix does not report its domains, only the configured ones are used.
-		r.ownDomains, _, _ = allowlist.Domains(ctx, r.cfg.OwnDomains)
+		r.ownDomains, _, _ = allowlist.LocalDomains(ctx, r.cfg.OwnDomains)
 	}
 	a := lookupAll(ctx, dns, withBlocks)
 	for _, r := range withBlocks {
@@ -89,7 +89,7 @@ func (r *replay) applyDNSResults(a *dnsResults) {
 	scorer := score.New(score.Config{MaxSources: 64, IPv6Prefix: r.cfg.Block.IPv6Prefix})
 	scorer.SetOwnMX(mxs)
 	again := policy.Policy{Table: r.table, Scorer: scorer,
-		Gates: policy.Gates(nil, nil, policy.ExemptShared(scorer), nil, policy.ExemptNames(r.allowedSenders.Covers))}
+		Gates: policy.Gates(nil, nil, policy.ExemptSharedSources(scorer), nil, policy.ExemptDNSAllowlisted(r.allowedSenders.Covers))}
 	known, unknown := r.missingLookups(a)
 	r.blocks = slices.DeleteFunc(r.blocks, func(b *simulatedBlock) bool {
 		v := score.Verdict{Prefix: b.Prefix, Source: b.Prefix, Cause: b.Cause, Scope: b.Scope, Since: b.BlockedAt, Until: b.Until}

@@ -204,7 +204,7 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 	}
 	r.onEvent = r.scoreEvent
 	if cfg.DNS.DetectLists && cfg.Weights[maillog.DNSBLReject] > 0 && !o.trustDNSBLs {
-		r.dnsblRejects, r.unconfirmedDNSBLClients = mtareject.New(mtareject.Options{Enforce: func([]string) {}}), map[string]map[netip.Addr]bool{}
+		r.dnsblRejects, r.unconfirmedDNSBLClients = mtareject.New(mtareject.Options{OnEnforcedChange: func([]string) {}}), map[string]map[netip.Addr]bool{}
 	}
 	scoring := cfg.Scoring(r.weights, 0)
 	scoring.MaxSources = maxSources

@@ -169,8 +169,8 @@ func (m *Monitor) Status(s *control.Status, warnings map[string]string) {
 	s.Own = st
 }
 
-// Listed returns the monitored addresses that are on at least one DNSBL.
-func (m *Monitor) Listed() []OwnAddress {
+// ListedAddresses returns the monitored addresses that are on at least one DNSBL.
+func (m *Monitor) ListedAddresses() []OwnAddress {
 	if m.Checker == nil {
 		return nil
 	}

@@ -72,7 +72,7 @@ func (s spfResolver) LookupIPAddr(ctx context.Context, name string) (list []net.
 		}
 		err = lookupErr
 		for _, rr := range records {
-			if ip, ok := resolve.Addr(rr); ok {
+			if ip, ok := resolve.RecordAddr(rr); ok {
 				list = append(list, net.IPAddr{IP: ip.AsSlice()})
 			}
 		}

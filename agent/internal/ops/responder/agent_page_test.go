@@ -27,7 +27,7 @@ func TestSelfUnblockLimitsSurviveRestart(t *testing.T) {
 	now := time.Now()
 	try := func(source string, at time.Time, want control.DelistDenial) {
 		t.Helper()
-		if got := agent.Page.ReserveDelist(netip.MustParsePrefix(source), at); got != want {
+		if got := agent.BlockedSenderPage.ReserveDelist(netip.MustParsePrefix(source), at); got != want {
 			t.Errorf("%s: %q, want %q", source, got, want)
 		}
 	}
@@ -48,7 +48,7 @@ func TestSelfUnblockLimitsSurviveRestart(t *testing.T) {
 // A client cannot cause unlimited DNSBL queries by reloading the page or by using many addresses.
 func TestSenderChecksAreRateLimited(t *testing.T) {
 	t.Parallel()
-	page, now := newPageAgent(t).Page, time.Now()
+	page, now := newPageAgent(t).BlockedSenderPage, time.Now()
 	checks := 0
 	check := func(i int, at time.Time) error {
 		_, err := page.CheckSender(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32), "", at, func() control.SenderCheck { checks++; return control.SenderCheck{Asked: true} })

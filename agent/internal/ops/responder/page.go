@@ -43,12 +43,12 @@ type delisting struct {
 
 // PageOptions holds the dependencies of a Page.
 type PageOptions struct {
-	Config   *config.Config
-	Table    *block.Table
-	State    *store.Writer
-	Known    *known.Sources
-	Warnings *health.Warnings
-	Off      func() bool // reports whether filtering is switched off
+	Config      *config.Config
+	Table       *block.Table
+	State       *store.Writer
+	Known       *known.Sources
+	Warnings    *health.Warnings
+	IsShieldOff func() bool // reports whether filtering is switched off
 }
 
 // NewPage returns a Page that is restored from the state file, or nil if blocked_page is not set.

@@ -83,7 +83,7 @@ func (p *Page) BlockInfo(source netip.Prefix, now time.Time) control.OwnBlock {
 		return o
 	}
 	o.Contact = p.opts.Config.TellBlocked.Contact
-	o.Passes = p.opts.Off() || p.opts.Config.DryRun
+	o.Passes = p.opts.IsShieldOff() || p.opts.Config.DryRun
 	if d.By.Prefix.Bits() < source.Bits() {
 		o.Network = d.By.Prefix
 	}
@@ -95,7 +95,7 @@ func (p *Page) BlockInfo(source netip.Prefix, now time.Time) control.OwnBlock {
 	// Use the scope of the block entry, because d.Scope omits the ports that a DNS-based allowlist entry keeps open.
 	case d.By.Scope != block.ScopeMX:
 		o.Stays = control.StaysLogins
-	case known.Days == 0 && !known.Peers:
+	case known.MailDays == 0 && !known.Peers:
 		o.Stays = control.StaysUnknown
 	default:
 		p.mu.Lock()
@@ -143,8 +143,8 @@ func (p *Page) recordDelistLocked(network netip.Prefix, at time.Time) {
 	}
 }
 
-// RecordRemote records a self-service delisting that took place on another node.
-func (p *Page) RecordRemote(e *block.Entry) {
+// RecordRemoteDelisting records a self-service delisting that took place on another node.
+func (p *Page) RecordRemoteDelisting(e *block.Entry) {
 	if p == nil {
 		return
 	}

@@ -71,22 +71,22 @@ type kernelShield interface {
 
 // Options holds the dependencies of a Responder.
 type Options struct {
-	Config   *config.Config
-	Node     string
-	Shield   *bpf.Shield // nil in a dry run
-	Table    *block.Table
-	Resolver *resolve.Resolver
-	MXs      *allowlist.OwnMXs
-	Warnings *health.Warnings
-	Panics   *health.Panics
-	Log      *slog.Logger
-	Off      func() bool          // reports whether the shield is switched off
-	Flooded  func() bool          // reports whether admission control is delaying unknown clients
-	Own      func() []netip.Addr  // returns the addresses of this host
-	Peers    func() []block.Never // returns the other nodes of the cluster
-	// Known reports whether this host or a peer may have accepted mail from a source, which makes the source a known
-	// sender.
-	Known func(netip.Addr) bool
+	Config      *config.Config
+	Node        string
+	Shield      *bpf.Shield // nil in a dry run
+	Table       *block.Table
+	Resolver    *resolve.Resolver
+	MXs         *allowlist.OwnMXs
+	Warnings    *health.Warnings
+	Panics      *health.Panics
+	Log         *slog.Logger
+	IsShieldOff func() bool          // reports whether the shield is switched off
+	IsFlooded   func() bool          // reports whether admission control is delaying unknown clients
+	OwnAddrs    func() []netip.Addr  // returns the addresses of this host
+	Peers       func() []block.Never // returns the other nodes of the cluster
+	// IsKnownSender reports whether this host or a peer may have accepted mail from a source, which makes the source a
+	// known sender.
+	IsKnownSender func(netip.Addr) bool
 	// Rules returns the rules that caused a block, or "" if they are unknown.
 	Rules func(e *block.Entry, a netip.Addr) string
 	// Link returns the URL of the page for blocked senders, or "" if there is none.
@@ -161,10 +161,10 @@ func (r *Responder) heartbeat(ctx context.Context, all *task.Group) {
 
 // disabledReason returns why the responder is currently inactive, or "" if it is active.
 func (r *Responder) disabledReason() string {
-	if r.opts.Off() {
+	if r.opts.IsShieldOff() {
 		return "the shield is off"
 	}
-	if r.opts.Flooded() { // a flood on the submission ports does not disable the responder
+	if r.opts.IsFlooded() { // a flood on the submission ports does not disable the responder
 		return "the mail server is full of strangers"
 	}
 	r.mu.Lock()
@@ -270,7 +270,7 @@ func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err er
 
 // lookupBlock returns the block decision for source, and whether the source is eligible for an explanation.
 func (r *Responder) lookupBlock(source netip.Addr) (d block.Decision, mayReply bool) {
-	if r.opts.Off() { // a session can still be open after filtering is switched off
+	if r.opts.IsShieldOff() { // a session can still be open after filtering is switched off
 		return d, false
 	}
 	p, now := netip.PrefixFrom(source, source.BitLen()), time.Now()
@@ -339,7 +339,7 @@ func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
 	if d.Drop && d.By != nil {
 		rules = r.opts.Rules(d.By, peer.Addr())
 	}
-	return buildRejection(&d, rules, peer.Addr(), name, contact, !r.opts.Known(peer.Addr()))
+	return buildRejection(&d, rules, peer.Addr(), name, contact, !r.opts.IsKnownSender(peer.Addr()))
 }
 
 // endSession stops passing the packets of a finished session after a short grace period.

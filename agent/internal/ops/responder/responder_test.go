@@ -150,7 +150,7 @@ func TestNoRejectionWhileFilteringIsOff(t *testing.T) {
 	if _, err := table.Apply(block.Entry{Prefix: netip.PrefixFrom(source, 32), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: until}, time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	r := New(Options{Config: cfg, Table: table, Off: func() bool { return off }})
+	r := New(Options{Config: cfg, Table: table, IsShieldOff: func() bool { return off }})
 	if v, may := r.lookupBlock(source); !v.Drop || !may {
 		t.Errorf("%+v, %v", v, may)
 	}

@@ -73,7 +73,7 @@ func waitForPeerChange(ctx context.Context, wait time.Duration, previous []block
 // checkSafety returns this host's MX name if it is safe to reply to blocked senders, and otherwise the reason why it is
 // not.
 func (r *Responder) checkSafety(ctx context.Context) (name, risk string) {
-	classifier := newMXClassifier(r.opts.Config, r.opts.Own(), r.opts.Peers())
+	classifier := newMXClassifier(r.opts.Config, r.opts.OwnAddrs(), r.opts.Peers())
 	return classifier.checkSafety(ctx, r.opts.Resolver, r.opts.Config.MXPorts, r.opts.MXs.ConfiguredDomains())
 }
 
@@ -103,7 +103,7 @@ func (m *mxClassifier) checkSafety(ctx context.Context, r allowlist.Resolver, po
 	if why := detectContainer(ports); why != "" {
 		return "", why
 	}
-	domains, _, err := allowlist.Domains(ctx, named)
+	domains, _, err := allowlist.LocalDomains(ctx, named)
 	if err != nil {
 		return "", fmt.Sprintf("Postfix does not tell its domains: %v", err)
 	}
@@ -112,10 +112,10 @@ func (m *mxClassifier) checkSafety(ctx context.Context, r allowlist.Resolver, po
 
 // detectContainer returns an explanation if the MTA appears to run in a container, and otherwise "".
 func detectContainer(ports []uint16) string {
-	if on, err := sessions.Listeners(ports); err == nil && len(on) == 0 {
+	if on, err := sessions.ListeningPorts(ports); err == nil && len(on) == 0 {
 		return "no mail server listens in the agent's network namespace: it is stopped, or in a container"
 	}
-	if list, err := sessions.Forwarded(ports); err == nil && len(list) > 0 {
+	if list, err := sessions.ForwardedClients(ports); err == nil && len(list) > 0 {
 		return "the connections to the mail server are passed on to a container"
 	}
 	return ""
@@ -242,7 +242,7 @@ func lookupAddrs(ctx context.Context, r allowlist.Resolver, host string) (list [
 			return nil, err
 		}
 		for _, rr := range ans.Records {
-			if a, ok := resolve.Addr(rr); ok {
+			if a, ok := resolve.RecordAddr(rr); ok {
 				list = append(list, a)
 			}
 		}

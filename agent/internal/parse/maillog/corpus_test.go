@@ -77,7 +77,7 @@ func describeEvent(e *Event, ok bool) string {
 			s += " failed"
 		}
 	}
-	if e.PostscreenRank {
+	if e.FromPostscreenRank {
 		s += " rank"
 	}
 	return s

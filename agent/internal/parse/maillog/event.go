@@ -138,7 +138,7 @@ type Event struct {
 	// score of all DNSBLs. That line does not prove a rejection, because it is the same for every
 	// postscreen_dnsbl_action, including "ignore". With "enforce", rejections with a DNSBLZone follow, and with "drop",
 	// nothing more is logged. mtaconf.RejectingDNSBLs determines whether postscreen rejects.
-	PostscreenRank bool
+	FromPostscreenRank bool
 	// OrigRecipient is a hash of the recipient address before alias expansion. Its high 32 bits identify the address,
 	// and match the high 32 bits of User in an event that rejects the same address. Its low 32 bits identify the
 	// domain. An OutboundDelivery event sets only the low 32 bits.

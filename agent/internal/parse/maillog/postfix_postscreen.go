@@ -76,7 +76,7 @@ func (p *postfixParser) parsePostscreen(m []byte, e *Event) bool {
 		if !ok || len(rest) > 0 && rest[0] != ' ' && rest[0] != ':' {
 			return false
 		}
-		e.Kind, e.Source, e.PostscreenRank = l.kind, a, l.kind == DNSBLReject
+		e.Kind, e.Source, e.FromPostscreenRank = l.kind, a, l.kind == DNSBLReject
 		if l.kind == Pregreet && hasPrefix(rest, ": ") && isLivenessProbe(rest[2:]) {
 			e.Kind = Other
 		} else if l.prefix == postscreenPipeliningPrefix && isPipelinedProbe(rest) {
