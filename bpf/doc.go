@@ -39,17 +39,17 @@
 //
 // The C sources are in the directory c. After any change to them, run "make generate".
 //
-//	shield.c           the entry points for XDP, tcx and clsact, and a program that reads the clock
-//	verdict.h          the steps for each packet: parse, check the port, look up the source, count
-//	packet.h           Ethernet, VLAN, IP and TCP headers; packet_raw_ip.h: packets without an Ethernet header
-//	ports.h            the protected ports; exempt.h: local addresses that are not protected
-//	blocklist.h        the blocklist lookup; exact_table.h: the cuckoo hash tables and their lock-free reads
-//	new_connection.h   the checks for a SYN; admission.h: the allowlist; rate_limit.h: the rate limits
-//	syn_delay.h        the delay of the first SYN
-//	flood_admission.h  admission control during a flood; backlog.h: the length of the accept queue
-//	responder.h        connections to the SMTP responder; redirect_map.h: their map; responder.c: the redirection
-//	maps.h             the maps and their formats, shared with Go; reason.h: reasons and scopes
-//	sample.h           sampling of dropped packets; clock.h: the clock; uapi.h: kernel definitions
+//	c/shield.c           the entry points for XDP, tcx and clsact, and a program that reads the clock
+//	c/verdict.h          the steps for each packet: parse, check the port, look up the source, count
+//	c/packet.h           Ethernet, VLAN, IP and TCP headers; c/packet_raw_ip.h: packets without an Ethernet header
+//	c/ports.h            the protected ports; c/exempt.h: local addresses that are not protected
+//	c/blocklist.h        the blocklist lookup; c/exact_table.h: the cuckoo hash tables and their lock-free reads
+//	c/new_connection.h   the checks for a SYN; c/admission.h: the allowlist; c/rate_limit.h: the rate limits
+//	c/syn_delay.h        the delay of the first SYN
+//	c/flood_admission.h  admission control during a flood; c/backlog.h: the length of the accept queue
+//	c/responder.h        connections to the SMTP responder; c/redirect_map.h: their map; c/responder.c: the redirection
+//	c/maps.h             the maps and their formats, shared with Go; c/reason.h: reasons and scopes
+//	c/sample.h           sampling of dropped packets; c/clock.h: the clock; c/uapi.h: kernel definitions
 //
 // The programs in c/test are used only by tests and benchmarks.
 //

@@ -25,7 +25,7 @@ func TestMaintainerScriptsHandleUnusualSystems(t *testing.T) {
 		mine        = "mkdir -p /etc/fail2ban/action.d; echo mine >" + action + "\n"
 		// These snippets create the fail2ban action that the package ships, and the installed copy of an older version.
 		shipped = "mkdir -p /usr/share/mxshield/fail2ban /etc/fail2ban/action.d; { cat ../package/fail2ban/mxshield.conf; echo '# new'; } >/usr/share/mxshield/fail2ban/mxshield.conf\n"
-		made    = shipped + "(. ../package/common.sh; make_action '' ../package/fail2ban/mxshield.conf)\n"
+		made    = shipped + "(. ../package/common.sh; install_action '' ../package/fail2ban/mxshield.conf)\n"
 		changed = made + "sed -i s/10s/60s/ " + action + "\n"
 		state   = "mkdir -p /var/lib/mxshield /etc/mxshield; touch /var/lib/mxshield/off " + config + "\n"
 	)
