@@ -23,9 +23,9 @@ func (e *HeldError) Error() string {
 // ErrManualBlock is returned for an unblock that would cancel a manual block but was not made by an operator.
 var ErrManualBlock = errors.New("only an operator can end a manual block")
 
-// Apply creates an entry that originates on this node. The caller sets Prefix and Kind, and for a block also Cause,
-// Scope, Until and Hits; Apply fills in the rest. On failure it changes nothing and returns a *NeverError, a
-// *HeldError, ErrManualBlock, ErrPrefix or ErrFull.
+// Apply adds a block, allow or unblock that this node creates to the block table. The caller sets the Prefix and Kind
+// fields, and for a block also Cause, Scope, Until and Hits; Apply fills in the rest. On failure it changes nothing and
+// returns a *NeverError, a *HeldError, ErrManualBlock, ErrPrefix or ErrFull.
 func (t *Table) Apply(e Entry, now time.Time) (Result, error) {
 	e.Local = false
 	return t.apply(e, now)
@@ -156,8 +156,8 @@ func (t *Table) checkAllowedLocked(e *Entry, k prefixKey, now time.Time) error {
 	return nil
 }
 
-// extendFrom makes the automatic block e a continuation of old, an earlier block of the same prefix with the given hit
-// count.
+// extendFrom makes the automatic block e continue old, an earlier block of the same prefix, by taking over its start
+// time, scope and expiry. hits is the number of log events that led to old.
 func (e *Entry) extendFrom(old *record, hits uint32, now time.Time) {
 	e.Since = fromUnix32(old.since)
 	if e.Local || e.List != 0 { // a block based on a DNSBL response keeps its own expiry
@@ -168,5 +168,5 @@ func (e *Entry) extendFrom(old *record, hits uint32, now time.Time) {
 	if u := fromUnix32(min(old.until, ceilUnix32(now.Add(MaxAutomatic)))); u.After(e.Until) {
 		e.Until = u
 	}
-	e.Hits = max(e.Hits, hits) // both hit counts include the earlier events, so they are not added
+	e.Hits = max(e.Hits, hits) // the new count already includes the old events, so do not add
 }

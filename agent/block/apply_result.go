@@ -8,31 +8,33 @@ import (
 // Result describes what Apply changed. Each list is truncated to 100 entries; the totals are not truncated.
 type Result struct {
 	Entry Entry `json:"entry"` // entry as it was stored
-	// Already is set if the block already existed and only its expiry, scope or hit count changed. If the entry is an
-	// allow that was requested together with an unblock, Already means that an existing, longer allow was kept instead.
+	// Already is set if the block existed before and only its expiry, scope or hit count changed. For an allow that was
+	// requested together with an unblock, it means that an existing, longer allow was kept instead.
 	Already bool `json:"already,omitempty"`
 	// Cancelled lists the blocks that an unblock cancelled. A block that is wider than the unblock is cancelled only
 	// for the unblocked addresses.
 	Cancelled      []Entry `json:"cancelled,omitempty"`
-	CancelledTotal int     `json:"cancelled_total,omitempty"` // number of cancelled blocks, before truncation
+	CancelledTotal int     `json:"cancelled_total,omitempty"` // number of cancelled blocks, including those not listed
 	// Overridden lists the blocks that an allow makes ineffective. They drop packets again when the allow expires or is
 	// revoked.
 	Overridden      []Entry `json:"overridden,omitempty"`
-	OverriddenTotal int     `json:"overridden_total,omitempty"` // number of overridden blocks, before truncation
+	OverriddenTotal int     `json:"overridden_total,omitempty"` // number of overridden blocks, including those not listed
 	// Remaining lists the blocks that overlap the prefix of an unblock or allow and still drop packets. For an allow,
 	// these are more specific manual blocks.
 	Remaining      []Entry `json:"remaining,omitempty"`
-	RemainingTotal int     `json:"remaining_total,omitempty"` // number of remaining blocks, before truncation
-	// Held is the end of the prefix's grace period, during which automatic blocks are rejected. It is set only for an
-	// unblock, and may come from a wider unblock record. An unblock never shortens an earlier grace period, unless its
-	// own Until is zero.
+	RemainingTotal int     `json:"remaining_total,omitempty"` // number of remaining blocks, including those not listed
+	// Held is set only for an unblock. It is the end of the grace period during which the prefix cannot be blocked
+	// automatically, and may come from the unblock of an enclosing network. An unblock never shortens an earlier grace
+	// period, unless its Until field is zero.
 	Held time.Time `json:"held,omitzero"`
-	// Open lists the never-block prefixes inside a blocked CIDR. Their packets still pass.
+	// Open lists the prefixes inside a newly blocked network that stay reachable because a never-block rule exempts
+	// them.
 	Open []Never `json:"open,omitempty"`
-	// Then is the block that will continue to drop packets after a manual block expires.
+	// Then is set for a temporary manual block if another block will still drop the same packets after it expires. It
+	// holds that other block.
 	Then *Entry `json:"then,omitempty"`
-	// Unenforced is the error with which the kernel rejected the entry. The entry remains in the table, which retries
-	// the update.
+	// Unenforced is the error text if the entry could not be written to the kernel. The entry remains in the block
+	// table, which retries the write.
 	Unenforced string `json:"unenforced,omitempty"`
 }
 
@@ -84,8 +86,9 @@ func (d *decider) overlappingBlocks(k prefixKey, at uint32) (list []overlappingB
 	return list
 }
 
-// describeEffects records in r how the new entry with prefix k affected the overlapping blocks. It also sets r.Held for
-// an unblock, and r.Then for a manual block that expires.
+// describeEffects records in r which existing blocks the new entry with prefix k cancelled, overrode or left in force.
+// It also records the end of the grace period after an unblock, and the block that takes over when a temporary manual
+// block expires.
 func (r *Result) describeEffects(d *decider, k prefixKey, touched []overlappingBlock, at uint32) {
 	appendTo := func(to *[]Entry, total *int, b *overlappingBlock) {
 		if *total++; *total > maxResultEntries {

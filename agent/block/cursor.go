@@ -32,7 +32,8 @@ func (r *recordSet) cursor(i uint32) Cursor {
 	return Cursor{Stamp: n.stamp, Prefix: n.key().prefix(), Kind: n.kind, Origin: r.origins.originOf(n).name}
 }
 
-// compareCursors orders entries that are not from feeds: newest first, with ties broken by prefix, kind and origin.
+// compareCursors orders entries that are not from feeds: newest first, with ties broken by prefix, kind and the name of
+// the creating node.
 func compareCursors(a, b Cursor) int {
 	return cmp.Or(cmp.Compare(b.Stamp, a.Stamp), a.Prefix.Compare(b.Prefix), cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Origin, b.Origin))
 }

@@ -27,7 +27,7 @@ type Decision struct {
 	Scope Scope     `json:"scope,omitzero"`  // port groups that are blocked
 	Until time.Time `json:"until,omitzero"`  // expiry of the block; zero means never
 	Rule  Rule      `json:"rule"`            // rule that produced the decision
-	By    *Entry    `json:"by,omitempty"`    // the table entry that determined the decision, if any
+	By    *Entry    `json:"by,omitempty"`    // entry that determined the decision, if any
 	Never *Never    `json:"never,omitempty"` // the never-block rule that determined the decision, if any
 	Clear *Entry    `json:"clear,omitempty"` // for RuleCleared, the unblock record that cancels the block
 	// Unenforced is the error text if the kernel rejected an update and therefore does not enforce this decision.
@@ -45,8 +45,8 @@ func (t *Table) Decide(p netip.Prefix, now time.Time) Decision {
 	return d
 }
 
-// Blocks reports whether p is blocked on the ports in scope. It is cheaper than Decide, which also returns an
-// explanation.
+// Blocks reports whether p is blocked on the port groups given by scope. It is cheaper than Decide, which also returns
+// an explanation.
 func (t *Table) Blocks(p netip.Prefix, scope Scope, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -90,15 +90,16 @@ func (t *Table) ClearedAt(p netip.Prefix) (newest Stamp) {
 	return newest
 }
 
-// decider computes which entries are in effect. It reads the entries and the never-block rules without modifying them.
+// decider computes whether an address is blocked, by applying the precedence rules to the stored entries, feeds and
+// never-block rules. It modifies none of them.
 type decider struct {
 	records    *recordSet
 	neverBlock *neverBlockRules
 	feeds      feedSet // active feeds; the slice is replaced, never modified in place
 }
 
-// outcome is the internal form of a Decision. It refers to entries by ID instead of copying them, because the table may
-// compute a million decisions in a row.
+// outcome is the internal form of a Decision on whether a prefix is blocked. It refers to entries by ID instead of
+// copying them, because a million decisions may be computed in a row.
 type outcome struct {
 	drop           bool
 	scope          Scope
@@ -111,7 +112,8 @@ type outcome struct {
 	feedPrefix     prefixKey   // the matching prefix in the deciding feed
 }
 
-// decide returns the decision for those addresses in k that have no more specific entry.
+// decide computes whether the prefix k is blocked. The result applies to those addresses in k that have no more
+// specific entry.
 func (d *decider) decide(k prefixKey, at uint32) outcome {
 	if n := d.neverBlock.absoluteRule(k); n != nil {
 		rule := RuleNever
@@ -172,8 +174,8 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 	return outcome{rule: RuleNone}
 }
 
-// applyPortExemptions removes from o the ports that a DNS-based allowlist entry keeps open. o must be the outcome of an
-// automatic block or a feed.
+// applyPortExemptions removes from the blocked ports in o those that a DNS-based allowlist entry keeps open for k. o
+// must result from an automatic block or a feed.
 func (d *decider) applyPortExemptions(k prefixKey, o outcome) outcome {
 	if n := d.neverBlock.portLimitedRule(k); n != nil {
 		o.neverBlockRule = n
@@ -208,8 +210,8 @@ func (d *decider) cancelledBy(n *record, covering []uint32) uint32 {
 	return 0
 }
 
-// cancels reports whether the unblock or disallow record c cancels the block or allow n for the addresses that both
-// cover.
+// cancels reports whether record c cancels record n for the addresses that both cover. An unblock can cancel a block,
+// and a Disallow record can cancel an allow.
 func (c *record) cancels(n *record) bool {
 	switch {
 	case c.kind == Clear && n.kind == Block:
@@ -235,8 +237,8 @@ func (n *record) overrides(m *record) bool {
 	return !expiresLater(m.until, n.until)
 }
 
-// outranks reports whether the automatic block n takes precedence over the automatic block m. The wider scope wins,
-// then the later expiry. When the winner expires, the table recomputes the decision.
+// outranks reports whether the automatic block n takes precedence over the automatic block m. The block that closes
+// more ports wins, then the one that expires later. When the winner expires, the decision is recomputed.
 func (n *record) outranks(m *record) bool {
 	return n.scope > m.scope || n.scope == m.scope && expiresLater(n.until, m.until)
 }
@@ -276,7 +278,7 @@ func (d *decider) hasCoveringPrefix(k prefixKey) bool {
 	return d.neverBlock.exemptingRule(k) != nil || len(d.records.allCoveringRecords(k)) > 0 || d.feeds.covers(k)
 }
 
-// findGracePeriod returns an unblock record that covers k and whose grace period includes stamp.
+// findGracePeriod returns the ID of an unblock record that still protects k from automatic blocks at the time stamp.
 func (d *decider) findGracePeriod(k prefixKey, stamp Stamp) (uint32, bool) {
 	for _, i := range d.records.coveringRecords(k) {
 		if c := d.records.at(i); c.kind == Clear && stampAtUnix32(c.until) > stamp {
@@ -301,13 +303,15 @@ func (d *decider) overlapsManual(k prefixKey, at uint32) bool {
 	})
 }
 
-// findActiveBlock returns the block with exactly the prefix k and the given role, and reports whether it is active.
+// findActiveBlock returns the ID of the block that has exactly the prefix k and the attributes given by the parameter
+// as. It also reports whether that block is active.
 func (d *decider) findActiveBlock(k prefixKey, as recordRole, at uint32) (uint32, bool) {
 	i, ok := d.records.find(k, as)
 	return i, ok && d.isActiveBlock(i, at)
 }
 
-// inEffect reports whether record i is in effect for its own prefix. o must be the decision for that prefix.
+// inEffect reports whether record i currently applies to its prefix, meaning that it is not expired, ignored, cancelled
+// or overridden. o must be the decision for that prefix.
 func (d *decider) inEffect(i uint32, o *outcome, at uint32) bool {
 	switch n := d.records.at(i); {
 	case n.isExpired(at) || d.records.origins.isIgnored(n):

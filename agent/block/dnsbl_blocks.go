@@ -29,11 +29,11 @@ func (t *Table) SetRejectingLists(lists []uint16, now time.Time) bool {
 			changed = append(changed, n.key())
 		}
 	}
-	if !t.trust.initialized { // the table is still loading, so leave the Sink to the next ResyncEach
+	if !t.trust.initialized { // still loading; ResyncEach updates the kernel later
 		t.counter.stale = true
 		return true
 	}
-	_ = t.enforcer.refresh(ceilUnix32(now), changed...) // the enforcer retries failed Sink updates
+	_ = t.enforcer.refresh(ceilUnix32(now), changed...) // failed kernel updates are retried later
 	return true
 }
 
@@ -45,8 +45,8 @@ func (t *Table) RejectsByList(list uint16) bool {
 	return t.store.unusedDNSBLFlag(list) == 0
 }
 
-// unusedDNSBLFlag returns flagUnusedDNSBL if blocks based only on the given DNSBL are ignored on this node, and 0
-// otherwise.
+// unusedDNSBLFlag returns flagUnusedDNSBL if the local MTA does not reject clients on the given DNSBL, and 0 otherwise.
+// Blocks with that flag are ignored on this node.
 func (l *entryStore) unusedDNSBLFlag(list uint16) recordFlags {
 	if list == 0 || l.rejectingDNSBLs[list] {
 		return 0

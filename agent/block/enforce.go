@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// enforcer applies the decider's results to the Sink and to the entry counts after each change.
+// enforcer recomputes which prefixes are blocked after each change, and updates the kernel (the Sink) and the entry
+// counts accordingly.
 type enforcer struct {
 	decider   *decider
 	counter   *entryCounts
@@ -14,7 +15,7 @@ type enforcer struct {
 	writer    sinkWriter
 
 	lastExpireTime         uint32 // time of the last Expire call, in Unix seconds
-	mailboxProtectionStart uint32 // when protection of the mailbox ports started; see ShieldMailboxes
+	mailboxProtectionStart uint32 // when blocks began to close IMAP and POP3; see ShieldMailboxes
 
 	keyScratch    []prefixKey // scratch buffer reused by refresh
 	updateScratch []sinkUpdate
@@ -23,16 +24,17 @@ type enforcer struct {
 // maxScratchLen is the capacity of the largest scratch slice that refresh keeps for its next call.
 const maxScratchLen = 1024
 
-// desiredState returns what the Sink should hold for k: a drop, an exception inside a wider drop, or nothing.
+// desiredState returns what the kernel should hold for the prefix k: a drop rule, an exception inside a wider drop
+// rule, or nothing.
 func (enf *enforcer) desiredState(k prefixKey, at uint32) sinkUpdate {
 	o := enf.decider.decide(k, at)
 	return enf.updateForOutcome(k, &o, at)
 }
 
-// updateForOutcome is like desiredState, but takes the already computed decision o for k.
+// updateForOutcome converts the decision o for the prefix k into the kernel update that enforces it.
 func (enf *enforcer) updateForOutcome(k prefixKey, o *outcome, at uint32) sinkUpdate {
 	if !enf.decider.hasExactPrefix(k) {
-		return sinkUpdate{key: k, remove: true} // the Sink falls back to the enclosing prefixes
+		return sinkUpdate{key: k, remove: true} // the kernel then applies the rule of an enclosing prefix
 	}
 	if o.drop {
 		return sinkUpdate{key: k, scope: enf.sinkScope(o), until: o.until}
@@ -45,8 +47,8 @@ func (enf *enforcer) updateForOutcome(k prefixKey, o *outcome, at uint32) sinkUp
 	return sinkUpdate{key: k, remove: !isException}
 }
 
-// refresh recomputes the decision for keys and for every prefix inside them that has an entry, a never-block rule or a
-// feed listing, and updates the Sink.
+// refresh recomputes whether the given prefixes are blocked, and updates the kernel. It does the same for every prefix
+// inside them that has an entry, a never-block rule or a feed listing.
 func (enf *enforcer) refresh(at uint32, keys ...prefixKey) error {
 	// A slow feed load or a delayed command may pass an outdated time. Use at least the time of the last Expire call,
 	// so that entries that have expired since are not reinstated.
@@ -67,12 +69,12 @@ func (enf *enforcer) refresh(at uint32, keys ...prefixKey) error {
 	return cmp.Or(err, enf.allowSync.pushIfChanged(at))
 }
 
-// affectedPrefixes returns keys and the known prefixes inside them, sorted and deduplicated. If there are many keys it
-// scans the table once instead, so its cost is bounded by that of one scan.
+// affectedPrefixes returns the prefixes in keys and all stored prefixes inside them, sorted and deduplicated. If
+// looking them up would cost more than scanning all records, it scans the records once instead.
 func (enf *enforcer) affectedPrefixes(keys []prefixKey) []prefixKey {
 	list, records := enf.keyScratch[:0], enf.decider.records
 	add := func(k prefixKey) bool { list = append(list, k); return true }
-	var wide prefixSet // networks that are cheaper to expand with one scan of the table
+	var wide prefixSet // networks whose inner prefixes are found by one scan of all records
 	budget := records.usedCount
 	for _, k := range keys {
 		add(k)
@@ -124,11 +126,11 @@ func (s *prefixSet) covers(k prefixKey) (yes bool) {
 	return yes
 }
 
-// maxRetriesPerPass limits how many failed Sink updates are retried at a time. If a BPF map is full, all of them fail
-// again.
+// maxRetriesPerPass limits how many failed kernel updates are retried at a time, because all of them fail again while a
+// BPF map is full.
 const maxRetriesPerPass = 1000
 
-// retryFailed repeats Sink updates that failed earlier.
+// retryFailed repeats kernel updates that failed earlier.
 func (enf *enforcer) retryFailed(at uint32) {
 	tries := 0
 	for k := range enf.writer.failed {
@@ -139,8 +141,8 @@ func (enf *enforcer) retryFailed(at uint32) {
 	}
 }
 
-// enforcementError returns the reason why the Sink does not enforce the decision for k, or "" if it does. It checks the
-// most specific prefix covering k that the Sink should hold or failed to remove.
+// enforcementError returns the reason why the kernel does not enforce the decision for k, or "" if it does. It checks
+// the most specific prefix covering k that the kernel should hold or failed to remove.
 func (enf *enforcer) enforcementError(k prefixKey, at uint32) string {
 	if len(enf.writer.failed) == 0 {
 		return ""

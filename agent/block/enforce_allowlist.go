@@ -5,26 +5,26 @@ import (
 	"slices"
 )
 
-// An Allower is a Sink that also rate-limits new connections and therefore needs the list of exempt addresses. The
-// table is locked while SetAllowed runs.
+// An Allower is a packet filter (Sink) that also rate-limits new connections, and therefore needs the list of exempt
+// addresses. The block table is locked while SetAllowed runs.
 type Allower interface {
 	// SetAllowed replaces the list of exempt prefixes, which consists of the never-block rules and the active allows.
 	// Each prefix exempts all of its addresses. The list does not reflect blocks.
 	SetAllowed(list []netip.Prefix) error
 }
 
-// allowlistSync pushes the allowlist to an Allower. It tracks the IDs of allow records, so that it does not have to
-// search for them among a million blocks.
+// allowlistSync keeps the kernel's list of prefixes that are exempt from rate limits up to date. It tracks the IDs of
+// allow records, so that it does not have to search for them among a million blocks.
 type allowlistSync struct {
 	decider    *decider
-	sink       Allower // nil if the Sink does not implement Allower
+	sink       Allower // nil if the packet filter takes no allowlist
 	recordIDs  map[uint32]struct{}
-	stale      bool   // whether the Allower's copy of the list is out of date
-	nextExpiry uint32 // earliest expiry in the pushed list; 0 means never
-	lastPushed uint32 // when the list was last pushed, in Unix seconds
+	stale      bool   // whether the kernel's copy of the allowlist is out of date
+	nextExpiry uint32 // earliest expiry in the allowlist last sent; 0 means never
+	lastPushed uint32 // when the allowlist was last sent, in Unix seconds
 }
 
-// allowlistThrottleSize is the number of allows above which the allowlist is sent to the Allower at most once per
+// allowlistThrottleSize is the number of allows above which the allowlist is sent to the kernel at most once per
 // second. Otherwise a bulk request with 50,000 allows would send it 50,000 times.
 const allowlistThrottleSize = 1000
 
@@ -46,8 +46,8 @@ func (a *allowlistSync) trackRecord(i uint32, kind Kind, added bool) {
 	}
 }
 
-// pushIfChanged sends the allowlist to the Allower if it has changed. Expire retries pushes that failed or were
-// throttled.
+// pushIfChanged sends the allowlist to the kernel if it has changed. If that fails or is throttled, Table.Expire tries
+// again.
 func (a *allowlistSync) pushIfChanged(at uint32) error {
 	ended := a.nextExpiry != 0 && at >= a.nextExpiry // check the time, since expired allows may stay in the table
 	if a.sink == nil || !a.stale && !ended || len(a.recordIDs) > allowlistThrottleSize && a.lastPushed == at {

@@ -6,18 +6,18 @@ import (
 	"time"
 )
 
-// Enforced describes one prefix that is currently installed in the Sink.
+// Enforced describes the rule that the kernel currently holds for one prefix.
 type Enforced struct {
 	Prefix netip.Prefix
-	Scope  uint8     // blocked port groups; 0 for an exception
+	Scope  uint8     // blocked port groups; 0 lets packets pass inside a wider block
 	Until  time.Time // expiry; zero means never
 }
 
-// ResyncEach reconciles the Sink with the table. It calls each, which must call yield for every prefix in the Sink
-// until yield returns false. The table is locked during the call, so each must not use it. If each returns an error,
-// nothing changes.
+// ResyncEach compares the rules in the kernel (the Sink) with the block table, and corrects the kernel where they
+// differ. The callback each must yield every rule in the kernel until yield returns false. It runs with the table
+// locked and must not use the table. If it returns an error, nothing changes.
 //
-// If removeOrphans is true, prefixes unknown to the table are removed from the Sink. Such a prefix may be a block
+// If removeOrphans is true, prefixes unknown to the table are removed from the kernel. Such a prefix may be a block
 // created just before a crash, whose log lines are about to be read again. It expires on its own in any case.
 func (t *Table) ResyncEach(each func(yield func(Enforced) bool) error, now time.Time, removeOrphans bool) (changed int, err error) {
 	t.mu.Lock()
@@ -32,9 +32,9 @@ func (enf *enforcer) resync(each func(yield func(Enforced) bool) error, at uint3
 		return 0, nil
 	}
 	records := enf.decider.records
-	// updates collects the changes whose write order matters. Most prefixes that are missing from the Sink are single
-	// addresses, or /64s with no entries inside. Their order does not matter, so they are streamed to the Sink instead,
-	// which avoids a slice of up to a million updates.
+	// updates collects the kernel updates that must be written in a particular order. Most prefixes that the kernel
+	// lacks are single addresses, or /64s with no entries inside. They can be written in any order, so they are
+	// streamed instead, which avoids a slice of up to a million updates.
 	var updates []sinkUpdate
 	feeds := enf.decider.feeds
 	seen := visitedPrefixes{records: records, recordBits: make([]uint64, records.maxID/64+1), feeds: feeds, feedBits: feeds.newBitmaps(), otherPrefixes: map[prefixKey]bool{}}
@@ -77,7 +77,7 @@ func (enf *enforcer) resync(each func(yield func(Enforced) bool) error, at uint3
 		for k := range enf.decider.neverBlock.rules {
 			missing(k)
 		}
-		feeds.each(func(k prefixKey) bool { // feeds may have a million prefixes, which entryCounts does not track
+		feeds.each(func(k prefixKey) bool { // feed prefixes, up to a million, are not counted
 			if seen.add(k) {
 				o := enf.decider.decide(k, at)
 				set(k, &o)
@@ -90,8 +90,8 @@ func (enf *enforcer) resync(each func(yield func(Enforced) bool) error, at uint3
 	return atOnce + n, cmp.Or(errOnce, err, enf.allowSync.pushIfChanged(at))
 }
 
-// visitedPrefixes is a compact set of the prefixes that a resync has already handled. A prefix that has records or is
-// in a feed, as most do, takes one bit.
+// visitedPrefixes is a compact set of the prefixes that have already been compared with the kernel during a resync. A
+// prefix that has records or is in a feed, as most do, takes one bit.
 type visitedPrefixes struct {
 	records       *recordSet
 	recordBits    []uint64 // bitmap indexed by the ID of the prefix's first record

@@ -11,24 +11,24 @@ import (
 // that contains an address applies until that prefix expires. The table is locked while it calls the Sink, because the
 // order of calls matters, so a Sink must not call back into the table.
 type Sink interface {
-	// Set drops packets from p to the ports in scope (a Scope value) until the given time; the zero time means forever.
-	// Scope 0 creates an exception: packets from p pass even if a wider prefix is dropped.
+	// Set drops packets from p to the port groups given by scope (a Scope value) until the given time; the zero time
+	// means forever. Scope 0 creates an exception: packets from p pass even if a wider prefix is dropped.
 	Set(p netip.Prefix, scope uint8, until time.Time) error
-	// Remove deletes p from the Sink. It is not an error if p was not set.
+	// Remove deletes the rule for p. It is not an error if there is none.
 	Remove(p netip.Prefix) error
 }
 
-// A batchSink is a Sink that can set many prefixes more efficiently than one by one.
+// A batchSink is a packet filter that can install rules for many prefixes more efficiently than one by one.
 type batchSink interface {
 	// SetMany is equivalent to calling Set, in order, for each prefix that entries yields. sizeHint is the approximate
 	// number of prefixes, or 0 if unknown. SetMany calls failed for each prefix that it could not set.
 	SetMany(sizeHint int, entries func(yield func(p netip.Prefix, scope uint8, until time.Time) bool), failed func(p netip.Prefix, err error))
 }
 
-// sinkUpdate is the desired state of one prefix in the Sink.
+// sinkUpdate is one change to the kernel's rules: it sets or removes the rule for a prefix.
 type sinkUpdate struct {
 	key    prefixKey
-	remove bool  // remove the prefix from the Sink
+	remove bool  // whether to remove the prefix's rule from the kernel
 	scope  Scope // ScopeNone creates an exception inside a wider block
 	until  uint32
 }
@@ -46,14 +46,15 @@ func (u *sinkUpdate) writeOrder() int {
 	}
 }
 
-// sinkWriter writes updates to the Sink and remembers which ones failed.
+// sinkWriter writes rule updates to the kernel (the Sink) and remembers which ones failed.
 type sinkWriter struct {
 	sink   Sink // nil if nothing is enforced
 	failed map[prefixKey]error
 }
 
-// write sends all updates to the Sink, sorted by writeOrder. Within each group, wider prefixes come first, so that an
-// exception is removed only after the block that encloses it. It returns the number of updates and the first error.
+// write sends all updates to the kernel: first exceptions, then drop rules, then removals. Within each group, wider
+// prefixes come first, so that an exception is removed only after the block that encloses it. It returns the number of
+// updates and the first error.
 func (w *sinkWriter) write(updates []sinkUpdate) (n int, first error) {
 	if w.sink == nil {
 		return 0, nil
@@ -79,8 +80,8 @@ func (w *sinkWriter) write(updates []sinkUpdate) (n int, first error) {
 	return len(updates), first
 }
 
-// setEach sends the yielded updates, which must not be removals, to the Sink. sizeHint is their approximate number. It
-// returns their actual number and the first error.
+// setEach sends the yielded updates, which must not be removals, to the kernel. sizeHint is their approximate number.
+// It returns their actual number and the first error.
 func (w *sinkWriter) setEach(sizeHint int, updates func(yield func(sinkUpdate) bool)) (n int, first error) {
 	many, ok := w.sink.(batchSink)
 	if !ok || sizeHint < 16 {
@@ -108,7 +109,8 @@ func (w *sinkWriter) setEach(sizeHint int, updates func(yield func(sinkUpdate) b
 	return n, first
 }
 
-// recordResult records whether the Sink accepted the update for k, and returns err.
+// recordResult marks the kernel update for k as failed if err is not nil, and clears the mark otherwise. It returns
+// err.
 func (w *sinkWriter) recordResult(k prefixKey, err error) error {
 	if err != nil {
 		w.failed[k] = err

@@ -19,9 +19,9 @@ type Entry struct {
 	Cause  Cause        `json:"cause,omitzero"` // reason for a block
 	Scope  Scope        `json:"scope,omitzero"` // port groups that a block closes
 	Since  time.Time    `json:"since"`          // start time, rounded down to whole seconds
-	// Until is the expiry of a block or allow; zero means never. For an unblock record, it is the end of the grace
-	// period. An OriginClear entry voids the entries that the node Target created up to Until or Stamp, whichever is
-	// later. Until is rounded up to whole seconds.
+	// Until is the expiry of a block or allow, rounded up to whole seconds; zero means never. For an unblock record, it
+	// is the end of the grace period. For an OriginClear entry, it is the time up to which the target node's entries
+	// are voided, if that is later than the Stamp field.
 	Until time.Time `json:"until,omitzero"`
 	Stamp Stamp     `json:"stamp"` // hybrid logical clock timestamp of the entry's creation
 	// Epoch and Seq identify the entry in the replication log of the node that created it. Seq is a sequence number
@@ -30,7 +30,7 @@ type Entry struct {
 	Epoch uint64 `json:"epoch,omitzero"`
 	Seq   uint64 `json:"seq"`
 	// Hits is the number of log events that led to the block. It is capped at 65,535 for a block based only on a DNSBL.
-	// In an unblock record, it distinguishes two kinds of delisting; see SelfService.
+	// In an unblock that the sender triggered, it is nonzero if evidence supports the unblock; see SelfService.
 	Hits uint32 `json:"hits,omitempty"`
 	// List is the ID of the DNSBL whose listing is the only reason for an automatic block; it is 0 for all other
 	// entries. Such a DNSBL-only block applies only on hosts whose MTA rejects clients on that list; see
@@ -39,9 +39,10 @@ type Entry struct {
 	List uint16 `json:"list,omitzero"`
 	// Reason is the operator's comment on a manual entry. It is not replicated.
 	Reason string `json:"reason,omitempty"`
-	// Grounds is the evidence summary of an automatic block. Package score decodes it for display.
+	// Grounds is a compact summary of the evidence that led to an automatic block. Package score decodes it for
+	// display.
 	Grounds Grounds `json:"-"`
-	// Target is the node whose entries an OriginClear entry voids.
+	// Target is set only in an OriginClear entry. It names the node whose earlier entries are voided.
 	Target string `json:"target,omitempty"`
 	// Local marks an automatic block that is neither replicated nor persisted; see ApplyLocal.
 	Local bool `json:"local,omitempty"`
@@ -57,8 +58,8 @@ func (e *Entry) CanUnblock() bool { return e.Kind == Clear || e.Kind == Allow ||
 // of the cancelled block and has no grace period.
 func (e *Entry) IsDelisting() bool { return e.Kind == Clear && e.Cause != NoCause }
 
-// SelfService reports whether e is an unblock that the blocked sender requested without any supporting evidence. An
-// unblock that is backed by an accepted message or a DNSBL response has nonzero Hits.
+// SelfService reports whether e is an unblock that the blocked sender requested without any supporting evidence. If an
+// accepted message or a DNSBL response supports an unblock, its Hits field is nonzero.
 func (e *Entry) SelfService() bool { return e.IsDelisting() && e.Hits == 0 }
 
 // MaxAutomatic is the maximum duration of an automatic block, measured from its timestamp. Every node enforces it.
@@ -101,9 +102,9 @@ func fromUnix32(s uint32) time.Time {
 
 var errMalformedEntry = errors.New("malformed entry")
 
-// cappedExpiry returns Until in Unix seconds, capped at MaxAutomatic for an automatic block and at MaxHold for an
-// unblock record. Both limits are measured from the timestamp, so that the entry expires in the same second on every
-// node.
+// cappedExpiry returns the entry's expiry in Unix seconds, limited to the maximum duration of an automatic block or of
+// an unblock's grace period. Both limits are measured from the entry's timestamp, so that it expires in the same second
+// on every node.
 func (e *Entry) cappedExpiry() uint32 {
 	until := ceilUnix32(e.Until)
 	switch {

@@ -28,8 +28,8 @@ const (
 	evidencePrefix = "\x01"
 )
 
-// extraHeaderLen maps a format version to the bytes that it adds to entryHeaderLen. Invalid versions map to a size
-// larger than any entry.
+// extraHeaderLen maps a format version to the number of header bytes that it has in addition to those of version 1.
+// Invalid versions map to a size larger than any entry.
 var extraHeaderLen = [...]int{1 << 20, 0, epochFieldsLen, epochFieldsLen + listFieldLen, 1 << 20}
 
 // MarshalBinary encodes the entry for the state file.

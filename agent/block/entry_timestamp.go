@@ -50,11 +50,11 @@ func (c *hybridClock) observe(s Stamp) {
 	}
 }
 
-// NewEpoch returns the ID of a replication epoch that starts now. The ID is a hybrid logical clock timestamp whose
-// counter is taken from r, which should be random.
+// NewEpoch returns the ID of a replication epoch, which is one run of a node's sequence numbers, that starts now. The
+// ID is a hybrid logical clock timestamp whose counter is taken from r, which should be random.
 func NewEpoch(now time.Time, r uint64) uint64 { return uint64(StampAt(now)) | r&0xffff }
 
-// EpochTime returns the start time of an epoch.
+// EpochTime returns the time at which a replication epoch started, which is encoded in its ID.
 func EpochTime(epoch uint64) time.Time { return Stamp(epoch &^ listEpochBit).Time() }
 
 // listEpochBit is set in the epoch ID of a replication log that holds blocks based only on a DNSBL. Other epoch IDs are

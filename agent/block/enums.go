@@ -18,7 +18,8 @@ const (
 	Clear
 	// Disallow cancels allows of exactly its prefix whose timestamp is not newer than its own.
 	Disallow
-	// OriginClear voids all entries that the node named in Entry.Target created before it. It has no prefix.
+	// OriginClear voids all earlier entries of one node, which is named in Entry.Target. An entry of this kind has no
+	// prefix.
 	OriginClear
 )
 
@@ -96,8 +97,8 @@ const (
 	ScopeNone Scope = 0
 	// ScopeMX closes the ports on which other mail servers deliver mail (25).
 	ScopeMX Scope = 1
-	// ScopeSubmission closes the submission ports (465, 587). No block has this scope, but a DNS-based allowlist entry
-	// may keep only these ports open.
+	// ScopeSubmission stands for the submission ports (465, 587) alone. Blocks never use it; it describes a DNS-based
+	// allowlist entry that keeps only these ports open.
 	ScopeSubmission Scope = 2
 	// ScopeAll closes both the MX ports and the submission ports.
 	ScopeAll Scope = 3

@@ -21,17 +21,17 @@ const (
 // Expired manual entries are removed only when there are more manual entries than Table.maxRetainedManual.
 const unblockRetention = uint32((MaxAutomatic + time.Minute) / time.Second)
 
-// retentionRecheckInterval is the time, in seconds, before an unblock record that is still needed is checked again. The
-// check is expensive, while keeping the record is cheap.
+// retentionRecheckInterval is the time, in seconds, between checks of whether an expired unblock record still cancels a
+// block and must be kept. The check is expensive, while keeping the record is cheap.
 const retentionRecheckInterval = 24 * 60 * 60
 
-// Expire removes expired entries and updates the Sink. While the wall clock is untrusted, for at most an hour, it
-// removes nothing; ClockProblem returns the reason. Blocks that have expired according to the untrusted clock do not
-// drop packets during that time. If the clock is corrected, ResyncEach restores the blocks that expired too early.
+// Expire removes expired entries and updates the kernel. If the wall clock appears to be wrong, it removes nothing for
+// at most an hour; ClockProblem returns the reason. Blocks that have expired according to that clock do not drop
+// packets meanwhile. If the clock is corrected, ResyncEach restores the blocks that expired too early.
 func (t *Table) Expire(now time.Time) (removed int) {
 	removed, feeds := t.expireEntries(now)
 	for _, f := range feeds {
-		_ = t.enforcer.applyFeedDiff(&t.mu, f, nil, now) // the enforcer retries failed Sink updates
+		_ = t.enforcer.applyFeedDiff(&t.mu, f, nil, now) // failed kernel updates are retried later
 	}
 	return removed
 }
@@ -83,8 +83,8 @@ func (t *Table) expireEntries(now time.Time) (removed int, feeds []*activeFeed) 
 	return len(s.toRemove), feeds
 }
 
-// ClockProblem returns the reason why the wall clock is untrusted and Expire removes nothing, or "" if the clock is
-// trusted.
+// ClockProblem returns the reason why the wall clock appears to be wrong, or "" if it does not. While there is a
+// problem, expired entries are not removed.
 func (t *Table) ClockProblem() string {
 	return t.wallClock.currentProblem()
 }
@@ -93,17 +93,17 @@ func (t *Table) ClockProblem() string {
 type expirySweep struct {
 	store *entryStore
 	now   uint32
-	// lastExpireTime is when expired entries were last removed from the Sink. Table.Count may have noticed later
-	// expiries, but it does not update the Sink.
+	// lastExpireTime is when expired entries were last removed from the kernel. Entries that expired later may be
+	// missing from the counts already, but are still in the kernel.
 	lastExpireTime    uint32
 	clockTrusted      bool
 	maxRetainedManual int
-	lookupsLeft       int // remaining lookup budget for checking unblock records
+	lookupsLeft       int // remaining lookups for deciding whether to keep unblock records
 	feeds             feedSet
 
 	toRemove        []uint32    // IDs of records to remove
 	toActivate      []uint32    // IDs of future-dated records whose time has come
-	changedPrefixes []prefixKey // prefixes of expired entries that are retained
+	changedPrefixes []prefixKey // prefixes whose entries expired but stay stored
 }
 
 func (s *expirySweep) run() {
@@ -122,7 +122,8 @@ func (s *expirySweep) run() {
 	}
 }
 
-// checkFutureDated checks whether a future-dated entry can be activated.
+// checkFutureDated queues an entry whose timestamp was ahead of the local clock for activation if the clock has caught
+// up. Otherwise it schedules another check.
 func (s *expirySweep) checkFutureDated(i uint32, n *record) {
 	switch {
 	case activationTime(n.stamp) > s.now:
@@ -162,8 +163,8 @@ func (s *expirySweep) checkExpired(i uint32, n *record) {
 	}
 }
 
-// retainExpired queues a Sink update for an expired entry that stays in the table. The expiry of an unblock record does
-// not affect the Sink.
+// retainExpired queues a kernel update for an entry that has expired but stays stored. An expired unblock record needs
+// no kernel update, and is only removed from the counts.
 func (s *expirySweep) retainExpired(n *record) {
 	if n.kind == Clear {
 		s.store.counter.setCounted(n, false)
@@ -173,14 +174,14 @@ func (s *expirySweep) retainExpired(n *record) {
 }
 
 // unblockRemovalTime returns when the unblock record i may be removed. The record must stay as long as it cancels an
-// unexpired block. The result is 0 if the lookup budget is exhausted.
+// unexpired block. The result is 0 if this sweep has no lookups left to find that out.
 func (s *expirySweep) unblockRemovalTime(i uint32) uint32 {
 	l, records := s.store, s.store.records
 	c := records.at(i)
 	if end := max(c.until+unblockRetention, l.retainUntil[i]); end > s.now {
 		return end
 	}
-	if s.lookupsLeft <= 0 { // each sweep checks at least one record, even if that exceeds the budget
+	if s.lookupsLeft <= 0 { // checked before the cost is charged, so each sweep makes progress
 		return 0
 	}
 	k := c.key()

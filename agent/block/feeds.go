@@ -79,7 +79,7 @@ func (f *activeFeed) coveringIndex(k prefixKey) int {
 
 func (f *activeFeed) isExpired(at uint32) bool { return f.until != 0 && f.until <= at }
 
-// entry represents the feed's listing of k as a block entry from the given origin.
+// entry returns a block entry that represents the feed's listing of k. origin is the node name to put in the entry.
 func (f *activeFeed) entry(origin string, k prefixKey) Entry {
 	return Entry{Origin: origin, Prefix: k.prefix(), Kind: Block, Cause: Feed, Scope: Feed.Scope(), Since: fromUnix32(f.since), Until: fromUnix32(f.until), Stamp: f.stamp, Reason: f.Name}
 }
@@ -98,7 +98,7 @@ func (fs feedSet) findBlocking(k prefixKey, at uint32) (best *activeFeed, part p
 	return best, part
 }
 
-// covers reports whether any feed lists a prefix that covers k, even if that feed does not block k.
+// covers reports whether any feed lists a prefix that covers k, even if the listing is not currently enforced.
 func (fs feedSet) covers(k prefixKey) bool {
 	return slices.ContainsFunc(fs, func(f *activeFeed) bool { return f.coveringIndex(k) >= 0 })
 }
@@ -141,12 +141,13 @@ func (fs feedSet) each(visit func(prefixKey) bool) {
 	}
 }
 
-// feedBatchSize is the number of prefixes written to the Sink per acquisition of the table lock. A batch takes a few
-// milliseconds.
+// feedBatchSize is the number of feed prefixes written to the kernel each time the block table is locked. A batch takes
+// a few milliseconds.
 const feedBatchSize = 1 << 13
 
 // SetFeed activates a feed, replacing any feed with the same name. It returns once the whole feed has been written to
-// the Sink; the table remains usable in the meantime. The table takes ownership of list.List and list.Known.
+// the kernel; the block table remains usable in the meantime. The caller must not modify the prefix sets in list
+// afterwards.
 func (t *Table) SetFeed(list FeedList, now time.Time) (FeedInfo, error) {
 	if list.Name == "" || len(list.Name) > 64 {
 		return FeedInfo{}, errors.New("a feed needs a name of at most 64 bytes")
@@ -164,7 +165,7 @@ func (t *Table) SetFeed(list FeedList, now time.Time) (FeedInfo, error) {
 	return f.Info(), t.enforcer.applyFeedDiff(&t.mu, old, f, now)
 }
 
-// LoadFeed restores a persisted feed. The next ResyncEach writes it to the Sink.
+// LoadFeed restores a persisted feed. The next ResyncEach call writes it to the kernel.
 func (t *Table) LoadFeed(list FeedList) error {
 	f := newFeed(list)
 	t.mu.Lock()
@@ -249,8 +250,8 @@ func (d *decider) replaceFeed(f *activeFeed, name string, now time.Time) (old *a
 	return old, nil
 }
 
-// applyFeedDiff writes the differences between two versions of a feed to the Sink. It holds the table lock for one
-// batch of prefixes at a time.
+// applyFeedDiff writes the differences between two versions of a feed to the kernel. It holds mu for one batch of
+// prefixes at a time.
 func (enf *enforcer) applyFeedDiff(mu *sync.Mutex, old, next *activeFeed, now time.Time) (first error) {
 	if old == nil {
 		old = &activeFeed{}

@@ -4,7 +4,7 @@ import "time"
 
 // ShieldMailboxes sets the time from which blocks with ScopeAll also close the mailbox ports (IMAP, POP3, ManageSieve),
 // so that a source blocked for brute force cannot continue its attack there. Manual blocks created before that time
-// continue to leave these ports open. The next ResyncEach applies the change to the Sink.
+// continue to leave these ports open. The next ResyncEach call applies the change to the kernel.
 func (t *Table) ShieldMailboxes(since time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -12,8 +12,9 @@ func (t *Table) ShieldMailboxes(since time.Time) {
 	t.enforcer.mailboxProtectionStart = floorUnix32(since)
 }
 
-// sinkScope converts the scope of o to the Sink's encoding, in which ScopeMX closes the MX ports, ScopeSubmission also
-// closes the submission ports, and ScopeAll also closes the mailbox ports.
+// sinkScope returns the scope value that makes the kernel close the ports that o blocks. In the kernel the values are
+// cumulative: ScopeMX closes the MX ports, ScopeSubmission also the submission ports, and ScopeAll also the mailbox
+// ports.
 func (enf *enforcer) sinkScope(o *outcome) Scope {
 	if o.recordID == 0 {
 		return o.scope
@@ -24,7 +25,7 @@ func (enf *enforcer) sinkScope(o *outcome) Scope {
 	return o.scope
 }
 
-// ClosesMailboxes reports whether a decision closes the mailbox ports.
+// ClosesMailboxes reports whether a decision blocks access to the IMAP, POP3 and ManageSieve ports.
 func (t *Table) ClosesMailboxes(d *Decision) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -16,8 +16,8 @@ type Never struct {
 	// Sender marks a DNS-based allowlist entry (spf:, domain:). It prevents only automatic blocks, so that an operator
 	// can still block one abusive host of a large sender.
 	Sender bool `json:"sender,omitempty"`
-	// Ports limits a DNS-based allowlist entry to these ports; automatic blocks still close the others. Zero means all
-	// ports.
+	// Ports limits a DNS-based allowlist entry to the given port groups, so that automatic blocks still close the
+	// remaining ports. Zero means that the entry applies to all ports.
 	Ports Scope `json:"ports,omitzero"`
 	// Own marks an address of this host or of a gateway. A peer's automatic block that covers such an address is
 	// ignored on this node, because it would also block hosts on the local network, which the peer knows nothing about.
@@ -55,7 +55,7 @@ func BuiltinNever(private bool) []Never {
 	return list
 }
 
-// SetNever replaces the never-block rules, and updates the Sink.
+// SetNever replaces the rules for prefixes that must never be blocked, and updates the kernel.
 func (t *Table) SetNever(list []Never, now time.Time) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -72,7 +72,7 @@ func (t *Table) SetNever(list []Never, now time.Time) error {
 	return t.enforcer.refresh(ceilUnix32(now), changed...)
 }
 
-// Never returns the never-block rules, sorted.
+// Never returns the rules for prefixes that must never be blocked, sorted by prefix.
 func (t *Table) Never() []Never {
 	rules := t.neverRules().rules
 	list := make([]Never, 0, len(rules))

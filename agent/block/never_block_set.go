@@ -9,9 +9,9 @@ import (
 // replaces the whole index.
 type neverBlockRules struct {
 	rules map[prefixKey]*Never
-	keys  []prefixKey // the prefixes of rules, sorted by address
-	// absolutePrefixes, senders and portLimitedPrefixes each hold an IPv4 and an IPv6 list of prefixes, sorted by
-	// address. Each list omits prefixes that lie inside another prefix of the same list.
+	keys  []prefixKey // keys of the rules map, sorted by address
+	// The next three fields each hold an IPv4 and an IPv6 list of prefixes, sorted by address. Each list omits prefixes
+	// that lie inside another prefix of the same list.
 	absolutePrefixes    [2][]prefixKey // rules that no block overrides
 	senderPrefixes      [2][]prefixKey // DNS-based allowlist entries for all ports
 	portLimitedPrefixes [2][]prefixKey // DNS-based allowlist entries for some ports only
@@ -87,8 +87,8 @@ func (s *neverBlockRules) eachInside(k prefixKey, visit func(prefixKey)) {
 	}
 }
 
-// rulesInside returns the rules inside k that still apply if k is blocked. A manual block overrides DNS-based allowlist
-// entries.
+// rulesInside returns the never-block rules inside k that still apply if k is blocked. If the block is manual,
+// DNS-based allowlist entries are omitted, because it overrides them.
 func (s *neverBlockRules) rulesInside(k prefixKey, manual bool) (list []Never) {
 	s.eachInside(k, func(o prefixKey) {
 		if n := s.rules[o]; n.Ports == 0 && (!manual || !n.Sender) {

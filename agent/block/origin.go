@@ -2,33 +2,34 @@ package block
 
 import "fmt"
 
-// originRegistry tracks the nodes whose entries are in the table, including this node, and their replication logs.
+// originRegistry tracks the origins, which are the nodes that created the stored entries, and their replication logs.
+// This node is one of them.
 type originRegistry struct {
-	origins      []*originState // indexed by origin ID; ID 0 is this node
+	origins      []*originState // state of each node, indexed by ID; ID 0 is this node
 	ids          map[string]uint16
-	cachedOrigin uint16 // origin ID that find returned last
+	cachedOrigin uint16 // ID of the node that was looked up last
 
 	logs        []*originLog
 	logIDs      map[logKey]uint16
-	cachedLog   uint16 // log ID that addLog returned last
+	cachedLog   uint16 // ID of the replication log that was looked up last
 	ownLog      uint16 // ID of the log that this node currently writes to
 	ownDNSBLLog uint16 // ID of the log for this node's DNSBL-only blocks
 
 	budget          Budget // limit on the automatic blocks enforced for each peer
-	lastBudgetCheck uint32 // when budgets were last applied, in Unix seconds; 0 while the state file is loading
+	lastBudgetCheck uint32 // when the per-peer limits were last applied (Unix seconds); 0 while loading
 }
 
 // originState holds what the table knows about one origin, which is a node that has created entries.
 type originState struct {
 	name           string
 	suspended      bool
-	voidUpTo       Stamp    // entries up to this timestamp were voided by an OriginClear entry
-	unblockedCount int      // number of active blocks that this origin has lifted since startup
-	entryCounts    Families // number of entries from this origin in the table
+	voidUpTo       Stamp    // the node's entries up to this timestamp have been voided
+	unblockedCount int      // number of active blocks that the node has lifted since startup
+	entryCounts    Families // number of stored entries that the node created
 	budget         budgetState
 }
 
-// originLog is the replication log that holds the entries of one origin in one epoch.
+// originLog is the replication log that holds the entries that one node created in one epoch (run of sequence numbers).
 type originLog struct {
 	origin     uint16
 	epoch      uint64
@@ -87,7 +88,7 @@ func (o *originRegistry) observeSeq(log uint16, seq uint64) {
 	}
 }
 
-// originID returns the ID of the origin of n. ID 0 is this node.
+// originID returns the ID of the node that created n. ID 0 is this node.
 func (o *originRegistry) originID(n *record) uint16 { return o.logs[n.log].origin }
 
 func (o *originRegistry) originOf(n *record) *originState { return o.origins[o.originID(n)] }
@@ -101,7 +102,7 @@ func (o *originRegistry) isIgnored(n *record) bool {
 	return by.suspended || n.stamp <= by.voidUpTo
 }
 
-// find returns the ID of the named origin.
+// find returns the ID of the node with the given name.
 func (o *originRegistry) find(name string) (id uint16, ok bool) {
 	if o.origins[o.cachedOrigin].name == name {
 		return o.cachedOrigin, true
@@ -112,7 +113,7 @@ func (o *originRegistry) find(name string) (id uint16, ok bool) {
 	return id, ok
 }
 
-// add returns the ID of the named origin, registering it if necessary.
+// add returns the ID of the node with the given name, registering the node if necessary.
 func (o *originRegistry) add(name string) (uint16, error) {
 	if id, ok := o.find(name); ok {
 		return id, nil
@@ -126,7 +127,7 @@ func (o *originRegistry) add(name string) (uint16, error) {
 	return id, nil
 }
 
-// addLog returns the ID of the log for an origin and epoch, creating the log if necessary.
+// addLog returns the ID of the replication log of a node and epoch, creating the log if necessary.
 func (o *originRegistry) addLog(origin uint16, epoch uint64) (uint16, error) {
 	if l := o.logs[o.cachedLog]; l.origin == origin && l.epoch == epoch {
 		return o.cachedLog, nil
@@ -159,7 +160,7 @@ func (o *originRegistry) addLog(origin uint16, epoch uint64) (uint16, error) {
 	return id, nil
 }
 
-// findLog returns the log for an origin and epoch, or nil.
+// findLog returns the replication log of the named node and epoch, or nil.
 func (o *originRegistry) findLog(name string, epoch uint64) *originLog {
 	if id, ok := o.find(name); ok {
 		if l, ok := o.logIDs[logKey{id, epoch}]; ok {

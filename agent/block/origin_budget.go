@@ -16,8 +16,8 @@ type Budget struct {
 // host produces during an attack.
 var DefaultBudget = Budget{Minute: 100_000, Live: 500_000}
 
-// OverBudget returns the number of the named origin's automatic blocks that are deferred because they exceed its
-// Budget.
+// OverBudget returns the number of the named peer's automatic blocks that are not enforced yet because they exceed the
+// per-peer limit.
 func (t *Table) OverBudget(name string) (n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -38,16 +38,16 @@ func (t *Table) OverBudget(name string) (n int) {
 type budgetState struct {
 	limit         Budget
 	blockCount    int
-	rateUsedUntil Stamp  // time until which the rate limit is used up
-	hasDeferred   bool   // whether any block has flagOverBudget set
+	rateUsedUntil Stamp  // time up to which earlier blocks have used up the per-minute limit
+	hasDeferred   bool   // whether any of the peer's blocks is deferred
 	nextAdmission uint32 // earliest admission time of a deferred block, in Unix seconds; 0 if none
-	stale         bool   // whether the blocks' admission times must be recomputed
+	stale         bool   // whether the set of deferred blocks must be recomputed
 	nextRecompute uint32 // earliest time to call recompute, which is costly because it sorts all blocks
 }
 
 const stampsPerMinute = Stamp(60_000 << 16)
 
-// reserve charges a block with timestamp s to the rate limit and returns its admission time.
+// reserve charges a block with timestamp s to the peer's rate limit and returns the time from which it may be enforced.
 func (q *budgetState) reserve(s Stamp) (turn Stamp) {
 	each := stampsPerMinute / Stamp(max(1, q.limit.Minute))
 	if turn = s; q.rateUsedUntil > s+stampsPerMinute-each {
@@ -57,8 +57,8 @@ func (q *budgetState) reserve(s Stamp) (turn Stamp) {
 	return turn
 }
 
-// budgetFor returns the budget that n counts against. It returns nil for this node's entries, for entries voided by an
-// OriginClear entry, and for anything but automatic blocks.
+// budgetFor returns the state of the per-peer block limit that n counts against. It returns nil for this node's
+// entries, for voided entries, and for anything but automatic blocks.
 func (o *originRegistry) budgetFor(n *record) *budgetState {
 	by := o.originOf(n)
 	if n.isAutomatic() && n.stamp > by.voidUpTo && by != o.self() {
@@ -67,9 +67,9 @@ func (o *originRegistry) budgetFor(n *record) *budgetState {
 	return nil
 }
 
-// add charges the block n to the budget, and sets flagOverBudget if n may have to be deferred. at is the current time
-// in Unix seconds. It is 0 while the state file is loading, in which case originTrust.initOnce applies the budget
-// later.
+// add counts the block n against its peer's limit, and sets flagOverBudget if n may have to be deferred. The parameter
+// at is the current time in Unix seconds. It is 0 while the state file is loading, in which case originTrust.initOnce
+// applies the limit later.
 func (q *budgetState) add(n *record, at uint32) {
 	q.blockCount++
 	wait := n.flags&flagFutureDated == 0 && q.reserve(n.stamp) > max(n.stamp, stampAtUnix32(at)) || q.blockCount > q.limit.Live
@@ -87,8 +87,8 @@ func (q *budgetState) remove() {
 	q.stale = q.stale || q.blockCount >= q.limit.Live
 }
 
-// recompute determines which blocks must be deferred and updates their flagOverBudget. blocks must contain all blocks
-// that count against the budget, oldest first. It returns the prefixes whose flag changed.
+// recompute determines which of a peer's blocks exceed its limit, and updates their flagOverBudget. The slice blocks
+// must hold all blocks that count against the limit, oldest first. It returns the prefixes whose flag changed.
 func (q *budgetState) recompute(r *recordSet, blocks []uint32, at uint32) (changed []prefixKey) {
 	q.blockCount, q.rateUsedUntil, q.hasDeferred, q.nextAdmission, q.stale = len(blocks), 0, false, 0, false
 	for position, i := range blocks {
@@ -110,13 +110,13 @@ func (q *budgetState) recompute(r *recordSet, blocks []uint32, at uint32) (chang
 	return changed
 }
 
-// needsRecompute reports whether the admission times of the peer's blocks are due to be recomputed.
+// needsRecompute reports whether it is time to determine again which of the peer's blocks are deferred.
 func (q *budgetState) needsRecompute(at uint32) bool {
 	throttled := at < q.nextRecompute && q.nextRecompute-at < 60
 	return !throttled && (q.stale || q.nextAdmission != 0 && at >= q.nextAdmission)
 }
 
-// budgetedBlocks returns the IDs of the records that count against an origin's budget, oldest first.
+// budgetedBlocks returns the IDs of a peer's blocks that count against the per-peer limit, oldest first.
 func (r *recordSet) budgetedBlocks(origin uint16) (list []uint32) {
 	r.eachFromOrigin(origin, func(i uint32, n *record) {
 		if r.origins.budgetFor(n) != nil {

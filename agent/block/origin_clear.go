@@ -7,15 +7,15 @@ import (
 	"time"
 )
 
-// ClearOrigin voids, on all nodes, every block, unblock and allow that target has created so far. Entries that target
-// creates later are not affected.
+// ClearOrigin voids, throughout the cluster, every block, unblock and allow that the node named target has created so
+// far. Entries that the node creates later are not affected.
 func (t *Table) ClearOrigin(target string, now time.Time) (Entry, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.trust.initOnce(now)
 	e := Entry{Origin: t.origins.self().name, Kind: OriginClear, Target: target, Since: now, Stamp: t.store.clock.next(now)}
 	e.Epoch, e.Seq = t.origins.currentLog().epoch, t.origins.nextSeq(t.origins.ownLog)
-	// Extend the entry so that it also voids the target's entries with timestamps in the future.
+	// If the target node has entries with timestamps in the future, extend e.Until so that they are voided too.
 	if id, ok := t.origins.ids[target]; ok {
 		t.records.eachFromOrigin(id, func(_ uint32, n *record) {
 			if at := n.stamp.Time().Add(time.Second); n.stamp > e.Stamp && at.After(e.Until) {
@@ -36,7 +36,8 @@ func (t *Table) ClearOrigin(target string, now time.Time) (Entry, error) {
 	return e, nil
 }
 
-// originClearExpiry returns the Until of an OriginClear entry, capped at MaxHold after its timestamp.
+// originClearExpiry returns the time up to which e voids its target node's entries: e.Until, but at most MaxHold after
+// the timestamp of e.
 func originClearExpiry(e *Entry) time.Time {
 	if limit := e.Stamp.Time().Add(MaxHold); e.Until.After(limit) {
 		return limit
@@ -44,15 +45,15 @@ func originClearExpiry(e *Entry) time.Time {
 	return fromUnix32(ceilUnix32(e.Until))
 }
 
-// OriginClears returns all OriginClear entries, whether or not they are in effect.
+// OriginClears returns all entries that void the earlier entries of a node, whether or not they are in effect.
 func (t *Table) OriginClears() []Entry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.store.originClears.entries()
 }
 
-// originClear is the stored form of an OriginClear entry. It voids the entries that the node target created up to stamp
-// or until, whichever is later.
+// originClear is the stored form of an OriginClear entry, which voids the earlier entries of one node. The target field
+// identifies that node, and the later of the stamp and until fields is the cutoff time.
 type originClear struct {
 	stamp       Stamp
 	seq         uint64
@@ -65,7 +66,8 @@ type originClear struct {
 
 func (c *originClear) voidUpTo() Stamp { return max(c.stamp, stampAtUnix32(c.until)) }
 
-// originClearSet stores all OriginClear entries. There is at most one per pair of author and target.
+// originClearSet stores the entries that void another node's earlier entries. It keeps at most one for each pair of
+// creating node and target node.
 type originClearSet struct {
 	origins *originRegistry
 	list    []originClear
@@ -73,12 +75,12 @@ type originClearSet struct {
 
 const maxOriginClears = 4096
 
-// originClearBit is set in an ID from a replication log if the ID refers to an OriginClear entry. The remaining bits
-// are then an index into originClearSet.list rather than a record ID.
+// originClearBit distinguishes the two kinds of IDs in a replication log. If it is set, the remaining bits are an index
+// into originClearSet.list. Otherwise they are a record ID.
 const originClearBit = 1 << 31
 
-// merge adds e, whose author is the origin with ID by. It returns the ID under which e appears in its log, or 0 if e is
-// not newer than the stored entry.
+// merge adds the OriginClear entry e, which the node with the ID by created. It returns the ID under which e appears in
+// its replication log, or 0 if e is not newer than the stored entry.
 func (c *originClearSet) merge(e *Entry, by uint16, early bool) (uint32, error) {
 	target, err := c.origins.add(e.Target)
 	if err != nil {
@@ -114,7 +116,7 @@ func (c *originClearSet) merge(e *Entry, by uint16, early bool) (uint32, error) 
 	return originClearBit | uint32(i), nil
 }
 
-// authorOf returns the ID of the origin that created o.
+// authorOf returns the ID of the node that created o.
 func (c *originClearSet) authorOf(o *originClear) uint16 { return c.origins.logs[o.log].origin }
 
 // addToLog adds the entry at index i to its replication log.
@@ -154,9 +156,9 @@ func (c *originClearSet) entries() (list []Entry) {
 	return list
 }
 
-// voidStamps returns, for each origin, the timestamp up to which its entries are void. It sets wake to the time at
-// which the next future-dated OriginClear entry takes effect. A later OriginClear entry may void an earlier one, so
-// they are evaluated newest first.
+// voidStamps returns, for each node ID, the timestamp up to which that node's entries are void. It sets wake to the
+// time at which the next future-dated OriginClear entry takes effect. A later OriginClear entry may void an earlier
+// one, so they are evaluated newest first.
 func (c *originClearSet) voidStamps(now time.Time, wake *wakeTime) map[uint16]Stamp {
 	order := make([]*originClear, len(c.list))
 	for i := range c.list {

@@ -6,7 +6,8 @@ import (
 	"slices"
 )
 
-// LogInfo describes a replication log, which holds the entries of one origin in one epoch.
+// LogInfo describes a replication log, which holds the entries that one node created in one epoch (run of sequence
+// numbers).
 type LogInfo struct {
 	Origin string // name of the node that writes the log
 	Epoch  uint64
@@ -14,7 +15,7 @@ type LogInfo struct {
 	Top    uint64 // highest sequence number in the log
 }
 
-// Logs returns the replication logs, sorted by origin and epoch. This node's current log is always included. For the
+// Logs returns the replication logs, sorted by node name and epoch. This node's current log is always included. For the
 // logs that this node writes to, LogInfo.Top is the last sequence number assigned.
 func (t *Table) Logs() []LogInfo {
 	t.mu.Lock()
@@ -31,7 +32,7 @@ func (t *Table) Logs() []LogInfo {
 	return list
 }
 
-// LogLen returns the number of entries with a sequence number in the log of an origin and epoch.
+// LogLen returns the number of entries with a sequence number in the replication log of the given node and epoch.
 func (t *Table) LogLen(origin string, epoch uint64) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -41,8 +42,9 @@ func (t *Table) LogLen(origin string, epoch uint64) int {
 	return 0
 }
 
-// Log calls visit, in order, for the entries of an origin and epoch whose sequence numbers are between from and to
-// inclusive, until visit returns false. The table is locked during the call, so visit must not use it.
+// Log calls visit, in order, for the entries in the replication log of the given node and epoch, until visit returns
+// false. It covers the sequence numbers in the range [from, to]. visit runs with the block table locked and must not
+// use it.
 func (t *Table) Log(origin string, epoch, from, to uint64, visit func(*Entry) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -63,7 +65,8 @@ func (t *Table) LastSeq() (epoch, seq uint64) {
 	return t.origins.currentLog().epoch, t.origins.currentLog().lastSeq
 }
 
-// LastListSeq is like LastSeq, but for the log of DNSBL-only blocks.
+// LastListSeq returns the epoch and the last assigned sequence number of this node's replication log for blocks that
+// are based only on a DNSBL.
 func (t *Table) LastListSeq() (epoch, seq uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -28,7 +28,7 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(i int, isNew b
 	latest, changed := maxValidStamp(now), t.mergeScratch[:0]
 	refresh := func() {
 		if len(changed) > 0 {
-			_ = t.enforcer.refresh(ceilUnix32(now), changed...) // the enforcer retries failed Sink updates
+			_ = t.enforcer.refresh(ceilUnix32(now), changed...) // failed kernel updates are retried later
 			changed = changed[:0]
 		}
 	}
@@ -51,8 +51,8 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(i int, isNew b
 	t.mergeScratch = changed
 }
 
-// mergeUnblockingEntry merges an entry that can lift blocks, and adds the number of lifted blocks to its origin's
-// counter.
+// mergeUnblockingEntry merges an entry that can lift blocks, and adds the number of lifted blocks to the counter of the
+// node that created it.
 func (t *Table) mergeUnblockingEntry(e *Entry, now time.Time) (isNew bool, err error) {
 	t.counter.recountIfStale(ceilUnix32(now))
 	before := t.counter.counts.Blocks
@@ -70,8 +70,8 @@ func (t *Table) mergeUnblockingEntry(e *Entry, now time.Time) (isNew bool, err e
 	return true, nil
 }
 
-// ContainsAll calls Contains for each entry in list, appends the results to the slice held, and returns the extended
-// slice.
+// ContainsAll checks for each entry in list whether the block table has an entry with the same key. It appends the
+// results to the given slice and returns the extended slice.
 func (t *Table) ContainsAll(list []Entry, held []bool) []bool {
 	for from := 0; from < len(list); from += mergeBatchSize {
 		part := list[from:min(from+mergeBatchSize, len(list))]

@@ -3,7 +3,7 @@ package block
 import "time"
 
 // Suspend stops enforcing all entries created by the named node, including its unblocks and allows. Nothing is deleted,
-// so calling Suspend with on set to false enforces them again. It reports whether the state changed.
+// so passing false as the second argument enforces them again. It reports whether the state changed.
 func (t *Table) Suspend(name string, on bool, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -23,8 +23,9 @@ func (t *Table) Suspended() (names []string) {
 	return names
 }
 
-// UnblockedBy returns the number of active blocks that the named peer's Clear, Allow and OriginClear entries have
-// lifted since startup, and the number of blocks that are active now. Future-dated entries are not counted.
+// UnblockedBy returns the number of active blocks that the named peer has lifted since startup, by unblocking, allowing
+// or voiding a node's entries. It also returns the number of blocks that are active now. Entries with a timestamp in
+// the future are not counted.
 func (t *Table) UnblockedBy(name string) (lifted, active int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -34,17 +35,16 @@ func (t *Table) UnblockedBy(name string) (lifted, active int) {
 	return lifted, t.counter.counts.Blocks
 }
 
-// originTrust decides which entries from peers are ignored on this node. All nodes store the same entries; an ignored
-// entry is flagged, not removed. Nodes with different clocks, budgets and suspensions therefore still agree on the
-// replicated state.
+// originTrust decides which entries from peers are ignored on this node. An ignored entry is flagged, not removed, so
+// all nodes store the same entries even if their clocks, per-peer limits and suspended peers differ.
 type originTrust struct {
 	store       *entryStore
 	enforcer    *enforcer
 	initialized bool
 }
 
-// initOnce checks the timestamps of loaded entries against the clock and applies the budgets. Calls after the first do
-// nothing.
+// initOnce checks the timestamps of loaded entries against the clock and applies the per-peer limits on automatic
+// blocks. Calls after the first do nothing.
 func (t *originTrust) initOnce(now time.Time) {
 	if t.initialized {
 		return
@@ -88,19 +88,19 @@ func (t *originTrust) suspend(name string, on bool, now time.Time) bool {
 	}
 	t.store.origins.origins[id].suspended = on
 	t.refreshOrigin(id, now)
-	t.applyOriginClears(now) // suspension also affects the OriginClear entries created by this origin
+	t.applyOriginClears(now) // a suspended node cannot void other nodes' entries either
 	return true
 }
 
-// refreshOrigin recomputes the decision for every prefix that has an entry from the given origin.
+// refreshOrigin recomputes the blocking decision for every prefix that has an entry from the given node.
 func (t *originTrust) refreshOrigin(origin uint16, now time.Time) {
 	t.enforcer.allowSync.stale = true
 	var keys []prefixKey
 	t.store.records.eachFromOrigin(origin, func(_ uint32, n *record) { keys = append(keys, n.key()) })
-	_ = t.enforcer.refresh(ceilUnix32(now), keys...) // the enforcer retries failed Sink updates
+	_ = t.enforcer.refresh(ceilUnix32(now), keys...) // failed kernel updates are retried later
 }
 
-// applyOriginClears recomputes which entries are voided by OriginClear entries.
+// applyOriginClears recomputes up to which timestamp each node's entries are void, and updates the kernel accordingly.
 func (t *originTrust) applyOriginClears(now time.Time) {
 	if len(t.store.originClears.list) == 0 {
 		return
@@ -112,15 +112,16 @@ func (t *originTrust) applyOriginClears(now time.Time) {
 			continue
 		}
 		o.voidUpTo = void[id]
-		// Voided blocks do not count against the origin's budget, so other blocks may now be over or under it.
-		// Recompute the budget before any of them is enforced.
+		// Voided blocks do not count against the per-peer limit, so the set of deferred blocks may change. Recompute it
+		// before any of the peer's blocks is enforced.
 		o.budget.stale, o.budget.nextRecompute = id != 0, 0
 		t.applyBudgets(ceilUnix32(now))
 		t.refreshOrigin(id, now)
 	}
 }
 
-// applyBudgets recomputes which automatic blocks are enforced for each peer that is close to or over its Budget.
+// applyBudgets recomputes which automatic blocks are enforced for each peer that is close to or over the per-peer
+// limit.
 func (t *originTrust) applyBudgets(at uint32) {
 	t.store.origins.lastBudgetCheck = at
 	for id, o := range t.store.origins.origins {
@@ -128,6 +129,6 @@ func (t *originTrust) applyBudgets(at uint32) {
 			continue
 		}
 		changed := o.budget.recompute(t.store.records, t.store.records.budgetedBlocks(uint16(id)), at)
-		_ = t.enforcer.refresh(at, changed...) // the enforcer retries failed Sink updates
+		_ = t.enforcer.refresh(at, changed...) // failed kernel updates are retried later
 	}
 }

@@ -14,7 +14,7 @@ type prefixKey struct {
 	bits   uint8
 }
 
-const v4MappedBits = 96 // the length of the prefix of all IPv4-mapped addresses
+const v4MappedBits = 96 // length of ::ffff:0:0/96, the IPv4-mapped range
 
 func newPrefixKey(p netip.Prefix) prefixKey {
 	b := p.Addr().As16()
@@ -66,7 +66,8 @@ func (k prefixKey) covers(o prefixKey) bool {
 
 // comparePrefixKeys orders prefixes by address. Of two prefixes with the same address, the wider one comes first.
 func comparePrefixKeys(a, b prefixKey) int {
-	// Returning early matters here, because every decision searches the never-block rules.
+	// Compare field by field and return early. This is a hot path, because every decision searches the never-block
+	// rules.
 	if c := cmp.Compare(a.hi, b.hi); c != 0 {
 		return c
 	}

@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// These are the shortest IPv4 and IPv6 prefix lengths allowed in a feed. They are shorter than for other entries,
-// because networks of this size exist that contain no mail server.
+// These are the shortest IPv4 and IPv6 prefix lengths allowed in a feed. Feeds may list wider networks than manual
+// blocks may, because networks of this size exist that contain no mail server.
 const (
 	MinFeedBits4, MinFeedBits6 = 11, 24
 )
@@ -114,8 +114,8 @@ func (s *Prefixes) coveringIndex(k prefixKey) int {
 	return s.precedingIndexIfCovers(i, k)
 }
 
-// precedingIndexIfCovers returns i-1 if the prefix at that index covers k, and otherwise -1. i must be the result of
-// search for k.
+// precedingIndexIfCovers returns i-1 if the prefix at that index covers k, and otherwise -1. i must be the index that
+// s.search(k) returned.
 func (s *Prefixes) precedingIndexIfCovers(i int, k prefixKey) int {
 	i-- // step back to the last prefix that sorts before k
 	if i < 0 || i < len(s.v4) != k.is4() || !s.at(i).covers(k) {

@@ -18,7 +18,7 @@ type Counts struct {
 	WhyUnenforced string `json:"why_unenforced,omitempty"`
 
 	Causes  map[Cause]Families `json:"causes"`  // active blocks by cause; causes without blocks are omitted
-	Origins []OriginCount      `json:"origins"` // entries by originating node
+	Origins []OriginCount      `json:"origins"` // entry counts by the node that created them
 }
 
 // Count returns the entry counts. It is cheap, because the table maintains them incrementally. Entries that have
@@ -48,13 +48,13 @@ type entryCounts struct {
 	changes      *changeLog
 	counts       Counts
 	causes       [len(causeNames)]Families
-	stale        bool                   // whether a recount is needed, because Load skips counting
+	stale        bool                   // whether a recount is needed, as after loading the state file
 	lastRecount  uint32                 // time of the last full recount, in Unix seconds
 	recentBlocks *newestRecordCollector // cache of the newest blocks; nil until Latest is called
 }
 
-// recountIfStale recounts the table if the counts may be wrong. That is the case after Load. It is also the case if an
-// entry expired a few seconds ago and is still in the table, because Expire has not run or does not trust the clock.
+// recountIfStale recounts the entries if the counts may be wrong. That is the case after loading the state file, and if
+// an entry expired a few seconds ago but has not been removed, because Table.Expire has not run or distrusts the clock.
 func (c *entryCounts) recountIfStale(at uint32) {
 	late := *c.nextSweep != 0 && at >= uint32(*c.nextSweep)+2 && (at >= c.lastRecount+10 || at < c.lastRecount)
 	if c.stale || late {
@@ -143,10 +143,12 @@ type OriginCount struct {
 	Families
 }
 
-// maxOriginCounts limits how many origins are listed individually, because a peer could invent any number of them.
+// maxOriginCounts limits how many nodes get their own row in the entry counts, because a peer could invent any number
+// of node names.
 const maxOriginCounts = 64
 
-// countByOrigin returns the number of entries per origin: this node first, then the others in descending order.
+// countByOrigin returns the number of entries that each node created: this node first, then its peers by descending
+// count.
 func (o *originRegistry) countByOrigin() []OriginCount {
 	list := []OriginCount{{o.self().name, o.self().entryCounts}}
 	for _, other := range o.origins[1:] {

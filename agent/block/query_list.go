@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// Query selects entries for List.
+// Query holds the filters and paging options for listing the entries of the block table.
 type Query struct {
 	Kinds  []Kind       // kinds to match; empty means blocks only
 	Within netip.Prefix // match only entries that overlap this prefix; zero matches all
-	Cause  Cause        // NoCause matches any cause
-	Origin string       // empty matches any origin
+	Cause  Cause        // match only blocks with this cause; NoCause matches all
+	Origin string       // match only entries created by this node; empty matches all
 	Since  time.Time    // match only entries that started at or after this time; zero matches all
 	All    bool         // include expired and cancelled entries
 	Limit  int          // maximum number of results; 0 means no limit
@@ -24,14 +24,14 @@ type Listed struct {
 	Entry
 	// Effective reports whether the entry has not expired and no other entry overrides it for its own prefix.
 	Effective bool `json:"effective"`
-	Rule      Rule `json:"rule"` // rule that currently decides the entry's prefix
+	Rule      Rule `json:"rule"` // kind of rule that currently decides whether the prefix is blocked
 }
 
 // List returns the matching entries, newest first, and the total number of matches. With a limit, it costs one scan of
 // the table plus one decision per returned entry. Feeds may have a million prefixes, so they are listed last, and only
-// if the query sets Cause or Within.
+// if the query filters by cause or prefix.
 //
-// To page through a long list, call List again with After set to the cursor of the last entry. The total then only
+// To page through a long list, call List again with q.After set to the cursor of the last entry. The total then only
 // indicates whether there are more entries than were returned.
 func (t *Table) List(q Query, now time.Time) ([]Listed, int) {
 	t.mu.Lock()
@@ -141,8 +141,8 @@ func (f *queryFilter) overlaps(n *record) bool {
 	return f.within.covers(n.key()) || n.key().covers(*f.within)
 }
 
-// Allowed reports whether there is a manual allow for exactly p that has neither expired nor been revoked. This
-// includes an allow that a manual block overrides, which List does not return.
+// Allowed reports whether there is a manual allow for exactly p that has neither expired nor been revoked. Unlike
+// Table.List, it also finds an allow that a manual block overrides.
 func (t *Table) Allowed(p netip.Prefix, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A Blocked is a blocked prefix and its cause, as reported by Walk for aggregation.
+// A Blocked is a blocked prefix and the cause of its block. Table.Walk reports these values.
 type Blocked struct {
 	Prefix netip.Prefix
 	Cause  Cause
@@ -27,7 +27,7 @@ func (t *Table) Walk(q Query, now time.Time, visit func([]Blocked)) {
 		visit(part)
 	}
 	if q.Cause != Feed && (q.Cause != NoCause || !q.Within.IsValid()) {
-		return // like List, skip feeds unless the query sets Cause or Within
+		return // as in Table.List, skip feeds unless q filters by cause or prefix
 	}
 	t.mu.Lock()
 	all, own := t.decider.feeds, t.origins.self().name
@@ -44,8 +44,8 @@ func (t *Table) Walk(q Query, now time.Time, visit func([]Blocked)) {
 	}
 }
 
-// walkEntries appends the matching blocks in one batch of records to part. It returns the ID at which to continue, or 0
-// at the end.
+// walkEntries examines one batch of records and appends the matching blocks to *part. It returns the record ID at which
+// to continue, or 0 at the end.
 func (t *Table) walkEntries(q *Query, wanted *queryFilter, from, at uint32, part *[]Blocked) uint32 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -88,7 +88,8 @@ func (t *Table) hasEarlierMatch(i uint32, n *record, match func(uint32, *record)
 	return false
 }
 
-// walkFeed is like walkEntries, but for the prefixes of a feed, starting at index from.
+// walkFeed examines one batch of a feed's prefixes, starting at the given index, and appends the matching ones to
+// *part. It returns the index at which to continue, and whether any prefixes remain.
 func (t *Table) walkFeed(f *activeFeed, q *Query, within *prefixKey, from int, at uint32, part *[]Blocked) (next int, more bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

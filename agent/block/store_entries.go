@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// entryStore stores the entries. Nodes that have received the same entries store the same state, except for local
-// blocks.
+// entryStore holds the entries of the block table and merges new ones into them. Nodes that have received the same
+// entries store the same state, except for blocks that are not replicated.
 type entryStore struct {
 	records         *recordSet
 	origins         *originRegistry
@@ -15,8 +15,8 @@ type entryStore struct {
 	allowSync       *allowlistSync
 	originClears    originClearSet
 	clock           hybridClock
-	maxLoadedStamp  Stamp // latest peer timestamp passed to Load
-	maxEntries      int   // capacity of the table
+	maxLoadedStamp  Stamp // latest timestamp among the peer entries in the state file
+	maxEntries      int   // maximum number of stored entries
 	manualCount     int   // number of entries other than automatic blocks
 	manualRuleCount int   // number of manual blocks and allows
 	unsaved         journal
@@ -42,8 +42,9 @@ func (w wakeTime) isDue(at uint32) bool { return w != 0 && at >= uint32(w) }
 const MaxManual = 100_000
 
 // merge adds an entry created by this node or a peer. It returns the ID under which the entry appears in its
-// replication log, or 0 if it is not newer than the stored entry. An entry with a timestamp after latest is deferred.
-// If latest is 0, originTrust.initOnce checks the timestamp against the clock later.
+// replication log, or 0 if it is not newer than the stored entry. The parameter latest is the highest timestamp that
+// takes effect at once; an entry with a higher one is deferred. If it is 0, originTrust.initOnce checks the timestamp
+// later.
 func (l *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 	if e.Local {
 		return 0, fmt.Errorf("%w: it is local to another table", errMalformedEntry)
@@ -63,7 +64,7 @@ func (l *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 	k, as := n.key(), entryRole(e, by)
 	old, found := l.records.find(k, as)
 	if found && !l.supersedes(&n, e, old) {
-		return 0, nil // a stale entry is dropped even if future-dated, as it could never win
+		return 0, nil // drop an entry older than the stored one, even if future-dated
 	}
 	if as.futureDated = flags&flagFutureDated != 0; as.futureDated {
 		if waits, ok := l.records.find(k, as); ok {
@@ -118,7 +119,8 @@ func (l *entryStore) supersedes(en *record, e *Entry, i uint32) bool {
 	) > 0
 }
 
-// maxValidStamp returns the latest timestamp that is no more than MaxAhead after now.
+// maxValidStamp returns the highest timestamp that a peer's entry may have to take effect now, allowing for clock skew
+// of up to MaxAhead.
 func maxValidStamp(now time.Time) Stamp { return StampAt(now.Add(MaxAhead)) | 0xffff }
 
 // observeStamp advances the hybrid clock to s. If s is too far in the future, it returns flagFutureDated instead, and
@@ -138,8 +140,8 @@ func (l *entryStore) observeStamp(s Stamp, by uint16, latest Stamp) recordFlags 
 // activationTime returns when a future-dated entry with timestamp s takes effect, in Unix seconds, rounded up.
 func activationTime(s Stamp) uint32 { return ceilUnix32(s.Time().Add(-MaxAhead)) }
 
-// put stores the record e and adds it to its replication log. It replaces any record with the same prefix and role. The
-// parameter from is the original entry, which supplies the reason and the evidence summary.
+// put stores the record e and adds it to its replication log. It replaces any record with the same prefix and
+// recordRole. The parameter from is the Entry that e was made from, and supplies the reason and the evidence summary.
 func (l *entryStore) put(e *record, as recordRole, from *Entry) uint32 {
 	i, ok := l.records.find(e.key(), as)
 	if ok {
@@ -178,7 +180,7 @@ func (l *entryStore) removeRecord(i uint32) {
 	delete(l.retainUntil, i)
 }
 
-// addToLog adds record i to its replication log and to its origin's counters.
+// addToLog adds record i to its replication log and to the counters of the node that created it.
 func (l *entryStore) addToLog(i uint32, n *record) {
 	log := l.origins.logs[n.log]
 	if log.entryCount++; n.seq != 0 {
@@ -191,7 +193,7 @@ func (l *entryStore) addToLog(i uint32, n *record) {
 	}
 }
 
-// removeFromLog undoes addToLog.
+// removeFromLog removes record i from its replication log and from the counters of the node that created it.
 func (l *entryStore) removeFromLog(i uint32, n *record) {
 	log := l.origins.logs[n.log]
 	if log.entryCount--; n.seq != 0 {
@@ -209,13 +211,15 @@ func (l *entryStore) countManual(n *record, by int) {
 		return
 	}
 	l.manualCount += by
-	// Only blocks and allows count towards MaxManual, so that many unblocks do not use up the limit.
+	// Only blocks and allows count towards the limit on manual entries (MaxManual), so that many unblocks do not use it
+	// up.
 	if n.kind == Block || n.kind == Allow {
 		l.manualRuleCount += by
 	}
 }
 
-// logEntry returns the entry for an ID in a log, which refers to either a record or an OriginClear entry.
+// logEntry returns the entry for an ID from a replication log. The ID refers to either a record or an OriginClear
+// entry.
 func (l *entryStore) logEntry(i uint32) Entry {
 	if i >= originClearBit {
 		return l.originClears.entry(int(i - originClearBit))

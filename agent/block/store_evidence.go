@@ -7,8 +7,8 @@ type Grounds string
 // MaxGrounds is the maximum length of a Grounds value in bytes.
 const MaxGrounds = 32
 
-// EachMissingEvidence calls visit for each peer log that has automatic blocks without an evidence summary. from and to
-// are the lowest and highest sequence numbers of those blocks. visit must not use the table.
+// EachMissingEvidence calls visit for each peer's replication log that has automatic blocks without an evidence
+// summary. It passes the lowest and highest sequence numbers of those blocks. visit must not use the block table.
 func (t *Table) EachMissingEvidence(visit func(origin string, epoch, from, to uint64)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -56,7 +56,8 @@ type evidenceRef struct {
 // blocks are stored without their evidence summary.
 const maxEvidenceValues = 1 << 18
 
-// acquire returns the ID of a and increments its reference count. It returns false if the pool is full.
+// acquire returns the ID of the given evidence value, adding the value if necessary, and increments its reference
+// count. It returns false if the pool is full.
 func (pool *evidencePool) acquire(a evidence) (uint32, bool) {
 	if id, ok := pool.ids[a]; ok {
 		pool.list[id].refCount++
@@ -78,8 +79,8 @@ func (pool *evidencePool) acquire(a evidence) (uint32, bool) {
 	return id, true
 }
 
-// attach replaces the plain hit count of n with a reference to interned evidence with summary g. If the pool is full, n
-// is left unchanged.
+// attach stores the hit count of n and the evidence summary g in the pool, and replaces n.hits with their ID. If the
+// pool is full, n is left unchanged.
 func (pool *evidencePool) attach(n *record, g Grounds) {
 	if g == "" {
 		return

@@ -6,8 +6,8 @@ package block
 type journal struct {
 	chunks [][]record
 	len    int
-	// logs identifies the replication log of each buffered record, whose next field is an index into this slice. The
-	// table's log IDs are not stored, because they can be reused.
+	// logs identifies the replication logs of the buffered records. Each buffered record stores an index into this
+	// slice in record.next. The block table's own log IDs are unsuitable, because they can be reused.
 	logs []logKey
 	// evidencePool holds the evidence of the buffered records. It is separate from the table's pool, whose IDs can be
 	// reused.
@@ -44,7 +44,7 @@ func (j *journal) addFullEntry(e *Entry) {
 	j.add(&record{}, logKey{}, evidence{})
 }
 
-// entries returns the buffered entries in insertion order. origins maps origin IDs to their names.
+// entries returns the buffered entries in insertion order. The origins slice supplies the name for each node ID.
 func (j *journal) entries(origins []*originState) []Entry {
 	if j.len == 0 {
 		return nil

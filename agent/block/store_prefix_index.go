@@ -149,7 +149,7 @@ func (idx *prefixIndex) remove(s *recordPool, k prefixKey) {
 	hole := idx.cache[k.cacheIndex()].slot // the slot that find has just cached
 	for p := (hole + 1) & mask; t.slots[p] != 0; p = (p + 1) & mask {
 		home := t.slots[p].hash() & mask
-		if (p-home)&mask >= (p-hole)&mask { // the key at p may be shifted back into the free slot
+		if (p-home)&mask >= (p-hole)&mask { // moving the key back keeps it reachable from its home slot
 			t.slots[hole], hole = t.slots[p], p
 		}
 	}

@@ -16,7 +16,7 @@ type record struct {
 	kind            Kind // 0 if the record is unused
 	cause           Cause
 	scope           Scope
-	countedInEffect bool // whether entryCounts counts the record as in effect
+	countedInEffect bool // whether the record is included in the counts of active entries
 	flags           recordFlags
 }
 
@@ -26,7 +26,7 @@ type recordFlags uint8
 const (
 	flagFutureDated recordFlags = 1 << iota // the timestamp is ahead of the local clock
 	flagTooWide                             // a peer's automatic block that is wider than a /32 or /64
-	flagOverBudget                          // the block exceeds the Budget of the peer that created it
+	flagOverBudget                          // the block is deferred by the per-peer limit
 	flagLocal                               // the block is not replicated; see ApplyLocal
 	flagDNSBLOnly                           // an automatic block based only on a DNSBL listing
 	flagUnusedDNSBL                         // the block is based only on a DNSBL that the local MTA does not use
@@ -36,7 +36,8 @@ const (
 	flagsIgnored = flagFutureDated | flagTooWide | flagOverBudget | flagUnusedDNSBL
 )
 
-// newRecord converts e to a record. It sets neither the log ID nor any of flagsIgnored.
+// newRecord converts e to its compact in-memory form. The caller sets the replication log ID and any flags that make
+// this node ignore the record.
 func newRecord(e *Entry) record {
 	k := newPrefixKey(e.Prefix)
 	n := record{

@@ -17,14 +17,15 @@ func newRecordSet(o *originRegistry) recordSet {
 	return recordSet{origins: o, index: newPrefixIndex(), longPrefixes: map[uint64][]prefixKey{}, reasons: map[uint32]string{}}
 }
 
-// recordRole distinguishes the records that share a prefix.
+// recordRole holds the attributes that tell apart the records of one prefix. A prefix has at most one record for each
+// combination.
 type recordRole struct {
 	origin      uint16
 	kind        Kind
-	automatic   bool // separates automatic from manual blocks
+	automatic   bool // whether the record is an automatic block
 	local       bool
 	dnsblID     uint16
-	futureDated bool // a future-dated entry is kept in addition to the current one
+	futureDated bool // whether the timestamp is in the future; stored beside the current record
 }
 
 func entryRole(e *Entry, origin uint16) recordRole {
@@ -34,7 +35,7 @@ func entryRole(e *Entry, origin uint16) recordRole {
 // firstRecord returns the ID of the first record with exactly the prefix k, or 0.
 func (r *recordSet) firstRecord(k prefixKey) uint32 { return r.index.get(&r.recordPool, k) }
 
-// find returns the ID of the record with exactly the prefix k and the given role.
+// find returns the ID of the record that has exactly the prefix k and the attributes in want.
 func (r *recordSet) find(k prefixKey, want recordRole) (uint32, bool) {
 	for i := r.firstRecord(k); i != 0; {
 		n := r.at(i)
@@ -160,7 +161,7 @@ func (r *recordSet) subnetLookupCost(k prefixKey) int {
 	return min(cost, r.usedCount)
 }
 
-// maxProbeBits returns the longest prefix length that eachInside probes individually.
+// maxProbeBits returns the longest prefix length for which the subnets of k are enumerated and looked up one by one.
 func maxProbeBits(k prefixKey) uint8 {
 	if k.is4() {
 		return 128
@@ -178,7 +179,7 @@ func (r *recordSet) eachInside(k prefixKey, visit func(prefixKey) bool) {
 	}
 }
 
-// scanInside implements eachInside by scanning the whole table.
+// scanInside calls visit for each stored prefix strictly inside k, which it finds by scanning all records.
 func (r *recordSet) scanInside(k prefixKey, visit func(prefixKey) bool) {
 	for i := uint32(1); i <= r.maxID; i++ {
 		n := r.at(i)
@@ -191,7 +192,8 @@ func (r *recordSet) scanInside(k prefixKey, visit func(prefixKey) bool) {
 	}
 }
 
-// probeInside implements eachInside by looking up each candidate prefix.
+// probeInside calls visit for each stored prefix strictly inside k, which it finds by looking up every possible subnet
+// of k in the index.
 func (r *recordSet) probeInside(k prefixKey, visit func(prefixKey) bool) {
 	have := &r.lengths[familyIndex(k)].count
 	for l := k.bits + 1; l <= maxProbeBits(k); l++ {
@@ -206,7 +208,7 @@ func (r *recordSet) probeInside(k prefixKey, visit func(prefixKey) bool) {
 	}
 }
 
-// probeLongPrefixes is the part of probeInside that handles prefixes longer than /64.
+// probeLongPrefixes calls visit for each stored IPv6 prefix that is longer than /64 and lies strictly inside k.
 func (r *recordSet) probeLongPrefixes(k prefixKey, visit func(prefixKey) bool) {
 	list := func(hi uint64) bool {
 		for _, o := range r.longPrefixes[hi] {
@@ -239,7 +241,7 @@ func (r *recordSet) eachPrefix(visit func(prefixKey) bool) {
 	r.index.each(func(i uint32) bool { return visit(r.at(i).key()) })
 }
 
-// eachFromOrigin calls visit for each record created by the given origin.
+// eachFromOrigin calls visit for each record created by the node with the given ID.
 func (r *recordSet) eachFromOrigin(origin uint16, visit func(uint32, *record)) {
 	for i := uint32(1); i <= r.maxID; i++ {
 		if n := r.at(i); n.kind != 0 && r.origins.originID(n) == origin {

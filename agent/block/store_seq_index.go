@@ -13,13 +13,14 @@ type seqIndex struct {
 	count  int
 }
 
-// seqChunk holds the sequence numbers in the range that starts at key<<seqChunkBits.
+// seqChunk holds the sequence numbers that share the same high bits, which are stored in the key field.
 type seqChunk struct {
 	key   uint64
 	items []uint64 // sorted values of (low bits of the sequence number)<<32 | record ID
 }
 
-// seqChunkBits is the base-2 logarithm of the size of a seqChunk's range.
+// seqChunkBits is the number of low bits in which the sequence numbers of one chunk differ, so a chunk holds up to 1024
+// of them.
 const seqChunkBits = 10
 
 func (idx *seqIndex) find(key uint64) (int, bool) {

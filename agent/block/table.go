@@ -9,7 +9,7 @@ import (
 // Options configures a Table.
 type Options struct {
 	Origin string // this node's name, 1 to 255 bytes
-	Sink   Sink   // nil means that nothing is enforced (dry run)
+	Sink   Sink   // packet filter that enforces blocks; nil for a dry run
 	// Epoch identifies this node's current replication log. It must be a new value (see NewEpoch) if the state file may
 	// lack sequence numbers that this node has assigned. 0 means that the node has never been in a cluster.
 	Epoch uint64
@@ -20,7 +20,7 @@ type Options struct {
 	// Uptime is a monotonic clock that the table uses to detect wall clock steps. If it is nil, the table uses the
 	// monotonic readings of the times passed to Expire. Times from time.Now and from tickers have such a reading.
 	Uptime func() time.Duration
-	// Deprecated: Fault has no effect.
+	// Deprecated: The Fault field has no effect.
 	Fault Fault
 }
 
@@ -43,9 +43,9 @@ type Table struct {
 	watchPaused chan struct{} // non-nil while Watch is paused; closed on resume
 	wallClock   wallClock
 
-	maxRetainedManual int         // expired manual entries are kept while there are at most this many
+	maxRetainedManual int         // manual entry count above which expired ones are removed
 	mergeScratch      []prefixKey // scratch buffer reused by mergeBatch
-	lastExpireTime    uint32      // last time at which Expire applied all expiries to the Sink
+	lastExpireTime    uint32      // when expired entries were last removed from the kernel
 }
 
 // New returns an empty table.
@@ -72,7 +72,7 @@ func New(o Options) *Table {
 	return t
 }
 
-// Load restores an entry from the state file. The next ResyncEach writes it to the Sink.
+// Load restores an entry from the state file. The next ResyncEach call writes it to the kernel.
 func (t *Table) Load(e Entry) (bool, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -90,7 +90,7 @@ func (t *Table) Drain() []Entry {
 	unsaved, origins := t.store.unsaved, t.origins.origins
 	t.store.unsaved = journal{}
 	t.mu.Unlock()
-	return unsaved.entries(origins) // safe without the lock: origin names never change, and the list is append-only
+	return unsaved.entries(origins) // needs no lock: node names never change, and origins is append-only
 }
 
 // Contains reports whether the table has an entry with the same key as e, whether identical, newer or older. If not,
@@ -119,8 +119,8 @@ func (t *Table) Entries(from uint32, limit int) (list []Entry, next uint32) {
 	return list, next
 }
 
-// ClockLead returns how far the newest timestamp is ahead of now. A significant lead means that the wall clock was set
-// back or lags the clocks of peers.
+// ClockLead returns how far the newest entry timestamp is ahead of the time now. A significant lead means that the wall
+// clock was set back or lags the clocks of peers.
 func (t *Table) ClockLead(now time.Time) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -28,11 +28,11 @@ type wallClock struct {
 	hasSavedTime        bool       // whether Table.RestoreClock has supplied a saved time
 
 	hasBaseline      bool
-	trustedStartTime time.Time // wall time at uptime 0, according to the last trusted reading
-	firstRun         bool      // whether the agent has no saved state and started within clockSettleTime
+	trustedStartTime time.Time // wall time at agent start, derived from the last trusted clock reading
+	firstRun         bool      // whether the agent has no saved state and started less than an hour ago
 
 	untrusted          bool
-	untrustedStartTime time.Time     // wall time at uptime 0, according to the untrusted reading
+	untrustedStartTime time.Time     // wall time at agent start, derived from the untrusted clock reading
 	untrustedSince     time.Duration // uptime at which the clock became untrusted
 	problem            string        // description of why the clock is untrusted
 }
@@ -50,7 +50,8 @@ func (w *wallClock) isTrusted(now time.Time) bool {
 	return w.isTrustedAt(now.Round(0), w.elapsed(now))
 }
 
-// trustedNow returns now if the clock is trusted. Otherwise it extrapolates from the last trusted reading.
+// trustedNow returns its argument if the wall clock is trusted. Otherwise it extrapolates the time from the last
+// trusted reading.
 func (w *wallClock) trustedNow(now time.Time) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -127,10 +128,10 @@ func (w *wallClock) observePersisted(at time.Time) {
 	}
 }
 
-// RestoreClock passes in last, the wall time at which the state file was last written. Call it after Load. The table
-// checks the current clock against the later of last and the newest loaded timestamp, because a release that does not
-// save the write time may have run since. However, a loaded timestamp that is after now is ignored, because its entry
-// may have been created while the clock was wrong.
+// RestoreClock supplies the wall time at which the state file was last written, so that a wrong clock can be detected.
+// Call it after Load. The current clock is checked against that time or the newest loaded timestamp, whichever is
+// later, because a release that does not save the write time may have run since. However, a loaded timestamp in the
+// future is ignored, because its entry may have been created while the clock was wrong.
 func (t *Table) RestoreClock(last, now time.Time) {
 	w := &t.wallClock
 	w.mu.Lock()

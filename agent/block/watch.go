@@ -8,17 +8,17 @@ import (
 )
 
 // A Change reports the new state of one prefix. A client that keeps the last Change for each prefix, and discards its
-// state at each WatchAll, knows all active blocks and all exceptions inside them. An allow overrides the blocks that
-// enclose it.
+// state whenever it receives a WatchAll change, knows all active blocks and all exceptions inside them. An allow
+// overrides the blocks that enclose it.
 type Change struct {
 	What  ChangeKind // kind of change
 	Place string     // cursor to pass to Watch to resume after this Change
-	// Entry contains the prefix. For a block or allow, it is the entry in effect. For WatchClear, it is the unblock
-	// record, if there is one.
+	// Entry identifies the prefix that changed. For a block or allow, it is the entry now in effect. For a prefix that
+	// is no longer blocked, it is the unblock record, if there is one.
 	Entry Entry
-	Rule  Rule      // rule that now decides the prefix
+	Rule  Rule      // kind of rule that now decides whether the prefix is blocked
 	At    time.Time // time of the change; for a snapshot, the time it was reported
-	Feed  *FeedInfo // set for WatchFeed
+	Feed  *FeedInfo // feed that changed; set only for WatchFeed
 }
 
 // ChangeKind is the kind of a Change.
@@ -40,10 +40,10 @@ const (
 	watchIdleTimeout   = 60 * 60 // seconds without a Watch call after which recording stops
 )
 
-// Watch returns up to about limit changes in chronological order, starting at the cursor given in the parameter after.
-// It also returns the cursor at which to continue. If there are no changes and the channel more is not nil, that
-// channel is closed when the next change occurs. If the given cursor is not from this table, or the changes that follow
-// it have been discarded, the list starts with WatchAll.
+// Watch returns up to about limit changes that follow the given cursor, in chronological order, and the cursor at which
+// to continue. If there are no changes and the returned channel is not nil, it is closed when the next change occurs.
+// If the given cursor is not from this table, or the changes that follow it have been discarded, the list starts with
+// WatchAll and a full snapshot follows.
 func (t *Table) Watch(after string, limit int, now time.Time) (list []Change, cursor string, more <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -105,7 +105,7 @@ func (t *Table) PauseWatch(pause bool) {
 type changeLog struct {
 	decider      *decider
 	lastPolled   uint32 // time of the last Watch call; 0 if there are no watchers
-	sessionID    uint64 // identifies one recording, so that cursors from earlier ones are rejected
+	sessionID    uint64 // changes whenever recording restarts, which invalidates old cursors
 	lastSeq      uint64 // sequence number of the newest change
 	recent       []Change
 	pending      []pendingChange
@@ -143,8 +143,8 @@ func (cl *changeLog) trackRecord(n *record, inEffect bool) {
 	cl.pending = append(cl.pending, pendingChange{key: n.key(), wasInEffect: !inEffect, unblocked: n.kind == Clear})
 }
 
-// flushPending emits a Change for each prefix with a pending change. keys lists further prefixes whose decision was
-// recomputed; they may lie inside a wider block that was added or removed.
+// flushPending records a Change for each prefix that is marked as possibly changed. It also checks whether the prefixes
+// in keys have become, or ceased to be, exceptions inside a wider block.
 func (cl *changeLog) flushPending(keys []prefixKey, at uint32) {
 	if cl.lastPolled == 0 {
 		return

@@ -18,7 +18,7 @@ type Request struct {
 	Command string            // full name of the command, such as "allow add"
 	Flags   map[string]string // values of the flags given so far, keyed by primary flag name
 	Args    []string          // positional arguments given so far
-	Wants   string            // value to complete: its placeholder in the help (PREFIX), or a flag name
+	Wants   string            // help placeholder (such as PREFIX) or flag name of the value to complete
 	Typed   string            // typed part of the word that is being completed
 }
 

@@ -40,7 +40,7 @@ func (p *Page) writeCommands(list []*cli.Command, parentPath string, globalFlags
 	}
 }
 
-// excludeFlags returns the flags whose names do not occur in others.
+// excludeFlags returns the flags in the first list whose names do not occur in the second.
 func excludeFlags(flags, others []cli.Flag) []cli.Flag {
 	return slices.DeleteFunc(slices.Clone(flags), func(f cli.Flag) bool {
 		return slices.ContainsFunc(others, func(o cli.Flag) bool { return o.Names()[0] == f.Names()[0] })

@@ -11,7 +11,8 @@ import (
 
 // A ReportAgent is an [Agent] that sends abuse reports.
 type ReportAgent interface {
-	// WriteReport drafts an abuse report about an address without sending it. If to is not empty, it is the recipient.
+	// WriteReport drafts an abuse report about an address without sending it. If the parameter to is not empty, it is
+	// used as the recipient's email address.
 	WriteReport(ctx context.Context, a netip.Addr, to string) (AbuseReport, error)
 	// SendReport sends a draft created by WriteReport.
 	SendReport(ctx context.Context, actor, draft string) (AbuseReport, error)
@@ -29,11 +30,11 @@ type AbuseReport struct {
 	Address netip.Addr      `json:"address"` // IP address that is being reported
 	From    string          `json:"from"`
 	To      string          `json:"to"`           // email address of the abuse contact
-	By      string          `json:"by,omitempty"` // where the abuse contact's address was found
+	By      string          `json:"by,omitempty"` // source from which the abuse contact was obtained
 	Subject string          `json:"subject"`
 	Lines   []string        `json:"lines"`             // body of the email
 	XARF    json.RawMessage `json:"xarf,omitempty"`    // XARF attachment, if any
-	Draft   string          `json:"draft"`             // ID to pass in a SendRequest; valid for ten minutes
+	Draft   string          `json:"draft"`             // ID for sending this draft; valid for ten minutes
 	Earlier string          `json:"earlier,omitempty"` // why the report cannot be sent now; empty if it can
 	Sent    time.Time       `json:"sent,omitzero"`     // when the email was sent; zero for a draft
 	Says    string          `json:"says,omitempty"`    // the MTA's reply on accepting the email
@@ -61,8 +62,8 @@ type AbuseIPDBStatus struct {
 	Next    time.Time `json:"next,omitzero"`     // time of the next retry
 }
 
-// reportTimeout limits the time spent waiting for registries and the MTA. It is shorter than the timeout of
-// mxshieldctl, so that the error can identify the slow server.
+// reportTimeout limits the time that an abuse report request waits for the Internet registries and the MTA. It is
+// shorter than the timeout of mxshieldctl, so that the error can identify the slow server.
 const reportTimeout = 25 * time.Second
 
 // registerReportRoutes adds the abuse report routes if the agent implements ReportAgent.

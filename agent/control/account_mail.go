@@ -4,11 +4,11 @@ package control
 type AccountMail struct {
 	Hour   int `json:"hour"`   // number of recipients in the current hour
 	Usual  int `json:"usual"`  // highest hourly number of recipients on earlier days
-	Points int `json:"points"` // score for signs of compromise, as listed in Signs
-	// Limit is the value of Points at which an alert is raised. It is higher for logins from known networks and lower
-	// for programs.
+	Points int `json:"points"` // compromise score: the total for the suspicious behaviours
+	// Limit is the compromise score at which an alert is raised. It is higher for logins from the account's usual
+	// networks, and lower for mail sent by local programs.
 	Limit int        `json:"limit"`
-	Signs []MailSign `json:"signs,omitempty"` // empty if the account behaves normally
+	Signs []MailSign `json:"signs,omitempty"` // suspicious behaviours observed; empty if there are none
 }
 
 // MailSign is a behaviour that is more common in compromised accounts than in legitimate use.

@@ -10,8 +10,8 @@ import (
 
 // An AccountCleaner is an [AccountAgent] that lets operators close the security findings (cases) about an account.
 type AccountCleaner interface {
-	// ClearAccount closes the security cases of an account. If wasOwner is true, the activity was legitimate, and the
-	// same activity will not open a new case.
+	// ClearAccount closes the security findings about an account. If wasOwner is true, the activity was legitimate, and
+	// the same activity will not be reported again.
 	ClearAccount(actor, login string, wasOwner bool) (Done, error)
 }
 
@@ -35,14 +35,14 @@ type Accounts struct {
 // Account describes a login name and the login activity recorded for it.
 type Account struct {
 	Login    string           `json:"login"`
-	Also     []string         `json:"also,omitempty"`     // aliases of the account, as shown by the log
+	Also     []string         `json:"also,omitempty"`     // other names under which the account appears in the log
 	First    time.Time        `json:"first,omitzero"`     // time of the earliest recorded login
 	Last     time.Time        `json:"last,omitzero"`      // time of the latest login
 	Networks []AccountNetwork `json:"networks,omitempty"` // networks with successful logins, newest first
 	Failures []AccountFailure `json:"failures,omitempty"` // sources of failed logins, newest first
 	Guessed  *AccountGuess    `json:"guessed,omitempty"`  // set during a distributed brute force attack
 	Mail     *AccountMail     `json:"mail,omitempty"`     // statistics on outgoing mail
-	Cases    []AccountCase    `json:"cases,omitempty"`    // security cases, newest first
+	Cases    []AccountCase    `json:"cases,omitempty"`    // security findings about the account, newest first
 }
 
 // AccountNetwork is a network from which an account has logged in successfully.
@@ -73,7 +73,7 @@ type AccountGuess struct {
 	Members  int       `json:"members,omitempty"`  // number of peers that also see the attack
 }
 
-// These are the values of AccountCase.Kind.
+// These are the kinds of security findings about an account, used in AccountCase.Kind.
 const (
 	CaseGuessed    = "guessed"     // the account is under a distributed brute force attack
 	CaseNewNetwork = "new_network" // a login from a new network succeeded during a brute force attack
@@ -85,18 +85,18 @@ const (
 type AccountCase struct {
 	Login string    `json:"login"`
 	Kind  string    `json:"kind"`            // CaseGuessed, CaseNewNetwork, CaseHacked or CaseComplaint
-	Since time.Time `json:"since"`           // when the case was opened
+	Since time.Time `json:"since"`           // when the finding was first recorded
 	Text  string    `json:"text"`            // description of the finding
 	Queue []string  `json:"queue,omitempty"` // queue IDs of the related messages
 	Of    string    `json:"of,omitempty"`    // type of a sender without a login: OfMachine or OfProgram
 	Place string    `json:"place,omitempty"` // path of the sending script or its directory, if logged
-	Done  bool      `json:"done,omitempty"`  // whether the case is closed
+	Done  bool      `json:"done,omitempty"`  // whether the finding has been closed
 }
 
 // These are the values of AccountCase.Of. They identify the type of a sender that sends mail without logging in.
 const (
-	OfMachine = "machine" // a host that relays through this server; Login is its IP address
-	OfProgram = "program" // a local program; Login is its Unix user or the directory of a website
+	OfMachine = "machine" // a host that relays mail here; identified by its IP address
+	OfProgram = "program" // a local program; identified by its Unix user or website directory
 )
 
 // AccountRequest is the body of POST /v1/accounts/forget.
@@ -104,7 +104,7 @@ type AccountRequest struct {
 	Login string `json:"login"`
 }
 
-// ClearRequest is the body of POST /v1/accounts/clear, which closes the cases of an account.
+// ClearRequest is the body of POST /v1/accounts/clear, which closes the security findings about an account.
 type ClearRequest struct {
 	Login  string `json:"login"`
 	WasHim bool   `json:"was_him"` // whether the activity came from the legitimate owner

@@ -18,21 +18,22 @@ const MaxAsk = 256 << 10
 
 const (
 	maxConcurrentAsks = 2                // number of /v1/ask requests processed in parallel
-	askTimeout        = 25 * time.Second // limit per request, including time in the queue
+	askTimeout        = 25 * time.Second // time limit per request, including time in the queue
 )
 
-// AskRequest is the body of POST /v1/ask, which checks whether a sender's mail is blocked or rejected here. Text may be
-// an IP address, a CIDR, a host name, a mail domain, an email address, or a bounce, SMTP reply, header or log line.
+// AskRequest is the body of POST /v1/ask, which checks whether a sender's mail is blocked or rejected here. The Text
+// field may be an IP address, a CIDR, a host name, a mail domain, an email address, or a bounce, SMTP reply, header or
+// log line.
 type AskRequest struct {
 	Text string `json:"text"`
 }
 
-// An AskAgent is an [Agent] that handles POST /v1/ask.
+// An AskAgent is an [Agent] that can diagnose whether a sender's mail is blocked or rejected here (POST /v1/ask).
 type AskAgent interface {
 	Ask(ctx context.Context, text string) (Answer, error)
 }
 
-// AskResult is the machine-readable summary of an [Answer].
+// AskResult is the machine-readable outcome of diagnosing whether a sender's mail is blocked or rejected.
 type AskResult string
 
 // These are the values of AskResult. Clients should treat unknown values like ResultUnclear.
@@ -45,20 +46,20 @@ const (
 	ResultUnclear   AskResult = "unclear"   // the text identifies no sender, or DNS has too little information
 )
 
-// Answer is the response to POST /v1/ask.
+// Answer is the response to POST /v1/ask. It explains whether a sender's mail is blocked or rejected here.
 type Answer struct {
 	Words   string           `json:"words"` // human-readable summary for the helpdesk
 	Result  AskResult        `json:"result"`
 	About   string           `json:"about"` // the address, CIDR, name or email address queried, if any
 	Now     time.Time        `json:"now"`
 	Senders []AskSender      `json:"senders"`            // up to 100 sending hosts, blocked ones first
-	More    int              `json:"more,omitempty"`     // number of senders omitted from Senders
+	More    int              `json:"more,omitempty"`     // number of further sending hosts that are not listed
 	Refusal *Rejection       `json:"refusal,omitempty"`  // the rejection described in the text, if any
 	Passed  *LogMatch        `json:"accepted,omitempty"` // log line of the last accepted message
 	Refused *LogMatch        `json:"refused,omitempty"`  // log line of the last rejection by the local MTA
-	Logs    *LogSearchExtent `json:"logs,omitempty"`     // nil if no log was searched
-	// PeersSearched lists the peers whose logs were searched for a domain, and PeersNotSearched those that could not
-	// respond. Logs.Bytes does not include peers.
+	Logs    *LogSearchExtent `json:"logs,omitempty"`     // how much of the logs was searched; nil if none
+	// PeersSearched lists the peers whose logs were searched for a domain, and PeersNotSearched the peers that could
+	// not respond. The byte count in the Logs field covers only the local logs.
 	PeersSearched    []string  `json:"peers_searched,omitempty"`
 	PeersNotSearched []string  `json:"peers_not_searched,omitempty"`
 	Passes           string    `json:"passes,omitempty"` // why blocks are currently not enforced; empty if they are
@@ -70,12 +71,13 @@ type Answer struct {
 type AskSender struct {
 	Prefix netip.Prefix `json:"prefix"`
 	Name   string       `json:"name,omitempty"` // host name of the sender, if known
-	// Known lists the methods by which this host was identified as a sender: address, spf, mx, text or mail_from.
-	// mail_from means only that it used the queried name in MAIL FROM on a node of the cluster, without proof that it
-	// is authorized to.
+	// Known lists the methods by which this host was identified as a sender: address, spf, mx, text or mail_from. The
+	// value mail_from means only that the host used the queried name in MAIL FROM on a node of the cluster, which does
+	// not prove that it is authorized to.
 	Known   []string `json:"known"`
 	Blocked bool     `json:"blocked"`
-	// Undo is the command that unblocks the sender. API clients can send Prefix to POST /v1/unblock instead.
+	// Undo is the command that unblocks the sender. API clients can send the sender's prefix to POST /v1/unblock
+	// instead.
 	Undo string `json:"undo,omitempty"`
 	Why  *Why   `json:"why,omitempty"` // details of the block, if the sender is blocked
 }
@@ -100,8 +102,8 @@ type LogMatch struct {
 	Words  string     `json:"words"`           // summary, such as "accepted" or "user unknown"
 	Line   string     `json:"line"`
 	Log    string     `json:"log"` // the log input that contains the line
-	// Node is the name of the peer whose log contains the line, or empty for a local log. For a peer, Line and Log are
-	// empty.
+	// Node is the name of the peer whose log contains the line, or empty for a local log. For a peer's log, the Line
+	// and Log fields are empty.
 	Node string `json:"node,omitempty"`
 }
 

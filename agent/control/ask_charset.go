@@ -8,9 +8,9 @@ import (
 	"golang.org/x/text/encoding/unicode"
 )
 
-// AskText converts pasted or saved text into a valid Text for an [AskRequest]: UTF-8 of at most MaxAsk bytes. It
-// decodes UTF-16 with a byte order mark, and treats invalid UTF-8 as Windows-1252, a superset of ISO 8859-1. JSON
-// encoding would corrupt both.
+// AskText converts pasted or saved text into the form that an [AskRequest] requires: UTF-8 of at most MaxAsk bytes. It
+// decodes UTF-16 with a byte order mark, and treats invalid UTF-8 as Windows-1252, a superset of ISO 8859-1. Text in
+// those encodings would otherwise be corrupted when it is encoded as JSON.
 func AskText(text string) string {
 	if strings.HasPrefix(text, "\xff\xfe") || strings.HasPrefix(text, "\xfe\xff") {
 		if t, err := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewDecoder().String(text); err == nil {

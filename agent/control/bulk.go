@@ -14,7 +14,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// An OrderAgent is an Agent that applies many changes in one request.
+// An OrderAgent is an [Agent] that applies many blocks, unblocks and allows in one bulk request.
 type OrderAgent interface {
 	Orders(actor string, list []Order) (OrderSummary, error)
 }
@@ -25,18 +25,19 @@ type OrderAgent interface {
 type Order struct {
 	Kind   block.Kind   `json:"kind"` // block, allow, clear or disallow
 	Prefix netip.Prefix `json:"prefix"`
-	// For is the duration of a block, an allow or an unblock's grace period; "forever" means no expiry. If neither For
-	// nor Until is set, a block lasts for the configured time, an allow is permanent, and a grace period lasts an hour.
+	// For is the duration of a block, an allow or an unblock's grace period; "forever" means no expiry. If both this
+	// field and the Until field are empty, a block lasts for the configured time, an allow is permanent, and a grace
+	// period lasts an hour.
 	For    string    `json:"for,omitempty"`
-	Until  time.Time `json:"until,omitzero"` // expiry as an absolute time, as an alternative to For
+	Until  time.Time `json:"until,omitzero"` // absolute expiry time, as an alternative to a duration
 	Reason string    `json:"reason,omitempty"`
 	// Scope selects the ports that a block closes; "mx" leaves the submission ports open. By default all protected
 	// ports are closed, as for any manual block.
 	Scope block.Scope `json:"scope,omitzero"`
-	// SkipKnown skips a block that would affect a sender whose mail this host has accepted.
+	// SkipKnown requests that the block be skipped if it would affect a sender whose mail this host has accepted.
 	SkipKnown bool `json:"skip_known,omitempty"`
 
-	duration time.Duration // parsed value of For
+	duration time.Duration // the For field, parsed by validate
 }
 
 // End returns when the requested block, allow or grace period expires, or the zero time if it does not. defaultBlock is
@@ -57,7 +58,7 @@ func (o *Order) End(now time.Time, defaultBlock time.Duration) time.Time {
 	return time.Time{}
 }
 
-// validate returns an error if the order is invalid, and parses For.
+// validate returns an error if the requested change is invalid. It also parses the For field into o.duration.
 func (o *Order) validate() error {
 	if !o.Prefix.IsValid() || o.Kind == 0 || o.Kind > block.Disallow {
 		return errors.New("it needs a kind and a prefix")
@@ -78,7 +79,7 @@ func (o *Order) validate() error {
 	return err
 }
 
-// OrderSummary is the response to POST /v1/orders.
+// OrderSummary reports the outcome of a bulk request of blocks, unblocks and allows (POST /v1/orders).
 type OrderSummary struct {
 	Done      int       `json:"done"`                // number of changes applied
 	Cancelled int       `json:"cancelled,omitempty"` // number of blocks cancelled by unblocks
@@ -86,21 +87,21 @@ type OrderSummary struct {
 	Refused   int       `json:"refused,omitempty"`   // number of changes rejected
 	Why       []Refusal `json:"why,omitempty"`       // details of the first 100 rejected changes
 
-	// KnownSenders counts the senders that are now blocked although their mail was accepted before. Known lists up to
-	// 100 of them.
+	// KnownSenders counts the senders that are now blocked although their mail was accepted before.
 	KnownSenders int            `json:"known_senders,omitempty"`
 	Known        []netip.Prefix `json:"known,omitempty"` // up to 100 known senders that are now blocked
 
-	// Skipped counts the blocks that were skipped because of SkipKnown. SkippedKnown lists up to 100 of them.
+	// Skipped counts the blocks that were skipped, as requested by Order.SkipKnown, because they would affect a sender
+	// whose mail was accepted before.
 	Skipped      int            `json:"skipped,omitempty"`
-	SkippedKnown []netip.Prefix `json:"skipped_known,omitempty"` // up to 100 blocks skipped because of SkipKnown
+	SkippedKnown []netip.Prefix `json:"skipped_known,omitempty"` // up to 100 of the skipped prefixes
 	// Unchecked is set if the blocks were not checked against known senders, which requires a running agent.
 	Unchecked bool `json:"unchecked,omitempty"`
 
 	Cluster *Confirmation `json:"cluster,omitempty"` // which peers confirmed the unblocks; nil without a cluster
 }
 
-// Add accumulates the result of a later request into o.
+// Add adds the counts and lists of another bulk request's summary to o.
 func (o *OrderSummary) Add(more *OrderSummary) {
 	o.Done, o.Cancelled, o.Ended, o.Refused = o.Done+more.Done, o.Cancelled+more.Cancelled, o.Ended+more.Ended, o.Refused+more.Refused
 	o.KnownSenders, o.Skipped, o.Unchecked = o.KnownSenders+more.KnownSenders, o.Skipped+more.Skipped, o.Unchecked || more.Unchecked
@@ -122,7 +123,7 @@ const (
 	maxBulkBodySize = 128 << 20
 )
 
-// registerOrderRoute adds POST /v1/orders if the agent implements OrderAgent.
+// registerOrderRoute adds the route for bulk changes, POST /v1/orders, if the agent supports them.
 func (s *Server) registerOrderRoute(mux *http.ServeMux) {
 	agent, ok := s.agent.(OrderAgent)
 	if !ok {
@@ -153,14 +154,15 @@ func (s *Server) registerOrderRoute(mux *http.ServeMux) {
 }
 
 // These are the timeouts for bulk requests. The read timeout prevents a request with an endless body from delaying
-// other large requests indefinitely. The write timeout is longer, so that the client still receives the error.
+// other large requests indefinitely. The write timeout is longer, so that the client still receives the error after a
+// read timeout.
 const (
 	bulkWriteTimeout = 2 * time.Minute
 	bulkReadTimeout  = 30 * time.Second
 )
 
-// serveBulk handles a request that uploads or processes a large list. It waits until the limit on concurrent large
-// responses permits the request, and extends the connection's deadlines.
+// serveBulk handles a request that uploads or processes a large list. Only a few such requests may run at once, so it
+// first waits for a free slot. It also extends the connection's deadlines.
 func (s *Server) serveBulk(w http.ResponseWriter, r *http.Request, answer func() (any, error)) {
 	release, err := s.limiter.acquire(r.Context())
 	if err != nil {

@@ -71,7 +71,7 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 	if err != nil {
 		var u *url.Error
 		if errors.As(err, &u) {
-			err = u.Err // drop the placeholder URL from the message
+			err = u.Err // omit the dummy URL http://mxshield from the message
 		}
 		var op *net.OpError
 		if !errors.As(err, &op) || op.Op != "dial" {

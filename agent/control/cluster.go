@@ -16,7 +16,7 @@ type ClusterAgent interface {
 	ChangeOrigin(actor string, r OriginRequest) (message string, err error)
 }
 
-// ClusterStatus is a summary of Peers.
+// ClusterStatus summarizes the state of the cluster for the agent's status response.
 type ClusterStatus struct {
 	Addr      string   `json:"addr,omitempty"`      // advertised address of this node; empty until the port is open
 	Peers     int      `json:"peers"`               // number of other nodes, including departed and unreachable ones
@@ -30,7 +30,7 @@ type ClusterStatus struct {
 	Counters    map[string]uint64 `json:"counters"`     // message, connection and error totals since startup
 }
 
-// Peers is the response to GET /v1/peers.
+// Peers describes the cluster and its nodes. It is the response to GET /v1/peers.
 type Peers struct {
 	Node      string `json:"node"`           // name of this node
 	Clustered bool   `json:"clustered"`      // whether a cluster is configured
@@ -46,8 +46,8 @@ type Peers struct {
 	Warnings []string          `json:"warnings,omitempty"`
 }
 
-// Peer describes a node of the cluster. That includes this node, configured peers that do not respond, and former
-// members whose entries remain.
+// Peer describes one node of the cluster. It may be this node, a live peer, a configured peer that does not respond, or
+// a former member whose entries remain.
 type Peer struct {
 	Name    string    `json:"name"`           // node name; the configured address if the peer was never reached
 	Self    bool      `json:"self,omitempty"` // whether this is the local node
@@ -60,12 +60,12 @@ type Peer struct {
 	WireMax uint32    `json:"wire_max,omitempty"` // newest protocol version that the peer supports
 	Key     string    `json:"key,omitempty"`      // ID of the key that the peer encrypts with
 	Keys    []string  `json:"keys,omitempty"`     // IDs of the encryption keys that the peer has
-	// ClockOffset is how far the peer's clock is ahead of the local one, in seconds, accurate to half of RTT. It is nil
-	// until measured.
+	// ClockOffset is how far the peer's clock is ahead of the local one, in seconds, accurate to half the round-trip
+	// time. It is nil until measured.
 	ClockOffset *float64 `json:"clock_offset,omitempty"`
 	RTT         *float64 `json:"rtt,omitempty"`    // round-trip time in seconds
 	Queued      int      `json:"queued,omitempty"` // bytes queued for sending to the peer
-	// Entries is the number of the peer's entries that this node has.
+	// Entries is the number of block table entries created by the peer that this node has.
 	Entries   int    `json:"entries"`
 	Lag       uint64 `json:"lag"`                 // number of the peer's entries that this node lacks
 	Suspended bool   `json:"suspended,omitempty"` // whether this node ignores all of the peer's entries
@@ -73,14 +73,14 @@ type Peer struct {
 	// per-peer limit (block.Budget).
 	OverBudget int    `json:"over_budget,omitempty"`
 	Problem    string `json:"problem,omitempty"` // description of a problem with the peer, if any
-	// UDP is the reason why messages to the peer are sent over TCP instead of UDP: "blocked", or "large_lost" if large
-	// datagrams are lost. It is empty if UDP works.
+	// UDP is empty if UDP works between this node and the peer. Otherwise messages are sent over TCP, and it holds the
+	// reason: "blocked", or "large_lost" if large datagrams are lost.
 	UDP string `json:"udp,omitempty"`
 	// LagSeconds is the longest time, in seconds, for which one of the peer's entries has been missing on this node.
 	LagSeconds float64 `json:"lag_seconds,omitempty"`
 }
 
-// Key describes a cluster encryption key and its distribution.
+// Key describes a cluster encryption key and which nodes have it and use it.
 type Key struct {
 	ID      string   `json:"id"`
 	Held    bool     `json:"held"`    // whether this node has the key
@@ -95,15 +95,16 @@ type Keys struct {
 	Keys []Key `json:"keys"`
 }
 
-// KeyRequest changes this node's cluster keys. The action "add" requires Key; "use" and "remove" require ID.
+// KeyRequest changes this node's cluster encryption keys. The action "add" requires the Key field; "use" and "remove"
+// require the ID field.
 type KeyRequest struct {
 	Do    string `json:"do"`              // action: add, use or remove
 	Key   string `json:"key,omitempty"`   // encryption key to add
 	ID    string `json:"id,omitempty"`    // ID of the key to use or remove
-	Force bool   `json:"force,omitempty"` // whether to proceed even if a peer could be cut off
+	Force bool   `json:"force,omitempty"` // whether to proceed even if a peer may become unreachable
 }
 
-// OriginRequest suspends, resumes or voids the entries of another node.
+// OriginRequest suspends, resumes or voids the blocks, unblocks and allows that another node created.
 type OriginRequest struct {
 	Do   string `json:"do"` // action: suspend, resume or clear
 	Node string `json:"node"`

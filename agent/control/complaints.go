@@ -16,7 +16,7 @@ const MaxComplaint = 1 << 20
 
 const (
 	maxReporterLen   = 320              // maximum length of a reporter's name in bytes
-	complaintTimeout = 20 * time.Second // after this time, the complaint is processed in the background
+	complaintTimeout = 20 * time.Second // time after which a complaint is finished in the background
 )
 
 // ComplainSocket returns the socket for scripts that forward users' spam complaints. It is in the same directory as the
@@ -31,16 +31,17 @@ var complaintRights = Rights{
 	deniedErr: Error{Status: http.StatusForbidden, Text: "on this socket you may only complain", Hint: "all else takes root or a member of the group mxshield"},
 }
 
-// Complaint is a user's report of unwanted mail from a source. It has either an Address or a Text, which is the message
-// itself, a message with it attached, or a report in the Abuse Reporting Format (RFC 5965).
+// Complaint is a user's report of unwanted mail from a source. Either its Address or its Text field is set. The text is
+// the unwanted message itself, an email with that message attached, or a report in the Abuse Reporting Format (RFC
+// 5965).
 //
-// It is sent as POST /v1/complain?reporter=NAME&address=ADDR&not_spam=1&later=1, with the text as the body.
+// A complaint is sent as POST /v1/complain?reporter=NAME&address=ADDR&not_spam=1&later=1, with the text as the body.
 type Complaint struct {
 	Address  netip.Addr // IP address that sent the unwanted mail
 	Text     []byte     // unwanted message, or a report that contains it
 	Reporter string     // the complaining user; empty means the calling user
 	NotSpam  bool       // whether this withdraws an earlier complaint
-	Later    bool       // whether to respond without waiting for the log search
+	Later    bool       // whether to respond before the logs have been searched
 }
 
 // ComplaintResult is the response to POST /v1/complain.

@@ -18,8 +18,8 @@ func SenderSocket(control string) Socket {
 	return Socket{filepath.Join(filepath.Dir(control), "sender.sock"), "mxshield-sender", &senderPageRights}
 }
 
-// senderPageRights permits querying and delisting the block that a token identifies, and the requests of the public
-// start page.
+// senderPageRights permits the requests of the web pages for blocked senders: showing and lifting the block that a URL
+// token identifies, and those of the public start page.
 var senderPageRights = Rights{
 	routes:    []string{"POST /v1/own-block", "POST /v1/own-block/end", "POST /v1/own-block/check", "GET /v1/policy", "POST /v1/policy/message", "POST /v1/policy/visitor"},
 	deniedErr: Error{Status: http.StatusForbidden, Text: "the page for blocked senders may not do this"},
@@ -34,8 +34,8 @@ type TokenRequest struct {
 type OwnBlock struct {
 	Source  netip.Prefix `json:"source"`
 	Now     time.Time    `json:"now"`
-	Blocked bool         `json:"blocked"`          // whether the source is blocked; if not, the later fields are empty
-	Passes  bool         `json:"passes,omitempty"` // whether mail passes anyway, because dropping is off or a dry run
+	Blocked bool         `json:"blocked"`          // whether the source is blocked; if not, the fields below are empty
+	Passes  bool         `json:"passes,omitempty"` // whether mail passes anyway (dropping is off, or dry run)
 	Network netip.Prefix `json:"network,omitzero"` // the blocked network; zero if only the source is blocked
 	Cause   block.Cause  `json:"cause,omitzero"`
 	Since   time.Time    `json:"since,omitzero"`    // start of the block
@@ -50,8 +50,8 @@ type DelistDenial string
 // These are the values of DelistDenial. Clients should treat unknown values like StaysUnknown.
 const (
 	StaysByHand  DelistDenial = "by_hand" // the block is manual, so only an operator can lift it
-	StaysLogins  DelistDenial = "logins"  // the block is for brute force and also closes the login ports
-	StaysUnknown DelistDenial = "unknown" // the source is not a known sender: none of its recent mail was accepted
+	StaysLogins  DelistDenial = "logins"  // the block is for password guessing and also closes the login ports
+	StaysUnknown DelistDenial = "unknown" // no recent mail from the source was accepted
 	StaysMonth   DelistDenial = "month"   // the network has already been delisted within the last month
 	StaysToday   DelistDenial = "today"   // the daily limit on delistings has been reached
 )
@@ -61,7 +61,7 @@ const (
 type SenderAgent interface {
 	// OwnBlock returns the block that token identifies.
 	OwnBlock(token string) (OwnBlock, error)
-	// EndOwnBlock lifts the block that token identifies if self-service delisting is permitted for it, and otherwise
+	// EndOwnBlock lifts the block that token identifies if the blocked sender is permitted to lift it, and otherwise
 	// changes nothing. It returns the resulting state.
 	EndOwnBlock(token string) (OwnBlock, error)
 }

@@ -24,15 +24,15 @@ type DNSList struct {
 	Zone     string  `json:"zone"`
 	IPv4     string  `json:"ipv4"`              // state for IPv4: new, ok, suspended or unsupported
 	IPv6     string  `json:"ipv6"`              // state for IPv6: new, ok, suspended or unsupported
-	Refuses  bool    `json:"refuses,omitempty"` // whether the list was found in the MTA's config, not the agent's
-	Blocks   bool    `json:"blocks,omitempty"`  // whether clients that the MTA rejects by this list are blocked
-	Reason   string  `json:"reason,omitempty"`  // why the list is suspended
+	Refuses  bool    `json:"refuses,omitempty"` // whether the list comes from the MTA's config, not the agent's
+	Blocks   bool    `json:"blocks,omitempty"`  // whether clients that the MTA rejects as listed are also blocked
+	Reason   string  `json:"reason,omitempty"`  // why queries to the list are suspended
 	Hint     string  `json:"hint,omitempty"`    // advice on how to fix the list's problem
 	Asked    uint64  `json:"asked"`             // number of sources looked up on this list
 	Listed   uint64  `json:"listed"`            // number of sources that this list reported as bad
 	Welcomed uint64  `json:"welcomed"`          // number of sources that this list reported as good
 	Errors   uint64  `json:"errors"`
 	Skipped  uint64  `json:"skipped"` // lookups skipped due to the rate limit, daily budget or suspension
-	Left     int     `json:"left"`    // queries remaining in today's budget
+	Left     int     `json:"left"`    // queries that may still be sent to the list today
 	Millis   float64 `json:"ms"`      // query latency in milliseconds
 }

@@ -21,7 +21,8 @@ type FeedAgent interface {
 	AcceptFeed(actor, name string) (Done, error)
 }
 
-// Feed is the status of a feed. Since is zero for a feed that the agent downloads but has not activated yet.
+// Feed is the status of an external blocklist. Its Since field is zero if the agent downloads the list but has not
+// activated it yet.
 type Feed struct {
 	block.FeedInfo
 	From    string         `json:"from,omitempty"`    // download source; empty for a manual feed
@@ -34,10 +35,10 @@ type Feed struct {
 
 // FeedWaiting describes a downloaded version of a feed that takes effect only after an operator approves it.
 type FeedWaiting struct {
-	Since    time.Time      `json:"since"`             // when the version started waiting for approval
-	Why      string         `json:"why"`               // reason why the version needs approval
-	Prefixes int            `json:"prefixes"`          // number of prefixes in the version
-	Known    int            `json:"known_senders"`     // number of known senders that the version lists
+	Since    time.Time      `json:"since"`             // when the download began waiting for approval
+	Why      string         `json:"why"`               // reason why the download needs approval
+	Prefixes int            `json:"prefixes"`          // number of prefixes in the downloaded list
+	Known    int            `json:"known_senders"`     // number of known senders on the downloaded list
 	Senders  []netip.Prefix `json:"senders,omitempty"` // the first few listed sources that are also known senders
 }
 
@@ -50,7 +51,7 @@ type FeedRequest struct {
 	DryRun bool // report the effect without applying the feed
 }
 
-// FeedDone is the response to PUT /v1/feeds/{name}.
+// FeedDone is the response to uploading a blocklist with PUT /v1/feeds/{name}.
 type FeedDone struct {
 	Feed  block.FeedInfo `json:"feed"`
 	Known []netip.Prefix `json:"known,omitempty"` // up to 100 listed sources that are exempt as known senders

@@ -53,8 +53,8 @@ func FormatClock(t, now time.Time) string {
 	return t.Format("15:04 on 2006-01-02")
 }
 
-// DescribeScope describes the ports that a block of scope s closes, for when the port numbers are unknown. See
-// [Ports.ClosedBy].
+// DescribeScope describes in words the ports that a block of scope s closes. Use [Ports.ClosedBy] instead if the port
+// numbers are known.
 func DescribeScope(s block.Scope) string {
 	if s == block.ScopeAll {
 		return "all shielded ports"
@@ -88,8 +88,8 @@ func PortList(ports []uint16) string {
 	return "ports " + strings.Join(message[:last], ", ") + " and " + message[last]
 }
 
-// AddPassWarning changes the explanation from "is BLOCKED" to "would be BLOCKED" if dropping is switched off or this is
-// a dry run. A user who reads only the first line might otherwise blame the block for missing mail.
+// AddPassWarning changes "is BLOCKED" to "would be BLOCKED" in the explanation if dropping is switched off or this is a
+// dry run, and adds a warning. A user who reads only the first line might otherwise blame the block for missing mail.
 func (w *Why) AddPassWarning(off, dryRun bool) {
 	if pass := PassReason(off, dryRun); pass != "" {
 		w.Words = strings.Replace(w.Words, " is BLOCKED", " would be BLOCKED", 1) + "; " + pass
@@ -97,8 +97,8 @@ func (w *Why) AddPassWarning(off, dryRun bool) {
 	}
 }
 
-// PassReason explains why packets from blocked sources currently pass: the shield is off, or this is a dry run. It
-// returns "" if they are dropped.
+// PassReason explains why packets from blocked sources currently pass: dropping is switched off, or this is a dry run.
+// It returns "" if they are dropped.
 func PassReason(off, dryRun bool) string {
 	switch {
 	case off:

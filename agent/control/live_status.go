@@ -13,7 +13,8 @@ type LiveAgent interface {
 	Live(newest int) Live
 }
 
-// Live is the status summary that a continuously updated display shows next to the top talkers ([Top]).
+// Live is the status summary that a continuously updated display shows next to the sources with the most dropped
+// packets ([Top]).
 type Live struct {
 	Node     string   `json:"node"`
 	DryRun   bool     `json:"dry_run"`
@@ -25,7 +26,8 @@ type Live struct {
 	Warnings []string `json:"warnings,omitempty"` // current problems, as in Status.Warnings
 }
 
-// addLiveData sets t.Live if the query has the "newest" parameter. Older agents ignore the parameter and omit Live.
+// addLiveData adds the status summary to a /v1/top response if the query has the "newest" parameter. Older agents
+// ignore the parameter and omit the summary.
 func (s *Server) addLiveData(t *Top, q url.Values) error {
 	if !q.Has("newest") {
 		return nil

@@ -16,7 +16,7 @@ import (
 
 // A NetworkAgent is an [Agent] that aggregates blocks and known senders by network.
 type NetworkAgent interface {
-	// Groups counts the blocks that q selects, grouped by one of Groupings.
+	// Groups counts the blocks that q selects, grouped by network, AS, country or cause.
 	Groups(q block.Query, by, sort string, limit int) (Groups, error)
 	// Writers returns the known senders whose mail would be lost if a prefix or AS were blocked.
 	Writers(ctx context.Context, of NetworkSelector) (KnownSenders, error)
@@ -27,23 +27,24 @@ type NetworkAgent interface {
 // Groupings lists the keys by which blocks can be grouped.
 var Groupings = []string{"net", "as", "country", "cause"}
 
-// GroupOrders lists the keys by which groups can be sorted, in descending order.
+// GroupOrders lists the keys by which groups of blocks can be sorted. The largest value comes first.
 var GroupOrders = []string{"blocks", "drops", "senders"}
 
-// Groups is the response to GET /v1/groups, which `mxshieldctl list --by` uses.
+// Groups holds block counts by network, AS, country or cause. It is the response to GET /v1/groups, which `mxshieldctl
+// list --by` uses.
 type Groups struct {
 	By      string  `json:"by"` // grouping key: net, as, country or cause
 	Groups  []Group `json:"groups"`
 	Blocks  int     `json:"blocks"`             // number of blocks in all groups
 	Drops   uint64  `json:"drops"`              // number of packets dropped for all groups
-	LeftOut int     `json:"left_out,omitempty"` // number of groups omitted from Groups
+	LeftOut int     `json:"left_out,omitempty"` // number of further groups that are not listed
 }
 
 // Group aggregates the blocks of one network, AS, country or cause. The AS and country are empty if no database has
 // them.
 type Group struct {
 	Network netip.Prefix `json:"network,omitzero"`
-	Rest    bool         `json:"rest,omitempty"` // whether the group omits /24s that are reported separately
+	Rest    bool         `json:"rest,omitempty"` // whether this network excludes /24s that have their own group
 	Owner
 	Cause block.Cause `json:"cause,omitzero"`
 
@@ -79,7 +80,7 @@ func (o *Owner) Words() string {
 	}
 }
 
-// NetworkSelector selects a prefix or, if Prefix is invalid, an AS.
+// NetworkSelector identifies either an IP prefix or, if the Prefix field is not set, an autonomous system.
 type NetworkSelector struct {
 	Prefix netip.Prefix
 	AS     uint32
@@ -111,7 +112,8 @@ type ASRequest struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-// ASDone is the response to POST /v1/as. The networks of the AS are blocked as a single feed, which Feed describes.
+// ASDone is the response to POST /v1/as. The networks of the autonomous system are blocked together as one feed
+// (blocklist), which the embedded FeedDone describes.
 type ASDone struct {
 	FeedDone
 	AS   uint32 `json:"as"`

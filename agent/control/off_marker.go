@@ -12,11 +12,13 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// Marker is the content of the file that keeps the shield disabled. `off` writes it and `on` removes it. An agent that
-// finds the file does not attach the eBPF program, so `off` works without an agent and survives a reboot.
+// Marker is the content of the file that keeps packet dropping disabled. `mxshieldctl off` writes the file and
+// `mxshieldctl on` removes it. An agent that finds it does not attach the eBPF program, so switching off works without
+// an agent and survives a reboot.
 type Marker struct {
 	Off
-	// Interfaces lists the detached interfaces, so that `on` can reattach to them without an agent.
+	// Interfaces lists the interfaces from which the eBPF program was detached, so that `mxshieldctl on` can reattach
+	// it without an agent.
 	Interfaces []Interface `json:"interfaces,omitempty"`
 }
 
@@ -33,8 +35,8 @@ const DefaultStateDir = "/var/lib/mxshield"
 // maxMarkerSize is the maximum size of a valid marker file in bytes.
 const maxMarkerSize = 64 << 10
 
-// ReadMarker returns the off marker in dir, or nil if there is none. A corrupt marker file also keeps the shield
-// disabled, because an operator must have run `mxshieldctl off` to create it.
+// ReadMarker reads the file in dir that keeps packet dropping disabled, and returns nil if there is none. A corrupt
+// file also keeps dropping disabled, because an operator must have run `mxshieldctl off` to create it.
 func ReadMarker(dir string) (*Marker, error) {
 	path := filepath.Join(dir, MarkerName)
 	b, err := os.ReadFile(path)
@@ -58,8 +60,8 @@ func ReadMarker(dir string) (*Marker, error) {
 	return m, nil
 }
 
-// WriteMarker writes the marker to dir and syncs it to disk. If the disk is full, it writes an empty file, which still
-// keeps the shield disabled.
+// WriteMarker writes the file that keeps packet dropping disabled to dir, and syncs it to disk. If the disk is full, it
+// writes an empty file, which has the same effect.
 func WriteMarker(dir string, m *Marker) error {
 	if err := os.MkdirAll(dir, 0o750); err != nil {
 		return fmt.Errorf("leave the off marker: %w", err)
@@ -102,18 +104,18 @@ func RemoveMarker(dir string) error {
 }
 
 // watchersOffFile returns the path of an empty flag file next to the sockets. While it exists, `mxshieldctl watch`
-// reports an empty set without querying the agent. Watchers cannot read the Marker, because they have no access to the
-// state directory.
+// reports that nothing is blocked, without querying the agent. The marker file that disables dropping cannot serve this
+// purpose, because watchers have no access to the state directory.
 func watchersOffFile(socket string) string { return filepath.Join(filepath.Dir(socket), "watch.off") }
 
-// PauseWatchers makes the watchers of the agent at socket report an empty set, even if that agent hangs or does not
+// PauseWatchers makes `mxshieldctl watch` report that nothing is blocked, even if the agent at socket hangs or does not
 // run.
 func PauseWatchers(socket string) (err error) {
 	withUmask(0o022, func() { err = os.MkdirAll(filepath.Dir(socket), 0o755) })
 	if err != nil {
 		return err
 	}
-	// The directory belongs to the agent's user. O_EXCL does not follow a symbolic link.
+	// The agent's user owns the directory and could place a symbolic link here. O_EXCL prevents following it.
 	f, err := os.OpenFile(watchersOffFile(socket), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 	if errors.Is(err, os.ErrExist) {
 		return nil
@@ -123,7 +125,7 @@ func PauseWatchers(socket string) (err error) {
 	return f.Close()
 }
 
-// ResumeWatchers undoes PauseWatchers.
+// ResumeWatchers removes the flag file that PauseWatchers created, so that watchers report the blocks again.
 func ResumeWatchers(socket string) error {
 	if !WatchersPaused(socket) {
 		return nil
@@ -134,7 +136,7 @@ func ResumeWatchers(socket string) error {
 	return nil
 }
 
-// WatchersPaused reports whether PauseWatchers is in effect.
+// WatchersPaused reports whether the flag file exists that makes watchers report that nothing is blocked.
 func WatchersPaused(socket string) bool {
 	_, err := os.Lstat(watchersOffFile(socket))
 	return err == nil

@@ -26,8 +26,8 @@ const GuessedAccount = "guessed-account"
 
 const unwantedMailText = "it sent unwanted mail"
 
-// Offence returns the reason for a block as a clause that is safe to show to the blocked sender. rules lists the rules
-// that led to the block, as in [Grounds].Reason, and may be empty.
+// Offence returns the reason for a block as a clause that is safe to show to the blocked sender. The parameter rules
+// names the scoring rules that led to the block, as in [Grounds].Reason, and may be empty.
 func Offence(c block.Cause, rules string) string {
 	switch {
 	case c == block.AuthBrute && rules == GuessedAccount:
@@ -115,6 +115,6 @@ func RecentUnblockTime(d *block.Decision, now time.Time) (at time.Time) {
 	return at
 }
 
-// NextTry explains when mail from an unblocked sender will arrive. Under RFC 5321, section 4.5.4.1, servers retry for
-// days, initially every half hour.
+// NextTry is the sentence that tells users when mail from an unblocked sender will arrive. Under RFC 5321, section
+// 4.5.4.1, servers retry for days, initially every half hour.
 const NextTry = "Its mail arrives when its server tries again, mostly within an hour."

@@ -5,14 +5,14 @@ package control
 type PreAcceptStatus struct {
 	IPv4       bool    `json:"ipv4"`          // whether new IPv4 sources are delayed
 	IPv6       bool    `json:"ipv6"`          // whether new IPv6 sources are delayed
-	Why        string  `json:"why,omitempty"` // reason why no source is delayed
+	Why        string  `json:"why,omitempty"` // why the check is inactive; empty if it is active
 	Points     float64 `json:"points"`        // minimum DNSBL score that causes a block
 	Budget     int     `json:"budget"`        // maximum number of first SYNs delayed per second
 	Held       uint64  `json:"held"`          // number of first SYNs delayed
 	Listed     uint64  `json:"listed"`        // sources blocked before their connection was accepted
-	Clean      uint64  `json:"clean"`         // sources admitted because their DNSBL score was too low
+	Clean      uint64  `json:"clean"`         // sources admitted because their DNSBL score was below the threshold
 	Unanswered uint64  `json:"unanswered"`    // sources admitted because the lookup timed out
-	Spared     uint64  `json:"spared"`        // sources admitted as known senders or by a never-block rule
+	Spared     uint64  `json:"spared"`        // sources admitted because they are known senders or exempt
 	Busy       uint64  `json:"busy"`          // sources admitted without a lookup because of overload
 	Untold     uint64  `json:"untold"`        // sources not delayed because the agent could not keep up
 	Known      int     `json:"known"`         // number of known senders, which are never delayed

@@ -6,11 +6,11 @@ import (
 	"net/netip"
 )
 
-// This file defines the requests that the public start page for blocked senders may send to the agent. delist.go has
-// those of the per-token pages.
+// This file defines the requests that the public start page for blocked senders may send to the agent. The requests of
+// the page about one particular block are in delist.go.
 
-// Policy is the public description of this host's blocking policy. Its only contact details are Contact and Spam, which
-// come from the config.
+// Policy is the public description of this host's blocking policy. It contains no contact details except the Contact
+// and Spam fields, which come from the config.
 type Policy struct {
 	Page    string       `json:"page"`               // URL of the public page
 	Contact string       `json:"contact,omitempty"`  // the operator's contact details
@@ -19,7 +19,7 @@ type Policy struct {
 	OwnList bool         `json:"own_list,omitempty"` // whether a feed without a known publisher is in use
 	First   int          `json:"first"`              // duration of a first block in hours
 	Longest int          `json:"longest"`            // maximum duration of an automatic block in hours
-	Longer  bool         `json:"longer,omitempty"`   // whether a feed or DNSBL can cause a block longer than Longest
+	Longer  bool         `json:"longer,omitempty"`   // whether feeds or DNSBLs can block beyond that maximum duration
 	Reports bool         `json:"reports,omitempty"`  // whether this host may send abuse reports
 	Spam    string       `json:"spam,omitempty"`     // contact for reporting spam sent by local users
 }
@@ -35,11 +35,11 @@ type Verdict string
 
 // These are the values of Verdict. Clients should treat unknown values like VerdictUnclear.
 const (
-	VerdictLink      Verdict = "link"      // the text contains a delisting link from this host, which has the details
+	VerdictLink      Verdict = "link"      // the text contains this host's link to the details of a block
 	VerdictSilent    Verdict = "silent"    // the local MTA did not respond, which is what a blocked source sees
 	VerdictElsewhere Verdict = "elsewhere" // another server rejected the message
 	VerdictNobody    Verdict = "nobody"    // the local MTA rejected an unknown recipient
-	VerdictReply     Verdict = "reply"     // the local MTA rejected the message for the reason in Reply
+	VerdictReply     Verdict = "reply"     // the local MTA rejected the message; its reply gives the reason
 	VerdictUnclear   Verdict = "unclear"
 )
 
@@ -48,7 +48,8 @@ type Message struct {
 	Text string `json:"text"`
 }
 
-// MessageAnswer is the response to POST /v1/policy/message. All fields except Link are derived from the text.
+// MessageAnswer is the analysis of a pasted bounce or error message (POST /v1/policy/message). All fields except Link
+// are derived from the pasted text.
 type MessageAnswer struct {
 	Verdict Verdict `json:"verdict"`
 	Link    string  `json:"link,omitempty"`   // token of the delisting URL, for VerdictLink
@@ -62,20 +63,21 @@ type Visitor struct {
 	Address netip.Addr `json:"address"`
 }
 
-// VisitorAnswer reports whether the visitor's address is blocked. Link is the token of the URL that has the details.
+// VisitorAnswer reports whether the IP address of a web page visitor is blocked.
 type VisitorAnswer struct {
 	OwnBlock
 	Link string `json:"link,omitempty"` // token of the URL that has the block's details
 }
 
-// CheckRequest requests a check of the mail server that Token identifies. Domain is an optional sender domain for the
-// SPF check.
+// CheckRequest requests DNSBL, reverse DNS and SPF checks of a blocked mail server. The Token field is from the
+// server's delisting URL, and Domain is an optional sender domain for the SPF check.
 type CheckRequest struct {
 	Token  string `json:"token"`
 	Domain string `json:"domain,omitempty"`
 }
 
-// SenderCheck describes how a mail server appears to other servers. Unknown values are empty.
+// SenderCheck holds the results of DNSBL, reverse DNS and SPF checks of a blocked mail server. Unknown values are
+// empty.
 type SenderCheck struct {
 	Asked  bool         `json:"asked"`            // whether the DNSBLs responded
 	Lists  []PublicList `json:"lists,omitempty"`  // DNSBLs that list the server, with their delisting URLs
@@ -83,7 +85,7 @@ type SenderCheck struct {
 	Name   string       `json:"name,omitempty"`   // name in the PTR record
 	Helo   string       `json:"helo,omitempty"`   // HELO name, as found in the log
 	Domain string       `json:"domain,omitempty"` // sender domain that was used for the SPF check
-	SPF    string       `json:"spf,omitempty"`    // SPF result for Domain (RFC 7208, section 2.6)
+	SPF    string       `json:"spf,omitempty"`    // SPF result for the sender domain (RFC 7208, section 2.6)
 	Tries  bool         `json:"tries,omitempty"`  // whether the server has retried since it was blocked
 	Ended  bool         `json:"ended,omitempty"`  // whether the block was lifted because its DNSBL listing has ended
 }

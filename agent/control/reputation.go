@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// An OwnAgent is an [Agent] that reports details about one of the site's own addresses. GET
-// /v1/reputation?address=192.0.2.25 returns them in "about".
+// An OwnAgent is an [Agent] that reports details about an IP address of the operator's own network. They appear in the
+// "about" field of the response to GET /v1/reputation?address=192.0.2.25.
 type OwnAgent interface {
 	AboutOwn(ctx context.Context, a netip.Addr) (OwnAddressDetails, error)
 }
@@ -30,14 +30,14 @@ const (
 // OwnAddressDetails holds the facts to check before one of the site's own addresses is assigned to a customer or used
 // to send mail.
 type OwnAddressDetails struct {
-	Address netip.Addr `json:"address"`         // for IPv6, the address that represents its /64
-	Fit     string     `json:"fit"`             // whether a customer should be given it: yes, wait, no or unknown
+	Address netip.Addr `json:"address"`         // the address; in IPv6, one address represents a whole /64
+	Fit     string     `json:"fit"`             // suitability for a customer: yes, wait, no or unknown
 	Words   string     `json:"words"`           // summary of the address's DNSBL history, as a sentence
 	Watched []Period   `json:"watched"`         // periods during which the address was monitored on DNSBLs
 	Mail    []YearMail `json:"mail,omitempty"`  // messages accepted from the address, by year
 	RDNS    string     `json:"rdns"`            // reverse DNS result: verified, none, mismatch or temporary
 	Names   []Name     `json:"names,omitempty"` // names from the address's PTR records
-	Sends   bool       `json:"sends"`           // whether the MTA sends from it; if not, Helo and SPF are empty
+	Sends   bool       `json:"sends"`           // whether the MTA sends from the address, which Helo and SPF require
 	Helo    *OwnHelo   `json:"helo,omitempty"`  // result of checking the MTA's HELO name
 	SPF     []OwnSPF   `json:"spf,omitempty"`   // SPF results for the site's domains
 }
@@ -72,7 +72,7 @@ type OwnListing struct {
 	Address netip.Addr   `json:"address"`
 	List    string       `json:"list"`            // DNSBL that listed the address
 	From    time.Time    `json:"from"`            // start of the listing
-	Until   time.Time    `json:"until"`           // for an open listing, the last time it was observed
+	Until   time.Time    `json:"until"`           // end of the listing; if ongoing, when it was last observed
 	Open    bool         `json:"open,omitempty"`  // whether the listing is still in effect, as far as is known
 	Codes   []netip.Addr `json:"codes,omitempty"` // return codes (A records) from the DNSBL
 	Words   string       `json:"words,omitempty"` // description of the listing

@@ -17,9 +17,9 @@ import (
 // connections.
 const (
 	maxConns          = 64
-	maxLargeResponses = 2           // large responses that are built and sent concurrently
-	maxQueuedRequests = 40          // requests queued for a large response; less than maxConns
-	slowReaderTimeout = time.Second // how long a large response may stall while others are queued
+	maxLargeResponses = 2           // maximum number of large responses in progress at once
+	maxQueuedRequests = 40          // maximum requests waiting for a large response; below maxConns
+	slowReaderTimeout = time.Second // how long a client may stall a large response while others wait
 )
 
 // identifyCaller groups connections by UID, so that the connection limiter first evicts those of the user with the most

@@ -26,7 +26,7 @@ func HelpdeskSocket(control string) Socket {
 	return Socket{filepath.Join(filepath.Dir(control), "desk.sock"), "mxshield-desk", &helpdeskRights}
 }
 
-// Rights restricts the requests that a socket accepts. A nil *Rights permits everything.
+// Rights lists the API requests that clients of a socket may send. A nil *Rights permits everything.
 type Rights struct {
 	routes       []string                      // ServeMux patterns of the permitted routes
 	checkUnblock func(r *UnblockRequest) error // returns an error for a forbidden unblock
@@ -102,8 +102,8 @@ func checkHelpdeskUnblock(u *UnblockRequest) error {
 // maxAuditFieldLen is the maximum length in bytes of a ticket number or an operator's name.
 const maxAuditFieldLen = 100
 
-// applyAuditFields prepends the ticket number to the reason, and returns actor with the staff member's name (u.Person)
-// appended. The kernel-verified identity of the caller always comes first.
+// applyAuditFields prepends the ticket number to u.Reason. It returns the user description for the audit trail: actor,
+// which the kernel has verified, followed by the staff member's name from u.Person.
 func (u *UnblockRequest) applyAuditFields(actor string) (string, error) {
 	for _, t := range []string{u.Ticket, u.Person} {
 		if len(t) > maxAuditFieldLen || Printable(t) != t {

@@ -33,7 +33,7 @@ const (
 	maxListRows         = 100_000 // maximum rows in a /v1/list response
 	maxTopRows          = 1000    // maximum rows in a /v1/top response
 	maxReputationEvents = 20_000  // maximum events in a /v1/reputation response
-	maxLookups          = 4       // maximum number of concurrent lookups
+	maxLookups          = 4       // maximum number of concurrent address lookups
 	lookupTimeout       = 15 * time.Second
 )
 
@@ -77,7 +77,8 @@ func Listen(path string) (net.Listener, error) { return ControlSocket(path).List
 func (s Socket) Listen() (net.Listener, error) {
 	path := s.Path
 	var err error
-	// The umask set by systemd denies all access, but the group must be able to reach the socket.
+	// The agent's umask, set by systemd, would make the directory private, but the socket's group must be able to enter
+	// it.
 	withUmask(0o022, func() { err = os.MkdirAll(filepath.Dir(path), 0o755) })
 	if err != nil {
 		return nil, fmt.Errorf("make the folder of the control socket: %w", err)
@@ -480,7 +481,8 @@ func parsePrefix(s string) (netip.Prefix, error) {
 	return p, nil
 }
 
-// parse returns the prefix and duration of the request. If For is empty, d is 0 and the agent's default applies.
+// parse returns the prefix and duration of the request. If the request gives no duration, d is 0 and the agent's
+// default applies.
 func (r *BlockRequest) parse() (p netip.Prefix, d time.Duration, forever bool, err error) {
 	if p, err = parsePrefix(r.Prefix); err != nil {
 		return
@@ -489,7 +491,7 @@ func (r *BlockRequest) parse() (p netip.Prefix, d time.Duration, forever bool, e
 	return
 }
 
-// parseDuration parses For, and also validates the length of Reason.
+// parseDuration parses the duration in r.For, and also validates the length of r.Reason.
 func (r *BlockRequest) parseDuration() (d time.Duration, forever bool, err error) {
 	if len(r.Reason) > maxReasonLen {
 		return 0, false, badRequest(reasonTooLong, "")

@@ -15,12 +15,13 @@ type Settings struct {
 	ForSeconds      float64 `json:"for_seconds"`       // duration of a source's first block, in seconds
 	MaxSeconds      float64 `json:"max_seconds"`       // maximum duration of a repeated block, in seconds
 	IPv6Prefix      int     `json:"ipv6_prefix"`       // length of the IPv6 prefix that counts as one source
-	// Points maps each scoring rule to the points that it adds. For a rule that changes the scores of several
-	// categories, the value is the largest change. Event kinds without a rule are listed with their weight.
+	// Points maps each scoring rule to the points that it adds to a source's score. For a rule that affects several
+	// categories of offence, the value is the largest change. Kinds of log events that have no rule are listed with
+	// their weight.
 	Points  map[string]float64 `json:"points"`
-	Changed []string           `json:"changed,omitempty"` // the keys of Points that differ from the default
+	Changed []string           `json:"changed,omitempty"` // scoring rules whose points differ from the default
 
-	NewInstallation *NewInstallation `json:"new_installation,omitempty"` // set while the installation is new
+	NewInstallation *NewInstallation `json:"new_installation,omitempty"` // set in the first days after installation
 }
 
 // NewInstallation describes the limit on the duration of automatic blocks that applies during the first days after

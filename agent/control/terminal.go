@@ -11,8 +11,8 @@ import (
 )
 
 // Much of the output contains untrusted text: file and host names, DNSBL responses and log lines. A terminal interprets
-// some characters as commands (ECMA-48: ESC and U+0080 to U+009F), and others reverse the text direction. Both programs
-// write through NewTerminalWriter, so that none of these characters reaches the terminal.
+// some characters as commands (ECMA-48: ESC and U+0080 to U+009F), and others reverse the text direction. The agent and
+// mxshieldctl write through NewTerminalWriter, so that none of these characters reaches the terminal.
 
 // isTerminalControl reports whether r is an invisible character that affects the terminal or the surrounding text.
 func isTerminalControl(r rune) bool {
@@ -59,7 +59,7 @@ func escapeControls(s, except string) string {
 }
 
 // NewTerminalWriter returns a writer that escapes control characters other than newlines and tabs. JSON written through
-// it keeps its value.
+// it still decodes to the same value.
 func NewTerminalWriter(w io.Writer) io.Writer { return &terminalWriter{w: w} }
 
 type terminalWriter struct {

@@ -78,7 +78,7 @@ type Status struct {
 	KnownSenders int `json:"known_senders"`
 
 	EventsByMTA map[string]map[string]uint64 `json:"events_by_mta"` // event counts by MTA and kind
-	SamplesLost uint64                       `json:"samples_lost"`  // drop samples lost because the agent was busy
+	SamplesLost uint64                       `json:"samples_lost"`  // packet samples lost because the agent was busy
 
 	State   State             `json:"state"`                // status of the state file
 	Never   []block.Never     `json:"never"`                // never-block rules, excluding DNS-based ones
@@ -89,8 +89,8 @@ type Status struct {
 	Publish *Publish          `json:"publish,omitempty"`    // status of the published DNSBL zone, if enabled
 	Hold    *PreAcceptStatus  `json:"hold,omitempty"`       // status of the pre-accept DNSBL check, if enabled
 	Limits  *Limits           `json:"limits,omitempty"`     // SYN rate limits; nil if there are none
-	Flood   *Flood            `json:"flood,omitempty"`      // status of admission control, if enabled
-	Told    *ResponderStatus  `json:"told,omitempty"`       // status of the SMTP rejection responder, if enabled
+	Flood   *Flood            `json:"flood,omitempty"`      // status of flood protection, if enabled
+	Told    *ResponderStatus  `json:"told,omitempty"`       // status of the SMTP replies to blocked senders, if enabled
 	Cluster *ClusterStatus    `json:"cluster,omitempty"`
 	Metrics string            `json:"metrics,omitempty"` // listen address of the Prometheus endpoint
 	Notify  []NotifyChannel   `json:"notify,omitempty"`  // status of notification channels and hooks
@@ -106,18 +106,18 @@ type Status struct {
 	Watchers   []Watcher   `json:"watchers,omitempty"`
 	Settings   *Settings   `json:"settings,omitempty"`
 
-	FloodSubmission *Flood `json:"flood_submission,omitempty"` // status of admission control on the submission ports
+	FloodSubmission *Flood `json:"flood_submission,omitempty"` // status of flood protection on the submission ports
 }
 
-// KernelTable is the fill level of a BPF map. exact_v4 and exact_v6 hold single addresses and /64s; cidr_v4 and cidr_v6
-// hold all other prefixes.
+// KernelTable reports how full one BPF map of blocked prefixes is. The maps exact_v4 and exact_v6 hold single addresses
+// and /64s; cidr_v4 and cidr_v6 hold wider or narrower networks.
 type KernelTable struct {
 	Table    string `json:"table"`    // name of the BPF map
 	Entries  int    `json:"entries"`  // number of entries in the map
-	Capacity int    `json:"capacity"` // maximum entries; the exact maps grow before they are full
+	Capacity int    `json:"capacity"` // maximum entries; exact_v4 and exact_v6 grow as needed
 }
 
-// Off records when, why and by which user the shield was switched off.
+// Off records when, why and by which user packet dropping was switched off.
 type Off struct {
 	Since  time.Time `json:"since"` // when dropping was disabled
 	By     string    `json:"by"`    // user who disabled dropping
@@ -148,7 +148,7 @@ type Input struct {
 	Lines      uint64    `json:"lines"`                         // number of lines read
 	Truncated  uint64    `json:"truncated_lines,omitempty"`     // number of lines that were too long to read in full
 	Suppressed uint64    `json:"suppressed_messages,omitempty"` // messages that rsyslog or journald reported as dropped
-	Untrusted  uint64    `json:"untrusted_messages,omitempty"`  // messages ignored because no MTA user sent them
+	Untrusted  uint64    `json:"untrusted_messages,omitempty"`  // messages ignored because their sender is not an MTA user
 	Dropped    uint64    `json:"dropped_datagrams,omitempty"`   // syslog datagrams lost to a full receive buffer
 	LastLine   time.Time `json:"last_line,omitzero"`            // time of the last line read
 	LastError  string    `json:"last_error,omitempty"`
@@ -158,7 +158,7 @@ type Input struct {
 type Sender struct {
 	Rule      string    `json:"rule"`               // allowlist entry, such as spf:example.org
 	Preset    bool      `json:"preset,omitempty"`   // whether the entry is from the built-in list
-	Ranges    int       `json:"ranges"`             // number of resolved ranges; for domain:, of verified addresses
+	Ranges    int       `json:"ranges"`             // number of IP ranges, or verified addresses for domain:NAME
 	Refreshed time.Time `json:"refreshed,omitzero"` // time of the last DNS refresh
 	Next      time.Time `json:"next,omitzero"`      // time of the next DNS refresh
 	Error     string    `json:"error,omitempty"`    // why the last DNS refresh failed
@@ -212,7 +212,7 @@ type Limits struct {
 type ResponderStatus struct {
 	Why     string `json:"why,omitempty"` // reason why the responder is inactive; empty if it is active
 	Knocks  uint64 `json:"knocks"`        // connection attempts by blocked sources reported to the agent
-	Invited uint64 `json:"invited"`       // connection attempts that were passed to the responder
+	Invited uint64 `json:"invited"`       // connection attempts let through to receive the rejection
 	Begun   uint64 `json:"begun"`         // SMTP sessions started
 	Heard   uint64 `json:"heard"`         // sessions in which the rejection was delivered
 }
@@ -221,15 +221,15 @@ type ResponderStatus struct {
 type Flood struct {
 	Since     time.Time `json:"since,omitzero"`        // start of the current flood; zero if there is none
 	Share     float64   `json:"share,omitempty"`       // fraction of unknown clients admitted each second
-	Room      int       `json:"room,omitempty"`        // observed maximum of concurrent MTA sessions
+	Room      int       `json:"room,omitempty"`        // highest number of concurrent MTA sessions observed
 	Served    int       `json:"served"`                // number of SMTP sessions that the MTA is serving
 	Waiting   int       `json:"waiting"`               // number of connections waiting for an MTA process
 	Strangers int       `json:"strangers"`             // number of served or waiting connections from unknown clients
 	Few       bool      `json:"few_sources,omitempty"` // whether a few addresses cause most of the load (not a flood)
 	Known     int       `json:"known"`                 // number of known senders, which are never delayed
 	Floods    uint64    `json:"floods"`                // floods detected since the agent started
-	Ended     uint64    `json:"ended"`                 // sessions closed as idle in a flood or over a per-source limit
-	KeptOut   int       `json:"kept_out,omitempty"`    // number of penalized clients and over-limit networks denied
+	Ended     uint64    `json:"ended"`                 // sessions closed as idle during a flood or over a source's limit
+	KeptOut   int       `json:"kept_out,omitempty"`    // number of clients and networks denied for offences or overuse
 }
 
 // Top is the response to GET /v1/top, which lists the sources whose packets are currently dropped. Rates are in packets
@@ -240,38 +240,38 @@ type Top struct {
 	Window      string             `json:"window"`         // approximate averaging window of the rates
 	Lost        uint64             `json:"samples_lost"`   // samples lost since startup because the agent was busy
 	Reasons     map[string]float64 `json:"reasons"`        // total drop rate by reason
-	Talkers     []Talker           `json:"talkers"`        // top talkers, highest rate first
+	Talkers     []Talker           `json:"talkers"`        // sources with the most dropped packets, highest rate first
 	Live        *Live              `json:"live,omitempty"` // status summary; set if the "newest" parameter was given
 }
 
 // Talker is a source or blocked network whose packets are dropped.
 type Talker struct {
 	Source  netip.Prefix       `json:"source"`          // an IPv4 /32 or IPv6 /64, or else the whole blocked network
-	Rate    float64            `json:"rate"`            // lower bound of the drop rate
-	Error   float64            `json:"error,omitempty"` // maximum amount by which Rate is underestimated
+	Rate    float64            `json:"rate"`            // dropped packets per second (a lower bound)
+	Error   float64            `json:"error,omitempty"` // maximum amount by which the true rate exceeds Rate
 	Reasons map[string]float64 `json:"reasons"`         // drop rate by reason
 	Ports   []uint16           `json:"ports"`           // destination ports; 0 if the port could not be read
 	Last    time.Time          `json:"last"`            // time of the last observed drop
-	Block   netip.Prefix       `json:"block,omitzero"`  // prefix of the table entry that causes the drops, if any
+	Block   netip.Prefix       `json:"block,omitzero"`  // blocked prefix that causes the drops, if any
 	Cause   string             `json:"cause,omitempty"`
 	Drops   uint64             `json:"drops,omitempty"` // exact number of packets that the blocking entry dropped
 }
 
-// Listed is one row of a /v1/list response.
+// Listed is one block table entry in a /v1/list response, together with its usage statistics.
 type Listed struct {
 	block.Listed
 	Drops uint64 `json:"drops"` // packets dropped since the prefix was installed in the kernel
 
-	// By is the user who created the entry. It is set only for allows, and is empty for one created on another host or
-	// by an older agent.
+	// By names the user who created an allow. It is empty for other kinds of entries, and for allows created on another
+	// host or by an older agent.
 	By       string    `json:"by,omitempty"`
 	Used     uint64    `json:"used,omitempty"`     // blocks averted by an allow, counted once per source and hour
 	LastUsed time.Time `json:"last_used,omitzero"` // when an allow last averted a block
 }
 
-// List is the response to GET /v1/list. Total counts all matching entries, and Entries holds the newest of them, at
-// most 100,000. To get the next page, pass Next as the "after" parameter. On later pages, Total and LeftOut only
-// indicate whether more entries follow.
+// List is one page of block table entries, the response to GET /v1/list. It holds the newest matching entries, at most
+// 100,000. To get the next page, pass the Next field as the "after" parameter. On later pages, the Total and LeftOut
+// fields only indicate whether more entries follow.
 type List struct {
 	Entries []Listed `json:"entries"`
 	Total   int      `json:"total"`              // number of matching entries
@@ -314,11 +314,12 @@ type OwnAddress struct {
 	Asked   time.Time       `json:"asked,omitzero"`  // time of the last DNSBL query
 	Next    time.Time       `json:"next,omitzero"`   // time of the next DNSBL query
 	Lists   []OwnListStatus `json:"lists"`           // last known result of each DNSBL
-	Fit     string          `json:"fit,omitempty"`   // whether a customer should be given it: yes, wait, no or unknown
+	Fit     string          `json:"fit,omitempty"`   // suitability for a customer: yes, wait, no or unknown
 	Words   string          `json:"words,omitempty"` // summary of the address's DNSBL history, as a sentence
 }
 
-// OwnListStatus is the last known result of one DNSBL for an address. If the latest query failed, Why holds the reason.
+// OwnListStatus is the last known result of one DNSBL for an address. If the latest query failed, the Why field holds
+// the reason.
 type OwnListStatus struct {
 	ListAnswer
 	Since   time.Time `json:"since,omitzero"`   // when the DNSBL first returned this result
@@ -336,7 +337,7 @@ type ReputationEvent struct {
 	TXT     string       `json:"txt,omitempty"`   // TXT record returned by the DNSBL
 }
 
-// Name is a name from the PTR record of an address. It is trustworthy only if it is forward-confirmed (Verified).
+// Name is a host name from the PTR record of an address. It is trustworthy only if it resolves back to that address.
 type Name struct {
 	Name     string `json:"name"`
 	Verified bool   `json:"verified"` // whether the name resolves back to the address
@@ -366,17 +367,17 @@ type Why struct {
 	// Evidence is what the logs showed about the source up to the time it was blocked.
 	Evidence *Evidence `json:"evidence,omitempty"`
 	Known    *Evidence `json:"known,omitempty"` // evidence that the logs currently show about the source
-	// Grounds is the replicated evidence summary of the deciding automatic block. It is nil for blocks created or
-	// relayed by a release without evidence summaries.
+	// Grounds summarizes the evidence for the automatic block that applies, and is available on every node. It is nil
+	// if the block was created or relayed by a release that does not support such summaries.
 	Grounds  *Grounds `json:"grounds,omitempty"`
 	Lists    string   `json:"lists,omitempty"`   // recent DNSBL results for the source
-	Before   string   `json:"before,omitempty"`  // DNSBL results of the pre-accept check
+	Before   string   `json:"before,omitempty"`  // DNSBL results obtained before the connection was accepted
 	Ports    []uint16 `json:"ports,omitempty"`   // ports that the block closes
-	Waits    string   `json:"waits,omitempty"`   // how admission control delays the source, as text
+	Waits    string   `json:"waits,omitempty"`   // description of how the source is delayed during a flood
 	NoWait   string   `json:"no_wait,omitempty"` // reason why the source is never delayed in a flood
 	History  []Audit  `json:"history,omitempty"` // audit trail of the prefix
 	Unblock  string   `json:"unblock,omitempty"` // description of what an unblock would do
-	Parole   string   `json:"parole,omitempty"`  // how the source can end its block through probation
+	Parole   string   `json:"parole,omitempty"`  // how the source can get its block lifted early (probation)
 	Page     string   `json:"page,omitempty"`    // URL of the page that explains the block to the sender
 	Warnings []string `json:"warnings,omitempty"`
 
@@ -390,7 +391,7 @@ type Evidence struct {
 	Score     float64           `json:"score"`             // points in the highest-scoring category
 	Threshold float64           `json:"threshold"`         // score at which a source is blocked
 	Counts    map[string]uint32 `json:"counts,omitempty"`  // number of log events by kind
-	Accepted  uint32            `json:"accepted"`          // accepted messages minus spam; decays over time
+	Accepted  uint32            `json:"accepted"`          // count of accepted messages minus spam, decaying over time
 	First     time.Time         `json:"first,omitzero"`    // time of the first offence
 	Last      time.Time         `json:"last,omitzero"`     // time of the latest offence
 	Samples   []string          `json:"samples,omitempty"` // example log lines
@@ -425,13 +426,13 @@ func (l *BlockList) Words() string {
 type Sum struct {
 	Charge string  `json:"charge"`           // category of offence
 	Points float64 `json:"points"`           // total points in the category
-	Before float64 `json:"before,omitempty"` // score before the first offence
+	Before float64 `json:"before,omitempty"` // points that the source had before its first offence
 	Rules  []Rule  `json:"rules,omitempty"`  // points contributed by each scoring rule
-	Faded  float64 `json:"faded,omitempty"`  // points lost to decay
+	Faded  float64 `json:"faded,omitempty"`  // points that have decayed over time
 	Words  string  `json:"words"`            // score breakdown as text
 }
 
-// Rule is the contribution of one scoring rule to a Sum.
+// Rule holds the points that one scoring rule contributed to a source's score.
 type Rule struct {
 	Rule   string  `json:"rule"`   // name of the scoring rule
 	Times  uint32  `json:"times"`  // number of times that the rule matched
@@ -447,7 +448,8 @@ type Audit struct {
 	Detail string       `json:"detail,omitempty"`
 }
 
-// By returns Who for display. It replaces the prefix "node", which JSON uses for a peer, with "host".
+// By returns the user or peer that performed the action, for display. It is the Who field, except that a peer is called
+// "host NAME" instead of "node NAME".
 func (a *Audit) By() string {
 	if name, ok := strings.CutPrefix(a.Who, "node "); ok {
 		return "host " + name
@@ -455,17 +457,17 @@ func (a *Audit) By() string {
 	return a.Who
 }
 
-// BlockRequest requests a block or an allow. An empty For selects the default: the configured duration for a block, and
-// no expiry for an allow. "forever" means no expiry. For an allow, Prefix may also be spf:NAME, domain:NAME or
-// host:NAME.
+// BlockRequest requests a block or an allow. If the For field is empty, a block lasts for the configured duration and
+// an allow does not expire. The value "forever" means no expiry. For an allow, the Prefix field may also be spf:NAME,
+// domain:NAME or host:NAME.
 type BlockRequest struct {
 	Prefix string `json:"prefix"`
 	For    string `json:"for,omitempty"` // duration of the block or allow, or "forever"
 	Reason string `json:"reason,omitempty"`
 }
 
-// UnblockRequest lifts the blocks of Prefixes, or all blocks selected by Cause, Since or All. Hold is the grace period,
-// during which no automatic block is created: one hour if empty, and none if "0s".
+// UnblockRequest lifts the blocks of the given prefixes, or all blocks that the Cause, Since or All field selects. The
+// Hold field is the grace period, during which no automatic block is created: one hour if empty, and none if "0s".
 type UnblockRequest struct {
 	Prefixes []string `json:"prefixes"`
 	Hold     string   `json:"hold,omitempty"` // duration of the grace period
@@ -482,19 +484,19 @@ type UnblockRequest struct {
 	Count bool      `json:"count,omitempty"` // count the selected blocks without lifting them
 }
 
-// OffRequest switches the shield off.
+// OffRequest is the body of POST /v1/off, which disables packet dropping.
 type OffRequest struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-// Done is the response to a request that changes state.
+// Done is the response to a request that changes something, such as a block or an unblock.
 type Done struct {
 	Words   string         `json:"words"` // outcome of the request as a sentence
 	Results []block.Result `json:"results,omitempty"`
 	Senders []Sender       `json:"senders,omitempty"` // DNS-based allowlist entries that were added or removed
 	Total   int            `json:"total,omitempty"`   // number of blocks that a bulk unblock lifted or would lift
 
-	Cluster *Confirmation `json:"cluster,omitempty"` // peer confirmations of an unblock in a cluster
+	Cluster *Confirmation `json:"cluster,omitempty"` // which peers confirmed an unblock; nil without a cluster
 }
 
 // Error is an error response of the API.

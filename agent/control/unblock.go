@@ -15,10 +15,11 @@ type BulkAgent interface {
 	UnblockAll(actor string, q block.Query, hold time.Duration, reason string, count bool) (int, error)
 }
 
-// isBulk reports whether the request selects blocks by Cause, Since or All rather than by prefix.
+// isBulk reports whether the request selects blocks by cause or start time, or selects all blocks, rather than naming
+// prefixes.
 func (r *UnblockRequest) isBulk() bool { return r.Cause != "" || !r.Since.IsZero() || r.All }
 
-// gracePeriod parses Hold, the time during which no automatic block is created.
+// gracePeriod returns the requested time after the unblock during which no automatic block is created.
 func (r *UnblockRequest) gracePeriod() (time.Duration, error) {
 	if r.Hold == "" {
 		return time.Hour, nil
@@ -80,8 +81,8 @@ func (s *Server) handleUnblock(actor string, r UnblockRequest) (Done, error) {
 	return Done{Results: res}, err
 }
 
-// longerAllows returns the existing allows that would outlast a new one of the given duration. An unblock must not
-// shorten them.
+// longerAllows returns the existing allows that would outlast a new allow of duration d. An unblock request that also
+// allows a prefix must not shorten them.
 func (s *Server) longerAllows(d time.Duration, forever bool) map[netip.Prefix]block.Result {
 	longer, end := map[netip.Prefix]block.Result{}, time.Now().Add(d)
 	for _, a := range s.agent.List(block.Query{Kinds: []block.Kind{block.Allow}}).Entries {

@@ -17,7 +17,7 @@ type WatchAgent interface {
 	Watch(after string) (w WatchResponse, more <-chan struct{})
 }
 
-// WatchResponse is the response to GET /v1/watch. To continue, pass Place as the "after" parameter.
+// WatchResponse is the response to GET /v1/watch. To continue watching, pass its Place field as the "after" parameter.
 type WatchResponse struct {
 	Changes []Change  `json:"changes"`
 	Place   string    `json:"place"` // cursor at which to continue watching
@@ -82,9 +82,9 @@ func (s *Server) registerWatchRoute(mux *http.ServeMux) {
 	})
 }
 
-// pollWatch replies and returns nil if there are changes, ctx has expired or the server is busy. Otherwise it returns a
-// channel that signals the next change. It counts against the limit on concurrent large responses only until it returns
-// or panics, and not during the wait for a change.
+// pollWatch checks once for changes to the block table. It sends a response and returns nil if there are changes, ctx
+// has expired or the server is busy. Otherwise it returns a channel that signals the next change. It occupies a slot
+// for large responses only while it runs, so waiting clients hold none.
 func (s *Server) pollWatch(ctx context.Context, w http.ResponseWriter, r *http.Request, agent WatchAgent) <-chan struct{} {
 	release, err := s.limiter.acquire(r.Context())
 	if err != nil {

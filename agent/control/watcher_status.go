@@ -10,11 +10,12 @@ import (
 type Watcher struct {
 	PID     int       `json:"pid,omitempty"` // 0 if the process is in another PID namespace
 	User    string    `json:"user"`
-	Program string    `json:"program,omitempty"` // the hook that the watcher runs, as reported by the watcher
+	Program string    `json:"program,omitempty"` // hook program that the watcher reports that it runs
 	Since   time.Time `json:"since"`             // when the process started watching
 }
 
-// A WatcherRegistry is a [WatchAgent] that lists its watchers in the status.
+// A WatcherRegistry is a [WatchAgent] that tracks the processes that watch the block table, and lists them in its
+// status.
 type WatcherRegistry interface {
 	// WatchStarted records the start of a watch request. The server calls done when the request ends.
 	WatchStarted(w Watcher) (done func())

@@ -51,7 +51,7 @@ type Limiter struct {
 	maxSlots int
 
 	mu           sync.Mutex
-	clock        uint64 // logical clock that advances on every event and orders slots by idle time
+	clock        uint64 // counter that advances on every state change, to order slots by idle time
 	slots        map[*Slot]struct{}
 	slotsPerNet  map[string]int // number of slots in use per network
 	slotsPerHost map[string]int
@@ -67,7 +67,7 @@ type Slot struct {
 	limiter          *Limiter
 	client           Client
 	onEvict          func()
-	changedAt        uint64 // logical time at which the slot became idle or began to wait
+	changedAt        uint64 // value of Limiter.clock at the slot's last state change
 	awaitingResponse bool   // true while the client awaits a response
 }
 

@@ -76,7 +76,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 type Conn struct {
 	net.Conn
 	slot         *Slot
-	multiWrite   bool                      // true if a response spans several writes and Serve marks its end
+	multiWrite   bool                      // true for HTTP, where a response may span several writes
 	writeStarted atomic.Pointer[time.Time] // start of the Write in progress, or nil if there is none
 }
 

@@ -9,11 +9,11 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// kernelSink adapts the pinned BPF maps to the Sink interface of a block table. A nil kernelSink means that nothing is
-// dropped.
+// kernelSink applies a block table's decisions to the pinned BPF maps, as a block.Sink. It is nil if no maps are
+// pinned, in which case nothing is dropped.
 type kernelSink struct {
 	maps      *bpf.Pinned
-	replaying bool // set while reapplying saved changes that the maps already reflect
+	replaying bool // suppresses writes while already applied changes are replayed
 }
 
 func openKernelSink(pins string) (*kernelSink, error) {
@@ -30,8 +30,8 @@ func openKernelSink(pins string) (*kernelSink, error) {
 // errNotEnforced explains why a block is missing from the kernel. Only the agent adds blocks to the BPF maps.
 var errNotEnforced = errors.New("the agent tells it when it starts")
 
-// Set adds an exception for p to the BPF maps if scope is 0. It never adds a block, and returns errNotEnforced unless
-// the kernel already drops p.
+// Set lets packets from p pass in the kernel if scope is 0. For any other scope it changes nothing, because only a
+// running agent adds blocks, and returns errNotEnforced unless the kernel already drops p.
 func (k *kernelSink) Set(p netip.Prefix, scope uint8, until time.Time) error {
 	if k.replaying {
 		return nil
@@ -45,7 +45,7 @@ func (k *kernelSink) Set(p netip.Prefix, scope uint8, until time.Time) error {
 	return nil
 }
 
-// Remove ends the kernel's rule for p.
+// Remove makes the kernel stop applying its drop rule or exception for p.
 func (k *kernelSink) Remove(p netip.Prefix) error {
 	if k.replaying {
 		return nil
@@ -66,7 +66,7 @@ func (k *kernelSink) lookup(p netip.Prefix) (bpf.Rule, bool) {
 
 // forEachDropRule calls f for each unexpired rule in the BPF maps that drops packets.
 func (k *kernelSink) forEachDropRule(now time.Time, f func(bpf.Rule)) {
-	_ = k.maps.Each(func(r bpf.Rule) bool { // After an error, a partial result is still useful.
+	_ = k.maps.Each(func(r bpf.Rule) bool { // On error, the rules read so far are still useful.
 		if r.Scope != 0 && !isExpired(r.Until, now) {
 			f(r)
 		}
@@ -86,7 +86,7 @@ func (k *kernelSink) countDropRules(now time.Time) (n int) {
 	return n
 }
 
-// Dropped returns the number of sources that the kernel currently drops, according to the BPF maps pinned under pins.
+// Dropped returns the number of sources that the kernel currently drops. pins is the directory of the pinned BPF maps.
 func Dropped(pins string) (int, error) {
 	k, err := openKernelSink(pins)
 	if err != nil || k == nil {

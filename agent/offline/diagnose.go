@@ -14,8 +14,8 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Ask diagnoses a host name, domain, email address or pasted text. It does not search the mail logs, because their
-// location is unknown without the config.
+// Ask checks whether mail from the sender that text identifies is blocked. text is a host name, domain, email address
+// or pasted message. Ask does not search the mail logs, because their location is unknown without the config.
 func (a *Agent) Ask(ctx context.Context, text string) (control.Answer, error) {
 	r, err := resolve.New(resolve.Options{})
 	if err != nil {
@@ -29,7 +29,8 @@ func (a *Agent) Ask(ctx context.Context, text string) (control.Answer, error) {
 	return service.Diagnose(ctx, text), nil
 }
 
-// Decide returns the decision for packets from p. A block counts as dropping only if the kernel currently enforces it.
+// Decide returns whether packets from p are dropped, and why. A saved block that the kernel does not currently enforce
+// is reported as not dropping.
 func (a *Agent) Decide(p netip.Prefix) block.Decision {
 	d := a.table.Decide(p, a.now())
 	if d.Drop && d.By != nil {
@@ -40,7 +41,7 @@ func (a *Agent) Decide(p netip.Prefix) block.Decision {
 	return d
 }
 
-// Inside returns up to limit of the blocks inside p, and their total number.
+// Inside returns the blocks that lie inside the network p, at most limit of them, and their total number.
 func (a *Agent) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
 	return a.table.Inside(p, limit, a.now())
 }

@@ -14,9 +14,10 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file implements manual changes. Each is saved to a file as an Order, which the agent applies at its next start.
+// This file implements blocks, unblocks and allows while no agent is running. Each change is queued in a file, which
+// the agent applies at its next start.
 
-// Block implements the block command by saving the change for the agent's next start.
+// Block queues a manual block of p, which takes effect when the agent next starts.
 func (a *Agent) Block(_ string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
 	o := a.newOrder(Block, reason, p)
 	if !forever {
@@ -25,7 +26,7 @@ func (a *Agent) Block(_ string, p netip.Prefix, d time.Duration, forever bool, r
 	return firstResult(a.applyAndSave(o))
 }
 
-// Unblock implements the unblock command. It ends the blocks in the kernel and saves the change for the agent's next
+// Unblock lifts the blocks of the given prefixes in the kernel at once, and queues the change for the agent's next
 // start.
 func (a *Agent) Unblock(_ string, list []netip.Prefix, hold time.Duration, reason string) ([]block.Result, error) {
 	o := a.newOrder(Unblock, reason, list...)
@@ -33,7 +34,8 @@ func (a *Agent) Unblock(_ string, list []netip.Prefix, hold time.Duration, reaso
 	return a.applyAndSave(o)
 }
 
-// UnblockAll unblocks all blocks that match q, except those from feeds. If count is set, it only counts them.
+// UnblockAll lifts all blocks that match q, except those from feeds, and returns their number. If count is true, it
+// only counts them.
 func (a *Agent) UnblockAll(_ string, q block.Query, hold time.Duration, reason string, count bool) (int, error) {
 	list := a.table.Prefixes(q, a.now())
 	if count || len(list) == 0 {
@@ -43,8 +45,7 @@ func (a *Agent) UnblockAll(_ string, q block.Query, hold time.Duration, reason s
 	return len(list), err
 }
 
-// Allow implements the "allow add" command. It lets p pass in the kernel and saves the change for the agent's next
-// start.
+// Allow lets packets from p pass in the kernel at once, and queues the allow for the agent's next start.
 func (a *Agent) Allow(_ string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
 	o := a.newOrder(Allow, reason, p)
 	if !forever {
@@ -53,7 +54,7 @@ func (a *Agent) Allow(_ string, p netip.Prefix, d time.Duration, forever bool, r
 	return firstResult(a.applyAndSave(o))
 }
 
-// Disallow implements the "allow remove" command by saving the change for the agent's next start.
+// Disallow queues the removal of the manual allow for p, which the agent applies at its next start.
 func (a *Agent) Disallow(_ string, p netip.Prefix) (block.Result, error) {
 	if a.table.Allowed(p, a.now()) {
 		return firstResult(a.applyAndSave(a.newOrder(Disallow, "", p)))
@@ -68,7 +69,8 @@ func (a *Agent) newOrder(do Action, reason string, list ...netip.Prefix) *Order 
 	return &Order{Time: a.now().UTC(), Who: a.user, Do: do, Prefixes: list, Reason: reason}
 }
 
-// applyAndSave applies o as far as is possible without an agent, and saves it for the agent's next start.
+// applyAndSave applies the manual change o to the in-memory block table and, where possible, to the kernel. It then
+// queues the change for the agent's next start.
 func (a *Agent) applyAndSave(o *Order) (results []block.Result, err error) {
 	var errs []error
 	var done []netip.Prefix
@@ -86,11 +88,11 @@ func (a *Agent) applyAndSave(o *Order) (results []block.Result, err error) {
 	return results, errors.Join(errs...)
 }
 
-// maxRejectionDetails is the maximum number of rejected changes in a bulk request for which a reason is returned.
+// maxRejectionDetails limits how many rejected changes are described individually in the response to a bulk request.
 const maxRejectionDetails = 100
 
-// Orders applies a list of changes as far as is possible without an agent, and saves them in a single file for the
-// agent's next start.
+// Orders handles a bulk request of blocks, unblocks and allows. It applies them as far as is possible without an agent,
+// and queues them in a single file for the agent's next start.
 func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSummary, _ error) {
 	if slices.ContainsFunc(list, func(o control.Order) bool { return o.SkipKnown }) {
 		return summary, hint.New("start it first: systemctl start mxshield-agent", "nothing was blocked: only a running agent knows which senders to skip")

@@ -28,20 +28,20 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// StateFile is the default name of the state file in the state directory. The config can set another name.
+// StateFile is the default name of the file in which the agent saves its state. The config can set another name.
 const StateFile = "state.db"
 
-// kernelOrigin is the origin assigned to blocks that are in the BPF maps but not in the state file.
+// kernelOrigin is the placeholder node name for blocks that are in the BPF maps but not in the state file.
 const kernelOrigin = "kernel"
 
 // defaultBlockDuration is the duration of a manual block if none is given. It equals the default of block.for in the
 // config, which a running agent uses.
 const defaultBlockDuration = 72 * time.Hour
 
-// Agent serves the list, why, ask, block, unblock, allow and disallow requests instead of a running agent. It is not
-// safe for concurrent use.
+// Agent stands in for a stopped or hung agent. It serves the API requests that list and explain blocks, and those that
+// block, unblock, allow and disallow prefixes. It is not safe for concurrent use.
 type Agent struct {
-	control.Agent // always nil; all other requests need a running agent
+	control.Agent // always nil; only completes the interface, so its methods must not be called
 
 	// Saved is the time of the last write to the state file, or zero if the file could not be read.
 	Saved   time.Time
@@ -53,11 +53,11 @@ type Agent struct {
 	state          *store.Reader // nil if there is no state file
 	kernel         *kernelSink   // nil if no BPF maps are pinned
 	table          *block.Table
-	reasons        map[netip.Prefix]string // reasons of automatic blocks, loaded by the first call to List
+	reasons        map[netip.Prefix]string // why each prefix was blocked automatically; loaded on first use
 }
 
-// Open loads the state file in stateDir and the BPF maps pinned under pins. Changes are attributed to user in the audit
-// history.
+// Open loads the state file in stateDir and the pinned BPF maps in the directory pins. user is the name that the audit
+// history records for any changes.
 func Open(stateDir, pins, user string) (*Agent, error) {
 	a := &Agent{stateDir: stateDir, user: user, now: time.Now, node: "this host"}
 	var err error
@@ -88,8 +88,8 @@ func (a *Agent) Close() {
 	}
 }
 
-// maxLoadAttempts limits the attempts to read a state file that changes during the read. An agent that starts or
-// resumes writes to the file.
+// maxLoadAttempts limits how often the state file is read again because it changed during the read, which happens when
+// an agent starts or resumes.
 const maxLoadAttempts = 5
 
 func (a *Agent) load() {
@@ -99,7 +99,7 @@ func (a *Agent) load() {
 		}
 		for range maxLoadAttempts {
 			a.resetTable()
-			rejectingLists := map[uint16]bool{} // DNSBLs that the MTA rejects by, inferred from the BPF maps
+			rejectingLists := map[uint16]bool{} // DNSBLs whose blocks the kernel currently enforces
 			a.Trouble = a.state.Entries(func(e block.Entry) {
 				_, _ = a.table.Load(e) // Skip invalid entries, as the agent would.
 				if e.List != 0 && !rejectingLists[e.List] {
@@ -141,14 +141,14 @@ func (a *Agent) loadFeeds() {
 	}
 }
 
-// replayPendingOrders applies the manual changes that were saved for the agent to the in-memory block table. It does
-// not write to the BPF maps, which already reflect those changes.
+// replayPendingOrders applies the manual changes that are queued for the agent's next start to the in-memory block
+// table. It does not write to the BPF maps, which already reflect those changes.
 func (a *Agent) replayPendingOrders() {
 	if a.kernel != nil {
 		a.kernel.replaying = true
 		defer func() { a.kernel.replaying = false }()
 	}
-	list, _ := Orders(a.stateDir) // On error, the table merely lacks the pending changes.
+	list, _ := Orders(a.stateDir) // On error, continue without the queued changes.
 	for _, w := range list {
 		if w.Err != nil {
 			continue
@@ -200,14 +200,14 @@ func (a *Agent) PendingChanges() (n int) {
 	return n
 }
 
-// List implements the list command.
+// List returns the block table entries that match q, with their reasons and drop counts.
 func (a *Agent) List(q block.Query) control.List {
 	rows, total := a.table.List(q, a.now())
 	l := control.List{Total: total, Entries: make([]control.Listed, len(rows))}
-	if a.reasons == nil { // Cache the reasons, because a long list is fetched in pages.
+	if a.reasons == nil { // Load the block reasons once, because List is called for each page.
 		a.reasons = map[netip.Prefix]string{}
 		if a.state != nil {
-			// On error, only the reasons are missing from the list.
+			// On error, list the blocks without their reasons.
 			_ = a.state.Evidence(func(p netip.Prefix, v []byte) { a.reasons[p] = decodeEvidence(v).Reason })
 		}
 	}
@@ -226,12 +226,12 @@ func (a *Agent) List(q block.Query) control.List {
 func decodeEvidence(b []byte) *control.Evidence {
 	e := new(control.Evidence)
 	if json.Unmarshal(b, e) != nil {
-		return new(control.Evidence) // The stored evidence is corrupt. The entry alone still explains the block.
+		return new(control.Evidence) // The evidence is corrupt; show the block without it.
 	}
 	return e
 }
 
-// Why implements the why command, which explains the decision for p.
+// Why explains whether p is blocked, with the evidence and audit history from the state file.
 func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 	now := a.now()
 	w := control.Why{Prefix: p, Now: now.UTC(), Decision: a.table.Decide(p, now), Entries: a.table.CoveringEntries(p)}

@@ -22,23 +22,25 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// An Order is a manual change that was made while the agent was unreachable. Each command writes one file of JSON
-// values to the state directory, with one Order for each group of prefixes that get the same change.
+// An Order is a block, unblock, allow or disallow that was requested while the agent was unreachable, and is queued for
+// its next start. Each mxshieldctl command writes one JSON file to the state directory, with one Order for each group
+// of prefixes that get the same change.
 type Order struct {
 	Time     time.Time      `json:"time"` // when the command was run
 	Who      string         `json:"who"`  // user who ran the command
 	Do       Action         `json:"do"`   // change to apply to the prefixes
 	Prefixes []netip.Prefix `json:"prefixes"`
-	// Until is the expiry of a block or allow (zero for never), or the end of the grace period of an unblock.
+	// Until is the expiry of a block or allow; zero means never. For an unblock, it is the end of the grace period,
+	// during which the prefixes are not blocked automatically.
 	Until  time.Time   `json:"until,omitzero"`
 	Reason string      `json:"reason,omitempty"`
 	Scope  block.Scope `json:"scope,omitzero"` // ports that a block covers; zero means all
 }
 
-// Action is the kind of change that an Order requests, named as in the audit history.
+// Action is the kind of a queued manual change, such as "block" or "unblock". The audit history uses the same names.
 type Action string
 
-// These are the actions that an Order can request.
+// These are the kinds of manual changes that can be queued for the agent.
 const (
 	Block    Action = "block"
 	Unblock  Action = "unblock"
@@ -48,7 +50,7 @@ const (
 
 var kindByAction = map[Action]block.Kind{Block: block.Block, Unblock: block.Clear, Allow: block.Allow, Disallow: block.Disallow}
 
-// Entry returns the block table entry that o requests for p, which is one of its prefixes.
+// Entry returns the block table entry that applies the queued change to p, which must be one of o.Prefixes.
 func (o *Order) Entry(p netip.Prefix) block.Entry {
 	e := block.Entry{Prefix: p, Kind: kindByAction[o.Do], Until: o.Until, Reason: o.Reason}
 	switch o.Do {
@@ -67,8 +69,8 @@ const (
 	maxOrderFileBytes    = 64 << 20 // enough for 200,000 prefixes with individual reasons
 )
 
-// saveOrders writes orders that share a timestamp to one file in dir. The write is atomic, so the agent never reads a
-// partial file.
+// saveOrders writes queued manual changes, which must all have the same time, to one file in dir. The write is atomic,
+// so the agent never reads a partial file.
 func saveOrders(dir string, orders []Order) error {
 	if err := os.MkdirAll(dir, 0o750); err != nil {
 		return wrapSaveError(dir, err)
@@ -99,7 +101,8 @@ func saveOrders(dir string, orders []Order) error {
 	return nil
 }
 
-// wrapSaveError adds a hint that explains the consequences of failing to save a manual change for the agent.
+// wrapSaveError wraps an error from queueing a manual change. Its hint explains that an unblock or allow then lasts
+// only until the agent starts.
 func wrapSaveError(dir string, err error) error {
 	return hint.New("whom you let in gets in until the agent starts; make room in "+dir+", or start the agent, and give the command again",
 		"keep the order for the agent: %w", err)
@@ -109,12 +112,12 @@ func wrapSaveError(dir string, err error) error {
 type OrderFile struct {
 	Orders []Order
 	Path   string
-	Err    error // why the file is unusable; nil if the orders can be applied
+	Err    error // why the file is unusable; nil if its changes can be applied
 }
 
-// Orders returns the files of pending manual changes in the state directory dir, oldest first.
+// Orders reads the files in the state directory dir that hold manual changes queued for the agent, oldest first.
 func Orders(dir string) ([]OrderFile, error) {
-	entries, err := os.ReadDir(dir) // ReadDir sorts by name, and thus by time.
+	entries, err := os.ReadDir(dir) // ReadDir sorts by file name, which contains the creation time.
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}

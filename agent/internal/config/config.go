@@ -33,7 +33,8 @@ type Config struct {
 	Attach          string // attach mode of the eBPF program
 	MXPorts         []uint16
 	SubmissionPorts []uint16
-	// PortsExplicit is true if the file lists the ports. IMAP and POP3 ports are then not added automatically.
+	// PortsExplicit is true if the config file lists the protected ports. IMAP and POP3 ports are then not added
+	// automatically.
 	PortsExplicit bool
 	Exempt        []netip.Prefix // local addresses that are not protected
 	Logs          []Log
@@ -54,7 +55,7 @@ type Config struct {
 	DNS         DNS
 	OwnDomains  []string // local mail domains in addition to those reported by Postfix
 	Limits      Limits
-	TellBlocked TellBlocked    // settings of the SMTP rejection responder
+	TellBlocked TellBlocked    // settings of the SMTP replies to blocked senders
 	Metrics     netip.AddrPort // address of the Prometheus endpoint; the zero value disables it
 	Notify      Notify
 	Feeds       []Feed
@@ -66,7 +67,7 @@ type Config struct {
 	UnlockHook  string      // program to run when an operator clears a compromised account
 	BlockedPage string      // URL of the page for blocked senders, ending in a slash; may be empty
 	Formats     *format.Set // definitions of log formats that have no built-in parser
-	Frozen      bool        // whether the agent adds no blocks; see Fallback.FrozenConfig
+	Frozen      bool        // whether the agent adds no blocks because its config is invalid
 
 	formatsDir string // directory of log formats; if empty, "formats" next to the config file
 }

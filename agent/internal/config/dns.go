@@ -21,10 +21,10 @@ type DNS struct {
 	DetectLists bool             // whether to detect the MTA's DNSBLs because dns.lists is unset
 	Publish     *Publish         // nil if no zone is published
 	OwnPrefixes []netip.Prefix   // the operator's own addresses, which are monitored for listings
-	OwnHook     string           // program to run when the listing of an own address changes
+	OwnHook     string           // program to run when a DNSBL lists or delists a monitored address
 
 	BeforeAccept       bool    // delay the first SYN of a new source while the DNSBLs are queried
-	BeforeAcceptPoints float64 // DNSBL score that blocks before accept; 0 means block.threshold
+	BeforeAcceptPoints float64 // DNSBL score that blocks a new source; 0 means block.threshold
 }
 
 // Publish holds the settings for serving the blocklist as a DNSBL zone.

@@ -57,7 +57,8 @@ func (c *checker) checkNotify(f *rawNotify) {
 	if f.From != "" && c.checkMailAddress("$.notify.from", f.From) {
 		n.From = f.From
 	}
-	if len(f.Mail) == 0 && (f.From != "" || f.SMTP != "" && c.cfg.Report.From == "") { // abuse reports also use notify.smtp
+	// notify.smtp is valid without notification recipients if abuse reports use it.
+	if len(f.Mail) == 0 && (f.From != "" || f.SMTP != "" && c.cfg.Report.From == "") {
 		c.errorf("$.notify", "mail: [postmaster@example.org] names who gets them", "from and smtp are about mails, and nobody gets any")
 	}
 	if n.SMTP = defaultSMTPAddr; f.SMTP != "" {

@@ -157,8 +157,8 @@ type document struct {
 	anchors           map[string]*anchor
 	aliasedValueCount int // number of values inserted by aliases
 
-	keysSetToNone map[string]bool // list keys whose value is "none", which may differ from []
-	typeErrs      []*Error        // errors for values that could not be coerced
+	keysSetToNone map[string]bool // keys set to "none", which can mean something other than []
+	typeErrs      []*Error        // errors for values of the wrong type
 }
 
 // An anchor is a YAML value that is named with & and referenced with *.
