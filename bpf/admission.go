@@ -24,28 +24,30 @@ const (
 
 var errHoldDisabled = errors.New("this shield was opened without Hold")
 
-// HeldSYN describes a first SYN that was dropped to delay its connection. Its source may be spoofed, so it may trigger
-// a lookup of that address but nothing more.
+// HeldSYN describes the first SYN from a new source address, which was dropped to delay the connection. The address may
+// be spoofed, so the caller may look it up but must take no other action.
 type HeldSYN struct {
 	Source netip.Addr
 	Until  time.Time // end of the delay; a later SYN passes unless the source is blocked
 }
 
-// admission manages the BPF maps that control rate limits, the first-SYN delay and admission control, and reads their
-// events. These maps are kept when the block tables are rebuilt, so admission does not need the lock of those tables.
-// Only the map of recently seen sources is pinned, so that no client is delayed again after the agent restarts.
+// admission manages the BPF maps that restrict new connections, and reads their events. The restrictions are rate
+// limits, the delay of a source's first SYN, and admission control during floods. These maps are kept when the block
+// tables are rebuilt, so admission does not need the lock of those tables. Only the map of recently seen sources is
+// pinned, so that no client is delayed again after the agent restarts.
 type admission struct {
 	jiffies       *jiffyClock
 	usesAllowlist bool // whether a rate limit, the first-SYN delay or admission control is enabled
 	holdEnabled   bool
 
-	mu              sync.Mutex // guards the fields below
-	closed          bool
-	maps            map[string]*ebpf.Map // BPF maps by name, as of the time the shield was opened
-	mmapped         []byte
-	kernelState     *shieldAdmissionValue // points into mem, which the BPF programs read concurrently
+	mu      sync.Mutex // guards the fields below
+	closed  bool
+	maps    map[string]*ebpf.Map // BPF maps by name, captured when the Shield was opened
+	mmapped []byte
+	// kernelState points into mmapped, the memory-mapped BPF map that the programs read concurrently.
+	kernelState     *shieldAdmissionValue
 	allowedPrefixes map[netip.Prefix]struct{}
-	knownSenders    *ebpf.Map // current map of known senders, or nil
+	knownSenders    *ebpf.Map // BPF map of known legitimate senders, or nil
 }
 
 func newAdmission(o Options, jiffies *jiffyClock, maps map[string]*ebpf.Map) (*admission, error) {
@@ -69,7 +71,7 @@ func (a *admission) close() {
 	_ = unix.Munmap(a.mmapped)
 }
 
-// setAllowed implements [Shield.SetAllowed].
+// setAllowed replaces the allowlist in the kernel; see [Shield.SetAllowed].
 func (a *admission) setAllowed(list []netip.Prefix) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -85,7 +87,8 @@ func (a *admission) setAllowed(list []netip.Prefix) error {
 	for _, p := range list {
 		wanted[p] = struct{}{}
 	}
-	// Delete before adding, to free capacity. Only unwanted prefixes are deleted, so no wanted prefix is ever missing.
+	// Delete obsolete prefixes before adding new ones, to free capacity. Prefixes that remain on the allowlist stay in
+	// the map throughout.
 	for p := range a.allowedPrefixes {
 		if _, ok := wanted[p]; ok {
 			continue
@@ -151,7 +154,7 @@ func (a *admission) nowJiffies() (uint64, error) {
 	return j, err
 }
 
-// setHoldBudget implements [Shield.SetHoldBudget].
+// setHoldBudget validates and sets how many first SYNs may be delayed per second. Zero selects the default.
 func (a *admission) setHoldBudget(perSecond int) error {
 	if err := checkHoldBudget(perSecond); err != nil {
 		return err
@@ -162,15 +165,16 @@ func (a *admission) setHoldBudget(perSecond int) error {
 	return a.withSYNDelay(func() error { a.storeHoldBudget(perSecond); return nil })
 }
 
-// storeHoldBudget sets how many first SYNs may be delayed per second. It writes two values that are not updated
-// atomically together, so the BPF programs may briefly delay one SYN too many or too few.
+// storeHoldBudget sets how many first SYNs may be delayed per second. The two token bucket parameters are written one
+// after the other, so the BPF programs may briefly delay one SYN too many or too few.
 func (a *admission) storeHoldBudget(perSecond int) {
 	r, b := tokenBucketParams(perSecond, perSecond, a.jiffies.hz), &a.kernelState.Budget
 	atomic.StoreUint64(&b.Each, r.Each)
 	atomic.StoreUint64(&b.Ahead, r.Ahead)
 }
 
-// renewHoldLease implements [Shield.HoldAlive].
+// renewHoldLease keeps the delay of first SYNs enabled until the given times, one per address family; see
+// [Shield.HoldAlive].
 func (a *admission) renewHoldLease(v4, v6 time.Time) error {
 	return a.withSYNDelay(func() error {
 		now, err := a.nowJiffies()
@@ -189,7 +193,7 @@ func (a *admission) renewHoldLease(v4, v6 time.Time) error {
 	})
 }
 
-// releaseHeldSource implements [Shield.Release].
+// releaseHeldSource ends the delay for addr, so that its next SYN passes; see [Shield.Release].
 func (a *admission) releaseHeldSource(addr netip.Addr) error {
 	return a.withSYNDelay(func() error {
 		m, key := a.maps[shieldMapSeen], sourceKey(addr)
@@ -206,7 +210,7 @@ func (a *admission) releaseHeldSource(addr netip.Addr) error {
 	})
 }
 
-// forgetSource implements [Shield.Forget].
+// forgetSource removes addr from the map of recently seen sources; see [Shield.Forget].
 func (a *admission) forgetSource(addr netip.Addr) error {
 	return a.withSYNDelay(func() error {
 		key := sourceKey(addr)
@@ -217,7 +221,8 @@ func (a *admission) forgetSource(addr netip.Addr) error {
 	})
 }
 
-// markSeen implements [Shield.MarkSeen]. It works in chunks, so that it does not hold the lock for long.
+// markSeen records the addresses as recently seen, so that their first SYN is not delayed. It works in chunks, so that
+// it does not hold the lock for long.
 func (a *admission) markSeen(list []netip.Addr) error {
 	for part := range slices.Chunk(list, 256) {
 		err := a.withSYNDelay(func() error {
@@ -251,7 +256,7 @@ func sourceKey(a netip.Addr) (k shieldSource) {
 	return k
 }
 
-// readHeldSYNs implements [Shield.FirstSeen].
+// readHeldSYNs calls f for each delayed SYN that the BPF programs report, until ctx is done; see [Shield.FirstSeen].
 func (a *admission) readHeldSYNs(ctx context.Context, f func(HeldSYN)) error {
 	var r *ringReader
 	err := a.withSYNDelay(func() (err error) {
@@ -270,8 +275,8 @@ func (a *admission) readHeldSYNs(ctx context.Context, f func(HeldSYN)) error {
 	})
 }
 
-// heldUntil returns the time at which the first-SYN delay ends for a SYN that was dropped at the given time in jiffies.
-// The drop is recent, so the low 32 bits of its time are sufficient.
+// heldUntil returns when the delay ends for a source whose first SYN was dropped at the given time. The argument is the
+// low 32 bits of jiffies, which suffice because the drop is recent.
 func (a *admission) heldUntil(at uint32) (until time.Time, err error) {
 	err = a.withSYNDelay(func() error {
 		now, err := a.nowJiffies()
@@ -285,7 +290,7 @@ func (a *admission) heldUntil(at uint32) (until time.Time, err error) {
 	return until, err
 }
 
-// unreportedSYNs implements [Shield.UnreportedSYNs].
+// unreportedSYNs returns how many first SYNs passed without delay because the ring buffer that reports them was full.
 func (a *admission) unreportedSYNs() uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -12,12 +12,12 @@ import (
 // connections.
 
 const (
-	// SourceBurst and TotalBurst are the burst sizes of the per-source and the total connection rate limit, as
-	// multiples of the configured rate per second.
+	// SourceBurst and TotalBurst are the burst sizes of two connection rate limits: the limit per source and the limit
+	// for all sources together. Each is a multiple of the configured rate per second.
 	SourceBurst, TotalBurst = 5, 1
 
 	maxSYNRate            = 1_000_000 // highest configurable limit, in SYNs per second
-	rateShift             = 20        // RATE_SHIFT in c/rate_limit.h
+	rateShift             = 20        // fixed-point fraction bits; RATE_SHIFT in c/rate_limit.h
 	defaultHoldBudget     = 200
 	maxRateLimitedSources = 1 << 16 // capacity of the per-source rate limit map; 7 MB
 	maxSeenSources        = 1 << 18 // capacity of the map of recently seen sources; 27 MB
@@ -26,9 +26,9 @@ const (
 	firstSYNDelay   = 900 * time.Millisecond
 	seenSourceTTL   = 24 * time.Hour
 
-	// DailyHolds and KnownSources bound the number of sources that the first-SYN delay must remember. Its map has room
-	// for a burst of DailyHolds delayed sources, as many again during the day, and KnownSources sources that are marked
-	// as seen. Within these limits, no source is evicted and delayed again within a day.
+	// DailyHolds and KnownSources are the load for which the map of recently seen sources is sized. The map has room
+	// for a burst of DailyHolds sources whose first SYN is delayed, as many again during the day, and KnownSources
+	// sources that the agent marks as seen. Within these limits, no source is evicted and delayed again within a day.
 	DailyHolds, KnownSources = 100_000, 40_000
 )
 
@@ -66,7 +66,8 @@ func tokenBucketParams(perSecond, burst int, hz uint64) shieldRate {
 	return shieldRate{Each: each, Ahead: uint64(burst-1) * each}
 }
 
-// setAdmissionConstants writes the admission options into the programs' constants and sizes the related maps.
+// setAdmissionConstants writes the options that restrict new connections into the BPF programs' constants, and sizes
+// the related maps.
 func setAdmissionConstants(spec *ebpf.CollectionSpec, o Options, hz uint64) error {
 	var on uint32
 	var hold shieldHold

@@ -84,7 +84,8 @@ func (s *interfaceManager) newAttacher() *attacher {
 	return &attacher{pinDir: s.pinDir, log: s.log, program: s.program, notes: &s.notes, linkIDs: s.linkIDs, nativeBroken: s.nativeBroken}
 }
 
-// attach implements [Shield.Attach].
+// attach attaches the BPF programs to the configured interfaces and detaches them from interfaces that should not be
+// protected; see [Shield.Attach].
 func (s *interfaceManager) attach() error {
 	links, err := listLinks()
 	if err != nil {
@@ -94,8 +95,8 @@ func (s *interfaceManager) attach() error {
 	names, auto, resolveErr := s.uplinks.resolve(s.namePatterns, links)
 	errs = append(errs, resolveErr)
 	for _, link := range links {
-		// An XDP program on a port of a bond prevents native XDP on the bond itself, so detach from the port. The port
-		// is unprotected only while its link is down, because it had to go down to join the bond.
+		// An XDP program on a member interface of a bond prevents native XDP on the bond itself, so detach from the
+		// member. This leaves no gap in protection, because an interface must be down to join a bond.
 		if bond := bondOf(links, link); bond != nil && slices.Contains(names, bond.Attrs().Name) {
 			errs = append(errs, s.detachBondPort(names, link.Attrs().Name, bond.Attrs().Name))
 		}
@@ -129,8 +130,9 @@ func (s *interfaceManager) pruneRemovedInterfaces(links []netlink.Link) {
 	maps.DeleteFunc(s.nativeBroken, isRemoved)
 }
 
-// tryVLANParent attaches in native XDP mode to the parent of a VLAN device that "auto" selected, if the rules in
-// attach_devices.go allow that. It returns the parent's name, or "" if it did not attach to the parent.
+// tryVLANParent attaches native XDP to the parent of a VLAN device, if the VLAN device was selected by `interfaces:
+// auto` and the rules in attach_devices.go allow it. It returns the parent's name, or "" if it did not attach to the
+// parent.
 func (s *interfaceManager) tryVLANParent(a *attacher, links []netlink.Link, name string, auto bool) string {
 	dev := linkByName(links, name)
 	if dev == nil {
@@ -155,8 +157,8 @@ func (s *interfaceManager) tryVLANParent(a *attacher, links []netlink.Link, name
 	return at.Interface
 }
 
-// detachUnwanted detaches the programs from interfaces that should not be protected. names lists the interfaces that
-// should be, and complete is false if an error may have left some out.
+// detachUnwanted detaches the programs from interfaces that should not be protected. The names parameter lists the
+// interfaces to protect, and the complete parameter is false if an error may have cut that list short.
 func (s *interfaceManager) detachUnwanted(links []netlink.Link, names []string, complete bool) error {
 	pinned, err := pinnedInterfaces(s.pinDir)
 	errs := []error{err}
@@ -222,7 +224,8 @@ func isParentProtected(links []netlink.Link, names []string, index int) bool {
 	return parent != nil && slices.Contains(names, parent.Attrs().Name)
 }
 
-// detachBondPort detaches the programs from a port of a protected bond, unless the config names the port.
+// detachBondPort detaches the programs from a member interface of a protected bond, unless the config names that
+// member.
 func (s *interfaceManager) detachBondPort(names []string, port, bond string) error {
 	if slices.Contains(names, port) {
 		return nil
@@ -285,7 +288,7 @@ func (s *interfaceManager) followRenames() error {
 	return errors.Join(errs...)
 }
 
-// markNativeBroken implements [Shield.LeaveNative].
+// markNativeBroken records that native XDP does not work on the named interfaces; see [Shield.LeaveNative].
 func (s *interfaceManager) markNativeBroken(names []string) {
 	for _, name := range names {
 		if dev, err := netlink.LinkByName(name); err == nil { // an error means that the interface no longer exists
@@ -295,14 +298,14 @@ func (s *interfaceManager) markNativeBroken(names []string) {
 	}
 }
 
-// detach implements [Shield.Detach].
+// detach removes the BPF programs from all interfaces.
 func (s *interfaceManager) detach() error {
 	clear(s.nativeUnsupported) // lets the next Attach try native XDP again
 	_, err := removeHooks(s.pinDir)
 	return err
 }
 
-// detachFrom implements [Shield.DetachFrom].
+// detachFrom removes the BPF programs from the named interfaces.
 func (s *interfaceManager) detachFrom(names []string) error {
 	return s.detachMatching(func(name string) bool { return slices.Contains(names, name) })
 }

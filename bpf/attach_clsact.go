@@ -16,12 +16,13 @@ import (
 // Kernels before 6.6 have no tcx. On them the program is attached as a clsact filter, which sees the same packets.
 //
 // The kernel keeps the filter after the agent exits, so nothing is pinned. The next agent finds the filter by its name,
-// which contains the pin directory: `tc filter show dev eth0 ingress` shows "mxshield /sys/fs/bpf/mxshield". Off
-// removes the filter but leaves its qdisc, which other software may use.
+// which contains the pin directory: `tc filter show dev eth0 ingress` shows "mxshield /sys/fs/bpf/mxshield". The
+// function Off removes the filter but leaves its qdisc, which other software may use.
 
 const (
 	filterPrefix = "mxshield "
-	// filterHandle is "mx" in ASCII. Other tools use small handles such as 1, and replace any filter with that handle.
+	// filterHandle is the handle of mxshield's tc filter, "mx" in ASCII. It avoids small numbers such as 1, because
+	// other tools use those and would replace the filter.
 	filterHandle     = 0x6d78
 	maxFilterNameLen = 255 // CLS_BPF_NAME_LEN in net/sched/cls_bpf.c, less the terminating NUL
 )
@@ -42,7 +43,8 @@ func filterName(pins string) string {
 	return filterPrefix + pins[max(0, len(pins)-(maxFilterNameLen-len(filterPrefix))):]
 }
 
-// listOwnFilters returns the filters of a pin directory on all interfaces in this network namespace.
+// listOwnFilters returns the tc filters whose name contains the given pin directory, from all interfaces in this
+// network namespace.
 func listOwnFilters(pins string) ([]*tcFilter, error) {
 	indexes, err := retryDump(clsactInterfaces)
 	if err != nil {
@@ -156,8 +158,9 @@ func addFilter(dev netlink.Link, pins string, prog *ebpf.Program) (*tcFilter, er
 	return f, nil
 }
 
-// lowestUsablePriority returns the lowest priority number that the filter can use. All filters of a priority must have
-// the same kind and protocol. Among BPF filters, the newest runs first (cls_bpf_change in net/sched/cls_bpf.c).
+// lowestUsablePriority returns the lowest tc priority number at which mxshield's filter can be added. All filters that
+// share a priority must have the same kind and protocol. Among BPF filters of one priority, the newest runs first
+// (cls_bpf_change in net/sched/cls_bpf.c).
 func lowestUsablePriority(others []*tcFilter) uint16 {
 	for priority := uint16(1); ; priority++ {
 		taken := func(o *tcFilter) bool {

@@ -64,7 +64,7 @@ func vlanParent(links []netlink.Link, dev netlink.Link) netlink.Link {
 		}
 		for _, other := range links {
 			o := other.Attrs()
-			// A veth reports its peer as its parent, but is not stacked on it.
+			// Skip veth devices, whose ParentIndex is the other end of the pair rather than an underlying device.
 			if o.ParentIndex != parent.Attrs().Index || other.Type() == "veth" {
 				continue
 			}

@@ -27,7 +27,8 @@ type hook interface {
 	Close() error
 }
 
-// forEachHook calls f for each hook of a pin directory, including temporary links that are about to replace others.
+// forEachHook calls f for each BPF link and clsact filter that belongs to a pin directory, including temporary links
+// that are about to replace existing ones.
 func forEachHook(pins string, f func(h hook) error) error {
 	entries, err := os.ReadDir(pins)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -61,8 +62,8 @@ func forEachHook(pins string, f func(h hook) error) error {
 	return nil
 }
 
-// countHooksByMap returns, for each BPF map, the number of attached programs that use it. Every generation of the
-// tables has its own state map, so the count for that map shows whether the generation is in use.
+// countHooksByMap returns, for each BPF map, the number of attached programs that use it. Callers use the count to find
+// out which set of pinned maps (generation) is in use, because each set has its own state map.
 func countHooksByMap(pins string) (map[ebpf.MapID]int, error) {
 	n := map[ebpf.MapID]int{}
 	err := forEachHook(pins, func(h hook) error {
@@ -138,8 +139,8 @@ func mapID(m *ebpf.Map) (ebpf.MapID, error) {
 	return id, nil
 }
 
-// switchHooks installs the programs of generation g on all interfaces that still run those of another generation. It
-// stops at the first error.
+// switchHooks installs the programs of g, a set of maps and programs, on all interfaces whose program still uses other
+// maps. It stops at the first error.
 func (b *generationBuilder) switchHooks(g *generation) error {
 	id, err := mapID(g.maps[shieldMapState])
 	if err != nil {

@@ -14,7 +14,8 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// attachNotes holds, by interface index, the explanation that the status shows for an interface's attach mode.
+// attachNotes holds, by interface index, the text in the status report that explains why native XDP is not used or not
+// advisable.
 type attachNotes struct {
 	mu      sync.Mutex
 	byIndex map[int]string
@@ -39,19 +40,21 @@ func (n *attachNotes) set(index int, text string) {
 	n.byIndex[index] = text
 }
 
-// attacher attaches the programs to a single interface. Both Shield and On use it.
+// attacher attaches the BPF programs to a single interface. It is used by Shield and by the function On.
 type attacher struct {
 	pinDir  string
 	log     *slog.Logger
 	program func(pin string) (*ebpf.Program, error)
 	notes   *attachNotes
-	// linkIDs maps an interface index to the ID of its existing BPF link. For such a link, Auto does not choose the
-	// attach mode again, because some drivers take the interface down on each attempt.
-	linkIDs      map[int]uint32
-	nativeBroken map[int]bool // indexes of interfaces on which Auto avoids native XDP; see Shield.LeaveNative
+	// linkIDs maps an interface index to the ID of its existing BPF link. In mode Auto, such a link keeps its attach
+	// mode, because some drivers take the interface down on each attempt to attach.
+	linkIDs map[int]uint32
+	// nativeBroken holds the indexes of interfaces on which mode Auto skips native XDP; see Shield.LeaveNative.
+	nativeBroken map[int]bool
 }
 
-// errNativeBroken is the note that status shows for an interface after Shield.LeaveNative.
+// errNativeBroken explains in the status report that native XDP was abandoned because the driver did not run the
+// program; see Shield.LeaveNative.
 var errNativeBroken = errors.New("native XDP was given up: packets came, and the driver did not show them to the program")
 
 // attach ensures that the current program is attached to the interface in the requested mode.
@@ -106,7 +109,8 @@ func (a *attacher) attachInMode(dev netlink.Link, want Mode, why string, old hoo
 	case isXDP(was.Mode) && isXDP(want):
 		at, err = a.switchXDPMode(dev, want, old, was)
 	default:
-		// The two modes can coexist, so the old hook is removed only after the new one is attached.
+		// The old and the new attach mode can coexist, so the old program is detached only after the new one is
+		// attached.
 		at, err = a.createHook(dev, want, old)
 	}
 	if err != nil {
@@ -120,7 +124,8 @@ func (a *attacher) attachInMode(dev netlink.Link, want Mode, why string, old hoo
 	return at, nil
 }
 
-// attachAuto uses the first mode that works. It removes the old program only after the new one is attached.
+// attachAuto tries the attach modes in order and uses the first that works. It detaches the old program only after the
+// new one is attached.
 func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, old hook, was Attachment) (Attachment, error) {
 	if old != nil && was.Mode == Generic && modes[0] == Native {
 		// The kernel rejects native XDP while generic XDP is attached. Switch to tcx or clsact first, which can coexist
@@ -219,8 +224,8 @@ func (a *attacher) switchXDPMode(dev netlink.Link, want Mode, old hook, was Atta
 	return Attachment{}, err
 }
 
-// currentHook returns mxshield's hook on the interface, or nil. It removes defunct links, and any second hook that a
-// killed process left behind.
+// currentHook returns mxshield's BPF link or clsact filter on the interface, or nil. It removes defunct links, and any
+// duplicate attachment that a killed process left behind.
 func (a *attacher) currentHook(dev netlink.Link) (hook, Attachment, error) {
 	l, at, err := a.currentLink(dev)
 	if err != nil {
@@ -279,7 +284,8 @@ func (a *attacher) currentLink(dev netlink.Link) (*pinnedLink, Attachment, error
 			return nil, Attachment{}, fmt.Errorf("remove defunct link: %w", err)
 		}
 	}
-	// If a process was killed after it removed the old link, the temporary link replaces it.
+	// A process may have been killed after it removed the old link but before it renamed the new link's temporary pin.
+	// Complete that rename.
 	if err := os.Rename(tmp, path); err == nil {
 		return a.currentLink(dev)
 	}
@@ -336,7 +342,7 @@ func (a *attacher) createLink(dev netlink.Link, mode Mode, prog *ebpf.Program) (
 	return l, nil
 }
 
-// pinLink pins a new link and removes the old hook, if any.
+// pinLink pins a new BPF link and removes the link or filter that it replaces, if any.
 func (a *attacher) pinLink(l link.Link, old hook, name string) (Attachment, error) {
 	path := filepath.Join(a.pinDir, linkPinName(name))
 	tmp := filepath.Join(a.pinDir, tempPinPrefix+linkPinName(name))

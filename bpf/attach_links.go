@@ -150,8 +150,8 @@ func (l *pinnedLink) remove() error {
 	return nil
 }
 
-// removePin removes the link with the given pin name and returns its former attachment. Interface is empty if the link
-// was not attached.
+// removePin detaches and unpins the BPF link with the given pin name, and returns its former attachment. The Interface
+// field of the result is empty if the link was not attached.
 func removePin(pins, name string) (Attachment, error) {
 	l, err := openLink(filepath.Join(pins, name))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -22,8 +22,9 @@ type Plan struct {
 	Why       string // why native XDP is excluded or not advisable; may be empty
 }
 
-// Plans returns how Attach would protect the interfaces, which are specified as in [Options]. It changes nothing and
-// needs no privileges. If some interfaces cannot be protected, the error names them, and the plans cover the others.
+// Plans returns how [Shield.Attach] would protect the interfaces, which are specified as in [Options]. It changes
+// nothing and needs no privileges. If some interfaces cannot be protected, the error names them, and plans are returned
+// for the rest.
 func Plans(interfaces []string, attach Mode) ([]Plan, error) {
 	links, err := listLinks()
 	if err != nil {
@@ -60,7 +61,8 @@ func Plans(interfaces []string, attach Mode) ([]Plan, error) {
 // attaching, or "".
 func predictNativeRejection(dev netlink.Link) string {
 	if x := dev.Attrs().Xdp; x != nil && x.ProgId != 0 {
-		// If the name cannot be read for lack of privileges, the program may be mxshield's own.
+		// A program whose name cannot be read for lack of privileges may be mxshield's own, so it is not reported as a
+		// conflict.
 		if progName := programName(ebpf.ProgramID(x.ProgId)); progName != unknownProgramName && !isOwnProgram(progName) {
 			return fmt.Sprintf("another XDP program is attached: %q", progName)
 		}

@@ -30,7 +30,7 @@ func (u *uplinkFinder) uplinkNames(links []netlink.Link) ([]string, error) {
 	}
 	var names []string
 	for _, index := range indexes {
-		// An interface that is not in links has just been added, and Watch will report it.
+		// Skip an interface that was added after the interfaces were listed. The function Watch will report it.
 		if link := linkByIndex(links, index); link != nil {
 			names = append(names, link.Attrs().Name)
 		}
@@ -56,7 +56,8 @@ func ResolveInterfaces(specs []string) ([]string, error) {
 	return names, err
 }
 
-// resolve implements [ResolveInterfaces]. It also returns the set of names that only "auto" selected.
+// resolve expands names, globs and "auto" into interface names, as described at [ResolveInterfaces]. It also returns
+// the set of interfaces that were selected only by "auto".
 func (u *uplinkFinder) resolve(specs []string, links []netlink.Link) (names []string, auto map[string]bool, err error) {
 	var errs []error
 	var unmatched []string // globs that matched no interface
@@ -106,8 +107,8 @@ func (u *uplinkFinder) resolve(specs []string, links []netlink.Link) (names []st
 
 func isGlob(spec string) bool { return strings.ContainsAny(spec, "*?[") }
 
-// matchInterfaces adds the interfaces that match spec to one of two sets: named for an exact name, or globbed for a
-// pattern. It reports whether any interface matched.
+// matchInterfaces records the interfaces that match spec, and reports whether there are any. An exact match is added to
+// the named parameter, and a glob match to the globbed parameter.
 func matchInterfaces(spec string, links []netlink.Link, named, globbed map[string]bool) (found bool, err error) {
 	for _, link := range links {
 		name := link.Attrs().Name

@@ -55,7 +55,8 @@ func netlinkDump(request uint16, filter []byte, f func(body []byte) bool) error 
 	req := binary.NativeEndian.AppendUint32(nil, uint32(unix.SizeofNlMsghdr+len(filter)))
 	req = binary.NativeEndian.AppendUint16(req, request)
 	req = binary.NativeEndian.AppendUint16(req, unix.NLM_F_REQUEST|unix.NLM_F_DUMP)
-	req = append(req, make([]byte, 8)...) // sequence number and port ID are 0: the socket has no other request
+	// The sequence number and port ID can be 0, because this is the only request on the socket.
+	req = append(req, make([]byte, 8)...)
 	if err := unix.Sendto(fd, append(req, filter...), 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK}); err != nil {
 		return os.NewSyscallError("sendto", err)
 	}

@@ -12,13 +12,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Watch calls changed whenever interfaces or default routes may have changed in the network namespace of the calling
-// thread, until ctx is done, so that the caller can call Attach promptly. It also calls changed at the start and
-// whenever notifications may have been lost. A burst of changes results in one call, within a third of a second of the
-// first change. Watch waits for changed to return.
+// Watch monitors the network namespace of the calling thread until ctx is done. It runs the callback whenever
+// interfaces or default routes may have changed, so that the caller can call Attach promptly. It also runs the callback
+// at the start and whenever notifications may have been lost. A burst of changes results in one call, within a third of
+// a second of the first change. Watch waits for the callback to return.
 //
-// If the subscription fails, Watch logs one warning and keeps retrying. Callers should therefore also call Attach
-// periodically.
+// If the netlink subscription fails, Watch logs one warning and keeps retrying. Callers should therefore also call
+// Attach periodically.
 func Watch(ctx context.Context, log *slog.Logger, changed func()) {
 	w := linkWatcher{
 		openSocket: func() (*os.File, error) { return subscribeToLinkChanges(0) }, onChange: changed, log: log,
@@ -89,7 +89,7 @@ func (w *linkWatcher) run(ctx context.Context) {
 	}
 }
 
-// read calls w.changed for each burst of changes until the socket fails.
+// read calls w.onChange for each burst of changes until the socket fails.
 func (w *linkWatcher) read(f *os.File) error {
 	buf := make([]byte, 64<<10) // larger than any netlink message from the kernel
 	for {

@@ -21,8 +21,8 @@ import (
 // too early or too late. Shield.ClockStepped detects this.
 
 const (
-	timeNoExpiry = 0x1fffffff // TIME_NO_EXPIRY in c/maps.h
-	timeShift    = 3          // TIME_SHIFT in c/maps.h
+	timeNoExpiry = 0x1fffffff // expiry of a permanent block; TIME_NO_EXPIRY in c/maps.h
+	timeShift    = 3          // bit position of the packed expiry; TIME_SHIFT in c/maps.h
 
 	// maxClockStep is how far the offset between wall time and jiffies may change before all blocks are rewritten.
 	// Gradual NTP adjustments do not count, because they affect both clocks equally.
@@ -140,8 +140,8 @@ func (c *jiffyClock) constants() shieldClock {
 }
 
 // measureOffset returns wall time minus the time since boot according to jiffies, in nanoseconds. The process may be
-// preempted between reading the two clocks, so it uses the fastest of three attempts. The current jiffy counts as
-// complete, so that no block expires early.
+// preempted between reading the two clocks, so it uses the fastest of three attempts. The time since boot is rounded up
+// to the next jiffy, so that no block expires early.
 func (c *jiffyClock) measureOffset() (int64, error) {
 	var offset int64
 	best := int64(math.MaxInt64)

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// KnownSenders is the maximum number of sources that [Shield.SetKnownSenders] accepts.
+	// KnownSenders is the maximum number of legitimate sender addresses that can be passed to [Shield.SetKnownSenders].
 	KnownSenders = 1_100_000
 
 	minSenderMapSize  = 1 << 12 // smallest capacity of the map of known senders
@@ -78,8 +78,9 @@ func (s *Shield) Admit(scope uint8, share float64, waiting int, until time.Time)
 	})
 }
 
-// SetKnownSenders replaces the list of sources that are exempt from [Shield.Admit]. If the list is longer than
-// [KnownSenders], it returns [ErrFull], and the remaining sources are treated as unknown clients.
+// SetKnownSenders replaces the list of legitimate senders that are exempt from admission control ([Shield.Admit]). If
+// the list has more than [KnownSenders] addresses, it returns [ErrFull], and the excess addresses are treated as
+// unknown clients.
 func (s *Shield) SetKnownSenders(list []netip.Addr) error {
 	if !s.builder.opts.Flood {
 		return errFloodDisabled
@@ -87,9 +88,9 @@ func (s *Shield) SetKnownSenders(list []netip.Addr) error {
 	return s.admission.setKnownSenders(list)
 }
 
-// ChangeKnownSenders removes sources from the list of [Shield.SetKnownSenders] and then adds others. If it returns
-// [ErrFull], some were not added. The caller should then pass the whole list to SetKnownSenders, which creates a larger
-// map.
+// ChangeKnownSenders updates the list of known senders incrementally, applying removals before additions. If it returns
+// [ErrFull], some addresses were not added. The caller should then pass the whole list to [Shield.SetKnownSenders],
+// which creates a larger map.
 func (s *Shield) ChangeKnownSenders(removed, added []netip.Addr) error {
 	if !s.builder.opts.Flood {
 		return errFloodDisabled

@@ -13,7 +13,8 @@ import (
 // maxPenalizedSources is the number of entries that [Shield.Penalize] can store. Only existing entries use memory.
 const maxPenalizedSources = 1 << 16
 
-const keyIsNetwork = 2 // KEY_IS_NETWORK in c/flood_admission.h
+// keyIsNetwork is the flag that marks a map key as an IPv4 /24 or IPv6 /48; KEY_IS_NETWORK in c/flood_admission.h.
+const keyIsNetwork = 2
 
 // Penalize makes admission control ([Shield.Admit]) drop all new connections from a prefix until the given time. The
 // prefix is a source (an IPv4 address or IPv6 /64) or a network (an IPv4 /24 or IPv6 /48). Known senders and

@@ -21,7 +21,8 @@ const initialCapacity = 1 << 16
 // generationBuilder creates generations, which are sets of BPF maps together with the programs that use them. It
 // applies the options to the ELF object, creates or opens the maps, and loads the programs.
 type generationBuilder struct {
-	opts    Options // MailboxPorts can change at run time; see Shield.SetMailboxPorts
+	// opts holds the options passed to Open. Shield.SetMailboxPorts can change its MailboxPorts field at run time.
+	opts    Options
 	log     *slog.Logger
 	jiffies *jiffyClock
 	elfSpec *ebpf.CollectionSpec
@@ -31,7 +32,7 @@ type generationBuilder struct {
 func (b *generationBuilder) configuredSpec() (*ebpf.CollectionSpec, error) {
 	spec := b.elfSpec.Copy()
 	for _, name := range []string{shieldMapCidrV4, shieldMapCidrV6} {
-		// One extra slot keeps the trie from becoming full; see blockTables.putCIDR.
+		// Reserve one extra slot, because kernels before 6.13 cannot update an entry of a full LPM trie.
 		spec.Maps[name].MaxEntries = uint32(b.opts.MaxCIDRs) + 1
 	}
 	if err := setPortConstants(spec, b.opts); err != nil {
@@ -52,7 +53,7 @@ func (b *generationBuilder) configuredSpec() (*ebpf.CollectionSpec, error) {
 	return spec, nil
 }
 
-// loadProgram loads the program with the given pin name, using the maps of generation g.
+// loadProgram loads the BPF program with the given pin name into the kernel, using the maps in g.
 func (b *generationBuilder) loadProgram(pin string, g *generation) (*ebpf.Program, error) {
 	name := programNames[pin]
 	spec, err := b.configuredSpec()
@@ -86,7 +87,8 @@ func (b *generationBuilder) loadProgram(pin string, g *generation) (*ebpf.Progra
 	return coll.DetachProgram(name), nil
 }
 
-// program returns a program of a generation, loading and pinning it on first use.
+// program returns the BPF program with the given pin name that uses the maps in g. It loads and pins the program on
+// first use.
 func (b *generationBuilder) program(g *generation, pin string) (*ebpf.Program, error) {
 	if prog := g.progs[pin]; prog != nil {
 		return prog, nil
@@ -103,8 +105,8 @@ func (b *generationBuilder) program(g *generation, pin string) (*ebpf.Program, e
 	return prog, nil
 }
 
-// reloadPrograms loads the XDP program, and a new version of each other program that an earlier process pinned.
-// `mxshieldctl on` attaches the pinned programs, and must not find one with outdated ports.
+// reloadPrograms loads the XDP program, and reloads each tc program that an earlier process pinned. This is needed
+// because `mxshieldctl on` attaches the pinned programs, whose list of ports could otherwise be outdated.
 func (b *generationBuilder) reloadPrograms(g *generation) (err error) {
 	for pin := range programNames {
 		if _, err := os.Lstat(g.pinPath(pin)); err != nil && pin != xdpProgramPin {
@@ -121,9 +123,9 @@ func (b *generationBuilder) newGeneration(n int) *generation {
 	return &generation{number: n, dir: filepath.Join(b.opts.Pins, generationDirName(n)), maps: map[string]*ebpf.Map{}, progs: programs{}}
 }
 
-// create creates generation n with the given capacities for its exact-match tables. Maps that the caller passes in are
-// reused, and the others are created. A reused table keeps its hash seeds, which the caller also passes in, and a new
-// one gets random seeds.
+// create builds the set of BPF maps for generation number n, with the given capacities for the IPv4 and IPv6 hash
+// tables. Maps that the caller passes in are reused, and missing maps are created. A reused table keeps its hash seeds,
+// which the caller also passes in, and a new table gets random seeds.
 func (b *generationBuilder) create(n, capacityV4, capacityV6 int, given map[string]*ebpf.Map, seeds *shieldStateValue) (_ *generation, err error) {
 	spec, err := b.configuredSpec()
 	if err != nil {
@@ -168,7 +170,7 @@ func (b *generationBuilder) create(n, capacityV4, capacityV6 int, given map[stri
 	return g, nil
 }
 
-// open opens the pinned maps of a generation without loading any program.
+// open opens the maps that are pinned in the directory gen-N, where N is n, without loading any program.
 func (b *generationBuilder) open(n int) (_ *generation, err error) {
 	spec, err := b.configuredSpec()
 	if err != nil {
@@ -200,7 +202,8 @@ func (b *generationBuilder) open(n int) (_ *generation, err error) {
 	return g, nil
 }
 
-// repairExactTables validates the exact tables of an earlier process and repairs any damage from a kill during a write.
+// repairExactTables validates the exact-match hash tables that an earlier process pinned, and repairs them if that
+// process was killed during a write.
 func (b *generationBuilder) repairExactTables(g *generation) error {
 	for _, c := range []struct {
 		table        *exactTable
@@ -223,8 +226,8 @@ func (b *generationBuilder) repairExactTables(g *generation) error {
 	return nil
 }
 
-// nextGeneration creates the successor of a generation. The exact-match table of one address family is replaced by a
-// copy with the given capacity and new hash seeds, and the other tables are shared by both generations. The drop
+// nextGeneration creates the set of BPF maps that replaces the old set. The exact-match table of one address family is
+// replaced by a copy with the given capacity and new hash seeds. All other tables are shared by both sets. The drop
 // counters are copied later, by mergeDrops.
 func (b *generationBuilder) nextGeneration(old *generation, v4 bool, capacity int) (*generation, error) {
 	given := maps.Clone(old.maps)
@@ -279,15 +282,16 @@ func (b *generationBuilder) switchGeneration(old, g *generation) (err error) {
 	if err := removeGeneration(old.dir); err != nil {
 		b.log.Warn("the pins of the old generation are left; the next start removes them", "err", err)
 	}
-	// Switch again, because `mxshieldctl on` may have attached an old program before its pin was removed.
+	// Switch the interfaces to the new programs a second time, because `mxshieldctl on` may have attached an old
+	// program before its pin was removed.
 	if err := b.switchHooks(g); err != nil {
 		b.log.Warn("a link was left behind", "err", err)
 	}
 	return nil
 }
 
-// openOrCreateMap opens a pinned map, or creates the map if it is never pinned. It also recreates the map of seen
-// sources if that is missing or has a different size, because older versions lacked it and the config may have changed.
+// openOrCreateMap opens a pinned map, or creates the map if it is of a kind that is never pinned. The map of recently
+// seen sources is also recreated if it is missing, as in older versions, or if a config change has altered its size.
 func openOrCreateMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 	if isPinned(name) {
 		m, err := openMap(path, name, want)

@@ -30,7 +30,8 @@ const (
 func explainAttachError(dev netlink.Link, mode Mode, err error) error {
 	var errno unix.Errno
 	if errors.As(err, &errno) {
-		err = errno // strips the wrapping text that libraries add
+		// Keep only the errno, without the text that libraries wrap around it.
+		err = errno
 	}
 	err = fmt.Errorf("%s: %w", modeLabels[mode], err)
 	if !isXDP(mode) {
@@ -88,8 +89,8 @@ type nicSettings struct {
 	rxQueues, txQueues, maxTXQueues int
 }
 
-// diagnoseRejection returns the setting that makes the driver reject native XDP, and the commands that fix it. The
-// cause is "" if it is unknown.
+// diagnoseRejection returns the NIC setting that makes the driver reject native XDP, and the commands that fix it. It
+// returns an empty cause if it finds no such setting.
 func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 	var causes, cmds []string
 	add := func(cause, command string, args ...any) {
@@ -156,7 +157,7 @@ func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 	return strings.Join(causes, "; "), "`" + strings.Join(cmds, " && ") + "`"
 }
 
-// mayBeMTUError reports whether any driver returns this error for an MTU that is too large.
+// mayBeMTUError reports whether err is one of the errors with which drivers reject XDP because the MTU is too large.
 func mayBeMTUError(err error) bool {
 	for _, e := range []error{unix.ERANGE, unix.EINVAL, unix.EFAULT, unix.E2BIG} {
 		if errors.Is(err, e) {
@@ -169,7 +170,8 @@ func mayBeMTUError(err error) bool {
 func readNICSettings(dev netlink.Link) nicSettings {
 	d := nicSettings{name: dev.Attrs().Name, driver: driverOf(dev), mtu: dev.Attrs().MTU}
 	if dev.Attrs().EncapType == "loopback" {
-		d.mtu = 0 // loopback has a large MTU, which is harmless
+		// Ignore the large MTU of a loopback interface, which is harmless.
+		d.mtu = 0
 	}
 	// The anonymous structs mirror struct ethtool_channels and struct ethtool_value of <linux/ethtool.h>.
 	channels := struct {
@@ -217,7 +219,7 @@ func tcxError(err error) error {
 	return err
 }
 
-// fallbackNote explains why Auto could not use its preferred attach mode.
+// fallbackNote returns the text that explains why automatic selection could not use the preferred attach mode.
 func fallbackNote(errs []error) string {
 	if len(errs) == 0 {
 		return ""

@@ -9,7 +9,7 @@ import (
 )
 
 // bulkChunkSize is the number of entries that SetMany prefetches and writes per lock acquisition. It is large enough to
-// keep any CPU's memory loads busy, and small enough for the prefetched data to fit into the L1 cache.
+// keep many memory loads in flight on any CPU, and small enough for the prefetched data to fit into the L1 cache.
 const bulkChunkSize = 128
 
 // bulkEntry is one entry passed to SetMany.
@@ -64,7 +64,8 @@ func (b *bulkWriter) flush() {
 			}
 			err = growError(err)
 		default:
-			err = b.shield.Set(e.prefix, e.scope, e.until) // still no room after growing; Set grows the table again
+			// The table still has no room after growing. Fall back to Set, which grows it again.
+			err = b.shield.Set(e.prefix, e.scope, e.until)
 		}
 		if err != nil {
 			b.failures = append(b.failures, bulkFailure{done, err})

@@ -56,14 +56,16 @@ func (c *cidrSet) remove(p netip.Prefix) {
 	}
 }
 
-// The programs check the bitmap cidr_near before the tries. A source whose bit is clear is in no CIDR. See c/maps.h.
+// The BPF programs check the bitmap cidr_near before they search the LPM tries. If the bit for an address is clear, no
+// CIDR entry contains that address. See c/maps.h.
 
 const (
-	bitmapV4Words = 1 << 18 // CIDR_BITMAP_V4_WORDS in c/maps.h
-	bitmapV6Words = 1 << 14 // CIDR_BITMAP_V6_WORDS in c/maps.h
+	bitmapV4Words = 1 << 18 // size of the bitmap's IPv4 part; CIDR_BITMAP_V4_WORDS in c/maps.h
+	bitmapV6Words = 1 << 14 // size of the bitmap's IPv6 part; CIDR_BITMAP_V6_WORDS in c/maps.h
 )
 
-// forEachBitmapWord calls f with each word of cidr_near that covers p, and the mask of p's bits in that word.
+// forEachBitmapWord calls f for each 64-bit word of the CIDR bitmap that has bits for prefix p. It passes the index of
+// the word and the mask of those bits.
 func forEachBitmapWord(p netip.Prefix, f func(word int, mask uint64)) {
 	if p.Addr().Is6() {
 		if p.Bits() < 32 {
@@ -79,7 +81,9 @@ func forEachBitmapWord(p netip.Prefix, f func(word int, mask uint64)) {
 	}
 	a := p.Addr().As4()
 	first := int(binary.BigEndian.Uint32(a[:]) >> 8)
-	n := 1 << max(0, 24-p.Bits()) // number of /24s in p, one bit each; an aligned power of two
+	// Each /24 in p has one bit in the bitmap. The n bits are contiguous, and n is a power of two to which they are
+	// aligned.
+	n := 1 << max(0, 24-p.Bits())
 	if n < 64 {
 		f(first>>6, (1<<n-1)<<(first&63))
 		return

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file reads, writes and deletes single entries. Only these methods of blockTables modify the maps and their
-// bookkeeping.
+// This file reads, writes and deletes single blocklist entries. No other methods of blockTables modify the BPF maps or
+// the in-memory state that mirrors them.
 
 // exactTable returns the exact-match hash table and the key for an IPv4 /32 or IPv6 /64.
 func (t *blockTables) exactTable(p netip.Prefix) (*exactTable, uint64) {
@@ -49,7 +49,7 @@ func (t *blockTables) getCIDR(p netip.Prefix) (entry, bool, error) {
 	return entry{v.Until, v.Drops}, err == nil, err
 }
 
-// putExact writes an entry to the exact table. If the entry exists, e.drops is added to its drop count.
+// putExact writes an entry to the exact-match table. If the entry exists, e.drops is added to its drop count.
 func (t *blockTables) putExact(p netip.Prefix, e entry) error {
 	x, key := t.exactTable(p)
 	return t.putExactAt(p, e, x, key, x.locate(key))
@@ -81,8 +81,8 @@ func (t *blockTables) putExactAt(p netip.Prefix, e entry, x *exactTable, key uin
 	return nil
 }
 
-// maxKernelDrops is the value at which collectDrops moves the count of a 32-bit drop counter to user space. The
-// remaining half of the range prevents an overflow before that happens.
+// maxKernelDrops is the threshold at which collectDrops moves the value of a 32-bit drop counter from the kernel to
+// user space. It is half of the counter's range, so that the counter does not overflow before it is collected.
 const maxKernelDrops = 1 << 31
 
 func (t *blockTables) addDrops(p netip.Prefix, counter *uint32, n uint64) {
@@ -132,8 +132,8 @@ func (t *blockTables) putCIDR(p netip.Prefix, e entry) error {
 	if limit := int(m.MaxEntries()) - 1; isNew && t.cidrs.count(p.Addr().Is4()) >= limit {
 		return tableFullError(limit, "raise the maximum of CIDRs")
 	}
-	// Set the bitmap bits before the entry is written, because the BPF programs skip the trie for addresses without
-	// them.
+	// Mark the prefix in the CIDR bitmap first, because the BPF programs search the trie only for addresses that the
+	// bitmap marks.
 	t.setBitmapBits(p)
 	if err := putMapEntry(m, key, &shieldCidrValue{Until: e.expiryAndScope, Drops: e.drops}, "raise the maximum of CIDRs"); err != nil {
 		return err
@@ -152,15 +152,16 @@ func (t *blockTables) deleteCIDR(p netip.Prefix) error {
 	}
 	t.cidrs.remove(p)
 	t.storeCIDRCounts()
-	// A deleted prefix leaves its bits set in the CIDR bitmap. A very wide prefix leaves many, so the bitmap is rebuilt
-	// at once. Otherwise it is rebuilt when the deleted prefixes amount to about a quarter of the remaining ones.
+	// A deleted prefix leaves its bits set in the CIDR bitmap. Rebuild the bitmap at once after a very wide prefix,
+	// which leaves many bits. Otherwise rebuild it when about a quarter as many prefixes have been deleted as remain.
 	if t.cidrs.deletedSinceRebuild > 64+len(t.cidrs.prefixes)/4 || p.Bits() < 16 {
 		t.rebuildBitmap()
 	}
 	return nil
 }
 
-// storeCIDRCounts writes the number of CIDRs to the state map. The programs skip a trie whose count is zero.
+// storeCIDRCounts writes the number of IPv4 and IPv6 CIDR entries to the BPF map "state", so that the BPF programs can
+// skip an empty trie.
 func (t *blockTables) storeCIDRCounts() {
 	atomic.StoreUint32(&t.gen.state.CidrsV4, uint32(t.cidrs.count(true)))
 	atomic.StoreUint32(&t.gen.state.CidrsV6, uint32(t.cidrs.count(false)))
@@ -176,8 +177,8 @@ func (t *blockTables) setBitmapBits(p netip.Prefix) {
 	})
 }
 
-// rebuildBitmap clears the bits of deleted CIDRs in cidr_near. The programs may read concurrently, because the bits of
-// the remaining CIDRs are set in both the old and the new value of each word.
+// rebuildBitmap clears the bits of deleted prefixes in the CIDR bitmap. The BPF programs may read it concurrently,
+// because the bits of the remaining prefixes stay set throughout.
 func (t *blockTables) rebuildBitmap() {
 	near := t.gen.cidrBitmap
 	fresh := make([]uint64, len(near))

@@ -13,16 +13,16 @@ import (
 // memory while it is written, so every store is a single atomic word, and the order of the stores matters. The only
 // writer holds the lock of the Shield.
 //
-// A key is an IPv4 address or the upper half of an IPv6 address, in network order. An entry's word packs its expiry and
-// scope (see c/maps.h), and is 0 only in an empty slot.
+// A key is an IPv4 address or the upper half of an IPv6 address, in network order. A value is a 32-bit word that packs
+// the entry's expiry and scope (see c/maps.h), and is 0 only in an empty slot.
 type exactTable struct {
-	v4          []shieldLineV4 // only one of v4 and v6 is set
+	v4          []shieldLineV4 // hash buckets of an IPv4 table; nil if v6 is set
 	v6          []shieldLineV6
 	bloom       []uint64 // Bloom filter, with one 64-bit word per hash bucket
 	seeds       shieldSeeds
 	moveCounter *uint64
 
-	entryCount          int // number of entries
+	entryCount          int
 	deletedSinceRebuild int // number of entries deleted since the Bloom filter was rebuilt
 }
 
@@ -61,7 +61,7 @@ func newSeeds() shieldSeeds {
 	return shieldSeeds{AddLow: le.Uint64(b[:]), Mul: le.Uint64(b[8:]) | 1, Odd: le.Uint64(b[16:]) | 1}
 }
 
-// hashKey is the hash function of the exact tables. It must match hash_key() in c/exact_table.h.
+// hashKey is the hash function of the exact-match tables. It must match hash_key() in c/exact_table.h.
 func hashKey(s *shieldSeeds, key uint64) uint64 {
 	h := (s.AddLow + key&0xffffffff) * (s.Mul + key>>32)
 	h ^= h >> 32
@@ -69,7 +69,7 @@ func hashKey(s *shieldSeeds, key uint64) uint64 {
 	return h ^ h>>32
 }
 
-// keyLocation holds the two lines (hash buckets) that may contain a key, and the key's position in the Bloom filter.
+// keyLocation holds the two hash buckets that may contain a key, and the key's position in the Bloom filter.
 type keyLocation struct {
 	firstLine, secondLine int // indexes of the key's two hash buckets, which may be equal
 	bloomWord             int
@@ -224,14 +224,15 @@ func (t *exactTable) addToBloom(at keyLocation) {
 	}
 }
 
-// makeRoom frees a slot in one of two full lines (hash buckets) and returns it. It moves an entry to that entry's
-// alternate line, which may require another entry to move first, and so on. It searches for the shortest such path and
-// applies the moves from the end of the path backwards, so that every entry is in the table at all times.
+// makeRoom frees a slot in one of two full hash buckets by cuckoo displacement, and returns that slot. It moves an
+// entry to the entry's alternate bucket, which may require another entry to move first, and so on. It searches for the
+// shortest such path and applies the moves from the end of the path backwards, so that every entry is in the table at
+// all times.
 func (t *exactTable) makeRoom(first, second int) (line, slot int, ok bool) {
 	type step struct {
 		line int
-		from int // index in path of the parent node; -1 for the two starting buckets
-		slot int // slot in the parent's bucket whose entry would move to this bucket
+		from int // index of the previous step in path; -1 for the two starting buckets
+		slot int // slot in the previous step's bucket whose entry would move here
 	}
 	path := append(make([]step, 0, maxCuckooSearch+slotsV4), step{first, -1, 0}, step{second, -1, 0})
 	beenIn := func(at, line int) bool {
@@ -305,8 +306,8 @@ func (t *exactTable) remove(key uint64) bool {
 	return true
 }
 
-// rebuildBloom clears the Bloom filter bits of deleted entries. The programs may read concurrently, because the bits of
-// the remaining entries are set in both the old and the new value of each word.
+// rebuildBloom clears the Bloom filter bits of deleted entries. The BPF programs may read the filter concurrently,
+// because the bits of the remaining entries stay set throughout.
 func (t *exactTable) rebuildBloom() {
 	fresh := make([]uint64, len(t.bloom))
 	t.forEach(func(_, _ int, key uint64, _ uint32) {
@@ -333,7 +334,8 @@ func (t *exactTable) copyFrom(from *exactTable) error {
 	return nil
 }
 
-// mergeDrops adds the drop counts of another table to the same entries in t. No program may still use the other table.
+// mergeDrops adds the drop counts of the source table to the matching entries in t. The source table must no longer be
+// used by any BPF program.
 func (t *exactTable) mergeDrops(from *exactTable) {
 	from.forEach(func(line, slot int, key uint64, _ uint32) {
 		if n := atomic.LoadUint32(from.dropCounter(line, slot)); n > 0 {
@@ -355,8 +357,9 @@ func (t *exactTable) forEach(f func(line, slot int, key uint64, word uint32)) {
 	}
 }
 
-// recountAndRepair counts the entries of a table that an earlier process wrote. If that process was killed during a
-// move, it left two copies of an entry, and one is removed. It returns the number of repaired entries.
+// recountAndRepair counts the entries of a table that an earlier process wrote. If that process was killed while it
+// moved an entry between buckets, the entry exists twice, and one copy is removed. recountAndRepair returns the number
+// of repaired entries.
 func (t *exactTable) recountAndRepair() (repaired int) {
 	t.entryCount, t.deletedSinceRebuild = 0, 0
 	t.forEach(func(line, slot int, key uint64, _ uint32) {
@@ -382,8 +385,8 @@ func (t *exactTable) recountAndRepair() (repaired int) {
 		t.erase(line, slot)
 		repaired++
 	})
-	// Deleted entries leave bits set in the Bloom filter, and their number is unknown after a restart. Rebuild the
-	// filter if clearly more bits are set than the entry count explains.
+	// Deleted entries leave bits set in the Bloom filter, and the number of deletions is unknown after a restart.
+	// Rebuild the filter if clearly more bits are set than expected for the number of entries.
 	expected := 1 - math.Exp(-4*float64(t.entryCount)/float64(64*t.lineCount()))
 	if t.bloomFillRatio() > 1.25*expected+0.01 {
 		t.rebuildBloom()

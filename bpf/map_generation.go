@@ -87,8 +87,9 @@ func listGenerations(pins string) ([]int, error) {
 	return all, nil
 }
 
-// currentGeneration returns the number of the newest pinned generation that is attached to an interface, or of the
-// newest one if none is attached. It returns 0 if none is pinned.
+// currentGeneration returns the number N of the pinned directory gen-N to use. That is the newest directory whose
+// programs are attached to an interface, or the newest of all if none is attached. It returns 0 if there is no such
+// directory.
 func currentGeneration(pins string) (int, error) {
 	all, err := listGenerations(pins)
 	if err != nil || len(all) == 0 {
@@ -110,7 +111,8 @@ func currentGeneration(pins string) (int, error) {
 	return newest, nil
 }
 
-// stateMapID returns the ID of the state map that is pinned in dir. If there is none, it returns 0, which no map has.
+// stateMapID returns the ID of the BPF map "state" that is pinned in dir, or 0, which is never a valid ID, if there is
+// none.
 func stateMapID(dir string) ebpf.MapID {
 	m, err := ebpf.LoadPinnedMap(filepath.Join(dir, pinName(shieldMapState)), nil)
 	if err != nil {
@@ -124,7 +126,7 @@ func stateMapID(dir string) ebpf.MapID {
 	return id
 }
 
-// removeOtherGenerations removes the pins of all generations except the given one.
+// removeOtherGenerations removes all gen-N directories and their pins, except the directory with the given number.
 func removeOtherGenerations(pins string, keep int) error {
 	all, err := listGenerations(pins)
 	if err != nil {
@@ -141,8 +143,8 @@ func removeOtherGenerations(pins string, keep int) error {
 	return nil
 }
 
-// removeGeneration removes the pins of a generation and their directory, which may have any name. If the directory
-// contains pins of other software, those pins and the directory remain.
+// removeGeneration removes a directory of pinned maps and programs, whether it has its final or a temporary name. If
+// the directory contains pins of other software, those pins and the directory remain.
 func removeGeneration(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -151,7 +153,7 @@ func removeGeneration(dir string) error {
 	if err != nil {
 		return fmt.Errorf("remove generation: %w", err)
 	}
-	// Remove the state map first, so that the remaining pins cannot be mistaken for a complete generation.
+	// Unpin the map "state" first. Its absence marks the directory as incomplete, so the remaining pins are not used.
 	slices.SortFunc(entries, func(a, b os.DirEntry) int {
 		if a.Name() == pinName(shieldMapState) {
 			return -1
@@ -224,8 +226,8 @@ func (g *generation) pinAll() (err error) {
 	return nil
 }
 
-// replacePins updates the pins of a generation that was reopened from an earlier process. It pins the newly loaded
-// programs and the map of seen sources, which may have been recreated.
+// replacePins updates the pins in a directory that an earlier process created. It pins the newly loaded programs and
+// the map of recently seen sources, which may have been recreated.
 func (g *generation) replacePins() error {
 	err := replaceMapPin(g.maps[shieldMapSeen], g.pinPath(pinName(shieldMapSeen)))
 	for pin, prog := range g.progs {
@@ -234,7 +236,7 @@ func (g *generation) replacePins() error {
 	return err
 }
 
-// restoreMissingPins restores missing pins, because an operator may have purged them while the agent was running.
+// restoreMissingPins pins maps and programs again if an operator has removed their pins while the agent was running.
 func (g *generation) restoreMissingPins() error {
 	if err := os.MkdirAll(filepath.Dir(g.dir), 0o700); err != nil {
 		return fmt.Errorf("make pin directory: %w", err)
@@ -263,7 +265,7 @@ func (g *generation) restoreMissingPins() error {
 	return nil
 }
 
-// exactTableFor returns the exact table of one address family.
+// exactTableFor returns the exact-match table for IPv4 if v4 is true, and otherwise the one for IPv6.
 func (g *generation) exactTableFor(v4 bool) *exactTable {
 	if v4 {
 		return g.v4

@@ -8,10 +8,11 @@ import (
 	"time"
 )
 
-// An exact table is resized by creating a new generation; see map_generation.go.
+// This file resizes the exact-match hash tables. Resizing creates a new set of maps and programs; see
+// map_generation.go.
 
-// updateGrowingIfFull applies a change to the tables. If the exact table has no room for p, it grows the table and
-// retries.
+// updateGrowingIfFull applies a change to the block tables. If the exact-match table has no room for p, it grows that
+// table and retries.
 func (s *Shield) updateGrowingIfFull(p netip.Prefix, change func(t *blockTables) error) error {
 	for try := 0; ; try++ {
 		err := s.withTables(change)
@@ -28,8 +29,9 @@ func growError(err error) error {
 	return withHint(fmt.Errorf("%w: it cannot grow: %w", ErrFull, err), "let blocks end earlier")
 }
 
-// growTable enlarges an exact table if it is full or must hold the given number of entries. Otherwise an insert has
-// failed because of hash collisions, and the table is rebuilt at the same size with new seeds.
+// growTable makes room in an exact-match table after an insert has failed. It enlarges the table if it is full or too
+// small for the given number of entries. Otherwise the cause was hash collisions, and the table is rebuilt at the same
+// size with new seeds.
 func (s *Shield) growTable(v4 bool, entries int) error {
 	return s.rebuildTable(v4, func(x *exactTable) int { return grownCapacity(x, entries, s.tables.maxExactEntries) })
 }
@@ -86,8 +88,8 @@ func nextCapacity(c int) int {
 // about to be refilled, by a reloaded blocklist or by an agent that started without its state file.
 const shrinkDelay = 10 * time.Minute
 
-// shrinkTables shrinks the exact tables that are mostly empty after a wave of blocks. This frees memory, and the Bloom
-// filter occupies fewer cache lines.
+// shrinkTables shrinks the exact-match tables that are mostly empty after many blocks have been removed. This frees
+// memory, and the Bloom filter occupies fewer cache lines.
 func (s *Shield) shrinkTables(now time.Time) {
 	for i, v4 := range []bool{true, false} {
 		isDue := false

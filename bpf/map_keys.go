@@ -34,7 +34,7 @@ func checkPrefix(p netip.Prefix) error {
 	return nil
 }
 
-// exactKey returns the exact table key of an IPv4 /32 or IPv6 /64.
+// exactKey returns the key of an IPv4 /32 or IPv6 /64 in the exact-match table.
 func exactKey(p netip.Prefix) uint64 {
 	if p.Addr().Is4() {
 		a := p.Addr().As4()

@@ -43,7 +43,7 @@ type Rule struct {
 type blockTables struct {
 	log             *slog.Logger
 	jiffies         *jiffyClock
-	maxExactEntries int // maximum number of entries per exact table
+	maxExactEntries int // maximum number of entries per exact-match table
 
 	// gen is the generation of maps and programs in use. Replacing it also requires Shield.attachMu.
 	gen   *generation
@@ -51,9 +51,11 @@ type blockTables struct {
 	// overflowDrops holds the drop counts that were moved out of the kernel's 32-bit counters to prevent overflow.
 	overflowDrops    map[netip.Prefix]uint64
 	dropsCollectedAt time.Time // when the counters were last drained into overflowDrops
-	// clockOffset is wall time minus jiffies time, in nanoseconds. It converts expiry times to the BPF clock.
+	// clockOffset is wall time minus the time since boot according to jiffies, in nanoseconds. It is used to convert
+	// expiry times to the clock of the BPF programs.
 	clockOffset int64
-	sparseSince [2]time.Time // when exact_v4 and exact_v6 became mostly empty, or zero
+	// sparseSince holds the times since which the IPv4 and the IPv6 exact-match table have been mostly empty, or zero.
+	sparseSince [2]time.Time
 }
 
 func newBlockTables(o Options, jiffies *jiffyClock) blockTables {
@@ -71,7 +73,7 @@ type entry struct {
 
 func (e entry) scope() uint8 { return uint8(e.expiryAndScope) & ScopeAll }
 
-// errNoRoom means that the exact table must be rebuilt before the entry can be inserted.
+// errNoRoom means that the exact-match table must be rebuilt before the entry can be inserted.
 var errNoRoom = errors.New("no room in the exact table")
 
 func checkEntry(p netip.Prefix, scope uint8) error {
@@ -141,7 +143,8 @@ func (t *blockTables) setInside64(p netip.Prefix, e entry) error {
 		}
 	}
 	if err := t.putCIDR(p, e); err != nil {
-		if inExact { // undo the copy to the trie; the /64 is still in the exact table
+		// Undo the copy of the /64 to the trie. The original is still in the exact-match table.
+		if inExact {
 			return errors.Join(err, t.deleteCIDR(around))
 		}
 		return err
@@ -167,7 +170,8 @@ func (t *blockTables) remove(p netip.Prefix) error {
 	return nil
 }
 
-// moveToExact moves a blocked /64 back to the exact table after the last longer prefix inside it was removed.
+// moveToExact moves a blocked /64 from the trie back to the exact-match table, after the last longer prefix inside the
+// /64 was removed.
 func (t *blockTables) moveToExact(p netip.Prefix) error {
 	if !t.cidrs.has(p) {
 		return nil
@@ -186,8 +190,9 @@ func (t *blockTables) moveToExact(p netip.Prefix) error {
 	return t.deleteCIDR(p)
 }
 
-// incrementMoveCounter makes concurrent lookups retry. It is called when an entry has been copied to the exact table
-// and is about to be deleted from the trie, because a lookup could otherwise miss it in both; see c/blocklist.h.
+// incrementMoveCounter makes concurrent lookups by the BPF programs retry. It is called when an entry has been copied
+// to the exact-match table and is about to be deleted from the trie, because a lookup could otherwise miss the entry in
+// both places; see c/blocklist.h.
 func (t *blockTables) incrementMoveCounter() { atomic.AddUint64(&t.gen.state.Moves, 1) }
 
 // get returns the entry for exactly the prefix p, from the exact-match table or the CIDR trie.
@@ -201,7 +206,8 @@ func (t *blockTables) get(p netip.Prefix) (e entry, found bool, err error) {
 	return e, found, nil
 }
 
-// belongsInExact reports whether p belongs in the exact table and the tries hold neither p nor a longer prefix in it.
+// belongsInExact reports whether p can be written directly to the exact-match table. This requires that p is a blocked
+// IPv4 /32 or IPv6 /64, and that the tries contain neither p nor a longer prefix inside p.
 func (t *blockTables) belongsInExact(p netip.Prefix, scope uint8) bool {
 	return isExactSize(p) && scope != 0 && (len(t.cidrs.prefixes) == 0 || !t.cidrs.has(p) && t.cidrs.countInside64[p] == 0)
 }
@@ -229,7 +235,8 @@ func (t *blockTables) restore() error {
 			}
 		}
 	}
-	// A /64 that contains a longer prefix belongs in the trie. Move any such /64 out of the exact table.
+	// In the exact-match table, a /64 would hide any longer prefix inside it. Move each /64 that contains one to the
+	// trie.
 	for p := range t.cidrs.countInside64 {
 		e, found := t.getExact(p)
 		if !found {
@@ -265,9 +272,9 @@ func (t *blockTables) readCIDRs() error {
 	return nil
 }
 
-// repairDuplicate ensures that a /32 or /64 found in a trie is not also in the exact table. It is unknown which of two
-// copies is newer, but the agent rewrites all entries after it starts. Until then, the copy in the trie is kept if it
-// is an exception to a block, which avoids false positives, or if it is a /64 that contains a longer prefix.
+// repairDuplicate ensures that a /32 or /64 found in a trie is not also in the exact-match table. It is unknown which
+// copy is newer, but the agent rewrites all entries after it starts. The copy in the trie is kept in two cases: it is
+// an exception to a block, so keeping it avoids false positives, or it is a /64 that contains a longer prefix.
 func (t *blockTables) repairDuplicate(p netip.Prefix) error {
 	e, _, err := t.getCIDR(p)
 	if err != nil {
@@ -287,15 +294,15 @@ func (t *blockTables) repairDuplicate(p netip.Prefix) error {
 	return nil // the exact table has no room, so the entry stays in the trie
 }
 
-// exactEntrySnapshot is a snapshot of one entry of an exact table.
+// exactEntrySnapshot is a copy of one entry of an exact-match table.
 type exactEntrySnapshot struct {
 	key            uint64
 	expiryAndScope uint32
 	drops          uint32
 }
 
-// tableSnapshot is a copy of the tables' contents. Entries move within an exact table, so iterating over it without the
-// lock would miss some. The copy takes 16 bytes per exact entry.
+// tableSnapshot is a copy of the block tables that can be iterated without the lock. Iterating over the live cuckoo
+// hash tables would miss entries that move. The copy takes 16 bytes per entry of those tables.
 type tableSnapshot struct {
 	v4, v6        []exactEntrySnapshot
 	overflowDrops map[netip.Prefix]uint64
@@ -317,7 +324,8 @@ func (t *blockTables) snapshot() tableSnapshot {
 	}
 }
 
-// forEachExact calls f for each exact entry. It stops and returns false if f returns false.
+// forEachExact calls f for each IPv4 /32 and IPv6 /64 copied from the exact-match tables. It stops and returns false if
+// f returns false.
 func (c *tableSnapshot) forEachExact(f func(p netip.Prefix, e entry) bool) bool {
 	for _, e := range c.v4 {
 		if p := exactV4Prefix(uint32(e.key)); !f(p, entry{e.expiryAndScope, uint64(e.drops) + c.overflowDrops[p]}) {

@@ -3,8 +3,8 @@ package bpf
 // A Fill describes the usage of one block table in the kernel.
 type Fill struct {
 	Table string // map name: exact_v4, exact_v6, cidr_v4 or cidr_v6
-	// Entries and Capacity are the table's current number of entries and its size. An exact table grows when it is
-	// full, but a CIDR table does not.
+	// Entries and Capacity are the table's current number of entries and its size. An exact-match table grows when it
+	// is full, but a CIDR table does not.
 	Entries, Capacity int
 }
 

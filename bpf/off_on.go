@@ -81,7 +81,7 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 	if err != nil {
 		return nil, err
 	}
-	// If no generation is pinned, use gen-1, so that openProgram fails with a helpful hint.
+	// If nothing is pinned (n is 0), use the directory gen-1 anyway, so that openProgram fails with a helpful hint.
 	dir := filepath.Join(pins, generationDirName(max(n, 1)))
 	loaded := programs{}
 	defer loaded.close()
@@ -102,7 +102,7 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 	if _, err := program(xdpProgramPin); err != nil {
 		return nil, err // the XDP program is not pinned or cannot be opened
 	}
-	// Logging is disabled, because the returned modes show the caller what happened.
+	// Discard the attacher's log, because the caller can see the outcome in the returned attachments.
 	a := &attacher{pinDir: pins, log: slog.New(slog.DiscardHandler), program: program, notes: new(attachNotes)}
 	var now []Attachment
 	var errs []error

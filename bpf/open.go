@@ -55,12 +55,13 @@ func Open(opts Options) (_ *Shield, err error) {
 	return s, nil
 }
 
-// program returns a program of the current generation. The caller must hold attachMu.
+// program returns the BPF program with the given pin name that uses the current maps. The caller must hold attachMu.
 func (s *Shield) program(pin string) (*ebpf.Program, error) {
 	return s.builder.program(s.tables.gen, pin)
 }
 
-// openTables opens the current generation, or creates the first one, and installs its programs on all links.
+// openTables opens the pinned BPF maps, or creates them on the first start. It then loads the programs and installs
+// them on all interfaces that are already attached.
 func (s *Shield) openTables() error {
 	pins := s.builder.opts.Pins
 	n, err := currentGeneration(pins)

@@ -23,14 +23,14 @@ type Options struct {
 	SubmissionPorts []uint16       // ports for mail submission; default 465 and 587
 	MailboxPorts    []uint16       // IMAP and POP3 ports; default none. At most 16 ports in all groups
 	Exempt          []netip.Prefix // local addresses whose ports are not protected; see [CheckExempt]
-	MaxExact        int            // maximum entries per exact table (IPv4, IPv6); default 1 << 24
+	MaxExact        int            // maximum number of IPv4 /32s, and of IPv6 /64s; default 1 << 24
 	MaxCIDRs        int            // capacity of each CIDR table; default 1 << 18
 	SYNPerSource    int            // new connections per second per source, or 0; see [CheckLimits]
 	SYNTotal        int            // new connections per second from all sources; 0 means no limit
-	Hold            bool           // enables the first-SYN delay; see [Shield.HoldAlive]
+	Hold            bool           // briefly delays the first SYN of new sources; see [Shield.HoldAlive]
 	Flood           bool           // enables admission control; see [Shield.Admit]
 	Answers         bool           // enables redirection to the SMTP responder; see [Shield.Invite]
-	Chances         bool           // enables probe connections; see [Shield.AllowProbe]
+	Chances         bool           // lets a blocked source connect once on request; see [Shield.AllowProbe]
 	HoldBudget      int            // maximum number of first SYNs delayed per second; default 200
 	Log             *slog.Logger   // logger; by default, log output is discarded
 }
@@ -65,7 +65,7 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// validate checks options to which the defaults have been applied.
+// validate returns an error if the options are invalid. The defaults must already have been applied.
 func (o Options) validate() error {
 	if !slices.Contains(Modes, o.Attach) {
 		return withHint(fmt.Errorf("unknown attach mode %q", o.Attach), "use auto, native, tcx, clsact or generic")

@@ -64,7 +64,8 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 		path := filepath.Join(pins, name)
 		switch {
 		case strings.HasPrefix(name, tempPinPrefix+linkPinPrefix):
-			// Keep a temporary link. Attach later determines whether it or the link that it was to replace is in use.
+			// Keep the temporary pin of a link. Attach later determines whether the temporary or the original link is
+			// in use.
 		case strings.HasPrefix(name, tempPinPrefix):
 			log.Info("removing a leftover pin", "pin", path)
 			if err := removeLeftoverPin(path); err != nil {
@@ -93,7 +94,7 @@ func IsPin(name string) bool {
 	return gen || name == responderLinkPin || strings.HasPrefix(name, linkPinPrefix) || strings.HasPrefix(name, tempPinPrefix)
 }
 
-// pinMap pins a map that may also be pinned elsewhere. It pins a clone, so that the other pin is not moved.
+// pinMap pins a map at path. It pins a clone, because pinning the map itself would move any existing pin of that map.
 func pinMap(m *ebpf.Map, path string) error {
 	clone, err := m.Clone()
 	if err != nil {

@@ -22,12 +22,12 @@ import (
 type Pinned struct {
 	pinDir  string
 	jiffies *jiffyClock
-	// generations holds the tables of each pinned generation. There are two, with the same contents, if the agent was
+	// generations holds each pinned set of block tables. There are two sets, with the same contents, if the agent was
 	// killed while it rebuilt a table.
 	generations []*pinnedTables
 }
 
-// pinnedTables holds the block tables of one pinned generation.
+// pinnedTables holds the block tables that are pinned in one gen-N directory.
 type pinnedTables struct {
 	maps     map[string]*ebpf.Map
 	mappings [][]byte
@@ -63,7 +63,8 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 	for _, n := range all {
 		dir := filepath.Join(p.pinDir, generationDirName(n))
 		if _, err := os.Lstat(filepath.Join(dir, pinName(shieldMapState))); errors.Is(err, fs.ErrNotExist) {
-			continue // without its state map, which is removed first, the generation is incomplete
+			// Skip a partly removed directory. The map "state" is always unpinned first.
+			continue
 		}
 		t := &pinnedTables{maps: map[string]*ebpf.Map{}, cidrs: map[netip.Prefix]struct{}{}}
 		p.generations = append(p.generations, t)
@@ -207,7 +208,7 @@ func (p *Pinned) Lookup(prefix netip.Prefix) (r Rule, found bool, err error) {
 	return p.toRule(t, prefix, v.Until, v.Drops), found, err
 }
 
-// exactTableFor returns the exact table and the key for an IPv4 /32 or IPv6 /64.
+// exactTableFor returns the exact-match table and the key for an IPv4 /32 or IPv6 /64.
 func (t *pinnedTables) exactTableFor(p netip.Prefix) (*exactTable, uint64) {
 	if p.Addr().Is4() {
 		a := p.Addr().As4()
@@ -306,9 +307,9 @@ func (t *pinnedTables) putCIDR(p netip.Prefix, v *shieldCidrValue) error {
 	return nil
 }
 
-// expire sets the expiry of every copy of key to now. It is used outside the agent, which may be writing to the table
-// at the same time, so it uses compare-and-swap and skips a slot that has been reused. One race remains, for IPv6 only:
-// if the slot is reused for another key with the same expiry and scope, that entry may expire too.
+// expire sets the expiry of every copy of key to now. It runs outside the agent while the agent may be writing to the
+// table, so it uses compare-and-swap and skips a slot that has been reused. One race remains, for IPv6 only: if the
+// slot is reused for another key with the same expiry and scope, that entry may expire too.
 func (t *exactTable) expire(key uint64, now uint32) {
 	at := t.locate(key)
 	for _, line := range []int{at.firstLine, at.secondLine} {

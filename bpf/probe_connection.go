@@ -8,13 +8,13 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// maxProbeSources is the number of sources that can have a probe connection at once. An LRU map needs several thousand
-// slots, however few entries it holds.
+// maxProbeSources is the number of blocked sources that [Shield.AllowProbe] can permit to connect at the same time. An
+// LRU map needs several thousand slots, however few entries it holds.
 const maxProbeSources = 1 << 14
 
 // AllowProbe lets one connection from a blocked source to an MX port reach the MTA. Further concurrent connections are
-// still dropped. The permission ends after d, or when [Shield.Ignore] is called for the source. Like responder
-// connections, it works only while [Shield.Answering] is called regularly.
+// still dropped. The permission ends after d, or when [Shield.Ignore] is called for the source. It is effective only
+// while the heartbeat [Shield.Answering] is called regularly.
 func (s *Shield) AllowProbe(source netip.Addr, d time.Duration) error {
 	return s.withResponder(func(g *generation, now uint64) error {
 		key, until := sourceKey(source), now+s.toJiffies(d)

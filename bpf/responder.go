@@ -19,15 +19,17 @@ import (
 	"github.com/cilium/ebpf/link"
 )
 
-// This file redirects blocked sources to the agent's SMTP responder. c/responder.h describes the kernel side.
+// This file redirects blocked sources to the SMTP responder, the agent's own SMTP server for blocked clients.
+// c/responder.h describes the kernel side.
 
 const (
-	// AnswersPerSecond is the maximum rate at which [Shield.BlockedSYNs] reports SYNs of blocked sources.
+	// AnswersPerSecond limits how often the SMTP responder can answer blocked sources: [Shield.BlockedSYNs] reports at
+	// most this many of their SYNs per second.
 	AnswersPerSecond = 20
 
 	responderLinkPin = "answer" // pin name of the BPF link that attaches the sk_lookup program
-	// maxResponderSources is the capacity of the redirect map. It exceeds the number of blocked sources that connect in
-	// an hour.
+	// maxResponderSources is the capacity of the map that tracks which blocked sources are redirected to the SMTP
+	// responder. It exceeds the number of blocked sources that connect in an hour.
 	maxResponderSources = 1 << 17
 	blockedSYNEventSize = 24 // size of struct blocked_syn_event
 	maxResponderLease   = time.Minute
@@ -63,13 +65,13 @@ func CanAnswer() error {
 
 const responderKernelHint = "this needs Linux 5.9 with maps of sockets (CONFIG_BPF_STREAM_PARSER, or CONFIG_NET_SOCK_MSG)"
 
-// AnswerAt attaches the program that redirects permitted connections (see [Shield.Invite]) to the given listeners, in
-// the network namespace of the calling thread. One listener may be nil if the host has only one address family. Each
-// must listen on an address of its family, which may be loopback, on any port. Once a listener is closed, connections
-// for it are dropped.
+// AnswerAt attaches the BPF program that redirects connections of blocked sources to the given listeners, in the
+// network namespace of the calling thread. Only connections that [Shield.Invite] has permitted are redirected. One
+// listener may be nil if the host has only one address family. Each must listen on an address of its family, which may
+// be loopback, on any port. Once a listener is closed, connections for it are dropped.
 //
 // The program stays attached after the shield is closed, until the next Open. If the agent crashes, a connection that
-// was meant for the responder therefore cannot reach the MTA.
+// was meant for the listeners therefore cannot reach the MTA.
 func (s *Shield) AnswerAt(v4, v6 *net.TCPListener) error {
 	if !s.builder.opts.Answers {
 		return errResponderDisabled
@@ -160,9 +162,10 @@ func detachResponder(pins string) error {
 	return nil
 }
 
-// Answering is the heartbeat of the SMTP responder. Until the given time, and for at most a minute,
-// [Shield.BlockedSYNs] reports SYNs and permitted connections of blocked sources pass. Call it about once per second.
-// After that time, all packets of blocked sources are dropped. A time in the past takes effect immediately.
+// Answering is the heartbeat of the SMTP responder, and should be called about once per second. Each call keeps two
+// things enabled until the given time, for at most a minute: [Shield.BlockedSYNs] reports SYNs, and connections that
+// were permitted for blocked sources pass. After that time, all packets of blocked sources are dropped. A time in the
+// past takes effect immediately.
 func (s *Shield) Answering(until time.Time) error {
 	return s.withResponder(func(g *generation, now uint64) error {
 		word := uint64(0)
@@ -173,7 +176,9 @@ func (s *Shield) Answering(until time.Time) error {
 	})
 }
 
-const responderLeaseIndex = 0 // ANSWERING_UNTIL in c/responder.h
+// responderLeaseIndex is the array index at which the expiry of the SMTP responder's heartbeat is stored;
+// ANSWERING_UNTIL in c/responder.h.
+const responderLeaseIndex = 0
 
 // BlockedSYNs calls f with the sender of each dropped SYN from a blocked source to an MX port, until ctx is done. It
 // reports at most [AnswersPerSecond] SYNs per second, and none from sources that [Shield.Ignore] or [Shield.Prolong]
@@ -193,13 +198,14 @@ func (s *Shield) BlockedSYNs(ctx context.Context, f func(peer netip.AddrPort)) e
 	})
 }
 
-// Invite permits one connection from peer although its source is blocked. The connection can reach only the listeners
-// of [Shield.AnswerAt]. If it is not opened within d, the source's SYNs are reported again.
+// Invite permits one connection from the given address and port although the address is blocked. The connection is
+// redirected to the listeners of [Shield.AnswerAt]. If it is not opened within d, [Shield.BlockedSYNs] reports SYNs
+// from the address again.
 func (s *Shield) Invite(peer netip.AddrPort, d time.Duration) error {
 	return s.putRedirectEntry(peer, false, d, d)
 }
 
-// Prolong lets an open connection to the SMTP responder continue for d. The last argument is how long
+// Prolong lets an open connection to the SMTP responder continue for d. For the duration given as the last argument,
 // [Shield.BlockedSYNs] does not report further SYNs from the same source.
 func (s *Shield) Prolong(peer netip.AddrPort, d, quiet time.Duration) error {
 	return s.putRedirectEntry(peer, true, d, quiet)
@@ -243,8 +249,8 @@ func (s *Shield) toJiffies(d time.Duration) uint64 {
 	return mulDiv(uint64(d), s.jiffies.hz, uint64(time.Second)) + 1
 }
 
-// withResponder calls f with the current BPF maps and the time in jiffies. It fails unless the SMTP responder or probe
-// connections are enabled.
+// withResponder calls f with the current BPF maps and the time in jiffies. It fails unless Options.Answers or
+// Options.Chances is set.
 func (s *Shield) withResponder(f func(g *generation, now uint64) error) error {
 	if !s.builder.opts.Answers && !s.builder.opts.Chances {
 		return errResponderDisabled

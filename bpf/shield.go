@@ -18,7 +18,8 @@ type Shield struct {
 	lockedPinDir *os.File // pin directory, held open for its lock
 	jiffies      *jiffyClock
 
-	// attachMu is held while programs are attached or detached, and while the generation changes. Acquire it before mu.
+	// attachMu is held while programs are attached or detached, and while the set of maps and programs is replaced.
+	// Acquire it before mu.
 	attachMu   sync.Mutex
 	builder    generationBuilder
 	interfaces *interfaceManager
@@ -161,7 +162,8 @@ func (s *Shield) Each(f func(Rule) bool) error {
 	return nil
 }
 
-// Fills returns the usage of each table. Expired entries count until they are removed.
+// Fills returns the number of entries and the capacity of each block table. Expired entries count until they are
+// removed.
 func (s *Shield) Fills() (fills []Fill, err error) {
 	err = s.withTables(func(t *blockTables) error { fills = t.usage(); return nil })
 	return fills, err
@@ -189,8 +191,8 @@ func (s *Shield) ClockStepped() bool {
 	return stepped
 }
 
-// SetMailboxPorts changes Options.MailboxPorts. It atomically replaces each program with one that has the new ports, so
-// no packet of a blocked source passes during the change.
+// SetMailboxPorts changes the protected IMAP and POP3 ports. It atomically replaces each BPF program with one that has
+// the new ports, so no packet of a blocked source passes during the change.
 func (s *Shield) SetMailboxPorts(ports []uint16) error {
 	var was []uint16
 	changed := false
@@ -248,7 +250,7 @@ func (s *Shield) SamplesLost() (n uint64, err error) {
 //
 // An interface to which this Shield has attached stays protected as long as it exists, even if it is renamed or loses
 // its default route. Routes are transient, and with some drivers a new attachment takes down the link and its routes.
-// The exception is a port of a bond that is protected itself.
+// The exception is a member interface of a bond, which is detached if the bond itself is protected.
 func (s *Shield) Attach() error {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
@@ -272,9 +274,9 @@ func (s *Shield) DetachFrom(interfaces []string) error {
 	return s.interfaces.detachFrom(interfaces)
 }
 
-// LeaveNative marks interfaces whose drivers accept a native XDP program but do not run it. From the next Attach on,
-// [Auto] uses tcx or clsact for them, for the lifetime of this Shield. It has no effect if the config requests native
-// XDP.
+// LeaveNative abandons native XDP on the given interfaces, whose drivers accept the program but do not run it. From the
+// next Attach on, mode [Auto] uses tcx or clsact for them, for the lifetime of this Shield. LeaveNative has no effect
+// if the config requests native XDP.
 func (s *Shield) LeaveNative(interfaces []string) {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
@@ -298,31 +300,32 @@ func (s *Shield) Attachments() ([]Attachment, error) {
 // prefixes are still added.
 func (s *Shield) SetAllowed(list []netip.Prefix) error { return s.admission.setAllowed(list) }
 
-// SetHoldBudget changes Options.HoldBudget. Zero selects the default.
+// SetHoldBudget sets how many first SYNs of new sources may be delayed per second. Zero selects the default.
 func (s *Shield) SetHoldBudget(perSecond int) error { return s.admission.setHoldBudget(perSecond) }
 
-// HoldAlive is the heartbeat of the first-SYN delay. It lets the programs hold first SYNs of IPv4 and IPv6 sources
-// until the given times, during which the caller must read [Shield.FirstSeen]. Call it about once per second. After
-// those times, and after ten seconds at most, new connections pass without delay. A time in the past takes effect
-// immediately.
+// HoldAlive is a heartbeat that keeps the BPF programs delaying the first SYN of new sources. The delay stays enabled
+// until the given times, one for IPv4 and one for IPv6, and for ten seconds at most. Afterwards, new connections pass
+// without delay. A time in the past takes effect immediately. Call HoldAlive about once per second, and keep
+// [Shield.FirstSeen] running meanwhile.
 func (s *Shield) HoldAlive(v4, v6 time.Time) error { return s.admission.renewHoldLease(v4, v6) }
 
-// FirstSeen calls f for each held SYN until ctx is done. A SYN is held if its source (an IPv4 address or IPv6 /64) has
-// not been seen for a day. f should return quickly: up to 2048 events are queued, and further SYNs pass. A source may
-// be reported twice if two CPUs see it simultaneously. Only one call may run at a time.
+// FirstSeen calls f for each delayed SYN until ctx is done. A SYN is delayed if its source (an IPv4 address or IPv6
+// /64) has not been seen for a day. f should return quickly: up to 2048 events are queued, and further SYNs pass
+// without delay. A source may be reported twice if two CPUs see it simultaneously. Only one call may run at a time.
 func (s *Shield) FirstSeen(ctx context.Context, f func(HeldSYN)) error {
 	return s.admission.readHeldSYNs(ctx, f)
 }
 
-// Release ends the first-SYN delay (0.9 s) of a source early, so that its next SYN passes. It succeeds if the source is
-// not being delayed.
+// Release ends the 0.9 s delay of a new source's first connection early, so that its next SYN passes. It succeeds if
+// the source is not being delayed.
 func (s *Shield) Release(a netip.Addr) error { return s.admission.releaseHeldSource(a) }
 
-// Forget removes a source from the set of recently seen sources, so that the first-SYN delay applies to it again.
+// Forget removes a source from the set of recently seen sources, so that its next SYN is delayed like that of a new
+// source.
 func (s *Shield) Forget(a netip.Addr) error { return s.admission.forgetSource(a) }
 
-// MarkSeen exempts sources from the first-SYN delay for a day by recording them as just seen. If there are more than
-// [KnownSources], some may be evicted sooner.
+// MarkSeen records sources as just seen, so that their first SYN is not delayed for the next day. If there are more
+// than [KnownSources], some may be evicted sooner.
 func (s *Shield) MarkSeen(list []netip.Addr) error { return s.admission.markSeen(list) }
 
 // UnreportedSYNs returns the number of first SYNs since the shield was opened that passed without delay because the

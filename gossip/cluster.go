@@ -53,8 +53,9 @@ type Options struct {
 	// streams block. The callbacks must not call Close. A panic in a callback is logged and counted (Counters.Crashed),
 	// and the next message is handled, so callbacks must release their locks with defer.
 	Handler func(peer string, msg []byte)
-	// Digest returns up to 8 KB of state, which is passed to Merge on another member. Each member exchanges digests
-	// with one other member when it joins and once a minute. Digest may be called concurrently.
+	// Digest returns a summary of the application's state, of up to 8 KB, and Merge receives the summary of another
+	// member. Each member exchanges summaries with one other member when it joins and once a minute. Digest may be
+	// called concurrently.
 	Digest func() []byte
 	Merge  func(peer string, digest []byte)
 	// Join is called when a member joins or rejoins, and Leave when it leaves or fails. Leave's second argument is true
@@ -62,8 +63,9 @@ type Options struct {
 	Join  func(peer string)
 	Leave func(peer string, left bool)
 
-	// Query, if set, handles another member's Cluster.Query and returns at most MaxQuery bytes. Up to two calls run
-	// concurrently, each in its own goroutine. It must return when ctx is done.
+	// Query, if set, handles a request that another member sent with Cluster.Query, and returns a response of at most
+	// MaxQuery bytes. Up to two calls run concurrently, each in its own goroutine. The handler must return when ctx is
+	// done.
 	Query func(ctx context.Context, peer string, request []byte) (response []byte)
 
 	// SaveKeys, if set, is called with the new content of KeyFile when this process lacks permission to write the file.
@@ -111,8 +113,8 @@ type Cluster struct {
 	session sessionID
 
 	keyMu sync.Mutex
-	// sentAlerts holds the IDs of the alerts that this node has sent; see Member.Told. It is part of the node metadata,
-	// like the key IDs, and is therefore also guarded by keyMu.
+	// sentAlerts holds the IDs of the alerts that this node has sent to the operator. It is advertised to peers in the
+	// node metadata, together with the key IDs, and is therefore also guarded by keyMu.
 	sentAlerts []uint32
 	keys       [][]byte
 
@@ -197,8 +199,8 @@ func (c *Cluster) Leave(timeout time.Duration) error {
 	if c.closed {
 		return nil
 	}
-	// memberlist announces that this node is gone, but not whether it left or failed. The goodbye message makes that
-	// distinction. It is sent twice because a datagram may be lost.
+	// memberlist announces that this node is gone, but not whether it left or failed. A separate goodbye message marks
+	// the departure as graceful. The goodbye is sent twice because a datagram may be lost.
 	c.sendGoodbye()
 	defer c.sendGoodbye()
 	if err := c.memberlist.Leave(max(timeout, time.Millisecond)); err != nil {
@@ -242,7 +244,8 @@ func (c *Cluster) Name() string { return c.opts.Name }
 // Peers lists the other members that are alive and share a protocol version with this node, sorted by name.
 func (c *Cluster) Peers() []string { return c.members.peers() }
 
-// WireVersion returns the replication protocol version to use with a peer, or 0 if the peer is not listed by Peers.
+// WireVersion returns the replication protocol version to use with a peer, or 0 if the peer is not alive or has no
+// version in common with this node.
 func (c *Cluster) WireVersion(peer string) uint32 { return c.members.wireVersion(peer) }
 
 // SafePacketSize returns the size in bytes of the largest message that is guaranteed to fit into one packet. Send
@@ -250,8 +253,8 @@ func (c *Cluster) WireVersion(peer string) uint32 { return c.members.wireVersion
 // bytes on IPv4 and 1,232 on IPv6, including the protocol's headers.
 func (c *Cluster) SafePacketSize() int { return c.safePacketSize }
 
-// Send sends a message of at most MaxPacket bytes by UDP, or like Stream if UDP to the peer does not work. It returns
-// false if the message was not sent. The caller may reuse msg.
+// Send sends a message of at most MaxPacket bytes by UDP, or queues it for TCP if UDP to the peer does not work. It
+// returns false if the message was not sent. The caller may reuse msg.
 func (c *Cluster) Send(peer string, msg []byte) bool {
 	if len(msg) == 0 || len(msg) > MaxPacket {
 		return false
@@ -276,10 +279,10 @@ func (c *Cluster) Send(peer string, msg []byte) bool {
 	return true
 }
 
-// Stream queues a message for delivery over TCP. The message and its envelope may total MaxStream bytes. Stream returns
-// false if the peer is not listed by Peers or its queue is full. The caller must not modify msg afterwards. A queued
-// message is lost only if the peer leaves or accepts nothing for 30 seconds (see Counters.Unsent). It may be delivered
-// twice.
+// Stream queues a message for delivery over TCP. The message and its header may total MaxStream bytes. Stream returns
+// false if the peer is not alive, is incompatible or has a full queue. The caller must not modify msg afterwards. A
+// queued message is lost only if the peer leaves or accepts nothing for 30 seconds (see Counters.Unsent). It may be
+// delivered twice.
 func (c *Cluster) Stream(peer string, msg []byte) bool {
 	if len(msg) == 0 || len(msg) > MaxStream-maxBatchOverhead || c.members.wireVersion(peer) == 0 {
 		return false
@@ -287,7 +290,8 @@ func (c *Cluster) Stream(peer string, msg []byte) bool {
 	return c.outbox.push(peer, msg)
 }
 
-// maxBatchOverhead is the largest overhead of a batch with one message, which is the envelope plus a length prefix.
+// maxBatchOverhead is the maximum number of bytes added to a single message when it is sent as a batch over TCP: the
+// envelope header and a length prefix.
 const maxBatchOverhead = maxEnvelope + 5
 
 func (c *Cluster) sendBatch(peer string, batch []byte) error {
@@ -298,8 +302,8 @@ func (c *Cluster) sendBatch(peer string, batch []byte) error {
 	return c.transport.sendReliable(addrOf(&n), batch)
 }
 
-// Behind returns the age of the oldest received message that has not been handled, including the one that Handler is
-// processing. It returns 0 if there is none.
+// Behind returns how far message handling lags: the age of the oldest received message that is still queued or being
+// processed by Options.Handler. It returns 0 if there is none.
 func (c *Cluster) Behind() time.Duration { return c.inbox.oldestAge(time.Now()) }
 
 // Members lists all present and former members, this node included, and the configured peers that were never reached.
@@ -329,14 +333,14 @@ func (c *Cluster) ClockOffset() (ahead time.Duration, peers int) {
 	return -d, n
 }
 
-// Counters returns the totals since Open.
+// Counters returns the traffic and error counts since Open.
 func (c *Cluster) Counters() Counters { return c.counters.snapshot() }
 
 // receiveDatagram handles an application message that the transport received over UDP.
 func (c *Cluster) receiveDatagram(b []byte) { c.enqueueEnvelope(b, false) }
 
-// enqueueEnvelope parses an envelope and queues its messages for the callbacks. If the inbox is full, it blocks when
-// the wait parameter is true, and otherwise drops the messages. It does not retain b.
+// enqueueEnvelope parses data received from a member and queues the messages in it for the callbacks in Options. If the
+// inbox is full, it blocks when the wait parameter is true, and otherwise drops the messages. It does not retain b.
 func (c *Cluster) enqueueEnvelope(b []byte, wait bool) {
 	e, err := parseEnvelope(b)
 	if err != nil {
@@ -408,8 +412,8 @@ func (c *Cluster) runCallback(d delivery) {
 	}
 }
 
-// AdvertiseAlerts announces to peers that this node sends notifications, and which alerts it has sent; see
-// [Member.Told]. At most 16 alert IDs are advertised.
+// AdvertiseAlerts announces to peers that this node sends notifications to the operator, and lists the alerts that it
+// has already sent. Peers read the list from [Member.Told]. At most 16 alert IDs are advertised.
 func (c *Cluster) AdvertiseAlerts(alertIDs []uint32) {
 	alertIDs = append([]uint32{}, alertIDs[:min(len(alertIDs), maxSentAlerts)]...)
 	c.keyMu.Lock()

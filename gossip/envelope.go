@@ -19,7 +19,8 @@ const (
 	kindDigest  = 3
 	kindGoodbye = 4 // announces a graceful leave; the payload is the sender's session ID
 
-	// Queries and responses are sent only to members that advertise featureQuery. See query.go.
+	// These message kinds carry the request and the response of Cluster.Query. They are sent only to members that
+	// advertise support for queries.
 	kindQuery    = 5
 	kindResponse = 6
 
@@ -28,9 +29,10 @@ const (
 
 	// MaxPacket is the size in bytes of the largest message that Send accepts. See also Cluster.SafePacketSize.
 	MaxPacket = 1200
-	// MaxStream is the size in bytes of the largest message that Stream sends, envelope included.
+	// MaxStream is the size in bytes of the largest message that Cluster.Stream sends over TCP, including its header.
 	MaxStream = 1 << 20
-	// maxDigest is the size in bytes of the largest digest in memberlist's state exchange (push/pull).
+	// maxDigest is the maximum size in bytes of the application's state summary (Options.Digest), which is sent with
+	// memberlist's periodic state exchange.
 	maxDigest = 8 << 10
 	// maxBatchBytes is the size up to which several messages are combined into one batch.
 	maxBatchBytes = 256 << 10

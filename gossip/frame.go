@@ -46,8 +46,8 @@ const (
 	maxUDPPayload = 2048
 	// maxFrame is the size of the largest stream frame, which is a message of MaxStream bytes plus its headers.
 	maxFrame = MaxStream + 4096
-	// maxPushPullNodes is the maximum number of members in memberlist's state exchange (push/pull). It exceeds
-	// maxMembers because a peer also lists dead members.
+	// maxPushPullNodes is the maximum number of members accepted in memberlist's state exchange (push/pull). It exceeds
+	// the size of the local member table because a peer also lists dead members.
 	maxPushPullNodes = 4 * maxMembers
 )
 
@@ -105,7 +105,7 @@ func (c *frameCodec) decrypt(dst, b, additionalData []byte) ([]byte, error) {
 	return nil, errDecrypt
 }
 
-// encodeUserFrame returns the stream frame that delivers one user message. The format is the same as that of
+// encodeUserFrame returns the bytes that deliver one application message over TCP. The format is the same as that of
 // memberlist's SendReliable.
 func (c *frameCodec) encodeUserFrame(msg []byte) ([]byte, error) {
 	plain := bytes.NewBuffer(make([]byte, 0, len(msg)+32))
@@ -160,7 +160,8 @@ func (c *frameCodec) openPacket(dst, b []byte) ([]byte, error) {
 	return b, checkPacket(b)
 }
 
-// checkPacket returns an error unless b is a membership message, a compound of membership messages, or a user message.
+// checkPacket returns an error unless b is a membership message, a bundle of membership messages (memberlist's compound
+// type), or an application message.
 func checkPacket(b []byte) error {
 	if len(b) == 0 {
 		return errMalformed
@@ -305,8 +306,8 @@ func checkStream(b []byte, fromInitiator bool) error {
 	return errMalformed
 }
 
-// checkPushPull validates the header of a push/pull message, the nodes that it declares, and the digest that follows
-// them.
+// checkPushPull validates a message of memberlist's state exchange (push/pull): the header, the declared number of
+// nodes, and the length of the application data that follows.
 func checkPushPull(body []byte) error {
 	var h pushPullHeader
 	rest, ok := skipMap(body)

@@ -259,7 +259,7 @@ func (c *Cluster) AddKey(key string) (KeyID, error) {
 }
 
 // UseKey makes this node encrypt with the given key. Unless force is set, it fails if a member or configured peer is
-// not known to hold the key, since that node could no longer decrypt this node's messages.
+// not known to hold the key, since such a peer could no longer decrypt this node's messages.
 func (c *Cluster) UseKey(id KeyID, force bool) error {
 	c.keyMu.Lock()
 	defer c.keyMu.Unlock()
@@ -337,8 +337,8 @@ func (c *Cluster) installKeysLocked(keys [][]byte) error {
 	}
 	var old [][]byte
 	old, c.keys = c.keys, keys
-	// The transport gets the new keys before memberlist does, so that it does not reject messages that memberlist could
-	// decrypt.
+	// Update the transport's keys before memberlist's keyring. The transport validates all input first, and would
+	// otherwise reject messages that memberlist can decrypt.
 	if err := c.codec.setKeys(keys); err != nil {
 		return err
 	}

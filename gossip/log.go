@@ -46,13 +46,15 @@ func (w *memberlistLogWriter) Write(line []byte) (int, error) {
 		case "WARN":
 			level = slog.LevelWarn
 		case "ERR", "ERROR":
-			level = slog.LevelWarn // logged as warnings: the network or a peer is at fault, not this node
+			// Log memberlist's errors as warnings, because they are caused by the network or a peer, not by this node.
+			level = slog.LevelWarn
 		}
 		text = bytes.TrimSpace(text[end+1:])
 	}
 	text = bytes.TrimPrefix(text, []byte("memberlist: "))
 	if bytes.HasPrefix(text, []byte("Refuting a dead message")) {
-		level = slog.LevelDebug // normal after a restart, until the peers learn that this node is back
+		// This message is normal after a restart, until the peers learn that this node is back.
+		level = slog.LevelDebug
 	}
 	ctx := context.Background()
 	if !w.log.Enabled(ctx, level) {

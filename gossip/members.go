@@ -22,7 +22,7 @@ const (
 	Failed       State = "failed"       // the member does not respond
 	Left         State = "left"         // the member left gracefully
 	Incompatible State = "incompatible" // the member is alive but has no protocol version in common with this node
-	Unreached    State = "unreached"    // a configured peer that is not known as a member
+	Unreached    State = "unreached"    // a peer from the config that has never been reached
 )
 
 // Member describes a node of the cluster, as listed by `mxshieldctl peers`.
@@ -44,24 +44,30 @@ type Member struct {
 	RTT         *float64 `json:"rtt,omitempty"`    // round-trip time in seconds
 	Queued      int      `json:"queued,omitempty"` // bytes queued for sending to the member
 	Problem     string   `json:"problem,omitempty"`
-	// UDP is set if UDP has not worked for some time, so that messages to the member are sent by TCP.
+	// UDP describes why messages to the member are sent by TCP instead of UDP. It is empty unless UDP has failed for
+	// some time.
 	UDP UDPFault `json:"udp,omitempty"`
-	// Told holds an ID for each alert for which the member has sent a notification. It is nil if the member does not
-	// send notifications.
+	// Told holds the IDs of the alerts that the member has sent to the operator. It is nil if the member does not send
+	// notifications.
 	Told []uint32 `json:"told,omitempty"`
 
 	keys           []KeyID
 	activeKeySince time.Time
 }
 
-// The member table is bounded, since an attacker with the cluster key can invent members. So that invented names cannot
-// lock out real hosts, a full table accepts up to maxMembers additional members from authenticated hosts. A host is
-// authenticated if it recently sent or answered a TCP stream encrypted with the cluster key.
+// The number of members is limited, since an attacker with the cluster key can invent members. To keep invented names
+// from locking out real hosts, the limit of maxMembers may be exceeded, up to twice that number, by members on
+// authenticated hosts. A host is authenticated if it recently sent or answered a TCP stream encrypted with the cluster
+// key.
 const (
-	maxMembers            = 256         // member table size; the protocol is designed for up to 200
-	maxOverflowPerHost    = 8           // limit on the members that one host may add to a full member table
-	authenticatedHostTTL  = time.Minute // how long a host stays authenticated after its last stream
-	maxAuthenticatedHosts = 256         // limit on the number of authenticated hosts that are remembered
+	maxMembers = 256 // regular limit on members; the protocol is designed for up to 200
+	// maxOverflowPerHost is how many members one authenticated host may add after the regular limit, maxMembers, has
+	// been reached.
+	maxOverflowPerHost = 8
+	// authenticatedHostTTL is how long a host counts as authenticated after its last TCP stream encrypted with the
+	// cluster key.
+	authenticatedHostTTL  = time.Minute
+	maxAuthenticatedHosts = 256 // limit on the number of authenticated hosts that are remembered
 )
 
 // maxClockSamples is the number of clock measurements kept per peer. The one with the shortest round trip is used.
@@ -72,15 +78,18 @@ type member struct {
 	meta           nodeMeta
 	state          State // Alive, Failed or Left
 	stateSince     time.Time
-	activeKeySince time.Time     // time at which this node learned of the member's active key
+	activeKeySince time.Time     // when this node learned which key the member now encrypts with
 	clockSamples   []clockSample // clock measurements, oldest first
 	conflictAddr   string        // the address of another node with the same name
 	sentGoodbye    bool          // true if the member announced that it is leaving
-	// endedSession is the ID of the member's last session that announced its departure before a new session began.
+	// endedSession identifies the member's most recent earlier run that ended with a graceful leave. It is used to
+	// ignore a replay of that run's goodbye message.
 	endedSession sessionID
 
-	addedWhenFull bool      // true if the member was added while the member table was full
-	ackSession    sessionID // session ID in the member's last ping acknowledgement, or zero
+	addedWhenFull bool // true if the member was admitted beyond the limit of maxMembers
+	// ackSession identifies the run of the member that sent the last ping acknowledgement, or is zero. A change reveals
+	// a restart.
+	ackSession sessionID
 	// lastRejoin is the time at which this node last contacted the member because the member had restarted.
 	lastRejoin time.Time
 
@@ -112,17 +121,19 @@ type memberTable struct {
 	wireVersions Wire
 	now          func() time.Time
 
-	mu              sync.Mutex
-	members         map[string]*member
-	membersPerAddr  map[netip.Addr]int       // number of members per address
-	authenticatedAt map[netip.Addr]time.Time // time of the last authenticated stream per host
+	mu             sync.Mutex
+	members        map[string]*member
+	membersPerAddr map[netip.Addr]int // number of members per address
+	// authenticatedAt holds the time at which each host last proved, by an encrypted TCP stream, that it has the
+	// cluster key.
+	authenticatedAt map[netip.Addr]time.Time
 }
 
 func newMemberTable(self string, wire Wire, now func() time.Time) *memberTable {
 	return &memberTable{selfName: self, wireVersions: wire, now: now, members: map[string]*member{}, membersPerAddr: map[netip.Addr]int{}, authenticatedAt: map[netip.Addr]time.Time{}}
 }
 
-// checkAdmission returns an error if memberlist must reject the node announced by an alive message.
+// checkAdmission returns an error if a node that memberlist reports as alive must not become a member.
 func (t *memberTable) checkAdmission(n *memberlist.Node) error {
 	a, ok := netip.AddrFromSlice(n.Addr)
 	switch {
@@ -132,8 +143,8 @@ func (t *memberTable) checkAdmission(n *memberlist.Node) error {
 		return fmt.Errorf("%s:%d is no address of a host", a, n.Port)
 	case len(n.Meta) > maxMetaSize:
 		return fmt.Errorf("%d bytes of meta", len(n.Meta))
-	// Reject unexpected memberlist versions, because a single such member would make memberlist reject every later
-	// state exchange. All mxshield nodes send protocol version 2 and delegate version 0.
+	// Reject a node with unexpected memberlist versions, because a single such member would make memberlist reject
+	// every later state exchange. All mxshield nodes send protocol version 2 and delegate version 0.
 	case n.PMin > memberlist.ProtocolVersion2Compatible || n.PMax < memberlist.ProtocolVersion2Compatible || n.PCur != memberlist.ProtocolVersion2Compatible || n.DMin != 0 || n.DMax != 0 || n.DCur != 0:
 		return fmt.Errorf("protocol version %d (%d to %d)", n.PCur, n.PMin, n.PMax)
 	}
@@ -233,7 +244,8 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 	m.node.Addr = slices.Clone(n.Addr)
 	m.node.Meta = nil
 	previous := m.meta.session
-	m.meta, _ = parseMeta(n.Meta) // on error the wire version is zero, which makes the node incompatible
+	// If the metadata is invalid, the member's protocol version stays zero, which marks it as incompatible.
+	m.meta, _ = parseMeta(n.Meta)
 	if m.sentGoodbye && m.meta.session != previous {
 		m.endedSession = previous
 	}
@@ -252,9 +264,9 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 	return joined
 }
 
-// recordGoodbye records that a member is leaving gracefully, even if memberlist has already declared it failed. A
-// goodbye for a session that has already ended is ignored, because an attacker could replay an alive message to restore
-// that session and then replay its goodbye.
+// recordGoodbye records that a member is leaving gracefully, even if memberlist has already declared it failed. It
+// ignores a goodbye message from an earlier run (session) of the member, because an attacker could replay that run's
+// alive message and then its goodbye.
 func (t *memberTable) recordGoodbye(name string, session sessionID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -286,7 +298,7 @@ func (m *member) hasRestarted() bool {
 }
 
 // takeRestartedMembers returns the members that have restarted and must be contacted. Each is returned at most once per
-// interval, so that a member whose session ID keeps changing does not cause a flood of join attempts.
+// interval, so that a member that appears to restart constantly does not cause a flood of join attempts.
 func (t *memberTable) takeRestartedMembers(interval time.Duration) (list []memberlist.Node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -414,8 +426,8 @@ func (t *memberTable) isAlive(a netip.AddrPort) bool {
 	return false
 }
 
-// failedNodes returns the failed members for the rejoiner to contact. It removes members that failed more than a week
-// ago. All automatic blocks that they hold have expired by then, so they can rejoin as new members.
+// failedNodes returns the failed members, which this node keeps trying to contact. It removes members that failed more
+// than a week ago. All automatic blocks that they hold have expired by then, so they can rejoin as new members.
 func (t *memberTable) failedNodes() (list []memberlist.Node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -20,7 +20,7 @@ type nodeMeta struct {
 	wireVersions Wire
 	keys         []KeyID  // keys that the member holds, active key first
 	version      string   // agent version
-	sentAlerts   []uint32 // IDs of the alerts that the member has sent; see Member.Told
+	sentAlerts   []uint32 // IDs of the alerts that the member has sent to the operator
 
 	features byte
 }

@@ -21,7 +21,7 @@ const (
 type outbox struct {
 	send        func(peer string, batch []byte) error
 	isAlive     func(peer string) bool
-	batchDelay  func(peer string) time.Duration // returns the pause to insert after sending a small batch
+	batchDelay  func(peer string) time.Duration // returns the pause before the next connection to a peer, after a small batch
 	batchHeader []byte                          // envelope header that starts every batch
 	counters    *counters
 
@@ -131,8 +131,8 @@ func (o *outbox) drainQueue(peer string, q *sendQueue) {
 	}
 }
 
-// sendWithRetry sends a batch, and retries for up to sendTimeout as long as the peer is a member. No messages are
-// therefore lost if the peer is restarting or is flooded with connections from unknown hosts. The peer may receive a
+// sendWithRetry sends a batch, and retries for up to sendTimeout as long as the peer is a member. The retries prevent
+// message loss while the peer is restarting or is flooded with connections from unknown hosts. The peer may receive a
 // message twice.
 func (o *outbox) sendWithRetry(peer string, batch []byte) bool {
 	end := time.Now().Add(sendTimeout)

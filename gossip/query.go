@@ -19,14 +19,16 @@ const (
 	// MaxQuery is the size in bytes of the largest request and of the largest response.
 	MaxQuery = 64 << 10
 
-	maxQueryHandlers   = 2                // limit on concurrent calls of Options.Query
-	maxQueryResponders = 16               // limit on goroutines that respond to queries, including with "busy"
+	maxQueryHandlers = 2 // limit on concurrent calls of Options.Query
+	// maxQueryResponders limits the goroutines that respond to queries, including those that only reply that this node
+	// is busy.
+	maxQueryResponders = 16
 	respondTimeout     = 10 * time.Second // time limit for running the handler and delivering its response
 	queryRetryInterval = 200 * time.Millisecond
 )
 
-// The payload of kindQuery is a random ID followed by the request. The payload of kindResponse is the ID, one of these
-// status codes and the response.
+// These status codes show whether a query was handled or the peer was busy. A query consists of a random ID and the
+// request. The reply consists of the same ID, the status code and the response.
 const (
 	responseOK   = 0
 	responseBusy = 1
@@ -36,7 +38,9 @@ type queryID [8]byte
 
 // queryTracker holds the outgoing and incoming queries that are in progress.
 type queryTracker struct {
-	handlerSlots, responderSlots chan struct{} // semaphores; see maxQueryHandlers and maxQueryResponders
+	// handlerSlots and responderSlots are semaphores that limit the running query handlers and the goroutines that send
+	// responses.
+	handlerSlots, responderSlots chan struct{}
 
 	mu      sync.Mutex
 	pending map[pendingQuery]chan []byte

@@ -17,10 +17,11 @@ const DefaultPort = 7946
 
 const (
 	resolveTimeout = 5 * time.Second
-	// resolveInterval is the time between DNS lookups of a peer's host name once all its addresses are members.
+	// resolveInterval is the time between DNS lookups of a peer's host name while all its addresses belong to live
+	// members.
 	resolveInterval = 5 * time.Minute
-	// aliasRetryInterval is the time between join attempts for an address that responds, but that no member advertises,
-	// such as a second address of a member.
+	// aliasRetryInterval is the time between join attempts for a configured address that responds but is not in the
+	// member list. This happens if a member has a second address.
 	aliasRetryInterval = time.Minute
 	maxAddrsPerName    = 64 // limit on the addresses used from one peer's host name
 	maxConcurrentJoins = 16 // limit on concurrent join attempts
@@ -61,8 +62,9 @@ type configuredPeer struct {
 }
 
 type joinAttempt struct {
-	inProgress  bool
-	respondedAt time.Time // time of the last response, if no member advertises this address
+	inProgress bool
+	// respondedAt is when this address last responded to a join attempt without appearing in the member list, or zero.
+	respondedAt time.Time
 	err         error
 }
 
@@ -195,8 +197,8 @@ func (r *rejoiner) joinWithLimit(ctx context.Context, peer string, at netip.Addr
 }
 
 func (r *rejoiner) joinMissingPeers(ctx context.Context) {
-	// All nodes learn through gossip at about the same time that a member has restarted. Each contacts it only here, in
-	// its own periodic round, so that the join attempts are spread out.
+	// All nodes learn through gossip at about the same time that a member has restarted. To spread out their join
+	// attempts, each node waits for this periodic call instead of contacting the member at once.
 	r.joinRestartedMembers(ctx)
 	r.resolveNames(ctx)
 	type target struct {
@@ -240,8 +242,8 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context) {
 		a.inProgress = true
 		r.wg.Go(func() {
 			err := r.joinWithLimit(ctx, t.peer, t.at)
-			// aliasRetryInterval applies only to an address that responded but is still not a member. A member that
-			// fails again is retried without that delay.
+			// Record the response time only if the address is still not a member, because that time delays the next
+			// attempt by aliasRetryInterval. A member that fails again must be retried without this delay.
 			member := err == nil && r.members.isAlive(t.at)
 			r.mu.Lock()
 			defer r.mu.Unlock()
@@ -258,8 +260,8 @@ func (r *rejoiner) isConfiguredLocked(at netip.AddrPort) bool {
 	return slices.ContainsFunc(r.configuredPeers, func(p *configuredPeer) bool { return slices.Contains(p.addrs, at) })
 }
 
-// resolveNames looks up the configured host names concurrently. A name with an address that is not a member is looked
-// up on every call, and other names once per resolveInterval.
+// resolveNames looks up the configured host names concurrently. A name is looked up on every call while one of its
+// addresses does not belong to a live member, and otherwise once per resolveInterval.
 func (r *rejoiner) resolveNames(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()

@@ -18,8 +18,8 @@ const (
 	maxPayloadIPv4 = 1400
 	maxPayloadIPv6 = 1232 // every IPv6 path carries packets of 1280 bytes (RFC 8200, section 5), headers included
 
-	// packetOverhead is the size of a packet excluding the envelope and the label text. It covers memberlist's message
-	// type and checksum, the encryption overhead and the label header.
+	// packetOverhead is the fixed overhead of a UDP packet in bytes: memberlist's message type and checksum, the
+	// encryption overhead, and the header of the cluster label. It excludes the label's text and the message envelope.
 	packetOverhead = 1 + 5 + encryptionOverhead + 2
 
 	defaultLabel = "mxshield"
@@ -135,7 +135,8 @@ func (c *Cluster) applyOptions() error {
 	return c.codec.setKeys(keys)
 }
 
-// listen opens the sockets, determines the address to advertise, and creates the transport and the rejoiner.
+// listen opens the sockets, determines the address to advertise, and creates the components that validate traffic
+// (transport) and reconnect to peers (rejoiner).
 func (c *Cluster) listen() error {
 	bind, adv, err := c.parseAddresses()
 	if err != nil {
@@ -296,8 +297,8 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m.RequireNodeNames = true
 	m.EnableCompression = false
 	m.HandoffQueueDepth = handoffQueueDepth
-	// Double the retransmissions of broadcasts, because memberlist also piggybacks them on the acknowledgements of UDP
-	// probes, which uses some up.
+	// Double the retransmissions of memberlist's broadcasts. memberlist also attaches broadcasts to its
+	// acknowledgements of this package's extra UDP pings, and each of those counts as a retransmission.
 	m.RetransmitMult *= 2
 	m.UDPBufferSize = maxPayloadIPv4
 	if c.transport.advertiseAddr.Addr().Is6() {
@@ -308,10 +309,11 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m.ProbeTimeout = c.tuning.probeInterval / 2
 	m.GossipInterval = min(m.GossipInterval, c.tuning.probeInterval/4)
 	m.GossipToTheDeadTime = c.tuning.gossipToDeadTime
-	// A failed member may return with a different address immediately. If its peers have not detected the failure yet,
-	// they reject it, and its next push/pull rejoins it within a minute or two.
+	// Allow a failed member to return with a different address immediately. If the peers have not detected the failure
+	// yet, they reject the new address, and the member rejoins with its next state exchange, within a minute or two.
 	m.DeadNodeReclaimTime = time.Nanosecond
-	m.DNSConfigPath = "/dev/null" // the rejoiner resolves host names, not memberlist
+	// Disable memberlist's own DNS lookups, because this package resolves host names itself.
+	m.DNSConfigPath = "/dev/null"
 	m.LogOutput, m.Logger = nil, newMemberlistLogger(c.log, &c.counters, c.panics)
 	d := delegate{c}
 	m.Delegate, m.Events, m.Conflict, m.Alive, m.Ping = d, d, d, d, d

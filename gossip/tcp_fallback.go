@@ -10,27 +10,29 @@ import (
 // UDPFault describes why messages to a member are sent by TCP.
 type UDPFault string
 
-// These are the possible faults of a UDP path. A probe and its acknowledgement travel in opposite directions, so it is
-// unknown which direction is broken.
+// These are the ways in which UDP to a peer can fail. They are detected with test pings (probes). A ping and its
+// acknowledgement travel in opposite directions, so it is unknown which direction is broken.
 const (
 	UDPBlocked   UDPFault = "blocked"    // the peer acknowledges no UDP probes
 	UDPLargeLost UDPFault = "large_lost" // the peer acknowledges small UDP probes but not large ones
 )
 
 const (
-	// fullProbeSize is the UDP payload size of a full-size probe, in bytes. Every IPv6 path must support it.
+	// fullProbeSize is the UDP payload size in bytes of the pings that test whether large packets reach a peer. Every
+	// IPv6 path must carry this size.
 	fullProbeSize = maxPayloadIPv6
 	// maxUnconfirmedBytes limits the size of the datagrams that are kept per peer for resending over TCP. If further
 	// datagrams are lost, the peer must request their content again.
 	maxUnconfirmedBytes = 64 << 10
-	// maxLostProbes is the number of consecutive lost probes after which messages to a peer are sent over TCP.
+	// maxLostProbes is the number of consecutive unanswered UDP pings after which messages to a peer are sent over TCP.
 	maxLostProbes = 3
-	// firstProbeSeq keeps the sequence numbers of probes apart from memberlist's, which count up from 1.
+	// firstProbeSeq is the lowest sequence number of this package's UDP test pings. It keeps them apart from
+	// memberlist's own pings, which count up from 1.
 	firstProbeSeq = 1 << 31
 )
 
-// udpMonitor detects peers that are unreachable over UDP. memberlist does not, because it considers a member alive as
-// long as a TCP ping succeeds.
+// udpMonitor detects peers that are unreachable over UDP by sending them test pings (probes). memberlist does not
+// detect this, because it considers a member alive as long as a TCP ping succeeds.
 //
 // Datagrams to a peer are retained until a later probe of at least their size is acknowledged. If the probe is lost,
 // they are resent over TCP. After maxLostProbes lost probes, all messages use TCP until a full-size probe is
@@ -45,21 +47,23 @@ type udpMonitor struct {
 
 	mu     sync.Mutex
 	paths  map[string]*udpPath
-	probes map[uint32]pendingProbe // unacknowledged probes by sequence number
+	probes map[uint32]pendingProbe // unacknowledged UDP test pings by sequence number
 	seq    uint32
 }
 
 type udpPath struct {
-	awaitingAck       [][]byte // datagrams that the outstanding probe will confirm
-	sentSinceProbe    [][]byte // datagrams sent after the last probe
-	bytesSinceProbe   int      // total size of the datagrams sent since the last probe
-	maxSizeSinceProbe int      // size of the largest packet sent since the last probe
-	pendingSeq        uint32   // sequence number of the outstanding probe, or 0
+	// awaitingAck holds the datagrams sent before the outstanding UDP test ping. They are resent over TCP if the ping
+	// is not acknowledged.
+	awaitingAck       [][]byte
+	sentSinceProbe    [][]byte // datagrams sent after the last UDP test ping
+	bytesSinceProbe   int      // total size of sentSinceProbe
+	maxSizeSinceProbe int      // size of the largest packet sent since the last UDP test ping
+	pendingSeq        uint32   // sequence number of the unacknowledged UDP test ping, or 0
 	lastProbe         time.Time
-	nextFullProbe     time.Time // when the next full-size probe is due
-	lostProbes        int       // probes lost since the last full-size one was acknowledged
+	nextFullProbe     time.Time // when the next maximum-size UDP test ping is due
+	lostProbes        int       // UDP test pings lost since one of maximum size was acknowledged
 	tcpFallbackSince  time.Time // start of the TCP fallback, or zero while UDP is in use
-	lastSmallAck      time.Time // when a probe of less than full size was last acknowledged
+	lastSmallAck      time.Time // when a UDP test ping below the maximum size was last acknowledged
 }
 
 type pendingProbe struct {
@@ -98,7 +102,8 @@ func (u *udpMonitor) usesTCP(peer string) bool {
 	return p != nil && !p.tcpFallbackSince.IsZero()
 }
 
-// recordSent records that msg was sent in a packet of size bytes. It retains msg.
+// recordSent records that msg was sent by UDP in a packet of size bytes. It retains msg, so that the message can be
+// resent over TCP if UDP turns out not to work.
 func (u *udpMonitor) recordSent(peer string, msg []byte, size int) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -107,7 +112,7 @@ func (u *udpMonitor) recordSent(peer string, msg []byte, size int) {
 	}
 }
 
-// recordAck records the response to a probe. A late response also counts, since it shows that the path works.
+// recordAck records a peer's response to a UDP test ping. A late response also counts, since it shows that UDP works.
 func (u *udpMonitor) recordAck(seq uint32, now time.Time) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -126,13 +131,14 @@ func (u *udpMonitor) recordAck(seq uint32, now time.Time) {
 	}
 }
 
-// idleProbeInterval returns the time between full-size probes to one peer. It grows with the cluster size, so that a
-// node sends at most seven such probes per second.
+// idleProbeInterval returns the time between maximum-size UDP test pings to one peer. It grows with the cluster size,
+// so that a node sends at most seven such pings per second.
 func (u *udpMonitor) idleProbeInterval() time.Duration {
 	return max(10*u.baseInterval, time.Duration(len(u.paths))*u.baseInterval*3/20)
 }
 
-// tick sends the probes that are due and resends the datagrams whose probe was lost.
+// tick sends the UDP test pings that are due. If a ping to a peer has timed out, tick resends the recent datagrams for
+// that peer over TCP, because they may have been lost too.
 func (u *udpMonitor) tick(now time.Time) {
 	var sends []func()
 	peers := u.peers()
@@ -160,8 +166,8 @@ func (u *udpMonitor) tick(now time.Time) {
 	}
 }
 
-// expireProbe abandons the outstanding probe if it is older than timeout, and returns the datagrams that may have been
-// lost.
+// expireProbe abandons the outstanding UDP test ping if it is older than timeout, and returns the recent datagrams,
+// which may have been lost too.
 func (p *udpPath) expireProbe(now time.Time, timeout time.Duration) (resend [][]byte) {
 	if p.pendingSeq == 0 || now.Sub(p.lastProbe) < timeout {
 		return nil
@@ -174,8 +180,8 @@ func (p *udpPath) expireProbe(now time.Time, timeout time.Duration) (resend [][]
 	return resend
 }
 
-// dueProbeSizes returns the sizes of the UDP probes to send to a peer now. The last probe is at least as large as any
-// datagram sent since the previous probe, so its acknowledgement confirms them.
+// dueProbeSizes returns the sizes of the UDP test pings to send to a peer now. The last ping is at least as large as
+// any datagram sent since the previous ping, so its acknowledgement shows that such datagrams get through.
 func (u *udpMonitor) dueProbeSizes(p *udpPath, now time.Time) (sizes []int) {
 	age := now.Sub(p.lastProbe)
 	switch {
@@ -209,8 +215,9 @@ func (u *udpMonitor) pathFault(peer string, now time.Time) UDPFault {
 	return UDPBlocked
 }
 
-// batchDelay returns the pause between two connections to peer. During the TCP fallback, the pause lets messages
-// accumulate and limits a node to about ten connections per second to one peer and 200 in total.
+// batchDelay returns the pause between two TCP connections to peer, which is zero while UDP to the peer works.
+// Otherwise the pause lets messages accumulate, and limits a node to about ten connections per second to one peer and
+// 200 in total.
 func (u *udpMonitor) batchDelay(peer string) time.Duration {
 	u.mu.Lock()
 	defer u.mu.Unlock()

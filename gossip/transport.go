@@ -23,7 +23,8 @@ const (
 	frameTimeout  = 15 * time.Second
 	dialTimeout   = 10 * time.Second
 
-	// These are the limits on open streams from member addresses and from all other addresses.
+	// These constants limit the open incoming TCP connections from addresses of members, and from addresses that belong
+	// to no member.
 	maxMemberStreams    = 64
 	maxNonMemberStreams = 32
 
@@ -66,11 +67,12 @@ type transport struct {
 	codec           *frameCodec
 	counters        *counters
 	panics          *panicHandler
-	isKnownAddr     func(netip.Addr) bool     // reports whether a member or a configured peer has the address
-	onAuthenticated func(netip.Addr)          // called with each address that sent a stream encrypted with a cluster key
-	onUserMessage   func(msg []byte)          // called with each user message from UDP; msg is valid only during the call
-	onProbeAck      func(seq uint32)          // called with the sequence number of each acknowledged probe
-	onPacket        func(handlePacket []byte) // test hook that sees each incoming packet; nil in production
+	isKnownAddr     func(netip.Addr) bool // reports whether a member or a configured peer has the address
+	onAuthenticated func(netip.Addr)      // called with each address that sent a stream encrypted with a cluster key
+	// onUserMessage is called with each application message received over UDP. msg is valid only during the call.
+	onUserMessage func(msg []byte)
+	onProbeAck    func(seq uint32)          // called with the sequence number of each acknowledged UDP test ping
+	onPacket      func(handlePacket []byte) // test hook that sees each incoming packet; nil in production
 
 	tcp           *net.TCPListener
 	udp           *net.UDPConn
@@ -166,8 +168,8 @@ func (t *transport) handlePacket(b, scratch []byte, from netip.AddrPort) {
 		return
 	}
 	if seq, ok := parseAckSeq(msg); ok && seq >= firstProbeSeq {
-		// The packet is still passed to memberlist, which ignores the acknowledgement but needs any piggybacked
-		// broadcasts.
+		// This acknowledges one of this package's UDP test pings. The packet is still passed to memberlist, which
+		// ignores the acknowledgement but needs any broadcasts attached to it.
 		t.onProbeAck(seq)
 	}
 	p := &memberlist.Packet{Buf: append([]byte(nil), b...), From: net.UDPAddrFromAddrPort(from), Timestamp: at}
@@ -179,7 +181,8 @@ func (t *transport) handlePacket(b, scratch []byte, from netip.AddrPort) {
 
 func (t *transport) countRejected(err error) {
 	switch {
-	case errors.Is(err, net.ErrClosed): // the stream was evicted, which acquireSlot has already counted
+	// The connection was closed to make room for another one, which acquireSlot has already counted.
+	case errors.Is(err, net.ErrClosed):
 	case errors.Is(err, errMalformed):
 		t.counters.malformed.Add(1)
 	default:
@@ -220,9 +223,9 @@ func (t *transport) acceptLoop() {
 	}
 }
 
-// acquireSlot acquires a connection slot for an accepted stream. Member addresses have a separate pool of slots. If
-// that pool is exhausted, for example by unknown hosts behind the same NAT, the stream uses the pool for unknown
-// addresses. There, newer connections can evict it until its first frame has arrived.
+// acquireSlot reserves a connection slot for an accepted TCP stream. There is one pool of slots for member addresses
+// and one for non-members. If the member pool is exhausted, for example by unknown hosts behind the same NAT, the
+// stream uses the non-member pool, where newer connections can evict it until its first frame has arrived.
 func (t *transport) acquireSlot(stream *streamConn) bool {
 	defer t.panics.recoverPanic()
 	addr := door.Addr(stream.Conn.RemoteAddr())
@@ -279,7 +282,7 @@ func (t *transport) receive(stream *streamConn) {
 	}
 }
 
-// readRequest reads the initiator's frame and buffers it for memberlist.
+// readRequest reads and validates the first frame of an accepted TCP stream, and buffers it for memberlist.
 func (t *transport) readRequest(stream *streamConn) error {
 	if t.codec.unencrypted {
 		// An unencrypted frame has no length field, so only its header is validated and its size is capped. Unencrypted
@@ -297,7 +300,8 @@ func (t *transport) readRequest(stream *streamConn) error {
 	return err
 }
 
-// reportAuthenticated passes the remote address of a successfully decrypted stream to onAuthenticated.
+// reportAuthenticated reports the remote address of a stream as holding the cluster key. It is called after the stream
+// was successfully decrypted.
 func (t *transport) reportAuthenticated(stream *streamConn) {
 	if ap, err := netip.ParseAddrPort(stream.Conn.RemoteAddr().String()); err == nil {
 		t.onAuthenticated(ap.Addr())
@@ -430,8 +434,9 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	return stream, nil
 }
 
-// sendReliable sends a user message over TCP and returns nil once the peer has read it. memberlist's SendReliable
-// returns as soon as the kernel has the data, but the peer may close the stream unread if it has too many open.
+// sendReliable sends an application message over TCP and returns nil once the peer has read it. In contrast,
+// memberlist's SendReliable returns as soon as the kernel has the data, although an overloaded peer may close the
+// stream unread.
 //
 // A peer that has read the whole message closes the stream normally; otherwise it resets the stream. Release 0.1.0
 // relies on the kernel for this, which resets a stream that is closed with unread data (RFC 1122, 4.2.2.13).

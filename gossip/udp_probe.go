@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// paddedPing is memberlist's ping (net.go) with an additional field, which its decoder skips. Nodes of every release
-// therefore respond to a probe.
+// paddedPing is memberlist's ping message (net.go) with an additional Padding field, which is used to test large
+// packets. memberlist's decoder skips unknown fields, so nodes of every release respond to it.
 type paddedPing struct {
 	SeqNo      uint32
 	Node       string
@@ -20,7 +20,8 @@ type paddedPing struct {
 	Padding    []byte
 }
 
-// sendProbe sends a ping padded to size bytes, or unpadded if size is too small. An error counts as a lost probe.
+// sendProbe sends a UDP test ping, padded to size bytes unless it is already larger. A send error is treated like a
+// lost ping.
 func (c *Cluster) sendProbe(peer string, seq uint32, size int) {
 	n, ok := c.members.liveNode(peer)
 	if !ok {

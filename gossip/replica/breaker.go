@@ -17,8 +17,9 @@ const (
 	MuchMail                   // this host accepted more mail from the source than can be accidental
 )
 
-// originBreakers holds a circuit breaker for each node that originates entries. It monitors their blocks and unblocks,
-// and suspends a node that blocks legitimate senders.
+// originBreakers holds a circuit breaker for each node that creates entries. It monitors the node's blocks and
+// unblocks, and suspends a node that blocks legitimate senders, which means that its entries are no longer enforced
+// here.
 type originBreakers struct {
 	opts          *Options
 	alarms        alarmSet
@@ -33,20 +34,21 @@ type blockCounter struct {
 	windowStart      time.Time
 	blockCount       int       // number of sources that the node blocked in this window
 	legitimateCount  int       // number of blocked sources whose mail this host has accepted
-	highVolumeCount  int       // number of blocked sources classified as MuchMail
-	sendersCountedAt time.Time // when Options.Senders was last called
+	highVolumeCount  int       // number of blocked sources from which this host accepted much mail
+	sendersCountedAt time.Time // when the senders that deliver to this host were last counted
 }
 
-// A large botnet includes some hosts whose mail was once accepted here, and an origin is right to block them. Sources
-// with SomeMail therefore trip the breaker only if they make up at least 1/tripBlocksDivisor of the origin's blocks, or
-// 1/tripSendersDivisor of all senders that deliver here.
+// A large botnet includes some hosts whose mail was once accepted here, and a peer is right to block them. Blocks of
+// such low-volume senders therefore suspend the peer only if they make up at least 1/tripBlocksDivisor of its blocks,
+// or 1/tripSendersDivisor of all senders that deliver to this host.
 const (
 	tripBlocksDivisor  = 20
 	tripSendersDivisor = 10
 )
 
-// checkBlocks suspends an origin if it blocks too many sources whose mail this host accepted recently. It is called
-// before the entries are merged, and ignores blocks that are already in the table.
+// checkBlocks suspends the node that created the entries if that node blocks too many sources whose mail this host
+// accepted recently. It is called before the entries are merged, and ignores blocks that are already in the block
+// table.
 func (bs *originBreakers) checkBlocks(origin string, list []block.Entry, now time.Time) {
 	if bs.opts.Accepted == nil || origin == bs.opts.Node {
 		return
@@ -95,23 +97,23 @@ func (bs *originBreakers) shouldTrip(b *blockCounter, now time.Time) bool {
 	return b.legitimateCount*tripSendersDivisor >= bs.opts.Senders()
 }
 
-// unblockCounter counts the blocked sources that one origin has unblocked or allowlisted.
+// unblockCounter counts the blocked sources that one node has unblocked or allowlisted within a time window.
 type unblockCounter struct {
 	windowStart time.Time
 	startTotal  int // total number of the node's unblocks at the start of the window
 	lastTotal   int // total number of the node's unblocks so far
 }
 
-// An alarm is raised if one node unblocks unblockAlarmCount sources. A lower count, from minUnblocksForAlarm up,
-// suffices if it is at least 1/unblockAlarmDivisor of all blocked sources. The node is not suspended, because an
-// operator requested each unblock and a missing block harms no legitimate sender.
+// An alarm is raised if one node unblocks unblockAlarmCount sources, or if it unblocks at least minUnblocksForAlarm
+// sources and these are at least 1/unblockAlarmDivisor of all blocked sources. The node's entries are still enforced,
+// because an operator requested each unblock and a missing block harms no legitimate sender.
 const (
 	minUnblocksForAlarm = 100
 	unblockAlarmDivisor = 4
 	unblockAlarmCount   = 10_000
 )
 
-// checkUnblocks raises an alarm if an origin has recently unblocked many sources.
+// checkUnblocks raises an alarm if the named node has recently unblocked many sources.
 func (bs *originBreakers) checkUnblocks(origin string, now time.Time) {
 	total, stillBlocked := bs.opts.Table.UnblockedBy(origin)
 	o := bs.unblockCounts[origin]
@@ -128,16 +130,16 @@ func (bs *originBreakers) checkUnblocks(origin string, now time.Time) {
 	}
 }
 
-// Suspend makes this node ignore the entries of an origin until Resume is called. It returns false if the origin was
-// already suspended.
+// Suspend stops enforcing the entries that the named node created, until Resume is called. It returns false if that
+// node was already suspended.
 func (n *Node) Suspend(origin string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.table.Suspend(origin, true, n.opts.Clock())
 }
 
-// Resume ends the suspension of an origin, whether an operator or the breaker caused it, and resets the breaker's
-// counts.
+// Resume enforces the entries of a suspended node again, whether an operator or the circuit breaker suspended it. It
+// also resets the breaker's counts for that node.
 func (n *Node) Resume(origin string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -13,8 +13,9 @@ const (
 	// A node stops publishing entries if its clock differs from the median of its peers' clocks by more than
 	// maxClockSkew.
 	maxClockSkew = 30 * time.Second
-	// A node stops publishing entries if its hybrid logical clock is more than maxHLCLead ahead of its wall clock.
-	// Peers can advance it by at most block.MaxAhead, so a larger lead means that the wall clock was set back.
+	// A node stops publishing entries if its hybrid logical clock (HLC) is more than maxHLCLead ahead of its wall
+	// clock. Timestamps from peers can advance the HLC by at most block.MaxAhead, so a larger lead means that the wall
+	// clock was set back.
 	maxHLCLead     = block.MaxAhead + 5*time.Second
 	clockSampleTTL = 5 * time.Minute // how long a peer's clock sample stays valid
 )
@@ -28,7 +29,8 @@ type clockMonitor struct {
 	peers      map[string]*peerClock
 	offset     time.Duration // median of the members' clocks minus the local clock
 	muteReason string        // why this node publishes no new entries, or empty if it does
-	muted      atomic.Bool   // true if muteReason is set; readable without the lock
+	// muted is true while this node withholds new entries because its clock is wrong. It can be read without the lock.
+	muted atomic.Bool
 }
 
 type peerClock struct {
@@ -38,8 +40,8 @@ type peerClock struct {
 }
 
 // recordPeerClock records a peer's clock reading. An on-path attacker can replay old packets, which must not make this
-// node distrust its own clock. A reading that is not later than the previous one is therefore ignored while the
-// previous one is valid. A peer whose clock was set back is accepted again after clockSampleTTL.
+// node distrust its own clock. A reading that is not later than the stored one is therefore ignored, unless the stored
+// one is older than clockSampleTTL. That exception lets a peer recover after its clock was set back.
 func (c *clockMonitor) recordPeerClock(name string, at, now time.Time) {
 	p := c.peers[name]
 	switch {
@@ -89,8 +91,8 @@ func (c *clockMonitor) updateMuteState(now time.Time) {
 	}
 }
 
-// isMuted reports whether this node must withhold new entries from its peers. The entries are already in the local
-// table, and peers receive them later.
+// isMuted reports whether this node must withhold new entries from its peers because its clock is wrong. The entries
+// are already in the local block table, and peers receive them later.
 func (c *clockMonitor) isMuted(now time.Time) bool {
 	if c.muteReason == "" && c.table.ClockLead(now) > maxHLCLead {
 		c.updateMuteState(now)

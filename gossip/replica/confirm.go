@@ -14,7 +14,8 @@ func (n *Node) Position() Position {
 	return Position{epoch, seq}
 }
 
-// receipt records which of this node's entries a peer has confirmed, as sequence numbers within one epoch.
+// receipt records the sequence numbers of this node's entries that a peer has confirmed receiving. They all belong to
+// one run (epoch) of this node.
 type receipt struct {
 	epoch uint64
 	known rangeSet
@@ -23,11 +24,12 @@ type receipt struct {
 // Confirmed returns the members that have confirmed all entries that this node created between two positions. It
 // requests a confirmation from the remaining live members, so it should be called repeatedly.
 //
-// The request is a pull with an empty range. In every protocol version, the reply lists the sequence numbers that the
-// member knows.
+// The request is a pull message that asks for no entries. In every protocol version, the reply lists the sequence
+// numbers that the member knows.
 func (n *Node) Confirmed(from, to Position) (confirmed []string) {
 	members := newMemberList(n.opts.Net.Peers(), n.opts.Node)
-	if from.epoch != to.epoch { // a new epoch started between the two positions and renumbered the entries
+	// If the sequence numbering was restarted between the two positions, require all entries of the new numbering.
+	if from.epoch != to.epoch {
 		from.seq = 0
 	}
 	want := rangeSet{}.add(from.seq+1, to.seq)

@@ -12,47 +12,50 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// Nodes share evidence because an attacker may make only a few attempts at each of them. For each source, a node
-// publishes two values: the penalty points of its score and the number of messages accepted from it. A node stores one
-// record per origin and source, and the newest timestamp wins. If a message is lost, the values are sent again once
-// they have grown. When one node reports penalty points for a source, its peers reply with their evidence in the
-// source's favor (ReplyWithEvidence).
+// Nodes share evidence about sources because an attacker may make only a few attempts at each node. For each source, a
+// node publishes two values: the penalty points of its score and the number of messages accepted from it. A node stores
+// one record per reporting node and source, and the newest timestamp wins. If a message is lost, the values are sent
+// again once they have grown. When one node reports penalty points for a source, its peers reply with their evidence in
+// the source's favor (ReplyWithEvidence).
 //
-// The records have their own lock, which is acquired after the node's lock and before the table's. ShareEvidence,
+// The records have their own lock, which is acquired after the node's lock and before the block table's. ShareEvidence,
 // ReplyWithEvidence and RemoteEvidence may therefore be called while holding locks that Options.Accepted acquires.
 
-// EvidenceOptions configure how much the evidence of other nodes counts.
+// EvidenceOptions configure how the penalty points that other nodes report for a source are weighted and stored.
 type EvidenceOptions struct {
-	// Threshold is the score at which a source is blocked. One peer's evidence counts for at most half of it. The
-	// default is 100.
+	// Threshold is the score at which a source is blocked. The penalty points reported by one peer count for at most
+	// half of this score. The default is 100.
 	Threshold float64
 	// HalfLife is the half-life of penalty points. Evidence expires after two half-lives. The default is one hour.
 	HalfLife time.Duration
-	// Floor is the minimum number of penalty points for which evidence is sent to the peers. The default is 10.
+	// Floor is the minimum number of penalty points that a source must have to be reported to the peers. The default is
+	// 10.
 	Floor uint32
-	// Max is the maximum number of stored evidence records. One peer may use a quarter of them, and all peers together
-	// three quarters. The default is 200,000.
+	// Max is the maximum number of stored records, one per source and reporting node. One peer may use a quarter of
+	// them, and all peers together three quarters. The default is 200,000.
 	Max int
 }
 
-// maxAcceptedMessages caps the number of accepted messages that one peer can claim for a source. The scorer applies the
-// same cap to mail accepted locally. It limits how much a malicious node can help an attacker.
+// maxAcceptedMessages caps the number of emails that one peer can claim to have accepted from a source. The scorer
+// applies the same cap to mail accepted locally. The cap limits how much a malicious node can improve an attacker's
+// score.
 const maxAcceptedMessages = 5000
 
-// maxEvidencePackets is the maximum number of evidence packets per Flush.
+// maxEvidencePackets limits the packets with source scores that one call of Node.Flush sends to each peer.
 const maxEvidencePackets = 4
 
-// maxEvidenceQueue is the maximum number of sources whose evidence is waiting to be sent.
+// maxEvidenceQueue is the maximum number of sources whose scores are waiting to be sent to the peers.
 const maxEvidenceQueue = 20_000
 
-// evidenceRepeatInterval is the time after which ReplyWithEvidence resends unchanged values.
+// evidenceRepeatInterval is the minimum time before ReplyWithEvidence sends a source's unchanged score to the peers
+// again.
 const evidenceRepeatInterval = 5 * time.Second
 
-// EvidenceUpdate identifies a source for which a peer has sent new evidence.
+// EvidenceUpdate identifies a source for which a peer has reported new penalty points or accepted mail.
 type EvidenceUpdate struct {
 	Source netip.Prefix
-	// Asks is true if the peer reported penalty points for the source. If this node has accepted mail from the source,
-	// it should call ReplyWithEvidence.
+	// Asks is true if the peer reported penalty points for the source, which implicitly asks for evidence in its favor.
+	// If this node has accepted mail from the source, the caller should call ReplyWithEvidence.
 	Asks bool
 }
 
@@ -236,7 +239,8 @@ func (n *Node) ReplyWithEvidence(source netip.Prefix, penalty, accepted uint32) 
 	return !n.clock.muted.Load() && n.evidence.enqueue(n.opts.Clock(), source, penalty, accepted, true)
 }
 
-// enqueue queues a source's evidence for the next Flush, unless the peers already have similar values.
+// enqueue queues a source's penalty points and accepted message count for the next Flush, unless similar values have
+// already been sent to the peers.
 func (s *evidenceStore) enqueue(now time.Time, source netip.Prefix, penalty, accepted uint32, isReply bool) bool {
 	k, ok := toSourceKey(source)
 	if !ok {

@@ -7,16 +7,18 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// A block normally carries its evidence summary (block.Grounds), but nodes older than protocol version 3 relay blocks
-// without it. A node remembers which blocks arrived without a summary and requests the summaries from version 3
-// members, one member at a time. A member responds for the blocks that it created or received with full information. If
-// it created a block without a summary, none exists, and the request is not repeated.
+// A block normally carries an evidence summary (block.Grounds), which records why the source was blocked. Nodes older
+// than protocol version 3 relay blocks without it. A node remembers which blocks arrived without a summary and requests
+// the summaries from version 3 members, one member at a time. A member responds for the blocks that it created or
+// received with full information. If the member itself created a block without a summary, none exists, and the request
+// is not repeated.
 const (
 	summaryRequestInterval = time.Second // time between requests for missing evidence summaries
 	summaryRetryInterval   = time.Minute // pause after no member could supply the missing summaries
-	maxSummaryReplyBytes   = 64 << 10    // size limit of a summary reply
-	// maxSummaryScan limits the entries that are scanned for one reply, because the block table is locked during the
-	// scan.
+	// maxSummaryReplyBytes limits the size of a reply that supplies missing evidence summaries of blocks.
+	maxSummaryReplyBytes = 64 << 10
+	// maxSummaryScan limits the entries that are scanned to answer one request for evidence summaries, because the
+	// block table is locked during the scan.
 	maxSummaryScan = 10_000
 )
 
@@ -32,7 +34,8 @@ func (l *originLog) recordMissingSummaries(list []block.Entry) {
 	}
 }
 
-// coalesce merges the lowest ranges until at most maxRanges remain. The gaps between them become part of the set.
+// coalesce reduces s to at most maxRanges ranges by merging the lowest ones. The numbers in the gaps between the merged
+// ranges are added to the set.
 func (s rangeSet) coalesce() rangeSet {
 	if n := len(s) - maxRanges; n > 0 {
 		return s.add(s[0].from, s[n].to)
@@ -65,8 +68,8 @@ func (n *Node) requestSummaries(now time.Time) {
 	}
 }
 
-// onSummaryRequest handles a request for evidence summaries. It replies with those of the requested blocks that have a
-// summary, and with the ranges of sequence numbers that it has searched completely.
+// onSummaryRequest handles a peer's request for the evidence summaries of blocks. The reply contains the requested
+// blocks that have a summary, and the ranges of sequence numbers that were searched completely.
 func (n *Node) onSummaryRequest(from string, r *reader, now time.Time) error {
 	origin, epoch, requested := r.readName(), r.readUint64(), r.readRanges()
 	if r.failed {
@@ -109,8 +112,8 @@ func (n *Node) onSummaryRequest(from string, r *reader, now time.Time) error {
 	return nil
 }
 
-// onSummaryReply handles a reply with evidence summaries. It merges the blocks again, so that the table's copies gain
-// their summaries.
+// onSummaryReply handles a reply with evidence summaries. It merges the blocks in the reply into the block table again,
+// which adds the summaries to the stored entries.
 func (n *Node) onSummaryReply(r *reader, now time.Time) error {
 	origin, epoch, complete := r.readName(), r.readUint64(), r.readRanges()
 	records := r.readRecords(origin, epoch, nil)

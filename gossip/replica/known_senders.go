@@ -7,21 +7,22 @@ import (
 	"time"
 )
 
-// Members share their known senders, so that a sender that has always delivered to one host is not delayed by another
-// host during a flood. Every second, a node sends the next part of its list to one member in a single datagram. Each
-// member receives the list again an hour after the previous pass began. This repairs any loss, so there are no
-// acknowledgements or retransmission requests.
+// Members share their lists of known legitimate senders, so that a sender that has always delivered to one host is not
+// delayed by another host during a flood. Every second, a node sends the next part of its list to one member in a
+// single datagram. Each member receives the list again an hour after the previous pass began. This repairs any loss, so
+// there are no acknowledgements or retransmission requests.
 //
-// A node sends only its own known senders and never relays those of others. Suspending one node thus undoes its false
-// claims.
+// A node sends only its own known senders and never relays those of other nodes. Suspending a node therefore undoes any
+// false claims that it made.
 //
 // These messages are not sent to nodes of protocol version 1.
 const (
 	knownSendersInterval       = time.Second
 	knownSendersResendInterval = time.Hour
 
-	// A member normally sends one message with known senders per second. The receiver accepts one per
-	// minKnownSendersInterval, and allows a burst, which can occur after a network stall.
+	// These constants rate-limit the known-sender messages that are accepted from one member, which normally sends one
+	// per second. The limit is one message per minKnownSendersInterval. A burst of up to knownSendersBurstWindow's
+	// worth of messages is allowed, because messages accumulate during a network stall.
 	minKnownSendersInterval = 500 * time.Millisecond
 	knownSendersBurstWindow = 10 * time.Second
 )
@@ -33,7 +34,7 @@ type knownSenderSync struct {
 	// quotaUsedUntil rate-limits each member's messages. Every accepted message advances the member's time by
 	// minKnownSendersInterval, and messages are ignored while that time is too far in the future.
 	quotaUsedUntil map[string]time.Time
-	pending        []netip.Addr // senders waiting to be passed to Options.HeardKnown
+	pending        []netip.Addr // senders received from peers, not yet passed to Options.HeardKnown
 }
 
 // senderCursor tracks how much of the list of known senders has been sent to one member.
@@ -133,8 +134,8 @@ func (n *Node) onKnownSenders(from string, r *reader, now time.Time) error {
 	return nil
 }
 
-// allowMessage reports whether a member is within its rate limit. Without the limit, one member could fill the tables
-// of its peers.
+// allowMessage reports whether a member is within its rate limit for known-sender messages. Without the limit, one
+// member could fill the known-sender tables of its peers.
 func (s *knownSenderSync) allowMessage(from string, now time.Time) bool {
 	at := s.quotaUsedUntil[from]
 	if at.Before(now) || at.Sub(now) > 2*knownSendersBurstWindow { // the quota is unused, or the clock was set back

@@ -2,12 +2,12 @@ package replica
 
 import "time"
 
-// offerTTL is how long entries that a peer advertised in its digest, and that this node lacks, count as replication
-// lag. Members repeat their digests at least once a minute.
+// offerTTL is how long missing entries count as replication lag after a peer has advertised that it has them. Members
+// repeat these advertisements (digests) at least once a minute.
 const offerTTL = 150 * time.Second
 
-// missingSeqs returns the sequence numbers of an origin log that this node lacks and a peer probably has. Entries of a
-// past epoch may no longer exist on any node, so they count only if a peer has advertised them.
+// missingSeqs returns the sequence numbers in l that this node lacks and a peer probably has. Entries from an earlier
+// run of the node that created them may no longer exist anywhere, so they count only if a peer has advertised them.
 func (n *Node) missingSeqs(l *originLog, now time.Time) rangeSet {
 	var exist rangeSet
 	switch top := max(l.highestSeq, l.known.highest()); {
@@ -20,8 +20,8 @@ func (n *Node) missingSeqs(l *originLog, now time.Time) rangeSet {
 	return exist.minus(l.known).minus(l.skipped)
 }
 
-// trackLag records how long the oldest missing sequence number of l has been missing. Under steady traffic some number
-// is nearly always missing, so the timer restarts whenever all numbers that were missing at its start have arrived.
+// trackLag records since when this node has been missing entries of l. Under steady traffic some entry is nearly always
+// in flight, so the timer restarts whenever all entries that were missing at its start have arrived.
 func (n *Node) trackLag(l *originLog, now time.Time) {
 	switch missing := n.missingSeqs(l, now); {
 	case len(missing) == 0:

@@ -26,9 +26,9 @@ type LoginFailures struct {
 // loginFailureSync is a node's state for the exchange of login failures.
 type loginFailureSync struct {
 	lastSent     time.Time            // time of the last report to the peers
-	sentEmpty    bool                 // true if the last report was empty
+	sentEmpty    bool                 // true if the last report sent listed no accounts under attack
 	lastReceived map[string]time.Time // time of the last accepted report per member
-	pending      []loginFailureReport // reports waiting to be passed to Options.HeardGuessed
+	pending      []loginFailureReport // reports received from peers, not yet passed to Options.HeardGuessed
 }
 
 type loginFailureReport struct {

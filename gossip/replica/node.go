@@ -58,13 +58,13 @@ type Net interface {
 
 // Options configure a Node.
 type Options struct {
-	Node  string // name of this node; must equal the origin name of Table
+	Node  string // name of this node; must equal the node name that Table was created with
 	Clock func() time.Time
 	Rand  *rand.Rand
 	Net   Net
 	Table *block.Table
-	// State is a value returned by Node.State in an earlier run. It must come from the same state file as the table's
-	// entries.
+	// State is the replication state to restore, as returned by Node.State in an earlier run. It must come from the
+	// same state file as the block table's entries.
 	State []byte
 	// Datagram is the size in bytes up to which messages are sent as datagrams. Default and maximum: MaxDatagram.
 	Datagram int
@@ -78,56 +78,64 @@ type Options struct {
 	Senders      func() int
 	BreakerHosts int           // blocked legitimate senders needed to trip the breaker; default 10
 	BreakerTime  time.Duration // length of the breaker's counting window; default 10 min
-	// News is called with the entries from peers that changed the table. It is called without locks held and must not
-	// retain the slice, which is reused.
+	// News is called with the entries from peers that changed the block table. It is called without locks held and must
+	// not retain the slice, which is reused.
 	News func([]block.Entry)
-	// Learned is like News, but may retain the slice.
+	// Learned is called with the entries from peers that changed the block table. Unlike News, it may retain the slice.
 	//
 	// Deprecated: Use News, which is faster in a burst.
 	Learned func([]block.Entry)
-	// Heard is called with the sources for which peers sent new evidence. It is called without locks held and may
-	// retain the slice.
+	// Heard is called with the sources for which peers have reported new scores. It is called without locks held and
+	// may retain the slice.
 	Heard func([]EvidenceUpdate)
-	// Known returns part n of the list of this host's known senders. Parts are numbered from 0. It also returns the
-	// number of the next part, or 0 after the last one. It is called with the node's lock held. HeardKnown is called
-	// with the known senders of peers, without locks held, and may retain the slice. An IPv6 address represents its
-	// /64.
+	// Known returns part n of this host's list of known legitimate senders, counting from 0, and the number of the next
+	// part, or 0 after the last one. It is called with the node's lock held. HeardKnown receives the known senders of
+	// peers. It is called without locks held and may retain the slice. An IPv6 address represents its /64.
 	Known      func(n int) (list []netip.Addr, next int)
 	HeardKnown func([]netip.Addr)
-	// Guessed returns the accounts under brute force on this host, most attacked first. It is called with the node's
-	// lock held. HeardGuessed is called with a peer's list, without locks held.
+	// Guessed returns the accounts on this host that are under a password guessing attack, most attacked first. It is
+	// called with the node's lock held. HeardGuessed receives the same kind of list from a peer, and is called without
+	// locks held.
 	Guessed      func() []LoginFailures
 	HeardGuessed func(member string, list []LoginFailures)
-	// Evidence configures how much the evidence of other nodes counts.
+	// Evidence configures how the scores that other nodes report for sources are weighted and stored.
 	Evidence EvidenceOptions
 }
 
 // These are the timings and limits of the protocol.
 const (
-	syncInterval           = time.Second            // time between digest comparisons with a peer
-	tickInterval           = 250 * time.Millisecond // time between calls of Tick
-	pullDelay              = time.Second            // how long to wait for an announced entry before requesting it
-	replySeriesTimeout     = 5 * time.Second        // how long to wait for a peer to deliver entries that it advertised
-	initialPullTimeout     = 500 * time.Millisecond // timeout of the first pull; doubles up to maxPullBackoff
-	maxPullBackoff         = 8 * time.Second
-	maxRTT                 = 15 * time.Second // longest pull timeout for a peer that is consistently slow
-	maxConcurrentPulls     = 8                // limit on concurrent pull requests; at most one per origin log
-	maxRangesPerPull       = 32               // limit on the sequence number ranges in one pull request
-	maxReplyBytesPerSecond = 16 << 20         // limit on the reply bytes sent per second
-	// maxFlushBytes limits the bytes that one Flush pushes to each member. Members pull the remaining entries.
+	syncInterval       = time.Second            // time between checks with a random peer for missing entries
+	tickInterval       = 250 * time.Millisecond // time between calls of Tick
+	pullDelay          = time.Second            // how long to wait for an announced entry before requesting it
+	replySeriesTimeout = 5 * time.Second        // how long to wait for a peer to deliver entries that it advertised
+	// initialPullTimeout is the timeout of the first request for missing entries. It doubles after each timeout, up to
+	// maxPullBackoff.
+	initialPullTimeout = 500 * time.Millisecond
+	maxPullBackoff     = 8 * time.Second
+	// maxRTT is the longest time to wait for a reply from a peer that is consistently slow.
+	maxRTT = 15 * time.Second
+	// maxConcurrentPulls limits the requests for missing entries that are in progress at the same time. Each originLog
+	// has at most one.
+	maxConcurrentPulls     = 8
+	maxRangesPerPull       = 32       // limit on the sequence number ranges in one pull request
+	maxReplyBytesPerSecond = 16 << 20 // limit on the reply bytes sent per second
+	// maxFlushBytes limits the bytes of new entries that one call of Node.Flush sends to each member. Members request
+	// the remaining entries later.
 	maxFlushBytes = 8 << 20
 	maxSeqJump    = 1 << 22 // how far a new sequence number may exceed the highest known one
-	maxOriginLogs = 4096    // limit on origin logs; also bounds other maps keyed by node name
-	// emptyLogTTL is how long the state of an old epoch without entries is kept. It is the longest grace period after
-	// an unblock plus the longest block duration.
+	// maxOriginLogs limits the number of (node, epoch) pairs whose entries are tracked. It also bounds the maps that
+	// are keyed by node name.
+	maxOriginLogs = 4096
+	// emptyLogTTL is how long the replication state of a node's earlier run is kept if none of its entries remain. It
+	// is the longest grace period after an unblock plus the longest block duration.
 	emptyLogTTL = 37 * 24 * time.Hour
 )
 
-// originLog is this node's replication state for one origin and epoch.
+// originLog tracks the replication of the entries that one node (the origin) created during one of its runs (an epoch).
 type originLog struct {
 	origin string
 	epoch  uint64
-	known  rangeSet // sequence numbers whose entries are in the table, expired or superseded
+	known  rangeSet // sequence numbers received, even if their entries have expired or been replaced
 	// skipped holds the sequence numbers of entries that this node cannot use. They are neither requested again nor
 	// advertised.
 	skipped           rangeSet
@@ -143,36 +151,37 @@ type originLog struct {
 		since          time.Time
 		highestMissing uint64
 	}
-	pull           pullRequest   // the request for missing entries that is in progress
-	timedOutPull   pullRequest   // an earlier pull that timed out, whose reply may still arrive
-	minPullTimeout time.Duration // minimum timeout of the next pull, raised after each timeout
-	// replySeries tracks consecutive pull replies from one peer. The sequence numbers that they cover are marked as
-	// known only after this node has everything that the peer knew of the origin.
+	pull         pullRequest // the request for missing entries that is in progress
+	timedOutPull pullRequest // an earlier request that timed out, whose reply may still arrive
+	// minPullTimeout is the minimum timeout of the next request for missing entries. It is raised after each timeout.
+	minPullTimeout time.Duration
+	// replySeries tracks one peer's consecutive replies to requests for missing entries. The sequence numbers that they
+	// cover are marked as known only after this node has all entries that the peer has from the same creating node.
 	replySeries struct {
 		peer     string
 		received rangeSet
-		// required holds the sequence numbers that the peer knows, by epoch. All epochs matter, because an entry may
-		// supersede one of another epoch.
+		// required holds, by epoch, the sequence numbers that the peer knows and that this node must receive to
+		// complete the series. All epochs matter, because an entry may replace one from another epoch.
 		required    map[uint64]rangeSet
-		lastReplyAt time.Time // arrival time of the peer's last pull reply
+		lastReplyAt time.Time // arrival time of the peer's last reply
 	}
-	nextPullAt time.Time // earliest time of the next pull
+	nextPullAt time.Time // earliest time of the next request for missing entries
 	backoff    time.Duration
 
 	// missingSummaries holds the sequence numbers of blocks that arrived without an evidence summary. It may include
-	// others, because ranges are merged to limit its size.
+	// extra numbers, because ranges are merged to limit its size.
 	missingSummaries   rangeSet
 	summaryAttempts    int       // number of members queried for the missing summaries
 	nextSummaryRequest time.Time // earliest time of the next summary request
 
-	// The following fields are used only for the logs that this node writes.
+	// The following fields are used only for entries that this node creates.
 	sentSeq           uint64    // highest sequence number pushed to the peers
 	flushedAt         time.Time // time of the last push
-	announcementsLeft int       // how many more times announceLastSeq sends sentSeq to the peers
+	announcementsLeft int       // remaining announcements of the last sent sequence number to the peers
 }
 
-// baseEpoch returns the epoch of l with the DNSBL flag cleared. One run of a node writes a regular log and a log of
-// DNSBL blocks, and both have the same base epoch.
+// baseEpoch returns the epoch of l without the flag that marks DNSBL blocks. One run of a node numbers its regular
+// entries and its DNSBL blocks in two separate epochs, which differ only in that flag.
 func (l *originLog) baseEpoch() uint64 { return l.epoch &^ block.ListEpoch(0) }
 
 // isDNSBL reports whether l holds blocks that are based on a single DNSBL.
@@ -200,18 +209,19 @@ type outgoingMessage struct {
 	stream bool
 }
 
-// Node replicates the table of one node. It is safe for concurrent use.
+// Node replicates the local block table to and from the peers. It is safe for concurrent use.
 type Node struct {
 	mu          sync.Mutex
 	opts        Options
 	table       *block.Table
 	logs        originLogMap
-	newestEpoch map[string]uint64 // newest epoch per origin
-	ownLogs     [2]*originLog     // this node's logs: [0] for regular entries, [1] for DNSBL blocks
-	members     memberList
-	v3Members   memberList // members that support protocol version 3
-	clock       clockMonitor
-	rtts        map[string]*rttEstimator // round-trip time estimates by peer
+	newestEpoch map[string]uint64 // ID of each node's most recent run, by node name
+	// ownLogs tracks the entries that this node creates: regular entries at index 0, and DNSBL blocks at index 1.
+	ownLogs   [2]*originLog
+	members   memberList
+	v3Members memberList // members that support protocol version 3
+	clock     clockMonitor
+	rtts      map[string]*rttEstimator // round-trip time estimates by peer
 
 	receipts map[string]receipt // the entries of this node that each peer has confirmed
 
@@ -237,8 +247,8 @@ type Node struct {
 	pendingEvidence []EvidenceUpdate
 }
 
-// New returns a Node that replicates o.Table, and starts a new epoch. The table must already hold the entries from the
-// state file.
+// New returns a Node that replicates o.Table, and starts a new numbering (epoch) for local entries. The table must
+// already hold the entries from the state file.
 func New(o Options) (*Node, error) {
 	if o.Node == "" || len(o.Node) > maxNameLen {
 		return nil, fmt.Errorf("node name %.40q: 1 to %d bytes", o.Node, maxNameLen)
@@ -278,9 +288,9 @@ func New(o Options) (*Node, error) {
 		return nil, err
 	}
 	for _, l := range ownEpochs {
-		// Mark this node's own entries as known only for the epoch in which the state file was written, because only
-		// that epoch is certain to have no gaps. Its other epochs may be incomplete: after an earlier state file was
-		// lost, they hold only what was pulled back from peers.
+		// Mark this node's own entries as known only for the run (epoch) that wrote the state file, because only those
+		// are certain to have no gaps. Entries of earlier runs may be incomplete: if a state file was once lost, this
+		// node has only those that it fetched back from peers.
 		if x := n.getOrCreateLog(l.Origin, l.Epoch); x.baseEpoch() == savedEpoch || len(o.State) == 0 {
 			x.known = x.known.add(1, l.Top)
 			x.highestSeq = x.known.highest()
@@ -290,7 +300,8 @@ func New(o Options) (*Node, error) {
 		l := n.getOrCreateLog(origin, epoch)
 		l.missingSummaries = l.missingSummaries.add(from, to)
 	})
-	// Entries of old epochs with few entries are moved to the new epoch. Otherwise each restart would add an epoch.
+	// Keep only the largest of this node's earlier epochs, and renumber the entries of the rest into the new epoch.
+	// Otherwise each restart would add an epoch to track.
 	slices.SortFunc(ownEpochs, func(a, b block.LogInfo) int { return b.Live - a.Live })
 	keep := map[uint64]bool{}
 	for i, l := range ownEpochs {
@@ -305,20 +316,21 @@ func New(o Options) (*Node, error) {
 	return n, nil
 }
 
-// startEpoch starts a new epoch for this node. For each old epoch, the callback returns a sequence number. Entries
-// above that number are renumbered into the new epoch.
+// startEpoch starts a new numbering (epoch) for this node's entries. For each earlier epoch, the callback returns a
+// sequence number. Entries above that number are renumbered into the new epoch.
 func (n *Node) startEpoch(now time.Time, move func(block.LogInfo) uint64) {
 	last, _ := n.table.LastSeq()
 	epoch := block.NewEpoch(now, n.opts.Rand.Uint64())
 	if previous := max(last, n.newestEpoch[n.opts.Node]); epoch <= previous {
-		epoch = previous + 1 // an earlier epoch was created while the clock was ahead
+		// An earlier epoch was created while the clock was ahead. Keep the epochs increasing.
+		epoch = previous + 1
 	}
 	n.table.Renumber(epoch, move)
 	n.ownLogs = [2]*originLog{n.getOrCreateLog(n.opts.Node, epoch), n.getOrCreateLog(n.opts.Node, block.ListEpoch(epoch))}
 	n.epochStartedAt = now
 }
 
-// isOwnLog reports whether this node currently writes its entries to l.
+// isOwnLog reports whether l tracks the entries that this node is creating in its current run.
 func (n *Node) isOwnLog(l *originLog) bool { return l == n.ownLogs[0] || l == n.ownLogs[1] }
 
 // lastAssignedSeq returns the last sequence number that this node assigned in l, which must be one of its own logs.
@@ -342,8 +354,8 @@ func (n *Node) getOrCreateLog(origin string, epoch uint64) *originLog {
 	return l
 }
 
-// admitLog returns the origin log that a message refers to, creating it if necessary. It returns nil if the epoch
-// starts in the future or there are too many logs.
+// admitLog returns the replication state for the node and epoch named in a message, creating it if necessary. It
+// returns nil if the epoch's start time is in the future or maxOriginLogs has been reached.
 func (n *Node) admitLog(origin string, epoch uint64, now time.Time) *originLog {
 	if l := n.logs[logKey{origin, epoch}]; l != nil {
 		return l
@@ -361,7 +373,7 @@ func (n *Node) admitLog(origin string, epoch uint64, now time.Time) *originLog {
 	return n.getOrCreateLog(origin, epoch)
 }
 
-// observeSeq records the highest sequence number that a peer has announced for an origin log.
+// observeSeq records the highest sequence number that a peer has announced for the entries tracked by l.
 func (n *Node) observeSeq(l *originLog, top uint64, now time.Time) {
 	if top <= l.highestSeq {
 		return
@@ -373,7 +385,8 @@ func (n *Node) observeSeq(l *originLog, top uint64, now time.Time) {
 		return
 	}
 	base := max(l.highestSeq, l.known.highest())
-	// Limit the jump. If the announced number is genuine, later messages reach it in several steps.
+	// Limit how far one message can raise the highest sequence number. If the announced number is genuine, later
+	// messages reach it in several steps.
 	if limit := base + maxSeqJump; top > limit {
 		n.stats.Refused++
 		n.alarms.raise("jump "+l.origin, fmt.Sprintf("the numbers of host %.64q jump from %d to %d", l.origin, base, top), now)
@@ -382,8 +395,8 @@ func (n *Node) observeSeq(l *originLog, top uint64, now time.Time) {
 	l.highestSeq = top
 }
 
-// resolveSeqConflict starts a new epoch, because peers know sequence numbers in the current one that this node never
-// assigned.
+// resolveSeqConflict restarts the numbering of this node's entries in a new epoch. It is called when peers report
+// sequence numbers that this node never assigned.
 func (n *Node) resolveSeqConflict(top uint64, now time.Time) {
 	if now.Sub(n.epochStartedAt) < time.Minute && n.stats.Conflicts > 0 {
 		return
@@ -573,8 +586,8 @@ func bundlePackets(packets [][]byte) (list [][]byte) {
 	return list
 }
 
-// announceLastSeq sends the last sequence number of a burst to all members shortly after the burst, so that they can
-// detect the loss of its final packet.
+// announceLastSeq sends the last sequence number to all members shortly after a burst of new entries, so that they can
+// detect the loss of the burst's final packet.
 func (n *Node) announceLastSeq(l *originLog, now time.Time) {
 	if l.announcementsLeft == 0 || now.Sub(l.flushedAt) < time.Duration(3-l.announcementsLeft)*tickInterval || n.clock.muteReason != "" {
 		return
@@ -593,8 +606,8 @@ func (n *Node) announceLastSeq(l *originLog, now time.Time) {
 	}
 }
 
-// Tick runs the periodic work that is due: it compares digests with a peer, requests missing entries and removes old
-// state. Call it four times a second.
+// Tick runs the periodic work that is due: it checks with a peer which entries either side lacks, requests missing
+// entries and removes old state. Call it four times a second.
 func (n *Node) Tick(now time.Time) {
 	members, inboxDelay := newMemberList(n.opts.Net.Peers(), n.opts.Node), n.opts.Net.Behind()
 	recipients, v3Members := n.filterByVersion(members, 2), n.filterByVersion(members, 3)
@@ -683,16 +696,17 @@ func (n *Node) sweep(now time.Time) {
 	n.loginFailures.sweep(n.members)
 }
 
-// These are the format versions of the saved replication state. Version 2 differs only in that it includes logs of
-// blocks based on a single DNSBL. The new number makes release 0.2.0 reject such a state, instead of mistaking the
-// epochs of those logs for future ones.
+// These are the format versions of the saved replication state. Version 2 differs only in that it includes the separate
+// epochs of DNSBL blocks. The new version number makes release 0.2.0 reject such a state, instead of misreading those
+// epochs as times in the future.
 const (
 	stateVersion      = 1
 	stateVersionDNSBL = 2
 )
 
-// State returns the replication state to persist with the table's entries. Call it before block.Table.Drain and save
-// both results in one transaction. Otherwise the saved state could mark entries as known that the state file lacks.
+// State returns the replication state to persist with the block table's entries. Call it before block.Table.Drain and
+// save both results in one transaction. Otherwise the saved state could claim that this node has entries that are
+// missing from the state file.
 func (n *Node) State() []byte {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -719,7 +733,7 @@ func (n *Node) State() []byte {
 
 var errBadState = errors.New("malformed state of the replication")
 
-// restoreState loads a value returned by State, and returns the epoch that this node had when it was saved.
+// restoreState loads replication state that was saved with Node.State, and returns the epoch of the run that saved it.
 func (n *Node) restoreState(b []byte, now time.Time) (epoch uint64, err error) {
 	if len(b) == 0 {
 		return 0, nil
@@ -750,8 +764,9 @@ func (n *Node) restoreState(b []byte, now time.Time) (epoch uint64, err error) {
 	return epoch, nil
 }
 
-// digestEntries returns the sets of known sequence numbers to advertise to a member. They cover the epochs that still
-// have entries, and the newest epoch of each origin. supportsV3 indicates that the member supports protocol version 3.
+// digestEntries returns the sequence numbers that this node has, grouped by creating node and epoch, for advertising to
+// a member. It includes the epochs that still have entries, and the newest epoch of each node. DNSBL blocks are
+// included only if the member supports protocol version 3.
 func (n *Node) digestEntries(supportsV3 bool) []digestEntry {
 	var list []digestEntry
 	for _, l := range n.logs.sorted() {
@@ -788,7 +803,8 @@ func (n *Node) encodeDigest(list []digestEntry, flags byte, now time.Time) []byt
 	if k == len(list) {
 		return b
 	}
-	// The digest is too large, so send a random part of it. The part must start with the first epoch of an origin.
+	// The full list of known sequence numbers does not fit into one message, so send a part that starts at a random
+	// position. Move that position back to a node's first epoch, so that the node's epochs are not split.
 	at := n.opts.Rand.IntN(len(list))
 	for at > 0 && list[at].origin == list[at-1].origin {
 		at--

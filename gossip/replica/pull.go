@@ -91,7 +91,8 @@ func (n *Node) onRecords(from string, r *reader, now time.Time) error {
 	if r.failed || top >= 1<<63 {
 		return malformedError(kindRecords)
 	}
-	if origin != from { // a node pushes only its own entries; those of others come in pull replies
+	// A node pushes only its own entries. Entries of other nodes are relayed only in replies to pull requests.
+	if origin != from {
 		return errForgedOrigin
 	}
 	n.clock.recordPeerClock(from, at, now)
@@ -105,8 +106,8 @@ func (n *Node) onRecords(from string, r *reader, now time.Time) error {
 	return nil
 }
 
-// applyRecords merges a run of decoded records into the block table and queues the changes for Options.News. The caller
-// must not use the run afterwards.
+// applyRecords merges the decoded records of one message into the block table, and queues the changes for the
+// Options.News callback. The caller must not use t afterwards.
 func (n *Node) applyRecords(l *originLog, t *recordRun, now time.Time) {
 	if t.entries = n.filterAndMerge(l, t, now); len(t.entries) > 0 && n.opts.News != nil {
 		n.pendingChanges = append(n.pendingChanges, t)
@@ -115,8 +116,8 @@ func (n *Node) applyRecords(l *originLog, t *recordRun, now time.Time) {
 	}
 }
 
-// filterAndMerge drops the invalid or unusable records of a run, merges the rest into the block table, and returns the
-// entries that changed the table.
+// filterAndMerge drops the invalid or unusable records of a message, merges the rest into the block table, and returns
+// the entries that changed the table.
 func (n *Node) filterAndMerge(l *originLog, t *recordRun, now time.Time) (changed []block.Entry) {
 	n.stats.UnknownRecords += uint64(len(t.unsupportedSeqs))
 	for _, seq := range t.unsupportedSeqs {
@@ -146,8 +147,8 @@ func (n *Node) filterAndMerge(l *originLog, t *recordRun, now time.Time) (change
 	}), now)
 }
 
-// mergeEntries merges entries of l into the table. It returns those that changed the table, reusing the storage of
-// list.
+// mergeEntries merges received entries into the block table and marks them as known in l. It returns the entries that
+// changed the table, reusing the storage of list.
 func (n *Node) mergeEntries(l *originLog, list []block.Entry, now time.Time) (changed []block.Entry) {
 	unblocks, early := false, block.StampAt(now.Add(block.MaxAhead))|0xffff
 	changed = list[:0] // filtering in place is safe: only already merged entries are overwritten
@@ -177,7 +178,7 @@ func (n *Node) mergeEntries(l *originLog, list []block.Entry, now time.Time) (ch
 	return changed
 }
 
-// rejectEntry raises an alarm for an entry that cannot be merged, and marks the entry as skipped.
+// rejectEntry raises an alarm for an entry that cannot be merged, and ensures that the entry is not requested again.
 func (n *Node) rejectEntry(l *originLog, seq uint64, err error, now time.Time) {
 	if errors.Is(err, block.ErrFull) {
 		n.tableFullAt = now
@@ -266,8 +267,8 @@ func (n *Node) onDigest(from string, r *reader, now time.Time) error {
 	return nil
 }
 
-// tryPull requests the missing entries of an origin log. It prefers the peer that sent the previous replies, then a
-// peer that advertised the entries, and finally the node that created them.
+// tryPull requests the entries that are missing from l. It prefers the peer that sent the previous replies, then a peer
+// that advertised the entries, and finally the node that created them.
 func (n *Node) tryPull(l *originLog, now time.Time) {
 	if n.isOwnLog(l) || l.pull.id != 0 || n.activePulls >= maxConcurrentPulls || now.Before(l.nextPullAt) && l.nextPullAt.Sub(now) < time.Hour {
 		return
@@ -315,9 +316,9 @@ func (n *Node) tryPull(l *originLog, now time.Time) {
 	n.queueMessage(to, appendRanges(b, p.requested))
 }
 
-// tryFinishReplySeries ends the series of pull replies from one peer if this node now has every entry that the peer
-// knew of the origin. The sequence numbers that the replies covered are then marked as known. It reports whether no
-// series remains open.
+// tryFinishReplySeries checks whether this node has caught up with the peer from which it is pulling, for all entries
+// of the node that l tracks. If so, it marks the sequence numbers that the peer's replies covered as known. It returns
+// false while the catch-up is incomplete.
 func (n *Node) tryFinishReplySeries(l *originLog) bool {
 	s := &l.replySeries
 	if s.peer == "" {
@@ -416,8 +417,8 @@ func (n *Node) onPull(from string, r *reader, now time.Time) error {
 	}
 	var known rangeSet
 	l := n.logs[logKey{origin, epoch}]
-	// While this node's clock is wrong, it serves none of its own entries, because entries that it is withholding may
-	// have superseded them.
+	// While this node's clock is wrong, it withholds its new entries. It does not serve its older entries either,
+	// because the withheld entries may have replaced some of them.
 	if origin == n.opts.Node && n.clock.isMuted(now) {
 		l = nil
 	}
@@ -466,8 +467,8 @@ func (n *Node) onPull(from string, r *reader, now time.Time) error {
 				continue
 			}
 			known := o.known
-			// Also list the entries that have not been pushed yet, because they may have superseded entries that are
-			// missing from the reply.
+			// Also list the sequence numbers of local entries that have not been sent yet. One of them may have
+			// replaced a requested entry, which is then absent from the reply.
 			if n.isOwnLog(o) {
 				if seq := n.lastAssignedSeq(o); seq > 0 {
 					known = rangeSet{{1, seq}}
@@ -493,7 +494,9 @@ func (n *Node) onReply(from string, r *reader, now time.Time) error {
 	if l == nil {
 		return nil
 	}
-	if id == 0 && n.isOwnLog(l) { // this is the reply to a request sent by Confirmed
+	// A request ID of 0 marks the reply to a request from Node.Confirmed. The reply lists which of this node's entries
+	// the peer has.
+	if id == 0 && n.isOwnLog(l) {
 		n.receipts[from] = receipt{epoch, known[epoch]}
 		return nil
 	}
@@ -516,14 +519,15 @@ func (n *Node) onReply(from string, r *reader, now time.Time) error {
 		return nil
 	}
 	n.applyRecords(l, records, now)
-	// Entries that the table rejected do not count as known.
+	// Entries that the block table rejected must not be marked as received.
 	complete = complete.intersect(requested).minus(l.skipped)
 	for _, a := range complete {
 		l.replySeries.received = l.replySeries.received.add(a.from, a.to)
 	}
 	for epoch, k := range known {
 		o := n.admitLog(origin, epoch, now)
-		if o == nil { // admitLog rejected the epoch, so the reply series cannot finish yet
+		// The epoch was rejected. It stays in the required set, so the replies are not yet marked as complete.
+		if o == nil {
 			continue
 		}
 		if n.isOwnLog(o) {

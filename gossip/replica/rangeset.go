@@ -11,8 +11,8 @@ type seqRange struct{ from, to uint64 }
 // rangeSet is a set of sequence numbers, stored as sorted ranges that neither overlap nor touch.
 type rangeSet []seqRange
 
-// maxRanges is the maximum number of ranges in a set of sequence numbers, which bounds the memory per origin log.
-// Further ranges are forgotten, and their entries are pulled again.
+// maxRanges is the maximum number of ranges in a set of sequence numbers, which bounds its memory use. Further ranges
+// are forgotten, and their entries are requested again.
 const maxRanges = 64
 
 func (s rangeSet) contains(n uint64) bool {

@@ -2,11 +2,12 @@ package replica
 
 import "time"
 
-// rttEstimator estimates how long a peer takes to reply to a pull. Like TCP (RFC 6298), it keeps a smoothed round-trip
-// time and its variation. The time that a reply spends in the local inbox (Net.Behind) is excluded.
+// rttEstimator estimates how long a peer takes to reply to a request for missing entries. Like TCP (RFC 6298), it keeps
+// a smoothed round-trip time and its variation. The time that a reply waits in the local receive queue is excluded.
 //
-// A reply echoes the ID of its pull, so retried pulls can be measured too, as with TCP timestamps (RFC 7323). If they
-// were ignored, as in Karn's algorithm, a peer that is always slower than the initial timeout would never be measured.
+// A reply echoes the ID of its request, so retried requests can be measured too, as with TCP timestamps (RFC 7323). If
+// they were ignored, as in Karn's algorithm, a peer that is always slower than the initial timeout would never be
+// measured.
 type rttEstimator struct {
 	smoothed, variation time.Duration
 	hasSample           bool

@@ -7,19 +7,26 @@ type Stats struct {
 	Sent, SentBytes         uint64 // messages passed to the network, and their total size
 	Received, ReceivedBytes uint64
 	Unsent                  uint64 // messages that the network did not accept
-	Dropped                 uint64 // bursts too large to push at once, and requests over the reply rate limit
-	Merged                  uint64 // entries of other nodes that were merged into the table
-	Early                   uint64 // merged entries whose HLC timestamps were in the future
-	Refused                 uint64 // rejected entries, epochs and sequence number jumps
-	UnknownVersion          uint64 // messages with an unsupported protocol version
-	UnknownKind             uint64 // messages of an unknown kind
-	UnknownRecords          uint64
-	Malformed               uint64 // messages that could not be parsed
-	Pulls, Timeouts, Late   uint64 // pulls sent, pulls that timed out, and late or duplicate replies
-	Conflicts               uint64 // epochs started because peers knew sequence numbers that this node never used
-	Suspensions             uint64 // origins suspended by the breaker
-	EvidenceDropped         uint64 // evidence records that were not sent or not stored
-	Evidence                int    // evidence records currently stored
+	// Dropped counts the bursts of new entries that were too large to send in full, and the requests from peers that
+	// were ignored because of the rate limit on replies.
+	Dropped uint64
+	Merged  uint64 // entries of other nodes that were merged into the block table
+	Early   uint64 // merged entries whose HLC timestamps were in the future
+	// Refused counts rejected input from peers: entries, epochs and implausibly high sequence numbers.
+	Refused        uint64
+	UnknownVersion uint64 // messages with an unsupported protocol version
+	UnknownKind    uint64 // messages of an unknown kind
+	UnknownRecords uint64
+	Malformed      uint64 // messages that could not be parsed
+	// Pulls counts the requests sent for missing entries, Timeouts those that timed out, and Late the late or duplicate
+	// replies.
+	Pulls, Timeouts, Late uint64
+	// Conflicts counts how often this node restarted its numbering because peers reported sequence numbers that it
+	// never assigned.
+	Conflicts       uint64
+	Suspensions     uint64 // nodes suspended automatically for blocking legitimate senders
+	EvidenceDropped uint64 // reports of source scores that were not sent or not stored
+	Evidence        int    // reports of source scores currently stored
 
 	Offset  time.Duration // median of the members' clocks minus the local clock
 	Muted   string        // why this node withholds new entries from its peers; normally empty
@@ -27,11 +34,11 @@ type Stats struct {
 	Alarms  []Alarm
 }
 
-// OriginStats describes this node's replication state for one origin and epoch.
+// OriginStats describes the replication of the entries that one node (Origin) created during one of its runs (Epoch).
 type OriginStats struct {
 	Origin    string
 	Epoch     uint64
-	Live      int    // number of this origin's and epoch's entries in the block table
+	Live      int    // number of these entries in the local block table
 	Top       uint64 // highest sequence number that any node has announced
 	Lag       uint64 // entries that this node lacks and a peer probably has
 	Suspended bool
@@ -46,7 +53,7 @@ type Alarm struct {
 	Count       uint64
 }
 
-// maxAlarms bounds the number of alarms, since a malicious node can invent origin names.
+// maxAlarms bounds the number of alarms, since alarms are keyed by node name and a malicious node can invent names.
 const maxAlarms = 256
 
 // alarmSet holds the active alarms by key.

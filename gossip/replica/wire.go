@@ -122,7 +122,8 @@ type recordWriter struct {
 	prevTimestamp block.Stamp
 	count         int
 	scratch       []byte
-	omitSummaries bool // omit evidence summaries, which nodes before version 3 discard
+	// omitSummaries leaves out the evidence summary of each block, which nodes before protocol version 3 discard.
+	omitSummaries bool
 }
 
 // start begins a run of records. Their sequence numbers and timestamps are delta-encoded, starting from seq and stamp.
@@ -319,10 +320,10 @@ func parseHeader(msg []byte, maxVersion uint32) (kind byte, r *reader, err error
 // this long.
 const typicalRecordSize = 16
 
-// recordRun holds the decoded records of one message, which all have the same origin and epoch.
+// recordRun holds the decoded records of one message. They were all created by the same node in the same epoch.
 type recordRun struct {
 	entries         []block.Entry
-	unsupportedSeqs []uint64 // sequence numbers of records that only later versions can decode
+	unsupportedSeqs []uint64 // sequence numbers of records that need a later protocol version
 	knownCount      int      // number of records skipped because they are already known
 }
 
@@ -456,7 +457,7 @@ func (r *reader) readPrefix(p *netip.Prefix, form byte) bool {
 	return true
 }
 
-// digestEntry holds the sequence numbers that a node knows for one origin and epoch.
+// digestEntry lists the sequence numbers that a node has received of the entries from one creating node and epoch.
 type digestEntry struct {
 	origin string
 	epoch  uint64
@@ -464,12 +465,14 @@ type digestEntry struct {
 }
 
 const (
-	digestPartial    = 1 << 0 // the digest is incomplete because of the size limit
-	digestWantsReply = 1 << 1 // the receiver must reply with its own digest if the sender lacks entries
+	digestPartial = 1 << 0 // flag: the message lists only some entries because of its size limit
+	// digestWantsReply is a flag that requests the receiver's own list of known sequence numbers, if the receiver has
+	// entries that the sender lacks.
+	digestWantsReply = 1 << 1
 )
 
-// appendDigest appends entries, which must be sorted by origin, as long as b stays within limit bytes. n is the number
-// of entries appended.
+// appendDigest appends the elements of list, which must be sorted by node name, as long as b stays within limit bytes.
+// n is the number of elements appended.
 func appendDigest(b []byte, list []digestEntry, limit int) (_ []byte, n int) {
 	for n < len(list) {
 		k := n
@@ -490,7 +493,7 @@ func appendDigest(b []byte, list []digestEntry, limit int) (_ []byte, n int) {
 	return b, n
 }
 
-// readDigest reads the entries of a digest.
+// readDigest reads a peer's list of known sequence numbers, grouped by creating node and epoch.
 func (r *reader) readDigest() (list []digestEntry) {
 	for !r.failed && len(r.buf) > 0 {
 		name, n := r.readName(), r.readUvarint()
@@ -504,7 +507,7 @@ func (r *reader) readDigest() (list []digestEntry) {
 	return list
 }
 
-// readKnownByEpoch reads a peer's sets of known sequence numbers for one origin, keyed by epoch.
+// readKnownByEpoch reads the sequence numbers that a peer has of one node's entries, keyed by epoch.
 func (r *reader) readKnownByEpoch() map[uint64]rangeSet {
 	n := r.readUvarint()
 	m := make(map[uint64]rangeSet, min(n, 16))

@@ -120,15 +120,15 @@ type Options struct {
 	Known    *known.Sources
 	Warnings *health.Warnings
 	Log      *slog.Logger
-	// Accepted returns the volume of mail that this host has recently accepted from a source.
+	// Accepted returns the volume of mail that this host's MTA has recently accepted from an address or prefix.
 	Accepted func(netip.Prefix) replica.MailVolume
-	// Senders returns the number of sources whose mail this host has accepted.
+	// Senders returns the number of client addresses from which this host's MTA has accepted mail.
 	Senders func() int
-	// WithScorer calls its argument with the scorer locked.
+	// WithScorer calls the given function while holding the lock of the scorer, which keeps each source's score.
 	WithScorer func(func(s *score.Scorer))
-	// Reevaluate evaluates a source again after peers have sent evidence about it.
+	// Reevaluate decides again whether to block a source. It is called after peers have reported their scores for it.
 	Reevaluate func(source netip.Prefix)
-	// OnRemoteEntries is called with entries from peers that have just been merged into the table.
+	// OnRemoteEntries is called with entries from peers that have just been merged into the block table.
 	OnRemoteEntries func([]block.Entry)
 	// ResetScores discards the penalties of all sources.
 	ResetScores func()
@@ -136,8 +136,8 @@ type Options struct {
 	OnBulkBlock func()
 	// OnPeersChanged is called when the addresses of the peers have changed.
 	OnPeersChanged func()
-	// LoginFailures returns the accounts that are under distributed brute force on this host. MergeLoginFailures merges
-	// the corresponding list of a peer.
+	// LoginFailures returns the mail accounts on this host that many addresses are attacking by brute force.
+	// MergeLoginFailures receives the same kind of list from a peer.
 	LoginFailures      func() []replica.LoginFailures
 	MergeLoginFailures func(member string, list []replica.LoginFailures)
 }
@@ -148,7 +148,8 @@ func New(o Options) (*Cluster, error) {
 	c := &Cluster{opts: o, sockets: o.Sockets, cfg: o.Config.Cluster, log: o.Log, warnings: o.Warnings, state: o.State}
 	c.evidence = newEvidenceExchange(c)
 	if c.cfg == nil {
-		c.state.Delete(ReplicaKey) // the saved replication state would be stale in a later cluster
+		// Delete the saved replication state, which would be stale if this node later joined a cluster.
+		c.state.Delete(ReplicaKey)
 		return c, nil
 	}
 	saved := c.state.TakeSaved(ReplicaKey)
@@ -174,8 +175,8 @@ func New(o Options) (*Cluster, error) {
 	return c, nil
 }
 
-// changedState returns the replication state to write to the state file, and reports whether it has changed. It must be
-// called before the changes of the block table are collected for the same write.
+// changedState returns the replication state to write to the state file, and reports whether it has changed. The state
+// writer must call it before collecting the block table's changes for the same write.
 func (c *Cluster) changedState() ([]byte, bool) {
 	state := c.replica.State()
 	if slices.Equal(state, c.savedState) {
@@ -278,8 +279,8 @@ func (c *Cluster) PeerRules() (list []block.Never) {
 	return allowlist.PeerRules(c.cfg)
 }
 
-// knownSendersShard returns shard n of this host's known senders, for sending to a peer, and the number of the next
-// shard.
+// knownSendersShard returns shard n of the addresses that this host knows as legitimate senders, and the number of the
+// next shard. The list is sent to peers one shard at a time.
 func (c *Cluster) knownSendersShard(n int) ([]netip.Addr, int) {
 	return c.opts.Known.LocallyKnownInShard(n, c.opts.Table.TrustedNow(time.Now()))
 }

@@ -17,9 +17,9 @@ const (
 	maxConfirmInterval = 400 * time.Millisecond
 )
 
-// Confirm runs the function change, which modifies the block table, and waits up to confirmTimeout until all live peers
-// have acknowledged the new entries. The result is nil if the function fails or creates no entry, or if there is no
-// cluster. Confirm implements control.ConfirmAgent.
+// Confirm calls its function argument, which modifies the block table, and waits up to confirmTimeout until all live
+// peers have acknowledged the new entries. The result is nil if the function fails or creates no entry, or if there is
+// no cluster. Confirm implements control.ConfirmAgent.
 func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Confirmation, error) {
 	if c.replica == nil {
 		return nil, change()

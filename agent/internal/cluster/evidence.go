@@ -15,25 +15,28 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// This file exchanges evidence with the peers. A node that sees an offence announces it. A peer that has accepted mail
-// from the source, or has also seen offences, replies, and its evidence is added to the score. A verdict is delayed
-// briefly, and only once, for these replies. Without them, a mailing list server would be blocked too early if it has
-// outdated recipients here but much accepted mail on other nodes.
+// This file exchanges evidence, which is a source's penalty and credit points, with the peers. A node that sees an
+// offence announces it. A peer replies if it has accepted mail from the source or has also seen offences, and the
+// peer's points are added to the score. The decision to block is delayed briefly, and only once, for these replies.
+// Without them, a mailing list server would be blocked too early if it has outdated recipients on this node but much
+// accepted mail on other nodes.
 
 const (
 	replyTimeout = 300 * time.Millisecond
-	// Delayed verdicts that become due within verdictBatchWindow of each other are evaluated together.
+	// Blocking decisions that are waiting for replies from peers are made in one batch if their deadlines are within
+	// verdictBatchWindow of each other.
 	verdictBatchWindow = 25 * time.Millisecond
-	// queryTTL is the time after which the peers are queried about the same source again.
+	// queryTTL is the minimum time between two queries to the peers about the same source address.
 	queryTTL          = 10 * time.Minute
 	maxQueriedSources = 100_000
 )
 
-// evidenceExchange exchanges evidence with the peers. It tracks the sources that the peers were queried about and the
-// verdicts that are waiting for replies.
+// evidenceExchange exchanges the scores of sources with the peers. It tracks the sources that the peers were queried
+// about and the blocking decisions that are waiting for replies.
 type evidenceExchange struct {
-	cluster              *Cluster
-	delayedVerdictSignal wake.Signal // signals that a verdict is waiting for replies
+	cluster *Cluster
+	// delayedVerdictSignal wakes RunDelayedVerdicts when a blocking decision starts to wait for replies from peers.
+	delayedVerdictSignal wake.Signal
 
 	// mu guards the fields below. It may be acquired with the scorer's lock held, but not the other way round.
 	mu              sync.Mutex
@@ -46,13 +49,13 @@ func newEvidenceExchange(c *Cluster) *evidenceExchange {
 	return &evidenceExchange{cluster: c, queriedAt: map[netip.Prefix]time.Time{}, awaitingReplies: map[netip.Prefix]struct{}{}, delayedVerdictSignal: wake.New()}
 }
 
-// options returns the parameters that determine how much the evidence of peers counts on this node.
+// options returns the parameters that determine how much the scores reported by peers count on this node.
 func (ex *evidenceExchange) options() replica.EvidenceOptions {
 	b := ex.cluster.opts.Config.Block
 	return replica.EvidenceOptions{Threshold: b.Threshold, HalfLife: b.HalfLife, Floor: uint32(max(1, b.Threshold/10))}
 }
 
-// sharedPrefix returns the prefix under which evidence about an address is exchanged with the peers. ok is false for an
+// sharedPrefix returns the prefix under which the score of an address is exchanged with the peers. ok is false for an
 // IPv6 address if this node scores prefixes wider than /64, which the peers cannot use.
 func (ex *evidenceExchange) sharedPrefix(a netip.Addr) (p netip.Prefix, ok bool) {
 	if a.Is6() && ex.cluster.opts.Config.Block.IPv6Prefix < 64 {
@@ -61,8 +64,9 @@ func (ex *evidenceExchange) sharedPrefix(a netip.Addr) (p netip.Prefix, ok bool)
 	return block.SourceOf(a, block.SourceBits6), true
 }
 
-// Share sends the updated score of an event's source to the peers. The caller must hold the scorer's lock. If ok is
-// true, the caller must evaluate source again, because evidence from peers may have arrived before the event.
+// Share sends the peers the updated score of the client that caused a log event. The caller must hold the scorer's
+// lock. If ok is true, the caller must decide again whether to block the returned source, because peers may have
+// reported their scores for it before the event.
 func (c *Cluster) Share(e *maillog.Event, score *score.Scorer, now time.Time) (source netip.Prefix, ok bool) {
 	if c.replica == nil {
 		return source, false
@@ -96,8 +100,8 @@ func (ex *evidenceExchange) wasQueried(a netip.Addr) bool {
 
 func roundPoints(x float64) uint32 { return uint32(math.Round(min(max(x, 0), 1e6))) }
 
-// recordQuery records that the peers are being queried about p, unless they were within queryTTL. It returns the time
-// of the query. ok is false if too many sources are being tracked.
+// recordQuery records the time at which the peers are queried about p, and returns that time. If the previous query is
+// more recent than queryTTL, its time is kept. ok is false if too many sources are being tracked.
 func (ex *evidenceExchange) recordQuery(p netip.Prefix, now time.Time) (at time.Time, ok bool) {
 	ex.mu.Lock()
 	defer ex.mu.Unlock()
@@ -117,8 +121,8 @@ func (ex *evidenceExchange) recordQuery(p netip.Prefix, now time.Time) (at time.
 	return now, true
 }
 
-// ShouldDelayVerdict reports whether the verdict on a source must wait for replies from the peers. It is called by the
-// scorer.
+// ShouldDelayVerdict reports whether the decision to block a source must wait until the peers have replied with their
+// scores for it. It is called by the scorer.
 func (c *Cluster) ShouldDelayVerdict(source netip.Prefix, now time.Time) bool {
 	if c.replica == nil || c.livePeerCount.Load() == 0 {
 		return false
@@ -139,7 +143,8 @@ func (c *Cluster) ShouldDelayVerdict(source netip.Prefix, now time.Time) bool {
 	return true
 }
 
-// RunDelayedVerdicts evaluates each source whose wait for peer replies has ended, until ctx is canceled.
+// RunDelayedVerdicts makes each delayed blocking decision once the wait for replies from peers has ended. It runs until
+// ctx is canceled.
 func (c *Cluster) RunDelayedVerdicts(ctx context.Context) {
 	if c.replica == nil {
 		return
@@ -186,14 +191,15 @@ func (ex *evidenceExchange) popDueSources(now time.Time) (list []netip.Prefix, w
 	return list, wait
 }
 
-// RemoteEvidence returns the penalty and the credit that the peers have reported for a source.
+// RemoteEvidence returns the penalty points (for abuse) and the credit points (for accepted mail) that the peers have
+// reported for a source.
 func (c *Cluster) RemoteEvidence(p netip.Prefix) (bad, good float64) {
 	b, g := c.replica.RemoteEvidence(p)
 	return b, float64(g)
 }
 
-// handleUpdates processes evidence that has just arrived from peers. It replies with the local evidence where
-// requested, and evaluates each source again.
+// handleUpdates processes scores that peers have just reported for sources. It replies with this node's scores where
+// requested, and decides again whether to block each source.
 func (ex *evidenceExchange) handleUpdates(list []replica.EvidenceUpdate) {
 	c, now := ex.cluster, time.Now()
 	for _, x := range list {

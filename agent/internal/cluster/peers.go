@@ -107,7 +107,7 @@ func addReplicaCounters(to map[string]uint64, s *replica.Stats) {
 	}
 }
 
-// addWarnings adds the warnings about membership and replication to the warnings map.
+// addWarnings adds warnings about cluster problems, such as unreachable peers or replication lag, to the given map.
 func (c *Cluster) addWarnings(p *control.Peers, st *replica.Stats, warnings map[string]string) {
 	for _, a := range st.Alarms {
 		warnings["cluster "+a.Key] = a.Text
@@ -189,7 +189,7 @@ func describePorts(members []control.Peer) string {
 	return "port " + control.SummarizeNames(slices.Compact(ports))
 }
 
-// Status adds the cluster section to the status. The caller must not hold the pipeline's lock.
+// Status adds the cluster section to the agent's status report. The caller must not hold the log pipeline's lock.
 func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 	if c.replica == nil {
 		return
@@ -317,7 +317,8 @@ func (c *Cluster) ChangeKey(user string, r control.KeyRequest) (msg string, err 
 	return fmt.Sprintf("key %s is gone from this host", id), c.state.Sync()
 }
 
-// ChangeOrigin implements `mxshieldctl origin suspend`, `resume` and `clear`.
+// ChangeOrigin implements `mxshieldctl origin suspend`, `resume` and `clear`, which stop enforcing, enforce again, or
+// undo the entries that one node has created.
 func (c *Cluster) ChangeOrigin(user string, r control.OriginRequest) (string, error) {
 	if c.replica == nil {
 		return "", errNoCluster

@@ -12,8 +12,8 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// Panics counts the panics that the agent has recovered from. A panic while handling one log line, request, response or
-// message must not stop the others from being handled.
+// Panics counts the panics that the agent has recovered from. A panic while handling one input, such as a log line,
+// request, response or message, must not stop later inputs from being handled.
 type Panics struct {
 	log *slog.Logger
 
@@ -36,7 +36,7 @@ func (p *Panics) Recover(what string, text []byte) {
 	}
 }
 
-// Guard calls f and recovers any panic in it, so that a bug in an operator feature, such as notifications, does not
+// Guard calls f and recovers any panic in it, so that a bug in a nonessential feature, such as notifications, does not
 // crash the caller.
 func (p *Panics) Guard(what string, f func()) {
 	defer func() {

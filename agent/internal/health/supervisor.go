@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// A task that panics is restarted after a delay that doubles from minBackoff to maxBackoff. The delay starts again at
-// minBackoff if the task has run for maxBackoff.
+// A task that panics is restarted after a delay that doubles from minBackoff to maxBackoff. The delay is reset to
+// minBackoff if the task ran for at least maxBackoff before the panic.
 const (
 	minBackoff = time.Second
 	maxBackoff = time.Minute
 )
 
-// A Supervisor restarts background tasks that panic, so that a bug in an operator feature does not crash the agent.
+// A Supervisor restarts background tasks that panic, so that a bug in a nonessential feature does not crash the agent.
 type Supervisor struct {
 	warnings *Warnings
 	log      *slog.Logger
@@ -27,7 +27,7 @@ func NewSupervisor(warnings *Warnings, log *slog.Logger) *Supervisor {
 }
 
 // Run calls task and returns its result. If task panics, Run logs the stack, raises a warning that stays until the
-// agent restarts, and calls task again after a delay. It returns nil if ctx ends before that.
+// agent restarts, and calls task again after a delay. Run returns nil if ctx is canceled during the delay.
 func (s *Supervisor) Run(ctx context.Context, name string, task func(context.Context) error) error {
 	backoff := minBackoff
 	for count := 1; ; count++ {

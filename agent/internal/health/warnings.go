@@ -22,7 +22,8 @@ type Warnings struct {
 	warnings   map[string]string
 	lastLogged map[string]time.Time // time at which each rate-limited message was last logged
 	lastSweep  time.Time            // time at which old entries were last removed from lastLogged
-	// blockSecond is the Unix second in which LogBlock was last called, and blockCount the number of calls in it.
+	// blockSecond is the Unix time, in seconds, of the last call to LogBlock. blockCount is the number of calls during
+	// that second.
 	blockSecond int64
 	blockCount  int
 }
@@ -64,7 +65,7 @@ func (w *Warnings) Set(key, text string, err error) bool {
 	return true
 }
 
-// Check calls Warn if err is not nil, and otherwise removes the warning.
+// Check raises the warning with the given key if err is not nil, and otherwise removes it.
 func (w *Warnings) Check(key, text string, err error) {
 	if err != nil {
 		w.Warn(key, text, err)
@@ -76,8 +77,8 @@ func (w *Warnings) Check(key, text string, err error) {
 // Clear removes the warning with the given key.
 func (w *Warnings) Clear(key string) { w.Set(key, "", nil) }
 
-// WarnAll replaces all warnings whose keys start with prefix by those in the given map. The map's keys do not include
-// the prefix.
+// WarnAll replaces all warnings whose keys start with prefix by the warnings in the given map. WarnAll prepends prefix
+// to the map's keys.
 func (w *Warnings) WarnAll(prefix string, all map[string]string) {
 	var stale []string
 	w.mu.Lock()
@@ -119,7 +120,9 @@ func (w *Warnings) ShouldLog(key string, interval time.Duration, now time.Time) 
 			maps.DeleteFunc(w.lastLogged, func(_ string, t time.Time) bool { return now.Sub(t) > time.Hour })
 		}
 		if len(w.lastLogged) >= maxTrackedMessages && strings.HasPrefix(key, "source ") {
-			return false // with this many sources, a message about each would only be noise
+			// Too many messages are being tracked, so suppress new messages about individual sources, which would only
+			// be noise.
+			return false
 		}
 	}
 	w.lastLogged[key] = now
