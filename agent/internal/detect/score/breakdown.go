@@ -67,7 +67,8 @@ type scoreSnapshot struct {
 	dnsblPoints, peerPoints float32 // points from DNSBLs and from peers
 	complaintPoints         float32 // points from user complaints
 	reporterCount           uint32
-	// ignoredCredit offsets the source's other spam points when user complaints alone determine its score.
+	// ignoredCredit is added to the spam score to cancel all points other than those from user complaints. It is
+	// nonzero only if complaints alone determine the score.
 	ignoredCredit float32
 	history       offenceHistory
 }
@@ -98,7 +99,8 @@ func (s *scoreSnapshot) localPoints(c Category) float32 {
 	return s.scores[c]
 }
 
-// highestCategory returns the category with the highest score, considering only categories up to and including last.
+// highestCategory returns the category with the highest score. Categories that are numbered above the last argument are
+// ignored.
 func (s *scoreSnapshot) highestCategory(last Category) (best Category) {
 	for c := range last + 1 {
 		if s.localPoints(c) > s.localPoints(best) {
@@ -158,7 +160,8 @@ func (s *scoreSnapshot) breakdown(c Category) Breakdown {
 	return sum
 }
 
-// Reason names the rules that contributed the most points to the highest score. See [Summary.Reason].
+// Reason returns the names of the rules that contributed the most points to the highest category score. See
+// [Summary.Reason].
 func (e *Evidence) Reason() string {
 	g := e.Summary()
 	return g.Reason()

@@ -89,7 +89,7 @@ func (s *Scorer) SetComplaints(source netip.Addr, reporters int, weight float64,
 	}
 	at, k := unixSeconds(now), s.keys.sourceKey(source)
 	trusted := isKnownSender || int(s.site.volume.shareOf(k, at).fromSource) > reporters*messagesPerComplaint
-	if trusted { // a few users must not outweigh the many who want the source's mail
+	if trusted { // the complaints of a few users must not outweigh the many users who want this mail
 		weight = min(weight, float64(reporters))
 	}
 	s.complaints.set(k, complaintRecord{uint32(min(max(reporters, 0), maxEventsPerLine)), float32(min(max(weight, 0), maxEventsPerLine)), trusted, at})

@@ -6,7 +6,7 @@ import "github.com/mxshield/mxshield/agent/internal/parse/maillog"
 // a host sends to unknown recipients, its address list probably includes former employees, and a dictionary attack is
 // unlikely. Replies by local users do not count, because an attacker can provoke them by sending mail.
 const (
-	minCorrespondentUsers = 3 // distinct users required, each on a different day
+	minCorrespondentUsers = 3 // local users who must have sent mail to the host, each on a different day
 	// replyWindowSeconds is how long after inbound mail an outbound message to the sender's domain is treated as a
 	// reply.
 	replyWindowSeconds = 600
@@ -15,14 +15,16 @@ const (
 
 // correspondentTracker tracks the remote hosts to which local users send mail.
 type correspondentTracker struct {
-	// progress records which users have sent mail to each host, and on which days. See progressKey.
+	// progress records which users have sent mail to each remote host, and on which days. Its keys come from
+	// progressKey.
 	progress recentSet
 	// lastInbound holds the hash of a sender domain and the time of its latest message, indexed by that hash.
 	lastInbound [inboundDomainSlots][2]uint32
 }
 
-// progressKey returns the Bloom filter key that records one observation about outbound mail to a host. The value
-// argument is a user's hash, dayKeyOffset plus a day, or countKeyOffset plus the number of distinct users so far.
+// progressKey returns the Bloom filter key that records one fact about outbound mail to a host. The value argument
+// identifies the fact: who sent mail (a user's hash), on which day (dayKeyOffset plus the day), or how many distinct
+// users have sent mail so far (countKeyOffset plus that number).
 func progressKey(host uint64, value uint64) uint32 {
 	return uint32((host ^ value*0x9e3779b97f4a7c15) * 0xd6e8feb86659fd93 >> 32)
 }

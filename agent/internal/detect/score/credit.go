@@ -57,8 +57,9 @@ func (s *Scorer) revokeCredit(k sourceKey, h uint64, at, now uint32) {
 	}
 }
 
-// creditMail lowers a source's scores for count accepted messages. Their recipients are logged later, so full credit is
-// given in advance, but for at most maxAdvanceCredits outstanding messages. Further messages earn less.
+// creditMail lowers a source's scores for count accepted messages. The credit depends on the recipients, which the MTA
+// logs later, so full credit is given in advance. Once maxAdvanceCredits messages are waiting for their recipients to
+// be logged, further messages earn less.
 func (rs *ruleSet) creditMail(r *sourceRecord, hist *offenceHistory, count int, decayFactor float64) {
 	rs.forgiveViolations(r, hist)
 	r.clearFloor(CategoryProtocol)
@@ -85,7 +86,8 @@ func (rs *ruleSet) forgiveViolations(r *sourceRecord, hist *offenceHistory) {
 }
 
 // creditRecipient adjusts a source's credit when one of its messages is delivered to a recipient. A new recipient earns
-// credit, unless creditMail already gave it in advance. A repeated recipient cancels most or all of the advance credit.
+// credit, unless that credit was already given when the message was accepted. A repeated recipient cancels most or all
+// of the credit that was given for the message.
 func (rs *ruleSet) creditRecipient(r *sourceRecord, hist *offenceHistory, e *maillog.Event, decayFactor float64) {
 	isNew, hadLess, same := r.addRecipient(e), r.mailAwaitingRecipient > maxAdvanceCredits, ruleSameRecipient
 	if r.recipients.Len() >= minRegularRecipientBits {

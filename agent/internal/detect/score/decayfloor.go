@@ -18,13 +18,15 @@ const (
 	// floorDecayPerDay is how much the lower bound of a score drops each day, in percent of the block threshold.
 	floorDecayPerDay = 2
 
-	// floorAfterBlock is the decay floor that a source gets when it is blocked, in percent of the block threshold. It
-	// takes 15 days to drop to maxDecayFloor, which covers the longest block and the following week.
+	// floorAfterBlock is the level below which the score of a newly blocked source does not decay, in percent of the
+	// block threshold. This level drops daily and takes 15 days to reach 99% (maxDecayFloor), which covers the longest
+	// block and the following week.
 	floorAfterBlock = 130
 
-	// floorAfterShortBlock replaces floorAfterBlock on a new installation, which may not know yet that legitimate users
-	// log in from the source. At 90% of the block threshold, a failure under a new login name causes another block, but
-	// a failure under a repeated name does not.
+	// floorAfterShortBlock is the level below which a score does not decay after a block on a new installation, in
+	// percent of the block threshold. It is lower than usual, because the installation may not know yet that legitimate
+	// users log in from the source. At 90%, a failure under a new login name causes another block, but a failure under
+	// a repeated name does not.
 	floorAfterShortBlock = 90
 )
 
@@ -36,8 +38,9 @@ func (rs *ruleSet) decayFloor(r *sourceRecord, c Category) float32 {
 	return float32(min(r.decayFloorPercent[c-CategoryProtocol], maxDecayFloor)) * float32(rs.cfg.Threshold) / 100
 }
 
-// moveFloor raises or lowers the decay floor of category c by the points that were just applied to its score. The floor
-// is capped at the score, so a penalty that was offset by credit does not raise it.
+// moveFloor adjusts the decay floor of category c, which is the level below which its score does not decay, by the
+// points that were just applied to that score. The floor is capped at the score, so a penalty that was offset by credit
+// does not raise it.
 func (rs *ruleSet) moveFloor(r *sourceRecord, c Category, points float32) {
 	percent := func(p float32) float64 { return math.Ceil(float64(p) * 100 / rs.cfg.Threshold) }
 	f := &r.decayFloorPercent[c-CategoryProtocol]
@@ -46,16 +49,17 @@ func (rs *ruleSet) moveFloor(r *sourceRecord, c Category, points float32) {
 
 func (r *sourceRecord) clearFloor(c Category) { r.decayFloorPercent[c-CategoryProtocol] = 0 }
 
-// decayFloors lowers the source's decay floors by floorDecayPerDay for each elapsed day.
+// decayFloors lowers the minimum levels to which the source's scores can decay, by floorDecayPerDay for each elapsed
+// day.
 func (r *sourceRecord) decayFloors(days uint32) {
 	for i, f := range r.decayFloorPercent {
 		r.decayFloorPercent[i] = f - uint8(min(uint32(f), days*floorDecayPerDay))
 	}
 }
 
-// setFloorsAfterBlock sets the decay floors of a source that was just blocked. If no users log in from the source, the
-// floors are set so high that its first attempt after the block expires blocks it again. Otherwise they are cleared, so
-// that one misconfigured device cannot lock the users out again before they can log in.
+// setFloorsAfterBlock sets the minimum levels to which the scores of a newly blocked source can decay. If no users log
+// in from the source, the levels are so high that its first attempt after the block expires blocks it again. Otherwise
+// they are cleared, so that one misconfigured device cannot lock the users out again before they can log in.
 func (rs *ruleSet) setFloorsAfterBlock(r *sourceRecord, hasUsers, shortened bool) {
 	if hasUsers {
 		r.decayFloorPercent = [2]uint8{}

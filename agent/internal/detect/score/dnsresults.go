@@ -27,8 +27,9 @@ func (s *Scorer) ObserveListing(source netip.Addr, points float64, lists string,
 	return v, ok
 }
 
-// ObserveMissingPTR records that a source has no forward-confirmed PTR record. It raises the source's protocol score to
-// the given points, unless the score is already higher, is negative, or users log in from the source.
+// ObserveMissingPTR records that a source has no forward-confirmed PTR record, and raises its protocol score to the
+// given points. The score stays unchanged if it is already higher, if it is negative, or if users log in from the
+// source.
 func (s *Scorer) ObserveMissingPTR(source netip.Addr, points float64, now time.Time) (v Verdict, ok bool) {
 	if !source.IsValid() || !(points > 0) {
 		return v, false

@@ -9,12 +9,13 @@ import (
 
 // An offenceHistory explains the scores of a source to operators, and does not affect scoring. It holds the scores
 // before the first offence and the number of times each rule has matched since. Only the most recent offenders have a
-// history, because there is room for only one history per 55 slots of the source table.
+// history, because memory is reserved for only one history per 55 tracked sources.
 type offenceHistory struct {
 	firstOffence, lastOffence uint32 // times of the first and the last offence
 	initialScores             [numCategories]float32
 	ruleCounts                [numRules]uint16
-	eventCounts               [numCountedKinds - 1]uint16 // number of events by kind, indexed through eventCountIndex
+	// eventCounts holds the number of events of each kind, at the position that eventCountIndex gives.
+	eventCounts [numCountedKinds - 1]uint16
 }
 
 const numCountedKinds = 17
@@ -74,7 +75,8 @@ type historyCache struct {
 // A historySet is one four-entry set of the set-associative historyCache. The fields that a lookup reads come first, so
 // that they share a CPU cache line.
 type historySet struct {
-	// sourceSlots holds, for each entry, the source's slot in the source table plus one. Zero marks a free entry.
+	// sourceSlots identifies the source that owns each of the four cache entries, by its index in the sourceTable plus
+	// one. Zero marks a free entry.
 	sourceSlots [4]uint32
 	lastOffence [4]uint32 // time of each source's last offence
 	histories   [4]offenceHistory
@@ -93,7 +95,7 @@ func (set *historySet) find(slot int) int {
 	return -1
 }
 
-// oldestIndex returns the index of the entry with the oldest last offence.
+// oldestIndex returns the index of the cache entry whose source has gone the longest without an offence.
 func (set *historySet) oldestIndex() (i int) {
 	for j, u := range set.lastOffence {
 		if u < set.lastOffence[i] {
@@ -137,7 +139,7 @@ func (t *historyCache) remove(slot int, h uint64) {
 	}
 }
 
-// put inserts a restored history for a source that has none.
+// put adds an offence history that was loaded from the state file to the cache. The source must not have one yet.
 func (t *historyCache) put(slot int, h uint64, hist offenceHistory) {
 	set := t.setFor(h)
 	i := set.oldestIndex()

@@ -19,7 +19,8 @@ func (s *Scorer) HasHistory(a netip.Addr) bool {
 	return r != nil && (r.acceptedMessages() > 0 || s.site.hasUsers(k, r))
 }
 
-// addressHash returns the key under which a single IPv6 address is recorded in the set siteProfile.legitimateClients.
+// addressHash returns the Bloom filter key that marks a single IPv6 address as legitimate in
+// siteProfile.legitimateClients.
 func (s *siteProfile) addressHash(a netip.Addr) uint32 { return uint32(s.keys.hash(addressKey(a))) }
 
 // isBlockedIndividually reports whether an event comes from an IPv6 address that is blocked while the rest of its

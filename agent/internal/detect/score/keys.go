@@ -18,7 +18,7 @@ const ipv4Tag = 0x0000ffff_00000000
 // A keyCodec converts addresses to keys and keys to prefixes.
 type keyCodec struct {
 	seed     uint64 // secret hash seed
-	ipv6Bits int    // copy of Config.IPv6Prefix
+	ipv6Bits int    // prefix length of an IPv6 source, from Config.IPv6Prefix
 }
 
 // sourceKey returns the key of the source that contains a.

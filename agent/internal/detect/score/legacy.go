@@ -30,7 +30,7 @@ const (
 	legacyDeliveriesSize = 4 + 4 + 16
 	legacyFlagHeld       = 1 << 6
 
-	legacyNetworkKeyTag = 'w' // marks network records in the state file keys of release 0.1.0
+	legacyNetworkKeyTag = 'w' // byte that marks a network's record in the state file keys of release 0.1.0
 )
 
 // LoadLegacy restores a record in the format of 0.1.0, which holds a source's credit, offences and number of blocks.

@@ -62,8 +62,8 @@ func (o *offence) classifyAuthNotOffered(r offenderState, e *maillog.Event) {
 func (s *siteProfile) classifyNamedFailure(o *offence, r offenderState, e *maillog.Event) {
 	network := s.keys.parentNets(r.key)[0].hash()
 	seen, seenInNetwork := s.recordReject(e.User, uint32(r.hash), r.updatedAt), s.recordReject(e.User, network, r.updatedAt)
-	// A login name is always recorded for both the source and its network. If the Bloom filter has it only for the
-	// source, that hit is a false positive.
+	// A failed login name is always recorded in the Bloom filter for both the source and its network. If the name is
+	// found for the source but not for the network, the match is a false positive.
 	seen = seen && seenInNetwork
 	// A full Bloom filter records no more names. Fall back to the source's own set of names, or each retry by a phone
 	// with an outdated password would count as a new name.

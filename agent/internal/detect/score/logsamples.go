@@ -10,8 +10,8 @@ import (
 const (
 	maxSamplePrefixes = 4096
 	maxSampleLines    = 5 // lines kept per prefix
-	// sampleInterval is the sampling rate once a prefix has maxSampleLines lines: every 64th new line replaces the
-	// oldest.
+	// sampleInterval controls how often a prefix's stored log lines are refreshed: once five are stored, every 64th new
+	// line replaces the oldest.
 	sampleInterval = 64
 )
 
@@ -30,9 +30,9 @@ type prefixSamples struct {
 	linesSeen uint
 }
 
-// Add considers the log line of an offence for the samples of prefix p. The first 5 lines are redacted and kept. After
-// that, every 64th line replaces the oldest, so that the samples stay recent and a flood costs almost nothing. Add does
-// not retain the slice.
+// Add may store a redacted copy of an offence's log line as a sample for prefix p. The first 5 lines are always stored.
+// After that, every 64th line replaces the oldest, so that the samples stay recent and a flood costs almost nothing.
+// Add does not retain the slice.
 func (s *Samples) Add(p netip.Prefix, line []byte) {
 	el := s.byPrefix[p]
 	if el == nil {

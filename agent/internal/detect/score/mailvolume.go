@@ -10,20 +10,22 @@ import (
 // These constants define a major sender, which is a source that delivers so much of the inbound mail that it is exempt
 // from blocks. See isMajorSender.
 const (
-	// minMajorSenderMessages is the number of messages that a major sender must have delivered in the last day.
+	// minMajorSenderMessages is the number of messages that a source must have delivered in the last day to be exempt
+	// from blocks as a major sender.
 	minMajorSenderMessages = 20
-	// minMajorSenderHours is the number of different hours in which a major sender must have delivered mail, unless it
-	// delivers at least half of all mail.
+	// minMajorSenderHours is the number of different hours in which a source must have delivered mail to be exempt from
+	// blocks as a major sender. It does not apply to a source that delivers at least half of all mail.
 	minMajorSenderHours = 3
-	// minMajorSenderRecipients is the number of distinct recipients that a major sender needs. A source with fewer may
-	// be an attacker that sends to its own mailbox.
+	// minMajorSenderRecipients is the number of distinct recipients that a source must reach to be exempt from blocks
+	// as a major sender. A source with fewer may be an attacker that sends to its own mailbox.
 	minMajorSenderRecipients = 6
-	// loadBalancerRatio identifies a load balancer: all other sources together deliver less than 1/32 of the mail.
+	// A source is assumed to be a load balancer if all other sources together deliver less than 1/loadBalancerRatio of
+	// the mail.
 	loadBalancerRatio = 32
 
 	// volumeHours is the number of hourly message counters, which cover the current hour and the 24 before it.
 	volumeHours       = 25
-	maxSourcesPerHour = 64 // sources whose messages are counted individually in each hour
+	maxSourcesPerHour = 64 // limit on the sources whose messages are counted individually in each hour
 )
 
 // mailVolume counts the accepted messages of the last day by source and hour.
@@ -32,7 +34,7 @@ type mailVolume struct {
 	hours    [volumeHours]hourlyVolume // ring buffer indexed by hour
 	dirty    [volumeHours]bool
 	revision uint64   // incremented on every change, which invalidates the cached result
-	cached   struct { // the last result of shareOf, and the inputs for which it is valid
+	cached   struct { // most recent result of shareOf, with the inputs that produced it
 		key      sourceKey
 		revision uint64
 		hour     uint32

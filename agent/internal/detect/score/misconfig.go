@@ -9,9 +9,9 @@ import (
 // validRecipientMonitor detects that the MTA is rejecting many recipients that recently received mail, which suggests a
 // local misconfiguration.
 type validRecipientMonitor struct {
-	windowIndex      uint32          // index of the current ten-minute window since the Unix epoch
-	recipients       sketch.Hashes64 // recently valid recipients rejected in this window
-	validRejectCount int             // number of rejections of recently valid recipients
+	windowIndex      uint32          // number of the current ten-minute window, counted from the Unix epoch
+	recipients       sketch.Hashes64 // recipients rejected in this window although they recently received mail
+	validRejectCount int             // rejections in this window of recipients that recently received mail
 	rejectCount      int             // number of all rejections in this window
 	lastDetected     uint32          // when the misconfiguration was last detected
 }
@@ -19,9 +19,9 @@ type validRecipientMonitor struct {
 const (
 	rejectWindowSeconds        = 600 // length of the counting window, in seconds
 	minRejectedValidRecipients = 16  // distinct valid recipients that must be rejected to warn the operator
-	// maxRejectsPerValidRecipient suppresses the misconfiguration warning unless at least one in five rejected
-	// recipients recently received mail. The margin is needed because Bloom filter false positives make one in twenty
-	// random recipients look valid.
+	// maxRejectsPerValidRecipient is the highest ratio of all rejections to rejections of recently valid recipients at
+	// which the operator is warned about a misconfiguration. It is 5 to leave a margin, because Bloom filter false
+	// positives make one in twenty random recipients look valid.
 	maxRejectsPerValidRecipient = 5
 )
 
@@ -63,7 +63,8 @@ const (
 	// minStraySenders is the number of known senders that must be denied relaying to one domain before the operator is
 	// warned.
 	minStraySenders = 3
-	// strayNoticeTTL is how long that relay warning is shown after the last rejection, in seconds.
+	// strayNoticeTTL is how long the warning that known senders are denied relaying to a domain is shown after the last
+	// rejection, in seconds.
 	strayNoticeTTL = 86400
 )
 

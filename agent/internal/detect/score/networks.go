@@ -56,7 +56,7 @@ type parentNet struct {
 	memberIndex uint8
 }
 
-// hash returns the key under which the network is recorded in the set siteProfile.legitimateClients.
+// hash returns the Bloom filter key that marks the network as legitimate in siteProfile.legitimateClients.
 func (l parentNet) hash() uint32 {
 	h := (l.prefixKey ^ uint64(l.prefixLen)<<56) * 0x9e3779b97f4a7c15
 	return uint32(h >> 32)
@@ -85,8 +85,8 @@ func (n *networkScore) prefix() netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom16(b), int(n.prefixLen))
 }
 
-// find returns a network and its slot. If the network is missing and add is true, find creates it by evicting the
-// network with the lowest priority in its set.
+// find returns the score of a network and its position in the cache. If the network is missing and add is true, find
+// creates it, evicting the lowest-priority network in the same cache set.
 func (t *networkTable) find(net uint64, width uint8, add bool) (n *networkScore, slot int) {
 	i := bucketIndex(t.keys.hash(sourceKey{net, uint64(width)}), len(t.sets))
 	set := &t.sets[i]
@@ -252,7 +252,7 @@ func (t *networkTable) recordBlock(p netip.Prefix) {
 	}
 }
 
-// usedSlots returns the slots of all networks in the table.
+// usedSlots returns the positions of all occupied entries in the network cache.
 func (t *networkTable) usedSlots() (slots []int) {
 	for i := range t.sets {
 		for j := range t.sets[i] {
@@ -264,9 +264,9 @@ func (t *networkTable) usedSlots() (slots []int) {
 	return slots
 }
 
-// overlappingSlots returns the slots of the networks that overlap p. It avoids a table scan, because callers may check
-// as many as 200,000 prefixes. If p is wide enough to contain several networks, a scan is unavoidable, and it returns
-// nil and false.
+// overlappingSlots returns the cache positions of the networks that overlap p. It avoids scanning the cache, because
+// callers may check as many as 200,000 prefixes. If p is wide enough to contain several networks, it returns nil and
+// false, and the caller must scan.
 func (t *networkTable) overlappingSlots(p netip.Prefix) (slots []int, narrow bool) {
 	if p.Addr().Is4() && p.Bits() < 24 || p.Addr().Is6() && p.Bits() < 56 {
 		return nil, false
@@ -279,8 +279,8 @@ func (t *networkTable) overlappingSlots(p netip.Prefix) (slots []int, narrow boo
 	return slots, true
 }
 
-// reset clears the scores of the networks inside p, and subtracts the points of one source from the networks that
-// contain p. The caller passes the result of usedSlots as allSlots.
+// reset clears the scores of the networks inside p. A network that is wider than p loses only the most points that one
+// source can contribute. The caller passes the result of usedSlots as allSlots.
 func (t *networkTable) reset(p netip.Prefix, allSlots []int) {
 	slots, narrow := t.overlappingSlots(p)
 	if !narrow {

@@ -16,10 +16,10 @@ type Notice struct {
 	Since time.Time `json:"since"`
 }
 
-// maxQueuedNotices limits the notices that are queued for DrainNotices.
+// maxQueuedNotices limits the operator warnings that can wait for the next call of DrainNotices.
 const maxQueuedNotices = 100
 
-// noticeTracker detects the conditions that lead to a Notice.
+// noticeTracker detects problems that the operator must be warned about, and queues a Notice for each.
 type noticeTracker struct {
 	queued          []Notice // notices raised since the last call of Scorer.DrainNotices
 	validRecipients validRecipientMonitor

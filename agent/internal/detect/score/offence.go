@@ -15,7 +15,7 @@ type offence struct {
 	rapidRetries   int // number of retries that rapidRetryRule penalizes
 
 	raisesFloor       bool // the points also raise the level below which the score does not decay
-	loginNewToNetwork bool // no address in the source's network has failed under this login name
+	loginNewToNetwork bool // this login name has not failed before anywhere in the source's network
 }
 
 // An offenderState is the state of a source just before an offence is scored.
@@ -25,7 +25,7 @@ type offenderState struct {
 	hash uint64
 
 	secondsSinceEvent int64 // seconds since the source's last event
-	// secondsSinceOffence is the time since the source's last offence. If unknown, it equals secondsSinceEvent.
+	// secondsSinceOffence is the time since the source's last offence or, if that is unknown, since its last event.
 	secondsSinceOffence int64
 }
 
@@ -158,7 +158,8 @@ func (s *siteProfile) classifyRelayDenied(o *offence, r offenderState, e *maillo
 	if r.isTrusted() && o.rule != ruleRecentRecipient {
 		s.formerRecipients.add(domain, r.updatedAt)
 	}
-	// Record only the first domain of a message, because a message with many recipients would fill the set of names.
+	// Record only the first recipient domain of a message, because a message with many recipients would fill the small
+	// triedNames bitmap.
 	if !e.SameMessage {
 		r.triedNames.Add(domainBits)
 	}

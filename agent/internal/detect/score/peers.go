@@ -18,7 +18,7 @@ const (
 	maxPeerScores      = 1 << 15
 	evictionSampleSize = 8 // entries sampled to choose one for eviction
 	// maxPeerPenalty caps the total penalty from all peers, as a fraction of the block threshold. Package replica also
-	// caps the penalty from each peer at 0.5.
+	// caps the penalty from each single peer at half of the threshold.
 	maxPeerPenalty = 0.75
 	// maxPeerCredit caps the total credit from all peers, as a multiple of the block threshold.
 	maxPeerCredit    = 5
@@ -127,7 +127,7 @@ func (s *Scorer) LocalScore(source netip.Addr, now time.Time) (points, accepted 
 	return points, float64(max(0, -r.scores[CategoryDictionary])) / pointsPerMessage, true
 }
 
-// SenderCount returns the number of sources with credit for accepted mail. It scans the whole table.
+// SenderCount returns the number of sources with credit for accepted mail. It scans all tracked sources.
 func (s *Scorer) SenderCount() (n int) {
 	for slot := range s.sources.usedSlots {
 		if s.sources.recordAt(slot).acceptedMessages() > 0 {

@@ -39,8 +39,8 @@ var errInvalidRecord = errors.New("not a record of the score")
 
 // SaveChanges passes each record that has changed since the last call to one of two callbacks. Records in the current
 // format go to fn, and are restored by Load. Records in the format of release 0.1.0 go to legacy, and are restored by
-// LoadLegacy; for sources and networks, these are only deletions. A nil val means that the record must be deleted. The
-// key and val slices are valid only during the callback.
+// LoadLegacy. Source and network records go to legacy only to be deleted. A nil val means that the record must be
+// deleted. The key and val slices are valid only during the callback.
 func (s *Scorer) SaveChanges(fn, legacy func(key, val []byte)) {
 	s.site.save(fn, legacy)
 	s.networks.save(fn, legacy)
@@ -63,7 +63,8 @@ func (s *Scorer) Load(key, val []byte) error {
 	return s.site.load(key[1], key[2:], val)
 }
 
-// save calls fn and legacy for each changed or evicted source, as described at Scorer.SaveChanges.
+// save passes each changed or evicted source to the callbacks that write the state file: fn for the current format, and
+// legacy for the format of release 0.1.0. See Scorer.SaveChanges.
 func (t *sourceTable) save(fn, legacy func(key, val []byte)) {
 	var kb [17]byte
 	var vb [storedRecordSize + storedFloorsSize + 8 + 16 + 2 + 3*(int(numRules)+numCountedKinds)]byte
@@ -71,8 +72,8 @@ func (t *sourceTable) save(fn, legacy func(key, val []byte)) {
 		if _, back := t.lookup(k); !back {
 			fn(t.keys.appendKey(kb[:0], k), nil)
 		}
-		// Delete the 0.1.0 record even if the source is back in the table. Its new record lacks flagHasLegacyRecord, so
-		// nothing else would delete the old one.
+		// Delete the source's record in the format of release 0.1.0, even if the source was added again after its
+		// eviction. The re-added source lacks flagHasLegacyRecord, so nothing else would delete that record.
 		legacy(t.keys.appendKey(kb[:0], k), nil)
 	}
 	t.evictedKeys = t.evictedKeys[:0]
@@ -87,7 +88,7 @@ func (t *sourceTable) save(fn, legacy func(key, val []byte)) {
 	})
 }
 
-// load restores a source record that save passed to fn.
+// load restores one source from its key and value in the state file.
 func (t *sourceTable) load(key, val []byte) error {
 	k, err := t.keys.parseKey(key)
 	if err != nil {
@@ -102,7 +103,7 @@ func (t *sourceTable) load(key, val []byte) error {
 		return fmt.Errorf("%w: a damaged ledger", errInvalidRecord)
 	}
 	if slot, known := t.lookup(k); known && t.recordAt(slot).updatedAt > r.updatedAt {
-		return nil // keep the newer record that release 0.1.0 wrote after a downgrade
+		return nil // the record in memory is newer; release 0.1.0 wrote it after a downgrade
 	}
 	t.restore(k, r, hist)
 	return nil
@@ -222,7 +223,7 @@ func parseHistory(b []byte) (hist *offenceHistory, ok bool) {
 	return hist, ok && len(b) == 0 && hist.firstOffence > 0 && hist.lastOffence >= hist.firstOffence
 }
 
-// restore inserts a decoded record and its history into the table.
+// restore adds a source that was decoded from the state file, and its offence history, to the source table.
 func (t *sourceTable) restore(k sourceKey, r sourceRecord, hist *offenceHistory) {
 	slot, known := t.lookup(k)
 	if !known {

@@ -29,7 +29,7 @@ type bloomGeneration struct {
 }
 
 const (
-	recentPeriodSeconds = 14 * 86400 // length of one generation, in seconds
+	recentPeriodSeconds = 14 * 86400 // period that one Bloom filter covers, in seconds
 	recentChunkWords    = 512        // 64-bit words in the Bloom filter's first layer, and in each saved chunk
 	maxRecentLayers     = 12         // limits a Bloom filter to 16 MB, enough for 10 million keys
 	recentBitsPerKey    = 12         // filter bits per key
@@ -60,7 +60,7 @@ func (t *recentSet) add(x uint32, at uint32) {
 // next two-week period starts.
 func (t *recentSet) isFull() bool { return t.generations[0].Full(&recentFilterParams) }
 
-// growDirtySet extends the dirty set to cover the chunks of all layers.
+// growDirtySet enlarges the bitmap of unsaved chunks to cover all layers of the Bloom filter.
 func (g *bloomGeneration) growDirtySet() {
 	for chunks := 1<<len(g.Layers) - 1; len(g.dirty)*64 < chunks; {
 		g.dirty = append(g.dirty, 0)
@@ -68,8 +68,8 @@ func (g *bloomGeneration) growDirtySet() {
 }
 
 // rotateIfDue starts a new Bloom filter if the given time is in a new two-week period. If the current filter is dated
-// in the future, because the system clock was temporarily wrong, advance discards it and returns to the previous
-// filter.
+// in the future, because the system clock was temporarily wrong, it is discarded and the previous filter becomes
+// current again.
 func (t *recentSet) rotateIfDue(at uint32) {
 	period := at / recentPeriodSeconds
 	if old := t.generations[1]; period+1 < t.generations[0].period && old.period <= period && len(old.Layers) > 0 {
@@ -81,8 +81,8 @@ func (t *recentSet) rotateIfDue(at uint32) {
 	}
 }
 
-// rotate starts an empty Bloom filter for the given period. The current filter becomes the previous one, and the old
-// previous one is discarded.
+// rotate discards the older of the two Bloom filters, keeps the newer one for lookups, and starts an empty filter for
+// the given period.
 func (t *recentSet) rotate(period uint32) {
 	old := t.generations[0]
 	t.discard(&t.generations[1])
@@ -103,7 +103,8 @@ func (t *recentSet) storeKey(period uint32, layer, chunk int) []byte {
 	return binary.BigEndian.AppendUint16(append(b, byte(layer)), uint16(chunk))
 }
 
-// save calls fn for each changed or deleted chunk, as described at Scorer.SaveChanges.
+// save calls fn with the state file key and value of each changed chunk of the Bloom filters. The value is nil for a
+// chunk that must be deleted.
 func (t *recentSet) save(fn func(key, val []byte)) {
 	for _, k := range t.expiredKeys {
 		fn(k, nil)

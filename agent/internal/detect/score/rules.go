@@ -31,7 +31,8 @@ func (c Category) String() string {
 	return "unknown"
 }
 
-// A Rule identifies a client behaviour that adds or removes points. defaultRules defines all rules.
+// A Rule identifies a client behaviour that adds points to a score or removes them. The defaultRules table defines all
+// rules.
 type Rule uint8
 
 // These constants identify the scoring rules. Their values are stored in the state file, so a new rule must be added at
@@ -160,29 +161,29 @@ func (r Rule) String() string {
 
 // These constants tune the scoring. Values in points assume a block threshold of 100.
 const (
-	// minScore caps a source's credit at the value of 500 unknown recipients, so that a long-trusted host can still be
-	// blocked if it is compromised.
+	// minScore is the lowest possible score, and thus limits a source's credit. That credit offsets 500 unknown
+	// recipients, so a long-trusted host can still be blocked if it is compromised.
 	minScore          = -5000
-	nameRetentionDays = 4 // days after which a source's recipients and tried names are cleared
+	nameRetentionDays = 4 // days after which a source's accepted recipients and rejected names are cleared
 	// thresholdTolerance is the fraction by which a score may fall short of the block threshold and still count as
 	// reaching it. It allows for rounding errors.
 	thresholdTolerance = 1.0 / 128
 
 	// maxRetriesPerName is the number of rapid retries of one recipient or login name that are not penalized.
 	maxRetriesPerName = 6
-	// maxDevicesPerSource is the number of different names that each get their own allowance of rapid retries, because
-	// a household may have four misconfigured phones.
+	// maxDevicesPerSource limits how many different rejected names from one source each get their own allowance of
+	// unpenalized rapid retries. It is 4, because a household may have four misconfigured phones.
 	maxDevicesPerSource = 4
 	burstGapSeconds     = 45  // seconds without an event that end a burst of retries
 	queueRetrySeconds   = 240 // typical seconds between two retries by an MTA or a monitoring system
-	// maxBounceBurst is the number of rejected bounces or callouts that may arrive at most a second apart. Further ones
-	// count as a dictionary attack.
+	// maxBounceBurst is the number of rejected bounces or sender verification callouts that a source may send at most a
+	// second apart. Further ones count as a dictionary attack.
 	maxBounceBurst = 3
 
 	// minTrustedCredit is the credit above which a source is trusted. Two messages to new recipients earn that much.
 	minTrustedCredit = 80
-	// minActiveSenderCredit is the credit above which a source is an active sender. It takes more than five accepted
-	// messages.
+	// minActiveSenderCredit is the credit above which a source counts as having recently delivered mail. Exceeding it
+	// takes more than five accepted messages.
 	minActiveSenderCredit = 100
 	maxForgivenPerMessage = 50 // most protocol violation points that one accepted message cancels
 	// maxAdvanceCredits is the number of accepted messages that can get full credit before their recipients are logged.
@@ -226,8 +227,8 @@ func configuredRules(w [maillog.NumKinds]float64, points map[string]float64) [nu
 	return t
 }
 
-// DefaultWeights returns the points per event kind of release 0.1.0. Configured weights are interpreted relative to
-// them.
+// DefaultWeights returns the points that release 0.1.0 gave to each event kind. A configured weight scales the rules
+// for its kind by its ratio to this default.
 func DefaultWeights() (w [maillog.NumKinds]float64) {
 	w[maillog.Trap] = 100
 	w[maillog.Pregreet] = 50

@@ -25,7 +25,7 @@ type Config struct {
 	BlockDuration    time.Duration             // duration of a source's first block
 	MaxBlockDuration time.Duration             // maximum duration of a block; each repeat block lasts twice as long
 	IPv6Prefix       int                       // prefix length of an IPv6 source, 16 to 128
-	Weights          [maillog.NumKinds]float64 // weight of each event kind; scales its rules relative to DefaultWeights
+	Weights          [maillog.NumKinds]float64 // weight of each event kind, relative to DefaultWeights
 	Points           map[string]float64        // overrides the points of rules, by rule name
 	MaxSources       int                       // maximum number of tracked sources; each takes about 70 bytes
 	Seed             uint64                    // hash seed; secret, so that attackers cannot force collisions
@@ -108,7 +108,7 @@ type Verdict struct {
 	// List is nonzero if the verdict is based on a DNSBL listing instead of a score. See block.Entry.List.
 	List     uint16   `json:"list,omitzero"`
 	Evidence Evidence `json:"evidence"`
-	// Shortened reports that the block lasts only three hours because the installation is new.
+	// Shortened reports that the block lasts only three hours, because mxshield was installed less than three days ago.
 	Shortened bool `json:"shortened,omitempty"`
 }
 
@@ -123,7 +123,7 @@ type Scorer struct {
 	peers                  peerScoreTable // scores reported by peers
 	complaints             complaintTable // complaints from local users
 	lastEventWasFirstOfDay bool           // whether the last event was its source's first mail or login of the day
-	installedAt            uint32         // install time in Unix seconds; 0 disables the limits for new installations
+	installedAt            uint32         // install time in Unix seconds; if 0, the installation never counts as new
 }
 
 // New returns an empty scorer. Its memory use grows with the number of sources, up to cfg.MaxSources.
@@ -138,11 +138,11 @@ func New(cfg Config) *Scorer {
 	return s
 }
 
-// Len returns the number of sources in the table.
+// Len returns the number of tracked sources.
 func (s *Scorer) Len() int { return s.sources.usedSlots }
 
-// Observe scores one event that was read at now. It returns a verdict if the source or its network has reached the
-// threshold.
+// Observe scores one log event; now is the time at which it was read. It returns a verdict if the source or its network
+// has reached the block threshold.
 func (s *Scorer) Observe(e *maillog.Event, now time.Time) (v Verdict, ok bool) {
 	ok = s.ObserveInto(e, now, &v)
 	return v, ok
@@ -195,12 +195,13 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	}
 	if src.secondsSinceOffence = src.secondsSinceEvent; e.Kind == maillog.AuthFailure {
 		if hist := s.sources.history(slot, h, r); hist != nil {
-			// Never use less than secondsSinceEvent, because the history's timestamp may be in the future if the clock
-			// was wrong.
+			// The time since the last offence cannot be shorter than the time since the last event. It may appear so if
+			// the system clock was wrong when the offence was recorded.
 			src.secondsSinceOffence = max(src.secondsSinceEvent, int64(at)-int64(hist.lastOffence))
 		}
 	}
-	// The network's points are based on the source's fully decayed score, without the decay floors.
+	// Network points are based on the source's score after full decay, ignoring the lower bounds at which decay
+	// normally stops.
 	decayed := r.highestScore() * float32(s.rules.penaltyDecay.factor(uint32(max(0, src.secondsSinceEvent))))
 	decayFactor := s.rules.penaltyDecay.factor(s.rules.decay(r, at, nowSec))
 	before := r.highestScore()
@@ -265,9 +266,9 @@ func (s *Scorer) SetInstallTime(at time.Time) { s.installedAt = unixSeconds(at) 
 // InstallTime returns the time at which the scorer's history starts, or the zero time if SetInstallTime was not called.
 func (s *Scorer) InstallTime() time.Time { return timeFromUnix(s.installedAt) }
 
-// decidingScore returns the category that decides whether a source is blocked, and its points. It selects the preferred
-// category if that reaches the block threshold, then any other category that does, and otherwise the category with the
-// most points.
+// decidingScore returns the category that decides whether a source is blocked, and its points. It selects the category
+// in the preferred argument if that reaches the block threshold, then any other category that does, and otherwise the
+// category with the most points.
 func (s *Scorer) decidingScore(k sourceKey, r *sourceRecord, preferred Category) (Category, float64) {
 	best, points := preferred, s.categoryPoints(k, r, preferred)
 	for c := Category(0); c < numCategories && !s.rules.reachesThreshold(points); c++ {

@@ -18,10 +18,11 @@ const (
 	minRelaySenders    = 12 // distinct sender domains that a source needs to count as a relay
 	minRelayRecipients = 12
 	minRelayHours      = 3
-	// A relay loses its exemption once it has had relayRejectLimit recipients rejected since its last delivery.
+	// relayRejectLimit is the number of recipients rejected since its last delivery at which a mail relay loses its
+	// exemption from blocks.
 	relayRejectLimit = 200
-	// A relay keeps its exemption for at least relayIdleSeconds after a delivery, because a real relay delivers more
-	// often than that.
+	// relayIdleSeconds is the minimum time after a delivery for which a mail relay stays exempt from blocks. A real
+	// relay delivers more often than that.
 	relayIdleSeconds = 3600
 
 	sharedPeriodHours   = 64 // hours per period in which distinct users and senders are counted
@@ -35,7 +36,7 @@ type sharedAddr struct {
 	key              sourceKey
 	period           uint32 // number of 64-hour periods since the Unix epoch
 	flags            uint16 // flagInStateFile if the entry is in the state file, otherwise 0
-	evictionPriority uint16 // eviction priority; see updatePriority
+	evictionPriority uint16 // entries with lower values are evicted first; see updatePriority
 	rejectCount      uint16 // recipients rejected since the last delivery; not persisted
 	lastDelivery     uint32 // time of the last delivery; not persisted
 	distinctValues   [numDistinctSets][2]sketch.Hashes64
@@ -79,7 +80,8 @@ func (a *sharedAddr) updatePriority() {
 	a.evictionPriority = uint16(max(100*a.countDistinct(distinctUsers)/minSharedUsers, mail))
 }
 
-// priorityInPeriod returns the eviction priority in the given period, which is 0 if the entry has expired.
+// priorityInPeriod returns the entry's eviction priority in the given 64-hour counting period, or 0 if the entry has
+// expired by then.
 func (a *sharedAddr) priorityInPeriod(period uint32) uint16 {
 	if a.period+1 < period {
 		return 0
@@ -126,7 +128,7 @@ func (t *sharedAddrTable) get(k sourceKey) *sharedAddr {
 	return c
 }
 
-// find is like get, but takes the hash of the key and also returns the slot.
+// find returns the cache entry for source k and its position, or nil if there is none. h is the hash of k.
 func (t *sharedAddrTable) find(k sourceKey, h uint64) (c *sharedAddr, slot int) {
 	if t.sets == nil {
 		return nil, 0
@@ -140,7 +142,7 @@ func (t *sharedAddrTable) find(k sourceKey, h uint64) (c *sharedAddr, slot int) 
 	return nil, 0
 }
 
-// add creates an entry for a source, evicting the entry with the lowest priority in its set.
+// add creates a cache entry for a source, evicting the lowest-priority entry in the same cache set.
 func (t *sharedAddrTable) add(k sourceKey, h uint64, at, now uint32) (c *sharedAddr, slot int) {
 	t.init()
 	n, period := bucketIndex(h, sharedAddrCacheSets), now/3600/sharedPeriodHours

@@ -19,8 +19,8 @@ type siteProfile struct {
 	// legitimateClients holds the networks, IPv6 addresses and login names that were seen in accepted mail or
 	// successful logins.
 	legitimateClients recentSet
-	// rejectedNames holds the login names that failed and the unknown recipients of bounces, each combined with the
-	// client.
+	// rejectedNames holds the login names that failed and the unknown recipients of bounces. Each key combines the
+	// name's hash with the hash of the source or network that tried it.
 	rejectedNames    recentSet
 	formerRecipients recentSet // nonexistent recipients and domains that trusted senders still use
 	volume           mailVolume
@@ -36,12 +36,13 @@ func (s *siteProfile) init(k keyCodec) {
 	s.rejectedNames.keyTag = 'l'
 }
 
-// recentSets returns all of the profile's recentSet values, for saving and loading.
+// recentSets returns the site profile's five Bloom filter sets, for saving and loading.
 func (s *siteProfile) recentSets() [5]*recentSet {
 	return [...]*recentSet{&s.recipients, &s.legitimateClients, &s.formerRecipients, &s.correspondents.progress, &s.rejectedNames}
 }
 
-// save calls fn and legacy for each changed record, as described at Scorer.SaveChanges.
+// save passes each changed record of the site profile to a callback that writes the state file: fn for the current
+// format, and legacy for the format of release 0.1.0. See Scorer.SaveChanges.
 func (s *siteProfile) save(fn, legacy func(key, val []byte)) {
 	s.volume.save(legacy)
 	s.sharedAddrs.save(legacy)
@@ -50,8 +51,8 @@ func (s *siteProfile) save(fn, legacy func(key, val []byte)) {
 	}
 }
 
-// load restores one state file record of the site profile. The tag selects the recentSet, and k is the rest of the
-// record's key.
+// load restores one state file record of the site profile. The tag identifies the Bloom filter set that the record
+// belongs to, and k is the rest of the record's key.
 func (s *siteProfile) load(tag byte, k, val []byte) error {
 	for _, t := range s.recentSets() {
 		if t.keyTag == tag {
@@ -61,8 +62,9 @@ func (s *siteProfile) load(tag byte, k, val []byte) error {
 	return fmt.Errorf("%w: %x", errInvalidRecord, append([]byte{auxKeyPrefix, tag}, k...))
 }
 
-// recordReject records that a login name or recipient was rejected for a client, which is the hash of a source or
-// network. It reports whether the same name was already rejected for that client in the last two to four weeks.
+// recordReject records that a login name or recipient was rejected for a client. The client argument is the hash of a
+// source or network. recordReject reports whether the same name was already rejected for that client in the last two to
+// four weeks.
 func (s *siteProfile) recordReject(name uint64, client uint32, at uint32) bool {
 	k := uint32(name>>32) ^ client
 	seen := s.rejectedNames.has(k)
@@ -80,8 +82,8 @@ func (s *siteProfile) recordRecipient(e *maillog.Event, at uint32) {
 	}
 }
 
-// recordLegitimate records the networks, the IPv6 address and the login name of an accepted message or a successful
-// login.
+// recordLegitimate marks the client of an accepted message or a successful login as legitimate. It records the client's
+// networks, its IPv6 address and its login name.
 func (s *siteProfile) recordLegitimate(k sourceKey, e *maillog.Event, at uint32) {
 	for _, l := range s.keys.parentNets(k) {
 		if l.prefixLen > 0 {
@@ -103,8 +105,9 @@ func (s *siteProfile) recordLegitimate(k sourceKey, e *maillog.Event, at uint32)
 // loginSalt is XORed with the hash of a network to form the key that marks a successful login from that network.
 const loginSalt = 0x6c6f6769
 
-// loginHash returns the key that marks a successful login under the event's login name from the event's network. Later
-// failures with that key are not penalized, because a phone with an outdated password retries for days.
+// loginHash returns the Bloom filter key that records a successful login under the event's login name from the event's
+// network. Later failures under that name from that network are not penalized, because a phone with an outdated
+// password retries for days.
 func (s *siteProfile) loginHash(e *maillog.Event) uint32 {
 	return uint32(e.User>>32) ^ s.keys.parentNets(s.keys.sourceKey(e.Source))[0].hash()
 }

@@ -26,15 +26,16 @@ type sourceRecord struct {
 }
 
 const (
-	// clockCountMask selects a two-bit counter that holds how many more eviction sweeps the record survives.
+	// clockCountMask selects the two flag bits that count how many more sweeps of the clock eviction algorithm the
+	// record survives.
 	clockCountMask      = 3
 	flagInStateFile     = 1 << 2 // the source is in the state file
-	flagHasLegacyRecord = 1 << 3 // the state file has a 0.1.0 record for the source
+	flagHasLegacyRecord = 1 << 3 // the state file has a record for the source in the format of release 0.1.0
 	flagHasHistory      = 1 << 4 // the source has, or had, an offenceHistory
 	flagMailToday       = 1 << 5 // mail from the source was accepted on the day of the record's last update
 	flagLoginToday      = 1 << 6 // a user logged in from the source on the day of the record's last update
-	// flagUnknownNeighbor means that some points come from an IPv6 address that has neither delivered mail nor logged
-	// in. See isPenalizedForNeighbors.
+	// flagUnknownNeighbor means that some of an IPv6 prefix's points come from an address that has neither delivered
+	// mail nor logged in. See isPenalizedForNeighbors.
 	flagUnknownNeighbor = 1 << 7
 )
 
@@ -49,7 +50,7 @@ func (r *sourceRecord) hasTried(name uint64) bool {
 func (r *sourceRecord) isTrusted() bool { return r.scores[CategoryDictionary] < -minTrustedCredit }
 
 // isActiveSender reports whether mail from the source was recently accepted. Unlike isTrusted, it ignores the number of
-// recipients, because a monitoring system may alert only one.
+// recipients, because a monitoring system may send all its alerts to one recipient.
 func (r *sourceRecord) isActiveSender() bool { return r.scores[CategorySpam] < -minActiveSenderCredit }
 
 // countRapidRetries records n rejections of a recipient or login name that was rejected before. A misconfigured client

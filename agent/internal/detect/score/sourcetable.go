@@ -24,7 +24,7 @@ type sourceTable struct {
 	slotBits    int
 	dirty       dirtySet // slots with unsaved changes
 	histories   historyCache
-	evictedKeys []sourceKey // evicted sources to delete from the state file
+	evictedKeys []sourceKey // evicted sources whose records must still be deleted from the state file
 }
 
 const recordsPerChunk = 4096
@@ -200,8 +200,8 @@ func (t *sourceTable) getOrCreate(k sourceKey, h uint64, at uint32, legitimate b
 	return slot, r, !found
 }
 
-// touch marks a source as recently used. If legitimate is true, the source survives three eviction sweeps instead of
-// one.
+// touch marks a source as recently used. If legitimate is true, the source survives three sweeps of the clock eviction
+// algorithm instead of one.
 func (t *sourceTable) touch(slot int, r *sourceRecord, legitimate bool) {
 	if legitimate {
 		r.flags |= clockCountMask

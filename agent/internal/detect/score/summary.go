@@ -30,7 +30,8 @@ type Summary struct {
 	Truncated bool          // true if further rules contributed but were omitted
 	Lists     []uint16      // DNSBLs whose listings added points; see dnslist.ListByNumber
 
-	// If BruteForceSources or Offenders is set, it is the only reason for the block, and all other fields are empty.
+	// A nonzero BruteForceSources or Offenders field is the only reason for the block, and all other fields are then
+	// empty.
 	BruteForceSources int // approximate number of addresses attacking one account
 	Offenders         int // number of offending hosts or subnets in a network
 }
@@ -38,7 +39,7 @@ type Summary struct {
 // A SummaryRule holds the points that one rule contributed to a Summary.
 type SummaryRule struct {
 	Rule   Rule
-	Times  int // number of matches; 0 if the points have no count, as for peer scores
+	Times  int // number of times the rule matched; 0 if not countable, as for points from peers
 	Points int
 }
 
@@ -246,7 +247,7 @@ func DecodeSummary(s block.Grounds) (g Summary, err error) {
 			} else {
 				r.Points = r.defaultPoints(g.Category)
 			}
-			if r.Rule == noRule || r.Rule >= numRules { // a rule that only a later release defines
+			if r.Rule == noRule || r.Rule >= numRules { // this rule number is unknown, so it comes from a later release
 				g.Truncated = true
 				continue
 			}

@@ -176,8 +176,8 @@ func (f *Format) Tags() (tags []string) {
 }
 
 // CheckCoverage returns an error for each pattern that no sample line matches. It also returns one for each pattern
-// that relies on the program escaping quotes, unless a sample contains an escaped quote. The matches argument holds the
-// results of matching the samples.
+// that is safe only if the logging program escapes quotes, unless a sample contains an escaped quote. The matches
+// argument holds the results of matching the samples.
 func (f *Format) CheckCoverage(matches []Match) (errs []*LineError) {
 	for _, p := range f.patterns {
 		isThisPattern := func(x Match) bool { return x.pattern == p }

@@ -223,8 +223,8 @@ func (p *pattern) match(b []byte, f *Match) bool {
 	for i := range p.firstBackwardSegment {
 		x := &p.segments[i]
 		n := len(b) - len(x.suffix)
-		// Search for the end of the value, unless it borders on the part that was already matched from the end of the
-		// line.
+		// Search for the end of the placeholder's value. No search is needed if the text after its literal suffix was
+		// already matched backwards from the end of the line.
 		if i < p.firstBackwardSegment-1 || p.firstBackwardSegment == len(p.segments) {
 			n = x.findEnd(b, f)
 		}
@@ -280,7 +280,8 @@ func (x *segment) findAddrEnd(b []byte) int {
 	return n - 1
 }
 
-// findStart returns the offset of the placeholder value that ends at the end of b. before is the preceding literal.
+// findStart scans backwards from the end of b and returns the offset at which the placeholder's value starts. The
+// before argument is the literal text that precedes the placeholder.
 func (x *segment) findStart(b, before []byte) int {
 	if x.placeholder == fieldIP && len(b) > 0 && b[len(b)-1] == ']' {
 		return max(0, bytes.LastIndexByte(b, '['))
@@ -289,8 +290,8 @@ func (x *segment) findStart(b, before []byte) int {
 	for n > 0 && is[b[n-1]] {
 		n--
 	}
-	// The scan has run into the preceding literal if that ends with valid value bytes, as "client:" does before an IP
-	// address. Give those bytes back.
+	// If the literal before the placeholder ends with bytes that are also valid in the value, such as the colon of
+	// "client:" before an IP address, the backward scan has consumed them. Exclude them from the value.
 	for i := len(before); i > 0 && is[before[i-1]]; i-- {
 		n++
 	}

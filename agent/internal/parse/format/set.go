@@ -35,7 +35,8 @@ func (s *Set) ForTag(tag []byte) Patterns {
 	return s.patternsByTag[string(tag)]
 }
 
-// ForLog returns the {time} patterns that apply to the log file at path, or all {time} patterns if path is empty.
+// ForLog returns the patterns that begin with {time} and apply to the log file at path. If path is empty, it returns
+// all patterns that begin with {time}.
 func (s *Set) ForLog(path string) (list Patterns) {
 	if s == nil {
 		return nil
@@ -82,8 +83,8 @@ func (f *Match) setField(p placeholder, b []byte) {
 	}
 }
 
-// minNearMatchLen is the number of literal bytes that a pattern must start with to report a near match, which is a line
-// that matches those bytes but not the rest.
+// minNearMatchLen is the minimum length of a pattern's leading literal text for near matches to be reported. A near
+// match is a line that starts with that text but does not match the rest of the pattern.
 const minNearMatchLen = 8
 
 // Match reports whether b, the text after the timestamp or syslog tag, matches any of the patterns, and stores the

@@ -2,9 +2,9 @@ package maillog
 
 import "bytes"
 
-// courierParser parses Courier's log lines, and Cyrus logins, which use the same syslog tags. Courier logs a client as
-// ip=[::ffff:192.0.2.1] (imapd, pop3d) or relay=::ffff:192.0.2.1 (courieresmtpd). Logins are parsed in
-// courier_login.go.
+// courierParser parses Courier's log lines. It also parses Cyrus logins, because Cyrus uses the same syslog tags.
+// Courier logs a client as ip=[::ffff:192.0.2.1] (imapd, pop3d) or relay=::ffff:192.0.2.1 (courieresmtpd). Logins are
+// parsed in courier_login.go.
 type courierParser struct {
 	*commonState
 	daemons courierDaemons
@@ -20,7 +20,7 @@ func (p *courierParser) parse(h *header, e *Event) bool {
 		if !p.parseSMTP(m, e) {
 			return false
 		}
-		// Look for a spamtrap in "from=<S>,to=<R>: ...".
+		// Check whether the recipient R in "from=<S>,to=<R>: ..." is a spamtrap.
 		if _, s, ok := bytes.Cut(m, []byte("from=<")); ok && !isAutomatedSender(untilClosingAngle(s)) && p.traps.matchAfterMarker(s, courierToMarker) {
 			e.Kind = Trap
 		}
@@ -97,7 +97,8 @@ func (p *courierParser) parseSMTP(m []byte, e *Event) bool {
 		return true
 	}
 	_, r, _ := bytes.Cut(b[:i+1], courierToMarker)
-	// A truncated recipient yields nil, because many different recipients would otherwise get the same hash.
+	// If Courier truncated the recipient, to is nil, because many different recipients would otherwise get the same
+	// hash.
 	to := untilClosingAngle(r)
 	switch e.Kind = classifyCourierReply(b[i+n:]); e.Kind {
 	case UnknownRecipient:
@@ -112,7 +113,8 @@ func (p *courierParser) parseSMTP(m []byte, e *Event) bool {
 	return true
 }
 
-// parseRejectedCommand parses `NNN text",cmd: TEXT`.
+// parseRejectedCommand parses the end of a Courier error line, `NNN text",cmd: TEXT`, which holds the SMTP reply and
+// the rejected command.
 func (p *courierParser) parseRejectedCommand(b []byte, e *Event) {
 	if hasPrefix(b, "535 Authentication rejected") { // the server does not offer AUTH
 		e.Kind, e.PasswordUnchecked = AuthFailure, true

@@ -29,7 +29,7 @@ const minTruncatedCourierLen = 511 - len("DEBUG: ")
 
 // A courierDaemonLog is the parser state for one IMAP or POP3 daemon on one host in one log.
 type courierDaemonLog struct {
-	lastLineMaybeSplit bool // the next line may be the remainder of the previous one
+	lastLineMaybeSplit bool // the logger may have split the last line, so the next one may be its remainder
 	logsConnections    bool // the daemon logs "Connection" lines
 }
 
@@ -42,8 +42,8 @@ const (
 type courierDaemons struct {
 	logs map[uint64]*courierDaemonLog
 	// connections is a direct-mapped table that holds a hash of the daemon, client address and port of each logged
-	// connection. Only another connection can evict an entry. Closed connections need not be removed, because an
-	// attacker does not know their port either.
+	// connection. An entry stays until a new connection overwrites it. Closed connections need not be removed, because
+	// an attacker cannot forge a line for one without knowing its port.
 	connections []uint64
 }
 

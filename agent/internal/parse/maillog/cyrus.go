@@ -157,7 +157,8 @@ func (n *nameHasher) parseCyrusEvent(b []byte, e *Event) bool {
 	return true
 }
 
-// parseCyrusHost parses "r.clienthost=HOST u.username=".
+// parseCyrusHost parses "r.clienthost=HOST u.username=" in a Cyrus login line, and stores the IP address from HOST in
+// e.Source.
 func parseCyrusHost(b []byte, e *Event) (rest []byte, ok bool) {
 	if b, ok = cutPrefix(b, "r.clienthost="); !ok {
 		return nil, false

@@ -58,8 +58,8 @@ func extractDNSBLZone(text []byte, client netip.Addr, forms []dnsblTemplate) (zo
 	return nil, nil
 }
 
-// sendmailDNSBLZone returns the DNSBL zone at the end of a Sendmail reply, or nil. The zone must end the reply, so that
-// a client cannot forge it in a recipient address, which the real reply text would follow.
+// sendmailDNSBLZone returns the DNSBL zone at the end of a Sendmail reply, or nil. The zone must end the reply, because
+// a zone that a client forged in a recipient address would be followed by the real reply text.
 func sendmailDNSBLZone(text []byte, client netip.Addr) []byte {
 	if zone, rest := extractDNSBLZone(text, client, sendmailDNSBLTemplates); len(rest) == 0 {
 		return zone

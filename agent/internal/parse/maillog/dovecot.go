@@ -13,7 +13,7 @@ import (
 type dovecotParser struct {
 	*commonState
 	driverHashCache driverCache
-	// methodOmitted is set if a successful login was logged without method=. That means that the administrator has
+	// methodOmitted is set if Dovecot logged a successful login without the method= field. The administrator has then
 	// removed the field from login_log_format_elements, so nothing can be inferred from its absence in other lines.
 	methodOmitted bool
 }
@@ -266,7 +266,7 @@ func classifyLoginEnd(head []byte) (kind Kind, failed int) {
 			return AuthFailure, failed
 		}
 		proxied = proxied || hasPrefix(c, "(proxy dest auth failed)")                    // the proxy backend rejected the login
-		if hasPrefix(c, "(no auth attempts") || hasPrefix(c, "(disconnected before ") || // "auth was ready" or "greeting" follows
+		if hasPrefix(c, "(no auth attempts") || hasPrefix(c, "(disconnected before ") || // followed by "greeting" or "auth was ready"
 			hasPrefix(c, "(disconnected during TLS") || hasPrefix(c, "(client didn't finish") {
 			kind = LostConnection
 		}
@@ -287,7 +287,8 @@ func classifyLoginEnd(head []byte) (kind Kind, failed int) {
 
 // ---- Auth process
 
-// parseAuthService parses a message m that begins with "auth". b is the text after that prefix.
+// parseAuthService parses a message m from Dovecot's auth or auth-worker process. b is the text of m after the leading
+// "auth".
 func (p *dovecotParser) parseAuthService(h *header, m, b []byte, e *Event) bool {
 	b, worker := cutPrefix(b, "-worker")
 	if worker {
@@ -430,7 +431,8 @@ func matchAuthClientAt(b []byte, i int) (at, n int, reason []byte, ok bool) {
 	return 0, 0, nil, false
 }
 
-// isCredentialFailure reports whether a password database rejected the credentials, as opposed to failing internally.
+// isCredentialFailure reports whether the reason text means that a Dovecot password database rejected the credentials,
+// as opposed to failing internally.
 func isCredentialFailure(reason []byte) bool {
 	if len(reason) == 0 {
 		return false
@@ -460,7 +462,8 @@ func isPAMCredentialFailure(reason []byte) bool {
 	return false
 }
 
-// driverCache caches the hash of the most recent password database driver, since most servers use only one.
+// driverCache caches the hash of the most recently logged name of a Dovecot password database driver, since most
+// servers use only one driver.
 type driverCache struct {
 	nameLen  int // length of the driver name; 0 if nothing is cached
 	name     [40]byte

@@ -82,12 +82,12 @@ type Event struct {
 	// Submission reports that the event occurred on a submission service (ports 465, 587) or concerns an authenticated
 	// user's message.
 	Submission bool
-	// loginOnMX means that the client authenticated on port 25 or an unknown port, so Submission is set although no
-	// submission port is known to be involved.
+	// loginOnMX means that the client authenticated on port 25 or an unknown port. The Submission field is then set,
+	// although no submission port is known to be involved.
 	loginOnMX         bool
 	fromMailboxServer bool // the line is from the IMAP or POP3 server of Courier or Cyrus
-	// WithMessage reports that an AuthSuccess also represents an accepted message. Exim and Courier log both in one
-	// line, so no Delivered event follows.
+	// WithMessage reports that an AuthSuccess event also represents an accepted message. Exim and Courier log the login
+	// and the message in one line, so no Delivered event follows.
 	WithMessage bool
 	// SameMessage reports that a RelayDenied event is for an additional recipient of a message whose relaying was
 	// already denied.

@@ -62,7 +62,8 @@ type excerptBuilder struct {
 	sawFailedLogin bool
 }
 
-// scanNext copies the next phrase, reply code or source address to the output, or else omits the next piece of text.
+// scanNext consumes the next piece of the log message. It copies the piece to the excerpt if it is an allowlisted
+// phrase, an SMTP reply code or the source address, and omits it otherwise.
 func (e *excerptBuilder) scanNext() {
 	rest := e.msg[e.pos:]
 	if e.pos > 0 && isWordByte(e.msg[e.pos-1]) {
@@ -113,7 +114,7 @@ func quotedClientTextLen(before, rest string) int {
 	return strings.IndexByte(rest[1:], end) + 2 // a missing closing delimiter yields 1, which skips only the opening one
 }
 
-// copyPhrase outputs the longest public phrase at the start of rest and returns its length.
+// copyPhrase appends the longest entry of publicPhrases that rest starts with to the excerpt, and returns its length.
 func (e *excerptBuilder) copyPhrase(rest string) int {
 	best := -1
 	for i, p := range publicPhrases {

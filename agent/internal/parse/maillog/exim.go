@@ -22,10 +22,10 @@ import (
 // followed by NAME=value fields and the verdict.
 type eximParser struct {
 	*commonState
-	readsMultipleLogs bool // copy of Options.MultipleLogs
+	readsMultipleLogs bool // whether more than one log is read; from Options.MultipleLogs
 	lineIsComplete    bool // the current line is too short to have been truncated
-	// fileDuplicates holds the rejections that have appeared in only one of Exim's log files so far. See
-	// seenInOtherFile.
+	// fileDuplicates holds the rejections that have appeared in only one of Exim's log files so far, so that the copy
+	// in the other file is not counted again. See seenInOtherFile.
 	fileDuplicates   pendingTable
 	syslogDuplicates duplicateFilter
 	sendmailCalls    sendmailCallRing
@@ -48,8 +48,8 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 		return false
 	}
 	p.pid = h.pid
-	// The length of the whole line decides whether it may be truncated, because a long sender can push the client's
-	// address past the limit. Exim's own log files allow lines of up to 8 KB.
+	// Use the length of the whole line to decide whether it may be truncated, because a long sender can push the
+	// client's address past the truncation point. Exim's own log files allow lines of up to 8 KB.
 	n := len(h.msg) + h.trimmedSpaces
 	p.lineIsComplete = !part && n <= 7000 && (n <= maxUntruncatedLen || ownFile)
 	if start.kind == eximStartUnchecked {
@@ -57,7 +57,8 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 	}
 	ok := p.parseMessage(start, m, e)
 	if !ownFile {
-		// A newline in a directory name cannot forge lines in syslog, which adds its own header to each line.
+		// Exim logs the working directory of a sendmail call, and a newline in its name can forge log lines. That is
+		// impossible in syslog, which adds its own header to each line.
 		p.untrustedBytes = 0
 	}
 	if !ok {
@@ -70,8 +71,9 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 	return true
 }
 
-// skipEximSyslogPrefix skips the prefixes that Exim adds only in syslog: the "[1/3] " of a split line, and a second
-// timestamp. It rejects parts after the first, because they can begin inside client-controlled text.
+// skipEximSyslogPrefix skips the prefixes that Exim adds only in syslog: the "[1/3] " that numbers the parts of a split
+// line, and a second timestamp. It fails for every part but the first, because later parts can begin inside
+// client-controlled text.
 func (h *header) skipEximSyslogPrefix(m []byte) (rest []byte, part, ok bool) {
 	if len(m) > 6 && m[0] == '[' && isDigit(m[1]) {
 		n := 1 + countLeading(m[1:], classDigit, 4)
@@ -97,7 +99,7 @@ func (h *header) skipEximSyslogPrefix(m []byte) (rest []byte, part, ok bool) {
 type eximMessageStart struct {
 	kind      eximStartKind
 	ruleIndex uint8 // index into eximLineRules; used only if the kind is eximStartKnownPrefix
-	prefixLen uint8 // length of the prefix
+	prefixLen uint8 // length of the recognized text at the start of the message
 }
 
 type eximStartKind uint8
@@ -112,7 +114,8 @@ const (
 	eximStartOther
 )
 
-// An eximLineRule matches a message that consists of a literal prefix and a client.
+// An eximLineRule matches an Exim log message that consists of a literal prefix followed by the client's name or
+// address.
 type eximLineRule struct {
 	prefix string
 	// clientFormat selects how the client is written after the prefix. It is 'i' for a bare IP address, 'h' for a host
@@ -230,7 +233,8 @@ func (p *eximParser) parseMessage(start eximMessageStart, m []byte, e *Event) bo
 	return p.parseRareMessage(m, e)
 }
 
-// applyLineRule parses the text that follows the prefix of rule l.
+// applyLineRule sets the event's kind from rule l, and parses the client address from b, the text after the rule's
+// prefix.
 func (p *eximParser) applyLineRule(l *eximLineRule, b []byte, e *Event) (ok bool) {
 	e.Kind = l.kind
 	switch l.clientFormat {
@@ -386,8 +390,9 @@ func isEximProbe(b []byte) bool {
 	return false
 }
 
-// rareEximLineRules match infrequent Exim messages that consist of a literal prefix and a client description. A
-// clientFormat of '"' means that a quoted HELO name that failed verification (helo_verify_hosts) comes between the two.
+// rareEximLineRules match infrequent Exim messages that consist of a literal prefix and the client's name and address.
+// A clientFormat of '"' means that the prefix is first followed by a quoted HELO name that failed verification
+// (helo_verify_hosts).
 var rareEximLineRules = [...]eximLineRule{
 	{`rejected "EHLO `, '"', HeloReject},
 	{`rejected "HELO `, '"', HeloReject},
@@ -485,8 +490,8 @@ func cutConnectionFrom(b []byte) ([]byte, bool) {
 	return cutPrefix(b, "from ")
 }
 
-// cutHostField removes "[ DS] H=". DS means that the host name was resolved with DNSSEC (log_selector +dnssec). In
-// rejections, Exim omits the space and writes " DSH=".
+// cutHostField removes the " H=" or " DS H=" that precedes the client in an Exim line. DS means that the host name was
+// resolved with DNSSEC (log_selector +dnssec). In rejections, Exim omits the space and writes " DSH=".
 func cutHostField(b []byte) ([]byte, bool) {
 	if c, ok := cutPrefix(b, " H="); ok {
 		return c, true
@@ -542,7 +547,8 @@ func (p *eximParser) isHeloUnambiguous(b []byte, client netip.Addr) bool {
 	}
 }
 
-// skipHelo skips "helo) " after the opening parenthesis. The HELO name may be an address literal.
+// skipHelo skips the HELO name and the closing ") " in Exim's description of a client. b starts after the opening
+// parenthesis. The HELO name may be an address literal.
 func skipHelo(b []byte) ([]byte, bool) {
 	n := 0
 	if len(b) > 0 && b[0] == '[' {
@@ -582,7 +588,7 @@ func (p *eximParser) parseHostAfterMarker(b []byte, marker string, e *Event) boo
 // Other Exim phrases are not accepted, because they may repeat client input ("malformed address: X may not follow Y").
 func (p *eximParser) parseHostAfterQuotedText(b []byte, e *Event) bool {
 	const marker = `" H=`
-	b, ok := cutPrefix(b, `"`) // otherwise a text starting with " H=" would form a false marker
+	b, ok := cutPrefix(b, `"`) // skip the opening quote, so that it cannot be mistaken for the start of the marker
 	if !ok {
 		return false
 	}

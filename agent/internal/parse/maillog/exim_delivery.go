@@ -2,8 +2,8 @@ package maillog
 
 import "bytes"
 
-// parseArrival parses the arrival line of a message, "S H=HOSTTEXT P=proto [X=.. CV=.. DN=".." ][A=auth[:id] ]S=size
-// ...". The leading sender S is client-controlled.
+// parseArrival parses the text after "<= " in the line that Exim logs when it accepts a message: "SENDER H=CLIENT
+// P=proto [X=.. CV=.. DN=".." ][A=auth[:id] ]S=size ...". The client controls SENDER.
 func (p *eximParser) parseArrival(id, b []byte, e *Event) bool {
 	i := eximSenderLen(b)
 	if i == 0 {
@@ -140,7 +140,8 @@ func isAuthenticatedProtocol(protocol []byte) bool {
 	return false
 }
 
-// classifyEximBounce returns the Result for "... SMTP error from remote mail server after COMMAND: 550 TEXT".
+// classifyEximBounce returns the delivery result for an Exim failure line, "... SMTP error from remote mail server
+// after COMMAND: 550 TEXT".
 func classifyEximBounce(b []byte) Result {
 	_, b, ok := bytes.Cut(b, []byte(": SMTP error from remote mail server after "))
 	if hasPrefix(b, "initial connection") {
@@ -152,8 +153,9 @@ func classifyEximBounce(b []byte) Result {
 	return Bounced
 }
 
-// parseDelivery parses "{=>|->|**|==} R[ <O>][:] ..." and "Completed". O is the original address from which the
-// recipient R was derived.
+// parseDelivery parses Exim's delivery lines, "MARK RECIPIENT[ <ORIGINAL>][:] ...", and the final "Completed". MARK is
+// => or -> for success, ** for a bounce, and == for a deferral. ORIGINAL is the address from which the recipient was
+// derived.
 func (p *eximParser) parseDelivery(id, b []byte, e *Event) bool {
 	key := p.queueKey(id)
 	if hasPrefix(b, "Completed") {

@@ -41,13 +41,13 @@ func (t *duplicateFilter) checkAndAdd(sum uint64, now int64) bool {
 	return false
 }
 
-// duplicateTTLSeconds is how long an Exim rejection whose duplicate has not appeared yet is kept in the saved state. It
-// is measured by log timestamps.
+// duplicateTTLSeconds is how long the saved parser state keeps an Exim rejection that has appeared in only one of
+// Exim's log files so far. The time is measured by log timestamps.
 const duplicateTTLSeconds = 60
 
 // seenInOtherFile reports whether another of Exim's log files had the same rejection within one second. Each duplicate
-// cancels one original, so a rejection that appears twice in each of two logs counts twice. If reading one file gets
-// more than MaxPending rejections ahead of the other, the excess rejections are counted in both.
+// cancels one original, so a rejection that appears twice in each of two logs counts twice. If one file is read more
+// than Options.MaxPending rejections ahead of the other, the excess rejections are counted once per file.
 func (p *eximParser) seenInOtherFile(sum uint64, log uint32, now int64) bool {
 	t := &p.fileDuplicates
 	w := t.get(sum)

@@ -2,8 +2,8 @@ package maillog
 
 import "bytes"
 
-// parseRejection parses the rejection that follows "H=" and checks its recipient against the spamtraps. A rejection
-// without a sender is never a spamtrap hit.
+// parseRejection parses the text after "H=" in an Exim rejection line, and checks the recipient against the spamtraps.
+// A rejection without a sender is never a spamtrap hit.
 func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 	c, ok := p.parseHostText(b, e)
 	if !ok || len(c) == 0 || c[0] != ' ' {
@@ -47,8 +47,8 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 	return true
 }
 
-// rcptACLText returns the ACL text in "... F=<S> rejected RCPT <R>: TEXT". rest is the text after "RCPT <". It returns
-// false if client input makes the start of TEXT ambiguous.
+// rcptACLText returns the reason TEXT in the Exim line "... F=<SENDER> rejected RCPT <RECIPIENT>: TEXT". The rest
+// argument is the part of b after "RCPT <". It returns false if client input makes the start of TEXT ambiguous.
 func rcptACLText(b, rest []byte) (text []byte, ok bool) {
 	_, text, ok = bytes.Cut(rest, []byte(">: "))
 	head := b[:len(b)-len(text)]
@@ -90,8 +90,8 @@ func (p *eximParser) recordOutgoingRejection(id, to, fields []byte, e *Event) {
 	}
 }
 
-// findEximEnvelope locates the sender and recipient of a rejection by their markers. text is everything after the
-// recipient marker.
+// findEximEnvelope finds the sender after " F=<" and the recipient after "RCPT <" in an Exim rejection line. The text
+// result is everything after "RCPT <".
 func findEximEnvelope(b []byte) (from, to, text []byte, hasSender, hasRcpt bool) {
 	s, hasSender := cutAfter(b, eximSenderMarker)
 	if text, hasRcpt = cutAfter(b, eximRejectedRcptMarker); !hasRcpt {
@@ -139,7 +139,8 @@ func parseEximVerdict(b []byte, e *Event) bool {
 	return hasPrefix(b, "sender verify fail for ") || hasPrefix(b, "sender verify defer for ") || hasPrefix(b, "incomplete transaction ")
 }
 
-// cutEximRejected removes a leading "[temporarily ]rejected ".
+// cutEximRejected removes a leading "rejected " or "temporarily rejected " from an Exim message, and reports whether
+// the rejection is permanent.
 func cutEximRejected(b []byte) (rest []byte, permanent, ok bool) {
 	if c, ok := cutPrefix(b, "rejected "); ok {
 		return c, true, true
@@ -213,8 +214,9 @@ func isSubmissionPort(b []byte) bool {
 	return bytes.HasSuffix(b, []byte("]:587")) || bytes.HasSuffix(b, []byte("]:465"))
 }
 
-// classifyEximRejection returns the event kind for "STAGE ...: TEXT", which follows "rejected ". The administrator
-// chooses TEXT, so only common texts and those of the default configuration are recognized.
+// classifyEximRejection returns the event kind for the text after "rejected " in an Exim line, which is an SMTP stage
+// and a reason: "STAGE ...: TEXT". The administrator chooses TEXT, so only common texts and those of the default
+// configuration are recognized.
 func classifyEximRejection(b []byte, permanent bool) Kind {
 	stage := b[:wordLen(b)]
 	if i := bytes.IndexByte(stage, ':'); i >= 0 {
@@ -270,7 +272,8 @@ var (
 	rateLimitPhrases    = []string{"ratelimit", "rate limit", "too many connections"}
 	greylistPhrases     = []string{"greylist", "graylist", "grey-list"}
 	calloutReplyPhrases = []string{"smtp error from remote mail server after rcpt to:<", "response to \"rcpt to:<"}
-	// cPanel writes "may be blacklisted" about the recipient's domain, not about the client.
+	// localErrorPhrases mark rejections that are not the client's fault. cPanel writes "may be blacklisted" about the
+	// recipient's domain, not about the client.
 	localErrorPhrases  = []string{"callout", "may be blacklisted"}
 	unrouteablePhrases = []string{"unrouteable address", "unrouteable mail"}
 	relayDeniedPhrases = []string{"relay not permitted", "not permitted to relay", "relaying denied", "relay access denied", "relaying not permitted",
@@ -333,7 +336,8 @@ func calloutFoundNoMailbox(text []byte) bool {
 	return ok && isUnknownRecipientReply(remoteReply)
 }
 
-// parseAuthFailure parses "[H=]HOSTTEXT: 535 Incorrect authentication data[ (set_id=U)]".
+// parseAuthFailure parses the rest of Exim's "authenticator failed for" line: "[H=]CLIENT: 535 Incorrect authentication
+// data[ (set_id=USER)]".
 func (p *eximParser) parseAuthFailure(b []byte, e *Event) bool {
 	b, _ = cutPrefix(b, "H=")
 	b, ok := p.parseHostText(b, e)
@@ -378,7 +382,8 @@ func (p *eximParser) parseAuthFailure(b []byte, e *Event) bool {
 	return true
 }
 
-// parseLocalScanRejection parses "S H=HOSTTEXT P=proto [temporarily ]rejected by local_scan(): TEXT".
+// parseLocalScanRejection parses the line that Exim logs when its local_scan function rejects a message: "SENDER
+// H=CLIENT P=proto [temporarily ]rejected by local_scan(): TEXT".
 func (p *eximParser) parseLocalScanRejection(b []byte, e *Event) bool {
 	b, ok := cutHostField(b[eximSenderLen(b):])
 	if !ok {

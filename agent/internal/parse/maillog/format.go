@@ -16,14 +16,16 @@ type formatParser struct {
 	formatSet *format.Set
 	sessions  pendingTable // maps the program's session ID to the client
 	match     format.Match
-	// timePatterns holds the patterns of all formats that begin with {time}. They apply to logs whose MTA is Format.
+	// timePatterns holds all user-defined patterns that begin with {time}. They apply to any log that is configured
+	// with the MTA type "format".
 	timePatterns format.Patterns
 	// matchCounts holds two line counts for each format: lines that matched only the start of a pattern, and full
 	// matches.
 	matchCounts map[string][2]int
 }
 
-// FormatKindNumber returns the number of the named event kind, if formats may use that kind. It is a format.KindLookup.
+// FormatKindNumber returns the numeric value of the named event kind, and whether a format file may use that kind. It
+// has the signature of format.KindLookup.
 func FormatKindNumber(name string) (number uint8, ok bool) {
 	k, ok := ParseKind(name)
 	return uint8(k), ok && k > None && k < Trap
@@ -136,7 +138,8 @@ func (p *formatParser) parse(h *header, s *logStream, e *Event) bool {
 	return e.Kind != None
 }
 
-// setEventUser copies the login, sender or recipient from the match into e, and checks for a spamtrap.
+// setEventUser copies the login name, sender or recipient that a pattern extracted into e, and checks whether the
+// recipient is a spamtrap.
 func (p *formatParser) setEventUser(f *format.Match, e *Event) {
 	from, to := trimAngleBrackets(f.From), trimAngleBrackets(f.To)
 	automated := f.From != nil && isAutomatedSender(from)
@@ -166,8 +169,8 @@ func (p *formatParser) countLine(name string, event int) {
 	p.matchCounts[name] = n
 }
 
-// minMismatches is the number of lines that must match the start of a pattern, but not the rest, before its format is
-// reported as not fitting the log.
+// minMismatches is the number of lines that must match the start of a user-defined pattern, but not the rest, before
+// the format file is reported as unsuitable for the log.
 const minMismatches = 20
 
 // MismatchedFormats returns the formats for which most lines match only the prefix of a pattern. This suggests that the

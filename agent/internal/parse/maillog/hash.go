@@ -15,9 +15,9 @@ import (
 type nameHasher struct {
 	seed           uint64
 	hostHash       uint64 // hash of the host that wrote the current line, since hosts may share a log
-	queueHashState uint64 // precomputed initial hash state for the current host's queue IDs
+	queueHashState uint64 // initial state for hashing the current host's queue IDs, precomputed for speed
 	domainHashes   domainCache
-	unquoteBuf     []byte // buffer for unquoteLogin
+	unquoteBuf     []byte // reusable buffer for a login name with its escapes removed
 }
 
 func (n *nameHasher) setHost(host uint64) {
@@ -75,9 +75,9 @@ func (n *nameHasher) recipientHashAt(a []byte, at int) uint64 {
 	return n.addressHash(local, domain)
 }
 
-// deliveredHashes returns Event.User and Event.OrigRecipient for a Recipient event. The mailbox hash ignores the part
-// of the local part from the first + or - on, so that a sender cannot make one mailbox look like many by varying the
-// tag.
+// deliveredHashes returns the hash of the mailbox that received a message (for Event.User) and of the address before
+// alias expansion (for Event.OrigRecipient). The mailbox hash ignores everything in the local part from the first + or
+// - on, so that a sender cannot make one mailbox look like many by varying the tag.
 func (n *nameHasher) deliveredHashes(to, origTo []byte) (mailbox, address uint64) {
 	at := lastAtSign(to)
 	local, domain := splitAddressAt(to, at)
@@ -92,7 +92,8 @@ func (n *nameHasher) deliveredHashes(to, origTo []byte) (mailbox, address uint64
 	return mailbox, n.relayRecipientHash(origTo, lastAtSign(origTo))
 }
 
-// relayRecipientHash returns the hash of a recipient in a foreign domain. Its low 32 bits are the hash of the domain.
+// relayRecipientHash returns the hash of a recipient address that a client tried to relay to. The low 32 bits of the
+// result are the hash of the recipient's domain.
 func (n *nameHasher) relayRecipientHash(a []byte, at int) uint64 {
 	return n.withDomainHash(n.recipientHashAt(a, at), a, at)
 }

@@ -7,7 +7,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 )
 
-// A header is a log line split into its syslog fields and message, with the context that the per-server parsers need.
+// A header is a log line split into its syslog fields and message, with the context that the parser for each mail
+// server needs.
 type header struct {
 	timestampKind  timestampKind
 	timestamp      []byte
@@ -16,7 +17,7 @@ type header struct {
 	tag            []byte    // syslog tag, such as postfix/submission/smtpd
 	pid            []byte    // process ID; may be empty
 	role           tagRole   // server and daemon derived from the tag
-	mta            MTA       // set if the line format, rather than the tag, identifies the server
+	mta            MTA       // mail server, if identified by the line's format instead of a syslog tag
 	msg            []byte
 	repeatCount    int    // number of occurrences: 1, or the N in "message repeated N times"
 	isRepeatNotice bool   // the line is "last message repeated N times" and has no tag or message
@@ -24,7 +25,7 @@ type header struct {
 
 	trimmedSpaces int  // number of spaces trimmed from the end of the line
 	truncated     bool // journald has stripped or truncated the message
-	hasPriority   bool // a facility and level preceded the tag or host
+	hasPriority   bool // a syslog priority, such as mail.info, preceded the tag or host
 
 	patterns    format.Patterns  // user-defined patterns for a program without a built-in parser
 	eximStart   eximMessageStart // type of Exim message, if the header parser has already determined it
@@ -43,7 +44,7 @@ type headerParser struct {
 // prefixes cover most lines.
 type cachedTag struct {
 	host      uint64
-	tagOffset int // offset of the tag in the text
+	tagOffset int // offset of the tag within the "host tag" text
 	role      tagRole
 }
 
@@ -200,8 +201,8 @@ func (h *header) setMessage(b []byte) {
 	}
 }
 
-// parseUntagged parses a syslog line whose host is not followed by the usual "tag[pid]: ". It handles repeat notices, a
-// priority before the tag, truncated tags and RFC 5424 fields.
+// parseUntagged parses a syslog line whose host is not followed by the usual "tag[pid]: ". It handles "last message
+// repeated" lines, a priority before the tag, truncated tags and RFC 5424 fields.
 func (r *headerParser) parseUntagged(b []byte, at, end int, h *header) bool {
 	if n, ok := parseLastRepeated(b[at:]); ok {
 		h.repeatCount, h.isRepeatNotice = n, true
@@ -260,12 +261,12 @@ func (r *headerParser) parseNativeLogLine(b []byte, h *header) bool {
 			return r.parseHostAndTag(b, n+1, h)
 		}
 	}
-	// All remaining lines are treated as Exim's, which have no tag.
+	// Treat any other line with this timestamp format as coming from Exim's own log file, which has no syslog tag.
 	h.mta, h.msg = Exim, own
 	return true
 }
 
-// cutEximPID stores and removes a leading "[pid] " (log_selector +pid).
+// cutEximPID removes the leading "[pid] " that Exim logs with log_selector +pid, and stores the process ID in h.pid.
 func (h *header) cutEximPID(b []byte) []byte {
 	if len(b) < 4 || b[0] != '[' {
 		return b

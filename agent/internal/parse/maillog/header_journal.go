@@ -176,7 +176,7 @@ func (r *journalDecoder) decodeValue(b []byte) ([]byte, bool) {
 	return nil, false // the value is null if journald omitted it as too large
 }
 
-// decodeByteArray decodes "N, N, ...]" into bytes.
+// decodeByteArray decodes a JSON array of byte values, such as "72, 105]". b starts after the opening bracket.
 func (r *journalDecoder) decodeByteArray(b []byte) ([]byte, bool) {
 	out, n, digits := r.buf[:0], 0, 0
 	for _, c := range b {

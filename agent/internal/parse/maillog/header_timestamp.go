@@ -17,9 +17,10 @@ const (
 // A timestampParser converts timestamps to times. It caches the most recent second, because a busy log has many lines
 // per second.
 type timestampParser struct {
-	secondText, zoneText [19]byte  // text of the cached timestamp, up to the seconds, and of its time zone
+	// secondText and zoneText hold the cached timestamp's date and time, without fractional seconds, and its time zone.
+	secondText, zoneText [19]byte
 	secondLen, zoneLen   int       // number of bytes used in the two cached text buffers
-	refTime              time.Time // reference time for which the cached result is valid
+	refTime              time.Time // reference time that supplied the year and zone of the cached result
 	cachedTime           time.Time
 }
 
@@ -59,8 +60,8 @@ func (c *timestampParser) parse(h *header) (time.Time, bool) {
 	return c.parseCached(h.timestamp, n, h.readTime)
 }
 
-// parseCached parses a timestamp with an optional fraction and zone. Its first n bytes hold the date and time up to the
-// seconds. If they and the zone are the same as in the previous call, the cached result is reused.
+// parseCached parses a timestamp with an optional fraction and zone. The first n bytes of b hold the date and the time
+// in whole seconds. If those bytes and the zone are the same as in the previous call, the cached result is reused.
 func (c *timestampParser) parseCached(b []byte, n int, ref time.Time) (at time.Time, ok bool) {
 	if len(b) < n {
 		return ref, false

@@ -6,8 +6,8 @@ import "bytes"
 
 var phpTag = []byte("php")
 
-// maxTimestampLen is the size of journalDecoder.timestampBuf: the length of "2026-03-02T10:00:00.123456789Z" plus one
-// byte.
+// maxTimestampLen is the size of the buffer in which timestamps are converted to a standard layout: the length of
+// "2026-03-02T10:00:00.123456789Z" plus one byte.
 const maxTimestampLen = 31
 
 // parseRareHeader parses lines that begin with one of the following:
@@ -60,13 +60,14 @@ func (r *headerParser) parseRareHeader(b []byte, h *header) bool {
 	return r.parseWeekdayFirst(b, h) || r.parseMonthFirst(b, h)
 }
 
-// resolveTag sets h.role from the tag of a journal record. It always returns true.
+// resolveTag identifies the mail server and daemon from the syslog tag of a journal record, and stores them in h.role.
+// It always returns true.
 func (r *headerParser) resolveTag(h *header) bool {
 	h.role = roleForTag(h.tag)
 	return true
 }
 
-// parseWithPriority parses a line that begins with "<PRI>".
+// parseWithPriority parses a syslog line that begins with a numeric priority in angle brackets, such as "<22>".
 func (r *headerParser) parseWithPriority(b []byte, h *header) bool {
 	n := 1 + countLeading(b[1:], classDigit, 3)
 	if n == 1 || b[n] != '>' {
@@ -179,7 +180,8 @@ func (h *header) parseDovecot1(b []byte) bool {
 	return true
 }
 
-// parseMetalogRepeated parses "{N times|twice} -". The line has no timestamp, so that of the previous line applies.
+// parseMetalogRepeated parses the count at the end of metalog's "- Last output repeated {N times|twice} -". That line
+// has no timestamp, so the previous line's timestamp applies.
 func (h *header) parseMetalogRepeated(b []byte) bool {
 	n, rest := parseCount(b)
 	if string(b) == "twice -" {
@@ -277,8 +279,9 @@ func skipTagPadding(b []byte) []byte {
 	return c
 }
 
-// parseRFC5424Fields parses "app procid msgid sd msg". sysklogd also writes these fields to files, without the leading
-// "<PRI>1". If strict is set, procid must be a number or "-".
+// parseRFC5424Fields parses the part of an RFC 5424 syslog line after the host: APP-NAME, PROCID, MSGID,
+// STRUCTURED-DATA and MSG. sysklogd also writes these fields to files, without the leading "<PRI>1". If strict is set,
+// PROCID must be a number or "-".
 func (r *headerParser) parseRFC5424Fields(b []byte, strict bool, h *header) bool {
 	var f [3][]byte
 	for i := range f {

@@ -25,14 +25,14 @@ type Unwrapper struct {
 	hasLineNumber   bool // grep output includes line numbers
 	hasFileName     bool // grep output includes file names
 	separatorColumn int  // offset of the | in docker compose output
-	// name identifies the records to unwrap. It is the container name and the engine's UID for WrapperJournalJSON, and
-	// the syslog tag for WrapperJournal.
+	// name selects which journal records are unwrapped. For WrapperJournalJSON it is the container name followed by the
+	// container engine's UID, and for WrapperJournal it is the syslog tag.
 	name           []byte
 	timestampBuf   []byte // formatted time of the current journal record
 	jsonDecoder    journalDecoder
 	partialLines   [2][]byte // parts of an unfinished line, one buffer each for stdout and stderr
 	partialPending [2]bool
-	lineBuf        []byte // buffer for a line with the engine's timestamp prepended
+	lineBuf        []byte // buffer for a line with the container engine's timestamp prepended
 	headers        headerParser
 }
 
@@ -146,7 +146,8 @@ func (w *Unwrapper) countHeaders(lines [][]byte) (servers, headers int) {
 }
 func (w *Unwrapper) hasPartialLine() bool { return w.partialPending[0] || w.partialPending[1] }
 
-// initFromFirstLine derives the wrapper's layout from the first line. All other lines must have the same layout.
+// initFromFirstLine detects the details of the prefix that wraps each log line, such as grep's file name and line
+// number, from the first line of a file. All other lines must have the same layout.
 func (w *Unwrapper) initFromFirstLine(b []byte) bool {
 	switch w.kind {
 	case WrapperGrep:
@@ -254,7 +255,8 @@ func (w *Unwrapper) cutEngineTimestamp(b []byte) (timestamp, rest []byte, ok boo
 	return timestamp, rest, ok
 }
 
-// unwrapCRI parses "TIMESTAMP {stdout|stderr} {F|P}[:TAG...] LINE".
+// unwrapCRI extracts LINE from a record in the Kubernetes CRI log format, "TIMESTAMP {stdout|stderr} {F|P}[:TAG...]
+// LINE". P marks a partial line.
 func (w *Unwrapper) unwrapCRI(b []byte) ([]byte, bool) {
 	timestamp, b, ok := w.cutEngineTimestamp(b)
 	if !ok {
@@ -288,7 +290,8 @@ func (w *Unwrapper) joinPartial(stream int, timestamp, b []byte, partial bool) (
 	return w.prependTimestamp(timestamp, b), true
 }
 
-// prependTimestamp adds the engine's timestamp to a "tag[pid]: message" line, because some containers log without one.
+// prependTimestamp adds the container engine's timestamp to a "tag[pid]: message" line, because some containers log
+// without one.
 func (w *Unwrapper) prependTimestamp(timestamp, line []byte) []byte {
 	word, _, _ := cutSpace(line)
 	tag, _, ok := bytes.Cut(word, []byte("["))
@@ -299,8 +302,9 @@ func (w *Unwrapper) prependTimestamp(timestamp, line []byte) []byte {
 	return w.lineBuf
 }
 
-// unwrapDockerJSON parses {"log":"LINE\n","stream":"stdout","time":"..."}, optionally with "attrs":{...}. A LINE
-// without the newline is partial.
+// unwrapDockerJSON extracts LINE from a record of Docker's json-file log driver:
+// {"log":"LINE\n","stream":"stdout","time":"..."}, optionally with "attrs":{...}. A LINE without the newline is
+// partial.
 func (w *Unwrapper) unwrapDockerJSON(b []byte) ([]byte, bool) {
 	var log, at []byte
 	stream := 0

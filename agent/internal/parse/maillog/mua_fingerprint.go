@@ -36,7 +36,8 @@ func muaFingerprint(id []byte) uint16 {
 	return max(1, uint16(h^h>>16))
 }
 
-// recordMUA stores the fingerprint of the ID after "message-id=", if the message is from a local user or program.
+// recordMUA stores a fingerprint of the mail client that sent a message, derived from the message's Message-ID. It does
+// so only for messages from a local user or program.
 func (p *postfixParser) recordMUA(queue, id []byte) {
 	if !p.outgoingState.enabled {
 		return
@@ -49,8 +50,8 @@ func (p *postfixParser) recordMUA(queue, id []byte) {
 	}
 }
 
-// eximMUAFingerprint returns the fingerprint of the ID in " S=SIZE id=ID" in an arrival line. The text after the ID is
-// controlled by the sender.
+// eximMUAFingerprint returns a fingerprint of the mail client, derived from the Message-ID in the " S=SIZE id=ID"
+// fields that Exim logs for an accepted message. The text after the ID is controlled by the sender.
 func eximMUAFingerprint(b []byte) uint16 {
 	_, b, _ = bytes.Cut(b, []byte(" S="))
 	id, ok := cutPrefix(b[countLeading(b, classDigit, 12):], " id=")

@@ -95,7 +95,8 @@ func (p *opensmtpdParser) parseConnected(key uint64, b []byte, e *Event) bool {
 	return p.beginSession(key, a, ok, e)
 }
 
-// beginSession records the client of a new session. If ok is false, it removes the session instead.
+// beginSession records the client of a new OpenSMTPD session. If ok is false, the client address could not be parsed,
+// and any older session with the same ID is removed instead.
 func (p *opensmtpdParser) beginSession(key uint64, client netip.Addr, ok bool, e *Event) bool {
 	if !ok {
 		p.sessions.remove(key)
@@ -171,7 +172,7 @@ func parseMaybeBracketedAddr(b []byte) (netip.Addr, bool) {
 	return parseAddr(b)
 }
 
-// parseEnvelope parses "evpid=X from=<S> to=<R>", which is logged for an accepted recipient.
+// parseEnvelope parses the "evpid=ID from=<SENDER> to=<RECIPIENT>" that OpenSMTPD logs for an accepted recipient.
 func (p *opensmtpdParser) parseEnvelope(key uint64, b []byte, e *Event) bool {
 	if p.outgoingState.enabled {
 		p.trackOutgoingEnvelope(key, b, e.Time.Unix())
@@ -226,8 +227,8 @@ func (p *opensmtpdParser) parseSessionEvent(h *header, what, b []byte, e *Event)
 	return true
 }
 
-// parseAuthentication parses "user=U result=R". The client controls U, and R ends the line. A failed AUTH is also
-// logged as a failed command.
+// parseAuthentication parses "user=USER result=RESULT" in OpenSMTPD's authentication line. The client controls USER,
+// and RESULT ends the line. OpenSMTPD also logs a failed AUTH as a failed command.
 func (p *opensmtpdParser) parseAuthentication(h *header, b []byte, e *Event) bool {
 	i := lastIndex(b, " result=")
 	if i < 0 || len(b) > maxUntruncatedLen {

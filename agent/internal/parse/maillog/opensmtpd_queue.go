@@ -42,7 +42,8 @@ func (p *opensmtpdParser) trackOutgoingEnvelope(session uint64, b []byte, now in
 	w.trapExempt, w.senderKind, w.senderHash = true, from, senderHash
 }
 
-// parseDeliveryResult parses an mta or mda delivery line, starting after the session ID.
+// parseDeliveryResult parses OpenSMTPD's line for a remote (mta) or local (mda) delivery, starting after the session
+// ID.
 func (p *opensmtpdParser) parseDeliveryResult(b []byte, e *Event) {
 	b, ok := cutPrefix(b, " mta delivery ")
 	isLocal := !ok

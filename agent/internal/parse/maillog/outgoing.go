@@ -12,20 +12,22 @@ type Outgoing struct {
 	Time       time.Time
 	MTA        MTA // server that wrote the line
 	SenderKind SenderKind
-	// Name is the login name for ByLogin, and the UID or Unix user name for ByProgram. It is nil for ByAddress or if it
-	// was not logged. It points into the line or the parser's memory and is valid until the next call to Parse.
+	// Name identifies the sender: it is the login name of an authenticated user, or the UID or Unix user name of a
+	// local program. It is nil for a trusted host, or if the name was not logged. It points into the line or the
+	// parser's memory and is valid until the next call to Parse.
 	Name []byte
 	// Path is the directory or script of the sending program, if it was logged. It is valid until the next call to
 	// Parse.
 	Path    []byte
-	Client  netip.Addr // address that submitted the message; invalid for ByProgram
+	Client  netip.Addr // address that submitted the message; invalid for a local program
 	QueueID []byte     // points into the line; nil if the message was rejected before it got a queue ID
 	Message uint64     // hash of the host and QueueID, shared by all recipients; 0 without a QueueID
 	// To is a hash of the original recipient without its +tag. It is 0 if the whole message was rejected.
 	To      uint64
 	Domain  uint64 // hash of the recipient's domain
-	MUAHash uint16 // fingerprint of the mail client for ByLogin and ByProgram; 0 if unknown
-	// Count is the number of recipients in the line. Only Sendmail logs more than one, and To is then the first.
+	MUAHash uint16 // fingerprint of the user's mail client or the sending program; 0 if unknown
+	// Count is the number of recipients in the log line. Only Sendmail logs more than one, and the To field then
+	// describes the first.
 	Count       int
 	Result      Result
 	WasDeferred bool // delivery to this recipient was already deferred by an earlier attempt
@@ -56,10 +58,10 @@ const (
 	HostRejected        // the next hop rejected this host itself, for example because of a DNSBL
 )
 
-// outgoingTracker holds the state that is needed to report delivery results for locally originated mail, in addition to
-// the transitTable.
+// outgoingTracker holds the sender names, deferred recipients and other state that is needed to report delivery results
+// for locally originated mail. The messages themselves are tracked in transitTable.
 type outgoingTracker struct {
-	enabled            bool // copy of Options.Outgoing
+	enabled            bool // whether delivery results are reported; from Options.Outgoing
 	currentResult      Outgoing
 	senderNames        senderNameTable
 	deferredRecipients pendingTable // deferred recipients, keyed by a hash of message and recipient
@@ -67,8 +69,8 @@ type outgoingTracker struct {
 	// sender.
 	reinjectedMessages pendingTable
 	phpScripts         pendingTable        // PHP scripts, keyed by the recipient of their mail
-	nameBuf            []byte              // buffer for the name built by setProgramSender
-	trustedNetworks    []netip.Prefix      // copy of Options.Networks
+	nameBuf            []byte              // reusable buffer for a sending program's user name and path
+	trustedNetworks    []netip.Prefix      // networks that may relay without a login; from Options.Networks
 	localDomains       map[uint64]struct{} // local domains, hashed like Outgoing.Domain
 }
 
@@ -89,8 +91,9 @@ func (o *outgoingTracker) isLocalDomain(domain uint64) bool {
 	return ok
 }
 
-// Outgoing fills o and returns true if the last parsed line contains a delivery result for locally originated mail.
-// This can be the case even if Parse returned false. It always returns false unless Options.Outgoing is set.
+// Outgoing reports whether the last parsed line contains a delivery result for locally originated mail, and if so
+// stores the result in o. A line can contain one even if Parse returned false. The method always returns false unless
+// Options.Outgoing is set.
 func (p *Parser) Outgoing(o *Outgoing) bool {
 	if !p.lineHasOutgoing {
 		return false
@@ -184,9 +187,9 @@ func (s *commonState) recordLocalRejection(login, id, to []byte, e *Event) {
 	if len(to) > 0 {
 		o.To, o.Domain = s.nameHasher.outgoingHashes(to)
 	}
-	// External clients appear to have a trusted address if a proxy or container network hides their own. A host that is
-	// really allowed to relay is not rejected for relaying or unknown recipients, so such rejections are not counted as
-	// outgoing mail.
+	// External clients appear to have a trusted address if a proxy or container network hides their real one. A host
+	// that is really allowed to relay is not rejected for relaying or unknown recipients, so such rejections are not
+	// counted as outgoing mail.
 	o.LocalDomain = s.outgoingState.isLocalDomain(o.Domain) || from == ByAddress && (e.Kind == UnknownRecipient || e.Kind == RelayDenied)
 }
 

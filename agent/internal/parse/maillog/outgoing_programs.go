@@ -30,8 +30,9 @@ const maxPathLen = 4096
 // sendmailCallTTLSeconds is how long a program may take to submit its message after it invokes sendmail.
 const sendmailCallTTLSeconds = 60
 
-// recordSendmailCall parses "DIR N args: ARG ARG" after "cwd=" (log_arguments in exim.c). DIR may contain any byte, so
-// the line is ignored if " args: " occurs twice.
+// recordSendmailCall records the working directory of a program that invoked Exim's sendmail command. b is the text
+// after "cwd=", which is "DIR N args: ARG ARG" (log_arguments in exim.c). DIR may contain any byte, so the line is
+// ignored if " args: " occurs twice.
 func (p *eximParser) recordSendmailCall(b []byte, at int64) {
 	marker := []byte(" args: ")
 	i := bytes.Index(b, marker)
@@ -63,9 +64,9 @@ func submitsMessage(args []byte) bool {
 	return true
 }
 
-// takeDir returns the working directory of the program that submitted a message, and removes the matching sendmail call
-// from the ring. pid is the Exim process that accepted the message. If the log has no PIDs and the candidate calls have
-// different directories, it returns nil. The result is valid until the next call.
+// takeDir returns the working directory of the program that submitted a message, and forgets the matching sendmail
+// invocation. pid is the Exim process that accepted the message. If the log has no PIDs and the candidate invocations
+// have different directories, it returns nil. The result is valid until the ring is next used.
 func (c *sendmailCallRing) takeDir(pid, user []byte, now int64) []byte {
 	var best *sendmailCall
 	bestUserOwned, certain := false, true

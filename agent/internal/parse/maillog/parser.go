@@ -32,11 +32,11 @@ type Options struct {
 	// Outgoing enables delivery results for mail from local users, trusted hosts and local programs; see
 	// Parser.Outgoing.
 	Outgoing bool
-	// Networks are the public networks of trusted hosts that relay without authenticating. They are used only with
-	// Outgoing.
+	// Networks are the public networks of trusted hosts that relay without authenticating. They are used only if the
+	// Outgoing option is set.
 	Networks []netip.Prefix
-	// Domains are domains that this host receives mail for. The parser learns others from the logs. They are used only
-	// with Outgoing.
+	// Domains are domains that this host receives mail for. The parser learns further ones from the logs. They are used
+	// only if the Outgoing option is set.
 	Domains []string
 	// Formats are user-defined patterns for programs without a built-in parser. Formats may be nil.
 	Formats *format.Set
@@ -64,7 +64,7 @@ type Parser struct {
 	formats   formatParser
 }
 
-// commonState is the state that all per-server parsers share.
+// commonState is the state that the parsers for all mail servers share.
 type commonState struct {
 	nameHasher
 	transit             transitTable      // accepted messages that await delivery
@@ -74,7 +74,7 @@ type commonState struct {
 	outgoingState       *outgoingTracker
 	lineHasOutgoing     bool // the current line produced a delivery result for outgoing mail
 	lineProvidesContext bool // the current line provides context for later lines
-	untrustedBytes      int  // bytes to ignore after the current line, which a local user may have forged
+	untrustedBytes      int  // bytes to skip after this line, because a local user may have forged them
 }
 
 // New returns a Parser with the given options.
@@ -155,8 +155,8 @@ func (p *Parser) Timestamp(line []byte, ref time.Time) (time.Time, bool) {
 	return p.headers.timestamps.parse(&h)
 }
 
-// LastLineUseful reports whether the last parsed line produced an Outgoing or context for later lines, even if it was
-// not an event. PHP's mail log consists only of such lines.
+// LastLineUseful reports whether the last parsed line produced a delivery result for outgoing mail, or context for
+// later lines, even if it was not an event. PHP's mail log consists only of such lines.
 func (p *Parser) LastLineUseful() bool { return p.lineHasOutgoing || p.lineProvidesContext }
 
 // dispatch passes the message to the parser for the mail server that wrote it.

@@ -24,7 +24,7 @@ type postfixParser struct {
 
 // An smtpdClient caches the HOST[IP] text and parsed address of the client that an smtpd process is serving.
 type smtpdClient struct {
-	hostTextLen uint8 // length of hostText; 0 if it is not cached because it is too long or has a port
+	hostTextLen uint8 // bytes used in hostText; 0 if the text is too long or has a port
 	hostText    [48]byte
 	addr        netip.Addr
 	smtpdSession
@@ -35,8 +35,8 @@ type smtpdSession struct {
 	connected             bool // the session's "connect from" line was seen
 	disconnectedAfterAuth bool // the client disconnected after AUTH
 	relayDenied           bool // a recipient was rejected with "Relay access denied"
-	// senderHash is the hash of the user who authenticated and sent a message. It is set only if Options.Outgoing is
-	// set.
+	// senderHash is the hash of the user who authenticated and sent a message in this session. It is 0 unless
+	// Options.Outgoing is enabled.
 	senderHash uint32
 }
 
@@ -237,7 +237,8 @@ func parseClient(k Kind, b []byte, e *Event) (rest []byte, ok bool) {
 	return rest, true
 }
 
-// parseDelimitedClient parses a HOST[IP] that either ends the line or is followed by the byte next.
+// parseDelimitedClient parses a Postfix client, HOST[IP], which must either end the line or be followed by the
+// delimiter byte in the next argument.
 func parseDelimitedClient(k Kind, b []byte, next byte, e *Event) bool {
 	rest, ok := parseClient(k, b, e)
 	return ok && atFieldEnd(rest, next)
@@ -259,13 +260,15 @@ func parseTrailingClient(k Kind, b []byte, e *Event) bool {
 	return ok && len(rest) == 0
 }
 
-// parseClientAfterCommand parses "CMD[ (N bytes)] from CLIENT".
+// parseClientAfterCommand parses "COMMAND[ (N bytes)] from HOST[IP]" in a Postfix line, and sets the kind and source of
+// e.
 func parseClientAfterCommand(k Kind, b []byte, next byte, e *Event) bool {
 	c, ok := skipCommand(b)
 	return ok && parseDelimitedClient(k, c, next, e)
 }
 
-// skipCommand skips "CMD[ (N bytes)] from ". CMD is Postfix's name for the command, not client input.
+// skipCommand skips the "COMMAND[ (N bytes)] from " that precedes the client in a Postfix line. COMMAND is Postfix's
+// name for the SMTP command, not client input.
 func skipCommand(b []byte) ([]byte, bool) {
 	i := commandLen(b)
 	if i == 0 {
@@ -377,8 +380,8 @@ func (p *postfixParser) parseLostConnection(m []byte, e *Event) bool {
 	return ok && atFieldEnd(rest, 0)
 }
 
-// classifyPipelining returns the event kind for "CMD from CLIENT[: TEXT]". TEXT is what the client sent without waiting
-// for the reply.
+// classifyPipelining returns the event kind for the rest of Postfix's "improper command pipelining after" line,
+// "COMMAND from CLIENT[: TEXT]". TEXT is what the client sent without waiting for the reply.
 func classifyPipelining(b []byte) Kind {
 	n := commandLen(b)
 	switch string(b[:n]) {

@@ -3,7 +3,8 @@ package maillog
 import "bytes"
 
 // postscreenLineRules match all postscreen lines except rejections. Each line has a literal prefix and then the client
-// as [IP]:PORT. In some lines, a number or duration and the separator beforeClient come between the two.
+// as [IP]:PORT. If the beforeClient field is set, the prefix is first followed by a number or duration and that
+// separator.
 var postscreenLineRules = [...]struct {
 	prefix       string
 	beforeClient []byte
@@ -87,7 +88,8 @@ func (p *postfixParser) parsePostscreen(m []byte, e *Event) bool {
 	return false
 }
 
-// parsePostscreenReject parses "{RCPT|CONNECT|connect|...} from [IP]:PORT: REPLY; from=<S>, to=<R>, ...".
+// parsePostscreenReject parses the text after "reject: " in a postscreen line: "{RCPT|CONNECT|connect|...} from
+// [IP]:PORT: REPLY; from=<SENDER>, to=<RECIPIENT>, ...".
 func parsePostscreenReject(b []byte, e *Event) bool {
 	n := countLeading(b, classLetter, 24)
 	c, ok := cutPrefix(b[n:], " from ")

@@ -61,9 +61,10 @@ func (p *postfixParser) parseCleanup(m []byte, e *Event) bool {
 	return true
 }
 
-// parseContentReject parses "{header|body|...} TEXT from CLIENT; from=<S> to=<R> proto=P helo=<H>[: reason]". The
-// client controls TEXT, S, R and H, on both sides of CLIENT. Postfix always writes "; from=<" after CLIENT, so that
-// marker locates it if it occurs once. Otherwise the line is ambiguous and yields no event.
+// parseContentReject parses a rejection by Postfix's header or body checks: "{header|body|...} TEXT from CLIENT;
+// from=<S> to=<R> proto=P helo=<H>[: reason]". The client controls TEXT, S, R and H, on both sides of CLIENT. Postfix
+// always writes "; from=<" after CLIENT, so that marker locates CLIENT if it occurs only once. Otherwise the line is
+// ambiguous and yields no event.
 func parseContentReject(b []byte, e *Event) bool {
 	kind := b
 	if i := bytes.IndexByte(b, ' '); i > 0 {
@@ -152,8 +153,9 @@ func (p *postfixParser) forgetMessage(id []byte) {
 	}
 }
 
-// parseDelivery parses "QUEUEID: to=<R>[, orig_to=<O>], relay=.., .., status=S (TEXT)". R and O come from the client or
-// the administrator, and TEXT from the destination. The event's source is the client that submitted the message.
+// parseDelivery parses a Postfix delivery line, "QUEUEID: to=<R>[, orig_to=<O>], relay=.., .., status=S (TEXT)". The
+// addresses R and O come from the client or the administrator, and TEXT from the destination. The event's source is the
+// client that submitted the message.
 func (p *postfixParser) parseDelivery(m []byte, e *Event) bool {
 	id, b, ok := cutQueueID(m)
 	if !ok {
@@ -240,7 +242,8 @@ func (p *postfixParser) checkReinjected(w *pendingEntry, relay, status []byte, n
 	return true
 }
 
-// parsePostfixStatus parses "STATUS (TEXT)". It returns false for address verification probes.
+// parsePostfixStatus returns the delivery result for the value of Postfix's status= field, such as "sent (TEXT)". It
+// returns false for the statuses of address verification probes.
 func parsePostfixStatus(status []byte) (r Result, ok bool) {
 	switch word := status[:wordLen(status)]; string(word) {
 	case "sent":
@@ -333,7 +336,7 @@ func (p *postfixParser) revokeDelivery(key uint64, w *pendingEntry, origTo, reas
 	case e.Kind == Trap:
 	case !w.trapExempt && (mentionsSpam(reason) || hasPrefix(reason, "UBE,") || containsFold(reason, "infected")):
 		e.Kind = SpamReject
-	default: // a bounce, mail from a local user, or a forbidden attachment
+	default: // the message is a bounce, is from a local user, or has a forbidden attachment
 		e.Kind = Other
 	}
 	e.RevokesDelivery = true

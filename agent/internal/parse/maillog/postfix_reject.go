@@ -2,7 +2,8 @@ package maillog
 
 import "bytes"
 
-// parseAction parses "ACTION: CMD from CLIENT: REPLY; ...". Only the actions reject and milter-reject are rejections.
+// parseAction parses the smtpd line for an access action such as reject, hold or discard: "ACTION: CMD from CLIENT:
+// REPLY; ...". Only the actions reject and milter-reject count as rejections.
 func (p *postfixParser) parseAction(id, b []byte, e *Event) bool {
 	n := 0
 	for n < len(b) && n < 32 && (b[n]|0x20-'a' < 26 || b[n] == '_' || b[n] == '-') {
@@ -133,8 +134,9 @@ func trailingSASLUsername(reply []byte) []byte {
 	return user
 }
 
-// parseEnvelope parses "REPLY; from=<S>[,] to=<R>[,] proto=...". rest is the text after R if R has a clear end, and
-// otherwise the text after " to=<".
+// parseEnvelope extracts the sender and recipient from the end of a Postfix rejection, "REPLY; from=<SENDER>[,]
+// to=<RECIPIENT>[,] proto=...". The rest result is the text after the recipient or, if the recipient's end is
+// ambiguous, the text after " to=<".
 func parseEnvelope(reply []byte) (from, to, rest []byte, ok bool) {
 	i := bytes.Index(reply, postfixFromMarker)
 	if i < 0 {
@@ -144,8 +146,8 @@ func parseEnvelope(reply []byte) (from, to, rest []byte, ok bool) {
 	if i = indexAngleBracket(b); i == len(b) {
 		return nil, nil, nil, true
 	}
-	// A sender address that contains "<" is malformed, so its end is uncertain. Search for the recipient from its
-	// start.
+	// A sender address that contains "<" is malformed, so its end is uncertain. In that case, search for the recipient
+	// from the start of the sender address.
 	if b[i] == '<' {
 		from = untilClosingAngle(b)
 	} else {

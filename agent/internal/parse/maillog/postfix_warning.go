@@ -2,8 +2,8 @@ package maillog
 
 import "bytes"
 
-// smtpdWarnings are the Postfix smtpd warnings that consist of a literal prefix and a client. The client must be
-// followed by the byte in the field next, or by the end of the line.
+// smtpdWarnings are the Postfix smtpd warnings that consist of a literal prefix and a client. Unless the client ends
+// the line, it must be followed by the delimiter byte that each entry's "next" field holds.
 var smtpdWarnings = [...]struct {
 	prefix string
 	next   byte
@@ -58,8 +58,8 @@ func (p *postfixParser) parseWarning(h *header, b []byte, e *Event) bool {
 	if rest, ok = cutPrefix(rest, ": SASL "); !ok || !p.parseSASLFailure(rest, e) {
 		return false
 	}
-	// Record that this failure had its own line, so that the disconnect summary does not count it again. For an
-	// AuthFailure, loginDeduplicator.deduplicate does that.
+	// Record that this failure had its own log line, so that it is not counted again from the totals in the session's
+	// disconnect line. For an AuthFailure event, loginDeduplicator.deduplicate records this instead.
 	if e.Kind != AuthFailure {
 		p.logins.getOrCreate(e.Source.As16()).recordReported(e.Count, e.Time.Unix())
 	} else if name := p.saslNames.takeName(h.logHostKey(), e.Time.Unix(), e.Count); e.User == 0 && name != nil {
@@ -68,8 +68,9 @@ func (p *postfixParser) parseWarning(h *header, b []byte, e *Event) bool {
 	return true
 }
 
-// parseSASLFailure parses "MECH authentication failed: REASON[, sasl_username=U]". The client controls MECH, so the
-// text after it is trusted only if MECH is a single word. Otherwise the failure counts without a login name.
+// parseSASLFailure parses Postfix's "MECHANISM authentication failed: REASON[, sasl_username=USER]". The client
+// controls MECHANISM, so the text after it is trusted only if MECHANISM is a single word. Otherwise the failure counts
+// without a login name.
 func (p *postfixParser) parseSASLFailure(b []byte, e *Event) bool {
 	i := bytes.IndexByte(b, ' ')
 	if i < 0 {
@@ -104,7 +105,8 @@ func (p *postfixParser) parseSASLFailure(b []byte, e *Event) bool {
 var anvilLimits = [...]string{"Connection concurrency", "Connection rate", "Message delivery request rate",
 	"Recipient address rate", "New TLS session rate", "AUTH command rate"}
 
-// cutLimitExceeded removes a leading "LIMIT limit exceeded: N from ".
+// cutLimitExceeded removes the start of a Postfix rate limit warning, such as "Connection rate limit exceeded: 51 from
+// ", and returns the text that names the client.
 func cutLimitExceeded(b []byte) ([]byte, bool) {
 	for _, what := range &anvilLimits {
 		if b[0] != what[0] {

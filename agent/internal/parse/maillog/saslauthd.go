@@ -20,13 +20,14 @@ type saslNameMatcher struct {
 	name           []byte // login name from saslauthd that is not yet matched to a Postfix line
 	unmatchedCount int    // number of Postfix failure lines still expected for that login name
 	ambiguous      bool   // failures cannot currently be matched to names
-	nameBuf        []byte // buffer for the next name
+	nameBuf        []byte // reusable buffer in which the next login name is assembled
 }
 
 // saslMatchWindowSeconds is the maximum time between the SASL daemon's line and the matching Postfix line.
 const saslMatchWindowSeconds = 3
 
-// expireOldNames records the time of a new line and discards names that are too old to match.
+// expireOldNames records the time of a new saslauthd or Postfix line, and discards any login name that has waited too
+// long for its Postfix failure line.
 func (a *saslNameMatcher) expireOldNames(log uint64, now int64) {
 	if d := now - a.lastLineAt; d > saslMatchWindowSeconds || d < -saslMatchWindowSeconds {
 		a.logHostKey, a.unmatchedCount, a.ambiguous = log, 0, false
@@ -49,8 +50,8 @@ func (a *saslNameMatcher) addName(log uint64, now int64, user, realm []byte) {
 	a.unmatchedCount++
 }
 
-// takeName returns the login name for n Postfix failures, or nil if it is ambiguous. The result is valid until the next
-// line.
+// takeName returns the login name that the SASL daemon logged for the n failed logins in a Postfix line, or nil if the
+// name is ambiguous. The result is valid until the next line is parsed.
 func (a *saslNameMatcher) takeName(log uint64, now int64, n int) []byte {
 	if a.expireOldNames(log, now); a.ambiguous || n > a.unmatchedCount {
 		a.ambiguous = true

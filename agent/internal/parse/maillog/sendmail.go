@@ -16,7 +16,7 @@ import "bytes"
 // In "QUEUEID: to=<R>, ... relay=MX [IP], ..., stat=...", the relay is the destination.
 type sendmailParser struct {
 	*commonState
-	rejectedRecipients pendingTable // maps a queue ID to its rejected recipient count and dataAbortedFlag
+	rejectedRecipients pendingTable // rejected recipients per queue ID; the count may include dataAbortedFlag
 	processLogins      pendingTable // maps a process to its authenticated user, if Options.Outgoing is set
 
 	lastPregreet repeatDetector
@@ -95,7 +95,8 @@ func parseLostInput(b []byte, e *Event) bool {
 	return false
 }
 
-// parseRelayPrefixedLine parses the Sendmail messages that begin with the client (RELAY).
+// parseRelayPrefixedLine parses the Sendmail messages that begin with the client's name and address, such as "NAME
+// [IP]: possible SMTP attack: ...".
 func parseRelayPrefixedLine(b []byte, e *Event) bool {
 	c, ok := parseLeadingRelay(b, e)
 	if !ok {
@@ -210,7 +211,8 @@ func parseLeadingRelay(b []byte, e *Event) (rest []byte, ok bool) {
 	return rest, true
 }
 
-// parseTrailingRelay parses the last ", relay=RELAY", which must end the line. head is the text before it.
+// parseTrailingRelay parses the client in the last ", relay=" field of a Sendmail line, which must end the line. The
+// head result is the text before that field.
 func parseTrailingRelay(b []byte, e *Event) (head []byte, ok bool) {
 	i := lastIndex(b, ", relay=")
 	if i < 0 || len(b) > maxUntruncatedLen {
@@ -220,7 +222,8 @@ func parseTrailingRelay(b []byte, e *Event) (head []byte, ok bool) {
 	return b[:i], ok && len(c) == 0
 }
 
-// parseNameAndAddr parses "NAME [IP]", where NAME may also be "[IP]".
+// parseNameAndAddr parses a Sendmail client, "NAME [IP]", and stores the address in e.Source. A client without a host
+// name appears as "[IP] [IP]".
 func parseNameAndAddr(b []byte, e *Event) (rest []byte, ok bool) {
 	if hasPrefix(b, " [") { // the host name is empty
 		b = b[1:]
@@ -235,7 +238,7 @@ func parseNameAndAddr(b []byte, e *Event) (rest []byte, ok bool) {
 
 // ---- Logins
 
-// parseLogin parses a successful login, "RELAY, authid=U, mech=M, bits=N".
+// parseLogin parses the rest of Sendmail's line for a successful login, "CLIENT, authid=USER, mech=MECHANISM, bits=N".
 func (p *sendmailParser) parseLogin(h *header, b []byte, e *Event) bool {
 	b, ok := parseLeadingRelay(b, e)
 	if !ok {
@@ -256,7 +259,8 @@ func (p *sendmailParser) parseLogin(h *header, b []byte, e *Event) bool {
 	return true
 }
 
-// parseAuthFailure parses "MECH): REASON (-N) SASL(-N): ...[, user=U], relay=RELAY".
+// parseAuthFailure parses the text after "AUTH failure (" in a Sendmail line: "MECHANISM): REASON (-N) SASL(-N): ...[,
+// user=USER], relay=CLIENT".
 func (p *sendmailParser) parseAuthFailure(b []byte, e *Event) bool {
 	head, ok := parseTrailingRelay(b, e)
 	if !ok {
@@ -277,8 +281,8 @@ func (p *sendmailParser) parseAuthFailure(b []byte, e *Event) bool {
 
 // ---- Rejected recipients and senders
 
-// parseRuleset parses "NAME, arg1=X[, arg2=Y], relay=RELAY, reject=NNN ...". The client controls X, and the reply
-// repeats it.
+// parseRuleset parses the text after "ruleset=" in a Sendmail rejection: "NAME, arg1=X[, arg2=Y], relay=CLIENT,
+// reject=NNN ...". The client controls X, and the SMTP reply repeats X.
 func parseRuleset(b []byte, e *Event) bool {
 	marker := []byte(", relay=")
 	i := bytes.Index(b, marker)
@@ -309,7 +313,8 @@ func parseRuleset(b []byte, e *Event) bool {
 	return true
 }
 
-// parseMessageRuleset is like parseRuleset for a line with a queue ID, and also extracts the recipient.
+// parseMessageRuleset parses a Sendmail "ruleset=" rejection that has a queue ID. In addition to what parseRuleset
+// does, it extracts the recipient.
 func (p *sendmailParser) parseMessageRuleset(id, b []byte, e *Event) bool {
 	if !parseRuleset(b, e) {
 		return false
@@ -323,7 +328,8 @@ func (p *sendmailParser) parseMessageRuleset(id, b []byte, e *Event) bool {
 		e.User, e.SameMessage = p.relayRecipientHash(to, lastAtSign(to)), p.lastRelayDenied.isRepeat(e, p.queueKey(id))
 	}
 	if r, ok := cutPrefix(b, "check_rcpt, arg1=<"); ok && p.traps.match(untilClosingAngle(r)) {
-		// Only mark the message here. Its later from= line shows whether the sender is exempt from spamtraps.
+		// Only note the spamtrap hit here, without an event. The message's later from= line shows whether the sender is
+		// exempt from spamtraps.
 		p.addRejections(id, 0, 0, true, e)
 	}
 	return true
@@ -366,7 +372,8 @@ func classifySendmailReply(rc replyCode, text []byte) Kind {
 	return Other
 }
 
-// parseUnknownUser parses "R>... User unknown". It counts the rejection but yields no event.
+// parseUnknownUser parses Sendmail's "<RECIPIENT>... User unknown", starting after the "<". It counts the rejection but
+// yields no event, because the line has no client address.
 func (p *sendmailParser) parseUnknownUser(h *header, id, b []byte, e *Event) bool {
 	if bytes.HasSuffix(b, []byte(">... User unknown")) || bytes.HasSuffix(b, []byte(">... No such user here")) || bytes.HasSuffix(b, []byte(">... No such user")) {
 		p.countRejectedRecipient(h, id, untilClosingAngle(b), e)
@@ -398,12 +405,12 @@ func (p *sendmailParser) addRejections(id []byte, n int, rcptHash uint64, trap b
 
 // ---- Messages
 
-// parseFromLine parses the summary of a MAIL command, "<S>, size=N, class=N, nrcpts=N, [msgid=<M>, ...]relay=RELAY".
-// The client controls S and M.
+// parseFromLine parses the text after "from=" in Sendmail's summary of a MAIL command: "<SENDER>, size=N, class=N,
+// nrcpts=N, [msgid=<ID>, ...]relay=CLIENT". The client controls SENDER and ID.
 //
 // A message was received if recipients were accepted and the line has a msgid. There is no msgid after RSET or QUIT
 // without DATA, and an aborted DATA is preceded by a "collect:" line. If more recipients were rejected than accepted,
-// the event is UnknownRecipient with their count.
+// the event is UnknownRecipient with the number of rejected ones.
 func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
 	key, rejected, trap, rcptHash := p.queueKey(id), 0, false, uint64(0)
 	if w := p.rejectedRecipients.getUnexpired(key, e.Time.Unix()); w != nil {
@@ -501,7 +508,8 @@ func parseSubmissionInfo(head []byte) (login, msa bool) {
 	return login, bytes.Contains(b, []byte(", daemon=MSA")) || bytes.Contains(b, []byte(", daemon=MSP"))
 }
 
-// parseCollect parses "premature EOM: REASON" and the line that follows it, "relay=RELAY, from=<S>, info=REASON".
+// parseCollect parses the two "collect:" lines that Sendmail logs if a client disconnects while sending a message:
+// "premature EOM: REASON", and then "relay=CLIENT, from=<SENDER>, info=REASON".
 func (p *sendmailParser) parseCollect(id, b []byte, e *Event) bool {
 	c, ok := cutPrefix(b, "relay=")
 	if !ok && !hasPrefix(b, "premature EOM") {
@@ -561,8 +569,8 @@ func (p *sendmailParser) parseMilter(h *header, id, b []byte, e *Event) bool {
 	return true
 }
 
-// parseDelivery parses "R[,R...], [ctladdr=.., ]delay=.., ..., stat=S". It yields one event per line, for the first
-// spamtrap or else the first recipient.
+// parseDelivery parses the text after "to=" in a Sendmail delivery line: "RECIPIENT[,RECIPIENT...], [ctladdr=..,
+// ]delay=.., ..., stat=STATUS". It yields one event per line, for the first spamtrap or else the first recipient.
 func (p *sendmailParser) parseDelivery(id, b []byte, e *Event) bool {
 	w := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
 	if w == nil {
@@ -592,7 +600,8 @@ func (p *sendmailParser) parseDelivery(id, b []byte, e *Event) bool {
 	return p.transit.emitRecipient(w, first, origTo, bytes.Contains(b, []byte(", stat=Sent")), e)
 }
 
-// recordDeliveryResult records the delivery result for n recipients, the first of which is to.
+// recordDeliveryResult records the result of a Sendmail delivery line that lists n recipients. The to argument is the
+// first of them.
 func (p *sendmailParser) recordDeliveryResult(w *pendingEntry, id, to []byte, n int, b []byte, e *Event) {
 	_, stat, ok := bytes.Cut(b, []byte(", stat="))
 	if !ok || hasPrefix(stat, "queued") {

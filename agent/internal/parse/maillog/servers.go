@@ -24,7 +24,8 @@ const (
 
 var mtaNames = [NumMTAs]string{"auto", "postfix", "exim", "sendmail", "opensmtpd", "dovecot", "courier", "format", "php"}
 
-// MTANames returns the names of all MTA values. MTAChoices returns them in the form "a, b or c".
+// MTANames returns the config names of all supported mail servers. MTAChoices returns the same names in the form "a, b
+// or c".
 func MTANames() []string { return mtaNames[:] }
 func MTAChoices() string {
 	return strings.Join(mtaNames[:NumMTAs-1], ", ") + " or " + mtaNames[NumMTAs-1]

@@ -53,8 +53,8 @@ func classifyPostfixReply(r []byte, content bool) Kind {
 		return ProtocolError
 	}
 	if i := bytes.Index(text, []byte("Error: too m")); i >= 0 && bytes.Contains(text[i:], []byte(" from ")) {
-		// Postfix's per-client limits include "from CLIENT". A similar error without it is about the recipients of one
-		// message.
+		// Postfix's errors for per-client limits include "from CLIENT". Without that part, a "too many" error concerns
+		// the number of recipients in one message.
 		return RateLimit
 	}
 	if rc.subject == '3' {
@@ -66,8 +66,8 @@ func classifyPostfixReply(r []byte, content bool) Kind {
 	return Other
 }
 
-// isBlockedUsingReply reports whether text is "CLASS WHAT blocked using NAME ...", the example for hiding a DNSBL key
-// under rbl_reply_maps in postconf(5).
+// isBlockedUsingReply reports whether text is a DNSBL rejection such as "Client host 192.0.2.1 blocked using NAME ...".
+// postconf(5) suggests this form under rbl_reply_maps to hide a DNSBL access key.
 func isBlockedUsingReply(text []byte) bool {
 	for _, class := range [...]string{"Client host ", "Unverified Client host ", "Helo command ", "Sender address ", "Recipient address "} {
 		if b, ok := cutPrefix(text, class); ok {
@@ -208,10 +208,11 @@ func mentionsSpam(text []byte) bool {
 // A replyCode holds the relevant parts of an SMTP reply code and enhanced status code, "NNN D.S.N".
 type replyCode struct {
 	permanent       bool // the code is 5xx, or 5.x.x if there is no three-digit code
-	subject, detail byte // S and N of the enhanced status code D.S.N; 0 unless a single digit
+	subject, detail byte // second and third part of the enhanced status code; 0 unless one digit
 }
 
-// splitReply splits "NNN [D.S.N ]text" or "[D.S.N ]text" into its codes and text.
+// splitReply splits an SMTP reply, such as "550 5.1.1 text", into its codes and text. The three-digit code and the
+// enhanced status code are both optional.
 func splitReply(b []byte) (rc replyCode, text []byte) {
 	if hasSimpleReplyCode(b) {
 		return replyCode{b[0] == '5', b[6], b[8]}, b[10:]
@@ -245,7 +246,8 @@ func splitReply(b []byte) (rc replyCode, text []byte) {
 	return rc, b[n+1:]
 }
 
-// hasSimpleReplyCode reports whether b begins with "NNN D.S.N ", with one digit each for D, S and N.
+// hasSimpleReplyCode reports whether b begins with an SMTP reply code and an enhanced status code with one digit per
+// part, such as "550 5.1.1 ".
 func hasSimpleReplyCode(b []byte) bool {
 	return len(b) > 10 && matchesLayout(b, "000 0.0.0 ")
 }

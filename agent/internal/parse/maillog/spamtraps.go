@@ -127,7 +127,7 @@ func (t *Traps) match(a []byte) bool {
 	return t.matchAt(a, lastAtSign(a))
 }
 
-// matchAt is like match, but the caller passes the index of the address's last @.
+// matchAt reports whether the email address a is a spamtrap. The at argument is the index of the last @ in a.
 func (t *Traps) matchAt(a []byte, at int) bool {
 	if at <= 0 || len(a) > maxRecipientLen {
 		return false
@@ -217,8 +217,8 @@ func (t *Traps) matchAfterMarker(b, marker []byte) bool {
 	}
 }
 
-// matchAnyRecipient reports whether the recipient address to is a spamtrap, or any address that follows " to=<" in the
-// rest of the line is. The at argument is the index of the last @ in the recipient.
+// matchAnyRecipient reports whether a line names a spamtrap, either in the "to" argument or after any " to=<" in the
+// rest of the line. The "at" argument is the index of the last @ in the recipient.
 func (t *Traps) matchAnyRecipient(to []byte, at int, rest []byte) bool {
 	if t.matchAt(to, at) {
 		return true
@@ -269,7 +269,8 @@ var (
 	eximSenderMarker       = []byte(" F=<")
 )
 
-// matchPostfixReply reports whether Postfix's "REPLY; from=<S>[,] to=<R>[,] proto=..." is a spamtrap hit.
+// matchPostfixReply reports whether the end of a Postfix line, "REPLY; from=<SENDER>[,] to=<RECIPIENT>[,] proto=...",
+// names a spamtrap as the recipient. Bounces and verification callouts do not count.
 func (t *Traps) matchPostfixReply(b []byte) bool {
 	if t == nil {
 		return false

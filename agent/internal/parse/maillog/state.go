@@ -48,18 +48,19 @@ const maxSavedTransitSeconds = 60
 
 var errInvalidState = errors.New("not a table of pending queue ids")
 
-// pendingTables returns the tables that are saved. Their indexes are part of the state format, so the order must never
-// change.
+// pendingTables returns the tables of unfinished messages and sessions that are saved across restarts. Their indexes
+// are part of the state format, so the order must never change.
 func (p *Parser) pendingTables() [6]*pendingTable {
 	return [...]*pendingTable{&p.postfix.clientsByQueueID, &p.opensmtpd.sessions, &p.sendmail.rejectedRecipients, &p.transit.pendingTable, &p.exim.fileDuplicates, &p.formats.sessions}
 }
 
-// MarshalState encodes the state that later lines may depend on. It should be stored together with the log checkpoints.
+// MarshalState encodes the parser state that later log lines may depend on. It should be stored together with the read
+// positions in the logs.
 //
-// It contains accepted recipients whose message has not arrived yet, open OpenSMTPD sessions, recipients rejected by
-// Sendmail, in-transit messages of the last minute, failed logins and rejections that were already counted, and the
-// last event of each log. Expired entries are omitted. A busy server has a few dozen entries of the first kind, at 33
-// bytes each. Sessions that never send a message remain for PendingAge.
+// The state contains accepted recipients whose message has not arrived yet, open OpenSMTPD sessions, recipients
+// rejected by Sendmail, in-transit messages of the last minute, failed logins and rejections that were already counted,
+// and the last event of each log. Expired entries are omitted. A busy server has a few dozen entries for messages that
+// have not arrived yet, at 33 bytes each. Sessions that never send a message remain for Options.PendingAge.
 func (p *Parser) MarshalState() []byte {
 	b := make([]byte, stateHeaderSize, 1024)
 	copy(b, stateMagic)
@@ -144,8 +145,8 @@ func (p *Parser) RestoreState(b []byte) error {
 
 func (p *Parser) seedCheck() uint64 { return mix64(p.seed + 0x6d787368) }
 
-// savedState holds the decoded parser state other than the pending tables: failed logins, Exim duplicates and the last
-// event of each log.
+// savedState holds part of the parser state that was decoded after a restart: recent failed logins, recent Exim
+// rejections, and the last event of each log. Unfinished messages and sessions are restored separately.
 type savedState struct {
 	logins     loginDeduplicator
 	duplicates duplicateFilter

@@ -51,7 +51,8 @@ const (
 // hundred addresses cannot evict another source.
 type loginDeduplicator struct {
 	seed maphash.Seed
-	// current and previous are allocated on first use. When current is full, it replaces previous and starts empty.
+	// current and previous hold the newer and the older sources, and are allocated on first use. When current is full,
+	// its entries replace those of previous, and current starts empty.
 	current, previous loginGeneration
 	lastEntry         *loginEntry // most recently used entry, which the next lookup usually needs
 }
@@ -74,13 +75,14 @@ type loginEntry struct {
 // loginFailures is the recent failed-login state of one source.
 type loginFailures struct {
 	lastCountedAt int64 // Unix time of the last counted failure
-	// expectedReports holds, for each logging program, the number of already counted failures that it has yet to log.
+	// expectedReports holds, for each program that logs failed logins, the number of failures that were already counted
+	// from another program's lines and that this program has yet to log.
 	expectedReports [numReporters]uint16
 	// lastDBFailure holds the most recent password database failure logged by Dovecot's auth process, its worker and
 	// PAM.
 	lastDBFailure [numReporters - 1]databaseFailure
-	// reportedCount is the number of recent failed logins that had their own Postfix log line. countUnreported
-	// subtracts it from the total in a disconnect line.
+	// reportedCount is the number of recent failed logins that had their own Postfix log line. They are subtracted from
+	// the total in the session's disconnect line, so that they do not count twice.
 	reportedCount uint16
 	unnamedCount  uint16 // failures that were counted without a login name
 	reportedAt    int64
@@ -129,8 +131,8 @@ func (l *loginFailures) recordReported(n int, now int64) {
 	l.reportedCount, l.reportedAt = uint16(min(int(l.reportedCount)+n, math.MaxUint16)), now
 }
 
-// countUnreported returns how many of the n failures in a disconnect summary had no line of their own. On a service
-// without AUTH, the summary is the only line that Postfix logs.
+// countUnreported returns how many of the n failed logins in a Postfix disconnect line had no log line of their own. On
+// a service without AUTH, the disconnect line is the only place where Postfix logs them.
 func (t *loginDeduplicator) countUnreported(a netip.Addr, n int, now int64) int {
 	if t.current.index == nil {
 		return n
@@ -182,8 +184,8 @@ func (l *loginFailures) countNewFailures(h *header, user uint64, n int, now int6
 	return n
 }
 
-// getOrCreate returns the entry for a source in the current generation, adding it if needed. The result is valid until
-// the next call.
+// getOrCreate returns the failed-login state of a source address, creating it if needed. The result is valid until the
+// next call.
 func (t *loginDeduplicator) getOrCreate(addr [16]byte) *loginFailures {
 	if t.lastEntry != nil && t.lastEntry.addr == addr {
 		return &t.lastEntry.loginFailures
@@ -233,9 +235,9 @@ func (g *loginGeneration) add(i int, addr [16]byte, l loginFailures) int {
 	return len(g.entries) - 1
 }
 
-// restore adds a source from the saved state to the previous table if old is true, and otherwise to the current one.
-// The saved state lacks reportedCount, so all failures in the source's open sessions are assumed to have had their own
-// log line.
+// restore adds a source's failed logins from the saved parser state. They go into the table of older sources if old is
+// true, and otherwise into that of newer sources. The saved state lacks reportedCount, so all failures in the source's
+// open sessions are assumed to have had their own log line.
 func (t *loginDeduplicator) restore(old bool, addr [16]byte, l loginFailures) {
 	t.lazyInit()
 	l.reportedCount, l.reportedAt = math.MaxUint16, l.lastCountedAt
@@ -250,8 +252,9 @@ func (t *loginDeduplicator) restore(old bool, addr [16]byte, l loginFailures) {
 	}
 }
 
-// forEach calls f for each source with a failed login in the last loginWindowSeconds. It visits the previous table if
-// old is true, and otherwise the current one. It sorts by address so that the encoded state is deterministic.
+// forEach calls f for each source with a failed login in the last loginWindowSeconds. It visits the table of older
+// sources if old is true, and otherwise that of newer sources. It sorts by address so that the encoded state is
+// deterministic.
 func (t *loginDeduplicator) forEach(old bool, f func([16]byte, *loginFailures)) {
 	newest := int64(0)
 	for i := range t.current.entries {

@@ -25,8 +25,8 @@ type pendingEntry struct {
 	key     uint64 // 0 marks an unused entry
 	addr    [16]byte
 	addedAt int64 // Unix time at which the entry was added
-	// submission is set for a submission service or an authenticated client. In sendmailParser.rejectedRecipients, it
-	// instead means that a recipient is a spamtrap.
+	// submission is set if the client used a submission service or authenticated. The table
+	// sendmailParser.rejectedRecipients reuses this field to mean that a recipient is a spamtrap.
 	submission bool
 	loginOnMX  bool // the client authenticated on port 25 or an unknown port; not persisted
 	// The remaining fields describe the message rather than its client.
@@ -39,7 +39,8 @@ type pendingEntry struct {
 
 func (t *pendingTable) init(n int, age int64) { t.maxEntries, t.maxAge = n, max(1, age) }
 
-// resize changes the ring's length to n. If the length is already n, it only compacts the entries.
+// resize changes the length of the ring buffer to n. If the length is already n, it only closes the gaps that removed
+// entries have left.
 func (t *pendingTable) resize(n int) {
 	old, from := t.ring, t.head
 	if n != len(old) {
@@ -159,13 +160,14 @@ func (t *pendingTable) getUnexpired(key uint64, now int64) *pendingEntry {
 	return w
 }
 
-// Some pending tables reuse the 16-byte address field of an entry to store numbers. addRejectionCount stores a count
-// and a recipient hash there, and addCountPair stores two numbers.
+// Some tables of unfinished messages reuse the 16-byte address field of an entry to store numbers. addRejectionCount
+// stores a count and a recipient hash there, and addCountPair stores two numbers.
 
 // storedCount returns the count that addRejectionCount or addCountPair stored in the entry's address field.
 func (w *pendingEntry) storedCount() int { return int(binary.LittleEndian.Uint32(w.addr[:])) }
 
-// recipientHash returns the hash stored by addRejectionCount.
+// recipientHash returns the hash of the rejected recipient, which addRejectionCount stored in the entry's address
+// field.
 func (w *pendingEntry) recipientHash() uint64 { return binary.LittleEndian.Uint64(w.addr[8:]) }
 
 func (t *pendingTable) addRejectionCount(key uint64, n int, rcptHash uint64, trap bool, at int64) {
@@ -208,7 +210,8 @@ func (t *pendingTable) deleteSlot(i int) {
 	t.index[i] = 0
 }
 
-// copyClientTo sets the source and service of e from the message w.
+// copyClientTo copies the client's address, and whether the client used a submission service or authenticated, from the
+// tracked message w to the event e.
 func (w *pendingEntry) copyClientTo(e *Event) {
 	e.Source, e.Submission, e.loginOnMX = w.source(), w.submission, w.loginOnMX
 }

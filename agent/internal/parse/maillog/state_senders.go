@@ -8,14 +8,14 @@ type senderNameTable struct {
 }
 
 type senderName struct {
-	hash uint32 // same as pendingEntry.senderHash; 0 marks a free slot
+	hash uint32 // hash of the sender's name; 0 marks a free slot
 	text []byte
 }
 
 const (
 	maxSenderNames     = 1 << 16
 	initialSenderSlots = 64
-	maxSenderProbes    = 8 // number of slots that are probed for a name
+	maxSenderProbes    = 8 // hash table slots that are searched for a name
 )
 
 // put stores a name under its hash. It allocates only for a new name.

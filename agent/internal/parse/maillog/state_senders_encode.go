@@ -17,11 +17,11 @@ import (
 const (
 	senderRecordPrefix = "\x00writers"
 	senderRecordSize   = 8 + 1 + 4 + 1
-	maxSenderChunks    = 200 // maximum number of dummy logs, enough for a few thousand messages
+	maxSenderChunks    = 200 // limit on the strings that encode senders; enough for a few thousand messages
 )
 
-// encodeSenders encodes the senders of pending messages as a list of strings. They are saved as the names of dummy
-// logs, for compatibility with the state format of release 0.1.0.
+// encodeSenders encodes the senders of undelivered messages as a list of strings. The state format of release 0.1.0 has
+// no field for senders, so the strings are saved as if they were the names of logs.
 func (p *Parser) encodeSenders() (names []string) {
 	if !p.outgoingState.enabled {
 		return nil
@@ -54,8 +54,8 @@ func (p *Parser) encodeSenders() (names []string) {
 	return names
 }
 
-// restoreSenders restores the senders of pending messages from a dummy log name that encodeSenders produced. It returns
-// false for the name of a real log.
+// restoreSenders restores the senders of undelivered messages from a string that encodeSenders produced, and that was
+// saved as if it were the name of a log. It returns false for the name of a real log.
 func (p *Parser) restoreSenders(log string) bool {
 	log, ok := strings.CutPrefix(log, senderRecordPrefix)
 	if !ok || len(log) == 0 {

@@ -2,8 +2,8 @@ package maillog
 
 import "strings"
 
-// ForgetSenders erases the given user names or paths from the sender table. Their in-transit messages are no longer
-// reported under these names.
+// ForgetSenders erases the given user names or program paths from the parser's memory. Delivery results for their
+// undelivered messages are no longer reported under these names.
 func (p *Parser) ForgetSenders(names ...string) {
 	for i := range p.outgoingState.senderNames.slots {
 		w := &p.outgoingState.senderNames.slots[i]

@@ -9,7 +9,7 @@ type logStreams struct {
 	byName        map[string]*logStream
 }
 
-// A logStream is the state of one log that its next line may depend on.
+// A logStream holds the state that the parser carries from one line of a log to the next.
 type logStream struct {
 	id  uint32 // hash of the log's name
 	mta MTA    // server whose lines are parsed in this log
@@ -19,7 +19,7 @@ type logStream struct {
 	lastHost       uint64          // hash of the host that logged lastEvent; 0 if unknown
 	lastLogin      []byte          // copy of the login name of lastEvent
 	patterns       format.Patterns // user-defined patterns, if this is a program's own log file
-	untrustedBytes int             // number of upcoming bytes that a local user may have forged
+	untrustedBytes int             // bytes still to skip, because a local user may have forged them
 	// lastLineMaybeSplit means that the previous line was long enough for the logger to have split it, so the next line
 	// may be its remainder. It is used only for user-defined formats.
 	lastLineMaybeSplit bool
@@ -28,8 +28,8 @@ type logStream struct {
 // maxStreams is the maximum number of logs whose state is kept.
 const maxStreams = 1024
 
-// SwitchLog selects the named log as the origin of the following lines. mta restricts parsing in that log, like
-// Options.MTA.
+// SwitchLog sets the log from which the following lines are read. Unless mta is Auto, only that mail server's lines are
+// parsed in this log.
 func (p *Parser) SwitchLog(name string, mta MTA) {
 	s := p.streams.byName[name]
 	if s == nil {
@@ -41,7 +41,7 @@ func (p *Parser) SwitchLog(name string, mta MTA) {
 }
 
 func (s *logStreams) add(name string, seed uint64) *logStream {
-	if len(s.byName) >= maxStreams { // evict an arbitrary log, which affects only its next line
+	if len(s.byName) >= maxStreams { // evict an arbitrary log's state, which affects only that log's next line
 		for n := range s.byName {
 			delete(s.byName, n)
 			break

@@ -13,8 +13,8 @@ type transitTable struct {
 	pendingTable
 	hasher            *nameHasher
 	traps             *Traps
-	enabled           bool // spamtraps, Recipient events or Outgoing need this table
-	emitRecipients    bool // copy of Options.Recipients
+	enabled           bool // whether the options require accepted messages to be tracked
+	emitRecipients    bool // whether deliveries yield Recipient events; from Options.Recipients
 	abuseReportSender string
 	outgoing          *outgoingTracker
 }
@@ -33,10 +33,10 @@ func (t *transitTable) track(key uint64, e *Event, trapExempt bool) *pendingEntr
 	return w
 }
 
-// emitRecipient fills e with the event for one recipient of an accepted message. That is a Trap event for a spamtrap,
-// and otherwise a Recipient event if the message was delivered. origTo is the address that the client gave, and to is
-// the result of alias expansion. Spamtraps are matched against origTo because they may be aliases, and mailboxes are
-// identified by to so that a catch-all counts as one.
+// emitRecipient fills e with the event for one recipient of an accepted message: a Trap event for a spamtrap, and
+// otherwise a Recipient event if the message was delivered. The origTo argument is the address that the client gave,
+// and the "to" argument is the result of alias expansion. Spamtraps are matched against the original address, because
+// they may be aliases. Mailboxes are identified by the expanded address, so that a catch-all counts as one.
 func (t *transitTable) emitRecipient(w *pendingEntry, to, origTo []byte, sent bool, e *Event) bool {
 	w.copyClientTo(e)
 	e.Count = 1
