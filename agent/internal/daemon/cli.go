@@ -26,7 +26,7 @@ const (
 
 // run runs the program and returns its exit code. It is separate from Main so that tests can call it.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	terminal := stderr // replay draws its progress bar on the unfiltered stderr
+	terminal := stderr // the replay command needs raw stderr for its progress bar
 	stdout, stderr = control.NewTerminalWriter(stdout), control.NewTerminalWriter(stderr)
 	var (
 		level string
@@ -68,7 +68,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 				&cli.BoolFlag{Name: "stdin", Usage: "read the log from standard input, whatever logs the config names", Destination: &stdin},
 			}},
 		}, operations.commands(stdout, terminal, onUsage), []*cli.Command{
-			// The systemd units run the "own" and "hook" commands as root.
+			// The systemd units run the "own" command (change file ownership) and the "hook" command (run a configured
+			// program) as root.
 			{Name: "own", Hidden: true, Usage: "give the agent's user what is his", Action: func(x *cli.Context) error {
 				return chownAgentFiles(x.String("config"), x.IsSet("config"))
 			}},

@@ -20,8 +20,8 @@ import (
 
 // A configFile manages the config file and a backup of its last valid version. An invalid file is an error when an
 // operator starts the agent manually, checks the file or reloads it. But systemd may start the agent unattended, for
-// example after a power failure. The agent then uses the backup, and shows a warning in its status for as long as it
-// does.
+// example after a power failure. The agent then uses the backup, and its status shows a warning while the backup is in
+// use.
 type configFile struct {
 	path         string
 	explicitPath bool   // the path was given on the command line
@@ -50,7 +50,8 @@ func startedBySystemd() bool { return os.Getenv("NOTIFY_SOCKET") != "" }
 
 func (f *configFile) read() (*config.Config, error) { return config.Read(f.path, f.explicitPath) }
 
-// loadForStart returns the config to start with. If that is not the file on disk, f.fallbackReason explains why.
+// loadForStart returns the config to start the agent with. If the config file is invalid, it returns a fallback config
+// and records the reason in f.fallbackReason.
 func (f *configFile) loadForStart() (cfg *config.Config, err error) {
 	defer func() {
 		if err == nil {
@@ -158,7 +159,8 @@ type fileState struct {
 	size    int64
 }
 
-// recordReload updates f.running with the reloadable keys of cfg.
+// recordReload copies the reloadable settings of cfg into f.runningConfig, and keeps the previous config for a
+// rollback.
 func (f *configFile) recordReload(cfg *config.Config) {
 	f.previousConfig, f.runningConfig, f.lastStat, f.reloadFailure = f.runningConfig, mergeReloadable(f.runningConfig, cfg), fileState{}, ""
 }
@@ -171,7 +173,7 @@ func (f *configFile) warnIfOutdated(warnings *health.Warnings) {
 	}
 	cfg, err := f.read()
 	if err != nil && f.fallbackReason != "" {
-		return // the fallback warning already covers this error
+		return // the warning about the fallback config already reports this error
 	}
 	if err != nil {
 		warnings.Warn("config on disk", "the config on disk has an error; the agent goes on with the one that it read before", err)

@@ -19,7 +19,9 @@ const (
 	hostCheckInterval      = 5 * time.Second  // how often interfaces, clock and local addresses are checked
 	postfixRefreshInterval = time.Hour        // how often Postfix's mynetworks is reread
 	compactInterval        = 10 * time.Minute // how often the state file is compacted
-	maxOrphanCleanupDelay  = 10 * time.Second // maximum time from startup until orphaned BPF map entries are removed
+	// maxOrphanCleanupDelay is the maximum time after startup until BPF map entries that have no entry in the block
+	// table are removed.
+	maxOrphanCleanupDelay = 10 * time.Second
 )
 
 // maintenance runs the agent's periodic jobs, such as expiry and compaction, one at a time. It also handles config
@@ -61,8 +63,8 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 				m.warnings.Warn("clock", text, nil)
 			}
 			if !orphansRemoved && !m.cfg.Frozen && (m.core.Inputs.AllCaughtUp() && m.cfg.Cluster == nil || now.Sub(m.core.StartTime) > maxOrphanCleanupDelay) {
-				// By now, the log lines from before a crash have been reread and the peers have resent their entries,
-				// so the blocklist is complete. BPF map entries that are still not in it can be removed.
+				// By now, the log lines from before a crash have been reread and the peers have resent their blocks, so
+				// the block table is complete. BPF map entries that are missing from the block table can be removed.
 				orphansRemoved = true
 				if err := m.core.Resync(true); err != nil {
 					m.warnings.Warn("kernel", "not every block is in the kernel", err)

@@ -15,7 +15,8 @@ import (
 type operatorFeatures struct {
 	commands    func(stdout, terminal io.Writer, onUsage cli.OnUsageErrorFunc) []*cli.Command
 	rewriteArgs func(args []string) []string
-	listenAddrs func(*config.Config) []net.Addr // addresses of the listeners to inherit from the previous agent
+	// listenAddrs returns the addresses whose listening sockets are inherited from the previous agent process.
+	listenAddrs func(*config.Config) []net.Addr
 	open        func(*wiring.Core) (runningFeatures, error)
 }
 
@@ -27,8 +28,8 @@ type runningFeatures interface {
 	Flush()
 }
 
-// operations holds the entry points of the operator features. They do nothing until the init function in ops.go
-// replaces them.
+// operations holds the entry points of the operator features (control API, reports and so on). The defaults here do
+// nothing; the init function in ops.go installs the real ones.
 var operations = operatorFeatures{
 	commands:    func(io.Writer, io.Writer, cli.OnUsageErrorFunc) []*cli.Command { return nil },
 	rewriteArgs: func(args []string) []string { return args },

@@ -28,13 +28,13 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// rootConfigBackup is the path of root's copy of the last valid config, which is used if the config becomes invalid.
-// The agent keeps a separate copy that it can write.
+// rootConfigBackup is the path of a root-owned copy of the last valid config. The commands that run as root use it if
+// the config file becomes invalid. The unprivileged agent keeps its own, separate backup.
 const rootConfigBackup = "/var/lib/mxshield-hook/mxshield.yaml"
 
-// chownAgentFiles transfers the BPF pins and the state to the agent's user, who is the owner of the unit's state
-// directory. They are owned by root after an upgrade from 0.2.0 or after the agent was run manually. The cluster key
-// keeps its owner, which configuration management may set.
+// chownAgentFiles makes the agent's user the owner of the pinned BPF objects and the state files. That user is taken
+// from the owner of the systemd unit's state directory. The files belong to root after an upgrade from 0.2.0 or after
+// the agent was run manually. The cluster key file keeps its owner, which configuration management may set.
 func chownAgentFiles(path string, explicit bool) error {
 	state, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":")
 	fi, err := os.Stat(state)
@@ -61,11 +61,11 @@ func chownAgentFiles(path string, explicit bool) error {
 	return errors.Join(err, privsep.ChownTree(cfg.State, uid, gid, nil))
 }
 
-// offlineCommandFile matches the names of the command files that package offline writes.
+// offlineCommandFile matches the names of the files in which package offline queues commands while no agent is running.
 var offlineCommandFile = regexp.MustCompile(`^(\.|new-|damaged-)?order-`)
 
-// markerTempFile matches the temporary files that control.WriteMarker creates. Releases up to 0.3.0 named them like the
-// second alternative of the pattern.
+// markerTempFile matches the temporary files left by control.WriteMarker, which records that filtering is switched off.
+// The second alternative of the pattern matches the names used by releases up to 0.3.0.
 var markerTempFile = regexp.MustCompile(`^(\.` + control.MarkerName + `[0-9]+$|` + control.MarkerName + `-)`)
 
 // isStateFile reports whether the agent or mxshieldctl creates a directory entry with this name next to the state file.
@@ -76,9 +76,9 @@ func isStateFile(name, state string) bool {
 	return strings.HasPrefix(name, state+".corrupt-") || markerTempFile.MatchString(name) || offlineCommandFile.MatchString(name)
 }
 
-// makeSyslogGroupDirs creates the directories in which the agent can create syslog sockets owned by a group that it is
-// not a member of; see tail.GroupDir. Granting the agent CAP_CHOWN instead would be equivalent to granting it root,
-// because it could then take over files in /sys.
+// makeSyslogGroupDirs creates a directory for each syslog socket that must belong to a configured group. In that
+// directory, the agent can create such a socket without being a member of the group; see tail.GroupDir. Granting the
+// agent CAP_CHOWN instead would be equivalent to granting it root, because it could then take over files in /sys.
 func makeSyslogGroupDirs(logs []config.Log, uid int) (err error) {
 	for _, l := range logs {
 		if l.Group == "" || filepath.Dir(l.Syslog) != os.Getenv("RUNTIME_DIRECTORY") {
@@ -97,7 +97,8 @@ func makeSyslogGroupDirs(logs []config.Log, uid int) (err error) {
 	return err
 }
 
-// serveHook serves one hook request from the agent.
+// serveHook serves one request from the unprivileged agent to run a configured hook program or to write the cluster key
+// file.
 func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
 	return privsep.ServeHook(ctx, conn, func() (perms privsep.HookPermissions, err error) {
 		cfg, _, err := readTrustedConfig(path, false)
@@ -118,9 +119,9 @@ func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
 	})
 }
 
-// readTrustedConfig reads the config, with the same fallbacks as the agent if the file is invalid. The second result is
-// the text of the file, or nil if the file is invalid. It is an error if a user other than root could have written the
-// file.
+// readTrustedConfig reads the config file, and fails if a user other than root could have written it. If the file is
+// invalid, it uses the same fallbacks as the agent. The second result is the text of the file, or nil if the file is
+// invalid.
 func readTrustedConfig(path string, explicit bool) (cfg *config.Config, valid []byte, err error) {
 	if _, err = privsep.ResolveTrusted(path, 0); errors.Is(err, os.ErrNotExist) {
 		path = "" // ignore a file created after the ownership check

@@ -14,15 +14,17 @@ import (
 )
 
 // This file applies a changed config. Most reloadable keys take effect while the agent runs. Changing `limits`,
-// `dry_run` or `formats` restarts the agent within the same process (see maintenance.restart), because the first two
-// are constants in the eBPF program and each log format can add log inputs. Blocked sources stay blocked.
+// `dry_run` or `formats` restarts the agent within the same process (see serve), because the first two are constants in
+// the eBPF program and each log format can add log inputs. Blocked sources stay blocked.
 
-// isReloadable reports whether a reload applies key, which is a name returned by config.Config.ChangedKeys.
+// isReloadable reports whether a change to the config key takes effect on a reload. key is a name returned by
+// config.Config.ChangedKeys.
 func isReloadable(key string) bool {
 	return strings.HasPrefix(key, "allow") || slices.Contains([]string{"dns.lists", "traps", "own_domains", "limits", "dry_run", "feeds", "formats"}, key)
 }
 
-// mergeReloadable returns a copy of running with the reloadable keys taken from cfg.
+// mergeReloadable returns a copy of the running config in which the settings that a reload can change are taken from
+// cfg.
 func mergeReloadable(running, cfg *config.Config) *config.Config {
 	next := *running
 	next.Allow, next.DNSAllows, next.Traps, next.OwnDomains = cfg.Allow, cfg.DNSAllows, cfg.Traps, cfg.OwnDomains

@@ -175,7 +175,7 @@ func newTaskGroup(ctx context.Context) *taskGroup {
 	return t
 }
 
-// start runs f in a goroutine. If f fails before the group is stopped, its error is sent to t.failed.
+// start runs f in a goroutine. If f fails before the group is stopped, its error is sent to t.firstErr.
 func (t *taskGroup) start(f func(context.Context) error) {
 	t.wg.Go(func() {
 		if err := f(t.ctx); err != nil && t.ctx.Err() == nil {

@@ -56,7 +56,8 @@ func (p *Pipeline) SampleLines(a netip.Addr) []string {
 	return p.sampleLines.Get(p.opts.Config.SourceOf(a))
 }
 
-// InstallTime returns the time at which the agent started to keep scores, or the zero time if that is unknown.
+// InstallTime returns the agent's installation time, taken as the time at which it started to keep scores. It returns
+// the zero time if that is unknown.
 func (p *Pipeline) InstallTime() time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -130,8 +131,8 @@ func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 	s.Sources, s.KnownSenders = p.scorer.Len(), p.scorer.SenderCount()
 }
 
-// MayBeKnownSender reports whether mail from the address may have been accepted before, by this host or by another
-// node.
+// MayBeKnownSender reports whether mail from the address may have been accepted before. In a cluster it always returns
+// true, because another node may have accepted such mail.
 func (p *Pipeline) MayBeKnownSender(a netip.Addr) bool {
 	if p.opts.Config.Cluster != nil || p.HasAcceptedMail(a) || p.opts.KnownSenders.Lookup(a, p.opts.Table.TrustedNow(time.Now())).Known() {
 		return true

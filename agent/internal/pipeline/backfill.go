@@ -14,10 +14,10 @@ import (
 const (
 	maxBackfillBytes    = 512 << 20        // bytes of rotated logs to read; this takes a few seconds
 	backfillTimeout     = 30 * time.Second // limits the backfill on a slow disk
-	ongoingAttackWindow = 10 * time.Minute // an attack within this time before the first start is probably still going on
+	ongoingAttackWindow = 10 * time.Minute // attacks this shortly before the first start are assumed to be ongoing
 )
 
-// backfillKey is the state file key that marks the backfill as done.
+// backfillKey is the state file key which records that the rotated logs were read at the agent's first start.
 const backfillKey = "past"
 
 // A FileReader reads log files in chronological order until ctx is done. It calls event for each event and line for
@@ -32,9 +32,9 @@ func (l *LoadedState) JournalBackfillPeriod() time.Duration {
 	return tail.JournalBackfillPeriod(tail.JournalDirs, inputs.BackfillPeriod, maxBackfillBytes)
 }
 
-// Backfill reads the rotated logs on the agent's first start; the inputs read the current logs from the beginning.
-// Without it, a new agent would treat long-standing senders as unknown clients. The old logs cause no blocks, but the
-// offences in them count if the attacker returns. Backfill must be called before Run.
+// Backfill reads the rotated logs on the agent's first start. (The current log files are read from their beginning by
+// the regular inputs.) Without the rotated logs, a new agent would treat long-standing senders as unknown clients. Old
+// lines cause no blocks, but their offences count if the attacker returns. Backfill must be called before Run.
 func (p *Pipeline) Backfill(ctx context.Context, read FileReader) {
 	if !p.opts.Loaded.isFirstStart {
 		return
@@ -58,7 +58,7 @@ func (p *Pipeline) Backfill(ctx context.Context, read FileReader) {
 	})
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.scorer.DrainNotices() // discard the notices that the old logs raised
+	p.scorer.DrainNotices() // discard the scorer's warnings about the old logs
 	if err != nil {
 		p.opts.Log.Warn("an older log could not be read to its end", "error", err)
 	}

@@ -98,7 +98,8 @@ func (l *DNSLists) Reload(lists []dnslist.List) bool {
 	return true
 }
 
-// queryCountsKey is the state file key of today's DNSBL query counts.
+// queryCountsKey is the state file key for the number of DNSBL queries sent today, which count against the daily
+// budgets.
 const queryCountsKey = "dns_budgets"
 
 // HasLists reports whether any DNSBL or DNSWL is configured. Without lists, only PTR names are looked up.
@@ -121,8 +122,8 @@ func (l *DNSLists) recentFinding(a netip.Addr) (f dnslist.Finding, ok bool) {
 	return l.engine.CachedFinding(a)
 }
 
-// applyListResults is the policy check that uses DNSBL and DNSWL results. It adds them to the verdict's evidence, and
-// raises the block threshold for a source that a DNSWL lists.
+// applyListResults is the policy check that uses DNSBL and DNSWL results. It adds the results to the evidence for the
+// proposed block, and raises the score threshold for a source that a DNSWL lists.
 func (l *DNSLists) applyListResults(c *policy.Case) (a policy.Result) {
 	f, ok := l.recentFinding(c.Source)
 	if !ok || !l.HasLists() {
@@ -146,7 +147,8 @@ func (l *DNSLists) applyListResults(c *policy.Case) (a policy.Result) {
 // may start later than the agent.
 const UnreachableWarnDelay = 5 * time.Minute
 
-// Status adds the DNS section to the status, with a warning for each suspended list.
+// Status adds the state of the resolvers, DNSBLs and DNSWLs to the agent's status, with a warning for each list whose
+// queries are suspended.
 func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 	if l.engine == nil {
 		return

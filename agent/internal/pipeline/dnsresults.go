@@ -9,7 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// zeroTimeUnix is the Unix time of an event without a timestamp.
+// zeroTimeUnix is the zero time.Time in Unix seconds. It identifies events that have no timestamp.
 var zeroTimeUnix = time.Time{}.Unix()
 
 // queryListsLocked queues DNSBL queries for the source of an event, without waiting for them. It returns true if the
@@ -30,7 +30,8 @@ func (p *Pipeline) queryListsLocked(e *maillog.Event, now time.Time) (done bool)
 		}
 		return false
 	}
-	// A rejected bounce does not count, because the MTA may apply that DNSBL to bounces only.
+	// Do not count a rejected bounce message or sender verification callout, because the MTA may apply that DNSBL only
+	// to such mail.
 	if !old && !e.AutomatedSender && p.opts.DNSLists.HasLists() && p.opts.DNSLists.engine.ConfirmReject(e.Source, e.Count) {
 		p.scoreConfirmedRejectsLocked(e.Source, e.Count, now)
 	}

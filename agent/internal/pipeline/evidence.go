@@ -21,7 +21,7 @@ func (p *Pipeline) FillReasons(rows []control.Listed) {
 		}
 		if g := p.ExplainBlock(&e.Entry, e.Prefix.Addr()); g != nil {
 			e.Reason = g.Reason
-		} else if ev := p.EvidenceForEntry(&e.Entry); ev != nil { // blocks made by release 0.2.0 have only stored evidence
+		} else if ev := p.EvidenceForEntry(&e.Entry); ev != nil { // blocks from release 0.2.0 carry no evidence summary
 			e.Reason = ev.Reason
 		}
 	}
@@ -47,8 +47,8 @@ func (p *Pipeline) StoredEvidence(prefix netip.Prefix) *control.Evidence {
 	return e
 }
 
-// EvidenceForAddr returns the stored evidence for the block of a source if there is any, and otherwise its current
-// evidence.
+// EvidenceForAddr returns the evidence against an address. If the address is blocked, that is the evidence stored with
+// the block. Otherwise, or if none was stored, it is built from the current score.
 func (p *Pipeline) EvidenceForAddr(a netip.Addr, blocked bool) (e *control.Evidence) {
 	source, now := p.opts.Config.SourceOf(a), time.Now()
 	if blocked {
@@ -62,7 +62,8 @@ func (p *Pipeline) EvidenceForAddr(a netip.Addr, blocked bool) (e *control.Evide
 	return e
 }
 
-// ExplainBlock returns the evidence summary that is replicated with a block, or nil if the entry has none.
+// ExplainBlock returns the summary of the evidence that a block entry carries, and that is replicated to peers with it.
+// It returns nil if the entry has no summary.
 func (p *Pipeline) ExplainBlock(e *block.Entry, a netip.Addr) *control.Grounds {
 	return policy.Explain(e, a, p.opts.DNSLists.engine, p.opts.MTARejects)
 }

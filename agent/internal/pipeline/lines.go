@@ -11,7 +11,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Run processes batches of lines until ctx is done. The watchdog sends on probe to check that the loop is running.
+// Run processes batches of lines until ctx is done. The watchdog sends on the channel named probe to check that the
+// loop is running.
 func (p *Pipeline) Run(ctx context.Context, lines <-chan tail.Batch, probe <-chan struct{}) {
 	for {
 		select {
@@ -89,8 +90,8 @@ func (p *Pipeline) processLineLocked(line []byte, read time.Time, e *maillog.Eve
 	return true
 }
 
-// countEventLocked records an event before it is scored. It updates the counters, the self-check, the sample lines and
-// the tracker of the MTA's DNSBL rejections.
+// countEventLocked records an event before it is scored. It updates the event counters, the source's sample log lines
+// and the tracker of the MTA's DNSBL rejections, and checks that no blocked source has bypassed the BPF program.
 func (p *Pipeline) countEventLocked(line []byte, e *maillog.Event, now time.Time) {
 	p.eventCounts[e.MTA][e.Kind] += uint64(e.Count)
 	p.loginNames.Observe(e)
@@ -101,7 +102,8 @@ func (p *Pipeline) countEventLocked(line []byte, e *maillog.Event, now time.Time
 	p.opts.MTARejects.Observe(e, e.MTA == maillog.Postfix || e.MTA == maillog.OpenSMTPD, e.Time, now)
 }
 
-// trackSourceLocked passes a scored event to the known senders, the probation tracker and the cluster.
+// trackSourceLocked passes a scored event to the tracker of known senders and to the probation tracker, and shares the
+// source's score with the cluster.
 func (p *Pipeline) trackSourceLocked(e *maillog.Event, now time.Time) {
 	p.trackKnownSenderLocked(e, now)
 	p.opts.Probation.ObserveEvent(e, p.opts.Config.Weights[e.Kind] > 0, now)
@@ -132,7 +134,8 @@ func (p *Pipeline) newParserLocked(saved []byte) {
 	}
 }
 
-// validTraps returns the spamtraps of cfg without the local domains, and warns if it removed any.
+// validTraps returns the configured spamtraps, except those that cover one of this host's own mail domains. It warns if
+// it removed any.
 func (p *Pipeline) validTraps(cfg *config.Config) *maillog.Traps {
 	traps, localDomains, err := allowlist.ValidTraps(cfg)
 	if err != nil {

@@ -17,14 +17,15 @@ type Observer interface {
 	OnLine(parser *maillog.Parser, e *maillog.Event, at Clock)
 	// OnEvent receives each scored event, and returns any sources that take part in a distributed brute-force attack.
 	OnEvent(e *maillog.Event, at Clock) []BruteForcer
-	// OnBlock is called for each block that results from a verdict.
+	// OnBlock is called for each automatic block that this node creates.
 	OnBlock(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time)
-	// OnExempt is called when the policy exempts a source from a block, at most once an hour per source.
+	// OnExempt is called when the policy decides not to block a source despite its score, at most once an hour per
+	// source.
 	OnExempt()
 	// OnReset receives prefixes whose scores were reset by an unblock.
 	OnReset(list []netip.Prefix)
-	// OnRemote receives the blocks and self-service delistings of peers. It reports whether the observer has added an
-	// allowlist rule so that the peer's block does not apply on this host.
+	// OnRemote receives the blocks and self-service delistings that peers have replicated to this node. It reports
+	// whether the observer has added an allowlist rule so that the peer's block does not apply on this host.
 	OnRemote(e *block.Entry) (exempt bool)
 }
 
@@ -38,8 +39,8 @@ type Clock struct {
 }
 
 // IsStale reports whether an event at time t happened so long before the agent's first start that it must cause no
-// block or alert. It compares ages instead of times, because the wall clock may have been wrong at startup, whereas
-// Now.Sub(firstStartTime) uses the monotonic clock.
+// block or alert. It compares the event's age with the agent's uptime rather than comparing timestamps, because the
+// wall clock may have been wrong at startup, whereas the uptime comes from the monotonic clock.
 func (c Clock) IsStale(t time.Time) bool {
 	return c.Backfill || !c.firstStartTime.IsZero() && !t.IsZero() && c.Now.Sub(t) > c.Now.Sub(c.firstStartTime)+ongoingAttackWindow
 }
@@ -51,7 +52,8 @@ func (p *Pipeline) clock(now time.Time) Clock {
 	return Clock{Now: now}
 }
 
-// A BruteForcer is a source that failed to log in to an account under a distributed brute-force attack.
+// A BruteForcer is one of the many addresses that guess passwords for the same account in a distributed brute-force
+// attack.
 type BruteForcer struct {
 	Addr          netip.Addr
 	AttackerCount int       // number of addresses attacking the account

@@ -14,8 +14,8 @@ import (
 // This file applies the block entries and scores that peers replicate to this node, and answers their queries about
 // local scores.
 
-// SharedSourceRules returns never-block rules for sources that many local users share or that send much of this node's
-// mail, so that blocks from peers do not affect them.
+// SharedSourceRules returns allowlist rules for addresses that many local users connect from or that send much of this
+// node's mail. The rules keep blocks replicated from peers from affecting those addresses.
 func (p *Pipeline) SharedSourceRules() (list []block.Never) {
 	if p.opts.Config.Cluster == nil {
 		return nil
@@ -32,8 +32,8 @@ func (p *Pipeline) SharedSourceRules() (list []block.Never) {
 	return list
 }
 
-// highMailVolumeMin is the number of accepted messages at which a source is rated replica.MuchMail, because that many
-// cannot be a coincidence. A source's message count halves every week.
+// highMailVolumeMin is the number of accepted messages at which a source counts as a high-volume sender
+// (replica.MuchMail), because that many cannot be a coincidence. A source's message count halves every week.
 const highMailVolumeMin = 20
 
 // AcceptedMailVolume rates how much mail this node has recently accepted from a source. A source whose score is at
@@ -51,15 +51,15 @@ func (p *Pipeline) AcceptedMailVolume(prefix netip.Prefix) replica.MailVolume {
 	return replica.SomeMail
 }
 
-// SenderCount returns the number of sources with credit for accepted mail.
+// SenderCount returns the number of sources whose score has been reduced because mail from them was accepted.
 func (p *Pipeline) SenderCount() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.scorer.SenderCount()
 }
 
-// OnRemoteEntries handles entries from peers after they were added to the block table. It updates the log, the audit
-// trail and the scores, and has open connections closed.
+// OnRemoteEntries handles blocks and unblocks from peers after they were added to the block table. It updates the log,
+// the audit trail and the scores, and schedules the closing of newly blocked sources' connections.
 func (p *Pipeline) OnRemoteEntries(list []block.Entry) {
 	now := time.Now()
 	suspended := p.opts.Table.Suspended()
@@ -97,7 +97,7 @@ func (p *Pipeline) OnRemoteEntries(list []block.Entry) {
 				p.scheduleScoreResetLocked(e.Prefix)
 			}
 		case block.OriginClear:
-			if e.Target == p.opts.Node { // reset the scores now, or the next offence would block again with the old evidence
+			if e.Target == p.opts.Node { // all of this node's blocks were withdrawn; old scores would recreate them
 				p.resetAllScoresLocked()
 			}
 		}
@@ -115,8 +115,8 @@ func (p *Pipeline) OnRemoteEntries(list []block.Entry) {
 
 var allIPv4, allIPv6 = netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")
 
-// maxPendingResets is the number of unblocked prefixes that can wait for FlushScoreResets. Beyond it, all scores are
-// reset.
+// maxPendingResets is the number of unblocked networks whose score resets can be queued. If the queue overflows, the
+// scores of all sources are reset instead.
 const maxPendingResets = 10_000
 
 func (p *Pipeline) scheduleScoreResetLocked(prefix netip.Prefix) {
@@ -193,7 +193,8 @@ func (p *Pipeline) resetAllScoresLocked() {
 	p.pendingResets = nil
 }
 
-// notifyPeerEntryLocked passes an entry of another node to the observers, and reports whether one exempts its source.
+// notifyPeerEntryLocked passes a block or delisting from another node to the observers. It reports whether an observer
+// has exempted the affected address on this host.
 func (p *Pipeline) notifyPeerEntryLocked(e *block.Entry) (exempt bool) {
 	p.notifyLocked(func(o Observer) { exempt = o.OnRemote(e) || exempt })
 	return exempt

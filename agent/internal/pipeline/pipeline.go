@@ -1,6 +1,6 @@
-// Package pipeline turns log lines into blocks. It parses each line, scores the event, applies the policy to the
-// verdict, records the block, and then notifies its observers. It owns the parser and the scorer, and the lock that
-// guards them.
+// Package pipeline turns log lines into blocks. It parses each line and scores the event. When a score is high enough,
+// the scorer proposes a block, called a verdict. The pipeline applies the policy to the verdict, records the block, and
+// then notifies its observers. It owns the parser and the scorer, and the lock that guards them.
 //
 //	lines.go         processes each log line
 //	policy.go        turns verdicts into blocks
@@ -53,11 +53,12 @@ type Options struct {
 	State     *store.Writer
 	Loaded    *LoadedState // state that Load read from the state file
 
-	Inputs            *inputs.Logs
-	KnownSenders      *known.Sources
-	DNSLists          *DNSLists
-	MTARejects        *mtareject.Tracker // tracks the MTA's DNSBL rejections; nil if dns.lists is configured
-	Resolver          *resolve.Resolver  // if nil, verdicts never wait for a PTR lookup
+	Inputs       *inputs.Logs
+	KnownSenders *known.Sources
+	DNSLists     *DNSLists
+	// MTARejects tracks the clients that the MTA rejects because of a DNSBL. It is nil if dns.lists is configured.
+	MTARejects        *mtareject.Tracker
+	Resolver          *resolve.Resolver // for PTR lookups before blocking; if nil, they are skipped
 	DNSAllowlist      *allowlist.DNSEntries
 	AllowlistRegistry *allowlist.Registry
 	Table             *block.Table
@@ -85,10 +86,10 @@ type Pipeline struct {
 	observers        []Observer
 	sampleLines      score.Samples
 	loginNames       inputs.LoginNameStats
-	savedInstallTime []byte         // the last saved value of installTimeKey
+	savedInstallTime []byte         // encoded install time as last written to the state file
 	ownAddrs         []netip.Addr   // this host's addresses and gateways
 	pendingResets    []netip.Prefix // networks that peers have unblocked and whose scores are not reset yet
-	peerChangeSecond int64          // Unix second in which the peer changes in peerChangeCount were received
+	peerChangeSecond int64          // Unix second for which peerChangeCount counts changes from peers
 	peerChangeCount  int
 	eventCounts      EventCounts
 	blockCounts      [block.Manual + 1]uint64 // number of blocks made, by cause
@@ -108,8 +109,8 @@ func New(o Options) *Pipeline {
 	return p
 }
 
-// Resume continues the probations and pending verdicts of the previous agent process. Call it once, after the observers
-// have subscribed.
+// Resume restores the work that the previous agent process left unfinished: blocked known senders on probation, and
+// blocks that were waiting for a PTR lookup. Call it once, after the observers have subscribed.
 func (p *Pipeline) Resume() {
 	p.resumeProbations()
 	p.ptrLookups.resume()

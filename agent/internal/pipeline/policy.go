@@ -13,10 +13,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file passes verdicts to the policy and records the outcomes.
+// This file passes the scorer's verdicts (proposed blocks) to the policy and records the outcomes.
 
-// newPolicy creates the policy that decides whether a verdict leads to a block. Its checks (gates) are called with p.mu
-// held.
+// newPolicy creates the policy that decides whether a block proposed by the scorer is applied. The policy's checks are
+// called with p.mu held.
 func (p *Pipeline) newPolicy() *policy.Policy {
 	known := func(a netip.Addr, now time.Time) bool {
 		return p.opts.KnownSenders.Lookup(a, p.opts.Table.TrustedNow(now)).Known()
@@ -32,14 +32,14 @@ func (p *Pipeline) newPolicy() *policy.Policy {
 	)}
 }
 
-// EvaluateLocked applies the policy to a verdict, and blocks the source unless one of the policy's checks exempts it.
-// Other packages may call it only from a function that they passed to WithScores.
+// EvaluateLocked applies the policy to a verdict (a proposed block), and blocks the source unless one of the policy's
+// checks exempts it. Other packages may call it only from a function that they passed to WithScores.
 func (p *Pipeline) EvaluateLocked(v *score.Verdict, source netip.Addr, now time.Time) {
 	c := policy.Case{Verdict: v, Source: source, Now: now}
 	p.recordOutcomeLocked(&c, p.policy.Evaluate(&c))
 }
 
-// recordOutcomeLocked logs and stores the outcome of evaluating a verdict.
+// recordOutcomeLocked logs and stores the policy's decision on a proposed block.
 func (p *Pipeline) recordOutcomeLocked(c *policy.Case, o policy.Outcome) {
 	v, now := c.Verdict, c.Now
 	switch {
@@ -80,15 +80,16 @@ func (p *Pipeline) recordExemptionLocked(c *policy.Case, o *policy.Outcome) {
 	p.opts.State.Audit(store.Audit{Time: c.Now.UTC(), Who: "agent", Action: "spare", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s; %s", v.Cause, description, by)})
 }
 
-// recordBlockLocked stores and logs a new block, replicates it to the peers, and has the source's open connections
-// closed.
+// recordBlockLocked stores and logs a new block, replicates it to the peers, and schedules the closing of the source's
+// open connections.
 func (p *Pipeline) recordBlockLocked(v *score.Verdict, res *block.Result, now time.Time) {
 	if res.Unenforced != "" && p.opts.Warnings.ShouldLog("unenforced", time.Minute, now) {
 		p.opts.Log.Error("the kernel did not take a block", "prefix", v.Prefix, "error", res.Unenforced)
 	}
 	description := v.Evidence.Describe()
 	ev := policy.Evidence(v.Prefix, &v.Evidence, p.sampleLines.Get(p.opts.Config.SourceOf(v.Source.Addr())))
-	// A block based only on a DNSBL needs no stored evidence, and must not overwrite that of another block.
+	// A block based only on a DNSBL needs no stored evidence, and must not overwrite the evidence for a score-based
+	// block of the same prefix.
 	if b, err := json.Marshal(ev); err == nil && v.List == 0 {
 		p.opts.State.PutEvidence(v.Prefix, b)
 	}
@@ -101,7 +102,7 @@ func (p *Pipeline) recordBlockLocked(v *score.Verdict, res *block.Result, now ti
 	p.opts.Ports.CloseSessions(v.Prefix)
 	p.opts.Probation.Enroll(&res.Entry, now)
 	p.opts.Cluster.SchedulePublish()
-	p.opts.AllowlistRegistry.CountUse(v.Prefix, now) // count a use of the allowlist entry that overrides the block, if any
+	p.opts.AllowlistRegistry.CountUse(v.Prefix, now) // if an allowlist entry overrides the block, count that entry as used
 }
 
 // containsOwnAddrLocked reports whether a prefix contains an address or a gateway of this host.

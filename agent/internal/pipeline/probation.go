@@ -9,12 +9,13 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// ProbationPassedReason is the reason recorded when accepted mail during probation ends a block.
+// ProbationPassedReason is the audit trail text for unblocking a known sender because the MTA accepted its mail on a
+// trial connection.
 const ProbationPassedReason = "a known sender, whose mail was accepted on parole"
 
-// EndProbationLocked lifts the block of a known sender on all nodes, after its mail was accepted during probation. The
-// source keeps half of its score and can be blocked again at once. Package probation calls it, as LiftBlock, while an
-// event is being processed.
+// EndProbationLocked lifts the block of a known sender on all nodes, after the MTA accepted its mail on a trial
+// connection. The source keeps half of its score and can be blocked again at once. Package probation calls it through
+// its LiftBlock callback while an event is being processed.
 func (p *Pipeline) EndProbationLocked(source netip.Prefix, now time.Time) {
 	x := p.opts.Table.Decide(source, now)
 	if x.By == nil {
@@ -32,7 +33,8 @@ func (p *Pipeline) EndProbationLocked(source netip.Prefix, now time.Time) {
 	p.opts.Log.Info("unblocked", "prefix", source, "because", ProbationPassedReason)
 }
 
-// resumeProbations passes every entry of the block table to the probation tracker, which enrolls the eligible ones.
+// resumeProbations passes every entry of the block table to the probation tracker, which allows trial connections from
+// blocked known senders.
 func (p *Pipeline) resumeProbations() {
 	if p.opts.Probation == nil {
 		return
@@ -48,8 +50,8 @@ func (p *Pipeline) resumeProbations() {
 	}
 }
 
-// LookupBlockForProbation returns the entry that blocks source, and reports whether a probation on this host may end
-// that block.
+// LookupBlockForProbation returns the entry that blocks source. It also reports whether this host may lift that block
+// if the MTA accepts mail from the source on a trial connection.
 func (p *Pipeline) LookupBlockForProbation(source netip.Prefix, now time.Time) (*block.Entry, bool) {
 	x := p.opts.Table.Decide(source, now)
 	if !x.Drop || x.By == nil || p.opts.Table.OverlapsManual(source, now) {
@@ -58,8 +60,8 @@ func (p *Pipeline) LookupBlockForProbation(source netip.Prefix, now time.Time) (
 	return x.By, x.By.Origin == p.opts.Node || p.rejectsUnknownRecipients()
 }
 
-// rejectsUnknownRecipients reports whether this host's MTA has rejected an unknown recipient. A backup MX may accept
-// all mail, so acceptance there must not end the blocks of other hosts.
+// rejectsUnknownRecipients reports whether this host's MTA has rejected an unknown recipient. If not, the host may be a
+// backup MX that accepts all mail, and mail accepted here must not lift blocks made by other nodes.
 func (p *Pipeline) rejectsUnknownRecipients() bool {
 	for _, kinds := range p.Events() {
 		if kinds[maillog.UnknownRecipient] > 0 {

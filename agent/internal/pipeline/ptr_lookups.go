@@ -16,14 +16,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// This file delays verdicts until the PTR names of their source are known, because the source may match a domain on the
-// allowlist. The names are looked up when a source first appears, so a verdict rarely has to wait, and log processing
-// continues while it does. If the lookup times out, the source is blocked and the lookup is retried later. The retry
-// needs a timer, because a blocked source produces no more log lines.
+// This file delays verdicts (proposed blocks) until the PTR names of their source are known, because the source may
+// match a domain on the allowlist. The names are looked up when a source first appears, so a verdict rarely has to
+// wait, and log processing continues meanwhile. If the lookup times out, the source is blocked and the lookup is
+// retried later. The retry needs a timer, because a blocked source produces no more log lines.
 
 const (
 	ptrLookupTimeout   = time.Second
-	MaxPendingVerdicts = 256    // number of verdicts that can wait for a PTR lookup; further ones do not wait
+	MaxPendingVerdicts = 256    // proposed blocks that can await a PTR lookup; further ones are decided at once
 	maxRetrySources    = 10_000 // maximum number of blocked sources whose PTR lookup awaits a retry
 	retryPollInterval  = 2 * time.Second
 	maxRetriesPerTick  = 16
@@ -32,25 +32,25 @@ const (
 // retryDelays holds the delay before each retry of a failed PTR lookup.
 var retryDelays = [...]time.Duration{10 * time.Second, time.Minute, 10 * time.Minute, time.Hour, 6 * time.Hour}
 
-// A PendingVerdict is a verdict that waits for a PTR lookup. It is persisted, because the log lines that led to it will
-// not be read again.
+// A PendingVerdict is a proposed block that waits for a PTR lookup of its source. It is persisted, because the log
+// lines that led to it will not be read again.
 type PendingVerdict struct {
 	Verdict score.Verdict `json:"verdict"`
 	Source  netip.Addr    `json:"source"`
 }
 
-// A ptrLookupQueue holds the verdicts that wait for a PTR lookup, and the blocked sources whose lookup must be retried.
-// Pipeline.mu guards verdicts, dirty and retries, because a verdict must be removed in the same state file transaction
-// that stores its block.
+// A ptrLookupQueue holds the verdicts (proposed blocks) that wait for a PTR lookup, and the blocked sources whose
+// lookup must be retried. Pipeline.mu guards the verdicts, dirty and retries fields, because a verdict must be removed
+// in the same state file transaction that stores its block.
 type ptrLookupQueue struct {
 	pipeline     *Pipeline
 	dnsAllowlist *allowlist.DNSEntries
-	resolver     *resolve.Resolver // if nil, verdicts never wait
+	resolver     *resolve.Resolver // if nil, no PTR lookups are made before blocking
 	log          *slog.Logger
 	requests     chan PendingVerdict
 
 	verdicts map[netip.Prefix]PendingVerdict // waiting verdicts, by the prefix to block
-	dirty    bool                            // verdicts has unsaved changes
+	dirty    bool                            // the verdicts map has unsaved changes
 	retries  map[netip.Addr]retryState       // blocked sources whose PTR lookup must be retried
 }
 
@@ -77,8 +77,8 @@ func (q *ptrLookupQueue) learnNames(f *dnslist.Finding) {
 	}
 }
 
-// enqueueLocked queues a verdict for a PTR lookup if the allowlist needs the names of its source and they are not yet
-// known. It reports whether the verdict must wait; resolveVerdict later resumes it.
+// enqueueLocked queues a proposed block for a PTR lookup if the allowlist needs the names of its source and they are
+// not yet known. It reports whether the block must wait; resolveVerdict decides on it after the lookup.
 func (q *ptrLookupQueue) enqueueLocked(v *score.Verdict, source netip.Addr) bool {
 	if !q.dnsAllowlist.NeedsReverseDNS() || q.resolver == nil {
 		return false
@@ -111,7 +111,8 @@ func (q *ptrLookupQueue) enqueueLocked(v *score.Verdict, source netip.Addr) bool
 	return false
 }
 
-// saveLocked encodes the waiting verdicts for the state file. It returns false if they have not changed.
+// saveLocked encodes for the state file the proposed blocks that wait for a PTR lookup. It returns false if they have
+// not changed.
 func (q *ptrLookupQueue) saveLocked() ([]byte, bool) {
 	if !q.dirty {
 		return nil, false
@@ -128,7 +129,7 @@ func (q *ptrLookupQueue) saveLocked() ([]byte, bool) {
 	return b, true
 }
 
-// resume evaluates the verdicts that were waiting when the previous agent process was killed.
+// resume evaluates the proposed blocks that were waiting for a PTR lookup when the previous agent process was killed.
 func (q *ptrLookupQueue) resume() {
 	var list []PendingVerdict
 	saved := q.pipeline.opts.State.TakeSaved(PendingVerdictsKey)
@@ -179,7 +180,8 @@ func (q *ptrLookupQueue) run(ctx context.Context) {
 	}
 }
 
-// resolveVerdict looks up the PTR names of a source with a short timeout, and then resumes its verdict.
+// resolveVerdict looks up the PTR names of a source with a short timeout, and then runs the remaining policy checks on
+// its proposed block.
 func (q *ptrLookupQueue) resolveVerdict(ctx context.Context, h PendingVerdict) {
 	lookupCtx, cancel := context.WithTimeout(ctx, ptrLookupTimeout)
 	names := q.resolver.FCrDNS(lookupCtx, h.Source)
@@ -267,7 +269,8 @@ func (q *ptrLookupQueue) lookUpBlocked(now time.Time) {
 	}
 }
 
-// RunLookups performs the reverse DNS lookups for pending verdicts and blocked sources until ctx is done.
+// RunLookups performs the reverse DNS lookups for sources that are about to be blocked or are already blocked, until
+// ctx is done.
 func (p *Pipeline) RunLookups(ctx context.Context) { p.ptrLookups.run(ctx) }
 
 // LookUpBlockedPTRs schedules reverse DNS lookups for the newest blocks, after a domain was added to the allowlist.

@@ -36,8 +36,8 @@ type LoadOptions struct {
 	Table    *block.Table
 	Warnings *health.Warnings
 	Log      *slog.Logger
-	// ShouldWaitForPeers reports whether a verdict must wait for the scores of other nodes. It is used only in a
-	// cluster.
+	// ShouldWaitForPeers reports whether the decision to block a source must wait for the scores that other nodes have
+	// for it. It is used only in a cluster.
 	ShouldWaitForPeers func(source netip.Prefix, now time.Time) bool
 }
 
@@ -70,7 +70,7 @@ func Load(o LoadOptions) (*LoadedState, error) {
 	scores := loadScores(l.scorer, records, reject)
 	if len(l.savedInstallTime) == 8 {
 		l.scorer.SetInstallTime(parseInstallTime(l.savedInstallTime))
-	} else if entries+scores == 0 { // the state file is new; one from an older release has no install time
+	} else if entries+scores == 0 { // only for a new state file; in an old one the install time stays unknown
 		l.scorer.SetInstallTime(now)
 	}
 	l.scorer.ResetMany(o.State.PendingScoreResets())
@@ -163,21 +163,22 @@ func liveWeights(w [maillog.NumKinds]float64) [maillog.NumKinds]float64 {
 	return w
 }
 
-// BetweenBatches implements store.ChangeSource.
+// BetweenBatches calls f while no batch of log lines is being processed. It implements store.ChangeSource.
 func (p *Pipeline) BetweenBatches(f func()) {
 	p.batchMu.Lock()
 	defer p.batchMu.Unlock()
 	f()
 }
 
-// WithChanges implements store.ChangeSource.
+// WithChanges calls f with the scores locked, and passes it a function that adds all unsaved changes to a batch. It
+// implements store.ChangeSource.
 func (p *Pipeline) WithChanges(f func(addChanges func(*store.Batch))) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f(p.addChangesLocked)
 }
 
-// UnsavedCount implements store.ChangeSource.
+// UnsavedCount returns the number of sources with unsaved score changes. It implements store.ChangeSource.
 func (p *Pipeline) UnsavedCount() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -10,9 +10,9 @@ import (
 )
 
 // The audit trail has two buckets, so that a flood of automatic blocks cannot evict the records of manual changes. Both
-// share one sequence, which gives History its order regardless of clock changes. A record's key contains its prefix, so
-// a search by address only scans the keys (200,000 take a few milliseconds). That avoids an index, which would cost
-// another random write per block. The key layout is:
+// share one sequence counter, so the History method can sort records regardless of clock changes. A record's key
+// contains its IP prefix, so a search by address only scans the keys (200,000 take a few milliseconds). That avoids an
+// index, which would cost another random write per block. The key layout is:
 //
 //	sequence number (8 bytes, big-endian) | prefix length in IPv6 space (1) | address as IPv6 (16)
 //
@@ -21,11 +21,11 @@ import (
 // maxAuditRecords is the number of records retained in each of the two audit buckets.
 const maxAuditRecords = 100_000
 
-// agentName is the value of Audit.Who for the agent's automatic actions.
+// agentName is the actor name (the Audit.Who field) in audit records of the agent's automatic actions.
 const agentName = "agent"
 
-// peerActorPrefix is the prefix of Audit.Who for changes replicated from peers. They go into the bucket of automatic
-// actions, so that they cannot evict local manual changes.
+// peerActorPrefix starts the actor name (the Audit.Who field) in audit records of changes replicated from peers. Those
+// records are stored with the automatic actions, so that they cannot evict the records of local manual changes.
 const peerActorPrefix = "node "
 
 const (
@@ -47,7 +47,7 @@ func auditKey(n uint64, p netip.Prefix) []byte {
 	return append(append(k, byte(bits)), a[:]...)
 }
 
-// auditPrefix decodes the prefix in an audit key. known is false if the key does not contain one.
+// auditPrefix decodes the IP prefix in the key of an audit record. known is false if the key does not contain one.
 func auditPrefix(k []byte) (p netip.Prefix, known bool) {
 	if len(k) != 8+1+16 {
 		return p, false

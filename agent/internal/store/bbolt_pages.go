@@ -302,8 +302,8 @@ func (w *pageWalker) visitBucket(name string, e *element, depth int) {
 	}
 }
 
-// hasElementCount reports whether a page is consistent with having n elements, that is, whether the first element's
-// data directly follows element n.
+// hasElementCount reports whether a page is consistent with having n elements, that is, whether the first key starts
+// directly after the n element headers.
 func hasElementCount(p []byte, n int, leaf bool) bool {
 	flags := nativeEndian.Uint16(p[8:])
 	e, ok := elementAt(p, 0, leaf)

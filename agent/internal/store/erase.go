@@ -9,8 +9,9 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Erase rewrites the Detail of each audit record with the edit function. It then copies the database to a new file,
-// because bbolt leaves deleted data in free pages until it reuses them. Other writers are blocked until it returns.
+// Erase removes data from the audit trail by passing the Detail field of each record through the edit function. It then
+// copies the database to a new file, because bbolt leaves deleted data in free pages until it reuses them. Other
+// writers are blocked until it returns.
 func (s *Store) Erase(edit func(detail string) string) error {
 	return s.modifyAuditAndCopyFile(func(b *bolt.Bucket) (int, error) { return 0, rewriteAuditDetails(b, edit) })
 }

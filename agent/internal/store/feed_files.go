@@ -16,8 +16,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// Each feed is stored in its own file in the directory FeedDir next to the state file. The file name is the feed's name
-// followed by FeedSuffix.
+// Each feed (an imported IP blocklist) is stored in its own file in the directory FeedDir next to the state file. The
+// file name is the feed's name followed by FeedSuffix.
 const (
 	FeedDir    = "feeds"
 	FeedSuffix = ".list"

@@ -11,14 +11,14 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// nodeNameKey is the meta key for the name of this node. While entries are being renamed, the value also lists the
-// previous names, oldest first, separated by zero bytes.
+// nodeNameKey is the key in the meta bucket that holds the name of this node. While SetNode is moving block entries to
+// a new node name, the value also lists the previous names, oldest first, separated by zero bytes.
 var nodeNameKey = []byte("node")
 
-// SetNode records the name of the node that owns the file and must be called before Load. If the node had another name
-// when it last ran, its entries are renamed, so that it can still replace or withdraw them. Entries of other nodes are
-// unchanged. Peers see the renamed entries as new ones, and their copies under the old name remain until they expire or
-// are cleared.
+// SetNode records the name of the node that owns the file and must be called before Load. Each block entry names the
+// node that created it. If this node had another name when it last ran, SetNode puts the new name into its entries, so
+// that it can still replace or withdraw them. Entries of other nodes are unchanged. Peers see the updated entries as
+// new ones, and their copies under the old name remain until they expire or are cleared.
 //
 // A file without a node name was written by a version without cluster support, so all its entries belong to this node.
 func (s *Store) SetNode(name string) (renamed int, err error) {
@@ -45,8 +45,8 @@ func (s *Store) SetNode(name string) (renamed int, err error) {
 			return tx.Bucket(bucketMeta).Put(nodeNameKey, []byte(strings.Join(names, "\x00")))
 		})
 	}
-	// Record the new name before renaming any entry. If the process is killed halfway and the name changes again, both
-	// earlier names are then known.
+	// Store the new node name next to the old one before updating any entry. If the process is killed halfway and the
+	// node is renamed again, the entries under both earlier names can still be found.
 	if names != nil && !slices.Contains(names, name) {
 		names = append(names, name)
 		if err := put(names...); err != nil {

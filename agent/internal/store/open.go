@@ -231,8 +231,8 @@ func highestSeqs(tx *bolt.Tx) (entries, audit uint64) {
 	return last(bucketEntries), max(last(auditBuckets[manualAudit]), last(auditBuckets[automaticAudit]))
 }
 
-// isOneBitOff reports whether the stored format version differs from the expected one in exactly one bit. That
-// indicates corruption, because real versions differ in more bits.
+// isOneBitOff reports whether the stored format version differs from the expected one in exactly one bit. Such a value
+// is treated as corruption, because real version strings differ in more bits.
 func isOneBitOff(v []byte, version string) bool {
 	off := 0
 	for i := range min(len(v), len(version)) {

@@ -66,7 +66,8 @@ func (r *Reader) forEachRecord(bucket []byte, f func(k, v []byte)) error {
 	}
 	w.onlyBucket, w.onRecord = string(bucket), func(_ string, k, v []byte) { f(k, v) }
 	w.visitSubtree(nil, w.root, keyRange{}, 0)
-	// The pages just read are intact after one concurrent transaction, but a second one may have overwritten them.
+	// bbolt leaves the pages just read intact during the next write transaction, but the one after that may overwrite
+	// them.
 	if now, err := newest(); err != nil || now.txid > t.txid+1 {
 		return cmp.Or(err, fmt.Errorf("read state file %s: %w", r.path, ErrConcurrentWrite))
 	}
@@ -79,7 +80,7 @@ func (r *Reader) forEachRecord(bucket []byte, f func(k, v []byte)) error {
 // ErrConcurrentWrite indicates that the file was modified while it was being read.
 var ErrConcurrentWrite = errors.New("it changed meanwhile")
 
-// Entries calls f for every stored entry of the block table, including superseded ones.
+// Entries calls f for every block table entry in the file, including old versions that a newer entry has replaced.
 func (r *Reader) Entries(f func(block.Entry)) error {
 	return r.forEachRecord(bucketEntries, func(_, v []byte) {
 		var e block.Entry
@@ -109,7 +110,8 @@ func (r *Reader) Evidence(f func(p netip.Prefix, v []byte)) error {
 	})
 }
 
-// History is like [Store.History], but p must be a valid prefix.
+// History returns up to limit audit records whose prefix overlaps p, newest first. Unlike [Store.History], it requires
+// a valid prefix.
 func (r *Reader) History(p netip.Prefix, limit int) ([]Audit, error) {
 	type numbered struct {
 		n uint64

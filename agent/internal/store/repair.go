@@ -33,8 +33,8 @@ func (s *Store) update(f func(*bolt.Tx) error) error {
 	return s.withDB(func() error { return s.db.Update(f) })
 }
 
-// withDB runs f unless the file is known to be damaged. In that case bbolt may still hold a lock, and f would block
-// forever.
+// withDB runs f, or returns ErrDamaged if the file is known to be damaged. After a fault, bbolt may still hold a lock,
+// so f could block forever.
 func (s *Store) withDB(f func() error) error {
 	s.dbMu.RLock()
 	defer s.dbMu.RUnlock()

@@ -17,9 +17,9 @@ import (
 // salvageBatchSize is the number of salvaged records that are written per transaction.
 const salvageBatchSize = 20_000
 
-// salvage copies all readable records of a damaged file to a new file at path. It searches for the records of
-// unreadable key ranges in orphaned pages and in the previous snapshot, which bbolt has not overwritten yet. It returns
-// a description of what may be missing.
+// salvage copies all readable records of a damaged file to a new file at path. For key ranges that cannot be read, it
+// searches the pages that are no longer reachable from the root, and the database as of the previous transaction, which
+// bbolt has not overwritten yet. It returns a description of what may be missing.
 func salvage(f *os.File, path string) (lost string, err error) {
 	states, err := readSnapshots(f)
 	if err != nil {

@@ -66,19 +66,19 @@ type Store struct {
 	lastPageRelease time.Time // time of the last releasePages call; guarded by commitMu
 	path            string
 	lossSummary     string
-	obsoleteCount   atomic.Int64 // upper bound on the number of entry records superseded since the last Compact
+	obsoleteCount   atomic.Int64 // upper bound on the stored block entries replaced since the last Compact
 
 	commitMu       sync.Mutex
 	auditCounts    [2]int // number of records in each audit bucket
 	compactMu      sync.Mutex
-	maxCompactKeys uint64           // keys per pass of Compact; maxKeysPerPass, except in tests
+	maxCompactKeys uint64           // keys that one pass of Compact holds in memory; tests override it
 	now            func() time.Time // time.Now, except in tests
 }
 
 // Audit is one record of the audit trail.
 type Audit struct {
 	Time   time.Time    `json:"time"`
-	Who    string       `json:"who"`    // "agent", "node mx2", or the name and UID of the control socket's client
+	Who    string       `json:"who"`    // the actor: "agent", "node mx2", or the name and UID of a local user
 	Action string       `json:"action"` // block, unblock, allow, disallow, off, on
 	Prefix netip.Prefix `json:"prefix,omitzero"`
 	Detail string       `json:"detail,omitempty"`
@@ -110,7 +110,7 @@ type Batch struct {
 	Audit        []Audit
 }
 
-// Put adds a named record to b.Extra.
+// Put adds a component's state to the batch under the given name.
 func (b *Batch) Put(name string, v []byte) {
 	if b.Extra == nil {
 		b.Extra = map[string][]byte{}
@@ -137,7 +137,7 @@ func (s *Store) Commit(b *Batch) error {
 	var auditCounts [2]int
 	err := s.update(func(tx *bolt.Tx) error {
 		entries := tx.Bucket(bucketEntries)
-		var buf []byte // holds many encoded entries and is never overwritten, because bbolt keeps references
+		var buf []byte // shared by many encoded entries; append only, as bbolt keeps references
 		for i := range b.Entries {
 			if cap(buf)-len(buf) < typicalEntrySize {
 				buf = make([]byte, 0, min(len(b.Entries)-i, 1024)*typicalEntrySize)
@@ -274,13 +274,14 @@ func (s *Store) Evidence(p netip.Prefix) ([]byte, error) {
 // compactBatchSize is the number of records per compaction transaction, which bounds how long other writers wait.
 const compactBatchSize = 5000
 
-// maxKeysPerPass limits the keys that one pass of Compact holds in memory, at about 100 bytes each.
+// maxKeysPerPass is the number of distinct block entry keys that Compact holds in memory at once, at about 100 bytes
+// each.
 const maxKeysPerPass = 1 << 18
 
 // Compact removes obsolete records in small transactions, so that commits can run in between. In order, it removes:
 //
-//   - Entries superseded by a committed entry with the same key (origin, prefix, kind). A newer entry that exists only
-//     in memory does not count, because it may never reach the disk.
+//   - Block entries replaced by a committed entry with the same creating node, prefix and kind. A newer entry that
+//     exists only in memory does not count, because it may never reach the disk.
 //   - Expired entries for which inTable returns false.
 //   - The evidence of prefixes for which keepEvidence returns false.
 //
@@ -346,14 +347,14 @@ func (s *Store) Compact(liveEntries int, inTable func(*block.Entry) bool, keepEv
 		}); err != nil {
 			return removed, fmt.Errorf("compact state file %s: %w", s.path, err)
 		}
-		// Records committed after the scan above are not older than the newest versions that it found, so the sweep
-		// keeps them.
+		// A record committed after the scan above is at least as new as any version that the scan found, so it is not
+		// deleted here.
 		if err := sweep(bucketEntries, func(at, v []byte) bool {
 			var e block.Entry
 			if e.UnmarshalBinary(v) != nil {
 				return true
 			}
-			// A key of another hash partition has no newest version in this pass, so its records are kept.
+			// For keys outside the current hash partition, the newest map has no value, so their records are kept.
 			return recordVersion{e.Stamp, e.Epoch, e.Seq, keySeq(at)}.before(newest[keyOf(&e)])
 		}); err != nil {
 			return removed, err
@@ -384,10 +385,10 @@ type entryKey struct {
 	kind       block.Kind
 	automatic  bool
 	listNumber uint16                // number of the DNSBL that caused the block; see block.Entry.List
-	target     unique.Handle[string] // node whose entries a block.OriginClear entry withdraws
+	target     unique.Handle[string] // for a command that withdraws all of one node's entries, that node
 }
 
-// recordVersion orders the stored records that have the same entryKey.
+// recordVersion determines which of several stored versions of the same block entry is the newest.
 type recordVersion struct {
 	timestamp block.Stamp
 	epoch     uint64

@@ -22,11 +22,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
-// Writer persists the agent's state and restores it at startup. It periodically collects entries, scores and log
+// Writer persists the agent's state and restores it at startup. It periodically collects block entries, scores and log
 // checkpoints into a batch, which is queued and then written in one transaction (see writer_commit.go).
 //
-// The Writer's lock is last in the lock order. If a registered function panics, the panic is recovered and the rest of
-// the batch is written.
+// The Writer's lock must be taken after the pipeline's lock. If a component's save function panics, the panic is
+// recovered and the rest of the batch is written.
 type Writer struct {
 	opts             WriterOptions
 	log              *slog.Logger
@@ -48,11 +48,11 @@ type Writer struct {
 	manualMu      sync.Mutex    // held by the request that writes manual changes
 
 	mu              sync.Mutex     // guards the fields below
-	batch           Batch          // content of the next batch, apart from the ChangeSource's entries and scores
+	batch           Batch          // next batch; block entries and scores are added when it is queued
 	queue           []*Batch       // unwritten batches, oldest first
 	pendingManual   Batch          // manual changes that have not been written yet
 	manualInFlight  []*Batch       // manual changes that are being written
-	priorityEntries []block.Entry  // entries queued by WritePriority
+	priorityEntries []block.Entry  // block entries to write ahead of the queued batches
 	scoreResets     []netip.Prefix // manually unblocked prefixes whose score reset is not yet stored
 	lastErr         error          // error of the last write, or nil
 }
@@ -67,7 +67,7 @@ type ChangeSource interface {
 	// WithChanges calls f while the scores are locked. f receives a function that adds all changes since its last call
 	// to a Batch.
 	WithChanges(f func(addChanges func(*Batch)))
-	// UnsavedCount returns the number of sources with changes that WithChanges has not yet added to a batch.
+	// UnsavedCount returns the number of sources whose score changes have not been added to a batch yet.
 	UnsavedCount() int
 }
 
@@ -87,8 +87,8 @@ type WriterOptions struct {
 // ChangeSource.WithChanges. It returns the state and reports whether that has changed.
 func (w *Writer) Register(name string, save func() (v []byte, changed bool)) { w.savers[name] = save }
 
-// RegisterUnlocked is like Register, but the save function is called without the ChangeSource's lock. It is for
-// components whose own lock comes earlier in the lock order.
+// RegisterUnlocked is like Register, but the save function is called while the scores are not locked. It is for
+// components whose own lock must be taken before the lock on the scores.
 func (w *Writer) RegisterUnlocked(name string, save func() (v []byte, changed bool)) {
 	w.unlockedSavers[name] = save
 }
@@ -102,8 +102,8 @@ func (w *Writer) RegisterMany(save func(put func(name string, v []byte))) {
 	w.multiKeySavers = append(w.multiKeySavers, save)
 }
 
-// OpenWriter opens the state file. renamed reports whether stored entries were renamed because the node's name has
-// changed.
+// OpenWriter opens the state file. renamed reports whether this node's name has changed and its stored block entries
+// were updated to the new name.
 func OpenWriter(o WriterOptions) (w *Writer, renamed bool, err error) {
 	s, quarantined, err := Open(o.Path, time.Now())
 	if IsReadOnly(err) {
@@ -136,7 +136,7 @@ func OpenWriter(o WriterOptions) (w *Writer, renamed bool, err error) {
 // Close closes the state file without a commit.
 func (w *Writer) Close() error { return w.file.Close() }
 
-// Seed returns the hash seed of this host's scores. It is valid after Load.
+// Seed returns this host's random seed for the hash functions that the scorer uses. It is valid after Load.
 func (w *Writer) Seed() uint64 { return w.seed }
 
 // Erase rewrites the state file so that no deleted record remains in it, and applies the edit function to the detail of
@@ -256,8 +256,8 @@ func (w *Writer) LogManual(who, action string, p netip.Prefix, detail string) {
 	w.log.Info("by hand", args...)
 }
 
-// RecordScoreReset records that the scores within prefix p have been reset. The caller must have held the
-// ChangeSource's lock since the reset.
+// RecordScoreReset records that the scores within prefix p have been reset, so that a restarted agent repeats the reset
+// if the scores were not saved. The caller must have kept the scores locked since the reset.
 func (w *Writer) RecordScoreReset(p netip.Prefix) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -271,7 +271,7 @@ func (w *Writer) Sync(entries ...block.Entry) error {
 	w.mu.Lock()
 	w.pendingManual.Entries = append(w.pendingManual.Entries, entries...)
 	w.mu.Unlock()
-	w.manualMu.Lock() // while this request waits for the lock, another one may write its change
+	w.manualMu.Lock() // meanwhile, a concurrent Sync may write this call's changes too
 	defer w.manualMu.Unlock()
 	w.mu.Lock()
 	b := w.pendingManual
@@ -353,7 +353,7 @@ func (w *Writer) Evidence(p netip.Prefix) []byte {
 	w.mu.Unlock()
 	b, err := w.file.Evidence(p)
 	if err != nil {
-		return nil // the entry itself still explains the block
+		return nil // callers fall back to the summary in the block entry
 	}
 	return b
 }
@@ -375,7 +375,7 @@ func (w *Writer) History(p netip.Prefix, limit int) ([]Audit, error) {
 	}
 	old, err := w.file.History(p, limit-len(list))
 	fresh := list
-	for _, a := range old { // a record is in both lists if it was written in the meantime
+	for _, a := range old { // skip records that were written to disk since the pending ones were listed
 		if !slices.ContainsFunc(fresh, func(b Audit) bool {
 			return a.Time.Equal(b.Time) && a.Who == b.Who && a.Action == b.Action && a.Prefix == b.Prefix
 		}) {
@@ -386,8 +386,8 @@ func (w *Writer) History(p netip.Prefix, limit int) ([]Audit, error) {
 	return list, err
 }
 
-// maxAuditReorder is the maximum age difference at which fixAuditOrder swaps audit records. They can be out of order
-// because manual changes are written ahead of queued automatic ones.
+// maxAuditReorder is the largest time difference between two audit records that are swapped to restore chronological
+// order. Records can be stored out of order because manual changes are written ahead of queued automatic ones.
 const maxAuditReorder = time.Minute
 
 // fixAuditOrder restores the newest-first order of audit records that were written ahead of slightly older ones.
@@ -414,8 +414,9 @@ func (w *Writer) Status(to *control.Status, warnings map[string]string) {
 	}
 }
 
-// FormatPrefixes encodes prefixes for the state file, one per line, and ParsePrefixes decodes them. One use is
-// Postfix's mynetworks, which an agent must not block even if it starts while Postfix is unresponsive.
+// FormatPrefixes encodes IP prefixes for the state file, one per line, and ParsePrefixes decodes them. For example, the
+// agent saves Postfix's mynetworks this way, so that it can exempt them even if Postfix does not respond at the next
+// start.
 func FormatPrefixes(nets []netip.Prefix) []byte {
 	var b []byte
 	for _, p := range nets {
@@ -433,8 +434,8 @@ func ParsePrefixes(b []byte) (nets []netip.Prefix) {
 	return nets
 }
 
-// PendingScoreResets returns the manually unblocked prefixes whose score reset a previous agent did not store before it
-// exited.
+// PendingScoreResets returns the manually unblocked prefixes whose scores must be reset again, because the previous
+// agent process exited before it had saved the reset scores.
 func (w *Writer) PendingScoreResets() []netip.Prefix {
 	w.mu.Lock()
 	defer w.mu.Unlock()

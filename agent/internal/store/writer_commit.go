@@ -32,7 +32,8 @@ const (
 	// have to wait for one background transaction and then for its own.
 	targetCommitTime = 40 * time.Millisecond
 
-	// clockKey is the state file key for the time of the last batch, in Unix seconds.
+	// clockKey is the state file key for the time at which the last batch was queued, in Unix seconds. At startup, the
+	// block table restores its clock from this time.
 	clockKey = "clock"
 
 	// purgeInterval is how often the state file is copied to a new file, so that no deleted data remains in it.
@@ -43,8 +44,8 @@ const (
 	lastPurgeKey       = "renewed"
 	auditRetention     = 365 * 24 * time.Hour
 
-	// maxPendingAudits limits the audit records that are buffered while the disk is full. The store would not retain
-	// more anyway.
+	// maxPendingAudits limits the audit records that are buffered while the disk is full. It equals the number of
+	// records that an audit bucket retains.
 	maxPendingAudits = 100_000
 )
 
@@ -61,7 +62,8 @@ func (w *Writer) WritePriority(e block.Entry) {
 	w.ScheduleCommit()
 }
 
-// commitPriority writes the entries queued by WritePriority. After an error, the next call retries them.
+// commitPriority writes the block entries that must be saved ahead of the queued batches; see WritePriority. After an
+// error, the next call retries them.
 func (w *Writer) commitPriority() {
 	w.mu.Lock()
 	list := w.priorityEntries
@@ -132,7 +134,7 @@ func (w *Writer) QueueBatch() {
 	})
 }
 
-// runSavers calls each of the savers and adds the values that have changed to b.
+// runSavers calls the save function of each given component, and adds the state that has changed to b.
 func (w *Writer) runSavers(b *Batch, savers map[string]func() ([]byte, bool)) {
 	for name, save := range savers {
 		w.opts.Panics.Guard(savePanicLabel, func() {
@@ -143,7 +145,7 @@ func (w *Writer) runSavers(b *Batch, savers map[string]func() ([]byte, bool)) {
 	}
 }
 
-// savePanicLabel identifies a panic of a registered function in the status.
+// savePanicLabel is the name under which the agent's status reports a panic in a component's save function.
 const savePanicLabel = "state record"
 
 // enqueue completes the current batch and adds it to the queue.
@@ -283,8 +285,8 @@ func (w *Writer) write(b *Batch) error {
 	return w.file.Commit(b)
 }
 
-// rewriteAll fills a recreated file with the records that are normally written only at startup and with all entries of
-// the table.
+// rewriteAll fills a recreated state file with the records that are normally written only at startup and with all
+// entries of the block table.
 func (w *Writer) rewriteAll() error {
 	seed := Batch{Extra: map[string][]byte{"seed": binary.BigEndian.AppendUint64(nil, w.seed)}}
 	if err := w.file.Commit(&seed); err != nil {

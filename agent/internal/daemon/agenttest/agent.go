@@ -108,7 +108,8 @@ func (a *Agent) Drops(addr string) bool {
 	return a.Table.Decide(block.SourceOf(netip.MustParseAddr(addr), 128), time.Now()).Drop
 }
 
-// RunLookups starts the tasks that query the DNS and refresh the allowlist.
+// RunLookups starts the tasks that query the DNS and refresh the allowlist. They run until the test ends or stop is
+// called.
 func (a *Agent) RunLookups(t testing.TB) (stop func()) {
 	return Go(t, a.DNSAllowlist.Run, a.Pipeline.RunLookups, func(ctx context.Context) { _ = a.DNSLists.Run(ctx) }, func(ctx context.Context) {
 		for {

@@ -74,7 +74,7 @@ func (h *BusyHost) Write(log, text string) error {
 	return nil
 }
 
-// BusySources is the number of sources in the logs of a BusyHost.
+// BusySources is the number of distinct client addresses in the logs that a BusyHost writes.
 const BusySources = 800
 
 func busySource(i int) netip.Addr {
@@ -88,8 +88,9 @@ func busySource(i int) netip.Addr {
 // Session writes the log lines of one random session.
 func (h *BusyHost) Session() error {
 	// Each kind of session has its own source addresses, so that scores do not depend on how the two logs are
-	// interleaved. With shared addresses they would, because a score depends on the time between events and on the
-	// login name of a failure. Also, the scorer treats simultaneous rejections of all known senders as a local problem.
+	// interleaved. Shared addresses would create such a dependency, because a score depends on the time between events
+	// and on the login name of a failure. Also, if all known senders are rejected at the same time, the scorer assumes
+	// a problem on this host.
 	kind := h.rnd.IntN(4)
 	a := busySource(200*kind + h.rnd.IntN(200))
 	h.Sessions++
@@ -128,8 +129,9 @@ func (h *BusyHost) Session() error {
 	return err
 }
 
-// BusyConfig returns the config for the logs of a BusyHost. Its weights are so low that no source is blocked and no
-// burst of offences ends, because either would make the results depend on how the logs are interleaved.
+// BusyConfig returns the config for the logs of a BusyHost. Its penalty weights are so low that no source is blocked
+// and the scorer never ends a burst of offences. Either event would make the results depend on how the logs are
+// interleaved.
 func BusyConfig() *config.Config {
 	cfg := config.Default()
 	cfg.Weights[maillog.UnknownRecipient], cfg.Weights[maillog.AuthFailure] = 2, 2
@@ -169,7 +171,7 @@ func CompareScores(t *testing.T, got, want *score.Scorer, now time.Time) (events
 		}
 	}
 	// Scores may differ for a few sources, because the false positives of the shared Bloom filters depend on how the
-	// logs are interleaved. The event counts do not.
+	// logs are interleaved. The event counts must always be equal.
 	if len(differing) > 2 {
 		t.Error(strings.Join(differing, "\n"))
 	}

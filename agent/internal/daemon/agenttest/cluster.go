@@ -23,7 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 )
 
-// ClusterKey is the default key of a Cluster.
+// ClusterKey is the default gossip encryption key of a test Cluster, in base64.
 const ClusterKey = "AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA="
 
 // A ServeFunc runs an agent until ctx ends. It is daemon.Serve, which this package cannot import, because the tests of
@@ -34,7 +34,7 @@ type ServeFunc func(ctx context.Context, cfg *config.Config, log *slog.Logger) e
 // sockets and gossip. Each Cluster has its own loopback network and DNS server, so tests can run in parallel.
 type Cluster struct {
 	Nodes   []*Node
-	Key     string       // gossip key for nodes added later; empty disables encryption
+	Key     string       // gossip encryption key for the nodes added from now on; empty disables encryption
 	Network netip.Prefix // a /24 that contains the addresses of all nodes
 
 	t        *testing.T
@@ -57,8 +57,8 @@ type Node struct {
 	log         LogBuffer
 }
 
-// Test clusters number their loopback networks from a random start, so that concurrent test processes rarely use the
-// same network.
+// Each test cluster gets its own loopback /24. The networks are numbered from a random start, so that concurrent test
+// processes rarely use the same one.
 var (
 	firstNetwork = rand.Uint32()
 	networkCount atomic.Uint32
@@ -121,7 +121,7 @@ func (c *Cluster) Add(extraConfig string) *Node {
 	return n
 }
 
-// Standalone starts an agent that has no cluster section. extraConfig is appended to its config.
+// Standalone starts an agent that is not part of a cluster. extraConfig is appended to its config.
 func Standalone(t *testing.T, serve ServeFunc, extraConfig string) *Node {
 	t.Helper()
 	n := NewCluster(t, serve).NewNode(extraConfig)
@@ -215,8 +215,8 @@ func (n *Node) Deliver(source string, count int) {
 	n.AppendLog(b.String())
 }
 
-// Config returns the config of the node and creates its key file. The peers are all other nodes that have been assigned
-// a port.
+// Config returns the node's config and creates its gossip key file. The config lists as peers all other nodes that
+// already have a gossip port.
 func (n *Node) Config() *config.Config {
 	t := n.t
 	t.Helper()
@@ -320,7 +320,7 @@ func (n *Node) Peers() (p control.Peers) {
 	return p
 }
 
-// Peer returns the named member, or the zero Peer.
+// Peer returns the node's view of the named cluster member, or the zero Peer if the node does not know that member.
 func (n *Node) Peer(name string) control.Peer {
 	n.t.Helper()
 	for _, m := range n.Peers().Members {
@@ -357,8 +357,8 @@ func (n *Node) AwaitRule(p string, rule block.Rule) {
 	n.Await(fmt.Sprintf("%s for %s", rule, p), func() bool { return n.Why(p).Decision.Rule == rule })
 }
 
-// AwaitMembers waits until every node sees all others as alive. Until then, a node may miss a peer's updates about a
-// source.
+// AwaitMembers waits until every node sees all other nodes as alive. Before that, a node may miss what its peers report
+// about a client address.
 func (c *Cluster) AwaitMembers() {
 	c.t.Helper()
 	for _, n := range c.Nodes {

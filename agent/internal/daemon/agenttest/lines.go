@@ -11,7 +11,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// WithSpamtrap is an Option that makes trap@example.org a spamtrap, which AttackLines requires.
+// WithSpamtrap is an Option that makes trap@example.org a spamtrap. The lines from AttackLines cause blocks only with
+// this option.
 func WithSpamtrap(o *wiring.Options) {
 	o.Config.Traps = new(maillog.Traps)
 	if err := o.Config.Traps.Add("trap@example.org"); err != nil {
@@ -32,12 +33,14 @@ func Allow(rules ...string) Option {
 	}
 }
 
-// Attacker returns the address of source number i in AttackLines. Each source is in a different /24.
+// Attacker returns the IP address of attacker number i in the lines from AttackLines. Each address is in a different
+// /24.
 func Attacker(i int) netip.Addr {
 	return netip.AddrFrom4([4]byte{byte(20 + i%60), byte(i / 60 % 251), byte(i / 60 / 251 % 251), byte(i / 60 / 251 / 251)})
 }
 
-// AttackLines returns one spamtrap hit for each of n sources, beginning with number from. One hit causes a block.
+// AttackLines returns one log line with a spamtrap hit for each of the n attackers that start at Attacker(from). One
+// hit is enough to block an attacker.
 func AttackLines(from, n int) (lines [][]byte) {
 	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000+00:00")
 	for i := from; i < from+n; i++ {

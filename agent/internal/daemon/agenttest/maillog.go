@@ -19,7 +19,8 @@ func (l *MailLog) Printf(at time.Time, format string, args ...any) {
 	l.lines = append(l.lines, fmt.Appendf(append(line, " mx1 postfix/"...), format, args...))
 }
 
-// Login adds a successful login from source, and returns the queue ID of its message.
+// Login adds a line for a successful login from source, and returns the queue ID of the message submitted in that
+// session.
 func (l *MailLog) Login(at time.Time, login, source string) (id string) {
 	l.queued++
 	id = fmt.Sprintf("4ZkR%dz", l.queued)

@@ -38,7 +38,7 @@ func LinkUp(t *testing.T, name string) netlink.Link {
 	return l
 }
 
-// MountBPFFS mounts a BPF file system for pins, and returns its directory.
+// MountBPFFS mounts a BPF file system in which a test can pin BPF objects, and returns the mount point.
 func MountBPFFS(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()

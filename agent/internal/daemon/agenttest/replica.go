@@ -16,7 +16,8 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// A Replica is a cluster member without an agent. A test chooses its protocol versions and its block entries.
+// A Replica is a simulated cluster member that runs only gossip and replication, without the rest of an agent. A test
+// chooses which protocol versions it supports and which blocks it announces.
 type Replica struct {
 	Gossip *gossip.Cluster
 	Node   *replica.Node

@@ -47,7 +47,7 @@ type Options struct {
 	Warnings  *health.Warnings
 	Panics    *health.Panics
 	Shield    *bpf.Shield      // nil in dry-run mode
-	OffMarker *control.Marker  // non-nil if filtering was switched off before this start
+	OffMarker *control.Marker  // non-nil if an operator switched filtering off before this start
 	Sockets   *fdstore.Sockets // may be nil
 	Resolver  *resolve.Resolver
 	Querier   dnslist.Resolver // sends the DNSBL queries; usually Resolver
@@ -55,13 +55,14 @@ type Options struct {
 
 // Core holds the components that read logs, block sources and replicate blocks.
 type Core struct {
-	Table             *block.Table
-	State             *store.Writer
-	Inputs            *inputs.Logs
-	Pipeline          *pipeline.Pipeline
-	KnownSenders      *known.Sources
-	DNSLists          *pipeline.DNSLists
-	MTARejects        *mtareject.Tracker // tracks the MTA's DNSBL rejections; nil if dns.lists is configured
+	Table        *block.Table
+	State        *store.Writer
+	Inputs       *inputs.Logs
+	Pipeline     *pipeline.Pipeline
+	KnownSenders *known.Sources
+	DNSLists     *pipeline.DNSLists
+	// MTARejects tracks the clients that the MTA rejects because of a DNSBL. It is nil if dns.lists is configured.
+	MTARejects        *mtareject.Tracker
 	AllowlistRules    *allowlist.Rules
 	AllowlistRegistry *allowlist.Registry
 	DNSAllowlist      *allowlist.DNSEntries
@@ -83,8 +84,8 @@ type Core struct {
 	backfillDone chan struct{} // closed when the rotated logs have been read
 }
 
-// opsCallbacks holds the functions through which the core calls the operator features, apart from the pipeline's
-// observers. Each may be nil.
+// opsCallbacks holds the functions through which Core calls the operator features (see Ops). Each may be nil. Log
+// events reach those features separately, through Pipeline.Subscribe.
 type opsCallbacks struct {
 	isResponding       func(netip.Addr) bool // reports whether the SMTP responder has a session with a blocked source
 	exemptions         func() []block.Never
@@ -94,7 +95,8 @@ type opsCallbacks struct {
 	readRotatedLogs    pipeline.FileReader
 }
 
-// NewCore reads the state file, opens the logs and constructs the core. Nothing runs until its Tasks are started.
+// NewCore reads the state file, opens the logs and constructs the components of a Core. Nothing runs until the caller
+// starts the goroutines returned by Core.Tasks.
 func NewCore(ctx context.Context, o Options) (*Core, error) {
 	c := &Core{opts: o, StartTime: time.Now(), RulesChanged: wake.New(), backfillDone: make(chan struct{})}
 	table := block.Options{Origin: o.Node}
@@ -190,7 +192,7 @@ func (c *Core) initAllowlist() {
 	})
 }
 
-// MTARejectsKey is the state file key for the data about the DNSBLs that the MTA uses.
+// MTARejectsKey is the state file key under which mtareject.Tracker saves what it has learned about the MTA's DNSBLs.
 const MTARejectsKey = "refusals"
 
 func (c *Core) initDNSBL() {

@@ -9,7 +9,8 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// A Task is a named goroutine of the agent. Run returns when ctx is done; an earlier error stops the agent.
+// A Task is a named goroutine of the agent. Run returns when ctx is done. If it returns an error before that, the agent
+// stops.
 type Task struct {
 	Name string
 	Run  func(ctx context.Context) error
@@ -40,8 +41,8 @@ func (c *Core) Attach() error {
 	return c.Attachment.Attach()
 }
 
-// Tasks returns the goroutines of the core. They are not supervised: a panic ends the process, and systemd starts a new
-// one. The watchdog sends on the probe channel to check that the log reading loop is alive.
+// Tasks returns the goroutines of the core components. They are not restarted: a panic ends the process, and systemd
+// starts a new one. The watchdog sends on the channel named probe to check that the log reading loop is alive.
 func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 	lines := make(chan tail.Batch, 4)
 	for _, in := range c.Inputs.All {

@@ -173,7 +173,8 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 		socket("watch", "the socket for `mxshieldctl watch`", control.WatchSocket(o.Config.Socket)),
 		{"metrics", x.Metrics.Run},
 		NewTask("feeds", func(ctx context.Context) {
-			<-x.core.backfillDone // feeds are checked against the known senders found in the rotated logs
+			// Feeds are checked against the known senders, so wait until those have been learned from the rotated logs.
+			<-x.core.backfillDone
 			x.Feeds.Run(ctx)
 		}),
 		NewTask("offline commands", x.OfflineCommands.Run),
@@ -201,5 +202,5 @@ func (x *Ops) Reload(cfg *config.Config) {
 	x.core.opts.Panics.Guard("reload of the feeds", func() { x.Feeds.Fetcher.Configure(cfg.Feeds) })
 }
 
-// Flush makes the next state file commit include the account data whose saving is normally delayed.
+// Flush forces the mail account data, which is normally saved with a delay, into the next commit of the state file.
 func (x *Ops) Flush() { x.core.opts.Panics.Guard("state record", x.Accounts.ForceSave) }

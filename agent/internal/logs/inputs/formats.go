@@ -13,8 +13,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// CustomFormatLogs returns the logs that are named by custom log formats and are not already listed under `logs` in the
-// config.
+// CustomFormatLogs returns the logs that custom log format definitions refer to, except those already listed under
+// `logs` in the config.
 func CustomFormatLogs(cfg *config.Config) (list []config.Log) {
 	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
 		named := func(o config.Log) bool {
@@ -33,7 +33,8 @@ func CustomFormatLogs(cfg *config.Config) (list []config.Log) {
 	return list
 }
 
-// DiscoverOptions returns the options for log discovery, which also searches for the logs named by the shipped formats.
+// DiscoverOptions returns the options for log discovery. They make it search also for the logs that the built-in log
+// format definitions refer to.
 func DiscoverOptions(cfg *config.Config) (o tail.DiscoverOptions) {
 	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
 		if !f.Shipped {
@@ -59,8 +60,8 @@ func forEachFormatLog(cfg *config.Config, visit func(*format.Format, format.Log)
 	}
 }
 
-// CheckFormats samples the end of the log of each log format. If an expected kind of event is absent, it calls p to
-// print the format's hint on how to enable logging of that event.
+// CheckFormats parses the last lines of each log that a log format definition refers to. If an expected kind of event
+// is absent, it calls p to print the definition's hint on how to enable logging of that event.
 func CheckFormats(ctx context.Context, cfg *config.Config, opened []tail.Input, p func(name, format string, a ...any)) {
 	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
 		isFormatLog := func(in tail.Input) bool { return in.ID() == "file:"+l.File || in.ID() == "journal:"+l.Unit }

@@ -21,7 +21,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// BackfillPeriod is how far back older logs are read.
+// BackfillPeriod is how far into the past the agent reads the logs that were written before it started.
 const BackfillPeriod = 14 * 24 * time.Hour
 
 // Logs is the set of inputs that the agent reads, either configured or discovered.
@@ -168,7 +168,7 @@ func (r *Logs) RecordBatch(b *tail.Batch, at time.Time) {
 	}
 }
 
-// AllCaughtUp reports whether all lines that were written before startup have been read.
+// AllCaughtUp reports whether every input has delivered all lines that were written before the agent started.
 func (r *Logs) AllCaughtUp() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

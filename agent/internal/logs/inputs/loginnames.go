@@ -11,8 +11,8 @@ import (
 )
 
 // LoginNameStats counts, per MTA, how many recent login failures were logged without a user name. Without user names, a
-// brute-force attack cannot be distinguished from a phone with an outdated password, so each failure carries little
-// weight.
+// brute-force attack cannot be distinguished from a phone with an outdated password, so each such failure adds only a
+// small penalty.
 type LoginNameStats [maillog.NumMTAs]struct{ failed, nameless int }
 
 const (

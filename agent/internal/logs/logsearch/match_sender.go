@@ -10,7 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file decides which log lines match the sender that is searched for.
+// This file decides whether a log line belongs to the sender that a query asks for.
 
 // addressNeedle returns the substring to search logs for: the text with which all addresses in p start.
 func addressNeedle(p netip.Prefix) []byte {
@@ -42,13 +42,13 @@ func (s *search) toLower(text []byte) []byte {
 	return low
 }
 
-// isQueriedClient reports whether a is in Query.Clients.
+// isQueriedClient reports whether a is in one of the client networks being searched for (Query.Clients).
 func (s *search) isQueriedClient(a netip.Addr) bool {
 	return slices.ContainsFunc(s.query.Clients, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// matchesSender reports whether an event matches the query. otherMailbox is true if the sender address is not
-// Query.Mailbox but another one in the same domain.
+// matchesSender reports whether an event matches the query. otherMailbox is true if the MAIL FROM address is in the
+// queried domain but differs from Query.Mailbox.
 func (s *search) matchesSender(line []byte, e *maillog.Event) (matches, otherMailbox bool) {
 	if s.isQueriedClient(e.Source) {
 		return true, false
@@ -60,9 +60,9 @@ func (s *search) matchesSender(line []byte, e *maillog.Event) (matches, otherMai
 	return matches, s.query.Mailbox != "" && sender != s.query.Mailbox
 }
 
-// envelopeSender returns the MAIL FROM address in a line: "from=<S>" for Postfix, Sendmail and OpenSMTPD, and "F=<S>"
-// or "<= S" for Exim. A client can inject further such fields but gains nothing, because it can use any sender address
-// anyway.
+// envelopeSender returns the MAIL FROM address in a line. It follows "from=<" for Postfix, Sendmail and OpenSMTPD, and
+// "F=<" or "<= " for Exim. A client can inject a forged field into the line but gains nothing, because it can use any
+// sender address anyway.
 func envelopeSender(line []byte) []byte {
 	for _, prefix := range []string{"from=<", "F=<", "command=\"MAIL FROM:<"} {
 		if i := bytes.LastIndex(line, []byte(prefix)); i >= 0 {

@@ -17,22 +17,23 @@ import (
 type Message struct {
 	// IDs lists candidate queue IDs, one of which must match. If it is empty, any message from Client matches.
 	IDs []string
-	// MessageID is the Message-ID header without angle brackets. For outbound mail it can be used instead of IDs.
+	// MessageID is the Message-ID header without angle brackets. An outbound message can be found by this header if its
+	// queue ID is unknown.
 	MessageID string
-	// Client is the IP address that the message must have come from. The zero value means that the message is outbound,
-	// and that the search is for the local user that sent it.
+	// Client is the IP address that the message must have come from. If it is zero, the message is outbound and the
+	// search looks for the local user who sent it.
 	Client netip.Addr
 	// From and To bound the arrival time; a zero value means unknown. The bounds are needed because Postfix reuses
 	// short queue IDs.
 	From, To time.Time
 }
 
-// inTimeRange reports whether at lies between From and To.
+// inTimeRange reports whether at lies in the time range in which the message may have arrived.
 func (l *Message) inTimeRange(at time.Time) bool {
 	return !at.Before(l.From) && (l.To.IsZero() || !at.After(l.To))
 }
 
-// MessageEvidence is what the logs record about a Message.
+// MessageEvidence holds the details that a log search found about one Message.
 type MessageEvidence struct {
 	Found       bool
 	ID          string
@@ -109,13 +110,14 @@ type resolvedID struct {
 
 type messageSearch struct {
 	search
-	messages        []Message
-	evidence        []MessageEvidence
-	byID            map[string][]int
-	byClient        map[netip.Addr][]int // indexes of the messages without a queue ID, by client address
-	byMessageID     map[string][]int     // message indexes by the longest word of the Message-ID
-	resolvedIDs     map[resolvedID]bool
-	idSuffixes      [1 << 16]bool // set of the suffixHash of all IDs; rules out most words quickly
+	messages    []Message
+	evidence    []MessageEvidence
+	byID        map[string][]int
+	byClient    map[netip.Addr][]int // indexes of the messages without a queue ID, by client address
+	byMessageID map[string][]int     // message indexes by the longest word of the Message-ID
+	resolvedIDs map[resolvedID]bool
+	// idSuffixes is a prefilter that is true at the suffixHash of every wanted ID, so most words need no map lookup.
+	idSuffixes      [1 << 16]bool
 	earliestArrival time.Time
 }
 
@@ -158,7 +160,7 @@ func (s *messageSearch) idsIn(text []byte) iter.Seq2[int, string] {
 }
 
 // isQueueIDField reports whether the word at the given offset is in a position where an MTA logs the queue ID. Without
-// this check, a forged abuse report could claim a word that occurs in many lines, such as the date, as its queue ID.
+// this check, a forged abuse report could give a common word, such as the date, as its queue ID and match many lines.
 func isQueueIDField(line []byte, at int, word string) bool {
 	before, after := line[:at], line[at+len(word):]
 	for _, s := range []string{"id=", "queued as "} { // OpenSMTPD, Courier, and Postfix with a before-queue filter
@@ -166,7 +168,7 @@ func isQueueIDField(line []byte, at int, word string) bool {
 			return true
 		}
 	}
-	for _, s := range []string{" <= ", " => ", " -> ", " >> "} { // Exim's message log flags
+	for _, s := range []string{" <= ", " => ", " -> ", " >> "} { // Exim logs one of these arrows after the queue ID
 		if bytes.HasPrefix(after, []byte(s)) {
 			return true
 		}
@@ -294,8 +296,8 @@ func queueIDForMessageID(line []byte, at int, message string) string {
 	return string(id)
 }
 
-// longestWord returns the longest word that idsIn can find in the part of a Message-ID before the "@". The part after
-// the "@" is shared by many messages.
+// longestWord returns the longest run of queue ID characters (see idBytes) before the "@" of a Message-ID, for use as a
+// search word. The part after the "@" is unsuitable because many messages share it.
 func longestWord(message string) (longest string) {
 	left, _, _ := strings.Cut(message, "@")
 	for word := range strings.FieldsFuncSeq(left, func(c rune) bool { return c >= 0x80 || !idBytes[c] }) {
@@ -306,7 +308,8 @@ func longestWord(message string) (longest string) {
 	return longest
 }
 
-// isOutbound reports whether the event belongs to a message that was submitted or sent by an authenticated user.
+// isOutbound reports whether the event belongs to a message from a local user: one that came through the submission
+// service or after a successful login.
 func isOutbound(e *maillog.Event) bool { return e.Submission || e.Kind == maillog.AuthSuccess }
 
 // recordOutgoing records the sender of an outbound message as evidence for the wanted messages with the same queue ID.

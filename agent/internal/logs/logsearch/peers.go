@@ -16,19 +16,20 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A peer searches for at most peerSearchTimeout, and the requesting node waits for at most peerTimeout.
+// These timeouts apply to a log search across the cluster. A peer searches its logs for at most peerSearchTimeout, and
+// the requesting node waits for at most peerTimeout.
 const (
 	peerSearchTimeout = 4 * time.Second
 	peerTimeout       = 6 * time.Second
 )
 
-// peerRequest is the only part of a query that is sent to a peer.
+// peerRequest is the log search request that is sent to a peer. It carries only the domain of the Query.
 type peerRequest struct {
 	Domain string `json:"domain"`
 }
 
-// peerResponse is a peer's search result. It contains no log lines or email addresses. It lists events per source,
-// because only the requesting node knows which sources the domain's SPF record authorizes.
+// peerResponse is a peer's search result. It contains no log lines or email addresses. It lists the events of each
+// client address separately, because only the requesting node knows which addresses the domain's SPF record authorizes.
 type peerResponse struct {
 	Error  string      `json:"error,omitempty"`
 	Events []peerEvent `json:"events,omitempty"`
@@ -87,7 +88,7 @@ type Peers interface {
 	Query(ctx context.Context, peer string, request []byte) ([]byte, error)
 }
 
-// PeerResult is the result of the search on one peer. Found may have content even if Err is set.
+// PeerResult is the result of the log search on one peer. Result may hold matches even if Err is set.
 type PeerResult struct {
 	Node string
 	Result

@@ -29,8 +29,8 @@ const (
 
 // Query selects mail by its MAIL FROM address or by its client address. Names must be in lower case.
 type Query struct {
-	// Mailbox is the MAIL FROM address to search for; if it is empty, any address in Domain matches. For newsletters,
-	// it differs from the From address that recipients see.
+	// Mailbox is the MAIL FROM address to search for; if it is empty, any address in Domain matches. Note that the MAIL
+	// FROM address of a newsletter differs from the From header that recipients see.
 	Mailbox string
 	Domain  string // the MAIL FROM domain or one of its parent domains
 	Clients []netip.Prefix
@@ -39,7 +39,7 @@ type Query struct {
 	IsAuthorized func(netip.Addr) bool
 }
 
-// Match is a log line about the sender.
+// Match is a log line that records the acceptance or rejection of mail from the sender being searched for.
 type Match struct {
 	Time   time.Time
 	Source netip.Addr
@@ -49,7 +49,7 @@ type Match struct {
 	Node   string // peer that logged the line; if set, Line and Log are empty
 }
 
-// Source is a host that used the sender's domain.
+// Source is a host that used the queried domain in a MAIL FROM address.
 type Source struct {
 	Addr         netip.Addr
 	LastSeen     time.Time
@@ -61,8 +61,8 @@ type Source struct {
 type Result struct {
 	Accepted *Match // the most recently accepted message
 	Rejected *Match // the most recent rejection
-	// FromOtherMailbox is set if nothing matched Query.Mailbox, so that Accepted and Rejected refer to other addresses
-	// in the domain.
+	// FromOtherMailbox is set if the logs have no mail from Query.Mailbox itself. The Accepted and Rejected fields then
+	// describe mail from other addresses in the same domain.
 	FromOtherMailbox bool
 	Sources          []Source  // newest first; at most 50 authorized and 10 unauthorized hosts
 	SearchedSince    time.Time // all lines from this time on were searched; zero if unknown
@@ -136,7 +136,7 @@ func (s *search) searchBlock(b *tail.Block) bool {
 	return s.result.BytesSearched < maxSearchBytes && (s.result.Accepted == nil && s.otherMailboxes.accepted == nil || spent < searchTimeoutAfterMatch)
 }
 
-// recordProgress records how far back the block's log has been read.
+// recordProgress records the oldest timestamp that the search has reached in the log that b belongs to.
 func (s *search) recordProgress(b *tail.Block) {
 	for line := range bytes.Lines(b.Text[:min(len(b.Text), 64<<10)]) {
 		if at, ok := s.parser.Timestamp(bytes.TrimRight(line, "\r\n"), b.RefTime); ok {
@@ -148,7 +148,7 @@ func (s *search) recordProgress(b *tail.Block) {
 	}
 }
 
-// searchedSince returns the time from which all logs have been searched.
+// searchedSince returns the time after which the lines of all logs have been searched.
 func (s *search) searchedSince() (at time.Time) {
 	times := slices.SortedFunc(maps.Values(s.oldestTimestamps), time.Time.Compare)
 	switch {
@@ -160,8 +160,8 @@ func (s *search) searchedSince() (at time.Time) {
 	return times[len(times)-1]
 }
 
-// parseLines parses the log lines in text. If recordMatches is false, the lines only tell the parser which clients have
-// open sessions.
+// parseLines parses the log lines in text. If recordMatches is false, the lines are parsed only to rebuild the parser's
+// state of open sessions.
 func (s *search) parseLines(b *tail.Block, text []byte, recordMatches bool) {
 	var e maillog.Event
 	for line := range bytes.Lines(text) {

@@ -57,7 +57,7 @@ func RejectingDNSBLs(ctx context.Context, o DiscoverOptions) (lists []DNSBL, thr
 // postfixSettings holds the DNSBL-related settings of one Postfix instance.
 type postfixSettings struct {
 	mainParams         map[string]string // parameters from main.cf
-	restrictionClasses []string          // names of restriction classes; their definitions are in main
+	restrictionClasses []string          // names of restriction classes, which are defined in mainParams
 	masterCF           string            // master.cf, one line per service
 	overrides          map[string]string // per-service parameters, keyed by SERVICE/TYPE/NAME
 }
@@ -132,7 +132,7 @@ func (p *postfixSettings) rejectingDNSBLs() (lists []DNSBL, threshold int) {
 func (p *postfixSettings) port25Services() (screens, smtpds []string) {
 	var passServices []string
 	for line := range strings.Lines(p.masterCF) {
-		f := strings.Fields(line) // master.cf columns; see parseServices
+		f := strings.Fields(line) // master.cf columns: 0 is the service, 1 the type, 7 the command
 		if len(f) < 8 {
 			continue
 		}

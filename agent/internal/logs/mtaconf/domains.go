@@ -21,8 +21,9 @@ const (
 )
 
 // MailDomains returns the domains for which Postfix accepts mail: mydestination, relay_domains, virtual_alias_domains
-// and virtual_mailbox_domains. Lookup tables are read from their source files, and notes describes those that could not
-// be read, such as databases and directories. The error wraps exec.ErrNotFound if Postfix is not installed.
+// and virtual_mailbox_domains. Lookup tables are read from their source files. The notes result describes the tables
+// that could not be read, such as databases and directory services. The error wraps exec.ErrNotFound if Postfix is not
+// installed.
 func MailDomains(ctx context.Context, opts DiscoverOptions) (domains, notes []string, err error) {
 	opts.setDefaults()
 	value, err := privsep.Output(ctx, opts.Postconf, "-x", "-h", "mydestination", "relay_domains", "virtual_alias_domains", "virtual_mailbox_domains")

@@ -11,7 +11,8 @@ import (
 	"path/filepath"
 )
 
-// DiscoverOptions specifies where to find the mail server. The zero value selects the defaults.
+// DiscoverOptions specifies where to find the mail server's programs and config files. The zero value selects the
+// defaults.
 type DiscoverOptions struct {
 	Root     string   // prefix for every default path; default: none
 	Postconf string   // name or path of postconf; default "postconf"

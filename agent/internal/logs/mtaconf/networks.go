@@ -10,8 +10,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
-// MyNetworks returns the networks in Postfix's mynetworks parameter. notes describes, for the operator, the items that
-// could not be used: tables, files and exclusions. The error wraps exec.ErrNotFound if Postfix is not installed.
+// MyNetworks returns the networks in Postfix's mynetworks parameter. The notes result has a message for the operator
+// about each item that could not be used: tables, files and exclusions. The error wraps exec.ErrNotFound if Postfix is
+// not installed.
 func MyNetworks(ctx context.Context, opts DiscoverOptions) (nets []netip.Prefix, notes []string, err error) {
 	opts.setDefaults()
 	value, err := privsep.Output(ctx, opts.Postconf, "-x", "-h", "mynetworks")

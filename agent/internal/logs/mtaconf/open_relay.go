@@ -65,9 +65,9 @@ func checkPostfixRelay(networks, relay, recipient string) string {
 	return openRelayWarning + "write reject_unauth_destination into smtpd_relay_restrictions in Postfix's main.cf, in front of permit"
 }
 
-// isRestrictionClass reports whether a word in a restriction list may name a restriction class
-// (smtpd_restriction_classes). That is the case unless it is a built-in restriction or the argument of one: a table, a
-// DNSBL zone or a number.
+// isRestrictionClass reports whether a word in a Postfix restriction list may be the name of a restriction class
+// (smtpd_restriction_classes). Any word qualifies except built-in restrictions and their arguments, such as tables,
+// DNSBL zones and numbers.
 func isRestrictionClass(word string) bool {
 	for _, own := range []string{"permit", "reject", "defer", "check_", "warn_if_reject", "sleep"} {
 		if strings.HasPrefix(word, own) {

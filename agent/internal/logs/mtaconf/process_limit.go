@@ -54,8 +54,8 @@ func postfixProcessLimit(ctx context.Context, ports []uint16, postconf string) (
 		return r, nil
 	}
 	// postscreen_pre_queue_limit is the number of clients that can wait for postscreen's tests; further clients get a
-	// 421 reply. postscreen_post_queue_limit can be ignored, because below the smtpd process limit no client has to
-	// wait for an smtpd. The -x flag of postconf requires Postfix 2.10.
+	// 421 reply. postscreen_post_queue_limit is ignored, because clients wait for an smtpd process only after the smtpd
+	// process limit has been reached. The -x flag of postconf requires Postfix 2.10.
 	n, err := parseIntOutput(privsep.Output(ctx, postconf, "-x", "-h", "postscreen_pre_queue_limit"))
 	r.Limit = minNonZeroLimit(r.Limit, n)
 	return r, err

@@ -64,7 +64,7 @@ func (m checkpoint) encode() []byte {
 
 func (m checkpoint) timestamp() time.Time { return time.UnixMicro(m.Time) }
 
-// decodeCheckpoint parses and validates the output of encode.
+// decodeCheckpoint parses and validates a checkpoint in its JSON encoding.
 func decodeCheckpoint(b []byte) (checkpoint, error) {
 	if len(b) > maxCheckpointSize {
 		return checkpoint{}, fmt.Errorf("%w: %d bytes long", errBadCheckpoint, len(b))

@@ -14,7 +14,7 @@ type ContainerOptions struct {
 	Root         string            // prefix for the paths of Docker and podman; default: none
 	File         FileOptions       // used if the container logs to a file
 	Journal      JournalOptions    // used if the container logs to the journal
-	Checkpoints  map[string][]byte // committed checkpoints by input ID; may include other inputs
+	Checkpoints  map[string][]byte // saved read positions by input ID; may include unrelated inputs
 	PollInterval time.Duration     // interval between lookups of the container; default 2 s
 }
 
@@ -132,7 +132,7 @@ func (c *Container) Status() Status {
 	return s
 }
 
-// Parts returns the status of each log.
+// Parts returns the status of each of the container's logs.
 func (c *Container) Parts() []Status {
 	parts := c.files.Parts()
 	c.mu.Lock()
@@ -143,7 +143,8 @@ func (c *Container) Parts() []Status {
 	return parts
 }
 
-// Run implements Input. It forwards the batches of the container's logs with Parent set.
+// Run implements Input. It forwards the batches of the container's logs to out, with Batch.Parent set to the
+// container's input ID.
 func (c *Container) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	ctx, stop := context.WithCancel(ctx)
 	var all sync.WaitGroup

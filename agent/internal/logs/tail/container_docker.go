@@ -22,7 +22,7 @@ type container struct {
 	id, name string
 	driver   string   // logging driver, such as json-file or journald
 	logPath  string   // path of the log file; empty if the driver writes none
-	program  string   // mail server that the container runs directly, or else the container name
+	program  string   // name of the mail server in the container's command line, or else the container name
 	project  string   // Docker Compose project
 	service  string   // service name within the Compose project
 	running  bool     // currently running, or set to start with Docker
@@ -45,8 +45,8 @@ type cachedContainer struct {
 	container container
 }
 
-// newContainerStore returns a store that searches, under root, the data directories of Docker's packages, of its snap,
-// and the one set in daemon.json.
+// newContainerStore returns a store that searches Docker's data directories below root: the one set in daemon.json, the
+// default one, and that of the snap package.
 func newContainerStore(root string) *containerStore {
 	at := func(p string) string { return filepath.Join(root, p) }
 	d := &containerStore{podmanRoot: at("/var/lib/containers/storage"), cache: map[string]cachedContainer{}}
@@ -210,7 +210,7 @@ func mailProgramIn(command []string, name string) string {
 	return name
 }
 
-// mailContainers uses these ports and name patterns to recognize containers that run a mail server.
+// These ports and name patterns identify the containers that run a mail server.
 var (
 	smtpPorts             = []string{"25", "465", "587"}
 	mailboxPorts          = []string{"110", "143", "993", "995", "4190"}
@@ -223,9 +223,9 @@ func (c *container) publishesAny(ports []string) bool {
 }
 
 // mailContainers selects the containers that run mail servers: those that publish an SMTP port, and those in the same
-// Compose project that publish an IMAP or POP3 port or are named like a mail server. If a project has a container with
-// such a name, another container that publishes the SMTP port may be a proxy, as in Mailu. Proxies are returned
-// separately, because their logs contain no mail server lines.
+// Compose project that publish an IMAP or POP3 port or are named like a mail server. If a project has a container named
+// like a mail server and a different one publishes the SMTP port, the latter may be a proxy, as in Mailu. Proxies are
+// returned separately, because their logs contain no mail server lines.
 func mailContainers(all []container) (mail, proxies []container) {
 	projects := map[string]bool{}
 	for _, c := range all {

@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-// A lineFormat is the envelope that a container runtime puts around each log line. It is detected from the start of a
-// file and applies to the whole file. Lines that look like another envelope are not unwrapped, because a client could
-// imitate one.
+// A lineFormat is the wrapper, such as a JSON object, that a container runtime puts around each log line. It is
+// detected once, from the start of a file. Later lines that look like a different format are not unwrapped, because a
+// client could have forged them.
 type lineFormat uint8
 
 const (
-	formatPlain lineFormat = iota // no envelope
+	formatPlain lineFormat = iota // plain lines without a container runtime's wrapper
 	// formatDockerJSON is the format of Docker's json-file driver:
 	//
 	//	{"log":"LINE\n","stream":"stdout","time":"2026-12-10T08:00:00.123456789Z"}
@@ -76,8 +76,8 @@ func parseCRIRecord(line []byte) (containerRecord, bool) {
 	return containerRecord{writtenAt: at, stream: stream, text: line, partial: string(tag) == "P"}, true
 }
 
-// lineAssembler reassembles lines that were split over several records. A fragment must never be treated as a line,
-// because a client may control how it starts.
+// lineAssembler reassembles lines that a container runtime has split over several records. A fragment must never be
+// parsed as a line of its own, because a mail client may control its first bytes and could forge a log line.
 type lineAssembler map[string]*partialLine // keyed by stream
 
 type partialLine struct {
@@ -86,7 +86,8 @@ type partialLine struct {
 	discarded bool // the line is being dropped because one of its fragments is missing
 }
 
-// fragmentTimeout is how long to wait for the next fragment of a line. The container writes all fragments at once.
+// fragmentTimeout is how long to wait for the rest of a line that a container runtime has split. A longer wait is
+// unnecessary, because all fragments are written at once.
 const fragmentTimeout = 10 * time.Second
 
 // add adds a record and returns the line if it is now complete.
@@ -109,8 +110,8 @@ func (j lineAssembler) add(w containerRecord) (line []byte, whole bool) {
 	return p.text, !p.discarded
 }
 
-// discard drops the incomplete line of a stream, including its remaining fragments. It is also called after an
-// unparsable record, which may have been a fragment.
+// discard drops the incomplete line of a stream (stdout or stderr), including the fragments that are still to come.
+// Callers also use it after an unparsable record, which may have been a fragment.
 func (j lineAssembler) discard(stream string) {
 	p := j[stream]
 	if p == nil {

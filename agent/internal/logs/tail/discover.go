@@ -55,10 +55,12 @@ func (o *DiscoverOptions) underRoot(path string) string { return filepath.Join(o
 
 // DiscoveredLog describes one log to follow: a file, a container's log, or the journal of some units.
 type DiscoveredLog struct {
-	File        string // a path or glob pattern
-	Container   string
-	Units       []string
-	Users       []string // users that run the units, if not mail server users; such units get their own input
+	File      string // a path or glob pattern
+	Container string
+	Units     []string
+	// Users lists the accounts that the units run as, if those are not the usual mail server accounts. Such units are
+	// read through a separate journal input.
+	Users       []string
 	ActiveUnits []string // the subset of Units that has records in the journal
 	Reason      string   // human-readable reason for reading this log
 }
@@ -96,7 +98,7 @@ func (d Discovered) NotReadBy(ids []string) (list []DiscoveredLog) {
 func (f DiscoveredLog) isReadBy(id string) bool {
 	kind, what, _ := strings.Cut(id, ":")
 	switch kind {
-	case "syslog", "stdin": // these inputs may receive the lines of any log
+	case "syslog", "stdin": // syslog and stdin may receive the lines of any log
 		return true
 	case "docker":
 		return f.Container == what
@@ -119,7 +121,7 @@ func (f *DiscoveredLog) fileUnderRoot(opts *DiscoverOptions) string {
 	return opts.underRoot(f.File)
 }
 
-// Name returns the ID of the log's input.
+// Name returns the ID of the Input that would follow this log.
 func (f DiscoveredLog) Name() string {
 	return f.Open(FileOptions{}, GlobOptions{}, JournalOptions{}).ID()
 }
@@ -203,9 +205,9 @@ func (s *discoverer) skipLog(what, why string, a ...any) {
 	s.Skipped = append(s.Skipped, SkippedLog{what, fmt.Sprintf(why, a...)})
 }
 
-// addDirectLog selects a file that a mail server writes directly. A stale file at a default path is only added to
-// staleLogs, because the server may have been switched to syslog since. If there is no other log, resolveStaleLogs
-// calls addDirectLog again with lastResort set.
+// addDirectLog selects a log file that a mail server writes directly, without syslog. If the file is at a default path
+// and has not been written for a long time, the server may have switched to syslog, so the file is only added to
+// staleLogs. If no other log turns up, resolveStaleLogs calls addDirectLog again with lastResort set.
 func (s *discoverer) addDirectLog(l directLog, lastResort bool) {
 	why := daemons[l.daemon].name + " writes it itself"
 	empty := false // if the file is empty, the server's lines may be in another file
@@ -229,7 +231,8 @@ func (s *discoverer) addDirectLog(l directLog, lastResort bool) {
 	}
 }
 
-// resolveStaleLogs selects each file in staleLogs if its mail server has no other log, and skips it otherwise.
+// resolveStaleLogs decides on the log files that have not been written for a long time. It selects such a file only if
+// its mail server has no other log.
 func (s *discoverer) resolveStaleLogs(j journalState) {
 	for _, l := range s.staleLogs {
 		switch at := s.fileByDaemon[l.daemon]; {
@@ -243,8 +246,8 @@ func (s *discoverer) resolveStaleLogs(j journalState) {
 	}
 }
 
-// addSyslogFile selects a syslog file if it has lines from a mail server that is not read elsewhere. A catch-all file
-// is selected only for mail servers that appear in no other file.
+// addSyslogFile selects a syslog file if it has lines from a mail server whose log is not already read from another
+// file. A catch-all file such as /var/log/messages is selected only for mail servers that appear in no other file.
 func (s *discoverer) addSyslogFile(ctx context.Context, path string, j journalState, catchAll bool) {
 	fi, err := os.Stat(path)
 	if err != nil || fi.IsDir() || slices.ContainsFunc(s.Inputs, func(f DiscoveredLog) bool { return sameFile(f.File, path) }) ||
@@ -293,8 +296,8 @@ func (s *discoverer) addSyslogFile(ctx context.Context, path string, j journalSt
 	}
 }
 
-// isReadElsewhere reports whether an already selected log file has the same lines from the mail server as the sampled
-// file, or newer ones.
+// isReadElsewhere reports whether the mail server's lines in the sample p, or newer ones, are in a log file that has
+// already been selected.
 func (s *discoverer) isReadElsewhere(p *logSample, server int) bool {
 	i := slices.IndexFunc(s.samples, func(o *logSample) bool { return o.path == s.fileByDaemon[server] })
 	if i < 0 {

@@ -15,12 +15,12 @@ type AutoOptions struct {
 	Discover    DiscoverOptions
 	File        FileOptions
 	Journal     JournalOptions
-	Checkpoints map[string][]byte // committed checkpoints by input ID; may include other inputs
-	// RescanInterval is the interval between discovery runs. A followed log is replaced only if no lines arrived during
-	// the interval. The default is 10 min.
+	Checkpoints map[string][]byte // saved read positions by input ID; may include unrelated inputs
+	// RescanInterval is the interval between searches for logs. A followed log is replaced by a newly found one only if
+	// no lines arrived during the interval. The default is 10 min.
 	RescanInterval time.Duration
-	// InitialRescanInterval is the delay before the first repeated discovery. Each further delay doubles, up to
-	// RescanInterval. The default is 15 s.
+	// InitialRescanInterval is the delay before the search for logs is first repeated. Each further delay doubles, up
+	// to RescanInterval. The default is 15 s.
 	InitialRescanInterval time.Duration
 	OnChange              func(Discovered) // called when the set of followed logs changes
 	Log                   *slog.Logger     // logger; default: discard
@@ -74,7 +74,7 @@ func NewAutoDiscovery(found Discovered, opts AutoOptions) *AutoDiscovery {
 	return a
 }
 
-// ID returns "found", the fixed input ID of automatic discovery.
+// ID returns the string "found", which is the input ID of every AutoDiscovery.
 func (a *AutoDiscovery) ID() string { return "found" }
 
 // Inputs returns the inputs that are currently followed.

@@ -57,9 +57,9 @@ func findDirectLogs(ctx context.Context, opts *DiscoverOptions) (logs []directLo
 	return logs, warnings
 }
 
-// isWrittenBySyslog reports whether syslog wrote the last line of a Dovecot log. Some hosts have syslog sort Dovecot's
-// lines into several files, one of which has a name that Dovecot itself would use. Only syslog adds the prefix "HOST
-// dovecot: ".
+// isWrittenBySyslog reports whether the last line of a Dovecot log was written by syslog rather than by Dovecot itself.
+// The file name does not show this, because some hosts have syslog write Dovecot's lines to one of Dovecot's default
+// log paths. Only syslog adds the prefix "HOST dovecot: ".
 func isWrittenBySyslog(path string) bool {
 	text := bytes.TrimSpace(sampleLog(path).text)
 	words := bytes.Fields(text[bytes.LastIndexByte(text, '\n')+1:])
@@ -108,7 +108,7 @@ func eximLogs(ctx context.Context, programs []string, root string) (logs []strin
 		}
 		if m := eximLogPathPattern.FindSubmatch(text); m != nil {
 			logs = parseEximLogPath(string(m[1]))
-			return logs, len(logs) > 0 // a setting without a path may be an Exim macro, so the location is unknown
+			return logs, len(logs) > 0 // a value without a path may be an Exim macro, which cannot be resolved here
 		}
 	}
 	return nil, false

@@ -9,8 +9,8 @@ import (
 // A daemon describes how to find the log of one mail server program.
 type daemon struct {
 	name string
-	// users lists the non-root users under which the server logs. It excludes users that also run untrusted programs
-	// (nobody, vmail, dovenull).
+	// users lists the non-root accounts that the server's logging processes run as. It excludes accounts that also run
+	// untrusted programs (nobody, vmail, dovenull).
 	users []string
 	tags  []string // syslog tags; "postfix" also matches postfix/smtpd and postfix-in/smtpd
 	units []string // systemd units for journalctl; patterns match only units that have already started

@@ -85,7 +85,7 @@ func (p *logSample) serverIndexes() (list []int) {
 	return list
 }
 
-// sharesLines reports whether this sample contains one of the mail server's last lines in the other sample. Syslog can
+// sharesLines reports whether p contains one of the last lines that the mail server has in the sample o. Syslog can
 // write the same line to several files.
 func (p *logSample) sharesLines(o *logSample, server int) bool {
 	return slices.ContainsFunc(o.lastMessages[server], func(m []byte) bool { return len(m) > 0 && bytes.Contains(p.text, m) })

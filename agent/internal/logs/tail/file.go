@@ -21,19 +21,19 @@ type FileOptions struct {
 	SkipBefore     time.Time     // if there is no checkpoint, lines with an older timestamp are skipped
 	Linger         time.Duration // idle time after which a rotated file is closed; default 3 s
 	PollInterval   time.Duration // maximum time between polls of the file; default 1 s
-	Synchronizer   *Synchronizer // keeps several files in step during backfill; optional
+	Synchronizer   *Synchronizer // optional; reads the old lines of several files in timestamp order
 	ParseTimestamp TimestampFunc // parses timestamps to detect the log's time zone; optional
 	Log            *slog.Logger  // logger; default: discard
 
-	program      string         // program that a container runs, for lines without a syslog tag
+	program      string         // program name to insert into container lines without a syslog tag
 	hub          *watchHub      // inotify instance shared by the files of a glob
 	hostZone     *time.Location // overrides the host's time zone in tests
-	onFileClosed func(position) // called with the final position in a rotated file
+	onFileClosed func(position) // called with the last read position when a rotated file is closed
 	testHook     func()         // called between file system operations in tests
 }
 
-// These constants control how long the reader waits to collect lines into one batch, because handling a batch costs
-// more than handling its lines. The delay is longer after a large batch.
+// These constants control how long the reader waits to collect lines into one batch, because each batch has a fixed
+// cost that exceeds the cost of its lines. largeBatchDelay applies after a batch of at least largeBatchLines lines.
 const (
 	batchDelay      = 5 * time.Millisecond
 	largeBatchDelay = 20 * time.Millisecond
@@ -97,14 +97,14 @@ func (f *File) Check() error {
 	return file.Close()
 }
 
-// Status is safe to call from any goroutine.
+// Status returns the state and the counters of the input. It is safe to call from any goroutine.
 func (f *File) Status() Status {
 	s := f.status.get()
 	if s.State == Following || s.State == Reading {
 		f.mu.Lock()
 		ino, size := f.ino, f.size
 		f.mu.Unlock()
-		// The file may have grown while Run was blocked on the consumer.
+		// The file may have grown while Run was blocked sending a batch, so add the growth to the lag.
 		if fi, err := os.Stat(f.path); err == nil && fi.Sys().(*syscall.Stat_t).Ino == ino {
 			s.Lag += max(0, fi.Size()-size)
 		}
@@ -159,22 +159,23 @@ type follower struct {
 	files []*openFile // open files, oldest first; all but the last have been rotated
 	batchBuilder
 	freshStart      bool       // started without a checkpoint, and the file has never been missing
-	resumePositions []position // positions from the checkpoint, until their files are found
-	// unreadSince holds the checkpoint's timestamp until the newest file in the checkpoint has been found. Files that
-	// were rotated after that time are still unread.
+	resumePositions []position // saved read positions whose files have not been reopened yet
+	// unreadSince is the time after which rotated files count as unread. It is set to the checkpoint's timestamp on
+	// restore, and cleared once the newest file in the checkpoint has been found.
 	unreadSince        time.Time
-	finalPositions     []position // final positions in rotated files that have been closed
-	caughtUp           bool       // the last batch had CaughtUp set
+	finalPositions     []position // offsets at which reading stopped in closed rotated files
+	caughtUp           bool       // the last batch reached the end of the log
 	lastBatchLines     int        // number of lines in the last batch
 	dirty              bool       // a read position has changed since the last batch
-	truncatedLines     uint64     // truncated lines not yet added to Status
-	suppressedMessages uint64     // suppressed messages not yet added to Status
+	truncatedLines     uint64     // count of overlong lines, not yet added to Status
+	suppressedMessages uint64     // count of rate-limited messages, not yet added to Status
 
 	zoneDetector *zoneDetector // detects the time zone of the timestamps
 	skipBefore   time.Time     // FileOptions.SkipBefore; cleared once a newer line is read
 	assembler    lineAssembler // reassembles fragmented container lines
-	synchronizer *Synchronizer // keeps this file in step with other logs; nil once its end has been reached
-	batchStart   time.Time     // timestamp of the batch's first line, while synchronizing
+	// synchronizer keeps this file at about the same log time as other logs. It is nil once this file's end is reached.
+	synchronizer *Synchronizer
+	batchStart   time.Time // timestamp of the batch's first line; set only with a synchronizer
 
 	rotationChecked   bool      // the first rotation check is complete
 	pollStart         time.Time // start time of the current call of poll
@@ -203,8 +204,8 @@ func (fo *follower) restoreCheckpoint(checkpointData []byte) {
 		fo.log.Warn("starting without a checkpoint: lines may be counted twice", "input", fo.id, "error", err)
 		return
 	}
-	// resumePositions is non-nil even if the checkpoint has no positions, because only then does poll search the
-	// compressed rotated files.
+	// Make resumePositions non-nil even if the checkpoint lists no files. If it were nil, poll would skip the search of
+	// the compressed rotated files.
 	fo.freshStart, fo.resumePositions, fo.unreadSince, fo.lastRotationCheck = false, append([]position{}, m.Files...), m.timestamp(), m.timestamp()
 	fo.skipBefore = time.Time{}
 	fo.zoneDetector.load(m.Zones)
@@ -279,11 +280,11 @@ func (fo *follower) reopen(ctx context.Context, cause error) error {
 		s.close()
 	}
 	fo.files, fo.unreadSince, fo.rotationChecked = nil, fo.lastRotationCheck, false
-	clear(fo.assembler) // the fragments will be reread from the checkpoint
+	clear(fo.assembler) // incomplete container lines will be reread from the checkpoint
 	return cause
 }
 
-// leaveSynchronizer stops synchronizing this file with other files.
+// leaveSynchronizer removes this file from the Synchronizer, so that it no longer waits for other logs or delays them.
 func (fo *follower) leaveSynchronizer() {
 	if fo.synchronizer != nil {
 		fo.synchronizer.leave(fo.id)

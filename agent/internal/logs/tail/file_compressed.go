@@ -118,7 +118,7 @@ func (fo *follower) decompressUnread(ctx context.Context, path string, budget *i
 	return &openFile{file: f, dev: uint64(st.Dev), ino: st.Ino, head: head, pos: from}, nil
 }
 
-// countLostFiles returns the number of checkpoint positions that match none of the files in list.
+// countLostFiles returns how many of the files named in the checkpoint are missing from list.
 func (fo *follower) countLostFiles(list []*openFile) (lost int) {
 	for _, p := range fo.resumePositions {
 		if p.N > 0 && !slices.ContainsFunc(list, func(s *openFile) bool { return s.matchesContent(p) }) {

@@ -22,8 +22,8 @@ import (
 
 // GlobOptions configures a Glob. Zero values select the defaults.
 type GlobOptions struct {
-	File         FileOptions                     // options for each file; the initial files share MaxBackfill
-	Checkpoints  map[string][]byte               // committed checkpoints by input ID; may include other inputs
+	File         FileOptions                     // options for each file; MaxBackfill is divided among the initial files
+	Checkpoints  map[string][]byte               // saved read positions by input ID; may include unrelated inputs
 	ScanInterval time.Duration                   // interval between scans for new files; default 500 ms
 	ForgetAfter  time.Duration                   // idle time after which a deleted file is forgotten; default 5 min
 	MaxFiles     int                             // files followed at once; default 4096, capped at half of RLIMIT_NOFILE
@@ -36,8 +36,8 @@ type GlobOptions struct {
 }
 
 // Glob follows all files that match a [filepath.Match] pattern, including files created later. Each file is a File with
-// its own ID and checkpoint, so it keeps its position if the config refers to it differently. If more than MaxFiles
-// files match, the most recently written ones are followed.
+// its own ID and checkpoint, so it keeps its read position if the config later names it directly or by another pattern.
+// If more than MaxFiles files match, the most recently written ones are followed.
 //
 // Rotated files that match are read as part of their original log, not separately. These are compressed files, and
 // files such as mail.log.1 if mail.log exists. If a file is renamed to another matching name, reading continues at the
@@ -57,7 +57,7 @@ type globFile struct {
 	input        Input
 	cancel       context.CancelFunc
 	done         chan error
-	inodes       []uint64 // inodes being read according to the last checkpoint; initially the path's inode
+	inodes       []uint64 // inodes listed in the last checkpoint; initially the inode at path
 	checkpoint   []byte   // checkpoint of the last batch
 	caughtUp     bool     // the end of the file has been reached at least once
 	missingSince time.Time
@@ -137,8 +137,8 @@ func (g *Glob) Parts() []Status {
 	return out
 }
 
-// Run implements Input. It forwards the batches of all files with Parent set. Once all initial files have been read to
-// the end, it sends one extra batch without lines under the glob's own ID.
+// Run implements Input. It forwards the batches of all files, with Batch.Parent set to the glob's ID. Once all initial
+// files have been read to the end, it sends one empty CaughtUp batch under that ID.
 func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	if _, err := filepath.Match(g.pattern, ""); g.opts.listFiles == nil && (err != nil || !filepath.IsAbs(g.pattern)) {
 		err := hint.New("for example /var/log/exim4/*log", "follow %.200q: not an absolute pattern", g.pattern)
@@ -202,7 +202,8 @@ type globRunner struct {
 	closedFiles    chan position
 	finalPositions map[uint64]position // final positions in files that are no longer read, by inode
 	checkpoints    map[string][]byte   // initial checkpoints that have not been used yet
-	// excessFiles holds the IDs of the files beyond MaxFiles. Their checkpoints are kept while the files exist.
+	// excessFiles holds the IDs of the matching files that are not followed because MaxFiles has been reached. Their
+	// checkpoints are kept while the files exist.
 	excessFiles        map[string]bool
 	savedPositions     map[uint64][]savedPosition // positions in checkpoints by inode; built on first use
 	isFirstScan        bool                       // true until the first scan is complete
@@ -210,7 +211,7 @@ type globRunner struct {
 	warnedTooManyFiles bool // the warning about too many files has been logged
 }
 
-// maxFinalPositions limits the size of globRunner.finalPositions.
+// maxFinalPositions is the number of closed files for which a Glob remembers where reading stopped.
 const maxFinalPositions = 1024
 
 func (w *globRunner) recordFinalPosition(p position) {
@@ -223,8 +224,8 @@ func (w *globRunner) recordFinalPosition(p position) {
 	w.finalPositions[p.Ino] = p
 }
 
-// collectFinalPositions records the positions at which followers have closed files. A file's position must be recorded
-// before a scan finds the file under a new name.
+// collectFinalPositions receives and records the offsets at which reading stopped in recently closed files. It must run
+// before a scan finds such a file under a new name.
 func (w *globRunner) collectFinalPositions() {
 	for {
 		select {

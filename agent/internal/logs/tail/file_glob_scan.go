@@ -48,8 +48,8 @@ func (w *globRunner) scan(out chan<- Batch) bool {
 	return w.sendCaughtUp(out)
 }
 
-// forgetDeletedExcess forgets files that were skipped because of MaxFiles and no longer exist. It returns false when
-// ctx is done.
+// forgetDeletedExcess deletes the checkpoints of files that were not followed because of MaxFiles and no longer exist.
+// It returns false when ctx is done.
 func (w *globRunner) forgetDeletedExcess(present map[string]bool, out chan<- Batch) bool {
 	for id := range w.excessFiles {
 		if present[strings.TrimPrefix(id, "file:")] {
@@ -79,8 +79,8 @@ func (w *globRunner) forgetObsolete(present map[string]bool, out chan<- Batch) b
 		}
 		if present[p.path] {
 			p.missingSince = time.Time{}
-			// If the original log (mail.log) has appeared only now, this file (mail.log.1) turns out to be one of its
-			// rotations.
+			// A followed file such as mail.log.1 is recognized as a rotated log only once mail.log appears. Stop
+			// following it when it has been read to the end.
 			if st := p.input.Status(); st.State == Following && st.Lag == 0 && w.isRotated(p.path) && !w.forgetFile(p, out) {
 				return false
 			}
@@ -165,7 +165,8 @@ func (w *globRunner) selectFiles(found []globMatch, out chan<- Batch) (chosen []
 	return chosen, left, nil
 }
 
-// startFiles starts following the files in order of their paths. The files of the first scan share MaxBackfill.
+// startFiles starts following the files in order of their paths. On the first scan, the MaxBackfill byte limit is
+// divided among the files.
 func (w *globRunner) startFiles(found []globMatch) {
 	if len(found) == 0 {
 		return
@@ -175,7 +176,7 @@ func (w *globRunner) startFiles(found []globMatch) {
 	if w.isFirstScan && len(found) > 1 {
 		back = max(back/int64(len(found)), 16<<20)
 	}
-	// Hold the other files back until all new files have joined the synchronizer.
+	// Join the synchronizer under the glob's ID, so that no file reads ahead until all new files have joined.
 	if synchronizer := w.opts.File.Synchronizer; synchronizer != nil {
 		synchronizer.join(w.glob.ID())
 		defer synchronizer.leave(w.glob.ID())
@@ -323,7 +324,7 @@ func (w *globRunner) startFile(m globMatch, back int64, taken map[uint64]bool) {
 			return
 		}
 		if w.isFirstScan && w.belongsToOtherLog(m) {
-			return // another log's follower resumes in this file and reads it to the end first
+			return // the follower of the other log will read this file to its end
 		}
 		checkpointData = w.checkpointAfterRename(m)
 	}
@@ -372,7 +373,8 @@ type savedPosition struct {
 	pos  position
 }
 
-// belongsToOtherLog reports whether the checkpoint of another log that matches the pattern has a position in this file.
+// belongsToOtherLog reports whether the file m appears in the checkpoint of another log that matches the pattern, as it
+// does after that log has been renamed.
 func (w *globRunner) belongsToOtherLog(m globMatch) bool {
 	if w.savedPositions == nil {
 		w.savedPositions = map[uint64][]savedPosition{}
@@ -395,7 +397,7 @@ func (w *globRunner) belongsToOtherLog(m globMatch) bool {
 	})
 }
 
-// hasPosition reports whether p is a position in the file at path.
+// hasPosition reports whether the saved read position p belongs to the file at path.
 func (w *globRunner) hasPosition(path string, p position) bool {
 	s, err := newOpenFile(path)
 	if err != nil {
@@ -405,8 +407,8 @@ func (w *globRunner) hasPosition(path string, p position) bool {
 	return s.hasPosition(p)
 }
 
-// checkpointAfterRename returns a checkpoint for resuming a file that was read under another name, or nil if it was
-// not.
+// checkpointAfterRename returns a checkpoint at the offset where reading stopped while the file had another name. It
+// returns nil if the file has not been read before.
 func (w *globRunner) checkpointAfterRename(m globMatch) []byte {
 	pos, ok := w.finalPositions[m.ino]
 	if !ok {

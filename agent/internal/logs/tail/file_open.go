@@ -25,10 +25,10 @@ type openFile struct {
 	file         *os.File
 	dev, ino     uint64
 	pos          int64       // offset of a line start; all earlier lines are delivered or in the pending batch
-	format       *lineFormat // envelope around each line; nil until detected
+	format       *lineFormat // container runtime's wrapper around each line; nil until detected
 	partialLine  []byte      // start of the incomplete line at pos, at most maxLine bytes
 	skippedBytes int64       // number of bytes dropped from the incomplete line because it exceeds maxLine
-	pendingBytes int64       // bytes read after pos that are container records with fragments of an incomplete line
+	pendingBytes int64       // bytes after pos that hold fragments of an incomplete container line
 	size         int64       // file size at the time of the last batch
 	head         []byte      // first bytes of the file, at most maxHeadSize, as of the last read
 
@@ -137,18 +137,20 @@ func (s *openFile) position() position {
 	return position{Dev: s.dev, Ino: s.ino, Offset: s.pos, N: len(s.head), Head: headHash(s.head)}
 }
 
-// hasPosition reports whether p is a position in this file: the inode and the first bytes match, and the file extends
-// at least to p. The device number is not compared, because on btrfs, NFS and overlayfs it changes with every boot.
+// hasPosition reports whether the saved read position p belongs to this file: the inode and the first bytes match, and
+// the file is at least p.Offset bytes long. The device number is not compared, because on btrfs, NFS and overlayfs it
+// changes with every boot.
 func (s *openFile) hasPosition(p position) bool { return s.ino == p.Ino && s.matchesContent(p) }
 
-// matchesContent reports whether s starts with the same bytes as the file of p and extends at least to p.
+// matchesContent reports whether the file's first bytes match the hash in the saved read position p, and the file is at
+// least p.Offset bytes long.
 func (s *openFile) matchesContent(p position) bool {
 	fi, err := s.file.Stat()
 	return err == nil && fi.Size() >= p.Offset && len(s.head) >= p.N && headHash(s.head[:p.N]) == p.Head
 }
 
-// readValidity is the result of validateRead. A file can be truncated at any moment, and even refilled beyond the read
-// position.
+// readValidity describes whether bytes just read from a log can be used. A file can be truncated at any moment, and can
+// even grow past the read position again.
 type readValidity int
 
 const (
@@ -227,7 +229,7 @@ func (s *openFile) advance(size int64) (cut bool) {
 	return cut
 }
 
-// lineFormat returns the envelope format of the file, which must contain at least one line.
+// lineFormat returns the container log format of the file, or formatPlain. The file must contain at least one line.
 func (s *openFile) lineFormat() lineFormat {
 	if s.format == nil {
 		w := detectLineFormat(s.head)
@@ -236,8 +238,8 @@ func (s *openFile) lineFormat() lineFormat {
 	return *s.format
 }
 
-// advancePending moves the read offset past a record of the given size, but does not move pos. The checkpoint thus
-// stays before the record.
+// advancePending moves the read offset past a container log record while a line is still incomplete. It leaves pos
+// unchanged, so that the checkpoint stays before the record and a restart rereads it.
 func (s *openFile) advancePending(size int64) {
 	s.pendingBytes += size
 	s.partialLine, s.skippedBytes = s.partialLine[:0], 0

@@ -24,7 +24,7 @@ func (fo *follower) checkRotation() (switched bool, err error) {
 			return switched, err
 		}
 	}
-	return false, nil // the last rename will trigger another poll
+	return false, nil // a rotation is still in progress; its last rename will trigger another poll
 }
 
 func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) {
@@ -97,7 +97,8 @@ func (fo *follower) checkRotationWhileMissing(now time.Time) (switched bool, err
 		return switched, err
 	}
 	fo.status.update(func(s *Status) { s.Detail = "the file was moved away; waiting for " + fo.path + " to appear" })
-	// The log may have been rotated more than once, and it can take hours until the next line recreates the file.
+	// Search for further rotated files, because the log may have been rotated more than once, and it can take hours
+	// until a new line recreates the file at the log's path.
 	return fo.addFiles(fo.rotatedSince(fo.openInodes()), nil)
 }
 
@@ -147,7 +148,7 @@ func (fo *follower) rotatedSince(skip map[uint64]bool) []rotatedFile {
 // addFiles adds the given rotated files to the files being read, followed by the new current file if that is not nil.
 // It closes the new current file on failure.
 func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bool, err error) {
-	if next == nil { // the newest file is identified by its content, so skip empty ones until a later poll
+	if next == nil { // trailing empty files have no content to identify them, so a later poll adds them
 		for len(between) > 0 && between[len(between)-1].size == 0 {
 			between = between[:len(between)-1]
 		}
@@ -210,8 +211,8 @@ func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bo
 	return true, nil
 }
 
-// isCopyOfOpenFile reports whether s starts with the same bytes as one of the open files or as the file passed in next.
-// If so, s is logrotate's copy of a file that is about to be truncated.
+// isCopyOfOpenFile reports whether s starts with the same bytes as an open file or as next, the new file at the log's
+// path. If so, s is logrotate's copy of a file that is about to be truncated.
 func (fo *follower) isCopyOfOpenFile(s, next *openFile) bool {
 	for _, o := range append(fo.files[:len(fo.files):len(fo.files)], next) {
 		// The copy may still be incomplete, so a common prefix is enough.
@@ -284,11 +285,11 @@ func (fo *follower) handleTruncation(i int) (more bool, err error) {
 	}
 	p := s.position()
 	s.close()
-	clear(fo.assembler) // the fragments will be reread from position p
+	clear(fo.assembler) // incomplete container lines will be reread from position p
 	fo.files = fo.files[:i]
 	fo.runTestHook()
 	if rest := findCopy(logLocations(fo.path), p, used); rest != nil {
-		rest.pos, rest.rotatedAt = p.Offset, time.Unix(0, 0) // a copy is never appended to, so it need not linger
+		rest.pos, rest.rotatedAt = p.Offset, time.Unix(0, 0) // a copy never grows, so close it once it is read
 		fo.files = append(fo.files, rest)
 	} else if i == 0 {
 		fo.unreadSince = fo.prevPollStart

@@ -36,7 +36,8 @@ func ProtectHomeHint(home string) string {
 		home)
 }
 
-// hiddenHome returns ProtectedHomeDir(path) if that directory appears empty to this process, and "" otherwise.
+// hiddenHome returns /home, /root or /run/user if path lies in that directory and the directory appears empty to this
+// process, as it does under systemd's ProtectHome. Otherwise it returns "".
 func hiddenHome(path string) string {
 	home := ProtectedHomeDir(path)
 	if home == "" {

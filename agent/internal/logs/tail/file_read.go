@@ -14,7 +14,7 @@ import (
 func (fo *follower) drainAll(ctx context.Context) error {
 	for i := 0; i < len(fo.files); i++ {
 		s := fo.files[i]
-		if len(s.head) == 0 && i < len(fo.files)-1 { // the file was empty when opened and may turn out to be a copy
+		if len(s.head) == 0 && i < len(fo.files)-1 { // the file was empty when opened; it may be logrotate's copy
 			var err error
 			if s.head, err = readHead(s.file); err != nil {
 				return fmt.Errorf("read %s: %w", fo.path, err)
@@ -140,7 +140,8 @@ func (fo *follower) addLines(ctx context.Context, s *openFile, b []byte) error {
 	return nil
 }
 
-// maxPendingBytes limits how much is reread after a crash because a fragmented line was incomplete.
+// maxPendingBytes is how many bytes the checkpoint may lag while a container line is incomplete. It limits how much is
+// reread after a crash.
 const maxPendingBytes = 1 << 20
 
 // addLine decodes a line, adds it to the batch, and advances s past it.

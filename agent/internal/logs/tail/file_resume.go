@@ -35,8 +35,8 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 	}
 	if at != nil && (len(found) == 0 || found[len(found)-1] != at) {
 		if slices.Contains(found, at) {
-			// The file now at the log's path was a rotated file when the checkpoint was taken, so the checkpoint's
-			// order of files is no longer valid. Reading resumes in that file anyway.
+			// The file now at the log's path was a rotated file when the checkpoint was taken, so the checkpoint lists
+			// the files in the wrong order. Reading resumes in that file anyway.
 			fo.log.Warn("the log files changed order since the checkpoint", "input", fo.id)
 		} else {
 			at.close()
@@ -62,7 +62,7 @@ func (fo *follower) openPositions(current *openFile) (found []*openFile, lost in
 	for i, p := range fo.resumePositions {
 		s := fo.openPosition(p, current, locations, used)
 		if s == nil {
-			if p.N > 0 { // no lines are lost with a file that was empty
+			if p.N > 0 { // a missing file counts as lost only if it had content
 				lost++
 			}
 			continue
@@ -86,8 +86,8 @@ func (fo *follower) openPositions(current *openFile) (found []*openFile, lost in
 	return found, lost, foundNewest
 }
 
-// openPosition opens the file that contains position p, which is either the file at the path or a rotated file. It
-// returns nil if there is none.
+// openPosition opens the file that the saved read position p belongs to, which is either the current log file or a
+// rotated one. It returns nil if there is none.
 func (fo *follower) openPosition(p position, at *openFile, locations []logLocation, used map[uint64]bool) *openFile {
 	free := at != nil && !used[at.ino]
 	if free && p.N > 0 && at.hasPosition(p) { // an empty file cannot be identified by its content
@@ -120,15 +120,16 @@ func changeTimes(s *openFile) (mtime, ctime time.Time) {
 	return mtime, ctime
 }
 
-// findRotated searches the log's directory for the file of p by inode, and otherwise for a copy of it. It returns nil
-// if there is none.
+// findRotated searches the log's directory for the file that the saved read position p belongs to. It looks for the
+// same inode first, and then for a copy of the file. It returns nil if there is none.
 func (fo *follower) findRotated(locations []logLocation, p position, used map[uint64]bool) *openFile {
 	s := openFirstMatch(locations, true, func(r rotatedFile) bool {
-		// Without a content hash, any file that reused the inode would match, so the name must match too.
+		// If p has no content hash, any file that reused the inode would match, so the file must also be named like a
+		// rotated log.
 		return r.ino == p.Ino && !used[r.ino] && (p.N > 0 || r.suffix != "")
 	}, func(s *openFile) bool {
-		// A file that was empty at the checkpoint has no hash, so also rule out that it is a copy of another file in
-		// the checkpoint.
+		// If p has no content hash because its file was empty, also check that s is not a copy of another file in the
+		// checkpoint.
 		return s.hasPosition(p) && (p.N > 0 || !slices.ContainsFunc(fo.resumePositions, func(o position) bool { return o.N > 0 && s.matchesContent(o) }))
 	})
 	if s == nil {
@@ -137,8 +138,8 @@ func (fo *follower) findRotated(locations []logLocation, p position, used map[ui
 	return s
 }
 
-// findCopy searches for the copy that logrotate made before truncating the file of p. The copy starts with the same
-// bytes and extends at least to p. findCopy returns nil if there is none.
+// findCopy searches for the copy that logrotate made before truncating the file that p belongs to. The copy starts with
+// the same bytes and is at least p.Offset bytes long. findCopy returns nil if there is none.
 func findCopy(locations []logLocation, p position, used map[uint64]bool) *openFile {
 	if p.Offset == 0 || p.N == 0 {
 		return nil

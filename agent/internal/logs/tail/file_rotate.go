@@ -28,7 +28,7 @@ func logLocations(path string) []logLocation {
 	return out
 }
 
-// rotatedFile is a file that may be a rotation of the log.
+// rotatedFile is a file in the log's directory that may be an older, rotated version of the log.
 type rotatedFile struct {
 	path   string
 	suffix string // what follows the log's base name; empty if not a rotation suffix
@@ -133,9 +133,9 @@ func isCompressed(name string) bool {
 	return false
 }
 
-// rotationSuffix is like trailingRotationSuffix but also recognizes a suffix before the extension, as in
-// mail-20260131.log and mail.1.log. Such a suffix must be a dot and a number, or a full date, because mail-2.log may be
-// a different log.
+// rotationSuffix returns the part of a file name that log rotation added to base, or "". Besides a trailing suffix, it
+// recognizes one before the extension, as in mail-20260131.log and mail.1.log. Such a suffix must be a dot and a
+// number, or a full date, because mail-2.log may be a different log.
 func rotationSuffix(name, base string) string {
 	if s := trailingRotationSuffix(name, base); s != "" {
 		return s
@@ -196,13 +196,13 @@ func (r rotatedFile) isNewerThan(o rotatedFile) bool {
 	return r.mtime.After(o.mtime)
 }
 
-// rotationTimeTolerance limits how far the names of rotated files are trusted. A file whose name marks it as newer is
-// ignored if it was last changed more than this long before both the last poll and the last write to its predecessor.
-// Such a file is a leftover from a previous naming scheme.
+// rotationTimeTolerance is how much older a rotated file may be than its name suggests. A file whose name marks it as
+// newer than the file being read is ignored if its last change precedes both the last poll and the last write to that
+// file by more than this. It is then a leftover from a previous naming scheme.
 const rotationTimeTolerance = time.Minute
 
-// newerThan returns a filter that selects the rotated files newer than the file with inode ino. That file was the
-// newest non-empty one at the given time.
+// newerThan returns a filter that selects the rotated files that are newer than the file with inode ino. seen is a time
+// at which that file was the newest non-empty one.
 func newerThan(list []rotatedFile, ino uint64, seen time.Time) func(rotatedFile) bool {
 	for _, self := range list {
 		if self.ino != ino {
@@ -223,7 +223,8 @@ func changedSince(t time.Time) func(rotatedFile) bool {
 	return func(r rotatedFile) bool { return r.changedAt().After(t.Add(-clockTick)) }
 }
 
-// clockTick is how far file times can lag behind the clock, because the kernel takes them from its last tick.
+// clockTick is how far file timestamps can lag behind the system clock, because the kernel updates the time that it
+// uses for them only once per timer tick.
 const clockTick = 10 * time.Millisecond
 
 // changedAt returns when the file was last written. For an empty file, which may still receive its first line, it

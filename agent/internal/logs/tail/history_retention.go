@@ -26,7 +26,7 @@ func RetainedLogs(in Input, after time.Time) (files []string, journals []*Journa
 	return files, journals
 }
 
-// backingLogs returns the files and journals to which the lines of an input are written.
+// backingLogs returns the log files and journals on disk from which an input reads its lines.
 func backingLogs(in Input) (files []string, journals []*Journal) {
 	switch in := in.(type) {
 	case *Journal:

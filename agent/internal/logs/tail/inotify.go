@@ -9,14 +9,14 @@ import (
 	"github.com/fsnotify/fsnotify"
 )
 
-// A watchHub wakes the followers of many files using a single inotify instance, because the kernel allows only 128
-// instances per user (fs.inotify.max_user_instances).
+// A watchHub notifies the readers of many log files of changes through a single inotify instance, because the kernel
+// allows only 128 instances per user (fs.inotify.max_user_instances).
 type watchHub struct {
 	watcher *fsnotify.Watcher // nil if inotify is unavailable
 
 	mu    sync.Mutex
 	dirs  map[string]uint64             // watched directories and their inodes
-	files map[string]map[*dirWatch]bool // watchers by log path; the paths of a log's rotated files start with that path
+	files map[string]map[*dirWatch]bool // watchers by log path; an event matches if its path starts with the key
 }
 
 func newWatchHub(log *slog.Logger) *watchHub {
@@ -25,7 +25,7 @@ func newWatchHub(log *slog.Logger) *watchHub {
 	return h
 }
 
-// run wakes followers until ctx is done.
+// run passes inotify events to the readers of the changed logs until ctx is done.
 func (h *watchHub) run(ctx context.Context) {
 	if h.watcher == nil {
 		return
@@ -43,8 +43,8 @@ func (h *watchHub) run(ctx context.Context) {
 	}
 }
 
-// wake wakes the followers of the log that has the given path or was rotated to it. If name is empty or a directory, it
-// wakes all followers.
+// wake notifies the readers of the log that the changed file name belongs to, either as the current file or as a
+// rotated one. If name is empty or a watched directory, it notifies all readers.
 func (h *watchHub) wake(name string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

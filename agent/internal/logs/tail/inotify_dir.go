@@ -11,20 +11,20 @@ import (
 	"github.com/fsnotify/fsnotify"
 )
 
-// dirWatch wakes a follower when its log or one of the log's rotated files changes. If inotify is unavailable, the
-// follower polls instead.
+// dirWatch wakes the reader of a log when the log or one of its rotated files changes. If inotify is unavailable, the
+// reader polls instead.
 type dirWatch struct {
 	path      string
 	log       *slog.Logger
 	watcher   *fsnotify.Watcher // nil if inotify is unavailable or hub is set
 	hub       *watchHub         // inotify instance shared with other files, or nil
-	wakeup    chan struct{}     // signaled by the hub
+	wakeup    chan struct{}     // receives a value when the shared watchHub sees a change
 	dirs      map[string]uint64 // watched directories and their inodes
 	baseNames []string
 	hubPaths  []string // paths under which w is registered with the hub
 
 	lastUpdate time.Time // time of the last update of the watched directories
-	updateDue  bool      // the last update was skipped because of watchUpdateInterval
+	updateDue  bool      // the last update was skipped by rate limiting and is still needed
 }
 
 // watchUpdateInterval is the minimum time between updates of the watched directories. An update takes more system calls
@@ -51,7 +51,7 @@ func newFSWatcher(log *slog.Logger) *fsnotify.Watcher {
 }
 
 func addDirWatch(fs *fsnotify.Watcher, dir string, log *slog.Logger) {
-	_ = fs.Remove(dir) // the path may have referred to another directory
+	_ = fs.Remove(dir) // drop any old watch, in case the directory was replaced
 	if err := fs.Add(dir); err != nil {
 		log.Warn("cannot watch the log directory; looking at intervals", "path", dir, "error", err, "hint", "raise fs.inotify.max_user_watches")
 	}
@@ -120,7 +120,8 @@ func (w *dirWatch) updateHub() {
 	w.hubPaths = names
 }
 
-// wait blocks until the log changes or the poll interval has elapsed. After a change, it also waits until notBefore.
+// wait blocks until the log changes or the poll interval has elapsed. After a change, it returns no earlier than the
+// time notBefore, so that more lines can accumulate.
 func (w *dirWatch) wait(ctx context.Context, notBefore time.Time, poll time.Duration) {
 	if !w.waitForChange(ctx, poll) {
 		return

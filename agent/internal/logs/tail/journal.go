@@ -75,7 +75,8 @@ func NewJournal(units []string, opts JournalOptions) *Journal {
 	return j
 }
 
-// ID returns "journal:" followed by the name, the container match, or the sorted units.
+// ID returns "journal:" followed by JournalOptions.Name if set, otherwise by "CONTAINER_NAME=" and the container name,
+// or by the sorted unit names.
 func (j *Journal) ID() string {
 	if j.opts.Name != "" {
 		return "journal:" + j.opts.Name
@@ -90,7 +91,7 @@ func (j *Journal) ID() string {
 
 func (j *Journal) containerMatch() string { return "CONTAINER_NAME=" + j.opts.Container }
 
-// Status is safe to call from any goroutine.
+// Status returns the state and the counters of the input. It is safe to call from any goroutine.
 func (j *Journal) Status() Status { return j.status.get() }
 
 // These constants are the delays and timeouts of the journal reader.
@@ -194,7 +195,7 @@ type journalReader struct {
 	batchBuilder
 	checkpoint      checkpoint // position after the lines in the pending batch
 	ignoredRecords  int        // number of records since the last batch that produced no log line
-	caughtUp        bool       // the last batch had CaughtUp set
+	caughtUp        bool       // the last batch reached the end of the journal
 	recordCount     uint64
 	lastLoggedError string // the most recently logged error
 	restarting      bool   // journalctl is being restarted deliberately, not after a failure
@@ -319,13 +320,13 @@ func (r *journalReader) handleCaughtUp(c *journalctl) {
 func (r *journalReader) addEntry(ctx context.Context, e journalEntry) error {
 	rec := e.record
 	if rec.cursor != "" && sameRecord(rec.cursor, r.checkpoint.Cursor) {
-		return nil // the checkpoint's own record was delivered before
+		return nil // the record at the checkpoint's cursor has already been delivered
 	}
 	r.recordCount++
 	switch {
 	case e.err != nil && rec.cursor == "":
 		r.journal.status.update(func(s *Status) { s.Truncated++ })
-		return nil // the cursor of the next record also covers this one
+		return nil // this record has no cursor; the next one will move the checkpoint past it
 	case rec.uid < 0 || !slices.Contains(r.trustedUIDs, uint32(rec.uid)):
 		r.journal.status.update(func(s *Status) { s.Untrusted++ })
 		r.ignoredRecords++
@@ -362,8 +363,8 @@ func (r *journalReader) addEntry(ctx context.Context, e journalEntry) error {
 	return nil
 }
 
-// recordLine returns the log line for a record. Container records may lack a header or be fragments; whole is false
-// until the line is complete.
+// recordLine returns the log line for a journal record. It adds a syslog header to container output that lacks one, and
+// joins container lines that span several records. whole is false until the line is complete.
 func (r *journalReader) recordLine(rec *journalRecord) (line []byte, zone *time.Location, whole bool) {
 	if rec.container == "" {
 		return rec.line, nil, true
@@ -380,8 +381,8 @@ func (r *journalReader) recordLine(rec *journalRecord) (line []byte, zone *time.
 	return line, zone, true
 }
 
-// flush sends the pending lines. It sends a batch without lines only after maxBatchLines ignored records, or when the
-// end of the journal was just reached.
+// flush sends the pending lines as a batch. If there are none, it sends an empty batch only to advance the checkpoint
+// past maxBatchLines ignored records, or to signal that the end of the journal was just reached.
 func (r *journalReader) flush(ctx context.Context, end bool) error {
 	lines := r.takeLines()
 	if len(lines) > 0 || r.ignoredRecords >= maxBatchLines || end && !r.caughtUp {

@@ -40,7 +40,7 @@ func (c *journalctl) run(ctx context.Context, entries chan<- journalEntry) error
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 
-	// Cancellation is handled below, starting with SIGTERM.
+	// The command does not use ctx, because the goroutine below stops journalctl with SIGTERM first and SIGKILL later.
 	cmd := privsep.Command(context.Background(), c.args[0], c.args[1:]...)
 	cmd.Stderr = &c.stderr
 	cmd.Env = append(cmd.Env, "SYSTEMD_COLORS=0")

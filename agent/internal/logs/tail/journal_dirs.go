@@ -17,7 +17,8 @@ type dirID struct {
 	birthTime int64 // creation time in nanoseconds; 0 if the file system does not record it
 }
 
-// listJournalDirs returns the root directories and the per-machine directories in them.
+// listJournalDirs returns the given journal directories, such as /var/log/journal, and their per-machine
+// subdirectories.
 func listJournalDirs(roots []string) journalDirSet {
 	m := journalDirSet{}
 	for _, root := range roots {

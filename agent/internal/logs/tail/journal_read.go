@@ -34,8 +34,8 @@ func (j *Journal) ReadRange(since, until time.Time) (io.ReadCloser, error) {
 	return t, nil
 }
 
-// textArgs returns the journalctl command line for ReadRange. It excludes records from untrusted users, as described at
-// Journal.
+// textArgs returns the journalctl command line for ReadRange. It selects only records from root and the mail server
+// users, because other users can forge log lines.
 func (j *Journal) textArgs(since, until time.Time) []string {
 	args := append(slices.Clone(j.opts.Command), "--quiet", "--no-pager", "--all", "--output=short-iso-precise")
 	args = append(args, fmt.Sprintf("--since=@%d", since.Unix()), fmt.Sprintf("--until=@%d", until.Unix()))

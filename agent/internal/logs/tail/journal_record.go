@@ -36,7 +36,8 @@ type journalRecord struct {
 	partial       bool   // the line continues in the container's next record
 }
 
-// journalFields lists the fields requested from journalctl. Fields that start with two underscores are always included.
+// journalFields lists the fields requested from journalctl, which adds those that start with two underscores, such as
+// __CURSOR, by itself.
 const journalFields = "MESSAGE,SYSLOG_IDENTIFIER,SYSLOG_RAW,_COMM,_PID,SYSLOG_PID,_UID,_HOSTNAME,CONTAINER_ID,CONTAINER_NAME,CONTAINER_PARTIAL_MESSAGE,PRIORITY"
 
 // decodeRecord converts one line of `journalctl -o json` output into a log line:

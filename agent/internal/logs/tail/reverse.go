@@ -11,18 +11,19 @@ import (
 type Block struct {
 	InputID   string    // ID of the input that the block comes from
 	RefTime   time.Time // time of the last write to the log; used to complete timestamps without a year
-	Preceding []byte    // the lines before Text, which may name the client of a message in Text
+	Preceding []byte    // lines just before Text, parsed only for session context
 	Text      []byte
 	Size      int // size of the block in the log, in bytes
 	Relevant  bool
 }
 
 // ReadBackward reads the logs of the inputs, including rotated files, from newest to oldest. It yields one block from
-// each log in turn. Only compressed files are read forwards. A block is valid until the next one is yielded.
+// each log in turn. The blocks within a compressed file come oldest first. A block is valid until the next one is
+// yielded.
 //
-// isRelevant reports whether a block's raw text may contain a match. Blocks without one are yielded undecoded and
-// without Preceding, because decoding container logs is slow. The second result lists the inputs that cannot be reread,
-// such as sockets.
+// isRelevant reports whether a block's raw text may contain a match. Irrelevant blocks of a file are yielded undecoded
+// and with an empty Preceding field, because decoding container logs is slow. The second result lists the inputs that
+// cannot be reread, such as sockets.
 func ReadBackward(ctx context.Context, inputs []Input, isRelevant func(raw []byte) bool) (blocks iter.Seq[Block], unread []string) {
 	var logs []iter.Seq[Block]
 	for _, in := range inputs {

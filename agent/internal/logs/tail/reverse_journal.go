@@ -8,13 +8,15 @@ import (
 	"time"
 )
 
-// These constants are the line counts of a journal block. Blocks are small, because journalctl is slow.
+// These constants are the number of lines in Block.Text and Block.Preceding when the journal is read backwards. The
+// blocks are small, because journalctl is slow.
 const (
 	journalBlockLines     = 5000
 	journalPrecedingLines = 500
 )
 
-// readBackward yields the records that Run would have delivered, newest block first.
+// readBackward yields the journal's log lines in blocks, newest block first. Like Run, it skips records from untrusted
+// users.
 func (j *Journal) readBackward(ctx context.Context, isRelevant func([]byte) bool) iter.Seq[Block] {
 	return func(yield func(Block) bool) {
 		ctx, stop := context.WithCancel(ctx)

@@ -40,7 +40,7 @@ func NewStdin(opts StdinOptions) *Stdin {
 // ID returns "stdin".
 func (s *Stdin) ID() string { return "stdin" }
 
-// Status is safe to call from any goroutine.
+// Status returns the state and the counters of the input. It is safe to call from any goroutine.
 func (s *Stdin) Status() Status {
 	st := s.status.get()
 	if st.State == Following || st.State == Reading {

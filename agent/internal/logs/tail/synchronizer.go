@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// Synchronizer keeps several files in step during backfill, because two logs on a host may record the same event.
-// Measured by line timestamps, no file gets more than about twice maxSyncSkew ahead of another. A file participates
-// until its end is first reached or it cannot be read.
+// Synchronizer makes several files deliver their old lines in roughly chronological order, because two logs on a host
+// may record the same event. Measured by line timestamps, no file gets more than about twice maxSyncSkew ahead of
+// another. A file participates until its end is first reached or it cannot be read.
 type Synchronizer struct {
 	parseTimestamp TimestampFunc
 
@@ -17,7 +17,8 @@ type Synchronizer struct {
 	progressChanged chan struct{}        // closed when the progress of any file changes
 }
 
-// maxSyncSkew is how far a file may start a batch ahead of the other files. It also limits the time span of one batch.
+// maxSyncSkew is how far the first timestamp of a batch may be ahead of the other synchronized log files. It also
+// limits the time span of the lines in one batch.
 const maxSyncSkew = 30 * time.Second
 
 // NewSynchronizer returns a Synchronizer that parses line timestamps with the given function. NewFile registers each
@@ -57,7 +58,8 @@ func (p *Synchronizer) lineTime(line []byte, zone *time.Location) (time.Time, bo
 	return p.parseTimestamp(line, time.Now().In(zone))
 }
 
-// wait blocks until no other file is more than maxSyncSkew behind t.
+// wait records that the file with the given ID has reached the log timestamp t, and blocks until no other file is more
+// than maxSyncSkew behind.
 func (p *Synchronizer) wait(ctx context.Context, id string, t time.Time) error {
 	for {
 		p.mu.Lock()

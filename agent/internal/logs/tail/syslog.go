@@ -73,7 +73,7 @@ func NewSyslog(network, address string, opts SyslogOptions) *Syslog {
 // ID returns "syslog:NETWORK:ADDRESS".
 func (s *Syslog) ID() string { return "syslog:" + s.network + ":" + s.address }
 
-// Status is safe to call from any goroutine.
+// Status returns the state and the counters of the input. It is safe to call from any goroutine.
 func (s *Syslog) Status() Status { return s.status.get() }
 
 // These timeouts apply to the inputs that read from a file descriptor: syslog sockets and standard input.

@@ -60,9 +60,10 @@ func (r *syslogReader) listen() error {
 	return nil
 }
 
-// GroupDir returns the directory in which the socket is created if the agent's user is not a member of the socket's
-// group. New files in that directory inherit the group (inode_init_owner in the kernel's fs/inode.c), and the socket is
-// then moved to its final path. The daemon creates the directory while it still runs as root.
+// GroupDir returns the directory in which the syslog socket is created if the agent's user is not a member of the group
+// that must own the socket. New files in that directory inherit the group (inode_init_owner in the kernel's
+// fs/inode.c), and the socket is then moved to its final path. The directory is created as root, by `mxshield-agent
+// own`.
 func GroupDir(socket, group string) string {
 	return filepath.Join(filepath.Dir(socket), ".group-"+group)
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// These constants limit batches and lines. Longer lines are truncated. Batches are small because the effects of a batch
-// are written to disk at once, which blocks other work.
+// These constants limit the size of a batch and of a line. Lines longer than maxLine bytes are truncated. Batches are
+// small because all state changes from one batch are written to disk together, which blocks other work.
 const (
 	maxBatchLines = 512
 	maxBatchBytes = 1 << 20
@@ -35,7 +35,7 @@ type Batch struct {
 	Lines      [][]byte  // lines without newlines; empty if only Checkpoint or CaughtUp changed
 	Checkpoint []byte    // position after these lines; nil means that the stored checkpoint can be deleted
 	CaughtUp   bool      // the end of the input was reached with this batch
-	ReadTime   time.Time // time at which the batch was read; its zone applies to timestamps without one
+	ReadTime   time.Time // when the batch was read, in the time zone of the log's timestamps
 }
 
 // send sends b to out. It returns false if ctx is done first.
@@ -124,7 +124,8 @@ func (g *batchBuilder) hasRoom(n int) bool {
 	return len(g.lineEnds) < maxBatchLines && (len(g.lineEnds) == 0 || len(g.buf)+n <= maxBatchBytes)
 }
 
-// acceptsZone reports whether a line in the given time zone may be added to the batch.
+// acceptsZone reports whether a line in the given time zone may be added to the batch. All lines of a batch must have
+// the same time zone.
 func (g *batchBuilder) acceptsZone(zone *time.Location) bool {
 	return len(g.lineEnds) == 0 || g.zone == zone
 }

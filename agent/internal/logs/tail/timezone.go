@@ -35,16 +35,16 @@ type zoneDetector struct {
 
 const (
 	zoneConfirmLines = 20
-	maxLiveLines     = 4                // a single read with more lines may be old lines copied into the log
+	maxLiveLines     = 4                // a read with more lines may be a bulk copy of old lines, not live logging
 	zoneGranularity  = 15 * 60          // granularity of time zone offsets, in seconds
 	maxLogDelay      = 10 * time.Second // maximum delay between a line's timestamp and its appearance in the log
-	maxEvidenceDelay = 3 * time.Second  // maximum logging delay of a line that counts as evidence of a time zone
+	maxEvidenceDelay = 3 * time.Second  // a line logged with more delay is not used to confirm a time zone
 	maxZonePrograms  = 64
 	wholeLogKey      = "*"
 	hostZone         = 1 << 20 // sentinel for the host's zone; other values are seconds east of UTC
 )
 
-// zoneState holds the time zone evidence for one program or for a whole log.
+// zoneState tracks the time zone detection for one program or for a whole log.
 type zoneState struct {
 	known         bool
 	zone          int
@@ -97,8 +97,8 @@ func (z *zoneDetector) zoneForLine(line []byte) *time.Location {
 		return loc
 	}
 	if !at.Before(a.writtenAfter.Add(-maxLogDelay)) && !at.After(a.readAt.Add(maxLogDelay)) {
-		// The line adds no evidence for the time zone if that is already confirmed, or if it came in a large read from
-		// which a line was already counted.
+		// Skip recordEvidence if the time zone is already confirmed, or if this read returned many lines and one of
+		// them has already been counted.
 		known := p.candidateZone == zone && z.wholeLog.candidateZone == zone && (p.streak >= zoneConfirmLines && z.wholeLog.streak >= zoneConfirmLines || a.lineCount > maxLiveLines && p.lastRead.Equal(a.readAt))
 		if !known && z.lacksZone(line) {
 			z.recordEvidence(p, zone, true)
@@ -114,8 +114,8 @@ func (z *zoneDetector) zoneForLine(line []byte) *time.Location {
 		off = hostZone // when daylight saving time ends, the host's timestamps are ambiguous for an hour
 	}
 	z.recordEvidence(p, off, near)
-	// Many lines read at once may be copies of old lines, so the measured offset applies to them only if earlier lines
-	// had the same offset.
+	// Many lines read at once may be a bulk copy of old lines. Apply the UTC offset just measured to them only if lines
+	// from earlier reads had the same offset.
 	if a.lineCount > maxLiveLines && (p.candidateZone != off || p.prevStreak < 2) {
 		return loc
 	}
@@ -126,8 +126,8 @@ func (z *zoneDetector) zoneForLine(line []byte) *time.Location {
 }
 
 // measureOffset returns the UTC offset at which the line's timestamp equals the current time. If several offsets
-// qualify, it returns preferredOffset if that is among them. near reports whether the line is recent enough to count as
-// evidence.
+// qualify, it returns preferredOffset if that is among them. near reports whether the line was logged promptly enough
+// to help confirm that offset as the log's time zone.
 func (z *zoneDetector) measureOffset(line []byte, preferredOffset int) (off int, near, ok bool) {
 	a := &z.arrival
 	at, ok := z.parseTimestamp(line, a.readAt.UTC())
@@ -162,8 +162,8 @@ func (z *zoneDetector) lacksZone(line []byte) bool {
 	return !x.Equal(y)
 }
 
-// recordEvidence counts a freshly written line as evidence for a time zone. Reads of more than maxLiveLines lines count
-// as one line, and at most once per second, because old lines copied into the log may arrive in several reads.
+// recordEvidence counts a freshly written line towards confirming the given time zone. A read of more than maxLiveLines
+// lines counts as one line, and at most once per second, because a bulk copy of old lines may arrive in several reads.
 func (z *zoneDetector) recordEvidence(p *zoneState, zone int, near bool) {
 	if !near {
 		return
@@ -280,7 +280,7 @@ func (z *zoneDetector) describe(now time.Time) string {
 	return strings.Join(list, "; ")
 }
 
-// save returns the known zones for a checkpoint, or nil if all of them are the host's zone.
+// save returns the detected time zones for storing in a checkpoint, or nil if all of them are the host's zone.
 func (z *zoneDetector) save() map[string]int {
 	m := map[string]int{}
 	other := z.wholeLog.zone != hostZone
@@ -308,7 +308,7 @@ func (z *zoneDetector) load(m map[string]int) {
 	}
 }
 
-// validZones reports whether the zones in a checkpoint are valid.
+// validZones reports whether the time zones in a checkpoint have valid UTC offsets and are within the size limits.
 func validZones(m map[string]int) bool {
 	for name, zone := range m {
 		if len(name) > 100 || zone != hostZone && fixedZones[zone] == nil {
