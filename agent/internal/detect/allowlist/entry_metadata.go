@@ -17,7 +17,7 @@ import (
 
 // Registry records the author and the usage count of each allowlist entry. It also holds the DNS-based entries that
 // operators added with `allow add`. Each entry has its own record in the state file, so that a change rewrites only one
-// record. Release 0.1.0 ignores these records.
+// record. An agent that is downgraded to release 0.1.0 ignores these records.
 type Registry struct {
 	node     string
 	table    *block.Table
@@ -177,7 +177,8 @@ func (r *Registry) CountUseOfEntry(name string, p netip.Prefix, now time.Time) {
 	}
 }
 
-// Prune removes the metadata of allowlist entries that no longer exist. names supplies the current DNS-based entries.
+// Prune removes the metadata of allowlist entries that no longer exist. The names argument supplies the current
+// DNS-based entries.
 func (r *Registry) Prune(names *DNSEntries, now time.Time) {
 	allows, _ := r.table.List(block.Query{Kinds: []block.Kind{block.Allow}}, now)
 	exists := map[string]bool{}

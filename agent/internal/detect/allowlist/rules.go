@@ -1,9 +1,10 @@
 // Package allowlist determines which addresses are never blocked automatically: those of this host and its networks,
 // the allowlist entries from the config and from operators, the other MX hosts of the local domains, and senders on the
-// DNS-based allowlist. The block table applies these never-block rules to every block, whatever its origin.
+// DNS-based allowlist. The block table applies these never-block rules to every block, whichever cluster node created
+// it.
 //
-// Each type has its own lock. While holding it, a type makes no callbacks, except to functions in Options that are
-// documented accordingly.
+// Each type in this package has its own lock. No callback runs while such a lock is held, except for the functions in
+// Options that are documented accordingly.
 package allowlist
 
 import (
@@ -27,15 +28,15 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Rules collects the never-block rules and installs them in the block table. Of its callers, only the agent's
-// maintenance loop makes it query Postfix.
+// Rules collects the never-block rules and installs them in the block table. It queries Postfix only when it is called
+// from the agent's maintenance loop.
 type Rules struct {
 	opts             Options
 	mu               sync.Mutex // guards the fields below; held during a refresh
 	configuredAllows []config.Allow
 	mynetworks       []netip.Prefix // networks in Postfix's mynetworks setting
 	queriedPostfix   bool           // whether mynetworks came from Postfix rather than the state file
-	baseRules        []block.Never  // the last result of BaseRules
+	baseRules        []block.Never  // rules that BaseRules returned at the last refresh
 	nextRefresh      time.Time      // when to refresh even if no change was detected
 }
 
@@ -57,7 +58,7 @@ type Options struct {
 	// ExtraRules holds functions that return the never-block rules of other components. If two rules have the same
 	// prefix, the first one wins.
 	ExtraRules []func() []block.Never
-	// OnChange is called after the rules change. own holds this host's addresses and gateways, and mxs holds the
+	// OnChange is called after the never-block rules change. It receives this host's addresses and gateways, and the
 	// addresses of the MX hosts of the local domains.
 	OnChange func(own, mxs []netip.Addr)
 }
@@ -70,8 +71,8 @@ func New(o Options) *Rules {
 // ScheduleRefresh requests an asynchronous refresh of the rules.
 func (r *Rules) ScheduleRefresh() { r.opts.RefreshSignal.Notify() }
 
-// Refresh collects the rules and installs them in the block table if they have changed. If postfix is true, it first
-// runs postconf to read mynetworks.
+// Refresh collects the never-block rules and installs them in the block table if they have changed. If the postfix
+// argument is true, it first runs postconf to read Postfix's mynetworks setting.
 func (r *Rules) Refresh(ctx context.Context, postfix bool) {
 	warnings := r.opts.Warnings
 	if postfix {
@@ -149,8 +150,8 @@ func (r *Rules) queryPostfix(ctx context.Context) {
 	}
 }
 
-// OwnAddrs returns the addresses of the rules in list that protect this host or a gateway. The policy narrows a network
-// block that would cover one of these addresses.
+// OwnAddrs returns this host's addresses and gateways, taken from the never-block rules in list. Package policy uses
+// them to narrow a network block that would cover one of these addresses.
 func OwnAddrs(list []block.Never) (own []netip.Addr) {
 	for _, n := range list {
 		if a := n.Prefix.Addr(); n.Own {
@@ -183,8 +184,8 @@ func normalizeRules(list []block.Never) []block.Never {
 // BaseRules returns the never-block rules for the configured allowlist, this host's addresses, gateways and resolvers,
 // the built-in ranges and mynetworks. It also returns a warning for anything that it had to omit.
 func BaseRules(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (list []block.Never, notes []string) {
-	// The entries from the config come first, because the first rule for a prefix wins, and only their rule names point
-	// the operator to a config line.
+	// Add the allowlist entries from the config first. The first rule for a prefix wins, and these rules are the most
+	// helpful to the operator, because they name their line in the config.
 	for _, a := range allow {
 		list = append(list, block.Never{Prefix: a.Prefix, Rule: fmt.Sprintf("allow in config line %d", a.Line), Config: true})
 	}

@@ -22,7 +22,7 @@ var builtinRanges = map[string]string{
 func builtinRangesFor(rule string) []netip.Prefix {
 	var list []netip.Prefix
 	for _, s := range strings.Fields(builtinRanges[rule]) {
-		list = append(list, netip.MustParsePrefix(s)) // cannot panic: a test parses every entry
+		list = append(list, netip.MustParsePrefix(s)) // cannot panic: a test parses all of builtinRanges
 	}
 	return sanitizeRanges(list)
 }

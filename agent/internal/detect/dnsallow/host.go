@@ -24,10 +24,12 @@ import (
 
 // Limits for host: rules.
 const (
-	maxHostAddrs           = 16          // maximum number of addresses for each of IPv4 and IPv6
-	minHostLookupInterval  = time.Minute // minimum time between lookups, however short the TTL
-	maxHostLookupInterval  = time.Hour
-	deletedHostGracePeriod = time.Hour // time from the last successful lookup until a deleted name loses its addresses
+	maxHostAddrs          = 16          // maximum number of addresses for each of IPv4 and IPv6
+	minHostLookupInterval = time.Minute // minimum time between lookups, however short the TTL
+	maxHostLookupInterval = time.Hour
+	// deletedHostGracePeriod is how long a host name that no longer exists keeps its addresses, counted from the last
+	// successful lookup.
+	deletedHostGracePeriod = time.Hour
 )
 
 var errNoAddress = errors.New("it has no address")

@@ -28,8 +28,8 @@ type savedRule struct {
 	Ranges      []netip.Prefix `json:"ranges"`
 }
 
-// ForceSave makes the next call of Save return all pending changes regardless of the save interval. Call it at
-// shutdown.
+// ForceSave makes the next call of Save return all pending changes, even if saveInterval has not passed since the last
+// save. Call it at shutdown.
 func (s *Set) ForceSave() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -63,9 +63,9 @@ func (s *Set) Save() ([]byte, bool) {
 	return b, true
 }
 
-// sanitizeRanges filters saved ranges, because the state file may have been edited. It keeps only ranges that an SPF
-// expansion could have produced. Adjacent ranges are merged before they are saved, so a valid range may be wider than
-// Expand accepts. The function therefore checks the number of addresses, not the prefix length.
+// sanitizeRanges drops saved ranges that no SPF expansion could have produced, because the state file may have been
+// edited. It limits the number of addresses rather than the prefix length, because merging adjacent ranges can yield a
+// prefix that is wider than any single SPF term may be.
 func sanitizeRanges(list []netip.Prefix) []netip.Prefix {
 	var b netipx.IPSetBuilder
 	for _, p := range list[:min(len(list), maxRanges)] {

@@ -33,10 +33,12 @@ import (
 )
 
 const (
-	refreshInterval     = 24 * time.Hour  // time between refreshes of an SPF record, with 10% jitter
-	minRetryDelay       = 5 * time.Minute // delay after a failure; doubles up to maxRetryDelay
-	maxRetryDelay       = 6 * time.Hour
-	shrinkConfirmations = 3           // consecutive refreshes needed to accept a loss of more than half of the addresses
+	refreshInterval = 24 * time.Hour  // time between refreshes of an SPF record, with 10% jitter
+	minRetryDelay   = 5 * time.Minute // delay after a failure; doubles up to maxRetryDelay
+	maxRetryDelay   = 6 * time.Hour
+	// A refresh result that lacks over half of a rule's addresses is accepted only after shrinkConfirmations such
+	// results in a row.
+	shrinkConfirmations = 3
 	expandTimeout       = time.Minute // time limit for expanding one SPF record
 
 	verifiedTTL      = 24 * time.Hour
@@ -333,9 +335,8 @@ func (s *Set) applyExpansion(e *rangeRule, got Expansion, err error) (changed bo
 	if _, host := e.hostName(); host {
 		return s.applyHostLocked(e, got, err)
 	}
-	// An SPF record that no longer authorizes any address is a valid result for a rule that has been resolved before.
-	// For a rule that still has its built-in ranges it is a failure, because the answer may come from a faulty
-	// resolver.
+	// If a rule was resolved before, accept that its SPF record no longer authorizes any address. If the rule has only
+	// its built-in ranges so far, treat an empty record as a failure, because the resolver may be faulty.
 	none := errors.Is(err, errEmptyRecord) && !e.refreshedAt.IsZero() && len(e.ranges) > 0
 	if err != nil && !none {
 		e.retryDelay = min(max(2*e.retryDelay, minRetryDelay), maxRetryDelay)

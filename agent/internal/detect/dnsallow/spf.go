@@ -21,25 +21,25 @@ type Resolver interface {
 	Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error)
 }
 
-// These constants limit the expansion of one SPF record. The limit of ten lookups in RFC 7208 section 4.6.4 is not
-// used, because it is meant for evaluating a message and large senders sometimes exceed it.
+// These constants limit the expansion of one SPF record. RFC 7208 section 4.6.4 allows only ten lookups, but that limit
+// is meant for checking a single message, and large senders sometimes exceed it.
 const (
-	maxIncludeDepth = 10      // nesting depth of includes
-	maxLookups      = 200     // DNS queries per expansion
-	maxRecordSize   = 8 << 10 // size of one SPF record in bytes
-	maxTerms        = 500     // terms per record
-	maxMX           = 10      // hosts per mx term (RFC 7208 section 4.6.4)
-	maxRanges       = 5000    // ranges in the result
+	maxIncludeDepth = 10      // maximum nesting depth of SPF includes
+	maxLookups      = 200     // maximum number of DNS queries to expand one SPF record
+	maxRecordSize   = 8 << 10 // maximum size of one SPF record in bytes
+	maxTerms        = 500     // maximum number of terms in one SPF record
+	maxMX           = 10      // maximum number of hosts per SPF mx term (RFC 7208 section 4.6.4)
+	maxRanges       = 5000    // maximum number of address ranges that one SPF record may expand to
 	maxWarnings     = 20
 )
 
-// An SPF range that is too wide, or a record with too many addresses in total, is rejected regardless of its domain.
-// The largest real senders have about a tenth of the addresses of a /8.
+// These limits reject an SPF range that is too wide and an SPF record with too many addresses, whichever domain
+// publishes them. For comparison, the largest real senders authorize about a tenth of a /8.
 const (
 	minPrefixLen4 = 12 // length of the shortest accepted IPv4 prefix
 	minPrefixLen6 = 29
-	maxTotalIPv4  = 1 << 24 // as many addresses as a /8
-	maxTotalIPv6  = 1 << 40 // as many /64s as a /24
+	maxTotalIPv4  = 1 << 24 // maximum number of IPv4 addresses per SPF record, the size of a /8
+	maxTotalIPv6  = 1 << 40 // maximum number of IPv6 /64s per SPF record, the size of a /24
 )
 
 // Expansion is the set of address ranges that an SPF record authorizes.
@@ -94,7 +94,7 @@ type expander struct {
 	lookups         int
 	cache           map[string]*netipx.IPSet // results by domain, so that a record included twice is read once
 	warnings        []string
-	incomplete      bool // an ignored term may authorize more addresses
+	incomplete      bool // whether an ignored SPF term may authorize addresses that are missing from the result
 	allowPartial    bool // skip terms that cannot be resolved
 	unresolvedTerms []string
 }
@@ -171,7 +171,7 @@ func (e *expander) expandDomain(name string, path []string) (*netipx.IPSet, erro
 				e.ignoreTerm("%q authorises everybody (+all): this is not believed", name)
 			}
 			all = true
-			break // terms after "all" are never evaluated
+			break // SPF terms after "all" are never evaluated
 		}
 		set, err := e.expandTerm(name, term, isPass, path)
 		if err != nil {
@@ -206,7 +206,8 @@ func (e *expander) expandDomain(name string, path []string) (*netipx.IPSet, erro
 	return set, nil
 }
 
-// addUnmatched adds the addresses in set to the builder pass, except for those that an earlier SPF term has matched.
+// addUnmatched adds the addresses in set to the authorized addresses, except for those that an earlier SPF term has
+// already matched.
 func addUnmatched(pass *netipx.IPSetBuilder, set *netipx.IPSet, matched *netipx.IPSetBuilder) error {
 	done, err := matched.IPSet()
 	if err != nil {

@@ -16,9 +16,9 @@ type Result string
 
 // Values of Result.
 const (
-	Listed      Result = "listed"  // the list penalizes the address, or lists it by policy as the PBL does
-	Allowlisted Result = "welcome" // the list gives the address a credit
-	Neutral     Result = "neutral" // the list has the address, but with a return code that has no points
+	Listed      Result = "listed"  // the list penalizes the address, or lists it as an end-user address
+	Allowlisted Result = "welcome" // the list rates the address as trustworthy, which lowers its score
+	Neutral     Result = "neutral" // the address is listed, but its return code does not change its score
 	Clean       Result = "clean"   // the address is not listed
 	Unknown     Result = "unknown" // the list could not be queried or is not trusted; see Answer.Reason
 	NoIPv6      Result = "no_ipv6"
@@ -36,9 +36,9 @@ type Answer struct {
 	Reason      string       `json:"why,omitempty"`   // explanation if the result is Unknown
 }
 
-// Report queries all lists for an address now and returns their answers, including the TXT records. The queries count
-// toward the daily budgets, but the answers are neither scored nor stored. Report returns nil for an address that
-// cannot be listed, such as a private one.
+// Report queries all DNSBLs and DNSWLs for an address now and returns their answers, including the TXT records. The
+// queries count toward the daily query budgets, but the answers are not cached and do not change the address's score.
+// Report returns nil for an address that cannot be listed, such as a private one.
 func (e *Engine) Report(ctx context.Context, a netip.Addr) []Answer {
 	a = a.Unmap().WithZone("")
 	if !e.isQueryable(a) {

@@ -8,24 +8,29 @@ import (
 // The circuit breaker suspends a DNSBL or DNSWL in three cases: it lists nearly all sources and no other list agrees,
 // it allowlists nearly all sources, or it lists more than half of the known senders.
 const (
-	breakerSuspendDuration       = 30 * time.Minute
-	breakerWindow                = 128  // number of recent answers that the breaker evaluates
-	breakerMinSamples            = 64   // answers needed before breakerListedRatio applies
-	breakerListedRatio           = 0.95 // fraction of the queried sources from which a list is suspected of listing everything
-	breakerMinListedKnownSenders = 5    // listed known senders needed before breakerKnownSenderRatio applies
+	breakerSuspendDuration = 30 * time.Minute
+	breakerWindow          = 128 // number of a list's recent answers that the circuit breaker evaluates
+	breakerMinSamples      = 64  // answers needed before a list can be suspended for listing nearly all sources
+	// breakerListedRatio is the fraction of the queried sources that a list must list to be suspected of listing every
+	// address.
+	breakerListedRatio           = 0.95
+	breakerMinListedKnownSenders = 5 // a list must list this many known senders before it can be suspended for doing so
 	breakerKnownSenderRatio      = 0.5
-	breakerAgreeRatio            = 0.5 // fraction of a list's listings that another list must confirm
+	// A list that lists nearly all sources stays in use if other lists confirm at least breakerAgreeRatio of its
+	// listings.
+	breakerAgreeRatio = 0.5
 )
 
 // breakerSample is the circuit breaker's record of one answer about a source.
 type breakerSample struct {
 	listed        bool // the list penalizes the source
-	allowlisted   bool // the list gives the source a credit
+	allowlisted   bool // the list rates the source as trustworthy
 	knownSender   bool // mail from the source was accepted before
 	listedByOther bool // another list penalizes the source too
 }
 
-// recordSample adds an answer to the breaker's window. It returns a reason and a hint if the list must be suspended.
+// recordSample adds an answer to the recent answers that the circuit breaker evaluates. If the list must be suspended,
+// it returns the reason and a hint for the operator.
 func (z *zone) recordSample(m breakerSample) (reason, hint string) {
 	z.mu.Lock()
 	defer z.mu.Unlock()

@@ -7,15 +7,15 @@ import (
 	"time"
 )
 
-// Log processing must not wait for the engine's lock. A Collector therefore only gathers the sources of a batch of
-// lines, and a goroutine of the engine queues the new ones.
+// Log processing must not wait for the Engine's lock. A Collector therefore gathers the client addresses from log lines
+// into batches, and a goroutine of the Engine queues them for DNSBL queries.
 
-// These constants limit the batches of sources that wait for the engine. A source that is dropped because of a limit is
-// queried when it next appears in the log.
+// These constants limit the batches of client addresses that wait to be queued for DNSBL queries. An address that is
+// dropped because of a limit is queried when it next appears in the log.
 const (
 	maxBatches     = 128
 	maxBatchSize   = 1024 // sources per batch
-	sourcesPerLock = 256  // sources queued per acquisition of the engine's lock
+	sourcesPerLock = 256  // number of sources that are queued each time the Engine's lock is taken
 )
 
 // Collector gathers the sources of log lines for an Engine. It is not safe for concurrent use.
@@ -57,7 +57,8 @@ func (e *Engine) NewCollector() *Collector {
 	return &Collector{engine: e, batch: make([]compactAddr, 0, maxBatchSize)}
 }
 
-// Add adds a source to the batch, at most once per second. second is the current Unix time.
+// Add adds a source to the batch, unless it was already added in the same second. The second argument is the current
+// Unix time.
 func (c *Collector) Add(a netip.Addr, second int64) {
 	n := toCompactAddr(a)
 	if second != c.currentSecond {

@@ -5,7 +5,7 @@
 //
 // An answer is scored by the list's table of return codes (presets.go). A list that returns errors, fails its test
 // entries or lists nearly every source is suspended until it passes its health check again (health_check.go). Each list
-// has a rate limit and a daily query budget, of which IPv6 may use half.
+// has a rate limit and a daily query budget. Queries about IPv6 addresses may use half of that budget.
 //
 // A list's access key is secret and never appears in a name, error, status or log line. DNS errors are formatted with
 // resolve.Error.Redacted, which omits the query name.
@@ -69,14 +69,14 @@ type Engine struct {
 	mu           sync.Mutex
 	queue        sourceQueue
 	sources      sourceCache
-	findingEpoch uint32 // incremented when a list is suspended or removed, which invalidates older findings
+	findingEpoch uint32 // incremented when a list is suspended or removed, which invalidates all cached results
 	queuedCount  uint64
 	droppedCount uint64
 	doneCount    uint64
 
 	savedAt        time.Time
-	lastSavedState []byte // last result of Save
-	stopped        bool   // Run has returned
+	lastSavedState []byte // query counts as last returned by Save
+	stopped        bool   // whether Engine.Run has returned
 }
 
 // NewEngine returns an Engine, with defaults for unset options. It starts no goroutine.
@@ -113,7 +113,7 @@ func NewEngine(o Options) *Engine {
 	}
 	e.zones.Store(new([]*zone))
 	e.SetLists(o.Lists)
-	<-e.listsChanged // discard the signal, because Run starts by testing the lists
+	<-e.listsChanged // discard the signal from SetLists, because Run checks all lists at startup anyway
 	e.restoreBudgets(o.Saved)
 	return e
 }
@@ -268,8 +268,8 @@ func (e *Engine) pop() netip.Addr {
 }
 
 // ConfirmReject records n log lines in which the MTA rejected a source because of a DNSBL. It reports whether the
-// engine's own query has confirmed the listing. If there is no result yet, it queues the source, and the resulting
-// Finding holds the number of these lines in PendingRejects.
+// engine's own DNSBL queries have confirmed that the source is listed. If the source has not been queried yet,
+// ConfirmReject queues it, and the number of lines is later reported in Finding.PendingRejects.
 func (e *Engine) ConfirmReject(a netip.Addr, n int) (confirmed bool) {
 	a = a.Unmap().WithZone("")
 	if !e.isQueryable(a) {
@@ -344,7 +344,9 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr) {
 	stale := e.findingEpoch != epoch
 	e.mu.Unlock()
 	if skip || stale && f.Listed() {
-		return // a list in the finding may have been suspended during the queries; the source's next event queries again
+		// The source is skipped, or a list that lists it may have been suspended during the queries. In the second
+		// case, the source is queried again when it next appears in the log.
+		return
 	}
 	e.opts.OnFinding(f)
 }
@@ -465,7 +467,7 @@ func (z *zone) lookupSource(ctx context.Context, a netip.Addr) queryResult {
 	switch {
 	case o.err != nil:
 		if errors.Is(o.err, errOverBudget) || errors.Is(o.err, resolve.ErrBusy) || errors.Is(ctx.Err(), context.Canceled) {
-			return o // a local limit or cancellation does not count against the list
+			return o // the query failed on this host's side, so it is not counted as an error of the list
 		}
 		z.mu.Lock()
 		z.errorCount++

@@ -13,7 +13,7 @@ import (
 type Listing struct {
 	Zone        string       `json:"zone"` // zone of the list, without the access key
 	Codes       []netip.Addr `json:"codes"`
-	Points      float64      `json:"points"` // negative if the list allowlists the source
+	Points      float64      `json:"points"` // points added to the source's score; negative if the list allowlists the source
 	Description string       `json:"words,omitempty"`
 }
 
@@ -26,7 +26,8 @@ type Finding struct {
 	Names       []string      `json:"names,omitempty"`   // forward-confirmed PTR names
 	FailedLists []string      `json:"unknown,omitempty"` // lists that could not be queried, with the reasons
 	TTL         time.Duration `json:"ttl"`               // how long the finding is valid
-	// PendingRejects is the number of logged DNSBL rejections that waited for this finding. See ConfirmReject.
+	// PendingRejects is the number of times that the MTA logged a DNSBL rejection of the source while the queries were
+	// still pending. See ConfirmReject.
 	PendingRejects int `json:"-"`
 }
 
@@ -34,9 +35,9 @@ type Finding struct {
 const (
 	minTTL            = time.Minute
 	maxTTL            = time.Hour
-	queryFailedTTL    = 2 * time.Minute  // TTL if a list could not be queried
-	suspendedTTL      = 10 * time.Minute // TTL if a list is suspended
-	rdnsFailedTTL     = 10 * time.Minute // TTL if the reverse DNS lookup failed
+	queryFailedTTL    = 2 * time.Minute  // TTL of a Finding if a list could not be queried
+	suspendedTTL      = 10 * time.Minute // TTL of a Finding if a list is suspended
+	rdnsFailedTTL     = 10 * time.Minute // TTL of a Finding if the reverse DNS lookup failed
 	maxPendingRejects = 1000
 )
 

@@ -17,7 +17,9 @@ import (
 const (
 	healthCheckInterval = 15 * time.Minute
 	healthCheckTimeout  = 30 * time.Second // time limit for all queries of one health check
-	canaryInterval      = time.Minute      // a listing counts only if the list passed its last canary query within this time
+	// canaryInterval is how long a list is trusted after it correctly answered a canary query, which checks that a
+	// random address in 127/8 is not listed.
+	canaryInterval = time.Minute
 )
 
 var (
@@ -148,13 +150,13 @@ func (z *zone) wildcardHint() string {
 	return "a list that lists everything: its domain may have expired, or it punishes too many queries"
 }
 
-// isTrustworthy reports whether listings from this list can currently be trusted. If the last canary query is older
-// than canaryInterval, it first checks again that the list does not list a random address in 127/8.
+// isTrustworthy reports whether listings from this list can currently be trusted. It first verifies that the list does
+// not list a random address in 127/8, unless that was verified within canaryInterval.
 func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
 	if z.lacksUnlistedTestEntry {
 		return true
 	}
-	z.canaryMu.Lock() // concurrent callers wait here and reuse the result of one canary query
+	z.canaryMu.Lock() // concurrent callers wait here and share the result of one test query
 	defer z.canaryMu.Unlock()
 	z.mu.Lock()
 	f := &z.families[fam]

@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// A block identifies a DNSBL by number, so that no host names are sent between cluster nodes. Built-in lists (presets)
-// have numbers below 256, which are stable across releases. The number of any other list is a hash of its zone.
-// Collisions are unlikely, because there are 65,280 hash values and an MTA uses few lists.
+// A block entry identifies the DNSBL that caused it by a number, so that no host names are sent between cluster nodes.
+// Built-in lists (presets) have numbers below 256, which are stable across releases. The number of any other list is a
+// hash of its zone. Collisions are unlikely, because there are 65,280 hash values and an MTA uses few lists.
 
 // zonesByNumber holds the zones of the presets, indexed by list number. Only append to it, because state files and
 // other releases use the numbers.
@@ -17,14 +17,15 @@ var zonesByNumber = []string{
 	"authbl.dq.spamhaus.net", pblZone,
 }
 
-// firstHashedNumber is the lowest number that is derived from the hash of a zone.
+// firstHashedNumber is the lowest number that a DNSBL can get from the hash of its zone. Lower numbers are reserved for
+// the built-in lists.
 const firstHashedNumber = 256
 
-// ListNumber returns the number that identifies a list in blocks, which is never 0. An access key in front of a
-// preset's zone is ignored. For other zones, the caller must remove the key first.
+// ListNumber returns the nonzero number that identifies a DNSBL in block entries. For a built-in list, zone may start
+// with an access key. For any other list, the caller must remove the key first.
 func ListNumber(zone string) uint16 {
 	zone = strings.ToLower(strings.TrimSuffix(zone, "."))
-	if strings.HasSuffix(zone, "zen.dq.spamhaus.net") { // the same list, for subscribers with a key
+	if strings.HasSuffix(zone, "zen.dq.spamhaus.net") { // Spamhaus ZEN under the name for subscribers with an access key
 		zone = "zen.spamhaus.org"
 	}
 	for n, z := range zonesByNumber {
@@ -47,8 +48,8 @@ func (f *Finding) ListNumbers() (list []uint16) {
 	return list
 }
 
-// ListByNumber returns the zone of a preset and the URL of its delisting page, in which {} stands for the address. ok
-// is false if n is not the number of a preset.
+// ListByNumber returns the zone and the delisting URL of the built-in list with number n. In the URL, {} stands for the
+// address. ok is false if no built-in list has that number.
 func ListByNumber(n uint16) (name, page string, ok bool) {
 	if n == 0 || int(n) >= len(zonesByNumber) {
 		return "", "", false

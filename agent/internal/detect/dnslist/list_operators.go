@@ -12,8 +12,8 @@ var operatorNames = []struct{ zone, name string }{
 	{"uceprotect.net", "UCEPROTECT"}, {"mailspike.net", "Mailspike"}, {"dronebl.org", "DroneBL"}, {"junkemailfilter.com", "Hostkarma"}, {"senderscore.com", "Sender Score"},
 }
 
-// Publisher returns the name and web site of the organization that operates a list. Both are empty unless the list is a
-// DNSBL preset. The zone may start with an access key, which appears in neither result.
+// Publisher returns the name and web site of the organization that operates a DNSBL. Both are empty unless the DNSBL is
+// built in. The zone may start with an access key, which appears in neither result.
 func Publisher(zone string) (name, site string) {
 	for _, p := range operatorNames {
 		if zone != p.zone && !strings.HasSuffix(zone, "."+p.zone) {

@@ -38,8 +38,8 @@ var anyLoopbackCode = mustPattern("127.[0..255].[0..255].[0..255]")
 // docs.abusix.com.
 var keyedZoneSuffixes = []string{".dq.spamhaus.net", ".mail.abusix.zone"}
 
-// minKeyLabelLen is the minimum length at which the first label of a DNSBL name is assumed to be an access key,
-// provided that it has both letters and digits. Spamhaus keys have 26 characters.
+// minKeyLabelLen is the length from which the first label of a DNSBL name is assumed to be an access key, if it has
+// both letters and digits. Spamhaus keys have 26 characters.
 const minKeyLabelLen = 16
 
 // cutKey splits a DNSBL name into the access key, if any, and the zone.
@@ -65,8 +65,8 @@ func ZoneWithoutKey(name string) string {
 // IsMissingKey reports whether the list cannot be queried because only the MTA has its access key.
 func (l *List) IsMissingKey() bool { return l.needsKey && l.key == "" }
 
-// withPresetCodes returns a List with the return codes of l's preset. Unlike the catch-all code of a list that the MTA
-// uses, these codes have points and descriptions.
+// withPresetCodes returns a List with the built-in return codes for l's zone, which have points and descriptions. It is
+// needed for lists from NewMTAList, whose Codes field has only one pattern that matches every answer.
 func (l *List) withPresetCodes() *List { return &List{Codes: l.presetCodes} }
 
 // ResidentialZone returns the zone that contains only the list's residential and end-user ranges, or "" if there is
@@ -88,9 +88,9 @@ type ListResult struct {
 	FailureReason string       // reason why there is no answer
 }
 
-// QueryList queries a single list for a source. The list must have passed its health checks and have query budget left,
-// and it is suspended if it lists too many known senders. The known argument is true if mail from the source was
-// accepted before.
+// QueryList queries a single DNSBL for a source. The query fails if the list has not passed its health check or has
+// used up its query budget. The known argument is true if mail from the source was accepted before; a list that lists
+// too many such sources is suspended.
 func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, known bool) ListResult {
 	a = a.Unmap().WithZone("")
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Timeout)
@@ -134,8 +134,9 @@ func (e *Engine) RecordAccepted() {
 	}
 }
 
-// maxRandomListed is the number of consecutive random addresses that a list must list to fail its health check.
-// Residential ranges cover less than half of the internet, so a working list fails by chance once in 100,000 checks.
+// maxRandomListed is the number of random addresses that a DNSBL's health check queries. The check fails if all of them
+// are listed. Residential ranges cover less than half of the internet, so a working list fails by chance once in
+// 100,000 checks.
 const maxRandomListed = 16
 
 // checkMTAList runs additional health checks on a list that the MTA uses. It queries random public addresses, because a

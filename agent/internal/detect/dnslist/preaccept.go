@@ -12,19 +12,21 @@ import (
 // A single packet, possibly with a spoofed address, triggers such a query. These queries may therefore use only part of
 // a list's daily budget, and they do not count toward its circuit breaker. Their findings are not cached.
 
-// preAcceptBudgetDivisor limits pre-accept queries to half of a list's daily budget.
+// preAcceptBudgetDivisor limits the queries made before a connection is accepted to half of a DNSBL's daily query
+// budget.
 const preAcceptBudgetDivisor = 2
 
-// preAcceptUsage counts the pre-accept queries to a list on one day. The zone's lock guards it.
+// preAcceptUsage counts the queries that CheckBeforeAccept sent to one list on one day. It is guarded by zone.mu.
 type preAcceptUsage struct {
 	day  int64  // UTC day of the counts, in days since 1970
 	used [2]int // number of queries about IPv4 and about IPv6 addresses
 }
 
-// CheckBeforeAccept queries the lists for a source. It calls the decided callback exactly once: as soon as it is
-// certain whether the total points reach threshold, or at the deadline. The callback's listed argument is true only if
-// no outstanding answer could bring the total below threshold. Lists that are suspended or out of budget are skipped.
-// The TTL of the Finding is that of the shortest listing and may be below minTTL.
+// CheckBeforeAccept queries the DNSBLs and DNSWLs for a source whose connection has not been accepted yet. It calls the
+// decided callback exactly once: as soon as it is certain whether the total points reach threshold, or at the deadline.
+// The callback's listed argument is true only if no outstanding answer could bring the total below threshold. Lists
+// that are suspended or out of budget are skipped. The Finding has the shortest TTL of its listings, which may be below
+// minTTL.
 //
 // CheckBeforeAccept returns when all lists have answered, which may take up to the engine's Timeout.
 func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline time.Time, threshold float64, decided func(f Finding, listed bool)) {
@@ -44,7 +46,7 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 	answers := make(chan answer, len(zones))
 	var all sync.WaitGroup
 	defer all.Wait()
-	var highest, lowest float64 // most and fewest points that the lists that have not answered can still add
+	var highest, lowest float64 // upper and lower bound of the points that the outstanding answers can still add
 	waiting := 0
 	for _, z := range zones {
 		if !z.reservePreAccept(familyIndex(a)) {
@@ -83,8 +85,8 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 	decided(f, f.TotalPoints+lowest >= threshold)
 }
 
-// pointsRange returns the highest and the lowest score that a list can give a source: the sum of all penalties, and the
-// largest credit.
+// pointsRange returns the highest and the lowest score that a list can give a source. The highest is the sum of all
+// positive points of its return codes, and the lowest is the most negative value.
 func (z *zone) pointsRange() (highest, lowest float64) {
 	for _, c := range z.Codes {
 		highest, lowest = highest+max(0, c.Points), min(lowest, c.Points)
@@ -92,8 +94,8 @@ func (z *zone) pointsRange() (highest, lowest float64) {
 	return highest, lowest
 }
 
-// reservePreAccept reserves one pre-accept query and reports whether one was available. Half of the list's daily budget
-// and half of its rate limiter's burst are kept for sources that have completed a connection.
+// reservePreAccept reserves one DNSBL query for CheckBeforeAccept and reports whether one was available. It leaves half
+// of the list's daily budget and half of its rate limiter's burst for sources that have completed a connection.
 func (z *zone) reservePreAccept(fam int) bool {
 	z.mu.Lock()
 	defer z.mu.Unlock()
@@ -124,8 +126,8 @@ func (z *zone) hasPreAcceptBudgetLocked(fam int) bool {
 	return tokens-1 >= burst/2
 }
 
-// CanCheckBeforeAccept reports, for IPv4 and for IPv6, whether the currently usable lists could give a source threshold
-// points. If both results are false, why gives the reason.
+// CanCheckBeforeAccept reports, for IPv4 and for IPv6, whether the lists that are currently usable could together give
+// a source a score of at least threshold. If they could for neither, it also returns the reason.
 func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why string) {
 	var highest [2]float64
 	for _, z := range *e.zones.Load() {
@@ -153,7 +155,7 @@ func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why strin
 	return v4, v6, why
 }
 
-// IsStillValid reports whether finding f still counts, which is the case unless a list that penalized its source is now
+// IsStillValid reports whether f may still be used. It returns false if a list that penalized the source has since been
 // suspended.
 func (e *Engine) IsStillValid(f *Finding) bool {
 	for _, l := range f.Listings {

@@ -24,14 +24,14 @@ type List struct {
 
 	key                    string
 	usedByMTA              bool   // the MTA uses this list to reject clients; see NewMTAList
-	presetCodes            []Code // return codes of the list's preset; only set if usedByMTA is true
+	presetCodes            []Code // built-in return codes for this zone; only set if usedByMTA is true
 	errorCodes             []errorCode
 	nonErrorCodes          Pattern // codes that are valid answers here but errors on other lists
 	lacksUnlistedTestEntry bool    // the list has no address that is guaranteed to be unlisted
 	lacksListedTestEntry   bool    // the list has no listed test entry
 	needsKey               bool
 	hint                   string // advice shown when the list returns an error code
-	needsRegistration      bool   // the list ignores unregistered resolvers, so hint also applies to timeouts
+	needsRegistration      bool   // the list ignores unregistered resolvers, so the hint field is also shown after a timeout
 	delistURL              string // URL of the lookup and delisting page; {} stands for the address
 }
 
@@ -104,8 +104,9 @@ var presets = []List{
 		newCode("127.0.0.[13..16]", 0, "Mailspike neutral"),
 		newCode("127.0.0.17", -10, "Mailspike fair"), newCode("127.0.0.18", -20, "Mailspike good"), newCode("127.0.0.19", -30, "Mailspike very good"), newCode("127.0.0.20", -40, "Mailspike excellent"),
 	}},
-	// DroneBL returns the class of abuse in the last octet (dronebl.org/classes). Only classes with the same meaning in
-	// all published class tables are scored. On this list, 127.0.0.1 and 127.0.0.255 are classes, not error codes.
+	// DroneBL returns the class of abuse in the last octet (dronebl.org/classes). Published descriptions of the classes
+	// differ, so only the classes on which they all agree get points. On this list, 127.0.0.1 and 127.0.0.255 are
+	// classes, not error codes.
 	{Zone: "dnsbl.dronebl.org", delistURL: "https://dronebl.org/lookup?ip={}", Codes: []Code{
 		newCode("127.0.0.3", 40, "IRC drone"), newCode("127.0.0.8", 50, "SOCKS proxy"), newCode("127.0.0.9", 50, "HTTP proxy"), newCode("127.0.0.13", 45, "brute force"),
 		newCode("127.0.0.6", 0, "spambot or worm"), newCode("127.0.0.7", 0, "DDoS drone"), newCode("127.0.0.[15..16]", 0, "compromised router or worm"),
@@ -128,7 +129,7 @@ var presets = []List{
 	}, lacksListedTestEntry: true, lacksUnlistedTestEntry: true, hint: "register at senderscore.org", DailyBudget: senderScoreDailyBudget},
 }
 
-const senderScoreDailyBudget = 300 // queries per day
+const senderScoreDailyBudget = 300 // maximum number of queries to Sender Score per day
 
 // defunctLists maps the zones of lists that no longer exist to an explanation.
 var defunctLists = map[string]string{
@@ -150,7 +151,7 @@ func (l *List) DefunctReason() string {
 	return ""
 }
 
-// Presets returns the zones of the presets.
+// Presets returns the zones of the built-in DNSBLs and DNSWLs.
 func Presets() (names []string) {
 	for _, p := range presets {
 		names = append(names, p.Zone)
@@ -158,7 +159,7 @@ func Presets() (names []string) {
 	return names
 }
 
-// NewList returns the preset for a zone, or a list without return codes if there is no preset.
+// NewList returns the built-in List for a zone or, for any other zone, a List without return codes.
 func NewList(zone string) (List, error) {
 	z, err := normalizeZone(zone)
 	switch {

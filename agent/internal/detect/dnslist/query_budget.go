@@ -17,7 +17,7 @@ type savedBudgets map[string]savedBudget
 type savedBudget struct {
 	Day       int64  `json:"day"`             // UTC day of the counts, in days since 1970
 	Used      [2]int `json:"used"`            // number of queries about IPv4 and about IPv6 addresses
-	PreAccept [2]int `json:"before,omitzero"` // number of pre-accept queries about IPv4 and about IPv6 addresses
+	PreAccept [2]int `json:"before,omitzero"` // number of queries by CheckBeforeAccept about IPv4 and about IPv6 addresses
 }
 
 func (z *zone) budgetUsage() savedBudget {

@@ -119,9 +119,9 @@ func parseOctet(s string) (int, error) {
 	return n, nil
 }
 
-// PointsPerWeight is the score for a postscreen weight of 1. With postscreen's default threshold, one such listing is
-// enough to reject a client. A block requires three listings, because it lasts for days. `replay --trust-lists` uses
-// the same value.
+// PointsPerWeight is the score for a listing on a DNSBL that has weight 1 in postscreen's syntax. By default,
+// postscreen rejects a client for one such listing. mxshield requires three, because its blocks last for days. `replay
+// --trust-lists` uses the same value.
 const PointsPerWeight = 35
 
 // MaxPoints is the largest penalty or credit that a return code may have.
@@ -140,9 +140,9 @@ func mustPattern(s string) Pattern {
 
 var errInvalidZone = errors.New("is no domain name")
 
-// ParseSite parses an item of postscreen_dnsbl_sites: zone[=filter][*weight]. The weight is an integer and defaults to
-// 1; see PointsPerWeight. If there is neither a filter nor a weight and the zone has a preset, the preset applies. In
-// all other cases without a filter, every return code except error codes counts.
+// ParseSite parses an item of Postfix's postscreen_dnsbl_sites: zone[=filter][*weight]. The weight is an integer and
+// defaults to 1; see PointsPerWeight. A built-in zone with neither a filter nor a weight uses its built-in return codes
+// and points. Otherwise, if there is no filter, every return code except error codes counts as a listing.
 func ParseSite(s string) (List, error) {
 	if len(s) > 1024 {
 		return List{}, errors.New("longer than 1024 bytes")

@@ -9,7 +9,7 @@ import (
 // allocate. The caller must hold the engine's lock.
 type sourceCache struct {
 	capacity  int
-	slots     map[sourceKey]uint32             // slot of each source
+	slots     map[sourceKey]uint32             // index in chunks of each source's entry
 	chunks    []*[sourceChunkSize]cachedSource // storage for the entries, which form a linked list with slot 0 as its head
 	usedSlots uint32                           // number of slots in use
 }
@@ -23,9 +23,9 @@ type sourceKey struct{ hi, lo uint64 }
 // cachedSource is the cache entry of one source.
 type cachedSource struct {
 	key            sourceKey
-	expiresAt      int64    // Unix seconds
+	expiresAt      int64    // Unix time at which the cached result expires
 	finding        *Finding // nil until there is a result
-	prev, next     uint32   // slots of the next newer and the next older entry
+	prev, next     uint32   // indexes of the neighbouring entries in the LRU list: prev is newer, next is older
 	epoch          uint32
 	pendingRejects uint16
 	pending        bool

@@ -4,8 +4,8 @@ import "time"
 
 // Status holds the counters of an Engine and the status of its lists.
 type Status struct {
-	Queued  uint64       `json:"asked"`   // sources queued and not dropped
-	Done    uint64       `json:"done"`    // sources for which OnFinding has returned
+	Queued  uint64       `json:"asked"`   // total number of sources queued for queries, excluding those dropped later
+	Done    uint64       `json:"done"`    // total number of sources whose queries have finished and whose result was handled
 	Waiting int          `json:"waiting"` // sources currently in the queue
 	Dropped uint64       `json:"dropped"` // sources dropped because the queue was full
 	Cached  int          `json:"known"`   // sources in the cache
@@ -25,7 +25,7 @@ type ZoneStatus struct {
 	BudgetLeft    int          `json:"left"`    // queries left in today's budget
 	LatencyMillis float64      `json:"ms"`      // moving average of the response time
 	DailyBudget   int          `json:"-"`
-	Unresponsive  bool         `json:"-"` // the last IPv4 query failed; earlier answers remain valid
+	Unresponsive  bool         `json:"-"` // whether the last IPv4 query to the list failed; its earlier answers remain valid
 }
 
 // FamilyStatus is the state of a list for IPv4 or IPv6.

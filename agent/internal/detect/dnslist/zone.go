@@ -43,7 +43,7 @@ type familyState struct {
 	stateSince     time.Time
 	nextCheckAt    time.Time // time of the list's next health check
 	backoff        time.Duration
-	lastCanaryAt   time.Time // time of the last canary query that the list answered correctly
+	lastCanaryAt   time.Time // time at which the list last answered correctly that a random address in 127/8 is not listed
 	checkRunning   bool
 	firstCheckDone chan struct{} // closed after the list's first health check
 }
@@ -53,7 +53,7 @@ type zone struct {
 	List
 	engine *Engine
 
-	canaryMu          sync.Mutex // serializes canary queries
+	canaryMu          sync.Mutex // serializes the test queries of isTrustworthy
 	mu                sync.Mutex
 	families          [2]familyState // state for IPv4 and for IPv6
 	tokens            float64
@@ -98,7 +98,7 @@ type queryResult struct {
 	codes        []netip.Addr
 	ttl          time.Duration
 	unlisted     bool
-	reason, hint string // set if the list is faulty
+	reason, hint string // why the list is faulty, and advice for the operator; empty if the list works
 	suspended    bool   // the list was skipped because it is suspended
 	unsupported  bool   // the list was skipped because it does not support IPv6
 	err          *resolve.Error
@@ -234,7 +234,7 @@ func (z *zone) reserveQuery(fam int, test bool) (wait time.Duration, ok bool) {
 	return wait, true
 }
 
-// releaseQuery undoes a call of reserveQuery.
+// releaseQuery gives an unused query back to the daily budget and the rate limiter.
 func (z *zone) releaseQuery(fam int) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
@@ -243,8 +243,8 @@ func (z *zone) releaseQuery(fam int) {
 	}
 }
 
-// suspend suspends the list for the given duration, or for the next backoff step if duration is 0. fam is an address
-// family, or -1 for both.
+// suspend stops using the list for the given duration or, if duration is 0, for a time that doubles with each
+// consecutive suspension. fam is 0 for IPv4, 1 for IPv6, or -1 for both.
 func (z *zone) suspend(fam int, reason, hint string, duration time.Duration) {
 	z.mu.Lock()
 	now := z.engine.opts.Now()

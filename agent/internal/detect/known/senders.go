@@ -13,8 +13,8 @@ type Sender struct {
 	LastMailDay time.Time  // most recent day with accepted mail, in UTC
 }
 
-// ShardSenders returns the senders in shard n, whether or not they qualify as known. It also returns the index of the
-// next shard, or 0 after the last one.
+// ShardSenders returns the sources in shard n from which mail was accepted, including those with too little mail to be
+// known senders. It also returns the index of the next shard, or 0 after the last one.
 func (s *Sources) ShardSenders(n int, now time.Time) (list []Sender, next int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -31,8 +31,8 @@ func (s *Sources) ShardSenders(n int, now time.Time) (list []Sender, next int) {
 	return list, (n + 1) % numShards
 }
 
-// CountNeighbours returns how many other sources in the same IPv4 /24 or IPv6 /56 as a are known because of accepted
-// mail.
+// CountNeighbours returns the number of known senders in the IPv4 /24 or IPv6 /56 around a, excluding a itself. It
+// counts only senders that are known because their mail was accepted.
 func (s *Sources) CountNeighbours(a netip.Addr, now time.Time) (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

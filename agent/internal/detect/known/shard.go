@@ -14,8 +14,8 @@ const MaxSources = 1 << 20
 
 const (
 	numShards = 1 << 10
-	ipv4Tag   = 0xffff << 32 // tags the key of an IPv4 address; no IPv6 network starts with these bits
-	hostKey   = 0            // key of the record for this host itself; the only address with this key is ::1
+	ipv4Tag   = 0xffff << 32 // marks a map key as an IPv4 address; no IPv6 network starts with these bits
+	hostKey   = 0            // map key of the record for this host itself; among addresses, only ::1 maps to this key
 )
 
 // A shard holds the sources in one range of hash values. Operations on all sources work shard by shard, so that the
@@ -27,8 +27,8 @@ type shard struct {
 	unsaved   bool
 }
 
-// sourceKey returns the upper 64 bits of an IPv6 address, or an IPv4 address tagged with ipv4Tag. It returns hostKey
-// for ::1.
+// sourceKey returns the map key for a: the upper 64 bits of an IPv6 address, or an IPv4 address in the lower 32 bits
+// with 0xffff above it. The key of ::1 is hostKey.
 func sourceKey(a netip.Addr) uint64 {
 	if a = a.Unmap(); a.Is4() {
 		b := a.As4()

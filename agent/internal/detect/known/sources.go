@@ -30,10 +30,12 @@ import (
 const (
 	historyDays    = 28 // days of history kept for each source
 	minMailDays    = 2  // days with accepted mail that make a source known
-	newHostDays    = 7  // for this many days after the host's first mail, one day with mail makes a source known
+	newHostDays    = 7  // during this host's first days of mail, a single day with accepted mail makes a source known
 	peerReportDays = 7  // days for which a peer's report of a known sender is valid; peers resend hourly
 
-	maxLoginSources    = 10      // an account that logs in from more sources in a day makes none of them known
+	// If an account logs in from more than maxLoginSources sources in a day, its logins do not make any of them a known
+	// sender.
+	maxLoginSources    = 10
 	maxTrackedAccounts = 1 << 18 // maximum number of accounts whose sources are counted; reaching it resets the counts
 )
 
@@ -45,14 +47,14 @@ type Sources struct {
 	today           uint16
 	hostRecord      record // days on which this host accepted any mail
 	shards          [numShards]shard
-	loginSources    [2]map[uint32]sketch.Hashes64 // sources of each account, for today and yesterday
+	loginSources    [2]map[uint32]sketch.Hashes64 // sources from which each account logged in, for today and for yesterday
 	nextShardToSave int                           // shard at which the next Save starts
 	saveAll         bool                          // Save ignores maxShardsPerSave and writes all unsaved shards
-	reportedCount   int                           // sources that Changes has reported as known
+	reportedCount   int                           // number of sources that the Changes method has reported as known senders
 	evictedToday    int                           // known sources evicted today
 }
 
-// New returns an empty Sources. The seed must stay the same for as long as the output of Save is passed to Restore. It
+// New returns an empty Sources. The hash seed must be the same as the one with which any restored state was saved. It
 // must be secret, or an attacker could choose addresses that evict specific sources.
 func New(seed uint64) *Sources { return &Sources{seed: seed, shardCapacity: MaxSources / numShards} }
 
@@ -68,7 +70,7 @@ type record struct {
 
 const (
 	mailDaysMask = 1<<historyDays - 1
-	flagReported = 1 << 31 // Changes has reported the source as known, so it is in the BPF map
+	flagReported = 1 << 31 // set in record.mailDays once the Changes method has reported the source as known, for the BPF map
 )
 
 // addMailDay records that mail was accepted on day.
@@ -190,9 +192,9 @@ func (s *Sources) EarlierMailDays(a netip.Addr, now time.Time) int {
 	return bits.OnesCount32(r.mailDaysAt(s.today) &^ 1)
 }
 
-// Observe records a log event that was read at time now. The caller must omit OutboundDelivery events that are not
-// about mail from local users. To save time, the caller may also omit an event if it has already passed an equivalent
-// one for the same source on the same day.
+// Observe records a log event that was read at time now. The caller must pass OutboundDelivery events only for mail
+// from local users. To save time, the caller may skip an event if it has already passed an equivalent one for the same
+// source on the same day.
 func (s *Sources) Observe(e *maillog.Event, now time.Time) {
 	switch {
 	case e.Kind == maillog.AuthSuccess, e.Kind == maillog.OutboundDelivery, (e.Kind == maillog.Delivered || e.RevokesDelivery) && !e.Submission:
@@ -265,7 +267,7 @@ func loginKey(user uint64, day uint16) uint32 {
 }
 
 // addLoginSource records that an account logged in from the source with the given hash. It reports whether the account
-// has few enough sources for the login to make this one known.
+// has been used from at most maxLoginSources sources, so that the login makes the source a known sender.
 func (s *Sources) addLoginSource(account uint32, source uint64) bool {
 	was := s.loginSources[0][account]
 	from := was
@@ -327,7 +329,7 @@ func (s *Sources) ImportLegacy(a netip.Addr, last time.Time, messages uint32, no
 	}
 }
 
-// ReportedCount returns the number of sources that Changes has reported as known.
+// ReportedCount returns the number of sources that the Changes method has reported as known senders.
 func (s *Sources) ReportedCount() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -16,7 +16,7 @@ const (
 	storeVersion     = 1
 	storedRecordSize = 8 + 2*4 + 4*2
 
-	maxShardsPerSave = 8 // keeps each write short, but still lets all shards be saved within two minutes
+	maxShardsPerSave = 8 // keeps each write to the state file short, but still lets all shards be saved within two minutes
 )
 
 var errCorruptShard = errors.New("not a record of known senders")

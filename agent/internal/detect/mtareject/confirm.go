@@ -12,8 +12,10 @@ import (
 
 // A Rejection is a DNSBL rejection by the MTA that the agent's own query has confirmed.
 type Rejection struct {
-	Source      netip.Addr
-	List        string // zone of the DNSBL without the access key; its ResidentialZone for a residential source
+	Source netip.Addr
+	// List is the zone of the DNSBL without the access key. For a residential address, it is the zone that holds only
+	// the DNSBL's residential ranges.
+	List        string
 	Description string // list name and meaning of the codes, as in "zen.spamhaus.org (XBL)"
 	Sessions    int    // number of sessions in which the MTA rejected the source
 	First, Last time.Time
@@ -25,8 +27,8 @@ type confirmRequest struct {
 	list *trackedList
 }
 
-// NextAssumedRejection dequeues the next rejection that awaits confirmation and returns it as if the list had confirmed
-// it. It is for replaying old logs without Run, because a DNSBL cannot be queried about the past.
+// NextAssumedRejection dequeues the next rejection that awaits confirmation and returns it as if the DNSBL had
+// confirmed it. It replaces Run when old logs are replayed, because a DNSBL cannot be queried about the past.
 func (t *Tracker) NextAssumedRejection() (r Rejection, ok bool) {
 	select {
 	case q := <-t.confirmRequests:
@@ -104,7 +106,8 @@ func (t *Tracker) confirmRejection(ctx context.Context, q *confirmRequest) {
 	if known {
 		return // a listed known sender is never blocked; only the MTA rejects it
 	}
-	t.publishEnforcedLists() // the list may not be among those that are allowed to cause blocks yet
+	// Update the set of lists that may cause blocks, which may not include this list yet.
+	t.publishEnforcedLists()
 	t.mu.Lock()
 	blocks := slices.Contains(t.enforcedZones, r.List)
 	t.mu.Unlock()
@@ -113,8 +116,9 @@ func (t *Tracker) confirmRejection(ctx context.Context, q *confirmRequest) {
 	}
 }
 
-// queryLists queries the list that caused a rejection. If postscreen uses that list, it also queries postscreen's other
-// lists until their weights reach the threshold. conclusive is false if a needed answer is missing.
+// queryLists queries the DNSBL that caused a rejection and reports whether the answer justifies the rejection. If
+// postscreen uses that DNSBL, it also queries postscreen's other DNSBLs until their weights reach postscreen's
+// threshold. conclusive is false if a needed answer is missing.
 func (t *Tracker) queryLists(ctx context.Context, q *confirmRequest, known bool) (result dnslist.ListResult, rejected, conclusive bool) {
 	result = t.engine.QueryList(ctx, q.list.Zone, q.addr, known)
 	if result.FailureReason != "" {
@@ -126,7 +130,7 @@ func (t *Tracker) queryLists(ctx context.Context, q *confirmRequest, known bool)
 	weigh := func(zone string, codes []netip.Addr) (sum int) {
 		for _, s := range sites {
 			if s.zone == zone && s.matches(codes) {
-				sum += cmp.Or(s.weight, threshold) // smtpd lists have weight 0, and one listing is enough for a rejection
+				sum += cmp.Or(s.weight, threshold) // weight 0 marks an smtpd DNSBL, where one listing causes a rejection
 			}
 		}
 		return sum

@@ -36,7 +36,9 @@ func (t *Tracker) Save() ([]byte, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := t.opts.Now()
-	blocking := strings.Join(t.enforcedZones, " ") // save a change of these lists at once, or a crash would lift their blocks
+	// If the set of lists that may cause blocks has changed, save it at once. Otherwise, a crash could lift their
+	// blocks.
+	blocking := strings.Join(t.enforcedZones, " ")
 	if since := now.Sub(t.savedAt); !t.stopped && since >= 0 && since < saveInterval && blocking == t.savedEnforcedZones || len(t.lists) == 0 && t.lastPort25Login == 0 {
 		return nil, false
 	}

@@ -16,11 +16,11 @@ type rejectedSource struct {
 	sessionCount  uint8      // number of sessions with a rejection
 	sessionEnded  bool       // the last session with a rejection has ended
 	accepted      bool       // the source delivered mail or logged in since its last rejection
-	exempt        bool       // the source was accepted between two rejections, so it is not always rejected
+	exempt        bool       // the MTA accepted the source between two rejections, so a block could lose mail
 }
 
-// sourceCache keeps sources for 12 to 24 hours in two generations of maps. When the current generation is full or too
-// old, it replaces the previous one and a new generation starts.
+// sourceCache remembers rejected sources for 12 to 24 hours in two maps. When the current map is full or too old, it
+// replaces the previous map, and a new current map is started.
 type sourceCache struct {
 	current, previous map[uint64]*rejectedSource
 	rotatedAt         int64
@@ -82,7 +82,7 @@ const (
 	maxSessionIdleSeconds = 600
 	// requeryDelaySeconds is the delay before a source is queried again after a missing or negative answer.
 	requeryDelaySeconds = 60
-	// maxEventAgeSeconds is the age of the oldest log line that can trigger a query.
+	// maxEventAgeSeconds is the maximum age of a logged rejection that still triggers a DNSBL query.
 	maxEventAgeSeconds = 3600
 )
 
@@ -152,7 +152,7 @@ func (t *Tracker) RecordAccepted(a netip.Addr, login bool, at time.Time) {
 	}
 }
 
-// port25LoginTTL is how long after a login on port 25 the tracker assumes that users submit mail there.
+// port25LoginTTL is how long the tracker assumes, after a login on port 25, that users submit mail on that port.
 const port25LoginTTL = 30 * 24 * time.Hour
 
 func (t *Tracker) hasPort25UsersLocked() bool {

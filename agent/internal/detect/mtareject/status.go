@@ -28,8 +28,8 @@ func (t *Tracker) RecordListError(name string, at time.Time) {
 // Status describes a DNSBL that the MTA uses to reject clients.
 type Status struct {
 	dnslist.ZoneStatus
-	CanBlock      bool   // sources on this list may be blocked
-	NoBlockReason string // why a working list causes no blocks
+	CanBlock      bool   // whether a listing on this DNSBL can cause a block
+	NoBlockReason string // reason why the list causes no blocks although it works
 	Problem       string // why the list's rejections cannot be confirmed
 	Hint          string
 }

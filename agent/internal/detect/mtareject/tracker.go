@@ -48,15 +48,17 @@ type Site struct {
 
 // Options configures a Tracker. QueryPrivate, Log and Now are optional.
 type Options struct {
-	Resolver         dnslist.Resolver
-	QueryPrivate     bool   // also query private addresses
-	PublishedTXT     string // TXT record that identifies lists published by mxshield; see dnslist.Options
-	OwnZone          string // DNSBL zone that this host publishes
-	Saved            []byte // state that Save returned before the restart
-	ReadSettings     func(context.Context) (Settings, error)
-	IsKnownSender    func(netip.Addr) bool // reports whether a source is a known sender
-	OnConfirmed      func(Rejection)       // called for each source to block
-	OnEnforcedChange func(zones []string)  // called when the set of lists that may cause blocks changes; see Rejection.List
+	Resolver      dnslist.Resolver
+	QueryPrivate  bool   // also query private addresses
+	PublishedTXT  string // TXT record that identifies lists published by mxshield; see dnslist.Options
+	OwnZone       string // DNSBL zone that this host publishes; it is never used to confirm a rejection
+	Saved         []byte // state that Save returned before the restart
+	ReadSettings  func(context.Context) (Settings, error)
+	IsKnownSender func(netip.Addr) bool // reports whether a source is a known sender
+	OnConfirmed   func(Rejection)       // called for each source to block
+	// OnEnforcedChange is called when the set of DNSBLs that may cause blocks changes. The zones are named as in
+	// Rejection.List.
+	OnEnforcedChange func(zones []string)
 	Log              *slog.Logger
 	Now              func() time.Time
 }
@@ -71,7 +73,7 @@ type Tracker struct {
 
 	engineListsMu sync.Mutex // serializes updateEngineLists
 
-	enforceMu sync.Mutex // held during Options.OnEnforcedChange, so that its last call has the current lists
+	enforceMu sync.Mutex // serializes calls of Options.OnEnforcedChange, so that the last call reports the current lists
 
 	mu                  sync.Mutex
 	lists               map[string]*trackedList // indexed by zone
@@ -83,19 +85,21 @@ type Tracker struct {
 	droppedRequests     uint64
 	enforcedZones       []string
 
-	stopped            bool // Run has returned
+	stopped            bool // whether Tracker.Run has returned
 	lastSavedState     string
 	savedAt            time.Time
 	savedEnforcedZones string
-	budgets            []byte // last result of dnslist.Engine.Save
+	budgets            []byte // daily query counts, as last returned by dnslist.Engine.Save
 }
 
 // Limits and intervals of a Tracker.
 const (
-	maxLists               = 16
-	maxPendingRequests     = 4096
-	numWorkers             = 16
-	queryRate              = 500 // maximum queries per second to each list; the MTA's identical queries are usually cached
+	maxLists           = 16
+	maxPendingRequests = 4096
+	numWorkers         = 16
+	// queryRate is the maximum number of queries per second to each DNSBL. The resolver has usually cached the answer,
+	// because the MTA has made the same query.
+	queryRate              = 500
 	enforceInterval        = 5 * time.Second
 	settingsReloadInterval = time.Hour          // how often the MTA's settings are read
 	listInUseTTL           = 7 * 24 * time.Hour // how long a list counts as in use after its last rejection
@@ -110,7 +114,7 @@ func New(o Options) *Tracker {
 	t := &Tracker{opts: o, confirmRequests: make(chan confirmRequest, maxPendingRequests), listsChanged: make(chan struct{}, 1), lists: map[string]*trackedList{}, sources: newSourceCache()}
 	budgets := t.restore(o.Saved)
 	if t.countersHalvedAt == 0 {
-		t.countersHalvedAt = o.Now().Unix() // new counters need no decay yet
+		t.countersHalvedAt = o.Now().Unix() // the first weekly halving of the counters is a week from now
 	}
 	t.opts.OnEnforcedChange(t.updateEnforcedLocked())
 	t.engine = dnslist.NewEngine(dnslist.Options{
@@ -248,8 +252,8 @@ func notifyNonBlocking(c chan struct{}) {
 	}
 }
 
-// maxAcceptedRatio is the fraction of a list's rejected sources that the MTA may later accept by accident, for example
-// after a DNS timeout. Above this fraction, the list causes no blocks.
+// maxAcceptedRatio limits the fraction of the sources rejected by a DNSBL from which the MTA later accepts mail. A few
+// are accepted by accident, for example after a DNS timeout. Above this fraction, the DNSBL causes no blocks.
 const maxAcceptedRatio = 0.01
 
 // highestWeightListLocked returns the postscreen list with the highest weight. Rejections by postscreen are attributed
@@ -301,7 +305,7 @@ func (t *Tracker) publishEnforcedLists() {
 	t.mu.Lock()
 	t.decayCountersLocked()
 	for _, z := range zones {
-		// An unresponsive list keeps its previous status.
+		// A list whose last query failed keeps its previous health status.
 		if l := t.lists[z.Zone]; l != nil && z.IPv4.State != dnslist.Untested && !z.Unresponsive {
 			l.healthy = z.IPv4.State == dnslist.OK
 		}

@@ -1,5 +1,6 @@
-// Package policy turns the scorer's verdicts into blocks. Each verdict passes through the following gates, in order. A
-// gate can exempt the source, in which case `why`, `replay` and the log give the gate's name as the reason:
+// Package policy turns the scorer's verdicts into blocks. Each verdict passes through the following exemption checks,
+// called gates, in order. If a gate exempts the source, the `why` and `replay` commands and the log give the gate's
+// name as the reason:
 //
 //	lists      a DNSWL lists the source
 //	neighbours the block would cover this host's own network, so only the attacker's address is blocked
@@ -22,19 +23,19 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
-// These constants name the gates, as shown by `why`, `replay` and the log.
+// These constants name the exemption checks (gates), as shown by the `why` and `replay` commands and in the log.
 const (
 	GateLists      = "lists"
 	GateNeighbours = "neighbours"
 	GateOthers     = "others"
-	// GateReverseDNS exempts no source, but may delay the decision until the source's PTR lookup completes.
+	// GateReverseDNS names the check that delays a block until the source's PTR lookup completes. It exempts no source.
 	GateReverseDNS = "asked"
 	GateNames      = "names"
 	GateNever      = "never"
 	GateUnblocked  = "unblocked"
 )
 
-// A Case is a verdict of the scorer that is being checked for exemptions before it becomes a block.
+// A Case holds the scorer's decision to block a source while that decision is being checked for exemptions.
 type Case struct {
 	Verdict *score.Verdict
 	Source  netip.Addr // the address whose offence triggered the verdict
@@ -43,11 +44,11 @@ type Case struct {
 
 // A Result is the decision of one exemption check (gate).
 type Result struct {
-	ExemptReason string // why the source is exempt; empty to continue with the next gate
+	ExemptReason string // why the source must not be blocked; empty to continue with the next check
 	Wait         bool   // the decision is pending; the caller must call Resume later
 }
 
-// A Check is the function of a gate. It can exempt the source of a verdict or narrow the prefix to be blocked.
+// A Check runs before a source is blocked. It can exempt the source or narrow the prefix to be blocked.
 type Check func(*Case) Result
 
 // A Gate is a named check that can exempt a source from a block.
@@ -68,23 +69,23 @@ func Gates(lists, neighbours, others, reverseDNS, names Check) []Gate {
 type Policy struct {
 	Table     *block.Table
 	Scorer    *score.Scorer
-	Gates     []Gate // evaluated in order, before the block table's own rules
+	Gates     []Gate // exemption checks, run in order before the block table applies its own rules
 	CountHits func(*score.Counts) uint32
 	// IsKnownSender, if not nil, reports whether an address belongs to a known sender. It also covers known senders
 	// that the scorer has no record of.
 	IsKnownSender func(netip.Addr, time.Time) bool
 }
 
-// An Outcome is the result of evaluating a Case.
+// An Outcome describes whether Policy.Evaluate blocked the source, exempted it or postponed the decision.
 type Outcome struct {
-	Gate         string       // the gate that exempted the source, or empty if none did
-	ExemptReason string       // the reason that the gate gave for the exemption
-	Wait         bool         // a gate has deferred its decision; the caller must call Resume later
+	Gate         string       // name of the check that exempted the source, or empty if none did
+	ExemptReason string       // why the source was exempted
+	Wait         bool         // a check has postponed the decision; the caller must call Resume later
 	Result       block.Result // the block table's result, if the source was blocked
 	Err          error        // set if the block table rejected the block for a reason other than an exemption
 }
 
-// Evaluate passes a case through all gates, and blocks the source if none exempts it.
+// Evaluate runs all exemption checks on c, and blocks the source if none exempts it.
 func (p *Policy) Evaluate(c *Case) Outcome {
 	p.narrowToAddress(c)
 	return p.runGates(c, p.Gates)
@@ -94,9 +95,9 @@ func (p *Policy) Evaluate(c *Case) Outcome {
 // offending address causes a block of the whole network.
 const maxSingleAddressBlocks = 3
 
-// narrowToAddress limits a verdict on an IPv6 network to the offending address if other hosts may share the network.
-// The network counts as shared if it contains a known sender, or if the only evidence is a DNSBL listing of that one
-// address.
+// narrowToAddress narrows a pending block of an IPv6 network to the offending address if other hosts may share the
+// network. The network counts as shared if it contains a known sender, or if the only evidence is a DNSBL listing of
+// that one address.
 func (p *Policy) narrowToAddress(c *Case) {
 	v := c.Verdict
 	if v.Prefix != v.Source || v.Prefix.IsSingleIP() || !v.Prefix.Contains(c.Source) {
@@ -111,7 +112,7 @@ func (p *Policy) narrowToAddress(c *Case) {
 	}
 }
 
-// Resume continues the evaluation of a case after the gate at which it was waiting.
+// Resume continues a postponed evaluation of c. It runs the exemption checks that follow the one named by gate.
 func (p *Policy) Resume(c *Case, gate string) Outcome {
 	i := slices.IndexFunc(p.Gates, func(g Gate) bool { return g.Name == gate })
 	return p.runGates(c, p.Gates[i+1:])
@@ -166,8 +167,8 @@ func ExemptSharedSources(s *score.Scorer) Check {
 }
 
 // ExemptDNSAllowlisted returns a check that exempts sources on the DNS-based allowlist. The covers callback returns the
-// entry that matches an address. If the verdict is for a wider prefix, a match of the offending address alone is
-// enough.
+// allowlist entry that matches an address. Only the offending address has to match, even if a whole network is to be
+// blocked.
 func ExemptDNSAllowlisted(covers func(netip.Addr) (rule string, ok bool)) Check {
 	return func(c *Case) Result {
 		rule, _ := covers(c.Source)
@@ -176,8 +177,8 @@ func ExemptDNSAllowlisted(covers func(netip.Addr) (rule string, ok bool)) Check 
 }
 
 // ProtectOwnNetwork returns a check that keeps this host's own network reachable, including its backup and monitoring
-// hosts. A block that would cover this host is narrowed to the offender's source prefix, or to its single address if
-// that prefix also covers this host.
+// hosts. A block that would cover this host is narrowed to the prefix that the source callback returns for the
+// offending address. If that prefix also covers this host, only the address is blocked.
 func ProtectOwnNetwork(own func(netip.Prefix) bool, source func(netip.Addr) netip.Prefix) Check {
 	return func(c *Case) Result {
 		if v := c.Verdict; own(v.Prefix) {

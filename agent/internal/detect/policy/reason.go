@@ -10,8 +10,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
-// This file explains why a block was made, using only the data that is replicated to all nodes. Both the agent and,
-// when no agent responds, mxshieldctl use it.
+// This file explains why a block was made, using only the data that is replicated to all nodes. The agent uses this
+// code, and so does mxshieldctl when no agent responds.
 
 // A ListNamer maps the number of a DNSBL that is not built in to its name and web page. Package mtareject implements it
 // for the MTA's lists, and package dnslist for the configured ones.

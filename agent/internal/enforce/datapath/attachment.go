@@ -25,7 +25,8 @@ type Attachment struct {
 	markerDir      string      // directory of the marker file that `mxshieldctl off` writes
 	socket         string      // path of the control socket
 	table          *block.Table
-	// onAttach is called when dropping resumes, because blocked sources may have opened sessions in the meantime.
+	// onAttach is called when the program starts to drop packets again, because blocked sources may have opened
+	// sessions while it was detached.
 	onAttach func()
 
 	mu        sync.Mutex // serializes attaching and detaching
@@ -47,8 +48,8 @@ func newAttachment(o *Options, onAttach func()) *Attachment {
 	return att
 }
 
-// setOffMarker records whether the shield is off, which is the case if m is not nil. It pauses the block table's
-// watchers while the shield is off, and resumes them otherwise.
+// setOffMarker records that the shield is switched off, or on if m is nil. While it is off, clients that watch the
+// block table are told that nothing is blocked.
 func (att *Attachment) setOffMarker(m *control.Marker) {
 	att.offMarker.Store(m)
 	att.table.PauseWatch(m != nil || att.shield == nil)
@@ -74,8 +75,8 @@ func (att *Attachment) markActive() {
 	att.activatedAt.Store(&now)
 }
 
-// Attach attaches the program to the interfaces unless the shield is off. It returns an error if no interface could be
-// protected.
+// Attach attaches the BPF program to the interfaces unless an operator has switched the shield off. It returns an error
+// if no interface could be protected.
 func (att *Attachment) Attach() error {
 	if att.shield == nil {
 		return nil
@@ -94,8 +95,8 @@ func (att *Attachment) Attach() error {
 	return nil
 }
 
-// Rescan attaches the program to new and renamed interfaces. It also switches the shield off or on if mxshieldctl has
-// changed the off marker file without contacting the agent.
+// Rescan attaches the BPF program to new and renamed interfaces. It also applies a `mxshieldctl off` or `on` that
+// changed only the marker file, without contacting the agent.
 func (att *Attachment) Rescan() { att.Reconcile(true) }
 
 // idleFactor limits the cost of polling: if nothing changed, the next interface scan waits 200 times as long as the
@@ -133,8 +134,8 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 	}
 }
 
-// readOffMarkerLocked returns the current off marker. `mxshieldctl off` and `on` do not wait for a hung agent, so the
-// file on disk is authoritative unless it could not be written.
+// readOffMarkerLocked returns the record of the `mxshieldctl off` command, or nil if the shield is on. The `off` and
+// `on` commands do not wait for a hung agent, so the marker file is authoritative unless it could not be written.
 func (att *Attachment) readOffMarkerLocked() *control.Marker {
 	m, err := control.ReadMarker(att.markerDir)
 	if err != nil || m == nil && att.markerUnsaved {
@@ -183,8 +184,9 @@ func (att *Attachment) Reattach(interfaces []string) {
 	att.onAttach()
 }
 
-// SwitchOff writes the off marker, detaches the program from all interfaces and returns their names. If the marker
-// cannot be written, markerErr is the reason, and the shield stays off only until this agent exits.
+// SwitchOff writes a marker file that keeps the shield off, detaches the BPF program from all interfaces and returns
+// their names. If the file cannot be written, markerErr is the reason, and the shield stays off only until this agent
+// exits.
 func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr, err error) {
 	m := &control.Marker{Off: control.Off{Since: time.Now(), By: user, Reason: reason}}
 	att.mu.Lock()
@@ -218,7 +220,8 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 	return names, markerErr, nil
 }
 
-// ClearOffMarker removes the off marker, so that Attach takes effect again. It reports whether the shield was off.
+// ClearOffMarker removes the marker file that keeps the shield off, so that Attach takes effect again. It reports
+// whether the shield was off.
 func (att *Attachment) ClearOffMarker() (was bool, err error) {
 	att.mu.Lock()
 	defer att.mu.Unlock()

@@ -19,8 +19,8 @@ import (
 
 // These thresholds are chosen so that a quiet, correctly configured host raises no warning.
 const (
-	// inFlightGrace is the time after a block during which a new session does not count as a bypass, because its
-	// handshake may have started before the block.
+	// inFlightGrace is the time after a block during which a new session of the source is not reported as bypassing the
+	// block, because its TCP handshake may have started earlier.
 	inFlightGrace = 10 * time.Second
 	// minBypassSources is the number of blocked sources that must get through to raise a warning.
 	minBypassSources = 3
@@ -32,7 +32,8 @@ const (
 	// minStallPackets is the minimum number of packets per minute that an interface must receive without the BPF
 	// program seeing them before the interface counts as stalled.
 	minStallPackets = 100
-	// stallRepeatWindow is the time after a reattach in which another stall counts as the same problem.
+	// stallRepeatWindow is how long after the BPF program was reattached a new stall, in which the program sees no
+	// packets, counts as the same problem.
 	stallRepeatWindow = 10 * time.Minute
 )
 
@@ -95,7 +96,7 @@ func (d *BypassDetector) Warnings(now time.Time) map[string]string {
 	all := map[string]string{}
 	if text := d.stallDetector.stallWarning(); text != "" {
 		all["still"] = text
-		d.bypasses = nil // the stall explains why blocked sources got through
+		d.bypasses = nil // the BPF program sees no packets, which already explains why blocked sources got through
 	}
 	if d.expireBypasses(now); len(d.bypasses) >= minBypassSources {
 		all["passed"] = d.bypassWarning()
@@ -111,7 +112,8 @@ func (d *BypassDetector) Warnings(now time.Time) map[string]string {
 	return all
 }
 
-// bypassWarning returns the warning about blocked sources that got through. It names the path that most of them took.
+// bypassWarning returns the warning about blocked sources that reached the mail server. It describes how most of them
+// got there.
 func (d *BypassDetector) bypassWarning() string {
 	paths := map[string]int{}
 	for _, p := range d.bypasses {

@@ -19,13 +19,13 @@ import (
 type Options struct {
 	Config    *config.Config
 	Shield    *bpf.Shield     // nil in a dry run
-	OffMarker *control.Marker // off marker left by a previous agent, or nil
+	OffMarker *control.Marker // record of a `mxshieldctl off` from before the agent started, or nil
 	Table     *block.Table
 	State     *store.Writer
 	Warnings  *health.Warnings
 	Log       *slog.Logger
-	// IsResponding reports whether the SMTP rejection responder is serving a blocked source. Such a session is intended
-	// and does not mean that the source bypassed its block.
+	// IsResponding reports whether the agent itself is sending an SMTP rejection to a blocked source. Such a session is
+	// intended and does not mean that the source bypassed its block.
 	IsResponding func(netip.Addr) bool
 	// EventCount returns the number of events read from the logs so far.
 	EventCount func() uint64

@@ -19,8 +19,8 @@ var mailboxPorts = []uint16{110, 143, 993, 995, 4190}
 // before the IMAP/POP3 server at boot.
 const mailboxKey = "mailboxes"
 
-// mailboxState holds the detected IMAP/POP3 ports. Manual blocks created before Since leave these ports open; see
-// block.Table.ShieldMailboxes.
+// mailboxState holds the detected IMAP/POP3 ports and the time of the first detection. Manual blocks created before
+// that time leave these ports open; see block.Table.ShieldMailboxes.
 type mailboxState struct {
 	Ports []uint16  `json:"ports"`
 	Since time.Time `json:"since"`
@@ -52,7 +52,7 @@ func (ps *Ports) DetectMailboxPorts() {
 	}
 	found, err := sessions.ListeningPorts(mailboxPorts)
 	if err != nil {
-		return // no warning here; the session closer reports sock_diag errors
+		return // no warning here, because Ports.Status already reports sock_diag errors
 	}
 	was := ps.detectedMailboxes()
 	m := mailboxState{Ports: slices.Clone(was.Ports), Since: was.Since}

@@ -96,15 +96,14 @@ func (ps *Ports) BlockedPorts(d *block.Decision) (list []uint16) {
 // normal when the mail server runs in a container.
 func ListenerNote(cfg *config.Config) string {
 	on, err := sessions.ListeningPorts(slices.Concat(cfg.MXPorts, cfg.SubmissionPorts))
-	if err != nil || len(on) > 0 { // no warning here; the session closer reports sock_diag errors
+	if err != nil || len(on) > 0 { // no warning here, because Ports.Status already reports sock_diag errors
 		return ""
 	}
 	return "nothing listens on a protected port here, so the mail server is stopped or runs in a container; in a container, packets of blocked " +
 		"sources are dropped, but their open sessions last until the server's timeout, and floods are not detected"
 }
 
-// CheckListeners checks whether anything listens on the protected ports and updates the note in the status. See
-// ListenerNote.
+// CheckListeners updates the status note that appears if nothing listens on the protected ports. See ListenerNote.
 func (ps *Ports) CheckListeners() {
 	note := ListenerNote(ps.opts.Config)
 	ps.listenerNote.Store(&note)

@@ -8,8 +8,8 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Resync updates the BPF maps to match the block table. If orphans is set, it also removes map entries that the table
-// does not have. shield is nil in a dry run.
+// Resync updates the BPF maps to match the block table. If orphans is true, it also removes map entries that are not in
+// the block table. In a dry run, shield is nil and Resync does nothing.
 func Resync(shield *bpf.Shield, table *block.Table, orphans bool, log *slog.Logger) error {
 	if shield == nil {
 		return nil

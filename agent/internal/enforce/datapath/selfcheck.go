@@ -48,8 +48,8 @@ func (s *SelfCheck) CountLines(input string, lines, events int) {
 }
 
 // ObserveSession checks a connect event from the log. If its source is blocked, packets are bypassing the BPF program.
-// The check is skipped if the config exempts some local addresses, because the log does not show whether the client
-// connected to one of them.
+// The check is skipped if the config excludes some of this host's addresses from protection, because the log does not
+// show whether the client connected to one of them.
 func (s *SelfCheck) ObserveSession(e *maillog.Event, now time.Time) {
 	if e.Kind != maillog.Connect || s.opts.Shield == nil || s.attachment.OffMarker() != nil || len(s.opts.Config.Exempt) > 0 || now.Sub(e.Time).Abs() > time.Minute {
 		return
@@ -71,8 +71,8 @@ func (s *SelfCheck) ObserveSession(e *maillog.Event, now time.Time) {
 	})
 }
 
-// describePath explains how the packets of address a probably arrive, assuming that they use the interface of the route
-// back to a.
+// describePath returns a sentence for the operator about how packets from address a probably reach this host. It
+// assumes that they arrive on the interface that the route to a uses.
 func (s *SelfCheck) describePath(a netip.Addr) string {
 	routes, err := netlink.RouteGet(a.AsSlice())
 	if err != nil || len(routes) == 0 {

@@ -14,11 +14,11 @@ import (
 
 const (
 	minUnloggedSources = 3               // distinct client addresses required for the warning
-	minSilentDuration  = 5 * time.Minute // minimum time from the first unlogged client until the warning
+	minSilentDuration  = 5 * time.Minute // minimum time between the first client that no log reported and the warning
 	maxTrackedConns    = 1 << 16         // maximum number of remembered connections
-	// unloggedClientTTL is how long a client that no log reported counts toward the silent-log warning. Exim logs
-	// nothing for a client that only sends HELO, as scanners and monitors do, so a few such clients per hour are
-	// normal.
+	// unloggedClientTTL is how long a client that appeared in no log counts toward the warning that the logs are
+	// silent. Exim logs nothing for a client that only sends HELO, as scanners and monitors do, so a few such clients
+	// per hour are normal.
 	unloggedClientTTL = 15 * time.Minute
 )
 
@@ -36,10 +36,10 @@ type connection struct {
 
 type silentLogState struct {
 	eventCount      uint64                   // number of log events at the last check
-	seenConns       map[connection]bool      // connections seen since the last event; nil before the first scan
-	unloggedClients map[netip.Addr]time.Time // time at which each client was seen that connected after the last log event
-	firstUnloggedAt time.Time                // time at which the first unlogged client was seen
-	confirmed       bool                     // the log is considered silent until the next event
+	seenConns       map[connection]bool      // connections seen since the last log event; nil until they are first listed
+	unloggedClients map[netip.Addr]time.Time // clients that connected after the last log event, and when each was last seen
+	firstUnloggedAt time.Time                // time at which the first client that no log reported was seen
+	confirmed       bool                     // whether the logs were found to miss clients; reset by the next log event
 }
 
 // NeedsClientScan reports whether no log event has arrived since the last call, in which case the caller must call
@@ -63,7 +63,7 @@ func (d *BypassDetector) ObserveClients(now time.Time, list []Client) {
 	for _, c := range list {
 		id := connection{c.Port, c.Peer}
 		switch {
-		case first: // the connection may predate the last log event
+		case first: // on the first scan, a connection may predate the last log event
 			s.seenConns[id] = true
 		case c.SentData && !s.seenConns[id]:
 			s.seenConns[id] = true
@@ -78,7 +78,8 @@ func (s *silentLogState) addUnlogged(a netip.Addr, now time.Time) {
 	if len(s.unloggedClients) == 0 {
 		s.unloggedClients, s.firstUnloggedAt = map[netip.Addr]time.Time{}, now
 	}
-	if _, known := s.unloggedClients[a]; known || len(s.unloggedClients) < minUnloggedSources { // more sources would not change the result
+	// Record no more addresses than the warning needs.
+	if _, known := s.unloggedClients[a]; known || len(s.unloggedClients) < minUnloggedSources {
 		s.unloggedClients[a] = now
 	}
 }

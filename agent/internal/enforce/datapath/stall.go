@@ -19,29 +19,30 @@ type PacketCounts struct {
 // Remedy is the action that the agent should take when the BPF program sees no packets.
 type Remedy int
 
-// The remedies are listed in the order in which they are tried.
+// These constants are the ways to fix a BPF program that sees no packets, in the order in which they are tried.
 const (
 	NoRemedy         Remedy = iota
-	Reattach                // attach again in the same mode
+	Reattach                // attach the program again in the same attach mode
 	SwitchAttachMode        // attach in another mode on the stalled interfaces
 )
 
-// stallRatio is the factor by which the packets received on an interface must outnumber those that the BPF program saw
-// on all interfaces for the interface to count as stalled. The few packets that the program saw are then assumed to
-// come from other interfaces.
+// stallRatio sets the threshold for reporting that the BPF program misses the packets of an interface: the interface
+// must receive this many times more packets than the program saw in total. The few packets that the program saw are
+// then assumed to come from other interfaces.
 const stallRatio = 10
 
 type stallDetector struct {
 	lastCounts        PacketCounts
 	lastProcessed     uint64   // packets that the program saw in the last minute
-	stalledInterfaces []string // names of the currently stalled interfaces
+	stalledInterfaces []string // interfaces whose packets the program currently does not see
 	lastRemedy        Remedy
 	lastRemedyAt      time.Time // time at which lastRemedy was applied
-	recovered         bool      // the program has seen packets since the last remedy
+	recovered         bool      // whether the program has seen packets since it was last reattached
 }
 
-// ObserveCounters must be called once a minute with the current counters. It returns the remedy to apply and the
-// stalled interfaces. After all remedies have failed, it returns NoRemedy until stallRepeatWindow has passed.
+// ObserveCounters detects interfaces whose packets the BPF program does not see, and returns them with the remedy to
+// try. It must be called once a minute with the current counters. After all remedies have failed, it returns NoRemedy
+// until stallRepeatWindow has passed.
 func (d *stallDetector) ObserveCounters(now time.Time, c PacketCounts) (Remedy, []string) {
 	was := d.lastCounts
 	if c.Processed < was.Processed {

@@ -1,7 +1,8 @@
 // Package dnszone serves the block table as a DNSBL (RFC 5782), for hosts without XDP and for Postfix's
-// reject_rbl_client. It is an authoritative DNS server for UDP and TCP that looks up each query in the table.
+// reject_rbl_client. It is an authoritative DNS server for UDP and TCP that looks up each queried address in the block
+// table.
 //
-//	7.2.0.192.bl.example.org.  A    127.0.0.3   (2 + the number of the cause, see ReturnCode)
+//	7.2.0.192.bl.example.org.  A    127.0.0.3   (the last octet encodes the cause of the block; see ReturnCode)
 //	7.2.0.192.bl.example.org.  TXT  "192.0.2.7 blocked by mx1: dictionary, until 2026-11-23T18:00:00Z"
 //
 // A second zone is a DNSWL of known senders, for servers that delay or check unknown clients:
@@ -74,8 +75,8 @@ const (
 	maxQueriesPerConn = 128             // maximum number of queries per TCP connection
 )
 
-// ReturnCode returns the DNSBL return code for a cause, from 127.0.0.3 (dictionary) to 127.0.0.12 (manual). The code
-// 127.0.0.2 is reserved for the test entry.
+// ReturnCode returns the DNSBL return code for the cause of a block, from 127.0.0.3 (dictionary attack) to 127.0.0.12
+// (manual block). The code 127.0.0.2 is reserved for the RFC 5782 test entry.
 func ReturnCode(c block.Cause) netip.Addr { return netip.AddrFrom4([4]byte{127, 0, 0, 2 + byte(c)}) }
 
 // TestEntryTXT is the TXT record of the RFC 5782 test entry. It identifies a DNSBL that is published by mxshield 0.1.0
@@ -187,7 +188,7 @@ func (s *Server) Run(ctx context.Context) error {
 	g, ctx := task.WithContext(ctx)
 	defer g.Wait()
 	handler := dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
-		defer g.Recover() // the dns package starts a goroutine for each query
+		defer g.Recover() // recover here, because package dns runs each query in a goroutine of its own
 		s.ServeDNS(w, q)
 	})
 	servers := []*dns.Server{
@@ -254,8 +255,8 @@ func (s *Server) isAllowedClient(a netip.Addr) bool {
 	return slices.ContainsFunc(s.opts.Clients, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// admitConn reports whether a TCP connection comes from an allowed client. Other connections are closed and do not
-// count toward maxConns.
+// admitConn reports whether a TCP connection comes from a client that may query the server. Connections from other
+// addresses are closed and do not count toward maxConns.
 func (s *Server) admitConn(c net.Conn) (door.Client, bool) {
 	a := clientAddr(c.RemoteAddr())
 	if !s.isAllowedClient(a) {
@@ -387,8 +388,9 @@ func (s *Server) soa(z *zone) *dns.SOA {
 }
 
 // parseReversedAddr parses the labels before the zone, which are four octets or 32 nibbles in reverse order. partial
-// reports whether the name may be a suffix of longer names. Such a name must exist without records, because resolvers
-// that use QNAME minimisation (RFC 9156) would otherwise conclude that the longer names do not exist (RFC 8020).
+// reports whether the labels could be the end of a longer reversed address. The server must not answer such a name with
+// NXDOMAIN, because resolvers that use QNAME minimisation (RFC 9156) would conclude that the longer names do not exist
+// either (RFC 8020).
 func parseReversedAddr(subdomain string) (a netip.Addr, partial bool) {
 	labels := strings.Split(subdomain, ".")
 	if len(labels) > 32 {
@@ -414,7 +416,9 @@ func parseReversedAddr(subdomain string) (a netip.Addr, partial bool) {
 	case len(labels) == 32 && nibbles:
 		return netip.AddrFrom16(v6), false
 	case len(labels) == 4 && octets:
-		return netip.AddrFrom4(v4), nibbles // 1.0.0.2 is the reversed address 2.0.0.1, but also the reversed nibbles of 2001::/16
+		// Four single-digit labels are ambiguous: "1.0.0.2" is the IPv4 address 2.0.0.1, but also the start of an IPv6
+		// address in 2001::/16.
+		return netip.AddrFrom4(v4), nibbles
 	}
 	return netip.Addr{}, nibbles || octets
 }

@@ -3,24 +3,32 @@ package flood
 import "time"
 
 const (
-	overloadDelay      = 2 * FloodInterval               // an accept queue that does not shrink for this long means overload
-	burstOverloadDelay = SuspectedFloodInterval * 9 / 10 // replaces overloadDelay if the queue filled up in a burst
+	// overloadDelay is how long the accept queue must fail to shrink before the mail server counts as overloaded.
+	overloadDelay = 2 * FloodInterval
+	// burstOverloadDelay is the shorter time after which the mail server counts as overloaded if its accept queue
+	// filled up suddenly.
+	burstOverloadDelay = SuspectedFloodInterval * 9 / 10
 	// A server whose accept queue falls below queueDrainRatio of its peak length is catching up, not overloaded.
 	queueDrainRatio = 0.8
-	// Legitimate clients do not queue minBurstSize connections within burstWindow.
+	// A burst is at least minBurstSize connections that queue up within burstWindow. Legitimate clients do not connect
+	// that fast.
 	burstWindow, minBurstSize = time.Second, 60
-	burstQueueFraction        = 0.6 // queue length that counts as a burst, as a fraction of the process limit
-	// The server counts as full once saturatedFraction of its processes are busy. The rest are between sessions.
+	// burstQueueFraction is the minimum length of the accept queue in a burst of connections, as a fraction of the mail
+	// server's process limit.
+	burstQueueFraction = 0.6
+	// The mail server counts as full once saturatedFraction of its processes are busy. The remaining processes are
+	// assumed to be between two sessions.
 	saturatedFraction      = 0.9
 	minSignificantSessions = 5 // fewer accepted or queued sessions than this never indicate overload
 
-	// If the process limit is unknown, the processes count as exhausted once the number of accepted sessions has not
-	// grown for sessionPlateauDuration.
+	// If the mail server's process limit is unknown, the server is assumed to have reached it once the number of
+	// accepted sessions has not grown for sessionPlateauDuration.
 	sessionPlateauDuration = 5 * time.Second
 
-	// A mail server that is stalled on a milter or on DNS is not being flooded. A pause counts as a stall once it has
-	// lasted minStallDuration, and the accept queue then gets stallRecoveryTime to drain. Attackers can cause a stall
-	// too, so a stall suppresses flood detection for at most maxStallGrace.
+	// A mail server that stalls while it waits for a milter or for DNS is not being flooded. The server counts as
+	// stalled once it has replied to no client for minStallDuration. After it resumes, the accept queue gets
+	// stallRecoveryTime to drain. Attackers can cause a stall too, so a stall suppresses flood detection for at most
+	// maxStallGrace.
 	minStallDuration  = 2 * time.Second
 	stallRecoveryTime = 10 * time.Second
 	maxStallGrace     = time.Minute
@@ -30,9 +38,9 @@ const (
 // zero value is ready to use.
 type queueMonitor struct {
 	queuedSince time.Time // time since which connections have been queued
-	isBurst     bool      // the queue grew long enough within burstWindow to count as a burst
+	isBurst     bool      // whether the accept queue filled up suddenly, within burstWindow
 
-	periodStart         time.Time // start of the period in which the queue has not shrunk by a fifth
+	periodStart         time.Time // time at which the accept queue formed, or last fell by a fifth from its peak
 	maxLength           int       // longest queue since periodStart
 	lastLength          int       // queue length at the last sample
 	lastShrankAt        time.Time // time at which the queue last shrank or the burst began

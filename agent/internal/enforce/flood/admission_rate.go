@@ -5,17 +5,19 @@ import "time"
 const (
 	initialAdmitShare              = 1. / 8
 	minAdmitShare                  = 1. / 64
-	minShareFactor, maxShareFactor = 0.5, 4 // bounds of the factor applied to the admitted share each second
+	minShareFactor, maxShareFactor = 0.5, 4 // limits on how much the admitted fraction of unknown clients changes per second
 
 	unknownClientRateFraction = 0.5 // fraction of the server's maximum session rate that unknown clients may use
 
-	// minRatePerProcess is a lower bound for the estimated session rate of a full server, in sessions per second per
-	// process. At most 100 processes are counted. A lower measured rate means that the clients were idle, not that the
-	// server was slow.
+	// minRatePerProcess is the lowest plausible number of sessions that one busy mail server process completes per
+	// second. Multiplied by the number of processes (at most 100), it bounds the estimated session rate from below. A
+	// lower measured rate means that the clients were idle, not that the server was slow.
 	minRatePerProcess = 0.4
 
 	rateSmoothing = 0.5 // weight of the latest second in the moving average of the session rate
-	rateGrowth    = 1.1 // factor by which the estimated session rate grows for each second in which it is too low
+	// rateGrowth multiplies the estimate of the server's maximum session rate once per second while the server has
+	// capacity to spare.
+	rateGrowth = 1.1
 
 	// The estimate of the server's maximum session rate is too low if more than spareCPUFraction of the CPU is idle. It
 	// is also too low if unknown clients hold less than lowUsageFraction of the processes, because the server then
@@ -24,17 +26,17 @@ const (
 	lowUsageFraction = 0.02
 )
 
-// rateEstimator derives the share of unknown clients to admit from the number of their sessions that the server
-// completes per second. It ignores the SYN rate, because SYNs can be spoofed.
+// rateEstimator computes the fraction of unknown clients to admit during a flood. It bases this on how many of their
+// sessions the mail server completes per second, not on the SYN rate, because SYNs can be spoofed.
 type rateEstimator struct {
 	admitShare float64
-	updatedAt  time.Time // time at which the admitted share was last updated
+	updatedAt  time.Time // time at which admitShare was last updated
 
 	maxRate          float64     // sessions per second that the full server completes; 0 if unknown
 	rateWhileFull    sessionRate // sessions ended since the last update while the server was full
 	rateWhileNotFull sessionRate // sessions ended since the last update while the server was not full
 	wasFull          bool        // the server was full at the last sample
-	congested        bool        // unknown clients exceeded State.SoftLimit since the last update
+	congested        bool        // whether unknown clients held over half of the processes since the last update
 	avgIdleCPU       float64     // moving average of the idle CPU fraction
 	avgSessions      float64     // moving average of the number of sessions of unknown clients
 }
@@ -55,7 +57,7 @@ func (r *sessionRate) perSecond() float64 {
 	return float64(r.ended) / r.elapsed.Seconds()
 }
 
-// newRateEstimator returns an estimator that assumes that the server is initially full.
+// newRateEstimator returns a rateEstimator for a flood that has just begun, when the mail server is still full.
 func newRateEstimator(now time.Time) rateEstimator {
 	return rateEstimator{admitShare: initialAdmitShare, updatedAt: now, wasFull: true}
 }
@@ -74,7 +76,7 @@ func (e *rateEstimator) observe(now time.Time, elapsed time.Duration, c Sample, 
 	if now.Sub(e.updatedAt) >= time.Second {
 		e.updateMaxRate(capacity)
 		change := e.shareFactor()
-		if e.congested { // do not raise the share: congestion, not a low share, is why few sessions end
+		if e.congested { // few sessions end because the server is congested, so do not admit more clients
 			change = min(change, 1)
 		}
 		e.admitShare = min(max(e.admitShare*change, minAdmitShare), 1)
@@ -82,7 +84,8 @@ func (e *rateEstimator) observe(now time.Time, elapsed time.Duration, c Sample, 
 	}
 }
 
-// updateMaxRate refines the estimated session rate of the full server.
+// updateMaxRate updates the estimate of how many sessions per second the mail server completes when all of its
+// processes are busy.
 func (e *rateEstimator) updateMaxRate(capacity float64) {
 	switch {
 	case e.rateWhileFull.elapsed > 0 && e.maxRate == 0:
@@ -97,7 +100,7 @@ func (e *rateEstimator) updateMaxRate(capacity float64) {
 	}
 }
 
-// shareFactor returns the factor by which the admitted share must change.
+// shareFactor returns the factor by which to multiply the fraction of unknown clients that are admitted.
 func (e *rateEstimator) shareFactor() float64 {
 	now, goal := e.rateWhileNotFull.perSecond(), unknownClientRateFraction*e.maxRate
 	switch {
@@ -108,5 +111,5 @@ func (e *rateEstimator) shareFactor() float64 {
 	case e.admitShare >= initialAdmitShare: // the server was mostly full, so too many clients were admitted
 		return minShareFactor
 	}
-	return 1 // keep the share: the sessions that filled the server were admitted under an earlier one
+	return 1 // no change: the sessions that fill the server were admitted before the last adjustment
 }

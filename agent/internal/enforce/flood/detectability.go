@@ -9,10 +9,11 @@ import (
 )
 
 // UndetectableReason explains why a flood on these ports would not be detected and how to fix that. It returns "" if a
-// flood would be detected. The kernel lists the sockets of another network namespace only to a process that enters it,
-// which requires CAP_SYS_ADMIN. The agent's systemd unit deliberately withholds that capability.
+// flood would be detected. One reason is a mail server in another network namespace: listing its sockets would require
+// CAP_SYS_ADMIN, which the agent's systemd unit deliberately withholds.
 func UndetectableReason(ports []uint16, limit mtaconf.ProcessLimit) string {
-	// Forwarded connections indicate a container. A missing listener does not, because the MTA may just be stopped.
+	// Treat forwarded connections as the sign of a mail server in a container. The absence of a listening socket is no
+	// such sign, because the MTA may just be stopped.
 	forwarded, _ := sessions.ForwardedClients(ports)
 	setting, unlimited := limitSettings[limit.Server]
 	switch {

@@ -2,13 +2,13 @@ package flood
 
 import "time"
 
-// This file detects that unknown clients are overloading the mail server, and computes the share of them to admit.
+// This file detects that unknown clients are overloading the mail server, and computes the fraction of them to admit.
 //
 // The mail server is full when all its processes are busy and its accept queue does not shrink. That is a flood if most
-// sessions belong to unknown clients. A flood is detected earlier if a sudden burst of unknown clients exceeds their
-// process quota and does not shrink. During a flood, unknown clients get half of the sessions per second that the
-// server can complete, and at most three quarters of its processes. That leaves capacity for known senders. The flood
-// ends once all unknown clients have been admitted for 30 seconds.
+// sessions belong to unknown clients. A flood is detected earlier if a sudden burst of unknown clients has sessions for
+// three quarters of the processes and does not shrink. During a flood, unknown clients get half of the sessions per
+// second that the server can complete, and at most three quarters of its processes. That leaves capacity for known
+// senders. The flood ends once no unknown client has had to wait for 30 seconds.
 //
 // A Detector takes no measurements and reads no clock. The caller passes in each sample and its time.
 
@@ -21,7 +21,8 @@ const (
 	IdleInterval           = 500 * time.Millisecond
 )
 
-// RecentReplyWindow is how long after a server reply a session counts in [Sample].RecentlyReplied.
+// RecentReplyWindow is the maximum age of the server's last reply for a session to be counted in
+// [Sample].RecentlyReplied.
 const RecentReplyWindow = 2 * FloodInterval
 
 const (
@@ -30,26 +31,32 @@ const (
 	// softLimitFraction and hardLimitFraction are fractions of the mail server's processes. The admission rate falls
 	// once unknown clients hold softLimitFraction of the processes, and reaches zero at hardLimitFraction.
 	softLimitFraction, hardLimitFraction = 0.5, 0.75
-	maxQueueFraction                     = 0.02 // queue length, relative to the process limit, that stops admission
+	// No more unknown clients are admitted once the length of the accept queue reaches maxQueueFraction of the mail
+	// server's process limit.
+	maxQueueFraction = 0.02
 
-	minCongestedSamples = 3    // consecutive congested samples that start a flood; startup causes brief congestion too
-	burstDrainRatio     = 0.95 // a legitimate burst shrinks below this fraction of its size from one sample to the next
+	// minCongestedSamples is the number of consecutive samples with congestion after which a flood is declared. One
+	// sample is not enough, because startup also causes brief congestion.
+	minCongestedSamples = 3
+	// A burst of unknown clients counts as draining, and so as legitimate, if their sessions fall to burstDrainRatio of
+	// the previous sample or less.
+	burstDrainRatio = 0.95
 )
 
-// Sample is one measurement of the mail server's sessions. The zero value is sufficient while the accept queue is empty
-// and there is no flood.
+// Sample is one measurement of the mail server's sessions. While the accept queue is empty and there is no flood, the
+// caller may pass the zero value instead of measuring.
 type Sample struct {
 	Accepted              int     // sessions that a server process has accepted
 	AwaitingReply         int     // accepted sessions that are waiting for the server's reply
 	RecentlyReplied       int     // accepted sessions in which the server replied recently
 	Queued                int     // connections in the accept queue
-	Full                  bool    // the server has no queue and is rejecting clients, or soon will
+	Full                  bool    // whether a server that rejects excess clients is at or near its process limit
 	UnknownClientSessions int     // accepted and queued sessions of unknown clients
 	EndedSessions         int     // sessions of unknown clients that ended since the last sample, excluding evictions
 	IdleCPU               float64 // idle CPU fraction since the last sample, from 0 to 1
 }
 
-// State is the admission decision of a Detector.
+// State describes whether a flood is in progress and what fraction of unknown clients to admit.
 type State struct {
 	FloodStart time.Time // start of the flood; zero if there is none
 	AdmitShare float64   // fraction of unknown clients to admit
@@ -76,7 +83,7 @@ type Detector struct {
 	state              State
 	lastSampleAt       time.Time // time of the last sample
 	queue              queueMonitor
-	congestedSamples   int           // number of consecutive congested samples
+	congestedSamples   int           // number of consecutive samples for which isCongested returned true
 	lastUnknownClients int           // sessions of unknown clients in the last sample
 	rate               rateEstimator // controls the admission rate during a flood
 	admitAllSince      time.Time     // time since which all unknown clients have been admitted
@@ -105,7 +112,8 @@ func (d *Detector) Observe(now time.Time, c Sample) State {
 	return d.state
 }
 
-// isCongested reports whether a burst of unknown clients has used up their process quota and is not shrinking.
+// isCongested reports whether a sudden burst of unknown clients has as many sessions as State.HardLimit allows them,
+// and is not shrinking.
 func (d *Detector) isCongested(now time.Time, c Sample) bool {
 	return d.ProcessLimit > 0 && d.queue.isBurst && c.UnknownClientSessions >= State{Capacity: d.ProcessLimit}.HardLimit() && float64(c.UnknownClientSessions) > burstDrainRatio*float64(d.lastUnknownClients) &&
 		!d.queue.isStalled(now, c) && now.Sub(d.queue.resumedAt) >= stallRecoveryTime

@@ -11,8 +11,8 @@ import (
 
 const (
 	maxSessionsPerUnknownClient = 2 // maximum number of concurrent sessions of an unknown client during a flood
-	// During a flood, the session limit of a known sender is the larger of minKnownSenderSessionLimit and the server's
-	// process limit divided by knownSenderProcessDivisor.
+	// During a flood, a known sender may have minKnownSenderSessionLimit concurrent sessions, or one for every
+	// knownSenderProcessDivisor processes of the mail server, whichever is more.
 	minKnownSenderSessionLimit = 20
 	knownSenderProcessDivisor  = 10
 
@@ -21,15 +21,18 @@ const (
 
 // idleLimits holds how long an unknown client may be idle while unknown clients occupy many server processes.
 type idleLimits struct {
-	congested time.Duration // idle limit while unknown clients hold more processes than State.SoftLimit
-	contended time.Duration // idle limit while unknown clients exceed State.HardLimit and other clients are waiting
+	congested time.Duration // idle timeout while unknown clients hold over half of the processes
+	// contended is the idle timeout while unknown clients hold over three quarters of the processes and clients are
+	// waiting for one.
+	contended time.Duration
 }
 
 // Legitimate senders respond to the greeting immediately, but may pause between commands for a sender verification
-// callout or a DNS lookup. The idle limits are therefore longer after HELO. In a simulation with 300 idle clients that
-// used the same limits before and after HELO, 5 seconds (congested) and 2 seconds (contended) disconnected a third of
-// such slow senders, and 10 and 2 seconds disconnected a tenth. With a single limit of 10 seconds, known senders had to
-// wait for 10 seconds.
+// callout or a DNS lookup. The idle limits are therefore longer after HELO.
+//
+// The values come from a simulation with 300 idle clients and the same limits before and after HELO. Limits of 5 s
+// (congested) and 2 s (contended) disconnected a third of the slow legitimate senders, and 10 s and 2 s disconnected a
+// tenth. With both limits at 10 s, known senders had to wait 10 s.
 var (
 	idleLimitsBeforeHelo = idleLimits{3 * time.Second, time.Second}
 	idleLimitsAfterHelo  = idleLimits{10 * time.Second, 2 * time.Second}
@@ -44,12 +47,15 @@ func idleLimitsFor(s sessions.Session) idleLimits {
 
 // selectEvictions returns the sessions to close during a flood so that known senders find a free process:
 //
-//   - Sessions above the limit of their source. Up to twice the limit may stay while a message is in transfer.
-//   - Unknown clients that have been queued for long, except the oldest few. The accept queue is FIFO, so they would
-//     delay known senders.
-//   - Unknown clients that are idle while other clients need their process.
+//   - Sessions that exceed the per-source session limit. A source may keep up to twice as many if they are transferring
+//     a message.
+//   - Connections of unknown clients that have been in the accept queue for long, except the oldest few. The queue is
+//     FIFO, so they would delay known senders.
+//   - Idle sessions of unknown clients, while their processes are needed for other clients.
 func selectEvictions(bySource map[netip.Prefix]*sourceSessions, state State, contended bool) (list []sessions.Session) {
-	var unknown, queue []sessions.Session // sessions of unknown clients that were accepted, and that have been queued too long
+	// Collect the sessions of unknown clients: accepted ones in unknown, and those that have been queued too long in
+	// queue.
+	var unknown, queue []sessions.Session
 	for _, g := range bySource {
 		limit := cmp.Or(g.maxSessions, maxSessionsPerUnknownClient)
 		if g.class == knownSender {
@@ -92,9 +98,9 @@ func queueTail(queue []sessions.Session, n int) []sessions.Session {
 // cause the message to be sent twice.
 func isBusy(s sessions.Session) bool { return s.SentData && s.IdleTime == 0 }
 
-// selectIdleSessions returns the sessions of unknown clients that have been idle for too long. The limit is
-// idleLimits.congested, except that the shorter idleLimits.contended applies to the most idle sessions. The excess
-// argument is the number of those sessions.
+// selectIdleSessions returns the sessions of unknown clients that have been idle for too long. The excess argument is
+// the number of sessions by which unknown clients exceed their quota. That many of the most idle sessions get the short
+// timeout, idleLimits.contended, and the rest get idleLimits.congested.
 func selectIdleSessions(unknown []sessions.Session, excess int) (list []sessions.Session) {
 	slices.SortFunc(unknown, func(a, b sessions.Session) int {
 		return cmp.Compare(b.IdleTime-idleLimitsFor(b).contended, a.IdleTime-idleLimitsFor(a).contended)

@@ -49,12 +49,16 @@ type Options struct {
 func sourceOf(a netip.Addr) netip.Prefix { return block.SourceOf(a, block.SourceBits6) }
 
 const (
-	admissionLease = 3 * time.Second // the BPF program admits all clients if not updated within this time
-	maxAdmitShare  = 1 - 1e-9        // highest admitted fraction in a flood; exactly 1 would also admit penalized sources
+	// admissionLease is how long the BPF program delays unknown clients after the agent's last update. After that, it
+	// admits all clients again.
+	admissionLease = 3 * time.Second
+	// maxAdmitShare is the highest fraction of unknown clients that is admitted during a flood. It is below 1, because
+	// at exactly 1 the BPF program would also admit penalized sources.
+	maxAdmitShare = 1 - 1e-9
 )
 
-// controller applies admission control to one port group while unknown clients overload the mail server. There is no
-// controller unless limits.flood is enabled.
+// controller delays unknown clients on either the MX ports or the submission ports while they overload the mail server.
+// It exists only if the limits.flood setting is enabled.
 type controller struct {
 	opts         *Options
 	log          *slog.Logger
@@ -70,7 +74,8 @@ type controller struct {
 	cpu                     cpuTimes
 	stopCountingSessionEnds context.CancelFunc // stops the goroutine that counts ended sessions during a flood
 	wg                      sync.WaitGroup     // waits for the goroutine that counts ended sessions
-	fewSourcesDominateSince time.Time          // time since which there is a queue and a few sources hold most sessions
+	// fewSourcesDominateSince is the time since which clients have been queued while a few sources hold most sessions.
+	fewSourcesDominateSince time.Time
 
 	endedSessionCount atomic.Int64 // sessions of unknown clients that have ended since the last sample
 
@@ -81,7 +86,7 @@ type controller struct {
 	stats         control.Flood
 	penalties     penalties
 
-	suspendedNodes     []string // cluster nodes that were suspended at the last call of forgetRemoteSenders
+	suspendedNodes     []string // cluster nodes that were suspended when forgetRemoteSenders last checked
 	undetectableReason string   // reason why a flood would not be detected
 }
 
@@ -129,7 +134,8 @@ func (ctl *controller) poll(ctx context.Context, now time.Time) (again time.Dura
 			return FloodInterval
 		}
 	}
-	return SuspectedFloodInterval // sample often, because a known sender that the MTA rejects retries only minutes later
+	// Sample often, because a known sender that the MTA rejects retries only minutes later.
+	return SuspectedFloodInterval
 }
 
 // resetSessionStats zeroes the session statistics while sessions are not being counted.

@@ -15,9 +15,9 @@ import (
 type clientClass uint8
 
 const (
-	unknownClient clientClass = iota // an unknown client may be delayed and gets few sessions
-	knownSender                      // a known sender is not delayed and gets a share of the server's processes
-	exemptClient                     // an exempt client is never blocked automatically and has no session limit
+	unknownClient clientClass = iota // a client that may be delayed during a flood and is limited to a few sessions
+	knownSender                      // a client that is never delayed and may use a part of the server's processes
+	exemptClient                     // a client that is never blocked automatically and has no session limit
 )
 
 // syncKnownSenders updates the BPF map of known senders with the changes from package known. Sources that are exempt
@@ -73,9 +73,9 @@ func appendExempt(list []netip.Addr, exempt map[netip.Prefix]clientClass) []neti
 	return list
 }
 
-// classify returns how an address is treated during a flood. It takes an address and not a source prefix, because an
-// allowlist entry may cover only part of an IPv6 /64. A sender that is known only to peers gets no more sessions than
-// an unknown client, because a peer may report false data.
+// classify returns how an address is treated during a flood. It takes an address rather than a prefix, because an
+// allowlist entry may cover only part of an IPv6 /64. A sender that only other cluster nodes know gets no more sessions
+// than an unknown client, because those nodes may report false data.
 func (ctl *controller) classify(a netip.Addr) clientClass {
 	a = a.Unmap()
 	now := time.Now()

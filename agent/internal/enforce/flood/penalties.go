@@ -12,20 +12,23 @@ import (
 )
 
 const (
-	penaltyThreshold      = 40.       // score at which an unknown client is no longer admitted
-	sourcePenaltyDuration = time.Hour // maximum duration of a source's penalty, which also ends with the flood
+	penaltyThreshold = 40. // score from which an unknown client is not admitted during a flood
+	// sourcePenaltyDuration is the longest time for which a source with a high score is not admitted. The penalty ends
+	// earlier if the flood does.
+	sourcePenaltyDuration = time.Hour
 	maxLogLatency         = time.Second
 
-	networkQuotaDivisor = 8  // one IPv6 /48 may have 1/8 of the sessions of unknown clients
+	networkQuotaDivisor = 8  // one IPv6 /48 may hold at most 1/8 of all sessions of unknown clients
 	minNetworkQuota     = 10 // number of sessions that one IPv6 /48 may always have
 
-	// The penalty of a network starts at minNetworkPenalty and doubles each time it is renewed.
+	// A network with too many sessions during a flood is not admitted for minNetworkPenalty. The time doubles with each
+	// repeat, up to maxNetworkPenalty.
 	minNetworkPenalty, maxNetworkPenalty = 4 * time.Second, 32 * time.Second
 )
 
 // penalties tracks the prefixes that the BPF program does not admit during a flood, regardless of the admission rate:
-// sources with offences, and networks that would displace all other clients. A penalty is not a block. It is not
-// replicated and ends with the flood.
+// sources with a high score, and networks with so many sessions that they would displace all other clients. Unlike a
+// block, a penalty is not replicated to other nodes and ends with the flood.
 type penalties struct {
 	shield *bpf.Shield
 
@@ -51,8 +54,8 @@ func (ps *penalties) recordSessionEnd(source netip.Addr, now time.Time) {
 	}
 }
 
-// popLoggedSources removes and returns the sources whose sessions ended at least maxLogLatency ago and must therefore
-// be in the log by now.
+// popLoggedSources removes and returns the sources whose sessions ended long enough ago (maxLogLatency) to have
+// appeared in the mail log.
 func (ps *penalties) popLoggedSources(now time.Time) (list []netip.Addr) {
 	n := 0
 	for ; n < len(ps.recentlyEnded) && now.Sub(ps.recentlyEnded[n].at) >= maxLogLatency; n++ {
@@ -62,7 +65,8 @@ func (ps *penalties) popLoggedSources(now time.Time) (list []netip.Addr) {
 	return list
 }
 
-// add penalizes a source or network. For a network that was penalized before, the duration doubles.
+// add stops a source or network from being admitted for the given duration. For a network that was penalized before, it
+// uses twice the previous duration instead.
 func (ps *penalties) add(p netip.Prefix, duration time.Duration, offence string, now time.Time) error {
 	if was, ok := ps.byPrefix[p]; ok && offence == "" {
 		if now.Before(was.expiresAt) {
@@ -150,7 +154,8 @@ func (ps *penalties) countActive(now time.Time) (n int) {
 	return n
 }
 
-// penalize adds penalties for sources with offences in their recent sessions and for networks that exceed their quota.
+// penalize stops admitting sources whose recent sessions gave them a high score, and IPv6 networks that have too many
+// sessions.
 func (ctl *controller) penalize(bySource map[netip.Prefix]*sourceSessions, now time.Time) {
 	ctl.mu.Lock()
 	left := ctl.penalties.popLoggedSources(now)

@@ -35,7 +35,7 @@ func New(o Options) (groups PortGroups) {
 		// A mail client (MUA) opens several connections at once.
 		{scope: bpf.ScopeSubmission, ports: o.Config.SubmissionPorts, name: "the submission service", maxSessions: 5},
 	} {
-		// The MX group always exists, because it updates the BPF map of known senders.
+		// Always create the controller for the MX ports, because it also updates the BPF map of known senders.
 		if d.scope == bpf.ScopeMX || len(d.ports) > 0 {
 			groups = append(groups, &controller{opts: &o, log: o.Log, warnings: o.Warnings, shield: o.Shield, group: d, penalties: penalties{shield: o.Shield}})
 		}
@@ -90,7 +90,7 @@ func (groups PortGroups) runSampling(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			for _, f := range groups {
-				f.setAdmission(State{}) // admit all clients now, without waiting for admissionLease to expire
+				f.setAdmission(State{}) // admit all clients now instead of when the BPF program's lease expires
 				f.wg.Wait()
 			}
 			return
@@ -133,8 +133,9 @@ func (ctl *controller) refresh(ctx context.Context) {
 	ctl.checkDetectability()
 }
 
-// refreshExemptSources records the exempt sources, including addresses from which so many users log in that a block
-// would hurt them. Other addresses with logins are known senders; see syncKnownSenders.
+// refreshExemptSources updates the set of sources that have no session limit during a flood. It includes addresses that
+// are exempt from blocks because many users log in from them. An address with fewer users is only a known sender; see
+// syncKnownSenders.
 func (ctl *controller) refreshExemptSources(now time.Time) {
 	all := map[netip.Prefix]clientClass{}
 	ctl.opts.WithScorer(func(score *score.Scorer) {

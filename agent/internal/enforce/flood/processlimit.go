@@ -11,9 +11,9 @@ import (
 )
 
 // This file handles mail servers that accept every connection immediately and reject clients when they are full: Exim,
-// Sendmail and postscreen. A known sender cannot wait in their accept queue. These servers therefore count as full
-// shortly before they reach their process limit, and sessions of unknown clients above their quota are closed
-// immediately.
+// Sendmail and postscreen. With these servers, a known sender cannot wait in the accept queue for a free process. They
+// therefore count as full shortly before they reach their process limit, and if unknown clients hold too many sessions,
+// the excess is closed immediately.
 
 const nearlyFullFraction = 0.9 // fraction of the process limit at which the server counts as full
 
@@ -29,16 +29,16 @@ func (ctl *controller) loadProcessLimit(ctx context.Context) {
 	ctl.processLimit, ctl.detector.ProcessLimit = r, r.Limit
 }
 
-// sessionSnapshot holds the number of sessions of a server that rejects excess clients, and the kernel's count of
-// incoming connections at that time.
+// sessionSnapshot holds the number of mail server sessions at one moment, and the kernel's total of incoming TCP
+// connections at the same moment.
 type sessionSnapshot struct {
 	sessions     int
 	passiveOpens uint64
 }
 
-// mayBeFull reports whether a server that rejects excess clients could have reached its process limit. It avoids
-// listing the sessions, which takes milliseconds. Instead it adds the connections opened since the last listing to the
-// number of sessions at that time, which gives an upper bound.
+// mayBeFull reports whether a mail server that rejects excess clients could have reached its process limit. Listing the
+// sessions takes milliseconds, so it uses an upper bound instead: the sessions at the last listing plus all connections
+// opened since.
 func (ctl *controller) mayBeFull() bool {
 	if !ctl.processLimit.RejectsExcess {
 		return false
@@ -47,8 +47,8 @@ func (ctl *controller) mayBeFull() bool {
 	return err != nil || float64(ctl.lastSnapshot.sessions)+float64(opened-ctl.lastSnapshot.passiveOpens) >= nearlyFullFraction*float64(ctl.processLimit.Limit)
 }
 
-// listSessions returns the sessions on the group's ports. If the process limit is shared with other ports, it subtracts
-// their sessions from the Detector's limit.
+// listSessions returns the sessions on the controller's ports. If the mail server has one process limit for all ports,
+// it also lowers Detector.ProcessLimit by the number of sessions on the remaining ports.
 func (ctl *controller) listSessions() ([]sessions.Session, error) {
 	if !ctl.processLimit.RejectsExcess {
 		return sessions.List(ctl.group.ports)
@@ -73,8 +73,8 @@ func (ctl *controller) isFull(served int) bool {
 	return ctl.processLimit.RejectsExcess && float64(served) >= nearlyFullFraction*float64(ctl.detector.ProcessLimit)
 }
 
-// evictOverQuota adds sessions of unknown clients to the evicted list until the remaining ones fit within
-// State.HardLimit. It selects the longest idle sessions first.
+// evictOverQuota appends sessions of unknown clients to the list of sessions to close, until no more than
+// State.HardLimit of them would stay open. It selects the longest idle sessions first.
 func evictOverQuota(bySource map[netip.Prefix]*sourceSessions, state State, evicted []sessions.Session) []sessions.Session {
 	isEvicted := map[sessions.ID]bool{}
 	for i := range evicted {

@@ -31,10 +31,10 @@ func (ctl *controller) sampleSessions(all []sessions.Session) (c Sample, bySourc
 	bySource = map[netip.Prefix]*sourceSessions{}
 	for _, s := range all {
 		if slices.ContainsFunc(ctl.opts.Config.Exempt, func(p netip.Prefix) bool { return p.Contains(s.Local) }) {
-			continue // the local address is not protected
+			continue // the client connected to a local address that the config excludes from protection
 		}
 		if ctl.opts.IsResponding(s.Peer.Addr()) {
-			continue // a responder session occupies no mail server process
+			continue // the agent itself is rejecting this client, so no mail server process is occupied
 		}
 		addToSample(&c, s)
 		kind := ctl.classify(s.Peer.Addr())
@@ -132,7 +132,7 @@ func (ctl *controller) handleSessionEnd(id sessions.ID, source netip.Addr) {
 	ctl.penalties.recordSessionEnd(source, time.Now())
 }
 
-// evict closes the given sessions. They do not count toward the server's session rate.
+// evict closes the given sessions. They are not counted as sessions that the server completed.
 func (ctl *controller) evict(list []sessions.Session) {
 	ctl.recordEvicted(list)
 	n, err := sessions.Close(list)

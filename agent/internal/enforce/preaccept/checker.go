@@ -8,8 +8,8 @@
 //
 // The number of SYNs held today is persisted, so that frequent restarts do not raise the daily limit.
 //
-// The check fails open. The BPF program holds SYNs only while renewLease keeps renewing its lease, which it does not do
-// while no DNS server responds.
+// The check fails open. The BPF program holds SYNs only while the agent keeps renewing a short lease, and the agent
+// stops renewing it while no DNS server responds.
 package preaccept
 
 import (
@@ -37,15 +37,17 @@ import (
 )
 
 const (
-	leaseRenewInterval       = 500 * time.Millisecond
-	holdLease                = 2 * time.Second // the BPF program stops holding SYNs this long after the agent last renewed the lease
-	maxHoldRate              = 200             // maximum number of first SYNs held per second
-	maxConcurrentLookups     = 256             // maximum number of sources that are looked up at the same time
+	leaseRenewInterval = 500 * time.Millisecond
+	// holdLease is how long the BPF program keeps delaying the first SYNs of new sources after the agent last told it
+	// to.
+	holdLease                = 2 * time.Second
+	maxHoldRate              = 200 // maximum number of new sources per second whose first SYN is delayed
+	maxConcurrentLookups     = 256 // maximum number of sources that are looked up at the same time
 	lookupDeadlineMargin     = 20 * time.Millisecond
 	minBlockDuration         = 2 * time.Second  // a shorter block would expire before the SYN is retransmitted
 	saveInterval             = 10 * time.Second // minimum time between two saves of the limiter's state
 	knownSenderSyncInterval  = 6 * time.Hour
-	knownSenderSyncBatchSize = 4096 // sources read from the scorer per lock acquisition
+	knownSenderSyncBatchSize = 4096 // number of sources that are read each time the scorer's lock is taken
 	maxRetainedResults       = 8192 // maximum number of lookup results kept for `mxshieldctl why`
 )
 
@@ -60,14 +62,14 @@ type Checker struct {
 	lists        *dnslist.Engine
 	dnsAllowlist *allowlist.DNSEntries
 	lookupSlots  chan struct{}
-	wake         wake.Signal // triggers renewLease when the limiter pauses the holding of SYNs
+	wake         wake.Signal // wakes Run to tell the BPF program at once to stop delaying SYNs
 
 	mu               sync.Mutex // guards the fields below
 	threshold        float64
 	limiter          holdLimiter
 	lastSaved        time.Time // time at which the limiter's state was last saved
-	stopped          bool      // Run has returned
-	synReportsFailed bool      // the BPF program's reports of first SYNs cannot be read
+	stopped          bool      // whether Checker.Run has returned
+	synReportsFailed bool      // whether reading the BPF program's reports of new sources has failed
 	inFlight         map[netip.Prefix]struct{}
 	results          map[netip.Prefix]*lookupResult
 	resultKeys       []netip.Prefix // ring buffer of the keys in the results map; the oldest is at nextKeyIndex
@@ -97,7 +99,7 @@ type Options struct {
 	Log          *slog.Logger
 	// IsOff reports whether the shield is switched off.
 	IsOff func() bool
-	// IsExempt reports whether a source could not be blocked even if it were listed.
+	// IsExempt reports whether a source is exempt from blocks, so that a DNSBL listing would have no effect.
 	IsExempt func(netip.Addr) bool
 	// ContainsOwnAddr reports whether a prefix contains an address of this host or a gateway.
 	ContainsOwnAddr func(netip.Prefix) bool
@@ -109,8 +111,8 @@ type Options struct {
 	WithScorer func(func(s *score.Scorer))
 }
 
-// New returns a Checker, or nil if the check is disabled or in a dry run. It restores the number of SYNs that a
-// previous agent held today.
+// New returns a Checker, or nil if dns.before_accept is disabled or in a dry run. It restores the number of SYNs that
+// were delayed today before the agent restarted.
 func New(o Options) *Checker {
 	cfg, saved := o.Config, o.State.TakeSaved(limiterKey)
 	if !cfg.DNS.BeforeAccept || o.Shield == nil {
@@ -153,8 +155,8 @@ func (c *Checker) save() ([]byte, bool) {
 	return b, b != nil
 }
 
-// Reconfigure applies the block threshold and the query limits of a new config. Whether SYNs are held at all is fixed
-// when the BPF program is loaded.
+// Reconfigure applies the block threshold and the query limits of a new config. It cannot turn the check on or off,
+// because that is fixed when the BPF program is loaded.
 func (c *Checker) Reconfigure(cfg *config.Config) {
 	budget := HoldBudget(cfg.DNS.Lists)
 	if err := c.shield.SetHoldBudget(budget); err != nil {
@@ -171,8 +173,8 @@ func (c *Checker) Reconfigure(cfg *config.Config) {
 // sourceOf returns the prefix that the BPF program treats as one source.
 func sourceOf(a netip.Addr) netip.Prefix { return block.SourceOf(a, block.SourceBits6) }
 
-// Run checks new sources until ctx is canceled. If it fails, SYNs are no longer held, and the rest of the agent keeps
-// running.
+// Run checks new sources against the DNSBLs until ctx is canceled. If it fails, new sources are accepted unchecked, and
+// the rest of the agent keeps running.
 func (c *Checker) Run(ctx context.Context) {
 	if c == nil {
 		return
@@ -201,7 +203,7 @@ func (c *Checker) Run(ctx context.Context) {
 		c.renewLease()
 		select {
 		case <-ctx.Done():
-			// If this call fails, the BPF program still stops holding SYNs after holdLease.
+			// Ignore the error: the BPF program stops delaying SYNs anyway when its lease expires.
 			_ = c.shield.HoldAlive(time.Time{}, time.Time{})
 			return
 		case <-beat.C:
@@ -212,8 +214,8 @@ func (c *Checker) Run(ctx context.Context) {
 	}
 }
 
-// renewLease extends the time for which the BPF program may hold SYNs. It also lifts the blocks that were caused by a
-// DNSBL that has since been suspended.
+// renewLease extends the time for which the BPF program may delay the first SYNs of new sources. It also lifts the
+// blocks that were caused by a DNSBL that has since been suspended.
 func (c *Checker) renewLease() {
 	now := time.Now()
 	v4, v6, why := c.canHold(now)
@@ -252,8 +254,8 @@ func (c *Checker) renewLease() {
 	}
 }
 
-// canHold reports whether first SYNs may currently be held for IPv4 and for IPv6. If both results are false, why gives
-// the reason.
+// canHold reports, for IPv4 and for IPv6, whether the first SYNs of new sources may currently be delayed for a DNSBL
+// check. If neither may, it also returns the reason.
 func (c *Checker) canHold(now time.Time) (v4, v6 bool, why string) {
 	c.mu.Lock()
 	readFailed, why, points := c.synReportsFailed, c.limiter.suspendReason(now), c.threshold
@@ -283,7 +285,7 @@ func (c *Checker) allResolversDown() bool {
 	return true
 }
 
-// syncKnownSenders passes the known senders to the BPF program, so that it never holds their SYNs.
+// syncKnownSenders passes the known senders to the BPF program, so that it never delays their SYNs.
 func (c *Checker) syncKnownSenders(ctx context.Context) {
 	n := 0
 	for from := 0; n < bpf.KnownSources && ctx.Err() == nil; {
@@ -308,7 +310,8 @@ func (c *Checker) syncKnownSenders(ctx context.Context) {
 	c.mu.Unlock()
 }
 
-// handleFirstSYN starts a lookup for the source of a held SYN. It does not wait for the result.
+// handleFirstSYN starts the DNSBL lookup for a source whose first SYN the BPF program has dropped. It does not wait for
+// the result.
 func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, f bpf.HeldSYN) {
 	now, key := time.Now(), sourceOf(f.Source)
 	c.mu.Lock()
@@ -336,7 +339,7 @@ func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, f bpf.
 	})
 }
 
-// checkSource looks up a held source in the DNSBLs and then blocks or admits it.
+// checkSource looks up a new source in the DNSBLs and then blocks or admits it.
 func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 	start := time.Now()
 	result := &lookupResult{startedAt: start, finding: dnslist.Finding{Source: f.Source}}
@@ -387,7 +390,7 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 				c.finishLookup(result, &c.stats.Spared, err.Error())
 				return
 			}
-			if nameUnresolved { // a later lookup of its PTR name may match an allowlist entry and lift the block
+			if nameUnresolved { // a later lookup of the source's PTR name may match an allowlist entry and lift the block
 				c.opts.RetryNameLookup(f.Source)
 			}
 			c.finishLookup(result, &c.stats.Listed, found.Describe())
@@ -395,7 +398,7 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 	})
 }
 
-// blockListedSource creates a local block for a listed source.
+// blockListedSource blocks a source that the DNSBLs list. The block applies only to this node.
 func (c *Checker) blockListedSource(result *lookupResult, now time.Time) error {
 	f := &result.finding
 	e := block.Entry{Prefix: c.prefixToBlock(f.Source), Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: now.Add(max(f.TTL, minBlockDuration)), Hits: 1}
@@ -412,8 +415,8 @@ func (c *Checker) blockListedSource(result *lookupResult, now time.Time) error {
 	return nil
 }
 
-// prefixToBlock returns the source prefix of address a. If that prefix contains an address of this host or a gateway,
-// it returns only the single address.
+// prefixToBlock returns the prefix to block for address a: the address itself for IPv4, or its network for IPv6. If
+// that network contains an address of this host or a gateway, it returns only the single address.
 func (c *Checker) prefixToBlock(a netip.Addr) netip.Prefix {
 	p := block.SourceOf(a, c.opts.Config.Block.IPv6Prefix)
 	if c.opts.ContainsOwnAddr(p) {
@@ -422,8 +425,8 @@ func (c *Checker) prefixToBlock(a netip.Addr) netip.Prefix {
 	return p
 }
 
-// liftBlock ends a block that blockListedSource created. If the table rejects the change because of an unblock record
-// or a rule, the block is no longer in effect anyway.
+// liftBlock ends a block that blockListedSource created. It ignores errors from the block table, which rejects the
+// change only if an unblock or a rule has already put the block out of effect.
 func (c *Checker) liftBlock(a netip.Addr, now time.Time) {
 	p := c.prefixToBlock(a)
 	res, err := c.opts.Table.ApplyLocal(block.Entry{Prefix: p, Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: now, Hits: 1}, now)
@@ -468,7 +471,7 @@ func (c *Checker) finishLookup(result *lookupResult, count *uint64, summary stri
 	c.results[key] = result
 }
 
-// StopHolding instructs the BPF program not to hold the SYNs of a source that an operator has unblocked.
+// StopHolding instructs the BPF program not to delay the SYNs of a source that an operator has unblocked.
 func (c *Checker) StopHolding(p netip.Prefix) {
 	if c == nil || !p.IsSingleIP() && p != sourceOf(p.Addr()) {
 		return

@@ -9,31 +9,37 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// A holdLimiter limits how many first SYNs are held, because SYNs can be spoofed. The BPF program holds at most
-// holdsPerSecond SYNs per second. A rate that stays above half of that limit counts as a flood, which at the full rate
-// is detected after 30 seconds. Holding then pauses for a minute, and each further pause is twice as long, up to an
-// hour.
+// A holdLimiter limits how many SYNs of new sources are held (dropped until the DNSBLs have answered), because SYNs can
+// be spoofed. The BPF program holds at most holdsPerSecond SYNs per second. A rate that stays above half of that limit
+// counts as a flood, which at the full rate is detected after 30 seconds. Holding then pauses for a minute, and each
+// further pause is twice as long, up to an hour.
 //
 // A token bucket also limits the held SYNs to bpf.DailyHolds per day, with a burst of the same size. That is as many
 // sources as the BPF program can remember, so no source is held twice in a day.
 //
 // A holdLimiter is not safe for concurrent use.
 type holdLimiter struct {
-	holdsPerSecond    float64 // first SYNs that may be held per second
-	updatedAt         time.Time
-	floodLevel        float64 // leaky bucket level: +1 per held SYN, -holdsPerSecond/2 per second
-	dailyTokens       float64 // number of SYNs that may still be held today
-	dailyLimitReached bool    // dailyTokens ran out and has not yet refilled to minTokensToResume
+	holdsPerSecond float64 // maximum number of SYNs of new sources to delay per second
+	updatedAt      time.Time
+	// floodLevel is a leaky bucket that detects SYN floods. Each delayed SYN adds 1, and it drains by half of
+	// holdsPerSecond every second.
+	floodLevel        float64
+	dailyTokens       float64 // number of SYNs that may still be delayed today
+	dailyLimitReached bool    // whether the daily allowance is used up and has not yet refilled to 1%
 	pausedUntil       time.Time
 	pauseDuration     time.Duration
-	dirty             bool // a SYN was held since the last save
+	dirty             bool // whether a SYN was delayed since the state was last saved
 }
 
 const (
-	maxFloodLevel     = 15 // flood threshold for floodLevel, in multiples of holdsPerSecond; 30 s at the full rate
-	minPause          = time.Minute
-	maxPause          = time.Hour
-	minTokensToResume = bpf.DailyHolds / 100 // daily tokens needed to resume holding SYNs after they ran out
+	// maxFloodLevel is the level of the leaky bucket, as a multiple of the per-second SYN limit, above which a SYN
+	// flood is assumed. SYNs at the full rate reach it in 30 s.
+	maxFloodLevel = 15
+	minPause      = time.Minute
+	maxPause      = time.Hour
+	// minTokensToResume is how far the daily allowance of delayed SYNs must refill, once used up, before SYNs are
+	// delayed again.
+	minTokensToResume = bpf.DailyHolds / 100
 )
 
 func newHoldLimiter(budget int, now time.Time) holdLimiter {
@@ -46,10 +52,10 @@ func (l *holdLimiter) setBudget(budget int, now time.Time) {
 	l.floodLevel = min(l.floodLevel, maxFloodLevel*l.holdsPerSecond) // lowering the budget must not by itself trigger flood detection
 }
 
-// savedLimiter is the persisted form of a holdLimiter. The flood level is not stored.
+// savedLimiter is the persisted form of a holdLimiter. It omits the floodLevel field.
 type savedLimiter struct {
 	UpdatedAt   time.Time     `json:"at"`
-	DailyTokens float64       `json:"day"` // number of SYNs that may still be held today
+	DailyTokens float64       `json:"day"` // number of SYNs that may still be delayed today
 	PausedUntil time.Time     `json:"closed"`
 	Pause       time.Duration `json:"pause"`
 }
@@ -94,7 +100,7 @@ func (l *holdLimiter) advance(now time.Time) {
 	}
 }
 
-// recordHeld counts a held SYN and reports whether holding must now be suspended.
+// recordHeld counts a SYN that the BPF program has delayed, and reports whether it must now stop delaying SYNs.
 func (l *holdLimiter) recordHeld(now time.Time) (suspend bool) {
 	l.advance(now)
 	l.floodLevel++
@@ -110,7 +116,7 @@ func (l *holdLimiter) recordHeld(now time.Time) (suspend bool) {
 	return suspend
 }
 
-// suspendReason returns the reason why SYNs must not be held now, or "" if they may be held.
+// suspendReason returns the reason why SYNs must not be delayed now, or "" if they may be.
 func (l *holdLimiter) suspendReason(now time.Time) (why string) {
 	l.advance(now)
 	switch left := l.pausedUntil.Sub(now); {

@@ -1,10 +1,10 @@
 // Package probation lets a blocked known sender prove that its block is a false positive. A source whose mail was
-// accepted on two earlier days may open one probe connection every 15 minutes despite its block. If a message on that
-// connection is accepted before anything is rejected, the block is lifted on all nodes. If something is rejected first,
-// the connection is closed and the next probe is allowed 15 minutes later.
+// accepted on two earlier days may open one trial connection (a probe) every 15 minutes despite its block. If a message
+// on that connection is accepted before anything is rejected, the block is lifted on all nodes. If something is
+// rejected first, the connection is closed and the next one is allowed 15 minutes later.
 //
-// An attacker that behaves well for days gains little: the pause doubles from its fourth block on, it keeps half of its
-// score, and each further block lasts twice as long.
+// An attacker that behaves well for days gains little: the pause between trial connections doubles from its fourth
+// block on, it keeps half of its score, and each further block lasts twice as long.
 package probation
 
 import (
@@ -23,26 +23,33 @@ import (
 )
 
 const (
-	basePause        = 15 * time.Minute
-	emptyProbePause  = time.Minute      // pause after a probe connection in which nothing was accepted or rejected
-	maxProbeDuration = 5 * time.Minute  // maximum duration of a probe connection
+	basePause = 15 * time.Minute
+	// emptyProbePause is how long a blocked sender waits for its next trial connection (probe) if the MTA neither
+	// accepted nor rejected anything in the last one.
+	emptyProbePause  = time.Minute
+	maxProbeDuration = 5 * time.Minute  // maximum duration of a blocked sender's trial connection
 	disconnectGrace  = 15 * time.Second // time after a disconnect in which the MTA may still accept or reject the message
-	// If a source has been blocked more than backoffThreshold times, its pause doubles with each further block, and
-	// also applies after a probe connection in which nothing was accepted or rejected.
+	// Once a source has been blocked more than backoffThreshold times, the pause between its trial connections doubles
+	// with each further block. The full pause then also follows a connection in which the MTA neither accepted nor
+	// rejected anything.
 	backoffThreshold = 3
 	maxPause         = 24 * time.Hour
-	minAcceptedDays  = 2 // earlier days with accepted mail that a sender needs for probation
+	minAcceptedDays  = 2 // earlier days with accepted mail that a blocked sender needs to get trial connections
 
 	probeUpdateInterval = time.Second
-	probeLease          = 3 * time.Second // the BPF program stops admitting probes this long after the agent last renewed the lease
+	// probeLease is how long the BPF program keeps admitting trial connections of blocked senders after the agent last
+	// told it to.
+	probeLease = 3 * time.Second
 
 	maxSources = 10_000 // maximum number of sources on probation
 )
 
-// timeScale is the factor by which all pauses are shortened. End-to-end tests override it with the linker's -X flag.
+// timeScale is the factor by which the pauses between trial connections are shortened. End-to-end tests override it
+// with the linker's -X flag.
 var timeScale = "1"
 
-// Kernel is the subset of [bpf.Shield] that admits and revokes probe connections.
+// Kernel is the subset of [bpf.Shield] that grants and revokes a blocked source's permission to open one trial
+// connection (probe).
 type Kernel interface {
 	Answering(until time.Time) error
 	AllowProbe(source netip.Addr, d time.Duration) error
@@ -50,9 +57,9 @@ type Kernel interface {
 	Ignore(source netip.Addr, quiet time.Duration) error
 }
 
-// Options holds the dependencies and callbacks of a Tracker. Enroll and ObserveEvent call AcceptedDays, LiftBlock and
-// CloseSessions, so these three must not take locks that the callers of those methods hold. The other callbacks may
-// take such locks.
+// Options holds the dependencies and callbacks of a Tracker. The AcceptedDays, LiftBlock and CloseSessions callbacks
+// run inside Tracker.Enroll and Tracker.ObserveEvent, so they must not take locks that the callers of those methods
+// hold. The remaining callbacks have no such restriction.
 type Options struct {
 	Kernel Kernel
 	Log    *slog.Logger
@@ -62,7 +69,7 @@ type Options struct {
 	AcceptedDays func(source netip.Addr, now time.Time) int
 	// BlockCount returns how many times the source has been blocked.
 	BlockCount func(source netip.Addr, now time.Time) int
-	// IsFlooded reports whether a flood is in progress, in which case no probes are allowed.
+	// IsFlooded reports whether a flood is in progress, in which case blocked senders get no trial connections.
 	IsFlooded func() bool
 	// LiftBlock ends the source's block on all nodes.
 	LiftBlock func(source netip.Prefix, now time.Time)
@@ -70,14 +77,16 @@ type Options struct {
 	CloseSessions func(source netip.Prefix)
 }
 
-// Tracker tracks the blocked sources that are on probation and schedules their probe connections. It is safe for
-// concurrent use.
+// Tracker tracks the blocked known senders that may prove themselves in a trial connection (probe), and schedules those
+// connections. It is safe for concurrent use.
 type Tracker struct {
-	opts              Options
-	speedup           time.Duration // parsed value of timeScale
-	leaseActive       bool          // UpdateProbes has enabled probe connections in the BPF program
-	enrollSignal      wake.Signal   // signals that a source was put on probation
-	allowedProbeCount atomic.Int32  // number of probes currently allowed; while it is 0, log events skip the lock
+	opts         Options
+	speedup      time.Duration // factor by which pauses are shortened in tests; see timeScale
+	leaseActive  bool          // whether the BPF program currently admits trial connections
+	enrollSignal wake.Signal   // signals that a source was put on probation
+	// allowedProbeCount is the number of sources that may currently make a trial connection. While it is 0,
+	// ObserveEvent returns without taking the lock.
+	allowedProbeCount atomic.Int32
 
 	mu      sync.Mutex
 	sources map[netip.Prefix]*sourceState
@@ -87,11 +96,11 @@ type Tracker struct {
 type sourceState struct {
 	acceptedDays   int
 	blockCount     int
-	nextProbe      time.Time // time at which the next probe is allowed
-	probeAllowed   bool      // a probe is currently allowed
-	connectedAt    time.Time // time at which the probe connection was noticed
-	disconnectedAt time.Time // time at which the probe connection ended
-	failedProbes   int       // number of probe connections in which the MTA rejected something
+	nextProbe      time.Time // time at which the source may make its next trial connection
+	probeAllowed   bool      // whether the source may currently make a trial connection
+	connectedAt    time.Time // time at which the trial connection was noticed
+	disconnectedAt time.Time // time at which the trial connection ended
+	failedProbes   int       // number of trial connections in which the MTA rejected something
 }
 
 // New returns a Tracker with no sources on probation.
@@ -109,7 +118,8 @@ func isEligible(e *block.Entry) bool {
 	return e.Kind == block.Block && e.Cause != block.Manual && e.Cause != block.Trap && e.Cause != block.Feed && e.Scope == block.ScopeMX && e.List == 0
 }
 
-// Enroll puts the source of a new block on probation if it qualifies.
+// Enroll puts the source of a new block on probation if the block is eligible and the source has sent accepted mail on
+// enough earlier days.
 func (t *Tracker) Enroll(e *block.Entry, now time.Time) {
 	if t == nil || !isEligible(e) || !e.Prefix.IsSingleIP() && e.Prefix.Bits() != 64 {
 		return
@@ -128,14 +138,14 @@ func (t *Tracker) Enroll(e *block.Entry, now time.Time) {
 	}
 	t.sources[e.Prefix] = &sourceState{acceptedDays: days}
 	t.enrollSignal.Notify()
-	// If tell_blocked is enabled, keep the SMTP rejection responder from answering this source, so that it gets a probe
-	// connection instead.
+	// If the tell_blocked setting is enabled, the agent answers blocked sources with an SMTP rejection. Turn that off
+	// for this source, so that its next connection can be a trial connection.
 	if err := t.opts.Kernel.Ignore(e.Prefix.Addr(), basePause); err != nil {
 		t.opts.Log.Warn("a known sender hears why he is blocked, although he may prove himself", "source", e.Prefix, "error", err)
 	}
 }
 
-// Run schedules probe connections until ctx is canceled.
+// Run schedules the trial connections of blocked senders until ctx is canceled.
 func (t *Tracker) Run(ctx context.Context) {
 	if t == nil {
 		return
@@ -156,8 +166,8 @@ func (t *Tracker) Run(ctx context.Context) {
 	}
 }
 
-// UpdateProbes grants and revokes the probe connections that are due at time now. It reports whether any source is on
-// probation.
+// UpdateProbes grants and revokes the trial connections of blocked senders that are due at time now. It reports whether
+// any source is on probation.
 func (t *Tracker) UpdateProbes(now time.Time) bool {
 	t.mu.Lock()
 	list := make([]netip.Prefix, 0, len(t.sources))
@@ -170,7 +180,9 @@ func (t *Tracker) UpdateProbes(now time.Time) bool {
 		t.updateSourceProbe(source, flooded, now)
 	}
 	if open := t.allowedProbeCount.Load() > 0; open || t.leaseActive {
-		until := time.Time{} // disable probes when none is allowed, because they make each packet drop more expensive
+		// Disable trial connections in the BPF program while no source may make one, because checking for them makes
+		// each packet drop more expensive.
+		until := time.Time{}
 		if t.leaseActive = open; open {
 			until = now.Add(probeLease)
 		}
@@ -181,7 +193,7 @@ func (t *Tracker) UpdateProbes(now time.Time) bool {
 	return len(list) > 0
 }
 
-// updateSourceProbe grants or revokes the probe connection of one source if that is due.
+// updateSourceProbe grants or revokes the trial connection of one blocked source if that is due.
 func (t *Tracker) updateSourceProbe(source netip.Prefix, flooded bool, now time.Time) {
 	t.mu.Lock()
 	st := t.sources[source]
@@ -227,7 +239,7 @@ func (t *Tracker) updateSourceProbe(source netip.Prefix, flooded bool, now time.
 	}
 }
 
-// pauseFor returns how long a source must wait for its next probe connection.
+// pauseFor returns how long a blocked source must wait for its next trial connection.
 func (t *Tracker) pauseFor(st *sourceState) time.Duration {
 	d := basePause
 	for n := backoffThreshold; n < st.blockCount && d < maxPause; n++ {
@@ -236,7 +248,7 @@ func (t *Tracker) pauseFor(st *sourceState) time.Duration {
 	return min(d, maxPause) / t.speedup
 }
 
-// revokeProbeLocked withdraws the source's permission to open a probe connection. The quiet argument is how long the
+// revokeProbeLocked withdraws the source's permission to open a trial connection. The quiet argument is how long the
 // source's packets are then dropped without any response.
 func (t *Tracker) revokeProbeLocked(source netip.Prefix, st *sourceState, quiet time.Duration) {
 	if !st.probeAllowed {
@@ -249,8 +261,8 @@ func (t *Tracker) revokeProbeLocked(source netip.Prefix, st *sourceState, quiet 
 	}
 }
 
-// finishEmptyProbeLocked ends a probe connection in which nothing was accepted or rejected, and schedules the next
-// probe.
+// finishEmptyProbeLocked ends a trial connection in which the MTA neither accepted nor rejected anything, and schedules
+// the next one.
 func (t *Tracker) finishEmptyProbeLocked(source netip.Prefix, st *sourceState, now time.Time) {
 	wait := emptyProbePause / t.speedup
 	if st.blockCount > backoffThreshold {
@@ -260,8 +272,8 @@ func (t *Tracker) finishEmptyProbeLocked(source netip.Prefix, st *sourceState, n
 	st.nextProbe = now.Add(wait)
 }
 
-// ObserveEvent processes a log event that may belong to a probe connection. isOffence reports whether the event raises
-// the source's score.
+// ObserveEvent processes a log event that may belong to a blocked sender's trial connection. isOffence is true if the
+// event raises the source's score.
 func (t *Tracker) ObserveEvent(e *maillog.Event, isOffence bool, now time.Time) {
 	if t == nil || t.allowedProbeCount.Load() == 0 || !isOffence && e.Kind != maillog.Delivered && e.Kind != maillog.Disconnect {
 		return
@@ -276,8 +288,8 @@ func (t *Tracker) ObserveEvent(e *maillog.Event, isOffence bool, now time.Time) 
 	}
 }
 
-// sourceOf returns the prefix under which an address is tracked: the address itself if it is on probation alone, and
-// otherwise its /64.
+// sourceOf returns the prefix under which an address is tracked: the single address if that is on probation, and
+// otherwise its IPv6 /64.
 func (t *Tracker) sourceOf(a netip.Addr) netip.Prefix {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -291,7 +303,7 @@ func (t *Tracker) applyEvent(e *maillog.Event, isOffence bool, source netip.Pref
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	st := t.sources[source]
-	// Ignore submission events and log lines that predate the probe.
+	// Ignore submission events and log lines that predate the trial connection.
 	if st == nil || !st.probeAllowed || e.Submission || !e.Time.IsZero() && e.Time.Before(st.nextProbe.Add(-time.Second)) {
 		return false, false
 	}
@@ -327,7 +339,7 @@ func (t *Tracker) Explain(source netip.Prefix, now time.Time) string {
 	if st.failedProbes > 0 {
 		s += fmt.Sprintf("; %d came, and something was refused in each", st.failedProbes)
 	}
-	if st.probeAllowed || st.nextProbe.IsZero() { // a probe is allowed now, or the source has just been blocked
+	if st.probeAllowed || st.nextProbe.IsZero() { // a trial connection is allowed now, or the source has just been blocked
 		return s + map[bool]string{true: "; the next one passes"}[st.probeAllowed]
 	}
 	return s + fmt.Sprintf("; the next one from %s on", st.nextProbe.Local().Format("15:04"))

@@ -78,8 +78,9 @@ func parseIdleTimes(info []byte) (sent, silent time.Duration) {
 	sentAgo, receivedAgo := field(unsafe.Offsetof(i.Last_data_sent)), field(unsafe.Offsetof(i.Last_data_recv))
 	sent = time.Duration(sentAgo) * time.Millisecond
 	// Determine whether the server sent data last. The send and receive times can be equal, because the kernel's clock
-	// ticks in steps of up to 10 ms and a mail server replies faster than that. The segment counts then decide: the
-	// server sends the first message, so it has sent more segments than the client if it has replied to everything.
+	// ticks in steps of up to 10 ms and a mail server replies faster than that. In that case, compare the segment
+	// counts: the server sends the greeting first, so it has sent more segments than the client if it has replied to
+	// every command.
 	last := sentAgo < receivedAgo || sentAgo == receivedAgo && field(unsafe.Offsetof(i.Data_segs_out)) > field(unsafe.Offsetof(i.Data_segs_in))
 	if last {
 		silent = sent

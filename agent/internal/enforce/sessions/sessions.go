@@ -41,9 +41,9 @@ const (
 	// maxPendingPrefixes limits the prefixes that are remembered until the next scan. If there are more, the scan
 	// checks every source.
 	maxPendingPrefixes = 1 << 16
-	// maxScans is how many times the sockets are scanned for a blocked prefix that still has sessions. One scan is not
-	// enough, because a packet in flight may just have completed a handshake, and a scan of a busy socket table may
-	// miss a socket.
+	// maxScans limits how often the sockets are scanned for the sessions of one blocked prefix. One scan is not enough,
+	// because a packet in flight may just have completed a handshake, and a scan of a busy socket table may miss a
+	// socket.
 	maxScans = 3
 )
 
@@ -54,7 +54,7 @@ type Closer struct {
 
 	mu              sync.Mutex
 	pendingPrefixes map[netip.Prefix]int // remaining scans for each newly blocked prefix
-	fullScansLeft   int                  // remaining scans that check every source
+	fullScansLeft   int                  // number of remaining scans that cover all sources, not only newly blocked ones
 	closedCount     uint64
 	lastErr         error // error of the last scan
 	unsupported     bool  // this host cannot close sessions at all
@@ -83,8 +83,8 @@ func (cl *Closer) AddPrefix(p netip.Prefix) {
 	cl.wake()
 }
 
-// ScanAll schedules a scan that checks every source. It covers sources that were blocked while the shield was not
-// dropping packets.
+// ScanAll schedules a scan that closes the sessions of all blocked sources, including those that were blocked while the
+// shield was not dropping packets.
 func (cl *Closer) ScanAll() {
 	cl.mu.Lock()
 	cl.fullScansLeft = maxScans
@@ -168,9 +168,9 @@ func (cl *Closer) scan() (again bool) {
 	return again
 }
 
-// closeMatching closes the sessions that ShouldClose selects. It considers the sessions in the pending prefixes or, if
-// the all argument is true, those of every source. The found result contains each pending prefix that had a selected
-// session, and the zero prefix if there was a selected session outside of them.
+// closeMatching closes the sessions for which Options.ShouldClose returns true. It checks the clients in the pending
+// prefixes or, if the all argument is true, every client. The returned map holds each pending prefix in which it found
+// a session to close, and the zero prefix if it found one elsewhere.
 func (cl *Closer) closeMatching(pending *prefixSet, all bool) (ended int, found map[netip.Prefix]bool, err error) {
 	c, err := dialDiag()
 	if err != nil {

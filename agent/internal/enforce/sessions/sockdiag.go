@@ -137,7 +137,8 @@ func (c *diagConn) dump(states uint32, ports []uint16, each func(*socket)) error
 // the callback.
 func (c *diagConn) dumpWithExtensions(ext uint8, states uint32, ports []uint16, each func(s *socket, attributes []byte)) error {
 	body := make([]byte, sizeofReq)
-	// struct inet_diag_req: family, src_len, dst_len, ext, id, states, dbs. This request ignores the family.
+	// The request is a struct inet_diag_req: family, src_len, dst_len, ext, id, states, dbs. The kernel ignores the
+	// family field for this request type.
 	body[3] = ext
 	binary.NativeEndian.PutUint32(body[4+sizeofSockID:], states)
 	code := portFilter(ports)
@@ -169,8 +170,9 @@ func (c *diagConn) dumpWithExtensions(ext uint8, states uint32, ports []uint16, 
 //	port <= p, else continue with the next port
 //	jump to the end, which accepts
 //
-// The last instruction jumps past the end, which rejects. The operand of a comparison is stored in the "no" field of a
-// second, otherwise empty instruction. Two comparisons are needed because only newer kernels have one for equality.
+// The last instruction jumps past the end, which rejects. The operand of a comparison is stored in the
+// inet_diag_bc_op.no field of a second, otherwise empty instruction. Two comparisons are needed because only newer
+// kernels have one for equality.
 func portFilter(ports []uint16) []byte {
 	const perPort = 5 * sizeofBytecode // bytecode size per port: two comparisons with their operands, and one jump
 	total := len(ports)*perPort + sizeofBytecode
@@ -184,7 +186,8 @@ func portFilter(ports []uint16) []byte {
 		op(0, 0, p)
 		op(opSourceLE, 2*sizeofBytecode, perPort-2*sizeofBytecode)
 		op(0, 0, p)
-		// A jump always uses its "no" offset. Jumping to the end of the program accepts the socket.
+		// A jump instruction always takes the offset in inet_diag_bc_op.no. Jumping to the end of the program accepts
+		// the socket.
 		op(opJump, sizeofBytecode, uint16(total-len(b)))
 	}
 	op(opJump, sizeofBytecode, 2*sizeofBytecode) // jumping 4 bytes past the end rejects the socket
@@ -215,7 +218,7 @@ func (s *socket) parse(b []byte) bool {
 // destroy closes one connection: its process gets an error and its peer a TCP reset. The cookie in the socket ID
 // ensures that this affects the dumped socket and not a later one with the same addresses.
 func (c *diagConn) destroy(s *socket) error {
-	// struct inet_diag_req_v2: family, protocol, ext, pad, states, id.
+	// The request is a struct inet_diag_req_v2: family, protocol, ext, pad, states, id.
 	body := make([]byte, 8, sizeofReqV2)
 	body[0], body[1] = s.family, unix.IPPROTO_TCP
 	binary.NativeEndian.PutUint32(body[4:], ^uint32(0))

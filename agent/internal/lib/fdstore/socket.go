@@ -27,7 +27,7 @@ type heldSocket struct {
 	name      string // name of the socket in systemd
 }
 
-// matches reports whether package net would have opened an equivalent socket for the given network and address.
+// matches reports whether k can be used in place of a new socket for the given network and address.
 func (k *heldSocket) matches(network string, at netip.AddrPort) bool {
 	if network[:len("tcp")] != k.network || at.Port() != k.addr.Port() {
 		return false

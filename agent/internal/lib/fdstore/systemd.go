@@ -71,7 +71,8 @@ func (m notifySocket) remove(names []string) error {
 			return err
 		}
 	}
-	// This is a barrier: systemd closes its end of the pipe when it has processed all earlier messages.
+	// Wait for systemd with a BARRIER message: it closes its end of the pipe when it has processed all earlier
+	// messages.
 	r, w, err := os.Pipe()
 	if err != nil {
 		return err

@@ -16,7 +16,7 @@ func CheckReachable(ctx context.Context, to *url.URL) error {
 	}
 	port := to.Port()
 	if port == "" {
-		port = to.Scheme // the dialer accepts the scheme as a service name
+		port = to.Scheme // the dialer resolves "http" and "https" to their port numbers
 	}
 	at := net.JoinHostPort(to.Hostname(), port)
 	var c net.Conn

@@ -57,7 +57,7 @@ func parseRetryDelay(h http.Header, now time.Time) (time.Duration, bool) {
 			return t.Sub(server), true
 		}
 	}
-	const unixTime = 1_000_000_000 // a value of at least this is a Unix time, not a delay in seconds
+	const unixTime = 1_000_000_000 // header values from this number on are Unix times, not delays in seconds
 	wait, ok := parseSeconds(strings.TrimSpace(h.Get("X-RateLimit-Reset")))
 	if ok && wait >= unixTime*time.Second {
 		return time.Unix(int64(wait/time.Second), 0).Sub(server), true

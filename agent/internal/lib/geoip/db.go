@@ -13,7 +13,8 @@ import (
 // staleAfter is the age at which a database is reported as outdated. Vendors publish updates weekly or monthly.
 const staleAfter = 60 * 24 * time.Hour
 
-// DB combines several databases. Fields that one database lacks are taken from the next. It is safe for concurrent use.
+// DB looks up addresses in several GeoIP databases. Fields that one database lacks are taken from the next. It is safe
+// for concurrent use.
 type DB struct {
 	mu    sync.Mutex
 	files []dbFile
@@ -58,7 +59,7 @@ func (db *DB) Empty() bool { return len(db.files) == 0 }
 // so it is loaded by the next call. If a file cannot be loaded, its previous version stays in use.
 func (db *DB) Refresh() {
 	for i := range db.files {
-		f := &db.files[i] // no lock is needed: only Refresh changes the version fields
+		f := &db.files[i] // no lock needed: only Refresh writes the file versions
 		now := statVersion(f.path)
 		settled := now == f.polledVersion
 		f.polledVersion = now

@@ -20,7 +20,7 @@ const maxDatabaseSize = 512 << 20
 type database struct {
 	reader                *maxminddb.Reader
 	builtAt               time.Time
-	hasASNs, hasCountries bool // kinds of data in the database
+	hasASNs, hasCountries bool // whether the database contains AS numbers and country codes
 }
 
 func readDatabase(path string) (*database, error) {

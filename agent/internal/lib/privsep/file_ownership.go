@@ -18,9 +18,9 @@ import (
 // agent's user may modify the contents concurrently, so ChownTree follows no symbolic link below path. It also skips
 // files with several hard links, which may belong to another user.
 //
-// If the filter function only is not nil, it selects the direct entries of the directory that are changed. If any entry
-// is not selected, the directory keeps its owner and ChownTree returns an error, because the owner of a directory can
-// replace every entry.
+// The last argument is an optional filter that selects, by name, which direct entries of the directory are changed. If
+// any entry is not selected, the directory keeps its owner and ChownTree returns an error, because the owner of a
+// directory can replace every entry.
 func ChownTree(path string, uid, gid int, only func(name string) bool) error {
 	resolved, err := resolvePath(path, 0)
 	if err == nil {
@@ -106,7 +106,8 @@ func mkdirAll(path string, perm fs.FileMode) (resolved string, err error) {
 	return resolved, os.Mkdir(resolved, perm)
 }
 
-// MakeGroupDir creates or updates a set-group-ID directory owned by uid and gid. Its parent may belong to that user.
+// MakeGroupDir creates or updates a set-group-ID directory owned by uid and gid. It is safe even if the parent
+// directory belongs to that user.
 func MakeGroupDir(path string, uid, gid int) error {
 	dir, err := resolvePath(filepath.Dir(path), 0)
 	if err != nil {

@@ -102,7 +102,8 @@ type HookPermissions struct {
 	SaveKeys func(text []byte) error // nil if no key file is configured
 }
 
-// ServeHook handles one HookCall from conn.
+// ServeHook runs in the root helper. It reads one HookCall from conn, executes it if the config permits it, and writes
+// the response.
 func ServeHook(ctx context.Context, conn io.ReadWriter, permissions func() (HookPermissions, error)) error {
 	var c HookCall
 	if err := json.NewDecoder(io.LimitReader(conn, maxCallSize)).Decode(&c); err != nil {

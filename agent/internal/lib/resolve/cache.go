@@ -23,13 +23,13 @@ type cacheEntry struct {
 	bytes    int
 }
 
-const entryOverhead = 400 // bytes per entry without its records: structs, map cell and list element
+const entryOverhead = 400 // approximate bytes per cache entry, excluding its DNS records
 
 func newCache(max int) cache {
 	return cache{maxBytes: max, entries: map[question]*list.Element{}, lru: list.New()}
 }
 
-// get returns the cached answer for a question if it is still valid, or nil.
+// get returns the cache entry for a query name and type, or nil if there is none or it has expired.
 func (c *cache) get(q question, now time.Time) *cacheEntry {
 	el := c.entries[q]
 	if el == nil {

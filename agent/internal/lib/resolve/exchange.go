@@ -22,7 +22,7 @@ import (
 func (r *Resolver) queryServers(ctx context.Context, q question, order []*server) (Answer, error) {
 	last := &Error{Kind: NoServer, Name: q.name, Type: q.qtype}
 	if len(order) > 0 {
-		last.Kind = Timeout // reported if ctx is done before the first attempt
+		last.Kind = Timeout // this error is returned if ctx is done before any server is queried
 	}
 	for round := range 2 {
 		again := false
@@ -182,8 +182,8 @@ func decode(b []byte, query *dns.Msg) (*dns.Msg, *Error) {
 		}
 		return nil, &Error{Kind: TooLarge, Err: fmt.Errorf("%d records", be.Uint16(b[6:]))}
 	}
-	// An error response may omit the question, because RFC 1035 does not require it and old servers leave it out. An
-	// answer must include it.
+	// An error response may omit the question section, because RFC 1035 does not require it and old servers leave it
+	// out. A successful response must include it.
 	rcode := int(be.Uint16(b[2:]) & 0xf)
 	if be.Uint16(b[4:]) == 0 {
 		if rcode != dns.RcodeFormatError && rcode != dns.RcodeNotImplemented {

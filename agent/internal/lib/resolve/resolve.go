@@ -117,7 +117,7 @@ func (k Kind) String() string {
 // Error describes a failed lookup.
 type Error struct {
 	Kind   Kind
-	Name   string // query name; may contain a DNSBL access key, which Redacted omits
+	Name   string // query name; may contain a DNSBL access key, which the Redacted method omits
 	Type   uint16
 	Server netip.AddrPort // last server queried; invalid if there was none
 	Err    error          // underlying error or nil; never contains the query name
@@ -157,7 +157,7 @@ func (e *Error) HintText() string {
 	return ""
 }
 
-// ErrBusy is wrapped in a Stopped error if the query was never sent because too many were in flight.
+// ErrBusy is wrapped in an Error of kind Stopped if the query was never sent because too many were in flight.
 var ErrBusy = errors.New("too many queries in flight")
 
 // Temporary reports whether err is a temporary lookup error.
@@ -187,7 +187,7 @@ type Resolver struct {
 }
 
 type question struct {
-	name  string // lower case, with the trailing dot
+	name  string // query name in lower case, with the trailing dot
 	qtype uint16
 }
 
@@ -265,8 +265,8 @@ func (r *Resolver) lookup(ctx context.Context, name string, qtype uint16, fresh 
 	if _, ok := dns.IsDomainName(q.name); !ok || len(name) == 0 || len(q.name) > 1000 || q.name == "." {
 		return Answer{}, &Error{Kind: BadName, Name: truncateName(name), Type: qtype}
 	}
-	// Check the length in wire format, where names over 253 octets cannot be packed. Escapes can make the text form
-	// longer.
+	// Names over 253 octets cannot be packed. Check this in wire format, because escapes such as \065 make the text
+	// form longer.
 	if n, err := dns.PackDomainName(q.name, make([]byte, 256), 0, nil, false); err != nil || n > 255 {
 		return Answer{}, &Error{Kind: BadName, Name: truncateName(name), Type: qtype}
 	}
@@ -283,7 +283,7 @@ func (r *Resolver) lookup(ctx context.Context, name string, qtype uint16, fresh 
 		case <-r.ctx.Done():
 			return Answer{}, stopped(nil)
 		}
-		// Another caller may have started the same query while this one waited for a slot.
+		// Another caller may have started the same query while this one waited for the concurrency limit.
 		if f, ans, err = r.joinOrStartQuery(q, fresh, true); f == nil {
 			if ans == nil && err == nil {
 				err = stopped(nil)
@@ -308,9 +308,9 @@ func deref(a *Answer) Answer {
 
 func truncateName(s string) string { return s[:min(len(s), 300)] }
 
-// joinOrStartQuery returns a cached result or the in-flight query to wait for. If hasSlot is true, the caller has
-// acquired a slot of the concurrency limit. The slot is used for a new query if one is needed, and is released
-// otherwise.
+// joinOrStartQuery returns a cached result or the in-flight query to wait for. It starts a new query only if hasSlot is
+// true, which means that the caller has acquired the r.slots semaphore. If no new query is needed, it releases the
+// semaphore.
 func (r *Resolver) joinOrStartQuery(q question, fresh, hasSlot bool) (*inflightQuery, *Answer, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -69,8 +69,8 @@ func (e *Error) indicatesServerDown() bool {
 	return slices.Contains([]Kind{Timeout, Network, Refused, Mismatch, Lame}, e.Kind)
 }
 
-// serverOrderLocked returns the servers in the order to try them: working servers in configured order, then the others
-// by the end of their backoff.
+// serverOrderLocked returns the servers in the order to try them: working servers in configured order, then the failed
+// ones, starting with the one whose backoff ends first.
 func (r *Resolver) serverOrderLocked(now time.Time) []*server {
 	order := slices.Clone(r.servers)
 	slices.SortStableFunc(order, func(a, b *server) int {

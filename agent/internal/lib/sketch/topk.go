@@ -7,7 +7,7 @@ package sketch
 // tracked key's weight is therefore never underestimated, and a key with more than 1/slots of the total weight is
 // always tracked. A nil TopK has no keys.
 type TopK[K comparable, V any] struct {
-	heap  []*Counter[K, V] // min-heap by weight; unused counters are stored beyond its length
+	heap  []*Counter[K, V] // min-heap by weight; the slice's spare capacity holds the unused counters
 	index map[K]*Counter[K, V]
 }
 
