@@ -40,8 +40,8 @@ func (r *Reporter) openAbuseIPDB() {
 	}
 }
 
-// unblockedSince reports whether an operator has unblocked or allowlisted a since the given time. Self-service
-// delisting does not count, because an attacker can use it too.
+// unblockedSince reports whether an operator has unblocked or allowlisted the address a since the given time.
+// Self-service delisting does not count, because an attacker can use it too.
 func (r *Reporter) unblockedSince(a netip.Addr, since time.Time) bool {
 	return slices.ContainsFunc(r.opts.Table.CoveringEntries(netip.PrefixFrom(a, a.BitLen())), func(e block.Entry) bool {
 		return e.CanUnblock() && !e.IsDelisting() && e.Stamp >= block.StampAt(since)

@@ -115,8 +115,8 @@ func (k cachedContact) isFresh(now time.Time) bool {
 	return now.Before(k.ExpiresAt) && k.ExpiresAt.Sub(now) <= contactTTL
 }
 
-// HasContact reports whether contact is the abuse contact of a. It does not query a registry, and returns false if
-// neither the DNS nor the cache has a contact.
+// HasContact reports whether contact is the abuse contact for the address a. It does not query a registry, and returns
+// false if neither the DNS nor the cache has a contact.
 func (c *ContactFinder) HasContact(ctx context.Context, contact string, a netip.Addr, now time.Time) bool {
 	s := c.lookupDNS(ctx, a)
 	if s == "" {
@@ -126,7 +126,7 @@ func (c *ContactFinder) HasContact(ctx context.Context, contact string, a netip.
 	return strings.EqualFold(s, contact)
 }
 
-// lookupDNS returns the abuse contact that the DNS publishes for a, or "" if there is none.
+// lookupDNS returns the abuse contact that the DNS publishes for an IP address, or "" if there is none.
 func (c *ContactFinder) lookupDNS(ctx context.Context, a netip.Addr) string {
 	texts, _ := c.lookupTXT(ctx, reverseLabels(a)+"."+ContactZone)
 	for _, t := range texts {
@@ -161,7 +161,7 @@ func (k cachedContact) toContact() (Contact, error) {
 	return Contact{k.Address, "RDAP"}, nil
 }
 
-// lookupCache returns the cached RDAP result for the network of a.
+// lookupCache returns the cached RDAP result for the network that contains the address a.
 func (c *ContactFinder) lookupCache(a netip.Addr, now time.Time) (cachedContact, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -196,7 +196,8 @@ func (c *ContactFinder) Save() ([]byte, bool) {
 	return b, err == nil
 }
 
-// queryRegistry looks up a by RDAP. It returns the contact and the prefix for which the contact may be cached.
+// queryRegistry looks up an IP address by RDAP. It returns the contact and the prefix for which the contact may be
+// cached.
 func (c *ContactFinder) queryRegistry(ctx context.Context, a netip.Addr, now time.Time) (p netip.Prefix, k cachedContact, err error) {
 	if left := c.transport.retryAt.Sub(now); left > 0 && left <= maxRateLimitWait {
 		return p, k, hint.New(manualContactHint, "the registry wants to be asked again after %s", formatUTC(c.transport.retryAt))
@@ -266,8 +267,9 @@ func preferredAddress(emails []*rdap.VCardProperty) (best string) {
 	return best
 }
 
-// cachePrefix returns the prefix containing a under which the contact of network n is cached. The prefix is no wider
-// than a /24 or /48, because a large network may contain customer networks with their own abuse contacts.
+// cachePrefix returns the prefix under which the abuse contact of network n is cached. The prefix contains the address
+// a and is no wider than a /24 or /48, because a large network may contain customer networks with their own abuse
+// contacts.
 func cachePrefix(n *rdap.IPNetwork, a netip.Addr) netip.Prefix {
 	first, err1 := netip.ParseAddr(n.StartAddress)
 	last, err2 := netip.ParseAddr(n.EndAddress)
@@ -282,7 +284,7 @@ func cachePrefix(n *rdap.IPNetwork, a netip.Addr) netip.Prefix {
 	}
 }
 
-// Network returns the /24 or /48 that contains a. At most one report a day is mailed for each such network.
+// Network returns the /24 or /48 that contains the address a. At most one report a day is mailed for each such network.
 func Network(a netip.Addr) netip.Prefix {
 	bits := 24
 	if a.Is6() {
@@ -292,7 +294,7 @@ func Network(a netip.Addr) netip.Prefix {
 	return p
 }
 
-// reverseLabels returns a in the reversed notation of DNSBL queries.
+// reverseLabels returns an IP address in the reversed notation of DNSBL queries.
 func reverseLabels(a netip.Addr) string {
 	name, _ := dns.ReverseAddr(a.String())
 	return strings.TrimSuffix(strings.TrimSuffix(name, ".in-addr.arpa."), ".ip6.arpa.")
@@ -303,7 +305,7 @@ func reverseLabels(a netip.Addr) string {
 type rdapTransport struct {
 	client  *fetch.Client
 	lastErr error     // error of the last request
-	retryAt time.Time // end of the registry's rate limit
+	retryAt time.Time // time until which the registry is rate-limiting this client
 }
 
 func (w *rdapTransport) RoundTrip(r *http.Request) (*http.Response, error) {

@@ -41,11 +41,11 @@ func NewMailLimiter(saved []byte) *MailLimiter {
 	return l
 }
 
-// MailUsage describes the mails of the last day. It explains which limit prevents another mail.
+// MailUsage counts the report mails sent in the last day. It shows which limit prevents another mail.
 type MailUsage struct {
 	// NetworkMail is the report that was mailed about the same network in the last 24 hours, if any.
 	NetworkMail  SentMail
-	ContactCount int // number of mails to this contact
+	ContactCount int // number of mails to the same abuse contact
 	TotalCount   int // number of mails to all contacts
 }
 

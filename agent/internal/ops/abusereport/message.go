@@ -32,8 +32,8 @@ type Message struct {
 	XARF    []byte // machine-readable attachment; empty if the log lacks data that XARF requires
 }
 
-// ComposeReport returns the report mail about a source. others lists further attackers in the same network, because
-// only one mail a day is sent per network.
+// ComposeReport returns the report mail about a source. The others parameter lists further attackers in the same
+// network, which are included because only one mail a day is sent per network.
 func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now time.Time) (*Message, error) {
 	offences := e.offences()
 	if len(offences) == 0 {

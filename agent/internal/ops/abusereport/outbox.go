@@ -47,13 +47,13 @@ const (
 	minReportInterval = 24 * time.Hour
 	maxReportAge      = 24 * time.Hour
 
-	// reportDelay is how long a report is held. The delay lets the nodes of a cluster agree on which of them blocked
-	// the source first, and lets an operator unblock it.
+	// reportDelay is how long a report waits before it is sent. The delay lets the nodes of a cluster agree on which of
+	// them blocked the source first, and gives an operator time to undo a mistaken block.
 	reportDelay = 2 * time.Minute
 
 	maxRateLimitWait = 24 * time.Hour // AbuseIPDB's rate limits are per day
 
-	minBackoff = 5 * time.Minute // doubles with each consecutive failure
+	minBackoff = 5 * time.Minute // first retry delay; doubles with each consecutive failure
 	maxBackoff = 6 * time.Hour
 )
 
@@ -91,7 +91,7 @@ type Outbox struct {
 type outboxState struct {
 	Queue            []*IPReport              `json:"waiting,omitempty"` // queued reports, oldest first
 	ReportedAt       map[netip.Addr]time.Time `json:"done,omitempty"`
-	RateLimitedUntil time.Time                `json:"limit,omitzero"` // end of AbuseIPDB's rate limit
+	RateLimitedUntil time.Time                `json:"limit,omitzero"` // time until which AbuseIPDB is rate-limiting this client
 }
 
 // NewOutbox returns an Outbox. saved is the result of Save before the last restart.
@@ -122,8 +122,8 @@ func (o *Outbox) Add(n *IPReport, now time.Time) {
 	o.dirty = true
 }
 
-// ProcessNext withdraws one mistaken report, or else sends the next report that is due. It returns false if there is
-// nothing to do now.
+// ProcessNext withdraws the report about a source that an operator has since unblocked, or else sends the next report
+// that is due. It returns false if there is nothing to do now.
 func (o *Outbox) ProcessNext(ctx context.Context, now time.Time) bool {
 	if a, ok := o.nextWithdrawal(now); ok {
 		err := o.service.Withdraw(ctx, a)
@@ -263,7 +263,7 @@ type OutboxStatus struct {
 	Sent, Waiting int       // reports sent in the last day, and reports queued
 	Problem       string    // reason why sending is paused
 	NextAttempt   time.Time // time of the next attempt
-	RateLimited   bool      // the pause is due to the daily limit, not an error
+	RateLimited   bool      // sending is paused by AbuseIPDB's daily rate limit, not by an error
 }
 
 // Status returns the counters of the outbox and the reason for any pause.

@@ -63,8 +63,8 @@ type Options struct {
 	Warnings       *health.Warnings
 	IsFilteringOff func() bool           // reports whether filtering is switched off
 	IsKnownSender  func(netip.Addr) bool // reports whether a source is a known sender
-	// Evidence returns this host's evidence against a source: the evidence for its block if blocked is set, and
-	// otherwise the current evidence. It returns nil if there is none.
+	// Evidence returns this host's evidence against a source, or nil if there is none. If blocked is true, it returns
+	// the evidence that led to the source's block instead of the current evidence.
 	Evidence func(source netip.Addr, blocked bool) *control.Evidence
 }
 
@@ -102,8 +102,8 @@ func conflictError(hint, format string, args ...any) error {
 	return &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf(format, args...), Hint: hint}
 }
 
-// checkReportable returns an error if this host must not report a. spam is true if the report is about a spam message
-// that a local user received.
+// checkReportable returns an error if this host must not report the address a. The spam parameter is true if the report
+// is about a spam message that a local user received.
 func (r *Reporter) checkReportable(a netip.Addr, spam bool, now time.Time) error {
 	p := netip.PrefixFrom(a, a.BitLen())
 	if slices.ContainsFunc(block.BuiltinNever(false), func(n block.Never) bool { return n.Prefix.Contains(a) }) {
@@ -127,8 +127,9 @@ func (r *Reporter) checkReportable(a netip.Addr, spam bool, now time.Time) error
 	return nil
 }
 
-// checkResponsibleNode returns an error if another node is responsible for reporting the network of a. The responsible
-// node is the first that blocked a source in that network, so the abuse contact gets one mail from the whole cluster.
+// checkResponsibleNode returns an error if another node is responsible for reporting the network of the address a. The
+// responsible node is the first that blocked a source in that network, so the abuse contact gets one mail from the
+// whole cluster.
 func (r *Reporter) checkResponsibleNode(a netip.Addr, now time.Time) error {
 	blocks, _ := r.opts.Table.Inside(Network(a), 0, now)
 	first := FirstBlock(blocks, now)
@@ -159,8 +160,8 @@ func FirstBlock(entries []block.Entry, now time.Time) (first block.Entry) {
 	})
 }
 
-// evidenceAgainst returns the evidence that led to the active block of a, or else the current evidence. Evidence for a
-// block that has expired or was removed by an operator is not used.
+// evidenceAgainst returns the evidence that led to the active block of an address, or else the current evidence.
+// Evidence for a block that has expired or was removed by an operator is not used.
 func (r *Reporter) evidenceAgainst(a netip.Addr, now time.Time) *Evidence {
 	e := r.opts.Evidence(a, FirstBlock(r.opts.Table.CoveringEntries(r.sourcePrefix(a)), now).Origin != "")
 	if e == nil {
@@ -169,7 +170,8 @@ func (r *Reporter) evidenceAgainst(a netip.Addr, now time.Time) *Evidence {
 	return redactEvidence(a, e)
 }
 
-// redactEvidence converts e, omitting everything that third parties must not see.
+// redactEvidence copies the API evidence e into an Evidence for a report, omitting everything that third parties must
+// not see.
 func redactEvidence(a netip.Addr, e *control.Evidence) *Evidence {
 	x := &Evidence{Source: a, First: e.First, Last: e.Last, Counts: map[maillog.Kind]uint32{}}
 	for name, n := range e.Counts {
@@ -185,7 +187,7 @@ func redactEvidence(a netip.Addr, e *control.Evidence) *Evidence {
 	return x
 }
 
-// DraftReport composes a report mail about a and stores it as a draft for Send.
+// DraftReport composes a report mail about the address a and stores it as a draft for Send.
 func (r *Reporter) DraftReport(ctx context.Context, a netip.Addr, to string, now time.Time) (x control.AbuseReport, err error) {
 	if err := r.checkSenderConfigured(); err != nil {
 		return x, err
@@ -217,8 +219,8 @@ func (r *Reporter) checkSenderConfigured() error {
 	return nil
 }
 
-// resolveContact returns the recipient of a report about a. It uses the to parameter if that is set, and otherwise
-// looks up the abuse contact.
+// resolveContact returns the recipient of a report about the address a. It uses the "to" parameter if that is set, and
+// otherwise looks up the abuse contact.
 func (r *Reporter) resolveContact(ctx context.Context, a netip.Addr, to string, now time.Time) (Contact, error) {
 	if to == "" {
 		defer r.opts.State.ScheduleCommit()
@@ -260,9 +262,9 @@ func (r *Reporter) DraftSpamReport(ctx context.Context, a netip.Addr, at time.Ti
 // maxNeighbours limits the number of additional attackers that a report mail lists.
 const maxNeighbours = 20
 
-// neighbourEvidence returns the evidence against other attackers in the network of a, newest first. It includes only
-// addresses with the same abuse contact, as reported by the function same, so that a small provider is not notified
-// about another provider's customers.
+// neighbourEvidence returns the evidence against other attackers in the network of the address a, newest first. It
+// includes only addresses with the same abuse contact, as decided by the callback, so that a small provider is not
+// notified about another provider's customers.
 func (r *Reporter) neighbourEvidence(a netip.Addr, same func(netip.Addr) bool, now time.Time) (list []*Evidence) {
 	lookups := 0
 	blocks, _ := r.opts.Table.Inside(Network(a), 10*maxNeighbours, now)
@@ -290,7 +292,7 @@ func toAPIReport(a netip.Addr, l *Message) control.AbuseReport {
 	return control.AbuseReport{Address: a, From: l.From.Address, To: l.To, Subject: l.Subject, Lines: lines, XARF: l.XARF}
 }
 
-// mailLimitError returns an error that explains which limit prevents a mail about a.
+// mailLimitError returns an error that explains which daily limit prevents a report mail about the address a.
 func mailLimitError(a netip.Addr, to string, f *MailUsage) error {
 	switch {
 	case !f.NetworkMail.Time.IsZero():

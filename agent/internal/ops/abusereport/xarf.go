@@ -43,8 +43,8 @@ type xarfReport struct {
 }
 
 // encodeXARF returns the machine-readable report, or nil if required data is missing. Spam is never reported in XARF,
-// because the schema requires the sender address, which is not disclosed. For a login attack the schema requires the
-// source port, which a provider needs to identify the customer behind a shared address.
+// because the schema requires the spam's sender address, which reports do not disclose. For a login attack the schema
+// requires the source port, which a provider needs to identify the customer behind a shared address.
 func encodeXARF(e *Evidence, from Sender) []byte {
 	at := -1
 	var lines []string

@@ -7,7 +7,7 @@ import (
 	"unicode"
 )
 
-// An account is a name with at least one successful login. It is stored as JSON. Times are Unix times in seconds.
+// An account is a login name with at least one successful login. It is stored as JSON. Times are Unix times in seconds.
 type account struct {
 	Name            string           `json:"name"`
 	Aliases         []string         `json:"also,omitempty"` // other login names; see aliasDetector
@@ -15,7 +15,7 @@ type account struct {
 	LastLogin       uint32           `json:"last"`
 	Networks        []loginNetwork   `json:"places,omitempty"`
 	FailingNetworks []failingNetwork `json:"failing,omitempty"`
-	EvictedNetworks *distinctWindow  `json:"more,omitempty"` // networks that were evicted from Networks
+	EvictedNetworks *distinctWindow  `json:"more,omitempty"` // approximate set of the networks that no longer fit in Networks
 	// Attack is a copy of the ongoing brute-force attack. It is set only while the account is saved or restored.
 	Attack *attack `json:"guess,omitempty"`
 
@@ -29,8 +29,8 @@ type loginNetwork struct {
 	FirstLogin uint32 `json:"first"`
 	LastLogin  uint32 `json:"last"`
 	ActiveDays uint32 `json:"days"`
-	// Untrusted is set if the account had too many new networks on one day. Logins from such a network do not make it a
-	// known network for other accounts.
+	// Untrusted is set if the account first used this network on a day with too many new networks. Logins from such a
+	// network do not make it trusted for other accounts.
 	Untrusted bool `json:"doubt,omitempty"`
 
 	isIndexed bool
@@ -80,7 +80,7 @@ func (a *account) recordFailures(s source, n int, at uint32, known bool) {
 
 // evictFailingNetwork removes the oldest record of failures from a network without successful logins, and reports
 // whether it made room. Failures from a network with successful logins indicate an outdated saved password, so they are
-// evicted only for another such network (forKnown).
+// evicted only if forKnown is true, meaning that the new record is also for such a network.
 func (a *account) evictFailingNetwork(forKnown bool) bool {
 	oldest := -1
 	for i, f := range a.FailingNetworks {
@@ -106,7 +106,7 @@ func (a *account) evictFailingNetwork(forKnown bool) bool {
 type accountSet struct {
 	shards               [numShards]shard
 	count                int
-	evictedWindowSeconds uint32                  // window length of account.EvictedNetworks, in seconds
+	evictedWindowSeconds uint32                  // period length of each account's EvictedNetworks set, in seconds
 	aliases              map[string]string       // maps an alias to the account's name
 	accountsPerSource    map[source]int          // number of accounts that log in from each source
 	usersPerNetwork      map[source]networkUsers // accounts per network, excluding networks marked as untrusted
@@ -214,8 +214,8 @@ func (p *accountSet) setIndexed(x *loginNetwork, on bool) {
 	p.usersPerNetwork[network] = c
 }
 
-// evictNetwork moves the account's least recently used network into its sketch of evicted networks. Some accounts have
-// hundreds of networks, such as a login shared by all tills of a retail chain.
+// evictNetwork moves the account's least recently used network into its approximate set of evicted networks. Some
+// accounts have hundreds of networks, such as a login shared by all cash registers of a retail chain.
 func (p *accountSet) evictNetwork(a *account, at uint32) {
 	oldest := 0
 	for i := range a.Networks {
@@ -264,8 +264,8 @@ func (p *accountSet) recordLogin(a *account, s source, at uint32) (isNew bool) {
 	return isNew
 }
 
-// sweep deletes a shard's records that are older than retention, and removes networks from the index after
-// knownNetworkTTL.
+// sweep deletes a shard's records that are older than retention. Networks without a login for knownNetworkTTL are
+// removed from the per-source and per-network account counts.
 func (p *accountSet) sweep(x *shard, now, retention uint32) {
 	for _, a := range x.accounts {
 		old := func(at uint32) bool { return !isRecent(at, now, retention) }

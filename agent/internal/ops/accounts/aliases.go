@@ -50,7 +50,8 @@ func (t *aliasDetector) observeLogin(p *accountSet, a *account, s source, at uin
 	p.mergeAccounts(x.shortName, x.longName)
 }
 
-// mergeAccounts merges the account named short into the account named long.
+// mergeAccounts merges two accounts that belong to one user. The short name, such as "anna", becomes an alias of the
+// long name, such as "anna@example.org".
 func (p *accountSet) mergeAccounts(short, long string) {
 	from, to := p.find(short), p.find(long)
 	if from == nil || to == nil || from == to {

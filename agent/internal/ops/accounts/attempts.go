@@ -60,7 +60,7 @@ func (t *attemptLimiter) evict(now uint32) {
 	}
 }
 
-// HasLoginsFrom reports whether the network of a has had a recent successful login.
+// HasLoginsFrom reports whether the network that contains the address a has had a recent successful login.
 func (tr *Tracker) HasLoginsFrom(a netip.Addr) bool {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()

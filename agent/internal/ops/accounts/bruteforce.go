@@ -12,7 +12,7 @@ type attack struct {
 	LastFailure      uint32 `json:"last"`
 	ExpiresAt        uint32 `json:"until"` // end of the attack unless more failures arrive
 	Failures         uint32 `json:"failures"`
-	SavedSourceCount uint32 `json:"sources,omitempty"` // number of attacking sources counted before the last agent restart
+	SavedSourceCount uint32 `json:"sources,omitempty"` // number of attacking addresses counted before the agent last restarted
 }
 
 // startTimeIfActive returns the start time of the attack, or 0 if it is not active.
@@ -46,15 +46,15 @@ func newFailureCount() *failureCount {
 	return &failureCount{sources: distinctWindow{periodSeconds: hour / 2}, networks: distinctWindow{periodSeconds: day / 2}}
 }
 
-// A distinctWindow estimates the number of distinct values in the current and the previous period. Its exported fields
-// can be stored as JSON.
+// A distinctWindow estimates the number of distinct values in a sliding time window, which consists of the current and
+// the previous fixed-length period. Its exported fields can be stored as JSON.
 type distinctWindow struct {
 	Period   uint32                 `json:"number"` // number of the current period since the Unix epoch
 	Current  sketch.DistinctCounter `json:"now"`
 	Previous sketch.DistinctCounter `json:"old"`
 
 	periodSeconds uint32 // length of a period in seconds
-	count         int    // cached count for both periods, if countValid is set
+	count         int    // cached number of distinct values; valid only if countValid is set
 	countValid    bool
 }
 
@@ -98,8 +98,8 @@ func (w *distinctWindow) len(at uint32) int {
 	return w.count
 }
 
-// A failureTable tracks the names with the most failed logins. Accounts and other names are stored separately, so that
-// nonexistent names cannot evict accounts.
+// A failureTable tracks the login names with the most failed logins. Names that have never logged in successfully are
+// stored separately, so that nonexistent names cannot evict real accounts.
 type failureTable struct {
 	accounts, otherNames *sketch.TopK[string, *failureCount]
 	lastDecayHour        uint32
@@ -155,8 +155,8 @@ func (t *failureTable) decay(now uint32) {
 	}
 }
 
-// countUntrustedFailure counts a failed login from a source that is not trusted for the account, and starts or extends
-// an attack if a threshold is reached.
+// countUntrustedFailure counts a failed login from a source that is not trusted for the account. If enough distinct
+// sources or networks have failed, it marks the account as under attack or extends the attack's expiry.
 func (tr *Tracker) countUntrustedFailure(t *failureCount, name string, s source, at uint32) {
 	t.sources.add(tr.seededHash(uint64(s)), at)
 	t.networks.add(tr.seededHash(uint64(s.network())), at)
@@ -208,7 +208,7 @@ func (t *failureTable) all() iter.Seq2[string, *failureCount] {
 	}
 }
 
-// promoteToAccount moves the failureCount of name to the table of accounts after its first successful login.
+// promoteToAccount moves a login name's failure counts from otherNames to accounts, after its first successful login.
 func (t *failureTable) promoteToAccount(name string) {
 	c := t.otherNames.Get(name)
 	if c == nil {

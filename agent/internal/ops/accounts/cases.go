@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	maxQueueIDs       = 2000    // maximum number of queue IDs per case; the newest are retained
-	newNetworkCaseTTL = 7 * day // how long a case about a new network stays open
+	maxQueueIDs       = 2000    // maximum number of MTA queue IDs stored with an incident; the newest are retained
+	newNetworkCaseTTL = 7 * day // how long an incident about a login from a new network stays open
 )
 
 // OpenCase opens a case, which is an incident for an operator to review, at the time c.Since. If a case with the same
@@ -22,7 +22,7 @@ func (tr *Tracker) OpenCase(c control.AccountCase) (isNew bool) {
 	return len(result.Cases) > 0
 }
 
-// CloseCase closes the login's open case of the given kind, if there is one.
+// CloseCase closes the login's open incident of the given kind, if there is one.
 func (tr *Tracker) CloseCase(login, kind string) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
@@ -74,8 +74,8 @@ func (tr *Tracker) openCase(c control.AccountCase, result *Result) {
 	result.Cases = append(result.Cases, c)
 }
 
-// caseToEvict returns the index of the case to drop when the list is full. Attackers can open any number of brute-force
-// cases, which must not displace other cases.
+// caseToEvict returns the index of the incident to drop when the list is full. It prefers closed incidents and then
+// brute-force incidents, because attackers can cause any number of those and must not displace the rest.
 func (tr *Tracker) caseToEvict() int {
 	i := slices.IndexFunc(tr.cases, func(c control.AccountCase) bool { return c.Done })
 	if i < 0 {
@@ -84,7 +84,7 @@ func (tr *Tracker) caseToEvict() int {
 	return max(i, 0)
 }
 
-// sweepCases closes the cases that have ended and deletes those older than the retention period.
+// sweepCases closes the incidents that have ended and deletes those older than the retention period.
 func (tr *Tracker) sweepCases(now uint32) {
 	for i := range tr.cases {
 		c := &tr.cases[i]

@@ -12,7 +12,8 @@ const (
 	// The network threshold allows for five phones that each get a new IPv6 network about twenty times a day.
 	attackNetworkThreshold = 150 // distinct networks per day
 
-	// An active attack continues at a lower threshold. Otherwise a slow attack would start and end every hour.
+	// Once detected, an attack stays active while at least ongoingAttackThreshold distinct sources fail per hour.
+	// Without this lower threshold, a slow attack would start and end every hour.
 	ongoingAttackThreshold = attackSourceThreshold / 4
 
 	// Once this node has seen minLocalFailingSources failing sources for a login, it adds the counts of its peers. Each
@@ -34,9 +35,9 @@ type attemptLimit struct {
 
 // attemptLimits holds the limit on failed logins for each trust level, as {burst size, seconds per additional attempt}.
 var attemptLimits = [...]attemptLimit{
-	trustNone: {1, 3600}, // each address of an attacker gets one guess
-	// Names such as "info" are under constant attack. A user who sets up a phone with info instead of info@example.org
-	// needs a few attempts, because the mail client tries several login methods.
+	trustNone: {1, 3600}, // a source without any successful login gets one guess
+	// Names such as "info" are under constant attack. A user who enters "info" instead of "info@example.org" when
+	// setting up a phone needs a few attempts, because the mail client tries several login methods.
 	trustUnknownName:  {4, 900},
 	trustKnownNetwork: {5, 120}, // allows for typos, and for a phone that retries IMAP and SMTP every five minutes
 	// After a password change, all devices in a household fail at once and again every few minutes, so this limit
@@ -53,12 +54,13 @@ const (
 	// as a webmail server, an office or a large household.
 	minSharedSourceAccounts = 3
 
-	// maxNewNetworksPerDay limits how many networks one account can make known in a day. Otherwise an attacker with a
-	// valid account could gain trust for every network by logging in from it. Travelling users stay below the limit.
+	// maxNewNetworksPerDay limits how many networks can become trusted in a day through logins to one account.
+	// Otherwise an attacker with a valid account could gain trust for every network by logging in from it. Travelling
+	// users stay below the limit.
 	maxNewNetworksPerDay = 10
 
-	// learningPeriod is the time after the first recorded login during which a Tracker cannot tell which networks are
-	// new.
+	// learningPeriod is how long after its first recorded login a Tracker has too little history to decide whether a
+	// network is new for an account.
 	learningPeriod = 7 * day
 
 	// Two names that log in from one source within maxAliasLoginGap are assumed to belong to one mail client, which
@@ -68,13 +70,13 @@ const (
 
 // These limits bound the memory use of a Tracker.
 const (
-	maxAccounts          = 1 << 17 // the accounts with the oldest last login are evicted first
+	maxAccounts          = 1 << 17 // tracked accounts; those with the oldest last login are evicted first
 	maxLoginNetworks     = 32      // networks with successful logins per account
 	maxFailingNetworks   = 16      // networks with failed logins per account
 	maxNameLen           = 254     // bytes in a login name
 	maxCountedAccounts   = 2048    // accounts whose failures are counted
 	maxCountedOtherNames = 512     // nonexistent names whose failures are counted
-	maxAttemptBuckets    = 1 << 16 // token buckets of sources that may fail more than once
+	maxAttemptBuckets    = 1 << 16 // token buckets for failed logins, one per login name and source
 	maxEarlyFailures     = attackSourceThreshold + 4
 	maxCases             = 1000
 )
@@ -83,7 +85,7 @@ const (
 	hour = 3600 // in seconds
 	day  = 24 * hour
 
-	// A failed login starts a new streak of failures if the previous one is more than failureStreakGap ago. The gap is
-	// long enough to span a weekend, when offices are closed.
+	// A failed login starts a new streak if more than failureStreakGap seconds have passed since the previous failure.
+	// The gap is long enough to span a weekend, when offices are closed.
 	failureStreakGap = 4 * day
 )

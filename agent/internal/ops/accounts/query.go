@@ -136,7 +136,8 @@ func (tr *Tracker) describeAccount(name string, now uint32) control.Account {
 	return x
 }
 
-// countOtherAccounts returns the number of accounts other than a that log in from the network of s.
+// countOtherAccounts returns the number of accounts that log in from the network of the source s, not counting the
+// account a.
 func (tr *Tracker) countOtherAccounts(a *account, s source) int {
 	n := tr.accounts.usersPerNetwork[s.network()].accountCount
 	if p := a.findNetwork(s); p != nil && p.isIndexed && !p.Untrusted {
@@ -172,7 +173,7 @@ func (tr *Tracker) AccountsUnderAttack(now time.Time) (list []control.Account) {
 	return list
 }
 
-// OpenCases returns the open cases of the given kind that began after since, oldest first.
+// OpenCases returns the open incidents of the given kind that began after the given time, oldest first.
 func (tr *Tracker) OpenCases(kind string, since time.Time) (list []control.AccountCase) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()

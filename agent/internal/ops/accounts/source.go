@@ -70,6 +70,6 @@ func timeFromUnix(sec uint32) time.Time {
 	return time.Unix(int64(sec), 0).UTC()
 }
 
-// isRecent reports whether the timestamp at is less than span seconds old. It returns false for timestamps more than an
+// isRecent reports whether the Unix time "at" is less than span seconds old. It returns false for times more than an
 // hour in the future, which come from a wrong wall clock.
 func isRecent(at, now, span uint32) bool { return at != 0 && at <= now+hour && now < at+span }

@@ -29,8 +29,8 @@ type storedMetadata struct {
 
 func shardKey(n int) string { return fmt.Sprintf("accounts/%02x", n) }
 
-// Save calls put for changed records, which Restore can load. A nil val deletes the record. Each call saves only some
-// of the changes, unless ForceSave was called.
+// Save passes changed records to put, in the format that Restore loads. A nil val means that the record is to be
+// deleted. Each call saves only some of the changes, unless ForceSave was called.
 func (tr *Tracker) Save(put func(name string, val []byte), now time.Time) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
@@ -85,8 +85,8 @@ func (tr *Tracker) encodeShard(x *shard) []byte {
 	return v
 }
 
-// Restore loads the records that Save wrote. saved returns a record by name, or nil if there is none. If a record is
-// damaged, Restore loads the others and returns an error.
+// Restore loads the records that Save wrote. The saved callback returns a record by name, or nil if there is none. If a
+// record is damaged, Restore loads the others and returns an error.
 func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) (err error) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()

@@ -50,13 +50,14 @@ func (tr *Tracker) seededHash(x uint64) uint64 { return maphash.Comparable(tr.se
 type Result struct {
 	SourcesToBlock []netip.Addr          // sources to block for BlockDuration
 	AttackSources  int                   // estimated number of addresses in the attack
-	Cases          []control.AccountCase // newly opened cases
+	Cases          []control.AccountCase // newly opened incidents for an operator to review
 }
 
-// Observe records a login event that was read at now.
+// Observe records a successful or failed login. The now parameter is the time at which its log line was read.
 func (tr *Tracker) Observe(e *maillog.Event, now time.Time) (result Result) {
 	switch e.Kind {
-	// An Other event with a Login supplies the name for a failure that another program logged without it.
+	// An event of kind maillog.Other that has a login name completes a failure that another program logged without the
+	// name.
 	case maillog.AuthSuccess, maillog.Other:
 	case maillog.AuthFailure:
 		if e.PasswordUnchecked {
@@ -91,7 +92,8 @@ func (tr *Tracker) Observe(e *maillog.Event, now time.Time) (result Result) {
 	return result
 }
 
-// recordLogin records a successful login, and opens a case if it comes from a new network during an attack.
+// recordLogin records a successful login. If it comes from a new network while the account is under attack, recordLogin
+// opens an incident for an operator to review.
 func (tr *Tracker) recordLogin(name string, s source, at uint32, result *Result) {
 	if tr.firstLogin == 0 || at < tr.firstLogin {
 		tr.firstLogin, tr.metadataDirty = at, true
@@ -127,7 +129,7 @@ func (tr *Tracker) attemptKeyFor(name string, s source) attemptKey {
 	return attemptKey{maphash.String(tr.seed, name), s}
 }
 
-// recordFailures records n failed logins and adds the resulting blocks and cases to result.
+// recordFailures records n failed logins and adds the resulting blocks and incidents to result.
 func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, result *Result) {
 	a := tr.accounts.find(name)
 	if a != nil {
@@ -166,8 +168,8 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 	}
 }
 
-// attackCaseText describes a brute-force case to operators. It omits the number of attacking addresses, which would
-// change every minute.
+// attackCaseText is the description of a brute-force incident that operators see. It omits the number of attacking
+// addresses, which would change every minute.
 const attackCaseText = "its password is guessed from many addresses"
 
 // addSourceToBlock adds s to result.SourcesToBlock, unless many accounts log in from that source.

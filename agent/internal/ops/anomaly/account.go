@@ -18,9 +18,9 @@ type account struct {
 // isLearning reports whether the account is so new that its usual networks are still being learned.
 func (a *account) isLearning(now uint32) bool { return now-a.firstSeen <= networkLearningDays*day }
 
-const numPeriods = 6 // the retention time is divided into this many periods
+const numPeriods = 6 // an account's history is divided into this many periods, which expire one at a time
 
-// A signalRate counts how often a signal was checked and how often it was present.
+// A signalRate counts how often a sign of compromise was checked for (Total) and how often it was present (Hits).
 type signalRate struct{ Total, Hits uint8 }
 
 func (t *signalRate) halve() { t.Total, t.Hits = t.Total-t.Total/2, t.Hits-t.Hits/2 }
@@ -61,7 +61,7 @@ type sender struct {
 	Period             uint32              // number of the newest period since the Unix epoch
 	Day                uint16              // current day since the Unix epoch
 	Today              profile
-	RecipientsToday    sketch.Hashes128    // recipients seen today
+	RecipientsToday    sketch.Hashes128    // set of today's recipients
 	Hour               uint32              // current hour since the Unix epoch
 	RecipientsPrevHour uint32              // recipients in the previous hour
 	RecipientsThisHour uint32              // recipients in the current hour
@@ -111,7 +111,7 @@ func (s *sender) decay(now uint32) {
 	}
 }
 
-// isRoaming reports whether the account has recently been used from new networks.
+// isRoaming reports whether the account has recently been used from networks that are new to it.
 func (s *sender) isRoaming() bool { return s.networkPoints() >= minRoamingPoints }
 
 // networkPoints returns the part of the score that is due to new networks.
@@ -126,8 +126,8 @@ func (s *sender) scoreVolume(ratio float64) {
 	}
 }
 
-// countRecipient counts a recipient and returns the approximate number of recipients in the last 60 minutes. The result
-// first reports whether this is the first recipient in the current clock hour.
+// countRecipient counts a recipient. It returns the approximate number of recipients in the last 60 minutes, and
+// whether this is the first recipient in the current clock hour.
 func (s *sender) countRecipient(now uint32) (lastHour uint32, first bool) {
 	hour := now / 3600
 	first = hour > s.Hour || s.RecipientsThisHour == 0
@@ -142,8 +142,8 @@ func (s *sender) countRecipient(now uint32) (lastHour uint32, first bool) {
 	return s.RecipientsThisHour + uint32(uint64(s.RecipientsPrevHour)*uint64(3600-now%3600)/3600), first
 }
 
-// isUnusualHour reports whether the account has been inactive at this time of day. It checks the bits for the current
-// hour (now) and both adjacent hours in the bitmap of active hours.
+// isUnusualHour reports whether the account has never sent mail at this time of day. It checks the bitmap of active
+// hours for the current hour and both adjacent hours. The now parameter is in hours since the Unix epoch.
 func isUnusualHour(hours, now uint32) bool {
 	near := uint32(1)<<(now%24) | 1<<((now+1)%24) | 1<<((now+23)%24)
 	return hours&near == 0

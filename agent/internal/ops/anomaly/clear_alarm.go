@@ -6,8 +6,8 @@ import (
 )
 
 // ClearAlarm ends the alarm about an account after an operator has reviewed it, and reports whether there was one. If
-// the account's owner sent the mail, the activity is added to the baseline immediately. Otherwise the networks first
-// used since the alarm are discarded.
+// owner is true, the legitimate user sent the mail, and the activity is added to the baseline immediately. Otherwise
+// the networks first used since the alarm are discarded.
 func (d *Detector) ClearAlarm(at time.Time, owner bool, names ...string) (was bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -39,8 +39,8 @@ func (d *Detector) ClearAlarm(at time.Time, owner bool, names ...string) (was bo
 	return was
 }
 
-// currentProfile returns the account's sending behaviour since it became a suspect. After a restart, only today's
-// behaviour is available.
+// currentProfile returns the account's sending behaviour since its anomaly score became elevated. After a restart, only
+// today's behaviour is available.
 func (x *suspect) currentProfile(today *profile) profile {
 	h := *today
 	if x.recipientCount == 0 {

@@ -37,15 +37,15 @@ type Options struct {
 // A Detector holds the baselines and anomaly scores of all accounts. It is safe for concurrent use.
 type Detector struct {
 	seed          uint64
-	periodSeconds uint32 // length of a period in seconds
+	periodSeconds uint32 // length in seconds of each period into which an account's history is divided
 
 	mu                 sync.Mutex
 	accounts           accountSet
 	siteBaseline       siteBaseline
 	recipients         recipientSet
 	rejections         domainRejections
-	deferredDeliveries recentSet // pairs of message and recipient that were deferred
-	failedRecipients   recentSet // pairs of account and recipient that failed
+	deferredDeliveries recentSet // hashes of message and recipient, for deliveries that were deferred
+	failedRecipients   recentSet // hashes of account and recipient, for deliveries that failed
 	suspects           map[uint64]*suspect
 	forceSave          bool // Save must write every change
 }
@@ -116,7 +116,8 @@ func (d *Detector) ObserveDelivery(o *maillog.Outgoing) (alarm Alarm, ok bool) {
 		d.scoreRecipient(a, o, now)
 	}
 	s := a.sender
-	// The first mail client recorded for an account counts as known if the account is used from a usual network.
+	// If no mail client was recorded on an earlier day, treat this one as known, provided that the account is used from
+	// its usual networks.
 	knownClient = knownClient || isFirstClient && s.networkPoints() <= 0
 	x := d.suspectFor(key, s, o, name)
 	x.record(o, s, first, !d.recipients.isKnown(recipientHash(o)))
@@ -173,8 +174,8 @@ func isInternal(a netip.Addr) bool {
 	return a.IsLoopback() || a.IsPrivate()
 }
 
-// scoreNetwork scores the first use of a network today. An account that is still learning its usual networks gets only
-// a few points.
+// scoreNetwork updates the anomaly score when an account uses a network for the first time today. A new account, whose
+// usual networks are still being learned, gets only a few points.
 func (d *Detector) scoreNetwork(a *account, now uint32, is networkNovelty) {
 	s := a.sender
 	if !a.isLearning(now) {
@@ -208,7 +209,8 @@ func isDeliveryFailure(o *maillog.Outgoing) bool {
 	return o.Result == maillog.Bounced || o.Result == maillog.Rejected
 }
 
-// scoreRecipient scores one more recipient for time of day, volume and novelty.
+// scoreRecipient updates the account's anomaly score for one more recipient, based on the time of day, the hourly
+// volume and whether the recipient is new.
 func (d *Detector) scoreRecipient(a *account, o *maillog.Outgoing, now uint32) {
 	s := a.sender
 	usual := s.baseline()
@@ -234,7 +236,7 @@ func (d *Detector) scoreRecipient(a *account, o *maillog.Outgoing, now uint32) {
 	}
 }
 
-// scoreSignal counts one observation of a signal and adds its points.
+// scoreSignal records whether the sign of compromise x is present, and adjusts the sender's anomaly score accordingly.
 func (d *Detector) scoreSignal(s *sender, x signal, present bool) {
 	s.Today.Rates[x].recordObservation(present)
 	total, hits := signalModel[x].priorWeight, signalModel[x].priorWeight*d.siteBaseline.Rates[x]

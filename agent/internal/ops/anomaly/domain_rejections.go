@@ -11,7 +11,7 @@ type deliveryCounts struct {
 }
 
 const (
-	rejectionWindow     = 6 * 3600 // in seconds
+	rejectionWindow     = 6 * 3600 // how long a domain's rejections are counted, in seconds
 	maxRejectingDomains = 1 << 12
 	minRejections       = 3
 	minRejectionRate    = 0.2

@@ -43,7 +43,7 @@ func (t *mailClients) noneUsedBefore(day uint16) bool {
 	return true
 }
 
-// forget removes the mail clients with LastDay < before or FirstDay >= since.
+// forget removes the mail clients last used before the day "before", and those first used on or after the day "since".
 func (t *mailClients) forget(before, since uint16) {
 	for i := range t {
 		if t[i].LastDay < before || t[i].FirstDay >= since {

@@ -15,7 +15,7 @@ type networkUse struct {
 
 const (
 	maxNetworks          = 12
-	maxNetworksPerRegion = 4 // keeps a provider that changes addresses often from filling all slots
+	maxNetworksPerRegion = 4 // slots per /16 or IPv6 /32, so that a provider that changes addresses often cannot fill all slots
 	maxNewNetworksPerDay = 3 // keeps a botnet's new networks from evicting the owner's networks
 )
 
@@ -48,8 +48,8 @@ const (
 	networkOfNewProvider                     // a network of a new provider
 )
 
-// record records that the account is used from a network, and returns how new the network is. The result first reports
-// whether this is the network's first use today.
+// record records that the account is used from a network. It returns whether this is the network's first use today, and
+// how new the network is to the account.
 func (u *usualNetworks) record(net network, day uint16) (first bool, is networkNovelty) {
 	for i := range u {
 		if x := &u[i]; x.LastDay != 0 && x.Net == net {
@@ -77,7 +77,8 @@ func (u *usualNetworks) classify(net network, before uint16) networkNovelty {
 	return networkOfNewProvider
 }
 
-// slotFor returns the slot in which to store a new network, which may evict another.
+// slotFor returns the slot in which to store a new network. If no slot is free, it returns that of the network to
+// evict.
 func (u *usualNetworks) slotFor(net network, day uint16) *networkUse {
 	var all, near, fresh struct {
 		n      int
@@ -111,8 +112,8 @@ func (u *usualNetworks) slotFor(net network, day uint16) *networkUse {
 	return all.oldest
 }
 
-// classifyTodaysNetworks returns the novelty of each network first used today, omitting the account's very first
-// network.
+// classifyTodaysNetworks returns, for each network that the account first used today, whether its provider is new too.
+// It omits the account's very first network.
 func (u *usualNetworks) classifyTodaysNetworks(day uint16) (list []networkNovelty) {
 	old := false
 	for _, x := range u {

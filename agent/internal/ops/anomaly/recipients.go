@@ -10,7 +10,7 @@ type recipientSet struct {
 	period           uint32 // number of the current period
 	day              uint16
 	todaysRecipients []uint32
-	changedChunks    map[chunk]struct{} // chunks changed since the last save
+	changedChunks    map[chunk]struct{} // parts of the filters that changed since the last save
 }
 
 // A periodFilter holds the recipients of one period in a layered Bloom filter. When a layer is full, another of twice
@@ -42,8 +42,8 @@ func (r *recipientSet) isKnown(x uint32) bool {
 	return false
 }
 
-// add records that mail was sent to a recipient on the given day. A recipient of a past day becomes known immediately.
-// That happens on the first start, when Tick may run before the backfill has finished.
+// add records that mail was sent to a recipient on the given day. If that day is in the past, the recipient counts as
+// known immediately. That happens on the first start, when Tick may run while old logs are still being read.
 func (r *recipientSet) add(x uint32, on uint16) {
 	if on < r.day {
 		r.markKnown(x)

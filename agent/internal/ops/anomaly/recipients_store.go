@@ -11,8 +11,8 @@ import (
 //	habits/to/today/CHUNK       day number (4 bytes), then the day's recipient hashes
 const wordsPerChunk = firstFilterLayerWords
 
-// A chunk identifies a part of a filter by period slot, layer and index. The chunks of today's recipients use
-// todaySlot.
+// A chunk identifies a 4 kB piece of the stored recipient data: a Bloom filter (slot), a layer of that filter, and a
+// position in the layer. For today's list of recipients, slot is todaySlot.
 type chunk struct {
 	slot, layer uint8
 	index       uint16

@@ -6,15 +6,16 @@ import "math"
 type signal uint8
 
 const (
-	sigNewRecipient     signal           = iota // no local account has sent mail to the recipient before
-	sigDeliveryFailure                          // a new recipient does not exist or rejects the mail
-	sigRoamingRecipient                         // a new recipient while the account is used from a new network
-	sigNewProvider                              // the day's first use of a network whose provider is new to the account
-	sigNewNetwork                               // the day's first use of a new network of a known provider
-	sigUnusualHour                              // the first mail in an hour in which the account has never sent
-	numRateSignals                              // the preceding signals are scored against the account's own rates
-	sigHighVolume       = numRateSignals        // more recipients in an hour than ever before
-	numSignals          = sigHighVolume + 1
+	sigNewRecipient     signal = iota // no local account has sent mail to the recipient before
+	sigDeliveryFailure                // a new recipient does not exist or rejects the mail
+	sigRoamingRecipient               // a new recipient while the account is used from a new network
+	sigNewProvider                    // the day's first use of a network whose provider is new to the account
+	sigNewNetwork                     // the day's first use of a new network of a known provider
+	sigUnusualHour                    // the first mail in an hour in which the account has never sent
+	// numRateSignals counts the signals above, which are scored by comparison with the account's usual rates.
+	numRateSignals
+	sigHighVolume = numRateSignals // more recipients in an hour than ever before
+	numSignals    = sigHighVolume + 1
 )
 
 // signalModel holds the parameters of all signals. The presence or absence of a signal changes the odds that the
@@ -29,10 +30,12 @@ var signalModel = [numSignals]struct {
 	compromisedRate float64 // probability of the signal for a compromised account
 	defaultRate     float64 // probability for legitimate accounts, used until this host's own rate is learned
 	minRate         float64 // lower bound of an account's baseline rate
-	priorWeight     float64 // weight of the host-wide rate in an account's baseline, in observations
-	pointsPerBit    float64 // points per bit of evidence
-	maxCredit       float64 // maximum negative score; it does not offset the points of other signals
-	maxPoints       float64 // maximum positive score of this signal
+	// priorWeight is the number of observations that the host-wide rate counts as when it is averaged with an account's
+	// own rate.
+	priorWeight  float64
+	pointsPerBit float64 // points per bit of evidence
+	maxCredit    float64 // how far the signal's score may fall below zero; a negative score does not offset other signals
+	maxPoints    float64 // maximum positive score of this signal
 }{
 	// Spammers send to arbitrary addresses. The recipients of one mailing are not independent observations, so each new
 	// recipient earns few points.
@@ -76,21 +79,21 @@ var signalModel = [numSignals]struct {
 const (
 	alarmThresholdPoints = 100
 	alarmEndPoints       = 50 // an alarm ends when the score falls below this
-	usualNetworkMargin   = 45 // added to the alarm threshold if the account uses its usual networks
+	usualNetworkMargin   = 45 // added to the alarm threshold if the account logs in from its usual networks
 	knownClientMargin    = 90 // added to the alarm threshold if the account uses a known mail client
-	// maxMailingSize is the number of new recipients up to which knownClientMargin applies. An attacker who has stolen
-	// the password or controls the mail client sends to more recipients than this.
+	// maxMailingSize is the largest number of new recipients for which a known mail client raises the alarm threshold.
+	// An attacker who has stolen the password or controls the mail client sends to more recipients than this.
 	maxMailingSize = 500
 	// maxBccMessages is how many messages to new recipients a known mail client may send without an alarm, whatever
 	// their number of recipients. This allows a Bcc mailing to an old list.
 	maxBccMessages = 5
-	// fullRoamingPoints is the score from new networks at which usualNetworkMargin shrinks to zero. Logging in from one
-	// hotel scores about two thirds of this value.
+	// fullRoamingPoints is the score from new networks at which an account completely loses the higher alarm threshold
+	// that applies in its usual networks. Logging in from one hotel scores about two thirds of this value.
 	fullRoamingPoints = 60
 	// programThresholdReduction is subtracted from the alarm threshold for machines and programs, because they have no
 	// logins that could score points for new networks.
 	programThresholdReduction = 25
-	minRoamingPoints          = 20 // score from new networks at which an account counts as roaming
+	minRoamingPoints          = 20 // points from new networks at which an account counts as being away from its usual networks
 	// warmupMargin is added to the alarm threshold for the first warmupDays after this host's first observed message,
 	// while all recipients and networks are still new.
 	warmupMargin        = 40
@@ -100,8 +103,8 @@ const (
 	// learningNetworkPoints is the score for each new provider, other than the first, while an account's usual networks
 	// are being learned.
 	learningNetworkPoints = 5
-	// ignoredAlarmTimeout is the time in seconds after which an alarm that no operator has cleared stops keeping the
-	// account's activity out of its baseline.
+	// ignoredAlarmTimeout is the time in seconds after which an alarm that no operator has cleared counts as ignored.
+	// From then on, the account's activity is added to its baseline again.
 	ignoredAlarmTimeout = 7 * day
 )
 

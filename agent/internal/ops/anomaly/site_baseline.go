@@ -12,8 +12,8 @@ type siteBaseline struct {
 }
 
 const (
-	siteAveragingDays  = 2000 // time constant of the moving average, in account-days
-	defaultPeakPerHour = 20   // recipients per hour, until the site's peak is learned
+	siteAveragingDays  = 2000 // the moving average spans about this many samples; each account contributes one a day
+	defaultPeakPerHour = 20   // assumed peak of recipients per hour, until the real value for this host is learned
 	minPeakPerHour     = 5    // lower bound of the usual peak, so that mail to a few recipients is never unusual
 	peakQuantile       = 0.9
 )
@@ -34,7 +34,7 @@ func (s *siteBaseline) addDailyProfile(h *profile) {
 			s.Rates[i] += (float64(t.Hits)/float64(t.Total) - s.Rates[i]) * weight
 		}
 	}
-	if h.PeakPerHour > 0 { // small logarithmic steps converge on the quantile
+	if h.PeakPerHour > 0 { // estimate the quantile incrementally, by a small multiplicative step per sample
 		step := -(1 - peakQuantile)
 		if float64(h.PeakPerHour) > s.PeakPerHour {
 			step = peakQuantile

@@ -39,8 +39,8 @@ type storedAccount struct {
 
 func shardKey(n int) string { return fmt.Sprintf("habits/%03x", n) }
 
-// Save calls put for changed records, which Restore can load. A nil val deletes the record. Each call saves only some
-// of the changes, unless ForceSave was called.
+// Save passes changed records to put, in the format that Restore loads. A nil val means that the record is to be
+// deleted. Each call saves only some of the changes, unless ForceSave was called.
 func (d *Detector) Save(put func(name string, val []byte)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -138,8 +138,8 @@ func (s *sender) isValid() bool {
 	return !slices.ContainsFunc(s.Points[:], func(p float32) bool { return math.IsNaN(float64(p)) || math.IsInf(float64(p), 0) })
 }
 
-// Restore loads the records that Save wrote. saved returns a record by name, or nil if there is none. If a record is
-// damaged, Restore loads the others and returns an error.
+// Restore loads the records that Save wrote. The saved callback returns a record by name, or nil if there is none. If a
+// record is damaged, Restore loads the others and returns an error.
 func (d *Detector) Restore(saved func(name string) []byte, at time.Time) (err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

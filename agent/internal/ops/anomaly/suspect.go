@@ -26,16 +26,17 @@ type suspect struct {
 	sentAtUnusualHour bool
 	recipientsByPath  map[string]int // recipient count by path of the sending program
 	queueIDs          []string
-	alarmRecipients   []uint32 // recipients during the alarm; see Detector.ClearAlarm
+	alarmRecipients   []uint32 // recipient hashes during the alarm; they become known recipients if the alarm was false
 	predatesRestart   bool     // the alarm predates a restart, so its details are lost
 	updated           bool     // changed since the last call of UpdatedAlarms
 }
 
 const (
-	maxSuspects        = 1 << 12
-	maxProgramPaths    = 100
-	maxQueueIDs        = 2000          // limits the queue IDs in an alarm
-	maxDeliveredIDs    = 200           // once a suspect has this many queue IDs, only those of undelivered messages are added
+	maxSuspects     = 1 << 12
+	maxProgramPaths = 100
+	maxQueueIDs     = 2000 // limits the queue IDs in an alarm
+	// Once maxDeliveredIDs queue IDs are recorded for an account, only those of undelivered messages are added.
+	maxDeliveredIDs    = 200
 	suspectIdleTimeout = 6 * time.Hour // idle time after which a suspect's collected details are discarded
 	minSuspectPoints   = 5             // score at which an account becomes a suspect
 )
@@ -50,8 +51,8 @@ type Alarm struct {
 	QueueIDs []string // MTA queue IDs of the messages, oldest first
 }
 
-// suspectFor returns the suspect record of a sender. The record is retained only if the sender has an alarm or at least
-// minSuspectPoints.
+// suspectFor returns the record in which details for a possible alarm about a sender are collected. The record is
+// retained only if the sender has an alarm or a score of at least minSuspectPoints.
 func (d *Detector) suspectFor(key uint64, s *sender, o *maillog.Outgoing, name string) *suspect {
 	x := d.suspects[key]
 	if s.AlarmedAt == 0 && s.totalPoints() < minSuspectPoints {
@@ -70,7 +71,8 @@ func (d *Detector) suspectFor(key uint64, s *sender, o *maillog.Outgoing, name s
 	return x
 }
 
-// evictSuspect removes a suspect without an alarm, or all suspects if each has one.
+// evictSuspect makes room by removing the record of one account that has no alarm. If every account has an alarm, it
+// removes all records.
 func (d *Detector) evictSuspect() {
 	for k := range d.suspects {
 		if a := d.accounts.find(k); a == nil || a.sender == nil || a.sender.AlarmedAt == 0 {
@@ -135,7 +137,7 @@ func (d *Detector) recordDeferred(key uint64, o *maillog.Outgoing) {
 	}
 }
 
-// buildAlarm builds the Alarm from the suspect's details.
+// buildAlarm builds an Alarm from the details collected about the account.
 func (x *suspect) buildAlarm(s *sender) Alarm {
 	return Alarm{Kind: x.kind, Name: x.name, Path: x.dominantProgramPath(), RaisedAt: time.Unix(int64(s.AlarmedAt), 0), Text: x.describe(s), QueueIDs: slices.Clone(x.queueIDs)}
 }

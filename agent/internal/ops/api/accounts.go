@@ -39,7 +39,7 @@ func NewAccountHandler(o AccountOptions) *AccountHandler { return &AccountHandle
 // Accounts serves `mxshieldctl accounts`.
 func (h *AccountHandler) Accounts(login string) (control.Accounts, error) {
 	now := h.opts.Table.TrustedNow(time.Now())
-	h.opts.Monitor.UpdateCompromisedCases(now) // lets `accounts queue` see the messages of the last minute
+	h.opts.Monitor.UpdateCompromisedCases(now) // so that `mxshieldctl accounts queue` lists the messages of the last minute too
 	a := h.opts.Monitor.QueryAccounts(login, now)
 	h.opts.Monitor.AddMailStats(&a, now)
 	events, maxEvents := h.opts.Pipeline.Events(), uint64(0)
@@ -67,7 +67,7 @@ func otherMatchingLogins(list []control.Account, login string) (others []string)
 	return others
 }
 
-// ClearAccount serves `mxshieldctl accounts clear`, which closes the open cases of an account.
+// ClearAccount serves `mxshieldctl accounts clear`, which closes the open incidents of an account.
 func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control.Done, error) {
 	now := h.opts.Table.TrustedNow(time.Now())
 	var open []control.AccountCase

@@ -51,7 +51,7 @@ type PublicHandler struct{ opts PublicOptions }
 // NewPublicHandler returns a new PublicHandler that uses the dependencies in o.
 func NewPublicHandler(o PublicOptions) *PublicHandler { return &PublicHandler{o} }
 
-// Policy returns the public summary of this host's blocking policy, based on its config.
+// Policy returns the public summary of how this host blocks senders, based on its config.
 func (h *PublicHandler) Policy() (control.Policy, error) {
 	c := h.opts.Config
 	if err := h.opts.Page.CheckEnabled(); err != nil {
@@ -120,7 +120,7 @@ func (h *PublicHandler) ReadMessage(text string) (m control.MessageAnswer, err e
 	}
 	for _, r := range q.Rejections {
 		if r.By.Name != "" && !strings.Contains(r.By.Name, ".") || r.Reply == "" && !r.NoResponse {
-			continue // skip log lines, because they could come from any server
+			continue // skip rejections that were pasted from a log, because the log could be any server's
 		}
 		ours := slices.Contains(addrs, r.By.Addr) || r.By.Name != "" && (takesMail(r.By.Name) || slices.Contains(hosts, r.By.Name)) || !r.By.Known() && toUs
 		switch {
@@ -189,7 +189,8 @@ func (h *PublicHandler) checkSender(ctx context.Context, source netip.Prefix, do
 	})
 	var answers []dnslist.Answer
 	if e := h.opts.Lists.Engine(); e != nil && !slices.ContainsFunc(e.Status().Zones, func(z dnslist.ZoneStatus) bool { return 2*z.BudgetLeft < z.DailyBudget }) {
-		answers = e.Report(ctx, a) // queried only while half of each list's daily quota remains for filtering
+		// Query the DNSBLs only while at least half of each daily quota remains, to reserve the rest for filtering.
+		answers = e.Report(ctx, a)
 	}
 	if h.opts.MTARejects != nil {
 		answers = append(answers, h.opts.MTARejects.Report(ctx, a)...)

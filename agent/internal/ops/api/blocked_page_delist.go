@@ -8,7 +8,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
-// OwnBlock returns the details of the block that a sender's link token refers to.
+// OwnBlock returns the details of the block that a token refers to. A blocked sender receives the token in the link to
+// the page for blocked senders.
 func (h *PublicHandler) OwnBlock(token string) (o control.OwnBlock, err error) {
 	now := time.Now()
 	t, err := h.opts.Page.VerifyToken(token, now)
@@ -18,8 +19,8 @@ func (h *PublicHandler) OwnBlock(token string) (o control.OwnBlock, err error) {
 	return h.opts.Page.BlockInfo(t.Source, now), nil
 }
 
-// EndOwnBlock performs self-service delisting for a blocked sender. Unlike a manual unblock, it grants no grace period,
-// and the source keeps half of its score.
+// EndOwnBlock performs self-service delisting for a blocked sender. Unlike a manual unblock, it leaves the source half
+// of its score and does not protect it from being blocked again at once.
 func (h *PublicHandler) EndOwnBlock(token string) (o control.OwnBlock, err error) {
 	now := time.Now()
 	t, err := h.opts.Page.VerifyToken(token, now)

@@ -14,7 +14,7 @@ import (
 // commandBatchSize is the number of commands stored in one transaction. Other requests can be served between batches.
 const commandBatchSize = 2000
 
-// Orders applies a list of block, unblock and allowlist commands.
+// Orders applies a list of block, unblock and allowlist commands and returns a summary of the results.
 func (h *Editor) Orders(who string, list []control.Order) (control.OrderSummary, error) {
 	var known control.OrderSummary
 	sum, counts, err := h.applyInBatches(who, h.filterKnownSenders(list, &known))

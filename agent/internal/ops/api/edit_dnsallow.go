@@ -14,9 +14,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// This file handles the DNS-based allowlist entries that operators create with `allow add`. They apply only to this
-// host, because a name may resolve differently on other hosts, and other releases in the cluster do not support such
-// entries.
+// This file handles the DNS-based allowlist entries that operators create with `mxshieldctl allow add`. They apply only
+// to this host, because a name may resolve differently on other hosts, and peers may run a release that does not
+// support such entries.
 
 // allowLookupTimeout is how long `allow add` waits for DNS. A name that has not resolved by then is retried later.
 const allowLookupTimeout = 5 * time.Second

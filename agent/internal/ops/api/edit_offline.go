@@ -18,8 +18,8 @@ import (
 
 const offlinePollInterval = 5 * time.Second // time between scans for new command files
 
-// OfflineCommands applies the commands that were issued while no agent was responding. It checks for them at startup,
-// before the BPF maps are filled, and periodically afterwards, because an agent may hang and recover.
+// OfflineCommands applies the commands that mxshieldctl queued in files while no agent was responding. It checks for
+// them at startup, before the BPF maps are filled, and periodically afterwards, because an agent may hang and recover.
 type OfflineCommands struct {
 	editor         *Editor
 	dir            string
@@ -55,7 +55,7 @@ func (o *OfflineCommands) ApplyPending() {
 			continue
 		}
 		if err := o.Apply(w.Orders...); err != nil {
-			o.processedFiles[w.Path] = true // keep the file, so that the next agent applies it again
+			o.processedFiles[w.Path] = true // skip the file from now on, but leave it on disk to be applied again after a restart
 			o.warnings.Warn("order "+w.Path, "an order that was given without an agent could not be written to the state file", err)
 			continue
 		}

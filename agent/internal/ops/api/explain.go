@@ -54,7 +54,7 @@ type ExplainerOptions struct {
 	Networks   *Networks
 }
 
-// Explainer serves the why and lookup commands and helpdesk queries.
+// Explainer serves `mxshieldctl why`, `mxshieldctl lookup` and helpdesk queries.
 type Explainer struct{ opts ExplainerOptions }
 
 // NewExplainer returns a new Explainer that uses the dependencies in o.
@@ -124,7 +124,7 @@ func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Tim
 		w.Known = policy.Evidence(source, &a.Evidence, h.opts.Pipeline.SampleLines(p.Addr()))
 		c := w.Decision.Clear
 		if e := w.Evidence; e != nil && (c == nil || !c.IsDelisting()) && e.Last.Equal(w.Known.Last) && maps.Equal(e.Counts, w.Known.Counts) {
-			w.Known = nil // nothing happened since the block, so Known would duplicate Evidence
+			w.Known = nil // nothing happened since the block, so the Known field would duplicate the Evidence field
 		} else if w.Known.Score == 0 && w.Known.Accepted == 0 && len(w.Known.Counts) == 0 {
 			w.Known = nil // the score was reset by an unblock
 		}

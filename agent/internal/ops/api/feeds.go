@@ -23,7 +23,7 @@ func (h *FeedHandler) SetFeed(who string, r control.FeedRequest, list block.Pref
 // RemoveFeed removes the named feed.
 func (h *FeedHandler) RemoveFeed(who, name string) error { return h.store.RemoveFeed(who, name) }
 
-// AcceptFeed applies a feed update that was held back.
+// AcceptFeed applies a feed update that was held back for an operator's approval.
 func (h *FeedHandler) AcceptFeed(who, name string) (control.Done, error) {
 	return h.store.AcceptFeed(who, name)
 }

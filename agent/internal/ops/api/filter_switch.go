@@ -58,8 +58,9 @@ func (h *Switch) Off(who, reason string) (string, error) {
 	return words, nil
 }
 
-// syncAuditTrail persists the audit record of switching filtering off or on. A failure is only logged: a full disk must
-// not stop an operator who is locked out, and the status already warns about it.
+// syncAuditTrail persists the audit record of switching filtering off or on. A failure is only logged, because a full
+// disk must not prevent a locked-out operator from switching filtering off, and the status already warns about the
+// disk.
 func (h *Switch) syncAuditTrail() {
 	if err := h.opts.State.Sync(); err != nil {
 		h.opts.Log.Warn("the history does not say who switched the shield off or on", "error", err)

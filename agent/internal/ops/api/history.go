@@ -42,7 +42,7 @@ func NewDropHistory(o HistoryOptions) *DropHistory {
 const (
 	historyKey            = "history"        // state file key; release 0.1.0 ignores it
 	historySampleInterval = 10 * time.Second // time between readings of the counters
-	historySaveInterval   = 10 * time.Minute // time between saves, and thus the most that a crash loses
+	historySaveInterval   = 10 * time.Minute // time between saves; a crash loses at most this much history
 )
 
 // Run samples the counters and saves the history periodically until ctx is done.
@@ -71,7 +71,7 @@ func (c *DropHistory) SaveHistory() { c.opts.State.Put(historyKey, c.series.Enco
 func (c *DropHistory) RecordTotals(now time.Time) {
 	drops, err := c.totalDrops()
 	if err != nil {
-		return // the status already reports this error
+		return // `mxshieldctl status` already reports unreadable counters
 	}
 	t := Totals{Drops: drops, ActiveBlocks: c.opts.Table.Count(now).Blocks}
 	t.BlocksCreated = c.opts.Pipeline.BlocksMade()

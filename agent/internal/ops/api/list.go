@@ -19,7 +19,7 @@ type ListOptions struct {
 	Registry *allowlist.Registry
 }
 
-// ListHandler serves the list and watch commands.
+// ListHandler serves `mxshieldctl list` and `mxshieldctl watch`.
 type ListHandler struct{ opts ListOptions }
 
 // NewListHandler returns a new ListHandler that uses the dependencies in o.

@@ -136,8 +136,8 @@ const (
 	reverseLookupTimeout = time.Second
 )
 
-// Writers returns the known senders in a network or AS, whose mail would be affected if it were blocked. It implements
-// control.NetworkAgent.
+// Writers returns the known senders in a network or AS, that is, the sources of accepted mail that blocking it would
+// affect. It implements control.NetworkAgent.
 func (n *Networks) Writers(ctx context.Context, area control.NetworkSelector) (w control.KnownSenders, err error) {
 	var nets block.Prefixes
 	if area.Prefix.IsValid() {

@@ -203,8 +203,8 @@ func (g *networkGrouper) addBlock(b *block.Blocked, drops uint64) {
 // group for the /16. If there is only one such /24, it keeps its own group.
 func (g *networkGrouper) totals() groupTotals {
 	slices.SortFunc(g.blocks, func(a, b groupedBlock) int { return cmp.Compare(a.group, b.group) })
-	// The variable wide is the current /16. The variable few counts its /24s with fewer than minBlocksPerSlash24
-	// blocks, and last is the most recent of those /24s.
+	// The variable "wide" is the current /16. The variable "few" counts its /24s with fewer than minBlocksPerSlash24
+	// blocks, and "last" is the most recent of those /24s.
 	var wide, few, last uint64
 	var rest groupCounts
 	finish := func() {

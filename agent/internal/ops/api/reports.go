@@ -22,7 +22,8 @@ type ReportOptions struct {
 	Inbox      *complaints.Inbox
 }
 
-// ReportHandler serves reputation, notification tests, abuse reports and complaints.
+// ReportHandler serves the API requests about the reputation of the operator's own addresses, test notifications, abuse
+// reports and spam complaints.
 type ReportHandler struct{ opts ReportOptions }
 
 // NewReportHandler returns a new ReportHandler that uses the dependencies in o.
@@ -38,7 +39,7 @@ func (h *ReportHandler) TestNotify(ctx context.Context) (control.NotifyTest, err
 	return h.opts.Alerts.SendTest(ctx)
 }
 
-// AboutOwn serves the part of `mxshieldctl reputation ADDR` that requires DNS queries.
+// AboutOwn returns the DNS-based details about one of the operator's own addresses, for `mxshieldctl reputation ADDR`.
 func (h *ReportHandler) AboutOwn(ctx context.Context, a netip.Addr) (control.OwnAddressDetails, error) {
 	return h.opts.Reputation.InspectAddress(ctx, a)
 }

@@ -34,8 +34,8 @@ func (s *Sockets) Serve(ctx context.Context, l net.Listener, rights *control.Rig
 	return server.Run(ctx, l)
 }
 
-// ServeWithRetry opens a restricted socket and serves it until ctx is done. On failure, it sets a warning under key and
-// retries.
+// ServeWithRetry opens a socket with restricted API rights and serves it until ctx is done. On failure, it sets the
+// status warning named by key and retries.
 func (s *Sockets) ServeWithRetry(ctx context.Context, key, name string, socket control.Socket) {
 	export.ServeWithRetry(ctx, s.warnings, key, name+" "+socket.Path+" cannot be used", func() error {
 		l, err := socket.Listen()

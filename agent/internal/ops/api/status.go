@@ -67,7 +67,7 @@ func (h *StatusHandler) QuickStatus() control.Status {
 	return s
 }
 
-// Collect returns the same status as QuickStatus, and also the warnings by key.
+// Collect returns the same status as QuickStatus, and also its warnings as a map from warning ID to text.
 func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 	now := time.Now()
 	s := control.Status{

@@ -58,7 +58,7 @@ func (h *TimeSeries) Snapshot(now time.Time) control.History {
 	return control.History{Now: now.UTC(), Day: h.rings[0].dataPoints(now), Month: h.rings[1].dataPoints(now)}
 }
 
-// A timeBucket holds the counts for one minute or hour. number is the index of that interval since 1970.
+// A timeBucket holds the counts for one minute or hour. intervalNumber is the number of that minute or hour since 1970.
 type timeBucket struct{ intervalNumber, drops, blocksCreated, activeBlocks uint64 }
 
 // A bucketRing is a ring buffer of time buckets. A bucket is overwritten only when another interval maps to its

@@ -35,7 +35,7 @@ func NewTopHandler(o TopOptions) *TopHandler {
 	return h
 }
 
-// maxTalkers is the number of sources whose dropped packets are tracked individually.
+// maxTalkers is the maximum number of sources whose dropped packets are tracked individually for `mxshieldctl top`.
 const maxTalkers = 1024
 
 // dropSamples counts samples of dropped packets by source.

@@ -18,8 +18,10 @@ import (
 // those counters.
 
 const (
-	dropPollInterval    = 5 * time.Second // time between background polls, which let the first `top` request show rates
-	minDropPollInterval = time.Second     // minimum time between polls that `top` requests trigger
+	// dropPollInterval is the time between background polls of the drop counters, which ensure that rates are available
+	// for the first `mxshieldctl top` request.
+	dropPollInterval    = 5 * time.Second
+	minDropPollInterval = time.Second // minimum time between polls that `top` requests trigger
 
 	// maxPolledBlocks is the number of blocks above which reading every drop counter takes too much time and memory.
 	// With more blocks, rates are estimated from samples only.
@@ -45,7 +47,8 @@ func newDropCounterPoller(shield *bpf.Shield) *dropCounterPoller {
 
 // Run polls the counters until ctx is done.
 func (c *dropCounterPoller) Run(ctx context.Context) {
-	poll := func(now time.Time) { _ = c.Poll(now) } // status and `top` report these errors
+	// The poll error is ignored here because `mxshieldctl status` and `mxshieldctl top` report it.
+	poll := func(now time.Time) { _ = c.Poll(now) }
 	poll(time.Now())
 	task.Every(ctx, dropPollInterval, poll)
 }

@@ -43,12 +43,12 @@ type Talkers struct {
 	maxSources     int
 	epoch          time.Time // time at which a sample has weight 1
 	sources        *sketch.TopK[netip.Prefix, talkerDetails]
-	weightByReason map[string]float64 // total weight for each drop reason
+	weightByReason map[string]float64 // time-decayed packet count of all sources for each drop reason
 }
 
-// talkerDetails holds the data of a source other than its total weight.
+// talkerDetails holds the drop reasons, destination ports and last sample time of a tracked source.
 type talkerDetails struct {
-	reasons  map[string]float64 // weight for each drop reason
+	reasons  map[string]float64 // time-decayed packet count for each drop reason
 	ports    []uint16
 	lastSeen time.Time
 }
@@ -145,7 +145,7 @@ func (t *Talkers) Top(n int, now time.Time) (list []Talker, total map[string]flo
 	if now.Before(t.epoch) {
 		now = t.epoch
 	}
-	// The weight of a constant rate r converges to r * HalfLife / ln 2.
+	// For a constant packet rate r, the decayed sum of weights converges to r * HalfLife / ln 2.
 	perSecond := math.Exp2(-float64(now.Sub(t.epoch))/float64(HalfLife)) * math.Ln2 / HalfLife.Seconds()
 	for reason, weight := range t.weightByReason {
 		if rate := weight * perSecond; rate > 1e-3 {

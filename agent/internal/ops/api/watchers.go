@@ -29,7 +29,7 @@ type Watchers struct {
 	isRunning func(pid int) bool
 
 	mu       sync.Mutex
-	clients  map[control.Watcher]*watcherState // active watch clients; the Since field of each key is zero
+	clients  map[control.Watcher]*watcherState // active watch clients; the Since field is zero in the map keys
 	failures map[string]hookFailure            // last failure of each hook program
 }
 
@@ -52,7 +52,8 @@ func NewWatchers() *Watchers {
 // EPERM.
 func processExists(pid int) bool { return pid > 0 && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }
 
-// WatchStarted implements control.WatcherRegistry.
+// WatchStarted records the start of a watch request, and returns a function to call when the request ends. It
+// implements control.WatcherRegistry.
 func (t *Watchers) WatchStarted(w control.Watcher) (done func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -72,7 +73,7 @@ func (t *Watchers) WatchStarted(w control.Watcher) (done func()) {
 	}
 }
 
-// WatchFailed implements control.WatcherRegistry.
+// WatchFailed records that the hook program of a watch client has failed. It implements control.WatcherRegistry.
 func (t *Watchers) WatchFailed(w control.Watcher, reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

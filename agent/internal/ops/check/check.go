@@ -86,7 +86,8 @@ type checker struct {
 	cannotLoadBPF bool // this process could not load the BPF program
 }
 
-// checkDatapath prints the config path and which packets are filtered.
+// checkDatapath prints the config path, and the interfaces, ports and connection limits that the packet filter would
+// use.
 func (c *checker) checkDatapath() {
 	if _, err := os.Stat(c.configPath); errors.Is(err, os.ErrNotExist) {
 		c.printLine("config", "%s does not exist: all defaults", c.configPath)
@@ -192,7 +193,7 @@ func (c *checker) checkIntegrations() {
 	}
 }
 
-// printPreAccept prints the checks that run before a connection is accepted.
+// printPreAccept describes the DNSBL lookups that the agent makes before a new client's connection is accepted.
 func (c *checker) printPreAccept() {
 	if c.cfg.DNS.BeforeAccept {
 		c.printLine("before", "%s", preaccept.Describe(c.cfg.DNS.BeforeAcceptThreshold(c.cfg.Block.Threshold), c.cfg.DNS.Lists))
@@ -212,7 +213,8 @@ func (c *checker) printPaths() {
 	}
 }
 
-// describePlan describes how the BPF program would be attached to an interface: "eth0: native XDP, else tcx".
+// describePlan describes how the BPF program would be attached to an interface, for example "eth0: native XDP, else
+// tcx".
 func describePlan(plan bpf.Plan) string {
 	var modes []string
 	if plan.Under != "" {

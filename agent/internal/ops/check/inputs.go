@@ -78,8 +78,8 @@ func checkProtectHome(ctx context.Context, path string, p func(name, format stri
 	p("", "note: %s", tail.ProtectHomeHint(home))
 }
 
-// isUnitInstalled reports whether systemd has loaded the agent's unit. Callers must check this, because `systemctl
-// show` prints default properties even for a unit that does not exist.
+// isUnitInstalled reports whether systemd has loaded the agent's unit. Callers that read the unit's properties must
+// check this, because `systemctl show` prints defaults even for a unit that does not exist.
 func isUnitInstalled(ctx context.Context) bool {
 	out, err := privsep.Command(ctx, "systemctl", "show", "--property=LoadState", "mxshield-agent.service").Output()
 	return err == nil && strings.TrimSpace(string(out)) == "LoadState=loaded"

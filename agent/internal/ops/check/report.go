@@ -13,7 +13,7 @@ import (
 // Report is the output of `check -o json`.
 type Report struct {
 	OK       bool              `json:"ok"`        // no errors were found
-	CanStart bool              `json:"can_start"` // OK is true and this user could load the BPF program; false with --config-only
+	CanStart bool              `json:"can_start"` // no errors, and this user could load the BPF program; false with --config-only
 	Errors   []control.Error   `json:"errors"`
 	Warnings []string          `json:"warnings"`
 	Settings *control.Settings `json:"settings,omitempty"` // absent if the config cannot be read

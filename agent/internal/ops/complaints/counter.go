@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// A Counter records for one day which reporters complained about which sources. A reporter is identified only by a hash
-// of its name. A Counter is safe for concurrent use.
+// A Counter records for one day which users (reporters) complained about spam from which sources. A reporter is
+// identified only by a hash of its name. A Counter is safe for concurrent use.
 type Counter struct {
 	mu         sync.Mutex
 	sources    map[netip.Prefix][]complaintRecord
@@ -19,14 +19,14 @@ type Counter struct {
 	changed    bool
 }
 
-// An complaintRecord is one counted complaint.
+// A complaintRecord is one user's spam complaint about a source.
 type complaintRecord struct {
 	Reporter uint64    `json:"r"`
 	At       time.Time `json:"t"`
 	Weight   float64   `json:"w"`
 }
 
-// reporterActivity is the number of sources that a reporter has complained about since a given time.
+// reporterActivity is the number of sources that one user has complained about since windowStart.
 type reporterActivity struct {
 	windowStart time.Time
 	sourceCount int
@@ -35,14 +35,14 @@ type reporterActivity struct {
 // Totals summarizes the complaints about a source.
 type Totals struct {
 	Reporters       int     // number of users who complained in the last day
-	Weight          float64 // sum of their weights; a frequent complainer weighs less than 1
+	Weight          float64 // weighted number of complaints; a user who complains often counts for less than 1
 	LastComplaintAt time.Time
 }
 
 const (
 	day                     = 24 * time.Hour
-	maxFullWeightComplaints = 3   // number of complaints per reporter and day that count with full weight
-	maxComplaintsPerDay     = 100 // maximum number of sources that one reporter can complain about in a day
+	maxFullWeightComplaints = 3   // complaints per user and day that count fully; further ones count less
+	maxComplaintsPerDay     = 100 // maximum number of sources that one user can complain about in a day
 	maxReportersPerSource   = 200
 	maxEntries              = 50_000
 )
@@ -186,7 +186,7 @@ func (c *Counter) expireLocked(now time.Time) {
 	}
 }
 
-// filterEntries removes the entries of a source for which keep returns false.
+// filterEntries removes those complaints about a source for which keep returns false.
 func (c *Counter) filterEntries(source netip.Prefix, keep func(*complaintRecord) bool) {
 	list := c.sources[source]
 	left := slices.DeleteFunc(list, func(e complaintRecord) bool { return !keep(&e) })

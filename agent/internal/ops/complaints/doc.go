@@ -23,8 +23,8 @@ const (
 	CauseOlderThanLog    Cause = "log_ended"    // the message is older than the log
 	CauseForwarded       Cause = "forwarded"    // a provider reports mail that this host only forwarded
 	CauseMailingList     Cause = "by_list"      // a local mailing list or program resent the message
-	CauseDuplicate       Cause = "again"        // the reporter already complained about the source today
-	CauseTooMany         Cause = "too_many"     // the reporter's daily limit is reached, or the queue is full
+	CauseDuplicate       Cause = "again"        // the same user already complained about the source today
+	CauseTooMany         Cause = "too_many"     // the user's daily complaint limit is reached, or the queue is full
 )
 
 // A RejectError explains why a complaint does not count.

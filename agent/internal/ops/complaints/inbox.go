@@ -45,7 +45,7 @@ type pendingComplaint struct {
 	*Complaint
 	query     logsearch.Message
 	reporter  uint64
-	withdrawn bool          // the reporter has retracted it; guarded by Inbox.mu
+	withdrawn bool          // the user has retracted the complaint; guarded by Inbox.mu
 	done      chan struct{} // closed when response and err are set
 	response  control.ComplaintResult
 	err       error
@@ -58,9 +58,8 @@ const (
 	maxPendingComplaints = 20_000          // limits the queue of unverified complaints
 	maxBatchSize         = 2000            // complaints per log search
 	maxMessageAge        = 30 * 24 * time.Hour
-	addressLookback      = 7 * 24 * time.Hour // how far back to search for a complaint that gives only an IP address
-	// minKnownNeighbours is the number of known senders in a /24 that exempts its other addresses from being blocked by
-	// complaints alone.
+	addressLookback      = 7 * 24 * time.Hour // how far back the log is searched if a complaint gives only an IP address
+	// If a /24 has at least minKnownNeighbours known senders, complaints alone do not block any address in it.
 	minKnownNeighbours = 5
 	maxClockSkew       = 24 * time.Hour // tolerance for log times, which may be 14 hours off if they lack a time zone
 )
@@ -76,7 +75,7 @@ type InboxOptions struct {
 	UserEstimator *UserEstimator
 	Warnings      *health.Warnings
 	Log           *slog.Logger
-	// Logs returns the logs in which messages are looked up.
+	// Logs returns the mail logs to search for the messages that users complain about.
 	Logs func() []tail.Input
 	// UserName resolves the logged name or UID of a local user whose programs send mail.
 	UserName func(logged string) string
@@ -110,7 +109,7 @@ func NewInbox(o InboxOptions) *Inbox {
 	return in
 }
 
-// Complain handles the `complain` command.
+// Complain serves `mxshieldctl complain`, which submits a spam complaint.
 func (in *Inbox) Complain(ctx context.Context, caller string, r control.Complaint) (control.ComplaintResult, error) {
 	response, err := in.submit(ctx, caller, r)
 	var apiErr *control.Error
@@ -187,14 +186,15 @@ func logQueryFor(c *Complaint) logsearch.Message {
 	return l
 }
 
-// reporterID returns the seeded hash that identifies a reporter. The name cannot be recovered from it without the state
-// file.
+// reporterID returns the seeded hash that identifies a complaining user. The name cannot be recovered from the hash
+// without the state file.
 func (in *Inbox) reporterID(name string) uint64 {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(name), in.opts.State.Seed()))
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// isInternal reports whether a belongs to this host, its network, or another of the operator's mail servers.
+// isInternal reports whether an IP address belongs to this host, its network, or another of the operator's mail
+// servers.
 func (in *Inbox) isInternal(a netip.Addr) bool {
 	return a.IsLoopback() || in.opts.Table.Decide(netip.PrefixFrom(a, a.BitLen()), time.Now()).Rule == block.RuleNever
 }
@@ -428,15 +428,15 @@ func (in *Inbox) countVerifiedComplaint(a *pendingComplaint) (control.ComplaintR
 	return response, nil
 }
 
-// scaledWeight converts the total weight of complaints to the equivalent number of complaints on a large host. On a
-// host with few mailboxes, each complaint weighs more.
+// scaledWeight returns the weighted number of complaints, scaled to a host with many users. On a host with few
+// mailboxes, each complaint counts for more.
 func (in *Inbox) scaledWeight(sum *Totals, now time.Time) float64 {
 	return sum.Weight * MaxReporters / float64(in.opts.UserEstimator.RequiredReporters(now))
 }
 
-// exemptionReason returns why complaints alone must not block a source, or "" if they may. Neighbours of known senders
-// are exempt, because newsletter services and large providers have many adjacent hosts, some of which connect for the
-// first time each day.
+// exemptionReason returns why complaints alone must not block a source, or "" if they may. Known senders are exempt. So
+// are addresses in a network with many known senders, because newsletter services and large providers have many
+// adjacent hosts, some of which connect for the first time each day.
 func (in *Inbox) exemptionReason(a netip.Addr, now time.Time) string {
 	if known := in.opts.KnownSenders.Lookup(a, in.opts.Table.TrustedNow(now)); known.Known() {
 		return "it is known: " + known.String()
@@ -447,7 +447,8 @@ func (in *Inbox) exemptionReason(a netip.Addr, now time.Time) string {
 	return ""
 }
 
-// addUnlessWithdrawn adds a complaint to the Counter, unless the reporter retracted it while it awaited verification.
+// addUnlessWithdrawn adds a complaint to the Counter, unless the user retracted the complaint while it awaited
+// verification.
 func (in *Inbox) addUnlessWithdrawn(a *pendingComplaint, source netip.Prefix, now time.Time) (sum Totals, withdrawn bool, err *RejectError) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -458,8 +459,8 @@ func (in *Inbox) addUnlessWithdrawn(a *pendingComplaint, source netip.Prefix, no
 	return sum, false, err
 }
 
-// handleFeedback opens a case for the local user whose mail a feedback report is about. It blocks nothing, because the
-// report may be forged.
+// handleFeedback processes a provider's feedback loop report by opening an incident for the local account that sent the
+// mail. It blocks nothing, because the report may be forged.
 func (in *Inbox) handleFeedback(a *pendingComplaint, proof *logsearch.MessageEvidence) (control.ComplaintResult, error) {
 	switch {
 	case a.NotSpam:

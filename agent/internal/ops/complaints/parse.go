@@ -29,9 +29,9 @@ type Complaint struct {
 	// holds the queue IDs of all hops.
 	IsFeedbackReport bool
 	NotSpam          bool // the report's feedback type is not-spam
-	// Alternative is the same report parsed as a provider's feedback about outgoing mail. That reading applies if
-	// Client turns out to be this site's own address, such as the public address of a NAT. It is nil if the report is
-	// unambiguous.
+	// Alternative is the same report interpreted as a provider's feedback about outgoing mail. That interpretation
+	// applies if the Client field turns out to be this site's own address, such as the public address of a NAT.
+	// Alternative is nil if the report is unambiguous.
 	Alternative *Complaint
 }
 
@@ -43,9 +43,9 @@ const (
 	maxMessageIDLen = 250 // maximum length of a Message-ID in bytes
 )
 
-// Parse parses a complaint. isInternal reports whether an address belongs to this host, its content filters or the
-// operator's other servers. junk is true if a user moved the message itself to Junk. In that case, an attached message
-// does not make it a report about another sender.
+// Parse parses a complaint. The isInternal callback reports whether an address belongs to this host, its content
+// filters or the operator's other servers. The junk parameter is true if text is a message that a user moved to the
+// Junk folder. The complaint is then about that message, even if it has another message attached.
 func Parse(text []byte, isInternal func(netip.Addr) bool, junk bool) (*Complaint, error) {
 	if bytes.HasPrefix(text, []byte("\xd0\xcf\x11\xe0")) {
 		return nil, rejectf(CauseNotMail, "save it as .eml, or forward it as an attachment", "this is an Outlook file (.msg), and no mail")
@@ -208,15 +208,15 @@ func (c *Complaint) addID(id string) {
 	}
 }
 
-// WasResent reports whether a local mailing list or program resent the message, which shows as a change of the envelope
-// sender between arrival and final delivery. The complaint is then about the list: the original client sent mail to the
-// list, not to its subscribers.
+// WasResent reports whether a local mailing list or program resent the message. It compares cameFrom, the envelope
+// sender on arrival, with the envelope sender at final delivery. The complaint about a resent message concerns the
+// list: the original client sent mail to the list, not to its subscribers.
 func (c *Complaint) WasResent(cameFrom string) bool {
 	return isPlainAddress(cameFrom) && isPlainAddress(c.Sender) && !strings.EqualFold(cameFrom, c.Sender) && !isSRSAddress(c.Sender)
 }
 
-// isSRSAddress reports whether a was produced by the Sender Rewriting Scheme. Some hosts rewrite the sender of all
-// mail.
+// isSRSAddress reports whether an email address was produced by the Sender Rewriting Scheme. Some hosts rewrite the
+// sender of all mail.
 func isSRSAddress(a string) bool {
 	return len(a) > 5 && (strings.EqualFold(a[:4], "SRS0") || strings.EqualFold(a[:4], "SRS1")) && strings.IndexByte("=+-", a[4]) >= 0
 }

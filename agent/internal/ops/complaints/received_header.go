@@ -139,7 +139,8 @@ func parseClientAddr(words []string) (a netip.Addr) {
 		text, _, _ := strings.Cut(words[0], "]")
 		return parseAddr(text)
 	}
-	i := strings.LastIndexByte(comment, '[') // take the last bracket: the client can forge earlier text through ident
+	// Use the last opening bracket, because the client can forge earlier text through its ident (RFC 1413) response.
+	i := strings.LastIndexByte(comment, '[')
 	if i < 0 {
 		return a
 	}

@@ -36,7 +36,7 @@ func RedactedHeader(text []byte, domains []string) (lines []string) {
 const (
 	maxDisclosedValueLen = 300 // maximum length in bytes of a header value in a report
 	maxMaskedWords       = 200
-	minMaskedWordLen     = 3 // shorter words do not identify a recipient
+	minMaskedWordLen     = 3 // shorter words are not masked, because they do not identify a recipient
 )
 
 // identifyingWords returns the words that identify the recipient of a message: display names, mailbox names and

@@ -30,8 +30,8 @@ const (
 	MaxReporters = 20
 	minReporters = 2
 	week         = 7 * day
-	// smallSiteUsers is the number of users at which minReporters complaints block a source. The required number of
-	// complaints grows with the square root of the number of users.
+	// smallSiteUsers is the number of users on a host at which the minimum number of complaints, minReporters, blocks a
+	// source. The required number of complaints grows with the square root of the number of users.
 	smallSiteUsers = 30
 )
 

@@ -15,8 +15,9 @@ const (
 	foundByMailFrom     = "mail_from"
 )
 
-// checkSenders adds senders to the answer, each with its block status. The known parameter lists senders found in the
-// DNS or in the question. The logged parameter lists clients that used the domain in MAIL FROM according to the logs.
+// checkSenders adds sending hosts to the diagnosis, each with its block status. The known parameter lists hosts found
+// in the DNS or in the helpdesk query. The logged parameter lists clients that used the queried domain in MAIL FROM
+// according to the logs.
 func (c *inquiry) checkSenders(known []Sender, logged []logsearch.Source) {
 	for _, s := range known {
 		c.addSender(s.Prefix, s.Name, s.FoundBy)
@@ -36,7 +37,7 @@ func (c *inquiry) checkSenders(known []Sender, logged []logsearch.Source) {
 	c.explainSenders()
 }
 
-// addSender adds a sender to the answer, or merges the new details into its existing entry.
+// addSender adds a sending host to the diagnosis, or merges the new details into its existing entry.
 func (c *inquiry) addSender(p netip.Prefix, name string, known []string) {
 	i := c.senderIndex(p)
 	if i < 0 {
@@ -60,8 +61,8 @@ func (c *inquiry) senderIndex(p netip.Prefix) int {
 	return slices.IndexFunc(c.answer.Senders, func(s control.AskSender) bool { return s.Prefix == p })
 }
 
-// senderSortRank orders blocked senders first. Within each group, senders known only from an unverified MAIL FROM come
-// last.
+// senderSortRank returns a sort key that puts blocked senders before unblocked ones. Within each of the two groups,
+// senders known only from an unverified MAIL FROM come last.
 func senderSortRank(s *control.AskSender) int {
 	r := 0
 	if !s.Blocked {
@@ -73,8 +74,8 @@ func senderSortRank(s *control.AskSender) int {
 	return r
 }
 
-// senderEntries returns the entry for p with its block status. If p is a network that is not blocked as a whole,
-// entries for the blocks inside it follow.
+// senderEntries returns the sender p with its block status. If p is a network that is not blocked as a whole, the
+// result also lists the blocked prefixes inside it.
 func (c *inquiry) senderEntries(p netip.Prefix, name string, known []string) []control.AskSender {
 	d := c.Blocklist.Decide(p)
 	list := []control.AskSender{{Prefix: p, Name: name, Known: known, Blocked: d.Drop}}

@@ -9,8 +9,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
 )
 
-// searchLogs searches the local logs and, for a domain, the logs of the peers. It returns the clients that used the
-// domain in MAIL FROM.
+// searchLogs searches the local mail logs, and also those of the peers if q is about a domain. It returns the clients
+// that used the domain in MAIL FROM.
 func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 	if c.SearchLogs == nil {
 		c.addNote("The logs were not searched: this takes an agent that runs.")
@@ -35,14 +35,14 @@ func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 	return found.Sources
 }
 
-// mergePeerResults merges the search results of the peers into the local result. Peers search only by domain, so their
-// events do not replace a local event for the exact email address.
+// mergePeerResults merges the peers' log search results into the local result. Peers search only by domain, so their
+// matches do not replace a local match for the exact email address.
 func (c *inquiry) mergePeerResults(found *logsearch.Result, peers []logsearch.PeerResult, mailbox bool) {
 	exact := mailbox && !found.FromOtherMailbox && (found.Accepted != nil || found.Rejected != nil)
 	logs := c.answer.Logs
 	failed := map[string][]string{} // node names by error message
 	var reasons []string
-	var newer *logsearch.Match // a peer's rejection that is newer than the last local event for the email address
+	var newer *logsearch.Match // a rejection on a peer that is newer than the last local match for the email address
 	for i := range peers {
 		p := &peers[i]
 		found.Sources = append(found.Sources, p.Sources...)
@@ -77,8 +77,8 @@ func (c *inquiry) mergePeerResults(found *logsearch.Result, peers []logsearch.Pe
 	found.Sources = found.Sources[:min(len(found.Sources), maxLoggedSources)]
 }
 
-// maxLoggedSources limits the number of clients taken from all logs together, because deduplicating them takes
-// quadratic time.
+// maxLoggedSources limits the number of client addresses taken from the log searches of all nodes together, because
+// deduplicating them takes quadratic time.
 const maxLoggedSources = 2000
 
 func laterEvent(a, b *logsearch.Match) *logsearch.Match {

@@ -30,7 +30,7 @@ func (u *Site) hasName(name string) bool {
 	}))
 }
 
-// maxOwnershipLookups limits how many names are looked up per question to check whether they belong to this site.
+// maxOwnershipLookups limits how many names are resolved per helpdesk query to check whether they belong to this site.
 const maxOwnershipLookups = 12
 
 // isOwnHost reports whether h belongs to this site. It also resolves the host's name, because behind NAT this host may
@@ -78,8 +78,8 @@ func (c *inquiry) acceptsMailFor(domain string) bool {
 	return false
 }
 
-// ownershipCaveat explains why it is uncertain whether a host belongs to this site. It returns "" if the host is
-// certainly external.
+// ownershipCaveat returns a sentence that explains why it is uncertain whether the rejecting host belongs to this site.
+// It returns "" if the host is certainly external.
 func (c *inquiry) ownershipCaveat(by Host, to []string) string {
 	names := []string{by.Name}
 	if !by.Known() {

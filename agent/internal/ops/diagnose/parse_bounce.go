@@ -60,7 +60,7 @@ func parseReport(text string) (q Question, message string) {
 		q.To = appendUnique(q.To, findMailboxes(textBeforeSMTPReply(report), addressAtLineStart))
 	}
 	q.To = slices.DeleteFunc(q.To, func(m string) bool { return slices.Contains(rejected, m) })
-	// As a fallback, look for the recipient in a provider's explanatory sentences.
+	// As a fallback, look for the recipient in the bounce's prose, such as "Your message to ...".
 	if len(q.To) == 0 {
 		q.To = slices.DeleteFunc(findMailboxes(report, recipientPhrasePattern), func(m string) bool { return slices.Contains(q.From, m) })
 	}
@@ -122,7 +122,7 @@ var (
 )
 
 // removeSMTPReplies removes the paragraphs that are SMTP replies. Host names in a reply refer to services that the
-// rejecting server uses, so they must not be mistaken for the sender.
+// rejecting server uses, such as a DNSBL, so they must not be mistaken for the sender.
 func removeSMTPReplies(text string) string {
 	parts := slices.DeleteFunc(strings.Split(text, "\n\n"), replyParagraphPattern().MatchString)
 	return strings.Join(parts, "\n\n")

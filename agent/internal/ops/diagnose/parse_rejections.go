@@ -52,7 +52,8 @@ var eximPTRWarning = []byte("no host name found for IP address")
 
 const maxLineLength = 4096
 
-// rspamdRejectLine matches Rspamd's log line for a rejected or deferred message (log_format in its conf/logging.inc).
+// rspamdRejectLine matches Rspamd's log line for a rejected or deferred message. The format is defined by log_format in
+// Rspamd's logging configuration.
 var rspamdRejectLine = lazyRegexp(`rspamd_task_write_log: .*\bip: \[?([0-9a-fA-F.:]+).*\(default: [TF] \((reject|soft reject|greylist)\)`)
 
 // parseRspamdLine parses a rejection in a line of Rspamd's log.
@@ -104,7 +105,7 @@ var remoteHostPatterns = lazyRegexpsIgnoreCase(
 	`\bfor the (?:recipient )?domain \S+ by `+hostNameExpr+bracketedAddrExpr,
 	// Gmail bounces after a connection timeout
 	`\[(?:\(\d+\) )?`+hostNameExpr+`\.? \[?`+addrExpr+`\]?(?::\d+)?: `,
-	// Exchange Online reports of each delivery attempt
+	// Exchange Online's reports of individual delivery attempts
 	`\bserver at `+hostNameExpr+`(?: \(`+addrExpr+`\))? returned`,
 	`\[LastAttemptedServerName=`+hostNameExpr+`\](?: \[LastAttemptedIP=`+addrExpr+`)?`,
 	// The Remote-MTA field of a DSN (RFC 3464, section 2.3.5)
@@ -144,7 +145,7 @@ func lazyRegexpsIgnoreCase(forms ...string) (list []func() *regexp.Regexp) {
 }
 
 // parseReportedRejections extracts the servers that rejected mail or did not respond, according to a bounce or the
-// sender's log. reporter is the host that generated the text.
+// sender's log. The reporter parameter is the host that generated the text.
 func parseReportedRejections(flatText, reporter string) (list []Rejection) {
 	for _, form := range remoteHostPatterns {
 		for _, m := range form().FindAllStringSubmatchIndex(flatText, maxMatches) {

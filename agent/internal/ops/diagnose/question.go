@@ -8,8 +8,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file parses a helpdesk question. The text may be an IP address, a CIDR prefix, a host name, a mail domain or an
-// email address, or a pasted bounce, SMTP reply, message header or log line.
+// This file parses a helpdesk question, which is the text that support staff enter to find out why mail does not
+// arrive. The text may be an IP address, a CIDR prefix, a host name, a mail domain or an email address, or a pasted
+// bounce, SMTP reply, message header or log line.
 //
 // Most of these texts were written by the sender and are untrusted. The parser only extracts what they claim, and makes
 // no DNS queries. ParseQuestion runs in linear time.
@@ -18,7 +19,7 @@ import (
 //	q.Rejections[0].By     // mx1.example.org, 192.0.2.25
 //	q.Rejections[0].Reply  // 550 5.1.1 User unknown
 
-// Kind is the type of input that a question consists of.
+// Kind is the type of input in a helpdesk query, such as an IP address or a pasted bounce.
 type Kind uint8
 
 // These are the kinds of input that ParseQuestion distinguishes.
@@ -29,7 +30,7 @@ const (
 	Mailbox             // an email address
 )
 
-// Question is a parsed helpdesk question.
+// Question is the parsed form of a helpdesk query: the address, name or pasted text that support staff want diagnosed.
 type Question struct {
 	Kind    Kind
 	Prefix  netip.Prefix // set if Kind is Address
@@ -72,12 +73,12 @@ type Rejection struct {
 	By         Host         // the rejecting server; zero if the text does not identify it
 	Client     Host         // the rejected client, if the text identifies it
 	Reply      string       // the server's SMTP reply, including its code
-	ReplyAddrs []netip.Addr // IP addresses in Reply, usually the client's
+	ReplyAddrs []netip.Addr // IP addresses in the SMTP reply, usually the client's
 	NoResponse bool         // the server did not respond in time
 	Kind       maillog.Kind // reason for the rejection; None unless the text is from the rejecting server's log
 }
 
-// Hop is a parsed Received header: the host By received the message from the host From.
+// Hop is a parsed Received header. The From field is the sending host, and the By field is the receiving host.
 type Hop struct{ From, By Host }
 
 const maxMatches = 20

@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// diagnoseText answers a question that consists of a pasted bounce, SMTP reply, message header or log line.
+// diagnoseText diagnoses a helpdesk query that consists of a pasted bounce, SMTP reply, message header or log line.
 func (c *inquiry) diagnoseText(q *Question) {
 	if len(q.Rejections) == 0 {
 		c.diagnoseWithoutRejection(q)
@@ -32,8 +32,8 @@ func (c *inquiry) diagnoseText(q *Question) {
 	c.concludeRejection(r)
 }
 
-// classifyMailboxes classifies the email addresses that the text does not mark as sender or recipient. It assumes that
-// one side of the exchange belongs to this site.
+// classifyMailboxes assigns the email addresses whose role the text does not state to the senders or the recipients. It
+// assumes that either the sender or the recipient belongs to this site.
 func (c *inquiry) classifyMailboxes(q *Question) {
 	toOthers := slices.ContainsFunc(q.To, func(m string) bool { return !c.isOwnMailbox(m) })
 	for _, m := range q.Unclassified {
@@ -80,8 +80,8 @@ func (c *inquiry) rejectedByOwnServer(q *Question, r Rejection) bool {
 	}
 	toUs := slices.ContainsFunc(q.To, c.isOwnMailbox)
 	switch {
-	// The rejection comes from a log line, whose host name may be missing or internal and unresolvable, so the
-	// recipients decide.
+	// The rejection comes from a log line, whose host name may be missing or may not resolve. Decide by whether the
+	// recipients belong to this site.
 	case r.Kind != maillog.None:
 		return toUs || len(q.To) == 0 || !r.By.Known()
 	case r.By.Known():
@@ -91,8 +91,8 @@ func (c *inquiry) rejectedByOwnServer(q *Question, r Rejection) bool {
 	return toUs || r.NoResponse && len(q.To) == 0 && slices.ContainsFunc(q.Addrs, c.Site.hasAddr)
 }
 
-// isOwnMailRejected reports whether one of this site's servers was the rejected client. An address in an SMTP reply is
-// either the client's or that of the rejecting server.
+// isOwnMailRejected reports whether the rejection concerns outgoing mail, that is, whether one of this site's servers
+// was the rejected client. An IP address in an SMTP reply is either the client's or that of the rejecting server.
 func (c *inquiry) isOwnMailRejected(r Rejection) bool {
 	if c.Site.hasAddr(r.Client.Addr) {
 		return true
@@ -101,7 +101,7 @@ func (c *inquiry) isOwnMailRejected(r Rejection) bool {
 	return !byUs && !r.NoResponse && slices.ContainsFunc(r.ReplyAddrs, c.Site.hasAddr)
 }
 
-// diagnoseExternalRejection writes the answer for mail that another site's server rejected.
+// diagnoseExternalRejection writes the diagnosis for mail that another site's server rejected.
 func (c *inquiry) diagnoseExternalRejection(q *Question, r Rejection) {
 	by := r.By.String()
 	if by == "" && len(q.To) > 0 {
@@ -172,9 +172,9 @@ func (c *inquiry) externalSenders(addrs []netip.Addr) (list []Sender) {
 // maxCandidateDomains limits how many domains in a text have their senders looked up in the DNS.
 const maxCandidateDomains = 4
 
-// pickSender selects the sender that a text is about: the first blocked one, else the first email address, else the
-// first name that exists in the DNS. The result own is the first name or email address in the text that belongs to this
-// site.
+// pickSender selects the sender that a pasted text is about: the first blocked one, else the first email address, else
+// the first name that exists in the DNS. The third result is the first name or email address in the text that belongs
+// to this site.
 func (c *inquiry) pickSender(q *Question) (name, mailbox, own string) {
 	lookups := 0
 	for i, word := range slices.Concat(q.From, q.Unclassified, q.To, q.Names) {
@@ -216,7 +216,7 @@ func (c *inquiry) anyBlocked(list []Sender) bool {
 	})
 }
 
-// diagnoseWithoutRejection answers a question whose text contains no usable rejection.
+// diagnoseWithoutRejection diagnoses pasted text in which no usable SMTP rejection was found.
 func (c *inquiry) diagnoseWithoutRejection(q *Question) {
 	if q.AcceptedBy.Known() {
 		by := q.AcceptedBy.String()

@@ -62,7 +62,7 @@ func FindSenders(ctx context.Context, r dnsallow.Resolver, name string) Senders 
 }
 
 type senderFinder struct {
-	ctx      context.Context // context of the FindSenders call
+	ctx      context.Context // context that was passed to FindSenders
 	resolver dnsallow.Resolver
 
 	mu     sync.Mutex

@@ -19,9 +19,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
 )
 
-// dnsTimeout limits all DNS queries for one question. Two shorter timeouts keep a domain with unresponsive name servers
-// from using up that time: ownershipLookupTimeout limits all queries that check whether names belong to this site, and
-// candidateDomainTimeout limits the queries for each candidate sender domain.
+// dnsTimeout limits the total time of all DNS lookups for one helpdesk query. Two shorter timeouts keep a domain with
+// unresponsive name servers from using up that time: ownershipLookupTimeout limits all lookups that check whether names
+// belong to this site, and candidateDomainTimeout limits the lookups for each possible sender domain.
 const (
 	dnsTimeout             = 5 * time.Second
 	ownershipLookupTimeout = 2 * time.Second
@@ -42,10 +42,11 @@ type Service struct {
 	SearchLogs func(context.Context, logsearch.Query) logsearch.Result // nil if the logs cannot be searched
 	Peers      logsearch.Peers                                         // nil if this node is not in a cluster
 	Site       Site
-	// DelayReason returns why admission control may delay new connections from an address, as a phrase such as "waits:
-	// ...". The field is nil if no client is ever delayed.
+	// DelayReason returns why flood protection may delay new connections from an address, as a phrase that follows the
+	// address in a sentence. The field is nil if no client is ever delayed.
 	DelayReason func(netip.Addr) string
-	// PassReason explains why packets of blocked senders are not dropped. It is empty if they are dropped.
+	// PassReason explains why packets of blocked senders are not being dropped, such as a dry run. It is empty if they
+	// are dropped.
 	PassReason string
 	Now        func() time.Time
 }
@@ -79,10 +80,10 @@ func (s *Service) Diagnose(ctx context.Context, text string) control.Answer {
 	return c.answer
 }
 
-// inquiry holds the state for answering one helpdesk question.
+// inquiry holds the working state while one helpdesk query is diagnosed.
 type inquiry struct {
 	*Service
-	ctx                  context.Context // context of the whole question
+	ctx                  context.Context // context for the whole diagnosis
 	dnsCtx               context.Context // context for all DNS queries
 	ownershipLookupCtx   context.Context // context for queries that check whether names belong to this site
 	now                  time.Time
@@ -90,7 +91,7 @@ type inquiry struct {
 	unresolvedNames      []string // names that may belong to this site but could not be resolved
 	sendersIncomplete    bool     // the DNS does not list all senders of the domain
 	strictSPF            bool     // the SPF record forbids all hosts that it does not list
-	loggedMailPhrase     string   // phrase for the mail found in the logs, such as "its last mail"
+	loggedMailPhrase     string   // how the diagnosis refers to the mail found in the logs, such as "its last mail"
 	answer               control.Answer
 }
 
@@ -100,7 +101,7 @@ func (c *inquiry) addNote(text string) {
 	}
 }
 
-// diagnosePrefix answers a question about an IP address or a CIDR prefix.
+// diagnosePrefix diagnoses a helpdesk query about an IP address or a CIDR prefix.
 func (c *inquiry) diagnosePrefix(p netip.Prefix) {
 	c.answer.About = control.ShortPrefix(p)
 	c.searchLogs(logsearch.Query{Clients: []netip.Prefix{p}})
@@ -112,7 +113,7 @@ func (c *inquiry) diagnosePrefix(p netip.Prefix) {
 	c.concludeFromFindings()
 }
 
-// diagnoseName answers a question about a host name, a mail domain or one email address in that domain.
+// diagnoseName diagnoses a helpdesk query about a host name, a mail domain or one email address in that domain.
 func (c *inquiry) diagnoseName(name, mailbox string) {
 	c.answer.About = name
 	if mailbox != "" {
@@ -138,7 +139,7 @@ func (c *inquiry) diagnoseName(name, mailbox string) {
 const maxSearchedClientAddrs = 4
 
 // checkSendersOf finds the hosts that send mail for name, in the DNS and in the logs, and checks whether they are
-// blocked. It reports whether the name does not exist in the DNS.
+// blocked. It returns true if the name does not exist in the DNS.
 func (c *inquiry) checkSendersOf(name, mailbox string) (unknown bool) {
 	found := FindSenders(c.dnsCtx, c.Resolver, name)
 	for _, m := range found.LookupErrors {

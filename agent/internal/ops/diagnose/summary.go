@@ -40,8 +40,8 @@ var replyKinds = []struct {
 	{maillog.RateLimit, regexp.MustCompile(`(?i)too many|rate limit|too fast`)},
 }
 
-// dnsblErrorText explains a rejection caused by a DNSBL error code. The MTA treats the code as a listing and rejects
-// every client.
+// dnsblErrorText explains a rejection that occurs when a DNSBL responds with an error code. The MTA mistakes the code
+// for a listing and rejects every client.
 const dnsblErrorText = "a DNS list refuses to answer the mail server, which then refuses everybody; the sender is not to blame. The list must be asked through a " +
 	"resolver of your own"
 
@@ -83,7 +83,8 @@ func describeLogEvent(f *logsearch.Match) string {
 	return describeRejection(f.Kind, Reply(f.Line))
 }
 
-// concludeFromFindings sets the result and the summary sentence from the senders and log events found.
+// concludeFromFindings sets the diagnosis's result code and summary sentence, based on the sending hosts and log events
+// that were found.
 func (c *inquiry) concludeFromFindings() {
 	blocked := c.blockedSenders()
 	if len(blocked) > 0 {
@@ -163,7 +164,7 @@ func (c *inquiry) unblockedText(sender string, at time.Time) string {
 	return fmt.Sprintf("%s any more: %s was let in at %s. %s", c.notBlockedText(), sender, when, control.NextTry)
 }
 
-// delayedSender returns a sender that admission control delays during a flood, and the reason.
+// delayedSender returns a sender whose connections are being delayed by flood protection, and the reason.
 func (c *inquiry) delayedSender() (sender, reason string) {
 	for _, s := range c.answer.Senders {
 		if c.DelayReason == nil || !s.Prefix.IsSingleIP() || s.Blocked {
@@ -176,7 +177,7 @@ func (c *inquiry) delayedSender() (sender, reason string) {
 	return "", ""
 }
 
-// noSenderText returns the summary for a question for which no sender was found.
+// noSenderText returns the summary sentence for a helpdesk query in which no sending host could be identified.
 func (c *inquiry) noSenderText() string {
 	if c.answer.About == "" {
 		return "The text does not name the sender. Ask with the sender's mail address."
@@ -191,7 +192,7 @@ func (c *inquiry) noSenderText() string {
 	return words + ". Ask with the address of the mail server that sends."
 }
 
-// notBlockedText returns the clause stating that no sender is blocked.
+// notBlockedText returns the start of the summary sentence for the case that no sender is blocked.
 func (c *inquiry) notBlockedText() string {
 	switch n := c.senderCount(); {
 	case c.answer.About == "" && n > 0:
@@ -239,7 +240,7 @@ func (c *inquiry) blockedText(blocked []control.AskSender) string {
 	switch {
 	case sender == c.answer.About:
 		b.WriteString(sender + is)
-	case c.answer.About == "": // the question was a text with several addresses
+	case c.answer.About == "": // the helpdesk query was a text with several addresses
 		b.WriteString(sender + ", which the text names," + is)
 	case isNetwork(c.answer.About):
 		b.WriteString(c.answer.About + " as a whole is not blocked, but " + sender)
@@ -272,13 +273,14 @@ func (c *inquiry) blockedText(blocked []control.AskSender) string {
 	return b.String() + "; this lets it in: " + first.Undo
 }
 
-// isPartlyBlocked reports whether mail from some senders was accepted after others had been blocked.
+// isPartlyBlocked reports whether only some of the domain's sending hosts are blocked, and its mail was still accepted
+// after the block began.
 func (c *inquiry) isPartlyBlocked(blocked []control.AskSender) bool {
 	w := blocked[0].Why
 	return c.answer.Passed != nil && len(blocked) < c.senderCount() && w != nil && w.Decision.By != nil && c.answer.Passed.Time.After(w.Decision.By.Since)
 }
 
-// isNetwork reports whether the subject of a question is a CIDR prefix.
+// isNetwork reports whether the subject of a helpdesk query is a CIDR prefix.
 func isNetwork(about string) bool {
 	_, err := netip.ParsePrefix(about)
 	return err == nil
@@ -334,7 +336,7 @@ func (c *inquiry) lastBlockedSender() (sender string, at time.Time) {
 		if w == nil {
 			found, err := c.Blocklist.Why(s.Prefix)
 			if err != nil {
-				continue // the answer is still useful without this sender's block history
+				continue // the diagnosis is still useful without this sender's block history
 			}
 			w = &found
 		}

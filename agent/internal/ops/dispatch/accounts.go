@@ -34,14 +34,14 @@ type AccountOptions struct {
 	Alerts    *notify.Collector
 	Users     *LocalUsers
 
-	RefreshAllowlist func() // requests a refresh of the allowlist, which includes Exemptions
+	RefreshAllowlist func() // requests an allowlist refresh, which picks up changes to AccountMonitor.Exemptions
 }
 
 // An AccountMonitor watches the accounts of local users for brute-force attacks and for abuse.
 type AccountMonitor struct {
 	opts        AccountOptions
 	exemptions  loginExemptions
-	outgoingMTA atomic.Uint32 // maillog.MTA that sent the last outgoing message
+	outgoingMTA atomic.Uint32 // the MTA that sent the last outgoing message, as a maillog.MTA value
 }
 
 // NewAccountMonitor returns an AccountMonitor. Call Restore before the first event.
@@ -54,7 +54,7 @@ func NewAccountMonitor(o AccountOptions) *AccountMonitor {
 	return m
 }
 
-// Restore loads the state that the previous agent saved.
+// Restore loads the account data that was saved before the agent restarted.
 func (m *AccountMonitor) Restore() error {
 	now := m.opts.Table.TrustedNow(time.Now())
 	return errors.Join(m.opts.Logins.Restore(m.opts.State.TakeSaved, now), m.opts.Anomalies.Restore(m.opts.State.TakeSaved, now))
@@ -71,7 +71,7 @@ func (m *AccountMonitor) Run(ctx context.Context) {
 	task.Every(ctx, time.Minute, func(now time.Time) { m.Tick(m.opts.Table.TrustedNow(now)) })
 }
 
-// Tick expires old records and updates the open cases.
+// Tick expires old account records and updates the open incidents about accounts.
 func (m *AccountMonitor) Tick(now time.Time) {
 	m.maintainLogins(now)
 	m.maintainAnomalyCases(now)

@@ -14,8 +14,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
-// detectAnomaly passes the line that p has just parsed to the anomaly detector and returns any resulting alarm. e is
-// the line's event, or nil.
+// detectAnomaly passes the log line that p has just parsed to the anomaly detector and returns any resulting alarm. The
+// parameter e is the event parsed from that line, or nil.
 func (m *AccountMonitor) detectAnomaly(p *maillog.Parser, e *maillog.Event, now time.Time) (alarm anomaly.Alarm, ok bool) {
 	maxTime := m.opts.Table.TrustedNow(now).Add(time.Hour) // ignore lines dated in the future, which would expire all baselines
 	if e != nil && e.Kind == maillog.AuthSuccess && e.Time.Before(maxTime) {
@@ -46,7 +46,8 @@ func webSiteDir(user, path []byte) string {
 	if !webServerUsers[string(user)] || !bytes.HasPrefix(path, []byte("/")) {
 		return ""
 	}
-	parts := strings.SplitAfterN(control.Printable(string(path)), "/", 5) // "/", "var/", "www/", "shop/", "html/contact.php"
+	// Split the path into parts such as "/", "var/", "www/", "shop/" and "html/contact.php".
+	parts := strings.SplitAfterN(control.Printable(string(path)), "/", 5)
 	if last := len(parts) - 1; last < 4 && strings.Contains(parts[last], ".php") {
 		parts = parts[:last] // drop the script's file name
 	}
@@ -74,8 +75,8 @@ func (m *AccountMonitor) observeLine(parser *maillog.Parser, e *maillog.Event, a
 	}
 }
 
-// reportCompromised opens or updates the case about a compromised account. For a new case about a login, it triggers
-// account_hook.
+// reportCompromised opens or updates the incident about a compromised account. If the incident is new and the account
+// is a login, it runs the configured account_hook.
 func (m *AccountMonitor) reportCompromised(a *anomaly.Alarm, now time.Time) {
 	if !m.opts.Logins.OpenCase(caseFromAlarm(a)) {
 		return
@@ -90,7 +91,7 @@ func (m *AccountMonitor) reportCompromised(a *anomaly.Alarm, now time.Time) {
 func caseFromAlarm(a *anomaly.Alarm) control.AccountCase {
 	c := control.AccountCase{Login: a.Name, Kind: control.CaseHacked, Since: a.RaisedAt.UTC(), Text: a.Text, Queue: a.QueueIDs}
 	switch {
-	case a.Text == "": // the alarm predates a restart, so the case keeps its saved text
+	case a.Text == "": // the alarm predates a restart, so the incident keeps its saved description
 	case a.Kind == maillog.ByAddress:
 		c.Of = control.OfMachine
 		c.Text += "; it is a machine that sends without a login"
@@ -108,14 +109,14 @@ func caseFromAlarm(a *anomaly.Alarm) control.AccountCase {
 	return c
 }
 
-// UpdateCompromisedCases adds the latest messages of compromised accounts to their cases.
+// UpdateCompromisedCases adds the queue IDs of newly sent messages to the incidents about compromised accounts.
 func (m *AccountMonitor) UpdateCompromisedCases(now time.Time) {
 	for _, a := range m.opts.Anomalies.UpdatedAlarms(now) {
 		m.reportCompromised(&a, now)
 	}
 }
 
-// maintainAnomalyCases updates the cases about compromised accounts and closes those whose alarm has ended. It is
+// maintainAnomalyCases updates the incidents about compromised accounts and closes those whose alarm has ended. It is
 // called once a minute.
 func (m *AccountMonitor) maintainAnomalyCases(now time.Time) {
 	m.opts.Anomalies.Tick(now)
@@ -127,8 +128,8 @@ func (m *AccountMonitor) maintainAnomalyCases(now time.Time) {
 	}
 }
 
-// ClearCase closes a case after an operator has reviewed it. For a login that account_hook has locked, it triggers
-// unlock_hook.
+// ClearCase closes an incident after an operator has reviewed it. If it concerns a compromised login, which the
+// configured account_hook may have locked, ClearCase runs unlock_hook.
 func (m *AccountMonitor) ClearCase(c *control.AccountCase, owner bool, why string, now time.Time) {
 	m.opts.Anomalies.ClearAlarm(now, owner, m.accountNames(c.Login, now)...)
 	m.opts.Logins.CloseCase(c.Login, c.Kind)
@@ -159,7 +160,8 @@ func (m *AccountMonitor) warnCompromised(warnings map[string]string) {
 	}
 }
 
-// AddMailStats adds each account's sending statistics to a, and the name of the MTA that queues the mail.
+// AddMailStats adds each account's sending statistics to the API response, and the name of the MTA that queues the
+// mail.
 func (m *AccountMonitor) AddMailStats(a *control.Accounts, now time.Time) {
 	for i := range a.Accounts {
 		x := &a.Accounts[i]

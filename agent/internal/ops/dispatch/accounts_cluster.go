@@ -60,7 +60,7 @@ func (m *AccountMonitor) LoginFailures() (list []replica.LoginFailures) {
 	return list
 }
 
-// MergeLoginFailures receives the LoginFailures of another node.
+// MergeLoginFailures stores a peer's counts of the addresses that fail to log in under each name.
 func (m *AccountMonitor) MergeLoginFailures(peer string, list []replica.LoginFailures) {
 	tried := make([]accounts.LoginFailures, 0, len(list))
 	for _, g := range list {
@@ -69,8 +69,8 @@ func (m *AccountMonitor) MergeLoginFailures(peer string, list []replica.LoginFai
 	m.opts.Logins.MergeLoginFailures(peer, tried, m.opts.Table.TrustedNow(time.Now()))
 }
 
-// maintainLogins reloads the cluster key, discards the counts of suspended peers and expires login records. It is
-// called once a minute.
+// maintainLogins reloads the cluster key, discards the login failure counts of suspended peers and expires login
+// records. It is called once a minute.
 func (m *AccountMonitor) maintainLogins(now time.Time) {
 	m.opts.Hasher.refresh()
 	for _, name := range m.opts.Table.Suspended() {

@@ -1,6 +1,7 @@
-// Package dispatch passes the pipeline's events to the operator features. Dispatcher is the pipeline's observer.
-// AccountMonitor combines the login tracker (accounts.go), the detector of compromised accounts (accounts_anomaly.go)
-// and the peers' failure counts (accounts_cluster.go), and raises alerts about accounts.
+// Package dispatch passes events from the log-processing pipeline to features such as alerts, abuse reports and account
+// monitoring. Dispatcher is the pipeline's observer. AccountMonitor combines the login tracker (accounts.go), the
+// detector of compromised accounts (accounts_anomaly.go) and the peers' failure counts (accounts_cluster.go), and
+// raises alerts about accounts.
 package dispatch
 
 import (
@@ -24,14 +25,14 @@ type Options struct {
 	Reporter      *abusereport.Reporter
 	Complaints    *complaints.Counter
 	UserEstimator *complaints.UserEstimator
-	Page          *responder.Page      // nil without blocked_page
-	CountOwnMail  func(*maillog.Event) // counts mail from the site's own addresses; nil without dns.own
+	Page          *responder.Page      // nil unless blocked_page is configured
+	CountOwnMail  func(*maillog.Event) // counts mail from the site's own addresses; nil unless dns.own is configured
 }
 
-// A Dispatcher implements pipeline.Observer.
+// A Dispatcher forwards log events and new blocks to the components in Options. It implements pipeline.Observer.
 type Dispatcher struct{ opts Options }
 
-// New returns a Dispatcher.
+// New returns a Dispatcher that forwards events to the components in o.
 func New(o Options) *Dispatcher { return &Dispatcher{o} }
 
 // OnLine counts local recipients and outgoing mail, and checks for compromised accounts.
@@ -58,14 +59,14 @@ func (d *Dispatcher) OnBlock(v *score.Verdict, source netip.Addr, res *block.Res
 	d.opts.Reporter.ReportBlock(v, source, res, now)
 }
 
-// OnExempt counts an exempt source for the weekly summary.
+// OnExempt counts a source that was exempted from a block, for the weekly summary notification.
 func (d *Dispatcher) OnExempt() { d.opts.Alerts.RecordExemption() }
 
-// OnReset discards the complaints about unblocked sources.
+// OnReset discards the spam complaints about sources that were unblocked.
 func (d *Dispatcher) OnReset(list []netip.Prefix) { d.opts.Complaints.Forget(list) }
 
-// OnRemote records a self-service unblock, or exempts a source in a local user's network from a peer's brute-force
-// block.
+// OnRemote handles a blocklist entry received from a peer. It records a self-service unblock. For a brute-force block
+// of a source in a network from which local users log in, it exempts the source and returns true.
 func (d *Dispatcher) OnRemote(e *block.Entry) (exempt bool) {
 	if e.Kind == block.Clear {
 		d.opts.Page.RecordRemoteDelisting(e)

@@ -19,7 +19,8 @@ type loginExemptions struct {
 
 const maxExemptions = 10_000
 
-// add exempts the source of a peer's block if it qualifies, and reports whether it did.
+// add exempts a source from a peer's short brute-force block if local users log in from its network, and reports
+// whether it did.
 func (x *loginExemptions) add(e *block.Entry, tracker *accounts.Tracker) bool {
 	if e.Cause != block.AuthBrute || e.Until.Sub(e.Since) > accounts.BlockDuration || !tracker.HasLoginsFrom(e.Prefix.Addr()) {
 		return false
@@ -36,8 +37,8 @@ func (x *loginExemptions) add(e *block.Entry, tracker *accounts.Tracker) bool {
 	return true
 }
 
-// revoke ends the exemption of a source that has used up its attempts on this host. It reports whether the source was
-// exempt.
+// revoke ends the exemption of a source that has used up its login attempts on this host. It reports whether the source
+// was exempt.
 func (x *loginExemptions) revoke(p netip.Prefix) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -163,7 +163,7 @@ func collectByFamily(emit emitFunc, f *metric, n block.Families, label string) {
 }
 
 func collectBlocks(emit emitFunc, s *control.Status) {
-	// Causes without blocks are emitted too, because alert rules need series that always exist.
+	// Emit a series even for a block cause that has no blocks, because alert rules need series that always exist.
 	for _, c := range block.Causes() {
 		collectByFamily(emit, activeBlocks, s.Blocks.Causes[c], c.String())
 		emit(blocksCreated, float64(s.Made[c.String()]), c.String())

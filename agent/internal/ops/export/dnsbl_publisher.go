@@ -57,8 +57,8 @@ func (p *DNSBLPublisher) Run(ctx context.Context) {
 	})
 }
 
-// Lookup returns the DNSBL listing for a. An address is listed if this host drops its packets. Nothing is listed in a
-// dry run or while filtering is off, because other servers would then reject mail that this host accepts.
+// Lookup returns the DNSBL listing for an IP address. An address is listed if this host drops its packets. Nothing is
+// listed in a dry run or while filtering is off, because other servers would then reject mail that this host accepts.
 func (p *DNSBLPublisher) Lookup(a netip.Addr) (dnszone.Listing, bool) {
 	if p.isFilteringOff() {
 		return dnszone.Listing{}, false
@@ -70,9 +70,9 @@ func (p *DNSBLPublisher) Lookup(a netip.Addr) (dnszone.Listing, bool) {
 	return dnszone.Listing{Prefix: by.By.Prefix, Cause: by.By.Cause, Until: by.Until}, true
 }
 
-// KnownSenderReason describes why a is a known sender, or returns "" if it is not one. An address qualifies if its mail
-// was accepted on two days or if local users send mail to it. A login is no evidence of legitimate mail, and a blocked
-// source never qualifies.
+// KnownSenderReason describes why an IP address is a known sender, or returns "" if it is not one. An address qualifies
+// if its mail was accepted on two days or if local users send mail to it. A login is no evidence of legitimate mail,
+// and a blocked source never qualifies.
 func (p *DNSBLPublisher) KnownSenderReason(a netip.Addr) string {
 	now := time.Now()
 	why := p.knownSenders.Lookup(a, p.table.TrustedNow(now))
@@ -82,7 +82,7 @@ func (p *DNSBLPublisher) KnownSenderReason(a netip.Addr) string {
 	return why.String()
 }
 
-// Status adds the served zone to the status.
+// Status adds the published DNSBL zone and its query counts to the agent's status.
 func (p *DNSBLPublisher) Status(to *control.Status, _ map[string]string) {
 	if p.cfg == nil {
 		return

@@ -91,9 +91,9 @@ func healthz(status func() control.Status) http.Handler {
 	})
 }
 
-// limitConcurrency lets h handle at most n requests at a time and queues the rest. The limits that promhttp offers are
-// unsuitable: one rejects excess requests, so two busy clients could lock out all others, and the other shares one
-// response among overlapping requests, which makes it stale.
+// limitConcurrency lets h handle at most n requests at a time and queues the rest. The two limits that promhttp offers
+// are unsuitable. The first rejects excess requests, so two busy clients could lock out everyone else. The second
+// shares one response among overlapping requests, which returns stale data.
 func limitConcurrency(h http.Handler, n int) http.Handler {
 	sem := make(chan struct{}, n)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
