@@ -12,7 +12,7 @@ import (
 
 const (
 	sgrBold, sgrReset = "\x1b[1m", "\x1b[m"
-	maxLineWidth      = 100 // limit in columns; longer lines are hard to read
+	maxLineWidth      = 100 // wider text is hard to read, even if the terminal has room
 	columnGap         = "  "
 )
 
@@ -144,7 +144,7 @@ func (r *renderer) writeParagraph(marker string, words []word) {
 	}
 }
 
-// writeConfig writes the sample config. It rewraps the comments and leaves the keys unchanged.
+// writeConfig writes the sample config. It rewraps the comments and leaves all other lines unchanged.
 func (r *renderer) writeConfig(text string) {
 	var comment []word
 	flush := func() {

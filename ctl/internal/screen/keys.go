@@ -37,8 +37,8 @@ func (s *Screen) readKeys() {
 	}
 }
 
-// escapeSequences maps the key sequences of ECMA-48 and xterm's ctlseqs, without the leading "ESC [" or "ESC O", to
-// keys.
+// escapeSequences maps terminal escape sequences, without the leading "ESC [" or "ESC O", to keys. See ECMA-48 and
+// "XTerm Control Sequences".
 var escapeSequences = map[string]Key{
 	"A": Up, "B": Down, "H": Home, "F": End, "5~": PageUp, "6~": PageDown, "1~": Home, "4~": End, "7~": Home, "8~": End,
 }

@@ -131,8 +131,8 @@ func (s *Screen) renderFrame(page []Line) string {
 			text = Pad(text, s.Width)
 		}
 		fmt.Fprintf(&b, "\x1b[%d;1H%s%s\x1b[0m", row+1, l.Style, text)
-		// Erase the rest of the line, unless the text fills it. The cursor is then on the last character, which would
-		// be erased.
+		// Erase the rest of the line, unless the text fills it. In a full line the cursor stays on the last character,
+		// which would be erased too.
 		if Width(text) < s.Width {
 			b.WriteString("\x1b[K")
 		}

@@ -11,12 +11,12 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// answerView is the template data for the answer to a helpdesk question.
+// answerView is the template data for the result of a helpdesk lookup, which shows whether a sender is blocked.
 type answerView struct {
 	*control.Answer
 	banner
 	Blocked      []blockedSender
-	OtherSenders []control.AskSender // the domain's senders that are not shown in Blocked
+	OtherSenders []control.AskSender // senders of the looked-up domain that are not in Blocked
 	NotBlocked   *control.Why        // details of a single sender that is not blocked
 	// DelayedForm is the form that allowlists a sender that is being delayed during a flood. It is nil if there is no
 	// such sender or the user may not allowlist it.
@@ -39,7 +39,8 @@ var resultBanners = map[control.AskResult]banner{
 var (
 	notEnforcedBanner = banner{"warn", "!", "Not now, but we would block this sender", "Its mail arrives at the moment, as that of everybody else."}
 	delayedBanner     = banner{"warn", "!", "No, but this sender has to wait", "Very many strangers want to bring mail now. Its server tries again, and the mail arrives later."}
-	unblockedBanner   = banner{"good", "✓", "This sender is let in", ""} // the answer text already states when mail will arrive
+	// unblockedBanner has no next step, because the agent's response already states when mail will arrive.
+	unblockedBanner = banner{"good", "✓", "This sender is let in", ""}
 )
 
 // newestErrorAdvice is the advice shown if the helpdesk has pasted a bounce but the sender is not blocked.
@@ -81,7 +82,7 @@ func newAnswerView(a *control.Answer, v visitor) *answerView {
 		switch {
 		case x.Blocked && x.Why != nil && a.Result == control.ResultBlocked && (!proven || !x.Claimed()):
 			p.Blocked = append(p.Blocked, newBlockedSender(x, v))
-		case len(a.Senders) > 1 && control.ShortPrefix(x.Prefix) == a.About: // skip the network that encloses the other entries
+		case len(a.Senders) > 1 && control.ShortPrefix(x.Prefix) == a.About: // skip the looked-up network itself
 		case len(a.Senders) > 1:
 			p.OtherSenders = append(p.OtherSenders, *x)
 		default:
@@ -125,7 +126,7 @@ func newBlockedSender(x *control.AskSender, v visitor) blockedSender {
 	}
 	if by := w.Decision.By; by != nil {
 		b.Since, b.Advice = by.Since, cmp.Or(unblockAdvice[by.Cause], b.Advice)
-		// Unblock the whole source prefix, because IPv6 hosts change their addresses frequently.
+		// Offer to unblock the whole /64, because IPv6 hosts change their addresses frequently.
 		if one := block.SourceOf(source.Addr(), block.SourceBits6); by.Prefix.Bits() <= one.Bits() && source.Bits() > one.Bits() {
 			source = one
 		}
@@ -140,7 +141,7 @@ func newBlockedSender(x *control.AskSender, v visitor) blockedSender {
 	return b
 }
 
-// isSingleSource reports whether the agent treats p as a single sender.
+// isSingleSource reports whether p is narrow enough to count as one sender: an IPv4 address, or at most an IPv6 /64.
 func isSingleSource(p netip.Prefix) bool {
 	return p.Bits() >= block.SourceOf(p.Addr(), block.SourceBits6).Bits()
 }

@@ -23,7 +23,7 @@ type visitor struct {
 	Name string // login name from the reverse proxy; empty if there is no proxy
 }
 
-// IsAdmin reports whether the visitor has the admin role, whose changes are sent to the agent's control socket.
+// IsAdmin reports whether the visitor has the admin role. An admin's changes are sent to the agent's control socket.
 func (v visitor) IsAdmin() bool { return v.Role == "admin" }
 
 type peerCredKey struct{}
@@ -111,7 +111,8 @@ var errNoAccessKey = &control.Error{
 		"A web server in front must use the unix socket: `mxshieldctl manual web`",
 }
 
-// clientFor returns the agent client for the visitor's role. The agent enforces the permissions of each socket.
+// clientFor returns the client for the agent socket that matches the visitor's role, admin or helpdesk. The agent
+// enforces the permissions of each socket.
 func (s *Server) clientFor(v visitor) *control.Client {
 	if v.IsAdmin() {
 		return s.adminClient

@@ -39,8 +39,8 @@ func backticksToHTML(s string) template.HTML {
 	return template.HTML(b.String())
 }
 
-// unblockAdvice holds, for each cause, what the helpdesk should do before unblocking. The entry for block.NoCause is
-// the default.
+// unblockAdvice maps the cause of a block to advice on what the helpdesk should do before unblocking. The entry for
+// block.NoCause is the default.
 var unblockAdvice = map[block.Cause]string{
 	block.NoCause:   "If you know this sender, let it in.",
 	block.DNSBL:     "If you know this sender, let it in. It should also ask these lists to remove it, because others refuse its mail too.",

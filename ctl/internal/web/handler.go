@@ -29,8 +29,8 @@ type pageData struct {
 	Visitor     visitor
 	Node        string
 	TimeZone    string // time zone of all displayed times
-	Text        string // the user's question
-	MaxTextSize int    // maximum length of the question, in bytes
+	Text        string // text that the user entered in the lookup form
+	MaxTextSize int    // size limit for the lookup text, in bytes
 	Problem     *errorView
 	Answer      *answerView
 	Overview    *overview
@@ -141,11 +141,11 @@ func (s *Server) newErrorView(err error) *errorView {
 	case !errors.Is(err, control.ErrUnreachable):
 		return &errorView{Text: err.Error(), Hint: hint.Of(err)}
 	}
-	_, _ = s.status.get() // called only because it logs the failure
+	_, _ = s.status.get() // refresh the status only so that the failure is logged
 	return &errorView{Text: "The agent does not answer", OutageText: s.status.outageText()}
 }
 
-// serveHome answers the question in the URL, or shows the status overview if there is none.
+// serveHome shows the result of the lookup given in the URL, or the status overview if the URL has none.
 func (s *Server) serveHome(w http.ResponseWriter, r *http.Request, p pageData) {
 	p.Text = strings.TrimSpace(r.Form.Get("q"))
 	if name := r.Form.Get("asked"); name != "" {
@@ -169,8 +169,8 @@ func (s *Server) serveHome(w http.ResponseWriter, r *http.Request, p pageData) {
 	s.render(w, http.StatusOK, p)
 }
 
-// serveLookup redirects the browser to the answer for the submitted question. An IP address or host name goes into the
-// URL, so that the link can be shared with a colleague.
+// serveLookup handles the lookup form by redirecting the browser to the result page. An IP address or host name goes
+// into the URL, so that the link can be shared with a colleague.
 func (s *Server) serveLookup(w http.ResponseWriter, r *http.Request, _ pageData) {
 	text := strings.TrimSpace(r.PostForm.Get("text"))
 	if len(text) < 256 && !strings.ContainsAny(text, "@ \t\r\n") {

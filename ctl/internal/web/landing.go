@@ -27,7 +27,7 @@ type landingPage struct {
 	Title          string
 	Texts          *landingTexts
 	Banner         *landingBanner // result for the visitor's address or for the pasted bounce
-	IsBounceResult bool           // the banner is about a pasted bounce, and the rest of the page is hidden
+	IsBounceResult bool           // true if Banner explains a pasted bounce; hides the rest of the page
 	ContactText    string
 	CurlCommand    string
 	VisitorStatus  string

@@ -2,14 +2,14 @@ package web
 
 import "github.com/mxshield/mxshield/agent/control"
 
-// landingTexts holds the translated texts of the landing page and of the check results. Block reasons, advice and time
-// units are in the language type.
+// landingTexts holds the translated texts of the public landing page and of the DNS checks shown to a blocked sender.
+// The texts for block reasons, advice and time units are in [language].
 type landingTexts struct {
 	Title                      string
 	PastePrompt                string
 	SubmitButton               string // label of the submit button
-	contactHint                string // format string that takes the contact address
-	noContactHint              string // used if no contact address is configured
+	contactHint                string // format string; %s is the site's contact address
+	noContactHint              string // replaces contactHint if no contact address is configured
 	OperatorHeading, CurlIntro string
 	visitorNotBlocked          string // format string that takes the visitor's IP address
 	visitorBlocked             string
@@ -44,8 +44,9 @@ type landingTexts struct {
 	ptrMissing, ptrMismatch, heloMismatch, spfPass, spfFail string
 	// blockEnded is a format string that takes the IP address.
 	retriesDeliveryText, blockEnded string
-	// These texts make up the delisting request. delistRequestSubject and delistRequestServerLine are format strings
-	// that take the IP address, and delistRequestSinceLine takes the start time of the block.
+	// These texts make up the email with which a sender requests delisting. delistRequestSubject and
+	// delistRequestServerLine are format strings that take the IP address, and delistRequestSinceLine takes the start
+	// time of the block.
 	delistRequestIntro, delistRequestSubject, delistRequestServerLine, delistRequestSinceLine, delistRequestQuestion, curlTip string
 }
 

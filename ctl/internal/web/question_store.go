@@ -8,9 +8,9 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// questionStore keeps the texts of recent helpdesk lookups under unguessable IDs. A page URL carries only the ID,
-// because the text may be an email address or a message, which must not appear in web server logs. With the ID in the
-// URL, the browser can reload the page and navigate back to it.
+// questionStore keeps the texts that were recently entered in the helpdesk's lookup form, under unguessable IDs. A page
+// URL carries only the ID, because the text may be an email address or a message, which must not appear in web server
+// logs. With the ID in the URL, the browser can reload the page and navigate back to it.
 type questionStore struct {
 	mu    sync.Mutex
 	texts map[string]string
@@ -18,7 +18,7 @@ type questionStore struct {
 	next  int
 }
 
-const maxQuestions = 200 // number of questions kept, each of at most maxTextSize bytes
+const maxQuestions = 200 // number of recent helpdesk lookup texts (questions) that are kept
 
 func (q *questionStore) add(text string) (id string) {
 	id = rand.Text()

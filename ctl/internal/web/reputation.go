@@ -16,14 +16,15 @@ import (
 // maxOwnListings limits the number of DNSBL listings summarized on the reputation page.
 const maxOwnListings = 20_000
 
-// reputationView is the template data for the DNSBL status of all or one of the site's own addresses.
+// reputationView is the template data for the page that shows the DNSBL status of the site's own addresses, or of one
+// of them.
 type reputationView struct {
 	banner
 	QueryAddress    string // the address that the user entered
 	AddressDetails  *control.OwnAddressDetails
 	MonitoredCount  int
 	Listed          []control.OwnAddress
-	OmittedCount    int // number of listed addresses omitted from Listed
+	OmittedCount    int // listed addresses left out to keep the page short
 	Lists           []control.OwnListStatus
 	PastListings    []control.OwnListing
 	Timeline        *timeline
@@ -58,7 +59,7 @@ func (s *Server) serveReputation(w http.ResponseWriter, r *http.Request, p pageD
 	s.render(w, http.StatusOK, p)
 }
 
-// summarizeReputation builds the view for all of the site's own addresses.
+// summarizeReputation builds the template data for the DNSBL status of all of the site's own addresses.
 func summarizeReputation(r *control.Reputation) *reputationView {
 	o := &reputationView{MonitoredCount: len(r.Own), MonthlyListings: countMonthlyListings(r.Listings, r.Now)}
 	for _, a := range r.Own {
@@ -84,7 +85,7 @@ func summarizeReputation(r *control.Reputation) *reputationView {
 	return o
 }
 
-// addressReputation builds the view for one of the site's own addresses.
+// addressReputation builds the template data for the DNSBL status of one of the site's own addresses.
 func addressReputation(r *control.Reputation, address string) *reputationView {
 	o := &reputationView{QueryAddress: address, AddressDetails: r.About, PastListings: r.Listings, banner: banner{"info", "?", "Not known now", "Lists are asked about it every few hours."}}
 	if r.About != nil {
@@ -164,7 +165,7 @@ func listStatus(by []control.OwnListStatus, list string) string {
 	return ""
 }
 
-// periodPath returns the SVG path for a period, widened if necessary to be visible.
+// periodPath returns the SVG path of a timeline bar for a time span. A short bar is widened to stay visible.
 func periodPath(from, until, top float64) string {
 	from = min(from, timelineWidth-minBarWidth)
 	return fmt.Sprintf("M%.1f %gH%.1fV100H%.1fz", from, top, max(from+minBarWidth, until), from)

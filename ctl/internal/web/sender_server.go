@@ -117,9 +117,9 @@ func (s *SenderServer) serveRequest(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// admitRequest reports whether a request for a token may proceed, and returns a function to call when the request is
-// done. A network that has sent many invalid tokens is still served, one request at a time, because it may also contain
-// a client with a valid token, and only the agent can tell valid tokens from invalid ones.
+// admitRequest reports whether a request for a link token may proceed, and returns a function to call when the request
+// is done. A network that has sent many invalid tokens is limited to one request at a time. It is not rejected
+// outright, because it may also contain a client with a valid token, which only the agent can recognize.
 func (s *SenderServer) admitRequest(token, network string, now time.Time) (release func(), ok bool) {
 	opens, isGuessing := s.limiter.allowToken(token, network, now)
 	switch {
@@ -204,8 +204,8 @@ const (
 	// maxInvalidTokensPerNetwork is the number of invalid tokens per minute at which a network is considered to be
 	// guessing tokens.
 	maxInvalidTokensPerNetwork = 30
-	// maxInvalidTokensTotal is the number of invalid tokens per minute, from all networks, at which a single invalid
-	// token marks a network as guessing.
+	// maxInvalidTokensTotal is a threshold for invalid tokens per minute from all networks together. Once it is
+	// reached, any network that sends even one invalid token is considered to be guessing tokens.
 	maxInvalidTokensTotal = 1200
 )
 

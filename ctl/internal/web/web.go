@@ -39,9 +39,10 @@ import (
 const DefaultListen = "/run/mxshield-web/web.sock"
 
 const (
-	maxConns         = 64
-	maxTextSize      = 64 << 10             // longer questions are truncated to this many bytes
-	maxFormSize      = 3*maxTextSize + 4096 // URL encoding may triple the size of the question
+	maxConns = 64
+	// maxTextSize is the size in bytes to which the text entered in the lookup form is truncated.
+	maxTextSize      = 64 << 10
+	maxFormSize      = 3*maxTextSize + 4096 // URL encoding may triple the size of the lookup text
 	maxAgentRequests = 8                    // maximum number of concurrent requests to the agent
 	agentTimeout     = 30 * time.Second     // time limit for a request to the agent, including queueing
 )
@@ -50,7 +51,7 @@ const (
 type Options struct {
 	Listen    string   // path of a Unix socket, or a loopback address such as 127.0.0.1:8025
 	Socket    string   // the agent's control socket; the helpdesk socket is in the same directory
-	ProxyUIDs []uint32 // users whose proxy headers are trusted on a Unix socket
+	ProxyUIDs []uint32 // user IDs of the reverse proxies that are trusted on a Unix socket
 	Log       *slog.Logger
 
 	// OnListen is called with the login URL if the server listens on a TCP port. The URL contains the access key and

@@ -10,7 +10,9 @@ import (
 
 const (
 	defaultListTTL = 7 * 24 * time.Hour // lifetime of a list after it was last confirmed to be current
-	lapiListTTL    = 24 * time.Hour     // CrowdSec's own decisions last four hours by default
+	// lapiListTTL is the lifetime of a list from CrowdSec's local API (LAPI). CrowdSec's own bans last four hours by
+	// default.
+	lapiListTTL = 24 * time.Hour
 	// pendingRecheckInterval is how often a list that awaits approval is assessed again. The result can differ because
 	// the known senders have changed or the active list has expired.
 	pendingRecheckInterval = time.Hour
@@ -101,16 +103,15 @@ func (w *feedWorker) activateList(r *sourceRecord, list *block.Prefixes, t *Impa
 	}
 	r.recordSuccess(now)
 	r.LastActivated, r.Pending, w.pendingList = now, nil, nil
-	// Forget the approved size, so that the size of the next list is compared with the size of this one.
+	// Reset the prefix count that an operator approved, so that the next list's size is compared with this list's.
 	r.ApprovedStats.Prefixes = 0
 	if w.LAPI == "" {
 		w.feeds.opts.Log.Info("a feed is in force", "feed", w.Name, "prefixes", list.Len(), "known_senders", t.KnownSenders.Len())
 	}
 }
 
-// Accept approves and activates the list of the named feed that awaits approval. If that list is no longer in memory,
-// Accept returns the time of the next download. The downloaded list is then activated, unless it is more suspicious
-// than the approved one.
+// Accept approves and activates the named feed's pending list. If that list is no longer in memory, Accept returns the
+// time of the next download. The downloaded list is then activated, unless it is more suspicious than the approved one.
 func (f *Feeds) Accept(name string, now time.Time) (next time.Time, err error) {
 	for _, w := range f.currentWorkers() {
 		if w.Name != name {

@@ -21,18 +21,18 @@ const (
 	pollRetryInterval = 30 * time.Second // delay after a failed poll; doubles up to maxPollInterval
 	maxPollInterval   = 5 * time.Minute
 	fullSyncInterval  = time.Hour
-	// partialSyncTimeout is how long the agent distrusts full syncs that lack many active decisions before it accepts
-	// one.
+	// partialSyncTimeout is how long the agent distrusts CrowdSec when its full list of bans appears incomplete. After
+	// this time, the list is accepted as it is.
 	partialSyncTimeout = 3 * time.Minute
-	// minMissingDecisions is how many active decisions a full sync must lack to be considered incomplete. The missing
-	// decisions must also be at least 10% of all known decisions.
+	// minMissingDecisions is how many unexpired bans must be missing from CrowdSec's full list for that list to count
+	// as incomplete. The missing bans must also be at least 10% of all known bans.
 	minMissingDecisions = 10
 	expiryGracePeriod   = time.Minute // delay before an expired decision is dropped locally
 )
 
 // decision is an active CrowdSec ban.
 type decision struct {
-	origin        string // origin label for the usage metrics
+	origin        string // where the ban came from, as reported in CrowdSec's usage metrics
 	expiresAt     time.Time
 	reportedDrops uint64 // dropped packets already reported in the usage metrics
 }
@@ -87,7 +87,7 @@ func (ds *decisionSet) remove(p netip.Prefix) {
 func (ds *decisionSet) prefixes() *block.Prefixes {
 	list := new(block.Prefixes)
 	for p := range ds.decisions {
-		_ = list.Add(p) // cannot fail: too wide prefixes were dropped during decoding
+		_ = list.Add(p) // cannot fail: prefixes that are too wide were dropped during decoding
 	}
 	return list
 }
@@ -112,8 +112,8 @@ func (d *lapiDecision) prefix() (p netip.Prefix, ok bool) {
 	return p, err == nil && !listfile.IsUnroutable(p) && new(block.Prefixes).Add(p) == nil
 }
 
-// originLabel returns the origin in the format of CrowdSec's other bouncers, which includes the name of a subscribed
-// list.
+// originLabel returns a label for where a CrowdSec decision came from. As in CrowdSec's other bouncers, the label of a
+// subscribed blocklist includes the list's name.
 func (d *lapiDecision) originLabel() string {
 	if d.Origin == "lists" {
 		return "lists:" + d.Scenario
@@ -139,7 +139,8 @@ type crowdSecPoller struct {
 	lapi         *lapiClient
 	failures     int       // consecutive failed polls
 	lastFullSync time.Time // time of the last fetch of all decisions; zero forces a new one
-	// partialSince is when full syncs began to lack many active decisions. It is zero while they are complete.
+	// partialSince is when CrowdSec first returned a full list that lacked many unexpired bans. It is zero while the
+	// lists are complete.
 	partialSince  time.Time
 	usageReporter usageReporter
 }
@@ -241,8 +242,8 @@ func (p *crowdSecPoller) fetchDecisions(ctx context.Context) (s *decisionStream,
 	return p.lapi.fetchStream(ctx, p.lastFullSync.IsZero())
 }
 
-// applyDecisions activates the CrowdSec decisions in c if they have changed, and records err, the error of the poll, if
-// any.
+// applyDecisions activates the CrowdSec decisions in c if they have changed. If the poll failed, err is its error and
+// is recorded in the feed's state.
 func (w *feedWorker) applyDecisions(c *decisionSet, err error, now time.Time) {
 	_ = w.updateRecord(func(r *sourceRecord) {
 		was := *r

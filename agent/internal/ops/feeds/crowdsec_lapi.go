@@ -49,7 +49,7 @@ type decisionStream struct {
 // banDecision is a new ban from a LAPI response.
 type banDecision struct {
 	prefix   netip.Prefix
-	origin   string // origin label for the usage metrics
+	origin   string // where the ban came from, as reported in CrowdSec's usage metrics
 	duration time.Duration
 }
 
@@ -145,8 +145,8 @@ func (l *lapiClient) fetchStream(ctx context.Context, full bool) (*decisionStrea
 }
 
 // checkKey verifies that the LAPI accepts the API key. It avoids the stream endpoint, where any request updates the
-// key's last-used time and so makes a running agent miss updates. Since CrowdSec 1.4, the request used here leaves that
-// time unchanged.
+// key's last-used time and so makes a running agent miss updates. Since CrowdSec 1.4, a HEAD request for decisions
+// leaves that time unchanged.
 func (l *lapiClient) checkKey(ctx context.Context) error {
 	_, err := l.do(ctx, http.MethodHead, "/v1/decisions?ip=127.0.0.1", nil, nil)
 	return err

@@ -28,8 +28,8 @@ const (
 	downloadTimeout  = 2 * time.Minute
 	filePollInterval = time.Minute     // how often a file feed is checked for changes
 	fileSettleTime   = 5 * time.Second // how long a file must be unchanged before it is read
-	// unreachableRetryInterval is the first retry delay if the server is unreachable. It doubles up to
-	// config.MinFeedInterval.
+	// unreachableRetryInterval is the first retry delay if a feed's server is unreachable. The delay doubles with each
+	// failure, up to the shortest refresh interval that the config allows.
 	unreachableRetryInterval = 5 * time.Minute
 	maxErrorLength           = 200 // length limit for error texts, in characters
 )
@@ -58,7 +58,7 @@ func (w *feedWorker) nextFetchLocked(r *sourceRecord, now time.Time) time.Time {
 	return r.NextRequest
 }
 
-// refresh fetches the list and activates it if it has changed.
+// refresh fetches the feed's list and, if the list has changed, activates it.
 func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 	if w.File != "" {
 		w.pollFile(now)
@@ -81,7 +81,8 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 		return
 	}
 	list, err := w.parseResponse(a, err)
-	_ = w.updateRecord(func(r *sourceRecord) { // a write error is ignored: the state writer already warns about a full disk
+	// A write error is ignored, because the component that writes the state file already warns about a full disk.
+	_ = w.updateRecord(func(r *sourceRecord) {
 		if err != nil {
 			w.scheduleRetry(r, err, now)
 			return
@@ -96,7 +97,8 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 	})
 }
 
-// hasLocalCopy reports whether the list that r.ETag and r.LastModified refer to is available locally.
+// hasLocalCopy reports whether the agent still has the last version of the list that it fetched, either active or
+// awaiting approval.
 func (w *feedWorker) hasLocalCopy(r *sourceRecord) bool {
 	if r.Pending != nil {
 		return w.pendingList != nil

@@ -173,7 +173,7 @@ func (f *Feeds) SyncWithConfig(now time.Time) {
 	}
 	var renamed []block.FeedList
 	for _, l := range f.opts.Table.Lists() {
-		if i := workerIndex(l); l.Source == "" || i >= 0 && feeds[i].Name == l.Name { // manual lists have no source
+		if i := workerIndex(l); l.Source == "" || i >= 0 && feeds[i].Name == l.Name { // manual lists have no source hash
 			continue
 		} else if i >= 0 {
 			renamed = append(renamed, l)

@@ -10,7 +10,8 @@ import (
 
 // Impact describes the legitimate senders that appear on a blocklist.
 type Impact struct {
-	// KnownSenders holds the senders on the list from which mail was recently accepted. They are exempt from the list.
+	// KnownSenders holds the listed addresses from which mail was recently accepted. The blocklist is not enforced
+	// against them.
 	KnownSenders block.Prefixes
 	TotalSenders int // number of senders with recently accepted mail, listed or not
 	// AllowRule names an allowlist rule, such as spf:google.com, if the list covers one of that rule's networks
@@ -48,8 +49,8 @@ func addressShare(list *block.Prefixes) float64 {
 
 // These thresholds decide whether a list is suspicious and needs approval.
 const (
-	// A list is suspicious if it contains at least minKnownSenders known senders and they make up at least
-	// 1/knownSendersDivisor of all known senders.
+	// A blocklist is suspicious if it contains at least 3 known senders, and these are at least a tenth of all known
+	// senders.
 	minKnownSenders     = 3
 	knownSendersDivisor = 10
 	// maxGrowthFactor is the factor by which a list's number of prefixes, known senders or addresses may grow without

@@ -32,8 +32,8 @@ func (f *Feeds) States() (list []State) {
 	return list
 }
 
-// These constants determine when a failing feed causes a warning. For a URL feed with an active list, that is after
-// maxMissedRefreshes refresh intervals. For all other feeds, it is after failureWarningDelay.
+// These constants determine when a failing feed causes a warning. A URL feed with an active list causes one after three
+// missed refreshes, and any other feed after ten minutes.
 const (
 	failureWarningDelay = 10 * time.Minute
 	maxMissedRefreshes  = 3

@@ -28,8 +28,8 @@ type Store struct {
 	mu   sync.Mutex // serializes manual changes
 
 	Fetcher *Feeds // fetches the configured feeds
-	// filesMu is held while a feed is changed in the block table and in its file. The state writer also acquires
-	// filesMu, so waiting for the state writer while holding it would deadlock.
+	// filesMu is held while a feed is changed in the block table and in its file. The goroutine that writes the state
+	// file also acquires filesMu, so waiting for that goroutine while holding filesMu would deadlock.
 	filesMu sync.Mutex
 }
 
@@ -136,7 +136,8 @@ func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes)
 		return done, err
 	}
 	if err != nil {
-		s.opts.Warnings.Warn("kernel", "not every block is in the kernel", err) // the table retries the kernel update
+		// The block table retries the kernel update, so a warning is enough.
+		s.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
 	done.Feed = info
 	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, fmt.Sprintf("%s: %s, %s spared", r.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), hint.Count(info.Known, "known sender", "known senders")))
@@ -146,8 +147,8 @@ func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes)
 	return done, s.opts.State.Sync()
 }
 
-// setAndWrite puts a feed into the block table and, if write is true, writes it to its file. It returns the table's
-// error as err and the file's error as writeErr.
+// setAndWrite puts a feed into the block table and, if write is true, writes the feed to its file. An error from the
+// block table is returned as err, and an error from writing the file as writeErr.
 func (s *Store) setAndWrite(feed *block.FeedList, now time.Time, write bool) (info block.FeedInfo, err, writeErr error) {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
@@ -159,8 +160,8 @@ func (s *Store) setAndWrite(feed *block.FeedList, now time.Time, write bool) (in
 	return info, err, store.WriteFeed(s.Path(feed.Name), feed)
 }
 
-// removeFeedAndFile removes a feed from the block table and deletes its file. It returns the table's error as err and
-// the file's error as writeErr.
+// removeFeedAndFile removes a feed from the block table and deletes its file. An error from the block table is returned
+// as err, and an error from deleting the file as writeErr.
 func (s *Store) removeFeedAndFile(name string, now time.Time) (found bool, err, writeErr error) {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()

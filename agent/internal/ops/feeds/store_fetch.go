@@ -42,12 +42,13 @@ func (s *Store) initFetcher() {
 
 // Run fetches the configured feeds until ctx is canceled.
 func (s *Store) Run(ctx context.Context) {
-	if !s.opts.Config.Frozen { // Frozen: the config is unreadable, which must not remove any feeds
+	// If the config file was unreadable (Frozen), do not run the fetcher, which would remove the configured feeds.
+	if !s.opts.Config.Frozen {
 		s.Fetcher.Run(ctx)
 	}
 }
 
-// Lists implements Table.
+// Lists returns the active feed lists in the block table.
 func (s *Store) Lists() []block.FeedList { return s.opts.Table.FeedLists() }
 
 // Assess reports which known senders and allowlisted networks a list covers.
@@ -63,14 +64,16 @@ func (s *Store) Assess(list *block.Prefixes) Impact {
 	return t
 }
 
-// Put implements Table.
+// Put activates a list in the block table and, if write is true, saves it to disk. It reports whether the list was
+// saved.
 func (s *Store) Put(list block.FeedList, write bool) (stored bool, err error) {
 	info, err, writeErr := s.setAndWrite(&list, time.Now(), write)
 	if err != nil && info.Name == "" {
 		return false, err
 	}
 	if err != nil {
-		s.opts.Warnings.Warn("kernel", "not every block is in the kernel", err) // the table retries the kernel update
+		// The block table retries the kernel update, so a warning is enough.
+		s.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
 	if writeErr != nil {
 		s.opts.Log.Warn("a feed could not be written: it is gone after a restart, until it is there anew", "feed", list.Name, "error", writeErr)
@@ -125,7 +128,7 @@ func (s *Store) Feeds() (list []control.Feed) {
 	return list
 }
 
-// Status adds the feeds to the status, with a warning for each that needs attention.
+// Status adds the state of all feeds to the agent's status report, with a warning for each feed that needs attention.
 func (s *Store) Status(to *control.Status, warnings map[string]string) {
 	to.Feeds = s.Feeds()
 	for _, state := range s.Fetcher.States() {

@@ -35,16 +35,16 @@ type Alert struct {
 
 const (
 	resolveTimeout = 30 * time.Minute // an alert that is absent for this long is resolved
-	// minNotifyInterval is the initial minimum time between two messages on one topic. The interval doubles with each
-	// message, up to a day.
+	// minNotifyInterval is the minimum time between the first two messages on an alert topic. The interval doubles with
+	// each further message, up to a day.
 	minNotifyInterval   = time.Hour
 	day                 = 24 * time.Hour
 	maxAlertRecords     = 1000
-	maxAlertsPerMessage = 3 // a message lists this many alerts and gives the number of the rest
+	maxAlertsPerMessage = 3 // alerts listed in one message; further alerts are only counted
 )
 
-// alertLog tracks the alerts for which messages have been sent. Alerts of one topic that fire at the same time share
-// one message, and so do alerts that resolve at the same time.
+// alertLog tracks alerts and the notifications sent for them. Alerts of one topic that fire at the same time share one
+// message, and so do alerts that resolve at the same time.
 type alertLog struct {
 	Records  map[string]*alertRecord  `json:"records,omitempty"`
 	Backoffs map[string]*topicBackoff `json:"pauses,omitempty"` // rate limit for messages, keyed by topic name
@@ -61,10 +61,10 @@ type alertRecord struct {
 	ResolvedAt  time.Time `json:"ended,omitzero"`
 	Recurrences int       `json:"again,omitempty"` // number of times the alert fired again within a day of resolving
 	OneShot     bool      `json:"once,omitempty"`
-	Hash        uint32    `json:"mark,omitempty"` // identifies a cluster-wide alert to peers
+	Hash        uint32    `json:"mark,omitempty"` // identifies a cluster-wide alert to the other nodes
 
-	// peerStoppedAt is when the peer that sent the notification for this alert stopped announcing the alert to the
-	// cluster.
+	// peerStoppedAt is when another node, which had already notified the operator of this alert, stopped announcing the
+	// alert to the cluster.
 	peerStoppedAt time.Time
 	// absentSince is when the alert first disappeared from the list of current alerts. It is not persisted, because
 	// after a restart an alert may be absent only because it has not been detected again yet.
@@ -76,8 +76,9 @@ type topicBackoff struct {
 	Interval time.Duration `json:"for"`
 }
 
-// takeoverDelay is how long this node waits before it sends its own notification for an alert that a peer has stopped
-// announcing. The delay is an hour because this node may check DNSBL listings only that often.
+// takeoverDelay is how long this node waits before it notifies the operator of an alert that another node had reported
+// but no longer announces. The delay is an hour because this node may need that long to notice that a DNSBL listing has
+// ended.
 const takeoverDelay = time.Hour
 
 // deferToPeers suppresses this node's notification for an alert if a peer has already sent one and still considers the

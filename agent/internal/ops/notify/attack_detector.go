@@ -7,20 +7,21 @@ import (
 	"time"
 )
 
-// These constants tune attack detection. An attack begins when the rate of blocks or dropped packets is at least
-// minAttackFactor times the hourly median and at least twice the 95th percentile.
+// These constants tune attack detection. An attack begins when the hourly rate of blocks or dropped packets is at least
+// ten times the median of the past week, and at least twice the 95th percentile.
 const (
 	minAttackFactor = 10
 	windowMinutes   = 10 // length of the recent period that is compared with the usual rate
-	// minAttackBlocks is the minimum number of blocks within windowMinutes for an attack. Until the usual rate is
-	// known, the minimum is noBaselineFactor times as high.
+	// minAttackBlocks is the minimum number of blocks within ten minutes that counts as an attack. Until the usual
+	// block rate is known, four times as many are required.
 	minAttackBlocks         = 50
 	minAttackDroppedPackets = 100_000
 	noBaselineFactor        = 4
 	minBaselineHours        = 24 // hours of data needed before the usual rate is known
 	hoursPerWeek            = 7 * 24
 	maxAttackNetworks       = 50_000
-	// ongoingAttackFactor is the multiple of the usual rate above which an attack that has begun counts as continuing.
+	// ongoingAttackFactor determines when an attack is over: it continues while the rate of blocks or dropped packets
+	// is at least this many times the usual rate.
 	ongoingAttackFactor = 3
 )
 
@@ -50,7 +51,7 @@ func (m *rateMeter) advanceMinute() {
 	m.CurrentHourTotal, m.ElapsedMinutes = 0, 0
 }
 
-// recentTotal returns the number of events in the last windowMinutes minutes and the current minute.
+// recentTotal returns the number of events in the current minute and the ten minutes before it.
 func (m *rateMeter) recentTotal() uint64 {
 	n := m.currentMinuteTotal
 	for _, x := range m.minuteTotals {
@@ -59,7 +60,7 @@ func (m *rateMeter) recentTotal() uint64 {
 	return n
 }
 
-// baseline returns the median and the 95th percentile of the hourly totals. The known result is false until there is
+// baseline returns the median and the 95th percentile of the hourly totals. It returns known = false until there is
 // enough data.
 func (m *rateMeter) baseline() (median, busy uint64, known bool) {
 	if len(m.HourlyTotals) < minBaselineHours {
@@ -69,7 +70,7 @@ func (m *rateMeter) baseline() (median, busy uint64, known bool) {
 	return h[len(h)/2], h[len(h)*19/20], true
 }
 
-// exceedsBaseline reports whether the last windowMinutes minutes had at least minCount events, at a rate of at least
+// exceedsBaseline reports whether the last ten minutes had at least minCount events, at an hourly rate of at least
 // factor times the median and twice the 95th percentile.
 func (m *rateMeter) exceedsBaseline(factor, minCount uint64) bool {
 	median, busy, known := m.baseline()

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// chatService identifies a chat service that does not accept Slack's webhook format, or accepts it only at certain
-// URLs.
+// chatService identifies the chat service behind a webhook URL. Some services need special handling, because they
+// accept Slack's webhook format only at certain URLs or not at all.
 type chatService int
 
 const (

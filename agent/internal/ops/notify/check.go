@@ -31,7 +31,7 @@ func Check(ctx context.Context, cfg *config.Config, path string, print func(name
 		print("messages", "by %s to %s", w.Kind, w.To)
 	}
 	if _, err := os.Stat(privsep.HookSocket); err == nil && cfg.Notify.Command+cfg.DNS.OwnHook+cfg.AccountHook+cfg.UnlockHook != "" {
-		// The agent's hook subcommand runs programs only if nobody but root can change the config file.
+		// The agent runs the configured programs only if no user but root can change the config file.
 		if _, err := privsep.ResolveTrusted(path, 0); err != nil {
 			problems = append(problems, fmt.Errorf("programs that the config names would not run, since others than root can change it: %w", err))
 		}

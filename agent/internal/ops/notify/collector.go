@@ -32,7 +32,7 @@ import (
 // warning. The Notifier deduplicates and delivers them.
 
 const (
-	stateFileKey = "messages" // key in the state file
+	stateFileKey = "messages" // key under which the notification history is saved in the state file
 	pollInterval = 30 * time.Second
 	listingHook  = "own_hook"
 	accountHook  = "account_hook"
@@ -51,7 +51,7 @@ type CollectorOptions struct {
 	Accounts        *accounts.Tracker
 	Log             *slog.Logger
 	Status          func() (control.Status, map[string]string)
-	ListedAddresses func() []reputation.OwnAddress // returns our addresses that are listed on a DNSBL
+	ListedAddresses func() []reputation.OwnAddress // returns the site's own addresses that are listed on a DNSBL
 	Cluster         func() *gossip.Cluster         // returns nil while this host is not in a cluster
 }
 
@@ -77,7 +77,7 @@ func NewCollector(o CollectorOptions) *Collector {
 // configuredChannels returns the notification channels and hooks that cfg defines.
 func configuredChannels(cfg *config.Config, node string) (list []Channel) {
 	c := cfg.Notify
-	host, _ := os.Hostname() // without a host name, senderAddress uses the recipient
+	host, _ := os.Hostname() // if this fails, the recipient's address may be used as the sender
 	for _, to := range c.Mail {
 		list = append(list, MailChannel(c.SMTP, node, senderAddress(cfg, host, to), to))
 	}
@@ -141,15 +141,16 @@ func (c *Collector) pollLoop(ctx context.Context) {
 	}
 	start, first := time.Now(), true
 	task.Every(ctx, pollInterval/time.Duration(scale), func(now time.Time) {
-		// The first tick sends no notifications and only tells the peers that this node can send them. Otherwise, after
-		// a restart of the whole cluster, every node would assume that it is the only sender.
+		// The first tick sends no notifications, and only announces to the peers that this node can send them.
+		// Otherwise, after a restart of the whole cluster, every node would assume that no other node sends
+		// notifications.
 		if first {
 			first = false
 			c.announceToPeers()
 			return
 		}
-		// The accelerated time is computed as an offset from now. An offset from start would ignore clock changes and
-		// system suspends.
+		// Add the test speed-up to the current time. Adding it to the start time would ignore clock changes and system
+		// suspends.
 		c.Collect(now.Add(now.Sub(start) * time.Duration(scale-1)))
 	})
 }
@@ -268,7 +269,7 @@ func (c *Collector) listingAlerts() (list []Alert) {
 	return list
 }
 
-// recommendedAction returns the recommended action for the weekly summary, or "" if there is none.
+// recommendedAction returns the next step that the weekly summary suggests to the operator, or "" if there is none.
 func recommendedAction(s *control.Status, alerts []Alert) string {
 	act := slices.IndexFunc(alerts, func(t Alert) bool { return t.Topic.NeedsAction })
 	switch {
@@ -321,12 +322,12 @@ func (c *Collector) RecordUnblock(r *block.Result) {
 	}
 }
 
-// CallAccountHook runs account_hook for a compromised account.
+// CallAccountHook runs the program configured as account_hook when an account appears to be compromised.
 func (c *Collector) CallAccountHook(now time.Time, login, text string) {
 	c.Notifier.CallHook(accountHook, now, login, text)
 }
 
-// CallUnlockHook runs unlock_hook after an operator has cleared a compromised account.
+// CallUnlockHook runs the program configured as unlock_hook after an operator has marked a compromised account as safe.
 func (c *Collector) CallUnlockHook(now time.Time, login, text string) {
 	c.Notifier.CallHook(unlockHook, now, login, text)
 }
@@ -340,7 +341,7 @@ func (c *Collector) CallListingHook(now time.Time, args ...string) {
 	c.Notifier.CallHook(listingHook, now, args...)
 }
 
-// Report adds the notification channels to the status, with a warning for each that is failing.
+// Report adds the notification channels to the agent's status report, with a warning for each channel that is failing.
 func (c *Collector) Report(to *control.Status, warnings map[string]string) {
 	for _, s := range c.Notifier.States() {
 		to.Notify = append(to.Notify, control.NotifyChannel{

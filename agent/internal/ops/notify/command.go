@@ -14,8 +14,8 @@ func CommandChannel(path, node string) Channel {
 	}}
 }
 
-// HookChannel returns a channel that runs a program with Message.Args as arguments. It receives only messages addressed
-// to it, and does not retry them.
+// HookChannel returns a channel that runs a program with Message.Args as arguments. The channel receives no alerts,
+// only the calls that [Notifier.CallHook] queues for it. A failed call is not retried.
 func HookChannel(kind, path, node string) Channel {
 	return Channel{Kind: kind, To: path, isHook: true, check: checkProgram(path), send: func(ctx context.Context, m *Message) (string, error) {
 		c := privsep.HookCall{Program: path, Node: node, Args: m.Args}

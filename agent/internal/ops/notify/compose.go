@@ -38,7 +38,7 @@ func (c *Composer) messageID(id string) string { return "<" + id + "@" + c.domai
 // Header adds a header field.
 func (c *Composer) Header(name, value string) { fmt.Fprintf(c, "%s: %s\r\n", name, value) }
 
-// Text ends the header, adds a plain text body and returns the message.
+// Text ends the mail header, adds text as the body and returns the complete message.
 func (c *Composer) Text(text string) []byte {
 	c.Header("MIME-Version", "1.0")
 	c.Header("Content-Type", TextContentType)

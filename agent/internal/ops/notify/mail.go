@@ -13,9 +13,9 @@ import (
 	"github.com/emersion/go-smtp"
 )
 
-// mailSender composes notification emails and submits them over SMTP. It does not use the null envelope sender. RFC
-// 5321, section 4.5.5, reserves that for messages whose standard requires it, and RFC 3834 calls for it only in
-// automatic replies.
+// mailSender composes notification emails and submits them over SMTP. It does not use the null envelope sender (MAIL
+// FROM:<>), which RFC 5321, section 4.5.5, reserves for messages whose standard requires it. RFC 3834 calls for a null
+// sender only in automatic replies.
 type mailSender struct {
 	server         string // SMTP server as host:port
 	node           string

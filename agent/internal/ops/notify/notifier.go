@@ -57,7 +57,8 @@ type Options struct {
 	Topics       []*Topic // topics of all alerts that may be passed to Update
 	Saved        []byte   // data that Save returned before the restart
 	ScheduleSave func()   // requests that Save be called soon
-	// OnSent is called after each delivery, because a delivery may change the result of NotifiedHashes.
+	// OnSent is called after each successful delivery, so that the caller can announce the reported alerts to the
+	// cluster.
 	OnSent func()
 	Log    *slog.Logger
 }
@@ -122,7 +123,7 @@ func (n *Notifier) HasRecipients() bool {
 }
 
 // RecordBlock counts a source that this host has blocked. The block counts toward attack detection only if fresh is
-// true, meaning that the log event behind it is recent.
+// true, meaning that the log event that caused the block is recent.
 func (n *Notifier) RecordBlock(p netip.Prefix, now time.Time, fresh bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -188,8 +189,8 @@ func (n *Notifier) Update(now time.Time, v Snapshot) {
 	}
 }
 
-// NotifiedHashes returns the hashes of the active cluster-wide alerts that this node has reported. Undelivered messages
-// do not count.
+// NotifiedHashes returns the hashes of the active cluster-wide alerts of which this node has notified the operator. An
+// alert whose message is still undelivered is left out.
 func (n *Notifier) NotifiedHashes() (hashes []uint32) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -209,8 +210,8 @@ func (n *Notifier) wasDeliveredLocked(id string) bool {
 	})
 }
 
-// countDropsLocked adds the packets dropped since the last call. The kernel counter resets when the BPF maps are
-// recreated.
+// countDropsLocked adds the packets dropped since the last call to the weekly summary and the attack detector. The
+// total argument is the kernel's counter, which resets when the BPF maps are recreated.
 func (n *Notifier) countDropsLocked(total uint64) {
 	if n.lastDropTotal != nil {
 		more := total
@@ -227,7 +228,8 @@ func (n *Notifier) countDropsLocked(total uint64) {
 	n.lastDropTotal, n.hasUpdated = &total, true
 }
 
-// AddOneShot records an alert for a single event. Its topic must have OneShot set.
+// AddOneShot records an alert for a single event, for which no "resolved" message follows. The alert's topic must have
+// the OneShot field set.
 func (n *Notifier) AddOneShot(now time.Time, t Alert) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

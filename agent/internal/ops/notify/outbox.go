@@ -18,8 +18,8 @@ const (
 	maxRetryInterval  = time.Hour
 	maxMessageAge     = 3 * day // older messages are discarded after a failed attempt
 	maxQueuedMessages = 100     // queue length limit for each channel
-	// maxQueuedHookCalls is the queue length limit for hooks. It is high because no call should be lost: each may lock
-	// a compromised account, for example.
+	// maxQueuedHookCalls limits the number of queued calls of one hook program. The limit is high because no call
+	// should be lost: a call may lock a compromised account, for example.
 	maxQueuedHookCalls = 10_000
 	maxErrorLength     = 300 // length limit for error texts, in characters
 )

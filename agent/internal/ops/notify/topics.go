@@ -4,7 +4,7 @@ import (
 	"time"
 )
 
-// These topics categorize all alerts that the Collector raises.
+// These variables define the topics (categories) of all alerts that the Collector raises.
 var (
 	attackTopic           = &Topic{Name: "attack", ClusterWide: true, Subject: "attack", Delay: 2 * time.Minute, Command: "`mxshieldctl top`"}
 	ownAddressListedTopic = &Topic{

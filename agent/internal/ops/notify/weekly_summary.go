@@ -15,8 +15,8 @@ type WeeklyCounts struct {
 	Dropped   uint64 `json:"dropped"` // packets dropped
 	Blocked   uint64 `json:"blocked"` // sources blocked by this host
 	Unblocked uint64 `json:"let_in"`  // sources unblocked by an operator (false positives)
-	// Exempted counts the sources that would have been blocked but were exempt. Each source is counted at most once an
-	// hour.
+	// Exempted counts the sources that scored high enough for a block but were exempt from blocking. Each source is
+	// counted at most once an hour.
 	Exempted uint64 `json:"spared"`
 	// SelfDelisted lists the senders that used self-service delisting. Rate limits keep the list short.
 	SelfDelisted []string `json:"own_wish,omitempty"`

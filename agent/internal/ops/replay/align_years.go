@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// alignYears sets the reference time of each log so that the earliest line falls in the year given with --year and
-// later lines can fall in the next year. Before the call, every log's first timestamp is assumed to be in the given
-// year.
+// alignYears chooses the year for timestamps that lack one, so that the earliest line falls in the year given with
+// --year and later lines can fall in the next year. It does so by setting each log's refTime field. Before the call,
+// every log's first timestamp is assumed to be in the given year.
 //
 // If the logs' first timestamps have a gap of more than half a year, the logs span New Year, and the log after the gap
 // is the oldest.
@@ -28,9 +28,8 @@ func (r *replay) alignYears(logs []*logFile) {
 			start = at
 		}
 	}
-	// The twelve months in which timestamps are placed begin a day before the earliest one, because lines are not
-	// strictly in order. The reference time is a day before their end, because the parser accepts timestamps up to a
-	// day after it.
+	// The parser places timestamps without a year in a twelve-month window that ends one day after ref. Start that
+	// window a day before the earliest timestamp, because log lines are not strictly in order.
 	start = start.AddDate(0, 0, -1)
 	ref := start.AddDate(1, 0, -1).Add(-time.Second)
 	for _, l := range logs {

@@ -47,8 +47,8 @@ func (u *usageCounts) add(x usageCounts) {
 	u.Logins += x.Logins
 }
 
-// maxClients limits the number of clients whose accepted messages and logins are counted. Beyond the limit, counting
-// starts only when a client is blocked, and the scorer's estimate is the initial value.
+// maxClients limits the number of clients whose accepted messages and logins are counted. Any further client is counted
+// only once it is blocked, starting from the scorer's estimate of its earlier activity.
 const maxClients = 1 << 16
 
 // countUsage adds an event to its client's counts of accepted messages and logins. If a simulated block would have

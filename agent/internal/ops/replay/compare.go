@@ -19,16 +19,16 @@ type blockSet struct {
 	name          string
 	hosts         map[netip.Prefix]*blockedSource
 	exemptSources map[netip.Prefix]*exemptSource
-	prefixLengths [129]bool // whether the hosts map has a prefix of each length
+	prefixLengths [129]bool // prefixLengths[n] is true if hosts contains a /n prefix
 }
 
-// blockedSource is a source or network in a blockSet.
+// blockedSource describes an address or network that one of the two compared configs, or fail2ban, blocks.
 type blockedSource struct {
 	accepted             int // number of messages accepted from the source in the logs
 	acceptedWhileBlocked int // number of accepted messages that arrived during a block
 	reason               string
-	// hasNarrowerBlock is true if the other side of the comparison blocks only a part of this prefix. The output then
-	// lists that part instead.
+	// hasNarrowerBlock is true if the config or fail2ban log being compared against blocks only a smaller prefix within
+	// this one. The output then lists the smaller prefix instead.
 	hasNarrowerBlock bool
 }
 
@@ -78,14 +78,16 @@ func (s *blockSet) findCovering(p netip.Prefix) (netip.Prefix, *blockedSource) {
 	return netip.Prefix{}, nil
 }
 
-// These values indicate in the JSON output which side of a comparison blocks a source.
+// These values indicate in the JSON output whether the current config, the one it is compared with, or both block a
+// source.
 const (
 	blockedByCurrentOnly = "here"  // blocked only by the current config
 	blockedByOtherOnly   = "there" // blocked only by the other config or by fail2ban
 	blockedByBoth        = "both"
 )
 
-// comparisonRow is a source that at least one side blocks. It is written as one line of the JSON output.
+// comparisonRow is a source that at least one of the two compared configs, or fail2ban, blocks. It is written as one
+// line of the JSON output.
 type comparisonRow struct {
 	Source                     netip.Prefix `json:"source"`
 	BlockedBy                  string       `json:"blocked"`
@@ -96,7 +98,7 @@ type comparisonRow struct {
 	OtherReason                string       `json:"there,omitempty"`
 }
 
-// compareBlockSets lists the sources that either side blocks, those with the most accepted mail first.
+// compareBlockSets lists the sources in either of the two sets, those with the most accepted mail first.
 func compareBlockSets(here, there *blockSet) (list []*comparisonRow) {
 	flagEnclosing := func(a, b *blockSet) {
 		for p := range a.hosts {
@@ -200,8 +202,8 @@ func (c *sourceCounts) String() string {
 	return fmt.Sprintf("%d (%d with accepted mail)", c.Sources, c.WithAcceptedMail)
 }
 
-// printComparisonTable prints the sources that only one side blocks, and those that both sides block even though mail
-// from them was accepted.
+// printComparisonTable prints the sources that are in only one of the two compared block sets. It also prints sources
+// that are in both, if mail from them was accepted.
 func (r *replay) printComparisonTable(list []*comparisonRow, sum *comparisonSummary) {
 	list = slices.DeleteFunc(slices.Clone(list), func(x *comparisonRow) bool { return x.BlockedBy == blockedByBoth && x.Accepted == 0 })
 	if len(list) == 0 {

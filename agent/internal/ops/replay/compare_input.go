@@ -155,8 +155,8 @@ func readComparisonConfig(name string, l *logFile, head []byte) (*config.Config,
 // maxConfigSize is the size limit in bytes for the config given to --against. The agent has the same limit.
 const maxConfigSize = 1 << 20
 
-// adaptHintToAgainstFlag adapts the hint in an error about an unreadable file format. The original hint pipes the
-// converted file into the mail log input; the new one pipes it into --against.
+// adaptHintToAgainstFlag rewrites the shell command that an "unsupported file format" error suggests, so that the
+// converted file is piped into --against instead of being read as a mail log.
 func adaptHintToAgainstFlag(err error) error {
 	if decompress, _, piped := strings.Cut(hint.Of(err), " | "); piped {
 		return &hint.Error{Err: err, Hint: decompress + " | mxshield-agent replay --against - FILE..."}

@@ -16,8 +16,8 @@ import (
 // distribution package prints this summary after installation.
 
 // conclusion returns a text that states how many sources would have been blocked, and lists those with accepted mail or
-// logins. The text begins with subject, which is "It" or the name of a config. It is empty if the logs contain no
-// event.
+// logins. The text begins with subject, which is "It" or the name of a config. The result is empty if the logs contain
+// no event.
 func (r *replay) conclusion(subject string) string {
 	if r.eventCount == 0 {
 		return ""

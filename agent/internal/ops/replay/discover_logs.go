@@ -18,13 +18,13 @@ import (
 
 // This file discovers the logs to replay if the command line has no files.
 
-// discoveredLogs lists this host's mail logs, including rotated files. Rotated files and the journal are included only
-// if they are within inputs.BackfillPeriod.
+// discoveredLogs lists the mail logs found on this host. Rotated files and journal entries are included only as far
+// back as the agent's own backfill reads (inputs.BackfillPeriod).
 type discoveredLogs struct {
 	names        []string // file paths, newest first, and journal IDs
 	descriptions []string // descriptions of the logs for messages
 	unreadable   []string // logs that the user has no permission to read
-	readGroup    string   // group whose members can read the denied logs
+	readGroup    string   // Unix group whose members can read the logs listed in unreadable
 }
 
 // addInputLogs adds to f the files and journals that hold the past lines of a log input.
@@ -93,8 +93,8 @@ func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr i
 				continue // no MTA has written to the journal
 			}
 			if len(in.ActiveUnits) > 0 {
-				// Select only the units that have logged: journalctl takes three times as long to search all
-				// candidates.
+				// Select only the systemd units that have written to the journal, because journalctl takes three times
+				// as long to search all possible MTA units.
 				in.Units = in.ActiveUnits
 			}
 			o.addInputLogs(&f, in.Open(tail.FileOptions{}, tail.GlobOptions{}, tail.JournalOptions{}))

@@ -17,7 +17,8 @@ import (
 
 const (
 	dnsTimeout = 10 * time.Second // time limit for all lookups together
-	// maxConcurrentLookups limits how many sources are looked up at a time. It is half of the resolver's capacity.
+	// maxConcurrentLookups limits how many sources are looked up in the DNS at a time. It is half the number of
+	// concurrent queries that the resolver allows.
 	maxConcurrentLookups = 64
 )
 
@@ -26,7 +27,8 @@ type dnsResults struct {
 	names             map[netip.Addr]resolve.Names
 	mxAddrs           map[string][]netip.Addr // addresses of MX hosts, by domain
 	mxLookupsComplete bool
-	incompleteReplays []*replay // replays whose allowlisted sender networks were not fully resolved
+	// incompleteReplays lists the replays for which the networks of some allowlisted senders could not be looked up.
+	incompleteReplays []*replay
 }
 
 // lookupAll makes the DNS lookups that the replays need, until ctx ends. Without a resolver, the result is empty.
@@ -85,8 +87,8 @@ func cancelIfUnreachable(ctx context.Context, dns *resolve.Resolver, cancel func
 	}
 }
 
-// sourcesToLookUp returns the blocked sources that their FCrDNS names might exempt. Sources with accepted mail or
-// logins come first, because they matter most if time runs out.
+// sourcesToLookUp returns the blocked sources whose reverse DNS names must be checked against the allowlist. Sources
+// with accepted mail or logins come first, because they matter most if time runs out.
 func sourcesToLookUp(all []*replay) []netip.Addr {
 	mail := map[netip.Addr]int{}
 	for _, r := range all {

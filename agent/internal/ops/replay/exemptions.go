@@ -15,9 +15,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// This file sets up the exemption checks (policy gates) of a replay. Checks that need no DNS run on each verdict
-// immediately. The others run after the last line, in applyDNSExemptions, so a replay does not wait for the DNS at each
-// verdict and its result does not depend on DNS latency.
+// This file sets up the exemption checks of a replay. Checks that need no DNS run on each verdict immediately. Checks
+// that need DNS run after the last log line, so that a replay does not wait at each verdict and its result does not
+// depend on DNS latency.
 
 // initPolicy collects the never-block rules that need no DNS lookup and creates the policy with its exemption checks.
 func (r *replay) initPolicy() error {
@@ -29,7 +29,7 @@ func (r *replay) initPolicy() error {
 	r.allowedSenders = dnsallow.New(dnsallow.Options{Senders: r.cfg.DNSAllows, Resolver: r.opts.resolver, Log: slog.New(slog.DiscardHandler)})
 	own := allowlist.OwnAddrs(r.neverBlockRules)
 	r.policy = &policy.Policy{Table: r.table, Scorer: r.scorer, Gates: policy.Gates(
-		nil, // no DNS list check: today's listings say nothing about the time of the log
+		nil, // no DNSBL or DNSWL check: current listings may differ from those at the time of the log
 		policy.ProtectOwnNetwork(func(p netip.Prefix) bool { return slices.ContainsFunc(own, p.Contains) }, r.sourcePrefix),
 		policy.ExemptSharedSources(r.scorer),
 		nil, // no FCrDNS check: applyDNSExemptions looks up the names later
@@ -38,8 +38,8 @@ func (r *replay) initPolicy() error {
 	return r.setNeverBlock(nil)
 }
 
-// setNeverBlock installs the never-block rules in the table. Their start time is the Unix epoch, so that they apply to
-// every log line.
+// setNeverBlock installs the never-block rules in the block table. Their start time is the Unix epoch, so that they
+// apply to every log line.
 func (r *replay) setNeverBlock(mxs []block.Never) error {
 	return r.table.SetNever(slices.Concat(r.neverBlockRules, mxs, allowlist.SenderRules(r.allowedSenders)), time.Unix(0, 0))
 }
@@ -69,7 +69,7 @@ func applyDNSExemptions(ctx context.Context, dns *resolve.Resolver, all ...*repl
 	ctx, cancel := context.WithTimeout(ctx, dnsTimeout)
 	defer cancel()
 	for _, r := range withBlocks {
-		// If Postfix does not report its domains, only the configured ones are used.
+		// If Postfix cannot be queried for its local domains, only the domains in mxshield's config are used.
 		r.ownDomains, _, _ = allowlist.LocalDomains(ctx, r.cfg.OwnDomains)
 	}
 	a := lookupAll(ctx, dns, withBlocks)
@@ -84,8 +84,8 @@ func (r *replay) applyDNSResults(a *dnsResults) {
 	if err := r.setNeverBlock(rules); err != nil {
 		r.printNote(err.Error())
 	}
-	// This scorer is given only the site's own MX hosts. It needs no evidence from the log, which was already applied
-	// while the lines were scored.
+	// A new scorer is used only to exempt the site's own MX hosts. It needs no log events, because the exemptions that
+	// depend on them were already applied during scoring.
 	scorer := score.New(score.Config{MaxSources: 64, IPv6Prefix: r.cfg.Block.IPv6Prefix})
 	scorer.SetOwnMX(mxs)
 	again := policy.Policy{Table: r.table, Scorer: scorer,
@@ -116,8 +116,8 @@ func (r *replay) applyDNSResults(a *dnsResults) {
 	})
 }
 
-// missingLookups returns the labels of the DNS lookups that failed or were skipped. The first list applies to sources
-// whose reverse name was resolved, and the second to all other sources.
+// missingLookups returns the labels of the DNS lookups that failed or were skipped. The known result applies to sources
+// whose reverse DNS name was resolved, and unknown to sources whose name was not.
 func (r *replay) missingLookups(a *dnsResults) (known, unknown []string) {
 	if slices.Contains(a.incompleteReplays, r) {
 		known = append(known, missingSPFLookup)

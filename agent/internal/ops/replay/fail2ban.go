@@ -89,8 +89,8 @@ func parseBanTime(line []byte, parser *maillog.Parser, ref time.Time) (time.Time
 	return parser.Timestamp(line, ref)
 }
 
-// addLine records the ban or unban in a fail2ban log line. Lines without either are used only to find the start time of
-// the log.
+// addLine records the ban or unban in a fail2ban log line. A line that has neither is used only to find the start time
+// of the log.
 func (b *banIndex) addLine(line []byte, timestamp func() (time.Time, bool)) {
 	jail, begins, a, ok := parseBanLine(line)
 	if !ok && !b.startTime.IsZero() {
@@ -129,8 +129,8 @@ func (b *banIndex) addLine(line []byte, timestamp func() (time.Time, bool)) {
 	}
 }
 
-// includesJail reports whether a jail is part of the comparison: it was selected with --jail or, by default, has a
-// mail-related name.
+// includesJail reports whether the bans of a fail2ban jail are included in the comparison. The jail must have been
+// selected with --jail or, without that flag, have a mail-related name.
 func (b *banIndex) includesJail(jail string) bool {
 	if len(b.selectedJails) > 0 {
 		return slices.Contains(b.selectedJails, jail)

@@ -8,8 +8,8 @@ import (
 const (
 	// maxLineLength is the length in bytes to which log lines are truncated, as in the live agent.
 	maxLineLength = 64 << 10
-	// chunkSize is the number of bytes read at a time, and numChunks is the number of buffers: one is filled while the
-	// lines of the other are parsed.
+	// chunkSize is the number of bytes read at a time, and numChunks is the number of buffers. One buffer is filled
+	// while the lines in the other are parsed.
 	chunkSize = 8 * maxLineLength
 	numChunks = 2
 )

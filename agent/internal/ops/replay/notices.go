@@ -43,7 +43,8 @@ func (r *replay) newInstallationNotice() []score.Notice {
 		Text: "replay treats the first three days of the logs as a new installation, which " + joinWithAnd(effects)}}
 }
 
-// minProxyFailures is the number of failed logins at which a private address is reported as a probable proxy.
+// minProxyFailures is the number of failed logins after which a private IP address is reported as probably being a
+// proxy.
 const minProxyFailures = 50
 
 // proxyNotices reports the private addresses that would have been blocked for brute force if they were not exempt.
@@ -62,8 +63,8 @@ func (r *replay) proxyNotices() (notes []score.Notice) {
 // isInternal reports whether an address is private, loopback or link-local.
 func isInternal(a netip.Addr) bool { return a.IsPrivate() || a.IsLoopback() || a.IsLinkLocalUnicast() }
 
-// countProxyFailures adds n failed logins to the count for an exempt internal address. Counting starts when the address
-// gets a brute-force verdict v, which is nil for events that cause no verdict.
+// countProxyFailures adds n to the failed logins of a private address that is exempt from blocking. Counting starts
+// when the scorer first flags the address for brute force. The verdict v is nil if the event caused none.
 func (r *replay) countProxyFailures(a netip.Addr, n int, v *score.Verdict) {
 	switch x := r.exemptSources[r.sourcePrefix(a)]; {
 	case x == nil:

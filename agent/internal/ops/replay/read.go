@@ -33,10 +33,11 @@ type logFile struct {
 	gzipReader *gzip.Reader
 	in         *bufio.Reader
 	lines      *lineReader // line splitter; nil until the first line is read
-	refTime    time.Time   // reference time for timestamps without a year
+	refTime    time.Time   // timestamps without a year are placed in the twelve months before this time
 	firstTime  time.Time   // first timestamp near the start of the log, or zero
 	lineNumber int         // number of the last line read
-	// unwrapper removes the framing that grep or a container runtime added to each line. It is nil for a plain log.
+	// unwrapper removes the prefix or JSON envelope that grep or a container runtime added to each line. It is nil for
+	// a plain log.
 	unwrapper *maillog.Unwrapper
 
 	// line is the next line. It is read ahead so that its timestamp can be compared with those of other logs.
@@ -165,8 +166,8 @@ func (r *replay) peekLine(l *logFile) {
 	}
 }
 
-// readUntil parses one log until it ends or until it reaches the time next, when another log begins. A zero next means
-// no limit.
+// readUntil parses the log l until it ends or its timestamps reach next, the time at which another log begins. If next
+// is zero, the whole log is parsed.
 func (r *replay) readUntil(l *logFile, next time.Time) (ended bool, err error) {
 	for !next.IsZero() {
 		if r.peekLine(l); !l.hasPeekedLine {
@@ -260,8 +261,7 @@ func (r *replay) openLog(name string, bar *progressBar) (*logFile, error) {
 		}
 	}
 	if y := r.opts.year; y != 0 {
-		// The parser accepts timestamps up to a day after the reference time, so December 30 as the reference covers
-		// the whole year.
+		// Timestamps without a year are placed up to one day after refTime, so December 30 puts all of them in year y.
 		l.refTime = time.Date(y, 12, 30, 23, 59, 59, 0, time.Local)
 	}
 	if r.quit != nil {

@@ -41,11 +41,12 @@ type options struct {
 	json            bool
 	year            int // year of the first line if timestamps lack one; 0 means infer it
 	mta             maillog.MTA
-	trustDNSBLs     bool                     // count DNSBL rejections without confirming the listing
-	myNetworks      []netip.Prefix           // Postfix's mynetworks
-	resolver        *resolve.Resolver        // nil disables DNS lookups
-	jails           stringList               // fail2ban jails selected with --jail
-	journals        map[string]*tail.Journal // systemd journals to read, keyed by their name in files
+	trustDNSBLs     bool              // count DNSBL rejections without confirming the listing
+	myNetworks      []netip.Prefix    // Postfix's mynetworks
+	resolver        *resolve.Resolver // nil disables DNS lookups
+	jails           stringList        // fail2ban jails selected with --jail
+	// journals holds the systemd journals to read, keyed by the name under which each appears in the files field.
+	journals map[string]*tail.Journal
 	// sizeLimits holds the number of bytes to read of each file, so that two replays read the same lines. If it is nil,
 	// files are read to the end.
 	sizeLimits map[string]int64
@@ -73,15 +74,16 @@ type replay struct {
 	fileName   string
 	currentLog *logFile
 	// The following fields pass events from the parser goroutine to the scoring goroutine. To avoid false sharing, the
-	// fields that one goroutine writes are kept far from those that the other writes.
+	// fields that each goroutine writes are placed far apart in this struct.
 	skipKinds                [maillog.NumKinds]bool // event kinds that cannot affect the result
 	batch                    []maillog.Event
-	singleEvent              maillog.Event // event buffer that replaces the batches with --events
+	singleEvent              maillog.Event // buffer for the current event with --events, which uses no batches
 	fullBatches, freeBatches chan []maillog.Event
 	onEvent                  func(*maillog.Event)                                   // called for each event
 	onLine                   func(p *maillog.Parser, e *maillog.Event, parsed bool) // called for each line; may be nil
 
-	// dnsblRejects tracks the MTA's DNSBL rejections. It is nil unless the DNSBLs are discovered from those rejections.
+	// dnsblRejects tracks the MTA's DNSBL rejections. It is nil unless the config enables detecting the MTA's DNSBLs
+	// from its log.
 	dnsblRejects *mtareject.Tracker
 	// unconfirmedDNSBLClients holds, for each DNSBL, the clients that would be blocked if the DNSBL confirmed their
 	// listing.
@@ -109,8 +111,8 @@ type replay struct {
 		blocks []*simulatedBlock
 	}
 	newestBlock *simulatedBlock
-	// withheldBlocks holds the networks that were not blocked because the logs' first three days count as a new
-	// installation, and when each block was due.
+	// withheldBlocks maps each network whose block was suppressed to the time at which it would have been blocked. Such
+	// blocks are suppressed in the first three days of the logs, which count as a new installation.
 	withheldBlocks map[netip.Prefix]time.Time
 	clientUsage    map[[16]byte]usageCounts
 	totalUsage     usageCounts
@@ -140,8 +142,8 @@ type simulatedBlock struct {
 
 	source        netip.Addr                   // address whose offence triggered the block
 	isNetwork     bool                         // whether the block covers a network, not just one source
-	shortened     bool                         // the duration was capped because the installation counts as new
-	usageBySource map[netip.Prefix]usageCounts // legitimate use by each source within the block
+	shortened     bool                         // whether the block was shortened because the installation counts as new
+	usageBySource map[netip.Prefix]usageCounts // accepted messages and logins of each source within the block
 }
 
 // exemptSource is a source that would have been blocked but for an exemption.
@@ -153,7 +155,7 @@ type exemptSource struct {
 	ExemptedAt time.Time    `json:"at"` // time at which the source would first have been blocked
 	Evidence   string       `json:"evidence"`
 
-	failedLogins int // failed logins of an internal address; see countProxyFailures
+	failedLogins int // number of failed logins; counted only for private addresses
 }
 
 // replaySummary holds the totals printed at the end of a replay.
@@ -168,7 +170,7 @@ type replaySummary struct {
 	BlocksWithLogins int `json:"blocks_with_logins"`
 	// SourcesWithUsage lists the blocked sources with accepted mail or successful logins.
 	SourcesWithUsage []sourceWithUsage `json:"blocked_with_mail_or_logins,omitempty"`
-	// UnconfirmedDNSBLCounts counts, for each DNSBL, the sources that the MTA rejected because of it and that the
+	// UnconfirmedDNSBLCounts holds, for each DNSBL, the number of sources that the MTA rejected as listed but the
 	// replay did not block. The live agent would block them after confirming the listing, but a replay cannot query
 	// past listings.
 	UnconfirmedDNSBLCounts map[string]int `json:"blocks_if_listed,omitempty"`

@@ -186,8 +186,8 @@ func (b *simulatedBlock) missingLookupsSuffix() string {
 	return "; not asked: " + strings.Join(b.MissingLookups, ", ")
 }
 
-// printExemptions prints the exempt sources and the notices. It omits the notice that a source delivers a large share
-// of the mail if that source is already printed as exempt.
+// printExemptions prints the exempt sources and the notices. The notice that a source delivers a large share of the
+// site's mail is omitted if that source is already printed as exempt.
 func (r *replay) printExemptions(s *replaySummary) {
 	for _, x := range s.Exempt {
 		fmt.Fprintf(r.stdout, "spared: %s %s: %s (%s: %s)\n", formatLocalTime(x.ExemptedAt), control.ShortPrefix(x.Source), x.Rule, x.Cause, x.Evidence)

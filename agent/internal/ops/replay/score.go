@@ -57,8 +57,8 @@ func (r *replay) nextEvent() *maillog.Event {
 	return &r.batch[:n+1][n]
 }
 
-// emitEvent submits the event that nextEvent returned for scoring. It drops events that cannot affect the result, such
-// as connects and disconnects, which make up a third of all events.
+// emitEvent queues the event that was just parsed for scoring. It drops events that cannot affect the result, such as
+// connects and disconnects, which make up a third of all events.
 func (r *replay) emitEvent() {
 	if r.opts.printEvents {
 		r.printEvent(&r.singleEvent)
@@ -136,7 +136,7 @@ func (r *replay) applyVerdict(v *score.Verdict, source netip.Addr, at time.Time)
 		Evidence: v.Evidence.Describe(), Rules: v.Evidence.Reason(), source: source, isNetwork: v.Prefix != v.Source, shortened: v.Shortened,
 	}
 	r.estimateUsage(source, &v.Evidence)
-	if b.FirstOffence.IsZero() { // the scorer may have evicted this time if there are very many sources
+	if b.FirstOffence.IsZero() { // with very many sources, the scorer may have evicted the time of the first offence
 		b.FirstOffence = at.UTC()
 	}
 	b.SecondsToBlock = max(0, at.Sub(b.FirstOffence).Seconds())
@@ -191,8 +191,8 @@ func (r *replay) coveringBlocks(a netip.Addr) []*simulatedBlock {
 	return r.lastLookup.blocks
 }
 
-// blockFilterBits is the size of replay.blockFilter, a bitmap with one hashed bit set for each IPv4 address or IPv6 /48
-// that a block touches. The bitmap saves the map lookup for most sources.
+// blockFilterBits is the size of a Bloom filter with one hash function, which holds each blocked IPv4 address and each
+// IPv6 /48 that overlaps a block. The filter saves a map lookup for most sources.
 const blockFilterBits = 1 << 18
 
 func blockFilterHash(a netip.Addr) uint64 {

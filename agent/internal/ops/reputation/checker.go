@@ -261,15 +261,15 @@ func (c *Checker) applyResults(own *OwnAddress, answers []dnslist.Answer) (event
 	return events
 }
 
-// isStaleListing reports whether a listing should be ended because its DNSBL has stopped responding. A listing that was
-// never confirmed ends after unconfirmedListingTTL, and any other after confirmedListingTTL.
+// isStaleListing reports whether a listing should be ended because its DNSBL has stopped responding. A listing that no
+// later query has confirmed ends sooner than a confirmed one.
 func (s *ListStatus) isStaleListing(now time.Time) bool {
 	silent := now.Sub(s.Checked)
 	return s.Result == dnslist.Listed && (silent > confirmedListingTTL || silent > unconfirmedListingTTL && s.Checked.Sub(s.Since) < confirmationDelay)
 }
 
-// addEventLocked appends an event. It keeps only the last maxEventsPerPair events per address and DNSBL, so that a
-// flapping DNSBL cannot evict other events.
+// addEventLocked appends an event. It limits the number of events kept per address and DNSBL, so that one flapping
+// listing cannot evict the events of all others.
 func (c *Checker) addEventLocked(e Event) {
 	c.dirty = true
 	pair, first := 0, -1

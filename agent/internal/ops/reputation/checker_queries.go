@@ -69,8 +69,8 @@ func (o *OwnAddress) listingCount() (n int) {
 	return n
 }
 
-// CanonicalAddr returns the address under which a is tracked, which for IPv6 may be the base address of its /64. ok is
-// false if a has never been monitored.
+// CanonicalAddr returns the address under which the history of a is stored. For IPv6 that may be the base address of
+// the /64. The ok result is false if a has never been monitored.
 func (c *Checker) CanonicalAddr(a netip.Addr) (known netip.Addr, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -127,7 +127,7 @@ func (c *Checker) Listings(a netip.Addr, limit int) (list []OwnListing) {
 	return list[:min(len(list), limit)]
 }
 
-// CountMail adds n to the number of messages accepted from a monitored address. A negative n reverses an earlier count.
+// CountMail adds n to the number of messages accepted from a monitored address. A negative n undoes an earlier count.
 func (c *Checker) CountMail(a netip.Addr, at time.Time, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

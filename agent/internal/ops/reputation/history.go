@@ -10,7 +10,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// This file keeps the long-term DNSBL history of our addresses. It stores periods rather than individual results:
+// This file keeps the long-term DNSBL history of the site's own addresses. It stores periods rather than individual
+// results:
 //
 //   - when each DNSBL responded (in between, the agent was stopped or the DNSBL was broken);
 //   - when each address was monitored;
@@ -19,8 +20,8 @@ import (
 // An address was clean on a DNSBL whenever it was monitored, the DNSBL responded, and it was not listed.
 
 const (
-	// confirmationDelay is how long a listing must last before it is recorded in the history. The delay filters out a
-	// broken DNSBL that lists every address, which package dnslist detects with a health check every 15 minutes.
+	// confirmationDelay is how long a DNSBL listing must last before it is recorded in the history. It exceeds the 15
+	// minutes between DNSBL health checks, so a broken DNSBL that lists every address is detected first.
 	confirmationDelay     = 16 * time.Minute
 	minMonitoringGap      = 24 * time.Hour      // shorter interruptions in monitoring are not recorded
 	unconfirmedListingTTL = 3 * time.Hour       // lifetime of a new listing if its DNSBL stops responding
@@ -29,7 +30,8 @@ const (
 
 // These limits bound the size of the history.
 const (
-	maxHistoryPeriods    = 500     // periods kept for each DNSBL and for each address
+	// maxHistoryPeriods limits the response periods kept per DNSBL and the monitoring periods kept per address.
+	maxHistoryPeriods    = 500
 	maxZones             = 64      // DNSBLs kept in the history, including those no longer used
 	maxAddresses         = 16_384  // addresses kept, including those removed from the config
 	maxListingsPerPair   = 50      // listings kept for each combination of address and DNSBL
@@ -49,7 +51,7 @@ type Period struct {
 type Listing struct {
 	List  string       `json:"list"`
 	From  time.Time    `json:"from"`
-	Until time.Time    `json:"until"`          // time of the last confirmation or of the delisting
+	Until time.Time    `json:"until"`          // when the listing was last confirmed, or when it ended
 	Open  bool         `json:"open,omitempty"` // no delisting has been seen yet
 	Codes []netip.Addr `json:"codes,omitempty"`
 	Words string       `json:"words,omitempty"`
@@ -62,7 +64,7 @@ type addressRecord struct {
 	MessagesByYear   map[int]int // messages accepted from the address, by year
 }
 
-// An OwnListing is a listing of one of our addresses.
+// An OwnListing is a DNSBL listing of one of the site's own addresses.
 type OwnListing struct {
 	Address netip.Addr
 	Listing
@@ -83,7 +85,8 @@ type historyStore struct {
 	addresses             map[netip.Addr]*addressRecord
 	listingCount          int           // number of listings of all addresses
 	maxGap                time.Duration // a longer pause between DNSBL responses starts a new period
-	// changed is true if there are unsaved changes. Merely extending the end of a period does not set it.
+	// changed is true if the history has changes that should be saved soon. Moving the end time of a period forward
+	// does not count as such a change.
 	changed bool
 }
 
@@ -91,8 +94,8 @@ func newHistoryStore(interval time.Duration) *historyStore {
 	return &historyStore{responsePeriodsByZone: map[string][]Period{}, addresses: map[netip.Addr]*addressRecord{}, maxGap: max(minMonitoringGap, 2*interval+time.Hour)}
 }
 
-// recordResult adds a DNSBL's result for the address a to the history. The DNSBL has returned the same result from
-// since until now.
+// recordResult adds a DNSBL's result for the address a to the history. The since argument is when the DNSBL began to
+// return this result.
 func (h *historyStore) recordResult(a netip.Addr, ans dnslist.Answer, since, now time.Time) {
 	if ans.Result == dnslist.NoIPv6 || ans.Result == dnslist.Unknown {
 		return
@@ -202,8 +205,8 @@ func (h *historyStore) dropOldest() {
 	}
 }
 
-// updateMonitored opens and closes monitoring periods at startup to match the config. Removed addresses keep their
-// history.
+// updateMonitored runs at startup. It ends the monitoring period of each address that was removed from the config, and
+// starts a new one for each address that was added back. Removed addresses keep their history.
 func (h *historyStore) updateMonitored(own map[netip.Addr]*OwnAddress, now time.Time) {
 	stopped := h.lastResponseTime()
 	for a, r := range h.addresses {
@@ -229,7 +232,8 @@ func (h *historyStore) lastResponseTime() (t time.Time) {
 	return t
 }
 
-// evictRemoved enforces maxAddresses by deleting the addresses that were removed from the config longest ago.
+// evictRemoved keeps the history within its address limit by deleting the addresses that were removed from the config
+// longest ago.
 func (h *historyStore) evictRemoved(own map[netip.Addr]*OwnAddress) {
 	more := len(h.addresses) - maxAddresses
 	if more <= 0 {

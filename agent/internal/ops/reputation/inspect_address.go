@@ -15,8 +15,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file reports what receiving mail servers check about one of our addresses: its DNSBL history, its PTR record
-// and, if the local MTA sends from it, the HELO name and the SPF records of our domains.
+// This file reports what receiving mail servers check about one of the site's own addresses: its DNSBL history, its PTR
+// record and, if the local MTA sends from it, the HELO name and the SPF records of the site's domains.
 
 const (
 	maxSPFDomains          = 50 // limit on the number of domains whose SPF record is evaluated
@@ -35,9 +35,9 @@ func newMailHost(cfg *config.Config, r Resolver, mxs *allowlist.OwnMXs) MailHost
 	return MailHost{Resolver: r, OwnPrefixes: cfg.DNS.OwnPrefixes, Domains: mxs.Domains, Helo: func(ctx context.Context) (string, error) { return mtaconf.HeloName(ctx, mtaconf.DiscoverOptions{}) }}
 }
 
-// sendsFrom reports whether the local MTA sends mail from the address a. It assumes so if a is on a local interface, or
-// if dns.own lists a as a single address, as it does for a host behind NAT. Being inside a configured network is not
-// enough, because most such addresses belong to customers.
+// sendsFrom reports whether the local MTA sends mail from the address a. That is assumed if a is on a local interface,
+// or if the dns.own setting lists it as a single address, as for a host behind NAT. It is not assumed for addresses in
+// a listed network, because most of those belong to customers.
 func (h *MailHost) sendsFrom(a netip.Addr) bool {
 	if slices.ContainsFunc(h.OwnPrefixes, func(p netip.Prefix) bool { return p.IsSingleIP() && p.Addr() == a }) {
 		return true
@@ -119,8 +119,8 @@ func (h *MailHost) checkSPF(ctx context.Context, a netip.Addr) []control.OwnSPF 
 	return list
 }
 
-// MailCounter returns a callback that counts the messages accepted from our own addresses, or nil if none are
-// monitored.
+// MailCounter returns a callback that counts the messages accepted from the site's own addresses. It returns nil if no
+// addresses are monitored.
 func (m *Monitor) MailCounter() func(*maillog.Event) {
 	if m.Checker == nil {
 		return nil

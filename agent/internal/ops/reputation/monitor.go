@@ -17,16 +17,19 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file forwards the Checker's findings to the audit trail, the log, the status and the hook.
+// This file reports changes in the DNSBL listings of the site's own addresses to the audit trail, the log, the status
+// report and the dns.own_hook program.
 
 const (
-	statusStateKey     = "reputation"
-	historyStateKey    = "own_past" // state file key; version 0.1.0 ignores but preserves it
-	maxListingWarnings = 5          // limit on the number of listings that get their own status warning
-	dailyBudgetDivisor = 4          // monitoring uses at most a quarter of a DNSBL's daily query budget
+	statusStateKey = "reputation"
+	// historyStateKey is the state file key of the listing history. Version 0.1.0 ignores this key but preserves it.
+	historyStateKey    = "own_past"
+	maxListingWarnings = 5 // limit on the number of listings that get their own status warning
+	dailyBudgetDivisor = 4 // monitoring uses at most a quarter of a DNSBL's daily query budget
 )
 
-// Monitor connects a Checker to the agent's state file, status and hook.
+// Monitor runs a Checker within the agent. It persists the Checker's state, adds the DNSBL listings to the status
+// report, and runs the dns.own_hook program when they change.
 type Monitor struct {
 	Checker *Checker // nil if dns.own is not set
 	Host    MailHost
@@ -35,7 +38,8 @@ type Monitor struct {
 	log     *slog.Logger
 }
 
-// NewMonitor returns a Monitor that is restored from the state file. mxs supplies the local mail domains.
+// NewMonitor returns a Monitor whose state is restored from the state file. The mxs argument supplies the local mail
+// domains.
 func NewMonitor(cfg *config.Config, lists *dnslist.Engine, dns Resolver, mxs *allowlist.OwnMXs, k *store.Writer, now func() time.Time, hook func(now time.Time, args ...string), log *slog.Logger) (*Monitor, error) {
 	r := &Monitor{state: k, hook: hook, log: log, Host: newMailHost(cfg, dns, mxs)}
 	saved, history := k.TakeSaved(statusStateKey), k.TakeSaved(historyStateKey)
@@ -66,7 +70,7 @@ func dailyCheckLimit(lists []dnslist.List) int {
 	return n
 }
 
-// handleEvent logs and audits a listing event, and passes it to the hook.
+// handleEvent writes a DNSBL listing event to the log and the audit trail, and passes it to the dns.own_hook program.
 func (m *Monitor) handleEvent(e Event) {
 	log := m.log.Warn
 	if e.What == Delisted {
@@ -144,7 +148,8 @@ func ownAddressesOf(own []OwnAddress) []netip.Addr {
 	return list
 }
 
-// Status adds our own addresses to the status, with a warning for each listing.
+// Status adds the DNSBL status of the site's own addresses to the agent's status report, with a warning for each
+// listing.
 func (m *Monitor) Status(s *control.Status, warnings map[string]string) {
 	w := m.Checker
 	if w == nil {

@@ -35,8 +35,8 @@ func (c *Checker) load(list []netip.Addr, now time.Time) {
 	if len(c.opts.SavedHistory) == 0 {
 		c.history.migrateResponses(&was, now)
 		c.history.migrateListings(&was, time.Time{}, now)
-		// The agent may have been downgraded to version 0.1.0 since the history was saved. That version records only
-		// events, so import the newer ones.
+		// Otherwise a history exists, but the agent may since have run as version 0.1.0, which records only events.
+		// Import the events that are newer than the history.
 	} else {
 		c.history.migrateListings(&was, c.history.lastResponseTime(), now)
 	}
@@ -65,8 +65,8 @@ func (c *Checker) load(list []netip.Addr, now time.Time) {
 	c.opts.Saved, c.opts.SavedHistory = nil, nil
 }
 
-// migrateResponses initializes the monitoring and response periods from the state file of version 0.1.0. That version
-// did not record its downtime, so the periods have no gaps.
+// migrateResponses derives the periods in which addresses were monitored and DNSBLs responded from a state file of
+// version 0.1.0. That version did not record its downtime, so the periods have no gaps.
 func (h *historyStore) migrateResponses(f *savedState, now time.Time) {
 	for _, o := range f.Addresses {
 		for _, s := range o.Lists {
@@ -88,7 +88,8 @@ func (h *historyStore) migrateResponses(f *savedState, now time.Time) {
 	}
 }
 
-// migrateListings adds the listings from events that are newer than the saved history.
+// migrateListings imports DNSBL listings from saved events into the history. It skips events that are not newer than
+// written, the time up to which the history is complete.
 func (h *historyStore) migrateListings(f *savedState, written, now time.Time) {
 	added := map[*addressRecord]bool{}
 	for _, e := range f.Events { // events are ordered oldest first
@@ -175,8 +176,9 @@ func (c *Checker) stateToSave() (f savedState, ok bool) {
 	return f, true
 }
 
-// isSaveThrottled reports whether a save must wait even though a listing has changed. Each save writes all addresses,
-// so saving after every event would be too costly when a DNSBL lists thousands of them one after another.
+// isSaveThrottled reports whether the previous save is too recent for another one, even if a listing has changed. Each
+// save writes all addresses, so saving after every event would be too costly when a DNSBL lists thousands of them one
+// after another.
 func (c *Checker) isSaveThrottled(since time.Duration) bool {
 	return c.checkInterval > minCheckInterval && since >= 0 && since < saveInterval
 }

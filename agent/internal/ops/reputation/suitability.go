@@ -18,13 +18,13 @@ type Suitability string
 // These are the possible values of Suitability.
 const (
 	Suitable           Suitability = "yes"
-	RecentlyListed     Suitability = "wait" // receivers still remember a recent listing, and relisting is likely
+	RecentlyListed     Suitability = "wait" // recently delisted: receivers still remember it, and relisting is likely
 	Unsuitable         Suitability = "no"   // currently listed on a DNSBL
 	SuitabilityUnknown Suitability = "unknown"
 )
 
 const (
-	delistingCooldown  = 30 * 24 * time.Hour // how long an address counts as recently listed
+	delistingCooldown  = 30 * 24 * time.Hour // how long after a delisting an address counts as recently listed
 	maxSummaryListings = 3                   // limit on the number of past listings that a summary mentions
 )
 
@@ -38,8 +38,8 @@ type AddressHistory struct {
 	Mail        map[int]int // messages accepted from the address, by year
 }
 
-// summarize returns the history and assessment of the address a. The lists argument is its current status on each
-// DNSBL, and responsePeriods holds the periods in which at least one DNSBL responded.
+// summarize returns the DNSBL history of the address a, and whether it is suitable for a customer. The lists argument
+// is its current status on each DNSBL, and responsePeriods holds the periods in which at least one DNSBL responded.
 func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, responsePeriods []Period, now time.Time) AddressHistory {
 	x, name := AddressHistory{Address: a, Suitability: SuitabilityUnknown}, a.String()
 	if h, err := a.Prefix(64); err == nil && a.Is6() && h.Addr() == a {
@@ -210,8 +210,8 @@ func intersectPeriods(a, b []Period, until time.Time) (out []Period) {
 	return out
 }
 
-// unmonitoredDuration returns the total length of the gaps between the given periods, ignoring everything before the
-// time since.
+// unmonitoredDuration returns for how long an address was not monitored after the time since. It sums the gaps between
+// the monitoring periods in list.
 func unmonitoredDuration(list []Period, since time.Time) (d time.Duration) {
 	for i := 1; i < len(list); i++ {
 		if from := maxTime(since, list[i-1].Until); list[i].From.After(from) {

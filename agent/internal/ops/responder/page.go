@@ -15,8 +15,8 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// Page is the backend of the web page that explains a block to the sender. The HTML is served by mxshieldctl. The *Page
-// is nil if blocked_page is not set.
+// Page is the backend of the web page that explains a block to the blocked sender. The HTML is served by mxshieldctl. A
+// nil *Page means that the blocked_page setting is empty.
 type Page struct {
 	opts PageOptions
 
@@ -31,7 +31,7 @@ const pageStateKey = "blocked page" // key in the state file
 
 // pageState is the part of a Page that is persisted.
 type pageState struct {
-	SigningKey []byte      `json:"key"`              // signs links on a host that is not in a cluster
+	SigningKey []byte      `json:"key"`              // signs links to the page if this host is not in a cluster
 	Delistings []delisting `json:"let_in,omitempty"` // self-service delistings on any node in the last month
 }
 
@@ -76,8 +76,8 @@ func (p *Page) Save() ([]byte, bool) {
 	return b, err == nil
 }
 
-// linkKeys returns the keys that verify the signature in a link to the page. The first key also signs new links. All
-// nodes of a cluster share the keys.
+// linkKeys returns the keys that verify the signature in a link to the page for blocked senders. The first key also
+// signs new links. All nodes of a cluster share the keys.
 func (p *Page) linkKeys() [][]byte {
 	c := p.opts.Config.Cluster
 	if c == nil || c.KeyFile == "" {
@@ -104,8 +104,8 @@ func (p *Page) Link(source netip.Addr, until time.Time) string {
 	return p.opts.Config.BlockedPage + MakeToken(keys[0], p.SourceOf(source), until)
 }
 
-// SourceOf returns the prefix that represents the address a in a link. For IPv6 this is the /64, unless only the single
-// address is blocked.
+// SourceOf returns the prefix to encode in the link for a blocked sender with the address a. For IPv6 this is the /64,
+// unless only the single address is blocked.
 func (p *Page) SourceOf(a netip.Addr) netip.Prefix {
 	source := block.SourceOf(a, block.SourceBits6)
 	if one := block.SourceOf(a, 128); one != source && !p.opts.Table.Decide(source, time.Now()).Drop && p.opts.Table.Decide(one, time.Now()).Drop {

@@ -30,7 +30,8 @@ const (
 	maxChecksPerDay     = 300
 )
 
-// CheckSender returns the cached result for source, or else calls check. It fails if a rate limit is reached.
+// CheckSender returns the result of the DNS checks that a blocked sender requested for its own server. It uses a cached
+// result if there is one, and otherwise calls check. It returns an error if a rate limit is reached.
 func (p *Page) CheckSender(source netip.Prefix, domain string, now time.Time, check func() control.SenderCheck) (control.SenderCheck, error) {
 	c := &p.checkLimiter
 	if l, ok := c.tryStart(source, domain, now); ok {
@@ -49,8 +50,8 @@ func (p *Page) CheckSender(source netip.Prefix, domain string, now time.Time, ch
 	return result, nil
 }
 
-// tryStart returns the cached result for source and true if there is one. Otherwise it returns false, and registers the
-// start of a new check if the rate limits allow it. If they do not, the at field of the result is zero.
+// tryStart returns the cached check result for source and true, if there is one. Otherwise it returns false and, if the
+// rate limits allow, counts a new check as started. If they do not, the returned checkedAt field is zero.
 func (c *checkLimiter) tryStart(source netip.Prefix, domain string, now time.Time) (l cachedCheck, good bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -16,10 +16,10 @@ import (
 
 const (
 	Day               = 24 * time.Hour
-	LinkGracePeriod   = 7 * Day  // how long a link stays valid after its block expires
+	LinkGracePeriod   = 7 * Day  // how long a link to the page stays valid after the block expires
 	MinDelistInterval = 30 * Day // minimum time between two delistings from one network
-	MaxDelistsPerDay  = 10       // daily limit for all networks together
-	maxDelistRecords  = 1000     // limit on stored delistings, which peers can also add
+	MaxDelistsPerDay  = 10       // limit on self-service delistings per day, from all networks together
+	maxDelistRecords  = 1000     // limit on stored delistings, including those from other nodes
 )
 
 // CheckEnabled returns an error if blocked_page is not configured.
@@ -30,8 +30,9 @@ func (p *Page) CheckEnabled() error {
 	return nil
 }
 
-// FindToken returns the token of the first valid link in text, or "". It allows for mail clients that wrap long lines,
-// quote them and encode = as =3D (RFC 2045, section 6.7).
+// FindToken searches text, such as a pasted bounce, for a valid link to the page for blocked senders, and returns the
+// link's token or "". It allows for mail clients that wrap long lines, quote them and encode = as =3D (RFC 2045,
+// section 6.7).
 func (p *Page) FindToken(text string) string {
 	plain := quotedPrintableUnfolder.Replace(text)
 	plain = strings.Map(func(r rune) rune {
@@ -115,7 +116,8 @@ func delistNetwork(source netip.Prefix) netip.Prefix {
 	return n
 }
 
-// delistLimitLocked returns the rate limit that prevents a delisting from network, or "" if none does.
+// delistLimitLocked returns which rate limit, if any, currently prevents a sender in network from delisting itself. It
+// returns "" if none does.
 func (p *Page) delistLimitLocked(network netip.Prefix, now time.Time) control.DelistDenial {
 	today := 0
 	for _, l := range p.saved.Delistings {

@@ -9,8 +9,8 @@ import (
 type Rejection struct {
 	// Permanent selects a 550 reply, which bounces the message. Otherwise the reply is 450 and the sender retries.
 	Permanent bool
-	// Unblocked selects a 421 reply, which ends the session, because the sender is no longer blocked. Some MTAs reuse
-	// the connection for their next message, which would never reach the real MTA.
+	// Unblocked is true if the sender is no longer blocked. It selects a 421 reply, which ends the session. Otherwise
+	// some MTAs would reuse the connection for their next message, which would then never reach the real mail server.
 	Unblocked bool
 	Text      string // explanation; characters outside printable ASCII become question marks
 }

@@ -27,21 +27,23 @@ const (
 	heartbeatInterval     = time.Second
 	redirectLeaseDuration = 3 * time.Second // the kernel stops redirecting this long after the last heartbeat
 	inviteTTL             = 10 * time.Second
-	minReplyInterval      = time.Hour       // minimum time between two explanations to the same source
-	closeGracePeriod      = 3 * time.Second // time for which packets still pass after a session ends
+	// minReplyInterval is the minimum time between two SMTP sessions with the same blocked source.
+	minReplyInterval = time.Hour
+	closeGracePeriod = 3 * time.Second // how long a client's packets still pass after its session ends
 
 	dryRunReason = "nobody is blocked in a dry run"
 
 	maxSessions = 200
-	// maxLostPackets is how many packets may be passed toward the responder without any connection arriving before the
-	// agent suspects that they are routed elsewhere.
+	// maxLostPackets is how many packets the kernel may let through for the responder while the responder receives no
+	// connection. Beyond that, the agent suspects that the packets are routed elsewhere.
 	maxLostPackets = 20
 )
 
 // sessionTimeouts allow for senders with a slow DNS resolver, which may pause for several seconds.
 var sessionTimeouts = Timeouts{Command: 15 * time.Second, Session: time.Minute}
 
-// Responder explains blocks to senders in an SMTP reply. The *Responder is nil if tell_blocked is off.
+// Responder explains blocks to blocked senders in an SMTP reply. A nil *Responder means that the tell_blocked setting
+// is off.
 type Responder struct {
 	opts   Options
 	shield kernelShield // nil in a dry run
@@ -51,8 +53,8 @@ type Responder struct {
 	unsafeReason  string     // why replying to blocked senders is unsafe; empty if it is safe
 	failureReason string     // why the server failed; empty if it works
 	server        *Server
-	// passedBaseline is the value of the kernel's PassAnswered counter when detection of misrouted connections last
-	// started.
+	// passedBaseline is the kernel's count of packets let through for the responder (PassAnswered) at the start of the
+	// current check for misrouted connections.
 	passedBaseline uint64
 	stats          control.ResponderStatus
 }
@@ -80,14 +82,13 @@ type Options struct {
 	Warnings    *health.Warnings
 	Panics      *health.Panics
 	Log         *slog.Logger
-	IsShieldOff func() bool          // reports whether the shield is switched off
+	IsShieldOff func() bool          // reports whether packet filtering is switched off
 	IsFlooded   func() bool          // reports whether admission control is delaying unknown clients
 	OwnAddrs    func() []netip.Addr  // returns the addresses of this host
 	Peers       func() []block.Never // returns the other nodes of the cluster
-	// IsKnownSender reports whether this host or a peer may have accepted mail from a source, which makes the source a
-	// known sender.
+	// IsKnownSender reports whether this host or another cluster node may have accepted mail from an address before.
 	IsKnownSender func(netip.Addr) bool
-	// Rules returns the rules that caused a block, or "" if they are unknown.
+	// Rules returns the names of the scoring rules that caused a block, or "" if they are unknown.
 	Rules func(e *block.Entry, a netip.Addr) string
 	// Link returns the URL of the page for blocked senders, or "" if there is none.
 	Link func(source netip.Addr, until time.Time) string
@@ -108,10 +109,10 @@ func New(o Options) *Responder {
 	return r
 }
 
-// Run replies to blocked senders until ctx is canceled. If that fails, their packets are dropped as usual and the rest
-// of the agent continues. Run may be called again after a panic.
+// Run replies to blocked senders until ctx is canceled. If the responder fails, the packets of blocked senders are
+// dropped as usual and the rest of the agent continues. Run may be called again after a panic.
 func (r *Responder) Run(ctx context.Context) {
-	if r == nil || r.shield == nil { // a dry run has no shield
+	if r == nil || r.shield == nil { // a dry run loads no BPF program
 		return
 	}
 	defer r.reset()
@@ -132,8 +133,8 @@ func (r *Responder) reset() {
 	r.server, r.failureReason = nil, ""
 }
 
-// heartbeat tells the kernel to keep reporting the SYNs of blocked sources, and redirecting selected connections to the
-// responder, for another redirectLeaseDuration. If the responder is disabled, it stops both.
+// heartbeat renews, for a few seconds, the kernel's reporting of SYNs from blocked sources and its redirection of their
+// connections to the responder. If the responder is disabled, heartbeat stops the reporting and the redirection.
 func (r *Responder) heartbeat(ctx context.Context, all *task.Group) {
 	why := r.disabledReason()
 	if why == "" {
@@ -176,8 +177,8 @@ func (r *Responder) disabledReason() string {
 	return cmp.Or(r.failureReason, r.unsafeReason)
 }
 
-// isMisroutedLocked reports whether connections that the kernel passes for the responder are being routed somewhere
-// else.
+// isMisroutedLocked reports whether connections that the kernel lets through for the responder end up somewhere else,
+// such as in a container.
 func (r *Responder) isMisroutedLocked() bool {
 	if r.stats.Invited == 0 {
 		return false
@@ -268,7 +269,8 @@ func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err er
 	return v4, v6, nil
 }
 
-// lookupBlock returns the block decision for source, and whether the source is eligible for an explanation.
+// lookupBlock returns the block table's decision for source, and whether the responder may send that source an SMTP
+// reply that explains the block.
 func (r *Responder) lookupBlock(source netip.Addr) (d block.Decision, mayReply bool) {
 	if r.opts.IsShieldOff() { // a session can still be open after filtering is switched off
 		return d, false
@@ -285,8 +287,8 @@ func (r *Responder) lookupBlock(source netip.Addr) (d block.Decision, mayReply b
 	return d, !isBruteForce(*d.By) && !slices.ContainsFunc(r.opts.Table.CoveringEntries(p), isBruteForce)
 }
 
-// handleBlockedSYN handles a SYN that the kernel dropped. If the source is eligible for an explanation, it invites the
-// source, which means that the kernel redirects its retransmitted SYN to the responder.
+// handleBlockedSYN handles a dropped SYN from a blocked source. If the source may be told why it is blocked, the kernel
+// is instructed to redirect its retransmitted SYN to the responder.
 func (r *Responder) handleBlockedSYN(peer netip.AddrPort) {
 	d, mayReply := r.lookupBlock(peer.Addr())
 	var err error
@@ -342,7 +344,8 @@ func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
 	return buildRejection(&d, rules, peer.Addr(), name, contact, !r.opts.IsKnownSender(peer.Addr()))
 }
 
-// endSession stops passing the packets of a finished session after a short grace period.
+// endSession instructs the kernel to drop a blocked client's packets again, a short grace period after its session has
+// ended.
 func (r *Responder) endSession(peer netip.AddrPort, rejected bool) {
 	_ = r.shield.Prolong(peer, closeGracePeriod, minReplyInterval) // on error, the redirection expires in a minute anyway
 	r.mu.Lock()
@@ -352,8 +355,8 @@ func (r *Responder) endSession(peer netip.AddrPort, rejected bool) {
 	}
 }
 
-// HasSession reports whether source is connected to the responder. Callers need this because such a connection appears
-// to be a connection to the MTA's port.
+// HasSession reports whether source is connected to the responder. Callers need this because a redirected connection
+// looks like a connection to the MTA's port.
 func (r *Responder) HasSession(source netip.Addr) bool {
 	if r == nil {
 		return false
@@ -364,7 +367,7 @@ func (r *Responder) HasSession(source netip.Addr) bool {
 	return server != nil && server.HasSession(source)
 }
 
-// Status adds the responder's state and counters to the status.
+// Status adds the responder's state and counters to the agent's status report.
 func (r *Responder) Status(to *control.Status, _ map[string]string) {
 	if r == nil {
 		return

@@ -30,7 +30,7 @@ import (
 
 const (
 	safetyCheckInterval   = time.Hour
-	unsafeRecheckInterval = 5 * time.Minute // used while replying is unsafe or not yet known to be safe
+	unsafeRecheckInterval = 5 * time.Minute // replaces safetyCheckInterval while replying is not known to be safe
 	peerPollInterval      = 5 * time.Second // how often to check for added or removed peers, which may be MX hosts
 )
 
@@ -77,7 +77,8 @@ func (r *Responder) checkSafety(ctx context.Context) (name, risk string) {
 	return classifier.checkSafety(ctx, r.opts.Resolver, r.opts.Config.MXPorts, r.opts.MXs.ConfiguredDomains())
 }
 
-// DescribePlan describes what tell_blocked would do, for `mxshield-agent check`.
+// DescribePlan returns a sentence for `mxshield-agent check` that states whether blocked senders would get an SMTP
+// reply explaining their block, and if not, why.
 func DescribePlan(ctx context.Context, cfg *config.Config) string {
 	name, risk := "", ""
 	if cfg.DryRun {

@@ -186,8 +186,8 @@ func (s *session) reject() error {
 	return nil
 }
 
-// ehloReply returns the reply to EHLO. A sender bounces a message immediately if the server lacks an extension that it
-// needs, so these extensions are advertised although no mail is accepted.
+// ehloReply returns the reply to EHLO. It advertises common extensions although no mail is accepted, because a sender
+// bounces a message immediately if the server lacks an extension that the message needs.
 func (s *session) ehloReply() []string {
 	list := []string{"250-" + s.name, "250-PIPELINING", "250-8BITMIME", "250-SMTPUTF8"}
 	if s.tls != nil && !s.isTLS {
