@@ -36,7 +36,7 @@ type mailHost struct {
 	mtaName             string // name of the MTA
 	logPath             string // path of the MTA's log
 	sessionsWritten     int    // number of sessions that writeSession has added to the log
-	simulatesRejections bool   // whether the demo must log DNSBL rejections for an MTA that cannot
+	simulatesRejections bool   // whether the demo itself writes DNSBL rejections to the log, because the MTA cannot
 
 	client      *control.Client
 	agent       *exec.Cmd
@@ -79,7 +79,7 @@ func startAgents(ctx context.Context, hosts []*mailHost) error {
 		h.agent = h.command(siblingBinary("mxshield-agent"), "--config", h.filePath("mxshield.yaml"))
 		h.agent.Env = append(os.Environ(), "PATH="+h.searchPath)
 		h.agent.Stdout, h.agent.Stderr = log, log
-		// Setsid keeps Ctrl-C away from the agents, and Pdeathsig kills them when the demo exits.
+		// Setsid prevents the agents from receiving Ctrl-C, and Pdeathsig kills them when the demo exits.
 		h.agent.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 		if err := h.agent.Start(); err != nil {
 			return err
@@ -137,7 +137,7 @@ func (h *mailHost) status(ctx context.Context) (*control.Status, error) {
 	return &s, h.client.Get(ctx, "/v1/status", nil, &s)
 }
 
-// checkBlocked returns an error unless this host blocks all sources or, if block is false, none of them.
+// checkBlocked verifies that this host blocks all of the sources if block is true, or none of them if block is false.
 func (h *mailHost) checkBlocked(ctx context.Context, block bool, sources []netip.Addr) error {
 	var l control.List
 	if err := h.client.Get(ctx, "/v1/list", url.Values{"limit": {"0"}}, &l); err != nil {

@@ -109,9 +109,9 @@ func countAnsweredConnects(ctx context.Context, clientHost *lab.Host, clients []
 	return int(n.Load())
 }
 
-// runDictionaryAttack has the attackers guess recipients at mx1 until ctx ends, even after timeouts. Each session
-// pipelines 20 recipients, which is enough for a block. An attacker that needed a second session might be kept out by
-// admission control, and so stay unblocked, until the flood ends.
+// runDictionaryAttack makes the attackers guess recipients at the host mx1 until ctx ends, even after timeouts. Each
+// session pipelines 20 recipients, which is enough for a block. If a block took two sessions, the flood protection
+// might drop the second connection, and the attacker would stay unblocked until the flood ended.
 func runDictionaryAttack(ctx context.Context, clientHost *lab.Host, attackers []netip.Addr) {
 	var names []string
 	for i := range 20 {

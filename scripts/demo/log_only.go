@@ -37,7 +37,7 @@ func newLogOnlyHosts(dir string) (hosts []*mailHost, err error) {
 	return hosts, nil
 }
 
-// These are the replies with which Postfix logs a rejected recipient.
+// These are Postfix's SMTP replies for a rejected recipient, as they appear in its log.
 const (
 	replyUnknownUser = "550 5.1.1 <RECIPIENT>: Recipient address rejected: User unknown in virtual mailbox table"
 	replyDNSBLListed = "554 5.7.1 Service unavailable; Client host [SOURCE] blocked using " + dnsblZone

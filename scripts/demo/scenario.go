@@ -134,7 +134,7 @@ func (s *scenario) showDNSBL(ctx context.Context) error {
 			return err
 		}
 	}
-	// The agent health-checks a DNSBL before it trusts the results.
+	// Wait until the agent has health-checked the DNSBL, because it ignores the DNSBL's results until then.
 	err := waitUntil(ctx, func() error {
 		st, err := s.hosts[0].status(ctx)
 		if err == nil && (st.DNS == nil || !slices.ContainsFunc(st.DNS.Lists, func(l control.DNSList) bool { return l.IPv4 == "ok" })) {

@@ -26,24 +26,25 @@ var requiredModules = []string{
 	"inet_diag", "tcp_diag", "unix_diag", "nf_tables", "algif_hash", "crc32c_generic",
 }
 
-// virtualMachine is an emulated machine that consists only of a kernel and an initramfs with the test binaries.
+// virtualMachine is a QEMU virtual machine that consists only of a kernel and an initramfs with the test binaries.
 type virtualMachine struct {
 	testBinaries []string
 	runPattern   string
 	timeout      time.Duration
 	logPath      string // file that receives the test and kernel output
 	kernelPath   string
-	initrdPath   string // path of the file that buildInitramfs writes
+	initrdPath   string // path of the initramfs image
 
 	verbose bool
 }
 
-// doneMarker is the last line of the machine's output. If it is missing, the test run did not finish.
+// doneMarker is the line that the virtual machine prints after all tests. If it is missing, the test run did not
+// finish.
 const doneMarker = "mxshield-kernels: done"
 
-// initScript is the machine's init process. It mounts the file systems first, because a program that uses BPF probes
-// for them once and caches the result. The console and the test output use separate serial ports, so that kernel
-// messages do not interleave with test results.
+// initScript is the init process of the virtual machine. It mounts the file systems first, because a program that uses
+// BPF checks for them only once and caches the result. The console and the test output use separate serial ports, so
+// that kernel messages do not interleave with test results.
 const initScript = `#!/bin/sh
 export PATH=/bin HOME=/ TMPDIR=/tmp
 mount -t proc proc /proc
@@ -180,8 +181,9 @@ func readModule(path string) ([]byte, error) {
 	return out, nil
 }
 
-// run runs the tests, and restarts the machine if it crashes before they begin. The kernel patches its own code during
-// boot, and the emulator occasionally lets one CPU execute code that another has only partly written.
+// run runs the tests, and restarts the virtual machine if it crashes before they begin. Such crashes happen because the
+// kernel patches its own code during boot, and QEMU occasionally lets one CPU execute code that another has only partly
+// written.
 func (m *virtualMachine) run(ctx context.Context) (results []testResult, err error) {
 	ctx, cancel := context.WithTimeout(ctx, m.timeout)
 	defer cancel()
@@ -195,7 +197,7 @@ func (m *virtualMachine) run(ctx context.Context) (results []testResult, err err
 	return results, err
 }
 
-// runOnce boots the machine and waits until it exits or the timeout expires.
+// runOnce boots the virtual machine and waits until it exits or the timeout expires.
 func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, started bool, err error) {
 	log, err := os.Create(m.logPath)
 	if err != nil {

@@ -11,9 +11,9 @@ import (
 	"strings"
 )
 
-// SendCommands sends lines verbatim, one at a time, and returns the replies. It stops when the server closes the
-// session. If lines contains no QUIT, it disconnects without one. If t.TLS is set, it negotiates STARTTLS before the
-// first line. A line may contain CR LF to pipeline several commands.
+// SendCommands opens an SMTP session, sends the given lines verbatim, one at a time, and returns the replies. It stops
+// when the server closes the session. It does not add a QUIT command. If t.TLS is set, it negotiates STARTTLS before
+// the first line. A line may contain CR LF to pipeline several commands.
 func SendCommands(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, t ClientOptions, lines []string) (replies []string) {
 	c := newClient(h, from, to, t)
 	s := c.connect(ctx)
@@ -41,7 +41,8 @@ func SendCommands(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPo
 // 4190 (ManageSieve PLAIN). With Mechanism PLAIN, it uses AUTHENTICATE for IMAP and AUTH for POP3.
 type MailboxOptions = SASLOptions
 
-// RunMailboxBruteForce selects the protocol by these port numbers.
+// These are the standard ports of the mailbox protocols. RunMailboxBruteForce selects the protocol by the destination
+// port.
 const (
 	portIMAP  = 143
 	portPOP3  = 110

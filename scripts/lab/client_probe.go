@@ -13,18 +13,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Probe records one connection attempt. A reset also counts as a response, because it shows that the SYN was not
-// dropped.
+// Probe records one TCP connection attempt and when it got a response. A reset also counts as a response, because it
+// shows that the SYN was not dropped.
 type Probe struct {
 	StartedAt  time.Time
 	AnsweredAt time.Time // zero if there was no response
 }
 
 const (
-	// probeTimeout is how long a probe waits for a response. It is shorter than TCP's SYN retransmission timeout, so
-	// each probe is exactly one packet.
+	// probeTimeout is how long a connection attempt (Probe) waits for a response. It is shorter than TCP's SYN
+	// retransmission timeout, so each attempt sends exactly one packet.
 	probeTimeout = 800 * time.Millisecond
-	// finalProbeTimeout is how long ProbeUntil waits for pending probes after its context ends.
+	// finalProbeTimeout is how long ProbeUntil still waits for responses to pending connection attempts after its
+	// context ends.
 	finalProbeTimeout = 200 * time.Millisecond
 )
 
@@ -84,8 +85,9 @@ func ProbeUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 	return all, err
 }
 
-// DroppedSince returns the start time of the first probe after the last answered one, or the zero time if there is no
-// such probe. The packet drops began less than one probe interval before that time.
+// DroppedSince returns when the final series of unanswered connection attempts began. It returns the zero time if the
+// last attempt was answered, or if none was. The packet drops began less than one interval between attempts before the
+// returned time.
 func DroppedSince(all []Probe) (at time.Time) {
 	for _, k := range slices.Backward(all) {
 		if !k.AnsweredAt.IsZero() {
@@ -93,10 +95,11 @@ func DroppedSince(all []Probe) (at time.Time) {
 		}
 		at = k.StartedAt
 	}
-	return time.Time{} // no probe was answered, so the start of the drops is unknown
+	return time.Time{} // no attempt was answered, so the start of the packet drops is unknown
 }
 
-// FirstResponse returns the time of the first response to any probe, or the zero time if there was none.
+// FirstResponse returns the time of the earliest response to any of the connection attempts, or the zero time if there
+// was none.
 func FirstResponse(all []Probe) (at time.Time) {
 	for _, k := range all {
 		if !k.AnsweredAt.IsZero() && (at.IsZero() || k.AnsweredAt.Before(at)) {

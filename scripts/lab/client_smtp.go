@@ -29,7 +29,7 @@ type session struct {
 }
 
 const (
-	maxReplyLine  = 2048 // generous; RFC 5321 section 4.5.3.1.5 allows only 512 bytes
+	maxReplyLine  = 2048 // in bytes; well above the 512 that RFC 5321 section 4.5.3.1.5 allows
 	maxReplyLines = 100
 )
 

@@ -14,7 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// No host in the lab has an address in these prefixes, so packets sent to them get no response, not even a reset.
+// Spoofed4 and Spoofed6 are prefixes for forged source addresses. No host in the lab has an address in them, so packets
+// sent to them get no response, not even a reset.
 var (
 	Spoofed4 = netip.MustParsePrefix("198.19.0.0/16")
 	Spoofed6 = netip.MustParsePrefix("2001:db8:f000::/36")
@@ -23,8 +24,9 @@ var (
 // maxSpoofedSYNRate is the highest rate, in SYNs per second, that SendSpoofedSYNs accepts.
 const maxSpoofedSYNRate = 20_000
 
-// SendSpoofedSYNs sends rate SYNs per second from random addresses in the prefix from, until ctx ends or one minute has
-// passed. It returns the number sent. The addresses need not be local, and no handshake is completed.
+// SendSpoofedSYNs sends TCP SYNs with random source addresses from the given prefix, at the given rate per second,
+// until ctx ends or one minute has passed. It returns the number sent. The addresses need not be local, and no
+// handshake is completed.
 func (h *Host) SendSpoofedSYNs(ctx context.Context, from netip.Prefix, to netip.AddrPort, rate int) (sent int, err error) {
 	if from.Addr().Is4() != to.Addr().Is4() || rate < 1 || rate > maxSpoofedSYNRate {
 		return 0, fmt.Errorf("forged SYNs are of one family, and 1 to %d a second", maxSpoofedSYNRate)
@@ -37,7 +39,8 @@ func (h *Host) SendSpoofedSYNs(ctx context.Context, from netip.Prefix, to netip.
 		if to.Addr().Is6() {
 			family = unix.AF_INET6
 		}
-		fd, err = unix.Socket(family, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW) // implies IP_HDRINCL, see raw(7)
+		// IPPROTO_RAW implies IP_HDRINCL, so the caller supplies the IP header; see raw(7).
+		fd, err = unix.Socket(family, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
 		return err
 	})
 	if err != nil {

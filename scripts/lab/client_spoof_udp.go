@@ -17,7 +17,8 @@ type Spoofer struct{ fd int }
 // NewSpoofer opens a Spoofer on the host. The caller must close it.
 func (h *Host) NewSpoofer() (f *Spoofer, err error) {
 	err = h.Do(func() error {
-		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW) // implies IP_HDRINCL
+		// IPPROTO_RAW implies IP_HDRINCL, so the caller supplies the IP header.
+		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
 		f = &Spoofer{fd}
 		return err
 	})
@@ -30,7 +31,7 @@ func (h *Host) NewSpoofer() (f *Spoofer, err error) {
 // Close closes the raw socket.
 func (f *Spoofer) Close() error { return unix.Close(f.fd) }
 
-// Send sends an IPv4 UDP datagram of at most 1400 bytes. from need not be a local address.
+// Send sends an IPv4 UDP datagram of at most 1400 bytes. The source address need not belong to the host.
 func (f *Spoofer) Send(from, to netip.AddrPort, payload []byte) error {
 	if !from.Addr().Is4() || !to.Addr().Is4() || len(payload) > 1400 {
 		return errors.New("a forged datagram is of IPv4, and has at most 1400 bytes")

@@ -41,7 +41,7 @@ func (o ClientOptions) withDefaults() ClientOptions {
 	return o
 }
 
-// Result holds the counts that one client observed, or the totals of several clients (see SumResults).
+// Result counts the outcomes of one client's sessions, or of several clients' sessions (see SumResults).
 type Result struct {
 	Sessions        int // number of connections that were greeted with 220
 	Refused         int // number of connections that got no 220 greeting
@@ -52,14 +52,15 @@ type Result struct {
 	ConnectTimeouts int // number of connection attempts that got no response
 	ConnectErrors   int // number of connection attempts that failed without a timeout
 
-	FirstOffence time.Time // time of the first rejection or pregreet
-	FirstTimeout time.Time // send time of the first SYN or command that got no response
+	FirstOffence time.Time // time at which the client was first rejected or first sent a pregreet
+	FirstTimeout time.Time // time at which the first unanswered SYN or command was sent
 	Elapsed      time.Duration
 	LastReply    string // last reply or error, for diagnostics
 }
 
-// Blocked reports whether any packets went unanswered. That also happens when the server is overloaded: with more
-// clients than processes, its accept queue (100 for Postfix) fills up and the kernel drops SYNs.
+// Blocked reports whether a connection attempt or a reply timed out, as happens when the client is blocked. An
+// overloaded server has the same effect: with more clients than processes, its accept queue (100 for Postfix) fills up
+// and the kernel drops SYNs.
 func (r Result) Blocked() bool { return r.ConnectTimeouts+r.ReplyTimeouts > 0 }
 
 // SumResults combines results. It adds the counts and keeps the earliest times and the longest duration.
@@ -142,7 +143,8 @@ func (c *client) connect(ctx context.Context) *session {
 	return nil
 }
 
-// readGreeting waits for the 220 greeting. If it returns false, the session has been closed and counted.
+// readGreeting waits for the 220 greeting and reports whether it arrived. On failure, it closes the session and records
+// the failure in the client's Result.
 func (c *client) readGreeting(ctx context.Context, s *session) bool {
 	c.lastSentAt = time.Now()
 	code, text, err := s.readReply()
@@ -175,7 +177,7 @@ func (c *client) readGreeting(ctx context.Context, s *session) bool {
 	return true
 }
 
-// failSession counts and closes a session that failed with err.
+// failSession closes a session that failed with err, and records the failure in the client's Result.
 func (c *client) failSession(ctx context.Context, s *session, err error) {
 	switch {
 	case contextEnded(ctx):
@@ -189,7 +191,8 @@ func (c *client) failSession(ctx context.Context, s *session, err error) {
 	s.close()
 }
 
-// sendCommand sends a command and returns the reply code. If it returns 0, the session has been closed and counted.
+// sendCommand sends an SMTP command and returns the reply code. If the session fails, it closes the session, records
+// the failure in the client's Result and returns 0.
 func (c *client) sendCommand(ctx context.Context, s *session, line string) int {
 	c.lastSentAt = time.Now()
 	code, text, err := s.command(line)
@@ -217,9 +220,10 @@ func (c *client) countReply(code int) {
 	}
 }
 
-// DictionaryOptions configures a dictionary attack. The client tries a total of Recipients unknown recipients (default
-// 20), PerSession of them in each session (default 5). If Rcpt is set, the client cycles through it and sends each
-// element verbatim as the RCPT TO argument. Otherwise it generates addresses in Domain (default example.org).
+// DictionaryOptions configures a dictionary attack. Recipients is the total number of nonexistent recipients to try
+// (default 20), and PerSession is the number per session (default 5). If Rcpt is set, the client cycles through it and
+// sends each element verbatim as the RCPT TO argument. Otherwise it generates addresses in Domain (default
+// example.org).
 type DictionaryOptions struct {
 	ClientOptions
 	Recipients int
@@ -286,9 +290,9 @@ func sleepContext(ctx context.Context, d time.Duration) {
 	}
 }
 
-// RelayOptions configures RelayProbe. The client opens Attempts sessions (default 1), each with one external recipient.
-// The first recipient is Rcpt (default <victim@example.com>). The others are in subdomains of its domain, because
-// repeated attempts at one domain look like a user who has not authenticated.
+// RelayOptions configures RelayProbe. Attempts is the number of sessions (default 1), each with one external recipient.
+// Rcpt is the first recipient (default <victim@example.com>). Later recipients are in subdomains of that domain,
+// because repeated attempts at one domain look like a user who has not authenticated.
 type RelayOptions struct {
 	ClientOptions
 	Attempts int
@@ -307,9 +311,9 @@ func RelayProbe(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 	return RunDictionaryAttack(ctx, h, from, to, DictionaryOptions{ClientOptions: o.ClientOptions, Recipients: len(recipients), PerSession: 1, Rcpt: recipients})
 }
 
-// SASLOptions configures a brute-force attack. The client makes Attempts logins (default 10), PerSession of them in
-// each session (default 3). It cycles through Users, which are sent verbatim (default guess1@example.org and so on),
-// and uses Password (default "wrong"). Mechanism is LOGIN (the default) or PLAIN.
+// SASLOptions configures a brute-force attack. Attempts is the total number of logins (default 10), and PerSession is
+// the number per session (default 3). The client cycles through the names in Users, which are sent verbatim (default
+// guess1@example.org and so on), with the given Password (default "wrong"). Mechanism is LOGIN (the default) or PLAIN.
 type SASLOptions struct {
 	ClientOptions
 	Attempts   int
@@ -392,8 +396,8 @@ func (c *client) login(ctx context.Context, s *session, mechanism, user, passwor
 	return c.sendCommand(ctx, s, b64([]byte(password)))
 }
 
-// PregreetOptions configures Pregreet. The client opens Attempts sessions (default 1) and sends Text immediately in
-// each. The default Text is an EHLO command.
+// PregreetOptions configures Pregreet. Attempts is the number of sessions (default 1). Text is what the client sends in
+// each session before the server's greeting (default: an EHLO command).
 type PregreetOptions struct {
 	ClientOptions
 	Attempts int
@@ -445,10 +449,10 @@ func (c *client) pregreet(ctx context.Context, text string) {
 	}
 }
 
-// LegitimateOptions configures SendLegitimateMail. The client sends Messages messages (default 1), Interval apart. Each
-// goes to all addresses in To, which have no angle brackets (default user1@example.org), and to Unknown additional
-// nonexistent recipients. If User and Password are set, the client logs in first, as port 587 requires. Body is sent
-// verbatim except for dot-stuffing.
+// LegitimateOptions configures SendLegitimateMail. Messages is the number of messages (default 1), and Interval is the
+// delay between them. The To field lists the recipients without angle brackets (default user1@example.org), and Unknown
+// is the number of nonexistent recipients to add. If User and Password are set, the client logs in first, as port 587
+// requires. Body is sent verbatim except for dot-stuffing.
 type LegitimateOptions struct {
 	ClientOptions
 	Messages int
@@ -478,7 +482,8 @@ func (r LegitimateResult) Quantile(q float64) time.Duration {
 
 // SendLegitimateMail delivers mail like a well-behaved sender, with one session per message. A message counts as
 // Accepted if the server accepted it, and as Rejected if the server rejected the sender, the login, all recipients or
-// the content. A message that failed earlier appears in one of the other counts.
+// the content. If the connection fails instead, another field of the result, such as ConnectTimeouts, counts the
+// failure.
 func SendLegitimateMail(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o LegitimateOptions) LegitimateResult {
 	if len(o.To) == 0 {
 		o.To = []string{userAddress(1)}
@@ -510,8 +515,8 @@ func (c *client) deliver(ctx context.Context, o LegitimateOptions, n int) time.D
 	if c.sendCommand(ctx, s, "EHLO "+c.opts.Helo) == 0 {
 		return 0
 	}
-	// abort counts a reply that ends the transaction, and quits. Code 0 means that the session has already failed and
-	// been counted.
+	// The abort function records the reply code that ended the transaction, and sends QUIT. Code 0 means that the
+	// session has already failed and the failure has been recorded.
 	abort := func(code int) time.Duration {
 		if code != 0 {
 			c.countReply(code)

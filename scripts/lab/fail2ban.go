@@ -19,8 +19,9 @@ import (
 type Fail2ban struct {
 	server
 	version, nftVersion string
-	banLog, banMarker   string // file that records the bans, and the string that occurs in it once per ban
-	lastStartedJail     string // name of the jail that starts last
+	// banLog is the file that records the bans, and banMarker is a string that occurs in that file once per ban.
+	banLog, banMarker string
+	lastStartedJail   string // name of the jail whose start shows that the server is ready
 }
 
 // fail2banJail is the jail for a Postfix host. It watches mail.log in LogDir with the distribution's filter in
@@ -139,13 +140,13 @@ func (f *Fail2ban) Name() string { return "fail2ban " + f.version }
 // NftablesVersion returns the version of the nftables package.
 func (f *Fail2ban) NftablesVersion() string { return f.nftVersion }
 
-// LogDir returns the directory that contains mail.log, as a path outside the private root.
+// LogDir returns the directory that contains mail.log, as seen from outside the server's private root file system.
 func (f *Fail2ban) LogDir() string { return f.path("log") }
 
 // BanCount returns the number of addresses that fail2ban has banned so far.
 func (f *Fail2ban) BanCount() int { return f.countInBanLog(f.banMarker) }
 
-// BansWithPrefix returns the number of banned addresses whose text begins with start. It requires a server from
+// BansWithPrefix returns the number of banned addresses that begin with the given string. It requires a server from
 // StartFail2banWithNftables.
 func (f *Fail2ban) BansWithPrefix(start string) int { return f.countInBanLog(f.banMarker + start) }
 

@@ -11,9 +11,9 @@ import (
 	"slices"
 )
 
-// StartJails starts a fail2ban-server with a custom configuration. jails is the content of jail.local, and last is the
-// name of the jail that starts last. action and actionText are the name and definition of a ban action. The directory
-// dir is mounted at target inside the private root.
+// StartJails starts a fail2ban-server with a custom configuration. The jails argument is the content of jail.local, and
+// the last argument names the jail that starts last. The arguments action and actionText are the name and definition of
+// a ban action. The directory dir is mounted at target inside the server's private root file system.
 func StartJails(ctx context.Context, host *Host, rootDir, workDir, jails, last, action, actionText, dir, target string) (*Fail2ban, error) {
 	info, err := readRootInfo(rootDir)
 	if err != nil {

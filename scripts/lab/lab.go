@@ -47,8 +47,8 @@ const namePrefix = "mxshield-lab-"
 
 var labCounter atomic.Uint32
 
-// Lab owns all hosts and servers that are created in it. Its methods are safe for concurrent use, and Close may be
-// called from a goroutine that handles signals.
+// Lab is a simulated network for tests. It owns all hosts and servers that are created in it. Its methods are safe for
+// concurrent use, and Close may be called from a goroutine that handles signals.
 type Lab struct {
 	id  string // unique lab name of the form mxshield-lab-PID-N
 	dir string
@@ -62,8 +62,9 @@ type Lab struct {
 
 type stopper interface{ Stop() error }
 
-// New creates an empty lab with a private directory, and removes resources left by labs whose process has died. A
-// failure to remove them is only reported on stderr, because each lab uses unique names and cannot conflict with them.
+// New creates an empty lab with a private directory. It also removes the leftovers of labs whose process has died. If
+// that fails, it only prints a note on stderr, because each lab uses unique names and cannot conflict with the
+// leftovers.
 func New() (*Lab, error) {
 	if os.Geteuid() != 0 {
 		return nil, ErrNotRoot
@@ -86,8 +87,8 @@ func New() (*Lab, error) {
 // Dir returns the lab's private directory, which Close removes.
 func (l *Lab) Dir() string { return l.dir }
 
-// stopOnClose registers s to be stopped by Close. Call it before s creates any resource that s would not clean up
-// itself after an error.
+// stopOnClose registers s to be stopped when the lab is closed. Call it before s creates any resource that would
+// otherwise leak after an error.
 func (l *Lab) stopOnClose(s stopper) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

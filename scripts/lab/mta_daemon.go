@@ -182,7 +182,7 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 		return nil, fmt.Errorf("configure %s: %w", r.displayName, err)
 	}
 	if kind == KindSendmail && !strings.Contains(o.ExtraConfig, "Family=inet6") {
-		// Sendmail binds separate IPv4 and IPv6 sockets to the same port.
+		// Make IPv6 sockets IPv6-only, because Sendmail binds separate IPv4 and IPv6 sockets to the same port.
 		if err := host.Sysctl("net/ipv6/bindv6only", "1"); err != nil {
 			return nil, err
 		}
@@ -211,10 +211,12 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 // Name returns the server's name and version.
 func (d *Daemon) Name() string { return d.name + " " + d.version }
 
-// LogPath returns the path, outside the private root, of Exim's main log or of the file that rsyslog writes.
+// LogPath returns the path of the mail log, as seen from outside the server's private root file system. The log is
+// Exim's main log or the file that rsyslog writes.
 func (d *Daemon) LogPath() string { return d.path(d.logFile) }
 
-// Bin returns the directory to prepend to PATH. It is empty, because only Postfix has a postconf command.
+// Bin returns the directory to prepend to PATH. The directory contains no files, because only Postfix has a postconf
+// command.
 func (d *Daemon) Bin() string { return d.path("bin") }
 
 // Rotate renames the log by appending ".1" to its path. If the server logs through rsyslog, Rotate waits for the new
@@ -237,7 +239,8 @@ func (o Options) inboxPath() string {
 
 // Inbox returns the concatenated text of all delivered messages. It requires Options.Inbox.
 func (d *Daemon) Inbox() string {
-	// The file is in the overlay's upper directory, or in the copied root if no overlay is used.
+	// The inbox file is in the upper directory of the overlay file system or, without an overlay, in the copy of the
+	// root file system.
 	for _, root := range []string{"upper", "root"} {
 		if b, err := os.ReadFile(d.path(root + "/tmp/inbox")); err == nil {
 			return string(b)

@@ -39,8 +39,8 @@ type Fallback struct {
 	log *os.File // nil after Stop
 }
 
-// StartFallback starts a Fallback server on ports 25 and 587 of host. It uses the options Recipients, Password,
-// Hostname, AuthOnMX and MyNetworks (only for postconf output).
+// StartFallback starts the built-in SMTP server that replaces Postfix, on ports 25 and 587 of host. It uses the options
+// Recipients, Password, Hostname, AuthOnMX and MyNetworks (only for postconf output).
 func StartFallback(ctx context.Context, host *Host, workDir string, o Options) (*Fallback, error) {
 	workDir, err := filepath.Abs(workDir)
 	if err != nil {
@@ -236,7 +236,7 @@ func (b *smtpBackend) NewSession(c *smtp.Conn) (smtp.Session, error) {
 	return s, nil
 }
 
-// serverSession is one SMTP session of the Fallback server.
+// serverSession is one session of the built-in SMTP server (Fallback).
 type serverSession struct {
 	backend   *smtpBackend
 	conn      *loggedConn

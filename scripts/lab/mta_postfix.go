@@ -21,7 +21,7 @@ type MTA interface {
 	LogPath() string // returns the path of the log outside the private root file system
 	Bin() string     // returns a directory with a postconf command, to be prepended to PATH
 	Rotate() error   // renames the log as logrotate would, and waits for the new file
-	Stop() error     // removes all processes and mounts, but keeps the log
+	Stop() error     // removes the server's processes and mounts, but keeps the log
 }
 
 var (
@@ -40,16 +40,16 @@ type Options struct {
 	MyNetworks     []netip.Prefix // trusted networks in addition to loopback
 	Recipients     int            // number of accounts, user1 to userN@example.org; default 50
 	Password       string         // password of all accounts; default "secret"
-	Hostname       string         // default mx1.example.org
+	Hostname       string         // host name of the server; default mx1.example.org
 	Resolver       string         // name server address; by default, all lookups fail immediately
 	MainCf         map[string]string
 
 	// Syslog makes the server log through rsyslog, with "traditional" (RFC 3164) or "iso" timestamps. If it is empty,
 	// Postfix, Dovecot and Exim write their own log files, and the other servers use "iso".
 	Syslog      string
-	Mailboxes   bool   // also serve IMAP and POP3; needs a KindDovecot root file system
+	Mailboxes   bool   // also serve IMAP and POP3; needs a root file system of kind KindDovecot
 	Inbox       bool   // keep delivered mail for Daemon.Inbox (Exim, OpenSMTPD and Courier only)
-	ExtraConfig string // extra config lines for Dovecot or, with StartDaemon, for that server
+	ExtraConfig string // extra config lines for Dovecot (StartPostfix) or the mail server (StartDaemon)
 
 	copyRoot bool // copy the root file system instead of using an overlay; for tests
 }
@@ -452,8 +452,8 @@ func postfixScript(o Options) string {
 // Name returns "Postfix" followed by the version.
 func (p *Postfix) Name() string { return "Postfix " + p.version }
 
-// LogPath returns the path of the mail log outside the private root, WORKDIR/log/mail.log. Postfix sees it as
-// /var/log/mail.log. Dovecot's log is in the same directory.
+// LogPath returns the path of the mail log as seen from outside Postfix's private root file system: log/mail.log in the
+// working directory. Postfix sees it as /var/log/mail.log. Dovecot's log is in the same directory.
 func (p *Postfix) LogPath() string { return p.path("log/mail.log") }
 
 // Bin returns a directory with a postconf wrapper (see postconfScript), to be prepended to PATH.

@@ -25,7 +25,7 @@ type server struct {
 	host           *Host
 	workDir        string   // directory for the overlay file system and the bind-mounted files
 	name           string   // server name for error messages
-	bindMounts     []string // bind mounts as DIR:TARGET, see mta_start.sh
+	bindMounts     []string // bind mounts in the form DIR:TARGET, which mta_start.sh sets up
 	diagnosticLogs []string // files in workDir whose last lines are included in errors
 
 	mu   sync.Mutex // serializes Stop and Rotate
@@ -36,8 +36,8 @@ type server struct {
 //go:embed mta_start.sh
 var startScript string
 
-// startSyslogScript is a shell fragment that starts rsyslogd in the private root and waits for its socket. The caller
-// appends the path of the configuration file. Without systemd, rsyslogd creates /dev/log itself.
+// startSyslogScript is a shell fragment that starts rsyslogd in the server's private root file system and waits for its
+// socket. The caller appends the path of the configuration file. Without systemd, rsyslogd creates /dev/log itself.
 const startSyslogScript = `
 	waitlog() {
 		tries=0
@@ -80,7 +80,7 @@ func (s *server) writeWorkDir(files map[string]string, o Options) error {
 	files["resolv.conf"] = "nameserver " + o.Resolver + "\noptions timeout:1 attempts:1\n"
 	dirs := []string{"root", "upper", "work", "log", "bin"}
 	for _, d := range s.bindMounts {
-		if d, _, _ = strings.Cut(d, ":"); !filepath.IsAbs(d) { // the caller creates directories with absolute paths
+		if d, _, _ = strings.Cut(d, ":"); !filepath.IsAbs(d) { // the caller creates directories that have an absolute path
 			dirs = append(dirs, d)
 		}
 	}
@@ -106,7 +106,7 @@ func (s *server) writeWorkDir(files map[string]string, o Options) error {
 	return nil
 }
 
-// start runs script as PID 1 in the private root. The script is expected to start the server.
+// start runs script as PID 1 in the server's private root file system. The script is expected to start the server.
 func (s *server) start(rootDir, script string, o Options) error {
 	console, err := os.Create(s.path("console.log"))
 	if err != nil {
@@ -184,7 +184,7 @@ func (s *server) logTails() string {
 	return string(bytes.TrimSpace(out))
 }
 
-// Run runs a command, such as "postfix", "reload", in the server's namespaces and returns its output.
+// Run runs a command, such as `postfix reload`, in the server's namespaces and returns its output.
 func (s *server) Run(args ...string) ([]byte, error) {
 	select {
 	case <-s.done:
@@ -215,7 +215,7 @@ func (s *server) rotateSyslog(path string) error {
 		if _, err := os.Stat(path); err == nil {
 			return nil
 		}
-		// rsyslogd only creates the new file when a line is logged.
+		// Connect to the server to make it log a line, because rsyslogd creates the new file only then.
 		if c, err := s.host.Dial(context.Background(), netip.Addr{}, netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), 25)); err == nil {
 			c.Close() // Most servers log every connection, even an empty one.
 		}
@@ -228,8 +228,8 @@ func (s *server) rotateSyslog(path string) error {
 func (s *server) Stop() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// Try SIGTERM first, on which the Postfix master stops its children. The signal has no effect during startup, when
-	// PID 1 is still a shell without a handler for it.
+	// Try SIGTERM first, which makes the Postfix master stop its children. The signal has no effect during startup,
+	// when PID 1 is still a shell that does not handle it.
 	_ = s.cmd.Process.Signal(syscall.SIGTERM)
 	select {
 	case <-s.done:

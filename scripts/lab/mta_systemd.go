@@ -78,8 +78,8 @@ func filterMailUsers(text string) string {
 	return b.String()
 }
 
-// wrapperScript returns a script that runs a program from rootDir with that root's libraries, but without chroot, so
-// the program sees the caller's files.
+// wrapperScript returns a script that runs a program from the root file system in rootDir, with the libraries from
+// there. The script does not chroot, so the program sees the caller's files.
 func wrapperScript(rootDir, program string) string {
 	return "#!/bin/sh\nexec " + loaderCommand(rootDir, program) + ` "$@"` + "\n"
 }

@@ -13,7 +13,7 @@ import (
 
 // Usage describes the resource usage of a mail server.
 type Usage struct {
-	CPU   time.Duration // CPU time of all its processes since startup, including terminated ones
+	CPU   time.Duration // CPU time of all server processes since startup, including terminated ones
 	SMTPD int           // number of smtpd processes, busy or idle
 }
 
@@ -49,7 +49,7 @@ func MachineCPU() (sum time.Duration, err error) {
 		return 0, err
 	}
 	line, _, _ := strings.Cut(string(stat), "\n")
-	fields := strings.Fields(line) // "cpu user nice system ...", in 10 ms ticks
+	fields := strings.Fields(line) // the line is "cpu user nice system ...", in 10 ms ticks
 	if len(fields) < 4 {
 		return 0, fmt.Errorf("short first line in /proc/stat: %q", line)
 	}

@@ -39,8 +39,8 @@ type Capture struct {
 const maxCaptureBytes = 512 << 20
 
 // Capture starts recording every UDP datagram and TCP segment from or to port that arrives on any interface of the
-// host. On Topology.Net, this includes everything that the mail hosts send, even to each other. The caller must call
-// Stop.
+// host. On the router host (Topology.Net), this includes everything that the mail hosts send, even to each other. The
+// caller must call Stop.
 func (h *Host) Capture(port uint16) (*Capture, error) {
 	c := &Capture{port: port, done: make(chan struct{})}
 	err := h.Do(func() (err error) {

@@ -21,15 +21,16 @@ func DNSRoot(ctx context.Context, cacheDir string, log func(string)) (string, er
 	return Root(ctx, cacheDir, KindDNS, log)
 }
 
-// A DNSServer is a program from a DNSRoot that runs in a host's network namespace. Lab.Close stops it.
+// A DNSServer is a running server program, such as unbound or rbldnsd, in a host's network namespace. Lab.Close stops
+// it.
 type DNSServer struct {
 	cmd     *exec.Cmd
 	logPath string
 	done    chan struct{}
 }
 
-// commandFromRoot returns a command that runs a program from root with that root's dynamic loader and C library.
-// Nothing is mounted, so the program sees the machine's files.
+// commandFromRoot returns a command that runs a program from the given root file system, with the dynamic loader and C
+// library from there. Nothing is mounted, so the program sees the machine's files.
 func commandFromRoot(host *Host, root, program string, args ...string) (*exec.Cmd, error) {
 	loaders, _ := filepath.Glob(filepath.Join(root, "usr/lib/*/ld-linux-*.so.*"))
 	if len(loaders) == 0 {
@@ -38,7 +39,7 @@ func commandFromRoot(host *Host, root, program string, args ...string) (*exec.Cm
 	return host.Command(loaders[0], append([]string{"--library-path", filepath.Dir(loaders[0]), filepath.Join(root, program)}, args...)...), nil
 }
 
-// Dig runs dig(1) from a DNSRoot and returns its output.
+// Dig runs dig(1) from the root file system that DNSRoot returns, and returns the output.
 func Dig(host *Host, root string, args ...string) (string, error) {
 	cmd, err := commandFromRoot(host, root, "usr/bin/dig", args...)
 	if err != nil {
@@ -48,7 +49,7 @@ func Dig(host *Host, root string, args ...string) (string, error) {
 	return strings.TrimSpace(string(b)), err
 }
 
-// startProgram starts a server program from root and writes its output to a log file in dir.
+// startProgram starts a server program from the given root file system and writes its output to a log file in dir.
 func startProgram(host *Host, root, dir, program string, args ...string) (*DNSServer, error) {
 	cmd, err := commandFromRoot(host, root, program, args...)
 	if err != nil {
@@ -106,8 +107,8 @@ func StartRBLDNSD(ctx context.Context, host *Host, root, dir string, at netip.Ad
 	return s, s.waitReady(ctx, func() bool { return host.isUDPPortBound(at.Port()) })
 }
 
-// StartUnbound starts a resolver on port 53 of an address of host. It sends queries for the zones in stubs to their
-// servers, and forwards all other queries to the address given in rest.
+// StartUnbound starts the resolver unbound on port 53 of an address of host. The stubs argument maps zones to their
+// name servers. Queries for any other zone are forwarded to the server in the rest argument.
 func StartUnbound(ctx context.Context, host *Host, root, dir string, at netip.Addr, stubs map[string]netip.AddrPort, rest netip.AddrPort) (*DNSServer, error) {
 	var b strings.Builder
 	fmt.Fprintf(&b, `server:

@@ -23,9 +23,9 @@ func (s *nxdomainResolver) Stop() error {
 	return nil
 }
 
-// StartNXDomainResolver starts a resolver on UDP port 53 of the address at, which immediately answers every query with
-// NXDOMAIN. Without a resolver, PTR lookups would wait for their timeout, which rarely happens on a real mail host.
-// Lab.Close stops it.
+// StartNXDomainResolver starts a resolver that immediately answers every query with NXDOMAIN, on UDP port 53 of the
+// given address. Without a resolver, PTR lookups would wait for their timeout, which rarely happens on a real mail
+// host. Lab.Close stops the resolver.
 func (h *Host) StartNXDomainResolver(ctx context.Context, at netip.Addr) error {
 	pc, err := h.ListenPacket(ctx, netip.AddrPortFrom(at, 53).String())
 	if err != nil {

@@ -32,24 +32,26 @@ var (
 	Legitimate4 = netip.MustParseAddr("203.0.113.10")      // IPv4 address of a legitimate sender
 	Legitimate6 = netip.MustParseAddr("2001:db8:600d::10") // IPv6 address of a legitimate sender
 
-	// Clients in Topology.Net can bind to any address in these prefixes.
-	Attack4     = netip.MustParsePrefix("198.18.0.0/16")
-	Attack6     = netip.MustParsePrefix("2001:db8:bad::/48")
-	GreetDelay4 = netip.MustParsePrefix("198.18.77.0/24") // part of Attack4 for which Exim and Sendmail delay the greeting
+	// These are the networks of attackers and legitimate senders. Clients in the namespace Topology.Net can bind to any
+	// address in them.
+	Attack4 = netip.MustParsePrefix("198.18.0.0/16")
+	Attack6 = netip.MustParsePrefix("2001:db8:bad::/48")
+	// Exim and Sendmail delay their greeting for clients in GreetDelay4, a subnet of the attackers' network.
+	GreetDelay4 = netip.MustParsePrefix("198.18.77.0/24")
 	Senders4    = netip.MustParsePrefix("203.0.113.0/24")
 	Senders6    = netip.MustParsePrefix("2001:db8:600d::/48")
 )
 
-// Host is a network namespace. Its loopback interface is up. Reverse-path filtering and duplicate address detection are
-// disabled, so a new IPv6 address is usable immediately.
+// Host is a simulated machine, implemented as a network namespace. Its loopback interface is up. Reverse-path filtering
+// and duplicate address detection are disabled, so a new IPv6 address is usable immediately.
 type Host struct {
 	lab  *Lab
 	name string
 	path string
 
-	// mu guards nl, because a signal can trigger Close while the host is being set up.
+	// mu guards netlinkHandle, because a signal can trigger Lab.Close while the host is being set up.
 	mu            sync.Mutex
-	netlinkHandle *netlink.Handle // nil after close
+	netlinkHandle *netlink.Handle // nil after the host is closed
 }
 
 // NewHost creates a host that has only a loopback interface. name must be short and unique within the lab.
@@ -301,7 +303,7 @@ func (h *Host) AddAddr(ifname string, p netip.Prefix) error {
 	})
 }
 
-// AddRoute adds a route to dst, which may be 0.0.0.0/0 or ::/0, through the gateway via on ifname.
+// AddRoute adds a route to dst through the given gateway on the interface ifname. dst may be 0.0.0.0/0 or ::/0.
 func (h *Host) AddRoute(ifname string, dst netip.Prefix, via netip.Addr) error {
 	return h.withLink(ifname, func(nl *netlink.Handle, link netlink.Link) error {
 		r := &netlink.Route{LinkIndex: link.Attrs().Index, Dst: ipNet(dst), Gw: via.AsSlice()}
@@ -336,16 +338,18 @@ func ipNet(p netip.Prefix) *net.IPNet {
 // Topology is the standard lab network. The mail hosts share one Ethernet segment, and a single network namespace acts
 // as their router and as all clients.
 type Topology struct {
-	MX  []*Host // mail hosts, named "mx" or "mx1", "mx2", ..., with addresses from MX4 and MX6 upward on eth0
-	Net *Host   // namespace that acts as the router, the legitimate senders and the attackers
+	// MX holds the mail hosts, named "mx" or "mx1", "mx2", and so on. Their addresses on eth0 count up from MX4 and
+	// MX6.
+	MX  []*Host
+	Net *Host // namespace that acts as the router, the legitimate senders and the attackers
 }
 
 // StandardTopology creates a topology with a single mail host.
 func (l *Lab) StandardTopology() (*Topology, error) { return l.Cluster(1) }
 
 // Cluster creates a topology with n mail hosts (1 to 100). Host i, counted from 0, has the addresses MXAddr4(i) and
-// MXAddr6(i) on eth0 and default routes through Net. A single mail host is connected to Net by a veth pair, and several
-// share a bridge in Net.
+// MXAddr6(i) on eth0 and default routes through the router namespace, Topology.Net. A single mail host is connected to
+// the router by a veth pair, and several share a bridge there.
 func (l *Lab) Cluster(n int) (*Topology, error) {
 	if n < 1 || n > 100 {
 		return nil, fmt.Errorf("a cluster of %d hosts: want 1 to 100", n)
@@ -359,7 +363,8 @@ func (l *Lab) Cluster(n int) (*Topology, error) {
 		// IPv4 sockets can bind to any address of a local route (see AddLocalRoute), but IPv6 sockets also need this
 		// setting.
 		{"net/ipv6/ip_nonlocal_bind", "1"},
-		// The clients open thousands of short connections per second.
+		// Allow more source ports and reuse them sooner, because the clients open thousands of short connections per
+		// second.
 		{"net/ipv4/ip_local_port_range", "1024 65535"},
 		{"net/ipv4/tcp_tw_reuse", "1"},
 	} {

@@ -11,12 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// unusedMAC is a hardware address that no host on the segment has.
+// unusedMAC is a hardware address that no host in the lab has, so packets that are sent to it are lost.
 var unusedMAC = net.HardwareAddr{0x02, 0, 0, 0, 0, 0x99}
 
-// Partition separates two groups of mail hosts, given as indexes into MX. Packets between the groups are dropped
-// silently, in both directions and for IPv4 and IPv6. Traffic to and from Net is not affected. Heal undoes the
-// partition.
+// Partition cuts the network between two groups of mail hosts, given as indexes into t.MX. Packets between the groups
+// are dropped silently, in both directions and for IPv4 and IPv6. Traffic to and from the router and the clients is not
+// affected. The Heal method undoes the partition.
 func (t *Topology) Partition(one, other []int) error {
 	return t.forEachNeighbor(one, other, func(nl *netlink.Handle, n *netlink.Neigh) error {
 		n.HardwareAddr, n.State = unusedMAC, netlink.NUD_PERMANENT
@@ -24,7 +24,7 @@ func (t *Topology) Partition(one, other []int) error {
 	})
 }
 
-// Heal removes a partition that was created by Partition.
+// Heal reconnects two groups of mail hosts that the Partition method has separated.
 func (t *Topology) Heal(one, other []int) error {
 	return t.forEachNeighbor(one, other, func(nl *netlink.Handle, n *netlink.Neigh) error {
 		if err := nl.NeighDel(n); err != nil && !errors.Is(err, unix.ENOENT) {
@@ -34,7 +34,8 @@ func (t *Topology) Heal(one, other []int) error {
 	})
 }
 
-// forEachNeighbor calls do for the neighbor table entries that each host in one group has for the hosts in the other.
+// forEachNeighbor calls the callback for each neighbor table (ARP or NDP) entry that a host in either group has for a
+// host in the opposite group.
 func (t *Topology) forEachNeighbor(one, other []int, do func(*netlink.Handle, *netlink.Neigh) error) error {
 	half := func(from, to []int) error {
 		for _, i := range from {

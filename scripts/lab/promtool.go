@@ -72,7 +72,7 @@ func SimulateScrapes(minutes int, host string, page []byte) (list []PromSeries, 
 	return list, err
 }
 
-// RunPromRuleTests runs `promtool test rules` with the given tests on the rule file rules.
+// RunPromRuleTests runs `promtool test rules` with the given tests on the given Prometheus rule file.
 func RunPromRuleTests(ctx context.Context, promtool, rules string, tests []PromTest) error {
 	dir, err := os.MkdirTemp("", "promtool")
 	if err != nil {
@@ -82,7 +82,8 @@ func RunPromRuleTests(ctx context.Context, promtool, rules string, tests []PromT
 	if rules, err = filepath.Abs(rules); err != nil {
 		return err
 	}
-	text, err := json.Marshal(map[string]any{"rule_files": []string{rules}, "evaluation_interval": "1m", "tests": tests}) // JSON is valid YAML
+	// promtool expects YAML, and JSON is valid YAML.
+	text, err := json.Marshal(map[string]any{"rule_files": []string{rules}, "evaluation_interval": "1m", "tests": tests})
 	if err != nil {
 		return err
 	}

@@ -77,7 +77,7 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 	}
 	defer unlock()
 	if dir := newestRoot(cacheDir, kind, rel); dir != "" {
-		return dir, nil // another process built the root while this one waited for the lock
+		return dir, nil // another process built the file system while this one waited for the lock
 	}
 	// This process holds the lock, so any temporary directory in the cache was left by a process that has died.
 	for _, name := range dirNames(cacheDir) {
@@ -197,8 +197,8 @@ func rootNamePrefix(kind Kind, rel osRelease) string {
 	return name
 }
 
-// version returns the upstream version of a package, without the epoch and Debian revision, or "" if the root does not
-// contain the package.
+// version returns the upstream version of a package, without the epoch and Debian revision, or "" if the root file
+// system does not contain the package.
 func (info *rootInfo) version(name string) string {
 	for _, p := range info.Packages {
 		if v, ok := strings.CutPrefix(p, name+"_"); ok {

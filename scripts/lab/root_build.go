@@ -23,7 +23,7 @@ import (
 type rootBuilder struct {
 	kind             Kind
 	tempDir, rootDir string
-	suite            string // Debian suite to use instead of the machine's, if not empty
+	suite            string // Debian release to download from; empty means the machine's own release
 	listsDir         string // directory of the apt package lists, shared between builds
 	release          osRelease
 	log              func(string)

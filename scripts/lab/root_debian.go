@@ -16,8 +16,8 @@ const (
 	KindDebian13 Kind = "debian13"
 )
 
-// debianPackages lists the packages of a complete Debian root. apt expands the pattern ?essential. rpm is needed to
-// test the installation of mxshield's RPM package.
+// debianPackages lists the packages of a complete Debian installation. apt expands the pattern ?essential. rpm is
+// needed to test the installation of mxshield's RPM package.
 var debianPackages = []string{"postfix", "?essential", "apt", "passwd", "iproute2", "systemd", "rpm"}
 
 func (k Kind) isFullInstall() bool { return k == KindDebian12 || k == KindDebian13 }

@@ -10,8 +10,8 @@ type Kind string
 // These constants select the software in a private root file system. Conflicting packages need separate file systems.
 const (
 	KindPostfix   Kind = "postfix"      // Postfix, with Dovecot for SASL
-	KindDovecot   Kind = "dovecot"      // KindPostfix plus Dovecot's IMAP and POP3 servers and rsyslog
-	KindSieve     Kind = "sieve"        // KindDovecot plus the plugins that run a script when a user moves a message
+	KindDovecot   Kind = "dovecot"      // Postfix, Dovecot with its IMAP and POP3 servers, and rsyslog
+	KindSieve     Kind = "sieve"        // like KindDovecot, plus plugins that run a script when a user moves a message
 	KindExim      Kind = "exim+php"     // Exim, PHP and rsyslog
 	KindOpenSMTPD Kind = "opensmtpd"    // OpenSMTPD and rsyslog
 	KindSendmail  Kind = "sendmail"     // Sendmail, Cyrus SASL and rsyslog
@@ -29,8 +29,8 @@ const (
 	// The following root file systems are built from a newer Debian release, and are available only on Debian machines;
 	// see suiteByKind.
 	KindDovecot24  Kind = "dovecot24"  // Dovecot 2.4, which has different config and log formats
-	KindSieve24    Kind = "sieve24"    // KindDovecot24 plus the plugins of KindSieve
-	KindOpenSMTPD7 Kind = "opensmtpd7" // OpenSMTPD 7; version 6.8 supports no TLS or logins with OpenSSL 3
+	KindSieve24    Kind = "sieve24"    // Dovecot 2.4 with the Sieve plugins
+	KindOpenSMTPD7 Kind = "opensmtpd7" // OpenSMTPD 7, needed because TLS and logins fail in 6.8 with OpenSSL 3
 
 	// The following root file systems contain a kernel for an emulated machine, each from the Debian release that ships
 	// it.
@@ -84,20 +84,21 @@ var rootPackages = map[Kind][]string{
 	KindDebian13:  debianPackages,
 }
 
-// linuxPackages lists the packages of a kernel root. depmod needs liblzma5 to read compressed modules, but does not
-// declare that dependency. Without the library, it finds no dependencies between modules.
+// linuxPackages lists the packages of a root file system that provides a kernel. depmod needs liblzma5 to read
+// compressed modules, but does not declare that dependency. Without the library, depmod finds no dependencies between
+// modules.
 var linuxPackages = []string{linuxMetapackage, "busybox-static", "kmod", "liblzma5"}
 
-// linuxMetapackage depends on the newest kernel of its release.
+// linuxMetapackage is the Debian package that depends on the newest kernel of its release.
 const linuxMetapackage = "linux-image-cloud-amd64"
 
 var basePackages = []string{"dash", "coreutils", "mount"}
 
-// ComplainGroup is the GID of the group mxshield-complain in a private root.
+// ComplainGroup is the GID of the group mxshield-complain in the lab's private root file systems.
 const ComplainGroup = 28914
 
-// These are the user and group IDs in a private root. They are fixed here because the maintainer scripts that would
-// create the accounts are not run.
+// These are the user and group IDs in the lab's private root file systems. They are fixed here because the maintainer
+// scripts that would create the accounts are not run.
 const (
 	uidPostfix  = 28901
 	uidDovecot  = 28902

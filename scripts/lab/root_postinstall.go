@@ -44,7 +44,7 @@ var postInstallSteps = map[Kind][]func(root string) error{
 		mkdirStep("var/lib/courier/msgs", uidCourier, uidCourier, 0o750),
 		mkdirStep("var/lib/courier/track", uidCourier, uidCourier, 0o750),
 		mkdirStep("var/lib/courier/tmp", uidCourier, uidCourier, 0o770),
-		func(root string) error { // replicates Courier's maintainer script
+		func(root string) error { // sets the owner and mode, as Courier's maintainer script would
 			path := filepath.Join(root, "usr/lib/courier/courier/submitmkdir")
 			return errors.Join(os.Chown(path, uidCourier, uidCourier), unix.Chmod(path, 0o4755))
 		},
@@ -81,7 +81,7 @@ var openSMTPDPostInstallSteps = []func(root string) error{
 	mkdirStep("var/lib/opensmtpd/empty", 0, 0, 0o711),
 	mkdirStep("var/spool/smtpd", 0, 0, 0o711),
 	mkdirStep("etc/lab", 0, 0, 0o755),
-	func(root string) error { // replicates OpenSMTPD's maintainer script
+	func(root string) error { // sets the owner and mode, as OpenSMTPD's maintainer script would
 		path := filepath.Join(root, "usr/sbin/smtpctl")
 		return errors.Join(os.Chown(path, 0, uidSMTPQ), os.Chmod(path, 0o755|os.ModeSetgid))
 	},

@@ -21,9 +21,11 @@ const systemdPath = "/lib/systemd/systemd"
 
 // SystemdOptions configures StartSystemd. All paths are absolute.
 type SystemdOptions struct {
-	Root  string            // a KindDebian12 or KindDebian13 root to boot; empty means the machine's root
+	// Root is the root file system to boot, of kind KindDebian12 or KindDebian13. If it is empty, the machine's own is
+	// used.
+	Root  string
 	Units map[string]string // unit contents by name; they replace the machine's /etc/systemd/system
-	Wants []string          // units to start in addition to the journal
+	Wants []string          // units to start in addition to systemd-journald
 	Files map[string]string // file contents by path; scripts are made executable
 	Copy  map[string]string // maps a destination path to an executable on the machine to copy there
 }

@@ -68,7 +68,7 @@ type agentClient struct {
 	term            *terminal // terminal that shows the notice that the agent is offline
 	client          *control.Client
 	explicitTimeout bool             // whether the timeout was set explicitly, which disables hang detection
-	fallback        *offlineFallback // nil until a request finds the agent unreachable
+	fallback        *offlineFallback // replaces the agent once it is found to be unreachable; nil until then
 	agentHung       bool             // whether the agent accepts connections but does not respond
 	// These are the paths of the control socket, the pinned BPF objects and the state directory.
 	socket, pins, stateDir string
@@ -79,7 +79,8 @@ type offlineFallback struct {
 	err    error           // why the agent is unreachable
 	client *control.Client // serves requests offline, in place of the agent; may be nil
 	close  func()
-	// notice warns that responses are produced without the agent, and states what the kernel still drops.
+	// notice is the warning that responses are produced without the agent. It includes the number of sources that the
+	// kernel still drops.
 	notice      string
 	noticeShown bool // whether the offline notice has been printed
 }
@@ -196,7 +197,8 @@ func (a *agentClient) openFallback(changes bool) {
 	a.fallback.notice = fmt.Sprintf("note: %v; %s\nnote: %s\n", a.fallback.err, offlineCaveat(offlineAgent, changes), formatStillDroppedCount(offlineAgent.Dropped()))
 }
 
-// offlineCaveat returns a sentence that explains the limits of a response that was produced without an agent.
+// offlineCaveat returns a sentence for the user about what an offline response may lack, or when an offline change
+// takes effect.
 func offlineCaveat(a *offline.Agent, changes bool) string {
 	switch {
 	case changes:

@@ -32,7 +32,7 @@ type usageError struct{ error }
 
 func (e usageError) Unwrap() error { return e.error }
 
-// newUsageError returns a usageError with a formatted message and the hint help.
+// newUsageError returns a usageError with a formatted message. The help argument is shown to the user as a hint.
 func newUsageError(help, format string, args ...any) error {
 	return usageError{hint.New(help, format, args...)}
 }
@@ -156,7 +156,7 @@ func (c *ctl) addCommonFlags(app *cli.App, cmd *cli.Command, output cli.Flag) {
 	}
 	cmd.Flags = append(cmd.Flags, output)
 	if !slices.ContainsFunc(cmd.Flags, func(f cli.Flag) bool { return slices.Contains(f.Names(), "pins") }) {
-		for _, f := range locationFlags() { // The top-level help already lists these flags.
+		for _, f := range locationFlags() { // Hide these flags, because the top-level help already lists them.
 			f.(*cli.StringFlag).Hidden = true
 			cmd.Flags = append(cmd.Flags, f)
 		}
@@ -183,7 +183,7 @@ func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 		return args, nil
 	}
 	out := []string{args[0]}
-	// group is true while the current command has only subcommands and takes no arguments.
+	// The group variable is true while the current command has only subcommands and takes no arguments.
 	flags, commands, group := app.Flags, app.Commands, true
 	var positional []string // positional arguments of the current command
 	for i := 1; i < len(args); i++ {

@@ -25,7 +25,8 @@ import (
 
 // This file implements changes to many prefixes at once.
 
-// feedThreshold is the number of prefixes above which a list is blocked as one feed rather than as individual entries.
+// feedThreshold is the number of prefixes above which a list is blocked as one feed (a named blocklist on this host)
+// rather than as individual entries.
 const feedThreshold = 1000
 
 var (
@@ -97,8 +98,8 @@ func readPrefixFile(to *terminal, x *cli.Context) ([]netip.Prefix, error) {
 	return l.Prefixes, nil
 }
 
-// runBulkChange applies the same kind of change to many prefixes. duration is the value of --for, or of --hold for an
-// unblock.
+// runBulkChange blocks, allows or unblocks many prefixes, depending on kind. duration is the value of the --for flag,
+// or of the --hold flag for an unblock.
 func runBulkChange(c *ctl, x *cli.Context, command string, kind block.Kind, duration string) error {
 	list, err := collectPrefixes(c, x, command)
 	if err != nil {
@@ -121,11 +122,11 @@ func runBulkChange(c *ctl, x *cli.Context, command string, kind block.Kind, dura
 	return sendOrders(c, x, body.Bytes(), pastTenseByKind[kind])
 }
 
-// pastTenseByKind holds the verb that reports a completed change of each kind.
+// pastTenseByKind maps each kind of entry to the verb that is printed after the change, such as "blocked".
 var pastTenseByKind = map[block.Kind]string{block.Block: "blocked", block.Allow: "allowed", block.Clear: "unblocked"}
 
-// sendOrders sends the change requests in body, one JSON control.Order per line, in batches and prints a summary. verb
-// describes the change in that summary, for example "blocked".
+// sendOrders sends block, allow or unblock requests to the agent in batches and prints a summary. body has one JSON
+// control.Order per line. verb describes the change in the summary, for example "blocked".
 func sendOrders(c *ctl, x *cli.Context, body []byte, verb string) error {
 	var sum control.OrderSummary
 	for len(body) > 0 {
@@ -179,8 +180,8 @@ func printRefusals(to *terminal, refusals []control.Refusal) {
 	}
 }
 
-// maxOrdersPerRequest is the maximum number of changes (control.Order) sent in one request. The agent accepts twice as
-// many.
+// maxOrdersPerRequest is the maximum number of block, allow or unblock operations (control.Order) in one request. The
+// agent accepts twice as many.
 const maxOrdersPerRequest = 100_000
 
 // firstLines returns the first n lines of text.

@@ -75,8 +75,8 @@ func printAccounts(to *terminal, a *control.Accounts) {
 	w.Flush()
 }
 
-// formatAccountCase describes a case, which is an incident recorded for an account. For a compromised account it adds
-// an introduction, because the text of the case lists only the symptoms.
+// formatAccountCase describes an incident (case) that was recorded for an account. If the account is compromised, it
+// states that first, because the incident's text lists only the symptoms.
 func formatAccountCase(k *control.AccountCase) string {
 	if k.Kind == control.CaseHacked {
 		return "somebody else seems to send mail with it: " + k.Text

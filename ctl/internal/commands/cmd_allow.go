@@ -57,7 +57,8 @@ func addAllow(c *ctl, x *cli.Context) error {
 	return postChange(c, x, "/v1/allow", control.BlockRequest{Prefix: what, For: x.String("for"), Reason: x.String("reason")})
 }
 
-// printNameAllowResult prints the result of adding or removing a DNS-based allowlist entry.
+// printNameAllowResult prints the result of adding or removing an allowlist entry that is given as a DNS name, such as
+// spf:example.org.
 func printNameAllowResult(to *terminal, path string, r *control.Sender) {
 	if path == "/v1/disallow" {
 		still := ""
@@ -73,8 +74,8 @@ func printNameAllowResult(to *terminal, path string, r *control.Sender) {
 	}
 }
 
-// warnNotReplicated warns, if this node has peers, that a change to a DNS-based allowlist entry is not replicated to
-// them.
+// warnNotReplicated warns that a change to a DNS-based allowlist entry applies only to this node. It prints nothing if
+// the node has no peers.
 func warnNotReplicated(c *ctl, x *cli.Context) {
 	var s control.Status
 	if c.get(x.Context, "/v1/status", nil, &s) == nil && s.Cluster != nil && s.Cluster.Peers > 0 {

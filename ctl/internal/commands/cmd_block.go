@@ -51,8 +51,8 @@ func blockSinglePrefix(c *ctl, x *cli.Context, command, path string) error {
 	return postChange(c, x, path, control.BlockRequest{Prefix: p[0], For: x.String("for"), Reason: x.String("reason")})
 }
 
-// printReplicationAndWarnings prints the replication status of a change, and warns about a new block if no packets are
-// being dropped. s is nil if the agent's status is unavailable.
+// printReplicationAndWarnings prints whether a change has reached the other nodes. After a new block, it also warns if
+// the shield is off or in dry-run mode. s is nil if the agent's status is unavailable.
 func printReplicationAndWarnings(c *ctl, s *control.Status, results []block.Result, confirmation *control.Confirmation) {
 	printClusterConfirmation(c.terminal, confirmation)
 	if len(results) == 0 || s == nil {
@@ -143,7 +143,8 @@ func formatExpiry(t time.Time) string {
 	return "until " + formatTime(t)
 }
 
-// printChangeResult prints the effect of a change. status supplies this host's protected ports and may be nil.
+// printChangeResult prints the result of a block, an unblock or an allowlist change. status supplies this host's
+// protected ports and may be nil.
 func printChangeResult(to *terminal, r *block.Result, status *control.Status) {
 	e := &r.Entry
 	switch e.Kind {
@@ -202,8 +203,8 @@ func printChangeResult(to *terminal, r *block.Result, status *control.Status) {
 	}
 }
 
-// printAffectedBlocks prints the first ten blocks that a change affects, each with the text that outcome returns for
-// it.
+// printAffectedBlocks prints the first ten blocks that a change affects. The outcome callback describes the effect on
+// each block.
 func printAffectedBlocks(to *terminal, blocks []block.Entry, total int, outcome func(*block.Entry) string) {
 	const maxShown = 10
 	for i := range blocks[:min(len(blocks), maxShown)] {

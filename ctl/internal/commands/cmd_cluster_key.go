@@ -18,8 +18,8 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file implements the commands that handle a cluster key. The key must stay secret, because it allows blocking and
-// unblocking on all nodes.
+// This file implements the commands that handle a cluster key. The key must stay secret, because its holder can block
+// and unblock addresses on all nodes.
 
 func newKeyCommand(c *ctl) *cli.Command {
 	return &cli.Command{

@@ -91,7 +91,8 @@ func exportAll(c *ctl, x *cli.Context) error {
 	return nil
 }
 
-// convertExportToOrders converts the output of the export command into a request body of JSON orders.
+// convertExportToOrders converts the output of the export command into block and allow requests, one JSON control.Order
+// per line.
 func convertExportToOrders(r io.Reader, skipKnown bool) ([]byte, error) {
 	var body bytes.Buffer
 	d, e := json.NewDecoder(r), json.NewEncoder(&body)
@@ -108,7 +109,7 @@ func convertExportToOrders(r io.Reader, skipKnown bool) ([]byte, error) {
 			return nil, fmt.Errorf("entry %d: %w", n, err)
 		}
 		o := control.Order{Kind: b.Kind, Prefix: b.Prefix, Until: b.Until, Reason: b.Reason, SkipKnown: skipKnown && b.Kind == block.Block}
-		// Omit the scope if it is that of a manual block, which the agent uses by default.
+		// Send the scope (the ports to block) only if it differs from the agent's default for manual blocks.
 		if b.Scope != block.Manual.Scope() {
 			o.Scope = b.Scope
 		}

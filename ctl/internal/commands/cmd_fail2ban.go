@@ -60,14 +60,14 @@ type jail struct {
 // banReasonPrefix is the start of the block reason of every fail2ban ban.
 const banReasonPrefix = "fail2ban "
 
-// mayOriginateHere reports whether entry e originated on this host. It also returns true if the agent is unreachable
-// and the origin cannot be checked.
+// mayOriginateHere reports whether this host created the entry e. It also returns true if that cannot be checked
+// because the agent is unreachable.
 func (j jail) mayOriginateHere(e *block.Entry) bool {
 	s := fetchStatus(j.ctl, j.cliCtx)
 	return s == nil || s.Node == e.Origin
 }
 
-// defaultProtectedPorts are assumed to be the protected ports if the agent is unreachable.
+// defaultProtectedPorts are the mail ports that mxshield is assumed to protect if the agent cannot be queried.
 var defaultProtectedPorts = []uint16{25, 465, 587, 143, 993, 110, 995, 4190}
 
 // checkPorts returns an error if the jail is configured for a port that mxshield does not protect. Otherwise fail2ban
@@ -169,8 +169,8 @@ func (j jail) printMessage(message string) error {
 	return j.render(control.Done{Words: message}, func() { fmt.Fprintln(j.out, message) })
 }
 
-// unbanDuration is how long a ban still lasts after an unban. An unban shortens the block instead of unblocking,
-// because an unblock would also end mxshield's automatic blocks and suppress new ones.
+// unbanDuration is the remaining lifetime that a fail2ban unban gives to the block. The block is shortened rather than
+// unblocked, because an unblock would also end mxshield's automatic blocks and suppress new ones.
 const unbanDuration = "1s"
 
 func (j jail) unban(addr string) error {

@@ -93,7 +93,7 @@ func printFeeds(to *terminal, all []control.Feed) {
 			fmt.Fprintf(w, "%s\t-\t-\t-\t-\t-\t%s\n", f.Name, quoteIfNonEmpty(f.From))
 			continue
 		}
-		age := "-" // The age of a manually set feed is unknown.
+		age := "-" // A feed that was uploaded manually has no known age.
 		if f.From != "" {
 			age = formatDuration(time.Since(f.Checked))
 		}
@@ -158,8 +158,8 @@ func putFeed(c *ctl, x *cli.Context, name string, list []netip.Prefix) error {
 		fmt.Fprintln(c.out)
 		if f.Known > 0 {
 			label := "  not blocked: "
-			// A dry run must not report the known senders as "not blocked": only feeds exempt them, and a short list
-			// does not become a feed.
+			// Use a neutral label in a dry run. A short list is blocked entry by entry rather than as a feed, and then
+			// its known senders are blocked too.
 			if x.Bool("dry-run") {
 				label = "  on it: "
 			}

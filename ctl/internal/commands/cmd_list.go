@@ -91,8 +91,8 @@ func countFeedPrefixes(c *ctl, x *cli.Context) (n int) {
 	return n
 }
 
-// listComparators maps each value of `list --sort` to its comparison function. "since" needs none, because the agent
-// returns that order.
+// listComparators maps each value of `list --sort` to its comparison function. The function for "since" is nil, because
+// the agent already sorts the entries by start time.
 var listComparators = map[string]func(a, b control.Listed) int{
 	"since": nil,
 	"until": func(a, b control.Listed) int {

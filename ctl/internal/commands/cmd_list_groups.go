@@ -146,7 +146,8 @@ func blockAS(c *ctl, x *cli.Context) error {
 	})
 }
 
-// precheckTimeout limits the advisory requests that precede a block, such as the query for affected known senders.
+// precheckTimeout limits the optional requests that are sent to the agent before a block, such as the query for the
+// known senders that the block would affect.
 const precheckTimeout = 5 * time.Second
 
 // confirmNetworkBlock warns about the known senders in a network and, in an interactive session, prompts for
@@ -155,7 +156,7 @@ const precheckTimeout = 5 * time.Second
 func (c *ctl) confirmNetworkBlock(x *cli.Context, prefix string) bool {
 	p, err := block.ParsePrefix(prefix)
 	if err != nil || c.jsonMode || p.Bits() >= block.SourceOf(p.Addr(), block.SourceBits6).Bits() {
-		return true // The agent reports invalid prefixes, and a single source needs no warning.
+		return true // Skip the warning: the agent rejects an invalid prefix, and a single source is not a network.
 	}
 	ctx, cancel := context.WithTimeout(x.Context, precheckTimeout)
 	defer cancel()

@@ -59,7 +59,7 @@ func switchOff(c *ctl, x *cli.Context) error {
 	if err == nil {
 		agent = "the agent is detached too"
 	}
-	// Purging is pointless while an agent runs, because the agent would pin the old objects again.
+	// Skip the purge if an agent is using the pinned BPF objects, because the agent would pin them again.
 	purge := x.Bool("purge") && !errors.Is(bpf.InUse(c.pins), bpf.ErrInUse)
 	detached, markerErr, oerr := detachWithoutAgent(c, x.String("reason"), purge)
 	var pauseErr error
@@ -117,7 +117,7 @@ func detachWithoutAgent(c *ctl, reason string, purge bool) (detached []bpf.Attac
 		m.Interfaces = append(m.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
 	}
 	if purge {
-		m.Interfaces = nil // After a purge, `on` has nothing to attach without an agent.
+		m.Interfaces = nil // Clear the saved interfaces, because a purge leaves no pinned program for `on` to reattach.
 	}
 	if markerErr == nil && (len(detached) > 0 || purge) {
 		markerErr = control.WriteMarker(c.stateDir, m)

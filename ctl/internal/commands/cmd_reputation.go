@@ -137,8 +137,8 @@ func joinAddrs(codes []netip.Addr) string {
 // maxSPFPassDomains is the maximum number of domains with an SPF pass that are printed by name.
 const maxSPFPassDomains = 5
 
-// maxUnlistedAddrRows is the largest number of monitored addresses for which the reputation table has a row for each
-// address that no DNSBL lists. With more addresses, only the number of unlisted ones is printed.
+// maxUnlistedAddrRows limits the size of the reputation table. If more addresses than this are monitored, those that
+// are on no DNSBL are only counted and get no row.
 const maxUnlistedAddrRows = 50
 
 // printReputation prints a row for each address and each DNSBL that lists it. If all is set, it prints a row for every

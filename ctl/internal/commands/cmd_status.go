@@ -208,7 +208,7 @@ func printInputStatus(i *control.Input, now time.Time, p fieldPrinter) {
 		t += ", " + formatDuration(time.Duration(i.LagSeconds*float64(time.Second))) + " behind"
 	}
 	name := "input"
-	if i.Of != "" { // The input is a file that matches a glob printed above.
+	if i.Of != "" { // The input matches a glob that was already printed, so omit the label.
 		name = ""
 	}
 	p(name, "%s", t)
@@ -351,7 +351,8 @@ func parenthesize(s string) string {
 	return " (" + quoteText(s) + ")"
 }
 
-// formatResponderStatus describes the state of the SMTP rejection responder (tell_blocked).
+// formatResponderStatus describes the state of the SMTP responder that sends blocked clients the reason for their block
+// (config key tell_blocked).
 func formatResponderStatus(a *control.ResponderStatus) string {
 	if a.Why != "" {
 		return "blocked senders hear nothing: " + a.Why
@@ -359,7 +360,8 @@ func formatResponderStatus(a *control.ResponderStatus) string {
 	return fmt.Sprintf("blocked senders hear why: %d since the agent started", a.Heard)
 }
 
-// formatFloodStatus describes the state of admission control (limits.flood).
+// formatFloodStatus describes the state of admission control, which limits connections from unknown clients during a
+// flood (config key limits.flood).
 func formatFloodStatus(server string, f *control.Flood, now time.Time) string {
 	if f.Since.IsZero() {
 		known := pluralize(f.Known, "known sender", "known senders") + " would not have to wait"

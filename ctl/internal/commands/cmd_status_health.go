@@ -40,7 +40,7 @@ func checkHealth(ctx context.Context, c *ctl) error {
 	default:
 		health, summary = control.HealthUnknown, hint.OneLine(err)
 	}
-	// In a plugin's output, "|" starts the performance data.
+	// Replace "|", because in the output of a Nagios plugin it starts the performance data.
 	oneLine := strings.NewReplacer("|", "/", "\n", " ").Replace
 	err := c.render(healthReport{health.String(), int(health), summary, s.Warnings}, func() {
 		fmt.Fprintf(c.out, "MXSHIELD %s - %s%s\n", health, oneLine(summary), perfData)

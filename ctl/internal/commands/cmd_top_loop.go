@@ -20,7 +20,8 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
-// topLoop runs the event loop of the interactive top view. topPage defines what is drawn.
+// topLoop runs the event loop of the interactive `mxshieldctl top` view. The embedded topPage holds the state that is
+// drawn.
 type topLoop struct {
 	ctl        *ctl
 	ctx        context.Context

@@ -12,7 +12,7 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
-// topPage holds the state of the interactive view of the top command.
+// topPage holds the state of the interactive `mxshieldctl top` view.
 type topPage struct {
 	latestResponse *control.Top // most recent response from the agent
 	receivedAt     time.Time    // local time at which the latest response arrived
@@ -40,7 +40,7 @@ type topRow struct {
 	cells        []string
 }
 
-// confirmPrompt requests confirmation before the top command makes a change.
+// confirmPrompt is a prompt that the user must confirm before the interactive top view unblocks or allows a source.
 type confirmPrompt struct {
 	text        string
 	commandArgs []string
@@ -87,7 +87,8 @@ func (p *topPage) draw(width, height int, now time.Time) []screen.Line {
 	return append(page, screen.Line{Text: topKeyHelp + " "})
 }
 
-// headerLines returns the state of the shield and any problems. It stops adding problems once it has maxLines lines.
+// headerLines returns the lines at the top of the page: whether the shield is on, and any problems. It stops adding
+// problems once it has maxLines lines.
 func (p *topPage) headerLines(width, maxLines int, now time.Time) (page []screen.Line) {
 	t, l := p.latestResponse, p.latestResponse.Live
 	state := "on"

@@ -38,8 +38,8 @@ func watchCommand(c *ctl) *cli.Command {
 				return c.streamChanges(ctx, x.String("after"), "", c.out)
 			}
 			program := x.Args().First()
-			// report sends the reason for a hook failure to the agent. It ignores errors, because the reason is also
-			// printed.
+			// The report function sends the agent the reason why the hook program failed. It ignores errors, because
+			// the reason is also printed.
 			report := func(reason string) {
 				failure := control.WatchFailure{Program: program, Error: reason}
 				_ = control.NewClient(selectWatchSocket(c.socket), time.Second).Post(x.Context, "/v1/watch/failure", failure, new(control.Done))
@@ -65,9 +65,9 @@ const (
 	pauseCheckInterval = 250 * time.Millisecond // how often to check whether `off` has paused watching
 )
 
-// streamChanges writes blocklist changes until ctx is done or a write fails. If the agent is unreachable, the off
-// command pauses all watch commands, and streamChanges then reports that nothing is blocked. program is the name of the
-// hook program, which the agent shows in its status.
+// streamChanges writes blocklist changes until ctx is done or a write fails. While watching is paused, it reports that
+// nothing is blocked; `mxshieldctl off` pauses watching if the agent is unreachable. program is the name of the hook
+// program, which the agent shows in its status.
 func (c *ctl) streamChanges(ctx context.Context, cursor, program string, to io.Writer) error {
 	s := changeStreamer{ctl: c, out: bufio.NewWriter(to), program: program}
 	for ; ctx.Err() == nil; cursor = "" {
@@ -105,10 +105,10 @@ type changeStreamer struct {
 	*ctl
 	out        *bufio.Writer
 	program    string
-	hasWritten bool // whether any output was written; if so, connection errors are retried
+	hasWritten bool // whether any output was written; from then on, failed connections to the agent are retried
 }
 
-// writeEmptySet writes an empty set of blocks and waits until ctx is done.
+// writeEmptySet writes the lines that mean that nothing is blocked, and then waits until ctx is done.
 func (s *changeStreamer) writeEmptySet(ctx context.Context) error {
 	now := time.Now().UTC()
 	err := s.writeChanges(&control.WatchResponse{Changes: []control.Change{{What: block.WatchAll, At: now}, {What: block.WatchNow, At: now}}})

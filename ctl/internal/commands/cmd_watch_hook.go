@@ -20,7 +20,7 @@ import (
 // is repeated at this interval.
 const hookStallTimeout = 30 * time.Second
 
-// A watchHook is a program that reads the output of watch.
+// A watchHook is an external program that receives the output of `mxshieldctl watch` on its standard input.
 type watchHook struct {
 	args           []string
 	stdout, stderr io.Writer
@@ -28,8 +28,8 @@ type watchHook struct {
 	onStall        func()
 }
 
-// run starts the hook program and calls write with its standard input. It returns when the program exits or write
-// returns.
+// run starts the hook program and passes the program's standard input to the write callback. It returns when the
+// program exits or the callback returns.
 func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writer) error) error {
 	r, w, err := os.Pipe()
 	if err != nil {

@@ -75,7 +75,7 @@ func (c *ctl) explainSender(ctx context.Context, s string) (blocked bool, err er
 	return c.showDiagnosis(s, &a)
 }
 
-// showDiagnosis prints the agent's diagnosis of a name or text, and reports whether the sender is blocked.
+// showDiagnosis prints what the agent found out about a name or pasted text, and reports whether the sender is blocked.
 func (c *ctl) showDiagnosis(question string, a *control.Answer) (blocked bool, err error) {
 	err = c.render(whyOutput{Answer: a}, func() { printDiagnosis(c.terminal, a, c.longOutput) })
 	if err == nil && isDomainName(question) && a.Result == control.ResultUnclear && len(a.Senders) == 0 {
@@ -113,7 +113,8 @@ func (c *ctl) explainHost(ctx context.Context, name string, a *control.Answer) (
 	return blocked, err
 }
 
-// resolvedAddrs returns the addresses in the diagnosis that are the queried name's own address records.
+// resolvedAddrs returns the addresses that the queried name itself resolves to, as opposed to those from its MX or SPF
+// records.
 func resolvedAddrs(a *control.Answer) (list []string) {
 	for _, s := range a.Senders {
 		if slices.Contains(s.Known, "address") {
@@ -135,14 +136,16 @@ func (c *ctl) explainAddress(ctx context.Context, addr string, a *control.Answer
 		} else {
 			printWhyShort(c.terminal, &w)
 		}
-		// Search the logs only on a terminal. Each search takes time, and a script may query thousands of addresses.
+		// Search the mail logs only if the output is a terminal. Each search takes time, and a script may query
+		// thousands of addresses.
 		if !w.Decision.Drop && w.Prefix.IsSingleIP() && c.width() > 0 {
 			c.searchAndPrintLogs(ctx, addr)
 		}
 	})
 }
 
-// searchAndPrintLogs prints the log matches for an address that is not blocked, because the MTA may have rejected it.
+// searchAndPrintLogs searches the mail logs for an address and prints the matches. If mxshield does not block the
+// address, the logs may show that the MTA rejected it.
 func (c *ctl) searchAndPrintLogs(ctx context.Context, addr string) {
 	a, ok, err := c.diagnose(ctx, addr)
 	if err != nil || !ok || a.Logs == nil {
@@ -217,7 +220,7 @@ func printWhyLong(to *terminal, w *control.Why) {
 	printEvidence("evidence", w.Evidence, samples, p)
 	printEvidence("known", w.Known, samples, p)
 	if w.Grounds != nil {
-		// The full evidence is stored on another node, so print the replicated summary.
+		// If only another node has the full evidence for the block, print the summary that it replicated.
 		if w.Evidence == nil {
 			p("evidence", "%s", w.Grounds.Words)
 		}
@@ -232,7 +235,7 @@ func printWhyLong(to *terminal, w *control.Why) {
 	if w.Lists != "" {
 		p("lists", "%s", w.Lists)
 	}
-	if words := w.Waits + w.NoWait; words != "" { // At most one of Waits and NoWait is set.
+	if words := w.Waits + w.NoWait; words != "" { // The Waits and NoWait fields are never both set.
 		p("flood", "%s", words)
 	}
 	if w.Before != "" {
@@ -262,7 +265,7 @@ func printWhyLong(to *terminal, w *control.Why) {
 	}
 }
 
-// printDecidingEntry prints the entry that determines the decision for an address.
+// printDecidingEntry prints the block table entry that determines whether an address is blocked.
 func printDecidingEntry(w *control.Why, p fieldPrinter) {
 	d := &w.Decision
 	e := d.By
@@ -270,7 +273,7 @@ func printDecidingEntry(w *control.Why, p fieldPrinter) {
 		return
 	}
 	switch {
-	// The sentence that opens the output already has the other details of the block.
+	// The first line of the output has already described the block, so add only the entry and its drop count.
 	case d.Drop:
 		p("entry", "%s", formatEntry(e))
 		p("drops", "%s", pluralize(w.Drops, "packet", "packets"))
@@ -287,8 +290,8 @@ func printDecidingEntry(w *control.Why, p fieldPrinter) {
 	}
 }
 
-// printEvidence prints the score and the sample log lines of a source. It uses the set printed to print each line only
-// once. Duplicates are common: the lines of a dictionary attack are often identical after redaction, and the current
+// printEvidence prints the score and the sample log lines of a source. It skips lines that are already in the printed
+// map. Duplicates are common: the lines of a dictionary attack are often identical after redaction, and the current
 // evidence repeats the evidence from the time of the block.
 func printEvidence(name string, e *control.Evidence, printed map[string]bool, p fieldPrinter) {
 	if e == nil {
@@ -336,8 +339,8 @@ func stripSyslogPrefix(line string) string {
 // address is blocked.
 const maxOtherEntries = 10
 
-// printOtherEntries prints the other entries that cover the address: blocks from other nodes or of other prefixes, and
-// entries that take effect when the deciding entry expires.
+// printOtherEntries prints the entries that cover the address but do not determine whether it is blocked: blocks from
+// other nodes or of other prefixes, and entries that take effect when the deciding entry expires.
 func printOtherEntries(w *control.Why, p fieldPrinter) {
 	name, more := "also", 0
 	for i := range w.Entries {

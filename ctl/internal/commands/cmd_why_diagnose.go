@@ -84,7 +84,8 @@ func hostOrPlaceholder(host string) string {
 	return quoteIfUnsafe(host)
 }
 
-// maxUnblockedSenders is the number of rows after which the why command stops listing senders that are not blocked.
+// maxUnblockedSenders limits the sender list of the why command: after this many rows, senders that are not blocked are
+// only counted.
 const maxUnblockedSenders = 10
 
 // printSenders prints the blocked senders of a diagnosis. If long is set, it also prints the senders that are not
@@ -93,8 +94,8 @@ func printSenders(a *control.Answer, long bool, p fieldPrinter) {
 	name, more := "senders", a.More
 	for i, s := range a.Senders {
 		if !s.Blocked && !long {
-			// Blocked senders sort first, so the rest can be skipped. The only blocked senders that sort later are
-			// those that may have forged the queried name.
+			// Stop at the first sender that is not blocked. Blocked senders sort first, except for those that may have
+			// forged the queried name.
 			break
 		}
 		if !s.Blocked && i >= maxUnblockedSenders {

@@ -10,7 +10,8 @@ import (
 // ticketFlag is the ticket number that helpdesk users must give to unblock a sender.
 var ticketFlag = &cli.StringFlag{Name: "ticket", Usage: "`NUMBER` of the case, for the history; the helpdesk must give one"}
 
-// selectControlSocket returns the control socket, or the helpdesk socket if the current user has access only to that.
+// selectControlSocket returns the path of the control socket, or of the helpdesk socket if the current user can access
+// only the helpdesk socket.
 func selectControlSocket(x *cli.Context) string {
 	path := x.String("socket")
 	if helpdesk := control.HelpdeskSocket(path).Path; !x.IsSet("socket") && unix.Access(path, unix.W_OK) == unix.EACCES && unix.Access(helpdesk, unix.W_OK) == nil {

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// showInPager displays text through $PAGER, as git does. Unless $LESS is set, less is configured to print a short text
-// without paging.
+// showInPager displays text through $PAGER, as git does. Unless $LESS is set, it configures the less pager to print a
+// short text without paging.
 func (t *terminal) showInPager(text string) {
 	pager, set := os.LookupEnv("PAGER")
 	if !set {
@@ -22,7 +22,7 @@ func (t *terminal) showInPager(text string) {
 			cmd.Env = append(cmd.Env, "LESS=FRX")
 		}
 		if !set {
-			cmd.Stderr = nil // less is only the default, so stay silent if it is missing.
+			cmd.Stderr = nil // The user did not choose this pager, so print no error if it is missing.
 		}
 		err := cmd.Run()
 		// The shell exits with 126 or 127 if it cannot run the pager.

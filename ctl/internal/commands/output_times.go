@@ -14,8 +14,8 @@ const noExpiryText = "no end"
 
 func formatTime(t time.Time) string { return control.LocalTime(t) }
 
-// formatTimeCell formats a time for a table whose header names the time zone (see addZoneToHeader). A time in another
-// zone, such as before a daylight saving change, includes its own zone.
+// formatTimeCell formats a time without its zone, because the table header names the current zone (see
+// addZoneToHeader). It adds the zone if that differs, for example before a daylight saving change.
 func formatTimeCell(t time.Time) string {
 	if now, then := zoneName(time.Now()), zoneName(t); now != then || t.IsZero() {
 		return formatTime(t)

@@ -56,8 +56,8 @@ func (a *agentClient) fetchEntries(ctx context.Context, q url.Values, limit int,
 	}
 }
 
-// fetchSortedEntries is like fetchEntries, but sorts the entries with less unless it is nil. It retains at most limit
-// entries between pages, or all of them if there is no limit.
+// fetchSortedEntries is like fetchEntries, but sorts the entries if a comparison function is given. Between pages it
+// keeps at most limit entries in memory, or all of them if there is no limit.
 func (a *agentClient) fetchSortedEntries(ctx context.Context, q url.Values, limit int, less func(a, b control.Listed) int, each func([]control.Listed) error) (listSummary, error) {
 	if less == nil || limit < 0 { // The agent reports a negative limit as an error.
 		return a.fetchEntries(ctx, q, limit, each)

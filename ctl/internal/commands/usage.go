@@ -81,7 +81,7 @@ func helpHint(x *cli.Context) string {
 	return "mxshieldctl help shows the commands"
 }
 
-// closestCommand returns the command of which word is probably a misspelling, or "" if there is none.
+// closestCommand returns the command name that is closest in spelling to word, or "" if none is close.
 func closestCommand(word string, commands []*cli.Command) (name string) {
 	best := 3
 	for _, c := range commands {

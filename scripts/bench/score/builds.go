@@ -19,8 +19,8 @@ type buildPair struct {
 	dir         string      // directory for the generated logs
 	agentPaths  [2]string   // paths of the old and the new binary
 	configPaths [2]string   // paths of the config files
-	baseConfigs [2]string   // parts of the two configs that are the same for every log
-	noDNSFlags  [2][]string // flags that stop replay from querying DNS for synthetic hosts
+	baseConfigs [2]string   // config text of each build that is the same for every log
+	noDNSFlags  [2][]string // flags that stop each build's replay command from querying DNS
 }
 
 func prepareBuilds(ctx context.Context, dir string, o options) (*buildPair, error) {
@@ -46,7 +46,8 @@ func prepareBuilds(ctx context.Context, dir string, o options) (*buildPair, erro
 // never blocks them, whatever their score. The benchmark adds them to the allowlist instead.
 const roleBackupMX = "backup MX or filtering service"
 
-// writeConfigs writes the config files of both builds for a log with the given hosts.
+// writeConfigs writes the config files of the old and the new build, with the backup MX hosts of the log in the
+// allowlist.
 func (b *buildPair) writeConfigs(hosts []traffic.Host) error {
 	var allow []string
 	for _, h := range hosts {

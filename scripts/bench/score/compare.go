@@ -42,7 +42,8 @@ func (b *buildPair) compare(ctx context.Context, o options, progress io.Writer) 
 var metrics = []struct {
 	name   string
 	gating bool // whether a regression in this metric fails the comparison
-	// needsTimes is true if the metric needs the times of events, which logs of scripted hosts do not record.
+	// needsTimes is true if the metric depends on when events happened. Such metrics are skipped for logs of hosts with
+	// scripted behaviour, which lack that information.
 	needsTimes bool
 	value      func(stats) float64
 }{
@@ -56,7 +57,7 @@ var metrics = []struct {
 	{"median offences before the block", false, true, stats.medianOffencesBeforeBlock},
 }
 
-// report prints the means over all logs and returns the metrics in which the new build is worse.
+// report prints the mean of each metric over all logs, and returns the metrics in which the new build is worse.
 func (c *comparison) report(out io.Writer, personas bool) (worse []string) {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(w, "mean of a log\told\tnew\tdifference\tstandard error\t\t")

@@ -13,7 +13,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
-// firstLogResult holds the hosts of the first log and the outcomes of both builds for that log.
+// firstLogResult holds the hosts in the synthetic log of the first seed, and the result of replaying that log with each
+// build.
 type firstLogResult struct {
 	hosts    []traffic.Host
 	outcomes [2]*replayOutcome
@@ -31,7 +32,8 @@ func (b *buildPair) simulateFirstLog(ctx context.Context, o options) (*firstLogR
 
 var buildNames = [2]string{"old", "new"}
 
-// explainHost prints the log lines of one host under the new build, and the blocks that each build made for it.
+// explainHost prints one host's log lines, as simulated with the new build, and the blocks that each build made for
+// that host.
 func (b *buildPair) explainHost(ctx context.Context, o options, out io.Writer) error {
 	addr, err := netip.ParseAddr(o.host)
 	if err != nil {
@@ -56,7 +58,8 @@ func (b *buildPair) explainHost(ctx context.Context, o options, out io.Writer) e
 	return nil
 }
 
-// explainRole prints a row for each host with the selected role, showing its first block by each build.
+// explainRole prints a row for each host whose role matches the -kind flag. The row shows when each build first blocked
+// the host.
 func (b *buildPair) explainRole(ctx context.Context, o options, out io.Writer) error {
 	e, err := b.simulateFirstLog(ctx, o)
 	if err != nil {
@@ -95,7 +98,7 @@ func falsePositives(seed uint64, hosts []traffic.Host, blocks []replayBlock) []s
 	return lines
 }
 
-// describeHost summarizes the ground truth about h.
+// describeHost summarizes what h really is, an attacker or a legitimate host, and what it did in the synthetic log.
 func describeHost(h traffic.Host) string {
 	if h.Attacker {
 		return fmt.Sprintf("attacker, %d offences", len(h.Offences))
@@ -107,7 +110,7 @@ func (b replayBlock) String() string {
 	return fmt.Sprintf("%s %s (%s) at %s: %s", b.Prefix, b.Cause, b.Scope, b.At.Format(time.DateTime), b.Evidence)
 }
 
-// printHostLines prints the log lines that contain addr, and the other lines of the messages that it sent.
+// printHostLines prints the log lines that contain addr, and all lines about the messages that addr sent.
 func printHostLines(l *traffic.Log, addr netip.Addr, out io.Writer) {
 	queued := map[string]bool{}
 	for _, line := range l.Lines {

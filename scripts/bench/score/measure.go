@@ -41,8 +41,8 @@ func (f stats) medianOffencesBeforeBlock() float64 {
 	return float64(s[(len(s)-1)/2]+s[len(s)/2]) / 2
 }
 
-// measureByRole compares the outcome of a build with the ground truth and returns statistics by host role. The
-// parameter from is the first day that counts.
+// measureByRole compares a build's blocks with what the hosts really are (attackers or legitimate), and returns
+// statistics by host role. Days before the day number from are ignored.
 func measureByRole(hosts []traffic.Host, out *replayOutcome, from int) map[string]stats {
 	after := map[netip.Prefix]traffic.Host{}
 	for _, h := range out.log.Truth.Hosts {
@@ -57,8 +57,8 @@ func measureByRole(hosts []traffic.Host, out *replayOutcome, from int) map[strin
 	return byRole
 }
 
-// evaluateHost returns the statistics for one host. The parameter h describes the host's activity without blocks, and
-// the parameter after describes it with the blocks in force.
+// evaluateHost returns the statistics for one host. It compares the host's activity without blocks (parameter h) with
+// its activity when the blocks are in force (parameter after).
 func evaluateHost(h, after traffic.Host, blocks []replayBlock, from int) stats {
 	hostBlocks, begin := blocksAffecting(h, blocks), from*86400
 	include := func(at int) bool { return at >= begin }
@@ -106,7 +106,8 @@ func onlyLogsIn(h traffic.Host) bool {
 	if h.Attacker {
 		return len(h.Offences) > 0 && !h.UsesMX
 	}
-	// An office that only logs in is not harmed if port 25 is blocked because of an infected PC.
+	// A legitimate host that only logs in, such as an office network, is not harmed if an infected PC there gets port
+	// 25 blocked.
 	return len(h.Logins) > 0 && len(h.Messages) == 0
 }
 

@@ -28,8 +28,8 @@ func (b *buildPair) simulateBoth(ctx context.Context, l *traffic.Log, personas b
 	return outs, errors.Join(errs[:]...)
 }
 
-// maxSimulationRounds limits how many times simulate regenerates a log. A block changes a host's later lines, so a host
-// that is blocked n times needs n rounds.
+// maxSimulationRounds limits how many times the simulate method regenerates and replays a log. Each block changes the
+// host's later log lines, so a host that is blocked n times needs n rounds.
 const maxSimulationRounds = 8
 
 // simulate returns the blocks that a build makes when the blocks affect the clients. The replay command reads the whole
@@ -78,7 +78,8 @@ func newBlocklist(hosts []traffic.Host, blocks []replayBlock) blocklist {
 	return d
 }
 
-// firstBlock returns the earliest block that applies to a connection from address a during the given time range.
+// firstBlock returns the earliest block that would drop a connection from the given address during the given time
+// range.
 func (l blocklist) firstBlock(a netip.Addr, login bool, from, to time.Duration) (first replayBlock, ok bool) {
 	for _, b := range l[traffic.SourcePrefix(a)] {
 		if b.Prefix.Contains(a) && (b.Scope == "all" || !login) && b.At.Before(traffic.Start.Add(to)) && b.Until.After(traffic.Start.Add(from)) && (!ok || b.At.Before(first.At)) {

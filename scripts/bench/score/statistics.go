@@ -2,9 +2,9 @@ package main
 
 import "math"
 
-// difference is the mean paired difference (new build minus old build) of a metric over all logs.
+// difference describes how a metric differs between the builds (new minus old), averaged over all logs.
 type difference struct {
-	mean, standardError float64 // mean difference and its standard error
+	mean, standardError float64
 }
 
 func pairedDifference(old, new []float64) difference {

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// cell is one result line of a benchmark.
+// cell is one parsed benchmark result, which supplies the value of a table cell.
 type cell struct {
 	name    string            // benchmark name without the Benchmark prefix
 	keys    map[string]string // the key=value pairs in the sub-benchmark name
@@ -57,8 +57,8 @@ type table struct {
 	rowKeys   []string
 	columnKey string
 	columns   []string          // values of columnKey to show, in order; nil shows all
-	rowFilter map[string]string // for each benchmark key, the space-separated values to show
-	baseline  map[string]string // benchmark keys that select the baseline row; nil disables ratios
+	rowFilter map[string]string // maps a sub-benchmark key to the space-separated values whose rows are shown
+	baseline  map[string]string // key values that identify the row to compute ratios against; nil disables ratios
 	footnote  string
 }
 
@@ -200,8 +200,8 @@ func (t table) includesCell(c cell, column string) bool {
 	return t.columns == nil || slices.Contains(t.columns, column)
 }
 
-// rowLabel returns the label columns of the row with the given keys. If base is not empty, it returns the label of the
-// baseline row with which that row is compared.
+// rowLabel returns the leading label cells of the table row with the given keys. If the base argument is not empty, it
+// returns those of the corresponding baseline row instead.
 func (t table) rowLabel(keys map[string]string, base string) string {
 	var head []string
 	for _, k := range t.rowKeys {

@@ -53,8 +53,8 @@ func (g *generator) addAutomatedMail() {
 	}
 }
 
-// addChristmasMail has 40 users send greetings to all their contacts. The office sends them to all customers, some of
-// whose addresses no longer exist.
+// addChristmasMail makes 40 users send Christmas greetings to all their contacts. The office account also sends
+// greetings to all customers, some of whose addresses no longer exist.
 func (g *generator) addChristmasMail() {
 	for i := range 40 {
 		p := g.users[i*5]

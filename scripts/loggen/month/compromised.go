@@ -47,7 +47,8 @@ func (a *attacker) sendSpam(from client, n, bounceOneIn int) {
 		to: a.assignOutcomes(makeRecipients(n, a.newExternalAddress), bounceOneIn, 10)}))
 }
 
-// addCompromisedAccounts generates the spam runs. Five hours before each, the attacker logs in to the mailbox.
+// addCompromisedAccounts generates the spam from each compromised account. The attacker logs in to the mailbox five
+// hours before it starts sending.
 func (g *generator) addCompromisedAccounts() {
 	for _, h := range accountAbuses {
 		a := &attacker{generator: g, victim: g.users[h.userIndex], nextSendAt: h.start}

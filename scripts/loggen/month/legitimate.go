@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A user is an account holder and the parameters of its sending behavior.
+// A user is a simulated account holder, with the parameters that determine when and from where it sends mail.
 type user struct {
 	index          int
 	login          string
@@ -13,7 +13,9 @@ type user struct {
 	inOffice       bool    // whether the user sends from the office on working days
 	startHour      int     // hour at which the user's day starts
 	contacts       []string
-	travelClient   func(at time.Time) (client, bool) // returns the client address during a trip; nil if the user never travels
+	// travelClient returns the user's client address at the given time if the user is on a trip. It is nil if the user
+	// never travels.
+	travelClient func(at time.Time) (client, bool)
 }
 
 const userCount = 200
@@ -40,8 +42,9 @@ func (g *generator) randomContact() string {
 	return g.newExternalAddress()
 }
 
-// newTrip returns a travelClient function for a trip that covers the given range of days, excluding the last. The user
-// connects from a different hotel each day, and is active at the hours of another continent.
+// newTrip returns a function that yields a user's client address during a trip. The trip covers the given range of
+// days, excluding the last. The user connects from a different hotel each day, and is active at the hours of another
+// continent.
 func (g *generator) newTrip(from, to int) func(time.Time) (client, bool) {
 	return func(at time.Time) (client, bool) {
 		d := int(at.Sub(Start) / (24 * time.Hour))
@@ -57,7 +60,7 @@ func isWorkingDay(d int) bool {
 	return w != time.Saturday && w != time.Sunday && (d < 23 || d > 25) // December 24 to 26 are holidays
 }
 
-// addDailyActivity has every user send messages and check the mailbox throughout the month.
+// addDailyActivity generates every user's routine messages and mailbox logins for the whole month.
 func (g *generator) addDailyActivity() {
 	for d := range dayCount {
 		for _, p := range g.users {
@@ -76,7 +79,7 @@ func (g *generator) addDailyActivity() {
 	}
 }
 
-// activityTime returns a random time on day d at which p is active.
+// activityTime returns a random time on day d within the user's active hours.
 func (g *generator) activityTime(p *user, d int) time.Time {
 	at := dayStart(d).Add(time.Duration(p.startHour)*time.Hour + g.randomDuration(10*time.Hour))
 	if g.oneIn(8) {
@@ -90,7 +93,7 @@ func (g *generator) activityTime(p *user, d int) time.Time {
 	return at
 }
 
-// clientAt returns the client from which p connects at the given time: the office, home, a phone or a hotel.
+// clientAt returns the client from which the user connects at the given time: the office, home, a phone or a hotel.
 func (g *generator) clientAt(p *user, at time.Time) client {
 	if p.travelClient != nil {
 		if c, traveling := p.travelClient(at); traveling {
@@ -115,7 +118,7 @@ func (g *generator) mobileClient(carrier int) client {
 	return client{"unknown", fmt.Sprintf("198.19.%d.%d", carrier*4+g.rnd.IntN(4), 1+g.rnd.IntN(250))}
 }
 
-// pickRecipients returns the recipients of a message from p. Usually that is a single existing contact.
+// pickRecipients returns the recipients of one of the user's messages. Usually that is a single existing contact.
 func (g *generator) pickRecipients(p *user) (to []string) {
 	n := 1
 	if g.oneIn(5) {
@@ -135,7 +138,7 @@ func (g *generator) pickRecipients(p *user) (to []string) {
 	return to
 }
 
-// sendAsUser sends a legitimate message from p and returns its queue ID.
+// sendAsUser sends a legitimate message from the user and returns its queue ID.
 func (g *generator) sendAsUser(p *user, at time.Time, to []string) string {
 	return g.mta.logMessage(&message{at: at, login: p.login, from: p.login, client: g.clientAt(p, at), to: g.assignOutcomes(to, 120, 50)})
 }

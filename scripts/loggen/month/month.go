@@ -23,7 +23,7 @@ type Options struct {
 	Exim bool // write an Exim log instead of a Postfix and Dovecot log
 }
 
-// Month is a synthetic log and its ground truth.
+// Month is one month of synthetic mail log, with the list of the accounts that were really compromised.
 type Month struct {
 	Lines       []string // log lines in timestamp order
 	Logins      []string // all accounts that send mail
@@ -38,7 +38,7 @@ type CompromisedAccount struct {
 	SpamQueueIDs []string  `json:"bad"`   // queue IDs of the spam messages, in order
 }
 
-// Start is the beginning of the month, midnight on a Monday. The month has 31 days.
+// Start is the time at which the generated log begins, midnight on a Monday. The log covers 31 days.
 var Start = time.Date(2025, time.December, 1, 0, 0, 0, 0, time.FixedZone("CET", 3600))
 
 const dayCount = 31

@@ -11,7 +11,7 @@ import (
 // legitimate MTA keeps its message queued and retries. If the retry is rejected, that can get it blocked a second time.
 // All other clients return at their originally scheduled times.
 
-// A connection is one client connection, with its log lines and ground truth.
+// A connection is one client connection, with its log lines and the messages, logins and offences that occurred in it.
 type connection struct {
 	host         *Host
 	addr         netip.Addr
@@ -34,8 +34,8 @@ type queuedMessage struct {
 	attempts []*connection
 }
 
-// enqueue marks the current connection as a delivery attempt for q, which holds the earlier attempts and is nil for a
-// new message. Attackers have no queue.
+// enqueue records the current connection as a delivery attempt for the queued message q, and returns q. If q is nil, it
+// creates a new queued message. It does nothing for attackers, which have no mail queue.
 func (a *actor) enqueue(q *queuedMessage) *queuedMessage {
 	if a.conn == nil || a.host.Attacker {
 		return q
@@ -61,12 +61,12 @@ type Firewall interface {
 	// Admit reports whether a connection that starts at the time now is allowed. login is true for connections to an
 	// IMAP or submission port, and false for port 25.
 	Admit(addr netip.Addr, login bool, now time.Duration) bool
-	// InterruptedAt is called for each admitted connection, with its start and end time. It returns the time at which a
-	// block interrupted the connection, or false if none did.
+	// InterruptedAt returns the time at which a new block interrupts a connection, or false if none does. It is called
+	// for each admitted connection, with the connection's start and end time.
 	InterruptedAt(addr netip.Addr, login bool, from, to time.Duration) (cut time.Duration, ok bool)
 }
 
-// An attempt is a connection scheduled for a particular time in the replay.
+// An attempt is a connection that is scheduled for a particular time when a log is replayed behind a firewall.
 type attempt struct {
 	*connection
 	now         time.Duration
@@ -115,7 +115,8 @@ func (l *Log) WithFirewall(fw Firewall) *Log {
 	return g.buildLog()
 }
 
-// run simulates the attempt against the firewall. It returns the next attempt for the same message, if there is one.
+// run simulates one connection attempt against the firewall. It returns the next delivery attempt for the same message,
+// if there is one.
 func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more bool) {
 	open := fw.Admit(a.addr, a.isLoginPort, a.now)
 	shift := a.now - a.start
@@ -155,8 +156,8 @@ func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more boo
 	return a, true
 }
 
-// record adds the connection's log lines and ground truth to the new log, delayed by shift. It omits the events that
-// happen later than the time until.
+// record adds the connection's log lines, messages, logins and offences to the new log, each delayed by the shift
+// argument. It omits events that happen after the time in the until argument.
 func (a attempt) record(g *generator, h *Host, shift, until time.Duration) {
 	in := func(at time.Duration) bool { return at+shift <= until && !g.isAfterEnd(at+shift) }
 	for _, x := range a.lines {

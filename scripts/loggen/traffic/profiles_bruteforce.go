@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// bruteForceProfiles are the attackers that probe for recipients, passwords and open relays.
+// bruteForceProfiles describes the kinds of attackers that guess recipients or passwords, or test for an open relay.
 var bruteForceProfiles = []profile{
 	{"dictionary", true, 50, (*site).addDictionaryAttacker},
 	{"dictionary of a rented network", true, 40, (*site).addSubnetDictionary},
@@ -20,13 +20,13 @@ var bruteForceProfiles = []profile{
 	{"speaks no SMTP", true, 10, (*site).addNonSMTPClient},
 }
 
-// runDictionaryAttack has the actor try n recipients. validFraction is the fraction of them that exist and may receive
-// the message.
+// runDictionaryAttack makes the simulated host try n recipients. validFraction is the fraction of them that exist and
+// may receive the message.
 func (s *site) runDictionaryAttack(a *actor, n int, gap time.Duration, validFraction float64) {
 	from := randomElement(s.rnd, []string{"", "s@example.com", "%"})
 	if s.bouncesUnknownRecipients {
-		// Use a random sender address ("%") instead of the null sender, because a null-sender message that bounces
-		// after being queued leaves no trace.
+		// The value "%" selects a random sender address below. Avoid the null sender here, because its messages leave
+		// no trace if they bounce after being queued.
 		from = "%"
 	}
 	batchSize, rotatesAddr := s.randInt(1, 30), s.withProbability(0.5)
@@ -67,8 +67,8 @@ func (s *site) addSubnetDictionary(role string) {
 	}
 }
 
-// addBotnetDictionary adds the part of a botnet's dictionary attack that reaches this site. The rest of the attack is
-// aimed at other nodes.
+// addBotnetDictionary adds botnet hosts that each try only a few recipients at this mail server. The rest of their
+// dictionary attack is aimed at other nodes.
 func (s *site) addBotnetDictionary(role string) {
 	start, gap, n := s.randomTime()/2, s.randDuration(time.Second, 10*time.Minute), s.randInt(4, 40)
 	for range s.randInt(5, 40) {

@@ -65,8 +65,8 @@ func (s *site) addOfficeWithWrongPTR(role string) {
 	}
 }
 
-// addMistypedRecipients adds a user who has pasted a recipient list with quoted addresses or deleted mailboxes. The
-// message stays in the outbox and is retried.
+// addMistypedRecipients adds a user who has pasted a recipient list that contains addresses in quotes or deleted
+// mailboxes. The message stays in the user's outbox and is retried.
 func (s *site) addMistypedRecipients(role string) {
 	a, user, recipients, quoted := s.newHost(role), s.randomUser(), s.randInt(3, hardErrorLimit), s.withProbability(0.5)
 	for range s.randInt(1, 20) {
@@ -157,7 +157,7 @@ func (s *site) addClientsWithoutTLS(role string) {
 	}
 }
 
-// logInDaily has the given number of users log in from the actor's host on each day of the log.
+// logInDaily makes the given number of users log in from the simulated host on each day of the log.
 func (s *site) logInDaily(a actor, users int) {
 	first := s.rnd.IntN(s.userCount)
 	for at := time.Duration(0); at < s.end; at += day {
@@ -246,8 +246,8 @@ func (s *site) tryLoginNames(a *actor, n int, gap time.Duration, between func())
 	}
 }
 
-// addSlowNameGuesser adds an attacker that tries login names slowly until the end of the log, so it returns after a
-// block expires.
+// addSlowNameGuesser adds an attacker that tries login names slowly. It continues until the end of the log, so it comes
+// back after a block expires.
 func (s *site) addSlowNameGuesser(role string) {
 	a, gap := s.newHost(role), s.randDuration(20*time.Minute, 8*time.Hour)
 	a.now /= 2

@@ -2,7 +2,7 @@ package traffic
 
 import "time"
 
-// senderProfiles are the kinds of legitimate mail servers.
+// senderProfiles describes the kinds of legitimate mail servers in a randomized log.
 var senderProfiles = []profile{
 	{"correspondent", false, 200, (*site).addCorrespondent},
 	{"newcomer", false, 60, (*site).addNewSender},
@@ -79,7 +79,8 @@ func (s *site) addHosterWithCompromisedSite(role string) {
 	s.sendSpam(&a, s.randInt(20, 800), s.randDuration(time.Second, 5*time.Minute), 0.7*s.rnd.Float64(), 0)
 }
 
-// addBackupMX adds a backup MX or filtering service, which receives the site's mail first and also passes attacks on.
+// addBackupMX adds a backup MX or filtering service. Such a host receives mail before the simulated server does and
+// forwards it, including dictionary attacks.
 func (s *site) addBackupMX(role string) {
 	x := s.newRemoteMTA(s.newPool(role, s.randInt(1, 4), 1), s.randInt(30, 500))
 	x.separateMessages, x.mailingInterval, x.domainCount, x.spamRate = true, s.randDuration(10*time.Minute, 2*time.Hour), 500, 0.4*s.rnd.Float64()
@@ -91,7 +92,8 @@ func (s *site) addBackupMX(role string) {
 	}
 }
 
-// addBackscatterSource adds a host that bounces spam with forged senders in the site's domain.
+// addBackscatterSource adds a host that sends bounces for spam whose sender addresses were forged in the simulated
+// server's domain.
 func (s *site) addBackscatterSource(role string) {
 	x := s.newRemoteMTA(s.newPool(role, 1, 1), s.randInt(1, 10))
 	x.mailingInterval, x.backscatterRate = s.randDuration(3*time.Second, 2*time.Hour), 0.5+0.5*s.rnd.Float64()

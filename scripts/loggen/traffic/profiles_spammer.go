@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// spammerProfiles are the attackers that try to deliver spam.
+// spammerProfiles describes the kinds of attackers that try to deliver spam.
 var spammerProfiles = []profile{
 	{"spammer with a bad list", true, 30, (*site).addStaleListSpammer},
 	{"spammer of a rented network", true, 30, (*site).addSnowshoeSpammer},

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// userProfiles are the kinds of hosts from which the site's own users read and send mail.
+// userProfiles describes the kinds of hosts from which the simulated server's own users read and send mail.
 var userProfiles = []profile{
 	{"household", false, 50, (*site).addHousehold},
 	{"household with a new address each day", false, 30, (*site).addDynamicIPHousehold},
@@ -13,8 +13,8 @@ var userProfiles = []profile{
 	{"carrier's pool", false, 25, (*site).addCarrierPool},
 }
 
-// A device is a mail client that logs in periodically. During wrongPasswordPeriod, its password is wrong because it has
-// expired or was changed elsewhere.
+// A device is a mail client that logs in periodically. During wrongPasswordPeriod, it uses a password that has expired
+// or was changed on another device.
 type device struct {
 	user                string
 	usesSubmission      bool // whether the device logs in on the submission port instead of IMAP
@@ -25,7 +25,8 @@ type device struct {
 	network             *userNetwork
 }
 
-// A userNetwork is an address that several users share, or a pool of addresses through which they rotate.
+// A userNetwork is the network from which users connect: either one shared IP address, or a pool of addresses through
+// which they rotate.
 type userNetwork struct {
 	pool             []*actor
 	rotationInterval time.Duration
@@ -91,8 +92,8 @@ func (s *site) addDynamicIPHousehold(role string) {
 	}
 }
 
-// addOffice adds an address with many users, whose passwords may all expire on the same day. One of its machines may be
-// infected.
+// addOffice adds an office whose many users share one IP address. Their passwords may all expire on the same day, and
+// one of the office's machines may be infected.
 func (s *site) addOffice(role string) {
 	p := &userNetwork{s.newPool(role, 1, 1), day}
 	wrong, expiry := 0.1*s.rnd.Float64(), s.randomTime()

@@ -14,8 +14,8 @@ type RandomizedOptions struct {
 	Days int // length of the log in days, 1 to 28
 }
 
-// A profile describes a kind of host. It only defines ranges, from which each host draws its own rates, proportions and
-// intervals.
+// A profile describes a kind of host, such as a newsletter sender or a spammer. It defines only ranges, from which each
+// host draws its own rates, proportions and intervals.
 type profile struct {
 	role      string
 	attacker  bool
@@ -28,9 +28,10 @@ func allProfiles() []profile {
 	return slices.Concat(senderProfiles, userProfiles, bruteForceProfiles, spammerProfiles, additionalProfiles, clientProfiles)
 }
 
-// NewRandomized generates a log in which no host is scripted line by line. Each host's volume, number of recipients,
-// share of invalid recipients, retry interval and address sharing are drawn from wide ranges, as is the configuration
-// of the site. The log serves to evaluate rules that were tuned on the scripted hosts of New.
+// NewRandomized generates a log in which the hosts behave randomly instead of following fixed scripts. Each host's
+// volume, number of recipients, share of invalid recipients, retry interval and address sharing are drawn from wide
+// ranges, as is the configuration of the receiving server. The log serves to evaluate rules that were tuned on the
+// scripted logs from the New function.
 func NewRandomized(o RandomizedOptions) (*Log, error) {
 	if o.Days < 1 || o.Days > 28 {
 		return nil, fmt.Errorf("%d days: need 1 to 28", o.Days)

@@ -21,17 +21,17 @@ type remoteMTA struct {
 	anomalyRates
 }
 
-// anomalyRates gives the fractions of a legitimate server's messages that look suspicious.
+// anomalyRates holds the fraction of a legitimate server's messages for each kind of suspicious traffic.
 type anomalyRates struct {
 	spamRate        float64 // fraction of messages that are forwarded spam
-	backscatterRate float64 // fraction that are bounces to forged senders
-	calloutRate     float64 // fraction that are sender verification callouts
-	relayRate       float64 // fraction addressed to a domain that has moved to another host
-	errorRate       float64 // fraction preceded by a session with a technical error
+	backscatterRate float64 // fraction of messages that are bounces to forged senders
+	calloutRate     float64 // fraction of messages that are sender verification callouts
+	relayRate       float64 // fraction of messages addressed to a domain that has moved to another host
+	errorRate       float64 // fraction of messages preceded by a session with a technical error
 }
 
-// newRemoteMTA returns a typical sender, with a few stale recipients and rare anomalies. Profiles then override the
-// fields that set them apart.
+// newRemoteMTA returns a typical legitimate mail server, which has a few recipients that no longer exist and rarely
+// sends suspicious traffic. Callers adjust its fields to model a specific kind of sender.
 func (s *site) newRemoteMTA(pool []*actor, readers int) remoteMTA {
 	randomRate := func() float64 {
 		if s.withProbability(0.93) {
@@ -50,11 +50,11 @@ func (s *site) newRemoteMTA(pool []*actor, readers int) remoteMTA {
 	return x
 }
 
-// staleFraction returns a random value of up to 15% for the share of a legitimate recipient list that no longer exists.
+// staleFraction returns a random fraction, at most 15%, of a legitimate sender's recipients that no longer exist.
 func (s *site) staleFraction() float64 { return 0.15 * s.rnd.Float64() }
 
-// runMailings has x send up to limit mailings, from the given start time to the end of the log. A mailing is a batch of
-// messages to one or more recipients.
+// runMailings makes the remote MTA send mailings, which are batches of messages to one or more recipients. It begins at
+// the given time, and stops at the end of the log or after the given number of mailings.
 func (s *site) runMailings(x remoteMTA, from time.Duration, limit int) {
 	removed := map[string]bool{}
 	clock := actor{gen: s.generator, now: from}
@@ -101,8 +101,8 @@ func (m remoteMTA) splitIntoMessages(to []string) [][]string {
 	return slices.Collect(slices.Chunk(slices.Clone(to), maxRecipients))
 }
 
-// sendMessage sends one message from x. With the probabilities in x.anomalyRates, it produces suspicious traffic
-// instead, such as a bounce or a relay attempt.
+// sendMessage sends one message from the remote MTA. With the probabilities in the MTA's anomalyRates, it produces
+// suspicious traffic instead, such as a bounce or a relay attempt.
 func (s *site) sendMessage(a *actor, x remoteMTA, to []string) {
 	msg := message{from: fmt.Sprintf("s%d@%s", s.rnd.IntN(20), a.heloName()), to: to, retryDelay: x.retryDelay, pool: x.pool}
 	if x.domainCount > 1 {
@@ -124,7 +124,8 @@ func (s *site) sendMessage(a *actor, x remoteMTA, to []string) {
 	s.attemptDelivery(a, msg)
 }
 
-// sendCallout writes a sender verification callout. If the sender was forged, the address is rejected as unknown.
+// sendCallout writes a session in which a remote server verifies that a sender address exists here. If that address was
+// forged, it is rejected as unknown.
 func (s *site) sendCallout(a *actor, from string, forged bool) {
 	a.connect()
 	if to := s.randomUnknownUser(); forged {

@@ -12,7 +12,7 @@ type attackScript struct {
 	run  func(m *generator, w *actor)
 }
 
-// attackScripts lists the attacks that addAttacker cycles through.
+// attackScripts lists the scripted attacks. The attackers in a log use them in turn.
 var attackScripts = []attackScript{
 	{"dictionary, fast", func(m *generator, w *actor) {
 		for range 10 {
@@ -152,8 +152,8 @@ func (g *generator) addOneOffAttackers() {
 		a.reject(replyUnknownUser)
 		a.waitWithJitter(time.Second)
 	}
-	// The next spammers try to lower their score with accepted mail, either hours before the attack or by sending a
-	// message to one known address for each guess.
+	// The next spammers try to lower their score by getting mail accepted, either hours before the attack or by sending
+	// one message to a valid address for each guessed recipient.
 	a = g.newActor("198.51.100.4", "spammer, 50 messages to accounts of its own, then a dictionary", true)
 	a.now = g.randomStart(6 * time.Hour)
 	for i := range 50 {

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// scaleToLogSize reduces the message count n of a large legitimate host in proportion for logs of fewer than 100,000
+// scaleToLogSize scales down n, the message count of a large legitimate host, if the log is to have fewer than 100,000
 // lines.
 func (g *generator) scaleToLogSize(n int) int { return min(n, n*g.opts.Lines/100_000) }
 
@@ -165,7 +165,7 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 
 	a = g.newActor("192.0.2.12", "newsletter nobody has heard of, 40% of it to dead addresses", false)
 	a.now = g.randomStart(4 * time.Hour)
-	// The number of readers grows with the log size, and reaches 5000 in a log of 250,000 lines.
+	// The newsletter's number of readers grows with the log size, and reaches 5000 in a log of 250,000 lines.
 	for i, n := 0, min(5000, g.opts.Lines/50); i < n; {
 		if g.withPercentChance(40) {
 			a.reject(replyUnknownUser)

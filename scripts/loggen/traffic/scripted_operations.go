@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// This file scripts what a postmaster sees in a year of mail operations: pools that retry from other addresses,
-// unattended machines, lists and automated senders with stale recipients, and domains that have moved. It also scripts
-// evasive attackers.
+// This file generates scripted cases from day-to-day mail operations: server pools that retry from other addresses,
+// unattended machines, mailing lists and automated senders with stale recipients, and domains that have moved. It also
+// generates attackers that try to evade detection.
 
 // rejectWithReply logs a rejected recipient with a custom reply. q is the queue ID of the message.
 func (a *actor) rejectWithReply(q, reply, from, to string) {

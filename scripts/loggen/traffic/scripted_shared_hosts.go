@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// This file scripts legitimate hosts that many users share, hosts that are affected by a third party's attack or
-// failure, and slow attackers.
+// This file generates scripted traffic for legitimate hosts that many users share, for hosts that are affected by a
+// third party's attack or failure, and for slow attackers.
 
 // relayMessage writes one message from a host that relays for the given numbers of sender domains and recipients.
 func (a *actor) relayMessage(senders, rcpts int) {
@@ -17,7 +17,8 @@ func (a *actor) relayMessage(senders, rcpts int) {
 	})
 }
 
-// relayDictionaryAttack writes a session with n unknown recipients, from an attack that passes through the host.
+// relayDictionaryAttack writes a session with n unknown recipients, in which a legitimate relay forwards a third
+// party's dictionary attack.
 func (a *actor) relayDictionaryAttack(n int) {
 	a.runSession(func() {
 		for range n {

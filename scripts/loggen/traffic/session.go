@@ -33,7 +33,7 @@ type connectionRate struct {
 // hardErrorLimit is the number of rejections in one session after which Postfix disconnects.
 const hardErrorLimit = 20
 
-// attemptDelivery writes a session in which the actor tries to deliver x.
+// attemptDelivery writes a session in which the simulated client tries to deliver a message.
 func (s *site) attemptDelivery(a *actor, x message) {
 	if s.isAfterEnd(a.now) {
 		return
@@ -82,8 +82,8 @@ func (s *site) retryLater(a *actor, x message) {
 	s.attemptDelivery(&later, x)
 }
 
-// exceedsRateLimit counts a connection from the actor and reports whether it exceeds the per-minute limit. If so, it
-// logs a warning.
+// exceedsRateLimit counts a connection from the simulated client, and reports whether the client has exceeded the
+// server's limit of connections per minute. If so, it logs a warning.
 func (s *site) exceedsRateLimit(a *actor) bool {
 	now := connectionRate{minute: a.now / time.Minute}
 	if rate := s.connectionRates[a.addr]; rate.minute == now.minute {
@@ -98,7 +98,8 @@ func (s *site) exceedsRateLimit(a *actor) bool {
 	return true
 }
 
-// applyGreylisting defers x and returns true, unless a message from the same network has already passed greylisting.
+// applyGreylisting reports whether the message is greylisted, and logs the deferral if it is. A message passes if it is
+// retried after the greylisting delay, or if its network has passed before.
 func (s *site) applyGreylisting(a *actor, x message) bool {
 	net, _ := a.addr.Prefix(64)
 	if a.addr.Is4() {
@@ -125,8 +126,8 @@ func (s *site) applyGreylisting(a *actor, x message) bool {
 	return true
 }
 
-// handleRecipients processes each RCPT command. q is the queue ID once a recipient has been accepted, and NOQUEUE
-// before that.
+// handleRecipients accepts or rejects each recipient of a message, and returns both lists. The result q is the queue
+// ID, or NOQUEUE if no recipient was accepted.
 func (s *site) handleRecipients(a *actor, x message) (q string, good, bad []string) {
 	reply := "550"
 	if s.defersUnknownRecipients {
@@ -237,9 +238,11 @@ func (s *site) attemptLogin(a *actor, user string, right, submission bool) {
 	}
 }
 
-// The following methods record the ground truth. They ignore events after the end of the log.
+// The following methods record what each host really did (the ground truth). They ignore events after the end of the
+// log.
 
-// recordOffence records an offence of the host. what is the event name that package maillog uses.
+// recordOffence records a malicious or suspicious action of the host. The argument is the event name that package
+// maillog uses, such as "auth_failure".
 func (a *actor) recordOffence(what string) {
 	if a.gen.isAfterEnd(a.now) {
 		return

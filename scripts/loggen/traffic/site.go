@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// A site is the receiving mail host of a randomized log. Its configuration is also random.
+// A site is the simulated mail server that writes a randomized log. Its configuration is also random.
 type site struct {
 	*generator
 	addingAttackers bool // whether the hosts that are currently being generated are attackers
@@ -88,7 +88,7 @@ func (s *site) newHostIn(net netip.Prefix, role string) *actor {
 		a.name = fmt.Sprintf("h%d.example.%s", len(s.hosts), randomElement(s.rnd, []string{"com", "net"}))
 	}
 	if a.now = s.randomTime(); s.addingAttackers {
-		// Start an attack in the first 80% of the log, so that the log covers more than its beginning.
+		// Start the attack in the first 80% of the log, so that the log does not end just after the attack has begun.
 		a.now = a.now * 4 / 5
 	}
 	return a
@@ -150,8 +150,8 @@ func (s *site) recipientList(n int, staleFraction float64) []string {
 	return list
 }
 
-// mailboxExists reports whether rcpt has a mailbox at the given time. A third of the deleted accounts are only deleted
-// at some point during the log.
+// mailboxExists reports whether rcpt has a mailbox at the given time. A third of the deleted accounts still exist when
+// the log begins, and are deleted later.
 func (s *site) mailboxExists(rcpt string, at time.Duration) bool {
 	if at >= s.userDBOutage[0] && at < s.userDBOutage[1] {
 		return false

@@ -20,21 +20,22 @@ import (
 type Options struct {
 	Seed uint64
 	// Lines is the approximate number of log lines to generate, and must be at least 20000. The log can be longer,
-	// because the scripted hosts alone produce about 135000 lines, or 205000 if Lines is 100000.
+	// because the fixed scenarios alone produce about 135000 lines, or 205000 if Lines is 100000.
 	Lines int
 	// Balancer makes all lines come from one address, a load balancer that hides its clients from the MTA. The attack
 	// starts one hour after the legitimate mail.
 	Balancer bool
 }
 
-// Host is the ground truth about one source in the log. It is also written to the JSON truth file.
+// Host records what one client in the log really is and did, to check detection results against. It is also written to
+// the JSON file of loggen's -truth flag.
 type Host struct {
 	Prefix   netip.Prefix `json:"prefix"` // the host's /32 or /64, or its /128 if it shares a /64
 	Role     string       `json:"role"`
 	Attacker bool         `json:"attacker"`
 	Accepted int          `json:"accepted"` // number of accepted messages
 	Rejected int          `json:"refused"`  // number of log lines that may raise the host's score
-	// The remaining fields are only set for randomized hosts. Times are in seconds since the start of the log.
+	// The remaining fields are set only in logs from NewRandomized. Times are in seconds since the start of the log.
 	Messages []int     `json:"messages,omitempty"` // times of legitimate messages accepted on port 25
 	Logins   []int     `json:"logins,omitempty"`   // times of legitimate logins
 	Offences []Offence `json:"offences,omitempty"` // offences, if the host is an attacker
@@ -56,7 +57,7 @@ type Delay struct {
 	Seconds int `json:"by"`
 }
 
-// Truth is the ground truth about a log, against which detection results are compared.
+// Truth records which hosts in a log are attackers and what each host did. Detection results are compared with it.
 type Truth struct {
 	Seed  uint64 `json:"seed"`
 	Lines int    `json:"lines"`
@@ -140,7 +141,8 @@ func (g *generator) buildLog() *Log {
 	return l
 }
 
-// An actor generates the log lines of one host, using its own clock. Its address may change within the host's prefix.
+// An actor is a simulated client that generates the log lines of one host, using its own clock. Its address may change
+// within the host's prefix.
 type actor struct {
 	gen  *generator
 	host *Host
@@ -204,7 +206,7 @@ func (a *actor) connect() {
 	a.logPostfix("smtpd", "connect from %s", a.client())
 }
 
-// beginConnection starts recording a new connection for Log.WithFirewall.
+// beginConnection starts recording a new connection, so that Log.WithFirewall can later drop or delay it.
 func (a *actor) beginConnection(login bool) {
 	if a.gen.end == 0 || a.gen.isAfterEnd(a.now) {
 		a.conn = nil
@@ -219,13 +221,14 @@ func (a *actor) quit() {
 	a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=1 quit=1 commands=4", a.client())
 }
 
-// reject logs a rejection with the given reply and counts it against the host.
+// reject logs a rejection with the given reply and increments the host's Rejected count.
 func (a *actor) reject(reply string) {
 	a.host.Rejected++
 	a.rejectUncounted(reply)
 }
 
-// rejectUncounted logs a rejection that must not count against the host, such as greylisting.
+// rejectUncounted logs a rejection without incrementing the host's Rejected count. It is for replies that must not
+// raise the host's score, such as greylisting.
 func (a *actor) rejectUncounted(reply string) {
 	n := a.gen.rnd.IntN(1e6)
 	a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: %s; from=<s%d@example.com> to=<u%d@example.org> proto=ESMTP helo=<%s>",
@@ -277,7 +280,8 @@ func (a *actor) send(sender, rcpt string) {
 	a.host.Accepted++
 }
 
-// sendThroughFilter writes an accepted message that a post-queue filter answers with reply a few seconds later.
+// sendThroughFilter writes the log lines of a message that is accepted and passed to a post-queue content filter, which
+// returns the given reply a few seconds later.
 func (a *actor) sendThroughFilter(reply string) {
 	q := a.nextQueueID()
 	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
