@@ -303,8 +303,8 @@ func (d *decider) overlapsManual(k prefixKey, at uint32) bool {
 	})
 }
 
-// findActiveBlock returns the ID of the block that has exactly the prefix k and the attributes given by the parameter
-// as. It also reports whether that block is active.
+// findActiveBlock returns the ID of the block that has exactly the prefix k and the given role. It also
+// reports whether that block is active.
 func (d *decider) findActiveBlock(k prefixKey, as recordRole, at uint32) (uint32, bool) {
 	i, ok := d.records.find(k, as)
 	return i, ok && d.isActiveBlock(i, at)

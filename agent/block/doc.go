@@ -27,17 +27,18 @@
 //
 // # Files
 //
-//	table.go    Table and its options
-//	entry*      Entry, its encoding and its timestamp; enums.go: kinds, causes and scopes
-//	apply*      local changes and their results; expire.go, wallclock.go: expiry and clock errors
-//	decide.go   which entry applies to an address; mailbox_ports.go, dnsbl_blocks.go: mailbox ports and DNSBL blocks
-//	never*      never-block rules
-//	store_*     storage and indexes for the entries
-//	origin*     entries by node: merging, replication logs, rate limits and trust
-//	query_*     listing and counting; cursor.go: the position in a paged list
-//	enforce*    updates of the Sink
-//	feeds.go    external blocklists; prefix_set.go: their compact storage
-//	watch.go    change notifications
+//	table.go       Table and its options
+//	entry*         Entry, its encoding and its timestamp; enums.go: kinds, causes and scopes
+//	apply*         local changes and their results; expire.go, wallclock.go: expiry and clock errors
+//	decide.go      which entry applies to an address; mailbox_ports.go, dnsbl_blocks.go: mailbox ports and DNSBL blocks
+//	never*         never-block rules
+//	store_*        storage and indexes for the entries
+//	replication_*  merging entries from peers, and the replication logs; node_registry.go: the known nodes
+//	peer_*         limits and trust for each peer; clear_peer_entries.go: voiding all entries of a peer
+//	query_*        listing and counting; cursor.go: the position in a paged list
+//	enforce*       updates of the Sink
+//	feeds.go       external blocklists; prefix_set.go: their compact storage
+//	watch.go       change notifications
 //
 // parse.go, prefix_key.go and source_prefix.go contain helpers for prefixes and durations.
 package block

@@ -56,7 +56,7 @@ func (enf *enforcer) resync(each func(yield func(Enforced) bool) error, at uint3
 	if err != nil {
 		return 0, err
 	}
-	atOnce, errOnce := enf.writer.setEach(records.usedCount+feeds.count().Sum()-have, func(yield func(sinkUpdate) bool) {
+	atOnce, errOnce := enf.writer.writeUpdates(records.usedCount+feeds.count().Sum()-have, func(yield func(sinkUpdate) bool) {
 		set := func(k prefixKey, o *outcome) bool {
 			want := enf.updateForOutcome(k, o, at)
 			if want.remove {

@@ -66,7 +66,7 @@ func (w *sinkWriter) write(updates []sinkUpdate) (n int, first error) {
 		return int(a.key.bits) - int(b.key.bits)
 	})
 	sets := sort.Search(len(updates), func(i int) bool { return updates[i].remove })
-	_, first = w.setEach(sets, func(yield func(sinkUpdate) bool) {
+	_, first = w.writeUpdates(sets, func(yield func(sinkUpdate) bool) {
 		for _, o := range updates[:sets] {
 			yield(o)
 		}
@@ -80,9 +80,9 @@ func (w *sinkWriter) write(updates []sinkUpdate) (n int, first error) {
 	return len(updates), first
 }
 
-// setEach sends the yielded updates, which must not be removals, to the kernel. sizeHint is their approximate number.
-// It returns their actual number and the first error.
-func (w *sinkWriter) setEach(sizeHint int, updates func(yield func(sinkUpdate) bool)) (n int, first error) {
+// writeUpdates sends the yielded updates, which must not be removals, to the kernel. sizeHint is their approximate
+// number. It returns their actual number and the first error.
+func (w *sinkWriter) writeUpdates(sizeHint int, updates func(yield func(sinkUpdate) bool)) (n int, first error) {
 	many, ok := w.sink.(batchSink)
 	if !ok || sizeHint < 16 {
 		updates(func(o sinkUpdate) bool {

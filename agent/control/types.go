@@ -262,8 +262,8 @@ type Listed struct {
 	block.Listed
 	Drops uint64 `json:"drops"` // packets dropped since the prefix was installed in the kernel
 
-	// By names the user who created an allow. It is empty for other kinds of entries, and for allows created on another
-	// host or by an older agent.
+	// By is the user who created an allowlist entry. It is empty for other kinds of entries, and for allowlist entries
+	// created on another host or by an older agent.
 	By       string    `json:"by,omitempty"`
 	Used     uint64    `json:"used,omitempty"`     // blocks averted by an allow, counted once per source and hour
 	LastUsed time.Time `json:"last_used,omitzero"` // when an allow last averted a block

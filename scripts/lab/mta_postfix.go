@@ -26,7 +26,7 @@ type MTA interface {
 
 var (
 	_ MTA = (*Postfix)(nil)
-	_ MTA = (*Fallback)(nil)
+	_ MTA = (*FallbackMTA)(nil)
 )
 
 // Options configures a mail server. The zero value gives a plain smtpd on port 25 and an authenticated submission

@@ -152,7 +152,7 @@ func New(o Options) (*Cluster, error) {
 		c.state.Delete(ReplicaKey)
 		return c, nil
 	}
-	saved := c.state.TakeSaved(ReplicaKey)
+	saved := c.state.TakePersistedValue(ReplicaKey)
 	var seed [16]byte
 	_, _ = cryptorand.Read(seed[:]) // crypto/rand.Read never fails
 	c.transport, c.publishSignal = &Transport{}, wake.New()

@@ -47,7 +47,7 @@ type Config struct {
 	Traps       *maillog.Traps            // spamtraps; nil if there are none
 	Allow       []Allow
 	DNSAllows   []dnsallow.Sender // DNS-based allowlist entries: configured first, then built-in
-	State       string            // path of the state file
+	StatePath   string            // path of the state file
 	Socket      string            // path of the control socket
 	Pins        string            // directory of the pinned BPF objects
 	DryRun      bool
@@ -208,7 +208,7 @@ func Default() *Config {
 		Privacy:   Privacy{Retention: defaultRetention},
 		DNSAllows: withBuiltinAllows(nil),
 		Formats:   shippedFormats(),
-		State:     "/var/lib/mxshield/state.db", Socket: "/run/mxshield/control.sock", Pins: "/sys/fs/bpf/mxshield",
+		StatePath: "/var/lib/mxshield/state.db", Socket: "/run/mxshield/control.sock", Pins: "/sys/fs/bpf/mxshield",
 	}
 }
 

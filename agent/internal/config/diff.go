@@ -40,7 +40,7 @@ func (c *Config) ChangedKeys(o *Config) (keys []string) {
 		{"blocked_page", c.BlockedPage, o.BlockedPage},
 		{"geoip", c.GeoIP, o.GeoIP},
 		{"dry_run", c.DryRun, o.DryRun},
-		{"state", c.State, o.State},
+		{"state", c.StatePath, o.StatePath},
 		{"socket", c.Socket, o.Socket},
 		{"pins", c.Pins, o.Pins},
 	} {

@@ -70,7 +70,7 @@ func (m *Fallback) setPath(key, path string) {
 func (m *Fallback) FrozenConfig() *Config {
 	c := Default()
 	c.Frozen, c.NoLogs = true, true
-	c.State, c.Socket, c.Pins = cmp.Or(m.statePath, c.State), cmp.Or(m.socketPath, c.Socket), cmp.Or(m.pinDir, c.Pins)
+	c.StatePath, c.Socket, c.Pins = cmp.Or(m.statePath, c.StatePath), cmp.Or(m.socketPath, c.Socket), cmp.Or(m.pinDir, c.Pins)
 	return c
 }
 

@@ -69,7 +69,7 @@ func (c *checker) checkPaths(f *rawConfig) {
 	for _, s := range []struct {
 		key, val string
 		to       *string
-	}{{"state", f.State, &cfg.State}, {"socket", f.Socket, &cfg.Socket}, {"pins", f.Pins, &cfg.Pins}} {
+	}{{"state", f.State, &cfg.StatePath}, {"socket", f.Socket, &cfg.Socket}, {"pins", f.Pins, &cfg.Pins}} {
 		if s.val == "" {
 			continue
 		}

@@ -154,15 +154,15 @@ func describeValue(v any) string {
 type document struct {
 	raw               rawConfig
 	root              ast.Node // nil for an empty file
-	anchors           map[string]*anchor
+	anchors           map[string]*yamlAnchor
 	aliasedValueCount int // number of values inserted by aliases
 
 	keysSetToNone map[string]bool // keys set to "none", which can mean something other than []
 	typeErrs      []*Error        // errors for values of the wrong type
 }
 
-// An anchor is a YAML value that is named with & and referenced with *.
-type anchor struct {
+// An yamlAnchor is a YAML value that is named with & and referenced with *.
+type yamlAnchor struct {
 	value ast.Node
 	size  int // number of values in the anchored node; 0 while being counted
 }
@@ -172,7 +172,7 @@ type anchor struct {
 const maxAliasedValues = 100_000
 
 func newDocument(f *ast.File) (*document, error) {
-	t := &document{anchors: map[string]*anchor{}, keysSetToNone: map[string]bool{}}
+	t := &document{anchors: map[string]*yamlAnchor{}, keysSetToNone: map[string]bool{}}
 	for _, d := range f.Docs {
 		if _, directive := d.Body.(*ast.DirectiveNode); directive || d.Body == nil {
 			continue
@@ -206,7 +206,7 @@ func (t *document) countValues(n ast.Node) (size int, err error) {
 	case *ast.TagNode:
 		add(n.Value)
 	case *ast.AnchorNode:
-		a := &anchor{value: n.Value}
+		a := &yamlAnchor{value: n.Value}
 		t.anchors[n.Name.GetToken().Value] = a
 		add(n.Value)
 		a.size = size + 1

@@ -51,7 +51,7 @@ func manPage(app *cli.App) *cmdline.Page {
 	}
 	p.Section("FILES")
 	p.Item(config.DefaultPath, "The config: `mxshield.yaml`(5).")
-	p.Item(config.Default().State, "The state file. Blocks, scores and the positions in the logs survive in it.")
+	p.Item(config.Default().StatePath, "The state file. Blocks, scores and the positions in the logs survive in it.")
 	p.Item(config.Default().Pins, "The tables and programs in the kernel, which go on dropping without an agent.")
 	p.Section("SEE ALSO")
 	p.Text("`mxshieldctl`(1), `mxshield.yaml`(5). `mxshieldctl manual` has more.")

@@ -80,7 +80,7 @@ func TestInvalidConfigWithoutBackupFreezesBlocklist(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !cfg.Frozen || cfg.State != "/srv/state.db" || len(cfg.Allow) != 1 || !strings.Contains(f.fallbackReason, "makes no new ones") {
+	if !cfg.Frozen || cfg.StatePath != "/srv/state.db" || len(cfg.Allow) != 1 || !strings.Contains(f.fallbackReason, "makes no new ones") {
 		t.Errorf("%+v, fallback reason = %q", cfg, f.fallbackReason)
 	}
 	log := slog.New(slog.DiscardHandler)

@@ -28,7 +28,7 @@ const (
 // reloads.
 type maintenance struct {
 	core            *wiring.Core
-	ops             runningFeatures
+	features        runningFeatures
 	cfg             *config.Config // config in use, including the changes of the last reload
 	configFile      *configFile    // nil in tests
 	shield          *bpf.Shield    // nil in dry-run mode

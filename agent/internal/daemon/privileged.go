@@ -52,13 +52,13 @@ func chownAgentFiles(path string, explicit bool) error {
 		privsep.ChownTree(state, uid, gid, nil),
 		makeSyslogGroupDirs(cfg.Logs, uid),
 	)
-	switch dir := filepath.Dir(cfg.State); {
+	switch dir := filepath.Dir(cfg.StatePath); {
 	case strings.HasPrefix(dir+"/", state+"/"):
 		return err
 	case strings.Contains(filepath.Base(dir), "mxshield"): // a dedicated directory, not a shared one such as /srv
-		return errors.Join(err, privsep.ChownTree(dir, uid, gid, func(name string) bool { return isStateFile(name, filepath.Base(cfg.State)) }))
+		return errors.Join(err, privsep.ChownTree(dir, uid, gid, func(name string) bool { return isStateFile(name, filepath.Base(cfg.StatePath)) }))
 	}
-	return errors.Join(err, privsep.ChownTree(cfg.State, uid, gid, nil))
+	return errors.Join(err, privsep.ChownTree(cfg.StatePath, uid, gid, nil))
 }
 
 // offlineCommandFile matches the names of the files in which package offline queues commands while no agent is running.

@@ -98,7 +98,7 @@ func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
 	}
 	m.core.AllowlistRules.Refresh(ctx, true)
 	m.core.DNSLists.Reload(next.DNS.Lists)
-	m.ops.Reload(next)
+	m.features.Reload(next)
 	if m.core.Preaccept != nil {
 		m.core.Preaccept.Reconfigure(next)
 	}

@@ -78,7 +78,7 @@ func acquireExclusiveResources(cfg *config.Config, sockets *fdstore.Sockets, log
 	if admin, err = control.Listen(cfg.Socket); err != nil {
 		return o, nil, err
 	}
-	if o.OffMarker, err = control.ReadMarker(filepath.Dir(cfg.State)); err == nil {
+	if o.OffMarker, err = control.ReadMarker(filepath.Dir(cfg.StatePath)); err == nil {
 		o.Shield, err = datapath.OpenShield(cfg, preaccept.HoldBudget(cfg.DNS.Lists), log, o.Warnings)
 	}
 	if err != nil {
@@ -124,7 +124,7 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 
 	watchdog := newWatchdog(os.Getenv, func() { sdNotify(log, "WATCHDOG=1") })
 	maint := &maintenance{
-		core: core, ops: ops, cfg: cfg, configFile: conf, shield: o.Shield, log: log, warnings: o.Warnings,
+		core: core, features: ops, cfg: cfg, configFile: conf, shield: o.Shield, log: log, warnings: o.Warnings,
 		watchdogProbe: watchdog.maintenanceProbe, restartRequests: make(chan *config.Config, 1),
 	}
 	t := newTaskGroup(ctx)

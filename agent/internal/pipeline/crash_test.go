@@ -55,7 +55,7 @@ func openCrashAgent(t *testing.T, state []byte) *crashAgent {
 // state returns the content of the state file.
 func (c *crashAgent) state() []byte {
 	c.t.Helper()
-	b, err := os.ReadFile(c.Config.State)
+	b, err := os.ReadFile(c.Config.StatePath)
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -55,7 +55,7 @@ type DNSListsOptions struct {
 // PTR names.
 func NewDNSLists(o DNSListsOptions) *DNSLists {
 	l := &DNSLists{opts: o}
-	cfg, saved := o.Config, o.State.TakeSaved(queryCountsKey)
+	cfg, saved := o.Config, o.State.TakePersistedValue(queryCountsKey)
 	if len(cfg.DNS.Lists) == 0 && !o.NeedsReverseDNS {
 		return l
 	}

@@ -105,7 +105,7 @@ func New(o Options) *Pipeline {
 		Seed: o.State.Seed(), MultipleLogs: o.Inputs.HasMultipleLogs(), Formats: o.Config.Formats, Traps: p.validTraps(o.Config),
 		Recipients: true, Outgoing: true, Domains: o.Config.OwnDomains, AbuseReportSender: o.Config.Report.From,
 	}
-	p.newParserLocked(o.State.TakeSaved(parserKey))
+	p.newParserLocked(o.State.TakePersistedValue(parserKey))
 	return p
 }
 

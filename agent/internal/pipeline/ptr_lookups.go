@@ -132,7 +132,7 @@ func (q *ptrLookupQueue) saveLocked() ([]byte, bool) {
 // resume evaluates the proposed blocks that were waiting for a PTR lookup when the previous agent process was killed.
 func (q *ptrLookupQueue) resume() {
 	var list []PendingVerdict
-	saved := q.pipeline.opts.State.TakeSaved(PendingVerdictsKey)
+	saved := q.pipeline.opts.State.TakePersistedValue(PendingVerdictsKey)
 	if len(saved) > 0 {
 		if err := json.Unmarshal(saved, &list); err != nil {
 			q.log.Warn("verdicts that waited for a name cannot be read from the state file; the sources are watched on", "error", err)

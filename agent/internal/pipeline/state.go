@@ -66,7 +66,7 @@ func Load(o LoadOptions) (*LoadedState, error) {
 		return nil, err
 	}
 	now := time.Now()
-	l := &LoadedState{KnownSenders: known.New(o.State.Seed()), Checkpoints: checkpoints, scorer: newScorer(&o), savedInstallTime: o.State.TakeSaved(installTimeKey)}
+	l := &LoadedState{KnownSenders: known.New(o.State.Seed()), Checkpoints: checkpoints, scorer: newScorer(&o), savedInstallTime: o.State.TakePersistedValue(installTimeKey)}
 	scores := loadScores(l.scorer, records, reject)
 	if len(l.savedInstallTime) == 8 {
 		l.scorer.SetInstallTime(parseInstallTime(l.savedInstallTime))
@@ -74,7 +74,7 @@ func Load(o LoadOptions) (*LoadedState, error) {
 		l.scorer.SetInstallTime(now)
 	}
 	l.scorer.ResetMany(o.State.PendingScoreResets())
-	l.isFirstStart = o.State.TakeSaved(backfillKey) == nil && len(checkpoints) == 0 && l.scorer.Len() == 0
+	l.isFirstStart = o.State.TakePersistedValue(backfillKey) == nil && len(checkpoints) == 0 && l.scorer.Len() == 0
 	if err := l.loadKnownSenders(o.State, o.Table.TrustedNow(now)); err != nil {
 		reject(err)
 	}
@@ -84,7 +84,7 @@ func Load(o LoadOptions) (*LoadedState, error) {
 	if newest := o.Table.Newest(); newest.After(now.Add(time.Minute)) {
 		o.Warnings.Warn("clock", fmt.Sprintf("the clock (%s) is behind the newest entry (%s): nothing expires until it is right", now.Format(time.RFC3339), newest.Format(time.RFC3339)), nil)
 	}
-	o.Log.Info("read the state file", "path", o.Config.State, "records", entries, "scores", scores)
+	o.Log.Info("read the state file", "path", o.Config.StatePath, "records", entries, "scores", scores)
 	return l, nil
 }
 
@@ -100,7 +100,7 @@ func newScorer(o *LoadOptions) *score.Scorer {
 // loadKnownSenders restores the known senders. Earlier releases did not save them, so if none are stored, it derives
 // them from the accepted mail recorded in the scores.
 func (l *LoadedState) loadKnownSenders(state *store.Writer, now time.Time) error {
-	found, err := l.KnownSenders.Restore(state.TakeSaved, now)
+	found, err := l.KnownSenders.Restore(state.TakePersistedValue, now)
 	if !found {
 		l.scorer.EachSender(func(a netip.Addr, messages uint32, last time.Time) {
 			l.KnownSenders.ImportLegacy(a, last, messages, now)

@@ -24,9 +24,9 @@ const maxAuditRecords = 100_000
 // agentName is the actor name (the Audit.Who field) in audit records of the agent's automatic actions.
 const agentName = "agent"
 
-// peerActorPrefix starts the actor name (the Audit.Who field) in audit records of changes replicated from peers. Those
-// records are stored with the automatic actions, so that they cannot evict the records of local manual changes.
-const peerActorPrefix = "node "
+// auditPeerNamePrefix starts the actor name (the Audit.Who field) in audit records of changes replicated from peers.
+// Those records are stored with the automatic actions, so that they cannot evict the records of local manual changes.
+const auditPeerNamePrefix = "node "
 
 const (
 	manualAudit = iota
@@ -60,7 +60,7 @@ func auditPrefix(k []byte) (p netip.Prefix, known bool) {
 }
 
 func auditBucketIndex(a *Audit) int {
-	if a.Who == agentName || strings.HasPrefix(a.Who, peerActorPrefix) {
+	if a.Who == agentName || strings.HasPrefix(a.Who, auditPeerNamePrefix) {
 		return automaticAudit
 	}
 	return manualAudit

@@ -144,7 +144,7 @@ func (w *Writer) Seed() uint64 { return w.seed }
 func (w *Writer) Erase(edit func(string) string) error { return w.file.Erase(edit) }
 
 // Load reads the state file, passes entries and scores to the given callbacks, and returns the log checkpoints. It
-// retains the records of other components until they call TakeSaved.
+// retains the records of other components until they call TakePersistedValue.
 func (w *Writer) Load(to LoadFuncs) (checkpoints map[string][]byte, err error) {
 	checkpoints = map[string][]byte{}
 	to.Checkpoint = func(id string, m []byte) { checkpoints[id] = slices.Clone(m) }
@@ -169,17 +169,18 @@ func (w *Writer) Load(to LoadFuncs) (checkpoints map[string][]byte, err error) {
 		w.seed = binary.BigEndian.Uint64(b[:])
 		w.Put("seed", b[:])
 	}
-	if last := decodeTime(w.TakeSaved(clockKey)); !last.IsZero() {
+	if last := decodeTime(w.TakePersistedValue(clockKey)); !last.IsZero() {
 		w.opts.Table.RestoreClock(last, time.Now())
 	}
-	if last := decodeTime(w.TakeSaved(lastPurgeKey)); !last.IsZero() {
+	if last := decodeTime(w.TakePersistedValue(lastPurgeKey)); !last.IsZero() {
 		w.nextPurge = last.Add(purgeInterval)
 	}
 	return checkpoints, nil
 }
 
-// TakeSaved returns the value that a previous agent stored under name. Later calls with the same name return nil.
-func (w *Writer) TakeSaved(name string) []byte {
+// TakePersistedValue returns the value that a previous agent stored under name. Later calls with the same name return
+// nil.
+func (w *Writer) TakePersistedValue(name string) []byte {
 	b := w.unclaimedRecords[name]
 	delete(w.unclaimedRecords, name)
 	return b
@@ -187,7 +188,7 @@ func (w *Writer) TakeSaved(name string) []byte {
 
 // Delete removes the record that a previous agent stored under name, if there is one.
 func (w *Writer) Delete(name string) {
-	if w.TakeSaved(name) != nil {
+	if w.TakePersistedValue(name) != nil {
 		w.Put(name, nil)
 	}
 }
@@ -442,12 +443,13 @@ func (w *Writer) PendingScoreResets() []netip.Prefix {
 	return w.scoreResets
 }
 
-// TakeSavedWithPrefix is like TakeSaved for all names that start with prefix. The keys of the result omit the prefix.
-func (w *Writer) TakeSavedWithPrefix(prefix string) map[string][]byte {
+// TakePersistedValues is like TakePersistedValue for all names that start with prefix. The keys of the result omit the
+// prefix.
+func (w *Writer) TakePersistedValues(prefix string) map[string][]byte {
 	found := map[string][]byte{}
 	for name := range w.unclaimedRecords {
 		if rest, ok := strings.CutPrefix(name, prefix); ok {
-			found[rest] = w.TakeSaved(name)
+			found[rest] = w.TakePersistedValue(name)
 		}
 	}
 	return found

@@ -73,7 +73,7 @@ func TestTruncatedFileIsRecreated(t *testing.T) {
 	d := agenttest.New(t, agenttest.WithSpamtrap)
 	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 400), Checkpoint: []byte("1")})
 	d.Commit(t)
-	if err := os.Truncate(d.Config.State, 8192); err != nil {
+	if err := os.Truncate(d.Config.StatePath, 8192); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := d.Server.Why(netip.MustParsePrefix("20.7.0.0/32")); err != nil {
@@ -97,7 +97,7 @@ func TestStateFileIsPurgedWeekly(t *testing.T) {
 	d := agenttest.New(t, agenttest.WithSpamtrap)
 	now := time.Now()
 	is := func() os.FileInfo {
-		fi, err := os.Stat(d.Config.State)
+		fi, err := os.Stat(d.Config.StatePath)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -113,9 +113,9 @@ func TestStateFileIsPurgedWeekly(t *testing.T) {
 	}
 	for day, want := range map[int]bool{13: false, 15: true} {
 		next := d.Restart(t)
-		before, _ := os.Stat(next.Config.State)
+		before, _ := os.Stat(next.Config.StatePath)
 		next.State.PurgeIfDue(now.AddDate(0, 0, day))
-		if after, _ := os.Stat(next.Config.State); os.SameFile(before, after) == want {
+		if after, _ := os.Stat(next.Config.StatePath); os.SameFile(before, after) == want {
 			t.Errorf("after a restart, day %d: copied %v", day, !want)
 		}
 	}

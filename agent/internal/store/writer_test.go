@@ -58,7 +58,7 @@ func (w *testWriter) countOnDisk(t *testing.T) int {
 	if _, err := next.Load(LoadFuncs{Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }}); err != nil {
 		t.Fatal(err)
 	}
-	return len(next.TakeSavedWithPrefix("source "))
+	return len(next.TakePersistedValues("source "))
 }
 
 // The log reader blocks while the commit queue is full and continues once the queue has drained.

@@ -55,7 +55,7 @@ func Open(t testing.TB, state []byte, options ...Option) *Agent {
 		}
 	}
 	dir, log, cfg := t.TempDir(), slog.New(slog.DiscardHandler), config.Default()
-	cfg.DNSAllows, cfg.State, cfg.Socket = nil, filepath.Join(dir, "state.db"), filepath.Join(dir, "sock")
+	cfg.DNSAllows, cfg.StatePath, cfg.Socket = nil, filepath.Join(dir, "state.db"), filepath.Join(dir, "sock")
 	cfg.Logs = []config.Log{{File: filepath.Join(dir, "mail.log")}}
 	must(os.WriteFile(cfg.Logs[0].File, nil, 0o600))
 	o := wiring.Options{Config: cfg, Node: "test", Log: log, Warnings: health.NewWarnings(log), Panics: health.NewPanics(log)}
@@ -63,7 +63,7 @@ func Open(t testing.TB, state []byte, options ...Option) *Agent {
 		apply(&o)
 	}
 	if state != nil {
-		must(os.WriteFile(o.Config.State, state, 0o600))
+		must(os.WriteFile(o.Config.StatePath, state, 0o600))
 	}
 	var err error
 	if o.Resolver == nil {
@@ -96,7 +96,7 @@ func (a *Agent) Commit(t testing.TB) {
 // options and then the additional ones.
 func (a *Agent) Restart(t testing.TB, more ...Option) *Agent {
 	t.Helper()
-	state, err := os.ReadFile(a.Config.State)
+	state, err := os.ReadFile(a.Config.StatePath)
 	if err != nil {
 		t.Fatal(err)
 	}

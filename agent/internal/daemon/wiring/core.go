@@ -107,7 +107,7 @@ func NewCore(ctx context.Context, o Options) (*Core, error) {
 	var renamed bool
 	var err error
 	c.State, renamed, err = store.OpenWriter(store.WriterOptions{
-		Path: o.Config.State, Node: o.Node, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics, Table: c.Table,
+		Path: o.Config.StatePath, Node: o.Node, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics, Table: c.Table,
 		Source: func() store.ChangeSource { return c.Pipeline }, Publish: func() { c.Cluster.SchedulePublish() },
 	})
 	if err != nil {
@@ -214,7 +214,7 @@ func (c *Core) initDNSBL() {
 	}
 	c.MTARejects = mtareject.New(mtareject.Options{
 		Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, PublishedTXT: dnszone.TestEntryTXT, OwnZone: own,
-		Saved: c.State.TakeSaved(MTARejectsKey), Log: o.Log, ReadSettings: mtareject.ReadPostfixSettings,
+		Saved: c.State.TakePersistedValue(MTARejectsKey), Log: o.Log, ReadSettings: mtareject.ReadPostfixSettings,
 		IsKnownSender: func(a netip.Addr) bool { return c.Pipeline.HasLegitimateHistory(a) },
 		OnConfirmed:   func(r mtareject.Rejection) { c.Pipeline.OnMTAReject(r) },
 		OnEnforcedChange: func(zones []string) {

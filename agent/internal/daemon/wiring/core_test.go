@@ -39,7 +39,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 func newCore(t *testing.T, name string, edit func(*config.Config)) *Core {
 	t.Helper()
 	dir, log, cfg := t.TempDir(), slog.New(slog.DiscardHandler), config.Default()
-	cfg.DNSAllows, cfg.State, cfg.Socket = nil, filepath.Join(dir, "state.db"), filepath.Join(dir, "sock")
+	cfg.DNSAllows, cfg.StatePath, cfg.Socket = nil, filepath.Join(dir, "state.db"), filepath.Join(dir, "sock")
 	cfg.Logs = []config.Log{{File: filepath.Join(dir, "mail.log")}}
 	cfg.Cluster = &config.Cluster{Name: name, Bind: "127.0.0.71:0", KeyFile: filepath.Join(dir, "key")}
 	must(t, os.WriteFile(cfg.Logs[0].File, nil, 0o600))
@@ -132,9 +132,9 @@ func TestPanickingCallbacksDoNotStopTheCore(t *testing.T) {
 	awaitBlock(t, c, "198.18.1.1")
 	must(t, c.State.Commit())
 
-	state, err := os.ReadFile(c.opts.Config.State)
+	state, err := os.ReadFile(c.opts.Config.StatePath)
 	must(t, err)
-	next := newCore(t, "mx1", func(cfg *config.Config) { must(t, os.WriteFile(cfg.State, state, 0o600)) })
+	next := newCore(t, "mx1", func(cfg *config.Config) { must(t, os.WriteFile(cfg.StatePath, state, 0o600)) })
 	if n := next.Table.Count(time.Now()).Blocks; n != 2 {
 		t.Errorf("the state file has %d blocks, want 2", n)
 	}

@@ -71,7 +71,7 @@ func NewOps(c *Core) (*Ops, error) {
 	x.DNSBLPublisher = export.NewDNSBLPublisher(o.Config.DNS.Publish, o.Node, c.Table, c.KnownSenders, passes, o.Sockets, o.Log, o.Warnings)
 	x.Metrics = export.NewMetricsServer(o.Config.Metrics, o.Sockets, func() control.Status { return x.Server.QuickStatus() }, o.Log, o.Warnings)
 	x.initServer()
-	x.OfflineCommands = api.NewOfflineCommands(x.Server.Editor, filepath.Dir(o.Config.State), o.Warnings, o.Log)
+	x.OfflineCommands = api.NewOfflineCommands(x.Server.Editor, filepath.Dir(o.Config.StatePath), o.Warnings, o.Log)
 
 	c.Pipeline.Subscribe(dispatch.New(dispatch.Options{
 		Accounts: x.Accounts, Alerts: x.Alerts, Reporter: x.AbuseReporter, Complaints: complained, UserEstimator: readers,

@@ -70,7 +70,7 @@ func NewRegistry(node string, t *block.Table, k *store.Writer, a *health.Warning
 
 // Load restores the metadata from the state file.
 func (r *Registry) Load() {
-	for name, v := range r.state.TakeSavedWithPrefix(metadataKeyPrefix) {
+	for name, v := range r.state.TakePersistedValues(metadataKeyPrefix) {
 		n := new(Metadata)
 		if json.Unmarshal(v, n) == nil {
 			r.metadata[name] = n

@@ -59,7 +59,7 @@ type OwnMXs struct {
 // NewOwnMXs returns an OwnMXs that starts with the addresses saved in the state file.
 func NewOwnMXs(configured []string, r Resolver, k *store.Writer, changed func(), log *slog.Logger) *OwnMXs {
 	o := &OwnMXs{configuredDomains: configured, resolver: r, state: k, onChange: changed, log: log, refreshSignal: wake.New(), addrsByDomain: map[string][]netip.Addr{}}
-	if b := k.TakeSaved(ownMXKey); len(b) > 0 {
+	if b := k.TakePersistedValue(ownMXKey); len(b) > 0 {
 		if err := json.Unmarshal(b, &o.addrsByDomain); err != nil {
 			log.Warn("the MXs of our own domains cannot be read from the state file; they are asked for anew", "error", err)
 		}

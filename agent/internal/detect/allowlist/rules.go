@@ -65,7 +65,7 @@ type Options struct {
 
 // New returns a Rules that starts with the Postfix mynetworks saved in the state file.
 func New(o Options) *Rules {
-	return &Rules{opts: o, configuredAllows: o.Config.Allow, mynetworks: store.ParsePrefixes(o.State.TakeSaved(mynetworksKey))}
+	return &Rules{opts: o, configuredAllows: o.Config.Allow, mynetworks: store.ParsePrefixes(o.State.TakePersistedValue(mynetworksKey))}
 }
 
 // ScheduleRefresh requests an asynchronous refresh of the rules.

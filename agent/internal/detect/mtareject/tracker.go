@@ -116,7 +116,7 @@ func New(o Options) *Tracker {
 	if t.countersHalvedAt == 0 {
 		t.countersHalvedAt = o.Now().Unix() // the first weekly halving of the counters is a week from now
 	}
-	t.opts.OnEnforcedChange(t.updateEnforcedLocked())
+	t.opts.OnEnforcedChange(t.updateBlockingZonesLocked())
 	t.engine = dnslist.NewEngine(dnslist.Options{
 		Resolver: o.Resolver, QueryPrivate: o.QueryPrivate, PublishedTXT: o.PublishedTXT, Saved: budgets, Log: o.Log, Now: o.Now, Workers: 1, QueueSize: 1, MaxSources: 1,
 	})
@@ -311,15 +311,15 @@ func (t *Tracker) publishEnforcedLists() {
 		}
 	}
 	was := t.enforcedZones
-	now := t.updateEnforcedLocked()
+	now := t.updateBlockingZonesLocked()
 	t.mu.Unlock()
 	if !slices.Equal(now, was) {
 		t.opts.OnEnforcedChange(now)
 	}
 }
 
-// updateEnforcedLocked recomputes and returns the zones of the lists that may cause blocks.
-func (t *Tracker) updateEnforcedLocked() (zones []string) {
+// updateBlockingZonesLocked recomputes and returns the zones of the lists that may cause blocks.
+func (t *Tracker) updateBlockingZonesLocked() (zones []string) {
 	for _, l := range t.listsInUseLocked() {
 		if !l.healthy || l.hasExceptions() {
 			continue

@@ -41,7 +41,7 @@ type Attachment struct {
 // switched off before the agent started.
 func newAttachment(o *Options, onAttach func()) *Attachment {
 	att := &Attachment{
-		log: o.Log, warnings: o.Warnings, shield: o.Shield, wantGenericXDP: o.Config.Attach == string(bpf.Generic), markerDir: filepath.Dir(o.Config.State), onAttach: onAttach,
+		log: o.Log, warnings: o.Warnings, shield: o.Shield, wantGenericXDP: o.Config.Attach == string(bpf.Generic), markerDir: filepath.Dir(o.Config.StatePath), onAttach: onAttach,
 		socket: o.Config.Socket, table: o.Table,
 	}
 	att.setOffMarker(o.OffMarker)

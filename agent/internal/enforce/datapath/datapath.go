@@ -1,6 +1,6 @@
 // Package datapath manages the BPF program. It attaches and detaches the program (attachment.go), tracks the protected
 // ports and closes the sessions of blocked sources on them (ports.go, mailbox.go), and detects when packets bypass the
-// program or no log reports events (selfcheck.go, bypass.go, stall.go, silentlog.go).
+// program or no log reports events (selfcheck.go, bypass.go, xdp_stall.go, log_inactivity.go).
 package datapath
 
 import (

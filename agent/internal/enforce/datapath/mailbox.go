@@ -36,7 +36,7 @@ func (ps *Ports) detectedMailboxes() mailboxState {
 
 // RestoreMailboxPorts protects the IMAP/POP3 ports that a previous agent detected.
 func (ps *Ports) RestoreMailboxPorts() {
-	b := ps.opts.State.TakeSaved(mailboxKey)
+	b := ps.opts.State.TakePersistedValue(mailboxKey)
 	var m mailboxState
 	if ps.opts.Config.PortsExplicit || ps.opts.Shield == nil || b == nil || json.Unmarshal(b, &m) != nil {
 		return

@@ -19,7 +19,7 @@ const (
 	// The mail server counts as full once saturatedFraction of its processes are busy. The remaining processes are
 	// assumed to be between two sessions.
 	saturatedFraction      = 0.9
-	minSignificantSessions = 5 // fewer accepted or queued sessions than this never indicate overload
+	minSignificantSessions = 5 // minimum number of accepted or queued sessions for an overload
 
 	// If the mail server's process limit is unknown, the server is assumed to have reached it once the number of
 	// accepted sessions has not grown for sessionPlateauDuration.

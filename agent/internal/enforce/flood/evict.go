@@ -77,7 +77,7 @@ func selectEvictions(bySource map[netip.Prefix]*sourceSessions, state State, con
 			}
 		}
 	}
-	list = append(list, queueTail(queue, state.MaxQueued())...)
+	list = append(list, allButOldestSessions(queue, state.MaxQueued())...)
 	if len(unknown) <= state.SoftLimit() {
 		return list
 	}
@@ -88,8 +88,8 @@ func selectEvictions(bySource map[netip.Prefix]*sourceSessions, state State, con
 	return append(list, selectIdleSessions(unknown, excess)...)
 }
 
-// queueTail returns the queued sessions other than the n that have waited longest.
-func queueTail(queue []sessions.Session, n int) []sessions.Session {
+// allButOldestSessions returns the queued sessions other than the n that have waited longest.
+func allButOldestSessions(queue []sessions.Session, n int) []sessions.Session {
 	slices.SortFunc(queue, func(a, b sessions.Session) int { return cmp.Compare(b.QueueTime, a.QueueTime) })
 	return queue[min(n, len(queue)):]
 }

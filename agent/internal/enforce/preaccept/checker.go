@@ -114,7 +114,7 @@ type Options struct {
 // New returns a Checker, or nil if dns.before_accept is disabled or in a dry run. It restores the number of SYNs that
 // were delayed today before the agent restarted.
 func New(o Options) *Checker {
-	cfg, saved := o.Config, o.State.TakeSaved(limiterKey)
+	cfg, saved := o.Config, o.State.TakePersistedValue(limiterKey)
 	if !cfg.DNS.BeforeAccept || o.Shield == nil {
 		return nil
 	}

@@ -59,8 +59,8 @@ func (f *Result) recordPeerEvent(e *maillog.Event, accepted bool) {
 	}
 }
 
-// Respond searches the inputs for the domain in a peer's request and returns the encoded response.
-func Respond(ctx context.Context, inputs []tail.Input, request []byte) []byte {
+// AnswerPeerSearch searches the inputs for the domain in a peer's request and returns the encoded response.
+func AnswerPeerSearch(ctx context.Context, inputs []tail.Input, request []byte) []byte {
 	b, _ := json.Marshal(respond(ctx, inputs, request)) // cannot fail: log timestamps are within the range of RFC 3339
 	return b
 }

@@ -7,7 +7,7 @@ import (
 
 func TestPeerResponseContainsOnlyAddressesAndTimes(t *testing.T) {
 	inputs := writeLogInput(t, sampleLogs["postfix"])
-	response := Respond(t.Context(), inputs, []byte(`{"domain": "partner.example"}`))
+	response := AnswerPeerSearch(t.Context(), inputs, []byte(`{"domain": "partner.example"}`))
 	found, err := parseResponse(response, "mx2", &Query{})
 	if err != nil || len(found.Sources) != 2 || found.Accepted == nil || found.Accepted.Source.String() != "192.0.2.10" || found.Rejected == nil || !found.Complete {
 		t.Errorf("%+v, %v", found, err)
@@ -16,7 +16,7 @@ func TestPeerResponseContainsOnlyAddressesAndTimes(t *testing.T) {
 		t.Errorf("the response contains names: %s", response)
 	}
 	for _, request := range []string{``, `{}`, `{"domain": "a b"}`, `{"domain": "news@partner.example"}`} {
-		if found, err := parseResponse(Respond(t.Context(), inputs, []byte(request)), "mx2", &Query{}); err == nil || len(found.Sources) > 0 {
+		if found, err := parseResponse(AnswerPeerSearch(t.Context(), inputs, []byte(request)), "mx2", &Query{}); err == nil || len(found.Sources) > 0 {
 			t.Errorf("request %q: %+v, %v", request, found, err)
 		}
 	}

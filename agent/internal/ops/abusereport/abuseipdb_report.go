@@ -35,7 +35,7 @@ func (r *Reporter) openAbuseIPDB() {
 		may := func(a netip.Addr) bool {
 			return !r.opts.IsFilteringOff() && r.checkReportable(a, false, time.Now()) == nil
 		}
-		r.Outbox = NewOutbox(r.abuseIPDB, Policy{MayReport: may, UnblockedSince: r.unblockedSince}, k.TakeSaved(outboxKey))
+		r.Outbox = NewOutbox(r.abuseIPDB, Policy{MayReport: may, UnblockedSince: r.unblockedSince}, k.TakePersistedValue(outboxKey))
 		k.Register(outboxKey, r.Outbox.Save)
 	}
 }

@@ -73,10 +73,10 @@ func New(o Options) (*Reporter, error) {
 	k, r := o.State, &Reporter{opts: o}
 	c := o.Config.Report
 	r.From = Sender{Address: c.From, Name: c.Name, Signature: c.Signature}
-	r.limiter = NewMailLimiter(k.TakeSaved(mailLimiterKey))
+	r.limiter = NewMailLimiter(k.TakePersistedValue(mailLimiterKey))
 	k.Register(mailLimiterKey, r.limiter.Save)
 	var err error
-	if r.contacts, err = NewContactFinder(r.lookupTXT, control.AgentName(), RDAPBootstrapURL, k.TakeSaved(contactsKey)); err != nil {
+	if r.contacts, err = NewContactFinder(r.lookupTXT, control.AgentName(), RDAPBootstrapURL, k.TakePersistedValue(contactsKey)); err != nil {
 		return nil, err
 	}
 	k.Register(contactsKey, r.contacts.Save)

@@ -39,7 +39,7 @@ func TestForgetAccountErasesLogin(t *testing.T) {
 	if _, err := agent.Server.ForgetAccount("root", "Anna@example.org"); err != nil {
 		t.Fatal(err)
 	}
-	state, err := os.ReadFile(agent.Config.State)
+	state, err := os.ReadFile(agent.Config.StatePath)
 	if err != nil {
 		t.Fatal(err)
 	}

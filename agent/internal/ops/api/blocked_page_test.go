@@ -109,7 +109,7 @@ func TestPolicyReflectsConfigWithoutSecrets(t *testing.T) {
 			t.Fatal(err)
 		}
 		agent := agenttest.New(t, agenttest.Config(func(to *config.Config) {
-			c.State, c.Socket, c.Logs = to.State, to.Socket, to.Logs
+			c.StatePath, c.Socket, c.Logs = to.StatePath, to.Socket, to.Logs
 			*to = *c
 		}))
 		p, err := agent.Server.Policy()

@@ -51,7 +51,7 @@ func TestBulkBlockReportsAffectedKnownSenders(t *testing.T) {
 	if err != nil || f.Feed.Known != 1 || f.Known[0].Addr().String() != sender {
 		t.Errorf("%+v, %v", f, err)
 	}
-	if _, err := os.Stat(filepath.Join(filepath.Dir(agent.Config.State), "feeds", "drop.list")); err != nil {
+	if _, err := os.Stat(filepath.Join(filepath.Dir(agent.Config.StatePath), "feeds", "drop.list")); err != nil {
 		t.Error("the feed is not stored next to the state file:", err)
 	}
 	if w := agent.Table.Decide(netip.MustParsePrefix(sender+"/32"), now); w.Drop {

@@ -34,7 +34,7 @@ func (h *Explainer) Ask(ctx context.Context, text string) (control.Answer, error
 
 // RespondToPeer serves a peer's request to search the local logs for the senders of a domain.
 func (h *Explainer) RespondToPeer(ctx context.Context, _ string, request []byte) []byte {
-	return logsearch.Respond(ctx, h.opts.Inputs.ActiveInputs(), request)
+	return logsearch.AnswerPeerSearch(ctx, h.opts.Inputs.ActiveInputs(), request)
 }
 
 // Decide returns the current blocklist decision for packets from p.

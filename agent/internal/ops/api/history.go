@@ -31,7 +31,7 @@ type DropHistory struct {
 // NewDropHistory returns a DropHistory that continues the history saved in the state file.
 func NewDropHistory(o HistoryOptions) *DropHistory {
 	c := &DropHistory{o, NewTimeSeries()}
-	if b := o.State.TakeSaved(historyKey); b != nil {
+	if b := o.State.TakePersistedValue(historyKey); b != nil {
 		if err := c.series.Decode(b); err != nil {
 			o.Log.Warn("the history of what was dropped begins anew", "error", err)
 		}

@@ -1,19 +1,19 @@
 // Package api implements the control API. Each group of routes has a handler with only the components that it needs,
 // and Server combines them into a control.Agent.
 //
-//	status.go         status and the live view; watchers.go tracks watch clients
-//	list.go           list and watch
-//	explain.go        why; address_lookup.go and helpdesk.go serve lookup and helpdesk queries
-//	edit.go           block, unblock and allow; edit_offline.go applies commands issued while no agent ran
-//	filter_switch.go  switching filtering off and on
-//	networks.go       blocks by network, AS and country
-//	top.go            top talkers; history.go records drops and blocks over time
-//	accounts.go       mail accounts
-//	reports.go        reputation, abuse reports and complaints
-//	blocked_page.go   the page for blocked senders
-//	cluster.go        peers, keys and origins
-//	feeds.go          external blocklist feeds
-//	sockets.go        the Unix sockets
+//	status.go          status and the live view; watchers.go tracks watch clients
+//	list.go            list and watch
+//	explain.go         why; address_lookup.go and helpdesk.go serve lookup and helpdesk queries
+//	edit.go            block, unblock and allow; edit_offline.go applies commands issued while no agent ran
+//	enable_disable.go  switching filtering off and on
+//	networks.go        blocks by network, AS and country
+//	top.go             top talkers; history.go records drops and blocks over time
+//	accounts.go        mail accounts
+//	reports.go         reputation, abuse reports and complaints
+//	blocked_page.go    the page for blocked senders
+//	cluster.go         peers, keys and origins
+//	feeds.go           external blocklist feeds
+//	sockets.go         the Unix sockets
 package api
 
 import (

@@ -205,10 +205,10 @@ func (c *checker) printPreAccept() {
 
 // printPaths prints where the agent stores its data, and whether filtering is switched off.
 func (c *checker) printPaths() {
-	c.printLine("state", "%s", c.cfg.State)
+	c.printLine("state", "%s", c.cfg.StatePath)
 	c.printLine("socket", "%s", c.cfg.Socket)
 	c.printLine("pins", "%s", c.cfg.Pins)
-	if m, err := control.ReadMarker(filepath.Dir(c.cfg.State)); err == nil && m != nil {
+	if m, err := control.ReadMarker(filepath.Dir(c.cfg.StatePath)); err == nil && m != nil {
 		c.printLine("OFF", "since %s by %s: the agent would stay detached until `mxshieldctl on`", control.LocalTime(m.Since), m.By)
 	}
 }

@@ -18,13 +18,13 @@ func (c *checker) printScoring() {
 	c.report.Settings = &s
 	c.printLine("block", "%s", &s)
 	now := time.Now()
-	switch _, err := os.Stat(c.cfg.State); {
+	switch _, err := os.Stat(c.cfg.StatePath); {
 	case c.agentStatus != nil && c.agentStatus.Settings != nil:
 		s.NewInstallation = c.agentStatus.Settings.NewInstallation
 	case errors.Is(err, fs.ErrNotExist):
 		s.NewInstallation = pipeline.NewInstallLimits(now, now)
 	default:
-		installed, err := pipeline.InstallTime(c.cfg.State)
+		installed, err := pipeline.InstallTime(c.cfg.StatePath)
 		if err != nil {
 			c.printLine("", "note: the state file cannot be read to find out whether this is a new installation, whose blocks last at most %s: %s", control.FormatDuration(score.NewInstallBlockDuration), hint.OneLine(err))
 		}

@@ -59,9 +59,10 @@ const (
 	maxBatchSize         = 2000            // complaints per log search
 	maxMessageAge        = 30 * 24 * time.Hour
 	addressLookback      = 7 * 24 * time.Hour // how far back the log is searched if a complaint gives only an IP address
-	// If a /24 has at least minKnownNeighbours known senders, complaints alone do not block any address in it.
-	minKnownNeighbours = 5
-	maxClockSkew       = 24 * time.Hour // tolerance for log times, which may be 14 hours off if they lack a time zone
+	// If a /24 has at least minKnownSendersToExemptNetwork known senders, complaints alone do not block any address in
+	// it.
+	minKnownSendersToExemptNetwork = 5
+	maxClockSkew                   = 24 * time.Hour // tolerance for log times, which may be 14 hours off if they lack a time zone
 )
 
 // InboxOptions holds the dependencies of an Inbox.
@@ -90,12 +91,12 @@ func NewInbox(o InboxOptions) *Inbox {
 	in := &Inbox{opts: o, wakeup: wake.New()}
 	in.stats.Refused = map[string]uint64{}
 	now := time.Now()
-	if b := o.State.TakeSaved(complaintsKey); b != nil {
+	if b := o.State.TakePersistedValue(complaintsKey); b != nil {
 		if err := o.Counter.Load(b, now); err != nil {
 			o.Log.Warn("what users complained about is forgotten", "error", err)
 		}
 	}
-	if b := o.State.TakeSaved(userEstimatorKey); b != nil {
+	if b := o.State.TakePersistedValue(userEstimatorKey); b != nil {
 		if err := o.UserEstimator.Load(b); err != nil {
 			o.Log.Warn("how many people read mail here is counted anew", "error", err)
 		}
@@ -441,7 +442,7 @@ func (in *Inbox) exemptionReason(a netip.Addr, now time.Time) string {
 	if known := in.opts.KnownSenders.Lookup(a, in.opts.Table.TrustedNow(now)); known.Known() {
 		return "it is known: " + known.String()
 	}
-	if n := in.opts.KnownSenders.CountNeighbours(a, in.opts.Table.TrustedNow(now)); n >= minKnownNeighbours {
+	if n := in.opts.KnownSenders.CountNeighbours(a, in.opts.Table.TrustedNow(now)); n >= minKnownSendersToExemptNetwork {
 		return fmt.Sprintf("%d hosts beside it are known for their mail", n)
 	}
 	return ""

@@ -1,8 +1,8 @@
 // Package diagnose answers the helpdesk question of whether this host blocks or rejects a sender's mail.
 //
-// The question may be an IP address, a domain, an email address or a pasted bounce (question.go). The package finds the
-// sending hosts in the DNS (senders.go) and in the mail logs (log_search.go), and checks each against the block table.
-// The first sentence of an answer is meant to be read to the customer.
+// The question may be an IP address, a domain, an email address or a pasted bounce (parse_query.go). The package finds
+// the sending hosts in the DNS (senders.go) and in the mail logs (log_search.go), and checks each against the block
+// table. The first sentence of an answer is meant to be read to the customer.
 package diagnose
 
 import (

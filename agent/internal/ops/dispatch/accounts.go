@@ -57,7 +57,7 @@ func NewAccountMonitor(o AccountOptions) *AccountMonitor {
 // Restore loads the account data that was saved before the agent restarted.
 func (m *AccountMonitor) Restore() error {
 	now := m.opts.Table.TrustedNow(time.Now())
-	return errors.Join(m.opts.Logins.Restore(m.opts.State.TakeSaved, now), m.opts.Anomalies.Restore(m.opts.State.TakeSaved, now))
+	return errors.Join(m.opts.Logins.Restore(m.opts.State.TakePersistedValue, now), m.opts.Anomalies.Restore(m.opts.State.TakePersistedValue, now))
 }
 
 // ForceSave makes all later commits of the state file include every pending change to account data.

@@ -128,9 +128,9 @@ func (m *AccountMonitor) maintainAnomalyCases(now time.Time) {
 	}
 }
 
-// ClearCase closes an incident after an operator has reviewed it. If it concerns a compromised login, which the
-// configured account_hook may have locked, ClearCase runs unlock_hook.
-func (m *AccountMonitor) ClearCase(c *control.AccountCase, owner bool, why string, now time.Time) {
+// CloseIncident closes an incident after an operator has reviewed it. If it concerns a compromised login, which the
+// configured account_hook may have locked, CloseIncident runs unlock_hook.
+func (m *AccountMonitor) CloseIncident(c *control.AccountCase, owner bool, why string, now time.Time) {
 	m.opts.Anomalies.ClearAlarm(now, owner, m.accountNames(c.Login, now)...)
 	m.opts.Logins.CloseCase(c.Login, c.Kind)
 	if c.Kind == control.CaseHacked && c.Of == "" {

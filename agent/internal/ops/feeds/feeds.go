@@ -6,10 +6,10 @@
 //
 // Every list goes through the same steps, whatever its source:
 //
-//	download.go  fetches and parses it, within the publisher's rate limit; crowdsec.go does so for CrowdSec
-//	impact.go    finds the legitimate senders on it and compares it with the previous version
-//	activate.go  activates it, or holds it until an operator approves it
-//	store.go     writes it to a file and to the block table, exempting known senders
+//	download.go              fetches and parses it, within the publisher's rate limit; crowdsec.go does so for CrowdSec
+//	false_positive_check.go  finds the legitimate senders on it and compares it with the previous version
+//	activate.go              activates it, or holds it until an operator approves it
+//	store.go                 writes it to a file and to the block table, exempting known senders
 //
 // After any failure, the last good list stays active. It expires a week after it was last confirmed to be current, or
 // immediately when its source is removed from the config. source_record.go defines the state that survives restarts.

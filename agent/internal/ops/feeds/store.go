@@ -46,7 +46,7 @@ type StoreOptions struct {
 }
 
 func NewStore(o StoreOptions) *Store {
-	f := &Store{opts: o, dir: filepath.Join(filepath.Dir(o.Config.State), store.FeedDir)}
+	f := &Store{opts: o, dir: filepath.Join(filepath.Dir(o.Config.StatePath), store.FeedDir)}
 	f.initFetcher()
 	o.State.OnRecreate(f.rewriteAll)
 	return f

@@ -68,7 +68,7 @@ func NewCollector(o CollectorOptions) *Collector {
 	}
 	m := &Collector{opts: o}
 	m.Notifier = New(Options{
-		Node: o.Node, Channels: configuredChannels(o.Config, o.Node), Topics: topics, Saved: o.State.TakeSaved(stateFileKey), ScheduleSave: o.State.ScheduleCommit, OnSent: m.announceToPeers, Log: o.Log,
+		Node: o.Node, Channels: configuredChannels(o.Config, o.Node), Topics: topics, Saved: o.State.TakePersistedValue(stateFileKey), ScheduleSave: o.State.ScheduleCommit, OnSent: m.announceToPeers, Log: o.Log,
 	})
 	o.State.Register(stateFileKey, m.Notifier.Save)
 	return m

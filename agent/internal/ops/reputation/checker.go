@@ -1,7 +1,7 @@
 // Package reputation monitors whether the site's own IP addresses are listed on DNSBLs. It queries each address once an
 // hour, or less often if there are thousands, and emits an event for each change. Events are kept for a year. The
-// history of each address is kept for many years (history.go), even after it is removed from the config. suitability.go
-// summarizes that history for an operator who wants to assign the address to a customer.
+// history of each address is kept for many years (history.go), even after it is removed from the config.
+// address_assessment.go summarizes that history for an operator who wants to assign the address to a customer.
 //
 // A failed query changes nothing: an address counts as delisted only when the DNSBL reports that or has not responded
 // for a month. In an IPv6 network, one address per /64 is monitored, because DNSBLs list whole /64s.

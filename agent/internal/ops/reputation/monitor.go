@@ -42,7 +42,7 @@ type Monitor struct {
 // domains.
 func NewMonitor(cfg *config.Config, lists *dnslist.Engine, dns Resolver, mxs *allowlist.OwnMXs, k *store.Writer, now func() time.Time, hook func(now time.Time, args ...string), log *slog.Logger) (*Monitor, error) {
 	r := &Monitor{state: k, hook: hook, log: log, Host: newMailHost(cfg, dns, mxs)}
-	saved, history := k.TakeSaved(statusStateKey), k.TakeSaved(historyStateKey)
+	saved, history := k.TakePersistedValue(statusStateKey), k.TakePersistedValue(historyStateKey)
 	if len(cfg.DNS.OwnPrefixes) == 0 || lists == nil {
 		return r, nil
 	}

@@ -16,6 +16,6 @@
 // A [Responder] (responder.go) implements tell_blocked with this server. The kernel reports at most 20 SYNs per second
 // from blocked sources. If a source is eligible for an explanation, the Responder invites it: the kernel passes its
 // retransmitted SYN and redirects the connection to the Server, so the MTA never sees it (see [bpf.Shield.AnswerAt]).
-// safety_check.go detects when replies would cause harm, rejection_text.go builds the reply texts, and token.go signs
-// the link in them.
+// reply_preconditions.go detects when replies would cause harm, rejection_text.go builds the reply texts, and token.go
+// signs the link in them.
 package responder

@@ -57,7 +57,7 @@ func NewPage(o PageOptions) *Page {
 		return nil
 	}
 	p := &Page{opts: o}
-	if err := json.Unmarshal(o.State.TakeSaved(pageStateKey), &p.saved); err != nil || len(p.saved.SigningKey) == 0 {
+	if err := json.Unmarshal(o.State.TakePersistedValue(pageStateKey), &p.saved); err != nil || len(p.saved.SigningKey) == 0 {
 		p.saved, p.dirty = pageState{SigningKey: make([]byte, 32)}, true
 		_, _ = rand.Read(p.saved.SigningKey) // crypto/rand.Read never fails
 	}

@@ -127,7 +127,7 @@ func (e *excerptBuilder) copyPhrase(rest string) int {
 	}
 	p := publicPhrases[best]
 	e.outputWords = append(e.outputWords, p.text)
-	e.sawOffence = e.sawOffence || p.kind != phraseContext
+	e.sawOffence = e.sawOffence || p.kind != phraseKindServerAction
 	e.sawFailedLogin = e.sawFailedLogin || p.kind == phraseFailedLogin
 	return len(p.text)
 }
@@ -204,9 +204,9 @@ func endsWord(s string, n int) bool {
 type phraseKind uint8
 
 const (
-	phraseContext     phraseKind = iota // the phrase describes the server's action
-	phraseOffence                       // the phrase describes an offence by the source
-	phraseFailedLogin                   // the phrase describes a failed login by the source
+	phraseKindServerAction phraseKind = iota // the phrase describes the server's action
+	phraseOffence                            // the phrase describes an offence by the source
+	phraseFailedLogin                        // the phrase describes a failed login by the source
 )
 
 // publicPhrases are the log phrases that may be shown to third parties. None of them can be a mailbox, login or host
@@ -216,13 +216,13 @@ var publicPhrases = []struct {
 	kind phraseKind
 }{
 	// Phrases logged by Postfix.
-	{"NOQUEUE: reject: RCPT from", phraseContext},
-	{"reject: RCPT from", phraseContext},
-	{"reject: DATA from", phraseContext},
-	{"reject: VRFY from", phraseContext},
-	{"milter-reject: END-OF-MESSAGE from", phraseContext},
-	{"milter-reject: RCPT from", phraseContext},
-	{"Recipient address rejected:", phraseContext},
+	{"NOQUEUE: reject: RCPT from", phraseKindServerAction},
+	{"reject: RCPT from", phraseKindServerAction},
+	{"reject: DATA from", phraseKindServerAction},
+	{"reject: VRFY from", phraseKindServerAction},
+	{"milter-reject: END-OF-MESSAGE from", phraseKindServerAction},
+	{"milter-reject: RCPT from", phraseKindServerAction},
+	{"Recipient address rejected:", phraseKindServerAction},
 	{"User unknown in local recipient table", phraseOffence},
 	{"User unknown in virtual mailbox table", phraseOffence},
 	{"User unknown in virtual alias table", phraseOffence},
@@ -254,7 +254,7 @@ var publicPhrases = []struct {
 	{"Blocked by SpamAssassin", phraseOffence},
 
 	// Phrases logged by Exim.
-	{"rejected RCPT", phraseContext},
+	{"rejected RCPT", phraseKindServerAction},
 	{"Unrouteable address", phraseOffence},
 	{"Unknown user", phraseOffence},
 	{"No such user", phraseOffence},
@@ -273,8 +273,8 @@ var publicPhrases = []struct {
 	{"AUTH command used when not advertised", phraseOffence},
 
 	// Phrases logged by Sendmail.
-	{"ruleset=check_rcpt,", phraseContext},
-	{"ruleset=check_relay,", phraseContext},
+	{"ruleset=check_rcpt,", phraseKindServerAction},
+	{"ruleset=check_relay,", phraseKindServerAction},
 	{"Relaying denied", phraseOffence},
 	{"AUTH failure", phraseFailedLogin},
 	{"possible SMTP attack:", phraseOffence},
@@ -284,7 +284,7 @@ var publicPhrases = []struct {
 	{"did not issue MAIL/EXPN/VRFY/ETRN during connection", phraseOffence},
 
 	// Phrases logged by OpenSMTPD.
-	{"smtp failed-command", phraseContext},
+	{"smtp failed-command", phraseKindServerAction},
 	{"smtp bad-input", phraseOffence},
 	{"Invalid recipient", phraseOffence},
 	{"user unknown", phraseOffence},

@@ -100,7 +100,8 @@ func (t *originTrust) refreshOrigin(origin uint16, now time.Time) {
 	_ = t.enforcer.refresh(ceilUnix32(now), keys...) // failed kernel updates are retried later
 }
 
-// applyOriginClears recomputes up to which timestamp each node's entries are void, and updates the kernel accordingly.
+// applyOriginClears recomputes the cutoff timestamp of each node and updates the kernel. A node's entries up to its
+// cutoff are void.
 func (t *originTrust) applyOriginClears(now time.Time) {
 	if len(t.store.originClears.list) == 0 {
 		return

@@ -5,9 +5,9 @@
 //	for _, line := range m.Lines { ... }
 //	for _, c := range m.Compromised { ... c.Login, c.SpamQueueIDs[0] ... }
 //
-// The same options always produce the same log. Legitimate behavior that looks suspicious is defined in legitimate.go
-// and bulk.go, and the attacks are in compromised.go. All addresses and domains are reserved for documentation and
-// benchmarks (RFC 5737, 3849, 2544, 2606).
+// The same options always produce the same log. Legitimate behavior that looks suspicious is defined in
+// legitimate_users.go and bulk_senders.go, and the attacks are in compromised_accounts.go. All addresses and domains
+// are reserved for documentation and benchmarks (RFC 5737, 3849, 2544, 2606).
 package month
 
 import (

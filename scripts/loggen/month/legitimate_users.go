@@ -57,7 +57,7 @@ func (g *generator) newTrip(from, to int) func(time.Time) (client, bool) {
 
 func isWorkingDay(d int) bool {
 	w := dayStart(d).Weekday()
-	return w != time.Saturday && w != time.Sunday && (d < 23 || d > 25) // December 24 to 26 are holidays
+	return w != time.Saturday && w != time.Sunday && (d < 23 || d > 25) // d counts from 0; December 24 to 26 are holidays
 }
 
 // addDailyActivity generates every user's routine messages and mailbox logins for the whole month.

@@ -19,20 +19,20 @@ import (
 //	q.Rejections[0].By     // mx1.example.org, 192.0.2.25
 //	q.Rejections[0].Reply  // 550 5.1.1 User unknown
 
-// Kind is the type of input in a helpdesk query, such as an IP address or a pasted bounce.
-type Kind uint8
+// QuestionKind is the type of input in a helpdesk query, such as an IP address or a pasted bounce.
+type QuestionKind uint8
 
 // These are the kinds of input that ParseQuestion distinguishes.
 const (
-	Text    Kind = iota // pasted text, such as a bounce
-	Address             // an IP address or a CIDR prefix
-	Name                // a host name or a mail domain
-	Mailbox             // an email address
+	Text    QuestionKind = iota // pasted text, such as a bounce
+	Address                     // an IP address or a CIDR prefix
+	Name                        // a host name or a mail domain
+	Mailbox                     // an email address
 )
 
 // Question is the parsed form of a helpdesk query: the address, name or pasted text that support staff want diagnosed.
 type Question struct {
-	Kind    Kind
+	Kind    QuestionKind
 	Prefix  netip.Prefix // set if Kind is Address
 	Name    string       // host name or domain in lower-case ASCII; set if Kind is Name or Mailbox
 	Mailbox string       // the email address as it was written
