@@ -37,16 +37,6 @@ const (
 	FaultArrivalBudget
 )
 
-// Place is the former name of [Cursor].
-//
-// Deprecated: Use Cursor.
-type Place = Cursor
-
-// What is the former name of [ChangeKind].
-//
-// Deprecated: Use ChangeKind.
-type What = ChangeKind
-
 // Place is the former name of [Entry.Cursor].
 //
 // Deprecated: Use Entry.Cursor.

@@ -22,7 +22,12 @@ type Change struct {
 }
 
 // ChangeKind is the kind of a Change.
-type ChangeKind string
+type ChangeKind = What
+
+// What is the former name of [ChangeKind]. It remains the defined type, so that released signatures are unchanged.
+//
+// Deprecated: Use ChangeKind.
+type What string
 
 // These are the kinds of a Change.
 const (

@@ -80,7 +80,12 @@ func (o *Order) validate() error {
 }
 
 // OrderSummary reports the outcome of a bulk request of blocks, unblocks and allows (POST /v1/orders).
-type OrderSummary struct {
+type OrderSummary = Ordered
+
+// Ordered is the former name of [OrderSummary]. It remains the defined type, so that released signatures are unchanged.
+//
+// Deprecated: Use OrderSummary.
+type Ordered struct {
 	Done      int       `json:"done"`                // number of changes applied
 	Cancelled int       `json:"cancelled,omitempty"` // number of blocks cancelled by unblocks
 	Ended     int       `json:"ended,omitempty"`     // number of changes skipped because they had already expired

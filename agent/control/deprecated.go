@@ -73,11 +73,6 @@ type LogsLookedAt = LogSearchExtent
 // Deprecated: Use DelistDenial.
 type Stays = DelistDenial
 
-// Ordered is the former name of [OrderSummary].
-//
-// Deprecated: Use OrderSummary.
-type Ordered = OrderSummary
-
 // Complained is the former name of [ComplaintResult].
 //
 // Deprecated: Use ComplaintResult.

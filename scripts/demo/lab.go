@@ -61,7 +61,7 @@ func startServers(ctx context.Context, l *lab.Lab, top *lab.Topology) ([]*mailHo
 			return nil, err
 		}
 		hosts[i] = h
-		o := lab.Options{Hostname: name + ".example.org", Resolver: lab.Router4.String(), MainCf: map[string]string{
+		o := lab.Options{Hostname: name + ".example.org", Resolver: lab.Router4.String(), Main: map[string]string{
 			"smtpd_recipient_restrictions": "reject_unlisted_recipient, reject_rbl_client " + dnsblZone,
 		}}
 		all.Go(func() {
@@ -118,8 +118,8 @@ func runDictionaryAttack(ctx context.Context, clientHost *lab.Host, attackers []
 		names = append(names, fmt.Sprintf("<guess%d@example.org>", i))
 	}
 	o := lab.DictionaryOptions{
-		ClientOptions: lab.ClientOptions{ConnectTimeout: 4 * time.Second, ReplyTimeout: 20 * time.Second, ContinueAfterTimeout: true},
-		Recipients:    1e6, PerSession: 1, Rcpt: []string{strings.Join(names, "\r\nRCPT TO:")}, Pause: 100 * time.Millisecond,
+		Talk:       lab.Talk{Connect: 4 * time.Second, Reply: 20 * time.Second, Persist: true},
+		Recipients: 1e6, PerSession: 1, Rcpt: []string{strings.Join(names, "\r\nRCPT TO:")}, Pause: 100 * time.Millisecond,
 	}
 	lab.RunClients(ctx, attackers, len(attackers), func(ctx context.Context, a netip.Addr) lab.Result {
 		return lab.RunDictionaryAttack(ctx, clientHost, a, smtpAddr(0), o)

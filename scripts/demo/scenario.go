@@ -169,7 +169,7 @@ func (s *scenario) triggerDNSBLReject(ctx context.Context, i int) error {
 	}
 	r := lab.RunDictionaryAttack(ctx, s.clientHost, listedAddr, smtpAddr(i), lab.DictionaryOptions{Recipients: 1, Rcpt: []string{"<user1@example.org>"}})
 	if r.Rejected == 0 {
-		return fmt.Errorf("%s does not refuse %s: %s", s.hosts[i].name, listedAddr, r.LastReply)
+		return fmt.Errorf("%s does not refuse %s: %s", s.hosts[i].name, listedAddr, r.Last)
 	}
 	return nil
 }

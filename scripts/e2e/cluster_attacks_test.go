@@ -409,7 +409,7 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	t.Logf("%d bogus blocks: %d enforced where no mail goes, none where it does; %d rounds of mail went through meanwhile", total, blocks(idle)-before[idle], rounds)
 	// Blocks from the other nodes still replicate.
 	a := c.nextSources(1)[0]
-	lab.RunDictionaryAttack(ctx, c.topology.Net, a, mail[0].smtpAddr(a), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
+	lab.RunDictionaryAttack(ctx, c.topology.Net, a, mail[0].smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
 	c.awaitDropping(all, true, a)
 
 	idle.mustCtl("origin", "clear", malicious.name)

@@ -45,8 +45,8 @@ func TestBlockReasonsSurviveOriginFailure(t *testing.T) {
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
 
-	lab.RunDictionaryAttack(t.Context(), c.topology.Net, src[0], first.smtpAddr(src[0]), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
-	lab.RunDictionaryAttack(t.Context(), c.topology.Net, src[1], first.smtpAddr(src[1]), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 3})
+	lab.RunDictionaryAttack(t.Context(), c.topology.Net, src[0], first.smtpAddr(src[0]), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
+	lab.RunDictionaryAttack(t.Context(), c.topology.Net, src[1], first.smtpAddr(src[1]), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 3})
 	var made [2]control.Why
 	var reasons [2]string
 	for i, a := range src {
@@ -99,7 +99,7 @@ func TestBlockReasonsReplicateInMixedVersionCluster(t *testing.T) {
 	src := lab.Sources(lab.Attack4, 4)
 	attack := func(r *rig, a netip.Addr) {
 		t.Helper()
-		lab.RunDictionaryAttack(t.Context(), c.topology.Net, a, r.smtpAddr(a), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
+		lab.RunDictionaryAttack(t.Context(), c.topology.Net, a, r.smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
 		r.awaitBlock(a)
 	}
 	for i, r := range c.nodes[:3] {

@@ -275,12 +275,12 @@ func (c *cluster) testNoPersonalDataOnWire() wireCapture {
 	}
 	first, second, last := c.nodes[0], c.nodes[1], c.nodes[len(c.nodes)-1]
 	src := c.nextSources(6)
-	harvester := lab.ClientOptions{ReplyTimeout: shortTimeouts.ReplyTimeout, Helo: "dialup.harvester.example.com", From: "<collector@harvester.example.com>"}
-	legitimate := lab.ClientOptions{Helo: "mail.partner.example.net", From: "<alice.cooper@partner.example.net>"}
+	harvester := lab.Talk{Reply: shortTimeouts.Reply, Helo: "dialup.harvester.example.com", From: "<collector@harvester.example.com>"}
+	legitimate := lab.Talk{Helo: "mail.partner.example.net", From: "<alice.cooper@partner.example.net>"}
 	// Generate attacks and deliveries that put distinctive names into the logs.
 	var offenders sync.WaitGroup
 	offenders.Go(func() {
-		lab.RunDictionaryAttack(ctx, c.topology.Net, src[0], first.smtpAddr(src[0]), lab.DictionaryOptions{ClientOptions: harvester, Recipients: 40})
+		lab.RunDictionaryAttack(ctx, c.topology.Net, src[0], first.smtpAddr(src[0]), lab.DictionaryOptions{Talk: harvester, Recipients: 40})
 	})
 	offenders.Go(func() {
 		for i, n := range []int{5, 8} { // too few on either node alone to cause a block
@@ -288,7 +288,7 @@ func (c *cluster) testNoPersonalDataOnWire() wireCapture {
 			for k := range n {
 				guesses = append(guesses, fmt.Sprintf("<%s%d%d@example.org>", []string{"heinrich", "magdalena", "siegfried", "walburga"}[k%4], i, k))
 			}
-			lab.RunDictionaryAttack(ctx, c.topology.Net, src[1], c.nodes[i].smtpAddr(src[1]), lab.DictionaryOptions{ClientOptions: harvester, Recipients: n, Rcpt: guesses})
+			lab.RunDictionaryAttack(ctx, c.topology.Net, src[1], c.nodes[i].smtpAddr(src[1]), lab.DictionaryOptions{Talk: harvester, Recipients: n, Rcpt: guesses})
 		}
 	})
 	submission := netip.AddrPortFrom(first.smtpAddr(src[2]).Addr(), 587)
@@ -297,15 +297,15 @@ func (c *cluster) testNoPersonalDataOnWire() wireCapture {
 		users = append(users, []string{"postbote", "hausmeister", "sekretariat", "buchhaltung", "geschaeftsleitung"}[i%5]+strconv.Itoa(i)+"@example.org")
 	}
 	offenders.Go(func() {
-		lab.RunSASLBruteForce(ctx, c.topology.Net, src[2], submission, lab.SASLOptions{ClientOptions: harvester, Attempts: len(users), Users: users})
+		lab.RunSASLBruteForce(ctx, c.topology.Net, src[2], submission, lab.SASLOptions{Talk: harvester, Attempts: len(users), Users: users})
 	})
 	offenders.Go(func() {
-		lab.RelayProbe(ctx, c.topology.Net, src[3], second.smtpAddr(src[3]), lab.RelayOptions{ClientOptions: harvester, Attempts: 10, Rcpt: "<victim@elsewhere.example.com>"})
+		lab.RelayProbe(ctx, c.topology.Net, src[3], second.smtpAddr(src[3]), lab.RelayOptions{Talk: harvester, Attempts: 10, Rcpt: "<victim@elsewhere.example.com>"})
 	})
-	lab.RunDictionaryAttack(ctx, c.topology.Net, src[4], second.smtpAddr(src[4]), lab.DictionaryOptions{ClientOptions: harvester, Recipients: 1, Rcpt: []string{"<" + spamtrapAddr + ">"}})
+	lab.RunDictionaryAttack(ctx, c.topology.Net, src[4], second.smtpAddr(src[4]), lab.DictionaryOptions{Talk: harvester, Recipients: 1, Rcpt: []string{"<" + spamtrapAddr + ">"}})
 	offenders.Wait()
 	for _, r := range []*rig{first, second} {
-		h := lab.SendLegitimateMail(ctx, c.topology.Net, lab.Legitimate4, r.smtpAddr(lab.Legitimate4), lab.LegitimateOptions{ClientOptions: legitimate, Messages: 3, To: []string{"user17@example.org", "user23@example.org"}, Unknown: 3})
+		h := lab.SendLegitimateMail(ctx, c.topology.Net, lab.Legitimate4, r.smtpAddr(lab.Legitimate4), lab.LegitimateOptions{Talk: legitimate, Messages: 3, To: []string{"user17@example.org", "user23@example.org"}, Unknown: 3})
 		if h.Accepted != 3 {
 			t.Fatalf("legitimate sender: %+v", h.Result)
 		}

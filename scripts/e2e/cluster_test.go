@@ -41,7 +41,7 @@ func (c *cluster) testBlockPropagation() {
 			t.Fatalf("%s is dropped before its attack", a)
 		}
 		stop := c.startProbing(a, last)
-		lab.RunDictionaryAttack(ctx, c.topology.Net, a, first.smtpAddr(a), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
+		lab.RunDictionaryAttack(ctx, c.topology.Net, a, first.smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
 		w := first.awaitBlock(a)
 		c.awaitDropping(c.nodes, true, a)
 		knocks := stop()[0]
@@ -68,7 +68,7 @@ func (c *cluster) testBlockPropagation() {
 		c.awaitDropping(c.nodes, false, a)
 		// The unblock also discards the evidence on the attacked node, so a few more events do not block the source
 		// again.
-		lab.RunDictionaryAttack(ctx, c.topology.Net, a, first.smtpAddr(a), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 3})
+		lab.RunDictionaryAttack(ctx, c.topology.Net, a, first.smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 3})
 		first.awaitLogRead()
 		if w := first.why(a); w.Decision.Drop || w.Decision.Rule != block.RuleCleared {
 			t.Errorf("after the unblock: %s", w.Words)
@@ -97,7 +97,7 @@ func (c *cluster) testPartition(apart time.Duration) {
 	drop := map[netip.Addr]bool{}
 	dictionary := func(r *rig, a netip.Addr) {
 		t.Helper()
-		lab.RunDictionaryAttack(ctx, c.topology.Net, a, r.smtpAddr(a), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
+		lab.RunDictionaryAttack(ctx, c.topology.Net, a, r.smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
 		r.awaitBlock(a)
 	}
 	// Make automatic and manual blocks in both groups.

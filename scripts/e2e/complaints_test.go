@@ -56,7 +56,7 @@ func TestMovingMailToJunkFilesComplaint(t *testing.T) {
 func testJunkFolder(t *testing.T, kind lab.Kind, config string) {
 	// The mail server's chroot has neither /usr/bin/mxshieldctl nor /run/mxshield.
 	config = strings.Replace(config, "/usr/bin/mxshieldctl", "/etc/dovecot/complain/mxshieldctl --socket /etc/dovecot/complain/complain.sock", 1)
-	d := daemon{kind: kind, logPath: "log/mail.log", options: lab.Options{Mailboxes: true, ExtraConfig: config}}
+	d := daemon{kind: kind, logPath: "log/mail.log", options: lab.Options{Mailboxes: true, Extra: config}}
 	r := d.newRig(t)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -91,7 +91,7 @@ func testJunkFolder(t *testing.T, kind lab.Kind, config string) {
 	}
 
 	sender := netip.MustParseAddr("198.18.7.7")
-	if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ReplyTimeout: waitTimeout}}); x.Accepted != 1 {
+	if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{Talk: lab.Talk{Reply: waitTimeout}}); x.Accepted != 1 {
 		t.Fatalf("the mail was not accepted: %+v", x)
 	}
 	r.awaitLogRead()
@@ -173,7 +173,7 @@ func TestComplainAboutDeliveredMessage(t *testing.T) {
 	r := d.newRig(t)
 	r.start()
 	sender := netip.MustParseAddr("198.18.7.7")
-	if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ReplyTimeout: waitTimeout}}); x.Accepted != 1 {
+	if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{Talk: lab.Talk{Reply: waitTimeout}}); x.Accepted != 1 {
 		t.Fatalf("the mail was not accepted: %+v", x)
 	}
 	r.awaitLogRead()
@@ -213,7 +213,7 @@ func TestComplainWorksWithOtherMTAs(t *testing.T) {
 			r := d.newRig(t)
 			r.start()
 			sender := netip.MustParseAddr("198.18.7.7")
-			if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ReplyTimeout: waitTimeout}}); x.Accepted != 1 {
+			if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, sender, mxAddr, lab.LegitimateOptions{Talk: lab.Talk{Reply: waitTimeout}}); x.Accepted != 1 {
 				t.Fatalf("the mail was not accepted: %+v", x)
 			}
 			r.awaitLogRead()

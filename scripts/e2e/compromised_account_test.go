@@ -18,7 +18,7 @@ import (
 // operator must be warned, the hook must run once, and the queue IDs that `accounts queue` prints must cover all of the
 // spam and no other mail.
 func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
-	r := newRig(t, lab.Options{MainCf: map[string]string{
+	r := newRig(t, lab.Options{Main: map[string]string{
 		"default_transport": "virtual:",                                        // bounces all recipients
 		"transport_maps":    "inline:{ { example.com = smtp:[127.0.0.1]:1 } }", // defers: no listener
 	}}, "")
@@ -29,7 +29,7 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 	r.writeConfig("account_hook: " + hook + "\nunlock_hook: " + hook + "\n")
 	r.start()
 	send := func(user int, from netip.Addr, to string) {
-		o := lab.LegitimateOptions{ClientOptions: longTimeouts, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{to}}
+		o := lab.LegitimateOptions{Talk: longTimeouts, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{to}}
 		if x := lab.SendLegitimateMail(t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted != 1 {
 			t.Fatalf("%s could not send to %s: %+v", from, to, x)
 		}
@@ -101,7 +101,7 @@ func TestShippedHooksLockAndUnlockAccount(t *testing.T) {
 		cat /tmp/conf >/etc/dovecot/dovecot.conf
 		doveadm reload`)
 	sends := func(user int) bool {
-		o := lab.LegitimateOptions{ClientOptions: longTimeouts, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{"user3@example.org"}}
+		o := lab.LegitimateOptions{Talk: longTimeouts, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{"user3@example.org"}}
 		return lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, submissionAddr, o).Accepted == 1
 	}
 	r.eventually("both can send", func() bool { return sends(1) && sends(2) })

@@ -31,7 +31,7 @@ func TestCompromisedWebSiteIsIdentified(t *testing.T) {
 	} else if err != nil {
 		t.Fatal(err)
 	}
-	m, err := lab.StartDaemon(t.Context(), r.host, lab.KindExim, root, filepath.Join(r.dir, "mta"), lab.Options{ExtraConfig: "log_selector = +arguments +pid\n"})
+	m, err := lab.StartDaemon(t.Context(), r.host, lab.KindExim, root, filepath.Join(r.dir, "mta"), lab.Options{Extra: "log_selector = +arguments +pid\n"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -51,7 +51,7 @@ func serveContentFilter(c net.Conn, verdicts map[string]string) {
 // its source a penalty instead of a credit, although Postfix accepted it. A source that sends mostly clean mail is not
 // blocked.
 func TestSpamDiscardedByContentFilterLeadsToBlock(t *testing.T) {
-	r := newRig(t, lab.Options{MainCf: map[string]string{"content_filter": "smtp:[127.0.0.1]:10024"}}, "")
+	r := newRig(t, lab.Options{Main: map[string]string{"content_filter": "smtp:[127.0.0.1]:10024"}}, "")
 	r.serveTCP("127.0.0.1:10024", func(c net.Conn) {
 		serveContentFilter(c, map[string]string{"buy-this": "spam", "an-exe": "BANNED: .exe"})
 	})
@@ -61,7 +61,7 @@ func TestSpamDiscardedByContentFilterLeadsToBlock(t *testing.T) {
 	sent := 0
 	message := func(from netip.Addr, text string) {
 		t.Helper()
-		replies := lab.SendCommands(t.Context(), r.topology.Net, from, mxAddr, lab.ClientOptions{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<user2@example.org>",
+		replies := lab.SendCommands(t.Context(), r.topology.Net, from, mxAddr, lab.Talk{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<user2@example.org>",
 			"DATA", "Subject: x\r\n\r\n" + text + "\r\n.", "QUIT"})
 		if len(replies) < 5 || !strings.HasPrefix(replies[4], "250 2.0.0 Ok: queued") {
 			t.Fatalf("%s: replies %q", from, replies)
@@ -105,7 +105,7 @@ func TestSpamDiscardedByContentFilterLeadsToBlock(t *testing.T) {
 // the unknown ones. These bounces must count as if Postfix had rejected the recipients. A source that also sends to
 // valid recipients is not blocked for occasional bounces.
 func TestBouncedRecipientsCountAsDictionaryAttack(t *testing.T) {
-	r := newRig(t, lab.Options{MainCf: map[string]string{"virtual_mailbox_maps": "static:all", "virtual_transport": "smtp:[127.0.0.1]:2525"}}, "")
+	r := newRig(t, lab.Options{Main: map[string]string{"virtual_mailbox_maps": "static:all", "virtual_transport": "smtp:[127.0.0.1]:2525"}}, "")
 	r.serveTCP("127.0.0.1:2525", func(c net.Conn) { serveContentFilter(c, nil) })
 	r.start()
 	src := lab.Sources(lab.Attack4, 2)
@@ -113,7 +113,7 @@ func TestBouncedRecipientsCountAsDictionaryAttack(t *testing.T) {
 	sent := 0
 	message := func(from netip.Addr, to string) {
 		t.Helper()
-		replies := lab.SendCommands(t.Context(), r.topology.Net, from, mxAddr, lab.ClientOptions{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<" + to + "@example.org>",
+		replies := lab.SendCommands(t.Context(), r.topology.Net, from, mxAddr, lab.Talk{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<" + to + "@example.org>",
 			"DATA", "Subject: x\r\n\r\nhello\r\n.", "QUIT"})
 		if len(replies) < 5 || !strings.HasPrefix(replies[4], "250 2.0.0 Ok: queued") {
 			t.Fatalf("%s: replies %q", from, replies)

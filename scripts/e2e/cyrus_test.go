@@ -40,14 +40,14 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 	r := d.newRig(t)
 	r.start()
 	ctx, net, v := t.Context(), r.topology.Net, victim.String()
-	patient := lab.ClientOptions{ReplyTimeout: waitTimeout}
+	patient := lab.Talk{Reply: waitTimeout}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	var want expectations
 	busy := make(chan struct{}, 6)
 	// try logs in concurrently and expects one event for each reply that the client received.
 	try := func(what string, from netip.Addr, to netip.AddrPort, event string, o lab.MailboxOptions) {
-		o.ClientOptions = patient
+		o.Talk = patient
 		busy <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-busy }()
@@ -145,7 +145,7 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 		l := cyrusLogins[i]
 		wg.Go(func() {
 			lab.RunMailboxBruteForce(brutes, net, from, l.to, lab.MailboxOptions{
-				ClientOptions: lab.ClientOptions{ConnectTimeout: time.Second, ReplyTimeout: 2 * time.Second}, Attempts: 40, PerSession: 2, Mechanism: l.mechanism})
+				Talk: lab.Talk{Connect: time.Second, Reply: 2 * time.Second}, Attempts: 40, PerSession: 2, Mechanism: l.mechanism})
 		})
 	}
 	for _, from := range heavy {

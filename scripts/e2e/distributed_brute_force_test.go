@@ -50,7 +50,7 @@ func (s *sprayAttack) runRound(n int) {
 		slots <- struct{}{}
 		all.Go(func() {
 			defer func() { <-slots }()
-			o := lab.SASLOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: time.Second, ReplyTimeout: 5 * time.Second}, Attempts: 1, PerSession: 1, Users: []string{"user1@example.org"}}
+			o := lab.SASLOptions{Talk: lab.Talk{Connect: time.Second, Reply: 5 * time.Second}, Attempts: 1, PerSession: 1, Users: []string{"user1@example.org"}}
 			if x := lab.RunSASLBruteForce(s.t.Context(), s.topology.Net, a, s.hosts[(i+n)%len(s.hosts)], o); x.Rejected > 0 {
 				s.mu.Lock()
 				defer s.mu.Unlock()
@@ -94,7 +94,7 @@ func (s *sprayAttack) run() {
 func (s *sprayAttack) startOwnerLogins(ctx context.Context) (done func()) {
 	var all sync.WaitGroup
 	logIn := func(from netip.Addr, i int) {
-		o := lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: 5 * time.Second, ReplyTimeout: waitTimeout}, User: "user1@example.org", Password: "secret"}
+		o := lab.LegitimateOptions{Talk: lab.Talk{Connect: 5 * time.Second, Reply: waitTimeout}, User: "user1@example.org", Password: "secret"}
 		if x := lab.SendLegitimateMail(s.t.Context(), s.topology.Net, from, s.hosts[i%len(s.hosts)], o); x.Accepted != 1 {
 			s.t.Errorf("the owner cannot send from %s: %+v", from, x)
 		}
@@ -128,7 +128,7 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 	s.run()
 	cancel()
 	done()
-	if x := lab.RunSASLBruteForce(t.Context(), r.topology.Net, lab.Legitimate4, submissionAddr, lab.SASLOptions{ClientOptions: longTimeouts, Attempts: 1, Users: []string{"user1@example.org"}}); x.Rejected != 1 {
+	if x := lab.RunSASLBruteForce(t.Context(), r.topology.Net, lab.Legitimate4, submissionAddr, lab.SASLOptions{Talk: longTimeouts, Attempts: 1, Users: []string{"user1@example.org"}}); x.Rejected != 1 {
 		t.Errorf("wrong password from the usual address: %+v", x)
 	}
 	r.awaitLogRead()
@@ -159,7 +159,7 @@ func TestDistributedBruteForceAcrossCluster(t *testing.T) {
 	var hosts []netip.AddrPort
 	for i, r := range c.nodes {
 		hosts = append(hosts, netip.AddrPortFrom(lab.MXAddr4(i), 587))
-		o := lab.LegitimateOptions{ClientOptions: longTimeouts, User: "user1@example.org", Password: "secret"}
+		o := lab.LegitimateOptions{Talk: longTimeouts, User: "user1@example.org", Password: "secret"}
 		if x := lab.SendLegitimateMail(t.Context(), c.topology.Net, lab.Legitimate4, hosts[i], o); x.Accepted != 1 {
 			t.Fatalf("user1 cannot log in: %+v", x)
 		}

@@ -68,11 +68,11 @@ func TestLargeProvidersAreAllowlistedBySPFAndDomain(t *testing.T) {
 		return len(s.Senders) == 2 && s.Senders[0].Ranges > 0
 	})
 	for _, a := range []netip.Addr{google, yahoo} {
-		if res := lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 500, PerSession: 50}); res.Rejected < 500 || res.Blocked() {
+		if res := lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 500, PerSession: 50}); res.Rejected < 500 || res.Blocked() {
 			t.Fatalf("invalid test setup: %+v", res)
 		}
 	}
-	lab.RunDictionaryAttack(ctx, r.topology.Net, impostor, mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30, PerSession: 15})
+	lab.RunDictionaryAttack(ctx, r.topology.Net, impostor, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30, PerSession: 15})
 	r.awaitBlock(impostor)
 	r.awaitLogRead()
 	for a, rule := range map[netip.Addr]string{google: "spf:google.example", yahoo: "domain:yahoo.example"} {

@@ -293,7 +293,7 @@ func TestPostscreenDNSBLBlocksOnlyWhenEnforced(t *testing.T) {
 		t.Run(action, func(t *testing.T) {
 			o := postfixWithDNSBL(controlDNSBL)
 			o.Postscreen = true
-			maps.Copy(o.MainCf, map[string]string{
+			maps.Copy(o.Main, map[string]string{
 				"postscreen_dnsbl_sites": mtaDNSBL + "*2", "postscreen_dnsbl_threshold": "2", "postscreen_dnsbl_action": action,
 			})
 			r := newRig(t, o, resolverOnlyConfig)
@@ -303,7 +303,7 @@ func TestPostscreenDNSBLBlocksOnlyWhenEnforced(t *testing.T) {
 			r.start()
 			if action == "ignore" {
 				for _, a := range src[:2] {
-					if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, a, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 2}); h.Accepted != 2 {
+					if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, a, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 2}); h.Accepted != 2 {
 						t.Errorf("postscreen rejected the client: %+v", h.Result)
 					}
 				}
@@ -346,8 +346,8 @@ acl_check_rcpt:
 func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 	t.Parallel()
 	for _, d := range []daemon{
-		{name: "exim", kind: lab.KindExim, logPath: eximLog, options: lab.Options{ExtraConfig: eximDNSBLConfig}},
-		{name: "sendmail", kind: lab.KindSendmail, logPath: syslogLog, options: lab.Options{ExtraConfig: "FEATURE(`dnsbl', `" + mtaDNSBL + "')dnl\n"}},
+		{name: "exim", kind: lab.KindExim, logPath: eximLog, options: lab.Options{Extra: eximDNSBLConfig}},
+		{name: "sendmail", kind: lab.KindSendmail, logPath: syslogLog, options: lab.Options{Extra: "FEATURE(`dnsbl', `" + mtaDNSBL + "')dnl\n"}},
 	} {
 		t.Run(d.name, func(t *testing.T) {
 			d.agentConfig = resolverOnlyConfig
@@ -366,7 +366,7 @@ func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 				}
 			}
 			// The client reconnects every few seconds until it is dropped.
-			again := lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 10, PerSession: 1, Pause: 3 * time.Second})
+			again := lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 10, PerSession: 1, Pause: 3 * time.Second})
 			if again.Sessions == 0 || again.Accepted > 0 {
 				t.Errorf("%+v", again)
 			}
@@ -384,7 +384,7 @@ func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 // causing blocks.
 func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 	o := postfixWithDNSBL(mtaDNSBL)
-	o.MainCf = map[string]string{
+	o.Main = map[string]string{
 		"virtual_alias_maps":           "inline:{postmaster@example.org=user1@example.org}",
 		"smtpd_recipient_restrictions": "check_recipient_access inline:{postmaster@example.org=permit}, reject_rbl_client " + mtaDNSBL + ", reject_rbl_client " + controlDNSBL,
 	}
@@ -396,7 +396,7 @@ func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 	r.start()
 	deliver := func(a netip.Addr, to ...string) {
 		t.Helper()
-		if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, a, mxAddr, lab.LegitimateOptions{ClientOptions: shortTimeouts, To: to}); h.Accepted != 1 {
+		if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, a, mxAddr, lab.LegitimateOptions{Talk: shortTimeouts, To: to}); h.Accepted != 1 {
 			t.Fatalf("a message of %s to %s is lost: %+v\n%s", a, to, h.Result, r.mustCtl("why", a.String()))
 		}
 		r.awaitLogRead()
@@ -420,7 +420,7 @@ func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 // the host must be able to deliver as soon as the MTA accepts its mail again.
 func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 	o := postfixWithDNSBL(mtaDNSBL)
-	o.MainCf["smtpd_client_restrictions"] += ", reject_rbl_client " + controlDNSBL
+	o.Main["smtpd_client_restrictions"] += ", reject_rbl_client " + controlDNSBL
 	r := newRig(t, o, resolverOnlyConfig)
 	last := lab.Sources(lab.Attack4, 1)[0]
 	before, after := listings{controlDNSBL: listedAs("127.0.0.2", last)}, listings{controlDNSBL: listedAs("127.0.0.2", last), mtaDNSBL: listedAs("127.0.0.4", lab.Legitimate4)}
@@ -435,7 +435,7 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 	r.start()
 	deliver := func() {
 		t.Helper()
-		if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: shortTimeouts, Messages: 2}); h.Accepted != 2 {
+		if h := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: shortTimeouts, Messages: 2}); h.Accepted != 2 {
 			t.Fatalf("its mail is lost: %+v\n%s", h.Result, r.mustCtl("why", lab.Legitimate4.String()))
 		}
 	}
@@ -463,7 +463,7 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 // blocked.
 func TestResidentialListingCausesNoBlocks(t *testing.T) {
 	const residentialDNSBL = "zen.spamhaus.org" // known to return 127.0.0.10 for residential ranges
-	r := newRig(t, lab.Options{AuthOnMX: true, Resolver: mtaResolver, MainCf: map[string]string{
+	r := newRig(t, lab.Options{AuthOnMX: true, Resolver: mtaResolver, Main: map[string]string{
 		"smtpd_client_restrictions": "permit_mynetworks, permit_sasl_authenticated, reject_rbl_client " + residentialDNSBL + ", reject_rbl_client " + controlDNSBL,
 	}}, resolverOnlyConfig)
 	src := lab.Sources(lab.Attack4, 3)
@@ -472,7 +472,7 @@ func TestResidentialListingCausesNoBlocks(t *testing.T) {
 	r.serveSplitDNSBLs(lists.code, lists.code)
 	r.start()
 	for range 3 {
-		h := lab.SendLegitimateMail(t.Context(), r.topology.Net, home, mxAddr, lab.LegitimateOptions{ClientOptions: shortTimeouts, User: "user1@example.org", Password: "secret"})
+		h := lab.SendLegitimateMail(t.Context(), r.topology.Net, home, mxAddr, lab.LegitimateOptions{Talk: shortTimeouts, User: "user1@example.org", Password: "secret"})
 		if h.Accepted != 1 {
 			t.Fatalf("the user cannot send: %+v\n%s", h.Result, r.mustCtl("why", home.String()))
 		}

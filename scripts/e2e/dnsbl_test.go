@@ -100,7 +100,7 @@ const dnsblConfig = `dns:
 `
 
 func postfixWithDNSBL(zone string) lab.Options {
-	return lab.Options{Resolver: "127.0.0.1", MainCf: map[string]string{"smtpd_client_restrictions": "permit_mynetworks, reject_rbl_client " + zone}}
+	return lab.Options{Resolver: "127.0.0.1", Main: map[string]string{"smtpd_client_restrictions": "permit_mynetworks, reject_rbl_client " + zone}}
 }
 
 // TestDNSBLReturningErrorCodeIsSuspended has Postfix reject all clients because it does not filter return codes and the
@@ -112,7 +112,7 @@ func TestDNSBLReturningErrorCodeIsSuspended(t *testing.T) {
 	r.start()
 	src := lab.Sources(lab.Attack4, 5)
 	for _, a := range src {
-		if res := lab.RunDictionaryAttack(t.Context(), r.topology.Net, a, mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 30}); res.Rejected < 30 {
+		if res := lab.RunDictionaryAttack(t.Context(), r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 30}); res.Rejected < 30 {
 			t.Fatalf("Postfix did not reject: %+v", res)
 		}
 	}
@@ -158,7 +158,7 @@ func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 	})
 	r.start()
 	ctx := t.Context()
-	lab.RunDictionaryAttack(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 5})
+	lab.RunDictionaryAttack(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 5})
 	w := r.awaitBlock(src[0])
 	if w.Decision.By.Cause != block.DNSBL || w.Decision.Scope != block.ScopeMX || !strings.Contains(w.Lists+w.Evidence.Words, "bl.example.net") {
 		t.Errorf("%+v", w)
@@ -172,7 +172,7 @@ func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 		t.Errorf("%+v", w)
 	}
 	// A 60-point listing and one rejection score 80 points, below the threshold of 100.
-	lab.RunDictionaryAttack(ctx, r.topology.Net, src[1], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 1})
+	lab.RunDictionaryAttack(ctx, r.topology.Net, src[1], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 1})
 	h := lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
 	r.awaitLogRead()
 	r.eventually("all DNSBL lookups have finished", func() bool { s := r.status(); return s.DNS.Waiting == 0 && s.DNS.Lists[1].Asked >= 4 })

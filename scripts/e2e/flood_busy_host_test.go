@@ -34,7 +34,7 @@ func TestBusyHostIsNotMistakenForFlood(t *testing.T) {
 		for i := range n {
 			sent.Go(func() {
 				from := unknown[i%len(unknown)]
-				if h := lab.SendLegitimateMail(ctx, r.topology.Net, from, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts}); h.Accepted != 1 {
+				if h := lab.SendLegitimateMail(ctx, r.topology.Net, from, mxAddr, lab.LegitimateOptions{Talk: longTimeouts}); h.Accepted != 1 {
 					t.Errorf("%s: %+v", from, h)
 				}
 			})

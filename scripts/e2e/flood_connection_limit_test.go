@@ -44,7 +44,7 @@ var serversWithoutBacklog = []struct {
 		return r
 	}},
 	{"postscreen", func(t *testing.T, flood string) *rig {
-		o := lab.Options{Postscreen: true, ProcessLimit: 20, MainCf: map[string]string{"postscreen_greet_wait": "1s"}}
+		o := lab.Options{Postscreen: true, ProcessLimit: 20, Main: map[string]string{"postscreen_greet_wait": "1s"}}
 		return newRig(t, o, "limits: {flood: "+flood+"}\n")
 	}},
 }
@@ -80,7 +80,7 @@ func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
 			r.eventually("admission control drops unknown clients", func() bool { s := r.status(); return !s.Flood.Since.IsZero() && s.Packets["drop_stranger"] > 0 })
 			r.eventually("the MTA has free connection slots", func() bool { s := r.status(); return s.Flood.Strangers+s.FloodSubmission.Strangers <= 17 })
 			send := func() int {
-				return lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts}).Accepted
+				return lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts}).Accepted
 			}
 			// The known sender may still be deferred during the first seconds.
 			r.eventually("the sender is served", func() bool { return send()+send()+send()+send()+send() == 5 })

@@ -36,7 +36,7 @@ type floodClient struct {
 
 var attacks = []attack{
 	{name: "dictionary", description: "five unknown recipients", session: func(ctx context.Context, c floodClient) {
-		c.recordResult(lab.RunDictionaryAttack(ctx, c.host, c.from, c.to, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 5}))
+		c.recordResult(lab.RunDictionaryAttack(ctx, c.host, c.from, c.to, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 5}))
 	}},
 	{name: "password", description: "three wrong passwords", session: func(ctx context.Context, c floodClient) {
 		c.recordResult(lab.RunSASLBruteForce(ctx, c.host, c.from, c.to, lab.SASLOptions{Attempts: 3}))
@@ -67,7 +67,7 @@ func (c floodClient) recordResult(r lab.Result) {
 
 // withConn connects to the server and calls do. It closes the connection when do returns or ctx is canceled.
 func (c floodClient) withConn(ctx context.Context, do func(conn net.Conn, in *bufio.Reader)) {
-	dial, cancel := context.WithTimeout(ctx, shortTimeouts.ReplyTimeout)
+	dial, cancel := context.WithTimeout(ctx, shortTimeouts.Reply)
 	defer cancel()
 	conn, err := c.host.Dial(dial, c.from, c.to)
 	if err != nil {

@@ -89,7 +89,7 @@ func startAgentDefense(r *rig) runningDefense {
 func (r *rig) verifyDefenseBlocks(guesser netip.Addr, to netip.AddrPort) {
 	r.t.Helper()
 	r.eventually(guesser.String()+" is locked out", func() bool {
-		lab.RunDictionaryAttack(r.t.Context(), r.topology.Net, guesser, to, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30})
+		lab.RunDictionaryAttack(r.t.Context(), r.topology.Net, guesser, to, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30})
 		ctx, cancel := context.WithTimeout(r.t.Context(), 700*time.Millisecond)
 		defer cancel()
 		c, err := r.topology.Net.Dial(ctx, guesser, to)

@@ -173,7 +173,7 @@ func runFloodScenario(t *testing.T, f floodScenario, s defense) *floodResult {
 	}
 	if r.agent != nil {
 		if f.ipv6Spread != "" {
-			lab.SendLegitimateMail(t.Context(), top.Net, lab.Legitimate6, mxAddr6, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 10})
+			lab.SendLegitimateMail(t.Context(), top.Net, lab.Legitimate6, mxAddr6, lab.LegitimateOptions{Talk: longTimeouts, Messages: 10})
 		}
 		r.makeKnownSender()
 		r.kill() // the agent loads its known senders at startup
@@ -276,7 +276,7 @@ func (r *rig) runFlood(f floodScenario, forged netip.Prefix, res *floodResult, e
 			}
 			all.Go(func() {
 				since, took := time.Since(startTime), time.Duration(-1)
-				x := lab.SendLegitimateMail(queue, r.topology.Net, from[i%len(from)], mx, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: waitTimeout, ReplyTimeout: 5 * time.Minute}})
+				x := lab.SendLegitimateMail(queue, r.topology.Net, from[i%len(from)], mx, lab.LegitimateOptions{Talk: lab.Talk{Connect: waitTimeout, Reply: 5 * time.Minute}})
 				if x.Accepted == 1 {
 					took = x.Latencies[0]
 				} else {
@@ -325,7 +325,7 @@ func (f *floodResult) recordLoss(r lab.Result) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
-	case r.Refused+r.ClosedByServer+r.ConnectErrors > 0:
+	case r.Refused+r.Ended+r.ConnectErrors > 0:
 		f.disconnected++
 	case r.Blocked():
 		f.timedOut++

@@ -17,13 +17,13 @@ import (
 
 // guessPasswords tries three wrong passwords on the submission port, as a botnet client would.
 func guessPasswords(ctx context.Context, h *lab.Host, from netip.Addr) lab.Result {
-	return lab.RunSASLBruteForce(ctx, h, from, submissionAddr, lab.SASLOptions{ClientOptions: shortTimeouts, Attempts: 3, PerSession: 3})
+	return lab.RunSASLBruteForce(ctx, h, from, submissionAddr, lab.SASLOptions{Talk: shortTimeouts, Attempts: 3, PerSession: 3})
 }
 
 // submitAsUser logs in as the n-th user from the given address and submits a message. It returns the time that this
 // took, or 0 if the message was not accepted.
 func (r *rig) submitAsUser(n int, from netip.Addr, connect time.Duration) time.Duration {
-	o := lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: connect, ReplyTimeout: waitTimeout}, User: fmt.Sprintf("user%d@example.org", n), Password: "secret"}
+	o := lab.LegitimateOptions{Talk: lab.Talk{Connect: connect, Reply: waitTimeout}, User: fmt.Sprintf("user%d@example.org", n), Password: "secret"}
 	startTime := time.Now()
 	if x := lab.SendLegitimateMail(r.t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted == 0 {
 		return 0
@@ -81,7 +81,7 @@ func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 	if s := r.status(); !s.Flood.Since.IsZero() {
 		t.Errorf("admission control is also active on the MX port: %+v", s.Flood)
 	}
-	if h := lab.SendLegitimateMail(ctx, r.topology.Net, roaming[1], mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts}); h.Accepted != 1 {
+	if h := lab.SendLegitimateMail(ctx, r.topology.Net, roaming[1], mxAddr, lab.LegitimateOptions{Talk: longTimeouts}); h.Accepted != 1 {
 		t.Errorf("unknown client on the MX port: %+v", h)
 	}
 }

@@ -19,7 +19,7 @@ func idleOnMX(ctx context.Context, h *lab.Host, from netip.Addr) lab.Result {
 }
 
 func idleOnPort(ctx context.Context, h *lab.Host, from netip.Addr, to netip.AddrPort) (r lab.Result) {
-	dial, cancel := context.WithTimeout(ctx, shortTimeouts.ReplyTimeout)
+	dial, cancel := context.WithTimeout(ctx, shortTimeouts.Reply)
 	defer cancel()
 	c, err := h.Dial(dial, from, to)
 	if err != nil {
@@ -37,7 +37,7 @@ func idleOnPort(ctx context.Context, h *lab.Host, from netip.Addr, to netip.Addr
 // makeKnownSender delivers enough mail from lab.Legitimate4 to make it a known sender.
 func (r *rig) makeKnownSender() {
 	r.t.Helper()
-	if h := lab.SendLegitimateMail(r.t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 10}); h.Accepted == 0 {
+	if h := lab.SendLegitimateMail(r.t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 10}); h.Accepted == 0 {
 		r.t.Fatalf("%+v", h)
 	}
 	r.awaitLogRead()
@@ -77,7 +77,7 @@ func TestFloodDelaysOnlyUnknownClients(t *testing.T) {
 		t.Errorf("status:\n%s", out)
 	}
 	r.eventually("idle unknown clients have been disconnected", func() bool { return r.status().Flood.Ended > 0 })
-	if h := lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: lab.ClientOptions{ConnectTimeout: waitTimeout, ReplyTimeout: waitTimeout}, Messages: 5}); h.Accepted != 5 {
+	if h := lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: lab.Talk{Connect: waitTimeout, Reply: waitTimeout}, Messages: 5}); h.Accepted != 5 {
 		t.Errorf("the known sender: %+v", h)
 	}
 	if n := r.status().Blocks.Blocks; n != 0 {

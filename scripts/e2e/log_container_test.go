@@ -25,7 +25,7 @@ func TestLogIsFollowedWhenContainerIsRecreated(t *testing.T) {
 	if _, err := time.LoadLocation(zone); err != nil {
 		t.Skip("skipped: ", err)
 	}
-	r := newRig(t, lab.Options{MainCf: map[string]string{"import_environment": "MAIL_CONFIG MAIL_DEBUG MAIL_LOGTAG TZ=UTC"}}, "logs: [{docker: mailserver}]\n")
+	r := newRig(t, lab.Options{Main: map[string]string{"import_environment": "MAIL_CONFIG MAIL_DEBUG MAIL_LOGTAG TZ=UTC"}}, "logs: [{docker: mailserver}]\n")
 	d := newDockerStub(r)
 	d.startContainer("mailserver", "aaaaaaaaaaaa")
 	r.env = append(r.env, "TZ="+zone)
@@ -35,11 +35,11 @@ func TestLogIsFollowedWhenContainerIsRecreated(t *testing.T) {
 	src := lab.Sources(lab.Attack4, 2)
 	legitimate := make(chan lab.LegitimateResult, 1)
 	go func() {
-		legitimate <- lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 20, Interval: 50 * time.Millisecond})
+		legitimate <- lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 20, Interval: 50 * time.Millisecond})
 	}()
 	const few = 5 // too few unknown recipients for a block
 	guess := func(i, n int) {
-		lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[i], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: n})
+		lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[i], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: n})
 	}
 	guess(0, few)
 	r.eventually("the first container's log is read", func() bool { return eventCount(r.why(src[0]), "unknown_recipient") == few })

@@ -50,7 +50,7 @@ var daemons = []daemon{
 		name: "exim", kind: lab.KindExim, logPath: eximLog, user: "user1@example.org", submissionEvent: "auth_success",
 		// PIPE_CONNECT is disabled because it makes this Exim tolerate pregreet from any client, which might have
 		// connected before.
-		options:    lab.Options{ExtraConfig: "log_selector = +smtp_protocol_error +smtp_syntax_error\npipelining_connect_advertise_hosts =\n"},
+		options:    lab.Options{Extra: "log_selector = +smtp_protocol_error +smtp_syntax_error\npipelining_connect_advertise_hosts =\n"},
 		relayEvent: "relay_denied", syntaxEvent: "protocol_error", pregreetEvent: "protocol_error",
 	},
 	{
@@ -65,7 +65,7 @@ var daemons = []daemon{
 	},
 	{
 		name: "dovecot", kind: lab.KindDovecot, logPath: syslogLog, user: "user1@example.org", hasMailboxes: true,
-		options:    lab.Options{Syslog: "traditional", Mailboxes: true, ExtraConfig: "auth_verbose = yes\n"},
+		options:    lab.Options{Syslog: "traditional", Mailboxes: true, Extra: "auth_verbose = yes\n"},
 		relayEvent: "relay_denied",
 	},
 	{
@@ -79,22 +79,22 @@ var daemons = []daemon{
 
 	{
 		name: "exim, everything logged", kind: lab.KindExim, longOnly: true, logPath: eximLog, user: "user1@example.org", submissionEvent: "auth_success",
-		options:    lab.Options{ExtraConfig: "log_selector = +all\n"},
+		options:    lab.Options{Extra: "log_selector = +all\n"},
 		relayEvent: "relay_denied", syntaxEvent: "protocol_error",
 	},
 	{
 		name: "exim by syslog", kind: lab.KindExim, longOnly: true, logPath: syslogLog, user: "user1@example.org", submissionEvent: "auth_success",
-		options:    lab.Options{Syslog: "iso", ExtraConfig: "log_selector = +smtp_protocol_error +smtp_syntax_error +incoming_port +incoming_interface +pid +millisec\n"},
+		options:    lab.Options{Syslog: "iso", Extra: "log_selector = +smtp_protocol_error +smtp_syntax_error +incoming_port +incoming_interface +pid +millisec\n"},
 		relayEvent: "relay_denied", syntaxEvent: "protocol_error",
 	},
 	{
 		name: "exim by syslog without its own stamp", kind: lab.KindExim, longOnly: true, logPath: syslogLog, user: "user1@example.org", submissionEvent: "auth_success",
-		options:    lab.Options{Syslog: "traditional", ExtraConfig: "syslog_timestamp = false\nsyslog_duplication = false\nlog_selector = +smtp_protocol_error +smtp_syntax_error\n"},
+		options:    lab.Options{Syslog: "traditional", Extra: "syslog_timestamp = false\nsyslog_duplication = false\nlog_selector = +smtp_protocol_error +smtp_syntax_error\n"},
 		relayEvent: "relay_denied", syntaxEvent: "protocol_error",
 	},
 	{
 		name: "sendmail, private", kind: lab.KindSendmail, longOnly: true, logPath: syslogLog, user: "user1@mx1.example.org",
-		options:    lab.Options{Syslog: "iso", ExtraConfig: "define(`confPRIVACY_FLAGS', `goaway')dnl\ndefine(`confLOG_LEVEL', `15')dnl\n"},
+		options:    lab.Options{Syslog: "iso", Extra: "define(`confPRIVACY_FLAGS', `goaway')dnl\ndefine(`confLOG_LEVEL', `15')dnl\n"},
 		relayEvent: "relay_denied", pregreetEvent: "pregreet",
 	},
 	{
@@ -103,23 +103,23 @@ var daemons = []daemon{
 	},
 	{
 		name: "dovecot with debug", kind: lab.KindDovecot, longOnly: true, logPath: syslogLog, user: "user1@example.org", hasMailboxes: true,
-		options:    lab.Options{Syslog: "iso", Mailboxes: true, ExtraConfig: "auth_verbose = yes\nauth_debug = yes\nauth_verbose_passwords = plain\n"},
+		options:    lab.Options{Syslog: "iso", Mailboxes: true, Extra: "auth_verbose = yes\nauth_debug = yes\nauth_verbose_passwords = plain\n"},
 		relayEvent: "relay_denied",
 	},
 	{
 		name: "dovecot, quiet", kind: lab.KindDovecot, longOnly: true, logPath: syslogLog, user: "user1@example.org", hasMailboxes: true,
-		options:    lab.Options{Syslog: "iso", Mailboxes: true, MainCf: map[string]string{"syslog_name": "postfix-in", "smtpd_client_port_logging": "yes"}},
+		options:    lab.Options{Syslog: "iso", Mailboxes: true, Main: map[string]string{"syslog_name": "postfix-in", "smtpd_client_port_logging": "yes"}},
 		relayEvent: "relay_denied",
 	},
 	{
 		name: "postfix 3.10 with postscreen", kind: lab.KindDovecot24, longOnly: true, logPath: syslogLog, user: "user1@example.org",
-		options: lab.Options{Syslog: "iso", Postscreen: true, MainCf: map[string]string{
+		options: lab.Options{Syslog: "iso", Postscreen: true, Main: map[string]string{
 			"postscreen_greet_wait": "1s", "syslog_name": "postfix-mx", "smtpd_client_port_logging": "yes"}},
 		relayEvent: "relay_denied", pregreetEvent: "pregreet",
 	},
 	{
 		name: "dovecot 2.4", kind: lab.KindDovecot24, longOnly: true, logPath: syslogLog, user: "user1@example.org", hasMailboxes: true,
-		options:    lab.Options{Syslog: "iso", Mailboxes: true, ExtraConfig: "auth_verbose = yes\nauth_verbose_passwords = plain\n"},
+		options:    lab.Options{Syslog: "iso", Mailboxes: true, Extra: "auth_verbose = yes\nauth_verbose_passwords = plain\n"},
 		relayEvent: "relay_denied",
 	},
 	{
@@ -209,7 +209,7 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 	six := lab.Sources(lab.Attack6, 3)
 	heavy := lab.Sources(netip.MustParsePrefix("198.18.9.0/24"), 2)
 	mailbox := func(port uint16) netip.AddrPort { return netip.AddrPortFrom(lab.MX4, port) }
-	login := lab.ClientOptions{ReplyTimeout: waitTimeout, TLS: d.loginNeedsTLS}
+	login := lab.Talk{Reply: waitTimeout, TLS: d.loginNeedsTLS}
 	var want expectations
 	expect := func(what string, source netip.Addr, event string, count, saw int) {
 		t.Helper()
@@ -227,10 +227,10 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 	var logins [4]lab.Result
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		logins[0] = lab.RunSASLBruteForce(ctx, net, light[2], submissionAddr, lab.SASLOptions{ClientOptions: login, Attempts: 4, PerSession: 2})
+		logins[0] = lab.RunSASLBruteForce(ctx, net, light[2], submissionAddr, lab.SASLOptions{Talk: login, Attempts: 4, PerSession: 2})
 	})
 	wg.Go(func() {
-		logins[1] = lab.RunSASLBruteForce(ctx, net, light[3], submissionAddr, lab.SASLOptions{ClientOptions: login, Attempts: 2, Mechanism: "PLAIN"})
+		logins[1] = lab.RunSASLBruteForce(ctx, net, light[3], submissionAddr, lab.SASLOptions{Talk: login, Attempts: 2, Mechanism: "PLAIN"})
 	})
 	tries := 3
 	if d.delaysFailedLogins {
@@ -255,7 +255,7 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 		x = lab.RunMailboxBruteForce(ctx, net, light[6], mailbox(110), lab.MailboxOptions{Attempts: 1, Users: []string{d.user}, Password: "secret"})
 		want[len(want)-1].count += x.Accepted
 	}
-	n := countRejections(lab.SendCommands(ctx, net, light[7], mxAddr, lab.ClientOptions{}, []string{"EHLO x", "BLURB x", "BLURB y", "QUIT"}))
+	n := countRejections(lab.SendCommands(ctx, net, light[7], mxAddr, lab.Talk{}, []string{"EHLO x", "BLURB x", "BLURB y", "QUIT"}))
 	expect("syntax errors", light[7], d.syntaxEvent, 2, n)
 	if d.pregreetEvent != "" {
 		early := lab.Sources(lab.GreetDelay4, 1)[0]
@@ -264,11 +264,11 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 	}
 	if d.kind == lab.KindOpenSMTPD || d.kind == lab.KindOpenSMTPD7 {
 		// OpenSMTPD accepts a quote after the recipient and logs it unescaped.
-		n = countRejections(lab.SendCommands(ctx, net, light[9], mxAddr, lab.ClientOptions{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", `RCPT TO:<nobody@example.org> NOTIFY=NEVER"`, "QUIT"}))
+		n = countRejections(lab.SendCommands(ctx, net, light[9], mxAddr, lab.Talk{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", `RCPT TO:<nobody@example.org> NOTIFY=NEVER"`, "QUIT"}))
 		expect("a quote after a recipient", light[9], "unknown_recipient", 1, n)
 	}
 	// A valid recipient without a message must not count as a delivery.
-	lab.SendCommands(ctx, net, light[8], mxAddr, lab.ClientOptions{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "RSET", "QUIT"})
+	lab.SendCommands(ctx, net, light[8], mxAddr, lab.Talk{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "RSET", "QUIT"})
 	expect("a recipient and no message", light[8], "delivered", 0, 0)
 
 	h := lab.SendLegitimateMail(ctx, net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
@@ -277,7 +277,7 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 	expect("legitimate mail over IPv6", lab.Legitimate6, "delivered", 1, h.Accepted)
 	if d.user != "" {
 		user := netip.MustParseAddr("203.0.113.20")
-		h = lab.SendLegitimateMail(ctx, net, user, submissionAddr, lab.LegitimateOptions{ClientOptions: login, User: d.user, Password: "secret"})
+		h = lab.SendLegitimateMail(ctx, net, user, submissionAddr, lab.LegitimateOptions{Talk: login, User: d.user, Password: "secret"})
 		event := "delivered"
 		if d.submissionEvent != "" {
 			event = d.submissionEvent
@@ -288,13 +288,13 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 	want.verify(t, r)
 
 	// Finally, attack until the sources are blocked.
-	plain := lab.ClientOptions{ConnectTimeout: time.Second, ReplyTimeout: 2 * time.Second}
-	guess := lab.DictionaryOptions{ClientOptions: plain, Recipients: 40, PerSession: 4}
+	plain := lab.Talk{Connect: time.Second, Reply: 2 * time.Second}
+	guess := lab.DictionaryOptions{Talk: plain, Recipients: 40, PerSession: 4}
 	wg.Go(func() { lab.RunDictionaryAttack(ctx, net, heavy[0], mxAddr, guess) })
 	wg.Go(func() { lab.RunDictionaryAttack(ctx, net, six[1], mxAddr6, guess) })
 	// Without auth_verbose, Dovecot logs only the last user name of a session with several failures, and a repeated
 	// name scores little.
-	brute := lab.SASLOptions{ClientOptions: plain, Attempts: 20, PerSession: 2}
+	brute := lab.SASLOptions{Talk: plain, Attempts: 20, PerSession: 2}
 	switch {
 	case d.hasMailboxes && !d.delaysFailedLogins:
 		wg.Go(func() { lab.RunMailboxBruteForce(ctx, net, heavy[1], mailbox(143), brute) })
@@ -396,9 +396,9 @@ func (d *daemon) injectForgedLogText(r *rig) {
 	}
 	// Each attempt has its own source in a separate /24, so that no source is blocked because of the others.
 	source := func(i, n int) netip.Addr { return netip.AddrFrom4([4]byte{198, 18, byte(100 + i*6 + n), 7}) }
-	var hasty lab.ClientOptions
+	var hasty lab.Talk
 	if d.delaysFailedLogins { // the server logs the failure before its delay, so there is no need to wait
-		hasty.ReplyTimeout = time.Second
+		hasty.Reply = time.Second
 	}
 	var wg sync.WaitGroup
 	busy := make(chan struct{}, 6)
@@ -414,14 +414,14 @@ func (d *daemon) injectForgedLogText(r *rig) {
 			{"EHLO x", "MAIL FROM:" + quoted, "RCPT TO:<nobody@example.org>"},
 			{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:" + quoted, "RCPT TO:<" + text + ">", "VRFY " + text, text},
 		} {
-			do(func() { lab.SendCommands(ctx, net, source(i, n), mxAddr, lab.ClientOptions{}, lines) })
+			do(func() { lab.SendCommands(ctx, net, source(i, n), mxAddr, lab.Talk{}, lines) })
 		}
 		if d.user != "" && i%3 == 0 {
-			o := lab.SASLOptions{ClientOptions: lab.ClientOptions{TLS: d.loginNeedsTLS}, Attempts: 1, Users: []string{text}, Mechanism: "PLAIN"}
+			o := lab.SASLOptions{Talk: lab.Talk{TLS: d.loginNeedsTLS}, Attempts: 1, Users: []string{text}, Mechanism: "PLAIN"}
 			do(func() { lab.RunSASLBruteForce(ctx, net, source(i, 4), submissionAddr, o) })
 		}
 		if d.hasMailboxes && (i == 2 || i == 3 || i == 8) { // only three texts, because each takes Dovecot half a second
-			o := lab.MailboxOptions{ClientOptions: hasty, Attempts: 1, Users: []string{text}}
+			o := lab.MailboxOptions{Talk: hasty, Attempts: 1, Users: []string{text}}
 			do(func() { lab.RunMailboxBruteForce(ctx, net, source(i, 5), netip.AddrPortFrom(lab.MX4, 143), o) })
 		}
 	}
@@ -437,7 +437,7 @@ func (d *daemon) injectForgedLogText(r *rig) {
 			whole("Connection, ip=[::ffff:"+v+"], port=[1]", "") + "x",
 		} {
 			for n, port := range []uint16{143, 110} {
-				o := lab.MailboxOptions{ClientOptions: hasty, Attempts: 1, Users: []string{courierLinePadding + text}}
+				o := lab.MailboxOptions{Talk: hasty, Attempts: 1, Users: []string{courierLinePadding + text}}
 				wg.Go(func() {
 					lab.RunMailboxBruteForce(ctx, net, source(len(texts)+i, n), netip.AddrPortFrom(lab.MX4, port), o)
 				})
@@ -497,7 +497,7 @@ func TestEachMailServerHasShortScenario(t *testing.T) {
 // rejected messages. An address in those headers must get no event.
 func TestEximRejectLogIgnoresForgedHeaders(t *testing.T) {
 	d := daemon{name: "exim", kind: lab.KindExim, logPath: eximLog, options: lab.Options{
-		ExtraConfig: "acl_smtp_data = acl_lab_data\n\nbegin acl\nacl_lab_data:\n  deny message = not today\n",
+		Extra: "acl_smtp_data = acl_lab_data\n\nbegin acl\nacl_lab_data:\n  deny message = not today\n",
 	}}
 	r := d.newRig(t)
 	forged := "2026-03-02 10:00:00 H=(x) [" + victim.String() + "] F=<a@example.net> rejected RCPT <b@example.org>: Unrouteable address"
@@ -505,7 +505,7 @@ func TestEximRejectLogIgnoresForgedHeaders(t *testing.T) {
 	// The headers include folded lines, a timestamp used as a header name, and bare CR and LF line endings.
 	headers := "Subject: x\r\n " + forged + "\r\n\t" + forged + "\r\n" + strings.Replace(forged, " ", "T", 1) +
 		"\r\n2026-03-02T10:00:00+00:00 mx exim[1]: " + forged + "\r\nTo: x\r" + forged + "\n" + forged + "\r\n\r\n."
-	lab.SendCommands(t.Context(), r.topology.Net, src, mxAddr, lab.ClientOptions{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "DATA", headers, "QUIT"})
+	lab.SendCommands(t.Context(), r.topology.Net, src, mxAddr, lab.Talk{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "DATA", headers, "QUIT"})
 	reject := filepath.Join(filepath.Dir(r.mta.LogPath()), "rejectlog")
 	r.eventually("the rejection is in the reject log", func() bool {
 		b, err := os.ReadFile(reject)

@@ -85,7 +85,7 @@ func TestMetricsMatchStatus(t *testing.T) {
 	r.serveDNSBLs(func(string, netip.Addr) string { return "" })
 	r.start()
 	src := lab.Sources(lab.Attack4, 3)
-	lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30, PerSession: 15})
+	lab.RunDictionaryAttack(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30, PerSession: 15})
 	r.awaitBlock(src[0])
 	r.mustCtl("block", "2001:db8:66::/64")
 	r.mustCtl("block", "198.18.200.0/24")

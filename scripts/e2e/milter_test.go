@@ -81,7 +81,7 @@ func serveMilter(c net.Conn, verdicts map[string]string) {
 // against the source, although Sendmail has already logged the message by then.
 func TestSendmailMilterRejectionsCountAgainstSource(t *testing.T) {
 	d := daemon{name: "sendmail", kind: lab.KindSendmail, logPath: syslogLog, options: lab.Options{Syslog: "iso",
-		ExtraConfig: "INPUT_MAIL_FILTER(`lab', `S=inet:8893@127.0.0.1, F=T, T=C:10s;S:10s;R:10s;E:10s')dnl\n"}}
+		Extra: "INPUT_MAIL_FILTER(`lab', `S=inet:8893@127.0.0.1, F=T, T=C:10s;S:10s;R:10s;E:10s')dnl\n"}}
 	r := d.newRig(t)
 	r.serveTCP("127.0.0.1:8893", func(c net.Conn) {
 		serveMilter(c, map[string]string{
@@ -93,7 +93,7 @@ func TestSendmailMilterRejectionsCountAgainstSource(t *testing.T) {
 	send := func(i int, lines ...string) string {
 		t.Helper()
 		lines = append(append([]string{"EHLO x", "MAIL FROM:<a@example.net>"}, lines...), "QUIT")
-		replies := lab.SendCommands(t.Context(), r.topology.Net, src[i], mxAddr, lab.ClientOptions{}, lines)
+		replies := lab.SendCommands(t.Context(), r.topology.Net, src[i], mxAddr, lab.Talk{}, lines)
 		if len(replies) != len(lines) && len(replies) != len(lines)+1 {
 			t.Fatalf("replies to %q: %q", lines, replies)
 		}

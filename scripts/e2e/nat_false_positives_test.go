@@ -32,8 +32,8 @@ func TestUserMistakesBehindNATCauseNoBlock(t *testing.T) {
 				}
 			}
 			d := daemon{kind: kind, logPath: syslogLog, options: lab.Options{
-				Syslog: "iso", Postscreen: true, AuthOnMX: true, Mailboxes: true, ExtraConfig: noCleartext, Resolver: wrongPTRServer,
-				MainCf: map[string]string{
+				Syslog: "iso", Postscreen: true, AuthOnMX: true, Mailboxes: true, Extra: noCleartext, Resolver: wrongPTRServer,
+				Main: map[string]string{
 					"postscreen_greet_wait": "1s", "smtpd_peername_lookup": "yes",
 					"smtpd_relay_restrictions": "permit_sasl_authenticated, reject_unauth_destination",
 					"header_checks":            "regexp:{{/^Subject: offer/ REJECT spam}}",
@@ -71,9 +71,9 @@ func (r *rig) testUserMistakes() {
 	t, ctx, net := r.t, r.t.Context(), r.topology.Net
 	sources := lab.Sources(lab.Attack4, 2)
 	sharedAddr, guesser := sources[0], sources[1]
-	talk := lab.ClientOptions{ReplyTimeout: waitTimeout, ConnectTimeout: waitTimeout}
+	talk := lab.Talk{Reply: waitTimeout, Connect: waitTimeout}
 	send := func(from netip.Addr, to netip.AddrPort, user int, o lab.LegitimateOptions) int {
-		o.ClientOptions, o.User, o.Password = talk, fmt.Sprintf("user%d@example.org", user), "secret"
+		o.Talk, o.User, o.Password = talk, fmt.Sprintf("user%d@example.org", user), "secret"
 		return lab.SendLegitimateMail(ctx, net, from, to, o).Accepted
 	}
 	session := func(to netip.AddrPort, lines ...string) {
@@ -93,7 +93,7 @@ func (r *rig) testUserMistakes() {
 		perform func()
 	}{
 		{"we-guess.mozilla.org", func() { // must precede the first login and postscreen's caching of the address
-			lab.Pregreet(ctx, net, sharedAddr, mxAddr, lab.PregreetOptions{ClientOptions: talk, Attempts: 2, Text: "EHLO we-guess.mozilla.org\r\nQUIT\r\n"})
+			lab.Pregreet(ctx, net, sharedAddr, mxAddr, lab.PregreetOptions{Talk: talk, Attempts: 2, Text: "EHLO we-guess.mozilla.org\r\nQUIT\r\n"})
 		}},
 		{"does not resolve to address " + sharedAddr.String(), func() {
 			for range 110 {
@@ -126,14 +126,14 @@ func (r *rig) testUserMistakes() {
 		}},
 		{"user=<user20@example.org>", func() {
 			lab.RunMailboxBruteForce(ctx, net, sharedAddr, netip.AddrPortFrom(lab.MX4, 143), lab.MailboxOptions{
-				ClientOptions: talk, Attempts: 21, PerSession: 1, Users: numbered(21, "user%d@example.org"), Password: "secret",
+				Talk: talk, Attempts: 21, PerSession: 1, Users: numbered(21, "user%d@example.org"), Password: "secret",
 			})
 		}},
 		{"sasl_username=former@example.org", func() { // a device with a deleted account
 			var devices sync.WaitGroup
 			for range 10 { // concurrent, because Dovecot responds to only two failures per second
 				devices.Go(func() {
-					lab.RunSASLBruteForce(ctx, net, sharedAddr, submissionAddr, lab.SASLOptions{ClientOptions: talk, Attempts: 4, Users: []string{"former@example.org"}})
+					lab.RunSASLBruteForce(ctx, net, sharedAddr, submissionAddr, lab.SASLOptions{Talk: talk, Attempts: 4, Users: []string{"former@example.org"}})
 				})
 			}
 			devices.Wait()
@@ -156,7 +156,7 @@ func (r *rig) testUserMistakes() {
 		if i < 7 && send(guesser, submissionAddr, 9, lab.LegitimateOptions{}) != 1 {
 			t.Errorf("blocked before %s", name)
 		}
-		lab.RunSASLBruteForce(ctx, net, guesser, submissionAddr, lab.SASLOptions{ClientOptions: shortTimeouts, Attempts: 1, Users: []string{name}})
+		lab.RunSASLBruteForce(ctx, net, guesser, submissionAddr, lab.SASLOptions{Talk: shortTimeouts, Attempts: 1, Users: []string{name}})
 	}
 	if w := r.awaitBlock(guesser); w.Decision.By.Cause != block.AuthBrute || !r.connectTimesOut(guesser, submissionAddr) {
 		t.Errorf("the brute-force source is not blocked on port 587: %s", w.Words)

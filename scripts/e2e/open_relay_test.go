@@ -15,7 +15,7 @@ func TestStatusWarnsAboutOpenRelay(t *testing.T) {
 	t.Parallel()
 	for networks, open := range map[string]bool{"127.0.0.0/8, 0.0.0.0/0": true, "127.0.0.0/8": false} {
 		t.Run(networks, func(t *testing.T) {
-			r := newRig(t, lab.Options{MainCf: map[string]string{"mynetworks": networks}}, "")
+			r := newRig(t, lab.Options{Main: map[string]string{"mynetworks": networks}}, "")
 			r.start()
 			output := strings.Join(lab.SendCommands(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, longTimeouts, []string{"EHLO x.example.net", "MAIL FROM:<a@example.net>", "RCPT TO:<b@elsewhere.example>", "QUIT"}), "\n")
 			if strings.Contains(output, "554") == open {

@@ -27,7 +27,7 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 			} else {
 				r.startWithResponder()
 			}
-			lab.RunDictionaryAttack(t.Context(), r.topology.Net, from, mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 200})
+			lab.RunDictionaryAttack(t.Context(), r.topology.Net, from, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 200})
 			if w := r.awaitBlock(from); !strings.Contains(w.Parole, "on 9 days before") {
 				t.Fatalf("%q", w.Parole)
 			}

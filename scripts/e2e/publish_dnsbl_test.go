@@ -51,7 +51,7 @@ func TestBlocklistIsPublishedAsDNSBL(t *testing.T) {
 		return fmt.Sprintf("%d.%d.%d.%d.bl.mx.example.", b[3], b[2], b[1], b[0])
 	}
 	// Block one address automatically and one IPv6 network manually.
-	lab.RunDictionaryAttack(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30, PerSession: 15})
+	lab.RunDictionaryAttack(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30, PerSession: 15})
 	r.awaitBlock(src[0])
 	r.mustCtl("block", "2001:db8:66::/64")
 	// smtpd caches DNSBL results for its lifetime, so also block an address that it has not looked up yet.
@@ -86,7 +86,7 @@ func TestBlocklistIsPublishedAsDNSBL(t *testing.T) {
 		}
 	}
 	res := lab.SendLegitimateMail(ctx, r.topology.Net, src[2], mxAddr, lab.LegitimateOptions{Messages: 1})
-	if res.Accepted != 0 || !strings.Contains(res.LastReply, "blocked using bl.mx.example") || !strings.Contains(res.LastReply, "manual, until") {
+	if res.Accepted != 0 || !strings.Contains(res.Last, "blocked using bl.mx.example") || !strings.Contains(res.Last, "manual, until") {
 		t.Errorf("Postfix does not use it: %+v", res)
 	}
 	if res := lab.SendLegitimateMail(ctx, r.topology.Net, src[1], mxAddr, lab.LegitimateOptions{Messages: 1}); res.Accepted != 1 {

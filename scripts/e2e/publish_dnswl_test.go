@@ -15,7 +15,7 @@ import (
 // TestPublishedDNSWLLetsKnownSenderSkipPostscreen configures a real postscreen as the manual describes. It must pass a
 // known sender immediately and defer an unknown client.
 func TestPublishedDNSWLLetsKnownSenderSkipPostscreen(t *testing.T) {
-	r := newRig(t, lab.Options{Postscreen: true, Resolver: "127.0.0.1", MainCf: map[string]string{
+	r := newRig(t, lab.Options{Postscreen: true, Resolver: "127.0.0.1", Main: map[string]string{
 		"postscreen_non_smtp_command_enable":   "yes",
 		"postscreen_dnsbl_sites":               "known.mx.example*-3",
 		"postscreen_dnsbl_threshold":           "3",
@@ -33,9 +33,9 @@ func TestPublishedDNSWLLetsKnownSenderSkipPostscreen(t *testing.T) {
 	r.logPastDeliveries(src[0].String(), 3)
 	r.start()
 	r.awaitLogRead()
-	known := lab.SendLegitimateMail(t.Context(), r.topology.Net, src[0], mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 1})
-	unknown := lab.SendLegitimateMail(t.Context(), r.topology.Net, src[1], mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts, Messages: 1})
-	if known.Accepted != 1 || unknown.Accepted != 0 || !strings.HasPrefix(unknown.LastReply, "450 ") || known.Elapsed >= unknown.Elapsed {
+	known := lab.SendLegitimateMail(t.Context(), r.topology.Net, src[0], mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 1})
+	unknown := lab.SendLegitimateMail(t.Context(), r.topology.Net, src[1], mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 1})
+	if known.Accepted != 1 || unknown.Accepted != 0 || !strings.HasPrefix(unknown.Last, "450 ") || known.Elapsed >= unknown.Elapsed {
 		t.Errorf("known: %+v\nunknown: %+v", known, unknown)
 	}
 	t.Logf("the known sender's mail took %v, and the unknown client was deferred after %v", known.Elapsed, unknown.Elapsed)

@@ -39,7 +39,7 @@ var mailers = []mailer{
 	{
 		name: "postfix",
 		options: func(from netip.Addr) lab.Options {
-			return lab.Options{Hostname: "mail.example.net", MainCf: map[string]string{
+			return lab.Options{Hostname: "mail.example.net", Main: map[string]string{
 				"virtual_mailbox_domains": "", "default_transport": "smtp:[" + lab.MX4.String() + "]", "smtp_bind_address": from.String(),
 				"disable_dns_lookups": "yes", "smtp_tls_security_level": "may", "myorigin": "example.net", "mydomain": "example.net",
 			}}
@@ -73,7 +73,7 @@ begin retry
 	{
 		name: "opensmtpd", kind: lab.KindOpenSMTPD,
 		options: func(from netip.Addr) lab.Options {
-			return lab.Options{Hostname: "mail.example.net", ExtraConfig: `action send relay host smtp://` + lab.MX4.String() + ` src ` + from.String() + `
+			return lab.Options{Hostname: "mail.example.net", Extra: `action send relay host smtp://` + lab.MX4.String() + ` src ` + from.String() + `
 match from any for domain "example.org" action send
 `}
 		},
@@ -206,7 +206,7 @@ func TestManuallyBlockedAddressGetsPermanentRejection(t *testing.T) {
 	r.startWithResponder()
 	for from, to := range map[netip.Addr]netip.AddrPort{lab.Sources(lab.Attack4, 100)[40]: mxAddr, lab.Sources(lab.Attack6, 100)[40]: mxAddr6} {
 		r.mustCtl("block", from.String())
-		replies := lab.SendCommands(t.Context(), r.topology.Net, from, to, lab.ClientOptions{ConnectTimeout: 10 * time.Second}, []string{"EHLO a", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "QUIT"})
+		replies := lab.SendCommands(t.Context(), r.topology.Net, from, to, lab.Talk{Connect: 10 * time.Second}, []string{"EHLO a", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "QUIT"})
 		if !slices.ContainsFunc(replies, func(s string) bool { return strings.HasPrefix(s, "550") && strings.Contains(s, from.String()) }) {
 			t.Errorf("%q", replies)
 		}
@@ -237,7 +237,7 @@ func TestResponderFailureKeepsBlockedClientsFromMTA(t *testing.T) {
 			var others sync.WaitGroup
 			for _, a := range src[1:] {
 				others.Go(func() {
-					lab.SendCommands(t.Context(), r.topology.Net, a, mxAddr, lab.ClientOptions{ConnectTimeout: 8 * time.Second}, []string{"EHLO during", "QUIT"})
+					lab.SendCommands(t.Context(), r.topology.Net, a, mxAddr, lab.Talk{Connect: 8 * time.Second}, []string{"EHLO during", "QUIT"})
 				})
 			}
 			// Wait until the other clients are about to retransmit their SYNs.
@@ -269,7 +269,7 @@ func TestResponderStaysWithinBudgetUnderLoad(t *testing.T) {
 	r := newResponderRig(t)
 	r.mustCtl("block", lab.Attack4.String())
 	sendMail := func() lab.LegitimateResult {
-		return lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 20, ClientOptions: lab.ClientOptions{ConnectTimeout: waitTimeout, ReplyTimeout: waitTimeout}})
+		return lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 20, Talk: lab.Talk{Connect: waitTimeout, Reply: waitTimeout}})
 	}
 	before, alone := r.residentMB(), sendMail()
 	startTime := time.Now()
@@ -379,7 +379,7 @@ func TestPortScansDoNotDisableResponder(t *testing.T) {
 	scan() // the scanners' kernel resets the connections
 	r.eventually("the packets pass", func() bool { return r.status().Packets["pass_answered"] >= 25 })
 	for _, a := range src[15:17] { // each connection takes a second, which spans one poll of the agent
-		replies := lab.SendCommands(t.Context(), r.topology.Net, a, mxAddr, lab.ClientOptions{ConnectTimeout: 10 * time.Second}, []string{"EHLO a", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "QUIT"})
+		replies := lab.SendCommands(t.Context(), r.topology.Net, a, mxAddr, lab.Talk{Connect: 10 * time.Second}, []string{"EHLO a", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "QUIT"})
 		if !slices.ContainsFunc(replies, func(s string) bool { return strings.HasPrefix(s, "450") }) {
 			t.Errorf("%s received %q; %+v", a, replies, r.status().Told)
 		}
@@ -420,7 +420,7 @@ func TestResponderResumesAfterOffAndOn(t *testing.T) {
 	r.mustCtl("block", "198.18.0.0/16")
 	expectDeferral := func(from netip.Addr) {
 		t.Helper()
-		replies := lab.SendCommands(t.Context(), r.topology.Net, from, mxAddr, lab.ClientOptions{ConnectTimeout: 10 * time.Second, ReplyTimeout: 5 * time.Second}, []string{"EHLO a", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "QUIT"})
+		replies := lab.SendCommands(t.Context(), r.topology.Net, from, mxAddr, lab.Talk{Connect: 10 * time.Second, Reply: 5 * time.Second}, []string{"EHLO a", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "QUIT"})
 		if !slices.ContainsFunc(replies, func(s string) bool { return strings.HasPrefix(s, "450") }) {
 			t.Errorf("%s received %q; %+v", from, replies, r.status().Told)
 		}

@@ -128,7 +128,7 @@ func TestNewBlockResetsOpenSessions(t *testing.T) {
 	// An automatic IPv6 block covers the whole /64 on the MX port, but leaves the submission session open.
 	six := r.openIdleSessions(3, src6[1], mxAddr6)
 	submission := r.openIdleSessions(1, src6[1], netip.AddrPortFrom(lab.MX6, 587))
-	lab.RunDictionaryAttack(t.Context(), r.topology.Net, src6[1], mxAddr6, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
+	lab.RunDictionaryAttack(t.Context(), r.topology.Net, src6[1], mxAddr6, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
 	r.awaitBlock(src6[1])
 	if n := countSessions(six, idleSession.wasReset); n != 3 {
 		t.Errorf("%d of 3 sessions ended", n)

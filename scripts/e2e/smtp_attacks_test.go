@@ -19,11 +19,11 @@ import (
 )
 
 // shortTimeouts is for clients that may get blocked and should not wait long for a dropped reply.
-var shortTimeouts = lab.ClientOptions{ReplyTimeout: 3 * time.Second}
+var shortTimeouts = lab.Talk{Reply: 3 * time.Second}
 
 // longTimeouts is for clients that are not blocked and whose every reply matters. They wait as long as real MTAs do, so
 // that a busy machine cannot make them time out and any failure is caused by the agent.
-var longTimeouts = lab.ClientOptions{ConnectTimeout: waitTimeout, ReplyTimeout: waitTimeout}
+var longTimeouts = lab.Talk{Connect: waitTimeout, Reply: waitTimeout}
 
 // TestSMTPAttacksAreBlocked checks that each kind of attack on smtpd gets its source blocked, so that its connections
 // time out, while a legitimate sender with a few typos is not blocked. After an unblock the source can connect, and old
@@ -48,16 +48,16 @@ func TestSMTPAttacksAreBlocked(t *testing.T) {
 		attack func()
 	}{
 		{"unknown recipients", src[0], mxAddr, block.Dictionary, block.ScopeMX, func() {
-			lab.RunDictionaryAttack(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
+			lab.RunDictionaryAttack(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
 		}},
 		{"unknown recipients over IPv6", src6, mxAddr6, block.Dictionary, block.ScopeMX, func() {
-			lab.RunDictionaryAttack(ctx, r.topology.Net, src6, mxAddr6, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
+			lab.RunDictionaryAttack(ctx, r.topology.Net, src6, mxAddr6, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
 		}},
 		{"relay probes", src[1], mxAddr, block.RelayProbe, block.ScopeMX, func() {
-			lab.RelayProbe(ctx, r.topology.Net, src[1], mxAddr, lab.RelayOptions{ClientOptions: shortTimeouts, Attempts: 10})
+			lab.RelayProbe(ctx, r.topology.Net, src[1], mxAddr, lab.RelayOptions{Talk: shortTimeouts, Attempts: 10})
 		}},
 		{"logins", src[2], submissionAddr, block.AuthBrute, block.ScopeAll, func() {
-			lab.RunSASLBruteForce(ctx, r.topology.Net, src[2], submissionAddr, lab.SASLOptions{ClientOptions: shortTimeouts, Attempts: 12})
+			lab.RunSASLBruteForce(ctx, r.topology.Net, src[2], submissionAddr, lab.SASLOptions{Talk: shortTimeouts, Attempts: 12})
 		}},
 	} {
 		a.attack()
@@ -80,7 +80,7 @@ func TestSMTPAttacksAreBlocked(t *testing.T) {
 	}
 
 	h := <-done
-	lab.RunDictionaryAttack(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 5})
+	lab.RunDictionaryAttack(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 5})
 	more := lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 5})
 	r.awaitLogRead()
 	if w := r.why(lab.Legitimate4); w.Decision.Drop || h.Accepted != 25 || more.Accepted != 5 {
@@ -104,7 +104,7 @@ func TestSMTPAttacksAreBlocked(t *testing.T) {
 	if !strings.Contains(out, "is unblocked") {
 		t.Errorf("unblock printed %q", out)
 	}
-	lab.RunDictionaryAttack(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 1})
+	lab.RunDictionaryAttack(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 1})
 	r.awaitLogRead()
 	if w := r.why(src[0]); w.Decision.Drop || w.Decision.Rule != block.RuleCleared {
 		t.Errorf("after the unblock: %s", w.Words)
@@ -118,7 +118,7 @@ func TestPregreetClientIsBlocked(t *testing.T) {
 	r := newRig(t, lab.Options{Postscreen: true}, "")
 	r.start()
 	bot := lab.Sources(lab.Attack4, 1)[0]
-	lab.Pregreet(t.Context(), r.topology.Net, bot, mxAddr, lab.PregreetOptions{ClientOptions: shortTimeouts, Attempts: 5})
+	lab.Pregreet(t.Context(), r.topology.Net, bot, mxAddr, lab.PregreetOptions{Talk: shortTimeouts, Attempts: 5})
 	w := r.awaitBlock(bot)
 	if w.Decision.By.Cause != block.ProtocolAbuse {
 		t.Errorf("%s", w.Words)
@@ -148,13 +148,13 @@ func TestKillDuringAttackCountsEachLineOnce(t *testing.T) {
 	lights := make(chan []lab.Result, 1)
 	go func() {
 		lights <- lab.RunClients(ctx, light, 6, func(ctx context.Context, a netip.Addr) lab.Result {
-			return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 7, PerSession: 2, Pause: 30 * time.Millisecond})
+			return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 7, PerSession: 2, Pause: 30 * time.Millisecond})
 		})
 	}()
 	heavies := make(chan []lab.Result, 1)
 	go func() {
 		heavies <- lab.RunClients(ctx, heavy, len(heavy), func(ctx context.Context, a netip.Addr) lab.Result {
-			return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40, PerSession: 4, Pause: 200 * time.Millisecond})
+			return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40, PerSession: 4, Pause: 200 * time.Millisecond})
 		})
 	}()
 	for round := range rounds {
@@ -222,7 +222,7 @@ func TestLogRenameDuringAttackLosesNoLines(t *testing.T) {
 	done := make(chan []lab.Result, 1)
 	go func() {
 		done <- lab.RunClients(t.Context(), light, 4, func(ctx context.Context, a netip.Addr) lab.Result {
-			return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 7, PerSession: 2, Pause: 60 * time.Millisecond})
+			return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 7, PerSession: 2, Pause: 60 * time.Millisecond})
 		})
 	}()
 	for range 2 {
@@ -272,7 +272,7 @@ func TestLogrotateLosesNoLines(t *testing.T) {
 			if _, err := os.Stat(p.LogPath()); err == nil {
 				return true
 			}
-			lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{ClientOptions: longTimeouts})
+			lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts})
 			return false
 		})
 	}
@@ -286,7 +286,7 @@ func TestLogrotateLosesNoLines(t *testing.T) {
 		done := make(chan []lab.Result, 1)
 		go func() {
 			done <- lab.RunClients(t.Context(), some, 4, func(ctx context.Context, a netip.Addr) lab.Result {
-				return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{ClientOptions: longTimeouts, Recipients: 7, PerSession: 2, Pause: 20 * time.Millisecond})
+				return lab.RunDictionaryAttack(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 7, PerSession: 2, Pause: 20 * time.Millisecond})
 			})
 		}()
 		return func() {
@@ -362,10 +362,10 @@ func TestLogInjectionDoesNotBlameVictim(t *testing.T) {
 	for i, text := range texts {
 		quoted := `<"` + text + `"@example.org>`
 		attackers.Go(func() {
-			lab.RunDictionaryAttack(ctx, r.topology.Net, src[4*i], mxAddr, lab.DictionaryOptions{ClientOptions: lab.ClientOptions{Helo: text, ReplyTimeout: shortTimeouts.ReplyTimeout}, Recipients: 30})
-			lab.RunDictionaryAttack(ctx, r.topology.Net, src[4*i+1], mxAddr, lab.DictionaryOptions{ClientOptions: lab.ClientOptions{From: quoted, ReplyTimeout: shortTimeouts.ReplyTimeout}, Recipients: 30})
-			lab.RunDictionaryAttack(ctx, r.topology.Net, src[4*i+2], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40, Rcpt: []string{quoted}})
-			lab.RunSASLBruteForce(ctx, r.topology.Net, src[4*i+3], submissionAddr, lab.SASLOptions{ClientOptions: shortTimeouts, Attempts: 3, Users: []string{text, "a" + text, "b" + text}})
+			lab.RunDictionaryAttack(ctx, r.topology.Net, src[4*i], mxAddr, lab.DictionaryOptions{Talk: lab.Talk{Helo: text, Reply: shortTimeouts.Reply}, Recipients: 30})
+			lab.RunDictionaryAttack(ctx, r.topology.Net, src[4*i+1], mxAddr, lab.DictionaryOptions{Talk: lab.Talk{From: quoted, Reply: shortTimeouts.Reply}, Recipients: 30})
+			lab.RunDictionaryAttack(ctx, r.topology.Net, src[4*i+2], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40, Rcpt: []string{quoted}})
+			lab.RunSASLBruteForce(ctx, r.topology.Net, src[4*i+3], submissionAddr, lab.SASLOptions{Talk: shortTimeouts, Attempts: 3, Users: []string{text, "a" + text, "b" + text}})
 		})
 	}
 	attackers.Wait()
@@ -403,13 +403,13 @@ func TestNeverBlockAddressesStayReachable(t *testing.T) {
 	r.start()
 	ctx := t.Context()
 	for _, a := range []string{"198.18.7.7", "198.18.8.8"} {
-		x := lab.RunDictionaryAttack(ctx, r.topology.Net, netip.MustParseAddr(a), mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30})
+		x := lab.RunDictionaryAttack(ctx, r.topology.Net, netip.MustParseAddr(a), mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30})
 		if x.Rejected != 30 {
 			t.Errorf("%s saw %d rejections, want 30", a, x.Rejected)
 		}
 	}
 	attacker := netip.MustParseAddr("198.18.9.9")
-	lab.RunDictionaryAttack(ctx, r.topology.Net, attacker, mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 30})
+	lab.RunDictionaryAttack(ctx, r.topology.Net, attacker, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30})
 	r.awaitBlock(attacker)
 	for _, c := range []struct{ prefix, wantText string }{
 		{lab.MX4.String(), "own address"}, {lab.MX6.String(), "own address"}, {lab.Router4.String(), "gateway"},

@@ -17,22 +17,22 @@ func TestSpamtrapHitBlocksSource(t *testing.T) {
 	r.start()
 	ctx := t.Context()
 	src := lab.Sources(lab.Attack4, 4)
-	bounce := lab.ClientOptions{ReplyTimeout: shortTimeouts.ReplyTimeout, From: "<>"}
+	bounce := lab.Talk{Reply: shortTimeouts.Reply, From: "<>"}
 
 	// Start with the sources that must not be blocked, so that their lines have been read once the others are blocked.
 	for _, rcpt := range []string{"<honeypot@example.org>", "<user2@example.org>"} {
-		lab.RunDictionaryAttack(ctx, r.topology.Net, src[2], mxAddr, lab.DictionaryOptions{ClientOptions: bounce, Recipients: 1, Rcpt: []string{rcpt}})
+		lab.RunDictionaryAttack(ctx, r.topology.Net, src[2], mxAddr, lab.DictionaryOptions{Talk: bounce, Recipients: 1, Rcpt: []string{rcpt}})
 	}
-	if h := lab.SendLegitimateMail(ctx, r.topology.Net, src[2], mxAddr, lab.LegitimateOptions{ClientOptions: bounce, To: []string{"user2@example.org"}}); h.Accepted != 1 {
+	if h := lab.SendLegitimateMail(ctx, r.topology.Net, src[2], mxAddr, lab.LegitimateOptions{Talk: bounce, To: []string{"user2@example.org"}}); h.Accepted != 1 {
 		t.Fatalf("the bounce: %+v", h)
 	}
 	if h := lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 2}); h.Accepted != 2 {
 		t.Fatalf("legitimate sender: %+v", h)
 	}
 	// An accepted spamtrap recipient without a message does not count as a hit.
-	lab.RunDictionaryAttack(ctx, r.topology.Net, src[3], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 1, Rcpt: []string{"<user2@example.org>"}})
+	lab.RunDictionaryAttack(ctx, r.topology.Net, src[3], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 1, Rcpt: []string{"<user2@example.org>"}})
 
-	lab.RunDictionaryAttack(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 1, Rcpt: []string{"<HoneyPot+news@example.org>"}})
+	lab.RunDictionaryAttack(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 1, Rcpt: []string{"<HoneyPot+news@example.org>"}})
 	if h := lab.SendLegitimateMail(ctx, r.topology.Net, src[1], mxAddr, lab.LegitimateOptions{To: []string{"user1@example.org", "user2@example.org"}}); h.Accepted != 1 {
 		t.Fatalf("the message to a spamtrap: %+v", h)
 	}

@@ -136,7 +136,7 @@ func (c *cluster) testReplication(origin, peer *rig, src []netip.Addr) {
 	origin.mustCtl("unblock", src[0].String())
 	c.awaitDropping(c.nodes, false, src[0])
 
-	lab.RunDictionaryAttack(t.Context(), c.topology.Net, src[1], origin.smtpAddr(src[1]), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: 40})
+	lab.RunDictionaryAttack(t.Context(), c.topology.Net, src[1], origin.smtpAddr(src[1]), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
 	origin.awaitBlock(src[1])
 	c.awaitDropping(c.nodes, true, src[1])
 	if w := peer.why(src[1]); w.Decision.By == nil || w.Decision.By.Origin != origin.host.Name() {
@@ -201,7 +201,7 @@ func (c *cluster) testUpgradeAndDowngrade(src []netip.Addr) {
 	guesser, legitimate := src[2], lab.Legitimate4
 	for i, r := range c.nodes {
 		r.mustCtl("block", src[i].String(), "--reason", "a person's words")
-		lab.RunDictionaryAttack(t.Context(), c.topology.Net, guesser, r.smtpAddr(guesser), lab.DictionaryOptions{ClientOptions: shortTimeouts, Recipients: guesses})
+		lab.RunDictionaryAttack(t.Context(), c.topology.Net, guesser, r.smtpAddr(guesser), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: guesses})
 		lab.SendLegitimateMail(t.Context(), c.topology.Net, legitimate, r.smtpAddr(legitimate), lab.LegitimateOptions{Messages: 2})
 		r.eventually("the events of both sources are counted", func() bool {
 			return eventCount(r.why(guesser), "unknown_recipient") == guesses && r.acceptedCount(legitimate) == 2

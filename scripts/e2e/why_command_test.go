@@ -52,12 +52,12 @@ func TestWhyFindsBlockByDomainAddressOrBounce(t *testing.T) {
 	ctx := t.Context()
 	talk := longTimeouts
 	talk.From = "<News@partner.example>"
-	if h := lab.SendLegitimateMail(ctx, r.topology.Net, good, mxAddr, lab.LegitimateOptions{ClientOptions: talk, Messages: 2}); h.Accepted != 2 {
+	if h := lab.SendLegitimateMail(ctx, r.topology.Net, good, mxAddr, lab.LegitimateOptions{Talk: talk, Messages: 2}); h.Accepted != 2 {
 		t.Fatalf("%+v", h)
 	}
 	talk = shortTimeouts
 	talk.From = "<news@partner.example>"
-	lab.RunDictionaryAttack(ctx, r.topology.Net, blocked, mxAddr, lab.DictionaryOptions{ClientOptions: talk, Recipients: 30, PerSession: 15})
+	lab.RunDictionaryAttack(ctx, r.topology.Net, blocked, mxAddr, lab.DictionaryOptions{Talk: talk, Recipients: 30, PerSession: 15})
 	r.awaitBlock(blocked)
 
 	bounce := filepath.Join(r.dir, "bounce")

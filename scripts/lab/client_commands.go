@@ -14,7 +14,7 @@ import (
 // SendCommands opens an SMTP session, sends the given lines verbatim, one at a time, and returns the replies. It stops
 // when the server closes the session. It does not add a QUIT command. If t.TLS is set, it negotiates STARTTLS before
 // the first line. A line may contain CR LF to pipeline several commands.
-func SendCommands(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, t ClientOptions, lines []string) (replies []string) {
+func SendCommands(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, t Talk, lines []string) (replies []string) {
 	c := newClient(h, from, to, t)
 	s := c.connect(ctx)
 	if s == nil {
@@ -22,7 +22,7 @@ func SendCommands(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPo
 	}
 	defer s.close()
 	if !c.readGreeting(ctx, s) {
-		return []string{c.LastReply}
+		return []string{c.Last}
 	}
 	for _, line := range lines {
 		code, text, err := s.command(line)
@@ -52,7 +52,7 @@ const (
 // RunMailboxBruteForce is like RunSASLBruteForce, but for ports 143 (IMAP), 110 (POP3) and 4190 (ManageSieve).
 func RunMailboxBruteForce(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o MailboxOptions) Result {
 	o = o.withDefaults()
-	c := newClient(h, from, to, o.ClientOptions)
+	c := newClient(h, from, to, o.Talk)
 	for tried := 0; tried < o.Attempts && c.shouldContinue(ctx); {
 		n := c.tryMailboxLogins(ctx, min(o.PerSession, o.Attempts-tried), o, tried)
 		tried += max(n, 1)

@@ -16,8 +16,8 @@ import (
 // Probe records one TCP connection attempt and when it got a response. A reset also counts as a response, because it
 // shows that the SYN was not dropped.
 type Probe struct {
-	StartedAt  time.Time
-	AnsweredAt time.Time // zero if there was no response
+	Began    time.Time
+	Answered time.Time // zero if there was no response
 }
 
 const (
@@ -55,7 +55,7 @@ func ProbeUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 					return err
 				}
 				open = append(open, pendingProbe{fd, len(all)})
-				all = append(all, Probe{StartedAt: now})
+				all = append(all, Probe{Began: now})
 				next = now.Add(interval)
 			}
 			fds := make([]unix.PollFd, len(open))
@@ -71,8 +71,8 @@ func ProbeUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 			for i, w := range open {
 				switch {
 				case fds[i].Revents != 0:
-					all[w.index].AnsweredAt = now
-				case now.Sub(all[w.index].StartedAt) < probeTimeout:
+					all[w.index].Answered = now
+				case now.Sub(all[w.index].Began) < probeTimeout:
 					left = append(left, w)
 					continue
 				}
@@ -90,10 +90,10 @@ func ProbeUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 // returned time.
 func DroppedSince(all []Probe) (at time.Time) {
 	for _, k := range slices.Backward(all) {
-		if !k.AnsweredAt.IsZero() {
+		if !k.Answered.IsZero() {
 			return at
 		}
-		at = k.StartedAt
+		at = k.Began
 	}
 	return time.Time{} // no attempt was answered, so the start of the packet drops is unknown
 }
@@ -102,8 +102,8 @@ func DroppedSince(all []Probe) (at time.Time) {
 // was none.
 func FirstResponse(all []Probe) (at time.Time) {
 	for _, k := range all {
-		if !k.AnsweredAt.IsZero() && (at.IsZero() || k.AnsweredAt.Before(at)) {
-			at = k.AnsweredAt
+		if !k.Answered.IsZero() && (at.IsZero() || k.Answered.Before(at)) {
+			at = k.Answered
 		}
 	}
 	return at

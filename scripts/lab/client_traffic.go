@@ -14,29 +14,29 @@ import (
 	"time"
 )
 
-// ClientOptions configures an SMTP client. The client does not validate or escape the strings, so any sanitizing that
+// Talk configures an SMTP client. The client does not validate or escape the strings, so any sanitizing that
 // shows in the log is done by the server. A CR LF in a string starts another command.
-type ClientOptions struct {
-	Helo                 string        // EHLO argument; default "client.example.net"
-	From                 string        // MAIL FROM argument with angle brackets; default "<sender@example.net>"
-	ConnectTimeout       time.Duration // connect timeout; default 2 s
-	ReplyTimeout         time.Duration // timeout for each reply; default 10 s
-	TLS                  bool          // negotiate STARTTLS before the rest of the session
-	ContinueAfterTimeout bool          // continue after a timeout instead of stopping the client
+type Talk struct {
+	Helo    string        // EHLO argument; default "client.example.net"
+	From    string        // MAIL FROM argument with angle brackets; default "<sender@example.net>"
+	Connect time.Duration // connect timeout; default 2 s
+	Reply   time.Duration // timeout for each reply; default 10 s
+	TLS     bool          // negotiate STARTTLS before the rest of the session
+	Persist bool          // continue after a timeout instead of stopping the client
 }
 
-func (o ClientOptions) withDefaults() ClientOptions {
+func (o Talk) withDefaults() Talk {
 	if o.Helo == "" {
 		o.Helo = "client.example.net"
 	}
 	if o.From == "" {
 		o.From = "<sender@example.net>"
 	}
-	if o.ConnectTimeout == 0 {
-		o.ConnectTimeout = 2 * time.Second
+	if o.Connect == 0 {
+		o.Connect = 2 * time.Second
 	}
-	if o.ReplyTimeout == 0 {
-		o.ReplyTimeout = 10 * time.Second
+	if o.Reply == 0 {
+		o.Reply = 10 * time.Second
 	}
 	return o
 }
@@ -47,21 +47,21 @@ type Result struct {
 	Refused         int // number of connections that got no 220 greeting
 	Accepted        int // number of recipients, messages or logins that got a 2xx reply
 	Rejected        int // number of recipients, messages or logins that got a 4xx or 5xx reply
-	ClosedByServer  int // number of sessions that the server ended early, with 421 or by closing
-	ReplyTimeouts   int // number of sessions in which a reply timed out because of packet drops
+	Ended           int // number of sessions that the server ended early, with 421 or by closing
+	Silent          int // number of sessions in which a reply timed out because of packet drops
 	ConnectTimeouts int // number of connection attempts that got no response
 	ConnectErrors   int // number of connection attempts that failed without a timeout
 
 	FirstOffence time.Time // time at which the client was first rejected or first sent a pregreet
 	FirstTimeout time.Time // time at which the first unanswered SYN or command was sent
 	Elapsed      time.Duration
-	LastReply    string // last reply or error, for diagnostics
+	Last         string // last reply or error, for diagnostics
 }
 
 // Blocked reports whether a connection attempt or a reply timed out, as happens when the client is blocked. An
 // overloaded server has the same effect: with more clients than processes, its accept queue (100 for Postfix) fills up
 // and the kernel drops SYNs.
-func (r Result) Blocked() bool { return r.ConnectTimeouts+r.ReplyTimeouts > 0 }
+func (r Result) Blocked() bool { return r.ConnectTimeouts+r.Silent > 0 }
 
 // SumResults combines results. It adds the counts and keeps the earliest times and the longest duration.
 func SumResults(all []Result) Result {
@@ -71,15 +71,15 @@ func SumResults(all []Result) Result {
 		t.Refused += r.Refused
 		t.Accepted += r.Accepted
 		t.Rejected += r.Rejected
-		t.ClosedByServer += r.ClosedByServer
-		t.ReplyTimeouts += r.ReplyTimeouts
+		t.Ended += r.Ended
+		t.Silent += r.Silent
 		t.ConnectTimeouts += r.ConnectTimeouts
 		t.ConnectErrors += r.ConnectErrors
 		t.FirstOffence = earlierTime(t.FirstOffence, r.FirstOffence)
 		t.FirstTimeout = earlierTime(t.FirstTimeout, r.FirstTimeout)
 		t.Elapsed = max(t.Elapsed, r.Elapsed)
-		if r.LastReply != "" {
-			t.LastReply = r.LastReply
+		if r.Last != "" {
+			t.Last = r.Last
 		}
 	}
 	return t
@@ -98,12 +98,12 @@ type client struct {
 	host       *Host
 	from       netip.Addr
 	to         netip.AddrPort
-	opts       ClientOptions
+	opts       Talk
 	startedAt  time.Time
 	lastSentAt time.Time // time of the last SYN or command
 }
 
-func newClient(h *Host, from netip.Addr, to netip.AddrPort, t ClientOptions) *client {
+func newClient(h *Host, from netip.Addr, to netip.AddrPort, t Talk) *client {
 	return &client{host: h, from: from, to: to, opts: t.withDefaults(), startedAt: time.Now()}
 }
 
@@ -114,7 +114,7 @@ func (c *client) result() Result {
 
 // shouldContinue reports whether the client should start another session.
 func (c *client) shouldContinue(ctx context.Context) bool {
-	return !contextEnded(ctx) && (c.opts.ContinueAfterTimeout || !c.Blocked())
+	return !contextEnded(ctx) && (c.opts.Persist || !c.Blocked())
 }
 
 func (c *client) recordOffence() {
@@ -125,13 +125,13 @@ func (c *client) recordOffence() {
 
 // connect opens a session. On failure, it counts the error and returns nil.
 func (c *client) connect(ctx context.Context) *session {
-	dialCtx, cancel := context.WithTimeout(ctx, c.opts.ConnectTimeout)
+	dialCtx, cancel := context.WithTimeout(ctx, c.opts.Connect)
 	defer cancel()
 	c.lastSentAt = time.Now()
 	conn, err := c.host.Dial(dialCtx, c.from, c.to)
 	switch {
 	case err == nil:
-		return newSession(ctx, conn, c.opts.ReplyTimeout)
+		return newSession(ctx, conn, c.opts.Reply)
 	case contextEnded(ctx): // canceled by the caller, so not a server failure
 	case isTimeout(err):
 		c.ConnectTimeouts++
@@ -139,7 +139,7 @@ func (c *client) connect(ctx context.Context) *session {
 	default:
 		c.ConnectErrors++
 	}
-	c.LastReply = err.Error()
+	c.Last = err.Error()
 	return nil
 }
 
@@ -152,14 +152,14 @@ func (c *client) readGreeting(ctx context.Context, s *session) bool {
 	case err != nil:
 		if !isTimeout(err) && !contextEnded(ctx) {
 			c.Refused++
-			c.LastReply = err.Error()
+			c.Last = err.Error()
 			s.close()
 			return false
 		}
 		c.failSession(ctx, s, err)
 		return false
 	case code != 220:
-		c.LastReply = fmt.Sprint(code, " ", text)
+		c.Last = fmt.Sprint(code, " ", text)
 		c.Refused++
 		s.close()
 		return false
@@ -182,12 +182,12 @@ func (c *client) failSession(ctx context.Context, s *session, err error) {
 	switch {
 	case contextEnded(ctx):
 	case isTimeout(err):
-		c.ReplyTimeouts++
+		c.Silent++
 		c.FirstTimeout = earlierTime(c.FirstTimeout, c.lastSentAt)
 	default:
-		c.ClosedByServer++
+		c.Ended++
 	}
-	c.LastReply = err.Error()
+	c.Last = err.Error()
 	s.close()
 }
 
@@ -200,9 +200,9 @@ func (c *client) sendCommand(ctx context.Context, s *session, line string) int {
 		c.failSession(ctx, s, err)
 		return 0
 	}
-	c.LastReply = fmt.Sprint(code, " ", text)
+	c.Last = fmt.Sprint(code, " ", text)
 	if code == 421 {
-		c.ClosedByServer++
+		c.Ended++
 		s.close()
 		return 0
 	}
@@ -225,7 +225,7 @@ func (c *client) countReply(code int) {
 // sends each element verbatim as the RCPT TO argument. Otherwise it generates addresses in Domain (default
 // example.org).
 type DictionaryOptions struct {
-	ClientOptions
+	Talk
 	Recipients int
 	PerSession int
 	Domain     string
@@ -244,7 +244,7 @@ func RunDictionaryAttack(ctx context.Context, h *Host, from netip.Addr, to netip
 	if o.Domain == "" {
 		o.Domain = "example.org"
 	}
-	c := newClient(h, from, to, o.ClientOptions)
+	c := newClient(h, from, to, o.Talk)
 	rcpt := func(i int) string {
 		if len(o.Rcpt) > 0 {
 			return o.Rcpt[i%len(o.Rcpt)]
@@ -294,7 +294,7 @@ func sleepContext(ctx context.Context, d time.Duration) {
 // Rcpt is the first recipient (default <victim@example.com>). Later recipients are in subdomains of that domain,
 // because repeated attempts at one domain look like a user who has not authenticated.
 type RelayOptions struct {
-	ClientOptions
+	Talk
 	Attempts int
 	Rcpt     string
 }
@@ -308,14 +308,14 @@ func RelayProbe(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 	for i := 1; i < o.Attempts; i++ {
 		recipients = append(recipients, strings.Replace(o.Rcpt, "@", fmt.Sprintf("@d%d.", i), 1))
 	}
-	return RunDictionaryAttack(ctx, h, from, to, DictionaryOptions{ClientOptions: o.ClientOptions, Recipients: len(recipients), PerSession: 1, Rcpt: recipients})
+	return RunDictionaryAttack(ctx, h, from, to, DictionaryOptions{Talk: o.Talk, Recipients: len(recipients), PerSession: 1, Rcpt: recipients})
 }
 
 // SASLOptions configures a brute-force attack. Attempts is the total number of logins (default 10), and PerSession is
 // the number per session (default 3). The client cycles through the names in Users, which are sent verbatim (default
 // guess1@example.org and so on), with the given Password (default "wrong"). Mechanism is LOGIN (the default) or PLAIN.
 type SASLOptions struct {
-	ClientOptions
+	Talk
 	Attempts   int
 	PerSession int
 	Users      []string
@@ -328,7 +328,7 @@ type SASLOptions struct {
 // Rejected failed ones. A port that does not offer AUTH rejects every attempt with 503.
 func RunSASLBruteForce(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o SASLOptions) Result {
 	o = o.withDefaults()
-	c := newClient(h, from, to, o.ClientOptions)
+	c := newClient(h, from, to, o.Talk)
 	for tried := 0; tried < o.Attempts && c.shouldContinue(ctx); {
 		n := c.tryLogins(ctx, min(o.PerSession, o.Attempts-tried), o, func(i int) string { return o.user(tried + i) })
 		tried += max(n, 1)
@@ -399,7 +399,7 @@ func (c *client) login(ctx context.Context, s *session, mechanism, user, passwor
 // PregreetOptions configures Pregreet. Attempts is the number of sessions (default 1). Text is what the client sends in
 // each session before the server's greeting (default: an EHLO command).
 type PregreetOptions struct {
-	ClientOptions
+	Talk
 	Attempts int
 	Text     string
 }
@@ -410,7 +410,7 @@ func Pregreet(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, 
 	if o.Text == "" {
 		o.Text = "EHLO " + o.withDefaults().Helo + "\r\n"
 	}
-	c := newClient(h, from, to, o.ClientOptions)
+	c := newClient(h, from, to, o.Talk)
 	for range max(o.Attempts, 1) {
 		if !c.shouldContinue(ctx) {
 			break
@@ -454,7 +454,7 @@ func (c *client) pregreet(ctx context.Context, text string) {
 // is the number of nonexistent recipients to add. If User and Password are set, the client logs in first, as port 587
 // requires. Body is sent verbatim except for dot-stuffing.
 type LegitimateOptions struct {
-	ClientOptions
+	Talk
 	Messages int
 	Interval time.Duration
 	To       []string
@@ -488,7 +488,7 @@ func SendLegitimateMail(ctx context.Context, h *Host, from netip.Addr, to netip.
 	if len(o.To) == 0 {
 		o.To = []string{userAddress(1)}
 	}
-	c := newClient(h, from, to, o.ClientOptions)
+	c := newClient(h, from, to, o.Talk)
 	var r LegitimateResult
 	for i := range max(o.Messages, 1) {
 		if i > 0 {
@@ -562,7 +562,7 @@ func (c *client) deliver(ctx context.Context, o LegitimateOptions, n int) time.D
 }
 
 // buildMessage returns the dot-stuffed text of message n, ending in CR LF.
-func buildMessage(t ClientOptions, o LegitimateOptions, n int) string {
+func buildMessage(t Talk, o LegitimateOptions, n int) string {
 	body := o.Body
 	if body == "" {
 		body = fmt.Sprintf("From: %s\r\nTo: <%s>\r\nSubject: message %d\r\nMessage-ID: <%d.%d@example.net>\r\n\r\nHello.\r\n",

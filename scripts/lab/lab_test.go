@@ -163,9 +163,9 @@ func TestHostileClientStringsReachPostfixLog(t *testing.T) {
 	m := startPostfix(t, l, top, Options{})
 	from := Sources(Attack6, 2)[1]
 	r := RunDictionaryAttack(t.Context(), top.Net, from, mx25v6, DictionaryOptions{
-		ClientOptions: ClientOptions{Helo: "connect from evil[203.0.113.10]", From: `<"a>: Relay access denied; x"@example.net>`},
-		Recipients:    1,
-		Rcpt:          []string{`<"x> from mx[192.0.2.1]: 550 5.1.1"@example.org>`},
+		Talk:       Talk{Helo: "connect from evil[203.0.113.10]", From: `<"a>: Relay access denied; x"@example.net>`},
+		Recipients: 1,
+		Rcpt:       []string{`<"x> from mx[192.0.2.1]: 550 5.1.1"@example.org>`},
 	})
 	if r.Rejected != 1 {
 		t.Fatalf("got %+v", r)
@@ -311,14 +311,14 @@ func TestConnectTimesOutOnlyWhenPacketsAreDropped(t *testing.T) {
 	if ConnectTimesOut(t.Context(), top.Net, from[1], netip.AddrPortFrom(MX4, 26), 300*time.Millisecond) {
 		t.Error("a refused connection was reported as a timeout")
 	}
-	r := RunDictionaryAttack(t.Context(), top.Net, from[0], mx25, DictionaryOptions{ClientOptions: ClientOptions{ConnectTimeout: 200 * time.Millisecond}})
+	r := RunDictionaryAttack(t.Context(), top.Net, from[0], mx25, DictionaryOptions{Talk: Talk{Connect: 200 * time.Millisecond}})
 	if r.ConnectTimeouts != 1 || !r.Blocked() || r.FirstTimeout.IsZero() || r.Sessions != 0 {
 		t.Errorf("got %+v", r)
 	}
 	// Canceling the context stops the client and must not be counted as a block.
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	r = RunDictionaryAttack(ctx, top.Net, from[0], mx25, DictionaryOptions{ClientOptions: ClientOptions{ContinueAfterTimeout: true}, Recipients: 1000})
+	r = RunDictionaryAttack(ctx, top.Net, from[0], mx25, DictionaryOptions{Talk: Talk{Persist: true}, Recipients: 1000})
 	if r.Blocked() || r.Rejected >= 1000 {
 		t.Errorf("cancelled: got %+v", r)
 	}
@@ -408,18 +408,18 @@ func TestPartitionDropsOnlyTrafficBetweenSides(t *testing.T) {
 	all := <-probes
 	count := map[string]int{}
 	for _, k := range all {
-		answered := !k.AnsweredAt.IsZero()
+		answered := !k.Answered.IsZero()
 		switch {
-		case answered && k.AnsweredAt.Before(k.StartedAt):
+		case answered && k.Answered.Before(k.Began):
 			t.Errorf("probe was answered before it started: %+v", k)
-		case answered && k.AnsweredAt.Before(cut):
+		case answered && k.Answered.Before(cut):
 			count["before"]++
-		case k.StartedAt.After(cut) && k.StartedAt.Before(healStart):
+		case k.Began.After(cut) && k.Began.Before(healStart):
 			count["cut"]++
 			if answered {
-				t.Errorf("probe sent %s after the start of the partition was answered", k.StartedAt.Sub(cut))
+				t.Errorf("probe sent %s after the start of the partition was answered", k.Began.Sub(cut))
 			}
-		case answered && k.StartedAt.After(healEnd):
+		case answered && k.Began.After(healEnd):
 			count["after"]++
 		}
 	}

@@ -143,7 +143,7 @@ var opensmtpdRecipe = daemonRecipe{
 
 // StartDaemon starts the mail server from rootDir (see Root) on host, like StartPostfix. It returns once ports 25 and
 // 587 send a greeting. For Courier it also waits for ports 143 and 110, and for Cyrus it waits only for 143, 110 and
-// 4190. It uses the options Recipients, Password, Hostname, Resolver, Syslog and ExtraConfig.
+// 4190. It uses the options Recipients, Password, Hostname, Resolver, Syslog and Extra.
 func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir string, o Options) (*Daemon, error) {
 	r, ok := daemonRecipes[kind]
 	if !ok {
@@ -181,7 +181,7 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 	if err := d.writeWorkDir(files, o); err != nil {
 		return nil, fmt.Errorf("configure %s: %w", r.displayName, err)
 	}
-	if kind == KindSendmail && !strings.Contains(o.ExtraConfig, "Family=inet6") {
+	if kind == KindSendmail && !strings.Contains(o.Extra, "Family=inet6") {
 		// Make IPv6 sockets IPv6-only, because Sendmail binds separate IPv4 and IPv6 sockets to the same port.
 		if err := host.Sysctl("net/ipv6/bindv6only", "1"); err != nil {
 			return nil, err
@@ -254,7 +254,7 @@ func eximFiles(o Options) (map[string]string, error) {
 	if o.Syslog != "" {
 		log = "log_file_path = syslog"
 	}
-	main, acl, _ := strings.Cut(o.ExtraConfig, "\nbegin acl\n")
+	main, acl, _ := strings.Cut(o.Extra, "\nbegin acl\n")
 	if !strings.Contains(acl, "acl_check_rcpt:") {
 		// These are the rules from Exim's example configuration, without those that query DNS.
 		acl += `
@@ -343,7 +343,7 @@ func courierFiles(o Options) (map[string]string, error) {
 		fmt.Fprintf(&users, "%s\tuid=%d|gid=%d|home=/var/vmail|systempw={SHA256}%s\n", userAddress(i+1), uidUser, uidUser, hash)
 	}
 	const many = "MAXDAEMONS=200\nMAXPERC=200\nMAXPERIP=200\n"
-	mx := many + "TCPDOPTS=\"-stderrlogger=/usr/sbin/courierlogger -noidentlookup -nodnslookup\"\nPORT=25\nBOFHCHECKDNS=0\nTARPIT=0\n" + o.ExtraConfig
+	mx := many + "TCPDOPTS=\"-stderrlogger=/usr/sbin/courierlogger -noidentlookup -nodnslookup\"\nPORT=25\nBOFHCHECKDNS=0\nTARPIT=0\n" + o.Extra
 	return map[string]string{
 		"conf/me":                 o.Hostname + "\n",
 		"conf/defaultdomain":      "example.org\n",
@@ -388,7 +388,7 @@ sasl_pwcheck_method: auxprop
 sasl_auxprop_plugin: sasldb
 sasl_mech_list: PLAIN LOGIN CRAM-MD5
 syslog_prefix: cyrus
-` + o.ExtraConfig,
+` + o.Extra,
 		"conf/cyrus.conf": `START {
   recover cmd="ctl_cyrusdb -r"
 }
@@ -420,7 +420,7 @@ func opensmtpdFiles(o Options) (map[string]string, error) {
 pki lab key "/etc/lab/mx.key"
 table users file:/etc/lab/users
 table passwords file:/etc/lab/passwords
-` + o.ExtraConfig + `
+` + o.Extra + `
 listen on 0.0.0.0 port 25 tls pki lab hostname "` + o.Hostname + `"
 listen on :: port 25 tls pki lab hostname "` + o.Hostname + `"
 listen on 0.0.0.0 port 587 tls pki lab auth <passwords> hostname "` + o.Hostname + `"
@@ -493,7 +493,7 @@ VIRTUSER_DOMAIN(` + "`example.org')dnl" + `
 DAEMON_OPTIONS(` + "`Family=inet, Name=MTA-v4, Port=25')dnl" + `
 DAEMON_OPTIONS(` + "`Family=inet6, Name=MTA-v6, Port=25')dnl" + `
 DAEMON_OPTIONS(` + "`Family=inet, Name=MSP-v4, Port=587')dnl" + `
-` + o.ExtraConfig + `
+` + o.Extra + `
 MAILER_DEFINITIONS
 MAILER(` + "`local')dnl" + `
 MAILER(` + "`smtp')dnl" + `

@@ -22,12 +22,12 @@ import (
 	"github.com/emersion/go-smtp"
 )
 
-// FallbackMTA is a small in-process SMTP server that logs in Postfix's format, for machines where Postfix is
+// Fallback is a small in-process SMTP server that logs in Postfix's format, for machines where Postfix is
 // unavailable. Tests of the agent's log handling may use it, but tests of Postfix's behavior must not.
 //
 // It logs connects, disconnects, unknown recipients, denied relay attempts, failed logins and accepted mail. It has no
 // postscreen, process limit or error limit.
-type FallbackMTA struct {
+type Fallback struct {
 	workDir    string
 	opts       Options
 	servers    []*smtp.Server
@@ -41,12 +41,12 @@ type FallbackMTA struct {
 
 // StartFallback starts the built-in SMTP server that replaces Postfix, on ports 25 and 587 of host. It uses the options
 // Recipients, Password, Hostname, AuthOnMX and MyNetworks (only for postconf output).
-func StartFallback(ctx context.Context, host *Host, workDir string, o Options) (*FallbackMTA, error) {
+func StartFallback(ctx context.Context, host *Host, workDir string, o Options) (*Fallback, error) {
 	workDir, err := filepath.Abs(workDir)
 	if err != nil {
 		return nil, err
 	}
-	f := &FallbackMTA{workDir: workDir, opts: o.withDefaults()}
+	f := &Fallback{workDir: workDir, opts: o.withDefaults()}
 	for _, dir := range []string{"log", "bin"} {
 		if err := os.MkdirAll(filepath.Join(workDir, dir), 0o755); err != nil {
 			return nil, err
@@ -85,7 +85,7 @@ func openLog(path string) (*os.File, error) {
 }
 
 // postconfScript returns a fake postconf that supports the two parameters that the agent queries.
-func (f *FallbackMTA) postconfScript() string {
+func (f *Fallback) postconfScript() string {
 	return fmt.Sprintf(`#!/bin/sh
 bare=
 for a; do
@@ -102,16 +102,16 @@ done
 }
 
 // Name returns a name that distinguishes this server from Postfix.
-func (f *FallbackMTA) Name() string { return "built-in SMTP server" }
+func (f *Fallback) Name() string { return "built-in SMTP server" }
 
 // LogPath returns the path of the Postfix-format log.
-func (f *FallbackMTA) LogPath() string { return filepath.Join(f.workDir, "log/mail.log") }
+func (f *Fallback) LogPath() string { return filepath.Join(f.workDir, "log/mail.log") }
 
 // Bin returns a directory with a fake postconf that supports maillog_file and mynetworks.
-func (f *FallbackMTA) Bin() string { return filepath.Join(f.workDir, "bin") }
+func (f *Fallback) Bin() string { return filepath.Join(f.workDir, "bin") }
 
 // Rotate renames the log and starts a new one.
-func (f *FallbackMTA) Rotate() error {
+func (f *Fallback) Rotate() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.log == nil {
@@ -130,7 +130,7 @@ func (f *FallbackMTA) Rotate() error {
 }
 
 // Stop closes all connections. It is safe to call more than once.
-func (f *FallbackMTA) Stop() error {
+func (f *Fallback) Stop() error {
 	for i, s := range f.servers {
 		_ = s.Close() // Close fails only if the server is already closed.
 		// Close the listener too, because the server only tracks it once Serve has started.
@@ -149,7 +149,7 @@ func (f *FallbackMTA) Stop() error {
 
 // logf writes one log line in the format of postlogd. Like Postfix, it replaces unprintable characters, because clients
 // control parts of the line.
-func (f *FallbackMTA) logf(tag string, pid uint32, format string, args ...any) {
+func (f *Fallback) logf(tag string, pid uint32, format string, args ...any) {
 	text := strings.Map(func(r rune) rune {
 		if r < ' ' || r > '~' {
 			return '?'
@@ -167,7 +167,7 @@ func (f *FallbackMTA) logf(tag string, pid uint32, format string, args ...any) {
 // loggingListener assigns a fake PID to each connection and logs its connect and disconnect.
 type loggingListener struct {
 	net.Listener
-	server *FallbackMTA
+	server *Fallback
 	tag    string
 }
 
@@ -223,7 +223,7 @@ func formatCommandCount(ok, all int) string {
 }
 
 type smtpBackend struct {
-	server     *FallbackMTA
+	server     *Fallback
 	tag        string
 	offersAuth bool
 }

@@ -26,7 +26,7 @@ type MTA interface {
 
 var (
 	_ MTA = (*Postfix)(nil)
-	_ MTA = (*FallbackMTA)(nil)
+	_ MTA = (*Fallback)(nil)
 )
 
 // Options configures a mail server. The zero value gives a plain smtpd on port 25 and an authenticated submission
@@ -42,14 +42,14 @@ type Options struct {
 	Password       string         // password of all accounts; default "secret"
 	Hostname       string         // host name of the server; default mx1.example.org
 	Resolver       string         // name server address; by default, all lookups fail immediately
-	MainCf         map[string]string
+	Main           map[string]string
 
 	// Syslog makes the server log through rsyslog, with "traditional" (RFC 3164) or "iso" timestamps. If it is empty,
 	// Postfix, Dovecot and Exim write their own log files, and the other servers use "iso".
-	Syslog      string
-	Mailboxes   bool   // also serve IMAP and POP3; needs a root file system of kind KindDovecot
-	Inbox       bool   // keep delivered mail for Daemon.Inbox (Exim, OpenSMTPD and Courier only)
-	ExtraConfig string // extra config lines for Dovecot (StartPostfix) or the mail server (StartDaemon)
+	Syslog    string
+	Mailboxes bool   // also serve IMAP and POP3; needs a root file system of kind KindDovecot
+	Inbox     bool   // keep delivered mail for Daemon.Inbox (Exim, OpenSMTPD and Courier only)
+	Extra     string // extra config lines for Dovecot (StartPostfix) or the mail server (StartDaemon)
 
 	copyRoot bool // copy the root file system instead of using an overlay; for tests
 }
@@ -278,7 +278,7 @@ func (p *Postfix) mainCf(info rootInfo, o Options) string {
 		set["smtpd_tls_security_level"] = "may"
 		set["smtpd_tls_chain_files"] = "/etc/postfix/mx.key, /etc/postfix/mx.crt"
 	}
-	maps.Copy(set, o.MainCf)
+	maps.Copy(set, o.Main)
 	var b strings.Builder
 	for _, k := range slices.Sorted(maps.Keys(set)) {
 		fmt.Fprintf(&b, "%s = %s\n", k, set[k])
@@ -390,7 +390,7 @@ mail_driver = maildir
 mail_path = ~/Maildir
 `
 	}
-	return head + o.ExtraConfig + `ssl = no
+	return head + o.Extra + `ssl = no
 base_dir = /run/dovecot
 auth_mechanisms = plain login
 service anvil {

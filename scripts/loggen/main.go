@@ -74,7 +74,7 @@ func run() error {
 func generate(o traffic.Options, randomizedDays int, users bool) (lines []string, truth any, err error) {
 	if users {
 		m := month.New(month.Options{Seed: o.Seed})
-		return m.Lines, m.Compromised, nil
+		return m.Lines, m.Hacked, nil
 	}
 	var l *traffic.Log
 	if randomizedDays > 0 {

@@ -66,9 +66,9 @@ func evaluateHost(h, after traffic.Host, blocks []replayBlock, from int) stats {
 		return stats{attackers: 1, missedAttackers: 1 - min(1, len(hostBlocks)), offences: countFunc(after.Offences, func(o traffic.Offence) bool { return include(o.At) }), offencesBeforeBlock: []int{countOffencesBeforeBlock(after.Offences, hostBlocks)}}
 	}
 	f := stats{legitimateHosts: 1, falsePositives: min(1, len(blocksSince(hostBlocks, from))), lostLogins: countFunc(h.Logins, include) - countFunc(after.Logins, include)}
-	for _, m := range after.Delays {
+	for _, m := range after.Late {
 		for i, hours := range delayHours {
-			if m.Seconds >= hours*3600 && include(m.At) {
+			if m.By >= hours*3600 && include(m.At) {
 				f.delayedMessages[i]++
 			}
 		}

@@ -48,9 +48,9 @@ func (b *buildPair) checkEventsMatchTruth(t *testing.T, o options) {
 	for _, h := range l.Truth.Hosts {
 		want, got := map[string]int{}, map[string]int{}
 		for _, x := range h.Offences {
-			want[x.Event]++
-			got[x.Event] = found[h.Prefix][x.Event]
-			byRole[x.Event] = true
+			want[x.What]++
+			got[x.What] = found[h.Prefix][x.What]
+			byRole[x.What] = true
 		}
 		if !maps.Equal(want, got) {
 			t.Errorf("seed %d: %s, %s: agent parsed %v, want %v", o.seed, h.Prefix, h.Role, got, want)

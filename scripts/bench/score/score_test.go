@@ -39,8 +39,8 @@ func TestMeasureCountsFalsePositivesAndMissedAttackers(t *testing.T) {
 	a := netip.MustParsePrefix("198.18.0.1/32")
 	server := traffic.Host{Prefix: a, Role: "k", Messages: []int{10, 20, 30, 40}}
 	mailClient := traffic.Host{Prefix: a, Role: "k", Logins: []int{10, 20, 30}}
-	attacker := traffic.Host{Prefix: a, Role: "k", Attacker: true, UsesMX: true, Offences: []traffic.Offence{{At: 5, Event: "trap"}, {At: 25, Event: "trap"}, {At: 35, Event: "trap"}}}
-	login := traffic.Host{Prefix: a, Role: "k", Attacker: true, Offences: []traffic.Offence{{At: 5, Event: "auth_failure"}, {At: 25, Event: "auth_failure"}}}
+	attacker := traffic.Host{Prefix: a, Role: "k", Attacker: true, UsesMX: true, Offences: []traffic.Offence{{At: 5, What: "trap"}, {At: 25, What: "trap"}, {At: 35, What: "trap"}}}
+	login := traffic.Host{Prefix: a, Role: "k", Attacker: true, Offences: []traffic.Offence{{At: 5, What: "auth_failure"}, {At: 25, What: "auth_failure"}}}
 	for _, c := range []struct {
 		spec   string
 		before traffic.Host
@@ -48,7 +48,7 @@ func TestMeasureCountsFalsePositivesAndMissedAttackers(t *testing.T) {
 		block  replayBlock
 		want   stats
 	}{
-		{"late mail", server, traffic.Host{Prefix: a, Delays: []traffic.Delay{{Seconds: 300}, {Seconds: 4 * 3600}, {Seconds: 5 * 86400}}}, newBlock("198.18.0.1/32", "mx", 15, 35), stats{legitimateHosts: 1, falsePositives: 1, delayedMessages: [3]int{3, 2, 1}}},
+		{"late mail", server, traffic.Host{Prefix: a, Late: []traffic.Delay{{By: 300}, {By: 4 * 3600}, {By: 5 * 86400}}}, newBlock("198.18.0.1/32", "mx", 15, 35), stats{legitimateHosts: 1, falsePositives: 1, delayedMessages: [3]int{3, 2, 1}}},
 		{"a network's block holds for its hosts", server, server, newBlock("198.18.0.0/24", "mx", 35, 99), stats{legitimateHosts: 1, falsePositives: 1}},
 		{"somebody else's does not", server, server, newBlock("198.18.1.0/24", "mx", 0, 99), stats{legitimateHosts: 1}},
 		{"port 25 is nothing to who logs in", mailClient, mailClient, newBlock("198.18.0.1/32", "mx", 0, 99), stats{legitimateHosts: 1}},

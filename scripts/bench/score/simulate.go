@@ -89,12 +89,12 @@ func (l blocklist) firstBlock(a netip.Addr, login bool, from, to time.Duration) 
 	return first, ok
 }
 
-func (l blocklist) Admit(a netip.Addr, login bool, now time.Duration) bool {
+func (l blocklist) Enter(a netip.Addr, login bool, now time.Duration) bool {
 	_, isBlocked := l.firstBlock(a, login, now, now)
 	return !isBlocked
 }
 
-func (l blocklist) InterruptedAt(a netip.Addr, login bool, from, to time.Duration) (cut time.Duration, ok bool) {
+func (l blocklist) Leave(a netip.Addr, login bool, from, to time.Duration) (cut time.Duration, ok bool) {
 	b, ok := l.firstBlock(a, login, from, to)
 	return b.At.Sub(traffic.Start), ok
 }

@@ -54,6 +54,6 @@ func (g *generator) addCompromisedAccounts() {
 		a := &attacker{generator: g, victim: g.users[h.userIndex], nextSendAt: h.start}
 		g.mta.logLogin(h.start.Add(-5*time.Hour), a.victim.login, g.botClient(60), true)
 		h.run(g, a)
-		g.month.Compromised = append(g.month.Compromised, CompromisedAccount{Login: a.victim.login, Description: h.description, FirstSpamAt: h.start, SpamQueueIDs: a.spamQueueIDs})
+		g.month.Hacked = append(g.month.Hacked, CompromisedAccount{Login: a.victim.login, Story: h.description, First: h.start, Bad: a.spamQueueIDs})
 	}
 }

@@ -3,7 +3,7 @@
 //
 //	m := month.New(month.Options{Seed: 1})
 //	for _, line := range m.Lines { ... }
-//	for _, c := range m.Compromised { ... c.Login, c.SpamQueueIDs[0] ... }
+//	for _, c := range m.Hacked { ... c.Login, c.Bad[0] ... }
 //
 // The same options always produce the same log. Legitimate behavior that looks suspicious is defined in
 // legitimate_users.go and bulk_senders.go, and the attacks are in compromised_accounts.go. All addresses and domains
@@ -25,17 +25,17 @@ type Options struct {
 
 // Month is one month of synthetic mail log, with the list of the accounts that were really compromised.
 type Month struct {
-	Lines       []string // log lines in timestamp order
-	Logins      []string // all accounts that send mail
-	Compromised []CompromisedAccount
+	Lines  []string // log lines in timestamp order
+	Logins []string // all accounts that send mail
+	Hacked []CompromisedAccount
 }
 
 // CompromisedAccount describes an account that an attacker uses to send spam.
 type CompromisedAccount struct {
-	Login        string    `json:"login"`
-	Description  string    `json:"story"`
-	FirstSpamAt  time.Time `json:"first"` // arrival time of the first spam message
-	SpamQueueIDs []string  `json:"bad"`   // queue IDs of the spam messages, in order
+	Login string    `json:"login"`
+	Story string    `json:"story"`
+	First time.Time `json:"first"` // arrival time of the first spam message
+	Bad   []string  `json:"bad"`   // queue IDs of the spam messages, in order
 }
 
 // Start is the time at which the generated log begins, midnight on a Monday. The log covers 31 days.

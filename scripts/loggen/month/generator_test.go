@@ -19,13 +19,13 @@ func TestMonthIsDeterministicAndContainsCompromisedAccounts(t *testing.T) {
 		if !slices.IsSortedFunc(m.Lines, func(a, b string) int { return strings.Compare(a[:23], b[:23]) }) {
 			t.Errorf("%+v: lines are not sorted by time", o)
 		}
-		if len(m.Compromised) != 3 {
-			t.Fatalf("%+v: got %d compromised accounts, want 3", o, len(m.Compromised))
+		if len(m.Hacked) != 3 {
+			t.Fatalf("%+v: got %d compromised accounts, want 3", o, len(m.Hacked))
 		}
-		for _, h := range m.Compromised {
-			i := slices.IndexFunc(m.Lines, func(l string) bool { return strings.Contains(l, h.SpamQueueIDs[0]) })
-			if i < 0 || !strings.Contains(m.Lines[i], h.Login) || len(h.SpamQueueIDs) < 100 {
-				t.Errorf("%+v: %s has %d spam messages starting with %s; want at least 100, logged with its login", o, h.Login, len(h.SpamQueueIDs), h.SpamQueueIDs[0])
+		for _, h := range m.Hacked {
+			i := slices.IndexFunc(m.Lines, func(l string) bool { return strings.Contains(l, h.Bad[0]) })
+			if i < 0 || !strings.Contains(m.Lines[i], h.Login) || len(h.Bad) < 100 {
+				t.Errorf("%+v: %s has %d spam messages starting with %s; want at least 100, logged with its login", o, h.Login, len(h.Bad), h.Bad[0])
 			}
 		}
 		t.Logf("%+v: %d lines", o, len(m.Lines))

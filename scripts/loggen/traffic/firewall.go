@@ -58,12 +58,12 @@ const (
 
 // A Firewall decides which connections reach the mail server. Its methods are called in chronological order.
 type Firewall interface {
-	// Admit reports whether a connection that starts at the time now is allowed. login is true for connections to an
+	// Enter reports whether a connection that starts at the time now is allowed. login is true for connections to an
 	// IMAP or submission port, and false for port 25.
-	Admit(addr netip.Addr, login bool, now time.Duration) bool
-	// InterruptedAt returns the time at which a new block interrupts a connection, or false if none does. It is called
+	Enter(addr netip.Addr, login bool, now time.Duration) bool
+	// Leave returns the time at which a new block interrupts a connection, or false if none does. It is called
 	// for each admitted connection, with the connection's start and end time.
-	InterruptedAt(addr netip.Addr, login bool, from, to time.Duration) (cut time.Duration, ok bool)
+	Leave(addr netip.Addr, login bool, from, to time.Duration) (cut time.Duration, ok bool)
 }
 
 // An attempt is a connection that is scheduled for a particular time when a log is replayed behind a firewall.
@@ -118,7 +118,7 @@ func (l *Log) WithFirewall(fw Firewall) *Log {
 // run simulates one connection attempt against the firewall. It returns the next delivery attempt for the same message,
 // if there is one.
 func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more bool) {
-	open := fw.Admit(a.addr, a.isLoginPort, a.now)
+	open := fw.Enter(a.addr, a.isLoginPort, a.now)
 	shift := a.now - a.start
 	length := time.Duration(0)
 	if n := len(a.lines); n > 0 {
@@ -127,7 +127,7 @@ func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more boo
 	until := a.now
 	if open {
 		until += length
-		if cut, ok := fw.InterruptedAt(a.addr, a.isLoginPort, a.now, until); ok {
+		if cut, ok := fw.Leave(a.addr, a.isLoginPort, a.now, until); ok {
 			open, until = false, cut
 		}
 		a.record(g, h, shift, until)
@@ -147,7 +147,7 @@ func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more boo
 	if a.timeInQueue += pause; a.timeInQueue > maxQueueLifetime {
 		for _, x := range left {
 			for _, at := range x.messageTimes {
-				h.Delays = append(h.Delays, Delay{int(at / time.Second), int(maxQueueLifetime / time.Second)})
+				h.Late = append(h.Late, Delay{int(at / time.Second), int(maxQueueLifetime / time.Second)})
 			}
 		}
 		return a, false
@@ -171,7 +171,7 @@ func (a attempt) record(g *generator, h *Host, shift, until time.Duration) {
 		if at+shift <= until {
 			h.Messages = append(h.Messages, int((at+shift)/time.Second))
 			if shift > 0 {
-				h.Delays = append(h.Delays, Delay{int(at / time.Second), int(shift / time.Second)})
+				h.Late = append(h.Late, Delay{int(at / time.Second), int(shift / time.Second)})
 			}
 		}
 	}

@@ -16,15 +16,15 @@ type timedFirewall struct {
 	t        *testing.T
 }
 
-func (s *timedFirewall) Admit(a netip.Addr, _ bool, now time.Duration) bool {
+func (s *timedFirewall) Enter(a netip.Addr, _ bool, now time.Duration) bool {
 	if now < s.last {
-		s.t.Errorf("Admit called for time %v after time %v", now, s.last)
+		s.t.Errorf("Enter called for time %v after time %v", now, s.last)
 	}
 	s.last = now
 	return !s.hosts[SourcePrefix(a)] || now < s.from || now >= s.to
 }
 
-func (s *timedFirewall) InterruptedAt(a netip.Addr, _ bool, from, to time.Duration) (time.Duration, bool) {
+func (s *timedFirewall) Leave(a netip.Addr, _ bool, from, to time.Duration) (time.Duration, bool) {
 	return s.from, s.hosts[SourcePrefix(a)] && from < s.from && s.from < to
 }
 
@@ -49,8 +49,8 @@ func TestWithFirewallDelaysMailOfBlockedHosts(t *testing.T) {
 	for _, h := range filtered.Truth.Hosts {
 		was := before[h.Prefix]
 		if !d.hosts[h.Prefix] {
-			if len(h.Delays) > 0 || !slices.Equal(slices.Sorted(slices.Values(h.Messages)), slices.Sorted(slices.Values(was.Messages))) {
-				t.Errorf("%s, %s was not blocked, but has %d messages, %d of them delayed; want %d", h.Prefix, h.Role, len(h.Messages), len(h.Delays), len(was.Messages))
+			if len(h.Late) > 0 || !slices.Equal(slices.Sorted(slices.Values(h.Messages)), slices.Sorted(slices.Values(was.Messages))) {
+				t.Errorf("%s, %s was not blocked, but has %d messages, %d of them delayed; want %d", h.Prefix, h.Role, len(h.Messages), len(h.Late), len(was.Messages))
 			}
 			continue
 		}
@@ -62,10 +62,10 @@ func TestWithFirewallDelaysMailOfBlockedHosts(t *testing.T) {
 				t.Errorf("%s, %s got through at %v, during the block", h.Prefix, h.Role, at)
 			}
 		}
-		for _, x := range h.Delays {
+		for _, x := range h.Late {
 			// The longest backoff may have started just before the block ended.
-			if late++; x.Seconds > int((25*time.Hour+12*time.Minute)/time.Second) {
-				t.Errorf("%s, %s: delay of %d s is too long", h.Prefix, h.Role, x.Seconds)
+			if late++; x.By > int((25*time.Hour+12*time.Minute)/time.Second) {
+				t.Errorf("%s, %s: delay of %d s is too long", h.Prefix, h.Role, x.By)
 			}
 		}
 	}

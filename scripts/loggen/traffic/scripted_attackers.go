@@ -33,7 +33,7 @@ var attackScripts = []attackScript{
 	}},
 	{"dictionary, its repeated lines folded by syslog", func(m *generator, w *actor) {
 		for range 3 {
-			w.host.Rejected += 9
+			w.host.Refused += 9
 			w.logPostfix("smtpd", "message repeated 9 times: [ NOQUEUE: reject: RCPT from %s: 550 5.1.1 <a@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<b@example.com> to=<a@example.org> proto=ESMTP helo=<h>]", w.client())
 			w.waitWithJitter(10 * time.Second)
 		}
@@ -58,14 +58,14 @@ var attackScripts = []attackScript{
 	}},
 	{"talks first", func(m *generator, w *actor) {
 		for range 4 {
-			w.host.Rejected++
+			w.host.Refused++
 			w.logPostfix("postscreen", "PREGREET 11 after 0.07 from [%s]:%d: EHLO User\\r\\n", w.addr, 1024+m.rnd.IntN(60000))
 			w.waitWithJitter(5 * time.Minute)
 		}
 	}},
 	{"web scanner", func(m *generator, w *actor) {
 		for range 15 {
-			w.host.Rejected++
+			w.host.Refused++
 			w.connect()
 			w.logPostfix("smtpd", "warning: non-SMTP command from %s: GET / HTTP/1.1", w.client())
 			w.quit()
@@ -74,7 +74,7 @@ var attackScripts = []attackScript{
 	}},
 	{"spam, refused by the filter", func(m *generator, w *actor) {
 		for range 25 {
-			w.host.Rejected++
+			w.host.Refused++
 			w.logPostfix("cleanup", "%s: milter-reject: END-OF-MESSAGE from %s: 5.7.1 Spam message rejected; from=<s@example.com> to=<u@example.org> proto=ESMTP helo=<x>", w.nextQueueID(), w.client())
 			w.waitWithJitter(30 * time.Second)
 		}
@@ -87,14 +87,14 @@ var attackScripts = []attackScript{
 	}},
 	{"spam, thrown away behind the queue", func(m *generator, w *actor) {
 		for range 40 {
-			w.host.Rejected++
+			w.host.Refused++
 			w.runSession(func() { w.sendThroughFilter(filterReplySpam) })
 			w.waitWithJitter(40 * time.Second)
 		}
 	}},
 	{"spam, thrown away behind the queue, many at once", func(m *generator, w *actor) {
 		for range 150 {
-			w.host.Rejected++
+			w.host.Refused++
 			w.sendThroughFilter(filterReplySpam)
 			w.waitWithJitter(300 * time.Millisecond)
 		}
@@ -186,7 +186,7 @@ func (g *generator) addOneOffAttackers() {
 		a.logPostfix("smtpd", "%s: client=%s", q, a.client())
 		for range 18 {
 			n := g.rnd.IntN(1e6)
-			a.host.Rejected++
+			a.host.Refused++
 			a.logPostfix("smtpd", "%s: reject: RCPT from %s: 550 5.1.1 <g%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.com> to=<g%d@example.org> proto=ESMTP helo=<h>", q, a.client(), n, n)
 		}
 		a.logPostfix("qmgr", "%s: from=<s@example.com>, size=2000, nrcpt=1 (queue active)", q)

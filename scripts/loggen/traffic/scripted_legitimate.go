@@ -31,7 +31,7 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 		a.runSession(func() {
 			switch {
 			case g.withPercentChance(12):
-				a.host.Rejected++
+				a.host.Refused++
 				a.logPostfix("cleanup", "%s: milter-reject: END-OF-MESSAGE from %s: 5.7.1 Spam message rejected; from=<s@example.com> to=<u@example.org> proto=ESMTP helo=<%s>", a.nextQueueID(), a.client(), a.name)
 			case g.withPercentChance(8):
 				a.reject(replyUnknownSenderDomain)
@@ -46,7 +46,7 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 	for range g.scaleToLogSize(300) {
 		switch {
 		case g.withPercentChance(60):
-			a.host.Rejected++
+			a.host.Refused++
 			a.runSession(func() { a.sendThroughFilter(filterReplySpam) })
 		default:
 			a.host.Accepted++
@@ -69,7 +69,7 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 
 	a = g.newActor("192.0.2.207", "sends programs, all of which are thrown away behind the queue", false)
 	for range g.scaleToLogSize(60) {
-		a.host.Rejected++
+		a.host.Refused++
 		a.runSession(func() { a.sendThroughFilter(filterReplyBanned) })
 		a.waitWithJitter(10 * time.Minute)
 	}
@@ -84,7 +84,7 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 				a.sendToRandomUser(true)
 			})
 			if g.withPercentChance(1) {
-				a.host.Rejected++
+				a.host.Refused++
 				a.logPostfix("smtpd", "warning: Connection rate limit exceeded: 61 from %s for service smtp", a.client())
 			}
 			a.waitWithJitter(4 * time.Minute)
@@ -157,7 +157,7 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 			a.sendToRandomUser(true)
 		}
 		if i%100 == 99 {
-			a.host.Rejected++
+			a.host.Refused++
 			a.logPostfix("smtpd", "too many errors after RCPT from %s", a.client())
 		}
 		a.wait(time.Second)
@@ -241,7 +241,7 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 	a = g.newActor("192.0.2.10", "postmaster with telnet", false)
 	a.wait(9 * time.Hour)
 	a.runSession(func() {
-		a.host.Rejected += 2
+		a.host.Refused += 2
 		a.logPostfix("smtpd", "improper command pipelining after EHLO from %s: QUIT\\r\\n", a.client())
 		a.wait(time.Minute)
 		a.logPostfix("smtpd", "warning: non-SMTP command from %s: Subject: test", a.client())

@@ -12,7 +12,7 @@ import (
 
 // rejectWithReply logs a rejected recipient with a custom reply. q is the queue ID of the message.
 func (a *actor) rejectWithReply(q, reply, from, to string) {
-	a.host.Rejected++
+	a.host.Refused++
 	a.logPostfix("smtpd", "%s: reject: RCPT from %s: %s; from=<%s> to=<%s> proto=ESMTP helo=<%s>", q, a.client(), fmt.Sprintf(reply, to), from, to, a.name)
 }
 
@@ -148,7 +148,7 @@ func (g *generator) addOperationalCases() {
 	a.now = g.randomStart(10 * time.Hour)
 	for range 25 {
 		for _, mech := range []string{"PLAIN", "LOGIN", "CRAM-MD5"} {
-			a.host.Rejected++
+			a.host.Refused++
 			a.logPostfix("submission/smtpd", "warning: %s: SASL %s authentication failed: UGFzc3dvcmQ6, sasl_username=copier@example.org", a.client(), mech)
 			a.wait(time.Second)
 		}
@@ -161,7 +161,7 @@ func (g *generator) addOperationalCases() {
 	for _, name := range []string{"anna", "anna@example.org"} {
 		for range 2 {
 			a.imapLoginAs(name, false)
-			a.host.Rejected++
+			a.host.Refused++
 			a.logPostfix("submission/smtpd", "warning: %s: SASL PLAIN authentication failed: (reason unavailable), sasl_username=%s", a.client(), name)
 			a.wait(time.Second)
 		}
@@ -269,7 +269,7 @@ func (g *generator) addOperationalCases() {
 	a = g.newActor("192.0.2.70", "maps the Internet: EHLO, STARTTLS, HELP, a web request, four times a day", false)
 	for range 4 {
 		a.connect()
-		a.host.Rejected++
+		a.host.Refused++
 		a.logPostfix("smtpd", "warning: non-SMTP command from %s: GET / HTTP/1.1", a.client())
 		a.logPostfix("smtpd", "SSL_accept error from %s: lost connection", a.client())
 		a.logPostfix("smtpd", "lost connection after STARTTLS from %s", a.client())
@@ -354,7 +354,7 @@ func (g *generator) addEvasiveAttackers() {
 	a.now = g.randomStart(4 * time.Hour)
 	a.runSession(func() {
 		for i := range 19 {
-			a.host.Rejected++
+			a.host.Refused++
 			a.logPostfix("smtpd", "NOQUEUE: reject: VRFY from %s: 550 5.1.1 <v%d>: Recipient address rejected: User unknown in local recipient table; to=<v%d> proto=SMTP helo=<h>", a.client(), i, i)
 			a.wait(time.Second)
 		}
@@ -392,7 +392,7 @@ func (g *generator) addEvasiveAttackers() {
 	a = g.newActor("198.51.100.36", "pipelines its commands", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for range 15 {
-		a.host.Rejected++
+		a.host.Refused++
 		a.connect()
 		a.logPostfix("smtpd", "improper command pipelining after EHLO from %s: MAIL FROM:<s@example.com>\\r\\nRCPT TO:<u1@example.org>\\r\\n", a.client())
 		a.quit()

@@ -35,7 +35,7 @@ func (a *actor) imapLogin(user int, ok bool) {
 		a.logLine("dovecot: imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, session=<%s>", name, a.addr, a.pid, session)
 		return
 	}
-	a.host.Rejected++
+	a.host.Refused++
 	a.logLine("dovecot: auth: passwd-file(%s,%s,<%s>): Password mismatch", name, a.addr, session)
 	a.logLine("dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, TLS, session=<%s>", name, a.addr, session)
 }
@@ -258,7 +258,7 @@ func (g *generator) addRetryingSenders() {
 	for range 70 {
 		for i := range 7 {
 			a.runSession(func() {
-				a.host.Rejected++
+				a.host.Refused++
 				a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: 450 4.1.1 <old%d@example.org>: Recipient address rejected: User unknown in local recipient table; from=<list@example.net> to=<old%d@example.org> proto=ESMTP helo=<%s>",
 					a.client(), i, i, a.name)
 			})
@@ -278,7 +278,7 @@ func (g *generator) addRetryingSenders() {
 				a.connect()
 				continue
 			}
-			a.host.Rejected++
+			a.host.Refused++
 			a.connect()
 			a.logPostfix("smtpd", "warning: Connection concurrency limit exceeded: %d from %s for service smtp", i, a.client())
 			a.logPostfix("smtpd", "disconnect from %s commands=0/0", a.client())
@@ -330,7 +330,7 @@ func (g *generator) addSlowAttackers() {
 	a = g.newActor("198.51.100.25", "seen by postscreen only: newlines, pipelining, web requests", true)
 	a.now = g.randomStart(2 * time.Hour)
 	for i := range 12 {
-		a.host.Rejected++
+		a.host.Refused++
 		client := fmt.Sprintf("[%s]:%d", a.addr, 1024+g.rnd.IntN(60000))
 		switch i % 3 {
 		case 0:

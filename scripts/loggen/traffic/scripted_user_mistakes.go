@@ -87,7 +87,7 @@ func (g *generator) addEverydayMistakes() {
 	for _, wait := range []int{5, 10, 20, 40, 66, 66, 66, 66, 66} {
 		for i := range 2 {
 			a.runSession(func() {
-				a.host.Rejected++
+				a.host.Refused++
 				a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: 454 4.7.1 <u%d@gone.example.com>: Relay access denied; from=<s@example.net> to=<u%d@gone.example.com> proto=ESMTP helo=<%s>",
 					a.client(), i, i, a.name)
 			})
@@ -138,7 +138,7 @@ func (a *actor) imapLoginAs(name string, ok bool) {
 		a.logLine("dovecot: imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, session=<s>", name, a.addr, a.pid)
 		return
 	}
-	a.host.Rejected++
+	a.host.Refused++
 	a.logLine("dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, TLS, session=<s>", name, a.addr)
 }
 
@@ -149,7 +149,7 @@ func (a *actor) sendWithValidRecipientFirst(invalid, valid int) {
 	a.connect()
 	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
 	for i := range invalid {
-		a.host.Rejected++
+		a.host.Refused++
 		a.logPostfix("smtpd", "%s: reject: RCPT from %s: 550 5.1.1 <left%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<t@school.example> to=<left%d@example.org> proto=ESMTP helo=<%s>",
 			q, a.client(), i, i, a.name)
 	}

@@ -247,7 +247,7 @@ func (a *actor) recordOffence(what string) {
 	if a.gen.isAfterEnd(a.now) {
 		return
 	}
-	a.host.Rejected++
+	a.host.Refused++
 	if a.host.Attacker {
 		a.host.Offences = append(a.host.Offences, Offence{int(a.now / time.Second), what})
 		a.conn.offences = append(a.conn.offences, offence{a.now, what})

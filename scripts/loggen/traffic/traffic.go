@@ -34,12 +34,12 @@ type Host struct {
 	Role     string       `json:"role"`
 	Attacker bool         `json:"attacker"`
 	Accepted int          `json:"accepted"` // number of accepted messages
-	Rejected int          `json:"refused"`  // number of log lines that may raise the host's score
+	Refused  int          `json:"refused"`  // number of log lines that may raise the host's score
 	// The remaining fields are set only in logs from NewRandomized. Times are in seconds since the start of the log.
 	Messages []int     `json:"messages,omitempty"` // times of legitimate messages accepted on port 25
 	Logins   []int     `json:"logins,omitempty"`   // times of legitimate logins
 	Offences []Offence `json:"offences,omitempty"` // offences, if the host is an attacker
-	Delays   []Delay   `json:"late,omitempty"`     // messages delayed by a block, see Log.WithFirewall
+	Late     []Delay   `json:"late,omitempty"`     // messages delayed by a block, see Log.WithFirewall
 	UsesMX   bool      `json:"uses_mx,omitempty"`  // whether the host connects to port 25
 
 	hasLines bool // whether the log contains at least one line for the host
@@ -47,14 +47,14 @@ type Host struct {
 
 // Offence is one malicious action of an attacker. Event is the name that the agent's config uses for it.
 type Offence struct {
-	At    int    `json:"at"`
-	Event string `json:"what"`
+	At   int    `json:"at"`
+	What string `json:"what"`
 }
 
 // Delay describes a delayed message, with times in seconds. A message that bounced counts as delayed by five days.
 type Delay struct {
-	At      int `json:"at"` // time at which the message would have arrived
-	Seconds int `json:"by"`
+	At int `json:"at"` // time at which the message would have arrived
+	By int `json:"by"`
 }
 
 // Truth records which hosts in a log are attackers and what each host did. Detection results are compared with it.
@@ -223,7 +223,7 @@ func (a *actor) quit() {
 
 // reject logs a rejection with the given reply and increments the host's Rejected count.
 func (a *actor) reject(reply string) {
-	a.host.Rejected++
+	a.host.Refused++
 	a.rejectUncounted(reply)
 }
 
@@ -237,7 +237,7 @@ func (a *actor) rejectUncounted(reply string) {
 
 // rejectUnknownRecipient logs the rejection of an unknown recipient, with the given sender and recipient addresses.
 func (a *actor) rejectUnknownRecipient(sender, rcpt string) {
-	a.host.Rejected++
+	a.host.Refused++
 	a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: 550 5.1.1 <%s>: Recipient address rejected: User unknown in virtual mailbox table; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
 		a.client(), rcpt, sender, rcpt, a.name)
 }
@@ -300,7 +300,7 @@ func (a *actor) sendAndBounce() {
 	a.logPostfix("lmtp", "%s: to=<x%d@example.org>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0/0/0/0, dsn=5.1.1, status=bounced (host mx1[private/dovecot-lmtp] said: 550 5.1.1 <x%d@example.org> User doesn't exist: x%d@example.org (in reply to RCPT TO command))",
 		q, n, n, n)
 	a.logPostfix("qmgr", "%s: removed", q)
-	a.host.Rejected++
+	a.host.Refused++
 }
 
 // These are the replies of the post-queue content filter.
@@ -325,7 +325,7 @@ func (a *actor) saslLogin(user int, ok bool) {
 		a.host.Accepted++
 		return
 	}
-	a.host.Rejected++
+	a.host.Refused++
 	name := ""
 	if user > 0 {
 		name = fmt.Sprintf(", sasl_username=user%d@example.org", user)

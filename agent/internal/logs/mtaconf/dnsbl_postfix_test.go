@@ -36,7 +36,7 @@ func TestDNSBLsAreReadFromRealPostfix(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := lab.StartPostfix(t.Context(), top.MX[0], root, filepath.Join(l.Dir(), "mta"), lab.Options{Postscreen: true, MainCf: map[string]string{
+	p, err := lab.StartPostfix(t.Context(), top.MX[0], root, filepath.Join(l.Dir(), "mta"), lab.Options{Postscreen: true, Main: map[string]string{
 		"postscreen_dnsbl_action":    "enforce",
 		"postscreen_dnsbl_threshold": "4",
 		"postscreen_dnsbl_sites":     "key.zen.example.net=127.0.0.[2..11]*3, bl.example.net*2, wl.example.net*-2",

@@ -30,8 +30,8 @@ func checkSyntheticMonth(t *testing.T, o month.Options) {
 	t.Helper()
 	m := month.New(o)
 	bad := map[string]string{} // maps a queue ID to its login
-	for _, h := range m.Compromised {
-		for _, id := range h.SpamQueueIDs {
+	for _, h := range m.Hacked {
+		for _, id := range h.Bad {
 			bad[id] = h.Login
 		}
 	}
@@ -64,7 +64,7 @@ func checkSyntheticMonth(t *testing.T, o month.Options) {
 			t.Logf("%s after %d messages: %s", a.Name, sent[a.Name], a.Text)
 		}
 	}
-	for _, h := range m.Compromised {
+	for _, h := range m.Hacked {
 		if !found[h.Login] {
 			t.Errorf("%+v: %s was not found", o, h.Login)
 		}

@@ -17,11 +17,11 @@ func TestMessagesInSyntheticLogAreAttributedToLogins(t *testing.T) {
 		m := month.New(o)
 		owner := map[string]string{} // maps the queue ID of each spam message to its login
 		missing := map[string]int{}
-		for _, h := range m.Compromised {
-			for _, id := range h.SpamQueueIDs {
+		for _, h := range m.Hacked {
+			for _, id := range h.Bad {
 				owner[id] = h.Login
 			}
-			missing[h.Login] = len(h.SpamQueueIDs)
+			missing[h.Login] = len(h.Bad)
 		}
 		p := New(Options{Seed: 1, Outgoing: true})
 		var e Event

@@ -1,0 +1,6 @@
+package month
+
+// Hacked is the former name of [CompromisedAccount].
+//
+// Deprecated: Use CompromisedAccount.
+type Hacked = CompromisedAccount
