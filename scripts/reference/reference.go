@@ -1,0 +1,91 @@
+// Package reference keeps the generated sections of the manual up to date. A test next to the code that defines
+// commands, keys, rules, metrics, warnings or endpoints formats them as Markdown and passes the result to Check.
+//
+// A page marks a generated section with two comment lines:
+//
+//	<!-- begin generated: keys -->
+//	<!-- end generated: keys -->
+//
+// The tests are named TestReference..., and `make references` runs them in update mode.
+package reference
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// updateEnv names the environment variable that makes Check rewrite a stale section instead of failing.
+const updateEnv = "MXSHIELD_UPDATE_REFERENCES"
+
+// Check fails the test unless the named section of the manual page for topic contains exactly text.
+func Check(t testing.TB, topic, section, text string) {
+	t.Helper()
+	root, err := moduleRoot()
+	if err != nil {
+		t.Fatal(err)
+	}
+	path := filepath.Join(root, "ctl", "manual", topic+".md")
+	page, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	want, err := replaceSection(string(page), section, text)
+	switch {
+	case err != nil:
+		t.Fatalf("%s: %v", path, err)
+	case want == string(page):
+	case os.Getenv(updateEnv) == "":
+		t.Errorf("%s: the section %q is out of date; run `make references`", path, section)
+	default:
+		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// replaceSection returns page with text between the markers of the named section.
+func replaceSection(page, section, text string) (string, error) {
+	begin, end := "<!-- begin generated: "+section+" -->\n", "<!-- end generated: "+section+" -->\n"
+	before, rest, hasBegin := strings.Cut(page, begin)
+	_, after, hasEnd := strings.Cut(rest, end)
+	if !hasBegin || !hasEnd {
+		return "", fmt.Errorf("no markers for the generated section %q", section)
+	}
+	return before + begin + "\n" + strings.Trim(text, "\n") + "\n\n" + end + after, nil
+}
+
+// moduleRoot returns the nearest directory above the working directory that contains go.mod.
+func moduleRoot() (string, error) {
+	dir, err := os.Getwd()
+	if err != nil {
+		return "", err
+	}
+	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
+			return dir, nil
+		}
+	}
+	return "", errors.New("go.mod not found")
+}
+
+// Table formats a Markdown table. It escapes pipes and joins the lines of a cell.
+func Table(header []string, rows [][]string) string {
+	var b strings.Builder
+	escape := strings.NewReplacer("|", `\|`, "\n", " ")
+	writeRow := func(cells []string) {
+		for _, c := range cells {
+			b.WriteString("| " + escape.Replace(c) + " ")
+		}
+		b.WriteString("|\n")
+	}
+	writeRow(header)
+	b.WriteString(strings.Repeat("|---", len(header)) + "|\n")
+	for _, r := range rows {
+		writeRow(r)
+	}
+	return b.String()
+}
