@@ -14,10 +14,10 @@ import (
 
 const repoRoot = "../.."
 
-// TestDeveloperGuidePathsExist checks that every file and directory named in developing.md exists, which catches stale
+// TestDeveloperGuidePathsExist checks that every file and directory named in development.md exists, which catches stale
 // paths after a rename.
 func TestDeveloperGuidePathsExist(t *testing.T) {
-	page, err := files.ReadFile("developing.md")
+	page, err := files.ReadFile("development.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,7 +31,7 @@ func TestDeveloperGuidePathsExist(t *testing.T) {
 			found = found || err == nil
 		}
 		if !found {
-			t.Errorf("developing.md names %s, which does not exist", m[1])
+			t.Errorf("development.md names %s, which does not exist", m[1])
 		}
 	}
 	if n < 30 {
@@ -40,7 +40,7 @@ func TestDeveloperGuidePathsExist(t *testing.T) {
 }
 
 func TestDeveloperGuideDescribesEveryPackage(t *testing.T) {
-	page, err := files.ReadFile("developing.md")
+	page, err := files.ReadFile("development.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -62,7 +62,7 @@ func TestDeveloperGuideDescribesEveryPackage(t *testing.T) {
 	for dir := range packages {
 		// Packages named *test are test helpers of their parent package and need no description.
 		if !named[filepath.Base(dir)] && !strings.HasSuffix(dir, "test") {
-			t.Errorf("developing.md does not describe %s", dir)
+			t.Errorf("development.md does not describe %s", dir)
 		}
 	}
 }
