@@ -29,14 +29,14 @@ func (p *Page) writeCommands(list []*cli.Command, parentPath string, globalFlags
 			continue
 		}
 		name := parentPath + c.Name
-		if len(c.Subcommands) > 0 {
-			p.writeCommands(c.Subcommands, name+" ", globalFlags)
-			continue
+		// A command that only groups subcommands has no item, unless it has a description.
+		if len(c.Subcommands) == 0 || c.Description != "" {
+			p.Item(strings.TrimSpace(name+" "+c.ArgsUsage), capitalize(ensurePeriod(c.Usage))+" "+ensurePeriod(c.Description))
+			if own := excludeFlags(c.Flags, globalFlags); len(own) > 0 {
+				p.Indent(func() { p.writeFlags(own) })
+			}
 		}
-		p.Item(strings.TrimSpace(name+" "+c.ArgsUsage), capitalize(ensurePeriod(c.Usage))+" "+ensurePeriod(c.Description))
-		if own := excludeFlags(c.Flags, globalFlags); len(own) > 0 {
-			p.Indent(func() { p.writeFlags(own) })
-		}
+		p.writeCommands(c.Subcommands, name+" ", globalFlags)
 	}
 }
 
@@ -59,7 +59,7 @@ func (p *Page) writeFlags(list []cli.Flag) {
 			text += " (default: " + def + ")"
 		}
 		if env := d.GetEnvVars(); len(env) > 0 {
-			text = ensurePeriod(text) + " $" + strings.Join(env, ", $") + " says the same."
+			text = ensurePeriod(text) + " $" + strings.Join(env, ", $") + " also sets this option."
 		}
 		names := f.Names()
 		for i, n := range names {

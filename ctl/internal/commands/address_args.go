@@ -44,7 +44,7 @@ func (c *ctl) resolveNames(ctx context.Context, list []string) (out []string, er
 	for _, s := range list {
 		s = trimBrackets(s)
 		if strings.Contains(s, "@") {
-			return nil, newUsageError("the mail log has the address from which somebody logs in: `mxshieldctl manual unblock`", "%q is a mailbox and no address of a host", s)
+			return nil, newUsageError("find the client's IP address in the mail log; see `mxshieldctl manual unblock`", "%q is an email address, not an IP address", s)
 		}
 		if !isDomainName(s) {
 			out = append(out, s)
@@ -52,9 +52,9 @@ func (c *ctl) resolveNames(ctx context.Context, list []string) (out []string, er
 		}
 		found, err := c.resolve(ctx, s)
 		if err != nil {
-			return nil, newUsageError("for a domain whose mail is missed, give the address or name of its mail server", "%q is neither an address nor the name of a host: %v", s, err)
+			return nil, newUsageError("for a mail domain, give the IP address or host name of its mail server", "%q is not an IP address or a resolvable host name: %v", s, err)
 		}
-		fmt.Fprintf(c.err, "%s is %s\n", s, strings.Join(found, ", "))
+		fmt.Fprintf(c.err, "%s resolves to %s\n", s, strings.Join(found, ", "))
 		out = append(out, found...)
 	}
 	return out, nil
@@ -68,15 +68,15 @@ func (c *ctl) requireAddrs(ctx context.Context, command string, list []string) (
 		switch {
 		case strings.Contains(s, ","):
 			several := strings.Join(strings.FieldsFunc(s, func(r rune) bool { return r == ',' }), " ")
-			return nil, newUsageError(fmt.Sprintf("mxshieldctl %s %.80s", command, several), "%.80q has a comma: several addresses stand apart", s)
+			return nil, newUsageError(fmt.Sprintf("separate IP addresses with spaces: mxshieldctl %s %.80s", command, several), "unexpected comma in %.80q", s)
 		case command == "allow add" && control.IsName(s):
-			return nil, newUsageError(fmt.Sprintf("mxshieldctl allow add %.80s", s), "%.80q is a name: names are allowed one by one", s)
+			return nil, newUsageError(fmt.Sprintf("run `mxshieldctl allow add %.80s`", s), "%.80q is a DNS-based entry and must be added in a separate command", s)
 		case isDomainName(s):
-			help := fmt.Sprintf("mxshieldctl why %s shows from which addresses its mail comes", s)
+			help := fmt.Sprintf("run `mxshieldctl why %s` to find the IP addresses that send its mail", s)
 			if found, err := c.resolve(ctx, s); err == nil {
-				help += fmt.Sprintf("; the name itself stands for %s now: mxshieldctl %s %[1]s", strings.Join(found, " "), command)
+				help += fmt.Sprintf("; to use the IP addresses that it resolves to now, run `mxshieldctl %s %s`", command, strings.Join(found, " "))
 			}
-			return nil, newUsageError(help, "%q is a name and no address", s)
+			return nil, newUsageError(help, "%q is a host name, not an IP address", s)
 		}
 		out = append(out, s)
 	}

@@ -27,7 +27,7 @@ func TestOnlyReadOnlyCommandsAcceptHostNames(t *testing.T) {
 	if err != nil || !slices.Equal(got, want) {
 		t.Errorf("%q, %v; want %q", got, err, want)
 	}
-	if output.String() != "mail.example.org is 192.0.2.7, 2001:db8::7\n" {
+	if output.String() != "mail.example.org resolves to 192.0.2.7, 2001:db8::7\n" {
 		t.Errorf("standard error is %q", output.String())
 	}
 	for _, bad := range []string{"mail.example.net", "x.y"} {
@@ -39,10 +39,10 @@ func TestOnlyReadOnlyCommandsAcceptHostNames(t *testing.T) {
 		t.Errorf("%q, %v", got, err)
 	}
 	_, err = c.requireAddrs(t.Context(), "unblock", []string{"mail.example.org"})
-	if err == nil || !strings.HasSuffix(hint.Of(err), "mxshieldctl unblock 192.0.2.7 2001:db8::7") {
+	if err == nil || !strings.HasSuffix(hint.Of(err), "mxshieldctl unblock 192.0.2.7 2001:db8::7`") {
 		t.Errorf("%v, hint %q", err, hint.Of(err))
 	}
-	if _, err = c.requireAddrs(t.Context(), "unblock", []string{"x.y"}); err == nil || !strings.HasPrefix(hint.Of(err), "mxshieldctl why x.y ") {
+	if _, err = c.requireAddrs(t.Context(), "unblock", []string{"x.y"}); err == nil || !strings.HasPrefix(hint.Of(err), "run `mxshieldctl why x.y`") {
 		t.Errorf("%v, hint %q", err, hint.Of(err))
 	}
 }

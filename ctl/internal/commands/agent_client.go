@@ -39,8 +39,8 @@ var offlinePaths = map[string]bool{
 // without an agent.
 func locationFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "pins", Value: bpf.DefaultPins, Usage: "`FOLDER` of the pinned kernel objects (pins in the config)"},
-		&cli.StringFlag{Name: "state-dir", Value: control.DefaultStateDir, Usage: "`FOLDER` of the state file (state in the config)"},
+		&cli.StringFlag{Name: "pins", Value: bpf.DefaultPins, Usage: "look for pinned BPF objects in `DIR` (config key pins)"},
+		&cli.StringFlag{Name: "state-dir", Value: control.DefaultStateDir, Usage: "look for the state file in `DIR` (config key state)"},
 	}
 }
 
@@ -145,8 +145,8 @@ func (a *agentClient) sendOnce(ctx context.Context, client *control.Client, send
 		return nil
 	}
 	a.agentHung = true
-	return hint.New("restart it: systemctl restart mxshield-agent; what is blocked stays blocked meanwhile",
-		"%w: the one on %s takes requests and hangs", control.ErrUnreachable, a.socket)
+	return hint.New("run `systemctl restart mxshield-agent`; existing blocks stay in effect during the restart",
+		"%w: it accepts connections on %s but does not respond", control.ErrUnreachable, a.socket)
 }
 
 // isAgentAlive reports whether the agent responds at all. It requests an API path that does not exist, so an error
@@ -176,7 +176,7 @@ func (a *agentClient) request(ctx context.Context, client *control.Client, path 
 	err = send(ctx, a.fallback.client)
 	var apiErr *control.Error
 	if errors.As(err, &apiErr) && apiErr.Status == http.StatusNotImplemented {
-		return hint.New("start it first: systemctl start mxshield-agent", "%w; this takes one that runs", a.fallback.err)
+		return hint.New("run `systemctl start mxshield-agent`", "%w; this command requires a running agent", a.fallback.err)
 	}
 	if err == nil && !a.fallback.noticeShown {
 		a.fallback.noticeShown = true
@@ -202,20 +202,20 @@ func (a *agentClient) openFallback(changes bool) {
 func offlineCaveat(a *offline.Agent, changes bool) string {
 	switch {
 	case changes:
-		return "it carries this out when it starts; until then the kernel lets in whom you let in, and drops nobody new"
+		return "the change is queued until the agent starts; unblocks and allowlist entries take effect now, but new blocks do not"
 	case a.Saved.IsZero():
-		return fmt.Sprintf("its state file cannot be read (%v), so this is only what the kernel drops now", a.Trouble)
+		return fmt.Sprintf("the state file cannot be read (%v), so only the blocks in the eBPF filter are shown", a.Trouble)
 	case a.Trouble != nil:
-		return "this is what can be read of its damaged state file, and what the kernel drops now"
+		return "showing the readable part of the damaged state file and the blocks in the eBPF filter"
 	}
-	return fmt.Sprintf("this is what it last saved, at %s, and what the kernel drops now", formatTime(a.Saved))
+	return fmt.Sprintf("showing the state saved at %s and the blocks in the eBPF filter", formatTime(a.Saved))
 }
 
 // wrapOfflineError combines the agent's connection error with an error from opening the offline state. If the latter is
 // a permission error, it suggests sudo instead.
 func wrapOfflineError(connErr, err error) error {
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, bpf.ErrPermission) {
-		return hint.New(fmt.Sprintf("%s does it without an agent", sudoCommandLine()), "%w", connErr)
+		return hint.New(fmt.Sprintf("run %s to do this without the agent", sudoCommandLine()), "%w", connErr)
 	}
 	return errors.Join(connErr, err)
 }
@@ -234,11 +234,11 @@ func sudoCommandLine() string {
 func formatStillDroppedCount(n int) string {
 	switch n {
 	case 0:
-		return "the kernel drops nothing now"
+		return "the eBPF filter is not blocking any clients"
 	case 1:
-		return "the kernel goes on dropping 1 source until its block ends; `mxshieldctl off` lets it in at once"
+		return "1 client stays blocked until its block expires; run `mxshieldctl off` to stop blocking now"
 	}
-	return fmt.Sprintf("the kernel goes on dropping %d sources until their blocks end; `mxshieldctl off` lets all in at once", n)
+	return fmt.Sprintf("%d clients stay blocked until their blocks expire; run `mxshieldctl off` to stop blocking now", n)
 }
 
 // printStillDroppedCount prints how many sources the kernel still drops. It is called after the error that the agent is
@@ -250,7 +250,7 @@ func (a *agentClient) printStillDroppedCount(err error) {
 	}
 	n, err := offline.Dropped(a.pins)
 	if err != nil {
-		fmt.Fprintln(a.term.err, "note: what is blocked stays blocked until its end; `sudo mxshieldctl off` lets all in at once")
+		fmt.Fprintln(a.term.err, "note: existing blocks stay in effect until they expire; run `sudo mxshieldctl off` to stop blocking now")
 		return
 	}
 	fmt.Fprintln(a.term.err, "note: "+formatStillDroppedCount(n))

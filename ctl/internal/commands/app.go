@@ -25,7 +25,7 @@ const (
 var errBlocked = errors.New("blocked")
 
 // errUnknownSenderName makes the why command exit with exitUsage after it has reported that a name matches no sender.
-var errUnknownSenderName = errors.New("nobody has this name")
+var errUnknownSenderName = errors.New("unknown sender name")
 
 // usageError reports an invalid command line.
 type usageError struct{ error }
@@ -97,15 +97,15 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 }
 
 func (c *ctl) newApp() *cli.App {
-	output := &cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "`FORMAT`: table or json"}
+	output := &cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "print output as `FORMAT`: table or json"}
 	app := &cli.App{
 		Name:            "mxshieldctl",
-		Usage:           "list, explain and undo the blocks of mxshield",
+		Usage:           "inspect and control the mxshield agent",
 		Version:         control.Version(),
 		HideHelpCommand: false,
 		Flags: append([]cli.Flag{
-			&cli.StringFlag{Name: "socket", Value: control.DefaultSocket, Usage: "control socket of the agent, a `FILE`", EnvVars: []string{"MXSHIELD_SOCKET"}},
-			&cli.DurationFlag{Name: "timeout", Value: 30 * time.Second, Usage: "`D`: how long to wait for the agent"},
+			&cli.StringFlag{Name: "socket", Value: control.DefaultSocket, Usage: "connect to the agent's control socket at `FILE`", EnvVars: []string{"MXSHIELD_SOCKET"}},
+			&cli.DurationFlag{Name: "timeout", Value: 30 * time.Second, Usage: "wait up to `DURATION` for the agent to respond"},
 			output,
 		}, globalLocationFlags()...),
 		Writer: c.out, ErrWriter: c.err,
@@ -133,15 +133,39 @@ func (c *ctl) newApp() *cli.App {
 		),
 	}
 	for _, cmd := range app.Commands {
+		cmd.Category = commandCategory(cmd.Name)
 		c.addCommonFlags(app, cmd, output)
 	}
 	return app
+}
+
+// commandCategory returns the heading under which the help lists a command, or "" for the commands that precede the
+// first heading. The cli library sorts the headings alphabetically.
+func commandCategory(name string) string {
+	switch name {
+	case "status", "list", "why", "top", "block", "unblock", "allow", "off", "on":
+		return "Basic commands"
+	case "peers", "origin", "cluster":
+		return "Cluster"
+	case "lookup", "reputation", "feed":
+		return "DNSBLs and feeds"
+	case "watch", "fail2ban", "notify", "web", "export", "import":
+		return "Integrations"
+	case "accounts", "complain", "report":
+		return "Spam and abuse"
+	}
+	return ""
 }
 
 // addCommonFlags adds the output, pins and state-dir flags to cmd and its subcommands, so that they are also accepted
 // after the command name. It also installs the handlers for usage errors.
 func (c *ctl) addCommonFlags(app *cli.App, cmd *cli.Command, output cli.Flag) {
 	cmd.OnUsageError = app.OnUsageError
+	for _, f := range cmd.Flags {
+		if b, ok := f.(*cli.BoolFlag); ok {
+			b.DisableDefaultText = true // Omit "(default: false)" from the help.
+		}
+	}
 	for _, sub := range cmd.Subcommands {
 		c.addCommonFlags(app, sub, output)
 	}
@@ -170,7 +194,7 @@ func (c *ctl) addCommonFlags(app *cli.App, cmd *cli.Command, output cli.Flag) {
 			c.jsonMode = true
 		case "table":
 		default:
-			return newUsageError("table or json", "-o %.20q is unknown", format)
+			return newUsageError("use table or json", "unknown output format %.20q", format)
 		}
 		return act(x)
 	}
@@ -196,7 +220,7 @@ func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 			name, _, joined := strings.Cut(strings.TrimLeft(a, "-"), "=")
 			if takesValue(flags, name) && !joined {
 				if i+1 == len(args) {
-					return nil, newUsageError("--help behind a command shows its flags", "flag %s needs a value", a)
+					return nil, newUsageError("add --help to the command to list its flags", "flag %s requires a value", a)
 				}
 				i++
 				out = append(out, args[i])

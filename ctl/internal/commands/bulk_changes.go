@@ -30,10 +30,10 @@ import (
 const feedThreshold = 1000
 
 var (
-	fileFlag   = &cli.StringFlag{Name: "file", Aliases: []string{"f"}, TakesFile: true, Usage: "`FILE` with a list, - for standard input: one address or CIDR a line, or what fail2ban-client, ipset save and cscli -o json print"}
-	dryRunFlag = &cli.BoolFlag{Name: "dry-run", Usage: "only say which known senders are on the list"}
+	fileFlag   = &cli.StringFlag{Name: "file", Aliases: []string{"f"}, TakesFile: true, Usage: "read the list from `FILE` (- for standard input): one IP address or CIDR range per line, or the output of fail2ban-client, ipset save or cscli -o json"}
+	dryRunFlag = &cli.BoolFlag{Name: "dry-run", Usage: "show the known senders on the list and change nothing"}
 
-	skipKnownFlag = &cli.BoolFlag{Name: "skip-known", Usage: "skip addresses and networks from which this host has accepted mail"}
+	skipKnownFlag = &cli.BoolFlag{Name: "skip-known", Usage: "skip IP addresses and networks that contain a known sender"}
 )
 
 // isBulkChange reports whether the command has several prefixes, or a flag that only the bulk request supports.
@@ -59,7 +59,7 @@ func collectPrefixes(c *ctl, x *cli.Context, command string) (all []netip.Prefix
 		for _, a := range args {
 			p, err := block.ParsePrefix(a)
 			if err != nil {
-				return nil, newUsageError("an address or CIDR such as 192.0.2.7, 192.0.2.0/24 or 2001:db8::/64", "%w", err)
+				return nil, newUsageError("give an IP address or CIDR range, such as 192.0.2.7, 192.0.2.0/24 or 2001:db8::/64", "%w", err)
 			}
 			all = append(all, p)
 		}
@@ -72,7 +72,7 @@ func collectPrefixes(c *ctl, x *cli.Context, command string) (all []netip.Prefix
 		all = append(all, list...)
 	}
 	if len(all) == 0 {
-		return nil, newUsageError("", "there is no address on the list")
+		return nil, newUsageError("", "the list contains no IP addresses")
 	}
 	return all, nil
 }
@@ -87,13 +87,13 @@ func readPrefixFile(to *terminal, x *cli.Context) ([]netip.Prefix, error) {
 	defer f.Close()
 	l, err := listfile.Read(f)
 	if err != nil {
-		return nil, hint.New("nothing was done", "read %s: %w", path, err)
+		return nil, hint.New("fix the list and try again; nothing was changed", "cannot read %s: %w", path, err)
 	}
 	if l.LeftOut > 0 {
-		fmt.Fprintf(to.err, "note: %s left out, because no mail client comes from there: private, loopback, multicast\n", pluralizeWithVerb(l.LeftOut, "network", "networks"))
+		fmt.Fprintf(to.err, "note: skipped %s (private, loopback or multicast)\n", pluralize(l.LeftOut, "network", "networks"))
 	}
 	if l.Spared > 0 {
-		fmt.Fprintf(to.err, "note: %s left out, because the list itself spares them: exceptions, captchas, simulated decisions\n", pluralizeWithVerb(l.Spared, "address or network", "addresses and networks"))
+		fmt.Fprintf(to.err, "note: skipped %s that the list does not block (exceptions, captchas or simulated decisions)\n", pluralize(l.Spared, "entry", "entries"))
 	}
 	return l.Prefixes, nil
 }
@@ -108,7 +108,7 @@ func runBulkChange(c *ctl, x *cli.Context, command string, kind block.Kind, dura
 	if kind == block.Block && (len(list) > feedThreshold || x.Bool("dry-run")) {
 		err := putFeed(c, x, feedName(x), list)
 		if errors.Is(err, control.ErrUnreachable) && !x.Bool("dry-run") {
-			err = hint.New("start it first: systemctl start mxshield-agent", "a list of more than %d prefixes becomes a feed, which takes an agent that runs: %w", feedThreshold, err)
+			err = hint.New("run `systemctl start mxshield-agent`", "a list of more than %d prefixes is stored as a feed, which requires a running agent: %w", feedThreshold, err)
 		}
 		return err
 	}
@@ -123,7 +123,7 @@ func runBulkChange(c *ctl, x *cli.Context, command string, kind block.Kind, dura
 }
 
 // pastTenseByKind maps each kind of entry to the verb that is printed after the change, such as "blocked".
-var pastTenseByKind = map[block.Kind]string{block.Block: "blocked", block.Allow: "allowed", block.Clear: "unblocked"}
+var pastTenseByKind = map[block.Kind]string{block.Block: "blocked", block.Allow: "allowlisted", block.Clear: "unblocked"}
 
 // sendOrders sends block, allow or unblock requests to the agent in batches and prints a summary. body has one JSON
 // control.Order per line. verb describes the change in the summary, for example "blocked".
@@ -135,36 +135,36 @@ func sendOrders(c *ctl, x *cli.Context, body []byte, verb string) error {
 		var batchResult control.OrderSummary
 		if err := c.send(x.Context, http.MethodPost, "/v1/orders", nil, part, &batchResult); err != nil {
 			if sum.Done > 0 {
-				err = fmt.Errorf("%s %s, then: %w", pluralizeWithVerb(sum.Done, "prefix", "prefixes"), verb, err)
+				err = fmt.Errorf("%s %s before the request failed: %w", pluralize(sum.Done, "prefix", "prefixes"), verb, err)
 			}
 			return wrapOldAgentError(err)
 		}
 		sum.Add(&batchResult)
 	}
 	err := c.render(sum, func() {
-		fmt.Fprintf(c.out, "%s %s", pluralizeWithVerb(sum.Done, "prefix", "prefixes"), verb)
+		fmt.Fprintf(c.out, "%s %s", pluralize(sum.Done, "prefix", "prefixes"), verb)
 		if sum.Cancelled > 0 {
-			fmt.Fprintf(c.out, ", %s ended", formatBlockCount(sum.Cancelled))
+			fmt.Fprintf(c.out, ", %s removed", formatBlockCount(sum.Cancelled))
 		}
 		if sum.Ended > 0 {
-			fmt.Fprintf(c.out, ", %d left out because their time is over", sum.Ended)
+			fmt.Fprintf(c.out, ", %d skipped (already expired)", sum.Ended)
 		}
 		fmt.Fprintln(c.out)
 		printRefusals(c.terminal, sum.Why)
 		if sum.KnownSenders > 0 {
-			fmt.Fprintf(c.out, "  WARNING: this blocks %s whose mail was accepted before: %s\n", pluralize(sum.KnownSenders, "sender", "senders"), formatFirstPrefixes(sum.Known, sum.KnownSenders))
-			fmt.Fprintln(c.out, "  `mxshieldctl unblock` lets them in again, and --skip-known leaves them out of a list")
+			fmt.Fprintf(c.out, "  WARNING: this blocks %s: %s\n", pluralize(sum.KnownSenders, "known sender", "known senders"), formatFirstPrefixes(sum.Known, sum.KnownSenders))
+			fmt.Fprintln(c.out, "  run `mxshieldctl unblock` to undo this, and use --skip-known to leave known senders out of a list")
 		}
 		if sum.Skipped > 0 {
-			fmt.Fprintf(c.out, "  skipped %s with a sender whose mail was accepted before: %s\n", pluralize(sum.Skipped, "entry", "entries"), formatFirstPrefixes(sum.SkippedKnown, sum.Skipped))
+			fmt.Fprintf(c.out, "  skipped %s containing a known sender: %s\n", pluralize(sum.Skipped, "entry", "entries"), formatFirstPrefixes(sum.SkippedKnown, sum.Skipped))
 		}
 		if sum.Unchecked {
-			fmt.Fprintln(c.out, "  WARNING: no agent answers, so the list was not checked for senders whose mail was accepted before")
+			fmt.Fprintln(c.out, "  WARNING: the agent is unreachable, so the list was not checked for known senders")
 		}
 		printClusterConfirmation(c.terminal, sum.Cluster)
 	})
 	if err == nil && sum.Refused > 0 {
-		return &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%s refused", pluralizeWithVerb(sum.Refused, "prefix", "prefixes")), Hint: sum.Why[0].Hint}
+		return &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%s rejected", pluralize(sum.Refused, "prefix", "prefixes")), Hint: sum.Why[0].Hint}
 	}
 	return err
 }
@@ -175,7 +175,7 @@ func printRefusals(to *terminal, refusals []control.Refusal) {
 	for _, r := range refusals {
 		if len(printed) < 10 && !slices.Contains(printed, r.Error) {
 			printed = append(printed, r.Error)
-			fmt.Fprintf(to.out, "  refused: %s\n", r.Error)
+			fmt.Fprintf(to.out, "  rejected: %s\n", r.Error)
 		}
 	}
 }
@@ -201,7 +201,7 @@ func firstLines(text []byte, n int) []byte {
 func wrapOldAgentError(err error) error {
 	var e *control.Error
 	if errors.As(err, &e) && e.Status == http.StatusNotFound && strings.HasPrefix(e.Text, "no such request") {
-		return hint.New("restart it: systemctl restart mxshield-agent", "the agent that runs is older than this program, and takes no lists")
+		return hint.New("run `systemctl restart mxshield-agent`", "the running agent is older than mxshieldctl and does not support this command")
 	}
 	return err
 }

@@ -15,19 +15,19 @@ import (
 
 func abuseReportCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "report", Usage: "write to the abuse desk of an attacker's network", ArgsUsage: "ADDR|FILE|-",
-		Description: "About an attacker, or about a spam that a user has got: FILE is the spam with its header.\nShows the mail. With --send it goes out; on a terminal you are asked first.",
+		Name: "report", Usage: "report an attacker or a spam message to the network's abuse contact", ArgsUsage: "ADDR|FILE|-",
+		Description: "Drafts an abuse report about the IP address ADDR, or about the spam message in FILE, which must include its headers.\nThe report is only printed unless --send is given. On a terminal, --send prompts for confirmation.",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "send", Usage: "send the mail"},
-			&cli.StringFlag{Name: "to", Usage: "send it to `ADDRESS` instead of the contact that the network names"},
-			&cli.BoolFlag{Name: "yes", Usage: "do not ask"},
+			&cli.BoolFlag{Name: "send", Usage: "send the report"},
+			&cli.StringFlag{Name: "to", Usage: "send the report to `EMAIL` instead of the network's abuse contact"},
+			&cli.BoolFlag{Name: "yes", Usage: "do not prompt for confirmation"},
 		},
 		Action: func(x *cli.Context) error { return runAbuseReport(c, x) },
 	}
 }
 
 func runAbuseReport(c *ctl, x *cli.Context) error {
-	if err := checkArgCount(x, 1, 1, "report ADDR|FILE|- [--send] [--to ADDRESS]"); err != nil {
+	if err := checkArgCount(x, 1, 1, "report ADDR|FILE|- [--send] [--to EMAIL]"); err != nil {
 		return err
 	}
 	var r control.AbuseReport
@@ -38,18 +38,18 @@ func runAbuseReport(c *ctl, x *cli.Context) error {
 		return c.render(r, func() {
 			printAbuseReport(c.terminal, &r)
 			if r.Earlier == "" {
-				fmt.Fprintln(c.err, "Nothing was sent. --send sends it.")
+				fmt.Fprintln(c.err, "The report was not sent. Add --send to send it.")
 			}
 		})
 	}
 	if r.Earlier == "" && !x.Bool("yes") && !c.jsonMode && term.IsTerminal(int(os.Stdin.Fd())) {
 		printAbuseReport(c.terminal, &r)
-		yes, err := promptYesNo(c.terminal, "Send this to "+r.To+"?")
+		yes, err := promptYesNo(c.terminal, "Send this report to "+r.To+"?")
 		if err != nil {
 			return err
 		}
 		if !yes {
-			fmt.Fprintln(c.err, "Nothing was sent.")
+			fmt.Fprintln(c.err, "The report was not sent.")
 			return nil
 		}
 	}
@@ -58,7 +58,7 @@ func runAbuseReport(c *ctl, x *cli.Context) error {
 		return err
 	}
 	return c.render(sent, func() {
-		fmt.Fprintf(c.out, "sent to %s; the mail server says: %s\n", sent.To, sent.Says)
+		fmt.Fprintf(c.out, "report sent to %s; mail server reply: %s\n", sent.To, sent.Says)
 	})
 }
 
@@ -81,19 +81,19 @@ func printAbuseReport(to *terminal, r *control.AbuseReport) {
 	p("From", "%s", r.From)
 	by := ""
 	if r.By != "" {
-		by = ", as " + r.By + " says"
+		by = " (according to " + r.By + ")"
 	}
 	p("To", "%s%s", r.To, by)
 	p("Subject", "%s", r.Subject)
 	if len(r.XARF) > 0 {
-		p("With", "xarf.json, the same for machines")
+		p("Attached", "xarf.json (the report in XARF format)")
 	}
 	fmt.Fprintln(to.out)
 	for _, line := range r.Lines {
 		fmt.Fprintln(to.out, strings.TrimRight("  "+line, " "))
 	}
 	if r.Earlier != "" {
-		fmt.Fprintf(to.err, "It cannot be sent now: %s.\n", r.Earlier)
+		fmt.Fprintf(to.err, "The report cannot be sent now: %s.\n", r.Earlier)
 	}
 }
 
@@ -101,19 +101,19 @@ func printAbuseReport(to *terminal, r *control.AbuseReport) {
 func formatAbuseIPDBResult(a *control.AbuseIPDB) string {
 	switch {
 	case a.Problem != "":
-		return "not known: " + a.Problem
+		return "lookup failed: " + a.Problem
 	case a.Reports == 0:
-		return "no report in the last 90 days"
+		return "no reports in the last 90 days"
 	}
-	return fmt.Sprintf("%d%% sure that it attacks; %s by %s in the last 90 days, the last one at %s", a.Confidence,
+	return fmt.Sprintf("abuse confidence %d%%; %s from %s in the last 90 days, most recently at %s", a.Confidence,
 		pluralize(a.Reports, "report", "reports"), pluralize(a.Reporters, "reporter", "reporters"), formatTime(a.Last))
 }
 
 // printAbuseIPDBStatus prints how many reports were sent to AbuseIPDB and how many are queued.
 func printAbuseIPDBStatus(r *control.AbuseIPDBStatus, p fieldPrinter) {
-	t := fmt.Sprintf("%d reported in the last 24 hours, %d waiting", r.Sent, r.Waiting)
+	t := fmt.Sprintf("%d reported in the last 24 hours, %d queued", r.Sent, r.Waiting)
 	if r.Problem != "" {
-		t += " until " + formatTime(r.Next) + ": " + r.Problem
+		t += "; next attempt at " + formatTime(r.Next) + ": " + r.Problem
 	}
-	p("abuseipdb", "%s", t)
+	p("AbuseIPDB", "%s", t)
 }

@@ -12,9 +12,9 @@ import (
 
 func accountCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{{
-		Name: "accounts", Usage: "show hacked and guessed accounts, and who logs in to one from where", ArgsUsage: "[LOGIN]",
-		Description: "Without LOGIN: the accounts that somebody should look at. With LOGIN: from where somebody logs in to it, and\n" +
-			"since when a saved password fails. A LOGIN without a domain stands for those with one too.",
+		Name: "accounts", Usage: "show compromised or attacked accounts, or the login history of one account", ArgsUsage: "[LOGIN]",
+		Description: "Without LOGIN, lists the accounts that need attention. With LOGIN, shows the networks from which the account logs in\n" +
+			"and its failed logins. A LOGIN without a domain matches that user name in every domain.",
 		Action: func(x *cli.Context) error {
 			if err := checkArgCount(x, 0, 1, "accounts [LOGIN]"); err != nil {
 				return err
@@ -33,7 +33,7 @@ func accountCommands(c *ctl) []*cli.Command {
 			})
 		},
 		Subcommands: []*cli.Command{accountsClearCommand(c), {
-			Name: "forget", Usage: "delete what is known of a login", ArgsUsage: "LOGIN",
+			Name: "forget", Usage: "delete all stored data about an account", ArgsUsage: "LOGIN",
 			Action: func(x *cli.Context) error {
 				if err := checkArgCount(x, 1, 1, "accounts forget LOGIN"); err != nil {
 					return err
@@ -51,11 +51,11 @@ func accountCommands(c *ctl) []*cli.Command {
 // printAccounts prints one line for each account problem that needs the operator's attention.
 func printAccounts(to *terminal, a *control.Accounts) {
 	if len(a.Accounts) == 0 {
-		fmt.Fprintf(to.out, "nothing is wrong with any of %s\n", pluralize(a.Known, "account", "accounts"))
+		fmt.Fprintf(to.out, "no problems found (%s tracked)\n", pluralize(a.Known, "account", "accounts"))
 		return
 	}
 	w := to.newTable()
-	fmt.Fprintln(w, addZoneToHeader("LOGIN\tSINCE\tWHAT"))
+	fmt.Fprintln(w, addZoneToHeader("LOGIN\tSINCE\tPROBLEM"))
 	for i := range a.Accounts {
 		x := &a.Accounts[i]
 		if g := x.Guessed; g != nil {
@@ -79,28 +79,28 @@ func printAccounts(to *terminal, a *control.Accounts) {
 // states that first, because the incident's text lists only the symptoms.
 func formatAccountCase(k *control.AccountCase) string {
 	if k.Kind == control.CaseHacked {
-		return "somebody else seems to send mail with it: " + k.Text
+		return "possibly compromised: " + k.Text
 	}
 	return k.Text
 }
 
 func formatBruteForce(g *control.AccountGuess) string {
-	t := "its password is guessed from about " + pluralize(g.Sources, "address", "addresses")
+	t := "distributed brute force from about " + pluralize(g.Sources, "client", "clients")
 	// Omit the failure count if it is below the source count. That happens when the sources were counted across the
 	// cluster, but the failures only on this host.
 	if g.Failures >= g.Sources {
-		t += fmt.Sprintf(", %s so far", pluralize(g.Failures, "try", "tries"))
+		t += fmt.Sprintf(", %s", pluralize(g.Failures, "failed login", "failed logins"))
 	}
 	if g.Members > 0 {
-		t += fmt.Sprintf("; %s of the cluster see it too", pluralize(g.Members, "other host", "other hosts"))
+		t += fmt.Sprintf("; also seen by %s", pluralize(g.Members, "peer", "peers"))
 	}
 	return t
 }
 
 func formatLoginFailure(f *control.AccountFailure) string {
-	t := fmt.Sprintf("a password fails at %s, %s so far", control.ShortPrefix(f.Source), pluralize(f.Times, "try", "tries"))
+	t := fmt.Sprintf("wrong password from %s, %s", control.ShortPrefix(f.Source), pluralize(f.Times, "failed login", "failed logins"))
 	if f.Others > 0 {
-		t += fmt.Sprintf("; %s in there", pluralize(f.Others, "other account logs", "other accounts log"))
+		t += fmt.Sprintf("; %s in from that network", pluralize(f.Others, "other account logs", "other accounts log"))
 	}
 	return t
 }
@@ -108,7 +108,7 @@ func formatLoginFailure(f *control.AccountFailure) string {
 // printMatchingAccounts prints the details of every account that matches login.
 func printMatchingAccounts(to *terminal, a *control.Accounts, login string) {
 	if len(a.Accounts) == 0 {
-		fmt.Fprintf(to.out, "nobody has logged in as %s in the last %s\n", quoteLogin(login), pluralize(a.Days, "day", "days"))
+		fmt.Fprintf(to.out, "no logins as %s in the last %s\n", quoteLogin(login), pluralize(a.Days, "day", "days"))
 		return
 	}
 	for i := range a.Accounts {
@@ -123,15 +123,15 @@ func printAccount(to *terminal, x *control.Account, server string) {
 	p := to.newFieldPrinter("", 10)
 	p("login", "%s", quoteLogin(x.Login))
 	if len(x.Also) > 0 {
-		p("", "also %s: both log in from the same source in the same moment", quoteLogin(strings.Join(x.Also, ", ")))
+		p("", "also logged as %s (simultaneous logins from one client)", quoteLogin(strings.Join(x.Also, ", ")))
 	}
 	if x.Last.IsZero() {
-		p("last", "nobody has logged in")
+		p("last login", "none")
 	} else {
-		p("last", "%s", control.LocalTime(x.Last))
+		p("last login", "%s", control.LocalTime(x.Last))
 	}
 	if x.Guessed != nil {
-		p("GUESSED", "%s: %s", control.LocalTime(x.Guessed.Since), formatBruteForce(x.Guessed))
+		p("ATTACKED", "%s: %s", control.LocalTime(x.Guessed.Since), formatBruteForce(x.Guessed))
 	}
 	for _, k := range x.Cases {
 		if k.Kind == control.CaseGuessed && x.Guessed != nil && !k.Done {
@@ -139,11 +139,11 @@ func printAccount(to *terminal, x *control.Account, server string) {
 		}
 		over := ""
 		if k.Done {
-			over = " (over)"
+			over = " (closed)"
 		}
-		p("case", "%s: %s%s", control.LocalTime(k.Since), formatAccountCase(&k), over)
+		p("incident", "%s: %s%s", control.LocalTime(k.Since), formatAccountCase(&k), over)
 		if len(k.Queue) > 0 {
-			p("", "messages %s", formatQueueIDs(k.Queue))
+			p("", "queue IDs: %s", formatQueueIDs(k.Queue))
 		}
 		if k.Kind == control.CaseHacked && !k.Done {
 			printRemediation(p, x.Login, &k, server)
@@ -153,7 +153,7 @@ func printAccount(to *terminal, x *control.Account, server string) {
 	if len(x.Networks) > 0 {
 		fmt.Fprintln(to.out)
 		w := to.newTable()
-		fmt.Fprintln(w, addZoneToHeader("LOGS IN FROM\tSINCE\tLAST\tDAYS\tOTHER ACCOUNTS THERE"))
+		fmt.Fprintln(w, addZoneToHeader("LOGINS FROM\tSINCE\tLAST\tDAYS\tOTHER ACCOUNTS"))
 		for _, n := range x.Networks {
 			fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\n", n.Network, formatTimeCell(n.First), formatTimeCell(n.Last), n.Days, n.Others)
 		}
@@ -162,7 +162,7 @@ func printAccount(to *terminal, x *control.Account, server string) {
 	if len(x.Failures) > 0 {
 		fmt.Fprintln(to.out)
 		w := to.newTable()
-		fmt.Fprintln(w, addZoneToHeader("FAILS FROM\tSINCE\tLAST\tTIMES\tOTHER ACCOUNTS THERE"))
+		fmt.Fprintln(w, addZoneToHeader("FAILED LOGINS FROM\tSINCE\tLAST\tFAILURES\tOTHER ACCOUNTS"))
 		for _, f := range x.Failures {
 			fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\n", control.ShortPrefix(f.Source), formatTimeCell(f.Since), formatTimeCell(f.Last), f.Times, f.Others)
 		}

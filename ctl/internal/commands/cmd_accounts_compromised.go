@@ -15,22 +15,26 @@ import (
 // accountsClearCommand returns the `accounts clear` command, which closes the open incidents (cases) of an account.
 func accountsClearCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "clear", Usage: "close the cases of an account", ArgsUsage: "LOGIN",
-		Description: "With --was-him the account's owner sent the mail, and the same is no case again. With --mended somebody else did, and cannot any more.\n" +
-			"A login is also unlocked, if the config has unlock_hook.",
+		Name: "clear", Usage: "close the open incidents of an account", ArgsUsage: "LOGIN",
+		Description: "Give either --false-positive or --fixed. After --false-positive, the same sending pattern does not raise another alert.\n" +
+			"If unlock_hook is configured, the account is also unlocked.",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "was-him", Usage: "nobody else has used it"},
-			&cli.BoolFlag{Name: "mended", Usage: "it has a new password, or the script that sent is gone"},
+			&cli.BoolFlag{Name: "false-positive", Usage: "record that the account's owner sent the mail"},
+			&cli.BoolFlag{Name: "fixed", Usage: "record that the account was compromised and is now secured (password changed or script removed)"},
+			// These are the former names of the two flags.
+			&cli.BoolFlag{Name: "was-him", Hidden: true},
+			&cli.BoolFlag{Name: "mended", Hidden: true},
 		},
 		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 1, 1, "accounts clear LOGIN"); err != nil {
+			if err := checkArgCount(x, 1, 1, "accounts clear LOGIN --false-positive|--fixed"); err != nil {
 				return err
 			}
-			if x.Bool("was-him") == x.Bool("mended") {
-				return newUsageError("--was-him: the owner sent it; --mended: somebody else did, and cannot any more", "how did it end?")
+			falsePositive, fixed := x.Bool("false-positive") || x.Bool("was-him"), x.Bool("fixed") || x.Bool("mended")
+			if falsePositive == fixed {
+				return newUsageError("use --false-positive if the owner sent the mail, or --fixed if the account was compromised and is now secured", "exactly one of --false-positive and --fixed is required")
 			}
 			var d control.Done
-			if err := c.post(x.Context, c.client, "/v1/accounts/clear", control.ClearRequest{Login: x.Args().First(), WasHim: x.Bool("was-him")}, &d); err != nil {
+			if err := c.post(x.Context, c.client, "/v1/accounts/clear", control.ClearRequest{Login: x.Args().First(), WasHim: falsePositive}, &d); err != nil {
 				return err
 			}
 			return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
@@ -42,8 +46,8 @@ func accountsClearCommand(c *ctl) *cli.Command {
 // for the MTA's queue tools.
 func accountsQueueCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "queue", Usage: "print the ids of the messages in the cases of an account", ArgsUsage: "LOGIN",
-		Description: "It prints one id a line, for the command that takes them out of the queue. `accounts LOGIN` says which one that is here.",
+		Name: "queue", Usage: "print the queue IDs of the messages in an account's incidents", ArgsUsage: "LOGIN",
+		Description: "Prints one queue ID per line, as input for the command that removes messages from the mail queue.\n`mxshieldctl accounts LOGIN` shows that command for the local mail server.",
 		Action: func(x *cli.Context) error {
 			if err := checkArgCount(x, 1, 1, "accounts queue LOGIN"); err != nil {
 				return err
@@ -83,15 +87,15 @@ func printOutboundStats(p fieldPrinter, m *control.AccountMail) {
 	if m == nil {
 		return
 	}
-	p("sends", "%s in this hour, on earlier days up to %d", pluralize(m.Hour, "recipient", "recipients"), m.Usual)
+	p("outbound", "%s this hour (up to %d on earlier days)", pluralize(m.Hour, "recipient", "recipients"), m.Usual)
 	if len(m.Signs) == 0 {
 		return
 	}
 	var signs []string
 	for _, s := range m.Signs {
-		signs = append(signs, fmt.Sprintf("%s %d", s.Sign, s.Points))
+		signs = append(signs, fmt.Sprintf("%s %+d", strings.Replace(s.Sign, "strangers", "new recipients", 1), s.Points))
 	}
-	p("", "%s for somebody else, an alarm takes %d: %s", pluralize(m.Points, "point", "points"), m.Limit, strings.Join(signs, ", "))
+	p("", "compromise score %d (alert threshold %d): %s", m.Points, m.Limit, strings.Join(signs, ", "))
 }
 
 // printRemediation prints the steps to take for a compromised account. Scripts and relay hosts get different steps,
@@ -100,22 +104,22 @@ func printRemediation(p fieldPrinter, login string, k *control.AccountCase, serv
 	script, _, _ := strings.Cut(k.Place, ".php:")
 	switch {
 	case script != k.Place:
-		p("do", "look at this script; until then it stops with: chmod 000 %s", quoteShellOperand(script+".php"))
+		p("action", "inspect the script, and disable it in the meantime: chmod 000 %s", quoteShellOperand(script+".php"))
 	case strings.HasPrefix(k.Place, "/"):
-		p("do", "find the script that sends, and stop it with chmod 000. The files that are new there: find %s -type f -mtime -30 -ls", quoteShellOperand(k.Place))
+		p("action", "find the sending script and disable it with chmod 000; list recently changed files with: find %s -type f -mtime -30 -ls", quoteShellOperand(k.Place))
 	case k.Place != "":
-		p("do", "find the script %s, and stop it with chmod 000", quoteShellOperand(k.Place))
+		p("action", "find the script %s and disable it with chmod 000", quoteShellOperand(k.Place))
 	case k.Of == control.OfProgram:
-		p("do", "find the web form, script or cron job that sends as this user, and stop it")
+		p("action", "find and disable the web form, script or cron job that sends mail as this user")
 	case k.Of == control.OfMachine:
-		p("do", "find the program that sends on this machine, and stop it")
+		p("action", "find and stop the program that sends mail from that host")
 	default:
-		p("do", "lock the account or give it a new password, and end its sessions (Dovecot: doveadm kick %s)", quoteShellOperand(login))
+		p("action", "lock the account or change its password, and close its sessions (Dovecot: doveadm kick %s)", quoteShellOperand(login))
 	}
 	if command := queueDeleteCommands[server]; command != "" {
-		p("", "take its mail out of the queue: mxshieldctl accounts queue %s | %s", quoteShellOperand(login), command)
+		p("", "remove its mail from the queue: mxshieldctl accounts queue %s | %s", quoteShellOperand(login), command)
 	}
-	p("", "then: mxshieldctl accounts clear --mended %s    (or --was-him, if the owner sent it)", quoteShellOperand(login))
+	p("", "then run: mxshieldctl accounts clear --fixed %s    (or --false-positive if the owner sent the mail)", quoteShellOperand(login))
 }
 
 // quoteShellOperand quotes login for a shell command line, and prepends "--" if it could be mistaken for an option.

@@ -36,7 +36,7 @@ func TestQuoteShellOperand(t *testing.T) {
 // from the log are shell-quoted.
 func TestRemediationMatchesSenderType(t *testing.T) {
 	for _, c := range []struct{ senderType, script, want string }{
-		{"", "", "new password"}, {control.OfMachine, "", "on this machine"}, {control.OfProgram, "", "web form"}, {control.OfProgram, "contact.php", "find the script contact.php"},
+		{"", "", "change its password"}, {control.OfMachine, "", "from that host"}, {control.OfProgram, "", "web form"}, {control.OfProgram, "contact.php", "find the script contact.php"},
 		{control.OfProgram, "/home/shop/img", "find /home/shop/img -type f"}, {control.OfProgram, "/home/$(id)/x", "find '/home/$(id)/x' -type f"},
 		{control.OfProgram, "/home/shop/a b.php:12", "chmod 000 '/home/shop/a b.php'"},
 	} {

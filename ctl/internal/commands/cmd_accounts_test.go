@@ -39,7 +39,7 @@ func (d *fakeAgent) Accounts(login string) (control.Accounts, error) {
 }
 
 func (d *fakeAgent) ClearAccount(_, login string, wasHim bool) (control.Done, error) {
-	return control.Done{Words: fmt.Sprintf("%s is closed, it was him: %v", login, wasHim)}, nil
+	return control.Done{Words: fmt.Sprintf("%s is closed, false positive: %v", login, wasHim)}, nil
 }
 
 func (d *fakeAgent) ForgetAccount(_, login string) (control.Done, error) {

@@ -15,16 +15,16 @@ import (
 
 func allowCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{{
-		Name: "allow", Usage: "who is never blocked automatically",
+		Name: "allow", Usage: "manage the allowlist of clients that are never blocked automatically",
 		Subcommands: []*cli.Command{
 			{
-				Name: "add", Usage: "allow addresses, CIDRs or a name", ArgsUsage: "PREFIX...|NAME", Flags: []cli.Flag{durationFlag, reasonFlag, fileFlag},
-				Description: "NAME is spf:example.org (the addresses in its SPF record), domain:example.org (hosts whose names lie under it) or\n" +
-					"host:home.example.org (the addresses that it has at the time). Allows by name hold on this host only.",
+				Name: "add", Usage: "add IP addresses, CIDR ranges or a DNS-based entry to the allowlist", ArgsUsage: "PREFIX...|NAME", Flags: []cli.Flag{durationFlag, reasonFlag, fileFlag},
+				Description: "NAME is spf:example.org (the IP addresses in the domain's SPF record), domain:example.org (clients whose FCrDNS name is in\n" +
+					"the domain) or host:home.example.org (the host's current IP addresses). DNS-based entries apply only to this node.",
 				Action: func(x *cli.Context) error { return addAllow(c, x) },
 			},
 			{
-				Name: "remove", Usage: "take an allow back", ArgsUsage: "PREFIX|NAME",
+				Name: "remove", Usage: "remove an allowlist entry", ArgsUsage: "PREFIX|NAME",
 				Action: func(x *cli.Context) error {
 					if err := checkArgCount(x, 1, 1, "allow remove PREFIX|NAME"); err != nil {
 						return err
@@ -33,8 +33,8 @@ func allowCommands(c *ctl) []*cli.Command {
 				},
 			},
 			{
-				Name: "list", Usage: "list the allows, those of the config file included",
-				Flags:  []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "also what is never blocked without being asked for: own addresses, private ranges, ..."}},
+				Name: "list", Usage: "list the allowlist entries, including those from the config",
+				Flags:  []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "also list built-in entries, such as own IP addresses, private ranges and large providers"}},
 				Action: func(x *cli.Context) error { return listAllows(c, x) },
 			},
 		},
@@ -46,13 +46,13 @@ func addAllow(c *ctl, x *cli.Context) error {
 	if isBulkChange(x) {
 		return runBulkChange(c, x, "allow add", block.Allow, x.String("for"))
 	}
-	if err := checkArgCount(x, 1, 1, "allow add PREFIX|NAME [--for D] [--reason TEXT]"); err != nil {
+	if err := checkArgCount(x, 1, 1, "allow add PREFIX|NAME [--for DURATION] [--reason TEXT]"); err != nil {
 		return err
 	}
 	what := trimBrackets(x.Args().First())
 	if isDomainName(what) {
-		help := fmt.Sprintf("host:%[1]s allows the addresses of this host, domain:%[1]s all hosts with names under it, spf:%[1]s those in its SPF record", what)
-		return newUsageError(help, "%q could be a host or a domain", what)
+		help := fmt.Sprintf("use host:%[1]s for the host's IP addresses, domain:%[1]s for all hosts in the domain, or spf:%[1]s for the IP addresses in its SPF record", what)
+		return newUsageError(help, "%q is ambiguous: it could be a host or a domain", what)
 	}
 	return postChange(c, x, "/v1/allow", control.BlockRequest{Prefix: what, For: x.String("for"), Reason: x.String("reason")})
 }
@@ -63,14 +63,14 @@ func printNameAllowResult(to *terminal, path string, r *control.Sender) {
 	if path == "/v1/disallow" {
 		still := ""
 		if r.Preset || !r.Refreshed.IsZero() {
-			still = " by hand, but the config still allows it"
+			still = ", but the config still allowlists it"
 		}
-		fmt.Fprintf(to.out, "%s is no longer allowed%s\n", r.Rule, still)
+		fmt.Fprintf(to.out, "%s was removed from the allowlist%s\n", r.Rule, still)
 		return
 	}
-	fmt.Fprintf(to.out, "%s is allowed %s: %s\n", r.Rule, formatExpiry(r.Until), formatNameAllowState(r))
+	fmt.Fprintf(to.out, "%s is allowlisted %s: %s\n", r.Rule, formatExpiry(r.Until), formatNameAllowState(r))
 	if r.Error != "" {
-		fmt.Fprintln(to.out, "  the agent asks the DNS again until it answers")
+		fmt.Fprintln(to.out, "  the agent will retry the DNS lookup until it succeeds")
 	}
 }
 
@@ -79,7 +79,7 @@ func printNameAllowResult(to *terminal, path string, r *control.Sender) {
 func warnNotReplicated(c *ctl, x *cli.Context) {
 	var s control.Status
 	if c.get(x.Context, "/v1/status", nil, &s) == nil && s.Cluster != nil && s.Cluster.Peers > 0 {
-		fmt.Fprintln(c.out, "  this is so on this host only: the other hosts of the cluster need the same command")
+		fmt.Fprintln(c.out, "  DNS-based entries are not replicated: run the same command on the other nodes")
 	}
 }
 
@@ -100,7 +100,7 @@ func listAllows(c *ctl, x *cli.Context) error {
 		if !c.isOffline() {
 			return err
 		}
-		fmt.Fprintln(c.err, "note: allows of the config file and by name are known to the agent alone")
+		fmt.Fprintln(c.err, "note: entries from the config and DNS-based entries cannot be listed without the agent")
 	}
 	config := []block.Never{}
 	for _, n := range s.Never {
@@ -115,7 +115,7 @@ func listAllows(c *ctl, x *cli.Context) error {
 	}{config, s.Senders, allows}
 	return c.render(v, func() {
 		if len(config)+len(allows)+len(s.Senders) == 0 {
-			fmt.Fprintln(c.out, "nothing is allowed beyond what is never blocked anyway (--all lists that)")
+			fmt.Fprintln(c.out, "the allowlist has only built-in entries; use --all to list them")
 			return
 		}
 		printAllows(c.terminal, &s, allows, config, x.Bool("all"))
@@ -155,7 +155,7 @@ func printAllows(to *terminal, s *control.Status, allows []control.Listed, confi
 		rows[from] = append(rows[from], fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%s\t%s", r.Rule, formatSinceCell(since), formatExpiryCell(r.Until), r.Used, dashIfEmpty(r.By), nameAllowOrigin(r, s.Node), formatNameAllowReason(r)))
 	}
 	for _, n := range config {
-		from, by, used := allowSourceBuiltin, "built in", "-"
+		from, by, used := allowSourceBuiltin, "built-in", "-"
 		if n.Config {
 			from, by, used = allowSourceConfig, "config", fmt.Sprint(s.Uses[n.Prefix.String()])
 		}
@@ -167,12 +167,12 @@ func printAllows(to *terminal, s *control.Status, allows []control.Listed, confi
 	}
 	if list := slices.Concat(rows[:]...); len(list) > 0 {
 		w := to.newTable()
-		fmt.Fprintln(w, addZoneToHeader("PREFIX\tSINCE\tUNTIL\tUSED\tBY\tHOST\tREASON"))
+		fmt.Fprintln(w, addZoneToHeader("PREFIX\tSINCE\tUNTIL\tUSED\tBY\tNODE\tREASON"))
 		fmt.Fprintln(w, strings.Join(list, "\n"))
 		w.Flush()
 	}
 	if providers > 0 && !all {
-		fmt.Fprintf(to.out, "%s allowed too, because of big_senders; --all lists them\n", pluralize(providers, "large provider is", "large providers are"))
+		fmt.Fprintf(to.out, "%s not shown (big_senders); use --all to list every entry\n", pluralize(providers, "large provider", "large providers"))
 	}
 	printReviewHints(to, reviewHints)
 }
@@ -186,15 +186,15 @@ const (
 
 // allowReviewHint returns a suggestion to review an allowlist entry, or "" if the entry needs no review.
 func allowReviewHint(name string, until time.Time, used uint64, now time.Time) string {
-	times := fmt.Sprintf("%s was used %d times", name, used)
+	times := fmt.Sprintf("%s has prevented %d blocks", name, used)
 	if used == 1 {
-		times = name + " was used once"
+		times = name + " has prevented 1 block"
 	}
 	switch {
 	case used > 0 && !until.IsZero() && until.Sub(now) < reviewExpiryWindow:
-		return fmt.Sprintf("%s and ends soon: keep it? mxshieldctl allow add %s --for 30d", times, name)
+		return fmt.Sprintf("%s and expires soon; to extend it, run: mxshieldctl allow add %s --for 30d", times, name)
 	case used >= reviewUseThreshold:
-		return fmt.Sprintf("%s: keep it? If not: mxshieldctl allow remove %s", times, name)
+		return fmt.Sprintf("%s; if it is no longer needed, run: mxshieldctl allow remove %s", times, name)
 	}
 	return ""
 }
@@ -224,7 +224,7 @@ func nameAllowOrigin(r *control.Sender, node string) string {
 	case r.By != "":
 		return node
 	case r.Preset:
-		return "big senders"
+		return "big_senders"
 	}
 	return "config"
 }
@@ -239,12 +239,12 @@ func formatNameAllowReason(r *control.Sender) string {
 // formatNameAllowState returns how many ranges or addresses a DNS-based allowlist entry has resolved to, followed by
 // any lookup error.
 func formatNameAllowState(r *control.Sender) string {
-	t := fmt.Sprintf("%s known", pluralize(r.Ranges, "range", "ranges"))
+	t := fmt.Sprintf("%s resolved", pluralize(r.Ranges, "range", "ranges"))
 	switch {
 	case strings.HasPrefix(r.Rule, "domain:"):
-		t = fmt.Sprintf("%s proved", pluralize(r.Ranges, "address", "addresses"))
+		t = fmt.Sprintf("%s verified", pluralize(r.Ranges, "IP address", "IP addresses"))
 	case strings.HasPrefix(r.Rule, "host:"):
-		t = fmt.Sprintf("%s known", pluralize(r.Ranges, "address", "addresses"))
+		t = fmt.Sprintf("%s resolved", pluralize(r.Ranges, "IP address", "IP addresses"))
 	}
 	if r.Error != "" {
 		t += "; " + r.Error

@@ -12,16 +12,16 @@ import (
 )
 
 var (
-	durationFlag = &cli.StringFlag{Name: "for", Usage: "`D`: for example 90m, 72h, 3d, forever"}
-	reasonFlag   = &cli.StringFlag{Name: "reason", Usage: "`TEXT` for the colleagues; stays on this host"}
+	durationFlag = &cli.StringFlag{Name: "for", Usage: "expire after `DURATION`, such as 90m, 72h, 3d or forever"}
+	reasonFlag   = &cli.StringFlag{Name: "reason", Usage: "record `TEXT` as the reason (not replicated to peers)"}
 )
 
 func blockCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{
 		{
-			Name: "block", Usage: "block addresses or CIDRs", ArgsUsage: "PREFIX...",
-			Description: "A bare IPv6 address blocks itself only; append /64 for the network. The default time is block.for of the config. A list of more than 1,000 becomes a feed of this host, see `mxshieldctl feed`.",
-			Flags:       []cli.Flag{durationFlag, reasonFlag, fileFlag, dryRunFlag, skipKnownFlag, &cli.StringFlag{Name: "name", Usage: "`NAME` of the feed that a long list becomes; default: that of the file"}, asNumberFlag, yesFlag},
+			Name: "block", Usage: "block IP addresses or CIDR ranges", ArgsUsage: "PREFIX...",
+			Description: "A bare IPv6 address blocks only that IP address; append /64 to block its network. The default duration is block.for\nin the config. A list of more than 1,000 prefixes is stored as a feed on this node; see `mxshieldctl feed`.",
+			Flags:       []cli.Flag{durationFlag, reasonFlag, fileFlag, dryRunFlag, skipKnownFlag, &cli.StringFlag{Name: "name", Usage: "store a long list as the feed `NAME` (default: the file name)"}, asNumberFlag, yesFlag},
 			Action: func(x *cli.Context) error {
 				if x.IsSet("as") {
 					return blockAS(c, x)
@@ -38,7 +38,7 @@ func blockCommands(c *ctl) []*cli.Command {
 
 // blockSinglePrefix blocks the single prefix that is given as the command's argument.
 func blockSinglePrefix(c *ctl, x *cli.Context, command, path string) error {
-	if err := checkArgCount(x, 1, 1, command+" PREFIX [--for D] [--reason TEXT]"); err != nil {
+	if err := checkArgCount(x, 1, 1, command+" PREFIX [--for DURATION] [--reason TEXT]"); err != nil {
 		return err
 	}
 	p, err := c.requireAddrs(x.Context, command, x.Args().Slice())
@@ -61,9 +61,9 @@ func printReplicationAndWarnings(c *ctl, s *control.Status, results []block.Resu
 	if k := s.Cluster; k != nil && k.Peers > 0 && confirmation == nil {
 		late := ""
 		if k.Alive < k.Peers {
-			late = "; the others receive it when they are back"
+			late = "; the change reaches the others when they reconnect"
 		}
-		fmt.Fprintf(c.out, "  sent to the cluster: %d of %d peers are alive (mxshieldctl peers)%s\n", k.Alive, k.Peers, late)
+		fmt.Fprintf(c.out, "  sent to the cluster: %d of %s reachable%s\n", k.Alive, pluralize(k.Peers, "peer", "peers"), late)
 	}
 	if results[0].Entry.Kind != block.Block {
 		return
@@ -131,14 +131,14 @@ func printOverriddenAllows(c *ctl, x *cli.Context, results []block.Result) {
 	}
 	for i := range w.Entries {
 		if e := &w.Entries[i]; e.Kind == block.Allow && w.Decision.Drop && !isObsolete(&w, e) {
-			fmt.Fprintf(c.out, "  allow %s (since %s) does not hold while this lasts\n", formatEntryPrefix(*e), formatTime(e.Since))
+			fmt.Fprintf(c.out, "  this block overrides the allowlist entry %s (added %s)\n", formatEntryPrefix(*e), formatTime(e.Since))
 		}
 	}
 }
 
 func formatExpiry(t time.Time) string {
 	if t.IsZero() {
-		return "without end"
+		return "permanently"
 	}
 	return "until " + formatTime(t)
 }
@@ -151,55 +151,59 @@ func printChangeResult(to *terminal, r *block.Result, status *control.Status) {
 	case block.Block:
 		verb := "is blocked"
 		if r.Already {
-			verb = "was blocked already; now"
+			verb = "was already blocked and is now blocked"
 		}
 		at := control.DescribeScope(e.Scope)
 		if status != nil {
 			at = status.Ports.ClosedBy(e.Scope)
 		}
-		fmt.Fprintf(to.out, "%s %s %s, at %s\n", formatEntryPrefix(*e), verb, formatExpiry(e.Until), at)
+		fmt.Fprintf(to.out, "%s %s %s on %s\n", formatEntryPrefix(*e), verb, formatExpiry(e.Until), at)
 	case block.Allow:
-		verb := "is allowed"
+		verb := "is allowlisted"
 		if r.Already {
-			verb = "was allowed already, and stays so"
+			verb = "was already allowlisted and stays allowlisted"
 		}
 		fmt.Fprintf(to.out, "%s %s %s\n", formatEntryPrefix(*e), verb, formatExpiry(e.Until))
 	case block.Disallow:
-		fmt.Fprintf(to.out, "%s is no longer allowed\n", formatEntryPrefix(*e))
+		fmt.Fprintf(to.out, "%s was removed from the allowlist\n", formatEntryPrefix(*e))
 	case block.Clear:
-		was, mail := "was not blocked here", ""
+		was, mail := "was not blocked on this node", ""
 		if r.CancelledTotal > 0 {
 			if was = "is unblocked"; r.RemainingTotal == 0 && e.Prefix.Bits() >= block.SourceOf(e.Prefix.Addr(), block.SourceBits6).Bits() {
 				mail = ". " + control.NextTry
 			}
 		}
-		again := "will not be blocked automatically before " + formatTime(e.Until)
+		again := "will not be blocked automatically until " + formatTime(e.Until)
 		// An unblock without a grace period can appear to last up to a second, because the block table rounds the
 		// expiry up.
 		if e.Until.Sub(e.Since) <= time.Second {
-			again = "can be blocked again at once"
+			again = "can be blocked again immediately"
 		}
-		fmt.Fprintf(to.out, "%s %s, and %s%s\n", formatEntryPrefix(*e), was, again, mail)
+		fmt.Fprintf(to.out, "%s %s and %s%s\n", formatEntryPrefix(*e), was, again, mail)
 	}
 	printAffectedBlocks(to, r.Cancelled, r.CancelledTotal, func(b *block.Entry) string {
 		if e.Prefix.Bits() > b.Prefix.Bits() {
-			return "no longer covers it"
+			return "no longer applies to " + formatEntryPrefix(*e)
 		}
-		return "cancelled"
+		return "was removed"
 	})
-	printAffectedBlocks(to, r.Overridden, r.OverriddenTotal, func(*block.Entry) string { return "does not hold while this lasts; unblock ends it for good" })
-	printAffectedBlocks(to, r.Remaining, r.RemainingTotal, func(*block.Entry) string { return "still holds: it is more specific; unblock ends it" })
+	printAffectedBlocks(to, r.Overridden, r.OverriddenTotal, func(*block.Entry) string {
+		return "is overridden by this entry; run `mxshieldctl unblock` to remove the block"
+	})
+	printAffectedBlocks(to, r.Remaining, r.RemainingTotal, func(*block.Entry) string {
+		return "still applies because it is more specific; run `mxshieldctl unblock` to remove the block"
+	})
 	if !r.Held.IsZero() && r.Held.After(e.Until) {
-		fmt.Fprintf(to.out, "  an earlier hold goes on until %s\n", formatTime(r.Held))
+		fmt.Fprintf(to.out, "  an earlier grace period lasts until %s\n", formatTime(r.Held))
 	}
 	if b := r.Then; b != nil {
-		fmt.Fprintf(to.out, "  then block %s (%s since %s) goes on %s; unblock ends both\n", b.Prefix, b.Cause, formatTime(b.Since), formatExpiry(b.Until))
+		fmt.Fprintf(to.out, "  after that, block %s (%s since %s) applies %s; `mxshieldctl unblock` removes both\n", b.Prefix, b.Cause, formatTime(b.Since), formatExpiry(b.Until))
 	}
 	for _, n := range r.Open {
-		fmt.Fprintf(to.out, "  %s inside it stays open: %s\n", n.Prefix, n.Rule)
+		fmt.Fprintf(to.out, "  %s inside this range is not blocked: %s\n", n.Prefix, n.Rule)
 	}
 	if r.Unenforced != "" {
-		fmt.Fprintf(to.out, "  WARNING: the kernel does not have it yet: %s\n", r.Unenforced)
+		fmt.Fprintf(to.out, "  WARNING: the eBPF filter has not applied this change yet: %s\n", r.Unenforced)
 	}
 }
 

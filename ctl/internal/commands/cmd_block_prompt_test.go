@@ -75,11 +75,11 @@ func TestNetworkBlockPromptsOnlyInteractively(t *testing.T) {
 	blocked := func() bool { return d.table.Decide(netip.MustParsePrefix("192.0.2.1/32"), fixedNow).Drop }
 
 	shown := runInPTY(t, "n\n", "mxshieldctl", "--socket", socket, "block", "192.0.2.0/24")
-	if !strings.Contains(shown, "Mail of 2 senders") || !strings.Contains(shown, "Nothing was blocked.") || blocked() {
+	if !strings.Contains(shown, "Mail from 2 senders") || !strings.Contains(shown, "Nothing was blocked.") || blocked() {
 		t.Errorf("interactive, with the reply no: blocked %v\n%s", blocked(), shown)
 	}
 	shown = runInPTY(t, "n\n", "sh", "-c", `mxshieldctl --socket "$1" block 192.0.2.0/24; exit $?`, "sh", socket)
-	if !strings.Contains(shown, "Mail of 2 senders") || strings.Contains(shown, "[Y/n]") || !blocked() {
+	if !strings.Contains(shown, "Mail from 2 senders") || strings.Contains(shown, "[Y/n]") || !blocked() {
 		t.Errorf("in a script: blocked %v\n%s", blocked(), shown)
 	}
 }

@@ -14,8 +14,8 @@ import (
 func clusterCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{
 		{
-			Name: "peers", Usage: "show the other hosts of the cluster",
-			Description: "ENTRIES is how many entries of a host this one has, LAG how many it lacks. CLOCK is how far the host's clock is ahead\nof this one's. WIRE is the version of the protocol that both speak.",
+			Name: "peers", Usage: "show the nodes of the cluster and their replication state",
+			Description: "BLOCKS counts the entries (blocks, unblocks and allowlist entries) that this node holds from each node, and MISSING those\nit has yet to receive. CLOCK is how far the peer's clock is ahead. PROTOCOL is the negotiated protocol version.",
 			Action: func(x *cli.Context) error {
 				if err := checkArgCount(x, 0, 0, "peers"); err != nil {
 					return err
@@ -28,19 +28,19 @@ func clusterCommands(c *ctl) []*cli.Command {
 			},
 		},
 		{
-			Name: "cluster", Usage: "the keys of the cluster",
+			Name: "cluster", Usage: "manage the cluster's encryption keys",
 			Subcommands: []*cli.Command{{
-				Name: "key", Usage: "make, add, use and remove the keys that the hosts talk with",
-				Description: "To change the key: make a new one, `add` it on every host, then `use` it on every host, then `remove` the old one on\nevery host. Keys never go over the wire.",
+				Name: "key", Usage: "create, add, activate and remove encryption keys",
+				Description: "To rotate the key, create a new key, `add` it on every node, `use` it on every node, and then `remove` the old key on\nevery node. Keys are never sent over the network.",
 				Subcommands: keyCommands(c),
 			}},
 		},
 		{
-			Name: "origin", Usage: "stop, resume or undo what another host blocks and allows here",
+			Name: "origin", Usage: "suspend, resume or undo the blocks and allowlist entries of a peer",
 			Subcommands: []*cli.Command{
-				originCommand(c, "suspend", "ignore here all that another host says, until `resume`"),
-				originCommand(c, "resume", "let what it says count again"),
-				originCommand(c, "clear", "undo everything that a host has blocked, unblocked and allowed so far, on all hosts"),
+				originCommand(c, "suspend", "ignore a peer's entries on this node until `origin resume`"),
+				originCommand(c, "resume", "apply a suspended peer's entries again"),
+				originCommand(c, "clear", "undo all blocks, unblocks and allowlist entries that a node has created, on all nodes"),
 			},
 		},
 	}
@@ -50,7 +50,7 @@ func originCommand(c *ctl, do, usage string) *cli.Command {
 	return &cli.Command{
 		Name: do, Usage: usage, ArgsUsage: "NODE",
 		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 1, 1, "origin "+do+" HOST"); err != nil {
+			if err := checkArgCount(x, 1, 1, "origin "+do+" NODE"); err != nil {
 				return err
 			}
 			return postChange(c, x, "/v1/origin", control.OriginRequest{Do: do, Node: x.Args().First()})
@@ -59,7 +59,7 @@ func originCommand(c *ctl, do, usage string) *cli.Command {
 }
 
 func keyCommands(c *ctl) []*cli.Command {
-	force := &cli.BoolFlag{Name: "force", Usage: "even if a host may be cut off"}
+	force := &cli.BoolFlag{Name: "force", Usage: "proceed even if a peer may become unreachable"}
 	byID := func(do, usage string) *cli.Command {
 		return &cli.Command{
 			Name: do, Usage: usage, ArgsUsage: "ID", Flags: []cli.Flag{force},
@@ -74,8 +74,8 @@ func keyCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{
 		newKeyCommand(c),
 		{
-			Name: "add", Usage: "let this host accept one more key", ArgsUsage: "[FILE]",
-			Description: "The key is read from FILE, or from standard input: on the command line others could see it.",
+			Name: "add", Usage: "add a key that this node accepts", ArgsUsage: "[FILE]",
+			Description: "Reads the key from FILE or standard input, because other users could see a key on the command line.",
 			Action: func(x *cli.Context) error {
 				if err := checkArgCount(x, 0, 1, "cluster key add [FILE]"); err != nil {
 					return err
@@ -87,10 +87,10 @@ func keyCommands(c *ctl) []*cli.Command {
 				return postChange(c, x, "/v1/cluster/key", control.KeyRequest{Do: "add", Key: k})
 			},
 		},
-		byID("use", "encrypt the messages of this host with a key; refused until all hosts have it"),
-		byID("remove", "forget a key; refused until no host uses it"),
+		byID("use", "encrypt this node's traffic with a key; requires that all nodes have the key"),
+		byID("remove", "remove a key; requires that no node uses the key"),
 		{
-			Name: "list", Usage: "list the keys and who has them",
+			Name: "list", Usage: "list the keys and the nodes that have them",
 			Action: func(x *cli.Context) error {
 				if err := checkArgCount(x, 0, 0, "cluster key list"); err != nil {
 					return err
@@ -107,17 +107,17 @@ func keyCommands(c *ctl) []*cli.Command {
 
 func printKeys(to *terminal, list []control.Key) {
 	if len(list) == 0 {
-		fmt.Fprintln(to.out, "this host's cluster has no key")
+		fmt.Fprintln(to.out, "no cluster key is configured")
 		return
 	}
 	w := to.newTable()
-	fmt.Fprintln(w, "KEY\tHERE\tHELD BY\tUSED BY\tMISSING ON")
+	fmt.Fprintln(w, "KEY\tTHIS NODE\tINSTALLED ON\tACTIVE ON\tMISSING ON")
 	for _, k := range list {
-		here := "no"
+		here := "missing"
 		if k.Used {
-			here = "used"
+			here = "active"
 		} else if k.Held {
-			here = "held"
+			here = "installed"
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", k.ID, here, formatNodeNames(k.HeldBy), formatNodeNames(k.UsedBy), formatNodeNames(k.Missing))
 	}
@@ -135,17 +135,37 @@ func formatNodeNames(list []string) string {
 	return strings.Join(list, ",")
 }
 
+// clusterErrorCounters describes the counters in control.Peers that indicate a problem.
+var clusterErrorCounters = []struct{ key, singular, plural, outcome string }{
+	{"refused", "packet or connection", "packets or connections", "rejected (wrong key?)"},
+	{"malformed", "packet or connection", "packets or connections", "malformed"},
+	{"crashed", "message", "messages", "dropped after an internal error"},
+	{"stranger", "message", "messages", "from unknown or incompatible nodes"},
+	{"busy", "connection", "connections", "closed (too many open)"},
+	{"inbox_full", "message", "messages", "dropped (receive queue full)"},
+	{"queue_full", "message", "messages", "dropped (send queue full)"},
+	{"unsent", "message", "messages", "not sent"},
+	{"messages_malformed", "message", "messages", "malformed"},
+	{"entries_refused", "entry", "entries", "rejected"},
+	{"entries_early", "entry", "entries", "with a timestamp in the future"},
+	{"unknown_version", "message", "messages", "with an unknown protocol version"},
+	{"unknown_kind", "message", "messages", "of an unknown type"},
+	{"unknown_records", "record", "records", "of an unknown type"},
+	{"conflicts", "conflict", "conflicts", "with another host that uses this node's name"},
+	{"evidence_dropped", "evidence record", "evidence records", "dropped"},
+}
+
 func printPeers(to *terminal, p *control.Peers) {
 	if !p.Clustered {
-		fmt.Fprintln(to.out, "this host is alone: the config has no cluster")
+		fmt.Fprintln(to.out, "no cluster is configured")
 		return
 	}
 	w := to.newTable()
-	fmt.Fprintln(w, "NODE\tSTATE\tADDRESS\tENTRIES\tLAG\tCLOCK\tRTT\tKEY\tAGENT\tWIRE")
+	fmt.Fprintln(w, "NODE\tSTATE\tADDRESS\tBLOCKS\tMISSING\tCLOCK\tRTT\tKEY\tAGENT\tPROTOCOL")
 	for _, m := range p.Members {
-		state := m.State
+		state := displayName(peerStateNames, m.State)
 		if m.Self {
-			state = "this host"
+			state = "this node"
 		}
 		if m.UDP != "" {
 			state += ", TCP only"
@@ -170,19 +190,19 @@ func printPeers(to *terminal, p *control.Peers) {
 	}
 	w.Flush()
 	if p.Addr == "" {
-		fmt.Fprintln(to.out, "the cluster's port is not open yet: mxshieldctl status says why")
+		fmt.Fprintln(to.out, "the cluster port is not open yet; run `mxshieldctl status` for the reason")
 	}
 	if !p.Encrypted {
-		fmt.Fprintln(to.out, "not encrypted: loopback only")
+		fmt.Fprintln(to.out, "cluster traffic is not encrypted (loopback only)")
 	}
 	var errorCounts []string
-	for _, k := range []string{"refused", "malformed", "crashed", "stranger", "busy", "inbox_full", "queue_full", "unsent", "messages_malformed", "entries_refused", "entries_early", "unknown_version", "unknown_kind", "unknown_records", "conflicts", "evidence_dropped"} {
-		if n := p.Counters[k]; n > 0 {
-			errorCounts = append(errorCounts, fmt.Sprintf("%s %d", k, n))
+	for _, e := range clusterErrorCounters {
+		if n := p.Counters[e.key]; n > 0 {
+			errorCounts = append(errorCounts, pluralize(n, e.singular, e.plural)+" "+e.outcome)
 		}
 	}
 	if len(errorCounts) > 0 {
-		fmt.Fprintf(to.out, "since the agent started: %s\n", strings.Join(errorCounts, ", "))
+		fmt.Fprintf(to.out, "errors since the agent started: %s\n", strings.Join(errorCounts, "; "))
 	}
 	for w := range slices.Values(p.Warnings) {
 		fmt.Fprintf(to.out, "WARNING: %s\n", w)

@@ -23,8 +23,8 @@ import (
 
 func newKeyCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "new", Usage: "make a key; needs no agent", ArgsUsage: "[FILE]",
-		Description: "mxshieldctl cluster key new /etc/mxshield/cluster.key makes the key file of a new cluster, which nobody but you can read.\nCopy it to every host. Without FILE the key is printed.",
+		Name: "new", Usage: "create a key (does not require the agent)", ArgsUsage: "[FILE]",
+		Description: "Writes a new key to FILE, such as /etc/mxshield/cluster.key, readable only by its owner. Copy the file to every node.\nWithout FILE, the key is printed.",
 		Action: func(x *cli.Context) error {
 			if err := checkArgCount(x, 0, 1, "cluster key new [FILE]"); err != nil {
 				return err
@@ -39,7 +39,7 @@ func newKeyCommand(c *ctl) *cli.Command {
 			return c.render(struct {
 				File string `json:"file"`
 			}{path}, func() {
-				fmt.Fprintf(c.out, "%s has a new key: copy the file to every host, and name it there as key_file in the config's cluster section\n", quoteIfUnsafe(path))
+				fmt.Fprintf(c.out, "wrote a new key to %s; copy the file to every node and set cluster.key_file in the config\n", quoteIfUnsafe(path))
 			})
 		},
 	}
@@ -88,21 +88,21 @@ func checkOutputIsPrivate(f *os.File) error {
 	if err != nil {
 		path = "FILE"
 	}
-	hint := fmt.Sprintf("mxshieldctl cluster key new %s makes a file that is yours alone", quoteShellWord(path+".new"))
+	hint := fmt.Sprintf("run `mxshieldctl cluster key new %s` to create a private file", quoteShellWord(path+".new"))
 	if st.Size() == 0 {
-		hint = fmt.Sprintf("let it make the file itself: rm %s; mxshieldctl cluster key new %[1]s", quoteShellWord(path))
+		hint = fmt.Sprintf("pass the file name instead of redirecting: rm %s; mxshieldctl cluster key new %[1]s", quoteShellWord(path))
 	}
-	return newRefusedError(hint, "the key would go to %s, which %s", quoteIfUnsafe(path), exposure)
+	return newRefusedError(hint, "refusing to write the key to %s, which %s", quoteIfUnsafe(path), exposure)
 }
 
 // describeExposure explains why other users can read a file, or returns "" if they cannot. ACLs need no separate check,
 // because the group bits are the upper bound of what they grant (acl(5)).
 func describeExposure(st os.FileInfo) string {
 	if sys, ok := st.Sys().(*syscall.Stat_t); ok && int(sys.Uid) != os.Geteuid() && sys.Uid != 0 {
-		return fmt.Sprintf("belongs to %s", control.DescribeUser(sys.Uid))
+		return fmt.Sprintf("is owned by %s", control.DescribeUser(sys.Uid))
 	}
 	if m := st.Mode().Perm(); m&0o077 != 0 {
-		return fmt.Sprintf("others can read (mode %04o)", m)
+		return fmt.Sprintf("is accessible to other users (mode %04o)", m)
 	}
 	return ""
 }
@@ -113,18 +113,18 @@ func writeKey(path, key string) error {
 	st, err := os.Stat(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return &control.Error{Text: fmt.Sprintf("there is no folder %s", quoteIfUnsafe(dir)), Hint: fmt.Sprintf("make it first: sudo mkdir -m 750 %s", quoteShellWord(dir))}
+		return &control.Error{Text: fmt.Sprintf("directory %s does not exist", quoteIfUnsafe(dir)), Hint: fmt.Sprintf("run `sudo mkdir -m 750 %s`", quoteShellWord(dir))}
 	case err != nil:
-		return wrapKeyFileError("make the key file", err)
+		return wrapKeyFileError("cannot create the key file", err)
 	case st.Mode().Perm()&0o022 != 0 && st.Mode()&os.ModeSticky == 0:
-		return newRefusedError(fmt.Sprintf("chmod go-w %s, or name a file in another folder", quoteShellWord(dir)), "others can write to the folder %s (mode %04o): they could put a key of their own in the place of this one", quoteIfUnsafe(dir), st.Mode().Perm())
+		return newRefusedError(fmt.Sprintf("run `chmod go-w %s`, or choose another directory", quoteShellWord(dir)), "directory %s is writable by other users (mode %04o), so the key could be replaced", quoteIfUnsafe(dir), st.Mode().Perm())
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if errors.Is(err, fs.ErrExist) {
-		return newRefusedError("a key that hosts use must not get lost: name another file, or remove this one if no host needs it", "%s is there already", quoteIfUnsafe(path))
+		return newRefusedError("choose another file name, or remove the file if no node uses its key", "%s already exists", quoteIfUnsafe(path))
 	}
 	if err != nil {
-		return wrapKeyFileError("make the key file", err)
+		return wrapKeyFileError("cannot create the key file", err)
 	}
 	_, err = io.WriteString(f, key+"\n")
 	err = errors.Join(err, f.Sync(), f.Close())
@@ -133,19 +133,19 @@ func writeKey(path, key string) error {
 	}
 	if err != nil {
 		_ = os.Remove(path) // Do not leave a truncated key.
-		return wrapKeyFileError("write the key file", err)
+		return wrapKeyFileError("cannot write the key file", err)
 	}
 	return nil
 }
 
 // wrapKeyFileError adds a hint to an error from reading or writing a key file.
 func wrapKeyFileError(what string, err error) error {
-	hint := "look at the folder and at the space that is left on the disk"
+	hint := "check the directory and the free disk space"
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		hint = "be root: sudo mxshieldctl cluster key ..."
+		hint = "run the command with sudo"
 	case errors.Is(err, fs.ErrNotExist):
-		hint = "`mxshieldctl cluster key new FILE` makes one"
+		hint = "run `mxshieldctl cluster key new FILE` to create a key"
 	}
 	return &control.Error{Text: fmt.Sprintf("%s: %v", what, err), Hint: hint}
 }
@@ -158,23 +158,23 @@ func readKey(to *terminal, path string) (string, error) {
 	if path != "" && path != "-" {
 		f, err := os.Open(path)
 		if err != nil {
-			return "", wrapKeyFileError("read the key", err)
+			return "", wrapKeyFileError("cannot read the key", err)
 		}
 		defer f.Close()
 		from = f
 	}
 	if st, err := from.Stat(); err == nil && st.Mode().IsRegular() {
 		if exposure := describeExposure(st); exposure != "" {
-			fmt.Fprintf(to.err, "WARNING: the key comes from a file which %s: if they may have read it, make a new one (mxshieldctl cluster key new FILE)\n", exposure)
+			fmt.Fprintf(to.err, "WARNING: the key file %s; if the key may have leaked, create a new key with `mxshieldctl cluster key new FILE`\n", exposure)
 		}
 	}
 	b, err := io.ReadAll(io.LimitReader(from, maxKeyInputBytes+1))
 	if err != nil {
-		return "", wrapKeyFileError("read the key", err)
+		return "", wrapKeyFileError("cannot read the key", err)
 	}
 	k := strings.TrimSpace(string(b))
 	if k == "" || len(b) > maxKeyInputBytes || strings.ContainsAny(k, "\n\r") {
-		return "", newUsageError("`mxshieldctl cluster key new` makes one", "there is not one key in one line")
+		return "", newUsageError("run `mxshieldctl cluster key new` to create a key", "expected exactly one key on a single line")
 	}
 	return k, nil
 }

@@ -58,7 +58,7 @@ func TestKeyNewCreatesPrivateFile(t *testing.T) {
 		code int
 		want string
 	}{
-		{path, exitRefused, "is there already"}, {link, exitRefused, "is there already"}, {open + "/k", exitRefused, "others can write to the folder"},
+		{path, exitRefused, "already exists"}, {link, exitRefused, "already exists"}, {open + "/k", exitRefused, "is writable by other users"},
 		{dir + "/none/k", exitFailed, "mkdir -m 750"}, {path + "/k", exitFailed, "hint: "},
 	} {
 		if code, output := runKeyNew(t, os.Stderr, c.path); code != c.code || !strings.Contains(output, c.want) || !strings.Contains(output, "hint: ") {
@@ -113,7 +113,7 @@ func TestKeyNewRejectsExposedOutputFile(t *testing.T) {
 	if err := f.Chown(65534, 65534); err != nil {
 		t.Fatal(err)
 	}
-	if code, output := runKeyNew(t, f); code != exitRefused || !strings.Contains(output, "belongs to") {
+	if code, output := runKeyNew(t, f); code != exitRefused || !strings.Contains(output, "is owned by") {
 		t.Errorf("another user's file: exit %d, %s", code, output)
 	}
 }

@@ -24,16 +24,16 @@ import (
 
 func complainCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{{
-		Name: "complain", Usage: "complain about spam, as a user does who moves it to Junk", ArgsUsage: "[ADDR|FILE|-]",
-		Description: "Takes an address, or a mail with its header from a file or from standard input: the spam itself, a mail that has it\n" +
-			"attached, or a report in the Abuse Reporting Format. It counts if the log knows the message.",
+		Name: "complain", Usage: "submit a spam complaint, as when a user moves a message to Junk", ArgsUsage: "[ADDR|FILE|-]",
+		Description: "Takes an IP address, or a message with its headers from FILE or standard input: the spam itself, a message with the spam\n" +
+			"attached, or a feedback loop (ARF) report. The complaint counts only if the message is found in the mail log.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "reporter", EnvVars: []string{"MXSHIELD_REPORTER"}, Usage: "`NAME` of the mailbox whose user complains; without it, this user does"},
-			&cli.BoolFlag{Name: "not-spam", Usage: "take the reporter's complaint back"},
-			&cli.BoolFlag{Name: "later", Usage: "do not wait until the log is searched"},
+			&cli.StringFlag{Name: "reporter", EnvVars: []string{"MXSHIELD_REPORTER"}, Usage: "attribute the complaint to the mailbox `LOGIN` instead of the current user"},
+			&cli.BoolFlag{Name: "not-spam", Usage: "withdraw the reporter's complaint"},
+			&cli.BoolFlag{Name: "later", Usage: "return without waiting for the log search"},
 		},
 		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 0, 1, "complain [ADDR|FILE|-] [--reporter NAME] [--not-spam] [--later]"); err != nil {
+			if err := checkArgCount(x, 0, 1, "complain [ADDR|FILE|-] [--reporter LOGIN] [--not-spam] [--later]"); err != nil {
 				return err
 			}
 			return runComplain(c, x)
@@ -85,19 +85,19 @@ func isConnectionDropped(err error) bool {
 
 // formatComplaintStats summarizes the complaints received since the agent started.
 func formatComplaintStats(k *control.Complaints) string {
-	t := fmt.Sprintf("%d counted; %s complained about within a day", k.Counted, pluralize(k.Sources, "source", "sources"))
+	t := fmt.Sprintf("%d counted; %s reported in the last 24 hours", k.Counted, pluralize(k.Sources, "client", "clients"))
 	if k.Reports > 0 {
-		t += fmt.Sprintf("; %s of providers about your own users (mxshieldctl accounts)", pluralize(k.Reports, "report", "reports"))
+		t += fmt.Sprintf("; %s about local users (see mxshieldctl accounts)", pluralize(k.Reports, "feedback loop report", "feedback loop reports"))
 	}
 	var uncounted []string
 	for _, cause := range slices.Sorted(maps.Keys(k.Refused)) {
-		uncounted = append(uncounted, fmt.Sprintf("%s %d", cause, k.Refused[cause]))
+		uncounted = append(uncounted, fmt.Sprintf("%d %s", k.Refused[cause], displayName(complaintCauseNames, cause)))
 	}
 	if uncounted != nil {
 		t += "; not counted: " + strings.Join(uncounted, ", ")
 	}
 	if k.Waiting > 0 {
-		t += fmt.Sprintf("; %d wait for the log", k.Waiting)
+		t += fmt.Sprintf("; %d queued for a log search", k.Waiting)
 	}
 	return t
 }
@@ -115,24 +115,24 @@ func readMessage(name string, to *terminal) ([]byte, error) {
 		f, err := os.Open(name)
 		if err != nil {
 			if errors.Is(err, os.ErrNotExist) && !strings.ContainsAny(name, "/") {
-				return nil, newUsageError("give an address, the file of a mail, or - for standard input", "%.100q is neither an address nor a file", name)
+				return nil, newUsageError("give an IP address, a file that contains a message, or - for standard input", "%.100q is not an IP address or a file", name)
 			}
 			return nil, err
 		}
 		defer f.Close()
 		in = f
 	} else if term.IsTerminal(int(in.Fd())) {
-		fmt.Fprintln(to.err, "Paste the mail with its header. Ctrl-D ends it.")
+		fmt.Fprintln(to.err, "Paste the message with its headers, then press Ctrl-D.")
 	}
 	text, err := io.ReadAll(io.LimitReader(in, control.MaxComplaint))
 	if err == nil {
 		_, err = io.Copy(io.Discard, in)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the mail: %w", err)
+		return nil, fmt.Errorf("cannot read the message: %w", err)
 	}
 	if len(text) == 0 {
-		return nil, newUsageError("mxshieldctl complain - < spam.eml", "the mail is empty")
+		return nil, newUsageError("pass a message with its headers, for example: mxshieldctl complain - < spam.eml", "the message is empty")
 	}
 	return text, nil
 }

@@ -25,28 +25,28 @@ import (
 
 func shellCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{{
-		Name: "completion", Usage: "print a script that completes commands, flags and values in bash, zsh or fish", ArgsUsage: "[SHELL]",
-		Description: "source <(mxshieldctl completion) completes them in this bash. Packages and `make install` put the scripts where each shell finds them.",
+		Name: "completion", Usage: "print a completion script for bash, zsh or fish", ArgsUsage: "[SHELL]",
+		Description: "Run `source <(mxshieldctl completion)` to enable completion in the current bash session.\nThe packages and `make install` install the scripts for all three shells.",
 		Action: func(x *cli.Context) error {
 			if err := checkArgCount(x, 0, 1, "completion [bash|zsh|fish]"); err != nil {
 				return err
 			}
 			shell := cmp.Or(x.Args().First(), "bash")
 			if !slices.Contains(cmdline.Shells, shell) {
-				return newUsageError(strings.Join(cmdline.Shells, ", "), "there is no completion for %.20q", shell)
+				return newUsageError("use one of: "+strings.Join(cmdline.Shells, ", "), "unsupported shell %.20q", shell)
 			}
 			fmt.Fprint(c.out, cmdline.Script(shell, "mxshieldctl"))
 			return nil
 		},
 	}, {
-		Name: "man", Hidden: true, Usage: "print a man page, for `make install` and packages", ArgsUsage: "[PAGE]",
+		Name: "man", Hidden: true, Usage: "print a man page (used by `make install` and the packages)", ArgsUsage: "[PAGE]",
 		Action: func(x *cli.Context) error {
 			if err := checkArgCount(x, 0, 1, "man [PAGE]"); err != nil {
 				return err
 			}
 			write := manPages[cmp.Or(x.Args().First(), "mxshieldctl.1")]
 			if write == nil {
-				return newUsageError(strings.Join(slices.Sorted(maps.Keys(manPages)), ", "), "there is no man page %.40q", x.Args().First())
+				return newUsageError("use one of: "+strings.Join(slices.Sorted(maps.Keys(manPages)), ", "), "unknown man page %.40q", x.Args().First())
 			}
 			fmt.Fprint(c.out, write(x.App))
 			return nil
@@ -64,7 +64,7 @@ func newCompleter(ctx context.Context) func(*cmdline.Request) []cmdline.Value {
 		switch r.Wants {
 		case "FILE":
 			return cmdline.Files
-		case "FOLDER":
+		case "DIR":
 			return cmdline.Directories
 		case "FORMAT":
 			return cmdline.Words("table", "json")
@@ -74,7 +74,7 @@ func newCompleter(ctx context.Context) func(*cmdline.Request) []cmdline.Value {
 			return cmdline.Words(cmdline.Shells...)
 		case "PAGE":
 			return cmdline.Words(slices.Sorted(maps.Keys(manPages))...)
-		case "WHAT":
+		case "FIELD":
 			return cmdline.Words(control.Groupings...)
 		case "CAUSE":
 			return causeCompletions()

@@ -32,8 +32,8 @@ type exportedEntry struct {
 func exportImportCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{
 		{
-			Name: "export", Usage: "print all blocks and allows, for import",
-			Description: "One JSON object a line. Feeds and allows of the config file are not in it.",
+			Name: "export", Usage: "print all blocks and allowlist entries for import on another host",
+			Description: "Prints one JSON object per line. Feeds and allowlist entries from the config are not included.",
 			Action: func(x *cli.Context) error {
 				if err := checkArgCount(x, 0, 0, "export >FILE"); err != nil {
 					return err
@@ -42,8 +42,8 @@ func exportImportCommands(c *ctl) []*cli.Command {
 			},
 		},
 		{
-			Name: "import", Usage: "block and allow what export printed on another host", ArgsUsage: "FILE",
-			Description: "- is standard input. What is imported counts as made by hand, keeps its end, and is told to the cluster.",
+			Name: "import", Usage: "import blocks and allowlist entries from the output of export", ArgsUsage: "FILE",
+			Description: "Use - for standard input. Imported entries count as manual, keep their expiry and are replicated to the cluster.",
 			Flags:       []cli.Flag{skipKnownFlag},
 			Action: func(x *cli.Context) error {
 				if err := checkArgCount(x, 1, 1, "import FILE"); err != nil {
@@ -56,10 +56,10 @@ func exportImportCommands(c *ctl) []*cli.Command {
 				defer f.Close()
 				body, err := convertExportToOrders(f, x.Bool("skip-known"))
 				if err != nil {
-					return hint.New("nothing was done; `mxshieldctl block --file` takes lists of other programs", "read %s: %w", x.Args().First(), err)
+					return hint.New("use `mxshieldctl block --file` for lists from other programs; nothing was imported", "cannot read %s: %w", x.Args().First(), err)
 				}
 				if len(body) == 0 {
-					return newUsageError("mxshieldctl export prints what can be imported", "there is nothing to import in %s", x.Args().First())
+					return newUsageError("create the file with `mxshieldctl export`", "%s contains no entries", x.Args().First())
 				}
 				return sendOrders(c, x, body, "imported")
 			},
@@ -85,7 +85,7 @@ func exportAll(c *ctl, x *cli.Context) error {
 			return err
 		}
 		if sum.agentTooOld {
-			return hint.New("restart it first: systemctl restart mxshield-agent", "%s missing: the agent that runs is older than this program and cannot list all", pluralize(sum.omittedCount, "entry is", "entries are"))
+			return hint.New("run `systemctl restart mxshield-agent` and export again", "%s missing because the running agent is older than mxshieldctl and cannot list all entries", pluralize(sum.omittedCount, "entry is", "entries are"))
 		}
 	}
 	return nil
@@ -103,7 +103,7 @@ func convertExportToOrders(r io.Reader, skipKnown bool) ([]byte, error) {
 			return body.Bytes(), nil
 		}
 		if err == nil && b.Kind != block.Block && b.Kind != block.Allow {
-			err = errors.New("it is neither a block nor an allow")
+			err = errors.New("not a block or an allowlist entry")
 		}
 		if err != nil {
 			return nil, fmt.Errorf("entry %d: %w", n, err)

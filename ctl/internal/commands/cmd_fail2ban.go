@@ -25,12 +25,12 @@ import (
 
 func fail2banCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "fail2ban", Usage: "carry out what fail2ban's action mxshield asks for", ArgsUsage: "start|ban|unban [ADDR]",
-		Description: "fail2ban calls this, see `mxshieldctl manual fail2ban`. `unban` without ADDR ends all bans of the jail.",
+		Name: "fail2ban", Usage: "ban and unban clients for fail2ban's mxshield action", ArgsUsage: "start|ban|unban [ADDR]",
+		Description: "Called by fail2ban; see `mxshieldctl manual fail2ban`. Without ADDR, `unban` removes all bans of the jail.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "jail", Usage: "`NAME` of the jail"},
-			&cli.StringFlag{Name: "ports", Usage: "the `PORTS` that the jail wants closed; none: those of mail"},
-			&cli.StringFlag{Name: "for", Usage: "how long a ban lasts, in `SECONDS`; -1 for ever"},
+			&cli.StringFlag{Name: "jail", Usage: "act for the jail `NAME`"},
+			&cli.StringFlag{Name: "ports", Usage: "fail unless the jail's `PORTS` are all protected ports"},
+			&cli.StringFlag{Name: "for", Usage: "ban for `SECONDS`, or permanently if -1"},
 		},
 		Action: func(x *cli.Context) error {
 			j := jail{c, x, banReasonPrefix + x.String("jail")}
@@ -85,8 +85,8 @@ func (j jail) checkPorts() error {
 	}
 	for _, port := range strings.FieldsFunc(j.cliCtx.String("ports"), func(r rune) bool { return r == ',' || r == ' ' }) {
 		if n, err := net.LookupPort("tcp", port); err != nil || !slices.Contains(protected, uint16(n)) {
-			return newBanRejectedError(fmt.Sprintf("mxshield closes the ports of mail, and not %.40q, which the jail %s wants closed", port, j.cliCtx.String("jail")),
-				"leave the banaction of this jail as it was, and add mxshield as a second action: see `mxshieldctl manual fail2ban`")
+			return newBanRejectedError(fmt.Sprintf("port %.40q of jail %s is not a protected port, so mxshield cannot block it", port, j.cliCtx.String("jail")),
+				"keep the jail's existing banaction and add mxshield as a second action; see `mxshieldctl manual fail2ban`")
 		}
 	}
 	return nil
@@ -101,7 +101,7 @@ func newBanRejectedError(text, help string) error {
 func parseBanPrefix(addr string) (netip.Prefix, error) {
 	p, err := block.ParsePrefix(addr)
 	if err != nil {
-		return p, usageError{hint.Add(err, "an address or CIDR")}
+		return p, usageError{hint.Add(err, "give an IP address or CIDR range")}
 	}
 	if p.IsSingleIP() {
 		p = block.SourceOf(p.Addr(), block.SourceBits6)
@@ -113,7 +113,7 @@ func parseBanPrefix(addr string) (netip.Prefix, error) {
 func (j jail) parseBanDuration() (d time.Duration, forever bool, err error) {
 	n, err := strconv.ParseInt(j.cliCtx.String("for"), 10, 64)
 	if err != nil || n == 0 || n > 1<<31 {
-		return 0, false, newUsageError("seconds, or -1", "--for %.40q is no time", j.cliCtx.String("for"))
+		return 0, false, newUsageError("give a number of seconds, or -1 for a permanent ban", "invalid --for value %.40q", j.cliCtx.String("for"))
 	}
 	return time.Duration(n) * time.Second, n < 0, nil
 }
@@ -137,13 +137,13 @@ func (j jail) ban(addr string) error {
 	d := &w.Decision
 	switch {
 	case d.Never != nil && d.Rule != block.RuleBlock:
-		return newBanRejectedError(fmt.Sprintf("%s is not banned: mxshield never blocks it, because of %s", addr, d.Never.Rule), "put it into fail2ban's ignoreip, too")
+		return newBanRejectedError(fmt.Sprintf("%s was not banned because it is exempt from blocking (%s)", addr, d.Never.Rule), "add the IP address to fail2ban's ignoreip")
 	case d.Rule == block.RuleManualAllow:
-		return newBanRejectedError(fmt.Sprintf("%s is not banned: somebody allowed %s", addr, formatEntryPrefix(*d.By)), "`mxshieldctl allow remove` takes that back")
+		return newBanRejectedError(fmt.Sprintf("%s was not banned because %s is allowlisted", addr, formatEntryPrefix(*d.By)), "run `mxshieldctl allow remove` to remove the allowlist entry")
 	case slices.ContainsFunc(w.Entries, func(e block.Entry) bool { return e.Kind == block.Clear && e.Until.After(w.Now) }):
-		return newBanRejectedError(addr+" is not banned: somebody unblocked it a short time ago", "`mxshieldctl why` says who, and how long that holds")
+		return newBanRejectedError(addr+" was not banned because it was recently unblocked", "run `mxshieldctl why` to see the unblock and its grace period")
 	case d.Rule == block.RuleManualBlock && (d.Until.IsZero() || !forever && d.Until.After(w.Now.Add(duration))):
-		return j.printMessage(addr + " is blocked already, and for longer")
+		return j.printMessage(addr + " already has a longer block")
 	}
 	r := control.BlockRequest{Prefix: p.String(), For: duration.String(), Reason: j.reason}
 	if d.Rule == block.RuleManualBlock && d.By.Prefix == p && !strings.HasPrefix(d.By.Reason, banReasonPrefix) && j.mayOriginateHere(d.By) {
@@ -183,9 +183,9 @@ func (j jail) unban(addr string) error {
 		return err
 	}
 	if by := w.Decision.By; w.Decision.Rule != block.RuleManualBlock || by.Prefix != p || by.Reason != j.reason {
-		return j.printMessage(addr + " has no ban of this jail any more; " + w.Words)
+		return j.printMessage(addr + " is not banned by this jail; " + w.Words)
 	}
-	return j.postBlock(control.BlockRequest{Prefix: p.String(), For: unbanDuration, Reason: j.reason}, addr+" is not banned any more")
+	return j.postBlock(control.BlockRequest{Prefix: p.String(), For: unbanDuration, Reason: j.reason}, addr+" is unbanned")
 }
 
 // unbanAll ends all bans of the jail.
@@ -207,5 +207,5 @@ func (j jail) unbanAll() error {
 			return err
 		}
 	}
-	return j.printMessage(pluralize(len(banned), "ban", "bans") + " ended")
+	return j.printMessage(pluralize(len(banned), "ban", "bans") + " removed")
 }

@@ -17,18 +17,18 @@ import (
 
 func feedCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{{
-		Name: "feed", Usage: "long lists that this host blocks by itself, such as Spamhaus DROP",
+		Name: "feed", Usage: "manage feeds: large blocklists such as Spamhaus DROP",
 		Subcommands: []*cli.Command{
 			{
-				Name: "set", Usage: "block what is on a list; it replaces the feed of the same name", ArgsUsage: "NAME",
-				Description: "A feed blocks port 25 on this host alone, for a week unless --for says else: replace it daily. It does not block senders whose mail was accepted before.",
+				Name: "set", Usage: "create or replace a feed from a list", ArgsUsage: "NAME",
+				Description: "A feed blocks port 25 on this node only and exempts known senders. It expires after 7 days unless --for is given, so\nreplace it daily.",
 				Flags:       []cli.Flag{fileFlag, durationFlag, reasonFlag, dryRunFlag},
 				Action: func(x *cli.Context) error {
 					if err := checkArgCount(x, 1, 1, "feed set NAME --file FILE"); err != nil {
 						return err
 					}
 					if x.String("file") == "" {
-						return newUsageError("mxshieldctl feed set drop --file drop.txt; --file - reads standard input", "feed set needs a list")
+						return newUsageError("run `mxshieldctl feed set NAME --file FILE`, or use --file - for standard input", "feed set requires --file")
 					}
 					list, err := readPrefixFile(c.terminal, x)
 					if err != nil {
@@ -51,8 +51,8 @@ func feedCommands(c *ctl) []*cli.Command {
 				},
 			},
 			{
-				Name: "accept", Usage: "accept a new list that waits for you", ArgsUsage: "NAME",
-				Description: "The agent does not use a new list at once if it has many known senders, or differs much from the old one. `feed list` says why it waits.",
+				Name: "accept", Usage: "approve a feed update that is on hold", ArgsUsage: "NAME",
+				Description: "The agent holds an update that contains many known senders or differs greatly from the previous version.\n`mxshieldctl feed list` shows the reason.",
 				Action: func(x *cli.Context) error {
 					if err := checkArgCount(x, 1, 1, "feed accept NAME"); err != nil {
 						return err
@@ -65,7 +65,7 @@ func feedCommands(c *ctl) []*cli.Command {
 				},
 			},
 			{
-				Name: "remove", Usage: "end a feed", ArgsUsage: "NAME",
+				Name: "remove", Usage: "remove a feed", ArgsUsage: "NAME",
 				Action: func(x *cli.Context) error {
 					if err := checkArgCount(x, 1, 1, "feed remove NAME"); err != nil {
 						return err
@@ -83,11 +83,11 @@ func feedCommands(c *ctl) []*cli.Command {
 
 func printFeeds(to *terminal, all []control.Feed) {
 	if len(all) == 0 {
-		fmt.Fprintln(to.out, "there is no feed; `feeds` in the config names some, and `mxshieldctl feed set NAME --file FILE` makes one")
+		fmt.Fprintln(to.out, "no feeds; set `feeds` in the config, or run `mxshieldctl feed set NAME --file FILE`")
 		return
 	}
 	w := to.newTable()
-	fmt.Fprintln(w, addZoneToHeader("NAME\tPREFIXES\tKNOWN SENDERS SPARED\tSINCE\tUNTIL\tAGE\tREASON"))
+	fmt.Fprintln(w, addZoneToHeader("NAME\tPREFIXES\tEXEMPT SENDERS\tSINCE\tUNTIL\tAGE\tREASON"))
 	for _, f := range all {
 		if f.Since.IsZero() {
 			fmt.Fprintf(w, "%s\t-\t-\t-\t-\t-\t%s\n", f.Name, quoteIfNonEmpty(f.From))
@@ -111,14 +111,14 @@ func printFeeds(to *terminal, all []control.Feed) {
 // and its last error.
 func feedNotices(f *control.Feed) (lines []string) {
 	if f.Known > 0 {
-		lines = append(lines, fmt.Sprintf("it would have blocked %s whose mail was accepted, and spares them: %s", pluralize(f.Known, "sender", "senders"), formatFirstPrefixes(f.Senders, f.Known)))
+		lines = append(lines, fmt.Sprintf("%s listed but exempt: %s", pluralize(f.Known, "known sender is", "known senders are"), formatFirstPrefixes(f.Senders, f.Known)))
 	}
 	if w := f.Waiting; w != nil {
-		lines = append(lines, fmt.Sprintf("a new list with %s waits since %s, because %s", pluralize(w.Prefixes, "prefix", "prefixes"), formatTime(w.Since), w.Why))
+		lines = append(lines, fmt.Sprintf("an update with %s has been on hold since %s because %s", pluralize(w.Prefixes, "prefix", "prefixes"), formatTime(w.Since), w.Why))
 		if w.Known > 0 {
-			lines = append(lines, fmt.Sprintf("it would have blocked %s, and would spare them: %s", pluralize(w.Known, "sender", "senders"), formatFirstPrefixes(w.Senders, w.Known)))
+			lines = append(lines, fmt.Sprintf("the update lists %s, which would be exempt: %s", pluralize(w.Known, "known sender", "known senders"), formatFirstPrefixes(w.Senders, w.Known)))
 		}
-		lines = append(lines, fmt.Sprintf("`mxshieldctl feed accept %s` brings it into force", f.Name))
+		lines = append(lines, fmt.Sprintf("run `mxshieldctl feed accept %s` to apply the update", f.Name))
 	}
 	if f.Problem != "" {
 		lines = append(lines, formatFeedError(f))
@@ -130,7 +130,7 @@ func formatFeedError(f *control.Feed) string {
 	if f.Next.IsZero() {
 		return f.Problem
 	}
-	return f.Problem + "; it is asked again at " + formatTime(f.Next)
+	return f.Problem + "; next attempt at " + formatTime(f.Next)
 }
 
 // putFeed uploads a list of prefixes as the named feed and prints the result.
@@ -151,9 +151,9 @@ func putFeed(c *ctl, x *cli.Context, name string, list []netip.Prefix) error {
 	return c.render(d, func() {
 		f := d.Feed
 		if x.Bool("dry-run") {
-			fmt.Fprintf(c.out, "dry run, nothing is blocked: the list has %s", pluralize(f.Prefixes, "prefix", "prefixes"))
+			fmt.Fprintf(c.out, "dry run, nothing was blocked: the list has %s", pluralize(f.Prefixes, "prefix", "prefixes"))
 		} else {
-			fmt.Fprintf(c.out, "feed %s blocks %s %s, on port 25 of this host alone", f.Name, pluralize(f.Prefixes, "prefix", "prefixes"), formatExpiry(f.Until))
+			fmt.Fprintf(c.out, "feed %s blocks %s %s (port 25, this node only)", f.Name, pluralize(f.Prefixes, "prefix", "prefixes"), formatExpiry(f.Until))
 		}
 		fmt.Fprintln(c.out)
 		if f.Known > 0 {
@@ -161,9 +161,9 @@ func putFeed(c *ctl, x *cli.Context, name string, list []netip.Prefix) error {
 			// Use a neutral label in a dry run. A short list is blocked entry by entry rather than as a feed, and then
 			// its known senders are blocked too.
 			if x.Bool("dry-run") {
-				label = "  on it: "
+				label = "  the list includes "
 			}
-			fmt.Fprintf(c.out, "%s%s whose mail was accepted before: %s\n", label, pluralize(f.Known, "sender", "senders"), formatFirstPrefixes(d.Known, f.Known))
+			fmt.Fprintf(c.out, "%s%s: %s\n", label, pluralize(f.Known, "known sender", "known senders"), formatFirstPrefixes(d.Known, f.Known))
 		}
 	})
 }

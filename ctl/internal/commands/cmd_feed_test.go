@@ -24,15 +24,15 @@ func TestFeedOutputShowsExemptSendersAndErrors(t *testing.T) {
 	var list, status bytes.Buffer
 	printFeeds(&terminal{out: &list}, all)
 	to := &terminal{out: &status}
-	printFeedStatus(&control.Status{Feeds: all, Now: now}, to.newFieldPrinter("", 12))
+	(&statusPrinter{status: &control.Status{Feeds: all, Now: now}, line: to.newFieldPrinter("", 12)}).printFeeds()
 	for out, words := range map[*bytes.Buffer][]string{
 		&list: {
-			"3h", "it would have blocked 14 senders whose mail was accepted, and spares them: 198.18.0.1 198.18.0.2 ...",
-			"a new list with 900 prefixes waits since ", "because it has 60 of the 200 senders", "`mxshieldctl feed accept bad`",
-			"it answers 404 Not Found; it is asked again at ",
+			"3h", "14 known senders are listed but exempt: 198.18.0.1 198.18.0.2 ...",
+			"an update with 900 prefixes has been on hold since ", "because it has 60 of the 200 senders", "`mxshieldctl feed accept bad`",
+			"it answers 404 Not Found; next attempt at ",
 		},
 		// The status command reports the other details as warnings.
-		&status: {"bad, 500 prefixes, checked 3h00m ago, spares 14 known senders", "it answers 404 Not Found; it is asked again at "},
+		&status: {"bad, 500 prefixes, checked 3h00m ago, 14 known senders exempt", "it answers 404 Not Found; next attempt at "},
 	} {
 		for _, want := range words {
 			if !strings.Contains(out.String(), want) {

@@ -18,14 +18,14 @@ func listCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{
 		{
 			Name: "list", Usage: "list blocks, newest first", ArgsUsage: "[PREFIX]",
-			Description: "With PREFIX only blocks inside it or around it.",
+			Description: "With PREFIX, lists only the blocks that overlap it.",
 			Flags: []cli.Flag{
-				&cli.StringFlag{Name: "cause", Usage: "only this `CAUSE`: dictionary, manual, ..."},
-				&cli.StringFlag{Name: "origin", Usage: "only what this `HOST` of the cluster made"},
+				&cli.StringFlag{Name: "cause", Usage: "list only blocks with this `CAUSE`, such as dictionary or manual"},
+				&cli.StringFlag{Name: "origin", Usage: "list only blocks created by `NODE`"},
 				groupByFlag,
-				&cli.StringFlag{Name: "sort", Value: "since", Usage: "by since, until, drops, hits or prefix; with --by by blocks, drops or senders: a `COLUMN`"},
-				&cli.BoolFlag{Name: "all", Usage: "also blocks that have ended, are cancelled or overridden"},
-				&cli.IntFlag{Name: "limit", Value: 1000, Usage: "at most `N` rows; 0 for all"},
+				&cli.StringFlag{Name: "sort", Value: "since", Usage: "sort by `COLUMN`: since, until, drops, events or prefix; with --by: blocks, drops or senders"},
+				&cli.BoolFlag{Name: "all", Usage: "include expired, removed and overridden blocks"},
+				&cli.IntFlag{Name: "limit", Value: 1000, Usage: "print at most `N` rows, or all rows if 0"},
 			},
 			Action: func(x *cli.Context) error { return runList(c, x) },
 		},
@@ -46,9 +46,13 @@ func runList(c *ctl, x *cli.Context) error {
 	if x.IsSet("by") {
 		return listGroups(c, x, q)
 	}
-	less, ok := listComparators[x.String("sort")]
+	column := x.String("sort")
+	if column == "hits" { // the former name of the column
+		column = "events"
+	}
+	less, ok := listComparators[column]
 	if !ok {
-		return newUsageError("since, until, drops, hits or prefix", "--sort %.40q is no column", x.String("sort"))
+		return newUsageError("use since, until, drops, events or prefix", "unknown sort column %.40q", x.String("sort"))
 	}
 	rows := &listPrinter{term: c.terminal, includeInactive: x.Bool("all")}
 	sum, err := c.fetchSortedEntries(x.Context, q, x.Int("limit"), less, rows.printRows)
@@ -61,20 +65,20 @@ func runList(c *ctl, x *cli.Context) error {
 	filtered := x.NArg() > 0 || x.IsSet("cause") || x.IsSet("origin")
 	switch {
 	case sum.returnedCount == 0 && filtered:
-		fmt.Fprintln(c.out, "no block matches")
+		fmt.Fprintln(c.out, "no matching blocks")
 	case sum.agentTooOld:
-		fmt.Fprintf(c.out, "%d more, which this agent cannot list: it is older than this program; systemctl restart mxshield-agent\n", sum.omittedCount)
+		fmt.Fprintf(c.out, "%d more not shown because the running agent is older than mxshieldctl; run `systemctl restart mxshield-agent`\n", sum.omittedCount)
 	case sum.omittedCount > 0:
-		fmt.Fprintf(c.out, "%d more; --limit 0 lists all\n", sum.omittedCount)
+		fmt.Fprintf(c.out, "%d more not shown; use --limit 0 to list all\n", sum.omittedCount)
 	}
 	if filtered {
 		return nil
 	}
 	// Feed entries are listed only on request, because there may be a million of them.
 	if n := countFeedPrefixes(c, x); n > 0 {
-		fmt.Fprintf(c.out, "feeds block %s: mxshieldctl list --cause feed\n", pluralize(n, "prefix", "prefixes"))
+		fmt.Fprintf(c.out, "not shown: %s blocked by feeds; use --cause feed to list feed entries\n", pluralize(n, "prefix", "prefixes"))
 	} else if sum.returnedCount == 0 {
-		fmt.Fprintln(c.out, "nothing is blocked")
+		fmt.Fprintln(c.out, "no active blocks")
 	}
 	return nil
 }
@@ -102,7 +106,7 @@ var listComparators = map[string]func(a, b control.Listed) int{
 		return a.Until.Compare(b.Until)
 	},
 	"drops":  func(a, b control.Listed) int { return cmp.Compare(b.Drops, a.Drops) },
-	"hits":   func(a, b control.Listed) int { return cmp.Compare(b.Hits, a.Hits) },
+	"events": func(a, b control.Listed) int { return cmp.Compare(b.Hits, a.Hits) },
 	"prefix": func(a, b control.Listed) int { return a.Prefix.Compare(b.Prefix) },
 }
 
@@ -123,15 +127,15 @@ func (l *listPrinter) printRows(rows []control.Listed) error {
 	}
 	if l.table == nil {
 		l.table = l.term.newTable()
-		head := addZoneToHeader("PREFIX\tCAUSE\tSCOPE\tSINCE\tUNTIL\tHITS\tDROPS\tHOST\tREASON")
+		head := addZoneToHeader("PREFIX\tCAUSE\tPORTS\tSINCE\tUNTIL\tEVENTS\tDROPS\tNODE\tREASON")
 		if l.includeInactive {
-			head += "\tHOLDS"
+			head += "\tACTIVE"
 		}
 		fmt.Fprintln(l.table, head)
 	}
 	for i := range rows {
 		e := &rows[i]
-		fmt.Fprintf(l.table, "%s\t%s\t%s\t%s\t%s\t%d\t%d\t%s\t%s", formatEntryPrefix(e.Entry), e.Cause, e.Scope, formatTimeCell(e.Since), formatExpiryCell(e.Until), e.Hits, e.Drops, e.Origin, formatEntryReason(e))
+		fmt.Fprintf(l.table, "%s\t%s\t%s\t%s\t%s\t%d\t%d\t%s\t%s", formatEntryPrefix(e.Entry), e.Cause, formatScope(e.Scope), formatTimeCell(e.Since), formatExpiryCell(e.Until), e.Hits, e.Drops, e.Origin, formatEntryReason(e))
 		if l.includeInactive {
 			fmt.Fprint(l.table, "\t"+formatInEffectCell(e))
 		}
@@ -154,7 +158,7 @@ func formatInEffectCell(e *control.Listed) string {
 	if e.Effective {
 		return "yes"
 	}
-	return "no (" + string(e.Rule) + ")"
+	return "no (" + displayName(overridingRuleNames, e.Rule) + ")"
 }
 
 // printJSON prints rows in the same format that terminal.render uses for a control.List.

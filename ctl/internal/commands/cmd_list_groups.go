@@ -27,9 +27,9 @@ import (
 // be affected if a whole network were blocked.
 
 var (
-	groupByFlag  = &cli.StringFlag{Name: "by", Usage: "count the blocks by `WHAT`: net, as, country or cause"}
-	asNumberFlag = &cli.StringFlag{Name: "as", Usage: "close the networks of the AS with this `NUMBER`; takes a database (geoip in the config)"}
-	yesFlag      = &cli.BoolFlag{Name: "yes", Usage: "do not ask, whoever writes from there"}
+	groupByFlag  = &cli.StringFlag{Name: "by", Usage: "count blocks by `FIELD`: net, as, country or cause"}
+	asNumberFlag = &cli.StringFlag{Name: "as", Usage: "block all networks of the autonomous system `NUMBER` (requires geoip in the config)"}
+	yesFlag      = &cli.BoolFlag{Name: "yes", Usage: "do not prompt for confirmation before blocking a network"}
 )
 
 // defaultGroupLimit is the number of groups that `list --by` prints if --limit is not given.
@@ -39,11 +39,11 @@ const defaultGroupLimit = 25
 func listGroups(c *ctl, x *cli.Context, q url.Values) error {
 	by, order := x.String("by"), ""
 	if !slices.Contains(control.Groupings, by) {
-		return newUsageError("net, as, country or cause", "--by %.40q is unknown", by)
+		return newUsageError("use net, as, country or cause", "unknown --by value %.40q", by)
 	}
 	if x.IsSet("sort") {
 		if order = x.String("sort"); !slices.Contains(control.GroupOrders, order) {
-			return newUsageError("with --by: blocks, drops or senders", "--sort %.40q is no column", order)
+			return newUsageError("with --by, use blocks, drops or senders", "unknown sort column %.40q", order)
 		}
 	}
 	limit := defaultGroupLimit
@@ -63,14 +63,14 @@ func listGroups(c *ctl, x *cli.Context, q url.Values) error {
 			return
 		}
 		if n := countFeedPrefixes(c, x); n > 0 {
-			fmt.Fprintf(c.out, "not counted: %s of feeds; --cause feed counts them\n", pluralize(n, "prefix", "prefixes"))
+			fmt.Fprintf(c.out, "not counted: %s blocked by feeds; use --cause feed to count feed entries\n", pluralize(n, "prefix", "prefixes"))
 		}
 	})
 }
 
 func printGroups(to *terminal, g *control.Groups) {
 	if len(g.Groups) == 0 {
-		fmt.Fprintln(to.out, "no block matches")
+		fmt.Fprintln(to.out, "no matching blocks")
 		return
 	}
 	owners := slices.ContainsFunc(g.Groups, func(r control.Group) bool { return r.Words() != "" }) && g.By == "net"
@@ -84,13 +84,13 @@ func printGroups(to *terminal, g *control.Groups) {
 		r := &g.Groups[i]
 		fmt.Fprintf(w, "%s\t%d\t%.1f%%\t%d\t%d", groupName(g.By, r), r.Blocks, 100*r.Share, r.Drops, r.Known)
 		if owners {
-			fmt.Fprint(w, "\t"+cmp.Or(r.Words(), "not known"))
+			fmt.Fprint(w, "\t"+cmp.Or(r.Words(), "unknown"))
 		}
 		fmt.Fprintln(w)
 	}
 	w.Flush()
 	if g.LeftOut > 0 {
-		fmt.Fprintf(to.out, "%d more; --limit 0 lists all\n", g.LeftOut)
+		fmt.Fprintf(to.out, "%d more not shown; use --limit 0 to list all\n", g.LeftOut)
 	}
 }
 
@@ -101,7 +101,7 @@ func groupName(by string, r *control.Group) string {
 	case by == "as":
 		return formatASName(r.AS, r.Name)
 	case by == "country":
-		return cmp.Or(r.Country, "not known")
+		return cmp.Or(r.Country, "unknown")
 	case r.Rest:
 		return r.Network.String() + " (rest)"
 	}
@@ -110,7 +110,7 @@ func groupName(by string, r *control.Group) string {
 
 func formatASName(as uint32, name string) string {
 	if as == 0 {
-		return "not known"
+		return "unknown"
 	}
 	return strings.TrimSpace(fmt.Sprintf("AS%d %s", as, name))
 }
@@ -119,10 +119,10 @@ func formatASName(as uint32, name string) string {
 func blockAS(c *ctl, x *cli.Context) error {
 	as, err := strconv.ParseUint(strings.TrimPrefix(strings.ToUpper(x.String("as")), "AS"), 10, 32)
 	if err != nil || as == 0 {
-		return newUsageError("for example --as 64496", "--as %.40q is no number of an AS", x.String("as"))
+		return newUsageError("give a number, such as --as 64496", "invalid AS number %.40q", x.String("as"))
 	}
 	if x.NArg() > 0 || x.IsSet("file") || x.Bool("dry-run") {
-		return newUsageError(helpHint(x), "--as goes with neither PREFIX nor --file nor --dry-run")
+		return newUsageError(helpHint(x), "--as cannot be combined with PREFIX, --file or --dry-run")
 	}
 	var w control.KnownSenders
 	if err := c.get(x.Context, "/v1/writers", url.Values{"as": {strconv.FormatUint(as, 10)}}, &w); err != nil {
@@ -130,7 +130,7 @@ func blockAS(c *ctl, x *cli.Context) error {
 	}
 	name := formatASName(uint32(as), w.Name)
 	question := fmt.Sprintf("%s has %s.\n%s", name, pluralize(w.Networks, "network", "networks"), formatAffectedSenders(name, &w))
-	if !c.warnAndConfirm(x, question+"Those who are known now are not blocked; others there are.\n") {
+	if !c.warnAndConfirm(x, question+"Current known senders are exempt; all other clients in this AS will be blocked.\n") {
 		return nil
 	}
 	var d control.ASDone
@@ -138,11 +138,11 @@ func blockAS(c *ctl, x *cli.Context) error {
 		return err
 	}
 	return c.render(d, func() {
-		fmt.Fprintf(c.out, "%s is blocked %s, on port 25 of this host alone: %s", name, formatExpiry(d.Feed.Until), pluralize(d.Feed.Prefixes, "network", "networks"))
+		fmt.Fprintf(c.out, "%s is blocked %s (port 25, this node only): %s", name, formatExpiry(d.Feed.Until), pluralize(d.Feed.Prefixes, "network", "networks"))
 		if d.Feed.Known > 0 {
-			fmt.Fprintf(c.out, " without %s", pluralize(d.Feed.Known, "known sender", "known senders"))
+			fmt.Fprintf(c.out, ", %s exempt", pluralize(d.Feed.Known, "known sender", "known senders"))
 		}
-		fmt.Fprintf(c.out, "\n`mxshieldctl feed remove %s` opens it again\n", d.Feed.Name)
+		fmt.Fprintf(c.out, "\nrun `mxshieldctl feed remove %s` to undo this\n", d.Feed.Name)
 	})
 }
 
@@ -184,7 +184,7 @@ func formatAffectedSenders(area string, w *control.KnownSenders) string {
 	if n := w.Senders - len(names); n > 0 {
 		more = fmt.Sprintf(" and %d more", n)
 	}
-	return fmt.Sprintf("Mail of %s in %s was accepted in the last four weeks, the last on %s:\n  %s%s\n",
+	return fmt.Sprintf("Mail from %s in %s was accepted in the last four weeks, most recently on %s:\n  %s%s\n",
 		pluralize(w.Senders, "sender", "senders"), area, w.Last.UTC().Format(time.DateOnly), strings.Join(names, ", "), more)
 }
 
@@ -220,7 +220,7 @@ const promptTimeout = 30 * time.Second
 // promptDefaultYes prompts for confirmation of a block and reports whether to proceed. An empty reply or a timeout
 // counts as yes.
 func promptDefaultYes(in io.Reader, to io.Writer, wait time.Duration) bool {
-	fmt.Fprintf(to, "Block it? [Y/n] (yes after %.0f seconds) ", wait.Seconds())
+	fmt.Fprintf(to, "Continue with the block? [Y/n] (yes after %.0f seconds) ", wait.Seconds())
 	reply := make(chan string, 1)
 	go func() {
 		line, err := bufio.NewReader(in).ReadString('\n')

@@ -12,10 +12,10 @@ import (
 
 func lookupCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{{
-		Name: "lookup", Usage: "ask all DNS lists and the reverse DNS about addresses now", ArgsUsage: "ADDR...",
-		Description: "One page for a ticket: what each list answers and what that means, where to ask for removal, the\n" +
-			"reverse names and whether they lead back, by which rule it is allowed, and what the shield does with it.\n" +
-			"The lists are those of the config (dns.lists). If it names none, they are those by which the mail server refuses.",
+		Name: "lookup", Usage: "look up IP addresses on DNSBLs and in reverse DNS", ArgsUsage: "ADDR...",
+		Description: "Shows each DNSBL's return code, its meaning and the delisting page, the PTR records and their FCrDNS result, and whether\n" +
+			"the IP address is blocked or allowlisted. Queries the DNSBLs in dns.lists or, if none are configured, the DNSBLs\n" +
+			"that the mail server uses to reject clients.",
 		Action: func(x *cli.Context) error {
 			if err := checkArgCount(x, 1, -1, "lookup ADDR..."); err != nil {
 				return err
@@ -33,10 +33,10 @@ func lookupCommands(c *ctl) []*cli.Command {
 
 func printLookup(to *terminal, l *control.Lookup) {
 	p := to.newFieldPrinter("", 10)
-	p("address", "%s, asked by %s at %s", l.Address, l.Node, l.Now.UTC().Format("2006-01-02 15:04:05 UTC"))
-	p("shield", "%s", l.Words)
+	p("client", "%s, looked up by %s at %s", l.Address, l.Node, l.Now.UTC().Format("2006-01-02 15:04:05 UTC"))
+	p("status", "%s", l.Words)
 	if l.Allowed != "" {
-		p("allowed", "by %s", l.Allowed)
+		p("allowlist", "%s", l.Allowed)
 	}
 	if l.Owner != nil {
 		p("network", "%s", l.Owner.Words())
@@ -45,25 +45,24 @@ func printLookup(to *terminal, l *control.Lookup) {
 	for _, r := range l.Lists {
 		t := quoteIfUnsafe(r.Zone) + ": "
 		switch r.Says {
-		case "clean":
-			t += "not listed"
-		case "no_ipv6":
-			t += "not asked, it has no IPv6"
+		case "clean", "no_ipv6":
+			t += listResultNames[r.Says]
 		case "unknown":
-			t += "not known: " + r.Why
+			t += "no result: " + r.Why
 		default:
 			var codes []string
 			for _, a := range r.Codes {
 				codes = append(codes, a.String())
 			}
-			result := map[string]string{"listed": "LISTED", "welcome": "welcome", "neutral": "neutral"}[r.Says]
-			t += fmt.Sprintf("%s, %s", result, strings.Join(codes, " "))
+			t += fmt.Sprintf("%s, %s", displayName(listResultNames, r.Says), strings.Join(codes, " "))
 			if r.Words != "" {
 				t += " (" + r.Words + ")"
 			}
-			t += ", " + formatPoints(r.Points)
+			if r.Points != 0 {
+				t += ", " + formatPoints(r.Points)
+			}
 		}
-		p("list", "%s", t)
+		p("DNSBL", "%s", t)
 		if r.TXT != "" {
 			p("", "%s", quoteText(r.TXT))
 		}
@@ -71,11 +70,12 @@ func printLookup(to *terminal, l *control.Lookup) {
 			p("", "see %s", r.Page)
 		}
 	}
-	if len(l.Lists) > 0 {
-		p("sum", "%s of the %g that block", formatPoints(l.Sum), l.Threshold)
+	// The MTA's own DNSBLs block a client without adding points, so a total of 0 would wrongly suggest a clean client.
+	if l.Sum != 0 {
+		p("total", "%s (block threshold %g)", formatPoints(l.Sum), l.Threshold)
 	}
 	if l.AbuseIPDB != nil {
-		p("abuseipdb", "%s", formatAbuseIPDBResult(l.AbuseIPDB))
+		p("AbuseIPDB", "%s", formatAbuseIPDBResult(l.AbuseIPDB))
 	}
 	for _, w := range l.Warnings {
 		p("note", "%s", w)
@@ -83,18 +83,18 @@ func printLookup(to *terminal, l *control.Lookup) {
 }
 
 func printPTRNames(p fieldPrinter, names []control.Name, state string) {
-	head := "name"
+	head := "PTR"
 	for _, n := range names {
-		text := "leads back to the address"
+		text := "forward-confirmed"
 		if !n.Verified {
-			text = "DOES NOT lead back to the address"
+			text = "NOT forward-confirmed"
 		}
 		p(head, "%s, %s", quoteIfUnsafe(n.Name), text)
 		head = ""
 	}
 	switch {
 	case state == "temporary":
-		p(head, "the reverse names could not all be found out just now")
+		p(head, "lookup incomplete (temporary DNS failure)")
 	case len(names) == 0:
 		p(head, "none")
 	}
@@ -104,8 +104,8 @@ func formatPoints(n float64) string {
 	if n == 0 {
 		return "0 points"
 	}
-	if n == 1 {
-		return "+1 point"
+	if n == 1 || n == -1 {
+		return fmt.Sprintf("%+g point", n)
 	}
 	return fmt.Sprintf("%+g points", n)
 }

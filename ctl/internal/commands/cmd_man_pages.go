@@ -16,30 +16,30 @@ func programManPage(app *cli.App) *cmdline.Page {
 	p := cmdline.NewProgramPage(app, 1)
 	p.Section("EXIT STATUS")
 	for _, code := range []struct{ n, text string }{
-		{"0", "Done."}, {"1", "It failed."}, {"2", "The command line is wrong."}, {"3", "No agent answers."},
-		{"4", "A safety rule refuses it."}, {"5", "The address is blocked: `why --exit-code`."},
+		{"0", "Success."}, {"1", "The command failed."}, {"2", "Invalid command line."}, {"3", "The agent is unreachable."},
+		{"4", "The request was denied by a safety check or for lack of privileges."}, {"5", "The sender is blocked (`why --exit-code` only)."},
 	} {
 		p.Item(code.n, code.text)
 	}
 	p.Section("FILES")
-	p.Item("/run/mxshield/control.sock", "Who may write to it may use the agent: root and the group mxshield.")
-	p.Item("/run/mxshield/desk.sock", "The same for the helpdesk, the group mxshield-desk: it may ask, and let one address in with a ticket.")
-	p.Item("/run/mxshield/complain.sock", "For scripts that pass on what users complain about, the group mxshield-complain: it may complain, and nothing else.")
-	p.Item("/run/mxshield/watch.sock", "For programs that want to know who is blocked, the group mxshield-watch: it may watch, and nothing else.")
-	p.Item("/var/lib/mxshield", "The agent's state file, and what was ordered while no agent answered.")
+	p.Item("/run/mxshield/control.sock", "Control socket. Gives root and the group mxshield access to the agent.")
+	p.Item("/run/mxshield/desk.sock", "Helpdesk socket, for the group mxshield-desk. Permits queries, and unblocking a single client with a ticket number.")
+	p.Item("/run/mxshield/complain.sock", "Complaint socket, for the group mxshield-complain. Permits only submitting spam complaints.")
+	p.Item("/run/mxshield/watch.sock", "Watch socket, for the group mxshield-watch. Permits only watching the blocklist.")
+	p.Item("/var/lib/mxshield", "The agent's state file, and changes that were queued while the agent was unreachable.")
 	p.Section("SEE ALSO")
-	p.Text("`mxshield-agent`(8), `mxshield.yaml`(5). `mxshieldctl manual` has more.")
+	p.Text("`mxshield-agent`(8), `mxshield.yaml`(5). Run `mxshieldctl manual` for the full manual.")
 	return p
 }
 
 // configManPage generates mxshield.yaml(5) from the sample config, in which each comment describes the keys below it.
 func configManPage(app *cli.App) *cmdline.Page {
-	p := cmdline.NewPage("mxshield.yaml", 5, app.Version, "the config of mxshield-agent")
+	p := cmdline.NewPage("mxshield.yaml", 5, app.Version, "configuration file of mxshield-agent")
 	p.Section("DESCRIPTION")
-	p.Text("`/etc/mxshield/mxshield.yaml` is a YAML file. Every key is optional, and an empty file is a good one. Unknown keys are errors. " +
-		"`mxshield-agent check` says what would be used, and what is wrong; it changes nothing.")
-	p.Text("`systemctl reload mxshield-agent` takes over `allow`, `dns.lists` and the points of `dns.before_accept`. All else takes a restart, during which " +
-		"blocked sources stay blocked.")
+	p.Text("`/etc/mxshield/mxshield.yaml` is a YAML file. Every key is optional, and an empty file is valid. Unknown keys are errors. " +
+		"`mxshield-agent check` prints the effective settings and any problems without changing anything.")
+	p.Text("Run `mxshieldctl manual config` to see which keys `systemctl reload mxshield-agent` applies and which require a restart. " +
+		"Existing blocks stay in effect during a restart.")
 	_, sample, _ := strings.Cut(manual.Config(), "\n# ---- ")
 	for part := range strings.SplitSeq(sample, "\n# ---- ") {
 		title, lines, _ := strings.Cut(part, "\n")

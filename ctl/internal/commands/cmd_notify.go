@@ -2,6 +2,7 @@ package commands
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/urfave/cli/v2"
 
@@ -11,9 +12,9 @@ import (
 
 func notifyCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{{
-		Name: "notify", Usage: "messages to people",
+		Name: "notify", Usage: "test notifications",
 		Subcommands: []*cli.Command{{
-			Name: "test", Usage: "send a test message to everybody whom the config names",
+			Name: "test", Usage: "send a test notification to every configured recipient",
 			Action: func(x *cli.Context) error {
 				if err := checkArgCount(x, 0, 0, "notify test"); err != nil {
 					return err
@@ -27,7 +28,7 @@ func notifyCommands(c *ctl) []*cli.Command {
 				}
 				for _, a := range t.Answers {
 					if a.Error != "" {
-						return hint.New("`mxshield-agent check` tries the same and sends nothing", "not every message was taken")
+						return hint.New("run `mxshield-agent check` to test the settings without sending anything", "at least one notification failed")
 					}
 				}
 				return nil
@@ -40,9 +41,9 @@ func printNotifyTestResults(to *terminal, list []control.NotifyAnswer) {
 	p := to.newFieldPrinter("", 12)
 	for _, a := range list {
 		if a.Error != "" {
-			p(a.Way, "%s: NOT TAKEN: %s", a.To, a.Error)
+			p(a.Way, "%s: FAILED: %s", a.To, a.Error)
 		} else {
-			p(a.Way, "%s: taken, %s", a.To, a.Says)
+			p(a.Way, "%s: sent, %s", a.To, a.Says)
 			if a.Shows != "" {
 				p("", "%s", a.Shows)
 			}
@@ -53,13 +54,16 @@ func printNotifyTestResults(to *terminal, list []control.NotifyAnswer) {
 // printNotifyStatus prints a status line for each notification channel.
 func printNotifyStatus(channels []control.NotifyChannel, p fieldPrinter) {
 	for _, w := range channels {
-		t := fmt.Sprintf("by %s to %s, %d sent", w.Way, w.To, w.Sent)
+		label, t := "notify", fmt.Sprintf("%s to %s, %d sent", w.Way, w.To, w.Sent)
+		if w.Way == "command" || strings.HasSuffix(w.Way, "_hook") {
+			label, t = "hook", fmt.Sprintf("%s %s, ran %s", w.Way, w.To, pluralize(w.Sent, "time", "times"))
+		}
 		if w.Waiting > 0 {
-			t += fmt.Sprintf(", %d waiting", w.Waiting)
+			t += fmt.Sprintf(", %d queued", w.Waiting)
 		}
 		if w.Failed > 0 {
-			t += fmt.Sprintf(", %d given up", w.Failed)
+			t += fmt.Sprintf(", %d failed", w.Failed)
 		}
-		p("messages", "%s", t)
+		p(label, "%s", t)
 	}
 }

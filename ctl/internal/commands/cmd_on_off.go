@@ -23,11 +23,11 @@ const offCommandTimeout = 3 * time.Second
 func onOffCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{
 		{
-			Name: "off", Usage: "stop dropping on this host now, with or without an agent, until `on`",
-			Description: "Detaches the program from all interfaces and leaves a marker, so that an agent that starts stays detached.\nWatch hooks get an empty set. Other hosts of the cluster keep dropping.\nBlocks are kept. With --purge the pinned maps go too, unless an agent is using them: the next one fills new ones from its state file.",
+			Name: "off", Usage: "stop dropping packets on this node until `on` (works without the agent)",
+			Description: "Detaches the eBPF filter from all interfaces. The filter stays detached even if the agent restarts.\nWatch hooks receive an empty blocklist. Other nodes of the cluster keep dropping packets. Blocks are kept.\nWith --purge, the pinned BPF maps are also removed unless an agent is using them; the agent rebuilds them from the state file.",
 			Flags: append([]cli.Flag{
 				reasonFlag,
-				&cli.BoolFlag{Name: "purge", Usage: "remove the pinned maps and programs too (mends foreign or stale pins)"},
+				&cli.BoolFlag{Name: "purge", Usage: "also remove the pinned BPF maps and programs (fixes stale or foreign pins)"},
 			}, locationFlags()...),
 			Action: func(x *cli.Context) error {
 				if err := checkArgCount(x, 0, 0, "off [--reason TEXT] [--purge]"); err != nil {
@@ -37,7 +37,7 @@ func onOffCommands(c *ctl) []*cli.Command {
 			},
 		},
 		{
-			Name: "on", Usage: "end `off`: attach again, with or without an agent", Flags: locationFlags(),
+			Name: "on", Usage: "resume dropping packets after `off` (works without the agent)", Flags: locationFlags(),
 			Action: func(x *cli.Context) error {
 				if err := checkArgCount(x, 0, 0, "on"); err != nil {
 					return err
@@ -55,9 +55,9 @@ func switchOff(c *ctl, x *cli.Context) error {
 	if err == nil && !x.Bool("purge") {
 		return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
 	}
-	agent := "no agent answered"
+	agent := "the agent is unreachable"
 	if err == nil {
-		agent = "the agent is detached too"
+		agent = "the agent is running"
 	}
 	// Skip the purge if an agent is using the pinned BPF objects, because the agent would pin them again.
 	purge := x.Bool("purge") && !errors.Is(bpf.InUse(c.pins), bpf.ErrInUse)
@@ -67,14 +67,14 @@ func switchOff(c *ctl, x *cli.Context) error {
 		pauseErr = pauseWatchers(x.Context, c.socket)
 	}
 	if oerr != nil {
-		return wrapPermissionError("take the shield off without an agent", oerr)
+		return wrapPermissionError("turn filtering off while the agent is unreachable", oerr)
 	}
 	if x.Bool("purge") && !purge {
-		return newRefusedError("stop the agent first: systemctl stop mxshield-agent; mxshieldctl off --purge", "the shield is off, but its pinned objects stay: an agent is using them")
+		return newRefusedError("stop the agent first: systemctl stop mxshield-agent; mxshieldctl off --purge", "filtering is off, but the pinned BPF objects were not removed because an agent is using them")
 	}
-	d.Words = fmt.Sprintf("off: %s; %s; `mxshieldctl on` ends it\nthis applies to this host only: other hosts of a cluster keep dropping", formatAttachments("detached from", detached), agent)
+	d.Words = fmt.Sprintf("filtering is off: %s; %s; run `mxshieldctl on` to resume\nthis applies only to this node; other nodes of a cluster keep dropping packets", formatAttachments("detached from", detached), agent)
 	if len(detached) == 0 && err != nil {
-		d.Words += fmt.Sprintf("\nnothing of mxshield is attached by way of %s: if the config has other pins, name them with --pins", c.pins)
+		d.Words += fmt.Sprintf("\nno attached filter was found in %s; if the config sets another pins directory, pass it with --pins", c.pins)
 	}
 	if markerErr != nil {
 		d.Words += "\nWARNING: " + control.OffUntilStart + ": " + markerErr.Error()
@@ -83,7 +83,7 @@ func switchOff(c *ctl, x *cli.Context) error {
 		d.Words += "\nWARNING: watch hooks may still drop packets; stop them with `systemctl stop 'mxshield-watch@*'`: " + pauseErr.Error()
 	}
 	if purge {
-		d.Words += "\nthe pinned objects are gone; an agent that starts makes new ones and fills them from its state file"
+		d.Words += "\nthe pinned BPF objects were removed; the agent rebuilds them from the state file when it starts"
 	}
 	return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
 }
@@ -100,7 +100,7 @@ func pauseWatchers(ctx context.Context, socket string) error {
 			return ctx.Err()
 		}
 	}
-	return errors.New("the agent's runtime directory is deleted again and again")
+	return errors.New("the agent's runtime directory keeps being deleted")
 }
 
 // detachWithoutAgent detaches the eBPF programs directly. It first writes the marker file that keeps the shield off, so
@@ -134,14 +134,14 @@ func detachWithoutAgent(c *ctl, reason string, purge bool) (detached []bpf.Attac
 // unchanged.
 func wrapPermissionError(what string, err error) error {
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, bpf.ErrPermission) {
-		return hint.New(sudoCommandLine(), "only root can %s", what)
+		return hint.New("run "+sudoCommandLine(), "root privileges are required to %s", what)
 	}
 	return err
 }
 
 func formatAttachments(verb string, list []bpf.Attachment) string {
 	if len(list) == 0 {
-		return "nothing was attached"
+		return "no filter was attached"
 	}
 	var names []string
 	for _, a := range list {
@@ -161,7 +161,7 @@ func switchOn(c *ctl, x *cli.Context) error {
 		return err // The agent responded with an error.
 	}
 	if d.Words, err = attachWithoutAgent(c); err != nil {
-		return wrapPermissionError("put the shield on without an agent", err)
+		return wrapPermissionError("turn filtering on while the agent is unreachable", err)
 	}
 	return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
 }
@@ -176,7 +176,7 @@ func attachWithoutAgent(c *ctl) (string, error) {
 		return "", err
 	}
 	if m == nil {
-		return "it was not off; no agent answered, start mxshield-agent to attach", nil
+		return "filtering was not off, but the agent is unreachable; start mxshield-agent to attach the filter", nil
 	}
 	var want []bpf.Attachment
 	for _, i := range m.Interfaces {
@@ -186,11 +186,11 @@ func attachWithoutAgent(c *ctl) (string, error) {
 		return "", err
 	}
 	if len(want) == 0 {
-		return "on: the marker is gone; start mxshield-agent to attach", nil
+		return "filtering is enabled again; start mxshield-agent to attach the filter", nil
 	}
 	got, err := bpf.On(c.pins, want)
 	if err != nil {
-		return "", fmt.Errorf("the marker is gone, but attaching without an agent failed: %w", err)
+		return "", fmt.Errorf("filtering is enabled again, but the filter cannot be attached without the agent: %w", err)
 	}
-	return fmt.Sprintf("on: %s with the blocks that were there; no agent answered, start mxshield-agent for new ones", formatAttachments("attached to", got)), nil
+	return fmt.Sprintf("filtering is on: %s with the existing blocks; the agent is unreachable, so start mxshield-agent to block new clients", formatAttachments("attached to", got)), nil
 }

@@ -14,10 +14,10 @@ import (
 
 func reputationCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "reputation", Usage: "show what DNS lists say and said of own addresses", ArgsUsage: "[ADDR]",
-		Description: "Own addresses are those that dns.own in the config names. Of ADDR it says whether it can be given to a customer, on which\n" +
-			"lists it was in all the years, and what else makes others refuse its mail. Without ADDR it names all that are listed.",
-		Flags: []cli.Flag{&cli.IntFlag{Name: "limit", Value: 50, Usage: "at most `N` events and listings"}, &cli.BoolFlag{Name: "json", Usage: "the same as -o json"}},
+		Name: "reputation", Usage: "show the current and past DNSBL listings of your own IP addresses", ArgsUsage: "[ADDR]",
+		Description: "Covers the IP addresses in dns.own. Without ADDR, shows those that are listed. With ADDR, shows its listing history,\n" +
+			"other problems that may get its mail rejected, and whether it can be assigned to a customer.",
+		Flags: []cli.Flag{&cli.IntFlag{Name: "limit", Value: 50, Usage: "print at most `N` events and listings"}, &cli.BoolFlag{Name: "json", Usage: "print JSON (same as -o json)"}},
 		Action: func(x *cli.Context) error {
 			if err := checkArgCount(x, 0, 1, "reputation [ADDR]"); err != nil {
 				return err
@@ -54,11 +54,11 @@ func printOwnAddressReputation(to *terminal, r *control.Reputation) {
 	}
 	printPTRNames(p, a.Names, a.RDNS)
 	if h := a.Helo; h != nil {
-		p("helo", "%s, %s", quoteIfUnsafe(h.Name), heloResultText[h.Fits])
+		p("HELO", "%s, %s", quoteIfUnsafe(h.Name), heloResultText[h.Fits])
 	}
 	printSPF(p, a.SPF)
 	for _, m := range a.Mail {
-		p("mail", "%s accepted here in %d", pluralize(m.Messages, "message", "messages"), m.Year)
+		p("mail", "%s accepted by this node in %d", pluralize(m.Messages, "message", "messages"), m.Year)
 	}
 	if len(r.Listings) == 0 {
 		return
@@ -76,7 +76,7 @@ func printOwnAddressReputation(to *terminal, r *control.Reputation) {
 	w.Flush()
 }
 
-var heloResultText = map[string]string{"yes": "leads to the address", "no": "DOES NOT lead to the address", "unknown": "the DNS does not tell now whether it leads to the address"}
+var heloResultText = map[string]string{"yes": "resolves to this IP address", "no": "does NOT resolve to this IP address", "unknown": "could not be checked (DNS lookup failed)"}
 
 // printSPF prints the SPF result of an address for each domain. Domains that pass share one line.
 func printSPF(p fieldPrinter, list []control.OwnSPF) {
@@ -86,38 +86,33 @@ func printSPF(p fieldPrinter, list []control.OwnSPF) {
 		case s.Result == "pass":
 			pass = append(pass, quoteIfUnsafe(s.Domain))
 		case s.Why != "":
-			p("spf", "%s: %s, %s", quoteIfUnsafe(s.Domain), s.Result, quoteText(s.Why))
+			p("SPF", "%s: %s, %s", quoteIfUnsafe(s.Domain), s.Result, quoteText(s.Why))
 		default:
-			p("spf", "%s: %s", quoteIfUnsafe(s.Domain), s.Result)
+			p("SPF", "%s: %s", quoteIfUnsafe(s.Domain), s.Result)
 		}
 	}
 	if n := len(pass); n > maxSPFPassDomains {
-		p("spf", "%s and %d more: pass", strings.Join(pass[:maxSPFPassDomains], ", "), n-maxSPFPassDomains)
+		p("SPF", "%s and %d more: pass", strings.Join(pass[:maxSPFPassDomains], ", "), n-maxSPFPassDomains)
 	} else if n > 0 {
-		p("spf", "%s: pass", strings.Join(pass, ", "))
+		p("SPF", "%s: pass", strings.Join(pass, ", "))
 	}
 }
 
 func printDNSBLStatus(p fieldPrinter, l *control.OwnListStatus) {
-	result := l.Says
-	switch l.Says {
-	case "listed":
-		result = "LISTED, " + joinAddrs(l.Codes)
-	case "clean":
-		result = "not listed"
-	case "no_ipv6":
-		result = "it has no IPv6"
+	result := displayName(listResultNames, l.Says)
+	if l.Says == "listed" {
+		result += ", " + joinAddrs(l.Codes)
 	}
 	if l.Words != "" {
 		result += " (" + l.Words + ")"
 	}
 	if !l.Checked.IsZero() {
-		result += ", asked " + formatTime(l.Checked)
+		result += ", checked " + formatTime(l.Checked)
 	}
 	if l.Why != "" {
-		result += "; now not known: " + l.Why
+		result += "; latest query failed: " + l.Why
 	}
-	p("list", "%s: %s", quoteIfUnsafe(l.Zone), result)
+	p("DNSBL", "%s: %s", quoteIfUnsafe(l.Zone), result)
 	if l.TXT != "" {
 		p("", "%s", quoteText(l.TXT))
 	}
@@ -145,7 +140,7 @@ const maxUnlistedAddrRows = 50
 // DNSBL.
 func printReputation(to *terminal, r *control.Reputation, all bool) {
 	w := to.newTable()
-	fmt.Fprintln(w, addZoneToHeader("ADDRESS\tLIST\tSAYS\tSINCE\tCHECKED"))
+	fmt.Fprintln(w, addZoneToHeader("ADDRESS\tDNSBL\tRESULT\tSINCE\tCHECKED"))
 	clean, waiting, undetermined := 0, 0, 0
 	for _, o := range r.Own {
 		good, unknown, rows := 0, 0, 0
@@ -158,15 +153,12 @@ func printReputation(to *terminal, r *control.Reputation, all bool) {
 			if !all && l.Says != "listed" {
 				continue
 			}
-			result := l.Says
-			if l.Says == "listed" {
-				result = "LISTED"
-			}
+			result := displayName(listResultNames, l.Says)
 			if l.Words != "" {
 				result += " (" + l.Words + ")"
 			}
 			if l.Why != "" {
-				result += "; now not known: " + l.Why
+				result += "; latest query failed: " + l.Why
 			}
 			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", o.Address, l.Zone, result, formatTimeCell(l.Since), formatTimeCell(l.Checked))
 			rows++
@@ -181,28 +173,28 @@ func printReputation(to *terminal, r *control.Reputation, all bool) {
 				clean++
 			}
 		} else if rows == 0 {
-			result := fmt.Sprintf("on none of %s", pluralize(good, "list", "lists"))
+			result := fmt.Sprintf("not listed (%s checked)", pluralize(good, "DNSBL", "DNSBLs"))
 			if o.Asked.IsZero() {
-				result = "not asked yet"
+				result = "not checked yet"
 			} else if unknown > 0 {
-				result += fmt.Sprintf(", %d could not be asked", unknown)
+				result += fmt.Sprintf(", %d unavailable", unknown)
 			}
 			fmt.Fprintf(w, "%s\t-\t%s\t\t%s\n", o.Address, result, formatTimeCell(o.Asked))
 		}
 	}
 	w.Flush()
 	if undetermined > 0 {
-		fmt.Fprintf(to.out, "of %s it is not known now, because a list does not answer\n", pluralize(undetermined, "address", "addresses"))
+		fmt.Fprintf(to.out, "no current result for %s because a DNSBL is not responding\n", pluralize(undetermined, "IP address", "IP addresses"))
 	}
 	if clean+waiting > 0 {
-		fmt.Fprintf(to.out, "%s on no list, %d more were not asked about yet\n", pluralizeWithVerb(clean, "other address", "other addresses"), waiting)
+		fmt.Fprintf(to.out, "%s not listed, %d not checked yet\n", pluralize(clean, "other IP address", "other IP addresses"), waiting)
 	}
 	if len(r.Events) == 0 {
 		return
 	}
 	fmt.Fprintln(to.out)
 	w = to.newTable()
-	fmt.Fprintln(w, addZoneToHeader("WHEN\tADDRESS\tWHAT\tLIST\tCODES\tMEANING"))
+	fmt.Fprintln(w, addZoneToHeader("WHEN\tADDRESS\tEVENT\tDNSBL\tCODES\tMEANING"))
 	for _, e := range r.Events {
 		meaning := e.Words
 		if e.TXT != "" {

@@ -27,7 +27,7 @@ func TestReputationSummarizesUnlistedAddresses(t *testing.T) {
 	}
 	var out bytes.Buffer
 	printReputation(newTerminal(&out, &out), &r, false)
-	if text := out.String(); strings.Count(text, "\n") != 3 || !strings.Contains(text, "198.18.0.7") || !strings.Contains(text, "3999 other addresses are on no list, 96 more were not asked about yet") {
+	if text := out.String(); strings.Count(text, "\n") != 3 || !strings.Contains(text, "198.18.0.7") || !strings.Contains(text, "3999 other IP addresses not listed, 96 not checked yet") {
 		t.Error(text)
 	}
 }

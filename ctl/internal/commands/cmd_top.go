@@ -19,11 +19,11 @@ import (
 
 func topCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{{
-		Name: "top", Usage: "show whose packets are dropped right now",
-		Description: "On a terminal it shows the newest blocks and what is wrong too, each second anew. Keys say why a source is blocked, and let it in.\n" +
-			"With --limit, -o json or a pipe it prints one table.\n" +
-			"Rates are averages of some ten seconds. Those of blocks are counted. Those of limits and floods are estimates, out of one of some 1024 dropped packets.\nDROPS is of the whole block.",
-		Flags: []cli.Flag{&cli.IntFlag{Name: "limit", Value: 20, Usage: "at most `N` rows"}},
+		Name: "top", Usage: "show the clients whose packets are being dropped",
+		Description: "On a terminal, refreshes every second and also shows the newest blocks and any warnings; press h for the keys.\n" +
+			"With --limit, -o json or a pipe, prints one table and exits.\n" +
+			"Rates are averaged over about 10 seconds. They are exact for blocks, and estimated from a sample of about 1 in 1024\npackets for rate limits and floods. DROPS is the total for the whole block.",
+		Flags: []cli.Flag{&cli.IntFlag{Name: "limit", Value: 20, Usage: "print at most `N` rows"}},
 		Action: func(x *cli.Context) error {
 			if err := checkArgCount(x, 0, 0, "top"); err != nil {
 				return err
@@ -47,11 +47,11 @@ func topCommands(c *ctl) []*cli.Command {
 
 func printTop(to *terminal, t *control.Top) {
 	if len(t.Talkers) == 0 {
-		fmt.Fprintln(to.out, "no packet was dropped in the last minute, as far as is known; `mxshieldctl list` counts the drops of each block")
+		fmt.Fprintln(to.out, "no drops observed in the last minute; run `mxshieldctl list` for the drop count of each block")
 		return
 	}
 	w := to.newTable()
-	fmt.Fprintln(w, "SOURCE\tPACKETS/S\tREASON\tPORTS\tLAST\tDROPS\tBLOCK")
+	fmt.Fprintln(w, "CLIENT\tPACKETS/S\tREASON\tPORTS\tLAST\tDROPS\tBLOCK")
 	for _, k := range t.Talkers {
 		var names []string
 		for p := range slices.Values(k.Ports) {
@@ -68,7 +68,7 @@ func printTop(to *terminal, t *control.Top) {
 	for _, rate := range t.Reasons {
 		sum += rate
 	}
-	fmt.Fprintf(to.out, "all together %s packets/s: %s\n", formatRate(sum), formatDropReasons(t.Reasons))
+	fmt.Fprintf(to.out, "total %s packets/s: %s\n", formatRate(sum), formatDropReasons(t.Reasons))
 	if t.Lost > 0 {
 		fmt.Fprintf(to.out, "%s lost because the agent was busy\n", pluralize(t.Lost, "sample was", "samples were"))
 	}
@@ -92,7 +92,7 @@ func formatDropReasons(m map[string]float64) string {
 		return cmp.Compare(a, b)
 	})
 	for i, k := range keys {
-		name := strings.TrimPrefix(k, "drop_")
+		name := strings.TrimPrefix(displayName(dropReasonNames, k), "drop_")
 		keys[i] = name
 		if len(m) > 1 {
 			keys[i] = name + " " + formatRate(m[k])

@@ -9,17 +9,7 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
-const topHelp = `j, k, arrows   choose a source
-w, Enter       why is it blocked?
-u              unblock it, after a question
-a              never block it automatically, after a question; the helpdesk lets it in for 30 days
-s              status: everything that is known of the agent, and all warnings
-space          pause, so that you can read and choose
-q, Ctrl-C      quit
-
-DROPPED NOW are the sources whose packets are dropped at the moment, the loudest first. PACKETS/S is an average of some ten seconds. DROPS counts all that the block has dropped.
-
-NEWEST BLOCKS are those of all hosts of the cluster, without those of feeds.`
+const topHelp = "j, k, arrows   select a client\nw, Enter       show why the client is blocked\nu              unblock the client (prompts first)\na              allowlist the client, for 30 days in helpdesk mode (prompts first)\ns              show the agent's status and all warnings\nspace          pause or resume updates\nq, Ctrl-C      quit\n\nDROPPED NOW lists the clients whose packets are being dropped, highest rate first. PACKETS/S is averaged over about 10 seconds. DROPS is the total for the whole block.\n\nNEWEST BLOCKS lists the latest blocks from all nodes of the cluster, excluding feeds."
 
 // quit is the value that handleKey returns when the user closes the view.
 const quit = true
@@ -64,11 +54,11 @@ func (p *topPage) handleCommandKey(k screen.Key) bool {
 	case 'w', screen.Enter:
 		p.pendingArgs = []string{"why", source}
 	case 'u':
-		p.prompt = p.newPrompt(fmt.Sprintf("Unblock %s, on all hosts?", source), "unblock", source)
+		p.prompt = p.newPrompt(fmt.Sprintf("Unblock %s on all nodes?", source), "unblock", source)
 	case 'a':
-		p.prompt = p.newPrompt(fmt.Sprintf("Never block %s automatically?", source), "allow", "add", source)
+		p.prompt = p.newPrompt(fmt.Sprintf("Add %s to the allowlist?", source), "allow", "add", source)
 		if p.isHelpdesk {
-			p.prompt = p.newPrompt(fmt.Sprintf("Let %s in for 30 days?", source), "unblock", source, "--allow=30d")
+			p.prompt = p.newPrompt(fmt.Sprintf("Unblock %s and allowlist it for 30 days?", source), "unblock", source, "--allow=30d")
 		}
 	}
 	return !quit

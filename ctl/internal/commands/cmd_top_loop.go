@@ -117,7 +117,7 @@ func (l *topLoop) refresh(rows int) {
 		var t control.Top
 		err := l.ctl.client.Get(l.ctx, "/v1/top", url.Values{"limit": {n}, "newest": {n}}, &t)
 		if err == nil && t.Live == nil {
-			err = fmt.Errorf("an older one has started")
+			err = fmt.Errorf("the agent was replaced by an older version")
 		}
 		return func() {
 			l.refreshing = false
@@ -131,7 +131,7 @@ func (l *topLoop) refresh(rows int) {
 // runCommand runs an mxshieldctl command in the background and shows its output in a text view.
 func (l *topLoop) runCommand(args []string) {
 	title := "mxshieldctl " + strings.Join(args, " ")
-	l.textView = &textPage{title: title, lines: []string{"one moment ..."}}
+	l.textView = &textPage{title: title, lines: []string{"running..."}}
 	l.runInBackground(func() func() {
 		var out bytes.Buffer
 		run(l.ctx, append(l.baseArgs[:len(l.baseArgs):len(l.baseArgs)], args...), &out, &out)

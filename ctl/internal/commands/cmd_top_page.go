@@ -94,22 +94,22 @@ func (p *topPage) headerLines(width, maxLines int, now time.Time) (page []screen
 	state := "on"
 	switch {
 	case l.Off != nil:
-		state = "OFF: nothing is dropped until `mxshieldctl on`"
+		state = "OFF: no packets are dropped until `mxshieldctl on`"
 	case l.DryRun:
-		state = "DRY RUN: nothing is dropped"
+		state = "DRY RUN: no packets are dropped"
 	}
-	title := fmt.Sprintf("%s  %s  shield %s", l.Node, t.Now.Local().Format(time.TimeOnly), state)
+	title := fmt.Sprintf("%s  %s  filter %s", l.Node, t.Now.Local().Format(time.TimeOnly), state)
 	if p.paused {
-		title += "  PAUSED: space goes on"
+		title += "  PAUSED (space to resume)"
 	}
 	rate := "..."
 	if p.dropRate >= 0 {
-		rate = fmt.Sprintf("%.0f", p.dropRate)
+		rate = p.formatTotalRate()
 	}
-	page = []screen.Line{{Text: title, Style: screen.Bold}, {Text: fmt.Sprintf("%s packets/s dropped, %s blocked", rate, pluralize(l.Blocks, "source", "sources"))}}
+	page = []screen.Line{{Text: title, Style: screen.Bold}, {Text: fmt.Sprintf("%s packets/s dropped, %s blocked", rate, pluralize(l.Blocks, "client", "clients"))}}
 	for _, text := range p.listProblems(now) {
 		if len(page) >= maxLines {
-			return append(page, screen.Line{Text: "There is more: s shows it."})
+			return append(page, screen.Line{Text: "Press s to see all warnings."})
 		}
 		for _, part := range screen.Wrap(text, width) {
 			page = append(page, screen.Line{Text: part})
@@ -118,12 +118,25 @@ func (p *topPage) headerLines(width, maxLines int, now time.Time) (page []screen
 	return page
 }
 
+// formatTotalRate formats the total drop rate. The rows are averages over about ten seconds and decay more slowly than
+// the rate of the last second, so the total is raised to their sum.
+func (p *topPage) formatTotalRate() string {
+	rows := 0.0
+	for _, k := range p.latestResponse.Talkers {
+		rows += k.Rate
+	}
+	if p.dropRate == 0 && len(p.latestResponse.Talkers) == 0 {
+		return "0"
+	}
+	return formatRate(max(p.dropRate, rows))
+}
+
 // listProblems returns the conditions that need the operator's attention, most important first.
 func (p *topPage) listProblems(now time.Time) (list []string) {
 	if old := now.Sub(p.receivedAt); p.refreshErr != nil {
-		list = append(list, fmt.Sprintf("NOTHING NEW for %s: %v. What is blocked stays blocked.", formatDuration(old), p.refreshErr))
+		list = append(list, fmt.Sprintf("NO UPDATE for %s: %v. Existing blocks stay in effect.", formatDuration(old), p.refreshErr))
 	} else if old > 5*time.Second {
-		list = append(list, fmt.Sprintf("NOTHING NEW for %s: the agent does not answer. What is blocked stays blocked.", formatDuration(old)))
+		list = append(list, fmt.Sprintf("NO UPDATE for %s: the agent is not responding. Existing blocks stay in effect.", formatDuration(old)))
 	}
 	for _, i := range p.latestResponse.Live.Behind {
 		list = append(list, formatInputLag(&i))
@@ -136,9 +149,9 @@ func (p *topPage) listProblems(now time.Time) (list []string) {
 
 func formatInputLag(i *control.Input) string {
 	if i.LastError != "" {
-		return fmt.Sprintf("NOT READ %s: %s", i.ID, i.LastError)
+		return fmt.Sprintf("LOG ERROR %s: %s", i.ID, i.LastError)
 	}
-	return fmt.Sprintf("BEHIND %s: %s, %s", i.ID, formatDuration(time.Duration(i.LagSeconds*float64(time.Second))), pluralize(i.Lag, "byte", "bytes"))
+	return fmt.Sprintf("LOG BACKLOG %s: %s, %s", i.ID, formatDuration(time.Duration(i.LagSeconds*float64(time.Second))), pluralize(i.Lag, "byte", "bytes"))
 }
 
 // layoutRows builds up to maxRows rows: a third for the top talkers and the rest for the newest blocks. The selected
@@ -196,7 +209,7 @@ func (p *topPage) tableLines() (page []screen.Line) {
 	if talkerCount < 0 {
 		talkerCount = len(p.rows)
 	}
-	heads := [][]string{{"DROPPED NOW", "PACKETS/S", "DROPS", "CAUSE"}, {"NEWEST BLOCKS", "SINCE", "DROPS", "CAUSE"}}
+	heads := [][]string{{"DROPPED NOW", "PACKETS/S", "DROPS", "CAUSE"}, {"NEWEST BLOCKS", "AGE", "DROPS", "CAUSE"}}
 	widths := make([]int, len(heads[0])-1) // The last column is not padded.
 	for i := range widths {
 		for _, cells := range heads {
@@ -224,7 +237,7 @@ func (p *topPage) tableLines() (page []screen.Line) {
 	}
 	page = append(page, screen.Line{Text: line("  ", heads[0]), Style: screen.Bold})
 	if add(p.rows[:talkerCount], 0); talkerCount == 0 {
-		page = append(page, screen.Line{Text: "  nobody in the last minute, as far as is known"})
+		page = append(page, screen.Line{Text: "  no drops observed in the last minute"})
 	}
 	page = append(page, screen.Line{}, screen.Line{Text: line("  ", heads[1]), Style: screen.Bold})
 	if add(p.rows[talkerCount:], talkerCount); talkerCount == len(p.rows) {

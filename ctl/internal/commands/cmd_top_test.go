@@ -45,7 +45,7 @@ func (a *floodedAgent) Top(limit int) (control.Top, error) {
 
 func (a *floodedAgent) Live(newest int) control.Live {
 	l := control.Live{
-		Node: "mx1", Dropped: uint64(4000 * a.requestCount.Load()), Blocks: 1234,
+		Node: "mx1", Dropped: uint64(8000 * a.requestCount.Load()), Blocks: 1234,
 		Behind:   []control.Input{{ID: "/var/log/mail.log", Lag: 5 << 20, LagSeconds: 75}},
 		Warnings: []string{"no log tells of the clients of the mail server, though 40 talked to it in the last 10 minutes: is the log that it writes among `logs`?"},
 	}
@@ -139,8 +139,8 @@ func TestTopLayoutAndKeyBindings(t *testing.T) {
 	}{
 		{80, 24, "linux", []string{
 			"mx1  12:00:",
-			"4000 packets/s dropped, 1234 sources blocked",
-			"BEHIND /var/log/mail.log: 1m15s, 5242880 bytes",
+			"8000 packets/s dropped, 1234 clients blocked",
+			"LOG BACKLOG /var/log/mail.log: 1m15s, 5242880 bytes",
 			"WARNING no log tells of the clients of the mail server, though 40 talked to it",
 			"  DROPPED NOW                             PACKETS/S    DROPS  CAUSE",
 			"> 198.18.0.1                                   2000  1234567  dictionary, port >",
@@ -157,7 +157,7 @@ func TestTopLayoutAndKeyBindings(t *testing.T) {
 			a := &floodedAgent{fakeAgent: newFakeAgent()}
 			p := newTmuxPane(t, c.width, c.height, "MXSHIELD_SOCKET="+serveAgent(t, a), "TERM="+c.term)
 			p.sendKeys("mxshieldctl top", "Enter")
-			for _, want := range append(c.lines, "4000 packets/s", topKeyHelp) {
+			for _, want := range append(c.lines, "8000 packets/s", topKeyHelp) {
 				p.waitFor("a line begins with "+want, func(s string) bool { return strings.Contains("\n"+s, "\n"+want) })
 			}
 			if lines := strings.Split(p.capture(), "\n"); !strings.HasPrefix(lines[c.height-1], topKeyHelp) {
@@ -168,7 +168,7 @@ func TestTopLayoutAndKeyBindings(t *testing.T) {
 			p.sendKeys("q", "k")
 			p.waitForText("> 198.18.0.1 ")
 			p.sendKeys("u")
-			p.waitForText("Unblock 198.18.0.1, on all hosts? [y/N]")
+			p.waitForText("Unblock 198.18.0.1 on all nodes? [y/N]")
 			p.sendKeys("n")
 			p.waitForText(topKeyHelp)
 			if !a.isBlocked("198.18.0.1") {
@@ -184,11 +184,11 @@ func TestTopLayoutAndKeyBindings(t *testing.T) {
 			p.sendKeys("Escape")
 			p.waitForText(topKeyHelp)
 			p.sendKeys("a")
-			p.waitForText("Never block 198.18.0.1 automatically? [y/N]")
+			p.waitForText("Add 198.18.0.1 to the allowlist? [y/N]")
 			p.sendKeys("y")
-			p.waitForText("198.18.0.1 is allowed without end")
+			p.waitForText("198.18.0.1 is allowlisted permanently")
 			p.sendKeys("q", "s")
-			p.waitForText("eth0, native")
+			p.waitForText("interface    eth0")
 			p.sendKeys("q", "h")
 			p.waitForText("j, k, arrows")
 			p.sendKeys("q", "Space")
@@ -218,7 +218,7 @@ func TestTopRequiresTicketFromHelpdesk(t *testing.T) {
 	p := newTmuxPane(t, 100, 24, "MXSHIELD_SOCKET="+socket.Path)
 	p.sendKeys("mxshieldctl top", "Enter")
 	p.waitForText(topKeyHelp)
-	const ticketPrompt = "Unblock 198.18.0.1, on all hosts? Ticket number:"
+	const ticketPrompt = "Unblock 198.18.0.1 on all nodes? Ticket number:"
 	for _, none := range []string{"Enter", "Escape"} {
 		p.sendKeys("u")
 		p.waitForText(ticketPrompt)
@@ -244,9 +244,9 @@ func TestTopRequiresTicketFromHelpdesk(t *testing.T) {
 	p.sendKeys("j", "j")
 	p.waitForText("> 198.18.0.2 ")
 	p.sendKeys("a")
-	p.waitForText("Let 198.18.0.2 in for 30 days? Ticket number:")
+	p.waitForText("Unblock 198.18.0.2 and allowlist it for 30 days? Ticket number:")
 	p.sendKeys("7", "Enter")
-	p.waitForText("198.18.0.2 is allowed")
+	p.waitForText("198.18.0.2 is allowlisted")
 }
 
 func (d *fakeAgent) isBlocked(addr string) bool {
@@ -295,13 +295,13 @@ func TestTopRestoresTerminalOnExit(t *testing.T) {
 func TestTopSuspendsAndResumes(t *testing.T) {
 	p := newTmuxPane(t, 80, 24, "MXSHIELD_SOCKET="+serveAgent(t, &floodedAgent{fakeAgent: newFakeAgent()}))
 	p.sendKeys("mxshieldctl top", "Enter")
-	p.waitForText("4000 packets/s")
+	p.waitForText("8000 packets/s")
 	p.sendKeys("C-z")
 	p.waitForText("Stopped")
 	p.sendKeys("clear; echo $((6 * 7)) is echoed", "Enter")
 	p.waitForText("42 is echoed")
 	p.sendKeys("fg", "Enter")
-	p.waitForText("4000 packets/s")
+	p.waitForText("8000 packets/s")
 	p.sendKeys("h")
 	p.waitForText("j, k, arrows")
 }
@@ -357,11 +357,11 @@ func TestTopSurvivesAgentRestartAndResize(t *testing.T) {
 	stop := start()
 	p := newTmuxPane(t, 80, 24, "MXSHIELD_SOCKET="+socket)
 	p.sendKeys("mxshieldctl top", "Enter")
-	p.waitForText("4000 packets/s")
+	p.waitForText("8000 packets/s")
 	stop()
-	p.waitForText("NOTHING NEW for ")
+	p.waitForText("NO UPDATE for ")
 	defer start()()
-	p.waitFor("top receives data again", func(s string) bool { return !strings.Contains(s, "NOTHING NEW") })
+	p.waitFor("top receives data again", func(s string) bool { return !strings.Contains(s, "NO UPDATE") })
 	for _, size := range [][2]string{{"120", "40"}, {"60", "12"}, {"10", "3"}, {"80", "24"}} {
 		p.tmux("resize-window", "-x", size[0], "-y", size[1])
 		p.waitFor("the page fits into "+strings.Join(size[:], "x"), func(s string) bool {
@@ -378,8 +378,8 @@ func TestTopFallsBackToPlainTable(t *testing.T) {
 	for _, c := range [][2]string{{"dumb", "mxshieldctl top"}, {"xterm", "mxshieldctl top --limit 20"}, {"xterm", "mxshieldctl top | cat"}, {"xterm", "mxshieldctl top </dev/null"}} {
 		p := newTmuxPane(t, 120, 24, socket)
 		p.sendKeys("TERM="+c[0]+" "+c[1], "Enter")
-		p.waitForText("all together 3000 packets/s: exact")
-		if s := p.waitForText("\nready>"); !strings.Contains(s, "SOURCE ") {
+		p.waitForText("total 3000 packets/s: blocked client")
+		if s := p.waitForText("\nready>"); !strings.Contains(s, "CLIENT ") {
 			t.Errorf("%s:\n%s", c[1], s)
 		}
 	}

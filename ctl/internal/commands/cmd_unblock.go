@@ -17,17 +17,17 @@ import (
 
 func unblockCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "unblock", Usage: "end blocks, on all hosts of the cluster, and make no automatic ones for a while", ArgsUsage: "PREFIX...",
-		Description: "Any width will do: an address inside a blocked CIDR, or a CIDR over many blocks.\n" +
-			"Without PREFIX, --cause and --since select the blocks, or --all takes every one. On a terminal you are asked first.",
+		Name: "unblock", Usage: "remove blocks on all nodes and start a grace period", ArgsUsage: "PREFIX...",
+		Description: "PREFIX can be an IP address inside a blocked range, or a range that covers many blocks. The clients are not blocked\nautomatically during the grace period. " +
+			"Instead of PREFIX, select blocks with --cause, --since or --all, which prompt\nfor confirmation.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "hold", Value: "1h", Usage: "`D`: how long no automatic block is made; 0s for none"},
-			&cli.StringFlag{Name: "allow", Usage: "`D`: also allow the addresses for so long, for example 30d or forever"},
+			&cli.StringFlag{Name: "hold", Value: "1h", Usage: "set the grace period to `DURATION`, or 0s for none"},
+			&cli.StringFlag{Name: "allow", Usage: "also allowlist the clients for `DURATION`, such as 30d or forever"},
 			reasonFlag, ticketFlag, fileFlag,
-			&cli.StringFlag{Name: "cause", Usage: "all blocks with this `CAUSE`: dictionary, dnsbl, ..."},
-			&cli.StringFlag{Name: "since", Usage: "all blocks that began at `TIME` or later: 2h, 14:30, \"2026-11-22 14:30\""},
-			&cli.BoolFlag{Name: "all", Usage: "all blocks, those by hand too"},
-			&cli.BoolFlag{Name: "yes", Usage: "do not ask"},
+			&cli.StringFlag{Name: "cause", Usage: "remove all blocks with this `CAUSE`, such as dictionary or dnsbl"},
+			&cli.StringFlag{Name: "since", Usage: "remove all blocks created since `TIME`, such as 2h, 14:30 or \"2026-11-22 14:30\""},
+			&cli.BoolFlag{Name: "all", Usage: "remove all blocks, including manual blocks"},
+			&cli.BoolFlag{Name: "yes", Usage: "do not prompt for confirmation"},
 		},
 		Action: func(x *cli.Context) error { return runUnblock(c, x) },
 	}
@@ -40,14 +40,14 @@ func runUnblock(c *ctl, x *cli.Context) error {
 	}
 	if x.IsSet("file") {
 		if req.Allow != "" {
-			return newUsageError("mxshieldctl allow add --file FILE allows a list", "--file does not go with --allow")
+			return newUsageError("run `mxshieldctl allow add --file FILE` to allowlist a list", "--file cannot be combined with --allow")
 		}
 		if req.Ticket != "" {
-			return newUsageError("write the ticket into --reason", "--file does not go with --ticket")
+			return newUsageError("put the ticket number in --reason", "--file cannot be combined with --ticket")
 		}
 		return runBulkChange(c, x, "unblock", block.Clear, req.Hold)
 	}
-	err := checkArgCount(x, 1, -1, "unblock PREFIX... [--hold D] [--allow D] [--reason TEXT] [--ticket NUMBER], or --cause C, --since TIME, --all")
+	err := checkArgCount(x, 1, -1, "unblock PREFIX... [--hold DURATION] [--allow DURATION] [--reason TEXT] [--ticket NUMBER], or unblock --cause CAUSE | --since TIME | --all")
 	if err != nil {
 		return err
 	}
@@ -60,7 +60,7 @@ func runUnblock(c *ctl, x *cli.Context) error {
 // unblockAll ends all blocks selected by --cause, --since or --all. It prompts for confirmation unless --yes is given.
 func unblockAll(c *ctl, x *cli.Context, req control.UnblockRequest) (err error) {
 	if x.NArg() > 0 || req.Allow != "" {
-		return newUsageError(helpHint(x), "--cause, --since and --all go with neither PREFIX nor --allow")
+		return newUsageError(helpHint(x), "--cause, --since and --all cannot be combined with PREFIX or --allow")
 	}
 	req.Cause, req.All = x.String("cause"), x.Bool("all")
 	if x.IsSet("since") {
@@ -89,10 +89,10 @@ func unblockAll(c *ctl, x *cli.Context, req control.UnblockRequest) (err error) 
 	}
 	return c.render(d, func() {
 		if d.Total == 0 {
-			fmt.Fprintln(c.out, "no block matches")
+			fmt.Fprintln(c.out, "no matching blocks")
 			return
 		}
-		fmt.Fprintf(c.out, "%s ended, and these addresses will not be blocked automatically for %s\n", formatBlockCount(d.Total), req.Hold)
+		fmt.Fprintf(c.out, "%s removed; the grace period without automatic blocks is %s\n", formatBlockCount(d.Total), req.Hold)
 		printReplicationAndWarnings(c, fetchStatus(c, x), []block.Result{{Entry: block.Entry{Kind: block.Clear}}}, d.Cluster)
 	})
 }
@@ -100,9 +100,9 @@ func unblockAll(c *ctl, x *cli.Context, req control.UnblockRequest) (err error) 
 // confirmUnblock prompts whether to end n blocks. It returns false and an error if standard input is not a terminal.
 func confirmUnblock(to *terminal, n int) (bool, error) {
 	if !term.IsTerminal(int(os.Stdin.Fd())) {
-		return false, newUsageError("--yes unblocks them without a question", "nothing was unblocked: %s would end, and there is no terminal to ask on", formatBlockCount(n))
+		return false, newUsageError("add --yes to unblock without confirmation", "nothing was unblocked: removing %s requires confirmation, but standard input is not a terminal", formatBlockCount(n))
 	}
-	yes, err := promptYesNo(to, "This ends "+formatBlockCount(n)+". Go on?")
+	yes, err := promptYesNo(to, "Remove "+formatBlockCount(n)+"?")
 	if err == nil && !yes {
 		fmt.Fprintln(to.err, "Nothing was unblocked.")
 	}
@@ -144,5 +144,5 @@ func parseSince(s string, now time.Time) (time.Time, error) {
 		}
 		return t, nil
 	}
-	return time.Time{}, newUsageError(`for example 2h, 14:30, 2026-11-22 or "2026-11-22 14:30"`, "--since %.40q is no time", s)
+	return time.Time{}, newUsageError("give a duration or a time, such as 2h, 14:30, 2026-11-22 or \"2026-11-22 14:30\"", "invalid --since value %.40q", s)
 }

@@ -25,12 +25,12 @@ import (
 
 func watchCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "watch", Usage: "print who is blocked, freed and allowed, as it happens", ArgsUsage: "[-- PROGRAM ARGUMENTS...]",
-		Description: "A line is WHAT PREFIX SECONDS SCOPE CAUSE HOST REASON. WHAT is block, allow or clear. 0 SECONDS is no end.\n" +
-			"The line `all` comes first: forget everything you know. All blocks in force follow, and then the line `now`.\n" +
-			"In a dry run and after `off` the set is empty.\n" +
-			"PROGRAM gets the lines on its standard input. The command ends when PROGRAM does. `mxshieldctl manual watch` has examples.",
-		Flags: []cli.Flag{&cli.StringFlag{Name: "after", Usage: "go on behind the `PLACE` of a line of -o json"}},
+		Name: "watch", Usage: "stream blocks, unblocks and allowlist changes as they happen", ArgsUsage: "[-- PROGRAM ARGUMENTS...]",
+		Description: "Each line has the fields ACTION PREFIX SECONDS SCOPE CAUSE NODE REASON. ACTION is block, allow or clear. SECONDS is 0 for\nan entry that never expires. " +
+			"The stream starts with the line `all` (discard all earlier state), followed by the active\nblocks and the line `now`. " +
+			"The blocklist is empty in a dry run and after `off`.\n" +
+			"PROGRAM receives the lines on standard input, and the command exits when PROGRAM exits.\nSee `mxshieldctl manual integrations` for examples.",
+		Flags: []cli.Flag{&cli.StringFlag{Name: "after", Usage: "resume after `CURSOR`, the place field of an event in -o json output"}},
 		Action: func(x *cli.Context) error {
 			ctx, stop := signal.NotifyContext(x.Context, syscall.SIGINT, syscall.SIGTERM)
 			defer stop()
@@ -45,14 +45,14 @@ func watchCommand(c *ctl) *cli.Command {
 				_ = control.NewClient(selectWatchSocket(c.socket), time.Second).Post(x.Context, "/v1/watch/failure", failure, new(control.Done))
 			}
 			h := watchHook{args: x.Args().Slice(), stdout: c.out, stderr: c.err, stallTimeout: hookStallTimeout, onStall: func() {
-				fmt.Fprintln(c.err, program, "does not read its input")
-				report("it does not read its input, so its blocks are out of date")
+				fmt.Fprintln(c.err, program, "is not reading its input")
+				report("the hook is not reading its input, so its blocklist is out of date")
 			}}
 			err := h.run(ctx, func(ctx context.Context, to io.Writer) error {
 				return c.streamChanges(ctx, x.String("after"), program, to)
 			})
 			if err != nil && !errors.Is(err, control.ErrUnreachable) {
-				report(strings.TrimPrefix(err.Error(), program+" ended: "))
+				report(strings.TrimPrefix(err.Error(), program+" exited: "))
 			}
 			return err
 		},
@@ -131,13 +131,13 @@ func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 			return nil
 		case s.hasWritten && errors.Is(err, control.ErrUnreachable), errors.As(err, &apiErr) && apiErr.Status == http.StatusServiceUnavailable:
 			if !lost {
-				fmt.Fprintln(s.err, "no agent answers; waiting for one")
+				fmt.Fprintln(s.err, "the agent is unreachable; waiting to reconnect")
 			}
 			lost = true
 			sleepContext(ctx, watchRetryInterval)
 			continue
 		case errors.As(err, &apiErr) && apiErr.Status == http.StatusNotFound:
-			return hint.New("systemctl restart mxshield-agent", "the agent is older than this program, and cannot be watched")
+			return hint.New("run `systemctl restart mxshield-agent`", "the running agent is older than mxshieldctl and does not support watch")
 		case err != nil:
 			return err
 		}

@@ -44,7 +44,7 @@ func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writ
 	cmd.WaitDelay = 5 * time.Second
 	err = cmd.Start()
 	if r.Close(); err != nil {
-		return hint.Add(fmt.Errorf("start the program: %w", err), "the program is the first word behind --")
+		return hint.Add(fmt.Errorf("cannot start the hook: %w", err), "check the program name, which is the first argument after --")
 	}
 	in := &countingPipe{file: w}
 	go h.detectStalls(running, in)
@@ -61,7 +61,7 @@ func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writ
 		return err
 	}
 	if ended != nil && ctx.Err() == nil && !errors.Is(ended, context.Canceled) {
-		return fmt.Errorf("%s ended: %w", h.args[0], ended)
+		return fmt.Errorf("%s exited: %w", h.args[0], ended)
 	}
 	return nil
 }

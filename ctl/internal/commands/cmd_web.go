@@ -21,12 +21,12 @@ var defaultProxyUsers = []string{"www-data", "nginx", "apache", "caddy"}
 
 func webCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{{
-		Name: "web", Usage: "serve a web page for the helpdesk, or one for blocked senders",
-		Description: "The services mxshield-web and mxshield-sender run it: `mxshieldctl manual web`.",
+		Name: "web", Usage: "serve the helpdesk page or the self-service page for blocked senders",
+		Description: "Run by the services mxshield-web and mxshield-sender. See `mxshieldctl manual web` and `mxshieldctl manual blocked-senders`.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "listen", Value: web.DefaultListen, Usage: "`WHERE`: the path of a unix socket for a web server, or a port of the loopback interface, such as 127.0.0.1:8025, for whoever has the address that is printed", EnvVars: []string{"MXSHIELD_WEB_LISTEN"}},
-			&cli.BoolFlag{Name: "senders", Usage: "serve only the page on which blocked senders read why they are blocked; the default of --listen is " + web.DefaultSenderListen},
-			&cli.StringSliceFlag{Name: "proxy-user", Usage: "`USER` of the web server that says who somebody is (default: www-data, nginx, apache and caddy)", EnvVars: []string{"MXSHIELD_WEB_PROXY_USER"}},
+			&cli.StringFlag{Name: "listen", Value: web.DefaultListen, Usage: "listen on `ADDRESS`: a Unix socket path for a reverse proxy, or a loopback port such as 127.0.0.1:8025 for access through the printed secret URL", EnvVars: []string{"MXSHIELD_WEB_LISTEN"}},
+			&cli.BoolFlag{Name: "senders", Usage: "serve only the self-service page for blocked senders; --listen then defaults to " + web.DefaultSenderListen},
+			&cli.StringSliceFlag{Name: "proxy-user", Usage: "trust the login names passed by a reverse proxy that runs as `USER` (default: www-data, nginx, apache and caddy)", EnvVars: []string{"MXSHIELD_WEB_PROXY_USER"}},
 		},
 		Action: func(x *cli.Context) error {
 			if err := checkArgCount(x, 0, 0, "web"); err != nil {
@@ -56,10 +56,10 @@ func webCommands(c *ctl) []*cli.Command {
 func (c *ctl) announceURL(address string) error {
 	if dir := os.Getenv("RUNTIME_DIRECTORY"); dir != "" {
 		file := filepath.Join(dir, "address")
-		_, _ = fmt.Fprintf(c.out, "the address of the page is in %s\n", file)
+		_, _ = fmt.Fprintf(c.out, "the URL of the helpdesk page is in %s\n", file)
 		return os.WriteFile(file, []byte(address+"\n"), 0o600)
 	}
-	_, err := fmt.Fprintf(c.out, "Open %s\nWhoever has this address can let senders in. It works until this program ends.\n", address)
+	_, err := fmt.Fprintf(c.out, "Open %s\nKeep this URL secret, because it grants permission to unblock clients. It is valid until this command exits.\n", address)
 	return err
 }
 
@@ -76,7 +76,7 @@ func lookupProxyUIDs(names []string) (list []uint32, err error) {
 			if useDefaults {
 				continue
 			}
-			return nil, hint.Add(err, "--proxy-user takes the user of the web server: `ps aux` shows it")
+			return nil, hint.Add(err, "set --proxy-user to the user that runs the web server, as shown by `ps aux`")
 		}
 		uid, err := strconv.ParseUint(u.Uid, 10, 32)
 		if err != nil {

@@ -18,12 +18,12 @@ import (
 
 func whyCommand(c *ctl) *cli.Command {
 	return &cli.Command{
-		Name: "why", Usage: "say whether a sender is blocked here, and why", ArgsUsage: "SENDER...",
-		Description: "SENDER is what a caller has: an address, a network, the name of a host, a mail domain or a mail address. With - it reads\n" +
-			"a bounce, the reply of a mail server, a header or a log line from standard input. The first sentence is for reading out.",
+		Name: "why", Usage: "explain whether and why a sender is blocked", ArgsUsage: "SENDER...",
+		Description: "SENDER is an IP address, a network, a host name, a mail domain or an email address. With -, reads a bounce, an SMTP reply,\n" +
+			"message headers or a log line from standard input. The first line of the output is a summary to pass on to the user.",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "long", Usage: "all that is known: entries, points, log lines, DNS lists, history"},
-			&cli.BoolFlag{Name: "exit-code", Usage: "exit with 5 if any of them is blocked, for scripts"},
+			&cli.BoolFlag{Name: "long", Usage: "show all details: entries, scores, log lines, DNSBL results and history"},
+			&cli.BoolFlag{Name: "exit-code", Usage: "exit with status 5 if any sender is blocked"},
 		},
 		Action: func(x *cli.Context) error {
 			if err := checkArgCount(x, 1, -1, "why SENDER..."); err != nil {
@@ -59,7 +59,7 @@ func (c *ctl) explainSender(ctx context.Context, s string) (blocked bool, err er
 		blocked, err = c.explainAddress(ctx, s, nil)
 		var refused *control.Error
 		if _, parseErr := block.ParsePrefix(trimBrackets(s)); parseErr != nil && errors.As(err, &refused) {
-			refused.Hint = "an address, a name such as example.org, or a mail address; put a sentence in quotes, or paste it: mxshieldctl why -"
+			refused.Hint = "give an IP address, a domain or an email address; quote text that contains spaces, or paste it into `mxshieldctl why -`"
 		}
 		return blocked, err
 	}
@@ -161,7 +161,7 @@ func printWhyShort(to *terminal, w *control.Why) {
 	p := to.newFieldPrinter("  ", 10)
 	subject := control.ShortPrefix(w.Prefix)
 	if w.Decision.Drop {
-		p("let it in", "mxshieldctl unblock %s", subject)
+		p("unblock", "mxshieldctl unblock %s", subject)
 		if t := formatEvidenceSummary(w); t != "" {
 			p("evidence", "%s", t)
 		}
@@ -169,17 +169,17 @@ func printWhyShort(to *terminal, w *control.Why) {
 			p("duration", "%s", w.Shortened)
 		}
 		if w.Parole != "" {
-			p("parole", "%s", w.Parole)
+			p("probation", "%s", w.Parole)
 		}
 		if w.Page != "" {
-			p("page", "%s tells the sender why, and what he can do", w.Page)
+			p("page", "%s shows the sender the reason and how to fix it", w.Page)
 		}
 	}
 	for _, t := range w.Warnings {
 		p("WARNING", "%s", t)
 	}
 	if w.Decision.By != nil || w.Known != nil || len(w.History) > 0 {
-		p("more", "mxshieldctl why --long %s", subject)
+		p("details", "mxshieldctl why --long %s", subject)
 	}
 }
 
@@ -200,10 +200,10 @@ func formatEvidenceSummary(w *control.Why) string {
 	}
 	words += fmt.Sprintf("since %s; %s dropped", formatTime(by.Since), pluralize(int(w.Drops), "packet", "packets"))
 	if by.Automatic() && w.Evidence == nil && w.Grounds != nil && w.Grounds.Sum != nil {
-		words += "; host " + quoteIfUnsafe(by.Origin) + " has the log lines"
+		words += "; the log lines are on node " + quoteIfUnsafe(by.Origin)
 	}
 	if by.Cause == block.Trap {
-		words += "; do not tell the sender of the trap"
+		words += "; do not reveal the spamtrap to the sender"
 	}
 	return words
 }
@@ -218,7 +218,7 @@ func printWhyLong(to *terminal, w *control.Why) {
 	}
 	samples := map[string]bool{}
 	printEvidence("evidence", w.Evidence, samples, p)
-	printEvidence("known", w.Known, samples, p)
+	printEvidence("now", w.Known, samples, p)
 	if w.Grounds != nil {
 		// If only another node has the full evidence for the block, print the summary that it replicated.
 		if w.Evidence == nil {
@@ -227,19 +227,19 @@ func printWhyLong(to *terminal, w *control.Why) {
 		for _, l := range w.Grounds.Lists {
 			page := ""
 			if l.Page != "" {
-				page = "; removal: " + l.Page
+				page = "; delisting: " + l.Page
 			}
-			p("listed by", "%s%s", l.Words(), page)
+			p("listed on", "%s%s", l.Words(), page)
 		}
 	}
 	if w.Lists != "" {
-		p("lists", "%s", w.Lists)
+		p("DNSBLs", "%s", w.Lists)
 	}
 	if words := w.Waits + w.NoWait; words != "" { // The Waits and NoWait fields are never both set.
 		p("flood", "%s", words)
 	}
 	if w.Before != "" {
-		p("before", "%s", w.Before)
+		p("pre-accept", "%s", w.Before)
 	}
 	if w.Shortened != "" {
 		p("duration", "%s", w.Shortened)
@@ -252,13 +252,13 @@ func printWhyLong(to *terminal, w *control.Why) {
 		if i == 0 {
 			name = "history"
 		}
-		p(name, "%s %s %s by %s%s", formatTime(h.Time), h.Action, h.Prefix, h.By(), parenthesize(h.Detail))
+		p(name, "%s %s %s by %s%s", formatTime(h.Time), displayName(auditActionNames, h.Action), h.Prefix, h.By(), parenthesize(h.Detail))
 	}
 	if w.Unblock != "" {
 		p("unblock", "%s", w.Unblock)
 	}
 	if w.Page != "" {
-		p("page", "%s tells the sender why, and what he can do", w.Page)
+		p("page", "%s shows the sender the reason and how to fix it", w.Page)
 	}
 	for _, t := range w.Warnings {
 		p("WARNING", "%s", t)
@@ -278,7 +278,7 @@ func printDecidingEntry(w *control.Why, p fieldPrinter) {
 		p("entry", "%s", formatEntry(e))
 		p("drops", "%s", pluralize(w.Drops, "packet", "packets"))
 	case e.Kind == block.Block: // An unblock, an allowlist entry or a rule overrides the block.
-		p("overruled", "%s", formatEntry(e))
+		p("overridden", "%s", formatEntry(e))
 	default:
 		p("entry", "%s", formatEntry(e))
 	}
@@ -298,7 +298,7 @@ func printEvidence(name string, e *control.Evidence, printed map[string]bool, p 
 		return
 	}
 	p(name, "%s", e.Words)
-	p("", "score %.0f of %.0f for %s", e.Score, e.Threshold, e.Prefix)
+	p("", "score %.0f (threshold %.0f) for %s", e.Score, e.Threshold, e.Prefix)
 	var counts []string
 	for _, kind := range slices.Sorted(maps.Keys(e.Counts)) {
 		counts = append(counts, fmt.Sprintf("%s %d", kind, e.Counts[kind]))
@@ -307,7 +307,9 @@ func printEvidence(name string, e *control.Evidence, printed map[string]bool, p 
 		p("", "%s", strings.Join(counts, ", "))
 	}
 	for _, sum := range e.Sums {
-		p("", "%s", sum.Words)
+		if hasPenalty(&sum) {
+			p("", "%s", sum.Words)
+		}
 	}
 	times := map[string]int{}
 	for _, s := range e.Samples {
@@ -339,6 +341,12 @@ func stripSyslogPrefix(line string) string {
 // address is blocked.
 const maxOtherEntries = 10
 
+// hasPenalty reports whether a score category is positive or has a rule that added points. Other categories hold only
+// the client's credit, which does not explain anything.
+func hasPenalty(sum *control.Sum) bool {
+	return sum.Points > 0 || slices.ContainsFunc(sum.Rules, func(r control.Rule) bool { return r.Points > 0 })
+}
+
 // printOtherEntries prints the entries that cover the address but do not determine whether it is blocked: blocks from
 // other nodes or of other prefixes, and entries that take effect when the deciding entry expires.
 func printOtherEntries(w *control.Why, p fieldPrinter) {
@@ -349,12 +357,12 @@ func printOtherEntries(w *control.Why, p fieldPrinter) {
 			continue
 		}
 		if name == "" && more >= maxOtherEntries-1 {
-			p("", "more: mxshieldctl -o json why %s", control.ShortPrefix(w.Prefix))
+			p("", "for all entries, run: mxshieldctl -o json why %s", control.ShortPrefix(w.Prefix))
 			return
 		}
 		overruled := ""
 		if d.Drop && e.Kind == block.Allow {
-			overruled = "; the block overrules it"
+			overruled = "; overridden by the block"
 		}
 		p(name, "%s%s", formatEntry(e), overruled)
 		name = ""
@@ -375,11 +383,11 @@ func isObsolete(w *control.Why, e *block.Entry) bool {
 func formatEntry(e *block.Entry) string {
 	switch e.Kind {
 	case block.Clear:
-		return fmt.Sprintf("unblock %s by host %s, since %s, no automatic block %s", e.Prefix, e.Origin, formatTime(e.Since), formatExpiry(e.Until))
+		return fmt.Sprintf("unblock %s by node %s, since %s, grace period %s", e.Prefix, e.Origin, formatTime(e.Since), formatExpiry(e.Until))
 	case block.Block:
-		return fmt.Sprintf("block %s (%s, scope %s) by host %s, since %s, %s", e.Prefix, e.Cause, e.Scope, e.Origin, formatTime(e.Since), formatExpiry(e.Until))
+		return fmt.Sprintf("block %s (%s, ports: %s) by node %s, since %s, %s", e.Prefix, e.Cause, formatScope(e.Scope), e.Origin, formatTime(e.Since), formatExpiry(e.Until))
 	}
-	return fmt.Sprintf("%s %s by host %s, since %s, %s", e.Kind, e.Prefix, e.Origin, formatTime(e.Since), formatExpiry(e.Until))
+	return fmt.Sprintf("%s %s by node %s, since %s, %s", e.Kind, e.Prefix, e.Origin, formatTime(e.Since), formatExpiry(e.Until))
 }
 
 func isSameEntry(a, b *block.Entry) bool {

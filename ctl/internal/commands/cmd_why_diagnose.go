@@ -29,15 +29,15 @@ func needsDiagnosis(s string) bool {
 // readPastedText reads pasted text from standard input. It ignores everything after the first control.MaxAsk bytes.
 func readPastedText(from *os.File, to *terminal) (string, error) {
 	if term.IsTerminal(int(from.Fd())) {
-		fmt.Fprintln(to.err, "Paste the bounce, the reply, the header or the log line. Ctrl-D ends it.")
+		fmt.Fprintln(to.err, "Paste the bounce, SMTP reply, message headers or log line, then press Ctrl-D.")
 	}
 	b, err := io.ReadAll(io.LimitReader(from, control.MaxAsk))
 	if err != nil {
-		return "", fmt.Errorf("read standard input: %w", err)
+		return "", fmt.Errorf("cannot read standard input: %w", err)
 	}
 	text := control.AskText(string(b))
 	if strings.TrimSpace(text) == "" {
-		return "", newUsageError("mxshieldctl why - < bounce.eml", "there is nothing on standard input")
+		return "", newUsageError("pass the text on standard input, for example: mxshieldctl why - < bounce.eml", "standard input is empty")
 	}
 	return text, nil
 }
@@ -57,7 +57,7 @@ func printDiagnosis(to *terminal, a *control.Answer, long bool) {
 	fmt.Fprintln(to.out, a.Words)
 	p := to.newFieldPrinter("  ", 10)
 	if r := a.Refusal; r != nil && r.Reply != "" {
-		p("text", "%s said %s", hostOrPlaceholder(r.By), quoteText(r.Reply))
+		p("reply", "%s replied %s", hostOrPlaceholder(r.By), quoteText(r.Reply))
 	}
 	printSenders(a, long, p)
 	printLogMatches(a, long, p)
@@ -71,7 +71,7 @@ func printDiagnosis(to *terminal, a *control.Answer, long bool) {
 // printLogMatches prints the accepted and rejected mail that was found in the logs.
 func printLogMatches(a *control.Answer, long bool, p fieldPrinter) {
 	printLogMatch("accepted", a.Passed, long, p)
-	printLogMatch("refused", a.Refused, long, p)
+	printLogMatch("rejected", a.Refused, long, p)
 	if a.Logs != nil && (long || a.Passed == nil && a.Refused == nil) {
 		p("logs", "%s", formatLogSearchRange(a.Logs, a.PeersSearched))
 	}
@@ -79,7 +79,7 @@ func printLogMatches(a *control.Answer, long bool, p fieldPrinter) {
 
 func hostOrPlaceholder(host string) string {
 	if host == "" {
-		return "somebody"
+		return "an unnamed server"
 	}
 	return quoteIfUnsafe(host)
 }
@@ -91,7 +91,7 @@ const maxUnblockedSenders = 10
 // printSenders prints the blocked senders of a diagnosis. If long is set, it also prints the senders that are not
 // blocked.
 func printSenders(a *control.Answer, long bool, p fieldPrinter) {
-	name, more := "senders", a.More
+	name, more := "servers", a.More
 	for i, s := range a.Senders {
 		if !s.Blocked && !long {
 			// Stop at the first sender that is not blocked. Blocked senders sort first, except for those that may have
@@ -104,7 +104,7 @@ func printSenders(a *control.Answer, long bool, p fieldPrinter) {
 		}
 		result := "not blocked"
 		if s.Blocked {
-			result = "BLOCKED, more: mxshieldctl why " + control.ShortPrefix(s.Prefix)
+			result = "BLOCKED; see mxshieldctl why " + control.ShortPrefix(s.Prefix)
 			if a.Passes != "" {
 				result = "would be " + result
 			}
@@ -122,7 +122,7 @@ func printSenders(a *control.Answer, long bool, p fieldPrinter) {
 }
 
 func formatSenderRelations(known []string) string {
-	words := map[string]string{"address": "its own address", "spf": "in the SPF record", "mx": "takes its mail", "text": "named in the text", "mail_from": "used the name here"}
+	words := map[string]string{"address": "A/AAAA record", "spf": "SPF record", "mx": "MX record", "text": "found in the text", "mail_from": "seen in MAIL FROM"}
 	var list []string
 	for _, k := range known {
 		if w := words[k]; w != "" {
@@ -138,7 +138,7 @@ func printLogMatch(name string, f *control.LogMatch, long bool, p fieldPrinter) 
 		return
 	}
 	words := ": " + f.Words
-	if f.Words == name {
+	if f.Words == name || f.Words == "refused" { // Older agents use "refused" for "rejected".
 		words = ""
 	}
 	if f.Node != "" {
@@ -153,13 +153,13 @@ func printLogMatch(name string, f *control.LogMatch, long bool, p fieldPrinter) 
 func formatLogSearchRange(l *control.LogSearchExtent, peers []string) string {
 	since := "searched"
 	if len(peers) > 0 {
-		since += " here and on " + control.SummarizeNames(peers)
+		since += " on this node and on " + control.SummarizeNames(peers)
 	}
 	if !l.Since.IsZero() {
 		since += " back to " + formatTime(l.Since)
 	}
 	if l.Whole {
-		return since + ", where they begin"
+		return since + " (all available logs)"
 	}
-	return since + "; there are older lines, which would take too long"
+	return since + " (older lines not searched, which would take too long)"
 }

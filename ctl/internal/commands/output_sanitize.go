@@ -98,8 +98,3 @@ func quoteIfUnsafe(s string) string {
 func pluralize[N ~int | ~int64 | ~uint32 | ~uint64](n N, singular, plural string) string {
 	return hint.Count(n, singular, plural)
 }
-
-// pluralizeWithVerb is like pluralize but adds a verb, such as "1 block is" or "2 blocks are".
-func pluralizeWithVerb(n int, singular, plural string) string {
-	return pluralize(n, singular+" is", plural+" are")
-}

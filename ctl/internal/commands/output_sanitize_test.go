@@ -142,7 +142,7 @@ func commandArguments(t *testing.T) map[string]string {
 		"block": "192.0.2.7", "unblock": "192.0.2.7", "why": "192.0.2.7", "lookup": "192.0.2.7", "report": "192.0.2.7", "allow add": "192.0.2.7", "allow remove": "192.0.2.7", "list": "--all", "allow list": "--all",
 		"fail2ban": "unban 192.0.2.7 --jail x", "origin suspend": "x", "origin resume": "x", "origin clear": "x", "cluster key use": "x", "cluster key remove": "x",
 		// Without a hook that exits, watch would run forever.
-		"accounts forget": "x", "accounts clear": "x --mended", "accounts queue": "x", "complain": "192.0.2.7", "watch": "-- head -n1",
+		"accounts forget": "x", "accounts clear": "x --fixed", "accounts queue": "x", "complain": "192.0.2.7", "watch": "-- head -n1",
 	}
 }
 

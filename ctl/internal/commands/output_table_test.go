@@ -13,7 +13,7 @@ func TestTableFoldsToTerminalWidth(t *testing.T) {
 	rows := [][]string{
 		{"PREFIX", "CAUSE", "SCOPE", "SINCE (UTC)", "UNTIL (UTC)", "HITS", "DROPS", "ORIGIN", "REASON"},
 		{"2001:db8:bad:1::/64", "dictionary", "mx", "2026-11-22 11:00:00", "2026-11-25 11:00:00", "12", "3", "mx1", "unknown-recipient 10x"},
-		{"198.18.0.1", "manual", "all", "2026-11-22 11:00:00", "no end", "0", "3", "mx1", ""},
+		{"198.18.0.1", "manual", "all", "2026-11-22 11:00:00", "forever", "0", "3", "mx1", ""},
 	}
 	print := func(width int) string {
 		var b strings.Builder
@@ -31,7 +31,7 @@ func TestTableFoldsToTerminalWidth(t *testing.T) {
 	const narrow = `PREFIX               CAUSE       SCOPE  SINCE (UTC)  UNTIL (UTC)  HITS  DROPS
 2001:db8:bad:1::/64  dictionary  mx     11-22 11:00  11-25 11:00  12    3
     origin mx1, reason unknown-recipient 10x
-198.18.0.1           manual      all    11-22 11:00  no end       0     3
+198.18.0.1           manual      all    11-22 11:00  forever      0     3
     origin mx1
 `
 	if got := print(80); got != narrow {

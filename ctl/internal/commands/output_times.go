@@ -10,7 +10,7 @@ import (
 
 // This file formats times and durations.
 
-const noExpiryText = "no end"
+const noExpiryText = "forever"
 
 func formatTime(t time.Time) string { return control.LocalTime(t) }
 

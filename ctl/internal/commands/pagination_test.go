@@ -72,7 +72,7 @@ func TestListPaginatesLongLists(t *testing.T) {
 			t.Errorf("%q: %d distinct rows, want %d", args, len(lines), n)
 		}
 	}
-	if out := ctl("list", "--limit", fmt.Sprint(entriesPerPage+1)); strings.Count(out, "manual") != entriesPerPage+1 || !strings.HasSuffix(out, fmt.Sprintf("\n%d more; --limit 0 lists all\n", entriesPerPage+2)) {
+	if out := ctl("list", "--limit", fmt.Sprint(entriesPerPage+1)); strings.Count(out, "manual") != entriesPerPage+1 || !strings.HasSuffix(out, fmt.Sprintf("\n%d more not shown; use --limit 0 to list all\n", entriesPerPage+2)) {
 		t.Errorf("want %d rows, got: ...%s", entriesPerPage+1, out[len(out)-200:])
 	}
 	for limit, leftOut := range map[int]int{0: 0, n: 0, 7: n - 7, entriesPerPage: entriesPerPage + 3} {

@@ -33,9 +33,9 @@ var subcommandSynonyms = map[string]string{
 func unknownCommandError(x *cli.Context, commands []*cli.Command) error {
 	word, rest := x.Args().First(), formatTrailingArgs(x.Args().Tail())
 	path := strings.Join(commandPath(x), " ")
-	text, low := fmt.Sprintf("%.40q is no command", word), strings.ToLower(word)
+	text, low := fmt.Sprintf("unknown command %.40q", word), strings.ToLower(word)
 	if path != "" {
-		text += " of " + path
+		text += " for " + path
 	}
 	other := subcommandSynonyms[low]
 	if path == "" {
@@ -45,11 +45,11 @@ func unknownCommandError(x *cli.Context, commands []*cli.Command) error {
 	}
 	help := helpHint(x)
 	if other != "" {
-		help = "here it is called mxshieldctl " + strings.TrimSpace(path+" "+other) + rest
+		help = "use mxshieldctl " + strings.TrimSpace(path+" "+other) + rest
 	} else if near := closestCommand(word, commands); near != "" {
-		help = "do you mean mxshieldctl " + strings.TrimSpace(path+" "+near) + rest + "?"
+		help = "did you mean mxshieldctl " + strings.TrimSpace(path+" "+near) + rest + "?"
 	} else if path == "allow" {
-		help = fmt.Sprintf("mxshieldctl allow add %.64s", word)
+		help = fmt.Sprintf("use mxshieldctl allow add %.64s", word)
 	}
 	return newUsageError(help, "%s", text)
 }
@@ -76,9 +76,9 @@ func commandPath(x *cli.Context) (words []string) {
 
 func helpHint(x *cli.Context) string {
 	if words := commandPath(x); len(words) > 0 {
-		return fmt.Sprintf("mxshieldctl %s --help", strings.Join(words, " "))
+		return fmt.Sprintf("see `mxshieldctl %s --help`", strings.Join(words, " "))
 	}
-	return "mxshieldctl help shows the commands"
+	return "run `mxshieldctl help` to list the commands"
 }
 
 // closestCommand returns the command name that is closest in spelling to word, or "" if none is close.

@@ -58,7 +58,7 @@ func IsInteractive(in, out *os.File) bool {
 func Open(in, out *os.File) (*Screen, error) {
 	saved, err := unix.IoctlGetTermios(int(in.Fd()), unix.TCGETS)
 	if err != nil {
-		return nil, fmt.Errorf("read the settings of the terminal: %w", err)
+		return nil, fmt.Errorf("cannot read the terminal settings: %w", err)
 	}
 	s := &Screen{in: in, out: out, savedTermios: saved, keys: make(chan []Key), resizeSignals: make(chan os.Signal, 1)}
 	if err := s.Resize(); err != nil {
@@ -81,11 +81,11 @@ func (s *Screen) Resize() (err error) {
 	t.Iflag &^= unix.IXON // Otherwise Ctrl-S would freeze the output.
 	t.Cc[unix.VMIN], t.Cc[unix.VTIME] = 1, 0
 	if err := unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETS, &t); err != nil {
-		return fmt.Errorf("change the settings of the terminal: %w", err)
+		return fmt.Errorf("cannot change the terminal settings: %w", err)
 	}
 	s.lastFrame = nil
 	if s.Width, s.Height, err = term.GetSize(int(s.out.Fd())); err != nil {
-		return fmt.Errorf("read the size of the terminal: %w", err)
+		return fmt.Errorf("cannot read the terminal size: %w", err)
 	}
 	if s.Width == 0 || s.Height == 0 { // A serial console reports no size.
 		s.Width, s.Height = 80, 24

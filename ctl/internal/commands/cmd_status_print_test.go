@@ -1,0 +1,105 @@
+package commands
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// typicalStatus returns the status of a host with one interface, two logs, two DNSBLs and a cluster.
+func typicalStatus() *control.Status {
+	now := time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
+	s := &control.Status{
+		Version: "0.3.0", Node: "mx1", PID: 7, Started: now.Add(-50 * time.Hour), Now: now,
+		Interfaces: []control.Interface{{Name: "eth0", Mode: "tcx"}},
+		Ports:      control.Ports{MX: []uint16{25}, Submission: []uint16{465, 587}, Mailbox: []uint16{110, 143, 993, 995}},
+		Blocks:     block.Counts{Blocks: 1234, Manual: 2, Allows: 1, Clears: 1},
+		Packets:    map[string]uint64{"drop_exact": 90000, "pass_not_ip": 12, "pass_out_of_scope": 3},
+		Ended:      3,
+		Inputs: []control.Input{
+			{ID: "file:/var/log/mail.log", State: "following", Lines: 123456, LastLine: now.Add(-3 * time.Second)},
+			{ID: "file:/var/log/dovecot.log", State: "following", Lines: 1, LastLine: now.Add(-time.Minute)},
+		},
+		State: control.State{Path: "/var/lib/mxshield/state.db"},
+		DNS: &control.DNS{
+			Resolvers: []control.DNSServer{{Server: "127.0.0.1:53", Millis: 3}},
+			Lists: []control.DNSList{
+				{Zone: "zen.spamhaus.org", Refuses: true, Blocks: true},
+				{Zone: "bl.example.net", Refuses: true, IPv4: "new"},
+			},
+		},
+		Limits:   &control.Limits{SYNPerSource: 5, SourceBurst: 25},
+		Flood:    &control.Flood{Known: 2},
+		Told:     &control.ResponderStatus{},
+		Cluster:  &control.ClusterStatus{Addr: "192.0.2.1:7946", Peers: 1, Alive: 1},
+		Notify:   []control.NotifyChannel{{Way: "account_hook", To: "/usr/local/bin/lock-account", Sent: 1}},
+		Settings: &control.Settings{Threshold: 100},
+		Notes:    []string{"eth0: the driver has no native XDP"},
+	}
+	for i := range 15 {
+		s.Senders = append(s.Senders, control.Sender{Preset: true, Ranges: 1})
+		if i > 0 {
+			s.Senders[i].Error = "timeout"
+		}
+	}
+	return s
+}
+
+func statusText(s *control.Status, long bool) string {
+	var out bytes.Buffer
+	printStatus(newTerminal(&out, &out), s, long)
+	return out.String()
+}
+
+func TestStatusFitsOnScreen(t *testing.T) {
+	const want = `filter       on
+node         mx1, agent 0.3.0, up 2d02h
+interface    eth0
+ports        SMTP 25; submission 465, 587; IMAP/POP3 110, 143, 993, 995
+blocks       1234 active (2 manual); 1 recently unblocked
+allowlist    1 manual, 15 large providers; DNS lookup failed for 14
+packets      90000 dropped, 15 passed
+connections  3 open connections of blocked clients closed
+log          file:/var/log/mail.log, following, 123456 lines, last 3s ago
+log          file:/var/log/dovecot.log, following, 1 line, last 1m00s ago
+DNSBL        zen.spamhaus.org (from the MTA): blocks for 3h after 2 rejects
+DNSBL        bl.example.net (from the MTA): being tested
+cluster      1 of 1 peer reachable; in sync
+hook         account_hook /usr/local/bin/lock-account, ran 1 time
+`
+	if got := statusText(typicalStatus(), false); got != want {
+		t.Errorf("got:\n%s\nwant:\n%s", got, want)
+	}
+}
+
+func TestLongStatusShowsInternals(t *testing.T) {
+	got := statusText(typicalStatus(), true)
+	for _, want := range []string{"pid 7", "attach mode tcx", "no native XDP", "pass_not_ip", "state.db", "127.0.0.1:53, ok, 3 ms", "rate limit", "none; 2 known senders exempt", "on, 0 sent"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("missing %q in:\n%s", want, got)
+		}
+	}
+}
+
+func TestShortStatusShowsProblems(t *testing.T) {
+	s := typicalStatus()
+	s.DNS.Resolvers[0].Down, s.DNS.Resolvers[0].Why = true, "timeout"
+	s.Cluster.Alive = 0
+	s.Inputs = append(s.Inputs,
+		control.Input{ID: "file:/healthy.log", Of: "file:/*.log", State: "following"},
+		control.Input{ID: "file:/broken.log", Of: "file:/*.log", State: "following", LastError: "permission denied"})
+	s.Warnings = []string{"the disk is full"}
+	got := statusText(s, false)
+	for _, want := range []string{"DOWN: timeout", "0 of 1 peer reachable\n", "/broken.log", "WARNING      the disk is full\nhint         see `mxshieldctl manual warnings`"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("missing %q in:\n%s", want, got)
+		}
+	}
+	if strings.Contains(got, "/healthy.log") {
+		t.Errorf("a healthy file of a glob is listed:\n%s", got)
+	}
+}

@@ -1,0 +1,46 @@
+package commands
+
+import "github.com/mxshield/mxshield/agent/block"
+
+// This file maps identifiers of the control API, which cannot change, to the terms that text output uses.
+
+var (
+	listResultNames = map[string]string{
+		"listed": "LISTED", "clean": "not listed", "welcome": "allowlisted", "no_ipv6": "not queried (no IPv6 support)",
+	}
+	listStateNames   = map[string]string{"new": "being tested", "unsupported": "not supported"}
+	peerStateNames   = map[string]string{"unreached": "never reached"}
+	auditActionNames = map[string]string{"spare": "exempt", "disallow": "allow remove"}
+	dropReasonNames  = map[string]string{
+		"drop_exact": "blocked client", "drop_cidr": "blocked network", "drop_ext_headers": "IPv6 extension headers",
+		"drop_limited_source": "client rate limit", "drop_limited_total": "total rate limit",
+		"drop_held": "pre-accept lookup", "drop_stranger": "flood protection",
+	}
+	complaintCauseNames = map[string]string{
+		"no_mail": "not email", "no_complaint": "not about spam", "elsewhere": "received elsewhere",
+		"own_user": "sent by a local user", "not_in_log": "not in the log", "log_ended": "older than the log",
+		"by_list": "resent by a mailing list", "again": "repeated", "too_many": "over the limit",
+	}
+	// overridingRuleNames explains why a block is not in effect, given the rule that decides instead.
+	overridingRuleNames = map[block.Rule]string{
+		block.RuleNever: "exempt", block.RuleConfig: "allowlisted in the config", block.RuleManualAllow: "allowlisted",
+		block.RuleSender: "DNS-based allowlist entry", block.RuleManualBlock: "a manual block applies",
+		block.RuleBlock: "another block applies", block.RuleCleared: "unblocked", block.RuleNone: "expired",
+	}
+)
+
+// displayName returns the term for id in names, or id itself if there is none.
+func displayName[ID ~string](names map[ID]string, id ID) string {
+	if name, ok := names[id]; ok {
+		return name
+	}
+	return string(id)
+}
+
+// formatScope names the ports that a block closes.
+func formatScope(s block.Scope) string {
+	if s == block.ScopeMX {
+		return "25"
+	}
+	return s.String()
+}

@@ -1,0 +1,79 @@
+package commands
+
+import (
+	"bytes"
+	"io"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+func TestLookupOmitsPointsOfMTAList(t *testing.T) {
+	var out bytes.Buffer
+	printLookup(newTerminal(&out, &out), &control.Lookup{Threshold: 100, Lists: []control.ListAnswer{{Zone: "bl.example.net", Says: "listed"}}})
+	if got := out.String(); !strings.Contains(got, "bl.example.net: LISTED") || strings.Contains(got, "point") {
+		t.Errorf("want a listing without points, got:\n%s", got)
+	}
+}
+
+func TestTopTotalIsNotBelowItsRows(t *testing.T) {
+	for _, c := range []struct {
+		lastSecond float64
+		rows       []control.Talker
+		want       string
+	}{
+		{0, nil, "0"},
+		{0, []control.Talker{{Rate: 0.3}}, "0.3"},
+		{0, []control.Talker{{Rate: 20}, {Rate: 5}}, "25"},
+		{4000, []control.Talker{{Rate: 20}}, "4000"},
+	} {
+		p := topPage{dropRate: c.lastSecond, latestResponse: &control.Top{Talkers: c.rows}}
+		if got := p.formatTotalRate(); got != c.want {
+			t.Errorf("%+v: got %s", c, got)
+		}
+	}
+}
+
+func TestWhyOmitsCategoriesWithOnlyCredit(t *testing.T) {
+	var out bytes.Buffer
+	printWhyLong(newTerminal(&out, &out), &control.Why{Known: &control.Evidence{Sums: []control.Sum{
+		{Words: "positive", Points: 30},
+		{Words: "offset by credit", Points: -35, Before: -45, Rules: []control.Rule{{Points: 10}}},
+		{Words: "only credit", Points: -45, Before: -45},
+	}}})
+	got := out.String()
+	if !strings.Contains(got, "\n  now ") || !strings.Contains(got, "positive") || !strings.Contains(got, "offset by credit") || strings.Contains(got, "only credit") {
+		t.Errorf("got:\n%s", got)
+	}
+}
+
+func TestHelpConventions(t *testing.T) {
+	// The help prints the placeholder after the flag's name, so a usage text that starts with it would repeat it.
+	placeholderInPhrase := regexp.MustCompile("^[a-z][^`]*`[A-Z]+`")
+	checkFlags := func(flags []cli.Flag) {
+		for _, f := range flags {
+			if d := f.(cli.DocGenerationFlag); d.TakesValue() && !placeholderInPhrase.MatchString(d.GetUsage()) {
+				t.Errorf("--%s: %q has no placeholder inside a phrase", f.Names()[0], d.GetUsage())
+			}
+		}
+	}
+	var checkCommands func([]*cli.Command)
+	checkCommands = func(commands []*cli.Command) {
+		for _, c := range commands {
+			checkFlags(c.Flags)
+			checkCommands(c.Subcommands)
+		}
+	}
+	app := newCtl(io.Discard, io.Discard).newApp()
+	checkFlags(app.Flags)
+	checkCommands(app.Commands)
+	for _, c := range app.VisibleCommands() {
+		if c.Category == "" && c.Name != "manual" && c.Name != "completion" {
+			t.Errorf("command %s has no category", c.Name)
+		}
+	}
+}
