@@ -1,0 +1,102 @@
+package reference
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+)
+
+// Commands formats the global flags and the visible commands, subcommands and flags of app as Markdown. Each command
+// gets a third-level heading.
+func Commands(app *cli.App) string {
+	var b strings.Builder
+	if table := flagTable(app.Flags, nil); table != "" {
+		b.WriteString("These flags apply to every command:\n\n" + table + "\n")
+	}
+	writeCommands(&b, app.Name, app.Commands, app.Flags)
+	return b.String()
+}
+
+func writeCommands(b *strings.Builder, parent string, commands []*cli.Command, globalFlags []cli.Flag) {
+	for _, c := range commands {
+		if c.Hidden {
+			continue
+		}
+		name := parent + " " + c.Name
+		// A command that only groups subcommands gets no section, unless it has a description.
+		if len(c.Subcommands) == 0 || c.Description != "" {
+			fmt.Fprintf(b, "### %s\n\n", name)
+			if c.ArgsUsage != "" {
+				fmt.Fprintf(b, "Arguments: `%s`\n\n", c.ArgsUsage)
+			}
+			fmt.Fprintf(b, "%s\n\n", strings.TrimSpace(sentence(c.Usage)+"\n"+escapeHTML(c.Description)))
+			if table := flagTable(c.Flags, globalFlags); table != "" {
+				b.WriteString(table + "\n")
+			}
+		}
+		writeCommands(b, name, c.Subcommands, globalFlags)
+	}
+}
+
+// flagTable formats the visible flags whose names are not in omit. It returns "" if there are none.
+func flagTable(flags, omit []cli.Flag) string {
+	var rows [][]string
+	for _, f := range flags {
+		d, documented := f.(cli.DocGenerationFlag)
+		v, canHide := f.(cli.VisibleFlag)
+		if !documented || canHide && !v.IsVisible() || slices.ContainsFunc(omit, func(o cli.Flag) bool { return o.Names()[0] == f.Names()[0] }) {
+			continue
+		}
+		rows = append(rows, flagRow(d))
+	}
+	if len(rows) == 0 {
+		return ""
+	}
+	return Table([]string{"Flag", "Description"}, rows)
+}
+
+// flagRow returns the synopsis and the description of a flag.
+func flagRow(f cli.DocGenerationFlag) []string {
+	var names []string
+	for _, name := range f.Names() {
+		if len(name) > 1 {
+			name = "-" + name
+		}
+		names = append(names, "-"+name)
+	}
+	synopsis, text := strings.Join(names, ", "), sentence(f.GetUsage())
+	if f.TakesValue() {
+		// The cli library takes the first word in backticks as the placeholder for the value.
+		placeholder := "VALUE"
+		if parts := strings.Split(f.GetUsage(), "`"); len(parts) > 2 {
+			placeholder = parts[1]
+		}
+		synopsis += " " + placeholder
+		if value := strings.Trim(f.GetDefaultText(), `"`); value != "" && value != "0" {
+			text += " Default: `" + value + "`."
+		}
+	}
+	if env := f.GetEnvVars(); len(env) > 0 {
+		text += " Environment: `" + strings.Join(env, "`, `") + "`."
+	}
+	return []string{"`" + synopsis + "`", text}
+}
+
+// sentence capitalizes a one-line usage text and ends it with a period.
+func sentence(s string) string {
+	if s == "" {
+		return ""
+	}
+	return strings.ToUpper(s[:1]) + escapeHTML(strings.TrimSuffix(s[1:], ".")) + "."
+}
+
+// escapeHTML escapes "<" outside code spans, where Markdown could take it for the start of a tag.
+func escapeHTML(s string) string {
+	parts := strings.Split(s, "`")
+	for i := 0; i < len(parts); i += 2 {
+		parts[i] = strings.ReplaceAll(parts[i], "<", `\<`)
+	}
+	return strings.Join(parts, "`")
+}
