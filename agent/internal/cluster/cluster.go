@@ -164,7 +164,7 @@ func New(o Options) (*Cluster, error) {
 	}
 	var err error
 	if c.replica, err = replica.New(r); err != nil && saved != nil {
-		c.warnings.Warn("replica", "the state file's record of the other hosts cannot be read: their entries are fetched again, and suspended hosts are trusted again", err)
+		c.warnings.Warn("replica", "cannot read the saved replication state; entries are fetched from the peers again, and suspended peers are no longer suspended", err)
 		r.State = nil
 		c.replica, err = replica.New(r)
 	}
@@ -221,7 +221,7 @@ func (c *Cluster) RunReplication(ctx context.Context) {
 func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byte, error) {
 	g := c.transport.Gossip.Load()
 	if g == nil {
-		return nil, errors.New("this host is not connected to the cluster")
+		return nil, errors.New("this node is not connected to the cluster")
 	}
 	return g.Query(ctx, peer, request)
 }
@@ -245,7 +245,7 @@ func (c *Cluster) RunMembership(ctx context.Context, respond QueryHandler) error
 	}
 	g, err := gossip.Open(o)
 	for err != nil {
-		c.warnings.Warn("cluster", "this host cannot join the cluster; it works alone and keeps trying", err)
+		c.warnings.Warn("cluster", "this node cannot join the cluster; it runs standalone and keeps retrying", err)
 		select {
 		case <-ctx.Done():
 			return nil
@@ -255,12 +255,12 @@ func (c *Cluster) RunMembership(ctx context.Context, respond QueryHandler) error
 	}
 	c.warnings.Clear("cluster")
 	c.transport.Gossip.Store(g)
-	c.log.Info("in the cluster", "node", cfg.Name, "address", g.Addr(), "peers", len(cfg.Peers))
+	c.log.Info("cluster listener started", "node", cfg.Name, "address", g.Addr(), "peers", len(cfg.Peers))
 	c.opts.OnPeersChanged()
 	<-ctx.Done()
 	c.replica.Flush(time.Now())
 	if err := g.Leave(leaveTimeout); err != nil {
-		c.log.Debug("say good-bye to the cluster", "error", err)
+		c.log.Debug("cannot announce departure to the peers", "error", err)
 	}
 	return g.Close()
 }

@@ -30,7 +30,7 @@ func TestNodeWithWrongKeyIsIsolated(t *testing.T) {
 	b.AwaitRule("198.18.0.1", block.RuleManualBlock)
 	// The nodes have tried to connect to each other, but none has received another node's entries.
 	for _, x := range []*agenttest.Node{wrongKey, noKey} {
-		x.Await("finds nobody", func() bool { k := x.Status().Cluster; return k.Peers > 0 && k.Alive == 0 })
+		x.Await("no peer is reachable", func() bool { k := x.Status().Cluster; return k.Peers > 0 && k.Alive == 0 })
 	}
 	for _, x := range c.Nodes {
 		if l := listEntries(t, x); len(l) != 1 {
@@ -58,7 +58,7 @@ func TestKeyRotationKeepsReplicating(t *testing.T) {
 	a, b := c.Add(""), c.Add("")
 	var done control.Done
 	var keys control.Keys
-	a.Await("knows b", func() bool { return a.Status().Cluster.Alive == 1 })
+	a.Await("b is alive", func() bool { return a.Status().Cluster.Alive == 1 })
 	a.Get("/v1/cluster/keys", nil, &keys)
 	if len(keys.Keys) != 1 || !keys.Keys[0].Used {
 		t.Fatalf("%+v", keys)
@@ -79,7 +79,7 @@ func TestKeyRotationKeepsReplicating(t *testing.T) {
 	mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "remove", ID: old})
 	mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "use", ID: "ffffffff"})
 	b.Post("/v1/cluster/key", control.KeyRequest{Do: "add", Key: otherKey}, &done)
-	a.Await("hears that b has it", func() bool { return keyByID(t, a, id).Held && len(keyByID(t, a, id).Missing) == 0 })
+	a.Await("b has the key", func() bool { return keyByID(t, a, id).Held && len(keyByID(t, a, id).Missing) == 0 })
 	a.Post("/v1/cluster/key", control.KeyRequest{Do: "use", ID: id}, &done)
 	a.Block("198.18.0.1") // one node encrypts with the new key, and one with the old
 	b.Block("198.18.0.2")
@@ -88,9 +88,9 @@ func TestKeyRotationKeepsReplicating(t *testing.T) {
 	if e := mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "remove", ID: old}); !strings.Contains(e.Text, "mx2") {
 		t.Error(e)
 	}
-	b.Await("hears that all have it", func() bool { return keyByID(t, b, id).Held && len(keyByID(t, b, id).Missing) == 0 })
+	b.Await("all nodes have the key", func() bool { return keyByID(t, b, id).Held && len(keyByID(t, b, id).Missing) == 0 })
 	b.Post("/v1/cluster/key", control.KeyRequest{Do: "use", ID: id}, &done)
-	a.Await("hears that b uses it", func() bool { return slices.Contains(keyByID(t, a, id).UsedBy, "mx2") })
+	a.Await("b uses the key", func() bool { return slices.Contains(keyByID(t, a, id).UsedBy, "mx2") })
 	if e := mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "remove", ID: old}); !strings.Contains(e.Text, "until a moment ago") {
 		t.Error(e)
 	}

@@ -69,7 +69,7 @@ func TestPeersCommandReportsMemberState(t *testing.T) {
 		return s.Cluster.Alive == 1 && s.Cluster.Learned == 2 && len(s.Warnings) == 0
 	})
 	a.Stop()
-	b.Await("tells that it left", func() bool { return b.Peer("mx1").State == "left" })
+	b.Await("the peer has left", func() bool { return b.Peer("mx1").State == "left" })
 	if b.AwaitRule("198.18.0.1", block.RuleManualBlock); b.Peer("mx1").Entries != 2 {
 		t.Errorf("%+v", b.Peer("mx1"))
 	}
@@ -121,7 +121,7 @@ func TestNodesWithDifferentWireVersionsInteroperate(t *testing.T) {
 	m = append(m, 6, 1, 0, 0, 7, 0, 42) // sequence, time, counter, header with kind 7, payload
 	later.Gossip.Stream("mx2", m)
 	b.Await("counts both", func() bool { k := b.Peers().Counters; return k["unknown_kind"] == 1 && k["unknown_records"] == 1 })
-	if w := b.Status().Warnings; len(w) != 1 || !strings.Contains(w[0], "2 messages or entries were skipped because this version does not know the kind: upgrade this agent") {
+	if w := b.Status().Warnings; len(w) != 1 || !strings.Contains(w[0], "skipped 2 cluster messages or entries of a type that this version does not support; upgrade this agent") {
 		t.Errorf("%q", w)
 	}
 	if p := b.Peer("mx8"); p.Lag != 0 {
@@ -136,7 +136,7 @@ func TestNodesWithDifferentWireVersionsInteroperate(t *testing.T) {
 	a.Block("198.18.0.3")
 	b.AwaitRule("198.18.0.3", block.RuleManualBlock)
 	if w := a.Status().Warnings; !slices.ContainsFunc(w, func(w string) bool {
-		return strings.Contains(w, fmt.Sprintf("mx9 (agent from the future, wire %d to %d); upgrade the older side", replica.WireVersion+1, replica.WireVersion+2))
+		return strings.Contains(w, fmt.Sprintf("mx9 (version from the future, protocol %d to %d); nothing is replicated to or from them until you upgrade the older agent", replica.WireVersion+1, replica.WireVersion+2))
 	}) {
 		t.Errorf("%q", w)
 	}
@@ -163,7 +163,7 @@ func TestMalformedOriginNamesAreRejected(t *testing.T) {
 		m = append(m, 1, 0, 4) // the peer claims to have sequence numbers 1 to 5
 		o.Gossip.Stream("mx1", m)
 	}
-	a.Await("refuses them", func() bool { return a.Peers().Counters["messages_malformed"] == 4 })
+	a.Await("the messages are rejected", func() bool { return a.Peers().Counters["messages_malformed"] == 4 })
 	if n := len(a.Peers().Members); n != 2 {
 		t.Errorf("%+v", a.Peers().Members)
 	}

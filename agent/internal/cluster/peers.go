@@ -117,7 +117,7 @@ func (c *Cluster) addWarnings(p *control.Peers, st *replica.Stats, warnings map[
 		m := &p.Members[i]
 		if m.Self {
 			if m.Problem != "" {
-				warnings["cluster name"] = "another host uses the name of this one: " + m.Problem
+				warnings["cluster name"] = "another node uses the same name as this node: " + m.Problem
 			}
 			continue
 		}
@@ -129,7 +129,7 @@ func (c *Cluster) addWarnings(p *control.Peers, st *replica.Stats, warnings map[
 				by["unreached"] = append(by["unreached"], fmt.Sprintf("%.100s", m.Name))
 			}
 		case string(gossip.Incompatible):
-			by["incompatible"] = append(by["incompatible"], fmt.Sprintf("%s (agent %.64s, wire %d to %d)", m.Name, m.Version, m.WireMin, m.WireMax))
+			by["incompatible"] = append(by["incompatible"], fmt.Sprintf("%s (version %.64s, protocol %d to %d)", m.Name, m.Version, m.WireMin, m.WireMax))
 		case string(gossip.Failed):
 			by["failed"] = append(by["failed"], m.Name+" since "+control.LocalTime(m.Since))
 		default:
@@ -144,36 +144,36 @@ func (c *Cluster) addWarnings(p *control.Peers, st *replica.Stats, warnings map[
 			by["lag"] = append(by["lag"], fmt.Sprintf("%s (%s)", m.Name, hint.Count(m.Lag, "entry", "entries")))
 		}
 		if o := m.ClockOffset; o != nil && (*o > skewWarnThreshold.Seconds() || *o < -skewWarnThreshold.Seconds()) {
-			by["clocks"] = append(by["clocks"], fmt.Sprintf("%s by %+.0f s", m.Name, *o))
+			by["clocks"] = append(by["clocks"], fmt.Sprintf("%s (%+.0fs)", m.Name, *o))
 		}
 		if m.Suspended {
 			if k := "cluster breaker " + m.Name; warnings[k] == "" {
-				warnings[k] = fmt.Sprintf("host %.64q is suspended: nothing it says is enforced here", m.Name)
+				warnings[k] = fmt.Sprintf("peer %.64q is suspended, so its entries are not enforced on this node", m.Name)
 			}
-			warnings["cluster breaker "+m.Name] += fmt.Sprintf(" (`mxshieldctl origin clear %s` undoes it everywhere, `origin resume %s` trusts it again)", m.Name, m.Name)
+			warnings["cluster breaker "+m.Name] += fmt.Sprintf("; run `mxshieldctl origin clear %s` to undo its entries on all nodes, or `mxshieldctl origin resume %s` to enforce them again", m.Name, m.Name)
 		}
 		if m.OverBudget > 0 {
-			by["budget"] = append(by["budget"], fmt.Sprintf("%s %d", m.Name, m.OverBudget))
+			by["budget"] = append(by["budget"], fmt.Sprintf("%s (%s)", m.Name, hint.Count(m.OverBudget, "block", "blocks")))
 		}
 	}
 	ports := describePorts(p.Members)
 	for k, text := range map[string]string{
-		"unreached":                          "configured peers that do not answer: %s",
-		"incompatible":                       "hosts that share no protocol version with this one, so nothing is exchanged with them: %s; upgrade the older side",
-		"failed":                             "hosts that do not answer: %s; this host keeps trying, and they catch up when they are back",
-		"lag":                                "blocks and unblocks of these hosts have been missing here for more than a minute: %s; check that " + ports + " is open for TCP and UDP in both directions, and `mxshieldctl status` there",
-		"udp " + string(gossip.UDPBlocked):   "UDP does not get through between this host and %s, so this host uses TCP: open UDP " + ports + " in both directions",
-		"udp " + string(gossip.UDPLargeLost): "large UDP packets to %s are lost, so this host uses TCP: the path to UDP " + ports + " must carry packets of 1280 bytes; check the MTU and the firewall",
-		"problem":                            "hosts with a problem: %s",
-		"clocks":                             "the clocks of hosts are ahead of this one's: %s; from 30 s off the median on a host tells the others nothing new",
-		"budget":                             "automatic blocks that wait because one host made too many at once: %s; they are enforced as there is room, and `mxshieldctl origin clear` undoes all that the host did",
+		"unreached":                          "cannot reach these configured peers: %s",
+		"incompatible":                       "no common protocol version with these peers: %s; nothing is replicated to or from them until you upgrade the older agent",
+		"failed":                             "these peers have stopped responding: %s; this node keeps retrying, and they catch up when they return",
+		"lag":                                "blocks and unblocks from these peers have been missing for over a minute: %s; check that " + ports + " is open for TCP and UDP in both directions, and run `mxshieldctl status` on those peers",
+		"udp " + string(gossip.UDPBlocked):   "UDP is blocked between this node and %s, so this node uses TCP; open UDP " + ports + " in both directions",
+		"udp " + string(gossip.UDPLargeLost): "large UDP packets to %s are being lost, so this node uses TCP; the path to UDP " + ports + " must carry packets of 1280 bytes; check the MTU and the firewall",
+		"problem":                            "problems were detected with these peers: %s",
+		"clocks":                             "the clocks of these peers differ from this node's clock: %s; a node that is 30s or more off the cluster median stops sending new entries",
+		"budget":                             "automatic blocks are on hold because a peer created too many at once: %s; they are enforced as its limit allows, or run `mxshieldctl origin clear NODE` to undo all of its entries",
 	} {
 		if list := by[k]; len(list) > 0 {
 			warnings["cluster "+k] = fmt.Sprintf(text, control.SummarizeNames(list))
 		}
 	}
 	if n := st.UnknownVersion + st.UnknownKind + st.UnknownRecords; n > 0 {
-		warnings["cluster unknown"] = fmt.Sprintf("%s skipped because this version does not know the kind: upgrade this agent", hint.Count(n, "message or entry was", "messages or entries were"))
+		warnings["cluster unknown"] = fmt.Sprintf("skipped %s of a type that this version does not support; upgrade this agent", hint.Count(n, "cluster message or entry", "cluster messages or entries"))
 	}
 }
 
@@ -223,7 +223,7 @@ func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 }
 
 // errNoCluster is returned for requests that require a cluster if none is configured.
-var errNoCluster = &control.Error{Status: http.StatusConflict, Text: "this host is alone: the config has no cluster", Hint: "`mxshieldctl manual cluster` tells how to make one"}
+var errNoCluster = &control.Error{Status: http.StatusConflict, Text: "this host is not part of a cluster: the config has no cluster section", Hint: "see `mxshieldctl manual cluster` to set up a cluster"}
 
 // toConflictError converts a gossip error that has a hint to an API error with status 409. It returns other errors
 // unchanged.
@@ -242,7 +242,7 @@ func (c *Cluster) Gossip() (*gossip.Cluster, error) {
 	}
 	g := c.transport.Gossip.Load()
 	if g == nil {
-		return nil, &control.Error{Status: http.StatusConflict, Text: "this host is not in the cluster yet", Hint: "`mxshieldctl status` says why"}
+		return nil, &control.Error{Status: http.StatusConflict, Text: "this node has not joined the cluster yet", Hint: "run `mxshieldctl status` to see why"}
 	}
 	return g, nil
 }
@@ -275,7 +275,7 @@ func (c *Cluster) ChangeKey(user string, r control.KeyRequest) (msg string, err 
 	} else {
 		i := slices.IndexFunc(g.Keys(), func(k gossip.Key) bool { return k.Name == strings.ToLower(r.ID) })
 		if i < 0 {
-			return "", &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("no key %.20q is known", r.ID), Hint: "`mxshieldctl cluster key list` shows the ids"}
+			return "", &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("unknown key ID %.20q", r.ID), Hint: "run `mxshieldctl cluster key list` to see the key IDs"}
 		}
 		id = g.Keys()[i].ID
 	}
@@ -302,19 +302,19 @@ func (c *Cluster) ChangeKey(user string, r control.KeyRequest) (msg string, err 
 	}
 	switch r.Do {
 	case "add":
-		msg = fmt.Sprintf("key %s is understood here now; ", id)
+		msg = fmt.Sprintf("key %s added on this node; ", id)
 		if len(missing) > 0 {
-			return msg + fmt.Sprintf("not known to be yet by %s: add it there, then `mxshieldctl cluster key use %s` on every host", control.SummarizeNames(missing), id), c.state.Sync()
+			return msg + fmt.Sprintf("not yet confirmed on %s: add it there, then run `mxshieldctl cluster key use %s` on every node", control.SummarizeNames(missing), id), c.state.Sync()
 		}
-		return msg + fmt.Sprintf("all hosts have it: `mxshieldctl cluster key use %s` on every host", id), c.state.Sync()
+		return msg + fmt.Sprintf("all nodes have it: run `mxshieldctl cluster key use %s` on every node", id), c.state.Sync()
 	case "use":
-		msg = fmt.Sprintf("this host seals with key %s now; ", id)
+		msg = fmt.Sprintf("this node now encrypts with key %s; ", id)
 		if len(others) > 0 {
-			return msg + "not known to do so yet: " + control.SummarizeNames(others), c.state.Sync()
+			return msg + "not yet confirmed on " + control.SummarizeNames(others), c.state.Sync()
 		}
-		return msg + "all hosts do: the old key can be removed in half a minute, on every host", c.state.Sync()
+		return msg + "all nodes use it: wait 30 seconds, then remove the old key on every node", c.state.Sync()
 	}
-	return fmt.Sprintf("key %s is gone from this host", id), c.state.Sync()
+	return fmt.Sprintf("key %s removed from this node", id), c.state.Sync()
 }
 
 // ChangeOrigin implements `mxshieldctl origin suspend`, `resume` and `clear`, which stop enforcing, enforce again, or
@@ -328,27 +328,27 @@ func (c *Cluster) ChangeOrigin(user string, r control.OriginRequest) (string, er
 		return m.Name == r.Node && m.State != string(gossip.Unreached)
 	})
 	if i < 0 {
-		return "", &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("no host %.64q is known", r.Node), Hint: "`mxshieldctl peers` lists the names"}
+		return "", &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("unknown node %.64q", r.Node), Hint: "run `mxshieldctl peers` to see the node names"}
 	}
 	m := &p.Members[i]
 	self := r.Node == c.opts.Node
 	switch r.Do {
 	case "suspend":
 		if self {
-			return "", &control.Error{Status: http.StatusConflict, Text: "this host cannot suspend itself", Hint: "`mxshieldctl off` stops all dropping here; suspend it on the others"}
+			return "", &control.Error{Status: http.StatusConflict, Text: "a node cannot suspend itself", Hint: "suspend this node on its peers, or run `mxshieldctl off` to stop filtering here"}
 		}
 		if !c.replica.Suspend(r.Node) {
-			return fmt.Sprintf("host %s was suspended here already", r.Node), nil
+			return fmt.Sprintf("peer %s is already suspended on this node", r.Node), nil
 		}
 		c.state.RecordManual(user, "origin suspend", netip.Prefix{}, r.Node)
-		return fmt.Sprintf("host %s is suspended on this host: what it says (%s) is not enforced here until `mxshieldctl origin resume %s`", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node), c.state.SyncAll()
+		return fmt.Sprintf("peer %s suspended: this node stops enforcing its %s until you run `mxshieldctl origin resume %s`", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node), c.state.SyncAll()
 	case "resume":
 		if !c.replica.Resume(r.Node) {
-			return fmt.Sprintf("host %s was not suspended here", r.Node), nil
+			return fmt.Sprintf("peer %s is not suspended on this node", r.Node), nil
 		}
 		c.opts.OnBulkBlock()
 		c.state.RecordManual(user, "origin resume", netip.Prefix{}, r.Node)
-		return fmt.Sprintf("what host %s says is enforced here again: %s", r.Node, hint.Count(m.Entries, "entry", "entries")), c.state.SyncAll()
+		return fmt.Sprintf("peer %s resumed: this node enforces its %s again", r.Node, hint.Count(m.Entries, "entry", "entries")), c.state.SyncAll()
 	}
 	e, err := c.opts.Table.ClearOrigin(r.Node, time.Now())
 	if err != nil {
@@ -358,9 +358,9 @@ func (c *Cluster) ChangeOrigin(user string, r control.OriginRequest) (string, er
 		c.opts.ResetScores()
 	}
 	c.state.RecordManual(user, "origin clear", netip.Prefix{}, r.Node)
-	msg := fmt.Sprintf("all that host %s said up to now is undone on all hosts: %s; what it says from now on counts", r.Node, hint.Count(m.Entries, "entry", "entries"))
+	msg := fmt.Sprintf("entries of node %s cleared on all nodes (%s); its new entries will be enforced", r.Node, hint.Count(m.Entries, "entry", "entries"))
 	if m.Suspended {
-		msg = fmt.Sprintf("all that host %s said up to now is undone on all hosts: %s; it is still suspended here (`mxshieldctl origin resume %s`)", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node)
+		msg = fmt.Sprintf("entries of node %s cleared on all nodes (%s); it stays suspended on this node until you run `mxshieldctl origin resume %s`", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node)
 	}
 	return msg, c.state.Sync(e)
 }

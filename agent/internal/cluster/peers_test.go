@@ -14,8 +14,8 @@ func TestLagAndUDPWarnings(t *testing.T) {
 		want string
 	}{
 		{control.Peer{Lag: 3, LagSeconds: 59}, ""},
-		{control.Peer{Lag: 3, LagSeconds: 61}, "more than a minute: mx2 (3 entries); check that port 7000 is open"},
-		{control.Peer{UDP: "blocked"}, "mx2 (192.0.2.2:7000), so this host uses TCP: open UDP port 7000"},
+		{control.Peer{Lag: 3, LagSeconds: 61}, "over a minute: mx2 (3 entries); check that port 7000 is open"},
+		{control.Peer{UDP: "blocked"}, "mx2 (192.0.2.2:7000), so this node uses TCP; open UDP port 7000"},
 		{control.Peer{UDP: "large_lost"}, "large UDP packets to mx2"},
 	} {
 		c.peer.Name, c.peer.State, c.peer.Addr = "mx2", "alive", "192.0.2.2:7000"

@@ -224,7 +224,7 @@ func TestNodeThatBlocksKnownSendersIsSuspended(t *testing.T) {
 	for i := range 12 {
 		b.Deliver(good(i), 3)
 	}
-	b.Await("knows its senders", func() bool { k := b.Why(good(11)).Known; return k != nil && k.Accepted >= 3 })
+	b.Await("the known senders are loaded", func() bool { k := b.Why(good(11)).Known; return k != nil && k.Accepted >= 3 })
 	for i := range 12 {
 		a.LogDictionaryAttack(good(i), 30) // these offences outweigh the mail that b has accepted
 	}
@@ -264,7 +264,7 @@ func TestPeerSendingManyFalseBlocksIsSuspended(t *testing.T) {
 		b.Deliver(good(i), 3)
 	}
 	for _, x := range c.Nodes {
-		x.Await("knows its senders", func() bool { k := x.Why(good(11)).Known; return k != nil && k.Accepted >= 3 })
+		x.Await("the known senders are loaded", func() bool { k := x.Why(good(11)).Known; return k != nil && k.Accepted >= 3 })
 	}
 	faulty := c.AddReplica("mx8", gossip.Wire{Min: 1, Max: 1}, a.Bind)
 	now := time.Now()
@@ -296,7 +296,7 @@ func TestPeerSendingManyFalseBlocksIsSuspended(t *testing.T) {
 	var done control.Done
 	a.Post("/v1/origin", control.OriginRequest{Do: "clear", Node: "mx8"}, &done)
 	for _, x := range c.Nodes {
-		x.Await("hears of it", func() bool {
+		x.Await("the change is replicated", func() bool {
 			var d control.Done
 			x.Post("/v1/origin", control.OriginRequest{Do: "resume", Node: "mx8"}, &d)
 			return x.Status().Blocks.Blocks == 1

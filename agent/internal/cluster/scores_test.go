@@ -50,7 +50,7 @@ func TestDistributedDictionaryAttackIsBlocked(t *testing.T) {
 		}
 	}
 	for _, a := range c.Nodes[:2] {
-		a.Await("knows what the other has", func() bool {
+		a.Await("the peer's score is replicated", func() bool {
 			k := a.Why("198.18.0.2").Known
 			// One of the four attempts may count as a repeat.
 			return k != nil && k.Score > 55 && strings.Contains(scoreBreakdown(k), "elsewhere 1x +")
@@ -77,7 +77,7 @@ func TestAcceptedMailCountsOnOtherNodes(t *testing.T) {
 	b.Deliver(list, 40)
 	b.Await("credits it", func() bool { k := b.Why(list).Known; return k != nil && k.Accepted >= 40 })
 	a.LogDictionaryAttack(list, 1)
-	a.Await("hears of its credit", func() bool {
+	a.Await("the credit is replicated", func() bool {
 		k := a.Why(list).Known
 		return k != nil && strings.Contains(scoreBreakdown(k), "elsewhere 1x -")
 	})
@@ -101,7 +101,7 @@ func TestMajorSenderIsExemptFromRemoteBlock(t *testing.T) {
 	a, b, d := c.Add(""), c.Add(""), c.Add("")
 	b.Deliver("198.18.0.1", 30)
 	b.Await("spares it", func() bool { return b.Why("198.18.0.1").Decision.Rule == block.RuleSender })
-	d.Await("knows all", func() bool { return d.Status().Cluster.Alive == 2 })
+	d.Await("all scores have arrived", func() bool { return d.Status().Cluster.Alive == 2 })
 	a.LogDictionaryAttack("198.18.0.1", 250)
 	a.AwaitRule("198.18.0.1", block.RuleBlock)
 	d.AwaitRule("198.18.0.1", block.RuleBlock)
@@ -157,9 +157,9 @@ func TestKnownSendersAreReplicated(t *testing.T) {
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a := c.Add("")
 	a.Deliver("198.18.0.9", 1)
-	a.Await("knows the sender", func() bool { return a.Status().KnownSenders == 1 })
+	a.Await("the sender is known", func() bool { return a.Status().KnownSenders == 1 })
 	b := c.Add("")
-	b.Await("knows it too", func() bool {
+	b.Await("the known sender is replicated", func() bool {
 		return knownReasonOnDisk(t, b.Path("state.db"), "198.18.0.9") == "known to other hosts of the cluster"
 	})
 }

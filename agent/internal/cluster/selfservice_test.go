@@ -38,7 +38,7 @@ func TestSelfServiceUnblockAppliesOnAllNodes(t *testing.T) {
 	for _, m := range c.Nodes {
 		m.Deliver(source, 1)
 		m.Deliver(neighbour, 1)
-		m.Await("knows them", func() bool { return m.Status().KnownSenders == 2 })
+		m.Await("both senders are known", func() bool { return m.Status().KnownSenders == 2 })
 	}
 	tokens := map[string]string{}
 	for _, s := range []string{source, neighbour, unknown} {

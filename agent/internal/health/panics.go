@@ -32,7 +32,7 @@ const panicLogInterval = time.Minute
 func (p *Panics) Recover(what string, text []byte) {
 	if r := recover(); r != nil {
 		p.Record(what, r, debug.Stack())
-		p.log.Debug("what the agent stumbled over", "in", what, "text", fmt.Sprintf("%.1000q", text))
+		p.log.Debug("input that caused the internal error", "in", what, "text", fmt.Sprintf("%.1000q", text))
 	}
 }
 
@@ -50,7 +50,7 @@ func (p *Panics) Guard(what string, f func()) {
 // Record counts a panic that the caller has already recovered, and logs it unless another was logged recently.
 func (p *Panics) Record(what string, value any, stack []byte) {
 	if p.Add(what, time.Now()) {
-		p.log.Error("a fault of the agent: a "+what+" was skipped", "error", value, "stack", string(stack), "hint", "please report it")
+		p.log.Error("internal error; input skipped", "in", what, "error", value, "stack", string(stack), "hint", "please report this bug")
 	}
 }
 
@@ -83,6 +83,6 @@ func (p *Panics) Status(to *control.Status, warnings map[string]string) {
 		text += fmt.Sprintf(", %s (%d)", what, to.Skipped[what])
 	}
 	if text != "" {
-		warnings["skipped"] = "the agent had an internal error and skipped: " + text[2:] + "; its log has the details, please report them"
+		warnings["skipped"] = "the agent skipped work because of internal errors: " + text[2:] + "; please report this bug with the details from the agent's log"
 	}
 }

@@ -36,8 +36,8 @@ func (s *Supervisor) Run(ctx context.Context, name string, task func(context.Con
 		if !panicked {
 			return err
 		}
-		s.warnings.Set("task "+name, fmt.Sprintf("the task %q had an internal error and was restarted (%d so far); "+
-			"blocking is not affected. The agent's log has the details, please report them", name, count), nil)
+		s.warnings.Set("task "+name, fmt.Sprintf("task %q was restarted after an internal error (%d so far); "+
+			"blocking is not affected; please report this bug with the details from the agent's log", name, count), nil)
 		if time.Since(start) >= maxBackoff {
 			backoff = minBackoff
 		}
@@ -56,7 +56,7 @@ func (s *Supervisor) runOnce(ctx context.Context, name string, task func(context
 	defer func() {
 		if v := recover(); v != nil {
 			panicked = true
-			s.log.Error("internal error: the task is restarted", "task", name, "error", v, "stack", string(debug.Stack()), "hint", "please report it")
+			s.log.Error("internal error; restarting task", "task", name, "error", v, "stack", string(debug.Stack()), "hint", "please report this bug")
 		}
 	}()
 	return false, task(ctx)

@@ -139,11 +139,11 @@ func (w *Warnings) LogBlock(e block.Entry, evidence, rules string, now time.Time
 	defer w.mu.Unlock()
 	if s := now.Unix(); s != w.blockSecond {
 		if w.blockCount > maxBlockLogsPerSecond {
-			w.log.Info("blocked", "more", w.blockCount-maxBlockLogsPerSecond)
+			w.log.Info("more clients blocked than logged", "more", w.blockCount-maxBlockLogsPerSecond)
 		}
 		w.blockSecond, w.blockCount = s, 0
 	}
 	if w.blockCount++; w.blockCount <= maxBlockLogsPerSecond {
-		w.log.Info("blocked", "prefix", e.Prefix, "cause", e.Cause, "scope", e.Scope, "until", e.Until, "evidence", evidence, "rules", rules)
+		w.log.Info("client blocked", "prefix", e.Prefix, "cause", e.Cause, "scope", e.Scope, "until", e.Until, "evidence", evidence, "rules", rules)
 	}
 }

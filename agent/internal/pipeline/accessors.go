@@ -108,7 +108,7 @@ func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 		warnings[fmt.Sprintf("unnamed %d", i)] = text
 	}
 	for _, name := range p.parser.MismatchedFormats() {
-		warnings["format "+name] = "the format " + name + ": most lines begin like one of its patterns and do not fit: the program may have another version (`mxshieldctl manual formats`)"
+		warnings["format "+name] = "log format " + name + ": most lines match only the start of a pattern, so events may be missed; check whether the program's version has changed its log format (see `mxshieldctl manual log-formats`)"
 	}
 	s.Events, s.EventsByMTA, s.Made = map[string]uint64{}, map[string]map[string]uint64{}, map[string]uint64{}
 	for m, kinds := range p.eventCounts {

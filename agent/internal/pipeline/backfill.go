@@ -60,9 +60,9 @@ func (p *Pipeline) Backfill(ctx context.Context, read FileReader) {
 	defer p.mu.Unlock()
 	p.scorer.DrainNotices() // discard the scorer's warnings about the old logs
 	if err != nil {
-		p.opts.Log.Warn("an older log could not be read to its end", "error", err)
+		p.opts.Log.Warn("cannot read a rotated log completely", "error", err)
 	}
-	p.opts.Log.Info("read older logs for what speaks for senders", "files", len(files), "lines", lines, "senders", p.scorer.SenderCount())
+	p.opts.Log.Info("known senders learned from rotated logs", "files", len(files), "lines", lines, "senders", p.scorer.SenderCount())
 }
 
 // backfillEvent scores an event of a rotated log.

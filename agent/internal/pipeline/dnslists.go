@@ -78,7 +78,7 @@ func (l *DNSLists) loadAccessKeys(all []dnslist.List) []dnslist.List {
 	for _, x := range all {
 		if err := x.LoadKey(); err != nil {
 			// A missing key for one list must not disable the other lists or the agent.
-			l.opts.Warnings.Warn("list "+x.Name, "the DNS list "+x.Name+" is not asked", err)
+			l.opts.Warnings.Warn("list "+x.Name, "DNSBL "+x.Name+" is not queried because its key cannot be loaded", err)
 			continue
 		}
 		l.opts.Warnings.Clear("list " + x.Name)
@@ -139,7 +139,7 @@ func (l *DNSLists) applyListResults(c *policy.Case) (a policy.Result) {
 	if f.TotalPoints >= 0 || v.Prefix != v.Source || v.Cause == block.Trap || v.Evidence.Score >= t+min(-f.TotalPoints, t) {
 		return a
 	}
-	a.ExemptReason = "welcome lists speak for it: " + f.Describe()
+	a.ExemptReason = "listed on a DNSWL: " + f.Describe()
 	return a
 }
 
@@ -159,13 +159,13 @@ func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 		st.Resolvers = append(st.Resolvers, control.DNSServer{Server: v.Server.String(), Down: v.Down, Why: v.FailureReason, Failures: v.Failures, Millis: v.LatencyMillis})
 	}
 	if len(r.Servers) > 0 && l.opts.Resolver.UnreachableFor() >= UnreachableWarnDelay {
-		warnings["resolvers"] = fmt.Sprintf("no DNS server answers (%s: %s): DNS lists are not asked, and allows by name keep what they have", r.Servers[0].Server, r.Servers[0].FailureReason)
+		warnings["resolvers"] = fmt.Sprintf("no DNS resolver is responding (%s: %s); DNSBLs are not queried, and DNS-based allowlist entries are not refreshed", r.Servers[0].Server, r.Servers[0].FailureReason)
 	}
 	if e.Waiting > backlogWarnThreshold {
-		warnings["dns queue"] = fmt.Sprintf("DNS lists answer more slowly than sources come: %d wait, the newest are asked about first. A resolver on this host helps (dns.resolvers)", e.Waiting)
+		warnings["dns queue"] = fmt.Sprintf("DNSBL lookups are falling behind: %d clients are queued, and the newest are looked up first; use a local resolver (dns.resolvers)", e.Waiting)
 	}
 	if r.Problem != "" {
-		warnings["resolv.conf"] = "resolv.conf: " + r.Problem
+		warnings["resolv.conf"] = "cannot read the list of resolvers from resolv.conf: " + r.Problem
 	}
 	for _, z := range e.Zones {
 		x := listStatus(&z)
@@ -174,7 +174,7 @@ func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 				continue
 			}
 			x.Reason, x.Hint = f.Reason, f.Hint
-			warnings[fmt.Sprintf("list %s %d", z.Zone, i)] = fmt.Sprintf("the DNS list %s is suspended since %s: %s%s; it is tested again at %s", z.Zone, control.LocalTime(f.Since), f.Reason, control.Parenthesize(f.Hint), control.LocalTime(f.NextHealthCheck))
+			warnings[fmt.Sprintf("list %s %d", z.Zone, i)] = fmt.Sprintf("DNSBL %s has been suspended since %s: %s%s; the next health check is at %s", z.Zone, control.LocalTime(f.Since), f.Reason, control.Parenthesize(f.Hint), control.LocalTime(f.NextHealthCheck))
 		}
 		st.Lists = append(st.Lists, x)
 	}
@@ -194,9 +194,24 @@ func (l *DNSLists) Describe(a netip.Addr) string {
 	if !ok {
 		return ""
 	}
-	s := "reverse name " + f.RDNS.String()
+	s := describePTR(f.RDNS)
 	if w := f.Describe(); w != "" {
-		s = fmt.Sprintf("%s (%+g points together); ", w, f.TotalPoints) + s
+		s = fmt.Sprintf("%s (total score %+g); ", w, f.TotalPoints) + s
 	}
 	return s
+}
+
+// describePTR describes the result of a client's FCrDNS check.
+func describePTR(s resolve.State) string {
+	switch s {
+	case resolve.StateVerified:
+		return "PTR record verified (FCrDNS)"
+	case resolve.StateNone:
+		return "no PTR record"
+	case resolve.StateMismatch:
+		return "PTR record fails FCrDNS"
+	case resolve.StateTemporary:
+		return "PTR lookup failed temporarily"
+	}
+	return "PTR record not checked"
 }

@@ -299,7 +299,7 @@ func TestStatusWarnsOfUnreachableResolver(t *testing.T) {
 		var s control.Status
 		warnings := map[string]string{}
 		d.DNSLists.Status(&s, warnings)
-		return strings.Contains(warnings["resolvers"], "no DNS server answers")
+		return strings.Contains(warnings["resolvers"], "no DNS resolver is responding")
 	}
 	if warns() {
 		t.Error("warning before the first query")

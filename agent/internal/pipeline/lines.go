@@ -129,7 +129,7 @@ func (p *Pipeline) newParserLocked(saved []byte) {
 	p.parser = maillog.New(p.parserOptions)
 	if saved != nil {
 		if err := p.parser.RestoreState(saved); err != nil {
-			p.opts.Log.Warn("restore what the parser knew", "error", err)
+			p.opts.Log.Warn("cannot restore the log parser state", "error", err)
 		}
 	}
 }
@@ -139,7 +139,7 @@ func (p *Pipeline) newParserLocked(saved []byte) {
 func (p *Pipeline) validTraps(cfg *config.Config) *maillog.Traps {
 	traps, localDomains, err := allowlist.ValidTraps(cfg)
 	if err != nil {
-		p.opts.Log.Info("Postfix did not tell its domains: traps are compared with own_domains only", "error", err)
+		p.opts.Log.Info("cannot get the local domains from Postfix; checking spamtraps against own_domains only", "error", err)
 	}
 	if len(localDomains) > 0 {
 		p.opts.Warnings.Warn("traps", allowlist.TrapWarning(localDomains), nil)

@@ -38,7 +38,7 @@ func (p *Pipeline) MTARejectStatus(s *control.Status, warnings map[string]string
 		x.Refuses, x.Blocks, x.Reason = true, l.CanBlock, l.NoBlockReason
 		if l.Problem != "" {
 			x.Reason, x.Hint = l.Problem, l.Hint
-			warnings["refusals "+l.Zone] = "the mail server refuses clients by the DNS list " + l.Zone + ", and mxshield blocks nobody more for it, because " + l.Problem + control.Parenthesize(l.Hint)
+			warnings["refusals "+l.Zone] = "DNSBL " + l.Zone + " is used by the mail server to reject clients, but mxshield adds no blocks for it: " + l.Problem + control.Parenthesize(l.Hint)
 		}
 		s.DNS.Lists = append(s.DNS.Lists, x)
 	}

@@ -108,7 +108,7 @@ func (p *Pipeline) OnRemoteEntries(list []block.Entry) {
 			p.opts.State.Audit(remoteAuditRecord(e, now))
 		}
 		if p.peerChangeCount <= cluster.MaxRemoteLogLines {
-			p.opts.Log.Info("by another node", "node", e.Origin, "action", auditAction(e), "prefix", e.Prefix, "target", e.Target)
+			p.opts.Log.Info("manual change replicated from peer", "node", e.Origin, "action", auditAction(e), "prefix", e.Prefix, "target", e.Target)
 		}
 	}
 }
@@ -150,15 +150,15 @@ func auditAction(e *block.Entry) string {
 }
 
 // SelfServiceReason is the audit trail text for a block that was ended by self-service delisting.
-const SelfServiceReason = "let in by his own wish"
+const SelfServiceReason = "unblocked through the self-service page"
 
 func remoteAuditRecord(e *block.Entry, now time.Time) store.Audit {
 	a := store.Audit{Time: now.UTC(), Who: "node " + e.Origin, Action: auditAction(e), Prefix: e.Prefix}
 	switch {
 	case e.Target != "":
-		a.Detail = "all that host " + e.Target + " said"
+		a.Detail = "all entries of node " + e.Target
 	case e.SelfService(): // releases up to 0.3.0 do not distinguish probation from self-service
-		a.Detail = SelfServiceReason + ", or since his mail was accepted"
+		a.Detail = SelfServiceReason + ", or after its mail was accepted on probation"
 	case e.IsDelisting():
 		a.Detail = "its mail was accepted on probation, or a DNSBL no longer lists it"
 	}

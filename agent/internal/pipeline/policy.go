@@ -48,7 +48,7 @@ func (p *Pipeline) recordOutcomeLocked(c *policy.Case, o policy.Outcome) {
 		p.recordExemptionLocked(c, &o)
 	case o.Err != nil:
 		if p.opts.Warnings.ShouldLog("apply", time.Minute, now) {
-			p.opts.Log.Error("a source could not be blocked", "prefix", v.Prefix, "cause", v.Cause, "error", o.Err)
+			p.opts.Log.Error("cannot block client", "prefix", v.Prefix, "cause", v.Cause, "error", o.Err)
 		}
 	case o.Result.Entry.Cause == block.Manual: // an operator has already blocked the source
 	default:
@@ -72,10 +72,10 @@ func (p *Pipeline) recordExemptionLocked(c *policy.Case, o *policy.Outcome) {
 	}
 	p.notifyLocked(Observer.OnExempt)
 	description := v.Evidence.Describe()
-	p.opts.Log.Info("not blocked", "prefix", v.Prefix, "gate", o.Gate, "because", o.ExemptReason, "cause", v.Cause, "evidence", description)
-	by := o.Gate + " (" + o.ExemptReason + ")"
+	p.opts.Log.Info("client not blocked", "prefix", v.Prefix, "exemption", o.Gate, "because", o.ExemptReason, "cause", v.Cause, "evidence", description)
+	by := "exempt: " + o.ExemptReason
 	if o.Gate == policy.GateNames {
-		by = "allowed by " + o.ExemptReason
+		by = "allowlisted by " + o.ExemptReason
 	}
 	p.opts.State.Audit(store.Audit{Time: c.Now.UTC(), Who: "agent", Action: "spare", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s; %s", v.Cause, description, by)})
 }
@@ -84,7 +84,7 @@ func (p *Pipeline) recordExemptionLocked(c *policy.Case, o *policy.Outcome) {
 // open connections.
 func (p *Pipeline) recordBlockLocked(v *score.Verdict, res *block.Result, now time.Time) {
 	if res.Unenforced != "" && p.opts.Warnings.ShouldLog("unenforced", time.Minute, now) {
-		p.opts.Log.Error("the kernel did not take a block", "prefix", v.Prefix, "error", res.Unenforced)
+		p.opts.Log.Error("cannot write block to the BPF map", "prefix", v.Prefix, "error", res.Unenforced)
 	}
 	description := v.Evidence.Describe()
 	ev := policy.Evidence(v.Prefix, &v.Evidence, p.sampleLines.Get(p.opts.Config.SourceOf(v.Source.Addr())))

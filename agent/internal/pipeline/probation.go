@@ -11,7 +11,7 @@ import (
 
 // ProbationPassedReason is the audit trail text for unblocking a known sender because the MTA accepted its mail on a
 // trial connection.
-const ProbationPassedReason = "a known sender, whose mail was accepted on parole"
+const ProbationPassedReason = "known sender whose mail was accepted on probation"
 
 // EndProbationLocked lifts the block of a known sender on all nodes, after the MTA accepted its mail on a trial
 // connection. The source keeps half of its score and can be blocked again at once. Package probation calls it through
@@ -23,14 +23,14 @@ func (p *Pipeline) EndProbationLocked(source netip.Prefix, now time.Time) {
 	}
 	r, err := p.opts.Table.Apply(block.Entry{Prefix: source, Kind: block.Clear, Cause: x.By.Cause, Hits: 1, Until: now, Reason: ProbationPassedReason}, now)
 	if err != nil {
-		p.opts.Log.Warn("a known sender has proven himself, and stays blocked", "source", source, "error", err)
+		p.opts.Log.Warn("cannot unblock a known sender that passed probation", "client", source, "error", err)
 		return
 	}
 	p.scorer.HalveScore(source, now)
 	p.opts.State.Audit(store.Audit{Time: now.UTC(), Who: "agent", Action: "unblock", Prefix: source, Detail: ProbationPassedReason})
 	p.opts.State.WritePriority(r.Entry)
 	p.opts.Cluster.SchedulePublish()
-	p.opts.Log.Info("unblocked", "prefix", source, "because", ProbationPassedReason)
+	p.opts.Log.Info("client unblocked", "prefix", source, "because", ProbationPassedReason)
 }
 
 // resumeProbations passes every entry of the block table to the probation tracker, which allows trial connections from

@@ -73,7 +73,7 @@ const PendingVerdictsKey = "held"
 // learnNames passes the PTR names from a lookup to the DNS-based allowlist.
 func (q *ptrLookupQueue) learnNames(f *dnslist.Finding) {
 	if rule, isNew := q.dnsAllowlist.ObservePTRNames(f.Source, &resolve.Names{State: f.RDNS, Verified: f.Names}); isNew {
-		q.log.Debug("a source belongs to an allowed domain", "source", f.Source, "rule", rule)
+		q.log.Debug("client matches an allowlisted domain", "client", f.Source, "rule", rule)
 	}
 }
 
@@ -135,7 +135,7 @@ func (q *ptrLookupQueue) resume() {
 	saved := q.pipeline.opts.State.TakePersistedValue(PendingVerdictsKey)
 	if len(saved) > 0 {
 		if err := json.Unmarshal(saved, &list); err != nil {
-			q.log.Warn("verdicts that waited for a name cannot be read from the state file; the sources are watched on", "error", err)
+			q.log.Warn("cannot restore the blocks that were waiting for a PTR lookup; their clients are still being scored", "error", err)
 		}
 	}
 	now := time.Now()
@@ -244,7 +244,7 @@ func (q *ptrLookupQueue) retryLookup(ctx context.Context, a netip.Addr) {
 	}
 	delete(q.retries, a)
 	if isNew && was.Rule == block.RuleBlock {
-		q.log.Info("was blocked before its name could be found out: it is let in, an allowed sender", "source", a, "by", rule)
+		q.log.Info("blocked client is now allowlisted after a late PTR lookup", "client", a, "by", rule)
 	}
 }
 

@@ -79,12 +79,12 @@ func Load(o LoadOptions) (*LoadedState, error) {
 		reject(err)
 	}
 	if bad > 0 {
-		o.Warnings.Warn("state", hint.Count(bad, "record of the state file was refused", "records of the state file were refused"), firstBad)
+		o.Warnings.Warn("state", "skipped "+hint.Count(bad, "invalid record in the state file", "invalid records in the state file"), firstBad)
 	}
 	if newest := o.Table.Newest(); newest.After(now.Add(time.Minute)) {
-		o.Warnings.Warn("clock", fmt.Sprintf("the clock (%s) is behind the newest entry (%s): nothing expires until it is right", now.Format(time.RFC3339), newest.Format(time.RFC3339)), nil)
+		o.Warnings.Warn("clock", fmt.Sprintf("the system clock (%s) is behind the newest stored entry (%s); no block expires until the clock is corrected", now.Format(time.RFC3339), newest.Format(time.RFC3339)), nil)
 	}
-	o.Log.Info("read the state file", "path", o.Config.StatePath, "records", entries, "scores", scores)
+	o.Log.Info("state file loaded", "path", o.Config.StatePath, "records", entries, "scores", scores)
 	return l, nil
 }
 

@@ -38,7 +38,7 @@ const (
 
 var nativeEndian = binary.NativeEndian
 
-var errDamagedPage = errors.New("damaged page")
+var errDamagedPage = errors.New("corrupt page")
 
 // snapshot describes the database after one transaction, as recorded in a meta page. The second newest snapshot is
 // complete too, because bbolt reuses a page only in a later transaction than the one that freed it.
@@ -157,13 +157,13 @@ func (w *pageWalker) markVisited(id uint64) bool {
 // readPage reads a page and its overflow pages into the buffer for the given tree depth.
 func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 	if id < 2 || id >= w.highWater {
-		return nil, fmt.Errorf("%w: there is no page %d", errDamagedPage, id)
+		return nil, fmt.Errorf("%w: page %d does not exist", errDamagedPage, id)
 	}
 	if depth >= maxTreeDepth {
-		return nil, fmt.Errorf("%w: page %d lies too deep", errDamagedPage, id)
+		return nil, fmt.Errorf("%w: page %d is nested too deeply", errDamagedPage, id)
 	}
 	if w.markVisited(id) {
-		return nil, fmt.Errorf("%w: two ways lead to page %d", errDamagedPage, id)
+		return nil, fmt.Errorf("%w: page %d is referenced twice", errDamagedPage, id)
 	}
 	b := slices.Grow(w.buffers[depth][:0], int(w.pageSize))[:w.pageSize]
 	w.buffers[depth] = b
@@ -173,7 +173,7 @@ func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 	more := uint64(nativeEndian.Uint32(b[12:]))
 	// The damage may be limited to the page header, so the rest of the page is still used.
 	if nativeEndian.Uint64(b) != id || more >= w.highWater-id {
-		w.recordError(fmt.Errorf("%w %d: it says that it is page %d, with %d more", errDamagedPage, id, nativeEndian.Uint64(b), more))
+		w.recordError(fmt.Errorf("%w %d: header has page ID %d and overflow count %d", errDamagedPage, id, nativeEndian.Uint64(b), more))
 		return b, nil
 	}
 	if more == 0 {
@@ -181,7 +181,7 @@ func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 	}
 	for i := range more {
 		if w.markVisited(id + 1 + i) {
-			return nil, fmt.Errorf("%w: two ways lead to page %d", errDamagedPage, id+1+i)
+			return nil, fmt.Errorf("%w: page %d is referenced twice", errDamagedPage, id+1+i)
 		}
 	}
 	b = slices.Grow(b, int(more)*int(w.pageSize))[:int(more+1)*int(w.pageSize)]
@@ -218,7 +218,7 @@ func (w *pageWalker) visitElements(b *string, p []byte, in keyRange, depth int) 
 		switch {
 		// A corrupt size or offset makes the element's data overlap its neighbours or leave a gap.
 		case !ok || e.start != end || more && next.start != e.end:
-			w.recordUnreadableRange(part, fmt.Errorf("%w %d: element %d", errDamagedPage, nativeEndian.Uint64(p), i))
+			w.recordUnreadableRange(part, fmt.Errorf("%w %d: invalid element %d", errDamagedPage, nativeEndian.Uint64(p), i))
 			if end = e.end; more {
 				end = next.start
 			}
@@ -226,7 +226,7 @@ func (w *pageWalker) visitElements(b *string, p []byte, in keyRange, depth int) 
 				continue
 			}
 		case !in.isInOrder(e.key, last, i == 0): // the key is corrupt, but its value or subtree is still usable
-			w.recordUnreadableRange(keyRange{in.bucket, last, last}, fmt.Errorf("%w %d: the order of keys", errDamagedPage, nativeEndian.Uint64(p)))
+			w.recordUnreadableRange(keyRange{in.bucket, last, last}, fmt.Errorf("%w %d: keys out of order", errDamagedPage, nativeEndian.Uint64(p)))
 			end = e.end
 		default:
 			end, last = e.end, e.key
@@ -249,7 +249,7 @@ func (w *pageWalker) parseHeader(p []byte, in keyRange) (n int, leaf bool) {
 	if empty || hasElementCount(p, n, leaf) {
 		return n, leaf
 	}
-	err := fmt.Errorf("%w %d: %d elements, flags %x", errDamagedPage, nativeEndian.Uint64(p), n, flags)
+	err := fmt.Errorf("%w %d: invalid element count %d or flags %x", errDamagedPage, nativeEndian.Uint64(p), n, flags)
 	if n, leaf = guessElements(p); n == 0 {
 		w.recordUnreadableRange(in, err)
 	} else {
@@ -270,7 +270,7 @@ func (w *pageWalker) visitLeafElement(b *string, e *element, part keyRange, page
 	case b == nil:
 		w.visitBucket(string(e.key), e, depth)
 	case e.flags != 0:
-		w.recordUnreadableRange(part, fmt.Errorf("%w %d: a bucket in bucket %.20q", errDamagedPage, page, *b))
+		w.recordUnreadableRange(part, fmt.Errorf("%w %d: unexpected nested bucket in %.20q", errDamagedPage, page, *b))
 	default:
 		w.recordCounts[*b]++
 		if w.onRecord != nil {
@@ -286,7 +286,7 @@ func (w *pageWalker) visitBucket(name string, e *element, depth int) {
 	}
 	in := keyRange{bucket: name}
 	if e.flags != bucketLeafFlag || len(e.value) < 16 {
-		w.recordUnreadableRange(in, fmt.Errorf("%w: %.20q is no bucket", errDamagedPage, name))
+		w.recordUnreadableRange(in, fmt.Errorf("%w: %.20q is not a bucket", errDamagedPage, name))
 		return
 	}
 	root, sequence := nativeEndian.Uint64(e.value), nativeEndian.Uint64(e.value[8:])
@@ -296,7 +296,7 @@ func (w *pageWalker) visitBucket(name string, e *element, depth int) {
 	if root != 0 {
 		w.visitSubtree(&name, root, in, depth+1)
 	} else if p := e.value[16:]; len(p) < pageHeaderSize || nativeEndian.Uint16(p[8:]) != leafPage {
-		w.recordUnreadableRange(in, fmt.Errorf("%w: bucket %.20q", errDamagedPage, name))
+		w.recordUnreadableRange(in, fmt.Errorf("%w: invalid inline bucket %.20q", errDamagedPage, name))
 	} else {
 		w.visitElements(&name, p, in, depth+1) // a small bucket stores its only page inline
 	}
@@ -359,7 +359,7 @@ func (w *pageWalker) checkFreelist() {
 	ids, err := w.readFreelist()
 	for _, id := range ids {
 		if err == nil && (id < 2 || id >= w.highWater || w.markVisited(id)) {
-			err = fmt.Errorf("%w: page %d is said to be free", errDamagedPage, id)
+			err = fmt.Errorf("%w: freelist contains page %d, which is in use or out of range", errDamagedPage, id)
 		}
 	}
 	if err != nil {
@@ -378,7 +378,7 @@ func (w *pageWalker) readFreelist() ([]uint64, error) {
 		n, at = nativeEndian.Uint64(p[at:]), at+8
 	}
 	if nativeEndian.Uint16(p[8:]) != freelistPage || n > uint64(len(p)-at)/8 {
-		return nil, fmt.Errorf("%w %d: the list of free pages", errDamagedPage, w.freelist)
+		return nil, fmt.Errorf("%w %d: invalid freelist", errDamagedPage, w.freelist)
 	}
 	ids := make([]uint64, n)
 	for i := range ids {

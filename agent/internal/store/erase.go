@@ -48,7 +48,7 @@ func (s *Store) modifyAuditAndCopyFile(change func(*bolt.Bucket) (int, error)) e
 		return err
 	}
 	if n == s {
-		return errors.New("there is no room for a copy")
+		return errors.New("cannot copy the state file; the disk may be full")
 	}
 	s.db, s.file = n.db, n.file
 	return nil

@@ -12,7 +12,7 @@ import (
 
 // ErrDamaged indicates that the state file is corrupt or that the disk cannot read a page of it. Call Repair to
 // recover.
-var ErrDamaged = errors.New("damaged")
+var ErrDamaged = errors.New("file is corrupt")
 
 // isCorruption reports whether err proves that the file is not a valid state file. Errors that the host may have
 // caused, such as I/O errors, do not count, because quarantining a good file would lose all blocks, scores and log
@@ -31,25 +31,25 @@ var errorHints = []struct {
 	err  error
 	hint string
 }{
-	{ErrLocked, "another mxshield-agent runs on this state file; stop it, or give this one a state file of its own"},
-	{ErrVersion, "install the newer version again, or move the file away to start without blocks and scores"},
-	{syscall.EMFILE, "raise LimitNOFILE of the service"},
-	{syscall.ENFILE, "the host has no file descriptors left: raise fs.file-max, or end what leaks them"},
-	{syscall.ENOMEM, "free some memory, or raise MemoryMax of the service"},
-	{syscall.EIO, "the disk or the way to it fails: look into dmesg"},
-	{syscall.ENOSPC, "make room on the file system of the state file"},
-	{syscall.EDQUOT, "make room in the quota of the state file's owner"},
-	{syscall.EROFS, "mount the file system of the state file writable, or set state to another path"},
-	{syscall.EACCES, "the state file and its folder must belong to the user of the agent"},
-	{syscall.EPERM, "the state file and its folder must belong to the user of the agent, and no attribute may protect them"},
+	{ErrLocked, "stop the other mxshield-agent that uses this state file, or set state to a different path"},
+	{ErrVersion, "reinstall the newer version, or move the file away to start without blocks and scores"},
+	{syscall.EMFILE, "raise LimitNOFILE in the systemd unit"},
+	{syscall.ENFILE, "raise fs.file-max, or stop the process that is leaking file descriptors"},
+	{syscall.ENOMEM, "free some memory, or raise MemoryMax in the systemd unit"},
+	{syscall.EIO, "check dmesg for disk or storage errors"},
+	{syscall.ENOSPC, "free some space on the file system of the state file"},
+	{syscall.EDQUOT, "free some space in the disk quota of the state file's owner"},
+	{syscall.EROFS, "remount the file system of the state file read-write, or set state to a different path"},
+	{syscall.EACCES, "make the agent's user the owner of the state file and its directory"},
+	{syscall.EPERM, "make the agent's user the owner of the state file and its directory, and check them for protective attributes (lsattr)"},
 }
 
 // withHint adds advice for the operator to an error that left the state file unchanged.
 func withHint(err error) error {
 	for _, h := range errorHints {
 		if errors.Is(err, h.err) {
-			return hint.Add(err, h.hint+"; the file was left as it is")
+			return hint.Add(err, h.hint+"; the file was not modified")
 		}
 	}
-	return hint.Add(err, "the file was left as it is; start again, or move it away to start without blocks and scores")
+	return hint.Add(err, "try again, or move the file away to start without blocks and scores; the file was not modified")
 }

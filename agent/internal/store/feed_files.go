@@ -51,7 +51,7 @@ func ReadFeed(path string) (list block.FeedList, err error) {
 	var head feedMetadata
 	text, ok := strings.CutPrefix(first, feedHeader)
 	if err != nil || !ok || json.Unmarshal([]byte(text), &head) != nil {
-		return list, fmt.Errorf("read %s: it is no feed of this release", path)
+		return list, fmt.Errorf("cannot read %s: not a feed file that this version supports", path)
 	}
 	list = block.FeedList{Name: strings.TrimSuffix(filepath.Base(path), FeedSuffix), Since: head.Since, Until: head.Until, Reason: head.Reason, Source: head.Source}
 	lines := bufio.NewScanner(in)
@@ -66,7 +66,7 @@ func ReadFeed(path string) (list block.FeedList, err error) {
 			err = to.Add(p)
 		}
 		if err != nil {
-			return list, fmt.Errorf("read %s: %w", path, err)
+			return list, fmt.Errorf("cannot read %s: %w", path, err)
 		}
 	}
 	return list, lines.Err()

@@ -23,10 +23,10 @@ var nodeNameKey = []byte("node")
 // A file without a node name was written by a version without cluster support, so all its entries belong to this node.
 func (s *Store) SetNode(name string) (renamed int, err error) {
 	if name == "" || len(name) > 255 || strings.Contains(name, "\x00") {
-		return 0, fmt.Errorf("node name %.40q: 1 to 255 bytes, none of them zero", name)
+		return 0, fmt.Errorf("invalid node name %.40q: must be 1 to 255 bytes without NUL", name)
 	}
 	fail := func(err error) (int, error) {
-		return renamed, withHint(fmt.Errorf("rename the entries of the state file %s: %w", s.path, err))
+		return renamed, withHint(fmt.Errorf("cannot update the node name in state file %s: %w", s.path, err))
 	}
 	var names []string
 	if err := s.view(func(tx *bolt.Tx) error {

@@ -21,7 +21,7 @@ import (
 // and returns the error with a hint.
 func Open(path string, now time.Time) (s *Store, quarantined string, err error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o750); err != nil {
-		return nil, "", withHint(fmt.Errorf("make the folder of the state file: %w", err))
+		return nil, "", withHint(fmt.Errorf("cannot create the state directory: %w", err))
 	}
 	s, err = open(path)
 	if err == nil && s.shouldShrink() {
@@ -55,7 +55,7 @@ func IsReadOnly(err error) bool {
 func OpenCopy(path string) (*Store, error) {
 	to, err := os.CreateTemp("", "mxshield-state")
 	if err != nil {
-		return nil, withHint(fmt.Errorf("copy the state file: %w", err))
+		return nil, withHint(fmt.Errorf("cannot copy the state file: %w", err))
 	}
 	defer os.Remove(to.Name())
 	defer to.Close()
@@ -65,7 +65,7 @@ func OpenCopy(path string) (*Store, error) {
 		from.Close()
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, withHint(fmt.Errorf("copy the state file: %w", err))
+		return nil, withHint(fmt.Errorf("cannot copy the state file: %w", err))
 	}
 	s, err := open(to.Name())
 	if err != nil {
@@ -88,18 +88,18 @@ func repairFile(path string, now time.Time) (lost, quarantined string, err error
 		os.Remove(fresh)
 		// Salvaging failed with an I/O error. The file may become readable again, so leave it in place.
 		if errors.Is(serr, syscall.EIO) {
-			return "", "", fmt.Errorf("read state file %s: %w", path, serr)
+			return "", "", fmt.Errorf("cannot read state file %s: %w", path, serr)
 		}
 	}
 	if quarantined, err = quarantine(path, now); err != nil {
 		os.Remove(fresh)
-		return "", "", fmt.Errorf("move the damaged state file %s aside: %w", path, err)
+		return "", "", fmt.Errorf("cannot rename corrupt state file %s: %w", path, err)
 	}
 	if serr != nil {
-		return fmt.Sprintf("nothing of it could be copied (%v): the agent started without blocks, scores and positions", serr), quarantined, nil
+		return fmt.Sprintf("no records could be recovered (%v), so the agent started without blocks, scores and log positions", serr), quarantined, nil
 	}
 	if err := os.Rename(fresh, path); err != nil {
-		return "", quarantined, fmt.Errorf("put the mended state file in its place: %w", err)
+		return "", quarantined, fmt.Errorf("cannot move the repaired state file into place: %w", err)
 	}
 	syncParentDir(path)
 	return lost, quarantined, nil
@@ -116,7 +116,7 @@ const lockTimeout = 2 * time.Second
 func lockFile(path string) (*os.File, error) {
 	f, err := openFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("open state file %s: %w", path, err)
+		return nil, fmt.Errorf("cannot open state file %s: %w", path, err)
 	}
 	for end := time.Now().Add(lockTimeout); ; time.Sleep(50 * time.Millisecond) {
 		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
@@ -126,9 +126,9 @@ func lockFile(path string) (*os.File, error) {
 		if !errors.Is(err, syscall.EWOULDBLOCK) && !errors.Is(err, syscall.EINTR) || time.Now().After(end) {
 			f.Close()
 			if errors.Is(err, syscall.EWOULDBLOCK) {
-				return nil, fmt.Errorf("open %s: %w", path, ErrLocked)
+				return nil, fmt.Errorf("cannot open %s: %w", path, ErrLocked)
 			}
-			return nil, fmt.Errorf("lock state file %s: %w", path, err)
+			return nil, fmt.Errorf("cannot lock state file %s: %w", path, err)
 		}
 	}
 	// The previous holder of the lock may have replaced the file while this process was waiting.
@@ -141,7 +141,7 @@ func lockFile(path string) (*os.File, error) {
 	}
 	if err != nil {
 		f.Close()
-		return nil, fmt.Errorf("open state file %s: %w", path, err)
+		return nil, fmt.Errorf("cannot open state file %s: %w", path, err)
 	}
 	return f, nil
 }
@@ -167,7 +167,7 @@ func open(path string) (*Store, error) {
 	})
 	if err != nil {
 		f.Close()
-		return nil, fmt.Errorf("open state file %s: %w", path, err)
+		return nil, fmt.Errorf("cannot open state file %s: %w", path, err)
 	}
 	if err := s.initBuckets(); err != nil {
 		s.db.Close()
@@ -192,7 +192,7 @@ func (s *Store) initBuckets() error {
 			v := meta.Get(formatVersionKey)
 			complete = complete && string(v) == version
 			if v != nil && string(v) != version && !isOneBitOff(v, version) {
-				return fmt.Errorf("open %s: %w: it has %.20q, this agent reads %q", s.path, ErrVersion, v, version)
+				return fmt.Errorf("cannot open %s: %w (found %.20q, expected %q)", s.path, ErrVersion, v, version)
 			}
 		}
 		return nil
@@ -217,7 +217,7 @@ func (s *Store) initBuckets() error {
 		return tx.Bucket(bucketMeta).Put(formatVersionKey, []byte(version))
 	})
 	if err != nil {
-		return fmt.Errorf("write state file %s: %w", s.path, err)
+		return fmt.Errorf("cannot write state file %s: %w", s.path, err)
 	}
 	return nil
 }
@@ -253,7 +253,7 @@ func verifyFile(f *os.File) (records map[string]int, err error) {
 		return nil, err
 	}
 	if len(list) == 0 || !list[0].checksumOK {
-		return nil, fmt.Errorf("%w: it does not begin like one", ErrDamaged)
+		return nil, fmt.Errorf("%w: invalid header", ErrDamaged)
 	}
 	w, err := newPageWalker(f, list[0])
 	if err != nil {

@@ -25,7 +25,7 @@ type Reader struct {
 func OpenReader(path string) (*Reader, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, fmt.Errorf("open the state file: %w", err)
+		return nil, fmt.Errorf("cannot open the state file: %w", err)
 	}
 	return &Reader{f, path}, nil
 }
@@ -52,7 +52,7 @@ func (r *Reader) forEachRecord(bucket []byte, f func(k, v []byte)) error {
 			err = ErrDamaged
 		}
 		if err != nil {
-			return t, fmt.Errorf("read state file %s: %w", r.path, err)
+			return t, fmt.Errorf("cannot read state file %s: %w", r.path, err)
 		}
 		return list[0], nil
 	}
@@ -62,23 +62,23 @@ func (r *Reader) forEachRecord(bucket []byte, f func(k, v []byte)) error {
 	}
 	w, err := newPageWalker(r.file, t)
 	if err != nil {
-		return fmt.Errorf("read state file %s: %w", r.path, err)
+		return fmt.Errorf("cannot read state file %s: %w", r.path, err)
 	}
 	w.onlyBucket, w.onRecord = string(bucket), func(_ string, k, v []byte) { f(k, v) }
 	w.visitSubtree(nil, w.root, keyRange{}, 0)
 	// bbolt leaves the pages just read intact during the next write transaction, but the one after that may overwrite
 	// them.
 	if now, err := newest(); err != nil || now.txid > t.txid+1 {
-		return cmp.Or(err, fmt.Errorf("read state file %s: %w", r.path, ErrConcurrentWrite))
+		return cmp.Or(err, fmt.Errorf("cannot read state file %s: %w", r.path, ErrConcurrentWrite))
 	}
 	if w.firstErr != nil {
-		return fmt.Errorf("read state file %s: %w: %w", r.path, ErrDamaged, w.firstErr)
+		return fmt.Errorf("cannot read state file %s: %w: %w", r.path, ErrDamaged, w.firstErr)
 	}
 	return nil
 }
 
 // ErrConcurrentWrite indicates that the file was modified while it was being read.
-var ErrConcurrentWrite = errors.New("it changed meanwhile")
+var ErrConcurrentWrite = errors.New("file changed while being read")
 
 // Entries calls f for every block table entry in the file, including old versions that a newer entry has replaced.
 func (r *Reader) Entries(f func(block.Entry)) error {

@@ -169,31 +169,31 @@ func (c *salvageWriter) flush() error {
 
 // bucketDescriptions maps bucket names to descriptions of their content for messages.
 var bucketDescriptions = map[string]string{
-	"entries": "blocks and allows", "scores": "scores", "marks": "positions in the logs", "evidence": "evidence", "extra": "notes of the agent",
+	"entries": "blocks and allowlist entries", "scores": "scores", "marks": "log positions", "evidence": "evidence", "extra": "internal state",
 	"audit": "history", "audit_agent": "history",
 }
 
 func describeLoss(gaps []keyRange, recovered int) string {
 	if len(gaps) == 0 {
-		return fmt.Sprintf("all of its %d records could be read", recovered)
+		return fmt.Sprintf("recovered all records (%d)", recovered)
 	}
 	var what []string
 	for _, g := range gaps {
 		word := bucketDescriptions[g.bucket]
 		if g.bucket == "" {
-			word = "everything"
+			word = "records of any kind"
 		}
 		if word != "" && !slices.Contains(what, word) {
 			what = append(what, word)
 		}
 	}
 	if recovered == 0 {
-		return "nothing of it could be read: the agent started without blocks, scores and positions"
+		return "no records could be recovered, so the agent started without blocks, scores and log positions"
 	}
 	if len(what) == 0 {
-		what = []string{"notes of the agent"}
+		what = []string{"internal state"}
 	}
-	return fmt.Sprintf("%s of it could be read; some of these may be missing: %s", hint.Count(recovered, "record", "records"), strings.Join(what, ", "))
+	return fmt.Sprintf("recovered %s; possibly incomplete: %s", hint.Count(recovered, "record", "records"), strings.Join(what, ", "))
 }
 
 // maxQuarantinedFiles is the number of damaged files that are retained. Each may be as large as the state file.

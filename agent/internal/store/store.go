@@ -55,7 +55,7 @@ const version = "1"
 var ErrLocked = errors.New("the state file is in use by another process")
 
 // ErrVersion indicates that a newer version of the agent wrote the state file. The file is intact and is left in place.
-var ErrVersion = errors.New("the state file is of another version")
+var ErrVersion = errors.New("unsupported state file version")
 
 // Store is an open state file. It is safe for concurrent use.
 type Store struct {
@@ -177,7 +177,7 @@ func (s *Store) Commit(b *Batch) error {
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("write state file %s: %w", s.path, err)
+		return fmt.Errorf("cannot write state file %s: %w", s.path, err)
 	}
 	s.auditCounts = auditCounts
 	s.obsoleteCount.Add(int64(len(b.Entries)))
@@ -317,7 +317,7 @@ func (s *Store) Compact(liveEntries int, inTable func(*block.Entry) bool, keepEv
 				return nil
 			})
 			if err != nil {
-				return fmt.Errorf("compact state file %s: %w", s.path, err)
+				return fmt.Errorf("cannot compact state file %s: %w", s.path, err)
 			}
 		}
 		return nil
@@ -345,7 +345,7 @@ func (s *Store) Compact(liveEntries int, inTable func(*block.Entry) bool, keepEv
 				return nil
 			})
 		}); err != nil {
-			return removed, fmt.Errorf("compact state file %s: %w", s.path, err)
+			return removed, fmt.Errorf("cannot compact state file %s: %w", s.path, err)
 		}
 		// A record committed after the scan above is at least as new as any version that the scan found, so it is not
 		// deleted here.

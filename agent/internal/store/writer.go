@@ -107,7 +107,7 @@ func (w *Writer) RegisterMany(save func(put func(name string, v []byte))) {
 func OpenWriter(o WriterOptions) (w *Writer, renamed bool, err error) {
 	s, quarantined, err := Open(o.Path, time.Now())
 	if IsReadOnly(err) {
-		o.Log.Error("the state file cannot be written: the agent starts all the same, and what it learns is lost at its end", "error", err)
+		o.Log.Error("state file is not writable; starting anyway, but changes will be lost when the agent stops", "error", err)
 		if c, cerr := OpenCopy(o.Path); cerr == nil { // run on a temporary copy; the first failed write raises a status warning
 			s, err = c, nil
 		}
@@ -121,10 +121,10 @@ func OpenWriter(o WriterOptions) (w *Writer, renamed bool, err error) {
 		return nil, false, err
 	}
 	if n > 0 {
-		o.Log.Info("this host has another name now: its entries were taken over", "node", o.Node, "entries", n)
+		o.Log.Info("node name changed; stored entries moved to the new name", "node", o.Node, "entries", n)
 	}
 	if quarantined != "" {
-		o.Warnings.Warn("state", "the state file was damaged: it is kept as "+quarantined+"; "+s.LossSummary(), nil)
+		o.Warnings.Warn("state", "the state file was corrupt and has been moved to "+quarantined+"; "+s.LossSummary(), nil)
 	}
 	return &Writer{
 		opts: o, log: o.Log, warnings: o.Warnings, file: s, unclaimedRecords: map[string][]byte{},
@@ -254,7 +254,7 @@ func (w *Writer) LogManual(who, action string, p netip.Prefix, detail string) {
 	if detail != "" {
 		args = append(args, "detail", detail)
 	}
-	w.log.Info("by hand", args...)
+	w.log.Info("manual change", args...)
 }
 
 // RecordScoreReset records that the scores within prefix p have been reset, so that a restarted agent repeats the reset
@@ -309,21 +309,21 @@ func (w *Writer) SyncAll() error {
 // WrapWriteError returns the API error for a change that is in effect but could not be saved.
 func (w *Writer) WrapWriteError(err error) error {
 	return &control.Error{
-		Status: http.StatusInternalServerError, Text: "it is done, but could not be written to the state file: " + err.Error(),
-		Hint: "it holds until the agent restarts; " + w.writeErrorHint(err),
+		Status: http.StatusInternalServerError, Text: "the change was applied but could not be saved to the state file: " + err.Error(),
+		Hint: "the change is lost if the agent restarts before it is saved; " + w.writeErrorHint(err),
 	}
 }
 
 // writeErrorHint returns advice for the operator about a state file that cannot be written.
 func (w *Writer) writeErrorHint(err error) string {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		return "make room for " + w.file.Path() + " and it will be written"
+		return "free some disk space for " + w.file.Path() + ", and saving resumes automatically"
 	}
 	if dir := filepath.Dir(w.file.Path()); !exists(dir) {
 		// systemd makes a recreated directory visible to the service only when the service restarts.
-		return dir + " is gone: `mxshieldctl export >blocks.json`, restart the agent, `mxshieldctl import blocks.json`"
+		return dir + " no longer exists: run `mxshieldctl export >blocks.json`, restart the agent, then run `mxshieldctl import blocks.json`"
 	}
-	return "it will be written when " + w.file.Path() + " can be"
+	return "saving resumes automatically when " + w.file.Path() + " is writable again"
 }
 
 func exists(path string) bool {
@@ -411,7 +411,7 @@ func (w *Writer) Status(to *control.Status, warnings map[string]string) {
 	defer w.mu.Unlock()
 	if w.lastErr != nil {
 		to.State.Error = w.lastErr.Error()
-		warnings["unsaved"] = "blocks and allows are not saved, and a restart would forget the newest: " + to.State.Error + "; " + w.writeErrorHint(w.lastErr)
+		warnings["unsaved"] = "blocks and allowlist entries are not being saved, so a restart would lose recent changes: " + to.State.Error + "; " + w.writeErrorHint(w.lastErr)
 	}
 }
 

@@ -94,7 +94,7 @@ func (w *Writer) Run(ctx context.Context) {
 		}
 		if err := w.Commit(); err != nil {
 			if w.warnings.ShouldLog("commit", time.Minute, time.Now()) {
-				w.log.Error("the state file cannot be written: blocks hold in the kernel, but a restart would forget the newest", "error", err)
+				w.log.Error("cannot write the state file; blocks are still enforced, but a restart would lose recent changes", "error", err)
 			}
 		}
 	}
@@ -273,9 +273,9 @@ func (w *Writer) write(b *Batch) error {
 		return merr
 	}
 	if repaired {
-		text := "the state file was removed, replaced or read-only: the present one has all blocks, but evidence and history may be missing"
+		text := "the state file was removed, replaced or read-only; the current file has all blocks, but evidence and history may be missing"
 		if quarantined != "" {
-			text = "the state file was damaged: it is kept as " + quarantined + "; " + w.file.LossSummary() + "; the blocks are whole"
+			text = "the state file was corrupt and has been moved to " + quarantined + "; " + w.file.LossSummary() + "; no blocks were lost"
 		}
 		w.warnings.Warn("state", text, nil)
 		if err := w.rewriteAll(); err != nil {
@@ -317,11 +317,11 @@ func (w *Writer) Compact() {
 			return w.opts.Table.Decide(p, w.opts.Table.TrustedNow(time.Now())).Drop
 		})
 	if err != nil {
-		w.warnings.Warn("compact", "the state file cannot be compacted", err)
+		w.warnings.Warn("compact", "cannot compact the state file, so it may keep growing", err)
 		return
 	}
 	if n > 0 {
-		w.log.Debug("compacted the state file", "removed", n)
+		w.log.Debug("state file compacted", "removed", n)
 	}
 }
 
@@ -340,7 +340,7 @@ func (w *Writer) PurgeIfDue(now time.Time) {
 		err = w.file.Purge(now.Add(-auditRetention))
 	}
 	if err != nil {
-		w.warnings.Warn("renew", "the state file may still have data about persons that are older than privacy.keep: it cannot be copied", err)
+		w.warnings.Warn("renew", "cannot rewrite the state file, so it may still contain personal data older than privacy.keep", err)
 		return
 	}
 	w.warnings.Clear("renew")

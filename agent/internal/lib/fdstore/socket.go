@@ -73,11 +73,11 @@ func socketFromFile(f *os.File) (*heldSocket, error) {
 	switch get(unix.SOL_SOCKET, unix.SO_PROTOCOL) {
 	case unix.IPPROTO_TCP, unix.IPPROTO_MPTCP: // Go listens with MPTCP if the kernel supports it
 		if get(unix.SOL_SOCKET, unix.SO_ACCEPTCONN) != 1 {
-			return nil, errors.New("the TCP socket does not listen")
+			return nil, errors.New("the TCP socket is not listening")
 		}
 		l, err := net.FileListener(f)
 		if err != nil {
-			return nil, fmt.Errorf("take the TCP socket: %w", err)
+			return nil, fmt.Errorf("cannot use the TCP socket: %w", err)
 		}
 		k.socket, k.network, k.addr = l.(*net.TCPListener), "tcp", l.Addr().(*net.TCPAddr).AddrPort()
 	case unix.IPPROTO_UDP:
@@ -87,15 +87,15 @@ func socketFromFile(f *os.File) (*heldSocket, error) {
 		// systemd sets SO_REUSEADDR on every socket of a .socket unit. With UDP, any user that also sets it could bind
 		// the same port and receive the datagrams (socket(7); udp_lib_lport_inuse in the kernel).
 		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 0); err != nil {
-			return nil, fmt.Errorf("keep others off the UDP port: %w", err)
+			return nil, fmt.Errorf("cannot clear SO_REUSEADDR on the UDP socket: %w", err)
 		}
 		c, err := net.FilePacketConn(f)
 		if err != nil {
-			return nil, fmt.Errorf("take the UDP socket: %w", err)
+			return nil, fmt.Errorf("cannot use the UDP socket: %w", err)
 		}
 		k.socket, k.network, k.addr = c.(*net.UDPConn), "udp", c.LocalAddr().(*net.UDPAddr).AddrPort()
 	default:
-		return nil, errors.New("it is no TCP or UDP socket")
+		return nil, errors.New("not a TCP or UDP socket")
 	}
 	k.addr = netip.AddrPortFrom(k.addr.Addr().Unmap(), k.addr.Port())
 	return k, nil

@@ -48,18 +48,18 @@ func receive(log *slog.Logger, from notifySocket, files []*os.File, wanted []net
 		k, err := socketFromFile(f)
 		if err == nil && !slices.ContainsFunc(wanted, k.matchesAddr) {
 			k.Close()
-			err = errors.New("no listener of the config is at " + k.network + " " + k.addr.String())
+			err = errors.New("the config has no listener on " + k.network + " " + k.addr.String())
 		}
 		switch {
 		case err == nil:
 			k.name = name
 			s.heldSockets = append(s.heldSockets, k)
-			log.Debug("took over a socket from systemd", "network", k.network, "listen", k.addr)
+			log.Debug("received a socket from systemd", "network", k.network, "listen", k.addr)
 		case isStoredName(name): // the config has changed since the socket was stored
 			unused = append(unused, name)
 		default:
-			log.Warn("a socket from systemd is not used", "socket", name, "error", err,
-				"hint", "ListenDatagram= and ListenStream= of the .socket unit must name the addresses that mxshield.yaml names")
+			log.Warn("ignoring a socket from systemd", "socket", name, "error", err,
+				"hint", "set ListenDatagram= and ListenStream= in the .socket unit to the listen addresses in mxshield.yaml")
 		}
 	}
 	s.removeFromStore(unused)
@@ -104,7 +104,7 @@ func (s *Sockets) listen(network string, at netip.AddrPort, open func() (socket,
 	}
 	if s.systemd != "" && at.Port() != 0 {
 		if err := s.storeLocked(l); err != nil {
-			s.log.Warn("systemd does not hold this socket: its port is free for others while the agent restarts", "listen", at, "error", err)
+			s.log.Warn("cannot store the socket in systemd; another process could take its port while the agent restarts", "listen", at, "error", err)
 		}
 	}
 	return l, nil
@@ -151,7 +151,7 @@ func (s *Sockets) removeFromStore(names []string) {
 		return
 	}
 	if err := s.systemd.remove(names); err != nil {
-		s.log.Warn("systemd may still hold ports that are no longer used", "sockets", strings.Join(names, ", "), "error", err,
-			"hint", "`systemctl stop mxshield-agent` frees them")
+		s.log.Warn("cannot remove unused sockets from systemd; their ports may stay open", "sockets", strings.Join(names, ", "), "error", err,
+			"hint", "run `systemctl stop mxshield-agent` to release them")
 	}
 }

@@ -348,7 +348,7 @@ func TestSocketUnitSocketsAreAdopted(t *testing.T) {
 	if len(a.heldSockets) != 0 {
 		t.Errorf("adopted the unsuitable socket %v", a.heldSockets[0])
 	}
-	for _, want := range []string{"no TCP or UDP socket", "is connected", "does not listen", "other.socket error=\"no listener of the config is at udp " + at.String()} {
+	for _, want := range []string{"not a TCP or UDP socket", "is connected", "is not listening", "other.socket error=\"the config has no listener on udp " + at.String()} {
 		if !strings.Contains(log.String(), want) {
 			t.Errorf("the log does not contain %q:\n%s", want, &log)
 		}

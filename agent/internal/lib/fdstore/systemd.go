@@ -87,7 +87,7 @@ func (m notifySocket) remove(names []string) error {
 		return err
 	}
 	if _, err := r.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
-		return fmt.Errorf("systemd does not answer: %w", err)
+		return fmt.Errorf("no response from systemd: %w", err)
 	}
 	return nil
 }
@@ -103,7 +103,7 @@ func (m notifySocket) send(fds []int, lines ...string) error {
 		rights = unix.UnixRights(fds...)
 	}
 	if err := unix.Sendmsg(c, []byte(strings.Join(lines, "\n")), rights, &unix.SockaddrUnix{Name: string(m)}, 0); err != nil {
-		return fmt.Errorf("tell systemd: %w", err)
+		return fmt.Errorf("cannot notify systemd: %w", err)
 	}
 	return nil
 }

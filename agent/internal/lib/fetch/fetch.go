@@ -78,11 +78,11 @@ func (c *Client) checkRedirect(r *http.Request, via []*http.Request) error {
 	case !c.opts.FollowRedirects:
 		return http.ErrUseLastResponse
 	case len(via) > maxRedirects:
-		return errors.New("it redirects too often")
+		return errors.New("too many redirects")
 	case first.Scheme == "https" && r.URL.Scheme != "https":
-		return errors.New("it redirects to a page without TLS")
+		return errors.New("refusing a redirect from HTTPS to an unencrypted URL")
 	case r.URL.Host != first.Host && c.containsSecret(r.Header):
-		return errors.New("it redirects to another host, which must not get the key")
+		return errors.New("refusing a redirect that would send the API key to another host")
 	}
 	return nil
 }
@@ -127,7 +127,7 @@ func (c *Client) Stream(ctx context.Context, r *http.Request, read func(io.Reade
 	}
 	switch retryErr := checkRetryAfter(a, time.Now()); {
 	case from.N <= 0:
-		return a, fmt.Errorf("the answer is longer than %d bytes", c.opts.MaxBytes)
+		return a, fmt.Errorf("the response is larger than %d bytes", c.opts.MaxBytes)
 	case err != nil:
 		err = c.redactError(ctx, err)
 	case retryErr != nil:

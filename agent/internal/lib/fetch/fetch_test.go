@@ -85,15 +85,15 @@ func TestClientEnforcesLimits(t *testing.T) {
 		t.Errorf("%v %v", a, err)
 	}
 	for path, want := range map[string]string{
-		"/large": "longer than 1000 bytes", "/bomb": "longer than 1000 bytes", "/headers": "header", "/loop": "too often", "/away": "another host",
-		"/nowhere": "no URL", "/short": "EOF",
+		"/large": "larger than 1000 bytes", "/bomb": "larger than 1000 bytes", "/headers": "header", "/loop": "too many redirects", "/away": "another host",
+		"/nowhere": "invalid URL", "/short": "EOF",
 	} {
 		if _, err := getWithSecrets(t, c, base, path); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", path, err, want)
 		}
 	}
 	c.opts.Timeout = 50 * time.Millisecond
-	if _, err := getWithSecrets(t, c, base, "/endless"); !errors.Is(err, context.DeadlineExceeded) || err.Error() != "it takes too long to answer" {
+	if _, err := getWithSecrets(t, c, base, "/endless"); !errors.Is(err, context.DeadlineExceeded) || err.Error() != "request timed out" {
 		t.Errorf("stalled response body: %v", err)
 	}
 	noRedirects := New(Options{})

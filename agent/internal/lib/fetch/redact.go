@@ -11,7 +11,7 @@ import (
 
 // ErrNotReached marks requests that never reached the server: its name did not resolve, there was no route, or the
 // connection was refused. Such requests do not count toward the server's rate limits.
-var ErrNotReached = errors.New("not reached")
+var ErrNotReached = errors.New("server unreachable")
 
 // redactedError is a network error whose message contains no secrets.
 type redactedError struct {
@@ -30,12 +30,12 @@ func (c *Client) redactError(ctx context.Context, err error) error {
 		err = u.Err
 	}
 	if ctx.Err() == context.DeadlineExceeded {
-		return &redactedError{"it takes too long to answer", context.DeadlineExceeded}
+		return &redactedError{"request timed out", context.DeadlineExceeded}
 	}
 	text := c.Redact(err.Error())
 	// This net/http error quotes the redirect target, which may contain a secret.
 	if strings.HasPrefix(text, "failed to parse Location header") {
-		text = "it redirects to something that is no URL"
+		text = "redirect to an invalid URL"
 	}
 	kind := ctx.Err()
 	var op *net.OpError

@@ -14,7 +14,7 @@ type RetryAfterError struct {
 }
 
 func (l *RetryAfterError) Error() string {
-	return "it answers " + l.Status + ", and wants to be asked again after " + l.Until.UTC().Format("2006-01-02 15:04 MST")
+	return "the server returned " + l.Status + "; retry after " + l.Until.UTC().Format("2006-01-02 15:04 MST")
 }
 
 // Limits for the retry delay that a server may request.

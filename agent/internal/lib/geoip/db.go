@@ -85,11 +85,11 @@ func (db *DB) Problems(now time.Time) map[string]string {
 		switch f := &db.files[i]; {
 		case f.loadErr == nil && f.loaded == nil: // not loaded yet
 		case f.loadErr != nil && f.loaded == nil:
-			all[f.path] = fmt.Sprintf("%s cannot be used: %v", f.path, f.loadErr)
+			all[f.path] = fmt.Sprintf("cannot load GeoIP database %s: %v", f.path, f.loadErr)
 		case f.loadErr != nil:
-			all[f.path] = fmt.Sprintf("%s cannot be used, and the one of %s stays in use: %v", f.path, formatDate(f.loaded.builtAt), f.loadErr)
+			all[f.path] = fmt.Sprintf("cannot load GeoIP database %s, so the version built on %s stays in use: %v", f.path, formatDate(f.loaded.builtAt), f.loadErr)
 		case now.Sub(f.loaded.builtAt) > staleAfter:
-			all[f.path] = fmt.Sprintf("%s is of %s: networks have changed hands since; is the job that fetches a new one still running?", f.path, formatDate(f.loaded.builtAt))
+			all[f.path] = fmt.Sprintf("%s is out of date (built on %s), so its data may be wrong; check the job that updates it", f.path, formatDate(f.loaded.builtAt))
 		}
 	}
 	return all

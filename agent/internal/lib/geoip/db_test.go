@@ -147,10 +147,10 @@ func TestRefreshKeepsLastValidDatabase(t *testing.T) {
 	}{
 		{"it comes", old, 2, 64496, ""},
 		{"it is being written", next[:len(next)/2], 1, 64496, ""},
-		{"the job died", next[:len(next)/2+1], 2, 64496, "the one of 2026-12-01 stays in use"},
-		{"a page of an error", []byte("<html>429 Too Many Requests</html>"), 2, 64496, "no whole database"},
+		{"the job died", next[:len(next)/2+1], 2, 64496, "the version built on 2026-12-01 stays in use"},
+		{"a page of an error", []byte("<html>429 Too Many Requests</html>"), 2, 64496, "not a complete MaxMind DB"},
 		{"of other things", buildDatabase(t, map[string]mmdbtype.DataType{"198.51.100.0/24": recordMap{"domain": mmdbtype.String("example.net")}}), 2, 64496, "neither AS numbers nor countries"},
-		{"half written over", corruptTree(old), 2, 64496, "it is damaged"},
+		{"half written over", corruptTree(old), 2, 64496, "database is corrupt"},
 		{"a new one", next, 2, 64497, ""},
 	}
 	for i, s := range steps {
@@ -163,7 +163,7 @@ func TestRefreshKeepsLastValidDatabase(t *testing.T) {
 			t.Errorf("%s: AS%d, want AS%d; problem %q, want %q", s.name, got, s.as, problem, s.problem)
 		}
 	}
-	if got := b.Problems(buildTime.Add(staleAfter + time.Hour))[path]; !strings.Contains(got, "is of 2026-12-01") {
+	if got := b.Problems(buildTime.Add(staleAfter + time.Hour))[path]; !strings.Contains(got, "is out of date (built on 2026-12-01)") {
 		t.Errorf("an old file: %q", got)
 	}
 }
@@ -181,7 +181,7 @@ func FuzzDatabase(f *testing.F) {
 		db.Lookup(netip.MustParseAddr("198.51.100.7"))
 		db.VisitPrefixes(64496, func(netip.Prefix) {})
 		ases, countries := db.Coverage()
-		if problem := db.Problems(buildTime)[path]; (ases || countries) == strings.Contains(problem, "cannot be used") {
+		if problem := db.Problems(buildTime)[path]; (ases || countries) == strings.Contains(problem, "cannot load") {
 			t.Errorf("coverage %v %v, problem %q", ases, countries, problem)
 		}
 	})

@@ -34,24 +34,24 @@ func readDatabase(path string) (*database, error) {
 	case err != nil:
 		return nil, err
 	case !info.Mode().IsRegular():
-		return nil, errors.New("it is no file")
+		return nil, errors.New("not a regular file")
 	case info.Size() > maxDatabaseSize:
-		return nil, fmt.Errorf("it has %d MB, and %d are the most", info.Size()>>20, maxDatabaseSize>>20)
+		return nil, fmt.Errorf("the file is too large: %d MB (maximum %d MB)", info.Size()>>20, maxDatabaseSize>>20)
 	}
 	b := make([]byte, info.Size())
 	if _, err := io.ReadFull(f, b); err != nil {
-		return nil, fmt.Errorf("it became shorter while it was read: %w", err)
+		return nil, fmt.Errorf("the file was truncated while being read: %w", err)
 	}
 	r, err := maxminddb.OpenBytes(b)
 	if err != nil {
-		return nil, fmt.Errorf("it is no whole database in MaxMind's format: %w", err)
+		return nil, fmt.Errorf("not a complete MaxMind DB file: %w", err)
 	}
 	d := &database{reader: r, builtAt: time.Unix(int64(r.Metadata.BuildEpoch), 0)}
 	if err := d.validate(); err != nil {
-		return nil, fmt.Errorf("it is damaged: %w", err)
+		return nil, fmt.Errorf("the database is corrupt: %w", err)
 	}
 	if !d.hasASNs && !d.hasCountries {
-		return nil, fmt.Errorf("a database of type %.40q has neither AS numbers nor countries", r.Metadata.DatabaseType)
+		return nil, fmt.Errorf("database type %.40q contains neither AS numbers nor countries", r.Metadata.DatabaseType)
 	}
 	return d, nil
 }
@@ -65,7 +65,7 @@ func (d *database) validate() error {
 	left := d.reader.Metadata.NodeCount + 1
 	for r := range d.reader.Networks(maxminddb.IncludeNetworksWithoutData()) {
 		if left == 0 {
-			return errors.New("its tree has more leaves than it can have")
+			return errors.New("the search tree has too many leaves")
 		}
 		left--
 		if r.Err() == nil && !r.Found() {

@@ -33,7 +33,7 @@ func ChownTree(path string, uid, gid int, only func(name string) bool) error {
 }
 
 func chownAt(parent int, name string, uid, gid int, only func(string) bool) error {
-	fail := func(err error) error { return &os.PathError{Op: "give", Path: name, Err: err} }
+	fail := func(err error) error { return &os.PathError{Op: "chown", Path: name, Err: err} }
 	f, err := unix.Openat(parent, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return fail(err)
@@ -53,7 +53,7 @@ func chownAt(parent int, name string, uid, gid int, only func(string) bool) erro
 	switch {
 	case int(st.Uid) == uid:
 	case foreign != "":
-		err = errors.Join(err, fmt.Errorf("%s keeps its owner, because it also contains %s: give the agent a directory of its own", name, foreign))
+		err = errors.Join(err, fmt.Errorf("cannot change the owner of %s because it also contains %s; use a dedicated directory for the agent", name, foreign))
 	default:
 		if cerr := unix.Fchownat(f, "", uid, gid, unix.AT_EMPTY_PATH); cerr != nil {
 			err = errors.Join(err, fail(cerr))
@@ -67,7 +67,7 @@ func chownAt(parent int, name string, uid, gid int, only func(string) bool) erro
 func chownEntries(dir int, name string, uid, gid int, only func(string) bool) (foreign string, err error) {
 	fd, err := unix.Openat(dir, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return "unreadable entries", &os.PathError{Op: "give", Path: name, Err: err}
+		return "unreadable entries", &os.PathError{Op: "chown", Path: name, Err: err}
 	}
 	d := os.NewFile(uintptr(fd), name)
 	defer d.Close()
@@ -114,7 +114,7 @@ func MakeGroupDir(path string, uid, gid int) error {
 		return err
 	}
 	const flags = unix.O_RDONLY | unix.O_DIRECTORY | unix.O_NOFOLLOW | unix.O_CLOEXEC
-	fail := func(err error) error { return &os.PathError{Op: "make the group directory", Path: path, Err: err} }
+	fail := func(err error) error { return &os.PathError{Op: "create group directory", Path: path, Err: err} }
 	parent, err := unix.Open(dir, flags, 0)
 	if err != nil {
 		return fail(err)

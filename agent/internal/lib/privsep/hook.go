@@ -64,7 +64,7 @@ var errNoHelper = errors.New(HookSocket + " does not exist")
 // SaveClusterKeys makes the root helper write text to the configured cluster key file.
 func SaveClusterKeys(ctx context.Context, text []byte) error {
 	if err := (&HookCall{ClusterKeys: string(text)}).send(ctx); err != nil {
-		return hint.New("start mxshield-hook.socket, or give the key file to the agent's user", "write the cluster key as root: %w", err)
+		return hint.New("start mxshield-hook.socket, or make the agent's user the owner of the key file", "cannot write the cluster key file as root: %w", err)
 	}
 	return nil
 }
@@ -76,7 +76,7 @@ func (c *HookCall) send(ctx context.Context) error {
 		return errNoHelper
 	}
 	if err != nil {
-		return fmt.Errorf("ask systemd to run it: %w", err)
+		return fmt.Errorf("cannot connect to the hook service: %w", err)
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
@@ -88,7 +88,7 @@ func (c *HookCall) send(ctx context.Context) error {
 	}
 	switch {
 	case err != nil:
-		return fmt.Errorf("no answer; `journalctl -u 'mxshield-hook@*'` may say why: %w", err)
+		return fmt.Errorf("no response from the hook service (see `journalctl -u 'mxshield-hook@*'`): %w", err)
 	case a.Error != "":
 		return errors.New(a.Error)
 	}
@@ -107,17 +107,17 @@ type HookPermissions struct {
 func ServeHook(ctx context.Context, conn io.ReadWriter, permissions func() (HookPermissions, error)) error {
 	var c HookCall
 	if err := json.NewDecoder(io.LimitReader(conn, maxCallSize)).Decode(&c); err != nil {
-		return fmt.Errorf("read the call: %w", err)
+		return fmt.Errorf("cannot read the hook request: %w", err)
 	}
 	allowed, err := permissions()
 	switch {
 	case err != nil:
 	case c.ClusterKeys != "" && allowed.SaveKeys == nil:
-		err = errors.New("the config names no cluster key")
+		err = errors.New("cluster.key_file is not set in the config")
 	case c.ClusterKeys != "":
 		err = allowed.SaveKeys([]byte(c.ClusterKeys))
 	case c.Program == "" || !slices.Contains(allowed.Programs, c.Program):
-		err = fmt.Errorf("the config names no program %.200q", c.Program)
+		err = fmt.Errorf("%.200q is not a configured hook", c.Program)
 	default:
 		err = c.run(ctx, 0)
 	}
@@ -143,7 +143,7 @@ func (c *HookCall) run(ctx context.Context, uid int) error {
 	cmd.Stdout, cmd.Stderr = output, output
 	if err := cmd.Run(); err != nil {
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			err = fmt.Errorf("it was ended after %s", hookTimeout)
+			err = fmt.Errorf("timed out after %s", hint.Duration(hookTimeout))
 		}
 		if s := strings.TrimSpace(output.String()); s != "" {
 			return fmt.Errorf("%w: %q", err, s)
@@ -162,7 +162,7 @@ func ResolveHookProgram(path string, uid int) (string, error) {
 	if fi, err := os.Stat(path); err != nil {
 		return "", err
 	} else if !fi.Mode().IsRegular() || fi.Mode().Perm()&0o111 == 0 {
-		return "", fmt.Errorf("%s is no program: chmod 755", path)
+		return "", fmt.Errorf("%s is not an executable file; run chmod 755 on it", path)
 	}
 	return path, nil
 }

@@ -58,8 +58,8 @@ func TestFaultyOrUnsafeHookIsContained(t *testing.T) {
 		writeScript(t, "yes | head -c 1000000; exit 3"):                      "exit status 3",
 		writeScript(t, `test $# = 5 && test -z "$4$5" && test "$HOME" = ""`): "",
 		writeScript(t, `test "$(env | cut -d= -f1 | grep -vE '^(PWD|SHLVL|_|OLDPWD)$' | sort | tr '\n' ' ')" = "LC_ALL MXSHIELD_NODE PATH "`): "",
-		open: "others than its owner", "/nowhere/hook": "no such file", t.TempDir(): "no program", data: "no program",
-		replaced: "others than its owner", link: "others than its owner", safeLink: "", other: map[bool]string{true: "belongs to user 12345", false: "others than"}[os.Geteuid() == 0],
+		open: "other than its owner", "/nowhere/hook": "no such file", t.TempDir(): "not an executable file", data: "not an executable file",
+		replaced: "other than its owner", link: "other than its owner", safeLink: "", other: map[bool]string{true: "owned by UID 12345", false: "others than"}[os.Geteuid() == 0],
 	} {
 		if got := run(path); want == "" && got != "" || !strings.Contains(got, want) || len(got) > 500 {
 			t.Errorf("%s: %.500q, want %q", path, got, want)
@@ -102,10 +102,10 @@ func TestServeHookRunsOnlyConfiguredPrograms(t *testing.T) {
 	for _, c := range []struct{ call, wantErr, out string }{
 		{`{"program": "` + named + `", "check": true}`, "", ""},
 		{`{"program": "` + named + `", "args": ["-rf $HOME", "", "a\"b"], "node": "mx1"}`, "", `-rf $HOME||a"b|mx1|`},
-		{`{"program": "/bin/sh", "args": ["-c", "true"]}`, "names no program", ""},
-		{`{"program": "", "args": []}`, "names no program", ""},
-		{`{"program": "` + filepath.Dir(named) + `/../` + filepath.Base(filepath.Dir(named)) + `/hook"}`, "names no program", ""},
-		{`GET / HTTP/1.0` + "\n", "read the call", ""},
+		{`{"program": "/bin/sh", "args": ["-c", "true"]}`, "not a configured hook", ""},
+		{`{"program": "", "args": []}`, "not a configured hook", ""},
+		{`{"program": "` + filepath.Dir(named) + `/../` + filepath.Base(filepath.Dir(named)) + `/hook"}`, "not a configured hook", ""},
+		{`GET / HTTP/1.0` + "\n", "cannot read the hook request", ""},
 	} {
 		_ = os.Remove(out)
 		if got := call(c.call); !strings.Contains(got, c.wantErr) || c.wantErr == "" && got != "" {

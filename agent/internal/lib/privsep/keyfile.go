@@ -21,9 +21,9 @@ func ReadKeyFile(path string) (string, error) {
 	case err != nil:
 		return "", err
 	case !info.Mode().IsRegular() || info.Size() > maxKeyFileSize:
-		return "", fmt.Errorf("%s is no file with a key", path)
+		return "", fmt.Errorf("%s is not a key file: it is too large or not a regular file", path)
 	case info.Mode().Perm()&0o007 != 0:
-		return "", hint.New("chmod 640 "+path, "%s can be read by everybody", path)
+		return "", hint.New("run chmod 640 "+path, "%s is accessible to all users", path)
 	}
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -32,7 +32,7 @@ func ReadKeyFile(path string) (string, error) {
 	first, _, _ := strings.Cut(string(text), "\n")
 	key := strings.TrimSpace(first)
 	if key == "" || strings.ContainsFunc(key, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return "", hint.New("write the key alone into the first line", "%s has no key in its first line", path)
+		return "", hint.New("put the key, and nothing else, on the first line", "the first line of %s is not a valid key", path)
 	}
 	return key, nil
 }

@@ -17,11 +17,11 @@ func TestReadKeyFileValidatesModeAndContent(t *testing.T) {
 	}{
 		"s3cret\n":                         {0o640, "s3cret", ""},
 		" s3cret\r\n# from the web page\n": {0o600, "s3cret", ""},
-		"s3cret":                           {0o644, "", "read by everybody"},
-		"":                                 {0o600, "", "no key"},
-		"\ns3cret\n":                       {0o600, "", "no key"},
-		"key: s3cret\n":                    {0o600, "", "no key"},
-		strings.Repeat("s3cret", maxKeyFileSize/6+1): {0o600, "", "no file with a key"},
+		"s3cret":                           {0o644, "", "accessible to all users"},
+		"":                                 {0o600, "", "not a valid key"},
+		"\ns3cret\n":                       {0o600, "", "not a valid key"},
+		"key: s3cret\n":                    {0o600, "", "not a valid key"},
+		strings.Repeat("s3cret", maxKeyFileSize/6+1): {0o600, "", "not a key file"},
 	} {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)

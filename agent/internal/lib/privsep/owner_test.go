@@ -83,13 +83,13 @@ func TestResolveTrustedChecksOwnerAndMode(t *testing.T) {
 		owner, user int
 		wrong       string
 	}{
-		{"root's", 0o755, 0o644, 0, 0, ""},
-		{"his own", 0o755, 0o644, unprivilegedID, unprivilegedID, ""},
-		{"somebody's", 0o755, 0o644, unprivilegedID, 0, "belongs to user 65534"},
-		{"open to everybody", 0o755, 0o646, 0, 0, "can write"},
-		{"open to the group of root", 0o755, 0o664, 0, 0, ""},
-		{"in an open folder", 0o777, 0o644, 0, 0, "can write"},
-		{"in a folder like /tmp", os.ModeSticky | 0o777, 0o644, 0, 0, ""},
+		{"owned by root", 0o755, 0o644, 0, 0, ""},
+		{"owned by the trusted user", 0o755, 0o644, unprivilegedID, unprivilegedID, ""},
+		{"owned by another user", 0o755, 0o644, unprivilegedID, 0, "owned by UID 65534"},
+		{"world-writable", 0o755, 0o646, 0, 0, "is writable by"},
+		{"writable by group root", 0o755, 0o664, 0, 0, ""},
+		{"in a world-writable directory", 0o777, 0o644, 0, 0, "is writable by"},
+		{"in a directory like /tmp", os.ModeSticky | 0o777, 0o644, 0, 0, ""},
 	} {
 		_ = os.Remove(path)
 		for _, err := range []error{os.WriteFile(path, nil, 0o600), os.Chmod(path, c.file), os.Chown(path, c.owner, 0), os.Chmod(filepath.Dir(path), c.dir)} {

@@ -90,9 +90,9 @@ func checkOwner(path string, fi fs.FileInfo, uid int) error {
 	writable := fi.Mode().Perm()&0o002 != 0 || fi.Mode().Perm()&0o020 != 0 && st.Gid != 0
 	switch {
 	case st.Uid != 0 && int(st.Uid) != uid:
-		return fmt.Errorf("%s belongs to user %d, who could make it do anything: chown root", path, st.Uid)
+		return fmt.Errorf("%s is owned by UID %d, which is not trusted; run chown root on it", path, st.Uid)
 	case writable && fi.Mode()&fs.ModeSymlink == 0 && !(fi.IsDir() && fi.Mode()&fs.ModeSticky != 0):
-		return fmt.Errorf("others than its owner can write to %s: chmod go-w", path)
+		return fmt.Errorf("%s is writable by users other than its owner; run chmod go-w on it", path)
 	}
 	return nil
 }

@@ -82,7 +82,7 @@ func (r *Resolver) queryServer(total context.Context, q question, s netip.AddrPo
 		case e != nil && e.Kind != TooLarge:
 			return Answer{}, &Error{Kind: Truncated, Err: errors.New(e.Redacted())}
 		case e == nil && m.Truncated:
-			return Answer{}, &Error{Kind: Truncated, Err: errors.New("the answer over TCP was cut too")}
+			return Answer{}, &Error{Kind: Truncated, Err: errors.New("the TCP response was also truncated")}
 		}
 	}
 	if e != nil {
@@ -157,7 +157,7 @@ func exchangeTCP(conn net.Conn, out []byte, m *dns.Msg) (*dns.Msg, *Error) {
 	}
 	n := int(binary.BigEndian.Uint16(size[:]))
 	if n > maxTCPSize {
-		return nil, &Error{Kind: TooLarge, Err: fmt.Errorf("%d octets", n)}
+		return nil, &Error{Kind: TooLarge, Err: fmt.Errorf("%d bytes", n)}
 	}
 	buf := make([]byte, n)
 	if _, err := io.ReadFull(conn, buf); err != nil {

@@ -101,10 +101,10 @@ const (
 )
 
 var kindMessages = [...]string{
-	Timeout: "no answer in time", Network: "the server cannot be reached", ServFail: "SERVFAIL", Refused: "REFUSED", Rcode: "the server reports an error",
-	Truncated: "the answer was cut and TCP failed", Mismatch: "only answers to another question came (forged?)", Malformed: "the answer cannot be read",
-	TooLarge: "the answer is too large", BadCNAMEChain: "CNAME chain without end", Lame: "the server does not recurse (it gave a referral)",
-	BadName: "no domain name", Stopped: "not waited for", NoServer: "no DNS server is known",
+	Timeout: "query timed out", Network: "server unreachable", ServFail: "SERVFAIL", Refused: "REFUSED", Rcode: "server returned an error",
+	Truncated: "response truncated and TCP retry failed", Mismatch: "response does not match the query (possibly spoofed)", Malformed: "malformed response",
+	TooLarge: "response too large", BadCNAMEChain: "CNAME chain loops or is too long", Lame: "server is not recursive (returned a referral)",
+	BadName: "invalid domain name", Stopped: "query canceled", NoServer: "no DNS server configured",
 }
 
 func (k Kind) String() string {
@@ -136,7 +136,7 @@ func (e *Error) Redacted() string {
 }
 
 func (e *Error) Error() string {
-	return fmt.Sprintf("look up %s %q: %s", dns.Type(e.Type), e.Name, e.Redacted())
+	return fmt.Sprintf("cannot look up %s %q: %s", dns.Type(e.Type), e.Name, e.Redacted())
 }
 
 func (e *Error) Unwrap() error { return e.Err }
@@ -148,11 +148,11 @@ func (e *Error) Temporary() bool { return e.Kind != BadName }
 func (e *Error) HintText() string {
 	switch e.Kind {
 	case Timeout, Network, NoServer:
-		return "is the server in dns.resolvers (or /etc/resolv.conf) running and reachable?"
+		return "check that the resolver in dns.resolvers (or /etc/resolv.conf) is running and reachable"
 	case Refused, Lame:
-		return "the server must answer recursive queries from this host (allow-recursion, access-control)"
+		return "allow recursive queries from this host on the resolver (allow-recursion, access-control)"
 	case Truncated:
-		return "TCP port 53 to the server must be open"
+		return "open TCP port 53 to the resolver"
 	}
 	return ""
 }
@@ -226,11 +226,11 @@ func New(o Options) (*Resolver, error) {
 		o.Now = time.Now
 	}
 	if len(o.Servers) > maxServers {
-		return nil, fmt.Errorf("%d DNS servers are too many: at most %d", len(o.Servers), maxServers)
+		return nil, fmt.Errorf("too many DNS servers: %d (maximum %d)", len(o.Servers), maxServers)
 	}
 	for _, s := range o.Servers {
 		if !s.IsValid() || s.Port() == 0 || s.Addr().IsUnspecified() {
-			return nil, fmt.Errorf("DNS server %s: not an address with a port", s)
+			return nil, fmt.Errorf("invalid DNS server %s: expected an IP address and port", s)
 		}
 	}
 	r := &Resolver{opts: o, slots: make(chan struct{}, o.Concurrency), inflight: map[question]*inflightQuery{}, cache: newCache(o.CacheBytes), lastResponse: o.Now()}

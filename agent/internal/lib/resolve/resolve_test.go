@@ -202,7 +202,7 @@ func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
 			b, _ := m.Pack()
 			_, _ = w.Write(b[:len(b)-3])
 		}), Malformed, true},
-		{"cut, and nothing over TCP", reply(func(w dns.ResponseWriter, m *dns.Msg) {
+		{"truncated, and no TCP response", reply(func(w dns.ResponseWriter, m *dns.Msg) {
 			if w.LocalAddr().Network() == "tcp" {
 				w.Close()
 				return
@@ -210,7 +210,7 @@ func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
 			m.Truncated, m.Answer = true, nil
 			send(w, m)
 		}), Truncated, false},
-		{"cut over TCP too", reply(func(w dns.ResponseWriter, m *dns.Msg) { m.Truncated, m.Answer = true, nil; send(w, m) }), Truncated, false},
+		{"also truncated over TCP", reply(func(w dns.ResponseWriter, m *dns.Msg) { m.Truncated, m.Answer = true, nil; send(w, m) }), Truncated, false},
 		{"another id over TCP", reply(func(w dns.ResponseWriter, m *dns.Msg) {
 			if w.LocalAddr().Network() == "tcp" {
 				m.Id++

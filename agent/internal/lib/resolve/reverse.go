@@ -115,7 +115,7 @@ func (r *Resolver) FCrDNS(ctx context.Context, a netip.Addr) Names {
 	case n.Err != nil:
 		n.State, n.TTL = StateTemporary, r.opts.MinTTL
 	case all > len(claimed):
-		n.State, n.Err = StateTemporary, errors.New("it claims more names than are looked at")
+		n.State, n.Err = StateTemporary, errors.New("too many PTR records to verify")
 	default:
 		n.State = StateMismatch
 	}

@@ -171,7 +171,7 @@ func ReadConf(path string) ([]netip.AddrPort, error) {
 		return nil, err
 	}
 	if len(text) > maxConfSize {
-		return nil, fmt.Errorf("%s has more than %d bytes", path, maxConfSize)
+		return nil, fmt.Errorf("%s is larger than %d bytes", path, maxConfSize)
 	}
 	conf, err := dns.ClientConfigFromReader(bytes.NewReader(text))
 	if err != nil {

@@ -40,7 +40,7 @@ func (s DistinctCounter) MarshalText() ([]byte, error) {
 func (s *DistinctCounter) UnmarshalText(text []byte) error {
 	b, err := base64.StdEncoding.AppendDecode(nil, text)
 	if err != nil || len(b) != 8*len(s) {
-		return errors.New("this is no set of hashes")
+		return errors.New("invalid encoding of a distinct counter")
 	}
 	for i := range s {
 		s[i] = binary.BigEndian.Uint64(b[8*i:])
