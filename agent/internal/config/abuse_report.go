@@ -45,10 +45,10 @@ func (c *checker) checkReport(f *rawConfig) {
 		}
 		r.Name, r.Signature = strings.TrimSpace(f.Report.Name), strings.TrimSpace(f.Report.Signature)
 		if len(r.Name) > maxSenderNameLength || strings.ContainsFunc(r.Name, unicode.IsControl) {
-			c.errorf("$.report.name", "the name of your company or of its abuse desk", "it is longer than %d bytes, or has control characters", maxSenderNameLength)
+			c.errorf("$.report.name", "use the name of your organization or its abuse desk", "the name is longer than %d bytes or contains control characters", maxSenderNameLength)
 		}
 		if len(r.Signature) > maxSignatureLength {
-			c.errorf("$.report.signature", "a few lines say how to reach you", "it is longer than %d bytes", maxSignatureLength)
+			c.errorf("$.report.signature", "shorten it to a few lines of contact details", "the signature is longer than %d bytes", maxSignatureLength)
 		}
 	}
 	if r.From == "" && isMailAddress(c.cfg.TellBlocked.Contact) {
@@ -60,8 +60,8 @@ func (c *checker) checkReport(f *rawConfig) {
 	c.cfg.AbuseIPDB = AbuseIPDB(*f.AbuseIPDB)
 	switch key := f.AbuseIPDB.KeyFile; {
 	case key == "":
-		c.errorf("$.abuseipdb", "key_file: /etc/mxshield/abuseipdb.key names a file with your key", "there is no key")
+		c.errorf("$.abuseipdb", "set key_file to a file that contains your API key, such as /etc/mxshield/abuseipdb.key", "key_file is missing")
 	case !filepath.IsAbs(key):
-		c.errorf("$.abuseipdb.key_file", "give the whole path of a file; the key itself does not stand here", "this is no path") // the error omits the value, which may be the API key itself
+		c.errorf("$.abuseipdb.key_file", "use the absolute path of a file that contains the API key, not the key itself", "not an absolute path") // the error omits the value, which may be the API key itself
 	}
 }

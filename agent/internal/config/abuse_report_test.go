@@ -21,11 +21,11 @@ func TestParseAbuseReportSettings(t *testing.T) {
 		t.Errorf("%v %+v", err, c)
 	}
 	for src, want := range map[string]string{
-		`report: {from: "a@example.org\r\nBcc: b@example.org"}`:  "is no mail address",
-		`report: {from: a@example.org, name: "x\r\nBcc: y"}`:     "has control characters",
+		`report: {from: "a@example.org\r\nBcc: b@example.org"}`:  "invalid email address",
+		`report: {from: a@example.org, name: "x\r\nBcc: y"}`:     "contains control characters",
 		"report: {signature: " + strings.Repeat("x", 1001) + "}": "is longer than",
-		"abuseipdb: {report: true}":                              "there is no key",
-		"abuseipdb: {key_file: KEY}":                             "this is no path",
+		"abuseipdb: {report: true}":                              "key_file is missing",
+		"abuseipdb: {key_file: KEY}":                             "not an absolute path",
 	} {
 		if _, err := Parse("f", []byte(src+"\n")); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "KEY") {
 			t.Errorf("%.100s: %v", src, err)

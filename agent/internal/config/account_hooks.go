@@ -6,7 +6,7 @@ import "path/filepath"
 func (c *checker) checkAccountHooks(lock, unlock string) {
 	for key, path := range map[string]string{"account_hook": lock, "unlock_hook": unlock} {
 		if path != "" && !filepath.IsAbs(path) {
-			c.errorf("$."+key, "give the whole path of a program; it gets its arguments from the agent", "%.100q is no path", path)
+			c.errorf("$."+key, hookPathHint, "%.100q is not an absolute path", path)
 		}
 	}
 	c.cfg.AccountHook, c.cfg.UnlockHook = lock, unlock

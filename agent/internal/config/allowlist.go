@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
@@ -19,15 +20,19 @@ func (c *checker) checkAllow(f *rawConfig) {
 	cfg.DNSAllows = nil
 	for i, a := range f.Allow {
 		at := fmt.Sprintf("$.allow[%d]", i)
+		if words := strings.Fields(a); len(words) > 1 && isAllowEntry(words[0]) { // as in fail2ban's ignoreip
+			c.errorf(at, "separate the entries with commas, as in allow: [192.0.2.0/24, 198.51.100.7]", "%.80q contains spaces", a)
+			continue
+		}
 		if dnsallow.HasRulePrefix(a) {
 			snd, err := dnsallow.Parse(a)
 			switch {
 			case err != nil:
-				c.errorf(at, "for example spf:example.org (the ranges of its SPF record), domain:example.org (hosts whose names lie under it) or host:mx.example.org (its addresses)", "%v", err)
+				c.errorf(at, "use spf:example.org (the networks in its SPF record), domain:example.org (clients with a verified hostname in that domain) or host:mx.example.org (its IP addresses)", "%v", err)
 			case slices.Contains(cfg.DNSAllows, snd):
-				c.errorf(at, "take one out", "%s stands there twice", snd.Rule)
+				c.errorf(at, duplicateHint, "duplicate entry %s", snd.Rule)
 			case len(cfg.DNSAllows) >= maxDNSAllows:
-				c.errorf(at, "list ranges instead of names", "more than %d names", maxDNSAllows)
+				c.errorf(at, "replace some of them with CIDR ranges", "too many DNS-based allowlist entries (maximum %d)", maxDNSAllows)
 			default:
 				cfg.DNSAllows = append(cfg.DNSAllows, snd)
 			}
@@ -35,11 +40,11 @@ func (c *checker) checkAllow(f *rawConfig) {
 		}
 		p, err := block.ParsePrefix(a)
 		if err != nil {
-			c.errorf(at, "an address or CIDR such as 192.0.2.0/24, spf:NAME, domain:NAME or host:NAME", "%v", err)
+			c.errorf(at, "use an IP address, a CIDR range such as 192.0.2.0/24, spf:NAME, domain:NAME or host:NAME", "%v", err)
 			continue
 		}
 		if min := minAllowBits(p); p.Bits() < min {
-			c.errorf(at, "allow the networks you mean, one by one", "%s is wider than /%d", p, min)
+			c.errorf(at, "list the networks individually", "%s is wider than /%d", p, min)
 			continue
 		}
 		cfg.Allow = append(cfg.Allow, Allow{p, c.doc.lineForPath(at)})
@@ -47,6 +52,14 @@ func (c *checker) checkAllow(f *rawConfig) {
 	if f.BigSenders == nil || *f.BigSenders {
 		cfg.DNSAllows = withBuiltinAllows(cfg.DNSAllows)
 	}
+}
+
+// isAllowEntry reports whether s looks like an IP address, a CIDR range or a DNS-based allowlist entry.
+func isAllowEntry(s string) bool {
+	addr, _, _ := strings.Cut(s, "/")
+	_, addrErr := netip.ParseAddr(addr)
+	_, ruleErr := dnsallow.Parse(s)
+	return addrErr == nil || ruleErr == nil
 }
 
 // withBuiltinAllows appends the built-in allowlist entries that list does not already contain.

@@ -11,7 +11,7 @@ func (d *DNS) BeforeAcceptThreshold(threshold float64) float64 {
 	return threshold
 }
 
-const beforeAcceptHint = "true, or the points from which on a listing refuses a source, such as 60; false is the default"
+const beforeAcceptHint = "use true, false (the default), or the DNSBL score at which a client is blocked, such as 60"
 
 // checkBeforeAccept validates dns.before_accept, which is true, false or a number of points.
 func (c *checker) checkBeforeAccept(v any) {
@@ -24,13 +24,13 @@ func (c *checker) checkBeforeAccept(v any) {
 	case isNumber && n >= 1 && n <= dnslist.MaxPoints:
 		d.BeforeAccept, d.BeforeAcceptPoints = true, n
 	default:
-		c.errorf("$.dns.before_accept", beforeAcceptHint, "%s is neither true, false, nor points from 1 to %d", describeValue(v), dnslist.MaxPoints)
+		c.errorf("$.dns.before_accept", beforeAcceptHint, "expected true, false or a score from 1 to %d, got %s", dnslist.MaxPoints, describeValue(v))
 		return
 	}
 	switch maxPoints, need := dnslist.MaxTotalPoints(d.Lists), d.BeforeAcceptThreshold(c.cfg.Block.Threshold); {
 	case len(d.Lists) == 0:
-		c.errorf("$.dns.before_accept", "name lists, or take the key out", "there is no list to ask: dns.lists is empty")
+		c.errorf("$.dns.before_accept", "add DNSBLs to dns.lists, or remove before_accept", "no DNSBL to query: dns.lists is empty")
 	case maxPoints < need:
-		c.errorf("$.dns.before_accept", "add lists, give codes more points, or say before_accept: 60", "all lists together give a source %g points at most, and %g are needed to refuse it", maxPoints, need)
+		c.errorf("$.dns.before_accept", "add DNSBLs, give their return codes more points, or set a lower score such as before_accept: 60", "the DNSBLs add up to a score of at most %g, but blocking a client requires %g", maxPoints, need)
 	}
 }

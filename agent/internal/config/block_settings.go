@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -24,9 +26,9 @@ func (c *checker) checkBlock(f *rawConfig) {
 		d, err := block.ParseDuration(val)
 		switch {
 		case err != nil:
-			c.errorf("$.block."+key, "for example 90m, 72h or 3d", "%v", err)
+			c.errorf("$.block."+key, "use a duration such as 90m, 72h or 3d", "%v", err)
 		case d < min || d > max:
-			c.errorf("$.block."+key, fmt.Sprintf("%s to %s", min, max), "%s is out of range", val)
+			c.errorf("$.block."+key, fmt.Sprintf("use a duration from %s to %s", hint.Duration(min), hint.Duration(max)), "%s is out of range", val)
 		default:
 			*to = d
 		}
@@ -36,20 +38,20 @@ func (c *checker) checkBlock(f *rawConfig) {
 	dur("half_life", f.Block.HalfLife, &b.HalfLife, time.Minute, 7*24*time.Hour)
 	if b.MaxDuration < b.Duration {
 		if f.Block.Max != "" {
-			c.errorf("$.block.max", "max is where the doubling for repeat offenders stops", "%s is less than for, %s", b.MaxDuration, b.Duration)
+			c.errorf("$.block.max", "raise block.max, the longest block for repeat offenders, or lower block.for", "%s is shorter than block.for (%s)", f.Block.Max, cmp.Or(f.Block.For, hint.Duration(b.Duration)))
 		} else {
 			b.MaxDuration = b.Duration
 		}
 	}
 	if t := f.Block.Threshold; t != nil {
 		if math.IsNaN(*t) || *t < 1 || *t > 1e6 {
-			c.errorf("$.block.threshold", "1 to 1000000; the default is 100", "%v is out of range", *t)
+			c.errorf("$.block.threshold", "use a number from 1 to 1000000; the default is 100", "%s is out of range", describeValue(*t))
 		}
 		b.Threshold = *t
 	}
 	if n := f.Block.IPv6Prefix; n != nil {
 		if *n != 64 && *n != 56 && *n != 48 {
-			c.errorf("$.block.ipv6_prefix", "64, 56 or 48", "%d is out of range", *n)
+			c.errorf("$.block.ipv6_prefix", "use 64, 56 or 48", "%d is out of range", *n)
 		}
 		b.IPv6Prefix = *n
 	}
@@ -66,11 +68,11 @@ func (c *checker) checkWeights(list map[string]float64) {
 		rule := !ok && slices.Contains(score.RuleNames(), name)
 		switch at := "$.weights." + name; {
 		case !ok && !rule:
-			c.errorf("$.weights", "kinds: "+strings.Join(weightNames(), ", ")+"; rules: "+strings.Join(score.RuleNames(), ", "), "%q is neither a kind of event nor a rule of the score", name)
+			c.errorf("$.weights", "use an event kind ("+strings.Join(weightNames(), ", ")+") or a rule ("+strings.Join(score.RuleNames(), ", ")+")", "unknown event kind or rule %q", name)
 		case !rule && !hasWeight(k):
-			c.errorf(at, "it is no offence", "%s has no weight", name)
+			c.errorf(at, "remove the entry", "events of kind %s have no weight", name)
 		case math.IsNaN(w) || w < 0 || w > 10000:
-			c.errorf(at, "0 to 10000; 0 ignores the kind", "%v is out of range", w)
+			c.errorf(at, "use a number from 0 to 10000; 0 disables the event kind or rule", "%s is out of range", describeValue(w))
 		case rule:
 			if cfg.RulePoints == nil {
 				cfg.RulePoints = map[string]float64{}
@@ -89,7 +91,7 @@ func (c *checker) checkTraps(list []string) {
 			cfg.Traps = new(maillog.Traps)
 		}
 		if err := cfg.Traps.Add(s); err != nil {
-			c.errorf(fmt.Sprintf("$.traps[%d]", i), "a recipient such as honeypot@example.org or honeypot-*@example.org, or a whole domain such as \"@old.example.org\"", "%v", err)
+			c.errorf(fmt.Sprintf("$.traps[%d]", i), "use an email address such as honeypot@example.org or honeypot-*@example.org, or a whole domain such as \"@old.example.org\"", "%v", err)
 		}
 	}
 }

@@ -13,14 +13,14 @@ func (c *checker) checkBlockedPage(s string) {
 	if s == "" {
 		return
 	}
-	const example = "for example https://mx.example.org/blocked/"
+	const example = "use a URL such as https://mx.example.org/blocked/"
 	u, err := url.Parse(s)
 	odd := strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`<>"'`, r) })
 	switch {
 	case err != nil || odd || u.Host == "" || u.Scheme != "https" && u.Scheme != "http" || u.User != nil || u.RawQuery+u.Fragment != "":
-		c.errorf("$.blocked_page", example, "%.80q is no address of a web page", s)
+		c.errorf("$.blocked_page", example, "invalid URL %.80q", s)
 	case len(s) > maxPageURLLength:
-		c.errorf("$.blocked_page", example, "%d characters are too many: at most %d, because the URL stands in an answer of SMTP", len(s), maxPageURLLength)
+		c.errorf("$.blocked_page", example, "the URL is too long for an SMTP reply: %d characters (maximum %d)", len(s), maxPageURLLength)
 	default:
 		c.cfg.BlockedPage = strings.TrimSuffix(s, "/") + "/"
 	}

@@ -57,7 +57,7 @@ func (c *checker) checkCluster(f *rawCluster) {
 		addHinted("$.cluster.bind", err)
 		loopback = bind.Addr().IsLoopback()
 		if err == nil && bind.Port() == 0 {
-			c.errorf("$.cluster.bind", fmt.Sprintf("the usual one is %d, the same on every host", gossip.DefaultPort), "port 0 is no port that peers could know")
+			c.errorf("$.cluster.bind", fmt.Sprintf("use the same fixed port on every node; the default is %d", gossip.DefaultPort), "port 0 is not allowed, because peers need a fixed port")
 		}
 	}
 	if cl.Advertise != "" {
@@ -66,21 +66,21 @@ func (c *checker) checkCluster(f *rawCluster) {
 	}
 	switch {
 	case cl.KeyFile == "" && !loopback:
-		c.errorf("$.cluster", "copy the key file from a host that is already in the cluster (on the first host, create it with `mxshieldctl cluster key new /etc/mxshield/cluster.key`), and name it here; without a key only a loopback address may be bound", "key_file is missing")
+		c.errorf("$.cluster", "copy the key file from an existing node (on the first node, run `mxshieldctl cluster key new /etc/mxshield/cluster.key`) and set key_file to its path; without a key, bind must be a loopback address", "key_file is missing")
 	case cl.KeyFile != "" && !filepath.IsAbs(cl.KeyFile):
-		c.errorf("$.cluster.key_file", "give the whole path", "%q is not absolute", cl.KeyFile)
+		c.errorf("$.cluster.key_file", absolutePathHint, "%q is not an absolute path", cl.KeyFile)
 	case cl.KeyFile != "":
 		cl.KeyFile = filepath.Clean(cl.KeyFile)
 	}
 	if len(cl.Peers) > maxPeers {
-		c.errorf("$.cluster.peers", "a few that are always there are enough: hosts tell each other of the rest", "%d peers are too many: at most %d", len(cl.Peers), maxPeers)
+		c.errorf("$.cluster.peers", "list only a few stable peers; the other nodes are discovered automatically", "too many peers: %d (maximum %d)", len(cl.Peers), maxPeers)
 		return
 	}
 	for i, p := range cl.Peers {
 		at := fmt.Sprintf("$.cluster.peers[%d]", i)
 		addHinted(at, gossip.CheckPeer(p))
 		if slices.Contains(cl.Peers[:i], p) {
-			c.errorf(at, "take one out", "%.100q stands there twice", p)
+			c.errorf(at, duplicateHint, "duplicate peer %.100q", p)
 		}
 	}
 	c.cfg.Cluster = cl

@@ -37,7 +37,7 @@ func TestParseClusterSection(t *testing.T) {
 		{"cluster: {advertise: mx1.example.org, " + k + "}", "no address"},
 		{"cluster: {advertise: 0.0.0.0, " + k + "}", "no address"},
 		{"cluster: {peers: [\"a b\"], " + k + "}", "no peer"},
-		{"cluster: {peers: [a, a], " + k + "}", "twice"},
+		{"cluster: {peers: [a, a], " + k + "}", "duplicate peer"},
 		{"cluster: {peers: [" + strings.Repeat("a,", 201) + "], " + k + "}", "too many"},
 		{"cluster: {peer: [a]}", "peer"},
 		{"cluster: mx1", ""},

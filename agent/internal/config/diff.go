@@ -1,6 +1,9 @@
 package config
 
-import "reflect"
+import (
+	"reflect"
+	"slices"
+)
 
 // ChangedKeys returns the config keys whose values differ between c and o.
 func (c *Config) ChangedKeys(o *Config) (keys []string) {
@@ -18,7 +21,7 @@ func (c *Config) ChangedKeys(o *Config) (keys []string) {
 		{"weights", [2]any{c.Weights, c.RulePoints}, [2]any{o.Weights, o.RulePoints}},
 		{"traps", c.Traps, o.Traps},
 		{"allow", prefixStrings(c.Allow), prefixStrings(o.Allow)}, // ignore line numbers
-		{"allow (spf:, domain:, host:)", c.DNSAllows, o.DNSAllows},
+		{"allow (DNS-based entries or big_senders)", c.DNSAllows, o.DNSAllows},
 		{"dns.lists", [2]any{c.DNS.Lists, c.DNS.DetectLists}, [2]any{o.DNS.Lists, o.DNS.DetectLists}},
 		{"dns.before_accept", [2]any{c.DNS.BeforeAccept, c.DNS.BeforeAcceptPoints}, [2]any{o.DNS.BeforeAccept, o.DNS.BeforeAcceptPoints}},
 		{"dns.resolvers", c.DNS.Resolvers, o.DNS.Resolvers},
@@ -27,7 +30,8 @@ func (c *Config) ChangedKeys(o *Config) (keys []string) {
 		{"dns.own_hook", c.DNS.OwnHook, o.DNS.OwnHook},
 		{"own_domains", c.OwnDomains, o.OwnDomains},
 		{"limits", c.Limits, o.Limits},
-		{"tell_blocked", c.TellBlocked, o.TellBlocked},
+		{"tell_blocked", c.TellBlocked.Enabled, o.TellBlocked.Enabled},
+		{"contact", c.TellBlocked.Contact, o.TellBlocked.Contact},
 		{"cluster", c.Cluster, o.Cluster},
 		{"metrics", c.Metrics, o.Metrics},
 		{"notify", c.Notify, o.Notify},
@@ -49,6 +53,27 @@ func (c *Config) ChangedKeys(o *Config) (keys []string) {
 		}
 	}
 	return keys
+}
+
+// Reloaded returns a copy of the running config c in which the settings that a reload can change are taken from cfg.
+// It is the only definition of what a reload applies: messages and the manual are derived from it.
+func (c *Config) Reloaded(cfg *Config) *Config {
+	next := *c
+	next.Allow, next.DNSAllows, next.Traps, next.OwnDomains = cfg.Allow, cfg.DNSAllows, cfg.Traps, cfg.OwnDomains
+	next.Limits, next.DryRun, next.Feeds, next.Formats = cfg.Limits, cfg.DryRun, cfg.Feeds, cfg.Formats
+	next.DNS.Lists, next.DNS.DetectLists = cfg.DNS.Lists, cfg.DNS.DetectLists
+	if cfg.DNS.BeforeAccept == c.DNS.BeforeAccept {
+		next.DNS.BeforeAcceptPoints = cfg.DNS.BeforeAcceptPoints
+	}
+	return &next
+}
+
+// SplitChanges divides the keys that differ between the running config c and cfg into those that a reload applies and
+// those that need a restart.
+func (c *Config) SplitChanges(cfg *Config) (reload, restart []string) {
+	restart = c.Reloaded(cfg).ChangedKeys(cfg)
+	reload = slices.DeleteFunc(c.ChangedKeys(cfg), func(key string) bool { return slices.Contains(restart, key) })
+	return reload, restart
 }
 
 func prefixStrings(list []Allow) (out []string) {

@@ -64,7 +64,7 @@ func (c *checker) checkDNS(f *rawDNS) {
 	}
 	d := &c.cfg.DNS
 	if len(f.Resolvers) > maxResolvers {
-		c.errorf("$.dns.resolvers", "two or three are enough", "%d resolvers are too many: at most %d", len(f.Resolvers), maxResolvers)
+		c.errorf("$.dns.resolvers", "list only two or three resolvers", "too many resolvers: %d (maximum %d)", len(f.Resolvers), maxResolvers)
 		return
 	}
 	for i, s := range f.Resolvers {
@@ -75,15 +75,15 @@ func (c *checker) checkDNS(f *rawDNS) {
 		}
 		switch {
 		case err != nil || r.Port() == 0 || r.Addr().IsUnspecified() || r.Addr().IsMulticast():
-			c.errorf(at, "an address such as 127.0.0.1 or [::1]:5353", "%.80q is no address of a server", s)
+			c.errorf(at, "use an IP address with an optional port, such as 127.0.0.1 or [::1]:5353", "invalid resolver address %.80q", s)
 		case slices.Contains(d.Resolvers, r):
-			c.errorf(at, "take one out", "%s stands there twice", r)
+			c.errorf(at, duplicateHint, "duplicate resolver %s", r)
 		default:
 			d.Resolvers = append(d.Resolvers, r)
 		}
 	}
 	if len(f.Lists) > maxDNSBLs {
-		c.errorf("$.dns.lists", "a handful of good ones does", "%d lists are too many: at most %d", len(f.Lists), maxDNSBLs)
+		c.errorf("$.dns.lists", "keep only a few reliable DNSBLs", "too many DNSBLs: %d (maximum %d)", len(f.Lists), maxDNSBLs)
 		return
 	}
 	d.DetectLists = f.Lists == nil
@@ -97,13 +97,13 @@ func (c *checker) checkDNS(f *rawDNS) {
 		case map[string]any:
 			l, ok = c.parseDNSBLMapping(at, v)
 		default:
-			c.errorf(at, dnsblHint, "is neither a text nor a mapping")
+			c.errorf(at, dnsblHint, "expected a string or a mapping")
 		}
 		if !ok {
 			continue
 		}
 		if other := slices.IndexFunc(d.Lists, func(o dnslist.List) bool { return o.Zone == l.Zone }); other >= 0 {
-			c.errorf(at, "put all its codes into one item", "%s stands there twice", l.Name)
+			c.errorf(at, "put all of its return codes in one entry", "duplicate DNSBL %s", l.Name)
 			continue
 		}
 		d.Lists = append(d.Lists, l)
@@ -113,7 +113,7 @@ func (c *checker) checkDNS(f *rawDNS) {
 			for i, o := range d.Lists {
 				part, _, _ := strings.Cut(o.Zone, ".")
 				if o.Zone != l.Zone && strings.Contains(o.Zone, "spamhaus.") && slices.Contains([]string{"zen", "sbl", "xbl", "pbl", "css", "sbl-xbl"}, part) {
-					c.errorf(fmt.Sprintf("$.dns.lists[%d]", i), "take it out", "%s is part of %s: a source would count twice", o.Name, l.Name)
+					c.errorf(fmt.Sprintf("$.dns.lists[%d]", i), "remove this entry", "%s is included in %s, so a listed client would be scored twice", o.Name, l.Name)
 				}
 			}
 			break
@@ -132,27 +132,27 @@ func (c *checker) checkOwnAddresses(f *rawDNS) {
 		p, err := block.ParsePrefix(s)
 		switch a := p.Addr(); {
 		case err != nil:
-			c.errorf(at, "an address or CIDR of your own such as 198.51.100.25", "%v", err)
+			c.errorf(at, "use one of your own IP addresses or CIDR ranges, such as 198.51.100.25", "%v", err)
 		case !a.IsGlobalUnicast() || a.IsPrivate() && !c.cfg.Block.IncludePrivate:
-			c.errorf(at, "an address from which mail goes out to the internet", "%s is on no list: it is not an address of the internet", p)
+			c.errorf(at, "use the public IP addresses from which you send mail", "%s is not a public IP address, so no DNSBL can list it", p)
 		case slices.ContainsFunc(d.OwnPrefixes, p.Overlaps):
-			c.errorf(at, "take one out", "%s stands there twice", p)
+			c.errorf(at, "remove one of the two entries", "%s overlaps an earlier entry", p)
 		default:
 			d.OwnPrefixes = append(d.OwnPrefixes, p)
 		}
 	}
 	if _, err := OwnAddresses(d.OwnPrefixes); err != nil {
-		c.errorf("$.dns.own", "name the networks from which mail goes out", "%v", err)
+		c.errorf("$.dns.own", "list only the networks from which you send mail", "%v", err)
 	}
 	if len(f.Own) > 0 && len(f.Lists) == 0 {
-		c.errorf("$.dns.own", "name the lists under dns.lists", "there are no lists to look them up on")
+		c.errorf("$.dns.own", "add DNSBLs to dns.lists", "no DNSBL to query: dns.lists is empty")
 	}
 	if h := f.OwnHook; h != "" {
 		switch {
 		case !filepath.IsAbs(h):
-			c.errorf("$.dns.own_hook", "give the whole path of a program; it gets its arguments from the agent", "%.100q is no path", h)
+			c.errorf("$.dns.own_hook", hookPathHint, "%.100q is not an absolute path", h)
 		case len(f.Own) == 0:
-			c.errorf("$.dns.own_hook", "name the addresses under dns.own", "there are no own addresses to tell it of")
+			c.errorf("$.dns.own_hook", "add your own IP addresses to dns.own", "the hook would never run: dns.own is empty")
 		}
 		d.OwnHook = h
 	}
@@ -175,22 +175,22 @@ func (c *checker) checkPublish(f *rawDNS) {
 		}
 	}
 	if err := dnszone.CheckName(p.Zone); err != nil && (p.Zone != "" || p.KnownSendersZone == "") {
-		c.errorf(at, "zone: bl.example.org, a name below a domain of yours", "zone: %v", err)
+		c.errorf(at, "set zone to a subdomain of one of your domains, such as bl.example.org", "zone: %v", err)
 	}
 	if err := dnszone.CheckName(p.KnownSendersZone); err != nil && p.KnownSendersZone != "" {
-		c.errorf(at+".known", "known: known.example.org, a name below a domain of yours", "%v", err)
+		c.errorf(at+".known", "use a subdomain of one of your domains, such as known.example.org", "%v", err)
 	}
 	if isSubdomain := func(a, b string) bool { return strings.HasSuffix("."+a, "."+b) }; p.Zone != "" && p.KnownSendersZone != "" && (isSubdomain(p.Zone, p.KnownSendersZone) || isSubdomain(p.KnownSendersZone, p.Zone)) {
-		c.errorf(at+".known", "for example bl.example.org and known.example.org", "%s and %s lie in one another", p.KnownSendersZone, p.Zone)
+		c.errorf(at+".known", "use separate zones, such as bl.example.org and known.example.org", "the zones %s and %s overlap", p.KnownSendersZone, p.Zone)
 	}
 	if len(f.Publish.Clients) > maxPublishClients {
-		c.errorf(at+".clients", "name networks instead of addresses", "%d are too many: at most %d", len(f.Publish.Clients), maxPublishClients)
+		c.errorf(at+".clients", "use CIDR ranges instead of single IP addresses", "too many entries: %d (maximum %d)", len(f.Publish.Clients), maxPublishClients)
 		return
 	}
 	for i, s := range f.Publish.Clients {
 		n, err := block.ParsePrefix(s)
 		if err != nil {
-			c.errorf(fmt.Sprintf("%s.clients[%d]", at, i), "an address or CIDR such as 192.0.2.0/24", "%v", err)
+			c.errorf(fmt.Sprintf("%s.clients[%d]", at, i), "use an IP address or a CIDR range such as 192.0.2.0/24", "%v", err)
 			continue
 		}
 		min := 8
@@ -198,17 +198,17 @@ func (c *checker) checkPublish(f *rawDNS) {
 			min = 32
 		}
 		if n.Bits() < min {
-			c.errorf(fmt.Sprintf("%s.clients[%d]", at, i), "name the networks of your own hosts: whoever asks learns whom you block", "%s is wider than /%d", n, min)
+			c.errorf(fmt.Sprintf("%s.clients[%d]", at, i), "list only your own networks, because queries reveal which clients you block", "%s is wider than /%d", n, min)
 			continue
 		}
 		p.Clients = append(p.Clients, n)
 	}
 	if !p.Listen.Addr().IsLoopback() && len(p.Clients) == 0 {
-		c.errorf(at, "clients: [192.0.2.0/24], the networks that may ask; or listen on 127.0.0.1", "%s is no loopback address, and nobody is named who may ask there", p.Listen)
+		c.errorf(at, "set clients to the networks that may query the zone, such as [192.0.2.0/24], or listen on 127.0.0.1", "clients is required because %s is not a loopback address", p.Listen)
 	}
 	for i, l := range c.cfg.DNS.Lists {
 		if l.Zone == p.Zone || l.Zone == p.KnownSendersZone {
-			c.errorf(fmt.Sprintf("$.dns.lists[%d]", i), "take it out: a block would confirm itself", "%s is the zone that dns.publish serves", l.Name)
+			c.errorf(fmt.Sprintf("$.dns.lists[%d]", i), "remove this entry; otherwise every block would confirm itself", "%s is the zone that dns.publish serves", l.Name)
 		}
 	}
 	c.cfg.DNS.Publish = p
@@ -216,7 +216,7 @@ func (c *checker) checkPublish(f *rawDNS) {
 
 func normalizeZone(s string) string { return strings.ToLower(strings.TrimSuffix(s, ".")) }
 
-const dnsblHint = `for example {zone: zen.spamhaus.org}, {zone: bl.example.net, codes: {"127.0.0.2": 60}} or "bl.example.net=127.0.0.[2..11]*2"`
+const dnsblHint = `use an entry such as {zone: zen.spamhaus.org}, {zone: bl.example.net, codes: {"127.0.0.2": 60}} or "bl.example.net=127.0.0.[2..11]*2"`
 
 // parseDNSBLString parses a dns.lists item that is a string: either an entry in postscreen_dnsbl_sites syntax or the
 // zone name of a preset.
@@ -227,22 +227,25 @@ func (c *checker) parseDNSBLString(at, s string) (dnslist.List, bool) {
 		c.errorf(at, dnsblHint, "%v", err)
 		return l, false
 	case l.NeedsKey():
-		c.errorf(at, "{zone: "+l.Zone+", key_file: /etc/mxshield/dqs.key}", "%s needs a key_file", l.Name)
+		c.errorf(at, "write {zone: "+l.Zone+", key_file: /etc/mxshield/dqs.key}", "%s requires key_file", l.Name)
 		return l, false
 	}
 	return l, true
 }
 
+// dnsblKeys holds the keys of a dns.lists item.
+var dnsblKeys = []string{"zone", "codes", "key_file", "rate", "daily"}
+
 func (c *checker) parseDNSBLMapping(at string, m map[string]any) (l dnslist.List, ok bool) {
 	errsBefore := len(c.errs)
 	for _, k := range slices.Sorted(maps.Keys(m)) {
-		if !slices.Contains([]string{"zone", "codes", "key_file", "rate", "daily"}, k) {
-			c.errorf(at, "keys of a list: zone, codes, key_file, rate, daily", "%.40q is unknown", k)
+		if !slices.Contains(dnsblKeys, k) {
+			c.errorf(at, "use one of these keys: "+strings.Join(dnsblKeys, ", "), "unknown key %.40q", k)
 		}
 	}
 	zone, _ := m["zone"].(string)
 	if zone == "" {
-		c.errorf(at, dnsblHint, "needs a zone")
+		c.errorf(at, dnsblHint, "zone is missing")
 		return l, false
 	}
 	l, err := dnslist.NewList(zone)
@@ -253,17 +256,17 @@ func (c *checker) parseDNSBLMapping(at string, m map[string]any) (l dnslist.List
 	if v, has := m["codes"]; has {
 		l.Codes = c.parseDNSBLCodes(at, v)
 	} else if len(l.Codes) == 0 && l.DefunctReason() == "" {
-		c.errorf(at, "say what its answers count, as in codes: {\"127.0.0.2\": 60}; presets: "+strings.Join(dnslist.Presets(), ", "), "%s is no preset and has no codes", l.Name)
+		c.errorf(at, "assign points to its return codes, as in codes: {\"127.0.0.2\": 60}, or use a preset: "+strings.Join(dnslist.Presets(), ", "), "codes is required because %s is not a preset", l.Name)
 	}
 	if v, has := m["key_file"]; has {
 		path, isText := v.(string)
 		if !isText || !filepath.IsAbs(path) {
-			c.errorf(at+".key_file", "give the whole path", "is no path")
+			c.errorf(at+".key_file", absolutePathHint, "not an absolute path")
 		}
 		l.KeyFile = path
 	}
 	if l.NeedsKey() && l.KeyFile == "" {
-		c.errorf(at, "key_file: /etc/mxshield/dqs.key", "%s needs a key_file", l.Name)
+		c.errorf(at, "add key_file: /etc/mxshield/dqs.key", "%s requires key_file", l.Name)
 	}
 	limit := func(key string, upper float64) float64 {
 		v, has := m[key]
@@ -272,7 +275,7 @@ func (c *checker) parseDNSBLMapping(at string, m map[string]any) (l dnslist.List
 		}
 		n, isNumber := asNumber(v)
 		if !isNumber || !(n >= 1) || n > upper {
-			c.errorf(at+"."+key, fmt.Sprintf("a number from 1 to %g", upper), "%s is out of range", describeValue(v))
+			c.errorf(at+"."+key, fmt.Sprintf("use a number from 1 to %.0f", upper), "%s is out of range", describeValue(v))
 			return 0
 		}
 		return n
@@ -290,18 +293,18 @@ func (c *checker) parseDNSBLCodes(at string, v any) (list []dnslist.Code) {
 	at += ".codes"
 	m, ok := v.(map[string]any)
 	if !ok || len(m) == 0 || len(m) > maxDNSBLCodes {
-		c.errorf(at, `{"127.0.0.2": 60, "127.0.0.[4..7]": 30}`, "must be a mapping of 1 to %d patterns to points", maxDNSBLCodes)
+		c.errorf(at, `write codes: {"127.0.0.2": 60, "127.0.0.[4..7]": 30}`, "expected a mapping of 1 to %d return code patterns to points", maxDNSBLCodes)
 		return nil
 	}
 	for _, k := range slices.Sorted(maps.Keys(m)) {
 		p, err := dnslist.ParsePattern(k)
 		if err != nil {
-			c.errorf(at, "four parts such as 127.0.0.2 or 127.0.0.[4..7]", "%v", err)
+			c.errorf(at, "use a return code such as 127.0.0.2, or a pattern such as 127.0.0.[4..7]", "%v", err)
 			continue
 		}
 		n, isNumber := asNumber(m[k])
 		if !isNumber || math.IsNaN(n) || math.Abs(n) > dnslist.MaxPoints {
-			c.errorf(at, fmt.Sprintf("points from -%d (welcome) to %d; block.threshold is what blocks", dnslist.MaxPoints, dnslist.MaxPoints), "%.40q: %s is out of range", k, describeValue(m[k]))
+			c.errorf(at, fmt.Sprintf("use points from -%d to %d; negative points are for DNSWLs, and a client is blocked at block.threshold", dnslist.MaxPoints, dnslist.MaxPoints), "%.40q: %s is out of range", k, describeValue(m[k]))
 			continue
 		}
 		list = append(list, dnslist.Code{Pattern: p, Points: n})

@@ -52,28 +52,28 @@ func TestParseRejectsInvalidDNSSection(t *testing.T) {
 		line int
 		want string
 	}{
-		{"dns:\n  before_accept: true\n", 2, "no list to ask"},
-		{"dns:\n  before_accept: 1\n  lists: []\n", 2, "no list to ask"},
-		{"dns:\n  before_accept: soon\n", 2, "neither true"},
-		{"dns:\n  before_accept: 0\n", 2, "neither true"},
-		{"dns:\n  before_accept: -60\n", 2, "neither true"},
-		{"dns:\n  before_accept: .nan\n", 2, "neither true"},
-		{"dns:\n  before_accept: {from: 60}\n", 2, "neither true"},
-		{"dns:\n  before_accept: true\n  lists: [psbl.surriel.com]\n", 2, "35 points at most"},
-		{"dns:\n  before_accept: 36\n  lists: [psbl.surriel.com]\n", 2, "35 points at most"},
+		{"dns:\n  before_accept: true\n", 2, "no DNSBL to query"},
+		{"dns:\n  before_accept: 1\n  lists: []\n", 2, "no DNSBL to query"},
+		{"dns:\n  before_accept: soon\n", 2, "expected true, false or a score"},
+		{"dns:\n  before_accept: 0\n", 2, "expected true, false or a score"},
+		{"dns:\n  before_accept: -60\n", 2, "expected true, false or a score"},
+		{"dns:\n  before_accept: .nan\n", 2, "expected true, false or a score"},
+		{"dns:\n  before_accept: {from: 60}\n", 2, "expected true, false or a score"},
+		{"dns:\n  before_accept: true\n  lists: [psbl.surriel.com]\n", 2, "at most 35,"},
+		{"dns:\n  before_accept: 36\n  lists: [psbl.surriel.com]\n", 2, "at most 35,"},
 		{"dns:\n  resolver: [127.0.0.1]\n", 2, "resolver"},
-		{"dns:\n  resolvers: [localhost]\n", 2, "no address"},
-		{"dns:\n  resolvers: [0.0.0.0]\n", 2, "no address"},
-		{"dns:\n  resolvers: [127.0.0.1, \"127.0.0.1:53\"]\n", 2, "twice"},
-		{"dns:\n  lists:\n    - {zone: bl.example.net}\n", 3, "no codes"},
+		{"dns:\n  resolvers: [localhost]\n", 2, "invalid resolver address"},
+		{"dns:\n  resolvers: [0.0.0.0]\n", 2, "invalid resolver address"},
+		{"dns:\n  resolvers: [127.0.0.1, \"127.0.0.1:53\"]\n", 2, "duplicate"},
+		{"dns:\n  lists:\n    - {zone: bl.example.net}\n", 3, "codes is required"},
 		{"dns:\n  lists:\n    - zone: bl.example.net\n      codes: {\"192.0.2.1\": 60}\n", 4, "begin with 127"},
 		{"dns:\n  lists:\n    - zone: bl.example.net\n      codes: {\"127.0.0.2\": much}\n", 4, "out of range"},
 		{"dns:\n  lists:\n    - zone: bl.example.net\n      codes: {\"127.0.0.[2..\": 1}\n", 4, "not closed"},
 		{"dns:\n  lists:\n    - {zone: zen.spamhaus.org, weight: 3}\n", 3, "unknown"},
 		{"dns:\n  lists:\n    - {zone: zen.dq.spamhaus.net}\n", 3, "key_file"},
-		{"dns:\n  lists:\n    - zen.spamhaus.org\n    - zen.spamhaus.org\n", 4, "twice"},
-		{"dns:\n  lists:\n    - zen.spamhaus.org\n    - {zone: xbl.spamhaus.org, codes: {\"127.0.0.4\": 1}}\n", 4, "part of"},
-		{"dns:\n  lists: [5]\n", 2, "neither"},
+		{"dns:\n  lists:\n    - zen.spamhaus.org\n    - zen.spamhaus.org\n", 4, "duplicate"},
+		{"dns:\n  lists:\n    - zen.spamhaus.org\n    - {zone: xbl.spamhaus.org, codes: {\"127.0.0.4\": 1}}\n", 4, "is included in"},
+		{"dns:\n  lists: [5]\n", 2, "expected a string or a mapping"},
 		{"dns:\n  lists: [\"bl.example.net*x\"]\n", 2, "no weight"},
 	} {
 		_, err := Parse("conf", []byte(x.text))
@@ -86,7 +86,7 @@ func TestParseRejectsInvalidDNSSection(t *testing.T) {
 			t.Errorf("%q: line %d: %v", x.text, e.Line, err)
 		}
 	}
-	if _, err := Parse("conf", []byte("dns:\n  lists:\n    - {zone: zen.spamhaus.org}\n    - {zone: zen.dq.spamhaus.net, key_file: /etc/key}\n")); err == nil || !strings.Contains(err.Error(), "count twice") {
+	if _, err := Parse("conf", []byte("dns:\n  lists:\n    - {zone: zen.spamhaus.org}\n    - {zone: zen.dq.spamhaus.net, key_file: /etc/key}\n")); err == nil || !strings.Contains(err.Error(), "scored twice") {
 		t.Errorf("duplicate ZEN list: %v", err)
 	}
 	const key = "secretkeyabcdefgh"

@@ -41,13 +41,13 @@ func findInvisibleChar(s string) (r rune, what string) {
 	for _, r := range s {
 		switch {
 		case r == unicode.ReplacementChar:
-			return r, "is no UTF-8 text"
+			return r, "is not valid UTF-8"
 		case r == 0:
-			return r, "has a NUL byte in it"
+			return r, "contains a NUL byte"
 		case r > unicode.MaxASCII && unicode.IsSpace(r):
-			return r, "has a space in it that is none to YAML"
+			return r, "contains a non-ASCII space"
 		case unicode.Is(unicode.Cf, r), unicode.IsControl(r) && r != '\n' && r != '\t':
-			return r, "has an invisible character in it"
+			return r, "contains an invisible character"
 		}
 	}
 	return 0, ""
@@ -57,9 +57,9 @@ func findInvisibleChar(s string) (r rune, what string) {
 func invisibleCharHint(r rune) string {
 	switch r {
 	case unicode.ReplacementChar:
-		return "save the file as UTF-8; an editor that says Latin-1, Windows-1252 or ANSI can do that"
+		return "save the file as UTF-8 instead of Latin-1, Windows-1252 or ANSI"
 	case 0:
-		return "save the file as UTF-8; UTF-16 is read too if it begins with its byte order mark"
+		return "save the file as UTF-8, or as UTF-16 with a byte order mark"
 	}
-	return "write that line again by hand; characters like this come with text that is copied from a web page or a word processor"
+	return "retype the line; such characters usually come from text copied from a web page or a word processor"
 }

@@ -25,10 +25,10 @@ func TestParseExemptPrefixes(t *testing.T) {
 	}{
 		{"exempt:\n  - 192.0.2.26\n  - mail.example.org\n", "mail.example.org", 3},
 		{"exempt: [192.0.2.26/24]\n", "host bits", 1},
-		{"exempt: [0.0.0.0/0]\n", "every address", 1},
-		{"exempt: [\"::/0\"]\n", "every address", 1},
-		{"exempt: [192.0.2.26, 192.0.2.26/32]\n", "twice", 1},
-		{many, "17 IPv4", 1},
+		{"exempt: [0.0.0.0/0]\n", "every local IP address", 1},
+		{"exempt: [\"::/0\"]\n", "every local IP address", 1},
+		{"exempt: [192.0.2.26, 192.0.2.26/32]\n", "duplicate", 1},
+		{many, "IPv4 entries: 17", 1},
 	} {
 		_, err := Parse("x", []byte(bad.text))
 		var e *Error

@@ -16,12 +16,12 @@ import (
 // operators upload manually.
 const maxFeeds = block.MaxFeeds / 2
 
-const feedHint = `spamhaus-drop, {name: bad, url: "https://lists.example.org/bad.txt"}, {name: own, file: /etc/mxshield/bad.txt} or {crowdsec: "http://127.0.0.1:8080", key_file: /etc/mxshield/crowdsec.key}`
+const feedHint = `use spamhaus-drop, {name: bad, url: "https://lists.example.org/bad.txt"}, {name: own, file: /etc/mxshield/bad.txt} or {crowdsec: "http://127.0.0.1:8080", key_file: /etc/mxshield/crowdsec.key}`
 
 // checkFeeds validates the feeds key. Its errors never quote a URL, which may contain an API key.
 func (c *checker) checkFeeds(list []any) {
 	if len(list) > maxFeeds {
-		c.errorf("$.feeds", "join some files", "%d feeds are too many: at most %d", len(list), maxFeeds)
+		c.errorf("$.feeds", "merge some of the feeds into one file", "too many feeds: %d (maximum %d)", len(list), maxFeeds)
 		return
 	}
 	for i, item := range list {
@@ -30,21 +30,21 @@ func (c *checker) checkFeeds(list []any) {
 		switch v := item.(type) {
 		case string:
 			if parsed = FeedPreset(v); parsed == nil {
-				c.errorf(at, feedHint, "is none of the feeds that are known by name: %s", strings.Join(FeedPresets(), ", "))
+				c.errorf(at, feedHint, "unknown feed preset (available: %s)", strings.Join(FeedPresets(), ", "))
 			}
 		case map[string]any:
 			if f, ok := c.parseFeed(at, v); ok {
 				parsed = append(parsed, f)
 			}
 		default:
-			c.errorf(at, feedHint, "is neither a name nor a mapping")
+			c.errorf(at, feedHint, "expected a preset name or a mapping")
 		}
 		for _, f := range parsed {
 			same := slices.IndexFunc(c.cfg.Feeds, func(o Feed) bool {
 				return o.Name == f.Name || o.URL == f.URL && o.File == f.File && o.LAPI == f.LAPI
 			})
 			if same >= 0 {
-				c.errorf(at, "take one out, or give it another name", "is there already, as %s", c.cfg.Feeds[same].Name)
+				c.errorf(at, "give each feed its own name and its own URL or file", "duplicate of feed %s", c.cfg.Feeds[same].Name)
 				continue
 			}
 			c.cfg.Feeds = append(c.cfg.Feeds, f)
@@ -52,17 +52,20 @@ func (c *checker) checkFeeds(list []any) {
 	}
 }
 
+// feedKeys holds the keys of a feeds item.
+var feedKeys = []string{"name", "url", "file", "crowdsec", "every", "key_file", "key_env"}
+
 func (c *checker) parseFeed(at string, m map[string]any) (f Feed, ok bool) {
 	errsBefore := len(c.errs)
 	texts := map[string]string{}
 	for _, k := range slices.Sorted(maps.Keys(m)) {
-		if !slices.Contains([]string{"name", "url", "file", "crowdsec", "every", "key_file", "key_env"}, k) {
-			c.errorf(at, "keys of a feed: name, url, file, crowdsec, every, key_file, key_env", "%.40q is unknown", k)
+		if !slices.Contains(feedKeys, k) {
+			c.errorf(at, "use one of these keys: "+strings.Join(feedKeys, ", "), "unknown key %.40q", k)
 			continue
 		}
 		text, isText := m[k].(string)
 		if !isText || text == "" {
-			c.errorf(at, feedHint, "%s is no text", k)
+			c.errorf(at, feedHint, "%s must be a non-empty string", k)
 		}
 		texts[k] = text
 	}
@@ -71,7 +74,7 @@ func (c *checker) parseFeed(at string, m map[string]any) (f Feed, ok bool) {
 		f.Name = "crowdsec"
 	}
 	if !block.IsFeedName(f.Name) {
-		c.errorf(at, "name: "+block.FeedNameHint, "%.80q is no name of a feed", f.Name)
+		c.errorf(at, "set a valid name: "+block.FeedNameHint, "invalid feed name %.80q", f.Name)
 	}
 	sources := 0
 	for _, source := range []string{f.URL, f.File, f.LAPI} {
@@ -80,24 +83,24 @@ func (c *checker) parseFeed(at string, m map[string]any) (f Feed, ok bool) {
 		}
 	}
 	if sources != 1 {
-		c.errorf(at, feedHint, "needs one of url, file and crowdsec")
+		c.errorf(at, feedHint, "exactly one of url, file and crowdsec is required")
 		return f, false
 	}
 	for key, s := range map[string]string{"url": f.URL, "crowdsec": f.LAPI} {
 		if u, err := url.Parse(s); s != "" && (err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Hostname() == "") {
-			c.errorf(at, "it begins with https:// or http://", "%s is no URL", key)
+			c.errorf(at, "use a URL that starts with https:// or http://", "%s is not a valid URL", key)
 		}
 	}
 	for key, s := range map[string]string{"file": f.File, "key_file": f.KeyFile} {
 		if s != "" && !filepath.IsAbs(s) {
-			c.errorf(at, "give the whole path", "%s: %.100q is no path", key, s)
+			c.errorf(at, absolutePathHint, "%s: %.100q is not an absolute path", key, s)
 		}
 	}
 	if f.LAPI != "" && (f.KeyFile == "") == (f.KeyEnv == "") {
-		c.errorf(at, "key_file: /etc/mxshield/crowdsec.key; `cscli bouncers add mxshield` prints the key that belongs into it", "needs one of key_file and key_env")
+		c.errorf(at, "run `cscli bouncers add mxshield`, save the key in /etc/mxshield/crowdsec.key, and set key_file to that path", "exactly one of key_file and key_env is required")
 	}
 	if f.LAPI == "" && f.KeyFile+f.KeyEnv != "" {
-		c.errorf(at, "take it out", "only crowdsec has a key")
+		c.errorf(at, "remove key_file and key_env", "key_file and key_env apply only to a crowdsec feed")
 	}
 	f.Interval = c.parseFeedInterval(at, texts["every"], f.URL != "")
 	return f, len(c.errs) == errsBefore
@@ -111,12 +114,12 @@ func (c *checker) parseFeedInterval(at, text string, url bool) time.Duration {
 	case text == "":
 		return 0
 	case !url:
-		c.errorf(at, "take every out: a file is read when it changes, and CrowdSec is asked every ten seconds", "every is for a url")
+		c.errorf(at, "remove the key \"every\"; a file is reread when it changes, and CrowdSec is polled every 10 seconds", "\"every\" applies only to a feed with a url")
 		return 0
 	}
 	d, err := block.ParseDuration(text)
 	if err != nil || d < MinFeedInterval || d > MaxFeedInterval {
-		c.errorf(at, "every: 12h; publishers shut out who asks more than once an hour", "every: %.40q is not between 1h and 2d", text)
+		c.errorf(at, "use an interval such as 12h; publishers ban clients that download more than once an hour", "every: %.40q is not a duration from 1h to 2d", text)
 	}
 	return d
 }

@@ -2,6 +2,7 @@ package config
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -68,7 +69,7 @@ func readFormats(dir string, explicit bool) (*format.Set, error) {
 			continue
 		}
 		if len(list)+len(errs) >= maxFormats {
-			errs = append(errs, &Error{File: dir, Text: "there are too many formats", Hint: "at most 100 fit"})
+			errs = append(errs, &Error{File: dir, Text: "too many log formats", Hint: fmt.Sprintf("keep at most %d format files in this directory", maxFormats)})
 			break
 		}
 		f, err := readFormat(path)
@@ -92,7 +93,7 @@ func readFormat(path string) (*format.Format, error) {
 		return nil, newReadError(path, err)
 	}
 	if len(src) > maxFileSize {
-		return nil, &Error{File: path, Text: "larger than 1 MB", Hint: "a format needs a sample for each pattern, and no whole log"}
+		return nil, &Error{File: path, Text: "the file is larger than 1 MB", Hint: "keep one sample line for each pattern, not a whole log"}
 	}
 	name, _, _ := strings.Cut(filepath.Base(path), ".")
 	f, problems := maillog.ReadFormat(name, normalizeText(src))

@@ -72,7 +72,7 @@ func TestReadLoadsFormatsDirectory(t *testing.T) {
 		t.Errorf("missing directory: %s", got)
 	}
 	write("conf.yaml", "formats: none\n")
-	if got := names(); !strings.Contains(got, "is not absolute") {
+	if got := names(); !strings.Contains(got, "is not an absolute path") {
 		t.Errorf("relative path: %s", got)
 	}
 }

@@ -8,13 +8,13 @@ const maxGeoIPDatabases = 4
 // checkGeoIP validates the paths of the GeoIP databases. The files need not exist, because they may be downloaded
 // later.
 func (c *checker) checkGeoIP(paths []string) {
-	const example = "for example [/var/lib/GeoIP/GeoLite2-ASN.mmdb]"
+	const example = "use a list of absolute paths, such as [/var/lib/GeoIP/GeoLite2-ASN.mmdb]"
 	if len(paths) > maxGeoIPDatabases {
-		c.errorf("$.geoip", example, "%d databases are too many: at most %d", len(paths), maxGeoIPDatabases)
+		c.errorf("$.geoip", example, "too many databases: %d (maximum %d)", len(paths), maxGeoIPDatabases)
 	}
 	for _, p := range paths {
 		if !filepath.IsAbs(p) {
-			c.errorf("$.geoip", example, "%.80q does not begin with a slash", p)
+			c.errorf("$.geoip", example, "%.80q is not an absolute path", p)
 		}
 	}
 	c.cfg.GeoIP = paths

@@ -10,16 +10,16 @@ func (c *checker) checkLimits(f *rawConfig) {
 		n   int
 	}{{"syn_per_source", l.SYNPerSource}, {"syn_total", l.SYNTotal}} {
 		if r.n < 0 || r.n > maxSYNRate {
-			c.errorf("$.limits."+r.key, "new connections a second: 1 to 1000000, or 0 for no limit", "%d is out of range", r.n)
+			c.errorf("$.limits."+r.key, "use 1 to 1000000 new connections per second, or 0 for no limit", "%d is out of range", r.n)
 		}
 	}
 	if l.SYNTotal > 0 && l.SYNPerSource > l.SYNTotal {
-		c.errorf("$.limits.syn_per_source", "one source could use up what all others need: raise syn_total", "%d is more than syn_total, %d", l.SYNPerSource, l.SYNTotal)
+		c.errorf("$.limits.syn_per_source", "raise syn_total or lower syn_per_source, so that one client cannot use up the total limit", "%d is greater than syn_total (%d)", l.SYNPerSource, l.SYNTotal)
 	}
 	switch f.Limits.Flood {
 	case nil, true, false, "auto":
 	default:
-		c.errorf("$.limits.flood", "write: flood: auto, or flood: off", "%s is neither", describeValue(f.Limits.Flood))
+		c.errorf("$.limits.flood", "write flood: auto or flood: off", "expected auto or off, got %s", describeValue(f.Limits.Flood))
 	}
 	c.cfg.Limits = l
 }

@@ -27,13 +27,13 @@ func (c *checker) checkLogs(f *rawConfig) {
 			continue
 		}
 		if seen[l.sourceKey()] {
-			c.errorf(at, "lines would count twice", "the same input stands there twice")
+			c.errorf(at, "remove the duplicate; otherwise its lines would be counted twice", "duplicate log input")
 			continue
 		}
 		seen[l.sourceKey()] = true
 		if mta := f.Logs[i].MTA; mta != "" {
 			if l.MTA, ok = maillog.ParseMTA(mta); !ok {
-				c.errorf(at+".mta", maillog.MTAChoices(), "%.40q is unknown", mta)
+				c.errorf(at+".mta", "use "+maillog.MTAChoices(), "unknown mail server %.40q", mta)
 			}
 		}
 		c.cfg.Logs = append(c.cfg.Logs, l)
@@ -54,7 +54,7 @@ func (c *checker) checkOverlappingLogs() {
 				continue
 			}
 			if ok, _ := filepath.Match(o.File, l.File); ok {
-				c.errorf("$.logs", "lines would count twice: take one out", "%s is matched by %s too", l.File, o.File)
+				c.errorf("$.logs", "remove one of the two entries; otherwise the lines would be counted twice", "%s is also matched by %s", l.File, o.File)
 			}
 		}
 	}
@@ -69,11 +69,11 @@ func (c *checker) parseLog(at string, l *rawLog) (out Log, ok bool) {
 		}
 	}
 	if set != 1 {
-		c.errorf(at, "for example {file: /var/log/mail.log}, {file: /var/log/exim4/*log}, {journal: mail}, {journal: \"postfix@-.service\"}, {docker: mailserver}, {syslog: \"unixgram:/run/mxshield/log\"} or {stdin: true}", "needs one of file, journal, docker, syslog, stdin")
+		c.errorf(at, "use an entry such as {file: /var/log/mail.log}, {file: /var/log/exim4/*log}, {journal: mail}, {journal: \"postfix@-.service\"}, {docker: mailserver}, {syslog: \"unixgram:/run/mxshield/log\"} or {stdin: true}", "exactly one of file, journal, docker, syslog and stdin is required")
 		return out, false
 	}
 	if (l.Users != nil || l.Group != "") && !strings.HasPrefix(l.Syslog, "unixgram:") {
-		c.errorf(at, "for example {syslog: \"unixgram:/run/mxshield/log\", users: [syslog]}", "users and group are about a unix syslog socket")
+		c.errorf(at, "remove them, or use an entry such as {syslog: \"unixgram:/run/mxshield/log\", users: [syslog]}", "users and group apply only to a Unix syslog socket")
 		return out, false
 	}
 	out = Log{Journal: l.Journal, Docker: l.Docker, Users: l.Users, Group: l.Group, Stdin: l.Stdin}
@@ -82,10 +82,10 @@ func (c *checker) parseLog(at string, l *rawLog) (out Log, ok bool) {
 		out.File = filepath.Clean(l.File)
 		return out, c.checkFilePattern(at, l.File)
 	case strings.HasPrefix(l.Journal, "-"):
-		c.errorf(at+".journal", "mail for the units of all mail servers, or a unit name such as postfix@-.service", "%q is no unit name", l.Journal)
+		c.errorf(at+".journal", "use a unit name such as postfix@-.service, or \"mail\" for the units of all mail servers", "invalid unit name %q", l.Journal)
 		return out, false
 	case l.Docker != "" && !containerNamePattern.MatchString(l.Docker):
-		c.errorf(at+".docker", "a name as `docker ps` shows it, such as mailserver", "%.120q is no name of a container", l.Docker)
+		c.errorf(at+".docker", "use the name that `docker ps` shows, such as mailserver", "invalid container name %.120q", l.Docker)
 		return out, false
 	case l.Syslog != "":
 		out.Network, out.Syslog, ok = c.parseSyslogAddr(at, l.Syslog)
@@ -99,7 +99,7 @@ func (c *checker) checkUserNames(at string, names []string) (ok bool) {
 	ok = true
 	for _, u := range names {
 		if u != "" && !userNamePattern.MatchString(u) {
-			c.errorf(at, "names as they stand in /etc/passwd and /etc/group", "%.40q is no name of a user or group", u)
+			c.errorf(at, "use names from /etc/passwd and /etc/group", "invalid user or group name %.40q", u)
 			ok = false
 		}
 	}
@@ -110,11 +110,11 @@ func isGlob(path string) bool { return strings.ContainsAny(path, "*?[") }
 
 func (c *checker) checkFilePattern(at, path string) bool {
 	if !filepath.IsAbs(path) {
-		c.errorf(at+".file", "write the whole path: logs: [/var/log/mail.log]; logs: [{journal: mail}] reads the journal", "%q is not absolute", path)
+		c.errorf(at+".file", "write logs: [/var/log/mail.log] for a file, or logs: [{journal: mail}] for the journal", "%q is not an absolute path", path)
 		return false
 	}
 	if _, err := filepath.Match(path, ""); err != nil {
-		c.errorf(at+".file", "*, ? and [a-z] as in the shell; \\ before one that is meant itself", "%q is no pattern", path)
+		c.errorf(at+".file", "use *, ? and [a-z] as in the shell, and escape a literal one with \\", "invalid file pattern %q", path)
 		return false
 	}
 	return true
@@ -127,11 +127,11 @@ func (c *checker) parseSyslogAddr(at, s string) (network, address string, ok boo
 	case "unixgram":
 		switch {
 		case !filepath.IsAbs(address):
-			c.errorf(at+".syslog", "for example unixgram:/run/mxshield/log", "%.120q is not an absolute path", address)
+			c.errorf(at+".syslog", "use an address such as unixgram:/run/mxshield/log", "%.120q is not an absolute path", address)
 		case len(filepath.Clean(address)) > 107:
-			c.errorf(at+".syslog", "unix(7) allows 107 bytes", "the path has %d bytes", len(address))
+			c.errorf(at+".syslog", socketPathHint, "the path is too long: %d bytes", len(address))
 		case filepath.Clean(address) == "/dev/log":
-			c.errorf(at+".syslog", "let it pass the mail log on to unixgram:/run/mxshield/log; `mxshieldctl manual logs` has the line for rsyslog and syslog-ng", "/dev/log belongs to the syslog daemon or journald")
+			c.errorf(at+".syslog", "have the syslog daemon forward the mail log to unixgram:/run/mxshield/log; see `mxshieldctl manual logs` for rsyslog and syslog-ng", "/dev/log belongs to the syslog daemon or journald")
 		default:
 			return network, filepath.Clean(address), true
 		}
@@ -139,14 +139,14 @@ func (c *checker) parseSyslogAddr(at, s string) (network, address string, ok boo
 		a, err := netip.ParseAddrPort(address)
 		switch {
 		case err != nil || a.Port() == 0 || a.Addr().Zone() != "":
-			c.errorf(at+".syslog", "for example udp:127.0.0.1:5514 or udp:[::1]:5514", "%.120q is no address and port", address)
+			c.errorf(at+".syslog", "use an address such as udp:127.0.0.1:5514 or udp:[::1]:5514", "invalid IP address and port %.120q", address)
 		case !a.Addr().IsLoopback():
-			c.errorf(at+".syslog", "use udp:127.0.0.1:5514: what comes over a network can be forged by anybody, so a syslog daemon has to receive it and pass it on", "%s is not a loopback address", a.Addr())
+			c.errorf(at+".syslog", "use udp:127.0.0.1:5514 and have a local syslog daemon forward remote logs to it, because syslog packets from the network can be spoofed", "%s is not a loopback address", a.Addr())
 		default:
 			return network, a.String(), true
 		}
 	default:
-		c.errorf(at+".syslog", "for example unixgram:/run/mxshield/log", "%.120q: unixgram: or udp: comes first", s)
+		c.errorf(at+".syslog", "use an address such as unixgram:/run/mxshield/log", "%.120q must start with unixgram: or udp:", s)
 	}
 	return "", "", false
 }

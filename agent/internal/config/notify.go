@@ -43,13 +43,13 @@ func (c *checker) checkNotify(f *rawNotify) {
 	}
 	n := &c.cfg.Notify
 	if len(f.Mail) > maxNotifyRecipients {
-		c.errorf("$.notify.mail", "name a mailing list", "%d are too many: at most %d", len(f.Mail), maxNotifyRecipients)
+		c.errorf("$.notify.mail", "use a mailing list", "too many recipients: %d (maximum %d)", len(f.Mail), maxNotifyRecipients)
 		return
 	}
 	for i, s := range f.Mail {
 		at := "$.notify.mail[" + strconv.Itoa(i) + "]"
 		if slices.Contains(n.Mail, s) {
-			c.errorf(at, "take one out", "%s stands there twice", s)
+			c.errorf(at, duplicateHint, "duplicate recipient %s", s)
 		} else if c.checkMailAddress(at, s) {
 			n.Mail = append(n.Mail, s)
 		}
@@ -59,24 +59,24 @@ func (c *checker) checkNotify(f *rawNotify) {
 	}
 	// notify.smtp is valid without notification recipients if abuse reports use it.
 	if len(f.Mail) == 0 && (f.From != "" || f.SMTP != "" && c.cfg.Report.From == "") {
-		c.errorf("$.notify", "mail: [postmaster@example.org] names who gets them", "from and smtp are about mails, and nobody gets any")
+		c.errorf("$.notify", "add recipients, as in mail: [postmaster@example.org]", "from and smtp have no effect without recipients in notify.mail")
 	}
 	if n.SMTP = defaultSMTPAddr; f.SMTP != "" {
 		host, port, err := net.SplitHostPort(f.SMTP)
 		if p, perr := strconv.ParseUint(port, 10, 16); err != nil || perr != nil || p == 0 || host == "" {
-			c.errorf("$.notify.smtp", "a host and a port such as mail.example.org:25", "%.80q is no place of a mail server", f.SMTP)
+			c.errorf("$.notify.smtp", "use a host and port such as mail.example.org:25", "invalid mail server address %.80q", f.SMTP)
 		}
 		n.SMTP = f.SMTP
 	}
 	if f.Webhook != "" {
 		// The error omits the URL, because the output of the check command may be shared.
 		if u, err := url.Parse(f.Webhook); err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Hostname() == "" {
-			c.errorf("$.notify.webhook", "copy it from the chat's settings; it begins with https://", "this is no URL of a webhook")
+			c.errorf("$.notify.webhook", "copy the URL from the webhook settings of your chat service; it starts with https://", "invalid webhook URL")
 		}
 		n.Webhook = f.Webhook
 	}
 	if f.Command != "" && !filepath.IsAbs(f.Command) {
-		c.errorf("$.notify.command", "give the whole path of a program; it gets its arguments from the agent", "%.100q is no path", f.Command)
+		c.errorf("$.notify.command", hookPathHint, "%.100q is not an absolute path", f.Command)
 	}
 	n.Command = f.Command
 }
@@ -84,7 +84,7 @@ func (c *checker) checkNotify(f *rawNotify) {
 // checkMailAddress reports whether s is a bare email address, and records an error if it is not.
 func (c *checker) checkMailAddress(at, s string) bool {
 	if !isMailAddress(s) {
-		c.errorf(at, "an address alone, such as postmaster@example.org", "%.100q is no mail address", s)
+		c.errorf(at, "use a plain email address such as postmaster@example.org", "invalid email address %.100q", s)
 		return false
 	}
 	return true

@@ -13,17 +13,17 @@ func TestParseNotifySection(t *testing.T) {
 		t.Errorf("%v %+v", err, c)
 	}
 	for src, want := range map[string]string{
-		"{mail: ['A <a@example.org>']}":                                             "notify.mail[0]: \"A <a@example.org>\" is no mail address",
-		"{mail: [a@example.org, nobody]}":                                           "notify.mail[1]: \"nobody\" is no mail address",
-		"{mail: ['ä@example.org']}":                                                 "is no mail address",
-		`{mail: ["a@example.org\r\nBcc: b@example.org"]}`:                           "is no mail address",
-		"{mail: [a@example.org, a@example.org]}":                                    "stands there twice",
-		"{mail: [a@example.org], smtp: mail.example.org}":                           "is no place of a mail server",
-		"{smtp: 'mail.example.org:25'}":                                             "nobody gets any",
-		"{webhook: 'ftp://user:KEY@chat.example.org/KEY'}":                          "this is no URL of a webhook",
-		"{webhook: 'https://chat.example.org/%zzKEY'}":                              "this is no URL of a webhook",
-		"{command: 'page-me --loud'}":                                               "is no path",
-		"{mail: [" + strings.Repeat("a@example.org, ", maxNotifyRecipients) + "a]}": "are too many",
+		"{mail: ['A <a@example.org>']}":                                             "notify.mail[0]: invalid email address \"A <a@example.org>\"",
+		"{mail: [a@example.org, nobody]}":                                           "notify.mail[1]: invalid email address \"nobody\"",
+		"{mail: ['ä@example.org']}":                                                 "invalid email address",
+		`{mail: ["a@example.org\r\nBcc: b@example.org"]}`:                           "invalid email address",
+		"{mail: [a@example.org, a@example.org]}":                                    "duplicate recipient",
+		"{mail: [a@example.org], smtp: mail.example.org}":                           "invalid mail server address",
+		"{smtp: 'mail.example.org:25'}":                                             "no effect without recipients",
+		"{webhook: 'ftp://user:KEY@chat.example.org/KEY'}":                          "invalid webhook URL",
+		"{webhook: 'https://chat.example.org/%zzKEY'}":                              "invalid webhook URL",
+		"{command: 'page-me --loud'}":                                               "is not an absolute path",
+		"{mail: [" + strings.Repeat("a@example.org, ", maxNotifyRecipients) + "a]}": "too many recipients",
 	} {
 		if _, err := Parse("f", []byte("notify: "+src+"\n")); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "KEY") {
 			t.Errorf("%.100s: %v", src, err)

@@ -19,7 +19,7 @@ func OwnAddresses(own []netip.Prefix) ([]netip.Addr, error) {
 			step = max(64, p.Bits())
 		}
 		if step-p.Bits() > 13 || len(list)+1<<(step-p.Bits()) > MaxOwnAddresses {
-			return nil, fmt.Errorf("more than %d addresses (in IPv6 /64s) to watch", MaxOwnAddresses)
+			return nil, fmt.Errorf("more than %d IP addresses to monitor (an IPv6 /64 counts as one)", MaxOwnAddresses)
 		}
 		for a, i := p.Masked().Addr(), 0; i < 1<<(step-p.Bits()); i++ {
 			if !known[a] {

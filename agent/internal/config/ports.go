@@ -15,18 +15,18 @@ func (c *checker) checkInterfaces(f *rawConfig) {
 	cfg := c.cfg
 	if f.Interfaces != nil {
 		if len(f.Interfaces) == 0 {
-			c.errorf("$.interfaces", "leave the key out for the interfaces of the default route", "an empty list protects nothing")
+			c.errorf("$.interfaces", "remove the key to protect the interfaces that have a default route", "the list is empty, so no interface would be protected")
 		}
 		for i, n := range f.Interfaces {
 			if _, err := filepath.Match(n, "eth0"); err != nil || n == "" || len(n) > 64 || strings.ContainsAny(n, "/ \t") {
-				c.errorf(fmt.Sprintf("$.interfaces[%d]", i), "for example eth0, or ens* for a glob", "%q is no interface name", n)
+				c.errorf(fmt.Sprintf("$.interfaces[%d]", i), "use a name such as eth0, or a pattern such as ens*", "invalid interface name %q", n)
 			}
 		}
 		cfg.Interfaces = f.Interfaces
 	}
 	if f.Attach != "" {
 		if !slices.Contains([]string{"auto", "native", "tcx", "clsact", "generic"}, f.Attach) {
-			c.errorf("$.attach", "one of auto, native, tcx, clsact, generic", "%q is unknown", f.Attach)
+			c.errorf("$.attach", "use auto, native, tcx, clsact or generic", "unknown attach mode %q", f.Attach)
 		}
 		cfg.Attach = f.Attach
 	}
@@ -47,14 +47,14 @@ func (c *checker) checkPorts(f *rawConfig) {
 	}
 	for _, p := range cfg.SubmissionPorts {
 		if slices.Contains(cfg.MXPorts, p) {
-			c.errorf("$.ports.submission", "a port is in one group: blocks from DNS lists close the mx group only", "port %d is in mx too", p)
+			c.errorf("$.ports.submission", "list each port in one group only; DNSBL blocks apply only to the mx ports", "port %d is also in ports.mx", p)
 		}
 	}
 	switch n := len(cfg.MXPorts) + len(cfg.SubmissionPorts); {
 	case n == 0:
-		c.errorf("$.ports", "leave the key out for 25, 465 and 587", "no port is protected")
+		c.errorf("$.ports", "remove the key to protect ports 25, 465 and 587", "no port would be protected")
 	case n > 16:
-		c.errorf("$.ports", "the kernel program compares at most 16", "%d ports are too many", n)
+		c.errorf("$.ports", "list at most 16 ports, which is the limit of the eBPF filter", "too many ports: %d", n)
 	}
 }
 
@@ -64,9 +64,9 @@ func (c *checker) parsePortList(path string, list []int) (out []uint16) {
 		at := fmt.Sprintf("%s[%d]", path, i)
 		switch {
 		case p < 1 || p > 65535:
-			c.errorf(at, "1 to 65535", "%d is no port", p)
+			c.errorf(at, "use a port from 1 to 65535", "invalid port %d", p)
 		case slices.Contains(out, uint16(p)):
-			c.errorf(at, "take one out", "port %d stands there twice", p)
+			c.errorf(at, duplicateHint, "duplicate port %d", p)
 		default:
 			out = append(out, uint16(p))
 		}
@@ -84,13 +84,13 @@ func (c *checker) checkExempt(list []string) {
 		p, err := block.ParsePrefix(a)
 		switch {
 		case err != nil:
-			c.errorf(at, "a local address or CIDR such as 192.0.2.26", "%v", err)
+			c.errorf(at, "use a local IP address or CIDR range, such as 192.0.2.26", "%v", err)
 			continue
 		case p.Bits() == 0:
-			c.errorf(at, "`mxshieldctl off` switches the shield off", "%s is every address", p)
+			c.errorf(at, "run `mxshieldctl off` to stop filtering altogether", "%s would exempt every local IP address", p)
 			continue
 		case slices.Contains(c.cfg.Exempt, p):
-			c.errorf(at, "take one out", "%s stands there twice", p)
+			c.errorf(at, duplicateHint, "duplicate entry %s", p)
 			continue
 		}
 		c.cfg.Exempt = append(c.cfg.Exempt, p)
@@ -98,7 +98,7 @@ func (c *checker) checkExempt(list []string) {
 	}
 	for i, name := range []string{"IPv4", "IPv6"} {
 		if families[i] > maxExemptPrefixes {
-			c.errorf("$.exempt", "name a CIDR instead of its addresses", "%d %s prefixes are too many: at most %d", families[i], name, maxExemptPrefixes)
+			c.errorf("$.exempt", "use CIDR ranges instead of single IP addresses", "too many %s entries: %d (maximum %d)", name, families[i], maxExemptPrefixes)
 		}
 	}
 }

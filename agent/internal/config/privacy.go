@@ -29,9 +29,9 @@ func (c *checker) checkPrivacy(f rawPrivacy) {
 	keep, err := block.ParseDuration(f.Keep)
 	switch {
 	case err != nil:
-		c.errorf("$.privacy.keep", "for example 30d", "%v", err)
+		c.errorf("$.privacy.keep", "use a duration such as 30d", "%v", err)
 	case keep < minRetention || keep > maxRetention:
-		c.errorf("$.privacy.keep", "1d to 366d", "%s is out of range", f.Keep)
+		c.errorf("$.privacy.keep", "use a duration from 1d to 366d", "%s is out of range", f.Keep)
 	default:
 		c.cfg.Privacy.Retention = keep
 	}

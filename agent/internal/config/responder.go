@@ -16,9 +16,9 @@ func (c *checker) checkTellBlocked(f *rawConfig) {
 	t := TellBlocked{Enabled: f.TellBlocked, Contact: strings.TrimSpace(f.Contact)}
 	switch odd := strings.IndexFunc(t.Contact, func(r rune) bool { return r < ' ' || r > '~' }); {
 	case odd >= 0:
-		c.errorf("$.contact", "write it in ASCII: it becomes part of an answer of SMTP", "has the character %.1q", t.Contact[odd:])
+		c.errorf("$.contact", "use only printable ASCII, because the text is sent in an SMTP reply", "invalid character %.1q", t.Contact[odd:])
 	case len(t.Contact) > maxContactLength:
-		c.errorf("$.contact", "the address of a web page has room for more", "%d characters are too many: at most %d", len(t.Contact), maxContactLength)
+		c.errorf("$.contact", "shorten the text, or use the URL of a web page with the details", "the text is too long: %d characters (maximum %d)", len(t.Contact), maxContactLength)
 	}
 	c.cfg.TellBlocked = t
 }

@@ -23,6 +23,15 @@ type checker struct {
 // example, has an error on every line.
 const maxErrors = 100
 
+// These hints are shared by several keys.
+const (
+	absolutePathHint  = "use a path that starts with /"
+	duplicateHint     = "remove the duplicate"
+	hookPathHint      = "use the absolute path of a program, without arguments; the agent supplies them"
+	longAllowlistHint = "add long allowlists with `mxshieldctl allow add` instead"
+	socketPathHint    = "use a path of at most 107 bytes, which is the limit for Unix sockets"
+)
+
 func (c *checker) errorf(path, hint, format string, args ...any) {
 	if len(c.errs) >= maxErrors {
 		c.omittedErrCount++
@@ -59,7 +68,7 @@ func (c *checker) checkAll(f *rawConfig) {
 	c.checkPrivacy(f.Privacy)
 	c.checkAccountHooks(f.AccountHook, f.UnlockHook)
 	if c.cfg.formatsDir = f.Formats; f.Formats != "" && !filepath.IsAbs(f.Formats) {
-		c.errorf("$.formats", "give the whole path of the folder", "%.80q is not absolute", f.Formats)
+		c.errorf("$.formats", absolutePathHint, "%.80q is not an absolute path", f.Formats)
 	}
 }
 
@@ -74,12 +83,12 @@ func (c *checker) checkPaths(f *rawConfig) {
 			continue
 		}
 		if !filepath.IsAbs(s.val) {
-			c.errorf("$."+s.key, "give the whole path", "%q is not absolute", s.val)
+			c.errorf("$."+s.key, absolutePathHint, "%q is not an absolute path", s.val)
 		}
 		*s.to = filepath.Clean(s.val)
 	}
 	if len(cfg.Socket) > 107 {
-		c.errorf("$.socket", "unix(7) allows 107 bytes", "the path has %d bytes", len(cfg.Socket))
+		c.errorf("$.socket", socketPathHint, "the path is too long: %d bytes", len(cfg.Socket))
 	}
 }
 
@@ -90,7 +99,7 @@ func (c *checker) parseListenAddr(at, s, example string) netip.AddrPort {
 		l, err = netip.ParseAddrPort("0.0.0.0" + s) // package net also listens on IPv6 if the host supports it
 	}
 	if err != nil || l.Port() == 0 || l.Addr().Zone() != "" || l.Addr().IsMulticast() {
-		c.errorf(at, "an address and a port such as "+example, "%.80q is no place to listen on", s)
+		c.errorf(at, "use an IP address and port such as "+example, "invalid listen address %.80q", s)
 		return netip.AddrPort{}
 	}
 	return netip.AddrPortFrom(l.Addr().Unmap(), l.Port())
@@ -101,7 +110,7 @@ const maxOwnDomains = 1000
 
 func (c *checker) checkOwnDomains(list []string) {
 	if len(list) > maxOwnDomains {
-		c.errorf("$.own_domains", "one for each set of MXs does", "%d are too many: at most %d", len(list), maxOwnDomains)
+		c.errorf("$.own_domains", "list only one domain for each set of MX hosts", "too many domains: %d (maximum %d)", len(list), maxOwnDomains)
 		return
 	}
 	for i, s := range list {
@@ -109,9 +118,9 @@ func (c *checker) checkOwnDomains(list []string) {
 		name := strings.ToLower(strings.TrimSuffix(s, "."))
 		switch err := dnszone.CheckName(name); {
 		case err != nil:
-			c.errorf(at, "a domain that this host takes mail for, such as example.org", "%v", err)
+			c.errorf(at, "use a domain that this host accepts mail for, such as example.org", "%v", err)
 		case slices.Contains(c.cfg.OwnDomains, name):
-			c.errorf(at, "take one out", "%s stands there twice", name)
+			c.errorf(at, duplicateHint, "duplicate domain %s", name)
 		default:
 			c.cfg.OwnDomains = append(c.cfg.OwnDomains, name)
 		}

@@ -16,8 +16,8 @@ import (
 // This file wraps the YAML library so that any input yields either the decoded keys or an *Error.
 
 const (
-	keysHint = "`mxshieldctl manual config` lists the keys with examples; those of dns, block and the like stand indented under them"
-	yamlHint = "mxshield-agent --help names the page with all keys; YAML wants spaces, not tabs, for indentation"
+	keysHint = "see `mxshieldctl manual config` for all keys; nested keys, such as those of dns and block, must be indented"
+	yamlHint = "check the YAML syntax, and indent with spaces, not tabs; see `mxshieldctl manual config` for examples"
 )
 
 // readYAML decodes src without validating the values.
@@ -33,7 +33,7 @@ func readYAML(name string, src []byte) (*document, error) {
 			_, err := decodeYAML(strings.Join(lines[:n+1], ""))
 			return errors.As(err, &p)
 		})
-		return nil, &Error{File: name, Line: n + 1, Text: fmt.Sprintf("the YAML reader cannot make anything of this line (%.100v)", p.value), Hint: "quote the values of that line, or write it another way; " + keysHint}
+		return nil, &Error{File: name, Line: n + 1, Text: fmt.Sprintf("cannot parse this line as YAML (%.100v)", p.value), Hint: "quote the values on this line; " + keysHint}
 	}
 	if err != nil {
 		return nil, yamlError(name, err)
@@ -97,19 +97,19 @@ func yamlError(name string, err error) error {
 	switch {
 	case errors.As(err, &typeErr):
 		key, want := keyPrefixForError(y), describeType(typeErr.DstType)
-		e.Text = key + fmt.Sprintf("there is %s where %s is expected", describeType(typeErr.SrcType), want)
+		e.Text = key + fmt.Sprintf("expected %s, got %s", want, describeType(typeErr.SrcType))
 		switch e.Hint = keysHint; want {
 		case "a number":
-			e.Hint = "for example: " + key + "10"
-		case "a text":
-			e.Hint = "one value is meant: " + key + "VALUE, without brackets or braces"
+			e.Hint = "use a number, as in " + key + "10"
+		case "a string":
+			e.Hint = "use a single value, as in " + key + "VALUE, without brackets or braces"
 		}
 	case errors.As(err, &node):
 		e.Hint = keysHint
-		e.Text = keyPrefixForError(y) + strings.NewReplacer("sequence", "list", "string", "text").Replace(e.Text)
+		e.Text = keyPrefixForError(y) + strings.ReplaceAll(e.Text, "sequence", "list")
 	case errors.As(err, &unknown) && unknown.Token != nil:
-		e.Text = fmt.Sprintf("%.40q is no key", unknown.Token.Value)
-		e.Hint = keysHint
+		e.Text = fmt.Sprintf("unknown key %.40q", unknown.Token.Value)
+		e.Hint = unknownKeyHint(unknown.Token.Value)
 	}
 	return e
 }
@@ -135,7 +135,7 @@ func describeType(t reflect.Type) string {
 	case reflect.Bool:
 		return "true or false"
 	case reflect.String:
-		return "a text"
+		return "a string"
 	}
 	return "a number"
 }
@@ -147,7 +147,13 @@ func describeValue(v any) string {
 	case "a list", "a mapping (key: value)", "nothing":
 		return describeType(t)
 	}
-	return fmt.Sprintf("%.40v", v)
+	switch v := v.(type) {
+	case string:
+		return fmt.Sprintf("%.40q", v)
+	case float64:
+		return fmt.Sprintf("%.15g", v)
+	}
+	return fmt.Sprint(v)
 }
 
 // A document is a decoded config file together with its syntax tree, which provides line numbers.
@@ -215,13 +221,13 @@ func (t *document) countValues(n ast.Node) (size int, err error) {
 		switch {
 		case a == nil: // the library reports the undefined alias
 		case a.size == 0:
-			return 0, &Error{Line: lineOf(n), Text: fmt.Sprintf("the value of &%.40s has itself in it", n.Value.GetToken().Value), Hint: "write out what is meant"}
+			return 0, &Error{Line: lineOf(n), Text: fmt.Sprintf("the anchor &%.40s refers to itself", n.Value.GetToken().Value), Hint: "replace the alias with its value"}
 		default:
 			size = a.size
 			t.aliasedValueCount += size
 		}
 		if t.aliasedValueCount > maxAliasedValues {
-			return 0, &Error{Line: lineOf(n), Text: fmt.Sprintf("the aliases (*NAME) of this file stand for more than %d values", maxAliasedValues), Hint: "write out what is meant; long allow lists belong into `mxshieldctl allow add`"}
+			return 0, &Error{Line: lineOf(n), Text: fmt.Sprintf("the aliases (*NAME) in this file expand to more than %d values", maxAliasedValues), Hint: "replace the aliases with their values; " + longAllowlistHint}
 		}
 	}
 	return size + 1, err

@@ -69,7 +69,7 @@ func (t *document) coerceBool(key string, n, value ast.Node, to reflect.Type) as
 	case to.Kind() == reflect.Interface || skipsCoercion(value):
 		return n
 	}
-	return t.rejectValue(n, fmt.Sprintf("write: %s: true, or %[1]s: false", lastKeyPart(key)), "%s: %s is neither true nor false", key, quoteNode(value))
+	return t.rejectValue(n, fmt.Sprintf("write %s: true or %[1]s: false", lastKeyPart(key)), "%s: expected true or false, got %s", key, quoteNode(value))
 }
 
 func (t *document) coerceList(key string, n, value ast.Node, item reflect.Type) ast.Node {
@@ -96,7 +96,7 @@ func (t *document) coerceList(key string, n, value ast.Node, item reflect.Type) 
 	case item.Kind() == reflect.Struct || item.Kind() == reflect.Interface:
 		list.Values = append(list.Values, t.coerce(key, n, item))
 	default: // the list items lack hyphens and end in colons, so they parsed as a mapping
-		return t.rejectValue(n, fmt.Sprintf("write: %s: [%s]", lastKeyPart(key), strings.Join(firstKeys(value), ", ")), "%s: there are keys where a list is expected", key)
+		return t.rejectValue(n, fmt.Sprintf("write %s: [%s]", lastKeyPart(key), strings.Join(firstKeys(value), ", ")), "%s: expected a list, got a mapping", key)
 	}
 	return list
 }
@@ -128,7 +128,7 @@ func (t *document) coerceMapping(key string, n, value ast.Node, to reflect.Type)
 	if text, ok := scalarText(value); ok {
 		example = fmt.Sprintf("%.60s", text)
 	}
-	return t.rejectValue(n, fmt.Sprintf("write: %s: {KEY: %s}, with one of the keys %s", lastKeyPart(key), example, strings.Join(keys, ", ")), "%s: there is %s where keys are expected", key, quoteNode(value))
+	return t.rejectValue(n, fmt.Sprintf("write %s: {KEY: %s}, where KEY is one of %s", lastKeyPart(key), example, strings.Join(keys, ", ")), "%s: expected a mapping, got %s", key, quoteNode(value))
 }
 
 // rejectValue records a type error for n and returns a null node, which leaves the key unset.

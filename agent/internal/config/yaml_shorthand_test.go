@@ -99,17 +99,17 @@ func TestTypeErrorsSuggestCorrectNotation(t *testing.T) {
 		line           int
 		wantText, hint string
 	}{
-		{"attach: tcx\ntell_blocked: sometimes\n", 2, `tell_blocked: "sometimes" is neither`, "write: tell_blocked: true, or tell_blocked: false"},
-		{"abuseipdb:\n  key_file: /k\n  report: [yes]\n", 3, "abuseipdb.report: a list is neither", "write: report: true"},
-		{"allow:\n  192.0.2.0/24:\n  192.0.2.1:\n", 2, "allow: there are keys where a list is expected", "write: allow: [192.0.2.0/24, 192.0.2.1]"},
-		{"allow:\n  192.0.2.1\n  192.0.2.300\n", 3, "192.0.2.300", "an address"},
-		{"cluster: mx2.example.org\n", 1, `cluster: there is "mx2.example.org" where keys are expected`, "write: cluster: {KEY: mx2.example.org}, with one of the keys name, bind, advertise, peers"},
-		{"ports: [25]\n", 1, "ports: there is a list", "mx, submission"},
-		{"limits: {syn_total: many}\n", 1, "a text where a number", "syn_total: 10"},
-		{"metrics: [9725]\n", 1, "a list where a text", "metrics: VALUE"},
-		{"limits: off\n", 1, "limits: there is", "syn_per_source, syn_total, flood"},
+		{"attach: tcx\ntell_blocked: sometimes\n", 2, `tell_blocked: expected true or false, got "sometimes"`, "write tell_blocked: true or tell_blocked: false"},
+		{"abuseipdb:\n  key_file: /k\n  report: [yes]\n", 3, "abuseipdb.report: expected true or false, got a list", "write report: true"},
+		{"allow:\n  192.0.2.0/24:\n  192.0.2.1:\n", 2, "allow: expected a list, got a mapping", "write allow: [192.0.2.0/24, 192.0.2.1]"},
+		{"allow:\n  192.0.2.1\n  192.0.2.300\n", 3, "192.0.2.300", "an IP address"},
+		{"cluster: mx2.example.org\n", 1, `cluster: expected a mapping, got "mx2.example.org"`, "write cluster: {KEY: mx2.example.org}, where KEY is one of name, bind, advertise, peers"},
+		{"ports: [25]\n", 1, "ports: expected a mapping, got a list", "mx, submission"},
+		{"limits: {syn_total: many}\n", 1, "expected a number, got a string", "syn_total: 10"},
+		{"metrics: [9725]\n", 1, "expected a string, got a list", "metrics: VALUE"},
+		{"limits: off\n", 1, "limits: expected a mapping", "syn_per_source, syn_total, flood"},
 		{"dry_run: maybe\nattach: x\n", 1, "dry_run", "dry_run: true"},
-		{"dry_run: maybe\nattach: x\n", 2, `attach: "x"`, "one of auto"},
+		{"dry_run: maybe\nattach: x\n", 2, `unknown attach mode "x"`, "use auto"},
 	} {
 		_, err := Parse("f", []byte(c.src))
 		all := []error{err}

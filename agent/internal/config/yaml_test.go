@@ -32,16 +32,16 @@ func TestParseAcceptsCommonEncodings(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, save := range map[string]func(s string) []byte{
-		"as it is":                             func(s string) []byte { return []byte(s) },
-		"UTF-8 with mark":                      func(s string) []byte { return append([]byte("\ufeff"), s...) },
-		"UTF-16 LE":                            func(s string) []byte { return encodeUTF16(binary.LittleEndian, s) },
-		"UTF-16 BE":                            func(s string) []byte { return encodeUTF16(binary.BigEndian, strings.ReplaceAll(s, "\n", "\r\n")) },
-		"CRLF":                                 func(s string) []byte { return []byte(strings.ReplaceAll(s, "\n", "\r\n")) },
-		"CR":                                   func(s string) []byte { return []byte(strings.ReplaceAll(s, "\n", "\r")) },
-		"trailing blanks":                      func(s string) []byte { return []byte(strings.ReplaceAll(s, "\n", " \t\n")) },
-		"no last newline":                      func(s string) []byte { return []byte(strings.TrimSuffix(s, "\n")) },
-		"Latin-1 comment":                      func(s string) []byte { return []byte(strings.ReplaceAll(s, "Ü", "\xdc")) },
-		"a space that is none, in the comment": func(s string) []byte { return []byte(strings.ReplaceAll(s, "Ü", "\u00a0")) },
+		"unchanged":                   func(s string) []byte { return []byte(s) },
+		"UTF-8 with BOM":              func(s string) []byte { return append([]byte("\ufeff"), s...) },
+		"UTF-16 LE":                   func(s string) []byte { return encodeUTF16(binary.LittleEndian, s) },
+		"UTF-16 BE":                   func(s string) []byte { return encodeUTF16(binary.BigEndian, strings.ReplaceAll(s, "\n", "\r\n")) },
+		"CRLF":                        func(s string) []byte { return []byte(strings.ReplaceAll(s, "\n", "\r\n")) },
+		"CR":                          func(s string) []byte { return []byte(strings.ReplaceAll(s, "\n", "\r")) },
+		"trailing spaces":             func(s string) []byte { return []byte(strings.ReplaceAll(s, "\n", " \t\n")) },
+		"no last newline":             func(s string) []byte { return []byte(strings.TrimSuffix(s, "\n")) },
+		"Latin-1 comment":             func(s string) []byte { return []byte(strings.ReplaceAll(s, "Ü", "\xdc")) },
+		"no-break space in a comment": func(s string) []byte { return []byte(strings.ReplaceAll(s, "Ü", "\u00a0")) },
 	} {
 		if got, err := Parse("f", save(good)); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: %v", name, err)
@@ -59,7 +59,7 @@ func TestYAMLSyntaxMistakesGetHints(t *testing.T) {
 		line           int
 		wantText, hint string
 	}{
-		{"exempt: !192.0.2.7\n", 1, "!192.0.2.7 begins with !, which in YAML marks the type", `"!192.0.2.7"`},
+		{"exempt: !192.0.2.7\n", 1, "!192.0.2.7 starts with !, which introduces a tag", `"!192.0.2.7"`},
 		{"attach: tcx\ninterfaces: !eth0\n", 2, "!eth0", `"!eth0"`},
 		{"interfaces: [!eth0]\n", 1, "!eth0", `"!eth0"`},
 		{"interfaces:\n  - eth1\n  - !eth0\n", 3, "!eth0", "quote"},
@@ -68,14 +68,14 @@ func TestYAMLSyntaxMistakesGetHints(t *testing.T) {
 		{"traps: [*@example.org]\n", 1, "*@example.org", "quote"},
 		{"traps:\n  - @old.example.org\n", 2, "@old.example.org", `"@old.example.org"`},
 		{"attach: %x\n", 1, "%x", "quote"},
-		{"attach:\u00a0tcx\n", 1, "space", "by hand"},
-		{"block:\n\u00a0 for: 1h\n", 2, "space", "by hand"},
-		{"# x\u00a0y\nattach: tcx\nallow:\n  - 192.0.2.1\u200b\n", 4, "invisible", "by hand"},
+		{"attach:\u00a0tcx\n", 1, "space", "retype"},
+		{"block:\n\u00a0 for: 1h\n", 2, "space", "retype"},
+		{"# x\u00a0y\nattach: tcx\nallow:\n  - 192.0.2.1\u200b\n", 4, "invisible", "retype"},
 		{"attach: tcx\nstate: /f\xfcr\n", 2, "UTF-8", "Latin-1"},
 		{"attach: tcx\nstate: \"/f\xfcr\"\n", 2, "UTF-8", "Latin-1"},
 		{"a\x00t\x00t\x00\n\x00", 1, "NUL", "UTF-16"},
-		{"attach: tcx\n---\nattach: native\n", 3, "second document", "---"},
-		{"dns: {lists: &a [*a]}\n", 1, "itself", "write out"},
+		{"attach: tcx\n---\nattach: native\n", 3, "second YAML document", "---"},
+		{"dns: {lists: &a [*a]}\n", 1, "itself", "replace the alias"},
 	} {
 		_, err := Parse("f", []byte(c.src))
 		var e *Error
@@ -134,16 +134,16 @@ func TestPathologicalYAMLUsesBoundedMemory(t *testing.T) {
 	const size = 100_000
 	for name, c := range map[string]struct{ src, wantText string }{
 		"[": {repeatToSize("[", size), "deep"}, "{": {repeatToSize("{", size), "deep"}, "{a: ": {repeatToSize("{a: ", size), "deep"}, "- ": {repeatToSize("- ", size), "deep"},
-		"? ": {repeatToSize("? ", size), "deep"}, "indentation": {deep, "deep"}, "laughs": {laughs, "stand for more than"},
+		"? ": {repeatToSize("? ", size), "deep"}, "indentation": {deep, "deep"}, "laughs": {laughs, "expand to more than"},
 		"keys": {repeatToSize("k%d: 1\n", size), "more than 1000 keys"}, "keys in braces": {"a: {" + repeatToSize("k%d: 1,", size) + "}", ""},
-		"users":  {"traps: &t [" + repeatToSize("a,", 50_000) + "]\nlogs:\n" + repeatToSize("- {users: *t}\n", 50_000), "stand for more than"},
+		"users":  {"traps: &t [" + repeatToSize("a,", 50_000) + "]\nlogs:\n" + repeatToSize("- {users: *t}\n", 50_000), "expand to more than"},
 		"commas": {"allow: [" + repeatToSize(",", size), ""}, "colons": {repeatToSize(": ", size), ""}, "a: a: ": {repeatToSize("a: ", size), ""},
 		"tags": {"a: " + repeatToSize("!!str ", size), ""}, "anchors": {"a: " + repeatToSize("&a ", size), ""}, "quotes": {repeatToSize("'", size), ""},
-		"bars": {repeatToSize("|\n", size), ""}, "documents": {repeatToSize("--- a\n", size), "second document"},
-		"faults":     {"allow: [" + repeatToSize("a,", size) + "]", "allow[0]"},
+		"bars": {repeatToSize("|\n", size), ""}, "documents": {repeatToSize("--- a\n", size), "second YAML document"},
+		"errors":     {"allow: [" + repeatToSize("a,", size) + "]", "allow[0]"},
 		"addresses":  {"exempt:\n" + repeatToSize("- 2001:db8::%d\n", 100_000), "too many"},
 		"traps":      {"traps:\n" + repeatToSize("- a%d@example.org\n", size), ""},
-		"long value": {"dns: {before_accept: &a [" + repeatToSize("1,", 100_000) + "]}", "a list is neither"},
+		"long value": {"dns: {before_accept: &a [" + repeatToSize("1,", 100_000) + "]}", "got a list"},
 	} {
 		var err error
 		if n := allocatedBytes(func() { _, err = Parse("f", []byte(c.src)) }); n > 200<<20 {

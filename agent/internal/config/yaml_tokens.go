@@ -17,11 +17,11 @@ const (
 
 // yamlIndicators maps the characters that cannot start an unquoted value to their meaning in YAML.
 var yamlIndicators = map[byte]string{
-	'!': "marks the type of a value",
-	'*': "stands for a value that was named with & before",
+	'!': "introduces a tag",
+	'*': "introduces an alias",
 	'@': "is reserved",
 	'`': "is reserved",
-	'%': "begins a line about the file itself",
+	'%': "introduces a directive",
 }
 
 // A tokenChecker validates YAML tokens before they are parsed.
@@ -69,7 +69,7 @@ func (tc *tokenChecker) checkSingleDocument(t *token.Token) error {
 	case t.Type == token.DocumentHeaderType || t.Type == token.DocumentEndType:
 		tc.documentEnded = tc.hasContent
 	case tc.documentEnded:
-		return &Error{Line: t.Position.Line, Text: "a second document begins here, which nothing would read", Hint: "a line that begins with --- or ... ends the first one: take it out"}
+		return &Error{Line: t.Position.Line, Text: "a second YAML document starts here and would be ignored", Hint: "remove the line with --- or ... that ends the first document"}
 	case t.Position.Line != tc.directiveLine:
 		tc.hasContent = true
 	}
@@ -129,11 +129,11 @@ func (tc *tokenChecker) checkSpecialFirstChar(t *token.Token) error {
 		return nil
 	}
 	word := tc.wordAt(t.Position)
-	hint := fmt.Sprintf("quote the value if it is meant as it stands: \"%s\"", word)
+	hint := fmt.Sprintf("quote the value if you mean it literally: \"%s\"", word)
 	if indicator[0] == '!' {
-		hint += "; there is no sign for \"not\""
+		hint += "; negation is not supported"
 	}
-	return &Error{Line: t.Position.Line, Text: fmt.Sprintf("%.60s begins with %c, which in YAML %s", word, indicator[0], yamlIndicators[indicator[0]]), Hint: hint}
+	return &Error{Line: t.Position.Line, Text: fmt.Sprintf("%.60s starts with %c, which %s in YAML", word, indicator[0], yamlIndicators[indicator[0]]), Hint: hint}
 }
 
 // wordAt returns the text from the given position up to the next space, comma or closing bracket.
@@ -168,11 +168,11 @@ func (tc *tokenChecker) checkNesting(t *token.Token) error {
 		}
 		n := tc.levelAt(column)
 		if n.keys++; n.keys > maxMappingKeys {
-			return &Error{Line: t.Position.Line, Text: fmt.Sprintf("more than %d keys stand in one mapping", maxMappingKeys), Hint: "a list of addresses has a hyphen in front of each; " + keysHint}
+			return &Error{Line: t.Position.Line, Text: fmt.Sprintf("a mapping has more than %d keys", maxMappingKeys), Hint: "start each list item with a hyphen; " + keysHint}
 		}
 	}
 	if tc.flowDepth+len(tc.levels) > maxNestingDepth {
-		return &Error{Line: t.Position.Line, Text: fmt.Sprintf("lists and mappings stand more than %d deep in each other", maxNestingDepth), Hint: "look for brackets that are not closed; " + keysHint}
+		return &Error{Line: t.Position.Line, Text: fmt.Sprintf("lists and mappings are nested more than %d levels deep", maxNestingDepth), Hint: "check for unclosed brackets; " + keysHint}
 	}
 	return nil
 }

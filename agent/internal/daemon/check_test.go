@@ -59,7 +59,7 @@ func TestCheckRejectsOwnDomainAsSpamtrap(t *testing.T) {
 	}
 	var stdout, errs bytes.Buffer
 	code := run(t.Context(), []string{"mxshield-agent", "--config", conf, "check"}, &stdout, &errs)
-	if strings.Contains(stdout.String(), "good:") || !strings.Contains(stdout.String(), "fault to fix:") {
+	if strings.Contains(stdout.String(), "OK:") || !strings.Contains(stdout.String(), "1 error to fix:") {
 		t.Errorf("the summary of check contradicts its errors: %s%s", &stdout, &errs)
 	}
 	if code == 0 || !strings.Contains(errs.String(), "mail for example.org is ours") || !strings.Contains(errs.String(), "honeypot@example.org") {

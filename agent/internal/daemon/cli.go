@@ -44,36 +44,35 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		}
 		var min slog.Level
 		if err := min.UnmarshalText([]byte(level)); err != nil {
-			return cmdline.UsageError{Err: fmt.Errorf("--log-level %.20q: debug, info, warn or error", level)}
+			return cmdline.UsageError{Err: fmt.Errorf("invalid --log-level %.20q: use debug, info, warn or error", level)}
 		}
 		if stdin {
 			cfg.Logs = []config.Log{{Stdin: true}}
 		}
-		log := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: min, ReplaceAttr: omitTimeForJournal}))
-		return serve(x.Context, cfg, file, log)
+		return serve(x.Context, cfg, file, newLogger(stderr, min))
 	}
 	app := &cli.App{
-		Name: "mxshield-agent", Usage: "the daemon of mxshield: log lines in, blocks out", Version: control.Version(),
-		Description: "All settings have defaults; `mxshieldctl manual config` lists the keys.",
+		Name: "mxshield-agent", Usage: "read mail logs and block abusive clients with an eBPF filter", Version: control.Version(),
+		Description: "Every setting has a default. Run `mxshieldctl manual config` to see all config keys.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "config", Value: config.DefaultPath, Usage: "YAML `FILE`"},
-			&cli.StringFlag{Name: "log-level", Value: "info", Usage: "`LEVEL`: debug, info, warn or error", Destination: &level},
+			&cli.StringFlag{Name: "config", Value: config.DefaultPath, Usage: "read the config from `FILE`"},
+			&cli.StringFlag{Name: "log-level", Value: "info", Usage: "log messages of `LEVEL` and above: debug, info, warn or error", Destination: &level},
 		},
 		Writer: stdout, ErrWriter: stderr,
 		ExitErrHandler: func(*cli.Context, error) {},
 		OnUsageError:   onUsage,
 		Action:         start,
 		Commands: slices.Concat([]*cli.Command{
-			{Name: "run", Usage: "shield this host (the default)", Action: start, OnUsageError: onUsage, Flags: []cli.Flag{
-				&cli.BoolFlag{Name: "stdin", Usage: "read the log from standard input, whatever logs the config names", Destination: &stdin},
+			{Name: "run", Usage: "run the agent (the default command)", Action: start, OnUsageError: onUsage, Flags: []cli.Flag{
+				&cli.BoolFlag{Name: "stdin", Usage: "read the log from standard input instead of the configured logs", Destination: &stdin},
 			}},
 		}, operations.commands(stdout, terminal, onUsage), []*cli.Command{
 			// The systemd units run the "own" command (change file ownership) and the "hook" command (run a configured
 			// program) as root.
-			{Name: "own", Hidden: true, Usage: "give the agent's user what is his", Action: func(x *cli.Context) error {
+			{Name: "own", Hidden: true, Usage: "make the agent's user the owner of the state files and pinned BPF objects", Action: func(x *cli.Context) error {
 				return chownAgentFiles(x.String("config"), x.IsSet("config"))
 			}},
-			{Name: "hook", Hidden: true, Usage: "run a program that the config names, for the agent at standard input", Action: func(x *cli.Context) error {
+			{Name: "hook", Hidden: true, Usage: "run a configured hook on behalf of the agent, reading the request from standard input", Action: func(x *cli.Context) error {
 				return serveHook(x.Context, os.Stdin, x.String("config"))
 			}},
 		}, packagingCommands(stdout)),
@@ -125,14 +124,6 @@ func moveGlobalFlagsFirst(args []string) []string {
 	return append(first, rest...)
 }
 
-// omitTimeForJournal removes the time attribute if stderr goes to the journal, which adds its own timestamp.
-func omitTimeForJournal(groups []string, a slog.Attr) slog.Attr {
-	if len(groups) == 0 && a.Key == slog.TimeKey && os.Getenv("JOURNAL_STREAM") != "" {
-		return slog.Attr{}
-	}
-	return a
-}
-
 func unknownCommandError(x *cli.Context) error {
-	return cmdline.UsageError{Err: fmt.Errorf("%q is no command; run, check, replay or help", x.Args().First())}
+	return cmdline.UsageError{Err: fmt.Errorf("unknown command %q: use run, check, replay or help", x.Args().First())}
 }

@@ -21,15 +21,15 @@ func packagingCommands(stdout io.Writer) []*cli.Command {
 	return []*cli.Command{
 		{Name: "man", Hidden: true, Usage: "print the man page", Action: func(x *cli.Context) error {
 			if x.NArg() > 0 {
-				return cmdline.UsageError{Err: fmt.Errorf("man takes no argument: %q", x.Args().First())}
+				return cmdline.UsageError{Err: fmt.Errorf("unexpected argument %q: man takes no arguments", x.Args().First())}
 			}
 			fmt.Fprint(stdout, manPage(x.App))
 			return nil
 		}},
-		{Name: "completion", Hidden: true, Usage: "print a script that completes commands, flags and values in a shell", ArgsUsage: "[SHELL]", Action: func(x *cli.Context) error {
+		{Name: "completion", Hidden: true, Usage: "print a shell completion script", ArgsUsage: "[SHELL]", Action: func(x *cli.Context) error {
 			shell := cmp.Or(x.Args().First(), "bash")
 			if !slices.Contains(cmdline.Shells, shell) {
-				return cmdline.UsageError{Err: fmt.Errorf("there is no completion for %.20q; %s", shell, strings.Join(cmdline.Shells, ", "))}
+				return cmdline.UsageError{Err: fmt.Errorf("unsupported shell %.20q: use one of %s", shell, strings.Join(cmdline.Shells, ", "))}
 			}
 			fmt.Fprint(stdout, cmdline.Script(shell, "mxshield-agent"))
 			return nil
@@ -40,21 +40,21 @@ func packagingCommands(stdout io.Writer) []*cli.Command {
 func manPage(app *cli.App) *cmdline.Page {
 	p := cmdline.NewProgramPage(app, 8)
 	p.Section("SIGNALS")
-	p.Item("SIGHUP", "Read the config again. It takes over the allows and the DNS lists; the rest waits for a restart.")
-	p.Item("SIGTERM, SIGINT", "End. What is blocked stays blocked until its time.")
+	p.Item("SIGHUP", "Reload the config. `mxshieldctl manual config` shows which keys a reload applies and which need a restart.")
+	p.Item("SIGTERM, SIGINT", "Stop the agent. Existing blocks stay in force until they expire.")
 	p.Section("EXIT STATUS")
 	for _, code := range []struct{ n, text string }{
-		{"0", "It was stopped by a signal, or the command is done."}, {"1", "It failed."}, {"2", "The command line or the config is wrong."},
-		{"3", "Another agent is running."}, {"4", "A permission is missing; the error names it."},
+		{"0", "The command succeeded, or the agent was stopped by a signal."}, {"1", "An error occurred."}, {"2", "The command line or the config is invalid."},
+		{"3", "Another agent is already running."}, {"4", "A required privilege is missing. The error message shows which."},
 	} {
 		p.Item(code.n, code.text)
 	}
 	p.Section("FILES")
-	p.Item(config.DefaultPath, "The config: `mxshield.yaml`(5).")
-	p.Item(config.Default().StatePath, "The state file. Blocks, scores and the positions in the logs survive in it.")
-	p.Item(config.Default().Pins, "The tables and programs in the kernel, which go on dropping without an agent.")
+	p.Item(config.DefaultPath, "The config file. See `mxshield.yaml`(5).")
+	p.Item(config.Default().StatePath, "The state file, which keeps blocks, scores and log positions across restarts.")
+	p.Item(config.Default().Pins, "The pinned BPF maps and programs, which keep filtering while the agent is stopped.")
 	p.Section("SEE ALSO")
-	p.Text("`mxshieldctl`(1), `mxshield.yaml`(5). `mxshieldctl manual` has more.")
+	p.Text("`mxshieldctl`(1), `mxshield.yaml`(5). Run `mxshieldctl manual` for the full documentation.")
 	return p
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/google/renameio/v2"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 )
@@ -65,28 +66,28 @@ func (f *configFile) loadForStart() (cfg *config.Config, err error) {
 		return cfg, err
 	}
 	fallback := config.ReadFallback(f.path)
-	what := "THE CONFIG IS BROKEN: " + firstLine(err.Error())
+	what := "THE CONFIG IS INVALID: " + firstLine(err.Error())
 	if good, gerr := config.Read(f.backupPath, true); gerr == nil {
 		cfg = good
-		what += fmt.Sprintf("; the agent goes on with the last one that worked, of %s", f.backupDate())
+		what += fmt.Sprintf("; the agent is using the last valid config (saved %s)", f.backupDate())
 	} else if standalone, ok := config.ReadStandalone(f.path); ok {
 		cfg = standalone
-		what += "; the agent ignores the cluster section and protects this host alone"
+		what += "; the agent is ignoring the cluster section and running standalone"
 	} else if f.backupPath == "" {
 		return nil, err
 	} else {
 		cfg = fallback.FrozenConfig()
-		what += "; there is no copy of one that worked, so the agent keeps the blocks it has and makes no new ones"
+		what += "; there is no copy of a valid config, so the agent keeps its existing blocks and adds no new ones"
 	}
 	cfg.ApplyFallback(fallback)
-	f.fallbackReason = what + "; mend it, see `mxshield-agent check`, and restart the agent"
+	f.fallbackReason = what + "; fix the config, run `mxshield-agent check`, and restart the agent"
 	return cfg, nil
 }
 
 func firstLine(s string) string {
 	s, more, _ := strings.Cut(s, "\n")
 	if more != "" {
-		s += " (and more)"
+		s += " (and more errors)"
 	}
 	return s
 }
@@ -95,7 +96,7 @@ func (f *configFile) backupDate() string {
 	if fi, err := os.Stat(f.backupPath); err == nil {
 		return control.LocalTime(fi.ModTime())
 	}
-	return "an unknown day"
+	return "at an unknown time"
 }
 
 // saveBackup saves a copy of the file as the last valid config.
@@ -139,7 +140,7 @@ func (f *configFile) onStarted(warnings *health.Warnings, log *slog.Logger) {
 	if f.fallbackReason != "" {
 		warnings.Warn("config", f.fallbackReason, nil)
 	} else if err := f.saveBackup(); err != nil {
-		log.Warn("no copy of the config could be kept, for the day when it is broken", "error", err)
+		log.Warn("cannot save a backup of the config", "error", err)
 	}
 }
 
@@ -162,7 +163,7 @@ type fileState struct {
 // recordReload copies the reloadable settings of cfg into f.runningConfig, and keeps the previous config for a
 // rollback.
 func (f *configFile) recordReload(cfg *config.Config) {
-	f.previousConfig, f.runningConfig, f.lastStat, f.reloadFailure = f.runningConfig, mergeReloadable(f.runningConfig, cfg), fileState{}, ""
+	f.previousConfig, f.runningConfig, f.lastStat, f.reloadFailure = f.runningConfig, f.runningConfig.Reloaded(cfg), fileState{}, ""
 }
 
 // warnIfOutdated sets a status warning if the config on disk differs from the running one. The warning names the
@@ -176,27 +177,17 @@ func (f *configFile) warnIfOutdated(warnings *health.Warnings) {
 		return // the warning about the fallback config already reports this error
 	}
 	if err != nil {
-		warnings.Warn("config on disk", "the config on disk has an error; the agent goes on with the one that it read before", err)
+		warnings.Warn("config on disk", "the config file has an error, so the agent keeps its running config", err)
 		return
 	}
-	keys := f.runningConfig.ChangedKeys(cfg)
-	reload, restart := 0, 0
-	for _, k := range keys {
-		if isReloadable(k) {
-			reload++
-		} else {
-			restart++
-		}
-	}
-	text := ""
-	if restart > 0 {
-		text = fmt.Sprintf("the config on disk differs from the running one: %s; `systemctl restart mxshield-agent` puts it into effect, and blocks stay in force meanwhile", strings.Join(keys, ", "))
-	} else if reload > 0 {
-		text = fmt.Sprintf("the config on disk differs from the running one: %s; `systemctl reload mxshield-agent` puts it into effect", strings.Join(keys, ", "))
-	}
-	if text == "" {
+	switch reload, restart := f.runningConfig.SplitChanges(cfg); {
+	case len(restart) > 0:
+		const format = "the config file has changes that are not in effect: %s; run `systemctl restart mxshield-agent` (blocks stay in force)"
+		warnings.Warn("config on disk", fmt.Sprintf(format, hint.List(f.runningConfig.ChangedKeys(cfg))), nil)
+	case len(reload) > 0:
+		const format = "the config file has changes that are not in effect: %s; run `systemctl reload mxshield-agent`"
+		warnings.Warn("config on disk", fmt.Sprintf(format, hint.List(reload)), nil)
+	default:
 		warnings.Clear("config on disk")
-	} else {
-		warnings.Warn("config on disk", text, nil)
 	}
 }

@@ -60,7 +60,7 @@ func TestUnattendedStartUsesConfigBackup(t *testing.T) {
 	if cfg.Block.Duration != 5*time.Hour || !allowed("198.18.0.0/24") || !allowed("198.18.1.0/24") || len(cfg.Allow) != 2 || !cfg.DryRun || cfg.DNSAllows[0].Rule != "spf:example.org" {
 		t.Errorf("%+v", cfg)
 	}
-	if !strings.Contains(f.fallbackReason, "mxshield.yaml") || !strings.Contains(f.fallbackReason, "last one that worked") {
+	if !strings.Contains(f.fallbackReason, "mxshield.yaml") || !strings.Contains(f.fallbackReason, "last valid config") {
 		t.Errorf("fallback reason = %q", f.fallbackReason)
 	}
 
@@ -80,7 +80,7 @@ func TestInvalidConfigWithoutBackupFreezesBlocklist(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !cfg.Frozen || cfg.StatePath != "/srv/state.db" || len(cfg.Allow) != 1 || !strings.Contains(f.fallbackReason, "makes no new ones") {
+	if !cfg.Frozen || cfg.StatePath != "/srv/state.db" || len(cfg.Allow) != 1 || !strings.Contains(f.fallbackReason, "adds no new ones") {
 		t.Errorf("%+v, fallback reason = %q", cfg, f.fallbackReason)
 	}
 	log := slog.New(slog.DiscardHandler)

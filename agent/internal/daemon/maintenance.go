@@ -67,7 +67,7 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 				// the block table is complete. BPF map entries that are missing from the block table can be removed.
 				orphansRemoved = true
 				if err := m.core.Resync(true); err != nil {
-					m.warnings.Warn("kernel", "not every block is in the kernel", err)
+					m.warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
 				}
 			}
 		case <-inspect.C:
@@ -102,9 +102,9 @@ func (m *maintenance) checkHost(ctx context.Context) {
 		return
 	}
 	if m.shield.ClockStepped() {
-		m.log.Warn("the clock was set: the ends of all blocks are written anew")
+		m.log.Warn("system clock changed; rewriting the expiry of all blocks")
 		if err := m.core.Resync(true); err != nil {
-			m.warnings.Warn("kernel", "not every block is in the kernel", err)
+			m.warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
 		}
 	}
 	m.core.Attachment.Reconcile(false)

@@ -26,9 +26,9 @@ func init() {
 
 func operatorCommands(stdout, terminal io.Writer, onUsage cli.OnUsageErrorFunc) []*cli.Command {
 	return []*cli.Command{
-		{Name: "check", Usage: "explain the config and what would be used, and change nothing", OnUsageError: onUsage, Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "config-only", Usage: "only read the config, and say nothing if it is good"},
-			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "`FORMAT`: table or json"},
+		{Name: "check", Usage: "validate the config and show the effective settings, without changing anything", OnUsageError: onUsage, Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "config-only", Usage: "validate only the config file, and print nothing if it is valid"},
+			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "print the result as `FORMAT`: table or json"},
 		}, Action: func(x *cli.Context) error { return runCheck(x, stdout) }},
 		replay.Command(stdout, terminal, onUsage),
 	}
@@ -43,7 +43,7 @@ func runCheck(x *cli.Context, stdout io.Writer) error {
 	case format == "json":
 		text = io.Discard
 	case format != "table":
-		return cmdline.UsageError{Err: fmt.Errorf("-o %.20q: table or json", format)}
+		return cmdline.UsageError{Err: fmt.Errorf("invalid output format %.20q: use table or json", format)}
 	}
 	var report check.Report
 	cfg, err := config.Read(x.String("config"), x.IsSet("config"))

@@ -39,7 +39,7 @@ func chownAgentFiles(path string, explicit bool) error {
 	state, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":")
 	fi, err := os.Stat(state)
 	if err != nil {
-		return hint.New("the agent's unit calls this", "find the agent's user: %w", err)
+		return hint.New("do not run this command manually; the systemd unit runs it", "cannot determine the agent's user: %w", err)
 	}
 	uid, gid := int(fi.Sys().(*syscall.Stat_t).Uid), int(fi.Sys().(*syscall.Stat_t).Gid)
 	cfg, valid, err := readTrustedConfig(path, explicit)
@@ -126,7 +126,7 @@ func readTrustedConfig(path string, explicit bool) (cfg *config.Config, valid []
 	if _, err = privsep.ResolveTrusted(path, 0); errors.Is(err, os.ErrNotExist) {
 		path = "" // ignore a file created after the ownership check
 	} else if err != nil {
-		return config.Default(), nil, fmt.Errorf("only root may be able to change the config: %w", err)
+		return config.Default(), nil, fmt.Errorf("the config must be writable only by root: %w", err)
 	}
 	if path == "" && !explicit {
 		return config.Default(), []byte{}, nil

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"reflect"
@@ -17,42 +18,24 @@ import (
 // `dry_run` or `formats` restarts the agent within the same process (see serve), because the first two are constants in
 // the eBPF program and each log format can add log inputs. Blocked sources stay blocked.
 
-// isReloadable reports whether a change to the config key takes effect on a reload. key is a name returned by
-// config.Config.ChangedKeys.
-func isReloadable(key string) bool {
-	return strings.HasPrefix(key, "allow") || slices.Contains([]string{"dns.lists", "traps", "own_domains", "limits", "dry_run", "feeds", "formats"}, key)
-}
-
-// mergeReloadable returns a copy of the running config in which the settings that a reload can change are taken from
-// cfg.
-func mergeReloadable(running, cfg *config.Config) *config.Config {
-	next := *running
-	next.Allow, next.DNSAllows, next.Traps, next.OwnDomains = cfg.Allow, cfg.DNSAllows, cfg.Traps, cfg.OwnDomains
-	next.Limits, next.DryRun, next.Feeds, next.Formats = cfg.Limits, cfg.DryRun, cfg.Feeds, cfg.Formats
-	next.DNS.Lists, next.DNS.DetectLists = cfg.DNS.Lists, cfg.DNS.DetectLists
-	if cfg.DNS.BeforeAccept == running.DNS.BeforeAccept {
-		next.DNS.BeforeAcceptPoints = cfg.DNS.BeforeAcceptPoints
-	}
-	return &next
-}
-
 // reload rereads the config, applies the reloadable keys and logs those that need a restart.
 func (m *maintenance) reload(ctx context.Context) {
 	sdNotify(m.log, sdnotify.Reloading)
 	defer sdNotify(m.log, sdnotify.Ready)
 	cfg, err := m.configFile.read()
 	if err != nil {
-		m.warnings.Warn("config", "the config was not reloaded, the old one stays", err)
+		m.warnings.Warn("config", "config reload failed, so the agent keeps its running config", err)
 		return
 	}
 	m.warnings.Set("config", m.configFile.fallbackReason, nil) // only a restart clears the fallback warning
 	m.warnings.Clear("reload")
-	changed := m.configFile.runningConfig.ChangedKeys(cfg)
+	summary := describeReload(m.configFile.runningConfig.SplitChanges(cfg))
 	m.configFile.recordReload(cfg)
-	m.reportReload(changed)
-	next := mergeReloadable(m.cfg, cfg)
+	m.log.Info(summary)
+	sdNotify(m.log, sdnotify.Statusf("%s", summary))
+	next := m.cfg.Reloaded(cfg)
 	if next.Limits != m.cfg.Limits || !reflect.DeepEqual(next.Formats, m.cfg.Formats) || next.DryRun != m.cfg.DryRun || next.DNS.DetectLists != m.cfg.DNS.DetectLists || m.core.DNSLists.Engine() == nil && len(next.DNS.Lists) > 0 {
-		m.log.Info("the agent starts anew with the reloaded config; what is blocked stays blocked")
+		m.log.Info("restarting in-process to apply the config; blocks stay in force")
 		select {
 		case m.restartRequests <- next:
 		case <-ctx.Done(): // the agent is already stopping
@@ -63,25 +46,16 @@ func (m *maintenance) reload(ctx context.Context) {
 	m.configFile.warnIfOutdated(m.warnings)
 }
 
-// reportReload reports to the log and to `systemctl status` which keys were applied and which need a restart.
-func (m *maintenance) reportReload(changed []string) {
-	var applied, needRestart []string
-	for _, k := range changed {
-		if isReloadable(k) {
-			applied = append(applied, k)
-		} else {
-			needRestart = append(needRestart, k)
-		}
-	}
-	summary := "nothing has changed"
+// describeReload lists the keys that a reload applied and those that need a restart.
+func describeReload(applied, needRestart []string) string {
+	var parts []string
 	if len(applied) > 0 {
-		summary = "taken over: " + strings.Join(applied, ", ")
+		parts = append(parts, "applied: "+hint.List(applied))
 	}
 	if len(needRestart) > 0 {
-		summary += "; this waits for a restart, which opens no gap: " + strings.Join(needRestart, ", ")
+		parts = append(parts, "restart required (blocks stay in force): "+hint.List(needRestart))
 	}
-	m.log.Info("reloaded the config: " + summary)
-	sdNotify(m.log, sdnotify.Statusf("config reloaded; %s", summary))
+	return "config reloaded; " + cmp.Or(strings.Join(parts, "; "), "no changes")
 }
 
 // applyConfig passes the new settings to the components of the running agent.
@@ -106,6 +80,6 @@ func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
 
 // rollBackReload records that the agent could not start with the reloaded config, and reverts to the previous one.
 func (f *configFile) rollBackReload(err error) {
-	f.reloadFailure = fmt.Sprintf("the agent does not start with the reloaded config, and goes on with the one before: %s", hint.Text(err))
+	f.reloadFailure = fmt.Sprintf("the agent could not start with the reloaded config and has reverted to the previous config: %s", hint.Text(err))
 	f.runningConfig = f.previousConfig
 }

@@ -58,7 +58,7 @@ func (r *reloadableAgent) start(more string) {
 			r.t.Error(err)
 		}
 	})
-	r.await("the agent is running", func(*control.Status) bool { return strings.Contains(r.log.String(), "msg=running") })
+	r.await("the agent is running", func(*control.Status) bool { return strings.Contains(r.log.String(), `msg="agent started"`) })
 }
 
 func (r *reloadableAgent) reload(more string) {
@@ -112,21 +112,21 @@ func TestReloadAppliesConfigOrRollsBack(t *testing.T) {
 	r.start(dry)
 	r.reload(dry + "traps: [honeypot@example.org]\nallow: [\"domain:partner.test\", 198.18.9.0/24]\nown_domains: [example.org]\nmetrics: 127.0.0.1:19725\n")
 	r.await("the domain is allowlisted", func(s *control.Status) bool { return len(s.Senders) == 1 && s.Senders[0].Rule == "domain:partner.test" })
-	agenttest.Eventually(t, "the config is reloaded", func() bool { return strings.Contains(r.log.String(), "reloaded the config") })
-	for _, want := range []string{"taken over: traps, allow, allow (spf:, domain:, host:), own_domains", "waits for a restart, which opens no gap: metrics"} {
+	agenttest.Eventually(t, "the config is reloaded", func() bool { return strings.Contains(r.log.String(), "config reloaded") })
+	for _, want := range []string{"applied: traps, allow, allow (DNS-based entries or big_senders), own_domains", "restart required (blocks stay in force): metrics"} {
 		if !strings.Contains(r.log.String(), want) {
 			t.Errorf("the log does not contain %q", want)
 		}
 	}
 	r.await("the status names the key that needs a restart", func(s *control.Status) bool {
-		return slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, "differs from the running one: metrics") })
+		return slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, "are not in effect: metrics") })
 	})
 	r.logUnknownRecipients("honeypot@example.org", "198.18.0.1", 1)
 	agenttest.Eventually(t, "the spamtrap causes a block", func() bool { return r.decidingRule("198.18.0.1") == block.RuleBlock })
 
 	// Changing the limits requires a restart within the process, which must not lose any state.
 	r.reload(dry + "limits: {syn_per_source: 5}\n")
-	agenttest.Eventually(t, "the agent has restarted", func() bool { return strings.Count(r.log.String(), "msg=running") == 2 })
+	agenttest.Eventually(t, "the agent has restarted", func() bool { return strings.Count(r.log.String(), `msg="agent started"`) == 2 })
 	r.await("the allowlist entry is removed", func(s *control.Status) bool { return len(s.Senders) == 0 && s.PID == os.Getpid() })
 	if rule := r.decidingRule("198.18.0.1"); rule != block.RuleBlock {
 		t.Errorf("rule after the restart = %s, want a block", rule)
@@ -141,7 +141,7 @@ func TestReloadAppliesConfigOrRollsBack(t *testing.T) {
 	}
 	r.reload("dry_run: false\n")
 	r.await("the agent stays in dry-run mode and warns", func(s *control.Status) bool {
-		return s.DryRun && slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, "does not start with the reloaded config") })
+		return s.DryRun && slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, "could not start with the reloaded config") })
 	})
 	r.await("the status reports the unapplied change", func(s *control.Status) bool {
 		return slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, "dry_run") && strings.Contains(w, "systemctl reload") })
@@ -155,12 +155,25 @@ func TestReloadChangesOnlyReloadableKeys(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	next := mergeReloadable(running, cfg)
-	left := next.ChangedKeys(cfg)
-	if want := []string{"interfaces", "attach", "block", "dns.own", "state"}; !slices.Equal(left, want) || slices.ContainsFunc(left, isReloadable) {
+	next := running.Reloaded(cfg)
+	reload, left := running.SplitChanges(cfg)
+	if want := []string{"interfaces", "attach", "block", "dns.own", "state"}; !slices.Equal(left, want) || len(reload) != 7 {
 		t.Errorf("keys that need a restart = %s, want %s", left, want)
 	}
 	if len(running.Allow) > 0 || running.DNS.Lists != nil || !slices.Contains(next.Allow, cfg.Allow[0]) || next.Allow[0].Prefix != netip.MustParsePrefix("192.0.2.0/24") {
 		t.Errorf("%+v", running)
+	}
+}
+
+func TestDescribeReload(t *testing.T) {
+	t.Parallel()
+	for want, keys := range map[string][2][]string{
+		"config reloaded; no changes":                                       {},
+		"config reloaded; applied: traps, allow":                            {{"traps", "allow"}, nil},
+		"config reloaded; restart required (blocks stay in force): metrics": {nil, {"metrics"}},
+	} {
+		if got := describeReload(keys[0], keys[1]); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }

@@ -140,7 +140,7 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	if conf != nil {
 		conf.onStarted(o.Warnings, log)
 	}
-	log.Info("running", "node", o.Node, "version", control.Version(), "blocks", core.Table.Count(time.Now()).Blocks, "dry_run", cfg.DryRun)
+	log.Info("agent started", "node", o.Node, "version", control.Version(), "blocks", core.Table.Count(time.Now()).Blocks, "dry_run", cfg.DryRun)
 	inst.started = true
 	select {
 	case <-ctx.Done():
@@ -157,7 +157,7 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	}
 	ops.Flush()
 	err = errors.Join(err, core.Save())
-	log.Info("stopped; what is blocked stays blocked", "pins", cfg.Pins)
+	log.Info("agent stopped; blocks stay in force", "pins", cfg.Pins)
 	return err
 }
 

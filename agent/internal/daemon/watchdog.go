@@ -64,6 +64,6 @@ func sdNotify(log *slog.Logger, states ...string) {
 	}
 	defer n.Close()
 	if err := n.Notify(states...); err != nil {
-		log.Warn("tell systemd", "error", err)
+		log.Warn("cannot notify systemd", "error", err)
 	}
 }

@@ -128,7 +128,7 @@ func Standalone(t *testing.T, serve ServeFunc, extraConfig string) *Node {
 	cfg := n.Config()
 	cfg.Cluster = nil
 	n.Serve(cfg)
-	n.Await("runs", func() bool { _, err := n.TryStatus(); return err == nil })
+	n.Await("the agent is running", func() bool { _, err := n.TryStatus(); return err == nil })
 	return n
 }
 
@@ -362,7 +362,7 @@ func (n *Node) AwaitRule(p string, rule block.Rule) {
 func (c *Cluster) AwaitMembers() {
 	c.t.Helper()
 	for _, n := range c.Nodes {
-		n.Await("knows all others", func() bool { return n.Status().Cluster.Alive == len(c.Nodes)-1 })
+		n.Await("all peers are alive", func() bool { return n.Status().Cluster.Alive == len(c.Nodes)-1 })
 	}
 }
 

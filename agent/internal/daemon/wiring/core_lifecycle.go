@@ -36,7 +36,7 @@ func (c *Core) Resync(orphans bool) error {
 // Attach fills the BPF maps and attaches the program to the interfaces.
 func (c *Core) Attach() error {
 	if err := c.Resync(false); err != nil {
-		c.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
+		c.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
 	}
 	return c.Attachment.Attach()
 }

@@ -111,7 +111,7 @@ func (x *Ops) initAccounts(users *dispatch.LocalUsers) {
 	})
 	o.Panics.Guard("state record", func() {
 		if err := x.Accounts.Restore(); err != nil {
-			o.Warnings.Warn("state", "1 record of the state file was refused", err)
+			o.Warnings.Warn("state", "skipped 1 invalid record in the state file", err)
 		}
 	})
 }
@@ -168,8 +168,8 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 	}
 	tasks := []Task{
 		{"control socket", func(ctx context.Context) error { return sockets.Serve(ctx, admin, nil) }},
-		socket("desk", "the helpdesk's socket", control.HelpdeskSocket(o.Config.Socket)),
-		socket("complain", "the socket for complaints", control.ComplainSocket(o.Config.Socket)),
+		socket("desk", "the helpdesk socket", control.HelpdeskSocket(o.Config.Socket)),
+		socket("complain", "the complaint socket", control.ComplainSocket(o.Config.Socket)),
 		socket("watch", "the socket for `mxshieldctl watch`", control.WatchSocket(o.Config.Socket)),
 		{"metrics", x.Metrics.Run},
 		NewTask("feeds", func(ctx context.Context) {
@@ -189,7 +189,7 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 		NewTask("notifications", x.Alerts.Run),
 	}
 	if x.BlockedSenderPage != nil {
-		tasks = append(tasks, socket("sender", "the socket for blocked senders", control.SenderSocket(o.Config.Socket)))
+		tasks = append(tasks, socket("sender", "the socket of the self-service page", control.SenderSocket(o.Config.Socket)))
 	}
 	if o.Shield != nil {
 		tasks = append(tasks, NewTask("drop samples", x.Server.RunSamples), NewTask("drop counters", x.Server.RunCounters))

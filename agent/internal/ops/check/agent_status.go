@@ -29,16 +29,16 @@ func fetchAgentStatus(ctx context.Context, cfg *config.Config) (*control.Status,
 func printAgentStatus(s *control.Status, err error, cfg *config.Config, p func(name, format string, a ...any)) {
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		p("agent", "you may not talk to it: use sudo, or join the group mxshield")
+		p("agent", "permission denied on the control socket; use sudo, or join the mxshield group")
 		return
 	case err != nil && control.IsListening(cfg.Socket):
-		p("agent", "it does not answer: %v; `systemctl restart mxshield-agent` helps, and blocks stay in force meanwhile", err)
+		p("agent", "not responding: %v; run `systemctl restart mxshield-agent` (blocks stay in force)", err)
 		return
 	case err != nil:
-		p("agent", "none is running: `systemctl start mxshield-agent`")
+		p("agent", "not running; start it with `systemctl start mxshield-agent`")
 		return
 	}
-	p("agent", "version %s is running since %s, with %s", s.Version, control.LocalTime(s.Started), hint.Count(len(s.Warnings), "warning", "warnings"))
+	p("agent", "version %s, running since %s, %s", s.Version, control.LocalTime(s.Started), hint.Count(len(s.Warnings), "warning", "warnings"))
 	for _, w := range s.Warnings {
 		p("", "WARNING: %s", strings.ReplaceAll(w, "\n", " "))
 	}

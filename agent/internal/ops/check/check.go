@@ -38,7 +38,7 @@ func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (R
 	c.printLine = func(name, format string, a ...any) {
 		line := fmt.Sprintf(format, a...)
 		c.report.add(name, line)
-		fmt.Fprintf(out, "%-12s %s\n", name, line)
+		fmt.Fprintf(out, "%-14s %s\n", cmp.Or(sectionLabels[name], name), line)
 	}
 	running, runningErr := fetchAgentStatus(ctx, cfg)
 	c.agentStatus = running
@@ -64,12 +64,12 @@ func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (R
 	c.errs = slices.DeleteFunc(c.errs, func(err error) bool { return err == nil })
 	switch n := len(c.errs); {
 	case n > 0: // the caller prints the errors and exits
-		c.printLine("result", "%s to fix:", hint.Count(n, "fault", "faults"))
+		c.printLine("result", "%s to fix:", hint.Count(n, "error", "errors"))
 	case c.cannotLoadBPF:
-		c.printLine("result", "the config is valid, but the agent cannot start here as this user: see the warnings about the kernel")
+		c.printLine("result", "the config is valid, but this user cannot start the agent on this host; see the kernel warnings above")
 	default:
 		c.report.CanStart = true
-		c.printLine("result", "good: the agent can start with this config")
+		c.printLine("result", "OK: the agent can start with this config")
 	}
 	return c.report, errors.Join(c.errs...)
 }
@@ -90,12 +90,12 @@ type checker struct {
 // use.
 func (c *checker) checkDatapath() {
 	if _, err := os.Stat(c.configPath); errors.Is(err, os.ErrNotExist) {
-		c.printLine("config", "%s does not exist: all defaults", c.configPath)
+		c.printLine("config", "%s does not exist; using the defaults", c.configPath)
 	} else {
 		c.printLine("config", "%s", c.configPath)
 	}
 	if c.cfg.DryRun {
-		c.printLine("mode", "dry run: nothing will be dropped")
+		c.printLine("mode", "dry run: no packets will be dropped")
 	}
 	plans, err := bpf.Plans(c.cfg.Interfaces, bpf.Mode(c.cfg.Attach))
 	c.errs = append(c.errs, err)
@@ -104,17 +104,17 @@ func (c *checker) checkDatapath() {
 	}
 	c.printPorts()
 	if len(c.cfg.Exempt) > 0 {
-		c.printLine("exempt", "%v: packets to these local addresses are never dropped", c.cfg.Exempt)
+		c.printLine("exempt", "%s (packets to these local IP addresses are never dropped)", hint.List(c.cfg.Exempt))
 	}
 	for _, l := range []struct {
 		what     string
 		n, burst int
 	}{
-		{"from one source (IPv4 address, IPv6 /64)", c.cfg.Limits.SYNPerSource, bpf.SourceBurst * c.cfg.Limits.SYNPerSource},
-		{"from all sources together", c.cfg.Limits.SYNTotal, bpf.TotalBurst * c.cfg.Limits.SYNTotal},
+		{"per client (IPv4 address or IPv6 /64)", c.cfg.Limits.SYNPerSource, bpf.SourceBurst * c.cfg.Limits.SYNPerSource},
+		{"from all clients combined", c.cfg.Limits.SYNTotal, bpf.TotalBurst * c.cfg.Limits.SYNTotal},
 	} {
 		if l.n > 0 {
-			c.printLine("limit", "%s a second %s, %d at once after a pause; allowed sources and open sessions are not counted", hint.Count(l.n, "new connection", "new connections"), l.what, l.burst)
+			c.printLine("limit", "%s per second %s, burst %d; allowlisted clients and open connections are not counted", hint.Count(l.n, "new connection", "new connections"), l.what, l.burst)
 		}
 	}
 }
@@ -126,7 +126,7 @@ func (c *checker) checkAllowlist(ctx context.Context) {
 		notes = append(notes, err.Error())
 	}
 	never, more := allowlist.BaseRules(c.cfg, c.cfg.Allow, nets)
-	c.printLine("never block", "%s:", hint.Count(len(never), "rule", "rules"))
+	c.printLine("never block", "%s:", hint.Count(len(never), "entry", "entries"))
 	for _, n := range never {
 		c.printLine("", "%-24s %s", n.Prefix, n.Rule)
 	}
@@ -144,10 +144,18 @@ func (c *checker) checkAllowlist(ctx context.Context) {
 	for _, domain := range found {
 		c.errs = append(c.errs, &config.Error{File: c.configPath, Text: allowlist.OwnDomainTrapMessage(domain), Hint: fmt.Sprintf(allowlist.TrapHint, domain)})
 	}
-	c.printLine("own MXs", "never blocked automatically are those of: %s", cmp.Or(strings.Join(domains[:min(len(domains), 10)], ", "), "name them under own_domains"))
+	c.printLine("own MXs", "%s", describeOwnDomains(domains))
 	for _, n := range notes {
 		c.printLine("", "note: %s", n)
 	}
+}
+
+// describeOwnDomains lists the domains whose MX hosts are exempt from automatic blocks.
+func describeOwnDomains(domains []string) string {
+	if len(domains) == 0 {
+		return "none found; set own_domains to exempt the MX hosts of your domains from automatic blocks"
+	}
+	return "the MX hosts of these domains are never blocked automatically: " + hint.JoinFirst(domains, 10)
 }
 
 // checkDNSBLs prints which DNSBLs and DNSWLs are queried.
@@ -162,10 +170,10 @@ func (c *checker) checkDNSBLs(ctx context.Context) {
 			names = append(names, dnslist.ZoneWithoutKey(x.Name))
 		}
 		slices.Sort(names)
-		c.printLine("lists", "those by which the mail server refuses: %s", cmp.Or(strings.Join(slices.Compact(names), ", "), "none in its settings; its log may name some"))
+		c.printLine("lists", "from the mail server: %s", cmp.Or(strings.Join(slices.Compact(names), ", "), "none in its configuration; DNSBLs that appear in its log will be used"))
 	}
 	for _, l := range c.cfg.DNS.Lists {
-		c.printLine("list", "%s, at most %s a day", l.Name, hint.Count(l.DailyBudget, "query", "queries"))
+		c.printLine("list", "%s, at most %s per day", l.Name, hint.Count(l.DailyBudget, "query", "queries"))
 		c.errs = append(c.errs, l.LoadKey())
 	}
 }
@@ -173,20 +181,20 @@ func (c *checker) checkDNSBLs(ctx context.Context) {
 // checkIntegrations prints the systems that receive data from the agent: peers, DNS clients, AbuseIPDB and Prometheus.
 func (c *checker) checkIntegrations() {
 	if cl := c.cfg.Cluster; cl != nil {
-		key := "no key, loopback only"
+		key := "no key (loopback only)"
 		if cl.KeyFile != "" {
-			key = "key " + cl.KeyFile
+			key = "key file " + cl.KeyFile
 			c.errs = append(c.errs, gossip.CheckKeyFile(cl.KeyFile))
 		}
-		c.printLine("cluster", "this host is %s; peers %s; %s", cl.Name, cmp.Or(strings.Join(cl.Peers, ", "), "none, others may name this host as theirs"), key)
+		c.printLine("cluster", "node %s; peers: %s; %s", cl.Name, cmp.Or(strings.Join(cl.Peers, ", "), "none configured (other nodes can still connect to this node)"), key)
 	}
 	if z := c.cfg.DNS.Publish; z != nil {
-		c.printLine("publish", "%s on %s, for %s", strings.Trim(z.Zone+", "+z.KnownSendersZone, ", "), z.Listen, cmp.Or(strings.Trim(fmt.Sprint(z.Clients), "[]"), "this host"))
+		c.printLine("publish", "%s on %s, for %s", strings.Trim(z.Zone+", "+z.KnownSendersZone, ", "), z.Listen, cmp.Or(hint.List(z.Clients), "this host"))
 	}
 	if a := c.cfg.AbuseIPDB; a.KeyFile != "" {
 		_, err := privsep.ReadKeyFile(a.KeyFile)
 		c.errs = append(c.errs, err)
-		c.printLine("abuseipdb", "key %s; new attackers are reported there: %s", a.KeyFile, map[bool]string{true: "yes", false: "no"}[a.Report && !c.cfg.DryRun])
+		c.printLine("abuseipdb", "key file %s; automatic reporting %s", a.KeyFile, map[bool]string{true: "on", false: "off"}[a.Report && !c.cfg.DryRun])
 	}
 	if c.cfg.Metrics.IsValid() {
 		c.errs = append(c.errs, export.CheckMetrics(c.cfg.Metrics, control.IsListening(c.cfg.Socket), c.printLine))
@@ -198,7 +206,7 @@ func (c *checker) printPreAccept() {
 	if c.cfg.DNS.BeforeAccept {
 		c.printLine("before", "%s", preaccept.Describe(c.cfg.DNS.BeforeAcceptThreshold(c.cfg.Block.Threshold), c.cfg.DNS.Lists))
 		if c.cfg.DryRun {
-			c.printLine("", "note: off in a dry run, because it would make senders wait")
+			c.printLine("", "note: disabled in a dry run, because it would delay clients")
 		}
 	}
 }
@@ -209,16 +217,16 @@ func (c *checker) printPaths() {
 	c.printLine("socket", "%s", c.cfg.Socket)
 	c.printLine("pins", "%s", c.cfg.Pins)
 	if m, err := control.ReadMarker(filepath.Dir(c.cfg.StatePath)); err == nil && m != nil {
-		c.printLine("OFF", "since %s by %s: the agent would stay detached until `mxshieldctl on`", control.LocalTime(m.Since), m.By)
+		c.printLine("OFF", "filtering was turned off at %s by %s and stays off until you run `mxshieldctl on`", control.LocalTime(m.Since), m.By)
 	}
 }
 
-// describePlan describes how the BPF program would be attached to an interface, for example "eth0: native XDP, else
-// tcx".
+// describePlan describes how the BPF program would be attached to an interface, for example "eth0: native XDP,
+// falling back to tcx".
 func describePlan(plan bpf.Plan) string {
 	var modes []string
 	if plan.Under != "" {
-		modes = append(modes, "native XDP on "+plan.Under+" under it")
+		modes = append(modes, "native XDP on parent interface "+plan.Under)
 	}
 	for _, mode := range plan.Ways {
 		if mode == bpf.Native && plan.Under != "" {
@@ -229,12 +237,15 @@ func describePlan(plan bpf.Plan) string {
 			modes[len(modes)-1] = string(mode)
 		}
 	}
-	text := plan.Interface + ": " + strings.Join(modes, ", else ")
+	text := plan.Interface + ": " + modes[0]
+	if len(modes) > 1 {
+		text += ", falling back to " + strings.Join(modes[1:], ", then ")
+	}
 	if plan.Why != "" {
 		text += " (" + plan.Why + ")"
 	}
 	if plan.Under != "" || plan.Ways[0] == bpf.Native {
-		text += "; on some drivers a first native attach takes the link down for a moment"
+		text += "; with some drivers, the first native attach briefly takes the link down"
 	}
 	return text
 }
@@ -244,11 +255,11 @@ func (c *checker) checkFloodProtection(ctx context.Context) {
 	c.printLine("flood", "%s", flood.Describe(os.ReadFile))
 	capacity, err := mtaconf.QueryProcessLimit(ctx, c.cfg.MXPorts, mtaconf.DiscoverOptions{})
 	if err != nil {
-		c.printLine("", "note: the mail server did not tell how many clients it serves; that is learnt: %s", hint.OneLine(err))
+		c.printLine("", "note: cannot read the mail server's process limit, so the agent will estimate it: %s", hint.OneLine(err))
 	}
 	if why := flood.UndetectableReason(c.cfg.MXPorts, capacity); why != "" {
 		c.printLine("", "WARNING: %s", why)
 	} else if capacity.Limit > 0 {
-		c.printLine("", "%s serves %s at a time", capacity.Server, hint.Count(capacity.Limit, "client", "clients"))
+		c.printLine("", "%s serves up to %s at a time", capacity.Server, hint.Count(capacity.Limit, "client", "clients"))
 	}
 }

@@ -1,10 +1,12 @@
 package check
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
@@ -31,17 +33,22 @@ func (c *checker) printPorts() {
 		p.Mailbox = slices.Compact(slices.Sorted(slices.Values(append(p.Mailbox, c.agentStatus.Ports.Mailbox...))))
 	}
 	c.report.Ports = &p
-	switch {
-	case len(p.Mailbox) > 0:
-		c.printLine("ports", "mx %v, submission %v, mailbox %v", p.MX, p.Submission, p.Mailbox)
-	case c.cfg.PortsExplicit:
-		c.printLine("ports", "mx %v, submission %v; no mailbox ports are added, because the config names the ports", p.MX, p.Submission)
-	default:
-		c.printLine("ports", "mx %v, submission %v; IMAP, POP3 and ManageSieve ports are added when a server listens on them", p.MX, p.Submission)
-	}
+	c.printLine("ports", "%s", describePorts(p, c.cfg.PortsExplicit))
 	if note := datapath.ListenerNote(c.cfg); note != "" {
 		c.printLine("", "note: %s", note)
 	}
+}
+
+// describePorts lists the protected ports by group. explicit is true if the config sets the ports.
+func describePorts(p control.Ports, explicit bool) string {
+	text := "mx " + cmp.Or(hint.List(p.MX), "none") + "; submission " + cmp.Or(hint.List(p.Submission), "none")
+	switch {
+	case len(p.Mailbox) > 0:
+		return text + "; IMAP/POP3 " + hint.List(p.Mailbox)
+	case explicit:
+		return text + "; IMAP, POP3 and ManageSieve ports are not added, because the config sets ports"
+	}
+	return text + "; IMAP, POP3 and ManageSieve ports are added when a server listens on them"
 }
 
 // checkFail2ban lists the active fail2ban jails for mail ports, because the `why` and `unblock` commands do not cover
@@ -51,7 +58,7 @@ func (c *checker) checkFail2ban(ctx context.Context) {
 	defer cancel()
 	out, err := privsep.Command(ctx, "fail2ban-client", "status").Output()
 	if jails := mailJails(string(out)); err == nil && len(jails) > 0 {
-		c.printLine("fail2ban", "note: these jails for mail are active: %s; unless their banaction is mxshield, `why` and `unblock` do not cover their bans (`mxshieldctl manual fail2ban`)",
+		c.printLine("fail2ban", "note: active mail jails: %s; `why` and `unblock` do not cover their bans unless their banaction is mxshield (see `mxshieldctl manual fail2ban`)",
 			strings.Join(jails, ", "))
 	}
 }

@@ -14,7 +14,7 @@ import (
 // checkInputs prints which logs would be read and why, and which logs were found but would not be read.
 func checkInputs(ctx context.Context, cfg *config.Config, p func(name, format string, a ...any)) error {
 	if cfg.NoLogs {
-		p("input", "none: blocks come from the cluster, from DNS lists and by hand")
+		p("input", "none; blocks come only from peers, DNSBLs and manual commands")
 		return nil
 	}
 	var named []string
@@ -32,7 +32,7 @@ func checkInputs(ctx context.Context, cfg *config.Config, p func(name, format st
 	}
 	if len(cfg.Logs) > 0 {
 		for _, f := range found.NotReadBy(named) {
-			p("", "not read: %s (%s): logs: in the config does not name it", f.Name(), f.Reason)
+			p("", "not read: %s (%s): not listed under logs in the config", f.Name(), f.Reason)
 		}
 		inputs.CheckLoginNames(ctx, opened, p)
 		inputs.CheckFormats(ctx, cfg, opened, p)
@@ -59,7 +59,7 @@ func checkInputs(ctx context.Context, cfg *config.Config, p func(name, format st
 func checkInput(in tail.Input, p func(name, format string, a ...any)) {
 	if c, ok := in.(interface{ Check() error }); ok {
 		if err := c.Check(); err != nil {
-			p("", "WARNING: %s; the agent would wait for it", hint.OneLine(err))
+			p("", "WARNING: %s; the agent would wait until this log is available", hint.OneLine(err))
 		}
 	}
 }

@@ -27,6 +27,13 @@ type Section struct {
 	Lines []string `json:"lines"`
 }
 
+// sectionLabels maps section names, which scripts read from the JSON output, to their headings in the text output.
+// Other sections use their name as the heading.
+var sectionLabels = map[string]string{
+	"before": "pre-accept", "limit": "rate limit", "list": "DNSBL", "lists": "DNSBLs", "messages": "notifications",
+	"never block": "allowlist", "own MXs": "own domains", "told": "reject message", "traps": "spamtraps",
+}
+
 // add appends a line to the report. A non-empty name starts a new section, and an empty name continues the last one.
 func (r *Report) add(name, line string) {
 	if name != "" || len(r.Sections) == 0 {

@@ -26,18 +26,18 @@ func (c *checker) printScoring() {
 	default:
 		installed, err := pipeline.InstallTime(c.cfg.StatePath)
 		if err != nil {
-			c.printLine("", "note: the state file cannot be read to find out whether this is a new installation, whose blocks last at most %s: %s", control.FormatDuration(score.NewInstallBlockDuration), hint.OneLine(err))
+			c.printLine("", "note: blocks last at most %s on a new installation, but the installation date cannot be read from the state file: %s", control.FormatDuration(score.NewInstallBlockDuration), hint.OneLine(err))
 		}
 		s.NewInstallation = pipeline.NewInstallLimits(installed, now)
 	}
 	if s.NewInstallation != nil {
-		c.printLine("", "note: %s; old logs that it reads at its first start bring that date forward", s.NewInstallation)
+		c.printLine("", "note: %s; this period ends earlier if the agent finds old logs at its first start", s.NewInstallation)
 	}
 	c.printLine("points", "%s", s.PointList(nil))
 	if len(s.Changed) > 0 {
-		c.printLine("", "changed by the config: %s", s.PointList(s.Changed))
+		c.printLine("", "changed in the config: %s", s.PointList(s.Changed))
 	}
 	if n := c.cfg.Traps.Len(); n > 0 {
-		c.printLine("traps", "%s; one hit weighs %g of %g", hint.Count(n, "recipient or domain", "recipients and domains"), s.Points["trap"], s.Threshold)
+		c.printLine("traps", "%s; one hit scores %g (threshold %g)", hint.Count(n, "email address or domain", "email addresses or domains"), s.Points["trap"], s.Threshold)
 	}
 }
