@@ -1,101 +1,105 @@
-# The config of mxshield-agent: /etc/mxshield/mxshield.yaml
+# Configuration of mxshield-agent: /etc/mxshield/mxshield.yaml
 #
 # Every key is optional. To change a setting, remove the # in front of it.
-#   mxshield-agent check          says what would be used, and what is wrong
-#   systemctl reload mxshield-agent    takes over allow, big_senders, traps, own_domains, limits, dry_run, feeds, formats and dns.lists
-#   systemctl restart mxshield-agent   takes over the rest; what is blocked stays blocked meanwhile
+#   mxshield-agent check               validates this file and shows the effective settings
+#   mxshieldctl manual config          lists every key, and whether it needs a reload or a restart
+#   systemctl reload mxshield-agent    applies the reloadable keys
+#   systemctl restart mxshield-agent   applies all keys; blocks stay in force
 
 # ---- Defaults
 
-# Network interfaces: names, patterns such as ens*, or auto for those with a default route.
+# Network interfaces to protect: names, patterns such as ens*, or auto for those with a default route.
 #interfaces: [auto]
-# How the program is attached: auto, native, tcx, clsact or generic. See `mxshieldctl manual links`.
+# Attach mode of the eBPF filter: auto, native, tcx, clsact or generic. See `mxshieldctl manual interfaces`.
 #attach: auto
-# Ports that are closed to blocked sources. If you name them, the ports of IMAP, POP3 and ManageSieve stay open.
+# Protected ports, which blocked clients cannot reach. If this key is set, the IMAP, POP3 and ManageSieve ports are not
+# added automatically.
 #ports: {mx: [25], submission: [465, 587]}
-# How long a first block lasts, and the longest one, for repeat offenders; the points that block; the time that halves them; the part of
-# an IPv6 address that is one source; whether private addresses may be blocked.
-#block: {for: 72h, max: 168h, threshold: 100, half_life: 90m, ipv6_prefix: 64, private: false}
-# Allow the large providers on the shipped list.
+# A client is blocked when its score reaches threshold. Penalties decay by half every half_life. A first block lasts as
+# long as "for", and blocks of repeat offenders up to max. ipv6_prefix is the size of the IPv6 network that counts as
+# one client, and private allows automatic blocks of private IP addresses. See `mxshieldctl manual scoring`.
+#block: {for: 72h, max: 7d, threshold: 100, half_life: 90m, ipv6_prefix: 64, private: false}
+# Allowlist the built-in large providers. See `mxshieldctl manual allowlist`.
 #big_senders: true
-# New connections a second, from one source and from all together. 0: no limit.
-# flood: auto lets strangers wait while the mail server is full of them; off does not. See `mxshieldctl manual flood`.
+# New connections per second from one client and from all clients combined; 0 means no limit. With flood: auto, unknown
+# clients are delayed while they saturate the mail server; off disables this. See `mxshieldctl manual flood`.
 #limits: {syn_per_source: 0, syn_total: 0, flood: auto}
-# Tell blocked senders why they are blocked, and where to ask. See `mxshieldctl manual answers`.
+# Send blocked clients a reject message with the reason and your contact details. See `mxshieldctl manual blocked-senders`.
 #tell_blocked: off
 #contact: ""
-# Do everything but drop.
+# Score and record blocks, but drop no packets.
 #dry_run: false
-# How long data about persons is kept: who logs in when and from where. See `mxshieldctl manual accounts`.
+# How long personal data, such as the times and IP addresses of logins, is kept. See `mxshieldctl manual privacy`.
 #privacy: {keep: 30d}
-# The state file, the socket of mxshieldctl, and the folder of the pinned kernel objects.
+# The state file, the control socket for mxshieldctl, and the directory of the pinned BPF objects.
 #state: /var/lib/mxshield/state.db
 #socket: /run/mxshield/control.sock
 #pins: /sys/fs/bpf/mxshield
 
 # ---- Examples
 
-# Logs to read. Without this key all mail servers' logs are found. See `mxshieldctl manual logs`.
+# Logs to read. By default the mail server's logs are detected automatically. See `mxshieldctl manual logs`.
 #logs:
 #  - {file: /var/log/mail.log}                 # optional: mta: postfix, exim, sendmail, opensmtpd, dovecot, courier or php
-#  - {file: /var/log/exim4/*log}               # all that match, those to come too
-#  - {journal: mail}                           # the units of all mail servers, or one, such as "postfix@-.service"
-#  - {docker: mailserver}                      # a container by its name
+#  - {file: /var/log/exim4/*log}               # all matching files, including future ones
+#  - {journal: mail}                           # the units of all mail servers, or one unit such as "postfix@-.service"
+#  - {docker: mailserver}                      # a container name
 #  - {syslog: "unixgram:/run/mxshield/log", users: [syslog], group: mxshield}    # or "udp:127.0.0.1:5514"
-#  - {stdin: true}                             # what another program pipes into the agent
-# The folder with the formats of other logs; default: formats, beside this file. See `mxshieldctl manual formats`.
+#  - {stdin: true}                             # standard input
+# Directory of custom log formats. The default is "formats" next to this file. See `mxshieldctl manual log-formats`.
 #formats: /etc/mxshield/formats
-# Never block these automatically.
+# Allowlist: clients that are never blocked automatically. See `mxshieldctl manual allowlist`.
 #allow: [192.0.2.0/24, "spf:example.org", "domain:example.org", "host:home.example.org"]
-# Recipients that nobody has a reason to write to. One message blocks its sender.
+# Spamtraps: email addresses that receive no legitimate mail. One message to a spamtrap blocks the client.
 #traps: [honeypot@example.org, "box-*@example.org", "@old.example.org"]
-# Other points, by kind of event or by rule. See `mxshieldctl manual score`.
+# Points by event kind or rule, replacing the built-in points. See `mxshieldctl manual rules`.
 #weights: {unknown_recipient: 10, unknown-beside-good: 5}
-# Local addresses that are not shielded, at most 16 of each family.
+# Local IP addresses that are not protected, at most 16 per address family.
 #exempt: [192.0.2.26]
-# Domains whose MX hosts are never blocked automatically. Postfix's own domains need not be named.
+# Domains whose MX hosts are never blocked automatically. The domains configured in Postfix are always included.
 #own_domains: [example.org]
-# DNS lists and more. See `mxshieldctl manual dns`.
+# Resolvers and DNSBLs (see `mxshieldctl manual dnsbl`), monitoring of your own IP addresses (`mxshieldctl manual reputation`)
+# and published zones (`mxshieldctl manual integrations`).
 #dns:
-#  resolvers: [127.0.0.1]                      # default: those of /etc/resolv.conf
-#  lists: [{zone: zen.spamhaus.org}, "bl.example.net=127.0.0.[2..11]*2"]    # default: those by which the mail server refuses; none: no list
+#  resolvers: [127.0.0.1]                      # default: from /etc/resolv.conf
+#  lists: [{zone: zen.spamhaus.org}, "bl.example.net=127.0.0.[2..11]*2"]    # default: the mail server's DNSBLs; none disables them
 #  before_accept: false
 #  own: [198.51.100.25]
 #  own_hook: /usr/local/bin/notify
 #  publish: {listen: "127.0.0.1:5353", zone: bl.example.org, known: known.example.org, clients: [192.0.2.0/24]}
-# Lists that the agent fetches and blocks by itself. See `mxshieldctl manual lists`.
+# Feeds: external blocklists that the agent fetches and enforces. See `mxshieldctl manual feeds`.
 #feeds:
 #  - spamhaus-drop
 #  - {name: bad, url: "https://lists.example.org/bad.txt", every: 12h}    # default: 24h
 #  - {name: own, file: /etc/mxshield/bad.txt}
 #  - {crowdsec: "http://127.0.0.1:8080", key_file: /etc/mxshield/crowdsec.key}    # or key_env: CROWDSEC_KEY
-# Share blocks with other mail hosts. See `mxshieldctl manual cluster`.
+# Replicate blocks to other nodes. See `mxshieldctl manual cluster`.
 #cluster:
-#  peers: [mx2.example.org]                    # one is enough; with :port if it is not that of bind
-#  key_file: /etc/mxshield/cluster.key         # made by `mxshieldctl cluster key new`
-#  name: mx1                                   # default: the name of the host
+#  peers: [mx2.example.org]                    # one is enough; add :port if it differs from the port in bind
+#  key_file: /etc/mxshield/cluster.key         # create it with `mxshieldctl cluster key new`
+#  name: mx1                                   # default: the hostname
 #  bind: "0.0.0.0:7946"                        # TCP and UDP
-#  advertise: ""                               # the address at which others reach this host; found by itself
-#  label: mxshield                             # clusters with different labels do not hear each other
-# Who gets messages about what needs people. See `mxshieldctl manual messages`.
+#  advertise: ""                               # IP address at which peers reach this node; default: detected
+#  label: mxshield                             # nodes with different labels ignore each other
+# Where to send notifications. See `mxshieldctl manual notifications`.
 #notify:
 #  mail: [postmaster@example.org]
-#  from: mxshield@example.org                  # default: the recipient, or postmaster of yours if he is elsewhere
-#  smtp: "127.0.0.1:25"                        # the mail server that takes it
+#  from: mxshield@example.org                  # default: the recipient if local, otherwise postmaster
+#  smtp: "127.0.0.1:25"                        # the mail server that relays the notifications
 #  webhook: https://chat.example.org/hooks/KEY
 #  command: /usr/local/bin/page-me
-# Who writes to the abuse desks of attackers, and the account at AbuseIPDB. See `mxshieldctl manual reports`.
+# Sender of abuse reports, and the AbuseIPDB account. See `mxshieldctl manual reports`.
 #report:
-#  from: abuse@example.org                     # answers and bounces go there; default: contact, if it is a mail address
+#  from: abuse@example.org                     # receives replies and bounces; default: contact, if that is an email address
 #  name: Example Hosting
 #  signature: "Example Hosting, https://example.org/abuse"
 #abuseipdb: {key_file: /etc/mxshield/abuseipdb.key, report: false}
-# Programs that lock an account which somebody else uses, and unlock it. See `mxshieldctl manual accounts`.
+# Hooks that lock and unlock a compromised account. See `mxshieldctl manual accounts`.
 #account_hook: /usr/local/bin/lock-account
 #unlock_hook: /usr/local/bin/unlock-account
-# Where everybody whose mail is refused reads why, and what to do. See `mxshieldctl manual web`.
+# Public URL of the self-service page, where senders see why their mail was rejected. See `mxshieldctl manual blocked-senders`.
 #blocked_page: https://mx.example.org/blocked/
-# Databases of networks and countries, in MaxMind's format. See `mxshieldctl manual commands`.
+# ASN and country databases in MaxMind DB format. See `mxshieldctl manual monitoring`.
 #geoip: [/var/lib/GeoIP/GeoLite2-ASN.mmdb, /var/lib/GeoIP/GeoLite2-Country.mmdb]
-# A Prometheus endpoint. See `mxshieldctl manual status`.
+# Listen address of the Prometheus endpoint. See `mxshieldctl manual monitoring`.
 #metrics: "127.0.0.1:9725"
