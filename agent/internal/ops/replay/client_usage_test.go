@@ -88,7 +88,7 @@ func TestReportListsUsersInBlockedNetwork(t *testing.T) {
 	s.bruteForceFromNetwork()
 	s.logf("dovecot", "imap-login: Login: user=<u>, method=PLAIN, rip=198.51.100.7, lip=192.0.2.25")
 	_, out := replayText(t, config.Default(), s.lines)
-	wantText(t, out, "198.51.100.0/24", "check it: 198.51.100.7 (1 login).")
+	wantText(t, out, "198.51.100.0/24", "check whether it is legitimate: 198.51.100.7 (1 login).")
 }
 
 // bruteForceFromNetwork logs one failed login from each of 16 addresses in 198.51.100.0/24.
@@ -103,7 +103,7 @@ func TestReportExplainsNewInstallationLimits(t *testing.T) {
 	s.bruteForceFromNetwork()
 	s.bruteForceLogins(0, 7)
 	_, out := replayText(t, config.Default(), s.lines)
-	wantText(t, out, "new installation, which limited 1 block to 3 hours and held back the block of 198.51.100.0/24")
+	wantText(t, out, "new installation, which limited 1 block to 3 hours and prevented blocking 198.51.100.0/24")
 }
 
 func TestReportWarnsAboutPrivateProxy(t *testing.T) {
@@ -111,8 +111,8 @@ func TestReportWarnsAboutPrivateProxy(t *testing.T) {
 	s.bruteForceLogins(time.Second, 400)
 	lines := strings.Split(strings.ReplaceAll(strings.Join(s.lines, "\n"), "192.0.2.7", "172.18.0.1"), "\n")
 	_, out := replayText(t, config.Default(), lines)
-	wantText(t, out, "172.18.0.1 is a private address with 400 failed logins")
-	if _, out := replayText(t, config.Default(), lines[:20]); strings.Contains(out, "private address with") {
+	wantText(t, out, "172.18.0.1 is a private IP address with 400 failed logins")
+	if _, out := replayText(t, config.Default(), lines[:20]); strings.Contains(out, "private IP address with") {
 		t.Errorf("reported a proxy after only 20 failed logins:\n%s", out)
 	}
 }

@@ -14,23 +14,29 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+const columnHelp = `The table has one row for each block. PORTS shows the ports that the block closes. BLOCKED AFTER is the time
+from the client's first penalized event to the block. LINES SAVED counts the later penalized events that the
+block would have prevented. ACCEPTED and LOGINS count the client's accepted messages and successful logins;
+if they are not 0, check for a false positive.`
+
 // Command returns the replay subcommand of mxshield-agent.
 func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Command {
 	var o options
 	var format, mta string
 	var against stringList
 	return &cli.Command{
-		Name: "replay", Usage: "say who would have been blocked, when and why, by the old logs of this host or by those in FILE; changes nothing", ArgsUsage: "[FILE...|-]",
+		Name: "replay", Usage: "show which clients would have been blocked, based on this host's existing logs or on FILE; changes nothing", ArgsUsage: "[FILE...|-]",
+		Description:  columnHelp,
 		OnUsageError: onUsage,
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "events", Usage: "print the events instead, one per line", Destination: &o.printEvents},
-			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "`FORMAT`: table or json", Destination: &format},
-			&cli.StringFlag{Name: "mta", Value: "auto", Usage: "`SERVER` whose lines they are: " + maillog.MTAChoices(), Destination: &mta},
-			&cli.IntFlag{Name: "year", Usage: "`Y` of the first line, if timestamps have no year (default: from the file's time; through a pipe, the last twelve months)", Destination: &o.year},
-			&cli.BoolFlag{Name: "trust-lists", Usage: "count rejections by DNS lists, although the list may have erred", Destination: &o.trustDNSBLs},
-			&cli.BoolFlag{Name: "no-dns", Usage: "do not ask the DNS about those who would be blocked"},
-			&cli.GenericFlag{Name: "against", Value: &against, Usage: "compare with `FILE`, a log of fail2ban or another config: who would be blocked, who let in? (several logs: once for each; without FILE: fail2ban's own log)"},
-			&cli.GenericFlag{Name: "jail", Value: &o.jails, Usage: "`NAME` of a jail of fail2ban that counts, whatever it is called (default: those with the name of a mail server)"},
+			&cli.BoolFlag{Name: "events", Usage: "print the parsed events, one per line, instead of the blocks", Destination: &o.printEvents},
+			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "print the results in `FORMAT`: table or json", Destination: &format},
+			&cli.StringFlag{Name: "mta", Value: "auto", Usage: "parse the logs as written by `SERVER`: " + maillog.MTAChoices(), Destination: &mta},
+			&cli.IntFlag{Name: "year", Usage: "assume that the first line is from `YEAR` if timestamps have no year (default: inferred from the file's modification time; for a pipe, the last twelve months)", Destination: &o.year},
+			&cli.BoolFlag{Name: "trust-lists", Usage: "count the mail server's DNSBL rejections, although the listings cannot be confirmed", Destination: &o.trustDNSBLs},
+			&cli.BoolFlag{Name: "no-dns", Usage: "skip the DNS lookups that could exempt a client from a block"},
+			&cli.GenericFlag{Name: "against", Value: &against, Usage: "compare the blocks with `FILE`, a fail2ban log or another config (repeat the flag for several logs; without FILE, use this host's fail2ban log)"},
+			&cli.GenericFlag{Name: "jail", Value: &o.jails, Usage: "count the bans of the fail2ban jail `NAME` (default: jails with mail-related names)"},
 		},
 		Action: func(x *cli.Context) error {
 			o.files, o.startTime = x.Args().Slice(), time.Now()
@@ -39,14 +45,14 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 				o.json = true
 			case "table":
 			default:
-				return cmdline.UsageError{Err: fmt.Errorf("-o %.20q is unknown; table or json", format)}
+				return cmdline.UsageError{Err: fmt.Errorf("unknown output format %.20q: expected table or json", format)}
 			}
 			var ok bool
 			if o.mta, ok = maillog.ParseMTA(mta); !ok {
-				return cmdline.UsageError{Err: fmt.Errorf("--mta %.40q is unknown; %s", mta, maillog.MTAChoices())}
+				return cmdline.UsageError{Err: fmt.Errorf("unknown --mta value %.40q: expected %s", mta, maillog.MTAChoices())}
 			}
 			if o.year != 0 && (o.year < 1971 || o.year > 2100) {
-				return cmdline.UsageError{Err: fmt.Errorf("--year %d is out of range", o.year)}
+				return cmdline.UsageError{Err: fmt.Errorf("--year %d is out of range (1971 to 2100)", o.year)}
 			}
 			cfg, err := loadConfig(x.String("config"), x.IsSet("config"), stderr)
 			if err != nil {
@@ -80,7 +86,7 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 func loadConfig(path string, named bool, stderr io.Writer) (*config.Config, error) {
 	cfg, err := config.Read(path, named)
 	if !named && errors.Is(err, os.ErrPermission) {
-		fmt.Fprintf(stderr, "note: you may not read %s: replay uses the defaults, and not this host's traps, allows and weights (sudo does)\n", path)
+		fmt.Fprintf(stderr, "note: no permission to read %s; using the defaults instead of this host's spamtraps, allowlist and weights (run with sudo to use them)\n", path)
 		return config.Default(), nil
 	}
 	return cfg, err

@@ -160,9 +160,9 @@ func TestReplayAppliesExemptions(t *testing.T) {
 		h.at = h.at.Add(100 * time.Hour) // let the first block expire
 	}
 	want := map[string]string{
-		"198.18.8.8/32": "never: allow in config line 2", "198.18.9.9/32": "never: Postfix mynetworks", "198.18.7.7/32": "names: spf:partner.example.net",
+		"198.18.8.8/32": "never: allowlist entry in config line 2", "198.18.9.9/32": "never: Postfix mynetworks", "198.18.7.7/32": "names: spf:partner.example.net",
 		"198.18.0.1/32": "names: domain:sender.example.net", "198.18.0.2/32": "blocked", "198.18.0.5/32": "blocked", "2001:db8::/64": "blocked",
-		"198.18.0.3/32": "others: it is an MX of our own domains (198.18.0.3)", "198.18.0.4/32": "others: it is an MX of our own domains (198.18.0.4)",
+		"198.18.0.3/32": "others: it is an MX host of a local domain (198.18.0.3)", "198.18.0.4/32": "others: it is an MX host of a local domain (198.18.0.4)",
 		"40.107.0.41/32": "names: spf:spf.protection.outlook.com", "198.18.0.6/32": "blocked, not asked: [reverse name]",
 	}
 	start := time.Now()
@@ -210,7 +210,7 @@ func TestSignalCancelsDNSLookupsAndPrintsResult(t *testing.T) {
 	start := time.Now()
 	var out, errs bytes.Buffer
 	code := runProgram(ctx, []string{"mxshield-agent", "--config", filepath.Join(h.dir, "conf.yaml"), "replay", log}, &out, &errs)
-	if took := time.Since(start); code != 0 || !strings.Contains(out.String(), "not asked: reverse name") || took > dnsTimeout/2 {
+	if took := time.Since(start); code != 0 || !strings.Contains(out.String(), "; PTR") || !strings.Contains(out.String(), " exemptions not checked") || took > dnsTimeout/2 {
 		t.Errorf("exit %d after %s, %s\n%s", code, took, &errs, &out)
 	}
 }
@@ -272,12 +272,12 @@ func TestReplayComparesWithFail2ban(t *testing.T) {
 	if got := comparisonLines(out); !slices.Equal(got, want) {
 		t.Errorf("got  %q\nwant %q", got, want)
 	}
-	if !strings.Contains(errs, "left out: sshd (1)") {
+	if !strings.Contains(errs, "not mail-related: sshd (1)") {
 		t.Errorf("stderr does not mention the ignored jail: %q", errs)
 	}
 	text, _, _ := h.run("--against", compressed)
-	for _, s := range []string{"198.18.0.1   3         1              only fail2ban  banned 1x by postfix-sasl", "mxshield: spared: spf:spf.protection.outlook.com",
-		"blocked only by mxshield: 1 (1 with accepted mail); only by fail2ban: 2 (1 with accepted mail); by both: 2 (0 with accepted mail)"} {
+	for _, s := range []string{"198.18.0.1   3         1              only fail2ban  banned 1x by postfix-sasl", "mxshield: exempt: spf:spf.protection.outlook.com",
+		"Clients blocked only by mxshield: 1 (1 with accepted mail); only by fail2ban: 2 (1 with accepted mail); by both: 2 (0 with accepted mail)"} {
 		if !strings.Contains(text, s) {
 			t.Errorf("missing %q in\n%s", s, text)
 		}
@@ -315,11 +315,11 @@ func TestReplayExplainsUnusableComparisonInput(t *testing.T) {
 		code        int
 		wantMessage string
 	}{
-		{"empty.log", "", 0, "tells of no ban that counts here"},
+		{"empty.log", "", 0, "contains no bans by the selected jails"},
 		{"empty.yaml", "", 0, ""},
-		{"ssh.log", fail2banLogLine(h.at, "sshd", "Ban 198.18.0.9"), 0, "left out: sshd (1); --jail NAME counts one"},
-		{"old.log", old, 0, "they have no time in common"},
-		{"mail.log.1", strings.Join(h.lines, "\n"), 2, "neither a log of fail2ban nor a config"},
+		{"ssh.log", fail2banLogLine(h.at, "sshd", "Ban 198.18.0.9"), 0, "not mail-related: sshd (1); use --jail NAME to include a jail"},
+		{"old.log", old, 0, "the periods do not overlap"},
+		{"mail.log.1", strings.Join(h.lines, "\n"), 2, "neither a fail2ban log nor a config"},
 		{"wrong.yaml", "allow: [198.18.0.300]\n", 2, "wrong.yaml, line 1"},
 		{"a.log.xz", "\xfd7zXZ\x00", 1, "mxshield-agent replay --against - FILE..."},
 	} {
@@ -327,7 +327,7 @@ func TestReplayExplainsUnusableComparisonInput(t *testing.T) {
 			t.Errorf("%s: exit %d, %s", c.name, code, errs)
 		}
 	}
-	if _, errs, code := h.run("--events", "--against", h.writeFile("empty.yaml", "")); code != 2 || !strings.Contains(errs, "do not go together") {
+	if _, errs, code := h.run("--events", "--against", h.writeFile("empty.yaml", "")); code != 2 || !strings.Contains(errs, "cannot be used together") {
 		t.Errorf("--events: exit %d, %s", code, errs)
 	}
 	if _, _, code := h.run("--against", filepath.Join(h.dir, "none")); code != 1 {

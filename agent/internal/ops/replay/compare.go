@@ -148,7 +148,7 @@ func rowBlockedByBoth(p netip.Prefix, here, there *blockedSource) *comparisonRow
 
 func (s *blockSet) describeExemption(p netip.Prefix) string {
 	if x := s.exemptSources[p]; x != nil {
-		return "spared: " + x.Rule
+		return "exempt: " + x.Rule
 	}
 	return ""
 }
@@ -191,7 +191,7 @@ func (r *replay) printComparison(took time.Duration, here, there *blockSet) erro
 		return r.stdout.Flush()
 	}
 	r.printComparisonTable(list, sum)
-	fmt.Fprintf(r.stdout, "blocked only by %s: %s; only by %s: %s; by both: %s\n", sum.CurrentName, &sum.OnlyCurrent, sum.OtherName, &sum.OnlyOther, &sum.Both)
+	fmt.Fprintf(r.stdout, "Clients blocked only by %s: %s; only by %s: %s; by both: %s\n", sum.CurrentName, &sum.OnlyCurrent, sum.OtherName, &sum.OnlyOther, &sum.Both)
 	if r.bans != nil {
 		r.printConclusion(here.name)
 	}
@@ -211,7 +211,7 @@ func (r *replay) printComparisonTable(list []*comparisonRow, sum *comparisonSumm
 	}
 	w := tabwriter.NewWriter(r.stdout, 0, 0, 2, ' ', 0)
 	defer w.Flush()
-	fmt.Fprintln(w, "SOURCE\tACCEPTED\tWHILE BLOCKED\tBLOCKED BY\tWHY")
+	fmt.Fprintln(w, "CLIENT\tACCEPTED\tWHILE BLOCKED\tBLOCKED BY\tREASON")
 	for _, x := range list {
 		by, why := "both", x.CurrentReason
 		switch x.BlockedBy {

@@ -23,7 +23,7 @@ import (
 // fail2ban's bans.
 func replayAgainst(ctx context.Context, cfg *config.Config, name string, o options, files []string, in io.Reader, stdout, stderr io.Writer) error {
 	if o.printEvents {
-		return cmdline.UsageError{Err: errors.New("--events and --against do not go together")}
+		return cmdline.UsageError{Err: errors.New("--events and --against cannot be used together")}
 	}
 	stopExit := exitOnCancel(ctx)
 	defer stopExit()
@@ -58,7 +58,7 @@ func replayAgainst(ctx context.Context, cfg *config.Config, name string, o optio
 // the differences. The replays run in sequence to limit peak memory.
 func (r *replay) compareWithConfig(ctx context.Context, stopExit func() bool, name string, other *config.Config, file string) error {
 	if slices.Contains(r.opts.files, "-") {
-		return hint.New("write them to a file first", "replay --against a config reads the logs twice, which standard input does not allow")
+		return hint.New("save the logs to a file first", "cannot compare two configs on standard input, because the logs must be read twice")
 	}
 	r.opts.sizeLimits = map[string]int64{}
 	second, err := newReplay(other, r.opts, r.stdin, io.Discard, io.Discard)
@@ -97,7 +97,7 @@ func (r *replay) loadComparisonInput(files []string) (*config.Config, *banIndex,
 	}()
 	for _, name := range files {
 		if name == "-" && slices.Contains(r.opts.files, "-") {
-			return nil, nil, cmdline.UsageError{Err: errors.New("standard input can be the mail log or what it is compared with, not both")}
+			return nil, nil, cmdline.UsageError{Err: errors.New("standard input cannot be used for both the mail log and --against")}
 		}
 		l, err := r.openLog(name, &progressBar{})
 		if err != nil {
@@ -108,7 +108,7 @@ func (r *replay) loadComparisonInput(files []string) (*config.Config, *banIndex,
 		if !isFail2banLog(name, head) {
 			cfg, err := readComparisonConfig(name, l, head)
 			if err == nil && len(files) > 1 {
-				err = cmdline.UsageError{Err: fmt.Errorf("--against %s is a config: give one, and no log of fail2ban beside it", name)}
+				err = cmdline.UsageError{Err: fmt.Errorf("--against %s is a config and cannot be combined with other --against files", name)}
 			}
 			return cfg, nil, err
 		}
@@ -148,8 +148,8 @@ func readComparisonConfig(name string, l *logFile, head []byte) (*config.Config,
 	if utf16Err != nil {
 		return nil, adaptHintToAgainstFlag(utf16Err)
 	}
-	return nil, hint.Add(cmdline.UsageError{Err: fmt.Errorf("--against %s: it is neither a log of fail2ban nor a config", name)},
-		"for fail2ban's own log: mxshield-agent replay --against fail2ban FILE")
+	return nil, hint.Add(cmdline.UsageError{Err: fmt.Errorf("--against %s is neither a fail2ban log nor a config", name)},
+		"to compare with this host's fail2ban log, run `mxshield-agent replay --against fail2ban FILE`")
 }
 
 // maxConfigSize is the size limit in bytes for the config given to --against. The agent has the same limit.
@@ -168,16 +168,16 @@ func adaptHintToAgainstFlag(err error) error {
 func (r *replay) warnAboutBans(files []string) {
 	b, name := r.bans, strings.Join(files, " ")
 	if len(b.ignoredByJail) > 0 {
-		r.printNote(fmt.Sprintf("bans by jails that do not close the ports of a mail server are left out: %s; --jail NAME counts one", formatCounts(b.ignoredByJail)))
+		r.printNote(fmt.Sprintf("ignoring bans by jails that are not mail-related: %s; use --jail NAME to include a jail", formatCounts(b.ignoredByJail)))
 	}
 	switch {
 	case len(b.bansByJail) == 0:
-		r.printNote(fmt.Sprintf("%s tells of no ban that counts here", name))
+		r.printNote(fmt.Sprintf("%s contains no bans by the selected jails", name))
 	case b.startTime.IsZero() || r.firstEventAt.IsZero():
 	case b.endTime.Before(r.firstEventAt) || b.startTime.After(r.now):
-		r.printNote(fmt.Sprintf("%s is of %s to %s and the mail logs are of %s to %s: they have no time in common, so that the comparison says nothing",
+		r.printNote(fmt.Sprintf("%s covers %s to %s, but the mail logs cover %s to %s; the periods do not overlap, so the comparison is meaningless",
 			name, formatLocalTime(b.startTime), formatLocalTime(b.endTime), formatLocalTime(r.firstEventAt), formatLocalTime(r.now)))
 	case b.startTime.Sub(r.firstEventAt) > time.Hour:
-		r.printNote(fmt.Sprintf("%s begins at %s and the mail logs begin at %s: whom fail2ban banned before is not known", name, formatLocalTime(b.startTime), formatLocalTime(r.firstEventAt)))
+		r.printNote(fmt.Sprintf("%s starts at %s, but the mail logs start at %s; earlier fail2ban bans are missing from the comparison", name, formatLocalTime(b.startTime), formatLocalTime(r.firstEventAt)))
 	}
 }

@@ -16,7 +16,7 @@ import (
 // distribution package prints this summary after installation.
 
 // conclusion returns a text that states how many sources would have been blocked, and lists those with accepted mail or
-// logins. The text begins with subject, which is "It" or the name of a config. The result is empty if the logs contain
+// logins. The text begins with subject, which is "mxshield" or the name of a config. The result is empty if the logs contain
 // no event.
 func (r *replay) conclusion(subject string) string {
 	if r.eventCount == 0 {
@@ -32,12 +32,12 @@ func (r *replay) conclusion(subject string) string {
 	all := len(seen)
 	var blocked []string
 	if n := all - networks; n > 0 {
-		blocked = append(blocked, pluralize(n, "address", "addresses"))
+		blocked = append(blocked, pluralize(n, "IP address", "IP addresses"))
 	}
 	if networks > 0 {
 		blocked = append(blocked, pluralize(networks, "network", "networks"))
 	}
-	text := fmt.Sprintf("%s would have blocked %s in %s.", subject, cmp.Or(joinWithAnd(blocked), "nobody"), formatDuration(r.now.Sub(r.firstEventAt)))
+	text := fmt.Sprintf("%s would have blocked %s in %s of logs.", subject, cmp.Or(joinWithAnd(blocked), "no clients"), formatDuration(r.now.Sub(r.firstEventAt)))
 	if all > 0 {
 		text += " " + describeSourcesWithUsage(r.blockedSourcesWithUsage(), all == 1 && networks == 0)
 	}
@@ -60,15 +60,15 @@ func describeSourcesWithUsage(users []sourceWithUsage, single bool) string {
 	}
 	switch n := len(users); {
 	case n == 0 && single:
-		return "This one has had no mail accepted and no successful login in that time."
+		return "This client had no accepted mail and no successful logins in that period."
 	case n == 0:
-		return "None of them has had mail accepted or a successful login in that time."
+		return "No blocked client had accepted mail or successful logins in that period."
 	case single:
-		return fmt.Sprintf("This one has had mail accepted or has logged in; check it: %s.", names[0])
+		return fmt.Sprintf("This client also had accepted mail or successful logins, so check whether it is legitimate: %s.", names[0])
 	case n == 1:
-		return fmt.Sprintf("1 of them has had mail accepted or has logged in; check it: %s.", names[0])
+		return fmt.Sprintf("1 blocked client also had accepted mail or successful logins, so check whether it is legitimate: %s.", names[0])
 	default:
-		return fmt.Sprintf("%d of them have had mail accepted or have logged in; check these: %s.", n, joinWithAnd(names))
+		return fmt.Sprintf("%d blocked clients also had accepted mail or successful logins, so check whether they are legitimate: %s.", n, joinWithAnd(names))
 	}
 }
 
@@ -90,18 +90,18 @@ func (r *replay) describeUnconfirmedDNSBLClients(more bool) string {
 	if len(sources) == 0 {
 		return ""
 	}
-	one, many := "address", "addresses"
+	one, many := "IP address", "IP addresses"
 	if more {
 		one, many = "more "+one, "more "+many
 	}
-	them, confirm := "them", "the list confirms it"
+	them, confirm := "them", "the DNSBL confirms the listing"
 	if len(sources) == 1 {
 		them = "it"
 	}
 	if len(lists) > 1 {
-		confirm = "the lists confirm it"
+		confirm = "the DNSBLs confirm the listings"
 	}
-	return fmt.Sprintf(" Your mail server refuses %s by %s: mxshield would block %s for some hours, if %s.", pluralize(len(sources), one, many), joinWithAnd(lists), them, confirm)
+	return fmt.Sprintf(" Your mail server rejected %s as listed on %s; mxshield would block %s for a few hours if %s.", pluralize(len(sources), one, many), joinWithAnd(lists), them, confirm)
 }
 
 func pluralize(n int, one, many string) string {

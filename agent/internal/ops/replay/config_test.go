@@ -97,7 +97,7 @@ func TestSpamtrapCoveringOwnDomainIsIgnored(t *testing.T) {
 	h.dictionaryAttack("198.18.0.1", 2)
 	h.logf("smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.2]: 550 5.1.1 <honeypot@example.org>: Recipient address rejected: User unknown; from=<s@example.net> to=<honeypot@example.org> proto=ESMTP helo=<h>")
 	out, stderr := h.replay()
-	if v := resultsBySource(out); len(v) != 1 || !strings.HasPrefix(v["198.18.0.2/32"], "blocked") || !strings.Contains(stderr, "mail for example.org is ours") {
+	if v := resultsBySource(out); len(v) != 1 || !strings.HasPrefix(v["198.18.0.2/32"], "blocked") || !strings.Contains(stderr, "traps: ignoring example.org: a local domain cannot be a spamtrap") {
 		t.Errorf("%v\n%s", v, stderr)
 	}
 }

@@ -72,9 +72,9 @@ func (f *discoveredLogs) recordIfUnreadable(path, description string) bool {
 func (f *discoveredLogs) permissionError(command string) error {
 	remedy := fmt.Sprintf("run `sudo %s`", command)
 	if f.readGroup != "" {
-		remedy += ", or become a member of the group " + f.readGroup
+		remedy += ", join the group " + f.readGroup
 	}
-	return hint.New(remedy+", or name a log that you may read: "+command+" FILE", "you may not read %s: %w", joinWithAnd(f.unreadable), os.ErrPermission)
+	return hint.New(remedy+", or specify a readable log: "+command+" FILE", "cannot read %s: %w", joinWithAnd(f.unreadable), os.ErrPermission)
 }
 
 // discoverLogs selects the logs that `mxshield-agent check` would find, and prints them in one line.
@@ -107,13 +107,13 @@ func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr i
 	case len(f.names) > 0:
 		fmt.Fprintf(stderr, "note: reading %s\n", joinWithAnd(f.descriptions))
 		if len(f.unreadable) > 0 {
-			fmt.Fprintf(stderr, "note: you may not read %s (sudo does)\n", joinWithAnd(f.unreadable))
+			fmt.Fprintf(stderr, "note: no permission to read %s (run with sudo to include all logs)\n", joinWithAnd(f.unreadable))
 		}
 	case len(f.unreadable) > 0:
 		return f.permissionError("mxshield-agent replay")
 	default:
-		return hint.Add(cmdline.UsageError{Err: errors.New("replay needs a FILE: this host has no log of a mail server, neither a file nor in the journal")},
-			"name one: mxshield-agent replay FILE, or - for standard input")
+		return hint.Add(cmdline.UsageError{Err: errors.New("no mail server log found, either as a file or in the journal")},
+			"specify a log: `mxshield-agent replay FILE`, or - for standard input")
 	}
 	o.files, o.filesDiscovered = f.names, true
 	return nil

@@ -44,7 +44,7 @@ func TestReplayDiscoversLogFilesAndJournal(t *testing.T) {
 	if want := "note: reading " + log + " (2 files) and the last 14 days of the journal\n"; code != 0 || errs.String() != want {
 		t.Errorf("exit %d, stderr %q, want %q", code, errs.String(), want)
 	}
-	if want := "\nIt would have blocked 2 addresses in 24 hours. 1 of them has had mail accepted or has logged in; check it: 198.18.0.1 (1 message).\n"; !strings.HasSuffix(out.String(), want) {
+	if want := "\nmxshield would have blocked 2 IP addresses in 24 hours of logs. 1 blocked client also had accepted mail or successful logins, so check whether it is legitimate: 198.18.0.1 (1 message).\n"; !strings.HasSuffix(out.String(), want) {
 		t.Errorf("got\n%s\nwant suffix %s", out.String(), want)
 	}
 }
@@ -58,7 +58,7 @@ func TestReplayWithoutReadableLogsPrintsHint(t *testing.T) {
 		code        int
 		wantMessage string
 	}{
-		{"logs: [{file: " + h.dir + "/none}]", 0o600, usageExitCode, "replay needs a FILE"},
+		{"logs: [{file: " + h.dir + "/none}]", 0o600, usageExitCode, "no mail server log found"},
 		{"logs: [{file: " + log + "}]", 0, permissionExitCode, "you may not read " + log + ": permission denied\nhint: run `sudo mxshield-agent replay`"},
 	} {
 		if c.code == permissionExitCode && os.Getuid() == 0 {

@@ -52,12 +52,16 @@ func newExemptSource(o *policy.Outcome, p netip.Prefix, cause block.Cause, at ti
 	return s
 }
 
-// These labels are attached to a block if the corresponding DNS lookup was skipped or failed.
+// These labels are attached to a block if the corresponding DNS lookup was skipped or failed. They appear in JSON, so
+// they must not change.
 const (
 	missingPTRLookup = "reverse name"
 	missingSPFLookup = "networks of allowed senders"
 	missingMXLookup  = "MXs of our own domains"
 )
+
+// lookupDisplayNames holds the name under which the table shows each missing lookup.
+var lookupDisplayNames = map[string]string{missingPTRLookup: "PTR", missingSPFLookup: "SPF", missingMXLookup: "MX"}
 
 // applyDNSExemptions makes DNS lookups for the sources that would be blocked, and removes the blocks of those that the
 // results exempt. All given replays share the lookups. Without a resolver, it only records which lookups were skipped.

@@ -52,7 +52,7 @@ func (o *options) expandFail2banLogs(against []string, configDir string) ([]stri
 	case len(f.unreadable) > 0:
 		return nil, f.permissionError("mxshield-agent replay --against")
 	}
-	return nil, hint.New("name its log: --against FILE", "there is no log of fail2ban at %s", target)
+	return nil, hint.New("specify the log with --against FILE", "no fail2ban log found at %s", target)
 }
 
 // logTargetPattern matches the logtarget setting in fail2ban's configuration. Options in brackets may follow the value.

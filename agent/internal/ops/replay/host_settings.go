@@ -21,7 +21,7 @@ type stringList []string
 
 func (l *stringList) Set(s string) error {
 	if s == "" {
-		return errors.New("it is empty")
+		return errors.New("the value must not be empty")
 	}
 	*l = append(*l, s)
 	return nil
@@ -36,7 +36,7 @@ func (o *options) prepareLookups(ctx context.Context, cfg *config.Config, noDNS 
 	}
 	var notes []string
 	if o.myNetworks, notes, err = mtaconf.MyNetworks(ctx, mtaconf.DiscoverOptions{}); err != nil && !errors.Is(err, exec.ErrNotFound) {
-		notes = append(notes, fmt.Sprintf("Postfix does not tell its mynetworks, so that they count as strangers: %v", err))
+		notes = append(notes, fmt.Sprintf("cannot get mynetworks from Postfix, so those networks are not exempt from blocks: %v", err))
 	}
 	for _, n := range notes {
 		fmt.Fprintf(stderr, "note: %s\n", n)

@@ -34,7 +34,7 @@ func (r *replay) newInstallationNotice() []score.Notice {
 		for _, p := range slices.SortedFunc(maps.Keys(r.withheldBlocks), netip.Prefix.Compare) {
 			names = append(names, p.String())
 		}
-		effects = append(effects, "held back the block of "+joinWithAnd(names))
+		effects = append(effects, "prevented blocking "+joinWithAnd(names))
 	}
 	if len(effects) == 0 {
 		return nil
@@ -52,8 +52,8 @@ func (r *replay) proxyNotices() (notes []score.Notice) {
 	for _, p := range slices.SortedFunc(maps.Keys(r.exemptSources), netip.Prefix.Compare) {
 		if x := r.exemptSources[p]; x.failedLogins >= minProxyFailures {
 			notes = append(notes, score.Notice{Key: "proxy " + p.String(), Since: x.ExemptedAt, Text: fmt.Sprintf(
-				"%s is a private address with %d failed logins. It is probably a proxy, NAT or webmail server that hides the clients' "+
-					"addresses, so they cannot be blocked here: enable the PROXY protocol, and run mxshield on that host",
+				"%s is a private IP address with %d failed logins. It is probably a proxy, NAT gateway or webmail server that hides the clients' "+
+					"IP addresses, so they cannot be blocked here: enable the PROXY protocol, and run mxshield on that host",
 				control.ShortPrefix(p), x.failedLogins)})
 		}
 	}

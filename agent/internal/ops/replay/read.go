@@ -91,7 +91,7 @@ func (r *replay) readLogs() error {
 			for i, l := range logs {
 				names[i] = l.name
 			}
-			fmt.Fprintf(r.stderr, "note: read in the order of time: %s\n", strings.Join(names, " "))
+			fmt.Fprintf(r.stderr, "note: reading the logs in chronological order: %s\n", strings.Join(names, " "))
 		}
 	}
 	var open []*logFile
@@ -200,7 +200,7 @@ func (l *logFile) readError() error {
 }
 
 func (l *logFile) wrapError(err error) error {
-	return fmt.Errorf("replay %s, line %d: %w", l.name, l.lineNumber, err)
+	return fmt.Errorf("cannot read %s, line %d: %w", l.name, l.lineNumber, err)
 }
 
 // parseLine parses one log line and submits its event, if any.
@@ -257,7 +257,7 @@ func (r *replay) openLog(name string, bar *progressBar) (*logFile, error) {
 			f = r.limitToInitialSize(name, f, fi.Size())
 		} else if err == nil && fi.IsDir() {
 			l.close()
-			return nil, fmt.Errorf("replay %s: it is a directory", name)
+			return nil, fmt.Errorf("cannot read %s: is a directory", name)
 		}
 	}
 	if y := r.opts.year; y != 0 {
@@ -271,13 +271,13 @@ func (r *replay) openLog(name string, bar *progressBar) (*logFile, error) {
 	magic, _ := l.in.Peek(6)
 	if kind, tool := detectCompression(magic); kind != "" {
 		l.close()
-		return nil, hint.New(fmt.Sprintf("%s %s | mxshield-agent replay -", tool, name), "replay %s: it is packed with %s, which cannot be read here", name, kind)
+		return nil, hint.New(fmt.Sprintf("%s %s | mxshield-agent replay -", tool, name), "cannot read %s: %s compression is not supported", name, kind)
 	}
 	if bytes.HasPrefix(magic, []byte{0x1f, 0x8b}) {
 		z, err := gzip.NewReader(l.in)
 		if err != nil {
 			l.close()
-			return nil, fmt.Errorf("replay %s: %w", name, err)
+			return nil, fmt.Errorf("cannot read %s: %w", name, err)
 		}
 		l.gzipReader, l.in = z, bufio.NewReaderSize(z, headSize)
 	}
@@ -308,9 +308,9 @@ func addNotFoundHint(name string, err error) error {
 	case !errors.Is(err, os.ErrNotExist):
 		return err
 	case strings.HasPrefix(name, "-"):
-		return hint.Add(err, "write flags in front of the files")
+		return hint.Add(err, "put flags before the file names")
 	}
-	return hint.Add(err, "the mail log may be in the journal: `mxshield-agent replay`, without a file, finds and reads it")
+	return hint.Add(err, "run `mxshield-agent replay` without a file to find the mail log automatically; it may be in the journal")
 }
 
 // cancelableReader is a reader that returns io.EOF once quit is closed.
@@ -377,7 +377,7 @@ func (l *logFile) rejectUTF16() error {
 	if bom, _ := l.in.Peek(2); string(bom) != "\xff\xfe" && string(bom) != "\xfe\xff" {
 		return nil
 	}
-	return hint.New(fmt.Sprintf("iconv -f UTF-16 -t UTF-8 %s | mxshield-agent replay -", l.name), "replay %s: it is in UTF-16, which cannot be read here", l.name)
+	return hint.New(fmt.Sprintf("iconv -f UTF-16 -t UTF-8 %s | mxshield-agent replay -", l.name), "cannot read %s: UTF-16 is not supported", l.name)
 }
 
 func (l *logFile) close() {

@@ -78,7 +78,7 @@ func TestReplayReadsOldestLogFirst(t *testing.T) {
 				t.Fatalf("order %v, line %d: %s, want %s", order, i, l, want)
 			}
 		}
-		if noted := strings.Contains(errs, "in the order of time"); noted == (order[0] == 2) {
+		if noted := strings.Contains(errs, "in chronological order"); noted == (order[0] == 2) {
 			t.Errorf("order %v: %s", order, errs)
 		}
 		if first == "" {

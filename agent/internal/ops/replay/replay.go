@@ -18,6 +18,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
@@ -260,7 +261,7 @@ func (r *replay) processLogs() (took time.Duration, err error) {
 	stopScoring()
 	r.sumUsage()
 	if err == nil && r.lineCount > 0 && r.eventCount == 0 {
-		fmt.Fprintf(r.stderr, "note: of %d lines none is an event: a mail log as syslog, the MTA or journalctl (without -o, or with -o short-iso or -o json) writes it is expected, or that of one container (docker logs NAME | mxshield-agent replay -)\n", r.lineCount)
+		fmt.Fprintf(r.stderr, "note: no mail events found in %s; expected a mail log from syslog, the MTA, journalctl (default format, -o short-iso or -o json) or a single container (docker logs NAME | mxshield-agent replay -)\n", hint.Count(r.lineCount, "line", "lines"))
 	}
 	return time.Since(start), err
 }

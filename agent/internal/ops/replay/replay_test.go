@@ -101,7 +101,7 @@ func TestReplayReportsBlocksAndExemptions(t *testing.T) {
 		lines := strings.Split(strings.TrimSpace(out), "\n")
 		if len(lines) != 2 || !strings.Contains(lines[0], `"prefix":"198.18.0.1/32","cause":"dictionary","scope":"mx"`) ||
 			strings.Contains(lines[0], `"offences_later":0`) || !strings.Contains(lines[0], `,"accepted":1,"authenticated":0,"logins":0,"accepted_while_blocked":1`) || !strings.Contains(lines[1], `"blocks":1,"blocks_with_accepted_mail":1,"never_blocked":1,`) ||
-			!strings.Contains(lines[1], `"blocks_if_listed":{"zen.example":1},"spared":[{"source":"198.18.8.8/32","gate":"never","by":"allow in config line 1",`) {
+			!strings.Contains(lines[1], `"blocks_if_listed":{"zen.example":1},"spared":[{"source":"198.18.8.8/32","gate":"never","by":"allowlist entry in config line 1",`) {
 			t.Errorf("%v:\n%s", form, out)
 		}
 		switch {
@@ -119,9 +119,9 @@ func TestReplayReportsBlocksAndExemptions(t *testing.T) {
 		t.Errorf("--year 2024:\n%s", out)
 	}
 	out, _, _ = runReplay(t, "LOG")
-	if !strings.Contains(out, "198.18.0.1  dictionary") || !strings.Contains(out, "1 block, 1 of them with accepted mail, 0 with logins") || !strings.Contains(out, "198.18.8.8: allow in config line 1 (") ||
-		!strings.Contains(out, "\nIt would have blocked 1 address in 1 minute. This one has had mail accepted or has logged in; check it: 198.18.0.1 (1 message). "+
-			"Your mail server refuses 1 more address by zen.example: mxshield would block it for some hours, if the list confirms it.\n") {
+	if !strings.Contains(out, "198.18.0.1  dictionary  25  ") || !strings.Contains(out, "Result: 1 block (1 with accepted mail, 0 with logins), 1 exempt client\n") || !strings.Contains(out, "198.18.8.8: allowlist entry in config line 1 (") ||
+		!strings.Contains(out, "\nmxshield would have blocked 1 IP address in 1 minute of logs. This client also had accepted mail or successful logins, so check whether it is legitimate: 198.18.0.1 (1 message). "+
+			"Your mail server rejected 1 more IP address as listed on zen.example; mxshield would block it for a few hours if the DNSBL confirms the listing.\n") {
 		t.Errorf("%s", out)
 	}
 	if out, _, _ = runReplay(t, "--trust-lists", "LOG"); !strings.Contains(out, "198.18.0.2  dnsbl") {
@@ -135,7 +135,7 @@ func TestEventsFlagPrintsParsedEvents(t *testing.T) {
 	if code != 0 || lines[0] != `{"line":2,"source":"203.0.113.10","event":"delivered"}` || lines[1] != `{"line":3,"source":"203.0.113.10","event":"unknown_recipient"}` {
 		t.Errorf("exit %d\n%s", code, out)
 	}
-	if out, errs, code := runReplay(t, "--events", "--mta", "exim", "LOG"); out != "" || code != 0 || !strings.Contains(errs, "note: of 37 lines none is an event") {
+	if out, errs, code := runReplay(t, "--events", "--mta", "exim", "LOG"); out != "" || code != 0 || !strings.Contains(errs, "note: no mail events found in 37 lines") {
 		t.Errorf("a Postfix log read as Exim's: exit %d, %s\n%s", code, errs, out)
 	}
 	if out, _, _ := runReplay(t, "--events", "LOG", "LOG.gz"); !strings.Contains(out, `mail.log.gz" 3 203.0.113.10 unknown_recipient 1`) {

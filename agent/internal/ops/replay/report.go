@@ -12,6 +12,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -149,18 +150,31 @@ func (r *replay) printReport(took time.Duration) {
 	}
 	if len(r.blocks) > 0 {
 		w := tabwriter.NewWriter(r.stdout, 0, 0, 2, ' ', 0)
-		fmt.Fprintln(w, "AT\tPREFIX\tCAUSE\tSCOPE\tAFTER\tLATER\tACCEPTED\tLOGINS\tEVIDENCE")
+		fmt.Fprintln(w, "TIME\tPREFIX\tCAUSE\tPORTS\tBLOCKED AFTER\tLINES SAVED\tACCEPTED\tLOGINS\tEVIDENCE")
 		for _, b := range r.blocks {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s%s%s\n", formatLocalTime(b.BlockedAt), control.ShortPrefix(b.Prefix), b.Cause, b.Scope, time.Duration(b.SecondsToBlock*float64(time.Second)).Round(time.Second), b.LaterOffences, b.Accepted, b.Logins, b.Evidence, b.rulesSuffix(), b.missingLookupsSuffix())
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s%s%s\n", formatLocalTime(b.BlockedAt), control.ShortPrefix(b.Prefix), b.Cause, r.blockedPorts(b.Scope),
+				hint.Duration(time.Duration(b.SecondsToBlock*float64(time.Second)).Round(time.Second)), b.LaterOffences, b.Accepted, b.Logins, b.Evidence, b.rulesSuffix(), b.missingLookupsSuffix())
 		}
 		w.Flush()
 	}
 	r.printExemptions(s)
-	fmt.Fprintf(r.stdout, "%s, %s, %s, %s; %s, %d of them with accepted mail, %d with logins; %s never blocked by rule; %.1f s, %.0f lines/s\n",
-		hint.Count(s.Lines, "line", "lines"), hint.Count(s.Events, "event", "events"),
-		hint.Count(s.Logins, "successful login", "successful logins"), hint.Count(s.Authenticated, "authenticated message", "authenticated messages"),
-		hint.Count(s.Blocks, "block", "blocks"), s.BlocksWithMail, s.BlocksWithLogins, hint.Count(s.ExemptCount, "source", "sources"), s.Seconds, s.LinesPerSecond)
-	r.printConclusion("It")
+	if len(r.blocks) > 0 || len(s.Exempt) > 0 {
+		fmt.Fprintln(r.stdout)
+	}
+	fmt.Fprintf(r.stdout, "Read %s in %.1f s (%.0f lines/s): %s, %s, %s\n",
+		hint.Count(s.Lines, "line", "lines"), s.Seconds, s.LinesPerSecond, hint.Count(s.Events, "event", "events"),
+		hint.Count(s.Logins, "successful login", "successful logins"), hint.Count(s.Authenticated, "authenticated message", "authenticated messages"))
+	fmt.Fprintf(r.stdout, "Result: %s (%d with accepted mail, %d with logins), %s\n",
+		hint.Count(s.Blocks, "block", "blocks"), s.BlocksWithMail, s.BlocksWithLogins, hint.Count(s.ExemptCount, "exempt client", "exempt clients"))
+	r.printConclusion("mxshield")
+}
+
+// blockedPorts returns the PORTS column for a block: the MX ports, such as "25", or "all".
+func (r *replay) blockedPorts(scope block.Scope) string {
+	if scope == block.ScopeAll {
+		return "all"
+	}
+	return strings.ReplaceAll(hint.List(r.cfg.MXPorts), " ", "")
 }
 
 // printConclusion ends the output with a plain-language summary for the operator.
@@ -183,14 +197,18 @@ func (b *simulatedBlock) missingLookupsSuffix() string {
 	if len(b.MissingLookups) == 0 {
 		return ""
 	}
-	return "; not asked: " + strings.Join(b.MissingLookups, ", ")
+	names := make([]string, len(b.MissingLookups))
+	for i, l := range b.MissingLookups {
+		names[i] = lookupDisplayNames[l]
+	}
+	return "; " + joinWithAnd(names) + " exemptions not checked"
 }
 
 // printExemptions prints the exempt sources and the notices. The notice that a source delivers a large share of the
 // site's mail is omitted if that source is already printed as exempt.
 func (r *replay) printExemptions(s *replaySummary) {
 	for _, x := range s.Exempt {
-		fmt.Fprintf(r.stdout, "spared: %s %s: %s (%s: %s)\n", formatLocalTime(x.ExemptedAt), control.ShortPrefix(x.Source), x.Rule, x.Cause, x.Evidence)
+		fmt.Fprintf(r.stdout, "exempt: %s %s: %s (%s: %s)\n", formatLocalTime(x.ExemptedAt), control.ShortPrefix(x.Source), x.Rule, x.Cause, x.Evidence)
 	}
 	for _, n := range s.Notices {
 		if source, ok := strings.CutPrefix(n.Key, "share "); ok {
