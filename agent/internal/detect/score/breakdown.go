@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -30,20 +31,27 @@ type BreakdownItem struct {
 	Points float64 `json:"points"`
 }
 
-// Describe returns the breakdown in human-readable form, such as "guesses recipients, 100 points: unknown-recipient 12x
-// +120, faded -20".
+// Describe returns the breakdown in human-readable form, such as "dictionary attack, 100 points: unknown-recipient 12x
+// +120, decay -20".
 func (s Breakdown) Describe() string {
-	b := fmt.Appendf(nil, "%s, %.0f points", s.Category, s.Points)
+	b := fmt.Appendf(nil, "%s, %s", categoryLabel(s.Category), hint.Count(int(math.Round(s.Points)), "point", "points"))
 	sep := ": "
 	appendItem := func(format string, a ...any) {
 		b = fmt.Appendf(append(b, sep...), format, a...)
 		sep = ", "
 	}
 	if s.Initial != 0 {
-		appendItem("before %+.0f", s.Initial)
+		appendItem("initial score %+.0f", s.Initial)
 	}
 	for _, i := range s.Rules {
-		appendItem("%s %dx", i.Rule, i.Times)
+		switch i.Rule {
+		case ruleRepeatedMistake.String():
+			appendItem("%s not counted", hint.Count(i.Times, "repeat", "repeats"))
+		case ruleRecentRecipient.String():
+			appendItem("%s not counted", hint.Count(i.Times, "recently valid recipient", "recently valid recipients"))
+		default:
+			appendItem("%s %dx", i.Rule, i.Times)
+		}
 		if p := math.Round(i.Points); p != 0 {
 			b = fmt.Appendf(b, " %+.0f", p)
 		}
@@ -54,7 +62,7 @@ func (s Breakdown) Describe() string {
 		for _, i := range s.Rules {
 			left -= math.Round(i.Points)
 		}
-		appendItem("faded %+.0f", left)
+		appendItem("decay %+.0f", left)
 	}
 	return string(b)
 }

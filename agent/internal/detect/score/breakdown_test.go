@@ -17,8 +17,8 @@ func TestBreakdownAddsUpToScore(t *testing.T) {
 		run    func(x *server)
 		reason string
 	}{
-		{"guesses for an hour", func(x *server) { x.emit(maillog.UnknownRecipient, 30, 4*time.Minute) }, "unknown-recipient 1"},
-		{"answers that nobody asked for", func(x *server) {
+		{"dictionary attack for an hour", func(x *server) { x.emit(maillog.UnknownRecipient, 30, 4*time.Minute) }, "unknown-recipient 1"},
+		{"backscatter", func(x *server) {
 			x.repeat(400, 7*time.Second, func(i int) {
 				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), AutomatedSender: true})
 			})
@@ -29,11 +29,11 @@ func TestBreakdownAddsUpToScore(t *testing.T) {
 				x.repeat(5, 0, func(int) { x.deliver(src, 1) })
 			})
 		}, "unknown-recipient 1"},
-		{"relays, and is known elsewhere", func(x *server) {
+		{"relay attempts and points from peers", func(x *server) {
 			x.emit(maillog.RelayDenied, 4, time.Minute)
 			x.enforceIf(x.SetPeerScore(src, 50, 0, x.now))
 		}, "relay 4x, elsewhere"},
-		{"listed, and one guess", func(x *server) {
+		{"listed, and one unknown recipient", func(x *server) {
 			x.emit(maillog.UnknownRecipient, 1, time.Minute)
 			x.enforceIf(x.ObserveListing(src, 100, "bl.example.net", x.now))
 		}, "listed"},

@@ -34,7 +34,7 @@ func TestDNSBLListingCountsOnce(t *testing.T) {
 		{"enough alone", 100, 1, func(*server) {}, true},
 		{"and spam", 60, 1, func(x *server) { x.emit(maillog.SpamReject, 4, 0) }, true},
 		{"good mail before", 140, 10, func(x *server) { x.deliver(src, 1); x.deliver(src, 2); x.deliver(src, 3) }, false},
-		{"a welcome", -50, 1, func(*server) {}, false},
+		{"a DNSWL listing", -50, 1, func(*server) {}, false},
 	} {
 		x := newServer()
 		x.addBackgroundMail(300)
@@ -44,7 +44,7 @@ func TestDNSBLListingCountsOnce(t *testing.T) {
 			t.Errorf("%s: %s", c.name, x.explain())
 		}
 		for _, v := range x.blocks {
-			if v.Scope != block.ScopeMX || v.Cause != block.DNSBL || !strings.Contains(v.Evidence.Describe(), "listed by bl.example.net") {
+			if v.Scope != block.ScopeMX || v.Cause != block.DNSBL || !strings.Contains(v.Evidence.Describe(), "listed on bl.example.net") {
 				t.Errorf("%s: %+v, %s", c.name, v, v.Evidence.Describe())
 			}
 		}

@@ -70,31 +70,37 @@ var kindLabels = [maillog.NumKinds][2]string{
 	maillog.Connect:          {"connection", "connections"},
 	maillog.UnknownRecipient: {"unknown recipient", "unknown recipients"},
 	maillog.DNSBLReject:      {"DNSBL rejection", "DNSBL rejections"},
-	maillog.DNSListed:        {"listing by DNS lists", "listings by DNS lists"},
+	maillog.DNSListed:        {"DNSBL listing", "DNSBL listings"},
 	maillog.RelayDenied:      {"relay attempt", "relay attempts"},
 	maillog.AuthFailure:      {"failed login", "failed logins"},
-	maillog.NoRDNS:           {"connection without reverse name", "connections without reverse name"},
-	maillog.HeloReject:       {"bad HELO", "bad HELOs"},
-	maillog.SenderReject:     {"bad sender", "bad senders"},
-	maillog.Pregreet:         {"early talk", "early talks"},
-	maillog.ProtocolError:    {"protocol error", "protocol errors"},
+	maillog.NoRDNS:           {"connection without a PTR record", "connections without a PTR record"},
+	maillog.HeloReject:       {"rejected HELO name", "rejected HELO names"},
+	maillog.SenderReject:     {"rejected sender address", "rejected sender addresses"},
+	maillog.Pregreet:         {"pregreet", "pregreets"},
+	maillog.ProtocolError:    {"protocol violation", "protocol violations"},
 	maillog.TooManyErrors:    {"session with too many errors", "sessions with too many errors"},
 	maillog.RateLimit:        {"rate limit hit", "rate limit hits"},
-	maillog.Greylisted:       {"greylisting", "greylistings"},
+	maillog.Greylisted:       {"greylisted attempt", "greylisted attempts"},
 	maillog.SpamReject:       {"spam rejection", "spam rejections"},
 	maillog.LostConnection:   {"lost connection", "lost connections"},
-	maillog.Trap:             {"trap hit", "trap hits"},
+	maillog.Trap:             {"spamtrap hit", "spamtrap hits"},
 	maillog.Complaint:        {"complaint", "complaints"},
 }
 
-// Describe returns the evidence in human-readable form, such as "52 unknown recipients, 0 accepted, in 41 s".
+// Describe returns the evidence in human-readable form, such as "52 unknown recipients, 0 messages accepted, in 41 s".
 func (e *Evidence) Describe() string {
 	b := make([]byte, 0, 128)
 	appendNumber := func(before string, n int64, after string) {
 		b = append(strconv.AppendInt(append(b, before...), n, 10), after...)
 	}
+	appendCount := func(before string, n uint32, singular, plural string) {
+		if n == 1 {
+			plural = singular
+		}
+		appendNumber(before, int64(n), plural)
+	}
 	if e.Offenders > 0 {
-		appendNumber("", int64(e.Offenders), " parts of it offend: ")
+		appendNumber("", int64(e.Offenders), " offending hosts or subnets: ")
 	}
 	for k, n := range e.Counts {
 		w := kindLabels[k]
@@ -117,14 +123,14 @@ func (e *Evidence) Describe() string {
 		b = append(b, ", "...)
 	}
 	if e.BruteForceSources > 0 {
-		appendNumber("on an account that is guessed from about ", int64(e.BruteForceSources), " addresses, ")
+		appendNumber("distributed brute force on one account from about ", int64(e.BruteForceSources), " IP addresses, ")
 	}
-	appendNumber("", int64(e.Accepted), " accepted")
+	appendCount("", e.Accepted, " message accepted", " messages accepted")
 	if e.Logins > 0 {
-		appendNumber(", ", int64(e.Logins), " logins")
+		appendCount(", ", e.Logins, " successful login", " successful logins")
 	}
 	if e.Lists != "" {
-		b = append(append(b, ", listed by "...), e.Lists...)
+		b = append(append(b, ", listed on "...), e.Lists...)
 	}
 	if !e.First.IsZero() {
 		b = append(append(b, ", in "...), formatDuration(e.Last.Sub(e.First))...)

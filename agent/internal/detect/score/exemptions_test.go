@@ -32,18 +32,18 @@ func TestSharedAddressIsExempt(t *testing.T) {
 		attack     maillog.Kind
 		wantNotice string // expected substring of the notice; empty if the source is blocked
 	}{
-		{"a forwarding service", 2000, func(x *server) { x.relayMail(40, 40, 8) }, maillog.UnknownRecipient, "mail of 12 or more sender domains"},
-		{"... from which somebody guesses passwords", 2000, func(x *server) { x.relayMail(40, 40, 8) }, maillog.AuthFailure, "mail of 12 or more sender domains"},
-		{"a newsletter: many readers, one sender", 2000, func(x *server) { x.relayMail(1, 40, 8) }, maillog.UnknownRecipient, ""},
-		{"one mailbox, with mail of many", 2000, func(x *server) { x.relayMail(40, 1, 8) }, maillog.UnknownRecipient, ""},
-		{"ten people log in", 2000, func(x *server) { x.repeat(10, time.Minute, func(i int) { x.login(i+1, true) }) }, maillog.AuthFailure, "5 or more people logged in"},
-		{"... and somebody there guesses recipients", 2000, func(x *server) { x.repeat(10, time.Minute, func(i int) { x.login(i+1, true) }) }, maillog.UnknownRecipient, ""},
-		{"three people log in", 2000, func(x *server) { x.repeat(3, time.Minute, func(i int) { x.login(i+1, true) }) }, maillog.AuthFailure, ""},
+		{"a forwarding service", 2000, func(x *server) { x.relayMail(40, 40, 8) }, maillog.UnknownRecipient, "mail from 12 or more sender domains"},
+		{"... with brute force from it", 2000, func(x *server) { x.relayMail(40, 40, 8) }, maillog.AuthFailure, "mail from 12 or more sender domains"},
+		{"a newsletter: many recipients, one sender", 2000, func(x *server) { x.relayMail(1, 40, 8) }, maillog.UnknownRecipient, ""},
+		{"many senders, one mailbox", 2000, func(x *server) { x.relayMail(40, 1, 8) }, maillog.UnknownRecipient, ""},
+		{"ten users log in", 2000, func(x *server) { x.repeat(10, time.Minute, func(i int) { x.login(i+1, true) }) }, maillog.AuthFailure, "5 or more users logged in"},
+		{"... with a dictionary attack from it", 2000, func(x *server) { x.repeat(10, time.Minute, func(i int) { x.login(i+1, true) }) }, maillog.UnknownRecipient, ""},
+		{"three users log in", 2000, func(x *server) { x.repeat(3, time.Minute, func(i int) { x.login(i+1, true) }) }, maillog.AuthFailure, ""},
 		{"a load balancer, twenty messages after the start", 0, func(x *server) { x.relayMail(1, 1, 1); x.repeat(20, time.Second, func(int) { x.deliver(src, 1) }) }, maillog.UnknownRecipient, "of the mail accepted"},
 		{"an eighth of the mail, over the day", 700, func(x *server) { x.repeat(100, 10*time.Minute, func(i int) { x.deliver(src, i%9+1) }) }, maillog.UnknownRecipient, "of the mail accepted"},
 		{"... to a mailbox of its own", 700, func(x *server) { x.repeat(100, 10*time.Minute, func(int) { x.deliver(src, 1) }) }, maillog.UnknownRecipient, ""},
 		{"two thirds of the mail, to a mailbox of its own", 700, func(x *server) { x.repeat(1400, time.Minute, func(int) { x.deliver(src, 1) }) }, maillog.UnknownRecipient, ""},
-		{"mail of many to one list", 2000, func(x *server) {
+		{"many senders, one mailing list", 2000, func(x *server) {
 			x.repeat(40, 12*time.Minute, func(i int) {
 				x.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(2000 + i)})
 				for recipient := range 40 {
@@ -52,7 +52,7 @@ func TestSharedAddressIsExempt(t *testing.T) {
 			})
 		}, maillog.UnknownRecipient, ""},
 		{"an eighth of the mail, in two minutes", 700, func(x *server) { x.repeat(100, time.Second, func(int) { x.deliver(src, 1) }) }, maillog.UnknownRecipient, ""},
-		{"an MX of our own domains", 2000, func(x *server) { x.SetOwnMX([]netip.Addr{{}, netip.MustParseAddr("::ffff:198.51.100.7")}) }, maillog.UnknownRecipient, "MX of our own domains"},
+		{"an MX host of a local domain", 2000, func(x *server) { x.SetOwnMX([]netip.Addr{{}, netip.MustParseAddr("::ffff:198.51.100.7")}) }, maillog.UnknownRecipient, "MX host of a local domain"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			x := newServer()

@@ -97,19 +97,19 @@ func (c keyCodec) parseKey(b []byte) (sourceKey, error) {
 	case 5:
 		p = netip.PrefixFrom(netip.AddrFrom4([4]byte(b[1:])), int(b[0]))
 		if b[0] != 32 {
-			return sourceKey{}, fmt.Errorf("%w: IPv4 prefix of %d bits", errInvalidRecord, b[0])
+			return sourceKey{}, fmt.Errorf("%w: unexpected IPv4 prefix length /%d", errInvalidRecord, b[0])
 		}
 	case 17:
 		p = netip.PrefixFrom(netip.AddrFrom16([16]byte(b[1:])), int(b[0]))
 		if int(b[0]) != c.ipv6Bits {
-			return sourceKey{}, fmt.Errorf("%w: IPv6 prefix of %d bits, configured are %d", errInvalidRecord, b[0], c.ipv6Bits)
+			return sourceKey{}, fmt.Errorf("%w: IPv6 prefix length is /%d, but /%d is configured", errInvalidRecord, b[0], c.ipv6Bits)
 		}
 	default:
-		return sourceKey{}, fmt.Errorf("%w: key of %d bytes", errInvalidRecord, len(b))
+		return sourceKey{}, fmt.Errorf("%w: unexpected key length %d", errInvalidRecord, len(b))
 	}
 	k := c.sourceKey(p.Addr())
 	if c.prefix(k) != p {
-		return sourceKey{}, fmt.Errorf("%w: %v is not a source", errInvalidRecord, p)
+		return sourceKey{}, fmt.Errorf("%w: %v is not a client prefix", errInvalidRecord, p)
 	}
 	return k, nil
 }

@@ -68,19 +68,19 @@ func (t *sourceTable) loadLegacy(key, val []byte) error {
 
 func parseLegacyRecord(k sourceKey, val []byte) (sourceRecord, error) {
 	if len(val) < legacyFixedSize || val[0] != legacyVersion {
-		return sourceRecord{}, fmt.Errorf("%w of this version", errInvalidRecord)
+		return sourceRecord{}, fmt.Errorf("%w: unsupported version", errInvalidRecord)
 	}
 	le := binary.LittleEndian
 	float := func(at int) float32 { return math.Float32frombits(le.Uint32(val[at:])) }
 	points, fails, mails, logins := float(9), float(17), float(21), float(25)
 	for _, v := range [...]float32{points, fails, mails, logins} {
 		if !(v >= 0 && v <= 1e9) {
-			return sourceRecord{}, fmt.Errorf("%w: impossible number %v", errInvalidRecord, v)
+			return sourceRecord{}, fmt.Errorf("%w: value %v is out of range", errInvalidRecord, v)
 		}
 	}
 	r := sourceRecord{key: k.hi, updatedAt: le.Uint32(val[1:]), priorBlocks: val[47], flags: flagHasLegacyRecord}
 	if !isValidTime(r.updatedAt) {
-		return sourceRecord{}, fmt.Errorf("%w: impossible field", errInvalidRecord)
+		return sourceRecord{}, fmt.Errorf("%w: invalid timestamp", errInvalidRecord)
 	}
 	if until := le.Uint32(val[5:]); until != 0 && val[48]&legacyFlagHeld == 0 && r.priorBlocks < math.MaxUint8 {
 		r.priorBlocks++
@@ -125,12 +125,12 @@ func (r *sourceRecord) parseLegacyHistory(val []byte) (*offenceHistory, error) {
 	}
 	hist := &offenceHistory{firstOffence: le.Uint32(rest), lastOffence: le.Uint32(rest[4:]), initialScores: r.scores}
 	if hist.firstOffence == 0 || hist.lastOffence < hist.firstOffence {
-		return nil, fmt.Errorf("%w: impossible times", errInvalidRecord)
+		return nil, fmt.Errorf("%w: invalid timestamps", errInvalidRecord)
 	}
 	for i := range n {
 		c := rest[8+3*i:]
 		if c[0] >= uint8(maillog.NumKinds) || eventCountIndex[c[0]] == 0 {
-			return nil, fmt.Errorf("%w: impossible kind", errInvalidRecord)
+			return nil, fmt.Errorf("%w: unknown event kind", errInvalidRecord)
 		}
 		hist.eventCounts[eventCountIndex[c[0]]-1] = le.Uint16(c[1:])
 	}

@@ -137,7 +137,7 @@ func (v mailShare) percent() int {
 }
 
 func (v mailShare) describe() string {
-	return fmt.Sprintf("it brought %d%% or more of the mail accepted in the last 24 h (a load balancer, NAT or filtering service in front of this host?); if the logged address is not the client's, no block can work: turn on the PROXY protocol or shield the host in front", v.percent())
+	return fmt.Sprintf("it sent %d%% or more of the mail accepted in the last 24 hours and may be a load balancer, NAT gateway or filtering service; if it hides the real clients' IP addresses, they cannot be blocked here: enable the PROXY protocol, or run mxshield on that host", v.percent())
 }
 
 // The message counts of one hour are stored in the state file as follows (little endian, sizes in bytes): version (1),
@@ -169,10 +169,10 @@ func (m *mailVolume) save(fn func(key, val []byte)) {
 
 func (m *mailVolume) load(i byte, b []byte) error {
 	if i >= volumeHours || len(b) < 10 || b[0] != volumeVersion || (len(b)-10)%20 != 0 || len(b) > 10+20*maxSourcesPerHour {
-		return fmt.Errorf("%w: an hour of accepted mail", errInvalidRecord)
+		return fmt.Errorf("%w: malformed hourly mail volume", errInvalidRecord)
 	}
 	if int(b[1]) != m.keys.ipv6Bits {
-		return fmt.Errorf("%w: an hour of accepted mail by IPv6 prefixes of %d bits, configured are %d", errInvalidRecord, b[1], m.keys.ipv6Bits)
+		return fmt.Errorf("%w: hourly mail volume uses IPv6 prefix length /%d, but /%d is configured", errInvalidRecord, b[1], m.keys.ipv6Bits)
 	}
 	le := binary.LittleEndian
 	h := newHourlyVolume(le.Uint32(b[2:]))
@@ -181,13 +181,13 @@ func (m *mailVolume) load(i byte, b []byte) error {
 	for b = b[10:]; len(b) > 0; b = b[20:] {
 		k, n := sourceKey{le.Uint64(b), le.Uint64(b[8:])}, le.Uint32(b[16:])
 		if n == 0 || !m.keys.isValid(k) || h.bySource.Get(k) != nil {
-			return fmt.Errorf("%w: an hour of accepted mail names no source", errInvalidRecord)
+			return fmt.Errorf("%w: invalid client in hourly mail volume", errInvalidRecord)
 		}
 		h.bySource.Add(k, float64(n))
 		sum += uint64(n)
 	}
 	if h.hour%volumeHours != uint32(i) || sum != uint64(h.total) {
-		return fmt.Errorf("%w: an hour of accepted mail does not add up", errInvalidRecord)
+		return fmt.Errorf("%w: inconsistent totals in hourly mail volume", errInvalidRecord)
 	}
 	m.hours[i] = h
 	m.dirty[i] = false

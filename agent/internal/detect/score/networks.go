@@ -337,7 +337,7 @@ func (t *networkTable) save(fn, legacy func(key, val []byte)) {
 
 func (t *networkTable) load(k, b []byte) error {
 	if len(k) != 9 || len(b) != storedNetworkSize || b[0] != networkVersion {
-		return fmt.Errorf("%w: a network", errInvalidRecord)
+		return fmt.Errorf("%w: malformed network score", errInvalidRecord)
 	}
 	le := binary.LittleEndian
 	n := networkScore{
@@ -346,10 +346,10 @@ func (t *networkTable) load(k, b []byte) error {
 	}
 	is4 := n.prefixKey>>32 == ipv4Tag>>32
 	if n.prefixKey == 0 || is4 != (n.prefixLen == 24) || !is4 && n.prefixLen != 48 && n.prefixLen != 56 || !(n.points >= 0 && n.points <= 1e6) {
-		return fmt.Errorf("%w: a network that cannot be", errInvalidRecord)
+		return fmt.Errorf("%w: invalid network score", errInvalidRecord)
 	}
 	if p := n.prefix(); p != p.Masked() || is4 && n.prefixKey&0xff != 0 || !is4 && n.prefixKey<<n.prefixLen != 0 {
-		return fmt.Errorf("%w: a network that cannot be", errInvalidRecord)
+		return fmt.Errorf("%w: invalid network prefix", errInvalidRecord)
 	}
 	for i := range n.offenders {
 		n.offenders[i] = le.Uint64(b[14+8*i:])

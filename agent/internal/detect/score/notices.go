@@ -94,6 +94,6 @@ func exemptionNotice(p netip.Prefix, since uint32, why string) Notice {
 	return Notice{
 		Key:   "share " + p.String(),
 		Since: timeFromUnix(since),
-		Text:  fmt.Sprintf("%s offends but is not blocked automatically: %s", source, why),
+		Text:  fmt.Sprintf("%s reached the block threshold but is exempt from automatic blocks: %s", source, why),
 	}
 }

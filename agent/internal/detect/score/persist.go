@@ -35,7 +35,7 @@ const (
 	auxKeyPrefix           = 0xff // first byte of every key that does not identify a source
 )
 
-var errInvalidRecord = errors.New("not a record of the score")
+var errInvalidRecord = errors.New("invalid score record")
 
 // SaveChanges passes each record that has changed since the last call to one of two callbacks. Records in the current
 // format go to fn, and are restored by Load. Records in the format of release 0.1.0 go to legacy, and are restored by
@@ -100,7 +100,7 @@ func (t *sourceTable) load(key, val []byte) error {
 	}
 	hist, ok := parseHistory(rest)
 	if !ok {
-		return fmt.Errorf("%w: a damaged ledger", errInvalidRecord)
+		return fmt.Errorf("%w: corrupt event history", errInvalidRecord)
 	}
 	if slot, known := t.lookup(k); known && t.recordAt(slot).updatedAt > r.updatedAt {
 		return nil // the record in memory is newer; release 0.1.0 wrote it after a downgrade
@@ -171,7 +171,7 @@ func parseCounters(b []byte, times []uint16) ([]byte, bool) {
 // parseRecord decodes a stored source record. rest holds the encoded offenceHistory, if there is one.
 func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err error) {
 	if len(val) < storedRecordSize || val[0] != storeVersion && (val[0] != storeVersionWithFloors || len(val) < storedRecordSize+storedFloorsSize) {
-		return sourceRecord{}, nil, fmt.Errorf("%w of this version", errInvalidRecord)
+		return sourceRecord{}, nil, fmt.Errorf("%w: unsupported version", errInvalidRecord)
 	}
 	le := binary.LittleEndian
 	r = sourceRecord{
@@ -185,15 +185,15 @@ func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err erro
 	for c := range r.scores {
 		r.scores[c] = math.Float32frombits(le.Uint32(val[5+4*c:]))
 		if !isValidScore(r.scores[c]) {
-			return sourceRecord{}, nil, fmt.Errorf("%w: impossible number %v", errInvalidRecord, r.scores[c])
+			return sourceRecord{}, nil, fmt.Errorf("%w: value %v is out of range", errInvalidRecord, r.scores[c])
 		}
 	}
 	r.dnsblPoints = math.Float32frombits(le.Uint32(val[5+4*numCategories:]))
 	if !isValidScore(r.dnsblPoints) || r.dnsblPoints < 0 {
-		return sourceRecord{}, nil, fmt.Errorf("%w: impossible number %v", errInvalidRecord, r.dnsblPoints)
+		return sourceRecord{}, nil, fmt.Errorf("%w: value %v is out of range", errInvalidRecord, r.dnsblPoints)
 	}
 	if !isValidTime(r.updatedAt) {
-		return sourceRecord{}, nil, fmt.Errorf("%w: impossible field", errInvalidRecord)
+		return sourceRecord{}, nil, fmt.Errorf("%w: invalid timestamp", errInvalidRecord)
 	}
 	return r, rest, nil
 }

@@ -154,10 +154,10 @@ func TestLoadLegacyRestoresScores(t *testing.T) {
 		"198.51.100.1": {repeat: 2},
 		"198.51.100.2": {points: 70},
 		"198.51.100.3": {points: 30},
-		"192.0.2.1":    {accepted: 237, exemption: "it brought 85% or more"},
+		"192.0.2.1":    {accepted: 237, exemption: "it sent 85% or more"},
 		"192.0.2.2":    {accepted: 4},
-		"192.0.2.3":    {logins: 39, exemption: "5 or more people logged in"},
-		"2001:db8::1":  {accepted: 39, exemption: "it brought 10% or more"},
+		"192.0.2.3":    {logins: 39, exemption: "5 or more users logged in"},
+		"2001:db8::1":  {accepted: 39, exemption: "it sent 10% or more"},
 	} {
 		acc, ok := x.Lookup(netip.MustParseAddr(a), x.now)
 		e := acc.Evidence

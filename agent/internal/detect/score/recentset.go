@@ -127,11 +127,11 @@ func (t *recentSet) save(fn func(key, val []byte)) {
 // load restores one saved chunk of a Bloom filter. k is the chunk's state file key without the prefix and tag bytes.
 func (t *recentSet) load(k, b []byte) error {
 	if len(k) != 7 || len(b) != 8*recentChunkWords || k[4] >= maxRecentLayers {
-		return fmt.Errorf("%w: what was seen lately", errInvalidRecord)
+		return fmt.Errorf("%w: malformed Bloom filter chunk", errInvalidRecord)
 	}
 	period, layer, chunk := binary.BigEndian.Uint32(k), int(k[4]), int(binary.BigEndian.Uint16(k[5:]))
 	if chunk >= 1<<layer {
-		return fmt.Errorf("%w: what was seen lately", errInvalidRecord)
+		return fmt.Errorf("%w: Bloom filter chunk is out of range", errInvalidRecord)
 	}
 	switch g := &t.generations[0]; {
 	case period > g.period && len(g.Layers) == 0:

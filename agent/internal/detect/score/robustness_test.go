@@ -57,7 +57,7 @@ func TestAttackerWithValidAccountGainsFewExtraPasswordGuesses(t *testing.T) {
 		{"domains, and five messages", relay, func(x *server) { x.repeat(5, 0, func(int) { ownMailbox(x) }) }},
 		{"login names", func(x *server) { x.emit(maillog.AuthFailure, 1, 0) }, ownLogin},
 		{"passwords of one name", func(x *server) { x.login(2, false) }, ownLogin},
-		{"passwords, and the log does not say whose", func(x *server) { x.login(0, false) }, ownLogin},
+		{"passwords, with no username in the log", func(x *server) { x.login(0, false) }, ownLogin},
 	} {
 		const runs = 100 // average over many runs, because hash collisions allow an extra guess
 		without, with := 0, 0
@@ -128,7 +128,7 @@ func TestLocalMisconfigurationBlocksNoSenders(t *testing.T) {
 	}{
 		{"users", maillog.UnknownRecipient, true},
 		{"domains", maillog.RelayDenied, true},
-		{"traps", maillog.Trap, true},
+		{"spamtraps", maillog.Trap, true},
 		{"passwords", maillog.AuthFailure, false},
 		{"spam filter", maillog.SpamReject, false}, // the filter rejects every message
 	} {

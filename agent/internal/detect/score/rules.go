@@ -22,7 +22,18 @@ const (
 	numCategories
 )
 
+// categoryNames identifies the categories in JSON, so the values must not change. Users see categoryLabels instead.
 var categoryNames = [numCategories]string{"guesses recipients", "sends spam", "is no mail server", "guesses passwords"}
+
+var categoryLabels = [numCategories]string{"dictionary attack", "spam", "protocol violations", "brute force"}
+
+// categoryLabel returns the display name of the category with the given JSON name.
+func categoryLabel(name string) string {
+	if i := slices.Index(categoryNames[:], name); i >= 0 {
+		return categoryLabels[i]
+	}
+	return name
+}
 
 func (c Category) String() string {
 	if c < numCategories {
@@ -90,60 +101,60 @@ type ruleDef struct {
 	points [numCategories]float32
 	kind   maillog.Kind // event kind whose configured weight scales the points
 	cause  block.Cause  // block cause if this rule contributes the most points
-	// description is the rule's text in the manual. A leading "..." continues the previous rule's text.
+	// description says when the rule applies. It is published in the manual.
 	description string
 }
 
 // defaultRules defines all scoring rules. Before adding a rule, use `make bench-score` to show that it improves the
 // results for three unrelated kinds of mail host.
 var defaultRules = [numRules]ruleDef{
-	ruleUnknownRecipient:          {"unknown-recipient", pointsIn(CategoryDictionary, 10), maillog.UnknownRecipient, block.Dictionary, "a recipient does not exist"},
-	ruleUnknownWithValidRecipient: {"unknown-beside-good", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, "... and the message also has a valid recipient"},
-	ruleFormerRecipient:           {"unknown-former", pointsIn(CategoryDictionary, 3), maillog.UnknownRecipient, block.Dictionary, "... and a known sender has also written to it (probably a deleted mailbox)"},
-	ruleBounceToUnknown:           {"unknown-to-bounce", pointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, "... in a bounce or a sender verification callout"},
-	ruleUnknownFromCorrespondent:  {"unknown-from-correspondent", pointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, "... and three local users have written to the client on three days"},
-	ruleBounceBurst:               {"unknown-in-a-rush", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, "... from the null sender to more than three different recipients in a burst"},
-	ruleSpamtrap:                  {"trap", pointsIn(CategoryDictionary, 1000), maillog.Trap, block.Trap, "mail to a spamtrap"},
+	ruleUnknownRecipient:          {"unknown-recipient", pointsIn(CategoryDictionary, 10), maillog.UnknownRecipient, block.Dictionary, "The client sends to a recipient that does not exist."},
+	ruleUnknownWithValidRecipient: {"unknown-beside-good", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, "The client sends to an unknown recipient in a message that also has a valid recipient."},
+	ruleFormerRecipient:           {"unknown-former", pointsIn(CategoryDictionary, 3), maillog.UnknownRecipient, block.Dictionary, "The client sends to an unknown recipient that a known sender has also tried (probably a deleted mailbox)."},
+	ruleBounceToUnknown:           {"unknown-to-bounce", pointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, "A bounce or a sender verification callout is addressed to an unknown recipient."},
+	ruleUnknownFromCorrespondent:  {"unknown-from-correspondent", pointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, "A client to which three local users have sent mail, on three days, sends to an unknown recipient."},
+	ruleBounceBurst:               {"unknown-in-a-rush", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, "A burst of bounces or callouts goes to more than three unknown recipients, and the client has little or no recently accepted mail."},
+	ruleSpamtrap:                  {"trap", pointsIn(CategoryDictionary, 1000), maillog.Trap, block.Trap, "The client sends to a spamtrap."},
 
-	ruleSpam:        {"spam", pointsIn(CategorySpam, 10), maillog.SpamReject, block.ProtocolAbuse, "a content filter rejects or discards a message"},
-	ruleDNSBLListed: {"listed", pointsIn(CategorySpam, 1), maillog.None, block.DNSBL, "DNSBL listings, times their configured points"},
+	ruleSpam:        {"spam", pointsIn(CategorySpam, 10), maillog.SpamReject, block.ProtocolAbuse, "A content filter rejects or discards a message from the client."},
+	ruleDNSBLListed: {"listed", pointsIn(CategorySpam, 1), maillog.None, block.DNSBL, "The client is listed on a DNSBL. The points are multiplied by those of the listing, or by the weight of `dnsbl_reject`."},
 
-	rulePregreet:          {"talks-first", pointsIn(CategoryProtocol, 50), maillog.Pregreet, block.ProtocolAbuse, "pregreet: the client sends before the server's greeting"},
-	ruleRelayAttempt:      {"relay", pointsIn(CategoryProtocol, 15), maillog.RelayDenied, block.RelayProbe, "a relay attempt"},
-	ruleRelaySameDomain:   {"relay-same-domain", pointsIn(CategoryProtocol, 0.25), maillog.RelayDenied, block.RelayProbe, "... to the same domain as before, or in the same message"},
-	ruleRelayFormerDomain: {"relay-former", pointsIn(CategoryProtocol, 1), maillog.RelayDenied, block.RelayProbe, "... to a domain that a known sender has also tried (its MX record may still point here)"},
-	ruleTooManyErrors:     {"too-many-errors", pointsIn(CategoryProtocol, 20), maillog.TooManyErrors, block.ProtocolAbuse, "the server disconnects after too many errors outside a mail transaction"},
-	ruleProtocolError:     {"protocol-error", pointsIn(CategoryProtocol, 10), maillog.ProtocolError, block.ProtocolAbuse, "a protocol violation"},
-	ruleMissingPTR:        {"no-reverse-name", pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, "the agent's own lookup finds no forward-confirmed PTR record (only with `dns.lists`)"},
-	rulePTRRejected:       {"name-refused", pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, "the server rejects the client for its PTR record"},
-	ruleHeloRejected:      {"greeting-refused", pointsIn(CategoryProtocol, 1), maillog.HeloReject, block.ProtocolAbuse, "... for its HELO name"},
-	ruleSenderRejected:    {"sender-refused", pointsIn(CategoryProtocol, 1), maillog.SenderReject, block.ProtocolAbuse, "... for its sender address"},
-	ruleRateLimit:         {"over-limit", pointsIn(CategoryProtocol, 0.5), maillog.RateLimit, block.Flood, "the client exceeds a per-client limit of the server"},
-	ruleAuthNotOffered:    {"login-not-offered", pointsIn(CategoryProtocol, 15), maillog.AuthFailure, block.ProtocolAbuse, "AUTH where it is not offered; from a client with accepted mail, only within 45 seconds of its last offence"},
-	ruleAuthBeforeTLS:     {"login-too-early", pointsIn(CategoryProtocol, 2), maillog.AuthFailure, block.ProtocolAbuse, "... on a submission port (before STARTTLS), within 45 seconds of the last offence"},
-	ruleCustomWeight:      {"weighted", pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, "an event that has points only in the config"},
+	rulePregreet:          {"talks-first", pointsIn(CategoryProtocol, 50), maillog.Pregreet, block.ProtocolAbuse, "The client sends before the server's greeting (pregreet)."},
+	ruleRelayAttempt:      {"relay", pointsIn(CategoryProtocol, 15), maillog.RelayDenied, block.RelayProbe, "The client attempts to relay mail and is denied."},
+	ruleRelaySameDomain:   {"relay-same-domain", pointsIn(CategoryProtocol, 0.25), maillog.RelayDenied, block.RelayProbe, "A relay attempt is for a domain that the client has already tried, or for a further recipient of the same message."},
+	ruleRelayFormerDomain: {"relay-former", pointsIn(CategoryProtocol, 1), maillog.RelayDenied, block.RelayProbe, "A relay attempt is for a domain that a known sender has also tried (its MX record may still point here)."},
+	ruleTooManyErrors:     {"too-many-errors", pointsIn(CategoryProtocol, 20), maillog.TooManyErrors, block.ProtocolAbuse, "The mail server disconnects the client after too many errors outside a mail transaction."},
+	ruleProtocolError:     {"protocol-error", pointsIn(CategoryProtocol, 10), maillog.ProtocolError, block.ProtocolAbuse, "The client violates the SMTP protocol."},
+	ruleMissingPTR:        {"no-reverse-name", pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, "The agent's own lookup finds no FCrDNS for the client. This lookup is made only with `dns.lists`."},
+	rulePTRRejected:       {"name-refused", pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, "The mail server rejects the client because of its PTR record."},
+	ruleHeloRejected:      {"greeting-refused", pointsIn(CategoryProtocol, 1), maillog.HeloReject, block.ProtocolAbuse, "The mail server rejects the client's HELO name."},
+	ruleSenderRejected:    {"sender-refused", pointsIn(CategoryProtocol, 1), maillog.SenderReject, block.ProtocolAbuse, "The mail server rejects the sender address."},
+	ruleRateLimit:         {"over-limit", pointsIn(CategoryProtocol, 0.5), maillog.RateLimit, block.Flood, "The client exceeds a per-client connection or rate limit of the mail server."},
+	ruleAuthNotOffered:    {"login-not-offered", pointsIn(CategoryProtocol, 15), maillog.AuthFailure, block.ProtocolAbuse, "The client sends AUTH where it is not offered. For a client with accepted mail, this counts only within 45 seconds of its previous penalized event."},
+	ruleAuthBeforeTLS:     {"login-too-early", pointsIn(CategoryProtocol, 2), maillog.AuthFailure, block.ProtocolAbuse, "The client sends AUTH on a submission port before STARTTLS, within 45 seconds of its previous penalized event."},
+	ruleCustomWeight:      {"weighted", pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, "An event has no rule of its own, but its kind has a weight in the config. The points are multiplied by that weight."},
 
-	ruleFailedLogin:         {"wrong-login", pointsIn(CategoryBruteForce, 15), maillog.AuthFailure, block.AuthBrute, "a login fails under a name that the client has not tried in the last two to four weeks"},
-	ruleFailedLoginNoName:   {"wrong-login-nameless", pointsIn(CategoryBruteForce, 0.7), maillog.AuthFailure, block.AuthBrute, "a login fails, and the name is not logged or was tried before"},
-	ruleRapidLoginRetry:     {"hammers-login", pointsIn(CategoryBruteForce, 7), maillog.AuthFailure, block.AuthBrute, "... more than six times without a pause of 45 seconds"},
-	ruleRapidRecipientRetry: {"hammers-recipient", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, "the same unknown recipient more than six times without a pause of 45 seconds"},
+	ruleFailedLogin:         {"wrong-login", pointsIn(CategoryBruteForce, 15), maillog.AuthFailure, block.AuthBrute, "A login fails with a username that the client has not tried in the last two to four weeks."},
+	ruleFailedLoginNoName:   {"wrong-login-nameless", pointsIn(CategoryBruteForce, 0.7), maillog.AuthFailure, block.AuthBrute, "A login fails, and the username is not logged or was tried before."},
+	ruleRapidLoginRetry:     {"hammers-login", pointsIn(CategoryBruteForce, 7), maillog.AuthFailure, block.AuthBrute, "A login with a repeated or unlogged username fails more than six times without a pause of 45 seconds."},
+	ruleRapidRecipientRetry: {"hammers-recipient", pointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, "The client retries an unknown recipient more than six times without a pause of 45 seconds."},
 
-	rulePeerScore:       {"elsewhere", [numCategories]float32{CategoryDictionary: 1, CategorySpam: 1, CategoryProtocol: 1}, maillog.None, block.Dictionary, "points from peers in the cluster, added to the highest of these scores: at most 50 from one peer and 75 in all"},
-	ruleRecentRecipient: {"known", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, "the rejected recipient has recently received mail, so the error is the server's"},
-	ruleRepeatedMistake: {"again", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, "a repeated mistake, or a mistake of a local user"},
+	rulePeerScore:       {"elsewhere", [numCategories]float32{CategoryDictionary: 1, CategorySpam: 1, CategoryProtocol: 1}, maillog.None, block.Dictionary, "Cluster peers have scored the client. Their points are added to the highest of these three scores: at most 50 from one peer, and 75 from all peers together."},
+	ruleRecentRecipient: {"known", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, "Not counted: the rejected recipient has recently received mail, so the fault is probably the server's."},
+	ruleRepeatedMistake: {"again", pointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, "Not counted: the event repeats an earlier mistake, or is the mistake of a local user."},
 
-	ruleMessageAccepted:           {"accepted", [numCategories]float32{CategoryDictionary: -24, CategorySpam: -20, CategoryProtocol: -15}, maillog.None, block.NoCause, "a message is accepted"},
-	ruleAcceptedAwaitingRecipient: {"accepted-unnamed", [numCategories]float32{CategoryDictionary: -8, CategorySpam: -20}, maillog.None, block.NoCause, "... while the recipients of the last three are not yet logged"},
-	ruleRecipientLoggedLate:       {"named-late", pointsIn(CategoryDictionary, 8), maillog.None, block.NoCause, "... cancels that credit if the recipient has recently had mail from the client"},
-	ruleNewRecipient:              {"new-reader", [numCategories]float32{CategoryDictionary: -24, CategoryProtocol: -15}, maillog.None, block.NoCause, "... for each further recipient"},
-	ruleSameRecipient:             {"same-reader", [numCategories]float32{CategoryDictionary: 24, CategoryProtocol: 15}, maillog.None, block.NoCause, "... cancels the credit if the recipient has recently had mail from the client"},
-	ruleRegularRecipient:          {"regular-reader", [numCategories]float32{CategoryDictionary: 22, CategoryProtocol: 14}, maillog.None, block.NoCause, "... or most of it, if the client sends to six or more recipients"},
-	ruleViolationForgiven:         {"forgiven", pointsIn(CategoryProtocol, -1), maillog.None, block.NoCause, "an accepted message or a login cancels points for earlier protocol violations"},
-	ruleCreditRevoked:             {"taken-back", [numCategories]float32{CategoryDictionary: 24, CategorySpam: 20, CategoryProtocol: 15}, maillog.None, block.NoCause, "cancels the credit for a message that is discarded later"},
-	ruleLoginSuccess:              {"login", pointsIn(CategoryBruteForce, -20), maillog.None, block.NoCause, "a user logs in from a new address, and on each day with a login, for each of the address's users"},
-	ruleMistypedPassword:          {"mistyped", pointsIn(CategoryBruteForce, -15), maillog.None, block.NoCause, "... under a name that had failed"},
+	ruleMessageAccepted:           {"accepted", [numCategories]float32{CategoryDictionary: -24, CategorySpam: -20, CategoryProtocol: -15}, maillog.None, block.NoCause, "The mail server accepts a message from the client."},
+	ruleAcceptedAwaitingRecipient: {"accepted-unnamed", [numCategories]float32{CategoryDictionary: -8, CategorySpam: -20}, maillog.None, block.NoCause, "Replaces `accepted` while the recipients of three earlier messages have not been logged yet."},
+	ruleRecipientLoggedLate:       {"named-late", pointsIn(CategoryDictionary, 8), maillog.None, block.NoCause, "Cancels the `accepted-unnamed` credit if the recipient has recently had mail from the client."},
+	ruleNewRecipient:              {"new-reader", [numCategories]float32{CategoryDictionary: -24, CategoryProtocol: -15}, maillog.None, block.NoCause, "An accepted message is delivered to a further recipient that has not recently had mail from the client."},
+	ruleSameRecipient:             {"same-reader", [numCategories]float32{CategoryDictionary: 24, CategoryProtocol: 15}, maillog.None, block.NoCause, "Cancels the `accepted` credit if the recipient has recently had mail from the client."},
+	ruleRegularRecipient:          {"regular-reader", [numCategories]float32{CategoryDictionary: 22, CategoryProtocol: 14}, maillog.None, block.NoCause, "Replaces `same-reader` for a client that sends to six or more recipients, so that a small credit remains."},
+	ruleViolationForgiven:         {"forgiven", pointsIn(CategoryProtocol, -1), maillog.None, block.NoCause, "An accepted message or a successful login cancels the points for earlier protocol violations. The rule applies once per point."},
+	ruleCreditRevoked:             {"taken-back", [numCategories]float32{CategoryDictionary: 24, CategorySpam: 20, CategoryProtocol: 15}, maillog.None, block.NoCause, "Cancels the `accepted` credit if the message is later rejected or discarded."},
+	ruleLoginSuccess:              {"login", pointsIn(CategoryBruteForce, -20), maillog.None, block.NoCause, "A user logs in from the client for the first time. The credit is also given once per user on each day with a login."},
+	ruleMistypedPassword:          {"mistyped", pointsIn(CategoryBruteForce, -15), maillog.None, block.NoCause, "A login succeeds with a username that failed before."},
 
-	ruleComplaint: {"complaint", pointsIn(CategorySpam, 5), maillog.None, block.Complaint, "a local user [complains](complaints.md) about its mail; at most 50 points for a known sender"},
+	ruleComplaint: {"complaint", pointsIn(CategorySpam, 5), maillog.None, block.Complaint, "A local user [reports](complaints.md) the client's mail as spam. A known sender gets at most 50 points from complaints."},
 }
 
 // pointsIn returns a points array in which only category c is set.

@@ -20,37 +20,37 @@ func TestAttackScenariosAreBlocked(t *testing.T) {
 		{"fifty recipients in a minute", block.Dictionary, func(x *server) { x.emit(maillog.UnknownRecipient, 50, time.Second) }},
 		{"twenty recipients in an hour", block.Dictionary, func(x *server) { x.emit(maillog.UnknownRecipient, 20, 3*time.Minute) }},
 		{"a recipient every ten minutes for two days", block.Dictionary, func(x *server) { x.emit(maillog.UnknownRecipient, 288, 10*time.Minute) }},
-		{"... and a message to the same reader every three hours", block.Dictionary, func(x *server) {
+		{"... and a message to the same recipient every three hours", block.Dictionary, func(x *server) {
 			x.repeat(16, 0, func(int) {
 				x.deliver(src, 1)
 				x.emit(maillog.UnknownRecipient, 18, 10*time.Minute)
 			})
 		}},
-		{"the first recipient is good", block.Dictionary, func(x *server) {
+		{"the first recipient is valid", block.Dictionary, func(x *server) {
 			x.deliver(src, 1)
 			x.emit(maillog.UnknownRecipient, 30, time.Second)
 		}},
-		{"one recipient in two is good, the same each time", block.Dictionary, func(x *server) {
+		{"every other recipient is the same valid one", block.Dictionary, func(x *server) {
 			x.repeat(60, time.Second, func(int) {
 				x.emit(maillog.UnknownRecipient, 1, time.Second)
 				x.deliver(src, 1)
 			})
 		}},
-		{"... and the log does not say who got mail", block.Dictionary, func(x *server) {
+		{"... and valid recipients are not logged", block.Dictionary, func(x *server) {
 			x.repeat(250, time.Second, func(int) {
 				x.emit(maillog.UnknownRecipient, 1, time.Second)
 				x.observe(maillog.Event{Kind: maillog.Delivered})
 			})
 		}},
-		{"one line that stands for thirty", block.Dictionary, func(x *server) {
+		{"one line that represents thirty events", block.Dictionary, func(x *server) {
 			x.observe(maillog.Event{Kind: maillog.UnknownRecipient, Count: 30})
 		}},
-		{"a good recipient in front of the guesses, and no sender", block.Dictionary, func(x *server) {
+		{"a valid recipient before a dictionary attack, with a null sender", block.Dictionary, func(x *server) {
 			x.repeat(40, 5*time.Second, func(i int) {
 				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), AutomatedSender: true, AfterAcceptedRecipient: true})
 			})
 		}},
-		{"no sender, ten recipients a second", block.Dictionary, func(x *server) {
+		{"null sender, ten recipients a second", block.Dictionary, func(x *server) {
 			x.repeat(40, 100*time.Millisecond, func(i int) {
 				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), AutomatedSender: true})
 			})
@@ -67,13 +67,13 @@ func TestAttackScenariosAreBlocked(t *testing.T) {
 				x.deliver(src, i+1)
 			})
 		}},
-		{"a trap", block.Trap, func(x *server) { x.emit(maillog.Trap, 1, 0) }},
-		{"a trap, after twenty messages to the same reader", block.Trap, func(x *server) {
+		{"a spamtrap", block.Trap, func(x *server) { x.emit(maillog.Trap, 1, 0) }},
+		{"a spamtrap, after twenty messages to the same recipient", block.Trap, func(x *server) {
 			x.repeat(20, time.Minute, func(int) { x.deliver(src, 1) })
 			x.emit(maillog.Trap, 1, 0)
 		}},
 
-		{"a hacked customer: a week of mail to ten readers, then two hundred recipients", block.Dictionary, func(x *server) {
+		{"a compromised sender: a week of mail to ten recipients, then two hundred unknown ones", block.Dictionary, func(x *server) {
 			x.repeat(50, 3*time.Hour, func(i int) { x.deliver(src, i%10+1) })
 			x.addBackgroundMail(300)
 			x.emit(maillog.UnknownRecipient, 200, time.Second)
@@ -81,9 +81,9 @@ func TestAttackScenariosAreBlocked(t *testing.T) {
 
 		{"relay attempts to ten domains in ten minutes", block.RelayProbe, func(x *server) { x.emit(maillog.RelayDenied, 10, time.Minute) }},
 		{"relay attempts to one domain every second", block.RelayProbe, func(x *server) { x.repeat(400, time.Second, func(i int) { x.tryRelay(1, i) }) }},
-		{"talks first", block.ProtocolAbuse, func(x *server) { x.emit(maillog.Pregreet, 3, time.Minute) }},
+		{"pregreet", block.ProtocolAbuse, func(x *server) { x.emit(maillog.Pregreet, 3, time.Minute) }},
 		{"a web scanner", block.ProtocolAbuse, func(x *server) { x.emit(maillog.ProtocolError, 12, time.Second) }},
-		{"thrown out again and again", block.ProtocolAbuse, func(x *server) { x.emit(maillog.TooManyErrors, 6, time.Minute) }},
+		{"repeatedly disconnected for too many errors", block.ProtocolAbuse, func(x *server) { x.emit(maillog.TooManyErrors, 6, time.Minute) }},
 		{"spam and nothing else", block.ProtocolAbuse, func(x *server) { x.emit(maillog.SpamReject, 20, time.Minute) }},
 		{"over the limit for minutes", block.Flood, func(x *server) { x.emit(maillog.RateLimit, 500, time.Second) }},
 		{"senders whose domains do not exist", block.ProtocolAbuse, func(x *server) { x.emit(maillog.SenderReject, 200, time.Second) }},
@@ -121,7 +121,7 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 		name string
 		run  func(x *server)
 	}{
-		{"a known mail server returns a flood of forged mail", func(x *server) {
+		{"backscatter from a known sender", func(x *server) {
 			x.repeat(12, time.Hour, func(i int) { x.deliver(src, i+1) })
 			x.repeat(200, 100*time.Millisecond, func(i int) {
 				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1e4), AutomatedSender: true})
@@ -131,7 +131,7 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 			x.repeat(12, time.Hour, func(int) { x.deliver(src, 1) })
 			x.repeat(576, 5*time.Minute, func(int) { x.observe(maillog.Event{Kind: maillog.ProtocolError}) })
 		}},
-		{"a known monitor tells somebody who has left of a hundred alarms", func(x *server) {
+		{"a known monitor sends a hundred alerts to a deleted mailbox", func(x *server) {
 			x.repeat(12, time.Hour, func(int) { x.deliver(src, 1) })
 			x.repeat(100, 2*time.Second, func(int) { x.tryRecipient(2) })
 		}},
@@ -162,11 +162,11 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 				}
 			})
 		}},
-		{"a mailing list: four traps in a day", func(x *server) {
+		{"a mailing list: four spamtraps in a day", func(x *server) {
 			x.repeat(1000, time.Second, func(i int) { x.deliver(src, i+1) })
 			x.emit(maillog.Trap, 4, 6*time.Hour)
 		}},
-		{"a message to forty of whom fifteen have left, twice", func(x *server) {
+		{"two messages to forty recipients, fifteen of them deleted", func(x *server) {
 			for range 2 {
 				for i := range 15 {
 					x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(100 + i), AfterAcceptedRecipient: true})
@@ -184,7 +184,7 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 			x.repeat(30, 24*time.Hour, func(int) { x.emit(maillog.UnknownRecipient, 9, time.Second) })
 		}},
 		{"an unknown recipient every half hour for three days", func(x *server) { x.emit(maillog.UnknownRecipient, 144, 30*time.Minute) }},
-		{"a shop that nobody knows yet: one customer in five mistypes his address", func(x *server) {
+		{"a new shop: one recipient in five is mistyped", func(x *server) {
 			x.repeat(300, 20*time.Minute, func(i int) {
 				if i%5 == 0 {
 					x.emit(maillog.UnknownRecipient, 1, 0)
@@ -193,12 +193,12 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 				}
 			})
 		}},
-		{"a partner who writes to one of us each day, and then to a list of which fourteen have left", func(x *server) {
+		{"a daily correspondent sends to a list with fourteen deleted mailboxes", func(x *server) {
 			x.repeat(30, 24*time.Hour, func(int) { x.deliver(src, 1) })
 			x.emit(maillog.UnknownRecipient, 12, time.Second)
 		}},
 		{"a backup server reports to nine deleted names every hour", func(x *server) { x.repeat(9*240, 400*time.Second, func(i int) { x.tryRecipient(i%9 + 1) }) }},
-		{"a queue after an outage of ours: all at once, over the limit, and one in sixty is dead", func(x *server) {
+		{"a queue flush after a local outage: over the rate limit, one recipient in sixty unknown", func(x *server) {
 			x.repeat(600, 200*time.Millisecond, func(i int) {
 				if x.emit(maillog.RateLimit, 1, 0); i%60 == 59 {
 					x.emit(maillog.UnknownRecipient, 1, 0)
@@ -207,13 +207,13 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 				}
 			})
 		}},
-		{"asks whether forged senders exist, two every four minutes", func(x *server) {
+		{"sender verification callouts, two every four minutes", func(x *server) {
 			x.repeat(600, 2*time.Minute, func(i int) {
 				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), AutomatedSender: true})
 			})
 		}},
 
-		{"a customer who has left: his old senders", func(x *server) {
+		{"mail for a former customer's domain", func(x *server) {
 			x.repeat(50, time.Minute, func(int) { x.deliver(src, 1) })
 			x.repeat(20, time.Minute, func(i int) { x.tryRelay(1, i) })
 		}},
@@ -225,10 +225,10 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 			x.repeat(200, time.Minute, func(int) { x.emit(maillog.Greylisted, 2, 5*time.Minute); x.deliver(src, 1) })
 		}},
 		{"its TLS does not work, and connections are lost", func(x *server) { x.emit(maillog.LostConnection, 5000, time.Second) }},
-		{"has no reverse name", func(x *server) {
+		{"has no PTR record", func(x *server) {
 			x.repeat(1000, time.Second, func(int) { x.emit(maillog.NoRDNS, 1, time.Second); x.deliver(src, 1) })
 		}},
-		{"is refused for its greeting every five minutes", func(x *server) { x.emit(maillog.HeloReject, 288, 5*time.Minute) }},
+		{"HELO name rejected every five minutes", func(x *server) { x.emit(maillog.HeloReject, 288, 5*time.Minute) }},
 		{"the domain of its sender has no DNS for a while", func(x *server) {
 			x.repeat(400, time.Second, func(int) { x.observe(maillog.Event{Kind: maillog.SenderReject, Temporary: true}) })
 		}},
@@ -253,16 +253,16 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 				}
 			})
 		}},
-		{"a list errs and names everybody", func(x *server) { x.emit(maillog.DNSBLReject, 1000, time.Second) }},
-		{"a lookup of ours fails", func(x *server) { x.emit(maillog.Other, 1000, time.Second) }},
+		{"a faulty DNSBL lists every client", func(x *server) { x.emit(maillog.DNSBLReject, 1000, time.Second) }},
+		{"a local lookup fails", func(x *server) { x.emit(maillog.Other, 1000, time.Second) }},
 
 		{"a saved password is wrong every few minutes", func(x *server) { x.repeat(576, 150*time.Second, func(int) { x.login(1, false) }) }},
 		{"... every minute at four connections", func(x *server) {
 			x.repeat(1440, time.Minute, func(int) { x.repeat(4, 0, func(int) { x.login(1, false) }) })
 		}},
-		{"... every minute, and the log does not say whose", func(x *server) { x.repeat(1440, time.Minute, func(int) { x.login(0, false) }) }},
+		{"... every minute, with no username in the log", func(x *server) { x.repeat(1440, time.Minute, func(int) { x.login(0, false) }) }},
 		{"... those of a family, every half hour", func(x *server) { x.repeat(150, 30*time.Minute, func(i int) { x.login(i%4+1, false) }) }},
-		{"a new telephone: five names, and then the right one", func(x *server) {
+		{"a new phone: five wrong usernames, then the right one", func(x *server) {
 			x.repeat(5, 10*time.Second, func(i int) { x.login(i+1, false) })
 			x.login(9, true)
 		}},
@@ -276,7 +276,7 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 			x.wait(20 * time.Hour)
 			x.repeat(600, 30*time.Second, func(i int) { x.login(i%20+1, false) })
 		}},
-		{"thirty people mistype their passwords once", func(x *server) {
+		{"thirty users mistype their passwords once", func(x *server) {
 			x.repeat(30, 10*time.Second, func(i int) { x.login(i+1, false); x.wait(10 * time.Second); x.login(i+1, true) })
 		}},
 	} {

@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"reflect"
-	"strings"
 	"testing"
 	"time"
 	"unsafe"
@@ -230,10 +229,10 @@ func TestEvidenceTextAndJSON(t *testing.T) {
 	x.login(9, false)
 	x.deliver(src, 1)
 	a, _ := x.Lookup(src, x.now)
-	if got, want := a.Evidence.Describe(), "52 unknown recipients, 1 failed login (1 name), 1 accepted, in 52 s"; got != want {
+	if got, want := a.Evidence.Describe(), "52 unknown recipients, 1 failed login (1 name), 1 message accepted, in 52 s"; got != want {
 		t.Errorf("got  %q\nwant %q", got, want)
 	}
-	if got, want := a.Evidence.Breakdowns()[0].Describe(), "guesses recipients, 215 points: unknown-recipient 2x +20, hammers-recipient 44x +220, again 50x, accepted 1x -24, faded -1"; got != want {
+	if got, want := a.Evidence.Breakdowns()[0].Describe(), "dictionary attack, 215 points: unknown-recipient 2x +20, hammers-recipient 44x +220, 50 repeats not counted, accepted 1x -24, decay -1"; got != want {
 		t.Errorf("got  %q\nwant %q", got, want)
 	}
 	b, err := json.Marshal(a.Evidence)
@@ -257,22 +256,21 @@ func TestEveryCountedEventKindHasLabel(t *testing.T) {
 		for n, word := range map[uint32]string{1: kindLabels[k][0], 2: kindLabels[k][1]} {
 			e := Evidence{Accepted: 3, First: t0, Last: t0.Add(41 * time.Second)}
 			e.Counts[k] = n
-			if want := fmt.Sprintf("%d %s, 3 accepted, in 41 s", n, word); word != "" && e.Describe() != want {
+			if want := fmt.Sprintf("%d %s, 3 messages accepted, in 41 s", n, word); word != "" && e.Describe() != want {
 				t.Errorf("%q, want %q", e.Describe(), want)
 			}
 		}
 	}
 }
 
-func TestMarkdownTableListsEachRuleOnce(t *testing.T) {
-	table := rulesInMarkdown()
-	for _, want := range []string{"| unknown-recipient | +10 guesses recipients | a recipient does not exist |\n", "| again | 0 | "} {
-		if strings.Count(table, want) != 1 {
-			t.Errorf("%q is missing in\n%s", want, table)
-		}
+func TestDescriptionsUseSingularForOne(t *testing.T) {
+	e := Evidence{Accepted: 1, Logins: 1}
+	if got, want := e.Describe(), "1 message accepted, 1 successful login"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
-	if n := strings.Count(table, "\n"); n != 2+len(defaultRules)-1 {
-		t.Errorf("%d lines", n)
+	b := Breakdown{Category: CategoryDictionary.String(), Points: 1, Initial: 1, Rules: []BreakdownItem{{"again", 1, 0}, {"known", 1, 0}}}
+	if got, want := b.Describe(), "dictionary attack, 1 point: initial score +1, 1 repeat not counted, 1 recently valid recipient not counted"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 

@@ -234,10 +234,10 @@ func (t *sharedAddrTable) exemptionReason(k sourceKey, scope block.Scope, at uin
 	switch c := t.get(k); {
 	case c == nil:
 	case c.isRelay() && !mayForge && !c.onlyTriesUnknownRecipients(at):
-		return fmt.Sprintf("mail of %d or more sender domains came from it to %d or more recipients, in %d different hours of the last days (a load balancer, NAT, forwarder or filtering service?); if the logged address is not the client's, no block can work: turn on the PROXY protocol or shield the host in front",
+		return fmt.Sprintf("it delivered mail from %d or more sender domains to %d or more recipients, in %d different hours of the last few days, and may be a load balancer, NAT gateway, forwarder or filtering service; if it hides the real clients' IP addresses, they cannot be blocked here: enable the PROXY protocol, or run mxshield on that host",
 			minRelaySenders, minRelayRecipients, c.countDistinct(distinctHours))
 	case scope == block.ScopeAll && c.hasManyUsers():
-		return fmt.Sprintf("%d or more people logged in from it in the last days (a NAT, webmail or load balancer?): the submission ports stay open to it", minSharedUsers)
+		return fmt.Sprintf("%d or more users logged in from it in the last few days, so it may be a NAT gateway, webmail server or load balancer; the submission ports stay open to it", minSharedUsers)
 	}
 	return ""
 }
@@ -276,14 +276,14 @@ func (t *sharedAddrTable) save(fn func(key, val []byte)) {
 
 func (t *sharedAddrTable) load(kb, b []byte) error {
 	if len(kb) != 17 || len(b) != 5+16*numDistinctSets || b[0] != sharedAddrVersion {
-		return fmt.Errorf("%w: a crowd", errInvalidRecord)
+		return fmt.Errorf("%w: malformed shared IP address", errInvalidRecord)
 	}
 	if int(kb[0]) != t.keys.ipv6Bits {
-		return fmt.Errorf("%w: a crowd by IPv6 prefixes of %d bits, configured are %d", errInvalidRecord, kb[0], t.keys.ipv6Bits)
+		return fmt.Errorf("%w: shared IP address uses IPv6 prefix length /%d, but /%d is configured", errInvalidRecord, kb[0], t.keys.ipv6Bits)
 	}
 	k := sourceKey{binary.BigEndian.Uint64(kb[1:]), binary.BigEndian.Uint64(kb[9:])}
 	if k == (sourceKey{}) || !t.keys.isValid(k) {
-		return fmt.Errorf("%w: a crowd of no source", errInvalidRecord)
+		return fmt.Errorf("%w: invalid shared IP address", errInvalidRecord)
 	}
 	le := binary.LittleEndian
 	c := sharedAddr{key: k, period: le.Uint32(b[1:]), flags: flagInStateFile}

@@ -147,7 +147,7 @@ func (s *siteProfile) networkExemptionReason(p netip.Prefix, scope block.Scope, 
 	for c := range s.sharedAddrs.all() {
 		if source := s.keys.prefix(c.key); p.Overlaps(source) {
 			if why := s.sharedAddrs.exemptionReason(c.key, scope, at, false); why != "" {
-				return "in it is " + source.String() + ": " + why
+				return "the network contains " + source.String() + ", which is exempt: " + why
 			}
 		}
 	}
@@ -163,7 +163,7 @@ func (s *Scorer) exemptionReason(k sourceKey, scope block.Scope, at uint32) stri
 
 func (s *siteProfile) exemptionReason(k sourceKey, scope block.Scope, at uint32, mayForge bool) string {
 	if a, ok := s.localMXHosts[k]; ok {
-		return "it is an MX of our own domains (" + a.String() + ")"
+		return "it is an MX host of a local domain (" + a.String() + ")"
 	}
 	if s.isMajorSender(k, at) {
 		return s.volume.shareOf(k, at).describe()
@@ -188,20 +188,20 @@ func (s *siteProfile) exemptions(at uint32) (list []Exemption) {
 	for c := range s.sharedAddrs.all() {
 		if c.isRelay() && !c.onlyTriesUnknownRecipients(at) {
 			seen[c.key] = true
-			list = append(list, Exemption{s.keys.prefix(c.key), "the mail of many senders that comes from it", false})
+			list = append(list, Exemption{s.keys.prefix(c.key), "the many senders whose mail it delivers", false})
 		}
 	}
 	for i := range s.volume.hours {
 		for _, c := range s.volume.hours[i].bySource.Counters() {
 			if k := c.Key; !seen[k] && s.isMajorSender(k, at) {
 				seen[k] = true
-				list = append(list, Exemption{s.keys.prefix(k), "its share of the accepted mail, a tenth or more in the last 24 h", false})
+				list = append(list, Exemption{s.keys.prefix(k), "its share of accepted mail, 10% or more in the last 24 hours", false})
 			}
 		}
 	}
 	for c := range s.sharedAddrs.all() {
 		if c.hasManyUsers() && !seen[c.key] {
-			list = append(list, Exemption{s.keys.prefix(c.key), "the many people that log in from it", true})
+			list = append(list, Exemption{s.keys.prefix(c.key), "the many users who log in from it", true})
 		}
 	}
 	return list

@@ -195,7 +195,7 @@ func (sm *Summary) Encode() block.Grounds {
 	return block.Grounds(slices.Concat([]byte{head}, points, rest))
 }
 
-var errMalformedSummary = errors.New("malformed grounds of a block")
+var errMalformedSummary = errors.New("malformed block evidence")
 
 // DecodeSummary decodes the output of Encode. The input may come from a peer and is not trusted.
 func DecodeSummary(s block.Grounds) (g Summary, err error) {
@@ -299,18 +299,18 @@ func (sm *Summary) Breakdown() Breakdown {
 	return s
 }
 
-// Describe returns the summary in human-readable form, such as "guesses recipients, 100 points: unknown-recipient 12x
-// +120, faded -20".
+// Describe returns the summary in human-readable form, such as "dictionary attack, 100 points: unknown-recipient 12x
+// +120, decay -20".
 func (sm *Summary) Describe() string {
 	switch {
 	case sm.BruteForceSources > 0:
-		return "failed on an account that is guessed from about " + strconv.Itoa(sm.BruteForceSources) + " addresses"
+		return "failed login to an account under distributed brute force from about " + strconv.Itoa(sm.BruteForceSources) + " IP addresses"
 	case sm.Offenders > 0:
-		return strconv.Itoa(sm.Offenders) + " parts of it offend"
+		return strconv.Itoa(sm.Offenders) + " offending hosts or subnets in this network"
 	case sm.Points == 0:
 		return ""
 	case sm.Truncated:
-		return sm.Breakdown().Describe() + ", and more"
+		return sm.Breakdown().Describe() + ", and other rules"
 	}
 	return sm.Breakdown().Describe()
 }

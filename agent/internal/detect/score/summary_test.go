@@ -21,13 +21,13 @@ func TestSummaryMatchesEvidence(t *testing.T) {
 		name, short, words, reason string
 		run                        func(x *server)
 	}{
-		{"guesses", "00020a", "guesses recipients, 100 points: unknown-recipient 10x +100", "unknown-recipient 10x", func(x *server) {
+		{"dictionary attack", "00020a", "dictionary attack, 100 points: unknown-recipient 10x +100", "unknown-recipient 10x", func(x *server) {
 			x.emit(maillog.UnknownRecipient, 11, time.Second)
 		}},
-		{"listed", "09091300c801", "sends spam, 100 points: listed 1x +100", "listed", func(x *server) {
+		{"listed", "09091300c801", "spam, 100 points: listed 1x +100", "listed", func(x *server) {
 			x.enforceIf(x.ObserveListing(src, 100, "bl.example.net", x.now))
 		}},
-		{"relays, and is known elsewhere", "", "is no mail server, 110 points: relay 4x +60, elsewhere 1x +50", "relay 4x, elsewhere", func(x *server) {
+		{"relay attempts and points from peers", "", "protocol violations, 110 points: relay 4x +60, elsewhere 1x +50", "relay 4x, elsewhere", func(x *server) {
 			x.emit(maillog.RelayDenied, 4, 0)
 			x.enforceIf(x.SetPeerScore(src, 50, 0, x.now))
 		}},
@@ -51,7 +51,7 @@ func TestSummaryMatchesEvidence(t *testing.T) {
 		}
 	}
 	for want, g := range map[string]Summary{
-		"failed on an account that is guessed from about 300 addresses": {BruteForceSources: 300}, "7 parts of it offend": {Offenders: 7},
+		"failed login to an account under distributed brute force from about 300 IP addresses": {BruteForceSources: 300}, "7 offending hosts or subnets in this network": {Offenders: 7},
 	} {
 		if read, err := DecodeSummary(g.Encode()); err != nil || read.Describe() != want {
 			t.Errorf("%+v: %q, %v", g, read.Describe(), err)
@@ -104,7 +104,7 @@ func FuzzGrounds(f *testing.F) {
 			return
 		}
 		for _, words := range []string{g.Describe(), g.Reason()} {
-			if strings.Trim(words, "abcdefghijklmnopqrstuvwxyz0123456789-+,: ") != "" || len(words) > 1000 {
+			if strings.Trim(words, "abcdefghijklmnopqrstuvwxyz0123456789-+,: IP") != "" || len(words) > 1000 {
 				t.Fatalf("%x is %q", s, words)
 			}
 		}
