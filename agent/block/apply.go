@@ -17,11 +17,11 @@ type HeldError struct {
 }
 
 func (e *HeldError) Error() string {
-	return fmt.Sprintf("%s was unblocked and is held against automatic blocks until %s", e.Prefix, e.Clear.Until.Format(time.RFC3339))
+	return fmt.Sprintf("%s was unblocked and cannot be blocked automatically until its grace period ends at %s", e.Prefix, e.Clear.Until.Format(time.RFC3339))
 }
 
 // ErrManualBlock is returned for an unblock that would cancel a manual block but was not made by an operator.
-var ErrManualBlock = errors.New("only an operator can end a manual block")
+var ErrManualBlock = errors.New("only an operator can remove a manual block")
 
 // Apply adds a block, allow or unblock that this node creates to the block table. The caller sets the Prefix and Kind
 // fields, and for a block also Cause, Scope, Until and Hits; Apply fills in the rest. On failure it changes nothing and
@@ -47,7 +47,7 @@ func (t *Table) apply(e Entry, now time.Time) (Result, error) {
 	defer t.mu.Unlock()
 	t.trust.initOnce(now)
 	if e.Kind == OriginClear {
-		return Result{}, fmt.Errorf("%w: origin clears are made by ClearOrigin", errMalformedEntry)
+		return Result{}, fmt.Errorf("%w: an origin_clear entry must be created with ClearOrigin", errMalformedEntry)
 	}
 	t.store.fillDefaults(&e, now)
 	if err := e.validate(); err != nil {
@@ -128,8 +128,8 @@ func earlierTime(a, b time.Time) time.Time {
 func (t *Table) checkAllowedLocked(e *Entry, k prefixKey, now time.Time) error {
 	if n := t.store.manualRuleCount; n >= MaxManual && (e.Kind == Allow || e.Kind == Block && e.Cause == Manual) {
 		if _, ok := t.records.find(k, entryRole(e, 0)); !ok {
-			return hint.New("remove old ones, or give lists of addresses to the agent as a feed: every host reads its own feeds",
-				"the cluster has %d manual blocks and allows, at most %d fit", n, MaxManual)
+			return hint.New("remove old entries, or load large lists of IP addresses as a feed on each node",
+				"too many manual blocks and allowlist entries (%d, the limit is %d)", n, MaxManual)
 		}
 	}
 	if e.IsDelisting() && e.Cause != Manual && t.decider.overlapsManual(k, ceilUnix32(now)) {

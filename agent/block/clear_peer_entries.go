@@ -97,7 +97,7 @@ func (c *originClearSet) merge(e *Entry, by uint16, early bool) (uint32, error) 
 	i := slices.IndexFunc(c.list, func(o originClear) bool { return o.target == target && c.authorOf(&o) == by })
 	if i < 0 {
 		if len(c.list) >= maxOriginClears {
-			return 0, fmt.Errorf("%w: %d origin clears", ErrFull, len(c.list))
+			return 0, fmt.Errorf("%w: %d origin_clear entries", ErrFull, len(c.list))
 		}
 		i = len(c.list)
 		c.list = append(c.list, next)

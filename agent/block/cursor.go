@@ -59,7 +59,7 @@ func (p *Cursor) UnmarshalText(b []byte) error {
 	}
 	parts := strings.SplitN(string(b), ",", 5)
 	if len(parts) != 5 {
-		return fmt.Errorf("%.80q is no place in a list", b)
+		return fmt.Errorf("invalid list cursor %.80q", b)
 	}
 	stamp, err := strconv.ParseUint(parts[0], 16, 64)
 	if err == nil {
@@ -69,7 +69,7 @@ func (p *Cursor) UnmarshalText(b []byte) error {
 		err = p.Kind.UnmarshalText([]byte(parts[2]))
 	}
 	if err != nil {
-		return fmt.Errorf("%.80q is no place in a list: %w", b, err)
+		return fmt.Errorf("invalid list cursor %.80q: %w", b, err)
 	}
 	p.Stamp, p.Feed, p.Origin = Stamp(stamp), parts[3], parts[4]
 	return nil

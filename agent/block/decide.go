@@ -189,7 +189,7 @@ func (d *decider) applyPortExemptions(k prefixKey, o outcome) outcome {
 // decideFeed returns the decision for k, which is listed in feed f.
 func (d *decider) decideFeed(k prefixKey, f *activeFeed, part prefixKey, covering []uint32) outcome {
 	if f.Known.coveringIndex(k) >= 0 {
-		return outcome{rule: RuleSender, neverBlockRule: &Never{Prefix: k.prefix(), Rule: "mail from it was accepted before", Sender: true}, feed: f, feedPrefix: part}
+		return outcome{rule: RuleSender, neverBlockRule: &Never{Prefix: k.prefix(), Rule: "its history of accepted mail", Sender: true}, feed: f, feedPrefix: part}
 	}
 	for _, i := range covering {
 		if c := d.records.at(i); c.kind == Clear && c.stamp >= f.stamp {

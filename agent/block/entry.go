@@ -120,29 +120,29 @@ func (e *Entry) cappedExpiry() uint32 {
 func (e *Entry) validate() error {
 	switch {
 	case e.Kind < Block || e.Kind > OriginClear:
-		return fmt.Errorf("%w: kind %d", errMalformedEntry, e.Kind)
+		return fmt.Errorf("%w: unknown kind %d", errMalformedEntry, e.Kind)
 	case (e.Kind == OriginClear) != (e.Target != "") || len(e.Target) > 255 || e.Kind == OriginClear && e.Prefix.IsValid():
-		return fmt.Errorf("%w: an origin clear has a target and no prefix, and nothing else has a target", errMalformedEntry)
+		return fmt.Errorf("%w: an origin_clear entry must have a target and no prefix, and other kinds must not have a target", errMalformedEntry)
 	case e.Cause > Manual:
-		return fmt.Errorf("%w: cause %d", errMalformedEntry, e.Cause)
+		return fmt.Errorf("%w: unknown cause %d", errMalformedEntry, e.Cause)
 	case e.Kind == Block && (e.Cause == NoCause || e.Scope != ScopeMX && e.Scope != ScopeAll):
-		return fmt.Errorf("%w: a block needs a cause and a scope", errMalformedEntry)
+		return fmt.Errorf("%w: a block must have a cause and a scope", errMalformedEntry)
 	case e.Kind == Block && e.Automatic() && e.Until.IsZero():
-		return fmt.Errorf("%w: an automatic block needs an end", errMalformedEntry)
+		return fmt.Errorf("%w: an automatic block must have an expiry", errMalformedEntry)
 	case e.Kind == Clear && e.Until.IsZero():
-		return fmt.Errorf("%w: a clear needs an end of its hold", errMalformedEntry)
+		return fmt.Errorf("%w: an unblock must have a grace period", errMalformedEntry)
 	case e.Local && (!e.Automatic() || e.Seq != 0):
-		return fmt.Errorf("%w: only an automatic block without a number can be local", errMalformedEntry)
+		return fmt.Errorf("%w: only an automatic block without a sequence number can be local", errMalformedEntry)
 	case e.List != 0 && (!e.Automatic() || e.Local):
-		return fmt.Errorf("%w: only an automatic block that is not local can stand on a DNS list alone", errMalformedEntry)
+		return fmt.Errorf("%w: only a replicated automatic block can be based on a DNSBL alone", errMalformedEntry)
 	case (e.List != 0) != isListEpoch(e.Epoch):
-		return fmt.Errorf("%w: blocks that stand on a DNS list alone have epochs of their own, and nothing else is there", errMalformedEntry)
+		return fmt.Errorf("%w: DNSBL-only blocks, and no other entries, must use a DNSBL epoch", errMalformedEntry)
 	case e.Grounds != "" && (!e.Automatic() || e.List != 0 || e.Reason != "" || len(e.Grounds) > MaxGrounds):
-		return fmt.Errorf("%w: only an automatic block has grounds, of %d bytes at most, and none that stands on a DNS list alone", errMalformedEntry, MaxGrounds)
+		return fmt.Errorf("%w: evidence is limited to %d bytes, and to automatic blocks that are not based on a DNSBL alone", errMalformedEntry, MaxGrounds)
 	case len(e.Reason) > maxReasonLen:
-		return fmt.Errorf("%w: the reason has %d bytes, at most %d fit", errMalformedEntry, len(e.Reason), maxReasonLen)
+		return fmt.Errorf("%w: the reason is too long (%d bytes, the limit is %d)", errMalformedEntry, len(e.Reason), maxReasonLen)
 	case e.Origin == "" || len(e.Origin) > 255:
-		return fmt.Errorf("%w: origin", errMalformedEntry)
+		return fmt.Errorf("%w: invalid node name", errMalformedEntry)
 	case e.Kind == OriginClear:
 		return nil
 	}

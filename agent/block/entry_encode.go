@@ -40,7 +40,7 @@ func (e *Entry) MarshalBinary() ([]byte, error) {
 // AppendBinary appends the encoding of MarshalBinary to b.
 func (e *Entry) AppendBinary(b []byte) ([]byte, error) {
 	if len(e.Origin) > 255 || len(e.Reason) > maxReasonLen || len(e.Target) > 255 || e.Prefix.IsValid() == (e.Kind == OriginClear) || e.Local {
-		return b, fmt.Errorf("%w: origin %d bytes, reason %d bytes, target %d bytes, prefix %v, local %v", errMalformedEntry, len(e.Origin), len(e.Reason), len(e.Target), e.Prefix, e.Local)
+		return b, fmt.Errorf("%w: cannot encode it (node name %d bytes, reason %d bytes, target %d bytes, prefix %v, local %v)", errMalformedEntry, len(e.Origin), len(e.Reason), len(e.Target), e.Prefix, e.Local)
 	}
 	reason := e.Reason
 	if e.Grounds != "" {
@@ -82,7 +82,7 @@ func (e *Entry) AppendBinary(b []byte) ([]byte, error) {
 // edited.
 func (e *Entry) UnmarshalBinary(b []byte) error {
 	if len(b) < entryHeaderLen || len(b) < entryHeaderLen+extraHeaderLen[min(b[0], version3+1)] {
-		return fmt.Errorf("%w: %d bytes", errMalformedEntry, len(b))
+		return fmt.Errorf("%w: too short (%d bytes)", errMalformedEntry, len(b))
 	}
 	kind, cause, scope, bits, family := Kind(b[1]), Cause(b[2]), Scope(b[3]), int(b[4]), b[5]
 	no, nr := int(b[6]), int(binary.BigEndian.Uint16(b[7:]))
@@ -90,16 +90,16 @@ func (e *Entry) UnmarshalBinary(b []byte) error {
 	if b[0] >= version2 {
 		epoch, nt, text = binary.BigEndian.Uint64(text), int(text[8]), text[epochFieldsLen:]
 		if epoch == 0 && nt == 0 {
-			return fmt.Errorf("%w: version", errMalformedEntry)
+			return fmt.Errorf("%w: fields do not match the version", errMalformedEntry)
 		}
 	}
 	if b[0] == version3 {
 		if list, text = binary.BigEndian.Uint16(text), text[listFieldLen:]; list == 0 {
-			return fmt.Errorf("%w: version", errMalformedEntry)
+			return fmt.Errorf("%w: fields do not match the version", errMalformedEntry)
 		}
 	}
 	if len(text) != no+nr+nt || nr > maxReasonLen {
-		return fmt.Errorf("%w: lengths do not add up", errMalformedEntry)
+		return fmt.Errorf("%w: inconsistent field lengths", errMalformedEntry)
 	}
 	a := netip.AddrFrom16([16]byte(b[9:25]))
 	if family == 4 {
@@ -109,14 +109,14 @@ func (e *Entry) UnmarshalBinary(b []byte) error {
 	switch {
 	case family == 0:
 		if bits != 0 || a != netip.IPv6Unspecified() {
-			return fmt.Errorf("%w: prefix", errMalformedEntry)
+			return fmt.Errorf("%w: invalid prefix", errMalformedEntry)
 		}
 	case (family == 4) != a.Is4() || family != 4 && family != 6:
-		return fmt.Errorf("%w: family", errMalformedEntry)
+		return fmt.Errorf("%w: invalid address family", errMalformedEntry)
 	default:
 		var err error
 		if p, err = a.Prefix(bits); err != nil || p.Addr() != a {
-			return fmt.Errorf("%w: prefix", errMalformedEntry)
+			return fmt.Errorf("%w: invalid prefix", errMalformedEntry)
 		}
 	}
 	n := Entry{

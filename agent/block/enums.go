@@ -136,5 +136,5 @@ func parseEnumName(to *uint8, names []string, what string, b []byte) error {
 			known = append(known, n)
 		}
 	}
-	return fmt.Errorf("unknown %s %q; one of %s", what, b, strings.Join(known, ", "))
+	return fmt.Errorf("unknown %s %q (valid values: %s)", what, b, strings.Join(known, ", "))
 }

@@ -150,7 +150,7 @@ const feedBatchSize = 1 << 13
 // afterwards.
 func (t *Table) SetFeed(list FeedList, now time.Time) (FeedInfo, error) {
 	if list.Name == "" || len(list.Name) > 64 {
-		return FeedInfo{}, errors.New("a feed needs a name of at most 64 bytes")
+		return FeedInfo{}, errors.New("a feed name must be 1 to 64 bytes long")
 	}
 	f := newFeed(list)
 	t.mu.Lock()
@@ -236,7 +236,7 @@ func (d *decider) replaceFeed(f *activeFeed, name string, now time.Time) (old *a
 		f.FeedList.Since = old.FeedList.Since
 		list[i] = f
 	case len(list) >= MaxFeeds:
-		return nil, fmt.Errorf("there are %d feeds, which is the most", MaxFeeds)
+		return nil, fmt.Errorf("too many feeds (the limit is %d)", MaxFeeds)
 	default:
 		list = slices.Insert(list, i, f)
 	}

@@ -10,7 +10,7 @@ import (
 // Never is a never-block rule: a prefix that is exempt from blocking, and the reason for the exemption.
 type Never struct {
 	Prefix netip.Prefix `json:"prefix"`
-	Rule   string       `json:"rule"` // description, such as "own address", "gateway" or "allow in config line 12"
+	Rule   string       `json:"rule"` // description, such as "own IP address", "gateway" or "private range"
 	// Config marks an allowlist entry from the config file. `allow list` shows it, but `allow remove` cannot remove it.
 	Config bool `json:"config,omitempty"`
 	// Sender marks a DNS-based allowlist entry (spf:, domain:). It prevents only automatic blocks, so that an operator
@@ -25,7 +25,7 @@ type Never struct {
 }
 
 // ruleLocalNetwork is the rule description shown when a peer's block is ignored because it covers the local network.
-const ruleLocalNetwork = "being in our own network, where only blocks of this host count"
+const ruleLocalNetwork = "the local network exemption, which ignores blocks from peers"
 
 // BuiltinNever returns the ranges that never belong to a remote mail server: loopback, link-local, multicast, the
 // unspecified address and the NAT64 ranges. If private is false, it also returns the private ranges: RFC 1918, CGNAT
@@ -33,7 +33,7 @@ const ruleLocalNetwork = "being in our own network, where only blocks of this ho
 // attackers.
 func BuiltinNever(private bool) []Never {
 	list := []Never{
-		{Prefix: netip.MustParsePrefix("0.0.0.0/8"), Rule: "this network"},
+		{Prefix: netip.MustParsePrefix("0.0.0.0/8"), Rule: "reserved range"},
 		{Prefix: netip.MustParsePrefix("127.0.0.0/8"), Rule: "loopback"},
 		{Prefix: netip.MustParsePrefix("169.254.0.0/16"), Rule: "link-local"},
 		{Prefix: netip.MustParsePrefix("224.0.0.0/4"), Rule: "multicast"},
@@ -97,9 +97,9 @@ type NeverError struct {
 
 func (e *NeverError) Error() string {
 	if e.By.Sender {
-		return fmt.Sprintf("%s is not blocked automatically: it is allowed by %s (%s)", e.Prefix, e.By.Rule, e.By.Prefix)
+		return fmt.Sprintf("%s cannot be blocked automatically: it is exempt because of %s (%s)", e.Prefix, e.By.Rule, e.By.Prefix)
 	}
-	return fmt.Sprintf("%s is never blocked: it lies in %s (%s)", e.Prefix, e.By.Prefix, e.By.Rule)
+	return fmt.Sprintf("%s is never blocked: it is in %s (%s)", e.Prefix, e.By.Prefix, e.By.Rule)
 }
 
 const rulePrivate = "private range"
@@ -107,13 +107,13 @@ const rulePrivate = "private range"
 // HintText returns advice on how to resolve the error.
 func (e *NeverError) HintText() string {
 	if e.By.Sender {
-		return "mxshieldctl block " + e.Prefix.String() + " blocks it all the same"
+		return "run `mxshieldctl block " + e.Prefix.String() + "` to block it manually"
 	}
 	if e.By.Config {
-		return "take the line out of the config file and reload the agent if this prefix may be blocked"
+		return "to block it, remove the allowlist entry from the config and reload the agent"
 	}
 	if e.By.Rule == rulePrivate {
-		return "`block: {private: true}` in the config lets private ranges be blocked"
+		return "to block private ranges, set `block: {private: true}` in the config"
 	}
-	return "`mxshieldctl allow list --all` shows all rules"
+	return "run `mxshieldctl allow list --all` to see all allowlist entries and exemptions"
 }

@@ -119,7 +119,7 @@ func (o *originRegistry) add(name string) (uint16, error) {
 		return id, nil
 	}
 	if len(o.origins) >= 1<<16-1 {
-		return 0, fmt.Errorf("%w: too many origins", errMalformedEntry)
+		return 0, fmt.Errorf("%w: too many nodes", errMalformedEntry)
 	}
 	id := uint16(len(o.origins))
 	o.origins = append(o.origins, &originState{name: name, budget: budgetState{limit: o.budget}})
@@ -152,7 +152,7 @@ func (o *originRegistry) addLog(origin uint16, epoch uint64) (uint16, error) {
 		return uint16(empty), nil
 	}
 	if n >= maxEpochs || len(o.logs) >= 1<<16-1 {
-		return 0, fmt.Errorf("%w: origin %.40q has too many epochs", errMalformedEntry, o.origins[origin].name)
+		return 0, fmt.Errorf("%w: node %.40q has too many epochs", errMalformedEntry, o.origins[origin].name)
 	}
 	id := uint16(len(o.logs))
 	o.logs = append(o.logs, &originLog{origin: origin, epoch: epoch})

@@ -15,24 +15,24 @@ const (
 )
 
 // ErrPrefix is returned for a prefix that is malformed or too wide.
-var ErrPrefix = errors.New("prefix refused")
+var ErrPrefix = errors.New("invalid IP address or network")
 
 // ParsePrefix parses an address or CIDR entered by a user. An IPv4 address becomes a /32, and an IPv6 address a /128.
 // IPv4-mapped IPv6 is converted to IPv4. Host bits and zones are rejected, because their meaning is ambiguous.
 func ParsePrefix(s string) (netip.Prefix, error) {
 	if len(s) > 64 {
-		return netip.Prefix{}, fmt.Errorf("%w: %q... is too long for an address or CIDR", ErrPrefix, s[:64])
+		return netip.Prefix{}, fmt.Errorf("%w: %q... is too long", ErrPrefix, s[:64])
 	}
 	if a, err := netip.ParseAddr(s); err == nil {
 		if a.Zone() != "" {
-			return netip.Prefix{}, fmt.Errorf("%w: %q has a zone", ErrPrefix, s)
+			return netip.Prefix{}, fmt.Errorf("%w: %q has an IPv6 zone", ErrPrefix, s)
 		}
 		a = a.Unmap()
 		return netip.PrefixFrom(a, a.BitLen()), nil
 	}
 	p, err := netip.ParsePrefix(s)
 	if err != nil {
-		return netip.Prefix{}, fmt.Errorf("%w: %q is neither an address nor a CIDR", ErrPrefix, s)
+		return netip.Prefix{}, fmt.Errorf("%w: %q", ErrPrefix, s)
 	}
 	if p.Addr().Is4In6() {
 		if p.Bits() < v4MappedBits {
@@ -41,14 +41,14 @@ func ParsePrefix(s string) (netip.Prefix, error) {
 		p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-v4MappedBits)
 	}
 	if p != p.Masked() {
-		return netip.Prefix{}, fmt.Errorf("%w: %q has host bits set; the network is %s", ErrPrefix, s, p.Masked())
+		return netip.Prefix{}, fmt.Errorf("%w: %q has host bits set (did you mean %s?)", ErrPrefix, s, p.Masked())
 	}
 	return p, nil
 }
 
 func checkWidth(p netip.Prefix, automatic bool) error {
 	if !p.IsValid() || p.Addr().Zone() != "" || p.Addr().Is4In6() || p != p.Masked() {
-		return fmt.Errorf("%w: %v is not a canonical prefix", ErrPrefix, p)
+		return fmt.Errorf("%w: %v is not in canonical form", ErrPrefix, p)
 	}
 	min := MinBits6
 	switch v4 := p.Addr().Is4(); {
@@ -78,7 +78,7 @@ func ParseDuration(s string) (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(s)
 	if err != nil || d < 0 {
-		return 0, fmt.Errorf("%.40q is no duration", s)
+		return 0, fmt.Errorf("invalid duration %.40q", s)
 	}
 	return d, nil
 }

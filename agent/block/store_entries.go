@@ -47,7 +47,7 @@ const MaxManual = 100_000
 // later.
 func (l *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 	if e.Local {
-		return 0, fmt.Errorf("%w: it is local to another table", errMalformedEntry)
+		return 0, fmt.Errorf("%w: a local entry cannot be replicated", errMalformedEntry)
 	}
 	if err := e.validate(); err != nil {
 		return 0, err

@@ -25,7 +25,7 @@ type Options struct {
 }
 
 // ErrFull is returned for an automatic block if the table already has MaxEntries entries.
-var ErrFull = errors.New("the block table is full")
+var ErrFull = errors.New("the blocklist is full")
 
 // Table is the block table. It is safe for concurrent use; mu guards all of its components.
 type Table struct {

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // wallClock decides whether the wall clock is reliable enough to remove expired entries. A briefly wrong clock, such as
@@ -93,12 +95,13 @@ func (w *wallClock) isTrustedAt(now time.Time, up time.Duration) bool {
 		w.untrusted, w.untrustedStartTime, w.untrustedSince = true, origin, up
 		switch {
 		case w.hasBaseline:
-			w.problem = fmt.Sprintf("the clock was set by %s", origin.Sub(w.trustedStartTime).Round(time.Second))
+			w.problem = describeClockStep(origin.Sub(w.trustedStartTime))
 		case lagging:
-			w.problem = fmt.Sprintf("the clock is behind the newest entry (%s)", w.newestPersistedTime.Format(time.RFC3339))
+			w.problem = fmt.Sprintf("the system clock is behind the newest blocklist entry (%s)", w.newestPersistedTime.Format(time.RFC3339))
 		default:
-			w.problem = fmt.Sprintf("the clock is %s ahead of the newest entry", now.Sub(w.newestPersistedTime).Round(time.Second))
+			w.problem = fmt.Sprintf("the system clock is %s ahead of the newest blocklist entry", hint.Duration(now.Sub(w.newestPersistedTime)))
 		}
+		w.problem += "; expired entries are not deleted until the clock has been stable for an hour"
 	}
 	if up-w.untrustedSince >= clockSettleTime {
 		return w.acceptBaseline(origin, up)
@@ -147,3 +150,10 @@ func (t *Table) RestoreClock(last, now time.Time) {
 // so the result is always now. now must come from time.Now, because clock steps are detected through its monotonic
 // reading.
 func (t *Table) TrustedNow(now time.Time) time.Time { return t.wallClock.trustedNow(now) }
+
+func describeClockStep(step time.Duration) string {
+	if step < 0 {
+		return "the system clock jumped back by " + hint.Duration(-step)
+	}
+	return "the system clock jumped forward by " + hint.Duration(step)
+}

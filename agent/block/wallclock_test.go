@@ -153,3 +153,14 @@ func TestTrustedNowIgnoresBriefClockErrors(t *testing.T) {
 		})
 	}
 }
+
+func TestClockStepIsDescribedWithDirection(t *testing.T) {
+	for step, want := range map[time.Duration]string{
+		-2 * time.Hour:     "the system clock jumped back by 2h",
+		7 * 24 * time.Hour: "the system clock jumped forward by 7d",
+	} {
+		if got := describeClockStep(step); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

@@ -155,9 +155,9 @@ func TestRefreshPassesRulesToTable(t *testing.T) {
 	})
 	r.Refresh(t.Context(), true)
 	for prefix, want := range map[string]string{
-		"45.9.20.0/24":  "allow in config line 2",
+		"45.9.20.0/24":  "allowlist entry in config line 2",
 		"45.9.30.0/24":  "Postfix mynetworks",
-		"45.9.40.53/32": "resolver",
+		"45.9.40.53/32": "DNS resolver",
 		"45.9.50.25/32": "MX of example.org",
 		"32.0.0.0/4":    "",
 	} {
@@ -165,7 +165,7 @@ func TestRefreshPassesRulesToTable(t *testing.T) {
 			t.Errorf("rule for %s is %q, want %q", prefix, got, want)
 		}
 	}
-	if w := f.warnings.All()["never"]; !strings.Contains(w, "32.0.0.0/4, which is too wide") {
+	if w := f.warnings.All()["never"]; !strings.Contains(w, "32.0.0.0/4 in Postfix's mynetworks is too wide") {
 		t.Errorf("warning %q does not name the ignored network", w)
 	}
 	if changes != 1 || !slices.Equal(gotMXs, []netip.Addr{mx}) {

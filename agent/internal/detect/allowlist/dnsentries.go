@@ -77,9 +77,9 @@ func (n *DNSEntries) unresolvedWarning() string {
 	case 0:
 		return ""
 	case 1:
-		return "an allow by name has no effect yet: " + first
+		return "a DNS-based allowlist entry has not been resolved and has no effect yet: " + first
 	}
-	return fmt.Sprintf("%d allows by name have no effect yet; the first: %s", count, first)
+	return fmt.Sprintf("%d DNS-based allowlist entries have not been resolved and have no effect yet, for example %s", count, first)
 }
 
 // MatchingEntry returns the DNS-based entry that exempts a from automatic blocks, and reports whether there is one.

@@ -61,7 +61,7 @@ func NewOwnMXs(configured []string, r Resolver, k *store.Writer, changed func(),
 	o := &OwnMXs{configuredDomains: configured, resolver: r, state: k, onChange: changed, log: log, refreshSignal: wake.New(), addrsByDomain: map[string][]netip.Addr{}}
 	if b := k.TakePersistedValue(ownMXKey); len(b) > 0 {
 		if err := json.Unmarshal(b, &o.addrsByDomain); err != nil {
-			log.Warn("the MXs of our own domains cannot be read from the state file; they are asked for anew", "error", err)
+			log.Warn("cannot read the MX hosts of the local domains from the state file; looking them up again", "error", err)
 		}
 	}
 	for domain, list := range o.addrsByDomain {
@@ -140,10 +140,10 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	o.mu.Unlock()
 	domains, notes, err := LocalDomains(ctx, configured)
 	if err != nil {
-		o.log.Info("Postfix did not tell its domains; what was known of their MXs stays", "error", err)
+		o.log.Info("cannot get the local domains from Postfix; keeping the previous MX hosts", "error", err)
 	}
 	for _, n := range notes {
-		o.log.Debug("domains of our own", "note", n)
+		o.log.Debug("local domain discovery", "note", n)
 	}
 	o.mu.Lock()
 	o.domains = domains
@@ -172,7 +172,7 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	if err == nil {
 		o.state.Put(ownMXKey, b)
 	}
-	o.log.Info("MXs of our own domains are never blocked automatically", "domains", len(domains), "with_mx", len(current))
+	o.log.Info("MX hosts of the local domains exempted from automatic blocks", "domains", len(domains), "with_mx", len(current))
 	o.onChange()
 	return complete
 }

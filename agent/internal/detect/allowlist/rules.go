@@ -93,7 +93,7 @@ func (r *Rules) Refresh(ctx context.Context, postfix bool) {
 		return
 	}
 	if err := r.opts.Table.SetNever(list, time.Now()); err != nil {
-		warnings.Warn("kernel", "not every block is in the kernel", err)
+		warnings.Warn("kernel", "some blocks could not be written to the eBPF filter and are not enforced", err)
 	}
 	r.opts.OnChange(OwnAddrs(list), ownMXAddrs(list))
 }
@@ -130,14 +130,14 @@ func (r *Rules) queryPostfix(ctx context.Context) {
 	case errors.Is(err, exec.ErrNotFound):
 		r.setMynetworks(nil) // Postfix is not installed
 	case err != nil:
-		warnings.Warn("mynetworks", "Postfix did not tell its mynetworks; what was known of them stays, and it is asked again", err)
+		warnings.Warn("mynetworks", "cannot get mynetworks from Postfix, so the previous value is used until a retry succeeds", err)
 	default:
 		if !slices.Equal(nets, r.mynetworks) {
 			r.opts.State.Put(mynetworksKey, store.FormatPrefixes(nets))
 		}
 		r.setMynetworks(nets)
 		for _, x := range notes {
-			warnings.Warn("mynetworks", "mynetworks: "+x, nil)
+			warnings.Warn("mynetworks", x, nil)
 		}
 		if len(notes) == 0 {
 			warnings.Clear("mynetworks")
@@ -163,7 +163,7 @@ func OwnAddrs(list []block.Never) (own []netip.Addr) {
 
 // These rule names identify the rules that protect this host's own addresses and its gateways.
 const (
-	ruleOwnAddress = "own address"
+	ruleOwnAddress = "own IP address"
 	ruleGateway    = "gateway"
 )
 
@@ -187,7 +187,7 @@ func BaseRules(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (l
 	// Add the allowlist entries from the config first. The first rule for a prefix wins, and these rules are the most
 	// helpful to the operator, because they name their line in the config.
 	for _, a := range allow {
-		list = append(list, block.Never{Prefix: a.Prefix, Rule: fmt.Sprintf("allow in config line %d", a.Line), Config: true})
+		list = append(list, block.Never{Prefix: a.Prefix, Rule: fmt.Sprintf("allowlist entry in config line %d", a.Line), Config: true})
 	}
 	add := func(a netip.Addr, rule string) {
 		if a = a.WithZone("").Unmap(); a.IsValid() && !a.IsUnspecified() {
@@ -201,26 +201,26 @@ func BaseRules(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (l
 	}
 	addrs, err := bpf.Addresses()
 	if err != nil {
-		notes = append(notes, fmt.Sprintf("own addresses are not known: %v", err))
+		notes = append(notes, fmt.Sprintf("cannot list this host's IP addresses, so they are not exempt from blocks: %v", err))
 	}
 	for _, a := range addrs {
 		add(a, ruleOwnAddress)
 	}
 	gateways, err := bpf.Gateways()
 	if err != nil {
-		notes = append(notes, fmt.Sprintf("gateways are not known: %v", err))
+		notes = append(notes, fmt.Sprintf("cannot list this host's gateways, so they are not exempt from blocks: %v", err))
 	}
 	for _, a := range gateways {
 		add(a, ruleGateway)
 	}
 	system, _ := resolve.ReadConf(resolve.ConfPath) // on error, there are no system resolvers to protect
 	for _, r := range slices.Concat(system, cfg.DNS.Resolvers) {
-		add(r.Addr(), "resolver")
+		add(r.Addr(), "DNS resolver")
 	}
 	list = append(list, block.BuiltinNever(cfg.Block.IncludePrivate)...)
 	for _, p := range nets {
 		if mtaconf.IsOverbroadNetwork(p) { // a misconfigured mynetworks must not disable blocking
-			notes = append(notes, fmt.Sprintf("mynetworks has %s, which is too wide to be your own, and is ignored", p))
+			notes = append(notes, fmt.Sprintf("%s in Postfix's mynetworks is too wide and is not exempt from blocks", p))
 			continue
 		}
 		list = append(list, block.Never{Prefix: p, Rule: "Postfix mynetworks"})

@@ -14,11 +14,13 @@ import (
 // blocked. The `check` command rejects such a config. The agent only ignores the spamtrap and warns, because the domain
 // may have been added to Postfix after the config was checked.
 
-const TrapHint = "name single recipients that nobody has (honeypot@%[1]s), or take the domain out of Postfix's and own_domains if it has no mailboxes"
+const TrapHint = "list individual unused email addresses instead (honeypot@%[1]s), or, if the domain has no mailboxes, remove it from the Postfix config and from own_domains"
+
+const localDomainTrapReason = "a local domain cannot be a spamtrap, because every client that sends mail to it would be blocked"
 
 // OwnDomainTrapMessage returns the message that explains why a local domain cannot be a spamtrap.
 func OwnDomainTrapMessage(domain string) string {
-	return fmt.Sprintf("traps: mail for %s is ours, so that everybody who writes there would be blocked", domain)
+	return "traps: " + domain + ": " + localDomainTrapReason
 }
 
 // ValidTraps returns the configured spamtraps without the local domains. It also returns the domains that it removed.
@@ -35,5 +37,5 @@ func ValidTraps(cfg *config.Config) (traps *maillog.Traps, localDomains []string
 
 // TrapWarning returns the warning about local domains that were removed from the spamtraps.
 func TrapWarning(localDomains []string) string {
-	return OwnDomainTrapMessage(strings.Join(localDomains, ", ")) + ": it is no trap; " + fmt.Sprintf(TrapHint, localDomains[0])
+	return "traps: ignoring " + strings.Join(localDomains, ", ") + ": " + localDomainTrapReason + "; " + fmt.Sprintf(TrapHint, localDomains[0])
 }

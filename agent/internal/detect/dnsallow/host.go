@@ -32,7 +32,7 @@ const (
 	deletedHostGracePeriod = time.Hour
 )
 
-var errNoAddress = errors.New("it has no address")
+var errNoAddress = errors.New("the host has no IP address")
 
 // expandHost resolves the addresses of a host. If the lookup for one address family fails, it returns the addresses of
 // the other.
@@ -55,7 +55,7 @@ func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, er
 				continue
 			}
 			if n++; n > maxHostAddrs {
-				return got, fmt.Errorf("it has more than %d addresses, which no host has", maxHostAddrs)
+				return got, fmt.Errorf("the host has more than %d IP addresses", maxHostAddrs)
 			}
 			b.AddPrefix(sourcePrefix(a))
 		}

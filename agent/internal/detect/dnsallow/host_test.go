@@ -113,7 +113,7 @@ odd.test. 0 AAAA ::1
 odd.test. 0 AAAA fe80::1
 odd.test. 0 AAAA ::ffff:198.51.100.7
 `)}
-	for name, want := range map[string]string{"many.test": "more than 16", "odd.test": "no address", "none.test": "no address"} {
+	for name, want := range map[string]string{"many.test": "more than 16", "odd.test": "no IP address", "none.test": "no IP address"} {
 		got, err := ExpandRule(t.Context(), m, parseRules(t, "host:"+name)[0])
 		if err == nil || !strings.Contains(err.Error(), want) || len(got.Ranges) > 0 {
 			t.Errorf("%s: %v, %v", name, got.Ranges, err)

@@ -83,13 +83,13 @@ func ExpandRule(ctx context.Context, r Resolver, sender Sender) (Expansion, erro
 	if err == nil && len(got.Ranges) == 0 {
 		err = errEmptyRecord
 		if len(got.Warnings) > 0 {
-			err = fmt.Errorf("%w that can be listed: %s", errEmptyRecord, got.Warnings[0])
+			err = fmt.Errorf("%w that can be allowlisted: %s", errEmptyRecord, got.Warnings[0])
 		}
 	}
 	return got, err
 }
 
-var errEmptyRecord = errors.New("it names no address")
+var errEmptyRecord = errors.New("the SPF record contains no IP address")
 
 // Refresh resolves one rule now. It does nothing for a domain: rule or an unknown rule.
 func (s *Set) Refresh(ctx context.Context, rule string) {

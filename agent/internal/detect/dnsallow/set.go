@@ -61,7 +61,7 @@ func HasRulePrefix(s string) bool {
 // Parse parses "spf:NAME", "domain:NAME" or "host:NAME".
 func Parse(s string) (Sender, error) {
 	if !HasRulePrefix(s) {
-		return Sender{}, fmt.Errorf("%.80q is neither spf:NAME, domain:NAME nor host:NAME", s)
+		return Sender{}, fmt.Errorf("invalid allowlist entry %.80q: expected spf:NAME, domain:NAME or host:NAME", s)
 	}
 	kind, name, _ := strings.Cut(s, ":")
 	name = strings.ToLower(strings.TrimSuffix(name, "."))
@@ -69,7 +69,7 @@ func Parse(s string) (Sender, error) {
 	case !ok || name == "" || strings.HasSuffix(name, ".") || strings.ContainsFunc(name, func(r rune) bool {
 		return !('a' <= r && r <= 'z' || '0' <= r && r <= '9' || r == '-' || r == '_' || r == '.')
 	}):
-		return Sender{}, fmt.Errorf("%.80q is no DNS name", name)
+		return Sender{}, fmt.Errorf("invalid DNS name %.80q", name)
 	case labels < 2:
 		return Sender{}, fmt.Errorf("%q is a top-level domain", name)
 	}
@@ -142,7 +142,7 @@ func New(o Options) *Set {
 	s := &Set{opts: o, wake: make(chan struct{}, 1), verifiedAddrs: map[netip.Addr]domainMatch{}}
 	var saved savedState
 	if err := json.Unmarshal(o.Saved, &saved); len(o.Saved) > 0 && (err != nil || saved.Version != stateFormatVersion) {
-		o.Log.Warn("the ranges of allowed senders in the state file cannot be read; they are asked for anew", "error", err)
+		o.Log.Warn("cannot read the resolved DNS-based allowlist entries from the state file; looking them up again", "error", err)
 		saved = savedState{}
 	}
 	s.setRulesLocked(o.Senders, saved.Senders)
@@ -347,7 +347,7 @@ func (s *Set) applyExpansion(e *rangeRule, got Expansion, err error) (changed bo
 	e.retryDelay, e.nextRefresh = 0, now.Add(jitter(refreshInterval))
 	if !e.refreshedAt.IsZero() && shrankByOverHalf(e.ranges, got.Ranges) { // built-in ranges may be outdated and are not compared
 		if e.shrinkCount++; e.shrinkCount < shrinkConfirmations {
-			e.lastError = fmt.Sprintf("the last answer names less than half of what was known (%d ranges, now %d): believed if it stays so for %d days", len(e.ranges), len(got.Ranges), shrinkConfirmations)
+			e.lastError = fmt.Sprintf("the last lookup returned less than half of the previous IP addresses (ranges: %d before, %d now); the change is applied if it persists for %d days", len(e.ranges), len(got.Ranges), shrinkConfirmations)
 			s.opts.Log.Warn(e.lastError, "rule", e.Rule)
 			s.dirty = true
 			return false
@@ -381,8 +381,8 @@ func (s *Set) logFailures() {
 		return
 	}
 	first := s.failures[0]
-	s.opts.Log.Info("allowed senders whose ranges could not be refreshed; what was known of them stays",
-		"rules", len(s.failures), "of", len(s.rangeRules), "first", first.rule, "error", first.reason, "hint", "mxshieldctl allow list shows all")
+	s.opts.Log.Info("cannot refresh some DNS-based allowlist entries; keeping their previous ranges",
+		"rules", len(s.failures), "of", len(s.rangeRules), "first", first.rule, "error", first.reason, "hint", "run `mxshieldctl allow list` for details")
 	s.failures = nil
 }
 

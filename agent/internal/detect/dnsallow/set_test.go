@@ -116,7 +116,7 @@ func TestRefreshKeepsRangesUntilShrinkIsConfirmed(t *testing.T) {
 		check("nobody for two days", "192.0.2.0/24=spf:a.test", 3)
 		day(1)
 		check("nobody for three days", "", 4)
-		if e := s.Status()[0].Error; !strings.Contains(e, "names no address") {
+		if e := s.Status()[0].Error; !strings.Contains(e, "contains no IP address") {
 			t.Errorf("unexpected status error %q", e)
 		}
 

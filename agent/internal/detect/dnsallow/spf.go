@@ -80,10 +80,10 @@ func expand(e *expander, domain string) (Expansion, error) {
 		return out, err
 	}
 	if out.Ranges = set.Prefixes(); len(out.Ranges) > maxRanges {
-		return out, fmt.Errorf("SPF of %q: %d ranges are too many (at most %d)", domain, len(out.Ranges), maxRanges)
+		return out, fmt.Errorf("the SPF record of %q has too many ranges (%d, the limit is %d)", domain, len(out.Ranges), maxRanges)
 	}
 	if v4, v6 := countAddresses(out.Ranges); v4 > maxTotalIPv4 || v6 > maxTotalIPv6 {
-		return out, fmt.Errorf("SPF of %q covers %.0f IPv4 addresses and %.0f IPv6 /64s, which is not believed", domain, v4, v6)
+		return out, fmt.Errorf("the SPF record of %q is implausibly wide (%.0f IPv4 addresses and %.0f IPv6 /64 networks)", domain, v4, v6)
 	}
 	return out, nil
 }
@@ -120,11 +120,11 @@ func (e *expander) warnf(format string, args ...any) {
 }
 
 // errLimitExceeded aborts the whole expansion, so that a truncated result is not mistaken for a complete one.
-var errLimitExceeded = errors.New("bound reached")
+var errLimitExceeded = errors.New("limit exceeded")
 
 func (e *expander) lookup(name string, qtype uint16) (resolve.Answer, error) {
 	if e.lookups++; e.lookups > maxLookups {
-		return resolve.Answer{}, fmt.Errorf("%w: more than %d DNS questions", errLimitExceeded, maxLookups)
+		return resolve.Answer{}, fmt.Errorf("%w: more than %d DNS queries", errLimitExceeded, maxLookups)
 	}
 	return e.resolver.Lookup(e.ctx, dns.Fqdn(name), qtype)
 }
@@ -136,7 +136,7 @@ func (e *expander) expandDomain(name string, path []string) (*netipx.IPSet, erro
 		return set, nil
 	}
 	if len(path) > maxIncludeDepth {
-		return nil, fmt.Errorf("%w: SPF of %q includes more than %d levels", errLimitExceeded, path[0], maxIncludeDepth)
+		return nil, fmt.Errorf("%w: the SPF record of %q has more than %d levels of includes", errLimitExceeded, path[0], maxIncludeDepth)
 	}
 	record, err := e.lookupRecord(name)
 	if err != nil {
@@ -147,7 +147,7 @@ func (e *expander) expandDomain(name string, path []string) (*netipx.IPSet, erro
 	redirect := ""
 	terms := strings.Fields(record)[1:]
 	if len(terms) > maxTerms {
-		return nil, fmt.Errorf("%w: SPF of %q has %d terms", errLimitExceeded, name, len(terms))
+		return nil, fmt.Errorf("%w: the SPF record of %q has %d terms", errLimitExceeded, name, len(terms))
 	}
 	all := false
 	for _, term := range terms {
@@ -168,7 +168,7 @@ func (e *expander) expandDomain(name string, path []string) (*netipx.IPSet, erro
 		}
 		if strings.EqualFold(term, "all") {
 			if isPass {
-				e.ignoreTerm("%q authorises everybody (+all): this is not believed", name)
+				e.ignoreTerm("%q: ignoring +all, which authorizes every IP address", name)
 			}
 			all = true
 			break // SPF terms after "all" are never evaluated
@@ -241,7 +241,7 @@ func (e *expander) lookupRecord(name string) (string, error) {
 			continue
 		}
 		if len(s) > maxRecordSize {
-			return "", fmt.Errorf("%w: the SPF record of %q has %d bytes", errLimitExceeded, name, len(s))
+			return "", fmt.Errorf("%w: the SPF record of %q is %d bytes long", errLimitExceeded, name, len(s))
 		}
 		found = append(found, s)
 	}
@@ -251,18 +251,18 @@ func (e *expander) lookupRecord(name string) (string, error) {
 	case 0:
 		return "", fmt.Errorf("%w: %q", ErrNoSPF, name)
 	}
-	return "", fmt.Errorf("%w: %q has %d of them, which counts as none (RFC 7208 section 4.5)", ErrNoSPF, name, len(found))
+	return "", fmt.Errorf("%w: %q has %d SPF records, which makes all of them invalid (RFC 7208 section 4.5)", ErrNoSPF, name, len(found))
 }
 
 // expandNested expands an include or redirect. If the target has no record, only this term is ignored.
 func (e *expander) expandNested(name, spec, what string, path []string) (*netipx.IPSet, error) {
 	to, ok := expandDomainSpec(spec, name)
 	if !ok {
-		e.ignoreTerm("%s: %s:%.80q has a macro and cannot be listed", name, what, spec)
+		e.ignoreTerm("%s: ignoring %s:%.80q, which contains a macro", name, what, spec)
 		return nil, nil
 	}
 	if slices.Contains(path, to) {
-		e.warnf("%s: %s:%s goes in a circle", name, what, to)
+		e.warnf("%s: ignoring %s:%s, which forms a loop", name, what, to)
 		return nil, nil
 	}
 	set, err := e.expandDomain(to, path)
@@ -292,7 +292,7 @@ func (e *expander) expandTerm(name, term string, isPass bool, path []string) (*n
 			return nil, nil
 		}
 		if isPass && tooWide(p) {
-			e.ignoreTerm("%s: %s is wider than /%d and is not believed", name, term, minPrefixLen(p))
+			e.ignoreTerm("%s: ignoring %s, which is wider than /%d", name, term, minPrefixLen(p))
 			return nil, nil
 		}
 		return prefixSet(p)
@@ -306,22 +306,22 @@ func (e *expander) expandTerm(name, term string, isPass bool, path []string) (*n
 		if spec != "" {
 			var ok bool
 			if host, ok = expandDomainSpec(spec, name); !ok {
-				e.ignoreTerm("%s: %.80q has a macro and cannot be listed", name, term)
+				e.ignoreTerm("%s: ignoring %.80q, which contains a macro", name, term)
 				return nil, nil
 			}
 		}
 		return e.expandHosts(name, term, host, strings.EqualFold(word, "mx"), bits4, bits6, isPass)
 	case "include":
 		if !isSpec || spec == "" {
-			e.ignoreTerm("%s: %.80q names no domain", name, term)
+			e.ignoreTerm("%s: ignoring %.80q, which has no domain", name, term)
 			return nil, nil
 		}
 		return e.expandNested(name, spec, "include", path)
 	case "exists", "ptr":
-		e.ignoreTerm("%s: %.80q cannot be listed", name, term)
+		e.ignoreTerm("%s: ignoring %.80q, which cannot be expanded to IP addresses", name, term)
 		return nil, nil
 	}
-	e.ignoreTerm("%s: %.80q is no SPF term", name, term)
+	e.ignoreTerm("%s: ignoring unknown SPF term %.80q", name, term)
 	return nil, nil
 }
 
@@ -341,7 +341,7 @@ func (e *expander) expandHosts(name, term, host string, mx bool, bits4, bits6 in
 			}
 		}
 		if len(hosts) > maxMX {
-			e.ignoreTerm("%s: %.80q has %d mail exchangers, more than %d", name, term, len(hosts), maxMX)
+			e.ignoreTerm("%s: ignoring %.80q, which has %d MX hosts (the limit is %d)", name, term, len(hosts), maxMX)
 			return nil, nil
 		}
 	}
@@ -369,7 +369,7 @@ func (e *expander) expandHosts(name, term, host string, mx bool, bits4, bits6 in
 					continue
 				}
 				if isPass && tooWide(p) {
-					e.ignoreTerm("%s: %.80q is wider than /%d and is not believed", name, term, minPrefixLen(p))
+					e.ignoreTerm("%s: ignoring %.80q, which is wider than /%d", name, term, minPrefixLen(p))
 					continue
 				}
 				b.AddPrefix(p)
@@ -414,17 +414,17 @@ func parseIPTerm(s string, v4 bool) (netip.Prefix, error) {
 	if strings.Contains(s, "/") {
 		var err error
 		if p, err = netip.ParsePrefix(s); err != nil {
-			return p, errors.New("no CIDR")
+			return p, errors.New("invalid CIDR range")
 		}
 	} else {
 		a, err := netip.ParseAddr(s)
 		if err != nil || a.Zone() != "" {
-			return p, errors.New("no address")
+			return p, errors.New("invalid IP address")
 		}
 		p = netip.PrefixFrom(a, a.BitLen())
 	}
 	if p.Addr().Is4() != v4 || p.Addr().Is4In6() {
-		return p, errors.New("the address is of the other family")
+		return p, errors.New("wrong address family")
 	}
 	return p.Masked(), nil
 }
@@ -435,7 +435,7 @@ func parseDualCIDR(arg string) (spec string, bits4, bits6 int, err error) {
 	length := func(s string, max int) (int, error) {
 		n, err := strconv.Atoi(s)
 		if err != nil || n < 0 || n > max || strconv.Itoa(n) != s {
-			return 0, errors.New("no prefix length")
+			return 0, errors.New("invalid prefix length")
 		}
 		return n, nil
 	}
@@ -452,7 +452,7 @@ func parseDualCIDR(arg string) (spec string, bits4, bits6 int, err error) {
 		spec = before
 	}
 	if spec == ":" {
-		return "", 0, 0, errors.New("names no domain")
+		return "", 0, 0, errors.New("missing domain")
 	}
 	return strings.TrimPrefix(spec, ":"), bits4, bits6, nil
 }

@@ -80,7 +80,7 @@ func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 			r.Result = Neutral
 		}
 		if r.Description == "" && r.Result == Neutral {
-			r.Description = "a code that is not in the table"
+			r.Description = "unknown return code"
 		}
 		r.TXT = z.lookupTXT(ctx, a)
 	}

@@ -59,11 +59,11 @@ func (z *zone) recordSample(m breakerSample) (reason, hint string) {
 	}
 	switch {
 	case knownListedCount >= breakerMinListedKnownSenders && float64(knownListedCount) > breakerKnownSenderRatio*float64(known):
-		return fmt.Sprintf("it lists %d of the last %d sources from which mail was accepted", knownListedCount, known), "look at the list's own news: one that lists the senders of your mail is of no use or in error"
+		return fmt.Sprintf("the list includes %d of the last %d known senders", knownListedCount, known), "check the list operator's announcements; a list that includes your legitimate senders is faulty or unsuitable"
 	case n >= breakerMinSamples && float64(listed) >= breakerListedRatio*float64(n) && float64(agreed) < breakerAgreeRatio*float64(listed):
-		return fmt.Sprintf("it lists %d of the last %d sources, and no other list agrees", listed, n), "a list that lists nearly everybody is in error, or all who come are bots: a second list would tell"
+		return fmt.Sprintf("the list includes %d of the last %d clients, and no other list agrees", listed, n), "add a second DNSBL to find out whether this list is faulty or nearly all clients are bots"
 	case n >= breakerMinSamples && float64(allowlisted) >= breakerListedRatio*float64(n):
-		return fmt.Sprintf("it welcomes %d of the last %d sources", allowlisted, n), "a welcome list that welcomes nearly everybody punishes too many queries: register with it"
+		return fmt.Sprintf("the list allowlists %d of the last %d clients", allowlisted, n), "register with the list operator; some DNSWLs list every IP address once the query limit is exceeded"
 	}
 	return "", ""
 }

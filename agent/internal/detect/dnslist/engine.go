@@ -475,7 +475,7 @@ func (z *zone) lookupSource(ctx context.Context, a netip.Addr) queryResult {
 		bad := z.consecutiveErrors >= maxConsecutiveErrors
 		z.mu.Unlock()
 		if bad {
-			z.suspend(-1, fmt.Sprintf("%d queries in a row failed, the last one: %s", maxConsecutiveErrors, o.err.Redacted()), z.lookupErrorHint(o.err), 0)
+			z.suspend(-1, fmt.Sprintf("%d consecutive queries failed, most recently with: %s", maxConsecutiveErrors, o.err.Redacted()), z.lookupErrorHint(o.err), 0)
 		}
 		return o
 	case o.reason != "":
@@ -489,7 +489,7 @@ func (z *zone) lookupSource(ctx context.Context, a netip.Addr) queryResult {
 	z.consecutiveErrors = 0
 	z.mu.Unlock()
 	if p, _ := z.Points(o.codes); (p != 0 || z.isPolicyListing(o.codes)) && !z.isTrustworthy(ctx, fam) {
-		return queryResult{reason: "its answer is not believed"}
+		return queryResult{reason: "the list failed a health check, so its reply is ignored"}
 	}
 	return o
 }

@@ -236,11 +236,11 @@ func TestFaultyListIsSuspended(t *testing.T) {
 		reason string
 		hinted bool
 	}{
-		{"lists everybody", all("127.0.0.2"), "an address nobody can have", true},
-		{"lists nobody", all(), "does not list its test entry", true},
+		{"lists everybody", all("127.0.0.2"), "includes the loopback address", true},
+		{"lists nothing", all(), "test entry 127.0.0.2 is not listed", true},
 		{"open resolver", all("127.255.255.254"), "127.255.255.254", true},
 		{"too many queries", all("127.255.255.255"), "too many queries", true},
-		{"over the limit", all("127.0.0.255"), "over the limit", true},
+		{"query limit is exceeded", all("127.0.0.255"), "query limit is exceeded", true},
 		{"blocked query", all("127.0.0.1"), "127.0.0.1", true},
 		{"an error among listings", all("127.0.0.2", "127.255.255.254"), "127.255.255.254", true},
 		{"parked", all("91.195.240.87"), "outside 127.0.0.0/8", true},
@@ -366,7 +366,7 @@ func TestBreakerSuspendsOverbroadList(t *testing.T) {
 	f := &fakeDNS{answer: everybody("bl.example.net")}
 	withEngine(t, Options{IsKnownSender: func(a netip.Addr) bool { return a.As4()[3] < 10 }}, f, []string{testSite, two}, func(t *testing.T, b *testEngine) {
 		feed(b, 10)
-		if z := b.Status().Zones[0]; z.IPv4.State != Suspended || !strings.Contains(z.IPv4.Reason, "from which mail was accepted") {
+		if z := b.Status().Zones[0]; z.IPv4.State != Suspended || !strings.Contains(z.IPv4.Reason, "known senders") {
 			t.Errorf("list that lists known senders: %+v", z)
 		}
 		if _, ok := b.CachedFinding(addr("192.0.2.1")); ok {
@@ -395,7 +395,7 @@ func TestBreakerSuspendsOverbroadList(t *testing.T) {
 	f = &fakeDNS{answer: everybody("bl.example.net")}
 	withEngine(t, Options{}, f, []string{"bl.example.net=127.0.0.3*-2"}, func(t *testing.T, b *testEngine) {
 		feed(b, 70)
-		if z := b.Status().Zones[0]; z.IPv4.State != Suspended || !strings.Contains(z.IPv4.Reason, "welcomes") {
+		if z := b.Status().Zones[0]; z.IPv4.State != Suspended || !strings.Contains(z.IPv4.Reason, "allowlists") {
 			t.Errorf("list that allowlists every source: %+v", z)
 		}
 	})
@@ -547,7 +547,7 @@ func TestReportClassifiesListings(t *testing.T) {
 			"192.0.2.1": "listed PBL +0 https://check.spamhaus.org/results/?query=192.0.2.1; welcome DNSWL medium -60 ",
 			"192.0.2.2": "listed XBL +60 https://check.spamhaus.org/results/?query=192.0.2.2; clean  +0 ",
 			"192.0.2.3": "clean  +0 ; neutral DNSWL none +0 ",
-			"192.0.2.4": "clean  +0 ; neutral a code that is not in the table +0 ",
+			"192.0.2.4": "clean  +0 ; neutral unknown return code +0 ",
 		} {
 			var got []string
 			for _, x := range b.Report(t.Context(), addr(a)) {

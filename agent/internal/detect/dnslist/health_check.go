@@ -72,7 +72,7 @@ func (z *zone) runHealthCheck(ctx context.Context, fam int) {
 	f.state, f.reason, f.hint, f.backoff, f.nextCheckAt, f.lastCanaryAt = next, "", "", 0, now.Add(healthCheckInterval), now
 	z.mu.Unlock()
 	if was == Suspended && next == OK {
-		z.engine.opts.Log.Info("a DNS list is right again", "list", z.Name, "family", familyNames[fam])
+		z.engine.opts.Log.Info("DNSBL recovered", "list", z.Name, "family", familyNames[fam])
 	}
 }
 
@@ -91,13 +91,13 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 		o := z.query(ctx, at(listedTestAddr), true)
 		switch {
 		case o.err != nil:
-			return "its test entry cannot be asked for: " + o.err.Redacted(), z.lookupErrorHint(o.err), false
+			return "the query for the list's test entry failed: " + o.err.Redacted(), z.lookupErrorHint(o.err), false
 		case o.reason != "":
 			return o.reason, o.hint, false
 		case o.unlisted && fam == 1:
 			return "", "", true
 		case len(o.codes) == 0:
-			return fmt.Sprintf("it does not list its test entry %s (RFC 5782)", listedTestAddr), "the list is dead, the zone's name is wrong, or this resolver is refused", false
+			return fmt.Sprintf("the list's test entry %s is not listed (RFC 5782)", listedTestAddr), "check the zone name, that the list is still in operation, and that it accepts queries from your resolver", false
 		}
 	}
 	if reason, hint = z.checkCanary(ctx, fam); reason != "" || z.lacksUnlistedTestEntry {
@@ -109,11 +109,11 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 	o := z.query(ctx, at(unlistedTestAddr), true)
 	switch {
 	case o.err != nil:
-		return "its test entry cannot be asked for: " + o.err.Redacted(), z.lookupErrorHint(o.err), false
+		return "the query for the list's test entry failed: " + o.err.Redacted(), z.lookupErrorHint(o.err), false
 	case o.reason != "":
 		return o.reason, o.hint, false
 	case !o.unlisted:
-		return fmt.Sprintf("it lists %s, which must not be listed (RFC 5782)", unlistedTestAddr), z.wildcardHint(), false
+		return fmt.Sprintf("the list includes %s, which must never be listed (RFC 5782)", unlistedTestAddr), z.wildcardHint(), false
 	}
 	return "", "", false
 }
@@ -133,11 +133,11 @@ func (z *zone) checkCanary(ctx context.Context, fam int) (reason, hint string) {
 	o := z.query(ctx, a, true)
 	switch {
 	case o.err != nil:
-		return "it could not be tested: " + o.err.Redacted(), z.lookupErrorHint(o.err)
+		return "the list's health check failed: " + o.err.Redacted(), z.lookupErrorHint(o.err)
 	case o.reason != "":
 		return o.reason, o.hint
 	case !o.unlisted:
-		return fmt.Sprintf("it lists %s, an address nobody can have", a), z.wildcardHint()
+		return fmt.Sprintf("the list includes the loopback address %s", a), z.wildcardHint()
 	}
 	return "", ""
 }
@@ -145,9 +145,9 @@ func (z *zone) checkCanary(ctx context.Context, fam int) (reason, hint string) {
 // wildcardHint returns advice for the operator about a list that lists every address.
 func (z *zone) wildcardHint() string {
 	if z.usedByMTA {
-		return "take it out of the mail server's settings, because it makes the server refuse everybody: its domain may have expired, or it punishes too many queries"
+		return "remove the list from the mail server's config, or the server will reject every client; the list's domain may have expired, or its query limit may be exceeded"
 	}
-	return "a list that lists everything: its domain may have expired, or it punishes too many queries"
+	return "check whether the list's domain has expired or its query limit is exceeded; it appears to list every IP address"
 }
 
 // isTrustworthy reports whether listings from this list can currently be trusted. It first verifies that the list does

@@ -238,11 +238,11 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 		reasons map[string]string
 	}{
 		{"unbound", netip.MustParseAddrPort("127.0.0.1:53"), append(good, "plain.test", "tcp.test", "cname.test"), map[string]string{
-			"wild.test": "nobody can have", "open.test": "127.255.255.254", "over.test": "over the limit", "parked.test": "outside 127.0.0.0/8", "empty.test": "test entry",
+			"wild.test": "includes the loopback address", "open.test": "127.255.255.254", "over.test": "query limit is exceeded", "parked.test": "outside 127.0.0.0/8", "empty.test": "test entry",
 			"fail.test": "", "refuse.test": "", "silent.test": "", "port.test": "", "rubbish.test": "", "id.test": "", "name.test": "", "circle.test": "", "huge.test": "",
 		}},
 		{"direct", bad, []string{"plain.test", "tcp.test", "cname.test"}, map[string]string{
-			"wild.test": "nobody can have", "open.test": "127.255.255.254", "over.test": "over the limit", "parked.test": "outside 127.0.0.0/8", "empty.test": "test entry",
+			"wild.test": "includes the loopback address", "open.test": "127.255.255.254", "over.test": "query limit is exceeded", "parked.test": "outside 127.0.0.0/8", "empty.test": "test entry",
 			"fail.test": "SERVFAIL", "refuse.test": "REFUSED", "silent.test": "no answer in time", "port.test": "no answer in time", "rubbish.test": "", "id.test": "another question",
 			"name.test": "another question", "circle.test": "CNAME chain", "huge.test": "too large",
 		}},
@@ -348,7 +348,7 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 					if z.Listed > 0 || z.Allowlisted > 0 || z.Errors == 0 {
 						t.Errorf("%+v", z)
 					}
-					if reason = via.reasons[of]; z.IPv4.State == dnslist.Suspended && !strings.Contains(z.IPv4.Reason, reason) && !strings.Contains(z.IPv4.Reason, "in a row") {
+					if reason = via.reasons[of]; z.IPv4.State == dnslist.Suspended && !strings.Contains(z.IPv4.Reason, reason) && !strings.Contains(z.IPv4.Reason, "consecutive queries failed") {
 						t.Errorf("%s: %+v, want %q", z.Zone, z.IPv4, reason)
 					}
 					continue

@@ -25,7 +25,7 @@ func NewMTAList(name string) (List, error) {
 		return l, fmt.Errorf("%s: %s", l.Name, why)
 	}
 	if len(l.Codes) > 0 && !slices.ContainsFunc(l.Codes, func(c Code) bool { return c.Points > 0 }) {
-		return l, fmt.Errorf("%s names good senders", l.Name)
+		return l, fmt.Errorf("%s is a DNSWL, not a DNSBL", l.Name)
 	}
 	l.key, l.usedByMTA, l.presetCodes, l.Codes = key, true, l.Codes, []Code{{Pattern: anyLoopbackCode, Points: 1}}
 	return l, nil
@@ -100,7 +100,7 @@ func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, known
 			continue
 		}
 		if !e.isQueryable(a) {
-			return ListResult{FailureReason: "no list can have this address"}
+			return ListResult{FailureReason: "DNSBLs do not cover this IP address"}
 		}
 		o := z.lookupSource(ctx, a)
 		switch {
@@ -119,7 +119,7 @@ func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, known
 		}
 		return op
 	}
-	return ListResult{FailureReason: "the list is not asked"}
+	return ListResult{FailureReason: "the list is not in use"}
 }
 
 // HasList reports whether the engine uses the list with the given zone.
@@ -147,20 +147,20 @@ func (z *zone) checkMTAList(ctx context.Context) (reason, hint string) {
 		return "", ""
 	}
 	if z.engine.opts.PublishedTXT != "" && z.presetCodes == nil && z.lookupTXT(ctx, listedTestAddr) == z.engine.opts.PublishedTXT {
-		return "it is the list of an mxshield: blocks would confirm each other", "nothing is to be done: the hosts of a cluster tell each other of blocks"
+		return "the list is published by mxshield, so blocks would confirm themselves", "no action is needed; the nodes of a cluster replicate their blocks directly"
 	}
 	for range maxRandomListed {
 		o := z.query(ctx, randomAddr(), true)
 		switch {
 		case o.err != nil:
-			return "it could not be tested: " + o.err.Redacted(), z.lookupErrorHint(o.err)
+			return "the list's health check failed: " + o.err.Redacted(), z.lookupErrorHint(o.err)
 		case o.reason != "":
 			return o.reason, o.hint
 		case o.unlisted:
 			return "", ""
 		}
 	}
-	return fmt.Sprintf("it lists %d random addresses of the internet", maxRandomListed), z.wildcardHint()
+	return fmt.Sprintf("the list includes %d randomly chosen public IP addresses", maxRandomListed), z.wildcardHint()
 }
 
 // randomAddr returns a random public IPv4 address.

@@ -50,7 +50,7 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 	waiting := 0
 	for _, z := range zones {
 		if !z.reservePreAccept(familyIndex(a)) {
-			f.FailedLists = append(f.FailedLists, z.Name+": not asked")
+			f.FailedLists = append(f.FailedLists, z.Name+": not queried")
 			continue
 		}
 		m, l := z.pointsRange()
@@ -63,7 +63,7 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 	for waiting > 0 && f.TotalPoints+lowest < threshold && f.TotalPoints+highest >= threshold {
 		select {
 		case <-timer.C:
-			f.FailedLists = append(f.FailedLists, "no answer in time")
+			f.FailedLists = append(f.FailedLists, "timed out")
 			decided(f, false)
 			return
 		case o := <-answers:
@@ -139,11 +139,11 @@ func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why strin
 			} else if f := &z.families[fam]; fam == 0 && best > 0 && why == "" {
 				switch f.state {
 				case Untested:
-					why = z.Name + " is not tested yet"
+					why = z.Name + " has not been tested yet"
 				case Suspended:
 					why = z.Name + " is suspended: " + f.reason
 				default:
-					why = z.Name + " has no queries left for it"
+					why = z.Name + " has used up its query budget for pre-accept lookups"
 				}
 			}
 		}

@@ -176,7 +176,7 @@ func TestPreAcceptBudgetSurvivesRestart(t *testing.T) {
 			b.preAccept(fmt.Sprintf("192.0.2.%d", i), 70)
 			time.Sleep(time.Second)
 		}
-		if v4, _, why := b.CanCheckBeforeAccept(70); v4 || !strings.Contains(why, "no queries left") {
+		if v4, _, why := b.CanCheckBeforeAccept(70); v4 || !strings.Contains(why, "used up its query budget") {
 			t.Errorf("the pre-accept budget is not exhausted: %q", why)
 		}
 		saved, _ = b.Save()
@@ -184,7 +184,7 @@ func TestPreAcceptBudgetSurvivesRestart(t *testing.T) {
 	withEngine(t, Options{Lists: lists(), Saved: saved}, f, nil, func(t *testing.T, b *testEngine) {
 		spent := func(when string) {
 			t.Helper()
-			if v4, _, why := b.CanCheckBeforeAccept(70); v4 || !strings.Contains(why, "no queries left") {
+			if v4, _, why := b.CanCheckBeforeAccept(70); v4 || !strings.Contains(why, "used up its query budget") {
 				t.Errorf("%s, the pre-accept budget is not exhausted: %q", when, why)
 			}
 		}

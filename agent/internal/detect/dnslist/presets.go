@@ -55,21 +55,21 @@ const (
 	DefaultDailyBudget = 100_000
 )
 
-const publicResolverHint = "ask through a resolver of your own (unbound, bind) that does not forward, or use a registered key"
+const publicResolverHint = "use your own non-forwarding resolver (Unbound, BIND), or a registered access key"
 
 // commonErrors are the error codes that most lists use. Spamhaus documents them under "return codes" on
 // docs.spamhaus.com.
 var commonErrors = []errorCode{
-	{mustPattern("127.255.255.250"), "the list says that the key is disabled (127.255.255.250)", "look into your account with the list"},
-	{mustPattern("127.255.255.251"), "the list says that the key belongs to another account (127.255.255.251)", "look into your account with the list"},
-	{mustPattern("127.255.255.252"), "the list says that the zone name is wrong (127.255.255.252)", "check the zone's spelling and the key"},
-	{mustPattern("127.255.255.254"), "the list refuses public and open resolvers, and those without reverse name (127.255.255.254)", publicResolverHint},
-	{mustPattern("127.255.255.255"), "the list says: too many queries, or not registered (127.255.255.255)", "ask fewer, register, or use a registered key"},
-	{mustPattern("127.255.255.[0..255]"), "the list answers with an error code (127.255.255.x)", publicResolverHint},
-	{mustPattern("127.0.0.255"), "the list says: over the limit (127.0.0.255)", "register with the list, or use fewer queries"},
-	{mustPattern("127.0.1.255"), "the list says that it is for names, not for addresses (127.0.1.255)", "take the zone out: it is no list of addresses"},
-	{mustPattern("127.0.2.255"), "the list says that it is for names, not for addresses (127.0.2.255)", "take the zone out: it is no list of addresses"},
-	{mustPattern("127.0.0.1"), "the list answers 127.0.0.1, by which lists say that a query was blocked", publicResolverHint},
+	{mustPattern("127.255.255.250"), "the list reports that the access key is disabled (127.255.255.250)", "check your account with the list operator"},
+	{mustPattern("127.255.255.251"), "the list reports that the access key belongs to another account (127.255.255.251)", "check your account with the list operator"},
+	{mustPattern("127.255.255.252"), "the list reports an invalid zone name (127.255.255.252)", "check the zone name and the access key"},
+	{mustPattern("127.255.255.254"), "the list rejects queries from public or open resolvers, and from resolvers without a PTR record (127.255.255.254)", publicResolverHint},
+	{mustPattern("127.255.255.255"), "the list reports too many queries or a missing registration (127.255.255.255)", "send fewer queries, register with the list operator, or use a registered access key"},
+	{mustPattern("127.255.255.[0..255]"), "the list returns an error code (127.255.255.x)", publicResolverHint},
+	{mustPattern("127.0.0.255"), "the list reports that the query limit is exceeded (127.0.0.255)", "register with the list operator, or send fewer queries"},
+	{mustPattern("127.0.1.255"), "the list covers domain names, not IP addresses (127.0.1.255)", "remove this zone from the config"},
+	{mustPattern("127.0.2.255"), "the list covers domain names, not IP addresses (127.0.2.255)", "remove this zone from the config"},
+	{mustPattern("127.0.0.1"), "the list returns 127.0.0.1, which means that it rejected the query", publicResolverHint},
 }
 
 func newCode(pattern string, points float64, description string) Code {
@@ -95,7 +95,7 @@ var presets = []List{
 	{Zone: "authbl.dq.spamhaus.net", delistURL: "https://check.spamhaus.org/results/?query={}", Codes: []Code{newCode("127.0.0.20", 60, "AuthBL")}, needsKey: true},
 	{Zone: "bl.spamcop.net", delistURL: "https://www.spamcop.net/bl.shtml?{}", Codes: []Code{newCode("127.0.0.2", 40, "SpamCop")}},
 	{Zone: "psbl.surriel.com", delistURL: "https://psbl.org/listing?ip={}", Codes: []Code{newCode("127.0.0.2", 35, "PSBL")}},
-	{Zone: "b.barracudacentral.org", delistURL: "https://www.barracudacentral.org/rbl/removal-request/{}", Codes: []Code{newCode("127.0.0.2", 45, "Barracuda")}, hint: "register your resolver's address at barracudacentral.org", needsRegistration: true},
+	{Zone: "b.barracudacentral.org", delistURL: "https://www.barracudacentral.org/rbl/removal-request/{}", Codes: []Code{newCode("127.0.0.2", 45, "Barracuda")}, hint: "register your resolver's IP address at barracudacentral.org", needsRegistration: true},
 	{Zone: "bl.blocklist.de", delistURL: "https://www.blocklist.de/en/delist.html?ip={}", Codes: []Code{newCode("127.0.0.[2..30]", 35, "blocklist.de")}},
 	{Zone: "dnsbl-1.uceprotect.net", delistURL: "https://www.uceprotect.net/en/rblcheck.php", Codes: []Code{newCode("127.0.0.2", 25, "UCEPROTECT-1")}},
 	// Mailspike's codes 127.0.0.13 to 127.0.0.16 are neutral.
@@ -110,14 +110,14 @@ var presets = []List{
 	{Zone: "dnsbl.dronebl.org", delistURL: "https://dronebl.org/lookup?ip={}", Codes: []Code{
 		newCode("127.0.0.3", 40, "IRC drone"), newCode("127.0.0.8", 50, "SOCKS proxy"), newCode("127.0.0.9", 50, "HTTP proxy"), newCode("127.0.0.13", 45, "brute force"),
 		newCode("127.0.0.6", 0, "spambot or worm"), newCode("127.0.0.7", 0, "DDoS drone"), newCode("127.0.0.[15..16]", 0, "compromised router or worm"),
-		newCode("127.0.0.17", 0, "botnet, experimental"), newCode("127.0.0.19", 0, "abused VPN"), newCode("127.0.0.[2;4..5;10..12;14;18]", 0, "another class"),
-		newCode("127.0.0.1", 0, "test"), newCode("127.0.0.255", 0, "no class"),
+		newCode("127.0.0.17", 0, "botnet, experimental"), newCode("127.0.0.19", 0, "abused VPN"), newCode("127.0.0.[2;4..5;10..12;14;18]", 0, "other class"),
+		newCode("127.0.0.1", 0, "test"), newCode("127.0.0.255", 0, "uncategorized"),
 	}, nonErrorCodes: mustPattern("127.0.0.[1;255]")},
 	// DNSWL returns 127.0.<category>.<trust level>. Category 10 is special: the test entry returns 127.0.10.0, and a
 	// client over the query limit gets 127.0.10.1 to 127.0.10.3 for every address (dnswl.org, "Over limit").
 	{Zone: "list.dnswl.org", Codes: []Code{
 		newCode("127.0.[2..15;20].0", 0, "DNSWL none"), newCode("127.0.[2..15;20].1", -20, "DNSWL low"), newCode("127.0.[2..15;20].2", -60, "DNSWL medium"), newCode("127.0.[2..15;20].3", -100, "DNSWL high"),
-	}, errorCodes: []errorCode{{mustPattern("127.0.10.[1..3]"), "the list says: over the limit (127.0.10.x)", "register with the list, or use fewer queries"}}},
+	}, errorCodes: []errorCode{{mustPattern("127.0.10.[1..3]"), "the list reports that the query limit is exceeded (127.0.10.x)", "register with the list operator, or send fewer queries"}}},
 	{Zone: "hostkarma.junkemailfilter.com", delistURL: "https://ipadmin.junkemailfilter.com/remove.php?ip={}", Codes: []Code{
 		newCode("127.0.0.1", -20, "white"), newCode("127.0.0.2", 40, "black"), newCode("127.0.0.3", 0, "yellow"), newCode("127.0.0.4", 15, "brown"), newCode("127.0.0.5", 0, "no blacklist"),
 	}, nonErrorCodes: mustPattern("127.0.0.1"), lacksUnlistedTestEntry: true},
@@ -125,7 +125,7 @@ var presets = []List{
 	// Sender Score allows 10,000 free queries in 30 days.
 	{Zone: "bl.score.senderscore.com", delistURL: "https://senderscore.org/", Codes: []Code{newCode("127.0.0.[1..254]", 30, "Sender Score blocklist")}, nonErrorCodes: mustPattern("127.0.0.1"), lacksUnlistedTestEntry: true, hint: "register at senderscore.org", DailyBudget: senderScoreDailyBudget},
 	{Zone: "score.senderscore.com", delistURL: "https://senderscore.org/", Codes: []Code{
-		newCode("127.0.4.[0..9]", 40, "score below 10"), newCode("127.0.4.[10..29]", 15, "score below 30"), newCode("127.0.4.[30..79]", 0, "score"), newCode("127.0.4.[80..89]", -10, "score above 80"), newCode("127.0.4.[90..100]", -20, "score above 90"),
+		newCode("127.0.4.[0..9]", 40, "score below 10"), newCode("127.0.4.[10..29]", 15, "score below 30"), newCode("127.0.4.[30..79]", 0, "score 30 to 79"), newCode("127.0.4.[80..89]", -10, "score above 80"), newCode("127.0.4.[90..100]", -20, "score above 90"),
 	}, lacksListedTestEntry: true, lacksUnlistedTestEntry: true, hint: "register at senderscore.org", DailyBudget: senderScoreDailyBudget},
 }
 
@@ -133,8 +133,8 @@ const senderScoreDailyBudget = 300 // maximum number of queries to Sender Score 
 
 // defunctLists maps the zones of lists that no longer exist to an explanation.
 var defunctLists = map[string]string{
-	"dnsbl.sorbs.net": "SORBS was shut down in June 2024", "ix.dnsbl.manitu.net": "NiX Spam is empty since January 2025", "dnsbl.ahbl.org": "AHBL was shut down in 2015",
-	"combined.njabl.org": "NJABL was shut down in 2013", "dnsbl.njabl.org": "NJABL was shut down in 2013", "relays.ordb.org": "ORDB was shut down in 2006", "bl.spamcannibal.org": "spamcannibal was shut down in 2018",
+	"dnsbl.sorbs.net": "SORBS was shut down in June 2024", "ix.dnsbl.manitu.net": "NiX Spam has been empty since January 2025", "dnsbl.ahbl.org": "AHBL was shut down in 2015",
+	"combined.njabl.org": "NJABL was shut down in 2013", "dnsbl.njabl.org": "NJABL was shut down in 2013", "relays.ordb.org": "ORDB was shut down in 2006", "bl.spamcannibal.org": "SpamCannibal was shut down in 2018",
 	"db.wpbl.info": shutDownMessage, "dnsbl.inps.de": shutDownMessage, "ubl.unsubscore.com": shutDownMessage, "virbl.bit.nl": shutDownMessage, "dnsbl.cyberlogic.net": shutDownMessage,
 	"bl.emailbasura.org": shutDownMessage, "megarbl.net": shutDownMessage, "dul.ru": shutDownMessage, "spamtrap.drbl.drand.net": shutDownMessage,
 }
@@ -164,7 +164,7 @@ func NewList(zone string) (List, error) {
 	z, err := normalizeZone(zone)
 	switch {
 	case strings.HasSuffix(z, ".dq.spamhaus.net") && strings.Count(z, ".") > 3:
-		return List{}, errors.New("a zone of Spamhaus DQS with the key in it: the key is a secret, put it into a file and name that as key_file")
+		return List{}, errors.New("the Spamhaus DQS zone name contains the secret access key; move the key to a file and set key_file")
 	case err != nil:
 		return List{}, fmt.Errorf("%.100q %w", zone, err)
 	}
@@ -213,11 +213,11 @@ func (l *List) ErrorCode(a netip.Addr) (reason, hint string, ok bool) {
 // contains the key.
 func (l *List) LoadKey() error {
 	if why := l.DefunctReason(); why != "" {
-		return hint.New("take it out of dns.lists", "%s: %s", l.Name, why)
+		return hint.New("remove the list from dns.lists", "%s: %s", l.Name, why)
 	}
 	if l.KeyFile == "" {
 		if l.needsKey {
-			return fmt.Errorf("%s needs a key_file", l.Name)
+			return fmt.Errorf("%s requires a key_file", l.Name)
 		}
 		return nil
 	}
@@ -227,7 +227,7 @@ func (l *List) LoadKey() error {
 	}
 	key = strings.ToLower(key)
 	if len(key) < 4 || len(key) > 63 || strings.Trim(key, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "" {
-		return fmt.Errorf("%s: the first line is no key (4 to 63 letters and digits)", l.KeyFile)
+		return fmt.Errorf("%s: the first line is not a valid access key (4 to 63 letters and digits)", l.KeyFile)
 	}
 	l.key = key
 	return nil

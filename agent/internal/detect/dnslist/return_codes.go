@@ -42,7 +42,7 @@ const maxPatternLen = 512
 func ParsePattern(s string) (Pattern, error) {
 	p := Pattern{text: s}
 	if len(s) > maxPatternLen {
-		return p, fmt.Errorf("longer than %d bytes", maxPatternLen)
+		return p, fmt.Errorf("the return code filter is longer than %d bytes", maxPatternLen)
 	}
 	rest := s
 	for i := range p.octets {
@@ -50,7 +50,7 @@ func ParsePattern(s string) (Pattern, error) {
 		if strings.HasPrefix(rest, "[") {
 			end := strings.IndexByte(rest, ']')
 			if end < 0 {
-				return p, fmt.Errorf("%q: a bracket is not closed", s)
+				return p, fmt.Errorf("%q: missing closing bracket", s)
 			}
 			part, rest = rest[1:end], rest[end+1:]
 			for _, r := range strings.Split(part, ";") {
@@ -74,17 +74,17 @@ func ParsePattern(s string) (Pattern, error) {
 		}
 		if i < 3 {
 			if !strings.HasPrefix(rest, ".") {
-				return p, fmt.Errorf("%q has %d parts, not 4", s, i+1)
+				return p, fmt.Errorf("%q: expected 4 octets, found %d", s, i+1)
 			}
 			rest = rest[1:]
 		}
 	}
 	if rest != "" {
-		return p, fmt.Errorf("%q: %q is too much", s, rest)
+		return p, fmt.Errorf("%q: unexpected %q at the end", s, rest)
 	}
 	for b := range 256 {
 		if b != 127 && p.octets[0].Has(byte(b)) {
-			return p, fmt.Errorf("%q: answers of lists begin with 127 (RFC 5782); others are rewritten ones and never count", s)
+			return p, fmt.Errorf("%q: DNSBL return codes must start with 127 (RFC 5782)", s)
 		}
 	}
 	return p, nil
@@ -110,11 +110,11 @@ func (p *Pattern) addRange(i int, lo, hi string) error {
 
 func parseOctet(s string) (int, error) {
 	if len(s) == 0 || len(s) > 3 || strings.Trim(s, "0123456789") != "" {
-		return 0, fmt.Errorf("%q is no number from 0 to 255", s)
+		return 0, fmt.Errorf("%q is not a number from 0 to 255", s)
 	}
 	n, _ := strconv.Atoi(s)
 	if n > 255 {
-		return 0, fmt.Errorf("%q is no number from 0 to 255", s)
+		return 0, fmt.Errorf("%q is not a number from 0 to 255", s)
 	}
 	return n, nil
 }
@@ -138,14 +138,14 @@ func mustPattern(s string) Pattern {
 	return p
 }
 
-var errInvalidZone = errors.New("is no domain name")
+var errInvalidZone = errors.New("is not a valid domain name")
 
 // ParseSite parses an item of Postfix's postscreen_dnsbl_sites: zone[=filter][*weight]. The weight is an integer and
 // defaults to 1; see PointsPerWeight. A built-in zone with neither a filter nor a weight uses its built-in return codes
 // and points. Otherwise, if there is no filter, every return code except error codes counts as a listing.
 func ParseSite(s string) (List, error) {
 	if len(s) > 1024 {
-		return List{}, errors.New("longer than 1024 bytes")
+		return List{}, errors.New("the entry is longer than 1024 bytes")
 	}
 	rest, weight, weighed := strings.Cut(s, "*")
 	zone, filter, filtered := strings.Cut(rest, "=")
@@ -153,10 +153,10 @@ func ParseSite(s string) (List, error) {
 	if weighed {
 		n, err := strconv.Atoi(weight)
 		if err != nil || n == 0 {
-			return List{}, fmt.Errorf("%q is no weight: an integer such as 2 or -1", weight)
+			return List{}, fmt.Errorf("invalid weight %q: expected a nonzero integer such as 2 or -1", weight)
 		}
 		if points *= float64(n); math.Abs(points) > MaxPoints {
-			return List{}, fmt.Errorf("the weight %d is out of range: at most %d", n, MaxPoints/PointsPerWeight)
+			return List{}, fmt.Errorf("weight %d is out of range (the limit is %d)", n, MaxPoints/PointsPerWeight)
 		}
 	}
 	l, err := NewList(zone)

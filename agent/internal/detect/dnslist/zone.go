@@ -109,7 +109,7 @@ type queryResult struct {
 func (l *List) parseAnswer(ans resolve.Answer) queryResult {
 	o := queryResult{ttl: ans.TTL, unlisted: ans.NXDomain || ans.NoData || len(ans.Records) == 0}
 	if len(ans.Records) > maxCodesPerAnswer {
-		return queryResult{reason: fmt.Sprintf("it answers with %d codes at once", len(ans.Records)), hint: "no list does; is the resolver's answer rewritten?"}
+		return queryResult{reason: fmt.Sprintf("the list returned %d codes for one query", len(ans.Records)), hint: "check whether your resolver rewrites DNS responses"}
 	}
 	for _, rr := range ans.Records {
 		a, ok := resolve.RecordAddr(rr)
@@ -117,7 +117,7 @@ func (l *List) parseAnswer(ans resolve.Answer) queryResult {
 			continue
 		}
 		if a.As4()[0] != 127 {
-			return queryResult{reason: fmt.Sprintf("it answers %s, which is outside 127.0.0.0/8", a), hint: "the answer is rewritten: an expired or parked domain, or a resolver that makes up answers"}
+			return queryResult{reason: fmt.Sprintf("the list returned %s, which is outside 127.0.0.0/8", a), hint: "check whether the list's domain has expired or is parked, and whether your resolver rewrites DNS responses"}
 		}
 		if reason, hint, bad := l.ErrorCode(a); bad {
 			return queryResult{reason: reason, hint: hint}
@@ -148,7 +148,7 @@ func (l *List) Points(codes []netip.Addr) (points float64, description string) {
 	return points, strings.Join(w, ", ")
 }
 
-var errOverBudget = errors.New("over the rate or the day's budget")
+var errOverBudget = errors.New("query rate limit or daily query budget exceeded")
 
 // query queries the list for an address. It waits for the rate limiter until ctx is done. If fresh is true, it bypasses
 // the cache.
@@ -271,7 +271,7 @@ func (z *zone) suspend(fam int, reason, hint string, duration time.Duration) {
 	z.consecutiveErrors, z.sampleCount = 0, 0
 	z.mu.Unlock()
 	if newlySuspended {
-		z.engine.opts.Log.Warn("a DNS list is suspended: its answers do not count", "list", z.Name, "reason", reason, "hint", hint)
+		z.engine.opts.Log.Warn("DNSBL suspended; its replies are ignored", "list", z.Name, "reason", reason, "hint", hint)
 		z.engine.invalidateFindings() // the list's earlier answers may be wrong too
 	}
 }

@@ -139,14 +139,14 @@ func (s *Sources) knownReasons(r *record) (w Reasons) {
 func (w Reasons) String() string {
 	var list []string
 	if w.MailDays == 1 {
-		list = append(list, "mail accepted on one day")
+		list = append(list, "mail accepted on 1 day")
 	} else if w.MailDays > 1 {
 		list = append(list, fmt.Sprintf("mail accepted on %d days", w.MailDays))
 	}
 	for _, x := range []struct {
 		applies bool
 		text    string
-	}{{w.Outbound, "our users write to it"}, {w.Login, "users log in from it"}, {w.Peers, "known to other hosts of the cluster"}} {
+	}{{w.Outbound, "receives mail from local users"}, {w.Login, "local users log in from it"}, {w.Peers, "known to cluster peers"}} {
 		if x.applies {
 			list = append(list, x.text)
 		}

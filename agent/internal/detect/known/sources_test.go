@@ -88,8 +88,8 @@ func TestSourcesStayKnownForFourWeeks(t *testing.T) {
 	}
 	want := map[string]map[string][2]int{
 		"2001:db8:2::ffff": {"mail accepted on 2 days": {20, 27}},
-		"192.0.2.3":        {"our users write to it": {0, 27}},
-		"192.0.2.4":        {"users log in from it": {0, 27}},
+		"192.0.2.3":        {"receives mail from local users": {0, 27}},
+		"192.0.2.4":        {"local users log in from it": {0, 27}},
 		"192.0.2.7":        {"mail accepted on 2 days": {8, 49}, "mail accepted on 3 days": {15, 42}, "mail accepted on 4 days": {22, 35}},
 	}
 	if !maps.EqualFunc(seen, want, maps.Equal) {
@@ -108,7 +108,7 @@ func TestOneDayOfMailMakesSenderKnownOnNewHost(t *testing.T) {
 		h.setDay(day)
 		want := ""
 		if day < newHostDays {
-			want = "mail accepted on one day"
+			want = "mail accepted on 1 day"
 		}
 		if a, b := h.describe("192.0.2.1"), h.describe("192.0.2.2"); a != want || b != "" {
 			t.Errorf("day %d: %q, %q", day, a, b)
@@ -384,7 +384,7 @@ func TestRecoversFromClockJump(t *testing.T) {
 		h.observe(maillog.Delivered, "192.0.2.1")
 		h.observe(maillog.OutboundDelivery, "192.0.2.1")
 	}
-	if why := h.describe("192.0.2.1"); why != "mail accepted on 3 days, our users write to it" {
+	if why := h.describe("192.0.2.1"); why != "mail accepted on 3 days, receives mail from local users" {
 		t.Errorf("%q", why)
 	}
 }

@@ -19,7 +19,7 @@ const (
 	maxShardsPerSave = 8 // keeps each write to the state file short, but still lets all shards be saved within two minutes
 )
 
-var errCorruptShard = errors.New("not a record of known senders")
+var errCorruptShard = errors.New("invalid known-sender record")
 
 func shardStateKey(shard int) string { return fmt.Sprintf("known/%03x", shard) }
 

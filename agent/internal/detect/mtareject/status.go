@@ -53,10 +53,10 @@ func (t *Tracker) DescribeRejection(a netip.Addr) string {
 	}
 	n, name, zone := s.sessionCount, s.list.Name, s.list.Zone
 	t.mu.Unlock()
-	text := fmt.Sprintf("the mail server refused it by %s in %s", name, hint.Count(int(n), "session", "sessions"))
+	text := fmt.Sprintf("the mail server rejected it as listed on %s in %s", name, hint.Count(int(n), "session", "sessions"))
 	for _, l := range t.Status() {
 		if l.Zone == zone && l.Problem != "" {
-			text += ", but nobody can confirm that it is listed: " + l.Problem
+			text += ", but the listing cannot be confirmed: " + l.Problem
 		}
 	}
 	return text
@@ -77,16 +77,16 @@ func (t *Tracker) Status() (all []Status) {
 		f, v4 := &l.stats, s.IPv4
 		switch {
 		case now.Unix()-f.lastErrorAt < int64(listErrorTTL/time.Second):
-			s.Problem = "the list answers the mail server with an error, and the mail server refuses everybody for it"
-			s.Hint = fmt.Sprintf("let it ask through a resolver of your own, and let only real listings count, in Postfix with reject_rbl_client %s=127.0.0.[2..11]", l.Name)
+			s.Problem = "the list returns an error code to the mail server, which then rejects every client"
+			s.Hint = fmt.Sprintf("give the mail server its own resolver, and reject only on valid return codes; in Postfix, use reject_rbl_client %s=127.0.0.[2..11]", l.Name)
 		case l.IsMissingKey():
-			s.Problem, s.Hint = "only the mail server knows the key", "name the list and its key_file under dns.lists"
+			s.Problem, s.Hint = "mxshield does not have the list's access key", "add the list and its key_file to dns.lists"
 		case v4.State == dnslist.Suspended:
 			s.Problem, s.Hint = v4.Reason, v4.Hint
 		case f.unconfirmed >= minUnconfirmedRejections && f.unconfirmed > f.confirmed:
-			s.Problem, s.Hint = "the list does not name them when mxshield asks", "let both ask the same resolver (dns.resolvers)"
+			s.Problem, s.Hint = "mxshield's own queries do not confirm the listings", "set dns.resolvers to the resolver that the mail server uses"
 		case l.hasExceptions():
-			s.NoBlockReason = "the mail server takes mail of sources that it refuses by this list, for other recipients perhaps"
+			s.NoBlockReason = "the mail server also accepts mail from clients on this list, possibly for other recipients"
 		default:
 			s.CanBlock = l.healthy
 		}

@@ -303,9 +303,9 @@ func TestFaultyDNSBLCausesNoBlocks(t *testing.T) {
 		code   func(string, netip.Addr) string
 		result string
 	}{
-		"it refuses the resolver":          {func(string, netip.Addr) string { return "127.255.255.254" }, "refuses public and open resolvers"},
-		"it names everybody":               {func(string, netip.Addr) string { return "127.0.0.2" }, "an address nobody can have"},
-		"it names everybody but its tests": {inNet("127.0.0.2"), "random addresses"},
+		"it refuses the resolver":          {func(string, netip.Addr) string { return "127.255.255.254" }, "rejects queries from public or open resolvers"},
+		"it names everybody":               {func(string, netip.Addr) string { return "127.0.0.2" }, "includes the loopback address"},
+		"it names everybody but its tests": {inNet("127.0.0.2"), "randomly chosen public IP addresses"},
 		"it is silent":                     {func(string, netip.Addr) string { return "silent" }, "no answer in time"},
 		"its domain has expired":           {func(string, netip.Addr) string { return "203.0.113.1" }, "outside 127.0.0.0/8"},
 	} {
@@ -353,7 +353,7 @@ func TestLoggedListErrorAppearsInStatus(t *testing.T) {
 		h := newTestHost(t, listOnly("")).start(nil)
 		defer h.stop()
 		h.tracker.RecordListError(zenZone, time.Now())
-		if got := h.statusProblem(); !strings.Contains(got, "refuses everybody") || !strings.Contains(got, "=127.0.0.[2..11]") {
+		if got := h.statusProblem(); !strings.Contains(got, "rejects every client") || !strings.Contains(got, "=127.0.0.[2..11]") {
 			t.Errorf("%q", got)
 		}
 		time.Sleep(2 * listErrorTTL)
@@ -443,7 +443,7 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 			h.rejectSession(a, zenZone, 1)
 			h.rejectSession(a, zenZone, 1)
 		}
-		if h.blockCount() != 0 || h.enforcedZones() != "" || !strings.Contains(h.statusProblem(), "from which mail was accepted") {
+		if h.blockCount() != 0 || h.enforcedZones() != "" || !strings.Contains(h.statusProblem(), "known senders") {
 			t.Errorf("%d blocks; may block: %q; %s", h.blockCount(), h.enforcedZones(), h.statusProblem())
 		}
 	})

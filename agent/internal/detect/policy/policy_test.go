@@ -66,7 +66,7 @@ func TestEachGateCanExemptSource(t *testing.T) {
 		"": {"198.51.100.7", func(*fixture) {}, ""},
 		GateOthers: {"198.51.100.7", func(x *fixture) {
 			x.Scorer.SetOwnMX([]netip.Addr{netip.MustParseAddr("198.51.100.7")})
-		}, "MX of our own domains"},
+		}, "MX host of a local domain"},
 		GateNames: {"198.51.100.7", func(x *fixture) { x.allowRule = "domain:example.net" }, "domain:example.net"},
 		GateNever: {"198.51.100.7", func(x *fixture) {
 			_ = x.Table.SetNever([]block.Never{{Prefix: netip.MustParsePrefix("198.51.100.0/24"), Rule: "Postfix mynetworks"}}, now)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
@@ -15,15 +16,15 @@ func TestExplainNamesDNSBL(t *testing.T) {
 	a := netip.MustParseAddr("198.51.100.7")
 	e := block.Entry{Prefix: netip.PrefixFrom(a, 32), Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, Until: time.Now(), List: dnslist.ListNumber("zen.spamhaus.org")}
 	g := Explain(&e, a)
-	if g.Words != "the mail server refuses it by zen.spamhaus.org" || g.Reason != "refused by zen.spamhaus.org" || len(g.Lists) != 1 || g.Lists[0].Page != "https://check.spamhaus.org/results/?query=198.51.100.7" {
+	if g.Words != "listed on zen.spamhaus.org" || g.Reason != "listed on zen.spamhaus.org" || len(g.Lists) != 1 || g.Lists[0].Page != "https://check.spamhaus.org/results/?query=198.51.100.7" {
 		t.Errorf("%+v", g)
 	}
 	e.List = dnslist.ListNumber("dnsbl.example.org")
-	if g := Explain(&e, a); g.Reason != "refused by list 55474, whose name is not known here" {
+	if g := Explain(&e, a); g.Reason != "listed on "+(&control.BlockList{Number: 55474}).Words() {
 		t.Errorf("%+v", g)
 	}
 	engine := dnslist.NewEngine(dnslist.Options{Lists: []dnslist.List{{Name: "dnsbl.example.org", Zone: "dnsbl.example.org"}}})
-	if g := Explain(&e, a, engine); g.Reason != "refused by dnsbl.example.org" {
+	if g := Explain(&e, a, engine); g.Reason != "listed on dnsbl.example.org" {
 		t.Errorf("%+v", g)
 	}
 	for _, grounds := range []block.Grounds{"", "\xff", "rm -rf"} {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -54,7 +55,7 @@ func (att *Attachment) setOffMarker(m *control.Marker) {
 	att.offMarker.Store(m)
 	att.table.PauseWatch(m != nil || att.shield == nil)
 	if m == nil {
-		att.warnings.Check("watchers off", "watchers still report an empty set, although mxshield is on", control.ResumeWatchers(att.socket))
+		att.warnings.Check("watchers off", "cannot resume the watch clients, so they still report an empty blocklist although mxshield is on", control.ResumeWatchers(att.socket))
 	}
 }
 
@@ -84,7 +85,7 @@ func (att *Attachment) Attach() error {
 	att.mu.Lock()
 	defer att.mu.Unlock()
 	if m := att.OffMarker(); m != nil {
-		att.log.Warn("the shield is OFF: nothing is dropped until `mxshieldctl on`", "since", m.Since, "by", m.By, "reason", m.Reason)
+		att.log.Warn("mxshield is OFF; no packets are dropped until you run `mxshieldctl on`", "since", m.Since, "by", m.By, "reason", m.Reason)
 		return att.shield.Detach()
 	}
 	if on, err := att.attachLocked(); err != nil && on == 0 {
@@ -116,15 +117,15 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 	att.setOffMarker(m)
 	if m != nil {
 		if was == nil {
-			att.log.Warn("the shield was switched OFF while this agent did not answer", "since", m.Since, "by", m.By, "reason", m.Reason)
+			att.log.Warn("mxshield was switched OFF while the agent was not responding", "since", m.Since, "by", m.By, "reason", m.Reason)
 			if err := att.shield.Detach(); err != nil {
-				att.warnings.Warn("attach", "the program could not be detached after `mxshieldctl off`", err)
+				att.warnings.Warn("attach", "cannot detach the eBPF filter after `mxshieldctl off`, so it may still drop packets", err)
 			}
 		}
 		return
 	}
 	if was != nil {
-		att.log.Info("the shield was switched on while this agent did not answer")
+		att.log.Info("mxshield was switched on while the agent was not responding")
 		att.markActive()
 	}
 	start := time.Now()
@@ -150,7 +151,7 @@ func (att *Attachment) attachLocked() (int, error) {
 	err := att.shield.Attach()
 	on, aerr := att.shield.Attachments()
 	if err = errors.Join(err, aerr); err != nil {
-		att.warnings.Warn("attach", "not every interface is shielded", err)
+		att.warnings.Warn("attach", "some interfaces are not protected by the eBPF filter", err)
 	} else {
 		att.warnings.Clear("attach")
 	}
@@ -162,7 +163,7 @@ func (att *Attachment) attachLocked() (int, error) {
 		}
 	}
 	if generic != nil {
-		att.warnings.Warn("mode", strings.Join(generic, ", ")+": shielded by generic XDP, which slows down everything that the host receives; neither tcx nor clsact works here", nil)
+		att.warnings.Warn("mode", strings.Join(generic, ", ")+": using generic XDP because neither tcx nor clsact is available; this slows down all incoming traffic", nil)
 	} else {
 		att.warnings.Clear("mode")
 	}
@@ -177,7 +178,7 @@ func (att *Attachment) Reattach(interfaces []string) {
 		return // the shield has just been switched off
 	}
 	if err := att.shield.DetachFrom(interfaces); err != nil {
-		att.log.Warn("detach the program", "interfaces", interfaces, "error", err)
+		att.log.Warn("cannot detach the eBPF filter", "interfaces", hint.List(interfaces), "error", err)
 	}
 	_, _ = att.attachLocked() // attachLocked reports the error as a warning
 	att.markActive()

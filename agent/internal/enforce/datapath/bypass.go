@@ -103,11 +103,11 @@ func (d *BypassDetector) Warnings(now time.Time) map[string]string {
 	}
 	for id, i := range d.inputs {
 		if i.events == 0 && i.lines >= maxUnparsedLines {
-			all["unread "+id] = id + ": this log brought hundreds of lines, and none of them tells what a client of a mail server did: name the mail server's own log under `logs` (`mxshield-agent check` shows what there is)"
+			all["unread "+id] = id + ": hundreds of lines were read, but none is a mail server event; set `logs` in the config to the mail server's log (`mxshield-agent check` lists the logs that it finds)"
 		}
 	}
 	if d.silentLog.confirmed {
-		all["silent"] = "clients talk to the mail server, and for minutes no log has told of any: nobody will be blocked. Name its log under `logs` (`mxshield-agent check` shows what there is), see whether what writes it still runs, or say `logs: none` if that is meant"
+		all["silent"] = "clients are connecting to the mail server, but no log has shown them for several minutes, so attackers are not detected; set `logs` in the config to the mail server's log (`mxshield-agent check` lists the logs that it finds), check that logging still works, or set `logs: none` if this is intended"
 	}
 	return all
 }
@@ -125,6 +125,6 @@ func (d *BypassDetector) bypassWarning() string {
 	}
 	slices.SortFunc(list, func(a, b string) int { return cmp.Or(paths[b]-paths[a], strings.Compare(a, b)) })
 	last := slices.MaxFunc(d.bypasses, func(a, b bypass) int { return a.at.Compare(b.at) })
-	return fmt.Sprintf("%s started sessions all the same within an hour, the last one %s at %s: %s",
-		hint.Count(len(d.bypasses), "blocked source", "blocked sources"), last.source, last.at.Local().Format("15:04:05"), list[0])
+	return fmt.Sprintf("%s reached the mail server in the last hour, most recently %s at %s: %s",
+		hint.Count(len(d.bypasses), "blocked client", "blocked clients"), last.source, last.at.Local().Format("15:04:05"), list[0])
 }

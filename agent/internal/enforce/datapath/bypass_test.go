@@ -21,7 +21,7 @@ func checkWarning(t *testing.T, w *BypassDetector, now time.Time, key, text stri
 // One blocked source that gets through may be an old session or clock skew. Three indicate a real bypass.
 func TestWarnsWhenThreeBlockedSourcesGetThrough(t *testing.T) {
 	var w BypassDetector
-	describePath := func() string { return "eth1 is not shielded" }
+	describePath := func() string { return "eth1 is not protected" }
 	session := func(host byte, after time.Duration) bool {
 		return w.ObserveSession(netip.AddrFrom4([4]byte{198, 18, 0, host}), t0.Add(after), t0, describePath)
 	}
@@ -34,8 +34,8 @@ func TestWarnsWhenThreeBlockedSourcesGetThrough(t *testing.T) {
 	session(2, 2*time.Minute)
 	checkWarning(t, &w, t0.Add(3*time.Minute), "passed", "")
 	session(3, 3*time.Minute)
-	checkWarning(t, &w, t0.Add(3*time.Minute), "passed", "3 blocked sources")
-	checkWarning(t, &w, t0.Add(3*time.Minute), "passed", "eth1 is not shielded")
+	checkWarning(t, &w, t0.Add(3*time.Minute), "passed", "3 blocked clients")
+	checkWarning(t, &w, t0.Add(3*time.Minute), "passed", "eth1 is not protected")
 	checkWarning(t, &w, t0.Add(2*time.Hour), "passed", "")
 }
 
@@ -77,13 +77,13 @@ func (h *simHost) connect(source byte) {
 }
 
 func TestWarnsWhenClientsAreNotLogged(t *testing.T) {
-	const warning = "no log has told of any"
+	const warning = "no log has shown them"
 	for _, c := range []struct {
 		name string
 		do   func(h *simHost)
 		want string
 	}{
-		{"nobody comes", func(h *simHost) { h.advance(time.Hour) }, ""},
+		{"no clients", func(h *simHost) { h.advance(time.Hour) }, ""},
 		{"an attack", func(h *simHost) {
 			for i := range 30 {
 				h.connect(byte(i))
@@ -92,7 +92,7 @@ func TestWarnsWhenClientsAreNotLogged(t *testing.T) {
 			checkWarning(t, &h.BypassDetector, h.now, "silent", "")
 			h.advance(time.Minute)
 		}, warning},
-		{"an attack at night is still told of in the morning", func(h *simHost) {
+		{"the warning about an attack at night persists until morning", func(h *simHost) {
 			for i := range 40 {
 				h.connect(byte(i))
 				h.advance(10 * time.Second)
@@ -100,7 +100,7 @@ func TestWarnsWhenClientsAreNotLogged(t *testing.T) {
 			h.clients = nil
 			h.advance(8 * time.Hour)
 		}, warning},
-		{"until a line comes", func(h *simHost) {
+		{"until a line is logged", func(h *simHost) {
 			for i := range 40 {
 				h.connect(byte(i))
 				h.advance(10 * time.Second)
@@ -108,13 +108,13 @@ func TestWarnsWhenClientsAreNotLogged(t *testing.T) {
 			h.events++
 			h.advance(time.Hour) // all clients are still connected
 		}, ""},
-		{"one who comes again and again, as monitors do", func(h *simHost) {
+		{"a monitor that connects repeatedly", func(h *simHost) {
 			for range 60 {
 				h.connect(1)
 				h.advance(time.Minute)
 			}
 		}, ""},
-		{"scanners who only greet, of whom Exim writes nothing", func(h *simHost) {
+		{"scanners that only send HELO, which Exim does not log", func(h *simHost) {
 			for i := range 100 {
 				h.connect(byte(i))
 				h.advance(10 * time.Minute)
@@ -128,7 +128,7 @@ func TestWarnsWhenClientsAreNotLogged(t *testing.T) {
 			}
 			h.advance(8 * time.Hour)
 		}, ""},
-		{"who says nothing", func(h *simHost) {
+		{"clients that send no data", func(h *simHost) {
 			for i := range 30 {
 				h.connect(byte(i))
 				h.clients[i].SentData = false
@@ -175,7 +175,7 @@ func TestStallEscalatesFromReattachToModeSwitch(t *testing.T) {
 	want("few packets", minute(10, 500, 0), NoRemedy)
 	want("hardly any", minute(0, minStallPackets-1, minStallPackets-1), NoRemedy)
 	want("it stands still", minute(0, minStallPackets+1, 3), Reattach)
-	checkWarning(t, &w, now, "still", "eth0: packets arrive")
+	checkWarning(t, &w, now, "still", "eth0: the eBPF filter sees none")
 	want("it runs", minute(100, 100, 0), NoRemedy)
 	checkWarning(t, &w, now, "still", "")
 	for range 7 {

@@ -19,10 +19,10 @@ func OpenShield(cfg *config.Config, holdBudget int, log *slog.Logger, warnings *
 		}
 		was, err := bpf.Off(cfg.Pins, false)
 		if len(was) > 0 {
-			log.Warn("dry run: detached what an earlier run had attached", "interfaces", len(was))
+			log.Warn("dry run: detached the eBPF filter of a previous run", "interfaces", len(was))
 		}
 		if err != nil {
-			warnings.Warn("dry_run", "a program of an earlier run may still drop packets", err)
+			warnings.Warn("dry_run", "cannot detach the eBPF filter of a previous run, so it may still drop packets", err)
 		}
 		return nil, nil
 	}
@@ -46,7 +46,7 @@ func OpenWithFallback(open func(bpf.Options) (*bpf.Shield, error), o bpf.Options
 	if again != nil {
 		return nil, err
 	}
-	warnings.Warn("flood program", "floods of strangers are not noticed: the kernel refuses that part of the program", err)
+	warnings.Warn("flood program", "flood protection is disabled because the kernel rejected that part of the eBPF filter", err)
 	return shield, nil
 }
 

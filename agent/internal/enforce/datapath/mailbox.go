@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 )
 
@@ -71,12 +72,12 @@ func (ps *Ports) DetectMailboxPorts() {
 	if !ps.protectMailboxPorts(m) {
 		return
 	}
-	ps.opts.Log.Info("a mailbox server listens here: its ports are closed to those who are blocked for guessing passwords", "ports", m.Ports)
+	ps.opts.Log.Info("IMAP/POP3 server detected; brute-force blocks now cover its ports", "ports", hint.List(m.Ports))
 	if b, err := json.Marshal(m); err == nil {
 		ps.opts.State.Put(mailboxKey, b)
 	}
 	if err := ps.opts.Resync(); err != nil { // update the BPF maps, because older manual blocks must leave these ports open
-		ps.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
+		ps.opts.Warnings.Warn("kernel", "some blocks could not be written to the eBPF filter and are not enforced", err)
 	}
 	ps.closer.ScanAll()
 }
@@ -85,7 +86,7 @@ func (ps *Ports) DetectMailboxPorts() {
 func (ps *Ports) protectMailboxPorts(m mailboxState) bool {
 	ps.opts.Table.ShieldMailboxes(m.Since)
 	if err := ps.opts.Shield.SetMailboxPorts(m.Ports); err != nil {
-		ps.opts.Warnings.Warn("mailboxes", "the ports of the mailbox server are not shielded: blocked sources can still connect to them", err)
+		ps.opts.Warnings.Warn("mailboxes", "cannot protect the IMAP/POP3 ports, so blocked clients can still connect to them", err)
 		return false
 	}
 	ps.opts.Warnings.Clear("mailboxes")

@@ -99,8 +99,8 @@ func ListenerNote(cfg *config.Config) string {
 	if err != nil || len(on) > 0 { // no warning here, because Ports.Status already reports sock_diag errors
 		return ""
 	}
-	return "nothing listens on a protected port here, so the mail server is stopped or runs in a container; in a container, packets of blocked " +
-		"sources are dropped, but their open sessions last until the server's timeout, and floods are not detected"
+	return "no process is listening on a protected port, so the mail server is stopped or runs in a container; with a container, packets from blocked " +
+		"clients are dropped, but their open connections last until the server's timeout, and floods are not detected"
 }
 
 // CheckListeners updates the status note that appears if nothing listens on the protected ports. See ListenerNote.
@@ -131,6 +131,6 @@ func (ps *Ports) Status(to *control.Status, warnings map[string]string) {
 	live := ps.closer.Status()
 	to.Ended = live.Closed
 	if live.Err != nil {
-		warnings["sessions"] = "open sessions of blocked sources cannot be ended: " + hint.Text(live.Err)
+		warnings["sessions"] = "cannot close the open connections of blocked clients: " + hint.Text(live.Err)
 	}
 }

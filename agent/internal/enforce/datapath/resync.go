@@ -20,7 +20,7 @@ func Resync(shield *bpf.Shield, table *block.Table, orphans bool, log *slog.Logg
 		})
 	}, time.Now(), orphans)
 	if n > 0 {
-		log.Info("brought the kernel in line with the table", "changed", n)
+		log.Info("BPF maps resynchronized with the blocklist", "changed", n)
 	}
 	return err
 }

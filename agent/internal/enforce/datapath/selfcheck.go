@@ -10,6 +10,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/bpf"
@@ -76,17 +77,17 @@ func (s *SelfCheck) ObserveSession(e *maillog.Event, now time.Time) {
 func (s *SelfCheck) describePath(a netip.Addr) string {
 	routes, err := netlink.RouteGet(a.AsSlice())
 	if err != nil || len(routes) == 0 {
-		return "there is no route back to them: something in front of this host passes them on under their addresses"
+		return "there is no route back to these clients, so a proxy in front of this host is probably forwarding their connections"
 	}
 	link, err := netlink.LinkByIndex(routes[0].LinkIndex)
 	if err != nil {
-		return "how they come in cannot be told"
+		return "the incoming interface cannot be determined"
 	}
 	name := link.Attrs().Name
 	if on, err := s.opts.Shield.Attachments(); err == nil && slices.ContainsFunc(on, func(a bpf.Attachment) bool { return a.Interface == name }) {
-		return fmt.Sprintf("%s is shielded, so their packets come another way: a proxy or load balancer whose address is not in the log, or an interface that is not under `interfaces`", name)
+		return fmt.Sprintf("%s is protected, so they probably arrive through a proxy or load balancer whose IP address is not logged, or on an interface that is missing from `interfaces`", name)
 	}
-	return fmt.Sprintf("they come in over %s, which is not shielded: name it under `interfaces`", name)
+	return fmt.Sprintf("they arrive on %s, which is not protected; add it to `interfaces` in the config", name)
 }
 
 // CompareCounters compares the packet counters of the interfaces with those of the BPF program. If the program no
@@ -97,7 +98,7 @@ func (s *SelfCheck) CompareCounters() {
 	}
 	c, err := s.readCounters()
 	if err != nil {
-		s.opts.Log.Debug("compare what the kernel counts", "error", err)
+		s.opts.Log.Debug("cannot read the packet counters", "error", err)
 		return
 	}
 	var remedy Remedy
@@ -105,9 +106,9 @@ func (s *SelfCheck) CompareCounters() {
 	s.withLock(func() { remedy, interfaces = s.detector.ObserveCounters(time.Now(), c) })
 	switch remedy {
 	case Reattach:
-		s.opts.Log.Warn("packets arrive and the program in the kernel sees none: it is attached anew", "interfaces", interfaces)
+		s.opts.Log.Warn("the eBPF filter sees no incoming packets; reattaching it", "interfaces", hint.List(interfaces))
 	case SwitchAttachMode:
-		s.opts.Log.Warn("packets arrive and the program in the kernel sees none, again: it is attached in another way than native XDP, unless the config wants that", "interfaces", interfaces)
+		s.opts.Log.Warn("the eBPF filter still sees no incoming packets; switching from native XDP to another attach mode, unless the config requires native XDP", "interfaces", hint.List(interfaces))
 		s.opts.Shield.LeaveNative(interfaces)
 	default:
 		return
@@ -131,12 +132,12 @@ func (s *SelfCheck) scanClients(now time.Time) {
 	defer func() { s.nextClientScan = now.Add(20 * time.Since(start)) }()
 	all, err := sessions.Clients(s.ports.candidatePorts())
 	if err != nil {
-		s.opts.Log.Debug("ask the kernel for the mail server's clients", "error", err)
+		s.opts.Log.Debug("cannot list the mail server's connections", "error", err)
 		return
 	}
 	more, err := sessions.ForwardedClients(s.ports.candidatePorts())
 	if err != nil { // some kernels do not support listing conntrack entries
-		s.opts.Log.Debug("ask the kernel for the clients of containers", "error", err)
+		s.opts.Log.Debug("cannot list the connections to containers", "error", err)
 	}
 	all = append(all, more...)
 	all = slices.DeleteFunc(all, func(c sessions.Client) bool { return s.opts.IsResponding(c.Peer.Addr()) })

@@ -96,7 +96,7 @@ func TestReattachesWhenProgramSeesNoPackets(t *testing.T) {
 			s := newStallFixture(t, c.kind, c.attach)
 			other := s.attachment("eth1")
 			s.runMinute()
-			for i, text := range []string{"it is attached anew", "With `attach: auto` tcx or clsact is tried now"} {
+			for i, text := range []string{"the filter is being reattached", "tcx or clsact is being tried (with `attach: auto`)"} {
 				simulateLostProgram(t, s.pin)
 				if s.runMinute(); s.d.Warnings.All()["blind still"] != "" {
 					t.Errorf("after a minute: %q", s.d.Warnings.All())

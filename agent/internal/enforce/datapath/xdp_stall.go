@@ -83,9 +83,9 @@ func (d *stallDetector) stallWarning() string {
 	if d.stalledInterfaces == nil {
 		return ""
 	}
-	text := strings.Join(d.stalledInterfaces, ", ") + ": packets arrive, and the program in the kernel sees none of them: nothing is dropped there"
+	text := strings.Join(d.stalledInterfaces, ", ") + ": the eBPF filter sees none of the incoming packets, so blocks are not enforced there"
 	if d.lastRemedy == SwitchAttachMode {
-		return text + ", again. With `attach: auto` tcx or clsact is tried now: if this stays, `bpftool net` names other programs, which may take the packets before it, and `dmesg` what the driver says"
+		return text + "; reattaching did not help, so tcx or clsact is being tried (with `attach: auto`); if this persists, check `bpftool net` for other programs that take the packets first, and `dmesg` for driver errors"
 	}
-	return text + "; it is attached anew"
+	return text + "; the filter is being reattached"
 }

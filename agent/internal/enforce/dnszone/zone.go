@@ -140,7 +140,7 @@ func Listen(o Options) (*Server, error) {
 	for range 10 {
 		var packets *net.UDPConn
 		if packets, err = o.ListenUDP("udp", net.UDPAddrFromAddrPort(o.Listen)); err != nil {
-			return nil, fmt.Errorf("serve the DNS zone %s: %w", cmp.Or(o.Zone, o.KnownZone), err)
+			return nil, fmt.Errorf("cannot serve DNS zone %s: %w", cmp.Or(o.Zone, o.KnownZone), err)
 		}
 		at := netip.AddrPortFrom(o.Listen.Addr(), packets.LocalAddr().(*net.UDPAddr).AddrPort().Port())
 		var l net.Listener
@@ -153,7 +153,7 @@ func Listen(o Options) (*Server, error) {
 			break
 		}
 	}
-	return nil, fmt.Errorf("serve the DNS zone %s: %w", cmp.Or(o.Zone, o.KnownZone), err)
+	return nil, fmt.Errorf("cannot serve DNS zone %s: %w", cmp.Or(o.Zone, o.KnownZone), err)
 }
 
 // maxZoneNameLen is the longest zone name that leaves space for the 32 nibbles of an IPv6 address and their dots. RFC
@@ -165,11 +165,11 @@ func CheckName(name string) error {
 	labels, ok := dns.IsDomainName(name)
 	switch {
 	case !ok || name == "" || strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' || r == '\\' }):
-		return fmt.Errorf("%.80q is no DNS name", name)
+		return fmt.Errorf("invalid DNS name %.80q", name)
 	case labels < 2:
 		return fmt.Errorf("%.80q is a top-level domain", name)
 	case len(name) > maxZoneNameLen:
-		return fmt.Errorf("%.80q... is too long: %d bytes, and the nibbles of an address come in front", name, len(name))
+		return fmt.Errorf("zone name %.80q... is too long (%d bytes) to leave room for a reversed IPv6 address", name, len(name))
 	}
 	return nil
 }
@@ -217,7 +217,7 @@ func (s *Server) Run(ctx context.Context) error {
 	s.udpConn.Close()
 	s.tcpListener.Close()
 	if ctx.Err() == nil {
-		return fmt.Errorf("serve the DNS zone %s: %w", cmp.Or(s.opts.Zone, s.opts.KnownZone), err)
+		return fmt.Errorf("cannot serve DNS zone %s: %w", cmp.Or(s.opts.Zone, s.opts.KnownZone), err)
 	}
 	return nil
 }
@@ -238,7 +238,7 @@ func (s *Server) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	}
 	m.Truncate(min(size, dns.MaxMsgSize))
 	if err := w.WriteMsg(m); err != nil && !errors.Is(err, net.ErrClosed) {
-		s.opts.Log.Debug("answer a DNS question", "error", err)
+		s.opts.Log.Debug("cannot send a DNS response", "error", err)
 	}
 }
 
@@ -371,7 +371,7 @@ func (s *Server) lookupBlocked(a netip.Addr) (code netip.Addr, text string, ok b
 	if !ok {
 		return netip.Addr{}, "", false
 	}
-	until := "until somebody unblocks it"
+	until := "no expiry"
 	if !l.Until.IsZero() {
 		until = "until " + l.Until.UTC().Format(time.RFC3339)
 	}

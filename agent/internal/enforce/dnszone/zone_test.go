@@ -92,7 +92,7 @@ func TestZoneAnswersQueriesOverUDPAndTCP(t *testing.T) {
 		{"7.0.18.198.", dns.TypeTXT, 0, `"198.18.0.7/32 blocked by mx1: dictionary, until 2026-11-23T18:00:00Z"`},
 		{"7.0.18.198.", dns.TypeAAAA, 0, ""},
 		{"200.9.18.198.", dns.TypeA, 0, "127.0.0.12"},
-		{"200.9.18.198.", dns.TypeTXT, 0, `"198.18.9.0/24 blocked by mx1: manual, until somebody unblocks it"`},
+		{"200.9.18.198.", dns.TypeTXT, 0, `"198.18.9.0/24 blocked by mx1: manual, no expiry"`},
 		{"8.0.18.198.", dns.TypeA, dns.RcodeNameError, ""},
 		{reverseNibbles("2001:db8:0:7::25") + ".", dns.TypeA, 0, "127.0.0.6"},
 		{strings.ToUpper(reverseNibbles("2001:db8:0:7::25")) + ".", dns.TypeA, 0, "127.0.0.6"},
@@ -366,10 +366,10 @@ func FuzzAnswer(f *testing.F) {
 // The DNSWL zone of known senders is separate from the DNSBL zone on the same server.
 func TestKnownSendersAreServedInSeparateZone(t *testing.T) {
 	s := startServer(t, Options{KnownZone: "Known.example.org.", KnownReason: func(a netip.Addr) string {
-		return map[netip.Addr]string{netip.MustParseAddr("192.0.2.8"): "our users write to it", netip.MustParseAddr("2001:db8::8"): "mail accepted on 2 days"}[a]
+		return map[netip.Addr]string{netip.MustParseAddr("192.0.2.8"): "receives mail from local users", netip.MustParseAddr("2001:db8::8"): "mail accepted on 2 days"}[a]
 	}})
 	for name, want := range map[string]string{
-		"8.2.0.192.known.example.org.": `"192.0.2.8 known to mx1: our users write to it"`, "8.2.0.192.bl.example.org.": "", "9.2.0.192.known.example.org.": "",
+		"8.2.0.192.known.example.org.": `"192.0.2.8 known to mx1: receives mail from local users"`, "8.2.0.192.bl.example.org.": "", "9.2.0.192.known.example.org.": "",
 		reverseNibbles("2001:db8::8") + ".known.example.org.": `"2001:db8::8 known to mx1: mail accepted on 2 days"`,
 		"2.0.0.127.known.example.org.":                        `"` + TestEntryTXT + `"`, "1.0.0.127.known.example.org.": "",
 	} {

@@ -18,9 +18,9 @@ func UndetectableReason(ports []uint16, limit mtaconf.ProcessLimit) string {
 	setting, unlimited := limitSettings[limit.Server]
 	switch {
 	case len(forwarded) > 0:
-		return fmt.Sprintf("a flood at ports %v is not noticed, because the mail server is in another network namespace, as in a container. A container with network_mode: host is in the agent's", ports)
+		return fmt.Sprintf("floods on %s cannot be detected, because the mail server is in another network namespace, such as a container; run the container with network_mode: host", control.PortList(ports))
 	case unlimited && limit.Limit == 0:
-		return fmt.Sprintf("a flood at ports %v is not noticed, because %s serves any number of clients. Set %s to what this host can serve", ports, limit.Server, setting)
+		return fmt.Sprintf("floods on %s cannot be detected, because %s has no connection limit; set %s to the number of clients that this host can serve", control.PortList(ports), limit.Server, setting)
 	}
 	return ""
 }

@@ -106,7 +106,7 @@ func (ctl *controller) poll(ctx context.Context, now time.Time) (again time.Dura
 		all, err = ctl.listSessions()
 	}
 	if err != nil {
-		ctl.warnings.Warn("flood", "the kernel does not tell the mail server's sessions: floods are not noticed", err)
+		ctl.warnings.Warn("flood", "cannot list the mail server's connections, so floods are not detected", err)
 		return IdleInterval
 	}
 	ctl.warnings.Clear("flood")
@@ -158,10 +158,10 @@ func (ctl *controller) applyState(ctx context.Context, state State) {
 	ctl.mu.Unlock()
 	switch {
 	case state.Active() && !was.Active():
-		ctl.log.Warn(ctl.group.name+" is full of strangers: a part of them waits", "served", served, "waiting", waiting, "strangers", unknown)
+		ctl.log.Warn("flood mode started: "+ctl.group.name+" is overloaded, delaying some unknown clients", "served", served, "waiting", waiting, "unknown_clients", unknown)
 		ctl.startCountingSessionEnds(ctx)
 	case was.Active() && !state.Active():
-		ctl.log.Info(ctl.group.name+" is not full of strangers any more: nobody waits", "after", time.Since(was.FloodStart).Round(time.Second))
+		ctl.log.Info("flood mode ended: "+ctl.group.name+" admits all clients again", "duration", time.Since(was.FloodStart).Round(time.Second))
 		ctl.stopCountingSessionEnds()
 		ctl.clearPenalties()
 	}
@@ -179,6 +179,6 @@ func (ctl *controller) setAdmission(state State) {
 		}
 	}
 	if err := ctl.shield.Admit(ctl.group.scope, share, waiting, until); err != nil && ctl.warnings.ShouldLog("flood share", time.Minute, time.Now()) {
-		ctl.log.Warn("the kernel was not told how many strangers to let in", "error", err)
+		ctl.log.Warn("cannot set the admission rate in the eBPF filter", "error", err)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
@@ -38,12 +39,12 @@ func (ctl *controller) syncKnownSenders(context.Context) {
 		err = ctl.shield.SetKnownSenders(appendExempt(known, exempt))
 	}
 	if err != nil {
-		ctl.warnings.Warn("flood known", "known senders may have to wait in a flood", err)
+		ctl.warnings.Warn("flood known", "cannot write the known senders to the eBPF filter, so they may be delayed in a flood", err)
 	} else {
 		ctl.warnings.Clear("flood known")
 	}
 	if n := senders.EvictedToday(); n > 0 {
-		ctl.warnings.Warn("flood room", fmt.Sprintf("there is no room for all known senders: %d were forgotten today, and may have to wait in a flood", n), nil)
+		ctl.warnings.Warn("flood room", fmt.Sprintf("the table of known senders is full: %s evicted today and may be delayed in a flood", hint.Count(n, "sender was", "senders were")), nil)
 	} else {
 		ctl.warnings.Clear("flood room")
 	}
@@ -98,7 +99,7 @@ func (ctl *controller) explainKnownSender(a netip.Addr) string {
 		return ""
 	}
 	if why := ctl.opts.KnownSenders.Lookup(a, ctl.opts.Table.TrustedNow(time.Now())); why.Known() {
-		return "known, so it does not wait: " + why.String()
+		return "known sender, never delayed: " + why.String()
 	}
 	return ""
 }

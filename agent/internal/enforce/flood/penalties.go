@@ -186,7 +186,7 @@ func (ctl *controller) penalize(bySource map[netip.Prefix]*sourceSessions, now t
 		}
 	}
 	if err != nil && ctl.warnings.ShouldLog("flood penalties", time.Minute, now) {
-		ctl.log.Warn("some strangers wait no longer than others do", "error", err)
+		ctl.log.Warn("cannot apply flood penalties; offending clients are admitted like other unknown clients", "error", err)
 	}
 }
 
@@ -205,7 +205,7 @@ func (ctl *controller) liftPenalties(now time.Time) {
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
 	if err := ctl.penalties.remove(taken); err != nil {
-		ctl.log.Warn("some unblocked sources have to wait until the flood is over", "error", err)
+		ctl.log.Warn("cannot lift flood penalties; some unblocked clients are delayed until the flood ends", "error", err)
 	}
 }
 
@@ -213,6 +213,6 @@ func (ctl *controller) clearPenalties() {
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
 	if err := ctl.penalties.clear(); err != nil {
-		ctl.log.Warn("some strangers may have to wait in the next flood for up to an hour", "error", err)
+		ctl.log.Warn("cannot clear flood penalties; some unknown clients may be delayed for up to an hour in the next flood", "error", err)
 	}
 }

@@ -38,14 +38,14 @@ func TestOffenderIsPenalizedUntilUnblocked(t *testing.T) {
 		t.Errorf("before the offence was logged: %q", w)
 	}
 	f.penalize(nil, now.Add(maxLogLatency))
-	if w := f.explainDelay(suspect); !strings.Contains(w, "has to wait until the flood is over") {
+	if w := f.explainDelay(suspect); !strings.Contains(w, "is delayed until the flood ends") {
 		t.Errorf("penalized source: %q", w)
 	}
 	if w := f.explainDelay(other); !strings.Contains(w, "25%") {
 		t.Errorf("other unknown client: %q", w)
 	}
 	f.liftPenalties(now)
-	if w := f.explainDelay(suspect); !strings.Contains(w, "has to wait until the flood is over") {
+	if w := f.explainDelay(suspect); !strings.Contains(w, "is delayed until the flood ends") {
 		t.Errorf("without an unblock: %q", w)
 	}
 	scorer.ResetMany([]netip.Prefix{netip.PrefixFrom(suspect, 32)}) // an unblock resets the score in the same way

@@ -21,7 +21,7 @@ const nearlyFullFraction = 0.9 // fraction of the process limit at which the ser
 func (ctl *controller) loadProcessLimit(ctx context.Context) {
 	r, err := mtaconf.QueryProcessLimit(ctx, ctl.group.ports, mtaconf.DiscoverOptions{})
 	if err != nil {
-		ctl.log.Info("the mail server did not tell how many clients it serves; that is learnt", "error", err)
+		ctl.log.Info("cannot get the mail server's process limit; estimating it from traffic", "error", err)
 	}
 	if r.Limit == 0 {
 		r.RejectsExcess = false // a server without a limit is never full

@@ -114,7 +114,7 @@ func (ctl *controller) startCountingSessionEnds(ctx context.Context) {
 			ctl.handleSessionEnd(id, a)
 		})
 		if err != nil {
-			ctl.log.Warn("the pace of the mail server cannot be told; strangers get a part of its processes", "error", err)
+			ctl.log.Warn("cannot measure the mail server's throughput; unknown clients get a share of its processes instead", "error", err)
 		}
 	})
 }
@@ -137,7 +137,7 @@ func (ctl *controller) evict(list []sessions.Session) {
 	ctl.recordEvicted(list)
 	n, err := sessions.Close(list)
 	if err != nil && ctl.warnings.ShouldLog("flood end", time.Minute, time.Now()) {
-		ctl.log.Warn("sessions of strangers cannot be ended", "error", err)
+		ctl.log.Warn("cannot close the connections of unknown clients", "error", err)
 	}
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()

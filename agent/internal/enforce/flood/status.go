@@ -28,11 +28,11 @@ func (ctl *controller) addStatus(to *control.Status, warnings map[string]string)
 		to.Flood = &s
 	}
 	if s.Few {
-		warnings["flood few "+ctl.group.name] = "connections wait because " + ctl.group.name + " is full, and most of them come from a handful of addresses: strangers are not made to wait, since that may be a proxy. If it is none, block them, or set limits: {syn_per_source: N}"
+		warnings["flood few "+ctl.group.name] = "connections are queuing because " + ctl.group.name + " is at capacity, but flood mode stays off because most of them come from a few IP addresses, which may be a proxy; if they are not, block them or set `limits: {syn_per_source: N}`"
 	}
 }
 
-// explainDelay describes how the flood affects an address, as a phrase such as "has to wait until ...". It returns ""
+// explainDelay describes how the flood affects an address, as a phrase such as "is delayed until ...". It returns ""
 // if the address is not affected.
 func (ctl *controller) explainDelay(a netip.Addr) string {
 	if ctl == nil {
@@ -46,24 +46,24 @@ func (ctl *controller) explainDelay(a netip.Addr) string {
 	if !state.Active() || ctl.classify(a) != unknownClient {
 		return ""
 	}
-	full := ctl.group.name + " is full of strangers since " + control.FormatClock(state.FloodStart, now)
+	full := ctl.group.name + " has been flooded by unknown clients since " + control.FormatClock(state.FloodStart, now)
 	switch until := control.FormatClock(pen.expiresAt, now); {
 	case waits && pen.offence != "":
-		return fmt.Sprintf("has to wait until the flood is over, %s at the latest, because %s: %s", until, pen.offence, full)
+		return fmt.Sprintf("is delayed until the flood ends (%s at the latest), because %s; %s", until, pen.offence, full)
 	case waits:
-		return fmt.Sprintf("has to wait for some seconds, because its network %s has too many connections: %s", networkOf(sourceOf(a)), full)
+		return fmt.Sprintf("is delayed for a few seconds, because its network %s has too many connections; %s", networkOf(sourceOf(a)), full)
 	case state.AdmitShare >= 1:
 		return ""
 	}
-	return fmt.Sprintf("may have to wait: %s, and in each second %.0f%% of them are let in", full, 100*state.AdmitShare)
+	return fmt.Sprintf("may be delayed: %s, and %.0f%% of them are admitted each second", full, 100*state.AdmitShare)
 }
 
 // Describe explains the limits.flood setting for `mxshield-agent check`.
 func Describe(read func(string) ([]byte, error)) string {
-	text := "while the mail server is full of strangers, a part of them waits; known senders do not"
+	text := "when unknown clients overload the mail server, some of them are delayed; known senders are not"
 	const path = "/proc/sys/net/ipv4/tcp_syncookies"
 	if b, err := read(path); err == nil && strings.TrimSpace(string(b)) == "0" {
-		text += ". Set net.ipv4.tcp_syncookies = 1, or forged SYNs fill the mail server's queue"
+		text += "; set net.ipv4.tcp_syncookies = 1, or spoofed SYNs can fill the mail server's queue"
 	}
 	return text
 }

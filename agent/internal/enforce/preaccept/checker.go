@@ -160,7 +160,7 @@ func (c *Checker) save() ([]byte, bool) {
 func (c *Checker) Reconfigure(cfg *config.Config) {
 	budget := HoldBudget(cfg.DNS.Lists)
 	if err := c.shield.SetHoldBudget(budget); err != nil {
-		c.warnings.Warn("hold budget", "the new limit for held connections did not reach the kernel; the old one stays", err)
+		c.warnings.Warn("hold budget", "cannot update the pre-accept lookup rate in the eBPF filter, so the previous limit still applies", err)
 		return
 	}
 	c.warnings.Clear("hold budget")
@@ -193,7 +193,7 @@ func (c *Checker) Run(ctx context.Context) {
 			c.mu.Lock()
 			c.synReportsFailed = true
 			c.mu.Unlock()
-			c.warnings.Warn("hold", "dns.before_accept has stopped: new sources are accepted before the DNS lists have answered", err)
+			c.warnings.Warn("hold", "the pre-accept DNSBL lookup (dns.before_accept) has stopped, so new clients are accepted unchecked", err)
 		}
 	})
 	beat, known := time.NewTicker(leaseRenewInterval), time.NewTicker(knownSenderSyncInterval)
@@ -235,7 +235,7 @@ func (c *Checker) renewLease() {
 	for _, a := range c.results {
 		if now.Before(a.blockExpiry) && !c.lists.IsStillValid(&a.finding) {
 			wrong = append(wrong, a)
-			a.blockExpiry, a.summary = time.Time{}, a.summary+"; let go again: the list is suspended"
+			a.blockExpiry, a.summary = time.Time{}, a.summary+"; block lifted because the list was suspended"
 		}
 	}
 	c.mu.Unlock()
@@ -248,9 +248,9 @@ func (c *Checker) renewLease() {
 	}
 	switch {
 	case on && c.warnings.ShouldLog("hold on", time.Minute, now):
-		c.log.Info("new sources are asked about before they are accepted", "ipv4", v4, "ipv6", v6)
+		c.log.Info("pre-accept DNSBL lookup active", "ipv4", v4, "ipv6", v6)
 	case !on && c.warnings.ShouldLog("hold off", time.Minute, now):
-		c.log.Info("new sources are accepted unasked", "why", why)
+		c.log.Info("pre-accept DNSBL lookup paused; new clients are accepted unchecked", "reason", why)
 	}
 }
 
@@ -262,15 +262,15 @@ func (c *Checker) canHold(now time.Time) (v4, v6 bool, why string) {
 	c.mu.Unlock()
 	switch {
 	case readFailed:
-		return false, false, "the kernel's news cannot be read"
+		return false, false, "cannot read new connections from the eBPF filter"
 	case c.opts.IsOff():
-		return false, false, "the shield is off"
+		return false, false, "mxshield is off"
 	case why != "":
 		return false, false, why
 	case len(c.lookupSlots) == cap(c.lookupSlots):
-		return false, false, "too many wait for an answer"
+		return false, false, "too many lookups are pending"
 	case c.allResolversDown():
-		return false, false, "no DNS server answers"
+		return false, false, "no DNS resolver is responding"
 	}
 	return c.lists.CanCheckBeforeAccept(points)
 }
@@ -297,7 +297,7 @@ func (c *Checker) syncKnownSenders(ctx context.Context) {
 			list = list[:len(list)-(n-bpf.KnownSources)]
 		}
 		if err := c.shield.MarkSeen(list); err != nil {
-			c.warnings.Warn("hold known", "known senders may have to wait a second", err)
+			c.warnings.Warn("hold known", "cannot write the known senders to the eBPF filter, so the pre-accept DNSBL lookup may delay them by a second", err)
 			return
 		}
 		if from == 0 {
@@ -344,11 +344,11 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 	start := time.Now()
 	result := &lookupResult{startedAt: start, finding: dnslist.Finding{Source: f.Source}}
 	if rule, ok := c.dnsAllowlist.MatchingEntry(f.Source); ok {
-		c.finishLookup(result, &c.stats.Spared, "it is allowed by "+rule)
+		c.finishLookup(result, &c.stats.Spared, "allowlisted by "+rule)
 		return
 	}
 	if c.opts.IsExempt(f.Source) {
-		c.finishLookup(result, &c.stats.Spared, "nothing the lists say could block it")
+		c.finishLookup(result, &c.stats.Spared, "exempt from DNSBL blocks")
 		return
 	}
 	until, nameUnresolved := f.Until.Add(-lookupDeadlineMargin), false
@@ -370,7 +370,7 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 		if listed && names != nil {
 			n := <-names
 			if rule, _ := c.dnsAllowlist.ObservePTRNames(f.Source, &n); rule != "" {
-				c.finishLookup(result, &c.stats.Spared, "it is allowed by "+rule)
+				c.finishLookup(result, &c.stats.Spared, "allowlisted by "+rule)
 				return
 			}
 			nameUnresolved = n.State == resolve.StateTemporary
@@ -380,11 +380,11 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 		switch {
 		case !now.Before(f.Until):
 			// The source has already been admitted, so it will be scored from the log like any other.
-			c.finishLookup(result, &c.stats.Unanswered, "no answer in time")
+			c.finishLookup(result, &c.stats.Unanswered, "timed out")
 		case !listed && len(found.FailedLists) > 0:
-			c.finishLookup(result, &c.stats.Unanswered, "not enough is known: "+found.FailedLists[0])
+			c.finishLookup(result, &c.stats.Unanswered, "inconclusive: "+found.FailedLists[0])
 		case !listed:
-			c.finishLookup(result, &c.stats.Clean, "not listed, or not enough")
+			c.finishLookup(result, &c.stats.Clean, "not listed, or below the threshold")
 		default:
 			if err := c.blockListedSource(result, now); err != nil {
 				c.finishLookup(result, &c.stats.Spared, err.Error())
@@ -407,10 +407,10 @@ func (c *Checker) blockListedSource(result *lookupResult, now time.Time) error {
 		return err
 	}
 	if res.Unenforced != "" {
-		return fmt.Errorf("the kernel did not take the block: %s", res.Unenforced)
+		return fmt.Errorf("cannot write the block to the eBPF filter: %s", res.Unenforced)
 	}
 	result.blockExpiry = e.Until
-	c.warnings.LogBlock(res.Entry, "asked before it was accepted: "+f.Describe(), "", now)
+	c.warnings.LogBlock(res.Entry, "pre-accept DNSBL lookup: "+f.Describe(), "", now)
 	c.opts.OnBlock(e.Prefix)
 	return nil
 }
@@ -431,7 +431,7 @@ func (c *Checker) liftBlock(a netip.Addr, now time.Time) {
 	p := c.prefixToBlock(a)
 	res, err := c.opts.Table.ApplyLocal(block.Entry{Prefix: p, Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: now, Hits: 1}, now)
 	if err == nil && res.Unenforced != "" {
-		c.log.Error("a block by a suspended list cannot be ended early", "source", a, "error", res.Unenforced)
+		c.log.Error("cannot lift a block caused by a suspended DNSBL", "client", a, "error", res.Unenforced)
 	}
 	c.StopHolding(sourceOf(a))
 }
@@ -456,7 +456,7 @@ func (c *Checker) finishLookup(result *lookupResult, count *uint64, summary stri
 		c.stats.Millis += (ms - c.stats.Millis) / 16
 	}
 	if err != nil {
-		result.summary += "; the kernel was not told: " + err.Error()
+		result.summary += "; cannot update the eBPF filter: " + err.Error()
 	}
 	key := sourceOf(result.finding.Source)
 	if _, known := c.results[key]; !known {
@@ -477,7 +477,7 @@ func (c *Checker) StopHolding(p netip.Prefix) {
 		return
 	}
 	if err := c.shield.MarkSeen([]netip.Addr{p.Addr()}); err != nil && !errors.Is(err, context.Canceled) {
-		c.log.Warn("an unblocked source may have to wait a second", "prefix", p, "error", err)
+		c.log.Warn("cannot exempt an unblocked client from the pre-accept DNSBL lookup; it may be delayed by a second", "prefix", p, "error", err)
 	}
 }
 
@@ -492,7 +492,7 @@ func (c *Checker) Explain(p netip.Prefix) string {
 	if a == nil {
 		return ""
 	}
-	s := fmt.Sprintf("the DNS lists were asked at %s, before its first connection was accepted", control.LocalTime(a.startedAt))
+	s := fmt.Sprintf("DNSBLs queried at %s, before its first connection was accepted", control.LocalTime(a.startedAt))
 	if a.duration > 0 {
 		s += fmt.Sprintf(" (%d ms)", a.duration.Milliseconds())
 	}
@@ -511,7 +511,7 @@ func (c *Checker) Status(to *control.Status, warnings map[string]string) {
 	s.Points, s.Budget, s.Untold = c.threshold, int(c.limiter.holdsPerSecond), unreported
 	to.Hold = &s
 	if s.Why != "" {
-		warnings["hold off"] = "new sources are accepted before the DNS lists have answered: " + s.Why
+		warnings["hold off"] = "the pre-accept DNSBL lookup is paused, so new clients are accepted unchecked: " + s.Why
 	}
 }
 
@@ -522,5 +522,5 @@ func Describe(points float64, lists []dnslist.List) string {
 		names = append(names, l.Name)
 	}
 	slices.Sort(names)
-	return fmt.Sprintf("the first connection of a source in a day waits a second while %s asked; from %g points on the source is blocked for as long as it is listed; at most %s a second", hint.Count(len(names), "list is", "lists are"), points, hint.Count(HoldBudget(lists), "connection waits", "connections wait"))
+	return fmt.Sprintf("a client's first connection of the day is delayed by a second to query %s; at %g points or more, the client is blocked for as long as it is listed; at most %s delayed per second", hint.Count(len(names), "list", "lists"), points, hint.Count(HoldBudget(lists), "connection is", "connections are"))
 }

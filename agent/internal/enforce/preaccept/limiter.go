@@ -121,9 +121,9 @@ func (l *holdLimiter) suspendReason(now time.Time) (why string) {
 	l.advance(now)
 	switch left := l.pausedUntil.Sub(now); {
 	case left > 0 && left <= maxPause:
-		return fmt.Sprintf("a flood of new sources, %.0f a second and more; it is tried again at %s", l.holdsPerSecond/2, control.LocalTime(l.pausedUntil))
+		return fmt.Sprintf("too many new clients (%.0f or more per second); retrying at %s", l.holdsPerSecond/2, control.LocalTime(l.pausedUntil))
 	case l.dailyLimitReached:
-		return fmt.Sprintf("%d sources were held, which is enough for a day", bpf.DailyHolds)
+		return fmt.Sprintf("the daily limit of %d delayed clients has been reached", bpf.DailyHolds)
 	}
 	return ""
 }

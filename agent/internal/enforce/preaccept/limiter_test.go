@@ -33,7 +33,7 @@ func TestFloodPausesSYNHoldingWithBackoff(t *testing.T) {
 	if n := g.offer(&now, time.Minute, 24); n != 60*24 {
 		t.Errorf("%d held", n)
 	}
-	if n := g.offer(&now, time.Minute, 1000); n < 750 || n > 2000 || !strings.Contains(g.suspendReason(now), "flood") {
+	if n := g.offer(&now, time.Minute, 1000); n < 750 || n > 2000 || !strings.Contains(g.suspendReason(now), "too many new clients") {
 		t.Errorf("%d held in a minute of flood, %q", n, g.suspendReason(now))
 	}
 	if n := g.offer(&now, 24*time.Hour, 1000); n > 60_000 {
@@ -75,7 +75,7 @@ func TestHoldLimiterEnforcesDailyLimit(t *testing.T) {
 			t.Errorf("%d held in the day from hour %d on", n, i)
 		}
 	}
-	if hours[30] == 0 || hours[30] > 5000 || !strings.Contains(g.suspendReason(now), "enough for a day") {
+	if hours[30] == 0 || hours[30] > 5000 || !strings.Contains(g.suspendReason(now), "daily limit") {
 		t.Errorf("%v, %q", hours, g.suspendReason(now))
 	}
 	now = now.Add(10 * time.Hour)
@@ -92,7 +92,7 @@ func TestHoldLimiterSurvivesRestart(t *testing.T) {
 	g.offer(&now, time.Minute, 24)
 	restored := newHoldLimiter(50, now)
 	restored.load(g.save(), now.Add(time.Minute))
-	if why := restored.suspendReason(now.Add(time.Minute)); !strings.Contains(why, "enough for a day") {
+	if why := restored.suspendReason(now.Add(time.Minute)); !strings.Contains(why, "daily limit") {
 		t.Errorf("after a restart: %q", why)
 	}
 	restored.load(g.save(), now.Add(100*time.Hour))
@@ -100,14 +100,14 @@ func TestHoldLimiterSurvivesRestart(t *testing.T) {
 		t.Errorf("days later: %q, %v", why, restored.dailyTokens)
 	}
 	restored.load(g.save(), now.Add(-100*time.Hour)) // the clock was set back
-	if why := restored.suspendReason(now.Add(-100*time.Hour + time.Minute)); !strings.Contains(why, "enough for a day") {
+	if why := restored.suspendReason(now.Add(-100*time.Hour + time.Minute)); !strings.Contains(why, "daily limit") {
 		t.Errorf("with the clock set back: %q", why)
 	}
 	g = newHoldLimiter(50, now)
 	g.offer(&now, time.Minute, 1000)
 	restored = newHoldLimiter(50, now)
 	restored.load(g.save(), now)
-	if why := restored.suspendReason(now); !strings.Contains(why, "flood") {
+	if why := restored.suspendReason(now); !strings.Contains(why, "too many new clients") {
 		t.Errorf("in a flood: %q", why)
 	}
 	if !g.dirty {

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -141,7 +142,7 @@ func (t *Tracker) Enroll(e *block.Entry, now time.Time) {
 	// If the tell_blocked setting is enabled, the agent answers blocked sources with an SMTP rejection. Turn that off
 	// for this source, so that its next connection can be a trial connection.
 	if err := t.opts.Kernel.Ignore(e.Prefix.Addr(), basePause); err != nil {
-		t.opts.Log.Warn("a known sender hears why he is blocked, although he may prove himself", "source", e.Prefix, "error", err)
+		t.opts.Log.Warn("cannot disable the reject message for a client on probation", "client", e.Prefix, "error", err)
 	}
 }
 
@@ -187,7 +188,7 @@ func (t *Tracker) UpdateProbes(now time.Time) bool {
 			until = now.Add(probeLease)
 		}
 		if err := t.opts.Kernel.Answering(until); err != nil {
-			t.opts.Log.Warn("a known sender cannot prove himself", "error", err)
+			t.opts.Log.Warn("cannot update probation in the eBPF filter; trial connections may be dropped", "error", err)
 		}
 	}
 	return len(list) > 0
@@ -230,7 +231,7 @@ func (t *Tracker) updateSourceProbe(source netip.Prefix, flooded bool, now time.
 		}
 	case !st.probeAllowed && !flooded && !now.Before(st.nextProbe):
 		if err := t.opts.Kernel.AllowProbe(source.Addr(), basePause+maxProbeDuration); err != nil {
-			t.opts.Log.Warn("a known sender cannot prove himself", "source", source, "error", err)
+			t.opts.Log.Warn("cannot allow a trial connection for a client on probation", "client", source, "error", err)
 			st.nextProbe = now.Add(basePause)
 			return
 		}
@@ -257,7 +258,7 @@ func (t *Tracker) revokeProbeLocked(source netip.Prefix, st *sourceState, quiet 
 	st.probeAllowed = false
 	t.allowedProbeCount.Add(-1)
 	if err := t.opts.Kernel.Ignore(source.Addr(), quiet); err != nil {
-		t.opts.Log.Warn("the chance of a blocked sender lasts some minutes longer", "source", source, "error", err)
+		t.opts.Log.Warn("cannot revoke a trial connection; it remains allowed for a few more minutes", "client", source, "error", err)
 	}
 }
 
@@ -335,14 +336,14 @@ func (t *Tracker) Explain(source netip.Prefix, now time.Time) string {
 	if st == nil {
 		return ""
 	}
-	s := fmt.Sprintf("its mail was accepted on %d days before, so one connection each %s may prove that the block is a mistake", st.acceptedDays, formatPause(t.pauseFor(st)))
+	s := fmt.Sprintf("its mail was accepted on %d earlier days, so it gets a trial connection every %s, and an accepted message lifts the block", st.acceptedDays, formatPause(t.pauseFor(st)))
 	if st.failedProbes > 0 {
-		s += fmt.Sprintf("; %d came, and something was refused in each", st.failedProbes)
+		s += fmt.Sprintf("; %s failed", hint.Count(st.failedProbes, "trial", "trials"))
 	}
 	if st.probeAllowed || st.nextProbe.IsZero() { // a trial connection is allowed now, or the source has just been blocked
-		return s + map[bool]string{true: "; the next one passes"}[st.probeAllowed]
+		return s + map[bool]string{true: "; the next trial is allowed now"}[st.probeAllowed]
 	}
-	return s + fmt.Sprintf("; the next one from %s on", st.nextProbe.Local().Format("15:04"))
+	return s + fmt.Sprintf("; the next trial is allowed at %s", st.nextProbe.Local().Format("15:04"))
 }
 
 func formatPause(d time.Duration) string {

@@ -88,7 +88,7 @@ func TestAcceptedMailOnProbeConnectionLiftsBlock(t *testing.T) {
 	if g.liftCount > 0 {
 		t.Error("mail after the offence lifted the block")
 	}
-	if w := g.Explain(knownSender, g.now); !strings.Contains(w, "on 9 days before, so one connection each 15 minutes may prove") || !strings.Contains(w, "1 came") {
+	if w := g.Explain(knownSender, g.now); !strings.Contains(w, "on 9 earlier days, so it gets a trial connection every 15 minutes") || !strings.Contains(w, "1 trial failed") {
 		t.Error(w)
 	}
 	g.advance(16 * time.Minute)

@@ -123,7 +123,7 @@ func WatchEnded(ctx context.Context, ports []uint16, f func(id ID, peer netip.Ad
 	}
 	defer c.close()
 	if err := unix.Bind(c.fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: destroyGroups}); err != nil {
-		return fmt.Errorf("ask the kernel for connections that end: %w", err)
+		return fmt.Errorf("cannot subscribe to connection close events: %w", err)
 	}
 	tv := unix.NsecToTimeval(int64(watchPollTimeout))
 	if err := unix.SetsockoptTimeval(c.fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &tv); err != nil {
@@ -137,7 +137,7 @@ func WatchEnded(ctx context.Context, ports []uint16, f func(id ID, peer netip.Ad
 		case errors.Is(err, unix.EINTR), errors.Is(err, unix.EAGAIN), errors.Is(err, unix.ENOBUFS):
 			continue
 		case err != nil:
-			return fmt.Errorf("read which connections end: %w", err)
+			return fmt.Errorf("cannot read connection close events: %w", err)
 		}
 		if n >= unix.SizeofNlMsghdr && s.parse(buf[unix.SizeofNlMsghdr:n]) && slices.Contains(ports, s.local.Port()) {
 			f(s.id, s.remote.Addr())

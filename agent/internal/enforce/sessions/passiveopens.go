@@ -17,7 +17,7 @@ func PassiveOpens() (uint64, error) {
 	return parsePassiveOpens(string(b))
 }
 
-var errNoPassiveOpens = errors.New("the kernel does not count connections that clients open")
+var errNoPassiveOpens = errors.New("no TCP PassiveOpens counter in /proc/net/snmp")
 
 // parsePassiveOpens extracts the TCP counter PassiveOpens (RFC 4022) from /proc/net/snmp, where one line has the
 // counter names and the next their values.

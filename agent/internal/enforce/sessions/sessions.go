@@ -150,7 +150,7 @@ func (cl *Closer) scan() (again bool) {
 	old := cl.lastErr
 	cl.lastErr, cl.unsupported = classifyError(err)
 	if cl.lastErr != nil && (old == nil || old.Error() != cl.lastErr.Error()) {
-		cl.opts.Log.Warn("live sessions of blocked sources are not ended; their packets are dropped all the same", "error", cl.lastErr)
+		cl.opts.Log.Warn("cannot close the open connections of blocked clients; their packets are still dropped", "error", cl.lastErr)
 	}
 	if cl.unsupported {
 		return false
@@ -194,7 +194,7 @@ func (cl *Closer) closeMatching(pending *prefixSet, all bool) (ended int, found 
 			ended++
 		case errors.Is(err, unix.ENOENT): // the session has already ended
 		default:
-			errs = append(errs, fmt.Errorf("end a session: %w", err))
+			errs = append(errs, fmt.Errorf("cannot close a connection: %w", err))
 			if _, permanent := classifyError(err); permanent {
 				return ended, found, errors.Join(errs...)
 			}
@@ -204,7 +204,7 @@ func (cl *Closer) closeMatching(pending *prefixSet, all bool) (ended int, found 
 		}
 	}
 	if ended > 0 {
-		cl.opts.Log.Debug("ended live sessions of blocked sources", "sessions", ended)
+		cl.opts.Log.Debug("open connections of blocked clients closed", "connections", ended)
 	}
 	return ended, found, errors.Join(errs...)
 }
@@ -230,13 +230,13 @@ func classifyError(err error) (error, bool) {
 	case err == nil:
 		return nil, false
 	case errors.Is(err, unix.EOPNOTSUPP), errors.Is(err, unix.ENOENT), errors.Is(err, unix.EPROTONOSUPPORT):
-		return hint.New("a kernel with CONFIG_INET_DIAG_DESTROY, and its module tcp_diag where that is one, can",
-			"this kernel cannot end them (it has no SOCK_DESTROY for TCP): %w", err), true
+		return hint.New("use a kernel with CONFIG_INET_DIAG_DESTROY, and load tcp_diag if it is built as a module",
+			"the kernel does not support SOCK_DESTROY for TCP: %w", err), true
 	case errors.Is(err, unix.EPERM), errors.Is(err, unix.EACCES):
-		return hint.New("it takes CAP_NET_ADMIN over the network namespace, and a RestrictAddressFamilies= with AF_NETLINK",
-			"this process may not end them: %w", err), true
+		return hint.New("grant CAP_NET_ADMIN in the network namespace, and include AF_NETLINK in RestrictAddressFamilies=",
+			"insufficient privileges: %w", err), true
 	case errors.Is(err, unix.EAFNOSUPPORT):
-		return hint.New("RestrictAddressFamilies= of the systemd unit needs AF_NETLINK", "this process may not ask for them: %w", err), true
+		return hint.New("add AF_NETLINK to RestrictAddressFamilies= in the systemd unit", "netlink sockets are not permitted: %w", err), true
 	}
 	return err, false
 }

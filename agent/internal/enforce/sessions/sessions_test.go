@@ -474,7 +474,7 @@ func TestCloserWarnsOnceWithoutCapNetAdmin(t *testing.T) {
 // Missing permission and missing kernel support for SOCK_DESTROY or TCP sock_diag are permanent errors with a hint.
 func TestClassifyErrorDetectsPermanentErrors(t *testing.T) {
 	for _, err := range []error{unix.EOPNOTSUPP, unix.ENOENT, unix.EPROTONOSUPPORT, unix.EPERM} {
-		got, permanent := classifyError(fmt.Errorf("end a session: %w", err))
+		got, permanent := classifyError(fmt.Errorf("cannot close a connection: %w", err))
 		if !permanent || hint.Of(got) == "" || !errors.Is(got, err) {
 			t.Errorf("%v: %v, %v", err, got, permanent)
 		}

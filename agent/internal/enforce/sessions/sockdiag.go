@@ -54,7 +54,7 @@ type diagConn struct {
 func dialDiag() (*diagConn, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_SOCK_DIAG)
 	if err != nil {
-		return nil, fmt.Errorf("open a sock_diag socket: %w", err)
+		return nil, fmt.Errorf("cannot open a sock_diag socket: %w", err)
 	}
 	// The kernel normally replies immediately. The timeout guards against one that does not.
 	tv := unix.NsecToTimeval(int64(5 * time.Second))
@@ -81,7 +81,7 @@ func (c *diagConn) sendRequest(typ, flags uint16, body []byte) error {
 	return unix.Sendto(c.fd, b, 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
 }
 
-var errMalformedResponse = errors.New("the kernel's answer cannot be read")
+var errMalformedResponse = errors.New("malformed sock_diag response")
 
 // receive passes every message that responds to the last request to the callback, until the dump ends or an
 // acknowledgement arrives.

@@ -77,7 +77,7 @@ var (
 	userNameRE = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_-]{0,31}$`)
 )
 
-const examplePattern = "for example `auth_failure {time} login failed for {login} from {ip}`; `mxshieldctl manual formats` has more"
+const examplePattern = "write a pattern such as `auth_failure {time} login failed for {login} from {ip}`; see `mxshieldctl manual log-formats`"
 
 // A KindLookup maps the name of an event kind, such as "auth_failure", to its nonzero numeric value.
 type KindLookup func(name string) (number uint8, ok bool)
@@ -100,7 +100,7 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 		switch {
 		case word == "" || word[0] == '#':
 		case len(line) > maxLineLen:
-			addError(n, "", "the line has %d bytes, at most %d fit", len(line), maxLineLen)
+			addError(n, "", "line too long (%d bytes, the limit is %d)", len(line), maxLineLen)
 		case n+1 < len(lines) && expectedResult(lines[n+1]) != "":
 			f.Samples = append(f.Samples, Sample{n + 1, line, expectedResult(lines[n+1])})
 			n++
@@ -113,11 +113,11 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 		case word == "missing":
 			kind, remedy, _ := strings.Cut(rest, " ")
 			if _, ok := kinds(kind); !ok || remedy == "" {
-				addError(n, "for example `missing auth_failure write log_level = debug into gateway.conf`", "`missing` needs the kind of an event and a cure")
+				addError(n, "write, for example, `missing auth_failure set log_level = debug in gateway.conf`", "`missing` requires an event kind and a remedy")
 			}
 			f.Missing = append(f.Missing, MissingHint{kind, strings.TrimSpace(remedy)})
 		case word == "=":
-			addError(n, "the sample stands on the line before", "this is the meaning of no sample")
+			addError(n, "put the sample log line directly above this line", "expected result without a sample line")
 		case word == "session" || isKind:
 			p, err := parsePattern(kind, rest)
 			if err != nil {
@@ -127,18 +127,18 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 			p.lineNumber, p.format = n+1, f
 			f.patterns = append(f.patterns, p)
 		case strings.Contains(rest, "{ip}") || strings.Contains(rest, "{session}"):
-			addError(n, "the kinds are in `mxshieldctl manual formats`", "%.40q is no kind of event", word)
+			addError(n, "see `mxshieldctl manual log-formats` for the event kinds", "unknown event kind %.40q", word)
 		default:
 			f.Samples = append(f.Samples, Sample{n + 1, line, ""})
 		}
 	}
 	switch {
 	case len(f.patterns) > maxPatterns || len(f.Samples) > maxSamples:
-		addError(0, "make several files of it", "there are %d patterns and %d samples, at most %d and %d fit", len(f.patterns), len(f.Samples), maxPatterns, maxSamples)
+		addError(0, "split the format into several files", "too many patterns or samples (%d and %d, the limits are %d and %d)", len(f.patterns), len(f.Samples), maxPatterns, maxSamples)
 	case len(f.patterns) == 0 && len(errs) == 0:
-		addError(0, examplePattern, "there is no pattern")
+		addError(0, examplePattern, "the format has no patterns")
 	case len(f.Logs) == 0 && slices.ContainsFunc(f.patterns, func(p *pattern) bool { return p.syslogTag == "" }):
-		addError(0, "for example `read /var/log/gateway.log`", "patterns with {time} are tried in those logs alone that the format names with `read`, and it names none")
+		addError(0, "add a line such as `read /var/log/gateway.log`", "patterns that start with {time} apply only to the logs given with `read`, but the format has no `read` line")
 	}
 	return f, errs
 }
@@ -154,13 +154,13 @@ func expectedResult(line string) string {
 
 // parseLogDirective parses the argument of a `read` directive.
 func parseLogDirective(s string) (l Log, err error) {
-	const help = "for example `read /var/log/gateway.log`, `read /var/log/gateway/*.log` or `read journal gateway.service gateway`, where the last word is the user as whom it runs"
+	const help = "write, for example, `read /var/log/gateway.log`, `read /var/log/gateway/*.log` or `read journal gateway.service gateway`, where the last word is the user that the service runs as"
 	words := strings.Fields(s)
 	if len(words) == 3 && words[0] == "journal" && unitNameRE.MatchString(words[1]) && userNameRE.MatchString(words[2]) {
 		return Log{Unit: words[1], User: words[2]}, nil
 	}
 	if _, err := filepath.Match(s, ""); err != nil || !filepath.IsAbs(s) || len(words) != 1 {
-		return l, hint.New(help, "%.120q names no log", s)
+		return l, hint.New(help, "invalid log location %.120q", s)
 	}
 	return Log{File: filepath.Clean(s)}, nil
 }
@@ -183,10 +183,10 @@ func (f *Format) CheckCoverage(matches []Match) (errs []*LineError) {
 		isThisPattern := func(x Match) bool { return x.pattern == p }
 		switch {
 		case !slices.ContainsFunc(matches, isThisPattern):
-			errs = append(errs, &LineError{p.lineNumber, "no sample fits this pattern", "copy a line of the log into the file, and write below it what it means, such as `\t= unknown_recipient 192.0.2.1`"})
+			errs = append(errs, &LineError{p.lineNumber, "no sample matches this pattern", "copy a log line into the file, and add the expected result below it, such as `\t= unknown_recipient 192.0.2.1`"})
 		case p.needsEscapeSample && !slices.ContainsFunc(matches, func(x Match) bool { return isThisPattern(x) && x.Escaped }):
-			errs = append(errs, &LineError{p.lineNumber, "a client's text stands in quotes in front of the address, and no sample shows that the program escapes quotes in it",
-				`send a"b as that text, and add the line that is logged then: it must have a\"b`})
+			errs = append(errs, &LineError{p.lineNumber, "quoted client-controlled text precedes the IP address, but no sample shows that the program escapes quotes",
+				`send a"b as that text, and add the resulting log line as a sample; it must contain a\"b`})
 		}
 	}
 	return errs

@@ -54,26 +54,26 @@ sample without a result`)
 func TestReadReportsLineErrors(t *testing.T) {
 	const read = "read /var/log/x.log\n"
 	for text, want := range map[string]string{
-		"": "1: there is no pattern",
-		"auth_failure {time} no {ip}\n2026-03-02 10:00:00 no 192.0.2.1\n\t= auth_failure 192.0.2.1": "1: patterns with {time} are tried in those logs alone",
-		"read mail.log":                                         `1: "mail.log" names no log`,
-		"read journal x":                                        `1: "journal x" names no log`,
-		read + "auth_fail {time} no {ip}":                       `2: "auth_fail" is no kind of event`,
-		read + "auth_failure no {ip}":                           "2: a pattern begins with {time}, or with the name of the program",
-		read + "auth_failure {time} no {login}":                 "2: the pattern does not say who it was",
-		read + "auth_failure {time} {ip} {ip}":                  "2: {ip} stands there twice",
-		read + "auth_failure {time} {user} {ip}":                "2: {user} is no place",
-		read + "auth_failure {time} {ip}{login}":                "2: nothing stands between {ip} and {login}",
-		read + "auth_failure {time} {id}-{ip}":                  `2: {id} may itself have the '-' that stands behind it`,
-		read + "auth_failure {time} {login} {ip} {text}":        "2: a client can write in front of the address and behind it",
-		read + "auth_failure {time} {login} from {ip}":          "2: a client's text stands at the beginning",
-		read + "auth_failure {time} x {login}:{ip}":             `2: {ip} may begin in the ":" in front of it`,
-		"session x: {ip}":                                       "the pattern does not say who it was",
-		"\t= none":                                              "this is the meaning of no sample",
-		"missing auth_failure":                                  "`missing` needs the kind of an event and a cure",
-		"auth_failure x: {ip} {login} {login}":                  "1: {login} stands there twice",
-		strings.Repeat("x", maxLineLen+1):                       "1: the line has 2001 bytes",
-		strings.Repeat("auth_failure x: {ip}\n", maxPatterns+1): "1: there are 101 patterns",
+		"": "1: the format has no patterns",
+		"auth_failure {time} no {ip}\n2026-03-02 10:00:00 no 192.0.2.1\n\t= auth_failure 192.0.2.1": "1: patterns that start with {time} apply only to the logs given with `read`",
+		"read mail.log":                                         `1: invalid log location "mail.log"`,
+		"read journal x":                                        `1: invalid log location "journal x"`,
+		read + "auth_fail {time} no {ip}":                       `2: unknown event kind "auth_fail"`,
+		read + "auth_failure no {ip}":                           "2: a pattern must start with {time}, or with a syslog tag",
+		read + "auth_failure {time} no {login}":                 "2: the pattern does not identify the client",
+		read + "auth_failure {time} {ip} {ip}":                  "2: {ip} appears twice",
+		read + "auth_failure {time} {user} {ip}":                "2: unknown or misplaced placeholder {user}",
+		read + "auth_failure {time} {ip}{login}":                "2: {ip} and {login} must be separated",
+		read + "auth_failure {time} {id}-{ip}":                  `2: the end of {id} is ambiguous, because its value can contain the '-' that follows it`,
+		read + "auth_failure {time} {login} {ip} {text}":        "2: client-controlled text appears both before and after the IP address",
+		read + "auth_failure {time} {login} from {ip}":          "2: the pattern starts with client-controlled text",
+		read + "auth_failure {time} x {login}:{ip}":             `2: the start of {ip} is ambiguous, because its value can contain the ":" that precedes it`,
+		"session x: {ip}":                                       "the pattern does not identify the client",
+		"\t= none":                                              "expected result without a sample line",
+		"missing auth_failure":                                  "`missing` requires an event kind and a remedy",
+		"auth_failure x: {ip} {login} {login}":                  "1: {login} appears twice",
+		strings.Repeat("x", maxLineLen+1):                       "1: line too long (2001 bytes",
+		strings.Repeat("auth_failure x: {ip}\n", maxPatterns+1): "1: too many patterns or samples (101 and",
 	} {
 		_, errs := Read("x", text, testKinds)
 		var got []string
@@ -91,7 +91,7 @@ func TestReadReportsLineErrors(t *testing.T) {
 func TestCheckCoverageRequiresSamples(t *testing.T) {
 	f := mustRead(t, "x", `auth_failure gw: user "{login}" from {ip}: {text}`)
 	for line, want := range map[string]string{
-		`other line`:                     "no sample fits",
+		`other line`:                     "no sample matches",
 		`user "a" from 192.0.2.1: no`:    "no sample shows",
 		`user "a\"b" from 192.0.2.1: no`: "",
 	} {

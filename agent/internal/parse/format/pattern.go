@@ -63,7 +63,7 @@ func parsePattern(kind uint8, s string) (*pattern, error) {
 	if !hasTime {
 		tag, rest, ok := strings.Cut(s, ": ")
 		if !ok || tag == "" || strings.Trim(tag, idBytes) != "" {
-			return nil, hint.New(examplePattern, "a pattern begins with {time}, or with the name of the program in syslog and a colon")
+			return nil, hint.New(examplePattern, "a pattern must start with {time}, or with a syslog tag and a colon")
 		}
 		p.syslogTag, s = tag, rest
 	}
@@ -95,7 +95,7 @@ func splitPlaceholders(s string) (words [][]byte, placeholders []placeholder, er
 			continue
 		}
 		if n < 0 {
-			return nil, nil, hint.New("there are "+allPlaceholders, "{%s} is no place, or stands where it may not", name)
+			return nil, nil, hint.New("use one of "+allPlaceholders, "unknown or misplaced placeholder {%s}", name)
 		}
 		words, placeholders = append(words, []byte(word+s[:i])), append(placeholders, placeholder(n))
 		word, s = "", s[i+j+2:]
@@ -113,20 +113,20 @@ func (p *pattern) validate() error {
 			anchors++
 			last = i
 			if slices.ContainsFunc(p.segments[:i], func(o segment) bool { return o.placeholder == x.placeholder }) {
-				return hint.New("what else varies is {id}, or {text}", "{%s} stands there twice", placeholderNames[x.placeholder])
+				return hint.New("use {id} or {text} for other variable parts", "{%s} appears twice", placeholderNames[x.placeholder])
 			}
 		case x.placeholder >= fieldLogin && slices.ContainsFunc(p.segments[:i], func(o segment) bool { return o.placeholder == x.placeholder }):
-			return hint.New("what else varies is {text}", "{%s} stands there twice", placeholderNames[x.placeholder])
+			return hint.New("use {text} for other variable parts", "{%s} appears twice", placeholderNames[x.placeholder])
 		}
 		if i+1 < len(p.segments) && len(x.suffix) == 0 {
-			return hint.New("one {text} stands for all of it", "nothing stands between {%s} and {%s}, so nobody knows where one ends", placeholderNames[x.placeholder], placeholderNames[p.segments[i+1].placeholder])
+			return hint.New("use a single {text} for both", "{%s} and {%s} must be separated by literal text", placeholderNames[x.placeholder], placeholderNames[p.segments[i+1].placeholder])
 		}
 		if len(x.suffix) > 0 && x.placeholder != fieldIP && !x.placeholder.isClientControlled() && strings.IndexByte(allowedBytes(x.placeholder), x.suffix[0]) >= 0 {
-			return hint.New("take it into the place, or write {text}", "{%s} may itself have the %q that stands behind it", placeholderNames[x.placeholder], x.suffix[0])
+			return hint.New("let the placeholder cover that character, or use {text}", "the end of {%s} is ambiguous, because its value can contain the %q that follows it", placeholderNames[x.placeholder], x.suffix[0])
 		}
 	}
 	if anchors == 0 || p.kind == 0 && anchors < 2 {
-		return hint.New("the address of the client is {ip}; if another line has it, {session} is the name that both lines have", "the pattern does not say who it was")
+		return hint.New("mark the client's IP address with {ip}; if it is on another line, mark the ID that both lines share with {session}", "the pattern does not identify the client")
 	}
 	// Client-controlled text must not be able to shift the {ip} and {session} fields. Matching from the left is safe if
 	// all such text before them is quoted. Matching from the right is safe if no such text follows them.
@@ -139,14 +139,14 @@ func (p *pattern) validate() error {
 		p.firstBackwardSegment = len(p.segments)
 	case !slices.ContainsFunc(p.segments[first:], client):
 		if p.firstBackwardSegment = first; len(p.prefix) == 0 {
-			return hint.New("take more of the line into the pattern, from its beginning on", "a client's text stands at the beginning, so that a client could make other lines fit")
+			return hint.New("extend the pattern to include the fixed text at the start of the line", "the pattern starts with client-controlled text, so a client could make other lines match")
 		}
 		return p.validateFromEnd()
 	case !slices.ContainsFunc(left, open):
 		p.firstBackwardSegment, p.needsEscapeSample = len(p.segments), true
 	default:
-		return hint.New("leave this line out, and look for another one about the same; what cannot be blamed on anybody else has nothing of the client between the address and one end of the line",
-			"a client can write in front of the address and behind it, and so put another address there")
+		return hint.New("use another log line for this event, one with no client-controlled text between the IP address and either the start or the end of the line",
+			"client-controlled text appears both before and after the IP address, so a client could forge the IP address")
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func (p *pattern) validateFromEnd() error {
 	for i := max(1, p.firstBackwardSegment); i < len(p.segments); i++ {
 		before, of := p.segments[i-1].suffix, allowedBytes(p.segments[i].placeholder)
 		if strings.Trim(string(before), of) == "" || p.segments[i].placeholder != fieldIP && strings.IndexByte(of, before[len(before)-1]) >= 0 {
-			return hint.New("take more of the words in front of it into the pattern", "{%s} may begin in the %q in front of it", placeholderNames[p.segments[i].placeholder], before)
+			return hint.New("include more of the preceding literal text in the pattern", "the start of {%s} is ambiguous, because its value can contain the %q that precedes it", placeholderNames[p.segments[i].placeholder], before)
 		}
 	}
 	return nil

@@ -196,7 +196,7 @@ func ReadFormat(name, text string) (*format.Format, []*format.LineError) {
 	}
 	for _, tag := range f.Tags() {
 		if m := mtaForTag([]byte(tag)); m != Auto {
-			addError(1, "formats are for programs that mxshield does not know", "the lines of %s are read already", tag)
+			addError(1, "define formats only for programs that have no built-in parser", "%s logs are already handled by a built-in parser", tag)
 		}
 	}
 	p := New(Options{Formats: format.NewSet([]*format.Format{f}), MTA: Format})
@@ -212,9 +212,9 @@ func ReadFormat(name, text string) (*format.Format, []*format.LineError) {
 		matches = append(matches, p.formats.match)
 		switch {
 		case s.Want == "":
-			addError(s.Number, "if that is right, write on the next line:  \t= "+got, "this is neither a pattern nor a sample with its meaning; as a sample it means %s", got)
+			addError(s.Number, "if that is correct, add this as the next line:  \t= "+got, "this line is neither a pattern nor a sample with an expected result; as a sample, it parses as %s", got)
 		case s.Want != got:
-			addError(s.Number, "correct the pattern, or what stands below the sample", "the sample means %s, and %s stands below it", got, s.Want)
+			addError(s.Number, "correct the pattern or the expected result below the sample", "the sample parses as %s, but the expected result is %s", got, s.Want)
 		}
 	}
 	if len(errs) == 0 {

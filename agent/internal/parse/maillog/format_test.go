@@ -141,12 +141,12 @@ func pickSplitOffset(line string, r *rand.Rand) int {
 func TestReadFormatReportsSampleErrors(t *testing.T) {
 	const read = "read /var/log/x.log\n"
 	for text, want := range map[string]string{
-		read + "auth_failure {time} no {ip}":                                                                                       "2: no sample fits this pattern",
-		read + "auth_failure {time} no {ip}\n2026-03-02 10:00:00 no 192.0.2.1":                                                     "3: this is neither a pattern nor a sample with its meaning; as a sample it means auth_failure 192.0.2.1",
-		read + "auth_failure {time} no {ip}\n2026-03-02 10:00:00 no 192.0.2.1\n\t= auth_failure 192.0.2.2":                         "3: the sample means auth_failure 192.0.2.1, and auth_failure 192.0.2.2 stands below it",
-		read + "trap {time} no {ip}":                                                                                               `2: "trap" is no kind of event`,
-		read + `auth_failure {time} "{login}" {ip} {text}` + "\n2026-03-02 10:00:00 \"x\" 192.0.2.1 y\n\t= auth_failure 192.0.2.1": "2: a client's text stands in quotes in front of the address, and no sample shows",
-		"auth_failure postfix/smtpd: no {ip}\nMar  2 10:00:00 mx1 postfix/smtpd[1]: no 192.0.2.1\n\t= auth_failure 192.0.2.1":      "the lines of postfix/smtpd are read already",
+		read + "auth_failure {time} no {ip}":                                                                                       "2: no sample matches this pattern",
+		read + "auth_failure {time} no {ip}\n2026-03-02 10:00:00 no 192.0.2.1":                                                     "3: this line is neither a pattern nor a sample with an expected result; as a sample, it parses as auth_failure 192.0.2.1",
+		read + "auth_failure {time} no {ip}\n2026-03-02 10:00:00 no 192.0.2.1\n\t= auth_failure 192.0.2.2":                         "3: the sample parses as auth_failure 192.0.2.1, but the expected result is auth_failure 192.0.2.2",
+		read + "trap {time} no {ip}":                                                                                               `2: unknown event kind "trap"`,
+		read + `auth_failure {time} "{login}" {ip} {text}` + "\n2026-03-02 10:00:00 \"x\" 192.0.2.1 y\n\t= auth_failure 192.0.2.1": "2: quoted client-controlled text precedes the IP address, but no sample shows",
+		"auth_failure postfix/smtpd: no {ip}\nMar  2 10:00:00 mx1 postfix/smtpd[1]: no 192.0.2.1\n\t= auth_failure 192.0.2.1":      "postfix/smtpd logs are already handled",
 	} {
 		_, errs := ReadFormat("x", text)
 		var got []string

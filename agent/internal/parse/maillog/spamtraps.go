@@ -42,7 +42,7 @@ type Traps struct {
 	domainLenBitmap uint64
 }
 
-var errInvalidTrap = errors.New("not a trap recipient")
+var errInvalidTrap = errors.New("invalid spamtrap")
 
 // Add adds a spamtrap, given in the config syntax.
 func (t *Traps) Add(s string) error {
@@ -53,15 +53,15 @@ func (t *Traps) Add(s string) error {
 	domain = strings.TrimSuffix(domain, ".")
 	switch {
 	case len(t.set) >= MaxTraps:
-		return fmt.Errorf("more than %d traps", MaxTraps)
+		return fmt.Errorf("too many spamtraps (the limit is %d)", MaxTraps)
 	case len(s) > maxRecipientLen || strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r == 0x7f || strings.ContainsRune("<>,;\"()[]\\", r) }):
 		return fmt.Errorf("%.80q: %w", s, errInvalidTrap)
 	case !strings.Contains(domain, ".") || strings.HasPrefix(domain, ".") || strings.Contains(domain, "..") || strings.Contains(domain, "*"):
-		return fmt.Errorf("%.80q: %w: %.80q is no domain", s, errInvalidTrap, domain)
+		return fmt.Errorf("%.80q: %w: %.80q is not a valid domain", s, errInvalidTrap, domain)
 	}
 	name, many := strings.CutSuffix(local, "-*")
 	if strings.Contains(name, "*") || many && name == "" {
-		return fmt.Errorf("%.80q: %w: a * stands only behind the - of a local part", s, errInvalidTrap)
+		return fmt.Errorf("%.80q: %w: * is allowed only as -* at the end of the local part", s, errInvalidTrap)
 	}
 	if t.set == nil {
 		t.set = map[string]struct{}{}

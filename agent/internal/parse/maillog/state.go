@@ -46,7 +46,7 @@ const (
 // Saving all of them on a busy server would write megabytes every second.
 const maxSavedTransitSeconds = 60
 
-var errInvalidState = errors.New("not a table of pending queue ids")
+var errInvalidState = errors.New("invalid table of pending queue IDs")
 
 // pendingTables returns the tables of unfinished messages and sessions that are saved across restarts. Their indexes
 // are part of the state format, so the order must never change.
@@ -105,7 +105,7 @@ func (p *Parser) RestoreState(b []byte) error {
 		return errInvalidState
 	}
 	if binary.LittleEndian.Uint64(b[4:]) != p.seedCheck() {
-		return fmt.Errorf("%w of this host: the seed is another", errInvalidState)
+		return fmt.Errorf("%w: written with a different hash seed", errInvalidState)
 	}
 	n := uint64(binary.LittleEndian.Uint32(b[12:]))
 	b = b[stateHeaderSize:]
@@ -115,14 +115,14 @@ func (p *Parser) RestoreState(b []byte) error {
 	}
 	more, ok := readState(b[size:])
 	if !ok {
-		return fmt.Errorf("%w: damaged behind its entries", errInvalidState)
+		return fmt.Errorf("%w: corrupt data after the entries", errInvalidState)
 	}
 	b = b[:size]
 	var sizes [len(tables)]int
 	for e := b; len(e) > 0; e = e[stateEntrySize:] {
 		a, table := netip.AddrFrom16([16]byte(e[8:24])).Unmap(), e[32]&^entryFlagMask>>1
 		if binary.LittleEndian.Uint64(e) == 0 || a.IsUnspecified() || int(table) >= len(tables) || int64(binary.LittleEndian.Uint64(e[24:])) < 0 {
-			return fmt.Errorf("%w: impossible entry", errInvalidState)
+			return fmt.Errorf("%w: malformed entry", errInvalidState)
 		}
 		sizes[table]++
 	}
