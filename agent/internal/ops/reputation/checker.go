@@ -100,6 +100,8 @@ type Options struct {
 type Checker struct {
 	opts          Options
 	checkInterval time.Duration // time between checks of one address
+	// jitter varies the time between two checks. Tests that assert dates replace it.
+	jitter func(time.Duration) time.Duration
 
 	mu               sync.Mutex // guards the fields below
 	addresses        []*OwnAddress
@@ -124,7 +126,7 @@ func NewChecker(o Options) (*Checker, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &Checker{opts: o, checkInterval: checkInterval(len(list), o.DailyLimit), byAddress: map[netip.Addr]*OwnAddress{}}
+	w := &Checker{opts: o, checkInterval: checkInterval(len(list), o.DailyLimit), jitter: randomJitter, byAddress: map[netip.Addr]*OwnAddress{}}
 	w.load(list, o.Now())
 	return w, nil
 }
@@ -137,6 +139,9 @@ func checkInterval(addresses, dailyLimit int) time.Duration {
 	}
 	return max(minCheckInterval, time.Duration(addresses)*24*time.Hour/time.Duration(dailyLimit))
 }
+
+// randomJitter returns d, changed at random by up to 5% in either direction.
+func randomJitter(d time.Duration) time.Duration { return d - d/20 + rand.N(d/10) }
 
 // pruneEventsLocked drops events that are over a year old or, because of a wrong clock, over a year in the future. It
 // also enforces maxEvents.
@@ -214,7 +219,7 @@ func (c *Checker) applyResults(own *OwnAddress, answers []dnslist.Answer) (event
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.opts.Now()
-	own.LastQuery, own.NextQuery = now, now.Add(c.checkInterval-c.checkInterval/20+time.Duration(rand.Int64N(int64(c.checkInterval/10))))
+	own.LastQuery, own.NextQuery = now, now.Add(c.jitter(c.checkInterval))
 	c.queriedSinceSave = true
 	// Rebuilding the slice drops DNSBLs that were removed from the config.
 	lists := make([]ListStatus, 0, len(answers))

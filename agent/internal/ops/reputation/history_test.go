@@ -74,7 +74,8 @@ func (z *fakeZones) Fresh(ctx context.Context, name string, qtype uint16) (resol
 
 func (z *fakeZones) FCrDNS(context.Context, netip.Addr) resolve.Names { return resolve.Names{} }
 
-// checkerFixture is a restartable Checker that queries fake DNSBLs.
+// checkerFixture is a restartable Checker that queries fake DNSBLs. It has no jitter: the first check is 200 ms after
+// the start, and the others follow exactly every hour. The DNSBL health checks run every 15 minutes from the start.
 type checkerFixture struct {
 	*Checker
 	zones *fakeZones
@@ -102,6 +103,7 @@ func (w *checkerFixture) start(t *testing.T) {
 	if w.Checker, err = NewChecker(w.o); err != nil {
 		t.Fatal(err)
 	}
+	w.jitter = func(d time.Duration) time.Duration { return d }
 	ctx, cancel := context.WithCancel(t.Context())
 	var all sync.WaitGroup
 	all.Go(func() { _ = engine.Run(ctx) })
@@ -137,7 +139,9 @@ func TestHistoryKeepsRealListingsAndIgnoresBrokenDNSBLs(t *testing.T) {
 			}
 		}
 		want(SuitabilityUnknown, "nothing is known of 198.51.100.25 yet: no list has answered about it", 0)
-		sleepDays(1)
+		// The zones change at 23:37 and 11:37, which is neither the time of a check nor within the minute after a health
+		// check. TestListingRightAfterHealthCheckIsNotRecorded covers that minute.
+		time.Sleep(23*time.Hour + 37*time.Minute)
 		want(Suitable, "198.51.100.25 can be given out: on no list, but watched only since 2000-01-01", 0)
 
 		// Each of these broken DNSBLs returns the same wrong result for every address.
@@ -185,6 +189,42 @@ func TestHistoryKeepsRealListingsAndIgnoresBrokenDNSBLs(t *testing.T) {
 		want(Suitable, "198.51.100.25 can be given out: clean since 2000-01-08, but not watched for 8 days of that; listed by psbl.surriel.com for 2 days in 2000", 1)
 		w.stop()
 	})
+}
+
+// A DNSBL is trusted for a minute after a health check. If it starts to list every address in that minute, the false
+// listing is reported at first, but expires and leaves no trace in the history.
+func TestListingRightAfterHealthCheckIsNotRecorded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const zen = "zen.spamhaus.org"
+		own := netip.MustParseAddr("198.51.100.25")
+		z := &fakeZones{lists: map[string]func(string) string{zen: conformingZone("127.0.0.2"), "psbl.surriel.com": conformingZone("127.0.0.2")}, queries: map[string]int{}}
+		w := newCheckerFixture(z, "198.51.100.25/32")
+		w.start(t)
+		defer w.stop()
+		sleepDays(1) // the health check at midnight has passed, and the next check is 200 ms away
+		z.set(zen, wildcardZone("127.0.0.2"))
+		time.Sleep(time.Second)
+		if p := w.History(own)[0]; p.Suitability != Unsuitable || len(p.Listings) != 0 {
+			t.Errorf("after the check: %+v", p)
+		}
+		sleepDays(0.5)
+		if p := w.History(own)[0]; p.Suitability != SuitabilityUnknown || !strings.Contains(p.Summary, zen+" since 2000-01-02") || len(p.Listings) != 0 {
+			t.Errorf("12 hours later: %+v", p)
+		}
+	})
+}
+
+func TestJitterVariesIntervalByUpToFivePercent(t *testing.T) {
+	seen := map[time.Duration]bool{}
+	for range 1000 {
+		d := randomJitter(time.Hour)
+		if seen[d] = true; d < 57*time.Minute || d > 63*time.Minute {
+			t.Fatalf("an hour became %s", d)
+		}
+	}
+	if len(seen) == 1 {
+		t.Error("the interval never varies")
+	}
 }
 
 // The DNSBL passes its health check and then breaks just as our address is queried.
