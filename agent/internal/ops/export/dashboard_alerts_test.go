@@ -63,23 +63,32 @@ func scrapeSeries(t *testing.T, minutes int, host string, s control.Status) []la
 	return list
 }
 
-// loadAlertRules returns the expressions of the shipped alert rules, keyed by alert name.
-func loadAlertRules(t *testing.T) map[string]string {
+type alertRule struct {
+	Alert, Expr, For string
+	Labels           struct{ Severity string }
+}
+
+// readAlertRules returns the shipped alert rules.
+func readAlertRules(t *testing.T) []alertRule {
 	t.Helper()
 	text, err := os.ReadFile(alertsFile)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var file struct {
-		Groups []struct {
-			Rules []struct{ Alert, Expr string }
-		}
+		Groups []struct{ Rules []alertRule }
 	}
 	if err := yaml.Unmarshal(text, &file); err != nil {
 		t.Fatal(err)
 	}
+	return file.Groups[0].Rules
+}
+
+// loadAlertRules returns the expressions of the shipped alert rules, keyed by alert name.
+func loadAlertRules(t *testing.T) map[string]string {
+	t.Helper()
 	all := map[string]string{}
-	for _, r := range file.Groups[0].Rules {
+	for _, r := range readAlertRules(t) {
 		all[r.Alert] = r.Expr
 	}
 	return all
@@ -155,6 +164,7 @@ func TestAlertRulesFireOnlyForAffectedHost(t *testing.T) {
 	}
 	quiet := fullStatus()
 	quiet.Warnings, quiet.Off, quiet.Notify, quiet.Own.Listed, quiet.Flood.Since = nil, nil, nil, 0, time.Time{}
+	quiet.Cluster = &control.ClusterStatus{States: map[string]int{"alive": 2, "left": 1, "failed": 0}}
 	const minutes = 100
 	test := lab.PromTest{Interval: "1m", Series: append(scrapeSeries(t, minutes, "quiet", quiet), scrapeSeries(t, 60, "MxshieldGone", quiet)...)}
 	fires := []string{"MxshieldGone"}
@@ -165,12 +175,16 @@ func TestAlertRulesFireOnlyForAffectedHost(t *testing.T) {
 		"MxshieldOwnAddressListed": func(s *control.Status) { s.Own = &control.OwnCount{Listed: 1} },
 		"MxshieldMessagesLost":     func(s *control.Status) { s.Notify = []control.NotifyChannel{{Way: "mail", Failed: 1}} },
 		"MxshieldFloodLasts":       func(s *control.Status) { s.Flood = &control.Flood{Since: s.Started} },
+		"MxshieldReplicationStuck": func(s *control.Status) { s.Cluster = &control.ClusterStatus{Lag: 4} },
+		"MxshieldPeerUnreachable":  func(s *control.Status) { s.Cluster = &control.ClusterStatus{States: map[string]int{"failed": 1}} },
 	} {
 		s := quiet
 		spoil(&s)
 		test.Series = append(test.Series, scrapeSeries(t, minutes, name, s)...)
 		fires = append(fires, name)
 	}
+	// Entries that arrive after a few minutes raise no alert.
+	test.Series = append(test.Series, lab.PromSeries{Series: `mxshield_cluster_lag_entries{instance="catching up"}`, Values: "3x85 0 3x13"})
 	query := lab.PromQuery{Expr: `count by (alertname, instance) (ALERTS{alertstate="firing"})`, At: fmt.Sprintf("%dm", minutes)}
 	for _, name := range fires {
 		query.Samples = append(query.Samples, lab.PromSample{Labels: fmt.Sprintf("{alertname=%q, instance=%q}", name, name), Value: 1})
