@@ -59,7 +59,7 @@ func (d *AbuseIPDB) Check(ctx context.Context, a netip.Addr) (s Score, err error
 }
 
 // ErrDuplicateReport means that this account has already reported the address to AbuseIPDB in the last 15 minutes.
-var ErrDuplicateReport = errors.New("the address was reported in the last 15 minutes")
+var ErrDuplicateReport = errors.New("the IP address was already reported in the last 15 minutes")
 
 // A permanentError is a failure that a retry would not fix.
 type permanentError struct{ error }
@@ -108,13 +108,13 @@ func (d *AbuseIPDB) do(ctx context.Context, r *http.Request, v any) error {
 	case err != nil:
 		return err
 	case resp.Status == http.StatusUnauthorized || resp.Status == http.StatusForbidden:
-		return hint.New("abuseipdb.key_file in the config names the file with the key; https://www.abuseipdb.com/account/api has it", "AbuseIPDB refuses the key")
+		return hint.New("check the file set in abuseipdb.key_file; your API keys are at https://www.abuseipdb.com/account/api", "AbuseIPDB rejected the API key")
 	case resp.Status == http.StatusUnprocessableEntity:
-		return permanentError{errors.New("AbuseIPDB does not take the report")}
+		return permanentError{errors.New("AbuseIPDB rejected the report")}
 	case resp.Status != http.StatusOK:
-		return fmt.Errorf("AbuseIPDB answers %s", resp.StatusText())
+		return fmt.Errorf("AbuseIPDB returned %s", resp.StatusText())
 	case decodeErr != nil || len(body.Data) == 0 || json.Unmarshal(body.Data, v) != nil:
-		return errors.New("AbuseIPDB answers something that is not to be understood")
+		return errors.New("invalid response from AbuseIPDB")
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ func (r *Reporter) openAbuseIPDB() {
 	}
 	key, err := privsep.ReadKeyFile(c.KeyFile)
 	if err != nil {
-		r.opts.Warnings.Warn("abuseipdb", "AbuseIPDB is neither asked nor told", err)
+		r.opts.Warnings.Warn("abuseipdb", "AbuseIPDB lookups and reports are disabled", err)
 		return
 	}
 	r.abuseIPDB = NewAbuseIPDB(AbuseIPDBURL, key, control.AgentName())
@@ -87,7 +87,7 @@ func (r *Reporter) Status(to *control.Status, warnings map[string]string) {
 	s := r.Outbox.Status(time.Now())
 	to.AbuseIPDB = &control.AbuseIPDBStatus{Sent: s.Sent, Waiting: s.Waiting, Problem: s.Problem, Next: s.NextAttempt}
 	if s.Problem != "" && !s.RateLimited {
-		warnings["abuseipdb reports"] = fmt.Sprintf("%s for AbuseIPDB until %s: %s", hint.Count(s.Waiting, "report waits", "reports wait"), control.LocalTime(s.NextAttempt), s.Problem)
+		warnings["abuseipdb reports"] = fmt.Sprintf("cannot send reports to AbuseIPDB (%s queued, next attempt at %s): %s", hint.Count(s.Waiting, "report", "reports"), control.LocalTime(s.NextAttempt), s.Problem)
 	}
 }
 

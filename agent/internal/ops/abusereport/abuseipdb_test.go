@@ -74,11 +74,11 @@ func TestAbuseIPDBCheckParsesScoreAndErrors(t *testing.T) {
 		t.Errorf("%v %+v", err, s)
 	}
 	for want, f := range map[string]http.HandlerFunc{
-		"refuses the key":         respond(401, `{"errors":[{"detail":"Authentication failed with `+testKey+`","status":401}]}`),
-		"answers 500":             respond(500, testKey),
-		"not to be understood":    respond(200, "<html>"+testKey),
-		"longer than":             respond(200, strings.Repeat("x", 1<<17)),
-		"AbuseIPDB answers 302 F": respond(302, "", "Location", "/?key="+testKey),
+		"rejected the API key":     respond(401, `{"errors":[{"detail":"Authentication failed with `+testKey+`","status":401}]}`),
+		"returned 500":             respond(500, testKey),
+		"invalid response":         respond(200, "<html>"+testKey),
+		"longer than":              respond(200, strings.Repeat("x", 1<<17)),
+		"AbuseIPDB returned 302 F": respond(302, "", "Location", "/?key="+testKey),
 	} {
 		d.handler = f
 		if _, err := c.Check(t.Context(), a); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(hint.Text(err), testKey) {
@@ -108,7 +108,7 @@ func offender(i int, now time.Time) *Evidence {
 func TestIPReportUsesOnlyFirstHandEvidence(t *testing.T) {
 	now := time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC)
 	n := NewIPReport(offender(1, now), now)
-	if n == nil || n.Categories != "18,11" || n.Comment != "Mail server: 6 failed logins, 2 messages to mailboxes that take no mail, 2026-12-23 11:59:00 UTC to 2026-12-23 12:00:00 UTC" {
+	if n == nil || n.Categories != "18,11" || n.Comment != "Mail server: 6 failed logins, 2 delivery attempts to unknown recipients, 2026-12-23 11:59:00 UTC to 2026-12-23 12:00:00 UTC" {
 		t.Errorf("%+v", n)
 	}
 	few := &Evidence{Source: n.Source, Last: now, Counts: map[maillog.Kind]uint32{maillog.AuthFailure: 4, maillog.DNSBLReject: 100}}
@@ -200,9 +200,9 @@ func TestOutboxSendsOneReportPerAddressPerDay(t *testing.T) {
 // the API key.
 func TestOutboxBacksOffOnServiceErrors(t *testing.T) {
 	for want, f := range map[string]http.HandlerFunc{
-		"refuses the key":      respond(401, testKey),
-		"answers 502":          respond(502, testKey),
-		"not to be understood": respond(200, testKey),
+		"rejected the API key": respond(401, testKey),
+		"returned 502":         respond(502, testKey),
+		"invalid response":     respond(200, testKey),
 		"longer than":          respond(200, strings.Repeat("x", 1<<17)),
 	} {
 		d, c := newFakeAbuseIPDB(t)

@@ -127,7 +127,7 @@ func TestOneReportPerNetworkAndDay(t *testing.T) {
 	if err != nil || r.To != "desk@example.net" || r.From != "abuse@example.com" || r.Earlier != "" || len(o.mails) > 0 {
 		t.Fatalf("%v %+v", err, r)
 	}
-	for _, want := range []string{"198.18.0.1", "Port:    4711", "messages to mailboxes that take no mail", "198.18.0.99: ", "User unknown in local recipient table", "UTC"} {
+	for _, want := range []string{"198.18.0.1", "Port:    4711", "delivery attempts to unknown recipients", "198.18.0.99: ", "User unknown in local recipient table", "UTC"} {
 		if !strings.Contains(strings.Join(r.Lines, "\n"), want) {
 			t.Errorf("%q is not in the mail:\n%q", want, r.Lines)
 		}
@@ -149,7 +149,7 @@ func TestOneReportPerNetworkAndDay(t *testing.T) {
 	if strings.Contains(strings.ToLower(o.mails[0]), "secret") || !strings.Contains(o.mails[0], "\r\nTo: <desk@example.net>\r\n") {
 		t.Errorf("%s", o.mails[0])
 	}
-	if _, err := agent.Server.SendReport(t.Context(), "root", r.Draft); !isConflict(err, "got a mail at") {
+	if _, err := agent.Server.SendReport(t.Context(), "root", r.Draft); !isConflict(err, "was already sent at") {
 		t.Errorf("the draft was sent twice: %v", err)
 	}
 	agent.Commit(t)
@@ -157,10 +157,10 @@ func TestOneReportPerNetworkAndDay(t *testing.T) {
 	next := agent.Restart(t)
 	guessUntilBlocked(t, next, "198.18.0.2")
 	r, err = next.Server.WriteReport(t.Context(), netip.MustParseAddr("198.18.0.2"), "")
-	if err != nil || !strings.Contains(r.Earlier, "198.18.0.0/24 got a mail") {
+	if err != nil || !strings.Contains(r.Earlier, "198.18.0.0/24 was already sent") {
 		t.Errorf("%v %+v", err, r)
 	}
-	if _, err := next.Server.SendReport(t.Context(), "root", r.Draft); !isConflict(err, "got a mail at") {
+	if _, err := next.Server.SendReport(t.Context(), "root", r.Draft); !isConflict(err, "was already sent at") {
 		t.Errorf("a second address of the network is reported: %v", err)
 	}
 	if r, err := next.Server.WriteReport(t.Context(), netip.MustParseAddr("198.18.0.1"), ""); err != nil || !strings.Contains(strings.Join(r.Lines, "\n"), "User unknown") {
@@ -195,7 +195,7 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	if _, err := agent.Server.Block("root", netip.MustParsePrefix("198.18.0.4/32"), time.Hour, false, "secret reason"); err != nil {
 		t.Fatal(err)
 	}
-	try("198.18.0.4", "too little evidence of our own")
+	try("198.18.0.4", "not enough local evidence")
 
 	// Events before an unblock are not evidence for a later block, and neither is one mistyped address.
 	guessUntilBlocked(t, agent, "198.18.0.8")
@@ -206,11 +206,11 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	if _, err := agent.Server.Block("root", netip.MustParsePrefix("198.18.0.8/32"), time.Hour, false, ""); err != nil {
 		t.Fatal(err)
 	}
-	try("198.18.0.8", "too little evidence of our own")
+	try("198.18.0.8", "not enough local evidence")
 
 	guessUntilBlocked(t, agent, "198.18.5.1")
-	try("198.18.5.1", "one of your own addresses")
-	try("10.1.2.3", "no address of the Internet")
+	try("198.18.5.1", "one of your own IP addresses")
+	try("10.1.2.3", "not a public IP address")
 
 	guessUntilBlocked(t, agent, "198.18.0.5")
 	agent.KnownSenders.ImportLegacy(netip.MustParseAddr("198.18.0.5"), now, 10, now)
@@ -228,9 +228,9 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	if _, err := agent.Table.Merge(res.Entry, now); err != nil {
 		t.Fatal(err)
 	}
-	try("198.18.0.6", "was blocked by mx0 first")
+	try("198.18.0.6", "was first blocked by node mx0")
 	guessUntilBlocked(t, agent, "198.18.0.7")
-	try("198.18.0.7", "mx0 writes to the network 198.18.0.0/24")
+	try("198.18.0.7", "node mx0 is responsible for reports about 198.18.0.0/24")
 	guessUntilBlocked(t, agent, "198.18.1.7")
 	if _, err := agent.Server.WriteReport(t.Context(), netip.MustParseAddr("198.18.1.7"), "desk@example.net"); err != nil {
 		t.Errorf("a network that no other node reports was rejected: %v", err)
@@ -238,7 +238,7 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 
 	agent.Commit(t)
 	agent = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.Report.From = "" }))
-	try("198.18.0.7", "nobody would read the answer")
+	try("198.18.0.7", "no sender address is configured")
 }
 
 // An attacker is reported once, with this host's evidence. A lookup shows the reports of others. No output contains the

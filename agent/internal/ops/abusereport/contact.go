@@ -84,9 +84,9 @@ func NewContactFinder(txt TXTLookup, agent, registries string, saved []byte) (*C
 	return c, nil
 }
 
-const manualContactHint = "`--to ADDRESS` sends it to one that you have found"
+const manualContactHint = "find the abuse contact yourself and pass its email address with `--to`"
 
-var errNoContact = hint.New(manualContactHint, "nobody is named as the abuse contact of this network")
+var errNoContact = hint.New(manualContactHint, "no abuse contact is published for this network")
 
 // Find returns the abuse contact for an IP address.
 func (c *ContactFinder) Find(ctx context.Context, a netip.Addr, now time.Time) (Contact, error) {
@@ -200,7 +200,7 @@ func (c *ContactFinder) Save() ([]byte, bool) {
 // cached.
 func (c *ContactFinder) queryRegistry(ctx context.Context, a netip.Addr, now time.Time) (p netip.Prefix, k cachedContact, err error) {
 	if left := c.transport.retryAt.Sub(now); left > 0 && left <= maxRateLimitWait {
-		return p, k, hint.New(manualContactHint, "the registry wants to be asked again after %s", formatUTC(c.transport.retryAt))
+		return p, k, hint.New(manualContactHint, "the registry's rate limit is reached; retry after %s", formatUTC(c.transport.retryAt))
 	}
 	c.transport.lastErr = nil
 	r, err := c.rdap.Do((&rdap.Request{Type: rdap.IPRequest, Query: a.String()}).WithContext(ctx))
@@ -216,11 +216,11 @@ func (c *ContactFinder) queryRegistry(ctx context.Context, a netip.Addr, now tim
 		if c.transport.lastErr != nil { // the transport's error is more specific and contains no URL
 			err = c.transport.lastErr
 		}
-		return p, k, hint.New(manualContactHint, "the abuse contact cannot be looked up: %w", err)
+		return p, k, hint.New(manualContactHint, "cannot look up the abuse contact: %w", err)
 	}
 	network, ok := r.Object.(*rdap.IPNetwork)
 	if !ok {
-		return p, k, hint.New(manualContactHint, "the registry's answer is about no network")
+		return p, k, hint.New(manualContactHint, "the registry's RDAP response does not describe a network")
 	}
 	k = cachedContact{Address: findAbuseAddress(network.Entities, 0), ExpiresAt: now.Add(contactTTL)}
 	if k.Address == "" {
@@ -315,7 +315,7 @@ func (w *rdapTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	if a.Status >= 300 && a.Status != http.StatusNotFound {
-		w.lastErr = errors.New("the registry answers " + a.StatusText())
+		w.lastErr = errors.New("the registry returned " + a.StatusText())
 	}
 	return &http.Response{
 		Status: a.StatusText(), StatusCode: a.Status, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Request: r,

@@ -155,18 +155,18 @@ func TestFindContactReportsRegistryErrors(t *testing.T) {
 		handler http.HandlerFunc
 		want    string
 	}{
-		"injection": {networkResponse("198.18.0.0", "198.18.0.255", "a@b.example\r\nBcc: c@d.example"), "nobody is named"},
-		"no desk":   {networkResponse("198.18.0.0", "198.18.0.255", ""), "nobody is named"},
-		"not there": {statusResponse(404), "nobody is named"},
-		"limit":     {statusResponse(429, "Retry-After", "3600"), "wants to be asked again after"},
-		"broken":    {statusResponse(500), "the registry answers 500 Internal Server Error"},
+		"injection":  {networkResponse("198.18.0.0", "198.18.0.255", "a@b.example\r\nBcc: c@d.example"), "no abuse contact is published"},
+		"no contact": {networkResponse("198.18.0.0", "198.18.0.255", ""), "no abuse contact is published"},
+		"not found":  {statusResponse(404), "no abuse contact is published"},
+		"limit":      {statusResponse(429, "Retry-After", "3600"), "wants to be asked again after"},
+		"broken":     {statusResponse(500), "the registry returned 500 Internal Server Error"},
 		"malformed": {func(w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprint(w, `{"objectClassName":"ip network","entities":[[[`)
-		}, "cannot be looked up"},
-		"a page": {func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `<html>Log in</html>`) }, "cannot be looked up"},
+		}, "cannot look up the abuse contact"},
+		"HTML page": {func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `<html>Log in</html>`) }, "cannot look up the abuse contact"},
 		"other": {func(w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprint(w, `{"objectClassName":"domain","ldhName":"x"}`)
-		}, "is about no network"},
+		}, "does not describe a network"},
 		"huge": {func(w http.ResponseWriter, _ *http.Request) {
 			for range 3000 {
 				fmt.Fprint(w, strings.Repeat(" ", 1000))
@@ -190,7 +190,7 @@ func TestFindContactReportsRegistryErrors(t *testing.T) {
 			t.Error(got)
 		}
 	})
-	t.Run("limit holds", func(t *testing.T) {
+	t.Run("rate limit is remembered", func(t *testing.T) {
 		r, find := newFakeRegistry(t, noTXTRecords)
 		r.handler = statusResponse(429, "Retry-After", "3600")
 		for _, a := range []string{"198.18.0.7", "198.18.1.7", "198.18.2.7"} {

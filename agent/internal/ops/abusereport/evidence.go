@@ -41,10 +41,10 @@ var offenceTypes = []struct {
 	category         string // AbuseIPDB category (https://www.abuseipdb.com/categories)
 }{
 	{[]maillog.Kind{maillog.AuthFailure}, "failed login", "failed logins", categoryBruteForce},
-	{[]maillog.Kind{maillog.UnknownRecipient, maillog.Trap}, "message to a mailbox that takes no mail", "messages to mailboxes that take no mail", categoryEmailSpam},
-	{[]maillog.Kind{maillog.SpamReject}, "message refused as spam", "messages refused as spam", categoryEmailSpam},
-	{[]maillog.Kind{maillog.RelayDenied}, "attempt to send mail to others through our server", "attempts to send mail to others through our server", categoryEmailSpam},
-	{[]maillog.Kind{maillog.Pregreet, maillog.ProtocolError, maillog.TooManyErrors}, "violation of the SMTP protocol", "violations of the SMTP protocol", categoryEmailSpam},
+	{[]maillog.Kind{maillog.UnknownRecipient, maillog.Trap}, "delivery attempt to an unknown recipient", "delivery attempts to unknown recipients", categoryEmailSpam},
+	{[]maillog.Kind{maillog.SpamReject}, "message rejected as spam", "messages rejected as spam", categoryEmailSpam},
+	{[]maillog.Kind{maillog.RelayDenied}, "unauthorized relay attempt", "unauthorized relay attempts", categoryEmailSpam},
+	{[]maillog.Kind{maillog.Pregreet, maillog.ProtocolError, maillog.TooManyErrors}, "SMTP protocol violation", "SMTP protocol violations", categoryEmailSpam},
 }
 
 const (

@@ -37,10 +37,10 @@ type Message struct {
 func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now time.Time) (*Message, error) {
 	offences := e.offences()
 	if len(offences) == 0 {
-		return nil, errors.New("there is no evidence")
+		return nil, errors.New("no evidence to report")
 	}
 	if !IsMailAddress(to) || !IsMailAddress(from.Address) {
-		return nil, errors.New("a mail address is none")
+		return nil, errors.New("invalid sender or recipient email address")
 	}
 	m := &Message{From: from, To: to, Time: now, XARF: encodeXARF(e, from)}
 	m.Subject = fmt.Sprintf("Abuse report: %s, %d %s", e.Source, offences[0].count, offences[0].description)
@@ -48,8 +48,8 @@ func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now 
 	writeLine := func(format string, a ...any) { fmt.Fprintf(&b, format+"\n", a...) }
 	writeLine("Hello,")
 	writeLine("")
-	writeLine("%s attacks our mail server. You are the abuse contact of", e.Source)
-	writeLine("its network: please stop the attacks.")
+	writeLine("%s is attacking our mail server. You are listed as the abuse", e.Source)
+	writeLine("contact for its network. Please investigate and stop the attack.")
 	writeLine("")
 	writeLine("Source:  %s", e.Source)
 	if x := e.lastLineWithPort(); x != nil {
@@ -57,15 +57,15 @@ func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now 
 	}
 	writeLine("Time:    %s", e.timeRange())
 	for i, d := range offences {
-		writeLine("%-8s %d %s", [2]string{"What:", ""}[min(i, 1)], d.count, d.description)
+		writeLine("%-8s %d %s", [2]string{"Events:", ""}[min(i, 1)], d.count, d.description)
 	}
 	if e.Source.Is6() {
 		writeLine("")
-		writeLine("The numbers are those of its whole /64.")
+		writeLine("These counts cover the whole /64 network.")
 	}
 	if len(e.Lines) > 0 {
 		writeLine("")
-		writeLine("Lines of our log, without names of people and hosts:")
+		writeLine("Log excerpts (user and host names removed):")
 		writeLine("")
 		for _, x := range e.Lines {
 			writeLine("%s %s", formatUTC(x.Time), x.Text)
@@ -73,14 +73,14 @@ func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now 
 	}
 	if len(others) > 0 {
 		writeLine("")
-		writeLine("Other attackers in %s:", Network(e.Source))
+		writeLine("Other attacking IP addresses in %s:", Network(e.Source))
 		writeLine("")
 		for _, o := range others {
 			writeLine("%s: %s", o.Source, o.describeOffences())
 		}
 	}
 	writeLine("")
-	writeLine("We saw all of this ourselves. A person reads your answer.")
+	writeLine("All evidence comes from our own logs. Replies are read by a person.")
 	writeLine("")
 	writeLine("-- ")
 	writeLine("%s", from.signatureText())
@@ -92,26 +92,10 @@ func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now 
 // header lines.
 func ComposeSpamReport(source netip.Addr, at time.Time, lines []string, from Sender, to string, now time.Time) (*Message, error) {
 	if !IsMailAddress(to) || !IsMailAddress(from.Address) {
-		return nil, errors.New("a mail address is none")
+		return nil, errors.New("invalid sender or recipient email address")
 	}
 	m := &Message{From: from, To: to, Time: now, Subject: fmt.Sprintf("Abuse report: %s sent spam", source)}
-	m.Text = fmt.Sprintf(`Hello,
-
-%s sent spam to one of our users. You are the abuse contact of
-its network: please stop it.
-
-Source:  %s
-Time:    %s
-
-From its header, without the name of who got it:
-
-%s
-
-Our mail server took it from there. A person reads your answer.
-
--- 
-%s
-`, source, source, formatUTC(at), strings.Join(lines, "\n"), from.signatureText())
+	m.Text = fmt.Sprintf("Hello,\n\n%s sent spam to one of our users. You are listed as the abuse\ncontact for its network. Please investigate and stop the spam.\n\nSource:  %s\nTime:    %s\n\nMessage headers (recipient details removed):\n\n%s\n\nOur mail server received the message directly from this IP address.\nReplies are read by a person.\n\n-- \n%s\n", source, source, formatUTC(at), strings.Join(lines, "\n"), from.signatureText())
 	return m, nil
 }
 

@@ -274,7 +274,7 @@ func (o *Outbox) Status(now time.Time) OutboxStatus {
 	switch pausedUntil := o.pausedUntilLocked(); {
 	case !now.Before(pausedUntil):
 	case pausedUntil.Equal(o.state.RateLimitedUntil):
-		s.Problem, s.NextAttempt, s.RateLimited = "the limit of the day is reached", pausedUntil, true
+		s.Problem, s.NextAttempt, s.RateLimited = "daily rate limit reached", pausedUntil, true
 	default:
 		s.Problem, s.NextAttempt = o.lastError, pausedUntil
 	}

@@ -107,22 +107,22 @@ func conflictError(hint, format string, args ...any) error {
 func (r *Reporter) checkReportable(a netip.Addr, spam bool, now time.Time) error {
 	p := netip.PrefixFrom(a, a.BitLen())
 	if slices.ContainsFunc(block.BuiltinNever(false), func(n block.Never) bool { return n.Prefix.Contains(a) }) {
-		return conflictError("nobody outside can stop it: look for the machine in your own networks", "%s is no address of the Internet", a)
+		return conflictError("look for the machine in your own network", "%s is not a public IP address", a)
 	}
 	if slices.ContainsFunc(r.opts.Config.DNS.OwnPrefixes, func(own netip.Prefix) bool { return own.Contains(a) }) {
-		return conflictError("talk to the customer who has it: a report would harm the name of your own network", "%s is one of your own addresses", a)
+		return conflictError("contact the customer who uses it; a report would harm the reputation of your own network", "%s is one of your own IP addresses", a)
 	}
 	if spam {
 		return nil
 	}
 	if x := r.opts.Table.Decide(p, now); !x.Drop {
-		return conflictError("`mxshieldctl why "+a.String()+"` says more", "%s is not blocked: only attackers are reported", a)
+		return conflictError("run `mxshieldctl why "+a.String()+"` for details", "%s is not blocked; only blocked clients can be reported", a)
 	}
 	if r.opts.IsKnownSender(a) {
-		return conflictError("write to its postmaster instead: it may be a mail server with one bad user", "%s is a known sender", a)
+		return conflictError("contact its postmaster instead; it may be a legitimate mail server with one abusive user", "%s is a known sender", a)
 	}
 	if first := FirstBlock(r.opts.Table.CoveringEntries(p), now); first.Origin != "" && first.Origin != r.opts.Node {
-		return conflictError("run it there: that host has the evidence", "%s was blocked by %.64s first, which reports it", a, first.Origin)
+		return conflictError("run the command on that node, which has the evidence", "%s was first blocked by node %.64s, which is responsible for reporting it", a, first.Origin)
 	}
 	return nil
 }
@@ -137,7 +137,7 @@ func (r *Reporter) checkResponsibleNode(a netip.Addr, now time.Time) error {
 		return nil
 	}
 	blocked := control.ShortPrefix(first.Prefix)
-	return conflictError("`mxshieldctl report "+first.Prefix.Addr().String()+"` there writes the mail", "%.64s writes to the network %s: it was the first to block somebody there, %s", first.Origin, Network(a), blocked)
+	return conflictError("run `mxshieldctl report "+first.Prefix.Addr().String()+"` on that node", "node %.64s is responsible for reports about %s, because it was the first to block a client there, %s", first.Origin, Network(a), blocked)
 }
 
 // FirstBlock returns the oldest active block that is based on log evidence. The node that created this block is
@@ -197,7 +197,7 @@ func (r *Reporter) DraftReport(ctx context.Context, a netip.Addr, to string, now
 	}
 	e := r.evidenceAgainst(a, now)
 	if !e.IsSufficient() {
-		return x, conflictError("reports have only what this host has seen itself, and nobody is reported for a mistyped address", "there is too little evidence of our own against %s", a)
+		return x, conflictError(fmt.Sprintf("wait for more evidence; a report requires %d events or a spamtrap hit in this host's own logs", minOffences), "not enough local evidence to report %s", a)
 	}
 	contact, err := r.resolveContact(ctx, a, to, now)
 	if err != nil {
@@ -214,7 +214,7 @@ func (r *Reporter) DraftReport(ctx context.Context, a netip.Addr, to string, now
 // checkSenderConfigured returns an error if the config has no sender address for reports.
 func (r *Reporter) checkSenderConfigured() error {
 	if r.From.Address == "" {
-		return conflictError("report: {from: abuse@example.org} in the config names a mailbox that a person reads, and a restart of the agent", "nobody would read the answer of the abuse desk")
+		return conflictError("set `report: {from: abuse@example.org}` in the config to a monitored mailbox, then restart the agent", "no sender address is configured for abuse reports")
 	}
 	return nil
 }
@@ -227,7 +227,7 @@ func (r *Reporter) resolveContact(ctx context.Context, a netip.Addr, to string, 
 		return r.contacts.Find(ctx, a, now)
 	}
 	if !IsMailAddress(to) {
-		return Contact{}, &control.Error{Status: http.StatusBadRequest, Text: fmt.Sprintf("%.100q is no mail address", to), Hint: "an address alone, such as abuse@example.net"}
+		return Contact{}, &control.Error{Status: http.StatusBadRequest, Text: fmt.Sprintf("invalid email address %.100q", to), Hint: "use a plain email address, such as abuse@example.net"}
 	}
 	return Contact{Address: to}, nil
 }
@@ -296,11 +296,11 @@ func toAPIReport(a netip.Addr, l *Message) control.AbuseReport {
 func mailLimitError(a netip.Addr, to string, f *MailUsage) error {
 	switch {
 	case !f.NetworkMail.Time.IsZero():
-		return conflictError("a network gets one mail in 24 hours", "the network %s got a mail at %s, about %s", Network(a), control.LocalTime(f.NetworkMail.Time), f.NetworkMail.Source)
+		return conflictError("try again later; the limit is one report per network in 24 hours", "a report for network %s was already sent at %s (about %s)", Network(a), control.LocalTime(f.NetworkMail.Time), f.NetworkMail.Source)
 	case f.ContactCount >= MaxMailsPerContact:
-		return conflictError("wait until tomorrow", "%s got %d mails in the last 24 hours, which is the limit", to, f.ContactCount)
+		return conflictError("try again tomorrow", "daily limit reached: %s was sent %d reports in the last 24 hours", to, f.ContactCount)
 	}
-	return conflictError("wait until tomorrow", "%d mails went out in the last 24 hours, which is the limit", f.TotalCount)
+	return conflictError("try again tomorrow", "daily limit reached: %d reports were sent in the last 24 hours", f.TotalCount)
 }
 
 // addDraft stores a mail until it is sent or expires, and returns the draft's name.
@@ -330,7 +330,7 @@ func (r *Reporter) findDraft(name string, now time.Time) (draft, bool) {
 func (r *Reporter) Send(ctx context.Context, operator, name string, now time.Time) (x control.AbuseReport, err error) {
 	d, ok := r.findDraft(name, now)
 	if !ok {
-		return x, conflictError("`mxshieldctl report ADDR --send` writes it anew", "the mail was written too long ago")
+		return x, conflictError("run `mxshieldctl report ADDR --send` again", "the draft report has expired")
 	}
 	// The source may have been unblocked after the preview.
 	if err := r.checkReportable(d.source, d.isSpamReport, now); err != nil {
@@ -341,11 +341,11 @@ func (r *Reporter) Send(ctx context.Context, operator, name string, now time.Tim
 	}
 	reply, err := notify.Deliver(ctx, r.opts.Config.MailServer(), d.message.From.Address, d.message.To, d.message.Encode())
 	if err != nil && ctx.Err() != nil { // the MTA may have accepted the mail
-		return x, conflictError("look into the mail server's log before you send it again", "the mail server did not say in time whether it took the mail")
+		return x, conflictError("check the mail server's log before you send the report again", "timed out waiting for the mail server; the report may or may not have been accepted")
 	}
 	if err != nil {
 		r.limiter.Release(d.source)
-		return x, &control.Error{Status: http.StatusBadGateway, Text: "the mail was not sent: " + err.Error(), Hint: "notify.smtp in the config names the mail server; it has to take mail from " + d.message.From.Address}
+		return x, &control.Error{Status: http.StatusBadGateway, Text: "cannot send the report: " + err.Error(), Hint: "check that the mail server set in notify.smtp accepts mail from " + d.message.From.Address}
 	}
 	r.opts.State.RecordManual(operator, "report", netip.PrefixFrom(d.source, d.source.BitLen()), "to "+d.message.To)
 	r.opts.State.ScheduleCommit()

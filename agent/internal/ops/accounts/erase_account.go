@@ -25,7 +25,7 @@ func (tr *Tracker) Forget(login string) (names []string) {
 }
 
 // redactedLogin replaces a login name in redacted text.
-const redactedLogin = "(forgotten)"
+const redactedLogin = "(redacted)"
 
 // RedactLogins replaces the given logins in text with a placeholder. It leaves a login that is part of a longer name
 // unchanged.

@@ -93,7 +93,7 @@ func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) (err e
 	read := func(name string, to any) (damaged bool) {
 		if v := saved(name); v != nil {
 			if e := json.Unmarshal(v, to); e != nil {
-				err, damaged = fmt.Errorf("what was stored of accounts cannot be read: %w", e), true
+				err, damaged = fmt.Errorf("cannot decode saved account data: %w", e), true
 			}
 		}
 		return damaged // the next Save replaces a damaged record, so it is reported only once

@@ -111,7 +111,7 @@ func (tr *Tracker) recordLogin(name string, s source, at uint32, result *Result)
 	if isNew && t != nil && t.attack.isActive(at) && (!isFirst || at > tr.firstLogin+learningPeriod) && !tr.isSharedNetwork(a, s, t.attack.StartedAt, at) {
 		tr.openCase(control.AccountCase{
 			Login: a.Name, Kind: control.CaseNewNetwork, Since: timeFromUnix(at),
-			Text: "somebody logged in from " + s.networkPrefix().String() + ", where nobody had logged in to this account, while its password was guessed",
+			Text: "successful login from a new network (" + s.networkPrefix().String() + ") during a brute-force attack",
 		}, result)
 	}
 	tr.aliases.observeLogin(&tr.accounts, a, s, at)
@@ -170,7 +170,7 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 
 // attackCaseText is the description of a brute-force incident that operators see. It omits the number of attacking
 // addresses, which would change every minute.
-const attackCaseText = "its password is guessed from many addresses"
+const attackCaseText = "distributed brute-force attack on its password"
 
 // addSourceToBlock adds s to result.SourcesToBlock, unless many accounts log in from that source.
 func (tr *Tracker) addSourceToBlock(s source, result *Result) {

@@ -66,7 +66,7 @@ func TestAlarmIsRaisedOnceAndExpires(t *testing.T) {
 	x.buildBaseline(t, "anna", 12)
 	at := testStart.AddDate(0, 0, 12)
 	a, ok := x.spam(at, "anna")
-	if !ok || a.Name != "anna" || len(a.QueueIDs) < 3 || !strings.Contains(a.Text, "in an hour, usually up to 5; 100% of them new here; ") || !strings.Contains(a.Text, "new networks") {
+	if !ok || a.Name != "anna" || len(a.QueueIDs) < 3 || !strings.Contains(a.Text, "in one hour, usually at most 5; 100% new recipients; ") || !strings.Contains(a.Text, "new networks") {
 		t.Fatalf("%v %+v", ok, a)
 	}
 	if _, ok := x.spam(at.Add(time.Minute), "anna"); ok || !x.detector.IsCompromised(at, "Anna") {

@@ -25,7 +25,7 @@ const (
 )
 
 var (
-	errCorruptState = errors.New("what was stored of the habits of senders cannot be read")
+	errCorruptState = errors.New("cannot decode the saved sending baselines of accounts")
 	byteOrder       = binary.LittleEndian
 )
 

@@ -157,24 +157,24 @@ func (x *suspect) describe(s *sender) string {
 	if x.predatesRestart {
 		return ""
 	}
-	list := []string{hint.Count(int(x.peakPerHour), "recipient", "recipients") + " in an hour"}
+	list := []string{hint.Count(int(x.peakPerHour), "recipient", "recipients") + " in one hour"}
 	switch {
 	case x.baselinePeak > 0:
-		list[0] += fmt.Sprintf(", usually up to %d", x.baselinePeak)
+		list[0] += fmt.Sprintf(", usually at most %d", x.baselinePeak)
 	default:
-		list[0] += " from a new sender"
+		list[0] += ", with no sending history"
 	}
 	if s.Points[sigNewRecipient] > 0 && x.recipientCount > 0 {
-		list = append(list, fmt.Sprintf("%d%% of them new here", 100*x.newRecipients/x.recipientCount))
+		list = append(list, fmt.Sprintf("%d%% new recipients", 100*x.newRecipients/x.recipientCount))
 	}
 	if x.failures > 0 && x.finalResultCount > 0 {
-		list = append(list, fmt.Sprintf("%d%% bounced or refused", 100*x.failures/x.finalResultCount))
+		list = append(list, fmt.Sprintf("%d%% bounced or rejected", 100*x.failures/x.finalResultCount))
 	}
 	if x.newNetworks > 0 {
 		list = append(list, "logins from "+hint.Count(x.newNetworks, "new network", "new networks"))
 	}
 	if x.sentAtUnusualHour {
-		list = append(list, "at an unusual hour")
+		list = append(list, "sent at an unusual hour")
 	}
 	return strings.Join(list, "; ")
 }

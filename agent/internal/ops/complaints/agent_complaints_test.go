@@ -92,7 +92,7 @@ func TestComplaintsBlockOnlyUnknownClients(t *testing.T) {
 			t.Fatalf("complaint %d about a known sender: %+v, %v", i+1, c, err)
 		}
 	}
-	if c, err := m.complain("User1@ours.example", spam); err == nil || !strings.Contains(err.Error(), "counts once") {
+	if c, err := m.complain("User1@ours.example", spam); err == nil || !strings.Contains(err.Error(), "already complained") {
 		t.Errorf("repeated complaint: %+v, %v", c, err)
 	}
 	if w := m.Why("198.18.0.1"); !w.Decision.Drop || w.Evidence == nil || !strings.HasPrefix(w.Evidence.Words, "20 complaints") {
@@ -122,7 +122,7 @@ func TestNeighbourOfKnownSendersIsNotBlocked(t *testing.T) {
 	m.await("the mail of the other hosts has been read", func(s *control.Status) bool { return s.Events["delivered"] == 22 })
 	newsletter := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
 	for i := range 200 {
-		if c, err := m.complain(fmt.Sprint(i), newsletter); err != nil || c.Blocked || !strings.Contains(c.Words, "5 hosts beside it") {
+		if c, err := m.complain(fmt.Sprint(i), newsletter); err != nil || c.Blocked || !strings.Contains(c.Words, "its network has 5 known senders") {
 			t.Fatalf("complaint %d: %+v, %v", i+1, c, err)
 		}
 	}
@@ -133,13 +133,13 @@ func TestNotSpamWithdrawsComplaint(t *testing.T) {
 	t.Parallel()
 	m := newTestHost(t)
 	spam := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
-	if c, err := m.complain("anna", spam, "not_spam"); err != nil || !strings.Contains(c.Words, "nothing changes") {
+	if c, err := m.complain("anna", spam, "not_spam"); err != nil || !strings.Contains(c.Words, "has no complaint about") {
 		t.Errorf("%+v, %v", c, err)
 	}
 	if _, err := m.complain("anna", spam); err != nil {
 		t.Fatal(err)
 	}
-	if c, err := m.complain("anna", spam, "not_spam"); err != nil || c.Reporters != 0 || !strings.Contains(c.Words, "taken back") {
+	if c, err := m.complain("anna", spam, "not_spam"); err != nil || c.Reporters != 0 || !strings.Contains(c.Words, "withdrawn") {
 		t.Errorf("%+v, %v", c, err)
 	}
 	if w := m.Why("198.18.0.1"); w.Known != nil && (w.Known.Score != 0 || w.Known.Counts["complaint"] != 0) {
@@ -157,7 +157,7 @@ func TestNotSpamWithdrawsPendingComplaint(t *testing.T) {
 		if _, err := m.complain(user, spam, "later"); err != nil {
 			t.Fatal(err)
 		}
-		if c, err := m.complain(user, spam, "not_spam"); err != nil || !strings.Contains(c.Words, "taken back") {
+		if c, err := m.complain(user, spam, "not_spam"); err != nil || !strings.Contains(c.Words, "withdrawn") {
 			t.Errorf("%+v, %v", c, err)
 		}
 	}
@@ -206,7 +206,7 @@ func TestFeedbackReportOpensCaseWithoutBlocking(t *testing.T) {
 	if err := m.admin.Get(t.Context(), "/v1/accounts", nil, &a); err != nil || len(a.Accounts) != 1 || a.Accounts[0].Login != "carl@ours.example" || a.Accounts[0].Cases[0].Kind != control.CaseComplaint {
 		t.Errorf("%+v, %v", a, err)
 	}
-	for want, text := range map[string]string{"only forwarded here": report("4Xk1ZW2222", "198.18.0.6"), "the log has no": report("4Xk1ZW3333", "198.18.0.6")} {
+	for want, text := range map[string]string{"only forwarded by this host": report("4Xk1ZW2222", "198.18.0.6"), "the mail log has no": report("4Xk1ZW3333", "198.18.0.6")} {
 		if c, err := m.complain("", text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %+v, %v", want, c, err)
 		}
@@ -260,11 +260,11 @@ func TestRejectedComplaintsAreCounted(t *testing.T) {
 	m := newTestHost(t)
 	mail := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
 	for want, text := range map[string]string{
-		"is no mail":                  "hello",
-		"the log has no accepted":     received("4Xk1ZW9999", "198.18.0.1"),
-		"message 4Xk1ZW2cJh from 198": strings.Replace(mail, "198.18.0.1", "198.18.0.2", 1),
-		"own users":                   strings.Replace(mail, "with ESMTP", "with ESMTPSA", 1),
-		"and the log begins at":       strings.Replace(received("4Xk1ZW9999", "198.18.0.1"), time.Now().Format(" 2006 "), time.Now().AddDate(-1, 0, 0).Format(" 2006 "), 1),
+		"not an email message":           "hello",
+		"the mail log has no accepted":   received("4Xk1ZW9999", "198.18.0.1"),
+		"message 4Xk1ZW2cJh from 198":    strings.Replace(mail, "198.18.0.1", "198.18.0.2", 1),
+		"own users":                      strings.Replace(mail, "with ESMTP", "with ESMTPSA", 1),
+		"the mail log only goes back to": strings.Replace(received("4Xk1ZW9999", "198.18.0.1"), time.Now().Format(" 2006 "), time.Now().AddDate(-1, 0, 0).Format(" 2006 "), 1),
 	} {
 		var apiErr *control.Error
 		if c, err := m.complain("anna", text); !errors.As(err, &apiErr) || !strings.Contains(apiErr.Text, want) {

@@ -62,11 +62,11 @@ func (c *Counter) Check(source netip.Prefix, reporter uint64, now time.Time) *Re
 func (c *Counter) checkLocked(source netip.Prefix, reporter uint64, now time.Time) *RejectError {
 	for _, e := range c.sources[source] {
 		if e.Reporter == reporter && isRecent(e.At, now) {
-			return rejectf(CauseDuplicate, "", "this reporter has complained about %s within a day; that counts once", source)
+			return rejectf(CauseDuplicate, "", "this user already complained about %s in the last 24 hours", source)
 		}
 	}
 	if c.recentActivity(reporter, now).sourceCount >= maxComplaintsPerDay {
-		return rejectf(CauseTooMany, "", "this reporter has complained about %d sources within a day; more do not count", maxComplaintsPerDay)
+		return rejectf(CauseTooMany, "", "this user has reached the limit of %d reported clients in 24 hours", maxComplaintsPerDay)
 	}
 	return nil
 }
@@ -241,7 +241,7 @@ func (c *Counter) Load(text []byte, now time.Time) error {
 	defer c.mu.Unlock()
 	sources := map[netip.Prefix][]complaintRecord{}
 	if err := json.Unmarshal(text, &sources); err != nil {
-		return fmt.Errorf("read the complaints: %w", err)
+		return fmt.Errorf("cannot decode saved complaints: %w", err)
 	}
 	c.sources = sources
 	for _, list := range sources {

@@ -93,12 +93,12 @@ func NewInbox(o InboxOptions) *Inbox {
 	now := time.Now()
 	if b := o.State.TakePersistedValue(complaintsKey); b != nil {
 		if err := o.Counter.Load(b, now); err != nil {
-			o.Log.Warn("what users complained about is forgotten", "error", err)
+			o.Log.Warn("cannot restore spam complaints from the state file; discarding them", "error", err)
 		}
 	}
 	if b := o.State.TakePersistedValue(userEstimatorKey); b != nil {
 		if err := o.UserEstimator.Load(b); err != nil {
-			o.Log.Warn("how many people read mail here is counted anew", "error", err)
+			o.Log.Warn("cannot restore the count of active users from the state file; starting a new count", "error", err)
 		}
 	}
 	o.WithScorer(func(score *score.Scorer) {
@@ -140,7 +140,7 @@ func (in *Inbox) submit(ctx context.Context, caller string, r control.Complaint)
 	if err := in.enqueue(a); err != nil {
 		return control.ComplaintResult{}, in.recordRejection(err)
 	}
-	const later = "the complaint is taken; it counts if the log knows the message"
+	const later = "complaint queued; it will be counted if the message is found in the mail log"
 	if r.Later {
 		return control.ComplaintResult{Words: later}, nil
 	}
@@ -148,7 +148,7 @@ func (in *Inbox) submit(ctx context.Context, caller string, r control.Complaint)
 	case <-a.done:
 		return a.response, a.err
 	case <-ctx.Done():
-		return control.ComplaintResult{Words: later + ", and that takes some time"}, nil
+		return control.ComplaintResult{Words: later + " (the search is still running)"}, nil
 	}
 }
 
@@ -161,7 +161,7 @@ func (in *Inbox) parseRequest(caller string, r control.Complaint) (*pendingCompl
 	a := &pendingComplaint{done: make(chan struct{}), reporter: in.reporterID(name)}
 	if r.Address.IsValid() {
 		if in.isInternal(r.Address) {
-			return nil, &RejectError{Cause: CauseLocalSender, Text: r.Address.String() + " is one of our own addresses", Hint: "`mxshieldctl accounts` shows accounts that may be hacked"}
+			return nil, &RejectError{Cause: CauseLocalSender, Text: r.Address.String() + " is one of your own IP addresses", Hint: "run `mxshieldctl accounts` to check for compromised accounts"}
 		}
 		a.Complaint = &Complaint{Client: r.Address}
 		a.query = logsearch.Message{Client: r.Address, From: time.Now().Add(-addressLookback)}
@@ -205,12 +205,12 @@ func (in *Inbox) withdraw(source netip.Prefix, reporter uint64, now time.Time) c
 	ok := in.withdrawPending(source, reporter)
 	sum, counted := in.opts.Counter.Withdraw(source, reporter, now)
 	if !ok && !counted {
-		return control.ComplaintResult{Source: source, Words: "there was no complaint of this reporter about " + control.ShortPrefix(source) + ", so nothing changes"}
+		return control.ComplaintResult{Source: source, Words: "this user has no complaint about " + control.ShortPrefix(source) + " to withdraw"}
 	}
 	in.opts.WithScorer(func(score *score.Scorer) {
 		score.SetComplaints(source.Addr(), sum.Reporters, in.scaledWeight(&sum, now), in.exemptionReason(source.Addr(), now) != "", now)
 	})
-	return control.ComplaintResult{Source: source, Reporters: sum.Reporters, Words: "the complaint about " + control.ShortPrefix(source) + " is taken back"}
+	return control.ComplaintResult{Source: source, Reporters: sum.Reporters, Words: "complaint about " + control.ShortPrefix(source) + " withdrawn"}
 }
 
 // withdrawPending retracts complaints that have not been verified yet. A user may move a message to Junk by mistake and
@@ -242,7 +242,7 @@ func (in *Inbox) enqueue(a *pendingComplaint) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if len(in.queue) >= maxPendingComplaints {
-		return &RejectError{Cause: CauseTooMany, Text: fmt.Sprintf("%d complaints wait already", maxPendingComplaints), Hint: "try again in some minutes"}
+		return &RejectError{Cause: CauseTooMany, Text: fmt.Sprintf("the queue is full (%d complaints)", maxPendingComplaints), Hint: "try again in a few minutes"}
 	}
 	in.queue = append(in.queue, a)
 	in.wakeup.Notify()
@@ -259,13 +259,13 @@ func (in *Inbox) recordRejection(err error) error {
 	in.stats.Refused[string(r.Cause)]++
 	in.mu.Unlock()
 	if in.opts.Warnings.ShouldLog("complaint "+string(r.Cause), time.Minute, time.Now()) {
-		in.opts.Log.Info("a complaint does not count", "cause", r.Cause, "why", hint.Text(r))
+		in.opts.Log.Info("complaint not counted", "cause", r.Cause, "why", hint.Text(r))
 	}
 	status := http.StatusConflict
 	if r.Cause == CauseNotMail {
 		status = http.StatusBadRequest
 	}
-	return &control.Error{Status: status, Text: "the complaint does not count: " + r.Text, Hint: r.Hint}
+	return &control.Error{Status: status, Text: "complaint not counted: " + r.Text, Hint: r.Hint}
 }
 
 // Run verifies queued complaints until ctx is done. It may be called again after a panic.
@@ -350,11 +350,11 @@ func (in *Inbox) verifyBatch(ctx context.Context, list []*pendingComplaint) {
 		case a.IsFeedbackReport:
 			a.response, err = in.handleFeedback(a, proof)
 		case proof.Outbound:
-			err = &RejectError{Cause: CauseLocalSender, Text: "one of your own users sent this mail", Hint: "`mxshieldctl accounts` shows accounts that may be hacked"}
+			err = &RejectError{Cause: CauseLocalSender, Text: "the message was sent by one of your own users", Hint: "run `mxshieldctl accounts` to check for compromised accounts"}
 		case a.WasResent(proof.Sender):
 			err = &RejectError{
-				Cause: CauseMailingList, Text: fmt.Sprintf("a mailing list or a program here sent the mail on; %s did not write to this user", a.Client),
-				Hint: "complain to who runs the list",
+				Cause: CauseMailingList, Text: fmt.Sprintf("the message was resent by a local mailing list or program; %s did not send it to this user", a.Client),
+				Hint: "contact the owner of the mailing list",
 			}
 		default:
 			a.response, err = in.countVerifiedComplaint(a)
@@ -368,35 +368,35 @@ func (in *Inbox) verifyBatch(ctx context.Context, list []*pendingComplaint) {
 }
 
 var errInternal = &control.Error{
-	Status: http.StatusInternalServerError, Text: "the complaint was not checked because of an internal error",
-	Hint: "try again; the agent's log has the details",
+	Status: http.StatusInternalServerError, Text: "cannot verify the complaint: internal error",
+	Hint: "try again, and see the agent's log for details",
 }
 
 // notFoundError explains why the log does not confirm a complaint.
 func notFoundError(a *pendingComplaint, found *logsearch.MessageResults) error {
 	what := "message " + strings.Join(a.QueueIDs, " or ")
 	if len(a.QueueIDs) == 0 {
-		what = "mail"
+		what = "message"
 	}
 	if a.MessageID != "" {
-		what += " with the Message-ID " + a.MessageID
+		what += " with Message-ID " + a.MessageID
 	}
 	if a.Client.IsValid() {
 		what += " from " + a.Client.String()
 	}
 	switch {
 	case found.SearchedSince.IsZero():
-		return &RejectError{Cause: CauseOlderThanLog, Text: "there is no log to look up " + what, Hint: "complaints need a mail log in files or in the journal"}
+		return &RejectError{Cause: CauseOlderThanLog, Text: "no mail log is available to search for the " + what, Hint: "configure a log file or the journal as a log input"}
 	case !a.LatestArrival.IsZero() && a.LatestArrival.Before(found.SearchedSince) && !found.Complete:
-		return &RejectError{Cause: CauseOlderThanLog, Text: fmt.Sprintf("the mail came at %s, and the log is so large that it was only searched back to %s", control.LocalTime(a.LatestArrival), control.LocalTime(found.SearchedSince))}
+		return &RejectError{Cause: CauseOlderThanLog, Text: fmt.Sprintf("the message arrived at %s, but the mail log is too large and was searched only back to %s", control.LocalTime(a.LatestArrival), control.LocalTime(found.SearchedSince))}
 	case !a.LatestArrival.IsZero() && a.LatestArrival.Before(found.SearchedSince):
-		return &RejectError{Cause: CauseOlderThanLog, Text: fmt.Sprintf("the mail came at %s, and the log begins at %s", control.LocalTime(a.LatestArrival), control.LocalTime(found.SearchedSince)), Hint: "logs that are kept longer help: `rotate` in logrotate's config"}
+		return &RejectError{Cause: CauseOlderThanLog, Text: fmt.Sprintf("the message arrived at %s, but the mail log only goes back to %s", control.LocalTime(a.LatestArrival), control.LocalTime(found.SearchedSince)), Hint: "keep logs longer by raising `rotate` in the logrotate config"}
 	}
 	help := ""
 	if a.ReceivedBy != "" {
-		help = fmt.Sprintf("%.100q took it: if that is another host of yours, complain there", a.ReceivedBy)
+		help = fmt.Sprintf("the message was received by %.100q; if that is another of your hosts, submit the complaint there", a.ReceivedBy)
 	}
-	return &RejectError{Cause: CauseNotInLog, Text: fmt.Sprintf("the log has no accepted %s since %s", what, control.LocalTime(found.SearchedSince)), Hint: help}
+	return &RejectError{Cause: CauseNotInLog, Text: fmt.Sprintf("the mail log has no accepted %s since %s", what, control.LocalTime(found.SearchedSince)), Hint: help}
 }
 
 // countVerifiedComplaint counts a complaint that the log has confirmed, and updates the source's score.
@@ -407,7 +407,7 @@ func (in *Inbox) countVerifiedComplaint(a *pendingComplaint) (control.ComplaintR
 	case rejection != nil:
 		return control.ComplaintResult{}, rejection
 	case withdrawn:
-		return control.ComplaintResult{Source: source, Reporters: sum.Reporters, Words: "the complaint was taken back"}, nil
+		return control.ComplaintResult{Source: source, Reporters: sum.Reporters, Words: "the complaint was withdrawn"}, nil
 	}
 	exemption := in.exemptionReason(a.Client, now)
 	in.opts.WithScorer(func(score *score.Scorer) {
@@ -419,12 +419,12 @@ func (in *Inbox) countVerifiedComplaint(a *pendingComplaint) (control.ComplaintR
 	in.stats.Counted++
 	in.mu.Unlock()
 	response := control.ComplaintResult{Source: source, Reporters: sum.Reporters, Blocked: in.opts.Table.Decide(source, now).Drop}
-	response.Words = fmt.Sprintf("%s complained about %s within a day", hint.Count(sum.Reporters, "user has", "users have"), control.ShortPrefix(source))
+	response.Words = fmt.Sprintf("%s complained about %s in the last 24 hours", hint.Count(sum.Reporters, "user has", "users have"), control.ShortPrefix(source))
 	switch {
 	case response.Blocked:
-		response.Words += "; it is blocked"
+		response.Words += "; the client is blocked"
 	case exemption != "":
-		response.Words += "; complaints alone do not block it, because " + exemption
+		response.Words += "; complaints alone do not block this client, because " + exemption
 	}
 	return response, nil
 }
@@ -440,10 +440,10 @@ func (in *Inbox) scaledWeight(sum *Totals, now time.Time) float64 {
 // adjacent hosts, some of which connect for the first time each day.
 func (in *Inbox) exemptionReason(a netip.Addr, now time.Time) string {
 	if known := in.opts.KnownSenders.Lookup(a, in.opts.Table.TrustedNow(now)); known.Known() {
-		return "it is known: " + known.String()
+		return "it is trusted" + control.Parenthesize(known.String())
 	}
 	if n := in.opts.KnownSenders.CountNeighbours(a, in.opts.Table.TrustedNow(now)); n >= minKnownSendersToExemptNetwork {
-		return fmt.Sprintf("%d hosts beside it are known for their mail", n)
+		return fmt.Sprintf("its network has %d known senders", n)
 	}
 	return ""
 }
@@ -465,14 +465,14 @@ func (in *Inbox) addUnlessWithdrawn(a *pendingComplaint, source netip.Prefix, no
 func (in *Inbox) handleFeedback(a *pendingComplaint, proof *logsearch.MessageEvidence) (control.ComplaintResult, error) {
 	switch {
 	case a.NotSpam:
-		return control.ComplaintResult{Words: "the report says that the mail was no spam, so nothing changes"}, nil
+		return control.ComplaintResult{Words: "the feedback loop report marks the message as not spam; no action taken"}, nil
 	case !proof.Outbound:
 		return control.ComplaintResult{}, &RejectError{
-			Cause: CauseForwarded, Text: fmt.Sprintf("the mail came from %s and was only forwarded here (message %s)", proof.Source, proof.ID),
-			Hint: "who forwards spam is taken for a spammer: filter mail before it is forwarded",
+			Cause: CauseForwarded, Text: fmt.Sprintf("the message came from %s and was only forwarded by this host (queue ID %s)", proof.Source, proof.ID),
+			Hint: "filter spam before forwarding, because providers treat forwarded spam as yours",
 		}
 	case proof.Login == "":
-		return control.ComplaintResult{}, &RejectError{Cause: CauseNotInLog, Text: "the log does not say who sent message " + proof.ID}
+		return control.ComplaintResult{}, &RejectError{Cause: CauseNotInLog, Text: "the mail log does not show which account sent message " + proof.ID}
 	}
 	login, of := proof.Login, ""
 	if proof.FromProgram {
@@ -480,12 +480,12 @@ func (in *Inbox) handleFeedback(a *pendingComplaint, proof *logsearch.MessageEvi
 	}
 	in.opts.Accounts.OpenCase(control.AccountCase{
 		Of: of, Login: login, Kind: control.CaseComplaint, Since: time.Now().UTC(), Queue: []string{proof.ID},
-		Text: "readers complain about mail of this account, as a feedback report says",
+		Text: "a feedback loop (ARF) report marked mail from this account as spam",
 	})
 	in.mu.Lock()
 	in.stats.Reports++
 	in.mu.Unlock()
-	return control.ComplaintResult{Login: login, Words: fmt.Sprintf("%q sent the mail: `mxshieldctl accounts` shows the case", login)}, nil
+	return control.ComplaintResult{Login: login, Words: fmt.Sprintf("the message was sent by %q; run `mxshieldctl accounts` for details", login)}, nil
 }
 
 // Status adds the complaint statistics to s.

@@ -48,11 +48,11 @@ const (
 // Junk folder. The complaint is then about that message, even if it has another message attached.
 func Parse(text []byte, isInternal func(netip.Addr) bool, junk bool) (*Complaint, error) {
 	if bytes.HasPrefix(text, []byte("\xd0\xcf\x11\xe0")) {
-		return nil, rejectf(CauseNotMail, "save it as .eml, or forward it as an attachment", "this is an Outlook file (.msg), and no mail")
+		return nil, rejectf(CauseNotMail, "save the message as .eml, or forward it as an attachment", "Outlook .msg files are not supported")
 	}
 	h, body := splitMail(trimPreamble(text[:min(len(text), MaxSize)]))
 	if !isMail(h) {
-		return nil, rejectf(CauseNotMail, "give an address, or the whole mail with its header: in most mail programs \"show source\" or \"save as\"", "this is no mail: it has no header")
+		return nil, rejectf(CauseNotMail, "pass an IP address or the complete message with its headers (\"View source\" or \"Save as\" in most mail clients)", "the input is not an email message (no headers found)")
 	}
 	var in mimeParts
 	in.collectParts(h, bytes.NewReader(body), 0)
@@ -69,7 +69,7 @@ func Parse(text []byte, isInternal func(netip.Addr) bool, junk bool) (*Complaint
 	case in.attachedHeader != nil:
 		return parseReport(&in, isInternal)
 	default:
-		return nil, rejectf(CauseNotComplaint, "to complain about its sender, give his address", "this is a letter to the abuse desk, and no mail is attached to it")
+		return nil, rejectf(CauseNotComplaint, "to complain about the sender of this message, pass its IP address", "the message is addressed to the abuse mailbox and has no attached message")
 	}
 	if err != nil {
 		return nil, err
@@ -112,15 +112,15 @@ func isAbuseMailbox(to string) bool {
 func parseReport(in *mimeParts, isInternal func(netip.Addr) bool) (*Complaint, error) {
 	kind := strings.ToLower(in.feedbackFields.get("feedback-type"))
 	if kind == "auth-failure" { // an authentication failure report (RFC 6591)
-		return nil, rejectf(CauseNotComplaint, "", "the report is about a failed check of SPF, DKIM or DMARC")
+		return nil, rejectf(CauseNotComplaint, "", "the report is about an SPF, DKIM or DMARC failure, not about spam")
 	}
 	if in.attachedHeader == nil {
-		return nil, rejectf(CauseNotMail, "", "the report has neither the mail nor its header")
+		return nil, rejectf(CauseNotMail, "", "the report contains neither the original message nor its headers")
 	}
 	about := parseFeedback(in)
 	about.NotSpam = kind == "not-spam"
 	if len(about.QueueIDs) == 0 && about.MessageID == "" {
-		return nil, rejectf(CauseNotMail, "", "the mail in the report has neither a Received line with an id nor a Message-ID")
+		return nil, rejectf(CauseNotMail, "", "the message in the report has neither a queue ID in a Received header nor a Message-ID")
 	}
 	if source := parseAddr(in.feedbackFields.get("source-ip")); source.IsValid() && isInternal(source) {
 		return about, nil
@@ -180,24 +180,24 @@ func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *Reject
 		// An authenticated client is a local user even if its address is internal. That user could have forged the
 		// remaining Received fields, so they are not read.
 		if hop.isAuthenticated() {
-			return nil, rejectf(CauseLocalSender, "`mxshieldctl accounts` shows accounts that may be hacked", "one of your own users had logged in to send this mail")
+			return nil, rejectf(CauseLocalSender, "run `mxshieldctl accounts` to check for compromised accounts", "the message was sent by one of your own users with SMTP AUTH")
 		}
 		if !hop.client.IsValid() || isInternal(hop.client) {
 			if own++; own > maxInternalHops {
-				return nil, rejectf(CauseNotReceivedHere, "", "more than %d lines of own servers stand in front of the sender", maxInternalHops)
+				return nil, rejectf(CauseNotReceivedHere, "", "the message has more than %d Received headers from your own servers", maxInternalHops)
 			}
 			continue
 		}
 		if len(c.QueueIDs) == 0 {
-			return nil, rejectf(CauseNotReceivedHere, "was it fetched from a mailbox elsewhere?", "the mail did not come in by SMTP: its Received line has no id")
+			return nil, rejectf(CauseNotReceivedHere, "check whether the message was fetched from an external mailbox", "the message did not arrive by SMTP (no queue ID in its Received header)")
 		}
 		c.Client, c.ReceivedBy, c.EarliestArrival, c.LatestArrival = hop.client, strings.Clone(hop.receivedBy[:min(len(hop.receivedBy), maxHostNameLen)]), hop.receivedAt, hop.receivedAt
 		return c, nil
 	}
 	if own == 0 {
-		return nil, rejectf(CauseNotReceivedHere, "forward it as an attachment; otherwise its header is lost", "the mail has no Received line, so nobody can tell where it came from")
+		return nil, rejectf(CauseNotReceivedHere, "forward the message as an attachment to preserve its headers", "the message has no Received header, so its origin is unknown")
 	}
-	return nil, rejectf(CauseLocalSender, "`mxshieldctl accounts` shows accounts that may be hacked", "the mail came from one of your own hosts or programs")
+	return nil, rejectf(CauseLocalSender, "run `mxshieldctl accounts` to check for compromised accounts", "the message came from one of your own hosts or programs")
 }
 
 // addID adds a copy of a queue ID. The copy avoids keeping the whole header field in memory for each of the thousands

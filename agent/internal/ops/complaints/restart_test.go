@@ -51,7 +51,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		if inbox.Status(&s, nil); s.Complaints == nil || s.Complaints.Waiting != 0 {
 			t.Errorf("the queue was not processed after the restart: %+v", s.Complaints)
 		}
-		if err := complain(false); err == nil || !strings.Contains(err.Error(), "there is no log") {
+		if err := complain(false); err == nil || !strings.Contains(err.Error(), "no mail log is available") {
 			t.Errorf("a complaint after the restart returned %v, want the result of the search", err)
 		}
 	})

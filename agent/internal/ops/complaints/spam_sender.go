@@ -16,7 +16,7 @@ import (
 func (in *Inbox) SenderOf(ctx context.Context, text []byte) (client netip.Addr, at time.Time, err error) {
 	a, rejection := in.parseRequest("", control.Complaint{Text: text, Reporter: "report"})
 	if rejection == nil && a.IsFeedbackReport {
-		rejection = &RejectError{Text: "this is a report of a provider about a mail from here", Hint: "`mxshieldctl complain` finds out who sent it"}
+		rejection = &RejectError{Text: "the input is a feedback loop (ARF) report about mail sent from this host", Hint: "pass it to `mxshieldctl complain` to find the account that sent the mail"}
 	}
 	if rejection == nil {
 		found := logsearch.FindMessages(ctx, in.opts.Logs(), []logsearch.Message{a.query})
@@ -24,9 +24,9 @@ func (in *Inbox) SenderOf(ctx context.Context, text []byte) (client netip.Addr, 
 		case !proof.Found:
 			rejection = notFoundError(a, &found)
 		case proof.Outbound:
-			rejection = &RejectError{Text: "one of your own users sent this mail", Hint: "`mxshieldctl accounts` shows accounts that may be hacked"}
+			rejection = &RejectError{Text: "the message was sent by one of your own users", Hint: "run `mxshieldctl accounts` to check for compromised accounts"}
 		case a.WasResent(proof.Sender):
-			rejection = &RejectError{Text: "a mailing list or a program here sent the mail on", Hint: "write to who runs the list"}
+			rejection = &RejectError{Text: "the message was resent by a local mailing list or program", Hint: "contact the owner of the mailing list"}
 		default:
 			return a.Client, proof.Time, nil
 		}

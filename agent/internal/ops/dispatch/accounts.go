@@ -102,7 +102,7 @@ func (m *AccountMonitor) observeEvent(e *maillog.Event, at pipeline.Clock) (gues
 		}
 	}
 	for i := range result.Cases {
-		m.opts.Log.Warn("an account needs somebody: `mxshieldctl accounts` names it", "case", result.Cases[i].Kind)
+		m.opts.Log.Warn("suspicious login activity on an account; run `mxshieldctl accounts` for details", "case", result.Cases[i].Kind)
 		m.opts.Alerts.ReportAccountCase(&result.Cases[i], at.Now)
 	}
 	return guessers
@@ -120,16 +120,16 @@ func (m *AccountMonitor) Status(_ *control.Status, warnings map[string]string) {
 	var guessed, logins, entered []string
 	for _, a := range m.opts.Logins.AccountsUnderAttack(now) {
 		logins = append(logins, a.Login)
-		guessed = append(guessed, fmt.Sprintf("%s (from about %s)", a.Login, hint.Count(a.Guessed.Sources, "address", "addresses")))
+		guessed = append(guessed, fmt.Sprintf("%s (from about %s)", a.Login, hint.Count(a.Guessed.Sources, "IP address", "IP addresses")))
 	}
 	for _, c := range m.opts.Logins.OpenCases(control.CaseNewNetwork, now.Add(-newNetworkWarningTTL)) {
 		entered = append(entered, c.Login)
 	}
 	if len(guessed) > 0 {
-		warnings["accounts guessed"] = "somebody guesses the password of " + hint.JoinFirst(guessed, maxNamesInWarning) + "; each of these addresses gets one try an hour: `" + accountsCommand(logins) + "`"
+		warnings["accounts guessed"] = "distributed brute-force attack on " + hint.JoinFirst(guessed, maxNamesInWarning) + "; each attacking IP address is limited to one attempt per hour; run `" + accountsCommand(logins) + "`"
 	}
 	if len(entered) > 0 {
-		warnings["accounts entered"] = "somebody logged in from a new network while the password was guessed: " + hint.JoinFirst(entered, maxNamesInWarning) + "; ask the owner, `" + accountsCommand(entered) + "` has the network"
+		warnings["accounts entered"] = "successful login from a new network during a brute-force attack on " + hint.JoinFirst(entered, maxNamesInWarning) + "; confirm the login with the account owner, and run `" + accountsCommand(entered) + "` to see the network"
 	}
 }
 

@@ -81,7 +81,7 @@ func (m *AccountMonitor) reportCompromised(a *anomaly.Alarm, now time.Time) {
 	if !m.opts.Logins.OpenCase(caseFromAlarm(a)) {
 		return
 	}
-	m.opts.Log.Warn("somebody else seems to send mail with an account: `mxshieldctl accounts` names it")
+	m.opts.Log.Warn("possibly compromised account is sending mail; run `mxshieldctl accounts` for details")
 	if a.Kind == maillog.ByLogin {
 		m.opts.Alerts.CallAccountHook(now, a.Name, a.Text)
 	}
@@ -94,16 +94,16 @@ func caseFromAlarm(a *anomaly.Alarm) control.AccountCase {
 	case a.Text == "": // the alarm predates a restart, so the incident keeps its saved description
 	case a.Kind == maillog.ByAddress:
 		c.Of = control.OfMachine
-		c.Text += "; it is a machine that sends without a login"
+		c.Text += "; sent by a machine without authentication"
 	case a.Kind == maillog.ByProgram:
 		c.Of, c.Place = control.OfProgram, control.Printable(a.Path)
 		switch {
 		case c.Place != "":
-			c.Text += "; most of it from " + c.Place
+			c.Text += "; mostly sent from " + c.Place
 		case strings.HasPrefix(a.Name, "/"):
-			c.Text += "; it is a web site on this host"
+			c.Text += "; sent by a website on this host"
 		default:
-			c.Text += "; it is the user of a program on this host, such as a web application"
+			c.Text += "; sent by a local program, such as a web application"
 		}
 	}
 	return c
@@ -156,7 +156,7 @@ func (m *AccountMonitor) warnCompromised(warnings map[string]string) {
 		names, logins = append(names, c.Login+" ("+c.Text+")"), append(logins, c.Login)
 	}
 	if len(names) > 0 {
-		warnings["accounts hacked"] = "somebody else seems to send mail as " + hint.JoinFirst(names, maxNamesInWarning) + "; `" + accountsCommand(logins) + "` says what to do"
+		warnings["accounts hacked"] = "possibly compromised account is sending mail: " + hint.JoinFirst(names, maxNamesInWarning) + "; `" + accountsCommand(logins) + "` for the next steps"
 	}
 }
 

@@ -47,7 +47,7 @@ func TestCompromisedAccountIsReportedOnce(t *testing.T) {
 	spam(agent)
 	warnings := map[string]string{}
 	agent.Accounts.Status(nil, warnings)
-	if text := warnings["accounts hacked"]; !strings.Contains(text, "send mail as -rf (") || !strings.Contains(text, "in an hour, usually up to 5") {
+	if text := warnings["accounts hacked"]; !strings.Contains(text, "is sending mail: -rf (") || !strings.Contains(text, "in one hour, usually at most 5") {
 		t.Errorf("%q", warnings)
 	}
 	if list := agent.Alerts.CompromisedAlerts(); len(list) != 1 || !strings.Contains(list[0].Text, "-rf") {

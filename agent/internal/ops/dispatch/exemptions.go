@@ -57,7 +57,7 @@ func (x *loginExemptions) rules() (list []block.Never) {
 			delete(x.expiresAt, p)
 			continue
 		}
-		list = append(list, block.Never{Prefix: p, Rule: "people who log in from its network", Sender: true})
+		list = append(list, block.Never{Prefix: p, Rule: "user logins from its network", Sender: true})
 	}
 	return list
 }

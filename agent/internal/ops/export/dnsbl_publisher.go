@@ -44,14 +44,14 @@ func (p *DNSBLPublisher) Run(ctx context.Context) {
 	if p.cfg == nil {
 		return
 	}
-	ServeWithRetry(ctx, p.warnings, "publish", "the block table is not served as a DNS list; it is tried again", func() error {
+	ServeWithRetry(ctx, p.warnings, "publish", "cannot publish the blocklist as a DNSBL (will retry)", func() error {
 		s, err := dnszone.Listen(dnszone.Options{Zone: p.cfg.Zone, KnownZone: p.cfg.KnownSendersZone, Listen: p.cfg.Listen, Clients: slices.Concat(loopbackPrefixes, p.cfg.Clients), Node: p.node, Lookup: p.Lookup, KnownReason: p.KnownSenderReason, Log: p.log,
 			ListenUDP: p.sockets.ListenUDP, ListenTCP: p.sockets.ListenTCP})
 		if err != nil {
 			return err
 		}
 		p.warnings.Clear("publish")
-		p.log.Info("serving the block table as a DNS list", "zone", p.cfg.Zone, "listen", s.Addr())
+		p.log.Info("publishing the blocklist as a DNSBL", "zone", p.cfg.Zone, "listen", s.Addr())
 		p.Server.Store(s)
 		return s.Run(ctx)
 	})

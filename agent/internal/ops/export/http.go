@@ -68,11 +68,11 @@ func newHandler(gatherer prometheus.Gatherer, status func() control.Status) http
 	})
 	// TimeoutHandler buffers the response, so the next scrape can start as soon as the page is rendered and does not
 	// wait for a slow reader.
-	mux.Handle("GET /metrics", http.TimeoutHandler(limitConcurrency(page, maxScrapes), scrapeTimeout, "the figures are not ready in time: too many ask, or the agent is too busy; try again later\n"))
-	mux.Handle("GET /healthz", http.TimeoutHandler(limitConcurrency(healthz(status), maxScrapes), scrapeTimeout, "CRITICAL - the agent does not respond\n"))
+	mux.Handle("GET /metrics", http.TimeoutHandler(limitConcurrency(page, maxScrapes), scrapeTimeout, "timed out collecting metrics: too many concurrent scrapes, or the agent is overloaded; try again later\n"))
+	mux.Handle("GET /healthz", http.TimeoutHandler(limitConcurrency(healthz(status), maxScrapes), scrapeTimeout, "CRITICAL - the agent is not responding\n"))
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
 		// A write error only means that the client has disconnected.
-		_, _ = io.WriteString(w, "mxshield: the figures are at /metrics\n")
+		_, _ = io.WriteString(w, "mxshield: metrics are at /metrics\n")
 	})
 	return mux
 }

@@ -65,11 +65,11 @@ func ServeWithRetry(ctx context.Context, warnings *health.Warnings, key, text st
 func listenHint(err error) string {
 	switch {
 	case errors.Is(err, syscall.EACCES), errors.Is(err, syscall.EPERM):
-		return "ports below 1024 need CAP_NET_BIND_SERVICE: take another one"
+		return "use a port of 1024 or higher, or grant the agent CAP_NET_BIND_SERVICE"
 	case errors.Is(err, syscall.EADDRINUSE):
-		return "another program has that port: `ss -lpn` names it"
+		return "run `ss -lpn` to find the program that uses the port"
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		return "this host has no such address: `ip address` shows those it has"
+		return "use an IP address of this host; run `ip address` to list them"
 	}
 	return ""
 }

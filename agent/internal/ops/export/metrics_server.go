@@ -68,7 +68,7 @@ func (s *MetricsServer) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	ServeWithRetry(ctx, s.warnings, "metrics", "there are no metrics; it is tried again", func() error {
+	ServeWithRetry(ctx, s.warnings, "metrics", "cannot serve Prometheus metrics (will retry)", func() error {
 		l, err := s.sockets.ListenTCP("tcp", net.TCPAddrFromAddrPort(s.addr))
 		if err != nil {
 			return err
@@ -98,7 +98,7 @@ func CheckMetrics(addr netip.AddrPort, running bool, p func(name, format string,
 	case err == nil:
 		defer l.Close()
 		if !addr.Addr().IsLoopback() {
-			p("", "note: the metrics need no authentication, so restrict access to this port with a firewall")
+			p("", "note: the metrics endpoint has no authentication; restrict access to this port with a firewall")
 		}
 	case running && errors.Is(err, syscall.EADDRINUSE): // the running agent probably holds the port
 	default:

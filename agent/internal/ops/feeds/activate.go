@@ -41,7 +41,7 @@ func (w *feedWorker) submitList(r *sourceRecord, list *block.Prefixes, now time.
 	if r.Pending != nil {
 		since = r.Pending.Since
 	} else {
-		w.feeds.opts.Log.Warn("a new list of a feed waits until somebody agrees", "feed", w.Name, "why", why)
+		w.feeds.opts.Log.Warn("feed update held for approval", "feed", w.Name, "why", why)
 	}
 	r.LastError, r.FailingSince, r.Failures = "", time.Time{}, 0
 	r.Pending = &PendingList{Since: since, Reason: why, Senders: firstPrefixes(&t.KnownSenders, 10), listStats: current}
@@ -60,7 +60,7 @@ func (w *feedWorker) confirmUnchanged(r *sourceRecord, now time.Time) {
 	}
 	l, ok := w.activeList()
 	if !ok {
-		r.recordFailure(now, "it says that its list has not changed, and there is none here")
+		r.recordFailure(now, "the server returned 304 Not Modified, but there is no local copy of the list")
 		r.ETag, r.LastModified = "", ""
 		return
 	}
@@ -106,7 +106,7 @@ func (w *feedWorker) activateList(r *sourceRecord, list *block.Prefixes, t *Impa
 	// Reset the prefix count that an operator approved, so that the next list's size is compared with this list's.
 	r.ApprovedStats.Prefixes = 0
 	if w.LAPI == "" {
-		w.feeds.opts.Log.Info("a feed is in force", "feed", w.Name, "prefixes", list.Len(), "known_senders", t.KnownSenders.Len())
+		w.feeds.opts.Log.Info("feed activated", "feed", w.Name, "prefixes", list.Len(), "known_senders", t.KnownSenders.Len())
 	}
 }
 
@@ -119,7 +119,7 @@ func (f *Feeds) Accept(name string, now time.Time) (next time.Time, err error) {
 		}
 		failed := w.updateRecord(func(r *sourceRecord) {
 			if r.Pending == nil {
-				err = hint.New("`mxshieldctl feed list` shows how it fares", "no list of the feed %s waits", name)
+				err = hint.New("run `mxshieldctl feed list` to see its status", "feed %s has no update awaiting approval", name)
 				return
 			}
 			r.ApprovedStats = r.Pending.listStats
@@ -131,9 +131,9 @@ func (f *Feeds) Accept(name string, now time.Time) (next time.Time, err error) {
 			r.NextRequest, r.Pending, r.ETag, r.LastModified = next, nil, "", ""
 		})
 		if err == nil && failed != nil {
-			err = fmt.Errorf("it is done, but a restart may forget it: %w", failed)
+			err = fmt.Errorf("the update was approved, but the approval could not be saved and may be lost on restart: %w", failed)
 		}
 		return next, err
 	}
-	return next, hint.New("`mxshieldctl feed list` shows all feeds", "the config has no feed %q", name)
+	return next, hint.New("run `mxshieldctl feed list` to see all feeds", "no feed %q in the config", name)
 }

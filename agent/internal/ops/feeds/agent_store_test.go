@@ -60,7 +60,7 @@ func TestFeedIsAddedAndRemovedWithConfig(t *testing.T) {
 	if len(warnings) > 0 || len(s.Feeds) != 2 || s.Feeds[0].From != path || len(s.Feeds[0].Senders) != 1 || s.Feeds[1].From != "" {
 		t.Errorf("%+v, %v", s.Feeds, warnings)
 	}
-	if _, err := agent.Server.SetFeed("ann", control.FeedRequest{Name: "bad"}, mine); err == nil || !strings.Contains(err.Error(), "by itself") {
+	if _, err := agent.Server.SetFeed("ann", control.FeedRequest{Name: "bad"}, mine); err == nil || !strings.Contains(err.Error(), "is defined in the config") {
 		t.Errorf("SetFeed: %v", err)
 	}
 	if err := agent.Server.RemoveFeed("ann", "bad"); err == nil {
@@ -138,14 +138,14 @@ func TestFeedWithKnownSendersNeedsApproval(t *testing.T) {
 	}
 	warnings := map[string]string{}
 	agent.Feeds.Status(new(control.Status), warnings)
-	if w := warnings["feed bad"]; !strings.Contains(w, "4 of the 4 senders") || !strings.Contains(w, "198.18.0.3") || !strings.Contains(w, "it blocks nobody until then") {
+	if w := warnings["feed bad"]; !strings.Contains(w, "4 of the 4 senders") || !strings.Contains(w, "198.18.0.3") || !strings.Contains(w, "the feed blocks nothing until then") {
 		t.Errorf("%q", w)
 	}
 	if agent.Drops("198.18.0.9") {
 		t.Error("the feed applies before approval")
 	}
 	answer, err := agent.Server.AcceptFeed("ann", "bad")
-	if err != nil || !strings.HasSuffix(answer.Words, "not blocked: 4") || !agent.Drops("198.18.0.9") || agent.Drops("198.18.0.3") {
+	if err != nil || !strings.HasSuffix(answer.Words, "4 known senders on the list will not be blocked") || !agent.Drops("198.18.0.9") || agent.Drops("198.18.0.3") {
 		t.Errorf("%+v, %v", answer, err)
 	}
 }

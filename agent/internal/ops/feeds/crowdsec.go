@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 	"github.com/mxshield/mxshield/agent/listfile"
 )
@@ -176,7 +177,7 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 			if p.decisionSet.decisions != nil { // the map is nil after a restart, until the first full sync
 				p.decisionSet.apply(&decisionStream{bans: s.bans}, false, now)
 			}
-			p.applyDecisions(&p.decisionSet, fmt.Errorf("its answer lacks %d decisions whose end has not come, as if its database were busy; it is asked again, and believed if it stays so", missing), now)
+			p.applyDecisions(&p.decisionSet, fmt.Errorf("the LAPI response is missing %s, possibly because its database is busy; retrying, and accepting the response if it stays the same", hint.Count(missing, "unexpired decision", "unexpired decisions")), now)
 			return pollRetryInterval
 		}
 		p.lastFullSync = now
@@ -280,6 +281,6 @@ func (w *feedWorker) removeDeleted(c *decisionSet, now time.Time) {
 	}
 	l.List = rest
 	if _, err := w.feeds.opts.Table.Put(l, true); err != nil {
-		w.feeds.opts.Log.Warn("deleted decisions of CrowdSec are still in force", "feed", w.Name, "error", err)
+		w.feeds.opts.Log.Warn("cannot remove deleted CrowdSec decisions; they are still enforced", "feed", w.Name, "error", err)
 	}
 }

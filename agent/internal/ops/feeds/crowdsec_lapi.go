@@ -31,7 +31,7 @@ type lapiClient struct {
 const (
 	maxStreamBytes = 512 << 20 // response size limit; enough for about two million decisions
 	streamTimeout  = 2 * time.Minute
-	newKeyHint     = "`cscli bouncers add mxshield` prints a new key"
+	newKeyHint     = "run `cscli bouncers add mxshield` to create a new API key"
 )
 
 func newLAPI(url, key, agent string) *lapiClient {
@@ -95,7 +95,7 @@ func (s *decisionStream) addDeleted(t *lapiDecision) {
 	}
 }
 
-var errNoDecisionList = errors.New("there is no list of decisions in it")
+var errNoDecisionList = errors.New("no decision list found")
 
 // decodeDecisions calls visit for each decision in a JSON array. The array may be null.
 func decodeDecisions(d *json.Decoder, visit func(*lapiDecision)) error {
@@ -137,7 +137,7 @@ func (l *lapiClient) fetchStream(ctx context.Context, full bool) (*decisionStrea
 			err = io.ErrUnexpectedEOF
 		}
 		if err != nil {
-			return fmt.Errorf("its answer is not that of a LAPI: %w", err)
+			return fmt.Errorf("invalid LAPI response: %w", err)
 		}
 		return nil
 	})
@@ -164,7 +164,7 @@ func (l *lapiClient) do(ctx context.Context, method, path string, body any, read
 	}
 	r, err := http.NewRequest(method, l.url+path, bytes.NewReader(text))
 	if err != nil {
-		return nil, errors.New("its URL cannot be used") // err is not wrapped, because it contains the full URL
+		return nil, errors.New("invalid LAPI URL") // err is not wrapped, because it contains the full URL
 	}
 	r.Header.Set("X-Api-Key", l.key)
 	r.Header.Set("Content-Type", "application/json")
@@ -174,9 +174,9 @@ func (l *lapiClient) do(ctx context.Context, method, path string, body any, read
 		return a, err
 	case a.Status == http.StatusForbidden || a.Status == http.StatusUnauthorized:
 		// The LAPI returns the same status for an invalid key and for a busy database.
-		return a, hint.New("if it stays so, "+newKeyHint, "it does not take the key, or its database is busy (%s)", a.StatusText())
+		return a, hint.New("if this persists, "+newKeyHint, "the LAPI rejected the API key, or its database is busy (%s)", a.StatusText())
 	case a.Status >= 300:
-		return a, errors.New("it answers " + a.StatusText())
+		return a, errors.New("the LAPI returned " + a.StatusText())
 	}
 	return a, nil
 }
@@ -187,7 +187,7 @@ func readAPIKey(f Feed) (string, error) {
 		if key := strings.TrimSpace(os.Getenv(f.KeyEnv)); key != "" {
 			return key, nil
 		}
-		return "", hint.New("set it for the service: `systemctl edit mxshield-agent`", "the variable %s is not set", f.KeyEnv)
+		return "", hint.New("run `systemctl edit mxshield-agent` to set it for the service", "environment variable %s is not set", f.KeyEnv)
 	}
 	key, err := privsep.ReadKeyFile(f.KeyFile)
 	return key, hint.Add(err, newKeyHint)

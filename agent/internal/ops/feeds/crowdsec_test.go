@@ -123,7 +123,7 @@ func TestCrowdSecBansApplyUntilDeleted(t *testing.T) {
 	if got := l.poll(now.Add(time.Minute)); got != "198.18.0.1 198.18.0.9 2001:db8::1" || !strings.Contains(l.state(), "502 Bad Gateway") {
 		t.Errorf("blocked: %s; %q", got, l.state())
 	}
-	if l.warning(now.Add(5*time.Minute)) != "" || !strings.Contains(l.warning(now.Add(time.Hour)), "feed bad is not read since") {
+	if l.warning(now.Add(5*time.Minute)) != "" || !strings.Contains(l.warning(now.Add(time.Hour)), "feed bad has failed to load since") {
 		t.Errorf("after an hour: %q", l.warning(now.Add(time.Hour)))
 	}
 	l.override = nil
@@ -142,10 +142,10 @@ func TestCrowdSecErrorsKeepActiveList(t *testing.T) {
 	l.fullResponse = streamJSON(banJSON("Ip", "198.18.0.1", ""), "")
 	l.poll(testStart)
 	for words, h := range map[string]http.HandlerFunc{
-		"not that of a LAPI": respondText("<html>" + secret),
-		"its database is busy (403 Forbidden) (if it stays so, `cscli bouncers add mxshield` prints a new key)": respondStatus(http.StatusForbidden),
-		"429 Too Many Requests": respondStatus(http.StatusTooManyRequests),
-		"it answers 302 Found":  respondStatus(http.StatusFound, "Location: http://198.18.0.1/"+secret),
+		"invalid LAPI response": respondText("<html>" + secret),
+		"its database is busy (403 Forbidden) (if this persists, run `cscli bouncers add mxshield` to create a new API key)": respondStatus(http.StatusForbidden),
+		"429 Too Many Requests":       respondStatus(http.StatusTooManyRequests),
+		"the LAPI returned 302 Found": respondStatus(http.StatusFound, "Location: http://198.18.0.1/"+secret),
 	} {
 		l.override = h
 		if got := l.poll(testStart.Add(time.Minute)); got != "198.18.0.1" || !strings.Contains(l.state(), words) {
@@ -237,7 +237,7 @@ func TestCrowdSecAcceptsLargeAndIgnoresTruncatedResponse(t *testing.T) {
 		end, wantErr, have string
 	}{
 		{10, "]}", "", "11 in force"},
-		{more, "]", "not that of a LAPI: unexpected EOF", "11 in force"},
+		{more, "]", "invalid LAPI response: unexpected EOF", "11 in force"},
 		{more, "]}", "", "20001 in force"},
 	} {
 		l.override = func(w http.ResponseWriter, _ *http.Request) {
@@ -313,7 +313,7 @@ func TestCheckVerifiesSourceWithoutDownloading(t *testing.T) {
 		t.Errorf("%v, %q", err, l.requestLines)
 	}
 	l.override = respondStatus(http.StatusForbidden)
-	if err := Check(t.Context(), l.feed, "mxshield/1"); err == nil || !strings.Contains(err.Error(), "does not take the key") {
+	if err := Check(t.Context(), l.feed, "mxshield/1"); err == nil || !strings.Contains(err.Error(), "rejected the API key") {
 		t.Errorf("%v", err)
 	}
 	l.requests.Store(0)

@@ -73,9 +73,9 @@ func (u *usageReporter) send(ctx context.Context, l *lapiClient, f *Feeds, c *de
 		Type: name, Version: version, StartedAt: u.startedAt.Unix(), Flags: []string{}, OS: osInfo{"linux", strings.TrimSpace(string(kernel))}, Metrics: []metricsWindow{m},
 	}}}, nil)
 	if u.unsupported = a != nil && a.Status == 404; u.unsupported {
-		f.opts.Log.Info("this CrowdSec takes no usage metrics: they came with 1.6.3")
+		f.opts.Log.Info("usage metrics disabled: they require CrowdSec 1.6.3 or later")
 	} else if err != nil {
-		f.opts.Log.Warn("CrowdSec was not told what its decisions did", "error", err)
+		f.opts.Log.Warn("cannot send usage metrics to CrowdSec", "error", err)
 	}
 }
 

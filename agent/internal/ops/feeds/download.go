@@ -73,7 +73,7 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 		before, known = *r, w.hasLocalCopy(r)
 	})
 	if err != nil {
-		_ = w.updateRecord(func(r *sourceRecord) { r.recordFailure(now, "it is not asked: the state file cannot be written") })
+		_ = w.updateRecord(func(r *sourceRecord) { r.recordFailure(now, "download skipped: cannot write the state file") })
 		return
 	}
 	a, err := w.download(ctx, &before, known)
@@ -111,7 +111,7 @@ func (w *feedWorker) hasLocalCopy(r *sourceRecord) bool {
 func (w *feedWorker) download(ctx context.Context, r *sourceRecord, hasCopy bool) (*fetch.Response, error) {
 	q, err := http.NewRequest(http.MethodGet, w.URL, nil)
 	if err != nil {
-		return nil, errors.New("its URL cannot be used") // err is not wrapped, because it contains the full URL
+		return nil, errors.New("invalid URL") // err is not wrapped, because it contains the full URL
 	}
 	q.Close = true
 	if hasCopy && r.ETag != "" {
@@ -136,7 +136,7 @@ func (w *feedWorker) parseResponse(a *fetch.Response, err error) (list *block.Pr
 	case a.Status == http.StatusNotModified:
 		return nil, nil
 	case a.Status != http.StatusOK:
-		return nil, errors.New("it answers " + a.StatusText())
+		return nil, errors.New("the server returned " + a.StatusText())
 	}
 	if list, err = parseList(a.Body); err != nil {
 		return nil, errors.New(w.newClient().Redact(err.Error()))
@@ -147,11 +147,11 @@ func (w *feedWorker) parseResponse(a *fetch.Response, err error) (list *block.Pr
 // parseList parses a blocklist. It rejects HTML pages and empty lists.
 func parseList(text []byte) (*block.Prefixes, error) {
 	if bytes.HasPrefix(bytes.TrimSpace(text), []byte("<")) {
-		return nil, errors.New("it is a web page and no list")
+		return nil, errors.New("got an HTML page instead of an IP list")
 	}
 	l, err := listfile.Read(bytes.NewReader(text))
 	if err != nil {
-		return nil, fmt.Errorf("it is no list: %w", err)
+		return nil, fmt.Errorf("invalid IP list: %w", err)
 	}
 	list := new(block.Prefixes)
 	for _, p := range l.Prefixes {
@@ -160,7 +160,7 @@ func parseList(text []byte) (*block.Prefixes, error) {
 		}
 	}
 	if list.Len() == 0 {
-		return nil, errors.New("it is empty")
+		return nil, errors.New("the list is empty")
 	}
 	return list, nil
 }
@@ -229,14 +229,14 @@ func readFile(path string) (*block.Prefixes, error) {
 	}
 	defer f.Close()
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
-		return nil, cmp.Or(err, errors.New("it is no file"))
+		return nil, cmp.Or(err, errors.New("not a regular file"))
 	}
 	text, err := io.ReadAll(io.LimitReader(f, maxListBytes+1))
 	switch {
 	case err != nil:
 		return nil, err
 	case len(text) > maxListBytes:
-		return nil, fmt.Errorf("it is larger than %d MB", maxListBytes>>20)
+		return nil, fmt.Errorf("the file is larger than %d MB", maxListBytes>>20)
 	}
 	return parseList(text)
 }

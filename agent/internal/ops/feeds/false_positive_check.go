@@ -6,6 +6,7 @@ import (
 	"net/netip"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // Impact describes the legitimate senders that appear on a blocklist.
@@ -69,20 +70,20 @@ const (
 func approvalReason(current listStats, t *Impact, previous, approved listStats) string {
 	known := current.KnownSenders > maxGrowthFactor*approved.KnownSenders
 	if known && current.KnownSenders >= minKnownSenders && current.KnownSenders*knownSendersDivisor >= t.TotalSenders {
-		return fmt.Sprintf("it has %d of the %d senders whose mail was accepted lately", current.KnownSenders, t.TotalSenders)
+		return fmt.Sprintf("it lists %d of the %d senders whose mail was recently accepted", current.KnownSenders, t.TotalSenders)
 	}
 	if known && previous.Prefixes > 0 && current.KnownSenders > maxGrowthFactor*previous.KnownSenders && current.KnownSenders > previous.KnownSenders+toleratedNewKnownSenders {
-		return fmt.Sprintf("it has %d senders whose mail was accepted lately, and the one before had %d", current.KnownSenders, previous.KnownSenders)
+		return fmt.Sprintf("it lists %d senders whose mail was recently accepted, up from %d", current.KnownSenders, previous.KnownSenders)
 	}
 	if current.CoversAllowlisted && !approved.CoversAllowlisted {
-		return "it has a whole network of " + t.AllowRule + ", which is allowed"
+		return "it covers an entire network of the allowlist entry " + t.AllowRule
 	}
 	if current.AddressShare > maxGrowthFactor*approved.AddressShare {
 		if current.AddressShare > maxAddressShare {
-			return fmt.Sprintf("it has %.0f%% of all addresses", 100*current.AddressShare)
+			return fmt.Sprintf("it covers %.0f%% of the IP address space", 100*current.AddressShare)
 		}
 		if previous.Prefixes > 0 && current.AddressShare > maxGrowthFactor*previous.AddressShare && current.AddressShare > previous.AddressShare+toleratedAddressShareIncrease {
-			return fmt.Sprintf("it has %.0f times as many addresses as the one before", current.AddressShare/previous.AddressShare)
+			return fmt.Sprintf("it covers %.0f times as many IP addresses as the previous list", current.AddressShare/previous.AddressShare)
 		}
 	}
 	before := previous.Prefixes
@@ -90,7 +91,7 @@ func approvalReason(current listStats, t *Impact, previous, approved listStats) 
 		before = approved.Prefixes
 	}
 	if n := current.Prefixes; before > 0 && (n > maxGrowthFactor*before && n > before+toleratedPrefixDelta || maxGrowthFactor*n < before && n+toleratedPrefixDelta < before) {
-		return fmt.Sprintf("it has %d prefixes, and the one before had %d", n, before)
+		return fmt.Sprintf("it has %s, and the previous list had %d", hint.Count(n, "prefix", "prefixes"), before)
 	}
 	return ""
 }

@@ -178,7 +178,7 @@ func (f *Feeds) SyncWithConfig(now time.Time) {
 		} else if i >= 0 {
 			renamed = append(renamed, l)
 		} else {
-			f.opts.Log.Info("a feed is out of force: the config names it no more", "feed", l.Name)
+			f.opts.Log.Info("feed removed because it is no longer in the config", "feed", l.Name)
 		}
 		f.opts.Table.Remove(l.Name)
 	}
@@ -199,10 +199,10 @@ func (f *Feeds) renameList(l block.FeedList, w *feedWorker) {
 	if _, found := w.activeList(); found { // the agent stopped halfway through an earlier rename
 		return
 	}
-	f.opts.Log.Info("a feed has another name now", "feed", w.Name, "before", l.Name)
+	f.opts.Log.Info("feed renamed", "feed", w.Name, "before", l.Name)
 	l.Name = w.Name
 	if _, err := f.opts.Table.Put(l, true); err != nil {
-		f.opts.Log.Warn("a feed could not be renamed", "feed", l.Name, "error", err)
+		f.opts.Log.Warn("cannot rename feed", "feed", l.Name, "error", err)
 	}
 }
 
@@ -251,7 +251,7 @@ func (f *Feeds) recoverPanic(err *error) {
 	}
 	if v := recover(); v != nil {
 		f.opts.Panics.Record("feed", v, debug.Stack())
-		*err = errors.New("a fault of the agent keeps it from being read")
+		*err = errors.New("internal error while parsing the list")
 	}
 }
 

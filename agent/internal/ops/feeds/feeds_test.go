@@ -173,13 +173,13 @@ func TestBadResponseKeepsLastGoodList(t *testing.T) {
 		"429, soon":       {respondStatus(429, "Retry-After: 1"), "429", time.Hour},
 		"429, reset":      {respondStatus(429, fmt.Sprint("X-RateLimit-Reset: ", 7300)), "429", 7300 * time.Second},
 		"503, Retry":      {respondStatus(503, "Retry-After: 9999999"), "503", 24 * time.Hour},
-		"500":             {respondStatus(500), "it answers 500 Internal Server Error", time.Hour},
-		"404":             {respondStatus(404), "it answers 404 Not Found", time.Hour},
-		"web page":        {respondText("\n<!DOCTYPE html><html>Error</html>"), "web page", time.Hour},
+		"500":             {respondStatus(500), "the server returned 500 Internal Server Error", time.Hour},
+		"404":             {respondStatus(404), "the server returned 404 Not Found", time.Hour},
+		"web page":        {respondText("\n<!DOCTYPE html><html>Error</html>"), "HTML page", time.Hour},
 		"empty":           {respondText("# nothing\n"), "empty", time.Hour},
-		"half":            {respondText(addressList(50) + "198.18.9"), "no list", time.Hour},
+		"half":            {respondText(addressList(50) + "198.18.9"), "invalid IP list", time.Hour},
 		"wide":            {respondText(addressList(50) + "0.0.0.0/0\n"), "wider than /11", time.Hour},
-		"repeats the key": {respondText(secret + "\n"), "no list", time.Hour},
+		"repeats the key": {respondText(secret + "\n"), "invalid IP list", time.Hour},
 		"JSON error":      {respondText(`{"error":"` + secret + `"}`), "empty", time.Hour},
 		"huge":            {func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, maxListBytes+1)) }, "longer than", time.Hour},
 		"gzip bomb": {func(w http.ResponseWriter, _ *http.Request) {
@@ -191,9 +191,9 @@ func TestBadResponseKeepsLastGoodList(t *testing.T) {
 				}
 			}
 		}, "longer than", time.Hour},
-		"grown":  {respondText(addressList(1000)), "waits: it has 1000 prefixes, and the one before had 300", config.DefaultFeedInterval},
-		"an ISP": {respondText(addressList(300) + "203.0.0.0/12\n"), "waits: it has 3496 times as many addresses as the one before", config.DefaultFeedInterval},
-		"shrunk": {respondText(addressList(20)), "waits: it has 20 prefixes, and the one before had 300", config.DefaultFeedInterval},
+		"grown":  {respondText(addressList(1000)), "waits: it has 1000 prefixes, and the previous list had 300", config.DefaultFeedInterval},
+		"an ISP": {respondText(addressList(300) + "203.0.0.0/12\n"), "waits: it covers 3496 times as many IP addresses as the previous list", config.DefaultFeedInterval},
+		"shrunk": {respondText(addressList(20)), "waits: it has 20 prefixes, and the previous list had 300", config.DefaultFeedInterval},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newFeedFixture(t)
@@ -271,8 +271,8 @@ func TestConditionalRequestNeedsLocalCopy(t *testing.T) {
 // A list with many known senders or with an allowlisted provider's network needs approval, even after a restart.
 func TestPendingApprovalSurvivesRestart(t *testing.T) {
 	for name, x := range map[string]struct{ list, allowed, wantErr string }{
-		"known senders": {addressList(300), "", "it has 30 of the 100 senders whose mail was accepted lately"},
-		"provider":      {addressList(300) + "203.0.112.0/20\n", "203.0.113.0/24", "it has a whole network of spf:google.com"},
+		"known senders": {addressList(300), "", "it lists 30 of the 100 senders whose mail was recently accepted"},
+		"provider":      {addressList(300) + "203.0.112.0/20\n", "203.0.113.0/24", "it covers an entire network of the allowlist entry spf:google.com"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newFeedFixture(t)
@@ -326,7 +326,7 @@ func TestListCoveringMuchAddressSpaceNeedsApproval(t *testing.T) {
 	}
 	s := newFeedFixture(t)
 	s.handler = respondText(networks(1000))
-	if s.refreshIfDue(testStart); s.activePrefixes() != 0 || !strings.Contains(s.state(), "waits: it has 6% of all addresses") {
+	if s.refreshIfDue(testStart); s.activePrefixes() != 0 || !strings.Contains(s.state(), "waits: it covers 6% of the IP address space") {
 		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
 	}
 	now := testStart
@@ -335,7 +335,7 @@ func TestListCoveringMuchAddressSpaceNeedsApproval(t *testing.T) {
 		s.handler = respondText(networks(n))
 		s.refreshIfDue(now)
 	}
-	if s.activePrefixes() != 500 || !strings.Contains(s.state(), "waits: it has 6% of all addresses") {
+	if s.activePrefixes() != 500 || !strings.Contains(s.state(), "waits: it covers 6% of the IP address space") {
 		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
 	}
 	if _, err := s.feeds.Accept("bad", now); err != nil || s.activePrefixes() != 1000 {
@@ -357,7 +357,7 @@ func TestListWithManyMoreKnownSendersNeedsApproval(t *testing.T) {
 	s.handler = respondText(addressList(300))
 	s.refreshIfDue(testStart)
 	s.handler = respondText(addressList(300) + "203.0.0.0/26\n")
-	if s.refreshIfDue(testStart.Add(2 * config.DefaultFeedInterval)); s.activePrefixes() != 300 || !strings.Contains(s.state(), "waits: it has 64 senders whose mail was accepted lately, and the one before had 0") {
+	if s.refreshIfDue(testStart.Add(2 * config.DefaultFeedInterval)); s.activePrefixes() != 300 || !strings.Contains(s.state(), "waits: it lists 64 senders whose mail was recently accepted, up from 0") {
 		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
 	}
 }
@@ -446,7 +446,7 @@ func TestStaleListWarnsOnlyAfterRepeatedFailures(t *testing.T) {
 		t.Errorf("after one failure: %s", s.warning(now))
 	}
 	now = testStart.Add(4 * config.DefaultFeedInterval)
-	if s.refreshIfDue(now); !strings.Contains(s.warning(now), "feed bad is old since 2026-12-23") {
+	if s.refreshIfDue(now); !strings.Contains(s.warning(now), "feed bad has not been updated since 2026-12-23") {
 		t.Errorf("after four days: %q", s.warning(now))
 	}
 }
@@ -470,7 +470,7 @@ func TestFileFeedIsReadAfterChangeSettles(t *testing.T) {
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if s.refreshIfDue(testStart.Add(30 * time.Minute)); !strings.Contains(s.state(), "it is no file") {
+	if s.refreshIfDue(testStart.Add(30 * time.Minute)); !strings.Contains(s.state(), "not a regular file") {
 		t.Errorf("a pipe: %q", s.state())
 	}
 	if err := os.Remove(path); err != nil {
@@ -486,7 +486,7 @@ func TestFileFeedIsReadAfterChangeSettles(t *testing.T) {
 	}
 	write("<html>", now.Add(time.Minute))
 	now = now.Add(time.Hour)
-	if s.refreshIfDue(now); s.activePrefixes() != 10 || !strings.Contains(s.state(), "web page") || s.warning(now.Add(time.Hour)) == "" {
+	if s.refreshIfDue(now); s.activePrefixes() != 10 || !strings.Contains(s.state(), "HTML page") || s.warning(now.Add(time.Hour)) == "" {
 		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
 	}
 	write(addressList(11), now)

@@ -42,22 +42,22 @@ const (
 // Warning returns a warning for the operator, or "" if the feed needs no attention.
 func (s *State) Warning(now time.Time) string {
 	if w := s.Pending; w != nil {
-		rest := "it blocks nobody until then"
+		rest := "the feed blocks nothing until then"
 		if s.Active {
-			rest = "the list before stays in force"
+			rest = "the previous list stays active"
 		}
-		return fmt.Sprintf("feed %s: the new list waits until you agree, because %s%s; %s; `mxshieldctl feed accept %s` brings it into force", s.Name, w.Reason, formatKnownSenders(w), rest, s.Name)
+		return fmt.Sprintf("feed %s: an update is held for approval because %s%s; %s; run `mxshieldctl feed accept %s` to activate it", s.Name, w.Reason, formatKnownSenders(w), rest, s.Name)
 	}
 	if s.LastError == "" {
 		return ""
 	}
-	limit, what := failureWarningDelay, "is not read"
+	limit, what := failureWarningDelay, "has failed to load"
 	if s.URL != "" && s.Active {
-		limit, what = maxMissedRefreshes*s.Interval, "is old"
+		limit, what = maxMissedRefreshes*s.Interval, "has not been updated"
 	}
 	since := s.LastConfirmed
 	if !s.Active {
-		since, what = s.FailingSince, "blocks nobody"
+		since, what = s.FailingSince, "has had no list to enforce"
 	}
 	if now.Sub(since) < limit {
 		return ""
@@ -77,7 +77,7 @@ func formatKnownSenders(w *PendingList) string {
 	if w.KnownSenders > len(list) {
 		list = append(list, "...")
 	}
-	return " (" + strings.Join(list, " ") + ")"
+	return " (" + strings.Join(list, ", ") + ")"
 }
 
 // formatPrefix formats p, omitting the prefix length for a single address.

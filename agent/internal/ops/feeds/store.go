@@ -59,7 +59,7 @@ func (s *Store) Load(now time.Time) {
 	for _, path := range files {
 		list, err := store.ReadFeed(path)
 		if err == nil && !list.Until.IsZero() && !list.Until.After(now) {
-			s.opts.Log.Info("a feed has ended", "feed", list.Name, "until", list.Until)
+			s.opts.Log.Info("feed expired", "feed", list.Name, "until", list.Until)
 			_ = os.Remove(path)
 			continue
 		}
@@ -67,7 +67,7 @@ func (s *Store) Load(now time.Time) {
 			err = s.opts.Table.LoadFeed(list)
 		}
 		if err != nil {
-			s.opts.Warnings.Warn("feed "+filepath.Base(path), "a feed could not be read, and blocks nobody: load it again", err)
+			s.opts.Warnings.Warn("feed "+filepath.Base(path), "cannot restore a saved feed, so it blocks nothing until it is loaded again", err)
 		}
 	}
 }
@@ -137,10 +137,10 @@ func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes)
 	}
 	if err != nil {
 		// The block table retries the kernel update, so a warning is enough.
-		s.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
+		s.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
 	}
 	done.Feed = info
-	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, fmt.Sprintf("%s: %s, %s spared", r.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), hint.Count(info.Known, "known sender", "known senders")))
+	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, fmt.Sprintf("%s: %s, %s exempted", r.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), hint.Count(info.Known, "known sender", "known senders")))
 	if writeErr != nil {
 		return done, s.opts.State.WrapWriteError(writeErr)
 	}
@@ -183,10 +183,10 @@ func (s *Store) RemoveFeed(user, name string) error {
 	defer s.mu.Unlock()
 	found, err, writeErr := s.removeFeedAndFile(name, time.Now())
 	if !found {
-		return &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("there is no feed %.64q", name), Hint: "mxshieldctl feed list shows all"}
+		return &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("unknown feed %.64q", name), Hint: "run `mxshieldctl feed list` to see all feeds"}
 	}
 	if err != nil {
-		s.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
+		s.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
 	}
 	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, name+": removed")
 	if writeErr != nil {

@@ -73,10 +73,10 @@ func (s *Store) Put(list block.FeedList, write bool) (stored bool, err error) {
 	}
 	if err != nil {
 		// The block table retries the kernel update, so a warning is enough.
-		s.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
+		s.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
 	}
 	if writeErr != nil {
-		s.opts.Log.Warn("a feed could not be written: it is gone after a restart, until it is there anew", "feed", list.Name, "error", writeErr)
+		s.opts.Log.Warn("cannot save feed; after a restart it will be inactive until it is fetched again", "feed", list.Name, "error", writeErr)
 	}
 	return write && writeErr == nil, nil
 }
@@ -85,10 +85,10 @@ func (s *Store) Put(list block.FeedList, write bool) (stored bool, err error) {
 func (s *Store) Remove(name string) {
 	_, err, writeErr := s.removeFeedAndFile(name, time.Now())
 	if err != nil {
-		s.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
+		s.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
 	}
 	if writeErr != nil {
-		s.opts.Log.Warn("the file of a feed could not be removed", "feed", name, "error", writeErr)
+		s.opts.Log.Warn("cannot delete feed file", "feed", name, "error", writeErr)
 	}
 }
 
@@ -144,8 +144,8 @@ func (s *Store) rejectIfConfigured(name string) error {
 		return nil
 	}
 	return &control.Error{
-		Status: http.StatusConflict, Text: fmt.Sprintf("the agent gets the feed %s by itself, as the config says", name),
-		Hint: "take it out of `feeds` in the config and run `systemctl reload mxshield-agent`, or choose another name",
+		Status: http.StatusConflict, Text: fmt.Sprintf("feed %s is defined in the config and cannot be changed manually", name),
+		Hint: "remove it from `feeds` in the config and run `systemctl reload mxshield-agent`, or choose another name",
 	}
 }
 
@@ -155,14 +155,14 @@ func (s *Store) AcceptFeed(user, name string) (control.Done, error) {
 	if err != nil {
 		return control.Done{}, &control.Error{Status: http.StatusConflict, Text: err.Error(), Hint: hint.Of(err)}
 	}
-	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, name+": new list accepted")
+	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, name+": update approved")
 	if !next.IsZero() {
-		return control.Done{Words: fmt.Sprintf("the new list of %s comes into force when it is fetched, at %s", name, control.LocalTime(next))}, s.opts.State.Sync()
+		return control.Done{Words: fmt.Sprintf("update of feed %s approved; it will be activated after the next download, at %s", name, control.LocalTime(next))}, s.opts.State.Sync()
 	}
-	words := "the new list of " + name + " is in force"
+	words := "update of feed " + name + " approved and activated"
 	all := s.Feeds()
 	if i := slices.IndexFunc(all, func(x control.Feed) bool { return x.Name == name && x.Known > 0 }); i >= 0 {
-		words += fmt.Sprintf("; known senders on it that are not blocked: %d", all[i].Known)
+		words += fmt.Sprintf("; %s on the list will not be blocked", hint.Count(all[i].Known, "known sender", "known senders"))
 	}
 	return control.Done{Words: words}, s.opts.State.Sync()
 }

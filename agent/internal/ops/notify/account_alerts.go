@@ -11,7 +11,7 @@ import (
 // are reported by BruteForceAlerts instead.
 func (c *Collector) ReportAccountCase(ac *control.AccountCase, now time.Time) {
 	if ac.Kind == control.CaseNewNetwork && c.Notifier.HasRecipients() {
-		c.Notifier.AddOneShot(now, Alert{Topic: suspiciousLoginTopic, Key: ac.Login, Text: ac.Login + ": " + ac.Text + ".", Hint: "If the owner does not know of it, give the account a new password and end its sessions."})
+		c.Notifier.AddOneShot(now, Alert{Topic: suspiciousLoginTopic, Key: ac.Login, Text: "Account " + ac.Login + ": " + ac.Text + ".", Hint: "If the owner does not recognize this login, reset the account's password and close its sessions."})
 	}
 }
 
@@ -24,7 +24,7 @@ func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
 	all := c.opts.Accounts.AccountsUnderAttack(c.opts.Table.TrustedNow(now))
 	slices.SortStableFunc(all, func(a, b control.Account) int { return a.Guessed.Since.Compare(b.Guessed.Since) })
 	for _, a := range all[:min(len(all), maxBruteForceAlerts)] {
-		list = append(list, Alert{Topic: bruteForceTopic, Key: a.Login, Text: "The password of " + a.Login + " is guessed from many addresses.", Since: a.Guessed.Since})
+		list = append(list, Alert{Topic: bruteForceTopic, Key: a.Login, Text: "Account " + a.Login + " is under a distributed brute-force attack.", Since: a.Guessed.Since})
 	}
 	return list
 }
@@ -32,7 +32,7 @@ func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
 // CompromisedAlerts returns an alert for each account that appears to be compromised.
 func (c *Collector) CompromisedAlerts() (list []Alert) {
 	for _, ac := range c.opts.Accounts.OpenCases(control.CaseHacked, time.Time{}) {
-		list = append(list, Alert{Topic: compromisedTopic, Key: ac.Login, Text: "Somebody else seems to send mail as " + ac.Login + ": " + ac.Text + ".", Since: ac.Since})
+		list = append(list, Alert{Topic: compromisedTopic, Key: ac.Login, Text: "Account " + ac.Login + " may be compromised: " + ac.Text + ".", Since: ac.Since})
 	}
 	return list
 }

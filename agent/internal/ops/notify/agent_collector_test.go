@@ -139,8 +139,8 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	agent.SelfCheck.CountLines("cron.log", 400, 0)
 	agent.SelfCheck.UpdateWarnings(now)
 	got := pass(10 * time.Minute)
-	want(got, "attack begins: under attack: 10,000 sources blocked, from ", "listed begins: needs you: own address on a DNS list", "logs begins: needs you: mail log not read")
-	for i, words := range []string{"held, nothing to do", "Your address 198.18.0.25 is listed by psbl.surriel.com (PSBL).", "cron.log: this log brought hundreds of lines"} {
+	want(got, "attack begins: under attack: 10,000 clients blocked, from ", "listed begins: action required: own IP address listed on a DNSBL", "logs begins: action required: mail log is not being read")
+	for i, words := range []string{"mitigated, no action needed", "Your IP address 198.18.0.25 is listed on psbl.surriel.com (PSBL).", "cron.log: this log brought hundreds of lines"} {
 		if !strings.Contains(got[i], words) {
 			t.Errorf("%q lacks %q", got[i], words)
 		}
@@ -152,7 +152,7 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 
 	agent.SelfCheck.CountLines("cron.log", 1, 1)
 	agent.SelfCheck.UpdateWarnings(now)
-	want(pass(3*time.Hour), "attack ends: over after ", "listed ends: over after ", "logs ends: over after ")
+	want(pass(3*time.Hour), "attack ends: resolved after ", "listed ends: resolved after ", "logs ends: resolved after ")
 	want(pass(20 * time.Hour))
 }
 
@@ -174,8 +174,8 @@ func TestBlockOfKnownSenderIsReported(t *testing.T) {
 		agent.Alerts.Collect(now)
 	}
 	agenttest.Eventually(t, "the messages arrive", func() bool { return agent.Alerts.Notifier.States()[0].Waiting == 0 })
-	if len(in.list) != 3 || !strings.HasPrefix(in.list[0], "sender begins: needs you: sender with accepted mail blocked") || !strings.Contains(in.list[0], "198.18.0.7 is blocked until ") ||
-		!strings.HasPrefix(in.list[1], "week report: weekly: 1 blocked, 1 let in by hand") || !strings.HasPrefix(in.list[2], "week report: weekly: 0 blocked, 0 let in") {
+	if len(in.list) != 3 || !strings.HasPrefix(in.list[0], "sender begins: action required: previously accepted sender blocked") || !strings.Contains(in.list[0], "198.18.0.7 is blocked until ") ||
+		!strings.HasPrefix(in.list[1], "week report: weekly summary: 1 blocked, 1 manually unblocked") || !strings.HasPrefix(in.list[2], "week report: weekly summary: 0 blocked, 0 manually unblocked") {
 		t.Errorf("%q", in.list)
 	}
 }
@@ -195,7 +195,7 @@ func TestBruteForceOnAccountIsReported(t *testing.T) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	all := strings.Join(in.list, "\n")
-	for _, words := range []string{"guess begins: password of an account guessed", "login begins: needs you: login from a new network", "logged in from 192.0.2.0/24"} {
+	for _, words := range []string{"guess begins: distributed brute-force attack on an account", "login begins: action required: login from a new network", "successful login from a new network (192.0.2.0/24)"} {
 		if !strings.Contains(all, words) {
 			t.Errorf("%q lacks %q", all, words)
 		}
@@ -248,7 +248,7 @@ func TestFailedDeliveryRaisesStatusWarning(t *testing.T) {
 		c.Report(&s, warnings)
 		return len(warnings) == 1
 	})
-	if text := warnings["messages command /nowhere/secret"]; !strings.Contains(text, "no such file") || !strings.Contains(text, "1 waiting") || s.Notify[0].Waiting != 1 {
+	if text := warnings["messages command /nowhere/secret"]; !strings.Contains(text, "no such file") || !strings.Contains(text, "1 queued") || s.Notify[0].Waiting != 1 {
 		t.Errorf("%q %+v", text, s.Notify)
 	}
 }
@@ -276,8 +276,8 @@ func TestFloodIsReported(t *testing.T) {
 	defer in.mu.Unlock()
 	slices.Sort(in.list)
 	want := []string{
-		"attack begins: under attack: 300 sources blocked\n", "flood begins: mail server full of strangers; known senders go on, nothing to do\n",
-		"full begins: needs you: mail server full\n", "packets begins: needs you: blocked sources get through\n",
+		"attack begins: under attack: 300 clients blocked\n", "flood begins: connection flood from unknown clients; known senders unaffected, no action needed\n",
+		"full begins: action required: mail server saturated\n", "packets begins: action required: blocks are not being enforced\n",
 	}
 	for i := range max(len(want), len(in.list)) {
 		if len(in.list) != len(want) || !strings.HasPrefix(in.list[i], want[i]) {

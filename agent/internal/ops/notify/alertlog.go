@@ -241,18 +241,18 @@ func firingMessage(now time.Time, t *Topic, list []*alertRecord) Message {
 		m.Subject += fmt.Sprintf(" (%d)", len(list))
 	}
 	if t.NeedsAction {
-		m.Subject = "needs you: " + m.Subject
+		m.Subject = "action required: " + m.Subject
 	}
-	m.Lines = append(alertLines(list, true), "Since "+formatTime(list[0].Since)+".")
+	m.Lines = append(alertLines(list, true), "Started: "+formatTime(list[0].Since)+".")
 	if t.Impact != "" {
 		m.Lines = append(m.Lines, t.Impact)
 	}
 	switch {
 	case t.Command == "":
 	case t.NeedsAction:
-		m.Lines = append(m.Lines, "See or mend it: "+t.Command)
+		m.Lines = append(m.Lines, "To investigate or fix this, run "+t.Command+".")
 	default:
-		m.Lines = append(m.Lines, "See it: "+t.Command)
+		m.Lines = append(m.Lines, "For details, run "+t.Command+".")
 	}
 	return m
 }
@@ -265,8 +265,8 @@ func resolvedMessage(now time.Time, t *Topic, list []*alertRecord) Message {
 		}
 	}
 	lasted := FormatDuration(last.Sub(first))
-	m := Message{ID: newID(), Time: now, Event: t.Name, State: StateEnds, InReplyTo: list[0].MessageID, Subject: fmt.Sprintf("over after %s: %s", lasted, t.Subject)}
-	m.Lines = append([]string{fmt.Sprintf("It lasted %s, from %s to %s. There is nothing to do.", lasted, formatTime(first), formatTime(last)), "It was:"}, alertLines(list, false)...)
+	m := Message{ID: newID(), Time: now, Event: t.Name, State: StateEnds, InReplyTo: list[0].MessageID, Subject: fmt.Sprintf("resolved after %s: %s", lasted, t.Subject)}
+	m.Lines = append([]string{fmt.Sprintf("Resolved. This lasted %s, from %s to %s. No action is needed.", lasted, formatTime(first), formatTime(last)), "Original alert:"}, alertLines(list, false)...)
 	return m
 }
 
@@ -299,6 +299,8 @@ func FormatDuration(d time.Duration) string {
 		return fmt.Sprintf("%d h", hours)
 	case days == 0:
 		return fmt.Sprintf("%d h %d min", hours, m%60)
+	case hours == 0:
+		return hint.Count(days, "day", "days")
 	default:
 		return fmt.Sprintf("%s %d h", hint.Count(days, "day", "days"), hours)
 	}

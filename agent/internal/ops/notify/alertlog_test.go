@@ -13,9 +13,9 @@ import (
 )
 
 var (
-	testListedTopic = &Topic{Name: "listed", Subject: "own address on a DNS list", NeedsAction: true, Impact: "Others may refuse your mail.", Command: "`mxshieldctl reputation`"}
-	testLogsTopic   = &Topic{Name: "logs", Subject: "mail log not read", NeedsAction: true, Delay: 2 * time.Minute}
-	testSenderTopic = &Topic{Name: "sender", Subject: "sender with accepted mail blocked", NeedsAction: true, OneShot: true}
+	testListedTopic = &Topic{Name: "listed", Subject: "own IP address listed on a DNSBL", NeedsAction: true, Impact: "Other mail servers may reject your mail.", Command: "`mxshieldctl reputation`"}
+	testLogsTopic   = &Topic{Name: "logs", Subject: "mail log is not being read", NeedsAction: true, Delay: 2 * time.Minute}
+	testSenderTopic = &Topic{Name: "sender", Subject: "previously accepted sender blocked", NeedsAction: true, OneShot: true}
 	testAttackTopic = &Topic{Name: "attack", Subject: "attack", Delay: 2 * time.Minute}
 	testStart       = time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC) // a Wednesday
 )
@@ -80,13 +80,13 @@ func (d *notifierFixture) wantSubjects(got []string, want ...string) {
 func TestAlertIsSentOnceAndResolvedAcrossRestarts(t *testing.T) {
 	d := newNotifierFixture(t)
 	x := Alert{Topic: testListedTopic, Key: "x", Text: "x is listed"}
-	d.wantSubjects(d.advance(time.Hour, x), "needs you: own address on a DNS list")
+	d.wantSubjects(d.advance(time.Hour, x), "action required: own IP address listed on a DNSBL")
 	d.restart()
 	d.wantSubjects(d.advance(5*time.Hour, x))
 	d.wantSubjects(d.advance(20 * time.Minute))
 	d.restart() // the restart resets the resolve timeout
 	d.wantSubjects(d.advance(20 * time.Minute))
-	d.wantSubjects(d.advance(20*time.Minute), "over after 6 h 20 min: own address on a DNS list")
+	d.wantSubjects(d.advance(20*time.Minute), "resolved after 6 h 20 min: own IP address listed on a DNSBL")
 	d.wantSubjects(d.advance(48 * time.Hour))
 }
 
@@ -101,8 +101,8 @@ func TestFlappingAlertSendsFewMessages(t *testing.T) {
 		all = append(all, d.advance(10*time.Minute, x)...)
 		all = append(all, d.advance(20*time.Minute)...)
 	}
-	d.wantSubjects(all, "needs you: mail log not read")
-	d.wantSubjects(d.advance(time.Hour), "over after 19 h 40 min: mail log not read")
+	d.wantSubjects(all, "action required: mail log is not being read")
+	d.wantSubjects(d.advance(time.Hour), "resolved after 19 h 40 min: mail log is not being read")
 	all = nil
 	for range 24 { // flaps every two hours for two days
 		all = append(all, d.advance(time.Hour, x)...)
@@ -120,19 +120,19 @@ func TestSimultaneousAlertsAreGrouped(t *testing.T) {
 	for i := range 300 {
 		many = append(many, Alert{Topic: testListedTopic, Key: fmt.Sprint(i), Text: fmt.Sprint("listed: ", i)})
 	}
-	d.wantSubjects(d.advance(time.Minute, many[:200]...), "needs you: own address on a DNS list (200)")
+	d.wantSubjects(d.advance(time.Minute, many[:200]...), "action required: own IP address listed on a DNSBL (200)")
 	d.wantSubjects(d.advance(58*time.Minute, many...))
-	d.wantSubjects(d.advance(2*time.Minute, many...), "needs you: own address on a DNS list (100)")
-	d.wantSubjects(d.advance(time.Hour), "over after 1 h 1 min: own address on a DNS list")
+	d.wantSubjects(d.advance(2*time.Minute, many...), "action required: own IP address listed on a DNSBL (100)")
+	d.wantSubjects(d.advance(time.Hour), "resolved after 1 h 1 min: own IP address listed on a DNSBL")
 }
 
 func TestOneShotAlertIsSentOnceAcrossRestart(t *testing.T) {
 	d := newNotifierFixture(t)
 	d.AddOneShot(d.now, Alert{Topic: testSenderTopic, Key: "192.0.2.1", Text: "192.0.2.1 is blocked"})
-	d.wantSubjects(d.advance(time.Minute), "needs you: sender with accepted mail blocked")
+	d.wantSubjects(d.advance(time.Minute), "action required: previously accepted sender blocked")
 	d.AddOneShot(d.now, Alert{Topic: testSenderTopic, Key: "192.0.2.2", Text: "192.0.2.2 is blocked"})
 	d.restart()
-	d.wantSubjects(d.advance(2*time.Hour), "needs you: sender with accepted mail blocked")
+	d.wantSubjects(d.advance(2*time.Hour), "action required: previously accepted sender blocked")
 	d.wantSubjects(d.advance(50 * time.Hour))
 }
 
@@ -150,7 +150,7 @@ func (d *notifierFixture) blockSources(n int, each time.Duration) (all []string)
 func TestAttackSendsOneMessageWithCorrectCounts(t *testing.T) {
 	d := newNotifierFixture(t)
 	d.wantSubjects(append(d.blockSources(10_000, 30*time.Second), d.advance(time.Hour)...),
-		"under attack: 600 sources blocked, from 3 networks; held, nothing to do", "over after 1 h: attack")
+		"under attack: 600 clients blocked, from 3 networks; mitigated, no action needed", "resolved after 1 h: attack")
 
 	d = newNotifierFixture(t)
 	for range 30 { // builds a baseline of 30 hours with 60 blocks each
@@ -160,8 +160,8 @@ func TestAttackSendsOneMessageWithCorrectCounts(t *testing.T) {
 		}
 	}
 	d.restart()
-	d.wantSubjects(append(d.blockSources(2000, 30*time.Second), d.advance(5*time.Minute)...), "under attack: 120 times the usual, from 2 networks; held, nothing to do")
-	if !strings.Contains(d.alertLog.Records["attack "].Text, " 2,000 sources blocked") {
+	d.wantSubjects(append(d.blockSources(2000, 30*time.Second), d.advance(5*time.Minute)...), "under attack: 120 times the usual rate, from 2 networks; mitigated, no action needed")
+	if !strings.Contains(d.alertLog.Records["attack "].Text, " 2,000 clients blocked") {
 		t.Errorf("%q", d.alertLog.Records["attack "].Text)
 	}
 }
@@ -182,7 +182,7 @@ func TestDropCountSurvivesRestartAndCounterReset(t *testing.T) {
 		t.Errorf("%d dropped", d.weeklySummary.Dropped)
 	}
 	d.packets += 1_000_000
-	d.wantSubjects(d.advance(time.Hour), "under attack: 1.0 million packets dropped; held, nothing to do", "over after 10 min: attack")
+	d.wantSubjects(d.advance(time.Hour), "under attack: 1.0 million packets dropped; mitigated, no action needed", "resolved after 10 min: attack")
 }
 
 func TestWeeklySummaryIsSentOnMonday(t *testing.T) {
@@ -192,7 +192,7 @@ func TestWeeklySummaryIsSentOnMonday(t *testing.T) {
 	d.wantSubjects(d.advance(4*day + 17*time.Hour + 59*time.Minute)) // until Monday 06:59 local time
 	d.Update(testStart.Add(4*day+18*time.Hour), Snapshot{NextStep: "look\nhere"})
 	m := d.outboxes[0].queue
-	if len(m) != 1 || !m[0].NeedsAction || m[0].Subject != "weekly: 12 blocked, 2 let in by hand" || !strings.Contains(m[0].Text(), "Next step: look here\n") {
+	if len(m) != 1 || !m[0].NeedsAction || m[0].Subject != "weekly summary: 12 blocked, 2 manually unblocked" || !strings.Contains(m[0].Text(), "Next step: look here\n") {
 		b, _ := json.Marshal(m)
 		t.Fatalf("%s", b)
 	}
@@ -200,7 +200,7 @@ func TestWeeklySummaryIsSentOnMonday(t *testing.T) {
 	d.now = testStart.Add(4*day + 18*time.Hour)
 	d.restart()
 	d.wantSubjects(d.advance(7*day - time.Minute))
-	d.wantSubjects(d.advance(time.Minute), "weekly: 0 blocked, 0 let in by hand")
+	d.wantSubjects(d.advance(time.Minute), "weekly summary: 0 blocked, 0 manually unblocked")
 }
 
 // Fifty nodes detect the same alert at different times, and only one sends a notification.
@@ -241,7 +241,7 @@ func TestOnlyOneNodeSendsClusterWideAlert(t *testing.T) {
 	all = nil
 	members = append(members[:20], members[21:]...) // a node that sent nothing leaves the cluster
 	pass(100, Alert{Topic: testListedTopic})
-	if len(all) != 1 || all[0] != "0 over after 50 min: all see it" {
+	if len(all) != 1 || all[0] != "0 resolved after 50 min: all see it" {
 		t.Errorf("%d messages: %q", len(all), all)
 	}
 }
@@ -289,23 +289,23 @@ func TestNodeNotifiesAfterPeerStopsAnnouncingAlert(t *testing.T) {
 	d.wantSubjects(advance(2*time.Minute, PeerState{Delay: time.Minute}), "attack")
 	d.wantSubjects(advance(2*time.Hour, PeerState{}))
 	alert.Key = "something else"
-	d.wantSubjects(advance(time.Hour, notified), "attack", "over after 9 h 22 min: attack")
+	d.wantSubjects(advance(time.Hour, notified), "attack", "resolved after 9 h 22 min: attack")
 }
 
 func TestNotifierToleratesCorruptStateAndClockJump(t *testing.T) {
 	d := newNotifierFixture(t)
 	d.start([]byte(`{"diary": 7}`))
-	d.wantSubjects(d.advance(time.Minute, Alert{Topic: testListedTopic}), "needs you: own address on a DNS list")
+	d.wantSubjects(d.advance(time.Minute, Alert{Topic: testListedTopic}), "action required: own IP address listed on a DNSBL")
 	d.now = d.now.Add(-1000 * day)
 	d.wantSubjects(d.advance(time.Hour, Alert{Topic: testListedTopic}))
-	d.wantSubjects(d.advance(time.Hour), "over after less than a minute: own address on a DNS list")
-	d.wantSubjects(d.advance(time.Minute, Alert{Topic: testLogsTopic}, Alert{Topic: testListedTopic, Key: "other"}), "needs you: own address on a DNS list")
+	d.wantSubjects(d.advance(time.Hour), "resolved after less than a minute: own IP address listed on a DNSBL")
+	d.wantSubjects(d.advance(time.Minute, Alert{Topic: testLogsTopic}, Alert{Topic: testListedTopic, Key: "other"}), "action required: own IP address listed on a DNSBL")
 }
 
 func TestFormatDuration(t *testing.T) {
 	for d, want := range map[time.Duration]string{
 		20 * time.Second: "less than a minute", 59 * time.Minute: "59 min", time.Hour: "1 h", 90 * time.Minute: "1 h 30 min",
-		23*time.Hour + 59*time.Minute: "23 h 59 min", day: "1 day 0 h", 49 * time.Hour: "2 days 1 h", -time.Hour: "less than a minute",
+		23*time.Hour + 59*time.Minute: "23 h 59 min", day: "1 day", 49 * time.Hour: "2 days 1 h", -time.Hour: "less than a minute",
 	} {
 		if got := FormatDuration(d); got != want {
 			t.Errorf("FormatDuration(%s) = %q, want %q", d, got, want)
@@ -336,7 +336,7 @@ func TestResolvedAlertIsRemovedFromQueue(t *testing.T) {
 		}
 		return subjects
 	}
-	d.wantSubjects(advance(time.Hour, x, y), "needs you: own address on a DNS list (2)")
-	d.wantSubjects(advance(time.Hour, y), "needs you: own address on a DNS list (2)", "over after 1 h: own address on a DNS list")
-	d.wantSubjects(advance(time.Hour), "over after 1 h: own address on a DNS list", "over after 2 h: own address on a DNS list")
+	d.wantSubjects(advance(time.Hour, x, y), "action required: own IP address listed on a DNSBL (2)")
+	d.wantSubjects(advance(time.Hour, y), "action required: own IP address listed on a DNSBL (2)", "resolved after 1 h: own IP address listed on a DNSBL")
+	d.wantSubjects(advance(time.Hour), "resolved after 1 h: own IP address listed on a DNSBL", "resolved after 2 h: own IP address listed on a DNSBL")
 }

@@ -154,22 +154,22 @@ func (a *attackDetector) evaluate(now time.Time) (text, subject string, since ti
 	if a.DropRate.exceedsBaseline(ongoingAttackFactor, minAttackDroppedPackets/2) {
 		a.PeakFactor = max(a.PeakFactor, a.DropRate.peakFactor())
 	}
-	subject = fmt.Sprintf("%s sources blocked", FormatCount(a.BlockedCount))
+	subject = fmt.Sprintf("%s blocked", formatQuantity(a.BlockedCount, "client", "clients"))
 	if a.BlockedCount < minAttackBlocks/2 {
-		subject = fmt.Sprintf("%s packets dropped", FormatCount(a.DroppedCount))
+		subject = fmt.Sprintf("%s dropped", formatQuantity(a.DroppedCount, "packet", "packets"))
 	}
-	text = fmt.Sprintf("Under attack: %s sources blocked", FormatCount(a.BlockedCount))
+	text = fmt.Sprintf("Under attack: %s blocked", formatQuantity(a.BlockedCount, "client", "clients"))
 	if a.DroppedCount > 0 {
-		text += fmt.Sprintf(", %s packets dropped", FormatCount(a.DroppedCount))
+		text += fmt.Sprintf(", %s dropped", formatQuantity(a.DroppedCount, "packet", "packets"))
 	}
 	switch {
 	case a.PeakFactor > 0:
-		subject = fmt.Sprintf("%s times the usual", FormatCount(roundToTwoDigits(a.PeakFactor)))
-		text += fmt.Sprintf(", %s times the usual.", FormatCount(roundToTwoDigits(a.PeakFactor)))
+		subject = fmt.Sprintf("%s times the usual rate", FormatCount(roundToTwoDigits(a.PeakFactor)))
+		text += fmt.Sprintf(", %s times the usual rate.", FormatCount(roundToTwoDigits(a.PeakFactor)))
 	case len(a.BlockRate.HourlyTotals) < minBaselineHours:
-		text += ". What is usual here is not known yet: mxshield learns that in a day."
+		text += ". There is no baseline to compare with yet; mxshield needs one day of data."
 	default:
-		text += ". Usually there is next to nothing."
+		text += ". The usual rate is close to zero."
 	}
 	if n := len(a.lastBlockByNetwork); n > 1 {
 		subject += fmt.Sprintf(", from %s networks", FormatCount(uint64(n)))
@@ -202,6 +202,14 @@ func roundToTwoDigits(n uint64) uint64 {
 		unit *= 10
 	}
 	return n / unit * unit
+}
+
+// formatQuantity is like hint.Count, but formats the number with FormatCount.
+func formatQuantity(n uint64, singular, plural string) string {
+	if n == 1 {
+		return "1 " + singular
+	}
+	return FormatCount(n) + " " + plural
 }
 
 // FormatCount formats n for display, such as 1,234 or 5.6 million.

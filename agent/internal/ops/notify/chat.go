@@ -19,7 +19,7 @@ const (
 
 // errDiscordNeedsSlackSuffix is returned for a Discord webhook URL that lacks the /slack suffix, without which Discord
 // does not accept Slack's format. See "Execute Slack-Compatible Webhook" in Discord's API documentation.
-var errDiscordNeedsSlackSuffix = errors.New("the URL lacks /slack at its end, which Discord needs")
+var errDiscordNeedsSlackSuffix = errors.New("Discord webhook URLs must end in /slack")
 
 func detectChatService(u *url.URL) chatService {
 	host := "." + strings.ToLower(u.Hostname())
@@ -53,7 +53,7 @@ func adaptiveCard(lines []string) any {
 func (w *webhook) displayHint(m *Message) string {
 	subject := chatLines(w.node, m)[0]
 	if w.chat == teamsChat {
-		return fmt.Sprintf("Teams should show a card %q now. If it does not, the run history of the workflow says why", subject)
+		return fmt.Sprintf("Teams should now show the card %q. If it does not, check the run history of the workflow", subject)
 	}
-	return fmt.Sprintf("a chat should show %q now. If it does not, it does not read the key text: `mxshieldctl manual messages`", subject)
+	return fmt.Sprintf("the chat should now show %q. If it does not, the service ignores the JSON field \"text\"; see `mxshieldctl manual notifications`", subject)
 }

@@ -84,12 +84,12 @@ func TestWebhookFormatsMessageForChatService(t *testing.T) {
 		response  string // expected substring of the display hint or the error
 		wantErr   bool
 	}{
-		{"https://prod-07.westeurope.logic.azure.com:443/workflows/1/triggers/manual/paths/invoke?sig=KEY", (*fakeChat).serveTeams, []string{"mx1: under attack", "[a] (http://x)", "see"}, `a card "mx1: under attack"`, false},
+		{"https://prod-07.westeurope.logic.azure.com:443/workflows/1/triggers/manual/paths/invoke?sig=KEY", (*fakeChat).serveTeams, []string{"mx1: under attack", "[a] (http://x)", "see"}, `the card "mx1: under attack"`, false},
 		{"https://default1.ab.environment.api.powerplatform.com:443/powerautomate/1", (*fakeChat).serveTeams, []string{"mx1: under attack", "[a] (http://x)", "see"}, "run history", false},
 		{"https://example.webhook.office.com/webhookb2/KEY", (*fakeChat).serveTeams, []string{"mx1: under attack", "[a] (http://x)", "see"}, "Teams", false},
-		{"https://logic.azure.com.example.org/KEY", (*fakeChat).serveTeams, nil, "does not read the key text", false},
-		{"https://discord.com/api/webhooks/1/KEY/slack", (*fakeChat).serveDiscord, []string{"mx1: under attack  \n[a] (http://x)  \nsee"}, "a chat should show", false},
-		{"https://discord.com/api/webhooks/1/KEY", (*fakeChat).serveDiscord, nil, "400 Bad Request; the URL lacks /slack", true},
+		{"https://logic.azure.com.example.org/KEY", (*fakeChat).serveTeams, nil, "ignores the JSON field", false},
+		{"https://discord.com/api/webhooks/1/KEY/slack", (*fakeChat).serveDiscord, []string{"mx1: under attack  \n[a] (http://x)  \nsee"}, "the chat should now show", false},
+		{"https://discord.com/api/webhooks/1/KEY", (*fakeChat).serveDiscord, nil, "400 Bad Request; Discord webhook URLs must end in /slack", true},
 	} {
 		var c fakeChat
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { x.mock(&c, w, r) }))

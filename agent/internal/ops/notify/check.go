@@ -22,18 +22,18 @@ func Check(ctx context.Context, cfg *config.Config, path string, print func(name
 	all.Wait()
 	for i, w := range channels {
 		if err := errs[i]; IsDeferred(err) {
-			print("messages", "by %s to %s, late: %v", w.Kind, w.To, err)
+			print("notify", "%s (currently deferred: %v)", describeChannel(w.Kind, w.To), err)
 			continue
 		} else if err != nil {
-			problems = append(problems, fmt.Errorf("messages by %s to %s would not arrive: %w", w.Kind, w.To, err))
+			problems = append(problems, fmt.Errorf("%s: delivery would fail: %w", describeChannel(w.Kind, w.To), err))
 			continue
 		}
-		print("messages", "by %s to %s", w.Kind, w.To)
+		print("notify", "%s", describeChannel(w.Kind, w.To))
 	}
 	if _, err := os.Stat(privsep.HookSocket); err == nil && cfg.Notify.Command+cfg.DNS.OwnHook+cfg.AccountHook+cfg.UnlockHook != "" {
 		// The agent runs the configured programs only if no user but root can change the config file.
 		if _, err := privsep.ResolveTrusted(path, 0); err != nil {
-			problems = append(problems, fmt.Errorf("programs that the config names would not run, since others than root can change it: %w", err))
+			problems = append(problems, fmt.Errorf("hooks will not run because the config file is writable by users other than root: %w", err))
 		}
 	}
 	return problems

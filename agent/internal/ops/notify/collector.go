@@ -17,6 +17,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
@@ -158,10 +159,15 @@ func (c *Collector) pollLoop(ctx context.Context) {
 // Collect gathers the current alerts and passes them to the Notifier.
 func (c *Collector) Collect(now time.Time) {
 	s, warnings := c.opts.Status()
-	v := Snapshot{AttackTopic: attackTopic, DroppedPackets: totalDropped(s.Packets), PassReason: control.PassReason(s.Off != nil, s.DryRun)}
+	v := Snapshot{AttackTopic: attackTopic, DroppedPackets: totalDropped(s.Packets)}
 	v.Alerts = slices.Concat(alertsFromStatus(&s, warnings), c.listingAlerts(), c.BruteForceAlerts(now), c.CompromisedAlerts())
-	if v.PassReason == "" && slices.ContainsFunc(v.Alerts, func(t Alert) bool { return t.Topic == unenforcedTopic }) {
-		v.PassReason = "some of them get through"
+	switch {
+	case s.Off != nil:
+		v.PassReason = "filtering is off, so no packets are dropped until you run `mxshieldctl on`"
+	case s.DryRun:
+		v.PassReason = "this is a dry run, so no packets are dropped"
+	case slices.ContainsFunc(v.Alerts, func(t Alert) bool { return t.Topic == unenforcedTopic }):
+		v.PassReason = "some packets from blocked clients are not being dropped"
 	}
 	v.NextStep = recommendedAction(&s, v.Alerts)
 	if g := c.opts.Cluster(); g != nil {
@@ -226,18 +232,18 @@ func alertsFromStatus(s *control.Status, warnings map[string]string) (list []Ale
 	}
 	list = append(append(list, floodAlerts(s.Flood, "the mail server")...), floodAlerts(s.FloodSubmission, "the submission ports")...)
 	if off := s.Off; off != nil {
-		text := fmt.Sprintf("The shield is off since %s, by %s", control.LocalTime(off.Since), off.By)
+		text := fmt.Sprintf("Filtering was turned off at %s by %s", control.LocalTime(off.Since), off.By)
 		if off.Reason != "" {
 			text += ": " + off.Reason
 		}
-		list = append(list, Alert{Topic: shieldOffTopic, Text: text, Since: off.Since})
+		list = append(list, Alert{Topic: shieldOffTopic, Text: strings.TrimSuffix(text, ".") + ".", Since: off.Since})
 	}
 	if k := s.Cluster; k != nil {
 		for _, name := range k.Suspended {
-			list = append(list, Alert{Topic: suspendedPeerTopic, Key: name, Text: "The host " + name + " would have blocked known senders, or somebody suspended it.", Hint: "`mxshieldctl origin resume " + name + "` trusts it again."})
+			list = append(list, Alert{Topic: suspendedPeerTopic, Key: name, Text: "Peer " + name + " was suspended, either manually or because it would have blocked known senders.", Hint: "To trust it again, run `mxshieldctl origin resume " + name + "`."})
 		}
 		if unreachable := k.Peers - k.Alive - k.States["left"]; unreachable > k.Alive {
-			list = append(list, Alert{Topic: clusterSplitTopic, Text: fmt.Sprintf("This host reaches %d of %d other hosts.", k.Alive, k.Alive+unreachable)})
+			list = append(list, Alert{Topic: clusterSplitTopic, Text: fmt.Sprintf("This node can reach %d of %s.", k.Alive, hint.Count(k.Alive+unreachable, "peer", "peers"))})
 		}
 	}
 	return list
@@ -249,8 +255,8 @@ func floodAlerts(f *control.Flood, service string) []Alert {
 		return nil
 	}
 	return []Alert{{
-		Topic: floodTopic, Key: service, Text: "Strangers fill all processes of " + service + ".", Since: f.Since,
-		Subject: floodTopic.Subject + "; known senders go on, nothing to do",
+		Topic: floodTopic, Key: service, Text: "Unknown clients are saturating " + service + ".", Since: f.Since,
+		Subject: floodTopic.Subject + "; known senders unaffected, no action needed",
 	}}
 }
 
@@ -260,8 +266,8 @@ func (c *Collector) listingAlerts() (list []Alert) {
 	for _, o := range c.opts.ListedAddresses() {
 		for _, l := range o.Lists {
 			if l.Result == dnslist.Listed {
-				text := fmt.Sprintf("Your address %s is listed by %s%s.", o.Address, l.List, control.Parenthesize(l.Answer.Description))
-				remedy := fmt.Sprintf("`mxshieldctl lookup %s` says where to ask for removal.", o.Address)
+				text := fmt.Sprintf("Your IP address %s is listed on %s%s.", o.Address, l.List, control.Parenthesize(l.Answer.Description))
+				remedy := fmt.Sprintf("Run `mxshieldctl lookup %s` to see where to request delisting.", o.Address)
 				list = append(list, Alert{Topic: ownAddressListedTopic, Key: o.Address.String() + " " + l.List, Text: text, Hint: remedy, Since: l.Since})
 			}
 		}
@@ -274,9 +280,10 @@ func recommendedAction(s *control.Status, alerts []Alert) string {
 	act := slices.IndexFunc(alerts, func(t Alert) bool { return t.Topic.NeedsAction })
 	switch {
 	case act >= 0:
-		return alerts[act].Text + " " + cmp.Or(alerts[act].Hint, alerts[act].Topic.Command)
+		a := alerts[act]
+		return strings.TrimSuffix(a.Text, ".") + ". " + cmp.Or(a.Hint, "Run "+a.Topic.Command+".")
 	case s.DryRun:
-		return "this is a dry run: take dry_run out of the config, and attackers are dropped"
+		return "This is a dry run. Remove dry_run from the config to start dropping packets from attackers."
 	case len(s.Warnings) > 0:
 		return s.Warnings[0]
 	}
@@ -294,7 +301,7 @@ func (c *Collector) RecordBlock(v *score.Verdict, e *block.Entry, now time.Time)
 		who := control.ShortPrefix(v.Prefix)
 		c.Notifier.AddOneShot(now, Alert{
 			Topic: blockedSenderTopic, Key: v.Prefix.String(), Text: fmt.Sprintf("%s is blocked until %s: %s.", who, control.LocalTime(e.Until), v.Evidence.Describe()),
-			Hint: fmt.Sprintf("`mxshieldctl why %s` says why, `mxshieldctl unblock %s` lets it in.", who, who),
+			Hint: fmt.Sprintf("Run `mxshieldctl why %s` for details, or `mxshieldctl unblock %s` to unblock it.", who, who),
 		})
 	}
 }
@@ -350,18 +357,27 @@ func (c *Collector) Report(to *control.Status, warnings map[string]string) {
 		if s.LastError == "" {
 			continue
 		}
-		text := fmt.Sprintf("messages by %s to %s do not arrive since %s: %s", s.Kind, s.To, control.LocalTime(s.FailingSince), s.LastError)
+		text := fmt.Sprintf("%s: delivery has been failing since %s: %s", describeChannel(s.Kind, s.To), control.LocalTime(s.FailingSince), s.LastError)
 		if s.Waiting > 0 {
-			text += fmt.Sprintf("; %d waiting, the next try is at %s", s.Waiting, control.LocalTime(s.NextAttempt))
+			text += fmt.Sprintf("; %d queued, next attempt at %s", s.Waiting, control.LocalTime(s.NextAttempt))
 		}
 		warnings["messages "+s.Kind+" "+s.To] = text
 	}
 }
 
+// describeChannel names a channel for display, as in "mail notifications to a@example.org" or "own_hook /bin/page".
+func describeChannel(kind, to string) string {
+	switch kind {
+	case listingHook, accountHook, unlockHook:
+		return kind + " " + to
+	}
+	return kind + " notifications to " + to
+}
+
 // SendTest sends a test message on every channel and returns the results.
 func (c *Collector) SendTest(ctx context.Context) (t control.NotifyTest, err error) {
 	if !c.Notifier.HasRecipients() {
-		return t, &control.Error{Status: http.StatusConflict, Text: "nobody gets messages", Hint: "notify: {mail: [postmaster@example.org]} in the config, and a restart of the agent; `mxshieldctl manual messages` says more"}
+		return t, &control.Error{Status: http.StatusConflict, Text: "no notification recipients are configured", Hint: "set `notify: {mail: [postmaster@example.org]}` in the config and restart the agent; see `mxshieldctl manual notifications`"}
 	}
 	for _, a := range c.Notifier.SendTest(ctx, time.Now()) {
 		x := control.NotifyAnswer{Way: a.Kind, To: a.To, Says: a.Response, Shows: a.DisplayHint}

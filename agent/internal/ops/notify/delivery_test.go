@@ -164,7 +164,7 @@ func TestRejectedMailIsDroppedAndDeferredMailIsRetried(t *testing.T) {
 		return s[0].Failed == 1 && s[1].LastError != "" && s[2].Sent == 1
 	})
 	s := n.States()
-	if s[0].Waiting != 0 || s[0].LastError != "the mail server answers 550 User unknown 5.0.0 in [2J table" || s[1].Waiting != 1 || s[1].Failed != 0 || s[1].NextAttempt.IsZero() {
+	if s[0].Waiting != 0 || s[0].LastError != "the mail server replied: 550 User unknown 5.0.0 in [2J table" || s[1].Waiting != 1 || s[1].Failed != 0 || s[1].NextAttempt.IsZero() {
 		t.Errorf("%+v", s)
 	}
 	stop()
@@ -243,10 +243,10 @@ func TestWebhookPostsTextAndHidesURLSecrets(t *testing.T) {
 		}
 	}
 	for status = range map[int]bool{302: true, 404: true, 403: true} {
-		fail(false, "it answers ")
+		fail(false, "the webhook returned ")
 	}
 	for status = range map[int]bool{429: true, 500: true, 503: true} {
-		fail(true, "it answers ")
+		fail(true, "the webhook returned ")
 	}
 	if err := w.Check(t.Context()); err != nil {
 		t.Error(err)
@@ -283,7 +283,7 @@ func TestCommandAndHookReceiveTheirOwnArguments(t *testing.T) {
 	n.CallHook("own_hook", time.Now(), "delisted", "192.0.2.1", "")
 	await(t, func() bool { return n.States()[1].Failed == 1 })
 	b, err := os.ReadFile(output)
-	if !strings.HasPrefix(string(b), "mx1|listed|begins|mx1: needs you: own address on a DNS list|$(touch x); \"listed\"\nSince ") || !strings.HasSuffix(string(b), "\n|mx1|delisted|192.0.2.1||") {
+	if !strings.HasPrefix(string(b), "mx1|listed|begins|mx1: action required: own IP address listed on a DNSBL|$(touch x); \"listed\"\nStarted: ") || !strings.HasSuffix(string(b), "\n|mx1|delisted|192.0.2.1||") {
 		t.Errorf("%v %q", err, b)
 	}
 	if s := n.States(); s[1].LastError != "exit status 3" || s[1].Waiting != 0 {
@@ -366,7 +366,7 @@ func TestSilentMailServerCausesTimeoutError(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	w := MailChannel(l.Addr().String(), "mx1", "a@example.org", "b@example.org")
-	if err := w.check(ctx); err == nil || err.Error() != "the mail server does not answer in time" {
+	if err := w.check(ctx); err == nil || err.Error() != "timed out waiting for the mail server" {
 		t.Error(err)
 	}
 }

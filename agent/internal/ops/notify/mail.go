@@ -91,7 +91,7 @@ func (s *mailSender) withSession(ctx context.Context, f func(*smtp.Client) error
 		err = s.runSession(ctx, func(net.Addr) bool { return true }, f)
 	}
 	if err != nil && (ctx.Err() != nil || errors.Is(err, os.ErrDeadlineExceeded)) {
-		return errors.New("the mail server does not answer in time")
+		return errors.New("timed out waiting for the mail server")
 	}
 	return classifySMTPError(err)
 }
@@ -172,7 +172,7 @@ func classifySMTPError(err error) error {
 	if !errors.As(err, &e) {
 		return err
 	}
-	err = fmt.Errorf("the mail server answers %d %s", e.Code, Sanitize(e.Message, 200))
+	err = fmt.Errorf("the mail server replied: %d %s", e.Code, Sanitize(e.Message, 200))
 	if e.Code >= 500 {
 		return permanentError{err}
 	}

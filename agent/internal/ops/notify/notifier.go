@@ -95,7 +95,7 @@ type savedState struct {
 func New(o Options) *Notifier {
 	var was savedState
 	if err := json.Unmarshal(o.Saved, &was); len(o.Saved) > 0 && err != nil {
-		o.Log.Warn("what was told before the restart cannot be read; it may be told again", "error", err)
+		o.Log.Warn("cannot restore the notification history; alerts may be sent again", "error", err)
 		was = savedState{}
 	}
 	if o.ScheduleSave == nil {
@@ -159,9 +159,9 @@ func (n *Notifier) Update(now time.Time, v Snapshot) {
 	n.countDropsLocked(v.DroppedPackets)
 	if text, subject, since := n.attackDetector.evaluate(now); text != "" {
 		if v.PassReason == "" {
-			subject, text = subject+"; held, nothing to do", text+" Mail of others is not blocked."
+			subject, text = subject+"; mitigated, no action needed", text+" Mail from other clients is not blocked."
 		} else {
-			text += " But " + v.PassReason + "."
+			text += " However, " + v.PassReason + "."
 		}
 		v.Alerts = append(v.Alerts, Alert{Topic: v.AttackTopic, Text: text, Subject: subject, Since: since})
 	}
@@ -174,7 +174,7 @@ func (n *Notifier) Update(now time.Time, v Snapshot) {
 		n.dirty, n.lastSaveRequest = true, now
 	}
 	for i := range list {
-		n.opts.Log.Info("message", "event", list[i].Event, "state", list[i].State, "subject", list[i].Subject)
+		n.opts.Log.Info("notification", "event", list[i].Event, "state", list[i].State, "subject", list[i].Subject)
 		for _, b := range n.outboxes {
 			if !b.channel.isHook {
 				if list[i].State == StateEnds {
@@ -281,7 +281,7 @@ func (n *Notifier) Save() ([]byte, bool) {
 	}
 	b, err := json.Marshal(f)
 	if err != nil {
-		n.opts.Log.Error("store what was told", "error", err)
+		n.opts.Log.Error("cannot save the notification history", "error", err)
 		return nil, false
 	}
 	n.dirty = false
@@ -314,8 +314,8 @@ type TestResult struct {
 // retries its queued messages immediately.
 func (n *Notifier) SendTest(ctx context.Context, now time.Time) []TestResult {
 	m := &Message{
-		ID: newID(), Time: now, Event: "test", State: StateReport, Subject: "test; nothing to do",
-		Lines: []string{"This is a test. Messages of mxshield on " + Sanitize(n.opts.Node, 64) + " arrive here."},
+		ID: newID(), Time: now, Event: "test", State: StateReport, Subject: "test notification; no action needed",
+		Lines: []string{"This is a test notification from mxshield on " + Sanitize(n.opts.Node, 64) + ". Alerts will be delivered the same way."},
 	}
 	var list []TestResult
 	for _, b := range n.outboxes {

@@ -189,7 +189,7 @@ func (n *Notifier) recordAttempt(b *outbox, m *Message, err error, now time.Time
 			b.nextAttempt = now.Add(min(minRetryInterval<<min(b.attempts, 10), maxRetryInterval))
 			b.attempts++
 		}
-		n.opts.Log.Warn("a message was not delivered", "way", b.channel.Kind, "to", b.channel.To, "given_up", done, "error", b.lastError)
+		n.opts.Log.Warn("notification or hook call failed", "channel", b.channel.Kind, "to", b.channel.To, "given_up", done, "error", b.lastError)
 	}
 	if done && len(b.queue) > 0 && b.queue[0].ID == m.ID { // m may have been evicted from a full queue
 		b.queue = b.queue[1:]

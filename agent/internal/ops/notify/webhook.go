@@ -69,7 +69,7 @@ func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 	}
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, w.url.String(), bytes.NewReader(body))
 	if err != nil {
-		return "", errors.New("the URL cannot be used") // err is not wrapped, because it contains the full URL
+		return "", errors.New("invalid webhook URL") // err is not wrapped, because it contains the full URL
 	}
 	r.Close = true // no keep-alive: the next message may be days away
 	r.Header.Set("Content-Type", "application/json")
@@ -85,9 +85,9 @@ func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 		if w.chat == discordNativeChat {
 			reply += "; " + errDiscordNeedsSlackSuffix.Error()
 		}
-		return "", permanentError{errors.New("it answers " + reply)}
+		return "", permanentError{errors.New("the webhook returned " + reply)}
 	}
-	return "", errors.New("it answers " + reply)
+	return "", errors.New("the webhook returned " + reply)
 }
 
 // check verifies that the server is reachable, without posting a message.

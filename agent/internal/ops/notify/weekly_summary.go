@@ -43,17 +43,17 @@ func (w *weeklySummary) summaryIfDue(now time.Time, next string) (m Message, due
 	}
 	m = Message{
 		ID: newID(), Time: now, Event: "week", State: StateReport, NeedsAction: next != "",
-		Subject: fmt.Sprintf("weekly: %s blocked, %s let in by hand", FormatCount(w.Blocked), FormatCount(w.Unblocked)),
+		Subject: fmt.Sprintf("weekly summary: %s blocked, %s manually unblocked", FormatCount(w.Blocked), FormatCount(w.Unblocked)),
 		Lines: []string{
 			"Since " + formatTime(w.CountingSince) + ":",
-			fmt.Sprintf("%s packets dropped", FormatCount(w.Dropped)),
-			fmt.Sprintf("%s sources blocked", FormatCount(w.Blocked)),
-			fmt.Sprintf("%s let in by hand (wrongly blocked)", FormatCount(w.Unblocked)),
-			fmt.Sprintf("%s spared (known or allowed senders)", FormatCount(w.Exempted)),
+			fmt.Sprintf("%s dropped", formatQuantity(w.Dropped, "packet", "packets")),
+			fmt.Sprintf("%s blocked", formatQuantity(w.Blocked, "client", "clients")),
+			fmt.Sprintf("%s manually unblocked (false positives)", FormatCount(w.Unblocked)),
+			fmt.Sprintf("%s exempted (known senders or allowlisted)", FormatCount(w.Exempted)),
 		},
 	}
 	if len(w.SelfDelisted) > 0 {
-		m.Lines = append(m.Lines, fmt.Sprintf("%s let in by their own wish:", FormatCount(uint64(len(w.SelfDelisted)))))
+		m.Lines = append(m.Lines, fmt.Sprintf("%s unblocked through the self-service page:", FormatCount(uint64(len(w.SelfDelisted)))))
 		for list := range slices.Chunk(w.SelfDelisted, 5) {
 			m.Lines = append(m.Lines, strings.Join(list, ", "))
 		}

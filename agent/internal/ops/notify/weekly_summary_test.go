@@ -12,7 +12,7 @@ func TestWeeklySummaryListsSelfDelistedSenders(t *testing.T) {
 	w.summaryIfDue(now, "")
 	w.SelfDelisted = []string{"192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4", "192.0.2.5", "2001:db8:1:2::/64"}
 	m, due := w.summaryIfDue(now.AddDate(0, 0, 7), "")
-	if text := strings.Join(m.Lines, "\n"); !due || !strings.Contains(text, "6 let in by their own wish:\n192.0.2.1, 192.0.2.2, 192.0.2.3, 192.0.2.4, 192.0.2.5\n2001:db8:1:2::/64") {
+	if text := strings.Join(m.Lines, "\n"); !due || !strings.Contains(text, "6 unblocked through the self-service page:\n192.0.2.1, 192.0.2.2, 192.0.2.3, 192.0.2.4, 192.0.2.5\n2001:db8:1:2::/64") {
 		t.Errorf("%v\n%s", due, text)
 	}
 	if w.SelfDelisted != nil {

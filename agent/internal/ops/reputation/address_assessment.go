@@ -61,11 +61,11 @@ func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, responsePerio
 	before := describeEndedListings(slices.DeleteFunc(slices.Clone(x.Listings), func(l Listing) bool { return l.Open && slices.Contains(on, l.List) }))
 	switch {
 	case len(on) > 0:
-		x.Suitability, x.Summary = Unsuitable, name+" should not be given out: listed by "+strings.Join(by, ", by ")
+		x.Suitability, x.Summary = Unsuitable, name+" is not suitable for sending mail: listed on "+strings.Join(by, ", on ")
 	case len(x.Watched) == 0:
-		x.Summary = "nothing is known of " + name + " yet: no list has answered about it"
+		x.Summary = "no data for " + name + " yet: no DNSBL has responded"
 	case now.Sub(lastPeriodEnd(x.Watched)) > h.maxGap:
-		x.Summary = "nothing new is known of " + name + ": no list has answered about it since " + formatDate(lastPeriodEnd(x.Watched))
+		x.Summary = "no recent data for " + name + ": no DNSBL has responded since " + formatDate(lastPeriodEnd(x.Watched))
 	default:
 		clean, left := x.Watched[0].From, time.Time{}
 		for _, l := range x.Listings {
@@ -74,16 +74,16 @@ func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, responsePerio
 		silent := h.unresponsiveLists(lists, now)
 		switch {
 		case !left.IsZero() && now.Sub(left) < delistingCooldown:
-			x.Suitability, x.Summary = RecentlyListed, fmt.Sprintf("%s should rest until %s: clean only since %s", name, formatDate(left.Add(delistingCooldown)), formatDate(clean))
+			x.Suitability, x.Summary = RecentlyListed, fmt.Sprintf("%s should not be used until %s: clean only since %s", name, formatDate(left.Add(delistingCooldown)), formatDate(clean))
 		case silent != "":
-			x.Summary = name + " may be listed: no answer about it from " + silent + "; clean on the other lists since " + formatDate(clean)
+			x.Summary = name + " may be listed: no response from " + silent + "; clean on the other DNSBLs since " + formatDate(clean)
 		case left.IsZero() && now.Sub(clean) < delistingCooldown:
-			x.Suitability, x.Summary = Suitable, name+" can be given out: on no list, but watched only since "+formatDate(clean)
+			x.Suitability, x.Summary = Suitable, name+" is suitable for sending mail: not listed, but monitored only since "+formatDate(clean)
 		default:
-			x.Suitability, x.Summary = Suitable, name+" can be given out: clean since "+formatDate(clean)
+			x.Suitability, x.Summary = Suitable, name+" is suitable for sending mail: clean since "+formatDate(clean)
 		}
 		if off := unmonitoredDuration(x.Watched, clean); off > 0 {
-			x.Summary += fmt.Sprintf(", but not watched for %s of that", formatDuration(off))
+			x.Summary += fmt.Sprintf(", with a monitoring gap of %s", formatDuration(off))
 		}
 	}
 	if before != "" {
@@ -152,15 +152,15 @@ func describeEndedListings(all []Listing) string {
 	slices.SortStableFunc(sums, func(a, b sum) int { return cmp.Or(b.year-a.year, cmp.Compare(b.d, a.d)) })
 	var words []string
 	for _, s := range sums[:min(len(sums), maxSummaryListings)] {
-		words = append(words, fmt.Sprintf("by %s for %s in %d", s.list, formatDuration(s.d), s.year))
+		words = append(words, fmt.Sprintf("on %s for %s in %d", s.list, formatDuration(s.d), s.year))
 	}
 	if len(words) == 0 {
 		return ""
 	}
 	if n := len(sums) - len(words); n > 0 {
-		words = append(words, fmt.Sprintf("and %d times more", n))
+		words = append(words, fmt.Sprintf("and %d more", n))
 	}
-	return "listed " + strings.Join(words, ", ")
+	return "previously listed " + strings.Join(words, ", ")
 }
 
 // responsePeriods returns the periods in which at least one DNSBL responded.

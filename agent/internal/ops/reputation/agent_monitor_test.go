@@ -66,7 +66,7 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 	}
 	warnings := map[string]string{}
 	var s control.Status
-	if own.Status(&s, warnings); s.Own == nil || s.Own.Watched != 2 || s.Own.Listed != 1 || len(warnings) != 1 || !strings.Contains(fmt.Sprint(warnings), "198.18.0.25 is listed by psbl.surriel.com (PSBL)") {
+	if own.Status(&s, warnings); s.Own == nil || s.Own.Watched != 2 || s.Own.Listed != 1 || len(warnings) != 1 || !strings.Contains(fmt.Sprint(warnings), "198.18.0.25 is listed on psbl.surriel.com (PSBL)") {
 		t.Errorf("%+v %v", s.Own, warnings)
 	}
 	if watched, _, listed := own.Checker.Listed(); watched != 2 || len(listed) != 1 {

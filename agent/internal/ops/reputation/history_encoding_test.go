@@ -30,9 +30,9 @@ func TestStateFromFirstReleaseIsMigrated(t *testing.T) {
 		t.Helper()
 		for i, p := range w.History(netip.MustParseAddr("198.51.100.25"), netip.MustParseAddr("198.51.100.26"), netip.MustParseAddr("2001:db8:25::")) {
 			want := []string{
-				"198.51.100.25 can be given out: clean since 2000-01-16; listed by a.test for 5 days in 2000",
-				"198.51.100.26 should rest until 2000-05-09: clean only since 2000-04-09; listed by b.test for 5 days in 2000", // this address was removed from the config
-				"2001:db8:25::/64 can be given out: clean since 2000-01-01",
+				"198.51.100.25 is suitable for sending mail: clean since 2000-01-16; previously listed on a.test for 5 days in 2000",
+				"198.51.100.26 should not be used until 2000-05-09: clean only since 2000-04-09; previously listed on b.test for 5 days in 2000", // this address was removed from the config
+				"2001:db8:25::/64 is suitable for sending mail: clean since 2000-01-01",
 			}[i]
 			if p.Summary != want {
 				t.Errorf("%s: %s", p.Address, p.Summary)

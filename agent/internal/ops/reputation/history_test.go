@@ -138,20 +138,20 @@ func TestHistoryKeepsRealListingsAndIgnoresBrokenDNSBLs(t *testing.T) {
 				t.Errorf("on %s: %+v", time.Now(), p)
 			}
 		}
-		want(SuitabilityUnknown, "nothing is known of 198.51.100.25 yet: no list has answered about it", 0)
+		want(SuitabilityUnknown, "no data for 198.51.100.25 yet: no DNSBL has responded", 0)
 		// The zones change at 23:37 and 11:37, which is neither the time of a check nor within the minute after a health
 		// check. TestListingRightAfterHealthCheckIsNotRecorded covers that minute.
 		time.Sleep(23*time.Hour + 37*time.Minute)
-		want(Suitable, "198.51.100.25 can be given out: on no list, but watched only since 2000-01-01", 0)
+		want(Suitable, "198.51.100.25 is suitable for sending mail: not listed, but monitored only since 2000-01-01", 0)
 
 		// Each of these broken DNSBLs returns the same wrong result for every address.
 		for i, lie := range []func(string) string{wildcardZone("127.0.0.2"), wildcardZone("127.255.255.254"), wildcardZone("127.0.0.10"), wildcardZone("91.195.240.117"), wildcardZone("SERVFAIL"), wildcardZone("")} {
 			z.set(zen, lie)
 			sleepDays(0.5)
 			if i == 0 {
-				want(Suitable, "198.51.100.25 can be given out: on no list, but watched only since 2000-01-01", 0)
+				want(Suitable, "198.51.100.25 is suitable for sending mail: not listed, but monitored only since 2000-01-01", 0)
 			} else { // a result from the other DNSBL alone is not enough
-				want(SuitabilityUnknown, "198.51.100.25 may be listed: no answer about it from zen.spamhaus.org since 2000-01-01; clean on the other lists since 2000-01-01", 0)
+				want(SuitabilityUnknown, "198.51.100.25 may be listed: no response from zen.spamhaus.org since 2000-01-01; clean on the other DNSBLs since 2000-01-01", 0)
 			}
 		}
 		z.set(zen, conformingZone("127.0.0.2"))
@@ -159,34 +159,34 @@ func TestHistoryKeepsRealListingsAndIgnoresBrokenDNSBLs(t *testing.T) {
 
 		z.set(psbl, conformingZone("127.0.0.2", own.String()))
 		sleepDays(0.25)
-		want(Unsuitable, "198.51.100.25 should not be given out: listed by psbl.surriel.com (PSBL) since 2000-01-06", 1)
+		want(Unsuitable, "198.51.100.25 is not suitable for sending mail: listed on psbl.surriel.com (PSBL) since 2000-01-06", 1)
 		w.saveAndStop(t)
 		w.start(t) // a restart does not create a gap in the history
 		sleepDays(1.75)
 		z.set(psbl, conformingZone("127.0.0.2"))
 		sleepDays(0.5)
-		want(RecentlyListed, "198.51.100.25 should rest until 2000-02-07: clean only since 2000-01-08; listed by psbl.surriel.com for 2 days in 2000", 1)
+		want(RecentlyListed, "198.51.100.25 should not be used until 2000-02-07: clean only since 2000-01-08; previously listed on psbl.surriel.com for 2 days in 2000", 1)
 
 		sleepDays(31)
 		w.saveAndStop(t)
 		sleepDays(5)
 		w.start(t)
-		want(SuitabilityUnknown, "nothing new is known of 198.51.100.25: no list has answered about it since 2000-02-08; listed by psbl.surriel.com for 2 days in 2000", 1)
+		want(SuitabilityUnknown, "no recent data for 198.51.100.25: no DNSBL has responded since 2000-02-08; previously listed on psbl.surriel.com for 2 days in 2000", 1)
 		sleepDays(0.5)
-		want(Suitable, "198.51.100.25 can be given out: clean since 2000-01-08, but not watched for 5 days of that; listed by psbl.surriel.com for 2 days in 2000", 1)
+		want(Suitable, "198.51.100.25 is suitable for sending mail: clean since 2000-01-08, with a monitoring gap of 5 days; previously listed on psbl.surriel.com for 2 days in 2000", 1)
 
 		// The address moves to another host, and its history is kept.
 		w.saveAndStop(t)
 		w.o.Own = prefixes("198.51.100.26/32")
 		w.start(t)
 		sleepDays(3)
-		want(SuitabilityUnknown, "nothing new is known of 198.51.100.25: no list has answered about it since 2000-02-13; listed by psbl.surriel.com for 2 days in 2000", 1)
+		want(SuitabilityUnknown, "no recent data for 198.51.100.25: no DNSBL has responded since 2000-02-13; previously listed on psbl.surriel.com for 2 days in 2000", 1)
 		w.saveAndStop(t)
 		w.o.Own = prefixes("198.51.100.0/24")
 		w.start(t)
-		want(SuitabilityUnknown, "nothing new is known of 198.51.100.25: no list has answered about it since 2000-02-13; listed by psbl.surriel.com for 2 days in 2000", 1)
+		want(SuitabilityUnknown, "no recent data for 198.51.100.25: no DNSBL has responded since 2000-02-13; previously listed on psbl.surriel.com for 2 days in 2000", 1)
 		sleepDays(0.5)
-		want(Suitable, "198.51.100.25 can be given out: clean since 2000-01-08, but not watched for 8 days of that; listed by psbl.surriel.com for 2 days in 2000", 1)
+		want(Suitable, "198.51.100.25 is suitable for sending mail: clean since 2000-01-08, with a monitoring gap of 8 days; previously listed on psbl.surriel.com for 2 days in 2000", 1)
 		w.stop()
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
@@ -70,13 +71,20 @@ func dailyCheckLimit(lists []dnslist.List) int {
 	return n
 }
 
+// eventLogMessages holds the log message for each kind of listing event.
+var eventLogMessages = map[string]string{
+	Listed:   "own IP address listed",
+	Delisted: "own IP address delisted",
+	Changed:  "return codes for own IP address changed",
+}
+
 // handleEvent writes a DNSBL listing event to the log and the audit trail, and passes it to the dns.own_hook program.
 func (m *Monitor) handleEvent(e Event) {
 	log := m.log.Warn
 	if e.What == Delisted {
 		log = m.log.Info
 	}
-	log("own address "+e.What, "address", e.Address, "list", e.List, "codes", e.Codes, "words", e.Words, "text", e.TXT)
+	log(eventLogMessages[e.What], "address", e.Address, "list", e.List, "codes", hint.List(e.Codes), "description", e.Words, "text", e.TXT)
 	detail := e.List
 	if e.Words != "" {
 		detail += ": " + e.Words
@@ -97,12 +105,12 @@ func (m *Monitor) Run(ctx context.Context) {
 	}
 }
 
-var errNoOwnAddresses = &control.Error{Status: 404, Text: "no own addresses are watched", Hint: "dns: {lists: [...], own: [192.0.2.25]} in the config names them"}
+var errNoOwnAddresses = &control.Error{Status: 404, Text: "no own IP addresses are monitored", Hint: "set `dns: {lists: [...], own: [192.0.2.25]}` in the config"}
 
 func errNeverMonitored(a netip.Addr) error {
 	return &control.Error{
-		Status: 404, Text: a.String() + " is not watched and never was",
-		Hint: "dns.own in the config names your addresses and networks; `mxshieldctl lookup` asks about any address",
+		Status: 404, Text: a.String() + " has never been monitored",
+		Hint: "add your IP addresses and networks to dns.own in the config, or run `mxshieldctl lookup` to check any IP address",
 	}
 }
 
@@ -164,12 +172,12 @@ func (m *Monitor) Status(s *control.Status, warnings map[string]string) {
 				continue
 			}
 			if more++; more <= maxListingWarnings {
-				warnings["own "+o.Address.String()+" "+l.List] = fmt.Sprintf("your address %s is listed by %s%s, since %s or earlier", o.Address, l.List, control.Parenthesize(l.Answer.Description), control.LocalTime(l.Since))
+				warnings["own "+o.Address.String()+" "+l.List] = fmt.Sprintf("your IP address %s is listed on %s%s since %s or earlier; other mail servers may reject your mail", o.Address, l.List, control.Parenthesize(l.Answer.Description), control.LocalTime(l.Since))
 			}
 		}
 	}
 	if more > maxListingWarnings {
-		warnings["own more"] = fmt.Sprintf("your addresses have %d listings in all: mxshieldctl reputation", more)
+		warnings["own more"] = fmt.Sprintf("your IP addresses have %d DNSBL listings in total; run `mxshieldctl reputation` to see them all", more)
 	}
 	s.Own = st
 }

@@ -25,11 +25,11 @@ type savedState struct {
 func (c *Checker) load(list []netip.Addr, now time.Time) {
 	c.history = newHistoryStore(c.checkInterval)
 	if n := c.history.load(c.opts.SavedHistory, now); n > 0 {
-		c.opts.Log.Warn("a part of the past of our own addresses cannot be read from the state file; the rest is kept", "lines", n)
+		c.opts.Log.Warn("cannot restore part of the listing history from the state file; keeping the rest", "lines", n)
 	}
 	var was savedState
 	if err := json.Unmarshal(c.opts.Saved, &was); len(c.opts.Saved) > 0 && (err != nil || was.Version != stateVersion) {
-		c.opts.Log.Warn("the reputation of our own addresses cannot be read from the state file; it is forgotten", "error", err)
+		c.opts.Log.Warn("cannot restore the DNSBL status of own IP addresses from the state file; discarding it", "error", err)
 		was, c.dirty = savedState{}, true // the next Save overwrites the corrupt data
 	}
 	if len(c.opts.SavedHistory) == 0 {

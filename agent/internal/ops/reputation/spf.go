@@ -37,7 +37,7 @@ func (s spfResolver) lookup(ctx context.Context, name string, qtype uint16) ([]d
 	ans, err := s.resolver.Lookup(ctx, dns.Fqdn(name), qtype)
 	switch {
 	case resolve.Temporary(err):
-		return nil, &net.DNSError{Err: "the DNS does not tell now", Name: name, IsTemporary: true}
+		return nil, &net.DNSError{Err: "temporary DNS failure", Name: name, IsTemporary: true}
 	case err != nil || len(ans.Records) == 0:
 		return nil, &net.DNSError{Err: "no such name or record", Name: name, IsNotFound: true}
 	}
@@ -86,11 +86,11 @@ func (s spfResolver) LookupIPAddr(ctx context.Context, name string) (list []net.
 func (s spfResolver) LookupAddr(ctx context.Context, addr string) ([]string, error) {
 	ip, err := netip.ParseAddr(addr)
 	if err != nil {
-		return nil, &net.DNSError{Err: "no address", Name: addr, IsNotFound: true}
+		return nil, &net.DNSError{Err: "invalid IP address", Name: addr, IsNotFound: true}
 	}
 	names := s.resolver.FCrDNS(ctx, ip)
 	if names.State == resolve.StateTemporary {
-		return nil, &net.DNSError{Err: "the DNS does not tell now", Name: addr, IsTemporary: true}
+		return nil, &net.DNSError{Err: "temporary DNS failure", Name: addr, IsTemporary: true}
 	}
 	return names.Claimed, nil
 }

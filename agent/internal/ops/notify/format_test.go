@@ -1,0 +1,27 @@
+package notify
+
+import (
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+func TestMessageFormatting(t *testing.T) {
+	split := alertsFromStatus(&control.Status{Cluster: &control.ClusterStatus{Peers: 1}}, nil)
+	unread := []Alert{{Topic: unreadLogsTopic, Text: "cannot open mail.log"}}
+	for _, c := range []struct{ got, want string }{
+		{formatQuantity(1, "client", "clients"), "1 client"},
+		{formatQuantity(1200, "client", "clients"), "1,200 clients"},
+		{FormatDuration(48 * time.Hour), "2 days"},
+		{FormatDuration(25 * time.Hour), "1 day 1 h"},
+		{describeChannel("mail", "a@example.org"), "mail notifications to a@example.org"},
+		{describeChannel(accountHook, "/bin/lock"), "account_hook /bin/lock"},
+		{split[0].Text, "This node can reach 0 of 1 peer."},
+		{recommendedAction(&control.Status{}, unread), "cannot open mail.log. Run `mxshield-agent check`."},
+	} {
+		if c.got != c.want {
+			t.Errorf("got %q, want %q", c.got, c.want)
+		}
+	}
+}
