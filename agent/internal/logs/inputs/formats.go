@@ -40,7 +40,7 @@ func DiscoverOptions(cfg *config.Config) (o tail.DiscoverOptions) {
 		if !f.Shipped {
 			return
 		}
-		found := tail.DiscoveredLog{File: l.File, Reason: "the format " + f.Name + " reads it"}
+		found := tail.DiscoveredLog{File: l.File, Reason: "used by log format " + f.Name}
 		if l.Unit != "" {
 			found.Units, found.Users = []string{l.Unit}, []string{l.User}
 		}
@@ -85,7 +85,7 @@ func CheckFormats(ctx context.Context, cfg *config.Config, opened []tail.Input, 
 		}
 		for _, m := range f.Missing {
 			if k, _ := maillog.ParseKind(m.Kind); lines > 0 && !kinds[k] {
-				p("", "note: the end of this log has no event %s. If there should be one: %s", m.Kind, m.Hint)
+				p("", "note: no %s event found at the end of this log. If you expect one: %s", m.Kind, m.Hint)
 			}
 		}
 	})

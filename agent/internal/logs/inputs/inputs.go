@@ -66,7 +66,7 @@ func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalP
 	discoverOpts := DiscoverOptions(r.cfg)
 	found, err := tail.Discover(ctx, discoverOpts)
 	if err != nil {
-		r.warnings.Warn("input", "the search for the mail servers' logs failed", err)
+		r.warnings.Warn("input", "mail log discovery failed", err)
 	}
 	warned := 0
 	report := func(found tail.Discovered) {
@@ -79,10 +79,10 @@ func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalP
 		}
 		warned = len(found.Warnings)
 		for _, in := range found.Inputs {
-			r.log.Info("found a mail server's log", "input", in.Name(), "why", in.Reason)
+			r.log.Info("mail log discovered", "input", in.Name(), "why", in.Reason)
 		}
 		for _, l := range found.Skipped {
-			r.log.Info("not read", "log", l.Name, "why", l.Reason)
+			r.log.Info("log skipped", "log", l.Name, "why", l.Reason)
 		}
 	}
 	report(found)
@@ -193,16 +193,16 @@ func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 			in.LagSeconds = lag.Round(time.Millisecond).Seconds()
 		}
 		if t.Suppressed > 0 {
-			warnings["suppressed "+t.Input] = fmt.Sprintf("%s: the log says that %s suppressed: raise RateLimitBurst in journald.conf, or the rate limit of imuxsock in rsyslog.conf", t.Input, hint.Count(t.Suppressed, "message was", "messages were"))
+			warnings["suppressed "+t.Input] = fmt.Sprintf("%s: %s dropped by syslog or journald rate limiting, so attacks may be missed; raise RateLimitBurst in journald.conf, or the imuxsock rate limit in rsyslog.conf", t.Input, hint.Count(t.Suppressed, "log message was", "log messages were"))
 		}
 		if !t.LossDetectedAt.IsZero() && to.Now.Sub(t.LossDetectedAt) < 24*time.Hour {
-			warnings["lost "+t.Input] = t.Input + ": lines from the time when the agent was stopped may be missing, because their file is gone or could not be unpacked: write delaycompress into the config of logrotate"
+			warnings["lost "+t.Input] = t.Input + ": lines logged while the agent was stopped may have been missed, because the rotated file was deleted or cannot be decompressed; add delaycompress to the logrotate config"
 		}
 		if t.Dropped > 0 {
-			warnings["dropped "+t.Input] = fmt.Sprintf("%s: the kernel dropped %s, because they came faster than they were read: raise net.core.rmem_max, or use a unix socket, whose senders wait", t.Input, hint.Count(t.Dropped, "datagram", "datagrams"))
+			warnings["dropped "+t.Input] = fmt.Sprintf("%s: the kernel dropped %s because the receive buffer was full, so log lines were lost; raise net.core.rmem_max, or use a Unix socket", t.Input, hint.Count(t.Dropped, "datagram", "datagrams"))
 		}
 		if t.State == tail.Ended {
-			warnings["ended "+t.Input] = t.Detail + ": start the agent again with the pipe that feeds it"
+			warnings["ended "+t.Input] = t.Detail + "; restart the agent together with the command that pipes the log to it"
 		}
 		to.Inputs = append(to.Inputs, in)
 	}

@@ -22,8 +22,8 @@ const (
 
 // loginNameHints explains, per MTA, how to enable the logging of user names. The manual has details in logs.md.
 var loginNameHints = [maillog.NumMTAs]string{
-	maillog.Postfix: "Postfix names them from version 3.5.22, 3.6.12, 3.7.8 and 3.8.3 on; before, write `auth_verbose = yes` into Dovecot's config",
-	maillog.Exim:    "write `server_set_id = $auth1` into Exim's authenticators, and `$auth2` where public_name is PLAIN and driver is plaintext",
+	maillog.Postfix: "upgrade Postfix to 3.5.22, 3.6.12, 3.7.8, 3.8.3 or later, or set `auth_verbose = yes` in the Dovecot config",
+	maillog.Exim:    "set `server_set_id = $auth1` in the Exim authenticators, or `$auth2` in those with public_name PLAIN and driver plaintext",
 }
 
 func (l *LoginNameStats) Observe(e *maillog.Event) {
@@ -47,7 +47,7 @@ func (l *LoginNameStats) Observe(e *maillog.Event) {
 func (l *LoginNameStats) Warnings() (texts []string) {
 	for m, n := range l {
 		if n.nameless >= minNamelessFailures && 2*n.nameless > n.failed && loginNameHints[m] != "" {
-			texts = append(texts, "the log does not say whose login failed, so those who guess passwords are blocked late: "+loginNameHints[m]+" (`mxshieldctl manual logs`)")
+			texts = append(texts, "failed logins are logged without a user name, so brute-force attacks are blocked late; "+loginNameHints[m]+" (see `mxshieldctl manual logs`)")
 		}
 	}
 	return texts

@@ -28,7 +28,7 @@ func TestCheckWarnsOfLoginFailuresWithoutUserName(t *testing.T) {
 		"few":                 {postfix, 5, ""},
 		"postfix, with names": {postfix + ", sasl_username=anna", 20, ""},
 		"exim, with names":    {exim + " (set_id=anna)", 20, ""},
-		"dovecot names them":  {postfix + auth, 20, ""},
+		"dovecot logs names":  {postfix + auth, 20, ""},
 	} {
 		path := filepath.Join(t.TempDir(), "mail.log")
 		var text, out strings.Builder

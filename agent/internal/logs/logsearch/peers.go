@@ -70,13 +70,13 @@ func respond(ctx context.Context, inputs []tail.Input, request []byte) (r peerRe
 	err := json.Unmarshal(request, &q)
 	domain, ok := resolve.NormalizeHostName(q.Domain)
 	if err != nil || !ok {
-		return peerResponse{Error: "it does not understand the request"}
+		return peerResponse{Error: "peer cannot parse the request"}
 	}
 	ctx, cancel := context.WithTimeout(ctx, peerSearchTimeout)
 	defer cancel()
 	found := Search(ctx, inputs, Query{Domain: domain})
 	if len(found.Unsearchable) > 0 {
-		r.Error = "it reads a log that cannot be searched"
+		r.Error = "peer reads a log that cannot be searched"
 	}
 	r.Events, r.Since, r.Whole = slices.Collect(maps.Values(found.events)), found.SearchedSince, found.Complete
 	return r
@@ -111,7 +111,7 @@ func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
 			if r.Node, r.Err = name, err; err == nil {
 				r.Result, r.Err = parseResponse(b, name, &q)
 			} else if errors.Is(err, context.DeadlineExceeded) {
-				r.Err = errors.New("it did not respond in time")
+				r.Err = errors.New("request timed out")
 			}
 		})
 	}
@@ -122,7 +122,7 @@ func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
 func parseResponse(b []byte, node string, q *Query) (found Result, err error) {
 	var r peerResponse
 	if json.Unmarshal(b, &r) != nil || len(r.Events) > 2*maxSources {
-		return found, errors.New("its response is malformed")
+		return found, errors.New("malformed response from peer")
 	}
 	slices.SortFunc(r.Events, func(a, b peerEvent) int { return cmp.Or(b.Time.Compare(a.Time), a.Source.Compare(b.Source)) })
 	s := search{query: Query{IsAuthorized: q.IsAuthorized}}

@@ -53,7 +53,7 @@ func parseDomains(value string) (domains, notes []string) {
 		}
 		list, err := readTableKeys(kind, path)
 		if err != nil {
-			notes = append(notes, fmt.Sprintf("the domains in %.200q are not known (%v): name under own_domains those whose MXs must never be blocked", word, err))
+			notes = append(notes, fmt.Sprintf("cannot read the domains in Postfix table %.200q (%v); add them to own_domains in the config so that their MX hosts are never blocked", word, err))
 			continue
 		}
 		for _, name := range list {
@@ -66,7 +66,7 @@ func parseDomains(value string) (domains, notes []string) {
 // readTableKeys returns the keys in the source file of a Postfix lookup table (see postmap(1)).
 func readTableKeys(kind, path string) (list []string, err error) {
 	if !slices.Contains([]string{"hash", "btree", "lmdb", "cdb", "dbm", "sdbm", "texthash"}, kind) || !filepath.IsAbs(path) {
-		return nil, fmt.Errorf("a table of type %.20q cannot be read", kind)
+		return nil, fmt.Errorf("unsupported table type %.20q", kind)
 	}
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0) // O_NONBLOCK avoids blocking on a FIFO
 	if err != nil {
@@ -74,7 +74,7 @@ func readTableKeys(kind, path string) (list []string, err error) {
 	}
 	defer f.Close()
 	if fi, err := f.Stat(); err != nil || !fi.Mode().IsRegular() {
-		return nil, fmt.Errorf("%.200s is no file", path)
+		return nil, fmt.Errorf("%.200s is not a regular file", path)
 	}
 	b, err := io.ReadAll(io.LimitReader(f, maxTableSize))
 	if err != nil {

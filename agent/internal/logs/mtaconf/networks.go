@@ -35,9 +35,9 @@ func parseNetworks(value string) (nets []netip.Prefix, notes []string) {
 				nets = append(nets, p)
 			}
 		case strings.HasPrefix(word, "!"):
-			notes = append(notes, fmt.Sprintf("mynetworks: the exclusion %.100q is not understood; if a network covers it, it counts as one of ours", word))
+			notes = append(notes, fmt.Sprintf("ignoring the exclusion %.100q in Postfix's mynetworks; if another entry covers this range, it is treated as part of your own networks", word))
 		default:
-			notes = append(notes, fmt.Sprintf("mynetworks: %.100q is not understood; write networks that must never be blocked under allow in the config", word))
+			notes = append(notes, fmt.Sprintf("ignoring the unsupported entry %.100q in Postfix's mynetworks; add networks that must never be blocked to `allow` in the config", word))
 		}
 	}
 	return nets, notes

@@ -34,7 +34,7 @@ func CheckOpenRelay(ctx context.Context, opts DiscoverOptions) string {
 	return checkPostfixRelay(values[0], values[1], values[2])
 }
 
-const openRelayWarning = "strangers can send mail to others through this mail server, and spammers will: "
+const openRelayWarning = "this mail server is an open relay, which spammers will abuse: "
 
 // checkPostfixRelay evaluates the relay and recipient restrictions as Postfix does (see smtpd_relay_restrictions in
 // postconf(5)). A message must pass both lists.
@@ -60,9 +60,9 @@ func checkPostfixRelay(networks, relay, recipient string) string {
 		}
 	}
 	if i >= 0 {
-		return fmt.Sprintf(openRelayWarning+"mynetworks in Postfix's main.cf has %s. Name only your own networks there", nets[i])
+		return fmt.Sprintf(openRelayWarning+"mynetworks in Postfix's main.cf contains %s; restrict it to your own networks", nets[i])
 	}
-	return openRelayWarning + "write reject_unauth_destination into smtpd_relay_restrictions in Postfix's main.cf, in front of permit"
+	return openRelayWarning + "add reject_unauth_destination before permit in smtpd_relay_restrictions in Postfix's main.cf"
 }
 
 // isRestrictionClass reports whether a word in a Postfix restriction list may be the name of a restriction class
@@ -99,7 +99,7 @@ func checkRelayFromHosts(value string) string {
 	for word := range strings.SplitSeq(list, separator) {
 		word = strings.TrimSpace(word)
 		if p, ok := parseNetwork(word); word == "*" || ok && IsOverbroadNetwork(p) {
-			return fmt.Sprintf(openRelayWarning+"relay_from_hosts in Exim's config has %s. Name only your own networks there", word)
+			return fmt.Sprintf(openRelayWarning+"relay_from_hosts in the Exim config contains %s; restrict it to your own networks", word)
 		}
 	}
 	return ""

@@ -10,16 +10,16 @@ func TestOpenRelayDetection(t *testing.T) {
 	const defaultValue, local = "permit_mynetworks, permit_sasl_authenticated, defer_unauth_destination", "127.0.0.0/8 [::1]/128 192.0.2.0/24"
 	for _, c := range []struct{ networks, relay, recipient, want string }{
 		{local, defaultValue, "", ""},
-		{"0.0.0.0/0", defaultValue, "", "has 0.0.0.0/0"},
-		{"127.0.0.0/8, [::]/0", defaultValue, "", "has ::/0"},
+		{"0.0.0.0/0", defaultValue, "", "contains 0.0.0.0/0"},
+		{"127.0.0.0/8, [::]/0", defaultValue, "", "contains ::/0"},
 		{"0.0.0.0/0", "permit_sasl_authenticated, reject", "", ""},
 		{"0.0.0.0/0", defaultValue, "permit_sasl_authenticated, reject_unauth_destination", ""},
 		{local, "", "permit_mynetworks, reject_unauth_destination, permit", ""},
-		{local, "permit", "", "reject_unauth_destination into"},
+		{local, "permit", "", "add reject_unauth_destination"},
 		{local, "permit", "reject_unauth_destination", ""},
-		{local, "warn_if_reject reject_unauth_destination permit", "", "reject_unauth_destination into"},
+		{local, "warn_if_reject reject_unauth_destination permit", "", "add reject_unauth_destination"},
 		{local, "insiders_only, permit", "", ""},
-		{"0.0.0.0/0", "reject_rbl_client zen.example.org=127.0.0.[2..11] sleep 1 " + defaultValue, "", "has 0.0.0.0/0"},
+		{"0.0.0.0/0", "reject_rbl_client zen.example.org=127.0.0.[2..11] sleep 1 " + defaultValue, "", "contains 0.0.0.0/0"},
 		{local, "check_client_access hash:/x permit_mynetworks\n reject_unauth_destination", "", ""},
 	} {
 		if got := checkPostfixRelay(c.networks, c.relay, c.recipient); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {

@@ -22,7 +22,7 @@ const (
 )
 
 // errBadCheckpoint is wrapped by every error about an unusable checkpoint.
-var errBadCheckpoint = errors.New("unusable checkpoint")
+var errBadCheckpoint = errors.New("invalid checkpoint")
 
 // checkpoint is the read position of an input: either positions in files or a journal cursor. It is stored as at most
 // 64 KiB of JSON:
@@ -67,7 +67,7 @@ func (m checkpoint) timestamp() time.Time { return time.UnixMicro(m.Time) }
 // decodeCheckpoint parses and validates a checkpoint in its JSON encoding.
 func decodeCheckpoint(b []byte) (checkpoint, error) {
 	if len(b) > maxCheckpointSize {
-		return checkpoint{}, fmt.Errorf("%w: %d bytes long", errBadCheckpoint, len(b))
+		return checkpoint{}, fmt.Errorf("%w: too large (%d bytes)", errBadCheckpoint, len(b))
 	}
 	var m checkpoint
 	d := json.NewDecoder(bytes.NewReader(b))
@@ -76,26 +76,26 @@ func decodeCheckpoint(b []byte) (checkpoint, error) {
 		return checkpoint{}, fmt.Errorf("%w: %v", errBadCheckpoint, err)
 	}
 	if _, err := d.Token(); err != io.EOF {
-		return checkpoint{}, fmt.Errorf("%w: text after its end", errBadCheckpoint)
+		return checkpoint{}, fmt.Errorf("%w: trailing data", errBadCheckpoint)
 	}
 	switch {
 	case m.Version != checkpointVersion:
 		return checkpoint{}, fmt.Errorf("%w: version %d, want %d", errBadCheckpoint, m.Version, checkpointVersion)
 	case m.Time < 0:
-		return checkpoint{}, fmt.Errorf("%w: time %d", errBadCheckpoint, m.Time)
+		return checkpoint{}, fmt.Errorf("%w: negative time %d", errBadCheckpoint, m.Time)
 	case len(m.Files) > maxCheckpointFiles:
-		return checkpoint{}, fmt.Errorf("%w: %d files", errBadCheckpoint, len(m.Files))
+		return checkpoint{}, fmt.Errorf("%w: too many files (%d)", errBadCheckpoint, len(m.Files))
 	case len(m.Files) > 0 && m.Cursor != "":
-		return checkpoint{}, fmt.Errorf("%w: both of files and of the journal", errBadCheckpoint)
+		return checkpoint{}, fmt.Errorf("%w: contains both file positions and a journal cursor", errBadCheckpoint)
 	case !validZones(m.Zones):
-		return checkpoint{}, fmt.Errorf("%w: time zones %.200v", errBadCheckpoint, m.Zones)
+		return checkpoint{}, fmt.Errorf("%w: invalid time zone data", errBadCheckpoint)
 	case !validCursor(m.Cursor):
-		return checkpoint{}, fmt.Errorf("%w: cursor %.40q", errBadCheckpoint, m.Cursor)
+		return checkpoint{}, fmt.Errorf("%w: malformed cursor %.40q", errBadCheckpoint, m.Cursor)
 	}
 	for _, p := range m.Files {
 		digits, err := hex.DecodeString(p.Head)
 		if err != nil || p.Offset < 0 || p.N < 0 || p.N > maxHeadSize || (p.N > 0) != (len(digits) == headHashDigits/2) || (p.N == 0 && p.Head != "") {
-			return checkpoint{}, fmt.Errorf("%w: position %+v", errBadCheckpoint, p)
+			return checkpoint{}, fmt.Errorf("%w: malformed position (inode %d, offset %d)", errBadCheckpoint, p.Ino, p.Offset)
 		}
 	}
 	return m, nil

@@ -95,7 +95,7 @@ func (c *Container) lookupError() error {
 		if c.err != nil {
 			return c.err
 		}
-		return hint.New("`docker ps` has the names", "there is no container named %s", c.name)
+		return hint.New("run `docker ps` to list the container names", "no container named %s", c.name)
 	}
 	for _, o := range c.matchingContainers {
 		if o.logPath != "" || o.driver == "journald" {
@@ -106,8 +106,8 @@ func (c *Container) lookupError() error {
 }
 
 func unsupportedDriverError(c container) error {
-	return hint.New("give it the driver json-file or journald, in docker-compose.yml with logging: {driver: json-file}, and make it anew",
-		"the container %s logs with the driver %q, which others cannot read", c.name, c.driver)
+	return hint.New("recreate the container with the json-file or journald logging driver; in docker-compose.yml, set logging: {driver: json-file}",
+		"container %s uses the unsupported logging driver %q", c.name, c.driver)
 }
 
 // Status returns the combined status of the container's log files and journal.
@@ -126,7 +126,7 @@ func (c *Container) Status() Status {
 		s.State, s.Detail, s.LastError, s.Missing = o.State, o.Detail, o.LastError, false
 	}
 	if err := c.lookupError(); err != nil {
-		s.State, s.Detail, s.LastError = Waiting, "waiting for a container of that name that logs with json-file or journald", describeError(err)
+		s.State, s.Detail, s.LastError = Waiting, "waiting for a container with this name and the json-file or journald logging driver", describeError(err)
 		s.Missing = true
 	}
 	return s

@@ -71,7 +71,7 @@ func readJSON(path string, v any) error {
 		return err
 	}
 	if !fi.Mode().IsRegular() || fi.Size() > maxSize {
-		return fmt.Errorf("read %s: no small file", path)
+		return fmt.Errorf("read %s: not a regular file, or too large", path)
 	}
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -93,7 +93,7 @@ func (d *containerStore) list() (all []container, err error) {
 		containersDir := filepath.Join(root, "containers")
 		entries, err := os.ReadDir(containersDir)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			errs = append(errs, hint.New("run the agent as its unit does, or as root", "look for Docker's containers: %w", err))
+			errs = append(errs, hint.New("run the agent from its systemd unit, or as root", "cannot list Docker containers: %w", err))
 		}
 		for _, e := range entries {
 			dir := filepath.Join(containersDir, e.Name())

@@ -283,8 +283,8 @@ func TestDiscoverSelectsMailContainers(t *testing.T) {
 	d.createContainer("11", "local", "", `"LogConfig":{"Type":"local"},"PortBindings":{`+smtp+`}`)
 	w := newMailHost(t)
 	w.opts.Root = d.root
-	found := w.wantDiscovered([]string{"docker:dms|port 25", "docker:hostnet|port 25", "docker:mailcow-dovecot-1|mailcow", "docker:mailcow-postfix-1", "docker:mailu-smtp-1|mailu"},
-		[]string{"docker:mailu-front-1|behind it"})
+	found := w.wantDiscovered([]string{"docker:dms|publishes port 25", "docker:hostnet|port 25", "docker:mailcow-dovecot-1|mailcow", "docker:mailcow-postfix-1", "docker:mailu-smtp-1|mailu"},
+		[]string{"docker:mailu-front-1|assumed to be a proxy"})
 	if len(found.Warnings) != 1 || !strings.Contains(found.Warnings[0], `driver "local"`) {
 		t.Errorf("warnings %q", found.Warnings)
 	}

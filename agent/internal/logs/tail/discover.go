@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // DiscoverOptions specifies where Discover searches. Zero values select the defaults, which tests override.
@@ -148,7 +150,7 @@ func (f DiscoveredLog) Open(fo FileOptions, g GlobOptions, jo JournalOptions) In
 // MailJournal is the name, in the config and in input IDs, for the journal of all mail server units.
 const MailJournal = "mail"
 
-const forgeableLogNote = "any local user can write lines into %s through syslog (logger -t postfix/smtpd): maillog_file in Postfix's main.cf avoids that for Postfix"
+const forgeableLogNote = "any local user can forge lines in %s through syslog (logger -t postfix/smtpd); to prevent this for Postfix, set maillog_file in main.cf"
 
 // staleAfter is how long a log file must go unmodified before discovery prefers the journal, provided that the journal
 // has records of the same mail server.
@@ -169,7 +171,7 @@ func Discover(ctx context.Context, opts DiscoverOptions) (Discovered, error) {
 	}
 	j := journalUnits(ctx, opts.Journalctl, opts.underRoot("/run/systemd/journal"))
 	if j.err != nil {
-		s.Warnings = append(s.Warnings, fmt.Sprintf("could not ask the journal for its units: %v", j.err))
+		s.Warnings = append(s.Warnings, fmt.Sprintf("cannot list the units in the journal: %v", j.err))
 	}
 	for _, path := range opts.Files {
 		s.addSyslogFile(ctx, path, j, false)
@@ -187,7 +189,7 @@ func Discover(ctx context.Context, opts DiscoverOptions) (Discovered, error) {
 		}
 	}
 	if len(s.Inputs) == 0 {
-		s.Inputs = []DiscoveredLog{{File: opts.Files[0], Reason: "there is neither a log of a mail server nor a systemd journal; waiting for this file to appear"}}
+		s.Inputs = []DiscoveredLog{{File: opts.Files[0], Reason: "no mail log or systemd journal found; waiting for this file to be created"}}
 	}
 	return s.Discovered, ctx.Err()
 }
@@ -209,7 +211,7 @@ func (s *discoverer) skipLog(what, why string, a ...any) {
 // and has not been written for a long time, the server may have switched to syslog, so the file is only added to
 // staleLogs. If no other log turns up, resolveStaleLogs calls addDirectLog again with lastResort set.
 func (s *discoverer) addDirectLog(l directLog, lastResort bool) {
-	why := daemons[l.daemon].name + " writes it itself"
+	why := "written directly by " + daemons[l.daemon].name
 	empty := false // if the file is empty, the server's lines may be in another file
 	if l.setting != "" {
 		why += " (" + l.setting + ")"
@@ -237,9 +239,9 @@ func (s *discoverer) resolveStaleLogs(j journalState) {
 	for _, l := range s.staleLogs {
 		switch at := s.fileByDaemon[l.daemon]; {
 		case at != "" && !slices.ContainsFunc(s.staleLogs, func(o directLog) bool { return o.path == at }):
-			s.skipLog(l.path, "silent for long; %s is read from %s", daemons[l.daemon].name, at)
+			s.skipLog(l.path, "not written recently; %s is read from %s", daemons[l.daemon].name, at)
 		case at == "" && len(j.units[l.daemon]) > 0:
-			s.skipLog(l.path, "silent for long; %s writes to the journal", daemons[l.daemon].name)
+			s.skipLog(l.path, "not written recently; %s logs to the journal", daemons[l.daemon].name)
 		default:
 			s.addDirectLog(l, true)
 		}
@@ -266,7 +268,7 @@ func (s *discoverer) addSyslogFile(ctx context.Context, path string, j journalSt
 		name := daemons[server].name
 		switch {
 		case s.fileByDaemon[server] != "" && (catchAll || s.isReadElsewhere(p, server)):
-			twice = append(twice, name+" is read from "+s.fileByDaemon[server])
+			twice = append(twice, name+" is already read from "+s.fileByDaemon[server])
 		case s.journalIsNewer(ctx, p, j, server):
 			moved = append(moved, name)
 		default:
@@ -280,19 +282,19 @@ func (s *discoverer) addSyslogFile(ctx context.Context, path string, j journalSt
 	switch {
 	case len(selected) > 0:
 		s.samples = append(s.samples, p)
-		s.Inputs = append(s.Inputs, DiscoveredLog{File: path, Reason: "syslog writes there what comes from " + joinWithAnd(selected)})
+		s.Inputs = append(s.Inputs, DiscoveredLog{File: path, Reason: "syslog file with lines from " + joinWithAnd(selected)})
 		if slices.Contains(selected, daemons[postfix].name) {
 			s.Notes = append(s.Notes, fmt.Sprintf(forgeableLogNote, path))
 		}
 		if age > 7*24*time.Hour {
-			s.Warnings = append(s.Warnings, fmt.Sprintf("%s was last written %s ago: if the mail server logs elsewhere by now, name that place in the config (logs:)", path, formatApproxDuration(age)))
+			s.Warnings = append(s.Warnings, fmt.Sprintf("%s was last written %s ago; if the mail server now logs elsewhere, set `logs` in the config", path, formatApproxDuration(age)))
 		}
 	case len(moved) > 0:
-		s.skipLog(path, "last written %s ago; the journal has what came from %s since", formatApproxDuration(age), joinWithAnd(moved))
+		s.skipLog(path, "last written %s ago; newer lines from %s are in the journal", formatApproxDuration(age), joinWithAnd(moved))
 	case len(twice) > 0:
 		s.skipLog(path, "%s", strings.Join(twice, ", "))
 	case !catchAll:
-		s.skipLog(path, "there is no line of a mail server in it")
+		s.skipLog(path, "contains no mail server lines")
 	}
 }
 
@@ -332,9 +334,9 @@ func (s *discoverer) addContainers() {
 	}
 	mail, proxies := mailContainers(all)
 	for _, c := range mail {
-		why := "the container belongs to a mail server, " + c.project
+		why := "container in the mail server's Compose project " + c.project
 		if c.publishesAny(smtpPorts) {
-			why = "the container has port " + joinWithAnd(c.ports)
+			why = "container publishes " + formatPorts(c.ports)
 		}
 		if c.logPath == "" && c.driver != "journald" {
 			s.Warnings = append(s.Warnings, describeError(unsupportedDriverError(c)))
@@ -343,7 +345,7 @@ func (s *discoverer) addContainers() {
 		s.Inputs = append(s.Inputs, DiscoveredLog{Container: c.name, Reason: why})
 	}
 	for _, c := range proxies {
-		s.skipLog("docker:"+c.name, "it has port %s, but is no mail server by its name; those behind it are read", joinWithAnd(c.ports))
+		s.skipLog("docker:"+c.name, "publishes %s but is assumed to be a proxy, based on its name; the mail server containers behind it are read instead", formatPorts(c.ports))
 	}
 }
 
@@ -357,7 +359,7 @@ func (s *discoverer) addJournal(j journalState) {
 	units := selectUnits(func(server int) bool {
 		if at := s.fileByDaemon[server]; at != "" {
 			if len(j.units[server]) > 0 {
-				twice = append(twice, daemons[server].name+" is read from "+at)
+				twice = append(twice, daemons[server].name+" is already read from "+at)
 			}
 			return false
 		}
@@ -365,14 +367,14 @@ func (s *discoverer) addJournal(j journalState) {
 		return len(j.units[server]) > 0 || len(s.samples) == 0
 	})
 	if len(twice) > 0 {
-		s.skipLog("the same in the journal", "%s", strings.Join(twice, ", "))
+		s.skipLog("journal", "%s", strings.Join(twice, ", "))
 	}
 	switch {
 	case len(units) == 0:
 	case len(wrote) == 0:
-		s.Inputs = append(s.Inputs, DiscoveredLog{Units: units, Reason: "for mail servers that come to write there; none has yet"})
+		s.Inputs = append(s.Inputs, DiscoveredLog{Units: units, Reason: "no mail server has logged to the journal yet"})
 	default:
-		s.Inputs = append(s.Inputs, DiscoveredLog{Units: units, ActiveUnits: wrote, Reason: "has the lines of " + joinWithAnd(wrote)})
+		s.Inputs = append(s.Inputs, DiscoveredLog{Units: units, ActiveUnits: wrote, Reason: "contains lines from " + joinWithAnd(wrote)})
 	}
 }
 
@@ -382,6 +384,14 @@ func joinWithAnd(list []string) string {
 		return strings.Join(list[:n-1], ", ") + " and " + list[n-1]
 	}
 	return strings.Join(list, "")
+}
+
+// formatPorts formats a list as "port 25" or "ports 25 and 587".
+func formatPorts(ports []string) string {
+	if len(ports) == 1 {
+		return "port " + ports[0]
+	}
+	return "ports " + joinWithAnd(ports)
 }
 
 // formatApproxDuration formats d in the largest unit that fits into it at least twice, such as "3 days".
@@ -394,5 +404,5 @@ func formatApproxDuration(d time.Duration) string {
 			return fmt.Sprintf("%d %s", d/u.d, u.name)
 		}
 	}
-	return d.Round(time.Second).String()
+	return hint.Duration(d.Round(time.Second))
 }

@@ -39,10 +39,10 @@ func findDirectLogs(ctx context.Context, opts *DiscoverOptions) (logs []directLo
 	}
 	configured := map[int]bool{}
 	list, ok := eximLogs(ctx, opts.Exim, opts.Root)
-	add(exim, "log_file_path in Exim's config", list...)
+	add(exim, "log_file_path in the Exim config", list...)
 	configured[exim] = ok
 	list, ok = dovecotLogs(ctx, opts.Doveconf, opts.underRoot("/etc/dovecot"))
-	add(dovecot, "log_path in Dovecot's config", list...)
+	add(dovecot, "log_path in the Dovecot config", list...)
 	configured[dovecot] = ok
 	for server, d := range daemons {
 		if configured[server] {
@@ -76,11 +76,11 @@ func postfixLog(ctx context.Context, postconf string) (string, error) {
 	case mtaconf.IsNotInstalled(err): // Postfix is not installed
 		return "", nil
 	case err != nil:
-		return "", fmt.Errorf("could not ask Postfix for its log file: %w", err)
+		return "", fmt.Errorf("cannot get the log file path from Postfix: %w", err)
 	case value == "" || value == "/dev/stdout":
 		return "", nil
 	case !filepath.IsAbs(value) || strings.ContainsAny(value, "\r\n"):
-		return "", fmt.Errorf("maillog_file in Postfix's main.cf is not a path: %.100q", value)
+		return "", fmt.Errorf("maillog_file in Postfix's main.cf is not an absolute path: %.100q", value)
 	}
 	return value, nil
 }

@@ -114,7 +114,7 @@ func TestDiscoverFindsLogsOnCommonSetups(t *testing.T) {
 		w.writeFile("/var/log/syslog", 0, cronLine, postfixLine, dovecotSyslogLine)
 		w.fakeJournal(time.Now(), "postfix@-.service", "dovecot.service")
 		d := w.wantDiscovered([]string{"file:/var/log/mail.log|Postfix and Dovecot"},
-			[]string{"/var/log/mail.info|Postfix is read from", "/var/log/syslog|Dovecot is read from", "the same in the journal|Postfix is read from"})
+			[]string{"/var/log/mail.info|Postfix is already read from", "/var/log/syslog|Dovecot is already read from", "journal|Postfix is already read from"})
 		if len(d.Warnings) > 0 || len(d.Notes) != 1 {
 			t.Errorf("warnings %q, notes %q", d.Warnings, d.Notes)
 		}
@@ -132,13 +132,13 @@ func TestDiscoverFindsLogsOnCommonSetups(t *testing.T) {
 		w := newMailHost(t)
 		w.writeFile("/var/log/mail.log", 3*day, postfixLine)
 		w.fakeJournal(time.Now().Add(-3*day), "postfix@-.service")
-		w.wantDiscovered([]string{"file:/var/log/mail.log"}, []string{"the same in the journal"})
+		w.wantDiscovered([]string{"file:/var/log/mail.log"}, []string{"journal"})
 	})
 	t.Run("Postfix by syslog, Dovecot only in the journal", func(t *testing.T) {
 		w := newMailHost(t)
 		w.writeFile("/var/log/maillog", 0, postfixLine)
 		w.fakeJournal(time.Now(), "postfix.service", "dovecot.service")
-		d := w.wantDiscovered([]string{"file:/var/log/maillog|Postfix", "journal:mail|dovecot.service"}, []string{"the same in the journal|Postfix"})
+		d := w.wantDiscovered([]string{"file:/var/log/maillog|Postfix", "journal:mail|dovecot.service"}, []string{"journal|Postfix"})
 		if u := d.Inputs[1].Units; slices.Contains(u, "postfix.service") || !slices.Contains(u, "dovecot.service") {
 			t.Errorf("units %q", u)
 		}
@@ -163,7 +163,7 @@ func TestDiscoverFindsLogsOnCommonSetups(t *testing.T) {
 		w.writeFile("/var/log/dovecot/dovecot.log", 0) // the file is empty right after a rotation
 		w.wantDiscovered([]string{all[1], all[0], all[2]}, nil)
 		w.writeFile("/var/log/dovecot/dovecot.log", 0, dovecotDirectLine) // this makes imap.log obsolete
-		w.wantDiscovered([]string{all[1], all[0]}, []string{"/var/log/dovecot/imap.log|Dovecot is read from"})
+		w.wantDiscovered([]string{all[1], all[0]}, []string{"/var/log/dovecot/imap.log|Dovecot is already read from"})
 	})
 	t.Run("what the programs say", func(t *testing.T) {
 		w := newMailHost(t)
@@ -174,17 +174,17 @@ func TestDiscoverFindsLogsOnCommonSetups(t *testing.T) {
 		w.opts.Exim = []string{"no-such-exim", fakeCommand(t, `[ "$*" = "-bP log_file_path" ] && echo 'log_file_path = syslog : `+log("%slog-%D")+`'`)}
 		w.opts.Doveconf = fakeCommand(t, `[ "$*" = "-h log_path info_log_path" ] && printf '/dev/stderr\n`+log("dovecot-info.log")+`\n'`)
 		w.wantDiscovered([]string{"file:/srv/log/postfix.log|maillog_file", "file:/srv/log/mainlog-*|log_file_path", "file:/srv/log/rejectlog-*", "file:/srv/log/dovecot-info.log|log_path"},
-			[]string{"/var/log/dovecot.log|Dovecot is read from"})
+			[]string{"/var/log/dovecot.log|Dovecot is already read from"})
 	})
 	t.Run("Dovecot uses syslog now, its own file is old", func(t *testing.T) {
 		w := newMailHost(t)
 		w.opts.Doveconf = w.commandPrinting("syslog\n")
 		w.writeFile("/var/log/dovecot.log", 0, dovecotSyslogLine)
 		w.writeFile("/var/log/mail.log", 0, dovecotSyslogLine)
-		w.wantDiscovered([]string{"file:/var/log/mail.log"}, []string{"/var/log/dovecot.log|Dovecot is read from"})
+		w.wantDiscovered([]string{"file:/var/log/mail.log"}, []string{"/var/log/dovecot.log|Dovecot is already read from"})
 		w.opts.Doveconf = "no-such-doveconf"
 		w.writeFile("/var/log/dovecot.log", 30*day, dovecotDirectLine)
-		w.wantDiscovered([]string{"file:/var/log/mail.log"}, []string{"/var/log/dovecot.log|silent for long"})
+		w.wantDiscovered([]string{"file:/var/log/mail.log"}, []string{"/var/log/dovecot.log|not written recently"})
 	})
 	t.Run("Dovecot's config, without doveconf", func(t *testing.T) {
 		w := newMailHost(t)
@@ -213,11 +213,11 @@ func TestDiscoverFindsLogsOnCommonSetups(t *testing.T) {
 	})
 	t.Run("nothing yet", func(t *testing.T) {
 		w := newMailHost(t)
-		w.wantDiscovered([]string{"file:/var/log/mail.log|neither"}, nil)
+		w.wantDiscovered([]string{"file:/var/log/mail.log|no mail log or systemd journal"}, nil)
 		w.writeFile("/var/log/mail.log", 0, cronLine)
-		w.wantDiscovered([]string{"file:/var/log/mail.log|neither"}, []string{"/var/log/mail.log|no line of a mail server"})
+		w.wantDiscovered([]string{"file:/var/log/mail.log|no mail log or systemd journal"}, []string{"/var/log/mail.log|no mail server lines"})
 		w.fakeJournal(time.Time{}, "ssh.service")
-		w.wantDiscovered([]string{"journal:mail|none has yet"}, []string{"/var/log/mail.log|no line of a mail server"})
+		w.wantDiscovered([]string{"journal:mail|logged to the journal yet"}, []string{"/var/log/mail.log|no mail server lines"})
 	})
 	t.Run("programs that fail", func(t *testing.T) {
 		w := newMailHost(t)
@@ -228,7 +228,7 @@ func TestDiscoverFindsLogsOnCommonSetups(t *testing.T) {
 			t.Errorf("warnings %q", d.Warnings)
 		}
 		w.opts.Postconf = w.commandPrinting("relative")
-		if d := w.wantDiscovered([]string{"journal:mail"}, nil); !strings.Contains(d.Warnings[0], "not a path") {
+		if d := w.wantDiscovered([]string{"journal:mail"}, nil); !strings.Contains(d.Warnings[0], "not an absolute path") {
 			t.Errorf("warnings %q", d.Warnings)
 		}
 	})
@@ -272,5 +272,19 @@ func TestLookupUsersParsesPasswd(t *testing.T) {
 	}
 	if got := lookupUsers(path+".none", []string{"postfix"}); got != nil {
 		t.Error(got)
+	}
+}
+
+func TestFormatPorts(t *testing.T) {
+	for want, ports := range map[string][]string{"port 25": {"25"}, "ports 25, 465 and 587": {"25", "465", "587"}} {
+		if got := formatPorts(ports); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestFormatApproxDurationOmitsZeroSeconds(t *testing.T) {
+	if got := formatApproxDuration(time.Minute); got != "1m" {
+		t.Errorf("got %q, want 1m", got)
 	}
 }

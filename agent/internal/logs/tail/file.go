@@ -198,10 +198,10 @@ func (f *File) newFollower(out chan<- Batch) *follower {
 func (fo *follower) restoreCheckpoint(checkpointData []byte) {
 	m, err := decodeCheckpoint(checkpointData)
 	if err == nil && m.Cursor != "" {
-		err = fmt.Errorf("%w: it is one of the journal", errBadCheckpoint)
+		err = fmt.Errorf("%w: belongs to the journal, not to a file", errBadCheckpoint)
 	}
 	if err != nil {
-		fo.log.Warn("starting without a checkpoint: lines may be counted twice", "input", fo.id, "error", err)
+		fo.log.Warn("starting without a checkpoint; lines may be counted twice", "input", fo.id, "error", err)
 		return
 	}
 	// Make resumePositions non-nil even if the checkpoint lists no files. If it were nil, poll would skip the search of
@@ -297,20 +297,20 @@ func (fo *follower) reportError(err error) {
 	fo.leaveSynchronizer()
 	text := describeError(err)
 	if text != fo.lastLoggedError {
-		fo.log.Warn("cannot read the log; trying again", "input", fo.id, "error", err, "hint", hint.Of(err))
+		fo.log.Warn("cannot read log; retrying", "input", fo.id, "error", err, "hint", hint.Of(err))
 		fo.lastLoggedError = text
 	}
-	fo.status.update(func(s *Status) { s.State, s.Detail, s.LastError = Failed, "trying again", text })
+	fo.status.update(func(s *Status) { s.State, s.Detail, s.LastError = Failed, "retrying", text })
 }
 
 // reportMissing logs that the file does not exist yet and shows that in Status.
 func (fo *follower) reportMissing() {
 	fo.leaveSynchronizer()
 	if !fo.loggedMissing {
-		fo.log.Warn("the log file does not exist; waiting for it", "input", fo.id, "path", fo.path)
+		fo.log.Warn("log file does not exist; waiting for it to be created", "input", fo.id, "path", fo.path)
 		fo.loggedMissing = true
 	}
-	detail, home := "waiting for "+fo.path+" to appear", hiddenHome(fo.path)
+	detail, home := "waiting for "+fo.path+" to be created", hiddenHome(fo.path)
 	if home != "" {
 		detail += ": " + ProtectHomeHint(home)
 	}

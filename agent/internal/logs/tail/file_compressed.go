@@ -29,7 +29,7 @@ func (fo *follower) openCompressed(ctx context.Context, found []*openFile) (list
 		switch {
 		case err != nil:
 			failed++
-			fo.log.Warn("cannot read a packed log; skipping it", "input", fo.id, "error", err)
+			fo.log.Warn("cannot read compressed log; skipping it", "input", fo.id, "error", err)
 		case s != nil && slices.ContainsFunc(found, func(o *openFile) bool { return string(o.head) == string(s.head) }):
 			s.close()
 		case s != nil:
@@ -93,7 +93,7 @@ func (fo *follower) decompressUnread(ctx context.Context, path string, budget *i
 	end := int64(n)
 	if from > end {
 		if _, err = io.CopyN(io.Discard, text, from-end); err != nil {
-			return nil, fmt.Errorf("unpack %s: %w", path, err)
+			return nil, fmt.Errorf("decompress %s: %w", path, err)
 		}
 		if end, err = f.Seek(from, io.SeekStart); err != nil {
 			return nil, err
@@ -101,11 +101,11 @@ func (fo *follower) decompressUnread(ctx context.Context, path string, budget *i
 	}
 	more, err := io.CopyN(f, text, *budget+1)
 	if err != nil && err != io.EOF {
-		return nil, fmt.Errorf("unpack %s: %w", path, err)
+		return nil, fmt.Errorf("decompress %s: %w", path, err)
 	}
 	if *budget -= more; *budget < 0 {
 		*budget = 0
-		err = fmt.Errorf("unpack %s: it has more than %d MB since the checkpoint", path, fo.opts.MaxBackfill>>20)
+		err = fmt.Errorf("decompress %s: more than %d MB of data after the checkpoint", path, fo.opts.MaxBackfill>>20)
 		return nil, err
 	}
 	if err = f.Truncate(end + more); err != nil {
@@ -130,7 +130,7 @@ func (fo *follower) countLostFiles(list []*openFile) (lost int) {
 
 // reportLostLines warns that lines may have been missed and records that in Status.
 func (fo *follower) reportLostLines(files int) {
-	fo.log.Warn("cannot find the file that the checkpoint is in; lines after the checkpoint may be missed", "input", fo.id,
-		"files", files, "hint", "rotate with delaycompress")
+	fo.log.Warn("checkpointed log file not found; lines may have been missed", "input", fo.id,
+		"files", files, "hint", "add delaycompress to the logrotate config")
 	fo.status.update(func(s *Status) { s.LossDetectedAt = time.Now() })
 }

@@ -25,7 +25,7 @@ func decompress(ctx context.Context, f *os.File, ext string) (text io.Reader, do
 	}
 	args := decompressors[ext]
 	if args == nil {
-		return nil, nil, fmt.Errorf("%s cannot be unpacked", ext)
+		return nil, nil, fmt.Errorf("unsupported compression format %s", ext)
 	}
 	ctx, stop := context.WithCancel(ctx)
 	cmd := privsep.Command(ctx, args[0], args[1:]...)

@@ -141,7 +141,7 @@ func (g *Glob) Parts() []Status {
 // files have been read to the end, it sends one empty CaughtUp batch under that ID.
 func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	if _, err := filepath.Match(g.pattern, ""); g.opts.listFiles == nil && (err != nil || !filepath.IsAbs(g.pattern)) {
-		err := hint.New("for example /var/log/exim4/*log", "follow %.200q: not an absolute pattern", g.pattern)
+		err := hint.New("use an absolute path, such as /var/log/exim4/*log", "cannot follow %.200q: not a valid absolute pattern", g.pattern)
 		g.updateStatus(func(s *Status) { s.State, s.LastError = Failed, describeError(err) })
 		return err
 	}
@@ -315,5 +315,5 @@ func (g *Glob) Check() error {
 
 // tooManyFilesError returns the error for a pattern that matches more files than can be followed.
 func tooManyFilesError(more, limit int) error {
-	return hint.New("narrow the pattern, or name several", "%d more files match than the %d that can be followed", more, limit)
+	return hint.New("narrow the pattern, or split it into several patterns", "pattern matches too many files (%d over the limit of %d)", more, limit)
 }

@@ -158,8 +158,8 @@ func (w *globRunner) selectFiles(found []globMatch, out chan<- Batch) (chosen []
 		w.excessFiles["file:"+m.path] = true
 	}
 	if !w.warnedTooManyFiles {
-		w.opts.Log.Warn("more files match than can be followed", "input", w.glob.ID(), "left_out", left, "limit", w.opts.MaxFiles,
-			"hint", "narrow the pattern, or name several")
+		w.opts.Log.Warn("pattern matches too many files", "input", w.glob.ID(), "left_out", left, "limit", w.opts.MaxFiles,
+			"hint", "narrow the pattern, or split it into several patterns")
 		w.warnedTooManyFiles = true
 	}
 	return chosen, left, nil
@@ -194,13 +194,13 @@ func (w *globRunner) updateStatus(ignored, left int) {
 		s.State, s.Detail = Following, hint.Count(n, "file", "files")
 		s.Missing, s.HiddenByProtectHome = n == 0, false
 		if n == 0 {
-			s.State, s.Detail = Waiting, "waiting for a file that matches"
+			s.State, s.Detail = Waiting, "waiting for a matching file"
 			if home := hiddenHome(w.glob.pattern); home != "" {
 				s.Detail, s.HiddenByProtectHome = s.Detail+": "+ProtectHomeHint(home), true
 			}
 		}
 		if ignored > 0 {
-			s.Detail += "; " + hint.Count(ignored, "rotated one that matches is left out", "rotated ones that match are left out")
+			s.Detail += "; " + hint.Count(ignored, "rotated file ignored", "rotated files ignored")
 		}
 		s.LastError, s.ExcessFiles = "", left
 		if left > 0 {
@@ -426,7 +426,7 @@ func (w *globRunner) forgetFile(p *globFile, out chan<- Batch) bool {
 	if !w.stopFile(p, out) {
 		return false
 	}
-	w.opts.Log.Info("forgetting a log file that is gone", "input", p.input.ID(), "of", w.glob.ID())
+	w.opts.Log.Info("log file deleted; no longer following it", "input", p.input.ID(), "of", w.glob.ID())
 	return send(w.ctx, out, Batch{Input: p.input.ID(), Parent: w.glob.ID(), ReadTime: time.Now()})
 }
 

@@ -239,7 +239,7 @@ func TestGlobPrefersNewestFilesWhenTooManyMatch(t *testing.T) {
 	for _, n := range []string{"7.log", "8.log", "9.log"} {
 		r.wantLines(n, "x")
 	}
-	if s := r.g.Status(); !strings.Contains(s.LastError, "7 more files") || !strings.Contains(s.LastError, "narrow") || s.ExcessFiles != 7 {
+	if s := r.g.Status(); !strings.Contains(s.LastError, "7 over the limit") || !strings.Contains(s.LastError, "narrow") || s.ExcessFiles != 7 {
 		t.Errorf("status %+v", s)
 	}
 }
@@ -524,5 +524,5 @@ func TestGlobCheckReportsNoMatchOrTooManyFiles(t *testing.T) {
 	}
 	check("")
 	must(t, os.WriteFile(filepath.Join(dir, "dovecot.log"), []byte("x\n"), 0o600))
-	check("1 more files match than the 2 that can be followed")
+	check("too many files (1 over the limit of 2)")
 }

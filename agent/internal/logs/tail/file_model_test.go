@@ -550,7 +550,7 @@ func (w *logModel) doFileAction(a action) error {
 		if cur == nil {
 			return nil
 		}
-		w.tracef("file %d, the log, is removed and made anew", cur.id)
+		w.tracef("file %d, the log, is removed and recreated", cur.id)
 		if err := os.Remove(filepath.Join(w.dir, cur.name)); err != nil {
 			return err
 		}

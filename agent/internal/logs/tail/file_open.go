@@ -70,12 +70,12 @@ func checkRegular(path string, fi fs.FileInfo) error {
 	case mode.IsRegular():
 		return nil
 	case mode.IsDir():
-		return hint.New("name the file in it, for example "+filepath.Join(path, "mail.log"), "follow %s: is a directory, %w", path, errNotRegular)
+		return hint.New("specify a file in the directory, such as "+filepath.Join(path, "mail.log"), "cannot follow %s: is a directory, %w", path, errNotRegular)
 	case mode&fs.ModeNamedPipe != 0:
-		return hint.New("what was read from a pipe cannot be read again after a crash: let the syslog daemon write a file, or follow the journal",
-			"follow %s: is a named pipe, %w", path, errNotRegular)
+		return hint.New("configure the syslog daemon to write a file, or use the journal; lines from a pipe cannot be reread after a crash",
+			"cannot follow %s: is a named pipe, %w", path, errNotRegular)
 	default:
-		return hint.New("name a log file, or follow the journal", "follow %s: is a device or socket, %w", path, errNotRegular)
+		return hint.New("specify a log file, or use the journal", "cannot follow %s: is a device or socket, %w", path, errNotRegular)
 	}
 }
 
@@ -84,8 +84,8 @@ func permissionHint(path string, err error) error {
 	if !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
-	return hint.New(fmt.Sprintf("let the agent's user read %s: make it a member of group %s, or run the agent as root", path, cmp.Or(FileGroup(path), "adm")),
-		"follow %s: %w", path, err)
+	return hint.New(fmt.Sprintf("to make %s readable, add the agent's user to group %s, or run the agent as root", path, cmp.Or(FileGroup(path), "adm")),
+		"cannot follow %s: %w", path, err)
 }
 
 // FileGroup returns the name or ID of the group that owns a file, or "" if that is the root group.

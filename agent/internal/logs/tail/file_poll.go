@@ -10,7 +10,7 @@ import (
 )
 
 // errRotationInProgress means that files are being renamed right now. The next poll may see a consistent state.
-var errRotationInProgress = errors.New("files are being rotated")
+var errRotationInProgress = errors.New("log rotation in progress")
 
 // checkRotation checks whether the path still refers to the current file, and otherwise opens the files that have been
 // written since. switched reports whether there is more to read.
@@ -96,7 +96,7 @@ func (fo *follower) checkRotationWhileMissing(now time.Time) (switched bool, err
 		}
 		return switched, err
 	}
-	fo.status.update(func(s *Status) { s.Detail = "the file was moved away; waiting for " + fo.path + " to appear" })
+	fo.status.update(func(s *Status) { s.Detail = "file was moved or deleted; waiting for " + fo.path + " to be recreated" })
 	// Search for further rotated files, because the log may have been rotated more than once, and it can take hours
 	// until a new line recreates the file at the log's path.
 	return fo.addFiles(fo.rotatedSince(fo.openInodes()), nil)
@@ -172,7 +172,7 @@ func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bo
 			return false, errRotationInProgress
 		}
 		if err != nil {
-			fo.log.Warn("cannot read a rotated file; skipping it", "input", fo.id, "error", err)
+			fo.log.Warn("cannot read rotated log; skipping it", "input", fo.id, "error", err)
 			continue
 		}
 		if fo.isCopyOfOpenFile(s, next) { // the original is being read anyway
@@ -278,7 +278,7 @@ func (fo *follower) handleTruncation(i int) (more bool, err error) {
 		fo.files = append(fo.files[:i], fo.files[i+1:]...)
 		return true, nil
 	}
-	fo.log.Info("the log file was truncated; reading it from its start", "input", fo.id)
+	fo.log.Info("log file truncated; reading from the beginning", "input", fo.id)
 	used := map[uint64]bool{}
 	for _, o := range fo.files {
 		used[o.ino] = true

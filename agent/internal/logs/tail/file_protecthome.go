@@ -32,7 +32,7 @@ func ProtectedHomeDir(path string) string {
 
 // ProtectHomeHint explains how to give the service access to a directory that ProtectHome hides.
 func ProtectHomeHint(home string) string {
-	return fmt.Sprintf("the service finds %s empty (ProtectHome=yes in its unit): let the log be written elsewhere, or say `systemctl edit mxshield-agent` and write [Service] and ProtectHome=read-only",
+	return fmt.Sprintf("ProtectHome=yes in the systemd unit hides %s from the agent; move the log elsewhere, or run `systemctl edit mxshield-agent` and add ProtectHome=read-only under [Service]",
 		home)
 }
 

@@ -37,7 +37,7 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 		if slices.Contains(found, at) {
 			// The file now at the log's path was a rotated file when the checkpoint was taken, so the checkpoint lists
 			// the files in the wrong order. Reading resumes in that file anyway.
-			fo.log.Warn("the log files changed order since the checkpoint", "input", fo.id)
+			fo.log.Warn("order of the log files changed since the checkpoint", "input", fo.id)
 		} else {
 			at.close()
 		}

@@ -287,7 +287,7 @@ func TestFileWaitsForLogToAppear(t *testing.T) {
 	f := NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Log: slog.New(slog.NewTextHandler(&logOutput, nil))})
 	r := startInput(t, f, nil)
 	s := r.waitStatus("waiting", func(s Status) bool { return s.State == Waiting })
-	if s.Detail != "waiting for "+path+" to appear" {
+	if s.Detail != "waiting for "+path+" to be created" {
 		t.Errorf("detail %q", s.Detail)
 	}
 	must(t, os.Mkdir(dir, 0o755))

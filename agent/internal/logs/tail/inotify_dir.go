@@ -44,7 +44,7 @@ func newDirWatch(path string, hub *watchHub, log *slog.Logger) *dirWatch {
 func newFSWatcher(log *slog.Logger) *fsnotify.Watcher {
 	fs, err := fsnotify.NewWatcher()
 	if err != nil {
-		log.Warn("cannot watch the log directory; looking at intervals", "error", err, "hint", "raise fs.inotify.max_user_instances")
+		log.Warn("cannot watch log directory; falling back to polling", "error", err, "hint", "raise fs.inotify.max_user_instances")
 		return nil
 	}
 	return fs
@@ -53,7 +53,7 @@ func newFSWatcher(log *slog.Logger) *fsnotify.Watcher {
 func addDirWatch(fs *fsnotify.Watcher, dir string, log *slog.Logger) {
 	_ = fs.Remove(dir) // drop any old watch, in case the directory was replaced
 	if err := fs.Add(dir); err != nil {
-		log.Warn("cannot watch the log directory; looking at intervals", "path", dir, "error", err, "hint", "raise fs.inotify.max_user_watches")
+		log.Warn("cannot watch log directory; falling back to polling", "path", dir, "error", err, "hint", "raise fs.inotify.max_user_watches")
 	}
 }
 

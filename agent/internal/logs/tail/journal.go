@@ -106,7 +106,7 @@ const (
 // Run implements Input. It returns nil when ctx is done, and an error only if no unit is given.
 func (j *Journal) Run(ctx context.Context, checkpointData []byte, out chan<- Batch) error {
 	if len(j.units) == 0 && j.opts.Container == "" { // without a filter, journalctl would print the whole journal
-		return hint.New("name the MTA's unit, for example postfix@-.service", "follow the journal: no unit given")
+		return hint.New("specify the mail server's systemd unit, such as postfix@-.service", "cannot follow the journal: no unit specified")
 	}
 	r := &journalReader{journal: j, out: out, log: j.opts.Log, id: j.ID(), trustedUIDs: j.trustedUIDs(),
 		suppression: suppressionMonitor{log: j.opts.Log, input: j.ID()}, zones: newZoneDetector(j.opts.ParseTimestamp, nil), assembler: lineAssembler{}}
@@ -114,10 +114,10 @@ func (j *Journal) Run(ctx context.Context, checkpointData []byte, out chan<- Bat
 	if checkpointData != nil {
 		m, err := decodeCheckpoint(checkpointData)
 		if err == nil && len(m.Files) > 0 {
-			err = fmt.Errorf("%w: it is one of a file", errBadCheckpoint)
+			err = fmt.Errorf("%w: belongs to a file, not to the journal", errBadCheckpoint)
 		}
 		if err != nil {
-			r.log.Warn("starting without a checkpoint: lines may be counted twice", "input", r.id, "error", err)
+			r.log.Warn("starting without a checkpoint; lines may be counted twice", "input", r.id, "error", err)
 		} else {
 			r.checkpoint = m
 		}
@@ -140,7 +140,7 @@ func (j *Journal) Run(ctx context.Context, checkpointData []byte, out chan<- Bat
 		if r.recordCount > started {
 			pause = j.opts.Backoff
 		} else if r.checkpoint.Cursor != "" && strings.Contains(strings.ToLower(err.Error()), "cursor") {
-			r.log.Warn("the journal does not take the checkpoint's cursor; reading on behind its time", "input", r.id,
+			r.log.Warn("journalctl rejected the saved cursor; resuming from its timestamp", "input", r.id,
 				"time", r.checkpoint.timestamp(), "error", err)
 			r.checkpoint.Cursor = ""
 		}
@@ -202,16 +202,16 @@ type journalReader struct {
 }
 
 // errRestartJournalctl signals that journalctl should be restarted without delay.
-var errRestartJournalctl = errors.New("the journal's folders have changed")
+var errRestartJournalctl = errors.New("journal directories changed")
 
 func (r *journalReader) reportError(err error, pause time.Duration) {
 	text := describeError(err)
 	if text != r.lastLoggedError {
-		r.log.Warn("cannot follow the journal; trying again", "input", r.id, "error", err, "hint", hint.Of(err))
+		r.log.Warn("cannot follow the journal; retrying", "input", r.id, "error", err, "hint", hint.Of(err))
 		r.lastLoggedError = text
 	}
 	r.journal.status.update(func(s *Status) {
-		s.State, s.Detail, s.LastError = Failed, fmt.Sprintf("trying again in %v", pause), text
+		s.State, s.Detail, s.LastError = Failed, fmt.Sprintf("retrying in %s", hint.Duration(pause)), text
 	})
 }
 
@@ -303,9 +303,9 @@ func (r *journalReader) follow(ctx context.Context) error {
 // error.
 func (r *journalReader) handleCaughtUp(c *journalctl) {
 	if text := c.stderr.String(); r.recordCount == 0 && strings.Contains(text, "not seeing messages") {
-		err := hint.New("make the agent's user a member of group systemd-journal, or run the agent as root", "follow the journal: may not read it")
+		err := hint.New("add the agent's user to group systemd-journal, or run the agent as root", "cannot read the journal: permission denied")
 		if describeError(err) != r.lastLoggedError {
-			r.log.Warn("may not read the journal", "input", r.id, "hint", hint.Of(err))
+			r.log.Warn("no permission to read the journal", "input", r.id, "hint", hint.Of(err))
 			r.lastLoggedError = describeError(err)
 		}
 		r.journal.status.update(func(s *Status) { s.State, s.LastError = Failed, describeError(err) })
@@ -402,7 +402,7 @@ func (r *journalReader) flush(ctx context.Context, end bool) error {
 			s.State = Following
 		}
 		if s.Untrusted > 0 {
-			s.Detail = fmt.Sprintf("ignored %s that other users wrote", hint.Count(s.Untrusted, "record", "records"))
+			s.Detail = fmt.Sprintf("ignored %s from untrusted users", hint.Count(s.Untrusted, "record", "records"))
 		}
 	})
 	return nil

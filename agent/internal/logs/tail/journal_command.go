@@ -48,13 +48,13 @@ func (c *journalctl) run(ctx context.Context, entries chan<- journalEntry) error
 	cmd.WaitDelay = killDelay
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
-		return fmt.Errorf("start %s: %w", c.args[0], err)
+		return fmt.Errorf("cannot start %s: %w", c.args[0], err)
 	}
 	if err := cmd.Start(); err != nil {
 		if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
-			return hint.New("install systemd, or have the MTA write a log file", "start %s: %w", c.args[0], err)
+			return hint.New("install systemd, or configure the mail server to write a log file", "cannot start %s: %w", c.args[0], err)
 		}
-		return fmt.Errorf("start %s: %w", c.args[0], err)
+		return fmt.Errorf("cannot start %s: %w", c.args[0], err)
 	}
 	exited := make(chan struct{})
 	var killer sync.WaitGroup
@@ -88,9 +88,9 @@ func (c *journalctl) run(ctx context.Context, entries chan<- journalEntry) error
 	stderr := strings.TrimSpace(c.stderr.String())
 	switch {
 	case err == nil && stderr == "":
-		return errors.New("journalctl ended")
+		return errors.New("journalctl exited")
 	case err == nil:
-		return fmt.Errorf("journalctl ended: %q", stderr)
+		return fmt.Errorf("journalctl exited: %q", stderr)
 	default:
 		return fmt.Errorf("journalctl: %w: %q", err, stderr)
 	}

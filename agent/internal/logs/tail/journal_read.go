@@ -29,7 +29,7 @@ func (j *Journal) ReadRange(since, until time.Time) (io.ReadCloser, error) {
 	}
 	if err != nil {
 		stop()
-		return nil, hint.New("name a log file instead", "read the journal: %w", err)
+		return nil, hint.New("specify a log file instead", "cannot read the journal: %w", err)
 	}
 	return t, nil
 }

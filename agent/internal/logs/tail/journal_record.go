@@ -48,7 +48,7 @@ const journalFields = "MESSAGE,SYSLOG_IDENTIFIER,SYSLOG_RAW,_COMM,_PID,SYSLOG_PI
 // header. If the error is errTooLong, the record's cursor, time and uid are still set.
 func decodeRecord(b []byte) (journalRecord, error) {
 	if len(b) > maxJournalRecordSize {
-		return journalRecord{}, fmt.Errorf("%w: %d bytes long", errBadRecord, len(b))
+		return journalRecord{}, fmt.Errorf("%w: too large (%d bytes)", errBadRecord, len(b))
 	}
 	var fields map[string]json.RawMessage // a struct would match keys case-insensitively
 	if err := json.Unmarshal(b, &fields); err != nil {
@@ -56,11 +56,11 @@ func decodeRecord(b []byte) (journalRecord, error) {
 	}
 	r := journalRecord{cursor: fieldString(fields["__CURSOR"]), uid: -1}
 	if r.cursor == "" || !validCursor(r.cursor) {
-		return journalRecord{}, fmt.Errorf("%w: cursor %.40q", errBadRecord, r.cursor)
+		return journalRecord{}, fmt.Errorf("%w: invalid cursor %.40q", errBadRecord, r.cursor)
 	}
 	micros, err := strconv.ParseInt(fieldString(fields["__REALTIME_TIMESTAMP"]), 10, 64)
 	if err != nil || micros < 0 || micros > 1<<53 { // 1<<53 microseconds is in the year 2255, so the year always has four digits
-		return journalRecord{}, fmt.Errorf("%w: time %.40q", errBadRecord, fields["__REALTIME_TIMESTAMP"])
+		return journalRecord{}, fmt.Errorf("%w: invalid timestamp %.40q", errBadRecord, fields["__REALTIME_TIMESTAMP"])
 	}
 	r.time = time.UnixMicro(micros).UTC()
 	if uid, err := strconv.ParseUint(fieldString(fields["_UID"]), 10, 32); err == nil {
@@ -75,7 +75,7 @@ func decodeRecord(b []byte) (journalRecord, error) {
 	message, ok := fieldValue(fields["MESSAGE"])
 	if !ok {
 		if raw := fields["MESSAGE"]; raw != nil && string(raw) != "null" {
-			return r, fmt.Errorf("%w: message of another kind", errBadRecord)
+			return r, fmt.Errorf("%w: MESSAGE field has an unexpected type", errBadRecord)
 		}
 		return r, errTooLong // journalctl writes null for fields over 4096 bytes
 	}

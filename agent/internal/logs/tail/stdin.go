@@ -55,7 +55,7 @@ func (s *Stdin) Status() Status {
 func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	fi, err := s.opts.File.Stat()
 	if err == nil && fi.Mode().IsRegular() {
-		err = hint.New("follow a file with logs: [{file: PATH}], or look at it with mxshield-agent replay", "read standard input: it is a file")
+		err = hint.New("set logs: [{file: PATH}] in the config to follow the file, or run `mxshield-agent replay` to analyze it", "standard input is a regular file, not a pipe")
 	}
 	if err != nil {
 		s.status.update(func(st *Status) { st.State, st.LastError = Failed, describeError(err) })
@@ -77,7 +77,7 @@ func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		}
 		ready, err := pollIn(fd, wait)
 		if err != nil {
-			return fmt.Errorf("read standard input: %w", err)
+			return fmt.Errorf("cannot read standard input: %w", err)
 		}
 		if !ready {
 			empty = time.Now().Add(-wait)
@@ -157,11 +157,11 @@ func (r *stdinReader) handleEOF(ctx context.Context, cause error) error {
 	if r.flush(ctx, true) != nil {
 		return nil
 	}
-	text := "standard input was closed: no more lines will come"
+	text := "standard input was closed, so no more log lines are read"
 	if cause != nil {
-		text = "standard input cannot be read any more: " + cause.Error()
+		text = "cannot read standard input: " + cause.Error()
 	}
-	r.input.opts.Log.Warn(text, "input", r.input.ID(), "hint", "start the agent again with the pipe that feeds it")
+	r.input.opts.Log.Warn(text, "input", r.input.ID(), "hint", "restart the agent together with the command that pipes the log to it")
 	r.input.status.update(func(st *Status) { st.State, st.Detail = Ended, text })
 	return nil
 }

@@ -94,7 +94,7 @@ func (s *Syslog) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		return err
 	}
 	defer s.status.update(func(st *Status) { st.State, st.Detail = Stopped, "" })
-	s.status.update(func(st *Status) { st.State, st.Detail = Waiting, "the socket is being made" })
+	s.status.update(func(st *Status) { st.State, st.Detail = Waiting, "creating the socket" })
 	// A socket has no backlog of old lines, so the input is caught up immediately.
 	if err := r.send(ctx, nil); err != nil {
 		return nil
@@ -115,10 +115,10 @@ func (s *Syslog) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		}
 		text := describeError(err)
 		if text != problem {
-			s.opts.Log.Warn("cannot read the syslog socket; trying again", "input", s.ID(), "error", err, "hint", hint.Of(err))
+			s.opts.Log.Warn("cannot read syslog socket; retrying", "input", s.ID(), "error", err, "hint", hint.Of(err))
 			problem = text
 		}
-		s.status.update(func(st *Status) { st.State, st.Detail, st.LastError = Failed, "trying again", text })
+		s.status.update(func(st *Status) { st.State, st.Detail, st.LastError = Failed, "retrying", text })
 		select {
 		case <-ctx.Done():
 		case <-time.After(s.opts.RetryInterval):
@@ -132,15 +132,15 @@ func (s *Syslog) validateAddress() error {
 	switch s.network {
 	case "unixgram":
 		if !filepath.IsAbs(s.address) || len(s.address) > 107 {
-			return hint.New("give a whole path of at most 107 bytes, such as /run/mxshield/log", "syslog socket %.120q", s.address)
+			return hint.New("use an absolute path of at most 107 bytes, such as /run/mxshield/log", "invalid syslog socket path %.120q", s.address)
 		}
 	case "udp":
 		if a, err := netip.ParseAddrPort(s.address); err != nil || !a.Addr().IsLoopback() || a.Port() == 0 {
-			return hint.New("name a loopback address and port such as 127.0.0.1:5514: what comes over a network can be forged by anybody",
-				"syslog over UDP on %.120q", s.address)
+			return hint.New("use a loopback address and port, such as 127.0.0.1:5514; syslog messages from the network can be forged",
+				"invalid syslog UDP address %.120q", s.address)
 		}
 	default:
-		return hint.New("unixgram or udp", "syslog over %.40q", s.network)
+		return hint.New("use unixgram or udp", "unsupported syslog transport %.40q", s.network)
 	}
 	return nil
 }
@@ -170,7 +170,7 @@ func (r *syslogReader) read(ctx context.Context) error {
 	for ctx.Err() == nil {
 		if now := time.Now(); r.input.network == "unixgram" && now.Sub(lastCheck) >= r.input.opts.RetryInterval {
 			if ino, err := lstatInode(r.input.address); errors.Is(err, fs.ErrNotExist) || err == nil && ino != r.ino {
-				r.input.opts.Log.Warn("the syslog socket was removed; making it anew", "input", r.input.ID())
+				r.input.opts.Log.Warn("syslog socket was removed; recreating it", "input", r.input.ID())
 				r.drain(ctx)
 				return nil
 			}
@@ -317,8 +317,8 @@ func (r *syslogReader) send(ctx context.Context, lines [][]byte) error {
 
 func (r *syslogReader) updateStatus(lines int) {
 	if r.dropped > 0 {
-		r.input.opts.Log.Warn("the kernel dropped datagrams: they came faster than they could be read", "input", r.input.ID(), "dropped", r.dropped,
-			"hint", "raise net.core.rmem_max, or use a unix socket, whose senders wait")
+		r.input.opts.Log.Warn("kernel dropped syslog datagrams because the receive buffer was full", "input", r.input.ID(), "dropped", r.dropped,
+			"hint", "raise net.core.rmem_max, or use a Unix socket")
 	}
 	r.input.status.update(func(s *Status) {
 		s.State = Following
@@ -333,7 +333,7 @@ func (r *syslogReader) updateStatus(lines int) {
 		}
 		s.Detail, s.TimeZoneNote = "", r.zones.describe(time.Now())
 		if s.Untrusted > 0 {
-			s.Detail = fmt.Sprintf("ignored %s that other users sent", hint.Count(s.Untrusted, "datagram", "datagrams"))
+			s.Detail = fmt.Sprintf("ignored %s from untrusted senders", hint.Count(s.Untrusted, "datagram", "datagrams"))
 		}
 	})
 }

@@ -28,25 +28,25 @@ func (r *syslogReader) listen() error {
 	err := os.MkdirAll(filepath.Dir(path), 0o755)
 	syscall.Umask(old)
 	if err != nil {
-		return fmt.Errorf("make the folder of the syslog socket: %w", err)
+		return fmt.Errorf("cannot create the syslog socket directory: %w", err)
 	}
 	if fi, err := os.Lstat(path); err == nil {
 		if fi.Mode()&os.ModeSocket == 0 {
-			return hint.New("name a path where nothing is yet", "listen on %s: something that is no socket is there", path)
+			return hint.New("use a path that does not exist yet", "cannot listen on %s: path exists and is not a socket", path)
 		}
 		if c, err := net.Dial("unixgram", path); err == nil {
 			c.Close()
-			return hint.New("stop the program that listens there, or name another path", "listen on %s: another program listens there", path)
+			return hint.New("stop the other process, or use another path", "cannot listen on %s: socket is in use by another process", path)
 		} else if !errors.Is(err, syscall.ECONNREFUSED) {
-			return hint.New("name a path where nothing is yet", "listen on %s: something is there: %w", path, err)
+			return hint.New("use a path that does not exist yet", "cannot listen on %s: path exists: %w", path, err)
 		}
 		if err := os.Remove(path); err != nil {
-			return fmt.Errorf("remove the stale syslog socket: %w", err)
+			return fmt.Errorf("cannot remove stale syslog socket: %w", err)
 		}
 	}
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
-		return fmt.Errorf("make the syslog socket: %w", err)
+		return fmt.Errorf("cannot create syslog socket: %w", err)
 	}
 	// SO_PASSCRED must be set before bind, so that every datagram carries its sender's credentials.
 	if err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1); err == nil {
@@ -54,7 +54,7 @@ func (r *syslogReader) listen() error {
 	}
 	if err != nil {
 		unix.Close(fd)
-		return hint.New("the agent must be root, and with systemd the path must lie in /run/mxshield or in a ReadWritePaths of its unit", "listen on %s: %w", path, err)
+		return hint.New("check that the agent may write to the directory; under systemd, use a path in /run/mxshield or in the unit's ReadWritePaths", "cannot listen on %s: %w", path, err)
 	}
 	r.fd = fd
 	return nil
@@ -92,7 +92,7 @@ func (r *syslogReader) bind(fd int, path string) error {
 			gid = n
 		}
 	} else {
-		r.input.opts.Log.Warn("only root can write to the syslog socket: there is no such group", "input", r.input.ID(), "group", r.input.opts.Group)
+		r.input.opts.Log.Warn("group does not exist; only root can write to the syslog socket", "input", r.input.ID(), "group", r.input.opts.Group)
 	}
 	fi, err := os.Lstat(path)
 	if err == nil && int(fi.Sys().(*syscall.Stat_t).Gid) != gid { // the group may already be inherited from GroupDir
@@ -113,7 +113,7 @@ func (r *syslogReader) bind(fd int, path string) error {
 func (r *syslogReader) listenUDP() error {
 	c, err := r.input.opts.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.MustParseAddrPort(r.input.address)))
 	if err != nil {
-		return hint.New("another program may have the port", "%w", err)
+		return hint.New("check whether another process is using the port", "%w", err)
 	}
 	defer c.Close()
 	fd := -1
@@ -123,7 +123,7 @@ func (r *syslogReader) listenUDP() error {
 		err = errors.Join(err, cerr)
 	}
 	if err != nil {
-		return fmt.Errorf("make the syslog socket: %w", err)
+		return fmt.Errorf("cannot create syslog socket: %w", err)
 	}
 	// SO_RCVBUFFORCE may exceed net.core.rmem_max, and needs CAP_NET_ADMIN.
 	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, r.input.opts.BufferSize) != nil {
@@ -131,7 +131,7 @@ func (r *syslogReader) listenUDP() error {
 	}
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RXQ_OVFL, 1); err != nil {
 		unix.Close(fd)
-		return fmt.Errorf("have the kernel count what it drops: %w", err)
+		return fmt.Errorf("cannot enable the socket's drop counter: %w", err)
 	}
 	// Count drops from zero, even though a socket that systemd kept across a restart still has the previous agent's
 	// drop count. Older drops are then reported twice, but drops during the restart are not missed.

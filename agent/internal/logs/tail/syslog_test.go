@@ -239,7 +239,7 @@ func TestSyslogReportsOccupiedOrInvalidAddress(t *testing.T) {
 	must(t, err)
 	must(t, unix.Bind(stale, &unix.SockaddrUnix{Name: filepath.Join(dir, "stale")}))
 	must(t, unix.Close(stale))
-	for name, wantErr := range map[string]string{"file": "no socket", "live": "another program"} {
+	for name, wantErr := range map[string]string{"file": "not a socket", "live": "another process"} {
 		r := startInput(t, NewSyslog("unixgram", filepath.Join(dir, name), SyslogOptions{RetryInterval: 10 * time.Millisecond}), nil)
 		r.commitNext()
 		r.waitStatus("failed", func(s Status) bool { return s.State == Failed && strings.Contains(s.LastError, wantErr) })

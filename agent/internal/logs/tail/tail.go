@@ -175,7 +175,7 @@ func (w *suppressionMonitor) checkLine(line []byte, now time.Time) uint64 {
 	}
 	w.unreportedDrops += n
 	if now.Sub(w.lastWarning) >= time.Minute {
-		w.log.Warn("the log is incomplete: messages were dropped by rate limiting", "input", w.input,
+		w.log.Warn("log is incomplete: messages were dropped by rate limiting", "input", w.input,
 			"dropped", w.unreportedDrops, "hint", setting)
 		w.lastWarning, w.unreportedDrops = now, 0
 	}
@@ -183,7 +183,7 @@ func (w *suppressionMonitor) checkLine(line []byte, now time.Time) uint64 {
 }
 
 const (
-	journaldRateLimitHint = "set RateLimitBurst=0 in /etc/systemd/journald.conf, or LogRateLimitBurst=0 in the MTA's unit"
+	journaldRateLimitHint = "set RateLimitBurst=0 in /etc/systemd/journald.conf, or LogRateLimitBurst=0 in the mail server's unit"
 	rsyslogRateLimitHint  = "set SysSock.RateLimit.Interval=\"0\" for imuxsock ($SystemLogRateLimitInterval 0 in old syntax; " +
 		"RateLimit.Interval for imjournal) in /etc/rsyslog.conf"
 )

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // TimestampFunc parses the timestamp of a line. ref is the time at which the line was read, and its location is used
@@ -261,19 +263,15 @@ func (z *zoneDetector) describe(now time.Time) string {
 		if off < 0 {
 			side, off = "behind", -off
 		}
-		hours := strings.TrimSuffix(off.String(), "0s")
-		if strings.HasSuffix(hours, "h0m") {
-			hours = strings.TrimSuffix(hours, "0m")
-		}
-		return fmt.Sprintf("%s %s %s this host's time zone, and read so (UTC%s)", subject, hours, side, now.In(fixedZone(zone)).Format("-07:00"))
+		return fmt.Sprintf("%s %s %s this host's time zone and are read as UTC%s", subject, hint.Duration(off), side, now.In(fixedZone(zone)).Format("-07:00"))
 	}
 	if z.wholeLog.zone != hostZone {
-		return format("its stamps are", z.wholeLog.zone)
+		return format("timestamps are", z.wholeLog.zone)
 	}
 	var list []string
 	for name, p := range z.byProgram {
 		if p.known && p.zone != hostZone {
-			list = append(list, format("stamps of "+name+" are", p.zone))
+			list = append(list, format("timestamps of "+name+" are", p.zone))
 		}
 	}
 	slices.Sort(list)

@@ -83,10 +83,10 @@ func TestZoneDetectorInfersTimeZone(t *testing.T) {
 
 	t.Run("a container in UTC on a host elsewhere", func(t *testing.T) {
 		for host, want := range map[string]string{
-			"Asia/Kolkata":       "its stamps are 5h30m behind this host's time zone, and read so (UTC+00:00)",
-			"Asia/Kathmandu":     "its stamps are 5h45m behind this host's time zone, and read so (UTC+00:00)",
-			"America/New_York":   "its stamps are 5h ahead of this host's time zone, and read so (UTC+00:00)",
-			"Pacific/Kiritimati": "its stamps are 14h behind this host's time zone, and read so (UTC+00:00)",
+			"Asia/Kolkata":       "timestamps are 5h30m behind this host's time zone and are read as UTC+00:00",
+			"Asia/Kathmandu":     "timestamps are 5h45m behind this host's time zone and are read as UTC+00:00",
+			"America/New_York":   "timestamps are 5h ahead of this host's time zone and are read as UTC+00:00",
+			"Pacific/Kiritimati": "timestamps are 14h behind this host's time zone and are read as UTC+00:00",
 			"Europe/London":      "",
 		} {
 			l := newZoneLog(t, host, winter)
@@ -126,7 +126,7 @@ func TestZoneDetectorInfersTimeZone(t *testing.T) {
 				}
 			}
 		}
-		l.wantDescription("its stamps are 5h30m behind this host's time zone, and read so (UTC+00:00)")
+		l.wantDescription("timestamps are 5h30m behind this host's time zone and are read as UTC+00:00")
 	})
 
 	t.Run("a copied batch is of its own time", func(t *testing.T) {
@@ -163,7 +163,7 @@ func TestZoneDetectorInfersTimeZone(t *testing.T) {
 			l.writeLiveLines(1, loadLocation(t, "Europe/Berlin"), "postfix/smtpd")
 			l.writeLiveLines(2, time.UTC, "dovecot")
 		}
-		l.wantDescription("stamps of mail dovecot are 1h behind this host's time zone, and read so (UTC+00:00)")
+		l.wantDescription("timestamps of mail dovecot are 1h behind this host's time zone and are read as UTC+00:00")
 		old := l.now.Add(-10 * time.Minute)
 		l.since = time.Time{}
 		for name, zone := range map[string]string{"dovecot": "Etc/UTC", "postfix/smtpd": "Europe/Berlin"} {
