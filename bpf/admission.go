@@ -22,7 +22,7 @@ const (
 	maxHoldLease     = 10 * time.Second
 )
 
-var errHoldDisabled = errors.New("this shield was opened without Hold")
+var errHoldDisabled = errors.New("filter was opened without Options.Hold")
 
 // HeldSYN describes the first SYN from a new source address, which was dropped to delay the connection. The address may
 // be spoofed, so the caller may look it up but must take no other action.
@@ -94,7 +94,7 @@ func (a *admission) setAllowed(list []netip.Prefix) error {
 			continue
 		}
 		if err := m.Delete(allowedKey(p)); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
-			errs = append(errs, fmt.Errorf("limit %s again: %w", p, err))
+			errs = append(errs, fmt.Errorf("remove %s from the allowlist map: %w", p, err))
 			continue
 		}
 		delete(a.allowedPrefixes, p)
@@ -105,10 +105,10 @@ func (a *admission) setAllowed(list []netip.Prefix) error {
 		}
 		err := checkPrefix(p)
 		if err == nil {
-			err = putMapEntry(m, allowedKey(p), uint32(1), "allow wider prefixes, or fewer")
+			err = putMapEntry(m, allowedKey(p), uint32(1), "use fewer allowlist entries, or combine them into larger networks")
 		}
 		if err != nil {
-			if errs = append(errs, fmt.Errorf("allow %s: %w", p, err)); errors.Is(err, ErrFull) {
+			if errs = append(errs, fmt.Errorf("add %s to the allowlist map: %w", p, err)); errors.Is(err, ErrFull) {
 				break
 			}
 			continue
@@ -234,7 +234,7 @@ func (a *admission) markSeen(list []netip.Addr) error {
 			for _, addr := range part {
 				key := sourceKey(addr)
 				if err := a.maps[shieldMapSeen].Update(&key, &v, ebpf.UpdateAny); err != nil {
-					return fmt.Errorf("note that %s is known: %w", addr, err)
+					return fmt.Errorf("mark %s as recently seen: %w", addr, err)
 				}
 			}
 			return nil
@@ -266,7 +266,7 @@ func (a *admission) readHeldSYNs(ctx context.Context, f func(HeldSYN)) error {
 	if err != nil {
 		return err
 	}
-	return r.forEach(ctx, "first SYNs", heldSYNEventSize, func(b []byte) error {
+	return r.forEach(ctx, "delayed SYN events", heldSYNEventSize, func(b []byte) error {
 		until, err := a.heldUntil(binary.NativeEndian.Uint32(b[20:]))
 		if err == nil {
 			f(HeldSYN{decodeAddr(b, b[16] != 0), until})

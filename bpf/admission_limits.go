@@ -38,21 +38,21 @@ func CheckLimits(perSource, total int) error {
 	for _, l := range []struct {
 		name string
 		n    int
-	}{{"SYNs per source", perSource}, {"SYNs in total", total}} {
+	}{{"per-client SYN limit", perSource}, {"total SYN limit", total}} {
 		if l.n < 0 || l.n > maxSYNRate {
-			return withHint(fmt.Errorf("limits: %d %s", l.n, l.name), fmt.Sprintf("1 to %d a second, or 0 for no limit", maxSYNRate))
+			return withHint(fmt.Errorf("limits: %s %d is out of range", l.name, l.n), fmt.Sprintf("use 1 to %d per second, or 0 for no limit", maxSYNRate))
 		}
 	}
 	if total > 0 && perSource > total {
-		return withHint(fmt.Errorf("limits: %d SYNs per source are more than %d in total", perSource, total),
-			"one source could use up what all others need: raise the total")
+		return withHint(fmt.Errorf("limits: per-client SYN limit (%d) exceeds the total limit (%d)", perSource, total),
+			"raise the total limit, so that a single client cannot exhaust it")
 	}
 	return nil
 }
 
 func checkHoldBudget(perSecond int) error {
 	if perSecond < 0 || perSecond > maxSYNRate {
-		return fmt.Errorf("hold: a budget of %d a second is out of range", perSecond)
+		return fmt.Errorf("pre-accept lookup budget of %d per second is out of range", perSecond)
 	}
 	return nil
 }

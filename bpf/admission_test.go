@@ -299,7 +299,7 @@ func TestAllowlistBypassesRateLimit(t *testing.T) {
 		}
 	}
 	l.expect(t, DropExact, synPacket("198.18.0.2"))
-	wantHint(t, l.shield.SetAllowed(prefixes("203.0.113.0/24", "::ffff:192.0.2.0/120")), "unmap")
+	wantHint(t, l.shield.SetAllowed(prefixes("203.0.113.0/24", "::ffff:192.0.2.0/120")), "plain IPv4")
 	if !errors.Is(func() error { l.shield.Close(); return l.shield.SetAllowed(nil) }(), os.ErrClosed) {
 		t.Error("SetAllowed on a closed shield did not return os.ErrClosed")
 	}
@@ -567,7 +567,7 @@ func TestCheckLimitsRejectsInvalidRates(t *testing.T) {
 	must(t, CheckLimits(1_000_000, 1_000_000))
 	must(t, CheckLimits(5, 0))
 	for _, c := range [][2]int{{-1, 0}, {0, -1}, {1_000_001, 0}, {0, 1_000_001}} {
-		wantHint(t, CheckLimits(c[0], c[1]), "a second")
+		wantHint(t, CheckLimits(c[0], c[1]), "per second")
 	}
 	wantHint(t, CheckLimits(6, 5), "raise the total")
 	if _, err := Open(Options{SYNPerSource: -1, Log: slog.New(slog.DiscardHandler)}); err == nil {

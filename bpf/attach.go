@@ -146,12 +146,12 @@ func (s *interfaceManager) tryVLANParent(a *attacher, links []netlink.Link, name
 	if err != nil {
 		// Do not try native XDP on this device again, because some drivers take the link down on each attempt.
 		s.nativeUnsupported[parent.Attrs().Index] = true
-		s.log.Info("no native XDP on the device under a VLAN device; attaching to the VLAN device itself",
+		s.log.Info("native XDP unavailable on the VLAN's parent interface; attaching to the VLAN interface",
 			"interface", name, "under", parent.Attrs().Name, "err", err)
 		return ""
 	}
 	if s.linkIDs[at.Index] != at.LinkID {
-		s.log.Info("shielding the device under a VLAN device, and with it all its VLANs", "interface", name, "under", at.Interface)
+		s.log.Info("attached to the VLAN's parent interface; all of its VLANs are protected", "interface", name, "under", at.Interface)
 	}
 	s.linkIDs[at.Index] = at.LinkID
 	return at.Interface
@@ -171,7 +171,7 @@ func (s *interfaceManager) detachUnwanted(links []netlink.Link, names []string, 
 	errs = append(errs, err)
 	for _, f := range filters {
 		if at, ok := f.attachment(); ok && complete && !slices.Contains(names, at.Interface) && !s.staysProtected(links, names, at) {
-			s.log.Info("detaching from an interface that is not to be shielded any more", "interface", at.Interface)
+			s.log.Info("detaching from interface that is no longer selected", "interface", at.Interface)
 			errs = append(errs, f.remove())
 			delete(s.linkIDs, at.Index)
 		}
@@ -192,13 +192,13 @@ func (s *interfaceManager) detachIfUnwanted(links []netlink.Link, names []string
 	at, live := l.attachment()
 	switch {
 	case !live && l.isInterfaceRemoved():
-		s.log.Info("an interface is gone", "interface", name)
+		s.log.Info("interface removed", "interface", name)
 	case !live || !complete:
 		return nil // if in doubt stay attached: protecting an extra interface is harmless
 	case s.staysProtected(links, names, at):
 		return nil
 	default:
-		s.log.Info("detaching from an interface that is not to be shielded any more", "interface", name)
+		s.log.Info("detaching from interface that is no longer selected", "interface", name)
 	}
 	if err := l.remove(); err != nil {
 		return err
@@ -236,7 +236,7 @@ func (s *interfaceManager) detachBondPort(names []string, port, bond string) err
 		return name == port
 	})
 	if left {
-		s.log.Info("detached from a port of a bond that is shielded itself", "interface", port, "bond", bond)
+		s.log.Info("detached from bond member; the bond itself is protected", "interface", port, "bond", bond)
 	}
 	return err
 }
@@ -283,7 +283,7 @@ func (s *interfaceManager) followRenames() error {
 			errs = append(errs, err)
 			continue
 		}
-		s.log.Info("an interface was renamed; it stays shielded", "old", m.from, "interface", m.to)
+		s.log.Info("interface renamed; filter remains attached", "old", m.from, "interface", m.to)
 	}
 	return errors.Join(errs...)
 }

@@ -101,7 +101,7 @@ func listFilters(index int) ([]*tcFilter, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("list the filters of an interface: %w", err)
+		return nil, fmt.Errorf("list tc filters: %w", err)
 	}
 	return all, nil
 }
@@ -148,7 +148,7 @@ func addFilter(dev netlink.Link, pins string, prog *ebpf.Program) (*tcFilter, er
 	f := &tcFilter{ifindex: index, handle: filterHandle, protocol: ethPAllNetOrder, name: filterName(pins)}
 	for _, o := range others {
 		if strings.HasPrefix(o.name, filterPrefix) && o.name != f.name {
-			return nil, withHint(fmt.Errorf("%w: another mxshield-agent has a filter there: %q", errOtherAgent, o.name), otherAgentHint)
+			return nil, withHint(fmt.Errorf("%w: tc filter %q", errOtherAgent, o.name), otherAgentHint)
 		}
 	}
 	f.priority = lowestUsablePriority(others)
@@ -176,11 +176,11 @@ func clsactError(dev netlink.Link, err error) error {
 	err = fmt.Errorf("clsact: %w", err)
 	switch {
 	case errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EOPNOTSUPP):
-		return withHint(err, "this kernel lacks sch_ingress or cls_bpf: `modprobe -a sch_ingress cls_bpf`, or install the package with all of the kernel's modules")
+		return withHint(err, "run `modprobe -a sch_ingress cls_bpf`, or install the kernel package that provides these modules")
 	case errors.Is(err, unix.EPERM):
 		return err // attachError adds the hint for EPERM
 	}
-	return withHint(err, fmt.Sprintf("see what else is there: `tc qdisc show dev %s` and `tc filter show dev %[1]s ingress`", dev.Attrs().Name))
+	return withHint(err, fmt.Sprintf("check for conflicts with `tc qdisc show dev %s` and `tc filter show dev %[1]s ingress`", dev.Attrs().Name))
 }
 
 func (f *tcFilter) toNetlink(fd int) *netlink.BpfFilter {
@@ -224,8 +224,8 @@ func (f *tcFilter) remove() error {
 	if listErr == nil && !slices.ContainsFunc(left, func(o *tcFilter) bool { return o.name == f.name && o.handle == f.handle }) {
 		return nil
 	}
-	return withHint(fmt.Errorf("remove the filter at clsact: %w", err),
-		fmt.Sprintf("`tc filter del dev INTERFACE ingress pref %d handle %#x bpf`", f.priority, f.handle))
+	return withHint(fmt.Errorf("cannot remove the clsact filter: %w", err),
+		fmt.Sprintf("run `tc filter del dev INTERFACE ingress pref %d handle %#x bpf`", f.priority, f.handle))
 }
 
 func (f *tcFilter) Close() error { return nil }

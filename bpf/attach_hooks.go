@@ -92,12 +92,12 @@ func mapIDs(h hook, pins string) ([]ebpf.MapID, error) {
 		return nil, nil // the interface and its filter have just been removed
 	}
 	if err != nil {
-		return nil, fmt.Errorf("open the program of a link: %w", err)
+		return nil, fmt.Errorf("open attached BPF program: %w", err)
 	}
 	defer prog.Close()
 	info, err := prog.Info()
 	if err != nil {
-		return nil, fmt.Errorf("read the program of a link: %w", err)
+		return nil, fmt.Errorf("get info of attached BPF program: %w", err)
 	}
 	ids, _ := info.MapIDs()
 	return ids, nil
@@ -133,7 +133,7 @@ func pinnedMapIDs(pins string, id ebpf.ProgramID) []ebpf.MapID {
 func mapID(m *ebpf.Map) (ebpf.MapID, error) {
 	info, err := m.Info()
 	if err != nil {
-		return 0, fmt.Errorf("read map: %w", err)
+		return 0, fmt.Errorf("get BPF map info: %w", err)
 	}
 	id, _ := info.ID()
 	return id, nil
@@ -153,7 +153,7 @@ func (b *generationBuilder) switchHooks(g *generation) error {
 		}
 		at, ok := h.attachment()
 		if !ok {
-			b.log.Debug("a link is attached to nothing any more")
+			b.log.Debug("BPF link is no longer attached")
 			return nil
 		}
 		dev, err := netlink.LinkByIndex(at.Index)
@@ -172,7 +172,7 @@ func (b *generationBuilder) switchHooks(g *generation) error {
 			return nil // the interface has just been removed
 		}
 		if err != nil {
-			return fmt.Errorf("give %s the program of the new generation: %w", at.Interface, err)
+			return fmt.Errorf("replace the BPF program on %s: %w", at.Interface, err)
 		}
 		testHookStep()
 		return nil

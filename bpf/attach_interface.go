@@ -55,7 +55,7 @@ type attacher struct {
 
 // errNativeBroken explains in the status report that native XDP was abandoned because the driver did not run the
 // program; see Shield.LeaveNative.
-var errNativeBroken = errors.New("native XDP was given up: packets came, and the driver did not show them to the program")
+var errNativeBroken = errors.New("native XDP was disabled because the driver did not pass received packets to the filter")
 
 // attach ensures that the current program is attached to the interface in the requested mode.
 func (a *attacher) attach(name string, want Mode) (Attachment, error) {
@@ -68,7 +68,7 @@ func (a *attacher) attach(name string, want Mode) (Attachment, error) {
 }
 
 func attachError(name string, err error) error {
-	return explainEPERM(fmt.Errorf("attach to %s: %w", name, err))
+	return explainEPERM(fmt.Errorf("cannot attach to %s: %w", name, err))
 }
 
 func (a *attacher) attachByName(name string, want Mode) (Attachment, error) {
@@ -117,7 +117,7 @@ func (a *attacher) attachInMode(dev netlink.Link, want Mode, why string, old hoo
 		return at, err
 	}
 	if want == Generic {
-		why = "generic XDP slows down everything that the host receives; attach: auto takes a better way"
+		why = "generic XDP slows down all incoming traffic; set `attach: auto` in the config to use a faster mode"
 	}
 	a.notes.set(at.Index, why)
 	a.logModeChange(dev, was, at)
@@ -139,7 +139,7 @@ func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, old hook, was Atta
 	var errs []error
 	if modes[0] == Native && a.nativeBroken[dev.Attrs().Index] {
 		modes = modes[1:]
-		errs = append(errs, withHint(errNativeBroken, fmt.Sprintf("`attach: %s` keeps it so after a restart; a newer kernel may have a better driver", modes[0])))
+		errs = append(errs, withHint(errNativeBroken, fmt.Sprintf("set `attach: %s` in the config to keep this mode after a restart; a newer kernel may fix the driver", modes[0])))
 	}
 	for _, mode := range modes {
 		var at Attachment
@@ -163,7 +163,7 @@ func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, old hook, was Atta
 		return Attachment{}, errors.Join(errs...)
 	}
 	// Keep the existing mode rather than leave the interface unprotected.
-	a.log.Warn("there is no better way to shield an interface than the one it has", "interface", was.Interface, "mode", was.Mode, "err", errors.Join(errs...))
+	a.log.Warn("no preferred attach mode is available; keeping the current mode", "interface", was.Interface, "mode", was.Mode, "err", errors.Join(errs...))
 	a.notes.set(was.Index, fallbackNote(errs))
 	return a.updateProgram(dev, old, was)
 }
@@ -205,12 +205,12 @@ func (a *attacher) updateProgram(dev netlink.Link, old hook, at Attachment) (Att
 	return at, nil
 }
 
-var errInterfaceRemoved = errors.New("the interface went away")
+var errInterfaceRemoved = errors.New("interface was removed")
 
 // switchXDPMode switches between native and generic XDP. The kernel does not allow both at once, so the interface is
 // briefly unprotected. If the new mode fails, the old one is restored.
 func (a *attacher) switchXDPMode(dev netlink.Link, want Mode, old hook, was Attachment) (Attachment, error) {
-	a.log.Warn("there is a moment without a program between native and generic XDP", "interface", was.Interface)
+	a.log.Warn("interface is briefly unprotected while switching between native and generic XDP", "interface", was.Interface)
 	if err := old.remove(); err != nil {
 		return Attachment{}, err
 	}
@@ -219,7 +219,7 @@ func (a *attacher) switchXDPMode(dev netlink.Link, want Mode, old hook, was Atta
 		return at, nil
 	}
 	if _, backErr := a.createHook(dev, was.Mode, nil); backErr != nil {
-		return Attachment{}, errors.Join(err, fmt.Errorf("and go back to %s: %w", was.Mode, backErr))
+		return Attachment{}, errors.Join(err, fmt.Errorf("cannot restore attach mode %s: %w", was.Mode, backErr))
 	}
 	return Attachment{}, err
 }
@@ -276,12 +276,12 @@ func (a *attacher) currentLink(dev netlink.Link) (*pinnedLink, Attachment, error
 			}
 			return old, at, nil
 		}
-		a.log.Info("removing a link whose interface is gone or was made anew", "interface", name, "pin", path)
+		a.log.Info("removing stale BPF link; its interface was removed or recreated", "interface", name, "pin", path)
 		// Detach explicitly, because the link may still be attached to an interface that was renamed.
 		_ = old.Detach()
 		old.Close()
 		if err := os.Remove(path); err != nil {
-			return nil, Attachment{}, fmt.Errorf("remove defunct link: %w", err)
+			return nil, Attachment{}, fmt.Errorf("remove stale BPF link: %w", err)
 		}
 	}
 	// A process may have been killed after it removed the old link but before it renamed the new link's temporary pin.
@@ -305,7 +305,7 @@ func (a *attacher) createHook(dev netlink.Link, mode Mode, old hook) (Attachment
 		}
 		if old != nil {
 			if err := old.remove(); err != nil {
-				a.log.Warn("cannot detach the old program", "interface", dev.Attrs().Name, "err", err)
+				a.log.Warn("cannot detach the old BPF program", "interface", dev.Attrs().Name, "err", err)
 			}
 		}
 		at, ok := f.attachment()
@@ -348,16 +348,16 @@ func (a *attacher) pinLink(l link.Link, old hook, name string) (Attachment, erro
 	tmp := filepath.Join(a.pinDir, tempPinPrefix+linkPinName(name))
 	defer l.Close() // the pin keeps the link alive
 	if err := l.Pin(tmp); err != nil {
-		return Attachment{}, fmt.Errorf("pin link: %w", err)
+		return Attachment{}, fmt.Errorf("pin BPF link: %w", err)
 	}
 	if old != nil {
 		if err := old.remove(); err != nil {
-			a.log.Warn("cannot detach the old program", "interface", name, "err", err)
+			a.log.Warn("cannot detach the old BPF program", "interface", name, "err", err)
 		}
 	}
 	if err := os.Rename(tmp, path); err != nil {
 		os.Remove(tmp)
-		return Attachment{}, fmt.Errorf("pin link: %w", err)
+		return Attachment{}, fmt.Errorf("pin BPF link: %w", err)
 	}
 	pinned, err := openLink(path)
 	if err != nil {

@@ -52,7 +52,7 @@ func openLink(path string) (*pinnedLink, error) {
 		return nil, fmt.Errorf("open pinned link %s: %w", path, err)
 	}
 	if err != nil {
-		return nil, withHint(fmt.Errorf("open pinned link %s: this is no link: %w", path, err), "remove it: `rm "+path+"`")
+		return nil, withHint(fmt.Errorf("open pinned link %s: not a BPF link: %w", path, err), "run `rm "+path+"`")
 	}
 	info, err := l.Info()
 	if err != nil {
@@ -64,8 +64,8 @@ func openLink(path string) (*pinnedLink, error) {
 	progName := programName(info.Program)
 	if info.XDP() == nil && info.TCX() == nil || progName != unknownProgramName && !isOwnProgram(progName) {
 		l.Close()
-		return nil, withHint(fmt.Errorf("open pinned link %s: it belongs to another program: %q", path, progName),
-			"see what pinned it there; `rm "+path+"` detaches that program")
+		return nil, withHint(fmt.Errorf("open pinned link %s: link belongs to another BPF program, %q", path, progName),
+			"find out which software created the pin; `rm "+path+"` detaches its program")
 	}
 	return &pinnedLink{Link: l, path: path}, nil
 }
@@ -142,7 +142,7 @@ func (l *pinnedLink) remove() error {
 	at, ok := l.attachment()
 	// Detach explicitly, because an unpinned link stays attached while another process, such as an agent, has it open.
 	if err := l.Detach(); err != nil && ok {
-		return fmt.Errorf("detach from %s: %w", at.Interface, err)
+		return fmt.Errorf("cannot detach from %s: %w", at.Interface, err)
 	}
 	if err := os.Remove(l.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove pin: %w", err)

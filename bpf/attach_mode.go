@@ -71,16 +71,16 @@ func predictNativeRejection(dev netlink.Link) string {
 	if cause == "" {
 		return ""
 	}
-	return "native XDP would be refused: " + cause + ": " + commands
+	return "the driver would reject native XDP: " + cause + " (" + commands + ")"
 }
 
 // candidateModes returns the attach modes to try on a device, in order, and any reason to avoid native XDP on it. It
 // returns an error if the requested mode is impossible.
 func candidateModes(dev netlink.Link, want Mode) (modes []Mode, why string, err error) {
 	if !hasEthernet(dev) {
-		why = "its packets have no Ethernet header"
+		why = "the interface has no Ethernet header"
 		if want == Native || want == Generic {
-			return nil, why, withHint(errNoEthernet, "attach: auto shields it by "+string(skbModes()[0]))
+			return nil, why, withHint(errNoEthernet, setAutoHint+" to use "+string(skbModes()[0]))
 		}
 	} else {
 		why = nativeDrawback(dev)
@@ -120,7 +120,7 @@ func hasEthernet(dev netlink.Link) bool {
 func nativeDrawback(dev netlink.Link) string {
 	if t := dev.Type(); t == "bond" || t == "team" {
 		// The kernel enforces this restriction in bond_enslave in drivers/net/bonding/bond_main.c.
-		return "with native XDP on a " + t + ", a card that has none is refused as a port"
+		return "native XDP on a " + t + " would prevent adding member interfaces that do not support it"
 	}
 	return driverDrawbacks[driverOf(dev)]
 }
@@ -129,10 +129,10 @@ func nativeDrawback(dev netlink.Link) string {
 var driverDrawbacks = map[string]string{
 	// In the vmxnet3 driver, vmxnet3_reset_work and vmxnet3_change_mtu recreate the receive rings without the XDP
 	// program.
-	"vmxnet3": "vmxnet3 forgets native XDP when the link goes down or its MTU changes",
+	"vmxnet3": "vmxnet3 stops running native XDP after a link reset or an MTU change",
 	// Native XDP on a veth disables segmentation offload: veth_xdp_set in drivers/net/veth.c clears
 	// NETIF_F_GSO_SOFTWARE on the peer. It would also save little, because the socket buffer already exists.
-	"veth": "with native XDP on a veth, all that comes over it is cut into single packets first, which halves its throughput",
+	"veth": "native XDP on a veth disables segmentation offload, which halves throughput",
 }
 
 // driverOf returns the name of a device's driver, or "" if it is unknown. It uses the ethtool ioctl, because /sys shows

@@ -98,7 +98,7 @@ func TestLeaveNativeSwitchesToFallbackMode(t *testing.T) {
 		s.LeaveNative([]string{hostDev, "gone0"})
 		for range 2 {
 			must(t, s.Attach())
-			if at := singleAttachment(t, s); at.Mode != c.want || strings.Contains(at.Note, "given up") != (c.want != Native) {
+			if at := singleAttachment(t, s); at.Mode != c.want || strings.Contains(at.Note, "native XDP was disabled") != (c.want != Native) {
 				t.Errorf("%s: %+v", c.attach, at)
 			}
 			if w.passes(t, attackerIP) {
@@ -276,7 +276,7 @@ func TestClsactKeepsForeignFilters(t *testing.T) {
 	// The filter of another mxshield agent causes an error.
 	opts.Pins = ""
 	second := openTestShield(t, opts)
-	wantHint(t, second.Attach(), hostDev, "another pin directory")
+	wantHint(t, second.Attach(), hostDev, "different pin directory")
 	must(t, s.Detach())
 	if all, err := listFilters(index); err != nil || fmt.Sprint(filterNames(all)) != "[somebody_else]" {
 		t.Errorf("after detaching: %q, %v", filterNames(all), err)
@@ -322,17 +322,17 @@ func TestDriverRejectionIsDiagnosed(t *testing.T) {
 		err             error
 		cause, commands string
 	}{
-		{nicSettings{driver: "ena", mtu: 9001, channels: 8, maxChannels: 8}, unix.EINVAL, "MTU is 9001", "`ip link set dev eth0 mtu 3498 && ethtool -L eth0 combined 4`"},
+		{nicSettings{driver: "ena", mtu: 9001, channels: 8, maxChannels: 8}, unix.EINVAL, "MTU 9001", "`ip link set dev eth0 mtu 3498 && ethtool -L eth0 combined 4`"},
 		{nicSettings{driver: "ena", mtu: 1500, channels: 8, maxChannels: 8}, unix.EINVAL, "8 of 8 channels", "`ethtool -L eth0 combined 4`"},
-		{nicSettings{driver: "ena", mtu: 1500, channels: 1, maxChannels: 1}, unix.EINVAL, "machine type", autoModeHint},
+		{nicSettings{driver: "ena", mtu: 1500, channels: 1, maxChannels: 1}, unix.EINVAL, "instance type", autoModeHint},
 		{nicSettings{driver: "hv_netvsc", mtu: 1500, lro: true}, unix.EOPNOTSUPP, "LRO", "`ethtool -K eth0 lro off`"},
 		{nicSettings{driver: "gve", mtu: 8896, lro: true, rxQueues: 8, txQueues: 8, maxTXQueues: 8}, unix.EOPNOTSUPP, "LRO", "`ip link set dev eth0 mtu 2032 && ethtool -K eth0 lro off && ethtool -L eth0 rx 4 tx 4`"},
 		{nicSettings{driver: "gve", mtu: 1460, rxQueues: 8, txQueues: 8, maxTXQueues: 16}, unix.EOPNOTSUPP, "rx-gro-hw", "`ethtool -K eth0 rx-gro-hw off`"},
-		{nicSettings{driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 4, maxTXQueues: 16}, unix.EINVAL, "2 receive and 4 send", "`ethtool -L eth0 rx 2 tx 2`"},
-		{nicSettings{driver: "virtio_net", mtu: 1500}, unix.EOPNOTSUPP, "the host", "ctrl_guest_offloads=on"},
-		{nicSettings{driver: "virtio_net", mtu: 9000}, unix.EINVAL, "MTU is 9000", "`ip link set dev eth0 mtu 3498`"},
+		{nicSettings{driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 4, maxTXQueues: 16}, unix.EINVAL, "RX 2, TX 4", "`ethtool -L eth0 rx 2 tx 2`"},
+		{nicSettings{driver: "virtio_net", mtu: 1500}, unix.EOPNOTSUPP, "the hypervisor", "ctrl_guest_offloads=on"},
+		{nicSettings{driver: "virtio_net", mtu: 9000}, unix.EINVAL, "MTU 9000", "`ip link set dev eth0 mtu 3498`"},
 		{nicSettings{driver: "virtio_net", mtu: 1500, channels: 4, maxChannels: 4}, unix.ENOMEM, "4 of 4", "`ethtool -L eth0 combined 2`"},
-		{nicSettings{driver: "ixgbe", mtu: 9000}, unix.EINVAL, "MTU of 9000", "`ip link set dev eth0 mtu 1500`"},
+		{nicSettings{driver: "ixgbe", mtu: 9000}, unix.EINVAL, "MTU 9000", "`ip link set dev eth0 mtu 1500`"},
 		{nicSettings{driver: "bridge", mtu: 1500}, unix.EOPNOTSUPP, "", ""},
 		// These cases predict a rejection before any attempt to attach.
 		{nicSettings{driver: "ena", mtu: 1500, channels: 2, maxChannels: 2}, nil, "2 of 2 channels", "`ethtool -L eth0 combined 1`"},

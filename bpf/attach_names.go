@@ -118,7 +118,7 @@ func matchInterfaces(spec string, links []netlink.Link, named, globbed map[strin
 		}
 		ok, err := path.Match(spec, name)
 		if err != nil {
-			return false, fmt.Errorf("find interface %q: bad pattern", spec)
+			return false, fmt.Errorf("invalid interface pattern %q", spec)
 		}
 		if ok && isGlob(spec) && link.Attrs().RawFlags&unix.IFF_LOOPBACK == 0 {
 			globbed[name], found = true, true
@@ -135,16 +135,16 @@ func noDefaultRouteError(links []netlink.Link) error {
 			names = append(names, a.Name)
 		}
 	}
-	text := "bring up the network: the agent looks again by itself"
+	text := "bring up the network; the agent retries automatically"
 	if names != nil {
-		text = "name those over which mail comes in the config, as in interfaces: [" + joinFirstNames(names) + "]"
+		text = "list the interfaces that receive mail in the config, such as interfaces: [" + joinFirstNames(names) + "]"
 	}
-	return withHint(errors.New("find interfaces: there is no default route"), text)
+	return withHint(errors.New("cannot detect the interfaces to protect: no default route"), text)
 }
 
 func noInterfaceError(name string) error {
-	return withHint(fmt.Errorf("find interface %s: there is none", name),
-		"interfaces here: "+joinFirstNames(interfaceNames()))
+	return withHint(fmt.Errorf("interface %s not found", name),
+		"available interfaces: "+joinFirstNames(interfaceNames()))
 }
 
 // joinFirstNames joins the first ten names. A host with containers can have hundreds of interfaces.

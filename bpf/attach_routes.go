@@ -222,7 +222,7 @@ func Gateways() ([]netip.Addr, error) {
 func Addresses() ([]netip.Addr, error) {
 	list, err := retryDump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
-		return nil, fmt.Errorf("list addresses: %w", err)
+		return nil, fmt.Errorf("list IP addresses: %w", err)
 	}
 	var all []netip.Addr
 	for i := range list {

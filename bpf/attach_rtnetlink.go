@@ -87,7 +87,7 @@ func forEachMessage(b []byte, interrupted *bool, f func(body []byte) bool) (done
 	for len(b) >= unix.SizeofNlMsghdr {
 		size := int(binary.NativeEndian.Uint32(b))
 		if size < unix.SizeofNlMsghdr || size > len(b) {
-			return true, errors.New("netlink: a message ends behind its datagram")
+			return true, errors.New("netlink: truncated message")
 		}
 		kind, flags, body := binary.NativeEndian.Uint16(b[4:]), binary.NativeEndian.Uint16(b[6:]), b[unix.SizeofNlMsghdr:size]
 		if flags&unix.NLM_F_DUMP_INTR != 0 {

@@ -398,7 +398,7 @@ func TestAttachAlongsideForeignXDPProgram(t *testing.T) {
 func TestAttachRejectsInterfaceOfAnotherAgent(t *testing.T) {
 	newVethPair(t)
 	must(t, openTestShield(t, Options{Interfaces: []string{hostDev}}).Attach())
-	wantHint(t, openTestShield(t, Options{Interfaces: []string{hostDev}}).Attach(), "another pin directory")
+	wantHint(t, openTestShield(t, Options{Interfaces: []string{hostDev}}).Attach(), "different pin directory")
 }
 
 func TestOpenRejectsLockedPinDirectory(t *testing.T) {
@@ -447,7 +447,7 @@ func TestOpenHandlesForeignPins(t *testing.T) {
 	// A pinned map of a different size is kept, with a warning.
 	log.Reset()
 	s = openTestShield(t, Options{Pins: pins, MaxCIDRs: 7, Log: slog.New(slog.NewTextHandler(&log, nil))})
-	if got := s.tables.gen.maps[shieldMapCidrV4].MaxEntries(); got != 1024+1 || !strings.Contains(log.String(), "another size") {
+	if got := s.tables.gen.maps[shieldMapCidrV4].MaxEntries(); got != 1024+1 || !strings.Contains(log.String(), "differs from the configured size") {
 		t.Errorf("size %d; %s", got, log.String())
 	}
 	s.Close()
@@ -716,7 +716,7 @@ func TestNativeXDPDropsJumboFrames(t *testing.T) {
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: Native})
 	blockAttacker(t, s)
 	if v, err := features.LinuxVersionCode(); err == nil && v < 5<<16|18<<8 {
-		wantHint(t, s.Attach(), "MTU of 9000", "ip link set dev "+hostDev+" mtu 1500")
+		wantHint(t, s.Attach(), "MTU 9000", "ip link set dev "+hostDev+" mtu 1500")
 		return
 	}
 	must(t, s.Attach())
@@ -740,7 +740,7 @@ func TestNativeXDPDropsJumboFrames(t *testing.T) {
 	a.program = func(string) (*ebpf.Program, error) { return plain, nil }
 	must(t, s.Detach())
 	_, err = a.attach(hostDev, Native)
-	wantHint(t, err, "MTU of 9000", "ip link set dev "+hostDev+" mtu 1500")
+	wantHint(t, err, "MTU 9000", "ip link set dev "+hostDev+" mtu 1500")
 }
 
 // Attach recovers if a process died between attaching a new link and removing the old one.

@@ -92,7 +92,7 @@ func TestAttachChoosesVLANDeviceOrParent(t *testing.T) {
 		s.Close()
 	}
 	s := openTestShield(t, Options{Interfaces: []string{"v42"}, Attach: Native})
-	wantHint(t, s.Attach(), "v42", "the device under it")
+	wantHint(t, s.Attach(), "v42", "the parent interface")
 	s.Close()
 
 	// Add a second VLAN that is bridged to a virtual machine.

@@ -52,7 +52,7 @@ func subscribeToLinkChanges(rcvbuf int) (*os.File, error) {
 	}
 	if err != nil {
 		unix.Close(fd)
-		return nil, fmt.Errorf("subscribe to links and routes: %w", err)
+		return nil, fmt.Errorf("subscribe to interface and route changes: %w", err)
 	}
 	return os.NewFile(uintptr(fd), "rtnetlink"), nil
 }
@@ -75,12 +75,12 @@ func (w *linkWatcher) run(ctx context.Context) {
 			return
 		}
 		if errors.Is(err, unix.ENOBUFS) {
-			w.log.Debug("more changes of interfaces and routes at once than the socket holds: looking at all of them")
+			w.log.Debug("netlink socket overflowed; rescanning all interfaces")
 			continue
 		}
 		if !warned {
 			warned = true
-			w.log.Warn("changes of interfaces are not heard of at once; they are still found by looking from time to time", "err", err)
+			w.log.Warn("cannot watch for interface changes; falling back to polling", "err", err)
 		}
 		select {
 		case <-ctx.Done():

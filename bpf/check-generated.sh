@@ -13,13 +13,13 @@ wanted=$(cat "$bpf/clang-version.txt")
 for tool in clang-19 llvm-strip-19; do
 	if ! command -v "$tool" >/dev/null 2>&1; then
 		found=$(clang --version 2>/dev/null | sed -n 1p) || true
-		echo "SKIP: $tool is not installed; wanted: $wanted; here: ${found:-no clang}"
+		echo "SKIP: $tool is not installed; required: $wanted; found: ${found:-no clang}"
 		exit 0
 	fi
 done
 found=$(clang-19 --version | sed -n 1p)
 if [ "$found" != "$wanted" ]; then
-	echo "SKIP: the object was built by another clang; wanted: $wanted; here: $found"
+	echo "SKIP: the BPF objects were built with a different clang version; required: $wanted; found: $found"
 	exit 0
 fi
 
@@ -40,8 +40,8 @@ for file in clang-version.txt shield_bpfel.go shield_bpfel.o answer_bpfel.go ans
 	fi
 done
 if [ $status -ne 0 ]; then
-	echo "error: the committed files are not what the source gives" >&2
-	echo "hint: go generate ./bpf, and commit the result" >&2
+	echo "error: the committed BPF objects or Go bindings do not match the C source" >&2
+	echo "hint: run go generate ./bpf and commit the result" >&2
 	exit $status
 fi
-echo "the committed BPF object is what the source gives ($found)"
+echo "the committed BPF objects match the C source ($found)"

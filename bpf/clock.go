@@ -51,7 +51,7 @@ var kernelHZ atomic.Uint64
 func openClock(spec *ebpf.ProgramSpec) (*jiffyClock, error) {
 	prog, err := ebpf.NewProgram(spec)
 	if err != nil {
-		return nil, fmt.Errorf("load program %s: %w", shieldProgMxshieldClock, err)
+		return nil, fmt.Errorf("load BPF program %s: %w", shieldProgMxshieldClock, err)
 	}
 	c := &jiffyClock{prog: prog, hz: kernelHZ.Load()}
 	if c.hz == 0 {
@@ -110,7 +110,7 @@ func (c *jiffyClock) waitForNextJiffy() (jiffies, mono uint64, err error) {
 func (c *jiffyClock) read() (jiffies, mono uint64, err error) {
 	out := make([]byte, 64)
 	if _, err := c.prog.Run(&ebpf.RunOptions{Data: make([]byte, 64), DataOut: out}); err != nil {
-		return 0, 0, fmt.Errorf("read the clock of the programs: %w", err)
+		return 0, 0, fmt.Errorf("read BPF clock: %w", err)
 	}
 	return binary.NativeEndian.Uint64(out), binary.NativeEndian.Uint64(out[8:]), nil
 }
@@ -150,7 +150,7 @@ func (c *jiffyClock) measureOffset() (int64, error) {
 		errA := unix.ClockGettime(unix.CLOCK_REALTIME, &a)
 		j, _, err := c.read()
 		if err := errors.Join(errA, err, unix.ClockGettime(unix.CLOCK_REALTIME, &b)); err != nil {
-			return 0, fmt.Errorf("compare the clocks: %w", err)
+			return 0, fmt.Errorf("compare BPF clock with system clock: %w", err)
 		}
 		if width := b.Nano() - a.Nano(); width >= 0 && width < best {
 			best = width
@@ -158,7 +158,7 @@ func (c *jiffyClock) measureOffset() (int64, error) {
 		}
 	}
 	if best == math.MaxInt64 {
-		return 0, errors.New("compare the clocks: the wall clock runs backwards")
+		return 0, errors.New("compare BPF clock with system clock: system clock went backward")
 	}
 	return offset, nil
 }
@@ -221,7 +221,7 @@ func (t *blockTables) updateClockOffset(clock int64) (stepped bool) {
 	if step.Abs() <= maxClockStep {
 		return false
 	}
-	t.log.Warn("the wall clock was stepped or the machine was suspended, all blocks are written again", "step", step)
+	t.log.Warn("system clock was stepped or the host was suspended; rewriting block expiry times", "step", step)
 	t.clockOffset = clock
 	atomic.StoreInt64(&t.gen.state.Clock, clock)
 	return true

@@ -19,9 +19,9 @@ func CheckExempt(list []netip.Prefix) error {
 	for _, p := range list {
 		switch {
 		case !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() || p.Addr().Zone() != "":
-			return fmt.Errorf("exempt: %v is no canonical prefix", p)
+			return fmt.Errorf("exempt: %v is not a canonical CIDR range", p)
 		case p.Bits() == 0:
-			return withHint(fmt.Errorf("exempt: %s is every address", p), "`mxshieldctl off` switches the shield off")
+			return withHint(fmt.Errorf("exempt: %s covers every IP address", p), "run `mxshieldctl off` to disable the filter instead")
 		case p.Addr().Is4():
 			v4++
 		default:
@@ -29,8 +29,8 @@ func CheckExempt(list []netip.Prefix) error {
 		}
 	}
 	if v4 > maxExemptPrefixes || v6 > maxExemptPrefixes {
-		return withHint(fmt.Errorf("exempt: %d IPv4 and %d IPv6 prefixes, at most %d of each can be", v4, v6, maxExemptPrefixes),
-			"name a CIDR instead of its addresses")
+		return withHint(fmt.Errorf("exempt: too many entries (%d IPv4, %d IPv6); the limit is %d of each", v4, v6, maxExemptPrefixes),
+			"combine IP addresses into CIDR ranges")
 	}
 	return nil
 }

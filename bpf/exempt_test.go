@@ -71,7 +71,7 @@ func TestExemptListCapacity(t *testing.T) {
 		}
 	}
 	_, err := Open(Options{Pins: testPins(t), Exempt: append(list, prefixes("192.0.2.1/32")...)})
-	wantHint(t, err, "at most 16", "CIDR")
+	wantHint(t, err, "limit is 16", "CIDR")
 	wantHint(t, CheckExempt(prefixes("0.0.0.0/0")), "mxshieldctl off")
 	for _, p := range []netip.Prefix{{}, netip.PrefixFrom(netip.MustParseAddr("192.0.2.1"), 24), netip.MustParsePrefix("::ffff:192.0.2.1/128")} {
 		if CheckExempt([]netip.Prefix{p}) == nil {

@@ -23,7 +23,7 @@ const (
 	maxAdmissionLease = 10 * time.Second
 )
 
-var errFloodDisabled = errors.New("this shield was opened without Flood")
+var errFloodDisabled = errors.New("filter was opened without Options.Flood")
 
 // HasAdmissionControl reports whether the shield was opened with [Options].Flood.
 func (s *Shield) HasAdmissionControl() bool { return s.builder.opts.Flood }
@@ -46,13 +46,13 @@ func (s *Shield) Admit(scope uint8, share float64, waiting int, until time.Time)
 		return errFloodDisabled
 	}
 	if scope != ScopeMX && scope != ScopeSubmission {
-		return fmt.Errorf("let in strangers: scope %d has no share", scope)
+		return fmt.Errorf("admission control: unsupported scope %d", scope)
 	}
 	if !(share >= 0 && share <= 1) {
-		return fmt.Errorf("let in strangers: a share of %g is not between 0 and 1", share)
+		return fmt.Errorf("admission control: admission rate %g is not between 0 and 1", share)
 	}
 	if waiting < 0 {
-		return fmt.Errorf("let in strangers: %d connections cannot wait", waiting)
+		return fmt.Errorf("admission control: negative queue limit %d", waiting)
 	}
 	return s.withTables(func(t *blockTables) error {
 		all, left := &t.gen.state.Strangers, min(time.Until(until), maxAdmissionLease)
@@ -106,7 +106,7 @@ func (a *admission) setKnownSenders(list []netip.Addr) error {
 	}
 	m, err := newSenderMap(len(list))
 	if err != nil {
-		return fmt.Errorf("make a table of known senders: %w", err)
+		return fmt.Errorf("create known senders map: %w", err)
 	}
 	full := addSenders(m, list)
 	if full != nil && !errors.Is(full, ErrFull) {
@@ -115,7 +115,7 @@ func (a *admission) setKnownSenders(list []netip.Addr) error {
 	}
 	if err := a.maps[shieldMapKnownSenders].Put(uint32(0), m); err != nil {
 		m.Close()
-		return fmt.Errorf("use a new table of known senders: %w", err)
+		return fmt.Errorf("activate known senders map: %w", err)
 	}
 	a.closeSenderMap()
 	a.knownSenders = m
@@ -129,12 +129,12 @@ func (a *admission) changeKnownSenders(removed, added []netip.Addr) error {
 	case a.closed:
 		return os.ErrClosed
 	case a.knownSenders == nil:
-		return tableFullError(0, "set the whole list first")
+		return tableFullError(0, "call SetKnownSenders first")
 	}
 	for _, addr := range removed {
 		key := sourceKey(addr)
 		if err := a.knownSenders.Delete(&key); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
-			return fmt.Errorf("forget a known sender: %w", err)
+			return fmt.Errorf("remove known sender: %w", err)
 		}
 	}
 	return addSenders(a.knownSenders, added)
@@ -163,8 +163,8 @@ func newSenderMap(n int) (*ebpf.Map, error) {
 func addSenders(m *ebpf.Map, list []netip.Addr) error {
 	for _, addr := range list {
 		key := sourceKey(addr)
-		if err := putMapEntry(m, &key, uint32(1), "the rest waits in a flood, as strangers do"); err != nil {
-			return fmt.Errorf("note known senders: %w", err)
+		if err := putMapEntry(m, &key, uint32(1), "the remaining known senders are treated as unknown clients during a flood"); err != nil {
+			return fmt.Errorf("add known senders: %w", err)
 		}
 	}
 	return nil

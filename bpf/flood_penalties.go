@@ -30,7 +30,7 @@ func (s *Shield) Penalize(prefix netip.Prefix, until time.Time) error {
 			return err
 		}
 		left := max(0, time.Until(until))
-		return putMapEntry(m, &key, now+mulDiv(uint64(left), s.jiffies.hz, uint64(time.Second)), "the rest has luck now and then, as other strangers do")
+		return putMapEntry(m, &key, now+mulDiv(uint64(left), s.jiffies.hz, uint64(time.Second)), "the remaining clients are admitted at the same rate as other unknown clients")
 	})
 }
 
@@ -43,7 +43,7 @@ func (s *Shield) RemovePenalties(list []netip.Prefix) error {
 				return err
 			}
 			if err := m.Delete(&key); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
-				return fmt.Errorf("let %s in again: %w", p, err)
+				return fmt.Errorf("remove admission penalty for %s: %w", p, err)
 			}
 		}
 		return nil
@@ -62,7 +62,7 @@ func penaltyKey(p netip.Prefix) (k shieldSource, err error) {
 	case network:
 		k.Ipv6 |= keyIsNetwork
 	default:
-		return k, fmt.Errorf("take the luck of %s: it is neither a source nor its network", p)
+		return k, fmt.Errorf("admission penalty for %s: prefix must be an IPv4 /32 or /24, or an IPv6 /64 or /48", p)
 	}
 	return k, nil
 }

@@ -6,6 +6,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"net/netip"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -328,6 +329,8 @@ func TestAdmissionControlRejectsInvalidArguments(t *testing.T) {
 	}
 	if err := s.SetKnownSenders(many); !errors.Is(err, ErrFull) {
 		t.Errorf("too many known senders: %v", err)
+	} else if h := (*HintError)(nil); !errors.As(err, &h) || strings.Contains(h.Hint, "block") {
+		t.Errorf("got %v with %+v, want a hint that is not about blocks", err, h)
 	}
 	must(t, s.SetKnownSenders(many[:10]))
 	if s.Admit(ScopeAll, 0.5, 0, time.Now().Add(time.Second)) == nil || s.Admit(ScopeMX, 0.5, -1, time.Now().Add(time.Second)) == nil {

@@ -42,13 +42,13 @@ func (b *generationBuilder) configuredSpec() (*ebpf.CollectionSpec, error) {
 		return nil, err
 	}
 	if err := spec.Variables[shieldVarClock].Set(b.jiffies.constants()); err != nil {
-		return nil, fmt.Errorf("set the clock: %w", err)
+		return nil, fmt.Errorf("set clock constants: %w", err)
 	}
 	if err := setAdmissionConstants(spec, b.opts, b.jiffies.hz); err != nil {
 		return nil, err
 	}
 	if err := setResponderConstants(spec, b.opts, b.jiffies.hz); err != nil {
-		return nil, fmt.Errorf("set what blocked sources hear: %w", err)
+		return nil, fmt.Errorf("set reject message constants: %w", err)
 	}
 	return spec, nil
 }
@@ -72,16 +72,16 @@ func (b *generationBuilder) loadProgram(pin string, g *generation) (*ebpf.Progra
 	coll, err := ebpf.NewCollectionWithOptions(spec, opts)
 	if prog := spec.Programs[name]; err != nil && prog.Flags&flagXDPFrags != 0 {
 		// Kernels before 5.18 reject BPF_F_XDP_HAS_FRAGS. On them an interface cannot use both jumbo frames and XDP.
-		b.log.Debug("loading without support for jumbo frames", "program", name, "err", err)
+		b.log.Debug("loading BPF program without jumbo frame support", "program", name, "err", err)
 		prog.Flags &^= flagXDPFrags
 		coll, err = ebpf.NewCollectionWithOptions(spec, opts)
 	}
 	if err != nil && b.opts.Flood && spec.Variables[shieldVarBacklogAt].Set(uint32(0)) == nil {
-		b.log.Debug("loading without a look at the mail server's queue", "program", name, "err", err)
+		b.log.Debug("loading BPF program without the accept queue check", "program", name, "err", err)
 		coll, err = ebpf.NewCollectionWithOptions(spec, opts)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("load program %s: %w", name, err)
+		return nil, fmt.Errorf("cannot load BPF program %s: %w", name, err)
 	}
 	defer coll.Close()
 	return coll.DetachProgram(name), nil
@@ -150,7 +150,7 @@ func (b *generationBuilder) create(n, capacityV4, capacityV6 int, given map[stri
 		}
 		m, err := ebpf.NewMap(spec.Maps[name])
 		if err != nil {
-			return nil, fmt.Errorf("make map %s: %w", name, err)
+			return nil, fmt.Errorf("cannot create BPF map %s: %w", name, err)
 		}
 		g.maps[name] = m
 	}
@@ -189,8 +189,8 @@ func (b *generationBuilder) open(n int) (_ *generation, err error) {
 		}
 		g.maps[name] = m
 		if m.Type() == ebpf.LPMTrie && isPinned(name) && m.MaxEntries() != spec.Maps[name].MaxEntries {
-			b.log.Warn("a pinned table has another size than configured; it is kept, with its blocks",
-				"pin", g.pinPath(pinName(name)), "size", m.MaxEntries(), "configured", spec.Maps[name].MaxEntries, "hint", "to resize it: "+resetPinsHint)
+			b.log.Warn("pinned BPF map differs from the configured size; keeping the map and its blocks",
+				"pin", g.pinPath(pinName(name)), "size", m.MaxEntries(), "configured", spec.Maps[name].MaxEntries, "hint", "to resize the map, "+resetPinsHint)
 		}
 	}
 	if err := g.mmapTables(); err != nil {
@@ -215,12 +215,12 @@ func (b *generationBuilder) repairExactTables(g *generation) error {
 		{g.v6, g.state.V6, g.state.LinesV6, shieldMapExactV6, shieldMapBloomV6},
 	} {
 		if e, b := g.maps[c.exact].MaxEntries(), g.maps[c.bloom].MaxEntries(); e != c.lines || b != c.lines {
-			return withHint(fmt.Errorf("open pinned map %s: it has %d lines and its filter %d words, and should have %d",
+			return withHint(fmt.Errorf("open pinned map %s: has %d buckets and %d Bloom filter words, want %d of each",
 				g.pinPath(pinName(c.exact)), e, b, c.lines), resetPinsHint)
 		}
 		c.table.seeds = c.seeds
 		if repaired := c.table.recountAndRepair(); repaired > 0 {
-			b.log.Info("mended what a kill had left", "table", c.exact, "entries", repaired)
+			b.log.Info("repaired BPF map after an unclean shutdown", "table", c.exact, "entries", repaired)
 		}
 	}
 	return nil
@@ -280,12 +280,12 @@ func (b *generationBuilder) switchGeneration(old, g *generation) (err error) {
 		return errors.Join(err, back)
 	}
 	if err := removeGeneration(old.dir); err != nil {
-		b.log.Warn("the pins of the old generation are left; the next start removes them", "err", err)
+		b.log.Warn("cannot remove old BPF pins; they will be removed at the next start", "err", err)
 	}
 	// Switch the interfaces to the new programs a second time, because `mxshieldctl on` may have attached an old
 	// program before its pin was removed.
 	if err := b.switchHooks(g); err != nil {
-		b.log.Warn("a link was left behind", "err", err)
+		b.log.Warn("cannot switch an interface to the new BPF program", "err", err)
 	}
 	return nil
 }
@@ -298,7 +298,7 @@ func openOrCreateMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 		switch {
 		case name != shieldMapSeen:
 			if errors.Is(err, fs.ErrNotExist) {
-				err = withHint(fmt.Errorf("open pinned map %s: it is missing", path), resetPinsHint)
+				err = withHint(fmt.Errorf("open pinned map %s: pin is missing", path), resetPinsHint)
 			}
 			return m, err
 		case err == nil && m.MaxEntries() == want.MaxEntries:
@@ -311,7 +311,7 @@ func openOrCreateMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 	}
 	m, err := ebpf.NewMap(want)
 	if err != nil {
-		return nil, fmt.Errorf("make map %s: %w", name, err)
+		return nil, fmt.Errorf("cannot create BPF map %s: %w", name, err)
 	}
 	return m, nil
 }
@@ -324,11 +324,11 @@ func openMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 		return nil, fmt.Errorf("open pinned map %s: %w", path, err)
 	}
 	if err != nil {
-		return nil, withHint(fmt.Errorf("open pinned map %s: this is no map: %w", path, err), resetPinsHint)
+		return nil, withHint(fmt.Errorf("open pinned map %s: not a BPF map: %w", path, err), resetPinsHint)
 	}
 	if diff := describeMapMismatch(m, name, want); diff != "" {
 		m.Close()
-		return nil, withHint(fmt.Errorf("open pinned map %s: made by another version or program: %s", path, diff), resetPinsHint)
+		return nil, withHint(fmt.Errorf("open pinned map %s: created by another version or other software: %s", path, diff), resetPinsHint)
 	}
 	return m, nil
 }
@@ -339,15 +339,15 @@ func describeMapMismatch(m *ebpf.Map, name string, want *ebpf.MapSpec) string {
 	sized := slices.Contains([]string{shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6}, name)
 	switch {
 	case m.Type() != want.Type:
-		return fmt.Sprintf("its type is %s, not %s", m.Type(), want.Type)
+		return fmt.Sprintf("type is %s, want %s", m.Type(), want.Type)
 	case m.KeySize() != want.KeySize:
-		return fmt.Sprintf("its keys have %d bytes, not %d", m.KeySize(), want.KeySize)
+		return fmt.Sprintf("key size is %d, want %d", m.KeySize(), want.KeySize)
 	case m.ValueSize() != want.ValueSize:
-		return fmt.Sprintf("its values have %d bytes, not %d", m.ValueSize(), want.ValueSize)
+		return fmt.Sprintf("value size is %d, want %d", m.ValueSize(), want.ValueSize)
 	case m.Flags() != want.Flags:
-		return fmt.Sprintf("its flags are %#x, not %#x", m.Flags(), want.Flags)
+		return fmt.Sprintf("flags are %#x, want %#x", m.Flags(), want.Flags)
 	case (m.Type() == ebpf.Array || m.Type() == ebpf.PerCPUArray) && !sized && m.MaxEntries() != want.MaxEntries:
-		return fmt.Sprintf("it has %d entries, not %d", m.MaxEntries(), want.MaxEntries)
+		return fmt.Sprintf("capacity is %d, want %d", m.MaxEntries(), want.MaxEntries)
 	}
 	return ""
 }

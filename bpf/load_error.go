@@ -17,13 +17,15 @@ var (
 	errOtherProgram = errors.New("another XDP program is attached")
 	// errOtherAgent means that another agent protects the interface. No other attach mode is tried, because the
 	// operator must choose between the two agents.
-	errOtherAgent = errors.New("another mxshield-agent shields it")
-	errNoEthernet = errors.New("native and generic XDP need packets with an Ethernet header")
+	errOtherAgent = errors.New("another mxshield-agent already protects this interface")
+	errNoEthernet = errors.New("native and generic XDP require an interface with Ethernet headers")
 )
 
 const (
-	otherAgentHint = "it is mxshield's, from another pin directory: `mxshieldctl off` there, or stop that agent"
-	autoModeHint   = "attach: auto takes another way"
+	otherAgentHint = "the other agent uses a different pin directory; run `mxshieldctl off` for that agent, or stop it"
+	// setAutoHint starts every hint that recommends automatic mode selection; see fallbackNote.
+	setAutoHint  = "set `attach: auto` in the config"
+	autoModeHint = setAutoHint + " to use another attach mode"
 )
 
 // explainAttachError adds the likely cause and a hint to an error from attaching a program.
@@ -51,9 +53,9 @@ func explainAttachError(dev netlink.Link, mode Mode, err error) error {
 		return err
 	}
 	if dev.Type() == "vlan" {
-		return withHint(fmt.Errorf("a VLAN device has no %w", err), autoModeHint+"; or shield the device under it, which carries its packets with their tags")
+		return withHint(fmt.Errorf("VLAN interfaces do not support %w", err), autoModeHint+", or protect the parent interface, which receives the tagged packets")
 	}
-	return withHint(fmt.Errorf("the driver has no %w", err), autoModeHint)
+	return withHint(fmt.Errorf("the driver does not support %w", err), autoModeHint)
 }
 
 var modeLabels = map[Mode]string{Native: "native XDP", Generic: "generic XDP", TCX: "tcx", Clsact: "clsact"}
@@ -75,7 +77,7 @@ func otherProgramError(dev netlink.Link, err error) error {
 		return withHint(fmt.Errorf("%w: %q (id %d): %w", errOtherAgent, progName, id, err), otherAgentHint)
 	}
 	return withHint(fmt.Errorf("%w: %q (id %d): %w", errOtherProgram, progName, id, err),
-		fmt.Sprintf("attach: auto runs beside it; or take it off: `ip link set dev %s xdp off`, or stop the program that attached it", dev.Attrs().Name))
+		fmt.Sprintf(setAutoHint+" to run alongside the other program, or detach it with `ip link set dev %s xdp off`, or stop the software that attached it", dev.Attrs().Name))
 }
 
 // nicSettings holds the settings that drivers check before they accept a native XDP program.
@@ -99,7 +101,7 @@ func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 	}
 	mtu := func(limit int) {
 		if d.mtu > limit {
-			add(fmt.Sprintf("the MTU is %d, and may be %d at most", d.mtu, limit), "ip link set dev %s mtu %d", d.name, limit)
+			add(fmt.Sprintf("MTU %d exceeds the XDP limit of %d", d.mtu, limit), "ip link set dev %s mtu %d", d.name, limit)
 		}
 	}
 	lro := func(feature, words string) {
@@ -109,52 +111,52 @@ func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 	case "ena": // limits from ena_xdp_allowed in drivers/net/ethernet/amazon/ena/ena_xdp.h
 		mtu(3498)
 		if d.maxChannels > 1 && 2*d.channels > d.maxChannels {
-			add(fmt.Sprintf("%d of %d channels are in use, and half of them must be free for XDP", d.channels, d.maxChannels),
+			add(fmt.Sprintf("%d of %d channels are in use, but XDP requires half of them to be free", d.channels, d.maxChannels),
 				"ethtool -L %s combined %d", d.name, d.maxChannels/2)
 		} else if d.maxChannels == 1 {
-			causes = append(causes, "XDP needs a second channel, which this machine type does not have")
+			causes = append(causes, "XDP requires a second channel, which this instance type does not have")
 		}
 	case "hv_netvsc": // netvsc_xdp_set in drivers/net/hyperv/netvsc_bpf.c: a frame must fit in one page
 		mtu(3500)
 		if d.lro {
-			lro("lro", "LRO is on, which excludes XDP")
+			lro("lro", "LRO is enabled, which is incompatible with XDP")
 		}
 	case "gve": // limits from gve_verify_xdp_configuration in drivers/net/ethernet/google/gve/gve_main.c
 		mtu(2032)
 		if d.lro {
-			lro("lro", "LRO is on, which excludes XDP")
+			lro("lro", "LRO is enabled, which is incompatible with XDP")
 		} else if isXDPUnsupported(err) && len(causes) == 0 {
-			lro("rx-gro-hw", "GRO in the card (rx-gro-hw) may be on, which excludes XDP")
+			lro("rx-gro-hw", "hardware GRO (rx-gro-hw) may be enabled, which is incompatible with XDP")
 		}
 		if half := d.maxTXQueues / 2; half > 0 && (d.rxQueues != d.txQueues || d.txQueues > half) {
-			add(fmt.Sprintf("%d receive and %d send queues are in use; they must be as many, and at most %d", d.rxQueues, d.txQueues, half),
+			add(fmt.Sprintf("the queue counts (RX %d, TX %d) must be equal and at most %d", d.rxQueues, d.txQueues, half),
 				"ethtool -L %s rx %d tx %[2]d", d.name, min(half, max(d.rxQueues, 1)))
 		}
 	case "virtio_net": // limits from virtnet_xdp_set in drivers/net/virtio_net.c
 		switch {
 		case isXDPUnsupported(err):
-			return "the host puts packets together and does not let this machine switch that off",
-				"on the host, give the network card ctrl_guest_offloads=on, or guest_tso4=off,guest_tso6=off,guest_ecn=off,guest_ufo=off,guest_csum=off"
+			return "the hypervisor coalesces packets and does not let the guest disable this offload",
+				"on the hypervisor, set ctrl_guest_offloads=on or guest_tso4=off,guest_tso6=off,guest_ecn=off,guest_ufo=off,guest_csum=off for the virtual NIC"
 		case errors.Is(err, unix.ENOMEM): // kernels before 5.13 return ENOMEM if queues are lacking
 			if half := d.maxChannels / 2; half > 0 && d.channels > half {
-				add(fmt.Sprintf("%d of %d channels are in use, and XDP needs its own", d.channels, d.maxChannels), "ethtool -L %s combined %d", d.name, half)
+				add(fmt.Sprintf("%d of %d channels are in use, but XDP requires dedicated channels", d.channels, d.maxChannels), "ethtool -L %s combined %d", d.name, half)
 			} else {
-				return "XDP needs a send queue for every processor", "on the host, give the network card more queues (vhost queues=N, twice the number of processors)"
+				return "XDP requires one TX queue per CPU", "on the hypervisor, give the virtual NIC more queues (vhost queues=N, where N is twice the number of CPUs)"
 			}
 		default:
 			mtu(3498)
 		}
 	}
 	if causes == nil && d.mtu > 1500 && mayBeMTUError(err) {
-		add(fmt.Sprintf("the MTU of %d may be too large for it", d.mtu), "ip link set dev %s mtu 1500", d.name)
+		add(fmt.Sprintf("MTU %d may be too large for XDP", d.mtu), "ip link set dev %s mtu 1500", d.name)
 		if d.driver == "veth" {
-			return causes[0], "`" + cmds[0] + "`, and the same for its peer"
+			return causes[0], "run `" + cmds[0] + "`, and also lower the MTU of the veth peer"
 		}
 	}
 	if cmds == nil {
 		return strings.Join(causes, "; "), autoModeHint
 	}
-	return strings.Join(causes, "; "), "`" + strings.Join(cmds, " && ") + "`"
+	return strings.Join(causes, "; "), "run `" + strings.Join(cmds, " && ") + "`"
 }
 
 // mayBeMTUError reports whether err is one of the errors with which drivers reject XDP because the MTU is too large.
@@ -214,7 +216,7 @@ func ethtool(name string, cmd unsafe.Pointer) error {
 func tcxError(err error) error {
 	err = fmt.Errorf("tcx: %w", err)
 	if !kernelAtLeast(6, 6) {
-		return withHint(err, "tcx needs kernel 6.6; attach: clsact does the same on older ones")
+		return withHint(err, "tcx requires Linux 6.6 or later; set `attach: clsact` in the config on older kernels")
 	}
 	return err
 }
@@ -226,7 +228,7 @@ func fallbackNote(errs []error) string {
 	}
 	text := errs[0].Error()
 	var h *HintError
-	if errors.As(errs[0], &h) && !strings.HasPrefix(h.Hint, "attach: auto") {
+	if errors.As(errs[0], &h) && !strings.HasPrefix(h.Hint, setAutoHint) {
 		text += " (" + h.Hint + ")"
 	}
 	return text

@@ -63,7 +63,7 @@ func (t *blockTables) putExactAt(p netip.Prefix, e entry, x *exactTable, key uin
 		return nil
 	}
 	if x.entryCount >= t.maxExactEntries {
-		return tableFullError(t.maxExactEntries, "raise the maximum of exact entries")
+		return tableFullError(t.maxExactEntries, shortenBlocksHint)
 	}
 	if x.entryCount >= x.capacity() {
 		return errNoRoom
@@ -130,12 +130,12 @@ func (t *blockTables) putCIDR(p netip.Prefix, e entry) error {
 	isNew := !t.cidrs.has(p)
 	// Keep one slot free, because kernels before 6.13 cannot update an entry of a full trie.
 	if limit := int(m.MaxEntries()) - 1; isNew && t.cidrs.count(p.Addr().Is4()) >= limit {
-		return tableFullError(limit, "raise the maximum of CIDRs")
+		return tableFullError(limit, shortenBlocksHint)
 	}
 	// Mark the prefix in the CIDR bitmap first, because the BPF programs search the trie only for addresses that the
 	// bitmap marks.
 	t.setBitmapBits(p)
-	if err := putMapEntry(m, key, &shieldCidrValue{Until: e.expiryAndScope, Drops: e.drops}, "raise the maximum of CIDRs"); err != nil {
+	if err := putMapEntry(m, key, &shieldCidrValue{Until: e.expiryAndScope, Drops: e.drops}, shortenBlocksHint); err != nil {
 		return err
 	}
 	if isNew {
@@ -193,8 +193,11 @@ func (t *blockTables) rebuildBitmap() {
 	t.cidrs.deletedSinceRebuild = 0
 }
 
+// shortenBlocksHint is the hint for a full blocklist map.
+const shortenBlocksHint = "remove some blocks, or use shorter block durations"
+
 func tableFullError(size int, text string) error {
-	return withHint(fmt.Errorf("%w (%d entries)", ErrFull, size), text+", or let blocks end earlier")
+	return withHint(fmt.Errorf("%w (capacity %d)", ErrFull, size), text)
 }
 
 // putMapEntry writes an entry to a BPF map. If the map is full, it returns ErrFull with the given hint text.

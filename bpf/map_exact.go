@@ -329,7 +329,7 @@ func (t *exactTable) copyFrom(from *exactTable) error {
 		}
 	})
 	if failed > 0 {
-		return fmt.Errorf("fill the new tables: %d of %d entries found no room", failed, from.entryCount)
+		return fmt.Errorf("copy to the new BPF map: %d of %d entries did not fit", failed, from.entryCount)
 	}
 	return nil
 }

@@ -151,7 +151,7 @@ func removeGeneration(dir string) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("remove generation: %w", err)
+		return fmt.Errorf("remove old BPF pins: %w", err)
 	}
 	// Unpin the map "state" first. Its absence marks the directory as incomplete, so the remaining pins are not used.
 	slices.SortFunc(entries, func(a, b os.DirEntry) int {
@@ -167,7 +167,7 @@ func removeGeneration(dir string) error {
 			continue
 		}
 		if err := os.Remove(filepath.Join(dir, e.Name())); err != nil {
-			return fmt.Errorf("remove generation: %w", err)
+			return fmt.Errorf("remove old BPF pins: %w", err)
 		}
 		testHookStep()
 	}
@@ -175,7 +175,7 @@ func removeGeneration(dir string) error {
 		return nil
 	}
 	if err := os.Remove(dir); err != nil {
-		return fmt.Errorf("remove generation: %w", err)
+		return fmt.Errorf("remove old BPF pins: %w", err)
 	}
 	return nil
 }
@@ -196,7 +196,7 @@ func (g *generation) pinAll() (err error) {
 		return err
 	}
 	if err := os.Mkdir(tmp, 0o700); err != nil {
-		return fmt.Errorf("pin generation: %w", err)
+		return fmt.Errorf("pin BPF objects: %w", err)
 	}
 	defer func() {
 		if err != nil {
@@ -220,7 +220,7 @@ func (g *generation) pinAll() (err error) {
 		testHookStep()
 	}
 	if err := os.Rename(tmp, g.dir); err != nil {
-		return fmt.Errorf("pin generation: %w", err)
+		return fmt.Errorf("pin BPF objects: %w", err)
 	}
 	testHookStep()
 	return nil
@@ -239,7 +239,7 @@ func (g *generation) replacePins() error {
 // restoreMissingPins pins maps and programs again if an operator has removed their pins while the agent was running.
 func (g *generation) restoreMissingPins() error {
 	if err := os.MkdirAll(filepath.Dir(g.dir), 0o700); err != nil {
-		return fmt.Errorf("make pin directory: %w", err)
+		return fmt.Errorf("create pin directory: %w", err)
 	}
 	isMissing := func(path string) bool {
 		_, err := os.Lstat(path)
@@ -279,7 +279,7 @@ func mmapArray(m *ebpf.Map, name string) ([]byte, error) {
 	page := os.Getpagesize()
 	mem, err := unix.Mmap(m.FD(), 0, (size+page-1)/page*page, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
-		return nil, fmt.Errorf("map the memory of %s: %w", name, err)
+		return nil, fmt.Errorf("mmap BPF map %s: %w", name, err)
 	}
 	return mem, nil
 }

@@ -26,7 +26,7 @@ func (s *Shield) updateGrowingIfFull(p netip.Prefix, change func(t *blockTables)
 }
 
 func growError(err error) error {
-	return withHint(fmt.Errorf("%w: it cannot grow: %w", ErrFull, err), "let blocks end earlier")
+	return withHint(fmt.Errorf("%w and cannot be resized: %w", ErrFull, err), shortenBlocksHint)
 }
 
 // growTable makes room in an exact-match table after an insert has failed. It enlarges the table if it is full or too
@@ -116,9 +116,9 @@ func (s *Shield) shrinkTables(now time.Time) {
 		switch {
 		case errors.Is(err, os.ErrClosed):
 		case err != nil:
-			s.log.Warn("a table that is mostly empty could not be made smaller", "err", err)
+			s.log.Warn("cannot shrink BPF map", "err", err)
 		case smaller > 0:
-			s.log.Info("a table that was mostly empty was made smaller", "entries", was, "now", smaller)
+			s.log.Info("shrank mostly empty BPF map", "entries", was, "now", smaller)
 		}
 	}
 }

@@ -25,9 +25,9 @@ func checkPrefix(p netip.Prefix) error {
 	case p.Addr().Is4() && p.Bits() == 32:
 		return nil // fast path: nearly all entries are single IPv4 addresses
 	case !p.IsValid():
-		return withHint(errors.New("invalid prefix"), "give an address and a length, like 192.0.2.7/32 or 2001:db8::/64")
+		return withHint(errors.New("invalid prefix"), "use an IP address and a prefix length, such as 192.0.2.7/32 or 2001:db8::/64")
 	case p.Addr().Is4In6():
-		return withHint(fmt.Errorf("prefix %s is an IPv4-mapped IPv6 prefix", p), "unmap it: packets carry the IPv4 address")
+		return withHint(fmt.Errorf("prefix %s is an IPv4-mapped IPv6 prefix", p), "use the plain IPv4 form")
 	case p.Masked() != p:
 		return withHint(fmt.Errorf("prefix %s has host bits set", p), fmt.Sprintf("did you mean %s?", p.Masked()))
 	}

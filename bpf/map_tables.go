@@ -20,7 +20,7 @@ const (
 )
 
 // ErrFull is returned by Set when the table is full.
-var ErrFull = errors.New("table is full")
+var ErrFull = errors.New("BPF map is full")
 
 // Rule is a blocklist entry as stored in the kernel.
 type Rule struct {
@@ -74,7 +74,7 @@ type entry struct {
 func (e entry) scope() uint8 { return uint8(e.expiryAndScope) & ScopeAll }
 
 // errNoRoom means that the exact-match table must be rebuilt before the entry can be inserted.
-var errNoRoom = errors.New("no room in the exact table")
+var errNoRoom = errors.New("no free slot in the exact-match table")
 
 func checkEntry(p netip.Prefix, scope uint8) error {
 	if scope&^ScopeAll != 0 {
@@ -231,7 +231,7 @@ func (t *blockTables) restore() error {
 	for p := range t.cidrs.prefixes {
 		if isExactSize(p) {
 			if err := t.repairDuplicate(p); err != nil {
-				return fmt.Errorf("mend %s: %w", p, err)
+				return fmt.Errorf("repair entry %s: %w", p, err)
 			}
 		}
 	}

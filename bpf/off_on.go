@@ -123,14 +123,14 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 func openProgram(path string, want ebpf.ProgramType) (*ebpf.Program, error) {
 	prog, err := ebpf.LoadPinnedProgram(path, nil)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, withHint(fmt.Errorf("open pinned program %s: there is none", path), "start mxshield-agent, it loads and pins it")
+		return nil, withHint(fmt.Errorf("pinned BPF program %s not found", path), "start mxshield-agent to load and pin the program")
 	}
 	if err != nil {
 		return nil, explainEPERM(withHint(fmt.Errorf("open pinned program %s: %w", path, err), resetPinsHint))
 	}
 	if prog.Type() != want {
 		prog.Close()
-		return nil, withHint(fmt.Errorf("open pinned program %s: its type is %s, not %s", path, prog.Type(), want), resetPinsHint)
+		return nil, withHint(fmt.Errorf("open pinned program %s: type is %s, want %s", path, prog.Type(), want), resetPinsHint)
 	}
 	return prog, nil
 }

@@ -13,7 +13,7 @@ import (
 func Open(opts Options) (_ *Shield, err error) {
 	opts = opts.withDefaults()
 	if err := opts.validate(); err != nil {
-		return nil, fmt.Errorf("open shield: %w", err)
+		return nil, fmt.Errorf("invalid filter options: %w", err)
 	}
 	if err := check64BitKernel(); err != nil {
 		return nil, err
@@ -27,7 +27,7 @@ func Open(opts Options) (_ *Shield, err error) {
 	if err := rlimit.RemoveMemlock(); err != nil {
 		// Raising the memlock limit requires CAP_SYS_RESOURCE. The limit matters only before Linux 5.11, because later
 		// kernels charge BPF memory to the cgroup.
-		opts.Log.Debug("cannot raise the memlock limit, going on", "err", err)
+		opts.Log.Debug("cannot raise the memlock limit; continuing", "err", err)
 	}
 
 	s := &Shield{log: opts.Log}
@@ -82,7 +82,7 @@ func (s *Shield) openTables() error {
 	atomic.StoreUint64(&g.state.Strangers.Mx.Until, 0) // ends the previous agent's admission control
 	atomic.StoreUint64(&g.state.Strangers.Submission.Until, 0)
 	if err := s.tables.restore(); err != nil {
-		return fmt.Errorf("recover tables: %w", err)
+		return fmt.Errorf("restore blocks from pinned BPF maps: %w", err)
 	}
 	if s.admission, err = newAdmission(s.builder.opts, s.jiffies, g.maps); err != nil {
 		return err

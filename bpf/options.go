@@ -71,7 +71,7 @@ func (o Options) validate() error {
 		return withHint(fmt.Errorf("unknown attach mode %q", o.Attach), "use auto, native, tcx, clsact or generic")
 	}
 	if o.MaxExact < 0 || o.MaxCIDRs < 0 {
-		return errors.New("a table cannot have a negative size")
+		return errors.New("BPF map size must not be negative")
 	}
 	if _, err := portTable(o); err != nil {
 		return err
@@ -94,9 +94,9 @@ func (o *Options) usesAllowlist() bool { return o.checksNewConnections() || o.Fl
 // portTable returns the protected ports in the layout that the programs expect.
 func portTable(opts Options) (table [maxPorts]shieldPort, err error) {
 	if n := len(opts.MXPorts) + len(opts.SubmissionPorts) + len(opts.MailboxPorts); n > maxPorts {
-		return table, fmt.Errorf("%d ports are to be protected, at most %d can be", n, maxPorts)
+		return table, fmt.Errorf("too many protected ports (%d); the limit is %d", n, maxPorts)
 	} else if n == 0 {
-		return table, withHint(errors.New("no port is to be protected"), "set ports: {mx: [25]}")
+		return table, withHint(errors.New("no protected ports are configured"), "set ports: {mx: [25]} in the config")
 	}
 	seen := map[uint16]bool{}
 	i := 0
@@ -109,7 +109,7 @@ func portTable(opts Options) (table [maxPorts]shieldPort, err error) {
 				return table, errors.New("port 0 cannot be protected")
 			}
 			if seen[port] {
-				return table, withHint(fmt.Errorf("port %d is given twice", port), "a port is in one group: mx, submission or mailbox")
+				return table, withHint(fmt.Errorf("port %d is listed twice", port), "list each port in only one group: mx, submission or mailbox")
 			}
 			seen[port] = true
 			table[i] = shieldPort{Port: bits.ReverseBytes16(port), Scope: group.scope}

@@ -20,7 +20,7 @@ const (
 	tempPinPrefix = "new-" // marks a temporary pin that is about to replace another
 	linkPinPrefix = "link-"
 
-	resetPinsHint = "`mxshieldctl off --purge && mxshieldctl on` (blocks come back from the agent's state file)"
+	resetPinsHint = "run `mxshieldctl off --purge && mxshieldctl on`; blocks are restored from the state file"
 )
 
 // pinDir returns the canonical path of the pin directory. Clsact filters are found by a name that contains this path,
@@ -38,11 +38,11 @@ func pinName(mapName string) string { return strings.ReplaceAll(mapName, "_", "-
 // lock is held until the file is closed. Two agents on one directory would corrupt each other's bookkeeping.
 func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 	if err := os.MkdirAll(pins, 0o700); err != nil {
-		return nil, fmt.Errorf("make pin directory: %w", err)
+		return nil, fmt.Errorf("cannot create pin directory: %w", err)
 	}
 	dir, err := os.Open(pins)
 	if err != nil {
-		return nil, fmt.Errorf("open pin directory: %w", err)
+		return nil, fmt.Errorf("cannot open pin directory: %w", err)
 	}
 	defer func() {
 		if err != nil {
@@ -51,10 +51,10 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 	}()
 	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, withHint(fmt.Errorf("lock %s: another agent uses it", pins),
-				"stop the other mxshield-agent, or give this one its own pin directory")
+			return nil, withHint(fmt.Errorf("pin directory %s is in use by another agent", pins),
+				"stop the other mxshield-agent, or set `pins` in the config to a different directory")
 		}
-		return nil, fmt.Errorf("lock %s: %w", pins, err)
+		return nil, fmt.Errorf("cannot lock %s: %w", pins, err)
 	}
 	names, err := dir.Readdirnames(-1)
 	if err != nil {
@@ -67,14 +67,14 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 			// Keep the temporary pin of a link. Attach later determines whether the temporary or the original link is
 			// in use.
 		case strings.HasPrefix(name, tempPinPrefix):
-			log.Info("removing a leftover pin", "pin", path)
+			log.Info("removing leftover pin", "pin", path)
 			if err := removeLeftoverPin(path); err != nil {
 				return nil, fmt.Errorf("remove leftover pin: %w", err)
 			}
 		case name == "maps.debug" || name == "progs.debug":
 			// The kernel creates these files at the root of every bpf file system.
 		case !IsPin(name):
-			log.Warn("there is an object in the pin directory that is not mxshield's; it is left alone", "pin", path)
+			log.Warn("ignoring unknown object in the pin directory", "pin", path)
 		}
 	}
 	return dir, nil

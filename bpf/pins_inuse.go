@@ -10,7 +10,7 @@ import (
 )
 
 // ErrInUse means that a running agent has locked the pin directory.
-var ErrInUse = errors.New("an agent is using these pins")
+var ErrInUse = errors.New("pin directory is in use by a running agent")
 
 // InUse returns ErrInUse, with a hint, if an agent is using a pin directory. It returns nil if none does, or if there
 // are no pins.
@@ -20,11 +20,11 @@ func InUse(pins string) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("open pin directory: %w", err)
+		return fmt.Errorf("cannot open pin directory: %w", err)
 	}
 	defer dir.Close() // also releases the lock
 	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
-		return withHint(fmt.Errorf("%s: %w", pins, ErrInUse), "stop the other mxshield-agent, or give this one its own pin directory")
+		return withHint(fmt.Errorf("%s: %w", pins, ErrInUse), "stop the other mxshield-agent, or set `pins` in the config to a different directory")
 	}
 	return nil
 }

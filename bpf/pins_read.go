@@ -41,7 +41,7 @@ type pinnedTables struct {
 func OpenPinned(pins string) (_ *Pinned, err error) {
 	p := &Pinned{pinDir: pinDir(pins)}
 	if _, err := os.Lstat(p.pinDir); errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("open the pinned tables: %w", err)
+		return nil, fmt.Errorf("cannot open the pinned BPF maps: %w", err)
 	}
 	if err := checkCapabilities(); err != nil {
 		return nil, err
@@ -73,7 +73,7 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 		}
 	}
 	if len(p.generations) == 0 {
-		return nil, fmt.Errorf("open the pinned tables in %s: %w", p.pinDir, fs.ErrNotExist)
+		return nil, fmt.Errorf("cannot open the pinned BPF maps in %s: %w", p.pinDir, fs.ErrNotExist)
 	}
 	p.jiffies, err = openClock(object.Programs[shieldProgMxshieldClock])
 	return p, err
@@ -123,7 +123,7 @@ func (t *pinnedTables) open(dir string, object *ebpf.CollectionSpec) error {
 			return err
 		}
 		if x.bloom = unsafe.Slice((*uint64)(words), n); n != len(x.v4)+len(x.v6) {
-			return withHint(fmt.Errorf("open pinned map %s: it has another size than its table", name), resetPinsHint)
+			return withHint(fmt.Errorf("open pinned map %s: size does not match its hash table", name), resetPinsHint)
 		}
 	}
 	return t.readCIDRs()
@@ -136,7 +136,7 @@ func (t *pinnedTables) mmapArray(name string) (at unsafe.Pointer, n int, err err
 	page := os.Getpagesize()
 	mem, err := unix.Mmap(m.FD(), 0, (n*int(m.ValueSize())+page-1)/page*page, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
-		return nil, 0, fmt.Errorf("map the memory of %s: %w", name, err)
+		return nil, 0, fmt.Errorf("mmap BPF map %s: %w", name, err)
 	}
 	t.mappings = append(t.mappings, mem)
 	return unsafe.Pointer(&mem[0]), n, nil
@@ -155,7 +155,7 @@ func (t *pinnedTables) readCIDRs() error {
 		t.cidrs[cidrV6Prefix(k6)] = struct{}{}
 	}
 	if err := errors.Join(v4.Err(), v6.Err()); err != nil {
-		return fmt.Errorf("read the pinned CIDRs: %w", err)
+		return fmt.Errorf("read pinned CIDR maps: %w", err)
 	}
 	return nil
 }
@@ -194,7 +194,7 @@ func (p *Pinned) toRule(t *pinnedTables, prefix netip.Prefix, word uint32, drops
 // Lookup returns the rule for exactly this prefix, if there is one.
 func (p *Pinned) Lookup(prefix netip.Prefix) (r Rule, found bool, err error) {
 	if err := checkPrefix(prefix); err != nil {
-		return r, false, fmt.Errorf("look up: %w", err)
+		return r, false, fmt.Errorf("look up entry: %w", err)
 	}
 	t := p.generations[len(p.generations)-1]
 	if isExactSize(prefix) {
@@ -238,7 +238,7 @@ func (t *pinnedTables) getCIDR(p netip.Prefix) (v shieldCidrValue, found bool, e
 	}
 	m, key := t.cidrTableFor(p)
 	if err := m.Lookup(key, &v); err != nil {
-		return v, false, fmt.Errorf("read %s in the kernel: %w", p, err)
+		return v, false, fmt.Errorf("read %s from BPF map: %w", p, err)
 	}
 	return v, true, nil
 }
@@ -246,7 +246,7 @@ func (t *pinnedTables) getCIDR(p netip.Prefix) (v shieldCidrValue, found bool, e
 // End expires the entry for exactly this prefix immediately. It succeeds if there is no such entry.
 func (p *Pinned) End(prefix netip.Prefix) error {
 	if err := checkPrefix(prefix); err != nil {
-		return fmt.Errorf("end: %w", err)
+		return fmt.Errorf("expire entry: %w", err)
 	}
 	j, _, err := p.jiffies.read()
 	if err != nil {
@@ -301,7 +301,7 @@ func (p *Pinned) Pass(prefix netip.Prefix, until time.Time) error {
 func (t *pinnedTables) putCIDR(p netip.Prefix, v *shieldCidrValue) error {
 	m, key := t.cidrTableFor(p)
 	if err := m.Put(key, v); err != nil {
-		return withHint(fmt.Errorf("change %s in the kernel: %w", p, err), "`mxshieldctl off` stops all dropping")
+		return withHint(fmt.Errorf("cannot update %s in the BPF map: %w", p, err), "run `mxshieldctl off` to stop dropping packets altogether")
 	}
 	t.cidrs[p] = struct{}{}
 	return nil

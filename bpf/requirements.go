@@ -26,7 +26,7 @@ func checkCapabilities() error {
 	hdr := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var data [2]unix.CapUserData
 	if err := unix.Capget(&hdr, &data[0]); err != nil {
-		return fmt.Errorf("read own capabilities: %w", err)
+		return fmt.Errorf("read process capabilities: %w", err)
 	}
 	has := func(c int) bool { return data[c/32].Effective&(1<<(c%32)) != 0 }
 	var missing []string
@@ -51,9 +51,9 @@ func checkCapabilities() error {
 	if err != nil {
 		self = "PROGRAM"
 	}
-	return withHint(fmt.Errorf("load BPF programs: %w: this process lacks %s", ErrPermission, strings.Join(missing, ", ")),
-		fmt.Sprintf("run as root, or in the systemd unit set AmbientCapabilities=CAP_BPF CAP_NET_ADMIN CAP_PERFMON, "+
-			"or `setcap cap_bpf,cap_net_admin,cap_perfmon+ep %s`", self))
+	return withHint(fmt.Errorf("cannot load BPF programs: %w: missing %s", ErrPermission, strings.Join(missing, ", ")),
+		fmt.Sprintf("run as root, set AmbientCapabilities=CAP_BPF CAP_NET_ADMIN CAP_PERFMON in the systemd unit, "+
+			"or run `setcap cap_bpf,cap_net_admin,cap_perfmon+ep %s`", self))
 }
 
 // check64BitKernel rejects 32-bit kernels. On them the programs would read the address and the expiry of an entry in
@@ -61,7 +61,7 @@ func checkCapabilities() error {
 func check64BitKernel() error {
 	var name unix.Utsname
 	if err := unix.Uname(&name); err != nil {
-		return fmt.Errorf("ask the kernel for its name: %w", err)
+		return fmt.Errorf("uname: %w", err)
 	}
 	return checkMachineIs64Bit(unix.ByteSliceToString(name.Machine[:]))
 }
@@ -72,14 +72,14 @@ func checkMachineIs64Bit(machine string) error {
 	if ok, err := regexp.MatchString(`^(i[3-6]86|armv[1-7].*|mips|mipsel)$`, machine); !ok {
 		return err
 	}
-	return withHint(fmt.Errorf("load BPF programs: this kernel has 32 bits (%s), and 64 are needed", machine),
-		"install a 64-bit kernel; with dry_run: true, and as `mxshield-agent replay`, the agent works on this one, and drops nothing")
+	return withHint(fmt.Errorf("cannot load BPF programs: a 64-bit kernel is required, but this kernel is 32-bit (%s)", machine),
+		"install a 64-bit kernel; only dry_run: true and `mxshield-agent replay` work on this kernel, and neither drops packets")
 }
 
 // checkBPFFS returns an error unless dir, or its nearest existing ancestor, is on a bpf file system.
 func checkBPFFS(dir string) error {
 	if !filepath.IsAbs(dir) {
-		return fmt.Errorf("pin to %q: not an absolute path", dir)
+		return fmt.Errorf("pin directory %q is not an absolute path", dir)
 	}
 	at := dir
 	for {
@@ -90,14 +90,14 @@ func checkBPFFS(dir string) error {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("pin to %s: %w", dir, &os.PathError{Op: "statfs", Path: at, Err: err})
+			return fmt.Errorf("cannot use pin directory %s: %w", dir, &os.PathError{Op: "statfs", Path: at, Err: err})
 		}
 		// Statfs_t.Type is signed on 32-bit hosts, so it is converted for the comparison.
 		if uint32(st.Type) == unix.BPF_FS_MAGIC {
 			return nil
 		}
-		return withHint(fmt.Errorf("pin to %s: %s is not on a bpf file system", dir, at),
-			"`mount -t bpf bpf /sys/fs/bpf`, or in the systemd unit RequiresMountsFor=/sys/fs/bpf")
+		return withHint(fmt.Errorf("cannot use pin directory %s: %s is not on a BPF file system", dir, at),
+			"run `mount -t bpf bpf /sys/fs/bpf`, or set RequiresMountsFor=/sys/fs/bpf in the systemd unit")
 	}
 }
 
@@ -106,6 +106,6 @@ func explainEPERM(err error) error {
 	if !errors.Is(err, unix.EPERM) {
 		return err
 	}
-	return withHint(fmt.Errorf("%w (%w)", err, ErrPermission), "all capabilities are there, so it is a container, a user namespace, kernel lockdown or a security "+
-		"module that forbids BPF, or on kernels before 5.11 the memlock limit: set LimitMEMLOCK=infinity")
+	return withHint(fmt.Errorf("%w (%w)", err, ErrPermission), "the process has the required capabilities; check whether a container, user namespace, kernel lockdown or security "+
+		"module prohibits BPF, and on kernels before 5.11 set LimitMEMLOCK=infinity in the systemd unit")
 }

@@ -35,7 +35,7 @@ func TestErrorNamesMissingCapability(t *testing.T) {
 			_, onErr := On(pins, nil)
 			must(t, unix.Capset(&hdr, &was[0])) // restores the capabilities for the cleanup
 			for _, err := range []error{openErr, offErr, onErr} {
-				wantHint(t, err, "lacks "+names[missing], "AmbientCapabilities", "setcap")
+				wantHint(t, err, "missing "+names[missing], "AmbientCapabilities", "setcap")
 				for _, c := range all {
 					if c != missing && strings.Contains(err.Error(), names[c]) {
 						t.Errorf("%s is not missing: %v", names[c], err)

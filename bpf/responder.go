@@ -35,7 +35,7 @@ const (
 	maxResponderLease   = time.Minute
 )
 
-var errResponderDisabled = errors.New("this shield was opened without Answers")
+var errResponderDisabled = errors.New("filter was opened without Options.Answers")
 
 // setResponderConstants writes the constants of c/responder.h and sizes its maps.
 func setResponderConstants(spec *ebpf.CollectionSpec, o Options, hz uint64) error {
@@ -58,12 +58,12 @@ func setResponderConstants(spec *ebpf.CollectionSpec, o Options, hz uint64) erro
 // CanAnswer returns an error if this kernel cannot redirect blocked sources to the SMTP responder.
 func CanAnswer() error {
 	if err := errors.Join(features.HaveProgramType(ebpf.SkLookup), features.HaveMapType(ebpf.SockMap)); err != nil {
-		return withHint(fmt.Errorf("answer blocked sources: %w", err), responderKernelHint)
+		return withHint(fmt.Errorf("kernel does not support reject messages: %w", err), responderKernelHint)
 	}
 	return nil
 }
 
-const responderKernelHint = "this needs Linux 5.9 with maps of sockets (CONFIG_BPF_STREAM_PARSER, or CONFIG_NET_SOCK_MSG)"
+const responderKernelHint = "use Linux 5.9 or later with BPF socket maps (CONFIG_BPF_STREAM_PARSER or CONFIG_NET_SOCK_MSG)"
 
 // AnswerAt attaches the BPF program that redirects connections of blocked sources to the given listeners, in the
 // network namespace of the calling thread. Only connections that [Shield.Invite] has permitted are redirected. One
@@ -87,7 +87,7 @@ func (s *Shield) AnswerAt(v4, v6 *net.TCPListener) error {
 			continue
 		}
 		if err := putSocket(sockets, uint32(i), l); err != nil {
-			return fmt.Errorf("answer blocked sources: %w", err)
+			return fmt.Errorf("register reject message listener: %w", err)
 		}
 	}
 	return s.attachResponder(prog)
@@ -115,7 +115,7 @@ func (s *Shield) loadResponder() (prog *ebpf.Program, sockets *ebpf.Map, err err
 	})
 	coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: map[string]*ebpf.Map{answerMapVisits: visits}})
 	if err != nil {
-		return nil, nil, withHint(fmt.Errorf("load the program that answers blocked sources: %w", err),
+		return nil, nil, withHint(fmt.Errorf("cannot load the BPF program for reject messages: %w", err),
 			responderKernelHint)
 	}
 	defer coll.Close()
@@ -139,16 +139,16 @@ func (s *Shield) attachResponder(prog *ebpf.Program) error {
 	}
 	ns, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
-		return fmt.Errorf("open the network namespace: %w", err)
+		return fmt.Errorf("open network namespace: %w", err)
 	}
 	defer ns.Close()
 	l, err := link.AttachNetNs(int(ns.Fd()), prog)
 	if err != nil {
-		return explainEPERM(fmt.Errorf("attach the program that answers blocked sources: %w", err))
+		return explainEPERM(fmt.Errorf("cannot attach the BPF program for reject messages: %w", err))
 	}
 	defer l.Close()
 	if err := l.Pin(filepath.Join(s.builder.opts.Pins, responderLinkPin)); err != nil {
-		return fmt.Errorf("pin the program that answers blocked sources: %w", err)
+		return fmt.Errorf("cannot pin the BPF program for reject messages: %w", err)
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func (s *Shield) attachResponder(prog *ebpf.Program) error {
 // the packet filter no longer passes the connections that the earlier process permitted.
 func detachResponder(pins string) error {
 	if err := os.Remove(filepath.Join(pins, responderLinkPin)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("detach the program that answers blocked sources: %w", err)
+		return fmt.Errorf("cannot detach the BPF program for reject messages: %w", err)
 	}
 	return nil
 }
@@ -192,7 +192,7 @@ func (s *Shield) BlockedSYNs(ctx context.Context, f func(peer netip.AddrPort)) e
 	if err != nil {
 		return err
 	}
-	return r.forEach(ctx, "who knocks", blockedSYNEventSize, func(b []byte) error {
+	return r.forEach(ctx, "blocked SYN events", blockedSYNEventSize, func(b []byte) error {
 		f(netip.AddrPortFrom(decodeAddr(b, b[16] != 0), binary.BigEndian.Uint16(b[20:])))
 		return nil
 	})

@@ -64,7 +64,7 @@ func (r *ringReader) readSamples(ctx context.Context, f func(Sample)) error {
 		case err != nil:
 			return fmt.Errorf("read samples: %w", err)
 		case len(b) < sampleSize:
-			return fmt.Errorf("read samples: %d bytes, want %d", len(b), sampleSize)
+			return fmt.Errorf("read samples: got %d bytes, want %d", len(b), sampleSize)
 		}
 		f(Sample{
 			Time:      wall.Add(time.Duration(int64(binary.NativeEndian.Uint64(b)) - mono.Nano())),

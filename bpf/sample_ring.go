@@ -22,12 +22,12 @@ type ringReader struct {
 func openRing(ctx context.Context, m *ebpf.Map, name string) (*ringReader, error) {
 	clone, err := m.Clone()
 	if err != nil {
-		return nil, fmt.Errorf("open ring %s: %w", name, err)
+		return nil, fmt.Errorf("open ring buffer %s: %w", name, err)
 	}
 	rd, err := ringbuf.NewReader(clone)
 	if err != nil {
 		clone.Close()
-		return nil, fmt.Errorf("open ring %s: %w", name, err)
+		return nil, fmt.Errorf("open ring buffer %s: %w", name, err)
 	}
 	return &ringReader{Reader: rd, ringMap: clone, stopCloseOnCancel: context.AfterFunc(ctx, func() { rd.Close() })}, nil
 }
@@ -54,7 +54,7 @@ func (r *ringReader) forEach(ctx context.Context, what string, size int, f func(
 			return nil
 		}
 		if err == nil && len(b) < size {
-			err = fmt.Errorf("%d bytes, want %d", len(b), size)
+			err = fmt.Errorf("got %d bytes, want %d", len(b), size)
 		}
 		if err == nil {
 			err = f(b)

@@ -102,7 +102,7 @@ func (s *Shield) SetMany(expected int, entries func(yield func(p netip.Prefix, s
 // Remove deletes the entry for p. It succeeds if there is no such entry.
 func (s *Shield) Remove(p netip.Prefix) error {
 	if err := checkPrefix(p); err != nil {
-		return fmt.Errorf("remove: %w", err)
+		return fmt.Errorf("remove entry: %w", err)
 	}
 	if err := s.updateGrowingIfFull(p, func(t *blockTables) error { return t.remove(p) }); err != nil {
 		return fmt.Errorf("remove %s: %w", p, err)
@@ -114,7 +114,7 @@ func (s *Shield) Remove(p netip.Prefix) error {
 // packets from p, because a longer or a wider prefix may apply.
 func (s *Shield) Lookup(p netip.Prefix) (r Rule, found bool, err error) {
 	if err := checkPrefix(p); err != nil {
-		return Rule{}, false, fmt.Errorf("look up: %w", err)
+		return Rule{}, false, fmt.Errorf("look up entry: %w", err)
 	}
 	err = s.withTables(func(t *blockTables) error {
 		var e entry
@@ -153,7 +153,7 @@ func (s *Shield) Each(f func(Rule) bool) error {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("read the tables: %w", err)
+			return fmt.Errorf("read BPF maps: %w", err)
 		}
 		if found && !f(s.tables.toRule(p, e, c.clockOffset)) {
 			return nil
