@@ -142,7 +142,7 @@ func withHint(err error, text string) error { return &HintError{err, text} }
 
 // ErrNetwork matches errors from Open that may be temporary, so the caller should retry. For example, an address or
 // route may be missing while the host boots.
-var ErrNetwork = errors.New("the network is not ready for the cluster")
+var ErrNetwork = errors.New("network is not ready for the cluster")
 
 // networkError makes an error match ErrNetwork without changing its message.
 type networkError struct{ error }
@@ -173,7 +173,7 @@ func Open(o Options) (*Cluster, error) {
 	if err != nil {
 		stop()
 		_ = c.transport.Shutdown()
-		return nil, fmt.Errorf("start the cluster: %w", err)
+		return nil, fmt.Errorf("cannot start the cluster: %w", err)
 	}
 	c.memberlist = list
 	c.spawn(func() { c.inbox.run(c.runCallback) })
@@ -204,7 +204,7 @@ func (c *Cluster) Leave(timeout time.Duration) error {
 	c.sendGoodbye()
 	defer c.sendGoodbye()
 	if err := c.memberlist.Leave(max(timeout, time.Millisecond)); err != nil {
-		return fmt.Errorf("leave the cluster: %w", err)
+		return fmt.Errorf("cannot leave the cluster: %w", err)
 	}
 	return nil
 }
@@ -297,7 +297,7 @@ const maxBatchOverhead = maxEnvelope + 5
 func (c *Cluster) sendBatch(peer string, batch []byte) error {
 	n, ok := c.members.liveNode(peer)
 	if !ok {
-		return errors.New("gone")
+		return errors.New("peer is not connected")
 	}
 	return c.transport.sendReliable(addrOf(&n), batch)
 }
@@ -442,7 +442,7 @@ func (c *Cluster) publishMetaLoop(ctx context.Context) {
 		}
 		// UpdateNode changes the local state immediately and then waits until the update has been broadcast.
 		if err := c.memberlist.UpdateNode(2 * time.Second); err != nil {
-			c.log.Debug("tell the cluster about us", "error", err)
+			c.log.Debug("cannot broadcast node metadata", "error", err)
 		}
 	}
 }

@@ -438,7 +438,7 @@ func TestNodeWithWrongKeyCannotJoin(t *testing.T) {
 		before := a.Counters().Refused
 		waitFor(t, c.name+": a rejects the node", func() bool { return a.Counters().Refused > before+2 })
 		waitFor(t, c.name+": the node sees that it is rejected", func() bool {
-			return strings.Contains(wrong.member(a.Addr().String()).Problem, "hung up") || c.key == "" && wrong.member(a.Addr().String()).Problem != ""
+			return strings.Contains(wrong.member(a.Addr().String()).Problem, "closed the connection") || c.key == "" && wrong.member(a.Addr().String()).Problem != ""
 		})
 		waitFor(t, c.name+": third cannot reach it", func() bool { return third.member(wrong.Addr().String()).Problem != "" })
 		if n := answered.Load(); n != 0 || len(wrong.Peers()) != 0 || wrong.Counters().Packets+wrong.Counters().Streams > 0 {
@@ -545,21 +545,21 @@ func TestOpenRejectsInvalidOptions(t *testing.T) {
 		wantErr string
 		o       Options
 	}{
-		{"no key", Options{Name: "a", Bind: "0.0.0.0:0"}},
-		{"no key", Options{Name: "a", Bind: "[::]:0"}},
-		{"no key", Options{Name: "a", Bind: "192.0.2.1:0"}},
-		{"no key", Options{Name: "a", Bind: "127.0.0.1:0", Advertise: "192.0.2.1"}},
+		{"cluster key is required", Options{Name: "a", Bind: "0.0.0.0:0"}},
+		{"cluster key is required", Options{Name: "a", Bind: "[::]:0"}},
+		{"cluster key is required", Options{Name: "a", Bind: "192.0.2.1:0"}},
+		{"cluster key is required", Options{Name: "a", Bind: "127.0.0.1:0", Advertise: "192.0.2.1"}},
 		{"name", Options{Name: "", Bind: "127.0.0.1:0"}},
 		{"name", Options{Name: "a b", Bind: "127.0.0.1:0"}},
 		{"name", Options{Name: strings.Repeat("x", 65), Bind: "127.0.0.1:0"}},
 		{"label", Options{Name: "a", Bind: "127.0.0.1:0", Label: strings.Repeat("x", 33)}},
-		{"address to listen", Options{Name: "a", Bind: "mx1:7946", KeyFile: good}},
+		{"invalid listen address", Options{Name: "a", Bind: "mx1:7946", KeyFile: good}},
 		{"mode 0644", Options{Name: "a", Bind: "127.0.0.1:0", KeyFile: loose}},
 		{"no such file", Options{Name: "a", Bind: "127.0.0.1:0", KeyFile: loose + ".none"}},
-		{"no peer", Options{Name: "a", Bind: "127.0.0.1:0", KeyFile: good, Peers: []string{"mx2:0"}}},
-		{"no peer", Options{Name: "a", Bind: "127.0.0.1:0", KeyFile: good, Peers: []string{"a/b"}}},
+		{"invalid peer", Options{Name: "a", Bind: "127.0.0.1:0", KeyFile: good, Peers: []string{"mx2:0"}}},
+		{"invalid peer", Options{Name: "a", Bind: "127.0.0.1:0", KeyFile: good, Peers: []string{"a/b"}}},
 		{"in use", Options{Name: "a", Bind: used.Addr().String(), KeyFile: good}},
-		{"address of a host", Options{Name: "a", Bind: "127.0.0.1:0", KeyFile: good, Advertise: "0.0.0.0"}},
+		{"invalid advertise address", Options{Name: "a", Bind: "127.0.0.1:0", KeyFile: good, Advertise: "0.0.0.0"}},
 	} {
 		n, err := Open(c.o)
 		if err == nil {

@@ -45,7 +45,7 @@ func (d delegate) LocalState(bool) []byte {
 		return nil
 	}
 	if len(digest) > maxDigest {
-		d.cluster.log.Error("the digest is too long to be sent", "bytes", len(digest), "max", maxDigest)
+		d.cluster.log.Error("digest is too large to send", "bytes", len(digest), "max", maxDigest)
 		return nil
 	}
 	return append(appendEnvelope(nil, kindDigest, d.cluster.opts.Name), digest...)
@@ -68,7 +68,7 @@ func (d delegate) NotifyJoin(n *memberlist.Node) {
 	if !joined || n.Name == d.cluster.opts.Name {
 		return
 	}
-	d.cluster.log.Info("member joined", "member", n.Name, "address", n.Address())
+	d.cluster.log.Info("peer joined", "peer", n.Name, "address", n.Address())
 	d.cluster.inbox.push(delivery{kind: kindJoin, peer: n.Name}, true)
 }
 
@@ -88,13 +88,13 @@ func (d delegate) NotifyLeave(n *memberlist.Node) {
 	if n.Name == d.cluster.opts.Name {
 		return
 	}
-	d.cluster.log.Info("member gone", "member", n.Name, "address", n.Address(), "state", state)
+	d.cluster.log.Info("peer disconnected", "peer", n.Name, "address", n.Address(), "state", state)
 	d.cluster.inbox.push(delivery{kind: kindLeave, peer: n.Name, msg: leftFlag}, true)
 }
 
 func (d delegate) NotifyConflict(have, other *memberlist.Node) {
 	defer d.cluster.panics.recoverPanic()
-	d.cluster.log.Warn("two members of one name", "member", have.Name, "address", have.Address(), "other", other.Address())
+	d.cluster.log.Warn("duplicate node name", "node", have.Name, "address", have.Address(), "other", other.Address())
 	d.cluster.members.recordNameConflict(have.Name, other.Address())
 }
 

@@ -40,7 +40,7 @@ const (
 	maxBatchMessages = 4096
 )
 
-var errBadEnvelope = errors.New("no envelope of this version")
+var errBadEnvelope = errors.New("invalid or unsupported message envelope")
 
 type envelope struct {
 	kind    byte

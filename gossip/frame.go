@@ -52,11 +52,11 @@ const (
 )
 
 var (
-	errWrongLabel = errors.New("not our label")
-	errDecrypt    = errors.New("not sealed with a key of ours")
-	errMalformed  = errors.New("sealed with our key, but no message that a host of the cluster sends")
-	errHungUp     = errors.New("it hung up without an answer: has it the same key and label?")
-	errTooLong    = errors.New("longer than any host of the cluster sends")
+	errWrongLabel = errors.New("cluster label mismatch")
+	errDecrypt    = errors.New("cannot decrypt message with any cluster key")
+	errMalformed  = errors.New("authenticated message is malformed")
+	errHungUp     = errors.New("peer closed the connection without replying; check that it has the same cluster key and label")
+	errTooLong    = errors.New("message exceeds the size limit")
 )
 
 // frameCodec decrypts and validates network input. A frame consists of:

@@ -48,10 +48,10 @@ func ParseKey(s string) ([]byte, error) {
 	s = strings.TrimSpace(s)
 	k, err := base64.StdEncoding.DecodeString(s)
 	if err != nil || memberlist.ValidateKey(k) != nil {
-		return nil, withHint(errors.New("no cluster key: it must be base64 of 32 bytes"), "`mxshieldctl cluster key new` makes one")
+		return nil, withHint(errors.New("invalid cluster key: must be 32 bytes encoded in base64"), "run `mxshieldctl cluster key new` to generate a key")
 	}
 	if bytes.Count(k, k[:1]) == len(k) {
-		return nil, withHint(errors.New("no cluster key: all its bytes are the same"), "`mxshieldctl cluster key new` makes one")
+		return nil, withHint(errors.New("invalid cluster key: all bytes are identical"), "run `mxshieldctl cluster key new` to generate a key")
 	}
 	return k, nil
 }
@@ -74,32 +74,32 @@ func DeriveKeys(path, purpose string) ([][]byte, error) {
 	return keys, err
 }
 
-const copyKeyHint = "copy the key file from a host that is already in the cluster; only on the first host, `mxshieldctl cluster key new "
+const copyKeyHint = "copy the key file from an existing node; on the first node only, run `mxshieldctl cluster key new "
 
 // readKeys reads a key file, which has one or two keys, one per line, with the active key first.
 func readKeys(path string) ([][]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		text := copyKeyHint + path + "` creates it"
+		text := copyKeyHint + path + "` to create it"
 		if errors.Is(err, fs.ErrPermission) {
-			text = "the agent's user must own the file, or have CAP_DAC_READ_SEARCH as in the shipped unit"
+			text = "make the agent's user the owner of the file, or grant CAP_DAC_READ_SEARCH as the packaged systemd unit does"
 		}
-		return nil, withHint(fmt.Errorf("read the cluster key: %w", err), text)
+		return nil, withHint(fmt.Errorf("cannot read the cluster key: %w", err), text)
 	}
 	defer f.Close()
 	st, err := f.Stat()
 	if err != nil {
-		return nil, fmt.Errorf("read the cluster key: %w", err)
+		return nil, fmt.Errorf("cannot read the cluster key: %w", err)
 	}
 	if !st.Mode().IsRegular() {
-		return nil, withHint(fmt.Errorf("%s is no regular file", path), "the cluster key is a file with a line of base64")
+		return nil, withHint(fmt.Errorf("%s is not a regular file", path), "set key_file to a file that contains the base64-encoded cluster key")
 	}
 	if m := st.Mode().Perm(); m&0o077 != 0 {
-		return nil, withHint(fmt.Errorf("%s can be read by others (mode %04o)", path, m), "chmod 600 "+path+"; if they may have read it, replace the key on all hosts (`mxshieldctl manual cluster`)")
+		return nil, withHint(fmt.Errorf("%s is accessible to other users (mode %04o)", path, m), "run `chmod 600 "+path+"`; if the key may have leaked, replace it on all nodes (see `mxshieldctl manual cluster`)")
 	}
 	b, err := io.ReadAll(io.LimitReader(f, maxKeyFileSize+1))
 	if err != nil {
-		return nil, fmt.Errorf("read the cluster key: %w", err)
+		return nil, fmt.Errorf("cannot read the cluster key: %w", err)
 	}
 	keys, err := parseKeys(b)
 	if err != nil {
@@ -110,7 +110,7 @@ func readKeys(path string) ([][]byte, error) {
 
 func parseKeys(b []byte) (keys [][]byte, err error) {
 	if len(b) > maxKeyFileSize {
-		return nil, withHint(errors.New("too long for a key file"), "one key per line, two at most")
+		return nil, withHint(errors.New("key file is too large"), "put at most two keys in the file, one per line")
 	}
 	for line := range strings.Lines(string(b)) {
 		line = strings.TrimSpace(line)
@@ -119,17 +119,17 @@ func parseKeys(b []byte) (keys [][]byte, err error) {
 		}
 		k, err := ParseKey(line)
 		if err != nil {
-			return nil, withHint(errors.New(err.Error()), copyKeyHint+"FILE` creates it")
+			return nil, withHint(errors.New(err.Error()), copyKeyHint+"FILE` to create it")
 		}
 		if slices.ContainsFunc(keys, func(o []byte) bool { return keyID(o) == keyID(k) }) {
-			return nil, withHint(errors.New("the same key stands there twice"), "take one line out")
+			return nil, withHint(errors.New("key file contains a duplicate key"), "remove the duplicate line")
 		}
 		if keys = append(keys, k); len(keys) > maxKeys {
-			return nil, withHint(errors.New("more than two keys"), "keep the one in use, first, and the one that comes or goes")
+			return nil, withHint(errors.New("key file contains more than two keys"), "keep only the active key, on the first line, and the key that is being added or retired")
 		}
 	}
 	if len(keys) == 0 {
-		return nil, withHint(errors.New("no key in it"), copyKeyHint+"FILE` creates it")
+		return nil, withHint(errors.New("key file contains no key"), copyKeyHint+"FILE` to create it")
 	}
 	return keys, nil
 }
@@ -160,7 +160,7 @@ func formatKeys(keys [][]byte) (text []byte) {
 func writeKeys(path string, keys [][]byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
-		return withHint(fmt.Errorf("write the cluster key: %w", err), "give the file to the agent's user, or edit it on every host and restart the agents")
+		return withHint(fmt.Errorf("cannot write the cluster key: %w", err), "make the agent's user the owner of the file, or edit the file on every node and restart the agents")
 	}
 	text := formatKeys(keys)
 	old, err := f.Seek(0, io.SeekEnd)
@@ -174,7 +174,7 @@ func writeKeys(path string, keys [][]byte) error {
 		err = f.Truncate(int64(len(text)))
 	}
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return fmt.Errorf("write the cluster key: %w", err)
+		return fmt.Errorf("cannot write the cluster key: %w", err)
 	}
 	return nil
 }
@@ -235,7 +235,7 @@ func (c *Cluster) keyIDs() (ids []KeyID) {
 	return ids
 }
 
-var errNoKeys = withHint(errors.New("this host's cluster has no key"), "name a key_file in the config's cluster section, on every host, and restart the agents")
+var errNoKeys = withHint(errors.New("no cluster key is configured on this node"), "set cluster.key_file in the config on every node, and restart the agents")
 
 // AddKey adds a second cluster key. This node then accepts messages encrypted with that key, but does not encrypt with
 // it until UseKey is called.
@@ -253,7 +253,7 @@ func (c *Cluster) AddKey(key string) (KeyID, error) {
 	case slices.Contains(c.keyIDs(), id):
 		return id, nil
 	case len(c.keys) >= maxKeys:
-		return id, withHint(errors.New("two keys are on the ring already"), "finish the last change first: use one of them everywhere, then remove the other")
+		return id, withHint(errors.New("keyring already contains two keys"), "finish the current key rotation first: use one key on all nodes, then remove the other")
 	}
 	return id, c.installKeysLocked(append(slices.Clone(c.keys), k))
 }
@@ -268,7 +268,7 @@ func (c *Cluster) UseKey(id KeyID, force bool) error {
 	}
 	i := slices.Index(c.keyIDs(), id)
 	if i < 0 {
-		return withHint(fmt.Errorf("key %s is not on the ring", id), "add it first, on every node")
+		return withHint(fmt.Errorf("key %s is not in the keyring", id), "add the key on every node first")
 	}
 	if !force {
 		var lacking []string
@@ -278,7 +278,7 @@ func (c *Cluster) UseKey(id KeyID, force bool) error {
 			}
 		}
 		if len(lacking) > 0 {
-			return withHint(fmt.Errorf("key %s is not known to be held by %s", id, hints.JoinFirst(lacking, 5)), "add it there first (news of it take up to a minute), or --force if they are gone for good")
+			return withHint(fmt.Errorf("key %s may be missing on %s", id, hints.JoinFirst(lacking, 5)), "add the key on every node first (this can take a minute to propagate), or use --force to ignore nodes that were removed permanently")
 		}
 	}
 	if i == 0 {
@@ -297,9 +297,9 @@ func (c *Cluster) RemoveKey(id KeyID, force bool) error {
 	}
 	switch i := slices.Index(c.keyIDs(), id); {
 	case i < 0:
-		return withHint(fmt.Errorf("key %s is not on the ring", id), "`mxshieldctl cluster key list` shows what is")
+		return withHint(fmt.Errorf("key %s is not in the keyring", id), "run `mxshieldctl cluster key list` to list the keys")
 	case i == 0:
-		return withHint(fmt.Errorf("key %s is in use here", id), "use the other one first, on every node")
+		return withHint(fmt.Errorf("key %s is the active key on this node", id), "switch to the other key on every node first")
 	}
 	if !force {
 		var stillUsing []string
@@ -315,10 +315,10 @@ func (c *Cluster) RemoveKey(id KeyID, force bool) error {
 			}
 		}
 		if len(stillUsing) > 0 {
-			return withHint(fmt.Errorf("key %s may still be used by %s", id, hints.JoinFirst(stillUsing, 5)), "use the other one there first (news of it take up to a minute), or --force if they are gone for good")
+			return withHint(fmt.Errorf("key %s may still be in use on %s", id, hints.JoinFirst(stillUsing, 5)), "switch to the other key on every node first (this can take a minute to propagate), or use --force to ignore nodes that were removed permanently")
 		}
 		if wait > 0 {
-			return withHint(fmt.Errorf("key %s was in use until a moment ago", id), fmt.Sprintf("messages sealed with it may be on their way: try again in %s", wait.Round(time.Second)+time.Second))
+			return withHint(fmt.Errorf("key %s was in use very recently", id), fmt.Sprintf("try again in %s; messages encrypted with this key may still be in transit", hints.Duration(wait.Round(time.Second)+time.Second)))
 		}
 	}
 	return c.installKeysLocked(c.keys[:1:1])

@@ -38,7 +38,7 @@ func TestKeyFileParsingAndPermissions(t *testing.T) {
 		if err := os.Chmod(path, mode); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := readKeys(path); err == nil || !strings.Contains(err.Error(), "read by others") {
+		if _, err := readKeys(path); err == nil || !strings.Contains(err.Error(), "accessible to other users") {
 			t.Errorf("mode %o: %v", mode, err)
 		}
 	}
@@ -144,13 +144,13 @@ func TestKeyRotationLosesNoMessages(t *testing.T) {
 	_, err = a.AddKey(third)
 	expectRejected(t, err, "two keys")
 	expectRejected(t, a.UseKey(id, false), "b, c")
-	expectRejected(t, b.UseKey(id, false), "not on the ring")
-	expectRejected(t, a.RemoveKey(oldID, false), "in use here")
+	expectRejected(t, b.UseKey(id, false), "not in the keyring")
+	expectRejected(t, a.RemoveKey(oldID, false), "active key on this node")
 	if _, err := b.AddKey(newKey); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "a sees that b holds the key", func() bool { return slices.Contains(a.member("b").Keys, id.String()) })
-	expectRejected(t, a.UseKey(id, false), "by c")
+	expectRejected(t, a.UseKey(id, false), "missing on c")
 	if _, err := c.AddKey(newKey); err != nil {
 		t.Fatal(err)
 	}
@@ -256,7 +256,7 @@ func TestRemoveKeyWaitsForMessagesInFlight(t *testing.T) {
 		waitFor(t, "the new key can be used", func() bool { return n.UseKey(id, false) == nil })
 	}
 	waitFor(t, "a sees that b uses the new key", func() bool { return a.member("b").Key == id.String() })
-	expectRejected(t, a.RemoveKey(old, false), "a moment ago")
+	expectRejected(t, a.RemoveKey(old, false), "very recently")
 	if err := a.RemoveKey(old, true); err != nil {
 		t.Errorf("forced removal: %v", err)
 	}
@@ -290,9 +290,9 @@ func TestKeyRotationWaitsForUnreachableMembers(t *testing.T) {
 func TestKeyOperationsFailWithoutEncryption(t *testing.T) {
 	a := startNode(t, "a", "", nil)
 	_, err := a.AddKey(testKey(1))
-	expectRejected(t, err, "no key")
-	expectRejected(t, a.UseKey(KeyID{}, true), "no key")
-	expectRejected(t, a.RemoveKey(KeyID{}, true), "no key")
+	expectRejected(t, err, "no cluster key is configured")
+	expectRejected(t, a.UseKey(KeyID{}, true), "no cluster key is configured")
+	expectRejected(t, a.RemoveKey(KeyID{}, true), "no cluster key is configured")
 	if k := a.Keys(); len(k) != 0 {
 		t.Errorf("%+v", k)
 	}

@@ -138,20 +138,20 @@ func (t *memberTable) checkAdmission(n *memberlist.Node) error {
 	a, ok := netip.AddrFromSlice(n.Addr)
 	switch {
 	case !validName(n.Name):
-		return fmt.Errorf("%.80q is no name", n.Name)
+		return fmt.Errorf("invalid node name %.80q", n.Name)
 	case !ok || a.IsUnspecified() || a.IsMulticast() || n.Port == 0:
-		return fmt.Errorf("%s:%d is no address of a host", a, n.Port)
+		return fmt.Errorf("invalid node address %s:%d", a, n.Port)
 	case len(n.Meta) > maxMetaSize:
-		return fmt.Errorf("%d bytes of meta", len(n.Meta))
+		return fmt.Errorf("node metadata is too large (%d bytes)", len(n.Meta))
 	// Reject a node with unexpected memberlist versions, because a single such member would make memberlist reject
 	// every later state exchange. All mxshield nodes send protocol version 2 and delegate version 0.
 	case n.PMin > memberlist.ProtocolVersion2Compatible || n.PMax < memberlist.ProtocolVersion2Compatible || n.PCur != memberlist.ProtocolVersion2Compatible || n.DMin != 0 || n.DMax != 0 || n.DCur != 0:
-		return fmt.Errorf("protocol version %d (%d to %d)", n.PCur, n.PMin, n.PMax)
+		return fmt.Errorf("unsupported memberlist protocol version %d (range %d to %d)", n.PCur, n.PMin, n.PMax)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.members[n.Name] == nil && len(t.members) >= maxMembers && !t.evictLocked() && !t.allowsOverflowLocked(hostOf(a)) {
-		return fmt.Errorf("more than %d members", maxMembers)
+		return fmt.Errorf("cluster size limit of %d nodes reached", maxMembers)
 	}
 	return nil
 }
@@ -497,10 +497,10 @@ func (t *memberTable) snapshot() (list []Member) {
 		}
 		if s.State == Alive && s.Wire == 0 {
 			s.State = Incompatible
-			s.Problem = "it speaks another version of the protocol: upgrade the older of us"
+			s.Problem = "incompatible protocol version; upgrade the older node"
 		}
 		if m.conflictAddr != "" {
-			s.Problem = fmt.Sprintf("%s has the same name: give each host one of its own (cluster.name)", m.conflictAddr)
+			s.Problem = fmt.Sprintf("the node at %s has the same name; set a unique cluster.name on each node", m.conflictAddr)
 		}
 		list = append(list, s)
 	}

@@ -37,7 +37,7 @@ const (
 	featureQuery = 1 << 0 // the node supports Cluster.Query
 )
 
-var errBadMeta = errors.New("node meta of no version known here")
+var errBadMeta = errors.New("invalid or unsupported node metadata")
 
 // sessionID is a random value that identifies one run of a node. The node includes it when it announces that it is
 // leaving, so that a replay of that message is invalid after a restart.

@@ -32,7 +32,7 @@ const (
 )
 
 // errPanicked is returned by a function that has recovered from a panic.
-var errPanicked = errors.New("a fault of this program, see its log")
+var errPanicked = errors.New("internal error; see the agent's log")
 
 // recoverPanic counts and logs a panic. It must be deferred directly, or recover has no effect.
 func (h *panicHandler) recoverPanic() {
@@ -46,9 +46,9 @@ func (h *panicHandler) recoverPanic() {
 		return
 	}
 	stack := debug.Stack()
-	h.log.Error("what a member sent met a fault of this program: it was dropped, and all else goes on",
+	h.log.Error("recovered from a panic while handling a peer's message; message dropped",
 		"panic", fmt.Sprintf("%.300v", r), "left_out", suppressed, "stack", string(stack[:min(len(stack), maxStackBytes)]),
-		"hint", "please report it, with this line; an upgrade may have mended it")
+		"hint", "report this bug with this log line; a newer release may fix it")
 }
 
 func (h *panicHandler) allowLog() (suppressed int, ok bool) {

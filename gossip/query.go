@@ -10,9 +10,9 @@ import (
 
 // These errors are returned by Cluster.Query.
 var (
-	ErrNotAlive    = errors.New("it is not connected")
-	ErrUnsupported = errors.New("it runs an older release")
-	ErrBusy        = errors.New("it is busy with other queries")
+	ErrNotAlive    = errors.New("peer is not connected")
+	ErrUnsupported = errors.New("peer runs an older release")
+	ErrBusy        = errors.New("peer is busy with other queries")
 )
 
 const (

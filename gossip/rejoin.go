@@ -71,7 +71,7 @@ type joinAttempt struct {
 // parsePeer parses a peer such as "192.0.2.7", "mx2.example.org", "mx2:7946" or "[2001:db8::7]:7946".
 func parsePeer(s string, port uint16) (*configuredPeer, error) {
 	bad := func(err error) error {
-		return withHint(fmt.Errorf("%.100q is no peer: %w", s, err), "an address or a host name, with :port if it is not "+fmt.Sprint(port))
+		return withHint(fmt.Errorf("invalid peer %.100q: %w", s, err), "use an IP address or host name, followed by :PORT if the port is not "+fmt.Sprint(port))
 	}
 	p := &configuredPeer{configText: s, port: port}
 	if a, err := netip.ParseAddr(strings.Trim(s, "[]")); err == nil {
@@ -87,18 +87,18 @@ func parsePeer(s string, port uint16) (*configuredPeer, error) {
 	if ps != "" {
 		ap, err := netip.ParseAddrPort("0.0.0.0:" + ps)
 		if err != nil || ap.Port() == 0 {
-			return nil, bad(fmt.Errorf("%.10q is no port", ps))
+			return nil, bad(fmt.Errorf("invalid port %.10q", ps))
 		}
 		p.port = ap.Port()
 	}
 	p.host = host
 	if a, err := netip.ParseAddr(host); err == nil {
 		if a.IsUnspecified() || a.IsMulticast() {
-			return nil, bad(fmt.Errorf("%s is no address of a host", a))
+			return nil, bad(fmt.Errorf("%s is not a unicast IP address", a))
 		}
 		p.isIP, p.addrs = true, []netip.AddrPort{netip.AddrPortFrom(a.Unmap(), p.port)}
 	} else if !validHost(host) {
-		return nil, bad(fmt.Errorf("%.80q is no host name", host))
+		return nil, bad(fmt.Errorf("invalid host name %.80q", host))
 	}
 	return p, nil
 }

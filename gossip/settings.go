@@ -31,7 +31,7 @@ const (
 // CheckName returns an error if s is not a valid node name.
 func CheckName(s string) error {
 	if !validName(s) {
-		return withHint(fmt.Errorf("%.80q is no name of a node", s), "1 to 64 letters, digits, dots, dashes and underscores, for example the host's name")
+		return withHint(fmt.Errorf("invalid node name %.80q", s), "use 1 to 64 letters, digits, dots, hyphens and underscores, for example the host name")
 	}
 	return nil
 }
@@ -39,7 +39,7 @@ func CheckName(s string) error {
 // CheckLabel returns an error if s is not a valid cluster label.
 func CheckLabel(s string) error {
 	if len(s) > maxLabelLen || !validName(s) {
-		return withHint(fmt.Errorf("%.80q is no label", s), fmt.Sprintf("1 to %d letters, digits, dots, dashes and underscores, the same on every node", maxLabelLen))
+		return withHint(fmt.Errorf("invalid cluster label %.80q", s), fmt.Sprintf("use 1 to %d letters, digits, dots, hyphens and underscores, and the same label on every node", maxLabelLen))
 	}
 	return nil
 }
@@ -54,7 +54,7 @@ func ParseBind(s string) (netip.AddrPort, error) {
 		}
 	}
 	if err != nil || a.Addr().IsMulticast() {
-		return a, withHint(fmt.Errorf("%.80q is no address to listen at", s), "for example 0.0.0.0:7946 or [::]:7946; names are for peers")
+		return a, withHint(fmt.Errorf("invalid listen address %.80q", s), "use an IP address and port, such as 0.0.0.0:7946 or [::]:7946; host names are allowed only in peers")
 	}
 	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port()), nil
 }
@@ -69,7 +69,7 @@ func ParseAdvertise(s string) (netip.AddrPort, error) {
 		}
 	}
 	if err != nil || a.Addr().IsUnspecified() || a.Addr().IsMulticast() {
-		return a, withHint(fmt.Errorf("%.80q is no address of a host", s), "the address under which the peers reach this node, for example 192.0.2.25 or 192.0.2.25:7946")
+		return a, withHint(fmt.Errorf("invalid advertise address %.80q", s), "use the IP address at which peers reach this node, such as 192.0.2.25 or 192.0.2.25:7946")
 	}
 	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port()), nil
 }
@@ -102,7 +102,7 @@ func (c *Cluster) applyOptions() error {
 		o.Wire = Wire{1, 1}
 	}
 	if o.Wire.Min == 0 || o.Wire.Min > o.Wire.Max {
-		return fmt.Errorf("wire versions %d to %d", o.Wire.Min, o.Wire.Max)
+		return fmt.Errorf("invalid protocol version range %d to %d", o.Wire.Min, o.Wire.Max)
 	}
 	def := func(d *time.Duration, v time.Duration) {
 		if *d == 0 {
@@ -144,7 +144,7 @@ func (c *Cluster) listen() error {
 	}
 	tcp, udp, err := c.opts.listen(bind)
 	if err != nil {
-		return withHint(networkError{fmt.Errorf("listen for the cluster: %w", err)}, "the cluster needs this port for TCP and UDP: see `ss -tulpn`, or choose another with bind")
+		return withHint(networkError{fmt.Errorf("cannot listen on the cluster port: %w", err)}, "the port must be free for both TCP and UDP; check with `ss -tulpn`, or set another port in cluster.bind")
 	}
 	port := udp.LocalAddr().(*net.UDPAddr).AddrPort().Port()
 	peers, err := parsePeers(c.opts.Peers, port)
@@ -207,7 +207,7 @@ func (c *Cluster) parseAddresses() (bind, advertise netip.AddrPort, err error) {
 		}
 	}
 	if c.codec.unencrypted && (!bind.Addr().IsLoopback() || advertise.IsValid() && !advertise.Addr().IsLoopback()) {
-		err = withHint(fmt.Errorf("the cluster has no key, and %s is not loopback", bind), "make a key with `mxshieldctl cluster key new /etc/mxshield/cluster.key`, copy that file to every node, and name it as key_file in the config's cluster section")
+		err = withHint(fmt.Errorf("a cluster key is required unless the cluster is limited to loopback (listen address %s)", bind), "run `mxshieldctl cluster key new /etc/mxshield/cluster.key`, copy the file to every node, and set cluster.key_file in the config")
 	}
 	return bind, advertise, err
 }
@@ -282,7 +282,7 @@ func (c *Cluster) detectAdvertiseAddr(bind netip.Addr, peers []*configuredPeer) 
 			return netip.AddrPortFrom(from.WithZone(""), 0), nil
 		}
 	}
-	return netip.AddrPort{}, withHint(networkError{errors.New("this host's address is not known: it has no route to its peers, nor a default route")}, "name it as advertise in the config's cluster section")
+	return netip.AddrPort{}, withHint(networkError{errors.New("cannot determine this node's IP address: no route to any peer and no default route")}, "set cluster.advertise in the config")
 }
 
 func (c *Cluster) memberlistConfig() *memberlist.Config {

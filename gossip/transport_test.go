@@ -203,7 +203,7 @@ func TestFrameValidation(t *testing.T) {
 		{"another label", withLabel("other", good[2+len(defaultLabel):]), errWrongLabel},
 		{"relabelled", withLabel("mxshielD", good[2+len(defaultLabel):]), errWrongLabel},
 		{"another key", encryptedPacket(testKey(2), 1, ping), errDecrypt},
-		{"not sealed", withLabel(defaultLabel, ping), errDecrypt},
+		{"not encrypted", withLabel(defaultLabel, ping), errDecrypt},
 		{"cut", good[:len(good)-1], errDecrypt},
 		{"empty", encryptedPacket(testKey(1), 1, nil), errDecrypt},
 		{"old version", encryptedPacket(testKey(1), 0, bytes.Repeat([]byte{16}, 32)), errDecrypt},

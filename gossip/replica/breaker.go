@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // MailVolume classifies how much mail this host has recently accepted from a source.
@@ -82,7 +83,7 @@ func (bs *originBreakers) checkBlocks(origin string, list []block.Entry, now tim
 	if bs.opts.Table.Suspend(origin, true, now) {
 		bs.stats.Suspensions++
 	}
-	bs.alarms.raise("breaker "+origin, fmt.Sprintf("host %.64q is suspended: it blocked %d sources from which mail was accepted here lately; nothing it says is enforced", origin, b.legitimateCount), now)
+	bs.alarms.raise("breaker "+origin, fmt.Sprintf("node %.64q is suspended because it blocked %s whose mail this node recently accepted; its entries are not enforced here", origin, hint.Count(b.legitimateCount, "client", "clients")), now)
 }
 
 func (bs *originBreakers) shouldTrip(b *blockCounter, now time.Time) bool {
@@ -126,7 +127,7 @@ func (bs *originBreakers) checkUnblocks(origin string, now time.Time) {
 	}
 	o.lastTotal = total
 	if unblocked := total - o.startTotal; unblocked >= unblockAlarmCount || unblocked >= minUnblocksForAlarm && unblocked*unblockAlarmDivisor >= unblocked+stillBlocked {
-		bs.alarms.raise("opened "+origin, fmt.Sprintf("host %.64q unblocked or allowed %d of %d blocked sources within %.0f minutes: if nobody meant that, `mxshieldctl origin suspend %.64s` blocks them again here, and `origin clear` everywhere", origin, unblocked, unblocked+stillBlocked, bs.opts.BreakerTime.Minutes(), origin), now)
+		bs.alarms.raise("opened "+origin, fmt.Sprintf("node %.64q unblocked or allowlisted %d of %d blocked clients within %s; if this was unintended, run `mxshieldctl origin suspend %.64s` to restore the blocks on this node, or `mxshieldctl origin clear %.64s` to restore them on all nodes", origin, unblocked, unblocked+stillBlocked, hint.Duration(bs.opts.BreakerTime), origin, origin), now)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 const (
@@ -79,9 +80,13 @@ func (c *clockMonitor) updateMuteState(now time.Time) {
 	c.offset = c.medianOffset(now)
 	c.muteReason = ""
 	if c.offset.Abs() > maxClockSkew {
-		c.muteReason = fmt.Sprintf("this host's clock is %s off the median of the others: what it says stays here until that is mended", -c.offset.Round(time.Second))
+		side := "ahead of"
+		if c.offset > 0 {
+			side = "behind"
+		}
+		c.muteReason = fmt.Sprintf("this node's clock is %s %s the median of its peers; changes made on this node are not replicated until the clock is corrected", hint.Duration(c.offset.Abs().Round(time.Second)), side)
 	} else if lead := c.table.ClockLead(now); lead > maxHLCLead {
-		c.muteReason = fmt.Sprintf("this host's clock was set back by %s: what it says stays here until its clock has come that far again", lead.Round(time.Second))
+		c.muteReason = fmt.Sprintf("this node's clock was set back by %s; changes made on this node are not replicated until the clock catches up", hint.Duration(lead.Round(time.Second)))
 	}
 	c.muted.Store(c.muteReason != "")
 	if c.muteReason != "" {

@@ -251,7 +251,7 @@ type Node struct {
 // already hold the entries from the state file.
 func New(o Options) (*Node, error) {
 	if o.Node == "" || len(o.Node) > maxNameLen {
-		return nil, fmt.Errorf("node name %.40q: 1 to %d bytes", o.Node, maxNameLen)
+		return nil, fmt.Errorf("invalid node name %.40q: must be 1 to %d bytes long", o.Node, maxNameLen)
 	}
 	if o.Datagram == 0 || o.Datagram > MaxDatagram {
 		o.Datagram = MaxDatagram
@@ -362,12 +362,12 @@ func (n *Node) admitLog(origin string, epoch uint64, now time.Time) *originLog {
 	}
 	if at := block.EpochTime(epoch); at.After(now.Add(block.MaxAhead)) {
 		n.stats.Refused++
-		n.alarms.raise("epoch "+origin, fmt.Sprintf("an epoch of host %.64q begins at %s, which is ahead of the clock: refused until then", origin, at.Format(time.RFC3339)), now)
+		n.alarms.raise("epoch "+origin, fmt.Sprintf("node %.64q reports a start time in the future (%s), so its entries are rejected until then; check the clocks of both nodes", origin, at.Format(time.RFC3339)), now)
 		return nil
 	}
 	if len(n.logs) >= maxOriginLogs {
 		n.stats.Refused++
-		n.alarms.raise("lanes", fmt.Sprintf("%d epochs of hosts are known, and no more are taken", len(n.logs)), now)
+		n.alarms.raise("lanes", fmt.Sprintf("the limit of %d replication epochs is reached; entries from new or restarted nodes are rejected", len(n.logs)), now)
 		return nil
 	}
 	return n.getOrCreateLog(origin, epoch)
@@ -389,7 +389,7 @@ func (n *Node) observeSeq(l *originLog, top uint64, now time.Time) {
 	// messages reach it in several steps.
 	if limit := base + maxSeqJump; top > limit {
 		n.stats.Refused++
-		n.alarms.raise("jump "+l.origin, fmt.Sprintf("the numbers of host %.64q jump from %d to %d", l.origin, base, top), now)
+		n.alarms.raise("jump "+l.origin, fmt.Sprintf("sequence numbers of node %.64q jumped from %d to %d; the node may be faulty or compromised", l.origin, base, top), now)
 		top = limit
 	}
 	l.highestSeq = top
@@ -402,7 +402,7 @@ func (n *Node) resolveSeqConflict(top uint64, now time.Time) {
 		return
 	}
 	n.stats.Conflicts++
-	n.alarms.raise("own numbers", fmt.Sprintf("others know %d entries of this host's present epoch, and it made fewer: is there another host of this name?", top), now)
+	n.alarms.raise("own numbers", fmt.Sprintf("peers report sequence number %d for this node, which it never assigned; check whether another node has the same cluster.name", top), now)
 	epochs := [2]uint64{n.ownLogs[0].epoch, n.ownLogs[1].epoch}
 	n.startEpoch(now, func(l block.LogInfo) uint64 {
 		if l.Epoch == epochs[0] || l.Epoch == epochs[1] {
@@ -731,7 +731,7 @@ func (n *Node) State() []byte {
 	return b
 }
 
-var errBadState = errors.New("malformed state of the replication")
+var errBadState = errors.New("malformed replication state")
 
 // restoreState loads replication state that was saved with Node.State, and returns the epoch of the run that saved it.
 func (n *Node) restoreState(b []byte, now time.Time) (epoch uint64, err error) {

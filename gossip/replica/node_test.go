@@ -62,7 +62,7 @@ func TestBreakerSuspendsNodeThatBlocksLegitimateSenders(t *testing.T) {
 			t.Errorf("%s enforces the entries of mx1", h.name)
 		}
 	}
-	if s := b.node.Stats(); s.Suspensions != 1 || len(s.Alarms) != 1 || !strings.Contains(s.Alarms[0].Text, `host "mx1" is suspended`) {
+	if s := b.node.Stats(); s.Suspensions != 1 || len(s.Alarms) != 1 || !strings.Contains(s.Alarms[0].Text, `node "mx1" is suspended`) {
 		t.Errorf("%+v", s)
 	}
 	// The suspension survives a restart. Resume ends it, and ClearOrigin undoes the entries of mx1.
@@ -335,6 +335,10 @@ func TestNodeWithSkewedClockStopsPublishing(t *testing.T) {
 			if s.Muted == "" || len(s.Alarms) == 0 || s.Alarms[0].Key != "clock" || (s.Offset+skew).Abs() > time.Second {
 				t.Fatalf("%+v", s)
 			}
+			want := map[time.Duration]string{-10 * time.Minute: "10m behind", -40 * time.Second: "40s behind", 40 * time.Second: "40s ahead of", 10 * time.Minute: "10m ahead of"}[skew]
+			if !strings.Contains(s.Muted, "clock is "+want) {
+				t.Errorf("%q does not contain %q", s.Muted, want)
+			}
 			a.applyEntry(t, autoBlock("198.51.100.1/32", time.Hour, a.clock()))
 			b.applyEntry(t, autoBlock("198.51.100.2/32", time.Hour, b.clock()))
 			w.run(5 * time.Second)
@@ -576,7 +580,7 @@ func TestMassUnblockRaisesAlarm(t *testing.T) {
 		open(attacker)
 		w.run(time.Second)
 		for _, h := range w.hosts[:2] {
-			if text := alarmText(h, "mx3"); !strings.Contains(text, `host "mx3" unblocked or allowed 1`) || h.drops("198.18.0.1/32") {
+			if text := alarmText(h, "mx3"); !strings.Contains(text, `node "mx3" unblocked or allowlisted 1`) || h.drops("198.18.0.1/32") {
 				t.Errorf("%s: %s has the alarm %q", name, h.name, text)
 			}
 		}

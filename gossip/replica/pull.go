@@ -37,7 +37,7 @@ func (n *Node) receive(from string, msg []byte, now time.Time, outer bool) {
 		n.stats.UnknownKind++
 	case errors.Is(err, errForgedOrigin):
 		n.stats.Refused++
-		n.alarms.raise("forged "+from, fmt.Sprintf("host %.64q speaks in the name of another", from), now)
+		n.alarms.raise("forged "+from, fmt.Sprintf("node %.64q sent a message in the name of another node; the message was rejected", from), now)
 	case err != nil:
 		n.stats.Malformed++
 	}
@@ -162,7 +162,7 @@ func (n *Node) mergeEntries(l *originLog, list []block.Entry, now time.Time) (ch
 		l.markKnown(e.Seq, e.Seq)
 		if e.Stamp > early {
 			n.stats.Early++
-			n.alarms.raise("early "+l.origin, fmt.Sprintf("entries of host %.64q are stamped %s, ahead of the clock: they wait for their time", l.origin, e.Stamp.Time().Format(time.RFC3339)), now)
+			n.alarms.raise("early "+l.origin, fmt.Sprintf("entries from node %.64q have a timestamp in the future (%s) and take effect only then; check the clocks of both nodes", l.origin, e.Stamp.Time().Format(time.RFC3339)), now)
 		}
 		if !isNew {
 			return
@@ -182,15 +182,15 @@ func (n *Node) mergeEntries(l *originLog, list []block.Entry, now time.Time) (ch
 func (n *Node) rejectEntry(l *originLog, seq uint64, err error, now time.Time) {
 	if errors.Is(err, block.ErrFull) {
 		n.tableFullAt = now
-		n.alarms.raise("full", "entries of other hosts do not fit any more: "+err.Error(), now)
+		n.alarms.raise("full", "cannot store more entries from peers: "+err.Error(), now)
 	} else {
-		n.alarms.raise("refused "+l.origin, fmt.Sprintf("an entry of host %.64q is refused: %v", l.origin, err), now)
+		n.alarms.raise("refused "+l.origin, fmt.Sprintf("rejected an entry from node %.64q: %v", l.origin, err), now)
 	}
 	n.stats.Refused++
 	l.markSkipped(seq)
 }
 
-var errFeedEntry = errors.New("every host has its own feeds")
+var errFeedEntry = errors.New("feed entries are not replicated")
 
 // markKnown records that all sequence numbers in the inclusive range from..to are known.
 func (l *originLog) markKnown(from, to uint64) {

@@ -79,9 +79,9 @@ const (
 
 var (
 	errMalformed      = errors.New("malformed message")
-	errUnknownVersion = errors.New("message of another version")
-	errUnknownKind    = errors.New("message of an unknown kind")
-	errForgedOrigin   = errors.New("message in another host's name")
+	errUnknownVersion = errors.New("unsupported message version")
+	errUnknownKind    = errors.New("unknown message type")
+	errForgedOrigin   = errors.New("message has a forged origin")
 )
 
 func appendHeader(b []byte, kind byte) []byte { return append(b, WireMin, kind, 0) }
@@ -518,4 +518,4 @@ func (r *reader) readKnownByEpoch() map[uint64]rangeSet {
 	return m
 }
 
-func malformedError(kind byte) error { return fmt.Errorf("%w: kind %d", errMalformed, kind) }
+func malformedError(kind byte) error { return fmt.Errorf("%w: type %d", errMalformed, kind) }
