@@ -46,43 +46,43 @@ pages: build
 	scripts/package/pages.sh bin
 	$(call restore_owner,bin)
 
-demo: build ## show it in half a minute: 100 attackers and a cluster of three mail hosts (root, to see packets dropped)
+demo: build ## run a 30-second demo: 100 attackers against a three-node cluster (run as root to see real packet drops)
 	"$(GO)" build -trimpath -o bin/demo ./scripts/demo
 	$(call restore_owner,bin)
 	bin/demo
 
-check: go ## what needs no root and no lab: formatting, vet, imports, and the tests that a user can run
+check: go ## run the checks that do not need root: formatting, vet, imports and short tests
 	scripts/lint.sh quick
 	"$(GO)" test -short -timeout 300s -exec '$(CURDIR)/scripts/as-user.sh' ./...
 
-test: build ## run every test (root; as a user those that need it say so and are skipped)
-	@test "$$(id -u)" = 0 || echo 'note: not root: tests that need the kernel are skipped; run sudo make test'
+test: build ## run all tests (without root, tests that need it are skipped)
+	@test "$$(id -u)" = 0 || echo 'note: tests that need root are skipped; run sudo make test to include them'
 	$(gotest) --raw-command -- scripts/test.sh -json $(TESTFLAGS)
 
 # The packages that have long test variants, which MXSHIELD_TEST_LONG=1 enables.
 SOAK ?= ./agent/... ./bpf ./gossip/... ./scripts/e2e
 
-soak: build ## the long variants of tests: a hundred kills under load, a 10 GB replay, ... (root)
+soak: build ## run the long test variants, such as 100 crashes under load and a 10 GB replay (needs root)
 	MXSHIELD_TEST_LONG=1 $(gotest) --packages "$(SOAK)" -- -p 1 -count 1 -timeout 3h
 
-race: build ## the same under the race detector (needs a C compiler)
+race: build ## run all tests with the race detector (needs a C compiler)
 	$(gotest) --packages ./... -- -race -p 1 -timeout 1200s
 
 # By default, a program that is built with -race sleeps for a second when it exits.
-race-short: go ## the tests of make check under the race detector, except those in scripts/ (needs a C compiler)
+race-short: go ## run the tests of make check with the race detector, except those in scripts/ (needs a C compiler)
 	CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 $$GORACE" "$(GO)" test -short -race -vet=off -timeout 900s -exec '$(CURDIR)/scripts/as-user.sh' ./agent/... ./bpf/... ./ctl/... ./gossip/...
 
-lint: go ## formatting, vet, staticcheck, shell scripts, import directions
+lint: go ## check formatting, imports and systemd units, and run vet, staticcheck and shellcheck
 	scripts/lint.sh
 
-vulnerable: go ## ask Go's database for known vulnerabilities in what the programs use; a note where it cannot be reached
+vulnerable: go ## check for known vulnerabilities with govulncheck (skipped if its database is unreachable)
 	scripts/vulnerable.sh
 
-generate: go ## make the BPF objects and their Go anew (needs clang-19 and llvm-19)
+generate: go ## regenerate the BPF objects and their Go bindings (needs clang-19 and llvm-19)
 	cd bpf && "$(GO)" generate .
 	$(call restore_owner,bpf)
 
-check-generated: go ## fail if generate would change what is committed
+check-generated: go ## check that the committed BPF objects match the C source
 	bpf/check-generated.sh
 
 references: go ## regenerate the reference tables of the manual from the code
@@ -91,12 +91,12 @@ references: go ## regenerate the reference tables of the manual from the code
 # The kernels to test, for example 5.10,6.1,6.12,7. The default is all.
 KERNELS ?=
 
-kernels: go ## the kernel tests on emulated machines with kernels 5.10 to 7 (root, qemu; 15 minutes; logs in bin/kernels)
+kernels: go ## run the kernel tests on Linux 5.10 to 7 in QEMU (needs root; 15 minutes; logs in bin/kernels)
 	@mkdir -p bin
 	"$(GO)" run ./scripts/kernels -kernels "$(KERNELS)"
 	$(call restore_owner,bin)
 
-bench: go ## benchmarks, and their ratios as Markdown tables (root; also in bin/bench.md)
+bench: go ## run the benchmarks and print Markdown tables (needs root; also saved in bin/bench.md)
 	@mkdir -p bin
 	"$(GO)" test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) -timeout 1200s -p 1 ./agent/... ./bpf/... ./gossip/... | "$(GO)" run ./scripts/bench/tables >bin/bench.md
 	@cat bin/bench.md
@@ -104,31 +104,31 @@ bench: go ## benchmarks, and their ratios as Markdown tables (root; also in bin/
 	"$(GO)" run ./scripts/bench/fail2ban
 
 # The floods to run: all, or parts of their names, as in silent,tls-254. The default is three of them.
-FIRE ?=
-# The defences to compare: all, or parts of their names, as in 0.2.0,auto.
-SHIELDS ?=
+FLOODS ?= $(FIRE)
+# The defenses to compare: all, or parts of their names, as in 0.2.0,auto.
+DEFENSES ?= $(SHIELDS)
 
-bench-flood: build ## floods on a real Postfix behind no shield, fail2ban and mxshield: how long honest mail takes (root; up to 17 minutes)
-	MXSHIELD_SHIELDS='$(SHIELDS)' MXSHIELD_FIRE='$(or $(FIRE),headline)' "$(GO)" test -count 1 -run '^TestMailLatencyDuringFlood$$' -timeout 4h -v ./scripts/e2e
+bench-flood: build ## measure mail latency on a flooded Postfix: unprotected, with fail2ban and with mxshield (needs root; up to 17 minutes)
+	MXSHIELD_SHIELDS='$(DEFENSES)' MXSHIELD_FIRE='$(or $(FLOODS),headline)' "$(GO)" test -count 1 -run '^TestMailLatencyDuringFlood$$' -timeout 4h -v ./scripts/e2e
 
-footprint: ## what the agent takes of the processors, beside release 0.2.0 (root; 3 minutes)
+footprint: ## compare the agent's CPU usage with release 0.2.0 (needs root; 3 minutes)
 	MXSHIELD_FOOTPRINT=1 "$(GO)" test -count 1 -run '^TestCPUFootprintComparedWithRelease020$$' -v ./scripts/e2e
 
-# Flags of scripts/bench/score; -h lists them: JUDGE='-old HEAD -v'
-JUDGE ?=
+# Flags of scripts/bench/score, as in SCORE_FLAGS='-old HEAD -v'. SCORE_FLAGS=-h lists them.
+SCORE_FLAGS ?= $(JUDGE)
 
-bench-score: go ## compare this tree's false positives and misses with those of release 0.3.0, on ten new synthetic logs
-	"$(GO)" run ./scripts/bench/score $(JUDGE)
+bench-score: go ## compare false positives and missed attackers with release 0.3.0 on ten new synthetic logs
+	"$(GO)" run ./scripts/bench/score $(SCORE_FLAGS)
 	$(call restore_owner,bin)
 
-# Former names.
+# Former target names. FIRE, SHIELDS and JUDGE above are former variable names.
 fire: bench-flood
 judge: bench-score
 
-sim: go ## run SIM (10000) random histories of a cluster through the replication
+sim: go ## run SIM (default 10000) randomized simulations of cluster replication
 	MXSHIELD_SIM=$(SIM) "$(GO)" test -count 1 -timeout 7200s -run 'TestHistories|TestSimulatorFinds' -v ./gossip/replica
 
-fuzz: go ## run every fuzzer for FUZZTIME (5m) each
+fuzz: go ## run each fuzz target for FUZZTIME (default 5m)
 	scripts/fuzz.sh $(FUZZTIME)
 
 # files installs the programs, man pages and units, for make install and for the packages.
@@ -143,12 +143,12 @@ files: build
 	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/share/mxshield/formats' agent/internal/parse/format/shipped/*
 	sed -i 's|@PREFIX@|$(PREFIX)|g' '$(DESTDIR)$(PREFIX)/lib/systemd/system'/mxshield-*.service
 
-install: pages files ## install into PREFIX (/usr/local); starts nothing
+install: pages files ## install into PREFIX (default /usr/local) without starting any service
 	@set -e; . scripts/package/common.sh && make_config '$(DESTDIR)' ctl/manual/mxshield.yaml && install_action '$(DESTDIR)' scripts/package/fail2ban/mxshield.conf
 	@set -e; . scripts/package/common.sh && { [ -n '$(DESTDIR)' ] || update_hooks scripts/package/hooks; }
-	@echo 'installed; next: systemctl daemon-reload && systemctl enable --now mxshield-agent && mxshieldctl status'
+	@echo 'mxshield is installed. Next: systemctl daemon-reload && systemctl enable --now mxshield-agent && mxshieldctl status'
 
-uninstall: ## undo install: the filter leaves the kernel, the programs go; config and state stay
+uninstall: ## detach the eBPF filter and remove the installed files; keep the config and state
 	@set -e; . scripts/package/common.sh && uninstall '$(DESTDIR)' '$(PREFIX)'
 
 PACKAGES ?= bin/packages
@@ -156,7 +156,7 @@ PACKAGES ?= bin/packages
 ARCHES ?= $(shell "$(GO)" env GOHOSTARCH)
 KINDS ?= $(if $(shell command -v apt-get),deb,$(if $(shell command -v rpm),rpm,tar))
 
-packages: pages ## make the package for this machine in bin/packages; ARCHES='amd64 arm64' KINDS='deb rpm tar' makes others
+packages: pages ## build a package for this host in bin/packages; set ARCHES='amd64 arm64' KINDS='deb rpm tar' for others
 	VERSION='$(VERSION)' scripts/package/build.sh '$(PACKAGES)' '$(ARCHES)' '$(KINDS)'
 	$(call restore_owner,bin)
 
@@ -165,9 +165,9 @@ SIGN_KEY ?=
 
 release: ARCHES = amd64 arm64
 release: KINDS = deb rpm tar
-release: packages ## make all packages, the list of what is in them, and checksums; the same commit gives the same bytes
+release: packages ## build all packages reproducibly, with an SBOM and checksums
 	VERSION='$(VERSION)' SIGN_KEY='$(SIGN_KEY)' scripts/package/release.sh '$(PACKAGES)'
 	$(call restore_owner,bin)
 
-clean: ## remove what build made
+clean: ## remove the build output
 	rm -rf bin

@@ -7,13 +7,13 @@ fail() {
 	printf 'error: %s\nhint: %s\n' "$1" "$2" >&2
 	exit 1
 }
-install='install Go from https://go.dev/dl/, or say make GO=/path/to/go'
+install='install Go from https://go.dev/dl/, or run make GO=/path/to/go'
 
-[ -n "${GO:-}" ] || fail 'Go is not in the path' "$install"
-have=$(GOTOOLCHAIN=local "$GO" env GOVERSION 2>&1) || fail "$GO does not run: $have" "$install"
+[ -n "${GO:-}" ] || fail 'go not found in PATH' "$install"
+have=$(GOTOOLCHAIN=local "$GO" env GOVERSION 2>&1) || fail "cannot run $GO: $have" "$install"
 want=$(sed -n 's/^go //p' go.mod)
 case $have in
-go1.[0-9] | go1.[0-9].* | go1.1[0-9]* | go1.20*) fail "$GO is ${have#go}, and this needs $want" "$install" ;;
+go1.[0-9] | go1.[0-9].* | go1.1[0-9]* | go1.20*) fail "$GO is version ${have#go}, but $want is required" "$install" ;;
 esac
 # Go 1.21 and later download the version that go.mod requires, unless downloads are disabled.
-out=$("$GO" list -m 2>&1) || fail "$GO is ${have#go}, and this needs $want: $out" "$install"
+out=$("$GO" list -m 2>&1) || fail "$GO is version ${have#go}, but $want is required: $out" "$install"

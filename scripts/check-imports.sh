@@ -53,7 +53,7 @@ check() {
 				# shellcheck disable=SC2254 # $p is a pattern
 				case $i in $p) continue 2 ;; esac
 			done
-			echo "imports: $pkg must not import $i (see ctl/manual/developing.md)"
+			echo "imports: $pkg must not import $i (see ctl/manual/development.md)"
 			bad=1
 		done
 	done

@@ -41,9 +41,9 @@ if command -v systemd-analyze >/dev/null; then
 		[ -z "$out" ] || { echo "$out"; exit 1; }
 		if systemd-analyze --help | grep -q -e --threshold; then # since systemd 250
 			out=$(systemd-analyze security --no-pager --offline=yes --threshold=30 "$tmp/$unit") ||
-				{ echo "$out" | grep ✗; echo "the exposure of $unit is above 3.0"; exit 1; }
+				{ echo "$out" | grep ✗; echo "the systemd-analyze exposure level of $unit exceeds 3.0"; exit 1; }
 		fi
 	done
 else
-	echo 'SKIP: systemd-analyze is not here'
+	echo 'SKIP: systemd-analyze is not installed'
 fi

@@ -12,7 +12,7 @@ case $status in
 3) printf '%s\n' "$out"; exit 1 ;;
 *)
 	if grep -qE 'fetching vulnerabilities|dial tcp|no such host|timeout|Forbidden' <<<"$out" || [ $status = 124 ]; then
-		echo "note: Go's vulnerability database cannot be reached here, so nothing was checked"
+		echo "note: the Go vulnerability database is unreachable; skipping the check"
 	else
 		printf '%s\n' "$out"; exit 1
 	fi

@@ -51,4 +51,4 @@ jobs:
           files=$(find bin/packages -type f)
           # no file name contains a space
           gh release create "$TAG" $files --verify-tag --title "mxshield ${TAG#v}" \
-            --notes "What is new: https://github.com/$GITHUB_REPOSITORY/blob/$TAG/CHANGELOG.md"
+            --notes "Changelog: https://github.com/$GITHUB_REPOSITORY/blob/$TAG/CHANGELOG.md"

@@ -90,7 +90,7 @@ func startAgents(ctx context.Context, hosts []*mailHost) error {
 	for _, h := range hosts {
 		if err := h.waitReady(ctx); err != nil {
 			log, _ := os.ReadFile(h.filePath("agent.log"))
-			return fmt.Errorf("%w; its log:\n%s", err, log)
+			return fmt.Errorf("%w; agent log:\n%s", err, log)
 		}
 	}
 	return nil
@@ -110,7 +110,7 @@ func (h *mailHost) waitReady(ctx context.Context) error {
 	return waitUntil(ctx, func() error {
 		s, err := h.status(ctx)
 		if err == nil && (len(s.Inputs) == 0 || s.Inputs[0].State != "following" || s.Cluster == nil || s.Cluster.Alive != len(hostNames)-1) {
-			err = fmt.Errorf("the agent of %s does not read its log, or has not met the others", h.name)
+			err = fmt.Errorf("the agent on %s is not following its log or has not joined the cluster", h.name)
 		}
 		return err
 	})

@@ -39,7 +39,7 @@ func newLab() (l *lab.Lab, top *lab.Topology, err error) {
 		top, err = l.Cluster(len(hostNames))
 	}
 	if err != nil {
-		return nil, nil, errors.Join(fmt.Errorf("make private networks: %w", err), l.Close())
+		return nil, nil, errors.Join(fmt.Errorf("cannot create network namespaces: %w", err), l.Close())
 	}
 	return l, top, nil
 }
@@ -73,7 +73,7 @@ func startServers(ctx context.Context, l *lab.Lab, top *lab.Topology) ([]*mailHo
 			if h.simulatesRejections = err != nil; h.simulatesRejections {
 				once.Do(func() {
 					reason, _, _ := strings.Cut(err.Error(), "\n")
-					fmt.Printf("Postfix cannot run here, so the demo uses a small SMTP server of its own (%s).\n", reason)
+					fmt.Printf("Postfix cannot run here, so the demo uses a minimal built-in SMTP server (%s).\n", reason)
 				})
 				mta, errs[i] = lab.StartFallback(ctx, top.MX[i], h.filePath("small"), o)
 			}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
@@ -62,7 +63,7 @@ func runDemo(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	fmt.Printf("\nAll of this was checked, in %d seconds.\n", int(time.Since(start).Seconds()))
+	fmt.Printf("\nAll checks passed in %d seconds.\n", int(time.Since(start).Seconds()))
 	return nil
 }
 
@@ -74,22 +75,22 @@ func (s *scenario) printIntro(ctx context.Context, labErr error) error {
 	case labErr == nil:
 		st, err := s.hosts[0].status(ctx)
 		if err != nil || len(st.Interfaces) == 0 {
-			return errors.Join(errors.New("mxshield is attached to nothing"), err)
+			return errors.Join(errors.New("the eBPF filter is not attached to any interface"), err)
 		}
 		how := strings.Replace(st.Interfaces[0].Mode, "native", "native XDP", 1)
-		fmt.Printf("mx1, mx2 and mx3 are mail hosts in private networks (%s). mxshield drops packets in their kernel (by %s).\n", s.hosts[0].mtaName, how)
+		fmt.Printf("This demo runs a cluster of three mail servers (mx1, mx2, mx3) in private network namespaces.\nEach runs %s and mxshield, with the eBPF filter attached via %s.\n", s.hosts[0].mtaName, how)
 	case os.Getuid() != 0:
-		fmt.Println("Without root the mail hosts mx1, mx2 and mx3 are only logs, and no packet is dropped. To see that too: sudo make demo")
+		fmt.Println("This demo runs a cluster of three mxshield agents (mx1, mx2, mx3) in dry-run mode on synthetic logs.\nTo run it with real mail servers and packet drops, use: sudo make demo")
 	default:
-		fmt.Printf("Here the mail hosts mx1, mx2 and mx3 are only logs, and no packet is dropped (%v). To see that too, run this as root outside of the "+
-			"container, or in a privileged one.\n", labErr)
+		fmt.Printf("This demo runs a cluster of three mxshield agents (mx1, mx2, mx3) in dry-run mode on synthetic logs,\nbecause the eBPF filter cannot be used here (%v).\n"+
+			"To see real packet drops, run it as root outside a container, or in a privileged container.\n", labErr)
 	}
 	return nil
 }
 
 // showAttack runs a dictionary attack against mx1 and checks that all hosts block the attackers.
 func (s *scenario) showAttack(ctx context.Context) error {
-	fmt.Printf("\n%d attackers guess addresses at mx1.\n", len(attackers))
+	fmt.Printf("\n%d attackers start a dictionary attack on mx1.\n", len(attackers))
 	start := time.Now()
 	if s.clientHost == nil {
 		for _, a := range attackers {
@@ -100,7 +101,7 @@ func (s *scenario) showAttack(ctx context.Context) error {
 		if err := s.waitForBlockState(ctx, true, attackers...); err != nil {
 			return err
 		}
-		printOK("After %.1f seconds all three hosts would drop their packets.", time.Since(start).Seconds())
+		printOK("After %.1f seconds, all three nodes block every attacker (dry run).", time.Since(start).Seconds())
 		return s.hosts[2].runCtl(ctx, 3, "list")
 	}
 	attack, end := context.WithCancel(ctx)
@@ -120,14 +121,14 @@ func (s *scenario) showAttack(ctx context.Context) error {
 		return err
 	}
 	slices.Sort(times)
-	printOK("After %.1f seconds none of them gets through any more, neither there nor at mx2 and mx3.", took.Seconds())
-	printOK("All %d honest messages arrived meanwhile, half of them within %d ms.", len(times), times[len(times)/2].Milliseconds())
+	printOK("After %.1f seconds, every attacker is blocked on mx1, mx2 and mx3 and can no longer connect.", took.Seconds())
+	printOK("Legitimate mail was delivered during the attack (%s, median latency %d ms).", hint.Count(len(times), "message", "messages"), times[len(times)/2].Milliseconds())
 	return s.hosts[2].runCtl(ctx, 3, "list")
 }
 
 // showDNSBL demonstrates a block based on a DNSBL that is configured in the MTAs but not in mxshield.
 func (s *scenario) showDNSBL(ctx context.Context) error {
-	fmt.Printf("The mail servers refuse %s, because the DNS list %s names it. It comes again.\n", listedAddr, dnsblZone)
+	fmt.Printf("%s is listed on the DNSBL %s. The mail servers reject it, but it keeps reconnecting.\n", listedAddr, dnsblZone)
 	// Trigger a rejection on every host, because each agent only uses the DNSBLs of its own MTA.
 	for i := range s.hosts {
 		if err := waitUntil(ctx, func() error { return s.triggerDNSBLReject(ctx, i) }); err != nil {
@@ -138,7 +139,7 @@ func (s *scenario) showDNSBL(ctx context.Context) error {
 	err := waitUntil(ctx, func() error {
 		st, err := s.hosts[0].status(ctx)
 		if err == nil && (st.DNS == nil || !slices.ContainsFunc(st.DNS.Lists, func(l control.DNSList) bool { return l.IPv4 == "ok" })) {
-			err = fmt.Errorf("mx1 has not tested %s", dnsblZone)
+			err = fmt.Errorf("mx1 has not finished testing the DNSBL %s", dnsblZone)
 		}
 		return err
 	})
@@ -158,7 +159,7 @@ func (s *scenario) showDNSBL(ctx context.Context) error {
 	if err := s.waitForBlockState(ctx, true, listedAddr); err != nil {
 		return err
 	}
-	printOK("Now all three hosts block it. mxshield needed no setting for that.")
+	printOK("All three nodes now block it. mxshield detected the DNSBL without any configuration.")
 	return s.hosts[2].runCtl(ctx, 1, "why", listedAddr.String())
 }
 
@@ -169,7 +170,7 @@ func (s *scenario) triggerDNSBLReject(ctx context.Context, i int) error {
 	}
 	r := lab.RunDictionaryAttack(ctx, s.clientHost, listedAddr, smtpAddr(i), lab.DictionaryOptions{Recipients: 1, Rcpt: []string{"<user1@example.org>"}})
 	if r.Rejected == 0 {
-		return fmt.Errorf("%s does not refuse %s: %s", s.hosts[i].name, listedAddr, r.Last)
+		return fmt.Errorf("%s did not reject %s: %s", s.hosts[i].name, listedAddr, r.Last)
 	}
 	return nil
 }
@@ -177,14 +178,14 @@ func (s *scenario) triggerDNSBLReject(ctx context.Context, i int) error {
 // showUnblock unblocks one attacker and checks that all hosts accept it again.
 func (s *scenario) showUnblock(ctx context.Context) error {
 	one := attackers[0]
-	fmt.Printf("Somebody behind %s calls, and you let him in.\n", one)
+	fmt.Printf("A user at %s reports a false positive, so you unblock that IP address on mx3.\n", one)
 	if err := s.hosts[2].runCtl(ctx, 1, "unblock", one.String()); err != nil {
 		return err
 	}
 	if err := errors.Join(s.waitForBlockState(ctx, false, one), s.waitForAnsweredConnects(ctx, len(s.hosts), one)); err != nil {
 		return err
 	}
-	printOK("None of the three hosts blocks him any more.")
+	printOK("The IP address is unblocked on all three nodes.")
 	return nil
 }
 
@@ -194,12 +195,12 @@ func (s *scenario) showAgentCrash(ctx context.Context) error {
 	if s.clientHost == nil {
 		return nil
 	}
-	fmt.Println("\nThe agent of mx1 is killed.")
+	fmt.Println("\nThe agent on mx1 is killed with SIGKILL to simulate a crash.")
 	stopAgents(syscall.SIGKILL, s.hosts[0])
 	if err := s.waitForAnsweredConnects(ctx, 0, attackers[1:]...); err != nil {
 		return err
 	}
-	printOK("The kernel still drops the packets of all other attackers.")
+	printOK("The eBPF filter keeps dropping packets from the remaining attackers.")
 	return nil
 }
 
@@ -223,7 +224,7 @@ func (s *scenario) waitForAnsweredConnects(ctx context.Context, want int, source
 	}
 	return waitUntil(ctx, func() error {
 		if n := countAnsweredConnects(ctx, s.clientHost, sources); n != want {
-			return fmt.Errorf("%d of %d connections are answered, and not %d", n, len(sources)*len(s.hosts), want)
+			return fmt.Errorf("%d of %d connection attempts got a response, want %d", n, len(sources)*len(s.hosts), want)
 		}
 		return nil
 	})

@@ -14,6 +14,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 const qemu = "qemu-system-x86_64"
@@ -75,7 +77,7 @@ poweroff -f
 func (m *virtualMachine) buildInitramfs(root string) (version string, err error) {
 	dirs, err := filepath.Glob(filepath.Join(root, "usr/lib/modules/*"))
 	if err != nil || len(dirs) != 1 {
-		return "", fmt.Errorf("there should be one kernel in %s: %v", root, dirs)
+		return "", fmt.Errorf("found %d kernels in %s, want 1", len(dirs), root)
 	}
 	version = filepath.Base(dirs[0])
 	m.kernelPath = filepath.Join(dirs[0], "vmlinuz")
@@ -176,7 +178,7 @@ func readModule(path string) ([]byte, error) {
 	}
 	out, err := exec.Command("xz", "-dc", path).Output()
 	if err != nil {
-		return nil, fmt.Errorf("unpack %s: %w\nhint: apt-get install xz-utils", filepath.Base(path), err)
+		return nil, fmt.Errorf("decompress %s: %w\nhint: run apt-get install xz-utils", filepath.Base(path), err)
 	}
 	return out, nil
 }
@@ -236,12 +238,12 @@ func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, sta
 	results, started, done := parseTestOutput(io.TeeReader(testOutput, output))
 	err = cmd.Wait()
 	if console, rerr := os.ReadFile(m.logPath + ".console"); rerr == nil {
-		fmt.Fprintf(log, "\nWhat the kernel said:\n%s", console)
+		fmt.Fprintf(log, "\nKernel console:\n%s", console)
 		os.Remove(m.logPath + ".console")
 	}
 	switch {
 	case ctx.Err() != nil:
-		return results, started, fmt.Errorf("ended after %s: %w", m.timeout, ctx.Err())
+		return results, started, fmt.Errorf("aborted (time limit %s): %w", hint.Duration(m.timeout), ctx.Err())
 	case err != nil:
 		return results, started, fmt.Errorf("%s: %w", qemu, err)
 	case !done:

@@ -4,7 +4,7 @@
 // the newest, into private root file systems (see scripts/lab; nothing is installed), boots each in QEMU, and prints
 // how many tests passed, failed and were skipped.
 //
-//	go run ./scripts/kernels [-kernels 5.10,6.1] [-run REGEXP] [-keep DIR]
+//	go run ./scripts/kernels [-kernels 5.10,6.1] [-run REGEXP] [-log-dir DIR]
 //
 // It needs qemu-system-x86_64, and root privileges to build the root file systems. The machines are fully emulated, so
 // /dev/kvm is not needed, and each kernel keeps one CPU busy for several minutes. DIR/KERNEL.log contains all test and
@@ -58,11 +58,13 @@ func run(ctx context.Context) error {
 	var only, match, logDir string
 	var limit time.Duration
 	var verbose bool
-	flag.StringVar(&only, "kernels", "", "comma-separated; all if empty")
-	flag.StringVar(&match, "run", "", "only the tests that match, as in go test")
-	flag.StringVar(&logDir, "keep", "bin/kernels", "folder of the logs")
-	flag.DurationVar(&limit, "limit", 20*time.Minute, "for each kernel")
-	flag.BoolVar(&verbose, "v", false, "show what the machines say")
+	flag.StringVar(&only, "kernels", "", "comma-separated kernel versions to test (default: all)")
+	flag.StringVar(&match, "run", "", "run only the tests that match this regular expression, as in go test")
+	flag.StringVar(&logDir, "log-dir", "bin/kernels", "directory for the logs")
+	flag.DurationVar(&limit, "timeout", 20*time.Minute, "time limit for each kernel")
+	flag.BoolVar(&verbose, "v", false, "show the output of the virtual machines")
+	flag.StringVar(&logDir, "keep", logDir, "alias for -log-dir")
+	flag.DurationVar(&limit, "limit", limit, "alias for -timeout")
 	flag.Parse()
 
 	wanted := kernels
@@ -75,11 +77,11 @@ func run(ctx context.Context) error {
 			}
 		}
 		if len(names) > 0 {
-			return fmt.Errorf("no kernel is called %q; there are 5.10, 6.1, 6.12 and 7", names[0])
+			return fmt.Errorf("unknown kernel %q; use 5.10, 6.1, 6.12 or 7", names[0])
 		}
 	}
 	if _, err := exec.LookPath(qemu); err != nil {
-		return fmt.Errorf("%s is not here\nhint: apt-get install --no-install-recommends qemu-system-x86", qemu)
+		return fmt.Errorf("%s is not installed\nhint: run apt-get install --no-install-recommends qemu-system-x86", qemu)
 	}
 	tmp, err := os.MkdirTemp("", "mxshield-kernels-")
 	if err != nil {
@@ -96,7 +98,7 @@ func run(ctx context.Context) error {
 
 	var rows []kernelReport
 	for _, k := range wanted {
-		logProgress("%s: making the machine", k.name)
+		logProgress("%s: building the virtual machine", k.name)
 		m := virtualMachine{testBinaries: tests, runPattern: match, timeout: limit, logPath: filepath.Join(logDir, k.name+".log"), verbose: verbose}
 		r := kernelReport{kernel: k.name}
 		root, err := lab.Root(ctx, lab.CacheDir(), k.kind, func(s string) { logProgress("%s: %s", k.name, s) })
@@ -125,7 +127,7 @@ func run(ctx context.Context) error {
 	fmt.Print(formatSummary(rows))
 	for _, r := range rows {
 		if r.err != nil || len(r.failedTests()) > 0 {
-			return fmt.Errorf("not all is well; the logs are in %s", logDir)
+			return fmt.Errorf("some tests failed or did not finish; see the logs in %s", logDir)
 		}
 	}
 	return ctx.Err()
@@ -182,7 +184,7 @@ func formatSummary(rows []kernelReport) string {
 	for _, r := range rows {
 		fmt.Fprintf(&b, "| %s | %d | %d | %d | %.1f |", r.kernel, r.count(passed), r.count(failed), r.count(skipped), r.duration.Minutes())
 		if r.err != nil {
-			fmt.Fprintf(&b, " did not come to the end: %s |", strings.ReplaceAll(firstLine(r.err), "|", "/"))
+			fmt.Fprintf(&b, " incomplete: %s |", strings.ReplaceAll(firstLine(r.err), "|", "/"))
 		}
 		b.WriteString("\n")
 	}
@@ -194,4 +196,4 @@ func firstLine(err error) string {
 	return line
 }
 
-var errIncompleteRun = errors.New("the machine stopped before the tests were through")
+var errIncompleteRun = errors.New("the virtual machine stopped before the tests finished")

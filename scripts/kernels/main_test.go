@@ -54,7 +54,7 @@ func TestSummaryShowsCountsAndErrors(t *testing.T) {
 		{kernel: "5.10.0", results: []testResult{{"A", passed}, {"B", passed}, {"C", failed}, {"D", skipped}}},
 		{kernel: "6.1.0", err: errors.New("boom\nand more")},
 	})
-	for _, line := range []string{"| 5.10.0 | 2 | 1 | 1 |", "| 6.1.0 | 0 | 0 | 0 | 0.0 | did not come to the end: boom |"} {
+	for _, line := range []string{"| 5.10.0 | 2 | 1 | 1 |", "| 6.1.0 | 0 | 0 | 0 | 0.0 | incomplete: boom |"} {
 		if !strings.Contains(got, line) {
 			t.Errorf("table does not contain %q:\n%s", line, got)
 		}

@@ -103,7 +103,7 @@ func (s *session) readMailboxGreeting(port uint16) (line string, err error) {
 			return line, err
 		}
 	}
-	return "", errors.New("endless greeting")
+	return "", errors.New("greeting has too many lines")
 }
 
 // mailboxCommand sends a command and returns the reply, skipping untagged IMAP responses.
@@ -117,7 +117,7 @@ func (s *session) mailboxCommand(port uint16, cmd string) (string, error) {
 			return line, err
 		}
 	}
-	return "", fmt.Errorf("endless reply to %q", cmd)
+	return "", fmt.Errorf("reply to %q has too many lines", cmd)
 }
 
 func (s *session) mailboxLogin(port uint16, mechanism, user, password string) (bool, error) {

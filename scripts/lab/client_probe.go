@@ -128,7 +128,7 @@ func startProbe(from netip.Addr, to netip.AddrPort) (fd int, err error) {
 	}
 	if err != nil && !errors.Is(err, unix.EINPROGRESS) && !errors.Is(err, unix.ECONNREFUSED) {
 		unix.Close(fd)
-		return -1, fmt.Errorf("knock at %s from %s: %w", to, from, err)
+		return -1, fmt.Errorf("connect to %s from %s: %w", to, from, err)
 	}
 	return fd, nil
 }

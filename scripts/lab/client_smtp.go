@@ -135,7 +135,7 @@ func (s *session) readReply() (code int, text string, err error) {
 			return code, strings.TrimSpace(l[3:]), nil
 		}
 	}
-	return 0, "", errors.New("endless reply")
+	return 0, "", errors.New("reply has too many lines")
 }
 
 // contextEnded reports whether ctx is canceled or past its deadline. ctx.Err alone is not enough, because an operation

@@ -29,7 +29,7 @@ const maxSpoofedSYNRate = 20_000
 // handshake is completed.
 func (h *Host) SendSpoofedSYNs(ctx context.Context, from netip.Prefix, to netip.AddrPort, rate int) (sent int, err error) {
 	if from.Addr().Is4() != to.Addr().Is4() || rate < 1 || rate > maxSpoofedSYNRate {
-		return 0, fmt.Errorf("forged SYNs are of one family, and 1 to %d a second", maxSpoofedSYNRate)
+		return 0, fmt.Errorf("spoofed SYNs require a single address family and a rate of 1 to %d per second", maxSpoofedSYNRate)
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()

@@ -34,7 +34,7 @@ func (f *Spoofer) Close() error { return unix.Close(f.fd) }
 // Send sends an IPv4 UDP datagram of at most 1400 bytes. The source address need not belong to the host.
 func (f *Spoofer) Send(from, to netip.AddrPort, payload []byte) error {
 	if !from.Addr().Is4() || !to.Addr().Is4() || len(payload) > 1400 {
-		return errors.New("a forged datagram is of IPv4, and has at most 1400 bytes")
+		return errors.New("a spoofed datagram must be IPv4 and at most 1400 bytes")
 	}
 	const head = 20 + 8
 	b := make([]byte, head, head+len(payload))

@@ -126,9 +126,9 @@ func (f *Fail2ban) startAndWait(ctx context.Context, rootDir string, o Options) 
 		}
 		select {
 		case <-f.done:
-			return errors.Join(fmt.Errorf("fail2ban ended: %s", f.logTails()), f.Stop())
+			return errors.Join(fmt.Errorf("fail2ban exited: %s", f.logTails()), f.Stop())
 		case <-ctx.Done():
-			return errors.Join(fmt.Errorf("fail2ban does not start: %w: %s", ctx.Err(), f.logTails()), f.Stop())
+			return errors.Join(fmt.Errorf("fail2ban did not start: %w: %s", ctx.Err(), f.logTails()), f.Stop())
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
@@ -182,7 +182,7 @@ func ProcessCPU(pid int) (time.Duration, error) {
 	// Parse only the fields after the command name, which may contain spaces and parentheses.
 	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 	if len(fields) < 15 {
-		return 0, fmt.Errorf("short /proc/%d/stat", pid)
+		return 0, fmt.Errorf("/proc/%d/stat has too few fields", pid)
 	}
 	var sum time.Duration
 	for _, s := range fields[11:15] { // user and system time of the process and of its children

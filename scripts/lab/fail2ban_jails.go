@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 )
 
 // StartJails starts a fail2ban-server with a custom configuration. The jails argument is the content of jail.local, and
@@ -36,7 +37,7 @@ func (f *Fail2ban) RunClient(ctx context.Context, args ...string) (string, error
 	in := []string{fmt.Sprintf("--target=%d", f.cmd.Process.Pid), "--mount", "--pid", "--net", "--uts", "--ipc", "--", "fail2ban-client"}
 	out, err := exec.CommandContext(ctx, "nsenter", slices.Concat(in, args)...).CombinedOutput()
 	if err != nil {
-		err = fmt.Errorf("fail2ban-client %v: %w: %s", args, err, lastBytes(out, 300))
+		err = fmt.Errorf("fail2ban-client %s: %w: %s", strings.Join(args, " "), err, lastBytes(out, 300))
 	}
 	return string(out), err
 }

@@ -38,7 +38,7 @@ import (
 
 var (
 	// ErrNotRoot is returned if the process lacks the root privileges that namespaces and mounts require.
-	ErrNotRoot = errors.New("the lab needs root (network namespaces and mounts)")
+	ErrNotRoot = errors.New("the lab requires root (for network namespaces and mounts)")
 	// ErrClosed is returned when a resource is added to a lab that has been closed, for example by a signal handler.
 	ErrClosed = errors.New("the lab is closed")
 )
@@ -70,12 +70,12 @@ func New() (*Lab, error) {
 		return nil, ErrNotRoot
 	}
 	if err := RemoveOrphanedLabs(); err != nil {
-		fmt.Fprintf(os.Stderr, "note: something of a dead lab is left: %v\n", err)
+		fmt.Fprintf(os.Stderr, "note: cannot clean up after an earlier lab: %v\n", err)
 	}
 	id := fmt.Sprintf("%s%d-%d", namePrefix, os.Getpid(), labCounter.Add(1))
 	dir, err := os.MkdirTemp("", id+"-")
 	if err != nil {
-		return nil, fmt.Errorf("make the lab's folder: %w", err)
+		return nil, fmt.Errorf("create lab directory: %w", err)
 	}
 	// Postfix and Dovecot switch to unprivileged users, which must be able to reach their files in this directory.
 	if err := os.Chmod(dir, 0o755); err != nil {
@@ -226,7 +226,7 @@ func terminateProcesses(namespaces []string) error {
 			return nil
 		}
 		if time.Now().After(last) {
-			return fmt.Errorf("%d processes in the lab's namespaces do not end", left)
+			return fmt.Errorf("processes in the lab's namespaces did not exit (%d left)", left)
 		}
 	}
 }

@@ -65,7 +65,7 @@ var daemonRecipes = map[Kind]daemonRecipe{
 			cp /etc/lab/local-host-names /etc/lab/submit.cf /etc/mail/
 			m4 -D_CF_DIR_=/usr/share/sendmail/cf/ /usr/share/sendmail/cf/m4/cf.m4 /etc/lab/sendmail.mc >/etc/mail/sendmail.cf
 			cat /etc/lab/hosts >>/etc/hosts
-			# Without a name server every relay test would be a temporary error. A DNS list needs one.
+			# Without a name server, DNS lookups would fail each relay test temporarily. Only a DNSBL needs DNS.
 			hosts=files
 			! grep -q dnsbl /etc/lab/sendmail.mc || hosts='files dns'
 			printf '%s\n' 'passwd: files' 'group: files' "hosts: $hosts" >/etc/nsswitch.conf
@@ -107,7 +107,7 @@ var courierRecipe = daemonRecipe{
 		for s in esmtpd esmtpd-msa imapd pop3d; do
 			$s start
 		done
-		# They are daemons all of them, and their orphans must be buried.
+		# All of these daemonize, so this shell stays as PID 1 to reap them.
 		trap "exit 0" TERM
 		while :; do
 			sleep 3600 &
@@ -147,7 +147,7 @@ var opensmtpdRecipe = daemonRecipe{
 func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir string, o Options) (*Daemon, error) {
 	r, ok := daemonRecipes[kind]
 	if !ok {
-		return nil, fmt.Errorf("%s is no mail server that StartDaemon knows", kind)
+		return nil, fmt.Errorf("StartDaemon does not support mail server %s", kind)
 	}
 	o = o.withDefaults()
 	if r.syslogOnly && o.Syslog == "" {
@@ -161,7 +161,7 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 		return nil, err
 	}
 	if strings.ContainsAny(workDir+rootDir, ":,") {
-		return nil, fmt.Errorf("overlay mounts do not take a colon or comma in %s or %s", workDir, rootDir)
+		return nil, fmt.Errorf("overlay mount paths must not contain a colon or comma: %s, %s", workDir, rootDir)
 	}
 	d := &Daemon{kind: kind, version: info.version(r.packageName), usesSyslog: o.Syslog != "", logFile: "log/mail.log"}
 	if !d.usesSyslog {

@@ -113,7 +113,7 @@ func StartPostfix(ctx context.Context, host *Host, rootDir, workDir string, o Op
 		return nil, err
 	}
 	if strings.ContainsAny(workDir+rootDir, ":,") {
-		return nil, fmt.Errorf("overlay mounts do not take a colon or comma in %s or %s", workDir, rootDir)
+		return nil, fmt.Errorf("overlay mount paths must not contain a colon or comma: %s, %s", workDir, rootDir)
 	}
 	if workDir, err = filepath.Abs(workDir); err != nil {
 		return nil, err
@@ -484,5 +484,5 @@ func (p *Postfix) Rotate() error {
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	return fmt.Errorf("no new %s five seconds after the rotation", p.LogPath())
+	return fmt.Errorf("%s was not recreated within five seconds of the rotation", p.LogPath())
 }

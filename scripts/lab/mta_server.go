@@ -160,11 +160,11 @@ func (s *server) awaitGreeting(ctx context.Context, port uint16) error {
 				return nil
 			}
 			sess.close()
-			err = errors.Join(fmt.Errorf("greeted with %q", line), err)
+			err = errors.Join(fmt.Errorf("unexpected greeting %q", line), err)
 		}
 		select {
 		case <-s.done:
-			return fmt.Errorf("it ended: %s", s.logTails())
+			return fmt.Errorf("server exited: %s", s.logTails())
 		case <-ctx.Done():
 			return fmt.Errorf("no greeting on port %d: %w: %s", port, err, s.logTails())
 		case <-time.After(10 * time.Millisecond):
@@ -221,7 +221,7 @@ func (s *server) rotateSyslog(path string) error {
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
-	return fmt.Errorf("no new %s five seconds after the rotation", path)
+	return fmt.Errorf("%s was not recreated within five seconds of the rotation", path)
 }
 
 // Stop terminates the server and all its children. It is safe to call more than once.

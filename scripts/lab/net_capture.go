@@ -112,7 +112,7 @@ func (c *Capture) readPackets() {
 		if c.capturedBytes += len(s.Payload) + 100; c.capturedBytes <= maxCaptureBytes {
 			c.segments = append(c.segments, s)
 		} else if c.err == nil {
-			c.err = fmt.Errorf("more than %d MB: the rest was not kept", maxCaptureBytes>>20)
+			c.err = fmt.Errorf("capture exceeds %d MB and was truncated", maxCaptureBytes>>20)
 		}
 		c.mu.Unlock()
 	}

@@ -34,7 +34,7 @@ type DNSServer struct {
 func commandFromRoot(host *Host, root, program string, args ...string) (*exec.Cmd, error) {
 	loaders, _ := filepath.Glob(filepath.Join(root, "usr/lib/*/ld-linux-*.so.*"))
 	if len(loaders) == 0 {
-		return nil, fmt.Errorf("%s has no loader", root)
+		return nil, fmt.Errorf("no dynamic loader in %s", root)
 	}
 	return host.Command(loaders[0], append([]string{"--library-path", filepath.Dir(loaders[0]), filepath.Join(root, program)}, args...)...), nil
 }
@@ -77,10 +77,10 @@ func (s *DNSServer) waitReady(ctx context.Context, ready func() bool) error {
 		select {
 		case <-s.done:
 			b, _ := os.ReadFile(s.logPath)
-			return fmt.Errorf("%s ended: %s", s.cmd.Path, lastBytes(b, 500))
+			return fmt.Errorf("%s exited: %s", s.cmd.Path, lastBytes(b, 500))
 		case <-ctx.Done():
 			b, _ := os.ReadFile(s.logPath)
-			return fmt.Errorf("%s does not answer: %s", s.cmd.Path, lastBytes(b, 500))
+			return fmt.Errorf("%s is not responding: %s", s.cmd.Path, lastBytes(b, 500))
 		case <-time.After(20 * time.Millisecond):
 		}
 	}

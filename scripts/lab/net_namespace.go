@@ -64,7 +64,7 @@ func (l *Lab) NewHost(name string) (*Host, error) {
 	full := l.id + "-" + name
 	h := &Host{lab: l, name: name, path: filepath.Join(netnsDir, full)}
 	if err := h.create(full); err != nil {
-		return nil, errors.Join(fmt.Errorf("make namespace %s: %w", full, err), h.close())
+		return nil, errors.Join(fmt.Errorf("create namespace %s: %w", full, err), h.close())
 	}
 	l.hosts = append(l.hosts, h)
 	return h, nil
@@ -72,7 +72,7 @@ func (l *Lab) NewHost(name string) (*Host, error) {
 
 func (h *Host) create(full string) error {
 	if _, err := os.Lstat(h.path); err == nil {
-		return errors.New("it exists")
+		return errors.New("already exists")
 	}
 	err := withLockedThread(func() error {
 		ns, err := netns.NewNamed(full)
@@ -155,7 +155,7 @@ func removeShadowedNetns(path string) error {
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the thread and its mount namespace end with the goroutine
 		if err := errors.Join(unix.Unshare(unix.CLONE_NEWNS), unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")); err != nil {
-			done <- fmt.Errorf("make a mount namespace: %w", err)
+			done <- fmt.Errorf("create mount namespace: %w", err)
 			return
 		}
 		for {
@@ -272,7 +272,7 @@ func (l *Lab) Link(a *Host, aIf string, b *Host, bIf string) error {
 		return nl.LinkAdd(veth)
 	})
 	if err != nil {
-		return fmt.Errorf("join %s %s with %s %s: %w", a.name, aIf, b.name, bIf, err)
+		return fmt.Errorf("connect %s %s to %s %s: %w", a.name, aIf, b.name, bIf, err)
 	}
 	return errors.Join(a.setLinkUp(aIf), b.setLinkUp(bIf))
 }
@@ -352,7 +352,7 @@ func (l *Lab) StandardTopology() (*Topology, error) { return l.Cluster(1) }
 // the router by a veth pair, and several share a bridge there.
 func (l *Lab) Cluster(n int) (*Topology, error) {
 	if n < 1 || n > 100 {
-		return nil, fmt.Errorf("a cluster of %d hosts: want 1 to 100", n)
+		return nil, fmt.Errorf("invalid cluster size %d: must be 1 to 100", n)
 	}
 	netHost, err := l.NewHost("net")
 	if err != nil {
@@ -386,7 +386,7 @@ func (l *Lab) Cluster(n int) (*Topology, error) {
 			return nl.LinkAdd(&netlink.Bridge{LinkAttrs: attrs})
 		})
 		if err != nil {
-			return nil, fmt.Errorf("make the bridge: %w", err)
+			return nil, fmt.Errorf("create bridge: %w", err)
 		}
 		if err := netHost.setLinkUp(segment); err != nil {
 			return nil, err
@@ -424,7 +424,7 @@ func (l *Lab) addMX(t *Topology, i, n int) error {
 			return nl.LinkSetMaster(link, bridge)
 		})
 		if err != nil {
-			return fmt.Errorf("put it on the bridge: %w", err)
+			return fmt.Errorf("add interface to bridge: %w", err)
 		}
 	}
 	if err := errors.Join(

@@ -43,7 +43,7 @@ func (t *Topology) forEachNeighbor(one, other []int, do func(*netlink.Handle, *n
 				for _, j := range to {
 					for family, ip := range map[int]net.IP{unix.AF_INET: MXAddr4(j).AsSlice(), unix.AF_INET6: MXAddr6(j).AsSlice()} {
 						if err := do(nl, &netlink.Neigh{LinkIndex: link.Attrs().Index, Family: family, IP: ip}); err != nil {
-							return fmt.Errorf("neighbour %s: %w", ip, err)
+							return fmt.Errorf("add neighbor %s: %w", ip, err)
 						}
 					}
 				}

@@ -53,7 +53,7 @@ func PostfixRoot(ctx context.Context, cacheDir string, log func(string)) (string
 // describes. Except for KindPostfix, the directory name begins with the kind.
 func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (string, error) {
 	if rootPackages[kind] == nil {
-		return "", fmt.Errorf("no kind of root is called %q", kind)
+		return "", fmt.Errorf("unknown root file system kind %q", kind)
 	}
 	if log == nil {
 		log = func(string) {}
@@ -94,7 +94,7 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 	defer os.RemoveAll(tmp)
 	suite := suiteByKind[kind]
 	if suite != "" && rel.id != "debian" {
-		return "", fmt.Errorf("the root for %s is made from Debian %s, and this is %s", kind, suite, rel.id)
+		return "", fmt.Errorf("the root file system for %s requires Debian %s, but this host runs %s", kind, suite, rel.id)
 	}
 	b := rootBuilder{
 		kind: kind, suite: suite, tempDir: tmp, rootDir: filepath.Join(tmp, "root"), release: rel, log: log,
@@ -102,7 +102,7 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 	}
 	name, err := b.build(ctx)
 	if err != nil {
-		return "", fmt.Errorf("make a private root for %s: %w", kind, err)
+		return "", fmt.Errorf("build root file system for %s: %w", kind, err)
 	}
 	dir := filepath.Join(cacheDir, name)
 	if err := os.Rename(b.rootDir, dir); err != nil {
@@ -143,7 +143,7 @@ func lockFile(ctx context.Context, path string, log func(string)) (unlock func()
 			return nil, fmt.Errorf("lock %s: %w", path, err)
 		}
 		if !logged {
-			log("another process is making the root; waiting for it")
+			log("waiting for another process to finish building the root file system")
 		}
 		select {
 		case <-ctx.Done():
@@ -173,7 +173,7 @@ func hostRelease() (osRelease, error) {
 	}
 	for _, tool := range []string{"apt-get", "apt-config", "dpkg", "dpkg-deb", "tar"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			return osRelease{}, fmt.Errorf("no %s here: private roots are made from Debian or Ubuntu packages", tool)
+			return osRelease{}, fmt.Errorf("%s not found: root file systems are built from Debian or Ubuntu packages", tool)
 		}
 	}
 	arch, err := exec.Command("dpkg", "--print-architecture").Output()
@@ -220,7 +220,7 @@ func readRootInfo(root string) (rootInfo, error) {
 		err = json.Unmarshal(text, &info)
 	}
 	if err != nil {
-		return info, fmt.Errorf("%s is not a root made by the lab: %w", root, err)
+		return info, fmt.Errorf("%s is not a root file system built by the lab: %w", root, err)
 	}
 	return info, nil
 }

@@ -40,7 +40,7 @@ func (b *rootBuilder) download(ctx context.Context) error {
 	var err error
 	for try := range 3 {
 		if try > 0 {
-			b.log(fmt.Sprintf("that failed, trying again: %.200s", err))
+			b.log(fmt.Sprintf("retrying after error: %.200s", err))
 			select {
 			case <-ctx.Done():
 				return errors.Join(err, ctx.Err())
@@ -48,7 +48,7 @@ func (b *rootBuilder) download(ctx context.Context) error {
 			}
 		}
 		if st, serr := os.Stat(updatedFile); try > 0 || serr != nil || time.Since(st.ModTime()) > packageListTTL {
-			b.log("reading the package lists of this distribution")
+			b.log("updating package lists")
 			if err = b.run(ctx, "apt-get", "-q", "-o", "APT::Update::Error-Mode=any", "update"); err != nil {
 				continue
 			}
@@ -63,12 +63,12 @@ func (b *rootBuilder) download(ctx context.Context) error {
 				return err
 			}
 		}
-		b.log(fmt.Sprintf("downloading %s (once)", b.kind))
+		b.log(fmt.Sprintf("downloading %s (first run only)", b.kind))
 		if err = b.run(ctx, "apt-get", append([]string{"-q", "-y", "--download-only", "install"}, want...)...); err == nil {
 			return nil
 		}
 	}
-	return fmt.Errorf("%w\nhint: apt must reach the mirrors in /etc/apt (apt-config dump Acquire shows its proxies); packages are kept in %s once they are there", err, filepath.Dir(b.listsDir))
+	return fmt.Errorf("%w\nhint: check that apt can reach the mirrors in /etc/apt (`apt-config dump Acquire` shows its proxies); downloaded packages are cached in %s", err, filepath.Dir(b.listsDir))
 }
 
 // newestKernelPackage returns the name of the newest kernel package.
@@ -81,7 +81,7 @@ func (b *rootBuilder) newestKernelPackage(ctx context.Context) (string, error) {
 	}
 	m := regexp.MustCompile(`Depends: (linux-image-[0-9]\S+)`).FindSubmatch(out)
 	if m == nil {
-		return "", fmt.Errorf("%s depends on no kernel: %.200q", linuxMetapackage, out)
+		return "", fmt.Errorf("%s does not depend on a kernel package: %.200q", linuxMetapackage, out)
 	}
 	return string(m[1]), nil
 }
@@ -96,7 +96,7 @@ func (b *rootBuilder) build(ctx context.Context) (string, error) {
 	}
 	debs, err := filepath.Glob(filepath.Join(b.tempDir, "cache/archives/*.deb"))
 	if err != nil || len(debs) == 0 {
-		return "", errors.Join(errors.New("apt-get downloaded nothing"), err)
+		return "", errors.Join(errors.New("apt-get downloaded no packages"), err)
 	}
 	b.log(fmt.Sprintf("unpacking %d packages", len(debs)))
 	if err := b.extractPackages(ctx, debs); err != nil {
@@ -201,7 +201,7 @@ func (b *rootBuilder) copySources() error {
 		matches = matches || b.release.codename != "" && suite.Match(text)
 	}
 	if len(texts) == 0 {
-		return errors.New("this machine has no apt sources")
+		return errors.New("no apt sources are configured on this host")
 	}
 	for path, text := range texts {
 		if (matches || b.suite != "") && !suite.Match(text) {

@@ -68,7 +68,7 @@ var postInstallSteps = map[Kind][]func(root string) error{
 func indexModules(root string) error {
 	versions, err := filepath.Glob(filepath.Join(root, "usr/lib/modules/*"))
 	if err != nil || len(versions) != 1 {
-		return errors.Join(fmt.Errorf("there should be the modules of one kernel: %v", versions), err)
+		return errors.Join(fmt.Errorf("found modules for %d kernels, want 1", len(versions)), err)
 	}
 	out, err := exec.Command("chroot", root, "/sbin/depmod", filepath.Base(versions[0])).CombinedOutput()
 	if err != nil {

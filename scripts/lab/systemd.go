@@ -68,7 +68,7 @@ func StartSystemd(ctx context.Context, host *Host, workDir string, o SystemdOpti
 		root, fresh = o.Root, "run tmp"
 	}
 	if _, err := os.Stat(filepath.Join(root, systemdPath)); err != nil {
-		return nil, fmt.Errorf("no systemd here: %w", err)
+		return nil, fmt.Errorf("systemd not found: %w", err)
 	}
 	workDir, err := filepath.Abs(workDir)
 	if err != nil {
@@ -86,7 +86,7 @@ func StartSystemd(ctx context.Context, host *Host, workDir string, o SystemdOpti
 		return nil, errors.Join(err, unix.Unmount(workDir, unix.MNT_DETACH))
 	}
 	if err := s.writeUpperLayer(o); err != nil {
-		return nil, fmt.Errorf("fill the root of systemd: %w", err)
+		return nil, fmt.Errorf("populate root file system for systemd: %w", err)
 	}
 	if err := s.start(root, "GROUP="+s.cgroup+"\nFRESH='"+fresh+"'\n"+bootScript, Options{Hostname: "mx1.example.org"}); err != nil {
 		return nil, fmt.Errorf("start systemd: %w", err)
@@ -101,9 +101,9 @@ func StartSystemd(ctx context.Context, host *Host, workDir string, o SystemdOpti
 		}
 		select {
 		case <-s.done:
-			return nil, fmt.Errorf("systemd ended: %s", s.logTails())
+			return nil, fmt.Errorf("systemd exited: %s", s.logTails())
 		case <-ctx.Done():
-			return nil, fmt.Errorf("systemd does not come up: %s, %w: %s", out, err, s.logTails())
+			return nil, fmt.Errorf("systemd did not start: %s, %w: %s", out, err, s.logTails())
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
@@ -203,7 +203,7 @@ func (s *Systemd) removeCgroups() error {
 	var first error
 	for _, d := range slices.Backward(dirs) {
 		if first = errors.Join(first, os.Remove(d)); first != nil {
-			return fmt.Errorf("remove a control group: %w", first)
+			return fmt.Errorf("remove cgroup: %w", first)
 		}
 	}
 	return nil

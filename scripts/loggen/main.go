@@ -2,8 +2,8 @@
 // are attackers. By default, the log covers one day:
 //
 //	go run ./scripts/loggen -seed 1 -lines 100000 -o mail.log -truth truth.json
-//	go run ./scripts/loggen -seed 1 -habits 7 -o mail.log -truth truth.json  # a week of randomized hosts
-//	go run ./scripts/loggen -seed 1 -month -o mail.log -truth truth.json     # a month of 200 users, 3 compromised
+//	go run ./scripts/loggen -seed 1 -random-days 7 -o mail.log -truth truth.json  # a week of randomized hosts
+//	go run ./scripts/loggen -seed 1 -month -o mail.log -truth truth.json          # a month of 200 users, 3 compromised
 //
 // The packages traffic and month describe the contents of the logs.
 package main
@@ -28,13 +28,14 @@ func main() {
 
 func run() error {
 	var o traffic.Options
-	flag.Uint64Var(&o.Seed, "seed", 1, "the same seed and number of lines give the same log")
-	flag.IntVar(&o.Lines, "lines", 100_000, "about how many lines, at least 20000")
-	flag.BoolVar(&o.Balancer, "balancer", false, "everything comes through one load balancer")
-	randomizedDays := flag.Int("habits", 0, "so many days of hosts with random habits, in place of the day that -lines and -balancer choose")
-	users := flag.Bool("month", false, "a month of 200 users who send, in place of the day")
-	out := flag.String("o", "", "where the log goes (default: standard output)")
-	truth := flag.String("truth", "", "where the truth goes, as JSON")
+	flag.Uint64Var(&o.Seed, "seed", 1, "random seed; the same seed and options produce the same log")
+	flag.IntVar(&o.Lines, "lines", 100_000, "approximate number of lines, at least 20000")
+	flag.BoolVar(&o.Balancer, "balancer", false, "route all connections through one load balancer")
+	randomizedDays := flag.Int("random-days", 0, "generate this many days of randomized hosts instead of the scripted day; ignores -lines and -balancer")
+	flag.IntVar(randomizedDays, "habits", 0, "alias for -random-days")
+	users := flag.Bool("month", false, "generate a month of outgoing mail from 200 users instead of the scripted day")
+	out := flag.String("o", "", "write the log to this file (default: standard output)")
+	truth := flag.String("truth", "", "write the ground truth to this file, as JSON")
 	flag.Parse()
 	if flag.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q", flag.Arg(0))

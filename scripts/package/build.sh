@@ -7,8 +7,8 @@ mkdir -p "$1"
 out=$(cd "$1" && pwd)
 work=$out/work
 if [ -z "$VERSION" ]; then
-	echo 'error: without git the version is not known' >&2
-	echo 'hint: make packages VERSION=0.4.0' >&2
+	echo 'error: cannot determine the version without git' >&2
+	echo 'hint: run make packages VERSION=0.4.0' >&2
 	exit 1
 fi
 export SOURCE_DATE_EPOCH="${SOURCE_DATE_EPOCH:-0}"
@@ -51,7 +51,7 @@ stage_debian() {
 	cp -al "$work/$1" "$root"
 	mv "$root/usr/share/zsh/site-functions" "$root/usr/share/zsh/vendor-completions"
 	{
-		printf 'mxshield (%s-1) unstable; urgency=medium\n\n  * changelog.gz says what is new.\n\n' "$VERSION"
+		printf 'mxshield (%s-1) unstable; urgency=medium\n\n  * See changelog.gz for the changes in this release.\n\n' "$VERSION"
 		printf ' -- mxshield <mxshield@users.noreply.github.com>  %s\n' "$(LC_ALL=C date -u -R -d "@$SOURCE_DATE_EPOCH")"
 	} | gzip -9n >"$root/usr/share/doc/mxshield/changelog.Debian.gz"
 	install -D -m 0644 scripts/package/lintian-overrides "$root/usr/share/lintian/overrides/mxshield"
@@ -87,7 +87,7 @@ for arch in $2; do
 		rpm) pack "$arch" "$work/$arch" "mxshield-$VERSION-1.$(echo "$arch" | sed 's/amd64/x86_64/; s/arm64/aarch64/').rpm" ;;
 		tar) tarball "$arch" ;;
 		*)
-			echo "error: KINDS: $kind is none of deb, rpm, tar" >&2
+			echo "error: unknown package format $kind in KINDS; use deb, rpm or tar" >&2
 			exit 1
 			;;
 		esac

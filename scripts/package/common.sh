@@ -71,7 +71,7 @@ restrict_mode() {
 	[ -n "$(find "$1" -maxdepth 0 -perm "$2" -uid "$(id -u)" -gid "$(id -g)")" ] || return 0
 	chmod "$3" "$1"
 	set_group "$1"
-	echo "$1: from now on only for root and the group mxshield"
+	echo "mxshield: restricted access to $1 to root and group mxshield"
 }
 
 # install_action ROOT FILE installs the fail2ban action. It keeps an existing file that was edited or not installed by
@@ -79,7 +79,7 @@ restrict_mode() {
 install_action() {
 	action=$1/etc/fail2ban/action.d/mxshield.conf
 	if [ -e "$action" ] && ! is_unedited_action "$action"; then
-		cmp -s "$2" "$action" || echo "$action: stays as it is, since it is not as we made it; that of this release is in share/mxshield/fail2ban"
+		cmp -s "$2" "$action" || echo "mxshield: keeping the locally modified $action; the new version is in share/mxshield/fail2ban under the installation prefix"
 		return 0
 	fi
 	install -D -m 0644 "$2" "$action"
@@ -119,7 +119,7 @@ remove_files() {
 # ten seconds. On the first signal, replay stops waiting for DNS replies and prints its result. If it is still reading
 # logs, it exits without output.
 print_replay_summary() {
-	timeout -k 1 9 mxshield-agent replay </dev/null 2>/dev/null | sed -n 's/^It would have blocked/By your old logs, mxshield would have blocked/p' || true
+	timeout -k 1 9 mxshield-agent replay </dev/null 2>/dev/null | sed -n '/would have blocked/s/^/Replay of the existing mail logs: /p' || true
 }
 
 # stop_and_detach stops the agent and detaches the BPF program. It then removes the marker file of `off`, which would
@@ -134,7 +134,7 @@ stop_and_detach() {
 		rm -f /var/lib/mxshield/off /run/mxshield/watch.off
 		rmdir /run/mxshield 2>/dev/null || true
 	else
-		echo 'mxshield: the filter may still be in the kernel; a reboot ends it. After a new installation: mxshieldctl on' >&2
+		echo 'mxshield: cannot detach the eBPF filter; reboot to remove it. If you reinstall mxshield, run: mxshieldctl on' >&2
 	fi
 }
 
@@ -173,5 +173,5 @@ uninstall() {
 	remove_files "$1$2"
 	remove_action "$1"
 	[ -n "$1" ] || [ ! -d /run/systemd/system ] || systemctl daemon-reload
-	echo 'uninstalled; to delete config, blocks and group too: rm -r /etc/mxshield /var/lib/mxshield*; userdel mxshield-agent; userdel mxshield-web; userdel mxshield-sender; userdel mxshield-watch; groupdel mxshield; groupdel mxshield-desk; groupdel mxshield-complain'
+	echo 'mxshield is uninstalled. To also delete its config, state, users and groups, run: rm -r /etc/mxshield /var/lib/mxshield*; userdel mxshield-agent; userdel mxshield-web; userdel mxshield-sender; userdel mxshield-watch; groupdel mxshield; groupdel mxshield-desk; groupdel mxshield-complain'
 }

@@ -12,7 +12,7 @@ if [ -e "$old/sbin/mxshield-agent" ] || [ -e "$old/lib/systemd/system/$unit" ]; 
 		find /etc/systemd/system -name "$unit" -lname "$old/lib/systemd/system/*" -delete
 		find /etc/systemd/system -path "*/$unit*" -type f -exec sed -i "s|$old/sbin/mxshield-agent|/usr/sbin/mxshield-agent|g" {} +
 	fi
-	remove_files "$old" && echo "mxshield: removed the programs and the unit that \`make install\` had put below $old; config and blocks are taken over"
+	remove_files "$old" && echo "mxshield: removed the programs and units that \`make install\` installed in $old; the config and blocks are preserved"
 fi
 
 case $1 in
@@ -37,7 +37,7 @@ restart() {
 	esac
 }
 if ! restart "$1"; then
-	echo "mxshield: the agent does not start; \`mxshield-agent check\` says why" >&2
+	echo "mxshield: the agent failed to start; run \`mxshield-agent check\` to find the cause" >&2
 fi
 systemctl try-restart "$web" "$sender" "$watch" || true # only if they are running
 
@@ -45,6 +45,6 @@ systemctl try-restart "$web" "$sender" "$watch" || true # only if they are runni
 # needed because systemctl always succeeds in a chroot.
 if { [ "$1" = 1 ] || [ "$1$2" = configure ]; } && ! ischroot 2>/dev/null && systemctl --quiet is-active "$unit"; then
 	print_replay_summary
-	echo 'mxshield is running. To look on: mxshieldctl status, mxshieldctl list'
+	echo 'mxshield is running. Next: mxshieldctl status, mxshieldctl list'
 fi
 exit 0

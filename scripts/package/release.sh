@@ -10,6 +10,6 @@ sha256sum mxshield[-_]* >SHA256SUMS
 if [ -n "${SIGN_KEY:-}" ]; then
 	ssh-keygen -q -Y sign -n mxshield -f "$SIGN_KEY" SHA256SUMS
 else
-	echo 'note: SHA256SUMS is not signed; make release SIGN_KEY=~/.ssh/id_ed25519 signs it' >&2
+	echo 'note: SHA256SUMS is not signed; to sign it, run make release SIGN_KEY=~/.ssh/id_ed25519' >&2
 fi
 cat SHA256SUMS

@@ -57,22 +57,22 @@ type bench struct {
 
 func run() error {
 	b := bench{table: tabwriter.NewWriter(os.Stdout, 0, 0, 1, ' ', 0)}
-	flag.IntVar(&b.lines, "lines", 500_000, "lines of the log that both read from end to end")
-	flag.IntVar(&b.sources, "sources", 1000, "attackers of the live comparison, 12 lines each")
+	flag.IntVar(&b.lines, "lines", 500_000, "number of log lines in the replay comparison")
+	flag.IntVar(&b.sources, "sources", 1000, "number of attackers in the live comparison, with 12 log lines each")
 	flag.Parse()
 	if b.lines < 20000 || b.sources < 1 || b.sources > 60000 {
-		return errors.New("want at least 20000 lines and 1 to 60000 sources")
+		return errors.New("-lines must be at least 20000, and -sources must be between 1 and 60000")
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
 	if os.Getuid() != 0 {
-		fmt.Println("note: no comparison with fail2ban: it needs root (a namespace and a private root)")
+		fmt.Println("note: skipping the comparison with fail2ban, which requires root")
 		return nil
 	}
 	root, err := lab.Root(ctx, lab.CacheDir(), lab.KindFail2ban, func(s string) { fmt.Fprintln(os.Stderr, s) })
 	if err != nil {
-		fmt.Printf("note: no comparison with fail2ban: %v\n", err)
+		fmt.Printf("note: skipping the comparison with fail2ban: %v\n", err)
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, benchmarkTimeout)
@@ -95,7 +95,7 @@ func run() error {
 	if b.fail2ban, err = lab.StartFail2ban(ctx, b.host, root, filepath.Join(b.lab.Dir(), "fail2ban")); err != nil {
 		return err
 	}
-	fmt.Fprintf(b.table, "| what\t| mxshield\t| %s\t| ratio\t|\n|---\t|--:\t|--:\t|--:\t|\n", b.fail2ban.Name())
+	fmt.Fprintf(b.table, "| measurement\t| mxshield\t| %s\t| ratio\t|\n|---\t|--:\t|--:\t|--:\t|\n", b.fail2ban.Name())
 	if err := b.compareReplay(ctx); err != nil {
 		return fmt.Errorf("replay: %w", err)
 	}
@@ -131,8 +131,8 @@ func (b *bench) compareReplay(ctx context.Context) error {
 		what, file string
 		lines      int
 	}{
-		{"a day of a mail host", "day.log", len(l.Lines)},
-		{"an attack and nothing else", "storm.log", bytes.Count(attackLog.Bytes(), []byte("\n"))},
+		{"a typical day", "day.log", len(l.Lines)},
+		{"attack traffic only", "storm.log", bytes.Count(attackLog.Bytes(), []byte("\n"))},
 	} {
 		start := time.Now()
 		fail2banTime, out, err := b.fail2ban.RunRegex(ctx, c.file)
@@ -151,7 +151,7 @@ func (b *bench) compareReplay(ctx context.Context) error {
 		a, f := n/agentTime.Seconds(), n/fail2banTime.Seconds()
 		fmt.Fprintf(b.table, "| replay of %s, %d lines: lines per CPU second\t| %.0f\t| %.0f\t| %.0fx\t|\n", c.what, c.lines, a, f, a/f)
 		a, f = n/agentWall.Seconds(), n/fail2banWall.Seconds()
-		fmt.Fprintf(b.table, "| the same, lines per second\t| %.0f\t| %.0f\t| %.0fx\t|\n", a, f, a/f)
+		fmt.Fprintf(b.table, "| replay of %s, %d lines: lines per second\t| %.0f\t| %.0f\t| %.0fx\t|\n", c.what, c.lines, a, f, a/f)
 	}
 	return nil
 }
@@ -235,20 +235,20 @@ func (b *bench) compareLive(ctx context.Context) error {
 		time.Sleep(20 * time.Millisecond)
 	}
 	if agentTime == 0 {
-		return fmt.Errorf("the agent blocked %d of %d sources", blocked, b.sources)
+		return fmt.Errorf("the agent blocked only %d of %d attackers", blocked, b.sources)
 	}
 	suffix := ""
 	// fail2ban did not finish before the timeout, so the elapsed time is a lower bound.
 	if fail2banTime == 0 {
-		fail2banTime, suffix = time.Since(start), fmt.Sprintf(" and more (%d of %d banned)", banned, b.sources)
+		fail2banTime, suffix = time.Since(start), fmt.Sprintf(" or more (%d of %d banned)", banned, b.sources)
 		if fail2banCPU, err = b.fail2ban.CPUTime(); err != nil {
 			return err
 		}
 	}
 	agentCPU, fail2banCPU = max(agentCPU-agentBefore, 10*time.Millisecond), fail2banCPU-banBefore
-	fmt.Fprintf(b.table, "| %d sources, %d lines written in %.1f s: last block after\t| %.2f s\t| %.2f s%s\t| %.1fx\t|\n",
+	fmt.Fprintf(b.table, "| %d attackers, %d lines written in %.1f s: time until all are blocked\t| %.2f s\t| %.2f s%s\t| %.1fx\t|\n",
 		b.sources, 12*b.sources, writeTime.Seconds(), agentTime.Seconds(), fail2banTime.Seconds(), suffix, fail2banTime.Seconds()/agentTime.Seconds())
-	fmt.Fprintf(b.table, "| CPU seconds for it\t| %.2f\t| %.2f\t| %.1fx\t|\n", agentCPU.Seconds(), fail2banCPU.Seconds(), fail2banCPU.Seconds()/agentCPU.Seconds())
+	fmt.Fprintf(b.table, "| CPU seconds until all are blocked\t| %.2f\t| %.2f\t| %.1fx\t|\n", agentCPU.Seconds(), fail2banCPU.Seconds(), fail2banCPU.Seconds()/agentCPU.Seconds())
 	return nil
 }
 
@@ -319,7 +319,7 @@ func (b *bench) startAgent(ctx context.Context, log string) (pid int, client *co
 		if time.Now().After(end) || ctx.Err() != nil {
 			stop()
 			text, _ := os.ReadFile(filepath.Join(dir, "agent.log"))
-			return 0, nil, nil, fmt.Errorf("the agent does not start: %w: %s", err, text[max(0, len(text)-500):])
+			return 0, nil, nil, fmt.Errorf("the agent did not start: %w: %s", err, text[max(0, len(text)-500):])
 		}
 	}
 }

@@ -77,7 +77,7 @@ func resolveAgent(ctx context.Context, dir, spec string) (string, error) {
 	}
 	id, err := exec.CommandContext(ctx, "git", "rev-parse", "--short=12", "--verify", "--quiet", spec+"^{commit}").Output()
 	if err != nil {
-		return "", fmt.Errorf("%q is neither a file nor a revision of this repository", spec)
+		return "", fmt.Errorf("%q is not a file, a directory or a git revision", spec)
 	}
 	return buildRevision(ctx, dir, strings.TrimSpace(string(id)))
 }
@@ -93,7 +93,7 @@ func buildRevision(ctx context.Context, dir, id string) (string, error) {
 	}
 	src := filepath.Join(dir, id)
 	if err := exportCommit(ctx, id, src); err != nil {
-		return "", fmt.Errorf("take commit %s from git: %w", id, err)
+		return "", fmt.Errorf("export commit %s: %w", id, err)
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return "", err

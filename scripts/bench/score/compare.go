@@ -7,6 +7,8 @@ import (
 	"maps"
 	"slices"
 	"text/tabwriter"
+
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // comparison holds the statistics of the old and the new build, for each log and each host role.
@@ -47,20 +49,20 @@ var metrics = []struct {
 	needsTimes bool
 	value      func(stats) float64
 }{
-	{"honest messages later by 4 h or more", true, true, func(f stats) float64 { return float64(f.delayedMessages[1]) }},
-	{"... by a day or more, or returned", true, true, func(f stats) float64 { return float64(f.delayedMessages[2]) }},
-	{"... later at all", true, true, func(f stats) float64 { return float64(f.delayedMessages[0]) }},
-	{"honest hosts blocked", true, false, func(f stats) float64 { return float64(f.falsePositives) }},
-	{"honest logins lost", true, true, func(f stats) float64 { return float64(f.lostLogins) }},
+	{"legitimate messages delayed 4 h or more", true, true, func(f stats) float64 { return float64(f.delayedMessages[1]) }},
+	{"legitimate messages delayed a day or bounced", true, true, func(f stats) float64 { return float64(f.delayedMessages[2]) }},
+	{"legitimate messages delayed at all", true, true, func(f stats) float64 { return float64(f.delayedMessages[0]) }},
+	{"legitimate hosts blocked", true, false, func(f stats) float64 { return float64(f.falsePositives) }},
+	{"legitimate logins blocked", true, true, func(f stats) float64 { return float64(f.lostLogins) }},
 	{"attackers missed", true, false, func(f stats) float64 { return float64(f.missedAttackers) }},
-	{"offences that came through", false, true, func(f stats) float64 { return float64(f.offences) }},
-	{"median offences before the block", false, true, stats.medianOffencesBeforeBlock},
+	{"attack events not prevented", false, true, func(f stats) float64 { return float64(f.offences) }},
+	{"median attack events before a block", false, true, stats.medianOffencesBeforeBlock},
 }
 
 // report prints the mean of each metric over all logs, and returns the metrics in which the new build is worse.
 func (c *comparison) report(out io.Writer, personas bool) (worse []string) {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(w, "mean of a log\told\tnew\tdifference\tstandard error\t\t")
+	fmt.Fprintln(w, "mean per log\told\tnew\tdifference\tstandard error\t\t")
 	for _, m := range metrics {
 		if m.needsTimes && personas {
 			continue
@@ -72,7 +74,7 @@ func (c *comparison) report(out io.Writer, personas bool) (worse []string) {
 			}
 		}
 		d := pairedDifference(values[0], values[1])
-		verdict := [...]string{"better", "none", "WORSE"}[d.sign()+1]
+		verdict := [...]string{"better", "same", "WORSE"}[d.sign()+1]
 		if m.gating && d.sign() > 0 {
 			worse = append(worse, m.name)
 		}
@@ -83,7 +85,7 @@ func (c *comparison) report(out io.Writer, personas bool) (worse []string) {
 	for _, byRole := range c.statsByLog[0] {
 		all.add(sumRoles(byRole))
 	}
-	fmt.Fprintf(out, "%d honest hosts and %d attackers in %d logs. A difference below two standard errors is none.\n", all.legitimateHosts, all.attackers, len(c.statsByLog[0]))
+	fmt.Fprintf(out, "%d legitimate hosts and %d attackers in %s. Differences below two standard errors are not significant.\n", all.legitimateHosts, all.attackers, hint.Count(len(c.statsByLog[0]), "log", "logs"))
 	return worse
 }
 
@@ -117,20 +119,20 @@ func (c *comparison) printByRole(out io.Writer) {
 		}
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "HONEST\tHOSTS\tBLOCKED\tMESSAGES 4 H LATE\tLOGINS LOST")
+	fmt.Fprintln(w, "LEGITIMATE\tHOSTS\tBLOCKED\tMESSAGES DELAYED 4 H\tLOGINS BLOCKED")
 	for _, kind := range slices.Sorted(maps.Keys(all[0])) {
 		if o, n := all[0][kind], all[1][kind]; o.legitimateHosts > 0 {
 			fmt.Fprintf(w, "%s\t%d\t%d -> %d\t%d -> %d\t%d -> %d\n", kind, o.legitimateHosts, o.falsePositives, n.falsePositives, o.delayedMessages[1], n.delayedMessages[1], o.lostLogins, n.lostLogins)
 		}
 	}
-	fmt.Fprintln(w, "\nATTACKERS\tHOSTS\tMISSED\tOFFENCES\tMEDIAN BEFORE THE BLOCK")
+	fmt.Fprintln(w, "\nATTACKERS\tHOSTS\tMISSED\tEVENTS\tMEDIAN EVENTS BEFORE BLOCK")
 	for _, kind := range slices.Sorted(maps.Keys(all[0])) {
 		if o, n := all[0][kind], all[1][kind]; o.attackers > 0 {
 			fmt.Fprintf(w, "%s\t%d\t%d -> %d\t%d -> %d\t%g -> %g\n", kind, o.attackers, o.missedAttackers, n.missedAttackers, o.offences, n.offences, o.medianOffencesBeforeBlock(), n.medianOffencesBeforeBlock())
 		}
 	}
 	w.Flush()
-	fmt.Fprintln(out, "\nHONEST HOSTS THAT THE NEW BUILD BLOCKS (-seed and -host show their lines)")
+	fmt.Fprintln(out, "\nFALSE POSITIVES OF THE NEW BUILD (use -seed and -host to show the log lines)")
 	const maxListed = 50
 	for _, h := range c.falsePositives[:min(maxListed, len(c.falsePositives))] {
 		fmt.Fprintln(out, h)

@@ -10,6 +10,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
@@ -46,7 +47,7 @@ func (b *buildPair) explainHost(ctx context.Context, o options, out io.Writer) e
 	printHostLines(e.outcomes[1].log, addr, out)
 	i := slices.IndexFunc(e.hosts, func(h traffic.Host) bool { return h.Prefix.Contains(addr) })
 	if i < 0 {
-		return fmt.Errorf("%s is not in the log of seed %d", addr, o.seed)
+		return fmt.Errorf("%s does not appear in the log for seed %d", addr, o.seed)
 	}
 	h := e.hosts[i]
 	fmt.Fprintf(out, "\n%s: %s (%s)\n", h.Prefix, h.Role, describeHost(h))
@@ -58,7 +59,7 @@ func (b *buildPair) explainHost(ctx context.Context, o options, out io.Writer) e
 	return nil
 }
 
-// explainRole prints a row for each host whose role matches the -kind flag. The row shows when each build first blocked
+// explainRole prints a row for each host whose role matches the -role flag. The row shows when each build first blocked
 // the host.
 func (b *buildPair) explainRole(ctx context.Context, o options, out io.Writer) error {
 	e, err := b.simulateFirstLog(ctx, o)
@@ -101,9 +102,9 @@ func falsePositives(seed uint64, hosts []traffic.Host, blocks []replayBlock) []s
 // describeHost summarizes what h really is, an attacker or a legitimate host, and what it did in the synthetic log.
 func describeHost(h traffic.Host) string {
 	if h.Attacker {
-		return fmt.Sprintf("attacker, %d offences", len(h.Offences))
+		return fmt.Sprintf("attacker, %s", hint.Count(len(h.Offences), "event", "events"))
 	}
-	return fmt.Sprintf("honest, %d messages, %d logins", len(h.Messages), len(h.Logins))
+	return fmt.Sprintf("legitimate, %s, %s", hint.Count(len(h.Messages), "message", "messages"), hint.Count(len(h.Logins), "login", "logins"))
 }
 
 func (b replayBlock) String() string {

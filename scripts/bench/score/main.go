@@ -4,7 +4,7 @@
 //
 //	go run ./scripts/bench/score                           # release 0.3.0 against the working tree, ten new seeds
 //	go run ./scripts/bench/score -old HEAD -seeds 20 -v    # effect of uncommitted changes, by host role
-//	go run ./scripts/bench/score -seed 7 -kind newsletter  # each newsletter host of seed 7, and why it was blocked
+//	go run ./scripts/bench/score -seed 7 -role newsletter  # each newsletter host of seed 7, and why it was blocked
 //	go run ./scripts/bench/score -seed 7 -host 198.18.3.4  # the lines of one host, and its blocks by both builds
 //
 // The exit status is 1 if the new build is significantly worse, and 2 if the comparison could not be run. With ten logs
@@ -64,32 +64,39 @@ func main() {
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	var o options
-	f := flag.NewFlagSet("judge", flag.ContinueOnError)
+	f := flag.NewFlagSet("bench-score", flag.ContinueOnError)
 	f.SetOutput(stderr)
-	f.StringVar(&o.oldBuild, "old", baselineCommit, "the build to compare with: a git revision, or the path of an agent")
-	f.StringVar(&o.newBuild, "new", ".", "the build to judge: the same, or . for this working tree")
-	f.StringVar(&o.extraConfig, "with", "", "a line of config that only the new build gets, such as 'block: {threshold: 80}'")
-	f.Uint64Var(&o.seed, "seed", 0, "the first seed (default: from the clock)")
-	f.IntVar(&o.seedCount, "seeds", 10, "how many logs")
-	f.IntVar(&o.days, "days", 10, "how long each log is")
-	f.IntVar(&o.firstDay, "from", 3, "compare what happens after so many days: a new installation is careful first")
-	f.BoolVar(&o.useScriptedHosts, "personas", false, "use the hosts that loggen has without -habits, which the score was tuned on")
-	f.BoolVar(&o.verbose, "v", false, "show each kind of host")
-	f.StringVar(&o.host, "host", "", "print the lines of this address in the first log, and its blocks, and compare nothing")
-	f.StringVar(&o.role, "kind", "", "print what both builds make of each host of this kind (or a part of its name) in the first log, and compare nothing")
+	f.StringVar(&o.oldBuild, "old", baselineCommit, "baseline build: a git revision, a source directory or an agent binary")
+	f.StringVar(&o.newBuild, "new", ".", "build to evaluate: a git revision, a source directory or an agent binary")
+	f.StringVar(&o.extraConfig, "with", "", "add this config line for the new build only, such as 'block: {threshold: 80}'")
+	f.Uint64Var(&o.seed, "seed", 0, "first random seed (default: the current time)")
+	f.IntVar(&o.seedCount, "seeds", 10, "number of synthetic logs")
+	f.IntVar(&o.days, "days", 10, "length of each log in days")
+	f.IntVar(&o.firstDay, "from", 3, "ignore this many days at the start of each log, while a new installation blocks conservatively")
+	f.BoolVar(&o.useScriptedHosts, "scripted", false, "use the scripted hosts on which the scoring was tuned, instead of randomized hosts")
+	f.BoolVar(&o.verbose, "v", false, "show results for each host role")
+	f.StringVar(&o.host, "host", "", "print the log lines and blocks of this IP address in the first log, and skip the comparison")
+	f.StringVar(&o.role, "role", "", "print both builds' results for each host in the first log whose role contains this text, and skip the comparison")
+	f.BoolVar(&o.useScriptedHosts, "personas", false, "alias for -scripted")
+	f.StringVar(&o.role, "kind", "", "alias for -role")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
 	if o.useScriptedHosts {
 		o.days, o.firstDay = 1, 0
 	}
-	if f.NArg() > 0 || o.seedCount < 1 || o.firstDay < 0 || o.firstDay >= o.days {
-		return fmt.Errorf("unexpected arguments %q, or fewer than one seed, or nothing to compare after -from", f.Args())
+	switch {
+	case f.NArg() > 0:
+		return fmt.Errorf("unexpected argument %q", f.Arg(0))
+	case o.seedCount < 1:
+		return errors.New("-seeds must be at least 1")
+	case o.firstDay < 0 || o.firstDay >= o.days:
+		return errors.New("-from must be at least 0 and less than -days")
 	}
 	if o.seed == 0 {
 		o.seed = uint64(time.Now().Unix())
 	}
-	dir, err := os.MkdirTemp("", "judge-")
+	dir, err := os.MkdirTemp("", "bench-score-")
 	if err != nil {
 		return err
 	}

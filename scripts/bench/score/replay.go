@@ -70,7 +70,7 @@ func parseReplayOutput(r io.Reader) ([]replayBlock, error) {
 		case errors.Is(err, io.EOF):
 			return all, nil
 		case err != nil:
-			return nil, fmt.Errorf("read what replay says: %w", err)
+			return nil, fmt.Errorf("parse replay output: %w", err)
 		case b.Prefix.IsValid():
 			all = append(all, b)
 		}

@@ -48,14 +48,14 @@ func TestMeasureCountsFalsePositivesAndMissedAttackers(t *testing.T) {
 		block  replayBlock
 		want   stats
 	}{
-		{"late mail", server, traffic.Host{Prefix: a, Late: []traffic.Delay{{By: 300}, {By: 4 * 3600}, {By: 5 * 86400}}}, newBlock("198.18.0.1/32", "mx", 15, 35), stats{legitimateHosts: 1, falsePositives: 1, delayedMessages: [3]int{3, 2, 1}}},
-		{"a network's block holds for its hosts", server, server, newBlock("198.18.0.0/24", "mx", 35, 99), stats{legitimateHosts: 1, falsePositives: 1}},
-		{"somebody else's does not", server, server, newBlock("198.18.1.0/24", "mx", 0, 99), stats{legitimateHosts: 1}},
-		{"port 25 is nothing to who logs in", mailClient, mailClient, newBlock("198.18.0.1/32", "mx", 0, 99), stats{legitimateHosts: 1}},
-		{"all ports are", mailClient, traffic.Host{Prefix: a, Logins: []int{10, 30}}, newBlock("198.18.0.1/32", "all", 15, 25), stats{legitimateHosts: 1, falsePositives: 1, lostLogins: 1}},
-		{"found at the second offence", attacker, traffic.Host{Prefix: a, Offences: attacker.Offences[:2]}, newBlock("198.18.0.1/32", "mx", 25, 99), stats{attackers: 1, offences: 2, offencesBeforeBlock: []int{2}}},
-		{"never found", attacker, attacker, newBlock("198.18.0.4/32", "mx", 0, 99), stats{attackers: 1, missedAttackers: 1, offences: 3, offencesBeforeBlock: []int{3}}},
-		{"port 25 does not stop a password guesser", login, login, newBlock("198.18.0.1/32", "mx", 0, 99), stats{attackers: 1, missedAttackers: 1, offences: 2, offencesBeforeBlock: []int{2}}},
+		{"delayed mail", server, traffic.Host{Prefix: a, Late: []traffic.Delay{{By: 300}, {By: 4 * 3600}, {By: 5 * 86400}}}, newBlock("198.18.0.1/32", "mx", 15, 35), stats{legitimateHosts: 1, falsePositives: 1, delayedMessages: [3]int{3, 2, 1}}},
+		{"a network block applies to its hosts", server, server, newBlock("198.18.0.0/24", "mx", 35, 99), stats{legitimateHosts: 1, falsePositives: 1}},
+		{"a block of another network does not apply", server, server, newBlock("198.18.1.0/24", "mx", 0, 99), stats{legitimateHosts: 1}},
+		{"a port 25 block does not affect logins", mailClient, mailClient, newBlock("198.18.0.1/32", "mx", 0, 99), stats{legitimateHosts: 1}},
+		{"a block of all ports affects logins", mailClient, traffic.Host{Prefix: a, Logins: []int{10, 30}}, newBlock("198.18.0.1/32", "all", 15, 25), stats{legitimateHosts: 1, falsePositives: 1, lostLogins: 1}},
+		{"blocked at the second event", attacker, traffic.Host{Prefix: a, Offences: attacker.Offences[:2]}, newBlock("198.18.0.1/32", "mx", 25, 99), stats{attackers: 1, offences: 2, offencesBeforeBlock: []int{2}}},
+		{"never blocked", attacker, attacker, newBlock("198.18.0.4/32", "mx", 0, 99), stats{attackers: 1, missedAttackers: 1, offences: 3, offencesBeforeBlock: []int{3}}},
+		{"a port 25 block does not stop brute force", login, login, newBlock("198.18.0.1/32", "mx", 0, 99), stats{attackers: 1, missedAttackers: 1, offences: 2, offencesBeforeBlock: []int{2}}},
 	} {
 		var l traffic.Log
 		l.Truth.Hosts = []traffic.Host{c.after}
@@ -131,7 +131,14 @@ func TestAgentParsesAllOffencesAndLowThresholdFailsComparison(t *testing.T) {
 	if len(c.report(io.Discard, false)) == 0 {
 		t.Error("a block threshold of 20 was not reported as worse than a threshold of 100")
 	}
-	if _, err := resolveAgent(ctx, dir, "no-such-revision"); err == nil || !strings.Contains(err.Error(), "neither") {
+	if _, err := resolveAgent(ctx, dir, "no-such-revision"); err == nil || !strings.Contains(err.Error(), "git revision") {
 		t.Errorf("unknown revision: got error %v", err)
+	}
+}
+
+func TestDescribeHostUsesSingular(t *testing.T) {
+	h := traffic.Host{Messages: []int{1, 2}, Logins: []int{3}}
+	if got, want := describeHost(h), "legitimate, 2 messages, 1 login"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

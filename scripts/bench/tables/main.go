@@ -43,7 +43,7 @@ func run(in io.Reader, out, progress io.Writer) error {
 		}
 	}
 	if err := lines.Err(); err != nil {
-		return fmt.Errorf("read the benchmarks: %w", err)
+		return fmt.Errorf("read benchmark output: %w", err)
 	}
 	if failed != "" {
 		return fmt.Errorf("a benchmark failed: %q", failed)
@@ -53,7 +53,7 @@ func run(in io.Reader, out, progress io.Writer) error {
 		text += t.renderMarkdown(cells)
 	}
 	if text == "" {
-		return fmt.Errorf("none of the %d benchmarks read belongs to a table", len(cells))
+		return fmt.Errorf("no table matches the benchmark results (%d read)", len(cells))
 	}
 	_, err := fmt.Fprintf(out, "Measured on %s.\n%s", describeMachine(), text)
 	return err
@@ -61,7 +61,7 @@ func run(in io.Reader, out, progress io.Writer) error {
 
 // describeMachine returns the CPU model, core count, kernel and Go version of this machine.
 func describeMachine() string {
-	model := "an unknown processor"
+	model := "an unknown CPU"
 	if info, err := os.ReadFile("/proc/cpuinfo"); err == nil {
 		for line := range strings.Lines(string(info)) {
 			if k, v, ok := strings.Cut(line, ":"); ok && strings.TrimSpace(k) == "model name" {

@@ -35,7 +35,7 @@ func TestRunRendersTablesWithRatios(t *testing.T) {
 		"| 1k | cacheline | 36 | 1.2 | 33 | 1.1 |\n",
 		"| 1k | cacheline | 0.25 | 1.0 |\n",
 		"| size | table | insert |\n|---|---|---|\n| 1k | cacheline | 19 |\n",
-		"A block on its way to the other nodes\n\n| nodes | p50-ms | p99-ms | ",
+		"Block propagation in a cluster\n\n| nodes | p50-ms | p99-ms | ",
 		"\n| 5 | 25 |  |  |  |  |  |  | 16 |  |  |  |\n", // cells without a measurement are empty
 	} {
 		if !strings.Contains(out.String(), want) {

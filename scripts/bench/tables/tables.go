@@ -64,53 +64,53 @@ type table struct {
 
 var tables = []table{
 	{
-		title: "Verdict per packet, by blocked sources", benchmark: "Verdict", metric: "ns/pkt", rowKeys: []string{"size", "table"},
+		title: "Filter cost per packet, by blocklist size", benchmark: "Verdict", metric: "ns/pkt", rowKeys: []string{"size", "table"},
 		columnKey: "case", rowFilter: map[string]string{"table": "parse cacheline hash lpm"}, baseline: map[string]string{"table": "cacheline"},
-		footnote: "Net of the generator of packets; the ratio is to cacheline, which is what is shipped.",
+		footnote: "Excludes the cost of the packet generator. Ratios are relative to cacheline, the table that mxshield uses.",
 	},
 	{
-		title: "What innocents pay, by blocked sources", benchmark: "Verdict", metric: "ns/run", rowKeys: []string{"size", "table"},
+		title: "Filter cost for legitimate traffic, by blocklist size", benchmark: "Verdict", metric: "ns/run", rowKeys: []string{"size", "table"},
 		columnKey: "case", columns: []string{"miss", "other_port"}, rowFilter: map[string]string{"table": "drop parse load cacheline"},
 		baseline: map[string]string{"table": "parse", "case": "miss"},
-		footnote: "With the generator; load is parse and one cache miss. The ratio is to parse.",
+		footnote: "Includes the cost of the packet generator. load is parse plus one cache miss. Ratios are relative to parse.",
 	},
 	{
-		title: "On the wire, by blocked sources", benchmark: "Wire", metric: "cpu-ns/pkt", rowKeys: []string{"size", "filter"}, columnKey: "case",
+		title: "End-to-end cost per packet, by blocklist size", benchmark: "Wire", metric: "cpu-ns/pkt", rowKeys: []string{"size", "filter"}, columnKey: "case",
 		baseline: map[string]string{"filter": "cacheline"},
-		footnote: "CPU time of the thread that receives, per packet, on a veth with native XDP; pass is up to the routing decision. The ratio is to cacheline.",
+		footnote: "CPU time of the receiving thread per packet, on a veth pair with native XDP. pass is measured up to the routing decision. Ratios are relative to cacheline.",
 	},
 	{
-		title: "The SYN of an innocent, asked before accepted or not", benchmark: "Hold", metric: "ns/pkt", rowKeys: []string{"source"}, columnKey: "hold",
+		title: "Cost per SYN with and without pre-accept DNSBL lookups", benchmark: "Hold", metric: "ns/pkt", rowKeys: []string{"source"}, columnKey: "hold",
 		baseline: map[string]string{"hold": "off"},
-		footnote: "A million blocked; net of the generator. new is a source above the budget, as in a flood, held one within it.",
+		footnote: "Measured with one million blocks, excluding the packet generator. held is an unknown client within the lookup budget; new is an unknown client over the budget, as in a flood.",
 	},
 	{
-		title: "Writing the tables", benchmark: "Table", metric: "ns/entry", rowKeys: []string{"size", "table"}, columnKey: "op",
+		title: "BPF map update cost", benchmark: "Table", metric: "ns/entry", rowKeys: []string{"size", "table"}, columnKey: "op",
 		baseline: map[string]string{"table": "cacheline"},
-		footnote: "The ratio is to cacheline. insert is in bulk, set one by one; of hash only the latter exists here, and is called insert.",
+		footnote: "Ratios are relative to cacheline. insert writes in bulk and set writes one entry at a time, except that insert for hash also writes one entry at a time.",
 	},
 	{
-		title: "A block on its way to the other nodes", benchmark: "Spread", rowKeys: []string{"nodes"}, columnKey: "metric",
+		title: "Block propagation in a cluster", benchmark: "Spread", rowKeys: []string{"nodes"}, columnKey: "metric",
 		columns:  []string{"p50-ms", "p99-ms", "p50-ratio", "p99-ratio", "queue-delivered", "burst-s", "queue-burst-delivered", "B/block/node", "queue-B/block/node", "join-s", "pushpull-joined"},
-		footnote: "All nodes in one process. Beside memberlist's broadcast queue and push/pull, with the same entries in the same run: ratios are theirs to ours, delivered and joined are parts of 1.",
+		footnote: "All nodes run in one process. The queue and pushpull columns are memberlist's broadcast queue and push/pull, with the same entries in the same run. Ratios are memberlist's time divided by mxshield's. delivered and joined are fractions.",
 	},
 	{
-		title: "From a line of a log to the score", benchmark: "ParseScore", rowKeys: []string{"mta"}, columnKey: "metric",
+		title: "Log parsing and scoring", benchmark: "ParseScore", rowKeys: []string{"mta"}, columnKey: "metric",
 		columns:  []string{"lines/s", "of-scanner", "of-scanner-64k", "allocs/op"},
-		footnote: "One core. of-scanner is how many times as fast a bare bufio.Scanner reads the same file in the same run, of-scanner-64k one with a buffer of 64 kB.",
+		footnote: "One core. of-scanner is the time relative to a plain bufio.Scanner that reads the same file in the same run; of-scanner-64k is relative to a scanner with a 64 kB buffer.",
 	},
 	{
-		title: "Replay of a day's log", benchmark: "Replay", columnKey: "metric",
+		title: "Replay of a one-day log", benchmark: "Replay", columnKey: "metric",
 		columns:  []string{"lines/CPU-s", "lines/s", "of-scanner"},
-		footnote: "of-scanner is how many times as much CPU time, of all threads, it takes as a bare bufio.Scanner over the same file in the same run.",
+		footnote: "of-scanner is the CPU time of all threads, relative to a plain bufio.Scanner that reads the same file in the same run.",
 	},
 	{
-		title: "What DNS lists cost the log path", benchmark: "Take", rowKeys: []string{"lines", "sources"}, columnKey: "metric",
+		title: "Log processing overhead of DNSBL lookups", benchmark: "Take", rowKeys: []string{"lines", "sources"}, columnKey: "metric",
 		columns:  []string{"ns/line-without", "ns/line-with", "ratio"},
-		footnote: "CPU time of the thread that reads, without lists and with three that never answer.",
+		footnote: "CPU time of the log reader thread, without DNSBLs and with three unresponsive DNSBLs.",
 	},
 	{
-		title: "Memory of the tables", benchmark: "Table", metric: "bytes/entry", rowKeys: []string{"size", "table"}, columnKey: "op", columns: []string{"insert"},
+		title: "BPF map memory", benchmark: "Table", metric: "bytes/entry", rowKeys: []string{"size", "table"}, columnKey: "op", columns: []string{"insert"},
 	},
 }
 

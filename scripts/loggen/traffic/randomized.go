@@ -34,7 +34,7 @@ func allProfiles() []profile {
 // scripted logs from the New function.
 func NewRandomized(o RandomizedOptions) (*Log, error) {
 	if o.Days < 1 || o.Days > 28 {
-		return nil, fmt.Errorf("%d days: need 1 to 28", o.Days)
+		return nil, fmt.Errorf("invalid number of days %d: must be 1 to 28", o.Days)
 	}
 	s := newSite(o)
 	for _, h := range allProfiles() {

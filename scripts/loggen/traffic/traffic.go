@@ -103,7 +103,7 @@ func (g *generator) isAfterEnd(at time.Duration) bool { return g.end > 0 && at >
 // New generates a log of one day with scripted hosts.
 func New(o Options) (*Log, error) {
 	if o.Lines < 20_000 || o.Lines > 50_000_000 {
-		return nil, fmt.Errorf("%d lines: need 20000 to 50000000", o.Lines)
+		return nil, fmt.Errorf("invalid number of lines %d: must be 20000 to 50000000", o.Lines)
 	}
 	g := &generator{opts: o, rnd: rand.New(rand.NewPCG(o.Seed, 0x6c6f67)), hostByPrefix: map[netip.Prefix]*Host{}}
 	if o.Balancer {

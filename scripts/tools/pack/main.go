@@ -24,14 +24,14 @@ const (
 	// Debian requires an email address for the maintainer. This one only identifies the GitHub account and is not read.
 	// The homepage explains where to ask questions.
 	maintainer = "mxshield <mxshield@users.noreply.github.com>"
-	summary    = "keeps attackers away from mail hosts"
+	summary    = "eBPF/XDP flood and abuse protection for mail servers"
 	revision   = "1"
 )
 
 var description = []string{
-	"An agent reads the mail server's log and blocks every address that guesses",
-	"recipients or passwords, probes for relays or sends spam. A program in the",
-	"kernel drops the packets of these sources before the mail server sees them.",
+	"mxshield reads the mail server's log and blocks clients that run dictionary",
+	"attacks, brute-force logins, probe for open relays or send spam. An eBPF",
+	"filter drops their packets in the kernel, before they reach the mail server.",
 }
 
 // A packageSpec holds the metadata, files and scripts of a package.
@@ -82,7 +82,7 @@ func run(args []string) error {
 	case strings.HasSuffix(out, ".rpm"):
 		b, err = p.buildRPM()
 	default:
-		err = fmt.Errorf("%s is neither a .deb nor an .rpm", out)
+		err = fmt.Errorf("output file %s must end in .deb or .rpm", out)
 	}
 	if err != nil {
 		return err
@@ -108,7 +108,7 @@ func readTree(root string) ([]file, error) {
 		case d.Type().IsRegular():
 			f.body, err = os.ReadFile(path)
 		default:
-			err = fmt.Errorf("%s is no regular file", path)
+			err = fmt.Errorf("%s is not a regular file", path)
 		}
 		files = append(files, f)
 		return err

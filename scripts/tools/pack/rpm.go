@@ -12,7 +12,7 @@ import (
 func (p packageSpec) buildRPM() ([]byte, error) {
 	arch, ok := map[string]string{"amd64": "x86_64", "arm64": "aarch64"}[p.arch]
 	if !ok {
-		return nil, fmt.Errorf("how rpm calls the architecture %s is not known here", p.arch)
+		return nil, fmt.Errorf("unsupported architecture %q for RPM", p.arch)
 	}
 	var requires rpmpack.Relations
 	for _, dep := range []string{"shadow-utils", "findutils", "systemd"} {
