@@ -75,7 +75,7 @@ func (s *Server) registerReportRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("GET /v1/report", func(w http.ResponseWriter, r *http.Request) {
 		p, err := parsePrefix(r.URL.Query().Get("address"))
 		if err == nil && !p.IsSingleIP() {
-			err = badRequest(p.String()+" is no single address", "report one address of it; its network gets one mail a day")
+			err = badRequest(p.String()+" is not a single IP address", "report one IP address in the range; each network is reported at most once a day")
 		}
 		if err != nil {
 			s.reply(w, nil, err)
@@ -90,7 +90,7 @@ func (s *Server) registerReportRoutes(mux *http.ServeMux) {
 		mux.HandleFunc("POST /v1/report/spam", func(w http.ResponseWriter, r *http.Request) {
 			c, err := readComplaint(r)
 			if err != nil || c.Address.IsValid() {
-				s.reply(w, nil, cmp.Or(err, badRequest("give the spam with its header", "")))
+				s.reply(w, nil, cmp.Or(err, badRequest("the request must contain the spam message, including its headers", "")))
 				return
 			}
 			ctx, cancel := context.WithTimeout(r.Context(), reportTimeout)

@@ -39,7 +39,7 @@ type Account struct {
 	First    time.Time        `json:"first,omitzero"`     // time of the earliest recorded login
 	Last     time.Time        `json:"last,omitzero"`      // time of the latest login
 	Networks []AccountNetwork `json:"networks,omitempty"` // networks with successful logins, newest first
-	Failures []AccountFailure `json:"failures,omitempty"` // sources of failed logins, newest first
+	Failures []AccountFailure `json:"failures,omitempty"` // clients with failed logins, newest first
 	Guessed  *AccountGuess    `json:"guessed,omitempty"`  // set during a distributed brute force attack
 	Mail     *AccountMail     `json:"mail,omitempty"`     // statistics on outgoing mail
 	Cases    []AccountCase    `json:"cases,omitempty"`    // security findings about the account, newest first
@@ -60,8 +60,8 @@ type AccountFailure struct {
 	Since  time.Time    `json:"since"`           // time of the first failed login
 	Last   time.Time    `json:"last"`            // time of the latest failed login
 	Times  int          `json:"times"`           // number of failed logins
-	Known  bool         `json:"known,omitempty"` // whether the account has logged in from this source or nearby
-	Others int          `json:"others"`          // number of other accounts that log in from the source's network
+	Known  bool         `json:"known,omitempty"` // whether the account has logged in from this client or nearby
+	Others int          `json:"others"`          // number of other accounts that log in from the client's network
 }
 
 // AccountGuess describes a distributed brute force attack on an account.
@@ -128,7 +128,7 @@ func (s *Server) registerAccountRoutes(mux *http.ServeMux, get func(string, func
 	})
 	handlePost(mux, s, "/v1/accounts/forget", func(actor string, r AccountRequest) (any, error) {
 		if strings.TrimSpace(r.Login) == "" {
-			return nil, badRequest("there is no login to forget", "`mxshieldctl accounts` lists logins")
+			return nil, badRequest("no login given", "run `mxshieldctl accounts` to list logins")
 		}
 		if err := checkLogin(r.Login); err != nil {
 			return nil, err
@@ -144,7 +144,7 @@ func (s *Server) registerAccountClearRoute(mux *http.ServeMux) {
 	}
 	handlePost(mux, s, "/v1/accounts/clear", func(actor string, r ClearRequest) (any, error) {
 		if strings.TrimSpace(r.Login) == "" {
-			return nil, badRequest("there is no login to clear", "`mxshieldctl accounts` lists logins")
+			return nil, badRequest("no login given", "run `mxshieldctl accounts` to list logins")
 		}
 		if err := checkLogin(r.Login); err != nil {
 			return nil, err
@@ -155,7 +155,7 @@ func (s *Server) registerAccountClearRoute(mux *http.ServeMux) {
 
 func checkLogin(login string) error {
 	if len(login) > maxLoginLen {
-		return badRequest("the login is too long", "a login is a name as it stands in the log, such as anna or anna@example.org")
+		return badRequest("login is too long", "give the login as it appears in the mail log, such as anna or anna@example.org")
 	}
 	return nil
 }

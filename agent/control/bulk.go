@@ -25,8 +25,8 @@ type OrderAgent interface {
 type Order struct {
 	Kind   block.Kind   `json:"kind"` // block, allow, clear or disallow
 	Prefix netip.Prefix `json:"prefix"`
-	// For is the duration of a block, an allow or an unblock's grace period; "forever" means no expiry. If both this
-	// field and the Until field are empty, a block lasts for the configured time, an allow is permanent, and a grace
+	// For is the duration of a block, an allowlist entry or an unblock's grace period; "forever" means no expiry. If both this
+	// field and the Until field are empty, a block lasts for the configured time, an allowlist entry is permanent, and a grace
 	// period lasts an hour.
 	For    string    `json:"for,omitempty"`
 	Until  time.Time `json:"until,omitzero"` // absolute expiry time, as an alternative to a duration
@@ -61,10 +61,10 @@ func (o *Order) End(now time.Time, defaultBlock time.Duration) time.Time {
 // validate returns an error if the requested change is invalid. It also parses the For field into o.duration.
 func (o *Order) validate() error {
 	if !o.Prefix.IsValid() || o.Kind == 0 || o.Kind > block.Disallow {
-		return errors.New("it needs a kind and a prefix")
+		return errors.New("a valid kind and prefix are required")
 	}
 	if o.Scope != 0 && (o.Kind != block.Block || o.Scope == block.ScopeSubmission) {
-		return errors.New("only a block has a scope, mx or all")
+		return errors.New("scope applies only to blocks, and must be mx or all")
 	}
 	if len(o.Reason) > maxReasonLen {
 		return errors.New(reasonTooLong)
@@ -74,7 +74,7 @@ func (o *Order) validate() error {
 	}
 	d, err := block.ParseDuration(o.For)
 	if o.duration = d; err == nil && d == 0 && o.Kind != block.Clear {
-		err = errors.New("0 is no time")
+		err = errors.New("duration must be greater than 0")
 	}
 	return err
 }
@@ -87,7 +87,7 @@ type OrderSummary = Ordered
 // Deprecated: Use OrderSummary.
 type Ordered struct {
 	Done      int       `json:"done"`                // number of changes applied
-	Cancelled int       `json:"cancelled,omitempty"` // number of blocks cancelled by unblocks
+	Cancelled int       `json:"cancelled,omitempty"` // number of blocks canceled by unblocks
 	Ended     int       `json:"ended,omitempty"`     // number of changes skipped because they had already expired
 	Refused   int       `json:"refused,omitempty"`   // number of changes rejected
 	Why       []Refusal `json:"why,omitempty"`       // details of the first 100 rejected changes
@@ -190,16 +190,16 @@ func readOrders(body io.Reader) (list []Order, err error) {
 		switch {
 		case errors.Is(err, io.EOF):
 			if len(list) == 0 {
-				return nil, badRequest("there is no order", "")
+				return nil, badRequest("the request contains no entries", "")
 			}
 			return list, nil
 		case err != nil:
-			return nil, badRequest(fmt.Sprintf("order %d: %s", len(list)+1, truncateError(err)), "nothing was done")
+			return nil, badRequest(fmt.Sprintf("entry %d: %s", len(list)+1, truncateError(err)), "fix the entry and try again; no changes were made")
 		case len(list) == maxBulkChanges:
-			return nil, badRequest(fmt.Sprintf("there are more than %d orders", maxBulkChanges), "give long lists of addresses as a feed")
+			return nil, badRequest(fmt.Sprintf("too many entries (maximum %d)", maxBulkChanges), "load long lists as a feed; see `mxshieldctl manual feeds`")
 		}
 		if err := o.validate(); err != nil {
-			return nil, badRequest(fmt.Sprintf("order %d: %v", len(list)+1, err), "nothing was done")
+			return nil, badRequest(fmt.Sprintf("entry %d: %v", len(list)+1, err), "fix the entry and try again; no changes were made")
 		}
 		list = append(list, o)
 	}

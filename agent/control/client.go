@@ -19,7 +19,7 @@ import (
 )
 
 // ErrUnreachable is wrapped by Client errors that mean that the agent did not respond.
-var ErrUnreachable = errors.New("no agent answers")
+var ErrUnreachable = errors.New("cannot reach the agent")
 
 // Client sends requests to the agent over a Unix socket.
 type Client struct {
@@ -75,7 +75,7 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 		}
 		var op *net.OpError
 		if !errors.As(err, &op) || op.Op != "dial" {
-			e := &Error{Text: fmt.Sprintf("the agent took the request on %s and did not answer: %v", c.path, err), Hint: "it may be busy: `--timeout 2m` waits longer; what was asked may have been done"}
+			e := &Error{Text: fmt.Sprintf("the agent on %s accepted the request but did not respond: %v", c.path, err), Hint: "the agent may be busy and may still have applied the request; use `--timeout 2m` to wait longer"}
 			if ctx.Err() != nil { // the caller cancelled the request
 				return e
 			}
@@ -85,11 +85,11 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 		if errors.As(err, &no) {
 			err = no // keep only the errno, as the message below names the socket
 		}
-		e := &Error{Text: fmt.Sprintf("%v on %s: %v", ErrUnreachable, c.path, err), Hint: "is mxshield-agent running (systemctl status mxshield-agent)? --socket names another socket; `why`, `list`, `block`, `unblock` and `off` work without an agent"}
+		e := &Error{Text: fmt.Sprintf("%v on %s: %v", ErrUnreachable, c.path, err), Hint: "check that the agent is running (`systemctl status mxshield-agent`), or select another socket with --socket; `why`, `list`, `block`, `unblock` and `off` also work without the agent"}
 		if errors.Is(err, fs.ErrPermission) {
-			e.Text = fmt.Sprintf("you may not talk to the agent on %s", c.path)
+			e.Text = fmt.Sprintf("cannot connect to the agent on %s: permission denied", c.path)
 			group := socketGroup(c.path)
-			e.Hint = fmt.Sprintf("be root or in the group %[1]s: sudo usermod -aG %[1]s $USER, and log in again", group)
+			e.Hint = fmt.Sprintf("run as root, or join the group %[1]s (`sudo usermod -aG %[1]s $USER`) and log in again", group)
 		}
 		return fmt.Errorf("%w%w", unreachableError{err}, e)
 	}
@@ -98,12 +98,12 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 	if resp.StatusCode >= 300 {
 		e := &Error{Status: resp.StatusCode}
 		if err := d.Decode(e); err != nil || e.Text == "" {
-			e.Text = fmt.Sprintf("the agent answered %s", resp.Status)
+			e.Text = fmt.Sprintf("the agent returned HTTP status %s", resp.Status)
 		}
 		return e
 	}
 	if err := d.Decode(v); err != nil {
-		return &Error{Text: fmt.Sprintf("read the agent's answer: %v", err), Hint: "mxshieldctl and the agent may be of different versions"}
+		return &Error{Text: fmt.Sprintf("cannot read the agent's response: %v", err), Hint: "check that mxshieldctl and the agent are the same version"}
 	}
 	return nil
 }

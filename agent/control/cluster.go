@@ -65,7 +65,7 @@ type Peer struct {
 	ClockOffset *float64 `json:"clock_offset,omitempty"`
 	RTT         *float64 `json:"rtt,omitempty"`    // round-trip time in seconds
 	Queued      int      `json:"queued,omitempty"` // bytes queued for sending to the peer
-	// Entries is the number of block table entries created by the peer that this node has.
+	// Entries is the number of blocklist entries created by the peer that this node has.
 	Entries   int    `json:"entries"`
 	Lag       uint64 `json:"lag"`                 // number of the peer's entries that this node lacks
 	Suspended bool   `json:"suspended,omitempty"` // whether this node ignores all of the peer's entries
@@ -121,19 +121,19 @@ func (s *Server) registerClusterRoutes(mux *http.ServeMux, get func(path string,
 		case !p.mayChangeKeys():
 			return nil, errNotRoot
 		case r.Do != "add" && r.Do != "use" && r.Do != "remove":
-			return nil, badRequest(fmt.Sprintf("%.20q is nothing to do with a key", r.Do), "add, use or remove")
+			return nil, badRequest(fmt.Sprintf("unknown key operation %.20q", r.Do), "specify add, use or remove")
 		case (r.Do == "add") != (r.Key != "") || (r.Do == "add") == (r.ID != ""):
-			return nil, badRequest("add takes the key, use and remove take its id", "")
+			return nil, badRequest("add requires a key; use and remove require a key ID", "")
 		}
 		message, err := s.agent.ChangeKey(p.String(), r)
 		return Done{Words: message}, err
 	})
 	handlePost(mux, s, "/v1/origin", func(actor string, r OriginRequest) (any, error) {
 		if r.Do != "suspend" && r.Do != "resume" && r.Do != "clear" {
-			return nil, badRequest(fmt.Sprintf("%.20q is nothing to do with an origin", r.Do), "suspend, resume or clear")
+			return nil, badRequest(fmt.Sprintf("unknown node operation %.20q", r.Do), "specify suspend, resume or clear")
 		}
 		if r.Node == "" || len(r.Node) > 255 {
-			return nil, badRequest("give the name of a host", "`mxshieldctl peers` lists them")
+			return nil, badRequest("node name is missing or too long", "run `mxshieldctl peers` to list the nodes")
 		}
 		message, err := s.agent.ChangeOrigin(actor, r)
 		return Done{Words: message}, err

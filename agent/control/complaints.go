@@ -28,7 +28,7 @@ func ComplainSocket(control string) Socket {
 // complaintRights permits only the submission of complaints.
 var complaintRights = Rights{
 	routes:    []string{"POST /v1/complain"},
-	deniedErr: Error{Status: http.StatusForbidden, Text: "on this socket you may only complain", Hint: "all else takes root or a member of the group mxshield"},
+	deniedErr: Error{Status: http.StatusForbidden, Text: "permission denied: this socket only accepts complaints", Hint: "run other commands as root or as a member of the group mxshield"},
 }
 
 // Complaint is a user's report of unwanted mail from a source. Either its Address or its Text field is set. The text is
@@ -47,16 +47,16 @@ type Complaint struct {
 // ComplaintResult is the response to POST /v1/complain.
 type ComplaintResult struct {
 	Words     string       `json:"words"`               // outcome of the complaint as a sentence
-	Source    netip.Prefix `json:"source,omitzero"`     // source that sent the unwanted mail
-	Reporters int          `json:"reporters,omitempty"` // number of users who complained about the source within a day
-	Blocked   bool         `json:"blocked,omitempty"`   // whether the source is blocked
+	Source    netip.Prefix `json:"source,omitzero"`     // client that sent the unwanted mail
+	Reporters int          `json:"reporters,omitempty"` // number of users who complained about the client within a day
+	Blocked   bool         `json:"blocked,omitempty"`   // whether the client is blocked
 	Login     string       `json:"login,omitempty"`     // for a feedback loop report, the account that sent the message
 }
 
 // Complaints holds the complaint statistics in a Status.
 type Complaints struct {
 	Counted uint64            `json:"counted"`           // complaints counted since the agent started
-	Sources int               `json:"sources"`           // sources with a complaint within the last day
+	Sources int               `json:"sources"`           // clients with a complaint within the last day
 	Reports uint64            `json:"reports,omitempty"` // feedback loop reports about local users since the agent started
 	Refused map[string]uint64 `json:"refused,omitempty"` // rejected complaints by reason, since the agent started
 	Waiting int               `json:"waiting,omitempty"` // complaints queued for a log search
@@ -91,7 +91,7 @@ func readComplaint(r *http.Request) (c Complaint, err error) {
 	q := r.URL.Query()
 	c = Complaint{Reporter: strings.TrimSpace(q.Get("reporter")), NotSpam: q.Get("not_spam") == "1", Later: q.Get("later") == "1"}
 	if len(c.Reporter) > maxReporterLen {
-		return c, badRequest("the name of the reporter is too long", fmt.Sprintf("at most %d bytes", maxReporterLen))
+		return c, badRequest("reporter name is too long", fmt.Sprintf("use at most %d bytes", maxReporterLen))
 	}
 	if t := q.Get("address"); t != "" {
 		p, err := parsePrefix(t)
@@ -99,16 +99,16 @@ func readComplaint(r *http.Request) (c Complaint, err error) {
 			return c, err
 		}
 		if !p.IsSingleIP() {
-			return c, badRequest(p.String()+" is no single address", "complain about the address that the mail came from")
+			return c, badRequest(p.String()+" is not a single IP address", "give the IP address that the message came from")
 		}
 		c.Address = p.Addr()
 		return c, nil
 	}
 	if c.Text, err = io.ReadAll(io.LimitReader(r.Body, MaxComplaint)); err != nil {
-		return c, badRequest("read the complaint: "+truncateError(err), "")
+		return c, badRequest("cannot read the complaint: "+truncateError(err), "")
 	}
 	if len(strings.TrimSpace(string(c.Text[:min(len(c.Text), 1000)]))) == 0 {
-		return c, badRequest("the complaint is empty", "an address, or a mail with its header")
+		return c, badRequest("the complaint is empty", "give an IP address, or a message including its headers")
 	}
 	return c, nil
 }

@@ -370,7 +370,7 @@ func TestPrintErrorPrintsEachHint(t *testing.T) {
 	}
 	b.Reset()
 	err := NewClient("/nowhere/sock", time.Second).Get(t.Context(), "/", nil, io.Discard)
-	if PrintError(&b, err); strings.Count(b.String(), "error:") != 1 || !strings.Contains(b.String(), "hint: is mxshield-agent running") {
+	if PrintError(&b, err); strings.Count(b.String(), "error:") != 1 || !strings.Contains(b.String(), "hint: check that the agent is running") {
 		t.Errorf("%q", b.String())
 	}
 }

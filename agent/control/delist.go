@@ -22,7 +22,7 @@ func SenderSocket(control string) Socket {
 // token identifies, and those of the public start page.
 var senderPageRights = Rights{
 	routes:    []string{"POST /v1/own-block", "POST /v1/own-block/end", "POST /v1/own-block/check", "GET /v1/policy", "POST /v1/policy/message", "POST /v1/policy/visitor"},
-	deniedErr: Error{Status: http.StatusForbidden, Text: "the page for blocked senders may not do this"},
+	deniedErr: Error{Status: http.StatusForbidden, Text: "permission denied: this socket only serves the self-service page"},
 }
 
 // TokenRequest carries the token, which is the last path element of a delisting URL.
@@ -34,9 +34,9 @@ type TokenRequest struct {
 type OwnBlock struct {
 	Source  netip.Prefix `json:"source"`
 	Now     time.Time    `json:"now"`
-	Blocked bool         `json:"blocked"`          // whether the source is blocked; if not, the fields below are empty
+	Blocked bool         `json:"blocked"`          // whether the client is blocked; if not, the fields below are empty
 	Passes  bool         `json:"passes,omitempty"` // whether mail passes anyway (dropping is off, or dry run)
-	Network netip.Prefix `json:"network,omitzero"` // the blocked network; zero if only the source is blocked
+	Network netip.Prefix `json:"network,omitzero"` // the blocked network; zero if only the client is blocked
 	Cause   block.Cause  `json:"cause,omitzero"`
 	Since   time.Time    `json:"since,omitzero"`    // start of the block
 	Until   time.Time    `json:"until,omitzero"`    // expiry of the block; zero means never
@@ -74,7 +74,7 @@ func (s *Server) registerDelistRoutes(mux *http.ServeMux) {
 		handlePost(mux, s, path, func(_ string, r TokenRequest) (any, error) {
 			a, ok := s.agent.(SenderAgent)
 			if !ok {
-				return nil, &Error{Status: http.StatusNotImplemented, Text: "this agent has no page for blocked senders"}
+				return nil, &Error{Status: http.StatusNotImplemented, Text: "this agent does not support the self-service page"}
 			}
 			return f(a, r.Token)
 		})

@@ -167,3 +167,13 @@ func (w *Why) Blocked(now time.Time) string { return w.DescribeBlock(now) }
 //
 // Deprecated: Use Why.AddPassWarning.
 func (w *Why) Passes(off, dryRun bool) { w.AddPassWarning(off, dryRun) }
+
+// NextTry is the former wording of [RetryNotice].
+//
+// Deprecated: Use RetryNotice.
+const NextTry = "Its mail arrives when its server tries again, mostly within an hour."
+
+// OffUntilStart is the former wording of [OffNotSavedWarning].
+//
+// Deprecated: Use OffNotSavedWarning.
+const OffUntilStart = "an agent that starts will drop again, because the marker that keeps the shield off could not be written"

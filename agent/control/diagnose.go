@@ -126,22 +126,22 @@ func (s *Server) registerAskRoute(mux *http.ServeMux) {
 func (s *Server) handleAsk(r *http.Request, w http.ResponseWriter, slots chan struct{}) (any, error) {
 	a, ok := s.agent.(AskAgent)
 	if !ok {
-		return nil, &Error{Status: http.StatusNotImplemented, Text: "this agent answers no questions about names and texts", Hint: "ask about the address"}
+		return nil, &Error{Status: http.StatusNotImplemented, Text: "this agent cannot look up domains, email addresses or bounces", Hint: "look up the IP address instead"}
 	}
 	var q AskRequest
 	d := json.NewDecoder(http.MaxBytesReader(w, r.Body, 6*MaxAsk+1000)) // JSON escapes some characters as six bytes
 	d.DisallowUnknownFields()
 	if err := d.Decode(&q); err != nil {
-		return nil, badRequest("read the request: "+truncateError(err), `it is {"text": "..."}`)
+		return nil, badRequest("invalid request: "+truncateError(err), `send a JSON object such as {"text": "..."}`)
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return nil, badRequest("read the request: there is more than one JSON value", "")
+		return nil, badRequest("invalid request: more than one JSON value", "")
 	}
 	switch {
 	case len(q.Text) > MaxAsk:
-		return nil, badRequest(fmt.Sprintf("the text has %d bytes, more than %d", len(q.Text), MaxAsk), "its first page is enough")
+		return nil, badRequest(fmt.Sprintf("text is too long (%d bytes, maximum %d)", len(q.Text), MaxAsk), "send only the beginning of the text")
 	case strings.TrimSpace(q.Text) == "":
-		return nil, badRequest("the question is empty", "an address, a name, a mail address, or a bounce")
+		return nil, badRequest("nothing to look up", "give an IP address, a domain, an email address or a bounce message")
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), askTimeout)
 	defer cancel()
@@ -149,7 +149,7 @@ func (s *Server) handleAsk(r *http.Request, w http.ResponseWriter, slots chan st
 	case slots <- struct{}{}:
 		defer func() { <-slots }()
 	case <-ctx.Done():
-		return nil, &Error{Status: http.StatusServiceUnavailable, Text: "too many questions at once", Hint: "try again in a moment; `why ADDR` is answered meanwhile"}
+		return nil, &Error{Status: http.StatusServiceUnavailable, Text: "too many concurrent lookups", Hint: "try again in a moment, or run `mxshieldctl why` with an IP address"}
 	}
 	return a.Ask(ctx, q.Text)
 }

@@ -4,9 +4,9 @@ package control
 type DNS struct {
 	Resolvers []DNSServer `json:"resolvers"`
 	Lists     []DNSList   `json:"lists"`
-	Asked     uint64      `json:"asked"`   // number of sources looked up on DNSBLs or in reverse DNS
-	Waiting   int         `json:"waiting"` // number of sources queued for a DNS lookup
-	Dropped   uint64      `json:"dropped"` // sources skipped because the queue was full
+	Asked     uint64      `json:"asked"`   // number of clients looked up on DNSBLs or in reverse DNS
+	Waiting   int         `json:"waiting"` // number of clients queued for a DNS lookup
+	Dropped   uint64      `json:"dropped"` // clients skipped because the queue was full
 	Queries   uint64      `json:"queries"` // DNS queries sent
 }
 
@@ -28,9 +28,9 @@ type DNSList struct {
 	Blocks   bool    `json:"blocks,omitempty"`  // whether clients that the MTA rejects as listed are also blocked
 	Reason   string  `json:"reason,omitempty"`  // why queries to the list are suspended
 	Hint     string  `json:"hint,omitempty"`    // advice on how to fix the list's problem
-	Asked    uint64  `json:"asked"`             // number of sources looked up on this list
-	Listed   uint64  `json:"listed"`            // number of sources that this list reported as bad
-	Welcomed uint64  `json:"welcomed"`          // number of sources that this list reported as good
+	Asked    uint64  `json:"asked"`             // number of clients looked up on this list
+	Listed   uint64  `json:"listed"`            // number of clients that this list reported as bad
+	Welcomed uint64  `json:"welcomed"`          // number of clients that this list reported as good
 	Errors   uint64  `json:"errors"`
 	Skipped  uint64  `json:"skipped"` // lookups skipped due to the rate limit, daily budget or suspension
 	Left     int     `json:"left"`    // queries that may still be sent to the list today

@@ -26,7 +26,7 @@ type FeedAgent interface {
 type Feed struct {
 	block.FeedInfo
 	From    string         `json:"from,omitempty"`    // download source; empty for a manual feed
-	Senders []netip.Prefix `json:"senders,omitempty"` // the first few listed sources that are also known senders
+	Senders []netip.Prefix `json:"senders,omitempty"` // the first few listed clients that are also known senders
 	Checked time.Time      `json:"checked,omitzero"`  // when the list was last confirmed to be current
 	Next    time.Time      `json:"next,omitzero"`     // time of the next download; zero if the agent polls continuously
 	Problem string         `json:"problem,omitempty"` // error of the last download attempt
@@ -39,7 +39,7 @@ type FeedWaiting struct {
 	Why      string         `json:"why"`               // reason why the download needs approval
 	Prefixes int            `json:"prefixes"`          // number of prefixes in the downloaded list
 	Known    int            `json:"known_senders"`     // number of known senders on the downloaded list
-	Senders  []netip.Prefix `json:"senders,omitempty"` // the first few listed sources that are also known senders
+	Senders  []netip.Prefix `json:"senders,omitempty"` // the first few listed clients that are also known senders
 }
 
 // FeedRequest activates a feed, replacing any feed with the same name. The request body is the list, with one prefix
@@ -54,7 +54,7 @@ type FeedRequest struct {
 // FeedDone is the response to uploading a blocklist with PUT /v1/feeds/{name}.
 type FeedDone struct {
 	Feed  block.FeedInfo `json:"feed"`
-	Known []netip.Prefix `json:"known,omitempty"` // up to 100 listed sources that are exempt as known senders
+	Known []netip.Prefix `json:"known,omitempty"` // up to 100 listed clients that are exempt as known senders
 	Words string         `json:"words,omitempty"` // description of the effect, for a dry run
 }
 
@@ -88,7 +88,7 @@ func (s *Server) registerFeedRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("DELETE /v1/feeds/{name}", func(w http.ResponseWriter, r *http.Request) {
 		name := r.PathValue("name")
 		err := agent.RemoveFeed(credsFromContext(r.Context()).String(), name)
-		s.reply(w, Done{Words: "the feed " + name + " is removed"}, err)
+		s.reply(w, Done{Words: "feed " + name + " removed"}, err)
 	})
 	mux.HandleFunc("POST /v1/feeds/{name}/accept", func(w http.ResponseWriter, r *http.Request) {
 		done, err := agent.AcceptFeed(credsFromContext(r.Context()).String(), r.PathValue("name"))
@@ -100,7 +100,7 @@ func readFeed(w http.ResponseWriter, r *http.Request) (req FeedRequest, list blo
 	q := r.URL.Query()
 	req = FeedRequest{Name: r.PathValue("name"), Reason: q.Get("reason"), DryRun: q.Get("dry_run") == "1", For: defaultFeedTTL}
 	if !block.IsFeedName(req.Name) {
-		return req, list, badRequest(fmt.Sprintf("%.80q is no name of a feed", req.Name), block.FeedNameHint)
+		return req, list, badRequest(fmt.Sprintf("invalid feed name %.80q", req.Name), block.FeedNameHint)
 	}
 	if len(req.Reason) > maxReasonLen {
 		return req, list, badRequest(reasonTooLong, "")
@@ -111,14 +111,14 @@ func readFeed(w http.ResponseWriter, r *http.Request) (req FeedRequest, list blo
 		req.For = 0
 	default:
 		if req.For, err = block.ParseDuration(t); err != nil || req.For == 0 {
-			return req, list, badRequest(fmt.Sprintf("%.40q is no duration", t), "for example 3d, 2w or forever")
+			return req, list, badRequest(fmt.Sprintf("invalid duration %.40q", t), "use a value such as 3d, 2w or forever")
 		}
 	}
 	list, err = ReadPrefixes(http.MaxBytesReader(w, r.Body, maxFeedSize))
 	// Reject an empty list. It may be the result of a failed download, and would remove all blocks of the previous
 	// list.
 	if err == nil && list.Len() == 0 {
-		err = badRequest("the list is empty, so the feed stays as it was", "was the list downloaded? `mxshieldctl feed remove` ends a feed")
+		err = badRequest("the list is empty; the feed was not changed", "check that the download succeeded; to delete a feed, run `mxshieldctl feed remove`")
 	}
 	return req, list, err
 }
@@ -139,7 +139,7 @@ func ReadPrefixes(r io.Reader) (list block.Prefixes, err error) {
 			err = list.Add(p)
 		}
 		if err != nil {
-			return list, badRequest(fmt.Sprintf("line %d: %s", n, err), fmt.Sprintf("a feed may hold prefixes up to /%d in IPv4 and /%d in IPv6", block.MinFeedBits4, block.MinFeedBits6))
+			return list, badRequest(fmt.Sprintf("line %d: %s", n, err), fmt.Sprintf("use IP addresses or CIDR ranges no wider than /%d (IPv4) or /%d (IPv6)", block.MinFeedBits4, block.MinFeedBits6))
 		}
 	}
 	if err := in.Err(); err != nil {

@@ -57,9 +57,9 @@ func FormatClock(t, now time.Time) string {
 // numbers are known.
 func DescribeScope(s block.Scope) string {
 	if s == block.ScopeAll {
-		return "all shielded ports"
+		return "all protected ports"
 	}
-	return "the mx ports"
+	return "the MX ports"
 }
 
 // ClosedBy formats the ports that a block of scope s closes. It falls back to a general description if no ports are
@@ -81,11 +81,19 @@ func PortList(ports []uint16) string {
 	for _, p := range ports {
 		message = append(message, strconv.Itoa(int(p)))
 	}
-	last := len(message) - 1
-	if last == 0 {
+	if len(message) == 1 {
 		return "port " + message[0]
 	}
-	return "ports " + strings.Join(message[:last], ", ") + " and " + message[last]
+	return "ports " + joinWithAnd(message)
+}
+
+// joinWithAnd formats a non-empty list as "a", "a and b" or "a, b and c".
+func joinWithAnd(items []string) string {
+	last := len(items) - 1
+	if last == 0 {
+		return items[0]
+	}
+	return strings.Join(items[:last], ", ") + " and " + items[last]
 }
 
 // AddPassWarning changes "is BLOCKED" to "would be BLOCKED" in the explanation if dropping is switched off or this is a
@@ -102,9 +110,9 @@ func (w *Why) AddPassWarning(off, dryRun bool) {
 func PassReason(off, dryRun bool) string {
 	switch {
 	case off:
-		return "the shield is OFF: its packets pass until `mxshieldctl on`"
+		return "filtering is OFF, so no packets are dropped until you run `mxshieldctl on`"
 	case dryRun:
-		return "this is a dry run: its packets pass"
+		return "this is a dry run, so no packets are dropped"
 	}
 	return ""
 }

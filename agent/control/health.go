@@ -35,7 +35,7 @@ func (s *Status) Health() (Health, string) {
 	mode := "on"
 	switch {
 	case s.Off != nil:
-		health, mode = HealthCritical, "switched off"
+		health, mode = HealthCritical, "filtering is off"
 	case s.DryRun:
 		mode = "dry run"
 	case len(s.Interfaces) == 0:

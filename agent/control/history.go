@@ -32,6 +32,6 @@ func (s *Server) registerHistoryRoute(mux *http.ServeMux) {
 			s.reply(w, a.History(), nil)
 			return
 		}
-		s.reply(w, nil, &Error{Status: http.StatusNotImplemented, Text: "this agent remembers no figures", Hint: "ask for the status"})
+		s.reply(w, nil, &Error{Status: http.StatusNotImplemented, Text: "this agent does not record traffic history", Hint: "run `mxshieldctl status` for the current counters"})
 	})
 }

@@ -34,7 +34,7 @@ func (s *Server) addLiveData(t *Top, q url.Values) error {
 	}
 	newest, err := strconv.Atoi(q.Get("newest"))
 	if err != nil || newest < 0 || newest > block.MaxLatest {
-		return badRequest(fmt.Sprintf("newest %.20q is out of range", q.Get("newest")), fmt.Sprintf("0 to %d", block.MaxLatest))
+		return badRequest(fmt.Sprintf("newest %.20q is out of range", q.Get("newest")), fmt.Sprintf("use a value from 0 to %d", block.MaxLatest))
 	}
 	if a, ok := s.agent.(LiveAgent); ok {
 		live := a.Live(newest)

@@ -154,10 +154,10 @@ func (s *Server) registerNetworkRoutes(mux *http.ServeMux) {
 func queryGroups(agent NetworkAgent, q url.Values) (any, error) {
 	by, sort := q.Get("by"), q.Get("sort")
 	if !slices.Contains(Groupings, by) {
-		return nil, badRequest(fmt.Sprintf("blocks cannot be counted by %.40q", by), "by one of "+strings.Join(Groupings, ", "))
+		return nil, badRequest(fmt.Sprintf("cannot group blocks by %.40q", by), "use one of: "+strings.Join(Groupings, ", "))
 	}
 	if sort != "" && !slices.Contains(GroupOrders, sort) {
-		return nil, badRequest(fmt.Sprintf("groups cannot be sorted by %.40q", sort), "by one of "+strings.Join(GroupOrders, ", "))
+		return nil, badRequest(fmt.Sprintf("cannot sort groups by %.40q", sort), "use one of: "+strings.Join(GroupOrders, ", "))
 	}
 	bq, err := parseListQuery(q)
 	if err != nil {
@@ -181,5 +181,5 @@ func parseNetworkSelector(q url.Values) (of NetworkSelector, err error) {
 }
 
 func invalidASError(t string) error {
-	return badRequest(fmt.Sprintf("%.40q is no number of an AS", t), "for example 64496")
+	return badRequest(fmt.Sprintf("invalid AS number %.40q", t), "use a number such as 64496")
 }

@@ -22,9 +22,9 @@ type Marker struct {
 	Interfaces []Interface `json:"interfaces,omitempty"`
 }
 
-// OffUntilStart is the warning that `mxshieldctl off` prints if it could not write the marker file that keeps dropping
+// OffNotSavedWarning is the warning that `mxshieldctl off` prints if it could not write the marker file that keeps dropping
 // disabled across restarts.
-const OffUntilStart = "an agent that starts will drop again, because the marker that keeps the shield off could not be written"
+const OffNotSavedWarning = "filtering will resume when the agent next starts"
 
 // MarkerName is the name of the file in the state directory that keeps dropping disabled.
 const MarkerName = "off"
@@ -44,15 +44,15 @@ func ReadMarker(dir string) (*Marker, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the marker of `mxshieldctl off`: %w", err)
+		return nil, fmt.Errorf("cannot read the marker file of `mxshieldctl off`: %w", err)
 	}
 	if fi, err := os.Stat(path); len(b) == 0 && err == nil {
-		return &Marker{Off: Off{Since: fi.ModTime(), By: "unknown", Reason: "the disk had no room for more"}}, nil
+		return &Marker{Off: Off{Since: fi.ModTime(), By: "unknown", Reason: "details not saved because the disk was full"}}, nil
 	}
 	m := new(Marker)
 	if len(b) > maxMarkerSize || json.Unmarshal(b, m) != nil {
 		fi, err := os.Stat(path)
-		m = &Marker{Off: Off{By: "unknown", Reason: "the marker " + path + " is damaged"}}
+		m = &Marker{Off: Off{By: "unknown", Reason: "marker file " + path + " is corrupt"}}
 		if err == nil {
 			m.Since = fi.ModTime()
 		}
@@ -64,7 +64,7 @@ func ReadMarker(dir string) (*Marker, error) {
 // writes an empty file, which has the same effect.
 func WriteMarker(dir string, m *Marker) error {
 	if err := os.MkdirAll(dir, 0o750); err != nil {
-		return fmt.Errorf("leave the off marker: %w", err)
+		return fmt.Errorf("cannot write the marker file that keeps filtering off: %w", err)
 	}
 	m.Since = m.Since.UTC().Truncate(time.Second)
 	b, err := json.Marshal(m)
@@ -73,7 +73,7 @@ func WriteMarker(dir string, m *Marker) error {
 	}
 	f, err := renameio.NewPendingFile(filepath.Join(dir, MarkerName), renameio.WithTempDir(dir), renameio.WithStaticPermissions(0o644))
 	if err != nil {
-		return fmt.Errorf("leave the off marker: %w", err)
+		return fmt.Errorf("cannot write the marker file that keeps filtering off: %w", err)
 	}
 	defer f.Cleanup()
 	if _, err = f.Write(append(b, '\n')); isDiskFull(err) {
@@ -86,7 +86,7 @@ func WriteMarker(dir string, m *Marker) error {
 		err = errors.Join(d.Sync(), d.Close()) // make the directory entry durable too
 	}
 	if err != nil {
-		return fmt.Errorf("leave the off marker: %w", err)
+		return fmt.Errorf("cannot write the marker file that keeps filtering off: %w", err)
 	}
 	return nil
 }
@@ -98,7 +98,7 @@ func isDiskFull(err error) bool {
 // RemoveMarker removes the marker file from dir. It is not an error if there is none.
 func RemoveMarker(dir string) error {
 	if err := os.Remove(filepath.Join(dir, MarkerName)); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("remove the off marker: %w", err)
+		return fmt.Errorf("cannot remove the marker file that keeps filtering off: %w", err)
 	}
 	return nil
 }

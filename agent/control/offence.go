@@ -14,10 +14,10 @@ import (
 // offenceDescriptions maps each block cause to a description of what the source did. Spamtrap hits have the same text
 // as complaints and spam filter hits. Otherwise a spammer could identify spamtraps by sending to one address at a time.
 var offenceDescriptions = map[block.Cause]string{
-	block.Dictionary: "it wrote to addresses that do not exist", block.DNSBL: "public lists name it as a source of spam",
-	block.RelayProbe: "it tried to send mail to others through this server", block.AuthBrute: "it tried wrong passwords again and again",
-	block.Trap: unwantedMailText, block.Complaint: unwantedMailText, block.ProtocolAbuse: "it does not behave as mail servers do",
-	block.Flood: "it opened too many connections", block.Feed: "a list of attackers names it", block.Manual: "somebody here blocked it by hand",
+	block.Dictionary: "it tried to send mail to nonexistent recipients", block.DNSBL: "it is listed on public blocklists as a source of spam",
+	block.RelayProbe: "it tried to relay mail through this server", block.AuthBrute: "it repeatedly failed to log in",
+	block.Trap: unwantedMailText, block.Complaint: unwantedMailText, block.ProtocolAbuse: "it violated the SMTP protocol",
+	block.Flood: "it opened too many connections", block.Feed: "it is on a list of known attackers", block.Manual: "an administrator blocked it manually",
 }
 
 // GuessedAccount is the value of [Grounds].Reason for a source that failed to log in to an account under distributed
@@ -33,14 +33,14 @@ func Offence(c block.Cause, rules string) string {
 	case c == block.AuthBrute && rules == GuessedAccount:
 		// The source may have failed to log in only once, and may be the account's owner on an unfamiliar network, such
 		// as in a hotel.
-		return "it tried a wrong password for an account that is being attacked"
+		return "it failed to log in to an account that is under attack"
 	case c == block.ProtocolAbuse && strings.HasPrefix(rules, "spam "):
 		return unwantedMailText
 	}
 	if message := offenceDescriptions[c]; message != "" {
 		return message
 	}
-	return "it behaves as senders of spam do" // fallback for causes added in a later release
+	return "it behaved like a spam source" // fallback for causes added in a later release
 }
 
 // BlockReason returns the reason for the block as a clause, like [Offence]. It returns "" if the source is not blocked.
@@ -50,7 +50,7 @@ func (w *Why) BlockReason() string {
 		return ""
 	}
 	if source := block.SourceOf(by.Prefix.Addr(), block.SourceBits6); by.Automatic() && by.Cause != block.Feed && by.Prefix.Bits() < source.Bits() {
-		return "several addresses in this network attack"
+		return "attacks came from several IP addresses in this network"
 	}
 	if by.Cause == block.DNSBL && w.Grounds != nil {
 		var names []string
@@ -59,30 +59,24 @@ func (w *Why) BlockReason() string {
 				names = append(names, l.Name)
 			}
 		}
-		switch all := strings.Join(names, " and "); {
-		case all == "":
-		case by.List != 0:
-			return "the mail server refuses it by " + all
-		case len(names) == 1:
-			return "the DNS list " + all + " names it"
-		default:
-			return "the DNS lists " + all + " name it"
+		if len(names) > 0 {
+			return "it is listed on " + joinWithAnd(names)
 		}
 	}
 	return Offence(by.Cause, w.Rules())
 }
 
-// DescribeBlock returns a sentence about a blocked source, such as "192.0.2.7 is BLOCKED at port 25 until 10:30 on
-// 2026-12-26 (71h left), because it ...".
+// DescribeBlock returns a sentence about a blocked source, such as "192.0.2.7 is BLOCKED on port 25 until 10:30 on
+// 2026-12-26 (71h left) because it ...".
 func (w *Why) DescribeBlock(now time.Time) string {
-	d, in, end := &w.Decision, "", "without end"
+	d, in, end := &w.Decision, "", "indefinitely"
 	if d.By.Prefix != w.Prefix {
 		in = " as part of " + ShortPrefix(d.By.Prefix)
 	}
 	if !d.Until.IsZero() {
 		end = fmt.Sprintf("until %s (%s left)", FormatClock(d.Until, now), FormatDuration(d.Until.Sub(now)))
 	}
-	return fmt.Sprintf("%s is BLOCKED%s at %s %s, because %s", ShortPrefix(w.Prefix), in, cmp.Or(PortList(w.Ports), DescribeScope(d.Scope)), end, w.BlockReason())
+	return fmt.Sprintf("%s is BLOCKED%s on %s %s because %s", ShortPrefix(w.Prefix), in, cmp.Or(PortList(w.Ports), DescribeScope(d.Scope)), end, w.BlockReason())
 }
 
 // Rules returns the rules that led to the block, such as "unknown-recipient 12x, trap 1x", or "" if they are unknown.
@@ -115,6 +109,6 @@ func RecentUnblockTime(d *block.Decision, now time.Time) (at time.Time) {
 	return at
 }
 
-// NextTry is the sentence that tells users when mail from an unblocked sender will arrive. Under RFC 5321, section
+// RetryNotice is the sentence that tells users when mail from an unblocked sender will arrive. Under RFC 5321, section
 // 4.5.4.1, servers retry for days, initially every half hour.
-const NextTry = "Its mail arrives when its server tries again, mostly within an hour."
+const RetryNotice = "Queued mail will arrive when the sending server retries, usually within an hour."

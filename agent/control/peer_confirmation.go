@@ -22,11 +22,11 @@ type Confirmation struct {
 
 // String returns the confirmation as a sentence.
 func (c *Confirmation) String() string {
-	text := fmt.Sprintf("confirmed by %d of %d peers", c.Confirmed, c.Confirmed+len(c.Unconfirmed))
+	text := fmt.Sprintf("confirmed by %d of %s", c.Confirmed, hint.Count(c.Confirmed+len(c.Unconfirmed), "peer", "peers"))
 	if len(c.Unconfirmed) == 0 {
 		return text
 	}
-	return text + "; NOT confirmed by " + SummarizeNames(c.Unconfirmed) + ", where the block may still apply until the change arrives (mxshieldctl peers)"
+	return text + "; NOT confirmed by " + SummarizeNames(c.Unconfirmed) + ", where the block may remain until the change is replicated (see `mxshieldctl peers`)"
 }
 
 // SummarizeNames joins the first five names and appends a count of the rest.

@@ -115,7 +115,7 @@ func (s *Server) registerPublicPageRoutes(mux *http.ServeMux) {
 	})
 	handlePost(mux, s, "/v1/policy/visitor", func(_ string, r Visitor) (any, error) {
 		if !r.Address.IsValid() {
-			return nil, badRequest("there is no address", "")
+			return nil, badRequest("no IP address given", "")
 		}
 		return a.AboutVisitor(r.Address.Unmap().WithZone(""))
 	})

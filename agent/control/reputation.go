@@ -116,7 +116,7 @@ func (s *Server) lookupOwnAddress(ctx context.Context, agent OwnAgent, a netip.A
 func parseReputationQuery(q url.Values) (a netip.Addr, limit int, err error) {
 	limit, err = strconv.Atoi(cmp.Or(q.Get("limit"), "100"))
 	if err != nil || limit < 0 || limit > maxReputationEvents {
-		return a, 0, badRequest(fmt.Sprintf("limit %.20q is out of range", q.Get("limit")), fmt.Sprintf("0 to %d", maxReputationEvents))
+		return a, 0, badRequest(fmt.Sprintf("limit %.20q is out of range", q.Get("limit")), fmt.Sprintf("use a value from 0 to %d", maxReputationEvents))
 	}
 	if t := q.Get("address"); t != "" {
 		p, err := parsePrefix(t)
@@ -124,7 +124,7 @@ func parseReputationQuery(q url.Values) (a netip.Addr, limit int, err error) {
 			return a, 0, err
 		}
 		if !p.IsSingleIP() {
-			return a, 0, badRequest(p.String()+" is no single address", "an address, or nothing for all")
+			return a, 0, badRequest(p.String()+" is not a single IP address", "give one IP address, or omit it to list all monitored IP addresses")
 		}
 		a = p.Addr()
 	}

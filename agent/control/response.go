@@ -99,7 +99,7 @@ func (s *Server) reply(w http.ResponseWriter, v any, err error) {
 		v = e
 	}
 	if err := writeJSON(w, v); err != nil {
-		s.log.Debug("answer a control request", "error", err)
+		s.log.Debug("cannot send control API response", "error", err)
 	}
 }
 
@@ -113,12 +113,12 @@ func (s *Server) recoverPanics(next http.Handler) http.Handler {
 				return
 			}
 			what, stack := "control request "+r.Method+" "+r.URL.Path, debug.Stack()
-			s.log.Error("a control request made the agent panic; it goes on", "request", r.Method+" "+r.URL.Path, "panic", p, "stack", string(stack))
+			s.log.Error("recovered from panic in control API request", "request", r.Method+" "+r.URL.Path, "panic", p, "stack", string(stack))
 			if s.onPanic != nil {
 				(*s.onPanic)(what, p, stack)
 			}
 			// If part of the response has already been sent, the client sees a truncated response.
-			s.reply(w, nil, &Error{Status: http.StatusInternalServerError, Text: "the agent made a mistake over this request and goes on", Hint: "its log says more (journalctl -u mxshield-agent); please report it"})
+			s.reply(w, nil, &Error{Status: http.StatusInternalServerError, Text: "internal error while handling the request; the agent is still running", Hint: "please report this bug, with the details from `journalctl -u mxshield-agent`"})
 		}()
 		next.ServeHTTP(w, r)
 	})

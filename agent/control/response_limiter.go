@@ -50,7 +50,7 @@ func newResponseLimiter() *responseLimiter {
 
 // acquire waits for a free slot. The caller must call release once the response has been sent.
 func (l *responseLimiter) acquire(ctx context.Context) (release func(), err error) {
-	busy := &Error{Status: http.StatusServiceUnavailable, Text: "too many long answers are asked for at once", Hint: "try again in a moment; `status`, `why`, `unblock` and `off` are answered meanwhile"}
+	busy := &Error{Status: http.StatusServiceUnavailable, Text: "too many concurrent requests for large responses", Hint: "try again in a moment; `status`, `why`, `unblock` and `off` are not affected"}
 	defer l.queuedCount.Add(-1)
 	if l.queuedCount.Add(1) > maxQueuedRequests {
 		return nil, busy

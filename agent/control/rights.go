@@ -43,8 +43,8 @@ var helpdeskRights = Rights{
 	},
 	checkUnblock: checkHelpdeskUnblock,
 	deniedErr: Error{
-		Status: http.StatusForbidden, Text: "the helpdesk may not do this",
-		Hint: "it may ask, and let one address in with a ticket; all else takes root or a member of the group mxshield",
+		Status: http.StatusForbidden, Text: "permission denied: this operation is not available to the helpdesk",
+		Hint: "run it as root or as a member of the group mxshield; the helpdesk can only run queries and unblock one IP address with a ticket number",
 	},
 }
 
@@ -78,23 +78,23 @@ const maxHelpdeskAllowDuration = 30 * 24 * time.Hour
 func checkHelpdeskUnblock(u *UnblockRequest) error {
 	forbidden := func(text, hint string) error { return &Error{Status: http.StatusForbidden, Text: text, Hint: hint} }
 	if u.isBulk() || len(u.Prefixes) != 1 {
-		return forbidden("the helpdesk may let in one address at a time", "a member of the group mxshield may let in more")
+		return forbidden("the helpdesk can only unblock one IP address at a time", "ask a member of the group mxshield to unblock several at once")
 	}
 	p, err := parsePrefix(u.Prefixes[0])
 	if err != nil {
 		return err
 	}
 	if p.Bits() < block.SourceOf(p.Addr(), block.SourceBits6).Bits() {
-		return forbidden(fmt.Sprintf("%s is a network, and the helpdesk may let in one address", p), "give the address of the sender, or his /64 in IPv6")
+		return forbidden(fmt.Sprintf("%s is a network, and the helpdesk can only unblock a single IP address", p), "give the sender's IP address, or its /64 for IPv6")
 	}
 	if strings.TrimSpace(u.Ticket) == "" {
-		return forbidden("the helpdesk needs a ticket number to let an address in", "`mxshieldctl unblock ADDRESS --ticket NUMBER`")
+		return forbidden("the helpdesk needs a ticket number to unblock an IP address", "run `mxshieldctl unblock ADDRESS --ticket NUMBER`")
 	}
 	if u.Allow == "" {
 		return nil
 	}
 	if d, err := block.ParseDuration(u.Allow); u.Allow == "forever" || err == nil && d > maxHelpdeskAllowDuration {
-		return forbidden("the helpdesk may let an address in for 30 days at most", "`mxshieldctl allow add` has no end; it takes root or a member of the group mxshield")
+		return forbidden("the helpdesk can allowlist an IP address for at most 30 days", "for a permanent entry, ask root or a member of the group mxshield to run `mxshieldctl allow add`")
 	}
 	return nil
 }
@@ -107,7 +107,7 @@ const maxAuditFieldLen = 100
 func (u *UnblockRequest) applyAuditFields(actor string) (string, error) {
 	for _, t := range []string{u.Ticket, u.Person} {
 		if len(t) > maxAuditFieldLen || Printable(t) != t {
-			return "", badRequest(fmt.Sprintf("%.40q is too long or has control characters", t), fmt.Sprintf("tickets and names have at most %d bytes", maxAuditFieldLen))
+			return "", badRequest(fmt.Sprintf("%.40q is too long or contains control characters", t), fmt.Sprintf("use at most %d bytes of printable text for a ticket number or name", maxAuditFieldLen))
 		}
 	}
 	if t := strings.TrimSpace(u.Ticket); t != "" {

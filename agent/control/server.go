@@ -56,7 +56,7 @@ type Agent interface {
 }
 
 // ErrRunning is returned by Listen if another agent is already listening on the socket.
-var ErrRunning = errors.New("another agent is running")
+var ErrRunning = errors.New("another agent is already running")
 
 // umaskMu serializes changes to the process-wide umask. Otherwise, concurrent callers could restore each other's
 // temporary value.
@@ -81,22 +81,22 @@ func (s Socket) Listen() (net.Listener, error) {
 	// it.
 	withUmask(0o022, func() { err = os.MkdirAll(filepath.Dir(path), 0o755) })
 	if err != nil {
-		return nil, fmt.Errorf("make the folder of the control socket: %w", err)
+		return nil, fmt.Errorf("cannot create the socket directory: %w", err)
 	}
 	if fi, err := os.Lstat(path); err == nil {
 		if fi.Mode()&os.ModeSocket == 0 {
-			return nil, fmt.Errorf("listen on %s: something that is no socket is there", path)
+			return nil, fmt.Errorf("cannot listen on %s: file exists and is not a socket", path)
 		}
 		if IsListening(path) {
-			return nil, fmt.Errorf("listen on %s: %w", path, ErrRunning)
+			return nil, fmt.Errorf("cannot listen on %s: %w", path, ErrRunning)
 		}
 		if err := os.Remove(path); err != nil {
-			return nil, fmt.Errorf("remove the stale control socket: %w", err)
+			return nil, fmt.Errorf("cannot remove the stale socket: %w", err)
 		}
 	}
 	l, err := listenPrivate(path)
 	if err != nil {
-		return nil, fmt.Errorf("listen on the control socket: %w", err)
+		return nil, fmt.Errorf("cannot create the socket: %w", err)
 	}
 	if g, err := user.LookupGroup(s.Group); err == nil {
 		if gid, err := strconv.Atoi(g.Gid); err == nil {
@@ -105,7 +105,7 @@ func (s Socket) Listen() (net.Listener, error) {
 	}
 	if err := os.Chmod(path, 0o660); err != nil {
 		l.Close()
-		return nil, fmt.Errorf("open the control socket to the group: %w", err)
+		return nil, fmt.Errorf("cannot set the socket's permissions: %w", err)
 	}
 	return l, nil
 }
@@ -194,6 +194,11 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 
 // Handler returns the API as a handler, for use without the socket.
 func (s *Server) Handler() http.Handler {
+	return s.recoverPanics(s.rights.restrictRoutes(s.newMux(), s))
+}
+
+// newMux returns a mux with every route that the agent supports.
+func (s *Server) newMux() *http.ServeMux {
 	mux := http.NewServeMux()
 	get := func(path string, f func(q url.Values) (any, error)) {
 		mux.HandleFunc("GET "+path, func(w http.ResponseWriter, r *http.Request) {
@@ -245,9 +250,10 @@ func (s *Server) Handler() http.Handler {
 	s.registerAccountRoutes(mux, get)
 	s.registerAccountClearRoute(mux)
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		s.reply(w, nil, &Error{Status: http.StatusNotFound, Text: fmt.Sprintf("no such request: %.20s %.100q", r.Method, r.URL.Path), Hint: "mxshieldctl and the agent may be of different versions"})
+		// mxshieldctl matches the start of this text to detect an agent that is too old for a request.
+		s.reply(w, nil, &Error{Status: http.StatusNotFound, Text: fmt.Sprintf("no such request: %.20s %.100q", r.Method, r.URL.Path), Hint: "check that mxshieldctl and the agent are the same version"})
 	})
-	return s.recoverPanics(s.rights.restrictRoutes(mux, s))
+	return mux
 }
 
 // registerManualRoutes adds the routes with which operators change what is dropped.
@@ -305,7 +311,7 @@ func (s *Server) registerManualRoutes(mux *http.ServeMux) {
 func (s *Server) handleTop(q url.Values) (any, error) {
 	limit, err := strconv.Atoi(cmp.Or(q.Get("limit"), "20"))
 	if err != nil || limit < 1 || limit > maxTopRows {
-		return nil, badRequest(fmt.Sprintf("limit %.20q is out of range", q.Get("limit")), fmt.Sprintf("1 to %d", maxTopRows))
+		return nil, badRequest(fmt.Sprintf("limit %.20q is out of range", q.Get("limit")), fmt.Sprintf("use a value from 1 to %d", maxTopRows))
 	}
 	t, err := s.agent.Top(limit)
 	if err != nil {
@@ -319,10 +325,10 @@ func (s *Server) handleTop(q url.Values) (any, error) {
 func (s *Server) handleLookup(r *http.Request) (any, error) {
 	p, err := block.ParsePrefix(r.URL.Query().Get("address"))
 	if err != nil {
-		return nil, badRequest(err.Error(), "lookup takes one address; those of a name are what `dig +short NAME` says")
+		return nil, badRequest(err.Error(), "give one IP address; to resolve a host name, run `dig +short NAME`")
 	}
 	if !p.IsSingleIP() {
-		return nil, badRequest(p.String()+" is no single address", "look up one address of it")
+		return nil, badRequest(p.String()+" is not a single IP address", "look up one IP address in the range")
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), lookupTimeout)
 	defer cancel()
@@ -340,7 +346,7 @@ func (s *Server) acquireLookupSlot(ctx context.Context) (release func(), err err
 	case s.lookupSlots <- struct{}{}:
 		return func() { <-s.lookupSlots }, nil
 	case <-ctx.Done():
-		return nil, &Error{Status: http.StatusServiceUnavailable, Text: "too many lookups at once", Hint: "try again in a moment"}
+		return nil, &Error{Status: http.StatusServiceUnavailable, Text: "too many concurrent lookups", Hint: "try again in a moment"}
 	}
 }
 
@@ -385,14 +391,14 @@ func parseListQuery(q url.Values) (bq block.Query, err error) {
 	bq.All, bq.Origin = q.Get("all") == "1", q.Get("origin")
 	if t := q.Get("limit"); t != "" {
 		if bq.Limit, err = strconv.Atoi(t); err != nil || bq.Limit < 0 {
-			return bq, badRequest(fmt.Sprintf("limit %.20q is out of range", t), "0 gives as many as one answer can have")
+			return bq, badRequest(fmt.Sprintf("limit %.20q is out of range", t), "use a positive number, or 0 for the maximum page size")
 		}
 	}
 	if bq.Limit == 0 || bq.Limit > maxListRows {
 		bq.Limit = maxListRows
 	}
 	if err := bq.After.UnmarshalText([]byte(q.Get("after"))); err != nil {
-		return bq, badRequest(err.Error(), `it is the "next" of an earlier answer`)
+		return bq, badRequest(err.Error(), `use the "next" value of the previous response`)
 	}
 	return bq, nil
 }
@@ -409,11 +415,11 @@ func handlePostWithCreds[R any](mux *http.ServeMux, s *Server, path string, f fu
 		d := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBodySize))
 		d.DisallowUnknownFields()
 		if err := d.Decode(&req); err != nil {
-			s.reply(w, nil, badRequest("read the request: "+truncateError(err), "mxshieldctl and the agent may be of different versions; https://pkg.go.dev/github.com/mxshield/mxshield/agent/control shows the requests"))
+			s.reply(w, nil, badRequest("invalid request: "+truncateError(err), "check that mxshieldctl and the agent are the same version; for the request format, see `mxshieldctl manual api`"))
 			return
 		}
 		if _, err := d.Token(); !errors.Is(err, io.EOF) {
-			s.reply(w, nil, badRequest("read the request: there is more than one JSON value", ""))
+			s.reply(w, nil, badRequest("invalid request: more than one JSON value", ""))
 			return
 		}
 		if clientDisconnected(r.Context()) {
@@ -451,7 +457,7 @@ func toAPIError(err error) *Error {
 	case errors.Is(err, block.ErrPrefix):
 		e.Status = http.StatusBadRequest
 		if e.Hint == "" {
-			e.Hint = fmt.Sprintf("at most /%d in IPv4 and /%d in IPv6, so that a typing error does not cut off half the world", block.MinBits4, block.MinBits6)
+			e.Hint = fmt.Sprintf("use a range no wider than /%d (IPv4) or /%d (IPv6); this limit guards against typos", block.MinBits4, block.MinBits6)
 		}
 	}
 	return e
@@ -463,7 +469,7 @@ func badRequest(text, hint string) error {
 
 const (
 	maxReasonLen  = 500 // maximum length of a reason in bytes
-	reasonTooLong = "the reason is longer than 500 bytes"
+	reasonTooLong = "reason is too long (maximum 500 bytes)"
 )
 
 func minBits(p netip.Prefix) int {
@@ -476,7 +482,7 @@ func minBits(p netip.Prefix) int {
 func parsePrefix(s string) (netip.Prefix, error) {
 	p, err := block.ParsePrefix(s)
 	if err != nil {
-		return p, badRequest(err.Error(), "an address or CIDR such as 192.0.2.7, 192.0.2.0/24 or 2001:db8::/64")
+		return p, badRequest(err.Error(), "use an IP address or CIDR range such as 192.0.2.7, 192.0.2.0/24 or 2001:db8::/64")
 	}
 	return p, nil
 }
@@ -502,10 +508,10 @@ func (r *BlockRequest) parseDuration() (d time.Duration, forever bool, err error
 		forever = true
 	default:
 		if d, err = block.ParseDuration(r.For); err != nil || d == 0 {
-			return 0, false, badRequest(fmt.Sprintf("%.40q is no duration", r.For), "for example 90m, 72h, 3d or forever")
+			return 0, false, badRequest(fmt.Sprintf("invalid duration %.40q", r.For), "use a value such as 90m, 72h, 3d or forever")
 		}
 		if d > 10*365*24*time.Hour {
-			return 0, false, badRequest(fmt.Sprintf("%.40q is longer than ten years", r.For), "forever has no end")
+			return 0, false, badRequest(fmt.Sprintf("duration %.40q is longer than 10 years", r.For), "use \"forever\" for an entry that does not expire")
 		}
 	}
 	return

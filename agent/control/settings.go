@@ -10,13 +10,13 @@ import (
 
 // Settings holds the effective scoring settings, after defaults and scaling have been applied.
 type Settings struct {
-	Threshold       float64 `json:"threshold"`         // score at which a source is blocked
+	Threshold       float64 `json:"threshold"`         // score at which a client is blocked
 	HalfLifeSeconds float64 `json:"half_life_seconds"` // time in which a score decays to half
-	ForSeconds      float64 `json:"for_seconds"`       // duration of a source's first block, in seconds
+	ForSeconds      float64 `json:"for_seconds"`       // duration of a client's first block, in seconds
 	MaxSeconds      float64 `json:"max_seconds"`       // maximum duration of a repeated block, in seconds
-	IPv6Prefix      int     `json:"ipv6_prefix"`       // length of the IPv6 prefix that counts as one source
-	// Points maps each scoring rule to the points that it adds to a source's score. For a rule that affects several
-	// categories of offence, the value is the largest change. Kinds of log events that have no rule are listed with
+	IPv6Prefix      int     `json:"ipv6_prefix"`       // length of the IPv6 prefix that counts as one client
+	// Points maps each scoring rule to the points that it adds to a client's score. For a rule that affects several
+	// categories of offense, the value is the largest change. Kinds of log events that have no rule are listed with
 	// their weight.
 	Points  map[string]float64 `json:"points"`
 	Changed []string           `json:"changed,omitempty"` // scoring rules whose points differ from the default
@@ -35,7 +35,7 @@ func formatSeconds(s float64) string { return FormatDuration(time.Duration(s * f
 
 // String describes when and for how long a source is blocked.
 func (s *Settings) String() string {
-	return fmt.Sprintf("at a score of %g (half-life %s) for %s, repeat offenders up to %s; IPv6 by /%d",
+	return fmt.Sprintf("at %g points (half-life %s) for %s, repeat offenders for up to %s; IPv6 clients by /%d",
 		s.Threshold, formatSeconds(s.HalfLifeSeconds), formatSeconds(s.ForSeconds), formatSeconds(s.MaxSeconds), s.IPv6Prefix)
 }
 
@@ -53,6 +53,6 @@ func (s *Settings) PointList(names []string) string {
 
 // String describes the limits that apply to automatic blocks while the installation is new.
 func (n *NewInstallation) String() string {
-	return fmt.Sprintf("this is a new installation: until %s its automatic blocks last at most %s, whatever block.for is, and cover no networks",
+	return fmt.Sprintf("new installation: until %s, automatic blocks last at most %s regardless of block.for, and networks are not blocked automatically",
 		LocalTime(n.Until), formatSeconds(n.ForSeconds))
 }

@@ -1,39 +1,13 @@
 // Package control defines the agent's control API and implements its server and client. The API uses HTTP with JSON
-// over Unix sockets.
-//
-//	GET  /v1/status
-//	GET  /v1/list?within=192.0.2.0/24&cause=dictionary&kind=block&origin=mx1&all=1&limit=100&after=...
-//	GET  /v1/groups?by=net&sort=drops&limit=20&within=..., or by as, country or cause
-//	GET  /v1/writers?prefix=192.0.2.0/24, or as=64496
-//	POST /v1/as        {"as": 64496, "for": "6h", "reason": "..."}
-//	GET  /v1/why?prefix=192.0.2.7
-//	POST /v1/ask       {"text": "news@partner.example"}
-//	GET  /v1/top?limit=20&newest=20
-//	GET  /v1/lookup?address=192.0.2.7
-//	GET  /v1/reputation?address=192.0.2.25&limit=100
-//	GET  /v1/history
-//	GET  /v1/watch?after=...&wait=50&program=/etc/mxshield/hooks/nft.sh
-//	POST /v1/watch/failure {"program": "/etc/mxshield/hooks/nft.sh", "error": "exit status 1"}
-//	POST /v1/block     {"prefix": "192.0.2.7", "for": "72h", "reason": "..."}
-//	POST /v1/unblock   {"prefixes": ["192.0.2.7"], "hold": "1h", "allow": "30d"},
-//	                   or {"cause": "dnsbl", "since": "...", "count": true}
-//	POST /v1/allow     {"prefix": "192.0.2.0/24", "for": "", "reason": "..."}, or "prefix": "spf:example.org" etc.
-//	POST /v1/disallow  {"prefix": "192.0.2.0/24"}
-//	GET  /v1/peers
-//	GET  /v1/cluster/keys
-//	POST /v1/cluster/key {"do": "add", "key": "..."}, {"do": "use", "id": "...", "force": false}, "remove" likewise
-//	POST /v1/origin    {"do": "suspend", "node": "mx2"}, "resume" and "clear" likewise
-//	POST /v1/off       {"reason": "..."}
-//	POST /v1/on        {}
-//	POST /v1/notify/test {}
-//	POST /v1/complain?reporter=anna with a message as its body, or ?address=192.0.2.7
+// over Unix sockets. `mxshieldctl manual api` lists every route with its parameters and types.
 //
 // Access is controlled by the socket on which a request arrives. Root can use every socket.
 //
 //   - control.sock (group mxshield) permits all requests, except that only root may change the cluster keys.
 //   - desk.sock (group mxshield-desk) permits queries, and unblocking a single source with a ticket number.
 //   - complain.sock (group mxshield-complain) permits submitting complaints.
-//   - watch.sock (group mxshield-watch) permits watching the block table.
+//   - watch.sock (group mxshield-watch) permits watching the blocklist.
+//   - sender.sock (group mxshield-sender) permits the requests of the self-service page.
 //
 // Forbidden requests get status 403. The audit trail records the calling user.
 //
@@ -44,7 +18,6 @@ package control
 import (
 	"fmt"
 	"net/netip"
-	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -66,15 +39,15 @@ type Status struct {
 	Interfaces []Interface       `json:"interfaces"`
 	Ports      Ports             `json:"ports"`
 	Blocks     block.Counts      `json:"blocks"`
-	Accepted   int               `json:"blocked_with_accepted_mail"` // blocked sources that also had mail accepted
+	Accepted   int               `json:"blocked_with_accepted_mail"` // blocked clients that also had mail accepted
 	Packets    map[string]uint64 `json:"packets"`                    // packet counts by reason, since the BPF maps were created
-	Ended      uint64            `json:"sessions_ended"`             // open sessions of blocked sources closed since startup
+	Ended      uint64            `json:"sessions_ended"`             // open sessions of blocked clients closed since startup
 	Inputs     []Input           `json:"inputs"`                     // status of each log input
 	Kernel     []KernelTable     `json:"kernel,omitempty"`           // fill level of each BPF map
 	Events     map[string]uint64 `json:"events"`                     // event counts by kind, since the agent started
 	Made       map[string]uint64 `json:"blocks_made"`                // blocks created by this agent since it started, by cause
-	Sources    int               `json:"sources"`                    // number of sources that have a score
-	// KnownSenders is the number of sources whose mail has been accepted.
+	Sources    int               `json:"sources"`                    // number of clients that have a score
+	// KnownSenders is the number of clients whose mail has been accepted.
 	KnownSenders int `json:"known_senders"`
 
 	EventsByMTA map[string]map[string]uint64 `json:"events_by_mta"` // event counts by MTA and kind
@@ -170,7 +143,7 @@ type Sender struct {
 	Since  time.Time `json:"since,omitzero"` // when an entry was added at run time
 	Until  time.Time `json:"until,omitzero"` // expiry of an entry added at run time
 
-	Used     uint64    `json:"used,omitempty"`     // blocks prevented, counted at most once per hour for each source
+	Used     uint64    `json:"used,omitempty"`     // blocks prevented, counted at most once per hour for each client
 	LastUsed time.Time `json:"last_used,omitzero"` // when the entry last prevented a block
 }
 
@@ -184,7 +157,7 @@ type OwnCount struct {
 
 // Publish is the status of dns.publish, which serves the block table as a DNSBL.
 type Publish struct {
-	Zone    string `json:"zone"`            // zone that lists the blocked sources
+	Zone    string `json:"zone"`            // zone that lists the blocked clients
 	Known   string `json:"known,omitempty"` // zone that lists the known senders
 	Listen  string `json:"listen"`          // listen address of the DNS server
 	Queries uint64 `json:"queries"`         // number of DNS queries received
@@ -211,7 +184,7 @@ type Limits struct {
 // reason. The counters start when the agent starts.
 type ResponderStatus struct {
 	Why     string `json:"why,omitempty"` // reason why the responder is inactive; empty if it is active
-	Knocks  uint64 `json:"knocks"`        // connection attempts by blocked sources reported to the agent
+	Knocks  uint64 `json:"knocks"`        // connection attempts by blocked clients reported to the agent
 	Invited uint64 `json:"invited"`       // connection attempts let through to receive the rejection
 	Begun   uint64 `json:"begun"`         // SMTP sessions started
 	Heard   uint64 `json:"heard"`         // sessions in which the rejection was delivered
@@ -228,8 +201,8 @@ type Flood struct {
 	Few       bool      `json:"few_sources,omitempty"` // whether a few addresses cause most of the load (not a flood)
 	Known     int       `json:"known"`                 // number of known senders, which are never delayed
 	Floods    uint64    `json:"floods"`                // floods detected since the agent started
-	Ended     uint64    `json:"ended"`                 // sessions closed as idle during a flood or over a source's limit
-	KeptOut   int       `json:"kept_out,omitempty"`    // number of clients and networks denied for offences or overuse
+	Ended     uint64    `json:"ended"`                 // sessions closed as idle during a flood or over a client's limit
+	KeptOut   int       `json:"kept_out,omitempty"`    // number of clients and networks denied for offenses or overuse
 }
 
 // Top is the response to GET /v1/top, which lists the sources whose packets are currently dropped. Rates are in packets
@@ -240,7 +213,7 @@ type Top struct {
 	Window      string             `json:"window"`         // approximate averaging window of the rates
 	Lost        uint64             `json:"samples_lost"`   // samples lost since startup because the agent was busy
 	Reasons     map[string]float64 `json:"reasons"`        // total drop rate by reason
-	Talkers     []Talker           `json:"talkers"`        // sources with the most dropped packets, highest rate first
+	Talkers     []Talker           `json:"talkers"`        // clients with the most dropped packets, highest rate first
 	Live        *Live              `json:"live,omitempty"` // status summary; set if the "newest" parameter was given
 }
 
@@ -265,8 +238,8 @@ type Listed struct {
 	// By is the user who created an allowlist entry. It is empty for other kinds of entries, and for allowlist entries
 	// created on another host or by an older agent.
 	By       string    `json:"by,omitempty"`
-	Used     uint64    `json:"used,omitempty"`     // blocks averted by an allow, counted once per source and hour
-	LastUsed time.Time `json:"last_used,omitzero"` // when an allow last averted a block
+	Used     uint64    `json:"used,omitempty"`     // blocks averted by an allowlist entry, counted once per client and hour
+	LastUsed time.Time `json:"last_used,omitzero"` // when an allowlist entry last averted a block
 }
 
 // List is one page of block table entries, the response to GET /v1/list. It holds the newest matching entries, at most
@@ -289,7 +262,7 @@ type Lookup struct {
 	Words     string         `json:"words"`             // the blocking decision as a sentence
 	Lists     []ListAnswer   `json:"lists"`             // result of each DNSBL and DNSWL
 	Sum       float64        `json:"sum"`               // total points from all lists
-	Threshold float64        `json:"threshold"`         // score at which a source is blocked
+	Threshold float64        `json:"threshold"`         // score at which a client is blocked
 	RDNS      string         `json:"rdns"`              // reverse DNS result: verified, none, mismatch or temporary
 	Names     []Name         `json:"names,omitempty"`   // up to 8 names from PTR records
 	Allowed   string         `json:"allowed,omitempty"` // rule that exempts the address from automatic blocks
@@ -364,20 +337,20 @@ type Why struct {
 	Owner    *Owner         `json:"owner,omitempty"` // AS and country of the prefix
 	Now      time.Time      `json:"now"`
 	Entries  []block.Entry  `json:"entries,omitempty"` // entries that cover the prefix, whether in effect or not
-	// Evidence is what the logs showed about the source up to the time it was blocked.
+	// Evidence is what the logs showed about the client up to the time it was blocked.
 	Evidence *Evidence `json:"evidence,omitempty"`
-	Known    *Evidence `json:"known,omitempty"` // evidence that the logs currently show about the source
+	Known    *Evidence `json:"known,omitempty"` // evidence that the logs currently show about the client
 	// Grounds summarizes the evidence for the automatic block that applies, and is available on every node. It is nil
 	// if the block was created or relayed by a release that does not support such summaries.
 	Grounds  *Grounds `json:"grounds,omitempty"`
-	Lists    string   `json:"lists,omitempty"`   // recent DNSBL results for the source
+	Lists    string   `json:"lists,omitempty"`   // recent DNSBL results for the client
 	Before   string   `json:"before,omitempty"`  // DNSBL results obtained before the connection was accepted
 	Ports    []uint16 `json:"ports,omitempty"`   // ports that the block closes
-	Waits    string   `json:"waits,omitempty"`   // description of how the source is delayed during a flood
-	NoWait   string   `json:"no_wait,omitempty"` // reason why the source is never delayed in a flood
+	Waits    string   `json:"waits,omitempty"`   // description of how the client is delayed during a flood
+	NoWait   string   `json:"no_wait,omitempty"` // reason why the client is never delayed in a flood
 	History  []Audit  `json:"history,omitempty"` // audit trail of the prefix
 	Unblock  string   `json:"unblock,omitempty"` // description of what an unblock would do
-	Parole   string   `json:"parole,omitempty"`  // how the source can get its block lifted early (probation)
+	Parole   string   `json:"parole,omitempty"`  // how the client can get its block lifted early (probation)
 	Page     string   `json:"page,omitempty"`    // URL of the page that explains the block to the sender
 	Warnings []string `json:"warnings,omitempty"`
 
@@ -389,11 +362,11 @@ type Evidence struct {
 	Prefix    netip.Prefix      `json:"prefix"`
 	Words     string            `json:"words"`             // summary of the evidence as text
 	Score     float64           `json:"score"`             // points in the highest-scoring category
-	Threshold float64           `json:"threshold"`         // score at which a source is blocked
+	Threshold float64           `json:"threshold"`         // score at which a client is blocked
 	Counts    map[string]uint32 `json:"counts,omitempty"`  // number of log events by kind
 	Accepted  uint32            `json:"accepted"`          // count of accepted messages minus spam, decaying over time
-	First     time.Time         `json:"first,omitzero"`    // time of the first offence
-	Last      time.Time         `json:"last,omitzero"`     // time of the latest offence
+	First     time.Time         `json:"first,omitzero"`    // time of the first offense
+	Last      time.Time         `json:"last,omitzero"`     // time of the latest offense
 	Samples   []string          `json:"samples,omitempty"` // example log lines
 	Reason    string            `json:"reason,omitempty"`  // the rules that contributed the most points
 	Sums      []Sum             `json:"sums,omitempty"`    // score breakdown by category, highest first
@@ -417,16 +390,16 @@ type BlockList struct {
 // Words returns the name of the list, or a placeholder with its number if the name is unknown.
 func (l *BlockList) Words() string {
 	if l.Name == "" {
-		return fmt.Sprintf("list %d, whose name is not known here", l.Number)
+		return fmt.Sprintf("unknown DNSBL (ID %d)", l.Number)
 	}
 	return l.Name
 }
 
 // Sum is the breakdown of a source's score in one category of offence.
 type Sum struct {
-	Charge string  `json:"charge"`           // category of offence
+	Charge string  `json:"charge"`           // category of offense
 	Points float64 `json:"points"`           // total points in the category
-	Before float64 `json:"before,omitempty"` // points that the source had before its first offence
+	Before float64 `json:"before,omitempty"` // points that the client had before its first offense
 	Rules  []Rule  `json:"rules,omitempty"`  // points contributed by each scoring rule
 	Faded  float64 `json:"faded,omitempty"`  // points that have decayed over time
 	Words  string  `json:"words"`            // score breakdown as text
@@ -448,21 +421,15 @@ type Audit struct {
 	Detail string       `json:"detail,omitempty"`
 }
 
-// By returns the user or peer that performed the action, for display. It is the Who field, except that a peer is called
-// "host NAME" instead of "node NAME".
-func (a *Audit) By() string {
-	if name, ok := strings.CutPrefix(a.Who, "node "); ok {
-		return "host " + name
-	}
-	return a.Who
-}
+// By returns the user or peer that performed the action, for display.
+func (a *Audit) By() string { return a.Who }
 
 // BlockRequest requests a block or an allow. If the For field is empty, a block lasts for the configured duration and
 // an allow does not expire. The value "forever" means no expiry. For an allow, the Prefix field may also be spf:NAME,
 // domain:NAME or host:NAME.
 type BlockRequest struct {
 	Prefix string `json:"prefix"`
-	For    string `json:"for,omitempty"` // duration of the block or allow, or "forever"
+	For    string `json:"for,omitempty"` // duration of the block or allowlist entry, or "forever"
 	Reason string `json:"reason,omitempty"`
 }
 
@@ -472,7 +439,7 @@ type UnblockRequest struct {
 	Prefixes []string `json:"prefixes"`
 	Hold     string   `json:"hold,omitempty"` // duration of the grace period
 	Reason   string   `json:"reason,omitempty"`
-	Allow    string   `json:"allow,omitempty"` // duration for which to also allow the prefixes, or "forever"
+	Allow    string   `json:"allow,omitempty"` // duration for which to also allowlist the prefixes, or "forever"
 	// Ticket is a helpdesk ticket number, and Person is the name of the staff member. Both are recorded in the audit
 	// trail.
 	Ticket string `json:"ticket,omitempty"`

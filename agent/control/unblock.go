@@ -26,10 +26,10 @@ func (r *UnblockRequest) gracePeriod() (time.Duration, error) {
 	}
 	hold, err := block.ParseDuration(r.Hold)
 	if err != nil {
-		return 0, badRequest(err.Error(), "for example 1h, 3d or 0s")
+		return 0, badRequest(err.Error(), "use a value such as 1h, 3d or 0s")
 	}
 	if hold > block.MaxHold {
-		return 0, badRequest(fmt.Sprintf("a hold of %s is too long", r.Hold), "at most 30d; `allow add` has no end")
+		return 0, badRequest(fmt.Sprintf("grace period %s is too long", r.Hold), "use at most 30d, or run `mxshieldctl allow add` to allowlist the client permanently")
 	}
 	return hold, nil
 }
@@ -53,7 +53,7 @@ func (s *Server) handleUnblock(actor string, r UnblockRequest) (Done, error) {
 		return s.unblockAll(actor, &r, hold)
 	}
 	if r.Count {
-		return Done{}, badRequest("only blocks that cause, since or all select are counted", "")
+		return Done{}, badRequest("count requires cause, since or all", "")
 	}
 	list, err := r.parsePrefixes()
 	if err != nil {
@@ -96,7 +96,7 @@ func (s *Server) longerAllows(d time.Duration, forever bool) map[netip.Prefix]bl
 // parsePrefixes validates all prefixes up front, so that an invalid one rejects the whole request.
 func (r *UnblockRequest) parsePrefixes() ([]netip.Prefix, error) {
 	if len(r.Prefixes) == 0 || len(r.Prefixes) > maxPrefixes {
-		return nil, badRequest(fmt.Sprintf("give 1 to %d prefixes", maxPrefixes), "")
+		return nil, badRequest(fmt.Sprintf("between 1 and %d IP addresses or CIDR ranges are required", maxPrefixes), "")
 	}
 	list := make([]netip.Prefix, len(r.Prefixes))
 	for i, t := range r.Prefixes {
@@ -105,7 +105,7 @@ func (r *UnblockRequest) parsePrefixes() ([]netip.Prefix, error) {
 			return nil, err
 		}
 		if min := minBits(p); p.Bits() < min {
-			return nil, badRequest(fmt.Sprintf("%s is wider than /%d", p, min), "nothing wider is blocked, so nothing wider need be unblocked")
+			return nil, badRequest(fmt.Sprintf("%s is wider than /%d", p, min), "give a narrower range; wider ranges cannot be blocked either")
 		}
 		list[i] = p
 	}
@@ -116,16 +116,16 @@ func (s *Server) unblockAll(actor string, r *UnblockRequest, hold time.Duration)
 	a, ok := s.agent.(BulkAgent)
 	switch {
 	case !ok:
-		return Done{}, &Error{Status: http.StatusNotImplemented, Text: "this agent unblocks only what is named", Hint: "give the prefixes"}
+		return Done{}, &Error{Status: http.StatusNotImplemented, Text: "this agent does not support bulk unblocking", Hint: "list the IP addresses or CIDR ranges to unblock"}
 	case len(r.Prefixes) > 0 || r.Allow != "":
-		return Done{}, badRequest("cause, since and all go with neither prefixes nor allow", "give one or the other")
+		return Done{}, badRequest("cause, since and all cannot be combined with prefixes or allow", "either select blocks with a filter or list their IP addresses")
 	case r.All && (r.Cause != "" || !r.Since.IsZero()):
-		return Done{}, badRequest("all goes with neither cause nor since", "leave out what you do not mean")
+		return Done{}, badRequest("all cannot be combined with cause or since", "use either all, or cause and since")
 	}
 	q := block.Query{Since: r.Since}
 	if r.Cause != "" {
 		if err := q.Cause.UnmarshalText([]byte(r.Cause)); err != nil || q.Cause == block.NoCause {
-			return Done{}, badRequest(fmt.Sprintf("%.40q is no cause of a block", r.Cause), "`mxshieldctl list` shows the causes")
+			return Done{}, badRequest(fmt.Sprintf("unknown cause %.40q", r.Cause), "run `mxshieldctl list` to see the causes of current blocks")
 		}
 	}
 	n, err := a.UnblockAll(actor, q, hold, r.Reason, r.Count)

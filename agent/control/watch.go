@@ -43,7 +43,7 @@ func WatchSocket(control string) Socket {
 var watcherRights = Rights{
 	routes:        []string{"GET /v1/watch", "POST /v1/watch/failure"},
 	hideOperators: true,
-	deniedErr:     Error{Status: http.StatusForbidden, Text: "on this socket you may only watch", Hint: "all else takes root or a member of the group mxshield"},
+	deniedErr:     Error{Status: http.StatusForbidden, Text: "permission denied: this socket only serves `mxshieldctl watch`", Hint: "run other commands as root or as a member of the group mxshield"},
 }
 
 const (
@@ -60,7 +60,7 @@ func (s *Server) registerWatchRoute(mux *http.ServeMux) {
 	mux.HandleFunc("GET /v1/watch", func(w http.ResponseWriter, r *http.Request) {
 		seconds, err := strconv.Atoi("0" + r.URL.Query().Get("wait"))
 		if err != nil || time.Duration(seconds)*time.Second > maxWatchWait {
-			s.reply(w, nil, badRequest(fmt.Sprintf("wait %.20q is out of range", r.URL.Query().Get("wait")), fmt.Sprintf("0 to %d seconds", maxWatchWait/time.Second)))
+			s.reply(w, nil, badRequest(fmt.Sprintf("wait %.20q is out of range", r.URL.Query().Get("wait")), fmt.Sprintf("use 0 to %d seconds", maxWatchWait/time.Second)))
 			return
 		}
 		ctx, cancel := context.WithTimeout(r.Context(), time.Duration(seconds)*time.Second)

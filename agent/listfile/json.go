@@ -29,7 +29,7 @@ func (l *List) readJSON(r io.Reader) error {
 			err = io.ErrUnexpectedEOF
 		}
 		if errors.As(err, &syntax) || errors.Is(err, io.ErrUnexpectedEOF) {
-			return fmt.Errorf("behind byte %d: %w", d.InputOffset(), err)
+			return fmt.Errorf("invalid JSON after byte %d: %w", d.InputOffset(), err)
 		}
 		if err != nil {
 			return err
@@ -43,7 +43,7 @@ const maxJSONDepth = 100
 // readValue collects the addresses in the JSON value that starts with token t.
 func (l *List) readValue(d *json.Decoder, t json.Token) error {
 	if l.jsonDepth++; l.jsonDepth > maxJSONDepth {
-		return fmt.Errorf("behind byte %d: more than %d brackets in each other", d.InputOffset(), maxJSONDepth)
+		return fmt.Errorf("invalid JSON after byte %d: nested more than %d levels deep", d.InputOffset(), maxJSONDepth)
 	}
 	defer func() { l.jsonDepth-- }()
 	switch t {

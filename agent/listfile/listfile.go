@@ -121,7 +121,7 @@ func (l *List) addPrefix(p netip.Prefix) error {
 	case IsUnroutable(p):
 		l.LeftOut++
 	case len(l.Prefixes) >= maxPrefixes:
-		return fmt.Errorf("the list has more than %d prefixes", maxPrefixes)
+		return fmt.Errorf("the list has more than %d entries", maxPrefixes)
 	default:
 		l.Prefixes = append(l.Prefixes, p)
 	}
@@ -142,7 +142,7 @@ func parseRange(text string) (from, to netip.Addr, ok bool) {
 // addRange adds the prefixes that make up a range.
 func (l *List) addRange(from, to netip.Addr) error {
 	if from.BitLen() != to.BitLen() || from.Zone()+to.Zone() != "" || to.Less(from) {
-		return fmt.Errorf("%s-%s is no range of addresses", from, to)
+		return fmt.Errorf("invalid IP address range %s-%s", from, to)
 	}
 	for from.IsValid() && !to.Less(from) {
 		p := netip.PrefixFrom(from, from.BitLen()-trailingZeroBits(from)) // widest prefix that starts at this address
@@ -204,7 +204,7 @@ func Read(r io.Reader) (l List, err error) {
 	}
 	head, _ := in.Peek(64)
 	if bytes.ContainsFunc(head, func(r rune) bool { return r < ' ' && !strings.ContainsRune("\t\r\n\f", r) }) {
-		return l, errors.New("it is not text: if it is compressed, unpack it first")
+		return l, errors.New("not a text file; if it is compressed, decompress it first")
 	}
 	if looksLikeJSON(string(head)) {
 		return l, l.readJSON(in)
@@ -233,7 +233,7 @@ func nextLine(in *bufio.Reader) (string, error) {
 			return strings.Join(parts, ""), nil
 		}
 		if size += len(part); err == nil && size > maxLineBytes {
-			err = fmt.Errorf("it has more than %d MB", maxLineBytes>>20)
+			err = fmt.Errorf("line is longer than %d MB", maxLineBytes>>20)
 		}
 		if err != nil {
 			return "", err
@@ -288,7 +288,7 @@ func (l *List) readLine(line string) error {
 	if len(words) > 1 {
 		if _, err := block.ParsePrefix(words[1]); err == nil {
 			if mayBeRange(words) {
-				return fmt.Errorf("%.40q is followed by %.40q: write one address, CIDR or range on each line", words[0], words[1])
+				return fmt.Errorf("%.40q is followed by %.40q; put one IP address, CIDR or range on each line", words[0], words[1])
 			}
 			return l.addAll(words)
 		}
@@ -317,12 +317,12 @@ func (l *List) addPipeSeparated(line string) error {
 			continue
 		}
 		if found != "" {
-			return fmt.Errorf("%.40q and %.40q: which of them is to be blocked?", found, field)
+			return fmt.Errorf("ambiguous line: it contains both %.40q and %.40q", found, field)
 		}
 		found = field
 	}
 	if found == "" {
-		return fmt.Errorf("%.80q has no address", line)
+		return fmt.Errorf("no IP address found in %.80q", line)
 	}
 	return l.add(found)
 }

@@ -52,15 +52,15 @@ func TestReadSupportedFormats(t *testing.T) {
 		"198.51.100.7\nhello there\n":      "line 2",
 		"198.51.100.7/24\n":                "line 1",
 		`[{"value":"198.51.100.777"}]`:     "198.51.100.777",
-		`[{"value":"198.51.100.7"`:         "behind byte",
-		"198.51.100.0 198.51.100.255\n":    "one address",
-		"198.51.100.7|198.51.100.8\n":      "which of them",
+		`[{"value":"198.51.100.7"`:         "invalid JSON after byte",
+		"198.51.100.0 198.51.100.255\n":    "one IP address",
+		"198.51.100.7|198.51.100.8\n":      "ambiguous line",
 		"add nomatch\n":                    "line 1",
-		"a|b\n":                            "no address",
-		"198.51.100.0 255.255.255.0\n":     "one address",
-		"198.51.100.9-198.51.100.7\n":      "no range",
-		"198.51.100.9-2001:db8::1\n":       "no range",
-		"\x1f\x8b\x08\x00\x00\x00\x00\x00": "unpack",
+		"a|b\n":                            "no IP address",
+		"198.51.100.0 255.255.255.0\n":     "one IP address",
+		"198.51.100.9-198.51.100.7\n":      "invalid IP address range",
+		"198.51.100.9-2001:db8::1\n":       "invalid IP address range",
+		"\x1f\x8b\x08\x00\x00\x00\x00\x00": "decompress",
 	} {
 		if _, err := Read(strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), wantErr) {
 			t.Errorf("%q: %v", text, err)

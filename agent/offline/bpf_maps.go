@@ -28,7 +28,7 @@ func openKernelSink(pins string) (*kernelSink, error) {
 }
 
 // errNotEnforced explains why a block is missing from the kernel. Only the agent adds blocks to the BPF maps.
-var errNotEnforced = errors.New("the agent tells it when it starts")
+var errNotEnforced = errors.New("the agent will add it at its next start")
 
 // Set lets packets from p pass in the kernel if scope is 0. For any other scope it changes nothing, because only a
 // running agent adds blocks, and returns errNotEnforced unless the kernel already drops p.

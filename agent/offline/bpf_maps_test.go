@@ -53,7 +53,7 @@ func TestAgentListsAndEndsKernelBlocks(t *testing.T) {
 		return a
 	}
 	for p, want := range map[string]string{
-		"198.18.0.1/32": "because it wrote to addresses that do not exist", "198.18.0.3/32": "the kernel drops it, and the state file does not say why",
+		"198.18.0.1/32": "because it tried to send mail to nonexistent recipients", "198.18.0.3/32": "the eBPF filter drops its packets, but the state file has no record of the reason",
 	} {
 		if w, err := reopen().Why(mustPrefix(p)); err != nil || !w.Decision.Drop || !strings.Contains(w.Words, want) {
 			t.Errorf("%s: %+v, %v", p, w, err)

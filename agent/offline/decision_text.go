@@ -17,10 +17,10 @@ func describeDecision(w *control.Why, now time.Time) string {
 	case d.Drop:
 		return w.DescribeBlock(now)
 	case d.Unenforced != "":
-		return fmt.Sprintf("%s is not blocked now: there is a block of %s since %s, but the kernel does not have it; an agent that starts tells it, unless the config allows the address",
+		return fmt.Sprintf("%s is not blocked at the moment: the state file has a block of %s from %s, but the eBPF filter does not. The agent will enforce it at its next start, unless the config allowlists the IP address",
 			subject, control.ShortPrefix(d.By.Prefix), control.FormatClock(d.By.Since, now))
 	case d.Rule == block.RuleManualAllow:
-		return fmt.Sprintf("%s is not blocked: %s is allowed since %s", subject, d.By.Prefix, control.FormatClock(d.By.Since, now))
+		return fmt.Sprintf("%s is not blocked: %s has been allowlisted since %s", subject, d.By.Prefix, control.FormatClock(d.By.Since, now))
 	case d.Rule == block.RuleCleared:
 		return fmt.Sprintf("%s is not blocked: it was unblocked at %s", subject, control.FormatClock(d.Clear.Since, now))
 	}

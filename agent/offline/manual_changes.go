@@ -60,8 +60,8 @@ func (a *Agent) Disallow(_ string, p netip.Prefix) (block.Result, error) {
 		return firstResult(a.applyAndSave(a.newOrder(Disallow, "", p)))
 	}
 	return block.Result{}, &control.Error{
-		Status: http.StatusNotFound, Text: fmt.Sprintf("%s was not allowed by hand when the agent last saved, so there is nothing to remove", p),
-		Hint: "an allow of the config is removed there; the prefix must be the same",
+		Status: http.StatusNotFound, Text: fmt.Sprintf("%s has no manual allowlist entry in the state file; nothing was removed", p),
+		Hint: "give the entry exactly as it was added; if it is in the config, remove it there",
 	}
 }
 
@@ -95,7 +95,7 @@ const maxRejectionDetails = 100
 // and queues them in a single file for the agent's next start.
 func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSummary, _ error) {
 	if slices.ContainsFunc(list, func(o control.Order) bool { return o.SkipKnown }) {
-		return summary, hint.New("start it first: systemctl start mxshield-agent", "nothing was blocked: only a running agent knows which senders to skip")
+		return summary, hint.New("start the agent first: `systemctl start mxshield-agent`", "nothing was blocked: skipping known senders requires a running agent")
 	}
 	summary.Unchecked = slices.ContainsFunc(list, func(o control.Order) bool { return o.Kind == block.Block })
 	now := a.now().UTC()

@@ -71,8 +71,8 @@ func Open(stateDir, pins, user string) (*Agent, error) {
 		a.Trouble = err
 	}
 	if a.state == nil && a.kernel == nil {
-		return nil, hint.New("if the config has another state or pins, name their folders with --state-dir and --pins",
-			"no agent has left anything: there is neither %s nor %s", filepath.Join(stateDir, StateFile), pins)
+		return nil, hint.New("if the config sets state or pins to other paths, give their directories with --state-dir and --pins",
+			"no agent state found: neither %s nor %s exists", filepath.Join(stateDir, StateFile), pins)
 	}
 	a.load()
 	return a, nil
@@ -174,7 +174,7 @@ func (a *Agent) kernelOnlyEntry(r bpf.Rule) block.Entry {
 	since := a.now()
 	return block.Entry{
 		Origin: kernelOrigin, Prefix: r.Prefix, Kind: block.Block, Cause: block.Manual, Scope: max(block.ScopeMX, block.Scope(r.Scope)&block.ScopeAll),
-		Since: since, Until: r.Until, Stamp: block.StampAt(since), Reason: "the kernel drops it, and the state file does not say why",
+		Since: since, Until: r.Until, Stamp: block.StampAt(since), Reason: "the eBPF filter drops its packets, but the state file has no record of the reason",
 	}
 }
 
@@ -250,7 +250,7 @@ func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 		w.AddPassWarning(true, false)
 	}
 	if d.Drop {
-		w.Unblock = fmt.Sprintf("mxshieldctl unblock %s: its packets pass at once, and the agent hears of it when it starts", control.ShortPrefix(p))
+		w.Unblock = fmt.Sprintf("run `mxshieldctl unblock %s` to lift the block immediately; the agent records the change at its next start", control.ShortPrefix(p))
 	}
 	return w, nil
 }
@@ -270,7 +270,7 @@ func (a *Agent) addEvidenceAndHistory(w *control.Why) {
 	}
 	history, err := a.state.History(w.Prefix, 20)
 	if err != nil {
-		w.Warnings = append(w.Warnings, "the history may lack something: "+err.Error())
+		w.Warnings = append(w.Warnings, "the block history may be incomplete: "+err.Error())
 	}
 	for _, h := range history {
 		w.History = append(w.History, control.Audit(h))

@@ -83,7 +83,7 @@ func TestAgentReadsLockedStateFile(t *testing.T) {
 	if err != nil || w.Evidence == nil || len(w.History) != 1 {
 		t.Errorf("why: %+v, %v", w, err)
 	}
-	if w.Decision.Drop || !strings.Contains(w.Words, "the kernel does not have it") {
+	if w.Decision.Drop || !strings.Contains(w.Words, "but the eBPF filter does not") {
 		t.Errorf("without pinned maps, Why returns %q", w.Words)
 	}
 	if w, _ := a.Why(mustPrefix("198.18.0.2/32")); !strings.Contains(w.Words, "it was unblocked at") {

@@ -104,8 +104,8 @@ func saveOrders(dir string, orders []Order) error {
 // wrapSaveError wraps an error from queueing a manual change. Its hint explains that an unblock or allow then lasts
 // only until the agent starts.
 func wrapSaveError(dir string, err error) error {
-	return hint.New("whom you let in gets in until the agent starts; make room in "+dir+", or start the agent, and give the command again",
-		"keep the order for the agent: %w", err)
+	return hint.New("unblocks and allowlist entries last only until the agent starts; free some space in "+dir+" or start the agent, then run the command again",
+		"cannot queue the command for the agent: %w", err)
 }
 
 // OrderFile is a file of manual changes that the agent has not yet applied.
@@ -122,7 +122,7 @@ func Orders(dir string) ([]OrderFile, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("look for orders: %w", err)
+		return nil, fmt.Errorf("cannot list queued commands: %w", err)
 	}
 	var list []OrderFile
 	for _, e := range entries {
@@ -142,7 +142,7 @@ func (w *OrderFile) read() error {
 	if fi, err := os.Lstat(w.Path); err != nil {
 		return err
 	} else if !fi.Mode().IsRegular() || fi.Size() > maxOrderFileBytes {
-		return errors.New("this is no order")
+		return errors.New("not a regular file, or too large")
 	}
 	f, err := os.Open(w.Path)
 	if err != nil {
@@ -156,9 +156,9 @@ func (w *OrderFile) read() error {
 		case errors.Is(err, io.EOF) && len(w.Orders) > 0:
 			return nil
 		case err != nil:
-			return fmt.Errorf("the file is damaged: %w", err)
+			return fmt.Errorf("the file is corrupt: %w", err)
 		case !o.isValid():
-			return errors.New("the file is damaged, or of a newer version")
+			return errors.New("the file is corrupt or was written by a newer version")
 		}
 		w.Orders = append(w.Orders, o)
 	}

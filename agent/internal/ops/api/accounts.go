@@ -79,11 +79,11 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 		}
 	}
 	if len(open) == 0 {
-		return control.Done{}, &control.Error{Status: http.StatusNotFound, Text: "there is no open case about " + control.Printable(login), Hint: "`mxshieldctl accounts` lists them"}
+		return control.Done{}, &control.Error{Status: http.StatusNotFound, Text: "no open incident for " + control.Printable(login), Hint: "run `mxshieldctl accounts` to list open incidents"}
 	}
-	why := "somebody else has used it, and cannot any more"
+	why := "account was compromised and has been secured"
 	if wasOwner {
-		why = "nobody else has used it"
+		why = "false positive"
 	}
 	names := map[string]bool{}
 	for _, c := range open {
@@ -95,9 +95,9 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 	if err := h.opts.State.SyncAll(); err != nil {
 		return control.Done{}, err
 	}
-	words := "the case about " + hint.JoinFirst(list, 3) + " is closed"
+	words := "incident closed for " + hint.JoinFirst(list, 3)
 	if wasOwner {
-		words += "; the same is no case again for " + hint.Count(int(h.opts.Config.Privacy.Retention/(24*time.Hour)), "day", "days")
+		words += "; the same activity will not trigger another alert for " + hint.Count(int(h.opts.Config.Privacy.Retention/(24*time.Hour)), "day", "days")
 	}
 	return control.Done{Words: words}, nil
 }
@@ -115,11 +115,11 @@ func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) 
 		return control.Done{}, err
 	}
 	if err := h.opts.State.Erase(redact); err != nil {
-		return control.Done{}, &control.Error{Text: "the account is forgotten, but the state file may still have its name: " + err.Error(), Hint: "make room on the disk, and forget it again"}
+		return control.Done{}, &control.Error{Text: "the account data was deleted, but the login may remain in the state file: " + err.Error(), Hint: "free some disk space and run the command again"}
 	}
-	words := "nothing is known of " + control.Printable(login) + " any more; the mail server's own logs are as they were"
+	words := "deleted all data about " + control.Printable(login) + "; the mail server's own logs are unchanged"
 	if len(others) > 0 {
-		words += "; other accounts stay, forget each by its whole name: " + hint.JoinFirst(others, 3)
+		words += "; these similar logins were kept (give the full login to delete one): " + hint.JoinFirst(others, 3)
 	}
 	return control.Done{Words: words}, nil
 }

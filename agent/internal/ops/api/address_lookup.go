@@ -56,9 +56,9 @@ func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, e
 	l.Decision, l.Words, l.Warnings, l.Owner = w.Decision, w.Words, w.Warnings, w.Owner
 	switch {
 	case !h.opts.Lists.HasLists() && len(l.Lists) == 0:
-		l.Warnings = append(l.Warnings, "no DNS list was asked: the config names none (dns.lists), and no log line says that the mail server refuses by one")
+		l.Warnings = append(l.Warnings, "no DNSBL was queried: dns.lists is empty, and the mail log shows no DNSBL rejections")
 	case len(l.Lists) == 0:
-		l.Warnings = append(l.Warnings, "no DNS list can know this address, so none was asked")
+		l.Warnings = append(l.Warnings, "no DNSBL was queried: none of them covers this IP address")
 	}
 	if rule, ok := h.opts.Names.MatchingEntry(a); ok {
 		l.Allowed = rule

@@ -236,7 +236,7 @@ func lastHeloName(lines []string) (name string) {
 // unblockDelisted removes a block that was based solely on a DNSBL listing, and reports whether the source is now
 // unblocked.
 func (h *PublicHandler) unblockDelisted(source netip.Prefix, by *block.Entry, now time.Time) bool {
-	const who, why = "the check of the blocked sender", "the DNS list does not name it any more"
+	const who, why = "self-service check", "no longer listed on the DNSBL"
 	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: source, Kind: block.Clear, Cause: by.Cause, Hits: 1, Until: now, Reason: why}, now)
 	if err != nil {
 		return false
@@ -244,7 +244,7 @@ func (h *PublicHandler) unblockDelisted(source netip.Prefix, by *block.Entry, no
 	h.opts.State.LogManual(who, "unblock", source, why)
 	if err := h.opts.State.Sync(r.Entry); err != nil {
 		// The unblock is in effect even though it was not persisted.
-		h.opts.Log.Warn("a sender was let in, because the list does not name it any more", "error", err)
+		h.opts.Log.Warn("cannot save the unblock of a delisted client to the state file", "error", err)
 	}
 	return !h.opts.Table.Decide(source, time.Now()).Drop
 }

@@ -34,7 +34,7 @@ func (h *PublicHandler) EndOwnBlock(token string) (o control.OwnBlock, err error
 	if o.Stays = h.opts.Page.ReserveDelist(t.Source, now); o.Stays != "" {
 		return o, nil
 	}
-	const who = "the blocked sender"
+	const who = "self-service page"
 	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: t.Source, Kind: block.Clear, Cause: o.Cause, Until: now, Reason: pipeline.SelfServiceReason}, now)
 	if err != nil {
 		return o, err
@@ -43,7 +43,7 @@ func (h *PublicHandler) EndOwnBlock(token string) (o control.OwnBlock, err error
 	h.opts.State.LogManual(who, "unblock", t.Source, pipeline.SelfServiceReason)
 	if err := h.opts.State.Sync(r.Entry); err != nil {
 		// The unblock is in effect even though it was not persisted.
-		h.opts.Log.Warn("a blocked sender was let in by his own wish", "error", err)
+		h.opts.Log.Warn("cannot save a self-service unblock to the state file", "error", err)
 	}
 	return h.opts.Page.BlockInfo(t.Source, time.Now()), nil
 }

@@ -137,11 +137,11 @@ func (h *Editor) Disallow(who string, p netip.Prefix) (block.Result, error) {
 	now := time.Now()
 	for _, n := range h.opts.Table.Never() {
 		if n.Config && n.Prefix == p {
-			return block.Result{}, &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%s is allowed by the config: %s", p, n.Rule), Hint: "take the line out and reload the agent"}
+			return block.Result{}, &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%s is allowlisted in the config: %s", p, n.Rule), Hint: "remove the entry from the config and reload the agent"}
 		}
 	}
 	if !h.opts.Table.Allowed(p, now) {
-		return block.Result{}, &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("%s is not allowed, so nothing was removed", p), Hint: "allow list shows what is; the prefix must be the same"}
+		return block.Result{}, &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("%s is not on the allowlist; nothing was removed", p), Hint: "run `mxshieldctl allow list`, and give the entry exactly as it is shown there"}
 	}
 	return h.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Disallow})
 }

@@ -19,9 +19,9 @@ func (h *Editor) Orders(who string, list []control.Order) (control.OrderSummary,
 	var known control.OrderSummary
 	sum, counts, err := h.applyInBatches(who, h.filterKnownSenders(list, &known))
 	sum.Add(&known)
-	h.opts.State.RecordManual(who, "list", netip.Prefix{}, fmt.Sprintf("%s, %s, %s, %s taken back; %d refused",
-		hint.Count(counts[block.Block], "block", "blocks"), hint.Count(counts[block.Allow], "allow", "allows"),
-		hint.Count(counts[block.Clear], "unblock", "unblocks"), hint.Count(counts[block.Disallow], "allow", "allows"), sum.Refused))
+	h.opts.State.RecordManual(who, "list", netip.Prefix{}, fmt.Sprintf("%s, %s, %s, %s removed; %d rejected",
+		hint.Count(counts[block.Block], "block", "blocks"), hint.Count(counts[block.Allow], "allowlist entry added", "allowlist entries added"),
+		hint.Count(counts[block.Clear], "unblock", "unblocks"), hint.Count(counts[block.Disallow], "allowlist entry", "allowlist entries"), sum.Refused))
 	return sum, err
 }
 

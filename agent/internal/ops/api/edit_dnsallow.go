@@ -25,16 +25,16 @@ const allowLookupTimeout = 5 * time.Second
 func (h *Editor) AllowName(ctx context.Context, who, name string, dur time.Duration, forever bool, reason string) (control.Sender, error) {
 	snd, err := dnsallow.Parse(name)
 	if err != nil {
-		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: err.Error(), Hint: "for example spf:example.org, domain:example.org or host:mx.example.org"}
+		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: err.Error(), Hint: "use an entry such as spf:example.org, domain:example.org or host:mx.example.org"}
 	}
 	now, names := time.Now(), h.opts.Names
 	ctx, cancel := context.WithTimeout(ctx, allowLookupTimeout)
 	defer cancel()
 	if _, err := dnsallow.ExpandRule(ctx, h.opts.Resolver, snd); err != nil && !resolve.Temporary(err) && ctx.Err() == nil {
-		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: fmt.Sprintf("%s is not allowed: %v", snd.Rule, err), Hint: "check how the name is written; an address or CIDR can be allowed too"}
+		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: fmt.Sprintf("cannot allowlist %s: %v", snd.Rule, err), Hint: "check the spelling, or allowlist an IP address or CIDR range instead"}
 	}
 	if held := h.opts.Registry.ManualDNSEntries(now); len(held) >= allowlist.MaxManualDNSEntries && !slices.Contains(held, snd) {
-		return control.Sender{}, &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%d names are allowed by hand already", allowlist.MaxManualDNSEntries), Hint: "`mxshieldctl allow list` shows which of them are not used"}
+		return control.Sender{}, &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("too many manual DNS-based allowlist entries (maximum %d)", allowlist.MaxManualDNSEntries), Hint: "run `mxshieldctl allow list` to find unused entries, and remove them"}
 	}
 	order := allowlist.ManualDNSEntry{Reason: reason, Since: now.UTC()}
 	if !forever {
@@ -51,7 +51,7 @@ func (h *Editor) AllowName(ctx context.Context, who, name string, dur time.Durat
 func (h *Editor) DisallowName(who, name string) (control.Sender, error) {
 	snd, err := dnsallow.Parse(name)
 	if err != nil {
-		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: err.Error(), Hint: "`mxshieldctl allow list` shows what is allowed"}
+		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: err.Error(), Hint: "run `mxshieldctl allow list` to see the allowlist"}
 	}
 	if h.opts.Registry.Get(snd.Rule).Manual != nil {
 		h.opts.Registry.Delete(snd.Rule)
@@ -62,12 +62,12 @@ func (h *Editor) DisallowName(who, name string) (control.Sender, error) {
 		switch {
 		case s.Rule != snd.Rule:
 		case s.Preset:
-			return s, &control.Error{Status: http.StatusConflict, Text: snd.Rule + " is on the shipped list of large providers", Hint: "`big_senders: false` in the config switches the list off; `mxshieldctl block` blocks single hosts of theirs"}
+			return s, &control.Error{Status: http.StatusConflict, Text: snd.Rule + " is on the built-in allowlist of large providers", Hint: "set `big_senders: false` in the config to disable that list, or block individual servers with `mxshieldctl block`"}
 		default:
-			return s, &control.Error{Status: http.StatusConflict, Text: snd.Rule + " is allowed by the config", Hint: "take the line out and reload the agent"}
+			return s, &control.Error{Status: http.StatusConflict, Text: snd.Rule + " is allowlisted in the config", Hint: "remove the entry from the config and reload the agent"}
 		}
 	}
-	return control.Sender{}, &control.Error{Status: http.StatusNotFound, Text: snd.Rule + " is not allowed, so nothing was removed", Hint: "`mxshieldctl allow list` shows what is"}
+	return control.Sender{}, &control.Error{Status: http.StatusNotFound, Text: snd.Rule + " is not on the allowlist; nothing was removed", Hint: "run `mxshieldctl allow list` to see the allowlist"}
 }
 
 // commitNameChange applies a change of a DNS-based allowlist entry to the blocklist, persists it, and returns the

@@ -139,8 +139,8 @@ func TestAllowNameRejectsInvalidRequests(t *testing.T) {
 		{add("spf:all.test"), http.StatusBadRequest, "no address that can be listed"},
 		{add("spf:org"), http.StatusBadRequest, "top-level"},
 		{add("host:"), http.StatusBadRequest, "no DNS name"},
-		{remove("spf:other.test"), http.StatusNotFound, "is not allowed"},
-		{remove("spf:config.test"), http.StatusConflict, "by the config"},
+		{remove("spf:other.test"), http.StatusNotFound, "is not on the allowlist"},
+		{remove("spf:config.test"), http.StatusConflict, "in the config"},
 	} {
 		var e *control.Error
 		if !errors.As(c.err, &e) || e.Status != c.status || !strings.Contains(e.Text, c.wantText) || e.Hint == "" {

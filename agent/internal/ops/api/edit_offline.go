@@ -42,7 +42,7 @@ func (o *OfflineCommands) Run(ctx context.Context) {
 func (o *OfflineCommands) ApplyPending() {
 	list, err := offline.Orders(o.dir)
 	if err != nil {
-		o.warnings.Warn("orders", "orders that were given without an agent cannot be read", err)
+		o.warnings.Warn("orders", "cannot read the commands that were queued while the agent was down", err)
 		return
 	}
 	o.warnings.Clear("orders")
@@ -56,12 +56,12 @@ func (o *OfflineCommands) ApplyPending() {
 		}
 		if err := o.Apply(w.Orders...); err != nil {
 			o.processedFiles[w.Path] = true // skip the file from now on, but leave it on disk to be applied again after a restart
-			o.warnings.Warn("order "+w.Path, "an order that was given without an agent could not be written to the state file", err)
+			o.warnings.Warn("order "+w.Path, "a queued command was applied but cannot be saved to the state file", err)
 			continue
 		}
 		if err := w.Remove(); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			o.processedFiles[w.Path] = true
-			o.warnings.Warn("order "+w.Path, "an order that was given without an agent is carried out and cannot be removed", err)
+			o.warnings.Warn("order "+w.Path, "a queued command was applied but its file cannot be removed", err)
 		}
 	}
 }
@@ -71,7 +71,7 @@ func (o *OfflineCommands) quarantineFile(w *offline.OrderFile) {
 	if err != nil {
 		o.processedFiles[w.Path], newPath = true, w.Path
 	}
-	o.warnings.Warn("order "+w.Path, "an order that was given without an agent cannot be read: give it again; the file is "+newPath, w.Err)
+	o.warnings.Warn("order "+w.Path, "a queued command is unreadable and was not applied; run it again. The file is "+newPath, w.Err)
 }
 
 // maxLoggedCommands limits how many commands of one file are logged individually, because a file may hold 200,000.
@@ -92,16 +92,16 @@ func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 					cleared = append(cleared, p)
 				}
 				if entries = append(entries, e); len(entries) <= maxLoggedCommands {
-					o.log.Info("by hand, while no agent answered", "action", order.Do, "who", order.Who, "prefix", p, "detail", order.Reason)
+					o.log.Info("queued command applied", "action", order.Do, "who", order.Who, "prefix", p, "detail", order.Reason)
 				}
 			} else if rejected++; rejected <= maxLoggedCommands {
-				what := fmt.Sprintf("%s %s, which %s ordered without an agent at %s, is not carried out", order.Do, control.ShortPrefix(p), order.Who, control.LocalTime(order.Time))
+				what := fmt.Sprintf("queued command \"%s %s\" (run by %s at %s while the agent was down) was not applied", order.Do, control.ShortPrefix(p), order.Who, control.LocalTime(order.Time))
 				o.warnings.Warn("order "+what, what, err)
 			}
 		}
 	}
 	if len(entries) > maxLoggedCommands || rejected > maxLoggedCommands {
-		o.log.Info("a list by hand, while no agent answered", "orders", len(entries), "refused", rejected)
+		o.log.Info("queued commands processed", "applied", len(entries), "rejected", rejected)
 	}
 	if len(entries) == 0 {
 		return nil
@@ -111,11 +111,11 @@ func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 
 func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (block.Entry, error) {
 	if newer := newerManualEntry(o.editor.opts.Table.CoveringEntries(p), p, order.Time); newer != nil {
-		return *newer, fmt.Errorf("somebody said %q of it later, at %s", newer.Kind, control.LocalTime(newer.Since))
+		return *newer, fmt.Errorf("superseded by a later manual change at %s", control.LocalTime(newer.Since))
 	}
 	e := order.Entry(p)
 	if ended := !e.Until.IsZero() && !e.Until.After(time.Now()); ended && order.Do != offline.Unblock {
-		return e, fmt.Errorf("it ended at %s", control.LocalTime(e.Until))
+		return e, fmt.Errorf("it expired at %s", control.LocalTime(e.Until))
 	}
 	r, err := o.editor.applyEntry(order.Who, e, order.Time)
 	if err != nil {

@@ -24,7 +24,7 @@ func (h *Editor) UnblockAll(who string, q block.Query, hold time.Duration, reaso
 	sum, _, err := h.applyInBatches(who, orders)
 	h.opts.State.RecordManual(who, "unblock", netip.Prefix{}, describeBulkUnblock(&q, sum.Done, reason))
 	if err == nil && sum.Refused > 0 {
-		err = hint.New(sum.Why[0].Hint, "%s ended, %d not; the first: %s", hint.Count(sum.Done, "block was", "blocks were"), sum.Refused, sum.Why[0].Error)
+		err = hint.New(sum.Why[0].Hint, "%s removed and %d failed; first error: %s", hint.Count(sum.Done, "block was", "blocks were"), sum.Refused, sum.Why[0].Error)
 	}
 	return sum.Done, err
 }

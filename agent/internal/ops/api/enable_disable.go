@@ -35,24 +35,24 @@ func NewSwitch(o SwitchOptions) *Switch { return &Switch{o} }
 // Off switches filtering off and writes the marker file that keeps it off across restarts.
 func (h *Switch) Off(who, reason string) (string, error) {
 	if len(reason) > 500 {
-		return "", &control.Error{Status: http.StatusBadRequest, Text: "the reason is longer than 500 bytes"}
+		return "", &control.Error{Status: http.StatusBadRequest, Text: "reason is too long (maximum 500 bytes)"}
 	}
 	names, unwritten, err := h.opts.Attachment.SwitchOff(who, reason)
 	if err != nil {
 		return "", err
 	}
 	h.opts.State.RecordManual(who, "off", netip.Prefix{}, reason)
-	h.opts.Log.Warn("the shield is OFF: nothing is dropped until `mxshieldctl on`", "by", who, "reason", reason)
-	on := "nothing was attached"
+	h.opts.Log.Warn("filtering switched off; no packets are dropped until `mxshieldctl on` is run", "by", who, "reason", reason)
+	on := "the filter was not attached"
 	if len(names) > 0 {
 		on = "detached from " + strings.Join(names, ", ")
 	}
-	words := "off: " + on + "; blocks are kept and go on being made; `mxshieldctl on` ends it"
+	words := "filtering is off: " + on + ". Existing blocks are kept and new ones are recorded, but none are enforced until you run `mxshieldctl on`"
 	if h.opts.Config.Cluster != nil {
-		words += "; this applies to this host only: its peers keep dropping, and `mxshieldctl unblock` lets a sender in on all of them"
+		words += ". This affects only this node, and its peers keep filtering; to unblock a client on all nodes, run `mxshieldctl unblock`"
 	}
 	if unwritten != nil {
-		words += "; WARNING: " + control.OffUntilStart + ": " + unwritten.Error()
+		words += ". WARNING: " + control.OffNotSavedWarning + ": " + unwritten.Error()
 	}
 	h.syncAuditTrail()
 	return words, nil
@@ -63,7 +63,7 @@ func (h *Switch) Off(who, reason string) (string, error) {
 // disk.
 func (h *Switch) syncAuditTrail() {
 	if err := h.opts.State.Sync(); err != nil {
-		h.opts.Log.Warn("the history does not say who switched the shield off or on", "error", err)
+		h.opts.Log.Warn("cannot save the audit record of switching filtering off or on", "error", err)
 	}
 }
 
@@ -75,25 +75,25 @@ func (h *Switch) On(who string) (string, error) {
 	}
 	if h.opts.Shield != nil {
 		if err := datapath.Resync(h.opts.Shield, h.opts.Table, true, h.opts.Log); err != nil {
-			h.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
+			h.opts.Warnings.Warn("kernel", "some blocks could not be written to the eBPF filter and are not enforced", err)
 		}
 	}
 	if err := h.opts.Attachment.Attach(); err != nil {
 		return "", err
 	}
 	if !was {
-		return "it was not off", nil
+		return "filtering is already on", nil
 	}
 	h.opts.State.RecordManual(who, "on", netip.Prefix{}, "")
-	words := "on"
+	words := "filtering is on"
 	if h.opts.Shield == nil {
-		words = "the marker is gone; this is a dry run, so nothing is attached"
+		words = "filtering is no longer switched off, but this is a dry run, so the filter is not attached"
 	} else if on, err := h.opts.Shield.Attachments(); err == nil {
 		var names []string
 		for _, a := range on {
 			names = append(names, a.Interface+" ("+string(a.Mode)+")")
 		}
-		words = "on: attached to " + strings.Join(names, ", ")
+		words = "filtering is on: attached to " + strings.Join(names, ", ")
 	}
 	h.syncAuditTrail()
 	return words, nil

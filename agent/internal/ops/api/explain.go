@@ -72,7 +72,7 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 	}
 	history, err := h.opts.State.History(p, 20)
 	if err != nil {
-		w.Warnings = append(w.Warnings, "the history cannot be read: "+err.Error())
+		w.Warnings = append(w.Warnings, "cannot read the block history: "+err.Error())
 	}
 	for _, a := range history {
 		w.History = append(w.History, control.Audit(a))
@@ -93,11 +93,11 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 		inside, n := h.opts.Table.Inside(p, 5, now)
 		w.Entries = append(w.Entries, inside...)
 		if n > 0 {
-			w.Words = fmt.Sprintf("%s inside %s (mxshieldctl list %s); the rest of it: %s", hint.Count(n, "block stands", "blocks stand"), p, p, w.Words)
+			w.Words = fmt.Sprintf("%s contains %s (see `mxshieldctl list %s`). As a whole, %s", p, hint.Count(n, "block", "blocks"), p, w.Words)
 		}
 	}
 	if w.Decision.Unenforced != "" {
-		w.Warnings = append(w.Warnings, "the kernel does not have this yet: "+w.Decision.Unenforced)
+		w.Warnings = append(w.Warnings, "this is not yet enforced by the eBPF filter: "+w.Decision.Unenforced)
 	}
 	if w.Decision.Drop {
 		w.AddPassWarning(off != nil, h.opts.Config.DryRun)
@@ -109,9 +109,9 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 		}
 		everywhere := ""
 		if h.opts.Config.Cluster != nil {
-			everywhere = " on all hosts"
+			everywhere = " on all nodes"
 		}
-		w.Unblock = "mxshieldctl unblock " + control.ShortPrefix(p) + ": its packets pass at once" + everywhere + ", its score starts at 0, and no automatic block is made for an hour (--hold)"
+		w.Unblock = "run `mxshieldctl unblock " + control.ShortPrefix(p) + "` to lift the block immediately" + everywhere + ", reset the score to 0 and start a 1h grace period without automatic blocks (see --hold)"
 	}
 	return w, nil
 }
@@ -129,7 +129,7 @@ func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Tim
 			w.Known = nil // the score was reset by an unblock
 		}
 		if a.ExemptReason != "" {
-			w.Warnings = append(w.Warnings, "no automatic block is made: "+a.ExemptReason)
+			w.Warnings = append(w.Warnings, "exempt from automatic blocks: "+a.ExemptReason)
 		}
 	}
 	if by := w.Decision.By; w.Decision.Drop && by != nil {
@@ -147,7 +147,7 @@ func (h *Explainer) explainShortenedBlock(e *block.Entry) string {
 		return ""
 	}
 	if e.Origin != h.opts.Node {
-		return fmt.Sprintf("host %.64s blocked it for %s, as a new installation does: `mxshieldctl status` there shows its settings", e.Origin, control.FormatDuration(score.NewInstallBlockDuration))
+		return fmt.Sprintf("node %.64s blocked it for only %s, probably because that node is a new installation; run `mxshieldctl status` there to see its settings", e.Origin, control.FormatDuration(score.NewInstallBlockDuration))
 	}
 	if n := pipeline.NewInstallLimits(h.opts.Pipeline.InstallTime(), made); n != nil {
 		return n.String()
@@ -162,11 +162,11 @@ func DescribeDecision(w *control.Why, node string, now time.Time) string {
 		if e.Origin == node {
 			return ""
 		}
-		return fmt.Sprintf(" on host %.64s", e.Origin)
+		return fmt.Sprintf(" on node %.64s", e.Origin)
 	}
-	const seeMTALog = ". If its mail is refused, the mail server does that, and its log says why"
+	const seeMTALog = ". If its mail is being rejected, check the mail server's log"
 	if w.Waits != "" {
-		return fmt.Sprintf("%s %s. Its server tries again by itself. To let it in at once: mxshieldctl allow add %s --for 1d", subject, w.Waits, subject)
+		return fmt.Sprintf("%s %s. It will retry automatically. To admit it immediately, run: mxshieldctl allow add %s --for 1d", subject, w.Waits, subject)
 	}
 	switch d.Rule {
 	case block.RuleBlock, block.RuleManualBlock:
@@ -175,25 +175,25 @@ func DescribeDecision(w *control.Why, node string, now time.Time) string {
 		return fmt.Sprintf("%s is never blocked: %s (%s)%s", subject, d.Never.Rule, d.Never.Prefix, seeMTALog)
 	case block.RuleSender:
 		if why := describeOffence(w); why != "" {
-			return fmt.Sprintf("%s would be blocked because %s, but it is allowed by %s (%s)%s", subject, why, d.Never.Rule, d.Never.Prefix, seeMTALog)
+			return fmt.Sprintf("%s would be blocked because %s, but it is allowlisted by %s (%s)%s", subject, why, d.Never.Rule, d.Never.Prefix, seeMTALog)
 		}
-		return fmt.Sprintf("%s is not blocked: allowed by %s (%s)%s", subject, d.Never.Rule, d.Never.Prefix, seeMTALog)
+		return fmt.Sprintf("%s is not blocked: allowlisted by %s (%s)%s", subject, d.Never.Rule, d.Never.Prefix, seeMTALog)
 	case block.RuleManualAllow:
-		by := "it is"
+		by := "it has"
 		if d.By.Prefix != w.Prefix {
-			by = control.ShortPrefix(d.By.Prefix) + " is"
+			by = control.ShortPrefix(d.By.Prefix) + " has"
 		}
-		return fmt.Sprintf("%s is not blocked: %s allowed%s since %s%s", subject, by, on(d.By), control.FormatClock(d.By.Since, now), deliveryNoticeOrDefault(d, now, seeMTALog))
+		return fmt.Sprintf("%s is not blocked: %s been allowlisted%s since %s%s", subject, by, on(d.By), control.FormatClock(d.By.Since, now), deliveryNoticeOrDefault(d, now, seeMTALog))
 	case block.RuleCleared:
 		hold := ""
 		if d.Clear.Until.After(now) {
-			hold = ", and will not be blocked automatically before " + control.FormatClock(d.Clear.Until, now)
+			hold = " and is exempt from automatic blocks until " + control.FormatClock(d.Clear.Until, now)
 		}
-		return fmt.Sprintf("%s is not blocked any more: it was unblocked%s at %s%s%s", subject, on(d.Clear), control.FormatClock(d.Clear.Since, now), hold, deliveryNoticeOrDefault(d, now, seeMTALog))
+		return fmt.Sprintf("%s is not blocked: it was unblocked%s at %s%s%s", subject, on(d.Clear), control.FormatClock(d.Clear.Since, now), hold, deliveryNoticeOrDefault(d, now, seeMTALog))
 	}
-	known := "nothing is known against it"
+	known := "there is no evidence against it"
 	if w.Known != nil {
-		known = fmt.Sprintf("it has %.0f of the %.0f points that block it (%s)", w.Known.Score, w.Known.Threshold, w.Known.Words)
+		known = fmt.Sprintf("its score is %.0f and the threshold is %.0f (%s)", w.Known.Score, w.Known.Threshold, w.Known.Words)
 	}
 	return fmt.Sprintf("%s is not blocked: %s%s", subject, known, seeMTALog)
 }
@@ -204,7 +204,7 @@ func deliveryNoticeOrDefault(d *block.Decision, now time.Time, fallback string) 
 	if control.RecentUnblockTime(d, now).IsZero() {
 		return fallback
 	}
-	return ". " + strings.TrimSuffix(control.NextTry, ".")
+	return ". " + strings.TrimSuffix(control.RetryNotice, ".")
 }
 
 // describeOffence returns the reason why an allowlisted source would otherwise be blocked, or "" if there is none.
@@ -213,7 +213,7 @@ func describeOffence(w *control.Why) string {
 	case w.BlockReason() != "":
 		return w.BlockReason()
 	case w.Known != nil && w.Known.Score >= w.Known.Threshold:
-		return "of " + w.Known.Words
+		return "its score has reached the threshold (" + w.Known.Words + ")"
 	}
 	return ""
 }
@@ -222,13 +222,13 @@ func describeOffence(w *control.Why) string {
 func blockCaveats(w *control.Why, node string) (words string) {
 	d := &w.Decision
 	if d.Never != nil && d.Never.Ports != 0 {
-		words = "; the other ports stay open to it because of " + d.Never.Rule
+		words = "; the other ports remain open to it because of " + d.Never.Rule
 	}
 	switch by := d.By; {
 	case by.Local:
-		words += "; this is for this host only, and ends with the listing"
+		words += "; the block applies only to this node and is lifted when the DNSBL listing ends"
 	case by.Automatic() && by.Origin != node && w.Grounds == nil:
-		words += fmt.Sprintf("; an older release made this block or passed it on, so only host %.64s knows more: ask `mxshieldctl why` there", by.Origin)
+		words += fmt.Sprintf("; for details, run `mxshieldctl why` on node %.64s (an older release created or forwarded this block)", by.Origin)
 	}
 	return words
 }

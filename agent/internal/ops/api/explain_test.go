@@ -21,7 +21,7 @@ func TestWhyCommandMentionsDryRunInFirstLine(t *testing.T) {
 		t.Fatal(err)
 	}
 	w, err := agent.Server.Why(p)
-	if err != nil || !strings.HasPrefix(w.Words, "198.18.0.1 would be BLOCKED") || !strings.HasSuffix(w.Words, "this is a dry run: its packets pass") {
+	if err != nil || !strings.HasPrefix(w.Words, "198.18.0.1 would be BLOCKED") || !strings.HasSuffix(w.Words, "this is a dry run, so no packets are dropped") {
 		t.Errorf("%q, %v", w.Words, err)
 	}
 }
@@ -36,11 +36,11 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 		w    control.Why
 		want string
 	}{
-		{control.Why{Decision: cleared}, "198.18.1.165 is not blocked any more: it was unblocked at 02:09, and will not be blocked automatically before 03:10. Its mail arrives when its server tries again, mostly within an hour"},
-		{control.Why{Decision: old}, "198.18.1.165 is not blocked any more: it was unblocked on host mx2 at 02:10 on 2026-12-22. If its mail is refused, the mail server does that, and its log says why"},
-		{control.Why{Waits: "has to wait until the flood is over, 02:17 at the latest, because it wrote to addresses that do not exist: the mail server is full of strangers since 02:09"},
-			"198.18.1.165 has to wait until the flood is over, 02:17 at the latest, because it wrote to addresses that do not exist: the mail server is full of strangers since 02:09. Its server tries again by itself. To let it in at once: mxshieldctl allow add 198.18.1.165 --for 1d"},
-		{control.Why{}, "198.18.1.165 is not blocked: nothing is known against it. If its mail is refused, the mail server does that, and its log says why"},
+		{control.Why{Decision: cleared}, "198.18.1.165 is not blocked: it was unblocked at 02:09 and is exempt from automatic blocks until 03:10. Queued mail will arrive when the sending server retries, usually within an hour"},
+		{control.Why{Decision: old}, "198.18.1.165 is not blocked: it was unblocked on node mx2 at 02:10 on 2026-12-22. If its mail is being rejected, check the mail server's log"},
+		{control.Why{Waits: "is delayed until 02:17 because it tried to send mail to nonexistent recipients"},
+			"198.18.1.165 is delayed until 02:17 because it tried to send mail to nonexistent recipients. It will retry automatically. To admit it immediately, run: mxshieldctl allow add 198.18.1.165 --for 1d"},
+		{control.Why{}, "198.18.1.165 is not blocked: there is no evidence against it. If its mail is being rejected, check the mail server's log"},
 	} {
 		c.w.Prefix = p
 		if got := api.DescribeDecision(&c.w, "mx1", now); got != c.want {

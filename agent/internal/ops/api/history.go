@@ -33,7 +33,7 @@ func NewDropHistory(o HistoryOptions) *DropHistory {
 	c := &DropHistory{o, NewTimeSeries()}
 	if b := o.State.TakePersistedValue(historyKey); b != nil {
 		if err := c.series.Decode(b); err != nil {
-			o.Log.Warn("the history of what was dropped begins anew", "error", err)
+			o.Log.Warn("cannot decode the saved traffic history; starting a new one", "error", err)
 		}
 	}
 	return c

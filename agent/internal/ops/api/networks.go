@@ -49,18 +49,18 @@ func (n *Networks) Run(ctx context.Context) {
 // ReportStatus adds a warning for each GeoIP database that cannot be read.
 func (n *Networks) ReportStatus(_ *control.Status, warnings map[string]string) {
 	for path, problem := range n.opts.GeoIP.Problems(time.Now()) {
-		warnings["geoip "+path] = "geoip: " + problem
+		warnings["geoip "+path] = "problem with a GeoIP database: " + problem
 	}
 }
 
 // missingDatabaseError returns the error for a request that needs GeoIP data that is not available.
 func (n *Networks) missingDatabaseError(needed string) error {
 	e := &control.Error{
-		Status: http.StatusConflict, Text: "no database here knows " + needed,
-		Hint: "name one in the config, such as geoip: [/var/lib/GeoIP/GeoLite2-ASN.mmdb], and restart the agent",
+		Status: http.StatusConflict, Text: "no GeoIP database with " + needed,
+		Hint: "add one to the config, for example `geoip: [/var/lib/GeoIP/GeoLite2-ASN.mmdb]`, and restart the agent",
 	}
 	if !n.opts.GeoIP.Empty() {
-		e.Hint = "the config names others, or the agent has just begun to read them; `mxshieldctl status` says whether one is broken"
+		e.Hint = "check that `geoip` in the config lists such a database, and run `mxshieldctl status` to see load errors; after a restart, wait for the databases to load"
 	}
 	return e
 }
@@ -106,12 +106,12 @@ func (n *Networks) newBlockGrouper(by string) (blockGrouper, error) {
 		return &networkGrouper{blocks: blocks, groups: groupTotals{}, geo: geo, splitSlash16s: map[uint64]bool{}}, nil
 	case "as":
 		if !ases {
-			return nil, n.missingDatabaseError("the AS of a network")
+			return nil, n.missingDatabaseError("AS data is loaded")
 		}
 		return asGrouper{groupTotals{}, geo, map[uint64]string{}}, nil
 	case "country":
 		if !countries {
-			return nil, n.missingDatabaseError("the country of a network")
+			return nil, n.missingDatabaseError("country data is loaded")
 		}
 		return countryGrouper{groupTotals{}, geo}, nil
 	}
@@ -201,18 +201,18 @@ func (n *Networks) resolveSenderNames(ctx context.Context, list []control.KnownS
 // stored in a feed.
 func (n *Networks) prefixesOfAS(as uint32) (nets block.Prefixes, name string, err error) {
 	if ases, _ := n.opts.GeoIP.Coverage(); !ases {
-		return nets, "", n.missingDatabaseError("the networks of an AS")
+		return nets, "", n.missingDatabaseError("AS data is loaded")
 	}
 	name = n.opts.GeoIP.VisitPrefixes(as, func(p netip.Prefix) {
 		if e := nets.Add(p); e != nil && err == nil {
 			err = &control.Error{
-				Status: http.StatusConflict, Text: fmt.Sprintf("AS%d cannot be closed as a whole: %v", as, e),
-				Hint: "block those of its networks that attack: mxshieldctl list --by net",
+				Status: http.StatusConflict, Text: fmt.Sprintf("cannot block all of AS%d: %v", as, e),
+				Hint: "run `mxshieldctl list --by net` and block the attacking networks individually",
 			}
 		}
 	})
 	if err == nil && nets.Len() == 0 {
-		err = &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("no database here has a network of AS%d", as), Hint: "mxshieldctl list --by as shows who attacks"}
+		err = &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("no networks found for AS%d in the GeoIP databases", as), Hint: "run `mxshieldctl list --by as` to see the AS numbers of blocked clients"}
 	}
 	return nets, name, err
 }

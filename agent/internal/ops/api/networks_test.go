@@ -171,7 +171,7 @@ func TestBlockASExemptsKnownSenders(t *testing.T) {
 	if err := agent.Server.RemoveFeed("ann", done.Feed.Name); err != nil || agent.Drops("203.0.113.9") {
 		t.Errorf("the AS is still blocked: %v", err)
 	}
-	for as, want := range map[uint32]string{64498: "cannot be closed as a whole", 64499: "no database here has a network of AS64499"} {
+	for as, want := range map[uint32]string{64498: "cannot block all of", 64499: "no networks found for AS64499"} {
 		if _, err := agent.Server.BlockAS("ann", as, time.Hour, false, ""); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("AS%d: %v, want %s", as, err, want)
 		}

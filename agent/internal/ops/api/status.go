@@ -82,7 +82,7 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 	if h.opts.Shield != nil {
 		on, err := h.opts.Shield.Attachments()
 		if err != nil {
-			warnings["attachments"] = "the kernel does not say where the program is attached: " + err.Error()
+			warnings["attachments"] = "cannot list the interfaces that the eBPF filter is attached to: " + err.Error()
 		}
 		for _, a := range on {
 			s.Interfaces = append(s.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
@@ -92,20 +92,20 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		}
 		counters, err := h.opts.Shield.Counters()
 		if err != nil {
-			warnings["counters"] = "the packet counters cannot be read: " + err.Error()
+			warnings["counters"] = "cannot read the packet counters of the eBPF filter: " + err.Error()
 		}
 		for r, n := range counters {
 			s.Packets[bpf.Reason(r).String()] = n
 		}
 		fills, err := h.opts.Shield.Fills()
 		if err != nil {
-			warnings["fills"] = "the kernel does not say how full its tables are: " + err.Error()
+			warnings["fills"] = "cannot read the usage of the BPF maps: " + err.Error()
 		}
 		for _, f := range fills {
 			s.Kernel = append(s.Kernel, control.KernelTable(f))
 		}
 		if s.SamplesLost, err = h.opts.Shield.SamplesLost(); err != nil {
-			warnings["samples lost"] = "the number of lost samples cannot be read: " + err.Error()
+			warnings["samples lost"] = "cannot read the count of lost packet samples: " + err.Error()
 		}
 	}
 	h.opts.Watchers.addToStatus(&s, warnings)
@@ -114,7 +114,7 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 	}
 	h.opts.Panics.Status(&s, warnings)
 	if s.Blocks.Unenforced > 0 {
-		warnings["unenforced"] = fmt.Sprintf("%s not in the kernel: %s", hint.Count(s.Blocks.Unenforced, "prefix is", "prefixes are"), s.Blocks.WhyUnenforced)
+		warnings["unenforced"] = fmt.Sprintf("%s missing from the eBPF filter and not enforced: %s", hint.Count(s.Blocks.Unenforced, "blocklist entry is", "blocklist entries are"), s.Blocks.WhyUnenforced)
 	}
 	settings := h.opts.Settings
 	if settings.NewInstallation = pipeline.NewInstallLimits(h.opts.Pipeline.InstallTime(), now); settings.NewInstallation != nil {

@@ -105,7 +105,7 @@ func (r *bucketRing) dataPoints(now time.Time) []control.HistorySample {
 // and then the buckets, all as varints.
 const encodingVersion = 1
 
-var errUnknownEncoding = errors.New("a history in an unknown form")
+var errUnknownEncoding = errors.New("unknown history encoding")
 
 // Encode serializes the time series in the format that Decode reads.
 func (h *TimeSeries) Encode() []byte {

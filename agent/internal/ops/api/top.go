@@ -59,7 +59,7 @@ func (s *dropSamples) Run(ctx context.Context) {
 		s.talkers.Add(x.Source, x.Reason.String(), x.Port, x.Time)
 	})
 	if err != nil {
-		s.warnings.Warn("samples", "dropped packets are not sampled any more, and top shows none", err)
+		s.warnings.Warn("samples", "packet sampling has stopped, so `mxshieldctl top` is incomplete", err)
 	}
 }
 

@@ -109,6 +109,6 @@ func (t *Watchers) addToStatus(to *control.Status, warnings map[string]string) {
 	}
 	slices.SortFunc(to.Watchers, func(a, b control.Watcher) int { return cmp.Or(cmp.Compare(a.Program, b.Program), a.PID-b.PID) })
 	for program, f := range t.failures {
-		warnings["watcher failed "+program] = fmt.Sprintf("the watch hook %s has failed (%s): see `journalctl -u 'mxshield-watch@*'`", program, f.reason)
+		warnings["watcher failed "+program] = fmt.Sprintf("watch hook %s failed and may have missed blocklist changes (%s); see `journalctl -u 'mxshield-watch@*'`", program, f.reason)
 	}
 }

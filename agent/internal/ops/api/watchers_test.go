@@ -38,7 +38,7 @@ func TestStatusListsWatchersAndHookFailures(t *testing.T) {
 		alive = false
 		expect("when it has ended", 0, "")
 		w.WatchFailed(hook, "exit status 1")
-		expect("after a failure", 0, "nft.sh has failed (exit status 1)")
+		expect("after a failure", 0, "nft.sh failed and may have missed blocklist changes (exit status 1)")
 		time.Sleep(2 * hookFailureTTL)
 		expect("later", 0, "")
 

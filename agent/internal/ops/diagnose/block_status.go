@@ -106,7 +106,7 @@ func (c *inquiry) explainSenders() {
 			continue
 		}
 		if w, err := c.Blocklist.Why(s.Prefix); err != nil {
-			c.addNote("Not everything is known about " + control.ShortPrefix(s.Prefix) + ": " + err.Error())
+			c.addNote("Details are unavailable for " + control.ShortPrefix(s.Prefix) + ": " + err.Error())
 		} else {
 			s.Why = &w
 		}

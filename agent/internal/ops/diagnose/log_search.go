@@ -13,7 +13,7 @@ import (
 // that used the domain in MAIL FROM.
 func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 	if c.SearchLogs == nil {
-		c.addNote("The logs were not searched: this takes an agent that runs.")
+		c.addNote("The mail logs were not searched because the agent is not running.")
 		return nil
 	}
 	var remote []logsearch.PeerResult
@@ -24,14 +24,17 @@ func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 	found := c.SearchLogs(c.ctx, q)
 	c.answer.Logs = &control.LogSearchExtent{Since: found.SearchedSince, Bytes: found.BytesSearched, Whole: found.Complete}
 	for _, id := range found.Unsearchable {
-		c.addNote("The log " + id + " cannot be searched, because it is not kept where the agent can read it.")
+		c.addNote("The log input " + id + " was not searched because it is not stored where the agent can read it.")
 	}
 	g.Wait()
 	c.mergePeerResults(&found, remote, q.Mailbox != "")
-	if c.loggedMailPhrase = "its last mail"; found.FromOtherMailbox {
-		c.loggedMailPhrase = "the last mail of " + q.Domain
+	if c.loggedMailPhrase = "its most recent message"; found.FromOtherMailbox {
+		c.loggedMailPhrase = "the most recent message from " + q.Domain
 	}
 	c.answer.Passed, c.answer.Refused = toAPILogMatch(found.Accepted), toAPILogMatch(found.Rejected)
+	if r := found.Rejected; r != nil {
+		c.loggedRejectionVerb = rejectionVerb(r.Kind, Reply(r.Line))
+	}
 	return found.Sources
 }
 
@@ -67,11 +70,11 @@ func (c *inquiry) mergePeerResults(found *logsearch.Result, peers []logsearch.Pe
 		}
 	}
 	if newer != nil {
-		c.addNote(fmt.Sprintf("Later, at %s, %s rejected mail of this domain from %s: %s. Ask there whether it was from this sender.",
-			control.FormatClock(newer.Time, c.now), newer.Node, newer.Source, describeLogEvent(newer)))
+		c.addNote(fmt.Sprintf("Later, at %s, node %s %s mail from this domain sent by %s: %s. Repeat the lookup on that node to see whether it was from this sender.",
+			control.FormatClock(newer.Time, c.now), newer.Node, rejectionVerb(newer.Kind, ""), newer.Source, describeLogEvent(newer)))
 	}
 	for _, reason := range reasons {
-		c.addNote(fmt.Sprintf("The logs of %s were not searched: %s. Ask there too.", control.SummarizeNames(failed[reason]), reason))
+		c.addNote(fmt.Sprintf("The logs on %s were not searched: %s. Repeat the lookup there.", control.SummarizeNames(failed[reason]), reason))
 	}
 	slices.SortStableFunc(found.Sources, func(a, b logsearch.Source) int { return b.LastSeen.Compare(a.LastSeen) })
 	found.Sources = found.Sources[:min(len(found.Sources), maxLoggedSources)]

@@ -48,14 +48,14 @@ func TestDiagnoseSearchesPeerLogs(t *testing.T) {
 		note   string
 	}{
 		{"joe@nospf.example", fakePeers{"mx2": blocked, "mx3": "{}"}, control.ResultBlocked, "192.0.2.20", ""},
-		{"joe@friend.example", fakePeers{"mx2": accepted}, control.ResultFree, "the last mail of friend.example was accepted", ""},
+		{"joe@friend.example", fakePeers{"mx2": accepted}, control.ResultFree, "the most recent message from friend.example was accepted", ""},
 		// A forger's later event must not hide the greylisting.
 		{"friend.example", fakePeers{"mx2": rejected}, control.ResultRefused, "greylisting", ""},
-		{"friend.example", fakePeers{"mx2": blocked}, control.ResultFree, "is not blocked", "probably a forger"},
-		{"friend.example", fakePeers{"mx2": "old", "mx3": "old"}, control.ResultFree, "The logs of mx2, mx3 were not searched", "older release"},
-		{"nospf.example", fakePeers{"mx2": "hang"}, control.ResultUnclear, "The logs of mx2 were not searched", "did not respond in time"},
-		{"nospf.example", fakePeers{"mx2": `{"events": 1}`}, control.ResultUnclear, "The logs of mx2 were not searched", "malformed"},
-		{"nospf.example", fakePeers{"mx2": `{"events": [{"source": ""}]}`}, control.ResultUnclear, "Nobody knows who sends", ""},
+		{"friend.example", fakePeers{"mx2": blocked}, control.ResultFree, "is not blocked", "probably forged"},
+		{"friend.example", fakePeers{"mx2": "old", "mx3": "old"}, control.ResultFree, "The logs on mx2, mx3 were not searched", "older release"},
+		{"nospf.example", fakePeers{"mx2": "hang"}, control.ResultUnclear, "The logs on mx2 were not searched", "did not respond in time"},
+		{"nospf.example", fakePeers{"mx2": `{"events": 1}`}, control.ResultUnclear, "The logs on mx2 were not searched", "malformed"},
+		{"nospf.example", fakePeers{"mx2": `{"events": [{"source": ""}]}`}, control.ResultUnclear, "No mail servers were found", ""},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			d, start := newTestService(t, logsearch.Result{Complete: true}), time.Now()
@@ -75,7 +75,7 @@ func TestDiagnoseSearchesPeerLogs(t *testing.T) {
 func TestDiagnoseReportsLaterRejectionOnPeer(t *testing.T) {
 	d := newTestService(t, logsearch.Result{Accepted: &logsearch.Match{Time: now.AddDate(0, 0, -7), Kind: maillog.Delivered}})
 	d.Peers = fakePeers{"mx2": `{"events": [{"source": "198.51.100.7", "time": "2026-12-22T08:00:00Z", "kind": "greylisted"}]}`}
-	if got := d.Diagnose(t.Context(), "joe@friend.example"); !strings.Contains(strings.Join(got.Notes, ""), "mx2 rejected mail of this domain from 198.51.100.7") {
+	if got := d.Diagnose(t.Context(), "joe@friend.example"); !strings.Contains(strings.Join(got.Notes, ""), "mx2 deferred mail from this domain sent by 198.51.100.7") {
 		t.Errorf("%s\n%q", got.Words, got.Notes)
 	}
 }

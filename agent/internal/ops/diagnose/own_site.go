@@ -53,7 +53,7 @@ func (c *inquiry) isOwnHost(h Host) bool {
 func (c *inquiry) lookupAddrs(ctx context.Context, name string) []netip.Addr {
 	return dnsallow.LookupAddresses(ctx, c.Resolver, name, func(error) {
 		c.unresolvedNames = append(c.unresolvedNames, name)
-		c.addNote("The DNS did not tell in time: the addresses of " + name + ".")
+		c.addNote("DNS lookup failed for the IP addresses of " + name + ".")
 	})
 }
 
@@ -92,9 +92,9 @@ func (c *inquiry) ownershipCaveat(by Host, to []string) string {
 	}
 	switch {
 	case slices.ContainsFunc(names, func(n string) bool { return slices.Contains(c.unresolvedNames, n) }):
-		return "The DNS does not tell now whether that is one of your servers. Ask again in a minute."
+		return "A DNS lookup failed, so it is unclear whether that is one of your servers. Try again in a minute."
 	case len(c.Site.Domains) == 0 && !slices.ContainsFunc(c.Site.Addrs, isPublicAddr):
-		return "Whether that is one of your servers is not known, because this host has no public address. Name your domains in the config: own_domains."
+		return "It is unclear whether that is one of your servers, because this host has no public IP address. List your domains under own_domains in the config."
 	}
 	return ""
 }

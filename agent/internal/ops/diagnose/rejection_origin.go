@@ -53,10 +53,10 @@ func (c *inquiry) diagnoseUnattributedRejection(q *Question, r Rejection) {
 	c.answer.Refusal = &control.Rejection{Reply: r.Reply, Silent: r.NoResponse}
 	if len(q.Addrs) == 0 && len(q.From) == 0 && len(q.Names) == 0 {
 		c.answer.Result = control.ResultUnclear
-		c.answer.Words = "This text does not say who refused whom. Ask with the sender's mail address, or with the whole bounce."
+		c.answer.Words = "This text does not identify the sender or the server that rejected the message. Try the sender's email address or the complete bounce message."
 		return
 	}
-	c.addNote("The text does not say who refused the mail.")
+	c.addNote("The text does not identify the server that rejected the message.")
 	c.diagnoseWithoutRejection(q)
 }
 
@@ -106,16 +106,16 @@ func (c *inquiry) diagnoseExternalRejection(q *Question, r Rejection) {
 	by := r.By.String()
 	if by == "" && len(q.To) > 0 {
 		if d, ok := DomainOf(q.To[0]); ok {
-			by = "the mail server of " + d
+			by = "the mail server for " + d
 			c.answer.Refusal.By = d
 		}
 	}
 	c.answer.About = by
 	c.answer.Result, c.answer.Words = control.ResultElsewhere, externalRejectionText(by, r)
 	if caveat := c.ownershipCaveat(r.By, q.To); caveat != "" && !c.isOwnMailRejected(r) {
-		c.answer.Result, c.answer.Words = control.ResultUnclear, "This was refused by "+by+". "+caveat
+		c.answer.Result, c.answer.Words = control.ResultUnclear, "This message was rejected by "+by+". "+caveat
 		if r.NoResponse {
-			c.answer.Words = by + " did not answer. " + caveat
+			c.answer.Words = "There was no response from " + by + ". " + caveat
 		}
 	}
 }
@@ -221,17 +221,17 @@ func (c *inquiry) diagnoseWithoutRejection(q *Question) {
 	if q.AcceptedBy.Known() {
 		by := q.AcceptedBy.String()
 		if !c.isOwnHost(q.AcceptedBy) {
-			c.answer.Result, c.answer.Words = control.ResultElsewhere, "The text says that "+by+" took this mail. That is none of your servers, so ask there."
+			c.answer.Result, c.answer.Words = control.ResultElsewhere, "According to the text, "+by+" accepted this message. That is not one of your servers, so contact its operator."
 			if caveat := c.ownershipCaveat(q.AcceptedBy, nil); caveat != "" {
-				c.answer.Result, c.answer.Words = control.ResultUnclear, "The text says that "+by+" took this mail. "+caveat
+				c.answer.Result, c.answer.Words = control.ResultUnclear, "According to the text, "+by+" accepted this message. "+caveat
 			}
 			return
 		}
-		c.addNote("The text says that " + by + " took this mail.")
+		c.addNote("According to the text, " + by + " accepted this message.")
 	}
 	for _, h := range q.Hops {
 		if c.isOwnHost(h.By) && h.From.Addr.IsValid() && !c.isOwnHost(h.From) {
-			c.addNote("The header says that " + h.By.String() + " took this message from " + h.From.Addr.String() + ".")
+			c.addNote("According to the headers, " + h.By.String() + " accepted this message from " + h.From.Addr.String() + ".")
 			c.diagnosePrefix(netip.PrefixFrom(h.From.Addr, h.From.Addr.BitLen()))
 			return
 		}
@@ -250,12 +250,12 @@ func (c *inquiry) diagnoseWithoutRejection(q *Question) {
 		c.diagnosePrefix(netip.PrefixFrom(q.Addrs[0], q.Addrs[0].BitLen()))
 	case own != "" && c.answer.Refusal != nil && c.answer.Refusal.Silent:
 		c.answer.Result = control.ResultUnclear
-		c.answer.Words = "Somebody got no answer from " + own + ", which belongs to you. Ask with the address from which he tried."
+		c.answer.Words = "A sender got no response from " + own + ", which belongs to your site. Look up the IP address that the sender connected from."
 	case own != "":
 		c.answer.About = own
-		c.concludeOwnSite(own + " belongs to you. Ask about the sender whose mail is missed.")
+		c.concludeOwnSite(own + " belongs to your site. Look up the sender of the missing mail instead.")
 	default:
 		c.answer.Result = control.ResultUnclear
-		c.answer.Words = "This text names no sender and no refusal. Ask with the sender's mail address, or with the whole bounce."
+		c.answer.Words = "No sender or rejection was found in this text. Try the sender's email address or the complete bounce message."
 	}
 }

@@ -93,7 +93,7 @@ func (f *senderFinder) addSender(p netip.Prefix, name, known string) {
 
 // lookupHost adds the addresses of a host as senders.
 func (f *senderFinder) lookupHost(name, known string) {
-	for _, a := range dnsallow.LookupAddresses(f.ctx, f.resolver, name, func(err error) { f.recordError("the addresses of %s: %s", name, describeDNSError(err)) }) {
+	for _, a := range dnsallow.LookupAddresses(f.ctx, f.resolver, name, func(err error) { f.recordError("the IP addresses of %s: %s", name, describeDNSError(err)) }) {
 		f.addSender(netip.PrefixFrom(a, a.BitLen()), name, known)
 	}
 }
@@ -115,7 +115,7 @@ func LookupMX(ctx context.Context, r dnsallow.Resolver, name string) (hosts []st
 func (f *senderFinder) lookupMXHosts(name string) {
 	hosts, exists, err := LookupMX(f.ctx, f.resolver, name)
 	if err != nil {
-		f.recordError("the mail exchangers of %s: %s", name, describeDNSError(err))
+		f.recordError("the MX records of %s: %s", name, describeDNSError(err))
 	}
 	f.mu.Lock()
 	f.result.NXDomain = !exists
@@ -136,7 +136,7 @@ func (f *senderFinder) lookupSPF(name string) {
 		return
 	}
 	for _, m := range got.Missing {
-		f.recordError("a part of the SPF record of %s: %s", name, m)
+		f.recordError("part of the SPF record of %s: %s", name, m)
 	}
 	for _, p := range got.Ranges {
 		f.addSender(p, "", BySPF)

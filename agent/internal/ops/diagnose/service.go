@@ -67,11 +67,11 @@ func (s *Service) Diagnose(ctx context.Context, text string) control.Answer {
 	default:
 		c.diagnoseText(&q)
 		if word := strings.TrimSpace(text); c.answer.Result == control.ResultUnclear && !strings.ContainsAny(word, " \t\r\n") {
-			c.answer.Words = fmt.Sprintf("%s is neither an address nor a name. Is it spelled right?", quoted(word[:min(len(word), 100)]))
+			c.answer.Words = fmt.Sprintf("%s is not a valid IP address, domain or email address. Check the spelling.", quoted(word[:min(len(word), 100)]))
 		}
 	}
 	if r := c.answer.Result; len(c.answer.PeersNotSearched) > 0 && (r == control.ResultFree || r == control.ResultRefused || r == control.ResultUnclear) {
-		c.answer.Words += " The logs of " + control.SummarizeNames(c.answer.PeersNotSearched) + " were not searched, so a blocked sender may be missing."
+		c.answer.Words += " The logs on " + control.SummarizeNames(c.answer.PeersNotSearched) + " were not searched, so a blocked server may have been missed."
 	}
 	c.answer.Now = c.now.UTC()
 	if c.answer.Senders == nil {
@@ -92,6 +92,7 @@ type inquiry struct {
 	sendersIncomplete    bool     // the DNS does not list all senders of the domain
 	strictSPF            bool     // the SPF record forbids all hosts that it does not list
 	loggedMailPhrase     string   // how the diagnosis refers to the mail found in the logs, such as "its last mail"
+	loggedRejectionVerb  string   // "rejected" or "deferred", for the logged rejection
 	answer               control.Answer
 }
 
@@ -107,7 +108,7 @@ func (c *inquiry) diagnosePrefix(p netip.Prefix) {
 	c.searchLogs(logsearch.Query{Clients: []netip.Prefix{p}})
 	c.checkSenders([]Sender{{Prefix: p, FoundBy: []string{ByName}}}, nil)
 	if p.IsSingleIP() && c.Site.hasAddr(p.Addr()) {
-		c.concludeOwnSite(c.answer.About + " is one of your own mail servers. Ask about the sender whose mail is missed.")
+		c.concludeOwnSite(c.answer.About + " is one of your own mail servers. Look up the sender of the missing mail instead.")
 		return
 	}
 	c.concludeFromFindings()
@@ -125,10 +126,10 @@ func (c *inquiry) diagnoseName(name, mailbox string) {
 	switch {
 	case c.hasBlockedSender():
 	case own:
-		c.concludeOwnSite(c.answer.About + " belongs to you. Ask about the sender whose mail is missed.")
+		c.concludeOwnSite(c.answer.About + " belongs to your site. Look up the sender of the missing mail instead.")
 		return
 	case unknown && c.answer.Passed == nil && c.answer.Refused == nil:
-		c.answer.Result, c.answer.Words = control.ResultUnclear, "The DNS does not know "+name+". Is it spelled right?"
+		c.answer.Result, c.answer.Words = control.ResultUnclear, "The name "+name+" does not exist in DNS. Check the spelling."
 		return
 	}
 	c.concludeFromFindings()
@@ -143,7 +144,7 @@ const maxSearchedClientAddrs = 4
 func (c *inquiry) checkSendersOf(name, mailbox string) (unknown bool) {
 	found := FindSenders(c.dnsCtx, c.Resolver, name)
 	for _, m := range found.LookupErrors {
-		c.addNote("The DNS did not tell in time: " + m + ".")
+		c.addNote("DNS lookup failed for " + m + ".")
 	}
 	c.sendersIncomplete = found.Incomplete
 	q := logsearch.Query{Domain: name, Mailbox: strings.ToLower(mailbox)}

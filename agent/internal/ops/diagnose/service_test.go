@@ -197,28 +197,28 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 		result   control.AskResult
 		words    string
 	}{
-		{"partner.example", logsearch.Result{}, control.ResultBlocked, "partner.example is BLOCKED: 1 of its 4 known senders, 192.0.2.20, because it wrote to addresses that do not exist, until 10:30 on 2026-12-26; this lets it in: mxshieldctl unblock 192.0.2.20"},
-		{"partner.example", logsearch.Result{Accepted: &logsearch.Match{Time: now.Add(time.Minute), Source: netip.MustParseAddr("192.0.2.10"), Kind: maillog.Delivered}}, control.ResultBlocked, "partner.example is partly BLOCKED: 1 of its 4 known senders"},
-		{"<gone@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown\nFrom: news@partner.example", logsearch.Result{}, control.ResultBlocked, "Your mail server refused this mail: user unknown. Besides, news@partner.example is BLOCKED"},
+		{"partner.example", logsearch.Result{}, control.ResultBlocked, "Mail from partner.example is BLOCKED: its server 192.0.2.20 (1 of 4) tried to send mail to nonexistent recipients. The block expires at 10:30 on 2026-12-26. To unblock it, run: mxshieldctl unblock 192.0.2.20"},
+		{"partner.example", logsearch.Result{Accepted: &logsearch.Match{Time: now.Add(time.Minute), Source: netip.MustParseAddr("192.0.2.10"), Kind: maillog.Delivered}}, control.ResultBlocked, "partner.example is partly BLOCKED: its server 192.0.2.20 (1 of 4)"},
+		{"<gone@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown\nFrom: news@partner.example", logsearch.Result{}, control.ResultBlocked, "Your mail server rejected this message: user unknown. Mail from news@partner.example is BLOCKED"},
 		{"news@Partner.Example", logsearch.Result{}, control.ResultBlocked, "news@partner.example is BLOCKED"},
 		{"Newsletter <news@partner.example>", logsearch.Result{}, control.ResultBlocked, "news@partner.example is BLOCKED"},
-		{"friend.example", logsearch.Result{Accepted: accepted}, control.ResultFree, "The only known sender of friend.example is not blocked; its last mail was accepted at 10:12."},
-		{"orders@friend.example", logsearch.Result{Accepted: accepted, Rejected: rejected}, control.ResultRefused, "but your mail server refused its last mail at 10:20: user unknown."},
-		{"orders@friend.example", logsearch.Result{Accepted: accepted, FromOtherMailbox: true}, control.ResultFree, "; the last mail of friend.example was accepted at 10:12."},
-		{"friend.example", logsearch.Result{Sources: forger}, control.ResultFree, "The only known sender of friend.example is not blocked"},
-		{"unknown.example", logsearch.Result{Sources: forger}, control.ResultBlocked, "unknown.example is BLOCKED: its only known sender, 192.0.2.20, because"},
+		{"friend.example", logsearch.Result{Accepted: accepted}, control.ResultFree, "Mail from friend.example is not blocked (1 server checked); its most recent message was accepted at 10:12."},
+		{"orders@friend.example", logsearch.Result{Accepted: accepted, Rejected: rejected}, control.ResultRefused, "but your mail server rejected its most recent message at 10:20: user unknown."},
+		{"orders@friend.example", logsearch.Result{Accepted: accepted, FromOtherMailbox: true}, control.ResultFree, "; the most recent message from friend.example was accepted at 10:12."},
+		{"friend.example", logsearch.Result{Sources: forger}, control.ResultFree, "Mail from friend.example is not blocked (1 server checked)"},
+		{"unknown.example", logsearch.Result{Sources: forger}, control.ResultBlocked, "unknown.example is BLOCKED: its server 192.0.2.20 tried to"},
 		{"slow.example", logsearch.Result{}, control.ResultBlocked, "slow.example is BLOCKED"},
-		{"[192.0.2.20]", logsearch.Result{}, control.ResultBlocked, "192.0.2.20 is BLOCKED, because"},
-		{"198.51.100.7", logsearch.Result{Accepted: accepted}, control.ResultFree, "198.51.100.7 is not blocked; its last mail was accepted at 10:12."},
-		{"192.0.2.0/24", logsearch.Result{}, control.ResultBlocked, "192.0.2.0/24 as a whole is not blocked, but 192.0.2.20 in it is BLOCKED, because it wrote"},
-		{"silent.example", logsearch.Result{SearchedSince: now.Add(-time.Hour)}, control.ResultUnclear, "The DNS does not tell who sends for silent.example. Ask again, or with the address of its mail server."},
+		{"[192.0.2.20]", logsearch.Result{}, control.ResultBlocked, "192.0.2.20 is BLOCKED because"},
+		{"198.51.100.7", logsearch.Result{Accepted: accepted}, control.ResultFree, "198.51.100.7 is not blocked; its most recent message was accepted at 10:12."},
+		{"192.0.2.0/24", logsearch.Result{}, control.ResultBlocked, "192.0.2.0/24 is not blocked as a whole, but it contains 1 block: 192.0.2.20 is BLOCKED because it tried"},
+		{"silent.example", logsearch.Result{SearchedSince: now.Add(-time.Hour)}, control.ResultUnclear, "The mail servers for silent.example could not be determined from DNS. Try again, or look up the IP address of the sending server."},
 		{"203.0.113.5", logsearch.Result{}, control.ResultOwn, "your own"},
-		{"info@ours.example", logsearch.Result{}, control.ResultOwn, "belongs to you"},
-		{"info@hosted.example", logsearch.Result{}, control.ResultOwn, "belongs to you"},
-		{"info@typo.example", logsearch.Result{}, control.ResultUnclear, "The DNS does not know typo.example. Is it spelled right?"},
-		{"198.18.0.300", logsearch.Result{}, control.ResultUnclear, `"198.18.0.300" is neither an address nor a name. Is it spelled right?`},
-		{"parked.example", logsearch.Result{Sources: forger}, control.ResultUnclear, "The SPF record of parked.example lets nobody send mail, so who does is probably a forger."},
-		{"mx1.ours.example", logsearch.Result{}, control.ResultOwn, "belongs to you"},
+		{"info@ours.example", logsearch.Result{}, control.ResultOwn, "belongs to your site"},
+		{"info@hosted.example", logsearch.Result{}, control.ResultOwn, "belongs to your site"},
+		{"info@typo.example", logsearch.Result{}, control.ResultUnclear, "The name typo.example does not exist in DNS. Check the spelling."},
+		{"198.18.0.300", logsearch.Result{}, control.ResultUnclear, `"198.18.0.300" is not a valid IP address, domain or email address. Check the spelling.`},
+		{"parked.example", logsearch.Result{Sources: forger}, control.ResultUnclear, "The SPF record of parked.example authorizes no mail servers, so any mail from it is probably forged."},
+		{"mx1.ours.example", logsearch.Result{}, control.ResultOwn, "belongs to your site"},
 	} {
 		t.Run(tt.question, func(t *testing.T) {
 			got := newTestService(t, tt.logs).Diagnose(t.Context(), tt.question)
@@ -232,11 +232,11 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 // TestDNSTimeoutMakesResultUnclear checks that the answer is not definite if a failed lookup could have changed it.
 func TestDNSTimeoutMakesResultUnclear(t *testing.T) {
 	for question, words := range map[string]string{
-		"silent.example":      "The DNS does not tell who sends for silent.example. Ask again, or with the address of its mail server.",
-		"news@silent.example": "The DNS does not tell who sends for news@silent.example.",
-		"<joe@far.example>: host mx.silent.example[198.51.100.99] said: 550 5.1.1 User unknown":                                                                      "This was refused by mx.silent.example. The DNS does not tell now whether that is one of your servers.",
-		"Dec 23 10:00:00 out postfix/smtp[9]: 4Xk1ZX0aBc: to=<joe@far.example>, relay=mx.silent.example[198.51.100.99]:25, delay=1, dsn=2.0.0, status=sent (250 ok)": "mx.silent.example took this mail. The DNS does not tell now whether that is one of your servers.",
-		"<joe@silent.example>: 550 5.1.1 User unknown": "The DNS does not tell now whether that is one of your servers.",
+		"silent.example":      "The mail servers for silent.example could not be determined from DNS. Try again, or look up the IP address of the sending server.",
+		"news@silent.example": "The mail servers for news@silent.example could not be determined from DNS.",
+		"<joe@far.example>: host mx.silent.example[198.51.100.99] said: 550 5.1.1 User unknown":                                                                      "This message was rejected by mx.silent.example. A DNS lookup failed, so it is unclear whether that is one of your servers.",
+		"Dec 23 10:00:00 out postfix/smtp[9]: 4Xk1ZX0aBc: to=<joe@far.example>, relay=mx.silent.example[198.51.100.99]:25, delay=1, dsn=2.0.0, status=sent (250 ok)": "mx.silent.example accepted this message. A DNS lookup failed, so it is unclear whether that is one of your servers.",
+		"<joe@silent.example>: 550 5.1.1 User unknown": "A DNS lookup failed, so it is unclear whether that is one of your servers.",
 	} {
 		if got := newTestService(t, logsearch.Result{}).Diagnose(t.Context(), question); got.Result != control.ResultUnclear || !strings.Contains(got.Words, words) {
 			t.Errorf("%s\n%s: %s\nwant %s", question, got.Result, got.Words, words)
@@ -250,7 +250,7 @@ func TestDNSTimeoutMakesResultUnclear(t *testing.T) {
 
 func TestSPFMacrosMakeSenderListIncomplete(t *testing.T) {
 	got := newTestService(t, logsearch.Result{}).Diagnose(t.Context(), "macro.example")
-	if want := "The only known sender of macro.example is not blocked. The DNS does not tell all its senders: if the mail does not arrive, ask with the address of its mail server."; got.Words != want {
+	if want := "Mail from macro.example is not blocked (1 server checked). DNS does not list all of its mail servers, so if mail is still missing, look up the IP address of the sending server."; got.Words != want {
 		t.Errorf("%s: %s\nnotes %q", got.Result, got.Words, got.Notes)
 	}
 	found := logsearch.Result{Sources: []logsearch.Source{{Addr: netip.MustParseAddr("192.0.2.20"), LastSeen: now}}}
@@ -274,12 +274,12 @@ func TestDiagnoseReportsSenderDelayedByFlood(t *testing.T) {
 	d := newTestService(t, logsearch.Result{})
 	d.DelayReason = func(a netip.Addr) string {
 		if a == netip.MustParseAddr("198.51.100.7") {
-			return "may have to wait: the mail server is full of strangers since 10:20"
+			return "may be delayed: flood mode has been active since 10:20"
 		}
 		return ""
 	}
 	got := d.Diagnose(t.Context(), "friend.example")
-	if want := "The only known sender of friend.example is not blocked, but 198.51.100.7 may have to wait: the mail server is full of strangers since 10:20. Its mail arrives later by itself; this lets it in at once: mxshieldctl allow add 198.51.100.7 --for 1d"; got.Result != control.ResultRefused || got.Words != want {
+	if want := "Mail from friend.example is not blocked (1 server checked), but 198.51.100.7 may be delayed: flood mode has been active since 10:20. Its mail will arrive after a delay. To admit it immediately, run: mxshieldctl allow add 198.51.100.7 --for 1d"; got.Result != control.ResultRefused || got.Words != want {
 		t.Errorf("%s: %s", got.Result, got.Words)
 	}
 }
@@ -289,18 +289,18 @@ func TestUnblockSupersedesEarlierRejection(t *testing.T) {
 	at := func(minute int, k maillog.Kind) *logsearch.Match {
 		return &logsearch.Match{Time: now.Add(time.Duration(minute) * time.Minute), Source: netip.MustParseAddr("192.0.2.20"), Kind: k}
 	}
-	const unblockedSuffix = "any more: it was let in at 10:30. Its mail arrives when its server tries again, mostly within an hour."
+	const unblockedSuffix = ": it was allowlisted at 10:30. Queued mail will arrive when the sending server retries, usually within an hour."
 	for _, c := range []struct {
 		question string
 		logs     logsearch.Result
 		result   control.AskResult
 		words    string
 	}{
-		{"192.0.2.20", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient)}, control.ResultFree, "192.0.2.20 is not blocked " + unblockedSuffix},
-		{"192.0.2.20", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient), Accepted: at(-9, maillog.Delivered)}, control.ResultFree, "192.0.2.20 is not blocked " + unblockedSuffix},
-		{"partner.example", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient)}, control.ResultFree, "None of the 4 known senders of partner.example is blocked any more: 192.0.2.20 was let in at 10:30."},
-		{"192.0.2.20", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient), Accepted: at(2, maillog.Delivered)}, control.ResultFree, "192.0.2.20 is not blocked; its last mail was accepted at 10:32."},
-		{"192.0.2.20", logsearch.Result{Rejected: at(2, maillog.UnknownRecipient)}, control.ResultRefused, "but your mail server refused its last mail at 10:32: user unknown."},
+		{"192.0.2.20", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient)}, control.ResultFree, "192.0.2.20 is not blocked" + unblockedSuffix},
+		{"192.0.2.20", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient), Accepted: at(-9, maillog.Delivered)}, control.ResultFree, "192.0.2.20 is not blocked" + unblockedSuffix},
+		{"partner.example", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient)}, control.ResultFree, "Mail from partner.example is not blocked (4 servers checked): 192.0.2.20 was allowlisted at 10:30."},
+		{"192.0.2.20", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient), Accepted: at(2, maillog.Delivered)}, control.ResultFree, "192.0.2.20 is not blocked; its most recent message was accepted at 10:32."},
+		{"192.0.2.20", logsearch.Result{Rejected: at(2, maillog.UnknownRecipient)}, control.ResultRefused, "but your mail server rejected its most recent message at 10:32: user unknown."},
 	} {
 		d := newTestService(t, c.logs)
 		for _, e := range []block.Entry{{Kind: block.Clear, Until: now.Add(time.Hour)}, {Kind: block.Allow, Until: now.AddDate(0, 0, 30)}} {
@@ -309,7 +309,7 @@ func TestUnblockSupersedesEarlierRejection(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if got := d.Diagnose(t.Context(), c.question); got.Result != c.result || !strings.Contains(got.Words, c.words) || got.LetIn.IsZero() == strings.Contains(got.Words, "let in") {
+		if got := d.Diagnose(t.Context(), c.question); got.Result != c.result || !strings.Contains(got.Words, c.words) || got.LetIn.IsZero() == strings.Contains(got.Words, "was allowlisted") {
 			t.Errorf("%s: %s\nwant %s: %s", got.Result, got.Words, c.result, c.words)
 		}
 	}
@@ -320,7 +320,7 @@ func TestTimeoutBounceMentionsEarlierBlock(t *testing.T) {
 	d := newTestService(t, logsearch.Result{})
 	d.Blocklist = shieldWithHistory{d.Blocklist.(fakeShield)}
 	got := d.Diagnose(t.Context(), "<info@ours.example>: connect to mx1.ours.example[203.0.113.5]:25: Connection timed out\nFrom: news@friend.example")
-	if want := "Your mail server did not answer then: 198.51.100.7 was blocked at 09:50. Now: The only known sender of news@friend.example is not blocked. A message that came back must be sent again."; got.Words != want {
+	if want := "Your mail server did not respond at the time: 198.51.100.7 was blocked at 09:50. Current status: Mail from news@friend.example is not blocked (1 server checked). Any message that bounced must be sent again."; got.Words != want {
 		t.Errorf("%s: %s", got.Result, got.Words)
 	}
 }
@@ -335,7 +335,7 @@ func (s shieldWithHistory) Why(p netip.Prefix) (control.Why, error) {
 func TestDryRunAnswerDoesNotSuggestUnblock(t *testing.T) {
 	d := newTestService(t, logsearch.Result{})
 	d.PassReason = control.PassReason(false, true)
-	if got := d.Diagnose(t.Context(), "partner.example"); !strings.Contains(got.Words, "would be BLOCKED") || !strings.HasSuffix(got.Words, "; this is a dry run: its packets pass.") || got.Passes != d.PassReason {
+	if got := d.Diagnose(t.Context(), "partner.example"); !strings.Contains(got.Words, "would be BLOCKED") || !strings.HasSuffix(got.Words, "; this is a dry run, so no packets are dropped.") || got.Passes != d.PassReason {
 		t.Error(got.Words)
 	}
 }

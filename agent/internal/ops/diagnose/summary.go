@@ -7,7 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -16,11 +18,11 @@ import (
 
 var kindDescriptions = map[maillog.Kind]string{
 	maillog.Delivered: "accepted", maillog.Recipient: "accepted",
-	maillog.UnknownRecipient: "user unknown", maillog.Trap: "user unknown", maillog.DNSBLReject: "a DNS list names the sender's host",
-	maillog.RelayDenied: "this server takes no mail for that recipient", maillog.NoRDNS: "the sender's host has no valid name in the DNS",
-	maillog.HeloReject: "the sender's host gave a name that is not accepted", maillog.SenderReject: "the sender's address is not accepted",
-	maillog.RateLimit: "too many connections or messages", maillog.Greylisted: "unknown senders must try again after some minutes (greylisting)",
-	maillog.SpamReject: "it looks like spam", maillog.TooManyErrors: "too many errors in one connection",
+	maillog.UnknownRecipient: "user unknown", maillog.Trap: "user unknown", maillog.DNSBLReject: "the sending server is listed on a DNSBL",
+	maillog.RelayDenied: "relaying denied (this server does not accept mail for that recipient)", maillog.NoRDNS: "the sending server has no valid reverse DNS (PTR) record",
+	maillog.HeloReject: "the sending server's HELO name was not accepted", maillog.SenderReject: "the sender's email address was not accepted",
+	maillog.RateLimit: "too many connections or messages", maillog.Greylisted: "greylisting (new senders must retry after a few minutes)",
+	maillog.SpamReject: "the message was classified as spam", maillog.TooManyErrors: "too many errors in one session",
 }
 
 var dnsblReplyPattern = regexp.MustCompile(`(?i)blocked using|black ?list|block ?list|listed (?:at|by|in|on) `)
@@ -42,8 +44,8 @@ var replyKinds = []struct {
 
 // dnsblErrorText explains a rejection that occurs when a DNSBL responds with an error code. The MTA mistakes the code
 // for a listing and rejects every client.
-const dnsblErrorText = "a DNS list refuses to answer the mail server, which then refuses everybody; the sender is not to blame. The list must be asked through a " +
-	"resolver of your own"
+const dnsblErrorText = "a DNSBL is returning an error code, which makes the mail server reject all mail. The sender is not at fault. Query the DNSBL through " +
+	"your own DNS resolver"
 
 // mailboxFullReply matches over-quota replies. The log parser has no event kind for them, because a full mailbox is no
 // evidence against the client.
@@ -66,7 +68,7 @@ func describeRejection(kind maillog.Kind, reply string) string {
 		}
 	}
 	if reply == "" {
-		return "it does not say why"
+		return "no reason given"
 	}
 	return quoted(reply)
 }
@@ -78,7 +80,7 @@ func IsUnknownRecipient(kind maillog.Kind, reply string) bool {
 
 func describeLogEvent(f *logsearch.Match) string {
 	if f.Node != "" && kindDescriptions[f.Kind] == "" {
-		return "the log of " + f.Node + " has the reason"
+		return "see the log on " + f.Node + " for the reason"
 	}
 	return describeRejection(f.Kind, Reply(f.Line))
 }
@@ -93,7 +95,7 @@ func (c *inquiry) concludeFromFindings() {
 	}
 	for _, s := range c.answer.Senders {
 		if s.Blocked {
-			c.addNote(fmt.Sprintf("%s used this name here and is blocked. The SPF record of the name does not allow it, so this was probably a forger.", control.ShortPrefix(s.Prefix)))
+			c.addNote(fmt.Sprintf("%s sent mail using this domain and is blocked. It is not in the domain's SPF record, so that mail was probably forged.", control.ShortPrefix(s.Prefix)))
 		}
 	}
 	c.answer.Result = control.ResultFree
@@ -101,7 +103,7 @@ func (c *inquiry) concludeFromFindings() {
 	passed, rejected := c.answer.Passed, c.answer.Refused
 	if sender, waits := c.delayedSender(); waits != "" {
 		c.answer.Result = control.ResultRefused
-		c.answer.Words += fmt.Sprintf(", but %s %s. Its mail arrives later by itself; this lets it in at once: mxshieldctl allow add %s --for 1d", sender, waits, sender)
+		c.answer.Words += fmt.Sprintf(", but %s %s. Its mail will arrive after a delay. To admit it immediately, run: mxshieldctl allow add %s --for 1d", sender, waits, sender)
 		return
 	}
 	if sender, at := c.lastUnblock(rejected); !at.IsZero() {
@@ -119,7 +121,7 @@ func (c *inquiry) concludeFromFindings() {
 	switch {
 	case rejected != nil && (passed == nil || !rejected.Time.Before(passed.Time)):
 		c.answer.Result = control.ResultRefused
-		c.answer.Words += fmt.Sprintf(", but your mail server refused %s at %s: %s.", c.loggedMailPhrase, control.FormatClock(rejected.Time, c.now), rejected.Words)
+		c.answer.Words += fmt.Sprintf(", but your mail server %s %s at %s: %s.", c.loggedRejectionVerb, c.loggedMailPhrase, control.FormatClock(rejected.Time, c.now), rejected.Words)
 	case passed != nil:
 		c.answer.Words += fmt.Sprintf("; %s was accepted at %s.", c.loggedMailPhrase, control.FormatClock(passed.Time, c.now))
 	// No sender is known. The DNS may have failed, so a blocked sender cannot be ruled out.
@@ -127,7 +129,7 @@ func (c *inquiry) concludeFromFindings() {
 		c.answer.Result = control.ResultUnclear
 		c.answer.Words = c.noSenderText()
 	case c.answer.Logs != nil && !c.answer.Logs.Since.IsZero():
-		c.answer.Words += fmt.Sprintf("; the logs have no mail from it since %s.", control.FormatClock(c.answer.Logs.Since, c.now))
+		c.answer.Words += fmt.Sprintf("; the logs show no mail from it since %s.", control.FormatClock(c.answer.Logs.Since, c.now))
 	default:
 		c.answer.Words += "."
 	}
@@ -135,33 +137,37 @@ func (c *inquiry) concludeFromFindings() {
 	case !c.sendersIncomplete || passed != nil || rejected != nil:
 	case len(c.answer.Senders) == 0:
 		c.answer.Result = control.ResultUnclear
-		c.answer.Words = "The DNS does not tell who sends for " + c.subject() + ". Ask again, or with the address of its mail server."
+		c.answer.Words = "The mail servers for " + c.subject() + " could not be determined from DNS. Try again, or look up the IP address of the sending server."
 	default:
-		c.answer.Words += " The DNS does not tell all its senders: if the mail does not arrive, ask with the address of its mail server."
+		c.answer.Words += " DNS does not list all of its mail servers, so if mail is still missing, look up the IP address of the sending server."
 	}
 }
 
 // lastUnblock returns the most recently unblocked sender and the time of the unblock. If the log has a rejection, only
 // the rejected sender is considered.
-func (c *inquiry) lastUnblock(rejected *control.LogMatch) (sender string, at time.Time) {
+func (c *inquiry) lastUnblock(rejected *control.LogMatch) (sender netip.Prefix, at time.Time) {
 	for _, s := range c.answer.Senders {
 		if rejected != nil && rejected.Source.IsValid() && !s.Prefix.Contains(rejected.Source) {
 			continue
 		}
 		d := c.Blocklist.Decide(s.Prefix)
 		if t := control.RecentUnblockTime(&d, c.now); t.After(at) {
-			sender, at = control.ShortPrefix(s.Prefix), t
+			sender, at = s.Prefix, t
 		}
 	}
 	return sender, at
 }
 
-func (c *inquiry) unblockedText(sender string, at time.Time) string {
-	when := control.FormatClock(at, c.now)
-	if sender == c.answer.About || c.senderCount() == 1 {
-		return fmt.Sprintf("%s any more: it was let in at %s. %s", c.notBlockedText(), when, control.NextTry)
+// unblockedText returns the summary for a sender that was recently unblocked or allowlisted.
+func (c *inquiry) unblockedText(sender netip.Prefix, at time.Time) string {
+	subject, action := control.ShortPrefix(sender), "unblocked"
+	if subject == c.answer.About {
+		subject = "it"
 	}
-	return fmt.Sprintf("%s any more: %s was let in at %s. %s", c.notBlockedText(), sender, when, control.NextTry)
+	if c.Blocklist.Decide(sender).Rule == block.RuleManualAllow {
+		action = "allowlisted"
+	}
+	return fmt.Sprintf("%s: %s was %s at %s. %s", c.notBlockedText(), subject, action, control.FormatClock(at, c.now), control.RetryNotice)
 }
 
 // delayedSender returns a sender whose connections are being delayed by flood protection, and the reason.
@@ -180,31 +186,29 @@ func (c *inquiry) delayedSender() (sender, reason string) {
 // noSenderText returns the summary sentence for a helpdesk query in which no sending host could be identified.
 func (c *inquiry) noSenderText() string {
 	if c.answer.About == "" {
-		return "The text does not name the sender. Ask with the sender's mail address."
+		return "The text does not identify the sender. Try the sender's email address."
 	}
 	if c.strictSPF {
-		return "The SPF record of " + c.answer.About + " lets nobody send mail, so who does is probably a forger."
+		return "The SPF record of " + c.answer.About + " authorizes no mail servers, so any mail from it is probably forged."
 	}
-	words := "Nobody knows who sends for " + c.answer.About
+	words := "No mail servers were found for " + c.answer.About
 	if c.answer.Logs != nil && !c.answer.Logs.Since.IsZero() {
-		words += ", and the logs have no mail from it since " + control.FormatClock(c.answer.Logs.Since, c.now)
+		words += ", and the logs show no mail from it since " + control.FormatClock(c.answer.Logs.Since, c.now)
 	}
-	return words + ". Ask with the address of the mail server that sends."
+	return words + ". Look up the IP address of the sending server."
 }
 
 // notBlockedText returns the start of the summary sentence for the case that no sender is blocked.
 func (c *inquiry) notBlockedText() string {
 	switch n := c.senderCount(); {
 	case c.answer.About == "" && n > 0:
-		return "None of the addresses in this text is blocked"
+		return "None of the IP addresses in this text is blocked"
 	case len(c.answer.Senders) == 1 && control.ShortPrefix(c.answer.Senders[0].Prefix) == c.answer.About:
 		return c.answer.About + " is not blocked"
 	case n == 0:
-		return "No sender of " + c.subject() + " is known or blocked"
-	case n == 1:
-		return "The only known sender of " + c.subject() + " is not blocked"
+		return "No blocked mail server was found for " + c.subject()
 	default:
-		return fmt.Sprintf("None of the %d known senders of %s is blocked", n, c.subject())
+		return fmt.Sprintf("Mail from %s is not blocked (%s checked)", c.subject(), hint.Count(n, "server", "servers"))
 	}
 }
 
@@ -236,41 +240,53 @@ func (c *inquiry) blockedText(blocked []control.AskSender) string {
 	} else if c.isPartlyBlocked(blocked) {
 		is = " is partly BLOCKED"
 	}
-	var b strings.Builder
+	reason := ""
+	if first.Why != nil {
+		reason = first.Why.BlockReason()
+	}
+	because := ""
+	if reason != "" {
+		because = " because " + reason
+	}
+	var text string
 	switch {
 	case sender == c.answer.About:
-		b.WriteString(sender + is)
+		text = sender + is + because
 	case c.answer.About == "": // the helpdesk query was a text with several addresses
-		b.WriteString(sender + ", which the text names," + is)
+		text = sender + ", which appears in the text," + is + because
 	case isNetwork(c.answer.About):
-		b.WriteString(c.answer.About + " as a whole is not blocked, but " + sender)
-		if n := len(blocked) - 1 + c.answer.More; n > 0 {
-			fmt.Fprintf(&b, " and %d more", n)
-			is = strings.Replace(is, " is ", " are ", 1)
-		}
-		b.WriteString(" in it" + is)
-	case c.senderCount() == 1:
-		b.WriteString(c.subject() + is + ": its only known sender, " + sender)
+		contents := hint.Count(len(blocked)+c.answer.More, "block", "blocks")
+		text = fmt.Sprintf("%s is not blocked as a whole, but it contains %s: %s%s%s", c.answer.About, contents, sender, is, because)
 	default:
-		fmt.Fprintf(&b, "%s%s: %d of its %d known senders, %s", c.subject(), is, len(blocked), c.senderCount(), sender)
-		if n := len(blocked) - 1; n > 0 {
-			fmt.Fprintf(&b, " and %d more", n)
+		predicate := "is on the blocklist" + because
+		if action, ok := strings.CutPrefix(reason, "it "); ok {
+			predicate = action
 		}
+		text = fmt.Sprintf("Mail from %s%s: its server %s%s %s", c.answer.About, is, sender, describeServerCount(len(blocked), c.senderCount()), predicate)
 	}
 	if first.Why != nil && first.Why.Decision.By != nil {
-		if words := first.Why.BlockReason(); words != "" {
-			b.WriteString(", because " + words)
-		}
 		if until := first.Why.Decision.Until; until.IsZero() {
-			b.WriteString(", without end")
+			text += ". The block does not expire"
 		} else {
-			b.WriteString(", until " + control.FormatClock(until, c.now))
+			text += ". The block expires at " + control.FormatClock(until, c.now)
 		}
 	}
 	if c.PassReason != "" {
-		return b.String() + "; " + c.PassReason + "."
+		return text + "; " + c.PassReason + "."
 	}
-	return b.String() + "; this lets it in: " + first.Undo
+	return text + ". To unblock it, run: " + first.Undo
+}
+
+// describeServerCount returns a note such as " (1 of 2)" to follow the first blocked server of a domain, or "" if the
+// domain has only that server.
+func describeServerCount(blocked, total int) string {
+	switch {
+	case total == 1:
+		return ""
+	case blocked == 1:
+		return fmt.Sprintf(" (1 of %d)", total)
+	}
+	return fmt.Sprintf(" (1 of %d, with %d more blocked)", total, blocked-1)
 }
 
 // isPartlyBlocked reports whether only some of the domain's sending hosts are blocked, and its mail was still accepted
@@ -287,7 +303,8 @@ func isNetwork(about string) bool {
 }
 
 // responderReplyPattern matches the SMTP reply that the agent sends to blocked senders if tell_blocked is set.
-var responderReplyPattern = regexp.MustCompile(`\brefuses mail from .{7,100} since [\d-]+ [\d:]+ UTC because `)
+// Releases up to 0.3 wrote "refuses".
+var responderReplyPattern = regexp.MustCompile(`\b(?:has blocked|refuses) mail from .{7,100} since [\d-]+ [\d:]+ UTC because `)
 
 // concludeRejection sets the result and the summary for a pasted rejection by one of this site's servers.
 func (c *inquiry) concludeRejection(r Rejection) {
@@ -297,25 +314,38 @@ func (c *inquiry) concludeRejection(r Rejection) {
 	case c.answer.Result == control.ResultBlocked:
 		// The MTA itself rejected this message, so unblocking the sender is not enough.
 		if !r.NoResponse && !responderReplyPattern.MatchString(r.Reply) {
-			c.answer.Words = "Your mail server refused this mail: " + describeRejection(r.Kind, r.Reply) + ". Besides, " + c.answer.Words
+			c.answer.Words = ownRejectionText(r) + " " + c.answer.Words
 		}
 	case responderReplyPattern.MatchString(r.Reply):
-		c.answer.Words = "The sender was blocked then, and was told so. Now: " + c.answer.Words + c.resendHint()
+		c.answer.Words = "The sender was blocked at the time and received mxshield's reject message. Current status: " + c.answer.Words + c.resendHint()
 	case r.NoResponse && c.answer.Result == control.ResultUnclear:
-		c.answer.Words = "Your mail server did not answer, and this is what blocked senders see. " + c.answer.Words
+		c.answer.Words = "Your mail server did not respond, which is what a blocked sender would see. " + c.answer.Words
 	case r.NoResponse:
-		then := "Your mail server did not answer then. Now: "
+		then := "Your mail server did not respond at the time. Current status: "
 		if sender, at := c.lastBlockedSender(); sender != "" {
-			then = fmt.Sprintf("Your mail server did not answer then: %s was blocked at %s. Now: ", sender, control.FormatClock(at, c.now))
+			then = fmt.Sprintf("Your mail server did not respond at the time: %s was blocked at %s. Current status: ", sender, control.FormatClock(at, c.now))
 		}
 		c.answer.Words = then + c.answer.Words + c.resendHint()
 	default:
 		c.answer.Result = control.ResultRefused
-		c.answer.Words = "Your mail server refused it: " + describeRejection(r.Kind, r.Reply) + "."
+		c.answer.Words = ownRejectionText(r)
 		if known {
-			c.answer.Words += " mxshield blocks none of its senders."
+			c.answer.Words += " None of the sender's mail servers is blocked by mxshield."
 		}
 	}
+}
+
+// ownRejectionText returns a sentence that explains why one of this site's servers did not accept a message.
+func ownRejectionText(r Rejection) string {
+	return fmt.Sprintf("Your mail server %s this message: %s.", rejectionVerb(r.Kind, r.Reply), describeRejection(r.Kind, r.Reply))
+}
+
+// rejectionVerb returns "deferred" for a temporary failure, and otherwise "rejected".
+func rejectionVerb(kind maillog.Kind, reply string) string {
+	if kind == maillog.Greylisted || strings.HasPrefix(reply, "4") {
+		return "deferred"
+	}
+	return "rejected"
 }
 
 // resendHint returns the advice to resend a bounced message, if its sender is no longer blocked.
@@ -323,7 +353,7 @@ func (c *inquiry) resendHint() string {
 	if c.answer.Result != control.ResultFree {
 		return ""
 	}
-	return " A message that came back must be sent again."
+	return " Any message that bounced must be sent again."
 }
 
 // maxBounceDelay is slightly more than the longest retry period of an MTA that follows RFC 5321, section 4.5.4.1.
@@ -351,15 +381,15 @@ func (c *inquiry) lastBlockedSender() (sender string, at time.Time) {
 
 func externalRejectionText(by string, r Rejection) string {
 	if by == "" {
-		by = "somebody else"
+		by = "another server"
 	}
 	if r.NoResponse {
-		return by + " did not answer. That is none of your servers."
+		return "There was no response from " + by + ". That is not one of your servers."
 	}
 	if r.Reply == "" {
-		return "This was refused by " + by + ", not by you."
+		return "This message was rejected by " + by + ", not by your mail server."
 	}
-	return "This was refused by " + by + ", not by you: " + quoted(r.Reply)
+	return "This message was rejected by " + by + ", not by your mail server: " + quoted(r.Reply)
 }
 
 func quoted(s string) string { return `"` + strings.ReplaceAll(control.Printable(s), `"`, `'`) + `"` }

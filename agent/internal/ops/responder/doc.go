@@ -4,7 +4,7 @@
 //	220 mx.example.org ESMTP
 //	EHLO mail.example.net         250 with STARTTLS, because some senders require TLS
 //	MAIL FROM:<a@example.net>     250
-//	RCPT TO:<b@example.org>       450 4.7.1 mx.example.org refuses mail from 192.0.2.7 since ...
+//	RCPT TO:<b@example.org>       450 4.7.1 mx.example.org has blocked mail from 192.0.2.7 since ...
 //	QUIT                          221
 //
 // An earlier rejection would not reach the sender: many MTAs treat a 5xx greeting as a server failure and retry for

@@ -85,7 +85,7 @@ func (p *Page) linkKeys() [][]byte {
 	}
 	keys, err := gossip.DeriveKeys(c.KeyFile, "links for blocked senders")
 	if err != nil {
-		p.opts.Warnings.Warn("blocked page", "blocked senders get no links", err)
+		p.opts.Warnings.Warn("blocked page", "cannot sign links to the self-service page, so blocked senders get no link", err)
 		return nil
 	}
 	p.opts.Warnings.Clear("blocked page")

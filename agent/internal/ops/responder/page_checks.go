@@ -37,7 +37,7 @@ func (p *Page) CheckSender(source netip.Prefix, domain string, now time.Time, ch
 	if l, ok := c.tryStart(source, domain, now); ok {
 		return l.result, nil
 	} else if l.checkedAt.IsZero() {
-		return l.result, &control.Error{Status: http.StatusTooManyRequests, Text: "too many senders are checked at the moment", Hint: "try again later"}
+		return l.result, &control.Error{Status: http.StatusTooManyRequests, Text: "too many sender checks in progress", Hint: "try again later"}
 	}
 	var result control.SenderCheck
 	defer func() {

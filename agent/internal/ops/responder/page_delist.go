@@ -25,7 +25,7 @@ const (
 // CheckEnabled returns an error if blocked_page is not configured.
 func (p *Page) CheckEnabled() error {
 	if p == nil {
-		return &control.Error{Status: http.StatusNotImplemented, Text: "there is no page for blocked senders", Hint: "blocked_page in the config has its URL"}
+		return &control.Error{Status: http.StatusNotImplemented, Text: "the self-service page is not enabled", Hint: "set blocked_page in the config to the URL of the page"}
 	}
 	return nil
 }
@@ -71,7 +71,7 @@ func (p *Page) VerifyToken(token string, now time.Time) (t Token, err error) {
 	}
 	t, ok := ParseToken(p.linkKeys(), token)
 	if !ok || !t.Until.IsZero() && now.Sub(t.Until) > LinkGracePeriod {
-		return t, &control.Error{Status: http.StatusNotFound, Text: "this link was not made here, or is too old", Hint: "the newest answer to the sender has a new one"}
+		return t, &control.Error{Status: http.StatusNotFound, Text: "this link is invalid or has expired", Hint: "use the link in the most recent reject message"}
 	}
 	return t, nil
 }

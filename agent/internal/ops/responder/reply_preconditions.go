@@ -38,10 +38,10 @@ const (
 func (r *Responder) monitorSafety(ctx context.Context) {
 	for {
 		peers := r.opts.Peers()
-		name, risk := r.checkSafety(ctx)
+		mx, risk := r.checkSafety(ctx)
 		r.mu.Lock()
-		if r.unsafeReason = risk; name != "" && r.server == nil {
-			r.name = name
+		if r.unsafeReason = risk; mx.name != "" && r.server == nil {
+			r.name, r.domain = mx.name, mx.domain
 		}
 		r.mu.Unlock()
 		wait := safetyCheckInterval
@@ -70,9 +70,12 @@ func waitForPeerChange(ctx context.Context, wait time.Duration, previous []block
 	return true
 }
 
+// localMX identifies this host as the MX of a domain.
+type localMX struct{ name, domain string }
+
 // checkSafety returns this host's MX name if it is safe to reply to blocked senders, and otherwise the reason why it is
 // not.
-func (r *Responder) checkSafety(ctx context.Context) (name, risk string) {
+func (r *Responder) checkSafety(ctx context.Context) (mx localMX, risk string) {
 	classifier := newMXClassifier(r.opts.Config, r.opts.OwnAddrs(), r.opts.Peers())
 	return classifier.checkSafety(ctx, r.opts.Resolver, r.opts.Config.MXPorts, r.opts.MXs.ConfiguredDomains())
 }
@@ -80,7 +83,7 @@ func (r *Responder) checkSafety(ctx context.Context) (name, risk string) {
 // DescribePlan returns a sentence for `mxshield-agent check` that states whether blocked senders would get an SMTP
 // reply explaining their block, and if not, why.
 func DescribePlan(ctx context.Context, cfg *config.Config) string {
-	name, risk := "", ""
+	mx, risk := localMX{}, ""
 	if cfg.DryRun {
 		risk = dryRunReason
 	} else if err := bpf.CanAnswer(); err != nil {
@@ -90,23 +93,23 @@ func DescribePlan(ctx context.Context, cfg *config.Config) string {
 	} else {
 		defer r.Close()
 		never, _ := allowlist.BaseRules(cfg, cfg.Allow, nil)
-		name, risk = newMXClassifier(cfg, allowlist.OwnAddrs(never), allowlist.PeerRules(cfg.Cluster)).checkSafety(ctx, r, cfg.MXPorts, cfg.OwnDomains)
+		mx, risk = newMXClassifier(cfg, allowlist.OwnAddrs(never), allowlist.PeerRules(cfg.Cluster)).checkSafety(ctx, r, cfg.MXPorts, cfg.OwnDomains)
 	}
 	if risk != "" {
-		return "blocked senders would hear nothing: " + risk
+		return "blocked senders would get no reject message: " + risk
 	}
-	return "blocked senders hear from " + name + " why they are blocked, once an hour"
+	return "blocked senders get a reject message from " + mx.name + ", at most once an hour"
 }
 
 // checkSafety returns this host's MX name if it is safe to reply to blocked senders, and otherwise the reason why it is
 // not.
-func (m *mxClassifier) checkSafety(ctx context.Context, r allowlist.Resolver, ports []uint16, named []string) (name, risk string) {
+func (m *mxClassifier) checkSafety(ctx context.Context, r allowlist.Resolver, ports []uint16, named []string) (mx localMX, risk string) {
 	if why := detectContainer(ports); why != "" {
-		return "", why
+		return localMX{}, why
 	}
 	domains, _, err := allowlist.LocalDomains(ctx, named)
 	if err != nil {
-		return "", fmt.Sprintf("Postfix does not tell its domains: %v", err)
+		return localMX{}, fmt.Sprintf("cannot get the list of domains from Postfix: %v", err)
 	}
 	return m.checkDomains(ctx, r, domains)
 }
@@ -114,10 +117,10 @@ func (m *mxClassifier) checkSafety(ctx context.Context, r allowlist.Resolver, po
 // detectContainer returns an explanation if the MTA appears to run in a container, and otherwise "".
 func detectContainer(ports []uint16) string {
 	if on, err := sessions.ListeningPorts(ports); err == nil && len(on) == 0 {
-		return "no mail server listens in the agent's network namespace: it is stopped, or in a container"
+		return "no mail server is listening in the agent's network namespace (it is stopped or runs in a container)"
 	}
 	if list, err := sessions.ForwardedClients(ports); err == nil && len(list) > 0 {
-		return "the connections to the mail server are passed on to a container"
+		return "connections to the mail server are forwarded to a container"
 	}
 	return ""
 }
@@ -157,18 +160,18 @@ func (m *mxClassifier) isPeer(name string, addrs []netip.Addr) bool {
 
 // checkDomains inspects the MX records of each domain. It returns this host's MX name if it is safe to reply to blocked
 // senders, and otherwise the first reason why it is not.
-func (m *mxClassifier) checkDomains(ctx context.Context, r allowlist.Resolver, domains []string) (name, risk string) {
+func (m *mxClassifier) checkDomains(ctx context.Context, r allowlist.Resolver, domains []string) (mx localMX, risk string) {
 	for _, d := range domains {
 		hosts, err := lookupMXHosts(ctx, r, d)
 		if err != nil {
-			return "", fmt.Sprintf("the MXs of %s cannot be looked up: %v", d, err)
+			return localMX{}, fmt.Sprintf("cannot look up the MX records of %s: %v", d, err)
 		}
 		var here, other []string
 		for _, h := range hosts {
 			addrs, err := lookupAddrs(ctx, r, h)
 			switch {
 			case err != nil:
-				return "", fmt.Sprintf("%s, an MX of %s, cannot be looked up: %v", h, d, err)
+				return localMX{}, fmt.Sprintf("cannot resolve %s, an MX of %s: %v", h, d, err)
 			case m.isLocal(h, addrs):
 				here = append(here, h)
 			case len(addrs) > 0 && !m.isPeer(h, addrs):
@@ -179,19 +182,19 @@ func (m *mxClassifier) checkDomains(ctx context.Context, r allowlist.Resolver, d
 			continue // this host receives no mail for the domain
 		}
 		if len(other) > 0 {
-			return "", fmt.Sprintf("%s has another MX that is no host of the cluster: %s", d, other[0])
+			return localMX{}, fmt.Sprintf("%s has another MX that is not a cluster node: %s", d, other[0])
 		}
 		if risk := detectCertVerification(ctx, r, d, here); risk != "" {
-			return "", risk
+			return localMX{}, risk
 		}
-		if name == "" {
-			name = here[0]
+		if mx.name == "" {
+			mx = localMX{here[0], d}
 		}
 	}
-	if name == "" {
-		return "", "no domain is known whose MX is this host: name one under own_domains"
+	if mx.name == "" {
+		return localMX{}, "this host is not an MX for any known domain; add one to own_domains in the config"
 	}
-	return name, ""
+	return mx, ""
 }
 
 // detectCertVerification returns an explanation if senders verify the certificates of the domain's MXs, and otherwise
@@ -200,19 +203,19 @@ func detectCertVerification(ctx context.Context, r allowlist.Resolver, domain st
 	for _, h := range hosts {
 		ans, err := r.Lookup(ctx, "_25._tcp."+h, dns.TypeTLSA)
 		if err != nil {
-			return fmt.Sprintf("whether %s has TLSA records cannot be looked up: %v", h, err)
+			return fmt.Sprintf("cannot look up the TLSA records of %s: %v", h, err)
 		}
 		if len(ans.Records) > 0 {
-			return h + " has TLSA records: senders would take the agent for an attacker"
+			return h + " has TLSA records (DANE), so senders would reject the agent's self-signed certificate"
 		}
 	}
 	ans, err := r.Lookup(ctx, "_mta-sts."+domain, dns.TypeTXT)
 	if err != nil {
-		return fmt.Sprintf("whether %s has MTA-STS cannot be looked up: %v", domain, err)
+		return fmt.Sprintf("cannot look up the MTA-STS record of %s: %v", domain, err)
 	}
 	for _, rr := range ans.Records {
 		if txt, ok := rr.(*dns.TXT); ok && strings.HasPrefix(strings.Join(txt.Txt, ""), "v=STSv1") {
-			return domain + " has MTA-STS: senders would take the agent for an attacker"
+			return domain + " uses MTA-STS, so senders would reject the agent's self-signed certificate"
 		}
 	}
 	return ""

@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -31,7 +30,7 @@ const (
 	minReplyInterval = time.Hour
 	closeGracePeriod = 3 * time.Second // how long a client's packets still pass after its session ends
 
-	dryRunReason = "nobody is blocked in a dry run"
+	dryRunReason = "no clients are blocked in a dry run"
 
 	maxSessions = 200
 	// maxLostPackets is how many packets the kernel may let through for the responder while the responder receives no
@@ -50,6 +49,7 @@ type Responder struct {
 
 	mu            sync.Mutex // guards the fields below
 	name          string     // MX name of this host
+	domain        string     // a domain whose MX is this host, for the postmaster address
 	unsafeReason  string     // why replying to blocked senders is unsafe; empty if it is safe
 	failureReason string     // why the server failed; empty if it works
 	server        *Server
@@ -98,7 +98,7 @@ func New(o Options) *Responder {
 	if !o.Config.TellBlocked.Enabled {
 		return nil
 	}
-	initialReason := "not yet known whether answers would do harm"
+	initialReason := "the safety check has not finished yet"
 	if o.Config.DryRun {
 		initialReason = dryRunReason
 	}
@@ -153,9 +153,9 @@ func (r *Responder) heartbeat(ctx context.Context, all *task.Group) {
 	r.mu.Unlock()
 	if was != why && r.opts.Warnings.ShouldLog("answers", time.Minute, time.Now()) {
 		if why == "" {
-			r.opts.Log.Info("blocked senders hear why they are blocked")
+			r.opts.Log.Info("reject message enabled")
 		} else {
-			r.opts.Log.Info("blocked senders hear nothing", "why", why)
+			r.opts.Log.Info("reject message disabled", "reason", why)
 		}
 	}
 }
@@ -163,16 +163,16 @@ func (r *Responder) heartbeat(ctx context.Context, all *task.Group) {
 // disabledReason returns why the responder is currently inactive, or "" if it is active.
 func (r *Responder) disabledReason() string {
 	if r.opts.IsShieldOff() {
-		return "the shield is off"
+		return "filtering is off"
 	}
 	if r.opts.IsFlooded() { // a flood on the submission ports does not disable the responder
-		return "the mail server is full of strangers"
+		return "flood mode is active"
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.stats.Begun == 0 && r.isMisroutedLocked() {
 		r.passedBaseline += maxLostPackets // reset the count, so that the next safety check can re-enable replies
-		r.unsafeReason = "connections that the agent invites do not reach it: they are passed on, as to a container"
+		r.unsafeReason = "redirected connections do not reach the agent; they are forwarded elsewhere, for example to a container"
 	}
 	return cmp.Or(r.failureReason, r.unsafeReason)
 }
@@ -206,7 +206,7 @@ func (r *Responder) ensureListening(ctx context.Context, all *task.Group) (why s
 	v4, v6, err := r.listen(ctx)
 	if err != nil {
 		r.failureReason = hint.Text(err)
-		r.opts.Warnings.Warn("answers", "tell_blocked does not work here", err)
+		r.opts.Warnings.Warn("answers", "cannot start the tell_blocked responder, so blocked senders get no reject message", err)
 		return r.failureReason
 	}
 	if c, err := r.shield.Counters(); err == nil {
@@ -229,7 +229,7 @@ func (r *Responder) recordFailure(err error) {
 	r.mu.Lock()
 	r.failureReason = err.Error()
 	r.mu.Unlock()
-	r.opts.Warnings.Warn("answers", "tell_blocked has stopped", err)
+	r.opts.Warnings.Warn("answers", "the tell_blocked responder has stopped, so blocked senders get no reject message", err)
 }
 
 // listen creates the SMTP server and its listeners, and registers the listeners as the target of the connections that
@@ -238,7 +238,7 @@ func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err er
 	server, err := NewServer(ServerOptions{
 		Name: r.name, MaxSessions: maxSessions, Timeouts: sessionTimeouts,
 		Accept: r.acceptSession, Reject: r.rejectionFor, OnClose: r.endSession,
-		OnPanic: func(v any, stack []byte) { r.opts.Panics.Record("answer to a blocked sender", v, stack) },
+		OnPanic: func(v any, stack []byte) { r.opts.Panics.Record("reject message session", v, stack) },
 	})
 	if err != nil {
 		return nil, nil, err
@@ -253,10 +253,10 @@ func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err er
 		return l.(*net.TCPListener), nil
 	}
 	if v4, err = open("tcp4", "127.0.0.1:0"); err != nil {
-		return nil, nil, fmt.Errorf("listen for blocked senders: %w", err)
+		return nil, nil, fmt.Errorf("cannot listen for redirected connections: %w", err)
 	}
 	if v6, err = open("tcp6", "[::1]:0"); err != nil {
-		r.opts.Log.Debug("no IPv6 here: blocked senders hear why by IPv4 only", "error", err)
+		r.opts.Log.Debug("IPv6 is unavailable; sending reject messages over IPv4 only", "error", err)
 	}
 	if err := r.shield.AnswerAt(v4, v6); err != nil {
 		v4.Close()
@@ -301,7 +301,7 @@ func (r *Responder) handleBlockedSYN(peer netip.AddrPort) {
 		err = r.shield.Ignore(peer.Addr(), minReplyInterval)
 	}
 	if err != nil && r.opts.Warnings.ShouldLog("invite", time.Minute, time.Now()) {
-		r.opts.Log.Warn("a blocked sender cannot be told why", "error", err)
+		r.opts.Log.Warn("cannot redirect blocked client to the reject message", "error", err)
 		return
 	}
 	r.mu.Lock()
@@ -331,17 +331,14 @@ func (r *Responder) acceptSession(peer netip.AddrPort) bool {
 func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
 	d, _ := r.lookupBlock(peer.Addr())
 	r.mu.Lock()
-	name := r.name
+	name, domain := r.name, r.domain
 	r.mu.Unlock()
-	contact := r.opts.Config.TellBlocked.Contact
-	if link := r.opts.Link(peer.Addr(), d.Until); link != "" {
-		contact = strings.TrimSuffix(link+" or "+contact, " or ")
-	}
+	help := helpText(r.opts.Link(peer.Addr(), d.Until), r.opts.Config.TellBlocked.Contact, domain)
 	rules := ""
 	if d.Drop && d.By != nil {
 		rules = r.opts.Rules(d.By, peer.Addr())
 	}
-	return buildRejection(&d, rules, peer.Addr(), name, contact, !r.opts.IsKnownSender(peer.Addr()))
+	return buildRejection(&d, rules, peer.Addr(), name, help, !r.opts.IsKnownSender(peer.Addr()))
 }
 
 // endSession instructs the kernel to drop a blocked client's packets again, a short grace period after its session has

@@ -66,14 +66,14 @@ func TestSafetyCheckDetectsExternalMXAndCertVerification(t *testing.T) {
 		{"elsewhere.example nomail.example gone.example good.example", "mx.example.org", ""},
 		{"elsewhere.example", "", "own_domains"},
 		{"", "", "own_domains"},
-		{"good.example backup.example", "", "backup.example has another MX that is no host of the cluster: backup.example.net"},
-		{"good.example sts.example", "", "sts.example has MTA-STS"},
+		{"good.example backup.example", "", "backup.example has another MX that is not a cluster node: backup.example.net"},
+		{"good.example sts.example", "", "sts.example uses MTA-STS"},
 		{"good.example tlsa.example", "", "dane.example.org has TLSA records"},
-		{"silent.example", "", "cannot be looked up"},
+		{"silent.example", "", "cannot look up"},
 	} {
-		name, risk := p.checkDomains(t.Context(), r, strings.Fields(c.domains))
-		if name != c.name || !strings.Contains(risk, c.risk) || (risk == "") != (c.risk == "") {
-			t.Errorf("%s: %q, %q; want %q, %q", c.domains, name, risk, c.name, c.risk)
+		mx, risk := p.checkDomains(t.Context(), r, strings.Fields(c.domains))
+		if mx.name != c.name || (mx.domain == "") != (c.name == "") || !strings.Contains(risk, c.risk) || (risk == "") != (c.risk == "") {
+			t.Errorf("%s: %q, %q; want %q, %q", c.domains, mx.name, risk, c.name, c.risk)
 		}
 	}
 }
@@ -92,16 +92,16 @@ func TestRejectionTextExplainsBlock(t *testing.T) {
 		want          string
 	}{
 		{by("198.18.0.7/32", block.Dictionary, since.AddDate(0, 0, 3)), "", true, false,
-			"mx.example.org refuses mail from 198.18.0.7 since 2026-12-23 12:00 UTC because it wrote to addresses that do not exist, until 2026-12-26 12:00 UTC; questions: the postmaster, from another mail server"},
+			"mx.example.org has blocked mail from 198.18.0.7 since 2026-12-23 12:00 UTC because it tried to send mail to nonexistent recipients; the block expires at 2026-12-26 12:00 UTC; for help, write to postmaster@example.org from another server"},
 		{by("198.18.0.0/24", block.Manual, time.Time{}), "https://example.org/mail", true, false,
-			"mx.example.org refuses mail from 198.18.0.0/24, the network of 198.18.0.7, since 2026-12-23 12:00 UTC because somebody here blocked it by hand, until somebody ends this; questions: https://example.org/mail"},
-		{by("198.18.0.7/32", block.Manual, time.Time{}), "x", true, true, "somebody here blocked it by hand"},
-		{by("198.18.0.7/32", block.Manual, time.Time{}), "x", false, false, "somebody here blocked it by hand"},
-		{by("198.18.0.7/32", block.Trap, time.Time{}), "x", true, false, "because it sent unwanted mail, until"},
-		{by("198.18.0.7/32", block.DNSBL, time.Time{}), "x", true, false, "public lists name it"},
-		{&block.Decision{}, "x", true, false, "mx.example.org does not refuse mail from 198.18.0.7 any more; try again in a few minutes"},
+			"mx.example.org has blocked mail from 198.18.0.0/24 (the network of 198.18.0.7) since 2026-12-23 12:00 UTC because an administrator blocked it manually; the block does not expire; for help: https://example.org/mail"},
+		{by("198.18.0.7/32", block.Manual, time.Time{}), "x", true, true, "an administrator blocked it manually"},
+		{by("198.18.0.7/32", block.Manual, time.Time{}), "x", false, false, "an administrator blocked it manually"},
+		{by("198.18.0.7/32", block.Trap, time.Time{}), "x", true, false, "because it sent unwanted mail; the block"},
+		{by("198.18.0.7/32", block.DNSBL, time.Time{}), "x", true, false, "listed on public blocklists"},
+		{&block.Decision{}, "x", true, false, "mx.example.org no longer blocks mail from 198.18.0.7; please try again in a few minutes"},
 	} {
-		got := buildRejection(c.d, "", source, "mx.example.org", c.contact, c.unknownClient)
+		got := buildRejection(c.d, "", source, "mx.example.org", helpText("", c.contact, "example.org"), c.unknownClient)
 		if got.Permanent != c.permanent || !strings.Contains(got.Text, c.want) {
 			t.Errorf("%+v, want %v %s", got, c.permanent, c.want)
 		}
@@ -137,7 +137,7 @@ func TestStatusExplainsDryRun(t *testing.T) {
 	cfg.DryRun, cfg.TellBlocked.Enabled = true, true
 	var s control.Status
 	New(Options{Config: cfg}).Status(&s, nil)
-	if s.Told == nil || s.Told.Why != "nobody is blocked in a dry run" {
+	if s.Told == nil || s.Told.Why != "no clients are blocked in a dry run" {
 		t.Errorf("%+v", s.Told)
 	}
 }
@@ -157,5 +157,18 @@ func TestNoRejectionWhileFilteringIsOff(t *testing.T) {
 	off = true
 	if v, may := r.lookupBlock(source); v.Drop || may {
 		t.Errorf("while the shield is off: %+v, %v", v, may)
+	}
+}
+
+func TestHelpText(t *testing.T) {
+	for _, c := range []struct{ link, contact, domain, want string }{
+		{"https://mx.example.org/x", "help@example.org", "example.org", "for help: https://mx.example.org/x or help@example.org"},
+		{"https://mx.example.org/x", "", "example.org", "for help: https://mx.example.org/x"},
+		{"", "", "example.org", "for help, write to postmaster@example.org from another server"},
+		{"", "", "", "for help, write to the postmaster from another server"},
+	} {
+		if got := helpText(c.link, c.contact, c.domain); got != c.want {
+			t.Errorf("got %q, want %q", got, c.want)
+		}
 	}
 }

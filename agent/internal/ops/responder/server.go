@@ -50,7 +50,7 @@ type Server struct {
 func NewServer(o ServerOptions) (*Server, error) {
 	cert, err := selfSignedCert(o.Name)
 	if err != nil {
-		return nil, fmt.Errorf("make a certificate: %w", err)
+		return nil, fmt.Errorf("cannot create a self-signed certificate: %w", err)
 	}
 	return &Server{
 		options: o, slots: door.New(o.MaxSessions), sessions: map[netip.Addr]int{},
@@ -101,7 +101,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("wait for blocked senders: %w", err)
+			return fmt.Errorf("cannot accept redirected connections: %w", err)
 		}
 		all.Go(func() { s.serveConn(ctx, conn) })
 	}

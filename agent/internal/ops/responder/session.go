@@ -45,8 +45,8 @@ type session struct {
 }
 
 var (
-	errSessionDone   = errors.New("the conversation is over")
-	errLimitExceeded = errors.New("the client sends too much")
+	errSessionDone   = errors.New("session ended")
+	errLimitExceeded = errors.New("client exceeded a session limit")
 )
 
 // runSession conducts an SMTP session until the client quits or exceeds a time or command limit. It gets the reply for
@@ -142,18 +142,18 @@ func (s *session) handleCommand(line string) error {
 		return s.startTLS()
 	case "MAIL":
 		if !s.greeted {
-			return s.protocolError("503 5.5.1 Say EHLO first")
+			return s.protocolError("503 5.5.1 Send HELO or EHLO first")
 		}
 		s.hasSender = true
 		return s.reply("250 2.1.0 Ok")
 	case "RCPT":
 		if !s.hasSender {
-			return s.protocolError("503 5.5.1 Say MAIL first")
+			return s.protocolError("503 5.5.1 Need MAIL command")
 		}
 		return s.reject()
 	case "DATA":
 		if !s.hasSender {
-			return s.protocolError("503 5.5.1 Say MAIL first")
+			return s.protocolError("503 5.5.1 Need MAIL command")
 		}
 		// Repeat the reply to RCPT, since RFC 5321, section 4.3.2, allows 450 and 550 after DATA. The usual 554 might
 		// make the sender bounce a message that was only deferred.
@@ -166,7 +166,7 @@ func (s *session) handleCommand(line string) error {
 	case "QUIT":
 		return errors.Join(s.reply("221 2.0.0 Bye"), s.flush(), errSessionDone)
 	}
-	return s.protocolError("502 5.5.1 Not known here")
+	return s.protocolError("502 5.5.1 Command not implemented")
 }
 
 func (s *session) protocolError(answer string) error {
@@ -198,13 +198,13 @@ func (s *session) ehloReply() []string {
 
 func (s *session) startTLS() error {
 	if s.tls == nil || s.isTLS {
-		return s.protocolError("503 5.5.1 Not now")
+		return s.protocolError("503 5.5.1 TLS not available or already active")
 	}
 	// Input that was pipelined after STARTTLS may be plaintext injected by an attacker (RFC 3207, section 6).
 	if s.in.Buffered() > 0 {
-		return errors.Join(s.reply("501 5.5.4 STARTTLS is the last command of a group"), s.flush(), errLimitExceeded)
+		return errors.Join(s.reply("501 5.5.4 Improper command pipelining after STARTTLS"), s.flush(), errLimitExceeded)
 	}
-	if err := errors.Join(s.reply("220 2.0.0 Go ahead"), s.flush(), s.setDeadline()); err != nil {
+	if err := errors.Join(s.reply("220 2.0.0 Ready to start TLS"), s.flush(), s.setDeadline()); err != nil {
 		return err
 	}
 	conn := tls.Server(s.conn, s.tls)

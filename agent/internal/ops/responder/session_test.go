@@ -54,7 +54,7 @@ func TestSessionReplyCodes(t *testing.T) {
 		{"one recipient", "EHLO a\r\nMAIL FROM:<a@b>\r\nRCPT TO:<c@d>\r\nQUIT\r\n", "220 250 250 450 221", true},
 		{"pipelined", "EHLO a\r\nMAIL FROM:<a@b>\r\nRCPT TO:<c@d>\r\nRCPT TO:<e@d>\r\nDATA\r\nRSET\r\nQUIT\r\n", "220 250 250 450 450 450 250 221", true},
 		{"an old client", "helo a\nmail from:<>\nrcpt to:<c@d>\nquit\n", "220 250 250 450 221", true},
-		{"no order", "RCPT TO:<c@d>\r\nMAIL FROM:<a@b>\r\nDATA\r\nQUIT\r\n", "220 503 503 503 221", false},
+		{"commands out of order", "RCPT TO:<c@d>\r\nMAIL FROM:<a@b>\r\nDATA\r\nQUIT\r\n", "220 503 503 503 221", false},
 		{"RSET forgets the sender", "EHLO a\r\nMAIL FROM:<a@b>\r\nRSET\r\nRCPT TO:<c@d>\r\n", "220 250 250 250 503", false},
 		{"login", "EHLO a\r\nAUTH PLAIN AGEAYg==\r\nQUIT\r\n", "220 250 502 221", false},
 		{"gone after the greeting", "", "220", false},
@@ -124,9 +124,9 @@ func FuzzConverse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, in []byte) {
 		at := bytes.Index(bytes.ToUpper(in), []byte("STARTTLS"))
 		_, text, _, _ := runScript(string(in), blockedRejection)
-		if at >= 0 && strings.Contains(text, "Go ahead\r\n") {
-			text, _, _ = strings.Cut(text, "Go ahead\r\n") // a TLS alert may follow
-			text += "Go ahead\r\n"
+		if at >= 0 && strings.Contains(text, "Ready to start TLS\r\n") {
+			text, _, _ = strings.Cut(text, "Ready to start TLS\r\n") // a TLS alert may follow
+			text += "Ready to start TLS\r\n"
 		}
 		all := strings.Split(text, "\r\n")
 		if len(all) > 8*(maxCommands+2) || all[len(all)-1] != "" {
