@@ -28,23 +28,23 @@ type answerView struct {
 type banner struct{ CSSClass, Icon, Headline, NextStep string }
 
 var resultBanners = map[control.AskResult]banner{
-	control.ResultBlocked:   {"bad", "✕", "Yes, we block this sender", ""},
-	control.ResultRefused:   {"warn", "!", "Yes, our mail server refused this mail", "Tell the caller the reason. If it is wrong, whoever runs the mail server can change that."},
-	control.ResultFree:      {"good", "✓", "No, we do not block this sender", "Mail is missing all the same? Ask the caller for the whole error message, and paste it above: it says who refused the mail."},
-	control.ResultElsewhere: {"info", "→", "No, somebody else refused this mail", "The caller must ask those who run the server that refused it."},
-	control.ResultOwn:       {"info", "i", "This is one of our own servers", "It is never blocked here."},
-	control.ResultUnclear:   {"info", "?", "We cannot tell yet", "Ask the caller for the whole error message, and paste it above. The address or the domain of the sender will do, too."},
+	control.ResultBlocked:   {"bad", "✕", "Yes, we are blocking this sender", ""},
+	control.ResultRefused:   {"warn", "!", "Yes, our mail server did not accept this message", "Tell the caller the reason. If it looks like a mistake, contact the mail server administrator."},
+	control.ResultFree:      {"good", "✓", "No, we are not blocking this sender", "If mail is still missing, ask the caller for the complete error message and paste it above. It shows which server rejected the mail."},
+	control.ResultElsewhere: {"info", "→", "No, the problem is at another mail server", "The caller needs to contact the operator of that server."},
+	control.ResultOwn:       {"info", "i", "This is one of our own servers", "We never block our own servers."},
+	control.ResultUnclear:   {"info", "?", "We need more information", "Ask the caller for the complete error message and paste it above. The sender's email address or domain also works."},
 }
 
 var (
-	notEnforcedBanner = banner{"warn", "!", "Not now, but we would block this sender", "Its mail arrives at the moment, as that of everybody else."}
-	delayedBanner     = banner{"warn", "!", "No, but this sender has to wait", "Very many strangers want to bring mail now. Its server tries again, and the mail arrives later."}
+	notEnforcedBanner = banner{"warn", "!", "No, but this sender would be blocked if blocking were on", "Blocking is not in effect, so its mail is arriving normally."}
+	delayedBanner     = banner{"warn", "!", "No, but mail from this sender is delayed", "Our mail server is flooded with connections from unknown senders. The sender's server will retry, and the mail will arrive later."}
 	// unblockedBanner has no next step, because the agent's response already states when mail will arrive.
-	unblockedBanner = banner{"good", "✓", "This sender is let in", ""}
+	unblockedBanner = banner{"good", "✓", "This sender has been unblocked", ""}
 )
 
 // newestErrorAdvice is the advice shown if the helpdesk has pasted a bounce but the sender is not blocked.
-const newestErrorAdvice = "If new mail does not arrive either, ask the caller for the newest error message, and paste it above."
+const newestErrorAdvice = "If new mail does not arrive either, ask the caller for the most recent error message and paste it above."
 
 // blockedSender is the template data for one blocked sender.
 type blockedSender struct {
@@ -89,15 +89,15 @@ func newAnswerView(a *control.Answer, v visitor) *answerView {
 			p.NotBlocked = x.Why
 		}
 	}
-	// Remove the suggested unblock command from the text, because the page has a button for that.
-	if words, _, ok := strings.Cut(a.Words, "; this lets it in"); ok {
-		a.Words = words + "."
+	// Remove the last sentence if it suggests a command, because the page has a button for that.
+	if i := strings.LastIndex(a.Words, ". "); i >= 0 && strings.Contains(a.Words[i:], ": mxshieldctl ") {
+		a.Words = a.Words[:i+1]
 	}
 	switch {
 	case a.Passes != "":
 		p.banner = notEnforcedBanner
 		for i := range p.Blocked {
-			p.Blocked[i].Effect = "Nothing at the moment. Later it cannot bring mail."
+			p.Blocked[i].Effect = "None for now. Once blocking is on, it cannot deliver mail."
 		}
 	case p.NotBlocked != nil && p.NotBlocked.Waits != "":
 		p.banner = delayedBanner
@@ -117,12 +117,12 @@ func newAnswerView(a *control.Answer, v visitor) *answerView {
 
 func newBlockedSender(x *control.AskSender, v visitor) blockedSender {
 	w, source := x.Why, x.Prefix
-	b := blockedSender{AskSender: *x, Until: w.Decision.Until, Reason: toSentence(w.BlockReason()), Effect: "It cannot bring mail. Its users can still log in.", Advice: unblockAdvice[block.NoCause]}
+	b := blockedSender{AskSender: *x, Until: w.Decision.Until, Reason: toSentence(w.BlockReason()), Effect: "It cannot deliver mail. Users at this IP address can still log in.", Advice: unblockAdvice[block.NoCause]}
 	if w.Decision.Scope == block.ScopeAll {
-		b.Effect = "It can neither bring mail nor log in."
+		b.Effect = "It cannot deliver mail, and users at this IP address cannot log in."
 	}
 	if ports := control.PortList(w.Ports); ports != "" {
-		b.Effect += " Closed to it: " + ports + "."
+		b.Effect += " The block applies to " + ports + "."
 	}
 	if by := w.Decision.By; by != nil {
 		b.Since, b.Advice = by.Since, cmp.Or(unblockAdvice[by.Cause], b.Advice)
@@ -132,10 +132,10 @@ func newBlockedSender(x *control.AskSender, v visitor) blockedSender {
 		}
 	}
 	if w.Rules() == control.GuessedAccount {
-		b.Advice = "Attackers try the password of one account from very many addresses, each of them once or twice. If this is the address of a user, he has mistyped: let it in."
+		b.Advice = "Attackers are guessing one account's password from many IP addresses, with one or two attempts each. If this IP address belongs to one of our users, they probably mistyped the password: unblock it."
 	}
 	if x.Claimed() {
-		b.Advice = "It used this name here, and nothing proves that it may: it can be a forger. Ask the caller for the address of the mail server first."
+		b.Advice = "This server used the sender's domain but was not found in the domain's SPF record, so its mail may be forged. Ask the caller for the IP address of their mail server first."
 	}
 	b.unblockForm = newUnblockForm(source, v)
 	return b

@@ -49,19 +49,19 @@ func (s *Server) authenticate(r *http.Request) (v visitor, err error) {
 		return visitor{Role: "helpdesk"}, nil
 	}
 	if !slices.Contains(s.ProxyUIDs, p.uid) {
-		return refuse("`mxshieldctl web --proxy-user` names the user of the web server", "%s may not say who you are", control.DescribeUser(p.uid))
+		return refuse("set the reverse proxy's user with `mxshieldctl web --proxy-user`", "%s is not a trusted reverse proxy user", control.DescribeUser(p.uid))
 	}
-	const how = "`mxshieldctl manual web` shows how the web server says who you are"
+	const how = "see `mxshieldctl manual web` for the headers that the reverse proxy must send"
 	roles := r.Header.Values(roleHeader)
 	switch {
 	case len(roles) != 1 || len(r.Header.Values(userHeader)) > 1:
-		return refuse(how, "the web server must send one header %s", roleHeader)
+		return refuse(how, "the reverse proxy must send exactly one %s header", roleHeader)
 	case roles[0] != "admin" && roles[0] != "helpdesk":
-		return refuse(how, "you are neither helpdesk nor admin, but %.40q", roles[0])
+		return refuse(how, "unknown role %.40q (must be helpdesk or admin)", roles[0])
 	}
 	v = visitor{roles[0], sanitizeUserName(r.Header.Get(userHeader))}
 	if v.Name == "" { // $remote_user is empty if the reverse proxy does not require a login
-		return refuse("it must ask for a login, and send the name in the header "+userHeader+": `mxshieldctl manual web`", "the web server lets people in without a login")
+		return refuse("configure it to require a login and to send the user name in the header "+userHeader+"; see `mxshieldctl manual web`", "the reverse proxy did not authenticate the user")
 	}
 	return v, nil
 }
@@ -106,9 +106,9 @@ func keyCookieName(r *http.Request) string {
 }
 
 var errNoAccessKey = &control.Error{
-	Status: http.StatusForbidden, Text: "this address lacks the key that opens the page, or has an old one",
-	Hint: "Open the address that `mxshieldctl web` printed at its last start. If you have done that and came here by a link, go to the address line and press Enter. " +
-		"A web server in front must use the unix socket: `mxshieldctl manual web`",
+	Status: http.StatusForbidden, Text: "the access key is missing or out of date",
+	Hint: "Open the URL that `mxshieldctl web` printed when it last started. If you already did and then followed a link to this page, click the address bar and press Enter. " +
+		"A reverse proxy must use the Unix socket; see `mxshieldctl manual web`",
 }
 
 // clientFor returns the client for the agent socket that matches the visitor's role, admin or helpdesk. The agent

@@ -50,7 +50,7 @@ func (a *fakeAgent) Status() control.Status {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return control.Status{
-		Node: "mx1", Blocks: a.table.Count(time.Now()), Off: a.off, Warnings: []string{"the log " + xssPayload + " does not exist; take it out of the config"},
+		Node: "mx1", Blocks: a.table.Count(time.Now()), Off: a.off, Warnings: []string{"the log " + xssPayload + " does not exist; remove it from the config"},
 		DNS: &control.DNS{Lists: []control.DNSList{{Zone: "zen.spamhaus.org", IPv4: "ok", Asked: 12345, Listed: 678}, {Zone: "off.example.net", IPv4: "suspended", Reason: "it lists 127.0.0.1"}}},
 		Own: &control.OwnCount{Watched: 3, Listed: 1},
 	}
@@ -90,10 +90,10 @@ func (a *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
 	w := control.Why{Prefix: p, Now: now, Decision: a.table.Decide(p, now), Words: control.ShortPrefix(p) + " is not blocked"}
 	if w.Decision.Drop {
 		w.Page = "https://mx.example.org/blocked/xhIAAWsv9tBBK9iFyOXPQHVl"
-		w.Parole = "one connection each 15 minutes may prove " + xssPayload
+		w.Parole = "one trial connection every 15 minutes " + xssPayload
 		w.Words = control.ShortPrefix(p) + " is blocked: 12 unknown recipients, 0 accepted, in 3 s"
 		w.Evidence = &control.Evidence{
-			Words: "12 unknown recipients, 0 accepted, in 3 s", Sums: []control.Sum{{Words: "guesses recipients, 120 points: unknown-recipient 12x +120"}},
+			Words: "12 unknown recipients, 0 accepted, in 3 s", Sums: []control.Sum{{Words: "dictionary attack, 120 points: unknown-recipient 12x +120"}},
 			Samples: []string{"NOQUEUE: reject: RCPT from " + xssPayload + "[198.18.0.1]: 550 5.1.1 from=<" + xssPayload + "> helo=<" + xssPayload + ">"},
 		}
 	}
@@ -105,7 +105,7 @@ func (a *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
 
 // Ask answers questions about IP addresses and the domain partner.example.
 func (a *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) {
-	answer := control.Answer{About: text, Now: time.Now(), Result: control.ResultFree, Words: "Nobody who sends for it is blocked."}
+	answer := control.Answer{About: text, Now: time.Now(), Result: control.ResultFree, Words: "Mail from this sender is not blocked."}
 	senders := []control.AskSender{}
 	switch p, err := block.ParsePrefix(text); {
 	case err == nil:
@@ -119,7 +119,7 @@ func (a *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) 
 		w, _ := a.Why(s.Prefix)
 		s.Blocked = w.Decision.Drop
 		if at := control.RecentUnblockTime(&w.Decision, answer.Now); !at.IsZero() {
-			answer.LetIn, answer.Words = at, "It was let in. "+control.NextTry
+			answer.LetIn, answer.Words = at, "It was unblocked. "+control.RetryNotice
 		}
 		if s.Blocked {
 			answer.Result, answer.Words = control.ResultBlocked, w.Words

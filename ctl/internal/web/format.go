@@ -1,6 +1,7 @@
 package web
 
 import (
+	"cmp"
 	"fmt"
 	"html/template"
 	"strconv"
@@ -22,6 +23,19 @@ func toSentence(clause string) string {
 // describeOffence returns a sentence that explains why the source of a blocklist entry was blocked.
 func describeOffence(e *control.Listed) string { return toSentence(control.Offence(e.Cause, e.Reason)) }
 
+// These maps translate identifiers of the control API into plain words.
+var (
+	actionWords    = map[string]string{"block": "blocked", "unblock": "unblocked", "allow": "added to the allowlist", "disallow": "removed from the allowlist"}
+	peerStateWords = map[string]string{
+		"alive": "online", "failed": "not responding", "left": "shut down", "incompatible": "incompatible version", "unreached": "not reached yet", "gone": "no longer in the cluster",
+	}
+	dnsblStateWords = map[string]string{"new": "being tested", "ok": "working", "suspended": "not in use", "unsupported": "does not cover IPv4"}
+)
+
+func describeAction(action string) string    { return cmp.Or(actionWords[action], action) }
+func describePeerState(state string) string  { return cmp.Or(peerStateWords[state], state) }
+func describeDNSBLState(state string) string { return cmp.Or(dnsblStateWords[state], state) }
+
 // backticksToHTML escapes s for HTML and wraps text in `backticks` in code elements.
 func backticksToHTML(s string) template.HTML {
 	parts := strings.Split(template.HTMLEscapeString(control.Printable(s)), "`")
@@ -42,18 +56,18 @@ func backticksToHTML(s string) template.HTML {
 // unblockAdvice maps the cause of a block to advice on what the helpdesk should do before unblocking. The entry for
 // block.NoCause is the default.
 var unblockAdvice = map[block.Cause]string{
-	block.NoCause:   "If you know this sender, let it in.",
-	block.DNSBL:     "If you know this sender, let it in. It should also ask these lists to remove it, because others refuse its mail too.",
-	block.AuthBrute: "Mostly this is a phone or a computer with an old password. Have the password changed there first, then let it in.",
-	block.Feed:      "Many attacks come from there. Let it in only if you know this sender well.",
-	block.Trap:      "Do not tell the sender more than this. If you know it well, let it in.",
-	block.Manual:    "Ask the colleague who blocked it before you let it in. The history below has the name.",
+	block.NoCause:   "If you know this sender, unblock it.",
+	block.DNSBL:     "If you know this sender, unblock it. The sender should also request removal from these blocklists, because other mail servers reject its mail too.",
+	block.AuthBrute: "The usual cause is a phone or computer with an old password. Have the user update the password on that device, then unblock it.",
+	block.Feed:      "Many attacks come from this IP address or its network. Unblock it only if you know the sender well.",
+	block.Trap:      "Do not give the sender any more details. If you know the sender well, unblock it.",
+	block.Manual:    "Check with the colleague who blocked it before you unblock it. Their name is in the history below.",
 }
 
 // formatTime formats a time for display in the host's time zone.
 func formatTime(t time.Time) string {
 	if t.IsZero() {
-		return "no end"
+		return "further notice"
 	}
 	t = t.Local()
 	if t.Year() != time.Now().Year() {

@@ -22,6 +22,7 @@ var assets embed.FS
 
 var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"text": control.Printable, "time": formatTime, "left": formatTimeSpan, "count": formatCount, "offence": describeOffence, "marked": backticksToHTML, "short": control.ShortPrefix, "date": formatDate,
+	"action": describeAction, "peerState": describePeerState, "dnsblState": describeDNSBLState,
 }).ParseFS(assets, "page/*.html"))
 
 // pageData is the template data for page.html.
@@ -70,11 +71,11 @@ func (s *Server) Handler() http.Handler {
 		})
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
-		s.renderError(w, pageData{}, &control.Error{Status: http.StatusNotFound, Text: "there is no such page, so nothing was done", Hint: "begin with a look-up"})
+		s.renderError(w, pageData{}, &control.Error{Status: http.StatusNotFound, Text: "page not found; nothing was changed", Hint: "start with a lookup in the field above"})
 	})
 	cross := http.NewCrossOriginProtection()
 	cross.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		s.renderError(w, pageData{}, &control.Error{Status: http.StatusForbidden, Text: "another web site has sent this request, so nothing was done", Hint: "open this page and do it there"})
+		s.renderError(w, pageData{}, &control.Error{Status: http.StatusForbidden, Text: "this request came from another website, so nothing was changed", Hint: "open this page directly and try again"})
 	}))
 	safe := cross.Handler(mux)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -100,7 +101,7 @@ func (s *Server) withAuth(f func(http.ResponseWriter, *http.Request, pageData)) 
 			if errors.As(err, &long) {
 				err = errTooLong
 			} else {
-				err = &control.Error{Status: http.StatusBadRequest, Text: "the browser sent a form that cannot be read"}
+				err = &control.Error{Status: http.StatusBadRequest, Text: "the submitted form is invalid"}
 			}
 			s.renderError(w, p, err)
 			return
@@ -115,15 +116,15 @@ func (s *Server) render(w http.ResponseWriter, status int, p pageData) {
 	p.MaxTextSize, p.TimeZone = maxTextSize, time.Now().Format("MST")
 	var b bytes.Buffer
 	if err := templates.ExecuteTemplate(&b, "page.html", p); err != nil {
-		s.Log.Error("make the page", "error", err)
-		http.Error(w, "the page cannot be made; the log of mxshield-web says why", http.StatusInternalServerError)
+		s.Log.Error("cannot render page", "error", err)
+		http.Error(w, "The page cannot be displayed. See the mxshield-web log for details.", http.StatusInternalServerError)
 		return
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(status)
 	if _, err := w.Write(b.Bytes()); err != nil {
-		s.Log.Debug("send the page", "error", err)
+		s.Log.Debug("cannot send page", "error", err)
 	}
 }
 
@@ -137,12 +138,12 @@ func (s *Server) renderError(w http.ResponseWriter, p pageData, err error) {
 func (s *Server) newErrorView(err error) *errorView {
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		return &errorView{Text: "this page may not ask the agent for that", Hint: "`mxshieldctl manual web` tells whoever runs this host in which group the user of the page must be"}
+		return &errorView{Text: "this page does not have permission to send that request to the agent", Hint: "ask the server administrator to add the page's user to the required group; see `mxshieldctl manual web`"}
 	case !errors.Is(err, control.ErrUnreachable):
 		return &errorView{Text: err.Error(), Hint: hint.Of(err)}
 	}
 	_, _ = s.status.get() // refresh the status only so that the failure is logged
-	return &errorView{Text: "The agent does not answer", OutageText: s.status.outageText()}
+	return &errorView{Text: "The mxshield agent is not responding", OutageText: s.status.outageText()}
 }
 
 // serveHome shows the result of the lookup given in the URL, or the status overview if the URL has none.
@@ -231,7 +232,7 @@ func (s *Server) submitChange(w http.ResponseWriter, r *http.Request, p pageData
 	case err != nil:
 		s.renderError(w, p, err)
 	case done.Cluster != nil && len(done.Cluster.Unconfirmed) > 0:
-		p.Problem = &errorView{Text: p.Text + " is unblocked on this host", Hint: done.Cluster.String()}
+		p.Problem = &errorView{Text: p.Text + " is unblocked on this server", Hint: done.Cluster.String()}
 		s.render(w, http.StatusOK, p)
 	default:
 		redirectHome(w, then)

@@ -16,20 +16,20 @@ func TestHelpdeskLooksUpAndUnblocksSender(t *testing.T) {
 	socket, stop := runAgent(t, a)
 	at := freePort(t)
 	b.open(startServer(t, Options{Listen: at, Socket: socket}))
-	b.wantText("Whose mail does not arrive?", "The shield is on", "off.example.net", "mx2", "<script>")
+	b.wantText("Whose mail is not arriving?", "Blocking is on", "off.example.net", "mx2", "<script>")
 	b.screenshot("home")
 
 	b.fill("#text", "partner.example")
 	b.pressEnter()
-	b.wantText("Yes, we block this sender", "198.18.0.1", "It wrote to addresses that do not exist.", "https://mx.example.org/blocked/xhIAAWsv9tBBK9iFyOXPQHVl", "192.0.2.25", "<script>")
+	b.wantText("Yes, we are blocking this sender", "198.18.0.1", "It tried to send mail to nonexistent recipients.", "https://mx.example.org/blocked/xhIAAWsv9tBBK9iFyOXPQHVl", "192.0.2.25", "<script>")
 	b.eval("document.querySelectorAll('details').forEach(d => d.open = true)")
-	b.wantText("NOQUEUE: reject", "<img src=x", "A known sender: one connection each 15 minutes may prove </code><script>")
+	b.wantText("NOQUEUE: reject", "<img src=x", "Probation: one trial connection every 15 minutes </code><script>")
 	b.screenshot("blocked")
 
 	b.fill("[name=ticket]", "4711")
 	b.fill("[name=person]", "alice")
 	b.pressEnter()
-	b.wantText("This sender is let in", "It was let in", "mostly within an hour")
+	b.wantText("This sender has been unblocked", "It was unblocked", "usually within an hour")
 	b.screenshot("let-in")
 	if len(a.history) != 2 || !strings.HasSuffix(a.history[0].Who, `for "alice"`) || a.history[0].Detail != "ticket 4711" {
 		t.Errorf("unexpected audit history: %+v", a.history)
@@ -37,13 +37,13 @@ func TestHelpdeskLooksUpAndUnblocksSender(t *testing.T) {
 
 	b.fill("#text", "2001:db8:1:2::77")
 	b.pressEnter()
-	b.wantText("Yes, we block this sender", "old password", "Let 2001:db8:1:2::/64 in")
+	b.wantText("Yes, we are blocking this sender", "old password", "Unblock 2001:db8:1:2::/64")
 	b.screenshot("phone-password")
 
 	stop()
 	b.fill("#text", "198.18.0.1")
 	b.pressEnter()
-	b.wantText("The agent does not answer", "stays blocked")
+	b.wantText("The mxshield agent is not responding", "stay in effect")
 	b.screenshot("away")
 }
 
@@ -67,7 +67,7 @@ func TestUnblockWorksWithoutJavaScript(t *testing.T) {
 	b.pressTab()
 	b.typeText("alice")
 	b.pressEnter()
-	if text := b.text(); !strings.Contains(text, "It was let in") {
+	if text := b.text(); !strings.Contains(text, "It was unblocked") {
 		t.Errorf("the sender was not unblocked:\n%s", text)
 	}
 }
@@ -87,7 +87,7 @@ func TestBrowserCrossSiteFormIsRejected(t *testing.T) {
 	b.open(evil.URL)
 	b.waitForFocus("button")
 	b.pressEnter()
-	if text := b.text(); !strings.Contains(text, "another web site has sent this request") || len(a.history) > 0 {
+	if text := b.text(); !strings.Contains(text, "this request came from another website") || len(a.history) > 0 {
 		t.Errorf("changed %+v:\n%s", a.history, text)
 	}
 }

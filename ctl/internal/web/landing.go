@@ -160,8 +160,8 @@ func (s *SenderServer) servePastedBounce(w http.ResponseWriter, r *http.Request,
 func (s *SenderServer) renderTemplate(w http.ResponseWriter, status int, name, lang string, data any) {
 	var b bytes.Buffer
 	if err := templates.ExecuteTemplate(&b, name, data); err != nil {
-		s.Log.Error("make the page", "error", err)
-		http.Error(w, "error", http.StatusInternalServerError)
+		s.Log.Error("cannot render page", "error", err)
+		http.Error(w, "Internal server error", http.StatusInternalServerError)
 		return
 	}
 	s.writeResponse(w, status, "text/html; charset=utf-8", lang, b.Bytes())

@@ -98,7 +98,7 @@ func TestLandingPageExplainsPastedBounce(t *testing.T) {
 	b.call("Network.enable", nil, nil)
 	page := "http://" + at + "/blocked/"
 	for code, words := range map[string][]string{
-		"en": {"Paste the error message", "after 3 days", "after 7 days at most", "because of a list", "Spamhaus, PSBL", "postmaster@example.org"},
+		"en": {"Paste the error message", "after 3 days", "up to 7 days", "based on a list", "Spamhaus, PSBL", "postmaster@example.org"},
 		"de": {"Fügen Sie die Fehlermeldung ein", "nach 3 Tagen", "nach höchstens 7 Tagen"},
 		"fr": {"message d’erreur", "3 jours", "7 jours"},
 	} {
@@ -128,7 +128,7 @@ func TestLandingPageExplainsPastedBounce(t *testing.T) {
 	b.fill("#message", string(control.VerdictLink))
 	b.pressTab()
 	b.pressEnter()
-	b.wantText("We refuse mail from 198.51.100.7", "What others see of your server", "Spamhaus", "partner.example does not allow it", "Please let 198.51.100.7 in", "What was wrong")
+	b.wantText("We are blocking mail from 198.51.100.7", "How your server appears to others", "Spamhaus", "not authorized to send for partner.example", "Please unblock 198.51.100.7", "What caused the problem")
 	b.screenshot("front-link")
 	if a.domain != "partner.example" {
 		t.Errorf("checked domain %q, want partner.example", a.domain)
@@ -138,7 +138,7 @@ func TestLandingPageExplainsPastedBounce(t *testing.T) {
 	if err != nil || u.Opaque != "postmaster@example.org" {
 		t.Fatalf("%s: %v", mail, err)
 	}
-	if q := u.Query(); !strings.Contains(q.Get("body"), "https://mx.example.org/blocked/stranger\r\n") || q.Get("subject") != "Please let 198.51.100.7 in" {
+	if q := u.Query(); !strings.Contains(q.Get("body"), "https://mx.example.org/blocked/stranger\r\n") || q.Get("subject") != "Please unblock 198.51.100.7" {
 		t.Errorf("unexpected mailto query %q", q)
 	}
 }
@@ -163,7 +163,7 @@ func TestLandingPageReportsBlockToCurl(t *testing.T) {
 		return &testClient{t, s.addr, http.Header{"X-Forwarded-For": {address}}}
 	}
 	trusted := serveLandingSite(t, a, true)
-	from(trusted, "192.0.2.1, 198.51.100.7").wantResponse(http.StatusOK, "We refuse mail from 198.51.100.7\n", "/blocked/", nil)
+	from(trusted, "192.0.2.1, 198.51.100.7").wantResponse(http.StatusOK, "We are blocking mail from 198.51.100.7\n", "/blocked/", nil)
 	_, text := from(trusted, "198.51.100.7").do("/blocked/", nil)
 	for _, words := range []string{"Spamhaus (https://check.spamhaus.org/)", "https://mx.example.org/blocked/stranger\n", "curl -4"} {
 		if !strings.Contains(text, words) {
@@ -173,7 +173,7 @@ func TestLandingPageReportsBlockToCurl(t *testing.T) {
 	if strings.ContainsAny(text, "\x1b\u202e") {
 		t.Errorf("the response contains terminal control characters: %q", text)
 	}
-	from(trusted, "198.51.100.8").wantResponse(http.StatusOK, "We do not block that address", "/", nil)
+	from(trusted, "198.51.100.8").wantResponse(http.StatusOK, "We are not blocking that IP address", "/", nil)
 	if want := []string{"198.51.100.7", "198.51.100.7", "198.51.100.8"}; len(a.visitors) != len(want) {
 		t.Errorf("the agent was queried for %v, want 3 queries", a.visitors)
 	}
@@ -193,13 +193,13 @@ func TestLandingPageReflectsPolicy(t *testing.T) {
 	_, with := (&testClient{t, serveLandingSite(t, whole, true).addr, html}).do("/blocked/", nil)
 	_, without := (&testClient{t, serveLandingSite(t, bare, true).addr, html}).do("/blocked/", nil)
 	for _, words := range []string{
-		"Spamhaus</a>", "PSBL</a>", "our own list of attackers", "because of a list, can last longer", "We report attackers", "abuse@example.org", "At the moment we block nobody", "Ask us: ",
+		"Spamhaus</a>", "PSBL</a>", "our own list of attackers", "based on a list can last longer", "We report attackers", "abuse@example.org", "We are not blocking any servers", "Contact us: ",
 	} {
 		if !strings.Contains(with, words) || strings.Contains(without, words) {
 			t.Errorf("%q: shown %v with the settings, %v without them", words, strings.Contains(with, words), strings.Contains(without, words))
 		}
 	}
-	for _, words := range []string{"Only a block by hand can last longer", "after an hour", "after a day at most", "Ask the person"} {
+	for _, words := range []string{"Only a manual block can last longer", "after one hour", "up to one day", "Call the person"} {
 		if !strings.Contains(without, words) {
 			t.Errorf("the page does not contain %q:\n%s", words, without)
 		}
@@ -238,8 +238,8 @@ func TestLandingPageRateLimitsPerVisitor(t *testing.T) {
 	if counts[http.StatusOK] < maxPastedBouncesPerVisitor || counts[http.StatusOK] > 2*maxPastedBouncesPerVisitor {
 		t.Errorf("status counts for 100 messages: %v", counts)
 	}
-	from("192.0.2.2").wantResponse(http.StatusOK, "This address does not exist here", "/blocked/", url.Values{"message": {"nobody"}})
-	from("192.0.2.1").wantResponse(http.StatusOK, "We refuse mail", "/blocked/stranger", nil)
+	from("192.0.2.2").wantResponse(http.StatusOK, "This email address does not exist here", "/blocked/", url.Values{"message": {"nobody"}})
+	from("192.0.2.1").wantResponse(http.StatusOK, "We are blocking mail", "/blocked/stranger", nil)
 	if status, _ := from("192.0.2.3").do("/blocked/", url.Values{"message": {strings.Repeat("x", 10<<20)}}); status != http.StatusOK && status != http.StatusRequestEntityTooLarge {
 		t.Errorf("status for a 10 MB message: %d", status)
 	}

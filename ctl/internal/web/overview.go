@@ -75,7 +75,7 @@ func (c *statusCache) get() (*statusSnapshot, error) {
 	case c.err == nil:
 		c.lastSnapshot = now
 	case before == nil:
-		c.log.Warn("the agent does not tell how things are", "error", c.err, "hint", hint.Of(c.err))
+		c.log.Warn("cannot get status from the agent", "error", c.err, "hint", hint.Of(c.err))
 	}
 	c.lastRefresh = time.Now()
 	return c.lastSnapshot, c.err
@@ -85,14 +85,14 @@ func (c *statusCache) get() (*statusSnapshot, error) {
 func (c *statusCache) outageText() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	const rest = "Who is blocked stays blocked until the end of the block. Nobody new is blocked. Mail of all others arrives as usual."
+	const rest = "Existing blocks stay in effect until they expire, and no new blocks are added. All other mail arrives as usual."
 	if c.lastSnapshot == nil {
 		return rest
 	}
 	if c.lastSnapshot.status.Off != nil || c.lastSnapshot.status.DryRun {
-		return fmt.Sprintf("At %s nothing was dropped, so mail of everybody arrives as usual.", formatTime(c.lastSnapshot.fetchedAt))
+		return fmt.Sprintf("Blocking was not in effect at the last check (%s), so all mail arrives as usual.", formatTime(c.lastSnapshot.fetchedAt))
 	}
-	return fmt.Sprintf("At %s there were %s blocked senders. %s", formatTime(c.lastSnapshot.fetchedAt), formatCount(c.lastSnapshot.status.Blocks.Blocks), rest)
+	return fmt.Sprintf("Blocked senders at the last check (%s): %s. %s", formatTime(c.lastSnapshot.fetchedAt), formatCount(c.lastSnapshot.status.Blocks.Blocks), rest)
 }
 
 // overview is the template data for the status section of the home page.
@@ -107,16 +107,16 @@ type overview struct {
 
 func newOverview(now *statusSnapshot) *overview {
 	s := &now.status
-	o := &overview{Status: *s, CSSClass: "good", Headline: "The shield is on", Peers: now.peers, RecentBlocks: now.blocks.Entries}
+	o := &overview{Status: *s, CSSClass: "good", Headline: "Blocking is on", Peers: now.peers, RecentBlocks: now.blocks.Entries}
 	switch {
 	case s.Off != nil:
-		o.CSSClass, o.Headline = "bad", fmt.Sprintf("The shield is OFF since %s: everybody is let in", formatTime(s.Off.Since))
+		o.CSSClass, o.Headline = "bad", fmt.Sprintf("Blocking has been OFF since %s: all senders can connect", formatTime(s.Off.Since))
 	case s.DryRun:
-		o.CSSClass, o.Headline = "warn", "This is a dry run: everybody is let in"
+		o.CSSClass, o.Headline = "warn", "This is a dry run: all senders can connect"
 	case s.Flood != nil && !s.Flood.Since.IsZero():
-		o.CSSClass, o.Headline = "warn", "The mail server is full of strangers. They have to wait, and known senders do not"
+		o.CSSClass, o.Headline = "warn", "The mail server is being flooded. Mail from unknown senders is delayed, but known senders are not affected"
 	case s.FloodSubmission != nil && !s.FloodSubmission.Since.IsZero():
-		o.CSSClass, o.Headline = "warn", "Strangers fill the submission ports. Users with a new address may have to try several times until they can log in"
+		o.CSSClass, o.Headline = "warn", "The ports for sending mail are being flooded. Users at a new IP address may need several attempts to log in"
 	}
 	for _, m := range now.history.Day {
 		if now.history.Now.Sub(m.Time) <= time.Hour {
@@ -125,8 +125,8 @@ func newOverview(now *statusSnapshot) *overview {
 		}
 	}
 	o.Charts = []chart{
-		newChart("The last day", "24 hours ago", now.history.Day, now.history.Now, 24*time.Hour, 15*time.Minute, "at 15:04"),
-		newChart("The last month", "31 days ago", now.history.Month, now.history.Now, 31*24*time.Hour, 6*time.Hour, "on 2 Jan"),
+		newChart("Last 24 hours", "24 hours ago", now.history.Day, now.history.Now, 24*time.Hour, 15*time.Minute, "at 15:04"),
+		newChart("Last 31 days", "31 days ago", now.history.Month, now.history.Now, 31*24*time.Hour, 6*time.Hour, "on 2 Jan"),
 	}
 	return o
 }
@@ -166,10 +166,10 @@ func newChart(title, begin string, list []control.HistorySample, now time.Time, 
 	}
 	dropped, blocked := "none", "none"
 	if sum > 0 {
-		dropped = fmt.Sprintf("%s, most %s", formatCount(sum), busiest.Time.Local().Format(layout))
+		dropped = fmt.Sprintf("%s, peaking %s", formatCount(sum), busiest.Time.Local().Format(layout))
 	}
 	if fullest.Blocks > 0 {
-		blocked = fmt.Sprintf("%s now, at most %s %s", formatCount(last.Blocks), formatCount(fullest.Blocks), fullest.Time.Local().Format(layout))
+		blocked = fmt.Sprintf("%s now, peaking at %s %s", formatCount(last.Blocks), formatCount(fullest.Blocks), fullest.Time.Local().Format(layout))
 	}
 	c.Graphs = []barGraph{{"drops", "Dropped packets", dropped, barsPath(drops)}, {"blocks", "Blocked senders", blocked, barsPath(blocks)}}
 	return c

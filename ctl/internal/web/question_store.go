@@ -38,7 +38,7 @@ func (q *questionStore) get(id string) (string, error) {
 	defer q.mu.Unlock()
 	text, ok := q.texts[id]
 	if !ok {
-		return "", &control.Error{Status: http.StatusGone, Text: "this question was asked too long ago", Hint: "please ask it again"}
+		return "", &control.Error{Status: http.StatusGone, Text: "this lookup has expired", Hint: "enter the text again"}
 	}
 	return text, nil
 }

@@ -41,11 +41,11 @@ func TestBackButtonWorksWithoutEmailAddressInURL(t *testing.T) {
 			t.Error("the mail address is in " + address)
 		}
 	}
-	wantText("Yes, we block this sender")
+	wantText("Yes, we are blocking this sender")
 	b.open("http://" + at + "/?q=192.0.2.25")
-	wantText("No, we do not block this sender")
+	wantText("No, we are not blocking this sender")
 	b.back()
-	b.waitUntil(`document.readyState == "complete" && document.body.innerText.includes("Yes, we block this sender")`)
+	b.waitUntil(`document.readyState == "complete" && document.body.innerText.includes("Yes, we are blocking this sender")`)
 	b.callAndWaitForLoad("Page.reload", nil)
-	wantText("Yes, we block this sender")
+	wantText("Yes, we are blocking this sender")
 }

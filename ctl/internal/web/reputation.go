@@ -34,9 +34,9 @@ type reputationView struct {
 const maxListedRows = 200
 
 var suitabilityBanners = map[string]banner{
-	control.FitYes:  {"good", "✓", "Yes, it can be given out", ""},
-	control.FitWait: {"warn", "!", "Not yet: it was listed until lately", "Other mail hosts remember that for some weeks, and lists come back to it."},
-	control.FitNo:   {"bad", "✕", "No, it is on a list of spammers", "Ask the list to remove it, and give the customer another address."},
+	control.FitYes:  {"good", "✓", "Yes, this IP address can be assigned to a customer", ""},
+	control.FitWait: {"warn", "!", "Not yet: this IP address was listed recently", "Other mail servers remember a listing for several weeks, and the IP address may be listed again."},
+	control.FitNo:   {"bad", "✕", "No, this IP address is on a spam blocklist", "Request removal from the blocklist, and assign the customer a different IP address."},
 }
 
 // serveReputation shows the DNSBL status of the site's own addresses.
@@ -67,7 +67,7 @@ func summarizeReputation(r *control.Reputation) *reputationView {
 			o.Listed = append(o.Listed, a)
 		}
 	}
-	o.banner = banner{"good", "✓", "None of our own addresses is on a list of spammers", ""}
+	o.banner = banner{"good", "✓", "None of our own IP addresses is on a spam blocklist", ""}
 	unknown := 0
 	for _, a := range r.Own {
 		if a.Fit == control.FitUnknown {
@@ -75,10 +75,10 @@ func summarizeReputation(r *control.Reputation) *reputationView {
 		}
 	}
 	if unknown > 0 {
-		o.banner = banner{"info", "?", "No listing of our own addresses is known", fmt.Sprintf("But a list has not answered lately about %s of %s.", formatCount(unknown), formatCount(o.MonitoredCount))}
+		o.banner = banner{"info", "?", "No listings found for our own IP addresses", fmt.Sprintf("However, recent results are missing for %s of %s.", formatCount(unknown), formatCount(o.MonitoredCount))}
 	}
 	if n := len(o.Listed); n > 0 {
-		o.banner = banner{"warn", "!", fmt.Sprintf("On lists of spammers: %s of our own %s addresses", formatCount(n), formatCount(o.MonitoredCount)), "Others may refuse our mail. The page of each address says where to ask for removal."}
+		o.banner = banner{"warn", "!", fmt.Sprintf("Our own IP addresses on spam blocklists: %s of %s", formatCount(n), formatCount(o.MonitoredCount)), "Other mail servers may reject our mail. Select an IP address to see where to request removal."}
 		o.OmittedCount = max(0, n-maxListedRows)
 		o.Listed = o.Listed[:n-o.OmittedCount]
 	}
@@ -87,7 +87,7 @@ func summarizeReputation(r *control.Reputation) *reputationView {
 
 // addressReputation builds the template data for the DNSBL status of one of the site's own addresses.
 func addressReputation(r *control.Reputation, address string) *reputationView {
-	o := &reputationView{QueryAddress: address, AddressDetails: r.About, PastListings: r.Listings, banner: banner{"info", "?", "Not known now", "Lists are asked about it every few hours."}}
+	o := &reputationView{QueryAddress: address, AddressDetails: r.About, PastListings: r.Listings, banner: banner{"info", "?", "No result yet", "The blocklists are checked every few hours."}}
 	if r.About != nil {
 		if v, ok := suitabilityBanners[r.About.Fit]; ok {
 			o.banner = v
@@ -140,15 +140,15 @@ func newTimeline(r *control.Reputation) *timeline {
 			}
 		}
 		if slices.ContainsFunc(r.Own, func(o control.OwnAddress) bool { return listStatus(o.Lists, list) == "unknown" }) {
-			s.Caption = "it does not answer"
+			s.Caption = "not responding"
 		}
 		switch {
 		case times == 0 && slices.ContainsFunc(r.Own, func(o control.OwnAddress) bool { return listStatus(o.Lists, list) == "listed" }):
-			s.Caption = "listed since a moment ago"
+			s.Caption = "just listed"
 		case times == 1:
 			s.Caption = "listed once, for " + formatTimeSpan(time.Time{}, time.Time{}.Add(sum))
 		case times > 1:
-			s.Caption = fmt.Sprintf("listed %d times, for %s in all", times, formatTimeSpan(time.Time{}, time.Time{}.Add(sum)))
+			s.Caption = fmt.Sprintf("listed %d times, for %s in total", times, formatTimeSpan(time.Time{}, time.Time{}.Add(sum)))
 		}
 		t.Rows = append(t.Rows, s)
 	}

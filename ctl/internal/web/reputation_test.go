@@ -67,36 +67,36 @@ func TestReputationPageShowsListingHistory(t *testing.T) {
 	at := freePort(t)
 	b.open(startServer(t, Options{Listen: at, Socket: socket}))
 	b.open("http://" + at + "/own")
-	b.wantText("On lists of spammers: 2 of our own 300 addresses", "198.51.100.25", "Listed addresses in each month")
+	b.wantText("Our own IP addresses on spam blocklists: 2 of 300", "198.51.100.25", "Listed IP addresses per month")
 	b.screenshot("own")
 	b.fill("[name=address]", "198.51.100.49")
 	b.pressEnter()
-	b.wantText("Not yet", "should rest until", "old-customer.", "<script>", "12,345 accepted here in 2026", "old.example.org: listed 2 times", "bl.example.net: never listed")
+	b.wantText("Not yet", "should rest until", "old-customer.", "<script>", "12,345 in 2026", "old.example.org: listed 2 times", "bl.example.net: never listed")
 	b.screenshot("own-customer")
 	b.fill("[name=address]", "198.51.100.25")
 	b.pressEnter()
-	b.wantText("No, it is on a list", "Ask for removal", "does not lead to the address", "when it was last asked", "example.com: permerror")
+	b.wantText("No, this IP address is on a spam blocklist", "Request removal", "does not resolve to the IP address", "still listed at the last check", "example.com: permerror")
 	b.screenshot("own-sender")
 }
 
 func TestReputationPageShowsTablesAndInputErrors(t *testing.T) {
 	socket, _ := runAgent(t, newFakeAgent(t))
 	page := serveBehindProxy(t, socket, os.Getuid()).asUser("helpdesk", "alice")
-	page.wantResponse(http.StatusOK, "The same as a table", "/own", nil)
-	page.wantResponse(http.StatusOK, "When it was listed", "/own?address=198.51.100.49", nil)
+	page.wantResponse(http.StatusOK, "Show as a table", "/own", nil)
+	page.wantResponse(http.StatusOK, "Past listings", "/own?address=198.51.100.49", nil)
 	page.wantResponse(http.StatusNotFound, "never was", "/own?address=192.0.2.1", nil)
-	page.wantResponse(http.StatusBadRequest, "no single address", "/own?address=198.51.100.0/24", nil)
+	page.wantResponse(http.StatusBadRequest, "not a single IP address", "/own?address=198.51.100.0/24", nil)
 }
 
 // TestUnansweredDNSBLIsNotShownAsClean checks the reputation page for an address whose DNSBL status is unknown.
 func TestUnansweredDNSBLIsNotShownAsClean(t *testing.T) {
 	lists := []control.OwnListStatus{{ListAnswer: control.ListAnswer{Zone: "zen.spamhaus.org", Says: "unknown"}}, {ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"}}}
 	r := &control.Reputation{Now: time.Now(), Own: []control.OwnAddress{{Address: netip.MustParseAddr("198.51.100.25"), Fit: control.FitUnknown, Lists: slices.Clone(lists)}}}
-	if o := summarizeReputation(r); o.CSSClass == "good" || !strings.Contains(o.NextStep, "not answered lately about 1 of 1") {
+	if o := summarizeReputation(r); o.CSSClass == "good" || !strings.Contains(o.NextStep, "results are missing for 1 of 1") {
 		t.Errorf("%+v", o.banner)
 	}
 	r.Own[0].Lists, r.About = lists, &control.OwnAddressDetails{Fit: control.FitUnknown}
-	if o := addressReputation(r, "198.51.100.25"); o.CSSClass == "good" || o.Timeline.Rows[0].Caption != "it does not answer" || o.Timeline.Rows[1].Caption != "never listed" {
+	if o := addressReputation(r, "198.51.100.25"); o.CSSClass == "good" || o.Timeline.Rows[0].Caption != "not responding" || o.Timeline.Rows[1].Caption != "never listed" {
 		t.Errorf("%+v %+v", o.banner, o.Timeline)
 	}
 }

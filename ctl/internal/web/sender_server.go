@@ -78,7 +78,7 @@ func (s *SenderServer) serveRequest(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case !read && r.Method != http.MethodPost:
 		w.Header().Set("Allow", "GET, HEAD, POST")
-		http.Error(w, "GET reads, and POST lets in", http.StatusMethodNotAllowed)
+		http.Error(w, "Method not allowed", http.StatusMethodNotAllowed)
 		return
 	case read && (name == "style.css" || name == "icon.svg"):
 		w.Header().Set("Cache-Control", "max-age=3600")
@@ -157,7 +157,7 @@ func isNotFound(err error) bool {
 
 func (s *SenderServer) renderAgentError(w http.ResponseWriter, t *language, err error) {
 	if minute := time.Now().Unix() / 60; s.lastWarnMinute.Swap(minute) != minute {
-		s.Log.Warn("blocked senders get no answer", "error", err)
+		s.Log.Warn("cannot query the agent; the self-service page is unavailable", "error", err)
 	}
 	s.renderPage(w, http.StatusServiceUnavailable, t.noticePage(noticeAgentDown))
 }
@@ -174,7 +174,7 @@ func (s *SenderServer) writeResponse(w http.ResponseWriter, status int, contentT
 	h.Set("Cache-Control", "no-store")
 	w.WriteHeader(status)
 	if _, err := w.Write(body); err != nil {
-		s.Log.Debug("send the page", "error", err)
+		s.Log.Debug("cannot send page", "error", err)
 	}
 }
 

@@ -45,7 +45,7 @@ func newSenderAgent() *senderAgent {
 func (a *senderAgent) OwnBlock(token string) (control.OwnBlock, error) {
 	o, ok := a.cases[token]
 	if !ok {
-		return o, &control.Error{Status: http.StatusNotFound, Text: "this link was not made here, or is too old"}
+		return o, &control.Error{Status: http.StatusNotFound, Text: "this link is invalid or has expired"}
 	}
 	return o, nil
 }
@@ -91,12 +91,12 @@ func TestSelfServiceDelistingInBrowser(t *testing.T) {
 	b.call("Network.enable", nil, nil)
 	setLanguage("en")
 	for token, words := range map[string][]string{
-		"stranger": {"We refuse mail from 198.51.100.7", "(in 3 days)", "people here do not want", "What you can do", "by phone"},
-		"hand":     {"by hand", "has no end", "Only we can end this block"},
-		"month":    {"We refuse mail from 2001:db8:1234:5678::/64", "less than a month ago"},
-		"today":    {"Try again tomorrow"},
-		"later":    {"as servers of spammers do", "by phone"},
-		"unknown":  {"This link does not work"},
+		"stranger": {"We are blocking mail from 198.51.100.7", "(in 3 days)", "unwanted mail to our users", "What you can do", "by phone"},
+		"hand":     {"blocked it manually", "does not expire", "Only we can lift this block"},
+		"month":    {"We are blocking mail from 2001:db8:1234:5678::/64", "less than a month ago"},
+		"today":    {"try again tomorrow"},
+		"later":    {"like a spam source", "by phone"},
+		"unknown":  {"This link is not valid"},
 	} {
 		b.open("http://" + at + "/blocked/" + token)
 		wantText(words...)
@@ -107,11 +107,11 @@ func TestSelfServiceDelistingInBrowser(t *testing.T) {
 	}
 	setLanguage("de-CH,de;q=0.9,en;q=0.8")
 	b.open("http://" + at + "/blocked/known.")
-	wantText("Wir nehmen keine Mail von 198.51.100.7 an", "(in 3 Tagen)")
+	wantText("Wir nehmen keine E-Mails von 198.51.100.7 an", "(in 3 Tagen)")
 	b.screenshot("sender-german")
 	setLanguage("nl, fr;q=0.5, en;q=0.3")
 	b.open("http://" + at + "/blocked/known")
-	wantText("Nous refusons le courrier de 198.51.100.7", "(dans 3 jours)")
+	wantText("Nous bloquons les e-mails de 198.51.100.7", "(dans 3 jours)")
 	b.screenshot("sender-french")
 	setLanguage("en")
 	b.open("http://" + at + "/blocked/known")
@@ -119,11 +119,11 @@ func TestSelfServiceDelistingInBrowser(t *testing.T) {
 	b.pressTab()
 	b.waitForFocus("button")
 	b.pressEnter()
-	wantText("We do not block 198.51.100.7", "Send your mail again")
-	b.screenshot("sender-let-in")
+	wantText("We are not blocking 198.51.100.7", "Send your message again")
+	b.screenshot("sender-unblocked")
 	stop()
 	b.open("http://" + at + "/blocked/known")
-	wantText("We cannot look it up now")
+	wantText("temporarily unavailable")
 }
 
 // TestSenderPageUnblocksOnlyOnSameOriginPost also checks that the helpdesk routes are not served on the public
@@ -133,14 +133,14 @@ func TestSenderPageUnblocksOnlyOnSameOriginPost(t *testing.T) {
 	at, _ := serveSender(t, a)
 	page := &testClient{t, at, http.Header{}}
 	for _, path := range []string{"/", "/?q=198.18.0.1", "/let-in", "/block", "/enter.js", "/blocked/"} {
-		page.wantResponse(http.StatusNotFound, "This link does not work", path, nil)
+		page.wantResponse(http.StatusNotFound, "This link is not valid", path, nil)
 	}
-	page.wantResponse(http.StatusNotFound, "This link does not work", "/let-in", url.Values{"prefix": {"198.18.0.1"}, "ticket": {"1"}})
+	page.wantResponse(http.StatusNotFound, "This link is not valid", "/let-in", url.Values{"prefix": {"198.18.0.1"}, "ticket": {"1"}})
 	for range 3 {
-		page.wantResponse(http.StatusOK, "Let 198.51.100.7 in now", "/blocked/known?button=1", nil)
+		page.wantResponse(http.StatusOK, "Unblock 198.51.100.7 now", "/blocked/known?button=1", nil)
 	}
 	evil := &testClient{t, at, http.Header{"Sec-Fetch-Site": {"cross-site"}, "Accept-Language": {"fr"}}}
-	evil.wantResponse(http.StatusForbidden, "Rien n’a été changé", "/blocked/known", url.Values{})
+	evil.wantResponse(http.StatusForbidden, "Aucune modification n’a été effectuée", "/blocked/known", url.Values{})
 	if !a.cases["known"].Blocked {
 		t.Error("the block was lifted by a GET or cross-site request")
 	}

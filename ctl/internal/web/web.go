@@ -105,7 +105,7 @@ func runHTTPServer(ctx context.Context, l net.Listener, log *slog.Logger, h http
 			return context.WithValue(ctx, peerCredKey{}, peerCred{uid, known})
 		},
 	}
-	log.Info("the page is served", "at", l.Addr().String())
+	log.Info("listening", "address", l.Addr().String())
 	done := make(chan error, 1)
 	go func() { done <- door.Serve(srv, door.Listen(l, door.New(maxConns), nil)) }()
 	select {
@@ -128,8 +128,8 @@ func listen(at string) (net.Listener, error) {
 	if !strings.HasPrefix(at, "/") {
 		a, err := netip.ParseAddrPort(at)
 		if err != nil || !a.Addr().IsLoopback() {
-			return nil, hint.New("for example 127.0.0.1:8025, or the path of a unix socket; others reach the page by a web server in front: `mxshieldctl manual web`",
-				"%.80q is no port of the loopback interface", at)
+			return nil, hint.New("use a value such as 127.0.0.1:8025 or the path of a Unix socket; for remote access, use a reverse proxy (see `mxshieldctl manual web`)",
+				"invalid listen address %.80q: must be a loopback IP address and port", at)
 		}
 		return net.Listen("tcp", at)
 	}
@@ -159,7 +159,7 @@ func (s *Server) callAgent(ctx context.Context, f func(ctx context.Context) erro
 		}
 		return err
 	case <-ctx.Done():
-		return &control.Error{Status: http.StatusServiceUnavailable, Text: "too many people ask at once", Hint: "try again in a moment"}
+		return &control.Error{Status: http.StatusServiceUnavailable, Text: "too many requests at the moment", Hint: "try again in a moment"}
 	}
 }
 
@@ -172,4 +172,4 @@ func httpStatus(err error) int {
 	return http.StatusServiceUnavailable
 }
 
-var errTooLong = &control.Error{Status: http.StatusRequestEntityTooLarge, Text: "this text is too long", Hint: fmt.Sprintf("its first page is enough: at most %d kB", maxTextSize>>10)}
+var errTooLong = &control.Error{Status: http.StatusRequestEntityTooLarge, Text: "the text is too long", Hint: fmt.Sprintf("paste only the beginning (at most %d kB)", maxTextSize>>10)}

@@ -97,9 +97,9 @@ func TestRolesAreEnforced(t *testing.T) {
 	network := url.Values{"prefix": {"198.18.7.0/24"}, "for": {"forever"}}
 	forever := url.Values{"prefix": {"198.18.0.1"}, "for": {"forever"}, "ticket": {"1"}}
 
-	helpdesk.wantResponse(http.StatusForbidden, "the helpdesk may not do this", "/block", block)
-	helpdesk.wantResponse(http.StatusForbidden, "the helpdesk may let in one address", "/let-in", network)
-	helpdesk.wantResponse(http.StatusForbidden, "30 days at most", "/let-in", forever)
+	helpdesk.wantResponse(http.StatusForbidden, "not available to the helpdesk", "/block", block)
+	helpdesk.wantResponse(http.StatusForbidden, "the helpdesk can only unblock a single IP address", "/let-in", network)
+	helpdesk.wantResponse(http.StatusForbidden, "at most 30 days", "/let-in", forever)
 	helpdesk.wantResponse(http.StatusForbidden, "needs a ticket number", "/let-in", url.Values{"prefix": {"198.18.0.1"}})
 	if len(a.history) > 0 {
 		t.Errorf("the helpdesk changed %+v", a.history)
@@ -114,13 +114,13 @@ func TestRolesAreEnforced(t *testing.T) {
 		t.Error("the helpdesk sees the block form")
 	}
 
-	page.wantResponse(http.StatusForbidden, "one header Mxshield-Role", "/", nil)
-	page.asUser("root", "eve").wantResponse(http.StatusForbidden, "neither helpdesk nor admin", "/", nil)
-	page.asUser("admin", "").wantResponse(http.StatusForbidden, "without a login", "/", nil)
+	page.wantResponse(http.StatusForbidden, "exactly one Mxshield-Role header", "/", nil)
+	page.asUser("root", "eve").wantResponse(http.StatusForbidden, "must be helpdesk or admin", "/", nil)
+	page.asUser("admin", "").wantResponse(http.StatusForbidden, "did not authenticate the user", "/", nil)
 	twice := page.asUser("helpdesk", "alice")
 	twice.header.Add(roleHeader, "admin")
-	twice.wantResponse(http.StatusForbidden, "one header Mxshield-Role", "/", nil)
-	serveBehindProxy(t, socket, os.Getuid()+1).asUser("admin", "eve").wantResponse(http.StatusForbidden, "may not say who you are", "/", nil)
+	twice.wantResponse(http.StatusForbidden, "exactly one Mxshield-Role header", "/", nil)
+	serveBehindProxy(t, socket, os.Getuid()+1).asUser("admin", "eve").wantResponse(http.StatusForbidden, "not a trusted reverse proxy user", "/", nil)
 }
 
 // TestLongOrNonUTF8UserNameIsAccepted covers reverse proxies that send a certificate subject or use another character
@@ -143,9 +143,9 @@ func TestLoopbackPortRequiresAccessKey(t *testing.T) {
 	unknownClient := &testClient{t, at, http.Header{}}
 	form := url.Values{"prefix": {"198.18.0.1"}, "for": {"1d"}, "ticket": {"1"}}
 	_, old, _ := strings.Cut(startServer(t, Options{Listen: freePort(t), Socket: socket}), "/key/") // each server generates its own key
-	unknownClient.wantResponse(http.StatusForbidden, "must use the unix socket", "/", nil)
-	unknownClient.wantResponse(http.StatusForbidden, "must use the unix socket", "/let-in", form)
-	unknownClient.wantResponse(http.StatusForbidden, "printed at its last start", "/key/"+old, nil)
+	unknownClient.wantResponse(http.StatusForbidden, "must use the Unix socket", "/", nil)
+	unknownClient.wantResponse(http.StatusForbidden, "must use the Unix socket", "/let-in", form)
+	unknownClient.wantResponse(http.StatusForbidden, "printed when it last started", "/key/"+old, nil)
 
 	jar, err := cookiejar.New(nil)
 	if err != nil {
@@ -180,7 +180,7 @@ func TestCrossOriginRequestsAreRejected(t *testing.T) {
 	for name, value := range map[string]string{"Sec-Fetch-Site": "cross-site", "Origin": "https://evil.example"} {
 		evil := behind.asUser("admin", "bob")
 		evil.header.Set(name, value)
-		evil.wantResponse(http.StatusForbidden, "another web site", "/let-in", form)
+		evil.wantResponse(http.StatusForbidden, "another website", "/let-in", form)
 	}
 	if len(a.history) > 0 {
 		t.Errorf("a cross-site request made changes: %+v", a.history)
@@ -222,7 +222,7 @@ func TestServerEnforcesResourceLimits(t *testing.T) {
 	start := time.Now()
 	var all sync.WaitGroup
 	for range 30 {
-		all.Go(func() { page.wantResponse(http.StatusOK, "The shield is on", "/", nil) })
+		all.Go(func() { page.wantResponse(http.StatusOK, "Blocking is on", "/", nil) })
 	}
 	all.Wait()
 	if limit := 1 + int(time.Since(start)/statusTTL); a.calls > limit {
@@ -248,7 +248,7 @@ func TestHangingAgentIsReportedAsUnreachable(t *testing.T) {
 	s := New(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
 	s.status.timeout = 50 * time.Millisecond
 	w := s.openHome()
-	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "The agent does not answer") {
+	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "The mxshield agent is not responding") {
 		t.Errorf("%d\n%s", w.Code, w.Body)
 	}
 }
@@ -261,11 +261,11 @@ func TestOutageTextReflectsDisabledShield(t *testing.T) {
 	socket, stop := runAgent(t, a)
 	s := New(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
 	w := s.openHome()
-	if text := w.Body.String(); !strings.Contains(text, "everybody is let in") || strings.Contains(text, "blocked now") {
+	if text := w.Body.String(); !strings.Contains(text, "all senders can connect") || strings.Contains(text, "blocked now") {
 		t.Errorf("while the shield is off:\n%s", text)
 	}
 	stop()
-	if words := s.status.outageText(); strings.Contains(words, "stays blocked") || !strings.Contains(words, "nothing was dropped") {
+	if words := s.status.outageText(); strings.Contains(words, "stay in effect") || !strings.Contains(words, "Blocking was not in effect") {
 		t.Error(words)
 	}
 }
@@ -282,7 +282,7 @@ func TestForgedSenderIsNotOfferedForUnblock(t *testing.T) {
 		t.Errorf("%+v", p)
 	}
 	a.Senders = a.Senders[1:]
-	if p := newAnswerView(&a, visitor{}); len(p.Blocked) != 1 || !strings.Contains(p.Blocked[0].Advice, "forger") {
+	if p := newAnswerView(&a, visitor{}); len(p.Blocked) != 1 || !strings.Contains(p.Blocked[0].Advice, "may be forged") {
 		t.Errorf("%+v", p)
 	}
 }
@@ -295,7 +295,7 @@ func TestLookupShowsThatTrafficPassesWhileShieldIsOff(t *testing.T) {
 	x := control.AskSender{Prefix: netip.MustParsePrefix("2001:db8::7/128"), Known: []string{"address"}, Blocked: true, Why: &control.Why{Now: now, Decision: block.Decision{Drop: true, By: &by}}}
 	a := control.Answer{Result: control.ResultBlocked, Senders: []control.AskSender{x}, Passes: control.PassReason(true, false)}
 	p := newAnswerView(&a, visitor{})
-	if !strings.Contains(p.Headline, "Not now") || len(p.Blocked) != 1 || strings.Contains(p.Blocked[0].Effect, "It can") {
+	if !strings.Contains(p.Headline, "would be blocked") || len(p.Blocked) != 1 || !strings.HasPrefix(p.Blocked[0].Effect, "None for now") {
 		t.Errorf("%+v", p)
 	}
 	if in := p.Blocked[0].UnblockPrefix; in != "2001:db8::/64" {
@@ -305,9 +305,9 @@ func TestLookupShowsThatTrafficPassesWhileShieldIsOff(t *testing.T) {
 
 // TestLookupShowsSenderDelayedByFlood covers an unknown client that is not blocked but is delayed by admission control.
 func TestLookupShowsSenderDelayedByFlood(t *testing.T) {
-	w := &control.Why{Prefix: attackerPrefix, Waits: "has to wait until the flood is over"}
-	a := control.Answer{Result: control.ResultRefused, Words: "It has to wait; this lets it in at once: mxshieldctl allow", Senders: []control.AskSender{{Why: w}}}
-	if p := newAnswerView(&a, visitor{}); p.CSSClass != "warn" || !strings.Contains(p.Headline, "has to wait") || p.DelayedForm == nil || p.Words != "It has to wait." {
+	w := &control.Why{Prefix: attackerPrefix, Waits: "is delayed until the flood ends"}
+	a := control.Answer{Result: control.ResultRefused, Words: "It is delayed. To admit it immediately, run: mxshieldctl allow add 192.0.2.7 --for 1d", Senders: []control.AskSender{{Why: w}}}
+	if p := newAnswerView(&a, visitor{}); p.CSSClass != "warn" || !strings.Contains(p.Headline, "is delayed") || p.DelayedForm == nil || p.Words != "It is delayed." {
 		t.Errorf("%+v, %+v, %s", p.banner, p.DelayedForm, p.Words)
 	}
 }
@@ -321,12 +321,12 @@ func TestOverviewWarnsAboutSubmissionFlood(t *testing.T) {
 
 // TestLookupConfirmsUnblock checks that the page confirms an unblock instead of showing an earlier rejection.
 func TestLookupConfirmsUnblock(t *testing.T) {
-	a := control.Answer{Result: control.ResultFree, LetIn: time.Now(), Words: "198.18.0.2 is not blocked any more: it was let in at 12:05. " + control.NextTry}
-	if p := newAnswerView(&a, visitor{}); p.Headline != "This sender is let in" || p.NextStep != "" {
+	a := control.Answer{Result: control.ResultFree, LetIn: time.Now(), Words: "198.18.0.2 is not blocked: it was unblocked at 12:05. " + control.RetryNotice}
+	if p := newAnswerView(&a, visitor{}); p.Headline != "This sender has been unblocked" || p.NextStep != "" {
 		t.Errorf("%+v", p.banner)
 	}
 	a = control.Answer{Result: control.ResultFree, Refusal: &control.Rejection{Ours: true, Silent: true}}
-	if p := newAnswerView(&a, visitor{}); !strings.Contains(p.NextStep, "the newest error message") {
+	if p := newAnswerView(&a, visitor{}); !strings.Contains(p.NextStep, "the most recent error message") {
 		t.Errorf("advice after a pasted bounce: %s", p.NextStep)
 	}
 }
