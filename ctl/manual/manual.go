@@ -4,6 +4,7 @@ package manual
 
 import (
 	"embed"
+	"regexp"
 	"strings"
 )
 
@@ -26,6 +27,9 @@ func Config() string {
 	return string(b)
 }
 
+// markerRE matches the comment that begins or ends a generated section, with the blank line that follows it.
+var markerRE = regexp.MustCompile(`(?m)^<!-- .* -->\n\n?`)
+
 // Pages returns all pages, sorted by topic. The sample config is appended to the config page.
 func Pages() (all []Page, err error) {
 	found, err := files.ReadDir(".")
@@ -34,7 +38,7 @@ func Pages() (all []Page, err error) {
 	}
 	for _, f := range found {
 		topic, ok := strings.CutSuffix(f.Name(), ".md")
-		if !ok {
+		if !ok || f.Name() == indexFile {
 			continue
 		}
 		text, err := files.ReadFile(f.Name())
@@ -42,7 +46,7 @@ func Pages() (all []Page, err error) {
 			return nil, err
 		}
 		title, _, _ := strings.Cut(strings.TrimPrefix(string(text), "# "), "\n")
-		p := Page{topic, title, string(text)}
+		p := Page{topic, title, markerRE.ReplaceAllString(string(text), "")}
 		if topic == "config" {
 			p.Text += "\n" + Config()
 		}

@@ -8,7 +8,7 @@ import (
 )
 
 // This file renders a manual page for a terminal. It supports the subset of Markdown that the pages use: headings,
-// paragraphs, lists, tables, code indented by four spaces, **bold**, `code` and [links](to.md).
+// paragraphs, lists, tables, indented and fenced code, **bold**, `code` and [links](to.md). It omits images.
 
 const (
 	sgrBold, sgrReset = "\x1b[1m", "\x1b[m"
@@ -39,11 +39,18 @@ type renderer struct {
 var (
 	listItemRE = regexp.MustCompile(`^(- |\d+\. )`)
 	linkRE     = regexp.MustCompile(`\[([^\]]*)\]\(([^)]*)\)`)
+	imageRE    = regexp.MustCompile(`(?m)^!\[.*\)$`)
 )
 
 // writeBlock renders the Markdown block at the start of lines, and returns the number of lines consumed.
 func (r *renderer) writeBlock(lines []string) int {
 	first := lines[0]
+	if isFence(first) {
+		return r.writeFencedCode(lines)
+	}
+	if imageRE.MatchString(first) {
+		return min(2, len(lines)) // also skips the blank line after the image
+	}
 	n := 1
 	for n < len(lines) && continuesBlock(first, lines[n]) {
 		n++
@@ -64,11 +71,25 @@ func (r *renderer) writeBlock(lines []string) int {
 	return n
 }
 
+// writeFencedCode writes the fenced code block at the start of lines as indented code, and returns the number of lines
+// consumed.
+func (r *renderer) writeFencedCode(lines []string) int {
+	for i, line := range lines[1:] {
+		if isFence(line) {
+			return i + 2
+		}
+		r.out.WriteString(strings.TrimRight("    "+line, " ") + "\n")
+	}
+	return len(lines)
+}
+
+func isFence(line string) bool { return strings.HasPrefix(line, "```") }
+
 func isCodeLine(line string) bool { return strings.HasPrefix(line, "    ") }
 
 // continuesBlock reports whether line belongs to the Markdown block that starts with first.
 func continuesBlock(first, line string) bool {
-	if first == "" || line == "" || first[0] == '#' || isCodeLine(first) || isCodeLine(line) {
+	if first == "" || line == "" || first[0] == '#' || isCodeLine(first) || isCodeLine(line) || isFence(line) {
 		return false
 	}
 	return (first[0] == '|') == (line[0] == '|') && line[0] != '#' && !listItemRE.MatchString(line)

@@ -11,7 +11,7 @@ func (r *renderer) writeTable(lines []string) {
 			continue // Skip the |---| separator row.
 		}
 		var row [][]word
-		for _, cell := range strings.Split(strings.Trim(l, "|"), "|") {
+		for _, cell := range splitCells(l) {
 			if i == 0 && strings.TrimSpace(cell) != "" {
 				cell = "**" + strings.TrimSpace(cell) + "**"
 			}
@@ -27,6 +27,16 @@ func (r *renderer) writeTable(lines []string) {
 	for _, row := range rows {
 		r.writeRow(row, widths)
 	}
+}
+
+// splitCells returns the cells of a table row. A pipe after a backslash is part of its cell.
+func splitCells(row string) []string {
+	const placeholder = "\x00"
+	cells := strings.Split(strings.Trim(strings.ReplaceAll(row, `\|`, placeholder), "|"), "|")
+	for i := range cells {
+		cells[i] = strings.ReplaceAll(cells[i], placeholder, "|")
+	}
+	return cells
 }
 
 // fitColumns returns the width of each column. ok is false if the columns cannot fit the terminal width.

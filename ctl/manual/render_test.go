@@ -19,6 +19,10 @@ the line, and **two words** and a [link](dns.md#x), and [one](https://example.or
     code that stays as it is, however long the line may be
       indented
 
+![a screenshot](images/top.png)
+
+` + "```console\n$ fenced\n\n# output\n```" + `
+
 - an item that is longer than a line of this
   terminal
 - another
@@ -27,7 +31,7 @@ the line, and **two words** and a [link](dns.md#x), and [one](https://example.or
 | a | column |
 |---|---|
 | one | a cell that is longer than its column |
-| ` + "`two`" + ` | |
+| ` + "`two`" + ` | a\|b |
 
 | a very long first column | another_long_word | and_one_that_does_not_fit |
 |---|---|---|
@@ -42,6 +46,10 @@ one (https://example.org/) abroad.
     code that stays as it is, however long the line may be
       indented
 
+    $ fenced
+
+    # output
+
 - an item that is longer than a line of
   this terminal
 - another
@@ -49,7 +57,7 @@ one (https://example.org/) abroad.
 
 <a>    <column>
 one  a cell that is longer than its column
-<two>
+<two>  a|b
 
 x
   <another_long_word> y
@@ -74,7 +82,8 @@ func TestPagesFitIn80Columns(t *testing.T) {
 				t.Errorf("%s: %d columns: %s", p.Topic, w, line)
 			}
 		}
-		for _, word := range strings.Fields(nonAlnum.ReplaceAllString(linkRE.ReplaceAllString(p.Text, "$1"), " ")) {
+		source := regexp.MustCompile("(?m)^```.*").ReplaceAllString(imageRE.ReplaceAllString(p.Text, ""), "")
+		for _, word := range strings.Fields(nonAlnum.ReplaceAllString(linkRE.ReplaceAllString(source, "$1"), " ")) {
 			if !strings.Contains(text, word) {
 				t.Errorf("%s: %s is missing", p.Topic, word)
 			}

@@ -14,12 +14,9 @@ import (
 
 func manualCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{{
-		Name: "manual", Usage: "show the manual, or where it speaks of a word", ArgsUsage: "[TOPIC]",
-		Description: "Without TOPIC the list of all topics. Any other word is looked for in all pages. On a terminal, $PAGER shows a page.",
+		Name: "manual", Usage: "read or search the manual", ArgsUsage: "[TOPIC | WORD...]",
+		Description: "Without arguments, lists the topics. With a topic, shows its page, through $PAGER on a terminal. With any other word or phrase, searches all pages.",
 		Action: func(x *cli.Context) error {
-			if err := checkArgCount(x, 0, 1, "manual [TOPIC]"); err != nil {
-				return err
-			}
 			all, err := manual.Pages()
 			if err != nil {
 				return err
@@ -28,15 +25,13 @@ func manualCommands(c *ctl) []*cli.Command {
 				for i := range all {
 					all[i].Text = ""
 				}
-				return c.render(all, func() { printTopics(c.terminal, all) })
+				return c.render(all, func() { printTopics(c.terminal) })
 			}
-			topic := strings.TrimSuffix(strings.ToLower(x.Args().First()), ".md")
-			for _, p := range all {
-				if p.Topic == topic {
-					return c.render(p, func() { printManualPage(c.terminal, &p) })
-				}
+			text := strings.Join(x.Args().Slice(), " ")
+			if p, ok := manual.Lookup(all, text); ok {
+				return c.render(p, func() { printManualPage(c.terminal, &p) })
 			}
-			return findInManual(c.terminal, all, topic)
+			return findInManual(c.terminal, all, strings.ToLower(text))
 		},
 	}}
 }
@@ -60,7 +55,7 @@ func findInManual(to *terminal, all []manual.Page, word string) error {
 		found = manual.Find(all, "mxshieldctl "+other)
 	}
 	if len(found) == 0 {
-		return newUsageError("mxshieldctl manual lists all topics", "the manual has no topic %.40q, and the word stands nowhere in it", word)
+		return newUsageError("run `mxshieldctl manual` to list the topics", "%.40q was not found in the manual", word)
 	}
 	found = found[:min(len(found), maxSearchResults)]
 	return to.render(found, func() {
@@ -72,10 +67,13 @@ func findInManual(to *terminal, all []manual.Page, word string) error {
 	})
 }
 
-func printTopics(to *terminal, all []manual.Page) {
-	w := to.newTable()
-	for _, p := range all {
-		fmt.Fprintf(w, "mxshieldctl manual %s\t%s\n", p.Topic, p.Title)
+func printTopics(to *terminal) {
+	for _, g := range manual.Index() {
+		fmt.Fprintf(to.out, "%s\n", g.Name)
+		for _, e := range g.Entries {
+			fmt.Fprintf(to.out, "  %-16s %s\n", e.Topic, e.Subjects)
+		}
+		fmt.Fprintln(to.out)
 	}
-	w.Flush()
+	fmt.Fprintln(to.out, "Run `mxshieldctl manual TOPIC` to read a page, or `mxshieldctl manual WORD` to search.")
 }

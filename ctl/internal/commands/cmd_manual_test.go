@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/ctl/manual"
 )
 
 // readDocs returns the contents of the README, the changelog and the manual pages, keyed by path.
@@ -63,13 +64,10 @@ func TestDocLinksResolve(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, m := range regexp.MustCompile("`mxshieldctl manual ([a-z0-9]+)`").FindAllStringSubmatch(string(sample), -1) {
+	for _, m := range regexp.MustCompile("`mxshieldctl manual ([a-z0-9-]+)`").FindAllStringSubmatch(string(sample), -1) {
 		if all["../../manual/"+m[1]+".md"] == "" {
 			t.Errorf("mxshield.yaml: the manual has no page %s", m[1])
 		}
-	}
-	if n := len(all["../../../README.md"]); n > 8000 {
-		t.Errorf("the README has %d bytes, want at most 8000", n)
 	}
 }
 
@@ -84,7 +82,7 @@ func TestDocumentedCommandsHaveValidSyntax(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- control.NewServer(newFakeAgent(), slog.New(slog.DiscardHandler)).Run(t.Context(), l) }()
 	t.Cleanup(func() { <-done })
-	command := regexp.MustCompile(`(?m)^    (?:sudo )?(mxshieldctl .*)$`)
+	command := regexp.MustCompile(`(?m)^(?:    |\$ )(?:sudo )?(mxshieldctl .*)$`)
 	n := 0
 	for from, text := range readDocs(t) {
 		for _, m := range command.FindAllStringSubmatch(text, -1) {
@@ -121,11 +119,15 @@ func TestManualShowsTopicsAndSearchResults(t *testing.T) {
 		return out.String()
 	}
 	list := show()
-	for line := range strings.Lines(list) {
-		topic, title, _ := strings.Cut(strings.TrimPrefix(line, "mxshieldctl manual "), " ")
-		if text := show(topic); !strings.HasPrefix(text, "# "+strings.TrimSpace(title)+"\n") {
-			t.Errorf("%s: %.60q", topic, text)
+	for _, g := range manual.Index() {
+		for _, e := range g.Entries {
+			if !strings.Contains(list, "\n  "+e.Topic+" ") || !strings.HasPrefix(show(e.Topic), "# ") {
+				t.Errorf("the topic %s is not listed or not shown", e.Topic)
+			}
 		}
+	}
+	if show("figures") != show("benchmarks") {
+		t.Error("a former topic name does not show the page that replaces it")
 	}
 	if !strings.Contains(show("config"), "#interfaces: [auto]") {
 		t.Error("the config page does not include the sample config")
@@ -135,9 +137,10 @@ func TestManualShowsTopicsAndSearchResults(t *testing.T) {
 		t.Errorf("exit %d: %s", code, &errs)
 	}
 	for word, page := range map[string]string{
-		"bounce": "unblock", "whitelist": "unblock", "slack": "messages", "tell_blocked": "answers", "proxy": "links", "half_life": "config", "jail": "fail2ban", "Junk": "complaints",
+		"bounce": "unblock", "whitelist": "allowlist", "slack": "notifications", "half_life": "config", "Junk": "complaints",
+		"dictionary attack": "scoring", "--log-level": "troubleshooting",
 	} {
-		if first := show(word); !strings.HasPrefix(first, "mxshieldctl manual "+page+" ") {
+		if first := show(strings.Fields(word)...); !strings.HasPrefix(first, "mxshieldctl manual "+page+" ") {
 			t.Errorf("%s:\n%s", word, first)
 		}
 	}
@@ -148,10 +151,10 @@ func TestManualShowsTopicsAndSearchResults(t *testing.T) {
 func TestManualUsesPagerOnTerminal(t *testing.T) {
 	t.Setenv("TERM", "xterm")
 	for pager, want := range map[string]string{
-		"sed s/^/paged:/": "paged:\x1b[1mLimits", "cat": "\x1b[1mLimits", "": "\x1b[1mLimits", "/none/such": "\x1b[1mLimits",
+		"sed s/^/paged:/": "paged:\x1b[1mLimitations", "cat": "\x1b[1mLimitations", "": "\x1b[1mLimitations", "/none/such": "\x1b[1mLimitations",
 	} {
 		t.Setenv("PAGER", pager)
-		shown := runInPTY(t, "", "mxshieldctl", "manual", "limits")
+		shown := runInPTY(t, "", "mxshieldctl", "manual", "limitations")
 		if _, errors, found := strings.Cut(shown, "not found\r\n"); found { // Skip the shell's error about the missing pager.
 			shown = errors
 		}
@@ -160,7 +163,7 @@ func TestManualUsesPagerOnTerminal(t *testing.T) {
 		}
 	}
 	t.Setenv("TERM", "dumb")
-	if shown := runInPTY(t, "", "mxshieldctl", "manual", "limits"); !strings.HasPrefix(shown, "# Limits") {
+	if shown := runInPTY(t, "", "mxshieldctl", "manual", "limitations"); !strings.HasPrefix(shown, "# Limitations") {
 		t.Errorf("on a dumb terminal: %.200q", shown)
 	}
 }

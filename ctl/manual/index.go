@@ -1,0 +1,72 @@
+package manual
+
+import (
+	_ "embed" // for the index
+	"regexp"
+	"strings"
+)
+
+// indexFile is the table of contents. It is not a page.
+const indexFile = "README.md"
+
+//go:embed README.md
+var indexText string
+
+// A Group is a section of the table of contents.
+type Group struct {
+	Name    string
+	Entries []IndexEntry
+}
+
+// An IndexEntry names a page and the subjects that it covers.
+type IndexEntry struct {
+	Topic    string
+	Subjects string
+}
+
+var indexRowRE = regexp.MustCompile(`^\| \[([a-z0-9-]+)\]\(.*\.md\) \| (.*) \|$`)
+
+// Index returns the table of contents.
+func Index() (groups []Group) {
+	for line := range strings.SplitSeq(indexText, "\n") {
+		if name, ok := strings.CutPrefix(line, "## "); ok {
+			groups = append(groups, Group{Name: name})
+		} else if m := indexRowRE.FindStringSubmatch(line); m != nil {
+			g := &groups[len(groups)-1]
+			g.Entries = append(g.Entries, IndexEntry{m[1], strings.ReplaceAll(m[2], "`", "")})
+		}
+	}
+	return groups
+}
+
+// formerTopics maps the topic names of releases up to 0.3.0 to the pages that replace them.
+var formerTopics = map[string]string{
+	"answers":    "blocked-senders",
+	"commands":   "cli",
+	"developing": "development",
+	"dns":        "dnsbl",
+	"figures":    "benchmarks",
+	"formats":    "log-formats",
+	"limits":     "limitations",
+	"links":      "interfaces",
+	"lists":      "feeds",
+	"messages":   "notifications",
+	"score":      "scoring",
+	"status":     "monitoring",
+	"watch":      "integrations",
+}
+
+// Lookup returns the page with the given current or former topic name. It ignores case and the suffix ".md", and
+// accepts spaces for hyphens.
+func Lookup(pages []Page, name string) (Page, bool) {
+	topic := strings.ReplaceAll(strings.TrimSuffix(strings.ToLower(name), ".md"), " ", "-")
+	if current, ok := formerTopics[topic]; ok {
+		topic = current
+	}
+	for _, p := range pages {
+		if p.Topic == topic {
+			return p, true
+		}
+	}
+	return Page{}, false
+}
