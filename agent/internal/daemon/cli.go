@@ -28,6 +28,31 @@ const (
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	terminal := stderr // the replay command needs raw stderr for its progress bar
 	stdout, stderr = control.NewTerminalWriter(stdout), control.NewTerminalWriter(stderr)
+	app := newApp(stdout, stderr, terminal)
+	if len(args) > 1 && args[1] == cmdline.CompleteWord {
+		cmdline.Complete(stdout, app, args[2:], flagValues)
+		return exitOK
+	}
+	err := app.RunContext(ctx, operations.rewriteArgs(moveGlobalFlagsFirst(args)))
+	if err == nil {
+		return exitOK
+	}
+	control.PrintError(stderr, err)
+	var usage cmdline.UsageError
+	var conf *config.Error
+	switch {
+	case errors.As(err, &usage), errors.As(err, &conf):
+		return exitUsage
+	case errors.Is(err, control.ErrRunning), errors.Is(err, store.ErrLocked), errors.Is(err, bpf.ErrInUse):
+		return exitRunning
+	case errors.Is(err, os.ErrPermission), errors.Is(err, bpf.ErrPermission):
+		return exitPermission
+	}
+	return exitFailed
+}
+
+// newApp defines the commands and flags. The terminal argument is stderr without the escaping of control characters.
+func newApp(stdout, stderr, terminal io.Writer) *cli.App {
 	var (
 		level string
 		stdin bool
@@ -51,7 +76,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		}
 		return serve(x.Context, cfg, file, newLogger(stderr, min))
 	}
-	app := &cli.App{
+	return &cli.App{
 		Name: "mxshield-agent", Usage: "read mail logs and block abusive clients with an eBPF filter", Version: control.Version(),
 		Description: "Every setting has a default. Run `mxshieldctl manual config` to see all config keys.",
 		Flags: []cli.Flag{
@@ -77,26 +102,6 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 			}},
 		}, packagingCommands(stdout)),
 	}
-	if len(args) > 1 && args[1] == cmdline.CompleteWord {
-		cmdline.Complete(stdout, app, args[2:], flagValues)
-		return exitOK
-	}
-	err := app.RunContext(ctx, operations.rewriteArgs(moveGlobalFlagsFirst(args)))
-	if err == nil {
-		return exitOK
-	}
-	control.PrintError(stderr, err)
-	var usage cmdline.UsageError
-	var conf *config.Error
-	switch {
-	case errors.As(err, &usage), errors.As(err, &conf):
-		return exitUsage
-	case errors.Is(err, control.ErrRunning), errors.Is(err, store.ErrLocked), errors.Is(err, bpf.ErrInUse):
-		return exitRunning
-	case errors.Is(err, os.ErrPermission), errors.Is(err, bpf.ErrPermission):
-		return exitPermission
-	}
-	return exitFailed
 }
 
 // moveGlobalFlagsFirst moves --config and --log-level before the subcommand, because users also write them after it.
