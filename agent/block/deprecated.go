@@ -125,3 +125,8 @@ func (t *Table) Opened(name string) (lifted, active int) { return t.UnblockedBy(
 //
 // Deprecated: Use Table.LogLen.
 func (t *Table) Live(origin string, epoch uint64) int { return t.LogLen(origin, epoch) }
+
+// FeedNameHint is the former text of [FeedNameSyntax].
+//
+// Deprecated: Use FeedNameSyntax.
+const FeedNameHint = "small letters, digits, dots, hyphens and underscores, at most 64"

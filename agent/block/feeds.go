@@ -16,8 +16,8 @@ const MaxFeeds = 64
 // feedNamePattern matches valid feed names, which are also safe to use as file names.
 var feedNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]{0,63}$`)
 
-// FeedNameHint describes valid feed names, for use in error messages.
-const FeedNameHint = "small letters, digits, dots, hyphens and underscores, at most 64"
+// FeedNameSyntax describes valid feed names, for use in error messages.
+const FeedNameSyntax = "up to 64 lowercase letters, digits, dots, hyphens and underscores"
 
 // IsFeedName reports whether name is a valid feed name.
 func IsFeedName(name string) bool { return feedNamePattern.MatchString(name) }

@@ -100,7 +100,7 @@ func readFeed(w http.ResponseWriter, r *http.Request) (req FeedRequest, list blo
 	q := r.URL.Query()
 	req = FeedRequest{Name: r.PathValue("name"), Reason: q.Get("reason"), DryRun: q.Get("dry_run") == "1", For: defaultFeedTTL}
 	if !block.IsFeedName(req.Name) {
-		return req, list, badRequest(fmt.Sprintf("invalid feed name %.80q", req.Name), block.FeedNameHint)
+		return req, list, badRequest(fmt.Sprintf("invalid feed name %.80q", req.Name), "use "+block.FeedNameSyntax)
 	}
 	if len(req.Reason) > maxReasonLen {
 		return req, list, badRequest(reasonTooLong, "")

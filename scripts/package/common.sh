@@ -119,7 +119,7 @@ remove_files() {
 # ten seconds. On the first signal, replay stops waiting for DNS replies and prints its result. If it is still reading
 # logs, it exits without output.
 print_replay_summary() {
-	timeout -k 1 9 mxshield-agent replay </dev/null 2>/dev/null | sed -n '/would have blocked/s/^/Replay of the existing mail logs: /p' || true
+	timeout -k 1 9 mxshield-agent replay </dev/null 2>/dev/null | sed -n '/^mxshield would have blocked/p' || true
 }
 
 # stop_and_detach stops the agent and detaches the BPF program. It then removes the marker file of `off`, which would

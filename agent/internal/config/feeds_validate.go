@@ -74,7 +74,7 @@ func (c *checker) parseFeed(at string, m map[string]any) (f Feed, ok bool) {
 		f.Name = "crowdsec"
 	}
 	if !block.IsFeedName(f.Name) {
-		c.errorf(at, "set a valid name: "+block.FeedNameHint, "invalid feed name %.80q", f.Name)
+		c.errorf(at, "use "+block.FeedNameSyntax, "invalid feed name %.80q", f.Name)
 	}
 	sources := 0
 	for _, source := range []string{f.URL, f.File, f.LAPI} {

@@ -170,7 +170,7 @@ func printChangeResult(to *terminal, r *block.Result, status *control.Status) {
 		was, mail := "was not blocked on this node", ""
 		if r.CancelledTotal > 0 {
 			if was = "is unblocked"; r.RemainingTotal == 0 && e.Prefix.Bits() >= block.SourceOf(e.Prefix.Addr(), block.SourceBits6).Bits() {
-				mail = ". " + control.NextTry
+				mail = ". " + control.RetryNotice
 			}
 		}
 		again := "will not be blocked automatically until " + formatTime(e.Until)

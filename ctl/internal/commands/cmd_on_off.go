@@ -77,7 +77,7 @@ func switchOff(c *ctl, x *cli.Context) error {
 		d.Words += fmt.Sprintf("\nno attached filter was found in %s; if the config sets another pins directory, pass it with --pins", c.pins)
 	}
 	if markerErr != nil {
-		d.Words += "\nWARNING: " + control.OffUntilStart + ": " + markerErr.Error()
+		d.Words += "\nWARNING: " + control.OffNotSavedWarning + ": " + markerErr.Error()
 	}
 	if pauseErr != nil {
 		d.Words += "\nWARNING: watch hooks may still drop packets; stop them with `systemctl stop 'mxshield-watch@*'`: " + pauseErr.Error()

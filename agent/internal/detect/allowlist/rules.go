@@ -93,7 +93,7 @@ func (r *Rules) Refresh(ctx context.Context, postfix bool) {
 		return
 	}
 	if err := r.opts.Table.SetNever(list, time.Now()); err != nil {
-		warnings.Warn("kernel", "some blocks could not be written to the eBPF filter and are not enforced", err)
+		warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
 	}
 	r.opts.OnChange(OwnAddrs(list), ownMXAddrs(list))
 }

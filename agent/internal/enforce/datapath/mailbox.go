@@ -77,7 +77,7 @@ func (ps *Ports) DetectMailboxPorts() {
 		ps.opts.State.Put(mailboxKey, b)
 	}
 	if err := ps.opts.Resync(); err != nil { // update the BPF maps, because older manual blocks must leave these ports open
-		ps.opts.Warnings.Warn("kernel", "some blocks could not be written to the eBPF filter and are not enforced", err)
+		ps.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
 	}
 	ps.closer.ScanAll()
 }
