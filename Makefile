@@ -17,7 +17,7 @@ BENCHTIME ?= 1s
 gotest = "$(GO)" tool -modfile=scripts/tools/go.mod gotestsum --format standard-quiet
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo check test soak race race-short lint vulnerable generate check-generated references kernels bench bench-flood bench-score fire footprint judge fuzz sim install uninstall packages release pages files clean go
+.PHONY: help build demo check test soak race race-short lint vulnerable generate check-generated references screenshots kernels bench bench-flood bench-score fire footprint judge fuzz sim install uninstall packages release pages files clean go
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 18
@@ -86,7 +86,11 @@ check-generated: go ## check that the committed BPF objects match the C source
 	bpf/check-generated.sh
 
 references: go ## regenerate the reference tables of the manual from the code
-	MXSHIELD_UPDATE_REFERENCES=1 "$(GO)" test -count 1 -p 1 -run '^TestReference' $$(git grep -l '^func TestReference' -- '*_test.go' | sed 's,^,./,; s,/[^/]*$$,,' | sort -u)
+	MXSHIELD_UPDATE_REFERENCES=1 "$(GO)" test -count 1 -p 1 -run '^TestReference' $$(git grep --untracked -l '^func TestReference' -- '*_test.go' | sed 's,^,./,; s,/[^/]*$$,,' | sort -u)
+
+screenshots: build ## regenerate the screenshots of the manual (needs root, tmux and Chromium)
+	"$(GO)" run ./scripts/screenshots
+	$(call restore_owner,ctl/manual/images)
 
 # The kernels to test, for example 5.10,6.1,6.12,7. The default is all.
 KERNELS ?=

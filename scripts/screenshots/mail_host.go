@@ -1,0 +1,142 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+var (
+	smtpAddr       = netip.AddrPortFrom(lab.MX4, 25)
+	submissionAddr = netip.AddrPortFrom(lab.MX4, 587)
+	// featuredClient is the blocked client that the web pages show.
+	featuredClient = netip.MustParseAddr("198.18.7.21")
+)
+
+// mailHost is a lab host that runs Postfix and the agent.
+type mailHost struct {
+	dir      string
+	topology *lab.Topology
+	client   *control.Client
+	programs []*exec.Cmd
+}
+
+func (h *mailHost) path(name string) string { return filepath.Join(h.dir, name) }
+
+// command returns a command that runs on the mail host and talks to its agent.
+func (h *mailHost) command(program string, args ...string) *exec.Cmd {
+	cmd := h.topology.MX[0].Command(program, args...)
+	cmd.Env = append(os.Environ(), "MXSHIELD_SOCKET="+h.path("control.sock"), "TZ=UTC")
+	return cmd
+}
+
+// startProgram runs cmd until stopPrograms is called.
+func (h *mailHost) startProgram(cmd *exec.Cmd) error {
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	h.programs = append(h.programs, cmd)
+	return nil
+}
+
+func (h *mailHost) stopPrograms() {
+	for _, cmd := range h.programs {
+		_ = cmd.Process.Signal(syscall.SIGTERM)
+		_ = cmd.Wait()
+	}
+}
+
+// start starts Postfix and the agent, and waits until the agent follows the log.
+func (h *mailHost) start(ctx context.Context, l *lab.Lab) (err error) {
+	if h.topology, err = l.StandardTopology(); err != nil {
+		return err
+	}
+	root, err := lab.PostfixRoot(ctx, lab.CacheDir(), func(s string) { fmt.Println(s) })
+	if err != nil {
+		return err
+	}
+	if err := h.topology.Net.StartNXDomainResolver(ctx, lab.Router4); err != nil {
+		return err
+	}
+	postfix, err := lab.StartPostfix(ctx, h.topology.MX[0], root, h.path("postfix"), lab.Options{Resolver: lab.Router4.String()})
+	if err != nil {
+		return err
+	}
+	config := fmt.Sprintf("state: %s\nsocket: %s\npins: %s\ndns: {resolvers: [%s]}\nbig_senders: false\n"+
+		"contact: postmaster@example.org\nblocked_page: https://mx1.example.org/blocked/\n",
+		h.path("state.db"), h.path("control.sock"), h.path("bpf/mxshield"), lab.Router4)
+	if err := errors.Join(os.WriteFile(h.path("mxshield.yaml"), []byte(config), 0o600), os.Mkdir(h.path("bpf"), 0o700),
+		unix.Mount("bpf", h.path("bpf"), "bpf", 0, "mode=0700")); err != nil {
+		return err
+	}
+	// A private host name keeps that of the build machine out of the images.
+	agent := h.command("unshare", "--uts", "sh", "-c", `hostname mx1 && exec bin/mxshield-agent --config "$0"`, h.path("mxshield.yaml"))
+	agent.Env = append(agent.Env, "PATH="+postfix.Bin()+":"+os.Getenv("PATH"))
+	if err := h.startProgram(agent); err != nil {
+		return err
+	}
+	h.client = control.NewClient(h.path("control.sock"), 10*time.Second)
+	return waitUntil(ctx, func() error {
+		var s control.Status
+		err := h.client.Get(ctx, "/v1/status", nil, &s)
+		if err == nil && (len(s.Inputs) == 0 || s.Inputs[0].State != "following") {
+			err = errors.New("the agent is not following the Postfix log")
+		}
+		return err
+	})
+}
+
+// attack gets clients blocked for several causes and returns when all are blocked. The clients keep sending SYNs until
+// ctx ends.
+func (h *mailHost) attack(ctx context.Context) error {
+	net := h.topology.Net
+	lab.SendLegitimateMail(ctx, net, lab.Legitimate4, smtpAddr, lab.LegitimateOptions{Messages: 20})
+	dictionary := func(a netip.Addr) { lab.RunDictionaryAttack(ctx, net, a, smtpAddr, lab.DictionaryOptions{}) }
+	bruteForce := func(a netip.Addr) { lab.RunSASLBruteForce(ctx, net, a, submissionAddr, lab.SASLOptions{Attempts: 30}) }
+	relayProbe := func(a netip.Addr) { lab.RelayProbe(ctx, net, a, smtpAddr, lab.RelayOptions{Attempts: 10}) }
+	for i, c := range []struct {
+		client string
+		attack func(netip.Addr)
+	}{
+		{featuredClient.String(), dictionary}, {"198.18.40.113", bruteForce}, {"198.18.92.8", dictionary},
+		{"198.18.130.64", relayProbe}, {"198.18.201.17", bruteForce},
+	} {
+		client := netip.MustParseAddr(c.client)
+		err := waitUntil(ctx, func() error {
+			c.attack(client)
+			_, err := h.selfServiceURL(ctx, client)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		go func() { _, _ = net.SendSpoofedSYNs(ctx, netip.PrefixFrom(client, 32), smtpAddr, 1200/(i+1)) }()
+	}
+	return nil
+}
+
+// selfServiceURL returns the link to the self-service page of a client. It fails if the client is not blocked.
+func (h *mailHost) selfServiceURL(ctx context.Context, client netip.Addr) (*url.URL, error) {
+	var why control.Why
+	if err := h.client.Get(ctx, "/v1/why", url.Values{"prefix": {client.String()}}, &why); err != nil {
+		return nil, err
+	}
+	if why.Page == "" {
+		return nil, fmt.Errorf("%s is not blocked", client)
+	}
+	return url.Parse(why.Page)
+}
