@@ -287,12 +287,17 @@ const maxKeysPerPass = 1 << 18
 //
 // Compact does nothing until there may be as many obsolete records as live ones.
 func (s *Store) Compact(liveEntries int, inTable func(*block.Entry) bool, keepEvidence func(netip.Prefix) bool) (removed int, err error) {
+	if s.obsoleteCount.Load() < int64(2*liveEntries+10_000) {
+		return 0, nil
+	}
+	return s.compactNow(liveEntries, inTable, keepEvidence)
+}
+
+// compactNow is like Compact, but runs however few records are obsolete.
+func (s *Store) compactNow(liveEntries int, inTable func(*block.Entry) bool, keepEvidence func(netip.Prefix) bool) (removed int, err error) {
 	s.compactMu.Lock()
 	defer s.compactMu.Unlock()
 	before := s.obsoleteCount.Load()
-	if before < int64(2*liveEntries+10_000) {
-		return 0, nil
-	}
 	sweep := func(bucket []byte, obsolete func(k, v []byte) bool) error {
 		var at []byte
 		for done := false; !done; {
@@ -324,7 +329,7 @@ func (s *Store) Compact(liveEntries int, inTable func(*block.Entry) bool, keepEv
 	}
 	// Process the keys in hash partitions, so that memory use does not grow with the file.
 	seed := maphash.MakeSeed()
-	parts := uint64(before)/s.maxCompactKeys + 1
+	parts := uint64(max(before, 0))/s.maxCompactKeys + 1
 	partOf := func(k entryKey) uint64 { return maphash.Comparable(seed, k.prefix) % parts }
 	keyOf := func(e *block.Entry) entryKey {
 		return entryKey{unique.Make(e.Origin), e.Prefix, e.Kind, e.Automatic(), e.List, unique.Make(e.Target)}

@@ -1,6 +1,7 @@
 package store_test
 
 import (
+	"bytes"
 	"net/netip"
 	"os"
 	"testing"
@@ -118,5 +119,23 @@ func TestStateFileIsPurgedWeekly(t *testing.T) {
 		if after, _ := os.Stat(next.Config.StatePath); os.SameFile(before, after) == want {
 			t.Errorf("after a restart, day %d: copied %v", day, !want)
 		}
+	}
+}
+
+// The evidence of a block contains log lines, so the weekly purge erases it even if the file needs no compaction.
+func TestPurgeErasesEvidenceOfEndedBlocks(t *testing.T) {
+	t.Parallel()
+	d := agenttest.New(t, agenttest.WithSpamtrap)
+	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 1), Checkpoint: []byte("1")})
+	blocked, ended := netip.PrefixFrom(agenttest.Attacker(0), 32), netip.MustParsePrefix("198.18.0.1/32")
+	d.State.PutEvidence(ended, []byte("log lines of an ended block"))
+	d.Commit(t)
+	d.State.PurgeIfDue(time.Now())
+	file, err := os.ReadFile(d.Config.StatePath)
+	if err != nil || bytes.Contains(file, []byte("log lines of an ended block")) {
+		t.Errorf("the state file still has the evidence of an ended block (%v)", err)
+	}
+	if d.State.Evidence(blocked) == nil {
+		t.Error("the evidence of a current block was erased")
 	}
 }

@@ -311,8 +311,11 @@ func (w *Writer) rewriteAll() error {
 }
 
 // Compact removes obsolete records from the state file and raises a warning if that fails.
-func (w *Writer) Compact() {
-	n, err := w.file.Compact(w.opts.Table.Count(time.Now()).Entries, w.opts.Table.Contains,
+func (w *Writer) Compact() { w.compactWith(w.file.Compact) }
+
+// compactWith calls Store.Compact or Store.compactNow with the current state of the block table.
+func (w *Writer) compactWith(compact func(int, func(*block.Entry) bool, func(netip.Prefix) bool) (int, error)) {
+	n, err := compact(w.opts.Table.Count(time.Now()).Entries, w.opts.Table.Contains,
 		func(p netip.Prefix) bool {
 			return w.opts.Table.Decide(p, w.opts.Table.TrustedNow(time.Now())).Drop
 		})
@@ -337,6 +340,8 @@ func (w *Writer) PurgeIfDue(now time.Time) {
 	// restarted agent must not repeat the copy.
 	err := w.Commit()
 	if err == nil {
+		// A quiet host may never reach the threshold of Compact, and would keep the log lines of ended blocks.
+		w.compactWith(w.file.compactNow)
 		err = w.file.Purge(now.Add(-auditRetention))
 	}
 	if err != nil {

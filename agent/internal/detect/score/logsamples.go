@@ -16,8 +16,8 @@ const (
 )
 
 // Samples keeps up to 5 redacted log lines for each of the last 4096 offending prefixes, so that an operator can verify
-// a verdict. The lines stay in memory and never leave the host, except as sanitized by [maillog.PublicExcerpt]. The
-// zero value is ready to use. Samples is not safe for concurrent use.
+// a verdict. The lines are saved with the evidence of a block, and never leave the host except as sanitized by
+// [maillog.PublicExcerpt]. The zero value is ready to use. Samples is not safe for concurrent use.
 type Samples struct {
 	lru      list.List // *prefixSamples values, most recently used first
 	byPrefix map[netip.Prefix]*list.Element
