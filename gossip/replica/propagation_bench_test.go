@@ -368,7 +368,7 @@ func benchPrefix(i int) netip.Prefix {
 
 // benchResult holds the measurements for one replication method.
 type benchResult struct {
-	p50, p99        time.Duration // latency of a single block until it is in a peer's kernel
+	p50, p90, p99   time.Duration // latency of a single block until it is in a peer's kernel
 	singleDelivered float64       // fraction of the single blocks that arrived within 5 s
 	burstDelivered  float64       // fraction of the burst that had arrived when the measurement ended
 	burstTime       time.Duration // duration of the burst measurement
@@ -409,7 +409,7 @@ func measure(w benchCluster, burst int, timeout time.Duration) (f benchResult) {
 	slices.Sort(took)
 	f.singleDelivered = float64(len(took)) / float64(singleBlockCount*len(list))
 	if len(took) > 0 {
-		f.p50, f.p99 = took[len(took)/2], took[len(took)*99/100]
+		f.p50, f.p90, f.p99 = took[len(took)/2], took[len(took)*90/100], took[len(took)*99/100]
 	}
 
 	have := func() (sum int64) {
@@ -439,7 +439,7 @@ func measure(w benchCluster, burst int, timeout time.Duration) (f benchResult) {
 	return f
 }
 
-// BenchmarkSpread measures both replication methods in turn with the same entries. p50-ms and p99-ms are this package's
+// BenchmarkSpread measures both replication methods in turn with the same entries. p50-ms to p99-ms are this package's
 // latencies from Apply on one node to the kernel of each peer. The ratios are memberlist's values divided by this
 // package's. For a burst, memberlist's queue gets ten times as long as this package took, but at most 30 seconds, and
 // queue-burst-delivered is the fraction that arrived in that time.
@@ -457,6 +457,7 @@ func BenchmarkSpread(b *testing.B) {
 				}
 				p := measure(newMemberlistCluster(b, nodes), burst, min(max(10*o.burstTime, 5*time.Second), 30*time.Second))
 				b.ReportMetric(float64(o.p50.Microseconds())/1000, "p50-ms")
+				b.ReportMetric(float64(o.p90.Microseconds())/1000, "p90-ms")
 				b.ReportMetric(float64(o.p99.Microseconds())/1000, "p99-ms")
 				b.ReportMetric(float64(p.p50)/float64(o.p50), "p50-ratio")
 				b.ReportMetric(float64(p.p99)/float64(o.p99), "p99-ratio")
