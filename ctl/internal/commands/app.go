@@ -201,7 +201,8 @@ func (c *ctl) addCommonFlags(app *cli.App, cmd *cli.Command, output cli.Flag) {
 }
 
 // moveFlagsBeforeArgs moves the flags of a command before its positional arguments. Users write `block 192.0.2.7 --for
-// 3h`, but the cli library stops parsing flags at the first argument. Arguments after `--` are not reordered.
+// 3h`, but the cli library stops parsing flags at the first argument. Arguments after `--` are not reordered. For the
+// manual command, an unknown flag is an argument, so that `manual --log-level` searches for that text.
 func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 	if len(args) == 0 || args[len(args)-1] == "--generate-bash-completion" { // The cli library needs this flag last.
 		return args, nil
@@ -210,11 +211,16 @@ func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 	// The group variable is true while the current command has only subcommands and takes no arguments.
 	flags, commands, group := app.Flags, app.Commands, true
 	var positional []string // positional arguments of the current command
+	searching := false      // whether the current command is manual
 	for i := 1; i < len(args); i++ {
 		a := args[i]
 		switch {
+		case a == "--" && searching:
+			return slices.Concat(out, []string{"--"}, positional, args[i+1:]), nil
 		case a == "--":
 			return append(append(out, positional...), args[i:]...), nil
+		case searching && !isCompleteFlag(flags, args[i:]):
+			positional = append(positional, a)
 		case len(a) > 1 && a[0] == '-':
 			out = append(out, a)
 			name, _, joined := strings.Cut(strings.TrimLeft(a, "-"), "=")
@@ -229,6 +235,7 @@ func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 			if cmd := findCommand(commands, a); cmd != nil && len(positional) == 0 {
 				out = append(out, a)
 				flags, commands, group = cmd.Flags, cmd.Subcommands, len(cmd.Subcommands) > 0 && cmd.ArgsUsage == ""
+				searching = cmd.Name == "manual"
 				continue
 			}
 			if len(positional) == 0 && group {
@@ -238,7 +245,26 @@ func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 			positional = append(positional, a)
 		}
 	}
+	if searching && (slices.Contains(out, "--help") || slices.Contains(out, "-h")) {
+		return out, nil // The cli library would treat an argument as a help topic.
+	}
+	if searching && len(positional) > 0 {
+		out = append(out, "--")
+	}
 	return append(out, positional...), nil
+}
+
+// isCompleteFlag reports whether args starts with the help flag or one of flags, including any value that it requires.
+func isCompleteFlag(flags []cli.Flag, args []string) bool {
+	if !strings.HasPrefix(args[0], "-") {
+		return false
+	}
+	name, _, joined := strings.Cut(strings.TrimLeft(args[0], "-"), "=")
+	if takesValue(flags, name) {
+		return joined || len(args) > 1
+	}
+	hasName := func(f cli.Flag) bool { return slices.Contains(f.Names(), name) }
+	return hasName(cli.HelpFlag) || slices.ContainsFunc(flags, hasName)
 }
 
 func findCommand(list []*cli.Command, name string) *cli.Command {
