@@ -11,7 +11,7 @@ import (
 
 // compromisedAccount returns a response that describes one compromised account.
 func compromisedAccount(login string, now time.Time) control.Accounts {
-	c := control.AccountCase{Login: login, Kind: control.CaseHacked, Since: now, Text: "900 recipients in an hour, usually up to 20; 40% bounced or refused; logins from 7 new networks"}
+	c := control.AccountCase{Login: login, Kind: control.CaseHacked, Since: now, Text: "900 recipients in one hour, usually at most 20; 40% bounced or rejected; logins from 7 new networks"}
 	for i := range 22 {
 		c.Queue = append(c.Queue, fmt.Sprintf("4ZkQ%02dz", i))
 	}

@@ -25,7 +25,7 @@ func (d *fakeAgent) Accounts(login string) (control.Accounts, error) {
 		Failures: []control.AccountFailure{{Source: netip.MustParsePrefix("203.0.113.7/32"), Since: at(8), Last: at(11), Times: 36, Known: true, Others: 1}},
 		Guessed:  &control.AccountGuess{Since: at(9), Last: at(11), Sources: 1900, Failures: 6000, Members: 2},
 		Cases: []control.AccountCase{
-			{Login: "anna@example.org", Kind: control.CaseNewNetwork, Since: at(10), Text: "somebody logged in from 198.51.100.0/24"},
+			{Login: "anna@example.org", Kind: control.CaseNewNetwork, Since: at(10), Text: "successful login from 198.51.100.0/24"},
 			{Login: "anna@example.org", Kind: control.CaseComplaint, Since: at(2), Text: "2 complaints", Queue: []string{"4ZkQ1z"}, Done: true},
 		},
 	}, {
@@ -43,5 +43,5 @@ func (d *fakeAgent) ClearAccount(_, login string, wasHim bool) (control.Done, er
 }
 
 func (d *fakeAgent) ForgetAccount(_, login string) (control.Done, error) {
-	return control.Done{Words: "nothing is known of " + login + " any more"}, nil
+	return control.Done{Words: "deleted all data about " + login}, nil
 }

@@ -29,9 +29,9 @@ func (d *fakeAgent) AllowName(_ context.Context, who, name string, dur time.Dura
 	case "host:home.example.net":
 		s.Used, s.LastUsed = 312, fixedNow
 	case "spf:slow.example.org":
-		s.Ranges, s.Error = 0, "no answer in time"
+		s.Ranges, s.Error = 0, "DNS query timed out"
 	case "host:typo.example.net":
-		return s, &control.Error{Status: http.StatusBadRequest, Text: name + " is not allowed: it has no address", Hint: "check how the name is written"}
+		return s, &control.Error{Status: http.StatusBadRequest, Text: "cannot allowlist " + name + ": the host has no IP address", Hint: "check the spelling"}
 	}
 	d.nameAllows = append(d.nameAllows, s)
 	return s, nil
@@ -44,7 +44,7 @@ func (d *fakeAgent) DisallowName(_, name string) (control.Sender, error) {
 			return control.Sender{Rule: name}, nil
 		}
 	}
-	return control.Sender{}, &control.Error{Status: http.StatusNotFound, Text: name + " is not allowed, so nothing was removed", Hint: "`mxshieldctl allow list` shows what is"}
+	return control.Sender{}, &control.Error{Status: http.StatusNotFound, Text: name + " is not on the allowlist; nothing was removed", Hint: "run `mxshieldctl allow list` to see the allowlist"}
 }
 
 func (d *fakeAgent) UnblockAll(who string, q block.Query, hold time.Duration, reason string, count bool) (int, error) {

@@ -175,7 +175,7 @@ func printPeers(to *terminal, p *control.Peers) {
 		}
 		clock, rtt, wire, lag := "-", "-", "-", fmt.Sprint(m.Lag)
 		if m.ClockOffset != nil {
-			clock = fmt.Sprintf("%+.3fs", *m.ClockOffset)
+			clock = strings.Replace(fmt.Sprintf("%+.3fs", *m.ClockOffset), "-0.000", "+0.000", 1)
 		}
 		if m.RTT != nil {
 			rtt = time.Duration(*m.RTT * float64(time.Second)).Round(10 * time.Microsecond).String()

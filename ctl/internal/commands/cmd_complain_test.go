@@ -14,12 +14,12 @@ import (
 )
 
 func (d *fakeAgent) Complain(_ context.Context, _ string, c control.Complaint) (control.ComplaintResult, error) {
-	who, does, what, when := "this user", "complains about", fmt.Sprintf("a mail of %d bytes", len(c.Text)), ""
+	who, does, what, when := "this user", "reports", fmt.Sprintf("a message of %d bytes", len(c.Text)), ""
 	if c.Reporter != "" {
 		who = c.Reporter
 	}
 	if c.NotSpam {
-		does = "takes back"
+		does = "withdraws"
 	}
 	if c.Address.IsValid() {
 		what = c.Address.String()

@@ -18,7 +18,7 @@ func (d *fakeAgent) Groups(q block.Query, by, order string, limit int) (control.
 	g := control.Groups{By: by, Groups: []control.Group{}, Blocks: 40, Drops: 900}
 	switch by {
 	case "country":
-		return g, &control.Error{Status: http.StatusConflict, Text: "no database here knows the country of a network", Hint: "name one in the config"}
+		return g, &control.Error{Status: http.StatusConflict, Text: "no GeoIP database with country data is loaded", Hint: "add one to the config"}
 	case "cause":
 		g.Groups = []control.Group{{Cause: block.Dictionary, Blocks: 40, Drops: 900, Known: 2, Share: 1}}
 	case "as":

@@ -55,8 +55,11 @@ func printNotifyTestResults(to *terminal, list []control.NotifyAnswer) {
 func printNotifyStatus(channels []control.NotifyChannel, p fieldPrinter) {
 	for _, w := range channels {
 		label, t := "notify", fmt.Sprintf("%s to %s, %d sent", w.Way, w.To, w.Sent)
-		if w.Way == "command" || strings.HasSuffix(w.Way, "_hook") {
-			label, t = "hook", fmt.Sprintf("%s %s, ran %s", w.Way, w.To, pluralize(w.Sent, "time", "times"))
+		if strings.HasSuffix(w.Way, "_hook") {
+			label = "hook"
+		}
+		if w.Way == "command" || label == "hook" {
+			t = fmt.Sprintf("%s %s, ran %s", w.Way, w.To, pluralize(w.Sent, "time", "times"))
 		}
 		if w.Waiting > 0 {
 			t += fmt.Sprintf(", %d queued", w.Waiting)

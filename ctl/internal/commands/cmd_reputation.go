@@ -16,7 +16,7 @@ func reputationCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name: "reputation", Usage: "show the current and past DNSBL listings of your own IP addresses", ArgsUsage: "[ADDR]",
 		Description: "Covers the IP addresses in dns.own. Without ADDR, shows those that are listed. With ADDR, shows its listing history,\n" +
-			"other problems that may get its mail rejected, and whether it can be assigned to a customer.",
+			"other problems that may get its mail rejected, and whether it is suitable for sending mail.",
 		Flags: []cli.Flag{&cli.IntFlag{Name: "limit", Value: 50, Usage: "print at most `N` events and listings"}, &cli.BoolFlag{Name: "json", Usage: "print JSON (same as -o json)"}},
 		Action: func(x *cli.Context) error {
 			if err := checkArgCount(x, 0, 1, "reputation [ADDR]"); err != nil {

@@ -36,8 +36,8 @@ func typicalStatus() *control.Status {
 		Flood:    &control.Flood{Known: 2},
 		Told:     &control.ResponderStatus{},
 		Cluster:  &control.ClusterStatus{Addr: "192.0.2.1:7946", Peers: 1, Alive: 1},
-		Notify:   []control.NotifyChannel{{Way: "account_hook", To: "/usr/local/bin/lock-account", Sent: 1}},
-		Settings: &control.Settings{Threshold: 100},
+		Notify:   []control.NotifyChannel{{Way: "account_hook", To: "/usr/local/bin/lock-account", Sent: 1}, {Way: "command", To: "/usr/local/bin/page", Sent: 2}},
+		Settings: &control.Settings{Threshold: 100, ForSeconds: 3 * 86400, MaxSeconds: 7 * 86400},
 		Notes:    []string{"eth0: the driver has no native XDP"},
 	}
 	for i := range 15 {
@@ -70,6 +70,7 @@ DNSBL        zen.spamhaus.org (from the MTA): blocks for 3h after 2 rejects
 DNSBL        bl.example.net (from the MTA): being tested
 cluster      1 of 1 peer reachable; in sync
 hook         account_hook /usr/local/bin/lock-account, ran 1 time
+notify       command /usr/local/bin/page, ran 2 times
 `
 	if got := statusText(typicalStatus(), false); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
@@ -78,7 +79,7 @@ hook         account_hook /usr/local/bin/lock-account, ran 1 time
 
 func TestLongStatusShowsInternals(t *testing.T) {
 	got := statusText(typicalStatus(), true)
-	for _, want := range []string{"pid 7", "attach mode tcx", "no native XDP", "pass_not_ip", "state.db", "127.0.0.1:53, ok, 3 ms", "rate limit", "none; 2 known senders exempt", "on, 0 sent"} {
+	for _, want := range []string{"pid 7", "attach mode tcx", "no native XDP", "pass_not_ip", "state.db", "127.0.0.1:53, ok, 3 ms", "rate limit", "none; 2 known senders exempt", "on, 0 sent", "for 3d, repeat offenders for up to 7d"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("missing %q in:\n%s", want, got)
 		}

@@ -47,7 +47,7 @@ func (a *floodedAgent) Live(newest int) control.Live {
 	l := control.Live{
 		Node: "mx1", Dropped: uint64(8000 * a.requestCount.Load()), Blocks: 1234,
 		Behind:   []control.Input{{ID: "/var/log/mail.log", Lag: 5 << 20, LagSeconds: 75}},
-		Warnings: []string{"no log tells of the clients of the mail server, though 40 talked to it in the last 10 minutes: is the log that it writes among `logs`?"},
+		Warnings: []string{"none of the logs mention the mail server's clients, although 40 connected in the last 10 minutes; add its log to `logs` in the config"},
 	}
 	for i := range newest {
 		e := control.Listed{Listed: block.Listed{Entry: block.Entry{
@@ -56,7 +56,7 @@ func (a *floodedAgent) Live(newest int) control.Live {
 		}}, Drops: uint64(i)}
 		switch i {
 		case 1:
-			e.Prefix, e.Cause, e.Reason = netip.MustParsePrefix("2001:db8:1234:5678:9abc:def0:1234:5678/128"), block.Manual, "客户 4711\x1b[2J\u009b31m, by hand, because they asked for it and would not stop asking for it"
+			e.Prefix, e.Cause, e.Reason = netip.MustParsePrefix("2001:db8:1234:5678:9abc:def0:1234:5678/128"), block.Manual, "客户 4711\x1b[2J\u009b31m, blocked on request after repeated complaints from several of our users"
 		case 2:
 			e.Until = time.Time{}
 		}
@@ -141,14 +141,14 @@ func TestTopLayoutAndKeyBindings(t *testing.T) {
 			"mx1  12:00:",
 			"8000 packets/s dropped, 1234 clients blocked",
 			"LOG BACKLOG /var/log/mail.log: 1m15s, 5242880 bytes",
-			"WARNING no log tells of the clients of the mail server, though 40 talked to it",
+			"WARNING none of the logs mention the mail server's clients, although 40",
 			"  DROPPED NOW                             PACKETS/S    DROPS  CAUSE",
 			"> 198.18.0.1                                   2000  1234567  dictionary, port >",
 			"  2001:db8:1234:5678:9abc:def0:1234:5678      1m00s        1  manual: \"客户 471>",
 		}},
 		{200, 50, "xterm-256color", []string{
 			"  198.18.0.7                                    250   154320  dictionary, port 25",
-			`  2001:db8:1234:5678:9abc:def0:1234:5678      1m00s        1  manual: "客户 4711\x1b[2J\u009b31m, by hand, because they asked for it`,
+			`  2001:db8:1234:5678:9abc:def0:1234:5678      1m00s        1  manual: "客户 4711\x1b[2J\u009b31m, blocked on request after repeated`,
 			"  198.19.0.30                                30m00s       30  dictionary: unknown-recipient",
 		}},
 	} {

@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/ctl/internal/web"
 )
 
 func whyCommand(c *ctl) *cli.Command {
@@ -175,11 +177,18 @@ func printWhyShort(to *terminal, w *control.Why) {
 			p("page", "%s shows the sender the reason and how to fix it", w.Page)
 		}
 	}
-	for _, t := range w.Warnings {
-		p("WARNING", "%s", t)
-	}
+	printWhyWarnings(w, p)
 	if w.Decision.By != nil || w.Known != nil || len(w.History) > 0 {
 		p("details", "mxshieldctl why --long %s", subject)
+	}
+}
+
+// printWhyWarnings prints the warnings that are not already part of the summary sentence.
+func printWhyWarnings(w *control.Why, p fieldPrinter) {
+	for _, t := range w.Warnings {
+		if !strings.Contains(w.Words, t) {
+			p("WARNING", "%s", t)
+		}
 	}
 }
 
@@ -191,9 +200,9 @@ func formatEvidenceSummary(w *control.Why) string {
 	}
 	words := quoteRuleNames(w.Rules())
 	if !by.Automatic() {
-		words = quoteIfNonEmpty(by.Reason)
+		words = cmp.Or(quoteIfNonEmpty(by.Reason), "manual block")
 	} else if by.Cause == block.Feed {
-		words = quoteIfUnsafe(by.Reason)
+		words = "feed " + quoteIfUnsafe(by.Reason)
 	}
 	if words != "" {
 		words += "; "
@@ -233,10 +242,13 @@ func printWhyLong(to *terminal, w *control.Why) {
 		}
 	}
 	if w.Lists != "" {
-		p("DNSBLs", "%s", w.Lists)
+		p("DNS", "%s", w.Lists) // DNSBL listings and the PTR record
 	}
-	if words := w.Waits + w.NoWait; words != "" { // The Waits and NoWait fields are never both set.
-		p("flood", "%s", words)
+	if w.Waits != "" {
+		p("flood", "this client %s", w.Waits)
+	}
+	if w.NoWait != "" {
+		p("flood", "%s", w.NoWait)
 	}
 	if w.Before != "" {
 		p("pre-accept", "%s", w.Before)
@@ -245,7 +257,7 @@ func printWhyLong(to *terminal, w *control.Why) {
 		p("duration", "%s", w.Shortened)
 	}
 	if w.Parole != "" {
-		p("parole", "%s", w.Parole)
+		p("probation", "%s", w.Parole)
 	}
 	for i, h := range w.History {
 		name := ""
@@ -260,9 +272,7 @@ func printWhyLong(to *terminal, w *control.Why) {
 	if w.Page != "" {
 		p("page", "%s shows the sender the reason and how to fix it", w.Page)
 	}
-	for _, t := range w.Warnings {
-		p("WARNING", "%s", t)
-	}
+	printWhyWarnings(w, p)
 }
 
 // printDecidingEntry prints the block table entry that determines whether an address is blocked.
@@ -304,10 +314,10 @@ func printEvidence(name string, e *control.Evidence, printed map[string]bool, p 
 		counts = append(counts, fmt.Sprintf("%s %d", kind, e.Counts[kind]))
 	}
 	if counts != nil {
-		p("", "%s", strings.Join(counts, ", "))
+		p("", "events: %s", strings.Join(counts, ", "))
 	}
 	for _, sum := range e.Sums {
-		if hasPenalty(&sum) {
+		if web.HasPenalty(sum) {
 			p("", "%s", sum.Words)
 		}
 	}
@@ -340,12 +350,6 @@ func stripSyslogPrefix(line string) string {
 // maxOtherEntries is the maximum number of entries that the why command prints besides the one that decides whether the
 // address is blocked.
 const maxOtherEntries = 10
-
-// hasPenalty reports whether a score category is positive or has a rule that added points. Other categories hold only
-// the client's credit, which does not explain anything.
-func hasPenalty(sum *control.Sum) bool {
-	return sum.Points > 0 || slices.ContainsFunc(sum.Rules, func(r control.Rule) bool { return r.Points > 0 })
-}
 
 // printOtherEntries prints the entries that cover the address but do not determine whether it is blocked: blocks from
 // other nodes or of other prefixes, and entries that take effect when the deciding entry expires.
@@ -381,13 +385,17 @@ func isObsolete(w *control.Why, e *block.Entry) bool {
 
 // formatEntry describes a block table entry in one line.
 func formatEntry(e *block.Entry) string {
+	expiry := "no expiry"
+	if !e.Until.IsZero() {
+		expiry = formatExpiry(e.Until)
+	}
 	switch e.Kind {
 	case block.Clear:
 		return fmt.Sprintf("unblock %s by node %s, since %s, grace period %s", e.Prefix, e.Origin, formatTime(e.Since), formatExpiry(e.Until))
 	case block.Block:
-		return fmt.Sprintf("block %s (%s, ports: %s) by node %s, since %s, %s", e.Prefix, e.Cause, formatScope(e.Scope), e.Origin, formatTime(e.Since), formatExpiry(e.Until))
+		return fmt.Sprintf("block %s (%s, ports: %s) by node %s, since %s, %s", e.Prefix, e.Cause, formatScope(e.Scope), e.Origin, formatTime(e.Since), expiry)
 	}
-	return fmt.Sprintf("%s %s by node %s, since %s, %s", e.Kind, e.Prefix, e.Origin, formatTime(e.Since), formatExpiry(e.Until))
+	return fmt.Sprintf("%s %s by node %s, since %s, %s", e.Kind, e.Prefix, e.Origin, formatTime(e.Since), expiry)
 }
 
 func isSameEntry(a, b *block.Entry) bool {

@@ -18,7 +18,7 @@ func (d *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) 
 	a := control.Answer{Now: fixedNow, Senders: []control.AskSender{}}
 	switch {
 	case strings.Contains(text, "gmail.com"):
-		a.Result, a.Words = control.ResultElsewhere, "This was refused by gmail.com, not by you."
+		a.Result, a.Words = control.ResultElsewhere, "This message was rejected by gmail.com, not by your mail server."
 		a.Refusal = &control.Rejection{By: "gmail.com", Reply: "550 \x1b[31mno"}
 	case strings.Contains(text, "partner.example"):
 		a.Result, a.Words, a.About = control.ResultBlocked, "partner.example is BLOCKED", text
@@ -29,9 +29,9 @@ func (d *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) 
 		a.Passed = &control.LogMatch{Time: fixedNow, Source: netip.MustParseAddr("198.18.0.9"), Words: "accepted", Line: "from=<n***@partner.example>"}
 		a.Logs = &control.LogSearchExtent{Since: fixedNow.AddDate(0, 0, -7), Whole: true}
 	case text == "nobody.example":
-		a.Result, a.Words, a.About = control.ResultUnclear, "Nobody knows who sends for nobody.example.", text
+		a.Result, a.Words, a.About = control.ResultUnclear, "No mail servers were found for nobody.example.", text
 	default:
-		return a, &control.Error{Status: 501, Text: "nothing is known"}
+		return a, &control.Error{Status: 501, Text: "not implemented"}
 	}
 	return a, nil
 }

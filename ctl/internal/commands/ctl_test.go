@@ -118,7 +118,7 @@ var fixedNow = time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
 func newFakeAgent() *fakeAgent {
 	d := &fakeAgent{table: block.New(block.Options{Origin: "mx1"})}
 	_ = d.table.SetNever(append(block.BuiltinNever(false),
-		block.Never{Prefix: netip.MustParsePrefix("203.0.113.0/24"), Rule: "allow in config line 3", Config: true}), fixedNow)
+		block.Never{Prefix: netip.MustParsePrefix("203.0.113.0/24"), Rule: "allowlist entry in config line 3", Config: true}), fixedNow)
 	for _, p := range []string{"198.18.0.1/32", "198.18.0.2/32", "2001:db8:bad:1::/64"} {
 		_, _ = d.table.Apply(block.Entry{
 			Prefix: netip.MustParsePrefix(p), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX,
@@ -135,7 +135,7 @@ func (d *fakeAgent) Status() control.Status {
 		Packets: map[string]uint64{"drop_exact": 5, "pass_other_port": 9}, State: control.State{Path: "/s", Bytes: 32768},
 		Inputs:   []control.Input{{ID: "file:/var/log/mail.log", State: "following", Lines: 3, LastLine: fixedNow}},
 		Senders:  d.nameAllows,
-		Warnings: []string{"mind the gap"}, Limits: &control.Limits{SYNPerSource: 5, SourceBurst: 25, SYNTotal: 100, TotalBurst: 100},
+		Warnings: []string{"example warning"}, Limits: &control.Limits{SYNPerSource: 5, SourceBurst: 25, SYNTotal: 100, TotalBurst: 100},
 		Flood: &control.Flood{Since: fixedNow.Add(-time.Minute), Share: 0.25, Served: 90, Waiting: 10, Strangers: 80, Known: 7},
 	}
 }
@@ -168,7 +168,7 @@ func (d *fakeAgent) Lookup(_ context.Context, a netip.Addr) (control.Lookup, err
 		AbuseIPDB: &control.AbuseIPDB{Confidence: 87, Reports: 35, Reporters: 1, Last: fixedNow},
 	}
 	if !a.Is4() {
-		return control.Lookup{Address: a, Node: "mx1", Now: fixedNow, Words: "in words", RDNS: "temporary", Warnings: []string{"there are no DNS lists"}}, nil
+		return control.Lookup{Address: a, Node: "mx1", Now: fixedNow, Words: "in words", RDNS: "temporary", Warnings: []string{"no DNSBL is configured"}}, nil
 	}
 	return l, nil
 }
@@ -220,9 +220,9 @@ func (d *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
 	}
 	if w.Decision.Drop {
 		w.Evidence = &control.Evidence{
-			Prefix: p, Words: "12 unknown recipients, 0 accepted, in 3 s", Score: 120, Threshold: 100,
+			Prefix: p, Words: "12 unknown recipients, 0 messages accepted, in 3 s", Score: 120, Threshold: 100,
 			Counts: map[string]uint32{"unknown_recipient": 12}, Samples: []string{"a line with \\x1b in it"},
-			Reason: "unknown-recipient 12x", Sums: []control.Sum{{Charge: "guesses recipients", Points: 120, Words: "guesses recipients, 120 points: unknown-recipient 12x +120"}},
+			Reason: "unknown-recipient 12x", Sums: []control.Sum{{Charge: "dictionary attack", Points: 120, Words: "dictionary attack, 120 points: unknown-recipient 12x +120"}},
 		}
 		w.History = []control.Audit{{Time: fixedNow, Who: "agent", Action: "block", Prefix: p}}
 	}
@@ -293,7 +293,7 @@ func (d *fakeAgent) Feeds() (list []control.Feed) {
 }
 
 func (d *fakeAgent) AcceptFeed(_, name string) (control.Done, error) {
-	return control.Done{Words: "the new list of " + name + " is in force"}, nil
+	return control.Done{Words: "feed " + name + " updated"}, nil
 }
 
 func (d *fakeAgent) SetFeed(_ string, r control.FeedRequest, list block.Prefixes) (f control.FeedDone, err error) {
@@ -308,7 +308,7 @@ func (d *fakeAgent) RemoveFeed(_, name string) error {
 	if there, err := d.table.RemoveFeed(name, fixedNow); err != nil || there {
 		return err
 	}
-	return &control.Error{Status: http.StatusNotFound, Text: "there is no feed " + strconv.Quote(name)}
+	return &control.Error{Status: http.StatusNotFound, Text: "unknown feed " + strconv.Quote(name)}
 }
 
 func (d *fakeAgent) Peers() control.Peers {
@@ -321,7 +321,7 @@ func (d *fakeAgent) Peers() control.Peers {
 			{Name: "mx3.example.org", State: "unreached", Problem: "no route to host"},
 		},
 		Counters: map[string]uint64{"packets": 99, "unknown_kind": 2, "refused": 7},
-		Warnings: []string{"mx3 is gone"},
+		Warnings: []string{"mx3 is unreachable"},
 	}
 }
 
@@ -334,14 +334,14 @@ func (d *fakeAgent) Keys() ([]control.Key, error) {
 
 func (d *fakeAgent) ChangeKey(_ string, r control.KeyRequest) (string, error) {
 	if r.Do == "use" && !r.Force {
-		return "", &control.Error{Status: http.StatusConflict, Text: "key " + r.ID + " is not known to be held by mx2", Hint: "add it there first"}
+		return "", &control.Error{Status: http.StatusConflict, Text: "key " + r.ID + " is not installed on mx2", Hint: "add the key on that node first"}
 	}
 	return fmt.Sprintf("%s %s%d bytes", r.Do, r.ID, len(r.Key)), nil
 }
 
 func (d *fakeAgent) ChangeOrigin(_ string, r control.OriginRequest) (string, error) {
 	if r.Node != "mx2" {
-		return "", &control.Error{Status: http.StatusNotFound, Text: "no node " + strconv.Quote(r.Node) + " is known", Hint: "`mxshieldctl peers` lists the names"}
+		return "", &control.Error{Status: http.StatusNotFound, Text: "unknown node " + strconv.Quote(r.Node), Hint: "run `mxshieldctl peers` to see the node names"}
 	}
 	return r.Do + " " + r.Node, nil
 }

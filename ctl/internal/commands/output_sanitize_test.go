@@ -27,7 +27,7 @@ const hostileText = "x\x1b[31m\u009b2J\u0085\x7f\u202ey\u2066\u2028\rerror: a\nW
 
 var (
 	controlCharRE = regexp.MustCompile("[\x00-\x08\x0b-\x1f\x7f-\u009f\u2028\u2029\u202a-\u202e\u2066-\u2069]")
-	forgedLineRE  = regexp.MustCompile(`(?m)^(error: a|WARNING: b|hint: c)`)
+	forgedLineRE  = regexp.MustCompile(`(?m)^(error: a|WARNING: b|hint: c)\b`)
 )
 
 // fillWithHostileText sets every string in v to hostileText, and every other field to a non-zero value.

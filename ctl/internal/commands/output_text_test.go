@@ -38,15 +38,16 @@ func TestTopTotalIsNotBelowItsRows(t *testing.T) {
 	}
 }
 
-func TestWhyOmitsCategoriesWithOnlyCredit(t *testing.T) {
+func TestWhyOmitsCategoriesWithoutPenalties(t *testing.T) {
 	var out bytes.Buffer
 	printWhyLong(newTerminal(&out, &out), &control.Why{Known: &control.Evidence{Sums: []control.Sum{
 		{Words: "positive", Points: 30},
 		{Words: "offset by credit", Points: -35, Before: -45, Rules: []control.Rule{{Points: 10}}},
 		{Words: "only credit", Points: -45, Before: -45},
+		{Words: "decayed", Points: 0.2, Faded: 9.8, Rules: []control.Rule{{Points: 10}}},
 	}}})
 	got := out.String()
-	if !strings.Contains(got, "\n  now ") || !strings.Contains(got, "positive") || !strings.Contains(got, "offset by credit") || strings.Contains(got, "only credit") {
+	if !strings.Contains(got, "\n  now ") || !strings.Contains(got, "positive") || !strings.Contains(got, "offset by credit") || strings.Contains(got, "only credit") || strings.Contains(got, "decayed") {
 		t.Errorf("got:\n%s", got)
 	}
 }
@@ -74,6 +75,17 @@ func TestHelpConventions(t *testing.T) {
 	for _, c := range app.VisibleCommands() {
 		if c.Category == "" && c.Name != "manual" && c.Name != "completion" {
 			t.Errorf("command %s has no category", c.Name)
+		}
+	}
+}
+
+func TestWhyDoesNotRepeatSummaryAsWarning(t *testing.T) {
+	w := &control.Why{Words: "192.0.2.7 would be BLOCKED; filtering is OFF", Warnings: []string{"filtering is OFF", "cannot read the block history"}}
+	for _, printWhy := range []func(*terminal, *control.Why){printWhyShort, printWhyLong} {
+		var out bytes.Buffer
+		printWhy(newTerminal(&out, &out), w)
+		if want := w.Words + "\n  WARNING    cannot read the block history\n"; out.String() != want {
+			t.Errorf("got %q, want %q", &out, want)
 		}
 	}
 }

@@ -91,9 +91,9 @@ func (a *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
 	if w.Decision.Drop {
 		w.Page = "https://mx.example.org/blocked/xhIAAWsv9tBBK9iFyOXPQHVl"
 		w.Parole = "one trial connection every 15 minutes " + xssPayload
-		w.Words = control.ShortPrefix(p) + " is blocked: 12 unknown recipients, 0 accepted, in 3 s"
+		w.Words = control.ShortPrefix(p) + " is blocked: 12 unknown recipients, 0 messages accepted, in 3 s"
 		w.Evidence = &control.Evidence{
-			Words: "12 unknown recipients, 0 accepted, in 3 s", Sums: []control.Sum{{Words: "dictionary attack, 120 points: unknown-recipient 12x +120"}},
+			Words: "12 unknown recipients, 0 messages accepted, in 3 s", Sums: []control.Sum{{Points: 120, Words: "dictionary attack, 120 points: unknown-recipient 12x +120"}},
 			Samples: []string{"NOQUEUE: reject: RCPT from " + xssPayload + "[198.18.0.1]: 550 5.1.1 from=<" + xssPayload + "> helo=<" + xssPayload + ">"},
 		}
 	}

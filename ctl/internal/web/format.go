@@ -25,7 +25,10 @@ func describeOffence(e *control.Listed) string { return toSentence(control.Offen
 
 // These maps translate identifiers of the control API into plain words.
 var (
-	actionWords    = map[string]string{"block": "blocked", "unblock": "unblocked", "allow": "added to the allowlist", "disallow": "removed from the allowlist"}
+	actionWords = map[string]string{
+		"block": "blocked", "unblock": "unblocked", "allow": "added to the allowlist", "disallow": "removed from the allowlist",
+		"spare": "exempted from a block",
+	}
 	peerStateWords = map[string]string{
 		"alive": "online", "failed": "not responding", "left": "shut down", "incompatible": "incompatible version", "unreached": "not reached yet", "gone": "no longer in the cluster",
 	}
@@ -35,6 +38,13 @@ var (
 func describeAction(action string) string    { return cmp.Or(actionWords[action], action) }
 func describePeerState(state string) string  { return cmp.Or(peerStateWords[state], state) }
 func describeDNSBLState(state string) string { return cmp.Or(dnsblStateWords[state], state) }
+
+// HasPenalty reports whether a score category has points, or penalties that the client's credit offsets. The other
+// categories hold only credit or have decayed completely, so the helpdesk page and the why command omit them.
+func HasPenalty(sum control.Sum) bool {
+	const minPoints = 0.5 // Smaller totals are displayed as 0.
+	return sum.Points >= minPoints || sum.Points-sum.Before >= minPoints
+}
 
 // backticksToHTML escapes s for HTML and wraps text in `backticks` in code elements.
 func backticksToHTML(s string) template.HTML {

@@ -22,7 +22,7 @@ var assets embed.FS
 
 var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"text": control.Printable, "time": formatTime, "left": formatTimeSpan, "count": formatCount, "offence": describeOffence, "marked": backticksToHTML, "short": control.ShortPrefix, "date": formatDate,
-	"action": describeAction, "peerState": describePeerState, "dnsblState": describeDNSBLState,
+	"action": describeAction, "peerState": describePeerState, "dnsblState": describeDNSBLState, "hasPenalty": HasPenalty,
 }).ParseFS(assets, "page/*.html"))
 
 // pageData is the template data for page.html.

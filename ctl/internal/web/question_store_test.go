@@ -38,7 +38,7 @@ func TestBackButtonWorksWithoutEmailAddressInURL(t *testing.T) {
 			t.Errorf("the page does not contain %q:\n%s", words, text)
 		}
 		if address := fmt.Sprint(b.eval("location.href")); strings.Contains(address, "partner") {
-			t.Error("the mail address is in " + address)
+			t.Error("the email address is in " + address)
 		}
 	}
 	wantText("Yes, we are blocking this sender")

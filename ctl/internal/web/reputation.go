@@ -34,9 +34,9 @@ type reputationView struct {
 const maxListedRows = 200
 
 var suitabilityBanners = map[string]banner{
-	control.FitYes:  {"good", "✓", "Yes, this IP address can be assigned to a customer", ""},
+	control.FitYes:  {"good", "✓", "Yes, this IP address is suitable for sending mail", ""},
 	control.FitWait: {"warn", "!", "Not yet: this IP address was listed recently", "Other mail servers remember a listing for several weeks, and the IP address may be listed again."},
-	control.FitNo:   {"bad", "✕", "No, this IP address is on a spam blocklist", "Request removal from the blocklist, and assign the customer a different IP address."},
+	control.FitNo:   {"bad", "✕", "No, this IP address is on a spam blocklist", "Request removal from the blocklist, and send mail from a different IP address in the meantime."},
 }
 
 // serveReputation shows the DNSBL status of the site's own addresses.

@@ -40,7 +40,7 @@ func (a *fakeAgent) Reputation(one netip.Addr, _ int) (control.Reputation, error
 		x = x.Next()
 	}
 	if len(r.Own) == 0 {
-		return r, &control.Error{Status: http.StatusNotFound, Text: one.String() + " is not watched and never was"}
+		return r, &control.Error{Status: http.StatusNotFound, Text: one.String() + " has never been monitored"}
 	}
 	return r, nil
 }
@@ -48,12 +48,12 @@ func (a *fakeAgent) Reputation(one netip.Addr, _ int) (control.Reputation, error
 func (a *fakeAgent) AboutOwn(_ context.Context, x netip.Addr) (control.OwnAddressDetails, error) {
 	now := time.Now()
 	about := control.OwnAddressDetails{
-		Address: x, Fit: control.FitWait, Words: x.String() + " should rest until 2027-01-09: clean only since 2026-12-10; listed by zen.spamhaus.org for 12 days in 2026",
+		Address: x, Fit: control.FitWait, Words: x.String() + " should not be used until 2027-01-09: clean only since 2026-12-10; listed on zen.spamhaus.org for 12 days in 2026",
 		Watched: []control.Period{{From: now.AddDate(-4, 0, 0), Until: now.AddDate(-2, -3, 0)}, {From: now.AddDate(-2, 0, 0), Until: now}},
 		RDNS:    "mismatch", Names: []control.Name{{Name: "old-customer." + xssPayload}}, Mail: []control.YearMail{{Year: 2026, Messages: 12345}},
 	}
 	if x == netip.MustParseAddr("198.51.100.25") {
-		about.Words = "198.51.100.25 should not be given out: listed by zen.spamhaus.org (XBL) since 2026-09-23"
+		about.Words = "198.51.100.25 is not suitable for sending mail: listed on zen.spamhaus.org (XBL) since 2026-09-23"
 		about.Fit, about.Sends, about.Helo = control.FitNo, true, &control.OwnHelo{Name: "mail.example.org", Fits: "no"}
 		about.SPF = []control.OwnSPF{{Domain: "example.org", Result: "pass"}, {Domain: "example.com", Result: "permerror", Why: "lookup limit reached"}}
 	}
@@ -71,7 +71,7 @@ func TestReputationPageShowsListingHistory(t *testing.T) {
 	b.screenshot("own")
 	b.fill("[name=address]", "198.51.100.49")
 	b.pressEnter()
-	b.wantText("Not yet", "should rest until", "old-customer.", "<script>", "12,345 in 2026", "old.example.org: listed 2 times", "bl.example.net: never listed")
+	b.wantText("Not yet", "should not be used until", "old-customer.", "<script>", "12,345 in 2026", "old.example.org: listed 2 times", "bl.example.net: never listed")
 	b.screenshot("own-customer")
 	b.fill("[name=address]", "198.51.100.25")
 	b.pressEnter()
@@ -84,7 +84,7 @@ func TestReputationPageShowsTablesAndInputErrors(t *testing.T) {
 	page := serveBehindProxy(t, socket, os.Getuid()).asUser("helpdesk", "alice")
 	page.wantResponse(http.StatusOK, "Show as a table", "/own", nil)
 	page.wantResponse(http.StatusOK, "Past listings", "/own?address=198.51.100.49", nil)
-	page.wantResponse(http.StatusNotFound, "never was", "/own?address=192.0.2.1", nil)
+	page.wantResponse(http.StatusNotFound, "never been monitored", "/own?address=192.0.2.1", nil)
 	page.wantResponse(http.StatusBadRequest, "not a single IP address", "/own?address=198.51.100.0/24", nil)
 }
 

@@ -208,7 +208,7 @@ func TestRequestsFromTokenGuessingNetworkRunOneAtATime(t *testing.T) {
 	}
 	release, first := s.admitRequest("one", "guesser", now)
 	_, second := s.admitRequest("two", "guesser", now)
-	_, other := s.admitRequest("two", "honest", now)
+	_, other := s.admitRequest("two", "legitimate", now)
 	if !first || second || !other {
 		t.Errorf("admitted: first guessing request %v, second %v, other network %v; want true, false, true", first, second, other)
 	}
@@ -217,14 +217,14 @@ func TestRequestsFromTokenGuessingNetworkRunOneAtATime(t *testing.T) {
 		t.Error("the guessing network is still rejected after its request finished")
 	}
 	for i := range maxInvalidTokensTotal {
-		s.limiter.recordInvalidToken(fmt.Sprint("crowd ", i))
+		s.limiter.recordInvalidToken(fmt.Sprint("attacker ", i))
 	}
-	if _, isGuessing := s.limiter.allowToken("three", "crowd 7", now); !isGuessing {
+	if _, isGuessing := s.limiter.allowToken("three", "attacker 7", now); !isGuessing {
 		t.Error("many networks with one invalid token each are not throttled")
 	}
 	opened := 0
 	for range 2 * maxRequestsPerToken {
-		if ok, _ := s.limiter.allowToken("four", "honest", now); ok {
+		if ok, _ := s.limiter.allowToken("four", "legitimate", now); ok {
 			opened++
 		}
 	}
