@@ -24,8 +24,8 @@ func (tr *Tracker) Forget(login string) (names []string) {
 	return names
 }
 
-// redactedLogin replaces a login name in redacted text.
-const redactedLogin = "(redacted)"
+// redactedLogin replaces a login name in redacted text. It appears in JSON and in the state file, so it must not change.
+const redactedLogin = "(forgotten)"
 
 // RedactLogins replaces the given logins in text with a placeholder. It leaves a login that is part of a longer name
 // unchanged.

@@ -60,6 +60,18 @@ func (x *testSender) spam(at time.Time, name string) (Alarm, bool) {
 	return Alarm{}, false
 }
 
+// Scripts compare the "sign" values in JSON, so they must stay as released.
+func TestSignalNamesAreStable(t *testing.T) {
+	for s, want := range [numSignals]string{
+		sigNewRecipient: "strangers", sigDeliveryFailure: "failures", sigRoamingRecipient: "strangers from a new network",
+		sigNewProvider: "new networks", sigNewNetwork: "other networks", sigUnusualHour: "unusual hour", sigHighVolume: "many recipients",
+	} {
+		if got := signalModel[s].name; got != want {
+			t.Errorf("name of signal %d = %q, want %q", s, got, want)
+		}
+	}
+}
+
 // An alarm describes the change and lists the messages. It is raised once, and ends when the abuse stops.
 func TestAlarmIsRaisedOnceAndExpires(t *testing.T) {
 	x := testSender{detector: New(Options{Retention: testRetention})}

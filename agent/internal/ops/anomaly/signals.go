@@ -26,7 +26,7 @@ const (
 // The logarithm of this ratio is the evidence in bits. An alarm requires alarmThresholdPoints from all signals
 // together.
 var signalModel = [numSignals]struct {
-	name            string  // name shown to operators
+	name            string  // value of "sign" in JSON, which must not change
 	compromisedRate float64 // probability of the signal for a compromised account
 	defaultRate     float64 // probability for legitimate accounts, used until this host's own rate is learned
 	minRate         float64 // lower bound of an account's baseline rate
@@ -40,30 +40,30 @@ var signalModel = [numSignals]struct {
 	// Spammers send to arbitrary addresses. The recipients of one mailing are not independent observations, so each new
 	// recipient earns few points.
 	sigNewRecipient: {
-		name: "new recipients", compromisedRate: 0.95, defaultRate: 0.3, minRate: 0.1,
+		name: "strangers", compromisedRate: 0.95, defaultRate: 0.3, minRate: 0.1,
 		priorWeight: 50, pointsPerBit: 1, maxPoints: 25,
 	},
 	// Spam often fails, because purchased or guessed address lists are outdated and large providers reject it.
 	// Legitimate mail to an old address book has failures too, and in a large mailing a few of them coincide by chance.
 	// Earlier successful deliveries therefore earn credit.
 	sigDeliveryFailure: {
-		name: "delivery failures", compromisedRate: 0.2, defaultRate: 0.03, minRate: 0.03,
+		name: "failures", compromisedRate: 0.2, defaultRate: 0.03, minRate: 0.03,
 		priorWeight: 100, pointsPerBit: 5, maxCredit: 30, maxPoints: 150,
 	},
 	// A travelling user also logs in from new networks, but unlike an attacker sends mail to known recipients.
 	sigRoamingRecipient: {
-		name: "new recipients from a new network", compromisedRate: 0.95, defaultRate: 0.3, minRate: 0.1,
+		name: "strangers from a new network", compromisedRate: 0.95, defaultRate: 0.3, minRate: 0.1,
 		priorWeight: 50, pointsPerBit: 0.35, maxPoints: 45,
 	},
 	// A login from one new provider indicates travel or a new phone. Several new providers in one day indicate a
 	// botnet.
 	sigNewProvider: {
-		name: "new providers", compromisedRate: 0.9, defaultRate: 0.1, minRate: 0.05,
+		name: "new networks", compromisedRate: 0.9, defaultRate: 0.1, minRate: 0.05,
 		priorWeight: 10, pointsPerBit: 12, maxPoints: 60,
 	},
 	// Many providers assign their customers a new address every day. For those accounts, a new network is no evidence.
 	sigNewNetwork: {
-		name: "new networks", compromisedRate: 0.9, defaultRate: 0.3, minRate: 0.05,
+		name: "other networks", compromisedRate: 0.9, defaultRate: 0.3, minRate: 0.05,
 		priorWeight: 10, pointsPerBit: 8, maxPoints: 40,
 	},
 	// An attacker in another time zone is active at other hours, but so is a travelling user.
@@ -73,7 +73,7 @@ var signalModel = [numSignals]struct {
 	},
 	// Each doubling of the hourly peak counts as one bit. Invitations and first newsletters also raise the volume and
 	// go to new recipients.
-	sigHighVolume: {name: "high volume", pointsPerBit: 10, maxPoints: 30},
+	sigHighVolume: {name: "many recipients", pointsPerBit: 10, maxPoints: 30},
 }
 
 const (

@@ -87,7 +87,7 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 	}
 	names := map[string]bool{}
 	for _, c := range open {
-		h.opts.Monitor.CloseIncident(&c, wasOwner, why, now)
+		h.opts.Monitor.CloseIncident(&c, wasOwner, now)
 		names[c.Login] = true
 	}
 	list := slices.Sorted(maps.Keys(names))

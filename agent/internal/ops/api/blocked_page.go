@@ -236,7 +236,8 @@ func lastHeloName(lines []string) (name string) {
 // unblockDelisted removes a block that was based solely on a DNSBL listing, and reports whether the source is now
 // unblocked.
 func (h *PublicHandler) unblockDelisted(source netip.Prefix, by *block.Entry, now time.Time) bool {
-	const who, why = "self-service check", "no longer listed on the DNSBL"
+	// Scripts may compare who in the audit trail, so it must not change.
+	const who, why = "the check of the blocked sender", "no longer listed on the DNSBL"
 	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: source, Kind: block.Clear, Cause: by.Cause, Hits: 1, Until: now, Reason: why}, now)
 	if err != nil {
 		return false

@@ -34,7 +34,7 @@ func (h *PublicHandler) EndOwnBlock(token string) (o control.OwnBlock, err error
 	if o.Stays = h.opts.Page.ReserveDelist(t.Source, now); o.Stays != "" {
 		return o, nil
 	}
-	const who = "self-service page"
+	const who = "the blocked sender" // scripts may compare this value in the audit trail
 	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: t.Source, Kind: block.Clear, Cause: o.Cause, Until: now, Reason: pipeline.SelfServiceReason}, now)
 	if err != nil {
 		return o, err

@@ -128,13 +128,23 @@ func (m *AccountMonitor) maintainAnomalyCases(now time.Time) {
 	}
 }
 
+// These are the possible values of the second argument of unlock_hook. Hooks may compare them, so they must not change.
+const (
+	unlockReasonFixed         = "somebody else has used it, and cannot any more"
+	unlockReasonFalsePositive = "nobody else has used it"
+)
+
 // CloseIncident closes an incident after an operator has reviewed it. If it concerns a compromised login, which the
 // configured account_hook may have locked, CloseIncident runs unlock_hook.
-func (m *AccountMonitor) CloseIncident(c *control.AccountCase, owner bool, why string, now time.Time) {
+func (m *AccountMonitor) CloseIncident(c *control.AccountCase, owner bool, now time.Time) {
 	m.opts.Anomalies.ClearAlarm(now, owner, m.accountNames(c.Login, now)...)
 	m.opts.Logins.CloseCase(c.Login, c.Kind)
 	if c.Kind == control.CaseHacked && c.Of == "" {
-		m.opts.Alerts.CallUnlockHook(now, c.Login, why)
+		reason := unlockReasonFixed
+		if owner {
+			reason = unlockReasonFalsePositive
+		}
+		m.opts.Alerts.CallUnlockHook(now, c.Login, reason)
 	}
 }
 
@@ -156,7 +166,7 @@ func (m *AccountMonitor) warnCompromised(warnings map[string]string) {
 		names, logins = append(names, c.Login+" ("+c.Text+")"), append(logins, c.Login)
 	}
 	if len(names) > 0 {
-		warnings["accounts hacked"] = "possibly compromised account is sending mail: " + hint.JoinFirst(names, maxNamesInWarning) + "; `" + accountsCommand(logins) + "` for the next steps"
+		warnings["accounts hacked"] = "possibly compromised account is sending mail: " + hint.JoinFirst(names, maxNamesInWarning) + "; run `" + accountsCommand(logins) + "` for the next steps"
 	}
 }
 

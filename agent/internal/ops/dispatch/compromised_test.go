@@ -47,7 +47,7 @@ func TestCompromisedAccountIsReportedOnce(t *testing.T) {
 	spam(agent)
 	warnings := map[string]string{}
 	agent.Accounts.Status(nil, warnings)
-	if text := warnings["accounts hacked"]; !strings.Contains(text, "is sending mail: -rf (") || !strings.Contains(text, "in one hour, usually at most 5") {
+	if text := warnings["accounts hacked"]; !strings.Contains(text, "is sending mail: -rf (") || !strings.Contains(text, "; run `mxshieldctl accounts` for") || !strings.Contains(text, "in one hour, usually at most 5") {
 		t.Errorf("%q", warnings)
 	}
 	if list := agent.Alerts.CompromisedAlerts(); len(list) != 1 || !strings.Contains(list[0].Text, "-rf") {
@@ -78,6 +78,26 @@ func TestCompromisedAccountIsReportedOnce(t *testing.T) {
 	agent.Accounts.Tick(now)
 	if a, err := agent.Server.Accounts(login); err != nil || len(a.Accounts) != 0 || agent.Restart(t).Accounts.Anomalies().MailStats(now, login) != nil {
 		t.Errorf("forgotten: %+v, %v", a, err)
+	}
+}
+
+// Hooks may compare the reason that unlock_hook receives, so it must stay as released.
+func TestUnlockHookArguments(t *testing.T) {
+	// Not parallel: a fork while the hook is being written would make it fail with ETXTBSY.
+	output := filepath.Join(t.TempDir(), "output")
+	hook := filepath.Join(t.TempDir(), "hook")
+	if err := os.WriteFile(hook, []byte("#!/bin/sh\nprintf '%s|' \"$@\" >>"+output+"\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.UnlockHook = hook }))
+	agent.Accounts.CloseIncident(&control.AccountCase{Kind: control.CaseHacked, Login: "anna"}, true, time.Now())
+	agent.Accounts.CloseIncident(&control.AccountCase{Kind: control.CaseHacked, Login: "berta"}, false, time.Now())
+	stop := agenttest.Go(t, agent.Alerts.Notifier.Run)
+	agenttest.Eventually(t, "the hook has run twice", func() bool { return agent.Alerts.Notifier.States()[0].Sent == 2 })
+	stop()
+	const want = "anna|nobody else has used it|berta|somebody else has used it, and cannot any more|"
+	if got, err := os.ReadFile(output); err != nil || string(got) != want {
+		t.Errorf("hook arguments = %q, %v; want %q", got, err, want)
 	}
 }
 

@@ -19,6 +19,10 @@ type loginExemptions struct {
 
 const maxExemptions = 10_000
 
+// LoginExemptionRule is the [block.Never] rule of a client that is exempt because local users log in from its network.
+// It appears in JSON, so it must not change.
+const LoginExemptionRule = "people who log in from its network"
+
 // add exempts a source from a peer's short brute-force block if local users log in from its network, and reports
 // whether it did.
 func (x *loginExemptions) add(e *block.Entry, tracker *accounts.Tracker) bool {
@@ -57,7 +61,7 @@ func (x *loginExemptions) rules() (list []block.Never) {
 			delete(x.expiresAt, p)
 			continue
 		}
-		list = append(list, block.Never{Prefix: p, Rule: "user logins from its network", Sender: true})
+		list = append(list, block.Never{Prefix: p, Rule: LoginExemptionRule, Sender: true})
 	}
 	return list
 }

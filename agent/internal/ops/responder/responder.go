@@ -238,7 +238,8 @@ func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err er
 	server, err := NewServer(ServerOptions{
 		Name: r.name, MaxSessions: maxSessions, Timeouts: sessionTimeouts,
 		Accept: r.acceptSession, Reject: r.rejectionFor, OnClose: r.endSession,
-		OnPanic: func(v any, stack []byte) { r.opts.Panics.Record("reject message session", v, stack) },
+		// The name is a metric label value, so it must not change.
+		OnPanic: func(v any, stack []byte) { r.opts.Panics.Record("answer to a blocked sender", v, stack) },
 	})
 	if err != nil {
 		return nil, nil, err
