@@ -264,7 +264,7 @@ func (c *Checker) canHold(now time.Time) (v4, v6 bool, why string) {
 	case readFailed:
 		return false, false, "cannot read new connections from the eBPF filter"
 	case c.opts.IsOff():
-		return false, false, "mxshield is off"
+		return false, false, "filtering is off"
 	case why != "":
 		return false, false, why
 	case len(c.lookupSlots) == cap(c.lookupSlots):

@@ -37,7 +37,9 @@ var (
 	}
 	bruteForceTopic = &Topic{
 		Name: "guess", Subject: "distributed brute-force attack on an account",
-		Impact: "Each attacking IP address is limited to one attempt per hour. The account owner can still log in.", Command: "`mxshieldctl accounts`",
+		Impact: "Each attacking IP address is limited to one attempt per hour. The account owner can still log in, " +
+			"but is blocked for an hour after mistyping the password on a new network.",
+		Command: "`mxshieldctl accounts`",
 	}
 	suspiciousLoginTopic = &Topic{
 		Name: "login", Subject: "login from a new network during a brute-force attack", NeedsAction: true, OneShot: true,
@@ -45,7 +47,7 @@ var (
 	}
 	compromisedTopic = &Topic{
 		Name: "hacked", Subject: "possibly compromised account", NeedsAction: true,
-		Impact: "mxshield does not stop the account from sending mail.", Command: "`mxshieldctl accounts`",
+		Impact: "The account can keep sending mail until you or your account_hook lock it.", Command: "`mxshieldctl accounts`",
 	}
 	shieldOffTopic = &Topic{
 		Name: "off", Subject: "filtering turned off", NeedsAction: true, Delay: time.Hour,
