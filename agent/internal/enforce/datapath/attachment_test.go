@@ -25,13 +25,13 @@ func TestShieldStaysOffWhenMarkerCannotBeWritten(t *testing.T) {
 		t.Fatalf("marker error: %v, error: %v", markerErr, err)
 	}
 	if m := p.readOffMarkerLocked(); m == nil || m.By != "ann" {
-		t.Errorf("the shield switched itself on again: %+v", m)
+		t.Errorf("filtering switched itself on again: %+v", m)
 	}
 	p.markerDir = t.TempDir() // the marker directory is writable again
 	if _, err := p.ClearOffMarker(); err != nil {
 		t.Fatal(err)
 	}
 	if m := p.readOffMarkerLocked(); m != nil {
-		t.Errorf("the shield is still off: %+v", m)
+		t.Errorf("filtering is still off: %+v", m)
 	}
 }

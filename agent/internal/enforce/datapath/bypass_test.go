@@ -120,7 +120,7 @@ func TestWarnsWhenClientsAreNotLogged(t *testing.T) {
 				h.advance(10 * time.Minute)
 			}
 		}, ""},
-		{"mailboxes that stay open, each after its line", func(h *simHost) {
+		{"long-lived IMAP sessions, each logged once", func(h *simHost) {
 			for i := range 20 {
 				h.connect(byte(i))
 				h.events++
@@ -174,31 +174,31 @@ func TestStallEscalatesFromReattachToModeSwitch(t *testing.T) {
 	want("at first", minute(0, 5000, 0), NoRemedy)
 	want("few packets", minute(10, 500, 0), NoRemedy)
 	want("hardly any", minute(0, minStallPackets-1, minStallPackets-1), NoRemedy)
-	want("it stands still", minute(0, minStallPackets+1, 3), Reattach)
+	want("the counters stall", minute(0, minStallPackets+1, 3), Reattach)
 	checkWarning(t, &w, now, "still", "eth0: the eBPF filter sees none")
-	want("it runs", minute(100, 100, 0), NoRemedy)
+	want("the counters advance", minute(100, 100, 0), NoRemedy)
 	checkWarning(t, &w, now, "still", "")
 	for range 7 {
-		want("it runs", minute(100, 100, 0), NoRemedy)
+		want("the counters advance", minute(100, 100, 0), NoRemedy)
 	}
-	want("a card may tell late of what was counted", minute(0, 500, 0), NoRemedy)
+	want("a NIC may report its counters late", minute(0, 500, 0), NoRemedy)
 	want("again within ten minutes", minute(0, 500, 0), SwitchAttachMode)
 	checkWarning(t, &w, now, "still", "tcx or clsact")
 	w.ObserveCounters(now, PacketCounts{}) // the counters were reset
 	checkWarning(t, &w, now, "still", "")
 	now = now.Add(time.Hour)
-	want("after a restart of what counts", minute(0, 500, 0), NoRemedy)
+	want("after a counter reset", minute(0, 500, 0), NoRemedy)
 	want("the minute after", minute(0, 500, 0), NoRemedy)
 	want("much later", minute(0, 500, 0), Reattach)
 	want("that did not help", minute(0, 500, 0), SwitchAttachMode)
 	for range stallRepeatWindow / time.Minute {
-		want("nothing has helped", minute(0, 500, 0), NoRemedy)
+		want("no remedy has helped", minute(0, 500, 0), NoRemedy)
 		checkWarning(t, &w, now, "still", "`attach: auto`")
 	}
-	want("it may help by now", minute(0, 500, 0), SwitchAttachMode)
+	want("the remedy is retried", minute(0, 500, 0), SwitchAttachMode)
 	want("it helped", minute(100, 500, 0), NoRemedy)
-	want("for a moment", minute(0, 500, 0), NoRemedy)
-	want("and not for long", minute(0, 500, 0), SwitchAttachMode)
+	want("the stall returns", minute(0, 500, 0), NoRemedy)
+	want("the stall continues", minute(0, 500, 0), SwitchAttachMode)
 
 	// The stall explains the blocked sources that got through, so they raise no separate warning.
 	for i := range byte(minBypassSources) {

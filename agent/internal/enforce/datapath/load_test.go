@@ -15,15 +15,15 @@ import (
 // are returned.
 func TestOpenFallsBackWithoutFloodControl(t *testing.T) {
 	t.Parallel()
-	refuses, fails := errors.New("the verifier says no"), errors.New("no permission")
+	rejected, fails := errors.New("rejected by the verifier"), errors.New("no permission")
 	for name, c := range map[string]struct {
 		with, without error
 		want          error
 		warns         bool
 	}{
-		"it takes all":      {},
-		"it refuses a part": {with: refuses, warns: true},
-		"nothing works":     {with: fails, without: errors.New("another"), want: fails},
+		"kernel accepts the whole program": {},
+		"kernel rejects flood protection":  {with: rejected, warns: true},
+		"nothing works":                    {with: fails, without: errors.New("another"), want: fails},
 	} {
 		a := health.NewWarnings(slog.New(slog.DiscardHandler))
 		_, err := datapath.OpenWithFallback(func(o bpf.Options) (*bpf.Shield, error) {

@@ -89,8 +89,8 @@ func TestReattachesWhenProgramSeesNoPackets(t *testing.T) {
 		note   string
 	}{
 		{"tcx", "veth", bpf.Auto, []bool{false, false}, ""},
-		{"native", "tap", bpf.Auto, []bool{true, false}, "given up: packets came, and the driver did not show them to the program (`attach: "},
-		{"native as the config wants it", "tap", bpf.Native, []bool{true, true}, ""},
+		{"native", "tap", bpf.Auto, []bool{true, false}, "the driver did not pass received packets to the filter (set `attach: "},
+		{"native required by the config", "tap", bpf.Native, []bool{true, true}, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := newStallFixture(t, c.kind, c.attach)
@@ -127,7 +127,7 @@ func TestReattachesWhenProgramSeesNoPackets(t *testing.T) {
 			s.d.Attachment.SwitchOff("root", "")
 			s.d.Attachment.Reattach([]string{"eth0"})
 			if on := s.attachment("eth0"); on.Mode != "" {
-				t.Errorf("the program is attached although the shield is off: %+v", on)
+				t.Errorf("the program is attached although filtering is off: %+v", on)
 			}
 		})
 	}

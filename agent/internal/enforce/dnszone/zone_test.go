@@ -195,7 +195,7 @@ func dialFrom(s *Server, from netip.Addr) (net.Conn, error) {
 // there are slots.
 func TestIdleConnectionsDoNotStarveTCPClients(t *testing.T) {
 	clientIP := netip.MustParseAddr("127.0.9.9")
-	for what, clients := range map[string]string{"strangers": "127.0.9.9/32", "clients": "127.0.0.0/8"} {
+	for what, clients := range map[string]string{"not permitted": "127.0.9.9/32", "clients": "127.0.0.0/8"} {
 		t.Run(what, func(t *testing.T) {
 			s := startServer(t, Options{Clients: []netip.Prefix{netip.MustParsePrefix(clients)}})
 			for i := range 3 * maxConns {
@@ -207,7 +207,7 @@ func TestIdleConnectionsDoNotStarveTCPClients(t *testing.T) {
 				_, _ = c.Write([]byte{0}) // half of the length prefix; the connection may be closed already
 			}
 			refused := uint64(0)
-			if what == "strangers" {
+			if what == "not permitted" {
 				refused = 3*maxConns + 1
 				c, err := dialFrom(s, netip.MustParseAddr("127.0.1.1"))
 				if err != nil {

@@ -20,12 +20,12 @@ func TestKnownSendersAreServedDuringFloods(t *testing.T) {
 		settleTime      float64 // seconds after which known senders must no longer be delayed
 		minRate         float64 // minimum sessions of unknown clients per second
 	}{
-		"guessers":                      {300, simSession{true, 0.006, 0.01}, 100, true, 120, 9, 100},
-		"guessers, limit not known":     {300, simSession{true, 0.006, 0.01}, 0, true, 1100, 9, 100},
-		"more guessers":                 {2000, simSession{true, 0.006, 0.01}, 100, true, 120, 9, 100},
-		"slow talkers":                  {300, simSession{true, 0.003, 5}, 100, true, 15, 12, 5},
-		"slow talkers, limit not known": {300, simSession{true, 0.003, 5}, 0, true, 6000, 12, 5},
-		"silent":                        {300, simSession{true, 0.003, 300}, 100, true, 15, 25, 0},
+		"attackers":                   {300, simSession{true, 0.006, 0.01}, 100, true, 120, 9, 100},
+		"attackers, limit unknown":    {300, simSession{true, 0.006, 0.01}, 0, true, 1100, 9, 100},
+		"more attackers":              {2000, simSession{true, 0.006, 0.01}, 100, true, 120, 9, 100},
+		"slow clients":                {300, simSession{true, 0.003, 5}, 100, true, 15, 12, 5},
+		"slow clients, limit unknown": {300, simSession{true, 0.003, 5}, 0, true, 6000, 12, 5},
+		"idle":                        {300, simSession{true, 0.003, 300}, 100, true, 15, 25, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newSimulation(100, 0.005)
@@ -86,10 +86,10 @@ func TestKnownSendersAreServedDuringFloods(t *testing.T) {
 // senders.
 func TestHarmlessAcceptQueueBacklogIsNotAFlood(t *testing.T) {
 	for name, samples := range map[string][]Sample{
-		"a moment":      {{Accepted: 50, RecentlyReplied: 50, Queued: 50, UnknownClientSessions: 100}, {Accepted: 50, RecentlyReplied: 50, Queued: 0, UnknownClientSessions: 50}, {Accepted: 50, RecentlyReplied: 50, Queued: 50, UnknownClientSessions: 100}, {Accepted: 50, RecentlyReplied: 50, Queued: 0, UnknownClientSessions: 50}, {Accepted: 50, RecentlyReplied: 50, Queued: 50, UnknownClientSessions: 100}},
-		"it is started": {{Accepted: 5, RecentlyReplied: 5, Queued: 95, UnknownClientSessions: 100}, {Accepted: 30, RecentlyReplied: 30, Queued: 70, UnknownClientSessions: 100}, {Accepted: 55, RecentlyReplied: 55, Queued: 45, UnknownClientSessions: 100}, {Accepted: 80, RecentlyReplied: 80, Queued: 20, UnknownClientSessions: 100}, {Accepted: 95, RecentlyReplied: 95, Queued: 5, UnknownClientSessions: 100}},
-		"it hangs":      {{Accepted: 0, RecentlyReplied: 0, Queued: 90, UnknownClientSessions: 90}, {Accepted: 0, RecentlyReplied: 0, Queued: 92, UnknownClientSessions: 92}, {Accepted: 0, RecentlyReplied: 0, Queued: 95, UnknownClientSessions: 95}, {Accepted: 0, RecentlyReplied: 0, Queued: 100, UnknownClientSessions: 100}, {Accepted: 0, RecentlyReplied: 0, Queued: 100, UnknownClientSessions: 100}},
-		"known senders": {{Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}},
+		"brief queue":     {{Accepted: 50, RecentlyReplied: 50, Queued: 50, UnknownClientSessions: 100}, {Accepted: 50, RecentlyReplied: 50, Queued: 0, UnknownClientSessions: 50}, {Accepted: 50, RecentlyReplied: 50, Queued: 50, UnknownClientSessions: 100}, {Accepted: 50, RecentlyReplied: 50, Queued: 0, UnknownClientSessions: 50}, {Accepted: 50, RecentlyReplied: 50, Queued: 50, UnknownClientSessions: 100}},
+		"server starting": {{Accepted: 5, RecentlyReplied: 5, Queued: 95, UnknownClientSessions: 100}, {Accepted: 30, RecentlyReplied: 30, Queued: 70, UnknownClientSessions: 100}, {Accepted: 55, RecentlyReplied: 55, Queued: 45, UnknownClientSessions: 100}, {Accepted: 80, RecentlyReplied: 80, Queued: 20, UnknownClientSessions: 100}, {Accepted: 95, RecentlyReplied: 95, Queued: 5, UnknownClientSessions: 100}},
+		"hung server":     {{Accepted: 0, RecentlyReplied: 0, Queued: 90, UnknownClientSessions: 90}, {Accepted: 0, RecentlyReplied: 0, Queued: 92, UnknownClientSessions: 92}, {Accepted: 0, RecentlyReplied: 0, Queued: 95, UnknownClientSessions: 95}, {Accepted: 0, RecentlyReplied: 0, Queued: 100, UnknownClientSessions: 100}, {Accepted: 0, RecentlyReplied: 0, Queued: 100, UnknownClientSessions: 100}},
+		"known senders":   {{Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}},
 	} {
 		w := newSimulation(100, FloodInterval.Seconds())
 		for _, c := range samples {

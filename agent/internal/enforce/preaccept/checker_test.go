@@ -58,7 +58,7 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 		d.Preaccept.Status(&s, map[string]string{})
 		return *s.Hold
 	}
-	agenttest.Eventually(t, "new sources are held", func() bool { return stats().IPv4 })
+	agenttest.Eventually(t, "new clients are delayed", func() bool { return stats().IPv4 })
 
 	listed, clean := netip.MustParseAddr("198.18.0.1"), netip.MustParseAddr("198.18.0.2")
 	for _, a := range []netip.Addr{listed, clean} {
@@ -66,7 +66,7 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	agenttest.Eventually(t, "both sources were looked up", func() bool { s := stats(); return s.Listed == 1 && s.Clean == 1 })
+	agenttest.Eventually(t, "both clients were looked up", func() bool { s := stats(); return s.Listed == 1 && s.Clean == 1 })
 	if !d.Drops("198.18.0.1") || d.Drops("198.18.0.2") {
 		t.Errorf("listed: blocked %t, clean: blocked %t", d.Drops("198.18.0.1"), d.Drops("198.18.0.2"))
 	}
@@ -81,7 +81,7 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	agenttest.Eventually(t, "the third source was looked up", func() bool { return stats().Clean == 2 })
+	agenttest.Eventually(t, "the third client was looked up", func() bool { return stats().Clean == 2 })
 	if s := stats(); s.Held != 3 || d.Drops("198.18.0.1") {
 		t.Errorf("after unblock: held %d, blocked %t", s.Held, d.Drops("198.18.0.1"))
 	}

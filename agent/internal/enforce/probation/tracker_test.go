@@ -125,15 +125,15 @@ func TestPauseAfterProbeWithoutMailGrowsWithBlockCount(t *testing.T) {
 
 func TestIneligibleSourcesGetNoProbe(t *testing.T) {
 	for what, change := range map[string]func(*fixture){
-		"a stranger":          func(g *fixture) { g.days = 1 },
-		"blocked by a person": func(g *fixture) { g.entry.Cause = block.Manual },
-		"wrote to a trap":     func(g *fixture) { g.entry.Cause = block.Trap },
-		"of a feed":           func(g *fixture) { g.entry.Cause = block.Feed },
-		"by a DNS list":       func(g *fixture) { g.entry.List = 3 },
-		"guesses passwords":   func(g *fixture) { g.entry.Scope = block.ScopeAll },
-		"a network":           func(g *fixture) { g.entry.Prefix = netip.MustParsePrefix("198.51.100.0/24") },
-		"in a flood":          func(g *fixture) { g.flood = true },
-		"no longer blocked":   func(g *fixture) { g.blocked = false },
+		"unknown client":    func(g *fixture) { g.days = 1 },
+		"manual block":      func(g *fixture) { g.entry.Cause = block.Manual },
+		"spamtrap hit":      func(g *fixture) { g.entry.Cause = block.Trap },
+		"blocked by a feed": func(g *fixture) { g.entry.Cause = block.Feed },
+		"listed on a DNSBL": func(g *fixture) { g.entry.List = 3 },
+		"brute force":       func(g *fixture) { g.entry.Scope = block.ScopeAll },
+		"a network":         func(g *fixture) { g.entry.Prefix = netip.MustParsePrefix("198.51.100.0/24") },
+		"in a flood":        func(g *fixture) { g.flood = true },
+		"no longer blocked": func(g *fixture) { g.blocked = false },
 	} {
 		g := newFixture()
 		change(g)

@@ -33,7 +33,7 @@ func TestClientsReportsWhetherDataWasSent(t *testing.T) {
 		t.Helper()
 		eventually(t, what, func() bool { a, s := count(); return a == all && s == sentData })
 	}
-	want("nobody is there", 0, 0)
+	want("no clients", 0, 0)
 	silent, other := p.dial("198.18.0.1", "192.0.2.25:25"), p.dial("198.18.0.1", "192.0.2.25:2525")
 	six := p.dial("2001:db8:bad::1", "["+host6+"]:587")
 	want("two are clients", 2, 0)

@@ -244,9 +244,9 @@ func TestCloserClosesOnlySessionsOfBlockedPrefixes(t *testing.T) {
 	}
 	stay := []session{
 		open("another source", "198.18.0.67", host4+":25"), open("another /64", "2001:db8:bad:2::7", "["+host6+"]:25"),
-		open("another port", "198.18.0.66", host4+":2525"), open("the hole in the CIDR", "198.18.7.7", host4+":25"),
+		open("another port", "198.18.0.66", host4+":2525"), open("exception in the CIDR range", "198.18.7.7", host4+":25"),
 		open("blocked long ago", "198.18.9.9", host4+":25"), open("of another scope", "198.18.0.99", host4+":588"),
-		{"made by the mail host", outgoing},
+		{"outgoing connection", outgoing},
 	}
 	var log bytes.Buffer
 	var fullScan atomic.Bool

@@ -77,7 +77,7 @@ func TestAbuseIPDBCheckParsesScoreAndErrors(t *testing.T) {
 		"rejected the API key":     respond(401, `{"errors":[{"detail":"Authentication failed with `+testKey+`","status":401}]}`),
 		"returned 500":             respond(500, testKey),
 		"invalid response":         respond(200, "<html>"+testKey),
-		"longer than":              respond(200, strings.Repeat("x", 1<<17)),
+		"larger than":              respond(200, strings.Repeat("x", 1<<17)),
 		"AbuseIPDB returned 302 F": respond(302, "", "Location", "/?key="+testKey),
 	} {
 		d.handler = f
@@ -88,7 +88,7 @@ func TestAbuseIPDBCheckParsesScoreAndErrors(t *testing.T) {
 	requestCount := len(d.requests)
 	d.handler = rateLimitResponse
 	for range 3 {
-		if _, err := c.Check(t.Context(), a); err == nil || !strings.Contains(err.Error(), "asked again after") {
+		if _, err := c.Check(t.Context(), a); err == nil || !strings.Contains(err.Error(), "429 Too Many Requests; retry after") {
 			t.Error(err)
 		}
 	}
@@ -203,7 +203,7 @@ func TestOutboxBacksOffOnServiceErrors(t *testing.T) {
 		"rejected the API key": respond(401, testKey),
 		"returned 502":         respond(502, testKey),
 		"invalid response":     respond(200, testKey),
-		"longer than":          respond(200, strings.Repeat("x", 1<<17)),
+		"larger than":          respond(200, strings.Repeat("x", 1<<17)),
 	} {
 		d, c := newFakeAbuseIPDB(t)
 		d.handler = f
@@ -228,7 +228,7 @@ func TestOutboxBacksOffOnServiceErrors(t *testing.T) {
 	late := &testOutbox{NewOutbox(c, policyWithoutUnblocks(allowAll), nil), time.Now()}
 	late.add(1)
 	late.advance(t, 4*time.Minute)
-	if s := late.Status(late.now); s.Waiting != 1 || !strings.Contains(s.Problem, "takes too long") {
+	if s := late.Status(late.now); s.Waiting != 1 || !strings.Contains(s.Problem, "request timed out") {
 		t.Errorf("after a timeout: %+v", s)
 	}
 	d, c := newFakeAbuseIPDB(t)

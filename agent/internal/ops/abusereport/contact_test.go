@@ -88,7 +88,7 @@ func TestFindContactPrefersDNS(t *testing.T) {
 		case "7.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2." + ContactZone:
 			return []string{"six@example.net"}, nil
 		}
-		return nil, errors.New("no answer")
+		return nil, errors.New("no response")
 	})
 	r.handler = networkResponse("198.18.0.0", "198.19.255.255", "registry@example.net")
 	for a, want := range map[string]string{
@@ -158,8 +158,8 @@ func TestFindContactReportsRegistryErrors(t *testing.T) {
 		"injection":  {networkResponse("198.18.0.0", "198.18.0.255", "a@b.example\r\nBcc: c@d.example"), "no abuse contact is published"},
 		"no contact": {networkResponse("198.18.0.0", "198.18.0.255", ""), "no abuse contact is published"},
 		"not found":  {statusResponse(404), "no abuse contact is published"},
-		"limit":      {statusResponse(429, "Retry-After", "3600"), "wants to be asked again after"},
-		"broken":     {statusResponse(500), "the registry returned 500 Internal Server Error"},
+		"limit":      {statusResponse(429, "Retry-After", "3600"), "429 Too Many Requests; retry after"},
+		"error":      {statusResponse(500), "the registry returned 500 Internal Server Error"},
 		"malformed": {func(w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprint(w, `{"objectClassName":"ip network","entities":[[[`)
 		}, "cannot look up the abuse contact"},
@@ -171,7 +171,7 @@ func TestFindContactReportsRegistryErrors(t *testing.T) {
 			for range 3000 {
 				fmt.Fprint(w, strings.Repeat(" ", 1000))
 			}
-		}, "longer than"},
+		}, "larger than"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r, find := newFakeRegistry(t, noTXTRecords)

@@ -129,7 +129,7 @@ func TestUnusualLegitimateMailRaisesNoAlarm(t *testing.T) {
 				x.send(x.timeAt(9+float64(i)/1000), maillog.ByLogin, "user3", office, 50000+i, bounceEvery(50, i))
 			}
 		}},
-		{"all providers refuse for an hour", 20, func(x *testSite) {
+		{"all providers reject mail for an hour", 20, func(x *testSite) {
 			for i := range 30 {
 				for n := range 6 {
 					to := i*100 + n
@@ -140,7 +140,7 @@ func TestUnusualLegitimateMailRaisesNoAlarm(t *testing.T) {
 				}
 			}
 		}},
-		{"a provider refuses everybody while a newsletter runs", 20, func(x *testSite) {
+		{"a provider rejects all mail during a newsletter", 20, func(x *testSite) {
 			for i := range 30 { // the provider hosts two of the seven domains
 				for n := range 5 {
 					if to := i*100 + n; to%7 < 2 {
@@ -156,7 +156,7 @@ func TestUnusualLegitimateMailRaisesNoAlarm(t *testing.T) {
 				x.send(x.timeAt(9+float64(i)/1000), maillog.ByLogin, "user3", home(3), 50000+i, r)
 			}
 		}},
-		{"a DNS list has this host", 20, func(x *testSite) {
+		{"this host is listed on a DNSBL", 20, func(x *testSite) {
 			for i := range 100 {
 				x.send(x.timeAt(9+float64(i)/100), maillog.ByLogin, "user3", home(3), 50000+i, maillog.HostRejected)
 			}

@@ -27,13 +27,13 @@ func TestBlockedSenderPageRejectsInvalidLinks(t *testing.T) {
 		token string
 		ok    bool
 	}{
-		"a good one":           {link(agent, now.Add(time.Hour)), true},
-		"over since yesterday": {link(agent, now.Add(-responder.Day)), true},
-		"without end":          {link(agent, time.Time{}), true},
-		"old":                  {link(agent, now.Add(-responder.LinkGracePeriod-time.Minute)), false},
-		"of another site":      {link(other, now.Add(time.Hour)), false},
-		"of a known key":       {responder.MakeToken(nil, netip.PrefixFrom(source, 32), now.Add(time.Hour)), false},
-		"none":                 {"", false},
+		"valid":                   {link(agent, now.Add(time.Hour)), true},
+		"block expired yesterday": {link(agent, now.Add(-responder.Day)), true},
+		"no expiry":               {link(agent, time.Time{}), true},
+		"old":                     {link(agent, now.Add(-responder.LinkGracePeriod-time.Minute)), false},
+		"of another site":         {link(other, now.Add(time.Hour)), false},
+		"of a known key":          {responder.MakeToken(nil, netip.PrefixFrom(source, 32), now.Add(time.Hour)), false},
+		"none":                    {"", false},
 	} {
 		o, err := agent.Server.OwnBlock(x.token)
 		var no *control.Error

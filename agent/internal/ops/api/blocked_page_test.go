@@ -73,7 +73,7 @@ func TestReadMessageFindsDelistingLinkInBounce(t *testing.T) {
 	for _, source := range []string{"198.18.0.1", "2001:db8:1:2::7"} {
 		link := agent.BlockedSenderPage.Link(netip.MustParseAddr(source), until)
 		want := path.Base(link)
-		bounce := "<sales@ours.example>: host mx1.ours.example[203.0.113.5] said: 450 4.7.1 mx1 refuses mail from you; see " + link + " or ask us\n\nFrom: Jane <jane@partner.example>\n"
+		bounce := "<sales@ours.example>: host mx1.ours.example[203.0.113.5] said: 450 4.7.1 mx1 has blocked mail from you; for help: " + link + " or postmaster@ours.example\n\nFrom: Jane <jane@partner.example>\n"
 		for name, text := range map[string]string{
 			"plain": bounce, "CRLF": strings.ReplaceAll(bounce, "\n", "\r\n"), "end": link, "full stop": "Look at " + link + ".", "quoted-printable": strings.ReplaceAll(bounce, link, link[:30]+"=\r\n"+link[30:]),
 			"wrapped": strings.ReplaceAll(bounce, link, link[:35]+"\n    "+link[35:]), "quoted": strings.ReplaceAll(bounce, link, link[:35]+"\n> "+link[35:]),

@@ -134,11 +134,11 @@ func TestAllowNameRejectsInvalidRequests(t *testing.T) {
 		status   int
 		wantText string
 	}{
-		{add("host:none.test"), http.StatusBadRequest, "no address"},
+		{add("host:none.test"), http.StatusBadRequest, "the host has no IP address"},
 		{add("spf:nospf.test"), http.StatusBadRequest, "no SPF record"},
-		{add("spf:all.test"), http.StatusBadRequest, "no address that can be listed"},
+		{add("spf:all.test"), http.StatusBadRequest, "no IP address that can be allowlisted"},
 		{add("spf:org"), http.StatusBadRequest, "top-level"},
-		{add("host:"), http.StatusBadRequest, "no DNS name"},
+		{add("host:"), http.StatusBadRequest, "invalid DNS name"},
 		{remove("spf:other.test"), http.StatusNotFound, "is not on the allowlist"},
 		{remove("spf:config.test"), http.StatusConflict, "in the config"},
 	} {

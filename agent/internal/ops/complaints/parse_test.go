@@ -52,7 +52,7 @@ Received: from mail.shop.example (mail.shop.example [198.51.100.7])
 Received: from mail.shop.example (mail.shop.example [198.51.100.7])
 	by mx.ours.example (Postfix) with ESMTPS; Wed, 23 Dec 2026 10:12:00 +0100 (CET)
 `,
-	"a mailbox server of its own": `Received: from mx.ours.example (mx.ours.example [203.0.113.5])
+	"a separate IMAP server": `Received: from mx.ours.example (mx.ours.example [203.0.113.5])
 	by box.ours.example with LMTP id QMLkIi5tYGrC9QEA; Wed, 23 Dec 2026 10:12:02 +0100
 Received: from mail.shop.example (mail.shop.example [IPv6:2001:db8::7])
 	by mx.ours.example (Postfix) with ESMTPS id 4Xk1ZW2cJh; Wed, 23 Dec 2026 10:12:00 +0100
@@ -299,7 +299,7 @@ func TestParseDistinguishesReportsFromSpam(t *testing.T) {
 		{"spam to a user", "joe", fmt.Sprintf(mixed, ""), false, "about 198.51.100.7"},
 		{"spam that looks like a report, in Junk", "joe", fmt.Sprintf(mixed, older), true, "about 198.51.100.7"},
 		{"spam to the desk, in Junk", "abuse", "\nBuy\n", true, "about 198.51.100.7"},
-		{"spam that names the desk itself", "joe", "Delivered-To: abuse@ours.example\n\nBuy\n", false, "about 198.51.100.7"},
+		{"spam addressed to the abuse mailbox", "joe", "Delivered-To: abuse@ours.example\n\nBuy\n", false, "about 198.51.100.7"},
 	} {
 		got := ""
 		switch x, err := Parse([]byte(fmt.Sprintf(came, c.to)+c.body), isInternal, c.junk); {

@@ -25,7 +25,7 @@ func (f fakePeers) Query(ctx context.Context, peer string, request []byte) ([]by
 	case strings.Contains(string(request), "joe"):
 		return nil, errors.New("the local part was sent")
 	case f[peer] == "old":
-		return nil, errors.New("it runs an older release")
+		return nil, errors.New("the peer runs an older release")
 	case f[peer] == "hang":
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -53,7 +53,7 @@ func TestDiagnoseSearchesPeerLogs(t *testing.T) {
 		{"friend.example", fakePeers{"mx2": rejected}, control.ResultRefused, "greylisting", ""},
 		{"friend.example", fakePeers{"mx2": blocked}, control.ResultFree, "is not blocked", "probably forged"},
 		{"friend.example", fakePeers{"mx2": "old", "mx3": "old"}, control.ResultFree, "The logs on mx2, mx3 were not searched", "older release"},
-		{"nospf.example", fakePeers{"mx2": "hang"}, control.ResultUnclear, "The logs on mx2 were not searched", "did not respond in time"},
+		{"nospf.example", fakePeers{"mx2": "hang"}, control.ResultUnclear, "The logs on mx2 were not searched", "request timed out"},
 		{"nospf.example", fakePeers{"mx2": `{"events": 1}`}, control.ResultUnclear, "The logs on mx2 were not searched", "malformed"},
 		{"nospf.example", fakePeers{"mx2": `{"events": [{"source": ""}]}`}, control.ResultUnclear, "No mail servers were found", ""},
 	} {

@@ -38,7 +38,7 @@ func TestBruteForceSourcesAreBlocked(t *testing.T) {
 	if b := w.Decision.By; err != nil || b == nil || b.Cause != block.AuthBrute || b.Scope != block.ScopeAll || b.Until.Sub(now) > time.Hour+time.Second {
 		t.Fatalf("%+v, %v", w.Decision, err)
 	}
-	if !strings.HasSuffix(w.Words, "because it tried a wrong password for an account that is being attacked") || !strings.Contains(w.Evidence.Words, "1 failed login (1 name), on an account that is guessed from about ") || strings.Contains(fmt.Sprintf("%+v %+v", w, w.Evidence), "anna") {
+	if !strings.HasSuffix(w.Words, "because it failed to log in to an account that is under attack") || !strings.Contains(w.Evidence.Words, "1 failed login (1 name), distributed brute force on one account from about ") || strings.Contains(fmt.Sprintf("%+v %+v", w, w.Evidence), "anna") {
 		t.Errorf("%+v", w)
 	}
 	for _, a := range []string{webmail, allowed, unblocked} {

@@ -314,7 +314,7 @@ func TestHealthzReflectsAgentHealth(t *testing.T) {
 		{control.Status{Interfaces: attached}, 200, "OK - on, 0 blocks\n"},
 		{control.Status{DryRun: true}, 200, "OK - dry run, 0 blocks\n"},
 		{control.Status{Interfaces: attached, Warnings: []string{"mx2.example.org"}}, 200, "WARNING - on, 0 blocks, 1 warning\n"},
-		{control.Status{Off: &control.Off{By: "root"}}, 503, "CRITICAL - switched off, 0 blocks\n"},
+		{control.Status{Off: &control.Off{By: "root"}}, 503, "CRITICAL - filtering is off, 0 blocks\n"},
 		{control.Status{}, 503, "CRITICAL - not attached to any interface, 0 blocks\n"},
 	} {
 		w := httptest.NewRecorder()

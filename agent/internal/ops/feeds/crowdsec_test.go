@@ -155,7 +155,7 @@ func TestCrowdSecErrorsKeepActiveList(t *testing.T) {
 	if err := os.Chmod(l.feed.KeyFile, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if l.poll(testStart.Add(time.Minute)); !strings.Contains(l.state(), "can be read by everybody") {
+	if l.poll(testStart.Add(time.Minute)); !strings.Contains(l.state(), "is accessible to all users") {
 		t.Errorf("%q", l.state())
 	}
 	t.Setenv("CROWDSEC_KEY", secret)

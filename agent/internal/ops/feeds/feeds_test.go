@@ -169,7 +169,7 @@ func TestBadResponseKeepsLastGoodList(t *testing.T) {
 		wait    time.Duration // expected delay before the next request
 	}{
 		"429":             {respondStatus(429), "429 Too Many Requests", time.Hour},
-		"429, seconds":    {respondStatus(429, "Retry-After: 10000"), "wants to be asked again after", 10000 * time.Second},
+		"429, seconds":    {respondStatus(429, "Retry-After: 10000"), "429 Too Many Requests; retry after", 10000 * time.Second},
 		"429, soon":       {respondStatus(429, "Retry-After: 1"), "429", time.Hour},
 		"429, reset":      {respondStatus(429, fmt.Sprint("X-RateLimit-Reset: ", 7300)), "429", 7300 * time.Second},
 		"503, Retry":      {respondStatus(503, "Retry-After: 9999999"), "503", 24 * time.Hour},
@@ -181,7 +181,7 @@ func TestBadResponseKeepsLastGoodList(t *testing.T) {
 		"wide":            {respondText(addressList(50) + "0.0.0.0/0\n"), "wider than /11", time.Hour},
 		"repeats the key": {respondText(secret + "\n"), "invalid IP list", time.Hour},
 		"JSON error":      {respondText(`{"error":"` + secret + `"}`), "empty", time.Hour},
-		"huge":            {func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, maxListBytes+1)) }, "longer than", time.Hour},
+		"huge":            {func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, maxListBytes+1)) }, "larger than", time.Hour},
 		"gzip bomb": {func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Encoding", "gzip")
 			z := gzip.NewWriter(w)
@@ -190,7 +190,7 @@ func TestBadResponseKeepsLastGoodList(t *testing.T) {
 					return
 				}
 			}
-		}, "longer than", time.Hour},
+		}, "larger than", time.Hour},
 		"grown":  {respondText(addressList(1000)), "waits: it has 1000 prefixes, and the previous list had 300", config.DefaultFeedInterval},
 		"an ISP": {respondText(addressList(300) + "203.0.0.0/12\n"), "waits: it covers 3496 times as many IP addresses as the previous list", config.DefaultFeedInterval},
 		"shrunk": {respondText(addressList(20)), "waits: it has 20 prefixes, and the previous list had 300", config.DefaultFeedInterval},

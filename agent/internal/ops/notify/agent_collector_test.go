@@ -140,7 +140,7 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	agent.SelfCheck.UpdateWarnings(now)
 	got := pass(10 * time.Minute)
 	want(got, "attack begins: under attack: 10,000 clients blocked, from ", "listed begins: action required: own IP address listed on a DNSBL", "logs begins: action required: mail log is not being read")
-	for i, words := range []string{"mitigated, no action needed", "Your IP address 198.18.0.25 is listed on psbl.surriel.com (PSBL).", "cron.log: this log brought hundreds of lines"} {
+	for i, words := range []string{"mitigated, no action needed", "Your IP address 198.18.0.25 is listed on psbl.surriel.com (PSBL).", "cron.log: hundreds of lines were read"} {
 		if !strings.Contains(got[i], words) {
 			t.Errorf("%q lacks %q", got[i], words)
 		}
@@ -259,7 +259,7 @@ func TestFloodIsReported(t *testing.T) {
 	t.Parallel()
 	in, url := serveWebhook(t)
 	now := time.Now()
-	status, warnings := control.Status{Flood: &control.Flood{Since: now}}, map[string]string{"flood few the mail server": "connections wait", "unenforced": "9 prefixes are not in the kernel"}
+	status, warnings := control.Status{Flood: &control.Flood{Since: now}}, map[string]string{"flood few the mail server": "connections are queuing", "unenforced": "9 blocklist entries are missing from the eBPF filter"}
 	c := runCollector(t, func(o *notify.CollectorOptions) {
 		o.Config.Notify.Webhook = url
 		o.Status = func() (control.Status, map[string]string) { return status, maps.Clone(warnings) }

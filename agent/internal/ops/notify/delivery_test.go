@@ -311,7 +311,7 @@ func TestRedactRemovesNameFromSavedState(t *testing.T) {
 		CommandChannel("/bin/true", "mx1"), HookChannel("account_hook", "/bin/true", "mx1"),
 	}})
 	now := time.Now()
-	n.Update(now, Snapshot{Alerts: []Alert{{Topic: testListedTopic, Key: "anna", Text: "anna is guessed", Hint: "ask anna", Subject: "anna"}}, AttackTopic: testAttackTopic})
+	n.Update(now, Snapshot{Alerts: []Alert{{Topic: testListedTopic, Key: "anna", Text: "anna is under attack", Hint: "ask anna", Subject: "anna"}}, AttackTopic: testAttackTopic})
 	n.CallHook("account_hook", now, "anna", "reason")
 	n.CallHook("account_hook", now, "berta", "reason")
 	sent, _ := n.nextMessage(n.outboxes[0], now)

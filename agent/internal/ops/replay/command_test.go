@@ -107,7 +107,7 @@ func resultsBySource(out []map[string]any) map[string]string {
 	for _, x := range out[:len(out)-1] {
 		m[x["prefix"].(string)] = "blocked"
 		if u, ok := x["not_asked"]; ok {
-			m[x["prefix"].(string)] = fmt.Sprintf("blocked, not asked: %v", u)
+			m[x["prefix"].(string)] = fmt.Sprintf("blocked, not checked: %v", u)
 		}
 	}
 	if open, ok := out[len(out)-1]["spared"].([]any); ok {
@@ -163,7 +163,7 @@ func TestReplayAppliesExemptions(t *testing.T) {
 		"198.18.8.8/32": "never: allowlist entry in config line 2", "198.18.9.9/32": "never: Postfix mynetworks", "198.18.7.7/32": "names: spf:partner.example.net",
 		"198.18.0.1/32": "names: domain:sender.example.net", "198.18.0.2/32": "blocked", "198.18.0.5/32": "blocked", "2001:db8::/64": "blocked",
 		"198.18.0.3/32": "others: it is an MX host of a local domain (198.18.0.3)", "198.18.0.4/32": "others: it is an MX host of a local domain (198.18.0.4)",
-		"40.107.0.41/32": "names: spf:spf.protection.outlook.com", "198.18.0.6/32": "blocked, not asked: [reverse name]",
+		"40.107.0.41/32": "names: spf:spf.protection.outlook.com", "198.18.0.6/32": "blocked, not checked: [reverse name]",
 	}
 	start := time.Now()
 	out, _ := h.replay()
@@ -183,8 +183,8 @@ func TestReplayAppliesExemptions(t *testing.T) {
 	asked := h.queryCount()
 	out, _ = h.replay("--no-dns")
 	for p, v := range want {
-		if v == "blocked" || strings.Contains(v, "not asked") || p == "198.18.7.7/32" || p == "198.18.0.1/32" || strings.HasPrefix(v, "others") {
-			want[p] = "blocked, not asked: [reverse name networks of allowed senders MXs of our own domains]"
+		if v == "blocked" || strings.Contains(v, "not checked") || p == "198.18.7.7/32" || p == "198.18.0.1/32" || strings.HasPrefix(v, "others") {
+			want[p] = "blocked, not checked: [reverse name networks of allowed senders MXs of our own domains]"
 		}
 	}
 	h.wantResults(out, want)

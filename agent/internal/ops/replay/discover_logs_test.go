@@ -59,7 +59,7 @@ func TestReplayWithoutReadableLogsPrintsHint(t *testing.T) {
 		wantMessage string
 	}{
 		{"logs: [{file: " + h.dir + "/none}]", 0o600, usageExitCode, "no mail server log found"},
-		{"logs: [{file: " + log + "}]", 0, permissionExitCode, "you may not read " + log + ": permission denied\nhint: run `sudo mxshield-agent replay`"},
+		{"logs: [{file: " + log + "}]", 0, permissionExitCode, "cannot read " + log + ": permission denied\nhint: run `sudo mxshield-agent replay`"},
 	} {
 		if c.code == permissionExitCode && os.Getuid() == 0 {
 			continue // root can read any file

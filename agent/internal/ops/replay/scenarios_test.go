@@ -78,7 +78,7 @@ var legitimateScenarios = map[string]func(s *scenario){
 	},
 
 	// In these cases, recipient verification at a backend server fails.
-	"the host behind does not relay": func(s *scenario) {
+	"the backend denies relaying": func(s *scenario) {
 		s.repeat(time.Minute, 100, func(i int) {
 			s.rejectRecipient(i, "550 5.1.1", "undeliverable address: "+backendReplyPrefix+"554 5.7.1 <x@example.org>: Relay access denied"+rcptReplySuffix, "")
 		})
@@ -93,7 +93,7 @@ var legitimateScenarios = map[string]func(s *scenario){
 			s.rejectRecipient(i, "550 5.1.1", "undeliverable address: "+backendReplyPrefix+"530 5.7.0 Must issue a STARTTLS command first (in reply to MAIL FROM command)", "")
 		})
 	},
-	"the host behind greylists, has no room, is away": func(s *scenario) {
+	"the backend greylists, is full or is down": func(s *scenario) {
 		s.repeat(time.Minute, 150, func(i int) {
 			s.rejectRecipient(i, "450 4.1.1", "unverified address: "+[]string{backendReplyPrefix + "450 4.2.0 Greylisted" + rcptReplySuffix, backendReplyPrefix + "552 5.2.2 Mailbox full" + rcptReplySuffix, "connect to in.example.org[10.0.0.5]:25: Connection refused"}[i%3], "")
 		})
@@ -103,7 +103,7 @@ var legitimateScenarios = map[string]func(s *scenario){
 			s.rejectRecipient(i, "550 5.1.1", "undeliverable address: Host or domain name not found. Name service error for name=in.example.org type=AAAA: Host not found", "")
 		})
 	},
-	"Exim: the host behind does not relay": func(s *scenario) {
+	"Exim: the backend denies relaying": func(s *scenario) {
 		s.repeat(time.Minute, 100, func(i int) {
 			s.logf("exim[7]", `H=host.example.net [192.0.2.7] F=<a@example.net> rejected RCPT <name%d@example.org>: response to "RCPT TO:<name%d@example.org>" from in.example.org [10.0.0.5] was: 550 5.7.1 Unable to relay`, i, i)
 		})
@@ -139,7 +139,7 @@ var legitimateScenarios = map[string]func(s *scenario){
 			s.rejectRecipient(i, "550 5.1.1", "User unknown in virtual mailbox table", " sasl_method=PLAIN sasl_username=joe@example.org")
 		})
 	},
-	"a user's newsletter, until the server hangs up": func(s *scenario) {
+	"a user's newsletter, until the server disconnects": func(s *scenario) {
 		s.repeat(time.Minute, 100, func(int) { s.logf("postfix/submission/smtpd[7]", "too many errors after RCPT from CLIENT") })
 	},
 	"Exim: a user with an old address book": func(s *scenario) {
@@ -154,12 +154,12 @@ var legitimateScenarios = map[string]func(s *scenario){
 			s.logf("smtpd[7]", `%016x smtp failed-command command="RCPT TO:<name%d@example.org>" result="550 Invalid recipient: <name%d@example.org>"`, 1, i, i)
 		})
 	},
-	"cPanel: of a domain that there is not": func(s *scenario) {
+	"cPanel: nonexistent domain": func(s *scenario) {
 		s.repeat(time.Minute, 100, func(i int) {
 			s.logf("exim[7]", "H=(pc) [192.0.2.7] F=<a@example.net> rejected RCPT <u%d@example.com>: The mail server could not deliver mail to u%d@example.com.  The account or domain may not exist, they may be blacklisted, or missing the proper dns entries.", i, i)
 		})
 	},
-	"mail to readers, and a copy for an address that throws it away": func(s *scenario) {
+	"mail to valid recipients, with a copy to an address that discards it": func(s *scenario) {
 		s.repeat(time.Minute, 100, func(i int) {
 			s.acceptMessage(2*i, "mx1[private/lmtp]", deliveredStatus)
 			s.acceptMessage(2*i+1, "none", "sent (example.org)")
@@ -215,32 +215,32 @@ var attackerScenarios = map[string]func(s *scenario){
 			s.logf("exim[7]", `SMTP protocol error in "AUTH LOGIN" H=(User) [192.0.2.7] AUTH command used when not advertised`)
 		})
 	},
-	"guesses, as the host behind says with 450": func(s *scenario) {
+	"dictionary attack, deferred by the backend with 450": func(s *scenario) {
 		s.repeat(5*time.Second, 15, func(i int) {
 			s.rejectRecipient(i, "450 4.1.1", "unverified address: "+backendReplyPrefix+"550 5.1.1 <x>: Recipient address rejected: User unknown"+rcptReplySuffix, "")
 		})
 	},
-	"guesses, as Exchange behind says": func(s *scenario) {
+	"dictionary attack, rejected by an Exchange backend": func(s *scenario) {
 		s.repeat(5*time.Second, 15, func(i int) {
 			s.rejectRecipient(i, "550 5.1.1", "undeliverable address: "+backendReplyPrefix+"550 5.1.10 RESOLVER.ADR.RecipientNotFound; Recipient not found by SMTP address lookup"+rcptReplySuffix, "")
 		})
 	},
-	"guesses, as a host behind says in several lines": func(s *scenario) {
+	"dictionary attack, rejected by the backend with a multiline reply": func(s *scenario) {
 		s.repeat(5*time.Second, 15, func(i int) {
 			s.rejectRecipient(i, "450 4.1.1", "unverified address: "+backendReplyPrefix+"550-5.1.1 The email account that you tried to reach does not exist. 550 5.1.1 Please try"+rcptReplySuffix, "")
 		})
 	},
-	"guesses, as our own delivery says": func(s *scenario) {
+	"dictionary attack, rejected by local delivery": func(s *scenario) {
 		s.repeat(5*time.Second, 15, func(i int) {
 			s.rejectRecipient(i, "550 5.1.1", fmt.Sprintf(`undeliverable address: unknown user: "name%d"`, i), "")
 		})
 	},
-	"Exim: guesses, as Exchange behind says": func(s *scenario) {
+	"Exim: dictionary attack, rejected by an Exchange backend": func(s *scenario) {
 		s.repeat(5*time.Second, 15, func(i int) {
 			s.logf("exim[7]", `H=(h) [192.0.2.7] F=<a@example.net> rejected RCPT <name%d@example.org>: response to "RCPT TO:<name%d@example.org>" from in.example.org [10.0.0.5] was: 550 5.1.10 RESOLVER.ADR.RecipientNotFound; not found`, i, i)
 		})
 	},
-	"spam that Proxmox throws away, and guesses": func(s *scenario) {
+	"spam that Proxmox discards, and a dictionary attack": func(s *scenario) {
 		s.repeat(time.Minute, 60, func(i int) { s.acceptMessage(i, "127.0.0.1[127.0.0.1]:10023", "sent (250 2.7.0 BLOCKED (1A2B3C))") })
 		s.at = s.at.Add(time.Hour)
 		s.repeat(10*time.Second, 30, func(i int) { s.rejectRecipient(i, "550 5.1.1", "User unknown in relay recipient table", "") })
@@ -260,7 +260,7 @@ var attackerScenarios = map[string]func(s *scenario){
 			s.logf("exim[7]", "H=(pc) [192.0.2.7] U=x A=plain:joe F=<a@example.net> rejected RCPT <name%d@example.org>: Unknown user", i)
 		})
 	},
-	"talks first, and not to say good-bye": func(s *scenario) {
+	"pregreet with a command other than QUIT": func(s *scenario) {
 		s.repeat(time.Minute, 5, func(int) {
 			s.logf("postfix/postscreen[7]", `PREGREET 14 after 0.01 from [192.0.2.7]:4711: EHLO QUIT\r\n`)
 		})

@@ -156,7 +156,7 @@ func TestNoRejectionWhileFilteringIsOff(t *testing.T) {
 	}
 	off = true
 	if v, may := r.lookupBlock(source); v.Drop || may {
-		t.Errorf("while the shield is off: %+v, %v", v, may)
+		t.Errorf("while filtering is off: %+v, %v", v, may)
 	}
 }
 
