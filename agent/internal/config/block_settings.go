@@ -74,14 +74,21 @@ func (c *checker) checkWeights(list map[string]float64) {
 		case math.IsNaN(w) || w < 0 || w > 10000:
 			c.errorf(at, "use a number from 0 to 10000; 0 disables the event kind or rule", "%s is out of range", describeValue(w))
 		case rule:
-			if cfg.RulePoints == nil {
-				cfg.RulePoints = map[string]float64{}
-			}
-			cfg.RulePoints[name] = w
+			cfg.setRulePoints(name, w)
 		default:
 			cfg.Weights[k] = w
+			if _, explicit := list[score.PTRRejectedRule]; k == maillog.NoRDNS && !explicit {
+				cfg.setRulePoints(score.PTRRejectedRule, w) // the rule has 1 point, so scaling it by w gives w
+			}
 		}
 	}
+}
+
+func (c *Config) setRulePoints(rule string, points float64) {
+	if c.RulePoints == nil {
+		c.RulePoints = map[string]float64{}
+	}
+	c.RulePoints[rule] = points
 }
 
 func (c *checker) checkTraps(list []string) {

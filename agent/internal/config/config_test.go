@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"maps"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -12,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -107,6 +109,24 @@ dry_run: true
 }
 
 // Any half-life must apply exactly as written, and weights must accept rule names as well as event kinds.
+// TestNoRDNSWeightScalesItsRule checks the score that one rejection because of a PTR record adds.
+func TestNoRDNSWeightScalesItsRule(t *testing.T) {
+	for weights, want := range map[string]float64{
+		"{}": 1, "{no_rdns: 1}": 1, "{no_rdns: 30}": 30, "{no_rdns: 0}": 0, "{no_rdns: 30, name-refused: 4}": 4,
+	} {
+		c, err := Parse("test.yaml", []byte("weights: "+weights+"\n"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		s, now, client := score.New(c.Scoring(c.Weights, 1)), time.Now(), netip.MustParseAddr("198.51.100.7")
+		s.Observe(&maillog.Event{Kind: maillog.NoRDNS, Source: client, Time: now, Count: 1}, now)
+		a, _ := s.Lookup(client, now)
+		if shown := c.Settings().Points[score.PTRRejectedRule]; a.Evidence.Score != want || shown != want {
+			t.Errorf("weights: %s: scored %v and shown as %v, want %v", weights, a.Evidence.Score, shown, want)
+		}
+	}
+}
+
 func TestParseHalfLifeAndRuleWeights(t *testing.T) {
 	for text, want := range map[string]time.Duration{"1h": time.Hour, "60m": time.Hour, "61m": 61 * time.Minute} {
 		c, err := Parse("f", []byte("block: {half_life: "+text+"}\n"))
@@ -176,7 +196,7 @@ func TestErrorsHaveLineNumberAndHint(t *testing.T) {
 		{"account_hook: lock -x\n", 1, "not an absolute path"},
 		{"own_domains:\n  - example.org\n  - EXAMPLE.org.\n", 3, "duplicate"},
 		{"own_domains: [org]\n", 1, "top-level"},
-		{"dns:\n  publish: {listen: \"127.0.0.1:5353\"}\n", 2, "no DNS name"},
+		{"dns:\n  publish: {listen: \"127.0.0.1:5353\"}\n", 2, "invalid DNS name"},
 		{"dns:\n  publish: {zone: org}\n", 2, "top-level"},
 		{"dns:\n  publish: {known: org}\n", 2, "top-level"},
 		{"dns:\n  publish: {zone: example.org, known: known.example.org}\n", 2, "overlap"},
@@ -187,9 +207,9 @@ func TestErrorsHaveLineNumberAndHint(t *testing.T) {
 		{"dns:\n  publish: {zone: bl.example.org, clients: [0.0.0.0/0]}\n", 2, "wider than /8"},
 		{"dns:\n  publish: {zone: bl.example.org, host: x}\n", 2, "host"},
 		{"dns:\n  lists: [\"BL.example.org=127.0.0.2\"]\n  publish: {zone: bl.example.org}\n", 2, "serves"},
-		{"traps: [a@example.org, nobody]\n", 1, "no domain"},
-		{"traps:\n  - a@example.org\n  - \"a b@example.org\"\n", 3, "not a trap recipient"},
-		{"traps: [\"*@example.org\"]\n", 1, "a * stands only"},
+		{"traps: [a@example.org, nobody]\n", 1, "not a valid domain"},
+		{"traps:\n  - a@example.org\n  - \"a b@example.org\"\n", 3, "invalid spamtrap"},
+		{"traps: [\"*@example.org\"]\n", 1, "* is allowed only"},
 		{"weights: {recipient: 1}\n", 1, "no weight"},
 		{"limits: {syn_total: -5}\n", 1, "out of range"},
 		{"limits:\n  syn_per_source: 1000001\n", 2, "out of range"},
@@ -246,7 +266,7 @@ func TestErrorsHaveLineNumberAndHint(t *testing.T) {
 		{"weights:\n  wrong-login: -1\n", 2, "out of range"},
 		{"weights:\n  known: 1\n", 2, "unknown event kind or rule"},
 		{"weights:\n  delivered: 1\n", 2, "no weight"},
-		{"allow:\n  - 192.0.2.0/33\n", 2, "neither"},
+		{"allow:\n  - 192.0.2.0/33\n", 2, "invalid IP address or network"},
 		{"allow:\n  - 192.0.2.7/24\n", 2, "host bits"},
 		{"allow:\n  - 0.0.0.0/0\n", 2, "wider"},
 		{"allow:\n  192.0.2.0/24:\n", 2, "allow: expected a list, got a mapping"},

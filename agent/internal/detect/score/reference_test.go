@@ -46,7 +46,7 @@ var kindMeanings = [maillog.NumKinds]string{
 	maillog.RelayDenied:      "The mail server denied a relay attempt.",
 	maillog.AuthFailure:      "A login failed.",
 	maillog.AuthSuccess:      "A login succeeded.",
-	maillog.NoRDNS:           "The mail server rejected the client because of its PTR record. To change the points, set those of the rule `name-refused`.",
+	maillog.NoRDNS:           "The mail server rejected the client because of its PTR record. The weight scales the rule `name-refused`.",
 	maillog.HeloReject:       "The mail server rejected the HELO name.",
 	maillog.SenderReject:     "The mail server rejected the sender address.",
 	maillog.Pregreet:         "The client sent data before the server's greeting.",
@@ -68,6 +68,7 @@ var kindMeanings = [maillog.NumKinds]string{
 func TestReferenceEventKinds(t *testing.T) {
 	var rows [][]string
 	defaults := config.Default().Weights
+	defaults[maillog.NoRDNS] = config.Default().Settings().Points[score.PTRRejectedRule]
 	for k := maillog.None + 1; k < maillog.NumKinds; k++ {
 		if kindMeanings[k] == "" {
 			t.Errorf("event kind %s has no description", k)

@@ -94,6 +94,11 @@ const (
 	numRules
 )
 
+// PTRRejectedRule is the name of the rule for no_rdns events. That kind is absent from DefaultWeights, because a weight
+// also makes its events fail a probation and be shared with peers. The config therefore applies a no_rdns weight as the
+// points of this rule.
+const PTRRejectedRule = "name-refused"
+
 type ruleDef struct {
 	name string
 	// points holds what the rule adds to each category. The scale is logarithmic: every ten points double the odds that
@@ -126,7 +131,7 @@ var defaultRules = [numRules]ruleDef{
 	ruleTooManyErrors:     {"too-many-errors", pointsIn(CategoryProtocol, 20), maillog.TooManyErrors, block.ProtocolAbuse, "The mail server disconnects the client after too many errors outside a mail transaction."},
 	ruleProtocolError:     {"protocol-error", pointsIn(CategoryProtocol, 10), maillog.ProtocolError, block.ProtocolAbuse, "The client violates the SMTP protocol."},
 	ruleMissingPTR:        {"no-reverse-name", pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, "The agent's own lookup finds no FCrDNS for the client. This lookup is made only with `dns.lists`."},
-	rulePTRRejected:       {"name-refused", pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, "The mail server rejects the client because of its PTR record."},
+	rulePTRRejected:       {PTRRejectedRule, pointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, "The mail server rejects the client because of its PTR record."},
 	ruleHeloRejected:      {"greeting-refused", pointsIn(CategoryProtocol, 1), maillog.HeloReject, block.ProtocolAbuse, "The mail server rejects the client's HELO name."},
 	ruleSenderRejected:    {"sender-refused", pointsIn(CategoryProtocol, 1), maillog.SenderReject, block.ProtocolAbuse, "The mail server rejects the sender address."},
 	ruleRateLimit:         {"over-limit", pointsIn(CategoryProtocol, 0.5), maillog.RateLimit, block.Flood, "The client exceeds a per-client connection or rate limit of the mail server."},
