@@ -139,7 +139,7 @@ func (w *Warnings) LogBlock(e block.Entry, evidence, rules string, now time.Time
 	defer w.mu.Unlock()
 	if s := now.Unix(); s != w.blockSecond {
 		if w.blockCount > maxBlockLogsPerSecond {
-			w.log.Info("more clients blocked than logged", "more", w.blockCount-maxBlockLogsPerSecond)
+			w.log.Info("block log messages suppressed by rate limiting", "more", w.blockCount-maxBlockLogsPerSecond)
 		}
 		w.blockSecond, w.blockCount = s, 0
 	}

@@ -72,7 +72,7 @@ func (p *Pipeline) recordExemptionLocked(c *policy.Case, o *policy.Outcome) {
 	}
 	p.notifyLocked(Observer.OnExempt)
 	description := v.Evidence.Describe()
-	p.opts.Log.Info("client not blocked", "prefix", v.Prefix, "exemption", o.Gate, "because", o.ExemptReason, "cause", v.Cause, "evidence", description)
+	p.opts.Log.Info("client not blocked", "prefix", v.Prefix, "exemption", policy.GateLabel(o.Gate), "because", o.ExemptReason, "cause", v.Cause, "evidence", description)
 	by := "exempt: " + o.ExemptReason
 	if o.Gate == policy.GateNames {
 		by = "allowlisted by " + o.ExemptReason

@@ -65,16 +65,16 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 			close(c.backfillDone)
 			c.Pipeline.Run(ctx, lines, probe)
 		}),
-		NewTask("reverse lookups", c.Pipeline.RunLookups),
+		NewTask("PTR lookups", c.Pipeline.RunLookups),
 		NewTask("state file", c.State.Run),
 		Task{"DNSBL queries", func(ctx context.Context) error { defer c.opts.Resolver.Close(); return c.DNSLists.Run(ctx) }},
 		Task{"cluster membership", func(ctx context.Context) error { return c.Cluster.RunMembership(ctx, c.callbacks.respondToPeer) }},
 		NewTask("replication", c.Cluster.RunReplication),
-		NewTask("cluster verdicts", c.Cluster.RunDelayedVerdicts),
-		NewTask("allowlist by name", c.DNSAllowlist.Run),
+		NewTask("cluster scores", c.Cluster.RunDelayedVerdicts),
+		NewTask("DNS-based allowlist", c.DNSAllowlist.Run),
 		NewTask("own MX hosts", c.OwnMXs.Run),
-		NewTask("pre-accept check", c.Preaccept.Run),
-		NewTask("flood control", c.FloodControl.Run),
+		NewTask("pre-accept DNSBL lookups", c.Preaccept.Run),
+		NewTask("flood protection", c.FloodControl.Run),
 		NewTask("probation", c.Probation.Run),
 	)
 }

@@ -177,7 +177,7 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 			<-x.core.backfillDone
 			x.Feeds.Run(ctx)
 		}),
-		NewTask("offline commands", x.OfflineCommands.Run),
+		NewTask("queued commands", x.OfflineCommands.Run),
 		NewTask("SMTP responder", x.Responder.Run),
 		NewTask("reputation", x.Reputation.Run),
 		NewTask("abuse reports", x.AbuseReporter.Run),

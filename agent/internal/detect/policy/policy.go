@@ -23,7 +23,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
-// These constants name the exemption checks (gates), as shown by the `why` and `replay` commands and in the log.
+// These constants identify the exemption checks (gates) in the JSON output of `replay`, so their values must not change.
+// Users see GateLabel instead.
 const (
 	GateLists      = "lists"
 	GateNeighbours = "neighbours"
@@ -34,6 +35,22 @@ const (
 	GateNever      = "never"
 	GateUnblocked  = "unblocked"
 )
+
+var gateLabels = map[string]string{
+	GateLists:     "DNSWL",
+	GateOthers:    "shared IP address or MX host",
+	GateNames:     "DNS-based allowlist entry",
+	GateNever:     "allowlist or built-in exemption",
+	GateUnblocked: "grace period",
+}
+
+// GateLabel returns the display name of a gate.
+func GateLabel(gate string) string {
+	if label, ok := gateLabels[gate]; ok {
+		return label
+	}
+	return gate
+}
 
 // A Case holds the scorer's decision to block a source while that decision is being checked for exemptions.
 type Case struct {

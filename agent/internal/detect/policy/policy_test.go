@@ -88,6 +88,9 @@ func TestEachGateCanExemptSource(t *testing.T) {
 			if o.Gate != gate || o.Err != nil || !strings.Contains(o.ExemptReason, c.reason) || x.isBlocked(c.source+"/32") != (gate == "") {
 				t.Errorf("%+v, dropped %v", o, x.isBlocked(c.source+"/32"))
 			}
+			if gate != "" && GateLabel(gate) == gate {
+				t.Error("the gate has no display name")
+			}
 			a, _ := x.Scorer.Lookup(netip.MustParseAddr(c.source), now)
 			if gate == "" && a.PriorBlocks != 1 {
 				t.Error("the block was not counted, so the next one would not last longer")
