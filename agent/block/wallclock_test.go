@@ -31,19 +31,19 @@ func TestExpiryPausesAfterClockStep(t *testing.T) {
 	}
 	const h, m = time.Hour, time.Minute
 	for name, steps := range map[string][]step{
-		"right":                               {{0, m, 0}, {59 * m, h, 1}, {h, 2 * h, 1}},
-		"behind at the start, then right":     {{0, -30 * h, 0}, {m, -30*h + m, 0}, {m, h / 2, 0}, {h, h + h/2, 1}},
-		"behind, then set far ahead":          {{0, -30 * h, 0}, {m, 365 * 24 * h, 0}, {3 * time.Second, 5 * m, 0}, {h, h + 5*m, 1}},
-		"behind for good":                     {{0, -30 * h, 0}, {59 * m, -29*h - m, 0}, {m, -29 * h, 0}, {31 * h, 2 * h, 2}},
-		"ahead at the start, then right":      {{0, 47 * h, 0}, {m, 47*h + m, 0}, {m, h / 2, 0}, {h, h + h/2, 1}},
-		"off for a day":                       {{0, 24 * h, 0}, {59 * m, 25*h - m, 0}, {m, 25 * h, 25}},
-		"a moment in the future":              {{0, m, 0}, {m, 40 * h, 0}, {m, 40*h + m, 0}, {m, 4 * m, 0}, {h, h + 4*m, 1}},
-		"a year ahead for three seconds":      {{0, m, 0}, {m, 365 * 24 * h, 0}, {3 * time.Second, 2*m + 3*time.Second, 0}, {h, h + 2*m, 1}},
-		"a moment in the past":                {{0, 30 * m, 0}, {m, -40 * h, 0}, {m, 32 * m, 0}, {h, h + 32*m, 1}},
-		"set forward for good":                {{0, m, 0}, {m, 10 * h, 0}, {59 * m, 11*h - m, 0}, {m, 11 * h, 11}},
-		"set forward again and again":         {{0, m, 0}, {10 * m, 10 * h, 0}, {10 * m, 20 * h, 0}, {10 * m, 30 * h, 0}, {h, 31 * h, 31}},
-		"slewed, and small steps":             {{0, m, 0}, {h, h + 30*m, 1}, {h, 3 * h, 2}, {h, 4*h + 30*m, 1}},
-		"suspended for less than is believed": {{0, m, 0}, {m, h, 1}},
+		"right":                                      {{0, m, 0}, {59 * m, h, 1}, {h, 2 * h, 1}},
+		"behind at the start, then right":            {{0, -30 * h, 0}, {m, -30*h + m, 0}, {m, h / 2, 0}, {h, h + h/2, 1}},
+		"behind, then set far ahead":                 {{0, -30 * h, 0}, {m, 365 * 24 * h, 0}, {3 * time.Second, 5 * m, 0}, {h, h + 5*m, 1}},
+		"permanently behind":                         {{0, -30 * h, 0}, {59 * m, -29*h - m, 0}, {m, -29 * h, 0}, {31 * h, 2 * h, 2}},
+		"ahead at the start, then right":             {{0, 47 * h, 0}, {m, 47*h + m, 0}, {m, h / 2, 0}, {h, h + h/2, 1}},
+		"off for a day":                              {{0, 24 * h, 0}, {59 * m, 25*h - m, 0}, {m, 25 * h, 25}},
+		"a moment in the future":                     {{0, m, 0}, {m, 40 * h, 0}, {m, 40*h + m, 0}, {m, 4 * m, 0}, {h, h + 4*m, 1}},
+		"a year ahead for three seconds":             {{0, m, 0}, {m, 365 * 24 * h, 0}, {3 * time.Second, 2*m + 3*time.Second, 0}, {h, h + 2*m, 1}},
+		"a moment in the past":                       {{0, 30 * m, 0}, {m, -40 * h, 0}, {m, 32 * m, 0}, {h, h + 32*m, 1}},
+		"set forward permanently":                    {{0, m, 0}, {m, 10 * h, 0}, {59 * m, 11*h - m, 0}, {m, 11 * h, 11}},
+		"set forward repeatedly":                     {{0, m, 0}, {10 * m, 10 * h, 0}, {10 * m, 20 * h, 0}, {10 * m, 30 * h, 0}, {h, 31 * h, 31}},
+		"slewed, and small steps":                    {{0, m, 0}, {h, h + 30*m, 1}, {h, 3 * h, 2}, {h, 4*h + 30*m, 1}},
+		"suspended for less than the jump threshold": {{0, m, 0}, {m, h, 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			tab, sleep := newHourlyTable(t)
@@ -129,13 +129,13 @@ func TestTrustedNowIgnoresBriefClockErrors(t *testing.T) {
 		entry time.Duration // newest entry timestamp in the state file
 		steps []step
 	}{
-		"a year ahead, and back":         {h, h, []step{{0, h, h}, {1, 365 * day, h + 1}, {4, h + 4, h + 4}}},
-		"a year behind, and back":        {h, h, []step{{0, h, h}, {1, -365 * day, h + 1}, {4, h + 4, h + 4}}},
-		"set for good":                   {h, h, []step{{0, h, h}, {1, day, h + 1}, {h, day + h, 2 * h}, {h + 1, day + h, day + h}}},
-		"wrong at the start":             {h, h, []step{{0, 365 * day, h}, {5, h + 9, h + 9}}},
-		"an entry of a wrong clock":      {h, 365 * day, []step{{0, h, h}, {5, h + 5, h + 5}}},
-		"an older release ran meanwhile": {h, 9 * day, []step{{0, 30 * day, 9 * day}, {h, 30*day + h, 30*day + h}}},
-		"first start, ahead":             {0, 0, []step{{0, 365 * day, 365 * day}, {5, h, h}}},
+		"a year ahead, and back":           {h, h, []step{{0, h, h}, {1, 365 * day, h + 1}, {4, h + 4, h + 4}}},
+		"a year behind, and back":          {h, h, []step{{0, h, h}, {1, -365 * day, h + 1}, {4, h + 4, h + 4}}},
+		"set permanently":                  {h, h, []step{{0, h, h}, {1, day, h + 1}, {h, day + h, 2 * h}, {h + 1, day + h, day + h}}},
+		"wrong at the start":               {h, h, []step{{0, 365 * day, h}, {5, h + 9, h + 9}}},
+		"entry written with a wrong clock": {h, 365 * day, []step{{0, h, h}, {5, h + 5, h + 5}}},
+		"an older release ran meanwhile":   {h, 9 * day, []step{{0, 30 * day, 9 * day}, {h, 30*day + h, 30*day + h}}},
+		"first start, ahead":               {0, 0, []step{{0, 365 * day, 365 * day}, {5, h, h}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var up time.Duration

@@ -91,7 +91,7 @@ func TestKeyRotationKeepsReplicating(t *testing.T) {
 	b.Await("all nodes have the key", func() bool { return keyByID(t, b, id).Held && len(keyByID(t, b, id).Missing) == 0 })
 	b.Post("/v1/cluster/key", control.KeyRequest{Do: "use", ID: id}, &done)
 	a.Await("b uses the key", func() bool { return slices.Contains(keyByID(t, a, id).UsedBy, "mx2") })
-	if e := mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "remove", ID: old}); !strings.Contains(e.Text, "until a moment ago") {
+	if e := mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "remove", ID: old}); !strings.Contains(e.Text, "in use very recently") {
 		t.Error(e)
 	}
 	for _, x := range c.Nodes {
@@ -110,9 +110,9 @@ func TestKeyRotationKeepsReplicating(t *testing.T) {
 func TestUnusableKeyDoesNotStopProtection(t *testing.T) {
 	t.Parallel()
 	for hint, corrupt := range map[string]func(path string) error{
-		"chmod 600":                     func(path string) error { return os.Chmod(path, 0o644) },
-		"copy the key file from a host": os.Remove,
-		"no cluster key":                func(path string) error { return os.WriteFile(path, []byte("changeme\n"), 0o600) },
+		"chmod 600": func(path string) error { return os.Chmod(path, 0o644) },
+		"copy the key file from an existing node": os.Remove,
+		"invalid cluster key":                     func(path string) error { return os.WriteFile(path, []byte("changeme\n"), 0o600) },
 	} {
 		a := agenttest.NewCluster(t, daemon.Serve).Add("")
 		a.Stop()

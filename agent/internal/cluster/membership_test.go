@@ -64,7 +64,7 @@ func TestPeersCommandReportsMemberState(t *testing.T) {
 	if !p.Clustered || !p.Encrypted || p.Addr != b.Bind || m.Addr != a.Bind || m.Wire != replica.WireVersion || m.Version == "" || len(m.Key) != 8 || m.Key != self.Key || !self.Self || *m.ClockOffset > 5 || *m.ClockOffset < -5 {
 		t.Errorf("%+v", p)
 	}
-	b.Await("all is well", func() bool {
+	b.Await("has no warnings", func() bool {
 		s := b.Status()
 		return s.Cluster.Alive == 1 && s.Cluster.Learned == 2 && len(s.Warnings) == 0
 	})
@@ -99,7 +99,7 @@ func TestNodesWithDifferentWireVersionsInteroperate(t *testing.T) {
 	later.Block("198.18.8.1/32")
 	a.Block("198.18.0.1")
 	c.AwaitRule("198.18.8.1", block.RuleManualBlock)
-	a.Await("is heard by the later one", func() bool { return later.Table.Decide(netip.MustParsePrefix("198.18.0.1/32"), time.Now()).Drop })
+	a.Await("is reached by the node that started later", func() bool { return later.Table.Decide(netip.MustParsePrefix("198.18.0.1/32"), time.Now()).Drop })
 	p := b.Peer("mx8")
 	if p.State != "alive" || p.Wire != replica.WireVersion || p.WireMin != 1 || p.WireMax != replica.WireVersion+1 || p.Version != "from the future" || p.Entries != 1 {
 		t.Errorf("%+v", p)
@@ -131,7 +131,7 @@ func TestNodesWithDifferentWireVersionsInteroperate(t *testing.T) {
 	a.AwaitRule("198.18.0.2", block.RuleManualBlock)
 
 	alien := c.AddReplica("mx9", gossip.Wire{Min: replica.WireVersion + 1, Max: replica.WireVersion + 2}, a.Bind)
-	a.Await("sees that they have nothing in common", func() bool { return a.Peer("mx9").State == "incompatible" })
+	a.Await("detects the incompatible protocol", func() bool { return a.Peer("mx9").State == "incompatible" })
 	alien.Block("198.18.9.1/32")
 	a.Block("198.18.0.3")
 	b.AwaitRule("198.18.0.3", block.RuleManualBlock)

@@ -32,7 +32,7 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	b, d := c.Add("allow: [198.18.9.0/24]"), c.Add("")
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	w := b.Why("198.18.0.1")
-	if w.Decision.By.Origin != "mx1" || w.Decision.By.Cause != block.Dictionary || w.Evidence != nil || !strings.Contains(w.Words, "because it wrote to addresses that do not exist") || w.Grounds.Words != "guesses recipients, 100 points: unknown-recipient 10x +100" {
+	if w.Decision.By.Origin != "mx1" || w.Decision.By.Cause != block.Dictionary || w.Evidence != nil || !strings.Contains(w.Words, "because it tried to send mail to nonexistent recipients") || w.Grounds.Words != "dictionary attack, 100 points: unknown-recipient 10x +100" {
 		t.Errorf("%+v", w)
 	}
 	there := a.Why("198.18.0.1")
@@ -43,9 +43,9 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	// Any node can lift the block, which also resets the score on the node that created it.
 	d.Unblock("198.18.0.1")
 	c.AwaitRule("198.18.0.1", block.RuleCleared)
-	a.Await("forgets the score", func() bool { k := a.Why("198.18.0.1").Known; return k == nil || k.Score < 1 })
+	a.Await("resets the score", func() bool { k := a.Why("198.18.0.1").Known; return k == nil || k.Score < 1 })
 	w = a.Why("198.18.0.1")
-	if !strings.Contains(w.Words, "unblocked on host mx3") || !slices.ContainsFunc(w.History, func(h control.Audit) bool { return h.Who == "node mx3" && h.Action == "unblock" }) {
+	if !strings.Contains(w.Words, "unblocked on node mx3") || !slices.ContainsFunc(w.History, func(h control.Audit) bool { return h.Who == "node mx3" && h.Action == "unblock" }) {
 		t.Errorf("%q %+v", w.Words, w.History)
 	}
 	// The grace period after an unblock also applies on the other nodes.
@@ -68,13 +68,13 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	b.LogDictionaryAttack("198.18.2.5", 6)
 	b.Await("scores", func() bool { return b.Why("198.18.2.5").Known != nil })
 	d.Unblock("198.18.2.0/24")
-	b.Await("forgets the score", func() bool { k := b.Why("198.18.2.5").Known; return k == nil || k.Score < 1 })
+	b.Await("resets the score", func() bool { k := b.Why("198.18.2.5").Known; return k == nil || k.Score < 1 })
 
 	// The allowlist in a node's config applies only on that node.
 	a.Block("198.18.9.7")
 	a.AwaitRule("198.18.9.7", block.RuleManualBlock)
 	d.AwaitRule("198.18.9.7", block.RuleManualBlock)
-	b.Await("has it too", func() bool { return len(b.Why("198.18.9.7").Entries) > 0 })
+	b.Await("has the entry too", func() bool { return len(b.Why("198.18.9.7").Entries) > 0 })
 	b.AwaitRule("198.18.9.7", block.RuleConfig)
 
 	// Peers are never blocked.
@@ -188,7 +188,7 @@ func TestSuspendResumeAndClearOrigin(t *testing.T) {
 	d.AwaitRule("198.18.0.1", block.RuleBlock)
 	a.LogDictionaryAttack("198.18.0.2", 20)
 	d.AwaitRule("198.18.0.2", block.RuleBlock)
-	b.Await("has it too", func() bool { return len(b.Why("198.18.0.2").Entries) > 0 })
+	b.Await("has the entry too", func() bool { return len(b.Why("198.18.0.2").Entries) > 0 })
 	b.AwaitRule("198.18.0.2", block.RuleNone)
 	b.Stop()
 	b.Start()
@@ -235,7 +235,7 @@ func TestNodeThatBlocksKnownSendersIsSuspended(t *testing.T) {
 	for i := range 12 {
 		b.AwaitRule(good(i), block.RuleNone)
 	}
-	if w := b.Status().Warnings; !slices.ContainsFunc(w, func(w string) bool { return strings.Contains(w, `"mx1" is suspended: it blocked 1`) }) {
+	if w := b.Status().Warnings; !slices.ContainsFunc(w, func(w string) bool { return strings.Contains(w, `"mx1" is suspended because it blocked 1`) }) {
 		t.Errorf("%q", w)
 	}
 	// Wait until all lines are read, so that only later events count below.
@@ -282,7 +282,7 @@ func TestPeerSendingManyFalseBlocksIsSuspended(t *testing.T) {
 	}
 	for _, x := range c.Nodes {
 		x.Await("suspends the liar", func() bool { return x.Peer("mx8").Suspended })
-		x.Await("has all the same", func() bool { p := x.Peer("mx8"); return p.Entries == flood+12 && p.Lag == 0 })
+		x.Await("has the same entries", func() bool { p := x.Peer("mx8"); return p.Entries == flood+12 && p.Lag == 0 })
 		for i := range 12 {
 			x.AwaitRule(good(i), block.RuleNone)
 		}

@@ -100,13 +100,13 @@ func TestMajorSenderIsExemptFromRemoteBlock(t *testing.T) {
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a, b, d := c.Add(""), c.Add(""), c.Add("")
 	b.Deliver("198.18.0.1", 30)
-	b.Await("spares it", func() bool { return b.Why("198.18.0.1").Decision.Rule == block.RuleSender })
+	b.Await("exempts the client", func() bool { return b.Why("198.18.0.1").Decision.Rule == block.RuleSender })
 	d.Await("all scores have arrived", func() bool { return d.Status().Cluster.Alive == 2 })
 	a.LogDictionaryAttack("198.18.0.1", 250)
 	a.AwaitRule("198.18.0.1", block.RuleBlock)
 	d.AwaitRule("198.18.0.1", block.RuleBlock)
-	b.Await("has it too", func() bool { return len(b.Why("198.18.0.1").Entries) > 0 })
-	if w := b.Why("198.18.0.1"); w.Decision.Rule != block.RuleSender || !strings.Contains(w.Words, "share of the accepted mail") {
+	b.Await("receives the block", func() bool { return len(b.Why("198.18.0.1").Entries) > 0 })
+	if w := b.Why("198.18.0.1"); w.Decision.Rule != block.RuleSender || !strings.Contains(w.Words, "share of accepted mail") {
 		t.Errorf("%+v", w)
 	}
 }
@@ -124,7 +124,7 @@ func TestRemoteBlockKeepsSubmissionOpenForSharedAddress(t *testing.T) {
 	for i := range 12 {
 		b.AppendLog(line("5%09X: client=unknown[%s], sasl_method=PLAIN, sasl_username=user%d@example.org", i, nat, i))
 	}
-	b.Await("spares their logins", func() bool {
+	b.Await("exempts the submission ports", func() bool {
 		return slices.ContainsFunc(b.Status().Never, func(n block.Never) bool { return n.Prefix.Contains(netip.MustParseAddr(nat)) && n.Ports != 0 })
 	})
 	for i := range 12 {
@@ -135,7 +135,7 @@ func TestRemoteBlockKeepsSubmissionOpenForSharedAddress(t *testing.T) {
 	if d := a.Why(nat).Decision; d.Scope != block.ScopeAll || d.By.Cause != block.AuthBrute {
 		t.Errorf("%+v", d)
 	}
-	if w := b.Why(nat); w.Decision.Scope != block.ScopeMX || !strings.Contains(w.Words, "the other ports stay open to it because of the many people that log in from it") {
+	if w := b.Why(nat); w.Decision.Scope != block.ScopeMX || !strings.Contains(w.Words, "the other ports remain open to it because of the many users who log in from it") {
 		t.Errorf("%+v", w)
 	}
 }
@@ -160,6 +160,6 @@ func TestKnownSendersAreReplicated(t *testing.T) {
 	a.Await("the sender is known", func() bool { return a.Status().KnownSenders == 1 })
 	b := c.Add("")
 	b.Await("the known sender is replicated", func() bool {
-		return knownReasonOnDisk(t, b.Path("state.db"), "198.18.0.9") == "known to other hosts of the cluster"
+		return knownReasonOnDisk(t, b.Path("state.db"), "198.18.0.9") == "known to cluster peers"
 	})
 }

@@ -72,7 +72,7 @@ func TestSelfServiceUnblockAppliesOnAllNodes(t *testing.T) {
 	if h := w.History[0]; h.Who != "the blocked sender" || h.Detail != pipeline.SelfServiceReason {
 		t.Errorf("history: %+v", w.History)
 	}
-	b.Await("has it in its history", func() bool {
+	b.Await("records the unblock in its history", func() bool {
 		return slices.ContainsFunc(b.Why(source).History, func(h control.Audit) bool {
 			return h.Who == "node mx1" && strings.HasPrefix(h.Detail, pipeline.SelfServiceReason)
 		})

@@ -66,15 +66,15 @@ func TestParseRejectsInvalidDNSSection(t *testing.T) {
 		{"dns:\n  resolvers: [0.0.0.0]\n", 2, "invalid resolver address"},
 		{"dns:\n  resolvers: [127.0.0.1, \"127.0.0.1:53\"]\n", 2, "duplicate"},
 		{"dns:\n  lists:\n    - {zone: bl.example.net}\n", 3, "codes is required"},
-		{"dns:\n  lists:\n    - zone: bl.example.net\n      codes: {\"192.0.2.1\": 60}\n", 4, "begin with 127"},
+		{"dns:\n  lists:\n    - zone: bl.example.net\n      codes: {\"192.0.2.1\": 60}\n", 4, "must start with 127"},
 		{"dns:\n  lists:\n    - zone: bl.example.net\n      codes: {\"127.0.0.2\": much}\n", 4, "out of range"},
-		{"dns:\n  lists:\n    - zone: bl.example.net\n      codes: {\"127.0.0.[2..\": 1}\n", 4, "not closed"},
+		{"dns:\n  lists:\n    - zone: bl.example.net\n      codes: {\"127.0.0.[2..\": 1}\n", 4, "missing closing bracket"},
 		{"dns:\n  lists:\n    - {zone: zen.spamhaus.org, weight: 3}\n", 3, "unknown"},
 		{"dns:\n  lists:\n    - {zone: zen.dq.spamhaus.net}\n", 3, "key_file"},
 		{"dns:\n  lists:\n    - zen.spamhaus.org\n    - zen.spamhaus.org\n", 4, "duplicate"},
 		{"dns:\n  lists:\n    - zen.spamhaus.org\n    - {zone: xbl.spamhaus.org, codes: {\"127.0.0.4\": 1}}\n", 4, "is included in"},
 		{"dns:\n  lists: [5]\n", 2, "expected a string or a mapping"},
-		{"dns:\n  lists: [\"bl.example.net*x\"]\n", 2, "no weight"},
+		{"dns:\n  lists: [\"bl.example.net*x\"]\n", 2, "invalid weight"},
 	} {
 		_, err := Parse("conf", []byte(x.text))
 		var e *Error

@@ -62,7 +62,7 @@ func TestReadLoadsFormatsDirectory(t *testing.T) {
 	write("formats/e", gatewayFormat+"auth_fail {time} {ip}\n")
 	write("formats/f", gatewayFormat+"\xff\n")
 	got := names()
-	for _, want := range []string{"formats/e, line 5: \"auth_fail\" is no kind of event", "formats/f, line 5: this is neither a pattern nor a sample"} {
+	for _, want := range []string{"formats/e, line 5: unknown event kind \"auth_fail\"", "formats/f, line 5: this line is neither a pattern nor a sample"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%s\ndoes not contain %s", got, want)
 		}

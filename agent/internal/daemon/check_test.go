@@ -47,7 +47,7 @@ func TestCheckCommandReportsJSON(t *testing.T) {
 		t.Errorf("invalid config: exit code %d, %+v", code, r)
 	}
 	r, code = checkWith("")
-	if code != exitOK || r.CanStart || !strings.Contains(fmt.Sprint(r.Warnings), "not on a bpf file system") {
+	if code != exitOK || r.CanStart || !strings.Contains(fmt.Sprint(r.Warnings), "not on a BPF file system") {
 		t.Errorf("pins outside bpffs: exit %d, %+v", code, r)
 	}
 }
@@ -62,7 +62,7 @@ func TestCheckRejectsOwnDomainAsSpamtrap(t *testing.T) {
 	if strings.Contains(stdout.String(), "OK:") || !strings.Contains(stdout.String(), "1 error to fix:") {
 		t.Errorf("the summary of check contradicts its errors: %s%s", &stdout, &errs)
 	}
-	if code == 0 || !strings.Contains(errs.String(), "mail for example.org is ours") || !strings.Contains(errs.String(), "honeypot@example.org") {
+	if code == 0 || !strings.Contains(errs.String(), "a local domain cannot be a spamtrap") || !strings.Contains(errs.String(), "honeypot@example.org") {
 		t.Errorf("check: exit %d, %s%s", code, &stdout, &errs)
 	}
 }

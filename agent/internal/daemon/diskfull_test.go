@@ -64,10 +64,10 @@ func TestFullDiskLosesNoState(t *testing.T) {
 		sessions(20) // use up the free pages in the state file
 		return strings.Contains(s.State.Error, "no space left on device")
 	}
-	a.awaitStatus("saying that the disk is full", full)
-	before := a.awaitStatus("there", func(*control.Status) bool { return true }).Inputs[0].Lines
+	a.awaitStatus("reporting that the disk is full", full)
+	before := a.awaitStatus("available", func(*control.Status) bool { return true }).Inputs[0].Lines
 	sessions(100)
-	a.awaitStatus("reading on", func(s *control.Status) bool { return s.Inputs[0].Lines >= before+100 })
+	a.awaitStatus("still reading the log", func(s *control.Status) bool { return s.Inputs[0].Lines >= before+100 })
 	for range 3 {
 		_ = a.signalAndWait(syscall.SIGKILL)
 		a = start()
@@ -167,5 +167,5 @@ func TestAgentBlocksWithReadOnlyStateDirectory(t *testing.T) {
 	if err := a.signalAndWait(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	start().awaitStatus("there", blocks(2, false))
+	start().awaitStatus("available", blocks(2, false))
 }

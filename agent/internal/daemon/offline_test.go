@@ -72,7 +72,7 @@ func TestOfflineCommandsApplyAtNextStart(t *testing.T) {
 	second := startAgent(t, dir, "  - file: "+filepath.Join(dir, "mail.log")+"\n")
 	s := second.awaitStatus("up", func(*control.Status) bool { return true })
 	warnings := strings.Join(s.Warnings, "\n")
-	for _, want := range []string{"block 127.0.0.1, which ann (uid 7) ordered", "damaged-order-1.json"} {
+	for _, want := range []string{`"block 127.0.0.1" (run by ann (uid 7) at `, "damaged-order-1.json"} {
 		if !strings.Contains(warnings, want) {
 			t.Errorf("status does not warn of %q:\n%s", want, warnings)
 		}

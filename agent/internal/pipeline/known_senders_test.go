@@ -48,8 +48,8 @@ func TestKnownSendersSurviveRestart(t *testing.T) {
 	d.Commit(t)
 	for _, d := range []*agenttest.Agent{d, d.Restart(t)} {
 		for source, want := range map[string]string{
-			"192.0.2.1": "mail accepted on 12 days", "192.0.2.2": "", "203.0.113.4": "users log in from it",
-			"198.51.100.3": "our users write to it", "192.0.2.3": "",
+			"192.0.2.1": "mail accepted on 12 days", "192.0.2.2": "", "203.0.113.4": "local users log in from it",
+			"198.51.100.3": "receives mail from local users", "192.0.2.3": "",
 		} {
 			if got := d.KnownSenders.Lookup(netip.MustParseAddr(source), now).String(); got != want {
 				t.Errorf("%s: %q, want %q", source, got, want)

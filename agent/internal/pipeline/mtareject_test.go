@@ -54,7 +54,7 @@ func TestBlockExplanationNamesDNSBLUsedByMTA(t *testing.T) {
 	d.Table.SetRejectingLists([]uint16{dnslist.ListNumber("zen.spamhaus.org")}, time.Now())
 	d.Pipeline.OnMTAReject(mtareject.Rejection{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Description: "zen.spamhaus.org (XBL)", Sessions: 2, First: time.Now(), Last: time.Now()})
 	w, err := d.Server.Why(netip.MustParsePrefix("198.51.100.7/32"))
-	if err != nil || !strings.HasSuffix(w.Words, "because the mail server refuses it by zen.spamhaus.org") || !strings.Contains(w.Words, "BLOCKED") {
+	if err != nil || !strings.HasSuffix(w.Words, "because it is listed on zen.spamhaus.org") || !strings.Contains(w.Words, "BLOCKED") {
 		t.Errorf("%v: %s", err, w.Words)
 	}
 }

@@ -41,7 +41,7 @@ func TestAllowlistedDomainRequiresFCrDNS(t *testing.T) {
 	p := netip.MustParsePrefix("198.18.0.1/32")
 	agenttest.Eventually(t, "the allowlisted host is in the block table's rules", func() bool { return d.Table.Decide(p, time.Now()).Rule == "sender_allow" })
 	w, err := d.Server.Why(p)
-	if err != nil || w.Decision.Drop || !strings.Contains(w.Words, "would be blocked because of 500 unknown recipients") || !strings.Contains(w.Words, "allowed by domain:yahoo.test") {
+	if err != nil || w.Decision.Drop || !strings.Contains(w.Words, "would be blocked because its score has reached the threshold (500 unknown recipients") || !strings.Contains(w.Words, "allowlisted by domain:yahoo.test") {
 		t.Errorf("%v %+v", err, w.Words)
 	}
 	if len(w.History) != 1 || w.History[0].Action != "spare" {

@@ -60,10 +60,10 @@ func TestLoadsStateOfRelease030(t *testing.T) {
 
 	// A block keeps its original points, even if the points of its rule have changed since.
 	for a, want := range map[string]string{
-		"198.18.0.1":    "guesses recipients, 100 points: unknown-recipient 10x +100",
-		"2001:db8:5::9": "guesses recipients, 100 points: unknown-recipient 10x +100",
-		"198.18.2.2":    "is no mail server, 100 points: relay 4x +100",
-		"198.18.3.3":    "guesses passwords, 105 points: wrong-login 7x +105",
+		"198.18.0.1":    "dictionary attack, 100 points: unknown-recipient 10x +100",
+		"2001:db8:5::9": "dictionary attack, 100 points: unknown-recipient 10x +100",
+		"198.18.2.2":    "protocol violations, 100 points: relay 4x +100",
+		"198.18.3.3":    "brute force, 105 points: wrong-login 7x +105",
 	} {
 		x := decide(a)
 		if !x.Drop {

@@ -172,7 +172,7 @@ func TestOpenSalvagesRecordsAroundDestroyedPages(t *testing.T) {
 			fill(b[list[0].root*size:][:size])
 			return b
 		}, 100}, // the entries of the last transaction may be lost
-		{"a page that leads to itself", func(b []byte) []byte {
+		{"a page that references itself", func(b []byte) []byte {
 			id := findPage(t, b, "entries", false)
 			nativeEndian.PutUint64(b[id*size+pageHeaderSize+8:], id)
 			return b

@@ -42,7 +42,7 @@ func TestOwnMXIsNotBlocked(t *testing.T) {
 	stop()
 	for a, rule := range map[string]string{"198.18.0.2": "MX of example.org", "198.18.0.3": "MX of bare.example.org"} {
 		w, err := d.Server.Why(netip.PrefixFrom(netip.MustParseAddr(a), 32))
-		if err != nil || w.Decision.Drop || w.Decision.Rule != "sender_allow" || !strings.Contains(w.Words, "would be blocked because of 300 unknown recipients") || !strings.Contains(w.Words, rule) {
+		if err != nil || w.Decision.Drop || w.Decision.Rule != "sender_allow" || !strings.Contains(w.Words, "would be blocked because its score has reached the threshold (300 unknown recipients") || !strings.Contains(w.Words, rule) {
 			t.Errorf("%s: %v %s", a, err, w.Words)
 		}
 	}

@@ -65,7 +65,7 @@ func TestHostRuleFollowsAddressChanges(t *testing.T) {
 		}
 		after(time.Second, "at once", "192.0.2.7/32 2001:db8:7:1::/64")
 		z.setRecords(t, "home.test. 300 A 192.0.2.8\nhome.test. 300 AAAA 2001:db8:8::1")
-		after(4*time.Minute, "before the TTL is over", "192.0.2.7/32 2001:db8:7:1::/64")
+		after(4*time.Minute, "before the TTL expires", "192.0.2.7/32 2001:db8:7:1::/64")
 		after(time.Minute, "it has moved", "192.0.2.8/32 2001:db8:8::/64")
 		if _, ok := s.Covers(netip.MustParseAddr("2001:db8:8::99")); !ok {
 			t.Error("another address in the host's /64 is not covered, although a block would apply to the whole /64")
@@ -77,17 +77,17 @@ func TestHostRuleFollowsAddressChanges(t *testing.T) {
 		z.setRecords(t, last, dns.TypeAAAA)
 		after(5*time.Minute, "half of the DNS fails", "192.0.2.9/32 2001:db8:8::/64")
 		z.setRecords(t, last, dns.TypeA, dns.TypeAAAA)
-		after(48*time.Hour, "all of it fails", "192.0.2.9/32 2001:db8:8::/64")
+		after(48*time.Hour, "all lookups fail", "192.0.2.9/32 2001:db8:8::/64")
 		if st := s.Status()[0]; !strings.Contains(st.Error, "SERVFAIL") {
 			t.Errorf("unexpected status error %q", st.Error)
 		}
 		z.setRecords(t, last)
-		after(time.Hour, "it works again", "192.0.2.9/32")
+		after(time.Hour, "lookups recover", "192.0.2.9/32")
 
 		saved, _ := s.Save()
 		z.setRecords(t, "")
 		after(55*time.Minute, "the name is gone", "192.0.2.9/32")
-		after(75*time.Minute, "it stays so", "")
+		after(75*time.Minute, "the change persists", "")
 		o.Saved = saved
 		if got := formatRanges(New(o)); got != "192.0.2.9/32=host:home.test" {
 			t.Errorf("after a restart: %q", got)

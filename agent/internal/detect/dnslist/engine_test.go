@@ -236,7 +236,7 @@ func TestFaultyListIsSuspended(t *testing.T) {
 		reason string
 		hinted bool
 	}{
-		{"lists everybody", all("127.0.0.2"), "includes the loopback address", true},
+		{"lists every IP address", all("127.0.0.2"), "includes the loopback address", true},
 		{"lists nothing", all(), "test entry 127.0.0.2 is not listed", true},
 		{"open resolver", all("127.255.255.254"), "127.255.255.254", true},
 		{"too many queries", all("127.255.255.255"), "too many queries", true},
@@ -248,8 +248,8 @@ func TestFaultyListIsSuspended(t *testing.T) {
 		{"a hundred codes", all(many...), "100 codes", true},
 		{"SERVFAIL", fails(resolve.ServFail), "SERVFAIL", false},
 		{"REFUSED", fails(resolve.Refused), "REFUSED", true},
-		{"silence", fails(resolve.Timeout), "no answer in time", true},
-		{"forged", fails(resolve.Mismatch), "another question", false},
+		{"timeout", fails(resolve.Timeout), "query timed out", true},
+		{"mismatched response", fails(resolve.Mismatch), "does not match the query", false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := &fakeDNS{answer: c.answer}

@@ -243,8 +243,8 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 		}},
 		{"direct", bad, []string{"plain.test", "tcp.test", "cname.test"}, map[string]string{
 			"wild.test": "includes the loopback address", "open.test": "127.255.255.254", "over.test": "query limit is exceeded", "parked.test": "outside 127.0.0.0/8", "empty.test": "test entry",
-			"fail.test": "SERVFAIL", "refuse.test": "REFUSED", "silent.test": "no answer in time", "port.test": "no answer in time", "rubbish.test": "", "id.test": "another question",
-			"name.test": "another question", "circle.test": "CNAME chain", "huge.test": "too large",
+			"fail.test": "SERVFAIL", "refuse.test": "REFUSED", "silent.test": "query timed out", "port.test": "query timed out", "rubbish.test": "", "id.test": "does not match the query",
+			"name.test": "does not match the query", "circle.test": "CNAME chain", "huge.test": "too large",
 		}},
 	} {
 		t.Run(via.name, func(t *testing.T) {

@@ -71,23 +71,23 @@ func TestPreAcceptCheckComparesPointsWithThreshold(t *testing.T) {
 		sum                float64
 		late               bool // the decision is made at the deadline
 	}{
-		"not listed":                      {threshold: 70},
-		"listed":                          {black: "127.0.0.2", threshold: 70, listed: true, sum: 70},
-		"not enough":                      {black: "127.0.0.2", threshold: 71, sum: 70},
-		"two lists":                       {black: "127.0.0.2", grey: "127.0.0.2", threshold: 105, listed: true, sum: 105},
-		"welcome too":                     {black: "127.0.0.2", white: "127.0.0.2", threshold: 70},
-		"another code":                    {black: "127.0.0.9", threshold: 70},
-		"no answer":                       {black: "-", threshold: 70, late: true},
-		"late":                            {black: "slow 127.0.0.2", threshold: 70, late: true},
-		"the late one does not matter":    {grey: "-", threshold: 70},
-		"the late one could not save it":  {black: "127.0.0.2", grey: "-", threshold: 70, listed: true, sum: 70},
-		"the late one could have saved":   {black: "127.0.0.2", white: "-", threshold: 70, sum: 70, late: true},
-		"the failing one could have":      {black: "127.0.0.2", white: "!", threshold: 70, sum: 70},
-		"SERVFAIL":                        {black: "!", threshold: 70},
-		"an error code, and it suspends":  {black: "127.255.255.254", threshold: 70},
-		"outside 127/8, and it suspends":  {black: "203.0.113.1", threshold: 70},
-		"grey alone can never be enough":  {grey: "127.0.0.2", threshold: 70},
-		"enough, and the others are late": {black: "127.0.0.2", grey: "-", threshold: 60, listed: true, sum: 70},
+		"not listed":                    {threshold: 70},
+		"listed":                        {black: "127.0.0.2", threshold: 70, listed: true, sum: 70},
+		"not enough":                    {black: "127.0.0.2", threshold: 71, sum: 70},
+		"two lists":                     {black: "127.0.0.2", grey: "127.0.0.2", threshold: 105, listed: true, sum: 105},
+		"welcome too":                   {black: "127.0.0.2", white: "127.0.0.2", threshold: 70},
+		"another code":                  {black: "127.0.0.9", threshold: 70},
+		"no response":                   {black: "-", threshold: 70, late: true},
+		"late":                          {black: "slow 127.0.0.2", threshold: 70, late: true},
+		"a late response is not needed": {grey: "-", threshold: 70},
+		"a late response cannot prevent the block":     {black: "127.0.0.2", grey: "-", threshold: 70, listed: true, sum: 70},
+		"the late one could have saved":                {black: "127.0.0.2", white: "-", threshold: 70, sum: 70, late: true},
+		"the failing one could have":                   {black: "127.0.0.2", white: "!", threshold: 70, sum: 70},
+		"SERVFAIL":                                     {black: "!", threshold: 70},
+		"an error code suspends the list":              {black: "127.255.255.254", threshold: 70},
+		"a code outside 127/8 suspends the list":       {black: "203.0.113.1", threshold: 70},
+		"grey alone can never be enough":               {grey: "127.0.0.2", threshold: 70},
+		"threshold reached while other lists are late": {black: "127.0.0.2", grey: "-", threshold: 60, listed: true, sum: 70},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := &fakeDNS{}
@@ -228,8 +228,8 @@ func TestPreAcceptCheckRequiresUsableLists(t *testing.T) {
 		if !b.IsStillValid(&got) {
 			t.Error("the finding is invalid although its list is healthy")
 		}
-		(*b.zones.Load())[0].suspend(-1, "it lists everybody", "", 0)
-		if v4, v6, why := b.CanCheckBeforeAccept(70); v4 || v6 || !strings.Contains(why, "it lists everybody") {
+		(*b.zones.Load())[0].suspend(-1, "lists every IP address", "", 0)
+		if v4, v6, why := b.CanCheckBeforeAccept(70); v4 || v6 || !strings.Contains(why, "lists every IP address") {
 			t.Errorf("%v %v %q", v4, v6, why)
 		}
 		if b.IsStillValid(&got) {

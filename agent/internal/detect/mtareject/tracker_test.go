@@ -303,11 +303,11 @@ func TestFaultyDNSBLCausesNoBlocks(t *testing.T) {
 		code   func(string, netip.Addr) string
 		result string
 	}{
-		"it refuses the resolver":          {func(string, netip.Addr) string { return "127.255.255.254" }, "rejects queries from public or open resolvers"},
-		"it names everybody":               {func(string, netip.Addr) string { return "127.0.0.2" }, "includes the loopback address"},
-		"it names everybody but its tests": {inNet("127.0.0.2"), "randomly chosen public IP addresses"},
-		"it is silent":                     {func(string, netip.Addr) string { return "silent" }, "no answer in time"},
-		"its domain has expired":           {func(string, netip.Addr) string { return "203.0.113.1" }, "outside 127.0.0.0/8"},
+		"rejects the resolver":           {func(string, netip.Addr) string { return "127.255.255.254" }, "rejects queries from public or open resolvers"},
+		"lists every IP address":         {func(string, netip.Addr) string { return "127.0.0.2" }, "includes the loopback address"},
+		"lists all but the test entries": {inNet("127.0.0.2"), "randomly chosen public IP addresses"},
+		"times out":                      {func(string, netip.Addr) string { return "silent" }, "query timed out"},
+		"expired domain":                 {func(string, netip.Addr) string { return "203.0.113.1" }, "outside 127.0.0.0/8"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -336,7 +336,7 @@ func TestBlocksSurviveListTimeouts(t *testing.T) {
 		h.rejectSession(botAddr, zenZone, 1)
 		h.dns.answerAllWith("silent")
 		time.Sleep(20 * time.Minute)
-		if !strings.Contains(h.enforcedZones(), zenZone) || !strings.Contains(h.statusProblem(), "no answer in time") {
+		if !strings.Contains(h.enforcedZones(), zenZone) || !strings.Contains(h.statusProblem(), "query timed out") {
 			t.Errorf("may block: %q; %s", h.enforcedZones(), h.statusProblem())
 		}
 		h.dns.answerAllWith("127.0.0.2")

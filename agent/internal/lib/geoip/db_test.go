@@ -145,11 +145,11 @@ func TestRefreshKeepsLastValidDatabase(t *testing.T) {
 		as      uint32
 		problem string
 	}{
-		{"it comes", old, 2, 64496, ""},
+		{"the file appears", old, 2, 64496, ""},
 		{"it is being written", next[:len(next)/2], 1, 64496, ""},
 		{"the job died", next[:len(next)/2+1], 2, 64496, "the version built on 2026-12-01 stays in use"},
-		{"a page of an error", []byte("<html>429 Too Many Requests</html>"), 2, 64496, "not a complete MaxMind DB"},
-		{"of other things", buildDatabase(t, map[string]mmdbtype.DataType{"198.51.100.0/24": recordMap{"domain": mmdbtype.String("example.net")}}), 2, 64496, "neither AS numbers nor countries"},
+		{"an HTML error page", []byte("<html>429 Too Many Requests</html>"), 2, 64496, "not a complete MaxMind DB"},
+		{"another database type", buildDatabase(t, map[string]mmdbtype.DataType{"198.51.100.0/24": recordMap{"domain": mmdbtype.String("example.net")}}), 2, 64496, "neither AS numbers nor countries"},
 		{"half written over", corruptTree(old), 2, 64496, "database is corrupt"},
 		{"a new one", next, 2, 64497, ""},
 	}

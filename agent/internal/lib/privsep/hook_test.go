@@ -59,7 +59,7 @@ func TestFaultyOrUnsafeHookIsContained(t *testing.T) {
 		writeScript(t, `test $# = 5 && test -z "$4$5" && test "$HOME" = ""`): "",
 		writeScript(t, `test "$(env | cut -d= -f1 | grep -vE '^(PWD|SHLVL|_|OLDPWD)$' | sort | tr '\n' ' ')" = "LC_ALL MXSHIELD_NODE PATH "`): "",
 		open: "other than its owner", "/nowhere/hook": "no such file", t.TempDir(): "not an executable file", data: "not an executable file",
-		replaced: "other than its owner", link: "other than its owner", safeLink: "", other: map[bool]string{true: "owned by UID 12345", false: "others than"}[os.Geteuid() == 0],
+		replaced: "other than its owner", link: "other than its owner", safeLink: "", other: map[bool]string{true: "owned by UID 12345", false: "other than its owner"}[os.Geteuid() == 0],
 	} {
 		if got := run(path); want == "" && got != "" || !strings.Contains(got, want) || len(got) > 500 {
 			t.Errorf("%s: %.500q, want %q", path, got, want)

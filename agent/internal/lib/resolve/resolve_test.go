@@ -238,7 +238,7 @@ func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
 			}
 			send(w, m)
 		}), TooLarge, false},
-		{"CNAMEs in a circle", reply(func(w dns.ResponseWriter, m *dns.Msg) {
+		{"CNAME loop", reply(func(w dns.ResponseWriter, m *dns.Msg) {
 			n := m.Question[0].Name
 			m.Answer = []dns.RR{mustRR(t, n+" 300 IN CNAME b.test."), mustRR(t, "b.test. 300 IN CNAME "+n)}
 			send(w, m)

@@ -74,7 +74,7 @@ smtpd_client_restrictions = reject_rbl_client bl.example.net`},
 		{name: "postscreen that only counts", master: masterPostscreen, want: []DNSBL{bl},
 			main: "postscreen_dnsbl_action = ignore\npostscreen_dnsbl_sites = zen.example.net\npostscreen_dnsbl_threshold = 1\nsmtpd_client_restrictions = reject_rbl_client bl.example.net"},
 		{name: "postscreen that is not used", master: masterSMTPD, main: "postscreen_dnsbl_action = drop\npostscreen_dnsbl_sites = zen.example.net\npostscreen_dnsbl_threshold = 1"},
-		{name: "postscreen that welcomes", master: masterPostscreen, main: "postscreen_dnsbl_action = drop\npostscreen_dnsbl_sites = wl.example.net*-1\npostscreen_dnsbl_threshold = 1"},
+		{name: "postscreen with a DNSWL", master: masterPostscreen, main: "postscreen_dnsbl_action = drop\npostscreen_dnsbl_sites = wl.example.net*-1\npostscreen_dnsbl_threshold = 1"},
 		{name: "postscreen's own settings", master: masterPostscreen, want: []DNSBL{{"zen.example.net", "", 1}}, threshold: 1,
 			main: "postscreen_dnsbl_action = ignore\npostscreen_dnsbl_sites = zen.example.net\npostscreen_dnsbl_threshold = 1", overrides: "smtp/inet/postscreen_dnsbl_action = drop"},
 	} {

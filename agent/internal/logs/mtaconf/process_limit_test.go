@@ -43,7 +43,7 @@ func TestQueryProcessLimitForEachMTA(t *testing.T) {
 		eximConfig, sendmailConfig string
 		want                       ProcessLimit
 	}{
-		{name: "nobody tells"},
+		{name: "no limit reported"},
 		{name: "postscreen", postconf: postfix(screened, "*pre_queue*) echo 50;; *) echo 100;;"), want: ProcessLimit{"postscreen", 50, true, false}},
 		{name: "postscreen before a few smtpd", postconf: postfix(screened, "*_queue_*) echo 100;; *) echo 30;;"), want: ProcessLimit{"postscreen", 30, true, false}},
 		{name: "Exim behind a Postfix that only sends", postconf: postfix("smtp unix - - y - - smtp", "*) echo 100;;"),
@@ -51,7 +51,7 @@ func TestQueryProcessLimitForEachMTA(t *testing.T) {
 		{name: "Exim that does not answer", exim: "exit 1", eximConfig: "smtp_accept_max=50\n", want: ProcessLimit{"Exim", 50, true, true}},
 		{name: "Exim with a macro", exim: "exit 1", eximConfig: "smtp_accept_max = MOST\n", want: ProcessLimit{"Exim", 20, true, true}},
 		{name: "Exim without a limit", exim: "echo smtp_accept_max = 0", want: ProcessLimit{"Exim", 0, true, true}},
-		{name: "what is left of an Exim", eximConfig: "smtp_accept_max=50\n"},
+		{name: "leftovers of an Exim installation", eximConfig: "smtp_accept_max=50\n"},
 		{name: "Sendmail", sendmailConfig: "#O MaxDaemonChildren=0\nO MaxDaemonChildren=12\n", want: ProcessLimit{"Sendmail", 12, true, true}},
 		{name: "Sendmail by default", sendmailConfig: "#O MaxDaemonChildren=0\n", want: ProcessLimit{"Sendmail", 0, true, true}},
 	} {

@@ -23,19 +23,19 @@ func TestOutgoingReportsSendingProgramPath(t *testing.T) {
 	}
 	const one, two = "1tPabc-00001D-0x", "1tPabc-00001E-0x"
 	for name, c := range map[string]struct{ lines, want string }{
-		"by process":               {" [4]" + shop + " [5]" + blog + " [4]" + arrival(one, "www-data") + " [4] " + one + sent + " [5]" + arrival(two, "www-data") + " [5] " + two + sent, "www-data in /home/shop/public_html/img, www-data in /home/blog/public_html"},
-		"another process":          {" [5]" + shop + " [4]" + arrival(one, "www-data") + " [4] " + one + sent, "www-data in "},
-		"one call":                 {queue + shop + bounce + arrival(one, "www-data") + " " + one + sent, "www-data in /home/shop/public_html/img"},
-		"two calls from one":       {shop + shop + arrival(one, "www-data") + " " + one + sent, "www-data in /home/shop/public_html/img"},
-		"two sites":                {shop + blog + arrival(one, "www-data") + " " + one + sent, "www-data in "},
-		"two sites, with users":    {shop + blog + arrival(one, "blog") + " " + one + sent, "blog in /home/blog/public_html"},
-		"an older call":            {shop + arrival(one, "www-data") + arrival(two, "www-data") + " " + two + sent, "www-data in "},
-		"a folder that lies":       {" cwd=/home/evil/x 3 args: /home/shop 3 args: /usr/sbin/sendmail -t\n" + arrival(one, "www-data") + " " + one + sent, "www-data in "},
-		"PHP's header, by Postfix": {pickup + "postfix/cleanup[7]: 4A00000001: info: header X-PHP-Originating-Script: 33:contact.php from local; from=<www-data@host.example> to=<bob@friends.example>\n", "33 in contact.php"},
-		"a stranger's header":      {"postfix/smtpd[7]: 4A00000001: client=web.example.org[10.0.0.7]\npostfix/cleanup[7]: 4A00000001: info: header X-PHP-Originating-Script: 33:contact.php from local; from=<x> to=<y>\n", " in "},
-		"PHP's log":                {"[02-Mar-2026 10:00:00 Europe/Zurich] mail() on [/var/www/shop/contact.php:12]: To: Bob <bob@friends.example>, eve@friends.example -- Headers: From: x\n" + pickup, "33 in /var/www/shop/contact.php:12"},
-		"PHP's log, by syslog":     {"php[9]: mail() on [/var/www/shop/x.php(3) : eval()'d code:1]: To: bob@friends.example -- Headers: From: x\n" + pickup, "33 in /var/www/shop/x.php"},
-		"PHP's log about others":   {"php[9]: mail() on [/var/www/shop/x.php:3]: To: joe@friends.example -- Headers: To: bob@friends.example\n" + pickup, "33 in "},
+		"by process":                  {" [4]" + shop + " [5]" + blog + " [4]" + arrival(one, "www-data") + " [4] " + one + sent + " [5]" + arrival(two, "www-data") + " [5] " + two + sent, "www-data in /home/shop/public_html/img, www-data in /home/blog/public_html"},
+		"another process":             {" [5]" + shop + " [4]" + arrival(one, "www-data") + " [4] " + one + sent, "www-data in "},
+		"one call":                    {queue + shop + bounce + arrival(one, "www-data") + " " + one + sent, "www-data in /home/shop/public_html/img"},
+		"two calls from one":          {shop + shop + arrival(one, "www-data") + " " + one + sent, "www-data in /home/shop/public_html/img"},
+		"two sites":                   {shop + blog + arrival(one, "www-data") + " " + one + sent, "www-data in "},
+		"two sites, with users":       {shop + blog + arrival(one, "blog") + " " + one + sent, "blog in /home/blog/public_html"},
+		"an older call":               {shop + arrival(one, "www-data") + arrival(two, "www-data") + " " + two + sent, "www-data in "},
+		"a misleading directory name": {" cwd=/home/evil/x 3 args: /home/shop 3 args: /usr/sbin/sendmail -t\n" + arrival(one, "www-data") + " " + one + sent, "www-data in "},
+		"PHP's header, by Postfix":    {pickup + "postfix/cleanup[7]: 4A00000001: info: header X-PHP-Originating-Script: 33:contact.php from local; from=<www-data@host.example> to=<bob@friends.example>\n", "33 in contact.php"},
+		"a stranger's header":         {"postfix/smtpd[7]: 4A00000001: client=web.example.org[10.0.0.7]\npostfix/cleanup[7]: 4A00000001: info: header X-PHP-Originating-Script: 33:contact.php from local; from=<x> to=<y>\n", " in "},
+		"PHP's log":                   {"[02-Mar-2026 10:00:00 Europe/Zurich] mail() on [/var/www/shop/contact.php:12]: To: Bob <bob@friends.example>, eve@friends.example -- Headers: From: x\n" + pickup, "33 in /var/www/shop/contact.php:12"},
+		"PHP's log, by syslog":        {"php[9]: mail() on [/var/www/shop/x.php(3) : eval()'d code:1]: To: bob@friends.example -- Headers: From: x\n" + pickup, "33 in /var/www/shop/x.php"},
+		"PHP's log about others":      {"php[9]: mail() on [/var/www/shop/x.php:3]: To: joe@friends.example -- Headers: To: bob@friends.example\n" + pickup, "33 in "},
 	} {
 		if strings.Contains(c.lines, "postfix/") {
 			c.lines += fmt.Sprintf(postfixQueued+"\n"+postfixSent, "4A00000001", "4A00000001")

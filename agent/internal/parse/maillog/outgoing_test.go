@@ -187,7 +187,7 @@ func TestOutgoingReportsLocalRejections(t *testing.T) {
 		"the next session":       {[]string{connect, login, connect, many}, "[]"},
 		"by a filter":            {[]string{connect, login, spam}, "[1 anna 198.51.100.1 4A00000001 3]"},
 		"by a filter with a 4xx": {[]string{connect, login, strings.Replace(spam, "5.7.1", "4.7.1", 1)}, "[1 anna 198.51.100.1 4A00000001 1]"},
-		"for good":               {[]string{connect, login, strings.Replace(many, ": 452 4.5.3", ": 550 5.7.1", 1)}, "[1 anna 198.51.100.1 4A00000001 3]"},
+		"permanent failure":      {[]string{connect, login, strings.Replace(many, ": 452 4.5.3", ": 550 5.7.1", 1)}, "[1 anna 198.51.100.1 4A00000001 3]"},
 		"a machine":              {[]string{machine}, "[2  10.0.0.7  1]"},
 		"a name in the greeting": {[]string{connect, strings.Replace(many, "helo=<x>", "helo=<x> sasl_method=PLAIN sasl_username=anna>", 1)}, "[]"},
 	} {
