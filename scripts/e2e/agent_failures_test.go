@@ -58,11 +58,11 @@ func (r *rig) expectErrorExit(what string, code int, messages ...string) {
 func TestInvalidConfigFailsWithLineNumber(t *testing.T) {
 	r := newRigWithoutMTA(t, "")
 	r.writeConfig("interfaces: [\n")
-	r.expectStartFailure("broken YAML", 2, "conf.yaml, line 4")
+	r.expectStartFailure("invalid YAML", 2, "conf.yaml, line 4")
 	r.writeConfig("wieghts: {}\n")
 	r.expectStartFailure("unknown key", 2, "conf.yaml, line 4", "wieghts")
 	r.writeConfig("dns: {own: [192.0.2.25]}\nattach: quickly\n")
-	r.expectStartFailure("two faults", 2, "conf.yaml, line 4: dns.own: there are no lists", "conf.yaml, line 5: attach")
+	r.expectStartFailure("two errors", 2, "conf.yaml, line 4: dns.own: no DNSBL to query", "conf.yaml, line 5: attach")
 	r.writeConfig("interfaces: [nope0]\n")
 	r.expectStartFailure("no such interface", 1, "nope0", "eth0")
 	r.agent = r.host.Command(filepath.Join(binDir, "mxshield-agent"), "--config", "/nonexistent.yaml", "check")
@@ -271,7 +271,7 @@ func TestStateFileCannotBlockExemptAddresses(t *testing.T) {
 			t.Errorf("%s", w.Words)
 		}
 	}
-	if s := r.status(); !strings.Contains(strings.Join(s.Warnings, "\n"), "1 record of the state file was refused") {
+	if s := r.status(); !strings.Contains(strings.Join(s.Warnings, "\n"), "skipped 1 invalid record in the state file") {
 		t.Errorf("warnings %q", s.Warnings)
 	}
 }
@@ -505,7 +505,7 @@ func TestSourceIsReevaluatedAfterManualEntryEnds(t *testing.T) {
 	short, allowed := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.8.8")
 	r.mustCtl("block", short.String())
 	writeRejects(t, path, short, 20)
-	r.eventually("the offences are known", func() bool { return eventCount(r.why(short), "unknown_recipient") == 20 })
+	r.eventually("the events are counted", func() bool { return eventCount(r.why(short), "unknown_recipient") == 20 })
 	r.mustCtl("block", short.String(), "--for", "1s") // a newer manual block replaces the older one
 	r.eventually("the short block is over", func() bool { return !r.why(short).Decision.Drop })
 	writeRejects(t, path, short, 1)

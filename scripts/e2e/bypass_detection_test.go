@@ -67,7 +67,7 @@ func TestWarnsWhenBlockedSourcesBypassFilter(t *testing.T) {
 	for _, a := range sources {
 		write(20*time.Second, "connect from unknown[%s]", a)
 	}
-	r.awaitWarning("3 blocked sources started sessions all the same", "is shielded, so their packets come another way")
+	r.awaitWarning("3 blocked clients reached the mail server", "is protected, so they probably arrive through a proxy")
 }
 
 // TestWarnsAboutLogWithoutMailEvents checks that the agent distinguishes a log that is not a mail log from an idle one.
@@ -80,7 +80,7 @@ func TestWarnsAboutLogWithoutMailEvents(t *testing.T) {
 	}
 	r.writeConfig(fmt.Sprintf("logs: [{file: %s}]\n", path))
 	r.start()
-	r.awaitWarning(path, "none of them tells")
+	r.awaitWarning(path, "none is a mail server event")
 }
 
 // TestReattachesWhenForeignProgramBypassesFilter twice attaches another eBPF program that runs before the filter and
@@ -96,7 +96,7 @@ func TestReattachesWhenForeignProgramBypassesFilter(t *testing.T) {
 	r.writeConfig(fmt.Sprintf("attach: auto\nlogs: [{file: %s}]\n", path))
 	r.start()
 	r.awaitBlock(attacker)
-	for _, text := range []string{"it is attached anew", "again. With `attach: auto`"} {
+	for _, text := range []string{"the filter is being reattached", "reattaching did not help, so tcx or clsact is being tried"} {
 		if !r.connectTimesOut(attacker, mxAddr) {
 			t.Fatal("the attacker is not dropped")
 		}
@@ -105,7 +105,9 @@ func TestReattachesWhenForeignProgramBypassesFilter(t *testing.T) {
 			t.Fatal("invalid test setup: the other program does not pass all packets")
 		}
 		warned := func() bool {
-			return slices.ContainsFunc(r.status().Warnings, func(w string) bool { return strings.HasPrefix(w, "eth0: packets arrive") && strings.Contains(w, text) })
+			return slices.ContainsFunc(r.status().Warnings, func(w string) bool {
+				return strings.HasPrefix(w, "eth0: the eBPF filter sees none of the incoming packets") && strings.Contains(w, text)
+			})
 		}
 		end := time.Now().Add(4 * time.Minute)
 		for i := 1; i%20 > 0 || !warned(); i++ {

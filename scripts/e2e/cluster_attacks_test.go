@@ -38,7 +38,7 @@ func TestClusterResistsAttacks(t *testing.T) {
 	}
 	c := newCluster(t, 3, 2, 1, "traps: ["+spamtrapAddr+"]\n")
 	var w wireCapture
-	c.runSubtest("nobody is named", func() { w = c.testNoPersonalDataOnWire() })
+	c.runSubtest("no personal data is sent", func() { w = c.testNoPersonalDataOnWire() })
 	c.runSubtest("garbage", func() { c.testGarbageTraffic(noise, w) })
 	c.runSubtest("flood", func() { c.testBogusBlockFlood(flood) })
 	if longTests {

@@ -25,7 +25,9 @@ func (r *rig) listedReason(a netip.Addr) string {
 
 // hasSkippedMessages reports whether the node warns that it skipped data from a peer because it could not interpret it.
 func (r *rig) hasSkippedMessages() bool {
-	return strings.Contains(strings.Join(r.tryStatus().Warnings, "\n"), "were skipped")
+	warnings := strings.Join(r.tryStatus().Warnings, "\n")
+	return strings.Contains(warnings, "of a type that this version does not support") ||
+		strings.Contains(warnings, "were skipped") // the wording of releases up to 0.3.0
 }
 
 // TestBlockReasonsSurviveOriginFailure checks that peers can explain a block while the node that made it is down, even
@@ -107,7 +109,7 @@ func TestBlockReasonsReplicateInMixedVersionCluster(t *testing.T) {
 	}
 	c.awaitDropping(c.nodes, true, src[:3]...)
 	for i, r := range c.nodes[:2] {
-		if w := late.why(src[i]); w.Grounds != nil || !strings.Contains(w.Words, "because it wrote to addresses that do not exist; an older release made this block or passed it on, so only host "+r.host.Name()+" knows more") {
+		if w := late.why(src[i]); w.Grounds != nil || !strings.Contains(w.Words, "because it tried to send mail to nonexistent recipients; for details, run `mxshieldctl why` on node "+r.host.Name()+" (an older release created or forwarded this block)") {
 			t.Errorf("%s", w.Words)
 		}
 	}
@@ -122,7 +124,7 @@ func TestBlockReasonsReplicateInMixedVersionCluster(t *testing.T) {
 	maker.stop()
 	late.start()
 	c.awaitDropping([]*rig{late}, true, src[3])
-	if w := late.why(src[3]); w.Grounds != nil || !strings.Contains(w.Words, "an older release made this block or passed it on") {
+	if w := late.why(src[3]); w.Grounds != nil || !strings.Contains(w.Words, "an older release created or forwarded this block") {
 		t.Errorf("%s", w.Words)
 	}
 	maker.start()
@@ -187,7 +189,7 @@ func TestDNSBLBlockAppliesOnlyOnNodesUsingThatDNSBL(t *testing.T) {
 	if w := released.why(src[0]); len(w.Entries) > 0 || released.hasSkippedMessages() {
 		t.Errorf("0.2.0: %s %q", w.Words, released.tryStatus().Warnings)
 	}
-	if out := same.mustCtl("why", src[0].String()); !strings.Contains(out, "the mail server refuses it by "+mtaDNSBL) {
+	if out := same.mustCtl("why", src[0].String()); !strings.Contains(out, "it is listed on "+mtaDNSBL) {
 		t.Errorf("%s", out)
 	}
 }

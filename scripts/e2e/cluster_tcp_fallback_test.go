@@ -54,7 +54,7 @@ func TestClusterFallsBackToTCPWithoutUDP(t *testing.T) {
 	const chain = "add table inet test; add chain inet test %[1]s { type filter hook %[1]s priority 0; }; add rule inet test %[1]s udp dport 7946 %[2]s drop;"
 	for _, x := range []struct{ name, rules, warning string }{
 		{"inbound", fmt.Sprintf(chain, "input", ""), "open UDP port 7946"},
-		{"both ways", fmt.Sprintf(chain, "input", "") + fmt.Sprintf(chain, "output", ""), "open UDP port 7946"},
+		{"both directions", fmt.Sprintf(chain, "input", "") + fmt.Sprintf(chain, "output", ""), "open UDP port 7946"},
 		{"large packets", fmt.Sprintf(chain, "input", "udp length > 500"), "large UDP packets"},
 	} {
 		t.Run(x.name, func(t *testing.T) {
@@ -107,9 +107,9 @@ func TestClusterInteroperatesWithRelease030(t *testing.T) {
 	c.runAndAwaitReplication(current, "block", src[1])
 	c.runAndAwaitReplication(old, "unblock", src[1])
 	c.eventually("the old node confirms", func() bool {
-		return strings.Contains(c.runAndAwaitReplication(current, "unblock", src[0]), "confirmed by 1 of 1 peers")
+		return strings.Contains(c.runAndAwaitReplication(current, "unblock", src[0]), "confirmed by 1 of 1 peer")
 	})
-	if out, _ := current.ctl("why", "joe@partner.example"); !strings.Contains(out, "The logs of mx1 were not searched: it runs an older release") {
+	if out, _ := current.ctl("why", "joe@partner.example"); !strings.Contains(out, "The logs on mx1 were not searched: peer runs an older release") {
 		t.Errorf("why:\n%s", out)
 	}
 	for _, r := range c.nodes {

@@ -27,7 +27,7 @@ func TestClusterReplicatesBlocksDespiteFailures(t *testing.T) {
 		c.testPartition(apart)
 	})
 	c.runSubtest("killed", func() { c.testKillTwoNodes(0, 1) }) // nodes 0 and 1 are the seed nodes in every config
-	c.runSubtest("strangers", c.testUnauthorizedHosts)
+	c.runSubtest("unauthorized hosts", c.testUnauthorizedHosts)
 }
 
 // testBlockPropagation checks that an attacker of the first node is dropped on the last one, and that an unblock on any

@@ -97,7 +97,7 @@ func testJunkFolder(t *testing.T, kind lab.Kind, config string) {
 	r.awaitLogRead()
 	reader := openMailbox(t, r)
 	reader.command("CREATE Junk")
-	r.eventually("the mail is there", func() bool { return strings.Contains(reader.command("SELECT INBOX"), "* 1 EXISTS") })
+	r.eventually("the message has been delivered", func() bool { return strings.Contains(reader.command("SELECT INBOX"), "* 1 EXISTS") })
 	reader.command("MOVE 1 Junk")
 	complaints := func() uint32 { return eventCount(r.why(sender), "complaint") }
 	r.eventually("the complaint counts", func() bool { return complaints() == 1 })
@@ -178,7 +178,7 @@ func TestComplainAboutDeliveredMessage(t *testing.T) {
 	}
 	r.awaitLogRead()
 	reader := openMailbox(t, r)
-	r.eventually("the mail is there", func() bool { return strings.Contains(reader.command("SELECT INBOX"), "* 1 EXISTS") })
+	r.eventually("the message has been delivered", func() bool { return strings.Contains(reader.command("SELECT INBOX"), "* 1 EXISTS") })
 	_, mail, _ := strings.Cut(reader.command("FETCH 1 BODY.PEEK[]"), "}\r\n")
 	file := filepath.Join(r.dir, "spam.eml")
 	if err := os.WriteFile(file, []byte(mail), 0o600); err != nil {
@@ -187,13 +187,13 @@ func TestComplainAboutDeliveredMessage(t *testing.T) {
 	if out := r.mustCtl("complain", file, "--reporter", "user1@example.org"); !strings.HasPrefix(out, "1 user has complained about 198.18.7.7 ") {
 		t.Errorf("%s%s", out, mail)
 	}
-	if out, code := r.ctl("complain", file, "--reporter", "user1@example.org"); code != 4 || !strings.Contains(out, "counts once") {
+	if out, code := r.ctl("complain", file, "--reporter", "user1@example.org"); code != 4 || !strings.Contains(out, "already complained about 198.18.7.7") {
 		t.Errorf("again: exit %d, %s", code, out)
 	}
 	if out := r.mustCtl("complain", sender.String(), "--reporter", "user2@example.org"); !strings.HasPrefix(out, "2 users have complained") {
 		t.Errorf("%s", out)
 	}
-	if out, code := r.ctl("complain", "198.18.7.8"); code != 4 || !strings.Contains(out, "the log has no accepted mail from 198.18.7.8") {
+	if out, code := r.ctl("complain", "198.18.7.8"); code != 4 || !strings.Contains(out, "the mail log has no accepted message from 198.18.7.8") {
 		t.Errorf("complaint about an unknown client: exit %d, %s", code, out)
 	}
 	t.Logf("%s\n%s", r.mustCtl("status"), r.mustCtl("why", sender.String()))
@@ -218,7 +218,7 @@ func TestComplainWorksWithOtherMTAs(t *testing.T) {
 			}
 			r.awaitLogRead()
 			var mail string
-			r.eventually("the mail is there", func() bool { mail = r.mta.(*lab.Daemon).Inbox(); return strings.Contains(mail, "Hello.") })
+			r.eventually("the message has been delivered", func() bool { mail = r.mta.(*lab.Daemon).Inbox(); return strings.Contains(mail, "Hello.") })
 			file := filepath.Join(r.dir, "spam.eml")
 			if err := os.WriteFile(file, []byte(mail), 0o600); err != nil {
 				t.Fatal(err)

@@ -36,11 +36,11 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 	}
 	send(2, lab.Legitimate4, "friend@example.com") // this legitimate message also stays queued
 	for i, from := range lab.Sources(lab.Attack4, 50) {
-		send(1, from, fmt.Sprintf("stranger%d@example.%s", i, [...]string{"net", "com"}[i%2]))
+		send(1, from, fmt.Sprintf("victim%d@example.%s", i, [...]string{"net", "com"}[i%2]))
 	}
 	r.awaitLogRead()
 	r.eventually("the hook is called", func() bool { b, _ := os.ReadFile(hookOutput); return len(b) > 0 })
-	if text := strings.Join(r.status().Warnings, "\n"); !strings.Contains(text, "somebody else seems to send mail as user1@example.org (") || strings.Contains(text, "user2") {
+	if text := strings.Join(r.status().Warnings, "\n"); !strings.Contains(text, "possibly compromised account is sending mail: user1@example.org (") || strings.Contains(text, "user2") {
 		t.Errorf("status warns: %s", text)
 	}
 	if text := r.mustCtl("accounts", "user1@example.org"); !strings.Contains(text, "postsuper -d -") {
@@ -58,21 +58,21 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 		t.Fatalf("postsuper: %v: %s", err, out)
 	}
 	out, err := p.Run("postqueue", "-p")
-	if err != nil || !strings.Contains(string(out), "friend@example.com") || strings.Contains(string(out), "stranger") {
+	if err != nil || !strings.Contains(string(out), "friend@example.com") || strings.Contains(string(out), "victim") {
 		t.Errorf("the queue has, %v: %s", err, out)
 	}
 	if b, err := os.ReadFile(hookOutput); err != nil || !strings.HasPrefix(string(b), "user1@example.org|") || strings.Count(string(b), "|") != 2 {
 		t.Errorf("the hook received %q, %v", b, err)
 	}
-	if out, code := r.ctl("accounts", "clear", "user1@example.org"); code != 2 || !strings.Contains(out, "--was-him") {
+	if out, code := r.ctl("accounts", "clear", "user1@example.org"); code != 2 || !strings.Contains(out, "--false-positive") {
 		t.Errorf("exit %d: %s", code, out)
 	}
-	r.mustCtl("accounts", "clear", "user1@example.org", "--mended")
+	r.mustCtl("accounts", "clear", "user1@example.org", "--fixed")
 	r.eventually("the hook is called to unlock it", func() bool {
 		b, _ := os.ReadFile(hookOutput)
 		return strings.Count(string(b), "user1@example.org|") == 2
 	})
-	if text := r.mustCtl("accounts"); !strings.Contains(text, "nothing is wrong") {
+	if text := r.mustCtl("accounts"); !strings.Contains(text, "no problems found") {
 		t.Errorf("the case is still open: %s", text)
 	}
 }

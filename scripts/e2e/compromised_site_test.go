@@ -50,9 +50,9 @@ func TestCompromisedWebSiteIsIdentified(t *testing.T) {
 	}
 	php("/var/www/blog", "note.php", "reader", "3")
 	php("/var/www/shop/html", "order.php", "customer", "3")
-	php("/var/www/shop/img", "x.php", "stranger", "50")
+	php("/var/www/shop/img", "x.php", "victim", "50")
 	r.eventually("the compromised site is reported", func() bool {
-		return strings.Contains(strings.Join(r.status().Warnings, "\n"), "somebody else seems to send mail as /var/www/shop (")
+		return strings.Contains(strings.Join(r.status().Warnings, "\n"), "possibly compromised account is sending mail: /var/www/shop (")
 	})
 	a := ctlJSON[control.Accounts](r, "accounts")
 	if len(a.Accounts) != 1 || len(a.Accounts[0].Cases) != 1 || a.Accounts[0].Cases[0].Place != "/var/www/shop/img" {

@@ -42,7 +42,7 @@ func TestCPUFootprintComparedWithRelease020(t *testing.T) {
 		rigs[programs] = r
 	}
 	time.Sleep(5 * time.Second) // let the startup work finish
-	table := "| lines a second | 0.2.0, CPU s a minute | wake-ups a second | now, CPU s a minute | wake-ups a second |\n|---|---|---|---|---|\n"
+	table := "| Log lines per second | CPU seconds per minute, 0.2.0 | Wakeups per second, 0.2.0 | CPU seconds per minute | Wakeups per second |\n|---|---|---|---|---|\n"
 	sent := 0
 	for _, rate := range []int{0, 5, 50, 3000} {
 		var before [2]cpuUsage
@@ -59,7 +59,7 @@ func TestCPUFootprintComparedWithRelease020(t *testing.T) {
 			}
 			time.Sleep(300 * time.Microsecond)
 		}
-		table += fmt.Sprintf("| %d |", rate)
+		table += "| " + formatThousands(rate) + " |"
 		for i, p := range builds {
 			u, s := rigs[p].readCPUUsage(), time.Since(startTime).Seconds()
 			table += fmt.Sprintf(" %.2f | %.0f |", (u.cpu-before[i].cpu).Seconds()*60/s, float64(u.wakeups-before[i].wakeups)/s)
@@ -125,5 +125,5 @@ func compareReplayCPU(rigs map[string]*rig, builds []string) string {
 			took[p] = append(took[p], (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds())
 		}
 	}
-	return fmt.Sprintf("replay, a million lines: 0.2.0 %.2f s, now %.2f s of CPU time", slices.Min(took[builds[0]]), slices.Min(took[builds[1]]))
+	return fmt.Sprintf("CPU time to replay one million lines: %.2f s with 0.2.0, %.2f s with this build", slices.Min(took[builds[0]]), slices.Min(took[builds[1]]))
 }

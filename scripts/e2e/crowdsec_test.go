@@ -45,14 +45,14 @@ func TestCrowdSecBansAreEnforced(t *testing.T) {
 	cscli("decisions", "add", "--ip", src[0].String(), "--duration", "1h")
 	r.writeConfig(fmt.Sprintf("logs: none\nfeeds: [{crowdsec: \"http://%s\", key_file: %s}]\n", lab.CrowdSecAddr, keyFile))
 	r.start()
-	r.eventually("the ban from before is in force", func() bool { return r.connectTimesOut(src[0], mxAddr) })
+	r.eventually("the existing ban is enforced", func() bool { return r.connectTimesOut(src[0], mxAddr) })
 	if r.connectTimesOut(src[1], mxAddr) {
 		t.Error("an address without a ban is blocked")
 	}
 
 	cscli("decisions", "add", "--ip", src[1].String(), "--duration", "1h")
 	cscli("decisions", "delete", "--ip", src[0].String())
-	r.eventually("the new ban is in force, and the old one is not", func() bool { return r.connectTimesOut(src[1], mxAddr) && !r.connectTimesOut(src[0], mxAddr) })
+	r.eventually("the new ban is enforced, and the old one is not", func() bool { return r.connectTimesOut(src[1], mxAddr) && !r.connectTimesOut(src[0], mxAddr) })
 	if who := cscli("bouncers", "list", "-o", "json"); !strings.Contains(who, `"type": "mxshield"`) {
 		t.Errorf("CrowdSec does not know its bouncer: %s", who)
 	}

@@ -119,7 +119,7 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 		event string
 		lines []string
 	}{
-		{"IMAP, a name of its program", imap, "auth_failure",
+		{"IMAP ID with a forged client name", imap, "auth_failure",
 			[]string{`a ID ("name" "x [` + v + `] plaintext" "version" "badlogin: evil [` + v + `] plaintext")`, "b LOGIN x x", "c LOGOUT"}},
 		{"IMAP CRAM-MD5, where the reason holds the name", imap, "auth_failure",
 			[]string{"a AUTHENTICATE CRAM-MD5", base64.StdEncoding.EncodeToString([]byte("x) [generic failure[" + v + "] " + digest)), "b LOGOUT"}},
@@ -131,7 +131,7 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 		from := source()
 		want.add(t, c.what, from, c.event, 1, countMailboxRejections(t, net, from, c.to, c.lines))
 	}
-	r.eventually("the last line is there", func() bool { return countLines(t, r.mta.LogPath(), "no mechanism available") > 1 })
+	r.eventually("the last line is logged", func() bool { return countLines(t, r.mta.LogPath(), "no mechanism available") > 1 })
 	if n := countLines(t, r.mta.LogPath(), v); n < 2*len(texts) {
 		t.Errorf("the victim's address appears in the log only %d times", n)
 	}

@@ -139,10 +139,10 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 	if len(a.Accounts) != 1 || a.Accounts[0].Guessed == nil || a.Accounts[0].Guessed.Sources < len(s.sources)/2 {
 		t.Fatalf("%+v", a)
 	}
-	if text := strings.Join(r.status().Warnings, "\n"); !strings.Contains(text, "guesses the password of user1@example.org") || !strings.Contains(text, "logged in from a new network") {
+	if text := strings.Join(r.status().Warnings, "\n"); !strings.Contains(text, "distributed brute-force attack on user1@example.org") || !strings.Contains(text, "successful login from a new network") {
 		t.Errorf("status warns: %s", text)
 	}
-	if w := r.why(s.sources[0]); !w.Decision.Drop || !strings.Contains(w.Words, "a wrong password for an account that is being attacked") || strings.Contains(fmt.Sprint(w), "user1") {
+	if w := r.why(s.sources[0]); !w.Decision.Drop || !strings.Contains(w.Words, "failed to log in to an account that is under attack") || strings.Contains(fmt.Sprint(w), "user1") {
 		t.Errorf("why: %+v", w)
 	}
 	t.Log(r.mustCtl("accounts"))

@@ -77,14 +77,14 @@ func TestLargeProvidersAreAllowlistedBySPFAndDomain(t *testing.T) {
 	r.awaitLogRead()
 	for a, rule := range map[netip.Addr]string{google: "spf:google.example", yahoo: "domain:yahoo.example"} {
 		w := r.why(a)
-		if w.Decision.Drop || !strings.Contains(w.Words, "would be blocked because of 500 unknown recipients") || !strings.Contains(w.Words, "allowed by "+rule) {
+		if w.Decision.Drop || !strings.Contains(w.Words, "would be blocked because of 500 unknown recipients") || !strings.Contains(w.Words, "allowlisted by "+rule) {
 			t.Errorf("%s", w.Words)
 		}
 		if res := lab.SendLegitimateMail(ctx, r.topology.Net, a, mxAddr, lab.LegitimateOptions{Messages: 1}); res.Accepted != 1 {
 			t.Errorf("%s: %+v", a, res)
 		}
 	}
-	if out := r.mustCtl("allow", "list"); !strings.Contains(out, "domain:yahoo.example") || !strings.Contains(out, "1 address proved") {
+	if out := r.mustCtl("allow", "list"); !strings.Contains(out, "domain:yahoo.example") || !strings.Contains(out, "1 IP address verified") {
 		t.Errorf("%s", out)
 	}
 	// A verified address is allowlisted right after a restart, before any DNS query.
@@ -95,7 +95,7 @@ func TestLargeProvidersAreAllowlistedBySPFAndDomain(t *testing.T) {
 	if w := r.why(yahoo); w.Decision.Rule != "sender_allow" {
 		t.Errorf("after a restart: %s", w.Words)
 	}
-	r.mustCtl("block", yahoo.String(), "--reason", "this one host of theirs")
+	r.mustCtl("block", yahoo.String(), "--reason", "compromised host")
 	if !r.connectTimesOut(yahoo, mxAddr) {
 		t.Error("a manual block of the allowlisted host is not enforced")
 	}

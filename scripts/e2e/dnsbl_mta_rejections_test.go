@@ -177,7 +177,7 @@ func (r *rig) expectDNSBLBlock(zone string, a netip.Addr) {
 	if !r.connectTimesOut(a, mxAddr) || r.connectTimesOut(a, submissionAddr) {
 		r.t.Error("want the MX port closed and the submission port open")
 	}
-	if out := r.mustCtl("why", a.String()); !strings.Contains(out, "BLOCKED") || !strings.Contains(out, "refuses it by "+zone) {
+	if out := r.mustCtl("why", a.String()); !strings.Contains(out, "BLOCKED") || !strings.Contains(out, "it is listed on "+zone) {
 		r.t.Errorf("why does not name %s:\n%s", zone, out)
 	}
 	if out := r.mustCtl("list"); !strings.Contains(out, a.String()) || !strings.Contains(out, "dnsbl") {
@@ -260,10 +260,10 @@ func TestBrokenDNSBLCausesNoBlocks(t *testing.T) {
 		hint          string
 	}{
 		{"error", mtaDNSBL, always(openResolverCode), always(openResolverCode), "resolver"},
-		{"error with words", "spoken.example.net", always(openResolverCode), always(openResolverCode), "resolver"},
-		{"parked domain", mtaDNSBL, always("127.0.0.2"), always("127.0.0.2"), "take it out"},
-		{"silent", mtaDNSBL, always("127.0.0.2"), always(noResponse), "dns.resolvers"},
-		{"names nobody to the agent", mtaDNSBL, always("127.0.0.2"), always(""), "dns.resolvers"},
+		{"error with a TXT record", "spoken.example.net", always(openResolverCode), always(openResolverCode), "resolver"},
+		{"parked domain", mtaDNSBL, always("127.0.0.2"), always("127.0.0.2"), "remove the list from the mail server's config"},
+		{"no response", mtaDNSBL, always("127.0.0.2"), always(noResponse), "dns.resolvers"},
+		{"empty responses to the agent", mtaDNSBL, always("127.0.0.2"), always(""), "dns.resolvers"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := newRig(t, postfixWithDNSBL(c.zone), resolverOnlyConfig)
@@ -277,7 +277,7 @@ func TestBrokenDNSBLCausesNoBlocks(t *testing.T) {
 			}
 			r.awaitLogRead()
 			r.awaitWarning(c.zone, c.hint)
-			r.expectNotBlocked("refused by a broken list", src...)
+			r.expectNotBlocked("rejected because of a broken DNSBL", src...)
 			if n := r.status().Blocks.Blocks; n != 0 {
 				t.Errorf("%d are blocked:\n%s", n, r.mustCtl("list"))
 			}
@@ -413,7 +413,7 @@ func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 		r.runRejectedSession(mtaDNSBL, other)
 	}
 	r.awaitLogEvaluated(last)
-	r.expectNotBlocked("the list holds for some recipients only", both, alternating, other)
+	r.expectNotBlocked("the DNSBL applies only to some recipients", both, alternating, other)
 }
 
 // TestListedKnownSenderIsNotBlocked lists a host whose mail was accepted before. Such listings are often mistakes, so
@@ -482,7 +482,7 @@ func TestResidentialListingCausesNoBlocks(t *testing.T) {
 		r.awaitLogRead()
 	}
 	r.awaitLogEvaluated(last)
-	r.expectNotBlocked("a home", home, other)
+	r.expectNotBlocked("residential range", home, other)
 }
 
 // TestDNSBLDiscoveryCanBeDisabled checks each setting that disables blocking by the MTA's DNSBLs. The agent must then
@@ -626,7 +626,7 @@ func TestAgentStaysResponsiveInFloodOfListedSources(t *testing.T) {
 	switch n := sessions.Load(); {
 	case n < 2*sources*9/10:
 		t.Skip("skipped: this machine is too busy: the sources could not connect twice")
-	case strings.Contains(strings.Join(s.Warnings, "\n"), "no answer in time"):
+	case strings.Contains(strings.Join(s.Warnings, "\n"), "timed out"):
 		t.Skip("skipped: this machine is too busy: the test answered the agent's DNS queries too late")
 	case n > 3*sources:
 		t.Error("most returning sources still reach the MTA")

@@ -133,10 +133,10 @@ func TestDNSBLReturningErrorCodeIsSuspended(t *testing.T) {
 			t.Errorf("%s", w.Words)
 		}
 	}
-	if !strings.Contains(strings.Join(s.Warnings, "\n"), "bl.example.net is suspended") || !strings.Contains(s.DNS.Lists[0].Reason, "127.255.255.254") || s.DNS.Lists[0].Hint == "" {
+	if !strings.Contains(strings.Join(s.Warnings, "\n"), "DNSBL bl.example.net has been suspended") || !strings.Contains(s.DNS.Lists[0].Reason, "127.255.255.254") || s.DNS.Lists[0].Hint == "" {
 		t.Errorf("status does not report the error: %+v %q", s.DNS, s.Warnings)
 	}
-	if out := r.mustCtl("status"); !strings.Contains(out, "bl.example.net, suspended") {
+	if out := r.mustCtl("status"); !strings.Contains(out, "bl.example.net: suspended") {
 		t.Errorf("%s", out)
 	}
 }

@@ -67,8 +67,8 @@ func TestFail2banActionBlocksAndUnblocks(t *testing.T) {
 	client("set", "postfix", "banip", "198.18.1.2")
 	client("set", "sshd", "banip", "198.18.1.3")
 	r.eventually("the banned addresses are blocked", func() bool { return drops("198.18.1.1") && drops("2001:db8:5::8") && drops("198.18.1.2") })
-	awaitLog("mxshield never blocks it, because of")
-	awaitLog("which the jail sshd wants closed")
+	awaitLog("was not banned because it is exempt from blocking")
+	awaitLog("of jail sshd is not a protected port")
 	if drops("198.18.1.3") {
 		t.Error("a jail that mxshield cannot serve has blocks")
 	}

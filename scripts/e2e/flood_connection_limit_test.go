@@ -127,7 +127,7 @@ func TestMailLatencyAtMTAConnectionLimit(t *testing.T) {
 func TestMissingListenerYieldsNoteNotWarning(t *testing.T) {
 	r := newRigWithoutMTA(t, "limits: {flood: auto}\n")
 	r.start()
-	const words = "nothing listens on a protected port here"
+	const words = "no process is listening on a protected port"
 	r.eventually("status has the note", func() bool {
 		return slices.ContainsFunc(r.status().Notes, func(n string) bool { return strings.HasPrefix(n, words) })
 	})

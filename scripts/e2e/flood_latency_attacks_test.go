@@ -35,13 +35,13 @@ type floodClient struct {
 }
 
 var attacks = []attack{
-	{name: "dictionary", description: "five unknown recipients", session: func(ctx context.Context, c floodClient) {
+	{name: "dictionary", description: "dictionary attack", session: func(ctx context.Context, c floodClient) {
 		c.recordResult(lab.RunDictionaryAttack(ctx, c.host, c.from, c.to, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 5}))
 	}},
-	{name: "password", description: "three wrong passwords", session: func(ctx context.Context, c floodClient) {
+	{name: "password", description: "brute force", session: func(ctx context.Context, c floodClient) {
 		c.recordResult(lab.RunSASLBruteForce(ctx, c.host, c.from, c.to, lab.SASLOptions{Attempts: 3}))
 	}},
-	{name: "silent", description: "connects and says nothing", session: func(ctx context.Context, c floodClient) {
+	{name: "silent", description: "idle connections", session: func(ctx context.Context, c floodClient) {
 		c.withConn(ctx, func(conn net.Conn, in *bufio.Reader) {
 			if readSMTPReply(in, "220") {
 				c.onServed()
@@ -49,13 +49,13 @@ var attacks = []attack{
 			}
 		})
 	}},
-	{name: "tls", description: "TLS handshake, then hangs up", session: func(ctx context.Context, c floodClient) { c.withConn(ctx, c.doTLSHandshake) }},
+	{name: "tls", description: "abandoned TLS sessions", session: func(ctx context.Context, c floodClient) { c.withConn(ctx, c.doTLSHandshake) }},
 }
 
 // These attacks use spoofed addresses, so their SYN floods need no list of sources.
 var (
-	spoofedSYNAttack              = attack{name: "forged", description: "5,000 forged SYNs a second", spoofedSYNRate: 5000}
-	spoofedSYNAndDictionaryAttack = attack{name: "forged+dictionary", description: "1,000 forged SYNs a second beside five unknown recipients", spoofedSYNRate: 1000,
+	spoofedSYNAttack              = attack{name: "forged", description: "5,000 spoofed SYNs per second", spoofedSYNRate: 5000}
+	spoofedSYNAndDictionaryAttack = attack{name: "forged+dictionary", description: "1,000 spoofed SYNs per second and dictionary attack", spoofedSYNRate: 1000,
 		session: attacks[0].session}
 )
 
@@ -103,7 +103,7 @@ func (c floodClient) doTLSHandshake(conn net.Conn, in *bufio.Reader) {
 			return
 		}
 	}
-	signed := errors.New("the certificate is here")
+	signed := errors.New("certificate received")
 	err := tls.Client(conn, &tls.Config{
 		InsecureSkipVerify:    true,
 		VerifyPeerCertificate: func([][]byte, [][]*x509.Certificate) error { return signed },

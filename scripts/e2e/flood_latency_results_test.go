@@ -109,9 +109,9 @@ func (f *floodResult) totalAttackSessions() (n int) {
 
 func (f *floodResult) String() string {
 	var b bytes.Buffer
-	fmt.Fprintf(&b, "%s; shield: %s\n", f.scenario, f.defense)
+	fmt.Fprintf(&b, "%s; defense: %s\n", f.scenario, f.defense)
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(w, "from\tknown p50, ms\tp90\tlost\tstrangers p50, ms\tp90\tlost\tattack sessions\t")
+	fmt.Fprintln(w, "Window\tKnown, median (ms)\tp90\tLost\tUnknown, median (ms)\tp90\tLost\tAttack sessions\t")
 	line := func(name string, known, unknown []time.Duration, served int) {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\t%s\t%d\t%d\t\n", name, formatQuantile(known, 0.5), formatQuantile(known, 0.9), countUndelivered(known),
 			formatQuantile(unknown, 0.5), formatQuantile(unknown, 0.9), countUndelivered(unknown), served)
@@ -121,23 +121,32 @@ func (f *floodResult) String() string {
 	}
 	line("all", f.known.all(), f.unknown.all(), f.totalAttackSessions())
 	w.Flush()
-	fmt.Fprintf(&b, "lost: %d cut off, %d without an answer for a minute, %d still waited a minute after the flood\n", f.disconnected, f.timedOut, f.stillPending)
-	fmt.Fprintf(&b, "cores: shield %.2f, mail server %.2f, other work on this machine %.2f; up to %d smtpd processes; %d blocks, %d of them of legitimate senders; load before it %s",
+	fmt.Fprintf(&b, "Lost: %d disconnected, %d timed out, %d still pending a minute after the flood\n", f.disconnected, f.timedOut, f.stillPending)
+	fmt.Fprintf(&b, "CPU (cores): defense %.2f, mail server %.2f, other processes %.2f; up to %d smtpd processes; %d blocks, %d false positives; load average before the flood %s",
 		f.defenseCPU, f.mailCPU, f.otherCPU, f.peakProcesses, f.blocks, f.falsePositives, f.loadBefore)
 	return b.String()
+}
+
+// formatThousands formats a number below one million with a thousands separator, as the manual does.
+func formatThousands(n int) string {
+	if n < 1000 {
+		return fmt.Sprint(n)
+	}
+	return fmt.Sprintf("%d,%03d", n/1000, n%1000)
 }
 
 // markdownWindows lists the indexes of the time windows that appear as columns in the Markdown table.
 var markdownWindows = []int{0, 1, 3, 5, 9}
 
-// formatMarkdownTable formats the results as the table in ctl/manual/figures.md.
+// formatMarkdownTable formats the results as the table in ctl/manual/benchmarks.md. The manual omits the last column,
+// which shows whether other processes disturbed the measurement.
 func formatMarkdownTable(all []*floodResult) string {
 	var b bytes.Buffer
-	b.WriteString("| attack | shield |")
+	b.WriteString("| Attack | Defense |")
 	for _, i := range markdownWindows {
-		fmt.Fprintf(&b, " known, %.0f s |", (time.Duration(i) * reportWindow).Seconds())
+		fmt.Fprintf(&b, " Known, %.0f s |", (time.Duration(i) * reportWindow).Seconds())
 	}
-	b.WriteString(" lost | strangers | lost | sessions | shield's CPU | mail server's | other work |\n|")
+	b.WriteString(" Known, lost | Unknown | Unknown, lost | Attack sessions | Defense CPU | Postfix CPU | Other CPU |\n|")
 	b.WriteString(strings.Repeat("---|", len(markdownWindows)+9) + "\n")
 	last := ""
 	for _, f := range all {
@@ -157,20 +166,20 @@ func formatMarkdownTable(all []*floodResult) string {
 }
 
 // formatSummaryTable formats the README's table of the delivery latency of known senders over each whole flood.
-func formatSummaryTable(all []*floodResult, shields []defense) string {
+func formatSummaryTable(all []*floodResult, defenses []defense) string {
 	var b bytes.Buffer
-	b.WriteString("| flood |")
-	for _, s := range shields {
+	b.WriteString("| Attack |")
+	for _, s := range defenses {
 		fmt.Fprintf(&b, " %s |", s.name)
 	}
-	b.WriteString("\n|---|" + strings.Repeat("---|", len(shields)))
+	b.WriteString("\n|---|" + strings.Repeat("---|", len(defenses)))
 	last := ""
 	for i := 0; i < len(all); {
 		if all[i].scenario != last {
 			last = all[i].scenario
 			fmt.Fprintf(&b, "\n| %s |", last)
 		}
-		for _, s := range shields {
+		for _, s := range defenses {
 			cell := "?" // shown if the run failed
 			if i < len(all) && all[i].scenario == last && all[i].defense == s.name {
 				cell = formatMedianAndP90(all[i].known.all())

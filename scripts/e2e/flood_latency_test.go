@@ -50,9 +50,9 @@ func (f floodScenario) name() string {
 func (f floodScenario) description() string {
 	s := f.attack.description
 	if f.sources > 0 {
-		s += fmt.Sprintf(", %d sources", f.sources)
+		s += ", " + formatThousands(f.sources) + " IP addresses"
 	}
-	return s + map[string]string{"one48": ", IPv6, all of one /48", "many48": ", IPv6, of many /48"}[f.ipv6Spread]
+	return s + map[string]string{"one48": ", IPv6 in one /48", "many48": ", IPv6 in many /48s"}[f.ipv6Spread]
 }
 
 func (f floodScenario) target() netip.AddrPort {
@@ -121,7 +121,7 @@ func TestMailLatencyDuringFlood(t *testing.T) {
 		for _, f := range floodScenarios() {
 			names = append(names, f.name())
 		}
-		t.Fatalf("%q is in none of these names: %s", os.Getenv("MXSHIELD_FIRE"), strings.Join(names, " "))
+		t.Fatalf("%q matches no scenario; the scenarios are: %s", os.Getenv("MXSHIELD_FIRE"), strings.Join(names, " "))
 	}
 	var table []*floodResult
 	between := selectDefenses(os.Getenv("MXSHIELD_SHIELDS"))
@@ -137,7 +137,7 @@ func TestMailLatencyDuringFlood(t *testing.T) {
 		}
 	}
 	// Print the tables directly, because t.Log would indent them.
-	fmt.Printf("\nHow long mail of known senders and of strangers took: median / 90%%, in ms.\n\n%s\nKnown senders, all in all:\n\n%s\n", formatMarkdownTable(table), formatSummaryTable(table, between))
+	fmt.Printf("\nMail latency of known senders and unknown clients (median / p90, in ms):\n\n%s\nKnown senders over the whole flood:\n\n%s\n", formatMarkdownTable(table), formatSummaryTable(table, between))
 }
 
 // runFloodScenario sets up a mail host with the defense s, floods it as f describes, and returns the measurements.
@@ -205,9 +205,9 @@ func (r *rig) postfixUsage() (u lab.Usage, err error) {
 // function ends the measurement and stores the result in res.
 func (r *rig) startCPUAccounting(g runningDefense, res *floodResult) (end func()) {
 	r.t.Helper()
-	type used struct{ shield, mail, self, machine time.Duration }
+	type used struct{ defense, mail, self, machine time.Duration }
 	read := func() (u used) {
-		shield, err := g.cpuTime()
+		defenseCPU, err := g.cpuTime()
 		if err != nil {
 			r.t.Fatal(err)
 		}
@@ -223,14 +223,14 @@ func (r *rig) startCPUAccounting(g runningDefense, res *floodResult) (end func()
 		if err := syscall.Getrusage(syscall.RUSAGE_SELF, &self); err != nil {
 			r.t.Fatal(err)
 		}
-		return used{shield, mail.CPU, time.Duration(self.Utime.Nano() + self.Stime.Nano()), machine}
+		return used{defenseCPU, mail.CPU, time.Duration(self.Utime.Nano() + self.Stime.Nano()), machine}
 	}
 	startTime, before := time.Now(), read()
 	return func() {
 		after, seconds := read(), time.Since(startTime).Seconds()
-		res.defenseCPU = (after.shield - before.shield).Seconds() / seconds
+		res.defenseCPU = (after.defense - before.defense).Seconds() / seconds
 		res.mailCPU = (after.mail - before.mail).Seconds() / seconds
-		own := after.shield - before.shield + after.mail - before.mail + after.self - before.self
+		own := after.defense - before.defense + after.mail - before.mail + after.self - before.self
 		res.otherCPU = max(0, (after.machine-before.machine-own).Seconds()/seconds)
 		res.blocks, res.falsePositives = g.countBlocks()
 	}

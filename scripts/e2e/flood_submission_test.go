@@ -67,7 +67,7 @@ func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 		}
 	}
 	roaming := lab.Sources(lab.Senders4, 2)
-	if w := r.why(roaming[0]); !strings.HasPrefix(w.Waits, "may have to wait: the submission service is full of strangers") {
+	if w := r.why(roaming[0]); !strings.HasPrefix(w.Waits, "may be delayed: the submission service has been flooded by unknown clients") {
 		t.Errorf("unknown client: %q", w.Waits)
 	}
 	o := lab.MailboxOptions{Attempts: 1, Users: []string{"user2@example.org"}, Password: "secret"}

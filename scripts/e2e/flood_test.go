@@ -67,13 +67,13 @@ func TestFloodDelaysOnlyUnknownClients(t *testing.T) {
 	}
 	r.eventually("admission control drops unknown clients", func() bool { s := r.status(); return !s.Flood.Since.IsZero() && s.Packets["drop_stranger"] > 0 })
 	unknown := sources[200]
-	if w := r.why(unknown); !strings.HasPrefix(w.Waits, "may have to wait: the mail server is full of strangers") || !strings.Contains(w.Words, w.Waits) || w.Decision.Drop {
+	if w := r.why(unknown); !strings.HasPrefix(w.Waits, "may be delayed: the mail server has been flooded by unknown clients") || !strings.Contains(w.Words, w.Waits) || w.Decision.Drop {
 		t.Errorf("unknown client: %q, %s", w.Waits, w.Words)
 	}
 	if w := r.why(lab.Legitimate4); w.Waits != "" {
 		t.Errorf("the known sender: %q", w.Waits)
 	}
-	if out := r.mustCtl("status"); !strings.Contains(out, "full of strangers") {
+	if out := r.mustCtl("status"); !strings.Contains(out, "ACTIVE for ") || !strings.Contains(out, "unknown clients hold ") {
 		t.Errorf("status:\n%s", out)
 	}
 	r.eventually("idle unknown clients have been disconnected", func() bool { return r.status().Flood.Ended > 0 })

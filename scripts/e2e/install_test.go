@@ -26,7 +26,7 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 	}{
 		{"new", 0, 0, 0o750, 0o640, false, "#"},
 		{"over 0.1.0", 0o755, 0o644, 0o750, 0o640, true, "allow: [192.0.2.1]\n"},
-		{"over chosen rights", 0o700, 0o664, 0o700, 0o664, false, "allow: [192.0.2.1]\n"},
+		{"over custom permissions", 0o700, 0o664, 0o700, 0o664, false, "allow: [192.0.2.1]\n"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			root := t.TempDir()
@@ -51,7 +51,7 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 				return string(out)
 			}
 			out := run("install")
-			if output := strings.Contains(out, "only for root"); output != c.narrows {
+			if output := strings.Contains(out, "restricted access to "); output != c.narrows {
 				t.Errorf("make install printed:\n%s", out)
 			}
 			for path, want := range map[string]os.FileMode{dir: c.wantDir, config: c.want} {

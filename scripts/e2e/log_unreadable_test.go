@@ -42,9 +42,9 @@ func TestUnreadableLogsRaiseWarnings(t *testing.T) {
 	r.writeConfig(fmt.Sprintf("metrics: %q\nlogs: [{file: %s}, {file: /home/mail/mail.log}, {file: %s/mail*.log}]\n", metricsAddr, missing, logs))
 
 	wanted := []struct{ what, hint string }{
-		{missing, "`mxshield-agent check` shows what there is"},
+		{missing, "run `mxshield-agent check` to list the available logs"},
 		{"/home/mail/mail.log", "ProtectHome=read-only"},
-		{"more files match than", "narrow the pattern"},
+		{"the pattern matches too many files", "narrow the pattern"},
 	}
 	out, code := r.runAgentCheck()
 	if code != 0 {
@@ -99,7 +99,7 @@ func TestWarnsWhenSyslogStopsForwarding(t *testing.T) {
 	startTime := time.Now()
 	warned := func() bool {
 		have, err := r.scrapeMetrics()
-		return strings.Contains(strings.Join(r.status().Warnings, "\n"), "no log has told of any") && err == nil && have["mxshield_warnings"] > 0
+		return strings.Contains(strings.Join(r.status().Warnings, "\n"), "no log has shown them") && err == nil && have["mxshield_warnings"] > 0
 	}
 	sources := lab.Sources(lab.Attack4, 200)
 	for i := 0; !warned(); i++ {
@@ -117,7 +117,7 @@ func TestWarnsWhenSyslogStopsForwarding(t *testing.T) {
 	if d := time.Since(startTime); d < 5*time.Minute {
 		t.Errorf("warned after %s: a mail server may be quiet for a moment", d)
 	}
-	if b, err := os.ReadFile(r.agentLogPath); err != nil || !strings.Contains(string(b), "no log has told of any") {
+	if b, err := os.ReadFile(r.agentLogPath); err != nil || !strings.Contains(string(b), "no log has shown them") {
 		t.Errorf("the agent's log lacks the warning: %v", err)
 	}
 }

@@ -63,17 +63,19 @@ dns:
 		l := r.status().DNS.Lists
 		return l[0].IPv4 == "ok" && l[0].IPv6 == "ok" && l[3].IPv4 == "suspended"
 	})
-	r.eventually("the address is allowlisted by its verified host name", func() bool { return strings.Contains(r.mustCtl("lookup", "198.18.0.1"), "is not blocked: allowed by") })
+	r.eventually("the address is allowlisted by its verified host name", func() bool {
+		return strings.Contains(r.mustCtl("lookup", "198.18.0.1"), "is not blocked: allowlisted by")
+	})
 	for query, want := range map[string][]string{
 		"198.18.0.1": {
-			"address    198.18.0.1, asked by ", "allowed    by domain:example.net", "mail.example.net, leads back to the address", `"evil\027name.example.org", DOES NOT lead back`,
+			"client     198.18.0.1, looked up by ", "allowlist  domain:example.net", "mail.example.net, forward-confirmed", `"evil\027name.example.org", NOT forward-confirmed`,
 			"zen.spamhaus.org: LISTED, 127.0.0.2 127.0.0.4 127.0.0.10 (SBL, XBL, PBL), +140 points", `"see \"here\" \x1b[31m\nx"`, "see https://check.spamhaus.org/results/?query=198.18.0.1",
-			"list.dnswl.org: welcome, 127.0.5.1 (DNSWL low), -20 points", "psbl.surriel.com: not listed", "dead.example.net: not known: suspended: it does not list its test entry", "sum        +120 points of the 100 that block",
+			"list.dnswl.org: allowlisted, 127.0.5.1 (DNSWL low), -20 points", "psbl.surriel.com: not listed", "dead.example.net: no result: suspended: the list's test entry 127.0.0.2 is not listed", "total      +120 points (block threshold 100)",
 		},
-		"::ffff:198.18.0.1": {"address    198.18.0.1, asked by ", "shield     198.18.0.1 is not blocked: allowed by domain:example.net", "(SBL, XBL, PBL)"},
-		"2001:db8:bad::1":   {"name       none", "(SBL, XBL, PBL)", "query=2001:db8:bad::1", "dead.example.net: not asked, it has no IPv6"},
-		"198.18.0.9":        {"zen.spamhaus.org: not listed", "sum        0 points"},
-		"10.0.0.1":          {"allowed    by private range", "no DNS list can know this address"},
+		"::ffff:198.18.0.1": {"client     198.18.0.1, looked up by ", "status     198.18.0.1 is not blocked: allowlisted by domain:example.net", "(SBL, XBL, PBL)"},
+		"2001:db8:bad::1":   {"PTR        none", "(SBL, XBL, PBL)", "query=2001:db8:bad::1", "dead.example.net: not queried (no IPv6 support)"},
+		"198.18.0.9":        {"zen.spamhaus.org: not listed"},
+		"10.0.0.1":          {"allowlist  private range", "no DNSBL was queried: none of them covers this IP address"},
 	} {
 		out := r.mustCtl("lookup", query)
 		for _, s := range want {
@@ -81,12 +83,15 @@ dns:
 				t.Errorf("%s: %q is missing in\n%s", query, s, out)
 			}
 		}
+		if query == "198.18.0.9" && strings.Contains(out, "\ntotal ") {
+			t.Errorf("%s: a total is printed for a client without points:\n%s", query, out)
+		}
 		if strings.ContainsAny(out, "\x1b\x07\r") {
 			t.Errorf("%s: untrusted text is not escaped: %q", query, out)
 		}
 	}
 	for query, want := range map[string]string{
-		"198.18.0.0/24": "no single address", "2001:db8::/64": "no single address", "192.0.2.300": "neither an address", "fe80::1%eth0": "has a zone", "": "neither an address",
+		"198.18.0.0/24": "not a single IP address", "2001:db8::/64": "not a single IP address", "192.0.2.300": "invalid IP address", "fe80::1%eth0": "has an IPv6 zone", "": "invalid IP address",
 	} {
 		if out, code := r.ctl("lookup", query); code != 2 || !strings.Contains(out, want) || !strings.Contains(out, "hint: ") {
 			t.Errorf("%q: exit %d, %s", query, code, out)

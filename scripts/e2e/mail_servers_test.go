@@ -83,12 +83,12 @@ var daemons = []daemon{
 		relayEvent: "relay_denied", syntaxEvent: "protocol_error",
 	},
 	{
-		name: "exim by syslog", kind: lab.KindExim, longOnly: true, logPath: syslogLog, user: "user1@example.org", submissionEvent: "auth_success",
+		name: "exim via syslog", kind: lab.KindExim, longOnly: true, logPath: syslogLog, user: "user1@example.org", submissionEvent: "auth_success",
 		options:    lab.Options{Syslog: "iso", Extra: "log_selector = +smtp_protocol_error +smtp_syntax_error +incoming_port +incoming_interface +pid +millisec\n"},
 		relayEvent: "relay_denied", syntaxEvent: "protocol_error",
 	},
 	{
-		name: "exim by syslog without its own stamp", kind: lab.KindExim, longOnly: true, logPath: syslogLog, user: "user1@example.org", submissionEvent: "auth_success",
+		name: "exim via syslog without its own timestamp", kind: lab.KindExim, longOnly: true, logPath: syslogLog, user: "user1@example.org", submissionEvent: "auth_success",
 		options:    lab.Options{Syslog: "traditional", Extra: "syslog_timestamp = false\nsyslog_duplication = false\nlog_selector = +smtp_protocol_error +smtp_syntax_error\n"},
 		relayEvent: "relay_denied", syntaxEvent: "protocol_error",
 	},

@@ -91,13 +91,13 @@ func TestManualExamplesAreValidServerConfigs(t *testing.T) {
 		{name: "Dovecot 2.3", kind: lab.KindSieve, page: "complaints", first: "protocol imap {\n      mail_plugins = ", file: "etc/dovecot/conf.d/99-complain.conf", checkCommand: dovecotCheckScript, more: scripts},
 		{name: "Dovecot 2.4", kind: lab.KindSieve24, page: "complaints", first: "protocol imap {\n      mail_plugins {", file: "etc/dovecot/conf.d/99-complain.conf", checkCommand: dovecotCheckScript, more: scripts},
 		{name: "nginx, helpdesk", kind: lab.KindConfigs, page: "web", first: "location /mxshield/", wrap: nginx, checkCommand: nginxCheck},
-		{name: "nginx, senders", kind: lab.KindConfigs, page: "web", first: "location /blocked/", wrap: nginx, checkCommand: nginxCheck},
+		{name: "nginx, senders", kind: lab.KindConfigs, page: "blocked-senders", first: "location /blocked/", wrap: nginx, checkCommand: nginxCheck},
 		{name: "Apache, helpdesk", kind: lab.KindConfigs, page: "web", first: "<Location /mxshield/>", wrap: func(s string) string { return apacheModules + s }, checkCommand: apacheCheck},
-		{name: "Apache, senders", kind: lab.KindConfigs, page: "web", first: "<Location /blocked/>", wrap: func(s string) string { return apacheModules + s }, checkCommand: apacheCheck},
+		{name: "Apache, senders", kind: lab.KindConfigs, page: "blocked-senders", first: "<Location /blocked/>", wrap: func(s string) string { return apacheModules + s }, checkCommand: apacheCheck},
 		{name: "syslog-ng", kind: lab.KindConfigs, page: "logs", first: "destination d_mxshield", checkCommand: "mkdir -p /var/lib/syslog-ng && syslog-ng --syntax-only --no-caps --cfgfile=/etc/snippet",
 			wrap: func(s string) string { return "@version: 3.38\nsource s_src { internal(); };\n" + s }},
 		{name: "rsyslog", kind: lab.KindDovecot, page: "logs", first: "module(load=\"omuxsock\")", checkCommand: "rsyslogd -N1 -f /etc/snippet"},
-		{name: "unbound", kind: lab.KindDNS, page: "dns", first: "server:\n", checkCommand: "unbound-checkconf /etc/snippet",
+		{name: "unbound", kind: lab.KindDNS, page: "integrations", first: "server:\n", checkCommand: "unbound-checkconf /etc/snippet",
 			wrap: func(s string) string {
 				return s + "server:\n    chroot: \"\"\n    username: \"\"\n    directory: \"/tmp\"\n"
 			}},
@@ -142,8 +142,8 @@ func TestManualExamplesAreValidSystemdUnits(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
 		"mxshield-agent.service":              "[Service]\nExecStart=/bin/true\n",
-		"mxshield-agent.socket":               manualExample(t, "dns", "[Socket]\n"),
-		"mxshield-agent.service.d/proxy.conf": manualExample(t, "lists", "[Service]\n"),
+		"mxshield-agent.socket":               manualExample(t, "integrations", "[Socket]\n"),
+		"mxshield-agent.service.d/proxy.conf": manualExample(t, "feeds", "[Service]\n"),
 	} {
 		path := filepath.Join(dir, name)
 		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o644)); err != nil {

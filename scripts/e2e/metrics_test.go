@@ -221,12 +221,12 @@ func TestMetricsPortInUseIsNotFatal(t *testing.T) {
 	}
 	defer held.Close()
 	out, code := r.runAgentCheck()
-	if code == 0 || !strings.Contains(out, "metrics: ") || !strings.Contains(out, "hint: another program has that port") {
+	if code == 0 || !strings.Contains(out, "metrics: ") || !strings.Contains(out, "hint: run `ss -lpn` to find the program that uses the port") {
 		t.Errorf("check: exit %d\n%s", code, out)
 	}
 	r.start()
 	r.eventually("status warns of it", func() bool {
-		return strings.Contains(strings.Join(r.status().Warnings, "\n"), "there are no metrics; it is tried again: listen tcp 0.0.0.0:9725: bind: address already in use (another program has that port")
+		return strings.Contains(strings.Join(r.status().Warnings, "\n"), "cannot serve Prometheus metrics (will retry): listen tcp 0.0.0.0:9725: bind: address already in use (run `ss -lpn` to find the program that uses the port")
 	})
 	if s := r.status(); s.Metrics != "" || len(s.Interfaces) != 1 {
 		t.Errorf("%+v", s)

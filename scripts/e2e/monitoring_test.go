@@ -58,17 +58,17 @@ func TestHealthCheckReflectsFailures(t *testing.T) {
 		return json.Unmarshal([]byte(m.run("mxshieldctl", "status", "-o", "json")), &s) == nil && s.Now.Sub(s.Started) > healthCheckInterval+time.Second
 	})
 	expect(0, 200, "MXSHIELD OK - on")
-	if out := m.run("mxshieldctl", "status"); strings.Contains(out, "namespace") || strings.Contains(out, "container") {
+	if out := m.run("mxshieldctl", "status", "--long"); strings.Contains(out, "namespace") || strings.Contains(out, "container") {
 		t.Errorf("status:\n%s", out)
 	}
 
 	m.run("mxshieldctl", "off")
-	expect(2, 503, "switched off")
+	expect(2, 503, "filtering is off")
 	m.run("mxshieldctl", "on")
 	expect(0, 200, "OK")
 
 	m.run("sh", "-ec", "install -D /bin/false /etc/mxshield/hooks/broken; systemctl start mxshield-watch@broken")
-	expect(1, 200, "/etc/mxshield/hooks/broken has failed")
+	expect(1, 200, "/etc/mxshield/hooks/broken failed")
 	m.run("systemctl", "stop", "mxshield-watch@broken")
 
 	configure("cluster: {peers: [192.0.2.26], key_file: /etc/mxshield/cluster.key}\n")
@@ -76,5 +76,5 @@ func TestHealthCheckReflectsFailures(t *testing.T) {
 	expect(1, 200, "read the cluster key")
 
 	m.run("systemctl", "stop", "mxshield-agent")
-	expect(2, 0, "no agent answers")
+	expect(2, 0, "cannot reach the agent")
 }

@@ -116,7 +116,7 @@ func (m *systemdMachine) enableFirewallHook() {
 		systemctl enable --now mxshield-watch@nft.sh`)
 	drops := func() bool { return strings.Contains(m.run("nft", "list", "ruleset"), " drop") }
 	m.eventually("nftables drops", drops)
-	if status := m.run("mxshieldctl", "status"); !strings.Contains(status, "/etc/mxshield/hooks/nft.sh, pid") {
+	if status := m.run("mxshieldctl", "status", "--long"); !strings.Contains(status, "/etc/mxshield/hooks/nft.sh, pid") {
 		m.t.Errorf("status does not list the watcher:\n%s", status)
 	}
 	m.run("systemctl", "kill", "--signal=STOP", "mxshield-agent")

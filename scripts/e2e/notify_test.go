@@ -80,7 +80,7 @@ func TestNotificationIsDeliveredToPostfix(t *testing.T) {
 	r := newRig(t, lab.Options{}, "notify: {mail: [user1@example.org, nobody@example.org]}\n")
 	r.start()
 	out, code := r.ctl("notify", "test")
-	if code != 1 || !strings.Contains(out, "user1@example.org: taken, 250 2.0.0 Ok: queued as ") || !strings.Contains(out, "nobody@example.org: NOT TAKEN: the mail server answers 550 ") {
+	if code != 1 || !strings.Contains(out, "user1@example.org: sent, 250 2.0.0 Ok: queued as ") || !strings.Contains(out, "nobody@example.org: FAILED: the mail server replied: 550 ") {
 		t.Errorf("exit %d: %s", code, out)
 	}
 	r.awaitLogRead()
@@ -139,7 +139,7 @@ func TestOnlyOneNodeNotifiesAboutSuspendedPeer(t *testing.T) {
 	}
 	c.eventually("a notification has been sent", func() bool { return len(about()) > 0 })
 	time.Sleep(20 * time.Second) // the last node would send its notification after 12 seconds
-	if got := about(); len(got) != 1 || !strings.HasPrefix(got[0], "member begins mx") || !strings.HasSuffix(got[0], ": needs you: cluster host suspended\n") {
+	if got := about(); len(got) != 1 || !strings.HasPrefix(got[0], "member begins mx") || !strings.HasSuffix(got[0], ": action required: cluster peer suspended\n") {
 		t.Errorf("%q", got)
 	}
 }
@@ -191,10 +191,10 @@ notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/S
 
 	m.run("systemctl", "start", "mxshield-agent")
 	m.eventually("the agent responds", func() bool { _, ok := m.status(); return ok })
-	if out := m.run(ctlPath, "notify", "test"); strings.Count(out, ": taken") != 3 {
+	if out := m.run(ctlPath, "notify", "test"); strings.Count(out, ": sent") != 3 {
 		t.Errorf("%s", out)
 	}
-	if out, _ := m.systemd.Run("/usr/local/sbin/mxshield-agent", "check"); strings.Count(string(out), "\nmessages ") != 3 {
+	if out, _ := m.systemd.Run("/usr/local/sbin/mxshield-agent", "check"); strings.Count(string(out), "\nnotifications ") != 3 {
 		t.Errorf("check: %s", out)
 	}
 	const line = `$(date -u +%Y-%m-%dT%H:%M:%S.000000+00:00) mx1`
@@ -205,7 +205,10 @@ notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/S
 	m.run("sh", "-c", `echo "`+line+` postfix/smtpd[9]: connect from unknown[192.0.2.1]" >>/var/log/other.log`)
 	m.eventually("two alerts have been resolved", has(6))
 	got := mails.all()
-	for i, want := range []string{"needs you: mail log not read", "needs you: own address on a DNS list", "over after ", "over after ", "test; nothing to do", "under attack: "} {
+	for i, want := range []string{
+		"action required: mail log is not being read", "action required: own IP address listed on a DNSBL",
+		"resolved after ", "resolved after ", "test notification; no action needed", "under attack: ",
+	} {
 		if !strings.Contains(got[i], want) || len(got) != 6 {
 			t.Fatalf("%q", got)
 		}
@@ -219,7 +222,7 @@ notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/S
 	if journal := m.run("journalctl", "--no-pager", "-u", "mxshield-agent"); strings.Contains(journal, "SECRET") {
 		t.Error("the log has the webhook's secret")
 	}
-	if out := m.run(ctlPath, "status"); strings.Contains(out, "SECRET") || !strings.Contains(out, "by webhook to 127.0.0.1:8080, 5 sent") {
+	if out := m.run(ctlPath, "status", "--long"); strings.Contains(out, "SECRET") || !strings.Contains(out, "webhook to 127.0.0.1:8080, 5 sent") {
 		t.Errorf("%s", out)
 	}
 }

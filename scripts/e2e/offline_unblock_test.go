@@ -37,7 +37,7 @@ func TestUnblockWorksWithoutAgent(t *testing.T) {
 	expectOutput("is unblocked", "unblock", one.String(), inside.String())
 	drops("without an agent", map[netip.Addr]bool{one: false, inside: false, other: true, netip.MustParseAddr("198.18.2.8"): true})
 	r.start()
-	drops("with the next one", map[netip.Addr]bool{one: false, inside: false, other: true, netip.MustParseAddr("198.18.2.8"): true})
+	drops("after the agent has restarted", map[netip.Addr]bool{one: false, inside: false, other: true, netip.MustParseAddr("198.18.2.8"): true})
 
 	r.freeze()
 	expectOutput("is unblocked", "unblock", other.String())
@@ -46,5 +46,5 @@ func TestUnblockWorksWithoutAgent(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.eventually("the resumed agent has applied the unblock", func() bool { return !r.why(other).Decision.Drop })
-	drops("when it goes on", map[netip.Addr]bool{other: false})
+	drops("after the agent has resumed", map[netip.Addr]bool{other: false})
 }

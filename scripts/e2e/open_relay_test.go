@@ -22,7 +22,7 @@ func TestStatusWarnsAboutOpenRelay(t *testing.T) {
 				t.Fatalf("relaying for an unknown client: want %v, Postfix replied\n%s", open, output)
 			}
 			warns := func() bool {
-				return strings.Contains(strings.Join(r.status().Warnings, "\n"), "strangers can send mail to others through this mail server")
+				return strings.Contains(strings.Join(r.status().Warnings, "\n"), "this mail server is an open relay")
 			}
 			if open {
 				r.eventually("status names the open relay", warns)

@@ -34,28 +34,28 @@ func TestMaintainerScriptsHandleUnusualSystems(t *testing.T) {
 		after                     string // shell commands that must succeed afterwards
 	}{
 		{"over 0.1.0 without systemd", old, "postinstall", "configure", "for f in " + legacyFiles + "; do [ ! -e $f ]; done"},
-		{"a unit of the admin's own", old + `mkdir -p /etc/systemd/system/mxshield-agent.service.d /usr/local/etc
+		{"a custom unit", old + `mkdir -p /etc/systemd/system/mxshield-agent.service.d /usr/local/etc
 			touch /usr/local/etc/mxshield-agent.service
 			ln -s /usr/local/etc/mxshield-agent.service /etc/systemd/system/
 			echo ExecStart=/usr/local/sbin/mxshield-agent --x >/etc/systemd/system/mxshield-agent.service.d/x.conf`, "postinstall", "configure",
 			`[ -e /etc/systemd/system/mxshield-agent.service ]
 			grep -q =/usr/sbin/mxshield-agent /etc/systemd/system/mxshield-agent.service.d/x.conf`},
 		{"a config that cannot be written", "touch /etc/mxshield", "postinstall", "configure", "[ -f /etc/mxshield ]"},
-		{"an action of the admin's own for fail2ban", mine, "postinstall", "configure", "grep -qx mine " + action},
-		{"remove beside that action", mine, "postremove", "remove", "grep -qx mine " + action},
+		{"a custom fail2ban action", mine, "postinstall", "configure", "grep -qx mine " + action},
+		{"remove keeps a custom action", mine, "postremove", "remove", "grep -qx mine " + action},
 		{"the action of 0.2.0", shipped + "cp testdata/fail2ban-0.2.0.conf " + action, "postinstall", "configure", "grep -q new " + action},
-		{"an action that nobody has changed", made, "postinstall", "configure", "grep -q new " + action},
+		{"an unmodified action", made, "postinstall", "configure", "grep -q new " + action},
 		{"an action with changes", changed, "postinstall", "configure", "grep -q 60s " + action},
 		{"an action of 0.2.0 with changes", shipped + "sed s/10s/60s/ testdata/fail2ban-0.2.0.conf >" + action, "postinstall", "configure", "grep -q 60s " + action},
 		{"remove the action of the package", made, "postremove", "remove", "[ ! -e /etc/fail2ban ]"},
-		{"changes outlive a removal", changed, "postremove", "remove", "grep -q 60s " + action},
-		{"and no purge", changed, "postremove", "purge", "[ ! -e /etc/fail2ban ]"},
+		{"remove keeps a modified action", changed, "postremove", "remove", "grep -q 60s " + action},
+		{"purge deletes a modified action", changed, "postremove", "purge", "[ ! -e /etc/fail2ban ]"},
 		{"remove", state, "preremove", "remove", "[ ! -e /var/lib/mxshield/off ]; grep -qx 'off --purge' /run/mxshieldctl"},
 		{"remove, with other pins", state + `echo "pins: '/sys/fs/bpf/my pins' # here" >` + config, "preremove", "remove",
 			"grep -qx 'off --purge --pins /sys/fs/bpf/my pins' /run/mxshieldctl"},
 		{"remove while an agent holds the filter", state + "touch /run/busy", "preremove", "remove", "[ -e /var/lib/mxshield/off ]"},
 		{"purge", state, "postremove", "purge", "[ ! -e /var/lib/mxshield ]; [ ! -e /etc/mxshield ]"},
-		{"purge with the state on a disk of its own", "mkdir /var/lib/mxshield; mount -t tmpfs none /var/lib/mxshield\n" + state, "postremove", "purge",
+		{"purge with the state on a separate file system", "mkdir /var/lib/mxshield; mount -t tmpfs none /var/lib/mxshield\n" + state, "postremove", "purge",
 			"[ ! -e /var/lib/mxshield/off ]; [ ! -e /etc/mxshield ]"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -143,7 +143,7 @@ func (m *systemdMachine) testHelpdeskPage() {
 	m.eventually("the helpdesk page unblocks an address", func() bool {
 		return strings.Contains(post("/let-in", "helpdesk", "prefix=198.18.9.9&for=30d&ticket=4711"), done)
 	})
-	if got := request("GET / HTTP/1.0\r\nMxshield-Role: helpdesk\r\nMxshield-User: alice\r\n\r\n"); !strings.Contains(got, "The shield is on") {
+	if got := request("GET / HTTP/1.0\r\nMxshield-Role: helpdesk\r\nMxshield-User: alice\r\n\r\n"); !strings.Contains(got, "Blocking is on") {
 		m.t.Errorf("the helpdesk page does not show the status:\n%s", got)
 	}
 	// For a member of the helpdesk group, mxshieldctl finds the helpdesk socket without a flag.
@@ -151,7 +151,7 @@ func (m *systemdMachine) testHelpdeskPage() {
 		m.t.Errorf("the history does not name the helpdesk user:\n%s", why)
 	}
 	const form = "prefix=198.18.9.8&for=1d&note=x"
-	if got := post("/block", "admin", form); !strings.Contains(got, "this page may not ask the agent") {
+	if got := post("/block", "admin", form); !strings.Contains(got, "this page does not have permission to send that request to the agent") {
 		m.t.Errorf("an admin can block although the web service lacks the permission:\n%s", got)
 	}
 	m.run("usermod", "-aG", "mxshield", "mxshield-web")
@@ -171,7 +171,7 @@ func (m *systemdMachine) testBlockedSenderPage(from netip.Addr) {
 	var got []byte
 	m.eventually("the page explains the block", func() bool {
 		got, _ = m.systemd.Run("setpriv", "--reuid", "www-data", "--clear-groups", "perl", "-MIO::Socket::UNIX", "-e", open, link)
-		return strings.Contains(string(got), "We refuse mail from "+from.String())
+		return strings.Contains(string(got), "We are blocking mail from "+from.String())
 	})
 	if strings.Contains(string(got), "<button") {
 		m.t.Errorf("an attacker is offered self-service delisting:\n%s", got)
@@ -195,7 +195,7 @@ func (m *systemdMachine) testDryRunInstall(old netip.Addr) {
 	m.run("sh", "-ec", "mkdir -p /etc/mxshield && echo 'dry_run: true' | tee /etc/mxshield/mxshield.yaml")
 	at := time.Now()
 	output := m.apt("install", "/root/package.deb")
-	for _, want := range []string{"By your old logs, mxshield would have blocked 1 address in 1 minute. This one has had no mail accepted and no successful login in that time.", "mxshield is running. To look on: mxshieldctl status, mxshieldctl list"} {
+	for _, want := range []string{"mxshield would have blocked 1 IP address in 1 minute of logs. This client had no accepted mail and no successful logins in that period.", "mxshield is running. Next: mxshieldctl status, mxshieldctl list"} {
 		if !strings.Contains(output, want) {
 			m.t.Errorf("installed after %s: no %q in\n%s", time.Since(at).Round(time.Millisecond), want, output)
 		}
@@ -384,7 +384,7 @@ func TestPackageUpgradeKeepsEditedFail2banAction(t *testing.T) {
 	attacker := netip.MustParseAddr("198.18.1.1")
 	m.attackUntilDropped(attacker)
 	m.expectDroppedDuring(attacker, func() {
-		if output := m.apt("install", "/root/package.deb"); !strings.Contains(output, action+": stays") {
+		if output := m.apt("install", "/root/package.deb"); !strings.Contains(output, "keeping the locally modified "+action) {
 			t.Errorf("the upgrade printed:\n%s", output)
 		}
 	})

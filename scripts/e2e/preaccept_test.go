@@ -264,17 +264,17 @@ func TestPreAcceptCheckDropsListedSources(t *testing.T) {
 	if r.connectTimesOut(listed, submissionAddr) {
 		t.Error("its submission port is closed")
 	}
-	if out := r.mustCtl("why", "--long", listed.String()); !strings.Contains(out, "ends with the listing") || !strings.Contains(out, "the DNS lists were asked at") {
+	if out := r.mustCtl("why", "--long", listed.String()); !strings.Contains(out, "is lifted when the DNSBL listing ends") || !strings.Contains(out, "DNSBLs queried at") {
 		t.Errorf("%s", out)
 	}
-	if w := r.why(grey); w.Decision.Drop || !strings.Contains(w.Before, "not enough") {
+	if w := r.why(grey); w.Decision.Drop || !strings.Contains(w.Before, "below the threshold") {
 		t.Errorf("%+v", w)
 	}
 	h := r.status().Hold
 	if !h.IPv6 || h.Listed != 2 || h.Clean < 2 || h.Unanswered != 0 || h.Known < 1 {
 		t.Errorf("%+v", h)
 	}
-	if out := r.mustCtl("status"); !strings.Contains(out, "2 refused") {
+	if out := r.mustCtl("status"); !strings.Contains(out, " lookups, 2 blocked") {
 		t.Errorf("%s", out)
 	}
 
@@ -469,7 +469,7 @@ func TestPreAcceptCheckResistsSpoofedSYNs(t *testing.T) {
 			}
 			time.Sleep(20 * time.Millisecond)
 		}
-		return strings.Contains(r.status().Hold.Why, "no queries left")
+		return strings.Contains(r.status().Hold.Why, "has used up its query budget for pre-accept lookups")
 	})
 	left := r.status().DNS.Lists[0].Left
 	if left < daily/2-20 { // allow 20 queries for real clients and DNSBL self-tests
@@ -573,7 +573,7 @@ func TestPreAcceptCheckSurvivesMapResize(t *testing.T) {
 			if !w.Decision.Drop {
 				t.Errorf("dropped: %v, but %s; %s", v.err, w.Words, w.Before)
 			}
-		case w.Before != "" && !strings.Contains(w.Before, "no answer in time"): // DNS can be late on a busy machine
+		case w.Before != "" && !strings.Contains(w.Before, "timed out"): // DNS can be late on a busy machine
 			t.Errorf("a listed source was admitted: %s; %s", w.Words, w.Before)
 		}
 	}

@@ -28,7 +28,7 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 				r.startWithResponder()
 			}
 			lab.RunDictionaryAttack(t.Context(), r.topology.Net, from, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 200})
-			if w := r.awaitBlock(from); !strings.Contains(w.Parole, "on 9 days before") {
+			if w := r.awaitBlock(from); !strings.Contains(w.Parole, "on 9 earlier days") {
 				t.Fatalf("%q", w.Parole)
 			}
 			s := mailers[0].start(r, from)
@@ -44,7 +44,7 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 			})
 			t.Logf("after %v, which stands for %v", time.Since(startTime).Round(time.Second), 60*time.Since(startTime).Round(time.Second))
 			r.eventually("the block has ended", func() bool { return !r.why(from).Decision.Drop })
-			if w := r.why(from); len(w.History) == 0 || !strings.Contains(w.History[0].Detail, "accepted on parole") {
+			if w := r.why(from); len(w.History) == 0 || !strings.Contains(w.History[0].Detail, "accepted on probation") {
 				t.Errorf("%+v", w.History)
 			}
 			if stats := r.status().Told; stats != nil && stats.Heard > 0 {

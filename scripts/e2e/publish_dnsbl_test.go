@@ -105,7 +105,7 @@ func TestBlocklistIsPublishedAsDNSBL(t *testing.T) {
 
 	r.mustCtl("off", "--reason", "test")
 	if m := r.queryDNS("127.0.0.1:5353", "udp", at(src[0]), dns.TypeA); m.Rcode != dns.RcodeNameError {
-		t.Errorf("listed while the shield is off: %v", m)
+		t.Errorf("listed while filtering is off: %v", m)
 	}
 	r.mustCtl("on")
 	if m := r.queryDNS("127.0.0.1:5353", "udp", at(src[0]), dns.TypeA); len(m.Answer) != 1 {

@@ -39,7 +39,7 @@ func TestPublishedDNSWLLetsKnownSenderSkipPostscreen(t *testing.T) {
 		t.Errorf("known: %+v\nunknown: %+v", known, unknown)
 	}
 	t.Logf("the known sender's mail took %v, and the unknown client was deferred after %v", known.Elapsed, unknown.Elapsed)
-	if text := r.mustCtl("status"); strings.Contains(text, "known.mx.example refuses") || !strings.Contains(text, "known.mx.example on 127.0.0.1:5353") {
+	if text := r.mustCtl("status", "--long"); strings.Contains(text, "known.mx.example (from the MTA)") || !strings.Contains(text, "known.mx.example on 127.0.0.1:5353") {
 		t.Errorf("%s", text)
 	}
 	r.mustCtl("block", src[0].String())

@@ -74,7 +74,7 @@ func TestSYNRateLimitAppliesPerSource(t *testing.T) {
 	if s.Packets["drop_limited_source"] < 20 || s.Packets["drop_limited_total"] != 0 || s.Limits == nil || s.Limits.SourceBurst != 5 {
 		t.Errorf("status: %v, %+v", s.Packets, s.Limits)
 	}
-	if out := r.mustCtl("status"); !strings.Contains(out, "1 new connection/s per source (5 at once)") {
+	if out := r.mustCtl("status"); !strings.Contains(out, "1 connection/s per client (burst 5)") {
 		t.Errorf("status:\n%s", out)
 	}
 	if w := r.why(src[0]); w.Decision.Drop || w.Decision.By != nil {
@@ -92,7 +92,7 @@ func TestTopListsDroppedSource(t *testing.T) {
 	r := newRigWithoutMTA(t, noLogConfig)
 	r.start()
 	src := lab.Sources(lab.Attack4, 2)
-	if out := r.mustCtl("top"); !strings.Contains(out, "no packet was dropped in the last minute") {
+	if out := r.mustCtl("top"); !strings.Contains(out, "no drops observed in the last minute") {
 		t.Errorf("before:\n%s", out)
 	}
 	r.mustCtl("block", src[0].String())
@@ -106,7 +106,7 @@ func TestTopListsDroppedSource(t *testing.T) {
 	if len(top.Talkers) != 1 || k.Source.Addr() != src[0] || k.Reasons["drop_exact"] <= 0 || k.Cause != "manual" || k.Drops < 3 {
 		t.Errorf("%+v", top)
 	}
-	if out := r.mustCtl("top"); !strings.Contains(out, src[0].String()) || !strings.Contains(out, "exact") {
+	if out := r.mustCtl("top"); !strings.Contains(out, src[0].String()) || !strings.Contains(out, "blocked client") {
 		t.Errorf("top:\n%s", out)
 	}
 }

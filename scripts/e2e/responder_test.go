@@ -174,9 +174,9 @@ func TestBlockedMTAReceivesBlockReason(t *testing.T) {
 				}
 			}()
 			s.mustRun(m.sendCommand)
-			want := fmt.Sprintf("mx1.example.org refuses mail from %s, the network of %s, since ", network, from)
+			want := fmt.Sprintf("mx1.example.org has blocked mail from %s (the network of %s) since ", network, from)
 			r.eventually("the sender has recorded the reason", func() bool { return strings.Contains(s.logAndQueue(), want) })
-			if text := s.logAndQueue(); !strings.Contains(text, "because somebody here blocked it by hand, until ") || !strings.Contains(text, " UTC; questions: https://example.org/mail") {
+			if text := s.logAndQueue(); !strings.Contains(text, "because an administrator blocked it manually; the block expires at ") || !strings.Contains(text, " UTC; for help: https://example.org/mail") {
 				t.Errorf("the reason is truncated: %s", lastBytes([]byte(text), 1500))
 			}
 			if b, _ := os.ReadFile(r.mta.LogPath()); strings.Contains(string(b), from.String()) {
@@ -348,8 +348,8 @@ func TestResponderIsDisabledByMTASTS(t *testing.T) {
 	r := newRig(t, lab.Options{}, responderConfig)
 	r.serveDNSRecords("example.org. 300 IN MX 10 mx1.example.org.", "mx1.example.org. 300 IN A "+lab.MX4.String(), `_mta-sts.example.org. 300 IN TXT "v=STSv1; id=1"`)
 	r.start()
-	const want = "hear nothing: example.org has MTA-STS"
-	r.eventually("status reports MTA-STS", func() bool { return strings.Contains(r.mustCtl("status"), want) })
+	const want = "example.org uses MTA-STS, so senders would reject"
+	r.eventually("status reports MTA-STS", func() bool { return strings.Contains(r.mustCtl("status"), "off: "+want) })
 	check := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "check", "--config", filepath.Join(r.dir, "conf.yaml"))
 	check.Env = r.env
 	if out, err := check.CombinedOutput(); err != nil || !strings.Contains(string(out), want) {

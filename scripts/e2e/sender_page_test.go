@@ -88,9 +88,9 @@ func TestSelfServiceDelistingUnblocksSender(t *testing.T) {
 		}
 	}
 	resp, err := page.Get(url)
-	reads("We refuse mail from "+from.String(), resp, err)
+	reads("We are blocking mail from "+from.String(), resp, err)
 	resp, err = page.Post(url, "application/x-www-form-urlencoded", nil)
-	reads("We do not block "+from.String(), resp, err)
+	reads("We are not blocking "+from.String(), resp, err)
 	var tried time.Time
 	r.eventually("the mail arrives", func() bool {
 		if time.Since(tried) > 3*time.Second {
@@ -99,7 +99,7 @@ func TestSelfServiceDelistingUnblocksSender(t *testing.T) {
 		}
 		return arrived() == 2
 	})
-	if h := r.mustCtl("why", "--long", from.String()); !strings.Contains(h, "let in by his own wish") {
+	if h := r.mustCtl("why", "--long", from.String()); !strings.Contains(h, "unblocked through the self-service page") {
 		t.Errorf("the history lacks the self-service delisting:\n%s", h)
 	}
 }
@@ -147,7 +147,7 @@ func TestSenderPageShowsBlockOfRequestingAddress(t *testing.T) {
 		return html.UnescapeString(string(b))
 	}
 	front := "http://" + web.String() + "/blocked/"
-	if output := get(blocked, front, "*/*"); !strings.Contains(output, "We do not block that address") {
+	if output := get(blocked, front, "*/*"); !strings.Contains(output, "We are not blocking that IP address") {
 		t.Errorf("before the block: %s", output)
 	}
 	r.mustCtl("block", blocked.String(), "--reason", "ticket 4711")
@@ -156,10 +156,10 @@ func TestSenderPageShowsBlockOfRequestingAddress(t *testing.T) {
 	}
 	output := get(blocked, front, "*/*")
 	link := regexp.MustCompile(regexp.QuoteMeta(front) + `[\w-]+`).FindString(output)
-	if link == "" || !strings.Contains(output, "We refuse mail from "+blocked.String()) || strings.Contains(output, "4711") {
+	if link == "" || !strings.Contains(output, "We are blocking mail from "+blocked.String()) || strings.Contains(output, "4711") {
 		t.Fatalf("curl gets\n%s", output)
 	}
-	if output := get(other, front, "*/*"); !strings.Contains(output, "We do not block that address") || strings.Contains(output, blocked.String()) {
+	if output := get(other, front, "*/*"); !strings.Contains(output, "We are not blocking that IP address") || strings.Contains(output, blocked.String()) {
 		t.Errorf("another address gets\n%s", output)
 	}
 	// Open the link from another address, as if from a phone.
@@ -176,7 +176,7 @@ func TestSenderPageShowsBlockOfRequestingAddress(t *testing.T) {
 		t.Errorf("why printed for the pasted message:\n%s", why)
 	}
 	r.mustCtl("unblock", blocked.String())
-	if output := get(other, link, "text/html"); !strings.Contains(output, "We do not block "+blocked.String()) {
+	if output := get(other, link, "text/html"); !strings.Contains(output, "We are not blocking "+blocked.String()) {
 		t.Errorf("after the unblock the page shows\n%s", output)
 	}
 }

@@ -193,7 +193,7 @@ func TestAgentFollowsInterfaceChanges(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	shielded := func() (names []string) {
+	protected := func() (names []string) {
 		for _, i := range r.status().Interfaces {
 			names = append(names, i.Name)
 		}
@@ -203,7 +203,7 @@ func TestAgentFollowsInterfaceChanges(t *testing.T) {
 	awaitInterfaces := func(what, want string) {
 		t.Helper()
 		startTime := time.Now()
-		r.eventually(what, func() bool { return fmt.Sprint(shielded()) == want })
+		r.eventually(what, func() bool { return fmt.Sprint(protected()) == want })
 		t.Logf("%s: after %s", what, time.Since(startTime))
 	}
 	loggedProblems := func() (lines []string) {
@@ -218,7 +218,7 @@ func TestAgentFollowsInterfaceChanges(t *testing.T) {
 		}
 		return lines
 	}
-	r.eventually("eth0 is protected", func() bool { return fmt.Sprint(shielded()) == "[eth0]" })
+	r.eventually("eth0 is protected", func() bool { return fmt.Sprint(protected()) == "[eth0]" })
 	before := len(loggedProblems()) // earlier warnings are about the missing mail log
 
 	a := lab.Sources(lab.Attack4, 1)[0]
@@ -240,7 +240,7 @@ func TestAgentFollowsInterfaceChanges(t *testing.T) {
 		link(func() error {
 			return netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "ext0"}, PeerName: "peer0"})
 		})
-		awaitInterfaces("the new interface is shielded", "[eth0 ext0]")
+		awaitInterfaces("the new interface is protected", "[eth0 ext0]")
 		rename("ext0", "uplink.7")
 		awaitInterfaces("the renamed one stays", "[eth0 uplink.7]")
 		link(func() error {
@@ -291,8 +291,8 @@ func TestAgentFollowsInterfaceChanges(t *testing.T) {
 	if !r.connectTimesOut(a, mxAddr) {
 		t.Error("the block is not enforced on the non-exempt address")
 	}
-	r.eventually("status notes that nothing listens", func() bool {
-		return slices.ContainsFunc(r.status().Notes, func(w string) bool { return strings.Contains(w, "nothing listens on a protected port") })
+	r.eventually("status notes that no process is listening", func() bool {
+		return slices.ContainsFunc(r.status().Notes, func(w string) bool { return strings.Contains(w, "no process is listening on a protected port") })
 	})
 }
 

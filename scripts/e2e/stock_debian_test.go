@@ -81,7 +81,7 @@ func TestStockDebianHostWorksWithoutConfig(t *testing.T) {
 				have, err := m.scrapeMetrics()
 				n, there := have["mxshield_warnings"]
 				// The warning about DNS is expected, because this lab has no DNS server.
-				wrong := slices.ContainsFunc(s.Warnings, func(w string) bool { return !strings.HasPrefix(w, "no DNS server answers") })
+				wrong := slices.ContainsFunc(s.Warnings, func(w string) bool { return !strings.HasPrefix(w, "no DNS resolver is responding") })
 				if !ok || err != nil || wrong || int(n) != len(s.Warnings) || !there {
 					t.Fatalf("warnings: %q, mxshield_warnings %v (%v), %v", s.Warnings, n, there, err)
 				}

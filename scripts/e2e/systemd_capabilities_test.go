@@ -56,7 +56,7 @@ func TestSystemdUnitConfinesCompromisedAgent(t *testing.T) {
 	if got := m.run("sed", "-n", `s/^CapPrm:\s*//p`, "/proc/"+m.unitProperty("MainPID")+"/status"); got != "000000c000001004" {
 		t.Errorf("the agent has the capabilities %s", got)
 	}
-	m.eventually("a group of which the agent is no member can write to its syslog socket", func() bool {
+	m.eventually("a group that the agent does not belong to can write to its syslog socket", func() bool {
 		out, err := m.systemd.Run("stat", "-c", "%U %G %a", "/run/mxshield/log")
 		return err == nil && string(out) == "mxshield-agent daemon 660\n"
 	})

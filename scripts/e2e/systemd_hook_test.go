@@ -43,14 +43,14 @@ func TestSystemdRunsOnlyConfiguredHooksAsRoot(t *testing.T) {
 		return string(out)
 	}
 	const other = `{"program": "/usr/bin/touch", "args": ["/srv/taken"]}`
-	if got := as("mxshield-agent", other); !strings.Contains(got, "names no program") {
+	if got := as("mxshield-agent", other); !strings.Contains(got, "is not a configured hook") {
 		t.Errorf("the agent can run an arbitrary program: %s", got)
 	}
 	if got := as("65534", other); !strings.Contains(got, "no way in") {
 		t.Errorf("any user can use the hook socket: %s", got)
 	}
 	m.run("sh", "-ec", "chown 65534 /usr/local/bin/hook")
-	if out, err := m.systemd.Run(ctlPath, "notify", "test"); err == nil || !strings.Contains(err.Error(), "belongs to user 65534") {
+	if out, err := m.systemd.Run(ctlPath, "notify", "test"); err == nil || !strings.Contains(err.Error(), "is owned by UID 65534") {
 		t.Errorf("a program that others can change: %s, %v", out, err)
 	}
 
@@ -70,7 +70,7 @@ func TestRootOwnedClusterKeyCanBeRotated(t *testing.T) {
 	joined := func() bool { s, ok := m.status(); return ok && s.Cluster.Addr != "" }
 	m.eventually("the agent runs without its key, and warns", func() bool {
 		s, _ := m.status()
-		return len(s.Interfaces) > 0 && strings.Contains(strings.Join(s.Warnings, "\n"), "copy the key file from a host")
+		return len(s.Interfaces) > 0 && strings.Contains(strings.Join(s.Warnings, "\n"), "copy the key file from an existing node")
 	})
 	m.run(ctlPath, "cluster", "key", "new", path)
 	m.run(ctlPath, "cluster", "key", "new", "/run/next.key")

@@ -29,7 +29,7 @@ done; sleep 1`
 	m.run("systemctl", "restart", "mxshield-agent") // the maddy journal did not exist when the agent first started
 	m.eventually("an attacker of maddy is blocked", func() bool { return m.isBlocked(netip.MustParseAddr("198.18.1.1")) })
 
-	example := manualExample(t, "formats", "read /var/log/gateway.log\n") + "\n" + manualExample(t, "formats", "unknown_recipient {time}") + "\n" + manualExample(t, "formats", "2026-03-02 ")
+	example := manualExample(t, "log-formats", "read /var/log/gateway.log\n") + "\n" + manualExample(t, "log-formats", "unknown_recipient {time}") + "\n" + manualExample(t, "log-formats", "2026-03-02 ")
 	m.run("sh", "-ec", `mkdir -p /etc/mxshield/formats; printf %s "$1" >/etc/mxshield/formats/gateway; : >/var/log/gateway.log`, "sh", example)
 	attack := func(from string) {
 		t.Helper()
@@ -55,7 +55,7 @@ done; sleep 1`
 	if out, err := m.systemd.Run("systemctl", "reload", "mxshield-agent"); err == nil {
 		t.Errorf("a broken format is reloaded: %s", out)
 	}
-	if out, err := m.systemd.Run("/usr/local/sbin/mxshield-agent", "check"); err == nil || !strings.Contains(err.Error(), `formats/gateway, line 10: "auth_fail" is no kind of event`) {
+	if out, err := m.systemd.Run("/usr/local/sbin/mxshield-agent", "check"); err == nil || !strings.Contains(err.Error(), `formats/gateway, line 10: unknown event kind "auth_fail"`) {
 		t.Errorf("%s, %v", out, err)
 	}
 	attack("198.18.1.3")

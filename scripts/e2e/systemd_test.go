@@ -203,7 +203,7 @@ func (m *systemdMachine) testBrokenConfig(attacker netip.Addr) {
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.eventually("the agent runs with the last config that worked", func() bool {
 		s, ok := m.status()
-		return ok && strings.Contains(strings.Join(s.Warnings, " "), "THE CONFIG IS BROKEN") && len(s.Inputs) == 1 && s.Inputs[0].ID == "journal:postfix@-.service"
+		return ok && strings.Contains(strings.Join(s.Warnings, " "), "THE CONFIG IS INVALID") && len(s.Inputs) == 1 && s.Inputs[0].ID == "journal:postfix@-.service"
 	})
 	allowed := m.run(ctlPath, "allow", "list")
 	if !m.isBlocked(attacker) || !strings.Contains(allowed, "198.18.9.0/24") || !strings.Contains(allowed, "198.18.8.0/24") {

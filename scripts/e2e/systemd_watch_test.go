@@ -39,7 +39,7 @@ while read -r line; do echo "$line"; done >>heard
 		t.Errorf("the hook received an operator's free-text reason:\n%s", file("heard"))
 	}
 	as := strings.Split(file("as"), "\n")
-	if len(as) < 4 || as[0] != "mxshield-watch" || !strings.Contains(as[1], "No such file") || !strings.Contains(as[2], "Permission denied") || !strings.Contains(as[3], "error: you may not") {
+	if len(as) < 4 || as[0] != "mxshield-watch" || !strings.Contains(as[1], "No such file") || !strings.Contains(as[2], "Permission denied") || !strings.HasPrefix(as[3], "error: cannot connect to the agent") || !strings.HasSuffix(as[3], "permission denied") {
 		t.Errorf("%q", as)
 	}
 }

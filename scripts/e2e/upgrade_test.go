@@ -122,10 +122,10 @@ func TestRollingUpgradeFromRelease010(t *testing.T) {
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
 	src := lab.Sources(lab.Attack4, 12)
-	c.runSubtest("the new host does what the old one says", func() { c.testReplication(c.nodes[0], c.nodes[1], src[:2]) })
-	c.runSubtest("the old host does what the new one says", func() { c.testReplication(c.nodes[1], c.nodes[0], src[2:4]) })
-	c.runSubtest("old and new programs talk", func() { c.testJSONCompatibility(old, src[4:8]) })
-	c.runSubtest("an upgrade and a way back keep the state", func() { c.testUpgradeAndDowngrade(src[8:]) })
+	c.runSubtest("the new node applies the old node's changes", func() { c.testReplication(c.nodes[0], c.nodes[1], src[:2]) })
+	c.runSubtest("the old node applies the new node's changes", func() { c.testReplication(c.nodes[1], c.nodes[0], src[2:4]) })
+	c.runSubtest("old and new binaries are compatible", func() { c.testJSONCompatibility(old, src[4:8]) })
+	c.runSubtest("an upgrade and a downgrade keep the state", func() { c.testUpgradeAndDowngrade(src[8:]) })
 }
 
 // testReplication checks that manual and automatic decisions on origin take effect on peer.

@@ -44,7 +44,7 @@ func TestAllUplinksAreProtectedAutomatically(t *testing.T) {
 	// Nothing listens on port 25, so a connection that is not dropped is refused immediately.
 	expectProtected := func(name string, to netip.Addr) {
 		t.Helper()
-		r.eventually(name+" is shielded", func() bool {
+		r.eventually(name+" is protected", func() bool {
 			for _, i := range r.status().Interfaces {
 				if i.Name == name {
 					return i.Mode != "generic"
@@ -74,7 +74,7 @@ func TestAllUplinksAreProtectedAutomatically(t *testing.T) {
 	routeDefaultOverVPN(t, top, vpn)
 	expectProtected("vpn0", vpn)
 	expectProtected("eth0", lab.MX4) // eth0 no longer has the default route
-	if w := r.status().Warnings; slices.ContainsFunc(w, func(w string) bool { return !strings.Contains(w, "nothing listens") }) {
+	if w := r.status().Warnings; slices.ContainsFunc(w, func(w string) bool { return !strings.Contains(w, "no process is listening") }) {
 		t.Errorf("warnings: %q", w)
 	}
 }

@@ -102,7 +102,7 @@ func TestWatchHooksMirrorBlocklist(t *testing.T) {
 	inDB := func() string { return run("sqlite3", "/run/panel.db", "select prefix from blocked") }
 	r.mustCtl("block", "203.0.113.0/24", "--reason", `o'no\`)
 	r.mustCtl("unblock", "203.0.113.7")
-	r.eventually("the database knows the first block", func() bool { return inDB() == "203.0.113.0/24\n" })
+	r.eventually("the database contains the first block", func() bool { return inDB() == "203.0.113.0/24\n" })
 	db.signalHook(syscall.SIGSTOP)
 	const sources = 30_000
 	sender := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}) }
@@ -148,8 +148,8 @@ func TestWatchHooksMirrorBlocklist(t *testing.T) {
 		}
 		return maps.Equal(have, want)
 	}
-	r.eventually("the set of nftables is right", func() bool { return equals(sets, run("nft", "list", "set", "inet", "mxshield", "source4")) })
-	r.eventually("the database is right", func() bool { return equals(want, inDB()) })
+	r.eventually("the nftables set matches the blocklist", func() bool { return equals(sets, run("nft", "list", "set", "inet", "mxshield", "source4")) })
+	r.eventually("the database matches the blocklist", func() bool { return equals(want, inDB()) })
 	for set, elements := range map[string]string{"block4_24": "203.0.113.0", "allow4_32": "203.0.113.7"} {
 		if got := run("nft", "list", "set", "inet", "mxshield", set); !strings.Contains(got, "{ "+elements+" ") {
 			t.Errorf("%s", got)
