@@ -69,11 +69,11 @@ func TestBlockReasonsSurviveOriginFailure(t *testing.T) {
 				t.Errorf("%s lists %s with reason %q, the origin node with %q", r.host.Name(), a, got, reasons[i])
 			}
 		}
-		if out := r.mustCtl("why", "--long", src[0].String()); !strings.Contains(out, "guesses recipients, ") || !strings.Contains(out, ": unknown-recipient ") {
+		if out := r.mustCtl("why", "--long", src[0].String()); !strings.Contains(out, "dictionary attack, ") || !strings.Contains(out, ": unknown-recipient ") {
 			t.Errorf("%s", out)
 		}
 		out := r.mustCtl("why", "--long", src[1].String())
-		if !strings.Contains(out, "sends spam, 100 points: listed 1x +100") || !strings.Contains(out, "https://check.spamhaus.org/results/?query="+src[1].String()) {
+		if !strings.Contains(out, " spam, 100 points: listed 1x +100") || !strings.Contains(out, "https://check.spamhaus.org/results/?query="+src[1].String()) {
 			t.Errorf("%s", out)
 		}
 		t.Log(out)

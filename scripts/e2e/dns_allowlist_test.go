@@ -77,7 +77,7 @@ func TestLargeProvidersAreAllowlistedBySPFAndDomain(t *testing.T) {
 	r.awaitLogRead()
 	for a, rule := range map[netip.Addr]string{google: "spf:google.example", yahoo: "domain:yahoo.example"} {
 		w := r.why(a)
-		if w.Decision.Drop || !strings.Contains(w.Words, "would be blocked because of 500 unknown recipients") || !strings.Contains(w.Words, "allowlisted by "+rule) {
+		if w.Decision.Drop || !strings.Contains(w.Words, "would be blocked because its score has reached the threshold (500 unknown recipients") || !strings.Contains(w.Words, "allowlisted by "+rule) {
 			t.Errorf("%s", w.Words)
 		}
 		if res := lab.SendLegitimateMail(ctx, r.topology.Net, a, mxAddr, lab.LegitimateOptions{Messages: 1}); res.Accepted != 1 {

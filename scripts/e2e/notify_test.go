@@ -194,7 +194,7 @@ notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/S
 	if out := m.run(ctlPath, "notify", "test"); strings.Count(out, ": sent") != 3 {
 		t.Errorf("%s", out)
 	}
-	if out, _ := m.systemd.Run("/usr/local/sbin/mxshield-agent", "check"); strings.Count(string(out), "\nnotifications ") != 3 {
+	if out, _ := m.systemd.Run("/usr/local/sbin/mxshield-agent", "check"); strings.Count(string(out), " notifications to ") != 3 {
 		t.Errorf("check: %s", out)
 	}
 	const line = `$(date -u +%Y-%m-%dT%H:%M:%S.000000+00:00) mx1`
