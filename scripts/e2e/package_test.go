@@ -184,37 +184,6 @@ func (m *systemdMachine) testBlockedSenderPage(from netip.Addr) {
 	}
 }
 
-// testDryRunInstall installs mxshield for a trial, as ctl/manual/install.md describes. The installation must report the
-// earlier attack from old, and that address must be dropped only after the trial is ended. The package is then purged.
-func (m *systemdMachine) testDryRunInstall(old netip.Addr) {
-	m.t.Helper()
-	guess := func() {
-		lab.RunDictionaryAttack(m.t.Context(), m.topology.Net, old, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
-	}
-	guess()
-	m.run("sh", "-ec", "mkdir -p /etc/mxshield && echo 'dry_run: true' | tee /etc/mxshield/mxshield.yaml")
-	at := time.Now()
-	output := m.apt("install", "/root/package.deb")
-	for _, want := range []string{"mxshield would have blocked 1 IP address in 1 minute of logs. This client had no accepted mail and no successful logins in that period.", "mxshield is running. Next: mxshieldctl status, mxshieldctl list"} {
-		if !strings.Contains(output, want) {
-			m.t.Errorf("installed after %s: no %q in\n%s", time.Since(at).Round(time.Millisecond), want, output)
-		}
-	}
-	m.eventually("the list names the attacker", func() bool {
-		guess()
-		return strings.Contains(m.run("mxshieldctl", "list"), old.String())
-	})
-	if m.connectTimesOut(old, mxAddr) {
-		m.t.Error("a dry run drops packets")
-	}
-	m.run("sh", "-ec", "sed -i /dry_run/d /etc/mxshield/mxshield.yaml && systemctl reload mxshield-agent")
-	m.eventually("the attacker is dropped", func() bool { return m.connectTimesOut(old, mxAddr) })
-	if output := m.apt("install", "--reinstall", "/root/package.deb"); strings.Contains(output, "mxshield is running") {
-		m.t.Errorf("a reinstall prints the introduction again:\n%s", output)
-	}
-	m.apt("purge", "mxshield")
-}
-
 // TestDebianPackageLifecycle installs the package on Debian and checks that the host is protected. No blocked packet
 // may pass during an upgrade. Removing the package stops all drops, reinstalling it restores the blocks, and a purge
 // leaves nothing behind.
@@ -231,7 +200,6 @@ func TestDebianPackageLifecycle(t *testing.T) {
 			}
 			m := bootDebian(t, c.kind, nftFiles(t))
 			attacker := netip.MustParseAddr("198.18.1.1")
-			m.testDryRunInstall(netip.MustParseAddr("198.18.1.9"))
 			at := time.Now()
 			m.apt("install", "/root/package.deb")
 			t.Logf("installed after %s", time.Since(at).Round(time.Millisecond))

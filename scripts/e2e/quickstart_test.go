@@ -1,0 +1,100 @@
+//go:build linux
+
+package e2e
+
+import (
+	"net/netip"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// documentedClient is the attacker in the examples of the README and the quick start.
+var documentedClient = netip.MustParseAddr("198.18.1.9")
+
+// documentedCommandRE matches a command in an indented example or after a shell prompt.
+var documentedCommandRE = regexp.MustCompile(`(?m)^(?:    |\$ )(sudo .*)$`)
+
+// runDocumentedCommands runs the commands of a Markdown file in order, as typed, in a directory that has the results of
+// `make build` and `make packages`. It skips make itself. After each command, it calls after with the output.
+func (m *systemdMachine) runDocumentedCommands(path string, after func(command, output string)) {
+	m.t.Helper()
+	const setup = `cd /root/checkout && sudo() { "$@"; } && ` // the machine has no sudo, and the test is root
+	for _, match := range documentedCommandRE.FindAllStringSubmatch(readFile(m.t, path), -1) {
+		if command := match[1]; !strings.HasPrefix(command, "sudo make ") {
+			output := m.run("sh", "-ec", setup+command)
+			m.t.Logf("$ %s\n%s", command, output)
+			after(command, output)
+		}
+	}
+}
+
+// TestDocumentedInstallationsWorkAsTyped follows the quick start on a stock Debian mail server, purges the package, and
+// then follows the README.
+func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
+	m := bootDebian(t, lab.KindDebian12, map[string]string{"/root/checkout/bin/mxshield-agent": filepath.Join(binDir, "mxshield-agent")})
+	m.run("install", "-D", "/root/package.deb", "/root/checkout/bin/packages/mxshield_1_all.deb")
+	if err := m.topology.MX[0].StartNXDomainResolver(t.Context(), netip.MustParseAddr("127.0.0.1")); err != nil {
+		t.Fatal(err)
+	}
+	attack := func() {
+		lab.RunDictionaryAttack(t.Context(), m.topology.Net, documentedClient, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
+	}
+	attack()
+	m.eventually("the attack is in the journal", func() bool {
+		return strings.Contains(m.run("journalctl", "--no-pager"), "disconnect from unknown["+documentedClient.String())
+	})
+	time.Sleep(time.Second) // replay reads the journal up to the last full second
+
+	// Each step names a part of a command, a part of its output, and whether the attacker is dropped afterwards.
+	type step struct {
+		command, output string
+		dropped         bool
+	}
+	const summary, introduction = "mxshield would have blocked 1 IP address", "mxshield is running"
+	follow := func(path string, steps ...step) {
+		m.runDocumentedCommands(path, func(command, output string) {
+			if len(steps) == 0 || !strings.Contains(command, steps[0].command) {
+				return
+			}
+			s := steps[0]
+			if steps = steps[1:]; !strings.Contains(output, s.output) {
+				t.Errorf("%s: the output of %q lacks %q", path, command, s.output)
+			}
+			if s.command == "apt install" {
+				if !strings.Contains(output, introduction) {
+					t.Errorf("%s: the package does not print %q", path, introduction)
+				}
+				m.eventually("the attacker is listed", func() bool {
+					attack()
+					return strings.Contains(m.run("mxshieldctl", "list"), documentedClient.String())
+				})
+			}
+			m.eventually("the effect of "+command, func() bool { return m.connectTimesOut(documentedClient, mxAddr) == s.dropped })
+		})
+		if len(steps) > 0 {
+			t.Errorf("%s has no command %q", path, steps[0].command)
+		}
+	}
+	follow("../../ctl/manual/quickstart.md",
+		step{"replay", summary, false},
+		step{"apt install", summary, false},
+		step{"status", "following", false},
+		step{"list", documentedClient.String(), false},
+		step{"systemctl reload", "", true},
+		step{"why", "BLOCKED", true},
+		step{"unblock", "", false})
+	if output := m.apt("install", "--reinstall", "/root/package.deb"); strings.Contains(output, introduction) {
+		t.Errorf("a reinstall prints the introduction again:\n%s", output)
+	}
+	m.apt("purge", "mxshield")
+	follow("../../README.md",
+		step{"replay", summary, false},
+		step{"apt install", summary, true},
+		step{"why", "BLOCKED", true},
+		step{"unblock", "", false})
+}
