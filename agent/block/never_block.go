@@ -10,7 +10,7 @@ import (
 // Never is a never-block rule: a prefix that is exempt from blocking, and the reason for the exemption.
 type Never struct {
 	Prefix netip.Prefix `json:"prefix"`
-	Rule   string       `json:"rule"` // description, such as "own IP address", "gateway" or "private range"
+	Rule   string       `json:"rule"` // description, such as "own address", "gateway" or "private range"
 	// Config marks an allowlist entry from the config file. `allow list` shows it, but `allow remove` cannot remove it.
 	Config bool `json:"config,omitempty"`
 	// Sender marks a DNS-based allowlist entry (spf:, domain:). It prevents only automatic blocks, so that an operator
@@ -33,7 +33,7 @@ const ruleLocalNetwork = "the local network exemption, which ignores blocks from
 // attackers.
 func BuiltinNever(private bool) []Never {
 	list := []Never{
-		{Prefix: netip.MustParsePrefix("0.0.0.0/8"), Rule: "reserved range"},
+		{Prefix: netip.MustParsePrefix("0.0.0.0/8"), Rule: "this network"},
 		{Prefix: netip.MustParsePrefix("127.0.0.0/8"), Rule: "loopback"},
 		{Prefix: netip.MustParsePrefix("169.254.0.0/16"), Rule: "link-local"},
 		{Prefix: netip.MustParsePrefix("224.0.0.0/4"), Rule: "multicast"},

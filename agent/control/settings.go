@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // Settings holds the effective scoring settings, after defaults and scaling have been applied.
@@ -31,7 +33,7 @@ type NewInstallation struct {
 	Until      time.Time `json:"until"`       // when the installation stops counting as new
 }
 
-func formatSeconds(s float64) string { return FormatDuration(time.Duration(s * float64(time.Second))) }
+func formatSeconds(s float64) string { return hint.Duration(time.Duration(s * float64(time.Second))) }
 
 // String describes when and for how long a source is blocked.
 func (s *Settings) String() string {

@@ -422,7 +422,12 @@ type Audit struct {
 }
 
 // By returns the user or peer that performed the action, for display.
-func (a *Audit) By() string { return a.Who }
+func (a *Audit) By() string {
+	if a.Who == "the check of the blocked sender" {
+		return "the self-service check"
+	}
+	return a.Who
+}
 
 // BlockRequest requests a block or an allow. If the For field is empty, a block lasts for the configured duration and
 // an allow does not expire. The value "forever" means no expiry. For an allow, the Prefix field may also be spf:NAME,

@@ -412,7 +412,7 @@ func TestNeverBlockAddressesStayReachable(t *testing.T) {
 	lab.RunDictionaryAttack(ctx, r.topology.Net, attacker, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30})
 	r.awaitBlock(attacker)
 	for _, c := range []struct{ prefix, wantText string }{
-		{lab.MX4.String(), "own IP address"}, {lab.MX6.String(), "own IP address"}, {lab.Router4.String(), "gateway"},
+		{lab.MX4.String(), "own address"}, {lab.MX6.String(), "own address"}, {lab.Router4.String(), "gateway"},
 		{"198.18.7.7", "mynetworks"}, {"198.18.7.0/24", "mynetworks"}, {"198.18.8.8", "allowlist entry in config line 4"}, {"127.0.0.1", "loopback"}, {"10.0.0.0/8", ""}, {"10.2.0.0/16", "private"},
 	} {
 		out, code := r.ctl("block", c.prefix)

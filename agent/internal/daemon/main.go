@@ -9,6 +9,7 @@
 //	cli.go                command line
 //	completion.go         shell completion and the man page
 //	privileged.go         commands that run as root
+//	logger.go             format of the agent's log
 //	run.go                startup and shutdown
 //	operator_features.go  interface to the operator features, which ops.go implements
 //	maintenance.go        periodic work

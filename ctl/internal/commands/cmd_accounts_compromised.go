@@ -93,7 +93,7 @@ func printOutboundStats(p fieldPrinter, m *control.AccountMail) {
 	}
 	var signs []string
 	for _, s := range m.Signs {
-		signs = append(signs, fmt.Sprintf("%s %+d", strings.Replace(s.Sign, "strangers", "new recipients", 1), s.Points))
+		signs = append(signs, fmt.Sprintf("%s %+d", displayName(signNames, s.Sign), s.Points))
 	}
 	p("", "compromise score %d (alert threshold %d): %s", m.Points, m.Limit, strings.Join(signs, ", "))
 }

@@ -109,18 +109,12 @@ func (p *statusPrinter) printBlocks() {
 	}
 	if t := s.Settings; t != nil {
 		if p.long {
-			p.line("block", "at %g points (half-life %s) for %s, repeat offenders for up to %s; IPv6 clients by /%d",
-				t.Threshold, formatSetting(t.HalfLifeSeconds), formatSetting(t.ForSeconds), formatSetting(t.MaxSeconds), t.IPv6Prefix)
+			p.line("block", "%s", t)
 		}
 		if len(t.Changed) > 0 {
 			p.line("weights", "changed in the config: %s", t.PointList(t.Changed))
 		}
 	}
-}
-
-// formatSetting formats a configured duration as the config does, such as "7d".
-func formatSetting(seconds float64) string {
-	return hint.Duration(time.Duration(seconds * float64(time.Second)))
 }
 
 // printAllowlist prints the number of allowlist entries of each type.

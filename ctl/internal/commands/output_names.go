@@ -44,3 +44,13 @@ func formatScope(s block.Scope) string {
 	}
 	return s.String()
 }
+
+// signNames maps the signs of a compromised account to the names that the manual uses.
+var signNames = map[string]string{
+	"strangers":                    "new recipients",
+	"strangers from a new network": "new recipients from a new network",
+	"failures":                     "delivery failures",
+	"new networks":                 "new providers",
+	"other networks":               "new networks",
+	"many recipients":              "high volume",
+}

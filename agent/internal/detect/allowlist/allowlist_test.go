@@ -157,7 +157,7 @@ func TestRefreshPassesRulesToTable(t *testing.T) {
 	for prefix, want := range map[string]string{
 		"45.9.20.0/24":  "allowlist entry in config line 2",
 		"45.9.30.0/24":  "Postfix mynetworks",
-		"45.9.40.53/32": "DNS resolver",
+		"45.9.40.53/32": "resolver",
 		"45.9.50.25/32": "MX of example.org",
 		"32.0.0.0/4":    "",
 	} {

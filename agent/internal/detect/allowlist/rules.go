@@ -163,7 +163,7 @@ func OwnAddrs(list []block.Never) (own []netip.Addr) {
 
 // These rule names identify the rules that protect this host's own addresses and its gateways.
 const (
-	ruleOwnAddress = "own IP address"
+	ruleOwnAddress = "own address"
 	ruleGateway    = "gateway"
 )
 
@@ -187,7 +187,11 @@ func BaseRules(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (l
 	// Add the allowlist entries from the config first. The first rule for a prefix wins, and these rules are the most
 	// helpful to the operator, because they name their line in the config.
 	for _, a := range allow {
-		list = append(list, block.Never{Prefix: a.Prefix, Rule: fmt.Sprintf("allowlist entry in config line %d", a.Line), Config: true})
+		rule := "allowlist entry in the config"
+		if a.Line > 0 { // entries taken from an invalid cluster section have no line
+			rule = fmt.Sprintf("allowlist entry in config line %d", a.Line)
+		}
+		list = append(list, block.Never{Prefix: a.Prefix, Rule: rule, Config: true})
 	}
 	add := func(a netip.Addr, rule string) {
 		if a = a.WithZone("").Unmap(); a.IsValid() && !a.IsUnspecified() {
@@ -215,7 +219,7 @@ func BaseRules(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (l
 	}
 	system, _ := resolve.ReadConf(resolve.ConfPath) // on error, there are no system resolvers to protect
 	for _, r := range slices.Concat(system, cfg.DNS.Resolvers) {
-		add(r.Addr(), "DNS resolver")
+		add(r.Addr(), "resolver")
 	}
 	list = append(list, block.BuiltinNever(cfg.Block.IncludePrivate)...)
 	for _, p := range nets {

@@ -64,7 +64,7 @@ func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, e
 		l.Allowed = rule
 	}
 	if n := l.Decision.Never; n != nil && (l.Allowed == "" || l.Decision.Rule != block.RuleSender) {
-		l.Allowed = fmt.Sprintf("%s (%s)", describeNeverRule(n), n.Prefix)
+		l.Allowed = fmt.Sprintf("%s (%s)", n.Rule, n.Prefix)
 	}
 	return l, nil
 }

@@ -137,7 +137,7 @@ func (h *Editor) Disallow(who string, p netip.Prefix) (block.Result, error) {
 	now := time.Now()
 	for _, n := range h.opts.Table.Never() {
 		if n.Config && n.Prefix == p {
-			return block.Result{}, &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%s is allowlisted in the config: %s", p, n.Rule), Hint: "remove the entry from the config and reload the agent"}
+			return block.Result{}, &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("cannot remove %s: it is the %s", p, n.Rule), Hint: "remove the entry from the config and reload the agent"}
 		}
 	}
 	if !h.opts.Table.Allowed(p, now) {

@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/cluster"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 	"github.com/mxshield/mxshield/agent/internal/detect/policy"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
@@ -23,7 +24,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
 	"github.com/mxshield/mxshield/agent/internal/ops/abusereport"
-	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
 	"github.com/mxshield/mxshield/agent/internal/ops/responder"
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 	"github.com/mxshield/mxshield/agent/internal/store"
@@ -173,12 +173,16 @@ func DescribeDecision(w *control.Why, node string, now time.Time) string {
 	case block.RuleBlock, block.RuleManualBlock:
 		return w.DescribeBlock(now) + blockCaveats(w, node)
 	case block.RuleNever, block.RuleConfig:
-		return fmt.Sprintf("%s is never blocked: %s (%s)%s", subject, describeNeverRule(d.Never), d.Never.Prefix, seeMTALog)
+		return fmt.Sprintf("%s is never blocked: %s (%s)%s", subject, d.Never.Rule, d.Never.Prefix, seeMTALog)
 	case block.RuleSender:
-		if why := describeOffence(w); why != "" {
-			return fmt.Sprintf("%s would be blocked because %s, but it is allowlisted by %s (%s)%s", subject, why, describeNeverRule(d.Never), d.Never.Prefix, seeMTALog)
+		exemption := "exempt because of " + d.Never.Rule
+		if dnsallow.HasRulePrefix(d.Never.Rule) {
+			exemption = "allowlisted by " + d.Never.Rule
 		}
-		return fmt.Sprintf("%s is not blocked: allowlisted by %s (%s)%s", subject, describeNeverRule(d.Never), d.Never.Prefix, seeMTALog)
+		if why := describeOffence(w); why != "" {
+			return fmt.Sprintf("%s would be blocked because %s, but it is %s (%s)%s", subject, why, exemption, d.Never.Prefix, seeMTALog)
+		}
+		return fmt.Sprintf("%s is not blocked: %s (%s)%s", subject, exemption, d.Never.Prefix, seeMTALog)
 	case block.RuleManualAllow:
 		by := "it has"
 		if d.By.Prefix != w.Prefix {
@@ -223,7 +227,7 @@ func describeOffence(w *control.Why) string {
 func blockCaveats(w *control.Why, node string) (words string) {
 	d := &w.Decision
 	if d.Never != nil && d.Never.Ports != 0 {
-		words = "; the other ports remain open to it because of " + describeNeverRule(d.Never)
+		words = "; the other ports remain open to it because of " + d.Never.Rule
 	}
 	switch by := d.By; {
 	case by.Local:
@@ -232,12 +236,4 @@ func blockCaveats(w *control.Why, node string) (words string) {
 		words += fmt.Sprintf("; for details, run `mxshieldctl why` on node %.64s (an older release created or forwarded this block)", by.Origin)
 	}
 	return words
-}
-
-// describeNeverRule returns the rule of an exemption as it is worded in a sentence.
-func describeNeverRule(n *block.Never) string {
-	if n.Rule == dispatch.LoginExemptionRule {
-		return "user logins from its network"
-	}
-	return n.Rule
 }

@@ -30,7 +30,7 @@ type Section struct {
 // sectionLabels maps section names, which scripts read from the JSON output, to their headings in the text output.
 // Other sections use their name as the heading.
 var sectionLabels = map[string]string{
-	"before": "pre-accept", "limit": "rate limit", "list": "DNSBL", "lists": "DNSBLs", "messages": "notifications",
+	"before": "pre-accept", "limit": "rate limit", "list": "DNSBL", "lists": "DNSBLs", "messages": "notify",
 	"never block": "allowlist", "own MXs": "own domains", "told": "reject message", "traps": "spamtraps",
 }
 

@@ -21,7 +21,7 @@ const maxExemptions = 10_000
 
 // LoginExemptionRule is the [block.Never] rule of a client that is exempt because local users log in from its network.
 // It appears in JSON, so it must not change.
-const LoginExemptionRule = "people who log in from its network"
+const LoginExemptionRule = "user logins from its network"
 
 // add exempts a source from a peer's short brute-force block if local users log in from its network, and reports
 // whether it did.

@@ -22,13 +22,13 @@ func Check(ctx context.Context, cfg *config.Config, path string, print func(name
 	all.Wait()
 	for i, w := range channels {
 		if err := errs[i]; IsDeferred(err) {
-			print("notify", "%s (currently deferred: %v)", describeChannel(w.Kind, w.To), err)
+			print("messages", "%s (currently deferred: %v)", describeChannel(w.Kind, w.To), err)
 			continue
 		} else if err != nil {
 			problems = append(problems, fmt.Errorf("%s: delivery would fail: %w", describeChannel(w.Kind, w.To), err))
 			continue
 		}
-		print("notify", "%s", describeChannel(w.Kind, w.To))
+		print("messages", "%s", describeChannel(w.Kind, w.To))
 	}
 	if _, err := os.Stat(privsep.HookSocket); err == nil && cfg.Notify.Command+cfg.DNS.OwnHook+cfg.AccountHook+cfg.UnlockHook != "" {
 		// The agent runs the configured programs only if no user but root can change the config file.

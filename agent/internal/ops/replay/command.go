@@ -32,7 +32,7 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 			&cli.BoolFlag{Name: "events", Usage: "print the parsed events, one per line, instead of the blocks", Destination: &o.printEvents},
 			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "print the results in `FORMAT`: table or json", Destination: &format},
 			&cli.StringFlag{Name: "mta", Value: "auto", Usage: "parse the logs as written by `SERVER`: " + maillog.MTAChoices(), Destination: &mta},
-			&cli.IntFlag{Name: "year", Usage: "assume that the first line is from `YEAR` if timestamps have no year (default: inferred from the file's modification time; for a pipe, the last twelve months)", Destination: &o.year},
+			&cli.IntFlag{Name: "year", Usage: "assume that the first line is from `YEAR` if timestamps have no year", DefaultText: "inferred from the file's modification time; for a pipe, the last twelve months", Destination: &o.year},
 			&cli.BoolFlag{Name: "trust-lists", Usage: "count the mail server's DNSBL rejections, although the listings cannot be confirmed", Destination: &o.trustDNSBLs},
 			&cli.BoolFlag{Name: "no-dns", Usage: "skip the DNS lookups that could exempt a client from a block"},
 			&cli.GenericFlag{Name: "against", Value: &against, Usage: "compare the blocks with `FILE`, a fail2ban log or another config (repeat the flag for several logs; without FILE, use this host's fail2ban log)"},
