@@ -38,7 +38,7 @@ func TestFindRanksPageOfStandardTermFirst(t *testing.T) {
 		"complaints":      {"ARF", "feedback loop", "IMAPSieve"},
 		"reports":         {"XARF", "abuse contact"},
 		"reputation":      {"IP reputation", "delisting"},
-		"web":             {"reverse proxy", "SSO"},
+		"web":             {"reverse proxy", "proxy", "SSO"},
 		"blocked-senders": {"450 reply", "self-service delisting"},
 		"benchmarks":      {"median", "p90", "packets per second"},
 		"datapath":        {"cuckoo hashing", "LPM trie"},
