@@ -27,6 +27,7 @@ const (
 
 // A query holds the patterns for one search term.
 type query struct {
+	firstWord                     string // in lower case; a cheap test before the patterns run
 	substring, wholeWord, rowName *regexp.Regexp
 }
 
@@ -35,73 +36,111 @@ var wordSeparatorRE = regexp.MustCompile(`\b[-\s]+\b`)
 // newQuery compiles the patterns for text. They ignore case, and treat spaces and hyphens between words as equal.
 func newQuery(text string) query {
 	words := wordSeparatorRE.Split(strings.ToValidUTF8(strings.TrimSpace(text), "?"), -1)
+	firstWord := strings.ToLower(words[0])
 	for i, w := range words {
 		words[i] = regexp.QuoteMeta(w)
 	}
 	term := strings.Join(words, `[- ]`)
 	return query{
+		firstWord: firstWord,
 		substring: regexp.MustCompile(`(?i)` + term),
 		wholeWord: regexp.MustCompile(`(?i)(^|\W)` + term + `s?($|\W)`),
 		rowName:   regexp.MustCompile("(?i)^\\| `([^`]*\\.)?" + term + "` "),
 	}
 }
 
-// Find searches pages for text. It returns the best match of each page, sorted by relevance.
-func Find(pages []Page, text string) (found []Match) {
-	q := newQuery(text)
-	indexed := map[string]bool{}
+// Find searches pages for text. It returns the best match of each page, sorted by relevance. If no page contains text as
+// a phrase, Find looks for sections that contain all of its words.
+func Find(pages []Page, text string) []Match {
+	found := findAll(pages, []query{newQuery(text)})
+	if words := strings.Fields(text); len(found) == 0 && len(words) > 1 && len(words) <= maxQueryWords {
+		var queries []query
+		for _, w := range words {
+			queries = append(queries, newQuery(w))
+		}
+		return findAll(pages, queries)
+	}
+	return found
+}
+
+// maxQueryWords limits the cost of a search for separate words.
+const maxQueryWords = 8
+
+// findAll returns, for each page, the best section that matches all queries.
+func findAll(pages []Page, queries []query) (found []Match) {
+	subjects := map[string]string{}
 	for _, g := range Index() {
 		for _, e := range g.Entries {
-			indexed[e.Topic] = q.wholeWord.MatchString(e.Subjects)
+			subjects[e.Topic] = e.Subjects
 		}
 	}
 	for _, p := range pages {
-		best := q.bestSection(p)
+		var best Match
+		for _, s := range splitSections(p) {
+			if m := s.match(queries); m.weight > best.weight {
+				best = m
+			}
+		}
 		if best.weight == 0 {
 			continue
 		}
-		if indexed[p.Topic] {
+		if !slices.ContainsFunc(queries, func(q query) bool { return !q.wholeWord.MatchString(subjects[p.Topic]) }) {
 			best.weight += weightIndex
 		}
+		best.Topic = p.Topic
 		found = append(found, best)
 	}
 	slices.SortStableFunc(found, func(a, b Match) int { return cmp.Compare(b.weight, a.weight) })
 	return found
 }
 
-// bestSection returns the section of p that matches best. Its weight is 0 if no section matches.
-func (q query) bestSection(p Page) Match {
-	var best Match
-	current, inFence := Match{Topic: p.Topic}, false
-	lines := strings.Split(strings.TrimSuffix(p.Text, Config()), "\n")
-	for len(lines) > 0 {
-		// Search whole paragraphs, because a phrase can span a line break.
+// A section is a heading followed by its paragraphs, table rows and lines of code, each on a single line.
+type section []string
+
+// splitSections joins the lines of each paragraph, because a phrase can span a line break.
+func splitSections(p Page) (sections []section) {
+	inFence := false
+	for lines := strings.Split(strings.TrimSuffix(p.Text, Config()), "\n"); len(lines) > 0; {
 		first, n := lines[0], 1
 		inFence = inFence != isFence(first)
 		for !inFence && !strings.HasPrefix(first, "|") && n < len(lines) && continuesBlock(first, lines[n]) {
 			n++
 		}
+		if len(sections) == 0 || !inFence && strings.HasPrefix(first, "#") {
+			sections = append(sections, nil)
+		}
 		text := strings.Join(strings.Fields(strings.Join(lines[:n], " ")), " ")
-		text, lines = linkRE.ReplaceAllString(text, "$1"), lines[n:]
-		isHeading := !inFence && strings.HasPrefix(first, "#")
-		if isHeading {
-			current = Match{Topic: p.Topic, Heading: strings.TrimLeft(text, "# ")}
+		if strings.Contains(text, "](") {
+			text = linkRE.ReplaceAllString(text, "$1")
 		}
-		weight := q.weigh(text, isHeading)
-		if weight > 0 && (current.Line == "" || weight == weightRowName && current.weight < weight) {
-			current.Line = excerpt(text, q.substring)
+		sections[len(sections)-1], lines = append(sections[len(sections)-1], text), lines[n:]
+	}
+	return sections
+}
+
+// match returns a Match without a topic. Its weight is 0 unless the section matches every query.
+func (s section) match(queries []query) Match {
+	m := Match{Heading: strings.TrimLeft(s[0], "# ")}
+	for _, q := range queries {
+		before := m.weight
+		for i, text := range s {
+			weight := q.weigh(text, i == 0)
+			if weight > 0 && (m.Line == "" || weight == weightRowName && m.weight < weight) {
+				m.Line = excerpt(text, q.substring)
+			}
+			m.weight += weight
 		}
-		if current.weight += weight; current.weight > best.weight {
-			best = current
+		if m.weight == before {
+			return Match{}
 		}
 	}
-	return best
+	return m
 }
 
 // weigh returns the weight of a heading, paragraph, table row or line of code.
 func (q query) weigh(text string, isHeading bool) int {
 	switch {
-	case !q.substring.MatchString(text):
+	case !strings.Contains(strings.ToLower(text), q.firstWord) || !q.substring.MatchString(text):
 		return 0
 	case !q.wholeWord.MatchString(text):
 		return weightSubstring

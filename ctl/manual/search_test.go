@@ -69,8 +69,9 @@ func TestFindMatchesPhrasesAndRowNames(t *testing.T) {
 		{Topic: "b", Text: "# B\n\n| Key | Default |\n|---|---|\n| `block.max` | 7d |\n"},
 	}
 	for text, want := range map[string]Match{
-		"Brute-Force": {Topic: "a", Heading: "First", Line: "Stops a brute force attack with max."},
-		"max":         {Topic: "b", Heading: "B", Line: "block.max 7d"},
+		"Brute-Force":  {Topic: "a", Heading: "First", Line: "Stops a brute force attack with max."},
+		"attack stops": {Topic: "a", Heading: "First", Line: "Stops a brute force attack with max."},
+		"max":          {Topic: "b", Heading: "B", Line: "block.max 7d"},
 	} {
 		found := Find(pages, text)
 		if len(found) == 0 || found[0].Topic != want.Topic || found[0].Heading != want.Heading || found[0].Line != want.Line {

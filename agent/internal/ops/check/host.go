@@ -41,7 +41,7 @@ func (c *checker) printPorts() {
 
 // describePorts lists the protected ports by group. explicit is true if the config sets the ports.
 func describePorts(p control.Ports, explicit bool) string {
-	text := "mx " + cmp.Or(hint.List(p.MX), "none") + "; submission " + cmp.Or(hint.List(p.Submission), "none")
+	text := "SMTP " + cmp.Or(hint.List(p.MX), "none") + "; submission " + cmp.Or(hint.List(p.Submission), "none")
 	switch {
 	case len(p.Mailbox) > 0:
 		return text + "; IMAP/POP3 " + hint.List(p.Mailbox)
