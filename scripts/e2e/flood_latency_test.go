@@ -233,6 +233,9 @@ func (r *rig) startCPUAccounting(g runningDefense, res *floodResult) (end func()
 		own := after.defense - before.defense + after.mail - before.mail + after.self - before.self
 		res.otherCPU = max(0, (after.machine-before.machine-own).Seconds()/seconds)
 		res.blocks, res.falsePositives = g.countBlocks()
+		if res.blocks > 100 && res.defenseCPU == 0 {
+			r.t.Errorf("the defense made %d blocks without CPU time, so the wrong process was measured", res.blocks)
+		}
 	}
 }
 

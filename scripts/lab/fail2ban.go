@@ -156,7 +156,10 @@ func (f *Fail2ban) countInBanLog(marker string) int {
 }
 
 // CPUTime returns the CPU time that the server and its ban actions have used so far.
-func (f *Fail2ban) CPUTime() (time.Duration, error) { return ProcessCPU(f.cmd.Process.Pid) }
+func (f *Fail2ban) CPUTime() (time.Duration, error) {
+	u, err := f.usage()
+	return u.CPU, err
+}
 
 // RunRegex runs fail2ban-regex with the Postfix filter on a file in LogDir. It returns the CPU time used, including
 // startup, and the output.

@@ -18,8 +18,11 @@ type Usage struct {
 }
 
 // Usage returns the combined resource usage of Postfix and its Dovecot.
-func (p *Postfix) Usage() (u Usage, err error) {
-	space, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", p.cmd.Process.Pid))
+func (p *Postfix) Usage() (Usage, error) { return p.usage() }
+
+// usage returns the resource usage of all processes in the server's PID namespace.
+func (s *server) usage() (u Usage, err error) {
+	space, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", s.cmd.Process.Pid))
 	if err != nil {
 		return u, err
 	}
@@ -28,7 +31,7 @@ func (p *Postfix) Usage() (u Usage, err error) {
 		if err != nil {
 			continue
 		}
-		if s, err := os.Readlink("/proc/" + name + "/ns/pid"); err != nil || s != space {
+		if other, err := os.Readlink("/proc/" + name + "/ns/pid"); err != nil || other != space {
 			continue
 		}
 		// The CPU time of a process that has exited is included in that of its parent.
