@@ -255,6 +255,10 @@ type filterBench struct {
 // holds the errors of the filters that could not be set up.
 func measureFilters(b *testing.B, size int) (medians map[filterCell]float64, missing map[string]error) {
 	missing = map[string]error{}
+	// Download the tools now, because the namespaces of the filters have no network.
+	if _, err := distribution.Root(b.Context(), distribution.CacheDir(), distribution.KindFilters, nil); err != nil {
+		b.Skip("skipped:", err)
+	}
 	runtime.LockOSThread()
 	// The sender runs on the first CPU, and the receivers on the last.
 	var first, last unix.CPUSet
