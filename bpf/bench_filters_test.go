@@ -294,9 +294,17 @@ func measureFilters(b *testing.B, size int) (medians map[filterCell]float64, mis
 		for _, f := range benchFilters {
 			for _, kind := range f.kinds() {
 				if l := benches[f.name]; l != nil {
-					l.run(b, kind, packets/5) // warms the cache with this filter's tables
+					// The first run warms the cache with this filter's tables.
+					if _, err := l.run(b, kind, packets/5); err != nil {
+						for _, f := range benchFilters {
+							missing[f.name] = err
+						}
+						return map[filterCell]float64{}, missing
+					}
+					cost, err := l.run(b, kind, packets)
+					must(b, err)
 					c := filterCell{f.name, kind}
-					samples[c] = append(samples[c], l.run(b, kind, packets))
+					samples[c] = append(samples[c], cost)
 				}
 			}
 		}
@@ -375,7 +383,7 @@ func newFilterBench(b *testing.B, size int, cpus *unix.CPUSet) (*filterBench, er
 }
 
 // run sends packets until n have been received, and returns the CPU nanoseconds per packet.
-func (l *filterBench) run(b *testing.B, kind string, n int) float64 {
+func (l *filterBench) run(b *testing.B, kind string, n int) (float64, error) {
 	must(b, netns.Set(l.host))
 	received := func() int { return int(mustLinkByName(b, hostDev).Attrs().Statistics.RxPackets) }
 	before, cpu := received(), l.receiverCPUTime(b)
@@ -387,6 +395,9 @@ func (l *filterBench) run(b *testing.B, kind string, n int) float64 {
 		}
 		must(b, netns.Set(l.attacker))
 		_, err := l.generators[kind].Run(&ebpf.RunOptions{Data: l.frame, Repeat: turn, Flags: liveFrames})
+		if errors.Is(err, unix.EPERM) {
+			return 0, fmt.Errorf("this kernel does not permit test runs with live frames: %w", err)
+		}
 		must(b, err)
 		must(b, netns.Set(l.host))
 	}
@@ -394,7 +405,7 @@ func (l *filterBench) run(b *testing.B, kind string, n int) float64 {
 	for last := -1; last != received(); time.Sleep(time.Millisecond) {
 		last = received()
 	}
-	return float64(l.receiverCPUTime(b)-cpu) / float64(received()-before)
+	return float64(l.receiverCPUTime(b)-cpu) / float64(received()-before), nil
 }
 
 // receiverCPUTime returns the CPU time of the receiving thread, in nanoseconds.
