@@ -57,7 +57,7 @@ func (n *Networks) ReportStatus(_ *control.Status, warnings map[string]string) {
 func (n *Networks) missingDatabaseError(needed string) error {
 	e := &control.Error{
 		Status: http.StatusConflict, Text: "no GeoIP database with " + needed,
-		Hint: "add one to `geoip` in the config and restart the agent; see `mxshieldctl manual monitoring`",
+		Hint: "set `geoip: [FILE]` in the config and restart the agent; see `mxshieldctl manual monitoring`",
 	}
 	if !n.opts.GeoIP.Empty() {
 		e.Hint = "check that `geoip` in the config lists such a database, and run `mxshieldctl status` to see load errors; after a restart, wait for the databases to load"

@@ -35,7 +35,7 @@ func TestMailJailsParsesFail2banStatus(t *testing.T) {
 
 func TestDescribePortsSeparatesPortsWithCommas(t *testing.T) {
 	p := control.Ports{Submission: []uint16{465, 587}, Mailbox: []uint16{143, 993}}
-	if got, want := describePorts(p, false), "mx none; submission 465, 587; IMAP/POP3 143, 993"; got != want {
+	if got, want := describePorts(p, false), "SMTP none; submission 465, 587; IMAP/POP3 143, 993"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
