@@ -78,6 +78,18 @@ func (s *Shield) Admit(scope uint8, share float64, waiting int, until time.Time)
 	})
 }
 
+// SetListenerNamespace selects the network namespace whose accept queues [Shield.Admit] limits. The id is the one under
+// which the protected interfaces' namespace knows it (see ip-netns(8)), or -1 for that namespace itself.
+func (s *Shield) SetListenerNamespace(id int) error {
+	if !s.builder.opts.Flood {
+		return errFloodDisabled
+	}
+	return s.withTables(func(*blockTables) error {
+		atomic.StoreUint64(&s.admission.kernelState.ListenerNetns, uint64(max(id, -1)+1))
+		return nil
+	})
+}
+
 // SetKnownSenders replaces the list of legitimate senders that are exempt from admission control ([Shield.Admit]). If
 // the list has more than [KnownSenders] addresses, it returns [ErrFull], and the excess addresses are treated as
 // unknown clients.

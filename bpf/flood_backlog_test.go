@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 )
 
@@ -50,6 +52,35 @@ func TestFullAcceptQueueAdmitsOnlyKnownSenders(t *testing.T) {
 			must(t, err)
 			unix.Close(served)
 			c.Close()
+		}
+	}
+}
+
+// The accept queue of a mail server in a container is found through the ID of its network namespace.
+func TestAcceptQueueInOtherNamespaceLimitsUnknownClients(t *testing.T) {
+	enterNewNS(t)
+	if acceptBacklogOffset() == 0 {
+		t.Skip("skipped: this kernel has no BTF")
+	}
+	container, err := netns.Get()
+	must(t, err)
+	defer container.Close()
+	listener, err := net.Listen("tcp", ":25")
+	must(t, err)
+	defer listener.Close()
+	queued, err := net.Dial("tcp", "127.0.0.1:25")
+	must(t, err)
+	defer queued.Close()
+
+	enterNewNS(t)
+	const containerID = 7
+	must(t, netlink.SetNetNsIdByFd(int(container), containerID))
+	l := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
+	for id, want := range map[int]Reason{-1: PassNotBlocked, containerID: DropStranger, containerID + 1: PassNotBlocked} {
+		must(t, l.shield.SetListenerNamespace(id))
+		must(t, l.shield.Admit(ScopeMX, 1, 1, time.Now().Add(10*time.Second)))
+		if got, _ := l.run(t, "xdp", synPacket("192.0.2.1")); got != want {
+			t.Errorf("namespace %d: got %s, want %s", id, got, want)
 		}
 	}
 }

@@ -26,7 +26,8 @@ type shieldAdmissionValue struct {
 		Each  uint64
 		Ahead uint64
 	}
-	Pad2 [3]uint64
+	ListenerNetns uint64
+	Pad2          [2]uint64
 }
 
 type shieldAllowedKey struct {

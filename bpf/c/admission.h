@@ -31,7 +31,8 @@ struct admission_value {
 	__u64 alive[2];	/* expiry of the agent's heartbeat for IPv4 and IPv6, in jiffies */
 	__u64 frozen;	/* fixed time that tests set, in jiffies; otherwise 0 */
 	struct rate budget;	/* rate at which first SYNs may be held */
-	__u64 pad2[3];
+	__u64 listener_netns;	/* ID of the MTA's network namespace plus one, or 0 for the current one; see backlog.h */
+	__u64 pad2[2];
 };
 _Static_assert(sizeof(struct admission_value) == 128, "struct admission_value is shared with the agent");
 

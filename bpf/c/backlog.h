@@ -7,7 +7,7 @@
  * never enter this queue.
  */
 #pragma once
-#include "packet.h"
+#include "admission.h"
 
 /* backlog_at is the offset of sk_ack_backlog in struct sock, from the kernel's BTF, or 0 if it is unknown. */
 volatile const __u32 backlog_at;
@@ -17,7 +17,14 @@ static long (*const release_sock)(void *sock) = (void *)86;
 static void *(*const bpf_skc_lookup_tcp)(void *ctx, const void *tuple, __u32 size, __u64 netns, __u64 flags) = (void *)99;
 static void *(*const bpf_skc_to_tcp_sock)(void *sock) = (void *)137;
 
-#define CURRENT_NETNS (~0ULL)
+/* listener_netns returns the namespace argument for bpf_skc_lookup_tcp, in which -1 selects the current namespace. */
+static __always_inline __u64 listener_netns(void)
+{
+	__u32 zero = 0;
+	struct admission_value *a = bpf_map_lookup_elem(&admission, &zero);
+
+	return (a ? *(volatile __u64 *)&a->listener_netns : 0) - 1;
+}
 
 /* struct tuple mirrors the kernel's struct bpf_sock_tuple. */
 struct tuple {
@@ -36,27 +43,29 @@ _Static_assert(sizeof(struct tuple) == 36, "struct bpf_sock_tuple has 36 bytes")
 
 /*
  * lookup_listener returns the socket that a SYN is addressed to. The source port is left 0. No connection has that
- * port, so the lookup always finds the listening socket.
+ * port, so the lookup always finds the listening socket. The filter sees the destination before it is translated, so a
+ * socket in a container is found only if it listens on all addresses and on the same port.
  */
 static __always_inline void *lookup_listener(void *ctx, const struct packet *p)
 {
+	__u64 netns = listener_netns();
 	struct tuple t = {};
 
 	if (!p->ipv6) {
 		t.v4.src = p->src[0];
 		t.v4.dst = p->dst[0];
 		t.v4.dst_port = p->dst_port;
-		return bpf_skc_lookup_tcp(ctx, &t, sizeof(t.v4), CURRENT_NETNS, 0);
+		return bpf_skc_lookup_tcp(ctx, &t, sizeof(t.v4), netns, 0);
 	}
 	__builtin_memcpy(t.v6.src, p->src, sizeof(t.v6.src));
 	__builtin_memcpy(t.v6.dst, p->dst, sizeof(t.v6.dst));
 	t.v6.dst_port = p->dst_port;
-	return bpf_skc_lookup_tcp(ctx, &t, sizeof(t.v6), CURRENT_NETNS, 0);
+	return bpf_skc_lookup_tcp(ctx, &t, sizeof(t.v6), netns, 0);
 }
 
 /*
  * backlog_exceeds_limit reports whether at least max_backlog connections are in the accept queue. It returns false if
- * there is no local listener, as on a router.
+ * there is no listener, as on a router.
  */
 static __always_inline int backlog_exceeds_limit(void *ctx, const struct packet *p, __u32 max_backlog)
 {
