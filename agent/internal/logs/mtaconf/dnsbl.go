@@ -8,8 +8,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
 // A DNSBL is a DNS blocklist that Postfix uses to reject clients.
@@ -30,12 +28,12 @@ func RejectingDNSBLs(ctx context.Context, o DiscoverOptions) (lists []DNSBL, thr
 	o.setDefaults()
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
-	others, err := privsep.Output(ctx, o.Postconf, "-x", "-h", "multi_instance_directories")
+	others, err := o.postconf(ctx, "-x", "-h", "multi_instance_directories")
 	if err != nil {
 		return nil, 0, err
 	}
 	for i, dir := range append([]string{""}, splitList(others)...) {
-		p, e := queryPostfix(ctx, o.Postconf, dir)
+		p, e := queryPostfix(ctx, &o, dir)
 		if e != nil {
 			err = errors.Join(err, e)
 			continue
@@ -68,13 +66,13 @@ var restrictionParams = []string{"smtpd_client_restrictions", "smtpd_helo_restri
 
 // queryPostfix reads the settings of the instance configured in dir, or of the default instance if dir is empty. It
 // uses postconf -x, which expands variables.
-func queryPostfix(ctx context.Context, postconf, dir string) (p postfixSettings, err error) {
+func queryPostfix(ctx context.Context, o *DiscoverOptions, dir string) (p postfixSettings, err error) {
 	query := func(args ...string) (out string) {
 		if dir != "" {
 			args = append([]string{"-c", dir}, args...)
 		}
 		if err == nil {
-			out, err = privsep.Output(ctx, postconf, args...)
+			out, err = o.postconf(ctx, args...)
 		}
 		return out
 	}

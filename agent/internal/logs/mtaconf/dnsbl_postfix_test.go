@@ -3,6 +3,7 @@
 package mtaconf_test
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -87,5 +88,40 @@ submission inet n - n - - smtpd
 	}
 	if err != nil || threshold != 4 || !slices.Equal(got, want) {
 		t.Errorf("got  %v, %d, %v\nwant %v, 4", got, threshold, err, want)
+	}
+
+	// A snapshot, which is used for containers, must agree with postconf.
+	dir := filepath.Join(p.ConfDir(), "second")
+	compareWithPostconf(t, filepath.Join(p.Bin(), "postconf"), dir)
+}
+
+// compareWithPostconf checks that a snapshot of the configuration in dir gives the same results as the real postconf.
+func compareWithPostconf(t *testing.T, postconf, dir string) {
+	t.Helper()
+	mainCF, err := os.ReadFile(filepath.Join(dir, "main.cf"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	mainCF = append(mainCF, `myhostname = mx.example.org
+empty =
+relay_domains = ${key?{a.example}:{b.example}} ${empty?{c.example}:{d.example}} ${key:{e.example}} ${empty:f.example}
+	$(key).example ${key?${empty:g.$mydomain}}
+`...)
+	wrapper := filepath.Join(dir, "postconf")
+	if err := errors.Join(os.WriteFile(filepath.Join(dir, "main.cf"), mainCF, 0o644),
+		os.WriteFile(wrapper, []byte("#!/bin/sh\nexec "+postconf+" -c "+dir+` "$@"`), 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	snapshot, err := mtaconf.ReadSnapshot(dir, os.ReadFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	describe := func(o mtaconf.DiscoverOptions) string {
+		ctx := t.Context()
+		return fmt.Sprintln(mtaconf.RejectingDNSBLs(ctx, o)) + fmt.Sprintln(mtaconf.MailDomains(ctx, o)) +
+			fmt.Sprintln(mtaconf.QueryProcessLimit(ctx, []uint16{25}, o)) + fmt.Sprintln(mtaconf.HeloName(ctx, o))
+	}
+	if got, want := describe(mtaconf.DiscoverOptions{Container: snapshot}), describe(mtaconf.DiscoverOptions{Postconf: wrapper}); got != want {
+		t.Errorf("the snapshot gives\n%s\npostconf gives\n%s", got, want)
 	}
 }

@@ -10,8 +10,6 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
 // These constants limit how much of Postfix's domain lists is read.
@@ -26,18 +24,30 @@ const (
 // installed.
 func MailDomains(ctx context.Context, opts DiscoverOptions) (domains, notes []string, err error) {
 	opts.setDefaults()
-	value, err := privsep.Output(ctx, opts.Postconf, "-x", "-h", "mydestination", "relay_domains", "virtual_alias_domains", "virtual_mailbox_domains")
+	value, err := opts.postconf(ctx, append([]string{"-x", "-h"}, domainParams...)...)
 	if err != nil {
 		return nil, nil, err
 	}
-	domains, notes = parseDomains(value)
+	readKeys := readTableKeys
+	if opts.Container != nil {
+		readKeys = opts.Container.tableKeys
+	}
+	domains, notes = parseDomains(value, readKeys)
 	return domains, notes, nil
 }
 
-func parseDomains(value string) (domains, notes []string) {
+var domainParams = []string{"mydestination", "relay_domains", "virtual_alias_domains", "virtual_mailbox_domains"}
+
+func normalizeDomain(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
+
+// fileTableTypes lists the lookup table types that have a text file as their source.
+var fileTableTypes = []string{"hash", "btree", "lmdb", "cdb", "dbm", "sdbm", "texthash"}
+
+// parseDomains returns the domains in a Postfix list. It calls readKeys for each lookup table that is a file.
+func parseDomains(value string, readKeys func(path string) ([]string, error)) (domains, notes []string) {
 	known := map[string]bool{}
 	add := func(name string) {
-		name = strings.ToLower(strings.TrimSuffix(name, "."))
+		name = normalizeDomain(name)
 		if len(domains) < maxDomains && isDomain(name) && !known[name] {
 			domains, known[name] = append(domains, name), true
 		}
@@ -51,7 +61,11 @@ func parseDomains(value string) (domains, notes []string) {
 			add(word) // add ignores exclusions such as !example.org and other non-domains
 			continue
 		}
-		list, err := readTableKeys(kind, path)
+		var list []string
+		err := fmt.Errorf("unsupported table type %.20q", kind)
+		if slices.Contains(fileTableTypes, kind) && filepath.IsAbs(path) {
+			list, err = readKeys(path)
+		}
 		if err != nil {
 			notes = append(notes, fmt.Sprintf("cannot read the domains in Postfix table %.200q (%v); add them to own_domains in the config so that their MX hosts are never blocked", word, err))
 			continue
@@ -64,10 +78,7 @@ func parseDomains(value string) (domains, notes []string) {
 }
 
 // readTableKeys returns the keys in the source file of a Postfix lookup table (see postmap(1)).
-func readTableKeys(kind, path string) (list []string, err error) {
-	if !slices.Contains([]string{"hash", "btree", "lmdb", "cdb", "dbm", "sdbm", "texthash"}, kind) || !filepath.IsAbs(path) {
-		return nil, fmt.Errorf("unsupported table type %.20q", kind)
-	}
+func readTableKeys(path string) (list []string, err error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0) // O_NONBLOCK avoids blocking on a FIFO
 	if err != nil {
 		return nil, err

@@ -35,7 +35,7 @@ echo 'mysql:/etc/postfix/domains.cf, texthash:`+dir+`/missing static:all'`)
 	for i := range 3 * maxDomains {
 		fmt.Fprintf(&many, "d%d.example.org ", i)
 	}
-	if domains, _ := parseDomains(many.String()); len(domains) != maxDomains {
+	if domains, _ := parseDomains(many.String(), readTableKeys); len(domains) != maxDomains {
 		t.Errorf("%d domains", len(domains))
 	}
 }
@@ -63,13 +63,13 @@ func FuzzDomains(f *testing.F) {
 			}
 		}
 		if !strings.Contains(s, "/") { // the fuzzer must not read arbitrary files
-			list, _ := parseDomains(s)
+			list, _ := parseDomains(s, readTableKeys)
 			check(list, s)
 		}
 		if err := os.WriteFile(path, []byte(s), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		list, notes := parseDomains("texthash:" + path)
+		list, notes := parseDomains("texthash:"+path, readTableKeys)
 		check(list, s)
 		if len(notes) > 0 {
 			t.Fatal(notes)

@@ -1,14 +1,17 @@
 // Package mtaconf queries the configuration of the local mail server: its domains, its trusted networks, its HELO name,
 // its process limits, the DNSBLs that it uses, and whether it is an open relay. It runs postconf or exim, or reads
-// their configuration files. It reads no logs; see package tail for that.
+// their configuration files; snapshot.go covers a Postfix in a container. It reads no logs; see package tail for that.
 package mtaconf
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"io/fs"
 	"os/exec"
 	"path/filepath"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
 // DiscoverOptions specifies where to find the mail server's programs and config files. The zero value selects the
@@ -17,11 +20,34 @@ type DiscoverOptions struct {
 	Root     string   // prefix for every default path; default: none
 	Postconf string   // name or path of postconf; default "postconf"
 	Exim     []string // names or paths of Exim; default exim4, exim
+	// Container is set if the mail server runs in a container. The host's programs and files are then not consulted.
+	Container *Snapshot
+}
+
+// A Locator returns where the mail server currently runs. A nil Locator selects the defaults.
+type Locator func() DiscoverOptions
+
+// Options calls l unless it is nil.
+func (l Locator) Options() DiscoverOptions {
+	if l == nil {
+		return DiscoverOptions{}
+	}
+	return l()
+}
+
+// postconf returns the output of postconf.
+func (o *DiscoverOptions) postconf(ctx context.Context, args ...string) (string, error) {
+	if o.Container != nil {
+		return o.Container.query(args)
+	}
+	return privsep.Output(ctx, o.Postconf, args...)
 }
 
 func (o *DiscoverOptions) setDefaults() {
 	o.Postconf = cmp.Or(o.Postconf, "postconf")
-	if o.Exim == nil {
+	if o.Container != nil {
+		o.Exim = nil
+	} else if o.Exim == nil {
 		o.Exim = []string{"exim4", "exim"}
 	}
 }

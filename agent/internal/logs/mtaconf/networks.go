@@ -6,8 +6,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-
-	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
 // MyNetworks returns the networks in Postfix's mynetworks parameter. The notes result has a message for the operator
@@ -15,7 +13,7 @@ import (
 // not installed.
 func MyNetworks(ctx context.Context, opts DiscoverOptions) (nets []netip.Prefix, notes []string, err error) {
 	opts.setDefaults()
-	value, err := privsep.Output(ctx, opts.Postconf, "-x", "-h", "mynetworks")
+	value, err := opts.postconf(ctx, "-x", "-h", "mynetworks")
 	if err != nil {
 		return nil, nil, err
 	}

@@ -16,7 +16,8 @@ func IsOverbroadNetwork(p netip.Prefix) bool {
 	if p.Addr().Is4() {
 		return p.Bits() < 8
 	}
-	return p.Bits() < 16
+	// Unique local (fc00::/7) and link-local (fe80::/10) addresses cannot be reached from the Internet.
+	return p.Bits() < 16 && !(p.Bits() >= 7 && p.Addr().IsPrivate() || p.Bits() >= 10 && p.Addr().IsLinkLocalUnicast())
 }
 
 // CheckOpenRelay inspects the Postfix or Exim configuration and describes the setting that makes this host an open
@@ -25,7 +26,7 @@ func CheckOpenRelay(ctx context.Context, opts DiscoverOptions) string {
 	opts.setDefaults()
 	var values [3]string
 	for i, name := range []string{"mynetworks", "smtpd_relay_restrictions", "smtpd_recipient_restrictions"} {
-		v, err := privsep.Output(ctx, opts.Postconf, "-x", "-h", name)
+		v, err := opts.postconf(ctx, "-x", "-h", name)
 		if err != nil {
 			return checkEximRelay(ctx, opts.Exim)
 		}

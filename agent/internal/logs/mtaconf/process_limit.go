@@ -28,9 +28,12 @@ type ProcessLimit struct {
 // accept queue when it runs out of file descriptors (smtp_accept in its smtp.c).
 func QueryProcessLimit(ctx context.Context, ports []uint16, opts DiscoverOptions) (ProcessLimit, error) {
 	opts.setDefaults()
-	r, err := postfixProcessLimit(ctx, ports, opts.Postconf)
+	r, err := postfixProcessLimit(ctx, ports, &opts)
 	if r.Server != "" || err != nil && !IsNotInstalled(err) {
 		return r, err
+	}
+	if opts.Container != nil {
+		return ProcessLimit{}, nil
 	}
 	if r := eximProcessLimit(ctx, opts.Exim, opts.Root); r.Server != "" {
 		return r, nil
@@ -40,12 +43,12 @@ func QueryProcessLimit(ctx context.Context, ports []uint16, opts DiscoverOptions
 
 // postfixProcessLimit reads Postfix's limits (see postconf(5) and master(5)). Server is empty in the result if no
 // Postfix service listens on any of the ports.
-func postfixProcessLimit(ctx context.Context, ports []uint16, postconf string) (ProcessLimit, error) {
-	services, err := privsep.Output(ctx, postconf, "-M") // postconf -M requires Postfix 2.9
+func postfixProcessLimit(ctx context.Context, ports []uint16, o *DiscoverOptions) (ProcessLimit, error) {
+	services, err := o.postconf(ctx, "-M") // postconf -M requires Postfix 2.9
 	if err != nil {
 		return ProcessLimit{}, err
 	}
-	defaultValue, err := parseIntOutput(privsep.Output(ctx, postconf, "-h", "default_process_limit"))
+	defaultValue, err := parseIntOutput(o.postconf(ctx, "-h", "default_process_limit"))
 	if err != nil {
 		return ProcessLimit{}, err
 	}
@@ -56,7 +59,7 @@ func postfixProcessLimit(ctx context.Context, ports []uint16, postconf string) (
 	// postscreen_pre_queue_limit is the number of clients that can wait for postscreen's tests; further clients get a
 	// 421 reply. postscreen_post_queue_limit is ignored, because clients wait for an smtpd process only after the smtpd
 	// process limit has been reached. The -x flag of postconf requires Postfix 2.10.
-	n, err := parseIntOutput(privsep.Output(ctx, postconf, "-x", "-h", "postscreen_pre_queue_limit"))
+	n, err := parseIntOutput(o.postconf(ctx, "-x", "-h", "postscreen_pre_queue_limit"))
 	r.Limit = minNonZeroLimit(r.Limit, n)
 	return r, err
 }

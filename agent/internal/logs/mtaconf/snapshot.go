@@ -1,0 +1,245 @@
+package mtaconf
+
+import (
+	"errors"
+	"fmt"
+	"os/exec"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// This file reads the settings of a Postfix in a container. Its postconf is untrusted and must not be run, so a Snapshot
+// answers the same queries from a copy of main.cf and master.cf (see postconf(5) and master(5)).
+
+// A Snapshot is a copy of the configuration of a Postfix in a container. The zero value describes a container without
+// Postfix.
+type Snapshot struct {
+	Params   map[string]string   `json:"params"`   // unexpanded parameters from main.cf, and their defaults
+	Services []string            `json:"services"` // logical lines of master.cf
+	Domains  map[string][]string `json:"domains"`  // domains in each readable lookup table, by path
+}
+
+// paramDefaults holds the defaults of the parameters that this package queries. The default of mynetworks is the
+// container's own subnet, which is left out because private ranges are exempt anyway.
+var paramDefaults = map[string]string{
+	"default_process_limit":      "100",
+	"mydestination":              "$myhostname, localhost.$mydomain, localhost",
+	"postscreen_dnsbl_action":    "ignore",
+	"postscreen_dnsbl_threshold": "1",
+	"postscreen_pre_queue_limit": "$default_process_limit",
+	"smtp_helo_name":             "$myhostname",
+	"smtpd_relay_restrictions":   "permit_mynetworks, permit_sasl_authenticated, defer_unauth_destination",
+	"virtual_alias_domains":      "$virtual_alias_maps",
+	"virtual_mailbox_domains":    "$virtual_mailbox_maps",
+}
+
+// maxSnapshotTables limits the number of lookup tables that ReadSnapshot opens.
+const maxSnapshotTables = 32
+
+// ReadSnapshot copies the configuration in the directory dir. It gets all files from readFile.
+func ReadSnapshot(dir string, readFile func(path string) ([]byte, error)) (*Snapshot, error) {
+	mainCF, err := readFile(path.Join(dir, "main.cf"))
+	if err != nil {
+		return nil, err
+	}
+	masterCF, err := readFile(path.Join(dir, "master.cf"))
+	if err != nil {
+		return nil, err
+	}
+	s := &Snapshot{
+		Params:   parseSettings(strings.Join(logicalLines(string(mainCF)), "\n")),
+		Services: logicalLines(string(masterCF)),
+		Domains:  map[string][]string{},
+	}
+	s.Params["config_directory"] = dir
+	delete(s.Params, "multi_instance_directories") // other instances are not copied
+	hostname, _ := readFile("/etc/hostname")
+	s.setDefault("myhostname", strings.TrimSpace(string(hostname)))
+	_, domain, _ := strings.Cut(s.Params["myhostname"], ".")
+	s.setDefault("mydomain", domain)
+	for name, value := range paramDefaults {
+		s.setDefault(name, value)
+	}
+	tables, err := s.query(append([]string{"-x", "-h"}, domainParams...))
+	opened := 0
+	parseDomains(tables, func(path string) (domains []string, err error) {
+		if opened++; opened > maxSnapshotTables {
+			return nil, nil
+		}
+		text, err := readFile(path)
+		if err != nil {
+			return nil, err
+		}
+		// Alias tables also list email addresses, which the agent does not need.
+		domains = slices.DeleteFunc(firstWords(string(text)), func(key string) bool { return !isDomain(normalizeDomain(key)) })
+		s.Domains[path] = domains[:min(len(domains), maxDomains)]
+		return nil, nil
+	})
+	return s, err
+}
+
+func (s *Snapshot) setDefault(name, value string) {
+	if _, ok := s.Params[name]; !ok {
+		s.Params[name] = value
+	}
+}
+
+// logicalLines removes comments and joins continuation lines, which start with whitespace.
+func logicalLines(text string) (lines []string) {
+	var words []string
+	flush := func() {
+		if len(words) > 0 {
+			lines, words = append(lines, strings.Join(words, " ")), nil
+		}
+	}
+	for line := range strings.Lines(text) {
+		fields := strings.Fields(line)
+		if len(fields) == 0 || fields[0][0] == '#' {
+			continue
+		}
+		if line[0] != ' ' && line[0] != '\t' {
+			flush()
+		}
+		words = append(words, fields...)
+	}
+	flush()
+	return lines
+}
+
+// tableKeys returns the domains in a lookup table.
+func (s *Snapshot) tableKeys(path string) ([]string, error) {
+	if domains, ok := s.Domains[path]; ok {
+		return domains, nil
+	}
+	return nil, errors.New("not a readable file in the container")
+}
+
+// serviceOverrideRE matches "-o name=value" and "-o { name = value }" in master.cf.
+var serviceOverrideRE = regexp.MustCompile(`\s-o\s*(?:\{\s*(\w+)\s*=((?:[^{}]|\{[^{}]*\})*)\}|(\w+)=(\S*))`)
+
+// query returns what postconf would print. It supports parameter names and the options -h, -M and -P, and always expands
+// values, as -x does.
+func (s *Snapshot) query(args []string) (string, error) {
+	if s.Params == nil {
+		return "", fmt.Errorf("the container has no Postfix: %w", exec.ErrNotFound)
+	}
+	if slices.Contains(args, "-M") {
+		return strings.Join(s.Services, "\n"), nil
+	}
+	e := expander{params: s.Params, budget: expansionBudget}
+	if slices.Contains(args, "-P") {
+		for _, service := range s.Services {
+			f := strings.SplitN(service, " ", 3)
+			for _, m := range serviceOverrideRE.FindAllStringSubmatch(service, -1) {
+				if len(f) == 3 {
+					e.write(f[0] + "/" + f[1] + "/" + m[1] + m[3] + " = ")
+					e.expand(strings.TrimSpace(m[2]+m[4])+"\n", 0)
+				}
+			}
+		}
+	}
+	valuesOnly := slices.Contains(args, "-h")
+	for _, name := range args {
+		if strings.HasPrefix(name, "-") {
+			continue
+		}
+		if !valuesOnly {
+			e.write(name + " = ")
+		}
+		e.expand(s.Params[name]+"\n", 0)
+	}
+	if e.budget < 0 {
+		return "", errors.New("the container's main.cf has a parameter that is recursive or too large")
+	}
+	return e.out.String(), nil
+}
+
+// These constants bound the work that an untrusted main.cf can cause.
+const (
+	expansionBudget   = 4 << 20 // bytes processed per query
+	maxExpansionDepth = 100
+)
+
+// An expander replaces $name, ${name}, $(name), ${name?value}, ${name:value} and ${name?{value}:{value}}. Comparisons
+// such as ${{$a} < {2} ? {x} : {y}} expand to nothing.
+type expander struct {
+	params map[string]string
+	budget int // negative once a limit has been exceeded
+	out    strings.Builder
+}
+
+func (e *expander) write(text string) {
+	if e.budget -= len(text); e.budget >= 0 {
+		e.out.WriteString(text)
+	}
+}
+
+func (e *expander) expand(text string, depth int) {
+	if e.budget -= len(text) + 1; depth > maxExpansionDepth {
+		e.budget = -1
+	}
+	for e.budget >= 0 {
+		before, rest, found := strings.Cut(text, "$")
+		if e.write(before); !found {
+			return
+		}
+		if after, ok := strings.CutPrefix(rest, "$"); ok {
+			e.write("$")
+			text = after
+			continue
+		}
+		macro, after, ok := cutBracketed(rest)
+		if !ok {
+			macro, after = cutName(rest)
+		}
+		e.expand(e.macroValue(macro), depth+1)
+		text = after
+	}
+}
+
+// macroValue returns the unexpanded text that replaces ${macro}.
+func (e *expander) macroValue(macro string) string {
+	name, rest := cutName(strings.TrimSpace(macro))
+	value, rest := e.params[name], strings.TrimSpace(rest)
+	if name == "" || rest == "" {
+		return value
+	}
+	chosen, alternative := rest[1:], ""
+	if inner, after, ok := cutBracketed(strings.TrimSpace(chosen)); ok {
+		chosen = inner
+		alternative, _, _ = cutBracketed(strings.TrimLeft(after, ": "))
+	}
+	if (rest[0] == '?') == (value != "") {
+		return chosen
+	}
+	return alternative
+}
+
+// cutName splits text after a leading parameter name.
+func cutName(text string) (name, rest string) {
+	rest = strings.TrimLeft(text, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_")
+	return text[:len(text)-len(rest)], rest
+}
+
+// cutBracketed splits text that starts with "{" or "(" at the matching bracket, or at its end if there is none.
+func cutBracketed(text string) (inner, rest string, ok bool) {
+	if text == "" || text[0] != '{' && text[0] != '(' {
+		return "", text, false
+	}
+	closing, depth := byte('}'), 0
+	if text[0] == '(' {
+		closing = ')'
+	}
+	for i := range len(text) {
+		if text[i] == text[0] {
+			depth++
+		} else if text[i] == closing {
+			if depth--; depth == 0 {
+				return text[1:i], text[i+1:], true
+			}
+		}
+	}
+	return text[1:], "", true
+}
