@@ -23,14 +23,15 @@ import (
 // only programs that root's config names and that only root can modify, so a compromised agent cannot run anything
 // else. If the agent runs as root or without systemd, it starts the hooks itself.
 //
-// The same helper writes the cluster key file if root owns it.
+// The same helper writes the cluster key file if root owns it, and inspects containers.
 
 // HookSocket is the socket on which systemd accepts hook calls. See scripts/package/systemd/mxshield-hook.socket.
 const HookSocket = "/run/mxshield-hook.sock"
 
 const (
-	hookTimeout = 10 * time.Second // run time limit of a hook
-	maxCallSize = 1 << 20          // size limit of an encoded call in bytes
+	hookTimeout     = 10 * time.Second // run time limit of a hook
+	maxCallSize     = 1 << 20          // size limit of an encoded call in bytes
+	maxResponseSize = 64 << 20         // a response can hold the Postfix settings of several containers
 )
 
 // HookCall is a request to run a hook.
@@ -41,11 +42,14 @@ type HookCall struct {
 	CheckOnly bool     `json:"check,omitempty"` // only check that the hook could run
 
 	ClusterKeys string `json:"cluster_keys,omitempty"` // if set, written to the cluster key file instead of running a hook
+
+	InspectContainers bool `json:"inspect_containers,omitempty"` // if set, containers are inspected instead
 }
 
 // hookResponse is the helper's reply to a HookCall. Error is empty on success.
 type hookResponse struct {
-	Error string `json:"error"`
+	Error  string          `json:"error"`
+	Report json.RawMessage `json:"report,omitempty"` // result of inspecting the containers
 }
 
 // Do runs the hook or, if c.CheckOnly is set, only checks that it could run.
@@ -71,28 +75,37 @@ func SaveClusterKeys(ctx context.Context, text []byte) error {
 
 // send passes the call to the helper that runs as root.
 func (c *HookCall) send(ctx context.Context) error {
-	conn, err := net.Dial("unix", HookSocket)
+	_, _, err := c.roundTrip(ctx, HookSocket)
+	return err
+}
+
+// roundTrip passes the call to the helper at a socket. The caller must close the returned files, also after an error.
+func (c *HookCall) roundTrip(ctx context.Context, socket string) (a hookResponse, files []*os.File, err error) {
+	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: socket})
 	if errors.Is(err, os.ErrNotExist) {
-		return errNoHelper
+		return a, nil, errNoHelper
 	}
 	if err != nil {
-		return fmt.Errorf("cannot connect to the hook service: %w", err)
+		return a, nil, fmt.Errorf("cannot connect to the hook service: %w", err)
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	// Allow extra time for systemd to start the helper on a busy host.
 	_ = conn.SetDeadline(time.Now().Add(hookTimeout + 5*time.Second))
-	var a hookResponse
+	var first []byte
 	if err = json.NewEncoder(conn).Encode(c); err == nil {
-		err = json.NewDecoder(io.LimitReader(conn, maxCallSize)).Decode(&a)
+		first, files, err = receiveFiles(conn)
+	}
+	if err == nil {
+		err = json.NewDecoder(io.MultiReader(bytes.NewReader(first), io.LimitReader(conn, maxResponseSize))).Decode(&a)
 	}
 	switch {
 	case err != nil:
-		return fmt.Errorf("no response from the hook service (see `journalctl -u 'mxshield-hook@*'`): %w", err)
+		err = fmt.Errorf("no response from the hook service (see `journalctl -u 'mxshield-hook@*'`): %w", err)
 	case a.Error != "":
-		return errors.New(a.Error)
+		err = errors.New(a.Error)
 	}
-	return nil
+	return a, files, err
 }
 
 // HookPermissions describes which programs and key writes the agent may request from the root helper, according to the
@@ -100,6 +113,8 @@ func (c *HookCall) send(ctx context.Context) error {
 type HookPermissions struct {
 	Programs []string
 	SaveKeys func(text []byte) error // nil if no key file is configured
+	// InspectContainers returns a report for the agent, and files to pass to it.
+	InspectContainers func() (report any, files []*os.File, err error)
 }
 
 // ServeHook runs in the root helper. It reads one HookCall from conn, executes it if the config permits it, and writes
@@ -109,9 +124,17 @@ func ServeHook(ctx context.Context, conn io.ReadWriter, permissions func() (Hook
 	if err := json.NewDecoder(io.LimitReader(conn, maxCallSize)).Decode(&c); err != nil {
 		return fmt.Errorf("cannot read the hook request: %w", err)
 	}
+	var a hookResponse
 	allowed, err := permissions()
 	switch {
 	case err != nil:
+	case c.InspectContainers:
+		var report any
+		var files []*os.File
+		if report, files, err = allowed.InspectContainers(); err == nil {
+			a.Report, err = json.Marshal(report)
+			err = errors.Join(err, sendFiles(conn, files))
+		}
 	case c.ClusterKeys != "" && allowed.SaveKeys == nil:
 		err = errors.New("cluster.key_file is not set in the config")
 	case c.ClusterKeys != "":
@@ -121,7 +144,6 @@ func ServeHook(ctx context.Context, conn io.ReadWriter, permissions func() (Hook
 	default:
 		err = c.run(ctx, 0)
 	}
-	var a hookResponse
 	if err != nil {
 		a.Error = err.Error()
 	}
