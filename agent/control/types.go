@@ -80,6 +80,23 @@ type Status struct {
 	Settings   *Settings   `json:"settings,omitempty"`
 
 	FloodSubmission *Flood `json:"flood_submission,omitempty"` // status of flood protection on the submission ports
+
+	Containers []Container `json:"containers,omitempty"` // containers that serve the protected SMTP ports
+}
+
+// A Container runs a mail server in its own network namespace.
+type Container struct {
+	Address  netip.Addr `json:"address"`  // IP address of the container
+	Ports    []uint16   `json:"ports"`    // mail ports on which it listens
+	Settings bool       `json:"settings"` // whether the agent uses the settings of its Postfix
+}
+
+func (c Container) String() string {
+	text := fmt.Sprintf("%s, %s", c.Address, PortList(c.Ports))
+	if c.Settings {
+		text += ", Postfix settings in use"
+	}
+	return text
 }
 
 // KernelTable reports how full one BPF map of blocked prefixes is. The maps exact_v4 and exact_v6 hold single addresses

@@ -12,6 +12,7 @@ import (
 	"io/fs"
 	"net/netip"
 	"os"
+	"slices"
 	"sort"
 	"time"
 
@@ -71,6 +72,18 @@ type Config struct {
 	Frozen      bool        // whether the agent adds no blocks because its config is invalid
 
 	formatsDir string // directory of log formats; if empty, "formats" next to the config file
+}
+
+// MailboxPorts lists the ports of POP3, IMAP, their implicit TLS variants, and ManageSieve (IANA service names; RFC
+// 5804).
+var MailboxPorts = []uint16{110, 143, 993, 995, 4190}
+
+// CandidatePorts returns all ports that may be protected, including mailbox ports on which no server listens yet.
+func (c *Config) CandidatePorts() []uint16 {
+	if c.PortsExplicit {
+		return slices.Concat(c.MXPorts, c.SubmissionPorts)
+	}
+	return slices.Concat(c.MXPorts, c.SubmissionPorts, MailboxPorts)
 }
 
 // Log describes one log input. Exactly one of File, Journal, Docker, Syslog and Stdin is set. If no input is

@@ -74,6 +74,8 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 			m.checkHost(ctx)
 		case <-m.core.RulesChanged:
 			m.core.AllowlistRules.Refresh(ctx, false)
+		case <-m.core.ContainersChanged:
+			m.core.AdoptContainers(ctx, m.cfg)
 		case <-compare.C:
 			m.core.SelfCheck.CompareCounters()
 		case <-postfix.C:

@@ -1,6 +1,6 @@
 // This file implements the two commands that the systemd units run as root, outside the agent's sandbox.
 // `mxshield-agent own` transfers ownership of the agent's files to the agent's user. `mxshield-agent hook` runs a
-// configured hook or writes the cluster key; see package privsep.
+// configured hook, writes the cluster key or inspects containers; see package privsep.
 //
 // Both commands trust only the root-owned config, and nothing that the agent can write.
 package daemon
@@ -21,6 +21,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/store"
@@ -97,8 +98,8 @@ func makeSyslogGroupDirs(logs []config.Log, uid int) (err error) {
 	return err
 }
 
-// serveHook serves one request from the unprivileged agent to run a configured hook program or to write the cluster key
-// file.
+// serveHook serves one request from the unprivileged agent to run a configured hook program, to write the cluster key
+// file or to inspect containers.
 func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
 	return privsep.ServeHook(ctx, conn, func() (perms privsep.HookPermissions, err error) {
 		cfg, _, err := readTrustedConfig(path, false)
@@ -106,6 +107,7 @@ func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
 			return perms, err
 		}
 		perms.Programs = []string{cfg.Notify.Command, cfg.DNS.OwnHook, cfg.AccountHook, cfg.UnlockHook}
+		perms.InspectContainers = func() (any, []*os.File, error) { return containers.Inspect(cfg) }
 		if cfg.Cluster != nil && cfg.Cluster.KeyFile != "" {
 			perms.SaveKeys = func(text []byte) error {
 				file, err := privsep.ResolveTrusted(cfg.Cluster.KeyFile, 0)

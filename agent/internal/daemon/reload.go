@@ -66,6 +66,7 @@ func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
 	m.core.DNSAllowlist.Configure(next.DNSAllows)
 	if !slices.Equal(was.OwnDomains, next.OwnDomains) {
 		m.core.OwnMXs.Configure(next.OwnDomains)
+		m.core.Containers.Configure(next)
 	}
 	if !slices.Equal(was.OwnDomains, next.OwnDomains) || !reflect.DeepEqual(was.Traps, next.Traps) {
 		m.core.Pipeline.SetTraps(next)

@@ -17,6 +17,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
+	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
 	"github.com/mxshield/mxshield/agent/internal/health"
@@ -107,6 +108,8 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 		return err
 	}
 	o.Querier = o.Resolver
+	o.Containers = containers.Find(ctx, cfg)
+	defer o.Containers.Close()
 	core, err := wiring.NewCore(ctx, o)
 	if err != nil {
 		return err

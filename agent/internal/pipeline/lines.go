@@ -137,7 +137,7 @@ func (p *Pipeline) newParserLocked(saved []byte) {
 // validTraps returns the configured spamtraps, except those that cover one of this host's own mail domains. It warns if
 // it removed any.
 func (p *Pipeline) validTraps(cfg *config.Config) *maillog.Traps {
-	traps, localDomains, err := allowlist.ValidTraps(cfg)
+	traps, localDomains, err := allowlist.ValidTraps(cfg, p.opts.MTA)
 	if err != nil {
 		p.opts.Log.Info("cannot get the local domains from Postfix; checking spamtraps against own_domains only", "error", err)
 	}

@@ -38,6 +38,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
@@ -53,6 +54,7 @@ type Options struct {
 	State     *store.Writer
 	Loaded    *LoadedState // state that Load read from the state file
 
+	MTA          mtaconf.Locator
 	Inputs       *inputs.Logs
 	KnownSenders *known.Sources
 	DNSLists     *DNSLists

@@ -84,6 +84,9 @@ func (p *statusPrinter) printFilter() {
 	ports := []string{"SMTP " + cmp.Or(hint.List(s.Ports.MX), "none"), "submission " + cmp.Or(hint.List(s.Ports.Submission), "none")}
 	ports = appendIf(ports, len(s.Ports.Mailbox) > 0, "IMAP/POP3 %s", hint.List(s.Ports.Mailbox))
 	p.line("ports", "%s", strings.Join(ports, "; "))
+	for _, c := range s.Containers {
+		p.line("container", "%s", c)
+	}
 }
 
 // printBlocks prints the number of blocks and the settings that determine when a client is blocked.

@@ -22,6 +22,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/known"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/enforce/dnszone"
 	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
@@ -41,16 +42,17 @@ import (
 
 // Options holds the dependencies that the process provides to the components.
 type Options struct {
-	Config    *config.Config
-	Node      string
-	Log       *slog.Logger
-	Warnings  *health.Warnings
-	Panics    *health.Panics
-	Shield    *bpf.Shield      // nil in dry-run mode
-	OffMarker *control.Marker  // non-nil if an operator switched filtering off before this start
-	Sockets   *fdstore.Sockets // may be nil
-	Resolver  *resolve.Resolver
-	Querier   dnslist.Resolver // sends the DNSBL queries; usually Resolver
+	Config     *config.Config
+	Node       string
+	Log        *slog.Logger
+	Warnings   *health.Warnings
+	Panics     *health.Panics
+	Shield     *bpf.Shield         // nil in dry-run mode
+	OffMarker  *control.Marker     // non-nil if an operator switched filtering off before this start
+	Sockets    *fdstore.Sockets    // may be nil
+	Containers *containers.Tracker // may be nil
+	Resolver   *resolve.Resolver
+	Querier    dnslist.Resolver // sends the DNSBL queries; usually Resolver
 }
 
 // Core holds the components that read logs, block sources and replicate blocks.
@@ -75,12 +77,15 @@ type Core struct {
 	Probation         *probation.Tracker // nil in dry-run mode
 	Cluster           *cluster.Cluster
 
-	StartTime    time.Time
-	RulesChanged wake.Signal // signals that the allowlist needs a refresh
+	StartTime         time.Time
+	RulesChanged      wake.Signal // signals that the allowlist needs a refresh
+	ContainersChanged wake.Signal // signals that AdoptContainers must be called
+	Containers        *containers.Tracker
 
 	opts         Options
 	loadedState  *pipeline.LoadedState
 	callbacks    opsCallbacks
+	mtaChanged   wake.Signal   // tells flood control to reread the process limit
 	backfillDone chan struct{} // closed when the rotated logs have been read
 }
 
@@ -98,7 +103,8 @@ type opsCallbacks struct {
 // NewCore reads the state file, opens the logs and constructs the components of a Core. Nothing runs until the caller
 // starts the goroutines returned by Core.Tasks.
 func NewCore(ctx context.Context, o Options) (*Core, error) {
-	c := &Core{opts: o, StartTime: time.Now(), RulesChanged: wake.New(), backfillDone: make(chan struct{})}
+	c := &Core{opts: o, StartTime: time.Now(), RulesChanged: wake.New(), mtaChanged: wake.New(), ContainersChanged: wake.New(), Containers: o.Containers,
+		backfillDone: make(chan struct{})}
 	table := block.Options{Origin: o.Node}
 	if o.Shield != nil {
 		table.Sink = o.Shield
@@ -130,7 +136,7 @@ func NewCore(ctx context.Context, o Options) (*Core, error) {
 		Config: o.Config, Node: o.Node, StartTime: c.StartTime, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics,
 		State: c.State, Loaded: c.loadedState, Inputs: c.Inputs, KnownSenders: c.KnownSenders, DNSLists: c.DNSLists, MTARejects: c.MTARejects,
 		Resolver: o.Resolver, DNSAllowlist: c.DNSAllowlist, AllowlistRegistry: c.AllowlistRegistry, Table: c.Table, Ports: c.Ports,
-		SelfCheck: c.SelfCheck, Probation: c.Probation, Cluster: c.Cluster,
+		MTA: o.Containers.MTA, SelfCheck: c.SelfCheck, Probation: c.Probation, Cluster: c.Cluster,
 		OnLines: newLines.Notify, RulesChanged: c.RulesChanged.Notify,
 	})
 	return c, nil
@@ -179,7 +185,7 @@ func (c *Core) initAllowlist() {
 	c.AllowlistRegistry = allowlist.NewRegistry(o.Node, c.Table, c.State, o.Warnings)
 	c.AllowlistRegistry.Load()
 	c.DNSAllowlist = allowlist.NewDNSEntries(o.Config.DNSAllows, c.AllowlistRegistry, o.Resolver, c.State, c.RulesChanged.Notify, o.Log)
-	c.OwnMXs = allowlist.NewOwnMXs(o.Config.OwnDomains, o.Resolver, c.State, c.RulesChanged.Notify, o.Log)
+	c.OwnMXs = allowlist.NewOwnMXs(o.Config.OwnDomains, o.Containers.MTA, o.Resolver, c.State, c.RulesChanged.Notify, o.Log)
 	shared := func() []block.Never { return c.Pipeline.SharedSourceRules() }
 	exemptions := func() (list []block.Never) {
 		c.callOps(c.callbacks.exemptions != nil, func() { list = c.callbacks.exemptions() })
@@ -187,6 +193,7 @@ func (c *Core) initAllowlist() {
 	}
 	c.AllowlistRules = allowlist.New(allowlist.Options{
 		Config: o.Config, Table: c.Table, State: c.State, Warnings: o.Warnings, DNSEntries: c.DNSAllowlist, RefreshSignal: c.RulesChanged,
+		MTA:        o.Containers.MTA,
 		OnChange:   func(own, mxs []netip.Addr) { c.Pipeline.SetOwnAddrs(own, mxs) },
 		ExtraRules: []func() []block.Never{c.Cluster.PeerRules, c.OwnMXs.Rules, c.DNSAllowlist.Rules, shared, exemptions},
 	})
@@ -214,7 +221,10 @@ func (c *Core) initDNSBL() {
 	}
 	c.MTARejects = mtareject.New(mtareject.Options{
 		Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, PublishedTXT: dnszone.TestEntryTXT, OwnZone: own,
-		Saved: c.State.TakePersistedValue(MTARejectsKey), Log: o.Log, ReadSettings: mtareject.ReadPostfixSettings,
+		Saved: c.State.TakePersistedValue(MTARejectsKey), Log: o.Log,
+		ReadSettings: func(ctx context.Context) (mtareject.Settings, error) {
+			return mtareject.ReadPostfixSettings(ctx, o.Containers.MTA)
+		},
 		IsKnownSender: func(a netip.Addr) bool { return c.Pipeline.HasLegitimateHistory(a) },
 		OnConfirmed:   func(r mtareject.Rejection) { c.Pipeline.OnMTAReject(r) },
 		OnEnforcedChange: func(zones []string) {
@@ -236,7 +246,7 @@ func (c *Core) initEnforcement(newLines wake.Signal) {
 	}
 	c.Attachment, c.Ports, c.SelfCheck = datapath.New(datapath.Options{
 		Config: o.Config, Shield: o.Shield, OffMarker: o.OffMarker, Table: c.Table, State: c.State, Warnings: o.Warnings,
-		Log: o.Log, IsResponding: responding,
+		Log: o.Log, IsResponding: responding, Sessions: o.Containers.Sessions(),
 		EventCount: func() uint64 { return c.Pipeline.Events().Total() },
 		Resync:     func() error { return c.Resync(false) },
 	})
@@ -251,6 +261,7 @@ func (c *Core) initEnforcement(newLines wake.Signal) {
 	c.FloodControl = flood.New(flood.Options{
 		Config: o.Config, Shield: o.Shield, Table: c.Table, KnownSenders: c.KnownSenders, Warnings: o.Warnings, Log: o.Log,
 		IsOff: c.isSwitchedOff, IsResponding: responding, WithScorer: c.withScores, LogActivity: newLines,
+		Containers: o.Containers, MTAChanged: c.mtaChanged,
 	})
 	if o.Shield == nil {
 		return

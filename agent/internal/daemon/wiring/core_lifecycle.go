@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/bpf"
@@ -56,6 +57,9 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 			NewTask("interfaces", func(ctx context.Context) { bpf.Watch(ctx, c.opts.Log, c.Attachment.Rescan) }),
 		)
 	}
+	if c.opts.Containers != nil {
+		tasks = append(tasks, NewTask("containers", func(ctx context.Context) { c.opts.Containers.Run(ctx, c.opts.Log, c.ContainersChanged.Notify) }))
+	}
 	if c.MTARejects != nil {
 		tasks = append(tasks, NewTask("mail server's DNSBLs", c.MTARejects.Run))
 	}
@@ -79,11 +83,25 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 	)
 }
 
+// AdoptContainers applies the settings of a mail server whose container has started or changed. The cfg argument is the
+// config in use.
+func (c *Core) AdoptContainers(ctx context.Context, cfg *config.Config) {
+	c.AllowlistRules.Refresh(ctx, true)
+	c.OwnMXs.ScheduleRefresh()
+	c.MTARejects.ScheduleSettingsReload()
+	c.Pipeline.SetTraps(cfg)
+	c.mtaChanged.Notify()
+	c.Ports.CheckListeners()
+	c.Ports.DetectMailboxPorts()
+	c.Ports.CloseBlockedSessions()
+}
+
 // statusSections returns the functions with which the core components fill in their parts of the status.
 func (c *Core) statusSections() []func(*control.Status, map[string]string) {
 	return []func(*control.Status, map[string]string){
 		c.State.Status,
 		c.Ports.Status,
+		c.opts.Containers.Status,
 		c.Inputs.AddStatus,
 		c.Cluster.Status,
 		c.DNSAllowlist.Status,

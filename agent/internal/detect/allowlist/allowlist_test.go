@@ -209,7 +209,7 @@ func TestOwnMXsKeepAddressesWhenDNSFails(t *testing.T) {
 	named := []string{"example.org", "implicit.example", "null.example", "missing.example"}
 	const want = "45.9.50.25/32 MX of example.net and 1 more; 45.9.50.26/32 MX of implicit.example"
 	changes := 0
-	o := NewOwnMXs(named, f.dns, f.state, func() { changes++ }, discard)
+	o := NewOwnMXs(named, nil, f.dns, f.state, func() { changes++ }, discard)
 	for range 2 {
 		if complete := o.Refresh(t.Context()); !complete || formatRules(o.Rules()) != want || changes != 1 {
 			t.Fatalf("complete: %v, %d changes, rules: %s", complete, changes, formatRules(o.Rules()))
@@ -218,7 +218,7 @@ func TestOwnMXsKeepAddressesWhenDNSFails(t *testing.T) {
 
 	f.restart()
 	f.dns.down = true
-	o = NewOwnMXs(named, f.dns, f.state, func() {}, discard)
+	o = NewOwnMXs(named, nil, f.dns, f.state, func() {}, discard)
 	if complete := o.Refresh(t.Context()); complete || formatRules(o.Rules()) != want {
 		t.Errorf("without DNS: complete: %v, rules: %s", complete, formatRules(o.Rules()))
 	}

@@ -42,6 +42,7 @@ const (
 
 // OwnMXs tracks the addresses of the MX hosts of the local domains.
 type OwnMXs struct {
+	mta      mtaconf.Locator
 	resolver Resolver
 	state    *store.Writer
 	onChange func() // called when the never-block rules change
@@ -57,8 +58,8 @@ type OwnMXs struct {
 }
 
 // NewOwnMXs returns an OwnMXs that starts with the addresses saved in the state file.
-func NewOwnMXs(configured []string, r Resolver, k *store.Writer, changed func(), log *slog.Logger) *OwnMXs {
-	o := &OwnMXs{configuredDomains: configured, resolver: r, state: k, onChange: changed, log: log, refreshSignal: wake.New(), addrsByDomain: map[string][]netip.Addr{}}
+func NewOwnMXs(configured []string, mta mtaconf.Locator, r Resolver, k *store.Writer, changed func(), log *slog.Logger) *OwnMXs {
+	o := &OwnMXs{mta: mta, configuredDomains: configured, resolver: r, state: k, onChange: changed, log: log, refreshSignal: wake.New(), addrsByDomain: map[string][]netip.Addr{}}
 	if b := k.TakePersistedValue(ownMXKey); len(b) > 0 {
 		if err := json.Unmarshal(b, &o.addrsByDomain); err != nil {
 			log.Warn("cannot read the MX hosts of the local domains from the state file; looking them up again", "error", err)
@@ -105,6 +106,14 @@ func (o *OwnMXs) Configure(configured []string) {
 	o.refreshSignal.Notify()
 }
 
+// ScheduleRefresh requests an asynchronous refresh.
+func (o *OwnMXs) ScheduleRefresh() { o.refreshSignal.Notify() }
+
+// HeloName returns the name that the mail server sends in HELO and EHLO.
+func (o *OwnMXs) HeloName(ctx context.Context) (string, error) {
+	return mtaconf.HeloName(ctx, o.mta.Options())
+}
+
 // ConfiguredDomains returns the domains listed in the config.
 func (o *OwnMXs) ConfiguredDomains() []string {
 	o.mu.Lock()
@@ -120,8 +129,8 @@ func (o *OwnMXs) Domains() []string {
 }
 
 // LocalDomains returns the domains for which Postfix accepts mail, plus the configured ones.
-func LocalDomains(ctx context.Context, configured []string) (domains, notes []string, err error) {
-	domains, notes, err = mtaconf.MailDomains(ctx, mtaconf.DiscoverOptions{})
+func LocalDomains(ctx context.Context, mta mtaconf.Locator, configured []string) (domains, notes []string, err error) {
+	domains, notes, err = mtaconf.MailDomains(ctx, mta.Options())
 	if errors.Is(err, exec.ErrNotFound) {
 		err = nil
 	}
@@ -138,7 +147,7 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	o.mu.Lock()
 	configured, previous := o.configuredDomains, o.addrsByDomain
 	o.mu.Unlock()
-	domains, notes, err := LocalDomains(ctx, configured)
+	domains, notes, err := LocalDomains(ctx, o.mta, configured)
 	if err != nil {
 		o.log.Info("cannot get the local domains from Postfix; keeping the previous MX hosts", "error", err)
 	}

@@ -54,6 +54,7 @@ type Options struct {
 	State         *store.Writer
 	Warnings      *health.Warnings
 	DNSEntries    *DNSEntries
+	MTA           mtaconf.Locator
 	RefreshSignal wake.Signal // signaled when another component has new rules
 	// ExtraRules holds functions that return the never-block rules of other components. If two rules have the same
 	// prefix, the first one wins.
@@ -125,7 +126,7 @@ func (r *Rules) setMynetworks(nets []netip.Prefix) {
 
 func (r *Rules) queryPostfix(ctx context.Context) {
 	warnings := r.opts.Warnings
-	nets, notes, err := mtaconf.MyNetworks(ctx, mtaconf.DiscoverOptions{})
+	nets, notes, err := mtaconf.MyNetworks(ctx, r.opts.MTA.Options())
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
 		r.setMynetworks(nil) // Postfix is not installed
@@ -143,7 +144,7 @@ func (r *Rules) queryPostfix(ctx context.Context) {
 			warnings.Clear("mynetworks")
 		}
 	}
-	if open := mtaconf.CheckOpenRelay(ctx, mtaconf.DiscoverOptions{}); open != "" {
+	if open := mtaconf.CheckOpenRelay(ctx, r.opts.MTA.Options()); open != "" {
 		warnings.Warn("open relay", open, nil)
 	} else {
 		warnings.Clear("open relay")

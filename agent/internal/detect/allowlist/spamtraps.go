@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -24,13 +25,13 @@ func OwnDomainTrapMessage(domain string) string {
 }
 
 // ValidTraps returns the configured spamtraps without the local domains. It also returns the domains that it removed.
-func ValidTraps(cfg *config.Config) (traps *maillog.Traps, localDomains []string, err error) {
+func ValidTraps(cfg *config.Config, mta mtaconf.Locator) (traps *maillog.Traps, localDomains []string, err error) {
 	if !cfg.Traps.HasDomains() {
 		return cfg.Traps, nil, nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	domains, _, err := LocalDomains(ctx, cfg.OwnDomains)
+	domains, _, err := LocalDomains(ctx, mta, cfg.OwnDomains)
 	traps, localDomains = cfg.Traps.WithoutDomains(domains)
 	return traps, localDomains, err
 }

@@ -9,8 +9,8 @@ import (
 )
 
 // ReadPostfixSettings returns the DNSBLs that Postfix is configured to use for rejecting clients.
-func ReadPostfixSettings(ctx context.Context) (s Settings, err error) {
-	lists, threshold, err := mtaconf.RejectingDNSBLs(ctx, mtaconf.DiscoverOptions{})
+func ReadPostfixSettings(ctx context.Context, mta mtaconf.Locator) (s Settings, err error) {
+	lists, threshold, err := mtaconf.RejectingDNSBLs(ctx, mta.Options())
 	if errors.Is(err, exec.ErrNotFound) {
 		return s, nil
 	}

@@ -70,6 +70,7 @@ type Tracker struct {
 	engine          *dnslist.Engine
 	confirmRequests chan confirmRequest
 	listsChanged    chan struct{} // signals Run that the lists have changed
+	settingsChanged chan struct{} // signals Run to reread the MTA's configuration
 
 	engineListsMu sync.Mutex // serializes updateEngineLists
 
@@ -111,7 +112,8 @@ func New(o Options) *Tracker {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	t := &Tracker{opts: o, confirmRequests: make(chan confirmRequest, maxPendingRequests), listsChanged: make(chan struct{}, 1), lists: map[string]*trackedList{}, sources: newSourceCache()}
+	t := &Tracker{opts: o, confirmRequests: make(chan confirmRequest, maxPendingRequests), listsChanged: make(chan struct{}, 1),
+		settingsChanged: make(chan struct{}, 1), lists: map[string]*trackedList{}, sources: newSourceCache()}
 	budgets := t.restore(o.Saved)
 	if t.countersHalvedAt == 0 {
 		t.countersHalvedAt = o.Now().Unix() // the first weekly halving of the counters is a week from now
@@ -157,6 +159,8 @@ func (t *Tracker) Run(ctx context.Context) {
 		case <-enforceTicker.C:
 		case <-t.listsChanged:
 			t.updateEngineLists()
+		case <-t.settingsChanged:
+			t.readSettings(ctx)
 		case <-settingsTicker.C:
 			t.readSettings(ctx)
 		}
@@ -182,6 +186,13 @@ func (t *Tracker) ListByNumber(n uint16) (name, page string) {
 		return "", ""
 	}
 	return t.engine.ListByNumber(n)
+}
+
+// ScheduleSettingsReload makes Run reread the MTA's configuration.
+func (t *Tracker) ScheduleSettingsReload() {
+	if t != nil {
+		notifyNonBlocking(t.settingsChanged)
+	}
 }
 
 // readSettings loads the lists from the MTA's configuration.

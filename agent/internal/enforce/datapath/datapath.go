@@ -10,6 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
@@ -22,6 +23,7 @@ type Options struct {
 	OffMarker *control.Marker // record of a `mxshieldctl off` from before the agent started, or nil
 	Table     *block.Table
 	State     *store.Writer
+	Sessions  *sessions.Set // network namespaces of the mail server; may be nil
 	Warnings  *health.Warnings
 	Log       *slog.Logger
 	// IsResponding reports whether the agent itself is sending an SMTP rejection to a blocked source. Such a session is

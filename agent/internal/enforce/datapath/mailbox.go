@@ -6,15 +6,11 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
+	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
 // This file protects the IMAP and POP3 ports if the host serves them, so that a source blocked for brute force cannot
 // continue its attack there. If the config sets `ports:`, only the ports listed there are protected.
-
-// mailboxPorts lists the ports of POP3, IMAP, their implicit TLS variants, and ManageSieve (IANA service names; RFC
-// 5804).
-var mailboxPorts = []uint16{110, 143, 993, 995, 4190}
 
 // mailboxKey is the state file key for the detected mailbox ports. They are persisted because the agent may start
 // before the IMAP/POP3 server at boot.
@@ -42,7 +38,7 @@ func (ps *Ports) RestoreMailboxPorts() {
 	if ps.opts.Config.PortsExplicit || ps.opts.Shield == nil || b == nil || json.Unmarshal(b, &m) != nil {
 		return
 	}
-	m.Ports = slices.DeleteFunc(m.Ports, func(p uint16) bool { return !slices.Contains(mailboxPorts, p) })
+	m.Ports = slices.DeleteFunc(m.Ports, func(p uint16) bool { return !slices.Contains(config.MailboxPorts, p) })
 	ps.protectMailboxPorts(m)
 }
 
@@ -51,7 +47,7 @@ func (ps *Ports) DetectMailboxPorts() {
 	if ps.opts.Config.PortsExplicit || ps.opts.Shield == nil {
 		return
 	}
-	found, err := sessions.ListeningPorts(mailboxPorts)
+	found, err := ps.opts.Sessions.ListeningPorts(config.MailboxPorts)
 	if err != nil {
 		return // no warning here, because Ports.Status already reports sock_diag errors
 	}

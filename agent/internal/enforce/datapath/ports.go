@@ -28,22 +28,13 @@ type Ports struct {
 func newPorts(o *Options) *Ports {
 	ps := &Ports{opts: o}
 	if o.Shield != nil {
-		ps.closer = sessions.New(sessions.Options{Ports: ps.candidatePorts(), ShouldClose: ps.shouldClose, Log: o.Log})
+		ps.closer = sessions.New(sessions.Options{Ports: o.Config.CandidatePorts(), Namespaces: o.Sessions, ShouldClose: ps.shouldClose, Log: o.Log})
 	}
 	return ps
 }
 
 // Run closes the sessions of blocked sources until ctx is canceled.
 func (ps *Ports) Run(ctx context.Context) error { return ps.closer.Run(ctx) }
-
-// candidatePorts returns all ports that may be protected, including mailbox ports that have not been detected yet.
-func (ps *Ports) candidatePorts() []uint16 {
-	list := slices.Concat(ps.opts.Config.MXPorts, ps.opts.Config.SubmissionPorts)
-	if !ps.opts.Config.PortsExplicit {
-		list = append(list, mailboxPorts...)
-	}
-	return list
-}
 
 // CloseSessions schedules the open sessions of a newly blocked prefix to be closed.
 func (ps *Ports) CloseSessions(p netip.Prefix) {
@@ -93,27 +84,26 @@ func (ps *Ports) BlockedPorts(d *block.Decision) (list []uint16) {
 }
 
 // ListenerNote returns a status note if nothing listens on the protected ports. This is not a warning, because it is
-// normal when the mail server runs in a container.
-func ListenerNote(cfg *config.Config) string {
-	on, err := sessions.ListeningPorts(slices.Concat(cfg.MXPorts, cfg.SubmissionPorts))
+// normal on a router and while the mail server restarts.
+func ListenerNote(cfg *config.Config, set *sessions.Set) string {
+	on, err := set.ListeningPorts(slices.Concat(cfg.MXPorts, cfg.SubmissionPorts))
 	if err != nil || len(on) > 0 { // no warning here, because Ports.Status already reports sock_diag errors
 		return ""
 	}
-	return "no process is listening on a protected port, so the mail server is stopped or runs in a container; with a container, packets from blocked " +
-		"clients are dropped, but their open connections last until the server's timeout, and floods are not detected"
+	return "no process is listening on a protected port, on this host or in a container that the agent can inspect"
 }
 
 // CheckListeners updates the status note that appears if nothing listens on the protected ports. See ListenerNote.
 func (ps *Ports) CheckListeners() {
-	note := ListenerNote(ps.opts.Config)
+	note := ListenerNote(ps.opts.Config, ps.opts.Sessions)
 	ps.listenerNote.Store(&note)
 }
 
 // PlanPorts returns the ports that an agent with this config would protect now.
-func PlanPorts(cfg *config.Config) control.Ports {
+func PlanPorts(cfg *config.Config, set *sessions.Set) control.Ports {
 	p := control.Ports{MX: cfg.MXPorts, Submission: cfg.SubmissionPorts}
 	if !cfg.PortsExplicit {
-		p.Mailbox, _ = sessions.ListeningPorts(mailboxPorts) // on error, the agent would not detect any ports either
+		p.Mailbox, _ = set.ListeningPorts(config.MailboxPorts) // on error, the agent would not detect any ports either
 		slices.Sort(p.Mailbox)
 	}
 	return p

@@ -130,16 +130,18 @@ func (s *SelfCheck) scanClients(now time.Time) {
 	start := time.Now()
 	// Wait 20 times as long as this scan took, which limits the cost on a host with thousands of connections.
 	defer func() { s.nextClientScan = now.Add(20 * time.Since(start)) }()
-	all, err := sessions.Clients(s.ports.candidatePorts())
+	all, err := s.opts.Sessions.Clients(s.opts.Config.CandidatePorts())
 	if err != nil {
 		s.opts.Log.Debug("cannot list the mail server's connections", "error", err)
 		return
 	}
-	more, err := sessions.ForwardedClients(s.ports.candidatePorts())
-	if err != nil { // some kernels do not support listing conntrack entries
-		s.opts.Log.Debug("cannot list the connections to containers", "error", err)
+	if !s.opts.Sessions.HasServingContainer() {
+		more, err := sessions.ForwardedClients(s.opts.Config.CandidatePorts())
+		if err != nil { // some kernels do not support listing conntrack entries
+			s.opts.Log.Debug("cannot list the connections to containers", "error", err)
+		}
+		all = append(all, more...)
 	}
-	all = append(all, more...)
 	all = slices.DeleteFunc(all, func(c sessions.Client) bool { return s.opts.IsResponding(c.Peer.Addr()) })
 	list := make([]Client, len(all))
 	for i, c := range all {

@@ -9,16 +9,18 @@ import (
 )
 
 // UndetectableReason explains why a flood on these ports would not be detected and how to fix that. It returns "" if a
-// flood would be detected. One reason is a mail server in another network namespace: listing its sockets would require
-// CAP_SYS_ADMIN, which the agent's systemd unit deliberately withholds.
-func UndetectableReason(ports []uint16, limit mtaconf.ProcessLimit) string {
-	// Treat forwarded connections as the sign of a mail server in a container. The absence of a listening socket is no
-	// such sign, because the MTA may just be stopped.
-	forwarded, _ := sessions.ForwardedClients(ports)
+// flood would be detected.
+func UndetectableReason(ports []uint16, limit mtaconf.ProcessLimit, set *sessions.Set) string {
+	// Treat forwarded connections as the sign of a mail server elsewhere. The absence of a listening socket is no such
+	// sign, because the MTA may just be stopped.
+	var forwarded []sessions.Client
+	if !set.HasServingContainer() {
+		forwarded, _ = sessions.ForwardedClients(ports)
+	}
 	setting, unlimited := limitSettings[limit.Server]
 	switch {
 	case len(forwarded) > 0:
-		return fmt.Sprintf("floods on %s cannot be detected, because the mail server is in another network namespace, such as a container; run the container with network_mode: host", control.PortList(ports))
+		return fmt.Sprintf("floods on %s cannot be detected, because the connections are forwarded to another host or to a container that the agent cannot inspect; see `mxshieldctl manual containers`", control.PortList(ports))
 	case unlimited && limit.Limit == 0:
 		return fmt.Sprintf("floods on %s cannot be detected, because %s has no connection limit; set %s to the number of clients that this host can serve", control.PortList(ports), limit.Server, setting)
 	}
@@ -32,7 +34,10 @@ var limitSettings = map[string]string{
 
 // checkDetectability determines whether a flood would be detected and saves the result for the status.
 func (ctl *controller) checkDetectability() {
-	why := UndetectableReason(ctl.group.ports, ctl.processLimit)
+	ctl.mu.Lock()
+	limit := ctl.processLimit
+	ctl.mu.Unlock()
+	why := UndetectableReason(ctl.group.ports, limit, ctl.opts.Containers.Sessions())
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
 	ctl.undetectableReason = why

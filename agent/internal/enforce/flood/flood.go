@@ -19,6 +19,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/known"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
@@ -31,7 +32,8 @@ type Options struct {
 	Config       *config.Config
 	Shield       *bpf.Shield
 	Table        *block.Table
-	KnownSenders *known.Sources // known senders, which are never delayed
+	KnownSenders *known.Sources      // known senders, which are never delayed
+	Containers   *containers.Tracker // may be nil
 	Warnings     *health.Warnings
 	Log          *slog.Logger
 	// IsOff reports whether the shield is switched off.
@@ -43,6 +45,8 @@ type Options struct {
 	WithScorer func(func(s *score.Scorer))
 	// LogActivity is signaled when the log has new lines, which happens whenever a client connects.
 	LogActivity wake.Signal
+	// MTAChanged is signaled when the mail server's settings may have changed.
+	MTAChanged wake.Signal
 }
 
 // sourceOf returns the prefix that the BPF program treats as one source.
@@ -65,7 +69,7 @@ type controller struct {
 	warnings     *health.Warnings
 	shield       *bpf.Shield
 	group        portGroup
-	processLimit mtaconf.ProcessLimit
+	processLimit mtaconf.ProcessLimit // written by the sampling loop with mu held
 
 	// The following fields are used only by the sampling loop.
 	lastPoll, nextPoll      time.Time
@@ -100,7 +104,7 @@ func (ctl *controller) poll(ctx context.Context, now time.Time) (again time.Dura
 		ctl.resetSessionStats()
 		return IdleInterval
 	}
-	waiting, err := sessions.AcceptQueueLen(ctl.group.ports)
+	waiting, err := ctl.opts.Containers.Sessions().AcceptQueueLen(ctl.group.ports)
 	var all []sessions.Session
 	if err == nil && (waiting > 0 || ctl.mayBeFull() || ctl.detector.Active()) {
 		all, err = ctl.listSessions()
@@ -176,6 +180,7 @@ func (ctl *controller) setAdmission(state State) {
 		share, until = min(state.AdmitShare, maxAdmitShare), time.Now().Add(admissionLease)
 		if !ctl.processLimit.RejectsExcess { // a server that rejects excess clients has no accept queue
 			waiting = state.MaxQueued()
+			_ = ctl.shield.SetListenerNamespace(ctl.opts.Containers.ServerNetnsID()) // Admit fails for the same reasons
 		}
 	}
 	if err := ctl.shield.Admit(ctl.group.scope, share, waiting, until); err != nil && ctl.warnings.ShouldLog("flood share", time.Minute, time.Now()) {

@@ -101,6 +101,12 @@ func (groups PortGroups) runSampling(ctx context.Context) {
 					f.nextPoll = earliest
 				}
 			}
+		case <-groups[0].opts.MTAChanged:
+			for _, f := range groups {
+				f.loadProcessLimit(ctx)
+				f.checkDetectability()
+			}
+			now = time.Now()
 		case now = <-timer.C:
 		}
 		next := now.Add(IdleInterval)

@@ -19,13 +19,15 @@ const nearlyFullFraction = 0.9 // fraction of the process limit at which the ser
 
 // loadProcessLimit reads from the mail server's configuration how many clients it serves at once.
 func (ctl *controller) loadProcessLimit(ctx context.Context) {
-	r, err := mtaconf.QueryProcessLimit(ctx, ctl.group.ports, mtaconf.DiscoverOptions{})
+	r, err := mtaconf.QueryProcessLimit(ctx, ctl.group.ports, ctl.opts.Containers.MTA())
 	if err != nil {
 		ctl.log.Info("cannot get the mail server's process limit; estimating it from traffic", "error", err)
 	}
 	if r.Limit == 0 {
 		r.RejectsExcess = false // a server without a limit is never full
 	}
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
 	ctl.processLimit, ctl.detector.ProcessLimit = r, r.Limit
 }
 
@@ -43,7 +45,7 @@ func (ctl *controller) mayBeFull() bool {
 	if !ctl.processLimit.RejectsExcess {
 		return false
 	}
-	opened, err := sessions.PassiveOpens()
+	opened, err := ctl.opts.Containers.Sessions().PassiveOpens()
 	return err != nil || float64(ctl.lastSnapshot.sessions)+float64(opened-ctl.lastSnapshot.passiveOpens) >= nearlyFullFraction*float64(ctl.processLimit.Limit)
 }
 
@@ -51,14 +53,14 @@ func (ctl *controller) mayBeFull() bool {
 // it also lowers Detector.ProcessLimit by the number of sessions on the remaining ports.
 func (ctl *controller) listSessions() ([]sessions.Session, error) {
 	if !ctl.processLimit.RejectsExcess {
-		return sessions.List(ctl.group.ports)
+		return ctl.opts.Containers.Sessions().List(ctl.group.ports)
 	}
-	opened, _ := sessions.PassiveOpens() // read the counter before listing, so that no new session is missed
+	opened, _ := ctl.opts.Containers.Sessions().PassiveOpens() // read the counter before listing, so that no new session is missed
 	ports := ctl.group.ports
 	if ctl.processLimit.SharedByAllPorts {
 		ports = slices.Concat(ctl.opts.Config.MXPorts, ctl.opts.Config.SubmissionPorts)
 	}
-	all, err := sessions.List(ports)
+	all, err := ctl.opts.Containers.Sessions().List(ports)
 	if err != nil {
 		return nil, err
 	}

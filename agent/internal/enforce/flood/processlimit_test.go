@@ -51,7 +51,7 @@ func TestEvictOverQuotaClosesLongestIdleFirst(t *testing.T) {
 
 // Sessions are not listed if too few connections were opened since the last sample to fill the mail server.
 func TestMayBeFullRequiresEnoughNewConnections(t *testing.T) {
-	opened, err := sessions.PassiveOpens()
+	opened, err := new(sessions.Set).PassiveOpens()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +65,7 @@ func TestMayBeFullRequiresEnoughNewConnections(t *testing.T) {
 		{mtaconf.ProcessLimit{Limit: plenty, RejectsExcess: true}, sessionSnapshot{plenty, opened}, true},
 		{mtaconf.ProcessLimit{Limit: plenty}, sessionSnapshot{plenty, opened}, false},
 	} {
-		if f := (&controller{processLimit: c.processLimit, lastSnapshot: c.seen}); f.mayBeFull() != c.want {
+		if f := (&controller{opts: &Options{}, processLimit: c.processLimit, lastSnapshot: c.seen}); f.mayBeFull() != c.want {
 			t.Errorf("%+v: %v", c, !c.want)
 		}
 	}

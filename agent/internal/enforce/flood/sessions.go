@@ -110,7 +110,7 @@ func (ctl *controller) startCountingSessionEnds(ctx context.Context) {
 	ctl.evicted = map[sessions.ID]struct{}{}
 	ctl.mu.Unlock()
 	ctl.wg.Go(func() {
-		err := sessions.WatchEnded(ctx, ctl.group.ports, func(id sessions.ID, a netip.Addr) {
+		err := ctl.opts.Containers.Sessions().WatchEnded(ctx, ctl.group.ports, func(id sessions.ID, a netip.Addr) {
 			ctl.handleSessionEnd(id, a)
 		})
 		if err != nil {
@@ -134,6 +134,12 @@ func (ctl *controller) handleSessionEnd(id sessions.ID, source netip.Addr) {
 
 // evict closes the given sessions. They are not counted as sessions that the server completed.
 func (ctl *controller) evict(list []sessions.Session) {
+	if exempt := ctl.opts.Config.Exempt; len(exempt) > 0 { // sampleSessions does not see the public address of a container
+		list = slices.DeleteFunc(list, func(s sessions.Session) bool {
+			a := s.PublicAddr()
+			return slices.ContainsFunc(exempt, func(p netip.Prefix) bool { return p.Contains(a) })
+		})
+	}
 	ctl.recordEvicted(list)
 	n, err := sessions.Close(list)
 	if err != nil && ctl.warnings.ShouldLog("flood end", time.Minute, time.Now()) {

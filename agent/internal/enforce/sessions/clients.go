@@ -15,15 +15,9 @@ type Client struct {
 	SentData bool // the client has sent data
 }
 
-// Clients returns the clients with an open connection to one of the ports, in the network namespace of the calling
-// thread.
-func Clients(ports []uint16) (list []Client, err error) {
-	c, err := dialDiag()
-	if err != nil {
-		return nil, err
-	}
-	defer c.close()
-	err = c.dumpWithExtensions(extInfo, stateEstablished|stateCloseWait, ports, func(s *socket, attributes []byte) {
+// Clients returns the clients with an open connection to one of the ports.
+func (set *Set) Clients(ports []uint16) (list []Client, err error) {
+	err = set.dump(true, extInfo, stateEstablished|stateCloseWait, ports, func(s *socket, attributes []byte) {
 		list = append(list, Client{s.local.Port(), s.remote, hasReceivedData(findAttribute(attributes, attrInfo))})
 	})
 	return list, err
@@ -48,7 +42,7 @@ func findAttribute(b []byte, kind uint16) []byte {
 		if size < unix.SizeofRtAttr || size > len(b) {
 			return nil
 		}
-		if binary.NativeEndian.Uint16(b[2:]) == kind {
+		if binary.NativeEndian.Uint16(b[2:])&^unix.NLA_F_NESTED == kind {
 			return b[unix.SizeofRtAttr:size]
 		}
 		b = b[min((size+3)&^3, len(b)):]

@@ -20,7 +20,7 @@ func TestClientsReportsWhetherDataWasSent(t *testing.T) {
 	p.listen("tcp4", "192.0.2.25:2525")
 	count := func() (all, sentData int) {
 		t.Helper()
-		list, err := Clients(ports)
+		list, err := new(Set).Clients(ports)
 		must(t, err)
 		for _, c := range list {
 			if all++; c.SentData {

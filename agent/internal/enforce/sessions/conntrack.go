@@ -1,6 +1,7 @@
 package sessions
 
 import (
+	"encoding/binary"
 	"net/netip"
 	"os"
 	"slices"
@@ -8,41 +9,94 @@ import (
 	"strings"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 )
 
-// maxConntrackEntries is the largest conntrack table that ForwardedClients reads, because each entry takes about 25
-// microseconds. On a host with more connections, ForwardedClients finds no clients.
+// maxConntrackEntries is the largest conntrack table that is read, because each entry takes about 25 microseconds. On a
+// host with more connections, no forwarded connections are found.
 const maxConntrackEntries = 1 << 15
 
 const tcpEstablished = 3 // TCP_CONNTRACK_ESTABLISHED in linux/netfilter/nf_conntrack_tcp.h
 
 // ForwardedClients returns the clients of a mail server in a container, whose sockets are in another network namespace.
-// It finds them in the conntrack table, as connections to one of the ports whose destination address this host
-// translates (DNAT). Purely routed connections are not included. Conntrack does not show whether data was received, so
-// ForwardedClients assumes that it was: a client that is connected at a random moment is seldom idle.
+// Conntrack does not show whether data was received, so ForwardedClients assumes that it was: a client that is connected
+// at a random moment is seldom idle.
 func ForwardedClients(ports []uint16) (list []Client, err error) {
+	err = forEachForwardedFlow(ports, func(f *netlink.ConntrackFlow) {
+		tcp, isTCP := f.ProtoInfo.(*netlink.ProtoInfoTCP)
+		if a, ok := netip.AddrFromSlice(f.Forward.SrcIP); ok && isTCP && tcp.State == tcpEstablished {
+			list = append(list, Client{f.Forward.DstPort, netip.AddrPortFrom(a.Unmap(), f.Forward.SrcPort), true})
+		}
+	})
+	return list, err
+}
+
+// ForwardingTargets returns the destinations to which this host has recently forwarded connections, each with the port
+// to which the client connected.
+func ForwardingTargets(ports []uint16) (map[netip.AddrPort]uint16, error) {
+	targets := map[netip.AddrPort]uint16{}
+	return targets, forEachForwardedFlow(ports, func(f *netlink.ConntrackFlow) {
+		if a, ok := netip.AddrFromSlice(f.Reverse.SrcIP); ok {
+			targets[netip.AddrPortFrom(a.Unmap(), f.Reverse.SrcPort)] = f.Forward.DstPort
+		}
+	})
+}
+
+// forEachForwardedFlow calls f for each TCP connection to one of the ports whose destination address this host
+// translates (DNAT). Purely routed connections are not included.
+func forEachForwardedFlow(ports []uint16, f func(*netlink.ConntrackFlow)) error {
 	b, err := os.ReadFile("/proc/sys/net/netfilter/nf_conntrack_count")
 	if err != nil {
-		return nil, nil // without conntrack there is no address translation
+		return nil // without conntrack there is no address translation
 	}
 	if n, err := strconv.Atoi(strings.TrimSpace(string(b))); err != nil || n == 0 || n > maxConntrackEntries {
-		return nil, err
+		return err
 	}
 	for _, family := range []netlink.InetFamily{unix.AF_INET, unix.AF_INET6} {
 		flows, err := netlink.ConntrackTableList(netlink.ConntrackTable, family)
 		if err != nil {
-			return nil, err
+			return err
 		}
-		for _, f := range flows {
-			tcp, ok := f.ProtoInfo.(*netlink.ProtoInfoTCP)
-			if !ok || tcp.State != tcpEstablished || !slices.Contains(ports, f.Forward.DstPort) || f.Forward.DstIP.Equal(f.Reverse.SrcIP) {
-				continue
-			}
-			if a, ok := netip.AddrFromSlice(f.Forward.SrcIP); ok {
-				list = append(list, Client{f.Forward.DstPort, netip.AddrPortFrom(a.Unmap(), f.Forward.SrcPort), true})
+		for _, flow := range flows {
+			if flow.Forward.Protocol == unix.IPPROTO_TCP && slices.Contains(ports, flow.Forward.DstPort) && !flow.Forward.DstIP.Equal(flow.Reverse.SrcIP) {
+				f(flow)
 			}
 		}
 	}
-	return list, nil
+	return nil
+}
+
+// publicDestination returns the address and port to which the client connected. For a socket in a container, it looks up
+// the connection in this host's conntrack table by its reply direction.
+func (s *socket) publicDestination() netip.AddrPort {
+	if s.namespace == nil {
+		return s.local
+	}
+	family, src, dst := uint8(unix.AF_INET), nl.CTA_IP_V4_SRC, nl.CTA_IP_V4_DST
+	if s.local.Addr().Is6() {
+		family, src, dst = unix.AF_INET6, nl.CTA_IP_V6_SRC, nl.CTA_IP_V6_DST
+	}
+	tuple := nl.NewRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_REPLY, nil)
+	addrs := tuple.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_IP, nil)
+	addrs.AddRtAttr(src, s.local.Addr().AsSlice())
+	addrs.AddRtAttr(dst, s.remote.Addr().AsSlice())
+	ports := tuple.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_PROTO, nil)
+	ports.AddRtAttr(nl.CTA_PROTO_NUM, []byte{unix.IPPROTO_TCP})
+	ports.AddRtAttr(nl.CTA_PROTO_SRC_PORT, nl.BEUint16Attr(s.innerPort))
+	ports.AddRtAttr(nl.CTA_PROTO_DST_PORT, nl.BEUint16Attr(s.remote.Port()))
+	request := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_CTNETLINK<<8|nl.IPCTNL_MSG_CT_GET, unix.NLM_F_ACK)
+	request.AddData(&nl.Nfgenmsg{NfgenFamily: family, Version: nl.NFNETLINK_V0})
+	request.AddData(tuple)
+	replies, err := request.Execute(unix.NETLINK_NETFILTER, 0)
+	if err != nil || len(replies) == 0 || len(replies[0]) < nl.SizeofNfgenmsg {
+		return s.local // the connection is not tracked, so it is not translated either
+	}
+	original := findAttribute(replies[0][nl.SizeofNfgenmsg:], nl.CTA_TUPLE_ORIG)
+	addr, ok := netip.AddrFromSlice(findAttribute(findAttribute(original, nl.CTA_TUPLE_IP), uint16(dst)))
+	port := findAttribute(findAttribute(original, nl.CTA_TUPLE_PROTO), nl.CTA_PROTO_DST_PORT)
+	if !ok || len(port) != 2 {
+		return s.local
+	}
+	return netip.AddrPortFrom(addr, binary.BigEndian.Uint16(port))
 }

@@ -1,29 +1,14 @@
 package sessions
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"net/netip"
-	"slices"
 	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
-
-// AcceptQueueLen returns the number of connections to the ports that no mail server process has accepted yet. It is
-// cheap, because it dumps only the listening sockets.
-func AcceptQueueLen(ports []uint16) (n int, err error) {
-	c, err := dialDiag()
-	if err != nil {
-		return 0, err
-	}
-	defer c.close()
-	err = c.dump(stateListen, ports, func(s *socket) { n += int(s.acceptQueueLen) })
-	return n, err
-}
 
 // ID identifies a TCP connection. A later connection with the same addresses and ports has a different ID.
 type ID [sizeofSockID]byte
@@ -32,7 +17,7 @@ type ID [sizeofSockID]byte
 type Session struct {
 	ID
 	Client
-	Local          netip.Addr    // local address to which the client connected
+	Local          netip.Addr    // local address of the socket
 	Accepted       bool          // a server process has accepted the connection; otherwise it is in the accept queue
 	QueueTime      time.Duration // time spent in the accept queue; 0 once accepted
 	IdleTime       time.Duration // time since the server's last reply; 0 if the client has sent data since
@@ -41,14 +26,13 @@ type Session struct {
 	socket socket
 }
 
-// List returns the open connections to the ports in the network namespace of the calling thread.
-func List(ports []uint16) (list []Session, err error) {
-	c, err := dialDiag()
-	if err != nil {
-		return nil, err
-	}
-	defer c.close()
-	err = c.dumpWithExtensions(extInfo, stateEstablished|stateCloseWait, ports, func(s *socket, attributes []byte) {
+// PublicAddr returns the local address to which the client connected. For a session in a container, it differs from
+// Local and takes a conntrack lookup.
+func (s *Session) PublicAddr() netip.Addr { return s.socket.publicDestination().Addr() }
+
+// List returns the open connections to the ports.
+func (set *Set) List(ports []uint16) (list []Session, err error) {
+	err = set.dump(true, extInfo, stateEstablished|stateCloseWait, ports, func(s *socket, attributes []byte) {
 		info := findAttribute(attributes, attrInfo)
 		sent, silent := parseIdleTimes(info)
 		queued := sent
@@ -90,13 +74,7 @@ func parseIdleTimes(info []byte) (sent, silent time.Duration) {
 
 // Close closes the sessions and returns how many it closed. Their processes get an error and their clients a TCP reset.
 func Close(list []Session) (n int, err error) {
-	if len(list) == 0 {
-		return 0, nil
-	}
-	c, err := dialDiag()
-	if err != nil {
-		return 0, err
-	}
+	var c destroyer
 	defer c.close()
 	for i := range list {
 		switch err := c.destroy(&list[i].socket); {
@@ -109,42 +87,3 @@ func Close(list []Session) (n int, err error) {
 	}
 	return n, nil
 }
-
-// destroyGroups selects the netlink multicast groups that report destroyed TCP sockets: SKNLGRP_INET_TCP_DESTROY and
-// SKNLGRP_INET6_TCP_DESTROY in linux/sock_diag.h, available since Linux 4.3.
-const destroyGroups = 1<<0 | 1<<2
-
-// WatchEnded calls f for each connection to the ports that ends, until ctx is canceled. The kernel drops notifications
-// if f is slow, so some connections may be missed.
-func WatchEnded(ctx context.Context, ports []uint16, f func(id ID, peer netip.Addr)) error {
-	c, err := dialDiag()
-	if err != nil {
-		return err
-	}
-	defer c.close()
-	if err := unix.Bind(c.fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: destroyGroups}); err != nil {
-		return fmt.Errorf("cannot subscribe to connection close events: %w", err)
-	}
-	tv := unix.NsecToTimeval(int64(watchPollTimeout))
-	if err := unix.SetsockoptTimeval(c.fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &tv); err != nil {
-		return err
-	}
-	buf := make([]byte, 16<<10)
-	var s socket
-	for ctx.Err() == nil {
-		n, _, err := unix.Recvfrom(c.fd, buf, 0)
-		switch {
-		case errors.Is(err, unix.EINTR), errors.Is(err, unix.EAGAIN), errors.Is(err, unix.ENOBUFS):
-			continue
-		case err != nil:
-			return fmt.Errorf("cannot read connection close events: %w", err)
-		}
-		if n >= unix.SizeofNlMsghdr && s.parse(buf[unix.SizeofNlMsghdr:n]) && slices.Contains(ports, s.local.Port()) {
-			f(s.id, s.remote.Addr())
-		}
-	}
-	return nil
-}
-
-// watchPollTimeout bounds how long WatchEnded keeps running after its context is canceled.
-const watchPollTimeout = 200 * time.Millisecond

@@ -33,9 +33,9 @@ func TestQueuedSessionsAreListedAndCanBeClosed(t *testing.T) {
 		}
 	})
 	listSessions := func() (waiting int, list []Session) {
-		waiting, err := AcceptQueueLen(ports)
+		waiting, err := new(Set).AcceptQueueLen(ports)
 		must(t, err)
-		list, err = List(ports)
+		list, err = new(Set).List(ports)
 		must(t, err)
 		return waiting, list
 	}
@@ -123,7 +123,7 @@ func TestWatchEndedReportsEachConnectionOnce(t *testing.T) {
 			done <- err
 			return
 		}
-		done <- WatchEnded(ctx, ports, func(_ ID, a netip.Addr) { ended <- a })
+		done <- new(Set).WatchEnded(ctx, ports, func(_ ID, a netip.Addr) { ended <- a })
 	}()
 	// Notifications are lost until WatchEnded has subscribed, so retry until one arrives.
 	eventually(t, "an ended connection is reported", func() bool {

@@ -2,19 +2,28 @@ package sessions
 
 import (
 	"errors"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
 )
 
-// PassiveOpens returns the number of incoming TCP connections to any port since the host booted. It is cheap to call.
-func PassiveOpens() (uint64, error) {
-	b, err := os.ReadFile("/proc/net/snmp")
-	if err != nil {
-		return 0, err
+const snmpPath = "/proc/thread-self/net/snmp"
+
+// PassiveOpens returns the total number of incoming TCP connections to any port. It is cheap to call. The total jumps
+// when a container starts or stops.
+func (set *Set) PassiveOpens() (total uint64, err error) {
+	for _, m := range set.members(true) {
+		b, err := m.readSNMP()
+		if err != nil {
+			return 0, err
+		}
+		n, err := parsePassiveOpens(string(b))
+		if err != nil {
+			return 0, err
+		}
+		total += n
 	}
-	return parsePassiveOpens(string(b))
+	return total, nil
 }
 
 var errNoPassiveOpens = errors.New("no TCP PassiveOpens counter in /proc/net/snmp")

@@ -12,7 +12,7 @@ func TestParsePassiveOpensReadsTCPCounter(t *testing.T) {
 			t.Errorf("%q: %d", text, n)
 		}
 	}
-	if _, err := PassiveOpens(); err != nil {
+	if _, err := new(Set).PassiveOpens(); err != nil {
 		t.Error(err)
 	}
 }

@@ -5,9 +5,8 @@
 // (Options.ShouldClose). The package lists the kernel's sockets with sock_diag(7), at most once per Options.Interval
 // and for all new prefixes together, and closes connections with SOCK_DESTROY.
 //
-// Only connections to the protected local ports are closed, never the mail server's outgoing connections. Only the
-// network namespace of the calling thread is searched. If the mail server runs in another one, as in a container, its
-// sessions stay open until they time out; ListeningPorts helps to detect that case.
+// Only connections to the protected local ports are closed, never the mail server's outgoing connections. A Set selects
+// the network namespaces that are searched: that of the calling thread, and those of containers.
 package sessions
 
 import (
@@ -16,7 +15,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
-	"slices"
 	"sync"
 	"time"
 
@@ -29,8 +27,10 @@ import (
 type Options struct {
 	// Ports are the protected local ports.
 	Ports []uint16
-	// ShouldClose reports whether the connection from peer to local must be closed. The addresses are never
-	// IPv4-mapped. It is called on the goroutine of Run with no locks held.
+	// Namespaces holds the network namespaces to search. It may be nil.
+	Namespaces *Set
+	// ShouldClose reports whether the connection from peer to local must be closed. For a container, local is the
+	// destination before translation. The addresses are never IPv4-mapped. It is called on the goroutine of Run with no locks held.
 	ShouldClose func(local netip.AddrPort, peer netip.Addr) bool
 	// Interval is the minimum time between two socket scans. The default is one second.
 	Interval time.Duration
@@ -172,22 +172,19 @@ func (cl *Closer) scan() (again bool) {
 // prefixes or, if the all argument is true, every client. The returned map holds each pending prefix in which it found
 // a session to close, and the zero prefix if it found one elsewhere.
 func (cl *Closer) closeMatching(pending *prefixSet, all bool) (ended int, found map[netip.Prefix]bool, err error) {
-	c, err := dialDiag()
-	if err != nil {
-		return 0, nil, err
-	}
-	defer c.close()
 	found = map[netip.Prefix]bool{}
 	var list []socket
-	err = c.dump(stateEstablished|stateSynRecv|stateCloseWait, cl.opts.Ports, func(s *socket) {
+	err = cl.opts.Namespaces.dump(false, 0, stateEstablished|stateSynRecv|stateCloseWait, cl.opts.Ports, func(s *socket, _ []byte) {
 		p, ok := pending.findContaining(s.remote.Addr())
-		if (ok || all) && cl.opts.ShouldClose(s.local, s.remote.Addr()) {
+		if (ok || all) && cl.opts.ShouldClose(s.publicDestination(), s.remote.Addr()) {
 			list = append(list, *s)
 			found[p] = true
 		}
 	})
 	// If the dump fails partway, the sockets found so far are still valid.
 	errs := []error{err}
+	var c destroyer
+	defer c.close()
 	for i := range list {
 		switch err := c.destroy(&list[i]); {
 		case err == nil:
@@ -207,21 +204,6 @@ func (cl *Closer) closeMatching(pending *prefixSet, all bool) (ended int, found 
 		cl.opts.Log.Debug("open connections of blocked clients closed", "connections", ended)
 	}
 	return ended, found, errors.Join(errs...)
-}
-
-// ListeningPorts returns the ports on which a process listens, in the network namespace of the calling thread.
-func ListeningPorts(ports []uint16) (found []uint16, err error) {
-	c, err := dialDiag()
-	if err != nil {
-		return nil, err
-	}
-	defer c.close()
-	err = c.dump(stateListen, ports, func(s *socket) {
-		if p := s.local.Port(); !slices.Contains(found, p) {
-			found = append(found, p)
-		}
-	})
-	return found, err
 }
 
 // classifyError adds a hint to a sock_diag error and reports whether the error is permanent.

@@ -340,7 +340,7 @@ func TestCloserClosesQueuedAndHalfClosedConnections(t *testing.T) {
 		c, err := dialDiag()
 		must(t, err)
 		defer c.close()
-		must(t, c.dump(stateEstablished|stateSynRecv|stateCloseWait, ports, func(*socket) { n++ }))
+		must(t, c.dumpWithExtensions(0, stateEstablished|stateSynRecv|stateCloseWait, ports, func(*socket, []byte) { n++ }))
 		return n
 	}
 	eventually(t, "both connections exist", func() bool { return count() == 2 })
@@ -488,7 +488,7 @@ func TestClassifyErrorDetectsPermanentErrors(t *testing.T) {
 
 func TestListenersFindsOnlyGivenPorts(t *testing.T) {
 	p := newTestNet(t)
-	listening := func() bool { t.Helper(); on, err := ListeningPorts(ports); must(t, err); return len(on) > 0 }
+	listening := func() bool { t.Helper(); on, err := new(Set).ListeningPorts(ports); must(t, err); return len(on) > 0 }
 	if listening() {
 		t.Error("found a listener in an empty namespace")
 	}
@@ -547,7 +547,7 @@ func TestPortFilterAcceptsExactlyGivenPorts(t *testing.T) {
 		// The running kernel must accept the filter too.
 		c, err := dialDiag()
 		must(t, err)
-		if err := c.dump(stateListen, list, func(*socket) {}); err != nil {
+		if err := c.dumpWithExtensions(0, stateListen, list, func(*socket, []byte) {}); err != nil {
 			t.Errorf("%d ports: %v", n, err)
 		}
 		c.close()

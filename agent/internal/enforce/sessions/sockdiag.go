@@ -43,29 +43,47 @@ type socket struct {
 	id             ID
 	acceptQueueLen uint32 // length of the accept queue, for a listening socket
 	inode          uint32 // inode of the socket's file; 0 until a process accepts it
+
+	namespace *Namespace // the socket's container, or nil
+	innerPort uint16     // local port in the container; local has the public port
 }
 
 // diagConn is a sock_diag netlink socket in the network namespace of the thread that opened it.
 type diagConn struct {
-	fd  int
-	seq uint32
+	fd   int
+	seq  uint32
+	pool chan<- *diagConn // if set, close returns the socket to this pool
 }
+
+// responseTimeout guards against a kernel that does not reply. Normally it replies immediately.
+const responseTimeout = 5 * time.Second
 
 func dialDiag() (*diagConn, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_SOCK_DIAG)
 	if err != nil {
 		return nil, fmt.Errorf("cannot open a sock_diag socket: %w", err)
 	}
-	// The kernel normally replies immediately. The timeout guards against one that does not.
-	tv := unix.NsecToTimeval(int64(5 * time.Second))
-	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &tv); err != nil {
-		unix.Close(fd)
+	c := &diagConn{fd: fd}
+	// Only a bound socket receives multicast messages.
+	if err := errors.Join(c.setTimeout(responseTimeout), unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})); err != nil {
+		c.close()
 		return nil, err
 	}
-	return &diagConn{fd: fd}, nil
+	return c, nil
 }
 
-func (c *diagConn) close() { unix.Close(c.fd) }
+func (c *diagConn) setTimeout(d time.Duration) error {
+	tv := unix.NsecToTimeval(int64(d))
+	return unix.SetsockoptTimeval(c.fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &tv)
+}
+
+func (c *diagConn) close() {
+	if c.pool != nil {
+		c.pool <- c
+	} else {
+		unix.Close(c.fd)
+	}
+}
 
 // sendRequest sends one netlink request with the next sequence number.
 func (c *diagConn) sendRequest(typ, flags uint16, body []byte) error {
@@ -127,14 +145,9 @@ func (c *diagConn) receive(each func([]byte)) error {
 	}
 }
 
-// dump passes every TCP socket that is in one of the states and has one of the local ports to the callback. The kernel
-// filters by port and covers both IPv4 and IPv6 in one pass over its socket table.
-func (c *diagConn) dump(states uint32, ports []uint16, each func(*socket)) error {
-	return c.dumpWithExtensions(0, states, ports, func(s *socket, _ []byte) { each(s) })
-}
-
-// dumpWithExtensions is like dump, but also requests the extensions in ext and passes their raw netlink attributes to
-// the callback.
+// dumpWithExtensions passes every TCP socket that is in one of the states and has one of the local ports to the
+// callback, with the raw netlink attributes of the extensions in ext. The kernel filters by port and covers both IPv4 and
+// IPv6 in one pass over its socket table.
 func (c *diagConn) dumpWithExtensions(ext uint8, states uint32, ports []uint16, each func(s *socket, attributes []byte)) error {
 	body := make([]byte, sizeofReq)
 	// The request is a struct inet_diag_req: family, src_len, dst_len, ext, id, states, dbs. The kernel ignores the

@@ -19,6 +19,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
+	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
 	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
 	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
@@ -34,7 +35,8 @@ import (
 // Run prints what the agent would do with this config and why, followed by the warnings of the running agent. It
 // returns the same information as a Report, and the errors that it found. It changes nothing.
 func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (Report, error) {
-	c := checker{cfg: cfg, configPath: path}
+	c := checker{cfg: cfg, configPath: path, containers: containers.Find(ctx, cfg)}
+	defer c.containers.Close()
 	c.printLine = func(name, format string, a ...any) {
 		line := fmt.Sprintf(format, a...)
 		c.report.add(name, line)
@@ -78,6 +80,7 @@ func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (R
 type checker struct {
 	cfg        *config.Config
 	configPath string
+	containers *containers.Tracker
 	printLine  func(name, format string, a ...any)
 	errs       []error // errors found so far; nil elements are ignored
 
@@ -121,7 +124,7 @@ func (c *checker) checkDatapath() {
 
 // checkAllowlist prints the sources that are never blocked.
 func (c *checker) checkAllowlist(ctx context.Context) {
-	nets, notes, err := mtaconf.MyNetworks(ctx, mtaconf.DiscoverOptions{})
+	nets, notes, err := mtaconf.MyNetworks(ctx, c.containers.MTA())
 	if err != nil {
 		notes = append(notes, err.Error())
 	}
@@ -133,10 +136,10 @@ func (c *checker) checkAllowlist(ctx context.Context) {
 	for _, n := range append(notes, more...) {
 		c.printLine("", "note: %s", n)
 	}
-	if open := mtaconf.CheckOpenRelay(ctx, mtaconf.DiscoverOptions{}); open != "" {
+	if open := mtaconf.CheckOpenRelay(ctx, c.containers.MTA()); open != "" {
 		c.printLine("relay", "WARNING: %s", open)
 	}
-	domains, notes, err := allowlist.LocalDomains(ctx, c.cfg.OwnDomains)
+	domains, notes, err := allowlist.LocalDomains(ctx, c.containers.MTA, c.cfg.OwnDomains)
 	if err != nil {
 		notes = append(notes, err.Error())
 	}
@@ -161,7 +164,7 @@ func describeOwnDomains(domains []string) string {
 // checkDNSBLs prints which DNSBLs and DNSWLs are queried.
 func (c *checker) checkDNSBLs(ctx context.Context) {
 	if c.cfg.DNS.DetectLists && c.cfg.Weights[maillog.DNSBLReject] > 0 {
-		s, err := mtareject.ReadPostfixSettings(ctx)
+		s, err := mtareject.ReadPostfixSettings(ctx, c.containers.MTA)
 		if err != nil {
 			c.printLine("", "note: %v", err)
 		}
@@ -253,11 +256,11 @@ func describePlan(plan bpf.Plan) string {
 // checkFloodProtection prints what limits.flood does, and whether it can work on this host.
 func (c *checker) checkFloodProtection(ctx context.Context) {
 	c.printLine("flood", "%s", flood.Describe(os.ReadFile))
-	capacity, err := mtaconf.QueryProcessLimit(ctx, c.cfg.MXPorts, mtaconf.DiscoverOptions{})
+	capacity, err := mtaconf.QueryProcessLimit(ctx, c.cfg.MXPorts, c.containers.MTA())
 	if err != nil {
 		c.printLine("", "note: cannot read the mail server's process limit, so the agent will estimate it: %s", hint.OneLine(err))
 	}
-	if why := flood.UndetectableReason(c.cfg.MXPorts, capacity); why != "" {
+	if why := flood.UndetectableReason(c.cfg.MXPorts, capacity, c.containers.Sessions()); why != "" {
 		c.printLine("", "WARNING: %s", why)
 	} else if capacity.Limit > 0 {
 		c.printLine("", "%s serves up to %s at a time", capacity.Server, hint.Count(capacity.Limit, "client", "clients"))

@@ -74,7 +74,7 @@ func applyDNSExemptions(ctx context.Context, dns *resolve.Resolver, all ...*repl
 	defer cancel()
 	for _, r := range withBlocks {
 		// If Postfix cannot be queried for its local domains, only the domains in mxshield's config are used.
-		r.ownDomains, _, _ = allowlist.LocalDomains(ctx, r.cfg.OwnDomains)
+		r.ownDomains, _, _ = allowlist.LocalDomains(ctx, r.opts.mailServer, r.cfg.OwnDomains)
 	}
 	a := lookupAll(ctx, dns, withBlocks)
 	for _, r := range withBlocks {

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
@@ -34,8 +35,12 @@ func (o *options) prepareLookups(ctx context.Context, cfg *config.Config, noDNS 
 	if o.printEvents {
 		return func() {}, nil
 	}
+	found := containers.Find(ctx, cfg)
+	settings := found.MTA()
+	found.Close()
+	o.mailServer = func() mtaconf.DiscoverOptions { return settings }
 	var notes []string
-	if o.myNetworks, notes, err = mtaconf.MyNetworks(ctx, mtaconf.DiscoverOptions{}); err != nil && !errors.Is(err, exec.ErrNotFound) {
+	if o.myNetworks, notes, err = mtaconf.MyNetworks(ctx, settings); err != nil && !errors.Is(err, exec.ErrNotFound) {
 		notes = append(notes, fmt.Sprintf("cannot get mynetworks from Postfix, so those networks are not exempt from blocks: %v", err))
 	}
 	for _, n := range notes {

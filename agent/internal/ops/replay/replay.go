@@ -26,6 +26,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/policy"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -43,6 +44,7 @@ type options struct {
 	year            int // year of the first line if timestamps lack one; 0 means infer it
 	mta             maillog.MTA
 	trustDNSBLs     bool              // count DNSBL rejections without confirming the listing
+	mailServer      mtaconf.Locator   // where to read the mail server's settings
 	myNetworks      []netip.Prefix    // Postfix's mynetworks
 	resolver        *resolve.Resolver // nil disables DNS lookups
 	jails           stringList        // fail2ban jails selected with --jail
@@ -191,7 +193,7 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 	if o.startTime.IsZero() {
 		o.startTime = time.Now()
 	}
-	traps, ours, _ := allowlist.ValidTraps(cfg)
+	traps, ours, _ := allowlist.ValidTraps(cfg, o.mailServer)
 	r := &replay{
 		opts: o, cfg: cfg, stdin: in, stdout: bufio.NewWriterSize(stdout, 1<<16), stderr: control.NewTerminalWriter(stderr), terminal: term,
 		parser: maillog.New(maillog.Options{MTA: o.mta, MultipleLogs: len(o.files) > 1, Formats: cfg.Formats, Traps: traps, Recipients: true}), weights: cfg.Weights,

@@ -11,7 +11,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
-	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -32,7 +31,7 @@ type MailHost struct {
 }
 
 func newMailHost(cfg *config.Config, r Resolver, mxs *allowlist.OwnMXs) MailHost {
-	return MailHost{Resolver: r, OwnPrefixes: cfg.DNS.OwnPrefixes, Domains: mxs.Domains, Helo: func(ctx context.Context) (string, error) { return mtaconf.HeloName(ctx, mtaconf.DiscoverOptions{}) }}
+	return MailHost{Resolver: r, OwnPrefixes: cfg.DNS.OwnPrefixes, Domains: mxs.Domains, Helo: mxs.HeloName}
 }
 
 // sendsFrom reports whether the local MTA sends mail from the address a. That is assumed if a is on a local interface,

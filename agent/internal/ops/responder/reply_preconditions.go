@@ -107,7 +107,7 @@ func (m *mxClassifier) checkSafety(ctx context.Context, r allowlist.Resolver, po
 	if why := detectContainer(ports); why != "" {
 		return localMX{}, why
 	}
-	domains, _, err := allowlist.LocalDomains(ctx, named)
+	domains, _, err := allowlist.LocalDomains(ctx, nil, named)
 	if err != nil {
 		return localMX{}, fmt.Sprintf("cannot get the list of domains from Postfix: %v", err)
 	}
@@ -116,7 +116,7 @@ func (m *mxClassifier) checkSafety(ctx context.Context, r allowlist.Resolver, po
 
 // detectContainer returns an explanation if the MTA appears to run in a container, and otherwise "".
 func detectContainer(ports []uint16) string {
-	if on, err := sessions.ListeningPorts(ports); err == nil && len(on) == 0 {
+	if on, err := new(sessions.Set).ListeningPorts(ports); err == nil && len(on) == 0 {
 		return "no mail server is listening in the agent's network namespace (it is stopped or runs in a container)"
 	}
 	if list, err := sessions.ForwardedClients(ports); err == nil && len(list) > 0 {

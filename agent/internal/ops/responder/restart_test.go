@@ -52,7 +52,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 	no := func() bool { return false }
 	r := New(Options{
 		Config: cfg, Node: "mx1", Table: block.New(block.Options{Origin: "mx1"}), Resolver: resolver,
-		MXs:      allowlist.NewOwnMXs([]string{"example.org"}, resolver, storetest.Open(t, t.TempDir()), func() {}, log),
+		MXs:      allowlist.NewOwnMXs([]string{"example.org"}, nil, resolver, storetest.Open(t, t.TempDir()), func() {}, log),
 		Warnings: health.NewWarnings(log), Panics: health.NewPanics(log), Log: log, IsShieldOff: no, IsFlooded: no,
 		OwnAddrs: func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("192.0.2.25")} },
 		Peers:    func() []block.Never { return nil },

@@ -1,0 +1,217 @@
+package containers
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"os"
+	"runtime"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
+)
+
+const (
+	// filesPerContainer counts a pidfd and the files for sessions.NewNamespace.
+	filesPerContainer = 1 + sessions.NamespaceFiles
+	// maxContainers keeps the files within the 253 that one message can pass (SCM_MAX_FD in unix(7)).
+	maxContainers = 40
+)
+
+// A Report is the result of Inspect.
+type Report struct {
+	Containers []Container // containers that listen on a mail port
+	Attached   int         // number of network namespaces that are attached to the host
+	Visible    int         // number of those in which a process could be seen
+	// HostServes reports whether a mail server, rather than a container runtime, listens on an MX port of the host.
+	HostServes bool
+	// HostPostfix is the configuration of that server if it is Postfix, which may be in a container with host networking.
+	HostPostfix *mtaconf.Snapshot
+}
+
+// A Container is a network namespace in which a process listens on a mail port.
+type Container struct {
+	Inode   uint64     // identifies the namespace
+	NetnsID int        // ID of the namespace, as seen from the host
+	Bridge  int        // index of the bridge to which it is attached, or 0
+	Addr    netip.Addr // first global address
+	Ports   []uint16   // mail ports on which it listens, before translation
+	// Forwarded maps a port in the container to the protected port from which a connection was recently forwarded.
+	Forwarded map[uint16]uint16
+	Postfix   *mtaconf.Snapshot // nil if the container runs no Postfix or its configuration is unreadable
+	ReadError string            // why the configuration of its Postfix is unreadable
+}
+
+// Inspect finds the containers that listen on a mail port. It returns filesPerContainer open files for each. It needs
+// CAP_SYS_ADMIN and CAP_SYS_PTRACE.
+func Inspect(cfg *config.Config) (r Report, files []*os.File, err error) {
+	bridgeByID, err := attachedNamespaces()
+	if err != nil {
+		return r, nil, err
+	}
+	host, others, err := listProcesses()
+	if err != nil {
+		return r, nil, err
+	}
+	listeners, err := sessions.Listeners(cfg.MXPorts)
+	if err != nil {
+		return r, nil, err
+	}
+	r.HostServes = len(listeners) > 0 && host.findOwner(portForwarders, listeners) == nil
+	r.HostPostfix, _ = host.readPostfixConfig(listeners) // the local postconf normally covers this case
+	if r.Attached = len(bridgeByID); r.Attached == 0 {
+		return r, nil, nil
+	}
+	targets, _ := sessions.ForwardingTargets(cfg.CandidatePorts()) // without conntrack, selectServers draws conclusions from the listeners
+	for _, group := range others {
+		c, more, err := inspectNamespace(group, bridgeByID, cfg.CandidatePorts(), targets)
+		switch {
+		case errors.Is(err, errNotAttached), errors.Is(err, os.ErrNotExist), errors.Is(err, unix.ESRCH):
+			continue
+		case err != nil:
+			closeFiles(files)
+			return Report{}, nil, err
+		}
+		if r.Visible++; len(c.Ports) == 0 || len(r.Containers) == maxContainers {
+			closeFiles(more)
+			continue
+		}
+		r.Containers, files = append(r.Containers, c), append(files, more...)
+	}
+	return r, files, nil
+}
+
+// portForwarders lists the programs that listen on a published port of the host on behalf of a container.
+var portForwarders = []string{"docker-proxy", "dockerd", "conmon", "kube-proxy"}
+
+// listVeths returns the veth interfaces whose peer is in another network namespace.
+func listVeths() ([]netlink.Link, error) {
+	links, err := netlink.LinkList()
+	if err != nil {
+		return nil, fmt.Errorf("cannot list the interfaces: %w", err)
+	}
+	return slices.DeleteFunc(links, func(l netlink.Link) bool { return l.Type() != "veth" || l.Attrs().NetNsID < 0 }), nil
+}
+
+// attachedNamespaces returns the IDs of the network namespaces behind this host, each with the index of its bridge. It
+// omits those on the way to the Internet, and guests that are bridged to that network: they are hosts in their own right.
+func attachedNamespaces() (map[int]int, error) {
+	var uplinks []int
+	for _, anyPublicAddr := range []string{"1.0.0.0", "2400::"} {
+		routes, _ := netlink.RouteGet(net.ParseIP(anyPublicAddr)) // fails if the host has no such route
+		for _, r := range routes {
+			uplinks = append(uplinks, r.LinkIndex)
+		}
+	}
+	veths, err := listVeths()
+	bridgeByID := map[int]int{}
+	for _, l := range veths {
+		if a := l.Attrs(); !slices.Contains(uplinks, a.Index) && (a.MasterIndex == 0 || !slices.Contains(uplinks, a.MasterIndex)) {
+			bridgeByID[a.NetNsID] = a.MasterIndex
+		}
+	}
+	return bridgeByID, err
+}
+
+var errNotAttached = errors.New("the network namespace is not attached to this host")
+
+// inspectNamespace describes the network namespace of a group of processes, and opens its files.
+func inspectNamespace(group *processGroup, bridgeByID map[int]int, ports []uint16, targets map[netip.AddrPort]uint16) (c Container, files []*os.File, err error) {
+	namespace, pidfd, err := group.open()
+	if err != nil {
+		return c, nil, err
+	}
+	defer namespace.Close()
+	files = append(files, pidfd)
+	defer func() {
+		if err != nil {
+			closeFiles(files)
+		}
+	}()
+	id, err := netlink.GetNetNsIdByFd(int(namespace.Fd()))
+	bridge, attached := bridgeByID[id]
+	if err != nil || !attached {
+		return c, files, errNotAttached
+	}
+	c = Container{Inode: group.namespaceInode, NetnsID: id, Bridge: bridge, Forwarded: map[uint16]uint16{}}
+	var listeners []sessions.Listener
+	err = runInNamespace(namespace, func() error {
+		c.readAddrs(targets)
+		var err error
+		if listeners, err = sessions.Listeners(slices.AppendSeq(slices.Clone(ports), maps.Keys(c.Forwarded))); err != nil {
+			return err
+		}
+		more, err := sessions.OpenNamespaceFiles()
+		files = append(files, more...)
+		return err
+	})
+	if err != nil {
+		return c, files, err
+	}
+	for _, l := range listeners {
+		c.Ports = append(c.Ports, l.Port)
+	}
+	slices.Sort(c.Ports)
+	c.Ports = slices.Compact(c.Ports)
+	var readErr error
+	if c.Postfix, readErr = group.readPostfixConfig(listeners); readErr != nil {
+		c.ReadError = fmt.Sprintf("%.200s", readErr)
+	}
+	return c, files, nil
+}
+
+// readAddrs sets Addr and Forwarded from the addresses of the calling thread's network namespace.
+func (c *Container) readAddrs(targets map[netip.AddrPort]uint16) {
+	addrs, _ := netlink.AddrList(nil, netlink.FAMILY_ALL) // an interrupted dump is repeated by the next inspection
+	for _, x := range addrs {
+		a, _ := netip.AddrFromSlice(x.IP)
+		if a = a.Unmap(); !a.IsGlobalUnicast() {
+			continue
+		}
+		if !c.Addr.IsValid() {
+			c.Addr = a
+		}
+		for target, public := range targets {
+			if target.Addr() == a {
+				c.Forwarded[target.Port()] = public
+			}
+		}
+	}
+}
+
+// runInNamespace calls f on a thread that has entered a network namespace.
+func runInNamespace(namespace *os.File, f func() error) error {
+	done := make(chan error)
+	go func() {
+		runtime.LockOSThread() // if the thread cannot return, it stays locked and ends with this goroutine
+		home, err := os.Open(ownNamespacePath)
+		if err != nil {
+			done <- err
+			return
+		}
+		defer home.Close()
+		if err = unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET); err != nil {
+			runtime.UnlockOSThread()
+			done <- fmt.Errorf("cannot enter the network namespace of a container: %w", err)
+			return
+		}
+		if err = f(); unix.Setns(int(home.Fd()), unix.CLONE_NEWNET) == nil {
+			runtime.UnlockOSThread()
+		}
+		done <- err
+	}()
+	return <-done
+}
+
+func closeFiles(files []*os.File) {
+	for _, f := range files {
+		f.Close()
+	}
+}

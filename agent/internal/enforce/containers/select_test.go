@@ -1,0 +1,43 @@
+package containers
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
+)
+
+func TestSelectServersFindsPublishedContainer(t *testing.T) {
+	postfix, smtp := &mtaconf.Snapshot{}, []uint16{25, 587}
+	var (
+		idle      = &Container{Bridge: 1, Ports: smtp, Postfix: postfix}
+		published = &Container{Bridge: 1, Ports: smtp, Postfix: postfix, Forwarded: map[uint16]uint16{25: 25}}
+		appRelay  = &Container{Bridge: 2, Ports: smtp, Postfix: postfix}
+		proxy     = &Container{Bridge: 1, Ports: smtp, Forwarded: map[uint16]uint16{25: 25}}
+		highPort  = &Container{Bridge: 3, Ports: []uint16{2525}, Forwarded: map[uint16]uint16{2525: 25}}
+		imap      = &Container{Bridge: 1, Ports: []uint16{143}, Forwarded: map[uint16]uint16{143: 143}}
+		submitter = &Container{Bridge: 1, Ports: []uint16{587}, Forwarded: map[uint16]uint16{587: 587}}
+	)
+	type list = []*Container
+	for _, c := range []struct {
+		name       string
+		all        list
+		hostServes bool
+		server     *Container
+		serving    list
+	}{
+		{"before the first connection", list{idle, imap}, false, idle, list{idle}},
+		{"relay beside a server on the host", list{appRelay}, true, nil, nil},
+		{"two candidates", list{idle, appRelay}, false, nil, list{idle, appRelay}},
+		{"a connection decides", list{appRelay, published}, false, published, list{published}},
+		{"DNAT bypasses a server on the host", list{published}, true, published, list{published}},
+		{"Postfix behind a proxy", list{proxy, idle, appRelay}, false, idle, list{proxy, idle}},
+		{"another server and an unrelated relay", list{highPort, appRelay}, false, highPort, list{highPort}},
+		{"separate submission server", list{published, submitter}, false, published, list{published, submitter}},
+	} {
+		if got := selectServers(c.all, c.hostServes, config.Default()); got.server != c.server || !slices.Equal(got.serving, c.serving) {
+			t.Errorf("%s: got server %+v and %d serving containers", c.name, got.server, len(got.serving))
+		}
+	}
+}

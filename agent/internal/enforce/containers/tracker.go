@@ -1,0 +1,297 @@
+package containers
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"os/exec"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// Each inspection starts a process, so the Tracker inspects only when something has changed, and then at growing
+// intervals, because a mail server starts some time after its container.
+const (
+	pollInterval     = 5 * time.Second // between checks for changes that cause no interface event
+	minInspectDelay  = 500 * time.Millisecond
+	calmInspectDelay = 30 * time.Second // first delay after a change that does not affect a known mail server
+	maxSearchDelay   = time.Minute      // longest delay while containers exist but no mail server is known
+	maxInspectDelay  = time.Hour        // settings are reread at least this often
+	inspectTimeout   = 5 * time.Second
+)
+
+// A Tracker follows the containers that run a mail server. A nil Tracker finds none. It is safe for concurrent use.
+type Tracker struct {
+	cfg           *config.Config
+	sessions      sessions.Set
+	hasOwnDomains atomic.Bool // whether the config lists the mail domains
+
+	mu          sync.Mutex // guards the fields below
+	tracked     []*trackedContainer
+	selected    selection
+	lastReport  Report // without its containers
+	lastErr     error
+	settings    *mtaconf.Snapshot // nil if the mail server is on the host; kept while its container restarts
+	fingerprint string            // result of observeHost before the last inspection
+}
+
+type trackedContainer struct {
+	*Container
+	pidfd     *os.File
+	namespace *sessions.Namespace
+}
+
+// Find returns a Tracker with the containers that are running now. The caller must close it.
+func Find(ctx context.Context, cfg *config.Config) *Tracker {
+	t := &Tracker{cfg: cfg}
+	t.Configure(cfg)
+	t.inspect(ctx)
+	return t
+}
+
+// Configure applies a reloaded config.
+func (t *Tracker) Configure(cfg *config.Config) {
+	if t != nil {
+		t.hasOwnDomains.Store(len(cfg.OwnDomains) > 0)
+	}
+}
+
+// Close releases the containers. It must not be called while Run is running.
+func (t *Tracker) Close() {
+	if t != nil {
+		t.update(func(*trackedContainer) bool { return true }, nil)
+	}
+}
+
+// Sessions returns the network namespaces of the host and the containers.
+func (t *Tracker) Sessions() *sessions.Set {
+	if t == nil {
+		return nil
+	}
+	return &t.sessions
+}
+
+// MTA returns where the mail server's settings are. It can be used as an mtaconf.Locator.
+func (t *Tracker) MTA() mtaconf.DiscoverOptions {
+	if t == nil {
+		return mtaconf.DiscoverOptions{}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return mtaconf.DiscoverOptions{Container: t.settings}
+}
+
+// ServerNetnsID returns the ID of the mail server's network namespace, or -1 if that is the host's.
+func (t *Tracker) ServerNetnsID() int {
+	if t == nil {
+		return -1
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.selected.server == nil {
+		return -1
+	}
+	return t.selected.server.NetnsID
+}
+
+// Run follows the containers until ctx is canceled. It calls onChange when a container or its settings have changed.
+func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
+	linksChanged := wake.New()
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	watcher.Go(func() { bpf.Watch(ctx, log, linksChanged.Notify) })
+	delay := minInspectDelay
+	poll, next, due := time.NewTicker(pollInterval), time.NewTimer(delay), time.Now().Add(delay)
+	defer poll.Stop()
+	defer next.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-next.C:
+			if t.inspect(ctx) {
+				log.Info("mail server containers changed", "containers", t.describe())
+				onChange()
+			}
+			delay = t.nextDelay(delay)
+			due = time.Now().Add(delay)
+			next.Reset(delay)
+			continue
+		case <-linksChanged:
+		case <-poll.C:
+		}
+		stopped := t.update(func(c *trackedContainer) bool { return hasExited(c.pidfd) }, nil)
+		if fingerprint, _ := t.observeHost(); !t.swapFingerprint(fingerprint) && !stopped {
+			continue
+		}
+		if delay = minInspectDelay; !stopped && t.knowsServer() {
+			delay = calmInspectDelay
+		}
+		if soon := time.Now().Add(delay); soon.Before(due) {
+			due = soon
+			next.Reset(delay)
+		}
+	}
+}
+
+// nextDelay returns the time until the next inspection if nothing changes.
+func (t *Tracker) nextDelay(last time.Duration) time.Duration {
+	known := t.knowsServer()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch {
+	case t.lastErr == nil && t.lastReport.Attached == 0:
+		return maxInspectDelay
+	case !known:
+		return min(last*3/2, maxSearchDelay)
+	}
+	return min(2*last, maxInspectDelay)
+}
+
+func (t *Tracker) knowsServer() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.selected.server != nil || t.lastReport.HostServes
+}
+
+// observeHost returns a string that changes when a container or a listener on the host starts or stops. It also reports
+// whether an inspection could find anything.
+func (t *Tracker) observeHost() (fingerprint string, mayHaveContainer bool) {
+	veths, _ := listVeths() // Inspect reports these errors
+	listeners, _ := sessions.Listeners(t.cfg.MXPorts)
+	indexes := make([]int, len(veths))
+	for i, l := range veths {
+		indexes[i] = l.Attrs().Index
+	}
+	return fmt.Sprint(indexes, listeners), len(veths) > 0 || len(listeners) > 0 && !hasLocalPostfix()
+}
+
+// swapFingerprint stores a result of observeHost and reports whether it differs from the previous one.
+func (t *Tracker) swapFingerprint(fingerprint string) (changed bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	changed, t.fingerprint = t.fingerprint != fingerprint, fingerprint
+	return changed
+}
+
+func hasLocalPostfix() bool {
+	_, err := exec.LookPath("postconf")
+	return err == nil
+}
+
+// inspect searches for containers, and reports whether they or their settings have changed.
+func (t *Tracker) inspect(ctx context.Context) (changed bool) {
+	fingerprint, mayHaveContainer := t.observeHost()
+	t.swapFingerprint(fingerprint)
+	var report Report
+	var files []*os.File
+	var err error
+	if mayHaveContainer {
+		report, files, err = t.inspectAsRoot(ctx)
+	}
+	var found []*trackedContainer
+	for i := range report.Containers {
+		own := files[i*filesPerContainer:][:filesPerContainer]
+		found = append(found, &trackedContainer{&report.Containers[i], own[0], sessions.NewNamespace(own[1:])})
+	}
+	t.mu.Lock()
+	if t.lastErr = err; err == nil {
+		t.lastReport, t.lastReport.Containers = report, nil
+	}
+	t.mu.Unlock()
+	return t.update(func(c *trackedContainer) bool { return hasExited(c.pidfd) }, found)
+}
+
+// inspectAsRoot calls Inspect, through the root helper unless this process is root.
+func (t *Tracker) inspectAsRoot(ctx context.Context) (r Report, files []*os.File, err error) {
+	if os.Geteuid() == 0 {
+		return Inspect(t.cfg)
+	}
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
+	defer cancel()
+	if files, err = privsep.InspectContainers(ctx, &r); err == nil && len(files) != len(r.Containers)*filesPerContainer {
+		err = errors.New("the hook service passed the wrong number of files")
+	}
+	if err != nil {
+		closeFiles(files)
+		return Report{}, nil, err
+	}
+	return r, files, nil
+}
+
+// update removes some containers and adds those that were found. It keeps a container that was not found again, because
+// its mail server may be restarting. It reports whether the containers or their settings have changed.
+func (t *Tracker) update(remove func(*trackedContainer) bool, found []*trackedContainer) (changed bool) {
+	var unused []*trackedContainer
+	t.mu.Lock()
+	t.tracked = slices.DeleteFunc(t.tracked, func(c *trackedContainer) bool {
+		if !remove(c) {
+			return false
+		}
+		unused, changed = append(unused, c), true
+		return true
+	})
+	for _, c := range found {
+		i := slices.IndexFunc(t.tracked, func(old *trackedContainer) bool { return old.Inode == c.Inode })
+		if i < 0 {
+			t.tracked, changed = append(t.tracked, c), true
+			continue
+		}
+		old := t.tracked[i]
+		for inner, public := range old.Forwarded { // conntrack forgets a connection after a few minutes
+			if _, ok := c.Forwarded[inner]; !ok {
+				c.Forwarded[inner] = public
+			}
+		}
+		changed = changed || !reflect.DeepEqual(old.Container, c.Container)
+		old.Container, unused = c.Container, append(unused, c)
+	}
+	changed = t.selectLocked() || changed
+	t.mu.Unlock()
+	for _, c := range unused {
+		c.namespace.Close()
+		c.pidfd.Close()
+	}
+	return changed
+}
+
+// selectLocked publishes the tracked containers, and reports whether the mail server's settings have changed.
+func (t *Tracker) selectLocked() (changed bool) {
+	all := make([]*Container, len(t.tracked))
+	for i, c := range t.tracked {
+		all[i] = c.Container
+	}
+	t.selected = selectServers(all, t.lastReport.HostServes, t.cfg)
+	members := make([]sessions.Container, len(all))
+	for i, c := range t.tracked {
+		translated := maps.Clone(c.Forwarded)
+		maps.DeleteFunc(translated, func(inner, _ uint16) bool { return slices.Contains(t.cfg.CandidatePorts(), inner) })
+		members[i] = sessions.Container{Namespace: c.namespace, Serving: slices.Contains(t.selected.serving, c.Container), PublicPorts: translated}
+	}
+	t.sessions.Replace(members)
+	before := t.settings
+	switch server := t.selected.server; {
+	case server != nil && server.Postfix != nil:
+		t.settings = server.Postfix
+	case server != nil:
+		t.settings = &mtaconf.Snapshot{}
+	case t.lastReport.HostServes && hasLocalPostfix():
+		t.settings = nil
+	case t.lastReport.HostServes:
+		t.settings = t.lastReport.HostPostfix
+	}
+	return !reflect.DeepEqual(before, t.settings)
+}

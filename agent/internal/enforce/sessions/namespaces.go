@@ -1,0 +1,205 @@
+package sessions
+
+import (
+	"errors"
+	"io"
+	"net/netip"
+	"os"
+	"slices"
+	"sync"
+
+	"golang.org/x/sys/unix"
+)
+
+// This file gives access to the sockets of containers. A sock_diag socket acts on the network namespace in which it was
+// created, whichever process uses it. Root can therefore open a few in a container and pass them to the agent, which
+// needs only CAP_NET_ADMIN to use them.
+
+// diagSocketsPerNamespace allows for two calls of WatchEnded, which each keep a socket, and two concurrent requests.
+const diagSocketsPerNamespace = 4
+
+// NamespaceFiles is the number of files that OpenNamespaceFiles returns.
+const NamespaceFiles = 1 + diagSocketsPerNamespace
+
+// OpenNamespaceFiles opens the files for NewNamespace in the network namespace of the calling thread.
+func OpenNamespaceFiles() (files []*os.File, err error) {
+	snmp, err := os.Open(snmpPath)
+	if err != nil {
+		return nil, err
+	}
+	for files = append(files, snmp); len(files) < NamespaceFiles; {
+		c, err := dialDiag()
+		if err != nil {
+			for _, f := range files {
+				f.Close()
+			}
+			return nil, err
+		}
+		files = append(files, os.NewFile(uintptr(c.fd), "sock_diag"))
+	}
+	return files, nil
+}
+
+// A Namespace is the network namespace of a container. The kernel keeps it, and its interfaces, until Close is called.
+type Namespace struct {
+	files  []*os.File
+	idle   chan *diagConn
+	closed chan struct{}
+}
+
+// NewNamespace takes ownership of the files from OpenNamespaceFiles.
+func NewNamespace(files []*os.File) *Namespace {
+	n := &Namespace{files: files, idle: make(chan *diagConn, diagSocketsPerNamespace), closed: make(chan struct{})}
+	for _, f := range files[1:] {
+		n.idle <- &diagConn{fd: int(f.Fd()), pool: n.idle}
+	}
+	return n
+}
+
+// Close waits for requests in progress and releases the namespace.
+func (n *Namespace) Close() {
+	close(n.closed)
+	for range n.files[1:] {
+		<-n.idle
+	}
+	for _, f := range n.files {
+		f.Close()
+	}
+}
+
+var errNamespaceClosed = errors.New("the container has stopped")
+
+// dial returns a sock_diag socket in the namespace. A nil Namespace is that of the calling thread.
+func (n *Namespace) dial() (*diagConn, error) {
+	if n == nil {
+		return dialDiag()
+	}
+	select {
+	case c := <-n.idle:
+		return c, nil
+	case <-n.closed:
+		return nil, errNamespaceClosed
+	}
+}
+
+func (n *Namespace) isClosed() bool {
+	if n == nil {
+		return false
+	}
+	select {
+	case <-n.closed:
+		return true
+	default:
+		return false
+	}
+}
+
+// readSNMP returns the namespace's /proc/net/snmp.
+func (n *Namespace) readSNMP() ([]byte, error) {
+	if n == nil {
+		return os.ReadFile(snmpPath)
+	}
+	return io.ReadAll(io.NewSectionReader(n.files[0], 0, 1<<20))
+}
+
+// A Container is a member of a Set.
+type Container struct {
+	*Namespace
+	// Serving reports whether the protected ports are forwarded to this container. Connections of blocked clients are
+	// closed in all containers, but only those that serve count as the mail server's load.
+	Serving bool
+	// PublicPorts maps a port in the container to the protected port that is forwarded to it, if the two differ.
+	PublicPorts map[uint16]uint16
+}
+
+// dump is like diagConn.dumpWithExtensions, but takes and reports public ports.
+func (m *Container) dump(ext uint8, states uint32, ports []uint16, each func(*socket, []byte)) error {
+	c, err := m.dial()
+	if err != nil {
+		return err
+	}
+	defer c.close()
+	return c.dumpWithExtensions(ext, states, m.innerPorts(ports), func(s *socket, attributes []byte) {
+		s.namespace, s.innerPort = m.Namespace, s.local.Port()
+		if public, ok := m.PublicPorts[s.innerPort]; ok {
+			s.local = netip.AddrPortFrom(s.local.Addr(), public)
+		}
+		each(s, attributes)
+	})
+}
+
+// innerPorts returns ports and the container's ports to which they are forwarded.
+func (m *Container) innerPorts(ports []uint16) []uint16 {
+	for inner, public := range m.PublicPorts {
+		if slices.Contains(ports, public) {
+			ports = append(slices.Clip(ports), inner)
+		}
+	}
+	return ports
+}
+
+// A Set holds the network namespaces in which a mail server may run: that of the calling thread, and those of some
+// containers. The zero value and nil have no containers. A Set is safe for concurrent use.
+type Set struct {
+	mu         sync.Mutex
+	containers []Container
+}
+
+// Replace sets the containers. The caller remains responsible for closing their namespaces.
+func (set *Set) Replace(containers []Container) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	set.containers = containers
+}
+
+// members returns the local namespace, as a Container without a Namespace, followed by the containers.
+func (set *Set) members(servingOnly bool) []Container {
+	all := []Container{{Serving: true}}
+	if set != nil {
+		set.mu.Lock()
+		all = append(all, set.containers...)
+		set.mu.Unlock()
+	}
+	return slices.DeleteFunc(all, func(m Container) bool { return servingOnly && !m.Serving })
+}
+
+// HasServingContainer reports whether the protected ports are known to be forwarded to a container.
+func (set *Set) HasServingContainer() bool { return len(set.members(true)) > 1 }
+
+// dump calls Container.dump for each member.
+func (set *Set) dump(servingOnly bool, ext uint8, states uint32, ports []uint16, each func(*socket, []byte)) error {
+	var errs []error
+	for _, m := range set.members(servingOnly) {
+		if err := m.dump(ext, states, ports, each); !errors.Is(err, errNamespaceClosed) {
+			errs = append(errs, err)
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// A destroyer closes connections in any namespace. It keeps one sock_diag socket at a time.
+type destroyer struct {
+	namespace *Namespace
+	conn      *diagConn
+}
+
+// destroy closes a connection. The error is ENOENT if it has already ended.
+func (d *destroyer) destroy(s *socket) (err error) {
+	if d.conn == nil || d.namespace != s.namespace {
+		d.close()
+		if d.conn, err = s.namespace.dial(); errors.Is(err, errNamespaceClosed) {
+			return unix.ENOENT
+		} else if err != nil {
+			return err
+		}
+		d.namespace = s.namespace
+	}
+	return d.conn.destroy(s)
+}
+
+func (d *destroyer) close() {
+	if d.conn != nil {
+		d.conn.close()
+		d.conn = nil
+	}
+}
