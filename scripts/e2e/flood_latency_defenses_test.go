@@ -15,9 +15,10 @@ import (
 
 // defense is a way of protecting the MTA during a flood, such as fail2ban or mxshield.
 type defense struct {
-	name   string
-	config string                      // agent config
-	start  func(r *rig) runningDefense // called once the MTA is running
+	name        string
+	config      string                      // agent config
+	inContainer bool                        // whether Postfix runs in a container, behind DNAT
+	start       func(r *rig) runningDefense // called once the MTA is running
 }
 
 // runningDefense provides measurements of a defense that has been started.
@@ -60,13 +61,16 @@ var release020Defense = defense{name: "mxshield 0.2.0", config: "limits: {flood:
 	return startAgentDefense(r)
 }}
 
+// containerDefense protects a Postfix in a container. It runs only if it is selected by name.
+var containerDefense = defense{name: "mxshield, Postfix in a container", config: "limits: {flood: auto}\n", inContainer: true, start: startAgentDefense}
+
 // selectDefenses returns the defenses whose name contains one of the comma-separated parts, or the default set if parts
 // is empty.
 func selectDefenses(parts string) []defense {
 	if parts == "" {
 		return defenses
 	}
-	return slices.DeleteFunc(append(slices.Clone(defenses), release020Defense), func(s defense) bool {
+	return slices.DeleteFunc(append(slices.Clone(defenses), release020Defense, containerDefense), func(s defense) bool {
 		return !slices.ContainsFunc(strings.Split(parts, ","), func(p string) bool { return strings.Contains(s.name, p) })
 	})
 }

@@ -159,7 +159,15 @@ func runFloodScenario(t *testing.T, f floodScenario, s defense) *floodResult {
 		t.Fatal(err)
 	}
 	r := newRigOnHost(t, top, 0, l.Dir(), s.config)
-	r.startPostfix(lab.Options{AuthOnMX: true, TLS: true, ProcessLimit: mailServerProcesses})
+	if o := (lab.Options{AuthOnMX: true, TLS: true, ProcessLimit: mailServerProcesses}); s.inContainer {
+		r.startPostfixInContainer(l, "postfix", o)
+		r.publishPort(25, 0, 25)
+		r.publishPort(587, 0, 587)
+		r.writeConfig(s.config + "logs: [{file: " + r.mta.LogPath() + "}]\n")
+		r.serveHookSocket("")
+	} else {
+		r.startPostfix(o)
+	}
 	guesser, forged := netip.MustParseAddr("198.18.255.250"), lab.Spoofed4
 	if f.ipv6Spread != "" {
 		guesser, forged = netip.MustParseAddr("2001:db8:bad:ffff::1"), lab.Spoofed6

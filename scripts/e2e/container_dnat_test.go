@@ -1,0 +1,256 @@
+//go:build linux
+
+package e2e
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// newContainerRig returns a mail host without a mail server, whose unprivileged agent has a root helper.
+func newContainerRig(t *testing.T, config string) (*rig, *lab.Lab) {
+	t.Helper()
+	if postfixRoot == "" {
+		t.Skip("skipped: " + skipReason)
+	}
+	l := newLab(t)
+	top, err := l.StandardTopology()
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := newRigOnHost(t, top, 0, l.Dir(), config+"logs: [{file: "+l.Dir()+"/postfix*/log/mail.log}]\n")
+	r.serveHookSocket(config)
+	return r, l
+}
+
+// attackAndLinger tries up to 60 recipients, one at a time. Like a real bot, it gives up silently when its packets are
+// dropped, so the server learns nothing of the session's end.
+func (r *rig) attackAndLinger(from netip.Addr, to netip.AddrPort) {
+	ctx, cancel := context.WithTimeout(r.t.Context(), 10*time.Second)
+	defer cancel()
+	c, err := r.topology.Net.Dial(ctx, from, to)
+	if err != nil {
+		return
+	}
+	r.t.Cleanup(func() { c.Close() })
+	replies := bufio.NewReader(c)
+	commands := []string{"HELO client.example.net", "MAIL FROM:<a@example.net>"}
+	for i := range 60 {
+		commands = append(commands, fmt.Sprintf("RCPT TO:<guess%d.%x@example.org>", i, from.AsSlice()))
+	}
+	for _, command := range commands {
+		_ = c.SetDeadline(time.Now().Add(10 * time.Second))
+		if _, err := replies.ReadString('\n'); err != nil {
+			return
+		}
+		_, _ = fmt.Fprintf(c, "%s\r\n", command)
+	}
+}
+
+// awaitSessionsEnded waits until the attackers are blocked and Postfix has ended all sessions of their network.
+func (r *rig) awaitSessionsEnded(network string, attackers ...netip.Addr) {
+	r.t.Helper()
+	r.awaitBlock(attackers[len(attackers)-1])
+	r.eventually("Postfix has no session of "+network+" left", func() bool {
+		log := readFile(r.t, r.mta.LogPath())
+		began := strings.Count(log, ": connect from unknown["+network)
+		return began >= len(attackers) && began == strings.Count(log, "disconnect from unknown["+network)
+	})
+}
+
+func (r *rig) isNeverBlocked(a netip.Addr) bool { return r.why(a).Decision.Rule == block.RuleNever }
+
+// TestPostfixBehindDNATIsProtected attacks a Postfix with 100 processes from 110 clients, which would otherwise keep all
+// processes until they time out. It then recreates the container with other settings.
+func TestPostfixBehindDNATIsProtected(t *testing.T) {
+	r, l := newContainerRig(t, "")
+	trusted := netip.MustParsePrefix("203.0.113.128/25")
+	postfix := r.startPostfixInContainer(l, "postfix1", lab.Options{
+		HardErrorLimit: 100,
+		MyNetworks:     []netip.Prefix{trusted},
+		Main:           map[string]string{"list": "bl.example.net", "smtpd_data_restrictions": "reject_rbl_client $list"},
+	})
+	r.publishPort(25, 0, 25)
+	r.start()
+	s := r.status()
+	if len(s.Containers) != 1 || s.Containers[0].Address != lab.ContainerAddr4(0) || !s.Containers[0].Settings {
+		t.Fatalf("containers: %+v, notes: %q", s.Containers, s.Notes)
+	}
+	if notes := strings.Join(s.Notes, "\n"); strings.Contains(notes, "container") {
+		t.Errorf("notes: %s", notes)
+	}
+	if !r.isNeverBlocked(trusted.Addr().Next()) {
+		t.Error("the container's mynetworks is not exempt")
+	}
+	report, _ := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "--config", filepath.Join(r.dir, "conf.yaml"), "check").CombinedOutput()
+	for _, want := range []string{"Postfix serves up to 100 clients", "from the mail server: bl.example.net", "automatically: example.org", "Postfix settings in use"} {
+		if !strings.Contains(string(report), want) {
+			t.Errorf("check does not print %q:\n%s", want, report)
+		}
+	}
+
+	attackers := lab.Sources(lab.Attack4, 110)
+	for batch := range slices.Chunk(attackers, 5) { // small batches do not start flood mode
+		var all sync.WaitGroup
+		for _, a := range batch {
+			all.Go(func() { r.attackAndLinger(a, mxAddr) })
+		}
+		r.awaitBlock(batch[len(batch)-1])
+		t.Cleanup(all.Wait)
+	}
+	r.awaitSessionsEnded("198.18.", attackers...)
+	if res := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{}); res.Accepted != 1 {
+		t.Errorf("legitimate mail: %+v", res)
+	}
+
+	if err := errors.Join(postfix.Stop(), r.host.DetachContainer(0)); err != nil {
+		t.Fatal(err)
+	}
+	r.eventually("the container is released", func() bool { return len(r.status().Containers) == 0 })
+	if !r.isNeverBlocked(trusted.Addr().Next()) {
+		t.Error("mynetworks is forgotten while the container is down")
+	}
+	r.startPostfixInContainer(l, "postfix2", lab.Options{HardErrorLimit: 100, MyNetworks: []netip.Prefix{netip.MustParsePrefix("203.0.113.64/26")}})
+	attacker6 := lab.Attack6.Addr().Next()
+	r.attackAndLinger(attacker6, mxAddr6)
+	r.awaitSessionsEnded("2001:db8:bad:", attacker6)
+	r.eventually("the new mynetworks applies", func() bool {
+		return r.isNeverBlocked(netip.MustParseAddr("203.0.113.65")) && !r.isNeverBlocked(trusted.Addr().Next())
+	})
+}
+
+// TestFloodBehindDNATIsDetected fills a Postfix in a container with idle connections.
+func TestFloodBehindDNATIsDetected(t *testing.T) {
+	r, l := newContainerRig(t, "")
+	r.startPostfixInContainer(l, "postfix", lab.Options{ProcessLimit: 10})
+	r.publishPort(25, 0, 25)
+	r.start()
+	sources := lab.Sources(lab.Attack4, 4000)
+	r.eventually("flood mode closes idle connections", func() bool {
+		for _, a := range sources[:20] {
+			go r.connectAndIdle(a, mxAddr)
+		}
+		sources = append(sources[20:], sources[:20]...)
+		f := r.status().Flood
+		return f.Floods > 0 && f.Ended > 0
+	})
+}
+
+// connectAndIdle opens a connection that stays open until the test ends.
+func (r *rig) connectAndIdle(from netip.Addr, to netip.AddrPort) {
+	if c, err := r.topology.Net.Dial(r.t.Context(), from, to); err == nil {
+		context.AfterFunc(r.t.Context(), func() { c.Close() })
+	}
+}
+
+// serveInContainer accepts connections to a port, and keeps a process in the container, as every container has one. The
+// returned function reports whether the server's side of a client's connection is open.
+func (r *rig) serveInContainer(container *lab.Host, port uint16) (isOpen func(netip.Addr) bool) {
+	r.t.Helper()
+	listener, err := container.Listen(r.t.Context(), fmt.Sprintf(":%d", port))
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	process := container.Command("sleep", "infinity")
+	if err := process.Start(); err != nil {
+		r.t.Fatal(err)
+	}
+	r.t.Cleanup(func() { listener.Close(); _ = process.Process.Kill(); _ = process.Wait() })
+	var open sync.Map
+	go func() {
+		for {
+			c, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			client := c.RemoteAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
+			open.Store(client, true)
+			go func() {
+				defer c.Close()
+				_, _ = c.Read(make([]byte, 1))
+				open.Delete(client)
+			}()
+		}
+	}()
+	return func(client netip.Addr) bool { _, ok := open.Load(client); return ok }
+}
+
+// TestSeparateContainersAndTranslatedPorts runs an SMTP server on a translated port, an IMAP server in a second
+// container, and an unpublished Postfix whose settings must be ignored.
+func TestSeparateContainersAndTranslatedPorts(t *testing.T) {
+	exemptAddr := netip.MustParseAddr("192.0.2.99")
+	r, l := newContainerRig(t, "exempt: ["+exemptAddr.String()+"]\n")
+	if err := r.host.AddAddr("eth0", netip.PrefixFrom(exemptAddr, 32)); err != nil {
+		t.Fatal(err)
+	}
+	smtpOpen := r.serveInContainer(r.newContainer(l, "smtp", 1), 2525)
+	imapOpen := r.serveInContainer(r.newContainer(l, "imap", 2), 143)
+	r.startPostfixInContainer(l, "postfix", lab.Options{MyNetworks: []netip.Prefix{lab.Attack4}})
+	r.publishPort(25, 1, 2525)
+	r.publishPort(143, 2, 143)
+	if err := r.host.IsolateContainer(0); err != nil {
+		t.Fatal(err)
+	}
+	attacker, viaExempt := netip.MustParseAddr("198.18.0.1"), netip.MustParseAddr("198.18.0.2")
+	r.connectAndIdle(attacker, mxAddr)
+	r.connectAndIdle(attacker, netip.AddrPortFrom(lab.MX4, 143))
+	r.connectAndIdle(viaExempt, netip.AddrPortFrom(exemptAddr, 25))
+	r.eventually("the connections are open", func() bool { return smtpOpen(attacker) && imapOpen(attacker) && smtpOpen(viaExempt) })
+	r.start()
+	r.eventually("the IMAP port is protected", func() bool { return slices.Contains(r.status().Ports.Mailbox, 143) })
+	if notes := strings.Join(r.status().Notes, "\n"); !strings.Contains(notes, "container 172.22.1.3 does not run Postfix") {
+		t.Errorf("notes: %s", notes)
+	}
+	r.mustCtl("block", viaExempt.String(), attacker.String())
+	r.eventually("the attacker's connections are closed", func() bool { return !smtpOpen(attacker) && !imapOpen(attacker) })
+	if !smtpOpen(viaExempt) {
+		t.Error("a connection to an exempt address was closed")
+	}
+}
+
+// TestSandboxedAgentProtectsContainer checks that the shipped units permit the inspection. Debian's Postfix runs in a
+// private network namespace.
+func TestSandboxedAgentProtectsContainer(t *testing.T) {
+	m := bootDebian(t, lab.KindDebian12, nil)
+	m.apt("install", "/root/package.deb")
+	m.run("sh", "-ec", `postconf mynetworks=203.0.113.128/25
+		mkdir /etc/systemd/system/postfix@.service.d
+		printf '[Service]\nPrivateNetwork=yes\n' >/etc/systemd/system/postfix@.service.d/network.conf
+		systemctl daemon-reload
+		systemctl restart postfix@-`)
+	container, err := m.systemd.ServiceHost("postfix", m.run("cat", "/var/spool/postfix/pid/master.pid"))
+	if err == nil {
+		err = m.host.AttachContainer(container, 0)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	m.publishPort(25, 0, 25)
+	m.eventually("the agent uses the container's settings", func() bool {
+		return strings.Contains(m.run("mxshieldctl", "why", "203.0.113.129"), "mynetworks") &&
+			strings.Contains(m.run("mxshieldctl", "status"), "Postfix settings in use")
+	})
+	attacker := netip.MustParseAddr("198.18.0.1")
+	m.connectAndIdle(attacker, mxAddr)
+	logged := func(what string) func() bool {
+		return func() bool {
+			return strings.Contains(m.run("journalctl", "--no-pager"), what+" from unknown[198.18.0.1]")
+		}
+	}
+	m.eventually("Postfix has a session", logged(" connect"))
+	m.run("mxshieldctl", "block", attacker.String())
+	m.eventually("the session is closed", logged("disconnect"))
+}
