@@ -188,10 +188,13 @@ func isAuthBackendError(reason []byte) bool {
 	return hasPrefix(reason, "Connection lost to authentication server") || containsFold(reason, "temporary", "internal error") || hasPrefix(reason, "generic failure")
 }
 
+// mailcowSpamReply is the text that mailcow sets in place of Rspamd's "Spam message rejected".
+const mailcowSpamReply = "This message does not meet our delivery requirements"
+
 // mentionsSpam reports whether a filter's text refers to spam or malware. DNSBL names such as "spamhaus" do not count.
 func mentionsSpam(text []byte) bool {
 	text = text[:min(len(text), 512)]
-	if containsFold(text, "virus", "malware", "phish", "spamassassin", "score=", "hits=") {
+	if containsFold(text, "virus", "malware", "phish", "spamassassin", "score=", "hits=") || bytes.Contains(text, []byte(mailcowSpamReply)) {
 		return true
 	}
 	for i := 0; ; {
