@@ -60,33 +60,53 @@ func forEachFormatLog(cfg *config.Config, visit func(*format.Format, format.Log)
 	}
 }
 
-// CheckFormats parses the last lines of each log that a log format definition refers to. If an expected kind of event
-// is absent, it calls p to print the definition's hint on how to enable logging of that event.
+// CheckFormats parses the last lines of each log. If the log belongs to a format and an expected kind of event is
+// absent, it calls p to print the format's hint on how to enable logging of that event.
 func CheckFormats(ctx context.Context, cfg *config.Config, opened []tail.Input, p func(name, format string, a ...any)) {
-	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
-		isFormatLog := func(in tail.Input) bool { return in.ID() == "file:"+l.File || in.ID() == "journal:"+l.Unit }
-		i := slices.IndexFunc(opened, isFormatLog)
-		if i < 0 || len(f.Missing) == 0 {
-			return
+	if cfg.Formats == nil {
+		return
+	}
+	for _, in := range opened {
+		if in.ID() == "journal:"+tail.MailJournal {
+			continue // these units have built-in parsers, and searching the journal is slow
 		}
-		ctx, stop := context.WithTimeout(ctx, 5*time.Second)
-		defer stop()
-		parser, kinds, lines := maillog.New(maillog.Options{Formats: cfg.Formats}), map[maillog.Kind]bool{}, 0
-		parser.SwitchLog(opened[i].ID(), maillog.Auto)
-		blocks, _ := tail.ReadBackward(ctx, opened[i:i+1], func([]byte) bool { return true })
-		for b := range blocks {
-			var e maillog.Event
-			for line := range bytes.Lines(b.Text) {
-				if lines++; parser.Parse(line, b.RefTime, &e) {
-					kinds[e.Kind] = true
+		mta := maillog.Auto
+		for _, l := range cfg.Logs {
+			if OpenInput(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil).ID() == in.ID() {
+				mta = l.MTA
+			}
+		}
+		parser := maillog.New(maillog.Options{Formats: cfg.Formats})
+		parser.SwitchLog(in.ID(), mta)
+		kinds, lines := parseLastBlock(ctx, in, parser)
+		namesInput := func(l format.Log) bool { return in.ID() == "file:"+l.File || in.ID() == "journal:"+l.Unit }
+		for _, f := range cfg.Formats.Formats {
+			if lines == 0 || !parser.MatchedFormat(f.Name) && !slices.ContainsFunc(f.Logs, namesInput) {
+				continue
+			}
+			for _, m := range f.Missing {
+				if k, _ := maillog.ParseKind(m.Kind); !kinds[k] {
+					p("", "note: no %s event found at the end of this log. If you expect one: %s", m.Kind, m.Hint)
 				}
 			}
-			break
 		}
-		for _, m := range f.Missing {
-			if k, _ := maillog.ParseKind(m.Kind); lines > 0 && !kinds[k] {
-				p("", "note: no %s event found at the end of this log. If you expect one: %s", m.Kind, m.Hint)
+	}
+}
+
+// parseLastBlock parses the end of a log. It returns the kinds of the events and the number of lines.
+func parseLastBlock(ctx context.Context, in tail.Input, parser *maillog.Parser) (kinds map[maillog.Kind]bool, lines int) {
+	ctx, stop := context.WithTimeout(ctx, 5*time.Second)
+	defer stop()
+	kinds = map[maillog.Kind]bool{}
+	blocks, _ := tail.ReadBackward(ctx, []tail.Input{in}, func([]byte) bool { return true })
+	for b := range blocks {
+		var e maillog.Event
+		for line := range bytes.Lines(b.Text) {
+			if lines++; parser.Parse(line, b.RefTime, &e) {
+				kinds[e.Kind] = true
 			}
 		}
-	})
+		break
+	}
+	return kinds, lines
 }

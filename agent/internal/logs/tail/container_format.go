@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/json"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/format"
 )
 
 // A lineFormat is the wrapper, such as a JSON object, that a container runtime puts around each log line. It is
@@ -135,8 +137,12 @@ func (j lineAssembler) hasPending(now time.Time) bool {
 }
 
 // containerLine converts text that a container wrote at the given time into a log line, and returns the time zone of
-// its timestamp. Text without a syslog header gets one that names the container's program.
+// its timestamp. Color codes are removed. Text without a timestamp gets a syslog header that names the container's
+// program; package maillog recognizes that header by its layout.
 func (z *zoneDetector) containerLine(text []byte, at time.Time, program string) ([]byte, *time.Location) {
+	if format.HasColor(text) {
+		text = format.AppendWithoutColor(text[:0], text)
+	}
 	text = cleanDatagram(text)
 	if z.parseTimestamp != nil {
 		if _, ok := z.parseTimestamp(text, at); ok {

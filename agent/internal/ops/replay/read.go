@@ -281,6 +281,8 @@ func (r *replay) openLog(name string, bar *progressBar) (*logFile, error) {
 		}
 		l.gzipReader, l.in = z, bufio.NewReaderSize(z, headSize)
 	}
+	r.parser.SwitchLog(name, r.opts.mta) // the log's formats are needed to detect its wrapper
+	r.currentLog = l
 	l.readHead(r.parser, len(r.opts.files) > 1 && name != "-" || r.opts.year != 0)
 	return l, nil
 }
@@ -290,11 +292,11 @@ func (r *replay) openLog(name string, bar *progressBar) (*logFile, error) {
 func (l *logFile) readHead(p *maillog.Parser, findTime bool) {
 	head, err := l.in.Peek(headSize) // an error is ignored here, because the next read returns it again
 	if findTime {
-		l.unwrapper = maillog.DetectWrapper(head, err != nil)
+		l.unwrapper = p.DetectWrapper(head, err != nil)
 		l.firstTime = l.firstTimestamp(p, head)
 	}
 	// Create a fresh Unwrapper, because the one used to find the first timestamp may still hold a partial line.
-	l.unwrapper = maillog.DetectWrapper(head, err != nil)
+	l.unwrapper = p.DetectWrapper(head, err != nil)
 }
 
 // isSameFile reports whether both logs refer to the same file.

@@ -263,7 +263,7 @@ func (r *replay) processLogs() (took time.Duration, err error) {
 	stopScoring()
 	r.sumUsage()
 	if err == nil && r.lineCount > 0 && r.eventCount == 0 {
-		fmt.Fprintf(r.stderr, "note: no mail events found in %s; expected a mail log from syslog, the MTA, journalctl (default format, -o short-iso or -o json) or a single container (docker logs NAME | mxshield-agent replay -)\n", hint.Count(r.lineCount, "line", "lines"))
+		fmt.Fprintf(r.stderr, "note: no mail events found in %s; expected a mail log from syslog, the MTA, journalctl (default format, -o short-iso or -o json) or a single container (docker logs -t NAME 2>&1 | mxshield-agent replay -); for a custom log format, add --mta format\n", hint.Count(r.lineCount, "line", "lines"))
 	}
 	return time.Since(start), err
 }

@@ -27,6 +27,11 @@ func NewSet(formats []*Format) *Set {
 // Patterns is the list of patterns that apply to one program's log lines.
 type Patterns []*pattern
 
+// HasTag reports whether one of the patterns applies to a syslog tag.
+func (l Patterns) HasTag(tag []byte) bool {
+	return len(tag) > 0 && slices.ContainsFunc(l, func(p *pattern) bool { return p.syslogTag == string(tag) })
+}
+
 // ForTag returns the patterns for a syslog or journal tag. It may be called on a nil Set.
 func (s *Set) ForTag(tag []byte) Patterns {
 	if s == nil {
@@ -42,7 +47,7 @@ func (s *Set) ForLog(path string) (list Patterns) {
 		return nil
 	}
 	for _, f := range s.Formats {
-		if path != "" && !slices.ContainsFunc(f.Logs, func(l Log) bool { ok, _ := filepath.Match(l.File, path); return ok }) {
+		if path != "" && !f.reads(path) {
 			continue
 		}
 		for _, p := range f.patterns {
@@ -52,6 +57,27 @@ func (s *Set) ForLog(path string) (list Patterns) {
 		}
 	}
 	return list
+}
+
+// ForOutput returns the patterns for text that a program wrote without a syslog header, to the file at path or to a
+// container's output. These are the patterns, with or without a tag, of the formats that read path and of the shipped
+// formats. The shipped patterns are specific enough to identify their program in any log. If path is empty, ForOutput
+// returns all patterns.
+func (s *Set) ForOutput(path string) (list Patterns) {
+	if s == nil {
+		return nil
+	}
+	for _, f := range s.Formats {
+		if path == "" || isShippedName(f.Name) || f.reads(path) {
+			list = append(list, f.patterns...)
+		}
+	}
+	return list
+}
+
+// reads reports whether one of the format's `read` lines selects the file at path.
+func (f *Format) reads(path string) bool {
+	return slices.ContainsFunc(f.Logs, func(l Log) bool { ok, _ := filepath.Match(l.File, path); return ok })
 }
 
 // A Match holds the fields that a pattern extracted from a line. The slices point into the line.

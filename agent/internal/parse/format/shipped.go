@@ -24,3 +24,9 @@ func Shipped() map[string]string {
 	}
 	return texts
 }
+
+// isShippedName reports whether the format with this name is built in, or overrides a built-in one.
+func isShippedName(name string) bool {
+	_, err := fs.Stat(shippedFS, "shipped/"+name)
+	return err == nil
+}

@@ -2,6 +2,7 @@ package maillog
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -16,9 +17,6 @@ type formatParser struct {
 	formatSet *format.Set
 	sessions  pendingTable // maps the program's session ID to the client
 	match     format.Match
-	// timePatterns holds all user-defined patterns that begin with {time}. They apply to any log that is configured
-	// with the MTA type "format".
-	timePatterns format.Patterns
 	// matchCounts holds two line counts for each format: lines that matched only the start of a pattern, and full
 	// matches.
 	matchCounts map[string][2]int
@@ -34,7 +32,7 @@ func FormatKindNumber(name string) (number uint8, ok bool) {
 // parseCustomHeader parses the timestamp of a line in a program's own log file and attaches the patterns to h. It
 // returns false if the line does not start with a timestamp.
 func (r *headerParser) parseCustomHeader(b []byte, lines format.Patterns, h *header) bool {
-	if b = h.trimLineEnd(b); len(b) == 0 {
+	if b = h.trimLineEnd(r.removeColor(b)); len(b) == 0 {
 		return false
 	}
 	n := r.scanTimestamp(b, h)
@@ -43,6 +41,15 @@ func (r *headerParser) parseCustomHeader(b []byte, lines format.Patterns, h *hea
 	}
 	h.mta, h.patterns, h.msg, h.repeatCount = Format, lines, b[n+1:], 1
 	return true
+}
+
+// removeColor returns line without its color codes. The result is valid until the next call.
+func (r *headerParser) removeColor(line []byte) []byte {
+	if !format.HasColor(line) {
+		return line
+	}
+	r.colorlessBuf = format.AppendWithoutColor(r.colorlessBuf[:0], bytes.TrimRight(line, "\r\n"))
+	return r.colorlessBuf
 }
 
 // scanTimestamp parses the optionally bracketed timestamp at the start of b and returns its length, or 0 if there is
@@ -81,7 +88,7 @@ func (r *headerParser) scanBareTimestamp(b []byte, h *header) int {
 	s[4], s[7] = '-', '-'
 	s = append(append(s, 'T'), b[n+1:n+9]...)
 	n += 9
-	for ; n < len(b) && len(s) < 26 && (b[n] == '.' || b[n] == ',' || isDigit(b[n])); n++ { // Java and Python use a decimal comma
+	for ; n < len(b) && len(s) < len("YYYY-MM-DDTHH:MM:SS.fffffffff") && (b[n] == '.' || b[n] == ',' || isDigit(b[n])); n++ { // Java and Python use a decimal comma
 		s = append(s, b[n])
 		if b[n] == ',' {
 			s[len(s)-1] = '.'
@@ -184,6 +191,9 @@ func (p *Parser) MismatchedFormats() (names []string) {
 	return slices.Sorted(slices.Values(names))
 }
 
+// MatchedFormat reports whether a line has matched a pattern of the named format.
+func (p *Parser) MatchedFormat(name string) bool { return p.formats.matchCounts[name][1] > 0 }
+
 // ReadFormat parses the text of a format file and verifies its samples. The format must not be used if any errors are
 // returned.
 func ReadFormat(name, text string) (*format.Format, []*format.LineError) {
@@ -223,11 +233,65 @@ func ReadFormat(name, text string) (*format.Format, []*format.LineError) {
 	return f, errs
 }
 
-// patternsForInput returns the user-defined patterns for a log file that a program writes itself, without syslog. It
-// returns nil for other inputs.
-func (p *Parser) patternsForInput(input string, mta MTA) format.Patterns {
-	if lines := p.formats.formatSet.ForLog(strings.TrimPrefix(input, "file:")); lines != nil || mta != Format {
-		return lines
+// selectPatterns sets the patterns that apply to the log of an input, apart from those that a syslog tag selects.
+func (p *formatParser) selectPatterns(s *logStream, input string, mta MTA) {
+	path := cmp.Or(strings.TrimPrefix(input, "file:"), "-") // an empty path would select all patterns
+	s.patterns = p.formatSet.ForLog(path)
+	switch {
+	case mta == Format && s.patterns == nil:
+		s.patterns = p.formatSet.ForOutput("")
+		s.outputPatterns = s.patterns
+	case mta == Format || mta == Auto:
+		s.outputPatterns = p.formatSet.ForOutput(path)
 	}
-	return p.formats.timePatterns
+}
+
+// parseOwnLogLine parses the header of a line in a log that has its own patterns. It returns false if the line has no
+// timestamp, or if the patterns do not apply to the text directly after the timestamp.
+func (p *Parser) parseOwnLogLine(line []byte, s *logStream, h *header) bool {
+	if hasContainerHeader(line) {
+		return false
+	}
+	if tagged := *h; s.mta == Format && p.headers.parse(line, &tagged) && p.formats.formatSet.ForTag(tagged.tag) != nil {
+		return false
+	}
+	return p.headers.parseCustomHeader(line, s.patterns, h)
+}
+
+// parseOutputLine looks for the line of a format in a log that is not known to belong to that format. If it finds one,
+// it replaces h.
+func (p *Parser) parseOutputLine(line []byte, s *logStream, h *header) bool {
+	own := header{readTime: h.readTime}
+	if !p.headers.parseCustomHeader(line, s.outputPatterns, &own) {
+		return false
+	}
+	if hasContainerHeader(line) {
+		_, own.msg, _ = bytes.Cut(own.msg, []byte(": "))
+		p.headers.parseCustomHeader(own.msg, own.patterns, &own) // skips the program's own timestamp, if there is one
+	}
+	if !isFormatLine(own.msg, own.patterns) {
+		s.lastLineMaybeSplit = len(own.msg) > maxUntruncatedLen
+		return false
+	}
+	*h = own
+	return true
+}
+
+// isFormatLine reports whether text matches one of the patterns, or at least the start of one.
+func isFormatLine(text []byte, patterns format.Patterns) bool {
+	var m format.Match
+	return patterns.Match(text, &m) || m.Format != ""
+}
+
+// hasContainerHeader reports whether a line begins with "YYYY-MM-DDTHH:MM:SS.ffffffZ localhost NAME: ". Package tail
+// adds this header to container output that has no timestamp. NAME need not be the tag that a format expects, because
+// the operator names the container. Lines from the journal have the same timestamp, but also a PID.
+func hasContainerHeader(line []byte) bool {
+	const n = len("YYYY-MM-DDTHH:MM:SS.ffffff")
+	if len(line) <= n || line[n] != 'Z' {
+		return false
+	}
+	b, ok := cutPrefix(line[n:], "Z localhost ")
+	name := b[:wordLen(b)]
+	return ok && bytes.HasSuffix(name, []byte(":")) && !bytes.HasSuffix(name, []byte("]:"))
 }

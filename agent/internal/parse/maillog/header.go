@@ -38,6 +38,8 @@ type headerParser struct {
 	timestamps timestampParser
 	journal    journalDecoder
 	tagCache   map[string]cachedTag
+
+	colorlessBuf []byte // the current line without its color codes
 }
 
 // A cachedTag is the parsed form of a syslog line's "host tag" prefix. Caching pays off because about a dozen distinct
@@ -137,6 +139,11 @@ func (r *headerParser) parseHostAndTag(b []byte, at int, h *header) bool {
 	case !h.hasPriority && isSyslogPriority(word, true):
 		h.hasPriority = true
 		return r.parseHostAndTag(b, at+n+1, h)
+	case n <= len("WARNING") && isUpperCaseLevel(word):
+		// bokysan/docker-postfix writes the level, padded with spaces, in place of the host. It must not count as the
+		// host, because the lines about one message have different levels.
+		h.hasPriority = true
+		return r.parseTag(b, len(b)-len(bytes.TrimLeft(m[n:], " ")), h)
 	case word[0] == '[' && word[n-1] == ']' && !isAddress(word[1:n-1]):
 		// metalog writes "[tag] message". A bracketed IP address is a host instead, and a tag follows it.
 		h.tag, h.msg, h.repeatCount = word[1:n-1], m[n+1:], 1

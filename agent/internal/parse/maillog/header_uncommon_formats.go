@@ -7,8 +7,8 @@ import "bytes"
 var phpTag = []byte("php")
 
 // maxTimestampLen is the size of the buffer in which timestamps are converted to a standard layout: the length of
-// "2026-03-02T10:00:00.123456789Z" plus one byte.
-const maxTimestampLen = 31
+// "2026-03-02T10:00:00.123456789+01:00".
+const maxTimestampLen = 35
 
 // parseRareHeader parses lines that begin with one of the following:
 //
@@ -346,6 +346,15 @@ func isSyslogPriority(word []byte, both bool) bool {
 		return !both && isOneOf(word, syslogLevels[:])
 	}
 	return isOneOf(word[:i], syslogFacilities[:]) && isOneOf(word[i+1:], syslogLevels[:])
+}
+
+// isUpperCaseLevel reports whether word is one of rsyslog's level names in upper case.
+func isUpperCaseLevel(word []byte) bool {
+	switch string(word) {
+	case "DEBUG", "INFO", "NOTICE", "WARNING", "ERR", "CRIT", "ALERT", "EMERG":
+		return true
+	}
+	return false
 }
 
 func isOneOf(word []byte, list []string) bool {

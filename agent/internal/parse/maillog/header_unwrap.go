@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"slices"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/format"
 )
 
 // An Unwrapper removes the prefix or envelope that another program added to every line of a log:
@@ -34,6 +36,7 @@ type Unwrapper struct {
 	partialPending [2]bool
 	lineBuf        []byte // buffer for a line with the container engine's timestamp prepended
 	headers        headerParser
+	patterns       format.Patterns // identify the lines of programs without a built-in parser
 }
 
 // WrapperKind identifies a format that wraps log lines.
@@ -59,9 +62,10 @@ const maxJoinedLineLen = 64 << 10
 func NewUnwrapper(f WrapperKind) *Unwrapper { return &Unwrapper{kind: f} }
 
 // DetectWrapper returns an Unwrapper for a file that begins with head, or nil if its lines are not wrapped. All lines
-// must have the same wrapper, and the contents must include mail server lines. Wrappers may be nested. If complete is
-// set, head is the entire file; otherwise its last line may be truncated.
-func DetectWrapper(head []byte, complete bool) *Unwrapper {
+// must have the same wrapper, and the contents must include lines of a mail server or of a format that applies to the
+// current log. Wrappers may be nested. If complete is set, head is the entire file; otherwise its last line may be
+// truncated.
+func (p *Parser) DetectWrapper(head []byte, complete bool) *Unwrapper {
 	var lines [][]byte
 	for l := range bytes.Lines(head) {
 		if l[len(l)-1] != '\n' && !complete {
@@ -71,16 +75,16 @@ func DetectWrapper(head []byte, complete bool) *Unwrapper {
 			lines = append(lines, l)
 		}
 	}
-	return detectWrapper(lines, 3)
+	return detectWrapper(lines, p.streams.current.outputPatterns, 3)
 }
 
-func detectWrapper(lines [][]byte, depth int) *Unwrapper {
+func detectWrapper(lines [][]byte, patterns format.Patterns, depth int) *Unwrapper {
 	if len(lines) == 0 || depth == 0 {
 		return nil
 	}
 	for f := range numWrapperKinds {
-		w := NewUnwrapper(f)
-		if !w.initFromFirstLine(lines[0]) {
+		w := &Unwrapper{kind: f, patterns: patterns}
+		if !w.initFromFirstLine(w.headers.removeColor(lines[0])) {
 			continue
 		}
 		inner := make([][]byte, 0, len(lines))
@@ -94,8 +98,8 @@ func detectWrapper(lines [][]byte, depth int) *Unwrapper {
 				inner = append(inner, slices.Clone(c))
 			}
 		}
-		if len(inner) > 0 && w.isPlausible(lines) {
-			if w.inner = detectWrapper(inner, depth-1); w.inner != nil || w.containsMailLog(inner) {
+		if len(inner) > 0 && w.isPlausible(lines, inner) {
+			if w.inner = detectWrapper(inner, patterns, depth-1); w.inner != nil || w.containsMailLog(inner) {
 				w.partialLines, w.partialPending = [2][]byte{}, [2]bool{}
 				return w
 			}
@@ -106,7 +110,13 @@ func detectWrapper(lines [][]byte, depth int) *Unwrapper {
 
 // isPlausible reports whether the lines really need unwrapping. It returns false if they already parse as log lines, in
 // which case the supposed wrapper is just their syslog header.
-func (w *Unwrapper) isPlausible(lines [][]byte) bool {
+func (w *Unwrapper) isPlausible(lines, inner [][]byte) bool {
+	if n, _ := w.countFormatLines(lines); n > 0 {
+		return false
+	}
+	if n, _ := w.countFormatLines(inner); n > 0 && w.kind == WrapperTimestamp {
+		return true // the program's own timestamp can look like a host, and its first word like a tag
+	}
 	switch w.kind {
 	case WrapperGrep:
 		_, headers := w.countHeaders(lines)
@@ -120,8 +130,12 @@ func (w *Unwrapper) isPlausible(lines [][]byte) bool {
 
 // containsMailLog reports whether the unwrapped lines are a mail server's log. For grep output, every line must have a
 // log header. For journal output, most lines must have one. This keeps a web server's journal from being mistaken for a
-// mail container's because a client injected a few forged lines.
+// mail container's because a client injected a few forged lines. For the log of a format, a smaller share is enough,
+// because only the lines that its patterns describe may have been given a timestamp.
 func (w *Unwrapper) containsMailLog(inner [][]byte) bool {
+	if n, dated := w.countFormatLines(inner); n > 0 && (w.kind != WrapperJournal || 10*dated > len(inner)) {
+		return true
+	}
 	servers, headers := w.countHeaders(inner)
 	switch w.kind {
 	case WrapperGrep:
@@ -137,13 +151,28 @@ func (w *Unwrapper) countHeaders(lines [][]byte) (servers, headers int) {
 	for _, l := range lines {
 		var h header
 		if w.headers.parse(l[:len(l):len(l)], &h) {
-			if headers++; h.mta != Auto || h.role.mta != Auto {
+			if headers++; h.mta != Auto || h.role.mta != Auto || w.patterns.HasTag(h.tag) {
 				servers++
 			}
 		}
 	}
 	return servers, headers
 }
+
+// countFormatLines returns the number of lines that consist of a timestamp and the text of a format, and the number
+// of all lines that begin with a timestamp.
+func (w *Unwrapper) countFormatLines(lines [][]byte) (n, dated int) {
+	for _, l := range lines {
+		var h header
+		if w.headers.parseCustomHeader(l, w.patterns, &h) {
+			if dated++; isFormatLine(h.msg, w.patterns) {
+				n++
+			}
+		}
+	}
+	return n, dated
+}
+
 func (w *Unwrapper) hasPartialLine() bool { return w.partialPending[0] || w.partialPending[1] }
 
 // initFromFirstLine detects the details of the prefix that wraps each log line, such as grep's file name and line
@@ -179,6 +208,9 @@ func (w *Unwrapper) initFromFirstLine(b []byte) bool {
 // Unwrap returns the log line inside the wrapper, which is valid until the next call. It returns false for a partial
 // line and for a line without the wrapper.
 func (w *Unwrapper) Unwrap(b []byte) ([]byte, bool) {
+	if w.kind == WrapperCompose || w.kind == WrapperGrep { // both can color their prefix
+		b = w.headers.removeColor(b)
+	}
 	b, ok := w.unwrapOuter(b)
 	if ok && w.inner != nil {
 		return w.inner.Unwrap(b)
@@ -211,7 +243,7 @@ func (w *Unwrapper) unwrapOuter(b []byte) ([]byte, bool) {
 	if !w.headers.parse(b[:len(b):len(b)], &h) || !bytes.Equal(h.tag, w.name) {
 		return nil, false
 	}
-	return h.msg, true
+	return w.prependTimestamp(h.timestamp, h.msg), true
 }
 
 func (w *Unwrapper) unwrapGrep(b []byte) ([]byte, bool) {
@@ -290,12 +322,13 @@ func (w *Unwrapper) joinPartial(stream int, timestamp, b []byte, partial bool) (
 	return w.prependTimestamp(timestamp, b), true
 }
 
-// prependTimestamp adds the container engine's timestamp to a "tag[pid]: message" line, because some containers log
-// without one.
+// prependTimestamp adds the container engine's timestamp to a "tag[pid]: message" line and to the line of a format,
+// because some containers log without one.
 func (w *Unwrapper) prependTimestamp(timestamp, line []byte) []byte {
 	word, _, _ := cutSpace(line)
 	tag, _, ok := bytes.Cut(word, []byte("["))
-	if !ok || !bytes.HasSuffix(word, []byte("]:")) || mtaForTag(tag) == Auto || len(timestamp) == 0 {
+	tagged := ok && bytes.HasSuffix(word, []byte("]:")) && mtaForTag(tag) != Auto
+	if len(timestamp) == 0 || !tagged && !isFormatLine(w.headers.removeColor(line), w.patterns) {
 		return line
 	}
 	w.lineBuf = append(append(append(w.lineBuf[:0], timestamp...), ' '), line...)

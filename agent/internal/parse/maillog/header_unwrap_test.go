@@ -85,7 +85,7 @@ func TestDetectWrapperUnwrapsEachFormat(t *testing.T) {
 				for i, l := range lines {
 					fmt.Fprintln(&file, wrap(i%60, l))
 				}
-				w := DetectWrapper([]byte(file.String()[:file.Len()-20]), false) // truncate the last line
+				w := New(Options{Formats: allFormats(t)}).DetectWrapper([]byte(file.String()[:file.Len()-20]), false) // truncate the last line
 				if w == nil {
 					t.Fatalf("no wrapper detected in %s", wrap(0, lines[0]))
 				}
@@ -105,17 +105,17 @@ func TestDetectWrapperUnwrapsEachFormat(t *testing.T) {
 func TestDetectWrapperRejectsPlainAndMixedLogs(t *testing.T) {
 	for log, lines := range innerLogs() {
 		file := strings.Join(lines, "\n")
-		if w := DetectWrapper([]byte(file), true); w != nil {
+		if w := New(Options{Formats: allFormats(t)}).DetectWrapper([]byte(file), true); w != nil {
 			t.Errorf("%s: %+v", log, w)
 		}
 		for what, wrap := range wrappers {
-			if w := DetectWrapper([]byte(wrap(1, lines[5])+"\n"+wrap(2, lines[6])+"\n"+lines[7]+"\n"), true); w != nil {
+			if w := New(Options{Formats: allFormats(t)}).DetectWrapper([]byte(wrap(1, lines[5])+"\n"+wrap(2, lines[6])+"\n"+lines[7]+"\n"), true); w != nil {
 				t.Errorf("%s: wrapper detected although the last line lacks it: %+v", what, w)
 			}
 		}
 	}
 	for _, file := range corpora {
-		if w := DetectWrapper(bytes.Join(readCorpus(t, file), []byte("\n")), true); w != nil {
+		if w := New(Options{Formats: allFormats(t)}).DetectWrapper(bytes.Join(readCorpus(t, file), []byte("\n")), true); w != nil {
 			t.Errorf("%s: %+v", file, w)
 		}
 	}
@@ -135,7 +135,7 @@ func TestDetectWrapperRejectsPlainAndMixedLogs(t *testing.T) {
 		journalRecord("mail", "logger", "0", forged),
 		`{"log":"` + forged + `\n","log"`,
 	} {
-		if w := DetectWrapper([]byte(file), true); w != nil {
+		if w := New(Options{Formats: allFormats(t)}).DetectWrapper([]byte(file), true); w != nil {
 			t.Errorf("%q: %+v", file, w)
 		}
 	}
@@ -180,7 +180,7 @@ func TestUnwrapAddsMissingTimestamp(t *testing.T) {
 		dockerRecord(line + "\n"), "2026-03-02T10:00:00.123456789Z stderr F " + line, journalRecord("mail", "conmon", "0", line), "2026-03-02T10:00:00.123456789Z " + line,
 	} {
 		b := []byte(wrapped)
-		if w := DetectWrapper(b, true); w != nil {
+		if w := New(Options{Formats: allFormats(t)}).DetectWrapper(b, true); w != nil {
 			b, _ = w.Unwrap(b)
 		}
 		var e Event
@@ -197,7 +197,7 @@ func FuzzWrapping(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, head, line []byte) {
-		if w := DetectWrapper(head, len(line)%2 == 0); w != nil {
+		if w := New(Options{Formats: allFormats(t)}).DetectWrapper(head, len(line)%2 == 0); w != nil {
 			if b, ok := w.Unwrap(line); ok && len(b) > len(line)+len(head) {
 				t.Errorf("%q in %q is %q", line, head, b)
 			}

@@ -112,11 +112,9 @@ func New(o Options) *Parser {
 	p.opensmtpd.sessions.init(n, 2*age)
 	p.exim.fileDuplicates.init(n, duplicateTTLSeconds)
 	p.exim.readsMultipleLogs = o.MultipleLogs
-	p.formats = formatParser{commonState: &p.commonState, formatSet: o.Formats, timePatterns: o.Formats.ForLog(""), matchCounts: map[string][2]int{}}
+	p.formats = formatParser{commonState: &p.commonState, formatSet: o.Formats, matchCounts: map[string][2]int{}}
 	p.formats.sessions.init(n, 2*age)
-	if o.MTA == Format {
-		p.streams.defaultStream.patterns = p.formats.timePatterns
-	}
+	p.formats.selectPatterns(&p.streams.defaultStream, "", o.MTA)
 	return p
 }
 
@@ -128,18 +126,24 @@ func New(o Options) *Parser {
 // an event in UTC.
 func (p *Parser) Parse(line []byte, ref time.Time, e *Event) bool {
 	p.lineHasOutgoing, p.lineProvidesContext = false, false
-	if s := p.streams.current; s.untrustedBytes > 0 {
+	s := p.streams.current
+	if s.untrustedBytes > 0 {
 		s.untrustedBytes -= len(line) + 1
 		s.lastEvent.Kind = None
 		return false
 	}
 	h := header{readTime: ref}
-	own := p.streams.current.patterns
-	if own != nil && p.headers.parseCustomHeader(line, own, &h) {
+	if s.patterns != nil && p.parseOwnLogLine(line, s, &h) {
 		return p.dispatch(&h, e)
 	}
-	if !p.headers.parse(line, &h) {
-		p.streams.current.lastEvent.Kind = None
+	ok := p.headers.parse(line, &h)
+	// The text after a syslog header belongs to the program that the header names. Any other line may be the output of a
+	// program that a format describes, even if it seems to have a tag: maddy's lines start with "imap: " or "smtp: ".
+	if len(h.pid) == 0 && s.outputPatterns != nil && (!ok || h.mta == Auto && (h.host == 0 || hasContainerHeader(line))) {
+		ok = p.parseOutputLine(line, s, &h) || ok
+	}
+	if !ok {
+		s.lastEvent.Kind = None
 		return false
 	}
 	return p.dispatch(&h, e)
@@ -149,6 +153,9 @@ func (p *Parser) Parse(line []byte, ref time.Time, e *Event) bool {
 // timestamp.
 func (p *Parser) Timestamp(line []byte, ref time.Time) (time.Time, bool) {
 	h := header{readTime: ref}
+	if len(line) > 0 && line[0] == '\x1b' {
+		line = p.headers.removeColor(line)
+	}
 	if (!p.headers.parse(line, &h) || h.timestampKind == timestampNone) && (len(line) == 0 || p.headers.scanTimestamp(line, &h) == 0) {
 		return time.Time{}, false
 	}

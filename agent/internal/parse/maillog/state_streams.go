@@ -19,6 +19,7 @@ type logStream struct {
 	lastHost       uint64          // hash of the host that logged lastEvent; 0 if unknown
 	lastLogin      []byte          // copy of the login name of lastEvent
 	patterns       format.Patterns // user-defined patterns, if this is a program's own log file
+	outputPatterns format.Patterns // patterns for lines without a syslog header; see format.Set.ForOutput
 	untrustedBytes int             // bytes still to skip, because a local user may have forged them
 	// lastLineMaybeSplit means that the previous line was long enough for the logger to have split it, so the next line
 	// may be its remainder. It is used only for user-defined formats.
@@ -34,7 +35,7 @@ func (p *Parser) SwitchLog(name string, mta MTA) {
 	s := p.streams.byName[name]
 	if s == nil {
 		s = p.streams.add(name, p.seed)
-		s.patterns = p.patternsForInput(name, mta)
+		p.formats.selectPatterns(s, name, mta)
 	}
 	s.mta = mta
 	p.streams.current = s

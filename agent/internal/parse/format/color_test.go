@@ -1,0 +1,21 @@
+package format
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestAppendWithoutColor(t *testing.T) {
+	long := strings.Repeat("\x1b[m", 300)
+	for line, want := range map[string]string{
+		"":                              "",
+		"plain":                         "plain",
+		"\x1b[32;1mINFO\x1b[0m a\x1b[m": "INFO a",
+		"\x1b[2J \x1b\x1b[0m \x1b[3":    "\x1b[2J \x1b \x1b[3",
+		long + "end":                    "end" + strings.Repeat(" ", len(long)),
+	} {
+		if b := []byte(line); string(AppendWithoutColor(b[:0], b)) != want {
+			t.Errorf("%q: got %q, want %q", line, AppendWithoutColor(nil, []byte(line)), want)
+		}
+	}
+}
