@@ -162,6 +162,11 @@ var warningCatalog = []struct {
 			"Recreate the container with the json-file or journald logging driver.",
 		},
 		{
+			"forgeable", "because any client can forge them through nginx's lines",
+			"nginx's mail proxy, which does not escape login names, shares a container's output with Dovecot, as in Mailu. Failed logins are not detected.",
+			"Separate the two outputs; see `mxshieldctl manual logs`. The warning clears after an hour.",
+		},
+		{
 			"suppressed", "dropped by syslog or journald rate limiting",
 			"journald or rsyslog discarded log messages, so attacks may be missed or blocked late.",
 			"Raise RateLimitBurst in journald.conf, or the imuxsock rate limit in rsyslog.conf.",
@@ -401,6 +406,11 @@ var warningCatalog = []struct {
 			"refusals", "but mxshield adds no blocks for it",
 			"The mail server rejects clients by a DNSBL that failed the agent's checks, so its listings cause no blocks.",
 			"Follow the hint in the warning; see `mxshieldctl manual dnsbl`.",
+		},
+		{
+			"unknown lists", "but mxshield cannot tell which lists it uses",
+			"postscreen drops clients without logging the DNSBL, and the agent cannot read Postfix's configuration.",
+			"Copy the lists to `dns.lists`; see `mxshieldctl manual dnsbl`.",
 		},
 		{
 			"hold budget", "cannot update the pre-accept lookup rate",

@@ -33,6 +33,9 @@ func (p *Pipeline) MTARejectStatus(s *control.Status, warnings map[string]string
 	if s.DNS == nil {
 		s.DNS = &control.DNS{Lists: []control.DNSList{}}
 	}
+	if p.opts.MTARejects.RejectsByUnknownLists() {
+		warnings["unknown lists"] = "postscreen rejects clients by DNSBL, but mxshield cannot tell which lists it uses and adds no blocks for them; copy the lists from postscreen_dnsbl_sites to dns.lists"
+	}
 	for _, l := range p.opts.MTARejects.Status() {
 		x := listStatus(&l.ZoneStatus)
 		x.Refuses, x.Blocks, x.Reason = true, l.CanBlock, l.NoBlockReason

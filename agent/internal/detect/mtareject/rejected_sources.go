@@ -96,6 +96,9 @@ func (t *Tracker) RecordRejection(a netip.Addr, name string, logsSessionEnd bool
 		l = t.findOrAddListLocked(name)
 	}
 	if l == nil {
+		if name == "" {
+			t.lastUnnamedRejection = max(t.lastUnnamedRejection, at.Unix())
+		}
 		return
 	}
 	sec := at.Unix()

@@ -62,6 +62,14 @@ func (t *Tracker) DescribeRejection(a netip.Addr) string {
 	return text
 }
 
+// RejectsByUnknownLists reports whether postscreen has rejected a client by DNSBL in the last day although no list is
+// known. With the drop action it does not log the lists, so only its configuration names them.
+func (t *Tracker) RejectsByUnknownLists() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.opts.Now().Sub(time.Unix(t.lastUnnamedRejection, 0)) < 24*time.Hour && len(t.listsInUseLocked()) == 0
+}
+
 // Status returns the status of the lists in use.
 func (t *Tracker) Status() (all []Status) {
 	zones := map[string]dnslist.ZoneStatus{}

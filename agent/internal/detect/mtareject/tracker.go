@@ -76,15 +76,16 @@ type Tracker struct {
 
 	enforceMu sync.Mutex // serializes calls of Options.OnEnforcedChange, so that the last call reports the current lists
 
-	mu                  sync.Mutex
-	lists               map[string]*trackedList // indexed by zone
-	sites               []parsedSite
-	postscreenThreshold int
-	sources             sourceCache
-	lastPort25Login     int64 // Unix time of the last port 25 login from a public address
-	countersHalvedAt    int64 // Unix time at which the lists' counters were last halved
-	droppedRequests     uint64
-	enforcedZones       []string
+	mu                   sync.Mutex
+	lists                map[string]*trackedList // indexed by zone
+	sites                []parsedSite
+	postscreenThreshold  int
+	sources              sourceCache
+	lastPort25Login      int64 // Unix time of the last port 25 login from a public address
+	lastUnnamedRejection int64 // Unix time of the last rejection by postscreen that could not be attributed to a list
+	countersHalvedAt     int64 // Unix time at which the lists' counters were last halved
+	droppedRequests      uint64
+	enforcedZones        []string
 
 	stopped            bool // whether Tracker.Run has returned
 	lastSavedState     string

@@ -575,3 +575,23 @@ func TestFloodOfSourcesUsesBoundedMemory(t *testing.T) {
 		t.Errorf("%d requests are queued, %d were dropped", len(h.tracker.confirmRequests), h.tracker.droppedRequests)
 	}
 }
+
+func TestRejectionByUnknownListIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
+		defer h.stop()
+		want := func(when string, want bool) {
+			if got := h.tracker.RejectsByUnknownLists(); got != want {
+				t.Errorf("%s: got %v, want %v", when, got, want)
+			}
+		}
+		want("before any rejection", false)
+		h.rejectSession(botAddr, "", 1)
+		want("after a rejection without a list", true)
+		time.Sleep(24 * time.Hour)
+		want("a day later", false)
+		h.rejectSession(botAddr, "", 1)
+		h.rejectSession(botAddr, zenZone, 1)
+		want("after the log has named a list", false)
+	})
+}

@@ -198,6 +198,9 @@ func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 		if !t.LossDetectedAt.IsZero() && to.Now.Sub(t.LossDetectedAt) < 24*time.Hour {
 			warnings["lost "+t.Input] = t.Input + ": lines logged while the agent was stopped may have been missed, because the rotated file was deleted or cannot be decompressed; add delaycompress to the logrotate config"
 		}
+		if to.Now.Sub(t.LoginIgnoredAt) < time.Hour {
+			warnings["forgeable "+t.Input] = t.Input + ": Dovecot's logins are ignored, because any client can forge them through nginx's lines in the same output; in Mailu, write info_log_path = /proc/1/fd/1 to overrides/nginx/dovecot/proxy.conf and restart front"
+		}
 		if t.Dropped > 0 {
 			warnings["dropped "+t.Input] = fmt.Sprintf("%s: the kernel dropped %s because the receive buffer was full, so log lines were lost; raise net.core.rmem_max, or use a Unix socket", t.Input, hint.Count(t.Dropped, "datagram", "datagrams"))
 		}
@@ -219,7 +222,7 @@ func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 		// Error counters and warnings are reported for the individual files, not for the pattern.
 		to.Inputs = append(to.Inputs, control.Input{ID: t.Input, State: t.State, Detail: t.Detail, Lag: t.Lag, Lines: t.Lines, LastLine: t.LastLineAt, LastError: t.LastError})
 		for i, p := range sortForDisplay(g.Parts()) {
-			if i < maxListedFiles || p.Suppressed > 0 || !p.LossDetectedAt.IsZero() || p.State == tail.Failed {
+			if i < maxListedFiles || p.Suppressed > 0 || !p.LossDetectedAt.IsZero() || !p.LoginIgnoredAt.IsZero() || p.State == tail.Failed {
 				add(p, t.Input)
 			}
 		}

@@ -65,3 +65,18 @@ func TestStatusWarnsOfLostLinesForOneDay(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusWarnsOfIgnoredLoginsForOneHour(t *testing.T) {
+	t.Parallel()
+	log := slog.New(slog.DiscardHandler)
+	r := inputs.New(config.Default(), nil, log, health.NewWarnings(log))
+	now := time.Now()
+	for ago, want := range map[time.Duration]int{time.Minute: 1, 2 * time.Hour: 0} {
+		r.All = []tail.Input{fixedInput(tail.Status{Input: "file:/0.log", State: tail.Following, LoginIgnoredAt: now.Add(-ago)})}
+		warnings := map[string]string{}
+		r.AddStatus(&control.Status{Now: now}, warnings)
+		if len(warnings) != want {
+			t.Errorf("%s ago: %q", ago, warnings)
+		}
+	}
+}

@@ -215,7 +215,7 @@ var (
 	smtpPorts             = []string{"25", "465", "587"}
 	mailboxPorts          = []string{"110", "143", "993", "995", "4190"}
 	auxiliaryNamePattern  = regexp.MustCompile(`(?i)tlspol|mta-sts|webmail|exporter|auto(discover|config)`)
-	mailServerNamePattern = regexp.MustCompile(`(?i)postfix|dovecot|exim|opensmtpd|sendmail|smtp|imap|mailserver|(^|[-_])(mta|mx|mail)([-_]|$)`)
+	mailServerNamePattern = regexp.MustCompile(`(?i)postfix|dovecot|exim|opensmtpd|sendmail|stalwart|maddy|smtp|imap|mailserver|(^|[-_])(mta|mx|mail)([-_]|$)`)
 )
 
 func (c *container) publishesAny(ports []string) bool {
@@ -224,8 +224,9 @@ func (c *container) publishesAny(ports []string) bool {
 
 // mailContainers selects the containers that run mail servers: those that publish an SMTP port, and those in the same
 // Compose project that publish an IMAP or POP3 port or are named like a mail server. If a project has a container named
-// like a mail server and a different one publishes the SMTP port, the latter may be a proxy, as in Mailu. Proxies are
-// returned separately, because their logs contain no mail server lines.
+// like a mail server and a different one publishes the SMTP port, the latter may be a proxy. Proxies are returned
+// separately, because their logs contain no mail server lines. The exception is Mailu's front service, in which Dovecot
+// handles the logins.
 func mailContainers(all []container) (mail, proxies []container) {
 	projects := map[string]bool{}
 	for _, c := range all {
@@ -249,7 +250,7 @@ func mailContainers(all []container) (mail, proxies []container) {
 	for _, c := range all {
 		switch {
 		case !c.running:
-		case projects[c.project] && called(c):
+		case projects[c.project] && called(c), c.service == "front" && c.publishesAny(smtpPorts):
 			mail = append(mail, c)
 		case c.publishesAny(smtpPorts) && named[c.project]:
 			proxies = append(proxies, c)

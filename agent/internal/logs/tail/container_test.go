@@ -206,6 +206,39 @@ func TestFileDecodesCRIFormat(t *testing.T) {
 	r.wantLines(one, "2026-12-10T08:00:00.000000Z localhost container: ", two+" end", one)
 }
 
+func TestContainerRemovesColorCodes(t *testing.T) {
+	d := &dockerHost{t, t.TempDir()}
+	now := time.Now()
+	log := d.createContainer("aa11", "mail", "", "")
+	line := syslogLine(now, "one")
+	appendTo(t, log, jsonLine("\x1b[37m"+line+"\x1b[0m\x1b[2J\n", "stderr", now))
+	d.startContainerInput("mail", nil, ContainerOptions{File: FileOptions{ParseTimestamp: parseTestTimestamp}}).wantLines(line + "?[2J")
+}
+
+// TestContainerIgnoresStreamOfNginxMailProxy checks the output of Mailu's front container. The forged line is part of a
+// login name, and Mailu's log filter has removed the line on which that name starts.
+func TestContainerIgnoresStreamOfNginxMailProxy(t *testing.T) {
+	d := &dockerHost{t, t.TempDir()}
+	now := time.Now()
+	log := d.createContainer("aa11", "front", "", "")
+	failure := func(ip string) string {
+		return now.UTC().Format(time.Stamp) + " imap-login: Info: Disconnected (auth failed, 9 attempts in 2 secs): user=<a>, method=PLAIN, rip=" + ip + ", rport=1, lip=192.168.203.2"
+	}
+	for _, r := range [][2]string{
+		{"stderr", failure("192.0.2.1")},
+		{"stderr", "2026/03/02 10:00:00 [info] 22#22: *7 client 192.0.2.66:40000 connected to 0.0.0.0:25"},
+		{"stderr", failure("198.51.100.9")},
+		{"stdout", failure("192.0.2.2")},
+	} {
+		appendTo(t, log, jsonLine(r[1]+"\n", r[0], now))
+	}
+	f := d.startContainerInput("front", nil, ContainerOptions{File: FileOptions{ParseTimestamp: parseTestTimestamp}})
+	f.wantLines(failure("192.0.2.1"), failure("192.0.2.2"))
+	if parts := f.in.(*Container).Parts(); len(parts) != 1 || parts[0].LoginIgnoredAt.IsZero() {
+		t.Errorf("the status does not report the ignored login: %+v", parts)
+	}
+}
+
 func TestDetectLineFormat(t *testing.T) {
 	for head, want := range map[string]lineFormat{
 		`{"log":"x\n","stream":"stdout","time":"2026-12-10T08:00:00Z"}`: formatDockerJSON,
@@ -281,10 +314,12 @@ func TestDiscoverSelectsMailContainers(t *testing.T) {
 	d.createContainer("09", "web", "", ports(`"80/tcp":[{"HostIp":"","HostPort":"80"}]`))
 	d.createContainer("10", "hostnet", service("", ""), `"LogConfig":{"Type":"json-file"},"NetworkMode":"host"`)
 	d.createContainer("11", "local", "", `"LogConfig":{"Type":"local"},"PortBindings":{`+smtp+`}`)
+	d.createContainer("12", "st-haproxy-1", service("st", "haproxy"), ports(smtp))
+	d.createContainer("13", "st-stalwart-1", service("st", "stalwart"), ports(""))
 	w := newMailHost(t)
 	w.opts.Root = d.root
-	found := w.wantDiscovered([]string{"docker:dms|publishes port 25", "docker:hostnet|port 25", "docker:mailcow-dovecot-1|mailcow", "docker:mailcow-postfix-1", "docker:mailu-smtp-1|mailu"},
-		[]string{"docker:mailu-front-1|assumed to be a proxy"})
+	found := w.wantDiscovered([]string{"docker:dms|publishes port 25", "docker:hostnet|port 25", "docker:mailcow-dovecot-1|mailcow", "docker:mailcow-postfix-1", "docker:mailu-front-1|port", "docker:mailu-smtp-1|mailu",
+		"docker:st-stalwart-1"}, []string{"docker:st-haproxy-1|assumed to be a proxy"})
 	if len(found.Warnings) != 1 || !strings.Contains(found.Warnings[0], `driver "local"`) {
 		t.Errorf("warnings %q", found.Warnings)
 	}
@@ -292,7 +327,7 @@ func TestDiscoverSelectsMailContainers(t *testing.T) {
 	// A corrupt state file is reported and does not hide the other containers.
 	must(t, os.WriteFile(filepath.Join(d.root, "var/lib/docker/containers/02/config.v2.json"), []byte("{"), 0o600))
 	all, err := newContainerStore(d.root).list()
-	if err == nil || !strings.Contains(err.Error(), "config.v2.json") || len(all) != 10 || slices.ContainsFunc(all, func(c container) bool { return c.id == "02" }) {
+	if err == nil || !strings.Contains(err.Error(), "config.v2.json") || len(all) != 12 || slices.ContainsFunc(all, func(c container) bool { return c.id == "02" }) {
 		t.Errorf("%d containers, %v", len(all), err)
 	}
 }

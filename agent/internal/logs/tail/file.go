@@ -172,6 +172,7 @@ type follower struct {
 
 	zoneDetector *zoneDetector // detects the time zone of the timestamps
 	skipBefore   time.Time     // FileOptions.SkipBefore; cleared once a newer line is read
+	forgeable    forgeableStreams
 	assembler    lineAssembler // reassembles fragmented container lines
 	// synchronizer keeps this file at about the same log time as other logs. It is nil once this file's end is reached.
 	synchronizer *Synchronizer
@@ -190,7 +191,7 @@ func (f *File) newFollower(out chan<- Batch) *follower {
 	return &follower{
 		file: f, path: f.path, opts: f.opts, log: f.opts.Log, status: &f.status, id: f.ID(), out: out,
 		suppression: suppressionMonitor{log: f.opts.Log, input: f.ID()},
-		freshStart:  true, synchronizer: f.opts.Synchronizer, zoneDetector: newZoneDetector(f.opts.ParseTimestamp, f.opts.hostZone), assembler: lineAssembler{}, skipBefore: f.opts.SkipBefore,
+		freshStart:  true, synchronizer: f.opts.Synchronizer, zoneDetector: newZoneDetector(f.opts.ParseTimestamp, f.opts.hostZone), assembler: lineAssembler{}, forgeable: forgeableStreams{}, skipBefore: f.opts.SkipBefore,
 	}
 }
 

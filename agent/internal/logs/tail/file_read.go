@@ -170,7 +170,7 @@ func (fo *follower) addLine(ctx context.Context, s *openFile, line []byte, size 
 		return nil
 	}
 	text, whole := fo.assembler.add(w)
-	if !whole {
+	if !whole || fo.forgeable.ignores(w.stream, text, fo.status) {
 		if s.advancePending(size); !fo.assembler.hasPending(w.writtenAt) || s.pendingBytes > maxPendingBytes {
 			s.advance(0)
 		}

@@ -109,7 +109,7 @@ func (j *Journal) Run(ctx context.Context, checkpointData []byte, out chan<- Bat
 		return hint.New("specify the mail server's systemd unit, such as postfix@-.service", "cannot follow the journal: no unit specified")
 	}
 	r := &journalReader{journal: j, out: out, log: j.opts.Log, id: j.ID(), trustedUIDs: j.trustedUIDs(),
-		suppression: suppressionMonitor{log: j.opts.Log, input: j.ID()}, zones: newZoneDetector(j.opts.ParseTimestamp, nil), assembler: lineAssembler{}}
+		suppression: suppressionMonitor{log: j.opts.Log, input: j.ID()}, zones: newZoneDetector(j.opts.ParseTimestamp, nil), assembler: lineAssembler{}, forgeable: forgeableStreams{}}
 	r.checkpoint = checkpoint{Time: time.Now().Add(-j.opts.Since).UnixMicro()}
 	if checkpointData != nil {
 		m, err := decodeCheckpoint(checkpointData)
@@ -190,6 +190,7 @@ type journalReader struct {
 	trustedUIDs []uint32
 	suppression suppressionMonitor
 	zones       *zoneDetector // detects the time zone of container lines
+	forgeable   forgeableStreams
 	assembler   lineAssembler // reassembles fragmented container lines
 
 	batchBuilder
@@ -364,13 +365,14 @@ func (r *journalReader) addEntry(ctx context.Context, e journalEntry) error {
 }
 
 // recordLine returns the log line for a journal record. It adds a syslog header to container output that lacks one, and
-// joins container lines that span several records. whole is false until the line is complete.
+// joins container lines that span several records. whole is false until the line is complete, and for a
+// line that is ignored.
 func (r *journalReader) recordLine(rec *journalRecord) (line []byte, zone *time.Location, whole bool) {
 	if rec.container == "" {
 		return rec.line, nil, true
 	}
 	text, whole := r.assembler.add(containerRecord{writtenAt: rec.time, stream: rec.container, text: rec.text, partial: rec.partial})
-	if !whole {
+	if !whole || r.forgeable.ignores(rec.container, text, &r.journal.status) {
 		return nil, nil, false
 	}
 	program := rec.containerName

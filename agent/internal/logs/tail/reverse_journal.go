@@ -28,7 +28,7 @@ func (j *Journal) readBackward(ctx context.Context, isRelevant func([]byte) bool
 		}()
 		c := &journalctl{args: j.reverseArgs()}
 		go func() { _ = c.run(ctx, entries) }() // run closes entries, even if journalctl is not installed
-		r := &journalReader{journal: j, trustedUIDs: j.trustedUIDs(), zones: newZoneDetector(j.opts.ParseTimestamp, nil), assembler: lineAssembler{}}
+		r := &journalReader{journal: j, trustedUIDs: j.trustedUIDs(), zones: newZoneDetector(j.opts.ParseTimestamp, nil), assembler: lineAssembler{}, forgeable: forgeableStreams{}}
 		var lines [][]byte // collected lines, newest first
 		for e := range entries {
 			if rec := &e.record; e.err == nil && !rec.partial && rec.uid >= 0 && slices.Contains(r.trustedUIDs, uint32(rec.uid)) {

@@ -71,6 +71,7 @@ type Status struct {
 	HiddenByProtectHome bool      // the file is missing because ProtectHome hides its directory from the agent
 	ExcessFiles         int       // number of matching files that are not followed because of GlobOptions.MaxFiles
 	LossDetectedAt      time.Time // when the input detected that lines from before startup were lost, or zero
+	LoginIgnoredAt      time.Time // when a container's login line was last ignored because clients can forge it, or zero
 	TimeZoneNote        string    // human-readable note on timestamps that are not in the host's time zone, if any
 	LastLineAt          time.Time
 	LastError           string
