@@ -38,8 +38,10 @@ func bootDebian(t *testing.T, kind lab.Kind, more map[string]string) *systemdMac
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	root, err := lab.Root(ctx, lab.CacheDir(), kind, func(s string) { t.Log(s) })
-	if err != nil {
+	if err != nil && postfixRoot == "" { // the lab cannot download anything here
 		t.Skip("skipped: ", err)
+	} else if err != nil {
+		t.Fatal(err)
 	}
 	dir, err := buildPackages()
 	if err != nil {
@@ -373,7 +375,7 @@ func TestPackagePassesLintian(t *testing.T) {
 		t.Fatal(err)
 	}
 	found, _ := filepath.Glob(filepath.Join(dir, "*.deb"))
-	if out, err := exec.Command("lintian", append([]string{"--allow-root", "--fail-on", "error,warning"}, found...)...).CombinedOutput(); err != nil {
+	if out, err := exec.Command("lintian", append([]string{"--allow-root", "--profile", "debian", "--fail-on", "error,warning"}, found...)...).CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
 }

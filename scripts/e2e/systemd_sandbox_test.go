@@ -14,9 +14,9 @@ import (
 )
 
 // postconfWrapper returns a shell script that runs the postconf binary under root with the machine's /etc/postfix.
+// It uses the dynamic loader of root, because the machine's own works only with the machine's C library.
 func postconfWrapper(root string) string {
-	return "#!/bin/sh\nLD_LIBRARY_PATH=" + root + "/usr/lib/postfix:" + root + "/usr/lib/x86_64-linux-gnu:" + root + "/usr/lib/aarch64-linux-gnu exec " +
-		root + "/usr/sbin/postconf -c /etc/postfix \"$@\"\n"
+	return "#!/bin/sh\ncd " + root + `/usr/lib/*-linux-gnu && exec ./ld-linux*.so.? --library-path .:../postfix ../../sbin/postconf -c /etc/postfix "$@"` + "\n"
 }
 
 // TestSystemdSandboxHidesSecrets checks that the agent can read what it needs, including Postfix's settings, but not

@@ -727,3 +727,16 @@ func TestSourcesSpreadsAddressesOverNetworks(t *testing.T) {
 		}
 	}
 }
+
+// On Ubuntu, /etc/resolv.conf is a link into /run, and StartSystemd boots an overlay of the machine's root.
+func TestServerStartsIfResolvConfIsADanglingLink(t *testing.T) {
+	l, top := newTopology(t)
+	etc := filepath.Join(l.Dir(), "mta/upper/etc")
+	if err := errors.Join(os.MkdirAll(etc, 0o755), os.Symlink("../run/systemd/resolve/stub-resolv.conf", etc+"/resolv.conf")); err != nil {
+		t.Fatal(err)
+	}
+	out, err := startPostfix(t, l, top, Options{}).Run("cat", "/etc/resolv.conf")
+	if err != nil || !strings.HasPrefix(string(out), "nameserver ") {
+		t.Errorf("resolv.conf is %q, %v", out, err)
+	}
+}

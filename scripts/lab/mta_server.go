@@ -38,6 +38,8 @@ var startScript string
 
 // startSyslogScript is a shell fragment that starts rsyslogd in the server's private root file system and waits for its
 // socket. The caller appends the path of the configuration file. Without systemd, rsyslogd creates /dev/log itself.
+// It runs a copy, because Ubuntu's AppArmor profile applies to /usr/sbin/rsyslogd in every mount namespace and would
+// deny access to the lab's files.
 const startSyslogScript = `
 	waitlog() {
 		tries=0
@@ -47,7 +49,7 @@ const startSyslogScript = `
 			sleep 0.01
 		done
 	}
-	syslog() { rsyslogd -i /run/rsyslogd.pid -f "$1"; waitlog; }
+	syslog() { cp /usr/sbin/rsyslogd /usr/bin/; /usr/bin/rsyslogd -i /run/rsyslogd.pid -f "$1"; waitlog; }
 	syslog`
 
 // rsyslogConf returns an rsyslog configuration that writes mail messages to /var/log/mail.log, as Debian's does.

@@ -29,8 +29,9 @@ for dir; do
 	mkdir -p "root/${dir#*:}"
 	mount --bind "${dir%%:*}" "root/${dir#*:}"
 done
-cp localtime root/etc/localtime 2>/dev/null || true
-cp resolv.conf root/etc/resolv.conf
+# Either file can be a symbolic link that leads out of the root. On Ubuntu, resolv.conf points into /run.
+cp --remove-destination localtime root/etc/localtime 2>/dev/null || true
+cp --remove-destination resolv.conf root/etc/resolv.conf
 [ -e root/var/run ] || ln -s /run root/var/run # most packages do not depend on base-files
 mount -t tmpfs -o mode=755 tmpfs root/dev
 for node in null zero full random urandom; do

@@ -35,10 +35,10 @@ func CacheDir() string {
 	return "/var/cache/mxshield-lab"
 }
 
-// PostfixRoot returns a root file system for StartPostfix, with this distribution's Postfix, Dovecot and their
-// dependencies. The first call downloads the packages (about 50 MB) from the machine's apt sources and unpacks them. It
-// installs nothing on the machine, runs no maintainer scripts and does not change the apt state. Later calls return the
-// directory in cacheDir that is named
+// PostfixRoot returns a root file system for StartPostfix, with Debian's Postfix, Dovecot and their dependencies. The
+// release is the machine's own on Debian, and Debian 12 elsewhere. The first call downloads the packages (about 50 MB)
+// and unpacks them; $MXSHIELD_LAB_MIRROR overrides the mirror. It installs nothing on the machine, runs no maintainer
+// scripts and does not change the apt state. Later calls return the directory in cacheDir that is named
 //
 //	DISTRIBUTION-VERSION-ARCH-RECIPE-postfix_VERSION-HASH OF ALL PACKAGE VERSIONS
 //
@@ -93,9 +93,6 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 	}
 	defer os.RemoveAll(tmp)
 	suite := suiteByKind[kind]
-	if suite != "" && rel.id != "debian" {
-		return "", fmt.Errorf("the root file system for %s requires Debian %s, but this host runs %s", kind, suite, rel.id)
-	}
 	b := rootBuilder{
 		kind: kind, suite: suite, tempDir: tmp, rootDir: filepath.Join(tmp, "root"), release: rel, log: log,
 		listsDir: filepath.Join(cacheDir, "apt-"+rel.cacheKey()+cmp.Or(suite, rel.codename)),
@@ -154,10 +151,14 @@ func lockFile(ctx context.Context, path string, log func(string)) (unlock func()
 	}
 }
 
-type osRelease struct{ id, version, codename, arch string }
+// osRelease is the Debian release from which root file systems are built by default.
+type osRelease struct {
+	version, codename, arch string
+	debianHost              bool // the machine runs this release, so its apt sources provide it
+}
 
 func (r osRelease) cacheKey() string {
-	return fmt.Sprintf("%s-%s-%s-%s-", r.id, r.version, r.arch, recipeVersion)
+	return fmt.Sprintf("debian-%s-%s-%s-", r.version, r.arch, recipeVersion)
 }
 
 func hostRelease() (osRelease, error) {
@@ -165,26 +166,33 @@ func hostRelease() (osRelease, error) {
 	if err != nil {
 		return osRelease{}, err
 	}
-	field := map[string]string{}
-	for line := range strings.Lines(string(text)) {
-		if k, v, ok := strings.Cut(strings.TrimSpace(line), "="); ok {
-			field[k] = strings.Trim(v, `"'`)
-		}
-	}
 	for _, tool := range []string{"apt-get", "apt-config", "dpkg", "dpkg-deb", "tar"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			return osRelease{}, fmt.Errorf("%s not found: root file systems are built from Debian or Ubuntu packages", tool)
+			return osRelease{}, fmt.Errorf("%s not found: root file systems are built with the package tools of Debian or Ubuntu", tool)
 		}
 	}
 	arch, err := exec.Command("dpkg", "--print-architecture").Output()
 	if err != nil {
 		return osRelease{}, fmt.Errorf("dpkg --print-architecture: %w", err)
 	}
-	r := osRelease{field["ID"], field["VERSION_ID"], field["VERSION_CODENAME"], strings.TrimSpace(string(arch))}
-	if r.version == "" {
-		r.version = r.codename // Debian testing has no version number
+	return parseRelease(string(text), strings.TrimSpace(string(arch))), nil
+}
+
+// parseRelease returns the release for a machine with the given /etc/os-release. The tests depend on the versions and
+// the layout of Debian's packages, so other distributions get Debian 12 instead of their own.
+func parseRelease(text, arch string) osRelease {
+	field := map[string]string{}
+	for line := range strings.Lines(text) {
+		if k, v, ok := strings.Cut(strings.TrimSpace(line), "="); ok {
+			field[k] = strings.Trim(v, `"'`)
+		}
 	}
-	return r, nil
+	if field["ID"] != "debian" {
+		return osRelease{version: "12", codename: "bookworm", arch: arch}
+	}
+	codename := field["VERSION_CODENAME"]
+	// Debian testing has no version number.
+	return osRelease{version: cmp.Or(field["VERSION_ID"], codename), codename: codename, arch: arch, debianHost: true}
 }
 
 // rootNamePrefix returns the beginning of the directory name of a cached root file system. For compatibility with

@@ -23,7 +23,7 @@ import (
 type rootBuilder struct {
 	kind             Kind
 	tempDir, rootDir string
-	suite            string // Debian release to download from; empty means the machine's own release
+	suite            string // Debian release to download from; empty means b.release
 	listsDir         string // directory of the apt package lists, shared between builds
 	release          osRelease
 	log              func(string)
@@ -68,7 +68,7 @@ func (b *rootBuilder) download(ctx context.Context) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%w\nhint: check that apt can reach the mirrors in /etc/apt (`apt-config dump Acquire` shows its proxies); downloaded packages are cached in %s", err, filepath.Dir(b.listsDir))
+	return fmt.Errorf("%w\nhint: check that apt can reach the Debian mirror (`apt-config dump Acquire` shows its proxies), or set MXSHIELD_LAB_MIRROR to another one; downloaded packages are cached in %s", err, filepath.Dir(b.listsDir))
 }
 
 // newestKernelPackage returns the name of the newest kernel package.
@@ -138,8 +138,8 @@ func (b *rootBuilder) build(ctx context.Context) (string, error) {
 		"-" + hex.EncodeToString(sum[:6]), nil
 }
 
-// writeAptConf writes an apt configuration that takes only the sources, keys and network settings from the machine. It
-// does not share the machine's state, cache or list of installed packages. Most importantly, it omits the hooks in
+// writeAptConf writes an apt configuration that takes at most the sources, keys and network settings from the machine.
+// It does not share the machine's state, cache or list of installed packages. Most importantly, it omits the hooks in
 // apt.conf.d, some of which would empty the machine's own cache.
 func (b *rootBuilder) writeAptConf(ctx context.Context) error {
 	for _, dir := range []string{"state", "cache/archives/partial", "sources", "log"} {
@@ -153,7 +153,7 @@ func (b *rootBuilder) writeAptConf(ctx context.Context) error {
 	if err := os.WriteFile(filepath.Join(b.tempDir, "status"), nil, 0o644); err != nil {
 		return err
 	}
-	if err := b.copySources(); err != nil {
+	if err := b.writeSources(); err != nil {
 		return err
 	}
 	// Copy the proxy and certificate settings from the machine's apt configuration.
@@ -180,41 +180,6 @@ Acquire::Languages "none";
 Acquire::Retries "3";
 `, b.tempDir, acquire, b.release.arch, b.listsDir)
 	return os.WriteFile(filepath.Join(b.tempDir, "apt.conf"), []byte(conf), 0o644)
-}
-
-// copySources copies the apt source files that mention this release, to avoid reading many third-party archives. If
-// none mentions it, all files are copied.
-func (b *rootBuilder) copySources() error {
-	all, _ := filepath.Glob("/etc/apt/sources.list.d/*")
-	all = append(all, "/etc/apt/sources.list")
-	suite := regexp.MustCompile(`(?m)^[^#\n]*[\s/]` + regexp.QuoteMeta(b.release.codename) + `(-[a-z-]+|/updates)?(\s|$)`)
-	texts, matches := map[string][]byte{}, false
-	for _, path := range all {
-		if ext := filepath.Ext(path); ext != ".list" && ext != ".sources" {
-			continue
-		}
-		text, err := os.ReadFile(path)
-		if err != nil {
-			continue
-		}
-		texts[path] = text
-		matches = matches || b.release.codename != "" && suite.Match(text)
-	}
-	if len(texts) == 0 {
-		return errors.New("no apt sources are configured on this host")
-	}
-	for path, text := range texts {
-		if (matches || b.suite != "") && !suite.Match(text) {
-			continue
-		}
-		if b.suite != "" {
-			text = bytes.ReplaceAll(text, []byte(b.release.codename), []byte(b.suite))
-		}
-		if err := os.WriteFile(filepath.Join(b.tempDir, "sources", filepath.Base(path)), text, 0o644); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // run runs a command in its own process group, so that canceling apt-get also kills its download helpers.

@@ -26,8 +26,7 @@ const (
 	KindHooks     Kind = "hooks"   // nft and sqlite3, for testing hooks
 	KindConfigs   Kind = "configs" // nginx, Apache and syslog-ng, to validate config files written for them
 
-	// The following root file systems are built from a newer Debian release, and are available only on Debian machines;
-	// see suiteByKind.
+	// The following root file systems are built from a newer Debian release; see suiteByKind.
 	KindDovecot24  Kind = "dovecot24"  // Dovecot 2.4, which has different config and log formats
 	KindSieve24    Kind = "sieve24"    // Dovecot 2.4 with the Sieve plugins
 	KindOpenSMTPD7 Kind = "opensmtpd7" // OpenSMTPD 7, needed because TLS and logins fail in 6.8 with OpenSSL 3
@@ -40,8 +39,8 @@ const (
 	KindLinux7   Kind = "linux7" // newest kernel in a named Debian release
 )
 
-// suiteByKind gives the Debian suite for each kind of root file system that is not built from the machine's own
-// release. Programs from another release can run because each file system has its own C library.
+// suiteByKind gives the Debian suite for each kind of root file system that is not built from the default release.
+// Programs from another release can run because each file system has its own C library.
 var suiteByKind = map[Kind]string{
 	KindDovecot24: "trixie", KindSieve24: "trixie", KindOpenSMTPD7: "trixie", KindDebian12: "bookworm", KindDebian13: "trixie",
 	KindLinux510: "bullseye", KindLinux61: "bookworm", KindLinux612: "trixie", KindLinux7: "forky",

@@ -114,7 +114,13 @@ func (s *Systemd) writeUpperLayer(o SystemdOptions) error {
 	if err := s.writeWorkDir(map[string]string{}, Options{Resolver: "127.0.0.1"}); err != nil {
 		return err
 	}
-	for _, dir := range []string{"old-root", "etc/systemd/system", "etc/mxshield"} {
+	hidden := []string{"old-root", "etc/systemd/system", "etc/mxshield"}
+	if o.Root == "" {
+		// Generators turn the machine's configuration into units. Those of netplan, which Ubuntu uses, would make
+		// network-online.target wait for interfaces that do not exist here.
+		hidden = append(hidden, "usr/lib/systemd/system-generators")
+	}
+	for _, dir := range hidden {
 		dir = s.path("upper/" + dir)
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return err

@@ -32,14 +32,15 @@ func openBrowser(t *testing.T) *browser {
 		t.Skip("skipped: browser tests are slow")
 	}
 	path := ""
-	for _, name := range []string{"chromium", "chromium-browser", "google-chrome"} {
+	// Chrome comes first. On Ubuntu, the other two are a snap or a script that only asks to install it.
+	for _, name := range []string{"google-chrome", "chromium", "chromium-browser"} {
 		if found, err := exec.LookPath(name); err == nil {
 			path = found
 			break
 		}
 	}
 	if path == "" {
-		t.Skip("skipped: there is no Chromium (apt-get install chromium)")
+		t.Skip("skipped: neither Chromium nor Google Chrome is installed")
 	}
 	args := []string{
 		"--headless", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-quic",
@@ -76,7 +77,7 @@ func openBrowser(t *testing.T) *browser {
 	}
 	_, _ = in.WriteString(`{"id":0,"method":"Browser.getVersion"}` + "\x00")
 	if _, err := b.out.Peek(1); err != nil {
-		t.Skipf("skipped: %s does not start here, perhaps because its sandbox needs user namespaces", path)
+		t.Skipf("skipped: %s does not start here, perhaps because it is a snap or its sandbox needs user namespaces", path)
 	}
 	var target struct{ TargetID string }
 	b.call("Target.createTarget", map[string]any{"url": "about:blank"}, &target)

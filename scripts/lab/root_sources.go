@@ -1,0 +1,78 @@
+//go:build linux
+
+package lab
+
+import (
+	"bytes"
+	"cmp"
+	_ "embed"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+)
+
+// debianKeys holds the archive and security signing keys of Debian 11 to 13, as https://ftp-master.debian.org/keys.html
+// lists them. Ubuntu does not install them, and its debian-archive-keyring package predates Debian 13. To add a key,
+// export all of them with `gpg --armor --export-options export-minimal --export`.
+//
+//go:embed root_sources_keys.asc
+var debianKeys []byte
+
+// writeSources writes the apt sources for b.suite. A Debian host supplies its own sources and keys, unless
+// $MXSHIELD_LAB_MIRROR names a mirror. Other hosts use that mirror or Debian's default one.
+func (b *rootBuilder) writeSources() error {
+	mirror := os.Getenv("MXSHIELD_LAB_MIRROR")
+	if mirror == "" && b.release.debianHost {
+		return b.copySources()
+	}
+	keyring := filepath.Join(b.tempDir, "debian.asc")
+	if err := os.WriteFile(keyring, debianKeys, 0o644); err != nil {
+		return err
+	}
+	suite := cmp.Or(b.suite, b.release.codename)
+	source := func(uri, suite string) string {
+		return fmt.Sprintf("Types: deb\nURIs: %s\nSuites: %s\nComponents: main\nSigned-By: %s\n\n", uri, suite, keyring)
+	}
+	text := source(cmp.Or(mirror, "http://deb.debian.org/debian"), suite)
+	if mirror == "" { // most mirrors do not carry the security archive
+		text += source("http://deb.debian.org/debian-security", suite+"-security")
+	}
+	return os.WriteFile(filepath.Join(b.tempDir, "sources", "debian.sources"), []byte(text), 0o644)
+}
+
+// copySources copies the apt source files that mention this release, to avoid reading many third-party archives. If
+// none mentions it, all files are copied.
+func (b *rootBuilder) copySources() error {
+	all, _ := filepath.Glob("/etc/apt/sources.list.d/*")
+	all = append(all, "/etc/apt/sources.list")
+	suite := regexp.MustCompile(`(?m)^[^#\n]*[\s/]` + regexp.QuoteMeta(b.release.codename) + `(-[a-z-]+|/updates)?(\s|$)`)
+	texts, matches := map[string][]byte{}, false
+	for _, path := range all {
+		if ext := filepath.Ext(path); ext != ".list" && ext != ".sources" {
+			continue
+		}
+		text, err := os.ReadFile(path)
+		if err != nil {
+			continue
+		}
+		texts[path] = text
+		matches = matches || b.release.codename != "" && suite.Match(text)
+	}
+	if len(texts) == 0 {
+		return errors.New("no apt sources are configured on this host")
+	}
+	for path, text := range texts {
+		if (matches || b.suite != "") && !suite.Match(text) {
+			continue
+		}
+		if b.suite != "" {
+			text = bytes.ReplaceAll(text, []byte(b.release.codename), []byte(b.suite))
+		}
+		if err := os.WriteFile(filepath.Join(b.tempDir, "sources", filepath.Base(path)), text, 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,89 @@
+//go:build linux
+
+package lab
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+const ubuntuOSRelease = "NAME=\"Ubuntu\"\nVERSION_ID=\"24.04\"\nVERSION_CODENAME=noble\nID=ubuntu\nID_LIKE=debian\n"
+
+func TestEveryDistributionGetsADebianRelease(t *testing.T) {
+	for _, c := range []struct {
+		osRelease, key, codename string
+		debianHost               bool
+	}{
+		{"ID=debian\nVERSION_ID=\"12\"\nVERSION_CODENAME=bookworm\n", "debian-12-amd64-", "bookworm", true},
+		{"ID=debian\nVERSION_ID=\"13\"\nVERSION_CODENAME=trixie\n", "debian-13-amd64-", "trixie", true},
+		{"ID=debian\nVERSION_CODENAME=forky\n", "debian-forky-amd64-", "forky", true},
+		{ubuntuOSRelease, "debian-12-amd64-", "bookworm", false},
+		{"ID=linuxmint\nVERSION_ID=\"22\"\nVERSION_CODENAME=wilma\n", "debian-12-amd64-", "bookworm", false},
+	} {
+		r := parseRelease(c.osRelease, "amd64")
+		if r.cacheKey() != c.key+recipeVersion+"-" || r.codename != c.codename || r.debianHost != c.debianHost {
+			t.Errorf("%q: got %+v with the cache key %s", c.osRelease, r, r.cacheKey())
+		}
+	}
+}
+
+// ubuntuBuilder returns a builder with the apt configuration that an Ubuntu host gets.
+func ubuntuBuilder(t *testing.T, suite, mirror string) *rootBuilder {
+	t.Helper()
+	host, err := hostRelease()
+	if err != nil {
+		t.Skip("skipped: ", err)
+	}
+	t.Setenv("MXSHIELD_LAB_MIRROR", mirror)
+	b := &rootBuilder{suite: suite, tempDir: t.TempDir(), listsDir: t.TempDir(), release: parseRelease(ubuntuOSRelease, host.arch)}
+	if err := b.writeAptConf(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+func TestUbuntuDownloadsFromDebian(t *testing.T) {
+	for _, c := range []struct{ suite, mirror, want string }{
+		{"", "", "http://deb.debian.org/debian bookworm http://deb.debian.org/debian-security bookworm-security"},
+		{"trixie", "", "http://deb.debian.org/debian trixie http://deb.debian.org/debian-security trixie-security"},
+		{"trixie", "http://mirror.example/debian", "http://mirror.example/debian trixie"},
+	} {
+		dir := filepath.Join(ubuntuBuilder(t, c.suite, c.mirror).tempDir, "sources")
+		var got []string
+		for _, name := range dirNames(dir) {
+			text, err := os.ReadFile(filepath.Join(dir, name))
+			if err != nil {
+				t.Fatal(err)
+			}
+			for line := range strings.Lines(string(text)) {
+				if key, value, _ := strings.Cut(line, ":"); key == "URIs" || key == "Suites" {
+					got = append(got, strings.TrimSpace(value))
+				}
+			}
+		}
+		if strings.Join(got, " ") != c.want {
+			t.Errorf("suite %q, mirror %q: got %q, want %s", c.suite, c.mirror, got, c.want)
+		}
+	}
+}
+
+// The lab runs the downloaded programs as root, so it must not accept an archive that Debian has not signed.
+func TestUnsignedMirrorIsRejected(t *testing.T) {
+	mirror := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/dists/bookworm/Release" {
+			http.NotFound(w, r)
+			return
+		}
+		w.Write([]byte("Codename: bookworm\nComponents: main\n"))
+	}))
+	defer mirror.Close()
+	b := ubuntuBuilder(t, "", mirror.URL)
+	err := b.run(t.Context(), "apt-get", "-o", "Acquire::http::Proxy::127.0.0.1=DIRECT", "update")
+	if err == nil || !strings.Contains(err.Error(), "is not signed") {
+		t.Errorf("got %v, want an error about the missing signature", err)
+	}
+}
