@@ -8,9 +8,27 @@ permissions:
   contents: read
 
 jobs:
-  test:
+  unit:
+    name: lint and unit tests
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: go.mod
+      - run: sudo .ci/run tools
+      # As root, these tests would run as the user nobody, who may not enter the runner's home directory.
+      - run: .ci/run unit
+
+  e2e:
+    name: end-to-end tests
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    env:
+      TESTFLAGS: -timeout 1800s # the lab first downloads its root file systems
     steps:
       - uses: actions/checkout@v6
         with:
@@ -18,12 +36,30 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version-file: go.mod
-      # .ci/run needs root to install packages and for the kernel tests.
-      - run: sudo -E env "PATH=$PATH" .ci/run
+          cache: false # root has its own Go caches
+      - run: sudo --preserve-env=TESTFLAGS env "PATH=$PATH" .ci/run tools e2e
+
+  kernels:
+    name: kernel matrix
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: go.mod
+          cache: false
+      - run: sudo apt-get -q update && sudo apt-get -q -y --no-install-recommends install qemu-system-x86 qemu-system-arm
+      - run: sudo env "PATH=$PATH" make kernels
+      - if: failure()
+        uses: actions/upload-artifact@v6
+        with:
+          name: kernel-logs
+          path: bin/kernels
 
   release:
     if: startsWith(github.ref, 'refs/tags/v')
-    needs: test
+    needs: [unit, e2e, kernels]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -48,7 +84,6 @@ jobs:
           make release
       - name: publish
         run: |
-          files=$(find bin/packages -type f)
-          # no file name contains a space
-          gh release create "$TAG" $files --verify-tag --title "mxshield ${TAG#v}" \
+          mapfile -t files < <(find bin/packages -type f)
+          gh release create "$TAG" "${files[@]}" --verify-tag --title "mxshield ${TAG#v}" \
             --notes "Changelog: https://github.com/$GITHUB_REPOSITORY/blob/$TAG/CHANGELOG.md"
