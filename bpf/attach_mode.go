@@ -135,19 +135,25 @@ var driverDrawbacks = map[string]string{
 	"veth": "native XDP on a veth disables segmentation offload, which halves throughput",
 }
 
-// driverOf returns the name of a device's driver, or "" if it is unknown. It uses the ethtool ioctl, because /sys shows
-// the devices of the network namespace in which it was mounted.
+// driverOf returns the name of a device's driver, or "" if it is unknown.
 func driverOf(dev netlink.Link) string {
+	name, _ := driverInfo(dev)
+	return name
+}
+
+// driverInfo returns the name and version of a device's driver. It uses the ethtool ioctl, because /sys shows the
+// devices of the network namespace in which it was mounted.
+func driverInfo(dev netlink.Link) (name, version string) {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return ""
+		return "", ""
 	}
 	defer unix.Close(fd)
 	info, err := unix.IoctlGetEthtoolDrvinfo(fd, dev.Attrs().Name)
 	if err != nil {
-		return ""
+		return "", ""
 	}
-	return unix.ByteSliceToString(info.Driver[:])
+	return unix.ByteSliceToString(info.Driver[:]), unix.ByteSliceToString(info.Version[:])
 }
 
 // programPin returns the pin name of the program to use for a device and an attach mode.

@@ -326,6 +326,7 @@ func TestDriverRejectionIsDiagnosed(t *testing.T) {
 		{nicSettings{driver: "ena", mtu: 1500, channels: 8, maxChannels: 8}, unix.EINVAL, "8 of 8 channels", "`ethtool -L eth0 combined 4`"},
 		{nicSettings{driver: "ena", mtu: 1500, channels: 1, maxChannels: 1}, unix.EINVAL, "instance type", autoModeHint},
 		{nicSettings{driver: "hv_netvsc", mtu: 1500, lro: true}, unix.EOPNOTSUPP, "LRO", "`ethtool -K eth0 lro off`"},
+		{nicSettings{driver: "hv_netvsc", mtu: 1500, lro: true}, unix.ENODEV, "", ""},
 		{nicSettings{driver: "gve", mtu: 8896, lro: true, rxQueues: 8, txQueues: 8, maxTXQueues: 8}, unix.EOPNOTSUPP, "LRO", "`ip link set dev eth0 mtu 2032 && ethtool -K eth0 lro off && ethtool -L eth0 rx 4 tx 4`"},
 		{nicSettings{driver: "gve", mtu: 1460, rxQueues: 8, txQueues: 8, maxTXQueues: 16}, unix.EOPNOTSUPP, "rx-gro-hw", "`ethtool -K eth0 rx-gro-hw off`"},
 		{nicSettings{driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 4, maxTXQueues: 16}, unix.EINVAL, "RX 2, TX 4", "`ethtool -L eth0 rx 2 tx 2`"},
@@ -348,11 +349,33 @@ func TestDriverRejectionIsDiagnosed(t *testing.T) {
 	}
 }
 
+func TestPredictedRejectionDependsOnVersions(t *testing.T) {
+	for _, c := range []struct {
+		d                  nicSettings
+		mtu, channels, lro bool
+	}{
+		{d: nicSettings{driver: "ena", version: "6.17.0-1-aws", mtu: 9001}, mtu: true, channels: true},
+		{d: nicSettings{driver: "ena", version: "2.13.3g", mtu: 9001}, mtu: true, channels: true},
+		{d: nicSettings{driver: "ena", version: "2.14.0g", mtu: 9001}, mtu: !kernelAtLeast(5, 18), channels: true},
+		{d: nicSettings{driver: "ena", version: "2.17.0g", mtu: 9001}, mtu: !kernelAtLeast(5, 18)},
+		{d: nicSettings{driver: "hv_netvsc", mtu: 3506, lro: true}, lro: !kernelAtLeast(7, 3)},
+		{d: nicSettings{driver: "hv_netvsc", mtu: 3507}, mtu: true},
+	} {
+		c.d.channels, c.d.maxChannels = 8, 8
+		cause, _ := c.d.diagnoseRejection(nil)
+		for word, want := range map[string]bool{"MTU": c.mtu, "channels": c.channels, "LRO": c.lro} {
+			if strings.Contains(cause, word) != want {
+				t.Errorf("%+v: got %q; mention of %s: want %v", c.d, cause, word, want)
+			}
+		}
+	}
+}
+
 func TestReadNICSettings(t *testing.T) {
 	enterNewNS(t)
 	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "a0", MTU: 1400}, PeerName: "a1"}))
 	d := readNICSettings(mustLinkByName(t, "a0"))
-	if d.driver != "veth" || d.mtu != 1400 || d.name != "a0" || d.lro {
+	if d.driver != "veth" || d.version == "" || d.mtu != 1400 || d.name != "a0" || d.lro {
 		t.Errorf("%+v", d)
 	}
 }

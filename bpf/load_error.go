@@ -83,6 +83,7 @@ func otherProgramError(dev netlink.Link, err error) error {
 // nicSettings holds the settings that drivers check before they accept a native XDP program.
 type nicSettings struct {
 	name, driver string
+	version      string // of the driver; an in-tree driver reports the kernel release
 	mtu          int
 	lro          bool
 	// These are the NIC's current and maximum numbers of channels and queues, as ethtool reports them. Zero means
@@ -109,7 +110,16 @@ func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 	}
 	switch d.driver {
 	case "ena": // limits from ena_xdp_allowed in drivers/net/ethernet/amazon/ena/ena_xdp.h
-		mtu(3498)
+		// Amazon's own driver (amzn/amzn-drivers) lifts the MTU limit for multi-buffer programs in release 2.14, and
+		// the channel limit in 2.17. The filter is a multi-buffer program from Linux 5.18 on.
+		var minor int
+		_, _ = fmt.Sscanf(d.version, "2.%d", &minor) // minor remains 0 for the in-tree driver
+		if minor < 14 || !kernelAtLeast(5, 18) {
+			mtu(3498)
+		}
+		if minor >= 17 {
+			break
+		}
 		if d.maxChannels > 1 && 2*d.channels > d.maxChannels {
 			add(fmt.Sprintf("%d of %d channels are in use, but XDP requires half of them to be free", d.channels, d.maxChannels),
 				"ethtool -L %s combined %d", d.name, d.maxChannels/2)
@@ -117,8 +127,10 @@ func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 			causes = append(causes, "XDP requires a second channel, which this instance type does not have")
 		}
 	case "hv_netvsc": // netvsc_xdp_set in drivers/net/hyperv/netvsc_bpf.c: a frame must fit in one page
-		mtu(3500)
-		if d.lro {
+		mtu(3506)
+		// Up to Linux 7.2, the driver rejects XDP while LRO is on. Later kernels may turn LRO off themselves, so it is
+		// reported there only after a rejection.
+		if d.lro && (isXDPUnsupported(err) || err == nil && !kernelAtLeast(7, 3)) {
 			lro("lro", "LRO is enabled, which is incompatible with XDP")
 		}
 	case "gve": // limits from gve_verify_xdp_configuration in drivers/net/ethernet/google/gve/gve_main.c
@@ -170,7 +182,8 @@ func mayBeMTUError(err error) bool {
 }
 
 func readNICSettings(dev netlink.Link) nicSettings {
-	d := nicSettings{name: dev.Attrs().Name, driver: driverOf(dev), mtu: dev.Attrs().MTU}
+	d := nicSettings{name: dev.Attrs().Name, mtu: dev.Attrs().MTU}
+	d.driver, d.version = driverInfo(dev)
 	if dev.Attrs().EncapType == "loopback" {
 		// Ignore the large MTU of a loopback interface, which is harmless.
 		d.mtu = 0
