@@ -140,7 +140,7 @@ files: build
 	install -D -m 0755 $(BIN)/mxshield-agent '$(DESTDIR)$(PREFIX)/sbin/mxshield-agent'
 	install -D -m 0755 $(BIN)/mxshieldctl '$(DESTDIR)$(PREFIX)/bin/mxshieldctl'
 	cd bin/share && find . -type f -exec install -D -m 0644 {} '$(DESTDIR)$(PREFIX)/share/{}' \;
-	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/share/mxshield' agent/internal/ops/export/share/alerts.yaml agent/internal/ops/export/share/grafana.json
+	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/share/mxshield' agent/internal/ops/export/share/alerts.yaml agent/internal/ops/export/share/grafana.json scripts/package/selinux/mxshield.cil
 	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/lib/systemd/system' scripts/package/systemd/*
 	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/share/mxshield/fail2ban' scripts/package/fail2ban/mxshield.conf
 	install -D -m 0755 -t '$(DESTDIR)$(PREFIX)/share/mxshield/hooks' scripts/package/hooks/*
@@ -150,6 +150,7 @@ files: build
 install: pages files ## install into PREFIX (default /usr/local) without starting any service
 	@set -e; . scripts/package/common.sh && make_config '$(DESTDIR)' ctl/manual/mxshield.yaml && install_action '$(DESTDIR)' scripts/package/fail2ban/mxshield.conf
 	@set -e; . scripts/package/common.sh && { [ -n '$(DESTDIR)' ] || update_hooks scripts/package/hooks; }
+	@set -e; . scripts/package/common.sh && { [ -n '$(DESTDIR)' ] || install_selinux_module scripts/package/selinux/mxshield.cil; }
 	@echo 'mxshield is installed. Next: systemctl daemon-reload && systemctl enable --now mxshield-agent && mxshieldctl status'
 
 uninstall: ## detach the eBPF filter and remove the installed files; keep the config and state

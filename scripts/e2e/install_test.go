@@ -65,7 +65,7 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 			if _, err := os.Stat(filepath.Join(root, "etc/fail2ban/action.d/mxshield.conf")); err != nil {
 				t.Error(err)
 			}
-			for _, path := range []string{"sbin/mxshield-agent", "bin/mxshieldctl", "lib/systemd/system/mxshield-agent.service"} {
+			for _, path := range []string{"sbin/mxshield-agent", "bin/mxshieldctl", "lib/systemd/system/mxshield-agent.service", "share/mxshield/mxshield.cil"} {
 				if _, err := os.Stat(filepath.Join(root, "usr/local", path)); err != nil {
 					t.Error(err)
 				}

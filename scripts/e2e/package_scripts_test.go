@@ -27,6 +27,7 @@ func TestMaintainerScriptsHandleUnusualSystems(t *testing.T) {
 		shipped = "mkdir -p /usr/share/mxshield/fail2ban /etc/fail2ban/action.d; { cat ../package/fail2ban/mxshield.conf; echo '# new'; } >/usr/share/mxshield/fail2ban/mxshield.conf\n"
 		made    = shipped + "(. ../package/common.sh; install_action '' ../package/fail2ban/mxshield.conf)\n"
 		changed = made + "sed -i s/10s/60s/ " + action + "\n"
+		selinux = "mkdir -p /etc/selinux/targeted/policy; touch /etc/selinux/targeted/policy/policy.33\n"
 		state   = "mkdir -p /var/lib/mxshield /etc/mxshield; touch /var/lib/mxshield/off " + config + "\n"
 	)
 	for _, c := range []struct {
@@ -50,6 +51,11 @@ func TestMaintainerScriptsHandleUnusualSystems(t *testing.T) {
 		{"remove the action of the package", made, "postremove", "remove", "[ ! -e /etc/fail2ban ]"},
 		{"remove keeps a modified action", changed, "postremove", "remove", "grep -q 60s " + action},
 		{"purge deletes a modified action", changed, "postremove", "purge", "[ ! -e /etc/fail2ban ]"},
+		{"with an SELinux policy", selinux, "postinstall", "1", "grep -qx -e '-i /usr/share/mxshield/mxshield.cil' /run/semodule"},
+		{"without an SELinux policy", "", "postinstall", "1", "[ ! -e /run/semodule ]"},
+		{"semodule fails", selinux + "touch /run/busy", "postinstall", "1", "[ -e /run/semodule ]"},
+		{"remove the SELinux module", selinux, "postremove", "0", "grep -qx -e '-r mxshield' /run/semodule"},
+		{"an upgrade keeps the SELinux module", selinux, "postremove", "1", "[ ! -e /run/semodule ]"},
 		{"remove", state, "preremove", "remove", "[ ! -e /var/lib/mxshield/off ]; grep -qx 'off --purge' /run/mxshieldctl"},
 		{"remove, with other pins", state + `echo "pins: '/sys/fs/bpf/my pins' # here" >` + config, "preremove", "remove",
 			"grep -qx 'off --purge --pins /sys/fs/bpf/my pins' /run/mxshieldctl"},
@@ -79,7 +85,9 @@ func TestMaintainerScriptsHandleUnusualSystems(t *testing.T) {
 				write(name, "#!/bin/sh\n")
 			}
 			write("ischroot", "#!/bin/sh\nexit 1\n")
-			write("mxshieldctl", "#!/bin/sh\necho \"$*\" >/run/mxshieldctl\n[ ! -e /run/busy ]\n")
+			for _, name := range []string{"mxshieldctl", "semodule"} {
+				write(name, "#!/bin/sh\necho \"$*\" >/run/"+name+"\n[ ! -e /run/busy ]\n")
+			}
 			cmd := exec.Command("unshare", "--mount", "sh", "-ec", `for d in /etc /run /usr/local /usr/share /var/lib; do mount -t tmpfs none $d; done
 				`+c.before+`
 				sh "$0/script" `+c.arg+` || { echo "the script ends with $?"; exit 1; }

@@ -63,7 +63,7 @@ pack() { "$GO" -C scripts/tools run -trimpath ./pack "$VERSION" "$1" "$work" "$2
 tarball() {
 	name=mxshield-$VERSION-linux-$1
 	install -D -m 0755 -t "$work/$name" "$bin/mxshield-agent" "$bin/mxshieldctl"
-	install -m 0644 -t "$work/$name" "$work/LICENSE" ctl/manual/mxshield.yaml scripts/package/systemd/* agent/internal/ops/export/share/*
+	install -m 0644 -t "$work/$name" "$work/LICENSE" ctl/manual/mxshield.yaml scripts/package/systemd/* scripts/package/selinux/* agent/internal/ops/export/share/*
 	sed -i 's|@PREFIX@|/usr/local|g' "$work/$name"/*.service
 	install -m 0644 ctl/manual/install.md "$work/$name/INSTALL.md"
 	install -D -m 0644 -t "$work/$name/fail2ban/action.d" scripts/package/fail2ban/mxshield.conf

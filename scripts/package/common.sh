@@ -59,6 +59,17 @@ update_hooks() {
 	done
 }
 
+# has_selinux_policy succeeds if a policy is installed. SELinux need not be enabled yet, as in an image build.
+has_selinux_policy() { command -v semodule >/dev/null && ls /etc/selinux/*/policy/policy.* >/dev/null 2>&1; }
+
+# install_selinux_module FILE installs the module without which the agent's unit does not start under SELinux.
+install_selinux_module() {
+	! has_selinux_policy || semodule -i "$1" ||
+		echo "mxshield: cannot install the SELinux module; see \`mxshieldctl manual selinux\`" >&2
+}
+
+remove_selinux_module() { ! has_selinux_policy || semodule -r mxshield 2>/dev/null || true; }
+
 # disable_watchers removes the links of the enabled mxshield-watch@ units. deb-systemd-helper does not know instances of a template.
 disable_watchers() {
 	[ ! -d /etc/systemd/system ] || find /etc/systemd/system -type l -name "$watch" -lname '*/mxshield-watch@.service' -delete
@@ -169,6 +180,7 @@ uninstall() {
 		[ ! -d /run/systemd/system ] || systemctl --quiet disable "$unit" "$web" "$sender" || true
 		stop_and_detach
 		disable_watchers
+		remove_selinux_module
 	fi
 	remove_files "$1$2"
 	remove_action "$1"

@@ -4,6 +4,7 @@
 make_config '' /usr/share/mxshield/mxshield.yaml
 install_action '' /usr/share/mxshield/fail2ban/mxshield.conf
 update_hooks /usr/share/mxshield/hooks
+install_selinux_module /usr/share/mxshield/mxshield.cil
 
 # Release 0.1.0 was installed under /usr/local, which takes precedence for systemd and the shell. Remove it.
 old=/usr/local

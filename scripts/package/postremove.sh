@@ -4,6 +4,7 @@
 case $1 in
 remove | 0)
 	remove_action ''
+	[ -e /usr/local/sbin/mxshield-agent ] || remove_selinux_module
 	[ ! -d /run/systemd/system ] || systemctl daemon-reload || true
 	;;
 purge)
