@@ -17,7 +17,7 @@ BENCHTIME ?= 1s
 gotest = "$(GO)" tool -modfile=scripts/tools/go.mod gotestsum --format standard-quiet
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo check test soak race race-short lint vulnerable generate check-generated references screenshots kernels bench bench-flood bench-score fire footprint judge fuzz sim install uninstall packages release pages files clean go
+.PHONY: help build demo check test soak race race-short lint vulnerable generate check-generated references screenshots kernels bench bench-flood bench-score fire footprint judge fuzz sim install uninstall packages image release pages files clean go
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 18
@@ -164,6 +164,10 @@ KINDS ?= $(if $(shell command -v apt-get),deb,$(if $(shell command -v rpm),rpm,t
 packages: pages ## build a package for this host in bin/packages; set ARCHES='amd64 arm64' KINDS='deb rpm tar' for others
 	VERSION='$(VERSION)' scripts/package/build.sh '$(PACKAGES)' '$(ARCHES)' '$(KINDS)'
 	$(call restore_owner,bin)
+
+image: KINDS = image
+image: PACKAGES = bin/image
+image: packages ## build a container image in bin/image, for docker load or podman load
 
 # The private SSH key that signs the checksums.
 SIGN_KEY ?=

@@ -72,6 +72,14 @@ tarball() {
 	tar -C "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -c "$name" | gzip -n >"$out/$name.tar.gz"
 }
 
+# image ARCH builds a container image from the staged programs and licenses. The agent needs /tmp for temporary files.
+image() {
+	root=$work/$1-image
+	mkdir -p "$root/tmp"
+	(cd "$work/$1" && cp -l --parents usr/sbin/mxshield-agent usr/bin/mxshieldctl usr/share/doc/mxshield/licences.gz "$root")
+	"$GO" -C scripts/tools run -trimpath ./image "$VERSION" "$1" "$root" "$out/mxshield-$VERSION-image-$1.tar"
+}
+
 rm -rf "$work" "$out"/mxshield[-_]* "$out"/SHA256SUMS*
 mkdir "$work"
 export CGO_ENABLED=0
@@ -86,8 +94,9 @@ for arch in $2; do
 		deb) stage_debian "$arch" && pack "$arch" "$work/$arch-deb" "mxshield_$VERSION-1_$arch.deb" ;;
 		rpm) pack "$arch" "$work/$arch" "mxshield-$VERSION-1.$(echo "$arch" | sed 's/amd64/x86_64/; s/arm64/aarch64/').rpm" ;;
 		tar) tarball "$arch" ;;
+		image) image "$arch" ;;
 		*)
-			echo "error: unknown package format $kind in KINDS; use deb, rpm or tar" >&2
+			echo "error: unknown package format $kind in KINDS; use deb, rpm, tar or image" >&2
 			exit 1
 			;;
 		esac
