@@ -173,12 +173,12 @@ func (s *Systemd) Stop() error {
 		_ = s.cmd.Process.Kill()
 		<-s.done
 	}
-	return errors.Join(s.removeCgroups(), removeTree(s.workDir))
+	return errors.Join(removeCgroups(s.cgroup), removeTree(s.workDir))
 }
 
-// removeCgroups removes the cgroups that systemd created. It uses a temporary cgroup2 mount, because the mount point
-// differs between machines.
-func (s *Systemd) removeCgroups() error {
+// removeCgroups removes a child of the caller's cgroup and its descendants. It uses a temporary cgroup2 mount, because
+// the mount point differs between machines.
+func removeCgroups(name string) error {
 	self, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
 		return err
@@ -199,7 +199,7 @@ func (s *Systemd) removeCgroups() error {
 	}
 	defer unix.Unmount(dir, unix.MNT_DETACH)
 	var dirs []string
-	top := filepath.Join(dir, below, s.cgroup)
+	top := filepath.Join(dir, below, name)
 	_ = filepath.WalkDir(top, func(path string, d os.DirEntry, err error) error {
 		if err == nil && d.IsDir() {
 			dirs = append(dirs, path)

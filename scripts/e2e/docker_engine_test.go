@@ -1,0 +1,194 @@
+//go:build linux
+
+package e2e
+
+import (
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// This file tests the agent with a real Docker Engine, on the host and in its image.
+
+// mailContainer is the name that docker-mailserver gives its container.
+const mailContainer = "mailserver"
+
+// A dockerRig is a mail host on which Docker runs.
+type dockerRig struct {
+	*rig
+	docker *lab.Docker
+}
+
+func newDockerRig(t *testing.T) *dockerRig {
+	t.Helper()
+	if os.Getenv("MXSHIELD_TEST_LONG") == "" {
+		t.Skip("skipped: MXSHIELD_TEST_LONG=1 runs the tests with Docker Engine")
+	}
+	if postfixRoot == "" {
+		t.Skip("skipped: " + skipReason)
+	}
+	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindDocker, func(s string) { t.Log(s) })
+	if err != nil {
+		t.Skip("skipped: ", err)
+	}
+	r := &dockerRig{rig: newRigWithoutMTA(t, "")}
+	if r.docker, err = lab.StartDocker(t.Context(), r.host, root, postfixRoot, filepath.Join(r.dir, "docker")); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if t.Failed() {
+			out, _ := r.docker.Run("sh", "-c", "for name in $(docker ps -aq); do docker logs --tail 30 $name; done")
+			t.Logf("the logs of the containers:\n%s", out)
+		}
+	})
+	return r
+}
+
+// shell runs a script beside the engine, in its shared directory, and returns the output.
+func (r *dockerRig) shell(script string) string {
+	r.t.Helper()
+	out, err := r.docker.Run("sh", "-ec", "cd /shared\n"+script)
+	if err != nil {
+		r.t.Fatalf("%v\n%s", err, out)
+	}
+	return string(out)
+}
+
+func (r *dockerRig) runPostfix(trusted netip.Prefix) {
+	r.t.Helper()
+	if err := r.docker.RunPostfix(mailContainer, lab.Options{MyNetworks: []netip.Prefix{trusted}}); err != nil {
+		r.t.Fatal(err)
+	}
+	r.awaitDelivery()
+}
+
+func (r *dockerRig) deliversMail() bool {
+	return lab.SendLegitimateMail(r.t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{}).Accepted == 1
+}
+
+func (r *dockerRig) awaitDelivery() {
+	r.t.Helper()
+	r.eventually("Postfix accepts mail", r.deliversMail)
+}
+
+// awaitNoSessions waits until Postfix has begun and ended a session with each client.
+func (r *dockerRig) awaitNoSessions(clients ...netip.Addr) {
+	r.t.Helper()
+	r.eventually("Postfix has no session of an attacker left", func() bool {
+		log := r.shell("docker logs " + mailContainer)
+		return !slices.ContainsFunc(clients, func(a netip.Addr) bool {
+			return !strings.Contains(log, "disconnect from unknown["+a.String()+"]")
+		})
+	})
+}
+
+// TestAgentProtectsPostfixInDocker runs the unprivileged agent on the host, without a logs setting. Each round has more
+// attackers than Postfix has processes.
+func TestAgentProtectsPostfixInDocker(t *testing.T) {
+	r := newDockerRig(t)
+	trusted, trustedLater := netip.MustParsePrefix("203.0.113.128/25"), netip.MustParsePrefix("203.0.113.64/26")
+	r.runPostfix(trusted)
+	r.serveHookSocket("")
+	r.commandPrefix = append(r.commandPrefix, "sh", "-ec",
+		`mount -t tmpfs tmpfs /var/lib; mkdir /var/lib/docker; mount --bind "$0" /var/lib/docker; exec "$@"`, r.docker.DataDir())
+	r.start()
+
+	const perRound = 110
+	unused := lab.Sources(lab.Attack4, 3*perRound)
+	attack := func(round string, trusted netip.Prefix) {
+		t.Log("attacking " + round)
+		attackers := unused[:perRound]
+		unused = unused[perRound:]
+		for batch := range slices.Chunk(attackers, 5) { // small batches do not start flood mode
+			var all sync.WaitGroup
+			for _, a := range batch {
+				all.Go(func() { r.attackAndLinger(a, mxAddr) })
+			}
+			t.Cleanup(all.Wait)
+			r.awaitBlock(batch[len(batch)-1])
+		}
+		r.awaitNoSessions(attackers...)
+		if !r.deliversMail() {
+			t.Error("legitimate mail is not accepted")
+		}
+		r.eventually("mynetworks is exempt", func() bool { return r.isNeverBlocked(trusted.Addr().Next()) })
+		if s := r.status(); len(s.Containers) != 1 || !s.Containers[0].Settings {
+			t.Errorf("containers: %+v, notes: %q", s.Containers, s.Notes)
+		}
+	}
+	attack("the first container", trusted)
+
+	r.shell("docker restart " + mailContainer)
+	r.awaitDelivery()
+	attack("the restarted container", trusted)
+
+	r.shell("docker rm --force " + mailContainer)
+	r.runPostfix(trustedLater)
+	attack("the recreated container", trustedLater)
+	if r.isNeverBlocked(trusted.Addr().Next()) {
+		t.Error("mynetworks of the removed container is still exempt")
+	}
+}
+
+// TestImageProtectsPostfixInDocker follows the manual: it loads the image, starts the Compose example, and removes the
+// filter.
+func TestImageProtectsPostfixInDocker(t *testing.T) {
+	r := newDockerRig(t)
+	// Other tests read bin too, so leave it to buildPackages to write the programs and man pages there.
+	if _, err := buildPackages(); err != nil {
+		t.Fatal(err)
+	}
+	build := exec.Command("sh", "-ec", `make -s -o pages image PACKAGES="$0/image"
+		cp --parents scripts/package/Containerfile LICENSE bin/mxshield-agent bin/mxshieldctl "$0"
+		cp scripts/package/compose.yaml "$0"`, r.docker.SharedDir())
+	build.Dir = "../.."
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("make image: %v\n%s", err, lastBytes(out, 2000))
+	}
+	r.runPostfix(netip.MustParsePrefix("203.0.113.128/25"))
+	r.shell("docker load -i image/*.tar; docker compose up -d")
+	r.eventually("the agent uses Postfix's settings", func() bool {
+		out, _ := r.docker.Run("docker", "exec", "mxshield", "mxshieldctl", "why", "203.0.113.129")
+		return strings.Contains(string(out), "mynetworks")
+	})
+
+	attacker := netip.MustParseAddr("198.18.0.1")
+	r.attackAndLinger(attacker, mxAddr)
+	r.eventually("the attacker is dropped", func() bool { return r.connectTimesOut(attacker, mxAddr) })
+	r.awaitNoSessions(attacker)
+	if !r.deliversMail() {
+		t.Error("legitimate mail is not accepted")
+	}
+	if out := r.shell("docker exec mxshield mxshieldctl status"); !strings.Contains(out, "Postfix settings in use") {
+		t.Errorf("status:\n%s", out)
+	}
+	r.shell("docker exec mxshield mxshield-agent check")
+
+	r.shell("docker compose down")
+	if !r.connectTimesOut(attacker, mxAddr) {
+		t.Error("the block ended with the container")
+	}
+	const remove = "docker compose run --rm mxshield mxshieldctl off --purge"
+	if !strings.Contains(readFile(t, "../../ctl/manual/containers.md"), remove) {
+		t.Errorf("the manual does not have the command %q", remove)
+	}
+	r.shell(remove)
+	r.eventually("the attacker can connect", func() bool { return !r.connectTimesOut(attacker, mxAddr) })
+	if pins := r.shell("ls /sys/fs/bpf"); strings.Contains(pins, "mxshield") {
+		t.Errorf("pins are left: %s", pins)
+	}
+
+	// The image from the Containerfile takes over the state, and with it the block.
+	r.shell(`docker rmi localhost/mxshield
+		docker build -f scripts/package/Containerfile -t localhost/mxshield .
+		docker compose run --rm mxshield mxshieldctl on
+		docker compose up -d`)
+	r.eventually("the attacker is dropped again", func() bool { return r.connectTimesOut(attacker, mxAddr) })
+}
