@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"log/slog"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -165,5 +166,19 @@ func TestManualUsesPagerOnTerminal(t *testing.T) {
 	t.Setenv("TERM", "dumb")
 	if shown := runInPTY(t, "", "mxshieldctl", "manual", "limitations"); !strings.HasPrefix(shown, "# Limitations") {
 		t.Errorf("on a dumb terminal: %.200q", shown)
+	}
+}
+
+// TestManualIsShownWithoutShell covers the container image, which has no shell to start a pager.
+func TestManualIsShownWithoutShell(t *testing.T) {
+	t.Setenv("TERM", "xterm")
+	t.Setenv("PAGER", "less")
+	program, err := exec.LookPath("mxshieldctl")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", t.TempDir())
+	if shown := runInPTY(t, "", program, "manual", "limitations"); !strings.HasPrefix(shown, "\x1b[1mLimitations") {
+		t.Errorf("got %.200q", shown)
 	}
 }

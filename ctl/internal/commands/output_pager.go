@@ -25,8 +25,8 @@ func (t *terminal) showInPager(text string) {
 			cmd.Stderr = nil // The user did not choose this pager, so print no error if it is missing.
 		}
 		err := cmd.Run()
-		// The shell exits with 126 or 127 if it cannot run the pager.
-		if code := cmd.ProcessState.ExitCode(); err == nil || code != 126 && code != 127 {
+		// The shell exits with 126 or 127 if it cannot run the pager. Without a shell, no process is started.
+		if code := cmd.ProcessState.ExitCode(); err == nil || cmd.ProcessState != nil && code != 126 && code != 127 {
 			return
 		}
 	}
