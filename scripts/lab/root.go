@@ -62,6 +62,7 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 	if err != nil {
 		return "", err
 	}
+	rel.arch = cmp.Or(archByKind[kind], rel.arch)
 	if dir := newestRoot(cacheDir, kind, rel); dir != "" {
 		return dir, nil
 	}

@@ -56,7 +56,7 @@ func (b *rootBuilder) download(ctx context.Context) error {
 				return err
 			}
 		}
-		if rootPackages[b.kind][0] == linuxMetapackage {
+		if strings.HasPrefix(rootPackages[b.kind][0], linuxMetapackagePrefix) {
 			// Request the kernel package directly. For a release that is no longer updated, a mirror may keep the
 			// kernel but drop the empty metapackage.
 			if want[0], err = b.newestKernelPackage(ctx); err != nil {
@@ -73,6 +73,7 @@ func (b *rootBuilder) download(ctx context.Context) error {
 
 // newestKernelPackage returns the name of the newest kernel package.
 func (b *rootBuilder) newestKernelPackage(ctx context.Context) (string, error) {
+	linuxMetapackage := rootPackages[b.kind][0]
 	cmd := exec.CommandContext(ctx, "apt-cache", "depends", linuxMetapackage)
 	cmd.Env = append(os.Environ(), "APT_CONFIG="+filepath.Join(b.tempDir, "apt.conf"), "LC_ALL=C")
 	out, err := cmd.Output()

@@ -37,13 +37,22 @@ const (
 	KindLinux61  Kind = "linux6.1"
 	KindLinux612 Kind = "linux6.12"
 	KindLinux7   Kind = "linux7" // newest kernel in a named Debian release
+
+	KindLinux612ARM64 Kind = "linux6.12-arm64"
 )
+
+// archByKind gives the architecture of each kind of root file system that is for an emulated machine. The host cannot
+// necessarily run the programs in them.
+var archByKind = map[Kind]string{
+	KindLinux510: "amd64", KindLinux61: "amd64", KindLinux612: "amd64", KindLinux7: "amd64", KindLinux612ARM64: "arm64",
+}
 
 // suiteByKind gives the Debian suite for each kind of root file system that is not built from the default release.
 // Programs from another release can run because each file system has its own C library.
 var suiteByKind = map[Kind]string{
 	KindDovecot24: "trixie", KindSieve24: "trixie", KindOpenSMTPD7: "trixie", KindDebian12: "bookworm", KindDebian13: "trixie",
 	KindLinux510: "bullseye", KindLinux61: "bookworm", KindLinux612: "trixie", KindLinux7: "forky",
+	KindLinux612ARM64: "trixie",
 }
 
 // rootPackages lists the packages of each kind of root file system. The first package determines the directory name in
@@ -81,15 +90,16 @@ var rootPackages = map[Kind][]string{
 	KindLinux7:    linuxPackages,
 	KindDebian12:  debianPackages,
 	KindDebian13:  debianPackages,
+
+	KindLinux612ARM64: {linuxMetapackagePrefix + "arm64", "busybox-static"},
 }
 
-// linuxPackages lists the packages of a root file system that provides a kernel. depmod needs liblzma5 to read
-// compressed modules, but does not declare that dependency. Without the library, depmod finds no dependencies between
-// modules.
-var linuxPackages = []string{linuxMetapackage, "busybox-static", "kmod", "liblzma5"}
+// linuxPackages lists the packages of a root file system that provides an x86-64 kernel.
+var linuxPackages = []string{linuxMetapackagePrefix + "amd64", "busybox-static"}
 
-// linuxMetapackage is the Debian package that depends on the newest kernel of its release.
-const linuxMetapackage = "linux-image-cloud-amd64"
+// linuxMetapackagePrefix, followed by an architecture, names the Debian package that depends on the newest kernel of
+// its release.
+const linuxMetapackagePrefix = "linux-image-cloud-"
 
 var basePackages = []string{"dash", "coreutils", "mount"}
 

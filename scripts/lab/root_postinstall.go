@@ -4,9 +4,7 @@ package lab
 
 import (
 	"errors"
-	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
@@ -61,20 +59,6 @@ var postInstallSteps = map[Kind][]func(root string) error{
 		mkdirStep("var/lib/fail2ban", 0, 0, 0o755),
 		mkdirStep("etc/lab", 0, 0, 0o755),
 	},
-	KindLinux510: {indexModules}, KindLinux61: {indexModules}, KindLinux612: {indexModules}, KindLinux7: {indexModules},
-}
-
-// indexModules runs depmod, as the kernel package's maintainer script would.
-func indexModules(root string) error {
-	versions, err := filepath.Glob(filepath.Join(root, "usr/lib/modules/*"))
-	if err != nil || len(versions) != 1 {
-		return errors.Join(fmt.Errorf("found modules for %d kernels, want 1", len(versions)), err)
-	}
-	out, err := exec.Command("chroot", root, "/sbin/depmod", filepath.Base(versions[0])).CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("depmod: %w: %s", err, lastBytes(out, 300))
-	}
-	return nil
 }
 
 var openSMTPDPostInstallSteps = []func(root string) error{
