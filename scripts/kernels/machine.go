@@ -18,24 +18,16 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-const qemu = "qemu-system-x86_64"
-
-// requiredModules lists the kernel modules that the tests need. Their dependencies are loaded too. A module that is
-// built in or has another name is ignored, and the tests report any missing feature.
-var requiredModules = []string{
-	"veth", "dummy", "bridge", "bonding", "8021q", "tun", "ip_gre", "sit", "sch_ingress", "cls_bpf", "ipv6",
-	"virtio_pci", "virtio_net", "vmxnet3",
-	"inet_diag", "tcp_diag", "unix_diag", "nf_tables", "algif_hash", "crc32c_generic",
-}
-
-// virtualMachine is a QEMU virtual machine that consists only of a kernel and an initramfs with the test binaries.
+// virtualMachine is a QEMU virtual machine that consists only of a kernel and an initramfs with the test binaries
+// and mxshield's programs.
 type virtualMachine struct {
-	testBinaries []string
-	runPattern   string
-	timeout      time.Duration
-	logPath      string // file that receives the test and kernel output
-	kernelPath   string
-	initrdPath   string // path of the initramfs image
+	arch       *architecture
+	binDir     string // output directory of buildBinaries
+	runPattern string
+	timeout    time.Duration
+	logPath    string // file that receives the test and kernel output
+	kernelPath string
+	initrdPath string // path of the initramfs image
 
 	verbose bool
 }
@@ -48,7 +40,7 @@ const doneMarker = "mxshield-kernels: done"
 // BPF checks for them only once and caches the result. The console and the test output use separate serial ports, so
 // that kernel messages do not interleave with test results.
 const initScript = `#!/bin/sh
-export PATH=/bin HOME=/ TMPDIR=/tmp
+export PATH=/bin HOME=/ TMPDIR=/tmp MXSHIELD_TEST_CARDS=1 MXSHIELD_TEST_PROGRAMS=/tests
 mount -t proc proc /proc
 mount -t sysfs sys /sys
 mount -t devtmpfs dev /dev
@@ -61,13 +53,14 @@ mount -t cgroup2 cgroup2 /sys/fs/cgroup
 ip link set lo up
 echo 2 >/proc/sys/net/core/fb_tunnels_only_for_init_net # or every namespace begins with gre0, sit0 and more
 for m in $(cat /modules); do insmod "$m" || echo "no $m"; done
-stty -F /dev/ttyS1 raw 2>/dev/null
+output=/dev/%s
+stty -F $output raw 2>/dev/null
 for t in /tests/*.test; do
 	echo "PACKAGE ${t##*/}"
-	(cd /tmp && MXSHIELD_TEST_CARDS=1 "$t" -test.v -test.short -test.timeout %s %s) 2>&1
+	(cd /tmp && "$t" -test.v -test.short -test.timeout %s %s) 2>&1
 	echo "EXIT $?"
-done >/dev/ttyS1
-echo "%s" >/dev/ttyS1
+done >$output
+echo "%s" >$output
 sync
 sleep 1
 poweroff -f
@@ -105,82 +98,35 @@ func (m *virtualMachine) buildInitramfs(root string) (version string, err error)
 	}
 	w.addFile("etc/passwd", 0o644, []byte("root:x:0:0:root:/:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n"))
 	w.addFile("etc/group", 0o644, []byte("root:x:0:\nnogroup:x:65534:\n"))
-	needed, err := resolveModules(filepath.Join(root, "usr/lib/modules", version))
+	modules, err := readRequiredModules(dirs[0])
 	if err != nil {
 		return version, err
 	}
 	var list strings.Builder
-	for _, path := range needed {
-		body, err := readModule(path)
-		if err != nil {
-			return version, err
-		}
-		name := "lib/" + strings.TrimSuffix(filepath.Base(path), ".xz")
-		w.addFile(name, 0o644, body)
+	for _, mod := range modules {
+		name := "lib/" + mod.name + ".ko"
+		w.addFile(name, 0o644, mod.body)
 		list.WriteString("/" + name + "\n")
 	}
 	w.addFile("modules", 0o644, []byte(list.String()))
-	for _, t := range m.testBinaries {
-		body, err := os.ReadFile(t)
+	binaries, err := os.ReadDir(m.binDir)
+	if err != nil {
+		return version, err
+	}
+	for _, b := range binaries {
+		body, err := os.ReadFile(filepath.Join(m.binDir, b.Name()))
 		if err != nil {
 			return version, err
 		}
-		w.addFile("tests/"+filepath.Base(t), 0o755, body)
+		w.addFile("tests/"+b.Name(), 0o755, body)
 	}
 	match := ""
 	if m.runPattern != "" {
 		match = "'-test.run=" + strings.ReplaceAll(m.runPattern, "'", `'\''`) + "'"
 	}
-	w.addFile("init", 0o755, fmt.Appendf(nil, initScript, m.timeout, match, doneMarker))
+	w.addFile("init", 0o755, fmt.Appendf(nil, initScript, m.arch.outputTTY, m.timeout, match, doneMarker))
 	w.writeTrailer()
 	return version, w.err
-}
-
-// resolveModules returns the files of requiredModules and their dependencies, in load order.
-func resolveModules(dir string) ([]string, error) {
-	text, err := os.ReadFile(filepath.Join(dir, "modules.dep"))
-	if err != nil {
-		return nil, err
-	}
-	byName, depends := map[string]string{}, map[string][]string{}
-	for line := range strings.Lines(string(text)) {
-		path, needs, ok := strings.Cut(line, ":")
-		if !ok {
-			continue
-		}
-		name, _, _ := strings.Cut(filepath.Base(path), ".")
-		byName[strings.ReplaceAll(name, "-", "_")] = path
-		depends[path] = strings.Fields(needs)
-	}
-	var all []string
-	var add func(path string)
-	add = func(path string) {
-		if slices.Contains(all, filepath.Join(dir, path)) {
-			return
-		}
-		// modules.dep lists dependencies in reverse load order.
-		for _, d := range slices.Backward(depends[path]) {
-			add(d)
-		}
-		all = append(all, filepath.Join(dir, path))
-	}
-	for _, name := range requiredModules {
-		if path := byName[name]; path != "" {
-			add(path)
-		}
-	}
-	return all, nil
-}
-
-func readModule(path string) ([]byte, error) {
-	if filepath.Ext(path) != ".xz" {
-		return os.ReadFile(path)
-	}
-	out, err := exec.Command("xz", "-dc", path).Output()
-	if err != nil {
-		return nil, fmt.Errorf("decompress %s: %w\nhint: run apt-get install xz-utils", filepath.Base(path), err)
-	}
-	return out, nil
 }
 
 // run runs the tests, and restarts the virtual machine if it crashes before they begin. Such crashes happen because the
@@ -211,19 +157,20 @@ func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, sta
 		return nil, false, err
 	}
 	defer testOutput.Close()
-	cmd := exec.CommandContext(ctx, qemu,
+	cmd := exec.CommandContext(ctx, m.arch.qemu, slices.Concat(m.arch.qemuArgs, []string{
 		// Some tests need two CPUs. The CPUs share one emulator thread, because with separate threads one CPU can
-		// execute code that the other is patching, and then hang or crash on the temporary int3 breakpoint. Five-level
-		// paging (la57) is off because it is slow to emulate.
-		"-accel", "tcg,thread=single", "-cpu", "max,la57=off", "-smp", "2", "-m", "3000",
+		// execute code that the other is patching, and then hang or crash on the temporary int3 breakpoint.
+		"-accel", "tcg,thread=single", "-smp", "2", "-m", "3000",
 		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
 		"-kernel", m.kernelPath, "-initrd", m.initrdPath,
-		"-append", "console=ttyS0 loglevel=5 panic=-1 softlockup_panic=1 watchdog_thresh=60 tsc=reliable no_timer_check mitigations=off random.trust_cpu=on",
-		// TestRealDriversKeepDroppingAfterNICChanges needs two NICs on the same link.
-		"-netdev", "hubport,hubid=0,id=wire0", "-device", "vmxnet3,netdev=wire0,mac=52:54:00:00:00:01",
-		"-netdev", "hubport,hubid=0,id=wire1", "-device", "virtio-net-pci,netdev=wire1,mac=52:54:00:00:00:02",
-		"-chardev", "file,id=console,path="+m.logPath+".console", "-serial", "chardev:console",
-		"-chardev", "file,id=answers,path=/dev/fd/3", "-serial", "chardev:answers")
+		"-append", m.arch.kernelArgs + " loglevel=5 panic=-1 softlockup_panic=1 watchdog_thresh=60 mitigations=off random.trust_cpu=on",
+		// TestRealDriversKeepDroppingAfterNICChanges needs two NICs on the same link. The machine does not boot from
+		// them, so they need no ROM.
+		"-netdev", "hubport,hubid=0,id=wire0", "-device", "vmxnet3,netdev=wire0,mac=52:54:00:00:00:01,romfile=",
+		"-netdev", "hubport,hubid=0,id=wire1", "-device", "virtio-net-pci,netdev=wire1,mac=52:54:00:00:00:02,romfile=",
+		"-chardev", "file,id=console,path=" + m.logPath + ".console",
+		"-chardev", "file,id=output,path=/dev/fd/3",
+	})...)
 	cmd.ExtraFiles = []*os.File{pipeWriter}
 	cmd.Stdout, cmd.Stderr = log, log
 	if err := cmd.Start(); err != nil {
@@ -245,7 +192,7 @@ func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, sta
 	case ctx.Err() != nil:
 		return results, started, fmt.Errorf("aborted (time limit %s): %w", hint.Duration(m.timeout), ctx.Err())
 	case err != nil:
-		return results, started, fmt.Errorf("%s: %w", qemu, err)
+		return results, started, fmt.Errorf("%s: %w", m.arch.qemu, err)
 	case !done:
 		return results, started, errIncompleteRun
 	}

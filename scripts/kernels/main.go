@@ -1,15 +1,15 @@
 //go:build linux
 
-// Command kernels runs the kernel-dependent tests on other kernel versions. It unpacks Debian's kernels, from 5.10 to
-// the newest, into private root file systems (see scripts/lab; nothing is installed), boots each in QEMU, and prints
-// how many tests passed, failed and were skipped.
+// Command kernels runs the kernel-dependent tests on other kernel versions and on arm64. It unpacks Debian's kernels,
+// from 5.10 to the newest, into private root file systems (see scripts/lab; nothing is installed), boots each in QEMU,
+// and prints how many tests passed, failed and were skipped.
 //
-//	go run ./scripts/kernels [-kernels 5.10,6.1] [-run REGEXP] [-log-dir DIR]
+//	go run ./scripts/kernels [-kernels 5.10,6.1,arm64] [-run REGEXP] [-log-dir DIR]
 //
-// It needs qemu-system-x86_64, and root privileges to build the root file systems. The machines are fully emulated, so
-// /dev/kvm is not needed, and each kernel keeps one CPU busy for several minutes. DIR/KERNEL.log contains all test and
-// kernel output, including the reasons for skipped tests. The exit status is 1 if a test failed or a machine did not
-// finish.
+// It needs qemu-system-x86_64, qemu-system-aarch64 for arm64, and root privileges to build the root file systems. The
+// machines are fully emulated, so /dev/kvm is not needed, and each kernel keeps one CPU busy for several minutes.
+// DIR/KERNEL.log contains all test and kernel output, including the reasons for skipped tests. The exit status is 1 if
+// a test failed or a machine did not finish.
 package main
 
 import (
@@ -29,20 +29,25 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// kernels lists the tested kernels, oldest first: the oldest that mxshield supports, and one for each later Debian
-// release.
-var kernels = []struct {
+type kernel struct {
 	name string
 	kind lab.Kind
-}{
-	{"5.10", lab.KindLinux510},
-	{"6.1", lab.KindLinux61},
-	{"6.12", lab.KindLinux612},
-	{"7", lab.KindLinux7},
+	arch *architecture
 }
 
-// testedPackages lists the packages that use kernel interfaces that have changed since Linux 5.10.
-var testedPackages = []string{"./bpf", "./agent/internal/enforce/sessions"}
+// kernels lists the tested kernels: the oldest that mxshield supports, one for each later Debian release, and one for
+// arm64.
+var kernels = []kernel{
+	{"5.10", lab.KindLinux510, amd64},
+	{"6.1", lab.KindLinux61, amd64},
+	{"6.12", lab.KindLinux612, amd64},
+	{"7", lab.KindLinux7, amd64},
+	{"arm64", lab.KindLinux612ARM64, arm64},
+}
+
+// testedPackages lists the packages that use kernel interfaces that have changed since Linux 5.10, and this package,
+// which has the test of the shipped programs.
+var testedPackages = []string{"./bpf", "./agent/internal/enforce/sessions", "./scripts/kernels"}
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -58,7 +63,7 @@ func run(ctx context.Context) error {
 	var only, match, logDir string
 	var limit time.Duration
 	var verbose bool
-	flag.StringVar(&only, "kernels", "", "comma-separated kernel versions to test (default: all)")
+	flag.StringVar(&only, "kernels", "", "comma-separated kernels to test, such as 5.10,arm64 (default: all)")
 	flag.StringVar(&match, "run", "", "run only the tests that match this regular expression, as in go test")
 	flag.StringVar(&logDir, "log-dir", "bin/kernels", "directory for the logs")
 	flag.DurationVar(&limit, "timeout", 20*time.Minute, "time limit for each kernel")
@@ -67,21 +72,14 @@ func run(ctx context.Context) error {
 	flag.DurationVar(&limit, "limit", limit, "alias for -timeout")
 	flag.Parse()
 
-	wanted := kernels
-	if only != "" {
-		names := strings.Split(only, ",")
-		wanted = nil
-		for _, k := range kernels {
-			if i := slices.Index(names, k.name); i >= 0 {
-				wanted, names = append(wanted, k), slices.Delete(names, i, i+1)
-			}
-		}
-		if len(names) > 0 {
-			return fmt.Errorf("unknown kernel %q; use 5.10, 6.1, 6.12 or 7", names[0])
-		}
+	wanted, err := selectKernels(only)
+	if err != nil {
+		return err
 	}
-	if _, err := exec.LookPath(qemu); err != nil {
-		return fmt.Errorf("%s is not installed\nhint: run apt-get install --no-install-recommends qemu-system-x86", qemu)
+	for _, k := range wanted {
+		if _, err := exec.LookPath(k.arch.qemu); err != nil {
+			return fmt.Errorf("%s is not installed\nhint: run apt-get install --no-install-recommends %s", k.arch.qemu, k.arch.qemuPackage)
+		}
 	}
 	tmp, err := os.MkdirTemp("", "mxshield-kernels-")
 	if err != nil {
@@ -91,15 +89,24 @@ func run(ctx context.Context) error {
 	if err := os.MkdirAll(logDir, 0o755); err != nil {
 		return err
 	}
-	tests, err := buildTests(ctx, tmp)
-	if err != nil {
-		return err
+	binDirs := map[*architecture]string{}
+	for _, k := range wanted {
+		if binDirs[k.arch] == "" {
+			logProgress("building the tests and programs for %s", k.arch.goarch)
+			binDirs[k.arch] = filepath.Join(tmp, k.arch.goarch)
+			if err := buildBinaries(ctx, k.arch, binDirs[k.arch]); err != nil {
+				return err
+			}
+		}
 	}
 
 	var rows []kernelReport
 	for _, k := range wanted {
 		logProgress("%s: building the virtual machine", k.name)
-		m := virtualMachine{testBinaries: tests, runPattern: match, timeout: limit, logPath: filepath.Join(logDir, k.name+".log"), verbose: verbose}
+		m := virtualMachine{
+			arch: k.arch, binDir: binDirs[k.arch], runPattern: match, timeout: limit,
+			logPath: filepath.Join(logDir, k.name+".log"), verbose: verbose,
+		}
 		r := kernelReport{kernel: k.name}
 		root, err := lab.Root(ctx, lab.CacheDir(), k.kind, func(s string) { logProgress("%s: %s", k.name, s) })
 		if err == nil {
@@ -135,19 +142,39 @@ func run(ctx context.Context) error {
 
 func logProgress(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n", args...) }
 
-// buildTests builds statically linked test binaries, which run in an initramfs without libraries.
-func buildTests(ctx context.Context, dir string) ([]string, error) {
-	var all []string
-	for _, pkg := range testedPackages {
-		out := filepath.Join(dir, filepath.Base(pkg)+".test")
-		cmd := exec.CommandContext(ctx, "go", "test", "-c", "-ldflags", "-s -w", "-o", out, pkg)
-		cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOARCH=amd64")
-		if text, err := cmd.CombinedOutput(); err != nil {
-			return nil, fmt.Errorf("build the tests of %s: %w: %s", pkg, err, text)
+// selectKernels returns the kernels in a comma-separated list of names, or all kernels if the list is empty.
+func selectKernels(list string) ([]kernel, error) {
+	names := strings.Split(list, ",")
+	var known []string
+	var selected []kernel
+	for _, k := range kernels {
+		known = append(known, k.name)
+		if list == "" || slices.Contains(names, k.name) {
+			selected = append(selected, k)
 		}
-		all = append(all, out)
 	}
-	return all, nil
+	for _, name := range names {
+		if list != "" && !slices.Contains(known, name) {
+			return nil, fmt.Errorf("unknown kernel %q; use one of %s", name, strings.Join(known, ", "))
+		}
+	}
+	return selected, nil
+}
+
+// buildBinaries builds the test binaries in dir, and mxshield's programs with the make target that the packages use.
+// All are statically linked, because the initramfs has no libraries.
+func buildBinaries(ctx context.Context, arch *architecture, dir string) error {
+	for _, args := range [][]string{
+		{"make", "-s", "build", "BIN=" + dir},
+		append([]string{"go", "test", "-c", "-trimpath", "-vet=off", "-ldflags", "-s -w", "-o", dir + "/"}, testedPackages...),
+	} {
+		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOARCH="+arch.goarch)
+		if text, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("%s for %s: %w: %s", strings.Join(args, " "), arch.goarch, err, text)
+		}
+	}
+	return nil
 }
 
 // kernelReport holds the test results for one kernel, which form one row of the summary table.

@@ -4,8 +4,6 @@ package main
 
 import (
 	"errors"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -61,24 +59,24 @@ func TestSummaryShowsCountsAndErrors(t *testing.T) {
 	}
 }
 
-// Each module must be listed once, after its dependencies.
-func TestResolveModulesOrdersDependenciesFirst(t *testing.T) {
-	dir := t.TempDir()
-	dep := "kernel/net/bridge/bridge.ko: kernel/net/802/stp.ko kernel/net/llc/llc.ko\n" +
-		"kernel/net/802/stp.ko: kernel/net/llc/llc.ko\nkernel/net/llc/llc.ko:\n" +
-		"kernel/net/8021q/8021q.ko.xz: kernel/net/802/stp.ko\nkernel/other.ko:\n"
-	if err := os.WriteFile(filepath.Join(dir, "modules.dep"), []byte(dep), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	got, err := resolveModules(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	want := []string{"kernel/net/llc/llc.ko", "kernel/net/802/stp.ko", "kernel/net/bridge/bridge.ko", "kernel/net/8021q/8021q.ko.xz"}
-	for i := range want {
-		want[i] = filepath.Join(dir, want[i])
-	}
-	if !slices.Equal(got, want) {
-		t.Errorf("got %v, want %v", got, want)
+func TestSelectKernels(t *testing.T) {
+	for list, want := range map[string]string{
+		"":                "5.10/amd64 6.1/amd64 6.12/amd64 7/amd64 arm64/arm64",
+		"arm64":           "arm64/arm64",
+		"6.12":            "6.12/amd64",
+		"arm64,6.1,arm64": "6.1/amd64 arm64/arm64",
+		"6.1,aarch64":     `unknown kernel "aarch64"; use one of 5.10, 6.1, 6.12, 7, arm64`,
+	} {
+		selected, err := selectKernels(list)
+		var got []string
+		for _, k := range selected {
+			got = append(got, k.name+"/"+k.arch.goarch)
+		}
+		if err != nil {
+			got = append(got, err.Error())
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("selectKernels(%q) = %q, want %q", list, got, want)
+		}
 	}
 }

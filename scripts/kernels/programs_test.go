@@ -1,0 +1,112 @@
+//go:build linux
+
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// TestShippedProgramsDropBlockedClients runs mxshield-agent and mxshieldctl as they are built for the packages. The
+// emulated machines set MXSHIELD_TEST_PROGRAMS to their directory. On the host, scripts/e2e tests the same and more.
+func TestShippedProgramsDropBlockedClients(t *testing.T) {
+	bin := os.Getenv("MXSHIELD_TEST_PROGRAMS")
+	if bin == "" {
+		t.Skip("skipped: this is for the emulated machines of make kernels")
+	}
+	l, err := lab.New()
+	must(t, err)
+	t.Cleanup(func() { must(t, l.Close()) })
+	top, err := l.StandardTopology()
+	must(t, err)
+	mailLog, err := os.Create(filepath.Join(l.Dir(), "mail.log"))
+	must(t, err)
+	defer mailLog.Close()
+
+	config, socket := filepath.Join(l.Dir(), "mxshield.yaml"), filepath.Join(l.Dir(), "control.sock")
+	pins := filepath.Join("/sys/fs/bpf", filepath.Base(l.Dir()))
+	must(t, os.WriteFile(config, fmt.Appendf(nil,
+		"logs: [{file: %s}]\nstate: %s/state.db\nsocket: %s\npins: %s\ndns: {resolvers: [127.0.0.1]}\nattach: native\n",
+		mailLog.Name(), l.Dir(), socket, pins), 0o644))
+	t.Setenv("MXSHIELD_STATE_DIR", l.Dir())
+	t.Setenv("MXSHIELD_SOCKET", socket)
+	t.Setenv("MXSHIELD_PINS", pins)
+	agent := exec.CommandContext(t.Context(), filepath.Join(bin, "mxshield-agent"), "--config", config)
+	agent.Stdout, agent.Stderr = os.Stdout, os.Stdout
+	must(t, top.MX[0].Do(agent.Start))
+
+	ctl := func(args ...string) *exec.Cmd {
+		return exec.CommandContext(t.Context(), filepath.Join(bin, "mxshieldctl"), args...)
+	}
+	mustCtl := func(args ...string) []byte {
+		t.Helper()
+		cmd := ctl(args...)
+		cmd.Stderr = os.Stdout
+		out, err := cmd.Output()
+		if err != nil {
+			t.Fatalf("mxshieldctl %v: %v\n%s", args, err, out)
+		}
+		return out
+	}
+	// Nothing listens on the port, so the kernel responds with a reset unless the filter drops the SYN.
+	isDropped := func(client netip.Addr) bool {
+		server := lab.MX4
+		if client.Is6() {
+			server = lab.MX6
+		}
+		return lab.ConnectTimesOut(t.Context(), top.Net, client, netip.AddrPortFrom(server, 25), 2*time.Second)
+	}
+	checkBlocked := func(client, legitimate netip.Addr) {
+		t.Helper()
+		eventually(t, "the filter drops "+client.String(), func() bool {
+			var why control.Why
+			dropped := isDropped(client)
+			must(t, json.Unmarshal(mustCtl("--output", "json", "why", client.String()), &why))
+			return dropped && why.Drops > 0
+		})
+		eventually(t, legitimate.String()+" gets a response", func() bool { return !isDropped(legitimate) })
+	}
+	eventually(t, "the agent responds", func() bool { return ctl("peers").Run() == nil })
+
+	automatic, manual := lab.Sources(lab.Attack4, 1)[0], lab.Sources(lab.Attack6, 1)[0]
+	for i := range 50 {
+		_, err := fmt.Fprintf(mailLog, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 "+
+			"<user%[3]d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; "+
+			"from=<s@example.net> to=<user%[3]d@example.org> proto=ESMTP helo=<h>\n", time.Now().Format(time.RFC3339), automatic, i)
+		must(t, err)
+	}
+	checkBlocked(automatic, lab.Legitimate4)
+	mustCtl("block", manual.String())
+	checkBlocked(manual, lab.Legitimate6)
+	mustCtl("unblock", manual.String())
+	eventually(t, "the unblocked client gets a response", func() bool { return !isDropped(manual) })
+
+	must(t, agent.Process.Signal(syscall.SIGTERM))
+	must(t, agent.Wait())
+	if !isDropped(automatic) {
+		t.Error("the block ended when the agent stopped")
+	}
+	mustCtl("off", "--purge")
+	if isDropped(automatic) {
+		t.Error("packets are still dropped after off --purge")
+	}
+}
+
+func eventually(t *testing.T, what string, ok func() bool) {
+	t.Helper()
+	for start := time.Now(); !ok(); time.Sleep(time.Second) {
+		if time.Since(start) > 2*time.Minute {
+			t.Fatalf("timed out waiting until %s", what)
+		}
+	}
+}
