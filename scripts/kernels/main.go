@@ -66,7 +66,7 @@ func run(ctx context.Context) error {
 	flag.StringVar(&only, "kernels", "", "comma-separated kernels to test, such as 5.10,arm64 (default: all)")
 	flag.StringVar(&match, "run", "", "run only the tests that match this regular expression, as in go test")
 	flag.StringVar(&logDir, "log-dir", "bin/kernels", "directory for the logs")
-	flag.DurationVar(&limit, "timeout", 20*time.Minute, "time limit for each kernel")
+	flag.DurationVar(&limit, "timeout", 30*time.Minute, "time limit for each kernel")
 	flag.BoolVar(&verbose, "v", false, "show the output of the virtual machines")
 	flag.StringVar(&logDir, "keep", logDir, "alias for -log-dir")
 	flag.DurationVar(&limit, "limit", limit, "alias for -timeout")

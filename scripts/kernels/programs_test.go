@@ -86,6 +86,9 @@ func TestShippedProgramsDropBlockedClients(t *testing.T) {
 		must(t, err)
 	}
 	checkBlocked(automatic, lab.Legitimate4)
+	// The entry of an IPv4 CIDR range is aligned to only 4 bytes, which matters for atomic operations on arm64.
+	mustCtl("block", "198.18.9.0/24")
+	checkBlocked(netip.MustParseAddr("198.18.9.1"), lab.Legitimate4)
 	mustCtl("block", manual.String())
 	checkBlocked(manual, lab.Legitimate6)
 	mustCtl("unblock", manual.String())
