@@ -13,15 +13,6 @@ import (
 	"time"
 )
 
-// KindDocker is a root file system with Docker Engine and Compose. It is built from Debian 13, because the Docker of
-// Debian 12 does not know CAP_BPF.
-const KindDocker Kind = "docker"
-
-func init() {
-	rootPackages[KindDocker] = []string{"docker.io", "docker-cli", "docker-compose", "iptables", "util-linux", "sed", "tar"}
-	suiteByKind[KindDocker] = "trixie"
-}
-
 // Docker is a Docker Engine that runs in private namespaces, with its own BPF file system. It is isolated from any
 // Docker on the machine. Use Run to call the docker command.
 type Docker struct {

@@ -27,6 +27,7 @@ const (
 	KindConfigs   Kind = "configs" // nginx, Apache and syslog-ng, to validate config files written for them
 
 	// The following root file systems are built from a newer Debian release; see suiteByKind.
+	KindDocker     Kind = "docker"     // Docker Engine and Compose; the Docker of Debian 12 does not know CAP_BPF
 	KindDovecot24  Kind = "dovecot24"  // Dovecot 2.4, which has different config and log formats
 	KindSieve24    Kind = "sieve24"    // Dovecot 2.4 with the Sieve plugins
 	KindOpenSMTPD7 Kind = "opensmtpd7" // OpenSMTPD 7, needed because TLS and logins fail in 6.8 with OpenSSL 3
@@ -52,7 +53,7 @@ var archByKind = map[Kind]string{
 var suiteByKind = map[Kind]string{
 	KindDovecot24: "trixie", KindSieve24: "trixie", KindOpenSMTPD7: "trixie", KindDebian12: "bookworm", KindDebian13: "trixie",
 	KindLinux510: "bullseye", KindLinux61: "bookworm", KindLinux612: "trixie", KindLinux7: "forky",
-	KindLinux612ARM64: "trixie",
+	KindLinux612ARM64: "trixie", KindDocker: "trixie",
 }
 
 // rootPackages lists the packages of each kind of root file system. The first package determines the directory name in
@@ -83,6 +84,7 @@ var rootPackages = map[Kind][]string{
 	KindPromtool:  {"prometheus"},
 	KindCrowdSec:  {"crowdsec"},
 	KindHooks:     {"nftables", "sqlite3"},
+	KindDocker:    {"docker.io", "docker-cli", "docker-compose", "iptables", "util-linux", "sed", "tar"},
 	KindConfigs:   {"nginx", "apache2-bin", "syslog-ng-core"},
 	KindLinux510:  linuxPackages,
 	KindLinux61:   linuxPackages,
