@@ -112,7 +112,7 @@ func TestWatchHooksMirrorBlocklist(t *testing.T) {
 	}
 	lines := bufio.NewWriter(f)
 	for i := range sources {
-		for n := range 15 {
+		for n := range 18 { // some names collide in the scorer's sketch and count as repeats
 			fmt.Fprintf(lines, "%s mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <u%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<u%[3]d@example.org> proto=ESMTP helo=<h>\n",
 				time.Now().Format(time.Stamp), sender(i), n)
 		}
