@@ -52,6 +52,21 @@ static __always_inline enum reason evaluate_exact_entry(struct state_value *st, 
 	return DROP_EXACT;
 }
 
+/*
+ * count_cidr_drop increments e->drops in two 32-bit halves. An LPM trie stores a value directly after its key
+ * (kernel/bpf/lpm_trie.c), so an IPv4 entry is aligned to only 4 bytes. The verifier does not notice that, and on arm64
+ * a misaligned 64-bit atomic operation panics the kernel. Linux 5.10 has no atomic add that returns the old value, so
+ * the carry, once in 2^32 packets, can be lost or repeated if several CPUs count at that moment.
+ */
+static __always_inline void count_cidr_drop(struct cidr_value *e)
+{
+	__u32 *low = (__u32 *)&e->drops, *high = low + 1;
+
+	__sync_fetch_and_add(low, 1);
+	if (!*(volatile __u32 *)low)
+		__sync_fetch_and_add(high, 1);
+}
+
 static __always_inline enum reason evaluate_cidr_entry(struct state_value *st, struct cidr_value *e, __u8 scope,
 						       enum reason fallback)
 {
@@ -69,7 +84,7 @@ static __always_inline enum reason evaluate_cidr_entry(struct state_value *st, s
 	/* Pass: the block applies to other ports. */
 	if (!scope_covers(until, scope))
 		return PASS_OUT_OF_SCOPE;
-	__sync_fetch_and_add(&e->drops, 1);
+	count_cidr_drop(e);
 	/* Drop: the longest CIDR that contains the source is blocked. */
 	return DROP_CIDR;
 }

@@ -35,7 +35,8 @@
  *   earlier. Its first load of moves preceded the load that missed the copy, so that load saw the old value. The two
  *   values therefore differ and the reader retries, for up to four attempts in total. Unblocked sources stop at the
  *   filter and do not incur this cost.
- * - arm64 does not preserve the order of loads, so one packet may pass. Its retransmission matches the entry.
+ * - arm64 does not preserve the order of loads, so one packet may pass. Its retransmission matches the entry. An IPv6
+ *   reader may also combine the old key of a reused slot with the new until, and drop one packet of the former client.
  * - The drop counter is incremented after the match. If the slot was reused in between, one packet is counted for the
  *   wrong entry.
  */

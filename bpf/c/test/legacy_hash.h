@@ -99,7 +99,7 @@ static __always_inline int is_expired(const struct entry *e)
 static __always_inline enum reason count_drop(struct entry *e, enum reason reason)
 {
 	/* The add is atomic, because several CPUs hit one entry at once and a plain ++ loses a tenth of the counts. */
-	__sync_fetch_and_add(&e->drops, 1);
+	__sync_fetch_and_add((__u32 *)&e->drops, 1); /* 32 bits for alignment; see count_cidr_drop in blocklist.h */
 	return reason;
 }
 
