@@ -310,7 +310,7 @@ func TestAnnotateSetsAuthorOnlyForLocalEntries(t *testing.T) {
 func TestOwnDomainIsNotASpamtrap(t *testing.T) {
 	f := newFixture(t)
 	f.installPostconf("echo example.org")
-	traps, localDomains, err := ValidTraps(f.parseConfig("traps: [example.org, unused.example, honeypot@example.org]\n"))
+	traps, localDomains, err := ValidTraps(f.parseConfig("traps: [example.org, unused.example, honeypot@example.org]\n"), nil)
 	if err != nil || traps.Len() != 2 || !slices.Equal(localDomains, []string{"example.org"}) {
 		t.Errorf("%d traps, removed %v, error %v", traps.Len(), localDomains, err)
 	}
