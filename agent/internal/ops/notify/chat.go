@@ -19,7 +19,7 @@ const (
 
 // errDiscordNeedsSlackSuffix is returned for a Discord webhook URL that lacks the /slack suffix, without which Discord
 // does not accept Slack's format. See "Execute Slack-Compatible Webhook" in Discord's API documentation.
-var errDiscordNeedsSlackSuffix = errors.New("Discord webhook URLs must end in /slack")
+var errDiscordNeedsSlackSuffix = errors.New("a Discord webhook URL must end in /slack")
 
 func detectChatService(u *url.URL) chatService {
 	host := "." + strings.ToLower(u.Hostname())

@@ -89,7 +89,7 @@ func TestWebhookFormatsMessageForChatService(t *testing.T) {
 		{"https://example.webhook.office.com/webhookb2/KEY", (*fakeChat).serveTeams, []string{"mx1: under attack", "[a] (http://x)", "see"}, "Teams", false},
 		{"https://logic.azure.com.example.org/KEY", (*fakeChat).serveTeams, nil, "ignores the JSON field", false},
 		{"https://discord.com/api/webhooks/1/KEY/slack", (*fakeChat).serveDiscord, []string{"mx1: under attack  \n[a] (http://x)  \nsee"}, "the chat should now show", false},
-		{"https://discord.com/api/webhooks/1/KEY", (*fakeChat).serveDiscord, nil, "400 Bad Request; Discord webhook URLs must end in /slack", true},
+		{"https://discord.com/api/webhooks/1/KEY", (*fakeChat).serveDiscord, nil, "400 Bad Request; a Discord webhook URL must end in /slack", true},
 	} {
 		var c fakeChat
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { x.mock(&c, w, r) }))
