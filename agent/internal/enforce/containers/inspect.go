@@ -1,6 +1,7 @@
 package containers
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -50,8 +51,34 @@ type Container struct {
 }
 
 // Inspect finds the containers that listen on a mail port. It returns filesPerContainer open files for each. It needs
-// CAP_SYS_ADMIN and CAP_SYS_PTRACE.
-func Inspect(cfg *config.Config) (r Report, files []*os.File, err error) {
+// CAP_SYS_ADMIN and CAP_SYS_PTRACE. It gives up when ctx is done, because a container's file system can hang.
+func Inspect(ctx context.Context, cfg *config.Config) (Report, []*os.File, error) {
+	type result struct {
+		report Report
+		files  []*os.File
+		err    error
+	}
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
+	defer cancel()
+	done := make(chan result)
+	go func() {
+		var r result
+		r.report, r.files, r.err = inspectAll(cfg)
+		select {
+		case done <- r:
+		case <-ctx.Done():
+			closeFiles(r.files)
+		}
+	}()
+	select {
+	case r := <-done:
+		return r.report, r.files, r.err
+	case <-ctx.Done():
+		return Report{}, nil, errors.New("the inspection timed out")
+	}
+}
+
+func inspectAll(cfg *config.Config) (r Report, files []*os.File, err error) {
 	bridgeByID, err := attachedNamespaces()
 	if err != nil {
 		return r, nil, err

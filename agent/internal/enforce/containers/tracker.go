@@ -30,7 +30,7 @@ const (
 	calmInspectDelay = 30 * time.Second // first delay after a change that does not affect a known mail server
 	maxSearchDelay   = time.Minute      // longest delay while containers exist but no mail server is known
 	maxInspectDelay  = time.Hour        // settings are reread at least this often
-	inspectTimeout   = 5 * time.Second
+	inspectTimeout   = 10 * time.Second
 )
 
 // A Tracker follows the containers that run a mail server. A nil Tracker finds none. It is safe for concurrent use.
@@ -218,10 +218,8 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 // inspectAsRoot calls Inspect, through the root helper unless this process is root.
 func (t *Tracker) inspectAsRoot(ctx context.Context) (r Report, files []*os.File, err error) {
 	if os.Geteuid() == 0 {
-		return Inspect(t.cfg)
+		return Inspect(ctx, t.cfg)
 	}
-	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
-	defer cancel()
 	if files, err = privsep.InspectContainers(ctx, &r); err == nil && len(files) != len(r.Containers)*filesPerContainer {
 		err = errors.New("the hook service passed the wrong number of files")
 	}

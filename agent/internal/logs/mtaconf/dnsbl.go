@@ -32,6 +32,7 @@ func RejectingDNSBLs(ctx context.Context, o DiscoverOptions) (lists []DNSBL, thr
 	if err != nil {
 		return nil, 0, err
 	}
+	seen := map[DNSBL]bool{}
 	for i, dir := range append([]string{""}, splitList(others)...) {
 		p, e := queryPostfix(ctx, &o, dir)
 		if e != nil {
@@ -43,8 +44,8 @@ func RejectingDNSBLs(ctx context.Context, o DiscoverOptions) (lists []DNSBL, thr
 		}
 		more, sum := p.rejectingDNSBLs()
 		for _, l := range more {
-			if !slices.Contains(lists, l) {
-				lists = append(lists, l)
+			if !seen[l] {
+				lists, seen[l] = append(lists, l), true
 			}
 		}
 		threshold = minNonZeroLimit(threshold, sum)
@@ -119,7 +120,9 @@ func (p *postfixSettings) rejectingDNSBLs() (lists []DNSBL, threshold int) {
 	var values []string
 	for _, s := range smtpds {
 		for _, name := range restrictionParams {
-			values = append(values, p.serviceParam(s, name))
+			if v := p.serviceParam(s, name); !slices.Contains(values, v) {
+				values = append(values, v)
+			}
 		}
 	}
 	return append(lists, p.smtpdDNSBLs(values)...), threshold

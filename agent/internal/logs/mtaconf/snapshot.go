@@ -35,8 +35,15 @@ var paramDefaults = map[string]string{
 	"virtual_mailbox_domains":    "$virtual_mailbox_maps",
 }
 
-// maxSnapshotTables limits the number of lookup tables that ReadSnapshot opens.
-const maxSnapshotTables = 32
+// These constants bound the work that an untrusted configuration can cause.
+const (
+	maxSnapshotTables   = 32  // lookup tables that are opened
+	maxSnapshotServices = 200 // entries of master.cf
+	maxSnapshotClasses  = 100 // names in smtpd_restriction_classes
+	maxQueryResult      = 64 << 10
+	expansionBudget     = 1 << 20 // bytes processed per query
+	maxExpansionDepth   = 100
+)
 
 // ReadSnapshot copies the configuration in the directory dir. It gets all files from readFile.
 func ReadSnapshot(dir string, readFile func(path string) ([]byte, error)) (*Snapshot, error) {
@@ -61,6 +68,10 @@ func ReadSnapshot(dir string, readFile func(path string) ([]byte, error)) (*Snap
 	s.setDefault("mydomain", domain)
 	for name, value := range paramDefaults {
 		s.setDefault(name, value)
+	}
+	classes, _ := s.query([]string{"-x", "-h", "smtpd_restriction_classes"}) // on an error, later queries fail too
+	if len(s.Services) > maxSnapshotServices || len(splitList(classes)) > maxSnapshotClasses {
+		return nil, fmt.Errorf("its Postfix has more than %d services or %d restriction classes", maxSnapshotServices, maxSnapshotClasses)
 	}
 	tables, err := s.query(append([]string{"-x", "-h"}, domainParams...))
 	opened := 0
@@ -150,17 +161,11 @@ func (s *Snapshot) query(args []string) (string, error) {
 		}
 		e.expand(s.Params[name]+"\n", 0)
 	}
-	if e.budget < 0 {
+	if e.budget < 0 || e.out.Len() > maxQueryResult {
 		return "", errors.New("the container's main.cf has a parameter that is recursive or too large")
 	}
 	return e.out.String(), nil
 }
-
-// These constants bound the work that an untrusted main.cf can cause.
-const (
-	expansionBudget   = 4 << 20 // bytes processed per query
-	maxExpansionDepth = 100
-)
 
 // An expander replaces $name, ${name}, $(name), ${name?value}, ${name:value} and ${name?{value}:{value}}. Comparisons
 // such as ${{$a} < {2} ? {x} : {y}} expand to nothing.

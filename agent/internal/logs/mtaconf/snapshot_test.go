@@ -70,13 +70,15 @@ func TestContainerWithoutPostfixIgnoresHost(t *testing.T) {
 	}
 }
 
-func TestSnapshotRejectsUnboundedExpansion(t *testing.T) {
+func TestSnapshotRejectsOversizedConfig(t *testing.T) {
 	doubling := "p0 = x\n"
 	for i := range 60 {
 		doubling += fmt.Sprintf("p%d = $p%d$p%[2]d\n", i+1, i)
 	}
 	for _, mainCF := range []string{
 		"mydestination = $mydestination",
+		"mydestination = " + strings.Repeat("example.org ", 10_000),
+		"smtpd_restriction_classes = " + strings.Repeat("class ", 101),
 		doubling + "mydestination = $p60",
 		"a = 1\nmydestination = " + strings.Repeat("${a?", 100_000),
 	} {
