@@ -90,7 +90,8 @@ func ListenerNote(cfg *config.Config, set *sessions.Set) string {
 	if err != nil || len(on) > 0 { // no warning here, because Ports.Status already reports sock_diag errors
 		return ""
 	}
-	return "no process is listening on a protected port, on this host or in a container that the agent can inspect"
+	return "no process is listening on a protected port, on this host or in a container that the agent can inspect; if the mail server runs " +
+		"elsewhere, packets from blocked clients are dropped, but their open connections stay open and floods are not detected"
 }
 
 // CheckListeners updates the status note that appears if nothing listens on the protected ports. See ListenerNote.
