@@ -123,6 +123,11 @@ func TestPostfixBehindDNATIsProtected(t *testing.T) {
 	if !r.isNeverBlocked(trusted.Addr().Next()) {
 		t.Error("mynetworks is forgotten while the container is down")
 	}
+	r.kill()
+	r.start()
+	if !r.isNeverBlocked(trusted.Addr().Next()) {
+		t.Error("mynetworks is forgotten if the agent starts before the container")
+	}
 	r.startPostfixInContainer(l, "postfix2", lab.Options{HardErrorLimit: 100, MyNetworks: []netip.Prefix{netip.MustParsePrefix("203.0.113.64/26")}})
 	attacker6 := lab.Attack6.Addr().Next()
 	r.attackAndLinger(attacker6, mxAddr6)
@@ -201,9 +206,6 @@ func TestSeparateContainersAndTranslatedPorts(t *testing.T) {
 	r.startPostfixInContainer(l, "postfix", lab.Options{MyNetworks: []netip.Prefix{lab.Attack4}})
 	r.publishPort(25, 1, 2525)
 	r.publishPort(143, 2, 143)
-	if err := r.host.IsolateContainer(0); err != nil {
-		t.Fatal(err)
-	}
 	attacker, viaExempt := netip.MustParseAddr("198.18.0.1"), netip.MustParseAddr("198.18.0.2")
 	r.connectAndIdle(attacker, mxAddr)
 	r.connectAndIdle(attacker, netip.AddrPortFrom(lab.MX4, 143))
@@ -239,12 +241,13 @@ func TestSandboxedAgentProtectsContainer(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.publishPort(25, 0, 25)
+	// The host has a postconf of its own, so only a forwarded connection shows that the container is the mail server.
+	attacker := netip.MustParseAddr("198.18.0.1")
+	m.connectAndIdle(attacker, mxAddr)
 	m.eventually("the agent uses the container's settings", func() bool {
 		return strings.Contains(m.run("mxshieldctl", "why", "203.0.113.129"), "mynetworks") &&
 			strings.Contains(m.run("mxshieldctl", "status"), "Postfix settings in use")
 	})
-	attacker := netip.MustParseAddr("198.18.0.1")
-	m.connectAndIdle(attacker, mxAddr)
 	logged := func(what string) func() bool {
 		return func() bool {
 			return strings.Contains(m.run("journalctl", "--no-pager"), what+" from unknown[198.18.0.1]")

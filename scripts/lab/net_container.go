@@ -103,8 +103,3 @@ func (s *Systemd) ServiceHost(name string, pid string) (*Host, error) {
 	}
 	return h, errors.Join(os.WriteFile(h.path, nil, 0o444), unix.Mount(source, h.path, "", unix.MS_BIND, ""))
 }
-
-// IsolateContainer takes the container with the number n off the bridge, as if it were on a network of its own.
-func (h *Host) IsolateContainer(n int) error {
-	return h.withLink(containerLink(n), (*netlink.Handle).LinkSetNoMaster)
-}

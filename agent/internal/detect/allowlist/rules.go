@@ -126,8 +126,11 @@ func (r *Rules) setMynetworks(nets []netip.Prefix) {
 
 func (r *Rules) queryPostfix(ctx context.Context) {
 	warnings := r.opts.Warnings
-	nets, notes, err := mtaconf.MyNetworks(ctx, r.opts.MTA.Options())
+	mta := r.opts.MTA.Options()
+	nets, notes, err := mtaconf.MyNetworks(ctx, mta)
 	switch {
+	case errors.Is(err, exec.ErrNotFound) && mta.NotFoundYet:
+		r.setMynetworks(r.mynetworks) // keep the networks from the state file
 	case errors.Is(err, exec.ErrNotFound):
 		r.setMynetworks(nil) // Postfix is not installed
 	case err != nil:
@@ -144,7 +147,7 @@ func (r *Rules) queryPostfix(ctx context.Context) {
 			warnings.Clear("mynetworks")
 		}
 	}
-	if open := mtaconf.CheckOpenRelay(ctx, r.opts.MTA.Options()); open != "" {
+	if open := mtaconf.CheckOpenRelay(ctx, mta); open != "" {
 		warnings.Warn("open relay", open, nil)
 	} else {
 		warnings.Clear("open relay")

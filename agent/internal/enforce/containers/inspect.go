@@ -1,7 +1,6 @@
 package containers
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -33,15 +32,21 @@ type Report struct {
 	Visible    int         // number of those in which a process could be seen
 	// HostServes reports whether a mail server, rather than a container runtime, listens on an MX port of the host.
 	HostServes bool
+	// HostForwards reports whether a container runtime listens there, so that some container has published the port.
+	HostForwards bool
+	// Confined reports whether the caller is itself in a container and cannot see the host's processes.
+	Confined bool
 	// HostPostfix is the configuration of that server if it is Postfix, which may be in a container with host networking.
-	HostPostfix *mtaconf.Snapshot
+	HostPostfix   *mtaconf.Snapshot
+	HostReadError string // why that configuration is unreadable
 }
 
 // A Container is a network namespace in which a process listens on a mail port.
 type Container struct {
 	Inode   uint64     // identifies the namespace
 	NetnsID int        // ID of the namespace, as seen from the host
-	Bridge  int        // index of the bridge to which it is attached, or 0
+	Bridges []int      // indexes of the bridges to which it is attached
+	IsProxy bool       // whether nginx or HAProxy holds one of its listening sockets
 	Addr    netip.Addr // first global address
 	Ports   []uint16   // mail ports on which it listens, before translation
 	// Forwarded maps a port in the container to the protected port from which a connection was recently forwarded.
@@ -51,35 +56,9 @@ type Container struct {
 }
 
 // Inspect finds the containers that listen on a mail port. It returns filesPerContainer open files for each. It needs
-// CAP_SYS_ADMIN and CAP_SYS_PTRACE. It gives up when ctx is done, because a container's file system can hang.
-func Inspect(ctx context.Context, cfg *config.Config) (Report, []*os.File, error) {
-	type result struct {
-		report Report
-		files  []*os.File
-		err    error
-	}
-	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
-	defer cancel()
-	done := make(chan result)
-	go func() {
-		var r result
-		r.report, r.files, r.err = inspectAll(cfg)
-		select {
-		case done <- r:
-		case <-ctx.Done():
-			closeFiles(r.files)
-		}
-	}()
-	select {
-	case r := <-done:
-		return r.report, r.files, r.err
-	case <-ctx.Done():
-		return Report{}, nil, errors.New("the inspection timed out")
-	}
-}
-
-func inspectAll(cfg *config.Config) (r Report, files []*os.File, err error) {
-	bridgeByID, err := attachedNamespaces()
+// CAP_SYS_ADMIN and CAP_SYS_PTRACE.
+func Inspect(cfg *config.Config) (r Report, files []*os.File, err error) {
+	bridgesByID, err := attachedNamespaces()
 	if err != nil {
 		return r, nil, err
 	}
@@ -91,14 +70,15 @@ func inspectAll(cfg *config.Config) (r Report, files []*os.File, err error) {
 	if err != nil {
 		return r, nil, err
 	}
-	r.HostServes = len(listeners) > 0 && host.findOwner(portForwarders, listeners) == nil
-	r.HostPostfix, _ = host.readPostfixConfig(listeners) // the local postconf normally covers this case
-	if r.Attached = len(bridgeByID); r.Attached == 0 {
+	r.HostForwards = host.hasOwner(portForwarders, listeners)
+	r.HostServes, r.Confined = len(listeners) > 0 && !r.HostForwards, isConfined()
+	r.HostPostfix, r.HostReadError = host.readPostfixConfig(listeners)
+	if r.Attached = len(bridgesByID); r.Attached == 0 {
 		return r, nil, nil
 	}
 	targets, _ := sessions.ForwardingTargets(cfg.CandidatePorts()) // without conntrack, selectServers draws conclusions from the listeners
 	for _, group := range others {
-		c, more, err := inspectNamespace(group, bridgeByID, cfg.CandidatePorts(), targets)
+		c, more, err := inspectNamespace(group, bridgesByID, cfg.CandidatePorts(), targets)
 		switch {
 		case errors.Is(err, errNotAttached), errors.Is(err, os.ErrNotExist), errors.Is(err, unix.ESRCH):
 			continue
@@ -127,9 +107,9 @@ func listVeths() ([]netlink.Link, error) {
 	return slices.DeleteFunc(links, func(l netlink.Link) bool { return l.Type() != "veth" || l.Attrs().NetNsID < 0 }), nil
 }
 
-// attachedNamespaces returns the IDs of the network namespaces behind this host, each with the index of its bridge. It
-// omits those on the way to the Internet, and guests that are bridged to that network: they are hosts in their own right.
-func attachedNamespaces() (map[int]int, error) {
+// attachedNamespaces returns the IDs of the network namespaces behind this host, each with the indexes of its bridges.
+// It omits those on the way to the Internet, and guests that are bridged to that network: they are hosts in their own right.
+func attachedNamespaces() (map[int][]int, error) {
 	var uplinks []int
 	for _, anyPublicAddr := range []string{"1.0.0.0", "2400::"} {
 		routes, _ := netlink.RouteGet(net.ParseIP(anyPublicAddr)) // fails if the host has no such route
@@ -138,19 +118,19 @@ func attachedNamespaces() (map[int]int, error) {
 		}
 	}
 	veths, err := listVeths()
-	bridgeByID := map[int]int{}
+	bridgesByID := map[int][]int{}
 	for _, l := range veths {
 		if a := l.Attrs(); !slices.Contains(uplinks, a.Index) && (a.MasterIndex == 0 || !slices.Contains(uplinks, a.MasterIndex)) {
-			bridgeByID[a.NetNsID] = a.MasterIndex
+			bridgesByID[a.NetNsID] = append(bridgesByID[a.NetNsID], a.MasterIndex)
 		}
 	}
-	return bridgeByID, err
+	return bridgesByID, err
 }
 
 var errNotAttached = errors.New("the network namespace is not attached to this host")
 
 // inspectNamespace describes the network namespace of a group of processes, and opens its files.
-func inspectNamespace(group *processGroup, bridgeByID map[int]int, ports []uint16, targets map[netip.AddrPort]uint16) (c Container, files []*os.File, err error) {
+func inspectNamespace(group *processGroup, bridgesByID map[int][]int, ports []uint16, targets map[netip.AddrPort]uint16) (c Container, files []*os.File, err error) {
 	namespace, pidfd, err := group.open()
 	if err != nil {
 		return c, nil, err
@@ -163,11 +143,12 @@ func inspectNamespace(group *processGroup, bridgeByID map[int]int, ports []uint1
 		}
 	}()
 	id, err := netlink.GetNetNsIdByFd(int(namespace.Fd()))
-	bridge, attached := bridgeByID[id]
+	bridges, attached := bridgesByID[id]
 	if err != nil || !attached {
 		return c, files, errNotAttached
 	}
-	c = Container{Inode: group.namespaceInode, NetnsID: id, Bridge: bridge, Forwarded: map[uint16]uint16{}}
+	c = Container{Inode: group.namespaceInode, NetnsID: id, Forwarded: map[uint16]uint16{}}
+	c.Bridges = slices.DeleteFunc(bridges, func(index int) bool { return index == 0 })
 	var listeners []sessions.Listener
 	err = runInNamespace(namespace, func() error {
 		c.readAddrs(targets)
@@ -187,10 +168,8 @@ func inspectNamespace(group *processGroup, bridgeByID map[int]int, ports []uint1
 	}
 	slices.Sort(c.Ports)
 	c.Ports = slices.Compact(c.Ports)
-	var readErr error
-	if c.Postfix, readErr = group.readPostfixConfig(listeners); readErr != nil {
-		c.ReadError = fmt.Sprintf("%.200s", readErr)
-	}
+	c.IsProxy = group.hasOwner([]string{"nginx", "haproxy"}, listeners)
+	c.Postfix, c.ReadError = group.readPostfixConfig(listeners)
 	return c, files, nil
 }
 

@@ -1,6 +1,7 @@
 package containers
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -8,6 +9,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -15,41 +17,59 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
-// maxFileSize is the size limit of a file in a container.
-const maxFileSize = 1 << 20
+const (
+	maxFileSize = 1 << 20         // size limit of a file in a container, and of an encoded snapshot
+	readTimeout = 3 * time.Second // a container's file system can hang
+)
 
-// readPostfixConfig copies the configuration of the Postfix that holds one of the listening sockets. It returns nil if
-// there is no such Postfix.
-func (g *processGroup) readPostfixConfig(listeners []sessions.Listener) (*mtaconf.Snapshot, error) {
+// readPostfixConfig copies the configuration of the Postfix that holds one of the listening sockets. Both results are
+// empty if there is no such Postfix. A failure is not an error, because it must not affect other containers.
+func (g *processGroup) readPostfixConfig(listeners []sessions.Listener) (snapshot *mtaconf.Snapshot, failure string) {
+	type result struct {
+		snapshot *mtaconf.Snapshot
+		err      error
+	}
+	done := make(chan result, 1)
+	go func() {
+		s, err := g.copyPostfixConfig(listeners)
+		done <- result{s, err}
+	}()
+	select {
+	case r := <-done:
+		if r.err != nil {
+			return nil, fmt.Sprintf("%.200s", r.err)
+		}
+		return r.snapshot, ""
+	case <-time.After(readTimeout):
+		return nil, "reading Postfix's configuration timed out"
+	}
+}
+
+func (g *processGroup) copyPostfixConfig(listeners []sessions.Listener) (*mtaconf.Snapshot, error) {
 	master := g.findOwner([]string{"master"}, listeners)
 	if master == nil {
 		return nil, nil
 	}
 	defer master.Close()
+	if !g.isPrivileged(master) {
+		return nil, errors.New("its Postfix does not run as root")
+	}
 	root, err := openAt(master, "root", unix.O_PATH|unix.O_DIRECTORY)
 	if err != nil {
 		return nil, err
 	}
 	defer root.Close()
 	snapshot, err := mtaconf.ReadSnapshot(configDirectory(master), func(path string) ([]byte, error) { return readInRoot(root, path) })
-	if err != nil {
-		return nil, err
+	if encoded, _ := json.Marshal(snapshot); len(encoded) > maxFileSize {
+		return nil, fmt.Errorf("the configuration of its Postfix is %w", errTooLarge)
 	}
-	return snapshot, nil
+	return snapshot, err
 }
 
 // configDirectory returns the configuration directory of a master process. The postfix command passes it in MAIL_CONFIG,
 // and the option -c takes precedence (see master(8)).
 func configDirectory(procDir *os.File) string {
-	read := func(name string) []string {
-		f, err := openAt(procDir, name, 0)
-		if err != nil {
-			return nil
-		}
-		defer f.Close()
-		b, _ := io.ReadAll(io.LimitReader(f, maxFileSize))
-		return strings.Split(string(b), "\x00")
-	}
+	read := func(name string) []string { return strings.Split(readProcFile(procDir, name), "\x00") }
 	args := read("cmdline")
 	if i := slices.Index(args, "-c"); i >= 0 && i+1 < len(args) && path.IsAbs(args[i+1]) {
 		return args[i+1]

@@ -3,6 +3,7 @@ package containers
 import (
 	"cmp"
 	"fmt"
+	"io"
 	"maps"
 	"math"
 	"os"
@@ -132,6 +133,48 @@ func (g *processGroup) findOwner(names []string, listeners []sessions.Listener) 
 		dir.Close()
 	}
 	return nil
+}
+
+// hasOwner reports whether findOwner finds a process.
+func (g *processGroup) hasOwner(names []string, listeners []sessions.Listener) bool {
+	dir := g.findOwner(names, listeners)
+	if dir != nil {
+		dir.Close()
+	}
+	return dir != nil
+}
+
+// isPrivileged reports whether a process belongs to root, or to the user of the group's oldest process, which is root
+// in a container with a user namespace. Docker lets every user in a container listen on port 25.
+func (g *processGroup) isPrivileged(procDir *os.File) bool {
+	realUID := func(status string) string {
+		_, rest, _ := strings.Cut(status, "\nUid:\t")
+		uid, _, _ := strings.Cut(rest, "\t")
+		return uid
+	}
+	oldest, _ := os.ReadFile(g.processes[0].path("status"))
+	uid := realUID(readProcFile(procDir, "status"))
+	return uid == "0" || uid != "" && uid == realUID(string(oldest))
+}
+
+// readProcFile returns the start of a file in a process's /proc directory, or "" if the process has exited.
+func readProcFile(procDir *os.File, name string) string {
+	f, err := openAt(procDir, name, 0)
+	if err != nil {
+		return ""
+	}
+	defer f.Close()
+	b, _ := io.ReadAll(io.LimitReader(f, maxFileSize))
+	return string(b)
+}
+
+// isConfined reports whether the caller is in the PID namespace of an application container. A system container has an
+// init system, and counts as a host.
+func isConfined() bool {
+	const initialPIDNamespace = 0xeffffffc // PROC_PID_INIT_INO in linux/proc_ns.h
+	fi, err := os.Stat("/proc/self/ns/pid")
+	name, _ := os.ReadFile("/proc/1/comm")
+	return err == nil && inodeOf(fi) != initialPIDNamespace && string(name) != "systemd\n" && string(name) != "init\n"
 }
 
 func holdsListener(procDir *os.File, listeners []sessions.Listener) bool {

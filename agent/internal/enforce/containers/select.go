@@ -13,36 +13,36 @@ type selection struct {
 	// server is the serving container whose settings apply. It is nil if there is none, or if there are several
 	// candidates and no connection has shown yet which is meant.
 	server *Container
+	proven bool // whether a forwarded connection has shown that the MX port leads to a container
 }
 
 // selectServers decides which containers serve the protected SMTP ports. A forwarded connection proves that a container
-// does. Until there is one, every container that listens on an MX port is assumed to, unless the host serves that port.
-func selectServers(all []*Container, hostServes bool, cfg *config.Config) (s selection) {
+// does. Until there is one, a container that listens on an MX port is assumed to, if mayAssume agrees.
+func selectServers(all []*Container, mayAssume func(*Container) bool, cfg *config.Config) (s selection) {
 	filter := func(list []*Container, keep func(*Container) bool) []*Container {
 		return slices.DeleteFunc(slices.Clone(list), func(c *Container) bool { return !keep(c) })
 	}
-	listensOnMX := func(c *Container) bool {
-		return slices.ContainsFunc(c.Ports, func(p uint16) bool { return slices.Contains(cfg.MXPorts, p) })
-	}
-	hasPostfix := func(c *Container) bool { return c.Postfix != nil }
+	listensOnMX := func(c *Container) bool { return overlap(c.Ports, cfg.MXPorts) }
 	candidates := filter(all, func(c *Container) bool { return c.receivesAny(cfg.MXPorts) })
-	if len(candidates) == 0 && !hostServes {
-		candidates = filter(all, listensOnMX)
+	if s.proven = len(candidates) > 0; !s.proven {
+		candidates = filter(all, func(c *Container) bool { return listensOnMX(c) && mayAssume(c) })
 	}
-	if len(candidates) == 1 && !hasPostfix(candidates[0]) {
-		// The container may be a proxy for a Postfix on the same network, as in Mailu.
+	if len(candidates) == 1 && candidates[0].IsProxy {
+		// The mail server is behind the proxy on a common network, as in Mailu.
 		proxy := candidates[0]
 		candidates = append(candidates, filter(all, func(c *Container) bool {
-			return hasPostfix(c) && listensOnMX(c) && c.Bridge != 0 && c.Bridge == proxy.Bridge
+			return c != proxy && listensOnMX(c) && overlap(c.Bridges, proxy.Bridges)
 		})...)
 	}
-	if postfixes := filter(candidates, hasPostfix); len(postfixes) == 1 {
-		s.server = postfixes[0]
-	} else if len(candidates) == 1 {
-		s.server = candidates[0]
+	if servers := filter(candidates, func(c *Container) bool { return !c.IsProxy }); len(servers) == 1 {
+		s.server = servers[0]
 	}
 	s.serving = filter(all, func(c *Container) bool { return slices.Contains(candidates, c) || c.receivesAny(cfg.SubmissionPorts) })
 	return s
+}
+
+func overlap[T comparable](a, b []T) bool {
+	return slices.ContainsFunc(a, func(x T) bool { return slices.Contains(b, x) })
 }
 
 // receivesAny reports whether a connection to one of the protected ports has been forwarded to the container.

@@ -11,13 +11,13 @@ import (
 func TestSelectServersFindsPublishedContainer(t *testing.T) {
 	postfix, smtp := &mtaconf.Snapshot{}, []uint16{25, 587}
 	var (
-		idle      = &Container{Bridge: 1, Ports: smtp, Postfix: postfix}
-		published = &Container{Bridge: 1, Ports: smtp, Postfix: postfix, Forwarded: map[uint16]uint16{25: 25}}
-		appRelay  = &Container{Bridge: 2, Ports: smtp, Postfix: postfix}
-		proxy     = &Container{Bridge: 1, Ports: smtp, Forwarded: map[uint16]uint16{25: 25}}
-		highPort  = &Container{Bridge: 3, Ports: []uint16{2525}, Forwarded: map[uint16]uint16{2525: 25}}
-		imap      = &Container{Bridge: 1, Ports: []uint16{143}, Forwarded: map[uint16]uint16{143: 143}}
-		submitter = &Container{Bridge: 1, Ports: []uint16{587}, Forwarded: map[uint16]uint16{587: 587}}
+		idle      = &Container{Bridges: []int{1}, Ports: smtp, Postfix: postfix}
+		published = &Container{Bridges: []int{1}, Ports: smtp, Postfix: postfix, Forwarded: map[uint16]uint16{25: 25}}
+		appRelay  = &Container{Bridges: []int{2}, Ports: smtp, Postfix: postfix}
+		proxy     = &Container{IsProxy: true, Bridges: []int{1, 4}, Ports: smtp, Forwarded: map[uint16]uint16{25: 25}}
+		highPort  = &Container{Bridges: []int{2}, Ports: []uint16{2525}, Forwarded: map[uint16]uint16{2525: 25}}
+		imap      = &Container{Bridges: []int{1}, Ports: []uint16{143}, Forwarded: map[uint16]uint16{143: 143}}
+		submitter = &Container{Bridges: []int{1}, Ports: []uint16{587}, Forwarded: map[uint16]uint16{587: 587}}
 	)
 	type list = []*Container
 	for _, c := range []struct {
@@ -33,10 +33,11 @@ func TestSelectServersFindsPublishedContainer(t *testing.T) {
 		{"a connection decides", list{appRelay, published}, false, published, list{published}},
 		{"DNAT bypasses a server on the host", list{published}, true, published, list{published}},
 		{"Postfix behind a proxy", list{proxy, idle, appRelay}, false, idle, list{proxy, idle}},
-		{"another server and an unrelated relay", list{highPort, appRelay}, false, highPort, list{highPort}},
+		{"proxy before its server has started", list{proxy}, false, nil, list{proxy}},
+		{"another server and a relay on its network", list{highPort, appRelay}, false, highPort, list{highPort}},
 		{"separate submission server", list{published, submitter}, false, published, list{published, submitter}},
 	} {
-		if got := selectServers(c.all, c.hostServes, config.Default()); got.server != c.server || !slices.Equal(got.serving, c.serving) {
+		if got := selectServers(c.all, func(*Container) bool { return !c.hostServes }, config.Default()); got.server != c.server || !slices.Equal(got.serving, c.serving) {
 			t.Errorf("%s: got server %+v and %d serving containers", c.name, got.server, len(got.serving))
 		}
 	}

@@ -48,18 +48,22 @@ func (t *Tracker) Notes() []string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch server, r := t.selected.server, &t.lastReport; {
-	case server == nil && t.lastErr != nil && !hasLocalPostfix():
+	case server == nil && t.lastErr != nil && !t.localPostfix:
 		return []string{"cannot inspect containers (" + hint.OneLine(t.lastErr) + ")" + effect}
-	case server == nil && r.Attached > 0 && r.Visible == 0 && !hasLocalPostfix():
+	case server == nil && r.Attached > 0 && r.Visible == 0 && (r.Confined || !r.HostServes) && !t.localPostfix:
 		return []string{"the processes of containers are not visible to the agent" + effect}
-	case server == nil && len(t.selected.serving) > 1:
-		return []string{"several containers listen on the MX port, " + unknownSettings}
+	case server == nil && !r.HostServes && len(t.selected.serving) > 0 && t.mta.Container == nil:
+		return []string{"cannot tell which container runs the mail server, " + unknownSettings}
+	case server == nil && r.HostServes && !t.localPostfix && r.HostReadError != "":
+		return []string{control.Printable(r.HostReadError) + ", " + unknownSettings}
+	case server == nil && r.HostServes && !t.localPostfix && r.Confined && r.HostPostfix == nil:
+		return []string{"the agent runs in a container that cannot see the host's processes, " + unknownSettings}
 	case server != nil && server.ReadError != "":
 		return []string{fmt.Sprintf("container %s: %s, %s", server.Addr, control.Printable(server.ReadError), unknownSettings)}
 	case server != nil && server.Postfix == nil:
 		return []string{fmt.Sprintf("container %s does not run Postfix, %s", server.Addr, unknownSettings)}
-	case t.settings != nil && !t.hasOwnDomains.Load():
-		_, notes, _ := mtaconf.MailDomains(context.Background(), mtaconf.DiscoverOptions{Container: t.settings})
+	case t.mta.Container != nil && !t.hasOwnDomains.Load():
+		_, notes, _ := mtaconf.MailDomains(context.Background(), t.mta)
 		return notes[:min(len(notes), 1)] // the remedy is the same for every table
 	}
 	return nil

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"os"
 	"os/exec"
 	"reflect"
@@ -30,7 +31,6 @@ const (
 	calmInspectDelay = 30 * time.Second // first delay after a change that does not affect a known mail server
 	maxSearchDelay   = time.Minute      // longest delay while containers exist but no mail server is known
 	maxInspectDelay  = time.Hour        // settings are reread at least this often
-	inspectTimeout   = 10 * time.Second
 )
 
 // A Tracker follows the containers that run a mail server. A nil Tracker finds none. It is safe for concurrent use.
@@ -39,13 +39,17 @@ type Tracker struct {
 	sessions      sessions.Set
 	hasOwnDomains atomic.Bool // whether the config lists the mail domains
 
-	mu          sync.Mutex // guards the fields below
-	tracked     []*trackedContainer
-	selected    selection
-	lastReport  Report // without its containers
-	lastErr     error
-	settings    *mtaconf.Snapshot // nil if the mail server is on the host; kept while its container restarts
-	fingerprint string            // result of observeHost before the last inspection
+	mu            sync.Mutex // guards the fields below
+	tracked       []*trackedContainer
+	selected      selection
+	lastReport    Report // without its containers
+	lastErr       error
+	mta           mtaconf.DiscoverOptions // kept while the mail server restarts or its configuration is unreadable
+	provenAddr    netip.Addr              // address of the last container that was proven to be the mail server
+	hostHasServed bool                    // whether a mail server has listened on the host since the agent started
+	localPostfix  bool                    // whether the host has postconf
+	hasVeths      bool                    // whether the host has an interface to another network namespace
+	fingerprint   string                  // result of observeHost before the last inspection
 }
 
 type trackedContainer struct {
@@ -56,7 +60,7 @@ type trackedContainer struct {
 
 // Find returns a Tracker with the containers that are running now. The caller must close it.
 func Find(ctx context.Context, cfg *config.Config) *Tracker {
-	t := &Tracker{cfg: cfg}
+	t := &Tracker{cfg: cfg, mta: mtaconf.DiscoverOptions{NotFoundYet: !hasLocalPostfix()}}
 	t.Configure(cfg)
 	t.inspect(ctx)
 	return t
@@ -91,7 +95,7 @@ func (t *Tracker) MTA() mtaconf.DiscoverOptions {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return mtaconf.DiscoverOptions{Container: t.settings}
+	return t.mta
 }
 
 // ServerNetnsID returns the ID of the mail server's network namespace, or -1 if that is the host's.
@@ -123,7 +127,9 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 			return
 		case <-next.C:
 			if t.inspect(ctx) {
-				log.Info("mail server containers changed", "containers", t.describe())
+				if containers := t.describe(); containers != "" {
+					log.Info("mail server containers changed", "containers", containers)
+				}
 				onChange()
 			}
 			delay = t.nextDelay(delay)
@@ -134,7 +140,10 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 		case <-poll.C:
 		}
 		stopped := t.update(func(c *trackedContainer) bool { return hasExited(c.pidfd) }, nil)
-		if fingerprint, _ := t.observeHost(); !t.swapFingerprint(fingerprint) && !stopped {
+		if stopped {
+			onChange()
+		}
+		if fingerprint, _, _ := t.observeHost(); !t.swapFingerprint(fingerprint) && !stopped {
 			continue
 		}
 		if delay = minInspectDelay; !stopped && t.knowsServer() {
@@ -153,7 +162,7 @@ func (t *Tracker) nextDelay(last time.Duration) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
-	case t.lastErr == nil && t.lastReport.Attached == 0:
+	case !t.hasVeths, t.lastErr == nil && t.lastReport.Attached == 0:
 		return maxInspectDelay
 	case !known:
 		return min(last*3/2, maxSearchDelay)
@@ -168,15 +177,15 @@ func (t *Tracker) knowsServer() bool {
 }
 
 // observeHost returns a string that changes when a container or a listener on the host starts or stops. It also reports
-// whether an inspection could find anything.
-func (t *Tracker) observeHost() (fingerprint string, mayHaveContainer bool) {
+// whether the host has a veth interface, and a listener on an MX port.
+func (t *Tracker) observeHost() (fingerprint string, hasVeths, listens bool) {
 	veths, _ := listVeths() // Inspect reports these errors
 	listeners, _ := sessions.Listeners(t.cfg.MXPorts)
 	indexes := make([]int, len(veths))
 	for i, l := range veths {
 		indexes[i] = l.Attrs().Index
 	}
-	return fmt.Sprint(indexes, listeners), len(veths) > 0 || len(listeners) > 0 && !hasLocalPostfix()
+	return fmt.Sprint(indexes, listeners), len(veths) > 0, len(listeners) > 0
 }
 
 // swapFingerprint stores a result of observeHost and reports whether it differs from the previous one.
@@ -194,13 +203,17 @@ func hasLocalPostfix() bool {
 
 // inspect searches for containers, and reports whether they or their settings have changed.
 func (t *Tracker) inspect(ctx context.Context) (changed bool) {
-	fingerprint, mayHaveContainer := t.observeHost()
+	fingerprint, hasVeths, listens := t.observeHost()
+	localPostfix := hasLocalPostfix()
 	t.swapFingerprint(fingerprint)
 	var report Report
 	var files []*os.File
 	var err error
-	if mayHaveContainer {
+	if hasVeths || listens && !localPostfix {
 		report, files, err = t.inspectAsRoot(ctx)
+	}
+	if !hasVeths { // without an interface to a container, the listener is the mail server
+		report.HostServes, err = listens, nil
 	}
 	var found []*trackedContainer
 	for i := range report.Containers {
@@ -208,6 +221,7 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 		found = append(found, &trackedContainer{&report.Containers[i], own[0], sessions.NewNamespace(own[1:])})
 	}
 	t.mu.Lock()
+	t.hasVeths, t.localPostfix = hasVeths, localPostfix
 	if t.lastErr = err; err == nil {
 		t.lastReport, t.lastReport.Containers = report, nil
 	}
@@ -218,7 +232,7 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 // inspectAsRoot calls Inspect, through the root helper unless this process is root.
 func (t *Tracker) inspectAsRoot(ctx context.Context) (r Report, files []*os.File, err error) {
 	if os.Geteuid() == 0 {
-		return Inspect(ctx, t.cfg)
+		return Inspect(t.cfg)
 	}
 	if files, err = privsep.InspectContainers(ctx, &r); err == nil && len(files) != len(r.Containers)*filesPerContainer {
 		err = errors.New("the hook service passed the wrong number of files")
@@ -266,13 +280,30 @@ func (t *Tracker) update(remove func(*trackedContainer) bool, found []*trackedCo
 	return changed
 }
 
+// mayAssumeLocked reports whether a container may be taken for the mail server before a connection has proven it. The
+// outgoing relay of another application must not take the place of a mail server that is restarting.
+func (t *Tracker) mayAssumeLocked(c *Container) bool {
+	switch r := &t.lastReport; {
+	case r.HostServes:
+		return false
+	case t.provenAddr.IsValid():
+		return c.Addr == t.provenAddr
+	default:
+		return r.HostForwards || !t.hostHasServed && !t.localPostfix
+	}
+}
+
 // selectLocked publishes the tracked containers, and reports whether the mail server's settings have changed.
 func (t *Tracker) selectLocked() (changed bool) {
 	all := make([]*Container, len(t.tracked))
 	for i, c := range t.tracked {
 		all[i] = c.Container
 	}
-	t.selected = selectServers(all, t.lastReport.HostServes, t.cfg)
+	t.selected = selectServers(all, t.mayAssumeLocked, t.cfg)
+	t.hostHasServed = t.hostHasServed || t.lastReport.HostServes
+	if t.selected.proven && t.selected.server != nil {
+		t.provenAddr = t.selected.server.Addr
+	}
 	members := make([]sessions.Container, len(all))
 	for i, c := range t.tracked {
 		translated := maps.Clone(c.Forwarded)
@@ -280,16 +311,16 @@ func (t *Tracker) selectLocked() (changed bool) {
 		members[i] = sessions.Container{Namespace: c.namespace, Serving: slices.Contains(t.selected.serving, c.Container), PublicPorts: translated}
 	}
 	t.sessions.Replace(members)
-	before := t.settings
+	before := t.mta
 	switch server := t.selected.server; {
 	case server != nil && server.Postfix != nil:
-		t.settings = server.Postfix
-	case server != nil:
-		t.settings = &mtaconf.Snapshot{}
-	case t.lastReport.HostServes && hasLocalPostfix():
-		t.settings = nil
-	case t.lastReport.HostServes:
-		t.settings = t.lastReport.HostPostfix
+		t.mta = mtaconf.DiscoverOptions{Container: server.Postfix}
+	case server != nil && server.ReadError == "":
+		t.mta = mtaconf.DiscoverOptions{Container: &mtaconf.Snapshot{}}
+	case server == nil && t.lastReport.HostServes && t.localPostfix:
+		t.mta = mtaconf.DiscoverOptions{}
+	case server == nil && t.lastReport.HostServes && t.lastReport.HostReadError == "":
+		t.mta = mtaconf.DiscoverOptions{Container: t.lastReport.HostPostfix}
 	}
-	return !reflect.DeepEqual(before, t.settings)
+	return !reflect.DeepEqual(before, t.mta)
 }

@@ -33,15 +33,18 @@ func ForwardedClients(ports []uint16) (list []Client, err error) {
 }
 
 // ForwardingTargets returns the destinations to which this host has recently forwarded connections, each with the port
-// to which the client connected.
+// to which the client connected. It ignores private clients, such as a pod that connects to a Kubernetes service.
 func ForwardingTargets(ports []uint16) (map[netip.AddrPort]uint16, error) {
 	targets := map[netip.AddrPort]uint16{}
 	return targets, forEachForwardedFlow(ports, func(f *netlink.ConntrackFlow) {
-		if a, ok := netip.AddrFromSlice(f.Reverse.SrcIP); ok {
+		client, _ := netip.AddrFromSlice(f.Forward.SrcIP)
+		if a, ok := netip.AddrFromSlice(f.Reverse.SrcIP); ok && !client.IsPrivate() && !sharedAddressSpace.Contains(client.Unmap()) {
 			targets[netip.AddrPortFrom(a.Unmap(), f.Reverse.SrcPort)] = f.Forward.DstPort
 		}
 	})
 }
+
+var sharedAddressSpace = netip.MustParsePrefix("100.64.0.0/10") // RFC 6598
 
 // forEachForwardedFlow calls f for each TCP connection to one of the ports whose destination address this host
 // translates (DNAT). Purely routed connections are not included.

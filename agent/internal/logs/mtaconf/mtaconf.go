@@ -22,6 +22,8 @@ type DiscoverOptions struct {
 	Exim     []string // names or paths of Exim; default exim4, exim
 	// Container is set if the mail server runs in a container. The host's programs and files are then not consulted.
 	Container *Snapshot
+	// NotFoundYet is set if the mail server may run in a container that has not started yet.
+	NotFoundYet bool
 }
 
 // A Locator returns where the mail server currently runs. A nil Locator selects the defaults.

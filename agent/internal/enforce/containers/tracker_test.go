@@ -1,0 +1,40 @@
+package containers
+
+import (
+	"net/netip"
+	"testing"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
+)
+
+func TestSettingsFollowOnlyTheMailServer(t *testing.T) {
+	postfix := func(addr string, forwarded map[uint16]uint16) *Container {
+		return &Container{Addr: netip.MustParseAddr(addr), Ports: []uint16{25}, Forwarded: forwarded, Postfix: &mtaconf.Snapshot{}}
+	}
+	server, recreated, relay := postfix("172.18.0.2", map[uint16]uint16{25: 25}), postfix("172.18.0.2", nil), postfix("172.19.0.2", nil)
+	unreadable := &Container{Addr: server.Addr, Ports: server.Ports, ReadError: "timeout"}
+	tracker := &Tracker{cfg: config.Default(), localPostfix: true}
+	for _, step := range []struct {
+		name       string
+		running    []*Container
+		hostServes bool
+		want       *mtaconf.Snapshot
+	}{
+		{"the host's Postfix runs", []*Container{relay}, true, nil},
+		{"the host's Postfix restarts", []*Container{relay}, false, nil},
+		{"a container takes over", []*Container{relay, server}, false, server.Postfix},
+		{"it stops", []*Container{relay}, false, server.Postfix},
+		{"its configuration is unreadable", []*Container{relay, unreadable}, false, server.Postfix},
+		{"it is recreated", []*Container{relay, recreated}, false, recreated.Postfix},
+		{"the host takes over again", nil, true, nil},
+	} {
+		tracker.tracked, tracker.lastReport.HostServes = nil, step.hostServes
+		for _, c := range step.running {
+			tracker.tracked = append(tracker.tracked, &trackedContainer{Container: c})
+		}
+		if tracker.selectLocked(); tracker.MTA().Container != step.want {
+			t.Errorf("%s: the wrong settings are in use", step.name)
+		}
+	}
+}
