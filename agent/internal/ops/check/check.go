@@ -125,8 +125,8 @@ func (c *checker) checkDatapath() {
 // checkAllowlist prints the sources that are never blocked.
 func (c *checker) checkAllowlist(ctx context.Context) {
 	nets, notes, err := mtaconf.MyNetworks(ctx, c.containers.MTA())
-	if err != nil {
-		notes = append(notes, err.Error())
+	if err != nil && !mtaconf.IsNotInstalled(err) {
+		notes = append(notes, "cannot get mynetworks from Postfix: "+err.Error())
 	}
 	never, more := allowlist.BaseRules(c.cfg, c.cfg.Allow, nets)
 	c.printLine("never block", "%s:", hint.Count(len(never), "entry", "entries"))
