@@ -143,10 +143,11 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 		if stopped {
 			onChange()
 		}
-		if fingerprint, _, _ := t.observeHost(); !t.swapFingerprint(fingerprint) && !stopped {
+		fingerprint, _, hostListens := t.observeHost()
+		if !t.swapFingerprint(fingerprint) && !stopped {
 			continue
 		}
-		if delay = minInspectDelay; !stopped && t.knowsServer() {
+		if delay = minInspectDelay; !stopped && t.knowsServer() && (hostListens || t.ServerNetnsID() >= 0) {
 			delay = calmInspectDelay
 		}
 		if soon := time.Now().Add(delay); soon.Before(due) {
