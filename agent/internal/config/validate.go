@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/internal/enforce/dnszone"
+	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
 )
 
 // A checker validates a decoded config file, fills in cfg and collects the errors.
@@ -37,7 +38,7 @@ func (c *checker) errorf(path, hint, format string, args ...any) {
 		c.omittedErrCount++
 		return
 	}
-	c.errs = append(c.errs, &Error{File: c.fileName, Line: c.doc.lineForPath(path), Text: strings.TrimPrefix(path, "$.") + ": " + fmt.Sprintf(format, args...), Hint: hint})
+	c.errs = append(c.errs, &Error{File: c.fileName, Line: c.doc.lineForPath(path), Text: strings.TrimPrefix(path, "$.") + ": " + dnsblkey.Mask(fmt.Sprintf(format, args...)), Hint: hint})
 }
 
 // checkAll validates every key of the file.

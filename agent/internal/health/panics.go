@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
 )
 
 // Panics counts the panics that the agent has recovered from. A panic while handling one input, such as a log line,
@@ -32,7 +33,7 @@ const panicLogInterval = time.Minute
 func (p *Panics) Recover(what string, text []byte) {
 	if r := recover(); r != nil {
 		p.Record(what, r, debug.Stack())
-		p.log.Debug("input that caused the internal error", "in", what, "text", fmt.Sprintf("%.1000q", text))
+		p.log.Debug("input that caused the internal error", "in", what, "text", fmt.Sprintf("%.1000q", dnsblkey.Mask(string(text))))
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"encoding/base64"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
 )
 
 const (
@@ -17,6 +19,7 @@ const (
 //   - Control bytes, invalid UTF-8 and invisible characters become \xNN or \u{N}.
 //   - The local part of every email address and every SASL user name is reduced to its first letter and "***".
 //   - Passwords become "***"; see passwordLen.
+//   - The access key in the name of a DNSBL becomes "***".
 //   - The result has at most 300 characters.
 func Redact(line []byte) string {
 	line = bytes.TrimRight(line, "\r\n")
@@ -75,16 +78,16 @@ func Redact(line []byte) string {
 		}
 		i += n
 	}
-	n := 0
-	for i := range string(out) {
+	text, n := dnsblkey.Mask(string(out)), 0
+	for i := range text {
 		if n++; n == maxRedactedChars {
-			if utf8.RuneCount(out[i:]) > 1 || long {
-				return string(out[:i]) + "…"
+			if utf8.RuneCountInString(text[i:]) > 1 || long {
+				return text[:i] + "…"
 			}
 			break
 		}
 	}
-	return string(out)
+	return text
 }
 
 // passwordLen returns the length of the password at the start of rest, or 0 if there is none. The out argument holds

@@ -1,0 +1,81 @@
+// Package dnsblkey recognizes the secret access key with which the zone name of a commercial DNSBL starts, as in
+// KEY.zen.dq.spamhaus.net. A mail server writes that name to its log unless it is configured to hide the key.
+package dnsblkey
+
+import (
+	"slices"
+	"strings"
+)
+
+// keyedDomains are the domains whose DNSBLs are named KEY.LIST.DOMAIN. See docs.spamhaus.com (DQS) and docs.abusix.com.
+var keyedDomains = []string{".dq.spamhaus.net", ".mail.abusix.zone"}
+
+// minKeyLen is the length from which the first label of any other DNSBL is assumed to be a key, if it has both letters
+// and digits. Spamhaus keys have 26 characters.
+const minKeyLen = 16
+
+// Required reports whether a zone can only be queried with a key.
+func Required(zone string) bool {
+	return slices.ContainsFunc(keyedDomains, func(d string) bool { return strings.HasSuffix(zone, d) })
+}
+
+// Cut splits the lower-case name of a DNSBL into the key, if there is one, and the zone.
+func Cut(name string) (key, zone string) {
+	first, rest, _ := strings.Cut(name, ".")
+	if Required(rest) || looksLikeKey(first) && strings.Contains(rest, ".") {
+		return first, rest
+	}
+	return "", name
+}
+
+func looksLikeKey(label string) bool {
+	return len(label) >= minKeyLen && strings.ContainsAny(label, "0123456789") && strings.ContainsAny(label, "abcdefghijklmnopqrstuvwxyz")
+}
+
+// zoneIntroducers are the words after which a rejection or a log line names a DNSBL.
+var zoneIntroducers = []string{"blocked using ", "blocked by ", "listed at ", "listed by ", "listed in ", "listed on ", "list at ", "by domain "}
+
+// Mask replaces each key in a log line or an SMTP reply with "***".
+func Mask(text string) string {
+	var out strings.Builder
+	copied := 0
+	for start := 0; start < len(text); start++ {
+		end := start
+		for end < len(text) && isNameByte(text[end]) {
+			end++
+		}
+		if from, to := findKey(text[:start], text[start:end]); from < to {
+			out.WriteString(text[copied:start+from] + "***")
+			copied = start + to
+		}
+		start = end
+	}
+	if copied == 0 {
+		return text
+	}
+	return out.String() + text[copied:]
+}
+
+// findKey returns the position of the key in a domain name that follows the text before. The name may be that of a
+// query, which has the reversed address in front of the key.
+func findKey(before, name string) (from, to int) {
+	if strings.Count(name, ".") < 2 {
+		return 0, 0
+	}
+	name = strings.ToLower(name)
+	for _, domain := range keyedDomains {
+		if i := strings.Index(name, domain); i >= 0 {
+			to = max(0, strings.LastIndexByte(name[:i], '.'))
+			return strings.LastIndexByte(name[:to], '.') + 1, to
+		}
+	}
+	if slices.ContainsFunc(zoneIntroducers, func(words string) bool { return strings.HasSuffix(before, words) }) {
+		key, _ := Cut(name)
+		return 0, len(key)
+	}
+	return 0, 0
+}
+
+func isNameByte(c byte) bool {
+	return 'a' <= c|0x20 && c|0x20 <= 'z' || '0' <= c && c <= '9' || c == '.' || c == '-' || c == '_'
+}

@@ -1,0 +1,42 @@
+package dnsblkey
+
+import (
+	"strings"
+	"testing"
+)
+
+const key = "abcdefgh0123456789abcdefgh"
+
+func TestMask(t *testing.T) {
+	for _, text := range []string{
+		"",
+		"blocked using KEY.zen.dq.spamhaus.net; see https://check.example.net/",
+		"warning: 7.2.0.192.KEY.zen.dq.spamhaus.net: RBL lookup error",
+		"KEY.ZEN.DQ.Spamhaus.net.",
+		"(KEY.combined.mail.abusix.zone, KEY.dbl.dq.spamhaus.net=127.0.1.2)",
+		"192.0.2.7 is listed at KEY.bl.example.net (127.0.0.2)",
+		"blocked using zen.dq.spamhaus.net",
+		"blocked using b.barracudacentral.org",
+		"connect from ec2-192-0-2-7-compute1.example.net[192.0.2.7]",
+	} {
+		in, want := strings.ReplaceAll(text, "KEY", key), strings.ReplaceAll(text, "KEY", "***")
+		if got := Mask(in); got != want {
+			t.Errorf("Mask(%q) = %q, want %q", in, got, want)
+		}
+	}
+}
+
+func TestCut(t *testing.T) {
+	for name, want := range map[string]string{
+		key + ".zen.dq.spamhaus.net":      key,
+		"short.combined.mail.abusix.zone": "short",
+		key + ".bl.example.net":           key,
+		"zen.dq.spamhaus.net":             "",
+		"dnsbl-1.uceprotect.net":          "",
+		key + ".example":                  "",
+	} {
+		if got, zone := Cut(name); got != want || strings.TrimPrefix(got+"."+zone, ".") != name {
+			t.Errorf("Cut(%q) = %q, %q; want the key %q", name, got, zone, want)
+		}
+	}
+}
