@@ -409,7 +409,7 @@ var warningCatalog = []struct {
 		},
 		{
 			"unknown lists", "but mxshield cannot tell which lists it uses",
-			"postscreen drops clients without logging the DNSBL, and the agent cannot read Postfix's configuration.",
+			"The log does not name the DNSBL, and the agent cannot read it from the mail server's configuration.",
 			"Copy the lists to `dns.lists`; see `mxshieldctl manual dnsbl`.",
 		},
 		{

@@ -27,14 +27,14 @@ func (p *Pipeline) OnMTAReject(r mtareject.Rejection) {
 
 // MTARejectStatus adds the DNSBLs that the MTA uses for rejections to the status.
 func (p *Pipeline) MTARejectStatus(s *control.Status, warnings map[string]string) {
-	if p.opts.MTARejects == nil {
+	if !p.opts.MTARejects.Confirms() {
 		return
 	}
 	if s.DNS == nil {
 		s.DNS = &control.DNS{Lists: []control.DNSList{}}
 	}
 	if p.opts.MTARejects.RejectsByUnknownLists() {
-		warnings["unknown lists"] = "postscreen rejects clients by DNSBL, but mxshield cannot tell which lists it uses and adds no blocks for them; copy the lists from postscreen_dnsbl_sites to dns.lists"
+		warnings["unknown lists"] = "the mail server rejects clients by DNSBL, but mxshield cannot tell which lists it uses and adds no blocks for them; copy the lists from its configuration to dns.lists"
 	}
 	for _, l := range p.opts.MTARejects.Status() {
 		x := listStatus(&l.ZoneStatus)

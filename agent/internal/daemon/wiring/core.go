@@ -63,7 +63,7 @@ type Core struct {
 	Pipeline     *pipeline.Pipeline
 	KnownSenders *known.Sources
 	DNSLists     *pipeline.DNSLists
-	// MTARejects tracks the clients that the MTA rejects because of a DNSBL. It is nil if dns.lists is configured.
+	// MTARejects tracks the clients that the MTA rejects because of a DNSBL.
 	MTARejects        *mtareject.Tracker
 	AllowlistRules    *allowlist.Rules
 	AllowlistRegistry *allowlist.Registry
@@ -212,6 +212,7 @@ func (c *Core) initDNSBL() {
 		IsAllowlisted:   func(a netip.Addr) bool { return c.Pipeline.Allowlisted(a) },
 	})
 	if !cfg.DNS.DetectLists || cfg.Weights[maillog.DNSBLReject] == 0 {
+		c.MTARejects = mtareject.New(mtareject.Options{RecordOnly: true})
 		c.Table.SetRejectingLists(nil, time.Now())
 		return
 	}

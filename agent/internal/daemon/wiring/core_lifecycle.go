@@ -60,7 +60,7 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 	if c.opts.Containers != nil {
 		tasks = append(tasks, NewTask("containers", func(ctx context.Context) { c.opts.Containers.Run(ctx, c.opts.Log, c.ContainersChanged.Notify) }))
 	}
-	if c.MTARejects != nil {
+	if c.MTARejects.Confirms() {
 		tasks = append(tasks, NewTask("mail server's DNSBLs", c.MTARejects.Run))
 	}
 	return append(tasks,

@@ -34,13 +34,6 @@ type breakerSample struct {
 func (z *zone) recordSample(m breakerSample) (reason, hint string) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	z.queriedCount++
-	if m.listed {
-		z.listedCount++
-	}
-	if m.allowlisted {
-		z.allowlistedCount++
-	}
 	z.samples[z.sampleCount%breakerWindow] = m
 	z.sampleCount++
 	n := min(z.sampleCount, breakerWindow)

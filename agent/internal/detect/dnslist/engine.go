@@ -411,6 +411,7 @@ func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
 		if l != nil {
 			m.listed, m.allowlisted, m.listedByOther = l.Points > 0, l.Points < 0, against > 1
 		}
+		z.countAnswer(m.listed, m.allowlisted)
 		if reason, hint := z.recordSample(m); reason != "" {
 			z.suspend(-1, reason, hint, breakerSuspendDuration)
 			f.FailedLists = append(f.FailedLists, z.Name+": "+reason)

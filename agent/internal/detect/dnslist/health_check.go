@@ -78,6 +78,8 @@ func (z *zone) runHealthCheck(ctx context.Context, fam int) {
 
 var familyNames = [2]string{"IPv4", "IPv6"}
 
+const testEntryNotListed = "the list's test entry 127.0.0.2 is not listed (RFC 5782)"
+
 // checkTestEntries queries the list's test entries. It returns the reason if a test fails, or reports that the list
 // does not support the address family.
 func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint string, unsupported bool) {
@@ -97,7 +99,7 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 		case o.unlisted && fam == 1:
 			return "", "", true
 		case len(o.codes) == 0:
-			return fmt.Sprintf("the list's test entry %s is not listed (RFC 5782)", listedTestAddr), "check the zone name, that the list is still in operation, and that it accepts queries from your resolver", false
+			return testEntryNotListed, "check the zone name, that the list is still in operation, and that it accepts queries from your resolver", false
 		}
 	}
 	if reason, hint = z.checkCanary(ctx, fam); reason != "" || z.lacksUnlistedTestEntry {

@@ -8,6 +8,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
 )
 
 // This file handles the DNSBLs that the MTA itself uses to reject clients. They are queried only for rejected clients,
@@ -16,7 +18,7 @@ import (
 // NewMTAList returns the List for a DNSBL name from the MTA's configuration or log. The name may start with a secret
 // access key.
 func NewMTAList(name string) (List, error) {
-	key, zone := cutKey(strings.ToLower(strings.TrimSuffix(name, ".")))
+	key, zone := dnsblkey.Cut(strings.ToLower(strings.TrimSuffix(name, ".")))
 	l, err := NewList(zone)
 	if err != nil {
 		return l, err
@@ -24,43 +26,34 @@ func NewMTAList(name string) (List, error) {
 	if why := l.DefunctReason(); why != "" {
 		return l, fmt.Errorf("%s: %s", l.Name, why)
 	}
-	if len(l.Codes) > 0 && !slices.ContainsFunc(l.Codes, func(c Code) bool { return c.Points > 0 }) {
+	if len(l.Codes) > 0 && !slices.ContainsFunc(l.Codes, func(c Code) bool { return c.Points > 0 || c.isPolicy }) {
 		return l, fmt.Errorf("%s is a DNSWL, not a DNSBL", l.Name)
 	}
+	if slices.ContainsFunc(strings.Split(l.Zone, "."), func(label string) bool { return slices.Contains(domainListLabels, label) }) {
+		return l, fmt.Errorf("%s lists domains, not IP addresses", l.Name)
+	}
+	if l.Zone == "pbl.dq.spamhaus.net" {
+		l.Codes = pblCodes
+	}
+	l.needsKey = dnsblkey.Required(l.Zone)
 	l.key, l.usedByMTA, l.presetCodes, l.Codes = key, true, l.Codes, []Code{{Pattern: anyLoopbackCode, Points: 1}}
 	return l, nil
 }
 
+// domainListLabels occur in the zones of well-known lists of domain names.
+var domainListLabels = []string{"dbl", "zrd", "rhsbl", "uribl", "surbl", "dblack"}
+
 // anyLoopbackCode matches every return code in 127/8. Error codes are filtered out earlier.
 var anyLoopbackCode = mustPattern("127.[0..255].[0..255].[0..255]")
 
-// keyedZoneSuffixes identifies the lists whose first label is a per-user access key. See docs.spamhaus.com (DQS) and
-// docs.abusix.com.
-var keyedZoneSuffixes = []string{".dq.spamhaus.net", ".mail.abusix.zone"}
-
-// minKeyLabelLen is the length from which the first label of a DNSBL name is assumed to be an access key, if it has
-// both letters and digits. Spamhaus keys have 26 characters.
-const minKeyLabelLen = 16
-
-// cutKey splits a DNSBL name into the access key, if any, and the zone.
-func cutKey(name string) (key, zone string) {
-	first, rest, _ := strings.Cut(name, ".")
-	for _, k := range keyedZoneSuffixes {
-		if list, ok := strings.CutSuffix(name, k); ok && strings.Contains(list, ".") {
-			return first, rest
-		}
-	}
-	if len(first) >= minKeyLabelLen && strings.ContainsAny(first, "0123456789") && strings.ContainsAny(first, "abcdefghijklmnopqrstuvwxyz") && strings.Contains(rest, ".") {
-		return first, rest
-	}
-	return "", name
-}
-
 // ZoneWithoutKey returns the zone of a DNSBL name that may start with an access key.
 func ZoneWithoutKey(name string) string {
-	_, zone := cutKey(strings.ToLower(strings.TrimSuffix(name, ".")))
+	_, zone := dnsblkey.Cut(strings.ToLower(strings.TrimSuffix(name, ".")))
 	return zone
 }
+
+// HasKey reports whether the list is queried with an access key.
+func (l *List) HasKey() bool { return l.key != "" }
 
 // IsMissingKey reports whether the list cannot be queried because only the MTA has its access key.
 func (l *List) IsMissingKey() bool { return l.needsKey && l.key == "" }
@@ -109,6 +102,7 @@ func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, known
 		case o.reason != "":
 			return ListResult{FailureReason: o.reason}
 		}
+		z.countAnswer(len(o.codes) > 0, false)
 		op := ListResult{Codes: o.codes, Residential: z.withPresetCodes().isPolicyListing(o.codes)}
 		_, op.Description = z.withPresetCodes().Points(o.codes)
 		if known && len(o.codes) > 0 {

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
@@ -76,13 +77,15 @@ func newCode(pattern string, points float64, description string) Code {
 	return Code{Pattern: mustPattern(pattern), Points: points, Description: description}
 }
 
+// The PBL lists end-user ranges by policy. A listing is not evidence of abuse.
+var pblCodes = []Code{{Pattern: mustPattern("127.0.0.[10..11]"), Description: "PBL", isPolicy: true}}
+
 var zenCodes = []Code{
 	newCode("127.0.0.2", 80, "SBL"),
 	newCode("127.0.0.3", 60, "CSS"),
 	newCode("127.0.0.4", 60, "XBL"),
 	newCode("127.0.0.9", 100, "DROP"),
-	// The PBL lists end-user ranges by policy. A listing is not evidence of abuse.
-	{Pattern: mustPattern("127.0.0.[10..11]"), Description: "PBL", isPolicy: true},
+	pblCodes[0],
 	newCode("127.0.0.30", 100, "BCL"),
 }
 
@@ -91,7 +94,7 @@ var zenCodes = []Code{
 var presets = []List{
 	{Zone: "zen.spamhaus.org", delistURL: "https://check.spamhaus.org/results/?query={}", Codes: zenCodes, hint: publicResolverHint},
 	{Zone: "zen.dq.spamhaus.net", delistURL: "https://check.spamhaus.org/results/?query={}", Codes: zenCodes, needsKey: true},
-	{Zone: pblZone, delistURL: "https://check.spamhaus.org/results/?query={}", Codes: []Code{{Pattern: mustPattern("127.0.0.[10..11]"), Description: "PBL", isPolicy: true}}, hint: publicResolverHint},
+	{Zone: pblZone, delistURL: "https://check.spamhaus.org/results/?query={}", Codes: pblCodes, hint: publicResolverHint},
 	{Zone: "authbl.dq.spamhaus.net", delistURL: "https://check.spamhaus.org/results/?query={}", Codes: []Code{newCode("127.0.0.20", 60, "AuthBL")}, needsKey: true},
 	{Zone: "bl.spamcop.net", delistURL: "https://www.spamcop.net/bl.shtml?{}", Codes: []Code{newCode("127.0.0.2", 40, "SpamCop")}},
 	{Zone: "psbl.surriel.com", delistURL: "https://psbl.org/listing?ip={}", Codes: []Code{newCode("127.0.0.2", 35, "PSBL")}},
@@ -170,7 +173,7 @@ func NewList(zone string) (List, error) {
 	}
 	key := ""
 	if strings.HasSuffix(z, ".mail.abusix.zone") { // Abusix users put the key in the zone name, as in the MTA's configuration
-		key, z = cutKey(z)
+		key, z = dnsblkey.Cut(z)
 	}
 	l := List{Name: z, Zone: z}
 	if i := slices.IndexFunc(presets, func(p List) bool { return p.Zone == z }); i >= 0 {

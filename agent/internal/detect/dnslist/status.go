@@ -59,3 +59,21 @@ func (e *Engine) Status() Status {
 	}
 	return s
 }
+
+// countAnswer counts a list's answer about a source.
+func (z *zone) countAnswer(listed, allowlisted bool) {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	z.queriedCount++
+	if listed {
+		z.listedCount++
+	}
+	if allowlisted {
+		z.allowlistedCount++
+	}
+}
+
+// IsIPv6Only reports whether the list works for IPv6 and has no IPv4 entries.
+func (s *ZoneStatus) IsIPv6Only() bool {
+	return s.IPv6.State == OK && s.IPv4.State == Suspended && s.IPv4.Reason == testEntryNotListed
+}

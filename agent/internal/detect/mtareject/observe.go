@@ -8,23 +8,17 @@ import (
 
 // Observe records a log event. logsSessionEnd is true if the log reports the end of each session.
 func (t *Tracker) Observe(e *maillog.Event, logsSessionEnd bool, at, now time.Time) {
-	if t == nil || e.Submission || e.MTA == maillog.Dovecot || e.MTA == maillog.Courier {
-		return // these events are not about port 25, and none of them names a DNSBL
+	if t == nil || e.MTA == maillog.Dovecot || e.MTA == maillog.Courier && e.Kind != maillog.DNSBLReject || e.Submission && e.Kind != maillog.DNSBLReject {
+		return // these events are not about port 25
 	}
 	if at.IsZero() || at.After(now) {
 		at = now
 	}
+	if e.Kind == maillog.DNSBLReject || e.DNSBLFailed {
+		t.recordRejection(e.Source, classify(e), logsSessionEnd, at, now)
+		return
+	}
 	switch e.Kind {
-	case maillog.DNSBLReject:
-		// Ignore rejected bounces. The MTA may check only bounces against a backscatter list and accept the client's
-		// other mail.
-		if (e.DNSBLZone != nil || e.FromPostscreenRank) && !e.AutomatedSender {
-			t.RecordRejection(e.Source, string(e.DNSBLZone), logsSessionEnd, at, now)
-		}
-	case maillog.Other:
-		if e.DNSBLFailed {
-			t.RecordListError(string(e.DNSBLZone), at)
-		}
 	case maillog.Disconnect, maillog.LostConnection:
 		t.RecordSessionEnd(e.Source)
 	case maillog.Delivered, maillog.AuthSuccess:
@@ -32,4 +26,45 @@ func (t *Tracker) Observe(e *maillog.Event, logsSessionEnd bool, at, now time.Ti
 			t.RecordAccepted(e.Source, e.Kind == maillog.AuthSuccess, at)
 		}
 	}
+}
+
+// A loggedRejection is what a log line tells about a DNSBL rejection.
+type loggedRejection struct {
+	kind rejectionKind
+	name string // name of the list in the log; may be empty, a zone with or without its key, or any word
+}
+
+type rejectionKind uint8
+
+const (
+	// These rejections can lead to a block.
+	byPostscreen rejectionKind = iota + 1
+	bySMTPD                    // by Postfix's smtpd
+	byOtherMTA
+
+	listError         // the MTA took a list's error code for a listing
+	deferral          // the MTA replied with 4xx
+	postscreenIgnored // postscreen found the client listed, but its action is "ignore"
+	noEvidence        // the rejection does not show that the MTA rejects all of the client's mail on port 25
+)
+
+func classify(e *maillog.Event) loggedRejection {
+	r := loggedRejection{name: string(e.DNSBLZone)}
+	switch {
+	case e.DNSBLFailed:
+		r.kind = listError
+	case e.Temporary:
+		r.kind = deferral
+	case e.Submission, e.AutomatedSender: // the MTA may check only bounces, against a backscatter list
+		r.kind = noEvidence
+	case e.FromPostscreen:
+		r.kind = byPostscreen
+	case e.DNSBLZone == nil && !e.DNSBLUnnamed:
+		r.kind = noEvidence
+	case e.MTA == maillog.Postfix:
+		r.kind = bySMTPD
+	default:
+		r.kind = byOtherMTA
+	}
+	return r
 }

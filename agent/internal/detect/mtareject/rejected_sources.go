@@ -3,12 +3,16 @@ package mtareject
 import (
 	"encoding/binary"
 	"net/netip"
+	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
 // rejectedSource is an IPv4 address or IPv6 /64 that the MTA has rejected because of a DNSBL.
 type rejectedSource struct {
-	list          *trackedList // list that caused the last rejection
+	last          loggedRejection
+	confirmedBy   *trackedList // list that last confirmed a rejection
 	firstRejected int64        // Unix time of the first rejection
 	lastRejected  int64
 	nextQueryAt   int64      // Unix time before which the source is not queried again
@@ -86,46 +90,65 @@ const (
 	maxEventAgeSeconds = 3600
 )
 
-// RecordRejection records that the MTA permanently rejected a client. name is the zone that the MTA logged, or empty if
-// postscreen combined several lists. logsSessionEnd is true if the log reports the end of each session.
-func (t *Tracker) RecordRejection(a netip.Addr, name string, logsSessionEnd bool, at, now time.Time) {
+// recordRejection records that the MTA rejected a client, and requests a confirmation if that may lead to a block.
+// logsSessionEnd is true if the log reports the end of each session.
+func (t *Tracker) recordRejection(a netip.Addr, r loggedRejection, logsSessionEnd bool, at, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	l := t.highestWeightListLocked()
-	if name != "" {
-		l = t.findOrAddListLocked(name)
-	}
-	if l == nil {
-		if name == "" {
-			t.lastUnnamedRejection = max(t.lastUnnamedRejection, at.Unix())
-		}
-		return
-	}
 	sec := at.Unix()
 	s := t.sources.getOrCreate(a, sec)
-	if l.lastRejected = max(l.lastRejected, sec); s.sessionCount == 0 {
-		l.rejectedCount++
+	if r.kind == byPostscreen && r.name == "" && t.settings.postscreenLogsOnly {
+		r.kind = postscreenIgnored
 	}
-	if s.accepted {
-		if s.accepted = false; !s.exempt {
+	var lists []*trackedList
+	if !t.opts.RecordOnly {
+		lists = listsOf(t.attributeLocked(r))
+	}
+	r.name = dnslist.ZoneWithoutKey(r.name)
+	s.last = r
+	switch r.kind {
+	case deferral:
+		t.lastDeferral = max(t.lastDeferral, sec)
+		return
+	case listError:
+		for _, l := range lists {
+			l.lastRejected, l.stats.lastErrorAt = max(l.lastRejected, sec), max(l.stats.lastErrorAt, sec)
+		}
+		return
+	case noEvidence, postscreenIgnored:
+		return
+	}
+	if len(lists) == 0 && !strings.Contains(r.name, ".") {
+		if t.unattributed.last = max(t.unattributed.last, sec); s.sessionCount == 0 {
+			t.unattributed.sources++
+		}
+	}
+	// If it is unknown which of several lists caused the rejection, the statistics of all of them are updated.
+	for _, l := range lists {
+		if l.lastRejected = max(l.lastRejected, sec); s.sessionCount == 0 {
+			l.rejectedCount++
+		}
+		if s.accepted && !s.exempt {
 			l.acceptedCount++
 		}
-		s.exempt = true
 	}
+	s.exempt, s.accepted = s.exempt || s.accepted, false
 	idle := sec - s.lastRejected
 	if s.sessionCount == 0 || s.sessionEnded || idle >= maxSessionIdleSeconds || !logsSessionEnd && idle >= sessionGapSeconds {
 		s.sessionCount += min(1, 255-s.sessionCount)
 	}
-	s.list, s.lastRejected, s.sessionEnded = l, max(s.lastRejected, sec), false
+	s.lastRejected, s.sessionEnded = max(s.lastRejected, sec), false
 	if s.blockedAddr.IsValid() && s.blockedAddr != a {
 		s.blockedAddr, s.nextQueryAt = netip.Addr{}, 0
 	}
-	if s.sessionCount < 2 || s.exempt || sec < s.nextQueryAt || now.Unix()-sec > maxEventAgeSeconds {
+	// Until the MTA's settings have been read, any rejection may turn out to be by one of its lists.
+	attributable := len(lists) > 0 || t.settings.zones == nil && !t.opts.RecordOnly
+	if !attributable || s.sessionCount < 2 || s.exempt || sec < s.nextQueryAt || now.Unix()-sec > maxEventAgeSeconds {
 		return
 	}
 	s.nextQueryAt = sec + requeryDelaySeconds
 	select {
-	case t.confirmRequests <- confirmRequest{a, l}:
+	case t.confirmRequests <- confirmRequest{a, r}:
 	default:
 		t.droppedRequests++
 	}
@@ -147,7 +170,7 @@ func (t *Tracker) RecordAccepted(a netip.Addr, login bool, at time.Time) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if s := t.sources.get(a); s != nil {
+	if s := t.sources.get(a); s != nil && s.sessionCount > 0 {
 		s.accepted = true
 	}
 	if login && !a.IsPrivate() && !a.IsLoopback() {

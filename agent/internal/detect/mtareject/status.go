@@ -1,8 +1,10 @@
 package mtareject
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
@@ -13,16 +15,6 @@ import (
 type confirmationStats struct {
 	lastErrorAt            int64   // Unix time at which the MTA last rejected a client because the list returned an error
 	unconfirmed, confirmed float32 // numbers of answers that contradicted and that confirmed a rejection
-}
-
-// RecordListError records that the MTA rejected a client because a list returned an error code.
-func (t *Tracker) RecordListError(name string, at time.Time) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if l := t.findOrAddListLocked(name); l != nil {
-		l.lastRejected = max(l.lastRejected, at.Unix())
-		l.stats.lastErrorAt = max(l.stats.lastErrorAt, at.Unix())
-	}
 }
 
 // Status describes a DNSBL that the MTA uses to reject clients.
@@ -46,28 +38,69 @@ const (
 // were none.
 func (t *Tracker) DescribeRejection(a netip.Addr) string {
 	t.mu.Lock()
-	s := t.sources.get(a.Unmap())
-	if s == nil || s.sessionCount == 0 {
-		t.mu.Unlock()
-		return ""
+	var s rejectedSource
+	if p := t.sources.get(a.Unmap()); p != nil {
+		s = *p
 	}
-	n, name, zone := s.sessionCount, s.list.Name, s.list.Zone
+	name := s.last.name
+	var zones []string
+	if s.confirmedBy != nil {
+		name = s.confirmedBy.Name
+	} else if !t.opts.RecordOnly {
+		for _, site := range t.attributeLocked(s.last).sites {
+			zones = append(zones, site.zone)
+		}
+	}
 	t.mu.Unlock()
-	text := fmt.Sprintf("the mail server rejected it as listed on %s in %s", name, hint.Count(int(n), "session", "sessions"))
+	switch s.last.kind {
+	case 0:
+		return ""
+	case listError:
+		return "the mail server rejected it because " + s.last.name + " returned an error code; the client is not at fault"
+	case deferral:
+		return "the mail server deferred its mail because of a DNSBL"
+	case postscreenIgnored:
+		return "it failed postscreen's DNSBL test, whose result Postfix is set to ignore"
+	case noEvidence:
+		return "the mail server rejected mail from it because of " + cmp.Or(s.last.name, "a DNSBL or a local blocklist")
+	}
+	sessions := hint.Count(int(s.sessionCount), "session", "sessions")
+	text := fmt.Sprintf("the mail server rejected it as listed on %s in %s", cmp.Or(name, "a DNSBL"), sessions)
+	if name == "" && s.last.kind == byPostscreen {
+		text = "it failed postscreen's DNSBL test in " + sessions
+	}
 	for _, l := range t.Status() {
-		if l.Zone == zone && l.Problem != "" {
+		switch {
+		case l.Problem == "" || !slices.Contains(zones, l.Zone):
+		case len(zones) == 1:
 			text += ", but the listing cannot be confirmed: " + l.Problem
+		default:
+			text += ", but " + l.Zone + " is not working: " + l.Problem
 		}
 	}
 	return text
 }
 
-// RejectsByUnknownLists reports whether postscreen has rejected a client by DNSBL in the last day although no list is
-// known. With the drop action it does not log the lists, so only its configuration names them.
+// Confirms reports whether the Tracker confirms rejections, rather than only recording them.
+func (t *Tracker) Confirms() bool { return t != nil && !t.opts.RecordOnly }
+
+// minUnattributedSources is the number of sources whose rejections must name no list before that is reported although
+// other lists are known.
+const minUnattributedSources = 10
+
+// RejectsByUnknownLists reports whether the MTA has rejected a client in the last day because of a DNSBL that neither
+// its log nor its settings name, and whether that is true of most of its DNSBL rejections.
 func (t *Tracker) RejectsByUnknownLists() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.opts.Now().Sub(time.Unix(t.lastUnnamedRejection, 0)) < 24*time.Hour && len(t.listsInUseLocked()) == 0
+	u := t.unattributed
+	return t.withinDay(u.last) && !slices.ContainsFunc(t.listsInUseLocked(), func(l *trackedList) bool {
+		return u.sources < minUnattributedSources || u.sources <= l.rejectedCount
+	})
+}
+
+func (t *Tracker) withinDay(unix int64) bool {
+	return t.opts.Now().Sub(time.Unix(unix, 0)) < 24*time.Hour
 }
 
 // Status returns the status of the lists in use.
@@ -89,12 +122,14 @@ func (t *Tracker) Status() (all []Status) {
 			s.Hint = fmt.Sprintf("give the mail server its own resolver, and reject only on valid return codes; in Postfix, use reject_rbl_client %s=127.0.0.[2..11]", l.Name)
 		case l.IsMissingKey():
 			s.Problem, s.Hint = "mxshield does not have the list's access key", "add the list and its key_file to dns.lists"
-		case v4.State == dnslist.Suspended:
+		case v4.State == dnslist.Suspended && !s.IsIPv6Only():
 			s.Problem, s.Hint = v4.Reason, v4.Hint
 		case f.unconfirmed >= minUnconfirmedRejections && f.unconfirmed > f.confirmed:
 			s.Problem, s.Hint = "mxshield's own queries do not confirm the listings", "set dns.resolvers to the resolver that the mail server uses"
 		case l.hasExceptions():
 			s.NoBlockReason = "the mail server also accepts mail from clients on this list, possibly for other recipients"
+		case l.rejectedCount == 0 && t.withinDay(t.lastDeferral):
+			s.NoBlockReason = "the mail server defers listed clients (4xx) instead of rejecting them"
 		default:
 			s.CanBlock = l.healthy
 		}

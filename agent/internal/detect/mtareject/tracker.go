@@ -1,7 +1,7 @@
 // Package mtareject tracks the DNSBLs that the MTA itself uses and the clients that it rejects because of them. If a
 // client returns and is rejected again, the agent queries the same list to confirm the listing:
 //
-//	log line "blocked using bl.example" -> RecordRejection -> second session -> DNSBL query -> OnConfirmed -> policy
+//	log line "blocked using bl.example" -> Observe -> second session -> DNSBL query -> OnConfirmed -> policy
 //
 // The MTA rejects the client anyway, so a block loses no mail. These rules ensure that:
 //
@@ -35,8 +35,10 @@ const BlockDuration = 3 * time.Hour
 
 // Settings holds the MTA's DNSBL configuration.
 type Settings struct {
-	Sites     []Site
-	Threshold int // sum of weights at which postscreen rejects; 0 if it does not reject by DNSBL
+	Sites              []Site
+	Threshold          int  // sum of weights at which postscreen rejects; 0 if it does not reject by DNSBL
+	PostscreenLogsOnly bool // postscreen queries DNSBLs but ignores the result
+	CustomReplies      bool // smtpd's replies may name a list differently
 }
 
 // A Site is a DNSBL in the MTA's configuration.
@@ -48,6 +50,10 @@ type Site struct {
 
 // Options configures a Tracker. QueryPrivate, Log and Now are optional.
 type Options struct {
+	// RecordOnly makes the Tracker only remember rejections for DescribeRejection. It then needs no other option, and
+	// Run must not be called.
+	RecordOnly bool
+
 	Resolver      dnslist.Resolver
 	QueryPrivate  bool   // also query private addresses
 	PublishedTXT  string // TXT record that identifies lists published by mxshield; see dnslist.Options
@@ -76,16 +82,19 @@ type Tracker struct {
 
 	enforceMu sync.Mutex // serializes calls of Options.OnEnforcedChange, so that the last call reports the current lists
 
-	mu                   sync.Mutex
-	lists                map[string]*trackedList // indexed by zone
-	sites                []parsedSite
-	postscreenThreshold  int
-	sources              sourceCache
-	lastPort25Login      int64 // Unix time of the last port 25 login from a public address
-	lastUnnamedRejection int64 // Unix time of the last rejection by postscreen that could not be attributed to a list
-	countersHalvedAt     int64 // Unix time at which the lists' counters were last halved
-	droppedRequests      uint64
-	enforcedZones        []string
+	mu              sync.Mutex
+	lists           map[string]*trackedList // indexed by zone
+	settings        parsedSettings
+	sources         sourceCache
+	lastPort25Login int64    // Unix time of the last port 25 login from a public address
+	unattributed    struct { // rejections that could not be attributed to a list
+		sources float32 // halved weekly
+		last    int64   // Unix time
+	}
+	lastDeferral     int64 // Unix time of the last temporary rejection
+	countersHalvedAt int64 // Unix time at which the lists' counters were last halved
+	droppedRequests  uint64
+	enforcedZones    []string
 
 	stopped            bool // whether Tracker.Run has returned
 	lastSavedState     string
@@ -96,7 +105,7 @@ type Tracker struct {
 
 // Limits and intervals of a Tracker.
 const (
-	maxLists           = 16
+	maxLists           = 32
 	maxPendingRequests = 4096
 	numWorkers         = 16
 	// queryRate is the maximum number of queries per second to each DNSBL. The resolver has usually cached the answer,
@@ -119,7 +128,9 @@ func New(o Options) *Tracker {
 	if t.countersHalvedAt == 0 {
 		t.countersHalvedAt = o.Now().Unix() // the first weekly halving of the counters is a week from now
 	}
-	t.opts.OnEnforcedChange(t.updateBlockingZonesLocked())
+	if !o.RecordOnly {
+		t.opts.OnEnforcedChange(t.updateBlockingZonesLocked())
+	}
 	t.engine = dnslist.NewEngine(dnslist.Options{
 		Resolver: o.Resolver, QueryPrivate: o.QueryPrivate, PublishedTXT: o.PublishedTXT, Saved: budgets, Log: o.Log, Now: o.Now, Workers: 1, QueueSize: 1, MaxSources: 1,
 	})
@@ -136,6 +147,7 @@ func (t *Tracker) Run(ctx context.Context) {
 		t.stopped = true
 	}()
 	all.Go(func() { _ = t.engine.Run(ctx) })
+	t.readSettings(ctx) // before any query, because a name in the log may stand for another list
 	for range numWorkers {
 		all.Go(func() {
 			for {
@@ -151,7 +163,6 @@ func (t *Tracker) Run(ctx context.Context) {
 	enforceTicker, settingsTicker := time.NewTicker(enforceInterval), time.NewTicker(settingsReloadInterval)
 	defer enforceTicker.Stop()
 	defer settingsTicker.Stop()
-	t.readSettings(ctx)
 	for {
 		t.publishEnforcedLists()
 		select {
@@ -196,28 +207,6 @@ func (t *Tracker) ScheduleSettingsReload() {
 	}
 }
 
-// readSettings loads the lists from the MTA's configuration.
-func (t *Tracker) readSettings(ctx context.Context) {
-	s, err := t.opts.ReadSettings(ctx)
-	if err != nil {
-		return // keep the previous settings; lists are also discovered from the log
-	}
-	var sites []parsedSite
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, l := range t.lists {
-		l.configured = false
-	}
-	for _, x := range s.Sites {
-		if l := t.findOrAddListLocked(x.Name); l != nil {
-			l.configured = true
-			sites = append(sites, parseSite(l.Zone, &x))
-		}
-	}
-	t.sites, t.postscreenThreshold = sites, s.Threshold
-	notifyNonBlocking(t.listsChanged) // a list may no longer be in use
-}
-
 // trackedList is a DNSBL that the MTA uses, with its statistics.
 type trackedList struct {
 	dnslist.List
@@ -237,9 +226,6 @@ func (t *Tracker) findOrAddListLocked(name string) *trackedList {
 		return l
 	}
 	n, err := dnslist.NewMTAList(name)
-	if err != nil && len(t.sites) > 0 && !slices.ContainsFunc(t.sites, func(s parsedSite) bool { return s.zone != t.sites[0].zone }) {
-		return t.lists[t.sites[0].zone] // the MTA hides the name of its only list; see mtaconf.RejectingDNSBLs
-	}
 	if err != nil || n.Zone == t.opts.OwnZone || l == nil && len(t.lists) >= maxLists {
 		return nil
 	}
@@ -267,18 +253,6 @@ func notifyNonBlocking(c chan struct{}) {
 // maxAcceptedRatio limits the fraction of the sources rejected by a DNSBL from which the MTA later accepts mail. A few
 // are accepted by accident, for example after a DNS timeout. Above this fraction, the DNSBL causes no blocks.
 const maxAcceptedRatio = 0.01
-
-// highestWeightListLocked returns the postscreen list with the highest weight. Rejections by postscreen are attributed
-// to this list, because postscreen logs only the total weight when it drops a client.
-func (t *Tracker) highestWeightListLocked() *trackedList {
-	best := parsedSite{}
-	for _, s := range t.sites {
-		if s.weight > best.weight {
-			best = s
-		}
-	}
-	return t.lists[best.zone]
-}
 
 // hasExceptions reports whether the MTA accepts mail from sources that it also rejects because of this list, perhaps
 // because some recipients are exempt. A block would then lose mail.
@@ -319,7 +293,7 @@ func (t *Tracker) publishEnforcedLists() {
 	for _, z := range zones {
 		// A list whose last query failed keeps its previous health status.
 		if l := t.lists[z.Zone]; l != nil && z.IPv4.State != dnslist.Untested && !z.Unresponsive {
-			l.healthy = z.IPv4.State == dnslist.OK
+			l.healthy = z.IPv4.State == dnslist.OK || z.IsIPv6Only()
 		}
 	}
 	was := t.enforcedZones
@@ -336,8 +310,12 @@ func (t *Tracker) updateBlockingZonesLocked() (zones []string) {
 		if !l.healthy || l.hasExceptions() {
 			continue
 		}
-		if zones = append(zones, l.Zone); l.ResidentialZone() != "" && !t.hasPort25UsersLocked() {
-			zones = append(zones, l.ResidentialZone())
+		residential := l.ResidentialZone()
+		if l.Zone != residential {
+			zones = append(zones, l.Zone)
+		}
+		if residential != "" && !t.hasPort25UsersLocked() && !slices.Contains(zones, residential) {
+			zones = append(zones, residential)
 		}
 	}
 	t.enforcedZones = zones
@@ -351,6 +329,7 @@ func (t *Tracker) decayCountersLocked() {
 		return
 	}
 	t.countersHalvedAt = now
+	t.unattributed.sources /= 2
 	for _, l := range t.lists {
 		l.rejectedCount, l.acceptedCount = l.rejectedCount/2, l.acceptedCount/2
 		l.stats.confirmed, l.stats.unconfirmed = l.stats.confirmed/2, l.stats.unconfirmed/2

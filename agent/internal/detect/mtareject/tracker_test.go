@@ -23,6 +23,7 @@ type fakeDNSBL struct {
 	code      func(zone string, a netip.Addr) string
 	txtRecord string // TXT record of the test entry
 	ipv6      bool   // the lists have IPv6 entries
+	noIPv4    bool   // the lists have only IPv6 entries
 	queries   map[netip.Addr]int
 }
 
@@ -36,7 +37,7 @@ func (l *fakeDNSBL) FCrDNS(context.Context, netip.Addr) resolve.Names {
 
 func (l *fakeDNSBL) Lookup(_ context.Context, name string, t uint16) (resolve.Answer, error) {
 	labels := dns.SplitDomainName(name)
-	if len(labels) > 32 && !l.ipv6 {
+	if len(labels) > 32 && !l.ipv6 || len(labels) <= 32 && l.noIPv4 {
 		return resolve.Answer{NXDomain: true, TTL: time.Minute}, nil
 	}
 	a, zone := parseQuery(labels)
@@ -146,7 +147,11 @@ func (h *testHost) rejectSession(a netip.Addr, list string, n int) {
 }
 
 func (h *testHost) reject(a netip.Addr, list string) {
-	h.tracker.RecordRejection(a, list, true, time.Now(), time.Now())
+	r := loggedRejection{bySMTPD, list}
+	if list == "" || h.settings.Threshold > 0 {
+		r.kind = byPostscreen
+	}
+	h.tracker.recordRejection(a, r, true, time.Now(), time.Now())
 }
 
 // acceptSession simulates a session in which the MTA accepts a message.
@@ -253,7 +258,7 @@ func TestRejectionIsConfirmedWhileSettingsLoad(t *testing.T) {
 			}
 		}
 		twice(botAddr)
-		if h.blockCount() != 1 {
+		if time.Sleep(h.settingsDelay); h.blockCount() != 1 {
 			t.Errorf("%d blocks", h.blockCount())
 		}
 		for i := range byte(minUnconfirmedRejections + 2) {
@@ -272,7 +277,7 @@ func TestRejectionsInOneSessionCountOnce(t *testing.T) {
 		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
 		defer h.stop()
 		exim := func() {
-			h.tracker.RecordRejection(botAddr, zenZone, false, time.Now(), time.Now())
+			h.tracker.recordRejection(botAddr, loggedRejection{byOtherMTA, zenZone}, false, time.Now(), time.Now())
 			synctest.Wait()
 		}
 		for range 20 {
@@ -352,7 +357,7 @@ func TestLoggedListErrorAppearsInStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestHost(t, listOnly("")).start(nil)
 		defer h.stop()
-		h.tracker.RecordListError(zenZone, time.Now())
+		h.tracker.recordRejection(botAddr, loggedRejection{listError, zenZone}, true, time.Now(), time.Now())
 		if got := h.statusProblem(); !strings.Contains(got, "rejects every client") || !strings.Contains(got, "=127.0.0.[2..11]") {
 			t.Errorf("%q", got)
 		}
@@ -460,9 +465,9 @@ func TestConfirmationUsesPostfixFiltersAndWeights(t *testing.T) {
 		"any answer":               {Settings{Sites: []Site{{Name: zenZone}}}, zenZone, 1},
 		"the filter leaves it out": {Settings{Sites: []Site{{Name: zenZone, Filter: "127.0.0.[2..9]"}}}, zenZone, 0},
 		"one of two filters":       {Settings{Sites: []Site{{Name: zenZone, Filter: "127.0.0.2"}, {Name: zenZone, Filter: "127.0.0.[10;11]"}}}, zenZone, 1},
-		"postscreen adds up":       {Settings{[]Site{{zenZone, "", 2}, {other, "", 1}}, 3}, zenZone, 1},
-		"it is not enough":         {Settings{[]Site{{zenZone, "", 2}, {other, "127.0.0.3", 1}}, 3}, zenZone, 0},
-		"the log has only the sum": {Settings{[]Site{{other, "", 1}, {zenZone, "", 2}}, 3}, "", 1},
+		"postscreen adds up":       {Settings{Sites: []Site{{zenZone, "", 2}, {other, "", 1}}, Threshold: 3}, zenZone, 1},
+		"it is not enough":         {Settings{Sites: []Site{{zenZone, "", 2}, {other, "127.0.0.3", 1}}, Threshold: 3}, zenZone, 0},
+		"the log has only the sum": {Settings{Sites: []Site{{other, "", 1}, {zenZone, "", 2}}, Threshold: 3}, "", 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -564,7 +569,7 @@ func TestFloodOfSourcesUsesBoundedMemory(t *testing.T) {
 	for i := range 4 * maxGenerationSize {
 		a := netip.AddrFrom4([4]byte{11, byte(i >> 16), byte(i >> 8), byte(i)})
 		for range 2 {
-			h.tracker.RecordRejection(a, zenZone, true, now, now)
+			h.tracker.recordRejection(a, loggedRejection{bySMTPD, zenZone}, true, now, now)
 			h.tracker.RecordSessionEnd(a)
 		}
 	}

@@ -21,10 +21,10 @@ type Rejection struct {
 	First, Last time.Time
 }
 
-// confirmRequest is a queued request to confirm a rejection with a DNSBL query.
+// confirmRequest is a queued request to confirm a rejection with DNSBL queries.
 type confirmRequest struct {
-	addr netip.Addr
-	list *trackedList
+	addr      netip.Addr
+	rejection loggedRejection
 }
 
 // NextAssumedRejection dequeues the next rejection that awaits confirmation and returns it as if the DNSBL had
@@ -34,74 +34,64 @@ func (t *Tracker) NextAssumedRejection() (r Rejection, ok bool) {
 	case q := <-t.confirmRequests:
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		s := t.sources.get(q.addr)
-		if s == nil || q.list.hasExceptions() {
+		s, lists := t.sources.get(q.addr), listsOf(t.attributeLocked(q.rejection))
+		if s == nil || len(lists) == 0 || lists[0].hasExceptions() {
 			return r, false
 		}
 		s.nextQueryAt = s.lastRejected + int64(BlockDuration/time.Second)
-		return q.rejection(s, dnslist.ListResult{}), true
+		return newRejection(q.addr, s, listing{list: lists[0]}), true
 	default:
 		return r, false
 	}
 }
 
-func (q *confirmRequest) rejection(s *rejectedSource, result dnslist.ListResult) Rejection {
-	r := Rejection{Source: q.addr, List: q.list.Zone, Description: q.list.Name, Sessions: int(s.sessionCount), First: time.Unix(s.firstRejected, 0), Last: time.Unix(s.lastRejected, 0)}
-	if result.Description != "" {
-		r.Description += " (" + result.Description + ")"
+// A listing is a list's positive answer about a source.
+type listing struct {
+	list   *trackedList
+	result dnslist.ListResult
+}
+
+func newRejection(a netip.Addr, s *rejectedSource, l listing) Rejection {
+	r := Rejection{Source: a, List: l.list.Zone, Description: l.list.Name, Sessions: int(s.sessionCount), First: time.Unix(s.firstRejected, 0), Last: time.Unix(s.lastRejected, 0)}
+	if l.result.Description != "" {
+		r.Description += " (" + l.result.Description + ")"
 	}
-	if result.Residential {
-		r.List = cmp.Or(q.list.ResidentialZone(), r.List)
+	if l.result.Residential {
+		r.List = cmp.Or(l.list.ResidentialZone(), r.List)
 	}
 	return r
-}
-
-// parsedSite is a Site with a parsed filter.
-type parsedSite struct {
-	zone   string
-	filter *dnslist.Pattern // nil matches any return code
-	weight int
-}
-
-func parseSite(zone string, x *Site) parsedSite {
-	s := parsedSite{zone: zone, weight: x.Weight}
-	if x.Filter == "" {
-		return s
-	}
-	if p, err := dnslist.ParsePattern(x.Filter); err == nil {
-		s.filter = &p
-	}
-	return s
-}
-
-func (s *parsedSite) matches(codes []netip.Addr) bool {
-	return len(codes) > 0 && (s.filter == nil || slices.ContainsFunc(codes, s.filter.Match))
 }
 
 // confirmRejection queries the lists for a source and calls Options.OnConfirmed if their answers justify the MTA's
 // rejection.
 func (t *Tracker) confirmRejection(ctx context.Context, q *confirmRequest) {
 	known := t.opts.IsKnownSender(q.addr)
-	if !t.engine.HasList(q.list.Zone) {
-		t.updateEngineLists() // the list has just appeared in the log, and Run may not have passed it to the engine yet
-	}
-	result, rejected, conclusive := t.queryLists(ctx, q, known)
+	t.mu.Lock()
+	check := t.attributeLocked(q.rejection)
+	lists := listsOf(check)
+	t.mu.Unlock()
+	found, conclusive := t.queryLists(ctx, check, q.addr, known)
 	t.mu.Lock()
 	s := t.sources.get(q.addr)
 	if !conclusive || s == nil || s.exempt {
 		t.mu.Unlock()
 		return
 	}
-	if !rejected {
-		q.list.stats.unconfirmed++
+	for _, l := range lists {
+		if found.list == nil {
+			l.stats.unconfirmed++
+		} else {
+			l.stats.confirmed++
+		}
+	}
+	if s.confirmedBy = found.list; found.list == nil {
 		t.mu.Unlock()
 		return
 	}
-	q.list.stats.confirmed++
 	// Delay the next query, because in a dry run the source keeps connecting and the MTA keeps rejecting it.
 	s.nextQueryAt = s.lastRejected + int64(BlockDuration/time.Second)/2
 	s.blockedAddr = q.addr
-	r := q.rejection(s, result)
+	r := newRejection(q.addr, s, found)
 	t.mu.Unlock()
 	if known {
 		return // a listed known sender is never blocked; only the MTA rejects it
@@ -116,45 +106,28 @@ func (t *Tracker) confirmRejection(ctx context.Context, q *confirmRequest) {
 	}
 }
 
-// queryLists queries the DNSBL that caused a rejection and reports whether the answer justifies the rejection. If
-// postscreen uses that DNSBL, it also queries postscreen's other DNSBLs until their weights reach postscreen's
-// threshold. conclusive is false if a needed answer is missing.
-func (t *Tracker) queryLists(ctx context.Context, q *confirmRequest, known bool) (result dnslist.ListResult, rejected, conclusive bool) {
-	result = t.engine.QueryList(ctx, q.list.Zone, q.addr, known)
-	if result.FailureReason != "" {
-		return result, false, false
-	}
-	t.mu.Lock()
-	sites, threshold := t.sites, max(1, t.postscreenThreshold)
-	t.mu.Unlock()
-	weigh := func(zone string, codes []netip.Addr) (sum int) {
-		for _, s := range sites {
-			if s.zone == zone && s.matches(codes) {
-				sum += cmp.Or(s.weight, threshold) // weight 0 marks an smtpd DNSBL, where one listing causes a rejection
-			}
+// queryLists repeats the MTA's check. It queries the lists in turn until their weights reach the threshold, and skips
+// those that fail. If the threshold is reached, found is the listing with the greatest weight, or a residential listing
+// if one was needed. conclusive is false if the threshold was not reached and an answer is missing.
+func (t *Tracker) queryLists(ctx context.Context, check dnsblCheck, a netip.Addr, known bool) (found listing, conclusive bool) {
+	sum, greatest := 0, 0
+	conclusive = len(check.sites) > 0
+	for _, site := range check.sites {
+		if !t.engine.HasList(site.zone) {
+			t.updateEngineLists() // the list has just appeared, and Run may not have passed it to the engine yet
 		}
-		return sum
-	}
-	named := func(s parsedSite) bool { return s.zone == q.list.Zone }
-	if !slices.ContainsFunc(sites, named) { // the list appears only in the log, not in the settings
-		return result, len(result.Codes) > 0, true
-	}
-	sum := weigh(q.list.Zone, result.Codes)
-	if !slices.ContainsFunc(sites, func(s parsedSite) bool { return named(s) && s.weight > 0 }) {
-		return result, sum >= threshold, true
-	}
-	conclusive = true
-	queried := map[string]bool{q.list.Zone: true}
-	for _, s := range sites {
-		if sum >= threshold {
-			return result, true, true
+		result := t.engine.QueryList(ctx, site.zone, a, known)
+		conclusive = conclusive && result.FailureReason == ""
+		weight := site.weigh(result.Codes)
+		if weight == 0 {
+			continue
 		}
-		if s.weight > 0 && !queried[s.zone] {
-			queried[s.zone] = true
-			o := t.engine.QueryList(ctx, s.zone, q.addr, known)
-			sum += weigh(s.zone, o.Codes)
-			conclusive = conclusive && o.FailureReason == ""
+		if result.Residential || weight > greatest && !found.result.Residential {
+			found, greatest = listing{site.list, result}, weight
+		}
+		if sum += weight; sum >= check.threshold {
+			return found, true
 		}
 	}
-	return result, sum >= threshold, conclusive || sum >= threshold
+	return listing{}, conclusive
 }

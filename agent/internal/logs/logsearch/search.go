@@ -41,12 +41,13 @@ type Query struct {
 
 // Match is a log line that records the acceptance or rejection of mail from the sender being searched for.
 type Match struct {
-	Time   time.Time
-	Source netip.Addr
-	Kind   maillog.Kind // Delivered, or the reason for the rejection
-	Line   string       // the log line, redacted for display
-	Log    string
-	Node   string // peer that logged the line; if set, Line and Log are empty
+	Time        time.Time
+	Source      netip.Addr
+	Kind        maillog.Kind // Delivered, or the reason for the rejection
+	DNSBLFailed bool         // the rejection was caused by an error code from a DNSBL
+	Line        string       // the log line, redacted for display
+	Log         string
+	Node        string // peer that logged the line; if set, Line and Log are empty
 }
 
 // Source is a host that used the queried domain in a MAIL FROM address.
@@ -199,7 +200,7 @@ func (s *search) addEvent(b *tail.Block, line []byte, e *maillog.Event, otherMai
 		to = &s.result.Accepted
 	}
 	if *to == nil || e.Time.After((*to).Time) {
-		*to = &Match{Time: e.Time, Source: e.Source, Kind: e.Kind, Line: maillog.Redact(line), Log: b.InputID}
+		*to = &Match{Time: e.Time, Source: e.Source, Kind: e.Kind, DNSBLFailed: e.DNSBLFailed, Line: maillog.Redact(line), Log: b.InputID}
 	}
 }
 

@@ -17,22 +17,26 @@ type DNSBL struct {
 	Weight int    // weight in postscreen_dnsbl_sites; 0 if smtpd uses the list
 }
 
-// RejectingDNSBLs returns the DNSBLs that Postfix uses to reject clients on port 25. threshold is the total weight at
-// which postscreen rejects a client, or 0 if postscreen does not reject by DNSBL. The error wraps exec.ErrNotFound if
-// Postfix is not installed. If only some Postfix instances respond, their lists are returned along with the error.
-//
-// The log identifies a list by its Zone unless the operator hides the API key. With postscreen_dnsbl_reply_map the log
-// then shows another zone, usually the same one without the key. With rbl_reply_maps it shows arbitrary text, usually
-// "blocked using ZEN". A logged name that matches no Zone can therefore refer to any of the lists.
-func RejectingDNSBLs(ctx context.Context, o DiscoverOptions) (lists []DNSBL, threshold int, err error) {
+// DNSBLSettings describes how Postfix uses DNSBLs on port 25.
+type DNSBLSettings struct {
+	Lists     []DNSBL // lists by which it rejects clients
+	Threshold int     // total weight at which postscreen rejects a client; 0 if postscreen does not reject by DNSBL
+	LogsOnly  bool    // a postscreen service queries DNSBLs but ignores the result
+	// CustomReplies reports that rbl_reply_maps is set, usually to hide an access key. The name in the log
+	// can then be another zone or a word, as in "blocked using ZEN".
+	CustomReplies bool
+}
+
+// RejectingDNSBLs returns Postfix's DNSBL settings. The error wraps exec.ErrNotFound if Postfix is not installed. If
+// only some Postfix instances respond, their settings are returned along with the error.
+func RejectingDNSBLs(ctx context.Context, o DiscoverOptions) (s DNSBLSettings, err error) {
 	o.setDefaults()
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	others, err := o.postconf(ctx, "-x", "-h", "multi_instance_directories")
 	if err != nil {
-		return nil, 0, err
+		return s, err
 	}
-	seen := map[DNSBL]bool{}
 	for i, dir := range append([]string{""}, splitList(others)...) {
 		p, e := queryPostfix(ctx, &o, dir)
 		if e != nil {
@@ -42,15 +46,15 @@ func RejectingDNSBLs(ctx context.Context, o DiscoverOptions) (lists []DNSBL, thr
 		if i > 0 && p.mainParams["multi_instance_enable"] != "yes" {
 			continue // a disabled Postfix instance is never started
 		}
-		more, sum := p.rejectingDNSBLs()
-		for _, l := range more {
-			if !seen[l] {
-				lists, seen[l] = append(lists, l), true
-			}
-		}
-		threshold = minNonZeroLimit(threshold, sum)
+		p.addDNSBLSettings(&s)
 	}
-	return lists, threshold, err
+	seen := map[DNSBL]bool{}
+	s.Lists = slices.DeleteFunc(s.Lists, func(l DNSBL) bool {
+		duplicate := seen[l]
+		seen[l] = true
+		return duplicate
+	})
+	return s, err
 }
 
 // postfixSettings holds the DNSBL-related settings of one Postfix instance.
@@ -78,7 +82,7 @@ func queryPostfix(ctx context.Context, o *DiscoverOptions, dir string) (p postfi
 		return out
 	}
 	p.mainParams = parseSettings(query(append([]string{"-x", "multi_instance_enable", "postscreen_dnsbl_action", "postscreen_dnsbl_sites",
-		"postscreen_dnsbl_threshold", "smtpd_restriction_classes"}, restrictionParams...)...))
+		"postscreen_dnsbl_threshold", "smtpd_restriction_classes", "rbl_reply_maps"}, restrictionParams...)...))
 	if p.restrictionClasses = splitList(p.mainParams["smtpd_restriction_classes"]); len(p.restrictionClasses) > 0 {
 		maps.Copy(p.mainParams, parseSettings(query(append([]string{"-x"}, p.restrictionClasses...)...)))
 	}
@@ -105,27 +109,31 @@ func (p *postfixSettings) serviceParam(service, name string) string {
 	return p.mainParams[name]
 }
 
-// rejectingDNSBLs returns the DNSBLs used by the services that handle port 25, and postscreen's threshold.
-func (p *postfixSettings) rejectingDNSBLs() (lists []DNSBL, threshold int) {
+// addDNSBLSettings adds the settings of the services that handle port 25 to s.
+func (p *postfixSettings) addDNSBLSettings(s *DNSBLSettings) {
 	screens, smtpds := p.port25Services()
-	for _, s := range screens {
-		if a := p.serviceParam(s, "postscreen_dnsbl_action"); a != "enforce" && a != "drop" {
+	for _, service := range screens {
+		sites := parsePostscreenSites(p.serviceParam(service, "postscreen_dnsbl_sites"))
+		if len(sites) == 0 {
 			continue
 		}
-		if sites := parsePostscreenSites(p.serviceParam(s, "postscreen_dnsbl_sites")); len(sites) > 0 {
-			n, _ := strconv.Atoi(p.serviceParam(s, "postscreen_dnsbl_threshold"))
-			lists, threshold = append(lists, sites...), minNonZeroLimit(threshold, max(n, 1))
+		if a := strings.ToLower(p.serviceParam(service, "postscreen_dnsbl_action")); a != "enforce" && a != "drop" {
+			s.LogsOnly = true
+			continue
 		}
+		n, _ := strconv.Atoi(p.serviceParam(service, "postscreen_dnsbl_threshold"))
+		s.Lists, s.Threshold = append(s.Lists, sites...), minNonZeroLimit(s.Threshold, max(n, 1))
 	}
 	var values []string
-	for _, s := range smtpds {
+	for _, service := range smtpds {
 		for _, name := range restrictionParams {
-			if v := p.serviceParam(s, name); !slices.Contains(values, v) {
+			if v := p.serviceParam(service, name); !slices.Contains(values, v) {
 				values = append(values, v)
 			}
 		}
+		s.CustomReplies = s.CustomReplies || p.serviceParam(service, "rbl_reply_maps") != ""
 	}
-	return append(lists, p.smtpdDNSBLs(values)...), threshold
+	s.Lists = append(s.Lists, p.smtpdDNSBLs(values)...)
 }
 
 // port25Services returns the postscreen and smtpd services that handle port 25. postscreen hands its clients to an

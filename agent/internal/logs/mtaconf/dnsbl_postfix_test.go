@@ -81,7 +81,8 @@ submission inet n - n - - smtpd
 			t.Fatal(err)
 		}
 	}
-	got, threshold, err := mtaconf.RejectingDNSBLs(t.Context(), mtaconf.DiscoverOptions{Postconf: filepath.Join(p.Bin(), "postconf")})
+	s, err := mtaconf.RejectingDNSBLs(t.Context(), mtaconf.DiscoverOptions{Postconf: filepath.Join(p.Bin(), "postconf")})
+	got, threshold := s.Lists, s.Threshold
 	want := []mtaconf.DNSBL{
 		{Zone: "key.zen.example.net", Filter: "127.0.0.[2..11]", Weight: 3}, {Zone: "bl.example.net", Weight: 2}, {Zone: "bl.example.net"},
 		{Zone: "own.example.net"}, {Zone: "secret.zen.example.net", Filter: "127.0.0.[2..11]"}, {Zone: "strict.example.net"},

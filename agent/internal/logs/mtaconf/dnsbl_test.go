@@ -79,7 +79,8 @@ smtpd_client_restrictions = reject_rbl_client bl.example.net`},
 			main: "postscreen_dnsbl_action = ignore\npostscreen_dnsbl_sites = zen.example.net\npostscreen_dnsbl_threshold = 1", overrides: "smtp/inet/postscreen_dnsbl_action = drop"},
 	} {
 		main := strings.ReplaceAll(c.main, "\n wl.", " wl.") // postconf joins continuation lines
-		lists, threshold, err := RejectingDNSBLs(t.Context(), DiscoverOptions{Postconf: fakePostconf(t, main, c.master, c.overrides)})
+		s, err := RejectingDNSBLs(t.Context(), DiscoverOptions{Postconf: fakePostconf(t, main, c.master, c.overrides)})
+		lists, threshold := s.Lists, s.Threshold
 		if err != nil || threshold != c.threshold || !slices.Equal(lists, c.want) {
 			t.Errorf("%s:\ngot  %v, %d, %v\nwant %v, %d", c.name, lists, threshold, err, c.want, c.threshold)
 		}
@@ -87,7 +88,23 @@ smtpd_client_restrictions = reject_rbl_client bl.example.net`},
 }
 
 func TestDNSBLQueryWithoutPostfixInstalled(t *testing.T) {
-	if lists, _, err := RejectingDNSBLs(t.Context(), DiscoverOptions{Postconf: "no-such-postconf"}); lists != nil || !errors.Is(err, exec.ErrNotFound) {
-		t.Errorf("got %v, %v", lists, err)
+	if s, err := RejectingDNSBLs(t.Context(), DiscoverOptions{Postconf: "no-such-postconf"}); s.Lists != nil || !errors.Is(err, exec.ErrNotFound) {
+		t.Errorf("got %v, %v", s, err)
+	}
+}
+
+func TestDNSBLSettingsReportIgnoredResultsAndCustomReplies(t *testing.T) {
+	for _, c := range []struct {
+		main                    string
+		logsOnly, customReplies bool
+	}{
+		{"postscreen_dnsbl_action = ignore\npostscreen_dnsbl_sites = bl.example.net", true, false},
+		{"postscreen_dnsbl_action = ignore", false, false},
+		{"postscreen_dnsbl_action = DROP\npostscreen_dnsbl_sites = bl.example.net\nrbl_reply_maps = hash:/etc/postfix/replies", false, true},
+	} {
+		s, err := RejectingDNSBLs(t.Context(), DiscoverOptions{Postconf: fakePostconf(t, c.main, masterPostscreen, "")})
+		if err != nil || s.LogsOnly != c.logsOnly || s.CustomReplies != c.customReplies {
+			t.Errorf("%q: got %+v, %v", c.main, s, err)
+		}
 	}
 }

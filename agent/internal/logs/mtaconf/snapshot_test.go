@@ -44,8 +44,8 @@ func TestSnapshotAnswersAllQueries(t *testing.T) {
 	if strings.Contains(fmt.Sprint(o.Container.Domains), "anna") {
 		t.Errorf("the snapshot has an email address: %v", o.Container.Domains)
 	}
-	if lists, threshold, err := RejectingDNSBLs(ctx, o); threshold != 1 || !slices.Equal(lists, []DNSBL{{"bl.example.net", "", 2}, {"own.example.net", "", 0}}) {
-		t.Errorf("DNSBLs: %v, %d, %v", lists, threshold, err)
+	if s, err := RejectingDNSBLs(ctx, o); s.Threshold != 1 || !slices.Equal(s.Lists, []DNSBL{{"bl.example.net", "", 2}, {"own.example.net", "", 0}}) {
+		t.Errorf("DNSBLs: %+v, %v", s, err)
 	}
 	for port, want := range map[uint16]ProcessLimit{25: {Server: "postscreen", Limit: 40, RejectsExcess: true}, 587: {Server: "Postfix", Limit: 7}, 465: {}} {
 		if got, err := QueryProcessLimit(ctx, []uint16{port}, o); got != want || err != nil {
@@ -96,7 +96,7 @@ func FuzzSnapshot(f *testing.F) {
 		if err != nil {
 			return
 		}
-		_, _, _ = RejectingDNSBLs(t.Context(), o)
+		_, _ = RejectingDNSBLs(t.Context(), o)
 		_, _ = QueryProcessLimit(t.Context(), []uint16{25}, o)
 		CheckOpenRelay(t.Context(), o)
 		if domains, _, _ := MailDomains(t.Context(), o); slices.ContainsFunc(domains, func(d string) bool { return !isDomain(d) }) {

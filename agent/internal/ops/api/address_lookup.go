@@ -38,10 +38,8 @@ func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, e
 			l.Sum += r.Points
 		}
 	}
-	if h.opts.MTARejects != nil {
-		for _, r := range h.opts.MTARejects.Report(ctx, a) {
-			l.Lists = append(l.Lists, policy.ListAnswer(r))
-		}
+	for _, r := range h.opts.MTARejects.Report(ctx, a) {
+		l.Lists = append(l.Lists, policy.ListAnswer(r))
 	}
 	lookups.Wait()
 	// If the reverse lookup has just matched an allowlist entry, wait until the maintenance loop has added it to the

@@ -44,7 +44,7 @@ type ExplainerOptions struct {
 	Cluster    *cluster.Cluster
 	Resolver   *resolve.Resolver
 	Lists      *pipeline.DNSLists
-	MTARejects *mtareject.Tracker // nil if dns.lists is set
+	MTARejects *mtareject.Tracker
 	Names      *allowlist.DNSEntries
 	MXs        *allowlist.OwnMXs
 	Preaccept  *preaccept.Checker // nil unless dns.before_accept is set
@@ -86,9 +86,11 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 	w.Ports = h.opts.Ports.BlockedPorts(&w.Decision)
 	w.Words = DescribeDecision(&w, h.opts.Node, now)
 	w.Lists = h.opts.Lists.Describe(p.Addr())
-	if h.opts.MTARejects != nil {
-		w.Lists = strings.TrimPrefix(w.Lists+"; "+h.opts.MTARejects.DescribeRejection(p.Addr()), "; ")
-		w.Lists = strings.TrimSuffix(w.Lists, "; ")
+	if rejection := h.opts.MTARejects.DescribeRejection(p.Addr()); rejection != "" && p.Bits() >= h.opts.Config.SourceOf(p.Addr()).Bits() {
+		w.Lists = strings.TrimPrefix(w.Lists+"; "+rejection, "; ")
+		if words, ok := strings.CutSuffix(w.Words, seeMTALog); ok {
+			w.Words = strings.TrimSuffix(words, ": "+noEvidence) + "; however, " + rejection
+		}
 	}
 	if !p.IsSingleIP() {
 		inside, n := h.opts.Table.Inside(p, 5, now)
@@ -156,6 +158,11 @@ func (h *Explainer) explainShortenedBlock(e *block.Entry) string {
 	return ""
 }
 
+const (
+	noEvidence = "there is no evidence against it"
+	seeMTALog  = ". If its mail is being rejected, check the mail server's log"
+)
+
 // DescribeDecision returns the decision and its consequences as text that helpdesk staff can read to a customer.
 func DescribeDecision(w *control.Why, node string, now time.Time) string {
 	d, subject := &w.Decision, control.ShortPrefix(w.Prefix)
@@ -165,7 +172,6 @@ func DescribeDecision(w *control.Why, node string, now time.Time) string {
 		}
 		return fmt.Sprintf(" on node %.64s", e.Origin)
 	}
-	const seeMTALog = ". If its mail is being rejected, check the mail server's log"
 	if w.Waits != "" {
 		return fmt.Sprintf("%s %s. It will retry automatically. To admit it immediately, run: mxshieldctl allow add %s --for 1d", subject, w.Waits, subject)
 	}
@@ -196,7 +202,7 @@ func DescribeDecision(w *control.Why, node string, now time.Time) string {
 		}
 		return fmt.Sprintf("%s is not blocked: it was unblocked%s at %s%s%s", subject, on(d.Clear), control.FormatClock(d.Clear.Since, now), hold, deliveryNoticeOrDefault(d, now, seeMTALog))
 	}
-	known := "there is no evidence against it"
+	known := noEvidence
 	if w.Known != nil {
 		known = fmt.Sprintf("its score is %.0f and the threshold is %.0f (%s)", w.Known.Score, w.Known.Threshold, w.Known.Words)
 	}

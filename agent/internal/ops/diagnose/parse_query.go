@@ -70,12 +70,13 @@ func (h Host) String() string {
 
 // Rejection is an SMTP rejection or connection failure described in a text.
 type Rejection struct {
-	By         Host         // the rejecting server; zero if the text does not identify it
-	Client     Host         // the rejected client, if the text identifies it
-	Reply      string       // the server's SMTP reply, including its code
-	ReplyAddrs []netip.Addr // IP addresses in the SMTP reply, usually the client's
-	NoResponse bool         // the server did not respond in time
-	Kind       maillog.Kind // reason for the rejection; None unless the text is from the rejecting server's log
+	By          Host         // the rejecting server; zero if the text does not identify it
+	Client      Host         // the rejected client, if the text identifies it
+	Reply       string       // the server's SMTP reply, including its code
+	ReplyAddrs  []netip.Addr // IP addresses in the SMTP reply, usually the client's
+	NoResponse  bool         // the server did not respond in time
+	Kind        maillog.Kind // reason for the rejection; None unless the text is from the rejecting server's log
+	DNSBLFailed bool         // that log shows that a DNSBL returned an error code
 }
 
 // Hop is a parsed Received header. The From field is the sending host, and the By field is the receiving host.

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -21,10 +22,10 @@ func parseLoggedRejections(text string) (list []Rejection) {
 			continue
 		}
 		var e maillog.Event
-		if len(list) == maxMatches || !parser.Parse([]byte(line), time.Now(), &e) || !isRejection(e.Kind) || bytes.Contains([]byte(line), eximPTRWarning) {
+		if len(list) == maxMatches || !parser.Parse([]byte(line), time.Now(), &e) || !isRejection(e.Kind) && !e.DNSBLFailed || bytes.Contains([]byte(line), eximPTRWarning) {
 			continue
 		}
-		r := Rejection{Client: Host{Addr: e.Source}, Reply: findReply(line), Kind: e.Kind}
+		r := Rejection{Client: Host{Addr: e.Source}, Reply: findReply(line), Kind: e.Kind, DNSBLFailed: e.DNSBLFailed}
 		if m := syslogHost().FindStringSubmatch(line); m != nil {
 			r.By.Name = strings.ToLower(m[1])
 		}
@@ -272,13 +273,13 @@ func isConnectionFailure(flatText string, from, to int) bool {
 
 // These patterns match an SMTP reply: a reply code, an enhanced status code (RFC 3463) or both, followed by text.
 var (
-	basicReplyPattern    = lazyRegexp(`(?:^|[\s:;'"<(>#])([45]\d\d(?:[ -]#?[45]\.\d{1,3}\.\d{1,3})?[ :-]+[\pL<\[(].*)`)
+	basicReplyPattern    = lazyRegexp(`(?:^|[\s:;'"<(>#])([45]\d\d(?:[ -]#?[45]\.\d{1,3}\.\d{1,3})?[ :-]+(?:"\pL|[\pL<\[(]).*)`)
 	enhancedReplyPattern = lazyRegexp(`(?:^|[\s:;'"<(])(#?[45]\.\d{1,3}\.\d{1,3}[ :]+[\pL<\[(].*)`)
 	// replyEndPattern matches the point where an SMTP reply ends and the surrounding text resumes.
-	replyEndPattern = lazyRegexp(`(?i) \(in reply to | --[\w=-]{6}| >>> | <<< |\) -+ Transcript|' |'$| (?:final-recipient|last-attempt-date|remote-mta|original message|generating server|reporting-mta|giving up on):?| #SMTP#|; from=<|##|"[.,;}\]]| -> `)
+	replyEndPattern = lazyRegexp(`(?i) \(in reply to | --[\w=-]{6}| >>> | <<< |\) -+ Transcript|' |'$| (?:final-recipient|last-attempt-date|remote-mta|original message|generating server|reporting-mta|giving up on):?| #SMTP#|; from=<|##|"[.,;}\]]`)
 )
 
-const maxReplyLength = 200
+const maxReplyLength, maxDNSBLErrorLength = 200, 512
 
 // findReply returns the first SMTP reply in text.
 func findReply(text string) string {
@@ -290,12 +291,18 @@ func findReply(text string) string {
 	if m == nil {
 		return ""
 	}
-	replyText := m[1]
+	replyText := dnsblkey.Mask(m[1])
 	if end := replyEndPattern().FindStringIndex(replyText); end != nil {
 		replyText = replyText[:end[0]]
 	}
-	if len(replyText) > maxReplyLength {
-		replyText = strings.ToValidUTF8(replyText[:maxReplyLength], "") + "…"
+	limit := maxReplyLength
+	if isDNSBLErrorReply(replyText) {
+		limit = maxDNSBLErrorLength // the list's explanation comes last
+	} else {
+		replyText, _, _ = strings.Cut(replyText, " -> ") // Exchange appends the reply of the next server
+	}
+	if len(replyText) > limit {
+		replyText = strings.ToValidUTF8(replyText[:limit], "") + "…"
 	}
 	return strings.TrimRight(replyText, " '\")>")
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -25,7 +26,7 @@ var kindDescriptions = map[maillog.Kind]string{
 	maillog.SpamReject: "the message was classified as spam", maillog.TooManyErrors: "too many errors in one session",
 }
 
-var dnsblReplyPattern = regexp.MustCompile(`(?i)blocked using|black ?list|block ?list|listed (?:at|by|in|on) `)
+var dnsblReplyPattern = regexp.MustCompile(`(?i)blocked using|black ?list|block ?list|listed (?:at|by|in|on) |\b(?:rbl|dnsbl)\b|spamhaus|blocked by [\w-]+\.[\w.-]*[a-z]{2}\b`)
 
 // replyKinds maps common phrases in SMTP replies to event kinds. The first match wins.
 var replyKinds = []struct {
@@ -47,13 +48,19 @@ var replyKinds = []struct {
 const dnsblErrorText = "a DNSBL is returning an error code, which makes the mail server reject all mail. The sender is not at fault. Query the DNSBL through " +
 	"your own DNS resolver"
 
+// isDNSBLErrorReply reports whether a reply names a DNSBL and then quotes an error message of that list.
+func isDNSBLErrorReply(reply string) bool {
+	at := dnsblReplyPattern.FindStringIndex(reply)
+	return at != nil && maillog.IsDNSBLError([]byte(reply[at[0]:]))
+}
+
 // mailboxFullReply matches over-quota replies. The log parser has no event kind for them, because a full mailbox is no
 // evidence against the client.
 var mailboxFullReply = regexp.MustCompile(`(?i)[45]\.2\.2\b|quota|mailbox (?:is )?full`)
 
 // describeRejection explains in plain words why an MTA rejected a message.
 func describeRejection(kind maillog.Kind, reply string) string {
-	if (kind == maillog.DNSBLReject || kind == maillog.None || kind == maillog.Other) && dnsblReplyPattern.MatchString(reply) && maillog.IsDNSBLError([]byte(reply)) {
+	if (kind == maillog.DNSBLReject || kind == maillog.None || kind == maillog.Other) && isDNSBLErrorReply(reply) {
 		return dnsblErrorText
 	}
 	if w := kindDescriptions[kind]; w != "" {
@@ -79,6 +86,9 @@ func IsUnknownRecipient(kind maillog.Kind, reply string) bool {
 }
 
 func describeLogEvent(f *logsearch.Match) string {
+	if f.DNSBLFailed { // f.Line may end before the list's explanation
+		return dnsblErrorText
+	}
 	if f.Node != "" && kindDescriptions[f.Kind] == "" {
 		return "see the log on " + f.Node + " for the reason"
 	}
@@ -337,6 +347,9 @@ func (c *inquiry) concludeRejection(r Rejection) {
 
 // ownRejectionText returns a sentence that explains why one of this site's servers did not accept a message.
 func ownRejectionText(r Rejection) string {
+	if r.DNSBLFailed {
+		return "Your mail server rejected this message: " + dnsblErrorText + "."
+	}
 	return fmt.Sprintf("Your mail server %s this message: %s.", rejectionVerb(r.Kind, r.Reply), describeRejection(r.Kind, r.Reply))
 }
 
@@ -392,4 +405,6 @@ func externalRejectionText(by string, r Rejection) string {
 	return "This message was rejected by " + by + ", not by your mail server: " + quoted(r.Reply)
 }
 
-func quoted(s string) string { return `"` + strings.ReplaceAll(control.Printable(s), `"`, `'`) + `"` }
+func quoted(s string) string {
+	return `"` + strings.ReplaceAll(control.Printable(dnsblkey.Mask(s)), `"`, `'`) + `"`
+}

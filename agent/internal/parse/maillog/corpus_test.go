@@ -77,7 +77,7 @@ func describeEvent(e *Event, ok bool) string {
 			s += " failed"
 		}
 	}
-	if e.FromPostscreenRank {
+	if e.FromPostscreen && e.Kind == DNSBLReject && e.DNSBLZone == nil {
 		s += " rank"
 	}
 	return s

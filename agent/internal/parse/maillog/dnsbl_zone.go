@@ -1,7 +1,6 @@
 package maillog
 
 import (
-	"bytes"
 	"net/netip"
 )
 
@@ -11,7 +10,7 @@ type dnsblTemplate struct{ beforeAddr, beforeZone string }
 
 // These are the texts with which each MTA rejects a client that is on a DNSBL. OpenSMTPD has no fixed text, because
 // only its filters query DNSBLs. Courier has none, because the DNSBL's own text may replace "Blacklisted by ZONE"
-// (tcpd.c).
+// (tcpd.c). For Exim, see exim_dnsbl.go.
 var (
 	// The first template is Postfix's default_rbl_reply. Postfix logs the zone without any "=d.d.d.d" reply filter
 	// (rbl_reject_reply in smtpd_check.c), and with reject_rhsbl_client it logs the client's host name instead of its
@@ -20,12 +19,6 @@ var (
 	// This template is from postscreen_early.c, which logs the DNSBL with the largest weight among those that list the
 	// client.
 	postscreenDNSBLTemplates = []dnsblTemplate{{"Service unavailable; client [", "] blocked using "}}
-	// In Exim the administrator writes the text. These templates come from Exim's and Debian's default configurations
-	// and from copies of them. Only the first line of the text is logged (smtp_handle_acl_fail in smtp_in.c).
-	eximDNSBLTemplates = []dnsblTemplate{
-		{"rejected because ", " is in a black list at "}, {"Rejected because ", " is in a black list at "},
-		{"", " is in a black list at "}, {"", " is listed at "}, {"Rejected: ", " is listed at "},
-	}
 	// These templates are from Sendmail's cf/feature/dnsbl.m4 and enhdnsbl.m4. Versions up to 2001 use the second one.
 	sendmailDNSBLTemplates = []dnsblTemplate{{"Rejected: ", " listed at "}, {"Mail from ", " refused by blackhole site "}}
 )
@@ -67,16 +60,6 @@ func sendmailDNSBLZone(text []byte, client netip.Addr) []byte {
 	return nil
 }
 
-// eximDNSBLZone returns the DNSBL zone in an Exim reply, or nil. The zone must end the reply or be followed by "
-// (VALUE: REASON)". A zone forged in the HELO name is rejected, because Exim writes ") [" after that name.
-func eximDNSBLZone(text []byte, client netip.Addr) []byte {
-	zone, rest := extractDNSBLZone(text, client, eximDNSBLTemplates)
-	if len(rest) > 0 && (!hasPrefix(rest, " (") || bytes.Contains(rest, []byte(") ["))) {
-		return nil
-	}
-	return zone
-}
-
 // postfixDNSBLZone returns the DNSBL zone in the permanent rejection "NNN D.S.N TEXT ZONE; ...". It returns nil if
 // nothing follows the zone, because the zone may then be truncated.
 func postfixDNSBLZone(reply []byte, client netip.Addr, forms []dnsblTemplate) []byte {
@@ -88,4 +71,16 @@ func postfixDNSBLZone(reply []byte, client netip.Addr, forms []dnsblTemplate) []
 		return zone
 	}
 	return nil
+}
+
+// isClientHostReply reports whether a permanent Postfix rejection starts like default_rbl_reply for the client's
+// address. The administrator may have replaced the rest to hide the DNSBL.
+func isClientHostReply(reply []byte, client netip.Addr) bool {
+	_, text := splitReply(reply)
+	rest, ok := cutPrefix(text, "Service unavailable; Client host ")
+	if !ok || reply[0] != '5' {
+		return false
+	}
+	a, _, ok := parseBracketedAddr(rest)
+	return ok && a == client
 }

@@ -134,11 +134,13 @@ type Event struct {
 	// DNSBLFailed reports that the DNSBL returned an error code that Postfix treated as a listing. Postfix then rejects
 	// every client.
 	DNSBLFailed bool
-	// FromPostscreenRank reports that a DNSBLReject comes from postscreen's "DNSBL rank" line, which gives the combined
-	// score of all DNSBLs. That line does not prove a rejection, because it is the same for every
-	// postscreen_dnsbl_action, including "ignore". With "enforce", rejections with a DNSBLZone follow, and with "drop",
-	// nothing more is logged. mtaconf.RejectingDNSBLs determines whether postscreen rejects.
-	FromPostscreenRank bool
+	// DNSBLUnnamed reports that the server replied with 5xx because a DNSBL lists the client's address, but that the
+	// line does not name the DNSBL. It is false for domain lists, local lists and deferrals.
+	DNSBLUnnamed bool
+	// FromPostscreen reports that the DNSBL result is postscreen's. Without a DNSBLZone, the event is its "DNSBL rank"
+	// line, which does not prove a rejection, because it is the same for every postscreen_dnsbl_action, including
+	// "ignore". With "enforce", rejections with a DNSBLZone follow, and with "drop", nothing more is logged.
+	FromPostscreen bool
 	// OrigRecipient is a hash of the recipient address before alias expansion. Its high 32 bits identify the address,
 	// and match the high 32 bits of User in an event that rejects the same address. Its low 32 bits identify the
 	// domain. An OutboundDelivery event sets only the low 32 bits.

@@ -14,12 +14,17 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 	}
 	from, to, text, hasSender, hasRcpt := findEximEnvelope(c)
 	remoteReply, plain := rcptACLText(c, text)
-	if failed := e.Kind == Other && IsDNSBLError(remoteReply); (e.Kind == DNSBLReject || failed) && p.lineIsComplete {
+	if (e.Kind == DNSBLReject || e.Kind == Other) && p.lineIsComplete && !bytes.Contains(c, []byte(" temporarily rejected ")) {
+		host := b[:len(b)-len(c)]
 		if !plain {
-			remoteReply = connectACLText(b[:len(b)-len(c)], c)
+			if remoteReply = connectACLText(host, c); remoteReply == nil {
+				remoteReply = mailACLText(c)
+			}
 		}
-		e.DNSBLZone = eximDNSBLZone(remoteReply, e.Source)
-		e.DNSBLFailed = failed && e.DNSBLZone != nil
+		if failed := e.Kind == Other; !failed || IsDNSBLError(remoteReply) {
+			e.DNSBLZone = eximDNSBLZone(remoteReply, host, e.Source)
+			e.DNSBLFailed = failed && e.DNSBLZone != nil
+		}
 	}
 	if p.outgoingState.enabled {
 		p.recordOutgoingRejection(id, to, c, e)
@@ -278,8 +283,9 @@ var (
 	unrouteablePhrases = []string{"unrouteable address", "unrouteable mail"}
 	relayDeniedPhrases = []string{"relay not permitted", "not permitted to relay", "relaying denied", "relay access denied", "relaying not permitted",
 		"relay attempt", "smtp auth is required"}
-	dnsblListedPhrases = []string{"listed at ", "listed in ", "black list", "blacklist", "blocklist", "in an rbl", "dnsbl", "email blocked by ", "spamhaus"}
-	rdnsPhrases        = []string{"reverse dns", "host lookup failed", "reverse lookup", "no ptr", "rdns"}
+	dnsblListedPhrases = []string{"listed at ", "listed in ", "listed by ", "listed on ", "black list", "blacklist", "blocklist", "in an rbl", "dnsbl",
+		"email blocked by ", "blocked using ", "spamhaus", "spamcop.net"}
+	rdnsPhrases = []string{"reverse dns", "host lookup failed", "reverse lookup", "no ptr", "rdns"}
 )
 
 // classifyEximACLText returns the event kind for an ACL's rejection text, or None if it is not recognized. A temporary

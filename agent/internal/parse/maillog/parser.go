@@ -231,6 +231,9 @@ func (p *Parser) dispatch(h *header, e *Event) bool {
 	if ev.DNSBLZone != nil && ev.Kind != DNSBLReject && !ev.DNSBLFailed {
 		ev.DNSBLZone = nil
 	}
+	if ev.Kind == DNSBLReject && ev.DNSBLZone == nil && mta != Postfix && !ev.Temporary {
+		ev.DNSBLUnnamed = mta == Format || isAboutAddressList(h.msg)
+	}
 	*e = *ev
 	// Keep a copy of the login name, because a later "last message repeated" line needs it after the line buffer has
 	// been reused.

@@ -77,7 +77,7 @@ func (p *postfixParser) parsePostscreen(m []byte, e *Event) bool {
 		if !ok || len(rest) > 0 && rest[0] != ' ' && rest[0] != ':' {
 			return false
 		}
-		e.Kind, e.Source, e.FromPostscreenRank = l.kind, a, l.kind == DNSBLReject
+		e.Kind, e.Source, e.FromPostscreen = l.kind, a, l.kind == DNSBLReject
 		if l.kind == Pregreet && hasPrefix(rest, ": ") && isLivenessProbe(rest[2:]) {
 			e.Kind = Other
 		} else if l.prefix == postscreenPipeliningPrefix && isPipelinedProbe(rest) {
@@ -109,7 +109,7 @@ func parsePostscreenReject(b []byte, e *Event) bool {
 	switch {
 	case hasPrefix(text, "Service unavailable; client ["):
 		e.Kind, e.DNSBLZone = classifyDNSBLReply(text), postfixDNSBLZone(r, a, postscreenDNSBLTemplates)
-		e.DNSBLFailed = e.Kind == Other && e.DNSBLZone != nil
+		e.DNSBLFailed, e.FromPostscreen = e.Kind == Other && e.DNSBLZone != nil, e.DNSBLZone != nil
 	case len(r) > 0 && r[0] == '4' && hasPrefix(text, "Service currently unavailable"):
 		// postscreen defers a client that has just passed its deep protocol tests, which has the same effect as
 		// greylisting.

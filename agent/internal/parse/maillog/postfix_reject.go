@@ -22,7 +22,7 @@ func (p *postfixParser) parseAction(id, b []byte, e *Event) bool {
 	}
 	ok = p.parseActionDetails(id, b, act, stage[0] == 'D' || stage[0] == 'B' || string(stage) == "END-OF-MESSAGE", e)
 	if milter {
-		e.DNSBLZone = nil // a DNSBL named by a milter was not queried by Postfix
+		e.DNSBLZone, e.DNSBLUnnamed = nil, false // a DNSBL named by a milter was not queried by Postfix
 	}
 	return ok
 }
@@ -47,6 +47,7 @@ func (p *postfixParser) parseActionDetails(id, b []byte, rejected, content bool,
 		if e.Kind = classifyPostfixReply(reply, content); e.Kind == DNSBLReject || e.Kind == Other {
 			e.DNSBLZone = postfixDNSBLZone(reply, e.Source, smtpdDNSBLTemplates)
 			e.DNSBLFailed = e.Kind == Other && e.DNSBLZone != nil
+			e.DNSBLUnnamed = e.Kind == DNSBLReject && e.DNSBLZone == nil && isClientHostReply(reply, e.Source)
 		}
 	}
 	var login []byte

@@ -42,7 +42,7 @@ func classifyPostfixReply(r []byte, content bool) Kind {
 	case hasPrefix(text, "Client host rejected: cannot find your "):
 		return NoRDNS
 	case hasPrefix(text, "Service unavailable; "):
-		if bytes.Contains(text, []byte("] blocked using ")) {
+		if bytes.Contains(text, []byte("] blocked using ")) || hasPrefix(text, "Service unavailable; Client host [") {
 			return classifyDNSBLReply(text)
 		}
 		return Other

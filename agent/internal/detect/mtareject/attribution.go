@@ -1,0 +1,153 @@
+package mtareject
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+)
+
+// This file determines which lists can have caused a rejection. The log often does not name them: postscreen logs only
+// the sum of the weights or the list with the greatest weight, and administrators replace a name to hide its key.
+
+// A dnsblCheck is a test by which the MTA rejects a client: the weights of the sites that list it reach the threshold.
+type dnsblCheck struct {
+	sites     []weightedSite // the greatest weight first
+	threshold int
+	renamed   bool // the MTA may log any name for these lists
+}
+
+// A weightedSite is a list with the weights of its return codes.
+type weightedSite struct {
+	list    *trackedList
+	zone    string // a copy of list.Zone that can be read without the lock
+	filters []weightedFilter
+}
+
+type weightedFilter struct {
+	codes  *dnslist.Pattern // nil matches any return code
+	weight int
+}
+
+// weigh returns the total weight of a list's answer.
+func (s *weightedSite) weigh(codes []netip.Addr) (sum int) {
+	for _, f := range s.filters {
+		if len(codes) > 0 && (f.codes == nil || slices.ContainsFunc(codes, f.codes.Match)) {
+			sum += f.weight
+		}
+	}
+	return sum
+}
+
+func (s *weightedSite) maxWeight() int {
+	return slices.MaxFunc(s.filters, func(a, b weightedFilter) int { return cmp.Compare(a.weight, b.weight) }).weight
+}
+
+func (c *dnsblCheck) add(l *trackedList, x *Site) {
+	f := weightedFilter{weight: max(1, x.Weight)}
+	if p, err := dnslist.ParsePattern(x.Filter); err == nil {
+		f.codes = &p
+	}
+	i := c.index(l.Zone)
+	if i < 0 {
+		i, c.sites = len(c.sites), append(c.sites, weightedSite{list: l, zone: l.Zone})
+	}
+	c.sites[i].filters = append(c.sites[i].filters, f)
+}
+
+func (c *dnsblCheck) index(zone string) int {
+	return slices.IndexFunc(c.sites, func(s weightedSite) bool { return s.zone == zone })
+}
+
+// parsedSettings is the parsed form of Settings.
+type parsedSettings struct {
+	postscreen         dnsblCheck
+	smtpd              dnsblCheck // any one of its lists causes a rejection
+	postscreenLogsOnly bool
+	zones              map[string]bool // all configured zones, even unusable ones; nil until the settings have been read
+}
+
+// readSettings loads the lists from the MTA's configuration.
+func (t *Tracker) readSettings(ctx context.Context) {
+	s, err := t.opts.ReadSettings(ctx)
+	if err != nil && len(s.Sites) == 0 {
+		return // keep the previous settings; lists are also discovered from the log
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	p := parsedSettings{
+		postscreen: dnsblCheck{threshold: max(1, s.Threshold)}, smtpd: dnsblCheck{threshold: 1, renamed: s.CustomReplies},
+		postscreenLogsOnly: s.PostscreenLogsOnly && s.Threshold == 0, zones: map[string]bool{},
+	}
+	for _, x := range s.Sites {
+		p.zones[dnslist.ZoneWithoutKey(x.Name)] = true
+		switch l := t.findOrAddListLocked(x.Name); {
+		case l == nil:
+		case x.Weight > 0:
+			p.postscreen.add(l, &x)
+		default:
+			p.smtpd.add(l, &x)
+		}
+	}
+	slices.SortStableFunc(p.postscreen.sites, func(a, b weightedSite) int { return cmp.Compare(b.maxWeight(), a.maxWeight()) })
+	if len(p.zones) > len(t.settings.zones) {
+		t.unattributed.sources, t.unattributed.last = 0, 0 // the new lists may explain those rejections
+	}
+	t.settings = p
+	for zone, l := range t.lists {
+		// An alias becomes a list if it is logged before the settings are known.
+		if l.configured = p.zones[zone]; p.isAlias(zone) {
+			delete(t.lists, zone)
+		}
+	}
+	notifyNonBlocking(t.listsChanged) // a list may no longer be in use
+}
+
+// isAlias reports whether a logged name that is not configured stands for one of the lists of c. Otherwise it is a list
+// of its own, such as one that an access table names.
+func (c *dnsblCheck) isAlias(name string) bool {
+	operator, _ := dnslist.Publisher(name)
+	return slices.ContainsFunc(c.sites, func(s weightedSite) bool {
+		other, _ := dnslist.Publisher(s.zone)
+		return !strings.Contains(name, ".") || c.renamed || s.list.HasKey() && operator == other
+	})
+}
+
+func (p *parsedSettings) isAlias(name string) bool {
+	return !p.zones[name] && (p.smtpd.isAlias(name) || p.postscreen.isAlias(name))
+}
+
+// attributeLocked returns the check that caused a rejection, or one without sites if that is unknown. It starts to
+// track a list that only the log names.
+func (t *Tracker) attributeLocked(r loggedRejection) dnsblCheck {
+	p, zone := &t.settings, dnslist.ZoneWithoutKey(r.name)
+	switch {
+	case r.kind == deferral, r.kind == postscreenIgnored, r.kind == noEvidence:
+		return dnsblCheck{}
+	case r.kind == byPostscreen && len(p.postscreen.sites) > 0:
+		return p.postscreen
+	case r.kind == byPostscreen, r.kind == byOtherMTA:
+	case p.smtpd.index(zone) >= 0:
+		i := p.smtpd.index(zone)
+		return dnsblCheck{sites: p.smtpd.sites[i : i+1], threshold: 1}
+	case r.kind == listError && p.isAlias(zone):
+		return dnsblCheck{} // do not blame the lists that work; the health checks find the one that fails
+	case !p.zones[zone] && p.smtpd.isAlias(zone):
+		return p.smtpd
+	}
+	c := dnsblCheck{threshold: 1}
+	if l := t.findOrAddListLocked(r.name); l != nil {
+		c.add(l, &Site{})
+	}
+	return c
+}
+
+func listsOf(c dnsblCheck) (lists []*trackedList) {
+	for _, s := range c.sites {
+		lists = append(lists, s.list)
+	}
+	return lists
+}

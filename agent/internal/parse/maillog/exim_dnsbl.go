@@ -1,0 +1,98 @@
+package maillog
+
+import (
+	"bytes"
+	"net/netip"
+)
+
+// This file finds the DNSBL in an Exim rejection. Exim has no fixed wording: the administrator or the control panel
+// writes the text, and Exim logs its first line (smtp_handle_acl_fail in smtp_in.c).
+
+// eximZoneIntroducers are the lower-case phrases after which a rejection names the DNSBL.
+var eximZoneIntroducers = []string{
+	"listed at ", "listed in ", "listed by ", "listed on ", "list at ", "blocked by ", "blocked using ", "found in ", "rbl on ", "rbl at ", "rbl (",
+}
+
+// maxEximSubjectLen limits the length of the text before such a phrase, not counting the client's host.
+const maxEximSubjectLen = 120
+
+// eximDNSBLZone returns the DNSBL zone in the text of an Exim rejection, or nil. host is the client as Exim logs it
+// after "H=", which is also the value of $sender_fullhost.
+func eximDNSBLZone(text, host []byte, client netip.Addr) []byte {
+	// The host contains the HELO name, in which the client can imitate any phrase.
+	subject, rest, hasHost := bytes.Cut(text, host)
+	if !hasHost {
+		subject, rest = nil, text
+	}
+	rest = rest[:min(len(rest), 512)]
+	if !isAboutClient(subject, client) {
+		return nil
+	}
+	for _, phrase := range eximZoneIntroducers {
+		i := indexFold(rest, phrase)
+		if i < 0 || !isAboutClient(rest[:i], client) {
+			continue
+		}
+		after := rest[i+len(phrase):]
+		n := countLeading(after, classHost, 256)
+		zone := bytes.TrimSuffix(after[:n], []byte("."))
+		if n < 256 && isZoneName(zone) && !hasPrefix(after[n:], "@") && !bytes.Contains(after[n:], []byte(") [")) {
+			return zone
+		}
+	}
+	if hasHost && hasPrefix(rest, " is in an RBL") {
+		return cpanelDNSBLZone(rest)
+	}
+	return nil
+}
+
+// isAboutClient reports whether the start of a rejection text names nothing but the client's address. Otherwise the
+// list is about something else, such as the sender's domain, or the text quotes what the client has sent.
+func isAboutClient(text []byte, client netip.Addr) bool {
+	if len(text) > maxEximSubjectLen || bytes.ContainsAny(text, `<@\`) || containsFold(text, "spf", "helo", "ehlo", "sender domain") {
+		return false
+	}
+	for word := range bytes.FieldsFuncSeq(text, func(r rune) bool { return r == ' ' || r == '[' || r == ']' || r == '(' || r == ')' }) {
+		if a, ok := parseAddr(word); ok {
+			if a != client {
+				return false
+			}
+		} else if bytes.IndexByte(bytes.TrimRight(word, "."), '.') >= 0 {
+			return false
+		}
+	}
+	return true
+}
+
+// isZoneName reports whether a word has the form of a domain name, rather than of an IP address or a plain word.
+func isZoneName(word []byte) bool {
+	i := bytes.LastIndexByte(word, '.')
+	return i > 0 && i < len(word)-1 && isAlpha(word[i+1])
+}
+
+// cpanelDNSBLs are the two DNSBLs that cPanel offers. Its rejection quotes only a list's TXT record, which links to the
+// list's web site.
+var cpanelDNSBLs = []struct{ site, zone []byte }{
+	{[]byte(".spamhaus.org/"), []byte("zen.spamhaus.org")},
+	{[]byte(".spamcop.net/"), []byte("bl.spamcop.net")},
+}
+
+func cpanelDNSBLZone(text []byte) []byte {
+	for _, l := range cpanelDNSBLs {
+		if bytes.Contains(text, l.site) {
+			return l.zone
+		}
+	}
+	return nil
+}
+
+// mailACLText returns the reason TEXT in the Exim line "... rejected MAIL <SENDER>: TEXT", or nil. b is the part of the
+// line after the client.
+func mailACLText(b []byte) []byte {
+	head, text, ok := bytes.Cut(b, []byte(">: "))
+	before, sender, _ := bytes.Cut(head, []byte("<"))
+	if !ok || !bytes.HasSuffix(before, []byte(" rejected MAIL ")) || bytes.ContainsAny(sender, `<>["\`) {
+		return nil
+	}
+	return text
+}

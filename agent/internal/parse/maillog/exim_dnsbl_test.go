@@ -1,0 +1,67 @@
+package maillog
+
+import (
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestEximDNSBLWordings(t *testing.T) {
+	const (
+		host    = "mail.example.net (pc) [192.0.2.7]:4000"
+		rcpt    = "F=<a@example.net> rejected RCPT <b@example.org>: "
+		unnamed = "unnamed"
+		failed  = "failed "
+	)
+	for text, want := range map[string]string{
+		rcpt + "Email blocked by bl.example":                                         "bl.example",
+		rcpt + "192.0.2.7 listed at bl.example":                                      "bl.example",
+		rcpt + "Access denied - 192.0.2.7 listed by bl.example":                      "bl.example",
+		rcpt + "Sorry. Your IP address [192.0.2.7] is Blacklisted in bl.example.":    "bl.example",
+		rcpt + "DNSBL listed at bl.example":                                          "bl.example",
+		rcpt + host + " is listed on bl.example, see https://bl.example/":            "bl.example",
+		rcpt + `"JunkMail rejected - ` + host + ` is in an RBL (bl.example), see x"`: "bl.example",
+		"rejected MAIL <a@example.net>: 192.0.2.7 is listed in bl.example":           "bl.example",
+
+		rcpt + `"JunkMail rejected - ` + host + ` is in an RBL, see https://www.spamhaus.org/query/ip/192.0.2.7"`:   "zen.spamhaus.org",
+		rcpt + `"JunkMail rejected - ` + host + ` is in an RBL: Error: open resolver; https://check.spamhaus.org/"`: failed + "zen.spamhaus.org",
+		rcpt + "Email blocked by bl.example (Query Refused)":                                                        failed + "bl.example",
+
+		rcpt + `"JunkMail rejected - ` + host + ` is in an RBL"`:                    unnamed,
+		rcpt + "Email blocked by SPAMHAUS - to unblock see http://www.example.org/": unnamed,
+		rcpt + "192.0.2.7 is listed at https://bl.example/":                         unnamed,
+		rcpt + "192.0.2.8 is listed at evil.example":                                unnamed,
+		rcpt + "SPF check failed: 192.0.2.7 is listed at evil.example":              unnamed,
+
+		rcpt + "example.net is listed at dbl.spamhaus.org":                                      "",
+		rcpt + "sender IP address 192.0.2.7 is locally blacklisted here":                        "",
+		"F=<a@example.net> temporarily " + rcpt[18:] + "listed at bl.example; error: try later": "",
+	} {
+		var e Event
+		now := time.Now()
+		if !New(Options{}).Parse([]byte(now.Format(time.DateTime)+" H="+host+" "+text), now, &e) {
+			t.Errorf("not parsed: %s", text)
+		}
+		got := string(e.DNSBLZone)
+		if e.DNSBLFailed {
+			got = failed + got
+		}
+		if e.DNSBLUnnamed {
+			got += unnamed
+		}
+		if got != want {
+			t.Errorf("got %q, want %q: %s", got, want, text)
+		}
+	}
+}
+
+func TestRedactMasksDNSBLKey(t *testing.T) {
+	const key = "abcdefgh0123456789abcdefgh"
+	// The line is truncated at each position within the key.
+	for pad := range maxRedactedChars {
+		line := strings.Repeat("x ", pad/2) + strings.Repeat(" ", pad%2) + "blocked using " + key + ".zen.dq.spamhaus.net; from=<>"
+		if got := Redact([]byte(line)); strings.Contains(got, key[:2]) {
+			t.Fatalf("got %q", got)
+		}
+	}
+}

@@ -1,0 +1,123 @@
+//go:build linux
+
+package e2e
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// serveRBLDNSD serves DNSBLs to both the MTA and the agent with rbldnsd. zones maps each zone to its ip4set entries.
+func (r *rig) serveRBLDNSD(zones map[string]string) {
+	r.t.Helper()
+	root, err := lab.DNSRoot(r.t.Context(), lab.CacheDir(), func(s string) { r.t.Log(s) })
+	if err != nil {
+		r.t.Skipf("skipped: no rbldnsd: %v", err)
+	}
+	datasets := map[string]map[string]string{}
+	for zone, entries := range zones {
+		datasets[zone] = map[string]string{"ip4set": "$SOA 300 ns.example.net root.example.net 1 600 300 86400 60\n" + entries}
+	}
+	dir := filepath.Join(r.dir, "rbldnsd")
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		r.t.Fatal(err)
+	}
+	if _, err := lab.StartRBLDNSD(r.t.Context(), r.host, root, dir, netip.MustParseAddrPort(mtaResolver+":53"), datasets); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// ip4set returns rbldnsd entries that list the test entry and the clients with a return code.
+func ip4set(code string, clients ...netip.Addr) string {
+	text := ":" + code + ":listed\n127.0.0.2\n"
+	for _, a := range clients {
+		text += fmt.Sprintln(a)
+	}
+	return text
+}
+
+const (
+	zenZone, barracudaZone = "zen.spamhaus.org", "b.barracudacentral.org"
+
+	rejectsResolver    = ":" + openResolverCode + ":Error: open resolver\n0.0.0.0/1\n128.0.0.0/1\n"
+	sameResolverConfig = "dns: {resolvers: [" + mtaResolver + "]}\n"
+)
+
+// TestPostscreenWithWeightedLists uses the DNSBL settings of iRedMail, with which postscreen logs no list.
+func TestPostscreenWithWeightedLists(t *testing.T) {
+	t.Parallel()
+	src := lab.Sources(lab.Attack4, 2)
+	for name, c := range map[string]struct{ zen, first string }{
+		"both lists work":        {ip4set("127.0.0.4", src[0]), zenZone},
+		"the heavier list fails": {rejectsResolver, barracudaZone},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t, lab.Options{Postscreen: true, Main: map[string]string{
+				"postscreen_dnsbl_sites":     zenZone + "=127.0.0.[2..11]*3 " + barracudaZone + "=127.0.0.2*2",
+				"postscreen_dnsbl_threshold": "2", "postscreen_dnsbl_action": "drop",
+			}}, sameResolverConfig)
+			r.serveRBLDNSD(map[string]string{zenZone: c.zen, barracudaZone: ip4set("127.0.0.2", src...)})
+			r.start()
+			for range 2 {
+				r.runRejectedSession(zenZone, src[0])
+				r.runRejectedSession(zenZone, src[1])
+			}
+			r.expectDNSBLBlock(c.first, src[0])
+			r.expectDNSBLBlock(barracudaZone, src[1])
+			if c.zen == rejectsResolver {
+				r.awaitWarning(zenZone, "resolver")
+			}
+		})
+	}
+}
+
+// TestSpamhausDQS has Postfix query a zone with an access key, which it hides in one of the documented ways or logs.
+func TestSpamhausDQS(t *testing.T) {
+	t.Parallel()
+	const key = "abcdefgh0123456789abcdefgh"
+	const zone, site = key + ".zen.dq.spamhaus.net", key + ".zen.dq.spamhaus.net=127.0.0.[2..11]"
+	for name, c := range map[string]struct {
+		options lab.Options
+		logged  string
+	}{
+		"postscreen_dnsbl_reply_map": {lab.Options{Postscreen: true, Main: map[string]string{
+			"postscreen_dnsbl_sites": site, "postscreen_dnsbl_action": "enforce", "postscreen_dnsbl_reply_map": "inline:{" + zone + "=" + zenZone + "}",
+		}}, zenZone},
+		"rbl_reply_maps": {lab.Options{Main: map[string]string{
+			"smtpd_client_restrictions": "reject_rbl_client " + barracudaZone + ", reject_rbl_client " + site,
+			"rbl_reply_maps":            "static:{554 $$rbl_class $$rbl_what blocked using ZEN - see https://check.example.net/ for details}",
+		}}, "ZEN"},
+		"key in the log": {postfixWithDNSBL(site), zone},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t, c.options, sameResolverConfig)
+			client := lab.Sources(lab.Attack4, 1)[0]
+			r.serveRBLDNSD(map[string]string{zone: ip4set("127.0.0.4", client), zenZone: rejectsResolver, barracudaZone: ip4set("127.0.0.2")})
+			r.start()
+			r.runRejectedSession(c.logged, client)
+			r.runRejectedSession(c.logged, client)
+			r.expectDNSBLBlock(zenZone, client)
+			if w := r.status().Warnings; len(w) > 0 {
+				t.Errorf("warnings: %q", w)
+			}
+			agentLog, err := os.ReadFile(r.agentLogPath)
+			if err != nil {
+				t.Fatal(err)
+			}
+			output := string(agentLog)
+			for _, args := range [][]string{{"status"}, {"list"}, {"why", client.String()}, {"lookup", client.String()}, {"why", "example.net"}} {
+				text, _ := r.ctl(append(args, "-o", "json")...)
+				output += text
+			}
+			if strings.Contains(output, key) {
+				t.Errorf("the key is exposed:\n%s", output)
+			}
+		})
+	}
+}
