@@ -1,0 +1,212 @@
+//go:build linux
+
+package e2e
+
+import (
+	"fmt"
+	"io"
+	"net/netip"
+	"net/textproto"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// hookExample returns the indented example that follows intro in the comment at the top of a hook.
+func hookExample(t *testing.T, hook, intro string) string {
+	t.Helper()
+	_, text, _ := strings.Cut(hook, intro)
+	_, text, _ = strings.Cut(text, "\n#\n")
+	var example strings.Builder
+	for line := range strings.Lines(text) {
+		line, ok := strings.CutPrefix(line, "#     ")
+		if !ok {
+			break
+		}
+		example.WriteString(line)
+	}
+	if example.Len() == 0 {
+		t.Fatalf("the hook has no example after %q", intro)
+	}
+	return example.String()
+}
+
+// accountHookHost is a Postfix and Dovecot on which the account hooks are set up as lock-account describes.
+type accountHookHost struct {
+	*rig
+	postfix *lab.Postfix
+}
+
+func (h accountHookHost) sh(script string, args ...string) string {
+	h.t.Helper()
+	out, err := h.postfix.Run(append([]string{"sh", "-ec", script, "sh"}, args...)...)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	return string(out)
+}
+
+func (h accountHookHost) lock(login string) {
+	h.t.Helper()
+	if out := h.sh(`umask 077; /lock-account "$1" spam`, login); out != "locked\n" {
+		h.t.Fatalf("lock-account %s printed %q", login, out)
+	}
+}
+
+func (h accountHookHost) expectLockToFail(login, want string) {
+	h.t.Helper()
+	if out, err := h.postfix.Run("/lock-account", login); err == nil || !strings.Contains(string(out), want) || strings.Contains(string(out), "\nlocked") {
+		h.t.Errorf("lock-account %q: %v, %q; want an error with %q", login, err, out, want)
+	}
+}
+
+func (h accountHookHost) expectList(want string) {
+	h.t.Helper()
+	if got := h.sh("sort /etc/dovecot/locked"); got != want {
+		h.t.Errorf("the sorted list is %q, want %q", got, want)
+	}
+}
+
+func (h accountHookHost) canSend(login string) bool {
+	o := lab.LegitimateOptions{Talk: longTimeouts, User: login, Password: "secret", To: []string{"user3@example.org"}}
+	return lab.SendLegitimateMail(h.t.Context(), h.topology.Net, lab.Legitimate4, submissionAddr, o).Accepted == 1
+}
+
+// openIMAPSession logs in, and returns a function that waits until the server closes the connection.
+func (h accountHookHost) openIMAPSession(login string) (awaitClose func()) {
+	h.t.Helper()
+	conn, err := h.topology.Net.Dial(h.t.Context(), lab.Legitimate4, netip.AddrPortFrom(submissionAddr.Addr(), 143))
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	h.t.Cleanup(func() { conn.Close() })
+	_ = conn.SetDeadline(time.Now().Add(waitTimeout))
+	c := textproto.NewConn(conn)
+	_ = c.PrintfLine("a LOGIN %s secret", login) // an error shows in the reply
+	for line := ""; !strings.HasPrefix(line, "a OK"); {
+		if line, err = c.ReadLine(); err != nil {
+			h.t.Fatalf("IMAP login: %v", err)
+		}
+	}
+	return func() {
+		h.t.Helper()
+		if _, err := io.Copy(io.Discard, c.R); os.IsTimeout(err) {
+			h.t.Error("the IMAP session is still open")
+		}
+	}
+}
+
+// TestShippedHooksLockAndUnlockAccount runs lock-account and unlock-account with the setup that lock-account describes.
+// The passdb of the users is a passwd-file, and accepts a login name in any case without normalizing it.
+func TestShippedHooksLockAndUnlockAccount(t *testing.T) {
+	for _, c := range []struct {
+		version string
+		kind    lab.Kind
+		extra   string
+	}{
+		{"2.3", lab.KindDovecot, "auth_username_format = %u\npassdb {\n  driver = passwd-file\n  args = username_format=%Lu /etc/dovecot/users\n}\n"},
+		{"2.4", lab.KindDovecot24, "auth_username_format = %{user}\npassdb passwd-file {\n  auth_username_format = %{user | lower}\n}\n"},
+	} {
+		t.Run("Dovecot "+c.version, func(t *testing.T) {
+			d := daemon{kind: c.kind, logPath: syslogLog, options: lab.Options{Mailboxes: true, Extra: c.extra + "auth_cache_size = 1M\nauth_username_chars =\n"}}
+			r := d.newRig(t)
+			h := accountHookHost{r, r.mta.(*lab.Postfix)}
+			for _, name := range []string{"unlock-account", "lock-account"} {
+				b, err := os.ReadFile("../package/hooks/" + name)
+				if err != nil {
+					t.Fatal(err)
+				}
+				h.sh(`printf %s "$2" >"/$1"; chmod 755 "/$1"`, name, string(b))
+			}
+			hook := h.sh("cat /lock-account")
+			h.sh("umask 077\n" + hookExample(t, hook, "First create the list"))
+			h.sh(`cd /etc/dovecot
+				mkdir conf.d
+				sed -n '/^passdb/,/^}/p' dovecot.conf >conf.d/10-auth.conf
+				sed -i '/^passdb/,/^}/d' dovecot.conf
+				echo '!include conf.d/*.conf' >>dovecot.conf
+				printf %s "$1" >conf.d/99-locked.conf
+				echo "o'brien@example.org:{PLAIN}secret" >>users`, hookExample(t, hook, "For Dovecot "+c.version))
+
+			h.expectLockToFail("user9@example.org", "first passdb")
+			h.sh("cd /etc/dovecot/conf.d; mv 99-locked.conf 00-locked.conf")
+			h.sh("/unlock-account user9@example.org; doveadm reload")
+			r.eventually("users can send", func() bool { return h.canSend("USER1@example.org") && h.canSend("user2@example.org") })
+
+			awaitClose := h.openIMAPSession("user1@example.org")
+			h.sh(`printf '\357\273\277# comment\r\n  user4@example.org \r\nuser5@example.org' >/etc/dovecot/locked
+				chown root:dovecot /etc/dovecot/locked; chmod 640 /etc/dovecot/locked`)
+			h.lock("User1@example.org")
+			awaitClose()
+			r.eventually("no smtpd uses the old passdbs", func() bool { return !h.canSend("user5@example.org") })
+			if err := h.postfix.Reload(t.Context()); err != nil { // waits for the remaining smtpd processes to exit
+				t.Fatal(err)
+			}
+			for login, want := range map[string]bool{"user1@example.org": false, "USER1@example.org": false, "user4@example.org": false, "user2@example.org": true} {
+				if got := h.canSend(login); got != want {
+					t.Errorf("%s can send: %v, want %v", login, got, want)
+				}
+			}
+			h.sh("/unlock-account uSer1@example.org")
+			h.expectList("# comment\nuser4@example.org\nuser5@example.org\n")
+			r.eventually("the account is unlocked", func() bool { return h.canSend("user1@example.org") })
+			if got := h.sh("stat -c '%a %G' /etc/dovecot/locked"); got != "640 dovecot\n" {
+				t.Errorf("mode and group of the list: %s", got)
+			}
+
+			for _, login := range []string{"", "a\nuser2@example.org", "user2@example.org:x", "#a", "user*", "a "} {
+				h.expectLockToFail(login, "unsupported characters")
+			}
+			h.sh("rm /etc/dovecot/locked; /unlock-account user4@example.org; ln -s 999999999 /run/mxshield-account-hook.lock") // left by a killed hook
+			h.lock("o'brien@example.org")
+			h.expectList("o'brien@example.org\n")
+
+			// Each lock coincides with an unlock and with a second lock of the same account.
+			var want strings.Builder
+			for i := range 5 {
+				fmt.Fprintf(&want, "-new%d\n", i)
+			}
+			h.sh(`seq -f old%g 0 4 >/etc/dovecot/locked
+				for i in 0 1 2 3 4; do /lock-account -new$i & /unlock-account old$i & /lock-account -new$i & done; wait`)
+			h.expectList(want.String())
+
+			h.sh("chmod 600 /etc/dovecot/locked")
+			h.expectLockToFail("user2@example.org", "can read")
+		})
+	}
+}
+
+// TestUpgradeUpdatesUneditedHookCopies runs the packages' update_hooks on copies of the hooks of release 0.3.0.
+func TestUpgradeUpdatesUneditedHookCopies(t *testing.T) {
+	if postfixRoot == "" {
+		t.Skip("skipped: " + skipReason)
+	}
+	common, err := os.ReadFile("../package/common.sh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	files := map[string]string{"common.sh": string(common)}
+	for _, name := range []string{"lock-account", "unlock-account", "nft.sh", "database.sh", "syslog.sh"} {
+		old, err := exec.Command("git", "show", "3087e3ec:scripts/hooks/"+name).Output()
+		if err != nil {
+			t.Skip("skipped: needs the git history: ", err)
+		}
+		files["old/"+name], files["new/"+name] = string(old), "new "+name
+	}
+	if _, err := lab.RunInRoot(t.Context(), postfixRoot, files, `set -ex
+		. /common.sh
+		install -D -m 750 -t /etc/mxshield/hooks /old/*
+		install -D -t /usr/local/bin /old/*-account
+		echo '# edited' >>/usr/local/bin/unlock-account
+		update_hooks /new
+		diff -r /new /etc/mxshield/hooks
+		[ "$(stat -c %a /etc/mxshield/hooks/lock-account)" = 750 ]
+		cmp /new/lock-account /usr/local/bin/lock-account
+		grep edited /usr/local/bin/unlock-account`); err != nil {
+		t.Error(err)
+	}
+}
