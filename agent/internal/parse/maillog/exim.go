@@ -44,7 +44,7 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 			return false
 		}
 	}
-	if len(m) < 12 {
+	if len(m) < 12 && !hasPrefix(m, "cwd=") {
 		return false
 	}
 	p.pid = h.pid
