@@ -49,16 +49,23 @@ type HookCall struct {
 // hookResponse is the helper's reply to a HookCall. Error is empty on success.
 type hookResponse struct {
 	Error  string          `json:"error"`
+	Output string          `json:"output,omitempty"` // end of the hook's output
 	Report json.RawMessage `json:"report,omitempty"` // result of inspecting the containers
 }
 
 // Do runs the hook or, if c.CheckOnly is set, only checks that it could run.
 func (c *HookCall) Do(ctx context.Context) error {
+	_, err := c.Output(ctx)
+	return err
+}
+
+// Output is like Do, but also returns the last 2 KiB of the hook's standard output and standard error.
+func (c *HookCall) Output(ctx context.Context) (string, error) {
 	if os.Geteuid() == 0 {
 		return c.run(ctx, 0)
 	}
-	if err := c.send(ctx); !errors.Is(err, errNoHelper) {
-		return err
+	if a, _, err := c.roundTrip(ctx, HookSocket); !errors.Is(err, errNoHelper) {
+		return a.Output, err
 	}
 	return c.run(ctx, os.Geteuid())
 }
@@ -67,16 +74,10 @@ var errNoHelper = errors.New(HookSocket + " does not exist")
 
 // SaveClusterKeys makes the root helper write text to the configured cluster key file.
 func SaveClusterKeys(ctx context.Context, text []byte) error {
-	if err := (&HookCall{ClusterKeys: string(text)}).send(ctx); err != nil {
+	if _, _, err := (&HookCall{ClusterKeys: string(text)}).roundTrip(ctx, HookSocket); err != nil {
 		return hint.New("start mxshield-hook.socket, or make the agent's user the owner of the key file", "cannot write the cluster key file as root: %w", err)
 	}
 	return nil
-}
-
-// send passes the call to the helper that runs as root.
-func (c *HookCall) send(ctx context.Context) error {
-	_, _, err := c.roundTrip(ctx, HookSocket)
-	return err
 }
 
 // roundTrip passes the call to the helper at a socket. The caller must close the returned files, also after an error.
@@ -142,7 +143,7 @@ func ServeHook(ctx context.Context, conn io.ReadWriter, permissions func() (Hook
 	case c.Program == "" || !slices.Contains(allowed.Programs, c.Program):
 		err = fmt.Errorf("%.200q is not a configured hook", c.Program)
 	default:
-		err = c.run(ctx, 0)
+		a.Output, err = c.run(ctx, 0)
 	}
 	if err != nil {
 		a.Error = err.Error()
@@ -151,28 +152,30 @@ func ServeHook(ctx context.Context, conn io.ReadWriter, permissions func() (Hook
 }
 
 // run executes the hook without a shell and kills it after hookTimeout.
-func (c *HookCall) run(ctx context.Context, uid int) error {
+func (c *HookCall) run(ctx context.Context, uid int) (output string, err error) {
 	path, err := ResolveHookProgram(c.Program, uid)
 	if err != nil || c.CheckOnly {
-		return err
+		return "", err
 	}
 	ctx, cancel := context.WithTimeout(ctx, hookTimeout)
 	defer cancel()
 	cmd := Command(ctx, path, c.Args...)
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "MXSHIELD_NODE=" + c.Node}
 	cmd.Dir = "/"
-	output := &cappedBuffer{}
-	cmd.Stdout, cmd.Stderr = output, output
+	var head cappedBuffer
+	var tail TailBuffer
+	cmd.Stdout = io.MultiWriter(&head, &tail)
+	cmd.Stderr = cmd.Stdout
 	if err := cmd.Run(); err != nil {
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			err = fmt.Errorf("timed out after %s", hint.Duration(hookTimeout))
 		}
-		if s := strings.TrimSpace(output.String()); s != "" {
-			return fmt.Errorf("%w: %q", err, s)
+		if s := strings.TrimSpace(head.String()); s != "" {
+			return "", fmt.Errorf("%w: %q", err, s)
 		}
-		return err
+		return "", err
 	}
-	return nil
+	return tail.String(), nil
 }
 
 // ResolveHookProgram resolves path and checks that it is an executable that only root and uid can modify.

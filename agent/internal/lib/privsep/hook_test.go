@@ -27,7 +27,7 @@ func TestFaultyOrUnsafeHookIsContained(t *testing.T) {
 	run := func(path string) string {
 		t.Helper()
 		c := HookCall{Program: path, Node: "mx1", Args: []string{"listed", "198.18.0.25", "bl.example.net", "", ""}}
-		if err := c.run(t.Context(), os.Geteuid()); err != nil {
+		if _, err := c.run(t.Context(), os.Geteuid()); err != nil {
 			return err.Error()
 		}
 		return ""
@@ -68,7 +68,7 @@ func TestFaultyOrUnsafeHookIsContained(t *testing.T) {
 	// A hook that hangs is killed together with its child, which holds the output pipe open.
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	if err := (&HookCall{Program: writeScript(t, "sleep 1000 & sleep 1000")}).run(ctx, os.Geteuid()); err == nil {
+	if _, err := (&HookCall{Program: writeScript(t, "sleep 1000 & sleep 1000")}).run(ctx, os.Geteuid()); err == nil {
 		t.Error("a hanging hook returned no error")
 	}
 }
@@ -78,7 +78,7 @@ func TestServeHookRunsOnlyConfiguredPrograms(t *testing.T) {
 		t.Skip("skipped: the test needs programs owned by root")
 	}
 	out := filepath.Join(t.TempDir(), "out")
-	named := writeScript(t, `printf '%s|' "$@" "$MXSHIELD_NODE" >`+out)
+	named := writeScript(t, `printf '%s|' "$@" "$MXSHIELD_NODE" | tee `+out)
 	call := func(text string) string {
 		t.Helper()
 		client, server := net.Pipe()
@@ -96,6 +96,9 @@ func TestServeHookRunsOnlyConfiguredPrograms(t *testing.T) {
 		}
 		if err != nil {
 			t.Error(err)
+		}
+		if b, _ := os.ReadFile(out); a.Output != string(b) {
+			t.Errorf("the response has the output %q, want %q", a.Output, b)
 		}
 		return a.Error
 	}
