@@ -91,6 +91,8 @@ type AccountCase struct {
 	Of    string    `json:"of,omitempty"`    // type of a sender without a login: OfMachine or OfProgram
 	Place string    `json:"place,omitempty"` // path of the sending script or its directory, if logged
 	Done  bool      `json:"done,omitempty"`  // whether the finding has been closed
+
+	Locks []AccountLock `json:"locks,omitempty"` // results of the account hooks, one for each login name
 }
 
 // These are the values of AccountCase.Of. They identify the type of a sender that sends mail without logging in.

@@ -65,6 +65,7 @@ type Answer struct {
 	Passes           string    `json:"passes,omitempty"` // why blocks are currently not enforced; empty if they are
 	LetIn            time.Time `json:"let_in,omitzero"`  // when the sender was unblocked, if no mail has arrived since
 	Notes            []string  `json:"notes,omitempty"`  // caveats and additional information
+	Lock             string    `json:"lock,omitempty"`   // for the email address of a compromised account, the state of its AccountLock
 }
 
 // AskSender is an address or network that sends mail for the queried domain, host or address.

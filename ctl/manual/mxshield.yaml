@@ -95,8 +95,8 @@
 #  signature: "Example Hosting, https://example.org/abuse"
 #abuseipdb: {key_file: /etc/mxshield/abuseipdb.key, report: false}
 # Hooks that lock and unlock a compromised account. See `mxshieldctl manual accounts`.
-#account_hook: /usr/local/bin/lock-account
-#unlock_hook: /usr/local/bin/unlock-account
+#account_hook: /usr/share/mxshield/hooks/lock-account
+#unlock_hook: /usr/share/mxshield/hooks/unlock-account
 # Public URL of the self-service page, where senders see why their mail was rejected. See `mxshieldctl manual blocked-senders`.
 #blocked_page: https://mx.example.org/blocked/
 # ASN and country databases in MaxMind DB format. See `mxshieldctl manual monitoring`.

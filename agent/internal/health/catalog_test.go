@@ -670,6 +670,11 @@ var warningCatalog = []struct {
 			"An account's outgoing mail differs sharply from its baseline; mxshield does not stop the account from sending.",
 			"Run `mxshieldctl accounts LOGIN` for the next steps. Close the incident with `mxshieldctl accounts clear` and `--fixed` or `--false-positive`.",
 		},
+		{
+			"accounts locked", "possibly compromised account was locked by account_hook",
+			"An account's outgoing mail differed sharply from its baseline, and `account_hook` has locked it. Its owner cannot log in.",
+			"Run `mxshieldctl accounts LOGIN` for the next steps. `mxshieldctl accounts clear` closes the incident and runs `unlock_hook`.",
+		},
 	}},
 	{"Notifications, listeners and hooks", []documentedWarning{
 		{

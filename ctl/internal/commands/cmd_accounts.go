@@ -3,6 +3,7 @@ package commands
 import (
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -62,12 +63,12 @@ func printAccounts(to *terminal, a *control.Accounts) {
 			fmt.Fprintf(w, "%s\t%s\t%s\n", quoteLogin(x.Login), formatTimeCell(g.Since), formatBruteForce(g))
 		}
 		for _, k := range x.Cases {
-			if !k.Done && k.Kind != control.CaseGuessed {
+			if k.NeedsAttention() && k.Kind != control.CaseGuessed {
 				fmt.Fprintf(w, "%s\t%s\t%s\n", quoteLogin(x.Login), formatTimeCell(k.Since), formatAccountCase(&k))
 			}
 		}
 		for _, f := range x.Failures {
-			if f.Known && x.Guessed == nil {
+			if f.Known && x.Guessed == nil && !isLocked(x) { // a locked account fails with the right password too
 				fmt.Fprintf(w, "%s\t%s\t%s\n", quoteLogin(x.Login), formatTimeCell(f.Since), formatLoginFailure(&f))
 			}
 		}
@@ -78,10 +79,17 @@ func printAccounts(to *terminal, a *control.Accounts) {
 // formatAccountCase describes an incident (case) that was recorded for an account. If the account is compromised, it
 // states that first, because the incident's text lists only the symptoms.
 func formatAccountCase(k *control.AccountCase) string {
-	if k.Kind == control.CaseHacked {
-		return "possibly compromised: " + k.Text
+	switch lock := k.DescribeLock(); {
+	case k.Kind != control.CaseHacked:
+		return k.Text
+	case lock != "":
+		return "possibly compromised (" + lock + "): " + k.Text
 	}
-	return k.Text
+	return "possibly compromised: " + k.Text
+}
+
+func isLocked(x *control.Account) bool {
+	return slices.ContainsFunc(x.Cases, func(k control.AccountCase) bool { return k.LockState() == control.LockConfirmed })
 }
 
 func formatBruteForce(g *control.AccountGuess) string {
@@ -145,7 +153,7 @@ func printAccount(to *terminal, x *control.Account, server string) {
 		if len(k.Queue) > 0 {
 			p("", "queue IDs: %s", formatQueueIDs(k.Queue))
 		}
-		if k.Kind == control.CaseHacked && !k.Done {
+		if k.Kind == control.CaseHacked && k.NeedsAttention() {
 			printRemediation(p, x.Login, &k, server)
 		}
 	}

@@ -101,6 +101,10 @@ func printOutboundStats(p fieldPrinter, m *control.AccountMail) {
 // printRemediation prints the steps to take for a compromised account. Scripts and relay hosts get different steps,
 // because they have no password or sessions.
 func printRemediation(p fieldPrinter, login string, k *control.AccountCase, server string) {
+	if k.LockState() == control.LockUnlockFailed {
+		p("action", "fix the error that `mxshieldctl status` shows for unlock_hook, then run again: mxshieldctl accounts clear --fixed %s", quoteShellOperand(login))
+		return
+	}
 	script, _, _ := strings.Cut(k.Place, ".php:")
 	switch {
 	case script != k.Place:
@@ -113,6 +117,12 @@ func printRemediation(p fieldPrinter, login string, k *control.AccountCase, serv
 		p("action", "find and disable the web form, script or cron job that sends mail as this user")
 	case k.Of == control.OfMachine:
 		p("action", "find and stop the program that sends mail from that host")
+	case k.LockState() == control.LockConfirmed:
+		p("action", "the account is locked; change its password before you unlock it")
+	case k.LockState() == control.LockUnconfirmed:
+		p("action", "check whether account_hook has locked the account, change its password, and close its sessions (Dovecot: doveadm kick %s)", quoteShellOperand(login))
+	case k.LockState() == control.LockUsed:
+		p("action", "the account was unlocked, or an SMTP session is still open; change its password, and restart the mail server to close its sessions")
 	default:
 		p("action", "lock the account or change its password, and close its sessions (Dovecot: doveadm kick %s)", quoteShellOperand(login))
 	}

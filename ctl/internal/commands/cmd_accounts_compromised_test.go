@@ -48,3 +48,25 @@ func TestRemediationMatchesSenderType(t *testing.T) {
 		}
 	}
 }
+
+func TestAccountsShowLockState(t *testing.T) {
+	now := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
+	for _, c := range []struct{ state, summary, action string }{
+		{control.LockConfirmed, "(locked by account_hook at ", "the account is locked"},
+		{control.LockUnconfirmed, "did not report a lock", "check whether"},
+		{control.LockFailed, "account_hook failed", "lock the account or"},
+		{control.LockUsed, "used again", "the account was unlocked"},
+		{control.LockUnlockFailed, "may still be locked", "run again"},
+	} {
+		a := compromisedAccount("anna", now)
+		k := &a.Accounts[0].Cases[0]
+		k.Locks, k.Done = []control.AccountLock{{Login: "anna", State: c.state, Time: now}}, c.state == control.LockUnlockFailed
+		var list, details strings.Builder
+		printAccounts(&terminal{out: &list}, &a)
+		printMatchingAccounts(&terminal{out: &details}, &a, "anna")
+		if text := details.String(); !strings.Contains(list.String(), c.summary) || !strings.Contains(text, c.summary) || !strings.Contains(text, c.action) ||
+			strings.Contains(text, "lock the account") != (c.state == control.LockFailed) {
+			t.Errorf("%s:\n%s\n%s", c.state, &list, text)
+		}
+	}
+}

@@ -39,9 +39,15 @@ var resultBanners = map[control.AskResult]banner{
 var (
 	notEnforcedBanner = banner{"warn", "!", "No, but this sender would be blocked if blocking were on", "Blocking is not in effect, so its mail is arriving normally."}
 	delayedBanner     = banner{"warn", "!", "No, but mail from this sender is delayed", "Our mail server is flooded with connections from unknown senders. The sender's server will retry, and the mail will arrive later."}
+
+	lockedAccountBanner      = banner{"bad", "✕", "This account is locked", accountAdvice}
+	compromisedAccountBanner = banner{"warn", "!", "This account was reported as compromised", accountAdvice}
+
 	// unblockedBanner has no next step, because the agent's response already states when mail will arrive.
 	unblockedBanner = banner{"good", "✓", "This sender has been unblocked", ""}
 )
+
+const accountAdvice = "Contact the mail server administrator."
 
 // newestErrorAdvice is the advice shown if the helpdesk has pasted a bounce but the sender is not blocked.
 const newestErrorAdvice = "If new mail does not arrive either, ask the caller for the most recent error message and paste it above."
@@ -94,6 +100,10 @@ func newAnswerView(a *control.Answer, v visitor) *answerView {
 		a.Words = a.Words[:i+1]
 	}
 	switch {
+	case a.Lock == control.LockConfirmed:
+		p.banner = lockedAccountBanner
+	case a.Lock != "":
+		p.banner = compromisedAccountBanner
 	case a.Passes != "":
 		p.banner = notEnforcedBanner
 		for i := range p.Blocked {

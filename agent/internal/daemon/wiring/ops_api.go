@@ -37,6 +37,7 @@ func (x *Ops) initServer() {
 			Ports: c.Ports, Pipeline: c.Pipeline, Inputs: c.Inputs, Cluster: c.Cluster, Resolver: o.Resolver,
 			Lists: c.DNSLists, MTARejects: c.MTARejects, Names: c.DNSAllowlist, MXs: c.OwnMXs, Preaccept: c.Preaccept,
 			Floods: c.FloodControl, Probation: c.Probation, Reporter: x.AbuseReporter, Page: x.BlockedSenderPage, Networks: networks,
+			Accounts: x.Accounts,
 		}),
 		Switch: api.NewSwitch(api.SwitchOptions{
 			Config: o.Config, Log: o.Log, Warnings: o.Warnings, State: c.State, Table: c.Table, Shield: o.Shield,

@@ -22,12 +22,14 @@ func (tr *Tracker) OpenCase(c control.AccountCase) (isNew bool) {
 	return len(result.Cases) > 0
 }
 
-// CloseCase closes the login's open incident of the given kind, if there is one.
+// CloseCase closes the login's open incident of the given kind, if there is one. It discards the recorded locks, because
+// the operator is now responsible for them.
 func (tr *Tracker) CloseCase(login, kind string) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	if c := tr.findOpenCase(tr.canonicalName(login), kind); c != nil {
-		c.Done, tr.metadataDirty = true, true
+	// The incident has its own name if that became an alias later.
+	if c := cmp.Or(tr.findOpenCase(login, kind), tr.findOpenCase(tr.canonicalName(login), kind)); c != nil {
+		c.Done, c.Locks, tr.metadataDirty = true, nil, true
 	}
 }
 
@@ -77,7 +79,7 @@ func (tr *Tracker) openCase(c control.AccountCase, result *Result) {
 // caseToEvict returns the index of the incident to drop when the list is full. It prefers closed incidents and then
 // brute-force incidents, because attackers can cause any number of those and must not displace the rest.
 func (tr *Tracker) caseToEvict() int {
-	i := slices.IndexFunc(tr.cases, func(c control.AccountCase) bool { return c.Done })
+	i := slices.IndexFunc(tr.cases, func(c control.AccountCase) bool { return !c.NeedsAttention() })
 	if i < 0 {
 		i = slices.IndexFunc(tr.cases, func(c control.AccountCase) bool { return c.Kind == control.CaseGuessed })
 	}

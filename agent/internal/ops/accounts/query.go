@@ -76,7 +76,7 @@ func (tr *Tracker) namesNeedingAttention(now uint32) (names []string) {
 	last := map[string]uint32{}
 	record := func(name string, at uint32) { last[name] = max(last[name], at) }
 	for _, c := range tr.cases {
-		if !c.Done {
+		if c.NeedsAttention() {
 			record(c.Login, unixSeconds(c.Since))
 		}
 	}

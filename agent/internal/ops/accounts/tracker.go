@@ -83,6 +83,7 @@ func (tr *Tracker) Observe(e *maillog.Event, now time.Time) (result Result) {
 	s := sourceOf(e.Source)
 	if e.Kind == maillog.AuthSuccess {
 		tr.recordLogin(name, s, at, &result)
+		tr.checkLocks(name, e.MTA, at)
 	} else {
 		tr.recordFailures(name, s, max(e.Count, 1), at, &result)
 	}

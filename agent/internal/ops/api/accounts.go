@@ -73,7 +73,7 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 	var open []control.AccountCase
 	for _, a := range h.opts.Monitor.QueryAccounts(login, now).Accounts {
 		for _, c := range a.Cases {
-			if !c.Done && c.Kind != control.CaseGuessed {
+			if c.NeedsAttention() && c.Kind != control.CaseGuessed {
 				open = append(open, c)
 			}
 		}
@@ -99,13 +99,28 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 	if wasOwner {
 		words += "; the same activity will not trigger another alert for " + hint.Count(int(h.opts.Config.Privacy.Retention/(24*time.Hour)), "day", "days")
 	}
+	switch {
+	case !hasLock(open):
+	case h.opts.Config.UnlockHook == "":
+		words += "; the account stays locked until you unlock it, because unlock_hook is not set"
+	default:
+		words += "; unlock_hook is unlocking the account"
+	}
 	return control.Done{Words: words}, nil
+}
+
+// hasLock reports whether the account of any of the incidents is locked, as far as the agent knows.
+func hasLock(cases []control.AccountCase) bool {
+	return slices.ContainsFunc(cases, func(c control.AccountCase) bool {
+		return c.LockState() == control.LockConfirmed || c.LockState() == control.LockUnlockFailed
+	})
 }
 
 // ForgetAccount serves `mxshieldctl accounts forget`. It also erases the remains of deleted records from the state
 // file. The audit trail records that an account was forgotten, but not which one.
 func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) {
-	others := otherMatchingLogins(h.opts.Monitor.QueryAccounts(login, h.opts.Table.TrustedNow(time.Now())).Accounts, login)
+	matches := h.opts.Monitor.QueryAccounts(login, h.opts.Table.TrustedNow(time.Now())).Accounts
+	others := otherMatchingLogins(matches, login)
 	names := h.opts.Monitor.Forget(login)
 	h.opts.Pipeline.ForgetLogins(names)
 	redact := func(text string) string { return accounts.RedactLogins(text, names) }
@@ -118,6 +133,9 @@ func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) 
 		return control.Done{}, &control.Error{Text: "the account data was deleted, but the login may remain in the state file: " + err.Error(), Hint: "free some disk space and run the command again"}
 	}
 	words := "deleted all data about " + control.Printable(login) + "; the mail server's own logs are unchanged"
+	if slices.ContainsFunc(matches, func(a control.Account) bool { return !slices.Contains(others, a.Login) && hasLock(a.Cases) }) {
+		words += "; the account stays locked until you unlock it manually"
+	}
 	if len(others) > 0 {
 		words += "; these similar logins were kept (give the full login to delete one): " + hint.JoinFirst(others, 3)
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
 	"github.com/mxshield/mxshield/agent/internal/ops/abusereport"
+	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
 	"github.com/mxshield/mxshield/agent/internal/ops/responder"
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 	"github.com/mxshield/mxshield/agent/internal/store"
@@ -53,6 +54,7 @@ type ExplainerOptions struct {
 	Reporter   *abusereport.Reporter
 	Page       *responder.Page // nil unless blocked_page is set
 	Networks   *Networks
+	Accounts   *dispatch.AccountMonitor
 }
 
 // Explainer serves `mxshieldctl why`, `mxshieldctl lookup` and helpdesk queries.

@@ -29,7 +29,18 @@ func (h *Explainer) Ask(ctx context.Context, text string) (control.Answer, error
 		Peers:      h.opts.Cluster,
 		SearchLogs: func(ctx context.Context, q logsearch.Query) logsearch.Result { return logsearch.Search(ctx, inputs, q) },
 	}
-	return a.Diagnose(ctx, text), nil
+	answer := a.Diagnose(ctx, text)
+	isOwn := answer.Result == control.ResultOwn
+	notice, state := h.opts.Accounts.LockNotice(answer.About, isOwn, h.opts.Table.TrustedNow(time.Now()))
+	answer.Lock = state
+	switch {
+	case notice == "":
+	case isOwn:
+		answer.Words = notice
+	default:
+		answer.Words = notice + " " + answer.Words
+	}
+	return answer, nil
 }
 
 // RespondToPeer serves a peer's request to search the local logs for the senders of a domain.

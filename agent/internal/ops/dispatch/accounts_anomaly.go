@@ -3,6 +3,7 @@ package dispatch
 import (
 	"bytes"
 	"cmp"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -71,21 +72,25 @@ func (u *LocalUsers) Name(logged []byte) []byte {
 // line is left to maintainAnomalyCases, which reports it if it is still active.
 func (m *AccountMonitor) observeLine(parser *maillog.Parser, e *maillog.Event, at pipeline.Clock) {
 	if a, ok := m.detectAnomaly(parser, e, at.Now); ok && !at.IsStale(a.RaisedAt) {
-		m.reportCompromised(&a, at.Now)
+		// An incident that awaits an unlock outlasts its alarm, so a new alarm may need a new lock.
+		if !m.reportCompromised(&a, at.Now) && a.Kind == maillog.ByLogin && m.hasUncertainLock(a.Name, at.Now) {
+			m.lock(a.Name, a.Text, at.Now)
+		}
 	}
 }
 
 // reportCompromised opens or updates the incident about a compromised account. If the incident is new and the account
 // is a login, it runs the configured account_hook.
-func (m *AccountMonitor) reportCompromised(a *anomaly.Alarm, now time.Time) {
+func (m *AccountMonitor) reportCompromised(a *anomaly.Alarm, now time.Time) (isNew bool) {
 	if !m.opts.Logins.OpenCase(caseFromAlarm(a)) {
-		return
+		return false
 	}
 	m.opts.Log.Warn("possibly compromised account is sending mail; run `mxshieldctl accounts` for details")
 	if a.Kind == maillog.ByLogin {
-		m.opts.Alerts.CallAccountHook(now, a.Name, a.Text)
+		m.lock(a.Name, a.Text, now)
 	}
 	m.opts.State.ScheduleCommit()
+	return true
 }
 
 func caseFromAlarm(a *anomaly.Alarm) control.AccountCase {
@@ -122,17 +127,11 @@ func (m *AccountMonitor) maintainAnomalyCases(now time.Time) {
 	m.opts.Anomalies.Tick(now)
 	m.UpdateCompromisedCases(now)
 	for _, c := range m.opts.Logins.OpenCases(control.CaseHacked, time.Time{}) {
-		if !m.opts.Anomalies.IsCompromised(now, m.accountNames(c.Login, now)...) {
+		if !m.awaitsUnlock(&c) && !m.opts.Anomalies.IsCompromised(now, m.accountNames(c.Login, now)...) {
 			m.opts.Logins.CloseCase(c.Login, control.CaseHacked)
 		}
 	}
 }
-
-// These are the possible values of the second argument of unlock_hook. Hooks may compare them, so they must not change.
-const (
-	unlockReasonFixed         = "somebody else has used it, and cannot any more"
-	unlockReasonFalsePositive = "nobody else has used it"
-)
 
 // CloseIncident closes an incident after an operator has reviewed it. If it concerns a compromised login, which the
 // configured account_hook may have locked, CloseIncident runs unlock_hook.
@@ -140,33 +139,45 @@ func (m *AccountMonitor) CloseIncident(c *control.AccountCase, owner bool, now t
 	m.opts.Anomalies.ClearAlarm(now, owner, m.accountNames(c.Login, now)...)
 	m.opts.Logins.CloseCase(c.Login, c.Kind)
 	if c.Kind == control.CaseHacked && c.Of == "" {
-		reason := unlockReasonFixed
-		if owner {
-			reason = unlockReasonFalsePositive
-		}
-		m.opts.Alerts.CallUnlockHook(now, c.Login, reason)
+		m.unlock(c, owner, now)
 	}
 }
 
-// accountNames returns a login and its aliases. Some users read mail under a different name than they send it.
-func (m *AccountMonitor) accountNames(login string, now time.Time) []string {
-	names := []string{login}
+// findAccount returns the account that has exactly this login as its name or alias, or else an account without records.
+func (m *AccountMonitor) findAccount(login string, now time.Time) control.Account {
+	name := strings.ToLower(login)
 	for _, a := range m.opts.Logins.QueryAccounts(login, now).Accounts {
-		if a.Login == login {
-			names = append(names, a.Also...)
+		if a.Login == name || slices.Contains(a.Also, name) {
+			return a
 		}
 	}
-	return names
+	return control.Account{Login: login}
 }
 
-// warnCompromised adds a status warning about compromised accounts.
+// accountNames returns all names of a login's account. Some users read mail under a different name than they send it.
+func (m *AccountMonitor) accountNames(login string, now time.Time) []string {
+	a := m.findAccount(login, now)
+	return append([]string{a.Login}, a.Also...)
+}
+
+// warnCompromised adds a status warning about the compromised accounts that are locked, and one about the others.
 func (m *AccountMonitor) warnCompromised(warnings map[string]string) {
-	var names, logins []string
+	var names, logins, lockedNames, lockedLogins []string
 	for _, c := range m.opts.Logins.OpenCases(control.CaseHacked, time.Time{}) {
+		if c.LockState() == control.LockConfirmed {
+			lockedNames, lockedLogins = append(lockedNames, c.Login+" ("+c.Text+")"), append(lockedLogins, c.Login)
+			continue
+		}
+		if lock := c.DescribeLock(); lock != "" {
+			c.Text += "; " + lock
+		}
 		names, logins = append(names, c.Login+" ("+c.Text+")"), append(logins, c.Login)
 	}
 	if len(names) > 0 {
 		warnings["accounts hacked"] = "possibly compromised account is sending mail: " + hint.JoinFirst(names, maxNamesInWarning) + "; run `" + accountsCommand(logins) + "` for the next steps"
+	}
+	if len(lockedNames) > 0 {
+		warnings["accounts locked"] = "possibly compromised account was locked by account_hook: " + hint.JoinFirst(lockedNames, maxNamesInWarning) + "; run `" + accountsCommand(lockedLogins) + "` for the next steps"
 	}
 }
 

@@ -32,7 +32,35 @@ func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
 // CompromisedAlerts returns an alert for each account that appears to be compromised.
 func (c *Collector) CompromisedAlerts() (list []Alert) {
 	for _, ac := range c.opts.Accounts.OpenCases(control.CaseHacked, time.Time{}) {
-		list = append(list, Alert{Topic: compromisedTopic, Key: ac.Login, Text: "Account " + ac.Login + " may be compromised: " + ac.Text + ".", Since: ac.Since})
+		text := "Account " + ac.Login + " may be compromised: " + ac.Text + ". " + describeContainment(&ac)
+		list = append(list, Alert{Topic: compromisedTopic, Key: ac.Login, Text: text, Since: ac.Since})
 	}
 	return list
+}
+
+// settledCompromisedAlerts is like CompromisedAlerts, but omits the accounts for which account_hook is still running.
+// An alert is sent only once, so it must wait for the result.
+func (c *Collector) settledCompromisedAlerts(now time.Time) []Alert {
+	var locking []string // determined first, because a call may end at any time
+	for _, ac := range c.opts.Accounts.OpenCases(control.CaseHacked, time.Time{}) {
+		if c.Notifier.isLocking(ac.Login, now) {
+			locking = append(locking, ac.Login)
+		}
+	}
+	return slices.DeleteFunc(c.CompromisedAlerts(), func(a Alert) bool { return slices.Contains(locking, a.Key) })
+}
+
+// describeContainment returns a sentence that states whether a compromised account can still send mail.
+func describeContainment(ac *control.AccountCase) string {
+	switch state := ac.LockState(); {
+	case ac.Of != "":
+		return "It can keep sending mail until you stop it."
+	case state == "":
+		return "It can keep sending mail until you lock it."
+	case state == control.LockConfirmed:
+		return "It was " + ac.DescribeLock() + "."
+	case state == control.LockFailed:
+		return "It can keep sending mail until you lock it, because account_hook failed."
+	}
+	return "Check whether it is locked (" + ac.DescribeLock() + ")."
 }

@@ -70,6 +70,7 @@ func NewCollector(o CollectorOptions) *Collector {
 	m := &Collector{opts: o}
 	m.Notifier = New(Options{
 		Node: o.Node, Channels: configuredChannels(o.Config, o.Node), Topics: topics, Saved: o.State.TakePersistedValue(stateFileKey), ScheduleSave: o.State.ScheduleCommit, OnSent: m.announceToPeers, Log: o.Log,
+		OnHookEnded: m.recordHookResult,
 	})
 	o.State.Register(stateFileKey, m.Notifier.Save)
 	return m
@@ -160,7 +161,7 @@ func (c *Collector) pollLoop(ctx context.Context) {
 func (c *Collector) Collect(now time.Time) {
 	s, warnings := c.opts.Status()
 	v := Snapshot{AttackTopic: attackTopic, DroppedPackets: totalDropped(s.Packets)}
-	v.Alerts = slices.Concat(alertsFromStatus(&s, warnings), c.listingAlerts(), c.BruteForceAlerts(now), c.CompromisedAlerts())
+	v.Alerts = slices.Concat(alertsFromStatus(&s, warnings), c.listingAlerts(), c.BruteForceAlerts(now), c.settledCompromisedAlerts(now))
 	switch {
 	case s.Off != nil:
 		v.PassReason = "filtering is off, so no packets are dropped until you run `mxshieldctl on`"
@@ -327,16 +328,6 @@ func (c *Collector) RecordUnblock(r *block.Result) {
 	if len(all) > 0 {
 		c.Notifier.AddCounts(WeeklyCounts{Unblocked: uint64(len(all))})
 	}
-}
-
-// CallAccountHook runs the program configured as account_hook when an account appears to be compromised.
-func (c *Collector) CallAccountHook(now time.Time, login, text string) {
-	c.Notifier.CallHook(accountHook, now, login, text)
-}
-
-// CallUnlockHook runs the program configured as unlock_hook after an operator has marked a compromised account as safe.
-func (c *Collector) CallUnlockHook(now time.Time, login, text string) {
-	c.Notifier.CallHook(unlockHook, now, login, text)
 }
 
 // Redact erases personal data by passing every stored notification text through the function redact.

@@ -19,7 +19,7 @@ func CommandChannel(path, node string) Channel {
 func HookChannel(kind, path, node string) Channel {
 	return Channel{Kind: kind, To: path, isHook: true, check: checkProgram(path), send: func(ctx context.Context, m *Message) (string, error) {
 		c := privsep.HookCall{Program: path, Node: node, Args: m.Args}
-		return "", c.Do(ctx)
+		return c.Output(ctx)
 	}}
 }
 

@@ -60,7 +60,9 @@ type Options struct {
 	// OnSent is called after each successful delivery, so that the caller can announce the reported alerts to the
 	// cluster.
 	OnSent func()
-	Log    *slog.Logger
+	// OnHookEnded, if set, receives the result of each hook call before the call is removed from its queue.
+	OnHookEnded func(kind string, args []string, output string, err error)
+	Log         *slog.Logger
 }
 
 // Notifier turns alerts into messages and delivers them. It is safe for concurrent use.

@@ -97,9 +97,12 @@ func (n *Notifier) deliverLoop(ctx context.Context, b *outbox) {
 			t.Stop()
 			continue
 		}
-		err := n.send(ctx, b, m)
+		response, err := n.send(ctx, b, m)
 		if ctx.Err() != nil && err != nil {
 			return // the message stays queued and is retried after the restart
+		}
+		if b.channel.isHook && n.opts.OnHookEnded != nil {
+			n.opts.OnHookEnded(b.channel.Kind, m.Args, response, err)
 		}
 		if n.recordAttempt(b, m, err, time.Now()); err == nil {
 			n.opts.OnSent()
@@ -109,7 +112,7 @@ func (n *Notifier) deliverLoop(ctx context.Context, b *outbox) {
 
 // send makes one delivery attempt. If that panics, the message is discarded, so that it cannot cause another panic when
 // the delivery loop restarts.
-func (n *Notifier) send(ctx context.Context, b *outbox, m *Message) error {
+func (n *Notifier) send(ctx context.Context, b *outbox, m *Message) (response string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(b.channel.timeout, sendTimeout))
 	defer cancel()
 	returned := false
@@ -118,18 +121,21 @@ func (n *Notifier) send(ctx context.Context, b *outbox, m *Message) error {
 			n.recordAttempt(b, m, permanentError{errors.New("internal error")}, time.Now())
 		}
 	}()
-	_, err := b.channel.send(ctx, m)
+	response, err = b.channel.send(ctx, m)
 	returned = true
-	return err
+	return response, err
 }
 
-// nextMessage returns the oldest queued message and the time until it is due. If the queue is empty, it returns nil and
+// nextMessage returns the oldest queued message and the time until it is due. If no message can be sent, it returns nil and
 // the time to sleep before checking again.
 func (n *Notifier) nextMessage(b *outbox, now time.Time) (*Message, time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if len(b.queue) == 0 {
 		return nil, maxRetryInterval
+	}
+	if n.hasEarlierAccountCallLocked(b) {
+		return nil, hookOrderInterval
 	}
 	if b.nextAttempt.Sub(now) > maxRetryInterval { // the clock was set back
 		b.nextAttempt = now.Add(maxRetryInterval)

@@ -47,7 +47,7 @@ var (
 	}
 	compromisedTopic = &Topic{
 		Name: "hacked", Subject: "possibly compromised account", NeedsAction: true,
-		Impact: "The account can keep sending mail until you or your account_hook lock it.", Command: "`mxshieldctl accounts`",
+		Command: "`mxshieldctl accounts`",
 	}
 	shieldOffTopic = &Topic{
 		Name: "off", Subject: "filtering turned off", NeedsAction: true, Delay: time.Hour,

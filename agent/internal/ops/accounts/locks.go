@@ -1,0 +1,81 @@
+package accounts
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// This file records in an incident whether its account is locked. Copies of an incident share its Locks, so that slice
+// is replaced and never modified.
+
+// A login shortly after a lock is no evidence against the lock. An MTA logs the login name with every message, also in
+// a session that began earlier, so its lines get more time than Dovecot's.
+const (
+	loginGraceSeconds   = 2
+	sessionGraceSeconds = 60
+)
+
+// RecordLock records the result of account_hook for a login, unless the incident has been closed in the meantime.
+func (tr *Tracker) RecordLock(login, state string, now time.Time) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	if c := tr.discardLocks(login); c != nil && !c.Done {
+		tr.setLock(c, login, state, now)
+	}
+}
+
+// RecordUnlock records the result of unlock_hook for a login.
+func (tr *Tracker) RecordUnlock(login string, succeeded bool, now time.Time) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	if c := tr.discardLocks(login); c != nil && c.Done && !succeeded {
+		tr.setLock(c, login, control.LockUnlockFailed, now)
+	}
+}
+
+// discardLocks removes the locks of a login from all incidents about its compromise, and returns the latest of these
+// incidents, or nil.
+func (tr *Tracker) discardLocks(login string) (latest *control.AccountCase) {
+	name := tr.canonicalName(login)
+	for i := range tr.cases {
+		if c := &tr.cases[i]; c.Kind == control.CaseHacked && c.Of == "" && tr.canonicalName(c.Login) == name {
+			tr.setLock(c, login, "", time.Time{})
+			latest = c
+		}
+	}
+	return latest
+}
+
+// setLock replaces the lock of a login. An empty state removes it.
+func (tr *Tracker) setLock(c *control.AccountCase, login, state string, now time.Time) {
+	c.Locks = slices.DeleteFunc(slices.Clone(c.Locks), func(l control.AccountLock) bool { return strings.EqualFold(l.Login, login) })
+	if state != "" {
+		c.Locks = append(c.Locks, control.AccountLock{Login: login, State: state, Time: now.UTC().Truncate(time.Second)})
+	}
+	tr.metadataDirty = true
+}
+
+// checkLocks updates the locks of a login that has succeeded at the given time. The account was then unlocked by other
+// means, or its lock is not effective.
+func (tr *Tracker) checkLocks(login string, by maillog.MTA, at uint32) {
+	grace := uint32(sessionGraceSeconds)
+	if by == maillog.Dovecot {
+		grace = loginGraceSeconds
+	}
+	for i := range tr.cases {
+		c := &tr.cases[i]
+		for _, l := range c.Locks {
+			switch {
+			case at <= unixSeconds(l.Time)+grace || tr.canonicalName(l.Login) != tr.canonicalName(login):
+			case l.State == control.LockConfirmed:
+				tr.setLock(c, l.Login, control.LockUsed, l.Time)
+			case l.State == control.LockUnlockFailed && strings.EqualFold(l.Login, login):
+				tr.setLock(c, l.Login, "", l.Time)
+			}
+		}
+	}
+}

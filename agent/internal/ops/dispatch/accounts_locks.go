@@ -1,0 +1,89 @@
+package dispatch
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// These are the possible values of the second argument of unlock_hook. Hooks may compare them, so they must not change.
+const (
+	unlockReasonFixed         = "somebody else has used it, and cannot any more"
+	unlockReasonFalsePositive = "nobody else has used it"
+)
+
+// lock runs account_hook for each name of the account, because its password is valid for all of them.
+func (m *AccountMonitor) lock(login, reason string, now time.Time) {
+	for _, name := range m.withOtherNames([]string{login}, login, now) {
+		m.opts.Alerts.CallAccountHook(now, name, reason)
+	}
+}
+
+// unlock runs unlock_hook for each name of the account, spelled as it was for account_hook.
+func (m *AccountMonitor) unlock(c *control.AccountCase, owner bool, now time.Time) {
+	reason := unlockReasonFixed
+	if owner {
+		reason = unlockReasonFalsePositive
+	}
+	var names []string
+	for _, l := range c.Locks {
+		names = append(names, l.Login)
+	}
+	for _, name := range m.withOtherNames(names, c.Login, now) {
+		if m.opts.Config.UnlockHook == "" {
+			m.opts.Logins.RecordUnlock(name, true, now) // discards the failure of a hook that has since been removed
+		}
+		m.opts.Alerts.CallUnlockHook(now, name, reason)
+	}
+}
+
+// withOtherNames appends the names of login's account that names does not contain in any spelling.
+func (m *AccountMonitor) withOtherNames(names []string, login string, now time.Time) []string {
+	for _, name := range m.accountNames(login, now) {
+		if !slices.ContainsFunc(names, func(n string) bool { return strings.EqualFold(n, name) }) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// awaitsUnlock reports whether an incident must stay open until an operator closes it. A locked account sends no mail,
+// so its alarm ends by itself, and nothing would then show the lock or run unlock_hook.
+func (m *AccountMonitor) awaitsUnlock(c *control.AccountCase) bool {
+	return c.LockState() == control.LockConfirmed || len(c.Locks) > 0 && m.opts.Config.UnlockHook != ""
+}
+
+// hasUncertainLock reports whether account_hook has run for the account, but the account is not known to be locked.
+func (m *AccountMonitor) hasUncertainLock(login string, now time.Time) bool {
+	return slices.ContainsFunc(m.findAccount(login, now).Cases, func(c control.AccountCase) bool {
+		return !c.Done && len(c.Locks) > 0 && c.LockState() != control.LockConfirmed
+	})
+}
+
+// LockNotice returns a sentence for the helpdesk if the account with the given email address is or may be locked, and
+// the state of the lock. If isLocal is true, the address is in a local domain, and its local part is also tried as a
+// login name.
+func (m *AccountMonitor) LockNotice(address string, isLocal bool, now time.Time) (notice, state string) {
+	local, _, ok := strings.Cut(address, "@")
+	if !ok {
+		return "", ""
+	}
+	names := []string{address}
+	if isLocal {
+		names = append(names, local)
+	}
+	for _, name := range names {
+		a := m.findAccount(name, now)
+		for _, c := range a.Cases {
+			switch state := c.LockState(); {
+			case state == control.LockConfirmed:
+				return "Account " + a.Login + " may be compromised and was " + c.DescribeLock() + ". Its owner cannot log in until an administrator unlocks it; see `" + accountsCommand([]string{a.Login}) + "`.", state
+			case state != "":
+				return "Account " + a.Login + " was reported as compromised (" + c.DescribeLock() + "); see `" + accountsCommand([]string{a.Login}) + "`.", state
+			}
+		}
+	}
+	return "", ""
+}
