@@ -51,12 +51,22 @@ type Message struct {
 // MessageAnswer is the analysis of a pasted bounce or error message (POST /v1/policy/message). All fields except Link
 // are derived from the pasted text.
 type MessageAnswer struct {
-	Verdict Verdict `json:"verdict"`
-	Link    string  `json:"link,omitempty"`   // token of the delisting URL, for VerdictLink
-	Domain  string  `json:"domain,omitempty"` // the sender's domain
-	By      string  `json:"by,omitempty"`     // the rejecting host, for VerdictElsewhere
-	Reply   string  `json:"reply,omitempty"`  // SMTP reply of the rejecting host
+	Verdict Verdict      `json:"verdict"`
+	Link    string       `json:"link,omitempty"`   // token of the delisting URL, for VerdictLink
+	Domain  string       `json:"domain,omitempty"` // the sender's domain
+	By      string       `json:"by,omitempty"`     // the rejecting host, for VerdictElsewhere
+	Reply   string       `json:"reply,omitempty"`  // SMTP reply of the rejecting host, without DNSBL access keys
+	DNSBL   DNSBLOutcome `json:"dnsbl,omitempty"`  // for VerdictReply, how a DNSBL caused the rejection: listed or failed
 }
+
+// DNSBLOutcome describes how a DNSBL caused a rejection. It is empty if the rejection has another cause.
+type DNSBLOutcome string
+
+// These are the values of DNSBLOutcome.
+const (
+	DNSBLListed DNSBLOutcome = "listed" // the DNSBL lists the sender
+	DNSBLFailed DNSBLOutcome = "failed" // the DNSBL returned an error, which the MTA treated as a listing
+)
 
 // Visitor is the body of POST /v1/policy/visitor. It holds the IP address of the page's visitor.
 type Visitor struct {
@@ -79,7 +89,7 @@ type CheckRequest struct {
 // SenderCheck holds the results of DNSBL, reverse DNS and SPF checks of a blocked mail server. Unknown values are
 // empty.
 type SenderCheck struct {
-	Asked  bool         `json:"asked"`            // whether the DNSBLs responded
+	Asked  bool         `json:"asked"`            // whether all DNSBLs responded
 	Lists  []PublicList `json:"lists,omitempty"`  // DNSBLs that list the server, with their delisting URLs
 	RDNS   string       `json:"rdns,omitempty"`   // reverse DNS result: verified, none or mismatch
 	Name   string       `json:"name,omitempty"`   // name in the PTR record
@@ -88,6 +98,10 @@ type SenderCheck struct {
 	SPF    string       `json:"spf,omitempty"`    // SPF result for the sender domain (RFC 7208, section 2.6)
 	Tries  bool         `json:"tries,omitempty"`  // whether the server has retried since it was blocked
 	Ended  bool         `json:"ended,omitempty"`  // whether the block was lifted because its DNSBL listing has ended
+
+	Address    netip.Addr `json:"address,omitzero"`     // the IP address that was checked; zero if only its /64 is known
+	OtherList  bool       `json:"other_list,omitempty"` // whether a DNSBL without a known publisher lists the server
+	Incomplete bool       `json:"incomplete,omitempty"` // whether a DNSBL failed or could not be queried
 }
 
 // A PageAgent is an [Agent] that supplies the data for the public policy page.

@@ -31,16 +31,16 @@ func (h *PublicHandler) EndOwnBlock(token string) (o control.OwnBlock, err error
 	if !o.Blocked || o.Stays != "" {
 		return o, nil
 	}
-	if o.Stays = h.opts.Page.ReserveDelist(t.Source, now); o.Stays != "" {
+	if o.Stays = h.opts.Page.ReserveDelist(o.Source, now); o.Stays != "" {
 		return o, nil
 	}
 	const who = "the blocked sender" // scripts may compare this value in the audit trail
-	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: t.Source, Kind: block.Clear, Cause: o.Cause, Until: now, Reason: pipeline.SelfServiceReason}, now)
+	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: o.Source, Kind: block.Clear, Cause: o.Cause, Until: now, Reason: pipeline.SelfServiceReason}, now)
 	if err != nil {
 		return o, err
 	}
-	h.opts.Pipeline.HalveScore(t.Source, now)
-	h.opts.State.LogManual(who, "unblock", t.Source, pipeline.SelfServiceReason)
+	h.opts.Pipeline.HalveScore(o.Source, now)
+	h.opts.State.LogManual(who, "unblock", o.Source, pipeline.SelfServiceReason)
 	if err := h.opts.State.Sync(r.Entry); err != nil {
 		// The unblock is in effect even though it was not persisted.
 		h.opts.Log.Warn("cannot save a self-service unblock to the state file", "error", err)

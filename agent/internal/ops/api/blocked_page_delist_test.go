@@ -32,7 +32,7 @@ func TestBlockedSenderPageRejectsInvalidLinks(t *testing.T) {
 		"no expiry":               {link(agent, time.Time{}), true},
 		"old":                     {link(agent, now.Add(-responder.LinkGracePeriod-time.Minute)), false},
 		"of another site":         {link(other, now.Add(time.Hour)), false},
-		"of a known key":          {responder.MakeToken(nil, netip.PrefixFrom(source, 32), now.Add(time.Hour)), false},
+		"of a known key":          {responder.MakeToken(nil, responder.Token{Source: netip.PrefixFrom(source, 32), Until: now.Add(time.Hour)}), false},
 		"none":                    {"", false},
 	} {
 		o, err := agent.Server.OwnBlock(x.token)
@@ -106,5 +106,29 @@ func TestSelfDelistingCannotRemoveBlockThatContainsManualBlock(t *testing.T) {
 	o, err := agent.Server.EndOwnBlock(path.Base(agent.BlockedSenderPage.Link(netip.MustParseAddr("2001:db8:1:2::8"), until)))
 	if err != nil || o.Stays != control.StaysByHand {
 		t.Errorf("%+v, %v", o, err)
+	}
+}
+
+// The button unblocks the /64 of a known sender, unless that would remove a block that another address has earned.
+func TestSelfDelistingOfIPv6Sender(t *testing.T) {
+	t.Parallel()
+	const network, sender, neighbor = "2001:db8:1:2::/64", "2001:db8:1:2::25", "2001:db8:1:2::66"
+	for name, x := range map[string]struct {
+		blocks                     map[string]block.Cause
+		dropsSender, dropsNeighbor bool
+	}{
+		"dictionary attack": {map[string]block.Cause{network: block.Dictionary}, false, false},
+		"DNSBL":             {map[string]block.Cause{network: block.DNSBL}, false, true},
+		"brute force":       {map[string]block.Cause{network: block.Dictionary, neighbor + "/128": block.AuthBrute}, true, true},
+	} {
+		agent := newPageAgent(t)
+		agent.KnownSenders.MergeFromPeer([]netip.Addr{netip.MustParseAddr(sender)}, time.Now())
+		for p, cause := range x.blocks {
+			addBlock(t, agent, p, cause, "")
+		}
+		o, err := agent.Server.EndOwnBlock(linkTo(agent, sender))
+		if err != nil || o.Blocked != x.dropsSender || agent.Drops(sender) != x.dropsSender || agent.Drops(neighbor) != x.dropsNeighbor {
+			t.Errorf("%s: %+v, %v; the neighbor is dropped: %v", name, o, err, agent.Drops(neighbor))
+		}
 	}
 }

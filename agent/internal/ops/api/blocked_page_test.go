@@ -65,6 +65,37 @@ func TestReadMessageIdentifiesRejectingServer(t *testing.T) {
 	}
 }
 
+func TestReadMessageRecognizesDNSBLRejection(t *testing.T) {
+	t.Parallel()
+	n, r, _ := resolvetest.Serve(t)
+	n.Set("ours.example.", "MX", "10 mx1.ours.example.")
+	n.Set("mx1.ours.example.", "A", "203.0.113.5")
+	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) { c.OwnDomains = []string{"ours.example"} }))
+	if !agent.OwnMXs.Refresh(t.Context()) {
+		t.Fatal("the MX was not found")
+	}
+	const postfix = "554 5.7.1 Service unavailable; Client host [192.0.2.7] blocked using "
+	for reply, want := range map[string]control.DNSBLOutcome{
+		postfix + "bl.example.net":                                                                      control.DNSBLListed,
+		postfix + accessKey + ".zen.dq.spamhaus.net":                                                    control.DNSBLListed,
+		postfix + "secret1.Combined.Mail.Abusix.Zone":                                                   control.DNSBLListed,
+		postfix + accessKey + "\n   .zen.dq.spamhaus.net":                                               control.DNSBLListed,
+		"554 5.7.1 " + strings.Repeat("x ", 83) + "blocked using " + accessKey + ".zen.dq.spamhaus.net": control.DNSBLListed, // cut off within the key
+		"550 rejected because 192.0.2.7 is in a black list at bl.example.net":                           control.DNSBLListed,
+		"550 5.7.1 Rejected: 192.0.2.7 listed at bl.example.net":                                        control.DNSBLListed,
+		"550 5.7.1 Error: your IP address is on an RBL":                                                 control.DNSBLListed,
+		postfix + accessKey + ".zen.dq.spamhaus.net; Error: open resolver":                              control.DNSBLFailed,
+		"554 5.7.1 The message contains a URL listed in dbl.spamhaus.org":                               "",
+		"550 5.7.23 The host is not listed in the SPF record":                                           "",
+		"450 4.2.0 <blocklist@ours.example>: Recipient address rejected: Greylisted in error":           "",
+	} {
+		m, err := agent.Server.ReadMessage("<sales@ours.example>: host mx1.ours.example[203.0.113.5] said: " + reply + " (in reply to RCPT TO command)\n")
+		if err != nil || m.Verdict != control.VerdictReply || m.DNSBL != want || !strings.HasPrefix(m.Reply, reply[:12]) || strings.Contains(m.Reply, "secret") {
+			t.Errorf("%s: %+v, %v; want %q", reply, m, err, want)
+		}
+	}
+}
+
 // The link in a bounce must be found even if a mail client has wrapped, quoted or encoded it.
 func TestReadMessageFindsDelistingLinkInBounce(t *testing.T) {
 	t.Parallel()

@@ -10,7 +10,7 @@
 //	top.go             top talkers; history.go records drops and blocks over time
 //	accounts.go        mail accounts
 //	reports.go         reputation, abuse reports and complaints
-//	blocked_page.go    the page for blocked senders
+//	blocked_page.go    the page for blocked senders; blocked_page_check.go runs its DNS checks
 //	cluster.go         peers, keys and origins
 //	feeds.go           external blocklist feeds
 //	sockets.go         the Unix sockets

@@ -2,11 +2,13 @@ package responder_test
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 	"net/netip"
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
@@ -45,32 +47,103 @@ func TestSelfUnblockLimitsSurviveRestart(t *testing.T) {
 	try("198.18.0.200/32", now.Add(responder.MinDelistInterval), "")
 }
 
-// A client cannot cause unlimited DNSBL queries by reloading the page or by using many addresses.
-func TestSenderChecksAreRateLimited(t *testing.T) {
-	t.Parallel()
-	page, now := newPageAgent(t).BlockedSenderPage, time.Now()
-	checks := 0
-	check := func(i int, at time.Time) error {
-		_, err := page.CheckSender(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32), "", at, func() control.SenderCheck { checks++; return control.SenderCheck{Asked: true} })
-		return err
+// checkCounter requests sender checks and counts those that run.
+type checkCounter struct {
+	t    *testing.T
+	page *responder.Page
+	runs int
+}
+
+// check reports whether there is a result for the address, which may be a cached one.
+func (c *checkCounter) check(addr, domain string, forVisitor bool, at time.Time) bool {
+	c.t.Helper()
+	token := responder.Token{Source: block.SourceOf(netip.MustParseAddr(addr), 128), ForVisitor: forVisitor}
+	r, err := c.page.CheckSender(token, domain, time.Time{}, at, func() control.SenderCheck {
+		c.runs++
+		return control.SenderCheck{Name: addr, Domain: domain}
+	})
+	var limit *control.Error
+	if err != nil && (!errors.As(err, &limit) || limit.Status != http.StatusTooManyRequests) || err == nil && (r.Name != addr || r.Domain != "" && r.Domain != domain) {
+		c.t.Fatalf("%s, %s: %+v, %v", addr, domain, r, err)
 	}
-	for i := range 100 {
-		err := check(i, now)
-		var no *control.Error
-		if i < 10 != (err == nil) || err != nil && (!errors.As(err, &no) || no.Status != http.StatusTooManyRequests) {
-			t.Fatalf("check %d: %v", i, err)
+	return err == nil
+}
+
+func TestOneVisitorCannotUseUpSenderChecks(t *testing.T) {
+	t.Parallel()
+	for name, x := range map[string]struct {
+		addr       func(i int) string
+		forVisitor bool
+		wantRuns   int
+		other      string
+	}{
+		"one address":  {func(int) string { return "198.18.0.1" }, false, 20, "198.18.0.2"},
+		"a /24":        {func(i int) string { return fmt.Sprint("198.18.0.", i%256) }, false, 40, "198.18.1.1"},
+		"a /64":        {func(i int) string { return fmt.Sprintf("2001:db8:1:2::%x", i) }, false, 20, "2001:db8:1:3::1"},
+		"a /48":        {func(i int) string { return fmt.Sprintf("2001:db8:1:%x::1", i) }, false, 40, "2001:db8:2::1"},
+		"a /32":        {func(i int) string { return fmt.Sprintf("2001:db8:%x::1", i) }, false, 120, "198.18.0.1"},
+		"forged links": {func(i int) string { return fmt.Sprintf("10.%d.%d.1", i%256, i/256) }, true, 300, "10.0.0.1"},
+	} {
+		c, now := checkCounter{t: t, page: newPageAgent(t).BlockedSenderPage}, time.Now()
+		for i := range 1000 {
+			now = now.Add(time.Second)
+			c.check(x.addr(i), fmt.Sprintf("d%d.example", i), x.forVisitor, now)
+		}
+		if c.runs != x.wantRuns {
+			t.Errorf("%s: %d checks, want %d", name, c.runs, x.wantRuns)
+		}
+		if !c.check(x.other, "", false, now) {
+			t.Errorf("%s: no check for %s", name, x.other)
+		}
+		if !c.check(x.addr(0), "", x.forVisitor, now.Add(responder.Day)) {
+			t.Errorf("%s: no check on the next day", name)
 		}
 	}
-	if err := check(1, now.Add(9*time.Minute)); err != nil || checks != 10 {
-		t.Errorf("the cached result is not used: %v, %d checks", err, checks)
+}
+
+func TestSlowSenderChecksDoNotHoldUpOthers(t *testing.T) {
+	t.Parallel()
+	c, now := checkCounter{t: t, page: newPageAgent(t).BlockedSenderPage}, time.Now()
+	running := 0
+	var start func() control.SenderCheck
+	next := func() error {
+		_, err := c.page.CheckSender(responder.Token{Source: netip.MustParsePrefix("198.18.0.1/32")}, "", time.Time{}, now, start)
+		return err
 	}
-	for i := range 2000 {
-		_ = check(i, now.Add(time.Duration(i)*30*time.Second))
+	start = func() control.SenderCheck { // starts the next check before this one ends
+		if running++; next() != nil && !c.check("198.18.0.2", "", false, now) {
+			t.Error("no check for another sender")
+		}
+		return control.SenderCheck{}
 	}
-	if checks != 300 {
-		t.Errorf("%d checks in a day", checks)
+	if err := next(); err != nil || running != 2 {
+		t.Errorf("%d concurrent checks, %v; want 2", running, err)
 	}
-	if err := check(1, now.Add(24*time.Hour+time.Minute)); err != nil || checks != 301 {
-		t.Errorf("the next day: %v", err)
+}
+
+func TestSenderCheckCacheExpires(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	for name, x := range map[string]struct {
+		incomplete bool
+		after      time.Duration
+		blockedAt  time.Time
+		wantRuns   int
+	}{
+		"recent":        {after: 9 * time.Minute, wantRuns: 1},
+		"old":           {after: 10 * time.Minute, wantRuns: 2},
+		"failed":        {incomplete: true, after: time.Minute, wantRuns: 2},
+		"blocked again": {after: time.Minute, blockedAt: now.Add(time.Second), wantRuns: 2},
+	} {
+		page, runs := newPageAgent(t).BlockedSenderPage, 0
+		for _, at := range []time.Time{now, now.Add(x.after)} {
+			_, _ = page.CheckSender(responder.Token{Source: netip.MustParsePrefix("198.18.0.1/32")}, "", x.blockedAt, at, func() control.SenderCheck {
+				runs++
+				return control.SenderCheck{Incomplete: x.incomplete}
+			})
+		}
+		if runs != x.wantRuns {
+			t.Errorf("%s: %d checks, want %d", name, runs, x.wantRuns)
+		}
 	}
 }

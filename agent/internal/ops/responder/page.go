@@ -24,7 +24,9 @@ type Page struct {
 	saved pageState
 	dirty bool
 
-	checkLimiter checkLimiter
+	// Links that were issued to visitors have their own limits, so that a forged visitor address cannot use up the
+	// checks for the links in reject messages.
+	checks, visitorChecks checkLimiter
 }
 
 const pageStateKey = "blocked page" // key in the state file
@@ -92,24 +94,38 @@ func (p *Page) linkKeys() [][]byte {
 	return keys
 }
 
-// Link returns the URL of the page for a source that is blocked until the given time, or "" if the page is disabled.
-func (p *Page) Link(source netip.Addr, until time.Time) string {
+// Link returns the URL of the page for a sender that is blocked until the given time, or "" if the page is disabled.
+// The first address of a blocked IPv6 /64 stands for the /64.
+func (p *Page) Link(a netip.Addr, until time.Time) string {
 	if p == nil {
 		return ""
 	}
+	t := Token{Source: block.SourceOf(a, 128), Until: until}
+	if n := block.SourceOf(a, block.SourceBits6); n.Addr() == a && p.opts.Table.Decide(n, time.Now()).Drop {
+		t.Source = n
+	}
+	if token := p.Sign(t); token != "" {
+		return p.opts.Config.BlockedPage + token
+	}
+	return ""
+}
+
+// Sign returns the last path element of the link for t, or "" if there is no signing key.
+func (p *Page) Sign(t Token) string {
 	keys := p.linkKeys()
 	if len(keys) == 0 {
 		return ""
 	}
-	return p.opts.Config.BlockedPage + MakeToken(keys[0], p.SourceOf(source), until)
+	return MakeToken(keys[0], t)
 }
 
-// SourceOf returns the prefix to encode in the link for a blocked sender with the address a. For IPv6 this is the /64,
-// unless only the single address is blocked.
-func (p *Page) SourceOf(a netip.Addr) netip.Prefix {
-	source := block.SourceOf(a, block.SourceBits6)
-	if one := block.SourceOf(a, 128); one != source && !p.opts.Table.Decide(source, time.Now()).Drop && p.opts.Table.Decide(one, time.Now()).Drop {
-		return one
+// SourceOf returns the prefix that the page describes to a sender, and that the sender may be able to unblock. For a
+// blocked IPv6 address, that is its /64 if the whole /64 is blocked. DNSBL blocks are an exception, because the listing
+// may be that of another address.
+func (p *Page) SourceOf(sender netip.Prefix, now time.Time) netip.Prefix {
+	network := block.SourceOf(sender.Addr(), block.SourceBits6)
+	if d := p.opts.Table.Decide(network, now); d.Drop && d.By != nil && d.By.Cause != block.DNSBL && p.opts.Table.Decide(sender, now).Drop {
+		return network
 	}
-	return source
+	return sender
 }

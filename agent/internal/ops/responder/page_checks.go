@@ -3,77 +3,118 @@ package responder
 import (
 	"net/http"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// checkLimiter caches and rate-limits the DNS checks that blocked senders request for themselves.
-type checkLimiter struct {
-	mu           sync.Mutex
-	cache        map[netip.Prefix]cachedCheck
-	startTimes   []time.Time // start times of the checks in the last 24 hours
-	activeChecks int
+// This file caches and rate-limits the DNS checks that blocked senders request for themselves.
+
+const (
+	checkCacheTTL       = 10 * time.Minute // how long the result of a check is cached
+	failedCheckCacheTTL = time.Minute      // replaces checkCacheTTL if a DNSBL did not respond
+)
+
+// checkLimits limits the checks of the senders in a prefix. No prefix can use more than part of the next wider one's
+// checks.
+var checkLimits = []struct{ bits4, bits6, concurrent, perMinute, perDay int }{
+	{32, 64, 2, 4, 20},
+	{24, 48, 3, 6, 40},
+	{16, 32, 5, 12, 120},
+	{0, 0, 8, 30, 300}, // all senders of both address families
 }
 
-type cachedCheck struct {
-	checkedAt time.Time
+// checkLimiter holds the checks of the last 24 hours, oldest first. The daily limit bounds their number.
+type checkLimiter struct {
+	mu     sync.Mutex
+	checks []*senderCheck
+}
+
+type senderCheck struct {
+	sender    netip.Prefix
 	domain    string
+	startedAt time.Time
+	done      bool
 	result    control.SenderCheck
 }
 
-const (
-	checkCacheTTL       = 10 * time.Minute // how long the result of a sender's check is cached
-	maxConcurrentChecks = 2
-	maxChecksPerMinute  = 10
-	maxChecksPerDay     = 300
-)
-
-// CheckSender returns the result of the DNS checks that a blocked sender requested for its own server. It uses a cached
-// result if there is one, and otherwise calls check. It returns an error if a rate limit is reached.
-func (p *Page) CheckSender(source netip.Prefix, domain string, now time.Time, check func() control.SenderCheck) (control.SenderCheck, error) {
-	c := &p.checkLimiter
-	if l, ok := c.tryStart(source, domain, now); ok {
-		return l.result, nil
-	} else if l.checkedAt.IsZero() {
-		return l.result, &control.Error{Status: http.StatusTooManyRequests, Text: "too many sender checks in progress", Hint: "try again later"}
+// CheckSender returns the result of the DNS checks for the sender in a link. It calls check unless it has a cached
+// result for domain that is not older than blockedAt. If a rate limit is reached, it returns the cached result for
+// another domain without the SPF fields, or else an error.
+func (p *Page) CheckSender(t Token, domain string, blockedAt, now time.Time, check func() control.SenderCheck) (result control.SenderCheck, err error) {
+	l := &p.checks
+	if t.ForVisitor {
+		l = &p.visitorChecks
 	}
-	var result control.SenderCheck
-	defer func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.activeChecks--
-		c.cache[source] = cachedCheck{now, domain, result}
-	}()
-	result = check()
+	c := &senderCheck{sender: t.Source, domain: domain, startedAt: now}
+	cached, started := l.start(c, blockedAt)
+	switch {
+	case started:
+		defer func() { l.finish(c, &result) }()
+		return check(), nil
+	case cached == nil:
+		return result, &control.Error{Status: http.StatusTooManyRequests, Text: "too many sender checks", Hint: "try again later"}
+	}
+	if result = cached.result; domain != "" && domain != cached.domain {
+		result.Domain, result.SPF = "", ""
+	}
 	return result, nil
 }
 
-// tryStart returns the cached check result for source and true, if there is one. Otherwise it returns false and, if the
-// rate limits allow, counts a new check as started. If they do not, the returned checkedAt field is zero.
-func (c *checkLimiter) tryStart(source netip.Prefix, domain string, now time.Time) (l cachedCheck, good bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for s, l := range c.cache {
-		if now.Sub(l.checkedAt) >= checkCacheTTL {
-			delete(c.cache, s)
+// start records c as started, unless a cached result makes it unnecessary or a limit forbids it. It also returns the
+// sender's last valid check, if any, whose result is immutable.
+func (l *checkLimiter) start(c *senderCheck, blockedAt time.Time) (cached *senderCheck, started bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.checks = slices.DeleteFunc(l.checks, func(o *senderCheck) bool { return c.startedAt.Sub(o.startedAt) >= Day })
+	for _, o := range l.checks {
+		ttl := checkCacheTTL
+		if o.result.Incomplete {
+			ttl = failedCheckCacheTTL
+		}
+		if o.done && o.sender == c.sender && c.startedAt.Sub(o.startedAt) < ttl && !o.startedAt.Before(blockedAt) {
+			cached = o
 		}
 	}
-	if l, ok := c.cache[source]; ok && (l.domain == domain || domain == "") {
-		return l, true
+	if cached != nil && (c.domain == "" || c.domain == cached.domain) || l.isLimitedLocked(c.sender.Addr(), c.startedAt) {
+		return cached, false
 	}
-	for len(c.startTimes) > 0 && now.Sub(c.startTimes[0]) >= Day {
-		c.startTimes = c.startTimes[1:]
+	l.checks = append(l.checks, c)
+	return cached, true
+}
+
+func (l *checkLimiter) finish(c *senderCheck, result *control.SenderCheck) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c.done, c.result = true, *result
+}
+
+// isLimitedLocked reports whether another check of the address a would exceed one of checkLimits.
+func (l *checkLimiter) isLimitedLocked(a netip.Addr, now time.Time) bool {
+	for _, limit := range checkLimits {
+		bits := limit.bits6
+		if a.Is4() {
+			bits = limit.bits4
+		}
+		prefix := netip.PrefixFrom(a, bits)
+		var running, lastMinute, lastDay int
+		for _, o := range l.checks {
+			if bits > 0 && !prefix.Contains(o.sender.Addr()) {
+				continue
+			}
+			lastDay++
+			if now.Sub(o.startedAt) < time.Minute {
+				lastMinute++
+			}
+			if !o.done {
+				running++
+			}
+		}
+		if running >= limit.concurrent || lastMinute >= limit.perMinute || lastDay >= limit.perDay {
+			return true
+		}
 	}
-	n := len(c.startTimes)
-	if c.activeChecks >= maxConcurrentChecks || n >= maxChecksPerDay || n >= maxChecksPerMinute && now.Sub(c.startTimes[n-maxChecksPerMinute]) < time.Minute {
-		return l, false
-	}
-	if c.cache == nil {
-		c.cache = map[netip.Prefix]cachedCheck{}
-	}
-	c.activeChecks++
-	c.startTimes = append(c.startTimes, now)
-	return cachedCheck{checkedAt: now}, false
+	return false
 }

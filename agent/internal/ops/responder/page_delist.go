@@ -77,7 +77,8 @@ func (p *Page) VerifyToken(token string, now time.Time) (t Token, err error) {
 }
 
 // BlockInfo returns the details of a block that may be disclosed to the blocked sender.
-func (p *Page) BlockInfo(source netip.Prefix, now time.Time) control.OwnBlock {
+func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
+	source := p.SourceOf(sender, now)
 	o := control.OwnBlock{Source: source, Now: now.UTC()}
 	d := p.opts.Table.Decide(source, now)
 	if !d.Drop || d.By == nil {
@@ -94,7 +95,7 @@ func (p *Page) BlockInfo(source netip.Prefix, now time.Time) control.OwnBlock {
 	case p.opts.Table.OverlapsManual(source, now):
 		o.Stays = control.StaysByHand
 	// Use the scope of the block entry, because d.Scope omits the ports that a DNS-based allowlist entry keeps open.
-	case d.By.Scope != block.ScopeMX:
+	case d.By.Scope != block.ScopeMX || p.containsLoginBlock(source, now):
 		o.Stays = control.StaysLogins
 	case known.MailDays == 0 && !known.Peers:
 		o.Stays = control.StaysUnknown
@@ -104,6 +105,16 @@ func (p *Page) BlockInfo(source netip.Prefix, now time.Time) control.OwnBlock {
 		o.Stays = p.delistLimitLocked(delistNetwork(source), now)
 	}
 	return o
+}
+
+// containsLoginBlock reports whether an address in source has its own block that closes the login ports. An unblock of
+// source would remove that block too.
+func (p *Page) containsLoginBlock(source netip.Prefix, now time.Time) bool {
+	if source.IsSingleIP() {
+		return false
+	}
+	inside, _ := p.opts.Table.Inside(source, 0, now)
+	return slices.ContainsFunc(inside, func(e block.Entry) bool { return e.Scope != block.ScopeMX })
 }
 
 // delistNetwork returns the /24 or /48 of source, to which the limit of one delisting per month applies.

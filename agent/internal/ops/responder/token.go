@@ -7,11 +7,12 @@ import (
 	"encoding/binary"
 	"math"
 	"net/netip"
+	"slices"
 	"time"
 )
 
 // This file creates the token at the end of the URL that a blocked sender finds in its queue or bounce. The signed
-// token encodes the source and the expiry of its block, so it grants access only to the page about that block.
+// token encodes the sender and the expiry of its block, so it grants access only to the page about that block.
 //
 //	https://mx.example.org/blocked/xjMAB2lL6QDqM8aTTcYS7Nvx
 //
@@ -23,39 +24,39 @@ import (
 
 // Token is the decoded content of a link token.
 type Token struct {
-	Source netip.Prefix // an IPv4 address, or an IPv6 /64 or address
+	Source netip.Prefix // the sender's address, or its IPv6 /64 if the address is unknown
 	Until  time.Time    // expiry of the block, in whole seconds; zero if it is permanent
+	// ForVisitor is true if the link was issued to a visitor of the page, whose address is only as reliable as the
+	// reverse proxy. It is not encoded, but changes the signature.
+	ForVisitor bool
 }
 
-const (
-	signatureSize  = 10
-	maxTokenLength = 64
-)
+const signatureSize = 10
 
 // TokenLengths lists the possible lengths of an encoded token.
 var TokenLengths = []int{40, 30, 24}
 
-// tokenEncoding is base64url in strict mode, so that each token has exactly one valid spelling.
-var tokenEncoding = base64.RawURLEncoding.Strict()
+var tokenEncoding = base64.RawURLEncoding
 
-// MakeToken returns the signed token for a block. The source must be an IPv4 address, an IPv6 /64 or an IPv6 address.
-func MakeToken(key []byte, source netip.Prefix, until time.Time) string {
-	b := source.Addr().AsSlice()[:source.Bits()/8]
+// MakeToken encodes and signs t. Its source must be an IPv4 address, an IPv6 /64 or an IPv6 address.
+func MakeToken(key []byte, t Token) string {
+	b := t.Source.Addr().AsSlice()[:t.Source.Bits()/8]
 	end := uint32(0)
-	if !until.IsZero() {
-		end = uint32(min(max(until.Unix(), 1), math.MaxUint32))
+	if !t.Until.IsZero() {
+		end = uint32(min(max(t.Until.Unix(), 1), math.MaxUint32))
 	}
 	b = binary.BigEndian.AppendUint32(b, end)
-	return tokenEncoding.EncodeToString(append(b, sign(key, b)...))
+	return tokenEncoding.EncodeToString(append(b, sign(key, b, t.ForVisitor)...))
 }
 
 // ParseToken decodes a token. ok is false if it is malformed or not signed by any of the keys.
 func ParseToken(keys [][]byte, token string) (t Token, ok bool) {
-	if len(token) > maxTokenLength {
+	if !slices.Contains(TokenLengths, len(token)) {
 		return t, false
 	}
 	b, err := tokenEncoding.DecodeString(token)
-	if err != nil {
+	// The decoder ignores line breaks and unused bits, but each token must have only one valid spelling.
+	if err != nil || tokenEncoding.EncodeToString(b) != token {
 		return t, false
 	}
 	n := len(b) - signatureSize
@@ -73,15 +74,20 @@ func ParseToken(keys [][]byte, token string) (t Token, ok bool) {
 		t.Until = time.Unix(int64(end), 0).UTC()
 	}
 	for _, key := range keys {
-		if hmac.Equal(sign(key, b[:n]), b[n:]) {
-			return t, true
+		for _, t.ForVisitor = range []bool{false, true} {
+			if hmac.Equal(sign(key, b[:n], t.ForVisitor), b[n:]) {
+				return t, true
+			}
 		}
 	}
 	return Token{}, false
 }
 
-func sign(key, b []byte) []byte {
+func sign(key, b []byte, forVisitor bool) []byte {
 	h := hmac.New(sha256.New, key)
 	h.Write(b)
+	if forVisitor {
+		h.Write([]byte{1}) // unambiguous, because the length of b is always even
+	}
 	return h.Sum(nil)[:signatureSize]
 }

@@ -2,9 +2,12 @@ package responder
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
 )
 
 func TestTokenRoundTripsAndRejectsForgery(t *testing.T) {
@@ -20,9 +23,9 @@ func TestTokenRoundTripsAndRejectsForgery(t *testing.T) {
 		{"2001:db8:1:2::25/128", until, 40},
 		{"198.51.100.7/32", time.Time{}, 24},
 	} {
-		token := MakeToken(ours, netip.MustParsePrefix(x.source), x.until)
+		token := MakeToken(ours, Token{Source: netip.MustParsePrefix(x.source), Until: x.until})
 		got, ok := ParseToken([][]byte{next, ours}, token)
-		if !ok || got != (Token{netip.MustParsePrefix(x.source), x.until}) || len(token) != x.length {
+		if !ok || got != (Token{Source: netip.MustParsePrefix(x.source), Until: x.until}) || len(token) != x.length {
 			t.Errorf("%s: %q decodes to %+v, %v", x.source, token, got, ok)
 		}
 		if got, ok := ParseToken([][]byte{other}, token); ok {
@@ -43,4 +46,75 @@ func TestTokenRoundTripsAndRejectsForgery(t *testing.T) {
 			t.Errorf("invalid token %.30q is accepted", token)
 		}
 	}
+}
+
+// releasedTokens are tokens that release 0.3.0 made with the key "our key", by source.
+var releasedTokens = map[string]string{
+	"198.51.100.7/32":      "xjNkB2svghBBULgeNQ4U76Qb",
+	"2001:db8:1:2::/64":    "IAENuAABAAJrL4IQ9kOkXMfrr3j6bQ",
+	"2001:db8:1:2::25/128": "IAENuAABAAIAAAAAAAAAJWsvghBceA-InxE-M-QP",
+}
+
+func TestTokensMatchThoseOfEarlierReleases(t *testing.T) {
+	key := []byte("our key")
+	for source, token := range releasedTokens {
+		want := Token{Source: netip.MustParsePrefix(source), Until: time.Date(2026, 12, 26, 9, 0, 0, 0, time.UTC)}
+		if got, ok := ParseToken([][]byte{key}, token); !ok || got != want || MakeToken(key, want) != token {
+			t.Errorf("%s decodes to %+v, %v", token, got, ok)
+		}
+	}
+}
+
+// The longest permitted host name, URL and contact must not exceed the line limit or split the link.
+func TestLongestRejectionKeepsLinkIntact(t *testing.T) {
+	a := netip.MustParseAddr("2001:db8:aaaa:bbbb:cccc:dddd:eeee:ffff")
+	until := time.Date(2026, 12, 26, 9, 0, 0, 0, time.UTC)
+	link := "https://" + strings.Repeat("p", 142) + "/" + MakeToken([]byte("key"), Token{Source: block.SourceOf(a, 128), Until: until})
+	d := block.Decision{Drop: true, Until: until, By: &block.Entry{Prefix: block.SourceOf(a, 64), Cause: block.Dictionary, Since: until}}
+	for n := 1; n <= 253; n++ {
+		r := buildRejection(&d, "", a, strings.Repeat("h", n), helpText(link, strings.Repeat("c", 150), ""), false)
+		lines := r.lines()
+		if slices.ContainsFunc(lines, func(l string) bool { return len(l+"\r\n") > maxReplyLength }) || !strings.Contains(strings.Join(lines, "\n"), link) {
+			t.Fatalf("host name of %d bytes: %q", n, lines)
+		}
+	}
+}
+
+// FuzzToken checks that a token decodes to what was signed, and that no edit of it is valid, unless the result is
+// exactly the token for other content.
+func FuzzToken(f *testing.F) {
+	v4, v6 := []byte{198, 51, 100, 7}, netip.MustParseAddr("2001:db8:1:2::25").AsSlice()
+	f.Add(v4, uint32(0), false, uint8(3), uint8(1), "A")
+	f.Add(v4, uint32(1), true, uint8(8), uint8(0), "\r\n\r\n\r\n") // as long as the token for a /64
+	f.Add(v6[:8], uint32(1_800_000_000), false, uint8(29), uint8(1), "B")
+	f.Add(v6, ^uint32(0), true, uint8(24), uint8(16), "")
+	for _, token := range releasedTokens {
+		f.Add(v6, uint32(0), false, uint8(0), uint8(40), token)
+	}
+	key, otherKey := []byte("our key"), []byte("other key")
+	f.Fuzz(func(t *testing.T, addr []byte, until uint32, forVisitor bool, at, remove uint8, insert string) {
+		var full [16]byte
+		copy(full[:], addr)
+		want := Token{Source: netip.PrefixFrom(netip.AddrFrom16(full), 128), ForVisitor: forVisitor}
+		if len(addr) <= 4 {
+			want.Source = netip.PrefixFrom(netip.AddrFrom4([4]byte(full[:4])), 32)
+		} else if len(addr) <= 8 {
+			want.Source = netip.PrefixFrom(want.Source.Addr(), 64)
+		}
+		if until != 0 {
+			want.Until = time.Unix(int64(until), 0).UTC()
+		}
+		token := MakeToken(key, want)
+		if got, ok := ParseToken([][]byte{otherKey, key}, token); !ok || got != want {
+			t.Fatalf("%+v decodes to %+v, %v", want, got, ok)
+		}
+		if _, ok := ParseToken([][]byte{otherKey}, token); ok {
+			t.Fatalf("%q is valid under another key", token)
+		}
+		from := min(int(at), len(token))
+		edited := token[:from] + insert + token[min(from+int(remove), len(token)):]
+		if got, ok := ParseToken([][]byte{key}, edited); ok && MakeToken(key, got) != edited {
+			t.Fatalf("%q is accepted as %+v", edited, got)
+		}
+	})
 }
