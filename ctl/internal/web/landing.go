@@ -6,9 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"net/netip"
 	"net/url"
-	"slices"
 	"strings"
 	"sync"
 	"text/tabwriter"
@@ -54,24 +52,42 @@ type policyCache struct {
 	policy    *control.Policy // nil if no policy has been received
 }
 
-// policy returns the blocking policy. It returns nil if the agent has never reported one or the landing page is
-// disabled.
-func (s *SenderServer) policy(ctx context.Context) *control.Policy {
-	s.policyCache.mu.Lock()
-	defer s.policyCache.mu.Unlock()
-	if time.Since(s.policyCache.fetchedAt) < policyTTL {
-		return s.policyCache.policy
+// policy returns the blocking policy, or nil if the agent offers no landing page. It fails if the agent is unreachable
+// and has never reported a policy. Failures are not cached.
+func (s *SenderServer) policy(ctx context.Context) (*control.Policy, error) {
+	cached, expired := s.policyCache.get(time.Now())
+	if !expired {
+		return cached, nil
 	}
 	var p control.Policy
 	ctx, cancel := context.WithTimeout(ctx, senderAgentTimeout)
 	defer cancel()
-	if err := s.agent.Get(ctx, "/v1/policy", nil, &p); err == nil {
-		s.policyCache.policy = &p
-	} else if isNotFound(err) {
-		s.policyCache.policy = nil // the agent does not offer a landing page
+	err := s.agent.Get(ctx, "/v1/policy", nil, &p)
+	if err == nil {
+		s.policyCache.set(&p, time.Now())
+		return &p, nil
 	}
-	s.policyCache.fetchedAt = time.Now()
-	return s.policyCache.policy
+	if cached != nil || isNotFound(err) || httpStatus(err) == http.StatusForbidden { // an agent without the route denies the request
+		err = nil
+	}
+	return cached, err
+}
+
+// get returns the cached policy, and whether the caller must fetch a new one. Other callers use an expired policy in
+// the meantime.
+func (c *policyCache) get(now time.Time) (p *control.Policy, expired bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if expired = c.policy == nil || now.Sub(c.fetchedAt) >= policyTTL; expired {
+		c.fetchedAt = now
+	}
+	return c.policy, expired
+}
+
+func (c *policyCache) set(p *control.Policy, now time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.policy, c.fetchedAt = p, now
 }
 
 // isLandingPath reports whether name, the last segment of the request path, selects the landing page. Only the last
@@ -84,37 +100,35 @@ func isLandingPath(name string, p *control.Policy) bool {
 	return name == "" || name == whole[strings.LastIndexByte(whole, '/')+1:]
 }
 
-const (
-	maxViewsPerVisitor         = 30 // page views allowed per visitor and minute
-	maxPastedBouncesPerVisitor = 5
-	maxPastedSize              = 16 << 10 // size limit of a pasted bounce, in bytes
-)
+const maxPastedSize = 16 << 10 // size limit of a pasted bounce, in bytes
 
-// serveLanding handles GET and POST requests for the landing page.
-func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, p *control.Policy) {
-	t, from := negotiateLanguage(r), forwardedFor(r)
-	keyPrefix, limit := "front ", uint8(maxViewsPerVisitor)
+// serveLanding handles GET and POST requests for the landing page. With reduced service, it does not look up the
+// visitor's address, and analyzes one pasted bounce at a time.
+func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, t *language, p *control.Policy) {
+	kind, from := landingView, s.visitorOf(r)
 	if r.Method == http.MethodPost {
-		keyPrefix, limit = "message ", maxPastedBouncesPerVisitor
+		kind = pastedBounce
 	}
-	// Without X-Forwarded-For, visitors cannot be told apart and are not rate limited.
-	if addr := from.String(); from.IsValid() && !s.limiter.allow(keyPrefix+addr, limit, time.Now()) {
-		w.Header().Set("Retry-After", "60")
-		s.renderPage(w, http.StatusTooManyRequests, t.noticePage(noticeRateLimited))
+	decision, slots := s.limiter.admit(kind, from, s.now()), s.requestSlots
+	switch decision {
+	case overLimit:
+		s.renderRateLimited(w, t)
 		return
+	case reduced:
+		slots = s.overflowSlot
 	}
 	w.Header().Del("X-Robots-Tag") // search engines may index the landing page
-	if r.Method == http.MethodPost {
-		s.servePastedBounce(w, r, t, p)
+	if kind == pastedBounce {
+		s.servePastedBounce(w, r, t, p, slots)
 		return
 	}
 	page := t.newLandingPage(p)
 	var own control.VisitorAnswer
-	if s.isTrustedProxy(r) && from.IsValid() {
-		ctx, cancel := context.WithTimeout(r.Context(), senderAgentTimeout)
-		defer cancel()
-		if err := s.agent.Post(ctx, "/v1/policy/visitor", control.Visitor{Address: from}, &own); err == nil {
+	if from.trusted && from.addr.IsValid() {
+		if decision == admitted && s.post(r.Context(), slots, "/v1/policy/visitor", control.Visitor{Address: from.addr}, &own) == nil {
 			t.addVisitorStatus(&page, &own)
+		} else {
+			page.VisitorStatus = t.landing.visitorUnchecked
 		}
 	}
 	if !strings.Contains(r.Header.Get("Accept"), "text/html") {
@@ -124,21 +138,12 @@ func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, p *c
 	s.renderTemplate(w, http.StatusOK, "landing.html", t.code, page)
 }
 
-// isTrustedProxy reports whether the request came from the reverse proxy, so that its X-Forwarded-For header can be
-// trusted. Any local user can connect to the socket.
-func (s *SenderServer) isTrustedProxy(r *http.Request) bool {
-	p, _ := r.Context().Value(peerCredKey{}).(peerCred)
-	return p.known && slices.Contains(s.ProxyUIDs, p.uid)
-}
-
 // servePastedBounce responds to an error message that the visitor pasted.
-func (s *SenderServer) servePastedBounce(w http.ResponseWriter, r *http.Request, t *language, p *control.Policy) {
+func (s *SenderServer) servePastedBounce(w http.ResponseWriter, r *http.Request, t *language, p *control.Policy, slots chan struct{}) {
 	r.Body = http.MaxBytesReader(w, r.Body, maxFormSize)
 	text := r.PostFormValue("message")
 	var m control.MessageAnswer
-	ctx, cancel := context.WithTimeout(r.Context(), senderAgentTimeout)
-	defer cancel()
-	if err := s.agent.Post(ctx, "/v1/policy/message", control.Message{Text: strings.ToValidUTF8(text[:min(len(text), maxPastedSize)], "?")}, &m); err != nil {
+	if err := s.post(r.Context(), slots, "/v1/policy/message", control.Message{Text: strings.ToValidUTF8(text[:min(len(text), maxPastedSize)], "?")}, &m); err != nil {
 		s.renderAgentError(w, t, err)
 		return
 	}
@@ -171,22 +176,24 @@ func (s *SenderServer) renderTemplate(w http.ResponseWriter, status int, name, l
 func (s *SenderServer) servePlainText(w http.ResponseWriter, r *http.Request, t *language, p *control.Policy, page *landingPage, own *control.VisitorAnswer) {
 	var b bytes.Buffer
 	f := t.landing
+	var checks []senderCheckRow
+	if own.Link != "" {
+		var ended bool
+		if checks, ended = s.checkSender(r.Context(), t, own.Link, "", &own.OwnBlock); ended {
+			lifted := t.blockLiftedPage(&own.OwnBlock)
+			page.Banner, page.VisitorStatus = nil, lifted.Headline+"\n"+lifted.Text
+		}
+	}
 	switch box := page.Banner; {
 	case box != nil:
 		fmt.Fprintf(&b, "%s\n%s\n%s\n", box.Headline, box.Text, box.NextStep)
 		if own.Link != "" {
-			var c control.SenderCheck
-			if s.checkSender(r.Context(), own.Link, "", &c) == nil {
-				fmt.Fprintln(&b)
-				rows := tabwriter.NewWriter(&b, 0, 0, 3, ' ', 0)
-				for _, row := range t.senderCheckRows(&c) {
-					fmt.Fprintf(rows, "%s\t%s\n", row.Name, row.plainText())
-				}
-				rows.Flush()
-				if c.Ended {
-					fmt.Fprintf(&b, "\n%s\n", fmt.Sprintf(f.blockEnded, control.ShortPrefix(own.Source)))
-				}
+			fmt.Fprintln(&b)
+			rows := tabwriter.NewWriter(&b, 0, 0, 3, ' ', 0)
+			for _, row := range checks {
+				fmt.Fprintf(rows, "%s\t%s\n", row.Name, row.plainText())
 			}
+			rows.Flush()
 			fmt.Fprintf(&b, "\n%s:\n%s%s\n", f.DetailsLink, p.Page, own.Link)
 		}
 	case page.VisitorStatus != "":
@@ -196,13 +203,6 @@ func (s *SenderServer) servePlainText(w http.ResponseWriter, r *http.Request, t 
 	}
 	fmt.Fprintf(&b, "\n%s\n", f.curlTip)
 	s.writeResponse(w, http.StatusOK, "text/plain; charset=utf-8", t.code, b.Bytes())
-}
-
-// checkSender requests the DNSBL, PTR, HELO and SPF status of a blocked server from the agent.
-func (s *SenderServer) checkSender(ctx context.Context, token, domain string, c *control.SenderCheck) error {
-	ctx, cancel := context.WithTimeout(ctx, senderAgentTimeout)
-	defer cancel()
-	return s.agent.Post(ctx, "/v1/own-block/check", control.CheckRequest{Token: token, Domain: domain}, c)
 }
 
 // newLandingPage returns the landing page without a result banner.
@@ -254,6 +254,9 @@ func (t *language) bounceBanner(m *control.MessageAnswer, p *control.Policy) *la
 	if !known {
 		v = f.bounceTexts[control.VerdictUnclear]
 	}
+	if byDNSBL, ok := f.dnsblBounceTexts[m.DNSBL]; ok {
+		v = byDNSBL
+	}
 	box := &landingBanner{CSSClass: "warn", Icon: "!", Headline: v.headline, Text: v.text, NextStep: v.nextStep}
 	switch m.Verdict {
 	case control.VerdictSilent:
@@ -270,63 +273,10 @@ func (t *language) bounceBanner(m *control.MessageAnswer, p *control.Policy) *la
 	case control.VerdictReply:
 		box.Code = m.Reply
 		if p.Contact != "" {
-			box.NextStep = fmt.Sprintf(f.urgentContact, p.Contact)
+			box.NextStep = strings.TrimSpace(v.nextStep + " " + fmt.Sprintf(f.urgentContact, p.Contact))
 		}
 	}
 	return box
-}
-
-// senderCheckRow is one row in the table of a mail server's public reputation and DNS setup.
-type senderCheckRow struct {
-	Name, Text string
-	Lists      []control.PublicList
-}
-
-func (r *senderCheckRow) plainText() string {
-	text := r.Text
-	for i, l := range r.Lists {
-		if i > 0 {
-			text += ", "
-		}
-		text += l.Name + " (" + l.URL + ")"
-	}
-	return control.Printable(text) // DNS names are untrusted, and the output goes to a terminal
-}
-
-// senderCheckRows converts the check results for a mail server to table rows.
-func (t *language) senderCheckRows(c *control.SenderCheck) (rows []senderCheckRow) {
-	f := t.landing
-	add := func(name, text string, lists ...control.PublicList) {
-		rows = append(rows, senderCheckRow{name, text, lists})
-	}
-	if len(c.Lists) > 0 {
-		add(f.dnsblLabel, "", c.Lists...)
-	} else if c.Asked {
-		add(f.dnsblLabel, f.notListed)
-	}
-	switch c.RDNS {
-	case "verified":
-		add(f.ptrLabel, c.Name)
-	case "none":
-		add(f.ptrLabel, f.ptrMissing)
-	case "mismatch":
-		add(f.ptrLabel, fmt.Sprintf(f.ptrMismatch, c.Name))
-	}
-	if c.Helo != "" && c.RDNS == "verified" && !strings.EqualFold(c.Helo, c.Name) {
-		add(f.heloLabel, fmt.Sprintf(f.heloMismatch, c.Helo, c.Name))
-	} else if c.Helo != "" {
-		add(f.heloLabel, c.Helo)
-	}
-	switch c.SPF {
-	case "pass":
-		add(f.spfLabel, fmt.Sprintf(f.spfPass, c.Domain))
-	case "fail", "softfail":
-		add(f.spfLabel, fmt.Sprintf(f.spfFail, c.Domain))
-	}
-	if c.Tries {
-		add(f.retryLabel, f.retriesDeliveryText)
-	}
-	return rows
 }
 
 // delistingRequest returns an email that a blocked sender can send from another host. It contains everything that the
@@ -355,22 +305,16 @@ type blockDetailsPage struct {
 }
 
 // buildBlockDetailsPage builds the page that explains a block to the affected sender.
-func (s *SenderServer) buildBlockDetailsPage(r *http.Request, t *language, token string, o *control.OwnBlock) blockDetailsPage {
+func (s *SenderServer) buildBlockDetailsPage(r *http.Request, t *language, p *control.Policy, token string, o *control.OwnBlock) blockDetailsPage {
 	page := blockDetailsPage{senderPage: t.newBlockPage(o)}
-	p := s.policy(r.Context())
 	if p == nil || !o.Blocked || o.Passes {
 		return page
 	}
-	var c control.SenderCheck
-	if s.checkSender(r.Context(), token, r.URL.Query().Get("from"), &c) == nil {
-		if c.Ended {
-			o.Blocked = false
-			page.senderPage = t.newBlockPage(o)
-			page.Text = fmt.Sprintf(t.landing.blockEnded, control.ShortPrefix(o.Source)) + " " + page.Text
-			return page
-		}
-		page.ChecksTitle, page.Checks = t.landing.checksTitle, t.senderCheckRows(&c)
+	checks, ended := s.checkSender(r.Context(), t, token, r.URL.Query().Get("from"), o)
+	if ended {
+		return blockDetailsPage{senderPage: t.blockLiftedPage(o)}
 	}
+	page.ChecksTitle, page.Checks = t.landing.checksTitle, checks
 	if page.Contact == "" {
 		return page
 	}
@@ -380,16 +324,4 @@ func (s *SenderServer) buildBlockDetailsPage(r *http.Request, t *language, token
 		page.MailTo = "mailto:" + o.Contact + "?subject=" + url.PathEscape(page.Subject) + "&body=" + url.PathEscape(strings.ReplaceAll(page.RequestBody, "\n", "\r\n"))
 	}
 	return page
-}
-
-// forwardedFor returns the client address from X-Forwarded-For. It uses the last entry, which the reverse proxy itself
-// added.
-func forwardedFor(r *http.Request) netip.Addr {
-	list := r.Header.Values("X-Forwarded-For")
-	if len(list) == 0 {
-		return netip.Addr{}
-	}
-	last := list[len(list)-1]
-	a, _ := netip.ParseAddr(strings.TrimSpace(last[strings.LastIndexByte(last, ',')+1:]))
-	return a.Unmap().WithZone("")
 }

@@ -223,6 +223,74 @@ func TestLandingPageUsesCachedPolicyWhileAgentIsDown(t *testing.T) {
 	}
 }
 
+func TestLandingPageIsAvailableAsSoonAsAgentStarts(t *testing.T) {
+	socket, _ := runAgent(t, newLandingAgent())
+	path := control.SenderSocket(socket).Path
+	s := NewSenderServer(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
+	for _, step := range []struct {
+		from, to string
+		want     int
+	}{{path, path + "~", http.StatusServiceUnavailable}, {path + "~", path, http.StatusOK}} {
+		if err := os.Rename(step.from, step.to); err != nil {
+			t.Fatal(err)
+		}
+		w := httptest.NewRecorder()
+		if s.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/blocked/", nil)); w.Code != step.want {
+			t.Errorf("status %d, want %d", w.Code, step.want)
+		}
+	}
+}
+
+func TestDNSBLRowAgreesWithBlock(t *testing.T) {
+	for _, l := range languages {
+		f := l.landing
+		for _, x := range []struct {
+			check control.SenderCheck
+			cause block.Cause
+			want  string
+		}{
+			{control.SenderCheck{Asked: true}, block.Dictionary, f.notListed},
+			{control.SenderCheck{Asked: true}, block.DNSBL, f.noCurrentListing},
+			{control.SenderCheck{Asked: true}, block.Feed, ""},
+			{control.SenderCheck{}, block.DNSBL, ""},
+			{control.SenderCheck{Asked: true, OtherList: true}, block.DNSBL, f.listedUnnamed},
+			{control.SenderCheck{Incomplete: true}, block.Dictionary, f.listingUnknown},
+			{control.SenderCheck{Incomplete: true, Lists: publicDNSBLs[1:]}, block.DNSBL, "PSBL (https://psbl.org/)"},
+		} {
+			got := ""
+			for _, row := range l.senderCheckRows(&x.check, x.cause) {
+				got += row.plainText()
+			}
+			if got != control.Printable(x.want) {
+				t.Errorf("%s, %s, %+v: %q, want %q", l.code, x.cause, x.check, got, x.want)
+			}
+		}
+	}
+}
+
+func TestBounceBannerExplainsDNSBLRejection(t *testing.T) {
+	p := newLandingAgent().policy
+	for _, l := range languages {
+		headlines := map[string]bool{}
+		for _, outcome := range []control.DNSBLOutcome{"", control.DNSBLListed, control.DNSBLFailed} {
+			b := l.bounceBanner(&control.MessageAnswer{Verdict: control.VerdictReply, Reply: "554 no", DNSBL: outcome}, &p)
+			if headlines[b.Headline] || b.Code != "554 no" || !strings.Contains(b.NextStep, p.Contact) || !strings.HasPrefix(b.NextStep, l.landing.dnsblBounceTexts[outcome].nextStep) {
+				t.Errorf("%s, %q: %+v", l.code, outcome, b)
+			}
+			headlines[b.Headline] = true
+		}
+	}
+}
+
+func TestCurlReportOmitsLiftedBlock(t *testing.T) {
+	a := newLandingAgent()
+	a.check.Ended = true
+	_, text := (&testClient{t, serveLandingSite(t, a, true).addr, http.Header{"X-Forwarded-For": {"198.51.100.7"}}}).do("/blocked/", nil)
+	if !strings.HasPrefix(text, "We are not blocking 198.51.100.7\n") || !strings.Contains(text, "we have lifted the block") || strings.Contains(text, "We are blocking") {
+		t.Errorf("got:\n%s", text)
+	}
+}
+
 // TestLandingPageRateLimitsPerVisitor checks that one visitor cannot overload the agent or lock out others.
 func TestLandingPageRateLimitsPerVisitor(t *testing.T) {
 	s := serveLandingSite(t, newLandingAgent(), true)
@@ -235,7 +303,7 @@ func TestLandingPageRateLimitsPerVisitor(t *testing.T) {
 		counts[status]++
 	}
 	// The loop may span two rate limit windows.
-	if counts[http.StatusOK] < maxPastedBouncesPerVisitor || counts[http.StatusOK] > 2*maxPastedBouncesPerVisitor {
+	if counts[http.StatusOK] < maxRequests[pastedBounce] || counts[http.StatusOK] > 2*maxRequests[pastedBounce] {
 		t.Errorf("status counts for 100 messages: %v", counts)
 	}
 	from("192.0.2.2").wantResponse(http.StatusOK, "This email address does not exist here", "/blocked/", url.Values{"message": {"nobody"}})

@@ -13,6 +13,7 @@ type landingTexts struct {
 	OperatorHeading, CurlIntro string
 	visitorNotBlocked          string // format string that takes the visitor's IP address
 	visitorBlocked             string
+	visitorUnchecked           string
 	DetailsLink                string
 	OtherServerHeading         string
 	PolicyHeading              string
@@ -32,13 +33,15 @@ type landingTexts struct {
 	ReportingPolicy            string
 	RetentionPolicy            string
 
-	bounceTexts   map[control.Verdict]bounceText
-	noteForAdmin  string // format string that takes this site's host name and the page URL
-	urgentContact string // format string that takes the contact address
-	BackLink      string
+	bounceTexts      map[control.Verdict]bounceText
+	dnsblBounceTexts map[control.DNSBLOutcome]bounceText // replace the text for VerdictReply
+	noteForAdmin     string                              // format string that takes this site's host name and the page URL
+	urgentContact    string                              // format string that takes the contact address
+	BackLink         string
 
 	checksTitle                                                      string // heading of the check results
 	dnsblLabel, notListed, ptrLabel, heloLabel, spfLabel, retryLabel string
+	addressLabel, listedUnnamed, listingUnknown, noCurrentListing    string
 	// Several of these texts are format strings: ptrMismatch takes the PTR name, heloMismatch takes the HELO and PTR
 	// names, and spfPass and spfFail take the domain.
 	ptrMissing, ptrMismatch, heloMismatch, spfPass, spfFail string
@@ -57,6 +60,7 @@ var landingEnglish = landingTexts{
 	contactHint: "No error message? Contact us: %s", noContactHint: "No error message? Call the person you are trying to reach.",
 	OperatorHeading: "Do you run the mail server?", CurlIntro: "Run this command on the server. It shows whether we are blocking it and how it appears to other mail servers:",
 	visitorNotBlocked: "You are visiting from %s. We are not blocking that IP address.", visitorBlocked: "You are visiting from that IP address.", DetailsLink: "What you can do and how to contact us",
+	visitorUnchecked:   "We cannot check your IP address at the moment. Please try again in a minute.",
 	OtherServerHeading: "Is this about a different mail server?", PolicyHeading: "What we block", PolicyIntro: "We block a mail server if it",
 	BlockCriteria: [4]string{
 		"sends mail to addresses that do not exist here", "sends spam or mail that our users complain about", "guesses passwords or tries to relay mail through our server",
@@ -73,14 +77,20 @@ var landingEnglish = landingTexts{
 		control.VerdictSilent:    {"Our server did not respond to yours", "We are probably blocking your mail server. Send this to its administrator:", ""},
 		control.VerdictElsewhere: {"Another server rejected this message", "It was rejected by %s, not by us.", "Contact the operator of that server."},
 		control.VerdictNobody:    {"This email address does not exist here", "Check the address for typos.", ""},
-		control.VerdictReply:     {"We rejected this particular message", "Our mail server replied:", ""},
+		control.VerdictReply:     {"We rejected this message", "Our mail server replied:", ""},
 		control.VerdictUnclear:   {"We cannot tell which server rejected the message", "Paste the complete error message.", ""},
+	},
+	dnsblBounceTexts: map[control.DNSBLOutcome]bounceText{
+		control.DNSBLListed: {"Your mail server or domain is on a blocklist", "We reject its mail for as long as it is on the list. Our mail server replied:", "Ask your mail administrator to fix the cause and to request removal from the list."},
+		control.DNSBLFailed: {"We rejected your mail because of a fault on our side", "Our mail server could not query a blocklist. This says nothing about your server. The reply was:", "Please tell the person you are trying to reach, and send your message again later."},
 	},
 	noteForAdmin: "%s is not accepting our mail. Please run this command on our mail server to see why and what to do: curl %s", urgentContact: "If it is urgent, contact us: %s", BackLink: "Check another error message",
 	checksTitle: "How your server appears to others",
-	dnsblLabel:  "Public blocklists", notListed: "not listed", ptrLabel: "Reverse DNS", heloLabel: "HELO name", spfLabel: "SPF", retryLabel: "Retries",
-	ptrMissing: "missing; many servers reject mail without it", ptrMismatch: "%s, which does not resolve back to the IP address", heloMismatch: "%s (should be %s)", spfPass: "authorized to send for %s", spfFail: "not authorized to send for %s",
-	retriesDeliveryText: "your server retries, so queued mail can still arrive", blockEnded: "%s is no longer on any public blocklist, so the block has been lifted.",
+	dnsblLabel:  "Blocklists", notListed: "not listed", ptrLabel: "Reverse DNS", heloLabel: "HELO name", spfLabel: "SPF", retryLabel: "Retries",
+	addressLabel: "IP address", listedUnnamed: "on a list that we use", listingUnknown: "could not be checked; please try again later",
+	noCurrentListing: "we found no current entry for this IP address, but the block still applies",
+	ptrMissing:       "missing; many servers reject mail without it", ptrMismatch: "%s, which does not resolve back to the IP address", heloMismatch: "%s (should be %s)", spfPass: "authorized to send for %s", spfFail: "not authorized to send for %s",
+	retriesDeliveryText: "your server retries, so queued mail can still arrive", blockEnded: "The blocklist entry that caused the block of %s has been removed, so we have lifted the block.",
 	delistRequestIntro: "Once you have fixed the cause, ask us to unblock your server:", delistRequestSubject: "Please unblock %s", delistRequestServerLine: "Our mail server: %s", delistRequestSinceLine: "Blocked since: %s",
 	delistRequestQuestion: "What caused the problem, and how did you fix it?", curlTip: "If your server has several IP addresses, try curl -4, curl -6 or curl --interface ADDRESS.",
 }
@@ -90,6 +100,7 @@ var landingGerman = landingTexts{
 	contactHint: "Keine Fehlermeldung? Kontaktieren Sie uns: %s", noContactHint: "Keine Fehlermeldung? Rufen Sie die Person an, die Sie erreichen möchten.",
 	OperatorHeading: "Betreiben Sie den Mailserver?", CurlIntro: "Führen Sie diesen Befehl auf dem Server aus. Er zeigt, ob wir den Server sperren und wie andere Mailserver ihn sehen:",
 	visitorNotBlocked: "Sie rufen diese Seite von %s auf. Diese IP-Adresse ist nicht gesperrt.", visitorBlocked: "Sie rufen diese Seite von dieser IP-Adresse auf.", DetailsLink: "Was Sie tun können und wie Sie uns erreichen",
+	visitorUnchecked:   "Wir können Ihre IP-Adresse zurzeit nicht prüfen. Bitte versuchen Sie es in einer Minute erneut.",
 	OtherServerHeading: "Geht es um einen anderen Mailserver?", PolicyHeading: "Was wir sperren", PolicyIntro: "Wir sperren einen Mailserver, der",
 	BlockCriteria: [4]string{
 		"E-Mails an Adressen sendet, die es hier nicht gibt", "Spam oder E-Mails sendet, über die sich unsere Nutzer beschweren", "Passwörter durchprobiert oder unseren Server als Relay missbrauchen will",
@@ -106,14 +117,20 @@ var landingGerman = landingTexts{
 		control.VerdictSilent:    {"Unser Server hat Ihrem nicht geantwortet", "Wahrscheinlich sperren wir Ihren Mailserver. Senden Sie diesen Text an dessen Administrator:", ""},
 		control.VerdictElsewhere: {"Ein anderer Server hat diese E-Mail abgelehnt", "Sie wurde von %s abgelehnt, nicht von uns.", "Wenden Sie sich an den Betreiber dieses Servers."},
 		control.VerdictNobody:    {"Diese E-Mail-Adresse gibt es hier nicht", "Prüfen Sie die Adresse auf Tippfehler.", ""},
-		control.VerdictReply:     {"Wir haben nur diese E-Mail abgelehnt", "Unser Mailserver hat geantwortet:", ""},
+		control.VerdictReply:     {"Wir haben diese E-Mail abgelehnt", "Unser Mailserver hat geantwortet:", ""},
 		control.VerdictUnclear:   {"Wir können nicht erkennen, welcher Server die E-Mail abgelehnt hat", "Fügen Sie die vollständige Fehlermeldung ein.", ""},
+	},
+	dnsblBounceTexts: map[control.DNSBLOutcome]bounceText{
+		control.DNSBLListed: {"Ihr Mailserver oder Ihre Domain steht auf einer Sperrliste", "Solange der Eintrag besteht, lehnen wir E-Mails von dort ab. Unser Mailserver hat geantwortet:", "Bitten Sie Ihren Mail-Administrator, die Ursache zu beheben und die Entfernung von der Liste zu beantragen."},
+		control.DNSBLFailed: {"Wir haben Ihre E-Mail wegen eines Fehlers bei uns abgelehnt", "Unser Mailserver konnte eine Sperrliste nicht abfragen. Das sagt nichts über Ihren Server aus. Die Antwort lautete:", "Bitte informieren Sie die Person, die Sie erreichen möchten, und senden Sie Ihre E-Mail später noch einmal."},
 	},
 	noteForAdmin: "%s nimmt unsere E-Mails nicht an. Bitte führen Sie diesen Befehl auf unserem Mailserver aus, um Ursache und Lösung zu sehen: curl %s", urgentContact: "In dringenden Fällen erreichen Sie uns hier: %s", BackLink: "Weitere Fehlermeldung prüfen",
 	checksTitle: "So sehen andere Ihren Server",
-	dnsblLabel:  "Öffentliche Sperrlisten", notListed: "nicht gelistet", ptrLabel: "Reverse DNS", heloLabel: "HELO-Name", spfLabel: "SPF", retryLabel: "Zustellversuche",
-	ptrMissing: "fehlt; viele Server lehnen E-Mails ohne diesen Eintrag ab", ptrMismatch: "%s (löst nicht zur IP-Adresse auf)", heloMismatch: "%s (sollte %s lauten)", spfPass: "darf für %s senden", spfFail: "darf nicht für %s senden",
-	retriesDeliveryText: "Ihr Server versucht es erneut, wartende E-Mails können also noch ankommen", blockEnded: "%s steht auf keiner öffentlichen Sperrliste mehr. Die Sperre wurde aufgehoben.",
+	dnsblLabel:  "Sperrlisten", notListed: "nicht gelistet", ptrLabel: "Reverse DNS", heloLabel: "HELO-Name", spfLabel: "SPF", retryLabel: "Zustellversuche",
+	addressLabel: "IP-Adresse", listedUnnamed: "auf einer Liste, die wir verwenden", listingUnknown: "Prüfung nicht möglich; bitte versuchen Sie es später erneut",
+	noCurrentListing: "für diese IP-Adresse haben wir keinen aktuellen Eintrag gefunden, die Sperre gilt aber weiter",
+	ptrMissing:       "fehlt; viele Server lehnen E-Mails ohne diesen Eintrag ab", ptrMismatch: "%s (löst nicht zur IP-Adresse auf)", heloMismatch: "%s (sollte %s lauten)", spfPass: "darf für %s senden", spfFail: "darf nicht für %s senden",
+	retriesDeliveryText: "Ihr Server versucht es erneut, wartende E-Mails können also noch ankommen", blockEnded: "Der Sperrlisteneintrag, der zur Sperre von %s geführt hat, wurde entfernt. Wir haben die Sperre aufgehoben.",
 	delistRequestIntro: "Wenn Sie die Ursache behoben haben, können Sie die Entsperrung bei uns beantragen:", delistRequestSubject: "Bitte %s entsperren", delistRequestServerLine: "Unser Mailserver: %s", delistRequestSinceLine: "Gesperrt seit: %s",
 	delistRequestQuestion: "Was war die Ursache, und wie haben Sie sie behoben?", curlTip: "Falls Ihr Server mehrere IP-Adressen hat, versuchen Sie curl -4, curl -6 oder curl --interface ADRESSE.",
 }
@@ -123,6 +140,7 @@ var landingFrench = landingTexts{
 	contactHint: "Pas de message d’erreur ? Contactez-nous : %s", noContactHint: "Pas de message d’erreur ? Appelez la personne que vous cherchez à joindre.",
 	OperatorHeading: "Vous administrez le serveur de messagerie ?", CurlIntro: "Exécutez cette commande sur le serveur. Elle indique si nous le bloquons et comment les autres serveurs le voient :",
 	visitorNotBlocked: "Vous consultez cette page depuis %s. Nous ne bloquons pas cette adresse IP.", visitorBlocked: "Vous consultez cette page depuis cette adresse IP.", DetailsLink: "Que faire et comment nous contacter",
+	visitorUnchecked:   "Nous ne pouvons pas vérifier votre adresse IP pour le moment. Réessayez dans une minute.",
 	OtherServerHeading: "S’agit-il d’un autre serveur ?", PolicyHeading: "Ce que nous bloquons", PolicyIntro: "Nous bloquons un serveur de messagerie qui",
 	BlockCriteria: [4]string{
 		"envoie des messages à des adresses qui n’existent pas ici", "envoie du spam ou des messages dont nos utilisateurs se plaignent", "tente de deviner des mots de passe ou d’utiliser notre serveur comme relais",
@@ -139,14 +157,20 @@ var landingFrench = landingTexts{
 		control.VerdictSilent:    {"Notre serveur n’a pas répondu au vôtre", "Nous bloquons probablement votre serveur. Envoyez ce texte à son administrateur :", ""},
 		control.VerdictElsewhere: {"Un autre serveur a refusé ce message", "Il a été refusé par %s, et non par nous.", "Contactez l’administrateur de ce serveur."},
 		control.VerdictNobody:    {"Cette adresse e-mail n’existe pas ici", "Vérifiez qu’elle ne contient pas de faute de frappe.", ""},
-		control.VerdictReply:     {"Nous n’avons refusé que ce message", "Notre serveur a répondu :", ""},
+		control.VerdictReply:     {"Nous avons refusé ce message", "Notre serveur a répondu :", ""},
 		control.VerdictUnclear:   {"Impossible de déterminer quel serveur a refusé le message", "Collez le message d’erreur complet.", ""},
+	},
+	dnsblBounceTexts: map[control.DNSBLOutcome]bounceText{
+		control.DNSBLListed: {"Votre serveur ou votre domaine figure sur une liste de blocage", "Nous refusons ses messages tant qu’il y figure. Notre serveur a répondu :", "Demandez à votre administrateur de messagerie de corriger la cause et de solliciter le retrait de la liste."},
+		control.DNSBLFailed: {"Nous avons refusé votre message à cause d’une erreur de notre côté", "Notre serveur n’a pas pu interroger une liste de blocage. Cela ne dit rien de votre serveur. La réponse était :", "Merci de prévenir votre destinataire et de renvoyer votre message plus tard."},
 	},
 	noteForAdmin: "%s n’accepte pas nos e-mails. Merci d’exécuter cette commande sur notre serveur pour connaître la cause et la solution : curl %s", urgentContact: "En cas d’urgence, contactez-nous : %s", BackLink: "Vérifier un autre message d’erreur",
 	checksTitle: "Comment les autres voient votre serveur",
-	dnsblLabel:  "Listes de blocage publiques", notListed: "non listé", ptrLabel: "DNS inverse", heloLabel: "Nom HELO", spfLabel: "SPF", retryLabel: "Nouvelles tentatives",
-	ptrMissing: "absent ; de nombreux serveurs refusent les messages dans ce cas", ptrMismatch: "%s, qui ne pointe pas vers l’adresse IP", heloMismatch: "%s (devrait être %s)", spfPass: "autorisé à envoyer pour %s", spfFail: "non autorisé à envoyer pour %s",
-	retriesDeliveryText: "votre serveur réessaie, les messages en attente peuvent donc encore arriver", blockEnded: "%s ne figure plus sur aucune liste de blocage publique : le blocage a été levé.",
+	dnsblLabel:  "Listes de blocage", notListed: "non listé", ptrLabel: "DNS inverse", heloLabel: "Nom HELO", spfLabel: "SPF", retryLabel: "Nouvelles tentatives",
+	addressLabel: "Adresse IP", listedUnnamed: "sur une liste que nous utilisons", listingUnknown: "vérification impossible ; réessayez plus tard",
+	noCurrentListing: "aucune inscription actuelle trouvée pour cette adresse IP, mais le blocage reste en vigueur",
+	ptrMissing:       "absent ; de nombreux serveurs refusent les messages dans ce cas", ptrMismatch: "%s, qui ne pointe pas vers l’adresse IP", heloMismatch: "%s (devrait être %s)", spfPass: "autorisé à envoyer pour %s", spfFail: "non autorisé à envoyer pour %s",
+	retriesDeliveryText: "votre serveur réessaie, les messages en attente peuvent donc encore arriver", blockEnded: "L’inscription à l’origine du blocage de %s a été retirée : le blocage a été levé.",
 	delistRequestIntro: "Une fois la cause corrigée, demandez-nous de débloquer votre serveur :", delistRequestSubject: "Merci de débloquer %s", delistRequestServerLine: "Notre serveur de messagerie : %s", delistRequestSinceLine: "Bloqué depuis : %s",
 	delistRequestQuestion: "Quelle était la cause, et comment l’avez-vous corrigée ?", curlTip: "Si votre serveur a plusieurs adresses IP, essayez curl -4, curl -6 ou curl --interface ADRESSE.",
 }

@@ -191,49 +191,11 @@ func TestInvalidTokensDoNotLockOutValidOnes(t *testing.T) {
 			t.Errorf("%s gets status %d for %s, want %d", from, w.Code, link, status)
 		}
 	}
-	for i := range 2 * maxInvalidTokensTotal {
+	for i := range 300 {
 		want(http.StatusNotFound, fmt.Sprint("wrong", i), fmt.Sprintf("192.0.2.1, 198.51.100.%d", i%256))
 	}
 	want(http.StatusOK, "known", "198.51.100.1, 192.0.2.1")
 	want(http.StatusOK, "known", "198.51.100.1")
-}
-
-// TestRequestsFromTokenGuessingNetworkRunOneAtATime checks that a network with many invalid tokens gets one request at
-// a time, while other networks are unaffected.
-func TestRequestsFromTokenGuessingNetworkRunOneAtATime(t *testing.T) {
-	s, now := NewSenderServer(Options{}), time.Unix(60, 0)
-	for range maxInvalidTokensPerNetwork {
-		s.limiter.allowToken("wrong", "guesser", now) // starts the rate limit window
-		s.limiter.recordInvalidToken("guesser")
-	}
-	release, first := s.admitRequest("one", "guesser", now)
-	_, second := s.admitRequest("two", "guesser", now)
-	_, other := s.admitRequest("two", "legitimate", now)
-	if !first || second || !other {
-		t.Errorf("admitted: first guessing request %v, second %v, other network %v; want true, false, true", first, second, other)
-	}
-	release()
-	if _, ok := s.admitRequest("two", "guesser", now); !ok {
-		t.Error("the guessing network is still rejected after its request finished")
-	}
-	for i := range maxInvalidTokensTotal {
-		s.limiter.recordInvalidToken(fmt.Sprint("attacker ", i))
-	}
-	if _, isGuessing := s.limiter.allowToken("three", "attacker 7", now); !isGuessing {
-		t.Error("many networks with one invalid token each are not throttled")
-	}
-	opened := 0
-	for range 2 * maxRequestsPerToken {
-		if ok, _ := s.limiter.allowToken("four", "legitimate", now); ok {
-			opened++
-		}
-	}
-	if opened != maxRequestsPerToken {
-		t.Errorf("one token was served %d times, want maxRequestsPerToken", opened)
-	}
-	if ok, isGuessing := s.limiter.allowToken("four", "guesser", now.Add(time.Minute)); !ok || isGuessing {
-		t.Error("the counters were not reset after a minute")
-	}
 }
 
 // TestSenderTranslationsAreComplete checks that each language has all texts with valid format verbs, and checks

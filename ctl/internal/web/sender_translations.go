@@ -86,7 +86,7 @@ var english = language{
 	},
 	reasons: map[block.Cause]blockReason{
 		block.Dictionary:    {"It tried to send mail to addresses that do not exist here.", "Check for a compromised account or web form that is sending spam, outdated addresses on a mailing list, or a forwarding rule that passes on spam."},
-		block.DNSBL:         {"It is listed on public blocklists as a source of spam.", "Check for a compromised account or an infected computer. Then request removal from these blocklists, because other mail servers reject your mail too."},
+		block.DNSBL:         {"It was on a blocklist of spam sources when we blocked it.", "Check for a compromised account or an infected computer. Then request the removal of any remaining blocklist entries, because other mail servers use these lists too."},
 		block.RelayProbe:    {"It tried to relay mail through our server.", "Check how your server routes mail for other domains. If the routing is correct, check for a compromised account or an infected computer."},
 		block.AuthBrute:     {"It tried to log in with an incorrect password.", "Check for a phone or mail app with an old password, or for an infected computer."},
 		block.Complaint:     {"It sent unwanted mail to our users.", "Send mail only to recipients who asked for it, remove purchased or harvested addresses from your lists, and check for a compromised account that is sending spam."},
@@ -127,7 +127,7 @@ var german = language{
 	},
 	reasons: map[block.Cause]blockReason{
 		block.Dictionary:    {"Von dort kamen E-Mails an Adressen, die es hier nicht gibt.", "Suchen Sie nach einem kompromittierten Konto oder Webformular, das Spam versendet, nach veralteten Adressen in einem Verteiler oder nach einer Weiterleitung, die auch Spam weiterreicht."},
-		block.DNSBL:         {"Diese Adresse steht als Spamquelle auf öffentlichen Sperrlisten.", "Suchen Sie nach einem kompromittierten Konto oder einem infizierten Rechner. Beantragen Sie dann die Entfernung von diesen Sperrlisten, denn auch andere Mailserver lehnen Ihre E-Mails ab."},
+		block.DNSBL:         {"Zum Zeitpunkt der Sperre bestand ein Eintrag auf einer Sperrliste für Spamquellen.", "Suchen Sie nach einem kompromittierten Konto oder einem infizierten Rechner. Beantragen Sie dann die Entfernung noch bestehender Einträge, denn auch andere Mailserver nutzen diese Listen."},
 		block.RelayProbe:    {"Von dort wurde versucht, unseren Server als Relay zu nutzen.", "Prüfen Sie, wohin Ihr Server E-Mails für andere Domains leitet. Ist das Routing korrekt, suchen Sie nach einem kompromittierten Konto oder einem infizierten Rechner."},
 		block.AuthBrute:     {"Von dort wurde versucht, sich mit einem falschen Passwort anzumelden.", "Suchen Sie nach einem Smartphone oder Mailprogramm mit einem alten Passwort oder nach einem infizierten Rechner."},
 		block.Complaint:     {"Von dort kamen unerwünschte E-Mails an unsere Nutzer.", "Schreiben Sie nur Empfängern, die eingewilligt haben, entfernen Sie gekaufte oder gesammelte Adressen aus Ihren Verteilern und suchen Sie nach einem kompromittierten Konto, das Spam versendet."},
@@ -168,7 +168,7 @@ var french = language{
 	},
 	reasons: map[block.Cause]blockReason{
 		block.Dictionary:    {"Il a tenté d’envoyer des messages à des adresses qui n’existent pas ici.", "Recherchez un compte ou un formulaire web piraté qui envoie du spam, des adresses obsolètes dans une liste de diffusion ou une redirection qui transmet aussi le spam."},
-		block.DNSBL:         {"Il figure comme source de spam sur des listes de blocage publiques.", "Recherchez un compte piraté ou un ordinateur infecté. Demandez ensuite votre retrait de ces listes, car d’autres serveurs refusent aussi vos messages."},
+		block.DNSBL:         {"Il figurait sur une liste de sources de spam au moment du blocage.", "Recherchez un compte piraté ou un ordinateur infecté. Demandez ensuite le retrait des inscriptions restantes, car d’autres serveurs utilisent aussi ces listes."},
 		block.RelayProbe:    {"Il a tenté d’utiliser notre serveur comme relais.", "Vérifiez comment votre serveur achemine les messages destinés à d’autres domaines. Si le routage est correct, recherchez un compte piraté ou un ordinateur infecté."},
 		block.AuthBrute:     {"Il a tenté de se connecter avec un mot de passe incorrect.", "Recherchez un téléphone ou un logiciel de messagerie utilisant un ancien mot de passe, ou un ordinateur infecté."},
 		block.Complaint:     {"Il a envoyé du courrier indésirable à nos utilisateurs.", "N’écrivez qu’à ceux qui l’ont demandé, retirez de vos listes les adresses achetées ou collectées, et cherchez un compte piraté qui envoie du spam."},

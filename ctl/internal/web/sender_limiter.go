@@ -1,0 +1,121 @@
+package web
+
+import (
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// This file identifies and rate-limits the visitors of the page for blocked senders.
+//
+// If the reverse proxy does not set X-Forwarded-For, a visitor can claim any address, and legitimate visitors have
+// none. Therefore a request is rejected only for the address or the small network that it claims. The limits for
+// larger networks and for all visitors together only reduce the service, and requests without an address get the same
+// reduced service.
+
+// A publicVisitor is the origin of a request.
+type publicVisitor struct {
+	addr    netip.Addr // address from X-Forwarded-For; zero if there is none
+	trusted bool       // whether the request came from the reverse proxy, rather than from another local user
+}
+
+// visitorOf returns the origin of r. It logs a warning if the reverse proxy has not set X-Forwarded-For.
+func (s *SenderServer) visitorOf(r *http.Request) publicVisitor {
+	p, _ := r.Context().Value(peerCredKey{}).(peerCred)
+	v := publicVisitor{addr: forwardedFor(r), trusted: p.known && slices.Contains(s.ProxyUIDs, p.uid)}
+	if hour := s.now().Unix() / 3600; v.trusted && !v.addr.IsValid() && s.lastHeaderWarnHour.Swap(hour) != hour {
+		s.Log.Warn("the reverse proxy does not set X-Forwarded-For, so visitors can forge their IP address", "hint", "see `mxshieldctl manual blocked-senders`")
+	}
+	return v
+}
+
+// forwardedFor returns the client address from X-Forwarded-For. It uses the last entry, which the reverse proxy itself
+// added.
+func forwardedFor(r *http.Request) netip.Addr {
+	list := r.Header.Values("X-Forwarded-For")
+	if len(list) == 0 {
+		return netip.Addr{}
+	}
+	last := list[len(list)-1]
+	a, _ := netip.ParseAddr(strings.TrimSpace(last[strings.LastIndexByte(last, ',')+1:]))
+	return a.Unmap().WithZone("")
+}
+
+// requestKind is a kind of request with its own rate limits.
+type requestKind uint8
+
+const (
+	landingView requestKind = iota
+	pastedBounce
+	tokenLookup // a request with a valid or invalid token
+	linkView    // a view of the page for a valid token
+)
+
+// maxRequests is the number of requests of each kind that one client may send in a minute.
+var maxRequests = [...]int{landingView: 30, pastedBounce: 5, tokenLookup: 30, linkView: 30}
+
+// admission is the decision of a rateLimiter.
+type admission uint8
+
+const (
+	admitted  admission = iota
+	reduced             // the visitor has no address, or a limit that it shares with many others is reached
+	overLimit           // the visitor's own limit, or that of its /24 or /48, is reached
+)
+
+// limitLevels lists the prefixes whose requests are counted together.
+var limitLevels = [...]struct {
+	bits4, bits6 int
+	factor       int // the limit as a multiple of maxRequests
+	exceeded     admission
+}{
+	{32, 64, 1, overLimit},
+	{24, 48, 4, overLimit},
+	{16, 32, 10, reduced},
+	{-1, -1, 40, reduced}, // all visitors, as the zero Prefix
+}
+
+// rateLimiter counts the admitted requests of the current minute. The limit for all visitors bounds its size, so it
+// never has to evict or share a counter.
+type rateLimiter struct {
+	mu     sync.Mutex // guards the fields below
+	minute int64
+	counts map[limitKey]int
+}
+
+type limitKey struct {
+	kind    requestKind
+	trusted bool // keeps other local users from using up the limits of the reverse proxy's visitors
+	prefix  netip.Prefix
+}
+
+// admit decides on a request, and counts it if it is admitted.
+func (l *rateLimiter) admit(kind requestKind, v publicVisitor, now time.Time) admission {
+	if !v.addr.IsValid() {
+		return reduced
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if m := now.Unix() / 60; m != l.minute || l.counts == nil {
+		l.minute, l.counts = m, map[limitKey]int{}
+	}
+	var keys [len(limitLevels)]limitKey
+	for i, level := range limitLevels {
+		bits := level.bits6
+		if v.addr.Is4() {
+			bits = level.bits4
+		}
+		prefix, _ := v.addr.Prefix(bits)
+		keys[i] = limitKey{kind, v.trusted, prefix}
+		if l.counts[keys[i]] >= level.factor*maxRequests[kind] {
+			return level.exceeded
+		}
+	}
+	for _, k := range keys {
+		l.counts[k]++
+	}
+	return admitted
+}
