@@ -22,10 +22,13 @@ const maxFormats = 100
 // such as .x.swp, x~ and x.dpkg-old.
 var formatNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]*(\.txt|\.conf|\.format)?$`)
 
-// shippedFormats returns the log formats that are embedded in the program.
+// shippedFormats returns the log formats that are embedded in the program and apply by default.
 var shippedFormats = sync.OnceValue(func() *format.Set {
 	var list []*format.Format
 	for name, text := range format.Shipped() {
+		if !format.IsBuiltIn(name) {
+			continue
+		}
 		f, errs := maillog.ReadFormat(name, text)
 		if len(errs) > 0 {
 			panic(errs[0].Text) // a test verifies that the embedded formats are valid

@@ -3,9 +3,12 @@ package config
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"unicode/utf16"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/format"
 )
 
 const gatewayFormat = "read /var/log/gateway.log\nauth_failure {time} login failed for {login} from {ip}\n2026-03-02 10:00:00 login failed for anna from 192.0.2.1\n\t= auth_failure 192.0.2.1\n"
@@ -74,5 +77,19 @@ func TestReadLoadsFormatsDirectory(t *testing.T) {
 	write("conf.yaml", "formats: none\n")
 	if got := names(); !strings.Contains(got, "is not an absolute path") {
 		t.Errorf("relative path: %s", got)
+	}
+}
+
+func TestOptInFormatAppliesOnlyIfCopied(t *testing.T) {
+	for _, name := range []string{"haraka", "roundcube", "sogo"} {
+		isNamed := func(f *format.Format) bool { return f.Name == name }
+		dir := t.TempDir()
+		writeTestFile(t, filepath.Join(dir, name), format.Shipped()[name])
+		if slices.ContainsFunc(Default().Formats.Formats, isNamed) {
+			t.Errorf("%s applies by default", name)
+		}
+		if set, err := readFormats(dir, true); err != nil || !slices.ContainsFunc(set.Formats, isNamed) {
+			t.Errorf("%s does not apply after it was copied: %v", name, err)
+		}
 	}
 }

@@ -17,6 +17,11 @@ func checkInputs(ctx context.Context, cfg *config.Config, p func(name, format st
 		p("input", "none; blocks come only from peers, DNSBLs and manual commands")
 		return nil
 	}
+	for _, f := range cfg.Formats.Formats {
+		if note := f.Note(); note != "" {
+			p("", "note: log format %s, %s", f.Name, note)
+		}
+	}
 	var named []string
 	var opened []tail.Input
 	for _, l := range append(inputs.CustomFormatLogs(cfg), cfg.Logs...) {

@@ -39,3 +39,55 @@ func colorCodeLen(b []byte) int {
 	}
 	return len(b) - len(rest) + 1
 }
+
+// colorCodeStarts are the forms that the ESC byte of a color code takes in a log: unchanged, and as rsyslog, sysklogd
+// and package tail replace it.
+var colorCodeStarts = []string{"\x1b", "#033", "^[", "?"}
+
+// findColorCode returns the position of the first color code in b, in any of its forms. It returns -1, -1 if there is
+// none.
+func findColorCode(b []byte) (start, end int) {
+	for at := 0; ; {
+		i := bytes.IndexByte(b[at:], '[')
+		if i < 0 {
+			return -1, -1
+		}
+		before := b[:at+i]
+		at += i + 1
+		if at += colorParameterBytes.leading(b[at:]); at == len(b) || b[at] != 'm' {
+			continue
+		}
+		for _, s := range colorCodeStarts {
+			if bytes.HasSuffix(before, []byte(s)) {
+				return len(before) - len(s), at + 1
+			}
+		}
+	}
+}
+
+var colorParameterBytes = newByteSet(digits + ";")
+
+// appendPlain appends b to dst without the color codes that findColorCode finds.
+func appendPlain(dst, b []byte) []byte {
+	for {
+		start, end := findColorCode(b)
+		if start < 0 {
+			return append(dst, b...)
+		}
+		dst, b = append(dst, b[:start]...), b[end:]
+	}
+}
+
+var noBreakSpace = []byte("\u00a0")
+
+// AppendWithSpaces appends b to dst with each no-break space replaced by space. To replace them in place, pass b[:0] as
+// dst.
+func AppendWithSpaces(dst, b []byte, space byte) []byte {
+	for {
+		before, after, found := bytes.Cut(b, noBreakSpace)
+		if dst = append(dst, before...); !found {
+			return dst
+		}
+		dst, b = append(dst, space), after
+	}
+}

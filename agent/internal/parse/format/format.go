@@ -15,6 +15,7 @@
 //   - an event kind and a pattern
 //   - a sample log line, with its expected result on the next line
 //   - `missing KIND` and advice to show if the log never contains such an event
+//   - `escapes all` or `escapes none`, which says how the program treats the text that clients supply
 //   - a comment, starting with #
 //
 // Log lines contain untrusted input. A pattern is accepted only if a client cannot make a matching line appear to come
@@ -46,7 +47,19 @@ type Format struct {
 	Samples  []Sample
 	Missing  []MissingHint
 	patterns []*pattern
+	escapes  escaping
 }
+
+// An escaping says what a program escapes in the text that clients supply.
+type escaping uint8
+
+const (
+	escapesLineBreaks escaping = iota // the default; quotes are escaped only where a sample shows it
+	escapesAll                        // line breaks, quotes and backslashes, in all lines
+	escapesNone                       // not even line breaks
+)
+
+const backslashHint = "if it logs a\\b as a\\\\b, add such a sample and the line `escapes all`"
 
 // A Log is a log source that a format selects with a `read` directive.
 type Log struct {
@@ -60,6 +73,7 @@ type Log struct {
 type Sample struct {
 	Number     int // line number in the format file
 	Line, Want string
+	Indented   bool // Line had leading spaces
 }
 
 // A MissingHint advises the operator what to do if a log never contains an event of the given kind.
@@ -85,12 +99,17 @@ type KindLookup func(name string) (number uint8, ok bool)
 // Read parses the text of a format file. The format must not be used if any errors are returned.
 func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 	f, lines := &Format{Name: name}, strings.Split(text, "\n")
+	for i, line := range lines {
+		lines[i] = string(AppendWithSpaces(nil, appendPlain(nil, []byte(line)), ' '))
+	}
+	escapesLine := 0
 	var errs []*LineError
 	addError := func(n int, help, text string, a ...any) {
 		errs = append(errs, &LineError{n + 1, fmt.Sprintf(text, a...), help})
 	}
 	for n := 0; n < len(lines); n++ {
-		line := lines[n]
+		line := strings.TrimLeft(lines[n], " \t")
+		indented := len(line) < len(lines[n])
 		word, rest, _ := strings.Cut(strings.TrimSpace(line), " ")
 		rest = strings.TrimSpace(rest)
 		if i := strings.IndexByte(word, '\t'); i >= 0 { // the first word is followed by a tab instead of a space
@@ -102,7 +121,7 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 		case len(line) > maxLineLen:
 			addError(n, "", "line too long (%d bytes, the limit is %d)", len(line), maxLineLen)
 		case n+1 < len(lines) && expectedResult(lines[n+1]) != "":
-			f.Samples = append(f.Samples, Sample{n + 1, line, expectedResult(lines[n+1])})
+			f.Samples = append(f.Samples, Sample{n + 1, line, expectedResult(lines[n+1]), indented})
 			n++
 		case word == "read":
 			l, err := parseLogDirective(rest)
@@ -116,6 +135,12 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 				addError(n, "write, for example, `missing auth_failure set log_level = debug in gateway.conf`", "`missing` requires an event kind and a remedy")
 			}
 			f.Missing = append(f.Missing, MissingHint{kind, strings.TrimSpace(remedy)})
+		case word == "escapes":
+			var ok bool
+			if f.escapes, ok = map[string]escaping{"all": escapesAll, "none": escapesNone}[rest]; !ok {
+				addError(n, "write `escapes all` or `escapes none`", "unknown kind of escaping %.40q", rest)
+			}
+			escapesLine = n
 		case word == "=":
 			addError(n, "put the sample log line directly above this line", "expected result without a sample line")
 		case word == "session" || isKind:
@@ -129,7 +154,7 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 		case strings.Contains(rest, "{ip}") || strings.Contains(rest, "{session}"):
 			addError(n, "see `mxshieldctl manual log-formats` for the event kinds", "unknown event kind %.40q", word)
 		default:
-			f.Samples = append(f.Samples, Sample{n + 1, line, ""})
+			f.Samples = append(f.Samples, Sample{n + 1, line, "", indented})
 		}
 	}
 	switch {
@@ -139,6 +164,8 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 		addError(0, examplePattern, "the format has no patterns")
 	case len(f.Logs) == 0 && slices.ContainsFunc(f.patterns, func(p *pattern) bool { return p.syslogTag == "" }):
 		addError(0, "add a line such as `read /var/log/gateway.log`", "patterns that start with {time} apply only to the logs given with `read`, but the format has no `read` line")
+	case f.escapes == escapesAll && !slices.ContainsFunc(f.Samples, func(s Sample) bool { return strings.Contains(s.Line, `\\`) }):
+		addError(escapesLine, `send a\b as a login name, and add the resulting log line as a sample; it must contain a\\b`, "no sample shows that the program escapes backslashes")
 	}
 	return f, errs
 }
@@ -146,7 +173,7 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 // expectedResult parses the "= RESULT" line that follows a sample. It returns "" for any other line.
 func expectedResult(line string) string {
 	m, ok := strings.CutPrefix(strings.TrimSpace(line), "= ")
-	if !ok || line[0] != ' ' && line[0] != '\t' {
+	if !ok {
 		return ""
 	}
 	return strings.Join(strings.Fields(m), " ")
@@ -184,10 +211,20 @@ func (f *Format) CheckCoverage(matches []Match) (errs []*LineError) {
 		switch {
 		case !slices.ContainsFunc(matches, isThisPattern):
 			errs = append(errs, &LineError{p.lineNumber, "no sample matches this pattern", "copy a log line into the file, and add the expected result below it, such as `\t= unknown_recipient 192.0.2.1`"})
-		case p.needsEscapeSample && !slices.ContainsFunc(matches, func(x Match) bool { return isThisPattern(x) && x.Escaped }):
+		case p.needsEscapeSample && !slices.ContainsFunc(matches, func(x Match) bool { return isThisPattern(x) && x.escaped }):
 			errs = append(errs, &LineError{p.lineNumber, "quoted client-controlled text precedes the IP address, but no sample shows that the program escapes quotes",
 				`send a"b as that text, and add the resulting log line as a sample; it must contain a\"b`})
 		}
 	}
 	return errs
+}
+
+// Note returns advice on a valid format that lets some lines go uncounted, or "" if there is none.
+func (f *Format) Note() string {
+	i := slices.IndexFunc(f.patterns, func(p *pattern) bool { return p.needsEscapeSample })
+	if i < 0 || f.escapes == escapesAll {
+		return ""
+	}
+	return fmt.Sprintf("line %d: a line is ignored if a quoted value before the IP address may end in a backslash, because the program may not escape backslashes; %s",
+		f.patterns[i].lineNumber, backslashHint)
 }

@@ -41,7 +41,7 @@ sample without a result`)
 	if want := []MissingHint{{"auth_failure", "raise the log level"}}; !slices.Equal(f.Missing, want) {
 		t.Errorf("Missing = %v, want %v", f.Missing, want)
 	}
-	want := []Sample{{8, "sample with a result", "auth_failure 192.0.2.1"}, {10, "sample without a result", ""}}
+	want := []Sample{{8, "sample with a result", "auth_failure 192.0.2.1", false}, {10, "sample without a result", "", false}}
 	if !slices.Equal(f.Samples, want) {
 		t.Errorf("Samples = %v, want %v", f.Samples, want)
 	}
@@ -68,6 +68,10 @@ func TestReadReportsLineErrors(t *testing.T) {
 		read + "auth_failure {time} {login} {ip} {text}":        "2: client-controlled text appears both before and after the IP address",
 		read + "auth_failure {time} {login} from {ip}":          "2: the pattern starts with client-controlled text",
 		read + "auth_failure {time} x {login}:{ip}":             `2: the start of {ip} is ambiguous, because its value can contain the ":" that precedes it`,
+		"auth_failure x: {word}:{ip}":                           "the end of {word} is ambiguous",
+		"auth_failure x: {ip:word}":                             "unknown or misplaced placeholder {ip:word}",
+		"auth_failure x: {ip}\nescapes quotes":                  `2: unknown kind of escaping "quotes"`,
+		"auth_failure x: {ip}\nescapes all":                     "2: no sample shows that the program escapes backslashes",
 		"session x: {ip}":                                       "the pattern does not identify the client",
 		"\t= none":                                              "expected result without a sample line",
 		"missing auth_failure":                                  "`missing` requires an event kind and a remedy",
@@ -120,6 +124,15 @@ func TestShippedFormatsAreValid(t *testing.T) {
 			t.Errorf("%s: %+v", name, errs[0])
 		} else if len(f.Samples) == 0 {
 			t.Errorf("%s has no samples", name)
+		}
+	}
+}
+
+func TestNoteAsksForBackslashSample(t *testing.T) {
+	const quoted = `auth_failure gw: user "{login}" from {ip}: {text}`
+	for text, want := range map[string]bool{quoted: true, quoted + "\nescapes all\n" + `a\\b`: false, `auth_failure gw: {ip} "{login}"`: false} {
+		if got := mustRead(t, "x", text).Note(); strings.Contains(got, "escapes all") != want {
+			t.Errorf("%q: got %q", text, got)
 		}
 	}
 }

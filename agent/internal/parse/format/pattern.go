@@ -2,19 +2,19 @@ package format
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file parses and matches log line patterns. These rules keep a client from forging the IP address in a matching
-// line:
+// This file parses log line patterns. These rules keep a client from forging the IP address in a matching line:
 //
 //   - A pattern matches the whole line, and each placeholder has exactly one possible end. There is no backtracking, so
 //     matching takes linear time.
-//   - The address is located from one end of the line. Only text that a client cannot control may appear between that
-//     end and the address: literals, and placeholders that cannot contain the first byte of the next literal.
+//   - The address is located from one end of the line. Only text that a client cannot extend may appear between that
+//     end and the address: literals, and placeholders that cannot contain the text that delimits them.
 //   - Quoted client text may precede the address if a sample proves that the program escapes quotes in it.
 
 // A placeholder is a variable field of a pattern, such as {ip}.
@@ -33,17 +33,36 @@ const (
 
 var placeholderNames = []string{"ip", "session", "number", "id", "text", "login", "recipient", "sender"}
 
-const allPlaceholders = "{time}, {ip}, {session}, {number}, {id}, {text}, {login}, {recipient} and {sender}"
-
-// isClientControlled reports whether a client can put arbitrary text into the placeholder.
-func (p placeholder) isClientControlled() bool { return p >= fieldText }
+const allPlaceholders = "{time}, {ip}, {session}, {number}, {id}, {word}, {text}, {login}, {recipient} and {sender}"
 
 // A segment is a placeholder and the literal text that follows it.
 type segment struct {
 	placeholder placeholder
-	quoted      bool // the placeholder is client text in double quotes
+	word        bool // the value has no spaces, control characters or double quotes
+	quoted      bool // the value is free text in double quotes
 	suffix      []byte
 }
+
+// String returns the placeholder as it is written in a pattern.
+func (x segment) String() string {
+	switch name := placeholderNames[x.placeholder]; {
+	case !x.word:
+		return "{" + name + "}"
+	case x.placeholder == fieldText:
+		return "{word}"
+	default:
+		return "{" + name + ":word}"
+	}
+}
+
+// isAnchor reports whether the value identifies the client.
+func (x segment) isAnchor() bool { return x.placeholder <= fieldSession }
+
+// isFreeText reports whether a client can put arbitrary text into the value.
+func (x segment) isFreeText() bool { return x.placeholder >= fieldText && !x.word }
+
+// isUnbounded reports whether a client can imitate the text that follows the value.
+func (x segment) isUnbounded() bool { return x.isFreeText() && !x.quoted }
 
 type pattern struct {
 	kind                 uint8 // event kind; 0 if the pattern only links a session ID to an IP address
@@ -52,291 +71,164 @@ type pattern struct {
 	syslogTag            string // syslog tag; empty if the pattern begins with {time}
 	prefix               []byte // literal text before the first segment
 	segments             []segment
+	firstTextSegment     int // index of the first segment with free text, or the number of segments
 	firstBackwardSegment int // index of the first segment that is matched from the end of the line
 	needsEscapeSample    bool
 }
 
+// timePrefixes are the ways to write the timestamp. All of them match one with or without brackets and a colon.
+var timePrefixes = []string{"{time} ", "{time}: ", "[{time}] ", "[{time}]: "}
+
 // parsePattern parses a pattern of the form "{time} ..." or "TAG: ...".
 func parsePattern(kind uint8, s string) (*pattern, error) {
 	p := &pattern{kind: kind}
-	s, hasTime := strings.CutPrefix(s, "{time} ")
-	if !hasTime {
+	if i := slices.IndexFunc(timePrefixes, func(t string) bool { return strings.HasPrefix(s, t) }); i >= 0 {
+		s = s[len(timePrefixes[i]):]
+	} else {
 		tag, rest, ok := strings.Cut(s, ": ")
 		if !ok || tag == "" || strings.Trim(tag, idBytes) != "" {
-			return nil, hint.New(examplePattern, "a pattern must start with {time}, or with a syslog tag and a colon")
+			return nil, hint.New("for a line from syslog or the journal, or one without a timestamp, write the program's name first, as in `auth_failure gateway: login failed from {ip}`",
+				"a pattern must start with {time}, or with a syslog tag and a colon")
 		}
 		p.syslogTag, s = tag, rest
 	}
-	words, placeholders, err := splitPlaceholders(strings.TrimSpace(s))
-	if err != nil {
+	if err := p.splitSegments(strings.TrimSpace(s)); err != nil {
 		return nil, err
 	}
-	p.prefix = words[0]
-	for i, x := range placeholders {
-		p.segments = append(p.segments, segment{placeholder: x, suffix: words[i+1], quoted: x.isClientControlled() && bytes.HasSuffix(words[i], []byte(`"`)) && bytes.HasPrefix(words[i+1], []byte(`"`))})
+	if err := p.validateSegments(); err != nil {
+		return nil, err
 	}
-	return p, p.validate()
+	return p, p.chooseDirection()
 }
 
-// splitPlaceholders splits s into placeholders and the literals around them. It returns one more literal than
-// placeholders.
-func splitPlaceholders(s string) (words [][]byte, placeholders []placeholder, err error) {
-	word := ""
-	for s != "" {
+// splitSegments splits s into the pattern's prefix and segments.
+func (p *pattern) splitSegments(s string) error {
+	literal := &p.prefix
+	for {
 		i := strings.IndexByte(s, '{')
 		j := strings.IndexByte(s[i+1:], '}')
 		if i < 0 || j < 0 {
 			break
 		}
-		name := s[i+1 : i+1+j]
-		n := slices.Index(placeholderNames, name)
-		if n < 0 && (name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz_") != "") { // a literal brace
-			word, s = word+s[:i+1], s[i+1:]
+		written := s[i+1 : i+1+j]
+		name, word := strings.CutSuffix(written, ":word")
+		if written == "word" {
+			name, word = "text", true
+		}
+		if name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz_") != "" { // a literal brace
+			*literal, s = append(*literal, s[:i+1]...), s[i+1:]
 			continue
 		}
-		if n < 0 {
-			return nil, nil, hint.New("use one of "+allPlaceholders, "unknown or misplaced placeholder {%s}", name)
+		n := slices.Index(placeholderNames, name)
+		if n < 0 || word && placeholder(n) < fieldText {
+			return hint.New("use one of "+allPlaceholders, "unknown or misplaced placeholder {%s}", written)
 		}
-		words, placeholders = append(words, []byte(word+s[:i])), append(placeholders, placeholder(n))
-		word, s = "", s[i+j+2:]
+		*literal, s = append(*literal, s[:i]...), s[i+j+2:]
+		x := segment{placeholder: placeholder(n), word: word}
+		x.quoted = x.isFreeText() && bytes.HasSuffix(*literal, []byte(`"`)) && strings.HasPrefix(s, `"`)
+		p.segments = append(p.segments, x)
+		literal = &p.segments[len(p.segments)-1].suffix
 	}
-	return append(words, []byte(word+s)), placeholders, nil
+	*literal = append(*literal, s...)
+	return nil
 }
 
-// validate rejects a pattern that would let a client forge the logged IP address. It also decides whether the pattern
-// is matched from the start or from the end of the line.
-func (p *pattern) validate() error {
-	anchors, last := 0, -1
+// literalBefore returns the literal text that precedes segment i.
+func (p *pattern) literalBefore(i int) []byte {
+	if i == 0 {
+		return p.prefix
+	}
+	return p.segments[i-1].suffix
+}
+
+// validateSegments checks that the pattern identifies the client and that each placeholder has one possible end.
+func (p *pattern) validateSegments() error {
+	anchors := 0
 	for i, x := range p.segments {
-		switch {
-		case x.placeholder == fieldIP || x.placeholder == fieldSession:
+		if x.isAnchor() {
 			anchors++
-			last = i
-			if slices.ContainsFunc(p.segments[:i], func(o segment) bool { return o.placeholder == x.placeholder }) {
-				return hint.New("use {id} or {text} for other variable parts", "{%s} appears twice", placeholderNames[x.placeholder])
-			}
-		case x.placeholder >= fieldLogin && slices.ContainsFunc(p.segments[:i], func(o segment) bool { return o.placeholder == x.placeholder }):
-			return hint.New("use {text} for other variable parts", "{%s} appears twice", placeholderNames[x.placeholder])
 		}
-		if i+1 < len(p.segments) && len(x.suffix) == 0 {
-			return hint.New("use a single {text} for both", "{%s} and {%s} must be separated by literal text", placeholderNames[x.placeholder], placeholderNames[p.segments[i+1].placeholder])
-		}
-		if len(x.suffix) > 0 && x.placeholder != fieldIP && !x.placeholder.isClientControlled() && strings.IndexByte(allowedBytes(x.placeholder), x.suffix[0]) >= 0 {
-			return hint.New("let the placeholder cover that character, or use {text}", "the end of {%s} is ambiguous, because its value can contain the %q that follows it", placeholderNames[x.placeholder], x.suffix[0])
+		last := i == len(p.segments)-1
+		repeated := slices.ContainsFunc(p.segments[:i], func(o segment) bool { return o.placeholder == x.placeholder })
+		switch {
+		case repeated && (x.isAnchor() || x.placeholder > fieldText):
+			return hint.New("use {id} or {text} for other variable parts", "%s appears twice", x)
+		case !last && len(x.suffix) == 0:
+			return hint.New("use a single {word} or {text} for both", "%s and %s must be separated by literal text", x, p.segments[i+1])
+		case x.word && !last && wordLen(x.suffix) == len(x.suffix):
+			return hint.New("let the placeholder cover the text up to the next space or quote, or use {id}", "the end of %s is ambiguous, because no space or quote separates it from %s", x, p.segments[i+1])
+		case x.placeholder != fieldIP && x.placeholder < fieldText && len(x.suffix) > 0 && allowedByteSets[x.placeholder][x.suffix[0]] && !x.endsAtDot():
+			return hint.New("let the placeholder cover that character and the rest of the word", "the end of %s is ambiguous, because its value can contain the %q that follows it", x, x.suffix[0])
 		}
 	}
 	if anchors == 0 || p.kind == 0 && anchors < 2 {
 		return hint.New("mark the client's IP address with {ip}; if it is on another line, mark the ID that both lines share with {session}", "the pattern does not identify the client")
 	}
-	// Client-controlled text must not be able to shift the {ip} and {session} fields. Matching from the left is safe if
-	// all such text before them is quoted. Matching from the right is safe if no such text follows them.
-	left := p.segments[:last+1]
-	open := func(x segment) bool { return x.placeholder.isClientControlled() && !x.quoted }
-	client := func(x segment) bool { return x.placeholder.isClientControlled() }
-	first := slices.IndexFunc(p.segments, func(x segment) bool { return x.placeholder == fieldIP || x.placeholder == fieldSession })
-	switch {
-	case !slices.ContainsFunc(left, client):
-		p.firstBackwardSegment = len(p.segments)
-	case !slices.ContainsFunc(p.segments[first:], client):
-		if p.firstBackwardSegment = first; len(p.prefix) == 0 {
-			return hint.New("extend the pattern to include the fixed text at the start of the line", "the pattern starts with client-controlled text, so a client could make other lines match")
-		}
-		return p.validateFromEnd()
-	case !slices.ContainsFunc(left, open):
-		p.firstBackwardSegment, p.needsEscapeSample = len(p.segments), true
-	default:
-		return hint.New("use another log line for this event, one with no client-controlled text between the IP address and either the start or the end of the line",
-			"client-controlled text appears both before and after the IP address, so a client could forge the IP address")
-	}
 	return nil
 }
 
-// validateFromEnd checks a pattern that is matched backwards from the end of the line. It returns an error if the start
-// of a placeholder is ambiguous, because the preceding literal could be part of its value.
-func (p *pattern) validateFromEnd() error {
-	for i := max(1, p.firstBackwardSegment); i < len(p.segments); i++ {
-		before, of := p.segments[i-1].suffix, allowedBytes(p.segments[i].placeholder)
-		if strings.Trim(string(before), of) == "" || p.segments[i].placeholder != fieldIP && strings.IndexByte(of, before[len(before)-1]) >= 0 {
-			return hint.New("include more of the preceding literal text in the pattern", "the start of {%s} is ambiguous, because its value can contain the %q that precedes it", placeholderNames[p.segments[i].placeholder], before)
-		}
-	}
-	return nil
+// endsAtDot reports whether the segment is a session ID that a transaction number follows, as in {session}.{number}.
+func (x segment) endsAtDot() bool {
+	return x.placeholder == fieldSession && bytes.HasPrefix(x.suffix, []byte("."))
 }
 
-const (
-	digits  = "0123456789"
-	idBytes = digits + "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_.+/=-"
-	ipBytes = digits + "abcdefABCDEF:."
-)
-
-// allowedBytes returns the character set of a placeholder that is not client-controlled.
-func allowedBytes(p placeholder) string {
-	switch p {
-	case fieldIP:
-		return ipBytes
-	case fieldNumber:
-		return digits
+// chooseDirection decides which segments are matched from the start of the line and which from its end. Free text must
+// not be able to shift {ip} or {session}. Matching from the start is safe if all free text before them is quoted, and
+// matching from the end is safe if no free text follows them.
+func (p *pattern) chooseDirection() error {
+	n := len(p.segments)
+	p.firstTextSegment, p.firstBackwardSegment = n, n
+	if i := slices.IndexFunc(p.segments, segment.isFreeText); i >= 0 {
+		p.firstTextSegment = i
 	}
-	return idBytes
+	anchor := slices.IndexFunc(p.segments[p.firstTextSegment:], segment.isAnchor) // the first one after free text
+	if anchor < 0 {
+		return nil
+	}
+	anchor += p.firstTextSegment
+	lastAnchor := anchor + 1 + slices.IndexFunc(p.segments[anchor+1:], segment.isAnchor)
+	textFollows := slices.ContainsFunc(p.segments[anchor:], segment.isFreeText)
+	// Quotes need a sample, so they are relied on only if the anchors cannot all be reached from the end.
+	isFirstAnchor := !slices.ContainsFunc(p.segments[:anchor], segment.isAnchor)
+	switch quoted := !slices.ContainsFunc(p.segments[:lastAnchor], segment.isUnbounded); {
+	case quoted && (textFollows || !isFirstAnchor):
+		p.needsEscapeSample = true
+		return nil
+	case textFollows:
+		return hint.New(p.bothSidesHint(anchor, lastAnchor), "client-controlled text appears both before and after the IP address, so a client could forge the IP address")
+	}
+	p.firstBackwardSegment = anchor
+	return p.validateFromEnd()
 }
 
-// A byteSet is a lookup table that is true for each byte in the set.
-type byteSet [256]bool
-
-func newByteSet(s string) *byteSet {
-	var is byteSet
-	for i := range len(s) {
-		is[s[i]] = true
-	}
-	return &is
-}
-
-var allowedByteSets = [...]*byteSet{fieldIP: newByteSet(ipBytes), fieldSession: newByteSet(idBytes), fieldNumber: newByteSet(digits), fieldID: newByteSet(idBytes)}
-
-// maxUntruncatedLen is the longest message that is assumed not to be truncated. No syslogd truncates a line before 1024
-// bytes, including its header (RFC 3164, section 4.1).
-const maxUntruncatedLen = 800
-
-// match reports whether b, the text after the timestamp or syslog tag, matches the pattern. It stores the placeholder
-// values in f.
-func (p *pattern) match(b []byte, f *Match) bool {
-	if !hasLiteralPrefix(b, p.prefix) || p.firstBackwardSegment < len(p.segments) && len(b) > maxUntruncatedLen {
-		return false
-	}
-	b = b[len(p.prefix):]
-	for i := len(p.segments) - 1; i >= p.firstBackwardSegment; i-- {
-		x := &p.segments[i]
-		n := len(b) - len(x.suffix)
-		if n < 0 || !hasLiteralPrefix(b[n:], x.suffix) {
-			return false
-		}
-		at := 0
-		if i > 0 {
-			at = x.findStart(b[:n], p.segments[i-1].suffix)
-		}
-		if at >= n || !x.isValidValue(b[at:n]) {
-			return false
-		}
-		f.setField(x.placeholder, b[at:n])
-		b = b[:at]
-	}
-	for i := range p.firstBackwardSegment {
-		x := &p.segments[i]
-		n := len(b) - len(x.suffix)
-		// Search for the end of the placeholder's value. No search is needed if the text after its literal suffix was
-		// already matched backwards from the end of the line.
-		if i < p.firstBackwardSegment-1 || p.firstBackwardSegment == len(p.segments) {
-			n = x.findEnd(b, f)
-		}
-		if n < 0 || n == 0 && !x.placeholder.isClientControlled() || !hasLiteralPrefix(b[n:], x.suffix) {
-			return false
-		}
-		f.setField(x.placeholder, b[:n])
-		b = b[n+len(x.suffix):]
-	}
-	return len(b) == 0
-}
-
-// findEnd returns the length of the placeholder value at the start of b, or -1.
-func (x *segment) findEnd(b []byte, f *Match) int {
-	n := 0
-	switch {
-	case x.placeholder == fieldIP:
-		return x.findAddrEnd(b)
-	case !x.placeholder.isClientControlled():
-		for is := allowedByteSets[x.placeholder]; n < len(b) && is[b[n]]; n++ {
-		}
-		return n
-	case x.quoted:
-		for ; n < len(b) && b[n] != '"'; n++ {
-			if b[n] == '\\' && n+1 < len(b) {
-				n++
-				f.Escaped = f.Escaped || b[n] == '"'
+// bothSidesHint names the placeholders that have to change if a pattern has free text on both sides of an anchor.
+func (p *pattern) bothSidesHint(anchor, lastAnchor int) string {
+	list := func(from, to int, is func(segment) bool) string {
+		var names []string
+		for i := from; i < to; i++ {
+			if before := p.literalBefore(i); is(p.segments[i]) {
+				names = append(names, fmt.Sprintf("`%s%s`", before[bytes.LastIndexByte(before, ' ')+1:], p.segments[i]))
 			}
 		}
-		return n
-	case len(x.suffix) == 0:
-		return len(b)
+		return strings.Join(names, " and ")
 	}
-	return indexLiteral(b, x.suffix)
+	return fmt.Sprintf("narrow either %s before the address, or %s after it: use {id} or {number} for a value that the program generates, "+
+		`{word} or {login:word} for one that can never contain a space, and "{text}" for one that the program quotes; if none applies, this line is not safe to use`,
+		list(0, lastAnchor, segment.isUnbounded), list(anchor, len(p.segments), segment.isFreeText))
 }
 
-// findAddrEnd returns the length of the IP address at the start of b. It takes care not to include a literal colon that
-// follows the address.
-func (x *segment) findAddrEnd(b []byte) int {
-	if len(b) > 0 && b[0] == '[' {
-		return bytes.IndexByte(b[:min(len(b), 100)], ']') + 1
+// validateFromEnd checks a pattern that is matched backwards from the end of the line. It must start with fixed text,
+// and the literal before each placeholder must have a byte that cannot be part of its value.
+func (p *pattern) validateFromEnd() error {
+	if len(p.prefix) == 0 && !slices.ContainsFunc(p.segments[:p.firstTextSegment], func(x segment) bool { return len(bytes.TrimSpace(x.suffix)) > 0 }) {
+		return hint.New("use {id} or {word} for the values that the program generates at the start of the line, and include the fixed text that follows them",
+			"the pattern starts with client-controlled text, so a client could make other lines match")
 	}
-	n := 0
-	for n < len(b) && allowedByteSets[fieldIP][b[n]] {
-		n++
-	}
-	if len(x.suffix) == 0 || x.suffix[0] != ':' {
-		return n
-	}
-	if dot := bytes.LastIndexByte(b[:n], '.'); dot >= 0 {
-		return dot + bytes.IndexByte(b[dot:n], ':')
-	}
-	return n - 1
-}
-
-// findStart scans backwards from the end of b and returns the offset at which the placeholder's value starts. The
-// before argument is the literal text that precedes the placeholder.
-func (x *segment) findStart(b, before []byte) int {
-	if x.placeholder == fieldIP && len(b) > 0 && b[len(b)-1] == ']' {
-		return max(0, bytes.LastIndexByte(b, '['))
-	}
-	n, is := len(b), allowedByteSets[x.placeholder]
-	for n > 0 && is[b[n-1]] {
-		n--
-	}
-	// If the literal before the placeholder ends with bytes that are also valid in the value, such as the colon of
-	// "client:" before an IP address, the backward scan has consumed them. Exclude them from the value.
-	for i := len(before); i > 0 && is[before[i-1]]; i-- {
-		n++
-	}
-	return n
-}
-
-// isValidValue reports whether b contains only bytes that the placeholder allows.
-func (x *segment) isValidValue(b []byte) bool {
-	if x.placeholder == fieldIP && b[0] == '[' {
-		return true // the caller validates the address when it parses it
-	}
-	for _, c := range b {
-		if !allowedByteSets[x.placeholder][c] {
-			return false
+	for i := p.firstBackwardSegment; i < len(p.segments); i++ {
+		x, before := p.segments[i], p.literalBefore(i)
+		if x.valueBytes().trailing(before) == len(before) {
+			return hint.New("include more of the preceding literal text in the pattern, up to a space", "the start of %s is ambiguous, because its value can contain the %q that precedes it", x, before)
 		}
 	}
-	return true
-}
-
-// hasLiteralPrefix reports whether b begins with literal. A space in literal also matches a tab, because tabs become
-// spaces when a log line is copied and pasted into a pattern.
-func hasLiteralPrefix(b, literal []byte) bool {
-	if len(b) < len(literal) {
-		return false
-	}
-	for i, c := range literal {
-		if b[i] != c && (c != ' ' || b[i] != '\t') {
-			return false
-		}
-	}
-	return true
-}
-
-// indexLiteral returns the offset of the first occurrence of literal in b, or -1.
-func indexLiteral(b, literal []byte) int {
-	for at := 0; ; at++ {
-		i := bytes.IndexByte(b[at:], literal[0])
-		if literal[0] == ' ' {
-			i = bytes.IndexAny(b[at:], " \t")
-		}
-		if i < 0 {
-			return -1
-		}
-		if at += i; hasLiteralPrefix(b[at:], literal) {
-			return at
-		}
-	}
+	return nil
 }

@@ -1,6 +1,7 @@
 package format
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 )
@@ -10,6 +11,10 @@ func TestPatternMatch(t *testing.T) {
 		fromStart = "rejected {ip}: no such user {recipient}"
 		fromEnd   = "login failed for {login} from {ip}"
 		quoted    = `user "{login}" from {ip}: {text}`
+		word      = "user=<{login:word}> ip={ip} {text}"
+
+		escapesAll  = "\nescapes all\n" + `sample with \\`
+		twoPatterns = "rejected {text} from {ip}\nauth_failure gw: rejected {ip}: {text}"
 	)
 	for _, c := range []struct {
 		name, pattern, line string
@@ -27,7 +32,27 @@ func TestPatternMatch(t *testing.T) {
 		{"address in the login", fromEnd, "login failed for a from 198.51.100.9 from 192.0.2.1", "ip=192.0.2.1 login=a from 198.51.100.9"},
 		{"trailing text", fromEnd, "login failed for anna from 192.0.2.1 x", ""},
 		{"possibly truncated", fromEnd, "login failed for " + strings.Repeat("a", maxUntruncatedLen) + " from 198.51.100.9", ""},
-		{"address in quotes", quoted, `user "a\" from 198.51.100.9: " from 192.0.2.1: no`, `ip=192.0.2.1 login=a\" from 198.51.100.9: `},
+		{"address in quotes", quoted, `user "a\" from 198.51.100.9: " from 192.0.2.1: no`, ""},
+		{"unescaped backslash before a quote", quoted, `user "a\\" from 198.51.100.9: " from 192.0.2.1: no`, ""},
+		{"unescaped backslash before another field", quoted, `user "a\" helo=" from 198.51.100.9: " from 192.0.2.1: no`, ""},
+		{"escaped quote", quoted, `user "a\"b" from 192.0.2.1: no`, `ip=192.0.2.1 login=a\"b`},
+		{"escaped backslash", quoted + escapesAll, `user "a\\\" from 198.51.100.9: \\" from 192.0.2.1: no`, `ip=192.0.2.1 login=a\\\" from 198.51.100.9: \\`},
+		{"text after the colon of IPv4", "from {ip}:{login}", "from 192.0.2.1:1.2:a", "ip=192.0.2.1 login=1.2:a"},
+		{"text after the colon of IPv6", "from {ip}:{login}", "from 2001:db8::1:a:b:c:d:x", ""},
+		{"word", word, "user=<a@b> ip=192.0.2.1 x", "ip=192.0.2.1 login=a@b"},
+		{"quoted text for a word", "user={login:word} ip={ip} {text}", `user="a ip=198.51.100.9 " ip=192.0.2.1 x`, ""},
+		{"no-break spaces in a word", word, "user=<a>\u00a0ip=198.51.100.9\u00a0> ip=192.0.2.1 x", "ip=192.0.2.1 login=a>\u00a0ip=198.51.100.9\u00a0"},
+		{"no-break spaces in an ID", "user={id} ip={ip} {text}", "user=a\u00a0ip=198.51.100.9\u00a0 ip=192.0.2.1 x", ""},
+		{"no-break spaces", fromEnd, "login\u00a0failed for anna from\u00a0192.0.2.1", "ip=192.0.2.1 login=anna"},
+		{"no-break space in the pattern", "from\u00a0{ip}", "from 192.0.2.1", "ip=192.0.2.1"},
+		{"color codes", fromEnd, "#033[31mlogin failed?[0m for ^[[1manna from 192.0.2.1\x1b[m", "ip=192.0.2.1 login=anna"},
+		{"color codes in a truncated line", fromEnd, "login failed for a" + strings.Repeat("#033[m", 150) + " from 198.51.100.9", ""},
+		{"transaction number", "[{session}.{number}] to {recipient}", "[7D0C-11.2] to bob", "session=7D0C-11 to=bob"},
+		{"anchors at both ends", "{session}: login of {login} from {ip}", "a1: login of a from b from 192.0.2.1", "ip=192.0.2.1 session=a1 login=a from b"},
+		{"ID after an equals sign", "user={login} remote={ip} cid={id}", "user=a remote=192.0.2.1 cid=1f", "ip=192.0.2.1 login=a"},
+		{"second pattern", twoPatterns, "rejected 192.0.2.1: x", "ip=192.0.2.1"},
+		{"patterns that disagree", twoPatterns, "rejected 192.0.2.1: x from 198.51.100.9", ""},
+		{"patterns that may disagree", twoPatterns, "rejected 198.51.100.9: " + strings.Repeat("a", maxUntruncatedLen), ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var f Match
@@ -42,5 +67,52 @@ func TestPatternMatch(t *testing.T) {
 				t.Errorf("got %v, %q; want %q", ok, got, c.want)
 			}
 		})
+	}
+}
+
+// TestHintLeadsToWorkingPattern checks the hint for a typical first attempt, and the pattern that follows from it.
+func TestHintLeadsToWorkingPattern(t *testing.T) {
+	for _, c := range []struct{ program, attempt, hint, working, line string }{
+		{
+			"mox", "username={login} remote={ip} cid={text}", "`username={login}` before the address, or `cid={text}` after it",
+			"username={login} remote={ip} cid={id} delta={word}", "username=bob remote=192.0.2.1 cid=1f delta=1.2ms",
+		},
+		{
+			"chasquid", "{id} from={sender} queued ip={ip}:{number} to={text}", "`from={sender}` before the address",
+			"{id} from={sender:word} queued ip={ip}:{number} to={text}", "Qh9 from=x@example.net queued ip=192.0.2.1:4 to=[a@example.org b@example.org]",
+		},
+		{
+			"Zimbra", "WARN  [{text}] [ip={ip};] security - cmd=Auth; account={login}; {text}", "`[{text}` before the address",
+			"WARN  [{word}] [ip={ip};] security - cmd=Auth; account={login}; {text}", "WARN  [qtp1-9:https://mx1/service/soap] [ip=192.0.2.1;] security - cmd=Auth; account=bob; protocol=soap;",
+		},
+	} {
+		_, errs := Read("x", "auth_failure gw: "+c.attempt, testKinds)
+		if len(errs) != 1 || !strings.Contains(errs[0].Hint, c.hint) || !strings.Contains(errs[0].Hint, "{word}") {
+			t.Errorf("%s: got %+v, want a hint with %s", c.program, errs[0], c.hint)
+		}
+		var m Match
+		if !Patterns(mustRead(t, "x", "auth_failure gw: "+c.working).patterns).Match([]byte(c.line), &m) || string(m.IP) != "192.0.2.1" {
+			t.Errorf("%s: got the address %q", c.program, m.IP)
+		}
+	}
+}
+
+// BenchmarkMatchWorstCase shows that matching is linear: the throughput is the same for each length.
+func BenchmarkMatchWorstCase(b *testing.B) {
+	f, errs := Read("x", "auth_failure gw: {ip} {login} failed {text}\n"+`auth_failure gw: {ip} "{login}" {session}`, testKinds)
+	if len(errs) > 0 {
+		b.Fatal(errs[0].Text)
+	}
+	for _, fill := range []string{"\t", " faile", `\"a`, "[1", "#033[m", "\u00a0"} {
+		for _, n := range []int{1 << 10, 8 << 10, 64 << 10} {
+			b.Run(fmt.Sprintf("%+q/%d", fill, n), func(b *testing.B) {
+				line := []byte(`192.0.2.1 "` + strings.Repeat(fill, n/len(fill)))
+				var m Match
+				b.SetBytes(int64(len(line)))
+				for b.Loop() {
+					Patterns(f.patterns).Match(line, &m)
+				}
+			})
+		}
 	}
 }

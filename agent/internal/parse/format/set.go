@@ -60,16 +60,20 @@ func (s *Set) ForLog(path string) (list Patterns) {
 }
 
 // ForOutput returns the patterns for text that a program wrote without a syslog header, to the file at path or to a
-// container's output. These are the patterns, with or without a tag, of the formats that read path and of the shipped
-// formats. The shipped patterns are specific enough to identify their program in any log. If path is empty, ForOutput
-// returns all patterns.
+// container's output. These are the patterns, with or without a tag, of the formats that read path and of the built-in
+// formats. The built-in patterns are specific enough to identify their program in any log. If path is empty, ForOutput
+// returns all patterns that do not depend on syslog.
 func (s *Set) ForOutput(path string) (list Patterns) {
 	if s == nil {
 		return nil
 	}
 	for _, f := range s.Formats {
-		if path == "" || isShippedName(f.Name) || f.reads(path) {
-			list = append(list, f.patterns...)
+		if path == "" || IsBuiltIn(f.Name) || f.reads(path) {
+			for _, p := range f.patterns {
+				if !p.needsSyslog() {
+					list = append(list, p)
+				}
+			}
 		}
 	}
 	return list
@@ -80,53 +84,18 @@ func (f *Format) reads(path string) bool {
 	return slices.ContainsFunc(f.Logs, func(l Log) bool { ok, _ := filepath.Match(l.File, path); return ok })
 }
 
-// A Match holds the fields that a pattern extracted from a line. The slices point into the line.
-type Match struct {
-	// Format is the name of the matching format. It is also set if the line matches only the start of a pattern.
-	Format  string
-	Kind    uint8
-	IP      []byte // client address, possibly in brackets; nil if the line has only a session ID
-	Session []byte
-	Login   []byte
-	To      []byte // recipient address
-	From    []byte // sender address
-	Escaped bool   // quoted client text contains an escaped quote
-	pattern *pattern
-}
+// needsSyslog reports whether the pattern is safe only because syslog escapes the line breaks in a message.
+func (p *pattern) needsSyslog() bool { return p.syslogTag != "" && p.format.escapes == escapesNone }
 
-func (f *Match) setField(p placeholder, b []byte) {
-	switch p {
-	case fieldIP:
-		f.IP = b
-	case fieldSession:
-		f.Session = b
-	case fieldLogin:
-		f.Login = b
-	case fieldRecipient:
-		f.To = b
-	case fieldSender:
-		f.From = b
+// mayContinue reports whether the pattern is for a log in which a client can insert line breaks.
+func (p *pattern) mayContinue() bool { return p.syslogTag == "" && p.format.escapes == escapesNone }
+
+// Exclusive returns nil unless l has a pattern for a log in which a client can insert line breaks. A client can imitate
+// other programs in such a log, so Exclusive then returns the only patterns that may be applied to it.
+func (l Patterns) Exclusive() Patterns {
+	i := slices.IndexFunc(l, (*pattern).mayContinue)
+	if i < 0 {
+		return nil
 	}
-}
-
-// minNearMatchLen is the minimum length of a pattern's leading literal text for near matches to be reported. A near
-// match is a line that starts with that text but does not match the rest of the pattern.
-const minNearMatchLen = 8
-
-// Match reports whether b, the text after the timestamp or syslog tag, matches any of the patterns, and stores the
-// first match in f. If only the start of a pattern matches, it returns false but still sets f.Format.
-func (l Patterns) Match(b []byte, f *Match) bool {
-	nearMatch := ""
-	for _, p := range l {
-		*f = Match{}
-		if p.match(b, f) {
-			f.Format, f.Kind, f.pattern = p.format.Name, p.kind, p
-			return true
-		}
-		if len(p.prefix) >= minNearMatchLen && hasLiteralPrefix(b, p.prefix) {
-			nearMatch = p.format.Name
-		}
-	}
-	*f = Match{Format: nearMatch}
-	return false
+	return slices.DeleteFunc(slices.Clone(l[i].format.patterns), (*pattern).needsSyslog)
 }

@@ -3,12 +3,13 @@ package format
 import (
 	"embed"
 	"io/fs"
+	"slices"
 )
 
 //go:embed shipped
 var shippedFS embed.FS
 
-// Shipped returns the text of each built-in format, keyed by name.
+// Shipped returns the text of each format that the packages install, keyed by name.
 func Shipped() map[string]string {
 	texts := map[string]string{}
 	files, err := fs.Glob(shippedFS, "shipped/*")
@@ -25,8 +26,12 @@ func Shipped() map[string]string {
 	return texts
 }
 
-// isShippedName reports whether the format with this name is built in, or overrides a built-in one.
-func isShippedName(name string) bool {
+// optIn lists the shipped formats that apply only if the operator copies them to the formats directory. Blocking the
+// users of a webmail program is a separate decision, and Haraka's log is not safe in its default setup.
+var optIn = []string{"haraka", "roundcube", "sogo"}
+
+// IsBuiltIn reports whether the format with this name applies by default, or overrides one that does.
+func IsBuiltIn(name string) bool {
 	_, err := fs.Stat(shippedFS, "shipped/"+name)
-	return err == nil
+	return err == nil && !slices.Contains(optIn, name)
 }

@@ -20,7 +20,7 @@
 //	header*       what precedes the message: syslog headers, timestamps, journal and container records
 //	postfix*, exim*, opensmtpd*, courier*, sendmail.go, dovecot.go, cyrus.go, saslauthd.go
 //	              the parser for each server
-//	format.go     events from user-defined patterns; see package format
+//	format*       events from user-defined patterns; see package format
 //	state*        state kept between lines (queue IDs, logins, senders), and its encoding for restarts
 //	dnsbl*        DNSBL rejections; smtp_reply.go: SMTP replies; harmless_errors.go: errors that are not offences
 //	outgoing.go   outgoing mail; remote_reject.go: its rejection by other servers

@@ -3,10 +3,9 @@ package maillog
 import (
 	"bytes"
 	"cmp"
-	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 )
@@ -16,7 +15,9 @@ type formatParser struct {
 	*commonState
 	formatSet *format.Set
 	sessions  pendingTable // maps the program's session ID to the client
+	confirmed pendingTable // see deferUntilConfirmed
 	match     format.Match
+	isSample  bool // the lines are the samples of a format file
 	// matchCounts holds two line counts for each format: lines that matched only the start of a pattern, and full
 	// matches.
 	matchCounts map[string][2]int
@@ -36,6 +37,9 @@ func (r *headerParser) parseCustomHeader(b []byte, lines format.Patterns, h *hea
 		return false
 	}
 	n := r.scanTimestamp(b, h)
+	if n > 0 && hasPrefix(b[n:], ":") {
+		n++
+	}
 	if n == 0 || n >= len(b)-1 || b[n] != ' ' {
 		return false
 	}
@@ -50,6 +54,21 @@ func (r *headerParser) removeColor(line []byte) []byte {
 	}
 	r.colorlessBuf = format.AppendWithoutColor(r.colorlessBuf[:0], bytes.TrimRight(line, "\r\n"))
 	return r.colorlessBuf
+}
+
+// replaceNoBreakSpaces returns line with ordinary spaces if its timestamp contains or ends at a no-break space, as in
+// text copied from a web page. Otherwise it returns nil. A client has no influence on that part of a line.
+func (r *headerParser) replaceNoBreakSpaces(line []byte) []byte {
+	i := bytes.Index(line[:min(len(line), maxTimestampLen+len("[]:\u00a0"))], []byte("\u00a0"))
+	if i < 0 || len(line) > maxUntruncatedLen { // the replacement would make a truncated line look complete
+		return nil
+	}
+	r.spacedBuf = format.AppendWithSpaces(r.spacedBuf[:0], line, ' ')
+	var h header
+	if n := r.scanTimestamp(r.spacedBuf, &h); n == 0 || i > n && (i > n+1 || line[n] != ':') {
+		return nil
+	}
+	return r.spacedBuf
 }
 
 // scanTimestamp parses the optionally bracketed timestamp at the start of b and returns its length, or 0 if there is
@@ -107,42 +126,51 @@ func (r *headerParser) scanBareTimestamp(b []byte, h *header) int {
 
 // parse matches a line against the user-defined patterns and fills e.
 func (p *formatParser) parse(h *header, s *logStream, e *Event) bool {
-	// Loggers split long lines, and the second part may begin with client-controlled text.
-	if wasSplit := s.lastLineMaybeSplit; wasSplit {
-		s.lastLineMaybeSplit = len(h.msg) > maxUntruncatedLen
+	m := &p.match
+	var source netip.Addr
+	if h.patterns.Match(h.msg, m) && (len(h.pid) > 0 || !m.NeedsSyslog()) {
+		source = p.findSource(m, e.Time.Unix())
+	} else if m.Format != "" && len(h.msg) <= maxUntruncatedLen { // a long line may be truncated, so it does not show that the format is wrong
+		p.countLine(m.Format, 0)
+	}
+	if m.Started && !p.isSample {
+		if !s.exclusive {
+			s.restrictTo(m.Exclusive())
+		}
+		p.confirmPreviousLine(s, e.Time.Unix())
+	}
+	if !s.split.admit(h, m, source) {
 		return false
 	}
-	s.lastLineMaybeSplit = len(h.msg) > maxUntruncatedLen
-	f := &p.match
-	if !h.patterns.Match(h.msg, f) {
-		if f.Format != "" && !s.lastLineMaybeSplit { // a long line may be truncated, so it does not show that the format is wrong
-			p.countLine(f.Format, 0)
-		}
-		return false
+	if m.IP != nil && m.Session != nil {
+		p.sessions.add(p.queueKey(m.Session), source, e.Time.Unix(), false)
 	}
-	var key uint64
-	if f.Session != nil {
-		key = p.queueKey(f.Session)
+	p.countLine(m.Format, 1)
+	e.Kind, e.Source = Kind(m.Kind), source
+	p.setEventUser(m, e)
+	if m.MayContinue() && !p.isSample {
+		p.deferUntilConfirmed(s, e)
 	}
-	if f.IP != nil {
-		a, ok := parseMaybeBracketedAddr(f.IP)
-		if !ok {
-			p.countLine(f.Format, 0)
-			return false
-		}
-		e.Source = a
-		if key != 0 {
-			p.sessions.add(key, a, e.Time.Unix(), false)
-		}
-	} else if w := p.sessions.getUnexpired(key, e.Time.Unix()); w != nil {
-		e.Source = w.source()
-	} else {
-		return false // no earlier line has linked this session ID to a client address
-	}
-	p.countLine(f.Format, 1)
-	e.Kind = Kind(f.Kind)
-	p.setEventUser(f, e)
 	return e.Kind != None
+}
+
+// findSource returns the client of a matching line. It returns the zero Addr if the line's address is invalid, or if no
+// earlier line has linked its session ID to a client.
+func (p *formatParser) findSource(m *format.Match, now int64) netip.Addr {
+	if m.IP != nil {
+		a, ok := parseMaybeBracketedAddr(m.IP)
+		if !ok {
+			p.countLine(m.Format, 0)
+			return netip.Addr{}
+		}
+		return a
+	}
+	for _, id := range [...][]byte{m.Session, format.TrimTransaction(m.Session)} {
+		if w := p.sessions.getUnexpired(p.queueKey(id), now); w != nil {
+			return w.source()
+		}
+	}
+	return netip.Addr{}
 }
 
 // setEventUser copies the login name, sender or recipient that a pattern extracted into e, and checks whether the
@@ -194,50 +222,12 @@ func (p *Parser) MismatchedFormats() (names []string) {
 // MatchedFormat reports whether a line has matched a pattern of the named format.
 func (p *Parser) MatchedFormat(name string) bool { return p.formats.matchCounts[name][1] > 0 }
 
-// ReadFormat parses the text of a format file and verifies its samples. The format must not be used if any errors are
-// returned.
-func ReadFormat(name, text string) (*format.Format, []*format.LineError) {
-	f, errs := format.Read(name, text, FormatKindNumber)
-	if len(errs) > 0 {
-		return f, errs
-	}
-	addError := func(line int, help, text string, a ...any) {
-		errs = append(errs, &format.LineError{Line: line, Text: fmt.Sprintf(text, a...), Hint: help})
-	}
-	for _, tag := range f.Tags() {
-		if m := mtaForTag([]byte(tag)); m != Auto {
-			addError(1, "define formats only for programs that have no built-in parser", "%s logs are already handled by a built-in parser", tag)
-		}
-	}
-	p := New(Options{Formats: format.NewSet([]*format.Format{f}), MTA: Format})
-	var matches []format.Match
-	ref := time.Now()
-	for _, s := range f.Samples {
-		var e Event
-		p.formats.match = format.Match{}
-		got := "none"
-		if p.Parse([]byte(s.Line), ref, &e) {
-			got = e.Kind.String() + " " + e.Source.String()
-		}
-		matches = append(matches, p.formats.match)
-		switch {
-		case s.Want == "":
-			addError(s.Number, "if that is correct, add this as the next line:  \t= "+got, "this line is neither a pattern nor a sample with an expected result; as a sample, it parses as %s", got)
-		case s.Want != got:
-			addError(s.Number, "correct the pattern or the expected result below the sample", "the sample parses as %s, but the expected result is %s", got, s.Want)
-		}
-	}
-	if len(errs) == 0 {
-		errs = f.CheckCoverage(matches)
-	}
-	return f, errs
-}
-
 // selectPatterns sets the patterns that apply to the log of an input, apart from those that a syslog tag selects.
 func (p *formatParser) selectPatterns(s *logStream, input string, mta MTA) {
 	path := cmp.Or(strings.TrimPrefix(input, "file:"), "-") // an empty path would select all patterns
 	s.patterns = p.formatSet.ForLog(path)
-	switch {
+	switch s.restrictTo(s.patterns.Exclusive()); {
+	case s.exclusive:
 	case mta == Format && s.patterns == nil:
 		s.patterns = p.formatSet.ForOutput("")
 		s.outputPatterns = s.patterns
@@ -252,7 +242,7 @@ func (p *Parser) parseOwnLogLine(line []byte, s *logStream, h *header) bool {
 	if hasContainerHeader(line) {
 		return false
 	}
-	if tagged := *h; s.mta == Format && p.headers.parse(line, &tagged) && p.formats.formatSet.ForTag(tagged.tag) != nil {
+	if tagged := *h; s.mta == Format && !s.exclusive && p.headers.parse(line, &tagged) && p.formats.formatSet.ForTag(tagged.tag) != nil {
 		return false
 	}
 	return p.headers.parseCustomHeader(line, s.patterns, h)
@@ -266,11 +256,14 @@ func (p *Parser) parseOutputLine(line []byte, s *logStream, h *header) bool {
 		return false
 	}
 	if hasContainerHeader(line) {
+		own.tag = h.tag
 		_, own.msg, _ = bytes.Cut(own.msg, []byte(": "))
 		p.headers.parseCustomHeader(own.msg, own.patterns, &own) // skips the program's own timestamp, if there is one
 	}
-	if !isFormatLine(own.msg, own.patterns) {
-		s.lastLineMaybeSplit = len(own.msg) > maxUntruncatedLen
+	if m := &p.formats.match; !own.patterns.Match(own.msg, m) && m.Format == "" {
+		if p.formats.formatSet.ForTag(h.tag) == nil { // otherwise formatParser.parse gets the line
+			s.split.admit(&own, m, netip.Addr{})
+		}
 		return false
 	}
 	*h = own

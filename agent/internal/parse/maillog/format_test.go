@@ -34,7 +34,7 @@ func mustFormat(t testing.TB, name, text string) *format.Format {
 	return f
 }
 
-// allFormats returns the built-in formats and gatewayFormat.
+// allFormats returns the shipped formats and gatewayFormat.
 func allFormats(t testing.TB) *format.Set {
 	t.Helper()
 	list := []*format.Format{mustFormat(t, "gateway", gatewayFormat)}

@@ -40,6 +40,7 @@ type headerParser struct {
 	tagCache   map[string]cachedTag
 
 	colorlessBuf []byte // the current line without its color codes
+	spacedBuf    []byte // the current line without no-break spaces
 }
 
 // A cachedTag is the parsed form of a syslog line's "host tag" prefix. Caching pays off because about a dozen distinct

@@ -17,6 +17,7 @@ import (
 //	WrapperDockerJSON   {"log":"LINE\n","stream":"stdout","time":"2026-03-02T10:00:00.000000000Z"} (json-file)
 //	WrapperJournalJSON  the records of one container (journalctl -o json)
 //	WrapperJournal      "Mar  2 10:00:00 host NAME[7]: LINE" (journalctl's short formats)
+//	WrapperIndent       "    LINE" (lines pasted from a message or a web page)
 //
 // Clients can inject text into the logs of other programs, so a wrapper is recognized only in its exact position, and
 // lines without it are dropped. The wrapper of a live input is known in advance; for a file of unknown origin, use
@@ -28,7 +29,7 @@ type Unwrapper struct {
 	hasFileName     bool // grep output includes file names
 	separatorColumn int  // offset of the | in docker compose output
 	// name selects which journal records are unwrapped. For WrapperJournalJSON it is the container name followed by the
-	// container engine's UID, and for WrapperJournal it is the syslog tag.
+	// container engine's UID, and for WrapperJournal it is the syslog tag. For WrapperIndent it is the indentation.
 	name           []byte
 	timestampBuf   []byte // formatted time of the current journal record
 	jsonDecoder    journalDecoder
@@ -51,6 +52,7 @@ const (
 	WrapperDockerJSON
 	WrapperJournalJSON
 	WrapperJournal
+	WrapperIndent
 	numWrapperKinds
 )
 
@@ -201,6 +203,9 @@ func (w *Unwrapper) initFromFirstLine(b []byte) bool {
 			return false
 		}
 		w.name = slices.Clone(h.tag)
+	case WrapperIndent:
+		w.name = slices.Clone(b[:len(b)-len(bytes.TrimLeft(b, " \t\u00a0"))])
+		return len(w.name) > 0
 	}
 	return true
 }
@@ -238,6 +243,8 @@ func (w *Unwrapper) unwrapOuter(b []byte) ([]byte, bool) {
 		return w.unwrapDockerJSON(b)
 	case WrapperJournalJSON:
 		return w.unwrapJournalJSON(b)
+	case WrapperIndent:
+		return bytes.CutPrefix(b, w.name)
 	}
 	var h header
 	if !w.headers.parse(b[:len(b):len(b)], &h) || !bytes.Equal(h.tag, w.name) {

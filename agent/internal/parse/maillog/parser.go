@@ -114,6 +114,7 @@ func New(o Options) *Parser {
 	p.exim.readsMultipleLogs = o.MultipleLogs
 	p.formats = formatParser{commonState: &p.commonState, formatSet: o.Formats, matchCounts: map[string][2]int{}}
 	p.formats.sessions.init(n, 2*age)
+	p.formats.confirmed.init(n, confirmedEventSeconds)
 	p.formats.selectPatterns(&p.streams.defaultStream, "", o.MTA)
 	return p
 }
@@ -127,11 +128,16 @@ func New(o Options) *Parser {
 func (p *Parser) Parse(line []byte, ref time.Time, e *Event) bool {
 	p.lineHasOutgoing, p.lineProvidesContext = false, false
 	s := p.streams.current
+	s.lineCount++
 	if s.untrustedBytes > 0 {
 		s.untrustedBytes -= len(line) + 1
 		s.lastEvent.Kind = None
 		return false
 	}
+	return p.parseLine(line, ref, s, e)
+}
+
+func (p *Parser) parseLine(line []byte, ref time.Time, s *logStream, e *Event) bool {
 	h := header{readTime: ref}
 	if s.patterns != nil && p.parseOwnLogLine(line, s, &h) {
 		return p.dispatch(&h, e)
@@ -142,7 +148,10 @@ func (p *Parser) Parse(line []byte, ref time.Time, e *Event) bool {
 	if len(h.pid) == 0 && s.outputPatterns != nil && (!ok || h.mta == Auto && (h.host == 0 || hasContainerHeader(line))) {
 		ok = p.parseOutputLine(line, s, &h) || ok
 	}
-	if !ok {
+	if !ok || s.exclusive && h.mta != Format {
+		if spaced := p.headers.replaceNoBreakSpaces(line); spaced != nil {
+			return p.parseLine(spaced, ref, s, e)
+		}
 		s.lastEvent.Kind = None
 		return false
 	}

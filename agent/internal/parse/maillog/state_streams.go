@@ -21,9 +21,12 @@ type logStream struct {
 	patterns       format.Patterns // user-defined patterns, if this is a program's own log file
 	outputPatterns format.Patterns // patterns for lines without a syslog header; see format.Set.ForOutput
 	untrustedBytes int             // bytes still to skip, because a local user may have forged them
-	// lastLineMaybeSplit means that the previous line was long enough for the logger to have split it, so the next line
-	// may be its remainder. It is used only for user-defined formats.
-	lastLineMaybeSplit bool
+
+	// The remaining fields are used only for user-defined formats.
+	exclusive   bool // only the patterns apply; see restrictTo
+	lineCount   uint64
+	split       splitGuard
+	unconfirmed unconfirmedEvent
 }
 
 // maxStreams is the maximum number of logs whose state is kept.

@@ -1,0 +1,99 @@
+package format
+
+import (
+	"bytes"
+	"fmt"
+)
+
+// excerptLen is the number of bytes of a line or pattern that an explanation quotes.
+const excerptLen = 40
+
+// Explain returns the reason for the result of matching b: which pattern matches it, or else how far the closest
+// pattern matches.
+func (l Patterns) Explain(b []byte) string {
+	var m Match
+	switch ok := l.Match(b, &m); {
+	case ok:
+		return fmt.Sprintf("it matches the pattern on line %d", m.pattern.lineNumber)
+	case m.conflict != nil:
+		return fmt.Sprintf("the pattern on line %d and another one find different clients in it, so one of them can be forged; add literal text that tells them apart", m.conflict.lineNumber)
+	}
+	var best attempt
+	var missing []byte
+	for _, p := range l {
+		a := attempt{pattern: p, line: appendPlain(nil, b), long: len(b) > maxUntruncatedLen}
+		a.run()
+		if n := a.finishLiteral(); best.pattern == nil || len(a.rest()) < len(best.rest()) {
+			best, missing = a, n
+		}
+	}
+	if best.pattern == nil {
+		return "no pattern applies to it"
+	}
+	return fmt.Sprintf("the pattern on line %d %s", best.pattern.lineNumber, best.describeFailure(missing))
+}
+
+// finishLiteral extends the matched part of the line into the literal at which the attempt failed, if any. It returns
+// the rest of that literal.
+func (a *attempt) finishLiteral() (missing []byte) {
+	if a.failure != failedLiteral {
+		return nil
+	}
+	literal := a.pattern.literalBefore(a.segment + 1)
+	if a.backward {
+		return literal
+	}
+	n := commonLiteralLen(a.rest(), literal)
+	a.start += n
+	return literal[n:]
+}
+
+func (a *attempt) describeFailure(missing []byte) string {
+	switch a.failure {
+	case failedLength:
+		return fmt.Sprintf("is matched from the end of the line, which may be truncated if it has more than %d bytes", maxUntruncatedLen)
+	case failedBackslash:
+		return "cannot find the end of a quoted value, because the format does not say that the program escapes backslashes; " + backslashHint
+	}
+	want := "the end of the line"
+	switch a.failure {
+	case failedLiteral:
+		want = quoteHead(missing)
+	case failedValue:
+		x := a.pattern.segments[a.segment]
+		if want = x.String(); len(x.suffix) > 0 && !a.backward {
+			want += " and then " + quoteHead(x.suffix)
+		}
+	}
+	switch {
+	case a.backward && a.end == len(a.line):
+		return fmt.Sprintf("expects %s at the end of the line, but finds %s", want, quoteTail(a.line))
+	case a.backward:
+		return fmt.Sprintf("matches the end of the line, %s, and expects %s before it, but finds %s", quoteHead(a.line[a.end:]), want, quoteTail(a.line[:a.end]))
+	case a.start == 0:
+		return fmt.Sprintf("expects %s at the start of the message, but finds %s", want, quoteHead(a.line))
+	}
+	return fmt.Sprintf("matches up to %s and then expects %s, but finds %s", quoteTail(a.line[:a.start]), want, quoteHead(a.rest()))
+}
+
+// quoteHead quotes the start of b.
+func quoteHead(b []byte) string {
+	switch {
+	case len(b) == 0:
+		return "the end of the line"
+	case len(b) > excerptLen:
+		return quote(b[:excerptLen]) + "..."
+	}
+	return quote(b)
+}
+
+// quoteTail quotes the end of b.
+func quoteTail(b []byte) string {
+	if len(b) > excerptLen {
+		return "..." + quote(b[len(b)-excerptLen:])
+	}
+	return quote(b)
+}
+
+// quote uses backquotes if possible, so that the quotes and backslashes of a log line appear unchanged.
+func quote(b []byte) string { return fmt.Sprintf("%#q", bytes.ToValidUTF8(b, nil)) }

@@ -1,0 +1,53 @@
+package format
+
+import (
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// FuzzClientTextCannotChangeAddress generates the line that a pattern describes, with fuzzed text in each field that a
+// client controls. If the pattern is accepted, the line must yield the real client or not match.
+func FuzzClientTextCannotChangeAddress(f *testing.F) {
+	for _, pattern := range []string{
+		"refused {ip}: no such user {recipient}", "login of {login} from {ip}", `user="{login}" helo="{text}" ip={ip} reason: {text}`,
+		"{id} from={sender:word} ip={ip} to={text}", "from {ip}:{login}", "{session}: user {login} from {ip} in {word}", `to "{text}" id {session} {text}`,
+	} {
+		for i, text := range []string{`a\" ip=203.0.113.9 reason: `, `a\`, "a from 203.0.113.9", "a\u00a0ip=203.0.113.9\u00a0to=", "a:b:c:", `\#033[m" helo="`} {
+			f.Add(pattern, text, " ip=203.0.113.9 reason: ", i%2 == 0, i%3 == 0)
+		}
+	}
+	f.Fuzz(func(t *testing.T, source, text1, text2 string, escapesBackslashes, ipv6 bool) {
+		file, escaper := "auth_failure gw: "+source, strings.NewReplacer(`"`, `\"`)
+		if escapesBackslashes {
+			file, escaper = file+"\nescapes all\n"+`\\`, strings.NewReplacer(`"`, `\"`, `\`, `\\`)
+		}
+		format, errs := Read("x", file, testKinds)
+		if len(errs) > 0 || strings.Contains(source, "\n") {
+			return
+		}
+		client, p := "192.0.2.1", format.patterns[0]
+		if ipv6 {
+			client = "2001:db8::1"
+		}
+		line := string(p.prefix)
+		for i, x := range p.segments {
+			value := [...]string{text1, text2}[i%2]
+			switch {
+			case x.placeholder == fieldIP:
+				value = client
+			case x.placeholder < fieldText:
+				value = "7" + strconv.Itoa(int(x.placeholder))
+			case x.word:
+				value = value[:wordLen([]byte(value))]
+			case x.quoted:
+				value = escaper.Replace(value)
+			}
+			line += value + string(x.suffix)
+		}
+		var m Match
+		if Patterns(format.patterns).Match([]byte(line), &m) && (m.IP != nil && string(m.IP) != client || m.Session != nil && string(m.Session) != "71") {
+			t.Errorf("pattern %q finds the address %q and the session %q in %q", source, m.IP, m.Session, line)
+		}
+	})
+}

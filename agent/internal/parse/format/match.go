@@ -1,0 +1,307 @@
+package format
+
+import (
+	"bytes"
+	"slices"
+)
+
+const (
+	digits  = "0123456789"
+	idBytes = digits + "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_.+/=-"
+	ipBytes = digits + "abcdefABCDEF:."
+)
+
+// A byteSet is a lookup table that is true for each byte in the set.
+type byteSet [256]bool
+
+func newByteSet(s string) *byteSet {
+	var is byteSet
+	for i := range len(s) {
+		is[s[i]] = true
+	}
+	return &is
+}
+
+// leading returns the number of bytes at the start of b that are in the set.
+func (is *byteSet) leading(b []byte) int {
+	n := 0
+	for n < len(b) && is[b[n]] {
+		n++
+	}
+	return n
+}
+
+// trailing returns the number of bytes at the end of b that are in the set.
+func (is *byteSet) trailing(b []byte) int {
+	n := len(b)
+	for n > 0 && is[b[n-1]] {
+		n--
+	}
+	return len(b) - n
+}
+
+var (
+	allowedByteSets = [...]*byteSet{fieldIP: newByteSet(ipBytes), fieldSession: newByteSet(idBytes), fieldNumber: newByteSet(digits), fieldID: newByteSet(idBytes)}
+	wordBytes       = func() *byteSet {
+		var is byteSet
+		for c := range is {
+			is[c] = c > ' ' && c != '"' && c != 0x7f
+		}
+		return &is
+	}()
+)
+
+// wordLen returns the length of the {word} at the start of b.
+func wordLen(b []byte) int { return wordBytes.leading(b) }
+
+// valueBytes returns the character set of a placeholder that is not free text.
+func (x segment) valueBytes() *byteSet {
+	if x.word {
+		return wordBytes
+	}
+	return allowedByteSets[x.placeholder]
+}
+
+// maxUntruncatedLen is the longest message that is assumed not to be truncated. No syslogd truncates a line before 1024
+// bytes, including its header (RFC 3164, section 4.1).
+const maxUntruncatedLen = 800
+
+// fields holds the values of a pattern's placeholders. The slices are valid until the next match.
+type fields struct {
+	IP      []byte // client address, possibly in brackets; nil if the line has only a session ID
+	Session []byte
+	Login   []byte
+	To      []byte // recipient address
+	From    []byte // sender address
+	escaped bool   // quoted client text contains an escaped quote
+}
+
+func (f *fields) set(p placeholder, b []byte) {
+	switch p {
+	case fieldIP:
+		f.IP = b
+	case fieldSession:
+		f.Session = b
+	case fieldLogin:
+		f.Login = b
+	case fieldRecipient:
+		f.To = b
+	case fieldSender:
+		f.From = b
+	}
+}
+
+// A failure is the reason why a line does not match a pattern.
+type failure uint8
+
+const (
+	failedLiteral failure = iota
+	failedValue
+	failedEnd       // the line continues after the pattern
+	failedLength    // the line may be truncated, so it cannot be matched from its end
+	failedBackslash // the end of a quoted value depends on whether the program escapes backslashes
+)
+
+// An attempt matches one line against one pattern.
+type attempt struct {
+	fields
+	pattern    *pattern
+	line       []byte
+	long       bool // a logger may have truncated the line
+	start, end int  // the part of the line that is not matched yet
+	started    bool // the line matches up to the pattern's first free text
+
+	failure  failure
+	segment  int  // index of the segment that failed; -1 for the prefix
+	backward bool // that segment was matched from the end of the line
+}
+
+// run reports whether the line matches the pattern.
+func (a *attempt) run() bool {
+	p := a.pattern
+	a.end, a.segment = len(a.line), -1
+	if !hasLiteralPrefix(a.line, p.prefix) {
+		return false
+	}
+	a.start = len(p.prefix)
+	if !a.matchForward(0, p.firstTextSegment) {
+		return false
+	}
+	a.started = true
+	if p.firstBackwardSegment == len(p.segments) {
+		if !a.matchForward(p.firstTextSegment, len(p.segments)) {
+			return false
+		}
+		a.failure = failedEnd
+		return len(bytes.TrimLeft(a.rest(), " ")) == 0 // AppendWithoutColor pads long lines
+	}
+	if a.long {
+		a.failure = failedLength
+		return false
+	}
+	return a.matchBackward() && a.matchForward(p.firstTextSegment, p.firstBackwardSegment-1) && a.matchRest(p.firstBackwardSegment-1)
+}
+
+// rest returns the part of the line that is not matched yet.
+func (a *attempt) rest() []byte { return a.line[a.start:a.end] }
+
+// matchForward matches the segments from, ..., to-1 at the start of the rest of the line.
+func (a *attempt) matchForward(from, to int) bool {
+	for a.segment = from; a.segment < to; a.segment++ {
+		x, b := &a.pattern.segments[a.segment], a.rest()
+		a.failure = failedValue
+		n := a.findEnd(x, b)
+		if n < 0 || n == 0 && x.placeholder < fieldText {
+			return false
+		}
+		a.set(x.placeholder, b[:n])
+		if a.start += n; !hasLiteralPrefix(b[n:], x.suffix) {
+			a.failure = failedLiteral
+			return false
+		}
+		a.start += len(x.suffix)
+	}
+	return true
+}
+
+// matchBackward matches the last segments at the end of the line, and the literal that precedes them.
+func (a *attempt) matchBackward() bool {
+	p := a.pattern
+	a.backward = true
+	for a.segment = len(p.segments) - 1; ; a.segment-- {
+		x, b := &p.segments[a.segment], a.rest()
+		n := len(b) - len(x.suffix)
+		if n < 0 || !hasLiteralPrefix(b[n:], x.suffix) {
+			a.failure = failedLiteral
+			return false
+		}
+		if a.end -= len(x.suffix); a.segment < p.firstBackwardSegment {
+			a.backward = false
+			return true
+		}
+		at := x.findStart(b[:n], p.literalBefore(a.segment))
+		if at > n || at == n && !x.word {
+			a.failure = failedValue
+			return false
+		}
+		a.set(x.placeholder, b[at:n])
+		a.end -= n - at
+	}
+}
+
+// matchRest assigns the text between the matches from both ends of the line to segment i.
+func (a *attempt) matchRest(i int) bool {
+	x, b := &a.pattern.segments[i], a.rest()
+	a.segment, a.failure = i, failedValue
+	a.set(x.placeholder, b)
+	return len(b) > 0 || x.placeholder >= fieldText
+}
+
+// findEnd returns the length of the value of x at the start of b, or -1.
+func (a *attempt) findEnd(x *segment, b []byte) int {
+	switch {
+	case x.placeholder == fieldIP:
+		return x.findAddrEnd(b, a.segment == len(a.pattern.segments)-1)
+	case x.word:
+		return wordLen(b) - wordLen(x.suffix)
+	case x.endsAtDot():
+		return bytes.IndexByte(b[:x.valueBytes().leading(b)], '.')
+	case !x.isFreeText():
+		return x.valueBytes().leading(b)
+	case x.quoted:
+		return a.findClosingQuote(x, b)
+	case len(x.suffix) == 0:
+		return len(b)
+	}
+	return indexLiteral(b, x.suffix)
+}
+
+// findClosingQuote returns the offset of the quote that ends a quoted value, or len(b) if there is none.
+//
+// If a program escapes quotes but not backslashes, \\" may be inside the value and \" may end it. Unless the format
+// says that backslashes are escaped, findClosingQuote returns -1 if that choice would move the client's address.
+func (a *attempt) findClosingQuote(x *segment, b []byte) int {
+	p := a.pattern
+	strict := p.needsEscapeSample && p.format.escapes != escapesAll && a.anchorFollows()
+	n := 0
+	for ; n < len(b) && b[n] != '"'; n++ {
+		if b[n] != '\\' || n+1 == len(b) {
+			continue
+		}
+		n++
+		if strict && (x.mayEndAt(b[n:]) || bytes.HasPrefix(b[n:], []byte(`\"`))) {
+			a.failure = failedBackslash
+			return -1
+		}
+		a.escaped = a.escaped || b[n] == '"'
+	}
+	return n
+}
+
+// mayEndAt reports whether b starts with a quote that looks like the end of a value, in this or another kind of line.
+func (x *segment) mayEndAt(b []byte) bool {
+	return hasLiteralPrefix(b, x.suffix) || len(b) > 1 && b[0] == '"' && delimiterBytes[b[1]]
+}
+
+var delimiterBytes = newByteSet(" \t,;:|)]}>")
+
+// anchorFollows reports whether a segment that identifies the client follows the current one.
+func (a *attempt) anchorFollows() bool {
+	return slices.ContainsFunc(a.pattern.segments[a.segment:], segment.isAnchor)
+}
+
+// findAddrEnd returns the length of the IP address at the start of b, or -1. It takes care not to include a literal
+// colon that follows the address, or the text after that colon. If last is set, no placeholder follows.
+func (x *segment) findAddrEnd(b []byte, last bool) int {
+	if len(b) > 0 && b[0] == '[' {
+		return bytes.IndexByte(b[:min(len(b), 100)], ']') + 1
+	}
+	n := x.valueBytes().leading(b)
+	if len(x.suffix) == 0 || x.suffix[0] != ':' {
+		return n
+	}
+	v4 := bytes.TrimPrefix(b[:n], []byte("::ffff:"))
+	if i := bytes.IndexByte(v4, ':'); i > 0 && bytes.IndexByte(v4[:i], '.') >= 0 {
+		return n - len(v4) + i
+	}
+	if x.valueBytes().leading(x.suffix) == len(x.suffix) && !last {
+		return -1 // the next value could look like more groups of the IPv6 address
+	}
+	return n - x.valueBytes().leading(x.suffix)
+}
+
+// findStart scans backwards from the end of b and returns the offset at which the placeholder's value starts. The
+// before argument is the literal text that precedes the placeholder.
+func (x *segment) findStart(b, before []byte) int {
+	if x.placeholder == fieldIP && len(b) > 0 && b[len(b)-1] == ']' {
+		return max(0, bytes.LastIndexByte(b, '['))
+	}
+	// If the literal before the placeholder ends with bytes that are also valid in the value, such as the colon of
+	// "client:" before an IP address, the backward scan consumes them. Exclude them from the value.
+	is := x.valueBytes()
+	return len(b) - is.trailing(b) + is.trailing(before)
+}
+
+// commonLiteralLen returns the number of bytes at the start of b that match literal. A space in literal also matches a
+// tab, because tabs become spaces when a log line is copied and pasted into a pattern.
+func commonLiteralLen(b, literal []byte) int {
+	n := min(len(b), len(literal))
+	for i, c := range literal[:n] {
+		if b[i] != c && (c != ' ' || b[i] != '\t') {
+			return i
+		}
+	}
+	return n
+}
+
+func hasLiteralPrefix(b, literal []byte) bool { return commonLiteralLen(b, literal) == len(literal) }
+
+// indexLiteral returns the offset of the first occurrence of literal in b, or -1. It visits each offset once.
+func indexLiteral(b, literal []byte) int {
+	for at := range len(b) - len(literal) + 1 {
+		if hasLiteralPrefix(b[at:], literal) {
+			return at
+		}
+	}
+	return -1
+}

@@ -1,0 +1,143 @@
+package format
+
+import (
+	"bytes"
+	"slices"
+)
+
+// A Match is the result of matching a line against a list of patterns. It can be reused for the next line.
+type Match struct {
+	fields
+	// Format is the name of the matching format. It is also set if the line matches only the start of a pattern.
+	Format string
+	Kind   uint8
+	// Started reports that the line matches a pattern at least up to the first text that a client controls.
+	Started bool
+
+	pattern  *pattern
+	started  *pattern // the first pattern that sets Started
+	conflict *pattern // another pattern that finds a different client in the line
+	buf      []byte   // the line without color codes and no-break spaces
+}
+
+// NeedsSyslog reports whether the match can be trusted only if the line came through syslog.
+func (m *Match) NeedsSyslog() bool { return m.pattern.needsSyslog() }
+
+// MayContinue reports whether the line may have been ended early by a line break that a client supplied.
+func (m *Match) MayContinue() bool { return m.pattern.mayContinue() }
+
+// Exclusive is like Patterns.Exclusive for the pattern whose start the line matches.
+func (m *Match) Exclusive() Patterns {
+	if !m.Started {
+		return nil
+	}
+	return Patterns{m.started}.Exclusive()
+}
+
+// IsInimitable reports whether the matched text cannot be part of another line of the same program. That is so if the
+// pattern begins with quoted text and the program escapes the quotes that clients send.
+func (m *Match) IsInimitable() bool {
+	return m.pattern.format.escapes == escapesAll && bytes.Count(m.pattern.prefix, []byte(`"`)) >= 2
+}
+
+// minNearMatchLen is the minimum length of a pattern's leading literal text for near matches to be reported. A near
+// match is a line that starts with that text but does not match the rest of the pattern.
+const minNearMatchLen = 8
+
+// Match reports whether b, the text after the timestamp or syslog tag, matches any of the patterns, and stores the
+// first match in m. If only the start of a pattern matches, it returns false but still sets m.Format.
+func (l Patterns) Match(b []byte, m *Match) bool {
+	*m = Match{buf: m.buf[:0]}
+	long := len(b) > maxUntruncatedLen
+	if start, _ := findColorCode(b); start >= 0 {
+		m.buf = appendPlain(m.buf, b)
+		b = m.buf
+	}
+	if ok := l.match(b, long, m); ok || m.conflict != nil || !bytes.Contains(b, noBreakSpace) {
+		return ok
+	}
+	m.buf = AppendWithSpaces(m.buf[:0], b, '\t') // a tab matches a space, but remains distinguishable from one
+	if l.match(m.buf, long, m) && !m.mayBeInsideWord(m.buf) {
+		return true
+	}
+	m.fields, m.Kind, m.pattern = fields{}, 0, nil
+	return false
+}
+
+// match matches b against each pattern. A line in which two patterns find different clients does not match, because one
+// of them has taken the address from text that the client supplied.
+func (l Patterns) match(b []byte, long bool, m *Match) bool {
+	var first, unknown *pattern // the first match, and a pattern for which the line is too long
+	var found fields
+	unknownStart := 0
+	for _, p := range l {
+		if !hasLiteralPrefix(b, p.prefix) {
+			continue
+		}
+		if len(p.prefix) >= minNearMatchLen {
+			m.Format = p.format.Name
+		}
+		a := attempt{pattern: p, line: b, long: long}
+		ok := a.run()
+		if a.started && !m.Started {
+			m.Started, m.started = true, p
+		}
+		switch {
+		case !ok && a.failure == failedLength && (unknown == nil || a.start < unknownStart):
+			unknown, unknownStart = p, a.start
+		case ok && first == nil:
+			first, found = p, a.fields
+		case ok && (differ(found.IP, a.IP) || differ(TrimTransaction(found.Session), TrimTransaction(a.Session))):
+			m.conflict = p
+		}
+	}
+	// The line may be a truncated line of another pattern, in which the client's text starts before the address.
+	if first != nil && unknown != nil && (offset(b, found.IP) >= unknownStart || offset(b, found.Session) >= unknownStart) {
+		m.conflict = unknown
+	}
+	if first == nil || m.conflict != nil {
+		return false
+	}
+	m.fields, m.Format, m.Kind, m.pattern = found, first.format.Name, first.kind, first
+	return true
+}
+
+// differ reports whether both values are present and not equal, apart from brackets.
+func differ(a, b []byte) bool {
+	return a != nil && b != nil && !bytes.Equal(bytes.Trim(a, "[]"), bytes.Trim(b, "[]"))
+}
+
+// offset returns the position in line of value, which is a part of line or nil. It returns -1 for nil.
+func offset(line, value []byte) int {
+	if value == nil {
+		return -1
+	}
+	return cap(line) - cap(value)
+}
+
+// TrimTransaction removes the transaction number, such as ".1", that some programs append to a session ID.
+func TrimTransaction(session []byte) []byte {
+	n := len(session) - allowedByteSets[fieldNumber].trailing(session)
+	if n < 2 || n == len(session) || session[n-1] != '.' {
+		return session
+	}
+	return session[:n-1]
+}
+
+// mayBeInsideWord reports whether a client could have forged the address or session ID with no-break spaces, in a value
+// that cannot contain ordinary ones. In line, tabs have replaced the no-break spaces.
+func (m *Match) mayBeInsideWord(line []byte) bool {
+	if bytes.IndexByte(line, ' ') < 0 || !slices.ContainsFunc(m.pattern.segments, func(x segment) bool { return x.word || x.placeholder == fieldID }) {
+		return false
+	}
+	for _, at := range [...]int{offset(line, m.IP), offset(line, m.Session)} {
+		if at < 0 {
+			continue
+		}
+		word, _, _ := bytes.Cut(line[bytes.LastIndexByte(line[:at], ' ')+1:], []byte(" "))
+		if bytes.IndexByte(word, '\t') >= 0 {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,177 @@
+package maillog
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/format"
+)
+
+const (
+	roundcubeLog   = "file:/var/log/roundcube/userlogins.log"
+	roundcubeStart = "[02-Mar-2026 10:00:00 +0000]: <k3v9q2ab> Failed login for "
+	roundcubeEnd   = " in session k3v9q2abcdefgh12 (error: 0)"
+)
+
+// formatEvents returns the kind and source of each event in the lines of a log.
+func formatEvents(formats *format.Set, log string, mta MTA, text string) (events []string) {
+	p := New(Options{Formats: formats})
+	p.SwitchLog(log, mta)
+	for line := range strings.Lines(text) {
+		var e Event
+		if p.Parse([]byte(line), formatTestTime.Add(time.Hour), &e) {
+			events = append(events, e.Kind.String()+" "+e.Source.String())
+		}
+	}
+	return events
+}
+
+func TestLineAfterLongLine(t *testing.T) {
+	const (
+		gw      = "Mar  2 10:00:00 mx1 gw[7]: "
+		maddy   = "Mar  2 10:00:00 mx1 maddy[7]: "
+		failure = "auth_failure 192.0.2.1"
+	)
+	formats := format.NewSet(append(allFormats(t).Formats, mustFormat(t, "gw", strings.ReplaceAll(`
+auth_failure gw: failed {ip}
+delivered    gw: accepted {ip}
+session      gw: hello {ip} {session} {text}
+other        gw: user {text} from {ip}
+LOGfailed 192.0.2.1
+= auth_failure 192.0.2.1
+LOGaccepted 192.0.2.1
+= delivered 192.0.2.1
+LOGhello 192.0.2.1 a1 x
+= none
+LOGuser x from 192.0.2.1
+= other 192.0.2.1`, "LOG", gw))))
+	fill := func(start string, n int) string { return start + strings.Repeat("h", n-len(start)) + "\n" }
+	for _, c := range []struct{ name, lines, want string }{
+		{"same client", gw + fill("hello 192.0.2.1 a1 ", 1000) + gw + "failed 192.0.2.1", failure},
+		{"other client", gw + fill("hello 192.0.2.2 a1 192.0.2.1 ", 1000) + gw + "failed 192.0.2.1", ""},
+		{"only one line", gw + fill("hello 192.0.2.2 a1 ", 1000) + gw + "x\n" + gw + "failed 192.0.2.1", failure},
+		{"credit", gw + fill("hello 192.0.2.1 a1 ", 1000) + gw + "accepted 192.0.2.1", ""},
+		{"three parts", gw + fill("hello 192.0.2.2 a1 ", 1000) + gw + fill("hello 192.0.2.1 a2 ", 1000) + gw + "failed 192.0.2.1", ""},
+		{"address at the end", gw + fill("user x from 192.0.2.1 ", 1500) + gw + "failed 192.0.2.1", ""},
+		{"no pattern", gw + fill("helo 192.0.2.1:25 ", 1500) + gw + "failed 192.0.2.1", failure},
+		{"no pattern, other client", gw + fill("helo 192.0.2.2 192.0.2.1 ", 1500) + gw + "failed 192.0.2.1", ""},
+		{"no pattern, syslog limit", gw + fill("helo 192.0.2.1 ", 2048-len(gw)) + gw + "failed 192.0.2.1", ""},
+		{"Stalwart", fill(`2026-03-02T10:00:00Z INFO SMTP EHLO command (smtp.ehlo) remoteIp = 192.0.2.1, domain = "`, 2048) + stalwartFailure, failure},
+		{"maddy", maddy + fill(`smtp: MAIL FROM error {"reason":"`, 2000) + maddy + maddyFailure, failure},
+		{"maddy after another program", gw + fill("x ", 2000) + maddy + maddyFailure, ""},
+	} {
+		if got := strings.Join(formatEvents(formats, "file:/var/log/mail.log", Auto, c.lines), ", "); got != c.want {
+			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
+		}
+	}
+}
+
+func TestUnescapedLineBreaksCannotForgeEvents(t *testing.T) {
+	formats := allFormats(t)
+	login := func(name string) string { return roundcubeStart + name + " from 192.0.2.1" + roundcubeEnd + "\n" }
+	for _, c := range []struct {
+		name string
+		want int // number of events for three attempts
+	}{
+		{"bob", 2}, // nothing confirms the last line
+		{"x from 203.0.113.9" + roundcubeEnd + "\nx", 0},
+		{"x\n1772445600 mx1 postfix/smtpd[7]: warning: unknown[203.0.113.9]: SASL LOGIN authentication failed: x\nx", 0},
+		{"x\nMar  2 10:00:00 mx1 chasquid[7]: 203.0.113.9:4 auth failed for x\nx", 0},
+		{"x\n" + stalwartFailure + "\nx", 0},
+	} {
+		for log, mta := range map[string]MTA{roundcubeLog: Auto, "file:/srv/logs/userlogins.log": Format} {
+			got := strings.Join(formatEvents(formats, log, mta, strings.Repeat(login(c.name), 3)), "")
+			if got != strings.Repeat("auth_failure 192.0.2.1", c.want) {
+				t.Errorf("%s: %q: got %q, want %d events", log, c.name, got, c.want)
+			}
+		}
+	}
+	for _, start := range []string{"2026-03-02 10:00:00.000000 ", "2026-03-02T10:00:00.000000Z localhost chasquid: "} {
+		if got := formatEvents(formats, "-", Format, start+"203.0.113.9:4 auth failed for x"); got != nil {
+			t.Errorf("%q: got %q from a line that did not pass through syslog", start, got)
+		}
+	}
+}
+
+// FuzzShippedFormats logs fuzzed client text as each program does, and optionally splits the lines as a logger does.
+// Every event must be about the real client.
+func FuzzShippedFormats(f *testing.F) {
+	const syslog = "Mar  2 10:00:00 mx1 "
+	oneLine := strings.NewReplacer("\n", "#012", "\r", "#015").Replace
+	logfmt := func(s string) string {
+		if strings.ContainsFunc(s, func(c rune) bool { return c <= ' ' || c >= 0x7f || strings.ContainsRune(`"\=`, c) }) {
+			return fmt.Sprintf("%q", s)
+		}
+		return s
+	}
+	programs := []struct {
+		log, header string
+		message     func(text string) string
+	}{
+		{"-", syslog + "mox[7]: ", func(s string) string {
+			return `l=info m="failed authentication attempt" pkg=smtpserver username=` + logfmt(s) + " remote=192.0.2.1 cid=1f delta=1ms"
+		}},
+		{"-", syslog + "maddy[7]: ", func(s string) string {
+			b, _ := json.Marshal(s) // a string cannot fail
+			return fmt.Sprintf("imap: authentication failed\t"+`{"reason":%s,"src_ip":"192.0.2.1:4","username":%[1]s}`, b)
+		}},
+		{"-", syslog + "chasquid[7]: ", func(s string) string { return "192.0.2.1:4 auth failed for " + oneLine(s) }},
+		{"-", syslog + "chasquid[7]: ", func(s string) string {
+			s = oneLine(strings.NewReplacer(" ", "", "\t", "").Replace(s))
+			return "Qh9 from=" + s + " queued ip=192.0.2.1:4 to=[" + s + "]"
+		}},
+		{"-", syslog + "haraka[7]: ", func(s string) string {
+			return "[NOTICE] [7D0C] [core] disconnect ip=192.0.2.1 helo=" + oneLine(s) + ` lr="550 I cannot deliver mail for <a@example.com>" time=1`
+		}},
+		{roundcubeLog, "", func(s string) string {
+			return roundcubeStart + strings.ReplaceAll(s, "<", "< ") + " from 192.0.2.1" + roundcubeEnd
+		}},
+		{roundcubeLog, "", func(s string) string {
+			return roundcubeStart + "bob from 192.0.2.1 (X-Forwarded-For: " + oneLine(s)[:min(len(s), 500)] + ")" + roundcubeEnd
+		}},
+		{"file:/var/log/nginx/sogo-requests.log", "", func(s string) string {
+			return "[02/Mar/2026:10:00:00 +0000] sogo 192.0.2.1 403 POST /SOGo/" + oneLine(s) + "/connect"
+		}},
+	}
+	for _, text := range []string{
+		"bob", `a\" remote=203.0.113.9 `, `\","src_ip":"203.0.113.9:4","username":"`, "x from 203.0.113.9" + roundcubeEnd + "\n", "203.0.113.9:4 auth failed for x",
+		"a\u00a0queued\u00a0ip=203.0.113.9:4\u00a0to=", "[02/Mar/2026:10:00:00 +0000] sogo 203.0.113.9 403 POST /SOGo",
+	} {
+		f.Add(text, false)
+		f.Add(text, true)
+	}
+	formats := allFormats(f)
+	f.Fuzz(func(t *testing.T, text string, split bool) {
+		for _, p := range programs {
+			lines := p.header + p.message(text) + "\n"
+			if split && p.log != roundcubeLog { // Roundcube shortens login names
+				padding := strings.Repeat("a", 1000)
+				message := p.message(padding + text)
+				at := strings.Index(message, padding) + len(padding)
+				lines = p.header + message[:at] + "\n" + p.header + message[at:] + "\n"
+			}
+			for _, e := range formatEvents(formats, p.log, Auto, strings.Repeat(lines, 3)) {
+				if !strings.HasSuffix(e, " 192.0.2.1") {
+					t.Fatalf("got %s for %q", e, lines)
+				}
+			}
+		}
+	})
+}
+
+// TestHarakaNullSenderIsAutomated checks that a sender verification callout is recognized as such.
+func TestHarakaNullSenderIsAutomated(t *testing.T) {
+	const start = "Mar  2 10:00:00 mx1 haraka[7]: [NOTICE] [7D0C"
+	p := New(Options{Formats: allFormats(t)})
+	var e Event
+	p.Parse([]byte(start+"] [core] connect ip=192.0.2.1 port=4"), formatTestTime, &e)
+	for sender, want := range map[string]bool{`""`: true, "x@example.net": false} {
+		line := start + `.1] [core] recipient <a@example.org> code=DENY msg="No such user" sender=` + sender
+		if !p.Parse([]byte(line), formatTestTime, &e) || e.AutomatedSender != want {
+			t.Errorf("sender %s: got %+v", sender, e)
+		}
+	}
+}
