@@ -50,7 +50,7 @@ func openFileOrStdin(path string) (io.ReadCloser, error) {
 }
 
 // collectPrefixes returns the prefixes from the command's arguments and from --file.
-func collectPrefixes(c *ctl, x *cli.Context, command string) (all []netip.Prefix, err error) {
+func collectPrefixes(c *ctl, x *cli.Context, command string, kind block.Kind) (all []netip.Prefix, err error) {
 	if x.NArg() > 0 {
 		args, err := c.requireAddrs(x.Context, command, x.Args().Slice())
 		if err != nil {
@@ -65,7 +65,7 @@ func collectPrefixes(c *ctl, x *cli.Context, command string) (all []netip.Prefix
 		}
 	}
 	if x.String("file") != "" {
-		list, err := readPrefixFile(c.terminal, x)
+		list, err := readPrefixFile(c.terminal, x, kind)
 		if err != nil {
 			return nil, err
 		}
@@ -77,31 +77,48 @@ func collectPrefixes(c *ctl, x *cli.Context, command string) (all []netip.Prefix
 	return all, nil
 }
 
-// readPrefixFile returns the prefixes in the file named by --file.
-func readPrefixFile(to *terminal, x *cli.Context) ([]netip.Prefix, error) {
+// readPrefixFile returns the prefixes in the file named by --file. If kind is block.Allow, they are those that the file
+// permits, and otherwise those that it rejects.
+func readPrefixFile(to *terminal, x *cli.Context, kind block.Kind) ([]netip.Prefix, error) {
 	path := x.String("file")
 	f, err := openFileOrStdin(path)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	l, err := listfile.Read(f)
+	read, verb := listfile.Read, "block"
+	if kind == block.Allow {
+		read, verb = listfile.ReadAllowlist, "allow"
+	}
+	l, err := read(f)
 	if err != nil {
-		return nil, hint.New("fix the list and try again; nothing was changed", "cannot read %s: %w", path, err)
+		return nil, hint.New("nothing was changed; `mxshieldctl manual feeds` lists the accepted formats", "cannot read %s: %w", path, err)
 	}
 	if l.LeftOut > 0 {
 		fmt.Fprintf(to.err, "note: skipped %s (private, loopback or multicast)\n", pluralize(l.LeftOut, "network", "networks"))
 	}
 	if l.Spared > 0 {
-		fmt.Fprintf(to.err, "note: skipped %s that the list does not block (exceptions, captchas or simulated decisions)\n", pluralize(l.Spared, "entry", "entries"))
+		fmt.Fprintf(to.err, "note: skipped %s that the list does not %s (%s)\n", pluralize(l.Spared, "entry", "entries"), verb, formatSkippedLines(l))
 	}
 	return l.Prefixes, nil
+}
+
+// formatSkippedLines names the first lines whose entries were skipped because of their action.
+func formatSkippedLines(l listfile.List) string {
+	numbers := strings.ReplaceAll(strings.Trim(fmt.Sprint(l.SparedLines), "[]"), " ", ", ")
+	switch {
+	case len(l.SparedLines) == 1:
+		return "line " + numbers
+	case l.Spared > len(l.SparedLines):
+		return "including lines " + numbers
+	}
+	return "lines " + numbers
 }
 
 // runBulkChange blocks, allows or unblocks many prefixes, depending on kind. duration is the value of the --for flag,
 // or of the --hold flag for an unblock.
 func runBulkChange(c *ctl, x *cli.Context, command string, kind block.Kind, duration string) error {
-	list, err := collectPrefixes(c, x, command)
+	list, err := collectPrefixes(c, x, command, kind)
 	if err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ func feedCommands(c *ctl) []*cli.Command {
 					if x.String("file") == "" {
 						return newUsageError("run `mxshieldctl feed set NAME --file FILE`, or use --file - for standard input", "feed set requires --file")
 					}
-					list, err := readPrefixFile(c.terminal, x)
+					list, err := readPrefixFile(c.terminal, x, block.Block)
 					if err != nil {
 						return err
 					}

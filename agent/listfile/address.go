@@ -1,0 +1,117 @@
+package listfile
+
+import (
+	"fmt"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+
+	"go4.org/netipx"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// parseAddress parses an IP address, a CIDR or a range such as 192.0.2.1-192.0.2.9.
+func parseAddress(text string) (netipx.IPRange, error) {
+	if first, last, ok := strings.Cut(text, "-"); ok {
+		from, err1 := netip.ParseAddr(first)
+		to, err2 := netip.ParseAddr(last)
+		if err1 == nil && err2 == nil {
+			r := netipx.IPRangeFrom(from.Unmap(), to.Unmap())
+			if !r.IsValid() || from.Zone()+to.Zone() != "" {
+				return r, fmt.Errorf("invalid IP address range %.100q", text)
+			}
+			return r, nil
+		}
+	}
+	p, err := block.ParsePrefix(text)
+	return netipx.RangeOfPrefix(p), err
+}
+
+// addressPattern matches IP addresses, networks and ranges, including mistyped ones. It does not match dates, times or
+// host names.
+var addressPattern = regexp.MustCompile(`(?i)^[!\[]?(\d+\.\d+\.\d+\.[\d*]+|[\da-f:]*[\da-f]::[\da-f:.]*|::[\da-f:.]+|([\da-f]{1,4}:){7}[\da-f]+)]?([-/:][\da-f.:]*)?\.?$`)
+
+// looksLikeAddress reports whether word was meant to be an IP address, a network or a range. It may be invalid.
+func looksLikeAddress(word string) bool {
+	return len(word) <= 100 && (strings.Count(word, ".") >= 3 || strings.Contains(word, "::") || strings.Count(word, ":") >= 7) && addressPattern.MatchString(word)
+}
+
+func isSeparator(r rune) bool {
+	return unicode.IsSpace(r) || r == ',' || r == ';' || r == '|' || r == '"' || r == '#'
+}
+
+// cutWord splits text at the end of its first word. It skips leading whitespace and the quotes around the word.
+func cutWord(text string) (word, rest string) {
+	text = strings.TrimLeftFunc(text, unicode.IsSpace)
+	text, quoted := strings.CutPrefix(text, `"`)
+	text = strings.TrimLeftFunc(text, unicode.IsSpace)
+	end := strings.IndexFunc(text, isSeparator)
+	if end < 0 {
+		return text, ""
+	}
+	if word, rest = text[:end], text[end:]; quoted {
+		rest = strings.TrimPrefix(rest, `"`)
+	}
+	return word, rest
+}
+
+// cutAddress is like cutWord, but it joins a range that has spaces around its hyphen.
+func cutAddress(text string) (word, rest string) {
+	word, rest = cutWord(text)
+	joined, after := word, rest
+	for range 2 {
+		var next string
+		next, after = cutWord(after)
+		if !strings.HasSuffix(joined, "-") && !strings.HasPrefix(next, "-") {
+			break
+		}
+		if joined += next; !strings.HasSuffix(joined, "-") {
+			if _, last, _ := strings.Cut(joined, "-"); looksLikeAddress(last) {
+				return joined, strings.TrimPrefix(after, `"`)
+			}
+			break
+		}
+	}
+	return word, rest
+}
+
+// cutAddresses splits text after the addresses at its start. They may be separated by whitespace, commas, semicolons
+// or, as in Exim's host lists, colons.
+func cutAddresses(text string) (words []string, rest string) {
+	for {
+		next := strings.TrimLeftFunc(text, func(r rune) bool { return isSeparator(r) && r != '|' && r != '#' })
+		word, after := cutAddress(next)
+		if word == ":" {
+			word, after = cutAddress(after)
+		}
+		if word == "" || word == `\` {
+			if after = strings.TrimSpace(after); after == "" || after[0] == '#' && !strings.HasPrefix(text, ",#") {
+				return words, ""
+			}
+		}
+		if !looksLikeAddress(word) {
+			return words, text
+		}
+		words, text = append(words, word), after
+	}
+}
+
+// mayBeRange reports whether two addresses could also mean the first and last address of a network, or a network and
+// its netmask.
+func mayBeRange(first, second string) bool {
+	from, err1 := netip.ParseAddr(first)
+	to, err2 := netip.ParseAddr(second)
+	return err1 == nil && err2 == nil && (from.As16()[15]%4 == 0 || strings.HasPrefix(second, "255.") || from.BitLen() != to.BitLen())
+}
+
+// These are the names of table columns and JSON fields that hold an address, and of those that change its extent.
+var (
+	addressNames = []string{"value", "cidr", "ipaddress", "prefix", "ip", "address", "ip_address", "network"}
+	extentNames  = []string{"cidr", "prefix", "mask", "netmask", "prefixlen", "prefix_length", "bits", "end_ip", "ip_end"}
+)
+
+func isAddressName(name string) bool { return slices.Contains(addressNames, strings.ToLower(name)) }
+func isExtentName(name string) bool  { return slices.Contains(extentNames, strings.ToLower(name)) }

@@ -1,0 +1,176 @@
+package listfile
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+)
+
+// A textReader reads the line-based formats.
+type textReader struct {
+	*entries
+	table
+	ipsets map[string]ipset
+
+	// These fields describe the last line that was neither a comment nor a continuation.
+	last       lineKind
+	lastIndent int
+	lastStart  int // index of its first entry
+}
+
+type lineKind uint8
+
+const (
+	noLine     lineKind = iota
+	bareLine            // one address and nothing else
+	accessLine          // an address and an action of an access map
+	otherLine
+)
+
+// readText adds the entries in a text file to list. The caller has consumed the first line's indentation.
+func readText(list *entries, in *bufio.Reader, indent int) error {
+	r := &textReader{entries: list, ipsets: map[string]ipset{}}
+	for {
+		text, err := nextLine(in)
+		if errors.Is(err, io.EOF) {
+			return r.resolveColumns()
+		} else if err != nil {
+			return err
+		}
+		for line := range strings.SplitSeq(strings.TrimRight(text, "\r"), "\r") { // CR alone also ends a line
+			trimmed := strings.TrimLeftFunc(line, unicode.IsSpace)
+			if err := r.readLine(strings.TrimRightFunc(trimmed, unicode.IsSpace), indent+len(line)-len(trimmed)); err != nil {
+				return err
+			}
+			r.line, indent = r.line+1, 0
+		}
+	}
+}
+
+func (r *textReader) readLine(line string, indent int) error {
+	if line == "" || line[0] == '#' || line[0] == ';' || strings.Trim(line, `,"`) == "" {
+		return nil
+	}
+	first, rest := cutAddress(line)
+	if indent > r.lastIndent {
+		if ok, err := r.readContinuation(line, first); ok {
+			return err
+		}
+	}
+	isFirst := r.last == noLine
+	r.last, r.lastIndent, r.lastStart = otherLine, indent, r.len()
+	_, err := parseAddress(first)
+	switch {
+	case err == nil:
+		return r.readRow(line, first, rest)
+	case isFirst && r.readHeader(line):
+		return nil
+	case first == "create", first == "add":
+		return r.readIPSetCommand(line)
+	case strings.HasPrefix(line, "[{'"):
+		return r.readFail2banJails(line)
+	case strings.Contains(line, "IP list:"):
+		_, banned, _ := strings.Cut(cutComment(line), "IP list:")
+		return r.addAll(strings.Fields(banned), noAction)
+	case fail2banStatusPattern.MatchString(line):
+		return nil
+	case line[0] == '!':
+		return errors.New(`negation with "!" is not supported, because Postfix and Exim interpret it differently; write an exception as "ADDRESS OK"`)
+	case strings.EqualFold(first, "if"), strings.EqualFold(first, "endif"):
+		return errors.New(`"if" and "endif" are not supported`)
+	case strings.Contains(cutComment(line), "|"):
+		return r.readPipeSeparated(line)
+	case line[0] == ',' && r.header == nil: // a list of addresses with leading commas
+		return r.readLine(strings.TrimLeft(line, ", \t"), indent)
+	case looksLikeAddress(first):
+		return err
+	}
+	return fmt.Errorf("%w; a line must start with an IP address, CIDR or range", err)
+}
+
+// readContinuation handles a line that is indented more than the previous one. In a Postfix table, such a line
+// continues the previous one; elsewhere indentation has no meaning. It reports whether it has handled the line.
+func (r *textReader) readContinuation(line, firstWord string) (bool, error) {
+	switch {
+	case r.last == accessLine && looksLikeAddress(firstWord):
+		return true, errors.New("ambiguous line: in an access map, an indented line continues the previous one; remove the indentation or join the lines")
+	case r.last == accessLine:
+		return true, nil
+	case r.last == bareLine && parseLabel(cutComment(line)).mta:
+		return true, r.readLabels(line)
+	}
+	return false, nil
+}
+
+// fail2banStatusPattern matches the lines of "fail2ban-client status JAIL" and the rules in a table.
+var fail2banStatusPattern = regexp.MustCompile("^(Status for the jail|[| ]*[|`]-)")
+
+// readFail2banJails reads a line such as [{'postfix': ['192.0.2.7']}]. A string before a colon is a jail name.
+func (r *textReader) readFail2banJails(line string) error {
+	if !strings.HasSuffix(strings.TrimSpace(cutComment(line)), "}]") {
+		return errors.New("the output of fail2ban-client is truncated")
+	}
+	parts := strings.Split(line, "'")
+	for i := 1; i+1 < len(parts); i += 2 {
+		if !strings.HasPrefix(parts[i+1], ":") {
+			if err := r.add(parts[i], noAction); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// An ipset holds the properties of a set that apply to all of its elements.
+type ipset struct {
+	action  action // implied by the name, because "ipset save" prints allowlists too
+	netmask int    // prefix length that each address stands for, or 0
+}
+
+// readIPSetCommand reads a "create" or "add" line of "ipset save". See ipset(8).
+func (r *textReader) readIPSetCommand(line string) error {
+	if start, end := strings.IndexByte(line, '"'), strings.LastIndexByte(line, '"'); start < end && strings.HasSuffix(line[:start], "comment ") {
+		line = line[:start] + line[end+1:]
+	}
+	words := strings.Fields(cutComment(line))
+	if len(words) < 3 {
+		return fmt.Errorf("incomplete ipset command %.80q", line)
+	}
+	name, options := words[1], words[3:]
+	set, ok := r.ipsets[name]
+	if !ok {
+		set.action = actionOfName(name)
+	}
+	if words[0] == "create" {
+		if slices.Contains(options, "bitmask") {
+			return errors.New("ipsets with a bitmask are not supported")
+		}
+		if i := slices.Index(options, "netmask"); i >= 0 && i+1 < len(options) {
+			var err error
+			if set.netmask, err = strconv.Atoi(options[i+1]); err != nil {
+				return fmt.Errorf("netmask %.40q is not a prefix length", options[i+1])
+			}
+		}
+		r.ipsets[name] = set
+		return nil
+	}
+	r.ipsets[name] = set
+	element, condition, _ := strings.Cut(strings.Trim(words[2], `"`), ",")
+	if condition != "" && condition != "tcp:25" && condition != "25" {
+		return fmt.Errorf("ipset element %.80q matches more than a client's IP address", words[2])
+	}
+	if a, err := netip.ParseAddr(element); err == nil && set.netmask > 0 {
+		element = netip.PrefixFrom(a, set.netmask).Masked().String()
+	}
+	if slices.Contains(options, "nomatch") {
+		return r.add(element, neutral)
+	}
+	return r.add(element, set.action)
+}
