@@ -8,9 +8,12 @@ import (
 	"io"
 	"net/netip"
 	"net/url"
+	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
@@ -91,19 +94,37 @@ func exportAll(c *ctl, x *cli.Context) error {
 	return nil
 }
 
+// decodeExportedEntry reads the next entry in the output of the export command.
+func decodeExportedEntry(d *json.Decoder) (b exportedEntry, err error) {
+	err = d.Decode(&b)
+	var wrongType *json.UnmarshalTypeError // its text names Go types
+	var wrongTime *time.ParseError
+	switch {
+	case errors.As(err, &wrongType) && wrongType.Field == "":
+		err = fmt.Errorf("found a JSON %s, but an export has one JSON object per line", wrongType.Value)
+	case errors.As(err, &wrongType):
+		err = fmt.Errorf("field %q must be a string", wrongType.Field)
+	case errors.As(err, &wrongTime):
+		err = fmt.Errorf("%.40q is not a time in RFC 3339 format", wrongTime.Value)
+	case err != nil && strings.HasPrefix(err.Error(), "Time."): // package time has no type for this error
+		err = errors.New(`fields "since" and "until" must be strings`)
+	case err == nil && b.Kind != block.Block && b.Kind != block.Allow:
+		err = errors.New("not a block or an allowlist entry")
+	case err == nil && !b.Prefix.IsValid(), err != nil && strings.HasPrefix(err.Error(), "netip."):
+		err = errors.New(`field "prefix" must be in CIDR notation, such as "192.0.2.7/32"`)
+	}
+	return b, err
+}
+
 // convertExportToOrders converts the output of the export command into block and allow requests, one JSON control.Order
 // per line.
 func convertExportToOrders(r io.Reader, skipKnown bool) ([]byte, error) {
 	var body bytes.Buffer
-	d, e := json.NewDecoder(r), json.NewEncoder(&body)
+	d, e := json.NewDecoder(transform.NewReader(r, unicode.BOMOverride(transform.Nop))), json.NewEncoder(&body)
 	for n := 1; ; n++ {
-		var b exportedEntry
-		err := d.Decode(&b)
+		b, err := decodeExportedEntry(d)
 		if errors.Is(err, io.EOF) {
 			return body.Bytes(), nil
-		}
-		if err == nil && b.Kind != block.Block && b.Kind != block.Allow {
-			err = errors.New("not a block or an allowlist entry")
 		}
 		if err != nil {
 			return nil, fmt.Errorf("entry %d: %w", n, err)

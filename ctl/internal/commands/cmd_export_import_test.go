@@ -1,0 +1,23 @@
+package commands
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestImportErrorsDescribeTheFile(t *testing.T) {
+	const valid = "\ufeff" + `{"kind":"block","prefix":"192.0.2.7/32"}` + "\r\n"
+	for text, want := range map[string]string{
+		`[{"ip":"192.0.2.7"}]`:                  "found a JSON array, but an export has one JSON object per line",
+		`{"kind":"block","prefix":7}`:           `field "prefix" must be a string`,
+		`{"kind":"block","prefix":"192.0.2.7"}`: `field "prefix" must be in CIDR notation, such as "192.0.2.7/32"`,
+		`{"kind":"block"}`:                      `field "prefix" must be in CIDR notation, such as "192.0.2.7/32"`,
+		`{"kind":"block","until":"May"}`:        `"May" is not a time in RFC 3339 format`,
+		`{"kind":"block","until":5}`:            `fields "since" and "until" must be strings`,
+		`{"ip":"192.0.2.7"}`:                    "not a block or an allowlist entry",
+	} {
+		if _, err := convertExportToOrders(strings.NewReader(valid+text), false); err == nil || err.Error() != "entry 2: "+want {
+			t.Errorf("%s: got %v, want %s", text, err, want)
+		}
+	}
+}
