@@ -26,7 +26,7 @@ func complainCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{{
 		Name: "complain", Usage: "submit a spam complaint, as when a user moves a message to Junk", ArgsUsage: "[ADDR|FILE|-]",
 		Description: "Takes an IP address, or a message with its headers from FILE or standard input: the spam itself, a message with the spam\n" +
-			"attached, or a feedback loop (ARF) report. The complaint counts only if the message is found in the mail log.",
+			"attached or quoted, or a feedback loop (ARF) report. The complaint counts only if the message is found in the mail log.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "reporter", EnvVars: []string{"MXSHIELD_REPORTER"}, Usage: "attribute the complaint to the mailbox `LOGIN` instead of the current user"},
 			&cli.BoolFlag{Name: "not-spam", Usage: "withdraw the reporter's complaint"},

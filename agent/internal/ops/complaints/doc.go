@@ -3,9 +3,10 @@
 //
 //	input -> header and MIME parts (mime.go) -> Received fields (received_header.go) -> client (parse.go) -> counter.go
 //
-// The input is a message, a message with another one attached, or a report in the Abuse Reporting Format (RFC 5965).
-// All of it is untrusted. Parse therefore only extracts what the input claims: a client address and the queue IDs under
-// which a local MTA accepted the message. Package logsearch verifies that claim against the log.
+// The input is a message, a message with another one attached or quoted (quoted_header.go), or a report in the Abuse
+// Reporting Format (RFC 5965). All of it is untrusted. Parse therefore only extracts what the input claims: a client
+// address and the queue IDs under which a local MTA accepted the message. Package logsearch verifies that claim against
+// the log.
 package complaints
 
 import "fmt"

@@ -97,8 +97,9 @@ func trimPreamble(text []byte) []byte {
 // mimeParts collects the relevant MIME parts of a message.
 type mimeParts struct {
 	partCount      int
-	attachedHeader header // header of the first attached message
-	feedbackFields header // fields of the message/feedback-report part
+	attachedHeader header   // header of the first attached message
+	feedbackFields header   // fields of the message/feedback-report part
+	texts          [][]byte // decoded plain text parts
 }
 
 // collectParts walks a MIME body to find an attached message and a feedback report. h is the header that belongs to
@@ -133,6 +134,8 @@ func (p *mimeParts) collectParts(h header, body io.Reader, depth int) {
 				p.attachedHeader = inner
 			}
 		}
+	case kind == "text/plain", kind == "":
+		p.texts = append(p.texts, decodeBody(h, body))
 	}
 }
 

@@ -50,26 +50,35 @@ func Parse(text []byte, isInternal func(netip.Addr) bool, junk bool) (*Complaint
 	if bytes.HasPrefix(text, []byte("\xd0\xcf\x11\xe0")) {
 		return nil, rejectf(CauseNotMail, "save the message as .eml, or forward it as an attachment", "Outlook .msg files are not supported")
 	}
-	h, body := splitMail(trimPreamble(text[:min(len(text), MaxSize)]))
-	if !isMail(h) {
-		return nil, rejectf(CauseNotMail, "pass an IP address or the complete message with its headers (\"View source\" or \"Save as\" in most mail clients)", "the input is not an email message (no headers found)")
-	}
+	text = trimPreamble(text[:min(len(text), MaxSize)])
+	h, body := splitMail(text)
 	var in mimeParts
-	in.collectParts(h, bytes.NewReader(body), 0)
+	if isMail(h) {
+		in.collectParts(h, bytes.NewReader(body), 0)
+	} else {
+		in.texts = [][]byte{text} // possibly a report's text without the report's own header
+	}
 	// Microsoft's older reports do not use ARF. They are recognized by the X-HmXmrOriginalRecipient field in the
 	// attached message.
 	if in.feedbackFields != nil || !junk && in.attachedHeader.get("x-hmxmroriginalrecipient") != "" {
 		return parseReport(&in, isInternal)
 	}
 	c, err := findClient(h, isInternal)
+	if !junk && in.attachedHeader == nil {
+		if c, err := parseInlineReport(h, &in, err, isInternal); c != nil || err != nil {
+			return c, err
+		}
+	}
 	switch {
+	case !isMail(h):
+		return nil, rejectf(CauseNotMail, "pass an IP address or the complete message with its headers (\"View source\" or \"Save as\" in most mail clients)", "the input is not an email message (no headers found)")
 	case err != nil && err.Cause == CauseLocalSender && in.attachedHeader != nil: // a local user forwarded the spam
 		c, err = findClient(in.attachedHeader, isInternal)
-	case err != nil || junk || !sentToAbuseDesk(h, isInternal):
-	case in.attachedHeader != nil:
+	case err != nil || junk:
+	case in.attachedHeader != nil && sentTo(h, reportMailboxes, isInternal):
 		return parseReport(&in, isInternal)
-	default:
-		return nil, rejectf(CauseNotComplaint, "to complain about the sender of this message, pass its IP address", "the message is addressed to the abuse mailbox and has no attached message")
+	case sentTo(h, abuseMailbox, isInternal):
+		return nil, rejectf(CauseNotComplaint, hintPassAddress, "the message is addressed to the abuse mailbox, but has no attached message and quotes no Received or Message-ID header in plain text")
 	}
 	if err != nil {
 		return nil, err
@@ -77,10 +86,63 @@ func Parse(text []byte, isInternal func(netip.Addr) bool, junk bool) (*Complaint
 	return c, nil
 }
 
-// sentToAbuseDesk reports whether the message was addressed to the abuse mailbox (RFC 2142). Its sender is then a
-// complainant, not a spammer. Fields below the first external Received field are controlled by the sender and are
-// ignored.
-func sentToAbuseDesk(h header, isInternal func(netip.Addr) bool) bool {
+const hintPassAddress = "to complain about the sender of this message, pass its IP address"
+
+// parseInlineReport parses a message with the header h that quotes another message's header in its text. origin is the
+// error of findClient for h. It returns nil and no error if the message is not such a report.
+//
+// Text is weaker evidence than an attachment, because replies, bounces and spam quote headers too. A report from
+// outside therefore never counts against a client, and one with an unclear subject counts against nobody.
+func parseInlineReport(h header, in *mimeParts, origin *RejectError, isInternal func(netip.Addr) bool) (*Complaint, error) {
+	external := origin == nil
+	if !external && origin.Cause != CauseLocalSender && h.get("received") != "" { // fetched from another mailbox
+		return nil, nil
+	}
+	quoted, several := findQuotedHeader(in.texts)
+	if quoted == nil || h.get("return-path") == "<>" || strings.HasPrefix(strings.ToLower(h.get("auto-submitted")), "auto-replied") {
+		return nil, nil
+	}
+	if external && !sentTo(h, reportMailboxes, isInternal) {
+		if !several && !passedThroughSite(quoted, isInternal) {
+			return nil, nil
+		}
+		return nil, rejectf(CauseNotComplaint, "if it is a report, pass only the quoted header; "+hintPassAddress, "the message quotes another message, so it may be either a report or spam")
+	}
+	switch {
+	case several:
+		return nil, rejectf(CauseNotComplaint, "pass only the header of the spam", "the report quotes the headers of several messages")
+	case isMailbox(quoted.get("from"), abuseMailbox), sentTo(quoted, abuseMailbox, isInternal):
+		return nil, rejectf(CauseNotComplaint, "pass only the header of the spam", "the quoted message is from or to an abuse mailbox, so it is probably a report itself")
+	}
+	in.attachedHeader = quoted
+	c, err := parseReport(in, isInternal)
+	if err == nil && external && c.Alternative != nil {
+		c = c.Alternative
+	}
+	return c, err
+}
+
+// passedThroughSite reports whether a Received field in h shows a login, or a client with one of this site's public
+// addresses.
+func passedThroughSite(h header, isInternal func(netip.Addr) bool) bool {
+	return slices.ContainsFunc(h, func(f field) bool {
+		if f.name != "received" {
+			return false
+		}
+		hop := parseReceived(f.value)
+		return hop.isAuthenticated() || hop.client.IsGlobalUnicast() && !hop.client.IsPrivate() && isInternal(hop.client)
+	})
+}
+
+// These are the local parts of the mailboxes that receive reports (RFC 2142), and usual names for feedback loops.
+var (
+	abuseMailbox    = []string{"abuse"}
+	reportMailboxes = []string{"abuse", "postmaster", "hostmaster", "noc", "security", "feedback", "fbl"}
+)
+
+// sentTo reports whether the message was addressed to one of the mailboxes. Fields below the first external Received
+// field are controlled by the sender and are ignored.
+func sentTo(h header, mailboxes []string, isInternal func(netip.Addr) bool) bool {
 	for _, f := range h {
 		to := f.value
 		switch f.name {
@@ -88,21 +150,22 @@ func sentToAbuseDesk(h header, isInternal func(netip.Addr) bool) bool {
 		case "received":
 			hop := parseReceived(f.value)
 			if to = hop.recipient; hop.client.IsValid() && !isInternal(hop.client) {
-				return isAbuseMailbox(to)
+				return isMailbox(to, mailboxes)
 			}
 		default:
 			continue
 		}
-		if isAbuseMailbox(to) {
+		if isMailbox(to, mailboxes) {
 			return true
 		}
 	}
 	return false
 }
 
-func isAbuseMailbox(to string) bool {
-	local, _, _ := strings.Cut(strings.Trim(to, "<> "), "@")
-	return strings.EqualFold(local, "abuse")
+// isMailbox reports whether the local part of an email address, which may follow a display name, is one of mailboxes.
+func isMailbox(address string, mailboxes []string) bool {
+	local, _, _ := strings.Cut(strings.Trim(address[strings.LastIndexByte(address, '<')+1:], "> "), "@")
+	return slices.Contains(mailboxes, strings.ToLower(local))
 }
 
 // parseReport parses a report about the attached message, usually in the Abuse Reporting Format. Reports from a local
@@ -114,15 +177,20 @@ func parseReport(in *mimeParts, isInternal func(netip.Addr) bool) (*Complaint, e
 	if kind == "auth-failure" { // an authentication failure report (RFC 6591)
 		return nil, rejectf(CauseNotComplaint, "", "the report is about an SPF, DKIM or DMARC failure, not about spam")
 	}
-	if in.attachedHeader == nil {
-		return nil, rejectf(CauseNotMail, "", "the report contains neither the original message nor its headers")
+	quotedOnly := in.attachedHeader == nil
+	if quotedOnly {
+		quoted, several := findQuotedHeader(in.texts)
+		if quoted == nil || several {
+			return nil, rejectf(CauseNotMail, "", "the report contains neither the original message nor its headers")
+		}
+		in.attachedHeader = quoted
 	}
 	about := parseFeedback(in)
 	about.NotSpam = kind == "not-spam"
 	if len(about.QueueIDs) == 0 && about.MessageID == "" {
 		return nil, rejectf(CauseNotMail, "", "the message in the report has neither a queue ID in a Received header nor a Message-ID")
 	}
-	if source := parseAddr(in.feedbackFields.get("source-ip")); source.IsValid() && isInternal(source) {
+	if source := parseAddr(in.feedbackFields.get("source-ip")); quotedOnly || source.IsValid() && isInternal(source) {
 		return about, nil
 	}
 	c, err := findClient(in.attachedHeader, isInternal)
