@@ -144,13 +144,14 @@ func IsMailJail(jail string) bool {
 	return slices.ContainsFunc(mailJailKeywords, func(word string) bool { return strings.Contains(name, word) })
 }
 
-// parseBanLine parses the jail name and the action that follows it, such as "Ban 192.0.2.1".
+// parseBanLine parses the jail name and the action that follows it, such as "Ban 192.0.2.1". It uses the first name in
+// brackets, because the rest of the line may quote text from a client, such as a user name.
 func parseBanLine(line []byte) (jail string, begins bool, a netip.Addr, ok bool) {
-	end := bytes.LastIndex(line, []byte("] "))
-	if end < 0 {
-		return "", false, a, false
+	_, line, _ = bytes.Cut(line, []byte("fail2ban"))
+	head, text, _ := bytes.Cut(line, []byte("] "))
+	if bytes.HasPrefix(bytes.TrimLeft(text, " "), []byte(":")) { // the brackets held the process ID
+		head, text, _ = bytes.Cut(text, []byte("] "))
 	}
-	text := line[end+2:]
 	for _, w := range [...]struct {
 		word   string
 		begins bool
@@ -163,11 +164,11 @@ func parseBanLine(line []byte) (jail string, begins bool, a netip.Addr, ok bool)
 			rest = rest[:i]
 		}
 		a, err := netip.ParseAddr(string(rest)) // jails can also ban identifiers that are not IP addresses
-		begin := bytes.LastIndexByte(line[:end], '[')
-		if err != nil || begin < 0 || !bytes.Contains(line[:begin], []byte("fail2ban")) {
+		begin := bytes.LastIndexByte(head, '[')
+		if err != nil || begin < 0 {
 			return "", false, a, false
 		}
-		return string(line[begin+1 : end]), w.begins, a.Unmap().WithZone(""), true
+		return string(head[begin+1:]), w.begins, a.Unmap().WithZone(""), true
 	}
 	return "", false, a, false
 }
