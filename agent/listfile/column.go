@@ -108,7 +108,7 @@ func (r *textReader) resolveColumns() error {
 	const advice = `start remarks with #, or add a header that names the column "action" or "comment"`
 	for i := range r.columns {
 		c := &r.columns[i]
-		if !c.hasCounts {
+		if i == 0 && !c.hasCounts {
 			c.action.setOnce(c.code.line, c.code.text)
 			c.conflict.setOnce(c.code.line, c.code.text)
 		}

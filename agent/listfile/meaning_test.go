@@ -110,7 +110,7 @@ func TestTables(t *testing.T) {
 		"$A|ban\n$B|whitelist\n":                                 "$A",
 		"$A,ticket #12,allow\n$B,#13,allow\n$C,\"a, # b\",ban\n": "$C",
 		"# list\n\nIP,Reason,Action\n$A,ok,block\n$B,x,Allow\n":  "$A",
-		"ip action\n$A reject\n$B monitor\n":                     "$A",
+		"IP Address  Action\n$A reject\n$B monitor\n":            "$A",
 		"| ip | action |\n|---|---|\n| $A | ban |\n| $B | ok |":  "$A",
 		"| $A | spam |\n":                                        "$A",
 		"ip,blocked\n$A,true\n$B,false\n":                        "$A",

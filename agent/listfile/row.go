@@ -20,6 +20,9 @@ func (r *textReader) readHeader(line string) bool {
 	if first, _ := cutWord(line); !isAddressName(first) {
 		return false
 	}
+	if n := len("ip address"); len(line) >= n && strings.EqualFold(line[:n], "ip address") { // one column, not two
+		line = "ip" + line[n:]
+	}
 	delimiter := firstDelimiter(line)
 	names, err := splitFields(strings.TrimSuffix(line, "|"), delimiter)
 	if err != nil || slices.ContainsFunc(strings.FieldsFunc(line, isSeparator), looksLikeAddress) {
@@ -111,7 +114,7 @@ func (r *textReader) readUnnamedFields(fields []string) error {
 			return fmt.Errorf("ambiguous line: %.60q may be a remark or part of the entry; put one IP address, CIDR or range on each line, and start remarks with #", f)
 		}
 		l := parseLabel(f)
-		if i > 0 && l.certainty != certain && strings.ContainsFunc(f, unicode.IsSpace) {
+		if i > 0 && l.certainty < replyCode && strings.ContainsFunc(f, unicode.IsSpace) {
 			l = label{} // only access maps have text after an action
 		}
 		r.addLabel(i, f, l)
