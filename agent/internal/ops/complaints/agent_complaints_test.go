@@ -218,6 +218,13 @@ func TestFeedbackReportOpensCaseWithoutBlocking(t *testing.T) {
 			t.Errorf("%q: %+v, %v", source, c, err)
 		}
 	}
+	for _, quote := range []string{"", "> "} {
+		text := "Delivered-To: abuse@ours.example\n" + strings.TrimSuffix(received("4Xk1ZW2222", "198.18.0.6"), "Buy.\n") +
+			quote + strings.ReplaceAll(received("4Xk1ZW2cJh", "198.18.0.5"), "\n", "\n"+quote)
+		if c, err := m.complain("", text); err != nil || c.Login != "carl@ours.example" {
+			t.Errorf("inline report quoted with %q: %+v, %v", quote, c, err)
+		}
+	}
 	for _, address := range []string{"198.18.0.5", "198.18.0.6"} {
 		if w := m.Why(address); w.Decision.Drop || w.Known != nil && w.Known.Score > 0 {
 			t.Errorf("%s", w.Words)

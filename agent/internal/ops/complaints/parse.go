@@ -86,7 +86,10 @@ func Parse(text []byte, isInternal func(netip.Addr) bool, junk bool) (*Complaint
 	return c, nil
 }
 
-const hintPassAddress = "to complain about the sender of this message, pass its IP address"
+const (
+	hintPassAddress = "to complain about the sender of this message, pass its IP address"
+	hintPassHeader  = `pass only the header of the spam, with ">" before each line`
+)
 
 // parseInlineReport parses a message with the header h that quotes another message's header in its text. origin is the
 // error of findClient for h. It returns nil and no error if the message is not such a report.
@@ -106,13 +109,13 @@ func parseInlineReport(h header, in *mimeParts, origin *RejectError, isInternal 
 		if !several && !passedThroughSite(quoted, isInternal) {
 			return nil, nil
 		}
-		return nil, rejectf(CauseNotComplaint, "if it is a report, pass only the quoted header; "+hintPassAddress, "the message quotes another message, so it may be either a report or spam")
+		return nil, rejectf(CauseNotComplaint, "if it is a report, "+hintPassHeader+"; "+hintPassAddress, "the message quotes another message, so it may be either a report or spam")
 	}
 	switch {
 	case several:
-		return nil, rejectf(CauseNotComplaint, "pass only the header of the spam", "the report quotes the headers of several messages")
+		return nil, rejectf(CauseNotComplaint, hintPassHeader, "the report quotes the headers of several messages")
 	case isMailbox(quoted.get("from"), abuseMailbox), sentTo(quoted, abuseMailbox, isInternal):
-		return nil, rejectf(CauseNotComplaint, "pass only the header of the spam", "the quoted message is from or to an abuse mailbox, so it is probably a report itself")
+		return nil, rejectf(CauseNotComplaint, hintPassHeader, "the quoted message is from or to an abuse mailbox, so it is probably a report itself")
 	}
 	in.attachedHeader = quoted
 	c, err := parseReport(in, isInternal)

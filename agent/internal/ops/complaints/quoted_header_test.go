@@ -87,6 +87,7 @@ func TestInlineReportDoesNotBlameWrongParty(t *testing.T) {
 		{"a user forwards a report's header", localUser + "\n" + externalMessage("abuse") + "\nAnna sends spam\n", false, "no_complaint"},
 		{"a user's message in Junk", localUser + "\n" + incoming, true, "own_user"},
 		{"only the report's text", "Hello,\n\n" + prefixLines("> ", outgoingSpam), false, aboutOutgoingSpam},
+		{"only the quoted header", prefixLines(">", outgoingSpam), false, aboutOutgoingSpam},
 		{"an outsider names a client", externalMessage("abuse") + "\n" + incoming, false, "report [4Xk1ZW2cJh] "},
 		{"spam with a header in its text", externalMessage("joe") + "\n" + incoming, false, "about 198.51.100.99"},
 		{"spam that looks like a report, in Junk", externalMessage("abuse") + "\n" + outgoingSpam, true, "about 198.51.100.99"},
