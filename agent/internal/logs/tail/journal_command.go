@@ -102,6 +102,7 @@ func scanEntries(in io.Reader, fn func(journalEntry) bool) {
 	br := bufio.NewReaderSize(in, 64<<10)
 	var line []byte
 	long := false
+	splitStreams := map[string]bool{} // streams whose next record is the rest of a line
 	for {
 		part, err := br.ReadSlice('\n')
 		if !long && len(line)+len(part) > maxJournalRecordSize {
@@ -125,6 +126,14 @@ func scanEntries(in io.Reader, fn func(journalEntry) bool) {
 			continue
 		default:
 			e.record, e.err = decodeRecord(line)
+			// A client could choose where a long line is split, and make the rest look like a line of its own.
+			if r := &e.record; splitStreams[r.stream] {
+				delete(splitStreams, r.stream)
+				e.err = errTooLong
+			}
+			if e.record.split {
+				splitStreams[e.record.stream] = true
+			}
 		}
 		line, long = line[:0], false
 		if !fn(e) {

@@ -28,6 +28,8 @@ type journalRecord struct {
 	time   time.Time
 	uid    int64 // sender's UID, which journald obtains from the kernel; -1 if missing
 	line   []byte
+	stream string // ID of the standard output or error that the record came from; empty for syslog
+	split  bool   // journald split the line at its length limit, and the stream's next record continues it
 
 	// The following fields are set only for records from the journald drivers of Docker and podman.
 	container     string // container ID and stream (stdout or stderr); empty for other records
@@ -38,7 +40,7 @@ type journalRecord struct {
 
 // journalFields lists the fields requested from journalctl, which adds those that start with two underscores, such as
 // __CURSOR, by itself.
-const journalFields = "MESSAGE,SYSLOG_IDENTIFIER,SYSLOG_RAW,_COMM,_PID,SYSLOG_PID,_UID,_HOSTNAME,CONTAINER_ID,CONTAINER_NAME,CONTAINER_PARTIAL_MESSAGE,PRIORITY"
+const journalFields = "MESSAGE,SYSLOG_IDENTIFIER,SYSLOG_RAW,_COMM,_PID,SYSLOG_PID,_UID,_HOSTNAME,CONTAINER_ID,CONTAINER_NAME,CONTAINER_PARTIAL_MESSAGE,PRIORITY,_STREAM_ID,_LINE_BREAK"
 
 // decodeRecord converts one line of `journalctl -o json` output into a log line:
 //
@@ -66,6 +68,7 @@ func decodeRecord(b []byte) (journalRecord, error) {
 	if uid, err := strconv.ParseUint(fieldString(fields["_UID"]), 10, 32); err == nil {
 		r.uid = int64(uid)
 	}
+	r.stream, r.split = fieldString(fields["_STREAM_ID"]), fieldString(fields["_LINE_BREAK"]) == "line-max"
 	// The journald drivers of Docker and podman set these fields (moby's daemon/logger/journald, conmon's
 	// ctr_logging.c). Both distinguish stdout from stderr by priority.
 	if r.containerName = fieldString(fields["CONTAINER_NAME"]); r.containerName != "" {

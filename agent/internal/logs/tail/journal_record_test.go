@@ -211,3 +211,21 @@ func BenchmarkDecodeRecord(b *testing.B) {
 		}
 	}
 }
+
+func TestRestOfSplitJournalLineIsSkipped(t *testing.T) {
+	record := func(stream, fields string) string {
+		return `{"__CURSOR":"s=1","__REALTIME_TIMESTAMP":"1","_STREAM_ID":"` + stream + `",` + fields + "}\n"
+	}
+	const head = `"_LINE_BREAK":"line-max","MESSAGE":null`
+	in := record("a", head) + record("b", `"MESSAGE":"other"`) + record("a", head) + record("a", `"MESSAGE":"forged"`) + record("a", `"MESSAGE":"next"`)
+	var got []string
+	scanEntries(strings.NewReader(in), func(e journalEntry) bool {
+		if _, message, _ := strings.Cut(string(e.record.line), ": "); e.err == nil {
+			got = append(got, message)
+		}
+		return true
+	})
+	if strings.Join(got, " ") != "other next" {
+		t.Errorf("got %q", got)
+	}
+}
