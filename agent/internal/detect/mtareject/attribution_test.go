@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -224,6 +225,17 @@ func TestUnnamedRejectionsBeforeSettingsAreRead(t *testing.T) {
 		logSessions(h.tracker, postscreenDrop())
 		if time.Sleep(h.settingsDelay); h.blockCount() != 1 || h.tracker.RejectsByUnknownLists() {
 			t.Errorf("%d blocks; unknown lists: %v", h.blockCount(), h.tracker.RejectsByUnknownLists())
+		}
+	})
+}
+
+func TestReportAppliesMTAFilter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newTestHost(t, listOnly("127.0.0.3", botAddr))
+		h.settings = Settings{Sites: []Site{{Name: spamcop, Filter: "127.0.0.2"}, {Name: zenZone, Filter: "127.0.0.[2..11]"}}}
+		defer h.start(nil).stop()
+		if r := h.tracker.Report(t.Context(), botAddr); len(r) != 2 || r[0].Result != dnslist.Neutral || r[1].Result != dnslist.Listed {
+			t.Errorf("got %+v", r)
 		}
 	})
 }

@@ -179,9 +179,20 @@ func (t *Tracker) Run(ctx context.Context) {
 	}
 }
 
-// Report queries all of the MTA's lists for an address and returns their answers for display to an operator.
+// Report queries all of the MTA's lists for an address and returns their answers for display. An answer is neutral if
+// the MTA's filters ignore its return codes.
 func (t *Tracker) Report(ctx context.Context, a netip.Addr) []dnslist.Answer {
-	return t.engine.Report(ctx, a)
+	answers := t.engine.Report(ctx, a)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	sites := slices.Concat(t.settings.postscreen.sites, t.settings.smtpd.sites)
+	for i, r := range answers {
+		counts := func(s weightedSite) bool { return s.zone == r.Zone && s.weigh(r.Codes) > 0 }
+		if r.Result == dnslist.Listed && t.settings.zones[r.Zone] && !slices.ContainsFunc(sites, counts) {
+			answers[i].Result, answers[i].DelistURL = dnslist.Neutral, ""
+		}
+	}
+	return answers
 }
 
 // updateEngineLists passes the lists that the MTA currently uses to the DNSBL engine.

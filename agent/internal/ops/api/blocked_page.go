@@ -34,7 +34,7 @@ type PublicOptions struct {
 	Pipeline   *pipeline.Pipeline
 	Resolver   *resolve.Resolver
 	Lists      *pipeline.DNSLists
-	MTARejects *mtareject.Tracker // nil if dns.lists is set
+	MTARejects *mtareject.Tracker
 	MXs        *allowlist.OwnMXs
 	Page       *responder.Page // nil unless blocked_page is set
 	Editor     *Editor
@@ -69,11 +69,9 @@ func (h *PublicHandler) Policy() (control.Policy, error) {
 			}
 		}
 	}
-	if h.opts.MTARejects != nil {
-		for _, l := range h.opts.MTARejects.Status() {
-			if l.CanBlock {
-				add(l.Zone)
-			}
+	for _, l := range h.opts.MTARejects.Status() {
+		if l.CanBlock {
+			add(l.Zone)
 		}
 	}
 	for _, f := range c.Feeds {

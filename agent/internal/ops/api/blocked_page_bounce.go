@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/ops/diagnose"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -51,7 +50,7 @@ func (h *PublicHandler) ReadMessage(text string) (m control.MessageAnswer, err e
 		case ours && diagnose.IsUnknownRecipient(r.Kind, r.Reply):
 			m.Verdict = control.VerdictNobody
 		case ours:
-			m.Verdict, m.Reply = control.VerdictReply, maskAccessKeys(r.Reply)
+			m.Verdict, m.Reply = control.VerdictReply, possibleKey.ReplaceAllString(r.Reply, "…")
 			m.DNSBL = dnsblOutcome(r.Reply)
 		case r.By.Known() && m.Verdict == control.VerdictUnclear:
 			m.Verdict, m.By = control.VerdictElsewhere, r.By.String()
@@ -70,8 +69,8 @@ var (
 	// otherListWords matches replies about other lists, such as URI blocklists, which do concern only one message.
 	otherListWords = regexp.MustCompile(`(?i)\b(?:not listed|url|uri|uribl|surbl|attachment)s?\b`)
 	emailAddress   = regexp.MustCompile(`\S+@\S+`)
-	dnsName        = regexp.MustCompile(`[\w-]+(?:\.[\w-]+)+`)
-	// possibleKey matches a word that is as long as an access key, or that was cut off with the reply.
+	// possibleKey matches a word that is as long as an access key, or that was cut off with the reply. Package
+	// diagnose masks a key only in front of its zone, from which a line break may have separated it.
 	possibleKey = regexp.MustCompile(`[[:alnum:]]{24,}|[\w.-]+…$`)
 )
 
@@ -86,15 +85,4 @@ func dnsblOutcome(reply string) control.DNSBLOutcome {
 		return control.DNSBLFailed
 	}
 	return control.DNSBLListed
-}
-
-// maskAccessKeys hides the access keys in a reply. By default, Postfix and Exim quote the zone of a DNSBL with its key.
-func maskAccessKeys(reply string) string {
-	reply = dnsName.ReplaceAllStringFunc(reply, func(name string) string {
-		if zone := dnslist.ZoneWithoutKey(name); len(zone) < len(name) {
-			return zone
-		}
-		return name
-	})
-	return possibleKey.ReplaceAllString(reply, "…") // a line break may have separated the key from its zone
 }

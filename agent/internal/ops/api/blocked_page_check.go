@@ -114,10 +114,7 @@ func (h *PublicHandler) queryDNSBLs(ctx context.Context, a netip.Addr) (answers 
 			answers = slices.DeleteFunc(e.Report(ctx, a), func(r dnslist.Answer) bool { return h.isDNSWL(r.Zone) })
 		}
 	}
-	if h.opts.MTARejects != nil {
-		answers = append(answers, h.opts.MTARejects.Report(ctx, a)...)
-	}
-	return answers
+	return append(answers, h.opts.MTARejects.Report(ctx, a)...)
 }
 
 // isDNSWL reports whether the configured list with the given name can only lower a score.

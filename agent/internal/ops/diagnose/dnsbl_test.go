@@ -17,6 +17,7 @@ func TestListErrorIsNotBlamedOnSender(t *testing.T) {
 		bounce + "554 5.7.1 Service unavailable; Client host [192.0.2.7] blocked using bl.example.net; 127.0.0.1 -> Query Refused. See http://bl.example.net/refused",
 		bounce + "550 Email blocked by bl.example.net: Query Refused",
 		bounce + `550 "JunkMail rejected - (h) [192.0.2.7]:4000 is in an RBL: Error: open resolver; https://check.spamhaus.org/returnc/pub/203.0.113.53"`,
+		bounce + "550 5.7.1 192.0.2.7 is listed at bl.example.net (127.0.0.1: Query Refused)",
 		exim + "192.0.2.7 is listed at bl.example.net (127.0.0.1: Query Refused)",
 		"Dec 23 10:00:00 mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from h[192.0.2.7]: 554 5.7.1 Service unavailable; Client host [192.0.2.7] " +
 			"blocked using bl.example.net; Query Refused; from=<a@example.net> to=<bob@ours.example> proto=ESMTP helo=<h>",

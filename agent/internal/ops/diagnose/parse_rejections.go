@@ -273,7 +273,7 @@ func isConnectionFailure(flatText string, from, to int) bool {
 
 // These patterns match an SMTP reply: a reply code, an enhanced status code (RFC 3463) or both, followed by text.
 var (
-	basicReplyPattern    = lazyRegexp(`(?:^|[\s:;'"<(>#])([45]\d\d(?:[ -]#?[45]\.\d{1,3}\.\d{1,3})?[ :-]+(?:"\pL|[\pL<\[(]).*)`)
+	basicReplyPattern    = lazyRegexp(`(?:^|[\s:;'"<(>#])([45]\d\d(?:[ -]#?[45]\.\d{1,3}\.\d{1,3})?[ :-]+(?:"\pL|[\pL<\[(]|\d+(?:\.\d+){3} ).*)`)
 	enhancedReplyPattern = lazyRegexp(`(?:^|[\s:;'"<(])(#?[45]\.\d{1,3}\.\d{1,3}[ :]+[\pL<\[(].*)`)
 	// replyEndPattern matches the point where an SMTP reply ends and the surrounding text resumes.
 	replyEndPattern = lazyRegexp(`(?i) \(in reply to | --[\w=-]{6}| >>> | <<< |\) -+ Transcript|' |'$| (?:final-recipient|last-attempt-date|remote-mta|original message|generating server|reporting-mta|giving up on):?| #SMTP#|; from=<|##|"[.,;}\]]`)
