@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
@@ -70,11 +71,11 @@ type parsedSettings struct {
 	zones              map[string]bool // all configured zones, even unusable ones; nil until the settings have been read
 }
 
-// readSettings loads the lists from the MTA's configuration.
-func (t *Tracker) readSettings(ctx context.Context) {
+// readSettings loads the lists from the MTA's configuration, and returns the time until it must be read again.
+func (t *Tracker) readSettings(ctx context.Context) time.Duration {
 	s, err := t.opts.ReadSettings(ctx)
 	if err != nil && len(s.Sites) == 0 {
-		return // keep the previous settings; lists are also discovered from the log
+		return settingsRetryInterval // keep the previous settings; lists are also discovered from the log
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -104,6 +105,7 @@ func (t *Tracker) readSettings(ctx context.Context) {
 		}
 	}
 	notifyNonBlocking(t.listsChanged) // a list may no longer be in use
+	return settingsReloadInterval
 }
 
 // isAlias reports whether a logged name that is not configured stands for one of the lists of c. Otherwise it is a list

@@ -1,6 +1,7 @@
 package mtareject
 
 import (
+	"context"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -236,6 +237,22 @@ func TestReportAppliesMTAFilter(t *testing.T) {
 		defer h.start(nil).stop()
 		if r := h.tracker.Report(t.Context(), botAddr); len(r) != 2 || r[0].Result != dnslist.Neutral || r[1].Result != dnslist.Listed {
 			t.Errorf("got %+v", r)
+		}
+	})
+}
+
+func TestUnreadableSettingsAreRetriedSoon(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		tracker := New(Options{Resolver: newTestHost(t, listOnly("")).dns, OnEnforcedChange: func([]string) {}, ReadSettings: func(context.Context) (Settings, error) {
+			if time.Since(start) < time.Second {
+				return Settings{}, context.DeadlineExceeded
+			}
+			return Settings{Sites: []Site{{Name: zenZone}}}, nil
+		}})
+		go tracker.Run(t.Context())
+		if time.Sleep(2 * settingsRetryInterval); len(tracker.Status()) != 1 {
+			t.Errorf("got %+v, want the configured list", tracker.Status())
 		}
 	})
 }

@@ -113,6 +113,7 @@ const (
 	queryRate              = 500
 	enforceInterval        = 5 * time.Second
 	settingsReloadInterval = time.Hour          // how often the MTA's settings are read
+	settingsRetryInterval  = time.Minute        // delay after they could not be read
 	listInUseTTL           = 7 * 24 * time.Hour // how long a list counts as in use after its last rejection
 )
 
@@ -147,7 +148,7 @@ func (t *Tracker) Run(ctx context.Context) {
 		t.stopped = true
 	}()
 	all.Go(func() { _ = t.engine.Run(ctx) })
-	t.readSettings(ctx) // before any query, because a name in the log may stand for another list
+	settingsTimer := time.NewTimer(t.readSettings(ctx)) // before any query, because a name in the log may stand for another list
 	for range numWorkers {
 		all.Go(func() {
 			for {
@@ -160,9 +161,9 @@ func (t *Tracker) Run(ctx context.Context) {
 			}
 		})
 	}
-	enforceTicker, settingsTicker := time.NewTicker(enforceInterval), time.NewTicker(settingsReloadInterval)
+	enforceTicker := time.NewTicker(enforceInterval)
 	defer enforceTicker.Stop()
-	defer settingsTicker.Stop()
+	defer settingsTimer.Stop()
 	for {
 		t.publishEnforcedLists()
 		select {
@@ -172,9 +173,9 @@ func (t *Tracker) Run(ctx context.Context) {
 		case <-t.listsChanged:
 			t.updateEngineLists()
 		case <-t.settingsChanged:
-			t.readSettings(ctx)
-		case <-settingsTicker.C:
-			t.readSettings(ctx)
+			settingsTimer.Reset(t.readSettings(ctx))
+		case <-settingsTimer.C:
+			settingsTimer.Reset(t.readSettings(ctx))
 		}
 	}
 }
