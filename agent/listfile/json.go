@@ -13,8 +13,8 @@ import (
 	"strings"
 )
 
-// A jsonReader reads the JSON of cscli, Spamhaus, AbuseIPDB, mailcow and mxshield, and JSON of a similar form. It streams
-// tokens, because decoding a file of small objects at once would use fifty times the file's size in memory.
+// A jsonReader reads the JSON of cscli, Spamhaus, AbuseIPDB, mailcow and mxshield, and JSON of a similar form. It
+// streams tokens, because decoding a file of small objects at once would use fifty times the file's size in memory.
 type jsonReader struct {
 	*entries
 	decoder *json.Decoder

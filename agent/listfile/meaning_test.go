@@ -199,8 +199,8 @@ func TestSkippedLinesAreReported(t *testing.T) {
 	}
 }
 
-// FuzzAccessMap compares Read with a first-match lookup in a cidr table. Read must never block an address that the table
-// does not reject, and must block a rejected one unless a later exception overrides its entry.
+// FuzzAccessMap compares Read with a first-match lookup in a cidr table. Read must never block an address that the
+// table does not reject, and must block a rejected one unless a later exception overrides its entry.
 func FuzzAccessMap(f *testing.F) {
 	f.Add([]byte{1, 0, 1, 0, 4, 0, 9, 0, 2, 0, 8, 3})
 	f.Add([]byte{0, 3, 0, 5, 0, 1, 0, 3, 0, 255, 0, 0})

@@ -14,8 +14,8 @@ import (
 	"testing"
 )
 
-// TestSystemdUnitTrustsPrivateCA checks that the manual's SSL_CERT_FILE setting lets the sandboxed agent reach a CrowdSec
-// API whose certificate is not signed by a public CA.
+// TestSystemdUnitTrustsPrivateCA checks that the manual's SSL_CERT_FILE setting lets the sandboxed agent reach a
+// CrowdSec API whose certificate is not signed by a public CA.
 func TestSystemdUnitTrustsPrivateCA(t *testing.T) {
 	setting := regexp.MustCompile(`Environment=SSL_CERT_FILE=(\S+)`).FindStringSubmatch(readFile(t, "../../ctl/manual/feeds.md"))
 	if setting == nil {

@@ -55,6 +55,12 @@ func ZoneWithoutKey(name string) string {
 // HasKey reports whether the list is queried with an access key.
 func (l *List) HasKey() bool { return l.key != "" }
 
+// IsOtherKey reports whether name starts with an access key that is not the list's.
+func (l *List) IsOtherKey(name string) bool {
+	key, _ := dnsblkey.Cut(strings.ToLower(name))
+	return key != "" && key != l.key
+}
+
 // IsMissingKey reports whether the list cannot be queried because only the MTA has its access key.
 func (l *List) IsMissingKey() bool { return l.needsKey && l.key == "" }
 

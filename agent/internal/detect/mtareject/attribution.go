@@ -83,6 +83,12 @@ func (t *Tracker) readSettings(ctx context.Context) time.Duration {
 		postscreen: dnsblCheck{threshold: max(1, s.Threshold)}, smtpd: dnsblCheck{threshold: 1, renamed: s.CustomReplies},
 		postscreenLogsOnly: s.PostscreenLogsOnly && s.Threshold == 0, zones: map[string]bool{},
 	}
+	for _, l := range t.lists {
+		if l.configured && !l.healthy {
+			l.lastRejected = 0 // if the list has been removed, stop reporting its problem
+		}
+		l.configured = false
+	}
 	for _, x := range s.Sites {
 		p.zones[dnslist.ZoneWithoutKey(x.Name)] = true
 		switch l := t.findOrAddListLocked(x.Name); {

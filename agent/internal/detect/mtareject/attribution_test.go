@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -253,6 +254,67 @@ func TestUnreadableSettingsAreRetriedSoon(t *testing.T) {
 		go tracker.Run(t.Context())
 		if time.Sleep(2 * settingsRetryInterval); len(tracker.Status()) != 1 {
 			t.Errorf("got %+v, want the configured list", tracker.Status())
+		}
+	})
+}
+
+func TestChangedKeyIsUsed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const oldZone, newZone = "0123456789abcdefold.bl.example.net", "0123456789abcdefnew.bl.example.net"
+		h := newTestHost(t, func(zone string, a netip.Addr) string {
+			return map[bool]string{true: "127.0.0.2"}[zone == newZone && a == botAddr]
+		})
+		var zone atomic.Value
+		zone.Store(oldZone)
+		h.readSettings = func() Settings { return Settings{Sites: []Site{{Name: zone.Load().(string)}}} }
+		defer h.start([]byte(`{"lists":{"bl.example.net":{}}}`)).stop()
+		zone.Store(newZone)
+		h.tracker.ScheduleSettingsReload()
+		synctest.Wait()
+		if logSessions(h.tracker, smtpdBlocked(oldZone)); h.blockCount() != 1 {
+			t.Errorf("%d blocks; %s", h.blockCount(), h.statusProblem())
+		}
+	})
+}
+
+func TestRemovingBrokenListClearsItsProblem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newTestHost(t, func(zone string, _ netip.Addr) string { return map[string]string{zenZone: listFails}[zone] })
+		var first atomic.Int32
+		h.readSettings = func() Settings {
+			return Settings{Sites: []Site{{zenZone, "", 1}, {spamcop, "", 1}}[first.Load():], Threshold: 1}
+		}
+		defer h.start(nil).stop()
+		logSessions(h.tracker, postscreenDrop())
+		before := h.statusProblem()
+		first.Store(1)
+		if time.Sleep(settingsReloadInterval); before == "" || h.statusProblem() != "" {
+			t.Errorf("the problem was %q and is %q", before, h.statusProblem())
+		}
+	})
+}
+
+// Without the settings, the list is known only from the rejection that follows the line with the rank.
+func TestPostscreenWithoutSettingsCountsForNamedList(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newTestHost(t, listOnly("")).start(nil)
+		defer h.stop()
+		session := func(a netip.Addr) {
+			for _, name := range []string{"", zenZone} {
+				h.tracker.recordRejection(a, loggedRejection{byPostscreen, name}, true, time.Now(), time.Now())
+			}
+		}
+		for i := range byte(2 * minUnattributedSources) {
+			session(netip.AddrFrom4([4]byte{198, 18, 1, i}))
+		}
+		session(botAddr)
+		h.acceptSession(botAddr)
+		session(botAddr)
+		if synctest.Wait(); h.tracker.RejectsByUnknownLists() || h.tracker.Status()[0].NoBlockReason == "" {
+			t.Errorf("unknown lists: %v; %+v", h.tracker.RejectsByUnknownLists(), h.tracker.Status())
+		}
+		if time.Sleep(25 * time.Hour); h.tracker.DescribeRejection(botAddr) != "" {
+			t.Error("a rejection of yesterday is still described")
 		}
 	})
 }

@@ -13,6 +13,7 @@ import (
 type rejectedSource struct {
 	last          loggedRejection
 	confirmedBy   *trackedList // list that last confirmed a rejection
+	lastLogged    int64        // Unix time of last
 	firstRejected int64        // Unix time of the first rejection
 	lastRejected  int64
 	nextQueryAt   int64      // Unix time before which the source is not queried again
@@ -21,6 +22,9 @@ type rejectedSource struct {
 	sessionEnded  bool       // the last session with a rejection has ended
 	accepted      bool       // the source delivered mail or logged in since its last rejection
 	exempt        bool       // the MTA accepted the source between two rejections, so a block could lose mail
+
+	// These fields ensure that the statistics count each source once.
+	countedForLists, countedAsUnattributed, acceptanceUncounted bool
 }
 
 // sourceCache remembers rejected sources for 12 to 24 hours in two maps. When the current map is full or too old, it
@@ -105,7 +109,7 @@ func (t *Tracker) recordRejection(a netip.Addr, r loggedRejection, logsSessionEn
 		lists = listsOf(t.attributeLocked(r))
 	}
 	r.name = dnslist.ZoneWithoutKey(r.name)
-	s.last = r
+	s.last, s.lastLogged = r, sec
 	switch r.kind {
 	case deferral:
 		t.lastDeferral = max(t.lastDeferral, sec)
@@ -118,21 +122,11 @@ func (t *Tracker) recordRejection(a netip.Addr, r loggedRejection, logsSessionEn
 	case noEvidence, postscreenIgnored:
 		return
 	}
-	if len(lists) == 0 && !strings.Contains(r.name, ".") {
-		if t.unattributed.last = max(t.unattributed.last, sec); s.sessionCount == 0 {
-			t.unattributed.sources++
-		}
+	if s.accepted && !s.exempt {
+		s.exempt, s.acceptanceUncounted = true, true
 	}
-	// If it is unknown which of several lists caused the rejection, the statistics of all of them are updated.
-	for _, l := range lists {
-		if l.lastRejected = max(l.lastRejected, sec); s.sessionCount == 0 {
-			l.rejectedCount++
-		}
-		if s.accepted && !s.exempt {
-			l.acceptedCount++
-		}
-	}
-	s.exempt, s.accepted = s.exempt || s.accepted, false
+	s.accepted = false
+	t.countRejectionLocked(s, lists, r.name, sec)
 	idle := sec - s.lastRejected
 	if s.sessionCount == 0 || s.sessionEnded || idle >= maxSessionIdleSeconds || !logsSessionEnd && idle >= sessionGapSeconds {
 		s.sessionCount += min(1, 255-s.sessionCount)
@@ -152,6 +146,35 @@ func (t *Tracker) recordRejection(a netip.Addr, r loggedRejection, logsSessionEn
 	default:
 		t.droppedRequests++
 	}
+}
+
+// countRejectionLocked updates the statistics of all lists that can have caused a rejection. If there is none, a later
+// line may still name one, as postscreen does after its "DNSBL rank" line.
+func (t *Tracker) countRejectionLocked(s *rejectedSource, lists []*trackedList, name string, at int64) {
+	if len(lists) == 0 {
+		if !strings.Contains(name, ".") && !s.countedForLists {
+			if t.unattributed.last = max(t.unattributed.last, at); !s.countedAsUnattributed {
+				t.unattributed.sources++
+			}
+			s.countedAsUnattributed = true
+		}
+		return
+	}
+	if s.countedAsUnattributed {
+		t.unattributed.sources = max(0, t.unattributed.sources-1)
+	}
+	if len(lists) == 1 {
+		lists[0].lastRejected = max(lists[0].lastRejected, at)
+	}
+	for _, l := range lists {
+		if !s.countedForLists {
+			l.rejectedCount++
+		}
+		if s.acceptanceUncounted {
+			l.acceptedCount++
+		}
+	}
+	s.countedForLists, s.countedAsUnattributed, s.acceptanceUncounted = true, false, false
 }
 
 // RecordSessionEnd records that a session of a source has ended.

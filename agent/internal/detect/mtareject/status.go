@@ -39,15 +39,17 @@ const (
 func (t *Tracker) DescribeRejection(a netip.Addr) string {
 	t.mu.Lock()
 	var s rejectedSource
-	if p := t.sources.get(a.Unmap()); p != nil {
+	if p := t.sources.get(a.Unmap()); p != nil && t.withinDay(p.lastLogged) {
 		s = *p
 	}
 	name := s.last.name
 	var zones []string
-	if s.confirmedBy != nil {
-		name = s.confirmedBy.Name
-	} else if !t.opts.RecordOnly {
+	if !t.opts.RecordOnly && s.last.kind != 0 {
 		for _, site := range t.attributeLocked(s.last).sites {
+			if site.list == s.confirmedBy {
+				name, zones = site.list.Name, nil
+				break
+			}
 			zones = append(zones, site.zone)
 		}
 	}

@@ -231,18 +231,15 @@ type trackedList struct {
 }
 
 // findOrAddListLocked returns the list for a name from the MTA's configuration or log. It returns nil if the list
-// cannot confirm rejections.
+// cannot confirm rejections. A key in the name replaces the list's key, unless that is from the configuration.
 func (t *Tracker) findOrAddListLocked(name string) *trackedList {
 	l := t.lists[dnslist.ZoneWithoutKey(name)]
-	if l != nil && !l.IsMissingKey() {
+	if l != nil && (l.configured || !l.IsOtherKey(name)) {
 		return l
 	}
 	n, err := dnslist.NewMTAList(name)
 	if err != nil || n.Zone == t.opts.OwnZone || l == nil && len(t.lists) >= maxLists {
 		return nil
-	}
-	if l != nil && n.IsMissingKey() {
-		return l
 	}
 	n.Rate = queryRate
 	if l == nil {

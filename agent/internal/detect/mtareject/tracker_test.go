@@ -79,7 +79,8 @@ type testHost struct {
 	dns           *fakeDNSBL
 	tracker       *Tracker
 	settings      Settings
-	settingsDelay time.Duration // time that reading the settings takes
+	readSettings  func() Settings // overrides settings
+	settingsDelay time.Duration   // time that reading the settings takes
 	known         map[netip.Addr]bool
 
 	mu       sync.Mutex
@@ -115,7 +116,12 @@ func newTestHost(t *testing.T, code func(string, netip.Addr) string) *testHost {
 
 func (h *testHost) start(saved []byte) *testHost {
 	h.tracker = New(Options{
-		Resolver: h.dns, PublishedTXT: "published", OwnZone: "bl.example.org", Saved: saved, ReadSettings: func(context.Context) (Settings, error) { time.Sleep(h.settingsDelay); return h.settings, nil },
+		Resolver: h.dns, PublishedTXT: "published", OwnZone: "bl.example.org", Saved: saved, ReadSettings: func(context.Context) (Settings, error) {
+			if time.Sleep(h.settingsDelay); h.readSettings != nil {
+				return h.readSettings(), nil
+			}
+			return h.settings, nil
+		},
 		IsKnownSender: func(a netip.Addr) bool { return h.known[a] },
 		OnConfirmed: func(r Rejection) {
 			h.mu.Lock()

@@ -90,7 +90,7 @@ func (t *Tracker) confirmRejection(ctx context.Context, q *confirmRequest) {
 	}
 	// Delay the next query, because in a dry run the source keeps connecting and the MTA keeps rejecting it.
 	s.nextQueryAt = s.lastRejected + int64(BlockDuration/time.Second)/2
-	s.blockedAddr = q.addr
+	s.blockedAddr, found.list.lastRejected = q.addr, max(found.list.lastRejected, s.lastRejected)
 	r := newRejection(q.addr, s, found)
 	t.mu.Unlock()
 	if known {

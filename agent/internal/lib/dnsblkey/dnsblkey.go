@@ -3,6 +3,7 @@
 package dnsblkey
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -32,8 +33,12 @@ func looksLikeKey(label string) bool {
 	return len(label) >= minKeyLen && strings.ContainsAny(label, "0123456789") && strings.ContainsAny(label, "abcdefghijklmnopqrstuvwxyz")
 }
 
-// zoneIntroducers are the words after which a rejection or a log line names a DNSBL.
-var zoneIntroducers = []string{"blocked using ", "blocked by ", "listed at ", "listed by ", "listed in ", "listed on ", "list at ", "by domain "}
+// zoneIntroducers are the lower-case words after which a rejection or a log line names a DNSBL.
+var zoneIntroducers = []string{"blocked using ", "blocked by ", "listed at ", "listed by ", "listed in ", "listed on ", "list at ",
+	"found in ", "rbl on ", "rbl at ", "rbl (", "by domain "}
+
+// reversedAddr matches the IPv4 or IPv6 address at the start of a query name.
+var reversedAddr = regexp.MustCompile(`^(?:(?:[0-9a-f]\.){32}|(?:\d{1,3}\.){4})`)
 
 // Mask replaces each key in a log line or an SMTP reply with "***".
 func Mask(text string) string {
@@ -69,6 +74,13 @@ func findKey(before, name string) (from, to int) {
 			return strings.LastIndexByte(name[:to], '.') + 1, to
 		}
 	}
+	if strings.Count(name, ".") > 5 {
+		if address := reversedAddr.FindString(name); address != "" {
+			key, _ := Cut(name[len(address):])
+			return len(address), len(address) + len(key)
+		}
+	}
+	before = strings.ToLower(before[max(0, len(before)-16):])
 	if slices.ContainsFunc(zoneIntroducers, func(words string) bool { return strings.HasSuffix(before, words) }) {
 		key, _ := Cut(name)
 		return 0, len(key)

@@ -15,6 +15,8 @@ func TestMask(t *testing.T) {
 		"KEY.ZEN.DQ.Spamhaus.net.",
 		"(KEY.combined.mail.abusix.zone, KEY.dbl.dq.spamhaus.net=127.0.1.2)",
 		"192.0.2.7 is listed at KEY.bl.example.net (127.0.0.2)",
+		"is in an RBL (KEY.bl.example.net), Listed at KEY.bl.example.net",
+		"warning: 7.2.0.192.KEY.bl.example.net: RBL lookup error",
 		"blocked using zen.dq.spamhaus.net",
 		"blocked using b.barracudacentral.org",
 		"connect from ec2-192-0-2-7-compute1.example.net[192.0.2.7]",

@@ -22,8 +22,8 @@ func (tr *Tracker) OpenCase(c control.AccountCase) (isNew bool) {
 	return len(result.Cases) > 0
 }
 
-// CloseCase closes the login's open incident of the given kind, if there is one. It discards the recorded locks, because
-// the operator is now responsible for them.
+// CloseCase closes the login's open incident of the given kind, if there is one. It discards the recorded locks,
+// because the operator is now responsible for them.
 func (tr *Tracker) CloseCase(login, kind string) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()

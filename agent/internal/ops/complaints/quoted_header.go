@@ -8,8 +8,8 @@ import (
 )
 
 // findQuotedHeader returns the header that a report quotes in its plain text parts, or nil if there is none. A header
-// counts only if it identifies a message, by a Received field with a queue ID or by a Message-ID. several is true if the
-// texts identify more than one message.
+// counts only if it identifies a message, by a Received field with a queue ID or by a Message-ID. several is true if
+// the texts identify more than one message.
 func findQuotedHeader(texts [][]byte) (found header, several bool) {
 	for _, text := range texts {
 		for h := range quotedHeaders(text) {

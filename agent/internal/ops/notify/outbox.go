@@ -126,8 +126,8 @@ func (n *Notifier) send(ctx context.Context, b *outbox, m *Message) (response st
 	return response, err
 }
 
-// nextMessage returns the oldest queued message and the time until it is due. If no message can be sent, it returns nil and
-// the time to sleep before checking again.
+// nextMessage returns the oldest queued message and the time until it is due. If no message can be sent, it returns nil
+// and the time to sleep before checking again.
 func (n *Notifier) nextMessage(b *outbox, now time.Time) (*Message, time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -6,8 +6,12 @@ import "bytes"
 // appears to list every client if it is queried through a public resolver, over its query limit, or under a wrong zone.
 // The only sign of such a problem is the DNSBL's explanation at the end of the rejection text.
 func classifyDNSBLReply(text []byte) Kind {
-	if i := bytes.Index(text, []byte(" blocked using ")); i >= 0 {
-		text = text[i:] // skip the HELO name or sender, which the client controls
+	// Skip what precedes the listing, such as a HELO name or a sender, which the client controls.
+	for _, phrase := range [...]string{" blocked using ", " is in an rbl", "listed ", "list at ", "blocked by "} {
+		if i := indexFold(text, phrase); i >= 0 {
+			text = text[i:]
+			break
+		}
 	}
 	if i := bytes.Index(text, postfixFromMarker); i >= 0 {
 		text = text[:i]

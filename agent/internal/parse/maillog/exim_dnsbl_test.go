@@ -25,6 +25,7 @@ func TestEximDNSBLWordings(t *testing.T) {
 
 		rcpt + `"JunkMail rejected - ` + host + ` is in an RBL, see https://www.spamhaus.org/query/ip/192.0.2.7"`:   "zen.spamhaus.org",
 		rcpt + `"JunkMail rejected - ` + host + ` is in an RBL: Error: open resolver; https://check.spamhaus.org/"`: failed + "zen.spamhaus.org",
+		rcpt + "Error: 192.0.2.7 is listed at bl.example":                                                           "bl.example",
 		rcpt + "Email blocked by bl.example (Query Refused)":                                                        failed + "bl.example",
 
 		rcpt + `"JunkMail rejected - ` + host + ` is in an RBL"`:                    unnamed,
@@ -63,5 +64,15 @@ func TestRedactMasksDNSBLKey(t *testing.T) {
 		if got := Redact([]byte(line)); strings.Contains(got, key[:2]) {
 			t.Fatalf("got %q", got)
 		}
+	}
+}
+
+func TestHELONameCannotImitateListError(t *testing.T) {
+	const host = "([127.255.255.254]) [192.0.2.7]:4000"
+	var e Event
+	now := time.Now()
+	line := now.Format(time.DateTime) + " H=" + host + ` F=<a@example.net> rejected RCPT <b@example.org>: "JunkMail rejected - ` + host + ` is in an RBL: https://check.spamhaus.org/"`
+	if !New(Options{}).Parse([]byte(line), now, &e) || e.Kind != DNSBLReject || e.DNSBLFailed {
+		t.Errorf("got %+v", e)
 	}
 }

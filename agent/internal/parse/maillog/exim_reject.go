@@ -21,7 +21,7 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 				remoteReply = mailACLText(c)
 			}
 		}
-		if failed := e.Kind == Other; !failed || IsDNSBLError(remoteReply) {
+		if failed := e.Kind == Other; !failed || classifyDNSBLReply(remoteReply) == Other {
 			e.DNSBLZone = eximDNSBLZone(remoteReply, host, e.Source)
 			e.DNSBLFailed = failed && e.DNSBLZone != nil
 		}

@@ -35,7 +35,8 @@ func (g *splitGuard) admit(h *header, m *format.Match, source netip.Addr) bool {
 		return ok && source == g.client && !earnsCredit
 	}
 	*g = splitGuard{active: long, client: source, program: program}
-	// If no pattern describes the line, its first address is probably the client's, but the client may have supplied it.
+	// If no pattern describes the line, its first address is probably the client's, but the client may have supplied
+	// it.
 	if long && !m.Started && (program == 0 || !isSyslogLimit(h.msg)) {
 		g.client = firstAddr(h.msg[:maxUntruncatedLen])
 	}
@@ -49,8 +50,8 @@ func isSyslogLimit(msg []byte) bool {
 	return len(msg) > unit-longHeader && (len(msg)-1)%unit >= maxUntruncatedLen || bytes.ContainsAny(msg, "#^\\")
 }
 
-// firstAddr returns the first word of b that is an IP address, with or without a port. It returns the zero Addr if there
-// is none.
+// firstAddr returns the first word of b that is an IP address, with or without a port. It returns the zero Addr if
+// there is none.
 func firstAddr(b []byte) netip.Addr {
 	isSeparator := func(r rune) bool { return r >= 0x80 || r != ':' && r != '.' && !isAlnum(byte(r)) }
 	for word := range bytes.FieldsFuncSeq(b, isSeparator) {

@@ -143,8 +143,8 @@ func (p *Parser) parseLine(line []byte, ref time.Time, s *logStream, e *Event) b
 		return p.dispatch(&h, e)
 	}
 	ok := p.headers.parse(line, &h)
-	// The text after a syslog header belongs to the program that the header names. Any other line may be the output of a
-	// program that a format describes, even if it seems to have a tag: maddy's lines start with "imap: " or "smtp: ".
+	// The text after a syslog header belongs to the program that the header names. Any other line may be the output of
+	// a program that a format describes, even if it seems to have a tag: maddy's lines start with "imap: " or "smtp: ".
 	if len(h.pid) == 0 && s.outputPatterns != nil && (!ok || h.mta == Auto && (h.host == 0 || hasContainerHeader(line))) {
 		ok = p.parseOutputLine(line, s, &h) || ok
 	}
