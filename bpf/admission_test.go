@@ -525,10 +525,10 @@ func TestSeenSourcesSurviveRestart(t *testing.T) {
 	if !held(s, "192.0.2.2") {
 		t.Error("the first SYN passed")
 	}
-	pin := s.tables.gen.pinPath(pinName(shieldMapSeen))
+	pin := func() string { return s.tables.gen.pinPath(pinName(shieldMapSeen)) }
 	s.Close()
 	for name, change := range map[string]func(){
-		"a pin that is missing": func() { must(t, os.Remove(pin)) },
+		"a pin that is missing": func() { must(t, os.Remove(pin())) },
 		"a config without it": func() {
 			s := openTestShield(t, Options{Pins: o.Pins})
 			s.Close()
@@ -540,7 +540,7 @@ func TestSeenSourcesSurviveRestart(t *testing.T) {
 		if !held(s, "192.0.2.1") {
 			t.Errorf("%s: the first SYN passed", name)
 		}
-		if _, err := os.Lstat(pin); err != nil {
+		if _, err := os.Lstat(pin()); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 		s.Close()

@@ -20,6 +20,7 @@ const (
 	answerMapAllowed         = "allowed"
 	answerMapBloomV4         = "bloom_v4"
 	answerMapBloomV6         = "bloom_v6"
+	answerMapCidrHash        = "cidr_hash"
 	answerMapCidrNear        = "cidr_near"
 	answerMapCidrV4          = "cidr_v4"
 	answerMapCidrV6          = "cidr_v6"
@@ -88,6 +89,7 @@ type answerMapSpecs struct {
 	Allowed   *ebpf.MapSpec `ebpf:"allowed"`
 	BloomV4   *ebpf.MapSpec `ebpf:"bloom_v4"`
 	BloomV6   *ebpf.MapSpec `ebpf:"bloom_v6"`
+	CidrHash  *ebpf.MapSpec `ebpf:"cidr_hash"`
 	CidrNear  *ebpf.MapSpec `ebpf:"cidr_near"`
 	CidrV4    *ebpf.MapSpec `ebpf:"cidr_v4"`
 	CidrV6    *ebpf.MapSpec `ebpf:"cidr_v6"`
@@ -132,6 +134,7 @@ type answerMaps struct {
 	Allowed   *ebpf.Map `ebpf:"allowed"`
 	BloomV4   *ebpf.Map `ebpf:"bloom_v4"`
 	BloomV6   *ebpf.Map `ebpf:"bloom_v6"`
+	CidrHash  *ebpf.Map `ebpf:"cidr_hash"`
 	CidrNear  *ebpf.Map `ebpf:"cidr_near"`
 	CidrV4    *ebpf.Map `ebpf:"cidr_v4"`
 	CidrV6    *ebpf.Map `ebpf:"cidr_v6"`
@@ -149,6 +152,7 @@ func (m *answerMaps) Close() error {
 		m.Allowed,
 		m.BloomV4,
 		m.BloomV6,
+		m.CidrHash,
 		m.CidrNear,
 		m.CidrV4,
 		m.CidrV6,

@@ -1,9 +1,9 @@
 package bpf
 
 import (
-	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"os"
 	"runtime"
@@ -26,10 +26,13 @@ import (
 //	table=lpm         the same with only an LPM trie
 //
 // The cases are hit (a blocked source), miss (an unblocked source) and other_port (port 443). With the suffix _v6 the
-// sources are /64s, and with _cidr the blocks are /24s. ns/run is the time per run, and ns/pkt excludes the generator
-// (table=drop). Compare ratios rather than absolute values: all cells of one size are interleaved and measured in
-// thread CPU time, and the median of the rounds is reported. Size 10M takes minutes and 4 GB, and runs only if
-// MXSHIELD_BENCH_10M is set (to "lpm" to include the trie). `make bench` formats the results as tables.
+// sources are /64s. For table=networks, see benchmarkNetworks. ns/run is the time per run, and ns/pkt excludes the
+// generator (table=drop). Compare ratios rather than absolute values: all cells of one size are interleaved and
+// measured in thread CPU time, and the median of the rounds is reported. Size 10M takes minutes and 4 GB, and runs only
+// if MXSHIELD_BENCH_10M is set (to "lpm" to include the trie). `make bench` formats the results as tables.
+//
+// To measure a change of the C code, set MXSHIELD_BENCH_BEFORE to a copy of the earlier bench_bpfel_test.o, which then
+// runs on the same maps as table=before.
 //
 // These are the results of earlier experiments, at size 1M on a busy virtual Xeon with 260 MB of shared cache, where
 // differences of 3% are noise:
@@ -64,13 +67,15 @@ func BenchmarkVerdict(b *testing.B) {
 				}
 			})
 		}
+		if size.n <= 1_000_000 {
+			benchmarkNetworks(b, size)
+		}
 	}
 }
 
 type benchCell struct{ table, kind string }
 
 func (c benchCell) v6() bool   { return strings.HasSuffix(c.kind, "_v6") }
-func (c benchCell) cidr() bool { return strings.HasSuffix(c.kind, "_cidr") }
 func (c benchCell) miss() bool { return strings.HasPrefix(c.kind, "miss") }
 
 // generator returns the baseline cell that measures only the cost of generating c's sources.
@@ -104,14 +109,13 @@ func benchCells(size int) []benchCell {
 			cells = both(cells, table, "_v6")
 		}
 	}
-	if size <= maxBenchCIDRs {
-		cells = both(cells, "cacheline", "_cidr")
-		cells = both(cells, "lpm", "_cidr")
+	for _, c := range cells {
+		if c.table == "cacheline" && os.Getenv("MXSHIELD_BENCH_BEFORE") != "" {
+			cells = append(cells, benchCell{"before", c.kind})
+		}
 	}
 	return cells
 }
-
-const maxBenchCIDRs = 100_000
 
 type benchSize struct {
 	name string
@@ -143,10 +147,6 @@ const benchNet = 0xb80d0120
 
 func sourcePrefixV6(i uint32) netip.Prefix {
 	return exactV6Prefix(uint64(benchSource(i))<<32 | benchNet)
-}
-
-func sourcePrefixCIDR(i uint32) netip.Prefix {
-	return netip.PrefixFrom(sourcePrefix(i).Addr(), 24).Masked()
 }
 
 // blockSources blocks the first size generated sources.
@@ -209,52 +209,24 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 	if has("lpm", "hit") {
 		fillTrie(b, old["cidr_v4"], size, 32, 0xffffffff)
 	}
-	var cidr *Shield
-	var oldCIDR legacyMaps
-	if has("cacheline", "hit_cidr") {
-		cidr, oldCIDR = openTestShield(b, Options{MaxCIDRs: size, Log: quiet}), newLegacyMaps(b, size)
-		blockSources(b, cidr, size, sourcePrefixCIDR)
-		fillTrie(b, oldCIDR["cidr_v4"], size, 24, 0xffffff)
-	}
 
 	load := func(c benchCell) *ebpf.Program {
 		read, replace := loadBench, s.tables.gen.maps
-		switch {
-		case c.table == "hash":
+		switch c.table {
+		case "hash", "lpm":
 			read, replace = loadHash, old
-		case c.table == "lpm" && c.cidr():
-			read, replace = loadHash, oldCIDR
-		case c.table == "lpm":
-			read, replace = loadHash, old
-		case c.cidr():
-			replace = cidr.tables.gen.maps
+		case "before":
+			read = func() (*ebpf.CollectionSpec, error) {
+				return ebpf.LoadCollectionSpec(os.Getenv("MXSHIELD_BENCH_BEFORE"))
+			}
 		}
 		spec, err := read()
 		must(b, err)
-		for name := range spec.Programs {
-			if name != "mxshield_bench" {
-				delete(spec.Programs, name)
-			}
-		}
-		for name, m := range replace {
-			spec.Maps[name].MaxEntries = m.MaxEntries()
-		}
-		if v := spec.Variables["clock"]; v != nil {
-			must(b, v.Set(s.jiffies.constants()))
-		}
 		flag := map[bool]uint32{true: 1}
-		what := map[string]uint32{"drop": 0, "parse": 1, "cacheline": 2, "hash": 2, "lpm": 3, "load": 5}[c.table]
-		must(b, errors.Join(
-			setPortConstants(spec, s.builder.opts),
-			spec.Variables["bench_what"].Set(what),
-			spec.Variables["bench_miss"].Set(flag[c.miss()]),
-			spec.Variables["bench_v6"].Set(flag[c.v6()]),
-			spec.Variables["bench_size"].Set(uint32(size)),
-		))
-		coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: replace})
-		must(b, err)
-		b.Cleanup(coll.Close)
-		return coll.Programs["mxshield_bench"]
+		what := map[string]uint32{"drop": 0, "parse": 1, "cacheline": 2, "before": 2, "hash": 2, "lpm": 3, "load": 5}[c.table]
+		return loadBenchProgram(b, spec, s, replace, map[string]uint32{
+			"bench_what": what, "bench_miss": flag[c.miss()], "bench_v6": flag[c.v6()], "bench_size": uint32(size),
+		})
 	}
 	progs := map[benchCell]*ebpf.Program{}
 	for _, c := range cells {
@@ -275,22 +247,18 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 		took := threadTime(b) - start
 		must(b, err)
 		want := uint32(1)
-		if (c.miss() || c.kind == "other_port") && slices.Contains([]string{"cacheline", "hash", "lpm"}, c.table) {
+		if (c.miss() || c.kind == "other_port") && slices.Contains([]string{"cacheline", "before", "hash", "lpm"}, c.table) {
 			want = 2
 		}
-		// With /24 blocks, an unblocked source may share its network with a blocked one.
-		if ret != want && c.kind != "miss_cidr" {
+		if ret != want {
 			b.Fatalf("%v: verdict %d, want %d", c, ret, want)
 		}
 		return float64(took.Nanoseconds()) / float64(n)
 	}
-	// Use many short rounds, so that a brief disturbance affects all cells equally.
-	const rounds, packets = 31, 30_000
 	samples := map[benchCell][]float64{}
-	for range rounds {
+	for range benchRounds {
 		for _, c := range cells {
-			run(c, packets/3) // warms the cache with this cell's tables
-			samples[c] = append(samples[c], run(c, packets))
+			samples[c] = append(samples[c], runWarm(c, run))
 		}
 	}
 	medians := map[benchCell]float64{}
@@ -298,6 +266,37 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 		medians[c] = median(all)
 	}
 	return medians
+}
+
+// loadBenchProgram loads the program mxshield_bench with the settings of s, the given maps and the given constants.
+func loadBenchProgram(b *testing.B, spec *ebpf.CollectionSpec, s *Shield, replace map[string]*ebpf.Map, constants map[string]uint32) *ebpf.Program {
+	maps.DeleteFunc(spec.Programs, func(name string, _ *ebpf.ProgramSpec) bool { return name != "mxshield_bench" })
+	replace = maps.Clone(replace)
+	maps.DeleteFunc(replace, func(name string, _ *ebpf.Map) bool { return spec.Maps[name] == nil })
+	for name, m := range replace {
+		spec.Maps[name].MaxEntries = m.MaxEntries()
+	}
+	if v := spec.Variables["clock"]; v != nil {
+		must(b, v.Set(s.jiffies.constants()))
+	}
+	must(b, setPortConstants(spec, s.builder.opts))
+	for name, value := range constants {
+		must(b, spec.Variables[name].Set(value))
+	}
+	coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: replace})
+	must(b, err)
+	b.Cleanup(coll.Close)
+	return coll.Programs["mxshield_bench"]
+}
+
+// benchRounds is large, and a round is short, so that a brief disturbance affects all cells equally.
+const benchRounds = 31
+
+// runWarm warms the cache with the tables of a cell, and then returns the result of one run.
+func runWarm[C any](cell C, run func(c C, packets int) float64) float64 {
+	const packets = 30_000
+	run(cell, packets/3)
+	return run(cell, packets)
 }
 
 func median(x []float64) float64 {

@@ -19,9 +19,11 @@ const (
 	brokenMapAdmission      = "admission"
 	brokenMapAllowed        = "allowed"
 	brokenMapAnswering      = "answering"
+	brokenMapBenchSources   = "bench_sources"
 	brokenMapBloomV4        = "bloom_v4"
 	brokenMapBloomV6        = "bloom_v6"
 	brokenMapBuckets        = "buckets"
+	brokenMapCidrHash       = "cidr_hash"
 	brokenMapCidrNear       = "cidr_near"
 	brokenMapCidrV4         = "cidr_v4"
 	brokenMapCidrV6         = "cidr_v6"
@@ -48,6 +50,7 @@ const (
 	brokenVarBacklogAt      = "backlog_at"
 	brokenVarBenchHurt      = "bench_hurt"
 	brokenVarBenchInnocent  = "bench_innocent"
+	brokenVarBenchListed    = "bench_listed"
 	brokenVarBenchMiss      = "bench_miss"
 	brokenVarBenchMissed    = "bench_missed"
 	brokenVarBenchRun       = "bench_run"
@@ -124,9 +127,11 @@ type brokenMapSpecs struct {
 	Admission    *ebpf.MapSpec `ebpf:"admission"`
 	Allowed      *ebpf.MapSpec `ebpf:"allowed"`
 	Answering    *ebpf.MapSpec `ebpf:"answering"`
+	BenchSources *ebpf.MapSpec `ebpf:"bench_sources"`
 	BloomV4      *ebpf.MapSpec `ebpf:"bloom_v4"`
 	BloomV6      *ebpf.MapSpec `ebpf:"bloom_v6"`
 	Buckets      *ebpf.MapSpec `ebpf:"buckets"`
+	CidrHash     *ebpf.MapSpec `ebpf:"cidr_hash"`
 	CidrNear     *ebpf.MapSpec `ebpf:"cidr_near"`
 	CidrV4       *ebpf.MapSpec `ebpf:"cidr_v4"`
 	CidrV6       *ebpf.MapSpec `ebpf:"cidr_v6"`
@@ -154,6 +159,7 @@ type brokenVariableSpecs struct {
 	BacklogAt      *ebpf.VariableSpec `ebpf:"backlog_at"`
 	BenchHurt      *ebpf.VariableSpec `ebpf:"bench_hurt"`
 	BenchInnocent  *ebpf.VariableSpec `ebpf:"bench_innocent"`
+	BenchListed    *ebpf.VariableSpec `ebpf:"bench_listed"`
 	BenchMiss      *ebpf.VariableSpec `ebpf:"bench_miss"`
 	BenchMissed    *ebpf.VariableSpec `ebpf:"bench_missed"`
 	BenchRun       *ebpf.VariableSpec `ebpf:"bench_run"`
@@ -197,9 +203,11 @@ type brokenMaps struct {
 	Admission    *ebpf.Map `ebpf:"admission"`
 	Allowed      *ebpf.Map `ebpf:"allowed"`
 	Answering    *ebpf.Map `ebpf:"answering"`
+	BenchSources *ebpf.Map `ebpf:"bench_sources"`
 	BloomV4      *ebpf.Map `ebpf:"bloom_v4"`
 	BloomV6      *ebpf.Map `ebpf:"bloom_v6"`
 	Buckets      *ebpf.Map `ebpf:"buckets"`
+	CidrHash     *ebpf.Map `ebpf:"cidr_hash"`
 	CidrNear     *ebpf.Map `ebpf:"cidr_near"`
 	CidrV4       *ebpf.Map `ebpf:"cidr_v4"`
 	CidrV6       *ebpf.Map `ebpf:"cidr_v6"`
@@ -223,9 +231,11 @@ func (m *brokenMaps) Close() error {
 		m.Admission,
 		m.Allowed,
 		m.Answering,
+		m.BenchSources,
 		m.BloomV4,
 		m.BloomV6,
 		m.Buckets,
+		m.CidrHash,
 		m.CidrNear,
 		m.CidrV4,
 		m.CidrV6,
@@ -254,6 +264,7 @@ type brokenVariables struct {
 	BacklogAt      *ebpf.Variable `ebpf:"backlog_at"`
 	BenchHurt      *ebpf.Variable `ebpf:"bench_hurt"`
 	BenchInnocent  *ebpf.Variable `ebpf:"bench_innocent"`
+	BenchListed    *ebpf.Variable `ebpf:"bench_listed"`
 	BenchMiss      *ebpf.Variable `ebpf:"bench_miss"`
 	BenchMissed    *ebpf.Variable `ebpf:"bench_missed"`
 	BenchRun       *ebpf.Variable `ebpf:"bench_run"`

@@ -18,7 +18,7 @@
 //	load*         loading the programs and maps (load.go), and explaining load and attach errors (load_error.go)
 //	map_*         the block tables: the choice of a table (map_tables.go), single and batched updates
 //	              (map_entries.go, map_bulk.go), IPv4 /32 and IPv6 /64 (map_exact.go), other prefixes
-//	              (map_cidrs.go), and resizing (map_generation.go, map_grow.go)
+//	              (map_cidr*), and resizing (map_generation.go, map_grow.go)
 //	attach*       attaching to interfaces: which ones (attach.go, attach_names.go, attach_devices.go,
 //	              attach_routes.go), native XDP, tcx or clsact (attach_mode.go), one interface
 //	              (attach_interface.go), existing attachments (attach_hooks.go), and changes (attach_watch.go)
@@ -44,6 +44,7 @@
 //	c/packet.h           Ethernet, VLAN, IP and TCP headers; c/packet_raw_ip.h: packets without an Ethernet header
 //	c/ports.h            the protected ports; c/exempt.h: local addresses that are not protected
 //	c/blocklist.h        the blocklist lookup; c/exact_table.h: the cuckoo hash tables and their lock-free reads
+//	c/cidr_index.h       the index that finds the longest matching prefix without the LPM tries
 //	c/new_connection.h   the checks for a SYN; c/admission.h: the allowlist; c/rate_limit.h: the rate limits
 //	c/syn_delay.h        the delay of the first SYN
 //	c/flood_admission.h  admission control during a flood; c/backlog.h: the length of the accept queue
@@ -62,7 +63,8 @@
 //	            A clsact filter has no pin and is found by its name
 //	new-...     a temporary pin that is about to replace another. The next start removes leftovers
 //	answer      the link of the program that redirects blocked sources to the SMTP responder
-//	gen-N/      a generation: a set of maps and their programs. Two exist briefly while a table is rebuilt
+//	gen-N/      a generation: a set of maps and their programs. Two exist briefly at a start and while a table is rebuilt
+//	new-cidr-hash  the hash table of the CIDR index, for its drop counts. Despite its name, it is not temporary
 //
 // A generation contains:
 //
@@ -70,7 +72,7 @@
 //	                          /64s, each with its expiry and drop counter
 //	bloom-v4 bloom-v6         ARRAY of u64: the Bloom filters that are checked before the exact tables
 //	cidr-v4 cidr-v6           LPM_TRIE -> struct cidr_value
-//	cidr-near                 ARRAY of u64: the bitmap that is checked before the tries
+//	cidr-near                 ARRAY of u64: the bitmaps and length classes of the CIDR index
 //	state                     ARRAY[1]: hash seeds, table sizes, move counter, clock offset
 //	counters                  PERCPU_ARRAY[64]: packets by reason
 //	seen                      LRU_HASH of the sources that the first-SYN delay has seen. It is recreated if it
@@ -79,9 +81,10 @@
 //
 // The maps for rate limits and samples are not pinned, because their contents are useless to another process.
 //
-// Open reuses the pinned maps and loads new programs, because the ports may have changed. The links switch to the new
-// programs atomically. If a pinned map has a different layout, Open returns an error that names it. The exact tables
-// start small and grow up to [Options].MaxExact. While a table grows, both the old and the new copy are in memory.
+// Open reuses the pinned maps, except the CIDR index, and loads new programs, because the ports may have changed. The
+// links switch to the new programs atomically. If a pinned map has a different layout, Open returns an error that names
+// it. The exact tables start small and grow up to [Options].MaxExact. While a table grows, both the old and the new
+// copy are in memory.
 //
 // # Units and keys
 //

@@ -16,12 +16,10 @@ import (
 //
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
+	floodMapBenchSources   = "bench_sources"
+	floodMapFloodTarget    = "flood_target"
 	floodProgMxshieldFlood = "mxshield_flood"
 	floodVarBenchRun       = "bench_run"
-	floodVarFloodFirst     = "flood_first"
-	floodVarFloodMany      = "flood_many"
-	floodVarFloodSum       = "flood_sum"
-	floodVarFloodTo        = "flood_to"
 )
 
 // loadFlood returns the embedded CollectionSpec for flood.
@@ -73,17 +71,15 @@ type floodProgramSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type floodMapSpecs struct {
+	BenchSources *ebpf.MapSpec `ebpf:"bench_sources"`
+	FloodTarget  *ebpf.MapSpec `ebpf:"flood_target"`
 }
 
 // floodVariableSpecs contains global variables before they are loaded into the kernel.
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type floodVariableSpecs struct {
-	BenchRun   *ebpf.VariableSpec `ebpf:"bench_run"`
-	FloodFirst *ebpf.VariableSpec `ebpf:"flood_first"`
-	FloodMany  *ebpf.VariableSpec `ebpf:"flood_many"`
-	FloodSum   *ebpf.VariableSpec `ebpf:"flood_sum"`
-	FloodTo    *ebpf.VariableSpec `ebpf:"flood_to"`
+	BenchRun *ebpf.VariableSpec `ebpf:"bench_run"`
 }
 
 // floodObjects contains all objects after they have been loaded into the kernel.
@@ -106,21 +102,22 @@ func (o *floodObjects) Close() error {
 //
 // It can be passed to loadFloodObjects or ebpf.CollectionSpec.LoadAndAssign.
 type floodMaps struct {
+	BenchSources *ebpf.Map `ebpf:"bench_sources"`
+	FloodTarget  *ebpf.Map `ebpf:"flood_target"`
 }
 
 func (m *floodMaps) Close() error {
-	return _FloodClose()
+	return _FloodClose(
+		m.BenchSources,
+		m.FloodTarget,
+	)
 }
 
 // floodVariables contains all global variables after they have been loaded into the kernel.
 //
 // It can be passed to loadFloodObjects or ebpf.CollectionSpec.LoadAndAssign.
 type floodVariables struct {
-	BenchRun   *ebpf.Variable `ebpf:"bench_run"`
-	FloodFirst *ebpf.Variable `ebpf:"flood_first"`
-	FloodMany  *ebpf.Variable `ebpf:"flood_many"`
-	FloodSum   *ebpf.Variable `ebpf:"flood_sum"`
-	FloodTo    *ebpf.Variable `ebpf:"flood_to"`
+	BenchRun *ebpf.Variable `ebpf:"bench_run"`
 }
 
 // floodPrograms contains all programs after they have been loaded into the kernel.

@@ -91,6 +91,7 @@ type hashStateValue struct {
 //
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
+	hashMapBenchSources   = "bench_sources"
 	hashMapCidrV4         = "cidr_v4"
 	hashMapCidrV6         = "cidr_v6"
 	hashMapCounters       = "counters"
@@ -98,11 +99,9 @@ const (
 	hashMapExactV6        = "exact_v6"
 	hashMapState          = "state"
 	hashProgMxshieldBench = "mxshield_bench"
-	hashProgMxshieldLpm   = "mxshield_lpm"
-	hashProgMxshieldTc    = "mxshield_tc"
-	hashProgMxshieldXdp   = "mxshield_xdp"
 	hashVarBenchHurt      = "bench_hurt"
 	hashVarBenchInnocent  = "bench_innocent"
+	hashVarBenchListed    = "bench_listed"
 	hashVarBenchMiss      = "bench_miss"
 	hashVarBenchMissed    = "bench_missed"
 	hashVarBenchRun       = "bench_run"
@@ -160,21 +159,19 @@ type hashSpecs struct {
 // It can be passed ebpf.CollectionSpec.Assign.
 type hashProgramSpecs struct {
 	MxshieldBench *ebpf.ProgramSpec `ebpf:"mxshield_bench"`
-	MxshieldLpm   *ebpf.ProgramSpec `ebpf:"mxshield_lpm"`
-	MxshieldTc    *ebpf.ProgramSpec `ebpf:"mxshield_tc"`
-	MxshieldXdp   *ebpf.ProgramSpec `ebpf:"mxshield_xdp"`
 }
 
 // hashMapSpecs contains maps before they are loaded into the kernel.
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type hashMapSpecs struct {
-	CidrV4   *ebpf.MapSpec `ebpf:"cidr_v4"`
-	CidrV6   *ebpf.MapSpec `ebpf:"cidr_v6"`
-	Counters *ebpf.MapSpec `ebpf:"counters"`
-	ExactV4  *ebpf.MapSpec `ebpf:"exact_v4"`
-	ExactV6  *ebpf.MapSpec `ebpf:"exact_v6"`
-	State    *ebpf.MapSpec `ebpf:"state"`
+	BenchSources *ebpf.MapSpec `ebpf:"bench_sources"`
+	CidrV4       *ebpf.MapSpec `ebpf:"cidr_v4"`
+	CidrV6       *ebpf.MapSpec `ebpf:"cidr_v6"`
+	Counters     *ebpf.MapSpec `ebpf:"counters"`
+	ExactV4      *ebpf.MapSpec `ebpf:"exact_v4"`
+	ExactV6      *ebpf.MapSpec `ebpf:"exact_v6"`
+	State        *ebpf.MapSpec `ebpf:"state"`
 }
 
 // hashVariableSpecs contains global variables before they are loaded into the kernel.
@@ -183,6 +180,7 @@ type hashMapSpecs struct {
 type hashVariableSpecs struct {
 	BenchHurt     *ebpf.VariableSpec `ebpf:"bench_hurt"`
 	BenchInnocent *ebpf.VariableSpec `ebpf:"bench_innocent"`
+	BenchListed   *ebpf.VariableSpec `ebpf:"bench_listed"`
 	BenchMiss     *ebpf.VariableSpec `ebpf:"bench_miss"`
 	BenchMissed   *ebpf.VariableSpec `ebpf:"bench_missed"`
 	BenchRun      *ebpf.VariableSpec `ebpf:"bench_run"`
@@ -217,16 +215,18 @@ func (o *hashObjects) Close() error {
 //
 // It can be passed to loadHashObjects or ebpf.CollectionSpec.LoadAndAssign.
 type hashMaps struct {
-	CidrV4   *ebpf.Map `ebpf:"cidr_v4"`
-	CidrV6   *ebpf.Map `ebpf:"cidr_v6"`
-	Counters *ebpf.Map `ebpf:"counters"`
-	ExactV4  *ebpf.Map `ebpf:"exact_v4"`
-	ExactV6  *ebpf.Map `ebpf:"exact_v6"`
-	State    *ebpf.Map `ebpf:"state"`
+	BenchSources *ebpf.Map `ebpf:"bench_sources"`
+	CidrV4       *ebpf.Map `ebpf:"cidr_v4"`
+	CidrV6       *ebpf.Map `ebpf:"cidr_v6"`
+	Counters     *ebpf.Map `ebpf:"counters"`
+	ExactV4      *ebpf.Map `ebpf:"exact_v4"`
+	ExactV6      *ebpf.Map `ebpf:"exact_v6"`
+	State        *ebpf.Map `ebpf:"state"`
 }
 
 func (m *hashMaps) Close() error {
 	return _HashClose(
+		m.BenchSources,
 		m.CidrV4,
 		m.CidrV6,
 		m.Counters,
@@ -242,6 +242,7 @@ func (m *hashMaps) Close() error {
 type hashVariables struct {
 	BenchHurt     *ebpf.Variable `ebpf:"bench_hurt"`
 	BenchInnocent *ebpf.Variable `ebpf:"bench_innocent"`
+	BenchListed   *ebpf.Variable `ebpf:"bench_listed"`
 	BenchMiss     *ebpf.Variable `ebpf:"bench_miss"`
 	BenchMissed   *ebpf.Variable `ebpf:"bench_missed"`
 	BenchRun      *ebpf.Variable `ebpf:"bench_run"`
@@ -261,17 +262,11 @@ type hashVariables struct {
 // It can be passed to loadHashObjects or ebpf.CollectionSpec.LoadAndAssign.
 type hashPrograms struct {
 	MxshieldBench *ebpf.Program `ebpf:"mxshield_bench"`
-	MxshieldLpm   *ebpf.Program `ebpf:"mxshield_lpm"`
-	MxshieldTc    *ebpf.Program `ebpf:"mxshield_tc"`
-	MxshieldXdp   *ebpf.Program `ebpf:"mxshield_xdp"`
 }
 
 func (p *hashPrograms) Close() error {
 	return _HashClose(
 		p.MxshieldBench,
-		p.MxshieldLpm,
-		p.MxshieldTc,
-		p.MxshieldXdp,
 	)
 }
 

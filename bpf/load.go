@@ -105,11 +105,11 @@ func (b *generationBuilder) program(g *generation, pin string) (*ebpf.Program, e
 	return prog, nil
 }
 
-// reloadPrograms loads the XDP program, and reloads each tc program that an earlier process pinned. This is needed
-// because `mxshieldctl on` attaches the pinned programs, whose list of ports could otherwise be outdated.
-func (b *generationBuilder) reloadPrograms(g *generation) (err error) {
+// reloadPrograms loads the XDP program for g, and each tc program that an earlier process pinned in the directory
+// previous. Without them, `mxshieldctl on` could not attach to the same interfaces again.
+func (b *generationBuilder) reloadPrograms(g *generation, previous string) (err error) {
 	for pin := range programNames {
-		if _, err := os.Lstat(g.pinPath(pin)); err != nil && pin != xdpProgramPin {
+		if _, err := os.Lstat(filepath.Join(previous, pin)); err != nil && pin != xdpProgramPin {
 			continue
 		}
 		if g.progs[pin], err = b.loadProgram(pin, g); err != nil {
@@ -123,25 +123,42 @@ func (b *generationBuilder) newGeneration(n int) *generation {
 	return &generation{number: n, dir: filepath.Join(b.opts.Pins, generationDirName(n)), maps: map[string]*ebpf.Map{}, progs: programs{}}
 }
 
-// create builds the set of BPF maps for generation number n, with the given capacities for the IPv4 and IPv6 hash
-// tables. Maps that the caller passes in are reused, and missing maps are created. A reused table keeps its hash seeds,
-// which the caller also passes in, and a new table gets random seeds.
-func (b *generationBuilder) create(n, capacityV4, capacityV6 int, given map[string]*ebpf.Map, seeds *shieldStateValue) (_ *generation, err error) {
+// tableSizes holds the capacities of the hash tables to create. A table with capacity 0 is shared with the previous
+// generation.
+type tableSizes struct{ v4, v6, cidrIndex int }
+
+// create builds the maps of the generation after old, which is empty at the first start. The new hash tables are empty
+// and get random seeds, and a new CIDR index also gets a new cidr_near. All other maps except "state" are shared with
+// old.
+func (b *generationBuilder) create(old *generation, sizes tableSizes) (_ *generation, err error) {
 	spec, err := b.configuredSpec()
 	if err != nil {
 		return nil, err
 	}
-	lines4, lines6 := uint32(linesFor(capacityV4, slotsV4)), uint32(linesFor(capacityV6, slotsV6))
-	for name, lines := range map[string]uint32{
-		shieldMapExactV4: lines4, shieldMapBloomV4: lines4, shieldMapExactV6: lines6, shieldMapBloomV6: lines6,
-	} {
-		spec.Maps[name].MaxEntries = lines
+	g := b.newGeneration(old.number + 1)
+	maps.Copy(g.maps, old.maps)
+	delete(g.maps, shieldMapState)
+	replace := func(entries int, names ...string) {
+		for _, name := range names {
+			delete(g.maps, name)
+			spec.Maps[name].MaxEntries = uint32(entries)
+		}
 	}
-	g := b.newGeneration(n)
-	maps.Copy(g.maps, given)
+	if sizes.v4 > 0 {
+		replace(linesFor(sizes.v4, slotsV4), shieldMapExactV4, shieldMapBloomV4)
+	}
+	if sizes.v6 > 0 {
+		replace(linesFor(sizes.v6, slotsV6), shieldMapExactV6, shieldMapBloomV6)
+	}
+	sharedIndex := old.cidrIndex
+	if sizes.cidrIndex > 0 {
+		replace(cidrHashSize(sizes.cidrIndex), shieldMapCidrHash)
+		delete(g.maps, shieldMapCidrNear)
+		sharedIndex = nil
+	}
 	defer func() {
 		if err != nil {
-			g.close(given)
+			g.close(old.maps)
 		}
 	}()
 	for _, name := range mapNames {
@@ -157,15 +174,21 @@ func (b *generationBuilder) create(n, capacityV4, capacityV6 int, given map[stri
 	if err := g.mmapTables(); err != nil {
 		return nil, err
 	}
+	if err := g.mmapCIDRIndex(sharedIndex); err != nil {
+		return nil, err
+	}
 	st := g.state
-	st.V4, st.V6 = newSeeds(), newSeeds()
-	if given[shieldMapExactV4] != nil {
-		st.V4 = seeds.V4
+	if old.state != nil {
+		*st = *old.state
+		g.v4.entryCount, g.v4.deletedSinceRebuild = old.v4.entryCount, old.v4.deletedSinceRebuild
+		g.v6.entryCount, g.v6.deletedSinceRebuild = old.v6.entryCount, old.v6.deletedSinceRebuild
 	}
-	if given[shieldMapExactV6] != nil {
-		st.V6 = seeds.V6
+	if sizes.v4 > 0 {
+		st.V4, st.LinesV4, g.v4.entryCount, g.v4.deletedSinceRebuild = newSeeds(), uint32(g.v4.lineCount()), 0, 0
 	}
-	st.LinesV4, st.LinesV6 = g.maps[shieldMapExactV4].MaxEntries(), g.maps[shieldMapExactV6].MaxEntries()
+	if sizes.v6 > 0 {
+		st.V6, st.LinesV6, g.v6.entryCount, g.v6.deletedSinceRebuild = newSeeds(), uint32(g.v6.lineCount()), 0, 0
+	}
 	g.v4.seeds, g.v6.seeds = st.V4, st.V6
 	return g, nil
 }
@@ -224,38 +247,6 @@ func (b *generationBuilder) repairExactTables(g *generation) error {
 		}
 	}
 	return nil
-}
-
-// nextGeneration creates the set of BPF maps that replaces the old set. The exact-match table of one address family is
-// replaced by a copy with the given capacity and new hash seeds. All other tables are shared by both sets. The drop
-// counters are copied later, by mergeDrops.
-func (b *generationBuilder) nextGeneration(old *generation, v4 bool, capacity int) (*generation, error) {
-	given := maps.Clone(old.maps)
-	delete(given, shieldMapState)
-	c4, c6 := old.v4.capacity(), old.v6.capacity()
-	if v4 {
-		delete(given, shieldMapExactV4)
-		delete(given, shieldMapBloomV4)
-		c4 = capacity
-	} else {
-		delete(given, shieldMapExactV6)
-		delete(given, shieldMapBloomV6)
-		c6 = capacity
-	}
-	g, err := b.create(old.number+1, c4, c6, given, old.state)
-	if err != nil {
-		return nil, err
-	}
-	st := g.state
-	st.CidrsV4, st.CidrsV6, st.Clock, st.Skew = old.state.CidrsV4, old.state.CidrsV6, old.state.Clock, old.state.Skew
-	st.Strangers = old.state.Strangers
-	shared, was := g.exactTableFor(!v4), old.exactTableFor(!v4)
-	shared.entryCount, shared.deletedSinceRebuild = was.entryCount, was.deletedSinceRebuild
-	if err := g.exactTableFor(v4).copyFrom(old.exactTableFor(v4)); err != nil {
-		g.close(given)
-		return nil, err
-	}
-	return g, nil
 }
 
 // switchGeneration makes g the active generation: it loads and pins g's programs, installs them on the interfaces, and
@@ -336,7 +327,7 @@ func openMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 // describeMapMismatch describes how a pinned map differs from the given spec, or returns "" if the map is usable. The
 // exact-match tables and the CIDR tables may have any size.
 func describeMapMismatch(m *ebpf.Map, name string, want *ebpf.MapSpec) string {
-	sized := slices.Contains([]string{shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6}, name)
+	sized := slices.Contains([]string{shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrHash}, name)
 	switch {
 	case m.Type() != want.Type:
 		return fmt.Sprintf("type is %s, want %s", m.Type(), want.Type)

@@ -46,6 +46,9 @@ func (t *blockTables) getCIDR(p netip.Prefix) (entry, bool, error) {
 	if errors.Is(err, ebpf.ErrKeyNotExist) {
 		return entry{}, false, nil
 	}
+	if n := t.gen.cidrIndex.dropCounter(p); n != nil {
+		v.Drops += uint64(atomic.LoadUint32(n))
+	}
 	return entry{v.Until, v.Drops}, err == nil, err
 }
 
@@ -116,6 +119,13 @@ func (t *blockTables) collectDrops(now time.Time) {
 			}
 		})
 	}
+	for p, word := range t.cidrs.prefixes {
+		if n := t.gen.cidrIndex.dropCounter(p); n != nil && atomic.LoadUint32(n) >= maxKernelDrops {
+			if e, found, _ := t.getCIDR(p); found {
+				_ = t.putCIDR(p, entry{word, e.drops}) // after an error, the count stays in the index
+			}
+		}
+	}
 }
 
 func (t *blockTables) deleteExact(p netip.Prefix) {
@@ -125,6 +135,7 @@ func (t *blockTables) deleteExact(p netip.Prefix) {
 	}
 }
 
+// putCIDR writes an entry to the trie and the CIDR index. The trie gets the whole drop count.
 func (t *blockTables) putCIDR(p netip.Prefix, e entry) error {
 	m, key := t.cidrTable(p)
 	isNew := !t.cidrs.has(p)
@@ -132,16 +143,12 @@ func (t *blockTables) putCIDR(p netip.Prefix, e entry) error {
 	if limit := int(m.MaxEntries()) - 1; isNew && t.cidrs.count(p.Addr().Is4()) >= limit {
 		return tableFullError(limit, shortenBlocksHint)
 	}
-	// Mark the prefix in the CIDR bitmap first, because the BPF programs search the trie only for addresses that the
-	// bitmap marks.
-	t.setBitmapBits(p)
 	if err := putMapEntry(m, key, &shieldCidrValue{Until: e.expiryAndScope, Drops: e.drops}, shortenBlocksHint); err != nil {
 		return err
 	}
-	if isNew {
-		t.cidrs.add(p)
-		t.storeCIDRCounts()
-	}
+	t.gen.cidrIndex.put(p, e.expiryAndScope)
+	t.cidrs.put(p, e.expiryAndScope)
+	t.storeCIDRCounts()
 	return nil
 }
 
@@ -152,11 +159,7 @@ func (t *blockTables) deleteCIDR(p netip.Prefix) error {
 	}
 	t.cidrs.remove(p)
 	t.storeCIDRCounts()
-	// A deleted prefix leaves its bits set in the CIDR bitmap. Rebuild the bitmap at once after a very wide prefix,
-	// which leaves many bits. Otherwise rebuild it when about a quarter as many prefixes have been deleted as remain.
-	if t.cidrs.deletedSinceRebuild > 64+len(t.cidrs.prefixes)/4 || p.Bits() < 16 {
-		t.rebuildBitmap()
-	}
+	t.gen.cidrIndex.remove(p, t.cidrs.prefixes)
 	return nil
 }
 
@@ -165,32 +168,6 @@ func (t *blockTables) deleteCIDR(p netip.Prefix) error {
 func (t *blockTables) storeCIDRCounts() {
 	atomic.StoreUint32(&t.gen.state.CidrsV4, uint32(t.cidrs.count(true)))
 	atomic.StoreUint32(&t.gen.state.CidrsV6, uint32(t.cidrs.count(false)))
-}
-
-// setBitmapBits marks a prefix in cidr_near, the bitmap that the BPF programs check before the tries.
-func (t *blockTables) setBitmapBits(p netip.Prefix) {
-	near := t.gen.cidrBitmap
-	forEachBitmapWord(p, func(w int, mask uint64) {
-		if was := near[w]; was&mask != mask {
-			atomic.StoreUint64(&near[w], was|mask)
-		}
-	})
-}
-
-// rebuildBitmap clears the bits of deleted prefixes in the CIDR bitmap. The BPF programs may read it concurrently,
-// because the bits of the remaining prefixes stay set throughout.
-func (t *blockTables) rebuildBitmap() {
-	near := t.gen.cidrBitmap
-	fresh := make([]uint64, len(near))
-	for p := range t.cidrs.prefixes {
-		forEachBitmapWord(p, func(w int, mask uint64) { fresh[w] |= mask })
-	}
-	for i, w := range fresh {
-		if near[i] != w {
-			atomic.StoreUint64(&near[i], w)
-		}
-	}
-	t.cidrs.deletedSinceRebuild = 0
 }
 
 // shortenBlocksHint is the hint for a full blocklist map.

@@ -15,10 +15,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A generation is a set of maps together with the programs that use them. An exact table cannot be resized or reseeded
-// in place, so a second generation exists briefly during such a change. The new generation is filled and pinned while
-// the old one keeps filtering, and then each link is switched to its program. Unchanged maps (the CIDR tables, the
-// counters and the other exact table) are shared by both.
+// A generation is a set of maps together with the programs that use them. A hash table cannot be resized or reseeded
+// in place, so a second generation exists briefly during such a change, and while each start rebuilds the CIDR index.
+// The new generation is filled and pinned while
+// the old one keeps filtering, and then each link is switched to its program. All other maps except "state" are shared.
 //
 // The tables are not written during the change, so both generations have the same contents. A process that is killed at
 // any point leaves at most two generations, and either is correct. These rules ensure that:
@@ -35,10 +35,10 @@ type generation struct {
 	progs  programs // BPF programs loaded so far; always includes the XDP program
 
 	// These fields point into memory-mapped maps, which the BPF programs read concurrently.
-	v4, v6     *exactTable
-	cidrBitmap []uint64
-	state      *shieldStateValue
-	mappings   [][]byte
+	v4, v6    *exactTable
+	cidrIndex *cidrIndex // nil in a generation that an earlier process pinned
+	state     *shieldStateValue
+	mappings  [][]byte
 }
 
 const generationDirPrefix = "gen-"
@@ -49,13 +49,15 @@ var testHookStep = func() {}
 // mapNames lists the maps of the ELF object, except .rodata.
 var mapNames = []string{
 	shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrV4, shieldMapCidrV6,
-	shieldMapCidrNear, shieldMapState, shieldMapCounters,
+	shieldMapCidrNear, shieldMapCidrHash, shieldMapState, shieldMapCounters,
 	shieldMapAdmission, shieldMapAllowed, shieldMapBuckets, shieldMapSeen, shieldMapFirsts, shieldMapSamples, shieldMapSamplesLost,
 	shieldMapKnownSenders, shieldMapUnlucky, shieldMapAnswering, shieldMapVisits, shieldMapKnocks, shieldMapWaits,
 }
 
 // unpinnedMaps lists the maps that each process recreates, because their contents are useless to the next process.
+// For the one exception, see cidrHashPin.
 var unpinnedMaps = []string{
+	shieldMapCidrHash,
 	shieldMapAdmission, shieldMapAllowed, shieldMapBuckets, shieldMapFirsts, shieldMapSamples, shieldMapSamplesLost,
 	shieldMapKnownSenders, shieldMapUnlucky, shieldMapAnswering, shieldMapVisits, shieldMapKnocks, shieldMapWaits,
 }
@@ -226,16 +228,6 @@ func (g *generation) pinAll() (err error) {
 	return nil
 }
 
-// replacePins updates the pins in a directory that an earlier process created. It pins the newly loaded programs and
-// the map of recently seen sources, which may have been recreated.
-func (g *generation) replacePins() error {
-	err := replaceMapPin(g.maps[shieldMapSeen], g.pinPath(pinName(shieldMapSeen)))
-	for pin, prog := range g.progs {
-		err = errors.Join(err, replaceProgramPin(prog, g.pinPath(pin)))
-	}
-	return err
-}
-
 // restoreMissingPins pins maps and programs again if an operator has removed their pins while the agent was running.
 func (g *generation) restoreMissingPins() error {
 	if err := os.MkdirAll(filepath.Dir(g.dir), 0o700); err != nil {
@@ -244,6 +236,11 @@ func (g *generation) restoreMissingPins() error {
 	isMissing := func(path string) bool {
 		_, err := os.Lstat(path)
 		return errors.Is(err, fs.ErrNotExist)
+	}
+	if isMissing(filepath.Join(filepath.Dir(g.dir), cidrHashPin)) {
+		if err := g.pinCIDRHash(); err != nil {
+			return err
+		}
 	}
 	if isMissing(g.dir) {
 		return g.pinAll()
@@ -287,7 +284,7 @@ func mmapArray(m *ebpf.Map, name string) ([]byte, error) {
 // mmapTables memory-maps the tables that the agent writes directly.
 func (g *generation) mmapTables() error {
 	at := map[string]unsafe.Pointer{}
-	for _, name := range []string{shieldMapState, shieldMapCidrNear, shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6} {
+	for _, name := range []string{shieldMapState, shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6} {
 		mem, err := mmapArray(g.maps[name], name)
 		if err != nil {
 			return err
@@ -296,7 +293,6 @@ func (g *generation) mmapTables() error {
 		at[name] = unsafe.Pointer(&mem[0])
 	}
 	g.state = (*shieldStateValue)(at[shieldMapState])
-	g.cidrBitmap = unsafe.Slice((*uint64)(at[shieldMapCidrNear]), g.maps[shieldMapCidrNear].MaxEntries())
 	lines4, lines6 := g.maps[shieldMapExactV4].MaxEntries(), g.maps[shieldMapExactV6].MaxEntries()
 	g.v4 = &exactTable{
 		v4:          unsafe.Slice((*shieldLineV4)(at[shieldMapExactV4]), lines4),
@@ -311,6 +307,24 @@ func (g *generation) mmapTables() error {
 	return nil
 }
 
+// mmapCIDRIndex memory-maps the CIDR index. shared is the index of another generation that has the same maps, or nil if
+// the maps are new.
+func (g *generation) mmapCIDRIndex(shared *cidrIndex) error {
+	var at [2]unsafe.Pointer
+	for i, name := range []string{shieldMapCidrNear, shieldMapCidrHash} {
+		mem, err := mmapArray(g.maps[name], name)
+		if err != nil {
+			return err
+		}
+		g.mappings, at[i] = append(g.mappings, mem), unsafe.Pointer(&mem[0])
+	}
+	near, lines := unsafe.Slice((*uint64)(at[0]), regionsEnd), unsafe.Slice((*shieldLineV6)(at[1]), g.maps[shieldMapCidrHash].MaxEntries())
+	if g.cidrIndex = openCIDRIndex(near, lines); shared != nil {
+		g.cidrIndex.usedSlots, g.cidrIndex.staleWeight = shared.usedSlots, shared.staleWeight
+	}
+	return nil
+}
+
 // close unmaps the memory and closes the programs and maps. Maps that are in the keep argument stay open.
 func (g *generation) close(keep map[string]*ebpf.Map) {
 	if g == nil {
@@ -319,7 +333,7 @@ func (g *generation) close(keep map[string]*ebpf.Map) {
 	for _, mem := range g.mappings {
 		_ = unix.Munmap(mem)
 	}
-	g.mappings, g.v4, g.v6, g.cidrBitmap, g.state = nil, nil, nil, nil, nil
+	g.mappings, g.v4, g.v6, g.cidrIndex, g.state = nil, nil, nil, nil, nil
 	g.progs.close()
 	for name, m := range g.maps {
 		if keep[name] != m {

@@ -33,7 +33,7 @@ func checkSingleGeneration(t *testing.T, pins string) {
 	for _, e := range entries {
 		if _, ok := parseGenerationDirName(e.Name()); ok {
 			gens++
-		} else if !strings.HasPrefix(e.Name(), linkPinPrefix) {
+		} else if !strings.HasPrefix(e.Name(), linkPinPrefix) && e.Name() != cidrHashPin {
 			t.Errorf("unexpected pin %s", e.Name())
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// This file resizes the exact-match hash tables. Resizing creates a new set of maps and programs; see
+// This file resizes the hash tables. Resizing creates a new set of maps and programs; see
 // map_generation.go.
 
 // updateGrowingIfFull applies a change to the block tables. If the exact-match table has no room for p, it grows that
@@ -17,6 +17,7 @@ func (s *Shield) updateGrowingIfFull(p netip.Prefix, change func(t *blockTables)
 	for try := 0; ; try++ {
 		err := s.withTables(change)
 		if !errors.Is(err, errNoRoom) || try == 8 {
+			s.resizeCIDRIndex(false)
 			return err
 		}
 		if err := s.growTable(p.Addr().Is4(), 0); err != nil {
@@ -47,11 +48,18 @@ func (s *Shield) rebuildTable(v4 bool, next func(x *exactTable) int) error {
 		if capacity == 0 {
 			return nil
 		}
-		g, err := s.builder.nextGeneration(old, v4, capacity)
+		sizes := tableSizes{v6: capacity}
+		if v4 {
+			sizes = tableSizes{v4: capacity}
+		}
+		g, err := s.builder.create(old, sizes)
 		if err != nil {
 			return err
 		}
-		if err := s.builder.switchGeneration(old, g); err != nil {
+		if err = g.exactTableFor(v4).copyFrom(old.exactTableFor(v4)); err == nil {
+			err = s.builder.switchGeneration(old, g)
+		}
+		if err != nil {
 			g.close(old.maps)
 			return err
 		}
@@ -60,6 +68,62 @@ func (s *Shield) rebuildTable(v4 bool, next func(x *exactTable) int) error {
 		old.close(g.maps)
 		return nil
 	})
+}
+
+// resizeCIDRIndex replaces the CIDR index if it is full, or if it is mostly empty and shrink is true.
+// A failure only slows down lookups, because the tries decide where the index has no room.
+func (s *Shield) resizeCIDRIndex(shrink bool) {
+	isDue := func(t *blockTables) bool {
+		x := t.gen.cidrIndex
+		return x.isFull() && (shrink || !t.cidrIndexFailed) || shrink && 4*t.cidrIndexCapacity() <= x.capacity()
+	}
+	due := false
+	if _ = s.withTables(func(t *blockTables) error { due = isDue(t); return nil }); !due {
+		return // most calls end here, without waiting for attachMu
+	}
+	s.attachMu.Lock()
+	defer s.attachMu.Unlock()
+	err := s.withTables(func(t *blockTables) error {
+		if !isDue(t) {
+			return nil
+		}
+		t.cidrIndexFailed = true
+		old := t.gen
+		g, err := s.builder.create(old, tableSizes{cidrIndex: t.cidrIndexCapacity()})
+		if err != nil {
+			return err
+		}
+		t.fillCIDRIndex(g)
+		if err := s.builder.switchGeneration(old, g); err != nil {
+			g.close(old.maps)
+			return err
+		}
+		t.gen, t.cidrIndexFailed = g, false
+		g.cidrIndex.addDrops(dropsByKey(old.cidrIndex.lines))
+		old.close(g.maps)
+		if _, err := os.Lstat(g.dir); err != nil {
+			return nil // `mxshieldctl off --purge` has removed the pins
+		}
+		if err := g.pinCIDRHash(); err != nil {
+			s.log.Warn("the drop counts of blocked networks will be lost at the next restart", "err", err)
+		}
+		return nil
+	})
+	if err != nil && !errors.Is(err, os.ErrClosed) {
+		s.log.Warn("cannot resize the index of blocked networks; lookups are slower until the next attempt", "err", err)
+	}
+}
+
+// cidrIndexCapacity returns the capacity of a new CIDR index.
+func (t *blockTables) cidrIndexCapacity() int {
+	return max(minCIDRIndexCapacity, len(t.cidrs.prefixes)*3/2)
+}
+
+// fillCIDRIndex writes all CIDR entries to the new index of g.
+func (t *blockTables) fillCIDRIndex(g *generation) {
+	for p, word := range t.cidrs.prefixes {
+		g.cidrIndex.put(p, word)
+	}
 }
 
 // grownCapacity returns the next capacity of a table that must hold the given number of entries.
@@ -91,6 +155,7 @@ const shrinkDelay = 10 * time.Minute
 // shrinkTables shrinks the exact-match tables that are mostly empty after many blocks have been removed. This frees
 // memory, and the Bloom filter occupies fewer cache lines.
 func (s *Shield) shrinkTables(now time.Time) {
+	s.resizeCIDRIndex(true)
 	for i, v4 := range []bool{true, false} {
 		isDue := false
 		_ = s.withTables(func(t *blockTables) error {

@@ -48,6 +48,8 @@ type blockTables struct {
 	// gen is the generation of maps and programs in use. Replacing it also requires Shield.attachMu.
 	gen   *generation
 	cidrs cidrSet // prefixes that are stored in the LPM tries
+	// cidrIndexFailed is true if the last resize of the CIDR index failed. Only the periodic maintenance retries it.
+	cidrIndexFailed bool
 	// overflowDrops holds the drop counts that were moved out of the kernel's 32-bit counters to prevent overflow.
 	overflowDrops    map[netip.Prefix]uint64
 	dropsCollectedAt time.Time // when the counters were last drained into overflowDrops
@@ -215,17 +217,9 @@ func (t *blockTables) belongsInExact(p netip.Prefix, scope uint8) bool {
 // restore rebuilds the in-memory state from the pinned maps of an earlier process. If that process was killed while it
 // moved a prefix between the exact table and the trie, restore also removes the duplicate.
 func (t *blockTables) restore() error {
-	if t.clockOffset = t.gen.state.Clock; t.clockOffset == 0 {
-		var err error
-		if t.clockOffset, err = t.jiffies.measureOffset(); err != nil {
-			return err
-		}
-		atomic.StoreInt64(&t.gen.state.Clock, t.clockOffset)
-	}
 	if err := t.readCIDRs(); err != nil {
 		return err
 	}
-	t.rebuildBitmap()
 	t.storeCIDRCounts()
 
 	for p := range t.cidrs.prefixes {
@@ -250,13 +244,22 @@ func (t *blockTables) restore() error {
 	return nil
 }
 
+// restoreClock adopts the clock offset with which the pinned entries were written, or measures it at the first start.
+func (t *blockTables) restoreClock() (err error) {
+	if t.clockOffset = t.gen.state.Clock; t.clockOffset == 0 {
+		t.clockOffset, err = t.jiffies.measureOffset()
+		atomic.StoreInt64(&t.gen.state.Clock, t.clockOffset)
+	}
+	return err
+}
+
 // readCIDRs loads the prefixes in the tries into t.cidrs.
 func (t *blockTables) readCIDRs() error {
 	var v shieldCidrValue
 	var k4 shieldCidrV4Key
 	it := t.gen.maps[shieldMapCidrV4].Iterate()
 	for it.Next(&k4, &v) {
-		t.cidrs.add(cidrV4Prefix(k4))
+		t.cidrs.put(cidrV4Prefix(k4), v.Until)
 	}
 	if err := it.Err(); err != nil {
 		return fmt.Errorf("read cidr_v4: %w", err)
@@ -264,7 +267,7 @@ func (t *blockTables) readCIDRs() error {
 	var k6 shieldCidrV6Key
 	it = t.gen.maps[shieldMapCidrV6].Iterate()
 	for it.Next(&k6, &v) {
-		t.cidrs.add(cidrV6Prefix(k6))
+		t.cidrs.put(cidrV6Prefix(k6), v.Until)
 	}
 	if err := it.Err(); err != nil {
 		return fmt.Errorf("read cidr_v6: %w", err)

@@ -68,41 +68,60 @@ func (s *Shield) openTables() error {
 	if err != nil {
 		return err
 	}
-	var g *generation
+	// Until the new generation is complete, the tables are those of the earlier process.
+	old, sizes := s.builder.newGeneration(0), tableSizes{}
 	if n > 0 {
-		g, err = s.builder.open(n)
+		if old, err = s.builder.open(n); err != nil {
+			return err
+		}
+		s.tables.gen = old
+		atomic.StoreUint64(&old.state.Strangers.Mx.Until, 0) // ends the previous agent's admission control
+		atomic.StoreUint64(&old.state.Strangers.Submission.Until, 0)
+		if err := s.tables.restore(); err != nil {
+			return fmt.Errorf("restore blocks from pinned BPF maps: %w", err)
+		}
 	} else {
-		c := min(initialCapacity, s.builder.opts.MaxExact)
-		g, err = s.builder.create(1, c, c, nil, nil)
+		sizes.v4 = min(initialCapacity, s.builder.opts.MaxExact)
+		sizes.v6 = sizes.v4
 	}
+	sizes.cidrIndex = s.tables.cidrIndexCapacity()
+	g, err := s.builder.create(old, sizes)
 	if err != nil {
 		return err
 	}
 	s.tables.gen = g
-	atomic.StoreUint64(&g.state.Strangers.Mx.Until, 0) // ends the previous agent's admission control
-	atomic.StoreUint64(&g.state.Strangers.Submission.Until, 0)
-	if err := s.tables.restore(); err != nil {
-		return fmt.Errorf("restore blocks from pinned BPF maps: %w", err)
+	old.close(g.maps)
+	if err := s.tables.restoreClock(); err != nil {
+		return err
 	}
+	s.tables.fillCIDRIndex(g)
 	if s.admission, err = newAdmission(s.builder.opts, s.jiffies, g.maps); err != nil {
 		return err
 	}
-	if err := s.builder.reloadPrograms(g); err != nil {
+	if err := s.builder.reloadPrograms(g, old.dir); err != nil {
 		return err
 	}
-	if n > 0 {
-		err = g.replacePins()
-	} else {
-		err = g.pinAll()
-	}
-	if err != nil {
+	if err := g.pinAll(); err != nil {
 		return err
 	}
 	if err := s.builder.switchHooks(g); err != nil {
+		return err
+	}
+	if err := s.takeOverCIDRDrops(); err != nil {
 		return err
 	}
 	if err := detachResponder(pins); err != nil {
 		return err
 	}
 	return removeOtherGenerations(pins, g.number)
+}
+
+// takeOverCIDRDrops copies the drop counts from the CIDR index of an earlier process, and pins the new index instead.
+func (s *Shield) takeOverCIDRDrops() error {
+	drops, err := readPinnedCIDRDrops(s.builder.opts.Pins, s.builder.elfSpec)
+	if err != nil {
+		s.log.Warn("cannot restore the drop counts of blocked networks", "err", err)
+	}
+	s.tables.gen.cidrIndex.addDrops(drops)
+	return s.tables.gen.pinCIDRHash()
 }

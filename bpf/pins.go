@@ -66,6 +66,7 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 		case strings.HasPrefix(name, tempPinPrefix+linkPinPrefix):
 			// Keep the temporary pin of a link. Attach later determines whether the temporary or the original link is
 			// in use.
+		case name == cidrHashPin:
 		case strings.HasPrefix(name, tempPinPrefix):
 			log.Info("removing leftover pin", "pin", path)
 			if err := removeLeftoverPin(path); err != nil {

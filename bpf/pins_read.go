@@ -25,6 +25,7 @@ type Pinned struct {
 	// generations holds each pinned set of block tables. There are two sets, with the same contents, if the agent was
 	// killed while it rebuilt a table.
 	generations []*pinnedTables
+	indexDrops  map[uint64]uint32 // drop counts in the CIDR index when the tables were opened
 }
 
 // pinnedTables holds the block tables that are pinned in one gen-N directory.
@@ -34,6 +35,7 @@ type pinnedTables struct {
 	state    *shieldStateValue
 	v4, v6   *exactTable
 	cidrs    map[netip.Prefix]struct{}
+	regions  cidrRegions
 }
 
 // OpenPinned opens the tables that an agent has pinned. It returns fs.ErrNotExist if there are none, and ErrPermission
@@ -75,6 +77,7 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 	if len(p.generations) == 0 {
 		return nil, fmt.Errorf("cannot open the pinned BPF maps in %s: %w", p.pinDir, fs.ErrNotExist)
 	}
+	p.indexDrops, _ = readPinnedCIDRDrops(p.pinDir, object) // missing counts must not prevent an unblock
 	p.jiffies, err = openClock(object.Programs[shieldProgMxshieldClock])
 	return p, err
 }
@@ -95,7 +98,7 @@ func (p *Pinned) Close() {
 }
 
 func (t *pinnedTables) open(dir string, object *ebpf.CollectionSpec) error {
-	for _, name := range []string{shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrV4, shieldMapCidrV6, shieldMapState} {
+	for _, name := range []string{shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrV4, shieldMapCidrV6, shieldMapCidrNear, shieldMapState} {
 		m, err := openMap(filepath.Join(dir, pinName(name)), name, object.Maps[name])
 		if err != nil {
 			return err
@@ -126,6 +129,11 @@ func (t *pinnedTables) open(dir string, object *ebpf.CollectionSpec) error {
 			return withHint(fmt.Errorf("open pinned map %s: size does not match its hash table", name), resetPinsHint)
 		}
 	}
+	near, _, err := t.mmapArray(shieldMapCidrNear)
+	if err != nil {
+		return err
+	}
+	t.regions = unsafe.Slice((*uint64)(near), regionsEnd)
 	return t.readCIDRs()
 }
 
@@ -180,7 +188,7 @@ func (p *Pinned) Each(f func(Rule) bool) error {
 		if err != nil {
 			return err
 		}
-		if on = on && (!found || f(p.toRule(t, prefix, v.Until, v.Drops))); !on {
+		if on = on && (!found || f(p.cidrRule(t, prefix, v))); !on {
 			return nil
 		}
 	}
@@ -189,6 +197,11 @@ func (p *Pinned) Each(f func(Rule) bool) error {
 
 func (p *Pinned) toRule(t *pinnedTables, prefix netip.Prefix, word uint32, drops uint64) Rule {
 	return Rule{Prefix: prefix, Scope: uint8(word) & ScopeAll, Until: p.jiffies.toWallTime(word>>timeShift, atomic.LoadInt64(&t.state.Clock)), Drops: drops}
+}
+
+func (p *Pinned) cidrRule(t *pinnedTables, prefix netip.Prefix, v shieldCidrValue) Rule {
+	key, _ := cidrKey(prefix)
+	return p.toRule(t, prefix, v.Until, v.Drops+uint64(p.indexDrops[key]))
 }
 
 // Lookup returns the rule for exactly this prefix, if there is one.
@@ -205,7 +218,7 @@ func (p *Pinned) Lookup(prefix netip.Prefix) (r Rule, found bool, err error) {
 		}
 	}
 	v, found, err := t.getCIDR(prefix)
-	return p.toRule(t, prefix, v.Until, v.Drops), found, err
+	return p.cidrRule(t, prefix, v), found, err
 }
 
 // exactTableFor returns the exact-match table and the key for an IPv4 /32 or IPv6 /64.
@@ -258,6 +271,10 @@ func (p *Pinned) End(prefix netip.Prefix) error {
 			x, key := t.exactTableFor(prefix)
 			x.expire(key, now)
 		}
+		// Only the agent can update the CIDR index, so make the trie decide. That also covers an entry that a killed
+		// agent has deleted only from the trie. A running agent may clear the mark, but then applies the queued
+		// command.
+		t.regions.addClass(prefix, searchTrie)
 		v, found, err := t.getCIDR(prefix)
 		if err != nil {
 			return err

@@ -97,6 +97,7 @@ func (s *Shield) SetMany(expected int, entries func(yield func(p netip.Prefix, s
 		return true
 	})
 	b.flush()
+	s.resizeCIDRIndex(false)
 }
 
 // Remove deletes the entry for p. It succeeds if there is no such entry.

@@ -207,6 +207,7 @@ const (
 	shieldMapBloomV4        = "bloom_v4"
 	shieldMapBloomV6        = "bloom_v6"
 	shieldMapBuckets        = "buckets"
+	shieldMapCidrHash       = "cidr_hash"
 	shieldMapCidrNear       = "cidr_near"
 	shieldMapCidrV4         = "cidr_v4"
 	shieldMapCidrV6         = "cidr_v6"
@@ -302,6 +303,7 @@ type shieldMapSpecs struct {
 	BloomV4      *ebpf.MapSpec `ebpf:"bloom_v4"`
 	BloomV6      *ebpf.MapSpec `ebpf:"bloom_v6"`
 	Buckets      *ebpf.MapSpec `ebpf:"buckets"`
+	CidrHash     *ebpf.MapSpec `ebpf:"cidr_hash"`
 	CidrNear     *ebpf.MapSpec `ebpf:"cidr_near"`
 	CidrV4       *ebpf.MapSpec `ebpf:"cidr_v4"`
 	CidrV6       *ebpf.MapSpec `ebpf:"cidr_v6"`
@@ -367,6 +369,7 @@ type shieldMaps struct {
 	BloomV4      *ebpf.Map `ebpf:"bloom_v4"`
 	BloomV6      *ebpf.Map `ebpf:"bloom_v6"`
 	Buckets      *ebpf.Map `ebpf:"buckets"`
+	CidrHash     *ebpf.Map `ebpf:"cidr_hash"`
 	CidrNear     *ebpf.Map `ebpf:"cidr_near"`
 	CidrV4       *ebpf.Map `ebpf:"cidr_v4"`
 	CidrV6       *ebpf.Map `ebpf:"cidr_v6"`
@@ -393,6 +396,7 @@ func (m *shieldMaps) Close() error {
 		m.BloomV4,
 		m.BloomV6,
 		m.Buckets,
+		m.CidrHash,
 		m.CidrNear,
 		m.CidrV4,
 		m.CidrV6,

@@ -3,8 +3,9 @@
  * This file looks up a source address and a port scope in the blocklist.
  *
  * The longest matching prefix decides. The exact tables (IPv4 /32, IPv6 /64) are checked first, because they hold
- * nearly all entries and a trie lookup costs ten times as much. The agent keeps a /64 out of the exact table while it
- * contains a longer prefix, so checking the exact table first is equivalent to a longest prefix match.
+ * nearly all entries. The agent keeps a /64 out of the exact table while it contains a longer prefix, so checking the
+ * exact table first is equivalent to a longest prefix match. All other prefixes are in the CIDR tables, which are LPM
+ * tries with an index in front of them; see cidr_index.h.
  *
  * An expired exact entry is ignored, and the CIDR table decides. In the CIDR table the longest match decides even if it
  * has expired, because the trie cannot return the second longest match. An expired block inside a wider, longer-lived
@@ -21,7 +22,7 @@
  * The clock is read only after a match.
  */
 #pragma once
-#include "exact_table.h"
+#include "cidr_index.h"
 
 /*
  * MAX_LOOKUP_ATTEMPTS limits the lookups per packet while entries move. The first attempt is inlined. The retries,
@@ -67,34 +68,25 @@ static __always_inline void count_cidr_drop(struct cidr_value *e)
 		__sync_fetch_and_add(high, 1);
 }
 
-static __always_inline enum reason evaluate_cidr_entry(struct state_value *st, struct cidr_value *e, __u8 scope,
-						       enum reason fallback)
+/*
+ * finish_cidr_lookup returns the reason for a source, given the result of the CIDR index and the reason to use if no
+ * prefix contains the source. It searches the trie if the index has not decided.
+ */
+static __always_inline enum reason finish_cidr_lookup(struct state_value *st, enum reason indexed, void *trie, void *key,
+						      __u8 scope, enum reason fallback)
 {
-	__u32 until;
+	struct cidr_value *e;
+	enum reason reason;
 
+	if (indexed != UNDECIDED)
+		return indexed == PASS_NOT_BLOCKED ? fallback : indexed;
+	e = bpf_map_lookup_elem(trie, key);
 	if (!e)
 		return fallback;
-	until = *(volatile __u32 *)&e->until;
-	/* Pass: the entry is an allowlist exception to a wider block. Its expiry is not checked. */
-	if (!(until & SCOPE_ALL))
-		return PASS_HOLE;
-	/* Pass: the block has expired, but the agent has not removed it yet or is not running. */
-	if (is_expired(until, st))
-		return PASS_EXPIRED;
-	/* Pass: the block applies to other ports. */
-	if (!scope_covers(until, scope))
-		return PASS_OUT_OF_SCOPE;
-	count_cidr_drop(e);
-	/* Drop: the longest CIDR that contains the source is blocked. */
-	return DROP_CIDR;
-}
-
-static __always_inline int may_match_cidr(__u32 first_word, __u32 bit)
-{
-	__u32 index = first_word + (bit >> 6);
-	__u64 *word = bpf_map_lookup_elem(&cidr_near, &index);
-
-	return word && *(volatile __u64 *)word >> (bit & 63) & 1;
+	reason = evaluate_cidr_word(st, *(volatile __u32 *)&e->until, scope);
+	if (reason == DROP_CIDR)
+		count_cidr_drop(e);
+	return reason;
 }
 
 static __always_inline enum reason lookup_ipv4(struct state_value *st, __u32 addr, __u8 scope, int *retry)
@@ -137,9 +129,9 @@ static __always_inline enum reason lookup_blocklist_ipv4(struct state_value *st,
 	/* The packet passes unless a CIDR entry matches. */
 	if (reason == UNDECIDED)
 		reason = PASS_NOT_BLOCKED;
-	if (!st->cidrs_v4 || !may_match_cidr(0, __builtin_bswap32(p->src[0]) >> 8))
+	if (!st->cidrs_v4)
 		return reason;
-	return evaluate_cidr_entry(st, bpf_map_lookup_elem(&cidr_v4, &key), scope, reason);
+	return finish_cidr_lookup(st, lookup_cidr_index_v4(p->src[0], scope), &cidr_v4, &key, scope, reason);
 }
 
 static __always_inline enum reason lookup_ipv6_once(struct state_value *st, const __u32 *src, __u8 scope, int *retry)
@@ -156,9 +148,9 @@ static __always_inline enum reason lookup_ipv6_once(struct state_value *st, cons
 	/* The packet passes unless a CIDR entry matches. */
 	if (reason == UNDECIDED)
 		reason = PASS_NOT_BLOCKED;
-	if (!*(volatile __u32 *)&st->cidrs_v6 || !may_match_cidr(CIDR_BITMAP_V4_WORDS, src[0] * 0x9e3779b1U >> 12))
+	if (!*(volatile __u32 *)&st->cidrs_v6)
 		return reason;
-	return evaluate_cidr_entry(st, bpf_map_lookup_elem(&cidr_v6, &key), scope, reason);
+	return finish_cidr_lookup(st, lookup_cidr_index_v6(src, scope), &cidr_v6, &key, scope, reason);
 }
 
 /* lookup_ipv6 makes one lookup attempt. It sets *retry if it found no block and an entry moved in the meantime. */

@@ -10,9 +10,9 @@
 #include "reason.h"
 
 /*
- * The "until" word packs the scope and the expiry of a block: bits 0 and 1 are the scope, bit 2 is reserved (always 0),
- * and bits 3 to 31 are the expiry in the units of clock.h. In the exact tables 0 marks an empty slot, because their
- * entries always have a scope.
+ * The "until" word packs the scope and the expiry of a block: bits 0 and 1 are the scope, bit 2 is set only in the CIDR
+ * index, and bits 3 to 31 are the expiry in the units of clock.h. In the exact tables 0 marks an empty slot, because
+ * their entries always have a scope.
  */
 #define TIME_SHIFT 3
 #define TIME_NO_EXPIRY 0x1fffffff
@@ -157,21 +157,46 @@ struct {
 } cidr_v6 SEC(".maps");
 
 /*
- * cidr_near is a bitmap of the address ranges that overlap any CIDR entry. It is checked before the trie, which costs
- * ten times as much and which few packets need. IPv4 has one bit per /24, in address order. IPv6 has one bit for each
- * of the 2^20 hash values of the upper 32 bits, and a prefix shorter than /32 sets all of them. A bit may be stale, but
- * is never missing.
+ * cidr_near holds the bitmaps and the bytes of classes of the CIDR index; see cidr_index.h. The *_BITS constants are
+ * the number of address or hash bits that select a region, and the others are the first word of each part. A small
+ * index uses only the beginning of a bitmap.
+ *
+ * Word 0 is CIDR_NEAR_MAGIC plus a shift, which is 32 minus the number of bits that select a bit of a bitmap. The map
+ * has the size that releases up to 0.3.0 expect. After a downgrade they overwrite it with a bitmap of their own, from
+ * word 0 on, while this program still runs. Without the magic number, it uses only the tries.
  */
-#define CIDR_BITMAP_V4_WORDS (1 << 18)
-#define CIDR_BITMAP_V6_WORDS (1 << 14)
+#define CIDR_MAX_BITMAP_BITS 22
+#define CIDR_CLASSES_BITS 18
+
+#define CIDR_NEAR_MAGIC 0x6369647220696478ULL
+#define CIDR_BITMAP_V4 8
+#define CIDR_BITMAP_V6 (CIDR_BITMAP_V4 + (1 << CIDR_MAX_BITMAP_BITS) / 64)
+#define CIDR_CLASSES_V4 (CIDR_BITMAP_V6 + (1 << CIDR_MAX_BITMAP_BITS) / 64)
+#define CIDR_CLASSES_V6 (CIDR_CLASSES_V4 + (1 << CIDR_CLASSES_BITS) / 8)
 
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, CIDR_BITMAP_V4_WORDS + CIDR_BITMAP_V6_WORDS);
+	__uint(max_entries, (1 << 18) + (1 << 14));
 	__uint(map_flags, BPF_F_MMAPABLE);
 	__type(key, __u32);
 	__type(value, __u64);
 } cidr_near SEC(".maps");
+
+/* cidr_hash is the hash table of the CIDR index. Its first element is a header, and its lines follow. */
+struct cidr_hash_header {
+	struct seeds seeds;
+	__u32 lines;	/* number of lines at which a search can start */
+	__u32 pad;
+	__u64 handovers;
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__type(key, __u32);
+	__type(value, struct line_v6);
+} cidr_hash SEC(".maps");
 
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);

@@ -2,32 +2,32 @@
 
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
 /*
- * This packet generator is used only by benchmarks. When run by BPF_PROG_TEST_RUN with live frames (Linux 5.18), it
- * sends packets with random sources to an interface as fast as a NIC would.
+ * This packet generator is used only by benchmarks. BPF_PROG_TEST_RUN repeats one packet, so this program gives it the
+ * next source address of a list and then jumps to the XDP program under test.
  */
-#include "random_source.h"
+#include "listed_source.h"
 
 char licence[] SEC("license") = "Dual BSD/GPL";
 
-volatile const __u32 flood_to;		/* index of the target interface */
-volatile const __u32 flood_first;	/* index of the first of flood_many sources; see permute_source() */
-volatile const __u64 flood_many;
-volatile const __u32 flood_sum;		/* sum of the IPv4 header's 16-bit words, except source and checksum */
+#define BPF_MAP_TYPE_PROG_ARRAY 3
 
-static long (*const bpf_redirect)(__u32 ifindex, __u64 flags) = (void *)23;
+struct {
+	__uint(type, BPF_MAP_TYPE_PROG_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, __u32);
+} flood_target SEC(".maps");
+
+static long (*const bpf_tail_call)(void *ctx, void *programs, __u32 index) = (void *)12;
 
 SEC("xdp")
 int mxshield_flood(struct xdp_md *ctx)
 {
 	struct ipv4hdr *ip = (void *)(long)ctx->data + sizeof(struct ethhdr);
-	__u32 sum = flood_sum;
 
-	if ((void *)(ip + 1) > (void *)(long)ctx->data_end)
-		return XDP_DROP;
-	ip->src = permute_source(flood_first + random_below(flood_many));
-	sum += (ip->src & 0xffff) + (ip->src >> 16);
-	sum = (sum & 0xffff) + (sum >> 16);
-	sum = (sum & 0xffff) + (sum >> 16);
-	ip->check = ~sum;
-	return bpf_redirect(flood_to, 0);
+	if ((void *)(ip + 1) <= (void *)(long)ctx->data_end) {
+		ip->src = next_listed_source();
+		bpf_tail_call(ctx, &flood_target, 0);
+	}
+	return XDP_PASS;
 }

@@ -26,34 +26,3 @@ static __always_inline enum reason lpm_lookup(struct packet *p, __u8 scope)
 #include "bench.h"
 
 char licence[] SEC("license") = "Dual BSD/GPL";
-
-SEC("xdp")
-int mxshield_xdp(struct xdp_md *ctx)
-{
-	struct packet p = {};
-
-	return count_packet(parse_and_evaluate((void *)(long)ctx->data, (void *)(long)ctx->data_end, &p)) ? XDP_DROP : XDP_PASS;
-}
-
-/* mxshield_lpm checks only the trie and ignores the exact tables. */
-SEC("xdp")
-int mxshield_lpm(struct xdp_md *ctx)
-{
-	struct packet p = {};
-	enum reason reason = parse_packet((void *)(long)ctx->data, (void *)(long)ctx->data_end, &p);
-	__u8 scope;
-
-	if (reason == UNDECIDED) {
-		scope = port_scope(p.dst_port);
-		reason = scope ? lpm_lookup(&p, scope) : PASS_OTHER_PORT;
-	}
-	return count_packet(reason) ? XDP_DROP : XDP_PASS;
-}
-
-SEC("tcx/ingress")
-int mxshield_tc(struct __sk_buff *skb)
-{
-	struct packet p = {};
-
-	return count_packet(parse_and_evaluate((void *)(long)skb->data, (void *)(long)skb->data_end, &p)) ? TCX_DROP : TCX_NEXT;
-}

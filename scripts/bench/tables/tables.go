@@ -75,9 +75,14 @@ var tables = []table{
 		footnote: "Includes the cost of the packet generator. load is parse plus one cache miss. Ratios are relative to parse.",
 	},
 	{
-		title: "End-to-end cost per packet, by blocklist size", benchmark: "Wire", metric: "cpu-ns/pkt", rowKeys: []string{"size", "filter"}, columnKey: "case",
-		baseline: map[string]string{"filter": "cacheline"},
-		footnote: "CPU time of the receiving thread per packet, on a veth pair with native XDP. pass is measured up to the routing decision. Ratios are relative to cacheline.",
+		title: "Cost of blocked networks, relative to the same number of blocked clients", benchmark: "Verdict", metric: "ratio",
+		rowKeys: []string{"size"}, columnKey: "case",
+		footnote: "hit is a dropped packet. miss is a packet from an unblocked client, with and without the networks.",
+	},
+	{
+		title: "Dropped packets, in millions per second", benchmark: "PacketRate", rowKeys: []string{"size", "set", "filter"}, columnKey: "metric",
+		columns:  []string{"program", "program-p10", "2-cores", "2-cores-1-ip", "cores-10GbE", "veth"},
+		footnote: "program is the XDP program alone, on one core. veth is the whole receive path of a veth, on one core. No NIC is involved.",
 	},
 	{
 		title: "Cost per SYN with and without pre-accept DNSBL lookups", benchmark: "Hold", metric: "ns/pkt", rowKeys: []string{"source"}, columnKey: "hold",

@@ -1,0 +1,238 @@
+package bpf
+
+import (
+	"encoding/binary"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math/bits"
+	"math/rand/v2"
+	"net/netip"
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"unsafe"
+
+	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+)
+
+// benchmarkNetworks measures the blocklist with n blocked clients and n blocked networks. ns/run includes reading the
+// next source from an array, and "ratio" compares ns/run with the same number of clients and no networks. The cases are
+// hit (a random address in a random network) and miss (a random unblocked address), for these sets of networks:
+//
+//	scattered  random positions, as in a feed of abusive networks
+//	adjacent   runs of adjacent networks, as in the list of a country
+//	v6         IPv6 networks from /29 to /48
+//	file       a random sample of the IPv4 prefixes in the file that MXSHIELD_BENCH_NETWORKS names, if it has enough
+func benchmarkNetworks(b *testing.B, size benchSize) {
+	var measured map[networkCell]networkCost
+	for _, c := range networkCells() {
+		if c.isBaseline() {
+			continue
+		}
+		b.Run(fmt.Sprintf("table=networks/size=%s/case=%s_%s", size.name, c.kind, c.set), func(b *testing.B) {
+			if measured == nil {
+				measured = measureNetworks(b, size.n)
+			}
+			if measured[c].ns == 0 {
+				b.Skip("skipped: the file has too few prefixes")
+			}
+			b.ReportMetric(0, "ns/op")
+			b.ReportMetric(measured[c].ns, "ns/run")
+			b.ReportMetric(measured[c].ratio, "ratio")
+		})
+	}
+}
+
+type networkCell struct{ set, kind string }
+
+func (c networkCell) isBaseline() bool { return strings.HasPrefix(c.set, "clients") }
+func (c networkCell) v6() bool         { return strings.HasSuffix(c.set, "v6") }
+
+func (c networkCell) baseline() networkCell {
+	if c.v6() {
+		return networkCell{"clients_v6", c.kind}
+	}
+	return networkCell{"clients", c.kind}
+}
+
+func networkCells() (cells []networkCell) {
+	for _, set := range []string{"clients", "scattered", "adjacent", "file", "clients_v6", "v6"} {
+		if set != "file" || os.Getenv("MXSHIELD_BENCH_NETWORKS") != "" {
+			cells = append(cells, networkCell{set, "hit"}, networkCell{set, "miss"})
+		}
+	}
+	return cells
+}
+
+// These tables hold the share of each prefix length, in tenths of a percent.
+var (
+	networkLengthsV4 = [...]int{14: 2, 15: 3, 16: 15, 17: 10, 18: 15, 19: 30, 20: 45, 21: 50, 22: 130, 23: 100, 24: 450, 25: 20, 26: 20, 27: 20, 28: 20, 29: 20, 30: 20, 31: 30}
+	networkLengthsV6 = [...]int{29: 150, 32: 400, 36: 30, 40: 50, 44: 50, 48: 320}
+)
+
+func randomLength(r *rand.Rand, shares []int) int {
+	n := r.IntN(1000)
+	for length, share := range shares {
+		if n -= share; n < 0 {
+			return length
+		}
+	}
+	panic("the shares do not add up to 1000")
+}
+
+func addrV4(host uint32) netip.Addr { return exactV4Prefix(bits.ReverseBytes32(host)).Addr() }
+
+// randomAddr returns a random IPv4 address, or a random /64 in 2000::/3.
+func randomAddr(r *rand.Rand, v6 bool) netip.Addr {
+	if v6 {
+		return exactV6Prefix(r.Uint64()&^0xe0 | 0x20).Addr()
+	}
+	return addrV4(r.Uint32())
+}
+
+// benchNetworks returns n distinct networks of the given set, or nil if the file has too few.
+func benchNetworks(b *testing.B, set string, n int) (list []netip.Prefix) {
+	r := rand.New(rand.NewPCG(1, 2))
+	if set == "file" {
+		text, err := os.ReadFile(os.Getenv("MXSHIELD_BENCH_NETWORKS"))
+		must(b, err)
+		for word := range strings.FieldsSeq(string(text)) {
+			if p, err := netip.ParsePrefix(word); err == nil && p.Addr().Is4() && !p.IsSingleIP() {
+				list = append(list, p.Masked())
+			}
+		}
+		if len(list) < n {
+			return nil
+		}
+		r.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+		return list[:n]
+	}
+	seen, next := map[netip.Prefix]bool{}, uint32(0)
+	for len(list) < n {
+		p := netip.PrefixFrom(randomAddr(r, true), randomLength(r, networkLengthsV6[:])).Masked()
+		if set != "v6" {
+			length := randomLength(r, networkLengthsV4[:])
+			if set == "adjacent" && length > 24 {
+				continue // registries hardly allocate such networks
+			}
+			size := uint32(1) << (32 - length)
+			if next = (next + size - 1) &^ (size - 1); set != "adjacent" || r.IntN(8) == 0 {
+				next = r.Uint32() &^ (size - 1)
+			}
+			p = netip.PrefixFrom(addrV4(next), length)
+			next += size
+		}
+		if !seen[p] {
+			list, seen[p] = append(list, p), true
+		}
+	}
+	return list
+}
+
+// benchSourceCount is BENCH_SOURCES in c/test/bench.h.
+const benchSourceCount = 1 << 20
+
+// newSourceArray returns a map for bench_sources that is filled with the results of next.
+func newSourceArray(b *testing.B, next func() netip.Addr) *ebpf.Map {
+	m, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Array, KeySize: 4, ValueSize: 8, MaxEntries: benchSourceCount, Flags: unix.BPF_F_MMAPABLE})
+	must(b, err)
+	b.Cleanup(func() { m.Close() })
+	mem, err := mmapArray(m, "bench_sources")
+	must(b, err)
+	sources := unsafe.Slice((*[8]byte)(unsafe.Pointer(&mem[0])), benchSourceCount)
+	for i := range sources {
+		copy(sources[i][:], next().AsSlice())
+	}
+	must(b, unix.Munmap(mem))
+	return m
+}
+
+// randomAddrIn returns a function that picks a random prefix, and a random address in it.
+func randomAddrIn(list []netip.Prefix) func() netip.Addr {
+	r := rand.New(rand.NewPCG(3, 4))
+	return func() netip.Addr {
+		p := list[r.IntN(len(list))]
+		var a [16]byte
+		n := copy(a[:], p.Addr().AsSlice())
+		binary.BigEndian.PutUint64(a[:], binary.BigEndian.Uint64(a[:])|r.Uint64()>>p.Bits())
+		addr, _ := netip.AddrFromSlice(a[:n])
+		return addr
+	}
+}
+
+// randomAddrOutside returns a function that picks a random address that is in none of the prefixes.
+func randomAddrOutside(list []netip.Prefix) func() netip.Addr {
+	r := rand.New(rand.NewPCG(5, 6))
+	blocked := prefixSet(list)
+	return func() netip.Addr {
+		for {
+			if a := randomAddr(r, list[0].Addr().Is6()); !blocked.Contains(a) {
+				return a
+			}
+		}
+	}
+}
+
+type networkCost struct{ ns, ratio float64 }
+
+func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
+	progs := map[networkCell]*ebpf.Program{}
+	var cells []networkCell
+	for pair := range slices.Chunk(networkCells(), 2) {
+		hit, miss := pair[0], pair[1]
+		blocked := make([]netip.Prefix, size)
+		for i := range blocked {
+			if blocked[i] = sourcePrefix(uint32(i)); hit.v6() {
+				blocked[i] = sourcePrefixV6(uint32(i))
+			}
+		}
+		targets := blocked
+		if !hit.isBaseline() {
+			if targets = benchNetworks(b, hit.set, size); targets == nil {
+				continue
+			}
+			blocked = append(blocked, targets...)
+		}
+		s := openTestShield(b, Options{MaxExact: size, MaxCIDRs: size, Log: slog.New(slog.DiscardHandler)})
+		blockSources(b, s, len(blocked), func(i uint32) netip.Prefix { return blocked[i] })
+		for c, next := range map[networkCell]func() netip.Addr{hit: randomAddrIn(targets), miss: randomAddrOutside(blocked)} {
+			spec, err := loadBench()
+			must(b, err)
+			replace := maps.Clone(s.tables.gen.maps)
+			replace["bench_sources"] = newSourceArray(b, next)
+			progs[c] = loadBenchProgram(b, spec, s, replace, map[string]uint32{"bench_what": 2, "bench_listed": 1, "bench_v6": map[bool]uint32{true: 1}[c.v6()]})
+		}
+		if !hit.isBaseline() {
+			cells = append(cells, hit, miss)
+		}
+	}
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	run := func(c networkCell, n int) float64 {
+		f := frame{src: map[bool]string{false: "192.0.2.1", true: "2001:db8::1"}[c.v6()], port: 25}
+		start := threadTime(b)
+		ret, err := progs[c].Run(&ebpf.RunOptions{Data: f.bytes(), Repeat: uint32(n)})
+		took := threadTime(b) - start
+		if must(b, err); ret != map[string]uint32{"hit": 1, "miss": 2}[c.kind] {
+			b.Fatalf("%v: verdict %d", c, ret)
+		}
+		return float64(took.Nanoseconds()) / float64(n)
+	}
+	// Each sample is divided by a sample of its baseline from just before, because the speed of a shared CPU varies.
+	times, ratios := map[networkCell][]float64{}, map[networkCell][]float64{}
+	for range benchRounds {
+		for _, c := range cells {
+			baseline, ns := runWarm(c.baseline(), run), runWarm(c, run)
+			times[c], ratios[c] = append(times[c], ns), append(ratios[c], ns/baseline)
+		}
+	}
+	costs := map[networkCell]networkCost{}
+	for _, c := range cells {
+		costs[c] = networkCost{median(times[c]), median(ratios[c])}
+	}
+	return costs
+}

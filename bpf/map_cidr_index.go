@@ -1,0 +1,234 @@
+package bpf
+
+import (
+	"encoding/binary"
+	"iter"
+	"math/bits"
+	"net/netip"
+	"sync/atomic"
+	"unsafe"
+)
+
+// cidrIndex is the copy of the CIDR entries that the BPF programs search before the LPM tries; see c/cidr_index.h. A
+// nil cidrIndex is empty and ignores changes.
+type cidrIndex struct {
+	regions cidrRegions
+	header  *cidrHashHeader
+	lines   []shieldLineV6
+
+	usedSlots   int // including those of deleted prefixes, and one for each write that found no slot
+	staleWeight int // number of regions that deleted prefixes have left marked
+}
+
+// cidrHashHeader is struct cidr_hash_header in c/maps.h.
+type cidrHashHeader struct {
+	seeds     shieldSeeds
+	lines     uint32
+	_         uint32
+	handovers uint64
+}
+
+// These constants match c/cidr_index.h.
+const (
+	cidrClasses   = 7
+	searchTrie    = 1 << cidrClasses
+	maxCIDRLines  = 4
+	cidrBlockIPv4 = 1 << 50
+	cidrKeyShift  = 12
+	eighthsMask   = 0xff
+)
+
+// minCIDRIndexCapacity is the number of prefixes that the smallest table holds. It takes 64 kB.
+const minCIDRIndexCapacity = 1 << 11
+
+// cidrHashSize returns the number of elements of the map cidr_hash for the given capacity, at which half of the slots
+// are used. They are the header, the lines at which a search can start, and those into which the last search extends.
+func cidrHashSize(capacity int) int { return 1 + (2*capacity+slotsV6-1)/slotsV6 + maxCIDRLines - 1 }
+
+func (x *cidrIndex) capacity() int { return int(x.header.lines) * slotsV6 / 2 }
+
+// isFull reports whether so many slots are used that searches become long.
+func (x *cidrIndex) isFull() bool { return x.usedSlots > x.capacity() }
+
+// openCIDRIndex returns the index in the memory of the maps cidr_near and cidr_hash. It initializes new maps.
+func openCIDRIndex(near []uint64, hash []shieldLineV6) *cidrIndex {
+	x := &cidrIndex{regions: near, header: (*cidrHashHeader)(unsafe.Pointer(&hash[0])), lines: hash[1:]}
+	if h := x.header; h.lines == 0 {
+		h.seeds, h.lines = newSeeds(), uint32(len(x.lines)-(maxCIDRLines-1))
+		// With 8 to 16 bits for each prefix, few unblocked sources pass the bitmap, and it takes little cache.
+		x.regions[0] = regionsMagic + uint64(32-min(maxBitmapBits, max(minBitmapBits, bits.Len(uint(x.capacity()))+3)))
+	}
+	return x
+}
+
+// cidrKey returns the key of p in the hash table, without any eighths, and the bit of its class. If p has no class, the
+// key is 0 and the bit is searchTrie.
+//
+// The prefixes of a block are numbered like the nodes of a binary heap: 1 is the block, and 8 to 15 are its eighths.
+func cidrKey(p netip.Prefix) (key uint64, class uint8) {
+	a := p.Addr().As16()
+	source, hostBits := binary.BigEndian.Uint64(a[:])>>16<<1, 48-p.Bits()
+	if p.Addr().Is4() {
+		source, hostBits = cidrBlockIPv4|uint64(binary.BigEndian.Uint32(a[12:]))<<1, 32-p.Bits()
+	}
+	c := (hostBits + 1) / 4
+	if hostBits < 0 || c >= cidrClasses {
+		return 0, searchTrie
+	}
+	block, node := (source>>(4*c)&^7|4)<<(4*c), (8|source>>(4*c)&7)>>((hostBits+1)%4)
+	return block<<cidrKeyShift | node<<8, 1 << c
+}
+
+// A cidrSlot is a slot of the hash table. Its "until" word is 0 if its prefix was deleted.
+type cidrSlot struct {
+	key          *uint64
+	until, drops *uint32
+}
+
+// slotsFor yields the slots that a search for key reads, up to and including the first unused one.
+func (x *cidrIndex) slotsFor(key uint64) iter.Seq[cidrSlot] {
+	return func(yield func(cidrSlot) bool) {
+		if x == nil || key == 0 {
+			return
+		}
+		start := int(hashKey(&x.header.seeds, key>>cidrKeyShift) >> 32 * uint64(x.header.lines) >> 32)
+		for i := range maxCIDRLines * slotsV6 {
+			line, slot := &x.lines[start+i/slotsV6], i%slotsV6
+			if unused := line.Key[slot] == 0; !yield(cidrSlot{&line.Key[slot], &line.Until[slot], &line.Drops[slot]}) || unused {
+				return
+			}
+		}
+	}
+}
+
+// find returns the slot that has the given key, or else the unused slot in which it belongs.
+func (x *cidrIndex) find(key uint64) (s cidrSlot, ok bool) {
+	for s := range x.slotsFor(key) {
+		if *s.key&^eighthsMask == key || *s.key == 0 {
+			return s, true
+		}
+	}
+	return s, false
+}
+
+// dropCounter returns the counter of the packets that p has dropped through the index, or nil if p is not in the table.
+func (x *cidrIndex) dropCounter(p netip.Prefix) *uint32 {
+	key, _ := cidrKey(p)
+	if s, ok := x.find(key); ok && *s.until != 0 {
+		return s.drops
+	}
+	return nil
+}
+
+// indexedBit is set in each "until" word, because that of an exception could otherwise be 0.
+const indexedBit = 1 << 2
+
+// put sets the packed expiry and scope of p, and resets its counter.
+func (x *cidrIndex) put(p netip.Prefix, word uint32) {
+	if x == nil {
+		return
+	}
+	key, class := cidrKey(p)
+	s, ok := x.find(key)
+	if key != 0 && (!ok || *s.key == 0) {
+		x.usedSlots++
+	}
+	if ok {
+		atomic.StoreUint32(s.drops, 0)
+		atomic.StoreUint32(s.until, word|indexedBit)
+		atomic.OrUint64(s.key, key)
+		x.assignEighths(key, 0)
+	} else {
+		class = searchTrie
+	}
+	x.regions.addClass(p, class)
+	x.regions.setBits(p)
+}
+
+// assignEighths gives each eighth of the block of key to its longest prefix, other than the one with the key except.
+func (x *cidrIndex) assignEighths(key, except uint64) {
+	var slots [16]*uint64 // by number of the prefix
+	for s := range x.slotsFor(key) {
+		if *s.key>>cidrKeyShift == key>>cidrKeyShift && *s.until != 0 {
+			slots[*s.key>>8&15] = s.key
+		}
+	}
+	var owned [16]uint64
+	for eighth := range 8 {
+		node := 8 + eighth
+		for node > 0 && (slots[node] == nil || *slots[node]&^eighthsMask == except) {
+			node /= 2
+		}
+		owned[node] |= 1 << eighth
+	}
+	for node, k := range slots {
+		if k != nil && owned[node]&^*k != 0 {
+			atomic.OrUint64(k, owned[node])
+		}
+	}
+	for node, k := range slots {
+		if k != nil && *k&eighthsMask != owned[node] {
+			atomic.AddUint64(&x.header.handovers, 1)
+			atomic.StoreUint64(k, *k&^eighthsMask|owned[node])
+		}
+	}
+}
+
+// remove deletes p. Its regions stay marked until enough marks are stale to justify a pass over the remaining prefixes.
+func (x *cidrIndex) remove(p netip.Prefix, remaining map[netip.Prefix]uint32) {
+	if x == nil {
+		return
+	}
+	key, _ := cidrKey(p)
+	if s, ok := x.find(key); ok {
+		x.assignEighths(key, key)
+		atomic.StoreUint32(s.until, 0)
+	}
+	forEachRegionRange(p, classesBits, func(_, n int) { x.staleWeight += n })
+	if x.staleWeight > 256+len(remaining)/4 {
+		x.clearStaleMarks(remaining)
+	}
+}
+
+// clearStaleMarks clears the marks of deleted prefixes. The BPF programs may read the regions concurrently, because the
+// marks of the given prefixes stay set throughout.
+func (x *cidrIndex) clearStaleMarks(prefixes map[netip.Prefix]uint32) {
+	fresh := make(cidrRegions, len(x.regions))
+	fresh[0] = x.regions[0]
+	for p := range prefixes {
+		_, class := cidrKey(p)
+		if x.dropCounter(p) == nil {
+			class = searchTrie
+		}
+		fresh.addClass(p, class)
+		fresh.setBits(p)
+	}
+	for i, w := range fresh {
+		if x.regions[i] != w {
+			atomic.StoreUint64(&x.regions[i], w)
+		}
+	}
+	x.staleWeight = 0
+}
+
+// addDrops adds the drop counts of an earlier index; see dropsByKey.
+func (x *cidrIndex) addDrops(drops map[uint64]uint32) {
+	for key, n := range drops {
+		if s, ok := x.find(key); ok && *s.until != 0 {
+			atomic.AddUint32(s.drops, n)
+		}
+	}
+}
+
+// dropsByKey returns the drop counts in the lines of an index.
+func dropsByKey(lines []shieldLineV6) map[uint64]uint32 {
+	drops := map[uint64]uint32{}
+	for i := range lines {
+		for slot, n := range &lines[i].Drops {
+			if n > 0 && lines[i].Until[slot] != 0 {
+				drops[lines[i].Key[slot]&^eighthsMask] = n
+			}
+		}
+	}
+	return drops
+}

@@ -1,0 +1,254 @@
+package bpf
+
+import (
+	"errors"
+	"math/bits"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/cilium/ebpf"
+)
+
+// verdictFor returns the reason for a packet from src to port 25, using the shield's current program.
+func (l *verdictFixture) verdictFor(t *testing.T, src string) Reason {
+	t.Helper()
+	l.progs = map[string]*ebpf.Program{"xdp": xdpProgram(l.shield)}
+	reason, _ := l.run(t, "xdp", frame{src: src, port: 25}.bytes())
+	return reason
+}
+
+func (l *verdictFixture) restart(t *testing.T) {
+	l.shield.Close()
+	l.shield = openTestShield(t, l.shield.builder.opts)
+}
+
+// indexedDrops returns the number of packets that p has dropped without a search of the trie.
+func indexedDrops(s *Shield, p netip.Prefix) uint32 {
+	if n := s.tables.gen.cidrIndex.dropCounter(p); n != nil {
+		return *n
+	}
+	return 0
+}
+
+func markedBits(s *Shield) (n int) {
+	for _, w := range s.tables.gen.cidrIndex.regions[1:] {
+		n += bits.OnesCount64(w)
+	}
+	return n
+}
+
+func lastAddr(p netip.Prefix) netip.Addr {
+	b := p.Addr().AsSlice()
+	for i := p.Bits(); i < 8*len(b); i++ {
+		b[i/8] |= 0x80 >> (i % 8)
+	}
+	a, _ := netip.AddrFromSlice(b)
+	return a
+}
+
+func TestCIDROfAnyLengthCoversExactlyItsAddresses(t *testing.T) {
+	l := newVerdictFixture(t, nil)
+	s := l.shield
+	for _, a := range []netip.Addr{netip.MustParseAddr("170.170.170.170"), netip.MustParseAddr("aaaa:aaaa:aaaa:aaaa:aaaa:aaaa:aaaa:aaaa")} {
+		for length := range a.BitLen() + 1 {
+			p := netip.PrefixFrom(a, length).Masked()
+			if isExactSize(p) {
+				continue
+			}
+			must(t, s.Set(p, ScopeAll, time.Time{}))
+			for src, want := range map[netip.Addr]Reason{p.Addr(): DropCIDR, lastAddr(p): DropCIDR, p.Addr().Prev(): PassNotBlocked, lastAddr(p).Next(): PassNotBlocked} {
+				if src.IsValid() && l.verdictFor(t, src.String()) != want {
+					t.Errorf("%s with %s blocked: want %s", src, p, want)
+				}
+			}
+			if indexed := a.Is4() && length >= 6 || a.Is6() && length >= 22 && length <= 48; indexed != (indexedDrops(s, p) == 2) {
+				t.Errorf("%s: the index counted %d drops", p, indexedDrops(s, p))
+			}
+			must(t, s.Remove(p))
+			if got := l.verdictFor(t, a.String()); got != PassNotBlocked {
+				t.Errorf("after %s was removed: %s", p, got)
+			}
+			s.tables.gen.cidrIndex.clearStaleMarks(nil)
+		}
+	}
+}
+
+func TestLongestOfNestedCIDRsDecides(t *testing.T) {
+	l := newVerdictFixture(t, nil)
+	for length := 18; length < 32; length++ {
+		must(t, l.shield.Set(netip.PrefixFrom(netip.MustParseAddr("198.18.0.0"), length), uint8(1-length%2), time.Time{}))
+	}
+	for length := 18; length < 31; length++ {
+		src := lastAddr(netip.PrefixFrom(netip.MustParseAddr("198.18.0.0"), length))
+		if got, want := l.verdictFor(t, src.String()), []Reason{DropCIDR, PassHole}[length%2]; got != want {
+			t.Errorf("%s: got %s, want %s", src, got, want)
+		}
+	}
+}
+
+func TestMarksOfRemovedCIDRsAreCleared(t *testing.T) {
+	l := newVerdictFixture(t, nil)
+	s := l.shield
+	must(t, s.Set(netip.MustParsePrefix("198.18.3.0/24"), ScopeAll, time.Time{}))
+	for i := range 1000 {
+		p := netip.PrefixFrom(netip.AddrFrom4([4]byte{10 + byte(i>>8), byte(i), 0, 0}), 24)
+		must(t, errors.Join(s.Set(p, ScopeMX, time.Time{}), s.Remove(p)))
+	}
+	if n := markedBits(s); n > 600 {
+		t.Errorf("%d bits are set for one prefix", n)
+	}
+	wide := netip.MustParsePrefix("64.0.0.0/8")
+	must(t, errors.Join(s.Set(wide, ScopeMX, time.Time{}), s.Remove(wide)))
+	if n, got := markedBits(s), l.verdictFor(t, "198.18.3.7"); n != 2 || got != DropCIDR {
+		t.Errorf("after a wide prefix was removed: %d bits are set, and the remaining prefix gets %s", n, got)
+	}
+}
+
+func TestCIDRIndexKeepsVerdictsAndDropsAcrossResizesAndRestarts(t *testing.T) {
+	l := newVerdictFixtureWith(t, Options{MaxCIDRs: 10_000}, nil)
+	first := netip.MustParsePrefix("198.18.0.0/22")
+	must(t, l.shield.Set(first, ScopeAll, time.Time{}))
+	var drops uint64
+	check := func(when string, capacity func(int) bool) {
+		t.Helper()
+		before := indexedDrops(l.shield, first)
+		got := l.verdictFor(t, "198.18.1.1")
+		drops++
+		r, _, err := l.shield.Lookup(first)
+		if got != DropCIDR || err != nil || r.Drops != drops || indexedDrops(l.shield, first) != before+1 {
+			t.Fatalf("%s: %s, with %d drops, want %d, counted by the index: %v", when, got, r.Drops, drops, err)
+		}
+		if x := l.shield.tables.gen.cidrIndex; x.isFull() || !capacity(x.capacity()) {
+			t.Fatalf("%s: capacity %d, %d slots used", when, x.capacity(), x.usedSlots)
+		}
+	}
+	const n = 4 * minCIDRIndexCapacity
+	small, large := func(c int) bool { return c < 2*minCIDRIndexCapacity }, func(c int) bool { return c >= n }
+	network := func(i uint32) netip.Prefix {
+		return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 0}), 24)
+	}
+	check("at first", small)
+	blockSources(t, l.shield, n, network)
+	check("after growing", large)
+	l.restart(t)
+	check("after a restart", large)
+	must(t, l.shield.Set(first, ScopeMX, time.Time{}))
+	check("after an update", large)
+	for i := range uint32(n) {
+		if i%64 == 0 && l.verdictFor(t, network(i).Addr().String()) != DropCIDR {
+			t.Fatalf("%s is not blocked", network(i))
+		}
+		must(t, l.shield.Remove(network(i)))
+	}
+	l.shield.ClockStepped()
+	check("after shrinking", small)
+
+	*l.shield.tables.gen.cidrIndex.dropCounter(first) += maxKernelDrops
+	drops += maxKernelDrops
+	l.shield.tables.collectDrops(time.Now().Add(time.Hour))
+	if check("after draining the counter", small); indexedDrops(l.shield, first) != 1 {
+		t.Errorf("the counter is still %d", indexedDrops(l.shield, first))
+	}
+
+	l.shield.Close()
+	pinned, err := OpenPinned(l.shield.builder.opts.Pins)
+	must(t, err)
+	defer pinned.Close()
+	if r, _, err := pinned.Lookup(first); err != nil || r.Drops != drops {
+		t.Errorf("without the agent: %d drops, want %d: %v", r.Drops, drops, err)
+	}
+}
+
+func TestTrieDecidesWhereCIDRIndexIsFull(t *testing.T) {
+	l := newVerdictFixtureWith(t, Options{MaxCIDRs: 10_000}, nil)
+	s := l.shield
+	s.tables.cidrIndexFailed = true // prevents the resize
+	must(t, s.Set(netip.MustParsePrefix("10.0.0.0/8"), ScopeAll, time.Time{}))
+	exception := func(i int) netip.Prefix {
+		return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(i >> 5), byte(i << 3), 0}), 24)
+	}
+	const n = 3 * minCIDRIndexCapacity // more than there are slots
+	for i := range n {
+		must(t, s.Set(exception(i), 0, time.Time{}))
+	}
+	for _, full := range []bool{true, false} {
+		if got := s.tables.gen.cidrIndex.isFull(); got != full {
+			t.Fatalf("isFull() = %v", got)
+		}
+		for i := 0; i < n; i += 97 {
+			p := exception(i)
+			if in, out := l.verdictFor(t, p.Addr().String()), l.verdictFor(t, lastAddr(p).Next().String()); in != PassHole || out != DropCIDR {
+				t.Errorf("full: %v: got %s in %s and %s beside it", full, in, p, out)
+			}
+		}
+		s.ClockStepped()
+	}
+}
+
+// Deleted prefixes keep their slots, so a table that never has many entries must be rebuilt too.
+func TestCIDRIndexIsRebuiltAfterManyDeletions(t *testing.T) {
+	s := openTestShield(t, Options{})
+	for i := range uint32(2*minCIDRIndexCapacity + 100) {
+		p := netip.PrefixFrom(addrV4(10<<24|i<<10), 22)
+		must(t, errors.Join(s.Set(p, ScopeMX, time.Time{}), s.Remove(p)))
+	}
+	if x := s.tables.gen.cidrIndex; x.usedSlots > 200 || x.capacity() != minCIDRIndexCapacity {
+		t.Errorf("capacity %d, %d slots used", x.capacity(), x.usedSlots)
+	}
+}
+
+// While an exception replaces another of the same class, a lookup must find one of them, or the wider block would
+// apply.
+func TestExceptionHoldsDuringHandover(t *testing.T) {
+	s := openTestShield(t, Options{})
+	wide, outer, inner := netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("10.1.0.0/22"), netip.MustParsePrefix("10.1.1.0/24")
+	must(t, errors.Join(s.Set(wide, ScopeAll, time.Time{}), s.Set(outer, 0, time.Time{})))
+	for i := range uint32(8) { // separates the slots of the two exceptions, so that a lookup takes longer to read both
+		must(t, s.Set(netip.PrefixFrom(addrV4(0x0a010000|i<<7), 25), 0, time.Time{}))
+		must(t, s.Remove(netip.PrefixFrom(addrV4(0x0a010000|i<<7), 25)))
+	}
+	must(t, s.Set(inner, 0, time.Time{}))
+	done := make(chan error)
+	go func() {
+		_, err := xdpProgram(s).Run(&ebpf.RunOptions{Data: frame{src: "10.1.1.1", port: 25}.bytes(), Repeat: 1_000_000})
+		done <- err
+	}()
+	key, _ := cidrKey(inner)
+	for index := s.tables.gen.cidrIndex; ; {
+		select {
+		case err := <-done:
+			must(t, err)
+			if r, _, err := s.Lookup(wide); err != nil || r.Drops > 0 {
+				t.Errorf("%d packets were dropped: %v", r.Drops, err)
+			}
+			return
+		default:
+			index.assignEighths(key, key)
+			index.assignEighths(key, 0)
+		}
+	}
+}
+
+// After a downgrade, release 0.3.0 overwrites cidr_near before it replaces the program.
+func TestTrieDecidesAfterOlderReleaseOverwritesIndex(t *testing.T) {
+	l := newVerdictFixture(t, []Rule{{Prefix: netip.MustParsePrefix("10.0.0.0/8"), Scope: ScopeAll}, {Prefix: netip.MustParsePrefix("10.1.1.0/24")}})
+	clear(l.shield.tables.gen.cidrIndex.regions)
+	if in, out := l.verdictFor(t, "10.1.1.1"), l.verdictFor(t, "10.1.2.1"); in != PassHole || out != DropCIDR {
+		t.Errorf("got %s in the exception and %s beside it", in, out)
+	}
+}
+
+func TestOfflineUnblockOverridesEntryThatOnlyIndexHas(t *testing.T) {
+	p := netip.MustParsePrefix("10.0.0.0/8")
+	l := newVerdictFixture(t, []Rule{{Prefix: p, Scope: ScopeAll}})
+	trie, key := l.shield.tables.cidrTable(p)
+	must(t, trie.Delete(key)) // as if the agent had been killed during the delete
+	pinned, err := OpenPinned(l.shield.builder.opts.Pins)
+	must(t, err)
+	defer pinned.Close()
+	must(t, pinned.Pass(netip.MustParsePrefix("10.1.1.1/32"), time.Time{}))
+	if got := l.verdictFor(t, "10.1.1.1"); got != PassNotBlocked {
+		t.Errorf("got %s", got)
+	}
+}

@@ -1,0 +1,61 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// TestUpgradeFromRelease030KeepsNetworksBlocked connects from a blocked network throughout an upgrade and a
+// downgrade. The two releases use the map cidr_near differently.
+func TestUpgradeFromRelease030KeepsNetworksBlocked(t *testing.T) {
+	old := requireRelease(t, release030)
+	r := newRigWithoutMTA(t, "")
+	r.serveTCP(mxAddr.String(), func(c net.Conn) { c.Close() })
+	current := r.binDir
+	r.binDir = old
+	r.start()
+	network, blocked, exception := "198.18.0.0/22", netip.MustParseAddr("198.18.1.7"), netip.MustParseAddr("198.18.2.7")
+	r.mustCtl("block", network)
+	r.mustCtl("allow", "add", exception.String())
+	check := func(when string) {
+		t.Helper()
+		if !r.connectTimesOut(blocked, mxAddr) || r.connectTimesOut(exception, mxAddr) {
+			t.Errorf("%s: want %s dropped and %s admitted", when, blocked, exception)
+		}
+	}
+	check("before the upgrade")
+	drops := r.why(blocked).Drops
+
+	ctx, cancel := context.WithCancel(t.Context())
+	var probes sync.WaitGroup
+	defer probes.Wait()
+	defer cancel()
+	probes.Go(func() {
+		for ctx.Err() == nil {
+			if !lab.ConnectTimesOut(t.Context(), r.topology.Net, blocked, mxAddr, 5*time.Millisecond) {
+				t.Error("a connection from the blocked network succeeded")
+				return
+			}
+		}
+	})
+	r.stop()
+	r.binDir = current
+	r.start()
+	check("after the upgrade")
+	if now := r.why(blocked).Drops; drops == 0 || now <= drops {
+		t.Errorf("the network dropped %d packets before the upgrade and %d after it", drops, now)
+	}
+
+	r.stop()
+	r.binDir = old
+	r.start()
+	check("after the downgrade")
+}
