@@ -20,14 +20,14 @@ allowed() {
 	agent/listfile) echo agent/block ;;
 	agent/offline) echo agent/block agent/control bpf $in/ops/diagnose $in/detect/policy $in/lib/resolve $in/store ;;
 	"$in"/lib/*) echo "$exported $in/lib/*" ;;
-	"$in"/parse/*) echo "$in/parse/*" ;;
+	"$in"/parse/*) echo "$in/parse/* $in/lib/dnsblkey" ;;
 	"$in"/logs/*) echo "$base $in/logs/*" ;;
 	"$in"/detect/*) echo "$base $in/logs/* $in/detect/*" ;;
 	"$in"/enforce/* | "$in"/cluster | "$in"/pipeline) echo "$stages" ;;
 	"$in"/ops/*) echo "$stages $in/pipeline $in/ops/* agent/offline" ;;
 	"$in"/daemon*) echo "$exported $in/* agent/offline" ;;
 	"$in"/config) echo "$exported $in/lib/* $in/parse/* $in/logs/* $in/detect/* $in/enforce/dnszone" ;; # to validate values
-	"$in"/health) echo agent/block agent/control ;;
+	"$in"/health) echo agent/block agent/control $in/lib/dnsblkey ;;
 	"$in"/store*) echo "agent/block agent/control $in/lib/* $in/health $in/store" ;;
 	ctl | ctl/mxshieldctl) echo ctl/internal/commands ;;
 	ctl/internal/commands) echo "agent/block agent/control agent/listfile agent/offline bpf ctl/internal/* ctl/manual" ;;
