@@ -37,7 +37,7 @@
 //	peer_*         limits and trust for each peer; clear_peer_entries.go: voiding all entries of a peer
 //	query_*        listing and counting; cursor.go: the position in a paged list
 //	enforce*       updates of the Sink
-//	feeds.go       external blocklists; prefix_set.go: their compact storage
+//	feeds*         external blocklists; prefix_set.go: their compact storage
 //	watch.go       change notifications
 //
 // parse.go, prefix_key.go and source_prefix.go contain helpers for prefixes and durations.

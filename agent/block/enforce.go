@@ -50,6 +50,11 @@ func (enf *enforcer) updateForOutcome(k prefixKey, o *outcome, at uint32) sinkUp
 // refresh recomputes whether the given prefixes are blocked, and updates the kernel. It does the same for every prefix
 // inside them that has an entry, a never-block rule or a feed listing.
 func (enf *enforcer) refresh(at uint32, keys ...prefixKey) error {
+	return enf.refreshAhead(at, keys, 0)
+}
+
+// refreshAhead is like refresh for the first part of about total new prefixes; see sinkWriter.writeAhead.
+func (enf *enforcer) refreshAhead(at uint32, keys []prefixKey, total int) error {
 	// A slow feed load or a delayed command may pass an outdated time. Use at least the time of the last Expire call,
 	// so that entries that have expired since are not reinstated.
 	at = max(at, enf.lastExpireTime)
@@ -65,7 +70,7 @@ func (enf *enforcer) refresh(at uint32, keys ...prefixKey) error {
 	if cap(affected) <= maxScratchLen {
 		enf.keyScratch, enf.updateScratch = affected, updates
 	}
-	_, err := enf.writer.write(updates)
+	_, err := enf.writer.writeAhead(updates, total)
 	return cmp.Or(err, enf.allowSync.pushIfChanged(at))
 }
 

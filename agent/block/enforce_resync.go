@@ -3,6 +3,8 @@ package block
 import (
 	"cmp"
 	"net/netip"
+	"runtime"
+	"slices"
 	"time"
 )
 
@@ -14,80 +16,171 @@ type Enforced struct {
 }
 
 // ResyncEach compares the rules in the kernel (the Sink) with the block table, and corrects the kernel where they
-// differ. The callback each must yield every rule in the kernel until yield returns false. It runs with the table
-// locked and must not use the table. If it returns an error, nothing changes.
+// differ. The callback each must yield every rule in the kernel until yield returns false; it may miss changes that the
+// table makes meanwhile. If it returns an error, nothing changes. The table remains usable during the whole call.
 //
 // If removeOrphans is true, prefixes unknown to the table are removed from the kernel. Such a prefix may be a block
 // created just before a crash, whose log lines are about to be read again. It expires on its own in any case.
 func (t *Table) ResyncEach(each func(yield func(Enforced) bool) error, now time.Time, removeOrphans bool) (changed int, err error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.trust.initOnce(now)
-	return t.enforcer.resync(each, ceilUnix32(now), removeOrphans)
-}
-
-func (enf *enforcer) resync(each func(yield func(Enforced) bool) error, at uint32, removeOrphans bool) (changed int, err error) {
-	if enf.writer.sink == nil {
-		enf.counter.stale = true
+	t.resyncMu.Lock()
+	defer t.resyncMu.Unlock()
+	r := resyncPass{table: t, enf: &t.enforcer, at: ceilUnix32(now)}
+	t.withLock(func() {
+		t.trust.initOnce(now)
+		t.counter.stale = t.counter.stale || r.enf.writer.sink == nil
+		feeds := t.decider.feeds
+		r.seen = visitedPrefixes{records: &t.records, feeds: feeds, feedBits: feeds.newBitmaps(), otherPrefixes: map[prefixKey]bool{}}
+		r.missing, r.lastExpireTime = t.records.usedCount+feeds.count().Sum(), r.enf.lastExpireTime
+	})
+	if r.enf.writer.sink == nil {
 		return 0, nil
 	}
-	records := enf.decider.records
-	// updates collects the kernel updates that must be written in a particular order. Most prefixes that the kernel
-	// lacks are single addresses, or /64s with no entries inside. They can be written in any order, so they are
-	// streamed instead, which avoids a slice of up to a million updates.
-	var updates []sinkUpdate
-	feeds := enf.decider.feeds
-	seen := visitedPrefixes{records: records, recordBits: make([]uint64, records.maxID/64+1), feeds: feeds, feedBits: feeds.newBitmaps(), otherPrefixes: map[prefixKey]bool{}}
-	have := 0
-	err = each(func(e Enforced) bool {
-		have++
-		k := newPrefixKey(e.Prefix)
-		want := enf.desiredState(k, at)
-		if enf.decider.hasExactPrefix(k) {
-			seen.add(k)
-		}
-		orphan := want.remove && !enf.decider.hasCoveringPrefix(k)
-		same := !want.remove && e.Scope == uint8(want.scope) && sameExpiry(e.Until, fromUnix32(want.until))
-		if !same && (!orphan || removeOrphans) {
-			updates = append(updates, want)
+	if err := eachBatch(each, func(rules []Enforced) { r.step(func() { r.compare(rules, removeOrphans) }) }); err != nil {
+		return 0, err
+	}
+	r.addMissingRecords()
+	r.addMissingFeedPrefixes()
+	r.writeOrdered()
+	r.step(func() { r.err = cmp.Or(r.err, t.allowSync.pushIfChanged(r.at)) })
+	return r.changed, r.err
+}
+
+// lockBatchSize is the number of prefixes that a long operation processes each time it locks the table. A batch takes
+// about a millisecond.
+const lockBatchSize = 1 << 10
+
+// withLock runs one step of a long operation, and then lets waiting goroutines take the lock.
+func (t *Table) withLock(f func()) {
+	defer runtime.Gosched()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	f()
+}
+
+// eachBatch passes the values that each yields to f, up to lockBatchSize at a time. f must not retain the slice.
+func eachBatch[T any](each func(yield func(T) bool) error, f func([]T)) error {
+	var batch []T
+	err := each(func(v T) bool {
+		if batch = append(batch, v); len(batch) == lockBatchSize {
+			f(batch)
+			batch = batch[:0]
 		}
 		return true
 	})
-	if err != nil {
-		return 0, err
+	if err == nil && len(batch) > 0 {
+		f(batch)
 	}
-	atOnce, errOnce := enf.writer.writeUpdates(records.usedCount+feeds.count().Sum()-have, func(yield func(sinkUpdate) bool) {
-		set := func(k prefixKey, o *outcome) bool {
-			want := enf.updateForOutcome(k, o, at)
-			if want.remove {
-				return true
-			}
-			if want.scope != ScopeNone && enf.hasNothingInside(k) {
-				return yield(want)
-			}
-			updates = append(updates, want)
-			return true
+	return err
+}
+
+// A resyncPass is one call of ResyncEach. The table may change between its steps, and each change writes its own
+// prefixes to the kernel. So that the pass undoes none of them, it computes every update in the step that writes it.
+type resyncPass struct {
+	table          *Table
+	enf            *enforcer
+	at             uint32
+	lastExpireTime uint32 // enforcer.lastExpireTime at the previous step
+	seen           visitedPrefixes
+	missing        int // estimated number of prefixes that the kernel lacks
+	// ordered holds the updates that must be written in a particular order. Most prefixes that the kernel lacks are
+	// single addresses, or /64s with no entries inside. They go into unordered, which is written after each step.
+	ordered, unordered []sinkUpdate
+	changed            int
+	err                error
+}
+
+// step calls f with the table locked, and writes the unordered updates that f has added.
+func (r *resyncPass) step(f func()) {
+	r.table.withLock(func() {
+		if r.lastExpireTime != r.enf.lastExpireTime { // do not reinstate entries that have expired meanwhile
+			r.at, r.lastExpireTime = r.enf.lastExpireTime, r.enf.lastExpireTime
 		}
-		missing := func(k prefixKey) bool {
-			o := enf.decider.decide(k, at)
-			enf.counter.updatePrefix(k, &o, at)
-			return !seen.add(k) || set(k, &o)
+		f()
+		n, err := r.enf.writer.writeAhead(r.unordered, r.missing)
+		r.changed, r.missing, r.err, r.unordered = r.changed+n, r.missing-n, cmp.Or(r.err, err), r.unordered[:0]
+	})
+}
+
+// compare queues an update for each of the kernel's rules that is wrong.
+func (r *resyncPass) compare(rules []Enforced, removeOrphans bool) {
+	r.missing -= len(rules)
+	for _, e := range rules {
+		k := newPrefixKey(e.Prefix)
+		want := r.enf.desiredState(k, r.at)
+		if r.enf.decider.hasExactPrefix(k) {
+			r.seen.add(k)
 		}
-		records.eachPrefix(missing)
-		for k := range enf.decider.neverBlock.rules {
-			missing(k)
+		orphan := want.remove && !r.enf.decider.hasCoveringPrefix(k)
+		same := !want.remove && e.Scope == uint8(want.scope) && sameExpiry(e.Until, fromUnix32(want.until))
+		if !same && (!orphan || removeOrphans) {
+			r.ordered = append(r.ordered, want)
 		}
-		feeds.each(func(k prefixKey) bool { // feed prefixes, up to a million, are not counted
-			if seen.add(k) {
-				o := enf.decider.decide(k, at)
-				set(k, &o)
+	}
+}
+
+// addMissingRecords adds the prefixes of records and never-block rules that the kernel lacks, and recounts them.
+func (r *resyncPass) addMissingRecords() {
+	records := r.enf.decider.records
+	visit := func(k prefixKey) {
+		o := r.enf.decider.decide(k, r.at)
+		r.enf.counter.updatePrefix(k, &o, r.at)
+		if r.seen.add(k) {
+			r.add(k, &o)
+		}
+	}
+	for i, done := uint32(1), false; !done; {
+		r.step(func() {
+			for end := i + lockBatchSize; i < end && i <= records.maxID; i++ {
+				if n := records.at(i); n.kind != 0 {
+					visit(n.key())
+				}
 			}
-			return true
+			done = i > records.maxID
+		})
+	}
+	r.step(func() {
+		for k := range r.enf.decider.neverBlock.rules {
+			visit(k)
+		}
+		r.enf.counter.stale, r.enf.counter.lastRecount = false, r.at
+	})
+}
+
+func (r *resyncPass) addMissingFeedPrefixes() {
+	_ = eachBatch(func(yield func(prefixKey) bool) error { r.seen.feeds.each(yield); return nil }, func(keys []prefixKey) {
+		r.step(func() {
+			for _, k := range keys {
+				if r.seen.add(k) {
+					o := r.enf.decider.decide(k, r.at)
+					r.add(k, &o)
+				}
+			}
 		})
 	})
-	enf.counter.stale, enf.counter.lastRecount = false, at
-	n, err := enf.writer.write(updates)
-	return atOnce + n, cmp.Or(errOnce, err, enf.allowSync.pushIfChanged(at))
+}
+
+// add queues the rule, if any, for a prefix that the kernel lacks. o must be the decision for k.
+func (r *resyncPass) add(k prefixKey, o *outcome) {
+	switch want := r.enf.updateForOutcome(k, o, r.at); {
+	case want.remove:
+	case want.scope != ScopeNone && r.enf.hasNothingInside(k):
+		r.unordered = append(r.unordered, want)
+	default:
+		r.ordered = append(r.ordered, want)
+	}
+}
+
+func (r *resyncPass) writeOrdered() {
+	sortUpdates(r.ordered)
+	for batch := range slices.Chunk(r.ordered, lockBatchSize) {
+		r.step(func() {
+			for i := range batch {
+				batch[i] = r.enf.desiredState(batch[i].key, r.at)
+			}
+			n, err := r.enf.writer.write(batch)
+			r.changed, r.err = r.changed+n, cmp.Or(r.err, err)
+		})
+	}
 }
 
 // visitedPrefixes is a compact set of the prefixes that have already been compared with the kernel during a resync. A
@@ -110,6 +203,9 @@ func (s *visitedPrefixes) add(k prefixKey) bool {
 		was := s.otherPrefixes[k]
 		s.otherPrefixes[k] = true
 		return !was
+	}
+	for int(i/64) >= len(s.recordBits) {
+		s.recordBits = append(s.recordBits, 0)
 	}
 	was := s.recordBits[i/64]>>(i%64)&1 == 1
 	s.recordBits[i/64] |= 1 << (i % 64)

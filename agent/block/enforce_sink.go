@@ -1,6 +1,7 @@
 package block
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"sort"
@@ -52,25 +53,31 @@ type sinkWriter struct {
 	failed map[prefixKey]error
 }
 
-// write sends all updates to the kernel: first exceptions, then drop rules, then removals. Within each group, wider
-// prefixes come first, so that an exception is removed only after the block that encloses it. It returns the number of
-// updates and the first error.
-func (w *sinkWriter) write(updates []sinkUpdate) (n int, first error) {
-	if w.sink == nil {
-		return 0, nil
-	}
+// sortUpdates puts updates into a safe order: first exceptions, then drop rules, then removals. Within each group,
+// wider prefixes come first, so that an exception is removed only after the block that encloses it.
+func sortUpdates(updates []sinkUpdate) {
 	slices.SortFunc(updates, func(a, b sinkUpdate) int {
 		if r := a.writeOrder() - b.writeOrder(); r != 0 {
 			return r
 		}
 		return int(a.key.bits) - int(b.key.bits)
 	})
+}
+
+// write sends all updates to the kernel in a safe order. It returns the number of updates and the first error.
+func (w *sinkWriter) write(updates []sinkUpdate) (n int, first error) {
+	return w.writeAhead(updates, 0)
+}
+
+// writeAhead is like write for the first part of about total new rules. The kernel can then grow its maps once, while
+// they are still small, instead of copying them repeatedly with the table locked.
+func (w *sinkWriter) writeAhead(updates []sinkUpdate, total int) (n int, first error) {
+	if w.sink == nil || len(updates) == 0 {
+		return 0, nil
+	}
+	sortUpdates(updates)
 	sets := sort.Search(len(updates), func(i int) bool { return updates[i].remove })
-	_, first = w.writeUpdates(sets, func(yield func(sinkUpdate) bool) {
-		for _, o := range updates[:sets] {
-			yield(o)
-		}
-	})
+	first = w.setRules(updates[:sets], max(sets, total))
 	for i := range updates[sets:] {
 		k := updates[sets+i].key
 		if err := w.recordResult(k, w.sink.Remove(k.prefix())); first == nil {
@@ -80,33 +87,24 @@ func (w *sinkWriter) write(updates []sinkUpdate) (n int, first error) {
 	return len(updates), first
 }
 
-// writeUpdates sends the yielded updates, which must not be removals, to the kernel. sizeHint is their approximate
-// number. It returns their actual number and the first error.
-func (w *sinkWriter) writeUpdates(sizeHint int, updates func(yield func(sinkUpdate) bool)) (n int, first error) {
+// setRules sends updates, which must not be removals, to the kernel, and returns the first error.
+func (w *sinkWriter) setRules(updates []sinkUpdate, sizeHint int) (first error) {
 	many, ok := w.sink.(batchSink)
 	if !ok || sizeHint < 16 {
-		updates(func(o sinkUpdate) bool {
-			n++
-			if err := w.recordResult(o.key, w.sink.Set(o.key.prefix(), uint8(o.scope), fromUnix32(o.until))); first == nil {
-				first = err
-			}
-			return true
-		})
-		return n, first
+		for _, o := range updates {
+			first = cmp.Or(first, w.recordResult(o.key, w.sink.Set(o.key.prefix(), uint8(o.scope), fromUnix32(o.until))))
+		}
+		return first
 	}
 	many.SetMany(sizeHint, func(yield func(netip.Prefix, uint8, time.Time) bool) {
-		updates(func(o sinkUpdate) bool {
-			n++
+		for _, o := range updates {
 			delete(w.failed, o.key)
-			return yield(o.key.prefix(), uint8(o.scope), fromUnix32(o.until))
-		})
-	}, func(p netip.Prefix, err error) {
-		_ = w.recordResult(newPrefixKey(p), err)
-		if first == nil {
-			first = err
+			if !yield(o.key.prefix(), uint8(o.scope), fromUnix32(o.until)) {
+				return
+			}
 		}
-	})
-	return n, first
+	}, func(p netip.Prefix, err error) { first = cmp.Or(first, w.recordResult(newPrefixKey(p), err)) })
+	return first
 }
 
 // recordResult marks the kernel update for k as failed if err is not nil, and clears the mark otherwise. It returns

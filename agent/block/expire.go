@@ -31,7 +31,7 @@ const retentionRecheckInterval = 24 * 60 * 60
 func (t *Table) Expire(now time.Time) (removed int) {
 	removed, feeds := t.expireEntries(now)
 	for _, f := range feeds {
-		_ = t.enforcer.applyFeedDiff(&t.mu, f, nil, now) // failed kernel updates are retried later
+		_ = t.applyFeedDiff(f, nil, now) // failed kernel updates are retried later
 	}
 	return removed
 }

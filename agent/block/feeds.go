@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-	"sync"
 	"time"
 )
 
@@ -141,10 +140,6 @@ func (fs feedSet) each(visit func(prefixKey) bool) {
 	}
 }
 
-// feedBatchSize is the number of feed prefixes written to the kernel each time the block table is locked. A batch takes
-// a few milliseconds.
-const feedBatchSize = 1 << 13
-
 // SetFeed activates a feed, replacing any feed with the same name. It returns once the whole feed has been written to
 // the kernel; the block table remains usable in the meantime. The caller must not modify the prefix sets in list
 // afterwards.
@@ -162,15 +157,20 @@ func (t *Table) SetFeed(list FeedList, now time.Time) (FeedInfo, error) {
 	if err != nil {
 		return FeedInfo{}, err
 	}
-	return f.Info(), t.enforcer.applyFeedDiff(&t.mu, old, f, now)
+	return f.Info(), t.applyFeedDiff(old, f, now)
 }
 
-// LoadFeed restores a persisted feed. The next ResyncEach call writes it to the kernel.
+// LoadFeed restores a persisted feed, replacing any feed with the same name. The next ResyncEach call writes it to the
+// kernel.
 func (t *Table) LoadFeed(list FeedList) error {
 	f := newFeed(list)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	_, _ = t.decider.replaceFeed(nil, list.Name, list.Since) // so that the start time of an adopted feed is not kept
 	_, err := t.decider.replaceFeed(f, list.Name, list.Since)
+	if err == nil {
+		t.changes.recordFeedChange(f.Info(), t.enforcer.lastExpireTime)
+	}
 	return err
 }
 
@@ -191,7 +191,7 @@ func (t *Table) RemoveFeed(name string, now time.Time) (bool, error) {
 	if old == nil || err != nil {
 		return false, err
 	}
-	return true, t.enforcer.applyFeedDiff(&t.mu, old, nil, now)
+	return true, t.applyFeedDiff(old, nil, now)
 }
 
 // Feeds returns the feeds, sorted by name.
@@ -250,9 +250,9 @@ func (d *decider) replaceFeed(f *activeFeed, name string, now time.Time) (old *a
 	return old, nil
 }
 
-// applyFeedDiff writes the differences between two versions of a feed to the kernel. It holds mu for one batch of
-// prefixes at a time.
-func (enf *enforcer) applyFeedDiff(mu *sync.Mutex, old, next *activeFeed, now time.Time) (first error) {
+// applyFeedDiff writes the differences between two versions of a feed to the kernel. It locks the table for one batch
+// of prefixes at a time.
+func (t *Table) applyFeedDiff(old, next *activeFeed, now time.Time) (first error) {
 	if old == nil {
 		old = &activeFeed{}
 	}
@@ -260,33 +260,24 @@ func (enf *enforcer) applyFeedDiff(mu *sync.Mutex, old, next *activeFeed, now ti
 		next = &activeFeed{}
 	}
 	same := old.until == next.until
-	keys := make([]prefixKey, 0, feedBatchSize)
-	flush := func() {
-		mu.Lock()
-		defer mu.Unlock()
-		if err := enf.refresh(ceilUnix32(now), keys...); first == nil {
-			first = err
+	growth := next.List.Len() - old.List.Len()
+	_ = eachBatch(func(yield func(prefixKey) bool) error {
+		// Write the feed's known senders first, because they are exceptions to its blocks.
+		for _, s := range [][2]*Prefixes{{&old.Known, &next.Known}, {&old.List, &next.List}} {
+			diffPrefixes(s[1], s[0], same, yield)
+			diffPrefixes(s[0], s[1], true, yield)
 		}
-		keys = keys[:0]
-	}
-	enqueue := func(k prefixKey) {
-		if keys = append(keys, k); len(keys) == feedBatchSize {
-			flush()
-		}
-	}
-	// Write the feed's known senders first, because they are exceptions to its blocks.
-	for _, s := range [][2]*Prefixes{{&old.Known, &next.Known}, {&old.List, &next.List}} {
-		diffPrefixes(s[1], s[0], same, enqueue)
-		diffPrefixes(s[0], s[1], true, enqueue)
-	}
-	if len(keys) > 0 {
-		flush()
-	}
+		return nil
+	}, func(keys []prefixKey) {
+		t.withLock(func() { first = cmp.Or(first, t.enforcer.refreshAhead(ceilUnix32(now), keys, growth)) })
+		growth -= len(keys)
+	})
 	return first
 }
 
 // diffPrefixes calls visit for each prefix in s. If skipCommon is true, it skips prefixes that are also in other.
-func diffPrefixes(s, other *Prefixes, skipCommon bool, visit func(prefixKey)) {
+// visit must return true.
+func diffPrefixes(s, other *Prefixes, skipCommon bool, visit func(prefixKey) bool) {
 	for i := range s.Len() {
 		k := s.at(i)
 		if _, both := other.search(k); !both || !skipCommon {

@@ -230,6 +230,10 @@ func (l *entryStore) logEntry(i uint32) Entry {
 // queueForPersist queues an entry to be returned by the next Drain call and written to the state file. i is the ID
 // under which the entry appears in its replication log.
 func (l *entryStore) queueForPersist(i uint32) {
+	if l.unsaved.overflowed || l.unsaved.len >= 2*l.records.usedCount+maxJournalExcess {
+		l.unsaved = journal{overflowed: true}
+		return
+	}
 	if i >= originClearBit || l.records.reasons[i] != "" {
 		e := l.logEntry(i)
 		l.unsaved.addFullEntry(&e)

@@ -13,7 +13,13 @@ type journal struct {
 	// reused.
 	evidencePool
 	fullEntries map[int]Entry // entries that do not fit into a record, by position in the journal
+	// overflowed is set if the journal was discarded because it grew much larger than the table, as it can while the
+	// disk hangs. The whole table must then be saved.
+	overflowed bool
 }
+
+// maxJournalExcess is the number of entries by which the journal may exceed twice the size of the table.
+const maxJournalExcess = 1 << 16
 
 // maxJournalChunkLen is the maximum number of records in a journal chunk.
 const maxJournalChunkLen = 1 << 12

@@ -2,6 +2,7 @@ package block
 
 import (
 	"errors"
+	"math"
 	"sync"
 	"time"
 )
@@ -29,6 +30,8 @@ var ErrFull = errors.New("the blocklist is full")
 
 // Table is the block table. It is safe for concurrent use; mu guards all of its components.
 type Table struct {
+	resyncMu sync.Mutex // serializes ResyncEach; taken before mu
+
 	mu        sync.Mutex
 	origins   originRegistry
 	records   recordSet
@@ -84,12 +87,17 @@ func (t *Table) Load(e Entry) (bool, error) {
 	return i != 0, err
 }
 
-// Drain returns the entries created or merged since the last call, so that the caller can persist them.
+// Drain returns the entries created or merged since the last call, so that the caller can persist them. If they far
+// outnumber the entries in the table, it returns those instead.
 func (t *Table) Drain() []Entry {
 	t.mu.Lock()
 	unsaved, origins := t.store.unsaved, t.origins.origins
 	t.store.unsaved = journal{}
 	t.mu.Unlock()
+	if unsaved.overflowed {
+		all, _ := t.Entries(0, math.MaxInt)
+		return all
+	}
 	return unsaved.entries(origins) // needs no lock: node names never change, and origins is append-only
 }
 

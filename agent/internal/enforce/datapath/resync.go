@@ -14,13 +14,21 @@ func Resync(shield *bpf.Shield, table *block.Table, orphans bool, log *slog.Logg
 	if shield == nil {
 		return nil
 	}
-	n, err := table.ResyncEach(func(yield func(block.Enforced) bool) error {
-		return shield.Each(func(r bpf.Rule) bool {
-			return yield(block.Enforced{Prefix: r.Prefix, Scope: r.Scope, Until: r.Until})
-		})
-	}, time.Now(), orphans)
+	n, err := table.ResyncEach(KernelRules(shield), time.Now(), orphans)
 	if n > 0 {
 		log.Info("BPF maps resynchronized with the blocklist", "changed", n)
 	}
 	return err
+}
+
+// KernelRules returns an iterator over the rules in the BPF maps. It yields nothing if shield is nil.
+func KernelRules(shield *bpf.Shield) func(yield func(block.Enforced) bool) error {
+	return func(yield func(block.Enforced) bool) error {
+		if shield == nil {
+			return nil
+		}
+		return shield.Each(func(r bpf.Rule) bool {
+			return yield(block.Enforced{Prefix: r.Prefix, Scope: r.Scope, Until: r.Until})
+		})
+	}
 }
