@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"os"
+	"sync"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
@@ -18,14 +19,13 @@ const (
 	expireInterval         = time.Second
 	hostCheckInterval      = 5 * time.Second  // how often interfaces, clock and local addresses are checked
 	postfixRefreshInterval = time.Hour        // how often Postfix's mynetworks is reread
-	compactInterval        = 10 * time.Minute // how often the state file is compacted
+	pruneInterval          = 10 * time.Minute // how often the metadata of removed allowlist entries is deleted
 	// maxOrphanCleanupDelay is the maximum time after startup until BPF map entries that have no entry in the block
 	// table are removed.
 	maxOrphanCleanupDelay = 10 * time.Second
 )
 
-// maintenance runs the agent's periodic jobs, such as expiry and compaction, one at a time. It also handles config
-// reloads.
+// maintenance runs the agent's periodic jobs, such as expiry, one at a time. It also handles config reloads.
 type maintenance struct {
 	core            *wiring.Core
 	features        runningFeatures
@@ -41,13 +41,15 @@ type maintenance struct {
 // run performs the periodic work until ctx is done. A signal on hup reloads the config.
 func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 	expire, inspect := time.NewTicker(expireInterval), time.NewTicker(hostCheckInterval)
-	postfix, compact := time.NewTicker(postfixRefreshInterval), time.NewTicker(compactInterval)
+	postfix, prune := time.NewTicker(postfixRefreshInterval), time.NewTicker(pruneInterval)
 	compare := time.NewTicker(datapath.SelfCheckInterval)
 	defer func() {
-		for _, t := range []*time.Ticker{expire, inspect, postfix, compact, compare} {
+		for _, t := range []*time.Ticker{expire, inspect, postfix, prune, compare} {
 			t.Stop()
 		}
 	}()
+	var resyncs sync.WaitGroup
+	defer resyncs.Wait()
 	orphansRemoved := false
 	for {
 		select {
@@ -62,13 +64,11 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 			} else {
 				m.warnings.Warn("clock", text, nil)
 			}
-			if !orphansRemoved && !m.cfg.Frozen && (m.core.Inputs.AllCaughtUp() && m.cfg.Cluster == nil || now.Sub(m.core.StartTime) > maxOrphanCleanupDelay) {
+			if !orphansRemoved && !m.cfg.Frozen && !m.features.IsLoadingFeeds() && (m.core.Inputs.AllCaughtUp() && m.cfg.Cluster == nil || now.Sub(m.core.StartTime) > maxOrphanCleanupDelay) {
 				// By now, the log lines from before a crash have been reread and the peers have resent their blocks, so
 				// the block table is complete. BPF map entries that are missing from the block table can be removed.
 				orphansRemoved = true
-				if err := m.core.Resync(true); err != nil {
-					m.warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
-				}
+				resyncs.Go(func() { m.core.Resync(true) })
 			}
 		case <-inspect.C:
 			m.checkHost(ctx)
@@ -80,9 +80,7 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 			m.core.SelfCheck.CompareCounters()
 		case <-postfix.C:
 			m.core.AllowlistRules.Refresh(ctx, true)
-		case <-compact.C:
-			m.core.State.Compact()
-			m.core.State.PurgeIfDue(m.core.Table.TrustedNow(time.Now()))
+		case <-prune.C:
 			m.core.AllowlistRegistry.Prune(m.core.DNSAllowlist, m.core.Table.TrustedNow(time.Now()))
 		case <-hup:
 			m.reload(ctx)
@@ -105,9 +103,7 @@ func (m *maintenance) checkHost(ctx context.Context) {
 	}
 	if m.shield.ClockStepped() {
 		m.log.Warn("system clock changed; rewriting the expiry of all blocks")
-		if err := m.core.Resync(true); err != nil {
-			m.warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
-		}
+		m.core.Resync(true)
 	}
 	m.core.Attachment.Reconcile(false)
 	m.core.Ports.CheckListeners()

@@ -22,6 +22,8 @@ type operatorFeatures struct {
 
 // runningFeatures controls the operator features (control API, reports and so on) of a running agent; see wiring.Ops.
 type runningFeatures interface {
+	LoadFeeds()
+	IsLoadingFeeds() bool
 	Resume()
 	Tasks(admin net.Listener) []wiring.Task
 	Reload(*config.Config)
@@ -39,6 +41,8 @@ var operations = operatorFeatures{
 
 type noFeatures struct{}
 
+func (noFeatures) LoadFeeds()                       {}
+func (noFeatures) IsLoadingFeeds() bool             { return false }
 func (noFeatures) Resume()                          {}
 func (noFeatures) Tasks(net.Listener) []wiring.Task { return nil }
 func (noFeatures) Reload(*config.Config)            {}

@@ -119,9 +119,12 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	if err != nil {
 		return err
 	}
+	ops.LoadFeeds()
 	core.Resume(ctx)
 	ops.Resume()
-	if err := core.Attach(); err != nil {
+	waitForMaps, err := core.Attach()
+	defer waitForMaps()
+	if err != nil {
 		return err
 	}
 

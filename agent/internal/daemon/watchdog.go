@@ -14,7 +14,7 @@ import (
 // both main loops to respond: the log reading loop and the maintenance loop. If either hangs, systemd kills and
 // restarts the agent, and the last log lines show the stack of every goroutine. Blocked sources stay blocked.
 //
-// A disk that stalls for longer than WatchdogSec also causes a restart, because the log reading loop waits for it.
+// Neither loop waits for the state file, because a restart would not fix a hung disk and would lose unsaved changes.
 type watchdog struct {
 	interval                        time.Duration // 0 if WatchdogSec= is not set
 	pipelineProbe, maintenanceProbe chan struct{} // each loop receives from its channel to show that it is alive

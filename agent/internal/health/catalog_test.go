@@ -300,8 +300,8 @@ var warningCatalog = []struct {
 		},
 		{
 			"unsaved", "blocks and allowlist entries are not being saved",
-			"Writes to the state file are failing, so a restart would lose recent changes.",
-			"Free disk space or make the file writable; saving then resumes automatically.",
+			"Writes to the state file are failing or hang, so a restart would lose recent changes.",
+			"Free disk space, make the file writable or fix the storage; saving then resumes automatically.",
 		},
 		{
 			"compact", "cannot compact the state file",
@@ -640,8 +640,8 @@ var warningCatalog = []struct {
 		},
 		{
 			"feed", "cannot restore a saved feed",
-			"The saved copy of a feed could not be loaded at startup, so the feed blocks nothing.",
-			"Load a manually added feed again. A feed from the config is restored by its next download.",
+			"The saved copy of a feed could not be loaded at startup, so only its entries that are still in the eBPF filter are blocked, until they expire.",
+			"Load a manually added feed again, or remove it with `mxshieldctl feed remove`. A feed from the config is restored by its next download.",
 		},
 	}},
 	{"Accounts and abuse reports", []documentedWarning{

@@ -2,93 +2,88 @@ package store
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
-	"errors"
 	"time"
 
 	bolt "go.etcd.io/bbolt"
 )
 
 // Erase removes data from the audit trail by passing the Detail field of each record through the edit function. It then
-// copies the database to a new file, because bbolt leaves deleted data in free pages until it reuses them. Other
-// writers are blocked until it returns.
-func (s *Store) Erase(edit func(detail string) string) error {
-	return s.modifyAuditAndCopyFile(func(b *bolt.Bucket) (int, error) { return 0, rewriteAuditDetails(b, edit) })
+// copies the database to a new file, because bbolt leaves deleted data in free pages until it reuses them. Commits and
+// reads continue meanwhile.
+func (s *Store) Erase(ctx context.Context, edit func(detail string) string) error {
+	return s.editAuditAndCopyFile(ctx, func(a *Audit) (keep bool) { a.Detail = edit(a.Detail); return true })
 }
 
 // Purge deletes the audit records older than the given time and then copies the database to a new file, as Erase does.
-func (s *Store) Purge(before time.Time) error {
-	return s.modifyAuditAndCopyFile(func(b *bolt.Bucket) (int, error) { return deleteAuditBefore(b, before) })
+func (s *Store) Purge(ctx context.Context, before time.Time) error {
+	return s.editAuditAndCopyFile(ctx, func(a *Audit) (keep bool) { return !a.Time.Before(before) })
 }
 
-// modifyAuditAndCopyFile calls change for both audit buckets and then copies the database to a new file. change returns
-// the number of records that it deleted.
-func (s *Store) modifyAuditAndCopyFile(change func(*bolt.Bucket) (int, error)) error {
-	s.commitMu.Lock()
-	defer s.commitMu.Unlock()
-	var deleted [2]int
-	if err := s.update(func(tx *bolt.Tx) (err error) {
-		for i, name := range auditBuckets {
-			if deleted[i], err = change(tx.Bucket(name)); err != nil {
+// editAuditAndCopyFile calls edit for each audit record and then copies the database to a new file. edit may change the
+// Detail field.
+func (s *Store) editAuditAndCopyFile(ctx context.Context, edit func(*Audit) (keep bool)) error {
+	s.compactMu.Lock()
+	defer s.compactMu.Unlock()
+	for which := range auditBuckets {
+		for from := []byte{}; from != nil; {
+			if err := ctx.Err(); err != nil {
 				return err
 			}
+			changes, next, err := s.findAuditChanges(which, from, edit)
+			if err == nil && len(changes) > 0 {
+				err = s.writeAuditChanges(which, changes)
+			}
+			if err != nil {
+				return err
+			}
+			from = next
 		}
-		return nil
-	}); err != nil {
-		return err
 	}
-	for i, n := range deleted {
-		s.auditCounts[i] -= n
-	}
-	s.dbMu.Lock()
-	defer s.dbMu.Unlock()
-	n, err := s.shrink()
-	if err != nil {
-		s.broken.Store(true) // the next commit reopens the file
-		return err
-	}
-	if n == s {
-		return errors.New("cannot copy the state file; the disk may be full")
-	}
-	s.db, s.file = n.db, n.file
-	return nil
+	return s.replaceWithCopy(ctx)
 }
 
-func deleteAuditBefore(b *bolt.Bucket, before time.Time) (deleted int, err error) {
-	var old [][]byte
-	if err := b.ForEach(func(k, v []byte) error {
-		var a Audit
-		if json.Unmarshal(v, &a) == nil && a.Time.Before(before) {
-			old = append(old, bytes.Clone(k))
+// findAuditChanges calls edit for up to compactBatchSize records, starting at the key from. It returns the new values of
+// the changed records, with nil for a deleted one, and the key at which to continue, which is nil at the end.
+func (s *Store) findAuditChanges(which int, from []byte, edit func(*Audit) bool) (changes map[string][]byte, next []byte, err error) {
+	changes = map[string][]byte{}
+	err = s.view(func(tx *bolt.Tx) (err error) {
+		c := tx.Bucket(auditBuckets[which]).Cursor()
+		k, v := c.Seek(from)
+		for n := 0; k != nil && n < compactBatchSize && err == nil; n++ {
+			var a Audit
+			if json.Unmarshal(v, &a) == nil {
+				if detail := a.Detail; !edit(&a) {
+					changes[string(k)] = nil
+				} else if a.Detail != detail {
+					changes[string(k)], err = json.Marshal(a)
+				}
+			}
+			k, v = c.Next()
 		}
-		return nil
-	}); err != nil {
-		return 0, err
-	}
-	for _, k := range old {
-		if err := b.Delete(k); err != nil {
-			return 0, err
-		}
-	}
-	return len(old), nil
+		next = bytes.Clone(k)
+		return err
+	})
+	return changes, next, err
 }
 
-func rewriteAuditDetails(b *bolt.Bucket, edit func(string) string) error {
-	changed := map[string][]byte{}
-	if err := b.ForEach(func(k, v []byte) error {
-		var a Audit
-		if json.Unmarshal(v, &a) != nil {
-			return nil
+func (s *Store) writeAuditChanges(which int, changes map[string][]byte) error {
+	defer s.lockCommits()()
+	deleted := 0
+	err := s.update(func(tx *bolt.Tx) error {
+		b := tx.Bucket(auditBuckets[which])
+		for k, v := range changes {
+			if b.Get([]byte(k)) == nil { // a commit has evicted the record meanwhile
+				delete(changes, k)
+			} else if v == nil {
+				deleted++
+			}
 		}
-		if detail := edit(a.Detail); detail != a.Detail {
-			a.Detail = detail
-			v, err := json.Marshal(a)
-			changed[string(bytes.Clone(k))] = v
-			return err
-		}
-		return nil
-	}); err != nil {
-		return err
+		return putAll(b, changes)
+	})
+	if err == nil {
+		s.auditCounts[which] -= deleted
 	}
-	return putAll(b, changed)
+	return err
 }

@@ -30,7 +30,7 @@ func TestEraseLeavesNoDeletedDataInFile(t *testing.T) {
 	if b, err := os.ReadFile(path); err != nil || !bytes.Contains(b, []byte("anna")) {
 		t.Fatalf("the name is not in the file before Erase: %v", err)
 	}
-	if err := s.Erase(func(d string) string { return strings.ReplaceAll(d, "anna", "x") }); err != nil {
+	if err := s.Erase(t.Context(), func(d string) string { return strings.ReplaceAll(d, "anna", "x") }); err != nil {
 		t.Fatal(err)
 	}
 	commit(&Batch{Entries: []block.Entry{testEntry(2)}})
@@ -64,7 +64,7 @@ func TestPurgeRemovesDeletedDataAndOldAuditRecords(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := s.Purge(t0); err != nil {
+	if err := s.Purge(t.Context(), t0); err != nil {
 		t.Fatal(err)
 	}
 	if b, err := os.ReadFile(path); err != nil || bytes.Contains(b, []byte("anna")) || !bytes.Contains(b, []byte("berta")) {

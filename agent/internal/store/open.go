@@ -24,9 +24,6 @@ func Open(path string, now time.Time) (s *Store, quarantined string, err error) 
 		return nil, "", withHint(fmt.Errorf("cannot create the state directory: %w", err))
 	}
 	s, err = open(path)
-	if err == nil && s.shouldShrink() {
-		s, err = s.shrink()
-	}
 	if err == nil {
 		return s, "", nil
 	}

@@ -64,8 +64,12 @@ func (s *Store) wasReplaced() bool {
 // data, and quarantined is the new path of the damaged file, if there is one. The caller must then write its state
 // again.
 func (s *Store) Repair(now time.Time) (repaired bool, quarantined string, err error) {
-	s.commitMu.Lock()
-	defer s.commitMu.Unlock()
+	if !s.broken.Load() {
+		return false, "", nil
+	}
+	s.compactMu.Lock() // a compaction or a copy ends at its next read of the damaged file
+	defer s.compactMu.Unlock()
+	defer s.lockCommits()()
 	s.dbMu.Lock()
 	defer s.dbMu.Unlock()
 	if !s.broken.Load() {
@@ -94,6 +98,7 @@ func (s *Store) abandonFile() {
 
 // Close closes the state file.
 func (s *Store) Close() error {
+	defer s.lockCommits()() // a copy must not replace the file after its lock is released
 	s.dbMu.Lock()
 	defer s.dbMu.Unlock()
 	if s.broken.Load() {

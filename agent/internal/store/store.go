@@ -17,7 +17,7 @@
 //	extra        name -> data of other components of the agent
 //
 // Entries are appended, because random keys would rewrite a page for each block. Compact removes a record once its
-// prefix has a newer one. Free pages are reused, and Open shrinks a file if more than half of it is free.
+// prefix has a newer one. Free pages are reused, and Shrink shrinks a file if more than half of it is free.
 package store
 
 import (
@@ -68,11 +68,13 @@ type Store struct {
 	lossSummary     string
 	obsoleteCount   atomic.Int64 // upper bound on the stored block entries replaced since the last Compact
 
-	commitMu       sync.Mutex
-	auditCounts    [2]int // number of records in each audit bucket
-	compactMu      sync.Mutex
-	maxCompactKeys uint64           // keys that one pass of Compact holds in memory; tests override it
-	now            func() time.Time // time.Now, except in tests
+	commitMu       sync.Mutex                // taken with lockCommits
+	commitStart    atomic.Pointer[time.Time] // when commitMu was locked; nil while it is unlocked
+	auditCounts    [2]int                    // number of records in each audit bucket
+	changed        changedKeys               // nil unless the file is being copied; guarded by commitMu
+	compactMu      sync.Mutex                // held during a compaction or a copy; taken before commitMu
+	maxCompactKeys uint64                    // keys that one pass of Compact holds in memory; tests override it
+	now            func() time.Time          // time.Now, except in tests
 }
 
 // Audit is one record of the audit trail.
@@ -123,11 +125,29 @@ func (b *Batch) Empty() bool {
 	return len(b.Entries) == 0 && len(b.ScoreRecords) == 0 && len(b.LegacyScores) == 0 && len(b.Checkpoints) == 0 && len(b.Evidence) == 0 && len(b.Extra) == 0 && len(b.Audit) == 0
 }
 
+// lockCommits excludes other commits until unlock is called.
+func (s *Store) lockCommits() (unlock func()) {
+	s.commitMu.Lock()
+	now := time.Now()
+	s.commitStart.Store(&now)
+	return func() {
+		s.commitStart.Store(nil)
+		s.commitMu.Unlock()
+	}
+}
+
+// commitDuration returns how long the current commit has been running, or 0 if there is none.
+func (s *Store) commitDuration() time.Duration {
+	if start := s.commitStart.Load(); start != nil {
+		return time.Since(*start)
+	}
+	return 0
+}
+
 // Commit writes the batch in one transaction, which is durable when Commit returns. An empty batch writes nothing.
 // Commit returns ErrDamaged if the file was removed or replaced.
 func (s *Store) Commit(b *Batch) error {
-	s.commitMu.Lock()
-	defer s.commitMu.Unlock()
+	defer s.lockCommits()()
 	if s.wasReplaced() {
 		s.broken.Store(true)
 	}
@@ -164,6 +184,7 @@ func (s *Store) Commit(b *Batch) error {
 			if len(part.records) == 0 {
 				continue
 			}
+			s.changed.add(part.bucket, part.records)
 			b, err := tx.CreateBucketIfNotExists(part.bucket) // files of version 0.1.0 have no balances bucket
 			if err == nil {
 				err = putAll(b, part.records)

@@ -13,12 +13,14 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/diskio"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
@@ -41,16 +43,20 @@ type Writer struct {
 	commitRequested  wake.Signal // signals that a commit was requested
 	queueShrank      wake.Signal // signals that the queue has become shorter
 
-	nextPurge time.Time // time of the next Purge; used only by the maintenance loop
+	nextPurge time.Time // time of the next Purge; used only by RunHousekeeping
 
 	commitMu      sync.Mutex    // held by the goroutine that writes the queued batches
 	timePerRecord time.Duration // average time to write one record; guarded by commitMu
-	manualMu      sync.Mutex    // held by the request that writes manual changes
+	manualMu      sync.Mutex    // held by the goroutine that writes manual changes
+
+	stalledRead atomic.Pointer[diskio.Call] // last read that timed out
+	lastSize    atomic.Int64                // size of the file when it was last known
 
 	mu              sync.Mutex     // guards the fields below
 	batch           Batch          // next batch; block entries and scores are added when it is queued
 	queue           []*Batch       // unwritten batches, oldest first
 	pendingManual   Batch          // manual changes that have not been written yet
+	nextSync        *diskio.Call   // the call that will write pendingManual; nil if none has been started
 	manualInFlight  []*Batch       // manual changes that are being written
 	priorityEntries []block.Entry  // block entries to write ahead of the queued batches
 	scoreResets     []netip.Prefix // manually unblocked prefixes whose score reset is not yet stored
@@ -139,10 +145,6 @@ func (w *Writer) Close() error { return w.file.Close() }
 // Seed returns this host's random seed for the hash functions that the scorer uses. It is valid after Load.
 func (w *Writer) Seed() uint64 { return w.seed }
 
-// Erase rewrites the state file so that no deleted record remains in it, and applies the edit function to the detail of
-// each audit record.
-func (w *Writer) Erase(edit func(string) string) error { return w.file.Erase(edit) }
-
 // Load reads the state file, passes entries and scores to the given callbacks, and returns the log checkpoints. It
 // retains the records of other components until they call TakePersistedValue.
 func (w *Writer) Load(to LoadFuncs) (checkpoints map[string][]byte, err error) {
@@ -214,7 +216,9 @@ func (w *Writer) PutCheckpoint(input string, at []byte) {
 func (w *Writer) PutEvidence(p netip.Prefix, evidence []byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.batch.Evidence = setInMap(w.batch.Evidence, p, evidence)
+	if len(w.batch.Evidence) < maxPendingEvidence || len(w.queue) == 0 && w.file.commitDuration() < maxBackpressure {
+		w.batch.Evidence = setInMap(w.batch.Evidence, p, evidence)
+	}
 }
 
 func setInMap[K comparable](m map[K][]byte, key K, v []byte) map[K][]byte {
@@ -229,14 +233,14 @@ func setInMap[K comparable](m map[K][]byte, key K, v []byte) map[K][]byte {
 func (w *Writer) Audit(a Audit) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.batch.Audit = append(w.batch.Audit, a)
+	w.batch.Audit = appendPending(w.batch.Audit, a)
 }
 
 // AuditManual adds a manual change to the audit trail.
 func (w *Writer) AuditManual(at time.Time, who, action string, p netip.Prefix, detail string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.pendingManual.Audit = append(w.pendingManual.Audit, Audit{Time: at.UTC(), Who: who, Action: action, Prefix: p, Detail: detail})
+	w.pendingManual.Audit = appendPending(w.pendingManual.Audit, Audit{Time: at.UTC(), Who: who, Action: action, Prefix: p, Detail: detail})
 }
 
 // RecordManual adds a manual change to the audit trail and logs it.
@@ -266,17 +270,35 @@ func (w *Writer) RecordScoreReset(p netip.Prefix) {
 }
 
 // Sync publishes pending manual changes to the peers and writes them to disk. The arguments are the block table entries
-// that the change created. If Sync returns an error, the change is in effect but may be lost on restart.
+// that the change created. If Sync returns an error, the change is in effect but may be lost on restart. If the disk
+// hangs, Sync returns an error after StallTimeout, and the write continues in the background.
 func (w *Writer) Sync(entries ...block.Entry) error {
+	if err := w.await(w.StartSync(entries...)); err != nil {
+		return w.WrapWriteError(err)
+	}
+	return nil
+}
+
+// StartSync is like Sync, but does not wait for the write.
+func (w *Writer) StartSync(entries ...block.Entry) *diskio.Call {
 	w.opts.Publish()
 	w.mu.Lock()
-	w.pendingManual.Entries = append(w.pendingManual.Entries, entries...)
-	w.mu.Unlock()
-	w.manualMu.Lock() // meanwhile, a concurrent Sync may write this call's changes too
+	defer w.mu.Unlock()
+	// The list may drop old entries, because a regular batch also saves them.
+	w.pendingManual.Entries = appendPending(w.pendingManual.Entries, entries...)
+	if w.nextSync == nil {
+		w.nextSync = diskio.Go(w.writeManual)
+	}
+	return w.nextSync
+}
+
+// writeManual writes all pending manual changes in one transaction.
+func (w *Writer) writeManual() error {
+	w.manualMu.Lock()
 	defer w.manualMu.Unlock()
 	w.mu.Lock()
 	b := w.pendingManual
-	w.pendingManual = Batch{}
+	w.pendingManual, w.nextSync = Batch{}, nil
 	if w.scoreResets != nil {
 		b.Extra = map[string][]byte{scoreResetKey: FormatPrefixes(w.scoreResets)}
 	}
@@ -290,9 +312,9 @@ func (w *Writer) Sync(entries ...block.Entry) error {
 		return nil
 	}
 	w.lastErr = err
-	w.batch.Entries = append(w.batch.Entries, b.Entries...)
-	w.batch.Audit = append(w.batch.Audit, b.Audit...)
-	return w.WrapWriteError(err)
+	w.batch.Entries = appendPending(w.batch.Entries, b.Entries...)
+	w.batch.Audit = appendPending(w.batch.Audit, b.Audit...)
+	return err
 }
 
 // SyncAll is like Sync, but also waits until all earlier changes are on disk.
@@ -300,7 +322,7 @@ func (w *Writer) SyncAll() error {
 	if err := w.Sync(); err != nil {
 		return err
 	}
-	if err := w.Commit(); err != nil {
+	if err := w.await(diskio.Go(w.Commit)); err != nil {
 		return w.WrapWriteError(err)
 	}
 	return nil
@@ -316,6 +338,9 @@ func (w *Writer) WrapWriteError(err error) error {
 
 // writeErrorHint returns advice for the operator about a state file that cannot be written.
 func (w *Writer) writeErrorHint(err error) string {
+	if errors.Is(err, diskio.ErrStalled) {
+		return "check the storage of " + w.file.Path() + "; saving resumes automatically when the disk responds"
+	}
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return "free some disk space for " + w.file.Path() + ", and saving resumes automatically"
 	}
@@ -352,7 +377,7 @@ func (w *Writer) Evidence(p netip.Prefix) []byte {
 		}
 	}
 	w.mu.Unlock()
-	b, err := w.file.Evidence(p)
+	b, err := readFile(w, func() ([]byte, error) { return w.file.Evidence(p) })
 	if err != nil {
 		return nil // callers fall back to the summary in the block entry
 	}
@@ -374,7 +399,8 @@ func (w *Writer) History(p netip.Prefix, limit int) ([]Audit, error) {
 	if len(list) == limit {
 		return list, nil
 	}
-	old, err := w.file.History(p, limit-len(list))
+	missing := limit - len(list)
+	old, err := readFile(w, func() ([]Audit, error) { return w.file.History(p, missing) })
 	fresh := list
 	for _, a := range old { // skip records that were written to disk since the pending ones were listed
 		if !slices.ContainsFunc(fresh, func(b Audit) bool {
@@ -406,12 +432,13 @@ func fixAuditOrder(list []Audit) {
 
 // Status adds the path, size and last write error of the state file to the status.
 func (w *Writer) Status(to *control.Status, warnings map[string]string) {
-	to.State = control.State{Path: w.file.Path(), Bytes: w.file.Size()}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.lastErr != nil {
-		to.State.Error = w.lastErr.Error()
-		warnings["unsaved"] = "blocks and allowlist entries are not being saved, so a restart would lose recent changes: " + to.State.Error + "; " + w.writeErrorHint(w.lastErr)
+	if size, err := readFile(w, func() (int64, error) { return w.file.Size(), nil }); err == nil {
+		w.lastSize.Store(size)
+	}
+	to.State = control.State{Path: w.file.Path(), Bytes: w.lastSize.Load()}
+	if err := w.writeError(); err != nil {
+		to.State.Error = err.Error()
+		warnings["unsaved"] = "blocks and allowlist entries are not being saved, so a restart would lose recent changes: " + to.State.Error + "; " + w.writeErrorHint(err)
 	}
 }
 

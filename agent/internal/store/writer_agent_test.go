@@ -106,7 +106,7 @@ func TestStateFileIsPurgedWeekly(t *testing.T) {
 	}
 	for day, want := range []bool{true, false, false, false, false, false, false, true, false} {
 		before := is()
-		d.State.PurgeIfDue(now.AddDate(0, 0, day))
+		d.State.PurgeIfDue(t.Context(), now.AddDate(0, 0, day))
 		if got := !os.SameFile(before, is()); got != want {
 			t.Errorf("day %d: copied %v", day, got)
 		}
@@ -115,7 +115,7 @@ func TestStateFileIsPurgedWeekly(t *testing.T) {
 	for day, want := range map[int]bool{13: false, 15: true} {
 		next := d.Restart(t)
 		before, _ := os.Stat(next.Config.StatePath)
-		next.State.PurgeIfDue(now.AddDate(0, 0, day))
+		next.State.PurgeIfDue(t.Context(), now.AddDate(0, 0, day))
 		if after, _ := os.Stat(next.Config.StatePath); os.SameFile(before, after) == want {
 			t.Errorf("after a restart, day %d: copied %v", day, !want)
 		}
@@ -130,7 +130,7 @@ func TestPurgeErasesEvidenceOfEndedBlocks(t *testing.T) {
 	blocked, ended := netip.PrefixFrom(agenttest.Attacker(0), 32), netip.MustParsePrefix("198.18.0.1/32")
 	d.State.PutEvidence(ended, []byte("log lines of an ended block"))
 	d.Commit(t)
-	d.State.PurgeIfDue(time.Now())
+	d.State.PurgeIfDue(t.Context(), time.Now())
 	file, err := os.ReadFile(d.Config.StatePath)
 	if err != nil || bytes.Contains(file, []byte("log lines of an ended block")) {
 		t.Errorf("the state file still has the evidence of an ended block (%v)", err)

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"maps"
-	"net/netip"
 	"slices"
 	"time"
 
@@ -14,7 +13,8 @@ import (
 
 // This file commits batches to the state file. The effects of log lines are collected in queued batches, and each batch
 // is one short transaction. bbolt allows only one writer at a time, and a manual change must not have to wait for
-// 100,000 blocks to be written. Log reading pauses while the queue is full.
+// 100,000 blocks to be written. Log reading pauses while the queue is full, unless the disk hangs or fails. Changes
+// then stay in the scorer and the block table, whose size is limited, until one large batch collects them.
 
 const (
 	// These constants set how often commits happen. A commit has a high fixed cost, so during a flood many blocks share
@@ -36,17 +36,13 @@ const (
 	// block table restores its clock from this time.
 	clockKey = "clock"
 
-	// purgeInterval is how often the state file is copied to a new file, so that no deleted data remains in it.
-	// lastPurgeKey is the key for the time of the last copy, in Unix seconds. auditRetention is how long audit records
-	// are retained.
-	purgeInterval      = 7 * 24 * time.Hour
-	purgeRetryInterval = 24 * time.Hour // delay after a failed purge
-	lastPurgeKey       = "renewed"
-	auditRetention     = 365 * 24 * time.Hour
+	// maxBackpressure is the longest time that log reading waits for one transaction.
+	maxBackpressure = 250 * time.Millisecond
 
-	// maxPendingAudits limits the audit records that are buffered while the disk is full. It equals the number of
-	// records that an audit bucket retains.
-	maxPendingAudits = 100_000
+	// These constants limit the records that wait for a place in the queue. Beyond them, the oldest audit records are
+	// dropped, as an audit bucket would do, and new blocks have only the summary of their evidence.
+	maxPendingRecords  = maxAuditRecords
+	maxPendingEvidence = 20_000
 )
 
 // ScheduleCommit requests a commit without waiting for it. Several requests may be served by one commit.
@@ -101,27 +97,42 @@ func (w *Writer) Run(ctx context.Context) {
 }
 
 // WaitForDisk applies backpressure to the log reader. If many changes have accumulated, it queues them as a batch and
-// waits while the queue is full. It does not wait while writes are failing, so that the agent keeps working without the
+// waits while the queue is full. It does not wait while writes fail or hang, so that the agent keeps working without the
 // disk.
 func (w *Writer) WaitForDisk(ctx context.Context) {
 	if w.opts.Source().UnsavedCount() < batchSize {
 		return
 	}
-	w.QueueBatch()
+	if !w.isQueueFull() {
+		w.QueueBatch()
+	}
 	for {
 		w.ScheduleCommit()
-		w.mu.Lock()
-		full := len(w.queue) >= maxQueuedBatches && w.lastErr == nil
-		w.mu.Unlock()
-		if !full {
+		timeout := maxBackpressure - w.file.commitDuration()
+		if !w.isQueueFull() || timeout <= 0 || w.writeError() != nil {
 			return
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-w.queueShrank:
+		case <-time.After(timeout):
 		}
 	}
+}
+
+func (w *Writer) isQueueFull() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return len(w.queue) >= maxQueuedBatches
+}
+
+// appendPending appends records to a list of unwritten ones. If the list grows too long, it drops the oldest.
+func appendPending[T any](list []T, records ...T) []T {
+	if list = append(list, records...); len(list) > maxPendingRecords+maxPendingRecords/4 {
+		return slices.Clone(list[len(list)-maxPendingRecords:])
+	}
+	return list
 }
 
 // QueueBatch collects all changes since its last call into a batch and adds the batch to the queue.
@@ -184,7 +195,17 @@ func (w *Writer) Commit() error {
 	w.commitMu.Lock()
 	defer w.commitMu.Unlock()
 	w.commitPriority()
+	if w.isQueueFull() { // the queue must not grow while the disk is full, which may last for days
+		if err := w.writeQueue(); err != nil {
+			return err
+		}
+	}
 	w.QueueBatch()
+	return w.writeQueue()
+}
+
+// writeQueue writes batches until the queue is empty. The caller must hold commitMu.
+func (w *Writer) writeQueue() error {
 	for {
 		w.mu.Lock()
 		b, n := w.nextBatchLocked()
@@ -204,9 +225,6 @@ func (w *Writer) Commit() error {
 		w.mu.Lock()
 		if w.lastErr = err; err == nil {
 			w.queue = slices.Delete(w.queue, 0, n)
-		} else {
-			// Merge the queue into one batch to limit its size, because the disk may stay full for days.
-			w.queue = []*Batch{mergeBatches(w.queue)}
 		}
 		w.mu.Unlock()
 		w.queueShrank.Notify()
@@ -249,7 +267,6 @@ func mergeBatches(list []*Batch) *Batch {
 		j.Extra = mergeMaps(j.Extra, b.Extra)
 		j.Evidence = mergeMaps(j.Evidence, b.Evidence)
 	}
-	j.Audit = j.Audit[max(0, len(j.Audit)-maxPendingAudits):]
 	return &j
 }
 
@@ -308,48 +325,6 @@ func (w *Writer) rewriteAll() error {
 			return err
 		}
 	}
-}
-
-// Compact removes obsolete records from the state file and raises a warning if that fails.
-func (w *Writer) Compact() { w.compactWith(w.file.Compact) }
-
-// compactWith calls Store.Compact or Store.compactNow with the current state of the block table.
-func (w *Writer) compactWith(compact func(int, func(*block.Entry) bool, func(netip.Prefix) bool) (int, error)) {
-	n, err := compact(w.opts.Table.Count(time.Now()).Entries, w.opts.Table.Contains,
-		func(p netip.Prefix) bool {
-			return w.opts.Table.Decide(p, w.opts.Table.TrustedNow(time.Now())).Drop
-		})
-	if err != nil {
-		w.warnings.Warn("compact", "cannot compact the state file, so it may keep growing", err)
-		return
-	}
-	if n > 0 {
-		w.log.Debug("state file compacted", "removed", n)
-	}
-}
-
-// PurgeIfDue copies the state file once a week to purge deleted data. During the copy, log processing and blocking
-// continue, but manual changes wait.
-func (w *Writer) PurgeIfDue(now time.Time) {
-	if now.Before(w.nextPurge) {
-		return
-	}
-	w.nextPurge = now.Add(purgeRetryInterval)
-	w.Put(lastPurgeKey, encodeTime(now))
-	// Store the time of the purge before starting it. If the disk is so slow that the watchdog kills the agent, the
-	// restarted agent must not repeat the copy.
-	err := w.Commit()
-	if err == nil {
-		// A quiet host may never reach the threshold of Compact, and would keep the log lines of ended blocks.
-		w.compactWith(w.file.compactNow)
-		err = w.file.Purge(now.Add(-auditRetention))
-	}
-	if err != nil {
-		w.warnings.Warn("renew", "cannot rewrite the state file, so it may still contain personal data older than privacy.keep", err)
-		return
-	}
-	w.warnings.Clear("renew")
-	w.nextPurge = now.Add(purgeInterval)
 }
 
 // encodeTime encodes a time as Unix seconds for the state file. decodeTime reverses this and returns the zero time for

@@ -2,6 +2,7 @@ package wiring
 
 import (
 	"context"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
@@ -22,24 +23,34 @@ func NewTask(name string, run func(context.Context)) Task {
 	return Task{name, func(ctx context.Context) error { run(ctx); return nil }}
 }
 
-// Resume restores the state of the previous agent and builds the allowlist. It must be called once, after NewOps.
+// Resume restores the state of the previous agent and builds the allowlist. It must be called once, after
+// Ops.LoadFeeds.
 func (c *Core) Resume(ctx context.Context) {
 	c.Pipeline.Resume()
 	c.Ports.RestoreMailboxPorts()
 	c.AllowlistRules.Refresh(ctx, true)
 }
 
-// Resync updates the BPF maps to match the blocklist; see datapath.Resync.
-func (c *Core) Resync(orphans bool) error {
-	return datapath.Resync(c.opts.Shield, c.Table, orphans, c.opts.Log)
-}
-
-// Attach fills the BPF maps and attaches the program to the interfaces.
-func (c *Core) Attach() error {
-	if err := c.Resync(false); err != nil {
+// Resync updates the BPF maps to match the blocklist, and raises a warning if that fails; see datapath.Resync.
+func (c *Core) Resync(orphans bool) {
+	if err := datapath.Resync(c.opts.Shield, c.Table, orphans, c.opts.Log); err != nil {
 		c.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
 	}
-	return c.Attachment.Attach()
+}
+
+// fillTimeout is how long the start waits for the BPF maps to be filled. It is enough unless the blocklist is large.
+const fillTimeout = 100 * time.Millisecond
+
+// Attach fills the BPF maps and attaches the program to the interfaces. A large blocklist is written in the background;
+// the caller must call wait before it closes the Shield.
+func (c *Core) Attach() (wait func(), err error) {
+	filled := make(chan struct{})
+	go func() { defer close(filled); c.Resync(false) }()
+	select {
+	case <-filled:
+	case <-time.After(fillTimeout):
+	}
+	return func() { <-filled }, c.Attachment.Attach()
 }
 
 // Tasks returns the goroutines of the core components. They are not restarted: a panic ends the process, and systemd
@@ -71,6 +82,7 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 		}),
 		NewTask("PTR lookups", c.Pipeline.RunLookups),
 		NewTask("state file", c.State.Run),
+		NewTask("state file housekeeping", c.State.RunHousekeeping),
 		Task{"DNSBL queries", func(ctx context.Context) error { defer c.opts.Resolver.Close(); return c.DNSLists.Run(ctx) }},
 		Task{"cluster membership", func(ctx context.Context) error { return c.Cluster.RunMembership(ctx, c.callbacks.respondToPeer) }},
 		NewTask("replication", c.Cluster.RunReplication),

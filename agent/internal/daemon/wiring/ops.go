@@ -10,6 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/lib/geoip"
 	"github.com/mxshield/mxshield/agent/internal/ops/abusereport"
 	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
@@ -23,6 +24,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/ops/replay"
 	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
 	"github.com/mxshield/mxshield/agent/internal/ops/responder"
+	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/gossip"
 )
 
@@ -65,7 +67,7 @@ func NewOps(c *Core) (*Ops, error) {
 	})
 	x.Feeds = feeds.NewStore(feeds.StoreOptions{
 		Config: o.Config, Table: c.Table, State: c.State, Warnings: o.Warnings, Panics: o.Panics, Log: o.Log,
-		Shield: o.Shield, WithScorer: c.Pipeline.WithScores,
+		Shield: o.Shield, WithScorer: c.Pipeline.WithScores, KernelRules: datapath.KernelRules(o.Shield), ReadFeed: store.ReadFeed,
 	})
 	passes := func() bool { return o.Config.DryRun || c.isSwitchedOff() }
 	x.DNSBLPublisher = export.NewDNSBLPublisher(o.Config.DNS.Publish, o.Node, c.Table, c.KnownSenders, passes, o.Sockets, o.Log, o.Warnings)
@@ -151,12 +153,17 @@ func (x *Ops) initReports() (err error) {
 	return err
 }
 
-// Resume loads the feeds and applies the commands that were issued while no agent was running. It must be called after
-// Core.Resume.
-func (x *Ops) Resume() {
+// LoadFeeds restores the saved feeds. It must be called before Core.Resume, which would otherwise remove the exceptions
+// for allowlisted addresses inside the feeds' networks from the BPF maps.
+func (x *Ops) LoadFeeds() {
 	x.core.opts.Panics.Guard("state record", func() { x.Feeds.Load(time.Now()) })
-	x.core.opts.Panics.Guard("state record", x.OfflineCommands.ApplyPending)
 }
+
+// IsLoadingFeeds reports whether the saved feeds are still being read in the background.
+func (x *Ops) IsLoadingFeeds() bool { return x.Feeds.IsLoading() }
+
+// Resume applies the commands that were issued while no agent was running. It must be called after Core.Resume.
+func (x *Ops) Resume() { x.core.opts.Panics.Guard("state record", x.OfflineCommands.ApplyPending) }
 
 // Tasks returns the goroutines of the operator features, which must run under a health.Supervisor. admin is the
 // listener of the control socket.
@@ -173,9 +180,14 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 		socket("watch", "the socket for `mxshieldctl watch`", control.WatchSocket(o.Config.Socket)),
 		{"metrics", x.Metrics.Run},
 		NewTask("feeds", func(ctx context.Context) {
+			if x.Feeds.FinishLoading(ctx) {
+				x.core.Resync(false)
+			}
 			// Feeds are checked against the known senders, so wait until those have been learned from the rotated logs.
 			<-x.core.backfillDone
-			x.Feeds.Run(ctx)
+			if ctx.Err() == nil {
+				x.Feeds.Run(ctx)
+			}
 		}),
 		NewTask("queued commands", x.OfflineCommands.Run),
 		NewTask("SMTP responder", x.Responder.Run),

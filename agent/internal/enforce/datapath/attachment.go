@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/diskio"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -35,6 +36,7 @@ type Attachment struct {
 	offMarker atomic.Pointer[control.Marker]
 	// markerUnsaved is set if the shield is off but the marker file could not be written. It is guarded by mu.
 	markerUnsaved bool
+	markerWrites  diskio.Queue
 	activatedAt   atomic.Pointer[time.Time]
 }
 
@@ -138,6 +140,9 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 // readOffMarkerLocked returns the record of the `mxshieldctl off` command, or nil if the shield is on. The `off` and
 // `on` commands do not wait for a hung agent, so the marker file is authoritative unless it could not be written.
 func (att *Attachment) readOffMarkerLocked() *control.Marker {
+	if att.markerWrites.Busy() { // the file is out of date
+		return att.OffMarker()
+	}
 	m, err := control.ReadMarker(att.markerDir)
 	if err != nil || m == nil && att.markerUnsaved {
 		return att.OffMarker()
@@ -185,6 +190,9 @@ func (att *Attachment) Reattach(interfaces []string) {
 	att.onAttach()
 }
 
+// markerTimeout limits the wait for a hung disk, so that `mxshieldctl off` gets its response in time.
+const markerTimeout = 2 * time.Second
+
 // SwitchOff writes a marker file that keeps the shield off, detaches the BPF program from all interfaces and returns
 // their names. If the file cannot be written, markerErr is the reason, and the shield stays off only until this agent
 // exits.
@@ -210,7 +218,7 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 	}
 	// Write the off marker before detaching, so that an agent that starts at this moment finds it. Detach even if the
 	// marker cannot be written.
-	markerErr = control.WriteMarker(att.markerDir, m)
+	markerErr = att.markerWrites.Do(control.MarkerName, markerTimeout, func() error { return control.WriteMarker(att.markerDir, m) })
 	att.markerUnsaved = markerErr != nil
 	att.setOffMarker(m)
 	if att.shield != nil {
@@ -222,15 +230,16 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 }
 
 // ClearOffMarker removes the marker file that keeps the shield off, so that Attach takes effect again. It reports
-// whether the shield was off.
+// whether the shield was off. If the error is diskio.ErrStalled, only the removal of the file is still pending.
 func (att *Attachment) ClearOffMarker() (was bool, err error) {
 	att.mu.Lock()
 	defer att.mu.Unlock()
 	was = att.OffMarker() != nil
-	if err := control.RemoveMarker(att.markerDir); err != nil {
+	err = att.markerWrites.Do(control.MarkerName, markerTimeout, func() error { return control.RemoveMarker(att.markerDir) })
+	if err != nil && !errors.Is(err, diskio.ErrStalled) {
 		return was, err
 	}
 	att.setOffMarker(nil)
 	att.markerUnsaved = false
-	return was, nil
+	return was, err
 }

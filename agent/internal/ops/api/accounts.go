@@ -130,7 +130,7 @@ func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) 
 		return control.Done{}, err
 	}
 	if err := h.opts.State.Erase(redact); err != nil {
-		return control.Done{}, &control.Error{Text: "the account data was deleted, but the login may remain in the state file: " + err.Error(), Hint: "free some disk space and run the command again"}
+		return control.Done{}, &control.Error{Text: "the account data was deleted, but the login may remain in the state file: " + err.Error(), Hint: "check that the disk responds and has room for a copy of the state file, then run the command again"}
 	}
 	words := "deleted all data about " + control.Printable(login) + "; the mail server's own logs are unchanged"
 	if slices.ContainsFunc(matches, func(a control.Account) bool { return !slices.Contains(others, a.Login) && hasLock(a.Cases) }) {

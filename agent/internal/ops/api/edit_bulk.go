@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -25,15 +26,14 @@ func (h *Editor) Orders(who string, list []control.Order) (control.OrderSummary,
 	return sum, err
 }
 
-// applyInBatches applies a list of commands. If a batch cannot be persisted, the earlier batches remain in effect.
+// applyInBatches applies a list of commands. If a batch cannot be persisted, it applies the others too and returns the
+// first error.
 func (h *Editor) applyInBatches(who string, list []control.Order) (sum control.OrderSummary, counts map[block.Kind]int, err error) {
 	counts = map[block.Kind]int{}
 	for part := range slices.Chunk(list, commandBatchSize) {
-		if err := h.applyBatch(who, part, &sum, counts); err != nil {
-			return sum, counts, err
-		}
+		err = cmp.Or(err, h.applyBatch(who, part, &sum, counts))
 	}
-	return sum, counts, nil
+	return sum, counts, err
 }
 
 // applyBatch applies one batch of commands and persists it.

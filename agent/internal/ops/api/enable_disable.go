@@ -1,16 +1,19 @@
 package api
 
 import (
+	"errors"
 	"log/slog"
 	"net/http"
 	"net/netip"
 	"strings"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/diskio"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -58,11 +61,14 @@ func (h *Switch) Off(who, reason string) (string, error) {
 	return words, nil
 }
 
+// auditTimeout limits the wait for the audit record, because mxshieldctl waits only three seconds for `off`.
+const auditTimeout = 500 * time.Millisecond
+
 // syncAuditTrail persists the audit record of switching filtering off or on. A failure is only logged, because a full
 // disk must not prevent a locked-out operator from switching filtering off, and the status already warns about the
 // disk.
 func (h *Switch) syncAuditTrail() {
-	if err := h.opts.State.Sync(); err != nil {
+	if err := h.opts.State.StartSync().Wait(auditTimeout); err != nil {
 		h.opts.Log.Warn("cannot save the audit record of switching filtering off or on", "error", err)
 	}
 }
@@ -70,7 +76,8 @@ func (h *Switch) syncAuditTrail() {
 // On switches filtering back on.
 func (h *Switch) On(who string) (string, error) {
 	was, err := h.opts.Attachment.ClearOffMarker()
-	if err != nil {
+	stalled := errors.Is(err, diskio.ErrStalled)
+	if err != nil && !stalled {
 		return "", err
 	}
 	if h.opts.Shield != nil {
@@ -94,6 +101,9 @@ func (h *Switch) On(who string) (string, error) {
 			names = append(names, a.Interface+" ("+string(a.Mode)+")")
 		}
 		words = "filtering is on: attached to " + strings.Join(names, ", ")
+	}
+	if stalled {
+		words += ". WARNING: the disk is not responding, so filtering is off again if the agent restarts before the disk recovers"
 	}
 	h.syncAuditTrail()
 	return words, nil

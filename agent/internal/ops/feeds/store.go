@@ -1,6 +1,7 @@
 package feeds
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -8,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -16,6 +18,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/diskio"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -30,46 +33,31 @@ type Store struct {
 	Fetcher *Feeds // fetches the configured feeds
 	// filesMu is held while a feed is changed in the block table and in its file. The goroutine that writes the state
 	// file also acquires filesMu, so waiting for that goroutine while holding filesMu would deadlock.
-	filesMu sync.Mutex
+	filesMu  sync.Mutex
+	unloaded map[string]bool                  // feeds whose file has not been read or is unreadable; guarded by filesMu
+	loading  atomic.Pointer[chan []savedFeed] // non-nil while the files are read in the background
+	writes   diskio.Queue                     // all changes to the files in dir
 }
 
 // StoreOptions are the options of NewStore.
 type StoreOptions struct {
-	Config     *config.Config
-	Table      *block.Table
-	State      *store.Writer
-	Warnings   *health.Warnings
-	Panics     *health.Panics
-	Log        *slog.Logger
-	Shield     *bpf.Shield                 // nil in a dry run
-	WithScorer func(func(s *score.Scorer)) // runs a function with exclusive access to the scorer
+	Config      *config.Config
+	Table       *block.Table
+	State       *store.Writer
+	Warnings    *health.Warnings
+	Panics      *health.Panics
+	Log         *slog.Logger
+	Shield      *bpf.Shield                                 // nil in a dry run
+	WithScorer  func(func(s *score.Scorer))                 // runs a function with exclusive access to the scorer
+	KernelRules func(yield func(block.Enforced) bool) error // yields the rules in the BPF maps
+	ReadFeed    func(path string) (block.FeedList, error)   // store.ReadFeed, except in tests
 }
 
 func NewStore(o StoreOptions) *Store {
-	f := &Store{opts: o, dir: filepath.Join(filepath.Dir(o.Config.StatePath), store.FeedDir)}
+	f := &Store{opts: o, dir: filepath.Join(filepath.Dir(o.Config.StatePath), store.FeedDir), unloaded: map[string]bool{}}
 	f.initFetcher()
 	o.State.OnRecreate(f.rewriteAll)
 	return f
-}
-
-// Load restores the feeds that were stored before the restart. If a file cannot be read, only that feed is lost.
-func (s *Store) Load(now time.Time) {
-	store.RemoveTempFiles(s.dir)
-	files, _ := filepath.Glob(filepath.Join(s.dir, "*"+store.FeedSuffix))
-	for _, path := range files {
-		list, err := store.ReadFeed(path)
-		if err == nil && !list.Until.IsZero() && !list.Until.After(now) {
-			s.opts.Log.Info("feed expired", "feed", list.Name, "until", list.Until)
-			_ = os.Remove(path)
-			continue
-		}
-		if err == nil {
-			err = s.opts.Table.LoadFeed(list)
-		}
-		if err != nil {
-			s.opts.Warnings.Warn("feed "+filepath.Base(path), "cannot restore a saved feed, so it blocks nothing until it is loaded again", err)
-		}
-	}
 }
 
 // rewriteAll writes all feed files again after the state directory was removed.
@@ -77,11 +65,28 @@ func (s *Store) rewriteAll() error {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
 	for _, list := range s.opts.Table.FeedLists() {
-		if err := store.WriteFeed(s.Path(list.Name), &list); err != nil {
+		if s.unloaded[list.Name] {
+			continue
+		}
+		if err := s.writeFile(list); err != nil && !errors.Is(err, diskio.ErrStalled) {
 			return err
 		}
 	}
 	return nil
+}
+
+func (s *Store) writeFile(list block.FeedList) error {
+	path := s.Path(list.Name)
+	return s.writes.Do(path, store.StallTimeout, func() error { return store.WriteFeed(path, &list) })
+}
+
+func (s *Store) removeFile(name string) error {
+	return s.writes.Do(s.Path(name), store.StallTimeout, func() error {
+		if err := os.Remove(s.Path(name)); !os.IsNotExist(err) {
+			return err
+		}
+		return nil
+	})
 }
 
 func (s *Store) Path(name string) string { return filepath.Join(s.dir, name+store.FeedSuffix) }
@@ -98,6 +103,9 @@ func firstPrefixes(all *block.Prefixes, limit int) (list []netip.Prefix) {
 // KnownSendersIn returns the sources in list from which mail has been accepted.
 func (s *Store) KnownSendersIn(list *block.Prefixes, now time.Time) (known block.Prefixes) {
 	const batchSize = 4096
+	if list.Len() == 0 { // Len also sorts the list, which must not happen while the scorer is locked
+		return known
+	}
 	for from := 0; ; {
 		s.opts.WithScorer(func(score *score.Scorer) {
 			from = score.ScanSenders(from, batchSize, now, func(p netip.Prefix) {
@@ -153,11 +161,15 @@ func (s *Store) setAndWrite(feed *block.FeedList, now time.Time, write bool) (in
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
 	info, err = s.opts.Table.SetFeed(*feed, now)
-	if err != nil && info.Name == "" || !write {
+	if err != nil && info.Name == "" {
+		return info, err, nil
+	}
+	s.discardSavedLocked(feed.Name)
+	if !write {
 		return info, err, nil
 	}
 	feed.Since = info.Since
-	return info, err, store.WriteFeed(s.Path(feed.Name), feed)
+	return info, err, s.writeFile(*feed)
 }
 
 // removeFeedAndFile removes a feed from the block table and deletes its file. An error from the block table is returned
@@ -165,13 +177,11 @@ func (s *Store) setAndWrite(feed *block.FeedList, now time.Time, write bool) (in
 func (s *Store) removeFeedAndFile(name string, now time.Time) (found bool, err, writeErr error) {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
-	if found, err = s.opts.Table.RemoveFeed(name, now); !found {
+	if found, err = s.opts.Table.RemoveFeed(name, now); !found && !s.unloaded[name] {
 		return false, err, nil
 	}
-	if writeErr = os.Remove(s.Path(name)); os.IsNotExist(writeErr) {
-		writeErr = nil
-	}
-	return found, err, writeErr
+	s.discardSavedLocked(name)
+	return true, err, s.removeFile(name)
 }
 
 // RemoveFeed removes a feed that an operator added manually.

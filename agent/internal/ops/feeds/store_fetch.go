@@ -34,7 +34,9 @@ func (s *Store) initFetcher() {
 	saved, _ := os.ReadFile(path) // if the file is missing, all lists are fetched again
 	s.Fetcher = New(Options{
 		Feeds: s.opts.Config.Feeds, UserAgent: control.AgentName(), Saved: saved, Table: s, Log: s.opts.Log,
-		Save:           func(b []byte) error { return store.WriteAtomically(path, func(to io.Writer) { _, _ = to.Write(b) }) },
+		Save: func(b []byte) error {
+			return s.writes.Do(path, store.StallTimeout, func() error { return store.WriteAtomically(path, func(to io.Writer) { _, _ = to.Write(b) }) })
+		},
 		DroppedPackets: func(p netip.Prefix) uint64 { return datapath.DropCount(s.opts.Shield, p) }, TotalPackets: s.totalPackets,
 		Panics: s.opts.Panics,
 	})

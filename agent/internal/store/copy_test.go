@@ -1,6 +1,11 @@
 package store
 
 import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -8,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	bolt "go.etcd.io/bbolt"
 
 	"github.com/mxshield/mxshield/agent/block"
 )
@@ -37,14 +44,14 @@ func makeMostlyFreeFile(t *testing.T) (path string, size int64, c fileContents) 
 	return path, size, c
 }
 
-func TestOpenShrinksMostlyFreeFile(t *testing.T) {
+func TestShrinkReplacesMostlyFreeFile(t *testing.T) {
 	path, size, want := makeMostlyFreeFile(t)
 	if err := os.WriteFile(path+".new", []byte("what a killed agent left"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	s := mustOpen(t, path)
-	if s.Size() > size/4 {
-		t.Errorf("%d bytes of %d are left", s.Size(), size)
+	if err := s.Shrink(t.Context()); err != nil || s.Size() > size/4 {
+		t.Errorf("%d bytes of %d are left, %v", s.Size(), size, err)
 	}
 	if got := loadAll(t, s); !reflect.DeepEqual(got, want) {
 		t.Errorf("%d entries and %d scores, want %d and %d", len(got.entries), len(got.scores), len(want.entries), len(want.scores))
@@ -70,7 +77,7 @@ func TestOpenShrinksMostlyFreeFile(t *testing.T) {
 	}
 	size = s.Size()
 	s.Close()
-	if s = mustOpen(t, path); s.Size() != size {
+	if s = mustOpen(t, path); s.Shrink(t.Context()) != nil || s.Size() != size {
 		t.Errorf("shrunk again: %d of %d", s.Size(), size)
 	}
 }
@@ -80,6 +87,9 @@ func TestFailedShrinkKeepsOriginalFile(t *testing.T) {
 	path, size, want := makeMostlyFreeFile(t)
 	failOpen(t, 1, syscall.ENOSPC) // the file itself can be opened, the copy cannot
 	s := mustOpen(t, path)
+	if err := s.Shrink(t.Context()); !errors.Is(err, syscall.ENOSPC) {
+		t.Errorf("Shrink returned %v", err)
+	}
 	if got := loadAll(t, s); s.Size() != size || !reflect.DeepEqual(got, want) {
 		t.Errorf("%d bytes of %d, %d entries", s.Size(), size, len(got.entries))
 	}
@@ -107,5 +117,77 @@ func TestOpenFailsIfFileIsReplacedBeforeLocking(t *testing.T) {
 	}
 	if s, quarantined, err := Open(path, t0); s != nil || quarantined != "" || err == nil {
 		t.Errorf("store %v, quarantined %q, %v", s != nil, quarantined, err)
+	}
+}
+
+// stepContext calls step before each part of a copy.
+type stepContext struct {
+	context.Context
+	step func() error
+}
+
+func (c stepContext) Err() error { return c.step() }
+
+// dumpBuckets returns all records and bucket sequence numbers.
+func dumpBuckets(t *testing.T, s *Store) map[string]string {
+	t.Helper()
+	all := map[string]string{}
+	if err := s.view(func(tx *bolt.Tx) error {
+		return tx.ForEach(func(name []byte, b *bolt.Bucket) error {
+			all[string(name)] = fmt.Sprint(b.Sequence())
+			return b.ForEach(func(k, v []byte) error { all[string(name)+"/"+string(k)] = string(v); return nil })
+		})
+	}); err != nil {
+		t.Fatal(err)
+	}
+	return all
+}
+
+// Commits and reads are possible between the steps of a copy, and none of the commits is lost, whether the copy
+// completes or is canceled.
+func TestCommitsContinueDuringCopy(t *testing.T) {
+	for _, cancelAt := range []int{-1, 8} {
+		path := filepath.Join(t.TempDir(), "state.db")
+		s, uncopied := mustOpen(t, path), mustOpen(t, path+".reference")
+		commit := func(b *Batch) {
+			if err := errors.Join(s.Commit(b), uncopied.Commit(b)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		const records = 30
+		first := Batch{}
+		for i := range records {
+			first.Put(fmt.Sprint("record ", i), bytes.Repeat([]byte{1}, copyChunkSize/10))
+			first.Audit = append(first.Audit, Audit{Time: t0, Who: agentName, Detail: fmt.Sprint(i)})
+		}
+		commit(&first)
+		s.auditCounts[automaticAudit], uncopied.auditCounts[automaticAudit] = maxAuditRecords, maxAuditRecords // each new record evicts one
+		steps := 0
+		err := s.Purge(stepContext{t.Context(), func() error {
+			if s.commitStart.Load() != nil {
+				return nil // the last step
+			}
+			if steps++; steps == cancelAt {
+				return context.Canceled
+			}
+			commit(&Batch{
+				Entries: []block.Entry{testEntry(steps)}, Audit: []Audit{{Time: t0, Who: agentName}, {Time: t0, Who: "root"}},
+				Extra:        map[string][]byte{fmt.Sprint("record ", steps): nil, "record 0": fmt.Append(nil, steps), "empty": {}},
+				ScoreRecords: map[string][]byte{fmt.Sprint(1000 - steps): {1}},
+			})
+			_, err := s.History(netip.Prefix{}, 1)
+			return err
+		}}, t0)
+		if (err != nil) != (cancelAt > 0) || steps < 8 {
+			t.Fatalf("Purge returned %v after %d steps", err, steps)
+		}
+		commit(&Batch{Entries: []block.Entry{testEntry(1000)}})
+		if s.db.NoSync || exists(path+".new") {
+			t.Errorf("commits are not synced (%t), or the copy was left behind", s.db.NoSync)
+		}
+		s.Close()
+		if got, want := dumpBuckets(t, mustOpen(t, path)), dumpBuckets(t, uncopied); !maps.Equal(got, want) {
+			t.Errorf("canceled at step %d: the file has %d records and differs from the reference, which has %d", cancelAt, len(got), len(want))
+		}
 	}
 }

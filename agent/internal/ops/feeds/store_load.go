@@ -1,0 +1,122 @@
+package feeds
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/store"
+)
+
+// This file restores the saved feeds at startup. The block table must know the feeds' rules in the pinned BPF maps
+// before it writes to them. If a file is slow or unreadable, the table therefore adopts those rules in its place.
+
+// loadTimeout is how long the start waits for the feed files. A million addresses take about a tenth of a second.
+const loadTimeout = time.Second
+
+// A savedFeed is the result of reading one feed file.
+type savedFeed struct {
+	list block.FeedList // after an error, only the name and possibly the metadata
+	err  error
+}
+
+// Load restores the feeds that were stored before the restart. It does not write them to the BPF maps. If the files
+// take longer than loadTimeout, FinishLoading completes the work.
+func (s *Store) Load(now time.Time) {
+	store.RemoveTempFiles(s.dir)
+	files, _ := filepath.Glob(filepath.Join(s.dir, "*"+store.FeedSuffix))
+	s.filesMu.Lock()
+	defer s.filesMu.Unlock()
+	var names []block.FeedList
+	for _, path := range files {
+		name := strings.TrimSuffix(filepath.Base(path), store.FeedSuffix)
+		names, s.unloaded[name] = append(names, block.FeedList{Name: name}), true
+	}
+	result := make(chan []savedFeed, 1)
+	go func() { result <- s.readFiles(names) }() // nothing waits for this goroutine, because the disk may hang
+	select {
+	case saved := <-result:
+		s.adopt(s.restoreLocked(saved, now), now)
+	case <-time.After(loadTimeout):
+		s.opts.Log.Info("saved feeds are loading in the background; their blocks stay in force")
+		s.adopt(names, now)
+		s.loading.Store(&result)
+	}
+}
+
+// IsLoading reports whether feed files are still being read.
+func (s *Store) IsLoading() bool { return s.loading.Load() != nil }
+
+// FinishLoading waits for the files that Load did not wait for, and restores their feeds. It reports whether there
+// were any, in which case the caller must resynchronize the BPF maps.
+func (s *Store) FinishLoading(ctx context.Context) bool {
+	result := s.loading.Load()
+	if result == nil {
+		return false
+	}
+	select {
+	case <-ctx.Done():
+		return false
+	case saved := <-*result:
+		defer s.loading.Store(nil)
+		s.filesMu.Lock()
+		defer s.filesMu.Unlock()
+		now := time.Now()
+		s.adopt(s.restoreLocked(saved, now), now)
+		return true
+	}
+}
+
+func (s *Store) readFiles(feeds []block.FeedList) (saved []savedFeed) {
+	for _, f := range feeds {
+		x := savedFeed{list: f, err: errors.New("internal error")}
+		s.opts.Panics.Guard("state record", func() {
+			x.list, x.err = s.opts.ReadFeed(s.Path(f.Name))
+			x.list.List.Len() // sorts the list
+		})
+		x.list.Name = f.Name
+		saved = append(saved, x)
+	}
+	return saved
+}
+
+// restoreLocked adds the saved feeds to the block table, and returns those that could not be read.
+func (s *Store) restoreLocked(saved []savedFeed, now time.Time) (unreadable []block.FeedList) {
+	for _, f := range saved {
+		name := f.list.Name
+		if !s.unloaded[name] { // an operator has replaced or removed the feed meanwhile
+			continue
+		}
+		if !f.list.Until.IsZero() && !f.list.Until.After(now) {
+			s.opts.Log.Info("feed expired", "feed", name, "until", f.list.Until)
+			_ = s.removeFile(name)                        // the next start tries again
+			_, f.err = s.opts.Table.RemoveFeed(name, now) // it may have been adopted
+		} else if f.err == nil {
+			f.err = s.opts.Table.LoadFeed(f.list)
+		}
+		if f.err == nil {
+			delete(s.unloaded, name)
+			continue
+		}
+		s.opts.Warnings.Warn(unloadedWarningKey(name), "cannot restore a saved feed, so only its entries that are still in the eBPF filter are blocked until it is loaded again", f.err)
+		unreadable = append(unreadable, f.list)
+	}
+	return unreadable
+}
+
+func unloadedWarningKey(name string) string { return "feed " + name + store.FeedSuffix }
+
+// discardSavedLocked records that the saved version of a feed is no longer needed.
+func (s *Store) discardSavedLocked(name string) {
+	delete(s.unloaded, name)
+	s.opts.Warnings.Clear(unloadedWarningKey(name))
+}
+
+func (s *Store) adopt(feeds []block.FeedList, now time.Time) {
+	if err := s.opts.Table.AdoptFeeds(feeds, s.opts.KernelRules, now); err != nil {
+		s.opts.Log.Warn("cannot read the entries of the saved feeds from the BPF maps", "error", err)
+	}
+}

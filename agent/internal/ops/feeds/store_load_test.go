@@ -1,0 +1,182 @@
+package feeds
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/agent/internal/store/storetest"
+)
+
+// fakeKernel holds rules as the pinned BPF maps do.
+type fakeKernel map[netip.Prefix]block.Enforced
+
+func (k fakeKernel) Remove(p netip.Prefix) error { delete(k, p); return nil }
+
+func (k fakeKernel) Set(p netip.Prefix, scope uint8, until time.Time) error {
+	k[p] = block.Enforced{Prefix: p, Scope: scope, Until: until}
+	return nil
+}
+
+func (k fakeKernel) each(yield func(block.Enforced) bool) error {
+	for _, e := range k {
+		yield(e)
+	}
+	return nil
+}
+
+func (k fakeKernel) drops(a netip.Addr) bool {
+	for bits := 32; bits > 0; bits-- {
+		if e, ok := k[netip.PrefixFrom(a, bits).Masked()]; ok {
+			return e.Scope != 0
+		}
+	}
+	return false
+}
+
+// restartedStore is a Store whose previous process has saved the feed "drop" and written it to the kernel.
+type restartedStore struct {
+	*Store
+	t      *testing.T
+	kernel fakeKernel
+}
+
+func newRestartedStore(t *testing.T) restartedStore {
+	dir, log, kernel := t.TempDir(), slog.New(slog.DiscardHandler), fakeKernel{}
+	state := storetest.Open(t, dir)
+	open := func() *Store {
+		return NewStore(StoreOptions{
+			Config: &config.Config{StatePath: filepath.Join(dir, "state.db")}, Table: block.New(block.Options{Origin: "mx1", Sink: kernel}),
+			State: state, Warnings: health.NewWarnings(log), Panics: health.NewPanics(log), Log: log, KernelRules: kernel.each, ReadFeed: store.ReadFeed,
+		})
+	}
+	feed := block.FeedList{Name: "drop", Until: time.Now().Add(time.Hour).Round(time.Second)}
+	for _, p := range []string{"192.0.2.1/32", "192.0.2.2/32", "198.51.100.0/24"} {
+		if err := feed.List.Add(netip.MustParsePrefix(p)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if stored, err := open().Put(feed, true); !stored {
+		t.Fatal(err)
+	}
+	return restartedStore{open(), t, kernel}
+}
+
+func (s restartedStore) apply(kind block.Kind, prefix string) {
+	if _, err := s.opts.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix(prefix), Kind: kind, Cause: block.Manual}, time.Now()); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s restartedStore) removeOrphans() {
+	if _, err := s.opts.Table.ResyncEach(s.kernel.each, time.Now(), true); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// wantBlocked checks that the block table and the kernel agree on each address.
+func (s restartedStore) wantBlocked(want bool, addrs ...string) {
+	s.t.Helper()
+	for _, text := range addrs {
+		a := netip.MustParseAddr(text)
+		if table, kernel := s.opts.Table.Decide(netip.PrefixFrom(a, 32), time.Now()).Drop, s.kernel.drops(a); table != want || kernel != want {
+			s.t.Errorf("%s is blocked in the table: %t, in the kernel: %t; want %t", a, table, kernel, want)
+		}
+	}
+}
+
+// loadFromHungDisk calls Load while reads block. The returned function lets them continue.
+func (s restartedStore) loadFromHungDisk() (resume func()) {
+	disk := make(chan struct{})
+	s.opts.ReadFeed = func(path string) (block.FeedList, error) {
+		list, err := store.ReadFeed(path)
+		<-disk
+		return list, err
+	}
+	s.Load(time.Now())
+	return func() { close(disk) }
+}
+
+func TestSlowFeedStaysInForceAndCanBeUnblocked(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newRestartedStore(t)
+		_ = s.kernel.Set(netip.MustParsePrefix("203.0.113.1/32"), 1, time.Now().Add(time.Hour)) // stale
+		resume := s.loadFromHungDisk()
+		s.wantBlocked(true, "192.0.2.1", "198.51.100.7", "203.0.113.1")
+		s.apply(block.Clear, "192.0.2.1/32")
+		s.apply(block.Clear, "198.51.100.7/32")
+		s.apply(block.Allow, "198.51.100.8/32")
+		check := func() {
+			t.Helper()
+			s.wantBlocked(false, "192.0.2.1", "198.51.100.7", "198.51.100.8")
+			s.wantBlocked(true, "192.0.2.2", "198.51.100.9")
+		}
+		check()
+		stopped, stop := context.WithCancel(t.Context())
+		stop()
+		if s.FinishLoading(stopped) || !s.IsLoading() {
+			t.Error("the feed was loaded although the disk hangs")
+		}
+		resume()
+		if !s.FinishLoading(t.Context()) || s.IsLoading() {
+			t.Error("the feed was not loaded")
+		}
+		s.removeOrphans()
+		check()
+		s.wantBlocked(false, "203.0.113.1")
+	})
+}
+
+func TestFeedRemovedWhileLoadingStaysRemoved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newRestartedStore(t)
+		resume := s.loadFromHungDisk()
+		if err := s.RemoveFeed("root", "drop"); err != nil {
+			t.Fatal(err)
+		}
+		resume()
+		s.FinishLoading(t.Context())
+		s.removeOrphans()
+		s.wantBlocked(false, "192.0.2.1", "198.51.100.7")
+	})
+}
+
+func TestUnreadableFeedStaysInForceUntilItIsReplaced(t *testing.T) {
+	for name, damage := range map[string]func([]byte) []byte{
+		"empty":     func([]byte) []byte { return nil },
+		"truncated": func(b []byte) []byte { return b[:len(b)-9] },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newRestartedStore(t)
+				b, err := os.ReadFile(s.Path("drop"))
+				if err != nil || os.WriteFile(s.Path("drop"), damage(b), 0o600) != nil {
+					t.Fatal("cannot damage the file", err)
+				}
+				s.Load(time.Now())
+				s.removeOrphans()
+				s.apply(block.Clear, "198.51.100.7/32")
+				s.wantBlocked(true, "192.0.2.1", "198.51.100.8")
+				if len(s.opts.Warnings.All()) != 1 {
+					t.Errorf("warnings: %q", s.opts.Warnings.All())
+				}
+				next := block.FeedList{Name: "drop"}
+				_ = next.List.Add(netip.MustParsePrefix("198.51.100.0/24"))
+				if stored, err := s.Put(next, true); !stored || len(s.opts.Warnings.All()) != 0 {
+					t.Errorf("%v; warnings: %q", err, s.opts.Warnings.All())
+				}
+				s.wantBlocked(false, "192.0.2.1", "198.51.100.7")
+				s.wantBlocked(true, "198.51.100.8")
+			})
+		})
+	}
+}

@@ -1,0 +1,288 @@
+package store
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	bolt "go.etcd.io/bbolt"
+)
+
+// This file replaces the state file with a copy of its records, which has neither free pages nor deleted data.
+//
+// Commits continue during the copy. It reads in short transactions, because bbolt cannot enlarge its memory mapping
+// while a transaction is open, and afterwards catches up with the commits. Only the last step excludes them.
+
+const (
+	copyChunkSize = 1 << 20 // bytes of records per transaction
+	copySyncSize  = 8 << 20 // bytes between two syncs of the copy; a large sync would delay those of the commits
+	// maxCatchUpPasses limits how often the copy catches up before it excludes commits. It stops earlier once a pass
+	// has copied less than copyChunkSize.
+	maxCatchUpPasses = 8
+)
+
+// minShrinkSize is the file size in bytes below which the file is never shrunk.
+var minShrinkSize = int64(4 << 20)
+
+// Shrink replaces the file with a copy if more than half of a large file is free. bbolt reuses free pages but never
+// shrinks the file.
+func (s *Store) Shrink(ctx context.Context) error {
+	s.compactMu.Lock()
+	defer s.compactMu.Unlock()
+	var free int64
+	err := s.view(func(*bolt.Tx) error {
+		free = int64(s.db.Stats().FreePageN) * int64(s.db.Info().PageSize)
+		return nil
+	})
+	if size := s.Size(); err != nil || size < minShrinkSize || free <= size/2 {
+		return err
+	}
+	return s.replaceWithCopy(ctx)
+}
+
+// replaceWithCopy copies the database to a new file and replaces the old file with it. The copy is synced before it is
+// renamed, so one complete file exists whenever the process is killed. If the copy fails, for example on a full disk,
+// the old file stays in use. The caller must hold compactMu, so that only Commit changes the database.
+func (s *Store) replaceWithCopy(ctx context.Context) (err error) {
+	tmp := s.path + ".new"
+	defer func() {
+		if err != nil {
+			os.Remove(tmp)
+			err = fmt.Errorf("cannot copy the state file: %w", err)
+		}
+	}()
+	if err := os.Remove(tmp); err != nil && !os.IsNotExist(err) { // a killed agent may have left the file
+		return err
+	}
+	dst, err := open(tmp)
+	if err != nil {
+		return err
+	}
+	defer dst.Close() // on success this closes the old file, which is slow because it frees the disk space
+	dst.db.NoSync = true
+	c := fileCopy{src: s, dst: dst, lastKeys: map[string][]byte{}}
+	s.trackChanges(changedKeys{})
+	defer s.trackChanges(nil)
+	if err := c.copyAllBuckets(ctx); err != nil {
+		return err
+	}
+	for range maxCatchUpPasses {
+		before := c.copiedBytes
+		if err := errors.Join(c.catchUp(ctx, s.trackChanges(changedKeys{})), dst.db.Sync()); err != nil {
+			return err
+		}
+		if c.copiedBytes-before < copyChunkSize {
+			break
+		}
+	}
+	dst.releasePages()
+	return c.finish(ctx)
+}
+
+// changedKeys holds the keys that commits have written or deleted, by bucket. It omits the buckets that are appended to.
+type changedKeys map[string]map[string]struct{}
+
+// add records the keys of the given records. It does nothing if c is nil.
+func (c changedKeys) add(bucket []byte, records map[string][]byte) {
+	if c == nil {
+		return
+	}
+	keys := c[string(bucket)]
+	if keys == nil {
+		keys = map[string]struct{}{}
+		c[string(bucket)] = keys
+	}
+	for k := range records {
+		keys[k] = struct{}{}
+	}
+}
+
+// trackChanges makes commits record their keys in next, and returns the keys that they have recorded so far.
+func (s *Store) trackChanges(next changedKeys) changedKeys {
+	defer s.lockCommits()()
+	previous := s.changed
+	s.changed = next
+	return previous
+}
+
+// A fileCopy is a copy of the state file in progress.
+type fileCopy struct {
+	src, dst    *Store
+	lastKeys    map[string][]byte // last key that copyTail has copied, by bucket
+	copiedBytes int
+	syncedBytes int
+}
+
+// A copiedRecord is a key and its value, which is nil if the key was deleted.
+type copiedRecord struct{ key, value []byte }
+
+func (c *fileCopy) copyAllBuckets(ctx context.Context) error {
+	var names [][]byte
+	if err := c.src.view(func(tx *bolt.Tx) error {
+		return tx.ForEach(func(name []byte, _ *bolt.Bucket) error { names = append(names, bytes.Clone(name)); return nil })
+	}); err != nil {
+		return err
+	}
+	for _, name := range names {
+		if err := c.copyTail(ctx, name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// copyTail copies the records of a bucket that follow the last one copied.
+func (c *fileCopy) copyTail(ctx context.Context, bucket []byte) error {
+	return c.copyRecords(ctx, bucket, func(b *bolt.Bucket, add func(k, v []byte) bool) (done bool) {
+		cursor, last := b.Cursor(), c.lastKeys[string(bucket)]
+		k, v := cursor.Seek(last)
+		if k != nil && bytes.Equal(k, last) {
+			k, v = cursor.Next()
+		}
+		for ; k != nil && add(k, v); k, v = cursor.Next() {
+			last = append(last[:0], k...)
+		}
+		c.lastKeys[string(bucket)] = last
+		return k == nil
+	})
+}
+
+// catchUp repeats in the copy what commits have changed since the records were copied.
+func (c *fileCopy) catchUp(ctx context.Context, changed changedKeys) error {
+	for bucket, set := range changed {
+		keys := slices.Sorted(maps.Keys(set))
+		if err := c.copyRecords(ctx, []byte(bucket), func(b *bolt.Bucket, add func(k, v []byte) bool) (done bool) {
+			for len(keys) > 0 && add([]byte(keys[0]), b.Get([]byte(keys[0]))) {
+				keys = keys[1:]
+			}
+			return len(keys) == 0
+		}); err != nil {
+			return err
+		}
+	}
+	for _, bucket := range [][]byte{bucketEntries, auditBuckets[manualAudit], auditBuckets[automaticAudit]} {
+		if err := errors.Join(c.copyTail(ctx, bucket), c.trimHead(bucket)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// trimHead deletes the records that precede the first one in the source, because commits evict the oldest audit records.
+func (c *fileCopy) trimHead(bucket []byte) error {
+	var first []byte
+	if err := c.src.view(func(tx *bolt.Tx) error {
+		k, _ := tx.Bucket(bucket).Cursor().First()
+		first = bytes.Clone(k)
+		return nil
+	}); err != nil {
+		return err
+	}
+	return c.dst.update(func(tx *bolt.Tx) error {
+		evicted := map[string][]byte{}
+		cursor := tx.Bucket(bucket).Cursor()
+		for k, _ := cursor.First(); k != nil && bytes.Compare(k, first) < 0; k, _ = cursor.Next() {
+			evicted[string(k)] = nil
+		}
+		return putAll(tx.Bucket(bucket), evicted)
+	})
+}
+
+// copyRecords calls read in one transaction after another until it is done, and writes the records that it adds. add
+// returns false, without adding the record, if the transaction has enough records.
+func (c *fileCopy) copyRecords(ctx context.Context, bucket []byte, read func(b *bolt.Bucket, add func(k, v []byte) bool) (done bool)) error {
+	var records []copiedRecord
+	for done := false; !done; {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		var sequence uint64
+		records = records[:0]
+		end := c.copiedBytes + copyChunkSize
+		add := func(k, v []byte) bool {
+			if c.copiedBytes >= end {
+				return false
+			}
+			records = append(records, copiedRecord{bytes.Clone(k), bytes.Clone(v)})
+			c.copiedBytes += len(k) + len(v)
+			return true
+		}
+		if err := c.src.view(func(tx *bolt.Tx) error {
+			b := tx.Bucket(bucket)
+			if done = b == nil; !done { // the commit that would have created the bucket may have failed
+				done, sequence = read(b, add), b.Sequence()
+			}
+			return nil
+		}); err != nil {
+			return err
+		}
+		if err := c.write(bucket, sequence, records); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *fileCopy) write(bucket []byte, sequence uint64, records []copiedRecord) error {
+	err := c.dst.update(func(tx *bolt.Tx) error {
+		b, err := tx.CreateBucketIfNotExists(bucket)
+		if err != nil {
+			return err
+		}
+		b.FillPercent = 1
+		for _, r := range records {
+			if r.value == nil {
+				err = b.Delete(r.key)
+			} else {
+				err = b.Put(r.key, r.value)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return b.SetSequence(sequence)
+	})
+	if err != nil || c.copiedBytes-c.syncedBytes < copySyncSize {
+		return err
+	}
+	c.syncedBytes = c.copiedBytes
+	return c.dst.db.Sync()
+}
+
+// finish copies the last changes and exchanges the files of the two Stores.
+func (c *fileCopy) finish(ctx context.Context) error {
+	s := c.src
+	defer s.lockCommits()()
+	if err := errors.Join(c.catchUp(ctx, s.changed), c.dst.db.Sync()); err != nil {
+		return err
+	}
+	if s.wasReplaced() {
+		return errors.New("the file was removed or replaced")
+	}
+	// Rename while the old file is still locked, so that a process waiting for that lock finds a different file at the
+	// path.
+	if err := os.Rename(c.dst.path, s.path); err != nil {
+		return err
+	}
+	syncParentDir(s.path) // before the next commit, which a power loss would otherwise undo
+	c.dst.db.NoSync = false
+	s.dbMu.Lock()
+	defer s.dbMu.Unlock()
+	s.db, c.dst.db = c.dst.db, s.db
+	s.file, c.dst.file = c.dst.file, s.file
+	c.dst.broken.Store(s.broken.Swap(false)) // a reader may have found damage in the old file meanwhile
+	return nil
+}
+
+// syncParentDir syncs the directory that contains path, so that a rename is durable.
+func syncParentDir(path string) {
+	if d, err := os.Open(filepath.Dir(path)); err == nil {
+		_ = d.Sync()
+		d.Close()
+	}
+}

@@ -1,0 +1,24 @@
+package store
+
+import (
+	"time"
+
+	bolt "go.etcd.io/bbolt"
+	"golang.org/x/sys/unix"
+)
+
+// pageReleaseInterval is how often commits release the mapped pages of the file.
+const pageReleaseInterval = 10 * time.Second
+
+// releasePages removes the pages of the memory-mapped file from the resident memory of the process. bbolt faults them
+// in again when needed, mostly from the page cache. Otherwise a large attack could leave a gigabyte of the file
+// resident.
+func (s *Store) releasePages() {
+	_ = s.view(func(tx *bolt.Tx) error { // a read transaction keeps the mapping from moving
+		_, _, errno := unix.Syscall(unix.SYS_MADVISE, s.db.Info().Data, uintptr(tx.Size()), unix.MADV_DONTNEED)
+		if errno != 0 {
+			return errno
+		}
+		return nil
+	})
+}

@@ -1,0 +1,80 @@
+package store
+
+import (
+	"context"
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/lib/diskio"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+)
+
+const (
+	compactInterval = 10 * time.Minute // how often the state file is compacted
+
+	// purgeInterval is how often the state file is copied to a new file, so that no deleted data remains in it.
+	// lastPurgeKey is the key for the time of the last copy, in Unix seconds. auditRetention is how long audit records
+	// are retained.
+	purgeInterval      = 7 * 24 * time.Hour
+	purgeRetryInterval = 24 * time.Hour // delay after a failed purge
+	lastPurgeKey       = "renewed"
+	auditRetention     = 365 * 24 * time.Hour
+)
+
+// RunHousekeeping shrinks the state file if necessary, and then compacts and purges it periodically until ctx is done.
+func (w *Writer) RunHousekeeping(ctx context.Context) {
+	if err := w.file.Shrink(ctx); err != nil && ctx.Err() == nil {
+		w.log.Info("cannot shrink the state file", "error", err)
+	}
+	task.Every(ctx, compactInterval, func(now time.Time) {
+		w.compactWith(w.file.Compact)
+		w.PurgeIfDue(ctx, w.opts.Table.TrustedNow(now))
+	})
+}
+
+// Erase rewrites the state file so that no deleted record remains in it, and applies the edit function to the detail of
+// each audit record.
+func (w *Writer) Erase(edit func(string) string) error {
+	return w.await(diskio.Go(func() error { return w.file.Erase(context.Background(), edit) }))
+}
+
+// compactWith calls Store.Compact or Store.compactNow with the current state of the block table, and raises a warning
+// if that fails.
+func (w *Writer) compactWith(compact func(int, func(*block.Entry) bool, func(netip.Prefix) bool) (int, error)) {
+	n, err := compact(w.opts.Table.Count(time.Now()).Entries, w.opts.Table.Contains,
+		func(p netip.Prefix) bool {
+			return w.opts.Table.Decide(p, w.opts.Table.TrustedNow(time.Now())).Drop
+		})
+	if err != nil {
+		w.warnings.Warn("compact", "cannot compact the state file, so it may keep growing", err)
+		return
+	}
+	if n > 0 {
+		w.log.Debug("state file compacted", "removed", n)
+	}
+}
+
+// PurgeIfDue copies the state file once a week to purge deleted data.
+func (w *Writer) PurgeIfDue(ctx context.Context, now time.Time) {
+	if now.Before(w.nextPurge) {
+		return
+	}
+	w.nextPurge = now.Add(purgeRetryInterval)
+	err := w.Commit()
+	if err == nil {
+		// A quiet host may never reach the threshold of Compact, and would keep the log lines of ended blocks.
+		w.compactWith(w.file.compactNow)
+		err = w.file.Purge(ctx, now.Add(-auditRetention))
+	}
+	if ctx.Err() != nil {
+		return // the next agent repeats the purge
+	}
+	if err != nil {
+		w.warnings.Warn("renew", "cannot rewrite the state file, so it may still contain personal data older than privacy.keep", err)
+		return
+	}
+	w.warnings.Clear("renew")
+	w.Put(lastPurgeKey, encodeTime(now))
+	w.nextPurge = now.Add(purgeInterval)
+}

@@ -1,0 +1,56 @@
+package store
+
+import (
+	"errors"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/diskio"
+)
+
+// This file limits how long commands wait for a hung disk.
+
+const (
+	// StallTimeout is how long a write may take before the disk is reported as not responding.
+	StallTimeout = 5 * time.Second
+	// readTimeout is how long a query waits for the state file before it continues without the stored records.
+	readTimeout = time.Second
+)
+
+// await returns the result of c. It waits as long as commits make progress, and returns diskio.ErrStalled once one of
+// them has taken StallTimeout.
+func (w *Writer) await(c *diskio.Call) error {
+	for !c.Done() {
+		if err := c.Wait(StallTimeout - w.file.commitDuration()); w.isWriteStalled() {
+			return err
+		}
+	}
+	return c.Wait(0)
+}
+
+func (w *Writer) isWriteStalled() bool { return w.file.commitDuration() >= StallTimeout }
+
+// writeError returns the reason why changes are not being saved, or nil.
+func (w *Writer) writeError() error {
+	if w.isWriteStalled() {
+		return diskio.ErrStalled
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.lastErr
+}
+
+// readFile returns the result of read, or diskio.ErrStalled after readTimeout. It does not call read while the disk is
+// known to hang: the file is memory-mapped, and a goroutine that waits for a page blocks the garbage collector, which
+// then stops all other goroutines.
+func readFile[T any](w *Writer, read func() (T, error)) (result T, err error) {
+	if last := w.stalledRead.Load(); last != nil && !last.Done() || w.isWriteStalled() {
+		return result, diskio.ErrStalled
+	}
+	var v T
+	c := diskio.Go(func() (err error) { v, err = read(); return err })
+	if err = c.Wait(readTimeout); errors.Is(err, diskio.ErrStalled) {
+		w.stalledRead.Store(c)
+		return result, err
+	}
+	return v, err
+}
