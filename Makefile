@@ -17,10 +17,10 @@ BENCHTIME ?= 1s
 gotest = "$(GO)" tool -modfile=scripts/tools/go.mod gotestsum --format standard-quiet
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo check test soak race race-short lint vulnerable generate check-generated references screenshots kernels bench bench-flood bench-score fire footprint judge fuzz sim install uninstall packages image release pages files clean go
+.PHONY: help build demo check test soak race race-short lint vulnerable generate check-generated references screenshots kernels bench bench-flood bench-housekeeping bench-score fire footprint judge fuzz sim install uninstall packages image release pages files clean go
 
 help: ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 18
+	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
 
 go:
 	@scripts/check-go.sh
@@ -114,6 +114,9 @@ DEFENSES ?= $(SHIELDS)
 
 bench-flood: build ## measure mail latency on a flooded Postfix: unprotected, with fail2ban and with mxshield (needs root; up to 17 minutes)
 	MXSHIELD_SHIELDS='$(DEFENSES)' MXSHIELD_FIRE='$(or $(FLOODS),headline)' "$(GO)" test -count 1 -run '^TestMailLatencyDuringFlood$$' -timeout 4h -v ./scripts/e2e
+
+bench-housekeeping: go ## compare waits during a start, the weekly copy and a hung disk with release 0.3.0 (needs root; 3 minutes)
+	MXSHIELD_HOUSEKEEPING=1 "$(GO)" test -count 1 -run '^TestHousekeepingWaitsComparedWithRelease030$$' -v ./scripts/e2e
 
 footprint: ## compare the agent's CPU usage with release 0.2.0 (needs root; 3 minutes)
 	MXSHIELD_FOOTPRINT=1 "$(GO)" test -count 1 -run '^TestCPUFootprintComparedWithRelease020$$' -v ./scripts/e2e

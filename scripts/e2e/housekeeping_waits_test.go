@@ -1,0 +1,214 @@
+//go:build linux
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+const (
+	housekeepingSources  = 200_000 // scored sources in the state file, a tenth of them blocked
+	housekeepingFeedSize = 1_000_000
+	diskHangDuration     = 20 * time.Second
+	newSourcesPerSecond  = 2400 // while the disk hangs
+	probeInterval        = 100 * time.Millisecond
+)
+
+// TestHousekeepingWaitsComparedWithRelease030 measures the longest wait for a block, an unblock and a why command while
+// a large agent starts, copies its state file, and has a hung disk.
+func TestHousekeepingWaitsComparedWithRelease030(t *testing.T) {
+	if os.Getenv("MXSHIELD_HOUSEKEEPING") == "" {
+		t.Skip("skipped: make bench-housekeeping runs it")
+	}
+	situations := []struct {
+		name string
+		run  func(*largeAgent)
+	}{
+		{"Start", (*largeAgent).startAndSettle},
+		{"Weekly copy", (*largeAgent).copyStateFile},
+		{"Disk hangs for " + diskHangDuration.String(), (*largeAgent).hangDisk},
+	}
+	rows := make([]string, len(situations))
+	for _, build := range []struct{ name, dir string }{{"0.3.0", requireRelease(t, release030)}, {"this build", binDir}} {
+		t.Run(build.name, func(t *testing.T) {
+			a := newLargeAgent(t, build.dir)
+			for i, s := range situations {
+				rows[i] += fmt.Sprintf("| %s | %s | %s |\n", s.name, build.name, a.longestWaits(s.run))
+			}
+			a.stop()
+		})
+	}
+	fmt.Println("| Longest wait during | Version | Block | `unblock` | `why` |\n|---|---|---|---|---|\n" + strings.Join(rows, ""))
+}
+
+// A largeAgent has many sources, a large feed, and its state directory on a file system of its own.
+type largeAgent struct {
+	*rig
+	disk    *loopDisk
+	api     *control.Client
+	log     *os.File
+	sources atomic.Uint32 // number of sources that the log has named
+}
+
+// newLargeAgent fills the state directory and the pinned BPF maps, and stops the agent.
+func newLargeAgent(t *testing.T, programs string) *largeAgent {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	a := &largeAgent{disk: newLoopDisk(t, 2<<30)}
+	l, err := lab.New()
+	must(err)
+	t.Cleanup(func() { l.Close() })
+	top, err := l.StandardTopology()
+	must(err)
+	a.rig = newRigOnHost(t, top, 0, l.Dir(), "")
+	a.binDir, a.api = programs, control.NewClient(filepath.Join(a.dir, "sock"), waitTimeout)
+	a.writeConfig("logs: [{file: " + a.dir + "/mail.log}]\nown_domains: [example.org]\ntraps: [trap@example.org]\n")
+	a.moveStateTo(a.disk)
+	a.log, err = os.OpenFile(a.dir+"/mail.log", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
+	must(err)
+	t.Cleanup(func() { a.log.Close() })
+	a.start()
+
+	a.logSources(housekeepingSources*9/10, "unknown")
+	last := a.logSources(housekeepingSources/10, "trap")
+	a.eventually("the log is read", func() bool { return a.isBlocked(last) })
+	var feed []byte
+	for i := range uint32(housekeepingFeedSize) {
+		feed = append(feedAddr(i).AppendTo(feed), '\n')
+	}
+	must(os.WriteFile(a.dir+"/feed.txt", feed, 0o644))
+	a.mustCtl("--timeout", "1m", "feed", "set", "large", "-f", a.dir+"/feed.txt")
+	a.stop()
+	return a
+}
+
+// These addresses appear only in files. Each source is in a /24 of its own, so that no network is blocked.
+func sourceAddr(i uint32) netip.Addr {
+	return netip.AddrFrom4([4]byte{byte(20 + i%60), byte(i / 60), byte(i / 60 >> 8), 1})
+}
+
+func feedAddr(i uint32) netip.Addr {
+	return netip.AddrFrom4([4]byte{byte(130 + i%30), byte(i / 30), byte(i / 30 >> 8), 2})
+}
+
+// logSources logs that n new sources were each rejected for one recipient, and returns the last source.
+func (a *largeAgent) logSources(n int, recipient string) (last netip.Addr) {
+	var lines []byte
+	now := time.Now().Format("2006-01-02T15:04:05.000000-07:00")
+	for range n {
+		last = sourceAddr(a.sources.Add(1))
+		lines = fmt.Appendf(lines, "%s mx1 postfix/smtpd[9]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s@example.org>: Recipient address rejected: "+
+			"User unknown in local recipient table; from=<a@example.net> to=<%[3]s@example.org> proto=ESMTP helo=<x>\n", now, last, recipient)
+	}
+	if _, err := a.log.Write(lines); err != nil {
+		a.t.Error(err)
+	}
+	return last
+}
+
+// isBlocked uses the list request, because why also reads the state file.
+func (a *largeAgent) isBlocked(source netip.Addr) bool {
+	var list control.List
+	return a.api.Get(a.t.Context(), "/v1/list", url.Values{"within": {source.String()}}, &list) == nil && len(list.Entries) > 0
+}
+
+// longestWaits repeats three requests for as long as the situation lasts, and returns the longest wait for each.
+func (a *largeAgent) longestWaits(situation func(*largeAgent)) string {
+	var unsaved atomic.Bool
+	// Each probe makes a request and returns a function that reports whether the request has been served.
+	probes := []func() func() bool{
+		func() func() bool {
+			source := a.logSources(1, "trap")
+			return func() bool { return a.isBlocked(source) }
+		},
+		func() func() bool {
+			request := control.UnblockRequest{Prefixes: []string{feedAddr(a.sources.Add(1)).String()}}
+			return func() bool {
+				err := a.api.Post(a.t.Context(), "/v1/unblock", request, new(control.Done))
+				if e := new(control.Error); errors.As(err, &e) && strings.Contains(e.Text, "was applied but") {
+					unsaved.Store(true)
+					return true
+				}
+				return err == nil
+			}
+		},
+		func() func() bool {
+			return func() bool {
+				var w control.Why
+				err := a.api.Get(a.t.Context(), "/v1/why", url.Values{"prefix": {feedAddr(0).String()}}, &w)
+				if err == nil && !w.Decision.Drop {
+					a.t.Errorf("an address of the feed is reported as not blocked: %s", w.Words)
+				}
+				return err == nil
+			}
+		},
+	}
+	var running sync.WaitGroup
+	var ended atomic.Bool
+	waits := make([]time.Duration, len(probes))
+	for i, probe := range probes {
+		running.Go(func() {
+			for ; !ended.Load(); time.Sleep(probeInterval) {
+				start := time.Now()
+				for served := probe(); !served(); time.Sleep(10 * time.Millisecond) {
+					if time.Since(start) > waitTimeout {
+						a.t.Errorf("probe %d was not served within %s", i, waitTimeout)
+						return
+					}
+				}
+				waits[i] = max(waits[i], time.Since(start))
+			}
+		})
+	}
+	func() {
+		defer running.Wait()
+		defer ended.Store(true)
+		situation(a)
+	}()
+	note := ""
+	if unsaved.Load() {
+		note = " (applied, not yet saved)"
+	}
+	return fmt.Sprintf("%.2f s | %.2f s%s | %.2f s", waits[0].Seconds(), waits[1].Seconds(), note, waits[2].Seconds())
+}
+
+// startAndSettle starts the agent and waits until it has also removed stale entries from the BPF maps.
+func (a *largeAgent) startAndSettle() {
+	a.launch()
+	a.awaitReady()
+	time.Sleep(8 * time.Second)
+}
+
+// copyStateFile runs `accounts forget`, which makes the weekly copy on demand.
+func (a *largeAgent) copyStateFile() {
+	time.Sleep(time.Second)
+	a.mustCtl("--timeout", "1m", "accounts", "forget", "nobody@example.org")
+	time.Sleep(time.Second)
+}
+
+// hangDisk freezes the file system during an attack, and lets the agent catch up afterwards.
+func (a *largeAgent) hangDisk() {
+	thaw := a.disk.freeze()
+	for end := time.Now().Add(diskHangDuration); time.Now().Before(end); time.Sleep(probeInterval) {
+		a.logSources(int(newSourcesPerSecond*probeInterval/time.Second), "unknown")
+	}
+	thaw()
+	time.Sleep(3 * time.Second)
+}

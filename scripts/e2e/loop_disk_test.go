@@ -1,0 +1,97 @@
+//go:build linux
+
+package e2e
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+)
+
+// A loopDisk is a new ext4 file system in a temporary file. While it is frozen, all writes to it block.
+type loopDisk struct {
+	t        *testing.T
+	dir      string
+	commands io.Writer
+	replies  *bufio.Reader
+}
+
+// loopDiskScript mounts the image $1 on $2 and runs fsfreeze with each option that it reads. It thaws and unmounts the
+// file system at the end of its input, and therefore also if the test process is killed.
+const loopDiskScript = `
+trap '' PIPE
+mkfs.ext4 -q -E lazy_itable_init=0 -N 1024 "$1" >&2 && mount -o loop "$1" "$2" || exit
+echo
+while read -r option && fsfreeze "$option" "$2"; do echo; done
+fsfreeze --unfreeze "$2" 2>/dev/null
+umount --lazy "$2"
+`
+
+func newLoopDisk(t *testing.T, size int64) *loopDisk {
+	t.Helper()
+	top, err := os.MkdirTemp("", "mxshield-disk-") // other users cannot enter t.TempDir
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	must(err)
+	t.Cleanup(func() { os.RemoveAll(top) })
+	d, image := &loopDisk{t: t, dir: filepath.Join(top, "mnt")}, filepath.Join(top, "image")
+	must(os.Chmod(top, 0o755))
+	must(os.Mkdir(d.dir, 0o755))
+	must(os.WriteFile(image, nil, 0o600))
+	must(os.Truncate(image, size))
+	cmd := exec.Command("sh", "-c", loopDiskScript, "sh", image, d.dir)
+	cmd.Stderr, cmd.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Setpgid: true} // Ctrl-C must not reach the script
+	in, err := cmd.StdinPipe()
+	must(err)
+	out, err := cmd.StdoutPipe()
+	must(err)
+	must(cmd.Start())
+	t.Cleanup(func() {
+		in.Close()
+		if err := cmd.Wait(); err != nil && !t.Skipped() {
+			t.Errorf("unmount %s: %v", d.dir, err)
+		}
+	})
+	d.commands, d.replies = in, bufio.NewReader(out)
+	if _, err := d.replies.ReadString('\n'); err != nil {
+		t.Skip("skipped: cannot mount an ext4 image on a loop device")
+	}
+	return d
+}
+
+// moveStateTo changes the config so that the state directory is on d.
+func (r *rig) moveStateTo(d *loopDisk) {
+	r.t.Helper()
+	path := filepath.Join(r.dir, "conf.yaml")
+	err := os.WriteFile(path, []byte(strings.Replace(readFile(r.t, path), r.dir+"/state.db", d.dir+"/state.db", 1)), 0o644)
+	if err == nil && r.binDir == binDir {
+		err = os.Chown(d.dir, agentUID, agentUID)
+	}
+	if err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// freeze blocks all writes until the returned function is called.
+func (d *loopDisk) freeze() (thaw func()) {
+	d.fsfreeze("--freeze")
+	return sync.OnceFunc(func() { d.fsfreeze("--unfreeze") })
+}
+
+func (d *loopDisk) fsfreeze(option string) {
+	fmt.Fprintln(d.commands, option)
+	if _, err := d.replies.ReadString('\n'); err != nil {
+		d.t.Errorf("fsfreeze %s %s failed", option, d.dir)
+	}
+}
