@@ -77,7 +77,7 @@ func (w *sinkWriter) writeAhead(updates []sinkUpdate, total int) (n int, first e
 	}
 	sortUpdates(updates)
 	sets := sort.Search(len(updates), func(i int) bool { return updates[i].remove })
-	first = w.setRules(updates[:sets], max(sets, total))
+	first = w.setRules(updates[:sets], max(sets, total+total/8)) // with room for the next blocks
 	for i := range updates[sets:] {
 		k := updates[sets+i].key
 		if err := w.recordResult(k, w.sink.Remove(k.prefix())); first == nil {
