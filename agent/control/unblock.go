@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"net/netip"
@@ -65,18 +66,21 @@ func (s *Server) handleUnblock(actor string, r UnblockRequest) (Done, error) {
 		return Done{}, err
 	}
 	res, err := s.agent.Unblock(actor, list, hold, r.Reason)
-	if err != nil || r.Allow == "" {
+	// An error that comes with results means that they could not be saved. The allows must still take effect.
+	if len(res) < len(list) && err != nil || r.Allow == "" {
 		return Done{Results: res}, err
 	}
 	longer := s.longerAllows(d, forever)
 	for _, p := range list {
 		a, ok := longer[p]
 		if !ok {
-			a, err = s.agent.Allow(actor, p, d, forever, r.Reason)
+			var allowErr error
+			if a, allowErr = s.agent.Allow(actor, p, d, forever, r.Reason); allowErr != nil && !a.Entry.Prefix.IsValid() {
+				return Done{Results: res}, allowErr
+			}
+			err = cmp.Or(err, allowErr)
 		}
-		if res = append(res, a); err != nil {
-			break
-		}
+		res = append(res, a)
 	}
 	return Done{Results: res}, err
 }

@@ -1,9 +1,11 @@
 package api_test
 
 import (
+	"net/http/httptest"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -95,5 +97,26 @@ func TestBulkBlockCanSkipKnownSenders(t *testing.T) {
 	}
 	if n := agent.Server.Status().Accepted; n != 2 {
 		t.Errorf("status counts %d blocked sources with accepted mail, want the two single ones", n)
+	}
+}
+
+// The error says that the change was applied, so that must be true for all its parts.
+func TestCommandsApplyCompletelyIfTheyCannotBeSaved(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
+	agent.State.Close() // all writes fail
+	var orders []control.Order
+	for i := range 2500 {
+		orders = append(orders, control.Order{Kind: block.Block, Prefix: netip.PrefixFrom(agenttest.Attacker(i), 32), For: "forever"})
+	}
+	if sum, err := agent.Server.Orders("ann", orders); err == nil || sum.Done != len(orders) {
+		t.Errorf("%d of %d blocks were applied; %v", sum.Done, len(orders), err)
+	}
+	request := httptest.NewRequest("POST", "/v1/unblock", strings.NewReader(`{"prefixes": ["198.18.0.1", "198.18.0.2"], "allow": "1d"}`))
+	request.Header.Set("Content-Type", "application/json")
+	response := httptest.NewRecorder()
+	control.NewServer(agent.Server, agent.Log).Handler().ServeHTTP(response, request)
+	if !strings.Contains(response.Body.String(), "was applied but") || !agent.Table.Allowed(netip.MustParsePrefix("198.18.0.2/32"), time.Now()) {
+		t.Errorf("the allow is missing, or the response is wrong: %s", response.Body)
 	}
 }
