@@ -107,12 +107,12 @@ bench: go ## run the benchmarks and print Markdown tables (needs root; also save
 	$(call restore_owner,bin)
 	"$(GO)" run ./scripts/bench/fail2ban
 
-# The floods to run: all, or parts of their names, as in silent,tls-254. The default is three of them.
+# The floods to run: all, or parts of their names, as in silent,tls-254. The default is four of them.
 FLOODS ?= $(FIRE)
-# The defenses to compare: all, or parts of their names, as in 0.2.0,auto.
+# The defenses to compare: all, or parts of their names, as in postscreen,auto. The default is five of them.
 DEFENSES ?= $(SHIELDS)
 
-bench-flood: build ## measure mail latency on a flooded Postfix: unprotected, with fail2ban and with mxshield (needs root; up to 17 minutes)
+bench-flood: build ## measure mail latency on a flooded Postfix: unprotected, with fail2ban, postscreen and mxshield (needs root; up to 12 minutes)
 	MXSHIELD_SHIELDS='$(DEFENSES)' MXSHIELD_FIRE='$(or $(FLOODS),headline)' "$(GO)" test -count 1 -run '^TestMailLatencyDuringFlood$$' -timeout 4h -v ./scripts/e2e
 
 bench-housekeeping: go ## compare waits during a start, the weekly copy and a hung disk with release 0.3.0 (needs root; 3 minutes)

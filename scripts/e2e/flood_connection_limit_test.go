@@ -110,10 +110,9 @@ func TestMailLatencyAtMTAConnectionLimit(t *testing.T) {
 		for _, flood := range []string{"off", "auto"} {
 			t.Run(c.name+"/"+flood, func(t *testing.T) {
 				r := c.start(t, flood)
-				r.start()
-				r.makeKnownSender()
-				r.kill() // the agent loads its known senders at startup
 				g, f := startAgentDefense(r), floodScenario{attacks[0], 4094, ""}
+				r.deliverFromKnownSenders(f)
+				r.loadKnownSenders()
 				res := newFloodResult(f, defense{name: c.name + ", flood: " + flood})
 				r.runFlood(f, lab.Spoofed4, res, r.startCPUAccounting(g, res))
 				t.Log(res)

@@ -24,22 +24,24 @@ type attack struct {
 	description    string
 	session        func(ctx context.Context, c floodClient) // runs one SMTP session; nil for a pure SYN flood
 	spoofedSYNRate int                                      // spoofed SYNs per second
+	listed         bool                                     // whether the lab's DNSBL lists the clients
 }
+
+// attackerTimeouts lets attackers outlast postscreen's greet wait of up to six seconds.
+var attackerTimeouts = lab.Talk{Connect: 2 * time.Second, Reply: 8 * time.Second}
 
 // floodClient is an attacking client for the duration of one session.
 type floodClient struct {
 	host     *lab.Host
 	from     netip.Addr
 	to       netip.AddrPort
-	onServed func() // called once the server has spent work on the session
+	onServed func() // called once an SMTP server process, not postscreen, has served the session
 }
 
 var attacks = []attack{
-	{name: "dictionary", description: "dictionary attack", session: func(ctx context.Context, c floodClient) {
-		c.recordResult(lab.RunDictionaryAttack(ctx, c.host, c.from, c.to, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 5}))
-	}},
+	{name: "dictionary", description: "dictionary attack", session: runDictionarySession},
 	{name: "password", description: "brute force", session: func(ctx context.Context, c floodClient) {
-		c.recordResult(lab.RunSASLBruteForce(ctx, c.host, c.from, c.to, lab.SASLOptions{Attempts: 3}))
+		c.recordResult(lab.RunSASLBruteForce(ctx, c.host, c.from, c.to, lab.SASLOptions{Talk: attackerTimeouts, Attempts: 3}))
 	}},
 	{name: "silent", description: "idle connections", session: func(ctx context.Context, c floodClient) {
 		c.withConn(ctx, func(conn net.Conn, in *bufio.Reader) {
@@ -50,13 +52,22 @@ var attacks = []attack{
 		})
 	}},
 	{name: "tls", description: "abandoned TLS sessions", session: func(ctx context.Context, c floodClient) { c.withConn(ctx, c.doTLSHandshake) }},
+	// postscreen is designed for the following attacks.
+	{name: "pregreet", description: "pregreeting spambots", session: func(ctx context.Context, c floodClient) {
+		c.recordResult(lab.Pregreet(ctx, c.host, c.from, c.to, lab.PregreetOptions{Talk: attackerTimeouts}))
+	}},
+	{name: "dnsbl", description: "DNSBL-listed spambots", session: runDictionarySession, listed: true},
+}
+
+func runDictionarySession(ctx context.Context, c floodClient) {
+	c.recordResult(lab.RunDictionaryAttack(ctx, c.host, c.from, c.to, lab.DictionaryOptions{Talk: attackerTimeouts, Recipients: 5}))
 }
 
 // These attacks use spoofed addresses, so their SYN floods need no list of sources.
 var (
 	spoofedSYNAttack              = attack{name: "forged", description: "5,000 spoofed SYNs per second", spoofedSYNRate: 5000}
 	spoofedSYNAndDictionaryAttack = attack{name: "forged+dictionary", description: "1,000 spoofed SYNs per second and dictionary attack", spoofedSYNRate: 1000,
-		session: attacks[0].session}
+		session: runDictionarySession}
 )
 
 func (c floodClient) recordResult(r lab.Result) {

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"text/tabwriter"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/lab"
 )
 
 // reportWindow is the period that one row of a flood's result table covers.
@@ -20,6 +22,38 @@ const reportWindow = 2 * time.Second
 type deliveryHistory struct {
 	mu        sync.Mutex
 	latencies [][]time.Duration // indexed by window; -1 marks an undelivered message
+	// These fields count undelivered messages by cause: a 421 reply, another rejection or a closed connection, and no
+	// result by the end of the run.
+	deferred, failed, pending int
+}
+
+// record adds the result of one delivery attempt. A message that is deferred with 421 counts as undelivered, however
+// fast the reply was, because a real MTA retries only after several minutes.
+func (h *deliveryHistory) record(startOffset time.Duration, r lab.LegitimateResult) {
+	if r.Accepted > 0 {
+		h.add(startOffset, r.Latencies[0])
+		return
+	}
+	h.add(startOffset, -1)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch {
+	case strings.HasPrefix(r.Last, "421 "):
+		h.deferred++
+	case r.Refused+r.Rejected+r.Ended+r.ConnectErrors > 0:
+		h.failed++
+	default:
+		h.pending++
+	}
+}
+
+// formatLost formats the number of undelivered messages, followed in parentheses by the number that got a 421 reply.
+func (h *deliveryHistory) formatLost() string {
+	s := fmt.Sprint(countUndelivered(h.all()))
+	if h.deferred > 0 {
+		s += fmt.Sprintf(" (%d)", h.deferred)
+	}
+	return s
 }
 
 func (h *deliveryHistory) add(startOffset, took time.Duration) {
@@ -88,16 +122,16 @@ type floodResult struct {
 	peakProcesses                 int   // peak number of smtpd processes
 	blocks, falsePositives        int
 	defenseCPU, mailCPU, otherCPU float64
-	loadBefore                    string // load average before the flood
+	loadBefore                    string        // load average before the flood
+	listenOverflows               int           // packets dropped because the accept queue was full
+	floodModeAfter                time.Duration // time until the agent entered flood mode; 0 if it did not
 
-	mu sync.Mutex
-	// These fields count undelivered messages by cause: the connection was closed, there was no response for a minute,
-	// or the delivery was still pending at the end of the run.
-	disconnected, timedOut, stillPending int
+	mu sync.Mutex // guards attackSessions
 }
 
 func newFloodResult(f floodScenario, s defense) *floodResult {
-	return &floodResult{scenario: f.description(), defense: s.name, attackSessions: make([]int, floodDuration/reportWindow)}
+	return &floodResult{scenario: f.description(), defense: strings.TrimSuffix(s.name, ", flood: auto"),
+		attackSessions: make([]int, (floodDuration+reportWindow-1)/reportWindow)}
 }
 
 func (f *floodResult) totalAttackSessions() (n int) {
@@ -121,7 +155,12 @@ func (f *floodResult) String() string {
 	}
 	line("all", f.known.all(), f.unknown.all(), f.totalAttackSessions())
 	w.Flush()
-	fmt.Fprintf(&b, "Lost: %d disconnected, %d timed out, %d still pending a minute after the flood\n", f.disconnected, f.timedOut, f.stillPending)
+	fmt.Fprintf(&b, "Lost (known + unknown): %d + %d got 421, %d + %d were rejected or disconnected, %d + %d were pending at the end\n",
+		f.known.deferred, f.unknown.deferred, f.known.failed, f.unknown.failed, f.known.pending, f.unknown.pending)
+	fmt.Fprintf(&b, "Accept queue overflows: %d\n", f.listenOverflows)
+	if f.floodModeAfter > 0 {
+		fmt.Fprintf(&b, "Flood mode started after %d ms\n", f.floodModeAfter.Milliseconds())
+	}
 	fmt.Fprintf(&b, "CPU (cores): defense %.2f, mail server %.2f, other processes %.2f; up to %d smtpd processes; %d blocks, %d false positives; load average before the flood %s",
 		f.defenseCPU, f.mailCPU, f.otherCPU, f.peakProcesses, f.blocks, f.falsePositives, f.loadBefore)
 	return b.String()
@@ -135,19 +174,17 @@ func formatThousands(n int) string {
 	return fmt.Sprintf("%d,%03d", n/1000, n%1000)
 }
 
-// markdownWindows lists the indexes of the time windows that appear as columns in the Markdown table.
-var markdownWindows = []int{0, 1, 3, 5, 9}
+// maxOtherCPU is the CPU usage of unrelated processes, in cores, above which a measurement is reported as disturbed.
+const maxOtherCPU = 0.2
 
-// formatMarkdownTable formats the results as the table in ctl/manual/benchmarks.md. The manual omits the last column,
-// which shows whether other processes disturbed the measurement.
+// formatMarkdownTable formats the results as the table in ctl/manual/benchmarks.md, followed by its legend.
 func formatMarkdownTable(all []*floodResult) string {
-	var b bytes.Buffer
-	b.WriteString("| Attack | Defense |")
-	for _, i := range markdownWindows {
-		fmt.Fprintf(&b, " Known, %.0f s |", (time.Duration(i) * reportWindow).Seconds())
+	if len(all) == 0 {
+		return ""
 	}
-	b.WriteString(" Known, lost | Unknown | Unknown, lost | Attack sessions | Defense CPU | Postfix CPU | Other CPU |\n|")
-	b.WriteString(strings.Repeat("---|", len(markdownWindows)+9) + "\n")
+	var b, warnings bytes.Buffer
+	b.WriteString("| Attack | Defense | Known, first 2 s | Known, later | Known, lost | Unknown | Unknown, lost | Attack sessions | CPU, Postfix / defense |\n")
+	b.WriteString("|" + strings.Repeat("---|", 9) + "\n")
 	last := ""
 	for _, f := range all {
 		name := f.scenario
@@ -155,39 +192,18 @@ func formatMarkdownTable(all []*floodResult) string {
 			name = ""
 		}
 		last = f.scenario
-		fmt.Fprintf(&b, "| %s | %s |", name, f.defense)
-		for _, i := range markdownWindows {
-			fmt.Fprintf(&b, " %s |", formatMedianAndP90(f.known.inWindow(i)))
-		}
-		fmt.Fprintf(&b, " %d | %s | %d | %d | %.2f | %.2f | %.2f |\n", countUndelivered(f.known.all()), formatMedianAndP90(f.unknown.all()), countUndelivered(f.unknown.all()),
-			f.totalAttackSessions(), f.defenseCPU, f.mailCPU, f.otherCPU)
-	}
-	return b.String()
-}
-
-// formatSummaryTable formats the README's table of the delivery latency of known senders over each whole flood.
-func formatSummaryTable(all []*floodResult, defenses []defense) string {
-	var b bytes.Buffer
-	b.WriteString("| Attack |")
-	for _, s := range defenses {
-		fmt.Fprintf(&b, " %s |", s.name)
-	}
-	b.WriteString("\n|---|" + strings.Repeat("---|", len(defenses)))
-	last := ""
-	for i := 0; i < len(all); {
-		if all[i].scenario != last {
-			last = all[i].scenario
-			fmt.Fprintf(&b, "\n| %s |", last)
-		}
-		for _, s := range defenses {
-			cell := "?" // shown if the run failed
-			if i < len(all) && all[i].scenario == last && all[i].defense == s.name {
-				cell = formatMedianAndP90(all[i].known.all())
-				i++
-			}
-			fmt.Fprintf(&b, " %s |", cell)
+		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s | %s | %s | %s | %.2f / %.2f |\n", name, f.defense,
+			formatMedianAndP90(f.known.inWindow(0)), formatMedianAndP90(slices.Concat(f.known.latencies[1:]...)), f.known.formatLost(),
+			formatMedianAndP90(f.unknown.all()), f.unknown.formatLost(), formatThousands(f.totalAttackSessions()), f.mailCPU, f.defenseCPU)
+		if f.otherCPU > maxOtherCPU {
+			fmt.Fprintf(&warnings, "Warning: other processes used %.1f cores during %q with defense %q.\n", f.otherCPU, f.scenario, f.defense)
 		}
 	}
-	b.WriteString("\n")
-	return b.String()
+	fmt.Fprintf(&b, `
+Latencies are the median / p90 in milliseconds; "-" means that the percentile falls among the lost messages. Known
+senders sent %d messages, %d of them in the first 2 s, and unknown clients %d. A message is lost if its first attempt
+failed or was still pending %.0f s after the flood; the number that got a 421 reply is in parentheses. Attack sessions are
+those that smtpd served. CPU usage is in cores, and postscreen and dnsblog count as the defense.
+`, len(all[0].known.all()), len(all[0].known.inWindow(0)), len(all[0].unknown.all()), drainTimeout.Seconds())
+	return b.String() + warnings.String()
 }

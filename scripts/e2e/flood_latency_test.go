@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -19,8 +20,13 @@ import (
 )
 
 const (
-	floodDuration    = 20 * time.Second
+	floodDuration = 15 * time.Second
+	// drainTimeout is how long deliveries may continue after the flood. It covers postscreen's greet wait and the next
+	// retransmission of a SYN that was dropped during the flood.
+	drainTimeout     = 10 * time.Second
 	floodClientCount = 300
+	// There are several known senders, so that none reaches Postfix's or mxshield's limit of sessions per client.
+	knownSenderCount = 5
 	// mailServerProcesses is the process limit of the MTA, which equals Postfix's default.
 	mailServerProcesses = 100
 )
@@ -79,6 +85,16 @@ func (f floodScenario) addresses() []netip.Addr {
 	return out
 }
 
+// legitimateSenders returns the known senders and the unknown legitimate clients. They use the attackers' address
+// family, because the MTA has a separate accept queue for each.
+func (f floodScenario) legitimateSenders() (known, unknown []netip.Addr) {
+	all := lab.Sources(lab.Senders4, 250)
+	if f.ipv6Spread != "" {
+		all = lab.Sources(lab.Senders6, 250)
+	}
+	return all[:knownSenderCount], all[knownSenderCount:]
+}
+
 func floodScenarios() (all []floodScenario) {
 	for _, a := range attacks {
 		for _, n := range []int{254, 4094, 60000} {
@@ -92,11 +108,11 @@ func floodScenarios() (all []floodScenario) {
 }
 
 // selectScenarios returns the scenarios whose name contains one of the comma-separated parts. The value "all" selects
-// every scenario, and "headline" the three main ones.
+// every scenario, and "headline" the four main ones.
 func selectScenarios(parts string) []floodScenario {
 	switch parts {
 	case "headline":
-		return []floodScenario{{attacks[0], 254, ""}, {attacks[0], 4094, ""}, {attacks[2], 4094, ""}}
+		return []floodScenario{{attacks[0], 254, ""}, {attacks[0], 4094, ""}, {attacks[2], 4094, ""}, {attacks[4], 4094, ""}}
 	case "all":
 		return floodScenarios()
 	}
@@ -125,6 +141,9 @@ func TestMailLatencyDuringFlood(t *testing.T) {
 	}
 	var table []*floodResult
 	between := selectDefenses(os.Getenv("MXSHIELD_SHIELDS"))
+	if len(between) == 0 {
+		t.Fatalf("%q matches no defense; the defenses are: %s", os.Getenv("MXSHIELD_SHIELDS"), strings.Join(defenseNames(), "; "))
+	}
 	for _, f := range which {
 		for _, s := range between {
 			t.Run(f.name()+"/"+s.name, func(t *testing.T) {
@@ -136,8 +155,8 @@ func TestMailLatencyDuringFlood(t *testing.T) {
 			})
 		}
 	}
-	// Print the tables directly, because t.Log would indent them.
-	fmt.Printf("\nMail latency of known senders and unknown clients (median / p90, in ms):\n\n%s\nKnown senders over the whole flood:\n\n%s\n", formatMarkdownTable(table), formatSummaryTable(table, between))
+	// Print the table directly, because t.Log would indent it.
+	fmt.Printf("\n%s\n", formatMarkdownTable(table))
 }
 
 // runFloodScenario sets up a mail host with the defense s, floods it as f describes, and returns the measurements.
@@ -159,7 +178,7 @@ func runFloodScenario(t *testing.T, f floodScenario, s defense) *floodResult {
 		t.Fatal(err)
 	}
 	r := newRigOnHost(t, top, 0, l.Dir(), s.config)
-	if o := (lab.Options{AuthOnMX: true, TLS: true, ProcessLimit: mailServerProcesses}); s.inContainer {
+	if o := postfixOptionsForFlood(f, s); s.inContainer {
 		r.startPostfixInContainer(l, "postfix", o)
 		r.publishPort(25, 0, 25)
 		r.publishPort(587, 0, 587)
@@ -175,30 +194,83 @@ func runFloodScenario(t *testing.T, f floodScenario, s defense) *floodResult {
 	if f.attack.spoofedSYNRate > 0 {
 		r.verifySpoofedSYNsArrive(forged, f.target())
 	}
+	if s.postscreen || f.attack.listed {
+		list := listings{mtaDNSBL: {}}
+		if f.attack.listed {
+			list[mtaDNSBL] = listedAs("127.0.0.2", f.addresses()...)
+		}
+		r.serveDNSBLs(list.code)
+	}
 	g := s.start(r)
-	if s.name != "none" {
+	// These steps run concurrently, because each waits for postscreen's tests.
+	var setup sync.WaitGroup
+	defer setup.Wait()
+	setup.Go(func() { r.deliverFromKnownSenders(f) })
+	if g.countBlocks != nil {
 		r.verifyDefenseBlocks(guesser, f.target())
 	}
+	setup.Wait()
+	if s.postscreen {
+		r.verifyPostscreen(f, guesser.Next())
+	}
 	if r.agent != nil {
-		if f.ipv6Spread != "" {
-			lab.SendLegitimateMail(t.Context(), top.Net, lab.Legitimate6, mxAddr6, lab.LegitimateOptions{Talk: longTimeouts, Messages: 10})
-		}
-		r.makeKnownSender()
-		r.kill() // the agent loads its known senders at startup
-		r.start()
+		r.loadKnownSenders()
 	}
 	res := newFloodResult(f, s)
 	load, _ := os.ReadFile("/proc/loadavg")
 	res.loadBefore, _, _ = strings.Cut(string(load), " ")
+	overflows, start := r.listenOverflows(), time.Now()
 	r.runFlood(f, forged, res, r.startCPUAccounting(g, res))
+	res.listenOverflows = r.listenOverflows() - overflows
+	if r.agent != nil {
+		if status := r.status().Flood; status != nil && !status.Since.IsZero() {
+			res.floodModeAfter = status.Since.Sub(start)
+		}
+	}
 	if s.name != "none" || f.attack.session == nil {
 		return res
 	}
-	if res.totalAttackSessions() == 0 || res.peakProcesses < mailServerProcesses/5 {
+	// Postfix starts few processes for short sessions, but its accept queue still overflows.
+	if res.totalAttackSessions() == 0 || res.peakProcesses < mailServerProcesses/5 && res.listenOverflows == 0 {
 		t.Errorf("the attack is too weak: %d sessions were served, by up to %d of %d processes; other work took %.1f cores",
 			res.totalAttackSessions(), res.peakProcesses, mailServerProcesses, res.otherCPU)
 	}
 	return res
+}
+
+// deliverFromKnownSenders delivers mail from each known sender, so that it is in the log and in postscreen's cache.
+func (r *rig) deliverFromKnownSenders(f floodScenario) {
+	known, _ := f.legitimateSenders()
+	got := lab.SumResults(lab.RunClients(r.t.Context(), known, len(known), func(ctx context.Context, a netip.Addr) lab.Result {
+		return lab.SendLegitimateMail(ctx, r.topology.Net, a, f.target(), lab.LegitimateOptions{Talk: longTimeouts, Messages: 3}).Result
+	}))
+	if got.Accepted != 3*len(known) {
+		r.t.Errorf("mail of the known senders was not accepted before the flood: %+v", got)
+	}
+}
+
+// loadKnownSenders restarts the agent, which otherwise updates the filter's known senders only once a minute.
+func (r *rig) loadKnownSenders() {
+	r.t.Helper()
+	r.awaitLogRead()
+	r.kill()
+	r.start()
+	r.eventually("the senders are known", func() bool { s := r.status().Flood; return s == nil || s.Known >= knownSenderCount })
+}
+
+// listenOverflows returns the number of packets that the mail host has dropped because an accept queue was full.
+func (r *rig) listenOverflows() int {
+	r.t.Helper()
+	var text []byte
+	if err := r.host.Do(func() (err error) { text, err = os.ReadFile("/proc/thread-self/net/netstat"); return err }); err != nil {
+		r.t.Fatal(err)
+	}
+	lines := strings.Split(string(text), "\n") // the names of the TcpExt counters, followed by their values
+	n, err := strconv.Atoi(strings.Fields(lines[1])[slices.Index(strings.Fields(lines[0]), "ListenOverflows")])
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	return n
 }
 
 // postfixUsage returns the resource usage of Postfix, or the zero value if the rig runs another MTA.
@@ -215,9 +287,12 @@ func (r *rig) startCPUAccounting(g runningDefense, res *floodResult) (end func()
 	r.t.Helper()
 	type used struct{ defense, mail, self, machine time.Duration }
 	read := func() (u used) {
-		defenseCPU, err := g.cpuTime()
-		if err != nil {
-			r.t.Fatal(err)
+		var defenseCPU time.Duration
+		if g.cpuTime != nil {
+			var err error
+			if defenseCPU, err = g.cpuTime(); err != nil {
+				r.t.Fatal(err)
+			}
 		}
 		mail, err := r.postfixUsage()
 		if err != nil {
@@ -231,7 +306,7 @@ func (r *rig) startCPUAccounting(g runningDefense, res *floodResult) (end func()
 		if err := syscall.Getrusage(syscall.RUSAGE_SELF, &self); err != nil {
 			r.t.Fatal(err)
 		}
-		return used{defenseCPU, mail.CPU, time.Duration(self.Utime.Nano() + self.Stime.Nano()), machine}
+		return used{defenseCPU + mail.PostscreenCPU, mail.CPU - mail.PostscreenCPU, time.Duration(self.Utime.Nano() + self.Stime.Nano()), machine}
 	}
 	startTime, before := time.Now(), read()
 	return func() {
@@ -240,7 +315,9 @@ func (r *rig) startCPUAccounting(g runningDefense, res *floodResult) (end func()
 		res.mailCPU = (after.mail - before.mail).Seconds() / seconds
 		own := after.defense - before.defense + after.mail - before.mail + after.self - before.self
 		res.otherCPU = max(0, (after.machine-before.machine-own).Seconds()/seconds)
-		res.blocks, res.falsePositives = g.countBlocks()
+		if g.countBlocks != nil {
+			res.blocks, res.falsePositives = g.countBlocks()
+		}
 		if res.blocks > 100 && res.defenseCPU == 0 {
 			r.t.Errorf("the defense made %d blocks without CPU time, so the wrong process was measured", res.blocks)
 		}
@@ -254,7 +331,7 @@ func (r *rig) runFlood(f floodScenario, forged netip.Prefix, res *floodResult, e
 	defer cancel()
 	// Legitimate senders do not disconnect before this deadline, because fail2ban would treat that as an attack. Real
 	// MTAs wait five minutes for a greeting.
-	queue, cancel := context.WithTimeout(r.t.Context(), floodDuration+waitTimeout)
+	queue, cancel := context.WithTimeout(r.t.Context(), floodDuration+drainTimeout)
 	defer cancel()
 	startTime := time.Now()
 	var all sync.WaitGroup
@@ -278,32 +355,25 @@ func (r *rig) runFlood(f floodScenario, forged netip.Prefix, res *floodResult, e
 		}
 	})
 	// Deliveries that are in progress when the flood ends continue, as they would from an MTA's queue.
-	send := func(to *deliveryHistory, interval time.Duration, mx netip.AddrPort, from []netip.Addr) {
-		for i := 0; ; i++ {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(time.Until(startTime.Add(time.Duration(i) * interval))):
-			}
+	send := func(to *deliveryHistory, firstInterval, laterInterval time.Duration, from []netip.Addr) {
+		for i, at := 0, time.Duration(0); at < floodDuration; i++ {
+			time.Sleep(time.Until(startTime.Add(at)))
+			scheduled := at
 			all.Go(func() {
-				since, took := time.Since(startTime), time.Duration(-1)
-				x := lab.SendLegitimateMail(queue, r.topology.Net, from[i%len(from)], mx, lab.LegitimateOptions{Talk: lab.Talk{Connect: waitTimeout, Reply: 5 * time.Minute}})
-				if x.Accepted == 1 {
-					took = x.Latencies[0]
-				} else {
-					res.recordLoss(x.Result)
-				}
-				to.add(since, took)
+				to.record(scheduled, lab.SendLegitimateMail(queue, r.topology.Net, from[i%len(from)], f.target(),
+					lab.LegitimateOptions{Talk: lab.Talk{Connect: waitTimeout, Reply: 5 * time.Minute}}))
 			})
+			if at < reportWindow {
+				at += firstInterval
+			} else {
+				at += laterInterval
+			}
 		}
 	}
-	// The MTA has a separate accept queue for each address family, so all clients use the same family.
-	known, unknown := lab.Legitimate4, lab.Sources(lab.Senders4, 250)
-	if f.ipv6Spread != "" {
-		known, unknown = lab.Legitimate6, lab.Sources(lab.Senders6, 251)[1:] // skip the known sender's /64
-	}
-	all.Go(func() { send(&res.known, 100*time.Millisecond, f.target(), []netip.Addr{known}) })
-	all.Go(func() { send(&res.unknown, 200*time.Millisecond, f.target(), unknown) })
+	known, unknown := f.legitimateSenders()
+	// The first window has 50 messages of known senders, so that one or two of them do not determine its p90.
+	all.Go(func() { send(&res.known, reportWindow/50, 100*time.Millisecond, known) })
+	all.Go(func() { send(&res.unknown, 200*time.Millisecond, 200*time.Millisecond, unknown) })
 	<-ctx.Done()
 	ended()
 }
@@ -319,8 +389,8 @@ func (r *rig) startFloodClients(ctx context.Context, f floodScenario, all *sync.
 				from := sources[int(next.Add(1))%len(sources)]
 				f.attack.session(ctx, floodClient{host: r.topology.Net, from: from, to: f.target(), onServed: func() { ok = true; served() }})
 				if !ok {
-					// fail2ban rejects connections, whereas mxshield drops them. A rejected client waits as long as a
-					// dropped one, because fast retries would take CPU time away from fail2ban and the MTA.
+					// fail2ban and postscreen reject connections, whereas mxshield drops them. A rejected client waits
+					// as long as a dropped one, because fast retries would take CPU time from the defense and the MTA.
 					select {
 					case <-ctx.Done():
 					case <-time.After(time.Until(startTime.Add(2 * time.Second))):
@@ -328,20 +398,6 @@ func (r *rig) startFloodClients(ctx context.Context, f floodScenario, all *sync.
 				}
 			}
 		})
-	}
-}
-
-// recordLoss counts an undelivered message under the cause of its failure.
-func (f *floodResult) recordLoss(r lab.Result) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	switch {
-	case r.Refused+r.Ended+r.ConnectErrors > 0:
-		f.disconnected++
-	case r.Blocked():
-		f.timedOut++
-	default: // the run ended first
-		f.stillPending++
 	}
 }
 

@@ -15,6 +15,8 @@ import (
 type Usage struct {
 	CPU   time.Duration // CPU time of all server processes since startup, including terminated ones
 	SMTPD int           // number of smtpd processes, busy or idle
+
+	PostscreenCPU time.Duration // part of CPU that the running postscreen and dnsblog processes have used
 }
 
 // Usage returns the combined resource usage of Postfix and its Dovecot.
@@ -35,11 +37,17 @@ func (s *server) usage() (u Usage, err error) {
 			continue
 		}
 		// The CPU time of a process that has exited is included in that of its parent.
-		if cpu, err := ProcessCPU(pid); err == nil {
-			u.CPU += cpu
+		cpu, err := ProcessCPU(pid)
+		if err != nil {
+			continue
 		}
-		if comm, err := os.ReadFile("/proc/" + name + "/comm"); err == nil && string(bytes.TrimSpace(comm)) == "smtpd" {
+		u.CPU += cpu
+		comm, _ := os.ReadFile("/proc/" + name + "/comm")
+		switch string(bytes.TrimSpace(comm)) {
+		case "smtpd":
 			u.SMTPD++
+		case "postscreen", "dnsblog":
+			u.PostscreenCPU += cpu
 		}
 	}
 	return u, nil
