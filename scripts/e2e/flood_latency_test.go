@@ -187,9 +187,9 @@ func runFloodScenario(t *testing.T, f floodScenario, s defense) *floodResult {
 	} else {
 		r.startPostfix(o)
 	}
-	guesser, forged := netip.MustParseAddr("198.18.255.250"), lab.Spoofed4
+	guesser, spambot, forged := netip.MustParseAddr("198.18.255.250"), netip.MustParseAddr("198.18.255.251"), lab.Spoofed4
 	if f.ipv6Spread != "" {
-		guesser, forged = netip.MustParseAddr("2001:db8:bad:ffff::1"), lab.Spoofed6
+		guesser, spambot, forged = netip.MustParseAddr("2001:db8:bad:ffff::1"), netip.MustParseAddr("2001:db8:bad:fffe::1"), lab.Spoofed6
 	}
 	if f.attack.spoofedSYNRate > 0 {
 		r.verifySpoofedSYNsArrive(forged, f.target())
@@ -211,7 +211,7 @@ func runFloodScenario(t *testing.T, f floodScenario, s defense) *floodResult {
 	}
 	setup.Wait()
 	if s.postscreen {
-		r.verifyPostscreen(f, guesser.Next())
+		r.verifyPostscreen(f, spambot)
 	}
 	if r.agent != nil {
 		r.loadKnownSenders()
