@@ -134,7 +134,9 @@ static __always_inline enum reason lookup_blocklist_ipv4(struct state_value *st,
 	return finish_cidr_lookup(st, lookup_cidr_index_v4(p->src[0], scope), &cidr_v4, &key, scope, reason);
 }
 
-static __always_inline enum reason lookup_ipv6_once(struct state_value *st, const __u32 *src, __u8 scope, int *retry)
+/* lookup_ipv6_once uses the CIDR index only if use_index is set. A retry does not, for lack of stack on Linux 5.10. */
+static __always_inline enum reason lookup_ipv6_once(struct state_value *st, const __u32 *src, __u8 scope, int use_index,
+						    int *retry)
 {
 	struct cidr_v6_key key = {.bits = 128, .addr = {src[0], src[1], src[2], src[3]}};
 	/* Load two halves, because 64-bit packet loads are unaligned. Little endian keeps the byte order. */
@@ -150,14 +152,16 @@ static __always_inline enum reason lookup_ipv6_once(struct state_value *st, cons
 		reason = PASS_NOT_BLOCKED;
 	if (!*(volatile __u32 *)&st->cidrs_v6)
 		return reason;
-	return finish_cidr_lookup(st, lookup_cidr_index_v6(src, scope), &cidr_v6, &key, scope, reason);
+	return finish_cidr_lookup(st, use_index ? lookup_cidr_index_v6(src, scope) : UNDECIDED, &cidr_v6, &key, scope,
+				  reason);
 }
 
 /* lookup_ipv6 makes one lookup attempt. It sets *retry if it found no block and an entry moved in the meantime. */
-static __always_inline enum reason lookup_ipv6(struct state_value *st, const __u32 *src, __u8 scope, int *retry)
+static __always_inline enum reason lookup_ipv6(struct state_value *st, const __u32 *src, __u8 scope, int use_index,
+					       int *retry)
 {
 	__u64 moves = *(volatile __u64 *)&st->moves;
-	enum reason reason = lookup_ipv6_once(st, src, scope, retry);
+	enum reason reason = lookup_ipv6_once(st, src, scope, use_index, retry);
 
 	if (reason == DROP_EXACT || reason == DROP_CIDR)
 		*retry = 0;
@@ -178,7 +182,7 @@ __noinline __u32 retry_lookup_ipv6(__u32 src0, __u32 src1, __u32 src2, __u32 src
 	for (int i = 1; i < MAX_LOOKUP_ATTEMPTS; i++) {
 		int retry = 0;
 
-		reason = lookup_ipv6(st, src, scope, &retry);
+		reason = lookup_ipv6(st, src, scope, 0, &retry);
 		if (!retry)
 			break;
 	}
@@ -188,7 +192,7 @@ __noinline __u32 retry_lookup_ipv6(__u32 src0, __u32 src1, __u32 src2, __u32 src
 static __always_inline enum reason lookup_blocklist_ipv6(struct state_value *st, struct packet *p, __u8 scope)
 {
 	int retry = 0;
-	enum reason reason = lookup_ipv6(st, p->src, scope, &retry);
+	enum reason reason = lookup_ipv6(st, p->src, scope, 1, &retry);
 
 	if (MAX_LOOKUP_ATTEMPTS > 1 && retry)
 		reason = retry_lookup_ipv6(p->src[0], p->src[1], p->src[2], p->src[3], scope);
