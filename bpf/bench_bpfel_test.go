@@ -16,59 +16,59 @@ import (
 //
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
-	benchMapAdmission      = "admission"
-	benchMapAllowed        = "allowed"
-	benchMapAnswering      = "answering"
-	benchMapBenchSources   = "bench_sources"
-	benchMapBloomV4        = "bloom_v4"
-	benchMapBloomV6        = "bloom_v6"
-	benchMapBuckets        = "buckets"
-	benchMapCidrHash       = "cidr_hash"
-	benchMapCidrNear       = "cidr_near"
-	benchMapCidrV4         = "cidr_v4"
-	benchMapCidrV6         = "cidr_v6"
-	benchMapCounters       = "counters"
-	benchMapExactV4        = "exact_v4"
-	benchMapExactV6        = "exact_v6"
-	benchMapFirsts         = "firsts"
-	benchMapKnocks         = "knocks"
-	benchMapKnownSenders   = "known_senders"
-	benchMapSamples        = "samples"
-	benchMapSamplesLost    = "samples_lost"
-	benchMapSeen           = "seen"
-	benchMapState          = "state"
-	benchMapUnlucky        = "unlucky"
-	benchMapVisits         = "visits"
-	benchMapWaits          = "waits"
-	benchProgMxshieldBench = "mxshield_bench"
-	benchProgMxshieldClock = "mxshield_clock"
-	benchProgMxshieldIp    = "mxshield_ip"
-	benchProgMxshieldTc    = "mxshield_tc"
-	benchProgMxshieldXdp   = "mxshield_xdp"
-	benchVarAnswerBudget   = "answer_budget"
-	benchVarAnswers        = "answers"
-	benchVarBacklogAt      = "backlog_at"
-	benchVarBenchHurt      = "bench_hurt"
-	benchVarBenchInnocent  = "bench_innocent"
-	benchVarBenchListed    = "bench_listed"
-	benchVarBenchMiss      = "bench_miss"
-	benchVarBenchMissed    = "bench_missed"
-	benchVarBenchRun       = "bench_run"
-	benchVarBenchSize      = "bench_size"
-	benchVarBenchV6        = "bench_v6"
-	benchVarBenchWhat      = "bench_what"
-	benchVarClock          = "clock"
-	benchVarExemptV4       = "exempt_v4"
-	benchVarExemptV6       = "exempt_v6"
-	benchVarExemptsV4      = "exempts_v4"
-	benchVarExemptsV6      = "exempts_v6"
-	benchVarHoldFor        = "hold_for"
-	benchVarLimitSource    = "limit_source"
-	benchVarLimitTotal     = "limit_total"
-	benchVarLuckChanges    = "luck_changes"
-	benchVarNewConnections = "new_connections"
-	benchVarPortBits       = "port_bits"
-	benchVarPorts          = "ports"
+	benchMapAdmission       = "admission"
+	benchMapAllowed         = "allowed"
+	benchMapAnswering       = "answering"
+	benchMapBenchSources    = "bench_sources"
+	benchMapBloomV4         = "bloom_v4"
+	benchMapBloomV6         = "bloom_v6"
+	benchMapBuckets         = "buckets"
+	benchMapCidrHash        = "cidr_hash"
+	benchMapCidrNear        = "cidr_near"
+	benchMapCidrV4          = "cidr_v4"
+	benchMapCidrV6          = "cidr_v6"
+	benchMapCounters        = "counters"
+	benchMapExactV4         = "exact_v4"
+	benchMapExactV6         = "exact_v6"
+	benchMapFirsts          = "firsts"
+	benchMapKnocks          = "knocks"
+	benchMapKnownSenders    = "known_senders"
+	benchMapSamples         = "samples"
+	benchMapSamplesLost     = "samples_lost"
+	benchMapSeen            = "seen"
+	benchMapState           = "state"
+	benchMapUnlucky         = "unlucky"
+	benchMapVisits          = "visits"
+	benchMapWaits           = "waits"
+	benchProgMxshieldBench  = "mxshield_bench"
+	benchProgMxshieldClock  = "mxshield_clock"
+	benchProgMxshieldIp     = "mxshield_ip"
+	benchProgMxshieldListed = "mxshield_listed"
+	benchProgMxshieldTc     = "mxshield_tc"
+	benchProgMxshieldXdp    = "mxshield_xdp"
+	benchVarAnswerBudget    = "answer_budget"
+	benchVarAnswers         = "answers"
+	benchVarBacklogAt       = "backlog_at"
+	benchVarBenchHurt       = "bench_hurt"
+	benchVarBenchInnocent   = "bench_innocent"
+	benchVarBenchMiss       = "bench_miss"
+	benchVarBenchMissed     = "bench_missed"
+	benchVarBenchRun        = "bench_run"
+	benchVarBenchSize       = "bench_size"
+	benchVarBenchV6         = "bench_v6"
+	benchVarBenchWhat       = "bench_what"
+	benchVarClock           = "clock"
+	benchVarExemptV4        = "exempt_v4"
+	benchVarExemptV6        = "exempt_v6"
+	benchVarExemptsV4       = "exempts_v4"
+	benchVarExemptsV6       = "exempts_v6"
+	benchVarHoldFor         = "hold_for"
+	benchVarLimitSource     = "limit_source"
+	benchVarLimitTotal      = "limit_total"
+	benchVarLuckChanges     = "luck_changes"
+	benchVarNewConnections  = "new_connections"
+	benchVarPortBits        = "port_bits"
+	benchVarPorts           = "ports"
 )
 
 // loadBench returns the embedded CollectionSpec for bench.
@@ -113,11 +113,12 @@ type benchSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type benchProgramSpecs struct {
-	MxshieldBench *ebpf.ProgramSpec `ebpf:"mxshield_bench"`
-	MxshieldClock *ebpf.ProgramSpec `ebpf:"mxshield_clock"`
-	MxshieldIp    *ebpf.ProgramSpec `ebpf:"mxshield_ip"`
-	MxshieldTc    *ebpf.ProgramSpec `ebpf:"mxshield_tc"`
-	MxshieldXdp   *ebpf.ProgramSpec `ebpf:"mxshield_xdp"`
+	MxshieldBench  *ebpf.ProgramSpec `ebpf:"mxshield_bench"`
+	MxshieldClock  *ebpf.ProgramSpec `ebpf:"mxshield_clock"`
+	MxshieldIp     *ebpf.ProgramSpec `ebpf:"mxshield_ip"`
+	MxshieldListed *ebpf.ProgramSpec `ebpf:"mxshield_listed"`
+	MxshieldTc     *ebpf.ProgramSpec `ebpf:"mxshield_tc"`
+	MxshieldXdp    *ebpf.ProgramSpec `ebpf:"mxshield_xdp"`
 }
 
 // benchMapSpecs contains maps before they are loaded into the kernel.
@@ -159,7 +160,6 @@ type benchVariableSpecs struct {
 	BacklogAt      *ebpf.VariableSpec `ebpf:"backlog_at"`
 	BenchHurt      *ebpf.VariableSpec `ebpf:"bench_hurt"`
 	BenchInnocent  *ebpf.VariableSpec `ebpf:"bench_innocent"`
-	BenchListed    *ebpf.VariableSpec `ebpf:"bench_listed"`
 	BenchMiss      *ebpf.VariableSpec `ebpf:"bench_miss"`
 	BenchMissed    *ebpf.VariableSpec `ebpf:"bench_missed"`
 	BenchRun       *ebpf.VariableSpec `ebpf:"bench_run"`
@@ -264,7 +264,6 @@ type benchVariables struct {
 	BacklogAt      *ebpf.Variable `ebpf:"backlog_at"`
 	BenchHurt      *ebpf.Variable `ebpf:"bench_hurt"`
 	BenchInnocent  *ebpf.Variable `ebpf:"bench_innocent"`
-	BenchListed    *ebpf.Variable `ebpf:"bench_listed"`
 	BenchMiss      *ebpf.Variable `ebpf:"bench_miss"`
 	BenchMissed    *ebpf.Variable `ebpf:"bench_missed"`
 	BenchRun       *ebpf.Variable `ebpf:"bench_run"`
@@ -289,11 +288,12 @@ type benchVariables struct {
 //
 // It can be passed to loadBenchObjects or ebpf.CollectionSpec.LoadAndAssign.
 type benchPrograms struct {
-	MxshieldBench *ebpf.Program `ebpf:"mxshield_bench"`
-	MxshieldClock *ebpf.Program `ebpf:"mxshield_clock"`
-	MxshieldIp    *ebpf.Program `ebpf:"mxshield_ip"`
-	MxshieldTc    *ebpf.Program `ebpf:"mxshield_tc"`
-	MxshieldXdp   *ebpf.Program `ebpf:"mxshield_xdp"`
+	MxshieldBench  *ebpf.Program `ebpf:"mxshield_bench"`
+	MxshieldClock  *ebpf.Program `ebpf:"mxshield_clock"`
+	MxshieldIp     *ebpf.Program `ebpf:"mxshield_ip"`
+	MxshieldListed *ebpf.Program `ebpf:"mxshield_listed"`
+	MxshieldTc     *ebpf.Program `ebpf:"mxshield_tc"`
+	MxshieldXdp    *ebpf.Program `ebpf:"mxshield_xdp"`
 }
 
 func (p *benchPrograms) Close() error {
@@ -301,6 +301,7 @@ func (p *benchPrograms) Close() error {
 		p.MxshieldBench,
 		p.MxshieldClock,
 		p.MxshieldIp,
+		p.MxshieldListed,
 		p.MxshieldTc,
 		p.MxshieldXdp,
 	)

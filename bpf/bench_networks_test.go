@@ -133,7 +133,7 @@ func benchNetworks(b *testing.B, set string, n int) (list []netip.Prefix) {
 	return list
 }
 
-// benchSourceCount is BENCH_SOURCES in c/test/bench.h.
+// benchSourceCount is BENCH_SOURCES in c/test/listed_source.h.
 const benchSourceCount = 1 << 20
 
 // newSourceArray returns a map for bench_sources that is filled with the results of next.
@@ -204,7 +204,7 @@ func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
 			must(b, err)
 			replace := maps.Clone(s.tables.gen.maps)
 			replace["bench_sources"] = newSourceArray(b, next)
-			progs[c] = loadBenchProgram(b, spec, s, replace, map[string]uint32{"bench_what": 2, "bench_listed": 1, "bench_v6": map[bool]uint32{true: 1}[c.v6()]})
+			progs[c] = loadBenchProgram(b, spec, "mxshield_listed", s, replace, map[string]uint32{"bench_v6": map[bool]uint32{true: 1}[c.v6()]})
 		}
 		if !hit.isBaseline() {
 			cells = append(cells, hit, miss)

@@ -224,7 +224,7 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 		must(b, err)
 		flag := map[bool]uint32{true: 1}
 		what := map[string]uint32{"drop": 0, "parse": 1, "cacheline": 2, "before": 2, "hash": 2, "lpm": 3, "load": 5}[c.table]
-		return loadBenchProgram(b, spec, s, replace, map[string]uint32{
+		return loadBenchProgram(b, spec, "mxshield_bench", s, replace, map[string]uint32{
 			"bench_what": what, "bench_miss": flag[c.miss()], "bench_v6": flag[c.v6()], "bench_size": uint32(size),
 		})
 	}
@@ -268,9 +268,9 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 	return medians
 }
 
-// loadBenchProgram loads the program mxshield_bench with the settings of s, the given maps and the given constants.
-func loadBenchProgram(b *testing.B, spec *ebpf.CollectionSpec, s *Shield, replace map[string]*ebpf.Map, constants map[string]uint32) *ebpf.Program {
-	maps.DeleteFunc(spec.Programs, func(name string, _ *ebpf.ProgramSpec) bool { return name != "mxshield_bench" })
+// loadBenchProgram loads a program of spec with the settings of s, the given maps and the given constants.
+func loadBenchProgram(b *testing.B, spec *ebpf.CollectionSpec, program string, s *Shield, replace map[string]*ebpf.Map, constants map[string]uint32) *ebpf.Program {
+	maps.DeleteFunc(spec.Programs, func(name string, _ *ebpf.ProgramSpec) bool { return name != program })
 	replace = maps.Clone(replace)
 	maps.DeleteFunc(replace, func(name string, _ *ebpf.Map) bool { return spec.Maps[name] == nil })
 	for name, m := range replace {
@@ -286,7 +286,7 @@ func loadBenchProgram(b *testing.B, spec *ebpf.CollectionSpec, s *Shield, replac
 	coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: replace})
 	must(b, err)
 	b.Cleanup(coll.Close)
-	return coll.Programs["mxshield_bench"]
+	return coll.Programs[program]
 }
 
 // benchRounds is large, and a round is short, so that a brief disturbance affects all cells equally.

@@ -19,7 +19,6 @@ const (
 	brokenMapAdmission      = "admission"
 	brokenMapAllowed        = "allowed"
 	brokenMapAnswering      = "answering"
-	brokenMapBenchSources   = "bench_sources"
 	brokenMapBloomV4        = "bloom_v4"
 	brokenMapBloomV6        = "bloom_v6"
 	brokenMapBuckets        = "buckets"
@@ -50,7 +49,6 @@ const (
 	brokenVarBacklogAt      = "backlog_at"
 	brokenVarBenchHurt      = "bench_hurt"
 	brokenVarBenchInnocent  = "bench_innocent"
-	brokenVarBenchListed    = "bench_listed"
 	brokenVarBenchMiss      = "bench_miss"
 	brokenVarBenchMissed    = "bench_missed"
 	brokenVarBenchRun       = "bench_run"
@@ -127,7 +125,6 @@ type brokenMapSpecs struct {
 	Admission    *ebpf.MapSpec `ebpf:"admission"`
 	Allowed      *ebpf.MapSpec `ebpf:"allowed"`
 	Answering    *ebpf.MapSpec `ebpf:"answering"`
-	BenchSources *ebpf.MapSpec `ebpf:"bench_sources"`
 	BloomV4      *ebpf.MapSpec `ebpf:"bloom_v4"`
 	BloomV6      *ebpf.MapSpec `ebpf:"bloom_v6"`
 	Buckets      *ebpf.MapSpec `ebpf:"buckets"`
@@ -159,7 +156,6 @@ type brokenVariableSpecs struct {
 	BacklogAt      *ebpf.VariableSpec `ebpf:"backlog_at"`
 	BenchHurt      *ebpf.VariableSpec `ebpf:"bench_hurt"`
 	BenchInnocent  *ebpf.VariableSpec `ebpf:"bench_innocent"`
-	BenchListed    *ebpf.VariableSpec `ebpf:"bench_listed"`
 	BenchMiss      *ebpf.VariableSpec `ebpf:"bench_miss"`
 	BenchMissed    *ebpf.VariableSpec `ebpf:"bench_missed"`
 	BenchRun       *ebpf.VariableSpec `ebpf:"bench_run"`
@@ -203,7 +199,6 @@ type brokenMaps struct {
 	Admission    *ebpf.Map `ebpf:"admission"`
 	Allowed      *ebpf.Map `ebpf:"allowed"`
 	Answering    *ebpf.Map `ebpf:"answering"`
-	BenchSources *ebpf.Map `ebpf:"bench_sources"`
 	BloomV4      *ebpf.Map `ebpf:"bloom_v4"`
 	BloomV6      *ebpf.Map `ebpf:"bloom_v6"`
 	Buckets      *ebpf.Map `ebpf:"buckets"`
@@ -231,7 +226,6 @@ func (m *brokenMaps) Close() error {
 		m.Admission,
 		m.Allowed,
 		m.Answering,
-		m.BenchSources,
 		m.BloomV4,
 		m.BloomV6,
 		m.Buckets,
@@ -264,7 +258,6 @@ type brokenVariables struct {
 	BacklogAt      *ebpf.Variable `ebpf:"backlog_at"`
 	BenchHurt      *ebpf.Variable `ebpf:"bench_hurt"`
 	BenchInnocent  *ebpf.Variable `ebpf:"bench_innocent"`
-	BenchListed    *ebpf.Variable `ebpf:"bench_listed"`
 	BenchMiss      *ebpf.Variable `ebpf:"bench_miss"`
 	BenchMissed    *ebpf.Variable `ebpf:"bench_missed"`
 	BenchRun       *ebpf.Variable `ebpf:"bench_run"`

@@ -91,7 +91,6 @@ type hashStateValue struct {
 //
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
-	hashMapBenchSources   = "bench_sources"
 	hashMapCidrV4         = "cidr_v4"
 	hashMapCidrV6         = "cidr_v6"
 	hashMapCounters       = "counters"
@@ -101,7 +100,6 @@ const (
 	hashProgMxshieldBench = "mxshield_bench"
 	hashVarBenchHurt      = "bench_hurt"
 	hashVarBenchInnocent  = "bench_innocent"
-	hashVarBenchListed    = "bench_listed"
 	hashVarBenchMiss      = "bench_miss"
 	hashVarBenchMissed    = "bench_missed"
 	hashVarBenchRun       = "bench_run"
@@ -165,13 +163,12 @@ type hashProgramSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type hashMapSpecs struct {
-	BenchSources *ebpf.MapSpec `ebpf:"bench_sources"`
-	CidrV4       *ebpf.MapSpec `ebpf:"cidr_v4"`
-	CidrV6       *ebpf.MapSpec `ebpf:"cidr_v6"`
-	Counters     *ebpf.MapSpec `ebpf:"counters"`
-	ExactV4      *ebpf.MapSpec `ebpf:"exact_v4"`
-	ExactV6      *ebpf.MapSpec `ebpf:"exact_v6"`
-	State        *ebpf.MapSpec `ebpf:"state"`
+	CidrV4   *ebpf.MapSpec `ebpf:"cidr_v4"`
+	CidrV6   *ebpf.MapSpec `ebpf:"cidr_v6"`
+	Counters *ebpf.MapSpec `ebpf:"counters"`
+	ExactV4  *ebpf.MapSpec `ebpf:"exact_v4"`
+	ExactV6  *ebpf.MapSpec `ebpf:"exact_v6"`
+	State    *ebpf.MapSpec `ebpf:"state"`
 }
 
 // hashVariableSpecs contains global variables before they are loaded into the kernel.
@@ -180,7 +177,6 @@ type hashMapSpecs struct {
 type hashVariableSpecs struct {
 	BenchHurt     *ebpf.VariableSpec `ebpf:"bench_hurt"`
 	BenchInnocent *ebpf.VariableSpec `ebpf:"bench_innocent"`
-	BenchListed   *ebpf.VariableSpec `ebpf:"bench_listed"`
 	BenchMiss     *ebpf.VariableSpec `ebpf:"bench_miss"`
 	BenchMissed   *ebpf.VariableSpec `ebpf:"bench_missed"`
 	BenchRun      *ebpf.VariableSpec `ebpf:"bench_run"`
@@ -215,18 +211,16 @@ func (o *hashObjects) Close() error {
 //
 // It can be passed to loadHashObjects or ebpf.CollectionSpec.LoadAndAssign.
 type hashMaps struct {
-	BenchSources *ebpf.Map `ebpf:"bench_sources"`
-	CidrV4       *ebpf.Map `ebpf:"cidr_v4"`
-	CidrV6       *ebpf.Map `ebpf:"cidr_v6"`
-	Counters     *ebpf.Map `ebpf:"counters"`
-	ExactV4      *ebpf.Map `ebpf:"exact_v4"`
-	ExactV6      *ebpf.Map `ebpf:"exact_v6"`
-	State        *ebpf.Map `ebpf:"state"`
+	CidrV4   *ebpf.Map `ebpf:"cidr_v4"`
+	CidrV6   *ebpf.Map `ebpf:"cidr_v6"`
+	Counters *ebpf.Map `ebpf:"counters"`
+	ExactV4  *ebpf.Map `ebpf:"exact_v4"`
+	ExactV6  *ebpf.Map `ebpf:"exact_v6"`
+	State    *ebpf.Map `ebpf:"state"`
 }
 
 func (m *hashMaps) Close() error {
 	return _HashClose(
-		m.BenchSources,
 		m.CidrV4,
 		m.CidrV6,
 		m.Counters,
@@ -242,7 +236,6 @@ func (m *hashMaps) Close() error {
 type hashVariables struct {
 	BenchHurt     *ebpf.Variable `ebpf:"bench_hurt"`
 	BenchInnocent *ebpf.Variable `ebpf:"bench_innocent"`
-	BenchListed   *ebpf.Variable `ebpf:"bench_listed"`
 	BenchMiss     *ebpf.Variable `ebpf:"bench_miss"`
 	BenchMissed   *ebpf.Variable `ebpf:"bench_missed"`
 	BenchRun      *ebpf.Variable `ebpf:"bench_run"`

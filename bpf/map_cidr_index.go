@@ -55,8 +55,9 @@ func openCIDRIndex(near []uint64, hash []shieldLineV6) *cidrIndex {
 	x := &cidrIndex{regions: near, header: (*cidrHashHeader)(unsafe.Pointer(&hash[0])), lines: hash[1:]}
 	if h := x.header; h.lines == 0 {
 		h.seeds, h.lines = newSeeds(), uint32(len(x.lines)-(maxCIDRLines-1))
-		// With 8 to 16 bits for each prefix, few unblocked sources pass the bitmap, and it takes little cache.
-		x.regions[0] = regionsMagic + uint64(32-min(maxBitmapBits, max(minBitmapBits, bits.Len(uint(x.capacity()))+3)))
+		// With 4 to 8 bits for each prefix of the capacity, few unblocked sources pass the bitmap. A larger one costs
+		// more in cache misses than it saves.
+		x.regions[0] = regionsMagic + uint64(32-min(maxBitmapBits, max(minBitmapBits, bits.Len(uint(x.capacity()))+2)))
 	}
 	return x
 }

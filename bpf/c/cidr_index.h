@@ -40,6 +40,7 @@
  */
 #define CIDR_CLASSES 7
 #define SEARCH_TRIE (1 << CIDR_CLASSES)
+#define MAX_PREFETCH_SHIFT 15	/* with a smaller bitmap, the whole index fits into the L2 cache */
 #define MAX_CIDR_LINES 4	/* number of lines that are searched for one class */
 
 /*
@@ -207,7 +208,8 @@ static __always_inline enum reason lookup_cidr_index(__u64 source, __u32 region,
 		return PASS_NOT_BLOCKED;
 	classes = cidr_classes(classes, region >> (32 - CIDR_CLASSES_BITS));
 	/* Most IPv4 networks in feeds are in the class of /22 to /25, and many IPv6 networks are /32s. */
-	prefetch_cidr_line(source, source & CIDR_BLOCK_IPV4 ? 2 : 4);
+	if (shift < MAX_PREFETCH_SHIFT)
+		prefetch_cidr_line(source, source & CIDR_BLOCK_IPV4 ? 2 : 4);
 	return search_cidr_classes(source, classes, scope);
 }
 

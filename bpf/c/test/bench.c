@@ -19,3 +19,26 @@ static __always_inline __u64 random_word(__u32 x)
 
 #define BENCH_RANDOM_WORD(x) random_word(x)
 #include "bench.h"
+#include "listed_source.h"
+
+/* mxshield_listed is mxshield_bench with BENCH_TABLE, for the sources in bench_sources. */
+SEC("xdp")
+int mxshield_listed(struct xdp_md *ctx)
+{
+	void *data = (void *)(long)ctx->data;
+	void *end = (void *)(long)ctx->data_end;
+	struct ipv4hdr *ip = data + sizeof(struct ethhdr);
+	struct ipv6hdr *ip6 = (void *)ip;
+	__u64 src = next_listed_source();
+	struct packet p = {};
+
+	if ((void *)(ip6 + 1) > end)
+		return XDP_PASS;
+	if (bench_v6) {
+		ip6->src[0] = src;
+		ip6->src[1] = src >> 32;
+	} else {
+		ip->src = src;
+	}
+	return finish_packet(ctx, parse_and_evaluate(data, end, &p), &p);
+}

@@ -9,7 +9,7 @@
  */
 #pragma once
 #include "verdict.h"
-#include "listed_source.h"
+#include "random_source.h"
 
 enum { BENCH_DROP, BENCH_PARSE, BENCH_TABLE, BENCH_LPM, BENCH_STRESS, BENCH_LOAD };
 
@@ -17,7 +17,6 @@ volatile const __u32 bench_what;
 volatile const __u32 bench_v6;
 volatile const __u32 bench_miss;
 volatile const __u32 bench_size;
-volatile const __u32 bench_listed;	/* take the sources from bench_sources */
 volatile const __u32 bench_innocent;	/* stress test: first index of the unblocked sources */
 __u64 bench_missed;	/* stress test: packets from blocked sources that passed */
 __u64 bench_hurt;	/* stress test: packets from unblocked sources that were dropped */
@@ -71,25 +70,20 @@ int mxshield_bench(struct xdp_md *ctx)
 	struct ipv4hdr *ip = data + sizeof(struct ethhdr);
 	struct packet p = {};
 	enum reason reason;
-	__u64 src;
+	__u32 src;
 	__u8 scope;
 
 	if ((void *)(ip + 1) > end)
 		return XDP_PASS;
 	if (bench_what == BENCH_STRESS)
 		return run_stress_step(data, end, ip);
-	if (bench_listed)
-		src = next_listed_source();
-	else
-		src = permute_source((bench_miss ? bench_size : 0) + random_below(bench_miss ? (1ULL << 32) - bench_size : bench_size));
+	src = permute_source((bench_miss ? bench_size : 0) + random_below(bench_miss ? (1ULL << 32) - bench_size : bench_size));
 	if (bench_v6) {
 		struct ipv6hdr *ip6 = (void *)ip;
 
 		if ((void *)(ip6 + 1) > end)
 			return XDP_PASS;
-		if (bench_listed)
-			ip6->src[0] = src;
-		ip6->src[1] = bench_listed ? src >> 32 : src;
+		ip6->src[1] = src;
 	} else {
 		ip->src = src;
 	}
