@@ -14,6 +14,7 @@
 //	operator_features.go  interface to the operator features, which ops.go implements
 //	maintenance.go        periodic work
 //	watchdog.go           systemd watchdog notifications
+//	timerslack.go         precision of the timers
 //	configfile.go         the config file and the backup of its last valid version
 //	reload.go             config reload
 package daemon
@@ -30,6 +31,7 @@ func Main() {
 	// By default, a Go program dies on a broken pipe on standard error. The agent must keep running if the reader of
 	// its log exits.
 	signal.Ignore(syscall.SIGPIPE)
+	setTimerSlack()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := run(ctx, os.Args, os.Stdout, os.Stderr)
 	stop()

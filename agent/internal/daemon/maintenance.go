@@ -11,6 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -40,11 +41,11 @@ type maintenance struct {
 
 // run performs the periodic work until ctx is done. A signal on hup reloads the config.
 func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
-	expire, inspect := time.NewTicker(expireInterval), time.NewTicker(hostCheckInterval)
+	expire, inspect := task.NextTick(expireInterval), task.NextTick(hostCheckInterval)
 	postfix, prune := time.NewTicker(postfixRefreshInterval), time.NewTicker(pruneInterval)
 	compare := time.NewTicker(datapath.SelfCheckInterval)
 	defer func() {
-		for _, t := range []*time.Ticker{expire, inspect, postfix, prune, compare} {
+		for _, t := range []*time.Ticker{postfix, prune, compare} {
 			t.Stop()
 		}
 	}()
@@ -56,7 +57,8 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 		case <-ctx.Done():
 			return
 		case <-m.watchdogProbe:
-		case now := <-expire.C:
+		case now := <-expire:
+			expire = task.NextTick(expireInterval)
 			m.core.Table.Expire(now)
 			m.core.Pipeline.FlushScoreResets()
 			if text := m.core.Table.ClockProblem(); text == "" {
@@ -70,7 +72,8 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 				orphansRemoved = true
 				resyncs.Go(func() { m.core.Resync(true) })
 			}
-		case <-inspect.C:
+		case <-inspect:
+			inspect = task.NextTick(hostCheckInterval)
 			m.checkHost(ctx)
 		case <-m.core.RulesChanged:
 			m.core.AllowlistRules.Refresh(ctx, false)

@@ -14,6 +14,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/policy"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // This file delays verdicts (proposed blocks) until the PTR names of their source are known, because the source may
@@ -153,14 +154,14 @@ func (q *ptrLookupQueue) resume() {
 // run performs the PTR lookups for waiting verdicts, and retries failed lookups for blocked sources, until ctx is done.
 func (q *ptrLookupQueue) run(ctx context.Context) {
 	var all sync.WaitGroup
-	ticker := time.NewTicker(retryPollInterval)
-	defer ticker.Stop()
+	retry := task.NextTick(retryPollInterval)
 	for {
 		select {
 		case h := <-q.requests:
 			all.Go(func() { q.resolveVerdict(ctx, h) })
 			continue
-		case <-ticker.C:
+		case <-retry:
+			retry = task.NextTick(retryPollInterval)
 			for _, a := range q.dueRetries(time.Now()) {
 				all.Go(func() { q.retryLookup(ctx, a) })
 			}

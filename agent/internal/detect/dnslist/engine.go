@@ -24,6 +24,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // Resolver is the subset of resolve.Resolver that this package uses.
@@ -183,8 +184,6 @@ func (e *Engine) Run(ctx context.Context) error {
 		}
 	})
 	all.Go(func() {
-		tick := time.NewTicker(10 * time.Second)
-		defer tick.Stop()
 		for {
 			for _, z := range *e.zones.Load() {
 				for fam := range z.families {
@@ -200,7 +199,7 @@ func (e *Engine) Run(ctx context.Context) error {
 			select {
 			case <-ctx.Done():
 				return
-			case <-tick.C:
+			case <-task.NextTick(10 * time.Second):
 			case <-e.listsChanged:
 			}
 		}

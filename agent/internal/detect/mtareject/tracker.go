@@ -28,6 +28,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // BlockDuration is how long a source is blocked after a confirmed rejection.
@@ -161,15 +162,13 @@ func (t *Tracker) Run(ctx context.Context) {
 			}
 		})
 	}
-	enforceTicker := time.NewTicker(enforceInterval)
-	defer enforceTicker.Stop()
 	defer settingsTimer.Stop()
 	for {
 		t.publishEnforcedLists()
 		select {
 		case <-ctx.Done():
 			return
-		case <-enforceTicker.C:
+		case <-task.NextTick(enforceInterval):
 		case <-t.listsChanged:
 			t.updateEngineLists()
 		case <-t.settingsChanged:

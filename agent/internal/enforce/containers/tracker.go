@@ -18,6 +18,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/bpf"
@@ -118,8 +119,7 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 	defer watcher.Wait()
 	watcher.Go(func() { bpf.Watch(ctx, log, linksChanged.Notify) })
 	delay := minInspectDelay
-	poll, next, due := time.NewTicker(pollInterval), time.NewTimer(delay), time.Now().Add(delay)
-	defer poll.Stop()
+	next, due := time.NewTimer(delay), time.Now().Add(delay)
 	defer next.Stop()
 	for {
 		select {
@@ -137,7 +137,7 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 			next.Reset(delay)
 			continue
 		case <-linksChanged:
-		case <-poll.C:
+		case <-task.NextTick(pollInterval):
 		}
 		stopped := t.update(func(c *trackedContainer) bool { return hasExited(c.pidfd) }, nil)
 		if stopped {

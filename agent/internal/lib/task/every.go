@@ -5,17 +5,26 @@ import (
 	"time"
 )
 
-// Every calls f with the time of each tick until ctx is done. The first call comes after one interval. As with a
-// time.Ticker, ticks are dropped while f runs.
+// Every calls f with the time of each tick (see TickAfter) until ctx is done. Ticks are dropped while f runs.
 func Every(ctx context.Context, interval time.Duration, f func(now time.Time)) {
-	t := time.NewTicker(interval)
-	defer t.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case now := <-t.C:
+		case now := <-NextTick(interval):
 			f(now)
 		}
 	}
+}
+
+// TickAfter returns the first time after t at which the wall clock is a multiple of interval. Periodic jobs that run on
+// these ticks share one wake-up of the process, which costs more CPU time than most of the jobs do. The result keeps
+// the monotonic clock reading of t, so setting the clock does not postpone it.
+func TickAfter(t time.Time, interval time.Duration) time.Time {
+	return t.Add(interval - t.Sub(t.Truncate(interval)))
+}
+
+// NextTick returns a channel that receives the time once, at the next tick (see TickAfter).
+func NextTick(interval time.Duration) <-chan time.Time {
+	return time.After(time.Until(TickAfter(time.Now(), interval)))
 }

@@ -3,6 +3,7 @@ package task
 import (
 	"context"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,6 +18,32 @@ func TestEveryCallsFuncUntilContextIsCanceled(t *testing.T) {
 		Every(ctx, time.Second, func(now time.Time) { got = append(got, now.Sub(start)) })
 		if want := []time.Duration{time.Second, 2 * time.Second, 3 * time.Second}; !slices.Equal(got, want) {
 			t.Errorf("ticks at %v, want %v", got, want)
+		}
+	})
+}
+
+func TestPeriodicJobsShareTicks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 10500*time.Millisecond)
+		defer cancel()
+		var mu sync.Mutex
+		var all sync.WaitGroup
+		wakeups := map[int64]bool{}
+		for _, interval := range []time.Duration{time.Second, 2 * time.Second, 5 * time.Second} {
+			time.Sleep(123 * time.Millisecond)
+			all.Go(func() {
+				Every(ctx, interval, func(now time.Time) {
+					mu.Lock()
+					defer mu.Unlock()
+					wakeups[now.UnixNano()] = true
+					if now.Nanosecond() != 0 {
+						t.Errorf("tick at %v", now)
+					}
+				})
+			})
+		}
+		if all.Wait(); len(wakeups) != 10 {
+			t.Errorf("%d wake-ups in 10 seconds", len(wakeups))
 		}
 	})
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
@@ -47,8 +48,7 @@ const (
 
 // Run samples the counters and saves the history periodically until ctx is done.
 func (c *DropHistory) Run(ctx context.Context) {
-	count, store := time.NewTicker(historySampleInterval), time.NewTicker(historySaveInterval)
-	defer count.Stop()
+	count, store := task.NextTick(historySampleInterval), time.NewTicker(historySaveInterval)
 	defer store.Stop()
 	c.RecordTotals(time.Now())
 	for {
@@ -56,7 +56,8 @@ func (c *DropHistory) Run(ctx context.Context) {
 		case <-ctx.Done():
 			c.SaveHistory()
 			return
-		case now := <-count.C:
+		case now := <-count:
+			count = task.NextTick(historySampleInterval)
 			c.RecordTotals(now)
 		case <-store.C:
 			c.SaveHistory()
