@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strconv"
 	"time"
 )
 
@@ -53,13 +54,23 @@ type position struct {
 	Head   string `json:"head"` // first half of the SHA-256 of the file's first N bytes; empty if N is 0
 }
 
+// encode returns the JSON encoding of m. It runs for every batch, so it avoids reflection in the usual case.
 func (m checkpoint) encode() []byte {
 	m.Version = checkpointVersion
-	b, err := json.Marshal(m)
-	if err != nil { // unreachable: the struct holds only numbers and strings
-		return nil
+	if len(m.Files) > 1 || m.Cursor != "" || len(m.Zones) > 0 {
+		b, _ := json.Marshal(m) // cannot fail: the struct holds only numbers and strings
+		return b
 	}
-	return b
+	b := strconv.AppendInt(append(make([]byte, 0, 160), `{"v":`...), checkpointVersion, 10)
+	b = strconv.AppendInt(append(b, `,"time":`...), m.Time, 10)
+	for _, p := range m.Files {
+		b = strconv.AppendUint(append(b, `,"files":[{"dev":`...), p.Dev, 10)
+		b = strconv.AppendUint(append(b, `,"ino":`...), p.Ino, 10)
+		b = strconv.AppendInt(append(b, `,"off":`...), p.Offset, 10)
+		b = strconv.AppendInt(append(b, `,"n":`...), int64(p.N), 10)
+		b = append(append(append(b, `,"head":"`...), p.Head...), `"}]`...)
+	}
+	return append(b, '}')
 }
 
 func (m checkpoint) timestamp() time.Time { return time.UnixMicro(m.Time) }

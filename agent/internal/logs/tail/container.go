@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // ContainerOptions configures a Container. Zero values select the defaults.
@@ -162,8 +163,6 @@ func (c *Container) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		return nil
 	}
 	all.Go(func() { _ = c.files.Run(ctx, nil, out) }) // Glob.Run fails only for an invalid pattern, and no pattern is used here
-	tick := time.NewTicker(c.opts.PollInterval)
-	defer tick.Stop()
 	for {
 		if c.journal == nil && slices.ContainsFunc(c.lookup(), func(o container) bool { return o.driver == "journald" }) {
 			all.Go(c.startJournal(ctx, out))
@@ -171,7 +170,7 @@ func (c *Container) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-tick.C:
+		case <-task.NextTick(c.opts.PollInterval):
 		}
 	}
 }

@@ -22,6 +22,7 @@
 //	reverse*         reading logs backwards
 //	history*         reading older logs, and how far back they go
 //	inotify*         change notifications for directories
+//	pace*            how often an input is read
 //	checkpoint.go    the encoding of checkpoints
 //	timezone.go      detecting the time zone of timestamps
 //	synchronizer.go  keeping several inputs at about the same log time

@@ -20,7 +20,7 @@ type FileOptions struct {
 	MaxBackfill    int64         // bytes of an existing file to read if there is no checkpoint; default 256 MiB
 	SkipBefore     time.Time     // if there is no checkpoint, lines with an older timestamp are skipped
 	Linger         time.Duration // idle time after which a rotated file is closed; default 3 s
-	PollInterval   time.Duration // maximum time between polls of the file; default 1 s
+	PollInterval   time.Duration // time between polls of a file that seems unchanged; default 1 s
 	Synchronizer   *Synchronizer // optional; reads the old lines of several files in timestamp order
 	ParseTimestamp TimestampFunc // parses timestamps to detect the log's time zone; optional
 	Log            *slog.Logger  // logger; default: discard
@@ -31,14 +31,6 @@ type FileOptions struct {
 	onFileClosed func(position) // called with the last read position when a rotated file is closed
 	testHook     func()         // called between file system operations in tests
 }
-
-// These constants control how long the reader waits to collect lines into one batch, because each batch has a fixed
-// cost that exceeds the cost of its lines. largeBatchDelay applies after a batch of at least largeBatchLines lines.
-const (
-	batchDelay      = 5 * time.Millisecond
-	largeBatchDelay = 20 * time.Millisecond
-	largeBatchLines = 10
-)
 
 // File follows a log file by name, across rotations.
 //
@@ -124,22 +116,17 @@ func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- Batch)
 	if checkpointData != nil {
 		fo.restoreCheckpoint(checkpointData)
 	}
-	w := newDirWatch(f.path, f.opts.hub, fo.log)
+	hub := f.opts.hub
+	if hub == nil {
+		hub = newWatchHub(ctx, fo.log)
+		defer hub.close()
+	}
+	w := newDirWatch(f.path, hub, f.opts.PollInterval)
 	defer w.close()
-	for ctx.Err() == nil {
-		w.update()
-		started := time.Now()
-		if err := fo.poll(ctx); err != nil {
-			if ctx.Err() != nil {
-				break
-			}
+	for ; ctx.Err() == nil; w.wait(ctx) {
+		if err := fo.poll(ctx); err != nil && ctx.Err() == nil {
 			fo.reportError(err)
 		}
-		pause := batchDelay
-		if fo.lastBatchLines >= largeBatchLines {
-			pause = largeBatchDelay
-		}
-		w.wait(ctx, started.Add(pause), fo.opts.PollInterval)
 	}
 	return nil
 }
@@ -165,7 +152,6 @@ type follower struct {
 	unreadSince        time.Time
 	finalPositions     []position // offsets at which reading stopped in closed rotated files
 	caughtUp           bool       // the last batch reached the end of the log
-	lastBatchLines     int        // number of lines in the last batch
 	dirty              bool       // a read position has changed since the last batch
 	truncatedLines     uint64     // count of overlong lines, not yet added to Status
 	suppressedMessages uint64     // count of rate-limited messages, not yet added to Status

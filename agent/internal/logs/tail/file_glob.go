@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // GlobOptions configures a Glob. Zero values select the defaults.
@@ -150,6 +151,9 @@ func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	if w.checkpoints == nil {
 		w.checkpoints = map[string][]byte{}
 	}
+	hub, stopHub := startSharedWatchHub(ctx, g.opts.Log)
+	defer stopHub()
+	w.opts.File.hub = hub
 	defer func() {
 		stop()
 		for _, p := range w.followedFiles() {
@@ -157,10 +161,6 @@ func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		}
 		g.updateStatus(func(s *Status) { s.State, s.Detail = Stopped, "" })
 	}()
-	w.opts.File.hub = newWatchHub(g.opts.Log)
-	var hub sync.WaitGroup
-	defer hub.Wait()
-	hub.Go(func() { w.opts.File.hub.run(ctx) })
 	tick := time.NewTimer(g.opts.ScanInterval)
 	defer tick.Stop()
 	if !w.scan(out) {
@@ -182,7 +182,7 @@ func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 			}
 			// Scanning thousands of files is slow, so the pause is stretched until scans take at most about 5% of the
 			// time.
-			tick.Reset(max(g.opts.ScanInterval, 20*time.Since(started)))
+			tick.Reset(time.Until(task.TickAfter(time.Now().Add(20*time.Since(started)), g.opts.ScanInterval)))
 		}
 	}
 }

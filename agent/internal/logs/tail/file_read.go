@@ -260,7 +260,7 @@ func (fo *follower) flush(ctx context.Context, end bool) error {
 	if !send(ctx, fo.out, b) {
 		return ctx.Err()
 	}
-	fo.caughtUp, fo.lastBatchLines, fo.dirty = end, len(lines), false
+	fo.caughtUp, fo.dirty = end, false
 	if end {
 		fo.leaveSynchronizer()
 	}

@@ -218,18 +218,6 @@ func TestFileDeliversAppendedLines(t *testing.T) {
 	r.wantLines("seven")
 }
 
-func TestDirWatchPollsWithoutInotify(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "mail.log")
-	w := &dirWatch{path: path, log: slog.New(slog.DiscardHandler)}
-	started := time.Now()
-	w.update()
-	w.wait(t.Context(), started, 10*time.Millisecond)
-	w.close()
-	if d := time.Since(started); d > testTimeout {
-		t.Errorf("waited %v", d)
-	}
-}
-
 func TestFileLimitsBatchSize(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	lines := numberedLines(0, 3*maxBatchLines+5)

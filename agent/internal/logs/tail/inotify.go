@@ -1,102 +1,196 @@
 package tail
 
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
 	"log/slog"
-	"path/filepath"
 	"sync"
+	"time"
 
-	"github.com/fsnotify/fsnotify"
+	"golang.org/x/sys/unix"
 )
 
-// A watchHub notifies the readers of many log files of changes through a single inotify instance, because the kernel
-// allows only 128 instances per user (fs.inotify.max_user_instances).
-type watchHub struct {
-	watcher *fsnotify.Watcher // nil if inotify is unavailable
+// dirEvents are the inotify events that can mean new lines or a rotation.
+const dirEvents = unix.IN_MODIFY | unix.IN_ATTRIB | unix.IN_CREATE | unix.IN_DELETE | unix.IN_MOVE | unix.IN_DELETE_SELF | unix.IN_MOVE_SELF
 
-	mu    sync.Mutex
-	dirs  map[string]uint64             // watched directories and their inodes
-	files map[string]map[*dirWatch]bool // watchers by log path; an event matches if its path starts with the key
+// A watchHub notifies the readers of log files of changes, at the times that its pacer allows. The files of a glob
+// share one, because the kernel allows only 128 inotify instances per user (fs.inotify.max_user_instances).
+type watchHub struct {
+	fd     int // -1 if inotify is unavailable
+	log    *slog.Logger
+	events *fdWatch
+	pace   *pacer
+	buf    []byte
+	shared bool // a goroutine reads the events; otherwise the only reader does, which saves waking a second thread
+
+	mu         sync.Mutex
+	dirs       map[int]map[string]map[*dirWatch]bool // readers by watch descriptor and base name of their log
+	numReaders int
+	failedDirs map[string]bool // directories for which a warning has been logged
 }
 
-func newWatchHub(log *slog.Logger) *watchHub {
-	h := &watchHub{dirs: map[string]uint64{}, files: map[string]map[*dirWatch]bool{}}
-	h.watcher = newFSWatcher(log)
+// A watchedName is the base name of a log in a watched directory. An event matches if its name starts with base.
+type watchedName struct {
+	wd   int
+	base string
+}
+
+// newWatchHub returns a hub for one reader, which works until ctx is done. Close it after its watch.
+func newWatchHub(ctx context.Context, log *slog.Logger) *watchHub {
+	h := &watchHub{fd: -1, log: log, dirs: map[int]map[string]map[*dirWatch]bool{}, failedDirs: map[string]bool{}}
+	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
+	if err == nil {
+		if h.events, err = watchFD(ctx, fd); err != nil {
+			unix.Close(fd)
+		}
+	}
+	if err != nil {
+		log.Warn("cannot watch log directory; falling back to polling", "error", err, "hint", "raise fs.inotify.max_user_instances")
+		return h
+	}
+	h.fd, h.pace, h.buf = fd, newPacer(h.events), make([]byte, 64<<10)
 	return h
 }
 
-// run passes inotify events to the readers of the changed logs until ctx is done.
-func (h *watchHub) run(ctx context.Context) {
-	if h.watcher == nil {
-		return
+// startSharedWatchHub returns a hub for any number of readers. Call stop after closing all of its watches.
+func startSharedWatchHub(ctx context.Context, log *slog.Logger) (h *watchHub, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	h = newWatchHub(ctx, log)
+	h.shared = true
+	var running sync.WaitGroup
+	running.Go(func() {
+		for h.fd >= 0 && ctx.Err() == nil {
+			h.readEvents(ctx, time.Time{})
+		}
+	})
+	return h, func() { cancel(); running.Wait(); h.close() }
+}
+
+func (h *watchHub) close() {
+	if h.fd >= 0 {
+		h.events.close()
+		unix.Close(h.fd)
 	}
-	defer h.watcher.Close()
-	for {
-		select {
-		case <-ctx.Done():
+}
+
+// readEvents waits until it has notified a reader, the deadline passes, or ctx is done. Changes to other files in the
+// same directories do not count as reads, so a busy log does not delay a quiet one next to it.
+func (h *watchHub) readEvents(ctx context.Context, deadline time.Time) {
+	for h.pace.wait(ctx, deadline) {
+		if n, err := unix.Read(h.fd, h.buf); err == nil && h.dispatch(h.buf[:n]) {
+			h.pace.recordRead(float64(n) / float64(len(h.buf)))
 			return
-		case ev := <-h.watcher.Events:
-			h.wake(ev.Name)
-		case <-h.watcher.Errors: // usually an overflow of the event queue
-			h.wake("")
+		}
+		if !deadline.IsZero() && time.Now().After(deadline) {
+			return
 		}
 	}
 }
 
-// wake notifies the readers of the log that the changed file name belongs to, either as the current file or as a
-// rotated one. If name is empty or a watched directory, it notifies all readers.
-func (h *watchHub) wake(name string) {
+// waitForChange reports whether the log of w changes before the deadline passes or ctx is done.
+func (h *watchHub) waitForChange(ctx context.Context, w *dirWatch, deadline time.Time) bool {
+	if h.fd >= 0 && !h.shared {
+		if h.readEvents(ctx, deadline); len(w.changed) == 0 {
+			return false
+		}
+		<-w.changed
+		return true
+	}
+	select {
+	case <-w.changed:
+		return true
+	case <-ctx.Done():
+	case <-time.After(time.Until(deadline)):
+	}
+	return false
+}
+
+// dispatch notifies the readers that a sequence of struct inotify_event concerns, and reports whether there were any.
+func (h *watchHub) dispatch(events []byte) (found bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if _, isDir := h.dirs[name]; isDir || name == "" {
-		for _, list := range h.files {
-			wakeAll(list)
+	for ne := binary.NativeEndian; len(events) >= unix.SizeofInotifyEvent; {
+		wd, mask, end := int(int32(ne.Uint32(events))), ne.Uint32(events[4:]), unix.SizeofInotifyEvent+int(ne.Uint32(events[12:]))
+		name := bytes.TrimRight(events[unix.SizeofInotifyEvent:end], "\x00")
+		events = events[end:]
+		notify := func(readers map[*dirWatch]bool) {
+			for w := range readers {
+				w.notify(mask != unix.IN_MODIFY)
+				found = true
+			}
 		}
+		for n := 1; n <= len(name); n++ { // the names of rotated files start with that of the log
+			notify(h.dirs[wd][string(name[:n])])
+		}
+		if len(name) > 0 {
+			continue
+		}
+		for dir, logs := range h.dirs { // the directory itself has changed, or events were lost
+			if dir == wd || mask&unix.IN_Q_OVERFLOW != 0 {
+				for _, readers := range logs {
+					notify(readers)
+				}
+			}
+		}
+	}
+	return found
+}
+
+// watch makes the hub notify w of changes at the given locations, instead of those from the previous call.
+func (h *watchHub) watch(w *dirWatch, locations []logLocation) {
+	if h.fd < 0 {
 		return
 	}
-	for n := len(filepath.Dir(name)) + 1; n <= len(name); n++ {
-		wakeAll(h.files[name[:n]])
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	old := w.names
+	for _, n := range old {
+		delete(h.dirs[n.wd][n.base], w)
 	}
-}
-
-func wakeAll(list map[*dirWatch]bool) {
-	for w := range list {
-		select {
-		case w.wakeup <- struct{}{}:
-		default:
+	w.names = nil
+	for _, l := range locations {
+		// The kernel returns the existing watch descriptor unless the directory has been replaced.
+		wd, err := unix.InotifyAddWatch(h.fd, l.dir, dirEvents|unix.IN_MASK_ADD)
+		if err != nil {
+			h.warnOnceLocked(l.dir, err)
+			continue
+		}
+		if h.dirs[wd] == nil {
+			h.dirs[wd] = map[string]map[*dirWatch]bool{}
+		}
+		if h.dirs[wd][l.base] == nil {
+			h.dirs[wd][l.base] = map[*dirWatch]bool{}
+		}
+		h.dirs[wd][l.base][w] = true
+		w.names = append(w.names, watchedName{wd, l.base})
+	}
+	h.numReaders += min(len(w.names), 1) - min(len(old), 1)
+	for _, n := range old {
+		if len(h.dirs[n.wd][n.base]) == 0 {
+			delete(h.dirs[n.wd], n.base)
+		}
+		if len(h.dirs[n.wd]) == 0 {
+			delete(h.dirs, n.wd)
+			_, _ = unix.InotifyRmWatch(h.fd, uint32(n.wd)) // fails if the directory was deleted
 		}
 	}
 }
 
-// watchDir starts watching dir, or renews the watch if the directory has been replaced.
-func (h *watchHub) watchDir(dir string, ino uint64, log *slog.Logger) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.watcher != nil && h.dirs[dir] != ino {
-		addDirWatch(h.watcher, dir, log)
-		h.dirs[dir] = ino // record the directory even if the watch failed, so that the warning is logged once
+func (h *watchHub) warnOnceLocked(dir string, err error) {
+	if err == unix.ENOENT || err == unix.ENOTDIR || h.failedDirs[dir] { // the reader reports a missing log
+		return
 	}
+	h.failedDirs[dir] = true
+	h.log.Warn("cannot watch log directory; falling back to polling", "path", dir, "error", err, "hint", "raise fs.inotify.max_user_watches")
 }
 
-func (h *watchHub) numFiles() int {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return len(h.files)
-}
-
-func (h *watchHub) register(w *dirWatch, path string) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.files[path] == nil {
-		h.files[path] = map[*dirWatch]bool{}
+// pollInterval adjusts the interval at which a reader polls its log in case that inotify misses a change.
+func (h *watchHub) pollInterval(d time.Duration) time.Duration {
+	if h.fd < 0 {
+		return min(d, 200*time.Millisecond)
 	}
-	h.files[path][w] = true
-}
-
-func (h *watchHub) unregister(w *dirWatch, path string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if delete(h.files[path], w); len(h.files[path]) == 0 {
-		delete(h.files, path)
-	}
+	return max(d, time.Duration(h.numReaders)*2*time.Millisecond) // with thousands of files, each is polled less often
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // JournalDirs lists the directories in which journald stores its files.
@@ -255,8 +256,8 @@ func (r *journalReader) follow(ctx context.Context) error {
 		r.caughtUp = false
 	}
 	dirs, started, last := listJournalDirs(r.journal.opts.Dirs), time.Now(), time.Now()
-	dirCheck := time.NewTicker(min(time.Second, r.journal.opts.IdleTimeout))
-	defer dirCheck.Stop()
+	dirCheckInterval := min(time.Second, r.journal.opts.IdleTimeout)
+	dirCheck := task.NextTick(dirCheckInterval)
 	timer := time.NewTimer(2 * journalIdleDelay) // journalctl needs extra time to open the journal files
 	defer timer.Stop()
 	for {
@@ -273,7 +274,8 @@ func (r *journalReader) follow(ctx context.Context) error {
 			}
 			last = time.Now()
 			timer.Reset(journalBatchDelay)
-		case now := <-dirCheck.C:
+		case now := <-dirCheck:
+			dirCheck = task.NextTick(dirCheckInterval)
 			// journalctl is also restarted hourly, because unit patterns match only the units that existed when it
 			// started.
 			if listJournalDirs(r.journal.opts.Dirs).isSubsetOf(dirs) && now.Sub(last) < r.journal.opts.IdleTimeout && now.Sub(started) < max(time.Hour, r.journal.opts.IdleTimeout) {

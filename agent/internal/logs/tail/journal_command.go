@@ -46,11 +46,15 @@ func (c *journalctl) run(ctx context.Context, entries chan<- journalEntry) error
 	cmd.Env = append(cmd.Env, "SYSTEMD_COLORS=0")
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	cmd.WaitDelay = killDelay
-	stdout, err := cmd.StdoutPipe()
+	stdout, writeEnd, err := newPacedPipe(ctx)
 	if err != nil {
 		return fmt.Errorf("cannot start %s: %w", c.args[0], err)
 	}
-	if err := cmd.Start(); err != nil {
+	defer stdout.close()
+	cmd.Stdout = writeEnd
+	err = cmd.Start()
+	writeEnd.Close()
+	if err != nil {
 		if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
 			return hint.New("install systemd, or configure the mail server to write a log file", "cannot start %s: %w", c.args[0], err)
 		}
@@ -71,17 +75,18 @@ func (c *journalctl) run(ctx context.Context, entries chan<- journalEntry) error
 			syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 		}
 	})
-	scanEntries(stdout, func(e journalEntry) bool {
-		select {
-		case entries <- e:
-			return true
-		case <-ctx.Done():
-			return false
-		}
+	var scanner sync.WaitGroup // a separate goroutine, because waking one that is locked to a thread is expensive
+	scanner.Go(func() {
+		scanEntries(stdout, func(e journalEntry) bool {
+			select {
+			case entries <- e:
+				return true
+			case <-ctx.Done():
+				return false
+			}
+		})
 	})
-	if ctx.Err() != nil {
-		io.Copy(io.Discard, stdout) // discard output until the process has been terminated
-	}
+	scanner.Wait()
 	err = cmd.Wait()
 	close(exited)
 	killer.Wait()

@@ -52,39 +52,40 @@ func decodeRecord(b []byte) (journalRecord, error) {
 	if len(b) > maxJournalRecordSize {
 		return journalRecord{}, fmt.Errorf("%w: too large (%d bytes)", errBadRecord, len(b))
 	}
-	var fields map[string]json.RawMessage // a struct would match keys case-insensitively
-	if err := json.Unmarshal(b, &fields); err != nil {
-		return journalRecord{}, fmt.Errorf("%w: %v", errBadRecord, err)
+	var buf [24]jsonMember
+	fields, ok := splitObject(buf[:0], b)
+	if !ok {
+		return journalRecord{}, fmt.Errorf("%w: not a JSON object", errBadRecord)
 	}
-	r := journalRecord{cursor: fieldString(fields["__CURSOR"]), uid: -1}
+	r := journalRecord{cursor: fieldString(fields.get("__CURSOR")), uid: -1}
 	if r.cursor == "" || !validCursor(r.cursor) {
 		return journalRecord{}, fmt.Errorf("%w: invalid cursor %.40q", errBadRecord, r.cursor)
 	}
-	micros, err := strconv.ParseInt(fieldString(fields["__REALTIME_TIMESTAMP"]), 10, 64)
+	micros, err := strconv.ParseInt(fieldString(fields.get("__REALTIME_TIMESTAMP")), 10, 64)
 	if err != nil || micros < 0 || micros > 1<<53 { // 1<<53 microseconds is in the year 2255, so the year always has four digits
-		return journalRecord{}, fmt.Errorf("%w: invalid timestamp %.40q", errBadRecord, fields["__REALTIME_TIMESTAMP"])
+		return journalRecord{}, fmt.Errorf("%w: invalid timestamp %.40q", errBadRecord, fields.get("__REALTIME_TIMESTAMP"))
 	}
 	r.time = time.UnixMicro(micros).UTC()
-	if uid, err := strconv.ParseUint(fieldString(fields["_UID"]), 10, 32); err == nil {
+	if uid, err := strconv.ParseUint(fieldString(fields.get("_UID")), 10, 32); err == nil {
 		r.uid = int64(uid)
 	}
-	r.stream, r.split = fieldString(fields["_STREAM_ID"]), fieldString(fields["_LINE_BREAK"]) == "line-max"
+	r.stream, r.split = fieldString(fields.get("_STREAM_ID")), fieldString(fields.get("_LINE_BREAK")) == "line-max"
 	// The journald drivers of Docker and podman set these fields (moby's daemon/logger/journald, conmon's
 	// ctr_logging.c). Both distinguish stdout from stderr by priority.
-	if r.containerName = fieldString(fields["CONTAINER_NAME"]); r.containerName != "" {
-		r.container = fieldString(fields["CONTAINER_ID"]) + " " + fieldString(fields["PRIORITY"])
-		r.partial = fieldString(fields["CONTAINER_PARTIAL_MESSAGE"]) == "true"
+	if r.containerName = fieldString(fields.get("CONTAINER_NAME")); r.containerName != "" {
+		r.container = fieldString(fields.get("CONTAINER_ID")) + " " + fieldString(fields.get("PRIORITY"))
+		r.partial = fieldString(fields.get("CONTAINER_PARTIAL_MESSAGE")) == "true"
 	}
-	message, ok := fieldValue(fields["MESSAGE"])
+	message, ok := fieldValue(fields.get("MESSAGE"))
 	if !ok {
-		if raw := fields["MESSAGE"]; raw != nil && string(raw) != "null" {
+		if raw := fields.get("MESSAGE"); raw != nil && string(raw) != "null" {
 			return r, fmt.Errorf("%w: MESSAGE field has an unexpected type", errBadRecord)
 		}
 		return r, errTooLong // journalctl writes null for fields over 4096 bytes
 	}
 	// journald strips trailing spaces from a message but keeps the original in SYSLOG_RAW. The spaces are restored
 	// because they show whether a line was truncated.
-	if raw, ok := fieldValue(fields["SYSLOG_RAW"]); ok {
+	if raw, ok := fieldValue(fields.get("SYSLOG_RAW")); ok {
 		raw = bytes.TrimRight(raw, "\r\n\x00")
 		message = append(message[:len(message):len(message)], raw[len(bytes.TrimRight(raw, " ")):]...)
 	}
@@ -93,21 +94,21 @@ func decodeRecord(b []byte) (journalRecord, error) {
 	}
 
 	if r.container != "" {
-		r.text = message
+		r.text = bytes.Clone(message) // message may be part of b
 		return r, nil
 	}
-	ident := fieldString(fields["SYSLOG_IDENTIFIER"])
+	ident := fieldString(fields.get("SYSLOG_IDENTIFIER"))
 	if ident == "" {
-		ident = fieldString(fields["_COMM"])
+		ident = fieldString(fields.get("_COMM"))
 	}
-	pid := fieldString(fields["_PID"])
+	pid := fieldString(fields.get("_PID"))
 	if pid == "" {
-		pid = fieldString(fields["SYSLOG_PID"])
+		pid = fieldString(fields.get("SYSLOG_PID"))
 	}
 	line := make([]byte, 0, 64+len(ident)+len(message))
 	line = r.time.AppendFormat(line, "2006-01-02T15:04:05.000000Z07:00")
 	line = append(line, ' ')
-	line = appendWord(line, fieldString(fields["_HOSTNAME"]), "localhost", 255)
+	line = appendWord(line, fieldString(fields.get("_HOSTNAME")), "localhost", 255)
 	line = append(line, ' ')
 	line = appendWord(line, ident, "unknown", maxIdentLen)
 	if n, err := strconv.ParseUint(pid, 10, 32); err == nil {

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // StdinOptions configures a Stdin input. Zero values select the defaults.
@@ -68,35 +69,44 @@ func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	})
 	fd := int(s.opts.File.Fd())
 	r := &stdinReader{input: s, out: out, suppression: suppressionMonitor{log: s.opts.Log, input: s.ID()}, zones: newZoneDetector(s.opts.ParseTimestamp, nil)}
-	buf := make([]byte, 64<<10)
+	watch, err := watchFD(ctx, fd)
+	if err != nil {
+		return fmt.Errorf("cannot read standard input: %w", err)
+	}
+	defer watch.close()
+	return r.read(ctx, fd, newPacer(watch))
+}
+
+// stdinIdleDelay is the time without input after which the writer is assumed to have sent its old lines.
+const stdinIdleDelay = 5 * time.Millisecond
+
+// read delivers the lines from fd until ctx is done or the input ends.
+func (r *stdinReader) read(ctx context.Context, fd int, pace *pacer) error {
+	buf := make([]byte, pipeCapacity)
 	var empty time.Time // last time that the input was empty; data read later was written after it
-	for ctx.Err() == nil {
-		wait := fdPollTimeout
-		if len(r.lineEnds) > 0 {
-			wait = fdBatchDelay
-		}
-		ready, err := pollIn(fd, wait)
-		if err != nil {
-			return fmt.Errorf("cannot read standard input: %w", err)
-		}
-		if !ready {
-			empty = time.Now().Add(-wait)
-			if r.flush(ctx, true) != nil {
+	for deadline := time.Now().Add(20 * stdinIdleDelay); ctx.Err() == nil; {
+		if pace.wait(ctx, deadline) {
+			n, err := unix.Read(fd, buf)
+			if err == unix.EINTR || err == unix.EAGAIN {
+				continue
+			}
+			if n <= 0 {
+				return r.handleEOF(ctx, err)
+			}
+			pace.recordRead(pipeFill(n))
+			r.zones.recordArrival(empty, time.Now(), buf[:n])
+			if r.addLines(ctx, buf[:n]) != nil {
 				return nil
 			}
-			continue
+			if !r.caughtUp || pipeFill(n) >= 1 {
+				deadline = time.Now().Add(stdinIdleDelay)
+				continue
+			}
 		}
-		n, err := unix.Read(fd, buf)
-		if err == unix.EINTR || err == unix.EAGAIN {
-			continue
-		}
-		if n <= 0 {
-			return r.handleEOF(ctx, err)
-		}
-		r.zones.recordArrival(empty, time.Now(), buf[:n])
-		if r.addLines(ctx, buf[:n]) != nil {
+		if empty = time.Now().Add(-stdinIdleDelay); r.flush(ctx, true) != nil {
 			return nil
 		}
+		deadline = task.TickAfter(time.Now(), time.Second)
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // SyslogOptions configures a Syslog input. Zero values select the defaults.
@@ -76,11 +77,8 @@ func (s *Syslog) ID() string { return "syslog:" + s.network + ":" + s.address }
 // Status returns the state and the counters of the input. It is safe to call from any goroutine.
 func (s *Syslog) Status() Status { return s.status.get() }
 
-// These timeouts apply to the inputs that read from a file descriptor: syslog sockets and standard input.
-const (
-	fdPollTimeout = 100 * time.Millisecond // maximum time between checks of the context
-	fdBatchDelay  = 5 * time.Millisecond   // lines that arrive within this time share a batch
-)
+// maxDatagramAge is how long before it is read a datagram is assumed to have been sent.
+const maxDatagramAge = 2 * batchInterval
 
 // Run implements Input. It returns an error if listening on the address is not allowed.
 func (s *Syslog) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
@@ -165,41 +163,35 @@ type syslogReader struct {
 // read delivers incoming datagrams until ctx is done. It also returns nil if the socket file has disappeared and must
 // be recreated.
 func (r *syslogReader) read(ctx context.Context) error {
+	socket, err := watchFD(ctx, r.fd)
+	if err != nil {
+		return err
+	}
+	defer socket.close()
 	r.updateStatus(0)
-	lastCheck := time.Now()
+	pace, capacity := newPacer(socket), r.queueCapacity()
+	var nextCheck time.Time // stays zero for UDP
 	for ctx.Err() == nil {
-		if now := time.Now(); r.input.network == "unixgram" && now.Sub(lastCheck) >= r.input.opts.RetryInterval {
+		if now := time.Now(); r.input.network == "unixgram" && !now.Before(nextCheck) {
 			if ino, err := lstatInode(r.input.address); errors.Is(err, fs.ErrNotExist) || err == nil && ino != r.ino {
 				r.input.opts.Log.Warn("syslog socket was removed; recreating it", "input", r.input.ID())
 				r.drain(ctx)
 				return nil
 			}
-			lastCheck = now
+			nextCheck = task.TickAfter(now, r.input.opts.RetryInterval)
 		}
-		ready, err := pollIn(r.fd, fdPollTimeout)
-		if err != nil {
-			return err
-		}
-		if !ready {
+		if !pace.wait(ctx, nextCheck) {
 			continue
 		}
-		for started := time.Now(); time.Since(started) < fdBatchDelay; {
-			n, err := r.receive(ctx)
-			if err == unix.EAGAIN {
-				if ready, err = pollIn(r.fd, time.Millisecond); err != nil {
-					return err
-				} else if !ready {
-					break
-				}
-				continue
-			}
-			if err != nil {
+		n := 0
+		for ; n < maxBatchLines && r.hasRoom(maxLine); n++ {
+			if err := r.receive(ctx); err == unix.EAGAIN {
+				break
+			} else if err != nil {
 				return err
 			}
-			if n > 0 && !r.hasRoom(maxLine) {
-				break
-			}
 		}
+		pace.recordRead(max(float64(n)/float64(capacity), float64(len(r.batchBuilder.buf))/maxQueuedBytes))
 		if err := r.flush(ctx); err != nil {
 			return nil
 		}
@@ -220,7 +212,7 @@ func (r *syslogReader) drain(ctx context.Context) {
 			_ = r.flush(ctx)
 			return
 		}
-		_, err := r.receive(ctx)
+		err := r.receive(ctx)
 		if (err != nil || !r.hasRoom(maxLine)) && r.flush(ctx) != nil || err != nil {
 			return
 		}
@@ -229,23 +221,23 @@ func (r *syslogReader) drain(ctx context.Context) {
 
 // receive reads one datagram, or returns EAGAIN if there is none. It flushes the pending batch first if the new line
 // has a different time zone.
-func (r *syslogReader) receive(ctx context.Context) (int, error) {
+func (r *syslogReader) receive(ctx context.Context) error {
 	n, oobn, flags, from, err := unix.Recvmsg(r.fd, r.buf, r.oob, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
 	switch {
 	case err == unix.EINTR:
-		return 0, nil
+		return nil
 	case err != nil:
-		return 0, err
+		return err
 	}
 	uid, hasUID := r.parseAncillary(r.oob[:oobn])
 	if r.input.network == "unixgram" {
 		if !hasUID || !slices.Contains(r.trustedUIDs, uid) {
 			r.untrusted++
-			return n, nil
+			return nil
 		}
 	} else if !fromLoopback(from) {
 		r.untrusted++
-		return n, nil
+		return nil
 	}
 	line := r.buf[:n]
 	if flags&unix.MSG_TRUNC != 0 || n > maxLine {
@@ -253,20 +245,20 @@ func (r *syslogReader) receive(ctx context.Context) (int, error) {
 		r.truncatedLines++
 	}
 	if line = cleanDatagram(line); len(line) == 0 {
-		return n, nil
+		return nil
 	}
 	now := time.Now()
-	r.zones.recordArrival(now.Add(-fdPollTimeout), now, nil)
+	r.zones.recordArrival(now.Add(-maxDatagramAge), now, nil)
 	zone := r.zones.zoneForLine(line)
 	if !r.acceptsZone(zone) {
 		if err := r.flush(ctx); err != nil {
-			return n, err
+			return err
 		}
 	}
 	r.zone = zone
 	r.batchBuilder.add(line)
 	r.suppressed += r.suppression.checkLine(skipPRI(line), time.Now())
-	return n, nil
+	return nil
 }
 
 // cleanDatagram converts a datagram into a single line, in place. It removes the trailing newline or NUL that some

@@ -10,8 +10,8 @@ import (
 	"os/user"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -201,12 +201,19 @@ func fromLoopback(sa unix.Sockaddr) bool {
 	return false
 }
 
-// pollIn waits up to d for fd to become readable or reach EOF, and reports whether it did.
-func pollIn(fd int, d time.Duration) (bool, error) {
-	p := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
-	n, err := unix.Poll(p, int(d/time.Millisecond))
-	if err == unix.EINTR {
-		return false, nil
+// maxQueuedDatagrams and maxQueuedBytes are about what fits into a socket buffer of the default size, 208 KiB. On a Unix
+// socket, the sender's buffer is the limit.
+const maxQueuedDatagrams, maxQueuedBytes = 160, 64 << 10
+
+// queueCapacity returns the number of datagrams that can wait in the socket before a sender blocks or loses some.
+func (r *syslogReader) queueCapacity() int {
+	if r.input.network == "udp" {
+		return maxQueuedDatagrams
 	}
-	return n > 0, err
+	b, _ := os.ReadFile("/proc/sys/net/unix/max_dgram_qlen")
+	n, err := strconv.Atoi(strings.TrimSpace(string(b)))
+	if err != nil {
+		n = 10 // the kernel's default; systemd raises it to 512
+	}
+	return min(n+1, maxQueuedDatagrams)
 }

@@ -290,7 +290,7 @@ func TestSyslogUDPCountsKernelDrops(t *testing.T) {
 	const n = 500
 	sent := 1
 	send("two")
-	time.Sleep(3 * fdBatchDelay) // if this is too short, the next lines just share a batch with "two"
+	time.Sleep(3 * burstInterval) // if this is too short, the next lines just share a batch with "two"
 	sent++
 	for i := range n {
 		send(fmt.Sprintf("%0200d", i))

@@ -23,7 +23,7 @@ const (
 	Stopped   = "stopped"   // Run is not running
 	Waiting   = "waiting"   // there is nothing to read yet; Detail describes what is missing
 	Reading   = "reading"   // the input is reading its backlog
-	Following = "following" // the input is at the end; new lines are delivered within milliseconds
+	Following = "following" // the input is at the end; new lines are delivered within batchInterval
 	Failed    = "failed"    // reading failed with LastError and is retried until it succeeds
 	Ended     = "ended"     // standard input was closed, so no more lines can arrive
 )

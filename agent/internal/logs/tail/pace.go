@@ -1,0 +1,87 @@
+package tail
+
+import (
+	"context"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+)
+
+// These constants limit how often an input is read. Waking the agent for a batch takes as much CPU time as processing
+// dozens of lines.
+const (
+	// batchInterval is the time between reads of an input that is constantly busy, and thus the longest delay of a line.
+	batchInterval = 50 * time.Millisecond
+	// After a quieter period, up to burstReads reads are only burstInterval apart, so that the start of an attack is
+	// not delayed.
+	burstReads    = 60
+	burstInterval = 2 * time.Millisecond
+)
+
+// A readiness reports when an input has something to read.
+type readiness interface {
+	isReadable() bool
+	// waitReadable returns false if the deadline passes first, or if the input is stopped. A zero deadline never passes.
+	waitReadable(deadline time.Time) bool
+}
+
+// A pacer decides when an input is read. It is a token bucket that gains one read per batchInterval.
+type pacer struct {
+	input readiness
+
+	credit   time.Duration // content of the bucket; a read costs batchInterval
+	lastRead time.Time
+	nextRead time.Time // earliest time of the next read
+	busy     bool      // the input last became readable before nextRead
+}
+
+func newPacer(input readiness) *pacer {
+	return &pacer{input: input, credit: burstReads * batchInterval, lastRead: time.Now()}
+}
+
+// wait blocks until the input is readable and may be read. It returns false if ctx is done or the deadline passes.
+func (p *pacer) wait(ctx context.Context, deadline time.Time) bool {
+	// A busy input is not watched during the pause, because that would take a second wake-up for each batch.
+	if p.busy {
+		if !sleepUntil(ctx, p.nextRead) {
+			return false
+		}
+		if p.input.isReadable() {
+			return true
+		}
+	}
+	ready := p.input.waitReadable(deadline)
+	p.busy = ready && time.Now().Before(p.nextRead)
+	return ready && sleepUntil(ctx, p.nextRead)
+}
+
+// recordRead schedules the next read. fill is the fraction of the input's buffer that was in use, or 0 if the input has
+// no such limit. The pause is shortened to fill about a third of the buffer, because a full one blocks the writer.
+func (p *pacer) recordRead(fill float64) {
+	now := time.Now()
+	elapsed := now.Sub(p.lastRead)
+	p.lastRead = now
+	p.credit = max(0, min(p.credit+elapsed, burstReads*batchInterval)-batchInterval)
+	if p.nextRead = now.Add(burstInterval); p.credit < batchInterval {
+		p.nextRead = task.TickAfter(now, batchInterval)
+	}
+	switch {
+	case fill >= 1: // the writer was blocked, so its rate is unknown
+		p.nextRead = now
+	case fill > 0 && elapsed < batchInterval*2:
+		if limit := now.Add(time.Duration(float64(elapsed) / fill / 3)); limit.Before(p.nextRead) {
+			p.nextRead = limit
+		}
+	}
+}
+
+// sleepUntil returns false if ctx is done before the time t.
+func sleepUntil(ctx context.Context, t time.Time) bool {
+	if d := time.Until(t); d > 0 {
+		select {
+		case <-ctx.Done():
+		case <-time.After(d):
+		}
+	}
+	return ctx.Err() == nil
+}
