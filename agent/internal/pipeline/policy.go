@@ -98,7 +98,7 @@ func (p *Pipeline) recordBlockLocked(v *score.Verdict, res *block.Result, now ti
 		p.blockCounts[v.Cause]++
 	}
 	p.opts.Warnings.LogBlock(res.Entry, description, ev.Reason, now)
-	p.opts.State.ScheduleCommit()
+	p.opts.State.ScheduleBlockCommit()
 	p.opts.Ports.CloseSessions(v.Prefix)
 	p.opts.Probation.Enroll(&res.Entry, now)
 	p.opts.Cluster.SchedulePublish()

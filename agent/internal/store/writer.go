@@ -41,6 +41,7 @@ type Writer struct {
 	multiKeySavers   []func(put func(string, []byte))
 	recreateHooks    []func() error
 	commitRequested  wake.Signal // signals that a commit was requested
+	blockAdded       wake.Signal // see ScheduleBlockCommit
 	queueShrank      wake.Signal // signals that the queue has become shorter
 
 	nextPurge time.Time // time of the next Purge; used only by RunHousekeeping
@@ -135,7 +136,7 @@ func OpenWriter(o WriterOptions) (w *Writer, renamed bool, err error) {
 	return &Writer{
 		opts: o, log: o.Log, warnings: o.Warnings, file: s, unclaimedRecords: map[string][]byte{},
 		savers: map[string]func() ([]byte, bool){}, unlockedSavers: map[string]func() ([]byte, bool){},
-		commitRequested: wake.New(), queueShrank: wake.New(),
+		commitRequested: wake.New(), blockAdded: wake.New(), queueShrank: wake.New(),
 	}, n > 0, nil
 }
 

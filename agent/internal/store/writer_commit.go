@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // This file commits batches to the state file. The effects of log lines are collected in queued batches, and each batch
@@ -19,9 +20,10 @@ import (
 const (
 	// These constants set how often commits happen. A commit has a high fixed cost, so during a flood many blocks share
 	// one. After a crash, the log lines since the last commit are read again.
-	commitDelay        = 50 * time.Millisecond  // minimum delay before a new block is written
-	minCommitInterval  = 250 * time.Millisecond // minimum time between two requested commits
-	idleCommitInterval = 5 * time.Second        // interval at which checkpoints and scores are written
+	commitDelay         = 50 * time.Millisecond  // minimum delay before a new block is written
+	minCommitInterval   = 250 * time.Millisecond // minimum time between two requested commits
+	blockCommitInterval = time.Second            // minimum time between two commits that only new blocks have requested
+	idleCommitInterval  = 5 * time.Second        // interval at which checkpoints and scores are written
 
 	// batchSize is the number of changed sources that fill a batch, and maxQueuedBatches is the number of batches that
 	// can wait to be written. The changes of one source take about 1,500 bytes.
@@ -47,6 +49,10 @@ const (
 
 // ScheduleCommit requests a commit without waiting for it. Several requests may be served by one commit.
 func (w *Writer) ScheduleCommit() { w.commitRequested.Notify() }
+
+// ScheduleBlockCommit is like ScheduleCommit, for an automatic block. It allows a longer delay after a recent commit,
+// because the block is already enforced and an attack causes many.
+func (w *Writer) ScheduleBlockCommit() { w.blockAdded.Notify() }
 
 // WritePriority schedules an entry to be written in a small transaction of its own, like a manual change. On a full
 // disk, a small transaction may still fit into the file's free pages when the queued batches do not. WritePriority does
@@ -74,24 +80,35 @@ func (w *Writer) commitPriority() {
 
 // Run commits changes to the state file until ctx is canceled.
 func (w *Writer) Run(ctx context.Context) {
-	lazy := time.NewTicker(idleCommitInterval)
-	defer lazy.Stop()
-	for last := (time.Time{}); ; last = time.Now() {
-		select {
-		case <-ctx.Done():
-			return
-		case <-w.commitRequested:
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(max(commitDelay, minCommitInterval-time.Since(last))):
-			}
-		case <-lazy.C:
-		}
+	for last := (time.Time{}); w.waitForCommit(ctx, last); last = time.Now() {
 		if err := w.Commit(); err != nil {
 			if w.warnings.ShouldLog("commit", time.Minute, time.Now()) {
 				w.log.Error("cannot write the state file; blocks are still enforced, but a restart would lose recent changes", "error", err)
 			}
+		}
+	}
+}
+
+// waitForCommit blocks until the commit after the one at time last is due. It returns false if ctx is canceled first.
+func (w *Writer) waitForCommit(ctx context.Context, last time.Time) bool {
+	due := task.TickAfter(time.Now(), idleCommitInterval)
+	timer := time.NewTimer(time.Until(due))
+	defer timer.Stop()
+	for requested, blockAdded := w.commitRequested, w.blockAdded; ; {
+		var interval time.Duration
+		select {
+		case <-ctx.Done():
+			return false
+		case <-timer.C:
+			return true
+		case <-requested:
+			requested, interval = nil, minCommitInterval
+		case <-blockAdded:
+			blockAdded, interval = nil, blockCommitInterval
+		}
+		if delay := max(commitDelay, interval-time.Since(last)); delay < time.Until(due) {
+			due = time.Now().Add(delay)
+			timer.Reset(delay)
 		}
 	}
 }

@@ -1,0 +1,52 @@
+package store
+
+import (
+	"context"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
+)
+
+func TestCommitSchedule(t *testing.T) {
+	for _, c := range []struct {
+		name    string
+		request func(w *Writer, elapsed time.Duration) // called every 10 ms
+		want    []int64                                // times of the first commits, in milliseconds
+	}{
+		{"idle", func(*Writer, time.Duration) {}, []int64{5000, 10_000}},
+		{"blocks", func(w *Writer, _ time.Duration) { w.ScheduleBlockCommit() }, []int64{50, 1050, 2050}},
+		{"requests", func(w *Writer, _ time.Duration) { w.ScheduleCommit() }, []int64{50, 300, 550}},
+		{"a request among blocks", func(w *Writer, elapsed time.Duration) {
+			if w.ScheduleBlockCommit(); elapsed == 500*time.Millisecond {
+				w.ScheduleCommit()
+			}
+		}, []int64{50, 550, 1550}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithCancel(t.Context())
+			w, start := &Writer{commitRequested: wake.New(), blockAdded: wake.New()}, time.Now()
+			go func() {
+				for ; ctx.Err() == nil; sleep(ctx, 10*time.Millisecond) {
+					c.request(w, time.Since(start))
+				}
+			}()
+			var got []int64
+			for last := (time.Time{}); len(got) < len(c.want) && w.waitForCommit(ctx, last); last = time.Now() {
+				got = append(got, time.Since(start).Milliseconds())
+			}
+			if cancel(); !slices.Equal(got, c.want) {
+				t.Errorf("%s: commits at %v, want %v", c.name, got, c.want)
+			}
+		})
+	}
+}
+
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+}
