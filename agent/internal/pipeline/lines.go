@@ -20,7 +20,7 @@ func (p *Pipeline) Run(ctx context.Context, lines <-chan tail.Batch, probe <-cha
 			return
 		case <-probe:
 		case b := <-lines:
-			p.opts.OnLines()
+			p.opts.OnLines(len(b.Lines))
 			p.Process(&b)
 			p.opts.State.WaitForDisk(ctx)
 		}

@@ -69,8 +69,8 @@ type Options struct {
 	Probation         *probation.Tracker // nil in a dry run
 	Cluster           *cluster.Cluster
 
-	OnLines      func() // called for each batch of lines
-	RulesChanged func() // requests a refresh of the allowlist
+	OnLines      func(n int) // called with the size of each batch of lines
+	RulesChanged func()      // requests a refresh of the allowlist
 }
 
 // A Pipeline turns log lines into blocks. It is safe for concurrent use.

@@ -126,10 +126,9 @@ func NewCore(ctx context.Context, o Options) (*Core, error) {
 		c.State.Close()
 		return nil, err
 	}
-	newLines := wake.New()
 	c.initAllowlist()
 	c.initDNSBL()
-	c.initEnforcement(newLines)
+	c.initEnforcement()
 	c.Inputs = inputs.New(o.Config, o.Sockets, o.Log, o.Warnings)
 	c.Inputs.Open(ctx, c.loadedState.Checkpoints, c.loadedState.JournalBackfillPeriod())
 	c.Pipeline = pipeline.New(pipeline.Options{
@@ -137,7 +136,7 @@ func NewCore(ctx context.Context, o Options) (*Core, error) {
 		State: c.State, Loaded: c.loadedState, Inputs: c.Inputs, KnownSenders: c.KnownSenders, DNSLists: c.DNSLists, MTARejects: c.MTARejects,
 		Resolver: o.Resolver, DNSAllowlist: c.DNSAllowlist, AllowlistRegistry: c.AllowlistRegistry, Table: c.Table, Ports: c.Ports,
 		MTA: o.Containers.MTA, SelfCheck: c.SelfCheck, Probation: c.Probation, Cluster: c.Cluster,
-		OnLines: newLines.Notify, RulesChanged: c.RulesChanged.Notify,
+		OnLines: c.FloodControl.ObserveLines, RulesChanged: c.RulesChanged.Notify,
 	})
 	return c, nil
 }
@@ -239,7 +238,7 @@ func (c *Core) initDNSBL() {
 	c.State.Register(MTARejectsKey, c.MTARejects.Save)
 }
 
-func (c *Core) initEnforcement(newLines wake.Signal) {
+func (c *Core) initEnforcement() {
 	o := &c.opts
 	responding := func(a netip.Addr) (yes bool) {
 		c.callOps(c.callbacks.isResponding != nil, func() { yes = c.callbacks.isResponding(a) })
@@ -261,7 +260,7 @@ func (c *Core) initEnforcement(newLines wake.Signal) {
 	})
 	c.FloodControl = flood.New(flood.Options{
 		Config: o.Config, Shield: o.Shield, Table: c.Table, KnownSenders: c.KnownSenders, Warnings: o.Warnings, Log: o.Log,
-		IsOff: c.isSwitchedOff, IsResponding: responding, WithScorer: c.withScores, LogActivity: newLines,
+		IsOff: c.isSwitchedOff, IsResponding: responding, WithScorer: c.withScores,
 		Containers: o.Containers, MTAChanged: c.mtaChanged,
 	})
 	if o.Shield == nil {

@@ -43,8 +43,6 @@ type Options struct {
 	IsResponding func(netip.Addr) bool
 	// WithScorer calls its argument with the scorer locked.
 	WithScorer func(func(s *score.Scorer))
-	// LogActivity is signaled when the log has new lines, which happens whenever a client connects.
-	LogActivity wake.Signal
 	// MTAChanged is signaled when the mail server's settings may have changed.
 	MTAChanged wake.Signal
 }
@@ -71,8 +69,10 @@ type controller struct {
 	group        portGroup
 	processLimit mtaconf.ProcessLimit // written by the sampling loop with mu held
 
+	activity *logActivity // shared by all port groups
+
 	// The following fields are used only by the sampling loop.
-	lastPoll, nextPoll      time.Time
+	schedule                sampleSchedule
 	detector                Detector
 	lastSnapshot            sessionSnapshot
 	cpu                     cpuTimes
@@ -94,33 +94,34 @@ type controller struct {
 	undetectableReason string   // reason why a flood would not be detected
 }
 
-// poll samples the sessions, applies the Detector's decision, and returns the delay until the next poll.
-func (ctl *controller) poll(ctx context.Context, now time.Time) (again time.Duration) {
+// poll samples the sessions, applies the Detector's decision, and returns the delay until the next poll. idle reports
+// that there is no sign of a flood.
+func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQueues) (again time.Duration, idle bool) {
 	if ctl.opts.IsOff() {
 		if ctl.detector.Active() {
 			ctl.detector = Detector{ProcessLimit: ctl.detector.ProcessLimit}
 			ctl.applyState(ctx, State{})
 		}
 		ctl.resetSessionStats()
-		return IdleInterval
+		return IdleInterval, true
 	}
-	waiting, err := ctl.opts.Containers.Sessions().AcceptQueueLen(ctl.group.ports)
+	waiting, err := queues(ctl.group.ports)
 	var all []sessions.Session
 	if err == nil && (waiting > 0 || ctl.mayBeFull() || ctl.detector.Active()) {
 		all, err = ctl.listSessions()
 	}
 	if err != nil {
 		ctl.warnings.Warn("flood", "cannot list the mail server's connections, so floods are not detected", err)
-		return IdleInterval
+		return IdleInterval, true
 	}
 	ctl.warnings.Clear("flood")
 	if len(all) == 0 && !ctl.detector.Active() {
 		ctl.detector.Observe(now, Sample{})
 		ctl.resetSessionStats()
 		if !ctl.processLimit.RejectsExcess {
-			return IdleInterval
+			return IdleInterval, true
 		}
-		return SuspectedFloodInterval
+		return SuspectedFloodInterval, true
 	}
 	c, bySource := ctl.sampleSessions(all)
 	c.Full = ctl.isFull(c.Accepted)
@@ -135,11 +136,11 @@ func (ctl *controller) poll(ctx context.Context, now time.Time) (again time.Dura
 		}
 		ctl.evict(list)
 		if !ctl.processLimit.RejectsExcess {
-			return FloodInterval
+			return FloodInterval, false
 		}
 	}
 	// Sample often, because a known sender that the MTA rejects retries only minutes later.
-	return SuspectedFloodInterval
+	return SuspectedFloodInterval, false
 }
 
 // resetSessionStats zeroes the session statistics while sessions are not being counted.

@@ -130,7 +130,7 @@ func TestHasDominantSourcesDetectsProxy(t *testing.T) {
 // While the shield is off, the status must not show stale statistics or warnings.
 func TestFloodStatusIsResetWhileShieldIsOff(t *testing.T) {
 	f := &controller{opts: &Options{IsOff: func() bool { return true }}, fewSourcesDominateSince: time.Now(), stats: control.Flood{Served: 100, Waiting: 20, Strangers: 110, Few: true}}
-	f.poll(t.Context(), time.Now())
+	f.poll(t.Context(), time.Now(), nil)
 	warnings, status := map[string]string{}, control.Status{}
 	f.addStatus(&status, warnings)
 	if len(warnings) > 0 || *status.Flood != (control.Flood{}) || !f.fewSourcesDominateSince.IsZero() {

@@ -10,6 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -30,6 +31,7 @@ func New(o Options) (groups PortGroups) {
 	if !o.Config.Limits.Flood || o.Shield == nil || !o.Shield.HasAdmissionControl() {
 		return nil
 	}
+	activity := &logActivity{signal: wake.New()}
 	for _, d := range []portGroup{
 		{scope: bpf.ScopeMX, ports: o.Config.MXPorts, name: "the mail server", maxSessions: maxSessionsPerUnknownClient},
 		// A mail client (MUA) opens several connections at once.
@@ -37,7 +39,7 @@ func New(o Options) (groups PortGroups) {
 	} {
 		// Always create the controller for the MX ports, because it also updates the BPF map of known senders.
 		if d.scope == bpf.ScopeMX || len(d.ports) > 0 {
-			groups = append(groups, &controller{opts: &o, log: o.Log, warnings: o.Warnings, shield: o.Shield, group: d, penalties: penalties{shield: o.Shield}})
+			groups = append(groups, &controller{opts: &o, log: o.Log, warnings: o.Warnings, shield: o.Shield, group: d, activity: activity, penalties: penalties{shield: o.Shield}})
 		}
 	}
 	return groups
@@ -75,51 +77,6 @@ func (groups PortGroups) Run(ctx context.Context) {
 		}
 		learned = now
 	})
-}
-
-// runSampling samples the mail server's sessions until ctx is canceled. All port groups share one timer, because waking
-// the goroutine costs more CPU time than taking a sample.
-func (groups PortGroups) runSampling(ctx context.Context) {
-	if len(groups) == 0 {
-		return
-	}
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for {
-		var now time.Time
-		select {
-		case <-ctx.Done():
-			for _, f := range groups {
-				f.setAdmission(State{}) // admit all clients now instead of when the BPF program's lease expires
-				f.wg.Wait()
-			}
-			return
-		case <-groups[0].opts.LogActivity:
-			now = time.Now()
-			for _, f := range groups {
-				if earliest := f.lastPoll.Add(SuspectedFloodInterval); !f.detector.Active() && earliest.Before(f.nextPoll) {
-					f.nextPoll = earliest
-				}
-			}
-		case <-groups[0].opts.MTAChanged:
-			for _, f := range groups {
-				f.loadProcessLimit(ctx)
-				f.checkDetectability()
-			}
-			now = time.Now()
-		case now = <-timer.C:
-		}
-		next := now.Add(IdleInterval)
-		for _, f := range groups {
-			if !now.Before(f.nextPoll) {
-				f.lastPoll, f.nextPoll = now, now.Add(f.poll(ctx, now))
-			}
-			if f.nextPoll.Before(next) {
-				next = f.nextPoll
-			}
-		}
-		timer.Reset(time.Until(next))
-	}
 }
 
 func (ctl *controller) isActive() bool {

@@ -33,11 +33,11 @@ func TestQueuedSessionsAreListedAndCanBeClosed(t *testing.T) {
 		}
 	})
 	listSessions := func() (waiting int, list []Session) {
-		waiting, err := new(Set).AcceptQueueLen(ports)
+		lens, err := new(Set).AcceptQueueLens(ports)
 		must(t, err)
 		list, err = new(Set).List(ports)
 		must(t, err)
-		return waiting, list
+		return lens[587], list
 	}
 	var list []Session
 	eventually(t, "two sessions are queued and one is accepted", func() bool {

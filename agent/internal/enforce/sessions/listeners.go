@@ -29,9 +29,10 @@ func (set *Set) ListeningPorts(ports []uint16) (found []uint16, err error) {
 	return found, err
 }
 
-// AcceptQueueLen returns the number of connections to the ports that no mail server process has accepted yet. It is
-// cheap, because it dumps only the listening sockets.
-func (set *Set) AcceptQueueLen(ports []uint16) (n int, err error) {
-	err = set.dump(true, 0, stateListen, ports, func(s *socket, _ []byte) { n += int(s.acceptQueueLen) })
-	return n, err
+// AcceptQueueLens returns, for each of the ports, the number of connections that no mail server process has accepted
+// yet. It is cheap, because it dumps only the listening sockets.
+func (set *Set) AcceptQueueLens(ports []uint16) (map[uint16]int, error) {
+	lens := map[uint16]int{}
+	err := set.dump(true, 0, stateListen, ports, func(s *socket, _ []byte) { lens[s.local.Port()] += int(s.acceptQueueLen) })
+	return lens, err
 }

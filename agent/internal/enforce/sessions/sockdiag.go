@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -101,11 +102,16 @@ func (c *diagConn) sendRequest(typ, flags uint16, body []byte) error {
 
 var errMalformedResponse = errors.New("malformed sock_diag response")
 
+// receiveBufferPool holds the receive buffers, because clearing a new one takes as long as a small dump.
+var receiveBufferPool = sync.Pool{New: func() any { return new([64 << 10]byte) }}
+
 // receive passes every message that responds to the last request to the callback, until the dump ends or an
 // acknowledgement arrives.
 func (c *diagConn) receive(each func([]byte)) error {
 	ne := binary.NativeEndian
-	buf := make([]byte, 64<<10)
+	lent := receiveBufferPool.Get().(*[64 << 10]byte)
+	defer receiveBufferPool.Put(lent)
+	buf := lent[:]
 	for {
 		n, _, err := unix.Recvfrom(c.fd, buf, 0)
 		if errors.Is(err, unix.EINTR) {

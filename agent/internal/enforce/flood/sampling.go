@@ -1,0 +1,122 @@
+package flood
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
+)
+
+// This file decides when the mail server's sessions are sampled.
+
+// minActivityLines is the number of log lines since the last sample that brings the next one forward. The mail server
+// logs a line for each client, and an overload takes at least this many sessions.
+const minActivityLines = minSignificantSessions
+
+// logActivity counts the log lines since the last sample.
+type logActivity struct {
+	lines  atomic.Int64
+	signal wake.Signal // notified when lines reaches minActivityLines
+}
+
+// ObserveLines records that n log lines were read. While the log is busy, sessions are sampled more often.
+func (groups PortGroups) ObserveLines(n int) {
+	if len(groups) == 0 {
+		return
+	}
+	a := groups[0].activity
+	if total := a.lines.Add(int64(n)); total >= minActivityLines && total-int64(n) < minActivityLines {
+		a.signal.Notify()
+	}
+}
+
+// A sampleSchedule holds the time of a port group's next sample. Idle samples are taken on the ticks that the agent's
+// periodic work shares. The others are evenly spaced, because the Detector compares consecutive samples.
+type sampleSchedule struct {
+	last, next time.Time
+	idle       bool // the last sample showed no sign of a flood
+}
+
+func (s *sampleSchedule) recordSample(now time.Time, interval time.Duration, idle bool) {
+	if *s = (sampleSchedule{now, now.Add(interval), idle}); idle {
+		s.next = task.TickAfter(now, interval)
+	}
+}
+
+// advance brings the next sample forward to at most SuspectedFloodInterval after the last one.
+func (s *sampleSchedule) advance() {
+	if s.idle {
+		s.next = task.TickAfter(s.last, SuspectedFloodInterval)
+	}
+}
+
+// runSampling samples the mail server's sessions until ctx is canceled. All port groups share one timer, because waking
+// the goroutine costs more CPU time than taking a sample.
+func (groups PortGroups) runSampling(ctx context.Context) {
+	if len(groups) == 0 {
+		return
+	}
+	activity := groups[0].activity
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			for _, f := range groups {
+				f.setAdmission(State{}) // admit all clients now instead of when the BPF program's lease expires
+				f.wg.Wait()
+			}
+			return
+		case <-activity.signal:
+			for _, f := range groups {
+				f.schedule.advance()
+			}
+		case <-groups[0].opts.MTAChanged:
+			for _, f := range groups {
+				f.loadProcessLimit(ctx)
+				f.checkDetectability()
+			}
+		case <-timer.C:
+		}
+		timer.Reset(time.Until(groups.sampleDue(ctx, time.Now())))
+	}
+}
+
+// sampleDue samples the port groups that are due, and returns the time at which the next one is.
+func (groups PortGroups) sampleDue(ctx context.Context, now time.Time) (next time.Time) {
+	queues := groups.acceptQueues()
+	next = now.Add(IdleInterval)
+	for _, f := range groups {
+		if !now.Before(f.schedule.next) {
+			f.activity.lines.Store(0)
+			again, idle := f.poll(ctx, now, queues)
+			f.schedule.recordSample(now, again, idle)
+		}
+		if f.schedule.next.Before(next) {
+			next = f.schedule.next
+		}
+	}
+	return next
+}
+
+// An acceptQueues function returns the number of connections to the ports that the mail server has not accepted yet.
+type acceptQueues func(ports []uint16) (int, error)
+
+// acceptQueues returns a function that queries the kernel at most once for all port groups.
+func (groups PortGroups) acceptQueues() acceptQueues {
+	o := groups[0].opts
+	read := sync.OnceValues(func() (map[uint16]int, error) {
+		return o.Containers.Sessions().AcceptQueueLens(slices.Concat(o.Config.MXPorts, o.Config.SubmissionPorts))
+	})
+	return func(ports []uint16) (n int, err error) {
+		lens, err := read()
+		for _, p := range ports {
+			n += lens[p]
+		}
+		return n, err
+	}
+}

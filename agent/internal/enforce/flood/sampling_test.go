@@ -1,0 +1,52 @@
+package flood
+
+import (
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
+)
+
+func TestBusyLogSignalsOncePerSample(t *testing.T) {
+	activity := &logActivity{signal: wake.New()}
+	groups := PortGroups{{opts: &Options{IsOff: func() bool { return true }}, activity: activity}}
+	now := time.Unix(1e9, 0)
+	for range 2 {
+		for lines := 1; lines <= 100; lines++ {
+			groups.ObserveLines(1)
+			if signaled := len(activity.signal) > 0; signaled != (lines == minActivityLines) {
+				t.Fatalf("after %d lines: signaled is %v", lines, signaled)
+			} else if signaled {
+				<-activity.signal
+			}
+		}
+		now = groups.sampleDue(t.Context(), now)
+	}
+	if groups.ObserveLines(500); len(activity.signal) == 0 {
+		t.Error("a large batch was not signaled")
+	}
+}
+
+func TestSampleSchedule(t *testing.T) {
+	const ms = time.Millisecond
+	second := time.Unix(1e9, 0)
+	for _, c := range []struct {
+		name          string
+		interval      time.Duration
+		idle, busyLog bool
+		want          time.Duration
+	}{
+		{"idle", IdleInterval, true, false, 500 * ms},
+		{"busy log", IdleInterval, true, true, 100 * ms},
+		{"suspected flood", SuspectedFloodInterval, false, true, 130 * ms},
+		{"flood", FloodInterval, false, true, 230 * ms},
+	} {
+		var s sampleSchedule
+		if s.recordSample(second.Add(30*ms), c.interval, c.idle); c.busyLog {
+			s.advance()
+		}
+		if got := s.next.Sub(second); got != c.want {
+			t.Errorf("%s: the sample after the one at 30 ms is at %v, want %v", c.name, got, c.want)
+		}
+	}
+}
