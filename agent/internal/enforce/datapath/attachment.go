@@ -4,6 +4,7 @@ import (
 	"errors"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -31,8 +32,10 @@ type Attachment struct {
 	// sessions while it was detached.
 	onAttach func()
 
-	mu        sync.Mutex // serializes attaching and detaching
-	nextScan  time.Time  // time of the next periodic interface scan; guarded by mu
+	mu        sync.Mutex       // serializes attaching and detaching
+	nextScan  time.Time        // time of the next periodic interface scan; guarded by mu
+	attached  []bpf.Attachment // result of the last scan, or nil if that failed; guarded by mu
+	scannedAt time.Time        // time of the last scan; guarded by mu
 	offMarker atomic.Pointer[control.Marker]
 	// markerUnsaved is set if the shield is off but the marker file could not be written. It is guarded by mu.
 	markerUnsaved bool
@@ -131,10 +134,24 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 		att.markActive()
 	}
 	start := time.Now()
-	if linksChanged || was != nil || !start.Before(att.nextScan) {
-		_, _ = att.attachLocked() // attachLocked reports the error as a warning
-		att.nextScan = time.Now().Add(idleFactor * time.Since(start))
+	changed := linksChanged || was != nil
+	if !changed && start.Before(att.nextScan) {
+		return
 	}
+	if changed || start.Sub(att.scannedAt) >= maxScanAge || !att.isIntactLocked() {
+		_, _ = att.attachLocked() // attachLocked reports the error as a warning
+	}
+	att.nextScan = time.Now().Add(idleFactor * time.Since(start))
+}
+
+// maxScanAge is how long a periodic scan can be replaced by a check of the existing attachments, which is much cheaper.
+// The kernel announces changes to interfaces and routes, so the scan is only a fallback for finding those.
+const maxScanAge = time.Minute
+
+// isIntactLocked reports whether the last scan succeeded and the program is still attached as that scan left it.
+func (att *Attachment) isIntactLocked() bool {
+	on, err := att.shield.Attachments()
+	return err == nil && len(on) > 0 && slices.Equal(on, att.attached)
 }
 
 // readOffMarkerLocked returns the record of the `mxshieldctl off` command, or nil if the shield is on. The `off` and
@@ -155,7 +172,9 @@ func (att *Attachment) readOffMarkerLocked() *control.Marker {
 func (att *Attachment) attachLocked() (int, error) {
 	err := att.shield.Attach()
 	on, aerr := att.shield.Attachments()
+	att.attached, att.scannedAt = on, time.Now()
 	if err = errors.Join(err, aerr); err != nil {
+		att.attached = nil
 		att.warnings.Warn("attach", "some interfaces are not protected by the eBPF filter", err)
 	} else {
 		att.warnings.Clear("attach")
