@@ -15,7 +15,7 @@ const (
 	sampleInterval = 64
 )
 
-// Samples keeps up to 5 redacted log lines for each of the last 4096 offending prefixes, so that an operator can verify
+// Samples keeps up to 5 log lines for each of the last 4096 offending prefixes, so that an operator can verify
 // a verdict. The lines are saved with the evidence of a block, and never leave the host except as sanitized by
 // [maillog.PublicExcerpt]. The zero value is ready to use. Samples is not safe for concurrent use.
 type Samples struct {
@@ -25,12 +25,28 @@ type Samples struct {
 
 type prefixSamples struct {
 	prefix    netip.Prefix
-	lines     []string // redacted log lines; used as a ring buffer once it is full
+	lines     []sampleLine // used as a ring buffer once it is full
 	nextIndex int
 	linesSeen uint
 }
 
-// Add may store a redacted copy of an offence's log line as a sample for prefix p. The first 5 lines are always stored.
+// A sampleLine is redacted only when it is read, because that is slow and most samples never are. A line longer than
+// maxRawSampleLen is redacted at once, which also shortens it.
+type sampleLine struct {
+	text     string
+	redacted bool
+}
+
+const maxRawSampleLen = 400
+
+func newSampleLine(line []byte) sampleLine {
+	if len(line) > maxRawSampleLen {
+		return sampleLine{maillog.Redact(line), true}
+	}
+	return sampleLine{text: string(line)}
+}
+
+// Add may store a copy of an offence's log line as a sample for prefix p. The first 5 lines are always stored.
 // After that, every 64th line replaces the oldest, so that the samples stay recent and a flood costs almost nothing.
 // Add does not retain the slice.
 func (s *Samples) Add(p netip.Prefix, line []byte) {
@@ -52,21 +68,29 @@ func (s *Samples) Add(p netip.Prefix, line []byte) {
 	x := el.Value.(*prefixSamples)
 	x.linesSeen++
 	if len(x.lines) < maxSampleLines {
-		x.lines = append(x.lines, maillog.Redact(line))
+		x.lines = append(x.lines, newSampleLine(line))
 		return
 	}
 	if x.linesSeen%sampleInterval == 0 {
-		x.lines[x.nextIndex] = maillog.Redact(line)
+		x.lines[x.nextIndex] = newSampleLine(line)
 		x.nextIndex = (x.nextIndex + 1) % maxSampleLines
 	}
 }
 
-// Get returns the sample lines for a prefix, oldest first.
+// Get returns the redacted sample lines for a prefix, oldest first.
 func (s *Samples) Get(p netip.Prefix) []string {
 	el := s.byPrefix[p]
 	if el == nil {
 		return nil
 	}
 	x := el.Value.(*prefixSamples)
-	return append(append([]string(nil), x.lines[x.nextIndex:]...), x.lines[:x.nextIndex]...)
+	lines := make([]string, len(x.lines))
+	for i := range lines {
+		l := &x.lines[(x.nextIndex+i)%len(lines)]
+		if !l.redacted {
+			*l = sampleLine{maillog.Redact([]byte(l.text)), true}
+		}
+		lines[i] = l.text
+	}
+	return lines
 }
