@@ -118,8 +118,8 @@ bench-flood: build ## measure mail latency on a flooded Postfix: unprotected, wi
 bench-housekeeping: go ## compare waits during a start, the weekly copy and a hung disk with release 0.3.0 (needs root; 3 minutes)
 	MXSHIELD_HOUSEKEEPING=1 "$(GO)" test -count 1 -run '^TestHousekeepingWaitsComparedWithRelease030$$' -v ./scripts/e2e
 
-footprint: ## compare the agent's CPU usage with release 0.2.0 (needs root; 3 minutes)
-	MXSHIELD_FOOTPRINT=1 "$(GO)" test -count 1 -run '^TestCPUFootprintComparedWithRelease020$$' -v ./scripts/e2e
+footprint: ## compare the agent's CPU usage and time to block with release 0.3.0 (needs root; 4 minutes)
+	CGO_ENABLED=0 MXSHIELD_FOOTPRINT=1 "$(GO)" test -count 1 -run '^TestCPUFootprintComparedWithRelease030$$' -v ./scripts/e2e
 
 # Flags of scripts/bench/score, as in SCORE_FLAGS='-old HEAD -v'. SCORE_FLAGS=-h lists them.
 SCORE_FLAGS ?= $(JUDGE)

@@ -3,127 +3,194 @@
 package e2e
 
 import (
+	"context"
 	"fmt"
+	"math/rand/v2"
+	"net/netip"
 	"os"
-	"os/exec"
-	"path/filepath"
-	"regexp"
 	"slices"
-	"strconv"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// TestCPUFootprintComparedWithRelease020 measures the CPU usage of the current agent and of release 0.2.0. Both follow
-// identical logs at the same time, and then replay a log alternately.
-func TestCPUFootprintComparedWithRelease020(t *testing.T) {
+const (
+	// usagePeriod is how long CPU usage is measured at each rate. It is a multiple of the intervals of the agent's
+	// frequent periodic work.
+	usagePeriod = 20 * time.Second
+	// attacksPerRate is the number of attacks on each agent from which the time to block is computed.
+	attacksPerRate = 30
+)
+
+// TestCPUFootprintComparedWithRelease030 runs the current agent and release 0.3.0 side by side on identical logs, with
+// each kind of input. It prints their resource usage and the time that they take to block an attacker.
+func TestCPUFootprintComparedWithRelease030(t *testing.T) {
 	if os.Getenv("MXSHIELD_FOOTPRINT") == "" {
 		t.Skip("skipped: make footprint runs it")
 	}
-	rigs := map[string]*rig{}
-	builds := []string{requireRelease(t, release020), binDir}
-	for _, programs := range builds {
-		l, err := lab.New()
-		if err != nil {
-			t.Fatal(err)
+	old := requireRelease(t, release030)
+	inputs := []*footprintInput{startFileInput(t, old), startSyslogInput(t, old), startJournalInput(t, old)}
+	time.Sleep(10 * time.Second) // let the startup work finish
+
+	usage, delays := map[*footprintInput]string{}, map[*footprintInput]string{}
+	var log attackLog
+	for _, rate := range []int{0, 5, 50, 500, 3000} {
+		stop := log.writeAtRate(inputs, rate)
+		time.Sleep(3 * time.Second) // let the agents adapt to the rate
+		for i, row := range measureUsage(inputs, rate) {
+			usage[inputs[i]] += row
 		}
-		t.Cleanup(func() { l.Close() })
-		top, err := l.StandardTopology()
-		if err != nil {
-			t.Fatal(err)
+		for i, row := range measureTimeToBlock(t, &log, inputs, rate) {
+			delays[inputs[i]] += row
 		}
-		r := newRigOnHost(t, top, 0, l.Dir(), "")
-		r.binDir = programs
-		r.writeConfig("logs: [{file: " + r.dir + "/mail.log}]\nown_domains: [example.org]\n")
-		r.appendLogLine(0)
-		r.start()
-		rigs[programs] = r
+		stop()
 	}
-	time.Sleep(5 * time.Second) // let the startup work finish
-	table := "| Log lines per second | CPU seconds per minute, 0.2.0 | Wakeups per second, 0.2.0 | CPU seconds per minute | Wakeups per second |\n|---|---|---|---|---|\n"
-	sent := 0
-	for _, rate := range []int{0, 5, 50, 3000} {
-		var before [2]cpuUsage
-		for i, p := range builds {
-			before[i] = rigs[p].readCPUUsage()
+
+	fmt.Printf("Each cell shows 0.3.0 / this checkout. CPU time is for %.0f seconds and includes child processes.\n\n", usagePeriod.Seconds())
+	fmt.Println("| Input | Lines per second | CPU seconds | Ratio | µs per line | Wake-ups per second | Resident MB |\n|---|---|---|---|---|---|---|")
+	for _, in := range inputs {
+		fmt.Print(usage[in])
+	}
+	fmt.Printf("\nMilliseconds from the log line to the first dropped packet, over %d attacks. At 0 lines per second, each attack follows a quiet period.\n\n", attacksPerRate)
+	fmt.Println("| Input | Lines per second | First attack | Median | p90 | Maximum |\n|---|---|---|---|---|---|")
+	for _, in := range inputs {
+		fmt.Print(delays[in])
+	}
+}
+
+// measureUsage returns a table row for each input with the resources that its agents use during usagePeriod.
+func measureUsage(inputs []*footprintInput, rate int) (rows []string) {
+	read := func() (all [][2]processUsage) {
+		for _, in := range inputs {
+			all = append(all, [2]processUsage{readUsage(in.rigs[0].agent.Process.Pid), readUsage(in.rigs[1].agent.Process.Pid)})
 		}
-		startTime, duration := time.Now(), 30*time.Second
-		for n := 0; time.Since(startTime) < duration; {
-			for ; n < int(time.Since(startTime).Seconds()*float64(rate)); n++ {
-				for _, p := range builds {
-					rigs[p].appendLogLine(sent)
+		return all
+	}
+	before := read()
+	time.Sleep(usagePeriod)
+	for i, after := range read() {
+		var cpu, wakeups [2]float64
+		for b := range after {
+			cpu[b] = (after[b].cpu - before[i][b].cpu).Seconds()
+			wakeups[b] = float64(after[b].wakeups-before[i][b].wakeups) / usagePeriod.Seconds()
+		}
+		perLine := "-"
+		if lines := float64(rate) * usagePeriod.Seconds(); lines > 0 {
+			perLine = fmt.Sprintf("%.0f / %.0f", cpu[0]*1e6/lines, cpu[1]*1e6/lines)
+		}
+		rows = append(rows, fmt.Sprintf("| %s | %s | %.3f / %.3f | %.2f | %s | %.0f / %.0f | %d / %d |\n", inputs[i].name, formatThousands(rate),
+			cpu[0], cpu[1], cpu[1]/cpu[0], perLine, wakeups[0], wakeups[1], after[0].residentKB>>10, after[1].residentKB>>10))
+	}
+	return rows
+}
+
+// measureTimeToBlock logs spamtrap hits, each of which causes a block, and returns a table row for each input with the
+// time until its agents drop the attacker's packets. The inputs take turns, so that they do not compete for the CPU.
+func measureTimeToBlock(t *testing.T, log *attackLog, inputs []*footprintInput, rate int) (rows []string) {
+	delays := make([][2][]float64, len(inputs))
+	for range attacksPerRate {
+		attacker := log.newAttacker()
+		var all sync.WaitGroup
+		for i, in := range inputs {
+			all.Go(func() {
+				time.Sleep(time.Duration(i) * inputs[0].attackPeriod)
+				for b, d := range timeToBlock(t, in, attacker) {
+					delays[i][b] = append(delays[i][b], d.Seconds()*1000)
 				}
-				sent++
+			})
+		}
+		all.Wait()
+	}
+	for i, d := range delays {
+		row := fmt.Sprintf("| %s | %s | %.1f / %.1f |", inputs[i].name, formatThousands(rate), d[0][0], d[1][0])
+		slices.Sort(d[0])
+		slices.Sort(d[1])
+		for _, n := range []int{attacksPerRate / 2, attacksPerRate*9/10 - 1, attacksPerRate - 1} {
+			row += fmt.Sprintf(" %.1f / %.1f |", d[0][n], d[1][n])
+		}
+		rows = append(rows, row+"\n")
+	}
+	return rows
+}
+
+// timeToBlock logs a spamtrap hit while the attacker sends a SYN every millisecond to each agent's host. It returns the
+// time from the log line to the first SYN of those that were dropped, or in.attackPeriod if none was.
+func timeToBlock(t *testing.T, in *footprintInput, attacker netip.Addr) (delays [2]time.Duration) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var all sync.WaitGroup
+	var probes [2][]lab.Probe
+	for b, r := range in.rigs {
+		all.Go(func() {
+			var err error
+			if probes[b], err = lab.ProbeUntil(ctx, r.topology.Net, attacker, mxAddr, time.Millisecond); err != nil {
+				t.Error(err)
 			}
-			time.Sleep(300 * time.Microsecond)
-		}
-		table += "| " + formatThousands(rate) + " |"
-		for i, p := range builds {
-			u, s := rigs[p].readCPUUsage(), time.Since(startTime).Seconds()
-			table += fmt.Sprintf(" %.2f | %.0f |", (u.cpu-before[i].cpu).Seconds()*60/s, float64(u.wakeups-before[i].wakeups)/s)
-		}
-		table += "\n"
+		})
 	}
-	for _, r := range rigs {
-		r.stop()
-	}
-	fmt.Println(table + "\n" + compareReplayCPU(rigs, builds))
-}
-
-// appendLogLine appends the n-th rejection to the mail log, creating the file if necessary. The lines cycle through
-// 3,000 source addresses.
-func (r *rig) appendLogLine(n int) {
-	f, err := os.OpenFile(r.dir+"/mail.log", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
-	if err != nil {
-		r.t.Fatal(err)
-	}
-	defer f.Close()
-	fmt.Fprintf(f, "%s mx1 postfix/smtpd[%d]: NOQUEUE: reject: RCPT from unknown[198.18.%d.%d]: 550 5.1.1 <u%d@example.org>: Recipient address rejected: "+
-		"User unknown in local recipient table; from=<a@example.net> to=<u%d@example.org> proto=ESMTP helo=<x>\n",
-		time.Now().Format("2006-01-02T15:04:05.000000-07:00"), 1000+n%3000, n%3000/250, n%250+1, n, n)
-}
-
-type cpuUsage struct {
-	cpu     time.Duration
-	wakeups int
-}
-
-var voluntarySwitchesRE = regexp.MustCompile(`(?m)^voluntary_ctxt_switches:\s*(\d+)`)
-
-func (r *rig) readCPUUsage() (u cpuUsage) {
-	var err error
-	if u.cpu, err = lab.ProcessCPU(r.agent.Process.Pid); err != nil {
-		r.t.Fatal(err)
-	}
-	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", r.agent.Process.Pid))
-	for _, path := range threads {
-		if m := voluntarySwitchesRE.FindStringSubmatch(readFile(r.t, path)); m != nil {
-			n, _ := strconv.Atoi(m[1])
-			u.wakeups += n
+	time.Sleep(5*time.Millisecond + rand.N(20*time.Millisecond)) // avoid a fixed phase relative to the other lines
+	logged := time.Now()
+	in.write(rejection(attacker, footprintTrap))
+	time.Sleep(in.attackPeriod)
+	cancel()
+	all.Wait()
+	for b := range probes {
+		delays[b] = in.attackPeriod
+		if at := lab.DroppedSince(probes[b]); !at.IsZero() {
+			delays[b] = max(0, at.Sub(logged))
 		}
 	}
-	return u
+	return delays
 }
 
-// compareReplayCPU replays a synthetic log alternately with both builds, and returns a summary of the lowest CPU time
-// of each.
-func compareReplayCPU(rigs map[string]*rig, builds []string) string {
-	t := rigs[builds[0]].t
-	path := filepath.Join(t.TempDir(), "mail.log")
-	if out, err := exec.Command("go", "run", "github.com/mxshield/mxshield/scripts/loggen", "-lines", "1000000", "-o", path).CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+// An attackLog generates the Postfix messages of a dictionary attack. Ten clients are active at a time, and each is
+// replaced after linesPerClient lines, so the agent keeps blocking new clients.
+type attackLog struct{ lines, attackers int }
+
+const activeClients, linesPerClient = 10, 60
+
+// next returns the next message. Each session logs a connect, a rejection and a disconnect.
+func (l *attackLog) next() string {
+	slot, round := l.lines%activeClients, l.lines/activeClients
+	l.lines++
+	round += slot * linesPerClient / activeClients // replace the clients one at a time
+	n := round/linesPerClient*activeClients + slot
+	client := netip.AddrFrom4([4]byte{100, byte(128 + n>>8), byte(n), 1})
+	switch round % 3 {
+	case 0:
+		return fmt.Sprintf("connect from unknown[%s]", client)
+	case 1:
+		return rejection(client, fmt.Sprintf("u%d@example.org", l.lines))
 	}
-	took := map[string][]float64{}
-	for range 7 {
-		for _, p := range builds {
-			cmd := exec.Command(filepath.Join(p, "mxshield-agent"), "--config", rigs[p].dir+"/conf.yaml", "replay", "-o", "json", path)
-			if _, err := cmd.Output(); err != nil {
-				t.Fatal(err)
+	return fmt.Sprintf("disconnect from unknown[%s] ehlo=1 mail=1 rcpt=0/1 quit=1 commands=3/4", client)
+}
+
+// newAttacker returns an address in the lab's attack network. Each is in its own /24, so that no network is blocked.
+func (l *attackLog) newAttacker() netip.Addr {
+	l.attackers++
+	a := lab.Attack4.Addr().As4()
+	a[2], a[3] = byte(l.attackers), 1
+	return netip.AddrFrom4(a)
+}
+
+func rejection(client netip.Addr, recipient string) string {
+	return fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s>: Recipient address rejected: User unknown in local recipient table; "+
+		"from=<a@example.net> to=<%[2]s> proto=ESMTP helo=<mail.example.net>", client, recipient)
+}
+
+// writeAtRate writes evenly spaced lines to all inputs, one line per write, until stop is called.
+func (l *attackLog) writeAtRate(inputs []*footprintInput, rate int) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var writer sync.WaitGroup
+	writer.Go(func() {
+		for next := time.Now(); rate > 0 && ctx.Err() == nil; next = next.Add(time.Second / time.Duration(rate)) {
+			time.Sleep(time.Until(next))
+			message := l.next()
+			for _, in := range inputs {
+				in.write(message)
 			}
-			took[p] = append(took[p], (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds())
 		}
-	}
-	return fmt.Sprintf("CPU time to replay one million lines: %.2f s with 0.2.0, %.2f s with this build", slices.Min(took[builds[0]]), slices.Min(took[builds[1]]))
+	})
+	return func() { cancel(); writer.Wait() }
 }
