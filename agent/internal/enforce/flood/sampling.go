@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
@@ -61,6 +62,8 @@ func (groups PortGroups) runSampling(ctx context.Context) {
 		return
 	}
 	activity := groups[0].activity
+	var queues sessions.AcceptQueues
+	defer queues.Close()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -82,13 +85,12 @@ func (groups PortGroups) runSampling(ctx context.Context) {
 			}
 		case <-timer.C:
 		}
-		timer.Reset(time.Until(groups.sampleDue(ctx, time.Now())))
+		timer.Reset(time.Until(groups.sampleDue(ctx, time.Now(), groups.readOnce(&queues))))
 	}
 }
 
 // sampleDue samples the port groups that are due, and returns the time at which the next one is.
-func (groups PortGroups) sampleDue(ctx context.Context, now time.Time) (next time.Time) {
-	queues := groups.acceptQueues()
+func (groups PortGroups) sampleDue(ctx context.Context, now time.Time, queues acceptQueues) (next time.Time) {
 	next = now.Add(IdleInterval)
 	for _, f := range groups {
 		if !now.Before(f.schedule.next) {
@@ -106,11 +108,11 @@ func (groups PortGroups) sampleDue(ctx context.Context, now time.Time) (next tim
 // An acceptQueues function returns the number of connections to the ports that the mail server has not accepted yet.
 type acceptQueues func(ports []uint16) (int, error)
 
-// acceptQueues returns a function that queries the kernel at most once for all port groups.
-func (groups PortGroups) acceptQueues() acceptQueues {
+// readOnce returns a function that queries the kernel at most once for all port groups.
+func (groups PortGroups) readOnce(queues *sessions.AcceptQueues) acceptQueues {
 	o := groups[0].opts
 	read := sync.OnceValues(func() (map[uint16]int, error) {
-		return o.Containers.Sessions().AcceptQueueLens(slices.Concat(o.Config.MXPorts, o.Config.SubmissionPorts))
+		return queues.Lens(o.Containers.Sessions(), slices.Concat(o.Config.MXPorts, o.Config.SubmissionPorts))
 	})
 	return func(ports []uint16) (n int, err error) {
 		lens, err := read()

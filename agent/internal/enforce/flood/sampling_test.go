@@ -20,7 +20,7 @@ func TestBusyLogSignalsOncePerSample(t *testing.T) {
 				<-activity.signal
 			}
 		}
-		now = groups.sampleDue(t.Context(), now)
+		now = groups.sampleDue(t.Context(), now, nil)
 	}
 	if groups.ObserveLines(500); len(activity.signal) == 0 {
 		t.Error("a large batch was not signaled")

@@ -32,8 +32,10 @@ func TestQueuedSessionsAreListedAndCanBeClosed(t *testing.T) {
 			t.Cleanup(func() { waits[i].Close() })
 		}
 	})
+	var queues AcceptQueues
+	defer queues.Close()
 	listSessions := func() (waiting int, list []Session) {
-		lens, err := new(Set).AcceptQueueLens(ports)
+		lens, err := queues.Lens(nil, ports)
 		must(t, err)
 		list, err = new(Set).List(ports)
 		must(t, err)

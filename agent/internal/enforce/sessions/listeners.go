@@ -1,6 +1,11 @@
 package sessions
 
-import "slices"
+import (
+	"errors"
+	"slices"
+
+	"golang.org/x/sys/unix"
+)
 
 // A Listener is a listening TCP socket.
 type Listener struct {
@@ -29,10 +34,41 @@ func (set *Set) ListeningPorts(ports []uint16) (found []uint16, err error) {
 	return found, err
 }
 
-// AcceptQueueLens returns, for each of the ports, the number of connections that no mail server process has accepted
-// yet. It is cheap, because it dumps only the listening sockets.
-func (set *Set) AcceptQueueLens(ports []uint16) (map[uint16]int, error) {
+// AcceptQueues measures the accept queues of the mail server. It is meant to be used several times a second, so it
+// keeps its sock_diag socket open. The zero value is ready to use. It is not safe for concurrent use.
+type AcceptQueues struct {
+	local *Namespace // holds one socket in the namespace of the thread that first called Lens
+}
+
+// Lens returns, for each of the ports, the number of connections that no mail server process has accepted yet. It is
+// cheap, because it dumps only the listening sockets.
+func (q *AcceptQueues) Lens(set *Set, ports []uint16) (map[uint16]int, error) {
+	if q.local == nil {
+		c, err := dialDiag()
+		if err != nil {
+			return nil, err
+		}
+		q.local = &Namespace{idle: make(chan *diagConn, 1)}
+		c.pool = q.local.idle
+		c.close()
+	}
+	members := set.members(true)
+	members[0].Namespace = q.local
 	lens := map[uint16]int{}
-	err := set.dump(true, 0, stateListen, ports, func(s *socket, _ []byte) { lens[s.local.Port()] += int(s.acceptQueueLen) })
-	return lens, err
+	for _, m := range members {
+		err := m.dump(0, stateListen, ports, func(s *socket, _ []byte) { lens[s.local.Port()] += int(s.acceptQueueLen) })
+		if err != nil && !errors.Is(err, errNamespaceClosed) {
+			q.Close() // an unfinished dump would make the next one fail too
+			return nil, err
+		}
+	}
+	return lens, nil
+}
+
+// Close closes the socket. A later call of Lens opens a new one.
+func (q *AcceptQueues) Close() {
+	if q.local != nil {
+		unix.Close((<-q.local.idle).fd)
+		q.local = nil
+	}
 }
