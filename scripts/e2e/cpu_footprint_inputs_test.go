@@ -29,6 +29,7 @@ type footprintInput struct {
 	writers []io.Writer
 	// attackPeriod is how long an attacker's packets are probed after its log line.
 	attackPeriod time.Duration
+	attackers    int // number of attacks so far
 }
 
 // newFootprintInput creates the hosts of both agents. old is the directory of the earlier release.
@@ -128,7 +129,7 @@ exec /lib/systemd/systemd-journald`
 
 func startJournalInput(t *testing.T, old string) *footprintInput {
 	in := newFootprintInput(t, "journal", old)
-	in.attackPeriod = 320 * time.Millisecond // journald announces new records up to 250 ms late
+	in.attackPeriod = 600 * time.Millisecond // journald announces new records up to 500 ms late
 	journald := exec.Command("unshare", "--mount", "--propagation=private", "sh", "-c", privateJournald)
 	out, err := journald.StdoutPipe()
 	mustSucceed(t, err)

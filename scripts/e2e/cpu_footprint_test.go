@@ -20,8 +20,8 @@ const (
 	// usagePeriod is how long CPU usage is measured at each rate. It is a multiple of the intervals of the agent's
 	// frequent periodic work.
 	usagePeriod = 20 * time.Second
-	// attacksPerRate is the number of attacks on each agent from which the time to block is computed.
-	attacksPerRate = 30
+	// attackPhase is how long attacks follow one another at each rate.
+	attackPhase = 10 * time.Second
 )
 
 // TestCPUFootprintComparedWithRelease030 runs the current agent and release 0.3.0 side by side on identical logs, with
@@ -32,7 +32,7 @@ func TestCPUFootprintComparedWithRelease030(t *testing.T) {
 	}
 	old := requireRelease(t, release030)
 	inputs := []*footprintInput{startFileInput(t, old), startSyslogInput(t, old), startJournalInput(t, old)}
-	time.Sleep(10 * time.Second) // let the startup work finish
+	time.Sleep(7 * time.Second) // let the startup work finish
 
 	usage, delays := map[*footprintInput]string{}, map[*footprintInput]string{}
 	var log attackLog
@@ -42,7 +42,7 @@ func TestCPUFootprintComparedWithRelease030(t *testing.T) {
 		for i, row := range measureUsage(inputs, rate) {
 			usage[inputs[i]] += row
 		}
-		for i, row := range measureTimeToBlock(t, &log, inputs, rate) {
+		for i, row := range measureTimeToBlock(t, inputs, rate) {
 			delays[inputs[i]] += row
 		}
 		stop()
@@ -53,8 +53,8 @@ func TestCPUFootprintComparedWithRelease030(t *testing.T) {
 	for _, in := range inputs {
 		fmt.Print(usage[in])
 	}
-	fmt.Printf("\nMilliseconds from the log line to the first dropped packet, over %d attacks. At 0 lines per second, each attack follows a quiet period.\n\n", attacksPerRate)
-	fmt.Println("| Input | Lines per second | First attack | Median | p90 | Maximum |\n|---|---|---|---|---|---|")
+	fmt.Print("\nMilliseconds from the log line to the first dropped packet. At 0 lines per second, each attack follows a quiet period.\n\n")
+	fmt.Println("| Input | Lines per second | Attacks | First attack | Median | p90 | Maximum |\n|---|---|---|---|---|---|---|")
 	for _, in := range inputs {
 		fmt.Print(delays[in])
 	}
@@ -87,31 +87,29 @@ func measureUsage(inputs []*footprintInput, rate int) (rows []string) {
 }
 
 // measureTimeToBlock logs spamtrap hits, each of which causes a block, and returns a table row for each input with the
-// time until its agents drop the attacker's packets. The inputs take turns, so that they do not compete for the CPU.
-func measureTimeToBlock(t *testing.T, log *attackLog, inputs []*footprintInput, rate int) (rows []string) {
-	delays := make([][2][]float64, len(inputs))
-	for range attacksPerRate {
-		attacker := log.newAttacker()
-		var all sync.WaitGroup
-		for i, in := range inputs {
-			all.Go(func() {
-				time.Sleep(time.Duration(i) * inputs[0].attackPeriod)
-				for b, d := range timeToBlock(t, in, attacker) {
-					delays[i][b] = append(delays[i][b], d.Seconds()*1000)
+// time until its agents drop the attacker's packets.
+func measureTimeToBlock(t *testing.T, inputs []*footprintInput, rate int) []string {
+	rows := make([]string, len(inputs))
+	var all sync.WaitGroup
+	for i, in := range inputs {
+		all.Go(func() {
+			var ms [2][]float64
+			for start := time.Now(); time.Since(start) < attackPhase; {
+				for b, d := range timeToBlock(t, in, in.newAttacker()) {
+					ms[b] = append(ms[b], d.Seconds()*1000)
 				}
-			})
-		}
-		all.Wait()
+			}
+			n := len(ms[0])
+			rows[i] = fmt.Sprintf("| %s | %s | %d | %.1f / %.1f |", in.name, formatThousands(rate), n, ms[0][0], ms[1][0])
+			slices.Sort(ms[0])
+			slices.Sort(ms[1])
+			for _, rank := range []int{n / 2, (n - 1) * 9 / 10, n - 1} {
+				rows[i] += fmt.Sprintf(" %.1f / %.1f |", ms[0][rank], ms[1][rank])
+			}
+			rows[i] += "\n"
+		})
 	}
-	for i, d := range delays {
-		row := fmt.Sprintf("| %s | %s | %.1f / %.1f |", inputs[i].name, formatThousands(rate), d[0][0], d[1][0])
-		slices.Sort(d[0])
-		slices.Sort(d[1])
-		for _, n := range []int{attacksPerRate / 2, attacksPerRate*9/10 - 1, attacksPerRate - 1} {
-			row += fmt.Sprintf(" %.1f / %.1f |", d[0][n], d[1][n])
-		}
-		rows = append(rows, row+"\n")
-	}
+	all.Wait()
 	return rows
 }
 
@@ -146,7 +144,7 @@ func timeToBlock(t *testing.T, in *footprintInput, attacker netip.Addr) (delays 
 
 // An attackLog generates the Postfix messages of a dictionary attack. Ten clients are active at a time, and each is
 // replaced after linesPerClient lines, so the agent keeps blocking new clients.
-type attackLog struct{ lines, attackers int }
+type attackLog struct{ lines int }
 
 const activeClients, linesPerClient = 10, 60
 
@@ -167,10 +165,10 @@ func (l *attackLog) next() string {
 }
 
 // newAttacker returns an address in the lab's attack network. Each is in its own /24, so that no network is blocked.
-func (l *attackLog) newAttacker() netip.Addr {
-	l.attackers++
+func (in *footprintInput) newAttacker() netip.Addr {
+	in.attackers++
 	a := lab.Attack4.Addr().As4()
-	a[2], a[3] = byte(l.attackers), 1
+	a[2], a[3] = byte(in.attackers), 1
 	return netip.AddrFrom4(a)
 }
 
