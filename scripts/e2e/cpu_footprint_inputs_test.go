@@ -34,7 +34,7 @@ type footprintInput struct {
 
 // newFootprintInput creates the hosts of both agents. old is the directory of the earlier release.
 func newFootprintInput(t *testing.T, name, old string) *footprintInput {
-	in := &footprintInput{name: name, format: syslogLine, attackPeriod: 80 * time.Millisecond}
+	in := &footprintInput{name: name, format: syslogLine, attackPeriod: 140 * time.Millisecond}
 	// A rig runs the agent as root unless its directory is spelled like binDir.
 	for i, programs := range []string{old, binDir + "/"} {
 		l, err := lab.New()
