@@ -43,7 +43,7 @@ func (r *ringReader) pollSamples(ctx context.Context, f func(Sample)) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(next):
+		case <-time.After(next - time.Duration(time.Now().UnixNano())%next): // shares the wake-ups of other periodic jobs
 		}
 	}
 }
