@@ -61,8 +61,11 @@ func (w *fdWatch) waitReadable(deadline time.Time) bool {
 	return w.conn.Read(func(epfd uintptr) (done bool) {
 		if !enabled {
 			enabled = true
-			return unix.EpollCtl(int(epfd), unix.EPOLL_CTL_MOD, w.fd, &unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLONESHOT}) != nil
+			if unix.EpollCtl(int(epfd), unix.EPOLL_CTL_MOD, w.fd, &unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLONESHOT}) != nil {
+				return true
+			}
 		}
+		// Check before the first wait too: an event that arrived after a wait had timed out causes no further wake-up.
 		var event [1]unix.EpollEvent
 		n, _ := unix.EpollWait(int(epfd), event[:], 0)
 		return n > 0

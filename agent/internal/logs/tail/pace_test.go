@@ -3,6 +3,7 @@ package tail
 import (
 	"context"
 	"io"
+	"os"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -118,5 +119,24 @@ func TestPacedPipeDeliversDataAndEndsWithContext(t *testing.T) {
 	go cancel()
 	if n, err := pipe.Read(make([]byte, 1)); n != 0 || err != io.EOF {
 		t.Errorf("after cancellation: %d, %v", n, err)
+	}
+}
+
+func TestWatchSeesDataThatArrivedAfterTimeout(t *testing.T) {
+	rd, wr, err := os.Pipe()
+	must(t, err)
+	defer rd.Close()
+	defer wr.Close()
+	w, err := watchFD(t.Context(), int(rd.Fd()))
+	must(t, err)
+	defer w.close()
+	if w.waitReadable(time.Now().Add(5 * time.Millisecond)) {
+		t.Fatal("an empty pipe is readable")
+	}
+	_, err = wr.WriteString("x")
+	must(t, err)
+	time.Sleep(10 * time.Millisecond) // lets Go's poller consume the notification; the test also passes without that
+	if !w.waitReadable(time.Now().Add(10 * time.Second)) {
+		t.Error("the data was missed")
 	}
 }

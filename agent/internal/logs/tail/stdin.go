@@ -85,7 +85,9 @@ func (r *stdinReader) read(ctx context.Context, fd int, pace *pacer) error {
 	buf := make([]byte, pipeCapacity)
 	var empty time.Time // last time that the input was empty; data read later was written after it
 	for deadline := time.Now().Add(20 * stdinIdleDelay); ctx.Err() == nil; {
-		if pace.wait(ctx, deadline) {
+		if start := time.Now(); pace.wait(ctx, deadline) {
+			// A writer that still sends old lines would have filled the pipe during such a pause.
+			paused := time.Since(start) >= batchInterval/2
 			n, err := unix.Read(fd, buf)
 			if err == unix.EINTR || err == unix.EAGAIN {
 				continue
@@ -98,7 +100,7 @@ func (r *stdinReader) read(ctx context.Context, fd int, pace *pacer) error {
 			if r.addLines(ctx, buf[:n]) != nil {
 				return nil
 			}
-			if !r.caughtUp || pipeFill(n) >= 1 {
+			if !r.caughtUp && !paused || pipeFill(n) >= 1 {
 				deadline = time.Now().Add(stdinIdleDelay)
 				continue
 			}

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 )
 
 func TestStdinDeliversLinesUntilEOF(t *testing.T) {
@@ -73,3 +75,32 @@ func TestStdinRejectsRegularFile(t *testing.T) {
 		t.Errorf("%v, %+v", err, in.Status())
 	}
 }
+
+// The input never has a pause of stdinIdleDelay that the reader could notice between two paced reads.
+func TestStdinDeliversSteadyLinesBeforeBatchIsFull(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		rd, wr, err := os.Pipe()
+		must(t, err)
+		defer rd.Close()
+		defer wr.Close()
+		out := make(chan Batch)
+		r := &stdinReader{input: NewStdin(StdinOptions{File: rd}), out: out, zones: newZoneDetector(nil, nil)}
+		pace := newPacer(steadyInput{wr})
+		pace.credit = 0
+		go r.read(t.Context(), int(rd.Fd()), pace)
+		if b := <-out; len(b.Lines) > 3 || !b.CaughtUp {
+			t.Errorf("the first batch has %d lines; caught up: %v", len(b.Lines), b.CaughtUp)
+		}
+	})
+}
+
+// steadyInput writes a line to a pipe whenever it is asked for one.
+type steadyInput struct{ pipe *os.File }
+
+func (in steadyInput) isReadable() bool {
+	time.Sleep(time.Millisecond)
+	_, err := in.pipe.WriteString("line\n")
+	return err == nil
+}
+
+func (in steadyInput) waitReadable(time.Time) bool { return in.isReadable() }
