@@ -285,8 +285,12 @@ func (w *Writer) StartSync(entries ...block.Entry) *diskio.Call {
 	w.opts.Publish()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	// The list may drop old entries, because a regular batch also saves them.
-	w.pendingManual.Entries = appendPending(w.pendingManual.Entries, entries...)
+	if w.isWriteStalled() {
+		// Sync fails, so the list may drop old entries. A regular batch saves them later.
+		w.pendingManual.Entries = appendPending(w.pendingManual.Entries, entries...)
+	} else {
+		w.pendingManual.Entries = append(w.pendingManual.Entries, entries...)
+	}
 	if w.nextSync == nil {
 		w.nextSync = diskio.Go(w.writeManual)
 	}

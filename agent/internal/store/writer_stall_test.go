@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/lib/diskio"
 )
@@ -108,4 +109,21 @@ func TestOnlyOneReadWaitsForHungDisk(t *testing.T) {
 			t.Errorf("after the disk has recovered: %d, %v", v, err)
 		}
 	})
+}
+
+func TestSyncSavesMoreEntriesThanQueueLimit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped: it writes a large state file")
+	}
+	w := openTestWriter(t)
+	entries := make([]block.Entry, maxPendingRecords+maxPendingRecords/4+1)
+	for i := range entries {
+		entries[i] = testEntry(i)
+	}
+	if err := w.StartSync(entries...).Wait(time.Minute); err != nil {
+		t.Fatal(err)
+	}
+	if n := len(loadAll(t, w.file).entries); n != len(entries) {
+		t.Errorf("%d of %d entries were saved", n, len(entries))
+	}
 }
