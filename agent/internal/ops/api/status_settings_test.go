@@ -13,7 +13,7 @@ import (
 func TestStatusAndWhyReportEffectiveSettings(t *testing.T) {
 	t.Parallel()
 	a := agenttest.NewCluster(t, daemon.Serve).Add("block: {for: 24h, half_life: 1h}\nweights: {unknown_recipient: 20}")
-	a.LogDictionaryAttack("198.18.0.1", 6)
+	a.LogDictionaryAttack("198.18.0.1", 12) // six suffice, unless their randomly seeded hashes collide
 	a.AwaitRule("198.18.0.1", block.RuleBlock)
 	status := a.Status()
 	s := status.Settings
