@@ -160,7 +160,7 @@ func (b *bench) compareReplay(ctx context.Context) error {
 // to exclude interference from other processes.
 func (b *bench) timeAgentReplay(ctx context.Context, path string) (minCPU, minWall time.Duration, err error) {
 	for range 5 {
-		cmd := exec.CommandContext(ctx, b.agentPath, "replay", "-o", "json", path)
+		cmd := exec.CommandContext(ctx, b.agentPath, "replay", "--no-dns", "-o", "json", path)
 		var errs bytes.Buffer
 		cmd.Stderr = &errs
 		start := time.Now()
