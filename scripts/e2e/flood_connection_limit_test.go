@@ -99,6 +99,33 @@ func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
 	}
 }
 
+// TestFloodDoesNotDisconnectClientInGreetWait checks that an unknown client delivers its mail although a flood starts
+// while postscreen makes it wait. The greet wait is longer than the time for which a client may be idle.
+func TestFloodDoesNotDisconnectClientInGreetWait(t *testing.T) {
+	runAlone(t)
+	r := newRig(t, lab.Options{Postscreen: true, ProcessLimit: 20, Main: map[string]string{"postscreen_greet_wait": "6s"}}, "limits: {flood: auto}\n")
+	r.start()
+	ctx, cancel := context.WithCancel(t.Context())
+	var all sync.WaitGroup
+	defer all.Wait()
+	defer cancel()
+	result := make(chan lab.Result, 1)
+	all.Go(func() {
+		result <- lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts}).Result
+	})
+	r.eventually("postscreen has accepted the client", func() bool {
+		return countLines(t, r.mta.LogPath(), "CONNECT from ["+lab.Legitimate4.String()+"]") > 0
+	})
+	time.Sleep(50 * time.Millisecond) // makes it the oldest connection, also with a coarse kernel clock
+	for _, a := range lab.Sources(lab.Attack4, 40) {
+		all.Go(func() { idleOnPort(ctx, r.topology.Net, a, mxAddr) })
+	}
+	r.eventually("the agent closes connections", func() bool { return r.status().Flood.Ended > 0 })
+	if got := <-result; got.Accepted != 1 {
+		t.Errorf("the message was not accepted: %+v", got)
+	}
+}
+
 // TestMailLatencyAtMTAConnectionLimit measures the delivery latency during a flood on servers that reply 421 at their
 // connection limit.
 func TestMailLatencyAtMTAConnectionLimit(t *testing.T) {

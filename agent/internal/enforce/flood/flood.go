@@ -132,7 +132,7 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 		ctl.penalize(bySource, now)
 		list := selectEvictions(bySource, state, c.Queued > 0 || c.Full)
 		if ctl.processLimit.RejectsExcess {
-			list = evictOverQuota(bySource, state, list)
+			list = evictOverQuota(bySource, state, list, ctl.processLimit.GreetWait)
 		}
 		ctl.evict(list)
 		if !ctl.processLimit.RejectsExcess {
@@ -179,7 +179,9 @@ func (ctl *controller) setAdmission(state State) {
 	share, waiting, until := 1., 0, time.Time{}
 	if state.Active() {
 		share, until = min(state.AdmitShare, maxAdmitShare), time.Now().Add(admissionLease)
-		if !ctl.processLimit.RejectsExcess { // a server that rejects excess clients has no accept queue
+		// A queue limit also favors clients that have waited, which can admit many at once. Exim and Sendmail would
+		// then reject known senders, whereas postscreen passes those in its cache even while it is full.
+		if !ctl.processLimit.RejectsExcess || ctl.processLimit.GreetWait > 0 {
 			waiting = state.MaxQueued()
 			_ = ctl.shield.SetListenerNamespace(ctl.opts.Containers.ServerNetnsID()) // Admit fails for the same reasons
 		}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
@@ -75,9 +76,18 @@ func (ctl *controller) isFull(served int) bool {
 	return ctl.processLimit.RejectsExcess && float64(served) >= nearlyFullFraction*float64(ctl.detector.ProcessLimit)
 }
 
+// isBeingScreened reports whether a client may be in postscreen's greet wait. It has received the first line of the
+// greeting and must not send anything before the last one, so it is not idle. An idle client in postscreen's cache
+// looks the same until the greet wait is over.
+func isBeingScreened(s sessions.Session, greetWait time.Duration) bool {
+	const timerResolution = time.Second
+	return greetWait > 0 && s.SentSegments <= 1 && s.SinceLastReply < greetWait+timerResolution
+}
+
 // evictOverQuota appends sessions of unknown clients to the list of sessions to close, until no more than
-// State.HardLimit of them would stay open. It selects the longest idle sessions first.
-func evictOverQuota(bySource map[netip.Prefix]*sourceSessions, state State, evicted []sessions.Session) []sessions.Session {
+// State.HardLimit of them would stay open. It selects the longest idle sessions first. Clients that postscreen is
+// screening come before all that are not clearly idle, and the newest first, so that the others can finish their wait.
+func evictOverQuota(bySource map[netip.Prefix]*sourceSessions, state State, evicted []sessions.Session, greetWait time.Duration) []sessions.Session {
 	isEvicted := map[sessions.ID]bool{}
 	for i := range evicted {
 		isEvicted[evicted[i].ID] = true
@@ -93,6 +103,14 @@ func evictOverQuota(bySource map[netip.Prefix]*sourceSessions, state State, evic
 			}
 		}
 	}
-	slices.SortFunc(remaining, func(a, b sessions.Session) int { return cmp.Compare(b.IdleTime, a.IdleTime) })
+	idleTime := func(s sessions.Session) time.Duration {
+		if isBeingScreened(s, greetWait) {
+			return idleLimitsBeforeHelo.contended
+		}
+		return s.IdleTime
+	}
+	slices.SortFunc(remaining, func(a, b sessions.Session) int {
+		return cmp.Or(cmp.Compare(idleTime(b), idleTime(a)), cmp.Compare(a.SinceLastReply, b.SinceLastReply))
+	})
 	return append(evicted, remaining[:max(0, len(remaining)-state.HardLimit())]...)
 }

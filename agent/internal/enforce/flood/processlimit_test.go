@@ -2,9 +2,13 @@ package flood
 
 import (
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/known"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
@@ -40,11 +44,11 @@ func TestEvictOverQuotaClosesLongestIdleFirst(t *testing.T) {
 	}
 	state := State{FloodStart: time.Now(), Capacity: 20}
 	evicted := []sessions.Session{{ID: sessions.ID{3}}}
-	list := evictOverQuota(all, state, evicted)
+	list := evictOverQuota(all, state, evicted, 0)
 	if len(list) != 3 || list[0].ID[0] != 3 || list[1].ID[0] != 17 || list[2].ID[0] != 16 {
 		t.Errorf("%d sessions evicted: %v", len(list), list)
 	}
-	if list := evictOverQuota(all, state, list); len(list) != 3 {
+	if list := evictOverQuota(all, state, list, 0); len(list) != 3 {
 		t.Errorf("%d sessions evicted, want 3", len(list))
 	}
 }
@@ -67,6 +71,45 @@ func TestMayBeFullRequiresEnoughNewConnections(t *testing.T) {
 	} {
 		if f := (&controller{opts: &Options{}, processLimit: c.processLimit, lastSnapshot: c.seen}); f.mayBeFull() != c.want {
 			t.Errorf("%+v: %v", c, !c.want)
+		}
+	}
+}
+
+// Clients in postscreen's greet wait are not idle. If there are too many, the newest are closed, so that the others are
+// not disconnected just before they would pass.
+func TestEvictionsRespectGreetWait(t *testing.T) {
+	const greetWait = 6 * time.Second
+	waiting := func(age time.Duration) sessions.Session {
+		return sessions.Session{Accepted: true, SentSegments: 1, IdleTime: age, SinceLastReply: age}
+	}
+	greeted := func(idle time.Duration) sessions.Session {
+		return sessions.Session{Accepted: true, SentSegments: 2, IdleTime: idle, SinceLastReply: idle}
+	}
+	for name, c := range map[string]struct {
+		special     []sessions.Session // joined by 13 clients that have waited for five seconds
+		wantEvicted []byte             // indexes in special
+	}{
+		"within the quota":           {[]sessions.Session{waiting(greetWait), waiting(0)}, nil},
+		"newest first":               {[]sessions.Session{waiting(time.Second), waiting(greetWait), waiting(0), greeted(0)}, []byte{0, 2}},
+		"idle after the greeting":    {[]sessions.Session{waiting(0), greeted(2 * time.Second), greeted(time.Millisecond)}, []byte{1}},
+		"idle in postscreen's cache": {[]sessions.Session{waiting(8 * time.Second)}, []byte{0}},
+	} {
+		ctl := &controller{
+			opts:         &Options{Config: &config.Config{}, Table: block.New(block.Options{}), KnownSenders: new(known.Sources), IsResponding: func(netip.Addr) bool { return false }},
+			processLimit: mtaconf.ProcessLimit{Limit: 20, RejectsExcess: true, GreetWait: greetWait},
+			state:        State{FloodStart: time.Now(), Capacity: 20},
+		}
+		all := slices.Concat(c.special, slices.Repeat([]sessions.Session{waiting(5 * time.Second)}, 13))
+		for i := range all {
+			all[i].ID[0], all[i].Peer = byte(i), netip.AddrPortFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), 1024)
+		}
+		_, bySource := ctl.sampleSessions(all)
+		var got []byte
+		for _, s := range evictOverQuota(bySource, ctl.state, selectEvictions(bySource, ctl.state, true), greetWait) {
+			got = append(got, s.ID[0])
+		}
+		if slices.Sort(got); !slices.Equal(got, c.wantEvicted) {
+			t.Errorf("%s: evicted %v, want %v", name, got, c.wantEvicted)
 		}
 	}
 }

@@ -47,6 +47,9 @@ func (ctl *controller) sampleSessions(all []sessions.Session) (c Sample, bySourc
 			g = &sourceSessions{class: kind, maxSessions: ctl.group.maxSessions}
 			bySource[source] = g
 		}
+		if isBeingScreened(s, ctl.processLimit.GreetWait) {
+			s.IdleTime = 0
+		}
 		g.sessions = append(g.sessions, s)
 		if g.class == unknownClient {
 			c.UnknownClientSessions++

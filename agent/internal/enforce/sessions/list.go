@@ -22,6 +22,7 @@ type Session struct {
 	QueueTime      time.Duration // time spent in the accept queue; 0 once accepted
 	IdleTime       time.Duration // time since the server's last reply; 0 if the client has sent data since
 	SinceLastReply time.Duration // time since the server last sent data, or since the connection began
+	SentSegments   int           // TCP segments with data that the server has sent, without retransmissions
 
 	socket socket
 }
@@ -44,7 +45,7 @@ func (set *Set) List(ports []uint16) (list []Session, err error) {
 			Client:    Client{s.local.Port(), s.remote, hasReceivedData(info)},
 			Local:     s.local.Addr(),
 			Accepted:  s.inode != 0, // a connection in the accept queue has no inode yet
-			QueueTime: queued, IdleTime: silent, SinceLastReply: sent, socket: *s,
+			QueueTime: queued, IdleTime: silent, SinceLastReply: sent, SentSegments: parseSentSegments(info), socket: *s,
 		})
 	})
 	return list, err
@@ -70,6 +71,17 @@ func parseIdleTimes(info []byte) (sent, silent time.Duration) {
 		silent = sent
 	}
 	return sent, silent
+}
+
+// parseSentSegments reads Session.SentSegments from a struct tcp_info.
+func parseSentSegments(info []byte) int {
+	var i unix.TCPInfo
+	if len(info) < int(unsafe.Offsetof(i.Data_segs_out))+4 {
+		return 0
+	}
+	field := func(at uintptr) int { return int(binary.NativeEndian.Uint32(info[at:])) }
+	// The retransmissions include those of the SYN-ACK, so the result can be too low.
+	return max(0, field(unsafe.Offsetof(i.Data_segs_out))-field(unsafe.Offsetof(i.Total_retrans)))
 }
 
 // Close closes the sessions and returns how many it closed. Their processes get an error and their clients a TCP reset.

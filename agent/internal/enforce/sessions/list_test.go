@@ -162,3 +162,15 @@ func TestWatchEndedReportsEachConnectionOnce(t *testing.T) {
 		t.Errorf("%d extra connections were reported", len(ended))
 	}
 }
+
+func TestSentSegmentsExcludeRetransmissions(t *testing.T) {
+	var i unix.TCPInfo
+	info := make([]byte, unsafe.Sizeof(i))
+	for _, c := range [][3]uint32{{1, 0, 1}, {3, 2, 1}, {0, 1, 0}} { // sent, retransmitted, result
+		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(i.Data_segs_out):], c[0])
+		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(i.Total_retrans):], c[1])
+		if got := parseSentSegments(info); got != int(c[2]) {
+			t.Errorf("%v: got %d", c, got)
+		}
+	}
+}

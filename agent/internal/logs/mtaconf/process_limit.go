@@ -1,6 +1,7 @@
 package mtaconf
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -9,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
@@ -21,6 +23,9 @@ type ProcessLimit struct {
 	// accept queue until a process is free.
 	RejectsExcess    bool
 	SharedByAllPorts bool // the limit applies to all ports combined
+	// GreetWait is how long postscreen makes a new client wait after the first line of the greeting. It is 0 without
+	// postscreen.
+	GreetWait time.Duration
 }
 
 // QueryProcessLimit returns how many clients the local mail server serves concurrently on the given ports. It returns
@@ -52,16 +57,37 @@ func postfixProcessLimit(ctx context.Context, ports []uint16, o *DiscoverOptions
 	if err != nil {
 		return ProcessLimit{}, err
 	}
-	r, screened := parseServices(services, ports, defaultValue)
-	if !screened {
+	r, postscreen := parseServices(services, ports, defaultValue)
+	if postscreen == "" {
 		return r, nil
 	}
+	overrides, _ := o.postconf(ctx, "-x", "-P") // -P requires Postfix 2.11, and -x 2.10
+	param := func(name string) (string, error) {
+		if value, ok := parseSettings(overrides)[postscreen+"/"+name]; ok {
+			return value, nil
+		}
+		return o.postconf(ctx, "-x", "-h", name)
+	}
+	wait, _ := param("postscreen_greet_wait")
+	r.GreetWait = cmp.Or(parsePostfixTime(wait), defaultGreetWait)
 	// postscreen_pre_queue_limit is the number of clients that can wait for postscreen's tests; further clients get a
 	// 421 reply. postscreen_post_queue_limit is ignored, because clients wait for an smtpd process only after the smtpd
-	// process limit has been reached. The -x flag of postconf requires Postfix 2.10.
-	n, err := parseIntOutput(o.postconf(ctx, "-x", "-h", "postscreen_pre_queue_limit"))
+	// process limit has been reached.
+	n, err := parseIntOutput(param("postscreen_pre_queue_limit"))
 	r.Limit = minNonZeroLimit(r.Limit, n)
 	return r, err
+}
+
+const defaultGreetWait = 6 * time.Second // default of postscreen_greet_wait while the server is not under stress
+
+// parsePostfixTime parses a time in seconds, minutes or hours. It returns 0 for any other text.
+func parsePostfixTime(text string) time.Duration {
+	text = strings.TrimSpace(text)
+	if _, err := strconv.Atoi(text); err == nil {
+		text += "s"
+	}
+	d, _ := time.ParseDuration(text)
+	return max(d, 0)
 }
 
 func parseIntOutput(text string, err error) (int, error) {
@@ -93,10 +119,10 @@ func servicePort(service string) (port uint16, ok bool) {
 }
 
 // parseServices parses master.cf, whose columns are service, type, private, unprivileged, chroot, wakeup, maxproc and
-// command (see master(5)). If several services listen on the ports, the lowest process limit applies. screened reports
-// whether postscreen listens on one of the ports. postscreen accepts all clients at once and hands them to the smtpd
-// service of type "pass".
-func parseServices(services string, ports []uint16, defaultValue int) (r ProcessLimit, screened bool) {
+// command (see master(5)). If several services listen on the ports, the lowest process limit applies. postscreen is
+// the name of the postscreen service on one of the ports, if there is one. It accepts all clients at once and hands
+// them to the smtpd service of type "pass".
+func parseServices(services string, ports []uint16, defaultValue int) (r ProcessLimit, postscreen string) {
 	limits := map[string]int{}
 	for line := range strings.Lines(services) {
 		f := strings.Fields(line)
@@ -114,18 +140,18 @@ func parseServices(services string, ports []uint16, defaultValue int) (r Process
 			}
 			r.Server = "Postfix"
 			if f[7] == "postscreen" {
-				screened = true
+				postscreen = f[0] + "/" + kind
 				continue
 			}
 		}
 		limits[kind] = minNonZeroLimit(limits[kind], max(n, 0))
 	}
 	r.Limit = limits["inet"]
-	if screened {
+	if postscreen != "" {
 		r.Server, r.RejectsExcess = "postscreen", true
 		r.Limit = minNonZeroLimit(r.Limit, limits["pass"])
 	}
-	return r, screened
+	return r, postscreen
 }
 
 const eximDefaultLimit = 20 // Exim's default for smtp_accept_max

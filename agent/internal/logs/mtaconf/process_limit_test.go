@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 )
 
 func TestParseServicesFindsProcessLimit(t *testing.T) {
@@ -26,7 +27,7 @@ func TestParseServicesFindsProcessLimit(t *testing.T) {
 		{"smtp inet n - y - 1 postscreen\nsmtpd pass - - y - 40 smtpd\n" + submission, mx, ProcessLimit{Server: "postscreen", Limit: 40, RejectsExcess: true}},
 		{"smtp inet n - y - 1 postscreen\nsmtpd pass - - y - 40 smtpd\n" + submission, users, ProcessLimit{Server: "Postfix", Limit: 7}},
 	} {
-		if got, screened := parseServices(c.services, c.ports, 100); got != c.want || screened != got.RejectsExcess {
+		if got, postscreen := parseServices(c.services, c.ports, 100); got != c.want || (postscreen == "smtp/inet") != got.RejectsExcess {
 			t.Errorf("%q, ports %v: %+v, want %+v", c.services, c.ports, got, c.want)
 		}
 	}
@@ -44,16 +45,18 @@ func TestQueryProcessLimitForEachMTA(t *testing.T) {
 		want                       ProcessLimit
 	}{
 		{name: "no limit reported"},
-		{name: "postscreen", postconf: postfix(screened, "*pre_queue*) echo 50;; *) echo 100;;"), want: ProcessLimit{"postscreen", 50, true, false}},
-		{name: "postscreen before a few smtpd", postconf: postfix(screened, "*_queue_*) echo 100;; *) echo 30;;"), want: ProcessLimit{"postscreen", 30, true, false}},
+		{name: "postscreen", postconf: postfix(screened, "*pre_queue*) echo 50;; *wait) echo 1m;; *) echo 100;;"), want: ProcessLimit{"postscreen", 50, true, false, time.Minute}},
+		{name: "postscreen with options in master.cf", want: ProcessLimit{"postscreen", 70, true, false, 12 * time.Second},
+			postconf: postfix(screened, "*-P) echo smtp/inet/postscreen_greet_wait = 12; echo smtp/inet/postscreen_pre_queue_limit = 70;; *) echo 100;;")},
+		{name: "postscreen before a few smtpd", postconf: postfix(screened, "*_queue_*) echo 100;; *wait) echo;; *) echo 30;;"), want: ProcessLimit{"postscreen", 30, true, false, 6 * time.Second}},
 		{name: "Exim behind a Postfix that only sends", postconf: postfix("smtp unix - - y - - smtp", "*) echo 100;;"),
-			exim: "printf 'smtp_accept_max = 200\\nsmtp_accept_reserve = 10\\n'", want: ProcessLimit{"Exim", 190, true, true}},
-		{name: "Exim that does not answer", exim: "exit 1", eximConfig: "smtp_accept_max=50\n", want: ProcessLimit{"Exim", 50, true, true}},
-		{name: "Exim with a macro", exim: "exit 1", eximConfig: "smtp_accept_max = MOST\n", want: ProcessLimit{"Exim", 20, true, true}},
-		{name: "Exim without a limit", exim: "echo smtp_accept_max = 0", want: ProcessLimit{"Exim", 0, true, true}},
+			exim: "printf 'smtp_accept_max = 200\\nsmtp_accept_reserve = 10\\n'", want: ProcessLimit{"Exim", 190, true, true, 0}},
+		{name: "Exim that does not answer", exim: "exit 1", eximConfig: "smtp_accept_max=50\n", want: ProcessLimit{"Exim", 50, true, true, 0}},
+		{name: "Exim with a macro", exim: "exit 1", eximConfig: "smtp_accept_max = MOST\n", want: ProcessLimit{"Exim", 20, true, true, 0}},
+		{name: "Exim without a limit", exim: "echo smtp_accept_max = 0", want: ProcessLimit{"Exim", 0, true, true, 0}},
 		{name: "leftovers of an Exim installation", eximConfig: "smtp_accept_max=50\n"},
-		{name: "Sendmail", sendmailConfig: "#O MaxDaemonChildren=0\nO MaxDaemonChildren=12\n", want: ProcessLimit{"Sendmail", 12, true, true}},
-		{name: "Sendmail by default", sendmailConfig: "#O MaxDaemonChildren=0\n", want: ProcessLimit{"Sendmail", 0, true, true}},
+		{name: "Sendmail", sendmailConfig: "#O MaxDaemonChildren=0\nO MaxDaemonChildren=12\n", want: ProcessLimit{"Sendmail", 12, true, true, 0}},
+		{name: "Sendmail by default", sendmailConfig: "#O MaxDaemonChildren=0\n", want: ProcessLimit{"Sendmail", 0, true, true, 0}},
 	} {
 		none := filepath.Join(t.TempDir(), "none")
 		opts := DiscoverOptions{Root: t.TempDir(), Postconf: none, Exim: []string{none}}

@@ -47,7 +47,7 @@ func TestSnapshotAnswersAllQueries(t *testing.T) {
 	if s, err := RejectingDNSBLs(ctx, o); s.Threshold != 1 || !slices.Equal(s.Lists, []DNSBL{{"bl.example.net", "", 2}, {"own.example.net", "", 0}}) {
 		t.Errorf("DNSBLs: %+v, %v", s, err)
 	}
-	for port, want := range map[uint16]ProcessLimit{25: {Server: "postscreen", Limit: 40, RejectsExcess: true}, 587: {Server: "Postfix", Limit: 7}, 465: {}} {
+	for port, want := range map[uint16]ProcessLimit{25: {Server: "postscreen", Limit: 40, RejectsExcess: true, GreetWait: defaultGreetWait}, 587: {Server: "Postfix", Limit: 7}, 465: {}} {
 		if got, err := QueryProcessLimit(ctx, []uint16{port}, o); got != want || err != nil {
 			t.Errorf("port %d: got %+v, %v; want %+v", port, got, err, want)
 		}
