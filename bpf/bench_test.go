@@ -272,7 +272,9 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 func loadBenchProgram(b *testing.B, spec *ebpf.CollectionSpec, program string, s *Shield, replace map[string]*ebpf.Map, constants map[string]uint32) *ebpf.Program {
 	maps.DeleteFunc(spec.Programs, func(name string, _ *ebpf.ProgramSpec) bool { return name != program })
 	replace = maps.Clone(replace)
-	maps.DeleteFunc(replace, func(name string, _ *ebpf.Map) bool { return spec.Maps[name] == nil })
+	maps.DeleteFunc(replace, func(name string, m *ebpf.Map) bool { // the .bss of an older release has other contents
+		return spec.Maps[name] == nil || spec.Maps[name].ValueSize != m.ValueSize()
+	})
 	for name, m := range replace {
 		spec.Maps[name].MaxEntries = m.MaxEntries()
 	}
@@ -294,9 +296,8 @@ const benchRounds = 31
 
 // runWarm warms the cache with the tables of a cell, and then returns the result of one run.
 func runWarm[C any](cell C, run func(c C, packets int) float64) float64 {
-	const packets = 30_000
-	run(cell, packets/3)
-	return run(cell, packets)
+	run(cell, 60_000) // several times the 20,000 lines of a 1.25 MB L2 cache
+	return run(cell, 20_000)
 }
 
 func median(x []float64) float64 {

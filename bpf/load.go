@@ -28,6 +28,17 @@ type generationBuilder struct {
 	elfSpec *ebpf.CollectionSpec
 }
 
+// parseELF returns the embedded ELF object.
+func parseELF() (*ebpf.CollectionSpec, error) {
+	spec, err := loadShield()
+	if err != nil {
+		return nil, err
+	}
+	regions := spec.Maps[cidrRegionsMap]
+	regions.Flags, regions.Contents = unix.BPF_F_MMAPABLE, nil // a new map is zeroed anyway
+	return spec, nil
+}
+
 // configuredSpec returns a copy of the ELF object with the options applied.
 func (b *generationBuilder) configuredSpec() (*ebpf.CollectionSpec, error) {
 	spec := b.elfSpec.Copy()
@@ -128,8 +139,7 @@ func (b *generationBuilder) newGeneration(n int) *generation {
 type tableSizes struct{ v4, v6, cidrIndex int }
 
 // create builds the maps of the generation after old, which is empty at the first start. The new hash tables are empty
-// and get random seeds, and a new CIDR index also gets a new cidr_near. All other maps except "state" are shared with
-// old.
+// and get random seeds, and a new CIDR index also gets new regions. All other maps except "state" are shared with old.
 func (b *generationBuilder) create(old *generation, sizes tableSizes) (_ *generation, err error) {
 	spec, err := b.configuredSpec()
 	if err != nil {
@@ -153,7 +163,7 @@ func (b *generationBuilder) create(old *generation, sizes tableSizes) (_ *genera
 	sharedIndex := old.cidrIndex
 	if sizes.cidrIndex > 0 {
 		replace(cidrHashSize(sizes.cidrIndex), shieldMapCidrHash)
-		delete(g.maps, shieldMapCidrNear)
+		delete(g.maps, cidrRegionsMap)
 		sharedIndex = nil
 	}
 	defer func() {
@@ -206,6 +216,9 @@ func (b *generationBuilder) open(n int) (_ *generation, err error) {
 		}
 	}()
 	for _, name := range mapNames {
+		if name == cidrRegionsMap {
+			continue // each start builds a new CIDR index
+		}
 		m, err := openOrCreateMap(g.pinPath(pinName(name)), name, spec.Maps[name])
 		if err != nil {
 			return nil, err

@@ -30,7 +30,7 @@ func readPinnedCIDRDrops(pins string, object *ebpf.CollectionSpec) (map[uint64]u
 		return nil, err
 	}
 	defer func() { _ = unix.Munmap(mem) }()
-	return dropsByKey(unsafe.Slice((*shieldLineV6)(unsafe.Pointer(&mem[0])), m.MaxEntries())[1:]), nil
+	return dropsByKey(unsafe.Slice((*shieldLineV6)(unsafe.Pointer(&mem[0])), m.MaxEntries())), nil
 }
 
 // pinCIDRHash pins the hash table of g's CIDR index in place of the previous one.

@@ -6,26 +6,17 @@ import (
 	"math/bits"
 	"net/netip"
 	"sync/atomic"
-	"unsafe"
 )
 
 // cidrIndex is the copy of the CIDR entries that the BPF programs search before the LPM tries; see c/cidr_index.h. A
 // nil cidrIndex is empty and ignores changes.
 type cidrIndex struct {
 	regions cidrRegions
-	header  *cidrHashHeader
+	header  *cidrHeader
 	lines   []shieldLineV6
 
 	usedSlots   int // including those of deleted prefixes, and one for each write that found no slot
 	staleWeight int // number of regions that deleted prefixes have left marked
-}
-
-// cidrHashHeader is struct cidr_hash_header in c/maps.h.
-type cidrHashHeader struct {
-	seeds     shieldSeeds
-	lines     uint32
-	_         uint32
-	handovers uint64
 }
 
 // These constants match c/cidr_index.h.
@@ -42,22 +33,22 @@ const (
 const minCIDRIndexCapacity = 1 << 11
 
 // cidrHashSize returns the number of elements of the map cidr_hash for the given capacity, at which half of the slots
-// are used. They are the header, the lines at which a search can start, and those into which the last search extends.
-func cidrHashSize(capacity int) int { return 1 + (2*capacity+slotsV6-1)/slotsV6 + maxCIDRLines - 1 }
+// are used. They are the lines at which a search can start, and those into which the last search extends.
+func cidrHashSize(capacity int) int { return (2*capacity+slotsV6-1)/slotsV6 + maxCIDRLines - 1 }
 
 func (x *cidrIndex) capacity() int { return int(x.header.lines) * slotsV6 / 2 }
 
 // isFull reports whether so many slots are used that searches become long.
 func (x *cidrIndex) isFull() bool { return x.usedSlots > x.capacity() }
 
-// openCIDRIndex returns the index in the memory of the maps cidr_near and cidr_hash. It initializes new maps.
-func openCIDRIndex(near []uint64, hash []shieldLineV6) *cidrIndex {
-	x := &cidrIndex{regions: near, header: (*cidrHashHeader)(unsafe.Pointer(&hash[0])), lines: hash[1:]}
+// openCIDRIndex returns the index in the memory of its two maps. It initializes new maps.
+func openCIDRIndex(regions cidrRegions, lines []shieldLineV6) *cidrIndex {
+	x := &cidrIndex{regions: regions, header: regions.header(), lines: lines}
 	if h := x.header; h.lines == 0 {
 		h.seeds, h.lines = newSeeds(), uint32(len(x.lines)-(maxCIDRLines-1))
 		// With 4 to 8 bits for each prefix of the capacity, few unblocked sources pass the bitmap. A larger one costs
 		// more in cache misses than it saves.
-		x.regions[0] = regionsMagic + uint64(32-min(maxBitmapBits, max(minBitmapBits, bits.Len(uint(x.capacity()))+2)))
+		h.shift = uint32(32 - min(maxBitmapBits, max(minBitmapBits, bits.Len(uint(x.capacity()))+2)))
 	}
 	return x
 }
@@ -195,7 +186,7 @@ func (x *cidrIndex) remove(p netip.Prefix, remaining map[netip.Prefix]uint32) {
 // marks of the given prefixes stay set throughout.
 func (x *cidrIndex) clearStaleMarks(prefixes map[netip.Prefix]uint32) {
 	fresh := make(cidrRegions, len(x.regions))
-	fresh[0] = x.regions[0]
+	*fresh.header() = *x.header
 	for p := range prefixes {
 		_, class := cidrKey(p)
 		if x.dropCounter(p) == nil {

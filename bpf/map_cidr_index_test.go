@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math/bits"
 	"net/netip"
+	"os"
 	"testing"
 	"time"
 
@@ -32,7 +33,7 @@ func indexedDrops(s *Shield, p netip.Prefix) uint32 {
 }
 
 func markedBits(s *Shield) (n int) {
-	for _, w := range s.tables.gen.cidrIndex.regions[1:] {
+	for _, w := range s.tables.gen.cidrIndex.regions[bitmapV4Start:] {
 		n += bits.OnesCount64(w)
 	}
 	return n
@@ -230,12 +231,19 @@ func TestExceptionHoldsDuringHandover(t *testing.T) {
 	}
 }
 
-// After a downgrade, release 0.3.0 overwrites cidr_near before it replaces the program.
-func TestTrieDecidesAfterOlderReleaseOverwritesIndex(t *testing.T) {
-	l := newVerdictFixture(t, []Rule{{Prefix: netip.MustParsePrefix("10.0.0.0/8"), Scope: ScopeAll}, {Prefix: netip.MustParsePrefix("10.1.1.0/24")}})
-	clear(l.shield.tables.gen.cidrIndex.regions)
-	if in, out := l.verdictFor(t, "10.1.1.1"), l.verdictFor(t, "10.1.2.1"); in != PassHole || out != DropCIDR {
-		t.Errorf("got %s in the exception and %s beside it", in, out)
+// Releases up to 0.3.0 pin no regions, and their programs use only the tries.
+func TestOfflineUnblockWithoutPinnedIndex(t *testing.T) {
+	p := netip.MustParsePrefix("10.0.0.0/8")
+	l := newVerdictFixture(t, []Rule{{Prefix: p, Scope: ScopeAll}})
+	g := l.shield.tables.gen
+	g.cidrIndex.regions.addClass(p, searchTrie)
+	must(t, os.Remove(g.pinPath(pinName(cidrRegionsMap))))
+	pinned, err := OpenPinned(l.shield.builder.opts.Pins)
+	must(t, err)
+	defer pinned.Close()
+	must(t, pinned.Pass(netip.MustParsePrefix("10.1.1.1/32"), time.Time{}))
+	if got := l.verdictFor(t, "10.1.1.1"); got != PassHole {
+		t.Errorf("got %s", got)
 	}
 }
 

@@ -5,27 +5,36 @@ import (
 	"math"
 	"net/netip"
 	"sync/atomic"
+	"unsafe"
 )
 
-// cidrRegions is the content of the map cidr_near: for each address family, the bitmap and the bytes of classes of the
-// CIDR index.
+// cidrRegionsMap is the map that holds the variable cidr_index of c/maps.h.
+const cidrRegionsMap = ".bss"
+
+// cidrRegions is the content of cidrRegionsMap: a cidrHeader and, for each address family, the bitmap and the bytes of
+// classes of the CIDR index.
 type cidrRegions []uint64
+
+type cidrHeader struct {
+	seeds        shieldSeeds
+	lines, shift uint32
+	handovers    uint64
+}
 
 // These are the numbers of address or hash bits that select a bit or a byte, and the first word of each part. They
 // match c/maps.h.
 const (
-	minBitmapBits, maxBitmapBits = 17, 22
+	minBitmapBits, maxBitmapBits = 17, 21
 	classesBits                  = 18
 
 	bitmapV4Start  = 8
-	bitmapV6Start  = bitmapV4Start + 1<<maxBitmapBits/64
-	classesV4Start = bitmapV6Start + 1<<maxBitmapBits/64
-	classesV6Start = classesV4Start + 1<<classesBits/8
+	classesV4Start = bitmapV4Start + 1<<maxBitmapBits/64
+	bitmapV6Start  = classesV4Start + 1<<classesBits/8
+	classesV6Start = bitmapV6Start + 1<<maxBitmapBits/64
 	regionsEnd     = classesV6Start + 1<<classesBits/8
 )
 
-// regionsMagic is CIDR_NEAR_MAGIC in c/maps.h.
-const regionsMagic = 0x6369647220696478
+func (r cidrRegions) header() *cidrHeader { return (*cidrHeader)(unsafe.Pointer(&r[0])) }
 
 // forEachRegionRange calls f for each range of regions that p overlaps, if a region has the given number of bits. n is
 // a power of two, and first is a multiple of it.
@@ -59,7 +68,7 @@ func (r cidrRegions) setBits(p netip.Prefix) {
 	if p.Addr().Is6() {
 		start = bitmapV6Start
 	}
-	forEachRegionRange(p, 32-int(r[0]-regionsMagic), func(first, n int) { r.fill(start, first, n, math.MaxUint64) })
+	forEachRegionRange(p, 32-int(r.header().shift), func(first, n int) { r.fill(start, first, n, math.MaxUint64) })
 }
 
 // fill ORs a repeated pattern into n bits, from the bit with index first, of the part that begins at word start.

@@ -17,8 +17,8 @@ import (
 
 // A generation is a set of maps together with the programs that use them. A hash table cannot be resized or reseeded
 // in place, so a second generation exists briefly during such a change, and while each start rebuilds the CIDR index.
-// The new generation is filled and pinned while
-// the old one keeps filtering, and then each link is switched to its program. All other maps except "state" are shared.
+// The new generation is filled and pinned while the old one keeps filtering, and then each link is switched to its
+// program. All other maps except "state" are shared.
 //
 // The tables are not written during the change, so both generations have the same contents. A process that is killed at
 // any point leaves at most two generations, and either is correct. These rules ensure that:
@@ -49,7 +49,7 @@ var testHookStep = func() {}
 // mapNames lists the maps of the ELF object, except .rodata.
 var mapNames = []string{
 	shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrV4, shieldMapCidrV6,
-	shieldMapCidrNear, shieldMapCidrHash, shieldMapState, shieldMapCounters,
+	shieldMapCidrNear, cidrRegionsMap, shieldMapCidrHash, shieldMapState, shieldMapCounters,
 	shieldMapAdmission, shieldMapAllowed, shieldMapBuckets, shieldMapSeen, shieldMapFirsts, shieldMapSamples, shieldMapSamplesLost,
 	shieldMapKnownSenders, shieldMapUnlucky, shieldMapAnswering, shieldMapVisits, shieldMapKnocks, shieldMapWaits,
 }
@@ -311,15 +311,15 @@ func (g *generation) mmapTables() error {
 // the maps are new.
 func (g *generation) mmapCIDRIndex(shared *cidrIndex) error {
 	var at [2]unsafe.Pointer
-	for i, name := range []string{shieldMapCidrNear, shieldMapCidrHash} {
+	for i, name := range []string{cidrRegionsMap, shieldMapCidrHash} {
 		mem, err := mmapArray(g.maps[name], name)
 		if err != nil {
 			return err
 		}
 		g.mappings, at[i] = append(g.mappings, mem), unsafe.Pointer(&mem[0])
 	}
-	near, lines := unsafe.Slice((*uint64)(at[0]), regionsEnd), unsafe.Slice((*shieldLineV6)(at[1]), g.maps[shieldMapCidrHash].MaxEntries())
-	if g.cidrIndex = openCIDRIndex(near, lines); shared != nil {
+	regions, lines := unsafe.Slice((*uint64)(at[0]), regionsEnd), unsafe.Slice((*shieldLineV6)(at[1]), g.maps[shieldMapCidrHash].MaxEntries())
+	if g.cidrIndex = openCIDRIndex(regions, lines); shared != nil {
 		g.cidrIndex.usedSlots, g.cidrIndex.staleWeight = shared.usedSlots, shared.staleWeight
 	}
 	return nil

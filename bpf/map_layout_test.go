@@ -47,6 +47,7 @@ func TestGoStructsMatchCLayout(t *testing.T) {
 		{shieldMapCidrV4, unsafe.Sizeof(shieldCidrV4Key{}), unsafe.Sizeof(shieldCidrValue{})},
 		{shieldMapCidrV6, unsafe.Sizeof(shieldCidrV6Key{}), unsafe.Sizeof(shieldCidrValue{})},
 		{shieldMapCidrNear, 4, 8},
+		{cidrRegionsMap, 4, 8 * regionsEnd},
 		{shieldMapCidrHash, 4, unsafe.Sizeof(shieldLineV6{})},
 		{shieldMapState, 4, unsafe.Sizeof(shieldStateValue{})},
 		{shieldMapCounters, unsafe.Sizeof(shieldReason(0)), 8},
@@ -61,9 +62,6 @@ func TestGoStructsMatchCLayout(t *testing.T) {
 	}
 	if got, want := spec.Variables[shieldVarClock].Size(), uint32(unsafe.Sizeof(shieldClock{})); got != want {
 		t.Errorf("clock: %d bytes, want %d", got, want)
-	}
-	if got := spec.Maps[shieldMapCidrNear].MaxEntries; got < regionsEnd {
-		t.Errorf("cidr_near: %d words, want at least %d", got, regionsEnd)
 	}
 	for name := range spec.Maps {
 		if !strings.HasPrefix(name, ".") && !slices.Contains(mapNames, name) {

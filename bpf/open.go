@@ -39,7 +39,7 @@ func Open(opts Options) (_ *Shield, err error) {
 	if s.lockedPinDir, err = lockPins(opts.Pins, s.log); err != nil {
 		return nil, err
 	}
-	object, err := loadShield()
+	object, err := parseELF()
 	if err != nil {
 		return nil, err
 	}

@@ -32,7 +32,13 @@ func pinDir(pins string) string {
 	return filepath.Clean(pins)
 }
 
-func pinName(mapName string) string { return strings.ReplaceAll(mapName, "_", "-") }
+func pinName(mapName string) string {
+	if mapName == cidrRegionsMap {
+		// Releases up to 0.3.0 take this name for a temporary pin of their own, and remove it with the generation.
+		return tempPinPrefix + pinName(shieldMapCidrNear)
+	}
+	return strings.ReplaceAll(mapName, "_", "-")
+}
 
 // lockPins creates the pin directory if necessary, locks it, and removes the temporary pins of a killed process. The
 // lock is held until the file is closed. Two agents on one directory would corrupt each other's bookkeeping.

@@ -35,7 +35,7 @@ type pinnedTables struct {
 	state    *shieldStateValue
 	v4, v6   *exactTable
 	cidrs    map[netip.Prefix]struct{}
-	regions  cidrRegions
+	regions  cidrRegions // nil if the programs have no CIDR index
 }
 
 // OpenPinned opens the tables that an agent has pinned. It returns fs.ErrNotExist if there are none, and ErrPermission
@@ -54,7 +54,7 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 			err = explainEPERM(err)
 		}
 	}()
-	object, err := loadShield()
+	object, err := parseELF()
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +98,7 @@ func (p *Pinned) Close() {
 }
 
 func (t *pinnedTables) open(dir string, object *ebpf.CollectionSpec) error {
-	for _, name := range []string{shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrV4, shieldMapCidrV6, shieldMapCidrNear, shieldMapState} {
+	for _, name := range []string{shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrV4, shieldMapCidrV6, shieldMapState} {
 		m, err := openMap(filepath.Join(dir, pinName(name)), name, object.Maps[name])
 		if err != nil {
 			return err
@@ -129,12 +129,27 @@ func (t *pinnedTables) open(dir string, object *ebpf.CollectionSpec) error {
 			return withHint(fmt.Errorf("open pinned map %s: size does not match its hash table", name), resetPinsHint)
 		}
 	}
-	near, _, err := t.mmapArray(shieldMapCidrNear)
+	if err := t.openRegions(dir, object); err != nil {
+		return err
+	}
+	return t.readCIDRs()
+}
+
+// openRegions opens the regions of the CIDR index. Generations of releases up to 0.3.0 have none.
+func (t *pinnedTables) openRegions(dir string, object *ebpf.CollectionSpec) error {
+	m, err := openMap(filepath.Join(dir, pinName(cidrRegionsMap)), cidrRegionsMap, object.Maps[cidrRegionsMap])
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
 	if err != nil {
 		return err
 	}
-	t.regions = unsafe.Slice((*uint64)(near), regionsEnd)
-	return t.readCIDRs()
+	t.maps[cidrRegionsMap] = m
+	regions, _, err := t.mmapArray(cidrRegionsMap)
+	if err == nil {
+		t.regions = unsafe.Slice((*uint64)(regions), regionsEnd)
+	}
+	return err
 }
 
 // mmapArray maps an array map into this process's memory and returns its address and its number of values.
@@ -274,7 +289,9 @@ func (p *Pinned) End(prefix netip.Prefix) error {
 		// Only the agent can update the CIDR index, so make the trie decide. That also covers an entry that a killed
 		// agent has deleted only from the trie. A running agent may clear the mark, but then applies the queued
 		// command.
-		t.regions.addClass(prefix, searchTrie)
+		if t.regions != nil {
+			t.regions.addClass(prefix, searchTrie)
+		}
 		v, found, err := t.getCIDR(prefix)
 		if err != nil {
 			return err

@@ -51,22 +51,6 @@
 #define CIDR_BLOCK_IPV4 (1ULL << 50)
 #define CIDR_KEY_SHIFT 12
 
-static __always_inline int cidr_bitmap_has(__u32 first_word, __u32 bit)
-{
-	__u32 index = first_word + (bit >> 6);
-	__u64 *word = bpf_map_lookup_elem(&cidr_near, &index);
-
-	return word && *(volatile __u64 *)word >> (bit & 63) & 1;
-}
-
-static __always_inline __u32 cidr_classes(__u32 first_word, __u32 region)
-{
-	__u32 index = first_word + (region >> 3);
-	__u64 *word = bpf_map_lookup_elem(&cidr_near, &index);
-
-	return word ? *(volatile __u64 *)word >> (region & 7) * 8 & 0xff : SEARCH_TRIE;
-}
-
 /* evaluate_cidr_word returns the reason for the "until" word of the longest prefix that contains the source. */
 static __always_inline enum reason evaluate_cidr_word(struct state_value *st, __u32 until, __u8 scope)
 {
@@ -88,9 +72,9 @@ static __always_inline __u64 cidr_block(__u64 source, __u64 shift)
 	return ((source >> shift & ~7ULL) | 4) << shift;
 }
 
-static __always_inline __u32 cidr_first_line(const struct cidr_hash_header *header, __u64 block)
+static __always_inline __u32 cidr_first_line(__u64 block)
 {
-	return 1 + first_line(hash_key(&header->seeds, block), header->lines);
+	return first_line(hash_key((const struct seeds *)&cidr_index.seeds, block), cidr_index.lines);
 }
 
 /*
@@ -99,14 +83,9 @@ static __always_inline __u32 cidr_first_line(const struct cidr_hash_header *head
  */
 static __always_inline void prefetch_cidr_line(__u64 source, __u32 class)
 {
-	__u32 index = 0;
-	struct cidr_hash_header *header = bpf_map_lookup_elem(&cidr_hash, &index);
-	struct line_v6 *line;
+	__u32 index = cidr_first_line(cidr_block(source, 4 * class));
+	struct line_v6 *line = bpf_map_lookup_elem(&cidr_hash, &index);
 
-	if (!header)
-		return;
-	index = cidr_first_line(header, cidr_block(source, 4 * class));
-	line = bpf_map_lookup_elem(&cidr_hash, &index);
 	if (line)
 		(void)*(volatile __u64 *)line->key;
 }
@@ -155,13 +134,10 @@ static __always_inline enum reason evaluate_cidr_slots(struct line_v6 *line, __u
  */
 __noinline __u32 search_cidr_classes(__u64 source, __u32 classes, __u32 scope)
 {
-	__u32 zero = 0;
-	struct cidr_hash_header *header = bpf_map_lookup_elem(&cidr_hash, &zero);
-	__u64 handovers;
+	__u64 handovers = cidr_index.handovers;
 
-	if (!header || classes & SEARCH_TRIE)
+	if (classes & SEARCH_TRIE)
 		return UNDECIDED;
-	handovers = *(volatile __u64 *)&header->handovers;
 #pragma clang loop unroll(disable)
 	for (int i = 0; classes && i < CIDR_CLASSES; i++) {
 		__u64 class = classes & -classes;
@@ -169,7 +145,7 @@ __noinline __u32 search_cidr_classes(__u64 source, __u32 classes, __u32 scope)
 		__u64 shift = (0x56374210 >> (class * 0x17 >> 3 & 0x1c) & 7) * 4;
 		__u64 block = cidr_block(source, shift), eighth = 1ULL << (source >> shift & 7);
 		__u64 mask = ~0ULL << CIDR_KEY_SHIFT | eighth, want = block << CIDR_KEY_SHIFT | eighth;
-		__u32 start = cidr_first_line(header, block);
+		__u32 start = cidr_first_line(block);
 
 #pragma clang loop unroll(disable)
 		for (__u32 n = 0;; n++) {
@@ -185,28 +161,22 @@ __noinline __u32 search_cidr_classes(__u64 source, __u32 classes, __u32 scope)
 			if (!*(volatile __u64 *)&line->key[SLOTS_V6 - 1])
 				break;
 		}
-		if (handovers != *(volatile __u64 *)&header->handovers)
+		if (handovers != cidr_index.handovers)
 			return UNDECIDED;
 		classes ^= class;
 	}
 	return PASS_NOT_BLOCKED;
 }
 
-/*
- * lookup_cidr_index returns what search_cidr_classes does. The upper bits of region select the source's
- * bit and byte in cidr_near.
- */
-static __always_inline enum reason lookup_cidr_index(__u64 source, __u32 region, __u32 bitmap, __u32 classes, __u8 scope)
+/* lookup_cidr_index returns what search_cidr_classes does. The upper bits of region select the bit and the byte. */
+static __always_inline enum reason lookup_cidr_index(__u64 source, __u32 region, volatile struct cidr_regions *regions,
+						     __u8 scope)
 {
-	__u32 zero = 0;
-	__u64 *first = bpf_map_lookup_elem(&cidr_near, &zero);
-	__u64 shift = first ? *(volatile __u64 *)first - CIDR_NEAR_MAGIC : 32;
+	__u32 shift = cidr_index.shift, bit = region >> shift, classes;
 
-	if (shift >= 32)
-		return UNDECIDED;
-	if (!cidr_bitmap_has(bitmap, region >> shift))
+	if (!(regions->bitmap[bit / 8 % sizeof(regions->bitmap)] >> bit % 8 & 1))
 		return PASS_NOT_BLOCKED;
-	classes = cidr_classes(classes, region >> (32 - CIDR_CLASSES_BITS));
+	classes = regions->classes[region >> (32 - CIDR_CLASSES_BITS)];
 	/* Most IPv4 networks in feeds are in the class of /22 to /25, and many IPv6 networks are /32s. */
 	if (shift < MAX_PREFETCH_SHIFT)
 		prefetch_cidr_line(source, source & CIDR_BLOCK_IPV4 ? 2 : 4);
@@ -218,12 +188,12 @@ static __always_inline enum reason lookup_cidr_index_v4(__u32 src, __u8 scope)
 {
 	__u32 addr = __builtin_bswap32(src);
 
-	return lookup_cidr_index(CIDR_BLOCK_IPV4 | (__u64)addr << 1, addr, CIDR_BITMAP_V4, CIDR_CLASSES_V4, scope);
+	return lookup_cidr_index(CIDR_BLOCK_IPV4 | (__u64)addr << 1, addr, &cidr_index.v4, scope);
 }
 
 static __always_inline enum reason lookup_cidr_index_v6(const __u32 *src, __u8 scope)
 {
 	__u64 net = __builtin_bswap64((__u64)src[1] << 32 | src[0]);
 
-	return lookup_cidr_index(net >> 16 << 1, (__u32)(net >> 35) * 0x9e3779b1U, CIDR_BITMAP_V6, CIDR_CLASSES_V6, scope);
+	return lookup_cidr_index(net >> 16 << 1, (__u32)(net >> 35) * 0x9e3779b1U, &cidr_index.v6, scope);
 }

@@ -156,24 +156,7 @@ struct {
 	__type(value, struct cidr_value);
 } cidr_v6 SEC(".maps");
 
-/*
- * cidr_near holds the bitmaps and the bytes of classes of the CIDR index; see cidr_index.h. The *_BITS constants are
- * the number of address or hash bits that select a region, and the others are the first word of each part. A small
- * index uses only the beginning of a bitmap.
- *
- * Word 0 is CIDR_NEAR_MAGIC plus a shift, which is 32 minus the number of bits that select a bit of a bitmap. The map
- * has the size that releases up to 0.3.0 expect. After a downgrade they overwrite it with a bitmap of their own, from
- * word 0 on, while this program still runs. Without the magic number, it uses only the tries.
- */
-#define CIDR_MAX_BITMAP_BITS 22
-#define CIDR_CLASSES_BITS 18
-
-#define CIDR_NEAR_MAGIC 0x6369647220696478ULL
-#define CIDR_BITMAP_V4 8
-#define CIDR_BITMAP_V6 (CIDR_BITMAP_V4 + (1 << CIDR_MAX_BITMAP_BITS) / 64)
-#define CIDR_CLASSES_V4 (CIDR_BITMAP_V6 + (1 << CIDR_MAX_BITMAP_BITS) / 64)
-#define CIDR_CLASSES_V6 (CIDR_CLASSES_V4 + (1 << CIDR_CLASSES_BITS) / 8)
-
+/* No program uses cidr_near. After a downgrade, releases up to 0.3.0 require its pin and fill it themselves. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, (1 << 18) + (1 << 14));
@@ -182,14 +165,30 @@ struct {
 	__type(value, __u64);
 } cidr_near SEC(".maps");
 
-/* cidr_hash is the hash table of the CIDR index. Its first element is a header, and its lines follow. */
-struct cidr_hash_header {
-	struct seeds seeds;
-	__u32 lines;	/* number of lines at which a search can start */
-	__u32 pad;
-	__u64 handovers;
+/* These are the numbers of address or hash bits that select a region of the CIDR index; see cidr_index.h. */
+#define CIDR_MAX_BITMAP_BITS 21
+#define CIDR_CLASSES_BITS 18
+
+/* struct cidr_regions holds the regions of one address family. A small index uses only the beginning of the bitmap. */
+struct cidr_regions {
+	__u8 bitmap[(1 << CIDR_MAX_BITMAP_BITS) / 8];
+	__u8 classes[1 << CIDR_CLASSES_BITS];
 };
 
+/*
+ * cidr_index is all of the CIDR index except for its hash table. As a global variable it is read without map lookups,
+ * which take a dozen instructions each. It must be the only variable in .bss, which the agent uses as a map.
+ */
+static volatile struct {
+	struct seeds seeds;	/* seeds of cidr_hash */
+	__u32 lines;	/* number of lines of cidr_hash at which a search can start */
+	__u32 shift;	/* 32 minus the number of bits that select a bit of a bitmap */
+	__u64 handovers;
+	__u64 pad[3];
+	struct cidr_regions v4, v6;
+} cidr_index;
+
+/* cidr_hash is the hash table of the CIDR index. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 1);

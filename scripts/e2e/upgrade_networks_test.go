@@ -14,7 +14,7 @@ import (
 )
 
 // TestUpgradeFromRelease030KeepsNetworksBlocked connects from a blocked network throughout an upgrade and a
-// downgrade. The two releases use the map cidr_near differently.
+// downgrade. The two releases have different maps in front of the tries.
 func TestUpgradeFromRelease030KeepsNetworksBlocked(t *testing.T) {
 	old := requireRelease(t, release030)
 	r := newRigWithoutMTA(t, "")

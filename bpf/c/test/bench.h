@@ -18,8 +18,8 @@ volatile const __u32 bench_v6;
 volatile const __u32 bench_miss;
 volatile const __u32 bench_size;
 volatile const __u32 bench_innocent;	/* stress test: first index of the unblocked sources */
-__u64 bench_missed;	/* stress test: packets from blocked sources that passed */
-__u64 bench_hurt;	/* stress test: packets from unblocked sources that were dropped */
+__u64 bench_missed SEC(".data");	/* stress test: packets from blocked sources that passed */
+__u64 bench_hurt SEC(".data");	/* stress test: packets from unblocked sources that were dropped */
 
 static __always_inline int run_stress_step(void *data, void *end, struct ipv4hdr *ip)
 {

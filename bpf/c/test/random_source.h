@@ -7,7 +7,7 @@
 #pragma once
 #include "uapi.h"
 
-__u32 bench_run;
+__u32 bench_run SEC(".data");
 
 /* permute_source maps an index to an address. Each step is invertible, so no two inputs have the same output. */
 static __always_inline __u32 permute_source(__u32 x)
