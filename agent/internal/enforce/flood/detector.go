@@ -14,11 +14,11 @@ import "time"
 
 // Sessions are sampled every FloodInterval during a flood. They are sampled more often, every SuspectedFloodInterval,
 // while a flood may be starting, because a full server turns known senders away until the flood is detected.
-// IdleInterval applies at all other times.
+// IdleInterval applies at all other times; a busy log brings the next sample forward.
 const (
 	FloodInterval          = 200 * time.Millisecond
 	SuspectedFloodInterval = 100 * time.Millisecond
-	IdleInterval           = 500 * time.Millisecond
+	IdleInterval           = time.Second
 )
 
 // RecentReplyWindow is the maximum age of the server's last reply for a session to be counted in

@@ -118,7 +118,8 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 	if len(all) == 0 && !ctl.detector.Active() {
 		ctl.detector.Observe(now, Sample{})
 		ctl.resetSessionStats()
-		if !ctl.processLimit.RejectsExcess {
+		// By default, Exim does not log a new connection, so a flood does not have to make its log busy.
+		if !ctl.processLimit.RejectsExcess || ctl.processLimit.GreetWait > 0 {
 			return IdleInterval, true
 		}
 		return SuspectedFloodInterval, true

@@ -36,7 +36,7 @@ func TestSampleSchedule(t *testing.T) {
 		idle, busyLog bool
 		want          time.Duration
 	}{
-		{"idle", IdleInterval, true, false, 500 * ms},
+		{"idle", IdleInterval, true, false, 1000 * ms},
 		{"busy log", IdleInterval, true, true, 100 * ms},
 		{"suspected flood", SuspectedFloodInterval, false, true, 130 * ms},
 		{"flood", FloodInterval, false, true, 230 * ms},
