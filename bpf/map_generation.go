@@ -156,12 +156,9 @@ func removeGeneration(dir string) error {
 		return fmt.Errorf("remove old BPF pins: %w", err)
 	}
 	// Unpin the map "state" first. Its absence marks the directory as incomplete, so the remaining pins are not used.
-	slices.SortFunc(entries, func(a, b os.DirEntry) int {
-		if a.Name() == pinName(shieldMapState) {
-			return -1
-		}
-		return strings.Compare(a.Name(), b.Name())
-	})
+	if i := slices.IndexFunc(entries, func(e os.DirEntry) bool { return e.Name() == pinName(shieldMapState) }); i > 0 {
+		entries[0], entries[i] = entries[i], entries[0]
+	}
 	left := false
 	for _, e := range entries {
 		if !isGenerationPin(e.Name()) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"net/netip"
 	"os"
@@ -444,5 +445,25 @@ func TestSetMailboxPortsTakesEffectImmediately(t *testing.T) {
 	}
 	if err := s.SetMailboxPorts([]uint16{25}); err == nil || s.builder.opts.MailboxPorts[0] != 993 {
 		t.Errorf("port 25 in two groups: %v, %v", err, s.builder.opts.MailboxPorts)
+	}
+}
+
+func TestRemoveGenerationUnpinsStateFirst(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), generationDirName(1))
+	must(t, os.Mkdir(dir, 0o700))
+	for _, name := range slices.Concat(mapNames, slices.Collect(maps.Keys(programNames))) {
+		if isPinned(name) {
+			must(t, os.WriteFile(filepath.Join(dir, pinName(name)), nil, 0o600))
+		}
+	}
+	defer func(hook func()) { testHookStep = hook }(testHookStep)
+	testHookStep = func() {
+		if _, err := os.Lstat(filepath.Join(dir, pinName(shieldMapState))); err == nil {
+			t.Error("another pin was removed before state")
+		}
+	}
+	must(t, removeGeneration(dir))
+	if _, err := os.Lstat(dir); err == nil {
+		t.Error("the directory remains")
 	}
 }
