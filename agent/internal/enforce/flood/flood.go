@@ -80,6 +80,7 @@ type controller struct {
 	wg                      sync.WaitGroup     // waits for the goroutine that counts ended sessions
 	// fewSourcesDominateSince is the time since which clients have been queued while a few sources hold most sessions.
 	fewSourcesDominateSince time.Time
+	overflowedAt            time.Time // see recordOverflow
 
 	endedSessionCount atomic.Int64 // sessions of unknown clients that have ended since the last sample
 
@@ -118,8 +119,7 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 	if len(all) == 0 && !ctl.detector.Active() {
 		ctl.detector.Observe(now, Sample{})
 		ctl.resetSessionStats()
-		// By default, Exim does not log a new connection, so a flood does not have to make its log busy.
-		if !ctl.processLimit.RejectsExcess || ctl.processLimit.GreetWait > 0 {
+		if !ctl.processLimit.RejectsExcess {
 			return IdleInterval, true
 		}
 		return SuspectedFloodInterval, true
@@ -128,6 +128,7 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 	c.Full = ctl.isFull(c.Accepted)
 	c.EndedSessions, c.IdleCPU = int(ctl.endedSessionCount.Swap(0)), ctl.cpu.idleFraction()
 	state := ctl.detector.Observe(now, c)
+	ctl.recordOverflow(now, state, c.Full)
 	ctl.applyState(ctx, state)
 	if state.Active() {
 		ctl.penalize(bySource, now)
@@ -180,9 +181,7 @@ func (ctl *controller) setAdmission(state State) {
 	share, waiting, until := 1., 0, time.Time{}
 	if state.Active() {
 		share, until = min(state.AdmitShare, maxAdmitShare), time.Now().Add(admissionLease)
-		// A queue limit also favors clients that have waited, which can admit many at once. Exim and Sendmail would
-		// then reject known senders, whereas postscreen passes those in its cache even while it is full.
-		if !ctl.processLimit.RejectsExcess || ctl.processLimit.GreetWait > 0 {
+		if ctl.favorsRetries(time.Now()) { // the BPF program does that if it has a queue limit
 			waiting = state.MaxQueued()
 			_ = ctl.shield.SetListenerNamespace(ctl.opts.Containers.ServerNetnsID()) // Admit fails for the same reasons
 		}

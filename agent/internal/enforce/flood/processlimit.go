@@ -76,17 +76,33 @@ func (ctl *controller) isFull(served int) bool {
 	return ctl.processLimit.RejectsExcess && float64(served) >= nearlyFullFraction*float64(ctl.detector.ProcessLimit)
 }
 
-// isBeingScreened reports whether a client may be in postscreen's greet wait. It has received the first line of the
-// greeting and must not send anything before the last one, so it is not idle. An idle client in postscreen's cache
-// looks the same until the greet wait is over.
+// overflowPause is how long retries are not favored after they have filled postscreen.
+const overflowPause = 10 * time.Second
+
+// recordOverflow notes that the server has become full although admission control was already in effect.
+func (ctl *controller) recordOverflow(now time.Time, state State, full bool) {
+	if full && state.Active() && now.Sub(state.FloodStart) > time.Second {
+		ctl.overflowedAt = now
+	}
+}
+
+// favorsRetries reports whether unknown clients are more likely to be admitted the longer they have waited. That can
+// admit many at once, and a server without an accept queue then rejects known senders until the next sample. It is
+// still needed with postscreen, whose greet wait leaves so few admissions that most legitimate clients would time out.
+func (ctl *controller) favorsRetries(now time.Time) bool {
+	return !ctl.processLimit.RejectsExcess || ctl.processLimit.GreetWait > 0 && now.Sub(ctl.overflowedAt) >= overflowPause
+}
+
+// isBeingScreened reports whether a client may have received only the first line of postscreen's greeting. It must not
+// send anything before the last one, so the greet wait is not idle time. A client that postscreen has passed at once
+// and smtpd has greeted looks the same.
 func isBeingScreened(s sessions.Session, greetWait time.Duration) bool {
-	const timerResolution = time.Second
-	return greetWait > 0 && s.SentSegments <= 1 && s.SinceLastReply < greetWait+timerResolution
+	return greetWait > 0 && s.SentSegments <= 1
 }
 
 // evictOverQuota appends sessions of unknown clients to the list of sessions to close, until no more than
 // State.HardLimit of them would stay open. It selects the longest idle sessions first. Clients that postscreen is
-// screening come before all that are not clearly idle, and the newest first, so that the others can finish their wait.
+// screening count as idle for at least a second, and the newest are closed first, so that the others can finish.
 func evictOverQuota(bySource map[netip.Prefix]*sourceSessions, state State, evicted []sessions.Session, greetWait time.Duration) []sessions.Session {
 	isEvicted := map[sessions.ID]bool{}
 	for i := range evicted {
@@ -105,7 +121,7 @@ func evictOverQuota(bySource map[netip.Prefix]*sourceSessions, state State, evic
 	}
 	idleTime := func(s sessions.Session) time.Duration {
 		if isBeingScreened(s, greetWait) {
-			return idleLimitsBeforeHelo.contended
+			return max(s.IdleTime, idleLimitsBeforeHelo.contended)
 		}
 		return s.IdleTime
 	}

@@ -92,7 +92,8 @@ func TestEvictionsRespectGreetWait(t *testing.T) {
 		"within the quota":           {[]sessions.Session{waiting(greetWait), waiting(0)}, nil},
 		"newest first":               {[]sessions.Session{waiting(time.Second), waiting(greetWait), waiting(0), greeted(0)}, []byte{0, 2}},
 		"idle after the greeting":    {[]sessions.Session{waiting(0), greeted(2 * time.Second), greeted(time.Millisecond)}, []byte{1}},
-		"idle in postscreen's cache": {[]sessions.Session{waiting(8 * time.Second)}, []byte{0}},
+		"idle in postscreen's cache": {[]sessions.Session{waiting(9 * time.Second)}, []byte{0}},
+		"slow reverse DNS lookup":    {[]sessions.Session{waiting(8 * time.Second)}, nil},
 	} {
 		ctl := &controller{
 			opts:         &Options{Config: &config.Config{}, Table: block.New(block.Options{}), KnownSenders: new(known.Sources), IsResponding: func(netip.Addr) bool { return false }},
@@ -110,6 +111,30 @@ func TestEvictionsRespectGreetWait(t *testing.T) {
 		}
 		if slices.Sort(got); !slices.Equal(got, c.wantEvicted) {
 			t.Errorf("%s: evicted %v, want %v", name, got, c.wantEvicted)
+		}
+	}
+}
+
+// Attackers that retry could keep postscreen full, so retries are not favored for a while after they have filled it.
+func TestRetriesAreNotFavoredAfterOverflow(t *testing.T) {
+	start := time.Unix(1e9, 0)
+	for _, c := range []struct {
+		limit mtaconf.ProcessLimit
+		want  []bool // 0, 2, 4, 13 and 14 seconds into a flood in which the server is full at 0 and 4
+	}{
+		{mtaconf.ProcessLimit{Server: "Postfix"}, []bool{true, true, true, true, true}},
+		{mtaconf.ProcessLimit{Server: "Exim", RejectsExcess: true}, []bool{false, false, false, false, false}},
+		{mtaconf.ProcessLimit{Server: "postscreen", RejectsExcess: true, GreetWait: time.Second}, []bool{true, true, false, false, true}},
+	} {
+		ctl := &controller{processLimit: c.limit}
+		var got []bool
+		for _, second := range []time.Duration{0, 2, 4, 13, 14} {
+			now := start.Add(second * time.Second)
+			ctl.recordOverflow(now, State{FloodStart: start}, second == 0 || second == 4)
+			got = append(got, ctl.favorsRetries(now))
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%s: got %v, want %v", c.limit.Server, got, c.want)
 		}
 	}
 }

@@ -47,8 +47,8 @@ func (ctl *controller) sampleSessions(all []sessions.Session) (c Sample, bySourc
 			g = &sourceSessions{class: kind, maxSessions: ctl.group.maxSessions}
 			bySource[source] = g
 		}
-		if isBeingScreened(s, ctl.processLimit.GreetWait) {
-			s.IdleTime = 0
+		if wait := ctl.processLimit.GreetWait; isBeingScreened(s, wait) {
+			s.IdleTime = max(0, s.IdleTime-wait)
 		}
 		g.sessions = append(g.sessions, s)
 		if g.class == unknownClient {
