@@ -110,15 +110,23 @@ func (s *interfaceManager) attach() error {
 		at, err := a.attach(name, s.mode)
 		if err == nil {
 			s.linkIDs[at.Index] = at.LinkID
-		} else if _, err := netlink.LinkByName(name); errors.As(err, &netlink.LinkNotFoundError{}) {
-			// The interface has just been removed. If the config names it, the next Attach reports it as missing.
-			continue
+		} else if isGone(linkByName(links, name), name) {
+			continue // the next Attach protects a replacement, or reports a configured interface as missing
 		}
 		errs = append(errs, err)
 	}
 	errs = append(errs, s.detachUnwanted(links, names, resolveErr == nil))
 	s.pruneRemovedInterfaces(links)
 	return errors.Join(errs...)
+}
+
+// isGone reports whether an interface has been removed, or replaced by another of the same name, since it was listed.
+func isGone(listed netlink.Link, name string) bool {
+	current, err := netlink.LinkByName(name)
+	if err != nil {
+		return errors.As(err, &netlink.LinkNotFoundError{})
+	}
+	return listed != nil && listed.Attrs().Index != current.Attrs().Index
 }
 
 // pruneRemovedInterfaces deletes the state of interfaces that no longer exist, because the kernel eventually reuses

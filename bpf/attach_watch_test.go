@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
@@ -189,6 +190,26 @@ func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 				return calls.Load() == n
 			})
 		})
+	}
+}
+
+func TestInterfaceReplacedDuringAttachIsNoError(t *testing.T) {
+	w := newVethPair(t)
+	s := openTestShield(t, Options{Interfaces: []string{hostDev}})
+	blockAttacker(t, s)
+	load := s.interfaces.program
+	s.interfaces.program = func(pin string) (*ebpf.Program, error) {
+		s.interfaces.program = load
+		if pin == xdpProgramPin {
+			must(t, netlink.LinkDel(w.dev))
+			w.createVeth(t)
+		}
+		return load(pin)
+	}
+	must(t, s.Attach())
+	must(t, s.Attach())
+	if w.passes(t, attackerIP) {
+		t.Error("a packet of the blocked source passed")
 	}
 }
 
