@@ -11,7 +11,7 @@ import (
 // dozens of lines.
 const (
 	// batchInterval is the time between reads of an input that is constantly busy, and thus the longest delay of a line.
-	batchInterval = 100 * time.Millisecond
+	batchInterval = 50 * time.Millisecond
 	// After a quieter period, up to burstReads reads are only burstInterval apart, so that the start of an attack is
 	// not delayed.
 	burstReads    = 60

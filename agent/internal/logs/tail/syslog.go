@@ -78,7 +78,7 @@ func (s *Syslog) ID() string { return "syslog:" + s.network + ":" + s.address }
 func (s *Syslog) Status() Status { return s.status.get() }
 
 // maxDatagramAge is how long before it is read a datagram is assumed to have been sent.
-const maxDatagramAge = 2 * batchInterval
+const maxDatagramAge = 4 * batchInterval
 
 // Run implements Input. It returns an error if listening on the address is not allowed.
 func (s *Syslog) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
