@@ -45,6 +45,11 @@ func idleLimitsFor(s sessions.Session) idleLimits {
 	return idleLimitsBeforeHelo
 }
 
+// pastIdleTimeout returns by how much a session has exceeded the shorter of its idle limits. It may be negative.
+func pastIdleTimeout(s sessions.Session) time.Duration {
+	return s.IdleTime - idleLimitsFor(s).contended
+}
+
 // selectEvictions returns the sessions to close during a flood so that known senders find a free process:
 //
 //   - Sessions that exceed the per-source session limit. A source may keep up to twice as many if they are transferring
@@ -102,9 +107,7 @@ func isBusy(s sessions.Session) bool { return s.SentData && s.IdleTime == 0 }
 // the number of sessions by which unknown clients exceed their quota. That many of the most idle sessions get the short
 // timeout, idleLimits.contended, and the rest get idleLimits.congested.
 func selectIdleSessions(unknown []sessions.Session, excess int) (list []sessions.Session) {
-	slices.SortFunc(unknown, func(a, b sessions.Session) int {
-		return cmp.Compare(b.IdleTime-idleLimitsFor(b).contended, a.IdleTime-idleLimitsFor(a).contended)
-	})
+	slices.SortFunc(unknown, func(a, b sessions.Session) int { return cmp.Compare(pastIdleTimeout(b), pastIdleTimeout(a)) })
 	for i, s := range unknown {
 		if p := idleLimitsFor(s); s.IdleTime >= p.congested || i < excess && s.IdleTime >= p.contended {
 			list = append(list, s)

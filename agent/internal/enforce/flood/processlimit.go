@@ -101,8 +101,11 @@ func isBeingScreened(s sessions.Session, greetWait time.Duration) bool {
 }
 
 // evictOverQuota appends sessions of unknown clients to the list of sessions to close, until no more than
-// State.HardLimit of them would stay open. It selects the longest idle sessions first. Clients that postscreen is
-// screening count as idle for at least a second, and the newest are closed first, so that the others can finish.
+// State.HardLimit of them would stay open. It selects them in this order:
+//
+//  1. Sessions that have exceeded their idle timeout.
+//  2. Clients that postscreen is screening, the newest first, so that the others can finish.
+//  3. The other sessions, starting with those closest to their idle timeout.
 func evictOverQuota(bySource map[netip.Prefix]*sourceSessions, state State, evicted []sessions.Session, greetWait time.Duration) []sessions.Session {
 	isEvicted := map[sessions.ID]bool{}
 	for i := range evicted {
@@ -119,14 +122,16 @@ func evictOverQuota(bySource map[netip.Prefix]*sourceSessions, state State, evic
 			}
 		}
 	}
-	idleTime := func(s sessions.Session) time.Duration {
+	overdue := func(s sessions.Session) time.Duration {
 		if isBeingScreened(s, greetWait) {
-			return max(s.IdleTime, idleLimitsBeforeHelo.contended)
+			return max(pastIdleTimeout(s), 0)
 		}
-		return s.IdleTime
+		return pastIdleTimeout(s)
 	}
+	// This is the age of the connection until both sides have sent data, so the greeting does not reset it.
+	age := func(s sessions.Session) time.Duration { return max(s.SinceLastReply, s.SinceReceived) }
 	slices.SortFunc(remaining, func(a, b sessions.Session) int {
-		return cmp.Or(cmp.Compare(idleTime(b), idleTime(a)), cmp.Compare(a.SinceLastReply, b.SinceLastReply))
+		return cmp.Or(cmp.Compare(overdue(b), overdue(a)), cmp.Compare(age(a), age(b)))
 	})
 	return append(evicted, remaining[:max(0, len(remaining)-state.HardLimit())]...)
 }

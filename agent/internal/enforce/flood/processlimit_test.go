@@ -80,20 +80,28 @@ func TestMayBeFullRequiresEnoughNewConnections(t *testing.T) {
 func TestEvictionsRespectGreetWait(t *testing.T) {
 	const greetWait = 6 * time.Second
 	waiting := func(age time.Duration) sessions.Session {
-		return sessions.Session{Accepted: true, SentSegments: 1, IdleTime: age, SinceLastReply: age}
+		return sessions.Session{Accepted: true, SentSegments: 1, IdleTime: age, SinceLastReply: age, SinceReceived: age}
+	}
+	// Without postscreen_greet_banner, the greeting of smtpd is the first segment.
+	justGreeted := sessions.Session{Accepted: true, SentSegments: 1, SinceReceived: greetWait}
+	afterCommand := func(idle time.Duration) sessions.Session {
+		return sessions.Session{Client: sessions.Client{SentData: true}, Accepted: true, SentSegments: 3, IdleTime: idle, SinceLastReply: idle, SinceReceived: idle}
 	}
 	greeted := func(idle time.Duration) sessions.Session {
-		return sessions.Session{Accepted: true, SentSegments: 2, IdleTime: idle, SinceLastReply: idle}
+		return sessions.Session{Accepted: true, SentSegments: 2, IdleTime: idle, SinceLastReply: idle, SinceReceived: greetWait + idle}
 	}
 	for name, c := range map[string]struct {
 		special     []sessions.Session // joined by 13 clients that have waited for five seconds
 		wantEvicted []byte             // indexes in special
 	}{
-		"within the quota":           {[]sessions.Session{waiting(greetWait), waiting(0)}, nil},
-		"newest first":               {[]sessions.Session{waiting(time.Second), waiting(greetWait), waiting(0), greeted(0)}, []byte{0, 2}},
-		"idle after the greeting":    {[]sessions.Session{waiting(0), greeted(2 * time.Second), greeted(time.Millisecond)}, []byte{1}},
-		"idle in postscreen's cache": {[]sessions.Session{waiting(9 * time.Second)}, []byte{0}},
-		"slow reverse DNS lookup":    {[]sessions.Session{waiting(8 * time.Second)}, nil},
+		"within the quota":              {[]sessions.Session{waiting(greetWait), waiting(0)}, nil},
+		"newest first":                  {[]sessions.Session{waiting(time.Second), waiting(greetWait), waiting(0), greeted(0)}, []byte{0, 2}},
+		"idle after the greeting":       {[]sessions.Session{waiting(0), greeted(2 * time.Second), greeted(time.Millisecond)}, []byte{1}},
+		"idle in postscreen's cache":    {[]sessions.Session{waiting(9 * time.Second)}, []byte{0}},
+		"smtpd greets two seconds late": {[]sessions.Session{waiting(8 * time.Second)}, nil},
+		"greeted without a banner":      {[]sessions.Session{justGreeted, waiting(time.Second), waiting(2 * time.Second)}, []byte{1}},
+		"pause between commands":        {[]sessions.Session{afterCommand(1500 * time.Millisecond), waiting(0), waiting(time.Second)}, []byte{1}},
+		"idle after a command":          {[]sessions.Session{afterCommand(2500 * time.Millisecond), waiting(0), waiting(time.Second)}, []byte{0}},
 	} {
 		ctl := &controller{
 			opts:         &Options{Config: &config.Config{}, Table: block.New(block.Options{}), KnownSenders: new(known.Sources), IsResponding: func(netip.Addr) bool { return false }},

@@ -22,6 +22,7 @@ type Session struct {
 	QueueTime      time.Duration // time spent in the accept queue; 0 once accepted
 	IdleTime       time.Duration // time since the server's last reply; 0 if the client has sent data since
 	SinceLastReply time.Duration // time since the server last sent data, or since the connection began
+	SinceReceived  time.Duration // time since the client last sent data, or since the connection began
 	SentSegments   int           // TCP segments with data that the server has sent, without retransmissions
 
 	socket socket
@@ -35,7 +36,7 @@ func (s *Session) PublicAddr() netip.Addr { return s.socket.publicDestination().
 func (set *Set) List(ports []uint16) (list []Session, err error) {
 	err = set.dump(true, extInfo, stateEstablished|stateCloseWait, ports, func(s *socket, attributes []byte) {
 		info := findAttribute(attributes, attrInfo)
-		sent, silent := parseIdleTimes(info)
+		sent, received, silent := parseIdleTimes(info)
 		queued := sent
 		if s.inode != 0 {
 			queued = 0
@@ -45,23 +46,24 @@ func (set *Set) List(ports []uint16) (list []Session, err error) {
 			Client:    Client{s.local.Port(), s.remote, hasReceivedData(info)},
 			Local:     s.local.Addr(),
 			Accepted:  s.inode != 0, // a connection in the accept queue has no inode yet
-			QueueTime: queued, IdleTime: silent, SinceLastReply: sent, SentSegments: parseSentSegments(info), socket: *s,
+			QueueTime: queued, IdleTime: silent, SinceLastReply: sent, SinceReceived: received,
+			SentSegments: parseSentSegments(info), socket: *s,
 		})
 	})
 	return list, err
 }
 
-// parseIdleTimes reads from a struct tcp_info how long ago this host last sent data, and how long the client has been
-// idle since then. If no data was sent, the times count from the creation of the connection (see
+// parseIdleTimes reads from a struct tcp_info how long ago this host last sent and received data, and how long the
+// client has been idle. Without such data, the times count from the creation of the connection (see
 // tcp_create_openreq_child in the kernel's net/ipv4/tcp_minisocks.c).
-func parseIdleTimes(info []byte) (sent, silent time.Duration) {
+func parseIdleTimes(info []byte) (sent, received, silent time.Duration) {
 	var i unix.TCPInfo
 	if len(info) < int(unsafe.Offsetof(i.Data_segs_out))+4 { // tcpi_data_segs_out was added in Linux 4.6
-		return 0, 0
+		return 0, 0, 0
 	}
 	field := func(at uintptr) uint32 { return binary.NativeEndian.Uint32(info[at:]) }
 	sentAgo, receivedAgo := field(unsafe.Offsetof(i.Last_data_sent)), field(unsafe.Offsetof(i.Last_data_recv))
-	sent = time.Duration(sentAgo) * time.Millisecond
+	sent, received = time.Duration(sentAgo)*time.Millisecond, time.Duration(receivedAgo)*time.Millisecond
 	// Determine whether the server sent data last. The send and receive times can be equal, because the kernel's clock
 	// ticks in steps of up to 10 ms and a mail server replies faster than that. In that case, compare the segment
 	// counts: the server sends the greeting first, so it has sent more segments than the client if it has replied to
@@ -70,7 +72,7 @@ func parseIdleTimes(info []byte) (sent, silent time.Duration) {
 	if last {
 		silent = sent
 	}
-	return sent, silent
+	return sent, received, silent
 }
 
 // parseSentSegments reads Session.SentSegments from a struct tcp_info.

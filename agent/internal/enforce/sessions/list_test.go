@@ -100,11 +100,12 @@ func TestClientIsIdleOnlyAfterServerReply(t *testing.T) {
 		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(i.Last_data_recv):], c.received)
 		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(i.Data_segs_out):], c.timesSent)
 		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(i.Data_segs_in):], c.timesRecv)
-		if sent, got := parseIdleTimes(info); got != c.want || sent != time.Duration(c.sent)*time.Millisecond {
-			t.Errorf("sent %d, received %d ms ago: got sent %s ago, idle for %s, want %s", c.sent, c.received, sent, got, c.want)
+		sent, received, got := parseIdleTimes(info)
+		if got != c.want || sent.Milliseconds() != int64(c.sent) || received.Milliseconds() != int64(c.received) {
+			t.Errorf("sent %d, received %d ms ago: got %s, %s and idle for %s, want %s", c.sent, c.received, sent, received, got, c.want)
 		}
 	}
-	if sent, silent := parseIdleTimes(info[:40]); sent != 0 || silent != 0 {
+	if sent, received, silent := parseIdleTimes(info[:40]); sent != 0 || received != 0 || silent != 0 {
 		t.Error("the short tcp_info of an old kernel was misread")
 	}
 }
