@@ -24,7 +24,7 @@ type ProcessLimit struct {
 	RejectsExcess    bool
 	SharedByAllPorts bool // the limit applies to all ports combined
 	// GreetWait is how long postscreen makes a new client wait after the first line of the greeting. It is 0 without
-	// postscreen.
+	// postscreen, and the longest wait if there are several postscreen services.
 	GreetWait time.Duration
 }
 
@@ -57,25 +57,31 @@ func postfixProcessLimit(ctx context.Context, ports []uint16, o *DiscoverOptions
 	if err != nil {
 		return ProcessLimit{}, err
 	}
-	r, postscreen := parseServices(services, ports, defaultValue)
-	if postscreen == "" {
+	r, postscreens := parseServices(services, ports, defaultValue)
+	if len(postscreens) == 0 {
 		return r, nil
 	}
-	overrides, _ := o.postconf(ctx, "-x", "-P") // -P requires Postfix 2.11, and -x 2.10
-	param := func(name string) (string, error) {
-		if value, ok := parseSettings(overrides)[postscreen+"/"+name]; ok {
-			return value, nil
+	text, _ := o.postconf(ctx, "-x", "-P") // -P requires Postfix 2.11, and -x 2.10
+	overrides := parseSettings(text)
+	for _, service := range postscreens {
+		param := func(name string) (string, error) {
+			if value, ok := overrides[service+"/"+name]; ok {
+				return value, nil
+			}
+			return o.postconf(ctx, "-x", "-h", name)
 		}
-		return o.postconf(ctx, "-x", "-h", name)
+		wait, _ := param("postscreen_greet_wait")
+		r.GreetWait = max(r.GreetWait, cmp.Or(parsePostfixTime(wait), defaultGreetWait))
+		// postscreen_pre_queue_limit is the number of clients that can wait for postscreen's tests; further clients get
+		// a 421 reply. postscreen_post_queue_limit is ignored, because clients wait for an smtpd process only after the
+		// smtpd process limit has been reached.
+		n, err := parseIntOutput(param("postscreen_pre_queue_limit"))
+		if err != nil {
+			return r, err
+		}
+		r.Limit = minNonZeroLimit(r.Limit, n)
 	}
-	wait, _ := param("postscreen_greet_wait")
-	r.GreetWait = cmp.Or(parsePostfixTime(wait), defaultGreetWait)
-	// postscreen_pre_queue_limit is the number of clients that can wait for postscreen's tests; further clients get a
-	// 421 reply. postscreen_post_queue_limit is ignored, because clients wait for an smtpd process only after the smtpd
-	// process limit has been reached.
-	n, err := parseIntOutput(param("postscreen_pre_queue_limit"))
-	r.Limit = minNonZeroLimit(r.Limit, n)
-	return r, err
+	return r, nil
 }
 
 const defaultGreetWait = 6 * time.Second // default of postscreen_greet_wait while the server is not under stress
@@ -119,10 +125,10 @@ func servicePort(service string) (port uint16, ok bool) {
 }
 
 // parseServices parses master.cf, whose columns are service, type, private, unprivileged, chroot, wakeup, maxproc and
-// command (see master(5)). If several services listen on the ports, the lowest process limit applies. postscreen is
-// the name of the postscreen service on one of the ports, if there is one. It accepts all clients at once and hands
-// them to the smtpd service of type "pass".
-func parseServices(services string, ports []uint16, defaultValue int) (r ProcessLimit, postscreen string) {
+// command (see master(5)). If several services listen on the ports, the lowest process limit applies. postscreens holds
+// the names of the postscreen services on the ports. They accept all clients at once and hand them to the smtpd service
+// of type "pass".
+func parseServices(services string, ports []uint16, defaultValue int) (r ProcessLimit, postscreens []string) {
 	limits := map[string]int{}
 	for line := range strings.Lines(services) {
 		f := strings.Fields(line)
@@ -140,18 +146,18 @@ func parseServices(services string, ports []uint16, defaultValue int) (r Process
 			}
 			r.Server = "Postfix"
 			if f[7] == "postscreen" {
-				postscreen = f[0] + "/" + kind
+				postscreens = append(postscreens, f[0]+"/"+kind)
 				continue
 			}
 		}
 		limits[kind] = minNonZeroLimit(limits[kind], max(n, 0))
 	}
 	r.Limit = limits["inet"]
-	if postscreen != "" {
+	if len(postscreens) > 0 {
 		r.Server, r.RejectsExcess = "postscreen", true
 		r.Limit = minNonZeroLimit(r.Limit, limits["pass"])
 	}
-	return r, postscreen
+	return r, postscreens
 }
 
 const eximDefaultLimit = 20 // Exim's default for smtp_accept_max

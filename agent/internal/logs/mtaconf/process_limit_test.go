@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 )
@@ -27,7 +28,7 @@ func TestParseServicesFindsProcessLimit(t *testing.T) {
 		{"smtp inet n - y - 1 postscreen\nsmtpd pass - - y - 40 smtpd\n" + submission, mx, ProcessLimit{Server: "postscreen", Limit: 40, RejectsExcess: true}},
 		{"smtp inet n - y - 1 postscreen\nsmtpd pass - - y - 40 smtpd\n" + submission, users, ProcessLimit{Server: "Postfix", Limit: 7}},
 	} {
-		if got, postscreen := parseServices(c.services, c.ports, 100); got != c.want || (postscreen == "smtp/inet") != got.RejectsExcess {
+		if got, postscreens := parseServices(c.services, c.ports, 100); got != c.want || slices.Contains(postscreens, "smtp/inet") != got.RejectsExcess {
 			t.Errorf("%q, ports %v: %+v, want %+v", c.services, c.ports, got, c.want)
 		}
 	}
@@ -48,6 +49,9 @@ func TestQueryProcessLimitForEachMTA(t *testing.T) {
 		{name: "postscreen", postconf: postfix(screened, "*pre_queue*) echo 50;; *wait) echo 1m;; *) echo 100;;"), want: ProcessLimit{"postscreen", 50, true, false, time.Minute}},
 		{name: "postscreen with options in master.cf", want: ProcessLimit{"postscreen", 70, true, false, 12 * time.Second},
 			postconf: postfix(screened, "*-P) echo smtp/inet/postscreen_greet_wait = 12; echo smtp/inet/postscreen_pre_queue_limit = 70;; *) echo 100;;")},
+		{name: "two postscreen services", want: ProcessLimit{"postscreen", 70, true, false, 12 * time.Second},
+			postconf: postfix("192.0.2.1:smtp inet n - y - 1 postscreen\n"+screened,
+				"*-P) echo 192.0.2.1:smtp/inet/postscreen_greet_wait = 12; echo 192.0.2.1:smtp/inet/postscreen_pre_queue_limit = 70;; *wait) echo 6s;; *) echo 100;;")},
 		{name: "postscreen before a few smtpd", postconf: postfix(screened, "*_queue_*) echo 100;; *wait) echo;; *) echo 30;;"), want: ProcessLimit{"postscreen", 30, true, false, 6 * time.Second}},
 		{name: "Exim behind a Postfix that only sends", postconf: postfix("smtp unix - - y - - smtp", "*) echo 100;;"),
 			exim: "printf 'smtp_accept_max = 200\\nsmtp_accept_reserve = 10\\n'", want: ProcessLimit{"Exim", 190, true, true, 0}},

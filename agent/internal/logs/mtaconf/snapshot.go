@@ -3,9 +3,9 @@ package mtaconf
 import (
 	"errors"
 	"fmt"
+	"iter"
 	"os/exec"
 	"path"
-	"regexp"
 	"slices"
 	"strings"
 )
@@ -127,8 +127,28 @@ func (s *Snapshot) tableKeys(path string) ([]string, error) {
 	return nil, errors.New("not a readable file in the container")
 }
 
-// serviceOverrideRE matches "-o name=value" and "-o { name = value }" in master.cf.
-var serviceOverrideRE = regexp.MustCompile(`\s-o\s*(?:\{\s*(\w+)\s*=((?:[^{}]|\{[^{}]*\})*)\}|(\w+)=(\S*))`)
+// serviceOverrides yields the parameters that "-o name=value" and "-o { name = value }" set in a line of master.cf.
+func serviceOverrides(service string) iter.Seq2[string, string] {
+	return func(yield func(name, value string) bool) {
+		for {
+			_, rest, found := strings.Cut(service, " -o")
+			if !found {
+				return
+			}
+			rest = strings.TrimLeft(rest, " ")
+			setting, after, braced := cutBracketed(rest)
+			if !braced {
+				setting, _, _ = strings.Cut(rest, " ")
+				after = rest[len(setting):]
+			}
+			name, value, ok := strings.Cut(setting, "=")
+			if ok && !yield(strings.TrimSpace(name), strings.TrimSpace(value)) {
+				return
+			}
+			service = after
+		}
+	}
+}
 
 // query returns what postconf would print. It supports parameter names and the options -h, -M and -P, and always expands
 // values, as -x does.
@@ -143,10 +163,10 @@ func (s *Snapshot) query(args []string) (string, error) {
 	if slices.Contains(args, "-P") {
 		for _, service := range s.Services {
 			f := strings.SplitN(service, " ", 3)
-			for _, m := range serviceOverrideRE.FindAllStringSubmatch(service, -1) {
+			for name, value := range serviceOverrides(service) {
 				if len(f) == 3 {
-					e.write(f[0] + "/" + f[1] + "/" + m[1] + m[3] + " = ")
-					e.expand(strings.TrimSpace(m[2]+m[4])+"\n", 0)
+					e.write(f[0] + "/" + f[1] + "/" + name + " = ")
+					e.expand(value+"\n", 0)
 				}
 			}
 		}

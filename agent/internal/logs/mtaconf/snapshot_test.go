@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 func readSnapshot(files map[string]string) (DiscoverOptions, error) {
@@ -103,4 +104,22 @@ func FuzzSnapshot(f *testing.F) {
 			t.Errorf("invalid domain in %q", domains)
 		}
 	})
+}
+
+func TestSnapshotReadsGreetWait(t *testing.T) {
+	for _, c := range []struct{ main, options string }{
+		{main: "postscreen_greet_wait = 10s"},
+		{main: "postscreen_greet_wait = ${stress?2}${stress:10}s"},
+		{main: "postscreen_greet_wait = ${stress?{2}:{10}}s"},
+		{main: "postscreen_greet_wait = 3s", options: "-o postscreen_greet_wait=10"},
+		{options: "-osyslog_name=x -opostscreen_greet_wait=${stress?{2}:{10}}s -v"},
+		{options: "-o { postscreen_greet_wait = ${stress?{2}:{10}}s }"},
+		{options: "-o {postscreen_greet_wait=10s}\n\t-o { postscreen_greet_banner = x -o postscreen_greet_wait=1 }"},
+	} {
+		o, err := readSnapshot(map[string]string{"/conf/main.cf": c.main, "/conf/master.cf": "smtp inet n - n - 1 postscreen " + c.options})
+		must(t, err)
+		if got, err := QueryProcessLimit(t.Context(), []uint16{25}, o); got.GreetWait != 10*time.Second || err != nil {
+			t.Errorf("%+v: got %v, %v; want 10s", c, got.GreetWait, err)
+		}
+	}
 }
