@@ -69,7 +69,8 @@ type controller struct {
 	group        portGroup
 	processLimit mtaconf.ProcessLimit // written by the sampling loop with mu held
 
-	activity *logActivity // shared by all port groups
+	linesSinceSample atomic.Int64 // log lines since the last sample
+	logIsBusy        wake.Signal  // notified when linesSinceSample reaches minActivityLines; shared by all port groups
 
 	// The following fields are used only by the sampling loop.
 	schedule                sampleSchedule

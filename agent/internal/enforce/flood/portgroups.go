@@ -31,7 +31,7 @@ func New(o Options) (groups PortGroups) {
 	if !o.Config.Limits.Flood || o.Shield == nil || !o.Shield.HasAdmissionControl() {
 		return nil
 	}
-	activity := &logActivity{signal: wake.New()}
+	logIsBusy := wake.New()
 	for _, d := range []portGroup{
 		{scope: bpf.ScopeMX, ports: o.Config.MXPorts, name: "the mail server", maxSessions: maxSessionsPerUnknownClient},
 		// A mail client (MUA) opens several connections at once.
@@ -39,7 +39,7 @@ func New(o Options) (groups PortGroups) {
 	} {
 		// Always create the controller for the MX ports, because it also updates the BPF map of known senders.
 		if d.scope == bpf.ScopeMX || len(d.ports) > 0 {
-			groups = append(groups, &controller{opts: &o, log: o.Log, warnings: o.Warnings, shield: o.Shield, group: d, activity: activity, penalties: penalties{shield: o.Shield}})
+			groups = append(groups, &controller{opts: &o, log: o.Log, warnings: o.Warnings, shield: o.Shield, group: d, logIsBusy: logIsBusy, penalties: penalties{shield: o.Shield}})
 		}
 	}
 	return groups

@@ -4,12 +4,10 @@ import (
 	"context"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
-	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
 // This file decides when the mail server's sessions are sampled.
@@ -18,20 +16,12 @@ import (
 // logs a line for each client, and an overload takes at least this many sessions.
 const minActivityLines = minSignificantSessions
 
-// logActivity counts the log lines since the last sample.
-type logActivity struct {
-	lines  atomic.Int64
-	signal wake.Signal // notified when lines reaches minActivityLines
-}
-
 // ObserveLines records that n log lines were read. While the log is busy, sessions are sampled more often.
 func (groups PortGroups) ObserveLines(n int) {
-	if len(groups) == 0 {
-		return
-	}
-	a := groups[0].activity
-	if total := a.lines.Add(int64(n)); total >= minActivityLines && total-int64(n) < minActivityLines {
-		a.signal.Notify()
+	for _, f := range groups {
+		if total := f.linesSinceSample.Add(int64(n)); total >= minActivityLines && total-int64(n) < minActivityLines {
+			f.logIsBusy.Notify()
+		}
 	}
 }
 
@@ -61,7 +51,6 @@ func (groups PortGroups) runSampling(ctx context.Context) {
 	if len(groups) == 0 {
 		return
 	}
-	activity := groups[0].activity
 	var queues sessions.AcceptQueues
 	defer queues.Close()
 	timer := time.NewTimer(0)
@@ -74,7 +63,7 @@ func (groups PortGroups) runSampling(ctx context.Context) {
 				f.wg.Wait()
 			}
 			return
-		case <-activity.signal:
+		case <-groups[0].logIsBusy:
 			for _, f := range groups {
 				f.schedule.advance()
 			}
@@ -94,7 +83,7 @@ func (groups PortGroups) sampleDue(ctx context.Context, now time.Time, queues ac
 	next = now.Add(IdleInterval)
 	for _, f := range groups {
 		if !now.Before(f.schedule.next) {
-			f.activity.lines.Store(0)
+			f.linesSinceSample.Store(0)
 			again, idle := f.poll(ctx, now, queues)
 			f.schedule.recordSample(now, again, idle)
 		}

@@ -8,22 +8,35 @@ import (
 )
 
 func TestBusyLogSignalsOncePerSample(t *testing.T) {
-	activity := &logActivity{signal: wake.New()}
-	groups := PortGroups{{opts: &Options{IsOff: func() bool { return true }}, activity: activity}}
+	busy := wake.New()
+	groups := PortGroups{{opts: &Options{IsOff: func() bool { return true }}, logIsBusy: busy}}
 	now := time.Unix(1e9, 0)
 	for range 2 {
 		for lines := 1; lines <= 100; lines++ {
 			groups.ObserveLines(1)
-			if signaled := len(activity.signal) > 0; signaled != (lines == minActivityLines) {
+			if signaled := len(busy) > 0; signaled != (lines == minActivityLines) {
 				t.Fatalf("after %d lines: signaled is %v", lines, signaled)
 			} else if signaled {
-				<-activity.signal
+				<-busy
 			}
 		}
 		now = groups.sampleDue(t.Context(), now, nil)
 	}
-	if groups.ObserveLines(500); len(activity.signal) == 0 {
+	if groups.ObserveLines(500); len(busy) == 0 {
 		t.Error("a large batch was not signaled")
+	}
+}
+
+// With postscreen, the MX ports are sampled so often that few lines arrive in between.
+func TestSamplesOfOnePortGroupDoNotHideBusyLogFromTheOther(t *testing.T) {
+	busy, opts, now := wake.New(), &Options{IsOff: func() bool { return true }}, time.Unix(1e9, 0)
+	groups := PortGroups{{opts: opts, logIsBusy: busy}, {opts: opts, logIsBusy: busy, schedule: sampleSchedule{next: now.Add(time.Hour)}}}
+	for range minActivityLines {
+		groups.ObserveLines(1)
+		now = groups.sampleDue(t.Context(), now, nil)
+	}
+	if len(busy) == 0 {
+		t.Error("the busy log was not signaled")
 	}
 }
 
