@@ -197,16 +197,20 @@ func TestInterfaceReplacedDuringAttachIsNoError(t *testing.T) {
 	w := newVethPair(t)
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}})
 	blockAttacker(t, s)
-	load := s.interfaces.program
+	load, replaced := s.interfaces.program, false
 	s.interfaces.program = func(pin string) (*ebpf.Program, error) {
 		s.interfaces.program = load
 		if pin == xdpProgramPin {
 			must(t, netlink.LinkDel(w.dev))
 			w.createVeth(t)
+			replaced = true
 		}
 		return load(pin)
 	}
 	must(t, s.Attach())
+	if !replaced {
+		t.Fatal("Attach did not load the XDP program first")
+	}
 	must(t, s.Attach())
 	if w.passes(t, attackerIP) {
 		t.Error("a packet of the blocked source passed")

@@ -232,31 +232,32 @@ func TestExceptionHoldsDuringHandover(t *testing.T) {
 }
 
 // Releases up to 0.3.0 pin no regions, and their programs use only the tries.
-func TestOfflineUnblockWithoutPinnedIndex(t *testing.T) {
+func TestOfflineUnblockWithDamagedIndex(t *testing.T) {
 	p := netip.MustParsePrefix("10.0.0.0/8")
-	l := newVerdictFixture(t, []Rule{{Prefix: p, Scope: ScopeAll}})
-	g := l.shield.tables.gen
-	g.cidrIndex.regions.addClass(p, searchTrie)
-	must(t, os.Remove(g.pinPath(pinName(cidrRegionsMap))))
-	pinned, err := OpenPinned(l.shield.builder.opts.Pins)
-	must(t, err)
-	defer pinned.Close()
-	must(t, pinned.Pass(netip.MustParsePrefix("10.1.1.1/32"), time.Time{}))
-	if got := l.verdictFor(t, "10.1.1.1"); got != PassHole {
-		t.Errorf("got %s", got)
-	}
-}
-
-func TestOfflineUnblockOverridesEntryThatOnlyIndexHas(t *testing.T) {
-	p := netip.MustParsePrefix("10.0.0.0/8")
-	l := newVerdictFixture(t, []Rule{{Prefix: p, Scope: ScopeAll}})
-	trie, key := l.shield.tables.cidrTable(p)
-	must(t, trie.Delete(key)) // as if the agent had been killed during the delete
-	pinned, err := OpenPinned(l.shield.builder.opts.Pins)
-	must(t, err)
-	defer pinned.Close()
-	must(t, pinned.Pass(netip.MustParsePrefix("10.1.1.1/32"), time.Time{}))
-	if got := l.verdictFor(t, "10.1.1.1"); got != PassNotBlocked {
-		t.Errorf("got %s", got)
+	for _, c := range []struct {
+		name   string
+		damage func(tables *blockTables) error
+		want   Reason
+	}{
+		{"index is not pinned", func(tables *blockTables) error {
+			tables.gen.cidrIndex.regions.addClass(p, searchTrie)
+			return os.Remove(tables.gen.pinPath(pinName(cidrRegionsMap)))
+		}, PassHole},
+		{"agent was killed during a delete", func(tables *blockTables) error {
+			trie, key := tables.cidrTable(p)
+			return trie.Delete(key)
+		}, PassNotBlocked},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			l := newVerdictFixture(t, []Rule{{Prefix: p, Scope: ScopeAll}})
+			must(t, c.damage(&l.shield.tables))
+			pinned, err := OpenPinned(l.shield.builder.opts.Pins)
+			must(t, err)
+			defer pinned.Close()
+			must(t, pinned.Pass(netip.MustParsePrefix("10.1.1.1/32"), time.Time{}))
+			if got := l.verdictFor(t, "10.1.1.1"); got != c.want {
+				t.Errorf("got %s, want %s", got, c.want)
+			}
+		})
 	}
 }
