@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -57,11 +58,7 @@ func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
 	for _, c := range serversWithoutBacklog {
 		t.Run(c.name, func(t *testing.T) {
 			r := c.start(t, "auto")
-			r.start()
-			r.makeKnownSender()
-			r.kill()
-			r.start()
-			r.eventually("the sender is known", func() bool { return r.status().Flood.Known > 0 })
+			r.startWithKnownSender()
 			ctx, cancel := context.WithCancel(t.Context())
 			var all sync.WaitGroup
 			defer all.Wait()
@@ -100,29 +97,41 @@ func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
 }
 
 // TestFloodDoesNotDisconnectClientInGreetWait checks that an unknown client delivers its mail although a flood starts
-// while postscreen makes it wait. The greet wait is longer than the time for which a client may be idle.
+// while postscreen makes it wait. The greet wait is longer than the time for which a client may be idle, and the agent
+// learns it from a reload.
 func TestFloodDoesNotDisconnectClientInGreetWait(t *testing.T) {
 	runAlone(t)
-	r := newRig(t, lab.Options{Postscreen: true, ProcessLimit: 20, Main: map[string]string{"postscreen_greet_wait": "6s"}}, "limits: {flood: auto}\n")
-	r.start()
+	r := newRig(t, lab.Options{Postscreen: true, ProcessLimit: 20, Main: map[string]string{"postscreen_greet_wait": "1s"}}, "limits: {flood: auto}\n")
+	r.startWithKnownSender() // the agent reads the greet wait before the known senders
+	for _, command := range [][]string{{"postconf", "-e", "postscreen_greet_wait=6s"}, {"postfix", "reload"}} {
+		_, err := r.mta.(*lab.Postfix).Run(command...)
+		mustSucceed(t, err)
+	}
+	mustSucceed(t, r.agent.Process.Signal(syscall.SIGHUP))
+	r.eventually("the agent has reloaded its config", func() bool { return countLines(t, r.agentLogPath, "config reloaded") > 0 })
+
 	ctx, cancel := context.WithCancel(t.Context())
 	var all sync.WaitGroup
 	defer all.Wait()
 	defer cancel()
+	sources := lab.Sources(lab.Attack4, 41)
+	client, attackers := sources[0], sources[1:]
+	isLogged := func(event string) bool { return countLines(t, r.mta.LogPath(), event+" ["+client.String()+"]") > 0 }
 	result := make(chan lab.Result, 1)
 	all.Go(func() {
-		result <- lab.SendLegitimateMail(ctx, r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts}).Result
+		result <- lab.SendLegitimateMail(ctx, r.topology.Net, client, mxAddr, lab.LegitimateOptions{Talk: longTimeouts}).Result
 	})
-	r.eventually("postscreen has accepted the client", func() bool {
-		return countLines(t, r.mta.LogPath(), "CONNECT from ["+lab.Legitimate4.String()+"]") > 0
-	})
+	r.eventually("postscreen has accepted the client", func() bool { return isLogged("CONNECT from") })
 	time.Sleep(50 * time.Millisecond) // makes it the oldest connection, also with a coarse kernel clock
-	for _, a := range lab.Sources(lab.Attack4, 40) {
+	for _, a := range attackers {
 		all.Go(func() { idleOnPort(ctx, r.topology.Net, a, mxAddr) })
 	}
 	r.eventually("the agent closes connections", func() bool { return r.status().Flood.Ended > 0 })
+	tooLate := isLogged("PASS NEW")
 	if got := <-result; got.Accepted != 1 {
 		t.Errorf("the message was not accepted: %+v", got)
+	} else if tooLate {
+		t.Skip("skipped: the machine is so busy that the greet wait ended before the flood was detected")
 	}
 }
 

@@ -34,13 +34,17 @@ func idleOnPort(ctx context.Context, h *lab.Host, from netip.Addr, to netip.Addr
 	return r
 }
 
-// makeKnownSender delivers enough mail from lab.Legitimate4 to make it a known sender.
-func (r *rig) makeKnownSender() {
+// startWithKnownSender starts the agent, and returns once its flood protection has lab.Legitimate4 as a known sender.
+func (r *rig) startWithKnownSender() {
 	r.t.Helper()
+	r.start()
 	if h := lab.SendLegitimateMail(r.t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 10}); h.Accepted == 0 {
 		r.t.Fatalf("%+v", h)
 	}
 	r.awaitLogRead()
+	r.kill() // a restart avoids waiting a minute for the next refresh
+	r.start()
+	r.eventually("the sender is known", func() bool { return r.status().Flood.Known > 0 })
 }
 
 // TestFloodDelaysOnlyUnknownClients fills all MTA processes with idle unknown clients. Admission control must delay
@@ -48,11 +52,7 @@ func (r *rig) makeKnownSender() {
 func TestFloodDelaysOnlyUnknownClients(t *testing.T) {
 	runAlone(t)
 	r := newRig(t, lab.Options{ProcessLimit: 20}, "limits: {flood: auto}\n")
-	r.start()
-	r.makeKnownSender()
-	r.kill()
-	r.start()
-	r.eventually("the sender is known", func() bool { return r.status().Flood.Known > 0 })
+	r.startWithKnownSender()
 	ctx, cancel := context.WithCancel(t.Context())
 	var all sync.WaitGroup
 	defer all.Wait()

@@ -19,7 +19,7 @@ import (
 const (
 	expireInterval         = time.Second
 	hostCheckInterval      = 5 * time.Second  // how often interfaces, clock and local addresses are checked
-	postfixRefreshInterval = time.Hour        // how often Postfix's mynetworks is reread
+	postfixRefreshInterval = time.Hour        // how often mynetworks and the process limit are reread
 	pruneInterval          = 10 * time.Minute // how often the metadata of removed allowlist entries is deleted
 	// maxOrphanCleanupDelay is the maximum time after startup until BPF map entries that have no entry in the block
 	// table are removed.
@@ -82,7 +82,7 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 		case <-compare.C:
 			m.core.SelfCheck.CompareCounters()
 		case <-postfix.C:
-			m.core.AllowlistRules.Refresh(ctx, true)
+			m.core.RereadMTASettings(ctx)
 		case <-prune.C:
 			m.core.AllowlistRegistry.Prune(m.core.DNSAllowlist, m.core.Table.TrustedNow(time.Now()))
 		case <-hup:

@@ -71,7 +71,7 @@ func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
 	if !slices.Equal(was.OwnDomains, next.OwnDomains) || !reflect.DeepEqual(was.Traps, next.Traps) {
 		m.core.Pipeline.SetTraps(next)
 	}
-	m.core.AllowlistRules.Refresh(ctx, true)
+	m.core.RereadMTASettings(ctx)
 	m.core.DNSLists.Reload(next.DNS.Lists)
 	m.features.Reload(next)
 	if m.core.Preaccept != nil {

@@ -95,14 +95,19 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 	)
 }
 
+// RereadMTASettings reads the mail server's mynetworks again, and has flood control reread its limits.
+func (c *Core) RereadMTASettings(ctx context.Context) {
+	c.mtaChanged.Notify()
+	c.AllowlistRules.Refresh(ctx, true)
+}
+
 // AdoptContainers applies the settings of a mail server whose container has started or changed. The cfg argument is the
 // config in use.
 func (c *Core) AdoptContainers(ctx context.Context, cfg *config.Config) {
-	c.AllowlistRules.Refresh(ctx, true)
+	c.RereadMTASettings(ctx)
 	c.OwnMXs.ScheduleRefresh()
 	c.MTARejects.ScheduleSettingsReload()
 	c.Pipeline.SetTraps(cfg)
-	c.mtaChanged.Notify()
 	c.Ports.CheckListeners()
 	c.Ports.DetectMailboxPorts()
 	c.Ports.CloseBlockedSessions()

@@ -18,9 +18,14 @@ import (
 
 const nearlyFullFraction = 0.9 // fraction of the process limit at which the server counts as full
 
-// loadProcessLimit reads from the mail server's configuration how many clients it serves at once.
+// loadProcessLimit reads from the mail server's configuration how many clients it serves at once. If that fails, a limit
+// that was read earlier stays in use.
 func (ctl *controller) loadProcessLimit(ctx context.Context) {
 	r, err := mtaconf.QueryProcessLimit(ctx, ctl.group.ports, ctl.opts.Containers.MTA())
+	if err != nil && ctl.processLimit.Server != "" {
+		ctl.log.Info("cannot get the mail server's process limit; keeping the previous one", "error", err)
+		return
+	}
 	if err != nil {
 		ctl.log.Info("cannot get the mail server's process limit; estimating it from traffic", "error", err)
 	}
