@@ -184,10 +184,10 @@ func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
 	var cells []networkCell
 	for pair := range slices.Chunk(networkCells(), 2) {
 		hit, miss := pair[0], pair[1]
-		blocked := make([]netip.Prefix, size)
+		blocked, r := make([]netip.Prefix, size), rand.New(rand.NewPCG(7, 8))
 		for i := range blocked {
 			if blocked[i] = sourcePrefix(uint32(i)); hit.v6() {
-				blocked[i] = sourcePrefixV6(uint32(i))
+				blocked[i] = netip.PrefixFrom(randomAddr(r, true), 64)
 			}
 		}
 		targets := blocked

@@ -46,7 +46,7 @@ func openCIDRIndex(regions cidrRegions, lines []shieldLineV6) *cidrIndex {
 	x := &cidrIndex{regions: regions, header: regions.header(), lines: lines}
 	if h := x.header; h.lines == 0 {
 		h.seeds, h.lines = newSeeds(), uint32(len(x.lines)-(maxCIDRLines-1))
-		// With 4 to 8 bits for each prefix of the capacity, few unblocked sources pass the bitmap. A larger one costs
+		// With 4 to 8 regions for each prefix of the capacity, few unblocked sources pass the bitmap. A larger one costs
 		// more in cache misses than it saves.
 		h.shift = uint32(32 - min(maxBitmapBits, max(minBitmapBits, bits.Len(uint(x.capacity()))+2)))
 	}
@@ -185,8 +185,7 @@ func (x *cidrIndex) remove(p netip.Prefix, remaining map[netip.Prefix]uint32) {
 // clearStaleMarks clears the marks of deleted prefixes. The BPF programs may read the regions concurrently, because the
 // marks of the given prefixes stay set throughout.
 func (x *cidrIndex) clearStaleMarks(prefixes map[netip.Prefix]uint32) {
-	fresh := make(cidrRegions, len(x.regions))
-	*fresh.header() = *x.header
+	fresh := x.regions.withoutCIDRs()
 	for p := range prefixes {
 		_, class := cidrKey(p)
 		if x.dropCounter(p) == nil {

@@ -3,6 +3,7 @@ package bpf
 import (
 	"errors"
 	"math/bits"
+	"math/rand/v2"
 	"net/netip"
 	"os"
 	"testing"
@@ -104,6 +105,48 @@ func TestMarksOfRemovedCIDRsAreCleared(t *testing.T) {
 	if n, got := markedBits(s), l.verdictFor(t, "198.18.3.7"); n != 2 || got != DropCIDR {
 		t.Errorf("after a wide prefix was removed: %d bits are set, and the remaining prefix gets %s", n, got)
 	}
+}
+
+// While there are CIDR entries, an exact entry is found only if its region is marked.
+func TestExactEntriesAreFoundBesideCIDRs(t *testing.T) {
+	l := newVerdictFixtureWith(t, Options{MaxExact: 4 * initialCapacity, MaxCIDRs: 10_000}, nil)
+	var clients []netip.Prefix
+	r := rand.New(rand.NewPCG(1, 2))
+	check := func(when string) {
+		t.Helper()
+		for _, p := range []netip.Prefix{netip.PrefixFrom(randomAddr(r, false), 32), netip.PrefixFrom(randomAddr(r, true), 64)} {
+			must(t, l.shield.Set(p, ScopeAll, time.Time{}))
+			clients = append(clients, p)
+		}
+		for _, p := range clients {
+			if got := l.verdictFor(t, p.Addr().String()); got != DropExact {
+				t.Errorf("%s: %s gets %s", when, p, got)
+			}
+		}
+	}
+	check("without networks")
+	for _, network := range []string{"198.18.0.0/24", "2001:db8::/32"} {
+		must(t, l.shield.Set(netip.MustParsePrefix(network), ScopeAll, time.Time{}))
+	}
+	check("with networks")
+	l.restart(t)
+	check("after a restart")
+	must(t, errors.Join(l.shield.growTable(true, 2*initialCapacity), l.shield.growTable(false, 2*initialCapacity)))
+	check("after the exact tables have grown")
+	blockSources(t, l.shield, 4*minCIDRIndexCapacity, func(i uint32) netip.Prefix { return netip.PrefixFrom(addrV4(10<<24|i<<8), 24) })
+	check("after the index has grown")
+	l.shield.tables.gen.cidrIndex.clearStaleMarks(l.shield.tables.cidrs.prefixes)
+	check("after stale marks were cleared")
+
+	marked := markedBits(l.shield)
+	must(t, errors.Join(l.shield.Remove(clients[0]), l.shield.Remove(clients[1])))
+	clients = clients[2:]
+	l.shield.tables.gen.v4.rebuildBloom()
+	l.shield.tables.gen.v6.rebuildBloom()
+	if got := markedBits(l.shield); got != marked-2 {
+		t.Errorf("%d bits are set after two of %d became stale", got, marked)
+	}
+	check("after the Bloom filters were rebuilt")
 }
 
 func TestCIDRIndexKeepsVerdictsAndDropsAcrossResizesAndRestarts(t *testing.T) {

@@ -2,7 +2,7 @@ package bpf
 
 import (
 	"encoding/binary"
-	"math"
+	"math/bits"
 	"net/netip"
 	"sync/atomic"
 	"unsafe"
@@ -21,18 +21,21 @@ type cidrHeader struct {
 	handovers    uint64
 }
 
-// These are the numbers of address or hash bits that select a bit or a byte, and the first word of each part. They
+// These are the numbers of address or hash bits that select a region, and the first word of each part. They
 // match c/maps.h.
 const (
 	minBitmapBits, maxBitmapBits = 17, 21
 	classesBits                  = 18
 
 	bitmapV4Start  = 8
-	classesV4Start = bitmapV4Start + 1<<maxBitmapBits/64
+	classesV4Start = bitmapV4Start + 1<<maxBitmapBits/32
 	bitmapV6Start  = classesV4Start + 1<<classesBits/8
-	classesV6Start = bitmapV6Start + 1<<maxBitmapBits/64
+	classesV6Start = bitmapV6Start + 1<<maxBitmapBits/32
 	regionsEnd     = classesV6Start + 1<<classesBits/8
 )
+
+// These masks select REGION_HAS_CIDR and REGION_HAS_EXACT of all regions in a word of a bitmap.
+const hasCIDRBits, hasExactBits = 0x5555555555555555, 0xaaaaaaaaaaaaaaaa
 
 func (r cidrRegions) header() *cidrHeader { return (*cidrHeader)(unsafe.Pointer(&r[0])) }
 
@@ -47,11 +50,13 @@ func forEachRegionRange(p netip.Prefix, regionBits int, f func(first, n int)) {
 		f(0, 1<<regionBits)
 	default:
 		for i := range uint32(1) << max(0, 29-p.Bits()) {
-			hash := (binary.BigEndian.Uint32(a[:])>>3 + i) * 0x9e3779b1 // see lookup_cidr_index_v6
-			f(int(hash>>(32-regionBits)), 1)
+			f(int(regionV6(binary.BigEndian.Uint32(a[:])+i<<3)>>(32-regionBits)), 1)
 		}
 	}
 }
+
+// regionV6 is region_v6 of c/cidr_index.h, for the upper 32 bits of an address.
+func regionV6(upper uint32) uint32 { return upper >> 3 * 0x9e3779b1 }
 
 // addClass adds the bit of a class to the regions that p overlaps.
 func (r cidrRegions) addClass(p netip.Prefix, class uint8) {
@@ -62,13 +67,13 @@ func (r cidrRegions) addClass(p netip.Prefix, class uint8) {
 	forEachRegionRange(p, classesBits, func(first, n int) { r.fill(start, 8*first, 8*n, 0x0101010101010101*uint64(class)) })
 }
 
-// setBits sets the bitmap's bits for the regions that p overlaps.
+// setBits sets REGION_HAS_CIDR for the regions that p overlaps.
 func (r cidrRegions) setBits(p netip.Prefix) {
 	start := bitmapV4Start
 	if p.Addr().Is6() {
 		start = bitmapV6Start
 	}
-	forEachRegionRange(p, 32-int(r.header().shift), func(first, n int) { r.fill(start, first, n, math.MaxUint64) })
+	forEachRegionRange(p, 32-int(r.header().shift), func(first, n int) { r.fill(start, 2*first, 2*n, hasCIDRBits) })
 }
 
 // fill ORs a repeated pattern into n bits, from the bit with index first, of the part that begins at word start.
@@ -80,5 +85,66 @@ func (r cidrRegions) fill(start, first, n int, pattern uint64) {
 		if r[i]&pattern != pattern {
 			atomic.OrUint64(&r[i], pattern)
 		}
+	}
+}
+
+// withoutCIDRs returns a copy of r that has no marks of CIDR entries.
+func (r cidrRegions) withoutCIDRs() cidrRegions {
+	fresh := make(cidrRegions, len(r))
+	*fresh.header() = *r.header()
+	for _, v6 := range []bool{false, true} {
+		to := fresh.exactRegions(v6).bitmap
+		for i, w := range r.exactRegions(v6).bitmap {
+			to[i] = w & hasExactBits
+		}
+	}
+	return fresh
+}
+
+// exactRegions is the bitmap of one address family, as an exactTable uses it to mark the regions of its entries. The
+// zero value ignores changes.
+type exactRegions struct {
+	bitmap []uint64
+	shift  uint32
+	v6     bool
+}
+
+func (r cidrRegions) exactRegions(v6 bool) exactRegions {
+	start, shift := bitmapV4Start, r.header().shift
+	if v6 {
+		start = bitmapV6Start
+	}
+	return exactRegions{r[start:][:1<<(32-shift)/32], shift, v6}
+}
+
+// locate returns the word and the bit for the region of a key of the exactTable.
+func (e exactRegions) locate(key uint64) (word uint32, bit uint64) {
+	region := bits.ReverseBytes32(uint32(key))
+	if e.v6 {
+		region = regionV6(region)
+	}
+	n := region >> e.shift
+	return n / 32, 2 << (n % 32 * 2)
+}
+
+func (e exactRegions) mark(key uint64) {
+	if i, bit := e.locate(key); e.bitmap != nil && e.bitmap[i]&bit == 0 {
+		atomic.StoreUint64(&e.bitmap[i], e.bitmap[i]|bit)
+	}
+}
+
+// rebuild marks exactly the regions of the entries of t. The BPF programs may read the bitmap concurrently, because the
+// marks that are still needed stay set throughout.
+func (e exactRegions) rebuild(t *exactTable) {
+	if e.bitmap == nil {
+		return
+	}
+	fresh := make([]uint64, len(e.bitmap))
+	t.forEach(func(_, _ int, key uint64, _ uint32) {
+		i, bit := e.locate(key)
+		fresh[i] |= bit
+	})
+	for i, w := range fresh {
+		atomic.StoreUint64(&e.bitmap[i], e.bitmap[i]&hasCIDRBits|w)
 	}
 }

@@ -18,7 +18,8 @@ import (
 type exactTable struct {
 	v4          []shieldLineV4 // hash buckets of an IPv4 table; nil if v6 is set
 	v6          []shieldLineV6
-	bloom       []uint64 // Bloom filter, with one 64-bit word per hash bucket
+	bloom       []uint64     // Bloom filter, with one 64-bit word per hash bucket
+	regions     exactRegions // bitmap of the CIDR index, which is checked before the Bloom filter
 	seeds       shieldSeeds
 	moveCounter *uint64
 
@@ -210,7 +211,8 @@ func (t *exactTable) addAt(at keyLocation, key uint64, word, drops uint32) bool 
 			return false
 		}
 	}
-	// Update the Bloom filter before the entry is written, because the BPF programs check the filter first.
+	// Update the bitmap and the Bloom filter before the entry is written, because the BPF programs check them first.
+	t.regions.mark(key)
 	t.addToBloom(at)
 	atomic.StoreUint32(t.dropCounter(line, slot), drops)
 	t.set(line, slot, key, word)
@@ -306,8 +308,8 @@ func (t *exactTable) remove(key uint64) bool {
 	return true
 }
 
-// rebuildBloom clears the Bloom filter bits of deleted entries. The BPF programs may read the filter concurrently,
-// because the bits of the remaining entries stay set throughout.
+// rebuildBloom clears the bits of deleted entries in the Bloom filter and in the bitmap. The BPF programs may read both
+// concurrently, because the bits of the remaining entries stay set throughout.
 func (t *exactTable) rebuildBloom() {
 	fresh := make([]uint64, len(t.bloom))
 	t.forEach(func(_, _ int, key uint64, _ uint32) {
@@ -317,6 +319,7 @@ func (t *exactTable) rebuildBloom() {
 	for i, w := range fresh {
 		atomic.StoreUint64(&t.bloom[i], w)
 	}
+	t.regions.rebuild(t)
 	t.deletedSinceRebuild = 0
 }
 

@@ -319,6 +319,7 @@ func (g *generation) mmapCIDRIndex(shared *cidrIndex) error {
 	if g.cidrIndex = openCIDRIndex(regions, lines); shared != nil {
 		g.cidrIndex.usedSlots, g.cidrIndex.staleWeight = shared.usedSlots, shared.staleWeight
 	}
+	g.v4.regions, g.v6.regions = cidrRegions(regions).exactRegions(false), cidrRegions(regions).exactRegions(true)
 	return nil
 }
 

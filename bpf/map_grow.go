@@ -119,8 +119,10 @@ func (t *blockTables) cidrIndexCapacity() int {
 	return max(minCIDRIndexCapacity, len(t.cidrs.prefixes)*3/2)
 }
 
-// fillCIDRIndex writes all CIDR entries to the new index of g.
+// fillCIDRIndex writes all CIDR entries, and the regions of all exact entries, to the new index of g.
 func (t *blockTables) fillCIDRIndex(g *generation) {
+	g.v4.regions.rebuild(g.v4)
+	g.v6.regions.rebuild(g.v6)
 	for p, word := range t.cidrs.prefixes {
 		g.cidrIndex.put(p, word)
 	}

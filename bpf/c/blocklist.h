@@ -120,8 +120,10 @@ static __always_inline enum reason lookup_blocklist_ipv4(struct state_value *st,
 {
 	struct cidr_v4_key key = {.bits = 32, .addr = p->src[0]};
 	int retry = 0;
-	enum reason reason = lookup_ipv4(st, p->src[0], scope, &retry);
+	enum reason reason = UNDECIDED;
 
+	if (!st->cidrs_v4 || region_has(&cidr_index.v4, region_v4(p->src[0]), REGION_HAS_EXACT))
+		reason = lookup_ipv4(st, p->src[0], scope, &retry);
 	if (MAX_LOOKUP_ATTEMPTS > 1 && retry)
 		reason = retry_lookup_ipv4(p->src[0], scope);
 	if (reason != UNDECIDED && reason != PASS_EXPIRED)
@@ -141,10 +143,12 @@ static __always_inline enum reason lookup_ipv6_once(struct state_value *st, cons
 	struct cidr_v6_key key = {.bits = 128, .addr = {src[0], src[1], src[2], src[3]}};
 	/* Load two halves, because 64-bit packet loads are unaligned. Little endian keeps the byte order. */
 	__u64 net = (__u64)src[1] << 32 | src[0];
-	__u32 *drops = 0;
-	__u32 until = find_v6(st, net, &drops, retry);
-	enum reason reason = evaluate_exact_entry(st, until, drops, scope);
+	__u32 *drops = 0, until = 0;
+	enum reason reason;
 
+	if (!use_index || !st->cidrs_v6 || region_has(&cidr_index.v6, region_v6(src), REGION_HAS_EXACT))
+		until = find_v6(st, net, &drops, retry);
+	reason = evaluate_exact_entry(st, until, drops, scope);
 	if (reason != UNDECIDED && reason != PASS_EXPIRED)
 		return reason;
 	/* The packet passes unless a CIDR entry matches. */

@@ -18,6 +18,10 @@
  *
  * An IPv4 region is a range of addresses. An IPv6 region is a hash of the upper 29 bits.
  *
+ * A second bit in the bitmap tells whether the region has an entry in the exact table. If not, that table and its Bloom
+ * filter are skipped, so that most unblocked sources cost one cache line, as they do without CIDR entries. The agent
+ * sets and clears this bit together with the bits of the Bloom filter.
+ *
  * The hash table uses linear probing, and a search ends at a line with an unused slot. A slot never gets another
  * prefix: a delete only takes away its eighths, and the agent builds a new table when too many slots are used. The
  * agent writes "until" before the key, and the key before the bits that lead to it. A delete leaves those bits set, so
@@ -40,6 +44,8 @@
  */
 #define CIDR_CLASSES 7
 #define SEARCH_TRIE (1 << CIDR_CLASSES)
+#define REGION_HAS_CIDR 1
+#define REGION_HAS_EXACT 2
 #define MAX_PREFETCH_SHIFT 15	/* with a smaller bitmap, the whole index fits into the L2 cache */
 #define MAX_CIDR_LINES 4	/* number of lines that are searched for one class */
 
@@ -168,32 +174,51 @@ __noinline __u32 search_cidr_classes(__u64 source, __u32 classes, __u32 scope)
 	return PASS_NOT_BLOCKED;
 }
 
-/* lookup_cidr_index returns what search_cidr_classes does. The upper bits of region select the bit and the byte. */
+/* region_v4 returns the number whose upper bits select the regions of an IPv4 address, which is in network order. */
+static __always_inline __u32 region_v4(__u32 src)
+{
+	return __builtin_bswap32(src);
+}
+
+static __always_inline __u32 region_v6(const __u32 *src)
+{
+	return (__builtin_bswap32(src[0]) >> 3) * 0x9e3779b1U;
+}
+
+/* region_has reports whether the bitmap has the bit REGION_HAS_CIDR or REGION_HAS_EXACT for a region. */
+static __always_inline int region_has(volatile struct cidr_regions *regions, __u32 region, __u32 bit)
+{
+	__u32 n = region >> cidr_index.shift;
+
+	return regions->bitmap[n / 4 % sizeof(regions->bitmap)] >> n % 4 * 2 & bit;
+}
+
+/*
+ * lookup_cidr_index returns what search_cidr_classes does. It reads the bitmap after the exact table was searched,
+ * because a CIDR entry may have replaced an exact entry in the meantime.
+ */
 static __always_inline enum reason lookup_cidr_index(__u64 source, __u32 region, volatile struct cidr_regions *regions,
 						     __u8 scope)
 {
-	__u32 shift = cidr_index.shift, bit = region >> shift, classes;
+	__u32 classes;
 
-	if (!(regions->bitmap[bit / 8 % sizeof(regions->bitmap)] >> bit % 8 & 1))
+	if (!region_has(regions, region, REGION_HAS_CIDR))
 		return PASS_NOT_BLOCKED;
 	classes = regions->classes[region >> (32 - CIDR_CLASSES_BITS)];
 	/* Most IPv4 networks in feeds are in the class of /22 to /25, and many IPv6 networks are /32s. */
-	if (shift < MAX_PREFETCH_SHIFT)
+	if (cidr_index.shift < MAX_PREFETCH_SHIFT)
 		prefetch_cidr_line(source, source & CIDR_BLOCK_IPV4 ? 2 : 4);
 	return search_cidr_classes(source, classes, scope);
 }
 
-/* lookup_cidr_index_v4 looks up an IPv4 address, which is in network order. */
 static __always_inline enum reason lookup_cidr_index_v4(__u32 src, __u8 scope)
 {
-	__u32 addr = __builtin_bswap32(src);
-
-	return lookup_cidr_index(CIDR_BLOCK_IPV4 | (__u64)addr << 1, addr, &cidr_index.v4, scope);
+	return lookup_cidr_index(CIDR_BLOCK_IPV4 | (__u64)__builtin_bswap32(src) << 1, region_v4(src), &cidr_index.v4, scope);
 }
 
 static __always_inline enum reason lookup_cidr_index_v6(const __u32 *src, __u8 scope)
 {
 	__u64 net = __builtin_bswap64((__u64)src[1] << 32 | src[0]);
 
-	return lookup_cidr_index(net >> 16 << 1, (__u32)(net >> 35) * 0x9e3779b1U, &cidr_index.v6, scope);
+	return lookup_cidr_index(net >> 16 << 1, region_v6(src), &cidr_index.v6, scope);
 }

@@ -171,7 +171,7 @@ struct {
 
 /* struct cidr_regions holds the regions of one address family. A small index uses only the beginning of the bitmap. */
 struct cidr_regions {
-	__u8 bitmap[(1 << CIDR_MAX_BITMAP_BITS) / 8];
+	__u8 bitmap[(1 << CIDR_MAX_BITMAP_BITS) / 4];	/* two bits for each region */
 	__u8 classes[1 << CIDR_CLASSES_BITS];
 };
 
@@ -182,7 +182,7 @@ struct cidr_regions {
 static volatile struct {
 	struct seeds seeds;	/* seeds of cidr_hash */
 	__u32 lines;	/* number of lines of cidr_hash at which a search can start */
-	__u32 shift;	/* 32 minus the number of bits that select a bit of a bitmap */
+	__u32 shift;	/* 32 minus the number of bits that select a region of a bitmap */
 	__u64 handovers;
 	__u64 pad[3];
 	struct cidr_regions v4, v6;
