@@ -274,7 +274,21 @@ func TestExceptionHoldsDuringHandover(t *testing.T) {
 	}
 }
 
-// Releases up to 0.3.0 pin no regions, and their programs use only the tries.
+// A /64 can be left in the trie by a kill. The earlier program stays attached during the next start, and must drop it.
+func TestStartKeepsEntryOfTrieVisibleToEarlierProgram(t *testing.T) {
+	client := netip.MustParsePrefix("2001:db8:1:2::/64")
+	l := newVerdictFixture(t, []Rule{{Prefix: netip.MustParsePrefix("3fff::/32"), Scope: ScopeAll}})
+	must(t, l.shield.tables.putCIDR(client, entry{expiryAndScope: l.shield.tables.cidrs.prefixes[netip.MustParsePrefix("3fff::/32")]}))
+	earlier, err := xdpProgram(l.shield).Clone()
+	must(t, err)
+	defer earlier.Close()
+	l.restart(t)
+	l.progs = map[string]*ebpf.Program{"xdp": earlier}
+	if got, _ := l.run(t, "xdp", frame{src: "2001:db8:1:2::1", port: 25}.bytes()); got != DropCIDR {
+		t.Errorf("got %s", got)
+	}
+}
+
 func TestOfflineUnblockWithDamagedIndex(t *testing.T) {
 	p := netip.MustParsePrefix("10.0.0.0/8")
 	for _, c := range []struct {
@@ -282,6 +296,7 @@ func TestOfflineUnblockWithDamagedIndex(t *testing.T) {
 		damage func(tables *blockTables) error
 		want   Reason
 	}{
+		// Releases up to 0.3.0 pin no regions, and their programs use only the tries.
 		{"index is not pinned", func(tables *blockTables) error {
 			tables.gen.cidrIndex.regions.addClass(p, searchTrie)
 			return os.Remove(tables.gen.pinPath(pinName(cidrRegionsMap)))

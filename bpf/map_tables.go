@@ -291,10 +291,9 @@ func (t *blockTables) repairDuplicate(p netip.Prefix) error {
 		t.incrementMoveCounter()
 		return t.deleteCIDR(p)
 	}
-	if err := t.moveToExact(p); !errors.Is(err, errNoRoom) {
-		return err
-	}
-	return nil // the exact table has no room, so the entry stays in the trie
+	// The entry stays in the trie until the agent rewrites it. The program that is still attached would not find it in
+	// the exact table, because this process does not update that program's CIDR index.
+	return nil
 }
 
 // exactEntrySnapshot is a copy of one entry of an exact-match table.

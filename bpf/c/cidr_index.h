@@ -19,8 +19,8 @@
  * An IPv4 region is a range of addresses. An IPv6 region is a hash of the upper 29 bits.
  *
  * A second bit in the bitmap tells whether the region has an entry in the exact table. If not, that table and its Bloom
- * filter are skipped, so that most unblocked sources cost one cache line, as they do without CIDR entries. The agent
- * sets and clears this bit together with the bits of the Bloom filter.
+ * filter are skipped, which offsets much of the cost of a large bitmap. The agent sets and clears this bit together
+ * with the bits of the Bloom filter.
  *
  * The hash table uses linear probing, and a search ends at a line with an unused slot. A slot never gets another
  * prefix: a delete only takes away its eighths, and the agent builds a new table when too many slots are used. The
