@@ -30,7 +30,8 @@ type ProcessLimit struct {
 
 // QueryProcessLimit returns how many clients the local mail server serves concurrently on the given ports. It returns
 // the zero value if no mail server reports a limit. That is correct for OpenSMTPD, which leaves clients in the kernel's
-// accept queue when it runs out of file descriptors (smtp_accept in its smtp.c).
+// accept queue when it runs out of file descriptors (smtp_accept in its smtp.c). After an error, the result may have
+// defaults in place of the settings that could not be read.
 func QueryProcessLimit(ctx context.Context, ports []uint16, opts DiscoverOptions) (ProcessLimit, error) {
 	opts.setDefaults()
 	r, err := postfixProcessLimit(ctx, ports, &opts)
@@ -40,8 +41,8 @@ func QueryProcessLimit(ctx context.Context, ports []uint16, opts DiscoverOptions
 	if opts.Container != nil {
 		return ProcessLimit{}, nil
 	}
-	if r := eximProcessLimit(ctx, opts.Exim, opts.Root); r.Server != "" {
-		return r, nil
+	if r, err := eximProcessLimit(ctx, opts.Exim, opts.Root); r.Server != "" {
+		return r, err
 	}
 	return sendmailProcessLimit(opts.underRoot("/etc/mail/sendmail.cf")), nil
 }
@@ -61,7 +62,7 @@ func postfixProcessLimit(ctx context.Context, ports []uint16, o *DiscoverOptions
 	if len(postscreens) == 0 {
 		return r, nil
 	}
-	text, _ := o.postconf(ctx, "-x", "-P") // -P requires Postfix 2.11, and -x 2.10
+	text, overridesErr := o.postconf(ctx, "-x", "-P") // -P requires Postfix 2.11, and -x 2.10
 	overrides := parseSettings(text)
 	for _, service := range postscreens {
 		param := func(name string) (string, error) {
@@ -70,18 +71,16 @@ func postfixProcessLimit(ctx context.Context, ports []uint16, o *DiscoverOptions
 			}
 			return o.postconf(ctx, "-x", "-h", name)
 		}
-		wait, _ := param("postscreen_greet_wait")
+		wait, waitErr := param("postscreen_greet_wait")
 		r.GreetWait = max(r.GreetWait, cmp.Or(parsePostfixTime(wait), defaultGreetWait))
 		// postscreen_pre_queue_limit is the number of clients that can wait for postscreen's tests; further clients get
 		// a 421 reply. postscreen_post_queue_limit is ignored, because clients wait for an smtpd process only after the
 		// smtpd process limit has been reached.
-		n, err := parseIntOutput(param("postscreen_pre_queue_limit"))
-		if err != nil {
-			return r, err
-		}
+		n, limitErr := parseIntOutput(param("postscreen_pre_queue_limit"))
 		r.Limit = minNonZeroLimit(r.Limit, n)
+		err = cmp.Or(err, overridesErr, waitErr, limitErr)
 	}
-	return r, nil
+	return r, err
 }
 
 const defaultGreetWait = 6 * time.Second // default of postscreen_greet_wait while the server is not under stress
@@ -167,18 +166,21 @@ var eximLimitPattern = regexp.MustCompile(`(?m)^[ \t]*(smtp_accept_max|smtp_acce
 
 // eximProcessLimit returns Exim's connection limit minus the slots reserved for smtp_reserve_hosts. Clients above the
 // limit get a 421 reply (Exim specification, chapter 14, smtp_accept_max). If running Exim fails, for example because
-// of the agent's systemd sandbox, its config file is read instead.
-func eximProcessLimit(ctx context.Context, programs []string, root string) ProcessLimit {
+// of the agent's systemd sandbox, its config file is read instead. Only a timeout is also returned as an error.
+func eximProcessLimit(ctx context.Context, programs []string, root string) (r ProcessLimit, timeout error) {
 	text, installed := "", false
 	for _, program := range programs {
 		output, err := privsep.Output(ctx, program, "-bP", "smtp_accept_max", "smtp_accept_reserve")
 		if installed = installed || !IsNotInstalled(err); err == nil {
-			text = output
+			text, timeout = output, nil
 			break
+		}
+		if errors.Is(err, context.DeadlineExceeded) {
+			timeout = err
 		}
 	}
 	if !installed {
-		return ProcessLimit{}
+		return r, nil
 	}
 	for _, path := range EximConfigs {
 		if text != "" {
@@ -187,7 +189,7 @@ func eximProcessLimit(ctx context.Context, programs []string, root string) Proce
 		b, _ := os.ReadFile(filepath.Join(root, path))
 		text = string(b)
 	}
-	r := ProcessLimit{Server: "Exim", Limit: eximDefaultLimit, RejectsExcess: true, SharedByAllPorts: true}
+	r = ProcessLimit{Server: "Exim", Limit: eximDefaultLimit, RejectsExcess: true, SharedByAllPorts: true}
 	reserved := 0
 	for _, m := range eximLimitPattern.FindAllStringSubmatch(text, -1) {
 		n, err := strconv.Atoi(m[2])
@@ -202,7 +204,7 @@ func eximProcessLimit(ctx context.Context, programs []string, root string) Proce
 	if r.Limit > reserved {
 		r.Limit -= reserved
 	}
-	return r
+	return r, timeout
 }
 
 // sendmailLimitPattern matches the MaxDaemonChildren option in sendmail.cf.

@@ -1,6 +1,7 @@
 package mtaconf
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -79,5 +80,20 @@ func TestQueryProcessLimitForEachMTA(t *testing.T) {
 		if got, err := QueryProcessLimit(t.Context(), []uint16{25}, opts); err != nil || got != c.want {
 			t.Errorf("%s: %+v, %v, want %+v", c.name, got, err, c.want)
 		}
+	}
+}
+
+// The caller must be able to tell a default from a setting, so that it can keep the values of an earlier query.
+func TestQueryProcessLimitReportsUnreadSettings(t *testing.T) {
+	for _, failing := range []string{"*-P", "*greet_wait", "*pre_queue_limit"} {
+		postconf := fakeCommand(t, `case "$*" in -M) echo smtp inet n - y - 1 postscreen;; `+failing+`) exit 1;; *) echo 100;; esac`)
+		if got, err := QueryProcessLimit(t.Context(), []uint16{25}, DiscoverOptions{Postconf: postconf}); err == nil || got.GreetWait == 0 {
+			t.Errorf("postconf %s fails: got %+v, %v", failing, got, err)
+		}
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 0)
+	defer cancel()
+	if got, err := eximProcessLimit(ctx, []string{fakeCommand(t, "exec sleep 1000")}, t.TempDir()); err == nil || got.Limit != eximDefaultLimit {
+		t.Errorf("Exim times out: got %+v, %v", got, err)
 	}
 }
