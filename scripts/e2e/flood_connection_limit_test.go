@@ -108,7 +108,9 @@ func TestFloodDoesNotDisconnectClientInGreetWait(t *testing.T) {
 		mustSucceed(t, err)
 	}
 	mustSucceed(t, r.agent.Process.Signal(syscall.SIGHUP))
-	r.eventually("the agent has reloaded its config", func() bool { return countLines(t, r.agentLogPath, "config reloaded") > 0 })
+	r.eventually("Postfix and the agent have the new greet wait", func() bool {
+		return countLines(t, r.mta.LogPath(), "reload -- version") > 0 && countLines(t, r.agentLogPath, "greet_wait=6s") > 0
+	})
 
 	ctx, cancel := context.WithCancel(t.Context())
 	var all sync.WaitGroup

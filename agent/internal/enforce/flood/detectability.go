@@ -34,10 +34,7 @@ var limitSettings = map[string]string{
 
 // checkDetectability determines whether a flood would be detected and saves the result for the status.
 func (ctl *controller) checkDetectability() {
-	ctl.mu.Lock()
-	limit := ctl.processLimit
-	ctl.mu.Unlock()
-	why := UndetectableReason(ctl.group.ports, limit, ctl.opts.Containers.Sessions())
+	why := UndetectableReason(ctl.group.ports, *ctl.latestLimit.Load(), ctl.opts.Containers.Sessions())
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
 	ctl.undetectableReason = why

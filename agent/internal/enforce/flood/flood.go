@@ -62,17 +62,18 @@ const (
 // controller delays unknown clients on either the MX ports or the submission ports while they overload the mail server.
 // It exists only if the limits.flood setting is enabled.
 type controller struct {
-	opts         *Options
-	log          *slog.Logger
-	warnings     *health.Warnings
-	shield       *bpf.Shield
-	group        portGroup
-	processLimit mtaconf.ProcessLimit // written by the sampling loop with mu held
+	opts        *Options
+	log         *slog.Logger
+	warnings    *health.Warnings
+	shield      *bpf.Shield
+	group       portGroup
+	latestLimit atomic.Pointer[mtaconf.ProcessLimit] // nil until it has been read
 
 	linesSinceSample atomic.Int64 // log lines since the last sample
 	logIsBusy        wake.Signal  // notified when linesSinceSample reaches minActivityLines; shared by all port groups
 
 	// The following fields are used only by the sampling loop.
+	processLimit            mtaconf.ProcessLimit // copy of latestLimit
 	schedule                sampleSchedule
 	detector                Detector
 	lastSnapshot            sessionSnapshot

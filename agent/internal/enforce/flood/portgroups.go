@@ -67,6 +67,7 @@ func (groups PortGroups) Run(ctx context.Context) {
 	if len(groups) == 0 {
 		return
 	}
+	all.Go(func() { groups.reloadProcessLimits(ctx) })
 	learned := time.Now()
 	task.Every(ctx, floodRefreshInterval, func(now time.Time) {
 		if now.Sub(learned) < refreshInterval && !slices.ContainsFunc(groups, (*controller).isActive) {

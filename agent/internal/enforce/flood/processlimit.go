@@ -19,22 +19,44 @@ import (
 const nearlyFullFraction = 0.9 // fraction of the process limit at which the server counts as full
 
 // loadProcessLimit reads from the mail server's configuration how many clients it serves at once. If that fails, a limit
-// that was read earlier stays in use.
+// that was read earlier stays in use. It can take seconds, so the sampling loop only applies the result.
 func (ctl *controller) loadProcessLimit(ctx context.Context) {
 	r, err := mtaconf.QueryProcessLimit(ctx, ctl.group.ports, ctl.opts.Containers.MTA())
-	if err != nil && ctl.processLimit.Server != "" {
-		ctl.log.Info("cannot get the mail server's process limit; keeping the previous one", "error", err)
-		return
-	}
-	if err != nil {
-		ctl.log.Info("cannot get the mail server's process limit; estimating it from traffic", "error", err)
-	}
 	if r.Limit == 0 {
 		r.RejectsExcess = false // a server without a limit is never full
 	}
-	ctl.mu.Lock()
-	defer ctl.mu.Unlock()
-	ctl.processLimit, ctl.detector.ProcessLimit = r, r.Limit
+	switch was := ctl.latestLimit.Load(); {
+	case err != nil && was != nil && was.Server != "":
+		ctl.log.Info("cannot get the mail server's process limit; keeping the previous one", "error", err)
+		return
+	case err != nil:
+		ctl.log.Info("cannot get the mail server's process limit; estimating it from traffic", "error", err)
+	case was != nil && *was != r:
+		defer ctl.log.Info("the limits of "+ctl.group.name+" have changed", "process_limit", r.Limit, "greet_wait", r.GreetWait)
+	}
+	ctl.latestLimit.Store(&r)
+}
+
+// applyProcessLimit makes the sampling loop use the result of loadProcessLimit.
+func (ctl *controller) applyProcessLimit() {
+	if r := ctl.latestLimit.Load(); r != nil && *r != ctl.processLimit {
+		ctl.processLimit, ctl.detector.ProcessLimit = *r, r.Limit
+	}
+}
+
+// reloadProcessLimits rereads the limits whenever the mail server's settings may have changed, until ctx is canceled.
+func (groups PortGroups) reloadProcessLimits(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-groups[0].opts.MTAChanged:
+			for _, f := range groups {
+				f.loadProcessLimit(ctx)
+				f.checkDetectability()
+			}
+		}
+	}
 }
 
 // sessionSnapshot holds the number of mail server sessions at one moment, and the kernel's total of incoming TCP

@@ -1,7 +1,10 @@
 package flood
 
 import (
+	"log/slog"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -143,6 +146,25 @@ func TestRetriesAreNotFavoredAfterOverflow(t *testing.T) {
 		}
 		if !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, want %v", c.limit.Server, got, c.want)
+		}
+	}
+}
+
+func TestFailedRereadKeepsProcessLimit(t *testing.T) {
+	dir := t.TempDir()
+	t.Setenv("PATH", dir)
+	ctl := &controller{opts: &Options{}, log: slog.New(slog.DiscardHandler), group: portGroup{ports: []uint16{25}}}
+	for _, c := range []struct {
+		limitQuery string
+		want       int
+	}{{"echo 40", 40}, {"exit 1", 40}, {"echo 70", 70}} {
+		script := "#!/bin/sh\ncase $1 in -M) echo smtp inet n - y - - smtpd;; *) " + c.limitQuery + ";; esac\n"
+		if err := os.WriteFile(filepath.Join(dir, "postconf"), []byte(script), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		ctl.loadProcessLimit(t.Context())
+		if ctl.applyProcessLimit(); ctl.detector.ProcessLimit != c.want {
+			t.Errorf("after %q: the limit is %d, want %d", c.limitQuery, ctl.detector.ProcessLimit, c.want)
 		}
 	}
 }

@@ -67,11 +67,6 @@ func (groups PortGroups) runSampling(ctx context.Context) {
 			for _, f := range groups {
 				f.schedule.advance()
 			}
-		case <-groups[0].opts.MTAChanged:
-			for _, f := range groups {
-				f.loadProcessLimit(ctx)
-				f.checkDetectability()
-			}
 		case <-timer.C:
 		}
 		timer.Reset(time.Until(groups.sampleDue(ctx, time.Now(), groups.readOnce(&queues))))
@@ -84,6 +79,7 @@ func (groups PortGroups) sampleDue(ctx context.Context, now time.Time, queues ac
 	for _, f := range groups {
 		if !now.Before(f.schedule.next) {
 			f.linesSinceSample.Store(0)
+			f.applyProcessLimit()
 			again, idle := f.poll(ctx, now, queues)
 			f.schedule.recordSample(now, again, idle)
 		}
