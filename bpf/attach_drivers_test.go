@@ -48,7 +48,6 @@ func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 			} else {
 				checkDropsAcrossNICChanges(t, w, openTestShield(t, Options{Interfaces: []string{w.dev.Attrs().Name}}), Native, fallbackMode())
 			}
-			w.checkThroughput(t, cards[peer].Attrs().Name, Auto)
 		})
 	}
 }

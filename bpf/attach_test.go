@@ -210,7 +210,7 @@ func singleAttachment(t *testing.T, s *Shield) Attachment {
 	return all[0]
 }
 
-func blockAttacker(t *testing.T, s *Shield) {
+func blockAttacker(t testing.TB, s *Shield) {
 	t.Helper()
 	must(t, s.Set(netip.MustParsePrefix(attackerIP+"/32"), ScopeMX, time.Time{}))
 }

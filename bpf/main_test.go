@@ -50,7 +50,7 @@ func TestMain(m *testing.M) {
 }
 
 // restoreVethDrawback makes Auto avoid native XDP on veths, as in production, until the test ends.
-func restoreVethDrawback(t *testing.T) {
+func restoreVethDrawback(t testing.TB) {
 	driverDrawbacks["veth"] = "it is a veth"
 	t.Cleanup(func() { delete(driverDrawbacks, "veth") })
 }
