@@ -32,6 +32,7 @@ const (
 	answerMapVisits          = "visits"
 	answerProgMxshieldAnswer = "mxshield_answer"
 	answerVarClock           = "clock"
+	answerVarMultiBuffer     = "multi_buffer"
 	answerVarPortBits        = "port_bits"
 	answerVarPorts           = "ports"
 )
@@ -105,9 +106,10 @@ type answerMapSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type answerVariableSpecs struct {
-	Clock    *ebpf.VariableSpec `ebpf:"clock"`
-	PortBits *ebpf.VariableSpec `ebpf:"port_bits"`
-	Ports    *ebpf.VariableSpec `ebpf:"ports"`
+	Clock       *ebpf.VariableSpec `ebpf:"clock"`
+	MultiBuffer *ebpf.VariableSpec `ebpf:"multi_buffer"`
+	PortBits    *ebpf.VariableSpec `ebpf:"port_bits"`
+	Ports       *ebpf.VariableSpec `ebpf:"ports"`
 }
 
 // answerObjects contains all objects after they have been loaded into the kernel.
@@ -169,9 +171,10 @@ func (m *answerMaps) Close() error {
 //
 // It can be passed to loadAnswerObjects or ebpf.CollectionSpec.LoadAndAssign.
 type answerVariables struct {
-	Clock    *ebpf.Variable `ebpf:"clock"`
-	PortBits *ebpf.Variable `ebpf:"port_bits"`
-	Ports    *ebpf.Variable `ebpf:"ports"`
+	Clock       *ebpf.Variable `ebpf:"clock"`
+	MultiBuffer *ebpf.Variable `ebpf:"multi_buffer"`
+	PortBits    *ebpf.Variable `ebpf:"port_bits"`
+	Ports       *ebpf.Variable `ebpf:"ports"`
 }
 
 // answerPrograms contains all programs after they have been loaded into the kernel.

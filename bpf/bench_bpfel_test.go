@@ -68,6 +68,7 @@ const (
 	benchVarJiffiesPerSecond  = "jiffies_per_second"
 	benchVarLimitSource       = "limit_source"
 	benchVarLimitTotal        = "limit_total"
+	benchVarMultiBuffer       = "multi_buffer"
 	benchVarNewConnections    = "new_connections"
 	benchVarPortBits          = "port_bits"
 	benchVarPorts             = "ports"
@@ -180,6 +181,7 @@ type benchVariableSpecs struct {
 	JiffiesPerSecond  *ebpf.VariableSpec `ebpf:"jiffies_per_second"`
 	LimitSource       *ebpf.VariableSpec `ebpf:"limit_source"`
 	LimitTotal        *ebpf.VariableSpec `ebpf:"limit_total"`
+	MultiBuffer       *ebpf.VariableSpec `ebpf:"multi_buffer"`
 	NewConnections    *ebpf.VariableSpec `ebpf:"new_connections"`
 	PortBits          *ebpf.VariableSpec `ebpf:"port_bits"`
 	Ports             *ebpf.VariableSpec `ebpf:"ports"`
@@ -288,6 +290,7 @@ type benchVariables struct {
 	JiffiesPerSecond  *ebpf.Variable `ebpf:"jiffies_per_second"`
 	LimitSource       *ebpf.Variable `ebpf:"limit_source"`
 	LimitTotal        *ebpf.Variable `ebpf:"limit_total"`
+	MultiBuffer       *ebpf.Variable `ebpf:"multi_buffer"`
 	NewConnections    *ebpf.Variable `ebpf:"new_connections"`
 	PortBits          *ebpf.Variable `ebpf:"port_bits"`
 	Ports             *ebpf.Variable `ebpf:"ports"`

@@ -66,6 +66,7 @@ const (
 	brokenVarJiffiesPerSecond  = "jiffies_per_second"
 	brokenVarLimitSource       = "limit_source"
 	brokenVarLimitTotal        = "limit_total"
+	brokenVarMultiBuffer       = "multi_buffer"
 	brokenVarNewConnections    = "new_connections"
 	brokenVarPortBits          = "port_bits"
 	brokenVarPorts             = "ports"
@@ -176,6 +177,7 @@ type brokenVariableSpecs struct {
 	JiffiesPerSecond  *ebpf.VariableSpec `ebpf:"jiffies_per_second"`
 	LimitSource       *ebpf.VariableSpec `ebpf:"limit_source"`
 	LimitTotal        *ebpf.VariableSpec `ebpf:"limit_total"`
+	MultiBuffer       *ebpf.VariableSpec `ebpf:"multi_buffer"`
 	NewConnections    *ebpf.VariableSpec `ebpf:"new_connections"`
 	PortBits          *ebpf.VariableSpec `ebpf:"port_bits"`
 	Ports             *ebpf.VariableSpec `ebpf:"ports"`
@@ -282,6 +284,7 @@ type brokenVariables struct {
 	JiffiesPerSecond  *ebpf.Variable `ebpf:"jiffies_per_second"`
 	LimitSource       *ebpf.Variable `ebpf:"limit_source"`
 	LimitTotal        *ebpf.Variable `ebpf:"limit_total"`
+	MultiBuffer       *ebpf.Variable `ebpf:"multi_buffer"`
 	NewConnections    *ebpf.Variable `ebpf:"new_connections"`
 	PortBits          *ebpf.Variable `ebpf:"port_bits"`
 	Ports             *ebpf.Variable `ebpf:"ports"`

@@ -20,8 +20,9 @@
 //	              (map_entries.go, map_bulk.go), IPv4 /32 and IPv6 /64 (map_exact.go), other prefixes
 //	              (map_cidr*), and resizing (map_generation.go, map_grow.go)
 //	attach*       attaching to interfaces: which ones (attach.go, attach_names.go, attach_devices.go,
-//	              attach_routes.go), native XDP, tcx or clsact (attach_mode.go), one interface
-//	              (attach_interface.go), existing attachments (attach_hooks.go), and changes (attach_watch.go)
+//	              attach_routes.go), native XDP, tcx or clsact (attach_mode.go, attach_drivers.go), one
+//	              interface (attach_interface.go), existing attachments (attach_hooks.go), and changes
+//	              (attach_watch.go)
 //	admission*    new connections: the allowlist, rate limits and the delay of the first SYN
 //	flood*        admission control for unknown clients during a flood
 //	pins*         the pin directory, and access to it without an agent (pins_read.go)
@@ -41,7 +42,7 @@
 //
 //	c/shield.c           the entry points for XDP, tcx and clsact, and a program that reads the clock
 //	c/verdict.h          the steps for each packet: parse, check the port, look up the source, count
-//	c/packet.h           Ethernet, VLAN, IP and TCP headers; c/packet_raw_ip.h: packets without an Ethernet header
+//	c/packet.h           Ethernet, VLAN, IP and TCP headers; c/packet_copy.h: headers that cannot be read in place
 //	c/ports.h            the protected ports; c/exempt.h: local addresses that are not protected
 //	c/blocklist.h        the blocklist lookup; c/exact_table.h: the cuckoo hash tables and their lock-free reads
 //	c/cidr_index.h       the index that finds the longest matching prefix without the LPM tries

@@ -110,6 +110,7 @@ const (
 	hashVarExemptV6       = "exempt_v6"
 	hashVarExemptsV4      = "exempts_v4"
 	hashVarExemptsV6      = "exempts_v6"
+	hashVarMultiBuffer    = "multi_buffer"
 	hashVarPortBits       = "port_bits"
 	hashVarPorts          = "ports"
 )
@@ -187,6 +188,7 @@ type hashVariableSpecs struct {
 	ExemptV6      *ebpf.VariableSpec `ebpf:"exempt_v6"`
 	ExemptsV4     *ebpf.VariableSpec `ebpf:"exempts_v4"`
 	ExemptsV6     *ebpf.VariableSpec `ebpf:"exempts_v6"`
+	MultiBuffer   *ebpf.VariableSpec `ebpf:"multi_buffer"`
 	PortBits      *ebpf.VariableSpec `ebpf:"port_bits"`
 	Ports         *ebpf.VariableSpec `ebpf:"ports"`
 }
@@ -246,6 +248,7 @@ type hashVariables struct {
 	ExemptV6      *ebpf.Variable `ebpf:"exempt_v6"`
 	ExemptsV4     *ebpf.Variable `ebpf:"exempts_v4"`
 	ExemptsV6     *ebpf.Variable `ebpf:"exempts_v6"`
+	MultiBuffer   *ebpf.Variable `ebpf:"multi_buffer"`
 	PortBits      *ebpf.Variable `ebpf:"port_bits"`
 	Ports         *ebpf.Variable `ebpf:"ports"`
 }

@@ -11,6 +11,8 @@ import (
 	"slices"
 
 	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/asm"
+	"github.com/cilium/ebpf/features"
 	"golang.org/x/sys/unix"
 )
 
@@ -64,29 +66,39 @@ func (b *generationBuilder) configuredSpec() (*ebpf.CollectionSpec, error) {
 	return spec, nil
 }
 
-// loadProgram loads the BPF program with the given pin name into the kernel, using the maps in g.
-func (b *generationBuilder) loadProgram(pin string, g *generation) (*ebpf.Program, error) {
-	name := programNames[pin]
+// programSpec returns the configured ELF object with only the named program, for the maps in g.
+func (b *generationBuilder) programSpec(name string, g *generation) (*ebpf.CollectionSpec, error) {
 	spec, err := b.configuredSpec()
 	if err != nil {
 		return nil, err
 	}
-	for other := range spec.Programs {
-		if other != name {
-			delete(spec.Programs, other)
-		}
-	}
+	prog := spec.Programs[name]
+	spec.Programs = map[string]*ebpf.ProgramSpec{name: prog}
 	for name, m := range g.maps {
 		spec.Maps[name].MaxEntries = m.MaxEntries()
 	}
+	if prog.Type == ebpf.XDP && hasMultiBufferXDP() {
+		return spec, spec.Variables[shieldVarMultiBuffer].Set(uint32(1))
+	}
+	prog.Flags &^= flagXDPFrags // drivers then reject the program at an MTU that needs several buffers
+	return spec, nil
+}
+
+// hasMultiBufferXDP reports whether XDP programs can read packets that have several buffers. Linux 5.18 added both the
+// helper and BPF_F_XDP_HAS_FRAGS.
+func hasMultiBufferXDP() bool {
+	return features.HaveProgramHelper(ebpf.XDP, asm.FnXdpLoadBytes) == nil
+}
+
+// loadProgram loads the BPF program with the given pin name into the kernel, using the maps in g.
+func (b *generationBuilder) loadProgram(pin string, g *generation) (*ebpf.Program, error) {
+	name := programNames[pin]
+	spec, err := b.programSpec(name, g)
+	if err != nil {
+		return nil, err
+	}
 	opts := ebpf.CollectionOptions{MapReplacements: g.maps}
 	coll, err := ebpf.NewCollectionWithOptions(spec, opts)
-	if prog := spec.Programs[name]; err != nil && prog.Flags&flagXDPFrags != 0 {
-		// Kernels before 5.18 reject BPF_F_XDP_HAS_FRAGS. On them an interface cannot use both jumbo frames and XDP.
-		b.log.Debug("loading BPF program without jumbo frame support", "program", name, "err", err)
-		prog.Flags &^= flagXDPFrags
-		coll, err = ebpf.NewCollectionWithOptions(spec, opts)
-	}
 	if err != nil && b.opts.Flood && spec.Variables[shieldVarBacklogAt].Set(uint32(0)) == nil {
 		b.log.Debug("loading BPF program without the accept queue check", "program", name, "err", err)
 		coll, err = ebpf.NewCollectionWithOptions(spec, opts)

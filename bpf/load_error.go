@@ -86,6 +86,9 @@ type nicSettings struct {
 	version      string // of the driver; an in-tree driver reports the kernel release
 	mtu          int
 	lro          bool
+
+	lacksMergeableBuffers bool // set only for virtio_net
+
 	// These are the NIC's current and maximum numbers of channels and queues, as ethtool reports them. Zero means
 	// unknown.
 	channels, maxChannels           int
@@ -100,24 +103,15 @@ func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 		causes = append(causes, cause)
 		cmds = append(cmds, fmt.Sprintf(command, args...))
 	}
-	mtu := func(limit int) {
-		if d.mtu > limit {
-			add(fmt.Sprintf("MTU %d exceeds the XDP limit of %d", d.mtu, limit), "ip link set dev %s mtu %d", d.name, limit)
-		}
+	if d.exceedsMTULimit() {
+		add(fmt.Sprintf("MTU %d exceeds the XDP limit of %d", d.mtu, d.mtuLimit()), "ip link set dev %s mtu %d", d.name, d.mtuLimit())
 	}
 	lro := func(feature, words string) {
 		add(words, "ethtool -K %s %s off", d.name, feature)
 	}
 	switch d.driver {
 	case "ena": // limits from ena_xdp_allowed in drivers/net/ethernet/amazon/ena/ena_xdp.h
-		// Amazon's own driver (amzn/amzn-drivers) lifts the MTU limit for multi-buffer programs in release 2.14, and
-		// the channel limit in 2.17. The filter is a multi-buffer program from Linux 5.18 on.
-		var minor int
-		_, _ = fmt.Sscanf(d.version, "2.%d", &minor) // minor remains 0 for the in-tree driver
-		if minor < 14 || !kernelAtLeast(5, 18) {
-			mtu(3498)
-		}
-		if minor >= 17 {
+		if d.amazonENARelease() >= 17 {
 			break
 		}
 		if d.maxChannels > 1 && 2*d.channels > d.maxChannels {
@@ -126,15 +120,13 @@ func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 		} else if d.maxChannels == 1 {
 			causes = append(causes, "XDP requires a second channel, which this instance type does not have")
 		}
-	case "hv_netvsc": // netvsc_xdp_set in drivers/net/hyperv/netvsc_bpf.c: a frame must fit in one page
-		mtu(3506)
+	case "hv_netvsc": // netvsc_xdp_set in drivers/net/hyperv/netvsc_bpf.c
 		// Up to Linux 7.2, the driver rejects XDP while LRO is on. Later kernels may turn LRO off themselves, so it is
 		// reported there only after a rejection.
 		if d.lro && (isXDPUnsupported(err) || err == nil && !kernelAtLeast(7, 3)) {
 			lro("lro", "LRO is enabled, which is incompatible with XDP")
 		}
 	case "gve": // limits from gve_verify_xdp_configuration in drivers/net/ethernet/google/gve/gve_main.c
-		mtu(2032)
 		if d.lro {
 			lro("lro", "LRO is enabled, which is incompatible with XDP")
 		} else if isXDPUnsupported(err) && len(causes) == 0 {
@@ -149,14 +141,12 @@ func (d nicSettings) diagnoseRejection(err error) (cause, commands string) {
 		case isXDPUnsupported(err):
 			return "the hypervisor coalesces packets and does not let the guest disable this offload",
 				"on the hypervisor, set ctrl_guest_offloads=on or guest_tso4=off,guest_tso6=off,guest_ecn=off,guest_ufo=off,guest_csum=off for the virtual NIC"
-		case errors.Is(err, unix.ENOMEM): // kernels before 5.13 return ENOMEM if queues are lacking
+		case errors.Is(err, unix.ENOMEM): // kernels before 5.10.61 and 5.13 return ENOMEM if queues are lacking
 			if half := d.maxChannels / 2; half > 0 && d.channels > half {
 				add(fmt.Sprintf("%d of %d channels are in use, but XDP requires dedicated channels", d.channels, d.maxChannels), "ethtool -L %s combined %d", d.name, half)
 			} else {
 				return "XDP requires one TX queue per CPU", "on the hypervisor, give the virtual NIC more queues (vhost queues=N, where N is twice the number of CPUs)"
 			}
-		default:
-			mtu(3498)
 		}
 	}
 	if causes == nil && d.mtu > 1500 && mayBeMTUError(err) {
@@ -184,6 +174,7 @@ func mayBeMTUError(err error) bool {
 func readNICSettings(dev netlink.Link) nicSettings {
 	d := nicSettings{name: dev.Attrs().Name, mtu: dev.Attrs().MTU}
 	d.driver, d.version = driverInfo(dev)
+	d.lacksMergeableBuffers = d.driver == "virtio_net" && lacksMergeableBuffers(d.name)
 	if dev.Attrs().EncapType == "loopback" {
 		// Ignore the large MTU of a loopback interface, which is harmless.
 		d.mtu = 0

@@ -45,14 +45,16 @@ func TestMain(m *testing.M) {
 			fmt.Fprintln(os.Stderr, "cannot mount a bpf file system:", err)
 		}
 	}
-	delete(driverDrawbacks, "veth") // tests use veths in place of real NICs
+	drivers["veth"] = driver{} // tests use veths in place of real NICs
 	os.Exit(m.Run())
 }
 
+var realVeth = drivers["veth"]
+
 // restoreVethDrawback makes Auto avoid native XDP on veths, as in production, until the test ends.
 func restoreVethDrawback(t testing.TB) {
-	driverDrawbacks["veth"] = "it is a veth"
-	t.Cleanup(func() { delete(driverDrawbacks, "veth") })
+	drivers["veth"] = realVeth
+	t.Cleanup(func() { drivers["veth"] = driver{} })
 }
 
 // requireBPF skips the test if BPF cannot be used.

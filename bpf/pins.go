@@ -55,7 +55,7 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 			dir.Close()
 		}
 	}()
-	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+	if err := lockDir(dir); err != nil {
 		if errors.Is(err, unix.EWOULDBLOCK) {
 			return nil, withHint(fmt.Errorf("pin directory %s is in use by another agent", pins),
 				"stop the other mxshield-agent, or set `pins` in the config to a different directory")

@@ -274,6 +274,7 @@ const (
 	shieldVarJiffiesPerSecond  = "jiffies_per_second"
 	shieldVarLimitSource       = "limit_source"
 	shieldVarLimitTotal        = "limit_total"
+	shieldVarMultiBuffer       = "multi_buffer"
 	shieldVarNewConnections    = "new_connections"
 	shieldVarPortBits          = "port_bits"
 	shieldVarPorts             = "ports"
@@ -375,6 +376,7 @@ type shieldVariableSpecs struct {
 	JiffiesPerSecond  *ebpf.VariableSpec `ebpf:"jiffies_per_second"`
 	LimitSource       *ebpf.VariableSpec `ebpf:"limit_source"`
 	LimitTotal        *ebpf.VariableSpec `ebpf:"limit_total"`
+	MultiBuffer       *ebpf.VariableSpec `ebpf:"multi_buffer"`
 	NewConnections    *ebpf.VariableSpec `ebpf:"new_connections"`
 	PortBits          *ebpf.VariableSpec `ebpf:"port_bits"`
 	Ports             *ebpf.VariableSpec `ebpf:"ports"`
@@ -473,6 +475,7 @@ type shieldVariables struct {
 	JiffiesPerSecond  *ebpf.Variable `ebpf:"jiffies_per_second"`
 	LimitSource       *ebpf.Variable `ebpf:"limit_source"`
 	LimitTotal        *ebpf.Variable `ebpf:"limit_total"`
+	MultiBuffer       *ebpf.Variable `ebpf:"multi_buffer"`
 	NewConnections    *ebpf.Variable `ebpf:"new_connections"`
 	PortBits          *ebpf.Variable `ebpf:"port_bits"`
 	Ports             *ebpf.Variable `ebpf:"ports"`

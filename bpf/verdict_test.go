@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/cilium/ebpf"
-	"github.com/cilium/ebpf/features"
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
@@ -214,6 +213,7 @@ type verdictFixture struct {
 	ref          referenceFilter
 	progs        map[string]*ebpf.Program
 	lastCounters Counters
+	firstBuffer  *uint32 // if set, the number of bytes in the first buffer of an XDP packet
 }
 
 var testPorts = map[uint16]uint8{25: ScopeMX, 465: ScopeSubmission, 587: ScopeSubmission, 143: ScopeAll}
@@ -272,7 +272,11 @@ func (l *verdictFixture) run(t testing.TB, name string, pkt []byte) (Reason, boo
 	if name == "ip" && len(pkt) >= 14 && isVLANTag(binary.BigEndian.Uint16(pkt[12:])) {
 		return 0, false // interfaces without an Ethernet header have no VLAN tags
 	}
-	ret, err := l.progs[name].Run(&ebpf.RunOptions{Data: pkt})
+	options := &ebpf.RunOptions{Data: pkt}
+	if name == "xdp" && l.firstBuffer != nil {
+		options.Context = [6]uint32{1: min(*l.firstBuffer, uint32(len(pkt)))} // data_end in struct xdp_md
+	}
+	ret, err := l.progs[name].Run(options)
 	if name != "xdp" && errors.Is(err, unix.EINVAL) && tooShortForTC(pkt) {
 		return 0, false
 	}
@@ -678,21 +682,8 @@ func FuzzVerdict(f *testing.F) {
 func TestVerifierAcceptsAllPrograms(t *testing.T) {
 	s := openTestShield(t, Options{})
 	for _, name := range programNames {
-		spec, err := s.builder.configuredSpec()
-		if err != nil {
-			t.Fatal(err)
-		}
-		for other := range spec.Programs {
-			if other != name {
-				delete(spec.Programs, other)
-			}
-		}
-		if v, err := features.LinuxVersionCode(); err == nil && v < 5<<16|18<<8 {
-			spec.Programs[name].Flags &^= flagXDPFrags
-		}
-		for name, m := range s.tables.gen.maps {
-			spec.Maps[name].MaxEntries = m.MaxEntries()
-		}
+		spec, err := s.builder.programSpec(name, s.tables.gen)
+		must(t, err)
 		coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{
 			MapReplacements: s.tables.gen.maps,
 			Programs:        ebpf.ProgramOptions{LogLevel: ebpf.LogLevelStats},

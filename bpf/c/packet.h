@@ -34,6 +34,18 @@ struct packet {
 };
 
 /*
+ * multi_buffer is 1 in an XDP program that accepts packets in several buffers (Linux 5.18). A packet that appears
+ * incomplete is then parsed again by packet_copy.h.
+ */
+volatile const __u32 multi_buffer;
+
+/* is_tcp_incomplete reports whether the ports are unreadable, or the flags may be in another buffer. */
+static __always_inline int is_tcp_incomplete(void *tcp, void *end)
+{
+	return tcp + TCP_FLAGS + 1 > end && (multi_buffer || tcp + sizeof(struct tcpports) > end);
+}
+
+/*
  * read_tcp_flags reads the flags and the source port. Unreadable flags are treated as a SYN. A TCP header has at least
  * 20 bytes, so such a packet is either malformed or a first fragment so small that the flags are in the next one.
  */
@@ -104,7 +116,7 @@ static __always_inline enum reason parse_ipv4(void *pos, void *end, struct packe
 		return reason;
 	tcp = pos + (ip->version_ihl & 0x0f) * 4;
 	/* Pass: the packet ends inside the IP options or before the ports. */
-	if ((void *)(tcp + 1) > end)
+	if (is_tcp_incomplete(tcp, end))
 		return PASS_TRUNCATED;
 	p->dst_port = tcp->dst;
 	/* Pass: the port is not protected. */
@@ -146,7 +158,7 @@ static __always_inline enum reason walk_ext_headers(void *pos, void *end, __u8 n
 		if (next == NEXT_TCP) {
 			struct tcpports *tcp = pos;
 
-			if ((void *)(tcp + 1) > end) {
+			if (is_tcp_incomplete(tcp, end)) {
 				/* Pass: the packet ends right after the IPv6 header, so the stack drops it. */
 				if (i == 0)
 					return PASS_TRUNCATED;

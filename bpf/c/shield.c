@@ -11,7 +11,7 @@
  */
 #include "new_connection.h"
 #include "responder.h"
-#include "packet_raw_ip.h"
+#include "packet_copy.h"
 #include "blocklist.h"
 #include "sample.h"
 #include "verdict.h"
@@ -20,10 +20,33 @@
 /* The dual license permits GPL-only helpers in the future and lets others use the source under BSD terms. */
 char licence[] SEC("license") = "Dual BSD/GPL";
 
+/* evaluate_copied returns the final reason for a packet from packet_copy.h, whose TCP flags are already parsed. */
+static __always_inline enum reason evaluate_copied(void *ctx, enum reason parsed, struct packet *p)
+{
+	enum reason reason = evaluate_packet(parsed, p);
+
+	if (needs_admission_check(reason))
+		return check_admission_parsed(ctx, p) ?: reason;
+	if (needs_redirect_check(reason) && !p->ports_hidden)
+		return check_redirect_parsed(p, reason);
+	return reason;
+}
+
+/* xdp_verdict counts the packet and returns its verdict. */
+static __always_inline int xdp_verdict(struct xdp_md *ctx, const struct packet *p, enum reason reason)
+{
+	__u64 drop_count = count_packet(reason);
+
+	if (!drop_count)
+		return XDP_PASS;
+	if (should_sample(drop_count))
+		report_drop(p, reason, ctx->ingress_ifindex);
+	return XDP_DROP;
+}
+
 /*
  * Jumbo frames arrive in several buffers, and drivers reject programs that do not declare support for that with
- * xdp.frags. This program supports it, because the headers are in the first buffer. The agent clears the flag on
- * kernels before 5.18.
+ * xdp.frags. The agent clears the flag on kernels before 5.18.
  */
 SEC("xdp.frags")
 int mxshield_xdp(struct xdp_md *ctx)
@@ -31,22 +54,22 @@ int mxshield_xdp(struct xdp_md *ctx)
 	void *data = (void *)(long)ctx->data;
 	void *end = (void *)(long)ctx->data_end;
 	struct packet p = {};
-	enum reason reason = parse_and_evaluate(data, end, &p);
+	enum reason reason = parse_packet(data, end, &p);
 	enum reason drop_reason = 0;
-	__u64 drop_count;
 
+	/* The headers may continue in another buffer. A function for this case would exceed the stack limit. */
+	if ((reason == PASS_TRUNCATED || p.ports_hidden) && multi_buffer) {
+		p = (struct packet){};
+		return xdp_verdict(ctx, &p, evaluate_copied(ctx, parse_split_xdp(ctx, &p), &p));
+	}
+	reason = evaluate_packet(reason, &p);
 	if (needs_admission_check(reason))
 		drop_reason = check_admission(ctx, RELOAD_PTR(ctx->data), RELOAD_PTR(ctx->data_end));
 	if (drop_reason)
 		reason = drop_reason;
 	else if (needs_redirect_check(reason))
 		reason = check_redirect_xdp(ctx, reason);
-	drop_count = count_packet(reason);
-	if (!drop_count)
-		return XDP_PASS;
-	if (should_sample(drop_count))
-		report_drop(&p, reason, ctx->ingress_ifindex);
-	return XDP_DROP;
+	return xdp_verdict(ctx, &p, reason);
 }
 
 /* MAX_HEADER_BYTES is large enough for the headers of all but unusual packets. */
@@ -100,14 +123,8 @@ SEC("tcx/ingress")
 int mxshield_ip(struct __sk_buff *skb)
 {
 	struct packet p = {};
-	enum reason reason = evaluate_packet(parse_raw_ip(skb, &p), &p);
-	enum reason drop_reason = 0;
 
-	if (needs_admission_check(reason))
-		drop_reason = check_admission_parsed(skb, &p);
-	else if (needs_redirect_check(reason) && !p.ports_hidden)
-		reason = check_redirect_parsed(&p, reason);
-	return tc_verdict(skb, &p, drop_reason ? drop_reason : reason);
+	return tc_verdict(skb, &p, evaluate_copied(skb, parse_raw_ip(skb, &p), &p));
 }
 
 /*

@@ -113,7 +113,7 @@ enum { BPF_HDR_START_NET = 1 };
 
 /*
  * Helpers are declared by ID. The newest one in this list that the filter needs is bpf_ringbuf_output (Linux 5.8). Only
- * tests use bpf_ktime_get_boot_ns (5.8).
+ * tests use bpf_ktime_get_boot_ns (5.8), and bpf_xdp_load_bytes (5.18) is called only if multi_buffer is set.
  */
 static void *(*const bpf_map_lookup_elem)(void *map, const void *key) = (void *)1;
 static long (*const bpf_map_update_elem)(void *map, const void *key, const void *value, __u64 flags) = (void *)2;
@@ -126,6 +126,7 @@ static __u64 (*const bpf_jiffies64)(void) = (void *)118;
 static long (*const bpf_sk_assign)(void *ctx, void *sk, __u64 flags) = (void *)124;
 static __u64 (*const bpf_ktime_get_boot_ns)(void) = (void *)125;
 static long (*const bpf_ringbuf_output)(void *ring, void *data, __u64 size, __u64 flags) = (void *)130;
+static long (*const bpf_xdp_load_bytes)(struct xdp_md *ctx, __u32 at, void *to, __u32 len) = (void *)189;
 
 /* In the wire formats, multi-byte fields stay in network order. Constants are converted at compile time instead. */
 enum {

@@ -167,6 +167,7 @@ func (s *SelfCheck) readCounters() (c PacketCounts, err error) {
 	for _, n := range counters {
 		c.Processed += n
 	}
+	c.Processed -= counters[bpf.PassTruncated] // a driver may put the headers where the program cannot read them
 	on, err := s.opts.Shield.Attachments()
 	if err != nil {
 		return c, err

@@ -88,7 +88,7 @@ func TestReattachesWhenProgramSeesNoPackets(t *testing.T) {
 		native []bool // whether native XDP is in use after each stall
 		note   string
 	}{
-		{"tcx", "veth", bpf.Auto, []bool{false, false}, ""},
+		{"tcx", "veth", bpf.Auto, []bool{false, false}, "segmentation offload"},
 		{"native", "tap", bpf.Auto, []bool{true, false}, "the driver did not pass received packets to the filter (set `attach: "},
 		{"native required by the config", "tap", bpf.Native, []bool{true, true}, ""},
 	} {
@@ -130,6 +130,22 @@ func TestReattachesWhenProgramSeesNoPackets(t *testing.T) {
 				t.Errorf("the program is attached although filtering is off: %+v", on)
 			}
 		})
+	}
+}
+
+// A driver may put the headers where the program cannot read them. Truncated packets look the same to the program.
+func TestLeavesNativeXDPWhenProgramCannotReadHeaders(t *testing.T) {
+	s := newStallFixture(t, "tap", bpf.Auto)
+	send := s.busy
+	s.busy = func(frame []byte) error { return send(append(frame[:12:12], 0x08, 0x00, 0x45)) }
+	s.runMinute()
+	s.runMinute()
+	if got := s.d.Warnings.All()["blind still"]; !strings.Contains(got, "cannot read their headers") {
+		t.Errorf("the warning is %q", got)
+	}
+	s.runMinute()
+	if on := s.attachment("eth0"); on.Mode == bpf.Native {
+		t.Errorf("still in native mode: %+v", on)
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 // PacketCounts holds cumulative packet counters. Only their increase matters.
 type PacketCounts struct {
 	Received         map[string]uint64 // packets received, by protected interface
-	Processed        uint64            // packets that the program saw on all interfaces
+	Processed        uint64            // packets whose headers the program could read, on all interfaces
 	NativeInterfaces []string          // interfaces with native XDP, which runs first and sees every packet
 }
 
@@ -83,7 +83,7 @@ func (d *stallDetector) stallWarning() string {
 	if d.stalledInterfaces == nil {
 		return ""
 	}
-	text := strings.Join(d.stalledInterfaces, ", ") + ": the eBPF filter sees none of the incoming packets, so blocks are not enforced there"
+	text := strings.Join(d.stalledInterfaces, ", ") + ": the eBPF filter sees none of the incoming packets or cannot read their headers, so blocks are not enforced there"
 	if d.lastRemedy == SwitchAttachMode {
 		return text + "; reattaching did not help, so tcx or clsact is being tried (with `attach: auto`); if this persists, check `bpftool net` for other programs that take the packets first, and `dmesg` for driver errors"
 	}
