@@ -18,7 +18,7 @@ import (
 type Mode string
 
 const (
-	Auto    Mode = "auto"    // native XDP unless the driver has drawbacks, else tcx, else clsact
+	Auto    Mode = "auto"    // native XDP if it is known to be safe with the driver, else tcx, else clsact
 	Native  Mode = "native"  // XDP in the network driver
 	TCX     Mode = "tcx"     // tcx ingress hook, ahead of other programs; needs Linux 6.6
 	Clsact  Mode = "clsact"  // traffic control (tc) filter; available on every kernel
@@ -66,6 +66,7 @@ type interfaceManager struct {
 
 	// The following maps are keyed by interface index.
 	linkIDs           map[int]uint32 // ID of the BPF link that this Shield created or found
+	drawbacks         map[int]string // see attacher.drawbacks
 	nativeUnsupported map[int]bool   // true for VLAN parent devices that lack native XDP
 	// nativeBroken marks interfaces whose driver accepts a native XDP program but does not run it. See
 	// Shield.LeaveNative.
@@ -76,12 +77,16 @@ type interfaceManager struct {
 func newInterfaceManager(o Options, program func(pin string) (*ebpf.Program, error)) *interfaceManager {
 	return &interfaceManager{
 		pinDir: o.Pins, namePatterns: o.Interfaces, mode: o.Attach, log: o.Log, program: program,
-		linkIDs: map[int]uint32{}, nativeUnsupported: map[int]bool{}, nativeBroken: map[int]bool{},
+		linkIDs: map[int]uint32{}, drawbacks: map[int]string{},
+		nativeUnsupported: map[int]bool{}, nativeBroken: map[int]bool{},
 	}
 }
 
 func (s *interfaceManager) newAttacher() *attacher {
-	return &attacher{pinDir: s.pinDir, log: s.log, program: s.program, notes: &s.notes, linkIDs: s.linkIDs, nativeBroken: s.nativeBroken}
+	return &attacher{
+		pinDir: s.pinDir, log: s.log, program: s.program, notes: &s.notes,
+		linkIDs: s.linkIDs, drawbacks: s.drawbacks, nativeBroken: s.nativeBroken,
+	}
 }
 
 // attach attaches the BPF programs to the configured interfaces and detaches them from interfaces that should not be
@@ -133,6 +138,7 @@ func isGone(listed netlink.Link, name string) bool {
 // their indexes.
 func (s *interfaceManager) pruneRemovedInterfaces(links []netlink.Link) {
 	maps.DeleteFunc(s.linkIDs, func(index int, _ uint32) bool { return linkByIndex(links, index) == nil })
+	maps.DeleteFunc(s.drawbacks, func(index int, _ string) bool { return linkByIndex(links, index) == nil })
 	isRemoved := func(index int, _ bool) bool { return linkByIndex(links, index) == nil }
 	maps.DeleteFunc(s.nativeUnsupported, isRemoved)
 	maps.DeleteFunc(s.nativeBroken, isRemoved)
@@ -216,8 +222,13 @@ func (s *interfaceManager) detachIfUnwanted(links []netlink.Link, names []string
 }
 
 // staysProtected reports whether an interface keeps its program although the config no longer selects it. That is the
-// case if this Shield attached to it, unless it is a VLAN device whose parent is now protected.
+// case if this Shield attached to it, unless it is a VLAN device whose parent is now protected, or native XDP has become
+// harmful on it.
 func (s *interfaceManager) staysProtected(links []netlink.Link, names []string, at Attachment) bool {
+	dev := linkByIndex(links, at.Index)
+	if dev != nil && s.mode == Auto && at.Mode == Native && nativeDrawback(dev) != "" {
+		return false
+	}
 	id, known := s.linkIDs[at.Index]
 	return known && id == at.LinkID && !isParentProtected(links, names, at.Index)
 }

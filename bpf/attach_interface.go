@@ -1,6 +1,7 @@
 package bpf
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -47,8 +48,10 @@ type attacher struct {
 	program func(pin string) (*ebpf.Program, error)
 	notes   *attachNotes
 	// linkIDs maps an interface index to the ID of its existing BPF link. In mode Auto, such a link keeps its attach
-	// mode, because some drivers take the interface down on each attempt to attach.
+	// mode until its entry in drawbacks is outdated, because some drivers take the interface down on each attempt to attach.
 	linkIDs map[int]uint32
+	// drawbacks maps an interface index to the reason against native XDP that applied when its mode was chosen.
+	drawbacks map[int]string
 	// nativeBroken holds the indexes of interfaces on which mode Auto skips native XDP; see Shield.LeaveNative.
 	nativeBroken map[int]bool
 }
@@ -93,10 +96,15 @@ func (a *attacher) attachByName(name string, want Mode) (Attachment, error) {
 	if want != Auto {
 		return a.attachInMode(dev, want, why, old, at)
 	}
-	if id, known := a.linkIDs[at.Index]; old != nil && known && id == at.LinkID {
+	id, known := a.linkIDs[at.Index]
+	if old != nil && known && id == at.LinkID && a.drawbacks[at.Index] == why {
 		return a.updateProgram(dev, old, at)
 	}
-	return a.attachAuto(dev, modes, old, at)
+	at, err = a.attachAuto(dev, modes, why, old, at)
+	if err == nil && a.drawbacks != nil {
+		a.drawbacks[at.Index] = why
+	}
+	return at, err
 }
 
 // attachInMode attaches in the specific mode that the config requests.
@@ -125,12 +133,12 @@ func (a *attacher) attachInMode(dev netlink.Link, want Mode, why string, old hoo
 }
 
 // attachAuto tries the attach modes in order and uses the first that works. It detaches the old program only after the
-// new one is attached.
-func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, old hook, was Attachment) (Attachment, error) {
+// new one is attached. The why parameter is the reason for which modes lacks native XDP.
+func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, why string, old hook, was Attachment) (Attachment, error) {
 	if old != nil && was.Mode == Generic && modes[0] == Native {
 		// The kernel rejects native XDP while generic XDP is attached. Switch to tcx or clsact first, which can coexist
 		// with native XDP, and then try native XDP.
-		at, err := a.attachAuto(dev, modes[1:], old, was)
+		at, err := a.attachAuto(dev, modes[1:], why, old, was)
 		if err != nil || at.Mode == Generic {
 			return at, err
 		}
@@ -150,7 +158,7 @@ func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, old hook, was Atta
 			at, err = a.createHook(dev, mode, old)
 		}
 		if err == nil {
-			a.notes.set(at.Index, fallbackNote(errs))
+			a.notes.set(at.Index, cmp.Or(why, fallbackNote(errs)))
 			a.logModeChange(dev, was, at)
 			return at, nil
 		}

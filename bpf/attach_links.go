@@ -141,7 +141,11 @@ func (l *pinnedLink) programID() (ebpf.ProgramID, error) {
 func (l *pinnedLink) remove() error {
 	at, ok := l.attachment()
 	// Detach explicitly, because an unpinned link stays attached while another process, such as an agent, has it open.
-	if err := l.Detach(); err != nil && ok {
+	detach := l.Detach
+	if ok && at.Mode == Native {
+		detach = func() error { return withDetachableMTU(at.Index, l.Detach) }
+	}
+	if err := detach(); err != nil && ok {
 		return fmt.Errorf("cannot detach from %s: %w", at.Interface, err)
 	}
 	if err := os.Remove(l.path); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -10,9 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file selects the attach mode for a device. Native XDP is the fastest, but is harmful with some drivers. Auto
-// never uses generic XDP, which copies every packet that the host receives and costs up to three quarters of the
-// throughput.
+// This file selects the attach mode for a device. Native XDP is the fastest, but is harmful with some drivers; see
+// attach_drivers.go. Auto never uses generic XDP, which copies every packet that the host receives and costs up to three
+// quarters of the throughput.
 
 // Plan describes how an interface would be protected, as far as that can be determined without attaching.
 type Plan struct {
@@ -114,31 +114,6 @@ func kernelAtLeast(major, minor uint32) bool {
 func hasEthernet(dev netlink.Link) bool {
 	t := dev.Attrs().EncapType
 	return t == "ether" || t == "loopback"
-}
-
-// nativeDrawback returns why native XDP is harmful on a device even if the kernel accepts it, or "" if it is not.
-func nativeDrawback(dev netlink.Link) string {
-	if t := dev.Type(); t == "bond" || t == "team" {
-		// The kernel enforces this restriction in bond_enslave in drivers/net/bonding/bond_main.c.
-		return "native XDP on a " + t + " would prevent adding member interfaces that do not support it"
-	}
-	return driverDrawbacks[driverOf(dev)]
-}
-
-// driverDrawbacks maps a driver name to the reason why native XDP is harmful with that driver.
-var driverDrawbacks = map[string]string{
-	// In the vmxnet3 driver, vmxnet3_reset_work and vmxnet3_change_mtu recreate the receive rings without the XDP
-	// program.
-	"vmxnet3": "vmxnet3 stops running native XDP after a link reset or an MTU change",
-	// Native XDP on a veth disables segmentation offload: veth_xdp_set in drivers/net/veth.c clears
-	// NETIF_F_GSO_SOFTWARE on the peer. It would also save little, because the socket buffer already exists.
-	"veth": "native XDP on a veth disables segmentation offload, which halves throughput",
-}
-
-// driverOf returns the name of a device's driver, or "" if it is unknown.
-func driverOf(dev netlink.Link) string {
-	name, _ := driverInfo(dev)
-	return name
 }
 
 // driverInfo returns the name and version of a device's driver. It uses the ethtool ioctl, because /sys shows the

@@ -75,13 +75,67 @@ func TestAutoAvoidsNativeXDPOnVeth(t *testing.T) {
 		s := openTestShield(t, opts)
 		blockAttacker(t, s)
 		must(t, s.Attach())
-		if at := singleAttachment(t, s); at.Mode != want {
+		if at := singleAttachment(t, s); at.Mode != want || strings.Contains(at.Note, "segmentation offload") != (i > 0) {
 			t.Errorf("%+v, want %s", at, want)
 		}
 		if w.passes(t, attackerIP) {
 			t.Errorf("%s: a packet of the blocked source passed", want)
 		}
 		s.Close()
+	}
+}
+
+func TestAutoUsesNativeXDPOnlyWhereItIsKnownToBeSafe(t *testing.T) {
+	for _, c := range []struct {
+		d      nicSettings
+		native bool
+		reason string
+	}{
+		{nicSettings{driver: "virtio_net", mtu: 1500}, true, ""},
+		{nicSettings{driver: "virtio_net", mtu: 3487}, kernelAtLeast(6, 3), "ip link set dev eth0 mtu 3486"},
+		{nicSettings{driver: "virtio_net", mtu: 1500, lacksMergeableBuffers: true}, false, "mrg_rxbuf=on"},
+		{nicSettings{driver: "mlx5_core", mtu: 9000}, kernelAtLeast(6, 4), "MTU 9000"},
+		{nicSettings{driver: "igb", mtu: 1500}, true, ""},
+		{nicSettings{driver: "igc", mtu: 1500}, kernelAtLeast(7, 2), "link down"},
+		{nicSettings{driver: "ena", mtu: 9001, channels: 2, maxChannels: 2}, false, "mtu 3498 && ethtool -L eth0 combined 1"},
+		{nicSettings{driver: "vif", mtu: 1500}, false, "xen-netfront"},
+		{nicSettings{driver: "sfc", mtu: 1500}, false, "not known to be safe with the driver sfc"},
+		{nicSettings{mtu: 1500}, false, "not known to be safe"},
+	} {
+		c.d.name = "eth0"
+		got := c.d.nativeDrawback()
+		if c.native != (got == "") || !c.native && !strings.Contains(got, c.reason) {
+			t.Errorf("%+v: drawback %q; want native XDP: %v, or else %q", c.d, got, c.native, c.reason)
+		}
+	}
+}
+
+// Some drivers accept an MTU at which native XDP drops packets. The interface then changes its mode and keeps the MTU.
+func TestAutoLeavesNativeXDPWhenMTUExceedsLimit(t *testing.T) {
+	w := newVethPair(t)
+	drivers["veth"] = driver{mtu: 1500}
+	t.Cleanup(func() { drivers["veth"] = driver{} })
+	s := openTestShield(t, Options{Interfaces: []string{hostDev}})
+	blockAttacker(t, s)
+	must(t, s.Attach())
+	if at := singleAttachment(t, s); at.Mode != Native {
+		t.Fatalf("%+v", at)
+	}
+	must(t, netlink.LinkSetMTU(w.dev, 2000))
+	must(t, s.Attach())
+	if at := singleAttachment(t, s); at.Mode != fallbackMode() || !strings.Contains(at.Note, "MTU 2000") {
+		t.Errorf("%+v", at)
+	}
+	if mtu := mustLinkByName(t, hostDev).Attrs().MTU; mtu != 2000 {
+		t.Errorf("the MTU is %d, want 2000", mtu)
+	}
+	if w.passes(t, attackerIP) {
+		t.Error("a packet of the blocked source passed")
+	}
+	must(t, netlink.LinkSetMTU(w.dev, 1500))
+	must(t, s.Attach())
+	if at := singleAttachment(t, s); at.Mode != Native || at.Note != "" {
+		t.Errorf("after following the advice: %+v", at)
 	}
 }
 
@@ -331,15 +385,15 @@ func TestDriverRejectionIsDiagnosed(t *testing.T) {
 		{nicSettings{driver: "gve", mtu: 1460, rxQueues: 8, txQueues: 8, maxTXQueues: 16}, unix.EOPNOTSUPP, "rx-gro-hw", "`ethtool -K eth0 rx-gro-hw off`"},
 		{nicSettings{driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 4, maxTXQueues: 16}, unix.EINVAL, "RX 2, TX 4", "`ethtool -L eth0 rx 2 tx 2`"},
 		{nicSettings{driver: "virtio_net", mtu: 1500}, unix.EOPNOTSUPP, "the hypervisor", "ctrl_guest_offloads=on"},
-		{nicSettings{driver: "virtio_net", mtu: 9000}, unix.EINVAL, "MTU 9000", "`ip link set dev eth0 mtu 3498`"},
+		{nicSettings{driver: "sfc", mtu: 9000}, unix.EINVAL, "MTU 9000", "`ip link set dev eth0 mtu 1500`"},
 		{nicSettings{driver: "virtio_net", mtu: 1500, channels: 4, maxChannels: 4}, unix.ENOMEM, "4 of 4", "`ethtool -L eth0 combined 2`"},
-		{nicSettings{driver: "ixgbe", mtu: 9000}, unix.EINVAL, "MTU 9000", "`ip link set dev eth0 mtu 1500`"},
+		{nicSettings{driver: "ixgbe", mtu: 9000}, unix.EINVAL, "MTU 9000", "`ip link set dev eth0 mtu 3046`"},
 		{nicSettings{driver: "bridge", mtu: 1500}, unix.EOPNOTSUPP, "", ""},
 		// These cases predict a rejection before any attempt to attach.
 		{nicSettings{driver: "ena", mtu: 1500, channels: 2, maxChannels: 2}, nil, "2 of 2 channels", "`ethtool -L eth0 combined 1`"},
 		{nicSettings{driver: "virtio_net", mtu: 1500, channels: 2, maxChannels: 2}, nil, "", ""},
 		{nicSettings{driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 2, maxTXQueues: 4}, nil, "", ""},
-		{nicSettings{driver: "ixgbe", mtu: 9000}, nil, "", ""},
+		{nicSettings{driver: "sfc", mtu: 9000}, nil, "", ""},
 	} {
 		c.d.name = "eth0"
 		cause, commands := c.d.diagnoseRejection(c.err)

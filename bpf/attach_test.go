@@ -31,6 +31,7 @@ import (
 type testLink struct {
 	host, attacker netns.NsHandle
 	dev            netlink.Link // the mail host's end of the veth pair
+	peer           netlink.Link // the attacker's end; set only for real NICs
 	tx, rx         int          // AF_PACKET socket of the attacker; raw TCP socket of the mail host
 	seq            uint32
 	tags           []uint16 // VLAN EtherTypes of outgoing frames

@@ -24,7 +24,7 @@ type Options struct {
 	MailboxPorts    []uint16       // IMAP and POP3 ports; default none. At most 16 ports in all groups
 	Exempt          []netip.Prefix // local addresses whose ports are not protected; see [CheckExempt]
 	MaxExact        int            // maximum number of IPv4 /32s, and of IPv6 /64s; default 1 << 24
-	MaxCIDRs        int            // capacity of each CIDR table; default 1 << 18
+	MaxCIDRs        int            // capacity of each CIDR table, up to 1/64 of it for exceptions only; default 1 << 18
 	SYNPerSource    int            // new connections per second per source, or 0; see [CheckLimits]
 	SYNTotal        int            // new connections per second from all sources; 0 means no limit
 	Hold            bool           // briefly delays the first SYN of new sources; see [Shield.HoldAlive]
