@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -22,6 +21,7 @@ import (
 // and mxshield's programs.
 type virtualMachine struct {
 	arch       *architecture
+	qemuRoot   string // private root file system that contains QEMU
 	binDir     string // output directory of buildBinaries
 	runPattern string
 	timeout    time.Duration
@@ -157,20 +157,20 @@ func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, sta
 		return nil, false, err
 	}
 	defer testOutput.Close()
-	cmd := exec.CommandContext(ctx, m.arch.qemu, slices.Concat(m.arch.qemuArgs, []string{
+	cmd, err := qemuCommand(ctx, m.qemuRoot, m.arch.qemu, slices.Concat(m.arch.qemuArgs, nicArgs(), []string{
 		// Some tests need two CPUs. The CPUs share one emulator thread, because with separate threads one CPU can
 		// execute code that the other is patching, and then hang or crash on the temporary int3 breakpoint.
 		"-accel", "tcg,thread=single", "-smp", "2", "-m", "3000",
 		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
 		"-kernel", m.kernelPath, "-initrd", m.initrdPath,
 		"-append", m.arch.kernelArgs + " loglevel=5 panic=-1 softlockup_panic=1 watchdog_thresh=60 mitigations=off random.trust_cpu=on",
-		// TestRealDriversKeepDroppingAfterNICChanges needs two NICs on the same link. The machine does not boot from
-		// them, so they need no ROM.
-		"-netdev", "hubport,hubid=0,id=wire0", "-device", "vmxnet3,netdev=wire0,mac=52:54:00:00:00:01,romfile=",
-		"-netdev", "hubport,hubid=0,id=wire1", "-device", "virtio-net-pci,netdev=wire1,mac=52:54:00:00:00:02,romfile=",
 		"-chardev", "file,id=console,path=" + m.logPath + ".console",
 		"-chardev", "file,id=output,path=/dev/fd/3",
-	})...)
+	}))
+	if err != nil {
+		pipeWriter.Close()
+		return nil, false, err
+	}
 	cmd.ExtraFiles = []*os.File{pipeWriter}
 	cmd.Stdout, cmd.Stderr = log, log
 	if err := cmd.Start(); err != nil {

@@ -6,8 +6,8 @@
 //
 //	go run ./scripts/kernels [-kernels 5.10,6.1,arm64] [-run REGEXP] [-log-dir DIR]
 //
-// It needs qemu-system-x86_64, qemu-system-aarch64 for arm64, and root privileges to build the root file systems. The
-// machines are fully emulated, so /dev/kvm is not needed, and each kernel keeps one CPU busy for several minutes.
+// It needs root privileges to build the root file systems, one of which holds QEMU. The machines are fully emulated, so
+// /dev/kvm is not needed, and each kernel keeps one CPU busy for several minutes.
 // DIR/KERNEL.log contains all test and kernel output, including the reasons for skipped tests. The exit status is 1 if
 // a test failed or a machine did not finish.
 package main
@@ -76,10 +76,9 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, k := range wanted {
-		if _, err := exec.LookPath(k.arch.qemu); err != nil {
-			return fmt.Errorf("%s is not installed\nhint: run apt-get install --no-install-recommends %s", k.arch.qemu, k.arch.qemuPackage)
-		}
+	qemuRoot, err := lab.Root(ctx, lab.CacheDir(), lab.KindQEMU, func(s string) { logProgress("QEMU: %s", s) })
+	if err != nil {
+		return err
 	}
 	tmp, err := os.MkdirTemp("", "mxshield-kernels-")
 	if err != nil {
@@ -104,7 +103,7 @@ func run(ctx context.Context) error {
 	for _, k := range wanted {
 		logProgress("%s: building the virtual machine", k.name)
 		m := virtualMachine{
-			arch: k.arch, binDir: binDirs[k.arch], runPattern: match, timeout: limit,
+			arch: k.arch, qemuRoot: qemuRoot, binDir: binDirs[k.arch], runPattern: match, timeout: limit,
 			logPath: filepath.Join(logDir, k.name+".log"), verbose: verbose,
 		}
 		r := kernelReport{kernel: k.name}

@@ -31,6 +31,7 @@ const (
 	KindDovecot24  Kind = "dovecot24"  // Dovecot 2.4, which has different config and log formats
 	KindSieve24    Kind = "sieve24"    // Dovecot 2.4 with the Sieve plugins
 	KindOpenSMTPD7 Kind = "opensmtpd7" // OpenSMTPD 7, needed because TLS and logins fail in 6.8 with OpenSSL 3
+	KindQEMU       Kind = "qemu"       // QEMU for x86-64 and arm64; the QEMU of Debian 12 cannot emulate an igb NIC
 
 	// The following root file systems contain a kernel for an emulated machine, each from the Debian release that ships
 	// it.
@@ -53,7 +54,7 @@ var archByKind = map[Kind]string{
 var suiteByKind = map[Kind]string{
 	KindDovecot24: "trixie", KindSieve24: "trixie", KindOpenSMTPD7: "trixie", KindDebian12: "bookworm", KindDebian13: "trixie",
 	KindLinux510: "bullseye", KindLinux61: "bookworm", KindLinux612: "trixie", KindLinux7: "forky",
-	KindLinux612ARM64: "trixie", KindDocker: "trixie",
+	KindLinux612ARM64: "trixie", KindDocker: "trixie", KindQEMU: "trixie",
 }
 
 // rootPackages lists the packages of each kind of root file system. The first package determines the directory name in
@@ -85,6 +86,7 @@ var rootPackages = map[Kind][]string{
 	KindCrowdSec:  {"crowdsec"},
 	KindHooks:     {"nftables", "sqlite3"},
 	KindDocker:    {"docker.io", "docker-cli", "docker-compose", "iptables", "util-linux", "sed", "tar"},
+	KindQEMU:      {"qemu-system-x86", "qemu-system-arm"},
 	KindConfigs:   {"nginx", "apache2-bin", "syslog-ng-core"},
 	KindLinux510:  linuxPackages,
 	KindLinux61:   linuxPackages,
@@ -100,8 +102,8 @@ var rootPackages = map[Kind][]string{
 var linuxPackages = []string{linuxMetapackagePrefix + "amd64", "busybox-static"}
 
 // linuxMetapackagePrefix, followed by an architecture, names the Debian package that depends on the newest kernel of
-// its release.
-const linuxMetapackagePrefix = "linux-image-cloud-"
+// its release. The smaller cloud kernels lack the drivers of physical NICs.
+const linuxMetapackagePrefix = "linux-image-"
 
 var basePackages = []string{"dash", "coreutils", "mount"}
 
