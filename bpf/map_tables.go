@@ -107,6 +107,9 @@ func (t *blockTables) set(p netip.Prefix, word uint32) error {
 		e.drops = old.drops
 	}
 	if !isExactSize(p) {
+		if limit := t.maxBlockedCIDRs(p); e.scope() != 0 && !inCIDRs && t.cidrs.count(p.Addr().Is4()) >= limit {
+			return tableFullError(limit, shortenBlocksHint)
+		}
 		if isLongerThan64(p) && !inCIDRs {
 			return t.setInside64(p, e)
 		}
@@ -132,6 +135,14 @@ func (t *blockTables) set(p netip.Prefix, word uint32) error {
 		return t.deleteCIDR(p)
 	}
 	return nil
+}
+
+// maxBlockedCIDRs returns the number of entries from which the trie for p accepts only exceptions. It reserves 1,024 of every
+// 65,536 entries for them.
+func (t *blockTables) maxBlockedCIDRs(p netip.Prefix) int {
+	m, _ := t.cidrTable(p)
+	capacity := int(m.MaxEntries()) - 1 // see putCIDR
+	return capacity - capacity/65536*1024
 }
 
 // setInside64 adds an IPv6 prefix longer than /64. If the enclosing /64 is in the exact-match table, where it would

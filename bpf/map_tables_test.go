@@ -586,3 +586,21 @@ func TestConcurrentReadsAndWrites(t *testing.T) {
 		t.Errorf("Each went on after false: %d, %v", n, err)
 	}
 }
+
+func TestFullCIDRTableStillAcceptsExceptions(t *testing.T) {
+	const capacity, reserved = 1 << 16, 1024
+	s := openTestShield(t, Options{MaxCIDRs: capacity})
+	network := func(i int) netip.Prefix {
+		return netip.PrefixFrom(netip.AddrFrom4([4]byte{11, byte(i >> 8), byte(i), 0}), 24)
+	}
+	for i := range capacity - reserved {
+		must(t, s.Set(network(i), ScopeMX, time.Time{}))
+	}
+	if err := s.Set(network(capacity-1), ScopeMX, time.Time{}); !errors.Is(err, ErrFull) {
+		t.Errorf("a block in the reserved part: %v, want ErrFull", err)
+	}
+	for i := range reserved {
+		must(t, s.Set(netip.PrefixFrom(network(i).Addr().Next(), 32), 0, time.Time{}))
+	}
+	must(t, s.Set(network(0), ScopeAll, time.Time{})) // an existing block can still be changed
+}

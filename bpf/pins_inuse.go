@@ -5,12 +5,25 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
 
 // ErrInUse means that a running agent has locked the pin directory.
 var ErrInUse = errors.New("pin directory is in use by a running agent")
+
+// lockDir takes the agent's lock on the pin directory. It waits briefly, because InUse also takes the lock.
+func lockDir(dir *os.File) (err error) {
+	for range 20 {
+		err = unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+		if !errors.Is(err, unix.EWOULDBLOCK) {
+			break
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+	return err
+}
 
 // InUse returns ErrInUse, with a hint, if an agent is using a pin directory. It returns nil if none does, or if there
 // are no pins.

@@ -44,7 +44,7 @@ func (enf *enforcer) updateForOutcome(k prefixKey, o *outcome, at uint32) sinkUp
 		isException = isException || w != k && enf.decider.decide(w, at).drop
 	})
 	enf.decider.feeds.eachCovering(k, func(w prefixKey) { isException = isException || w != k && enf.decider.decide(w, at).drop })
-	return sinkUpdate{key: k, remove: !isException}
+	return sinkUpdate{key: k, remove: !isException, exempt: true}
 }
 
 // refresh recomputes whether the given prefixes are blocked, and updates the kernel. It does the same for every prefix
@@ -70,7 +70,7 @@ func (enf *enforcer) refreshAhead(at uint32, keys []prefixKey, total int) error 
 	if cap(affected) <= maxScratchLen {
 		enf.keyScratch, enf.updateScratch = affected, updates
 	}
-	_, err := enf.writer.writeAhead(updates, total)
+	_, err := enf.writer.writeAhead(updates, total, at)
 	return cmp.Or(err, enf.allowSync.pushIfChanged(at))
 }
 
@@ -142,7 +142,7 @@ func (enf *enforcer) retryFailed(at uint32) {
 		if tries++; tries > maxRetriesPerPass {
 			break
 		}
-		_, _ = enf.writer.write([]sinkUpdate{enf.desiredState(k, at)})
+		_, _ = enf.writer.write([]sinkUpdate{enf.desiredState(k, at)}, at)
 	}
 }
 
@@ -158,6 +158,9 @@ func (enf *enforcer) enforcementError(k prefixKey, at uint32) string {
 	}
 	for bits := int(k.bits); bits >= int(minBits); bits-- {
 		w := k.masked(uint8(bits))
+		if enf.writer.withheldFor[w] {
+			return "" // the prefix passes although its exception is missing
+		}
 		if err, ok := enf.writer.failed[w]; ok {
 			return err.Error()
 		}

@@ -96,7 +96,7 @@ func (r *resyncPass) step(f func()) {
 			r.at, r.lastExpireTime = r.enf.lastExpireTime, r.enf.lastExpireTime
 		}
 		f()
-		n, err := r.enf.writer.writeAhead(r.unordered, r.missing)
+		n, err := r.enf.writer.writeAhead(r.unordered, r.missing, r.at)
 		r.changed, r.missing, r.err, r.unordered = r.changed+n, r.missing-n, cmp.Or(r.err, err), r.unordered[:0]
 	})
 }
@@ -162,7 +162,7 @@ func (r *resyncPass) addMissingFeedPrefixes() {
 // add queues the rule, if any, for a prefix that the kernel lacks. o must be the decision for k.
 func (r *resyncPass) add(k prefixKey, o *outcome) {
 	switch want := r.enf.updateForOutcome(k, o, r.at); {
-	case want.remove:
+	case want.remove && !r.enf.writer.needsException(want):
 	case want.scope != ScopeNone && r.enf.hasNothingInside(k):
 		r.unordered = append(r.unordered, want)
 	default:
@@ -177,7 +177,7 @@ func (r *resyncPass) writeOrdered() {
 			for i := range batch {
 				batch[i] = r.enf.desiredState(batch[i].key, r.at)
 			}
-			n, err := r.enf.writer.write(batch)
+			n, err := r.enf.writer.write(batch, r.at)
 			r.changed, r.err = r.changed+n, cmp.Or(r.err, err)
 		})
 	}

@@ -30,9 +30,12 @@ type batchSink interface {
 type sinkUpdate struct {
 	key    prefixKey
 	remove bool  // whether to remove the prefix's rule from the kernel
+	exempt bool  // for a removal, whether the table lets the prefix pass instead of having no decision on it
 	scope  Scope // ScopeNone creates an exception inside a wider block
 	until  uint32
 }
+
+func (u *sinkUpdate) isException() bool { return !u.remove && u.scope == ScopeNone }
 
 // writeOrder returns the sort key of an update. Exceptions are written before drops, so that no legitimate source is
 // dropped while a wide block is being installed. Removals come last.
@@ -49,8 +52,21 @@ func (u *sinkUpdate) writeOrder() int {
 
 // sinkWriter writes rule updates to the kernel (the Sink) and remembers which ones failed.
 type sinkWriter struct {
-	sink   Sink // nil if nothing is enforced
-	failed map[prefixKey]error
+	sink    Sink                                    // nil if nothing is enforced
+	desired func(k prefixKey, at uint32) sinkUpdate // enforcer.desiredState
+	failed  map[prefixKey]error
+
+	// withheldFor holds the exceptions that could not be written, and whose enclosing blocks were therefore removed.
+	// withheld counts them for each prefix that contains one. See enforce_exceptions.go.
+	withheldFor map[prefixKey]bool
+	withheld    map[prefixKey]int
+}
+
+func newSinkWriter(sink Sink, desired func(k prefixKey, at uint32) sinkUpdate) sinkWriter {
+	return sinkWriter{
+		sink: sink, desired: desired,
+		failed: map[prefixKey]error{}, withheldFor: map[prefixKey]bool{}, withheld: map[prefixKey]int{},
+	}
 }
 
 // sortUpdates puts updates into a safe order: first exceptions, then drop rules, then removals. Within each group,
@@ -65,30 +81,48 @@ func sortUpdates(updates []sinkUpdate) {
 }
 
 // write sends all updates to the kernel in a safe order. It returns the number of updates and the first error.
-func (w *sinkWriter) write(updates []sinkUpdate) (n int, first error) {
-	return w.writeAhead(updates, 0)
+func (w *sinkWriter) write(updates []sinkUpdate, at uint32) (n int, first error) {
+	return w.writeAhead(updates, 0, at)
 }
 
 // writeAhead is like write for the first part of about total new rules. The kernel can then grow its maps once, while
 // they are still small, instead of copying them repeatedly with the table locked.
-func (w *sinkWriter) writeAhead(updates []sinkUpdate, total int) (n int, first error) {
+func (w *sinkWriter) writeAhead(updates []sinkUpdate, total int, at uint32) (n int, first error) {
 	if w.sink == nil || len(updates) == 0 {
 		return 0, nil
 	}
 	sortUpdates(updates)
-	sets := sort.Search(len(updates), func(i int) bool { return updates[i].remove })
-	first = w.setRules(updates[:sets], max(sets, total+total/8)) // with room for the next blocks
-	for i := range updates[sets:] {
-		k := updates[sets+i].key
-		if err := w.recordResult(k, w.sink.Remove(k.prefix())); first == nil {
-			first = err
+	blocks := sort.Search(len(updates), func(i int) bool { return !updates[i].isException() })
+	removals := sort.Search(len(updates), func(i int) bool { return updates[i].remove })
+	for _, u := range updates[:blocks] {
+		first = cmp.Or(first, w.writeException(u.key, at))
+	}
+	sizeHint := max(removals, total+total/8) // with room for the next blocks
+	first = cmp.Or(first, w.setBlocks(updates[blocks:removals], sizeHint))
+	for _, u := range updates[removals:] {
+		if w.needsException(u) {
+			first = cmp.Or(first, w.writeException(u.key, at))
+		} else {
+			first = cmp.Or(first, w.recordResult(u.key, w.sink.Remove(u.key.prefix())))
 		}
 	}
 	return len(updates), first
 }
 
-// setRules sends updates, which must not be removals, to the kernel, and returns the first error.
-func (w *sinkWriter) setRules(updates []sinkUpdate, sizeHint int) (first error) {
+// setBlocks sends drop rules to the kernel, except for those that are withheld. It returns the first error.
+func (w *sinkWriter) setBlocks(updates []sinkUpdate, sizeHint int) (first error) {
+	if len(w.withheld) > 0 {
+		for _, u := range updates {
+			w.releaseBlocksAround(u.key) // the prefix may have been exempt
+		}
+		updates = slices.DeleteFunc(slices.Clone(updates), func(u sinkUpdate) bool {
+			if w.withheld[u.key] == 0 {
+				return false
+			}
+			w.failed[u.key], first = errWithheld, errWithheld
+			return true
+		})
+	}
 	many, ok := w.sink.(batchSink)
 	if !ok || sizeHint < 16 {
 		for _, o := range updates {
@@ -114,6 +148,7 @@ func (w *sinkWriter) recordResult(k prefixKey, err error) error {
 		w.failed[k] = err
 	} else {
 		delete(w.failed, k)
+		w.releaseBlocksAround(k)
 	}
 	return err
 }

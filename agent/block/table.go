@@ -66,7 +66,8 @@ func New(o Options) *Table {
 	t.changes = changeLog{decider: &t.decider}
 	t.counter = entryCounts{decider: &t.decider, nextSweep: &t.store.nextSweep, changes: &t.changes}
 	t.allowSync = newAllowlistSync(&t.decider, o.Sink)
-	t.enforcer = enforcer{decider: &t.decider, counter: &t.counter, allowSync: &t.allowSync, changes: &t.changes, writer: sinkWriter{o.Sink, map[prefixKey]error{}}}
+	t.enforcer = enforcer{decider: &t.decider, counter: &t.counter, allowSync: &t.allowSync, changes: &t.changes}
+	t.enforcer.writer = newSinkWriter(o.Sink, t.enforcer.desiredState)
 	t.store = entryStore{
 		records: &t.records, origins: &t.origins, counter: &t.counter, allowSync: &t.allowSync,
 		originClears: originClearSet{origins: &t.origins}, maxEntries: o.MaxEntries, retainUntil: map[uint32]uint32{},

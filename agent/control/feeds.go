@@ -56,6 +56,8 @@ type FeedDone struct {
 	Feed  block.FeedInfo `json:"feed"`
 	Known []netip.Prefix `json:"known,omitempty"` // up to 100 listed clients that are exempt as known senders
 	Words string         `json:"words,omitempty"` // description of the effect, for a dry run
+	// Unenforced is the error text if some prefixes could not be written to the kernel, usually because a table is full.
+	Unenforced string `json:"unenforced,omitempty"`
 }
 
 const (

@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/bpf"
 )
 
 // This file implements blocks, unblocks and allows while no agent is running. Each change is queued in a file, which
@@ -83,9 +84,25 @@ func (a *Agent) applyAndSave(o *Order) (results []block.Result, err error) {
 		results, done = append(results, r), append(done, p)
 	}
 	if o.Prefixes = done; len(done) > 0 {
-		errs = append(errs, saveOrders(a.stateDir, []Order{*o}))
+		errs = append(errs, a.queue([]Order{*o}))
 	}
 	return results, errors.Join(errs...)
+}
+
+// handoverTimeout is how long a change waits for an agent that is running but may be hung.
+const handoverTimeout = 3 * time.Second
+
+// queue saves changes for the agent. An agent that starts later applies them before it writes to the BPF maps. One that has
+// started meanwhile may have replaced or rewritten the maps, so queue waits until it has applied the changes too.
+func (a *Agent) queue(orders []Order) error {
+	if err := saveOrders(a.stateDir, orders); err != nil {
+		return err
+	}
+	deadline := time.Now().Add(handoverTimeout)
+	for errors.Is(bpf.InUse(a.pins), bpf.ErrInUse) && a.PendingChanges() > 0 && time.Now().Before(deadline) {
+		time.Sleep(50 * time.Millisecond)
+	}
+	return nil
 }
 
 // maxRejectionDetails limits how many rejected changes are described individually in the response to a bulk request.
@@ -125,7 +142,7 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 	if len(orders) == 0 {
 		return summary, nil
 	}
-	return summary, saveOrders(a.stateDir, orders)
+	return summary, a.queue(orders)
 }
 
 func actionForKind(k block.Kind) Action {

@@ -47,19 +47,19 @@ type Agent struct {
 	Saved   time.Time
 	Trouble error // error from reading the saved state, if any
 
-	stateDir, user string
-	node           string
-	now            func() time.Time
-	state          *store.Reader // nil if there is no state file
-	kernel         *kernelSink   // nil if no BPF maps are pinned
-	table          *block.Table
-	reasons        map[netip.Prefix]string // why each prefix was blocked automatically; loaded on first use
+	stateDir, pins, user string
+	node                 string
+	now                  func() time.Time
+	state                *store.Reader // nil if there is no state file
+	kernel               *kernelSink   // nil if no BPF maps are pinned
+	table                *block.Table
+	reasons              map[netip.Prefix]string // why each prefix was blocked automatically; loaded on first use
 }
 
 // Open loads the state file in stateDir and the pinned BPF maps in the directory pins. user is the name that the audit
 // history records for any changes.
 func Open(stateDir, pins, user string) (*Agent, error) {
-	a := &Agent{stateDir: stateDir, user: user, now: time.Now, node: "this host"}
+	a := &Agent{stateDir: stateDir, pins: pins, user: user, now: time.Now, node: "this host"}
 	var err error
 	if a.kernel, err = openKernelSink(pins); err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"cmp"
 	"fmt"
 	"net/url"
 	"time"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 var (
@@ -98,7 +100,7 @@ func postChange(c *ctl, x *cli.Context, path string, req any) error {
 	if err := c.post(x.Context, c.client, path, req, &d); err != nil {
 		return err
 	}
-	return c.render(d, func() {
+	err := c.render(d, func() {
 		if d.Words != "" {
 			fmt.Fprintln(c.out, d.Words)
 		}
@@ -118,6 +120,19 @@ func postChange(c *ctl, x *cli.Context, path string, req any) error {
 		printOverriddenAllows(c, x, d.Results)
 		printReplicationAndWarnings(c, status, d.Results, d.Cluster)
 	})
+	return cmp.Or(err, checkExemptionsApplied(d.Results))
+}
+
+// checkExemptionsApplied returns an error if the filter may still drop a prefix that was unblocked or allowlisted.
+func checkExemptionsApplied(results []block.Result) error {
+	for i := range results {
+		r := &results[i]
+		if r.Unenforced != "" && (r.Entry.Kind == block.Clear || r.Entry.Kind == block.Allow) {
+			return hint.New("the agent keeps retrying; to stop dropping packets now, run `mxshieldctl off`",
+				"the eBPF filter may still drop %s: %s", formatEntryPrefix(r.Entry), r.Unenforced)
+		}
+	}
+	return nil
 }
 
 // printOverriddenAllows prints the allowlist entries that a new manual block overrides.

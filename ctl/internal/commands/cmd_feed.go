@@ -165,6 +165,9 @@ func putFeed(c *ctl, x *cli.Context, name string, list []netip.Prefix) error {
 			}
 			fmt.Fprintf(c.out, "%s%s: %s\n", label, pluralize(f.Known, "known sender", "known senders"), formatFirstPrefixes(d.Known, f.Known))
 		}
+		if d.Unenforced != "" {
+			fmt.Fprintf(c.out, "  WARNING: part of the feed is not enforced: %s; see `mxshieldctl manual limitations`\n", d.Unenforced)
+		}
 	})
 }
 

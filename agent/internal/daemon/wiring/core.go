@@ -107,7 +107,7 @@ func NewCore(ctx context.Context, o Options) (*Core, error) {
 		backfillDone: make(chan struct{})}
 	table := block.Options{Origin: o.Node}
 	if o.Shield != nil {
-		table.Sink = o.Shield
+		table.Sink = datapath.Sink{Shield: o.Shield}
 	}
 	c.Table = block.New(table)
 	var renamed bool

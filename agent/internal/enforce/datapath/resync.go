@@ -2,11 +2,26 @@ package datapath
 
 import (
 	"log/slog"
+	"net/netip"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/bpf"
 )
+
+// Sink is the block.Sink of the agent. The block table can also read its rules.
+type Sink struct{ *bpf.Shield }
+
+// DropsAround reports whether the longest entry that is wider than p and contains it is a block.
+func (s Sink) DropsAround(p netip.Prefix) bool {
+	for bits := p.Bits() - 1; bits >= 0; bits-- {
+		r, found, _ := s.Lookup(netip.PrefixFrom(p.Addr(), bits).Masked()) // after an error, no exception can be written either
+		if found {
+			return r.Scope != 0
+		}
+	}
+	return false
+}
 
 // Resync updates the BPF maps to match the block table. If orphans is true, it also removes map entries that are not in
 // the block table. In a dry run, shield is nil and Resync does nothing.

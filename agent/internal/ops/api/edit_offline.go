@@ -16,7 +16,9 @@ import (
 	"github.com/mxshield/mxshield/agent/offline"
 )
 
-const offlinePollInterval = 5 * time.Second // time between scans for new command files
+// offlinePollInterval is the time between scans for new command files. It must be well below handoverTimeout in package
+// offline.
+const offlinePollInterval = time.Second
 
 // OfflineCommands applies the commands that mxshieldctl queued in files while no agent was responding. It checks for
 // them at startup, before the BPF maps are filled, and periodically afterwards, because an agent may hang and recover.

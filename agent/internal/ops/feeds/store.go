@@ -146,6 +146,7 @@ func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes)
 	if err != nil {
 		// The block table retries the kernel update, so a warning is enough.
 		s.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
+		done.Unenforced = err.Error()
 	}
 	done.Feed = info
 	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, fmt.Sprintf("%s: %s, %s exempted", r.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), hint.Count(info.Known, "known sender", "known senders")))
