@@ -419,7 +419,7 @@ func runKillRounds(t *testing.T, mode Mode) {
 }
 
 // A new mailbox port is protected from the next packet on, and the other ports stay protected.
-func TestSetMailboxPortsTakesEffectImmediately(t *testing.T) {
+func TestPortChangesTakeEffectImmediately(t *testing.T) {
 	s := openTestShield(t, Options{})
 	must(t, s.Set(netip.MustParsePrefix("198.18.0.1/32"), ScopeAll, time.Time{}))
 	verdict := func(port uint16) Reason {
@@ -445,6 +445,14 @@ func TestSetMailboxPortsTakesEffectImmediately(t *testing.T) {
 	}
 	if err := s.SetMailboxPorts([]uint16{25}); err == nil || s.builder.opts.MailboxPorts[0] != 993 {
 		t.Errorf("port 25 in two groups: %v, %v", err, s.builder.opts.MailboxPorts)
+	}
+	for _, unfiltered := range [][]uint16{{25}, {25, 465, 587, 993}, {587, 2525}, nil} {
+		must(t, s.SetUnfilteredPorts(unfiltered))
+		for _, port := range []uint16{25, 587, 993} {
+			if got, want := verdict(port).Drop(), !slices.Contains(unfiltered, port); got != want {
+				t.Errorf("unfiltered ports %v: port %d: drop = %v, want %v", unfiltered, port, got, want)
+			}
+		}
 	}
 }
 

@@ -195,19 +195,30 @@ func (s *Shield) ClockStepped() bool {
 // SetMailboxPorts changes the protected IMAP and POP3 ports. It atomically replaces each BPF program with one that has
 // the new ports, so no packet of a blocked source passes during the change.
 func (s *Shield) SetMailboxPorts(ports []uint16) error {
+	return s.replacePorts(&s.builder.opts.MailboxPorts, ports)
+}
+
+// SetUnfilteredPorts makes the programs pass all packets to the given ports, even if they are in a protected group. It
+// replaces the programs as SetMailboxPorts does.
+func (s *Shield) SetUnfilteredPorts(ports []uint16) error {
+	return s.replacePorts(&s.builder.unfilteredPorts, ports)
+}
+
+// replacePorts sets one of the builder's lists of ports, and rebuilds the programs if it has changed.
+func (s *Shield) replacePorts(list *[]uint16, ports []uint16) error {
 	var was []uint16
 	changed := false
 	err := s.rebuildTable(true, func(x *exactTable) int {
-		if was = s.builder.opts.MailboxPorts; slices.Equal(was, ports) {
+		if was = *list; slices.Equal(was, ports) {
 			return 0
 		}
-		s.builder.opts.MailboxPorts, changed = slices.Clone(ports), true
+		*list, changed = slices.Clone(ports), true
 		return x.capacity()
 	})
 	if err != nil && changed {
 		s.attachMu.Lock()
 		defer s.attachMu.Unlock()
-		s.builder.opts.MailboxPorts = was
+		*list = was
 	}
 	return err
 }
