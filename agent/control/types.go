@@ -55,6 +55,7 @@ type Status struct {
 
 	State   State             `json:"state"`                // status of the state file
 	Never   []block.Never     `json:"never"`                // never-block rules, excluding DNS-based ones
+	Proxies []block.Never     `json:"proxies,omitempty"`    // proxies in front of the mail server, which are exempt from blocks
 	Uses    map[string]uint64 `json:"allow_uses,omitempty"` // blocks prevented by each allowlist entry in the config
 	Senders []Sender          `json:"senders,omitempty"`    // DNS-based allowlist entries
 	DNS     *DNS              `json:"dns,omitempty"`        // DNS statistics; nil if DNS lookups are disabled

@@ -23,6 +23,7 @@ const (
 	KindLogrotate Kind = "logrotate"
 	KindPromtool  Kind = "promtool" // promtool, which checks Prometheus metrics, rules and queries
 	KindCrowdSec  Kind = "crowdsec"
+	KindHAProxy   Kind = "haproxy"
 	KindHooks     Kind = "hooks"   // nft and sqlite3, for testing hooks
 	KindConfigs   Kind = "configs" // nginx, Apache and syslog-ng, to validate config files written for them
 
@@ -84,6 +85,7 @@ var rootPackages = map[Kind][]string{
 	KindLogrotate: {"logrotate", "gzip"},
 	KindPromtool:  {"prometheus"},
 	KindCrowdSec:  {"crowdsec"},
+	KindHAProxy:   {"haproxy"},
 	KindHooks:     {"nftables", "sqlite3"},
 	KindDocker:    {"docker.io", "docker-cli", "docker-compose", "iptables", "util-linux", "sed", "tar"},
 	KindQEMU:      {"qemu-system-x86", "qemu-system-arm"},

@@ -76,7 +76,7 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 			inspect = task.NextTick(hostCheckInterval)
 			m.checkHost(ctx)
 		case <-m.core.RulesChanged:
-			m.core.AllowlistRules.Refresh(ctx, false)
+			m.core.RefreshExemptions(ctx, false)
 		case <-m.core.ContainersChanged:
 			m.core.AdoptContainers(ctx, m.cfg)
 		case <-compare.C:

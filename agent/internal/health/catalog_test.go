@@ -361,6 +361,26 @@ var warningCatalog = []struct {
 			"Run `postconf mynetworks` and fix the error. The agent retries automatically.",
 		},
 		{
+			"proxies", "hosts use the PROXY protocol on port",
+			"Too many hosts act as proxies, so further ones can be blocked. Any host that reaches the port can forge client addresses.",
+			"Restrict the port to your proxies with a firewall, and add them to `allow` in the config. The warning clears after a day.",
+		},
+		{
+			"proxy settings", "cannot read which proxies the mail server trusts",
+			"A query of the mail server's settings failed, so a new proxy can be blocked.",
+			"Fix the error shown. The agent retries every five minutes.",
+		},
+		{
+			"proxy connections", "cannot find the proxies that connect to the mail server",
+			"The kernel does not report ended connections, so nothing is dropped on the ports that require the PROXY protocol.",
+			"Use a kernel with CONFIG_INET_DIAG, and add your proxies to `allow` in the config.",
+		},
+		{
+			"unfiltered ports", "cannot change the filtering of the ports that require the PROXY protocol",
+			"The eBPF filter could not be replaced, so it may drop the packets of an unknown proxy, or none on these ports.",
+			"Fix the error shown, and reload the agent.",
+		},
+		{
 			"open relay", "this mail server is an open relay",
 			"The Postfix or Exim config lets untrusted clients send mail to any recipient, which spammers will abuse.",
 			"Restrict mynetworks or relay_from_hosts to your own networks, or add reject_unauth_destination to smtpd_relay_restrictions, as the warning says.",

@@ -96,6 +96,7 @@ func (p *Pipeline) countEventLocked(line []byte, e *maillog.Event, now time.Time
 	p.eventCounts[e.MTA][e.Kind] += uint64(e.Count)
 	p.loginNames.Observe(e)
 	p.opts.SelfCheck.ObserveSession(e, now)
+	p.opts.Proxies.ObserveEvent(e, now)
 	if p.opts.Config.Weights[e.Kind] > 0 {
 		p.sampleLines.Add(p.opts.Config.SourceOf(e.Source), line)
 	}

@@ -36,6 +36,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/enforce/probation"
+	"github.com/mxshield/mxshield/agent/internal/enforce/proxies"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
@@ -68,6 +69,7 @@ type Options struct {
 	Ports             *datapath.Ports
 	SelfCheck         *datapath.SelfCheck
 	Probation         *probation.Tracker // nil in a dry run
+	Proxies           *proxies.Tracker   // may be nil
 	Cluster           *cluster.Cluster
 
 	OnLines      func(n int) // called with the size of each batch of lines

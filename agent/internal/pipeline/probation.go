@@ -18,19 +18,23 @@ const ProbationPassedReason = "known sender whose mail was accepted on probation
 // its LiftBlock callback while an event is being processed.
 func (p *Pipeline) EndProbationLocked(source netip.Prefix, now time.Time) {
 	x := p.opts.Table.Decide(source, now)
-	if x.By == nil {
-		return
+	if x.By != nil && p.liftBlockLocked(source, x.By.Cause, ProbationPassedReason, now) {
+		p.scorer.HalveScore(source, now)
 	}
-	r, err := p.opts.Table.Apply(block.Entry{Prefix: source, Kind: block.Clear, Cause: x.By.Cause, Hits: 1, Until: now, Reason: ProbationPassedReason}, now)
+}
+
+// liftBlockLocked unblocks source on all nodes, without a grace period, and reports whether that succeeded.
+func (p *Pipeline) liftBlockLocked(source netip.Prefix, cause block.Cause, reason string, now time.Time) bool {
+	r, err := p.opts.Table.Apply(block.Entry{Prefix: source, Kind: block.Clear, Cause: cause, Hits: 1, Until: now, Reason: reason}, now)
 	if err != nil {
-		p.opts.Log.Warn("cannot unblock a known sender that passed probation", "client", source, "error", err)
-		return
+		p.opts.Log.Warn("cannot unblock a "+reason, "client", source, "error", err)
+		return false
 	}
-	p.scorer.HalveScore(source, now)
-	p.opts.State.Audit(store.Audit{Time: now.UTC(), Who: "agent", Action: "unblock", Prefix: source, Detail: ProbationPassedReason})
+	p.opts.State.Audit(store.Audit{Time: now.UTC(), Who: "agent", Action: "unblock", Prefix: source, Detail: reason})
 	p.opts.State.WritePriority(r.Entry)
 	p.opts.Cluster.SchedulePublish()
-	p.opts.Log.Info("client unblocked", "prefix", source, "because", ProbationPassedReason)
+	p.opts.Log.Info("client unblocked", "prefix", source, "because", reason)
+	return true
 }
 
 // resumeProbations passes every entry of the block table to the probation tracker, which allows trial connections from

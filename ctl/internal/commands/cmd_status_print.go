@@ -26,6 +26,7 @@ func printStatus(to *terminal, s *control.Status, long bool) {
 	p.printFilter()
 	p.printBlocks()
 	p.printAllowlist()
+	p.printProxies()
 	p.printPackets()
 	p.printRateLimits()
 	p.printConnectionHandling()
@@ -117,6 +118,13 @@ func (p *statusPrinter) printBlocks() {
 		if len(t.Changed) > 0 {
 			p.line("weights", "changed in the config: %s", t.PointList(t.Changed))
 		}
+	}
+}
+
+// printProxies prints a line for each proxy that is exempt from blocks.
+func (p *statusPrinter) printProxies() {
+	for _, n := range p.status.Proxies {
+		p.line("exempt", "%s: %s", n.Prefix, n.Rule)
 	}
 }
 

@@ -24,7 +24,7 @@ var (
 	// overridingRuleNames explains why a block is not in effect, given the rule that decides instead.
 	overridingRuleNames = map[block.Rule]string{
 		block.RuleNever: "exempt", block.RuleConfig: "allowlisted in the config", block.RuleManualAllow: "allowlisted",
-		block.RuleSender: "DNS-based allowlist entry", block.RuleManualBlock: "a manual block applies",
+		block.RuleSender: "exempt from automatic blocks", block.RuleManualBlock: "a manual block applies",
 		block.RuleBlock: "another block applies", block.RuleCleared: "unblocked", block.RuleNone: "expired",
 	}
 )

@@ -115,7 +115,7 @@ func (a *Agent) RunLookups(t testing.TB) (stop func()) {
 		for {
 			select {
 			case <-a.RulesChanged:
-				a.AllowlistRules.Refresh(ctx, false)
+				a.RefreshExemptions(ctx, false)
 			case <-ctx.Done():
 				return
 			}

@@ -28,6 +28,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
 	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
 	"github.com/mxshield/mxshield/agent/internal/enforce/probation"
+	"github.com/mxshield/mxshield/agent/internal/enforce/proxies"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
@@ -69,6 +70,7 @@ type Core struct {
 	AllowlistRegistry *allowlist.Registry
 	DNSAllowlist      *allowlist.DNSEntries
 	OwnMXs            *allowlist.OwnMXs
+	Proxies           *proxies.Tracker
 	Attachment        *datapath.Attachment
 	Ports             *datapath.Ports
 	SelfCheck         *datapath.SelfCheck
@@ -135,7 +137,7 @@ func NewCore(ctx context.Context, o Options) (*Core, error) {
 		Config: o.Config, Node: o.Node, StartTime: c.StartTime, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics,
 		State: c.State, Loaded: c.loadedState, Inputs: c.Inputs, KnownSenders: c.KnownSenders, DNSLists: c.DNSLists, MTARejects: c.MTARejects,
 		Resolver: o.Resolver, DNSAllowlist: c.DNSAllowlist, AllowlistRegistry: c.AllowlistRegistry, Table: c.Table, Ports: c.Ports,
-		MTA: o.Containers.MTA, SelfCheck: c.SelfCheck, Probation: c.Probation, Cluster: c.Cluster,
+		MTA: o.Containers.MTA, SelfCheck: c.SelfCheck, Probation: c.Probation, Proxies: c.Proxies, Cluster: c.Cluster,
 		OnLines: c.FloodControl.ObserveLines, RulesChanged: c.RulesChanged.Notify,
 	})
 	return c, nil
@@ -185,6 +187,10 @@ func (c *Core) initAllowlist() {
 	c.AllowlistRegistry.Load()
 	c.DNSAllowlist = allowlist.NewDNSEntries(o.Config.DNSAllows, c.AllowlistRegistry, o.Resolver, c.State, c.RulesChanged.Notify, o.Log)
 	c.OwnMXs = allowlist.NewOwnMXs(o.Config.OwnDomains, o.Containers.MTA, o.Resolver, c.State, c.RulesChanged.Notify, o.Log)
+	c.Proxies = proxies.New(proxies.Options{
+		MTA: o.Containers.MTA, Sessions: o.Containers.Sessions(), State: c.State, Warnings: o.Warnings, Log: o.Log,
+		TrustedNow: c.Table.TrustedNow, OnChange: c.RulesChanged.Notify,
+	})
 	shared := func() []block.Never { return c.Pipeline.SharedSourceRules() }
 	exemptions := func() (list []block.Never) {
 		c.callOps(c.callbacks.exemptions != nil, func() { list = c.callbacks.exemptions() })
@@ -194,7 +200,7 @@ func (c *Core) initAllowlist() {
 		Config: o.Config, Table: c.Table, State: c.State, Warnings: o.Warnings, DNSEntries: c.DNSAllowlist, RefreshSignal: c.RulesChanged,
 		MTA:        o.Containers.MTA,
 		OnChange:   func(own, mxs []netip.Addr) { c.Pipeline.SetOwnAddrs(own, mxs) },
-		ExtraRules: []func() []block.Never{c.Cluster.PeerRules, c.OwnMXs.Rules, c.DNSAllowlist.Rules, shared, exemptions},
+		ExtraRules: []func() []block.Never{c.Cluster.PeerRules, c.Proxies.Rules, c.OwnMXs.Rules, c.DNSAllowlist.Rules, shared, exemptions},
 	})
 }
 

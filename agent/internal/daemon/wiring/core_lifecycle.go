@@ -28,7 +28,19 @@ func NewTask(name string, run func(context.Context)) Task {
 func (c *Core) Resume(ctx context.Context) {
 	c.Pipeline.Resume()
 	c.Ports.RestoreMailboxPorts()
-	c.AllowlistRules.Refresh(ctx, true)
+	c.Proxies.ReadSettings(ctx)
+	c.RefreshExemptions(ctx, true)
+}
+
+// RefreshExemptions installs the never-block rules and the ports that are not filtered. If postfix is true, it reads
+// mynetworks again.
+func (c *Core) RefreshExemptions(ctx context.Context, postfix bool) {
+	unfiltered := c.Proxies.UnfilteredPorts() // read first, so that no port is filtered before its proxies are exempt
+	c.AllowlistRules.Refresh(ctx, postfix)
+	c.Ports.SetUnfiltered(unfiltered)
+	for _, rule := range c.Proxies.Rules() {
+		c.Pipeline.WithdrawProxyBlock(rule.Prefix.Addr(), time.Now())
+	}
 }
 
 // Resync updates the BPF maps to match the blocklist, and raises a warning if that fails; see datapath.Resync.
@@ -89,16 +101,18 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 		NewTask("cluster scores", c.Cluster.RunDelayedVerdicts),
 		NewTask("DNS-based allowlist", c.DNSAllowlist.Run),
 		NewTask("own MX hosts", c.OwnMXs.Run),
+		NewTask("proxies", c.Proxies.Run),
 		NewTask("pre-accept DNSBL lookups", c.Preaccept.Run),
 		NewTask("flood protection", c.FloodControl.Run),
 		NewTask("probation", c.Probation.Run),
 	)
 }
 
-// RereadMTASettings reads the mail server's mynetworks again, and has flood control reread its limits.
+// RereadMTASettings reads the mail server's mynetworks and proxies again, and has flood control reread its limits.
 func (c *Core) RereadMTASettings(ctx context.Context) {
 	c.mtaChanged.Notify()
-	c.AllowlistRules.Refresh(ctx, true)
+	c.Proxies.ReadSettings(ctx)
+	c.RefreshExemptions(ctx, true)
 }
 
 // AdoptContainers applies the settings of a mail server whose container has started or changed. The cfg argument is the
@@ -122,6 +136,7 @@ func (c *Core) statusSections() []func(*control.Status, map[string]string) {
 		c.Inputs.AddStatus,
 		c.Cluster.Status,
 		c.DNSAllowlist.Status,
+		c.Proxies.Status,
 		c.DNSLists.Status,
 		c.Pipeline.MTARejectStatus,
 		c.Preaccept.Status,

@@ -22,6 +22,8 @@ type Ports struct {
 	// mailboxes holds the detected IMAP/POP3 ports, or nil. Only the maintenance loop changes it.
 	mailboxes atomic.Pointer[mailboxState]
 
+	unfiltered atomic.Pointer[[]uint16] // see SetUnfiltered; may be nil
+
 	listenerNote atomic.Pointer[string]
 }
 
@@ -51,9 +53,32 @@ func (ps *Ports) CloseBlockedSessions() {
 	}
 }
 
+// SetUnfiltered stops dropping packets and closing sessions on the given ports, and resumes it on all others.
+func (ps *Ports) SetUnfiltered(ports []uint16) {
+	if ps.opts.Shield == nil || slices.Equal(ports, ps.unfilteredPorts()) {
+		return
+	}
+	err := ps.opts.Shield.SetUnfilteredPorts(ports)
+	ps.opts.Warnings.Check("unfiltered ports", "cannot change the filtering of the ports that require the PROXY protocol", err)
+	if err == nil {
+		ps.unfiltered.Store(&ports)
+		ps.CloseBlockedSessions()
+	}
+}
+
+func (ps *Ports) unfilteredPorts() []uint16 {
+	if ports := ps.unfiltered.Load(); ports != nil {
+		return *ports
+	}
+	return nil
+}
+
 // shouldClose reports whether a session must be closed, which is the case if the block table drops its packets.
 func (ps *Ports) shouldClose(local netip.AddrPort, peer netip.Addr) bool {
 	if ps.attachment.OffMarker() != nil || ps.opts.IsResponding(peer) || slices.ContainsFunc(ps.opts.Config.Exempt, func(p netip.Prefix) bool { return p.Contains(local.Addr()) }) {
+		return false
+	}
+	if slices.Contains(ps.unfilteredPorts(), local.Port()) {
 		return false
 	}
 	decision := ps.opts.Table.Decide(netip.PrefixFrom(peer, peer.BitLen()), time.Now())

@@ -2,12 +2,9 @@ package mtaconf
 
 import (
 	"context"
-	"errors"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 )
 
 // A DNSBL is a DNS blocklist that Postfix uses to reject clients.
@@ -31,23 +28,9 @@ type DNSBLSettings struct {
 // only some Postfix instances respond, their settings are returned along with the error.
 func RejectingDNSBLs(ctx context.Context, o DiscoverOptions) (s DNSBLSettings, err error) {
 	o.setDefaults()
-	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
-	defer cancel()
-	others, err := o.postconf(ctx, "-x", "-h", "multi_instance_directories")
-	if err != nil {
-		return s, err
-	}
-	for i, dir := range append([]string{""}, splitList(others)...) {
-		p, e := queryPostfix(ctx, &o, dir)
-		if e != nil {
-			err = errors.Join(err, e)
-			continue
-		}
-		if i > 0 && p.mainParams["multi_instance_enable"] != "yes" {
-			continue // a disabled Postfix instance is never started
-		}
-		p.addDNSBLSettings(&s)
-	}
+	params := append([]string{"postscreen_dnsbl_action", "postscreen_dnsbl_sites", "postscreen_dnsbl_threshold",
+		"smtpd_restriction_classes", "rbl_reply_maps"}, restrictionParams...)
+	err = eachPostfixInstance(ctx, &o, params, func(p *postfixSettings) { p.addDNSBLSettings(&s) })
 	seen := map[DNSBL]bool{}
 	s.Lists = slices.DeleteFunc(s.Lists, func(l DNSBL) bool {
 		duplicate := seen[l]
@@ -57,57 +40,9 @@ func RejectingDNSBLs(ctx context.Context, o DiscoverOptions) (s DNSBLSettings, e
 	return s, err
 }
 
-// postfixSettings holds the DNSBL-related settings of one Postfix instance.
-type postfixSettings struct {
-	mainParams         map[string]string // parameters from main.cf
-	restrictionClasses []string          // names of restriction classes, which are defined in mainParams
-	masterCF           string            // master.cf, one line per service
-	overrides          map[string]string // per-service parameters, keyed by SERVICE/TYPE/NAME
-}
-
 // restrictionParams lists the Postfix parameters that can contain reject_rbl_client.
 var restrictionParams = []string{"smtpd_client_restrictions", "smtpd_helo_restrictions", "smtpd_sender_restrictions", "smtpd_relay_restrictions",
 	"smtpd_recipient_restrictions", "smtpd_data_restrictions"}
-
-// queryPostfix reads the settings of the instance configured in dir, or of the default instance if dir is empty. It
-// uses postconf -x, which expands variables.
-func queryPostfix(ctx context.Context, o *DiscoverOptions, dir string) (p postfixSettings, err error) {
-	query := func(args ...string) (out string) {
-		if dir != "" {
-			args = append([]string{"-c", dir}, args...)
-		}
-		if err == nil {
-			out, err = o.postconf(ctx, args...)
-		}
-		return out
-	}
-	p.mainParams = parseSettings(query(append([]string{"-x", "multi_instance_enable", "postscreen_dnsbl_action", "postscreen_dnsbl_sites",
-		"postscreen_dnsbl_threshold", "smtpd_restriction_classes", "rbl_reply_maps"}, restrictionParams...)...))
-	if p.restrictionClasses = splitList(p.mainParams["smtpd_restriction_classes"]); len(p.restrictionClasses) > 0 {
-		maps.Copy(p.mainParams, parseSettings(query(append([]string{"-x"}, p.restrictionClasses...)...)))
-	}
-	p.masterCF, p.overrides = query("-M"), parseSettings(query("-x", "-P"))
-	return p, err
-}
-
-// parseSettings parses lines of the form "NAME = VALUE".
-func parseSettings(text string) map[string]string {
-	list := map[string]string{}
-	for line := range strings.Lines(text) {
-		if name, value, ok := strings.Cut(line, "="); ok {
-			list[strings.TrimSpace(name)] = strings.TrimSpace(value)
-		}
-	}
-	return list
-}
-
-// serviceParam returns the effective value of a parameter for a service.
-func (p *postfixSettings) serviceParam(service, name string) string {
-	if v, ok := p.overrides[service+"/"+name]; ok {
-		return v
-	}
-	return p.mainParams[name]
-}
 
 // addDNSBLSettings adds the settings of the services that handle port 25 to s.
 func (p *postfixSettings) addDNSBLSettings(s *DNSBLSettings) {

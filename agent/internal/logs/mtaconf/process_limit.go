@@ -5,14 +5,11 @@ import (
 	"context"
 	"errors"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
 // ProcessLimit describes how many clients a mail server serves concurrently, and what happens to further clients.
@@ -41,7 +38,7 @@ func QueryProcessLimit(ctx context.Context, ports []uint16, opts DiscoverOptions
 	if opts.Container != nil {
 		return ProcessLimit{}, nil
 	}
-	if r, err := eximProcessLimit(ctx, opts.Exim, opts.Root); r.Server != "" {
+	if r, err := eximProcessLimit(ctx, &opts); r.Server != "" {
 		return r, err
 	}
 	return sendmailProcessLimit(opts.underRoot("/etc/mail/sendmail.cf")), nil
@@ -165,29 +162,11 @@ const eximDefaultLimit = 20 // Exim's default for smtp_accept_max
 var eximLimitPattern = regexp.MustCompile(`(?m)^[ \t]*(smtp_accept_max|smtp_accept_reserve)[ \t]*=[ \t]*(\S+)`)
 
 // eximProcessLimit returns Exim's connection limit minus the slots reserved for smtp_reserve_hosts. Clients above the
-// limit get a 421 reply (Exim specification, chapter 14, smtp_accept_max). If running Exim fails, for example because
-// of the agent's systemd sandbox, its config file is read instead. Only a timeout is also returned as an error.
-func eximProcessLimit(ctx context.Context, programs []string, root string) (r ProcessLimit, timeout error) {
-	text, installed := "", false
-	for _, program := range programs {
-		output, err := privsep.Output(ctx, program, "-bP", "smtp_accept_max", "smtp_accept_reserve")
-		if installed = installed || !IsNotInstalled(err); err == nil {
-			text, timeout = output, nil
-			break
-		}
-		if errors.Is(err, context.DeadlineExceeded) {
-			timeout = err
-		}
-	}
+// limit get a 421 reply (Exim specification, chapter 14, smtp_accept_max).
+func eximProcessLimit(ctx context.Context, o *DiscoverOptions) (r ProcessLimit, timeout error) {
+	text, installed, timeout := eximSettings(ctx, o, "smtp_accept_max", "smtp_accept_reserve")
 	if !installed {
 		return r, nil
-	}
-	for _, path := range EximConfigs {
-		if text != "" {
-			break
-		}
-		b, _ := os.ReadFile(filepath.Join(root, path))
-		text = string(b)
 	}
 	r = ProcessLimit{Server: "Exim", Limit: eximDefaultLimit, RejectsExcess: true, SharedByAllPorts: true}
 	reserved := 0

@@ -93,7 +93,7 @@ func TestQueryProcessLimitReportsUnreadSettings(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 0)
 	defer cancel()
-	if got, err := eximProcessLimit(ctx, []string{fakeCommand(t, "exec sleep 1000")}, t.TempDir()); err == nil || got.Limit != eximDefaultLimit {
+	if got, err := eximProcessLimit(ctx, &DiscoverOptions{Exim: []string{fakeCommand(t, "exec sleep 1000")}, Root: t.TempDir()}); err == nil || got.Limit != eximDefaultLimit {
 		t.Errorf("Exim times out: got %+v, %v", got, err)
 	}
 }

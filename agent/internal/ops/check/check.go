@@ -22,6 +22,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
 	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
 	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
+	"github.com/mxshield/mxshield/agent/internal/enforce/proxies"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/ops/export"
@@ -129,6 +130,14 @@ func (c *checker) checkAllowlist(ctx context.Context) {
 		notes = append(notes, "cannot get mynetworks from Postfix: "+err.Error())
 	}
 	never, more := allowlist.BaseRules(c.cfg, c.cfg.Allow, nets)
+	settings, err := mtaconf.QueryProxies(ctx, c.containers.MTA())
+	if err != nil {
+		notes = append(notes, "cannot read which proxies the mail server trusts: "+err.Error())
+	}
+	never, notes = append(never, proxies.TrustedRules(settings)...), append(notes, settings.Notes...)
+	for _, l := range settings.Listeners {
+		notes = append(notes, fmt.Sprintf("port %d requires the PROXY protocol, so the agent exempts the proxies that use it", l.Port))
+	}
 	c.printLine("never block", "%s:", hint.Count(len(never), "entry", "entries"))
 	for _, n := range never {
 		c.printLine("", "%-24s %s", n.Prefix, n.Rule)

@@ -1,0 +1,61 @@
+package sessions
+
+import (
+	"net"
+	"net/netip"
+	"slices"
+	"testing"
+)
+
+func TestEndWatcherReportsShortConnectionsToItsPorts(t *testing.T) {
+	for _, place := range []string{"host", "container"} {
+		t.Run(place, func(t *testing.T) {
+			p := newTestNet(t)
+			p.listen("tcp", "[::]:25")
+			p.listen("tcp4", "192.0.2.25:587")
+			set := new(Set)
+			files, err := OpenNamespaceFiles()
+			must(t, err)
+			namespace := NewNamespace(files)
+			defer namespace.Close()
+			watcher := set.WatchEnds([]uint16{25, 465})
+			defer watcher.Close()
+			read := watcher.Read
+			if place == "container" {
+				set.Replace([]Container{{Namespace: namespace, Serving: true}})
+				read = func() (list []Ended, err error) {
+					p.inNamespace(p.client, func() { list, err = watcher.Read() })
+					return list, err
+				}
+			}
+			_, err = read()
+			must(t, err)
+
+			p.dial("198.18.0.2", "192.0.2.25:587").Close()
+			c := p.dial("198.18.0.1", "192.0.2.25:25")
+			isAlive(c)
+			isAlive(c)
+			must(t, c.(*net.TCPConn).SetLinger(0)) // health checks end with a reset
+			c.Close()
+			var got []Ended
+			eventually(t, "a connection is reported", func() bool {
+				got, err = read()
+				must(t, err)
+				return len(got) > 0
+			})
+			want := Ended{Local: netip.MustParseAddrPort("192.0.2.25:25"), Peer: netip.MustParseAddr("198.18.0.1"), PeerSentData: true, SentSegments: 3}
+			if !slices.Equal(got, []Ended{want}) {
+				t.Errorf("Read returned %+v, want only %+v", got, want)
+			}
+
+			// The container's sockets must still serve dumps afterwards.
+			watcher.Close()
+			p.dial("198.18.0.2", "192.0.2.25:587")
+			for range diagSocketsPerNamespace {
+				if on, err := set.ListeningPorts([]uint16{587}); err != nil || len(on) == 0 {
+					t.Errorf("ListeningPorts after Close returned %v, %v, want port 587", on, err)
+				}
+			}
+		})
+	}
+}

@@ -1,0 +1,214 @@
+package mtaconf
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+)
+
+// Proxies describes the hosts from which the mail server accepts the address of a client in place of their own.
+type Proxies struct {
+	Trusted []TrustedProxy `json:"trusted,omitempty"`
+	// Listeners are the sockets that require the PROXY protocol and accept it from any host.
+	Listeners []ProxyListener `json:"listeners,omitempty"`
+	Notes     []string        `json:"-"` // a message for each list item that could not be used
+}
+
+// A TrustedProxy is an item of a list of proxies in the mail server's configuration.
+type TrustedProxy struct {
+	Prefix  netip.Prefix `json:"prefix"`
+	Setting string       `json:"setting"` // such as "Exim hosts_proxy"
+}
+
+// A ProxyListener is an element of Proxies.Listeners.
+type ProxyListener struct {
+	Addr netip.Addr `json:"addr,omitzero"` // invalid if the socket listens on all addresses
+	Port uint16     `json:"port"`
+}
+
+// QueryProxies reads the proxy settings of Postfix, Exim, OpenSMTPD and Dovecot. A server that is not installed is not
+// an error.
+func QueryProxies(ctx context.Context, o DiscoverOptions) (p Proxies, err error) {
+	o.setDefaults()
+	err = eachPostfixInstance(ctx, &o, postfixProxyParams, p.addPostfix)
+	if IsNotInstalled(err) {
+		err = nil
+	}
+	if o.Container != nil {
+		return p, err
+	}
+	p.addOpenSMTPD(&o)
+	return p, errors.Join(err, p.addExim(ctx, &o), p.addDovecot(ctx, &o))
+}
+
+// trust adds the items of a list of proxies.
+func (p *Proxies) trust(setting string, items []string) {
+	for _, item := range items {
+		prefix, ok := parseNetwork(item)
+		proxy := TrustedProxy{prefix, setting}
+		switch {
+		case strings.HasPrefix(item, "!"), item == "localhost":
+		case !ok || IsOverbroadNetwork(prefix):
+			note := fmt.Sprintf("%.100q in %s is not an IP address or a small network, so it is not exempt from blocks; "+
+				"add your proxies to `allow` in the config", item, setting)
+			if !slices.Contains(p.Notes, note) {
+				p.Notes = append(p.Notes, note)
+			}
+		case !slices.Contains(p.Trusted, proxy):
+			p.Trusted = append(p.Trusted, proxy)
+		}
+	}
+}
+
+// addListener adds a socket on host, which is empty, a name or an IP address. It omits sockets that only this host can
+// reach.
+func (p *Proxies) addListener(host string, port uint16) {
+	addr, _ := netip.ParseAddr(strings.Trim(host, "[]")) // a name counts as all addresses
+	if addr.IsLoopback() || host == "localhost" || host == "lo" {
+		return
+	}
+	if addr.IsUnspecified() {
+		addr = netip.Addr{}
+	}
+	p.Listeners = append(p.Listeners, ProxyListener{addr, port})
+}
+
+// postfixProxyParams lists the parameters that addPostfix needs.
+var postfixProxyParams = []string{
+	"postscreen_upstream_proxy_protocol", "smtpd_upstream_proxy_protocol", "smtpd_authorized_xclient_hosts",
+}
+
+// addPostfix adds the settings of one instance. Postfix has a list of hosts for XCLIENT, but none for the PROXY
+// protocol.
+func (p *Proxies) addPostfix(s *postfixSettings) {
+	for line := range strings.Lines(s.masterCF) {
+		f := strings.Fields(line) // master.cf columns: 0 is the service, 1 the type, 7 the command
+		if len(f) < 8 || f[7] != "smtpd" && f[7] != "postscreen" {
+			continue
+		}
+		service, command := f[0]+"/"+f[1], f[7]
+		if command == "smtpd" {
+			const name = "smtpd_authorized_xclient_hosts"
+			p.trust("Postfix "+name, splitList(s.serviceParam(service, name)))
+		}
+		port, ok := servicePort(f[0])
+		if ok && f[1] == "inet" && s.serviceParam(service, command+"_upstream_proxy_protocol") != "" {
+			p.addListener(f[0][:max(0, strings.LastIndex(f[0], ":"))], port)
+		}
+	}
+}
+
+// addOpenSMTPD adds the listeners with the option proxy-v2 (see smtpd.conf(5)).
+func (p *Proxies) addOpenSMTPD(o *DiscoverOptions) {
+	for _, path := range []string{"/etc/smtpd.conf", "/etc/opensmtpd/smtpd.conf", "/etc/mail/smtpd.conf"} {
+		text, _ := os.ReadFile(o.underRoot(path))
+		for line := range strings.Lines(joinContinuedLines(string(text))) {
+			line, _, _ = strings.Cut(line, "#")
+			f := strings.Fields(strings.ReplaceAll(line, `"`, ""))
+			if len(f) < 4 || f[0] != "listen" || !slices.Contains(f, "proxy-v2") {
+				continue
+			}
+			service := "smtp"
+			if i := slices.Index(f[:len(f)-1], "port"); i >= 0 {
+				service = f[i+1]
+			} else if slices.Contains(f, "smtps") {
+				service = "smtps"
+			}
+			if port, ok := servicePort(service); ok {
+				p.addListener(f[2], port)
+			}
+		}
+	}
+}
+
+func joinContinuedLines(text string) string { return strings.ReplaceAll(text, "\\\n", "") }
+
+// addExim adds the hosts in hosts_proxy. With "*", Exim requires the PROXY protocol from every client.
+func (p *Proxies) addExim(ctx context.Context, o *DiscoverOptions) error {
+	items, err := eximList(ctx, o, "hosts_proxy", 0)
+	if !slices.Contains(items, "*") {
+		p.trust("Exim hosts_proxy", items)
+		return err
+	}
+	ports, portsErr := eximList(ctx, o, "daemon_smtp_ports", 0)
+	if len(ports) == 0 {
+		ports = []string{"smtp"}
+	}
+	for _, service := range ports {
+		if port, ok := servicePort(service); ok {
+			p.addListener("", port)
+		}
+	}
+	return errors.Join(err, portsErr)
+}
+
+// maxEximListDepth limits how deeply named lists may refer to other named lists.
+const maxEximListDepth = 3
+
+// eximList returns the items of a main option, or of a named host list if name starts with "+". It expands named lists.
+func eximList(ctx context.Context, o *DiscoverOptions, name string, depth int) (items []string, timeout error) {
+	text, _, timeout := eximSettings(ctx, o, name)
+	key := strings.Replace(regexp.QuoteMeta(name), `\+`, `hostlist[ \t]+`, 1)
+	m := regexp.MustCompile(`(?m)^[ \t]*` + key + `[ \t]*=(.*)$`).FindStringSubmatch(joinContinuedLines(text))
+	if m == nil {
+		return nil, timeout
+	}
+	for _, item := range splitEximList(m[1]) {
+		if !strings.HasPrefix(item, "+") || depth == maxEximListDepth {
+			items = append(items, item)
+			continue
+		}
+		named, err := eximList(ctx, o, item, depth+1)
+		items, timeout = append(items, named...), errors.Join(timeout, err)
+	}
+	return items, timeout
+}
+
+// splitEximList splits a list at colons, or at the character that follows a leading "<". A doubled separator is part of
+// an item (Exim specification, chapter 6, "List construction").
+func splitEximList(value string) (items []string) {
+	value = strings.Trim(strings.TrimSpace(value), `"`)
+	separator := ":"
+	if len(value) >= 2 && value[0] == '<' {
+		separator, value = value[1:2], value[2:]
+	}
+	const escaped = "\x00"
+	for item := range strings.SplitSeq(strings.ReplaceAll(value, separator+separator, escaped), separator) {
+		if item = strings.TrimSpace(item); item != "" {
+			items = append(items, strings.ReplaceAll(item, escaped, separator))
+		}
+	}
+	return items
+}
+
+var dovecotProxiesPattern = regexp.MustCompile(`(?m)^[ \t]*haproxy_trusted_networks[ \t]*=([^#\n]*)`)
+
+// addDovecot adds the hosts in haproxy_trusted_networks. If doveconf fails, for example because it may not read a
+// private key, the config files are read instead. Only a timeout is an error.
+func (p *Proxies) addDovecot(ctx context.Context, o *DiscoverOptions) error {
+	const name = "haproxy_trusted_networks"
+	value, err := privsep.Output(ctx, o.Doveconf, "-h", name)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+	if err != nil && !IsNotInstalled(err) {
+		files, _ := filepath.Glob(o.underRoot("/etc/dovecot/conf.d/*.conf"))
+		more, _ := filepath.Glob(o.underRoot("/etc/dovecot/*.conf"))
+		for _, path := range append(files, more...) {
+			text, _ := os.ReadFile(path)
+			for _, m := range dovecotProxiesPattern.FindAllSubmatch(text, -1) {
+				value += " " + string(m[1])
+			}
+		}
+	}
+	p.trust("Dovecot "+name, splitList(value))
+	return nil
+}

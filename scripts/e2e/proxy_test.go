@@ -1,0 +1,105 @@
+package e2e
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// haproxyConfig has a health check that sends EHLO after the first line of postscreen's greeting, which is a pregreet.
+const haproxyConfig = `defaults
+  mode tcp
+  timeout connect 30s
+  timeout check 30s
+  timeout client 1m
+  timeout server 1m
+listen smtp
+  bind %s
+  option tcp-check
+  tcp-check expect string 220
+  tcp-check send "EHLO check.example.net\r\n"
+  tcp-check expect rstring [25][0-9][0-9]
+  server mx %s %s source %s check inter 300ms fall 1000000
+`
+
+// TestProxyIsNeverBlocked puts HAProxy on a public address in front of postscreen. The agent is installed after the
+// health checks have begun, so that it finds their pregreets in the log before it has seen a connection.
+func TestProxyIsNeverBlocked(t *testing.T) {
+	for _, tt := range []struct {
+		header    string
+		proxy, mx netip.Addr
+	}{
+		{"send-proxy", netip.MustParseAddr("203.0.113.200"), lab.MX4},
+		{"send-proxy-v2", netip.MustParseAddr("2001:db8:600d:200::1"), lab.MX6},
+	} {
+		t.Run(tt.header, func(t *testing.T) {
+			r := newRig(t, lab.Options{Postscreen: true}, "")
+			enable := "postconf -e postscreen_upstream_proxy_protocol=haproxy && postfix reload"
+			if out, err := r.mta.(*lab.Postfix).Run("sh", "-c", enable); err != nil {
+				t.Fatalf("%s: %v: %s", enable, err, out)
+			}
+			root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindHAProxy, nil)
+			if err != nil {
+				t.Skip("skipped: no HAProxy:", err)
+			}
+			front, backend := netip.AddrPortFrom(lab.Router4, 2525), netip.AddrPortFrom(tt.mx, 25)
+			server := fmt.Sprintf("%s:25", tt.mx) // HAProxy takes the last colon as the separator
+			config := fmt.Sprintf(haproxyConfig, front, server, tt.header, tt.proxy.String()+":0")
+			if err := lab.StartHAProxy(t.Context(), r.topology.Net, root, r.dir, config); err != nil {
+				t.Fatal(err)
+			}
+			r.eventually("the log has three pregreets of the proxy", func() bool {
+				log, _ := os.ReadFile(r.mta.LogPath())
+				return strings.Count(string(log), "PREGREET") >= 3
+			})
+			r.start()
+			r.awaitLogRead()
+			sendMail := func(when string) {
+				t.Helper()
+				got := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, front, lab.LegitimateOptions{Talk: longTimeouts})
+				if got.Accepted != 1 {
+					t.Fatalf("%s: mail through the proxy was not accepted: %+v", when, got.Result)
+				}
+			}
+			r.eventually("why mentions the health checks", func() bool {
+				out, _ := r.ctl("why", tt.proxy.String())
+				return strings.Contains(out, "health checks")
+			})
+			sendMail("after the installation")
+			r.eventually("the block from the first health checks is withdrawn", func() bool {
+				log, _ := os.ReadFile(r.agentLogPath)
+				return strings.Count(string(log), `"client blocked"`) == strings.Count(string(log), `"client unblocked"`)
+			})
+			r.eventually("status shows the proxy", func() bool {
+				out, _ := r.ctl("status")
+				return strings.Contains(out, "proxy that has relayed mail")
+			})
+
+			// After a restart the port is filtered at once, so only the exemption lets the proxy through.
+			r.stop()
+			r.start()
+			attacker, direct := lab.Sources(lab.Attack4, 1)[0], tt.proxy.Next()
+			lab.RunDictionaryAttack(t.Context(), r.topology.Net, attacker, front, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 30, PerSession: 15})
+			r.awaitBlock(attacker)
+			network := netip.PrefixFrom(tt.proxy, tt.proxy.BitLen()-4).Masked()
+			feed := filepath.Join(r.dir, "feed.txt")
+			if err := os.WriteFile(feed, []byte(tt.proxy.String()+"\n"), 0o644); err != nil {
+				t.Fatal(err)
+			}
+			r.mustCtl("feed", "set", "test", "--file", feed)
+			r.mustCtl("block", network.String())
+			if !r.connectTimesOut(direct, backend) {
+				t.Errorf("%s is in the blocked network %s, but can connect", direct, network)
+			}
+			sendMail("with the proxy in a feed and in a blocked network")
+			if out, _ := r.ctl("why", tt.proxy.String()); !strings.Contains(out, "never blocked: proxy that has relayed mail") {
+				t.Errorf("why %s does not name the exemption:\n%s", tt.proxy, out)
+			}
+		})
+	}
+}
