@@ -252,7 +252,7 @@ func (c *Core) initEnforcement() {
 	}
 	c.Attachment, c.Ports, c.SelfCheck = datapath.New(datapath.Options{
 		Config: o.Config, Shield: o.Shield, OffMarker: o.OffMarker, Table: c.Table, State: c.State, Warnings: o.Warnings,
-		Log: o.Log, IsResponding: responding, Sessions: o.Containers.Sessions(),
+		Log: o.Log, IsResponding: responding, Sessions: o.Containers.Sessions(), Unprotected: o.Containers.Unprotected,
 		EventCount: func() uint64 { return c.Pipeline.Events().Total() },
 		Resync:     func() error { return datapath.Resync(o.Shield, c.Table, false, o.Log) },
 	})

@@ -9,6 +9,7 @@ import (
 	"os"
 	"runtime"
 	"slices"
+	"sync"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -39,6 +40,9 @@ type Report struct {
 	// HostPostfix is the configuration of that server if it is Postfix, which may be in a container with host networking.
 	HostPostfix   *mtaconf.Snapshot
 	HostReadError string // why that configuration is unreadable
+	// Unprotected maps the address of a container to its SMTP ports that the config does not list. The zero address
+	// stands for the host.
+	Unprotected map[netip.Addr][]uint16
 }
 
 // A Container is a network namespace in which a process listens on a mail port.
@@ -46,6 +50,7 @@ type Container struct {
 	Inode   uint64     // identifies the namespace
 	NetnsID int        // ID of the namespace, as seen from the host
 	Bridges []int      // indexes of the bridges to which it is attached
+	Parents []int      // indexes of the host's interfaces on which it has a macvlan or ipvlan interface
 	IsProxy bool       // whether nginx or HAProxy holds one of its listening sockets
 	Addr    netip.Addr // first global address
 	Ports   []uint16   // mail ports on which it listens, before translation
@@ -66,19 +71,24 @@ func Inspect(cfg *config.Config) (r Report, files []*os.File, err error) {
 	if err != nil {
 		return r, nil, err
 	}
-	listeners, err := sessions.Listeners(cfg.MXPorts)
+	all, err := sessions.Listeners()
 	if err != nil {
 		return r, nil, err
 	}
+	listeners := onPorts(all, cfg.MXPorts)
 	r.HostForwards = host.hasOwner(portForwarders, listeners)
 	r.HostServes, r.Confined = len(listeners) > 0 && !r.HostForwards, isConfined()
 	r.HostPostfix, r.HostReadError = host.readPostfixConfig(listeners)
-	if r.Attached = len(bridgesByID); r.Attached == 0 {
-		return r, nil, nil
-	}
-	targets, _ := sessions.ForwardingTargets(cfg.CandidatePorts()) // without conntrack, selectServers draws conclusions from the listeners
+	r.addUnprotected(netip.Addr{}, host.unprotectedSMTPPorts(all, cfg))
+	r.Attached = len(bridgesByID)
+	published := host.dockerPorts(unprotectedListeners(all, cfg))
+	targets := sync.OnceValue(func() map[netip.AddrPort]uint16 {
+		// Without conntrack, selectServers draws conclusions from the listeners.
+		targets, _ := sessions.ForwardingTargets(cfg.CandidatePorts())
+		return targets
+	})
 	for _, group := range others {
-		c, more, err := inspectNamespace(group, bridgesByID, cfg.CandidatePorts(), targets)
+		c, more, err := inspectNamespace(group, bridgesByID, cfg, targets)
 		switch {
 		case errors.Is(err, errNotAttached), errors.Is(err, os.ErrNotExist), errors.Is(err, unix.ESRCH):
 			continue
@@ -86,11 +96,16 @@ func Inspect(cfg *config.Config) (r Report, files []*os.File, err error) {
 			closeFiles(files)
 			return Report{}, nil, err
 		}
-		if r.Visible++; len(c.Ports) == 0 || len(r.Containers) == maxContainers {
+		r.Visible++
+		if _, hasVeth := bridgesByID[c.NetnsID]; !hasVeth {
+			r.Attached++
+		}
+		r.addUnprotectedOf(&c, published, cfg)
+		if len(c.Ports) == 0 || len(r.Containers) == maxContainers {
 			closeFiles(more)
 			continue
 		}
-		r.Containers, files = append(r.Containers, c), append(files, more...)
+		r.Containers, files = append(r.Containers, c.Container), append(files, more...)
 	}
 	return r, files, nil
 }
@@ -129,8 +144,17 @@ func attachedNamespaces() (map[int][]int, error) {
 
 var errNotAttached = errors.New("the network namespace is not attached to this host")
 
+// An inspectedContainer is a Container with the details that only Inspect needs.
+type inspectedContainer struct {
+	Container
+	addrs          []netip.Addr // all global addresses
+	otherSMTPPorts []uint16     // SMTP ports on which it listens and that the config does not list
+}
+
 // inspectNamespace describes the network namespace of a group of processes, and opens its files.
-func inspectNamespace(group *processGroup, bridgesByID map[int][]int, ports []uint16, targets map[netip.AddrPort]uint16) (c Container, files []*os.File, err error) {
+func inspectNamespace(
+	group *processGroup, bridgesByID map[int][]int, cfg *config.Config, targets func() map[netip.AddrPort]uint16,
+) (c inspectedContainer, files []*os.File, err error) {
 	namespace, pidfd, err := group.open()
 	if err != nil {
 		return c, nil, err
@@ -142,18 +166,23 @@ func inspectNamespace(group *processGroup, bridgesByID map[int][]int, ports []ui
 			closeFiles(files)
 		}
 	}()
-	id, err := netlink.GetNetNsIdByFd(int(namespace.Fd()))
-	bridges, attached := bridgesByID[id]
-	if err != nil || !attached {
+	c.Container = Container{Inode: group.namespaceInode, Parents: findParents(namespace), Forwarded: map[uint16]uint16{}}
+	if len(c.Parents) > 0 {
+		// The filter needs an ID to find the container's listener, and without a veth the host may have none yet. The
+		// value -1 lets the kernel choose. The call fails if the namespace already has an ID.
+		_ = netlink.SetNetNsIdByFd(int(namespace.Fd()), -1)
+	}
+	c.NetnsID, err = netlink.GetNetNsIdByFd(int(namespace.Fd()))
+	bridges, hasVeth := bridgesByID[c.NetnsID]
+	if err != nil || !hasVeth && len(c.Parents) == 0 {
 		return c, files, errNotAttached
 	}
-	c = Container{Inode: group.namespaceInode, NetnsID: id, Forwarded: map[uint16]uint16{}}
 	c.Bridges = slices.DeleteFunc(bridges, func(index int) bool { return index == 0 })
-	var listeners []sessions.Listener
+	var all []sessions.Listener
 	err = runInNamespace(namespace, func() error {
-		c.readAddrs(targets)
+		c.addrs = globalAddrs()
 		var err error
-		if listeners, err = sessions.Listeners(slices.AppendSeq(slices.Clone(ports), maps.Keys(c.Forwarded))); err != nil {
+		if all, err = sessions.Listeners(); err != nil {
 			return err
 		}
 		more, err := sessions.OpenNamespaceFiles()
@@ -163,33 +192,32 @@ func inspectNamespace(group *processGroup, bridgesByID map[int][]int, ports []ui
 	if err != nil {
 		return c, files, err
 	}
-	for _, l := range listeners {
-		c.Ports = append(c.Ports, l.Port)
+	if len(c.addrs) > 0 {
+		c.Addr = c.addrs[0]
 	}
-	slices.Sort(c.Ports)
-	c.Ports = slices.Compact(c.Ports)
+	for target, public := range targets() {
+		if slices.Contains(c.addrs, target.Addr()) {
+			c.Forwarded[target.Port()] = public
+		}
+	}
+	listeners := onPorts(all, slices.AppendSeq(cfg.CandidatePorts(), maps.Keys(c.Forwarded)))
+	c.Ports = portsOf(listeners)
 	c.IsProxy = group.hasOwner([]string{"nginx", "haproxy"}, listeners)
 	c.Postfix, c.ReadError = group.readPostfixConfig(listeners)
+	c.otherSMTPPorts = group.unprotectedSMTPPorts(all, cfg)
 	return c, files, nil
 }
 
-// readAddrs sets Addr and Forwarded from the addresses of the calling thread's network namespace.
-func (c *Container) readAddrs(targets map[netip.AddrPort]uint16) {
+// globalAddrs returns the global addresses of the calling thread's network namespace.
+func globalAddrs() (list []netip.Addr) {
 	addrs, _ := netlink.AddrList(nil, netlink.FAMILY_ALL) // an interrupted dump is repeated by the next inspection
 	for _, x := range addrs {
 		a, _ := netip.AddrFromSlice(x.IP)
-		if a = a.Unmap(); !a.IsGlobalUnicast() {
-			continue
-		}
-		if !c.Addr.IsValid() {
-			c.Addr = a
-		}
-		for target, public := range targets {
-			if target.Addr() == a {
-				c.Forwarded[target.Port()] = public
-			}
+		if a.IsGlobalUnicast() {
+			list = append(list, a.Unmap())
 		}
 	}
+	return list
 }
 
 // runInNamespace calls f on a thread that has entered a network namespace.

@@ -127,7 +127,7 @@ func (g *processGroup) findOwner(names []string, listeners []sessions.Listener) 
 		if err != nil {
 			continue
 		}
-		if holdsListener(dir, listeners) {
+		if len(listenersIn(dir, listeners)) > 0 {
 			return dir
 		}
 		dir.Close()
@@ -177,19 +177,35 @@ func isConfined() bool {
 	return err == nil && inodeOf(fi) != initialPIDNamespace && string(name) != "systemd\n" && string(name) != "init\n"
 }
 
-func holdsListener(procDir *os.File, listeners []sessions.Listener) bool {
+// heldListeners returns those of the listening sockets that the process has open.
+func (p *process) heldListeners(listeners []sessions.Listener) []sessions.Listener {
+	dir, err := os.Open(p.path(""))
+	if err != nil {
+		return nil
+	}
+	defer dir.Close()
+	return listenersIn(dir, listeners)
+}
+
+// listenersIn returns those of the listening sockets that are open in the process with the given /proc directory.
+func listenersIn(procDir *os.File, listeners []sessions.Listener) []sessions.Listener {
+	if len(listeners) == 0 {
+		return nil
+	}
 	fds, err := openAt(procDir, "fd", unix.O_DIRECTORY)
 	if err != nil {
-		return false
+		return nil
 	}
 	defer fds.Close()
 	names, _ := fds.Readdirnames(maxSearchedFiles)
-	target := make([]byte, 64)
-	return slices.ContainsFunc(names, func(name string) bool {
-		n, err := unix.Readlinkat(int(fds.Fd()), name, target)
-		return err == nil && slices.ContainsFunc(listeners, func(l sessions.Listener) bool {
-			return string(target[:n]) == fmt.Sprintf("socket:[%d]", l.Inode)
-		})
+	open, target := map[string]bool{}, make([]byte, 64)
+	for _, name := range names {
+		if n, err := unix.Readlinkat(int(fds.Fd()), name, target); err == nil {
+			open[string(target[:n])] = true
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(listeners), func(l sessions.Listener) bool {
+		return !open[fmt.Sprintf("socket:[%d]", l.Inode)]
 	})
 }
 

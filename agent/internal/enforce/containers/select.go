@@ -26,6 +26,11 @@ func selectServers(all []*Container, mayAssume func(*Container) bool, cfg *confi
 	candidates := filter(all, func(c *Container) bool { return c.receivesAny(cfg.MXPorts) })
 	if s.proven = len(candidates) > 0; !s.proven {
 		candidates = filter(all, func(c *Container) bool { return listensOnMX(c) && mayAssume(c) })
+		// Clients reach a container on a macvlan or ipvlan network directly, so no forwarded connection will ever prove
+		// that it serves. It takes precedence over containers that may not be reachable at all.
+		if direct := filter(candidates, (*Container).hasParent); len(direct) > 0 {
+			candidates = direct
+		}
 	}
 	if len(candidates) == 1 && candidates[0].IsProxy {
 		// The mail server is behind the proxy on a common network, as in Mailu.

@@ -3,6 +3,8 @@ package containers
 import (
 	"context"
 	"fmt"
+	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -39,11 +41,62 @@ func (t *Tracker) describe() string {
 
 const unknownSettings = "so the mail server's trusted networks, domains, process limit and DNSBLs are unknown; set `allow`, `own_domains` and `dns.lists` in the config"
 
-// Notes describes what cannot be known about a mail server in a container, and what to do about it.
+// Notes describes what is not protected and what cannot be known about a mail server, and what to do about it.
 func (t *Tracker) Notes() []string {
 	if t == nil {
 		return nil
 	}
+	return slices.Concat(t.Unprotected(), t.secondServerNotes(), t.settingsNotes())
+}
+
+// Unprotected describes the mail servers' listeners that blocked clients can still reach, each with a remedy.
+func (t *Tracker) Unprotected() (notes []string) {
+	if t == nil {
+		return nil
+	}
+	t.mu.Lock()
+	unprotected := t.lastReport.Unprotected
+	var direct []*Container
+	for _, c := range t.tracked {
+		if c.hasParent() {
+			direct = append(direct, c.Container)
+		}
+	}
+	t.mu.Unlock()
+	for _, addr := range slices.SortedFunc(maps.Keys(unprotected), netip.Addr.Compare) {
+		server := "the mail server"
+		if addr.IsValid() {
+			server = "container " + addr.String()
+		}
+		notes = append(notes, fmt.Sprintf("%s accepts SMTP on unprotected %s, which blocked clients can still reach; "+
+			"extend `ports.mx` or `ports.submission` in the config", server, control.PortList(unprotected[addr])))
+	}
+	for _, c := range direct {
+		for _, name := range unprotectedInterfaces(c.Parents, t.cfg) {
+			notes = append(notes, fmt.Sprintf("container %s is on a macvlan or ipvlan network whose parent %s is not "+
+				"protected, so blocked clients can still reach it; add %[2]s to `interfaces` in the config", c.Addr, name))
+		}
+	}
+	return notes
+}
+
+// secondServerNotes describes the containers that receive mail at their own address but are not taken for the host's
+// mail server.
+func (t *Tracker) secondServerNotes() (notes []string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, c := range t.tracked {
+		if c.hasParent() && overlap(c.Ports, t.cfg.MXPorts) && !slices.Contains(t.selected.serving, c.Container) {
+			notes = append(notes, fmt.Sprintf("container %s is a second mail server, on a macvlan or ipvlan network; "+
+				"the connections of blocked clients are closed, but its floods are not detected and its settings are "+
+				"not used; see `mxshieldctl manual containers`", c.Addr))
+		}
+	}
+	return notes
+}
+
+// settingsNotes explains why the mail server's settings are unknown.
+func (t *Tracker) settingsNotes() []string {
 	const effect = "; if the mail server runs in one, the connections of blocked clients stay open, floods are not detected, and its settings are unknown; see `mxshieldctl manual containers`"
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -49,8 +49,7 @@ type Tracker struct {
 	provenAddr    netip.Addr              // address of the last container that was proven to be the mail server
 	hostHasServed bool                    // whether a mail server has listened on the host since the agent started
 	localPostfix  bool                    // whether the host has postconf
-	hasVeths      bool                    // whether the host has an interface to another network namespace
-	fingerprint   string                  // result of observeHost before the last inspection
+	observed      hostState               // result of the last observeHost
 }
 
 type trackedContainer struct {
@@ -143,16 +142,22 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 		if stopped {
 			onChange()
 		}
-		fingerprint, _, hostListens := t.observeHost()
-		if !t.swapFingerprint(fingerprint) && !stopped {
+		host, _ := t.observeHost()
+		before := t.swapObserved(host)
+		if host == before && !stopped {
 			continue
 		}
-		if delay = minInspectDelay; !stopped && t.knowsServer() && (hostListens || t.ServerNetnsID() >= 0) {
+		delay = minInspectDelay
+		if !stopped && t.knowsServer() && (host.listensOnMX || t.ServerNetnsID() >= 0) {
 			delay = calmInspectDelay
 		}
-		if soon := time.Now().Add(delay); soon.Before(due) {
+		wait := delay
+		if host.listeners != before.listeners { // the notes about unprotected ports must follow promptly
+			wait = minInspectDelay
+		}
+		if soon := time.Now().Add(wait); soon.Before(due) {
 			due = soon
-			next.Reset(delay)
+			next.Reset(wait)
 		}
 	}
 }
@@ -162,10 +167,11 @@ func (t *Tracker) nextDelay(last time.Duration) time.Duration {
 	known := t.knowsServer()
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	hasContainers := t.lastErr != nil || t.lastReport.Attached > 0
 	switch {
-	case !t.hasVeths, t.lastErr == nil && t.lastReport.Attached == 0:
+	case known && !hasContainers:
 		return maxInspectDelay
-	case !known:
+	case !known && hasContainers:
 		return min(last*3/2, maxSearchDelay)
 	}
 	return min(2*last, maxInspectDelay)
@@ -177,24 +183,43 @@ func (t *Tracker) knowsServer() bool {
 	return t.selected.server != nil || t.lastReport.HostServes
 }
 
-// observeHost returns a string that changes when a container or a listener on the host starts or stops. It also reports
-// whether the host has a veth interface, and a listener on an MX port.
-func (t *Tracker) observeHost() (fingerprint string, hasVeths, listens bool) {
+// A hostState holds what the agent can observe without privileges. It changes when a container or a listener on the
+// host starts or stops.
+type hostState struct {
+	interfaces  string // fingerprint of the interfaces to containers
+	listeners   string // fingerprint of the listeners
+	hasVeths    bool
+	listensOnMX bool
+}
+
+// firstEphemeralPort is the default start of net.ipv4.ip_local_port_range. Listeners in that range, such as those of
+// passive FTP, change too often to cause an inspection.
+const firstEphemeralPort = 32768
+
+// observeHost returns the state of the host and its listeners.
+func (t *Tracker) observeHost() (hostState, []sessions.Listener) {
 	veths, _ := listVeths() // Inspect reports these errors
-	listeners, _ := sessions.Listeners(t.cfg.MXPorts)
+	listeners, _ := sessions.Listeners()
 	indexes := make([]int, len(veths))
 	for i, l := range veths {
 		indexes[i] = l.Attrs().Index
 	}
-	return fmt.Sprint(indexes, listeners), len(veths) > 0, len(listeners) > 0
+	mx := onPorts(listeners, t.cfg.MXPorts)
+	ports := slices.DeleteFunc(portsOf(listeners), func(p uint16) bool { return p >= firstEphemeralPort })
+	return hostState{
+		interfaces:  fmt.Sprint(indexes, readMulticastLists()),
+		listeners:   fmt.Sprint(mx, ports),
+		hasVeths:    len(veths) > 0,
+		listensOnMX: len(mx) > 0,
+	}, listeners
 }
 
-// swapFingerprint stores a result of observeHost and reports whether it differs from the previous one.
-func (t *Tracker) swapFingerprint(fingerprint string) (changed bool) {
+// swapObserved stores a result of observeHost and returns the previous one.
+func (t *Tracker) swapObserved(host hostState) (before hostState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	changed, t.fingerprint = t.fingerprint != fingerprint, fingerprint
-	return changed
+	before, t.observed = t.observed, host
+	return before
 }
 
 func hasLocalPostfix() bool {
@@ -204,17 +229,15 @@ func hasLocalPostfix() bool {
 
 // inspect searches for containers, and reports whether they or their settings have changed.
 func (t *Tracker) inspect(ctx context.Context) (changed bool) {
-	fingerprint, hasVeths, listens := t.observeHost()
+	host, listeners := t.observeHost()
 	localPostfix := hasLocalPostfix()
-	t.swapFingerprint(fingerprint)
-	var report Report
-	var files []*os.File
-	var err error
-	if hasVeths || listens && !localPostfix {
-		report, files, err = t.inspectAsRoot(ctx)
+	t.swapObserved(host)
+	report, files, err := t.inspectAsRoot(ctx)
+	if !host.hasVeths { // no port can be forwarded to a container, so a listener is the mail server
+		report.HostServes, err = host.listensOnMX, nil
 	}
-	if !hasVeths { // without an interface to a container, the listener is the mail server
-		report.HostServes, err = listens, nil
+	if localPostfix { // postconf also works if the root helper is unavailable or cannot see the host's processes
+		report.addUnprotected(netip.Addr{}, postfixPorts(ctx, unprotectedListeners(listeners, t.cfg), nil))
 	}
 	var found []*trackedContainer
 	for i := range report.Containers {
@@ -222,10 +245,11 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 		found = append(found, &trackedContainer{&report.Containers[i], own[0], sessions.NewNamespace(own[1:])})
 	}
 	t.mu.Lock()
-	t.hasVeths, t.localPostfix = hasVeths, localPostfix
-	if t.lastErr = err; err == nil {
+	t.localPostfix, t.lastErr = localPostfix, err
+	if err == nil {
 		t.lastReport, t.lastReport.Containers = report, nil
 	}
+	t.lastReport.Unprotected = report.Unprotected
 	t.mu.Unlock()
 	return t.update(func(c *trackedContainer) bool { return hasExited(c.pidfd) }, found)
 }
@@ -289,6 +313,8 @@ func (t *Tracker) mayAssumeLocked(c *Container) bool {
 		return false
 	case t.provenAddr.IsValid():
 		return c.Addr == t.provenAddr
+	case c.hasParent() && !t.hostHasServed: // a Postfix on the host may be a null client
+		return true
 	default:
 		return r.HostForwards || !t.hostHasServed && !t.localPostfix
 	}

@@ -29,6 +29,8 @@ type Options struct {
 	// IsResponding reports whether the agent itself is sending an SMTP rejection to a blocked source. Such a session is
 	// intended and does not mean that the source bypassed its block.
 	IsResponding func(netip.Addr) bool
+	// Unprotected describes the SMTP listeners that blocked clients can still reach, each with a remedy.
+	Unprotected func() []string
 	// EventCount returns the number of events read from the logs so far.
 	EventCount func() uint64
 	// Resync updates the BPF maps to match the block table.

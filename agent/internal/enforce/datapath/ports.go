@@ -108,15 +108,16 @@ func (ps *Ports) BlockedPorts(d *block.Decision) (list []uint16) {
 	return list
 }
 
-// ListenerNote returns a status note if nothing listens on the protected ports. This is not a warning, because it is
-// normal on a router and while the mail server restarts.
+// ListenerNote returns a status note if nothing listens on the protected ports, except on a loopback address. This is
+// not a warning, because it is normal on a router and while the mail server restarts.
 func ListenerNote(cfg *config.Config, set *sessions.Set) string {
-	on, err := set.ListeningPorts(slices.Concat(cfg.MXPorts, cfg.SubmissionPorts))
-	if err != nil || len(on) > 0 { // no warning here, because Ports.Status already reports sock_diag errors
+	found, err := set.HasListener(slices.Concat(cfg.MXPorts, cfg.SubmissionPorts))
+	if err != nil || found { // no warning here, because Ports.Status already reports sock_diag errors
 		return ""
 	}
-	return "no process is listening on a protected port, on this host or in a container that the agent can inspect; if the mail server runs " +
-		"elsewhere, packets from blocked clients are dropped, but their open connections stay open and floods are not detected"
+	return "no process is listening on a protected port (loopback addresses do not count), on this host or in a " +
+		"container that the agent can inspect; if the mail server runs elsewhere, packets from blocked clients are " +
+		"dropped on the protected interfaces, but their open connections stay open and floods are not detected"
 }
 
 // CheckListeners updates the status note that appears if nothing listens on the protected ports. See ListenerNote.

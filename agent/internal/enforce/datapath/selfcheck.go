@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -72,9 +73,16 @@ func (s *SelfCheck) ObserveSession(e *maillog.Event, now time.Time) {
 	})
 }
 
-// describePath returns a sentence for the operator about how packets from address a probably reach this host. It
-// assumes that they arrive on the interface that the route to a uses.
+// describePath tells the operator how the blocked client a probably reaches the mail server. Most logs do not show the
+// port or address to which a client connected, so it names every unprotected listener.
 func (s *SelfCheck) describePath(a netip.Addr) string {
+	causes := append(s.opts.Unprotected(), s.describeRoute(a))
+	return strings.Join(causes, "; if that is not the cause: ")
+}
+
+// describeRoute returns a sentence for the operator about how packets from address a probably reach this host. It
+// assumes that they arrive on the interface that the route to a uses.
+func (s *SelfCheck) describeRoute(a netip.Addr) string {
 	routes, err := netlink.RouteGet(a.AsSlice())
 	if err != nil || len(routes) == 0 {
 		return "there is no route back to these clients, so a proxy in front of this host is probably forwarding their connections"

@@ -38,13 +38,16 @@ func ForwardingTargets(ports []uint16) (map[netip.AddrPort]uint16, error) {
 	targets := map[netip.AddrPort]uint16{}
 	return targets, forEachForwardedFlow(ports, func(f *netlink.ConntrackFlow) {
 		client, _ := netip.AddrFromSlice(f.Forward.SrcIP)
-		if a, ok := netip.AddrFromSlice(f.Reverse.SrcIP); ok && !client.IsPrivate() && !sharedAddressSpace.Contains(client.Unmap()) {
+		if a, ok := netip.AddrFromSlice(f.Reverse.SrcIP); ok && IsPublic(client) {
 			targets[netip.AddrPortFrom(a.Unmap(), f.Reverse.SrcPort)] = f.Forward.DstPort
 		}
 	})
 }
 
 var sharedAddressSpace = netip.MustParsePrefix("100.64.0.0/10") // RFC 6598
+
+// IsPublic reports whether a is outside the private and shared ranges, which container networks use.
+func IsPublic(a netip.Addr) bool { return !a.IsPrivate() && !sharedAddressSpace.Contains(a.Unmap()) }
 
 // forEachForwardedFlow calls f for each TCP connection to one of the ports whose destination address this host
 // translates (DNAT). Purely routed connections are not included.

@@ -2,6 +2,7 @@ package sessions
 
 import (
 	"errors"
+	"net/netip"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -9,22 +10,33 @@ import (
 
 // A Listener is a listening TCP socket.
 type Listener struct {
+	Addr  netip.Addr // unspecified if the socket listens on all addresses
 	Port  uint16
 	Inode uint32
 }
 
-// Listeners returns the sockets that accept connections from other hosts on one of the ports, in the network namespace
-// of the calling thread.
-func Listeners(ports []uint16) (list []Listener, err error) {
-	err = new(Container).dump(0, stateListen, ports, func(s *socket, _ []byte) {
+// Listeners returns the sockets that accept connections from other hosts, in the network namespace of the calling
+// thread.
+func Listeners() (list []Listener, err error) {
+	err = new(Container).dump(0, stateListen, []uint16{anyPort}, func(s *socket, _ []byte) {
 		if !s.local.Addr().IsLoopback() {
-			list = append(list, Listener{s.local.Port(), s.inode})
+			list = append(list, Listener{s.local.Addr(), s.local.Port(), s.inode})
 		}
 	})
 	return list, err
 }
 
-// ListeningPorts returns those of the ports on which a process listens, locally or in any container.
+// HasListener reports whether a process accepts connections from other hosts on one of the ports, locally or in any
+// container.
+func (set *Set) HasListener(ports []uint16) (found bool, err error) {
+	err = set.dump(false, 0, stateListen, ports, func(s *socket, _ []byte) {
+		found = found || !s.local.Addr().IsLoopback()
+	})
+	return found, err
+}
+
+// ListeningPorts returns those of the ports on which a process listens, locally or in any container. It includes
+// listeners on a loopback address.
 func (set *Set) ListeningPorts(ports []uint16) (found []uint16, err error) {
 	err = set.dump(false, 0, stateListen, ports, func(s *socket, _ []byte) {
 		if p := s.local.Port(); !slices.Contains(found, p) {

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
 	"sync"
 	"time"
@@ -178,6 +179,9 @@ func (c *diagConn) dumpWithExtensions(ext uint8, states uint32, ports []uint16, 
 	return err
 }
 
+// anyPort in a list of ports selects the sockets of all ports.
+const anyPort = 0
+
 // portFilter returns inet_diag bytecode that accepts a socket if its local port is one of ports. Each port p compiles
 // to:
 //
@@ -197,10 +201,14 @@ func portFilter(ports []uint16) []byte {
 		b = binary.NativeEndian.AppendUint16(b, no)
 	}
 	for _, p := range ports {
+		last := p
+		if p == anyPort {
+			last = math.MaxUint16
+		}
 		op(opSourceGE, 2*sizeofBytecode, perPort)
 		op(0, 0, p)
 		op(opSourceLE, 2*sizeofBytecode, perPort-2*sizeofBytecode)
-		op(0, 0, p)
+		op(0, 0, last)
 		// A jump instruction always takes the offset in inet_diag_bc_op.no. Jumping to the end of the program accepts
 		// the socket.
 		op(opJump, sizeofBytecode, uint16(total-len(b)))
