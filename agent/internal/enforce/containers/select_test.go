@@ -16,6 +16,7 @@ func TestSelectServersFindsPublishedContainer(t *testing.T) {
 		appRelay  = &Container{Bridges: []int{2}, Ports: smtp, Postfix: postfix}
 		proxy     = &Container{IsProxy: true, Bridges: []int{1, 4}, Ports: smtp, Forwarded: map[uint16]uint16{25: 25}}
 		highPort  = &Container{Bridges: []int{2}, Ports: []uint16{2525}, Forwarded: map[uint16]uint16{2525: 25}}
+		macvlan   = &Container{Parents: []int{3}, Ports: smtp, Postfix: postfix}
 		imap      = &Container{Bridges: []int{1}, Ports: []uint16{143}, Forwarded: map[uint16]uint16{143: 143}}
 		submitter = &Container{Bridges: []int{1}, Ports: []uint16{587}, Forwarded: map[uint16]uint16{587: 587}}
 	)
@@ -30,6 +31,7 @@ func TestSelectServersFindsPublishedContainer(t *testing.T) {
 		{"before the first connection", list{idle, imap}, false, idle, list{idle}},
 		{"relay beside a server on the host", list{appRelay}, true, nil, nil},
 		{"two candidates", list{idle, appRelay}, false, nil, list{idle, appRelay}},
+		{"macvlan beside a relay", list{appRelay, macvlan}, false, macvlan, list{macvlan}},
 		{"a connection decides", list{appRelay, published}, false, published, list{published}},
 		{"DNAT bypasses a server on the host", list{published}, true, published, list{published}},
 		{"Postfix behind a proxy", list{proxy, idle, appRelay}, false, idle, list{proxy, idle}},

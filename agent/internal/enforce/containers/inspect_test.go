@@ -1,0 +1,264 @@
+package containers
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
+)
+
+// idleEnv makes the test binary wait until its input ends. It then stands for a server or for a container's init.
+const idleEnv = "MXSHIELD_TEST_IDLE"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(idleEnv) != "" {
+		_, _ = io.Copy(io.Discard, os.Stdin)
+		return
+	}
+	os.Exit(m.Run())
+}
+
+// A testNamespace is a network namespace with one idle process.
+type testNamespace struct {
+	t    *testing.T
+	file *os.File
+}
+
+// idleCommand returns a command for an idle process with the given name, which ends with the test.
+func idleCommand(t *testing.T, name string, args ...string) *exec.Cmd {
+	t.Helper()
+	self, err := os.Executable()
+	path := filepath.Join(t.TempDir(), name)
+	if err = errors.Join(err, os.Symlink(self, path)); err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.CommandContext(t.Context(), path, args...)
+	cmd.Env = append(os.Environ(), idleEnv+"=1")
+	if _, err := cmd.StdinPipe(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = cmd.Wait() })
+	return cmd
+}
+
+func newTestNamespace(t *testing.T) *testNamespace {
+	t.Helper()
+	cmd := idleCommand(t, "init")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET}
+	if err := cmd.Start(); err != nil {
+		t.Skip("skipped: cannot create a network namespace: ", err)
+	}
+	file, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", cmd.Process.Pid))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { file.Close() })
+	n := &testNamespace{t, file}
+	n.configure("lo")
+	return n
+}
+
+// newTestHost returns a namespace with the interfaces eth0 and eth1.
+func newTestHost(t *testing.T) *testNamespace {
+	t.Helper()
+	n := newTestNamespace(t)
+	n.do(func() error {
+		return netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "eth1"})
+	})
+	n.configure("eth0", "192.0.2.25/24")
+	n.configure("eth1")
+	return n
+}
+
+func (n *testNamespace) do(f func() error) {
+	n.t.Helper()
+	err := runInNamespace(n.file, f)
+	if errors.Is(err, unix.EOPNOTSUPP) {
+		n.t.Skip("skipped: the kernel lacks this type of interface")
+	}
+	if err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+// configure brings an interface up and adds addresses to it.
+func (n *testNamespace) configure(name string, prefixes ...string) {
+	n.t.Helper()
+	n.do(func() error {
+		link, err := netlink.LinkByName(name)
+		if err != nil {
+			return err
+		}
+		for _, p := range prefixes {
+			addr, _ := netlink.ParseAddr(p)
+			addr.Flags = unix.IFA_F_NODAD
+			err = errors.Join(err, netlink.AddrAdd(link, addr))
+		}
+		return errors.Join(err, netlink.LinkSetUp(link))
+	})
+}
+
+// addContainer returns a namespace that is attached to n by an interface of the given kind. A veth has no parent.
+func (n *testNamespace) addContainer(kind, parent, prefix string) *testNamespace {
+	n.t.Helper()
+	c := newTestNamespace(n.t)
+	n.do(func() error {
+		inside := netlink.NsFd(c.file.Fd())
+		if kind == "veth" {
+			return netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "veth0"}, PeerName: "net0", PeerNamespace: inside})
+		}
+		link, err := netlink.LinkByName(parent)
+		if err != nil {
+			return err
+		}
+		attrs := netlink.LinkAttrs{Name: "net0", ParentIndex: link.Attrs().Index, Namespace: inside}
+		if kind == "ipvlan" {
+			return netlink.LinkAdd(&netlink.IPVlan{LinkAttrs: attrs})
+		}
+		return netlink.LinkAdd(&netlink.Macvlan{LinkAttrs: attrs})
+	})
+	c.configure("net0", prefix)
+	return c
+}
+
+// serve starts a process that listens on the addresses. The first word of command is its name.
+func (n *testNamespace) serve(command string, addrs ...string) {
+	n.t.Helper()
+	words := strings.Fields(command)
+	cmd := idleCommand(n.t, words[0], words[1:]...)
+	n.do(func() error {
+		for _, addr := range addrs {
+			l, err := net.Listen("tcp", addr)
+			if err != nil {
+				return err
+			}
+			defer l.Close()
+			f, err := l.(*net.TCPListener).File()
+			if err != nil {
+				return err
+			}
+			defer f.Close()
+			cmd.ExtraFiles = append(cmd.ExtraFiles, f)
+		}
+		return cmd.Start()
+	})
+}
+
+// find returns the containers and the notes of a Tracker that runs in n and protects eth0.
+func (n *testNamespace) find() (t *Tracker, notes string) {
+	n.t.Helper()
+	n.t.Setenv("PATH", "") // hide the machine's postconf
+	cfg := config.Default()
+	cfg.Interfaces = []string{"eth0"}
+	n.do(func() error {
+		t = Find(n.t.Context(), cfg)
+		notes = strings.Join(t.Notes(), "\n")
+		return t.lastErr
+	})
+	n.t.Cleanup(t.Close)
+	return t, notes
+}
+
+func TestFindsContainerByItsParent(t *testing.T) {
+	const unprotectedParent, second = "parent eth1 is not protected", "is a second mail server"
+	for _, kind := range []string{"macvlan", "ipvlan"} {
+		for _, c := range []struct {
+			name, parent, prefix, hostListener string
+			serving                            bool
+			note                               string
+		}{
+			{"null client on the host", "eth0", "192.0.2.30/24", "127.0.0.1:25", true, ""},
+			{"IPv6", "eth0", "2001:db8::30/64", "[::1]:25", true, ""},
+			{"unprotected parent", "eth1", "198.51.100.30/24", "127.0.0.1:25", true, unprotectedParent},
+			{"mail server on the host", "eth0", "192.0.2.30/24", ":25", false, second},
+		} {
+			t.Run(kind+"/"+c.name, func(t *testing.T) {
+				host := newTestHost(t)
+				host.serve("exim4", c.hostListener)
+				var before, after string
+				host.do(func() error { before = readMulticastLists(); return nil })
+				host.addContainer(kind, c.parent, c.prefix).serve("maddy", ":25")
+				host.do(func() error { after = readMulticastLists(); return nil })
+				if before == after {
+					t.Error("the start of the container left the multicast lists unchanged, want a change")
+				}
+				tracker, notes := host.find()
+				addr := netip.MustParsePrefix(c.prefix).Addr()
+				if len(tracker.tracked) != 1 || tracker.tracked[0].Addr != addr {
+					t.Fatalf("Find tracks %d containers, want one at %s", len(tracker.tracked), addr)
+				}
+				if id := tracker.ServerNetnsID(); id >= 0 != c.serving {
+					t.Errorf("ServerNetnsID returned %d; want a container: %t", id, c.serving)
+				}
+				for _, note := range []string{unprotectedParent, second} {
+					if want := note == c.note; strings.Contains(notes, note) != want {
+						t.Errorf("the notes are %q; want %q in them: %t", notes, note, want)
+					}
+				}
+			})
+		}
+	}
+}
+
+// Any user can create a namespace with a macvlan interface on a parent of its own, even with the index of eth0.
+func TestIgnoresMacvlanOnForeignParent(t *testing.T) {
+	host := newTestHost(t)
+	newTestHost(t).addContainer("macvlan", "eth0", "192.0.2.30/24").serve("exim4", ":25", ":2525")
+	if tracker, notes := host.find(); len(tracker.tracked) > 0 || notes != "" {
+		t.Errorf("Find tracks %d containers with the notes %q, want none", len(tracker.tracked), notes)
+	}
+}
+
+func TestFindsUnprotectedSMTPPorts(t *testing.T) {
+	host := newTestHost(t)
+	host.serve("exim4", "192.0.2.25:8025", "127.0.0.1:10025", "[::1]:10026")
+	host.serve("stalwart", ":25", ":26", ":443", ":8080")
+	host.serve("dovecot", ":587", ":24", ":143", ":993", ":4190", ":12345")
+	host.serve("node", ":2525")
+	host.serve("docker-proxy -container-ip 172.17.0.2 -container-port 25", ":2526")
+	host.serve("docker-proxy -container-ip 172.17.0.2 -container-port 80", ":8081")
+	host.addContainer("veth", "", "172.17.0.2/16").serve("exim4", ":25", ":10025")
+	host.addContainer("macvlan", "eth0", "10.0.0.30/24").serve("smtpd", ":2525")
+
+	tracker, notes := host.find()
+	want := map[netip.Addr][]uint16{{}: {26, 2526, 8025}, netip.MustParseAddr("10.0.0.30"): {2525}}
+	if got := tracker.lastReport.Unprotected; !reflect.DeepEqual(got, want) {
+		t.Errorf("Find reports the unprotected ports %v, want %v", got, want)
+	}
+	if want := "container 10.0.0.30 accepts SMTP on unprotected port 2525"; !strings.Contains(notes, want) {
+		t.Errorf("the notes are %q, want %q in them", notes, want)
+	}
+}
+
+func TestPassesFilterFollowsStackedInterfaces(t *testing.T) {
+	attrs := func(name string, index, parent, master int) netlink.LinkAttrs {
+		return netlink.LinkAttrs{Name: name, Index: index, ParentIndex: parent, MasterIndex: master, NetNsID: -1}
+	}
+	links := []netlink.Link{
+		&netlink.Device{LinkAttrs: attrs("eth0", 1, 0, 2)},
+		&netlink.Bond{LinkAttrs: attrs("bond0", 2, 0, 0)},
+		&netlink.Vlan{LinkAttrs: attrs("bond0.7", 3, 2, 0)},
+		&netlink.Macvlan{LinkAttrs: attrs("shim", 4, 3, 0)},
+	}
+	protecting := []string{"eth0", "bond0", "bond0.7"}
+	for _, l := range links {
+		name := l.Attrs().Name
+		if got, want := passesFilter(links[2], links, []string{name}), slices.Contains(protecting, name); got != want {
+			t.Errorf("with the filter on %s, passesFilter(bond0.7) = %t, want %t", name, got, want)
+		}
+	}
+}

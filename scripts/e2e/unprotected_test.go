@@ -1,0 +1,179 @@
+//go:build linux
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// This file tests mail servers that clients reach at an address or port other than the usual one.
+
+// newMacvlanContainer returns a network namespace with the addresses of the second mail host, on a macvlan interface
+// whose parent is the mail host's eth0.
+func (r *rig) newMacvlanContainer(l *lab.Lab) *lab.Host {
+	r.t.Helper()
+	c, err := l.NewHost("macvlan")
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	err = r.host.Do(func() error {
+		namespace, err := os.Open(c.Netns())
+		if err != nil {
+			return err
+		}
+		defer namespace.Close()
+		parent, err := netlink.LinkByName("eth0")
+		if err != nil {
+			return err
+		}
+		attrs := netlink.LinkAttrs{Name: "net0", ParentIndex: parent.Attrs().Index, Namespace: netlink.NsFd(namespace.Fd())}
+		return netlink.LinkAdd(&netlink.Macvlan{LinkAttrs: attrs})
+	})
+	if errors.Is(err, unix.EOPNOTSUPP) {
+		r.t.Skip("skipped: the kernel has no macvlan")
+	}
+	err = errors.Join(err, c.SetLinkState("net0", true),
+		c.AddAddr("net0", netip.PrefixFrom(lab.MXAddr4(1), 24)),
+		c.AddAddr("net0", netip.PrefixFrom(lab.MXAddr6(1), 64)),
+		c.AddRoute("net0", netip.MustParsePrefix("0.0.0.0/0"), lab.Router4),
+		c.AddRoute("net0", netip.MustParsePrefix("::/0"), lab.Router6))
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	return c
+}
+
+// awaitNote waits until the notes in the status contain text.
+func (r *rig) awaitNote(text string) {
+	r.t.Helper()
+	r.eventually(fmt.Sprintf("status notes %q", text), func() bool {
+		return strings.Contains(strings.Join(r.status().Notes, "\n"), text)
+	})
+}
+
+// TestPostfixOnMacvlanIsProtected starts the container after the agent, on a host that runs Postfix as a null client.
+func TestPostfixOnMacvlanIsProtected(t *testing.T) {
+	r, l := newContainerRig(t, "")
+	r.startPostfix(lab.Options{Main: map[string]string{"inet_interfaces": "loopback-only"}})
+	r.start()
+	r.awaitNote("no process is listening on a protected port")
+
+	trusted := netip.MustParsePrefix("203.0.113.128/25")
+	options := lab.Options{HardErrorLimit: 100, MyNetworks: []netip.Prefix{trusted}}
+	postfix, err := lab.StartPostfix(t.Context(), r.newMacvlanContainer(l), postfixRoot, filepath.Join(r.dir, "postfix1"), options)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.mta = postfix
+	r.eventually("the container's mynetworks is exempt", func() bool { return r.isNeverBlocked(trusted.Addr().Next()) })
+
+	attacker4, attacker6 := lab.Sources(lab.Attack4, 1)[0], lab.Sources(lab.Attack6, 1)[0]
+	server4, server6 := netip.AddrPortFrom(lab.MXAddr4(1), 25), netip.AddrPortFrom(lab.MXAddr6(1), 25)
+	go r.attackAndLinger(attacker4, server4)
+	go r.attackAndLinger(attacker6, server6)
+	r.awaitSessionsEnded("198.18.", attacker4)
+	r.awaitSessionsEnded("2001:db8:bad:", attacker6)
+	if res := lab.SendLegitimateMail(t.Context(), r.topology.Net, lab.Legitimate4, server4, lab.LegitimateOptions{}); res.Accepted != 1 {
+		t.Errorf("sending legitimate mail gave %+v, want one accepted message", res)
+	}
+	if notes := strings.Join(r.status().Notes, "\n"); strings.Contains(notes, "container") {
+		t.Errorf("the notes are %q, want none about containers", notes)
+	}
+}
+
+// TestNamesUnprotectedPostfixPort adds services to a running Postfix. The agent has no root helper.
+func TestNamesUnprotectedPostfixPort(t *testing.T) {
+	r := newRig(t, lab.Options{}, "")
+	postfix := r.mta.(*lab.Postfix)
+	log := filepath.Join(r.dir, "mail.log")
+	if err := os.WriteFile(log, nil, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	logs := fmt.Sprintf("logs: [{file: %s}]\n", log)
+	r.writeConfig(logs)
+	r.serveTCP(":8080", func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
+	r.start()
+
+	masterCF := filepath.Join(postfix.ConfDir(), "master.cf")
+	services := readFile(t, masterCF) + `8025 inet n - n - - smtpd
+127.0.0.1:10025 inet n - n - - smtpd
+628 inet n - n - - qmqpd
+`
+	if err := errors.Join(os.WriteFile(masterCF, []byte(services), 0o644), postfix.Reload(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	const note = "the mail server accepts SMTP on unprotected port 8025, "
+	check := func() string {
+		cmd := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "--config", filepath.Join(r.dir, "conf.yaml"), "check")
+		cmd.Env = r.env
+		out, _ := cmd.CombinedOutput()
+		return string(out)
+	}
+	r.awaitNote(note)
+	if out := check(); !strings.Contains(out, note) {
+		t.Errorf("check printed:\n%s\nwant %q", out, note)
+	}
+
+	// The timestamps are ahead, because a connection right after a block does not count as a bypass.
+	var lines strings.Builder
+	for _, a := range lab.Sources(lab.Attack4, 3) {
+		r.mustCtl("block", a.String())
+		stamp := time.Now().Add(20 * time.Second).UTC().Format("2006-01-02T15:04:05.000000+00:00")
+		fmt.Fprintf(&lines, "%s mx1 postfix/smtpd[9]: connect from unknown[%s]\n", stamp, a)
+	}
+	if err := os.WriteFile(log, []byte(lines.String()), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	r.awaitWarning("3 blocked clients reached the mail server", note)
+
+	r.stop()
+	r.writeConfig(logs + "ports: {mx: [25, 8025]}\n")
+	if out := check(); strings.Contains(out, "unprotected") {
+		t.Errorf("with the port in the config, check printed:\n%s\nwant no unprotected port", out)
+	}
+}
+
+// TestNamesUnprotectedPortOfOtherServers checks the process names by which the root helper recognizes these servers.
+func TestNamesUnprotectedPortOfOtherServers(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		kind  lab.Kind
+		extra string
+	}{
+		"exim":      {lab.KindExim, "local_interfaces = 0.0.0.0 : 0.0.0.0.8025 : 127.0.0.1.10025\n"},
+		"opensmtpd": {lab.KindOpenSMTPD, "listen on 0.0.0.0 port 8025\nlisten on 127.0.0.1 port 10025\n"},
+		"sendmail":  {lab.KindSendmail, "DAEMON_OPTIONS(`Port=8025, Name=ALT')dnl\n"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if !longTests {
+				t.Skip("skipped: MXSHIELD_TEST_LONG=1 runs it")
+			}
+			r := newRigWithoutMTA(t, noLogConfig)
+			root, err := lab.Root(t.Context(), lab.CacheDir(), c.kind, func(s string) { t.Log(s) })
+			if err != nil {
+				t.Skip("skipped: ", err)
+			}
+			_, err = lab.StartDaemon(t.Context(), r.host, c.kind, root, filepath.Join(r.dir, "mta"), lab.Options{Extra: c.extra})
+			if err != nil {
+				t.Fatal(err)
+			}
+			r.serveHookSocket("")
+			r.start()
+			r.awaitNote("the mail server accepts SMTP on unprotected port 8025, ")
+		})
+	}
+}
