@@ -72,7 +72,7 @@ var warningCatalog = []struct {
 		{
 			"blind passed", "reached the mail server in the last hour",
 			"The log shows new connections from blocked clients, so their packets bypass the filter.",
-			"Add the interface named in the warning to `interfaces`. If there is a proxy or load balancer in front, run mxshield on that host.",
+			"Add a port that the warning names to `ports`, and an interface to `interfaces`. If there is a proxy or load balancer in front, run mxshield on that host.",
 		},
 		{
 			"dry_run", "cannot detach the eBPF filter of a previous run",

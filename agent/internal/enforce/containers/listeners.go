@@ -118,7 +118,7 @@ func (r *Report) addUnprotectedOf(c *inspectedContainer, published map[uint16]ne
 	if c.Addr.IsValid() && (c.hasParent() || sessions.IsPublic(c.Addr)) {
 		r.addUnprotected(c.Addr, c.otherSMTPPorts)
 	}
-	smtpPorts := slices.Concat(cfg.MXPorts, cfg.SubmissionPorts, c.otherSMTPPorts)
+	smtpPorts := slices.Concat(cfg.MXPorts, standardSMTPPorts, c.otherSMTPPorts)
 	for port, target := range published {
 		if slices.Contains(c.addrs, target.Addr()) && slices.Contains(smtpPorts, target.Port()) {
 			r.addUnprotected(netip.Addr{}, []uint16{port})
