@@ -177,3 +177,27 @@ func TestNamesUnprotectedPortOfOtherServers(t *testing.T) {
 		})
 	}
 }
+
+// TestFollowsDockerFromPublishedPortsToMacvlan checks the arguments of a real docker-proxy, and a move of the mail
+// server to a macvlan network while the agent runs.
+func TestFollowsDockerFromPublishedPortsToMacvlan(t *testing.T) {
+	r := newDockerRig(t)
+	r.runPostfix(netip.MustParsePrefix("203.0.113.128/25"))
+	r.serveHookSocket("")
+	r.start()
+	recreate := func(options string) {
+		r.shell(fmt.Sprintf(`script=$(docker inspect --format '{{index .Config.Cmd 2}}' %[1]s)
+			docker rm --force %[1]s
+			docker run --detach --name %[1]s %[2]s --tmpfs /run --volume /shared/%[1]s/conf:/etc/postfix \
+				--volume /shared/%[1]s/dovecot:/etc/dovecot postfix sh -ec "$script"`, mailContainer, options))
+	}
+	recreate("--publish 25:25 --publish 2525:25 --publish 8080:80 --publish 127.0.0.1:2600:25")
+	r.awaitNote("the mail server accepts SMTP on unprotected port 2525, ")
+
+	r.shell("docker network create --driver macvlan --subnet 192.0.2.0/24 --opt parent=eth0 direct")
+	recreate("--network direct --ip " + lab.MXAddr4(1).String())
+	r.eventually("the settings of the container on the macvlan network are in use", func() bool {
+		list := r.status().Containers
+		return len(list) == 1 && list[0].Address == lab.MXAddr4(1) && list[0].Settings
+	})
+}

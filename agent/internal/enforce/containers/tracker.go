@@ -311,10 +311,10 @@ func (t *Tracker) mayAssumeLocked(c *Container) bool {
 	switch r := &t.lastReport; {
 	case r.HostServes:
 		return false
+	case c.hasParent() && !r.HostForwards: // no forwarded connection can prove it later
+		return true
 	case t.provenAddr.IsValid():
 		return c.Addr == t.provenAddr
-	case c.hasParent() && !t.hostHasServed: // a Postfix on the host may be a null client
-		return true
 	default:
 		return r.HostForwards || !t.hostHasServed && !t.localPostfix
 	}

@@ -14,6 +14,8 @@ func TestSettingsFollowOnlyTheMailServer(t *testing.T) {
 	}
 	server, recreated, relay := postfix("172.18.0.2", map[uint16]uint16{25: 25}), postfix("172.18.0.2", nil), postfix("172.19.0.2", nil)
 	unreadable := &Container{Addr: server.Addr, Ports: server.Ports, ReadError: "timeout"}
+	macvlan := postfix("192.0.2.30", nil)
+	macvlan.Parents = []int{2}
 	tracker := &Tracker{cfg: config.Default(), localPostfix: true}
 	for _, step := range []struct {
 		name       string
@@ -28,6 +30,8 @@ func TestSettingsFollowOnlyTheMailServer(t *testing.T) {
 		{"its configuration is unreadable", []*Container{relay, unreadable}, false, server.Postfix},
 		{"it is recreated", []*Container{relay, recreated}, false, recreated.Postfix},
 		{"the host takes over again", nil, true, nil},
+		{"a container on a macvlan network starts beside it", []*Container{macvlan}, true, nil},
+		{"that container takes over", []*Container{relay, macvlan}, false, macvlan.Postfix},
 	} {
 		tracker.tracked, tracker.lastReport.HostServes = nil, step.hostServes
 		for _, c := range step.running {
