@@ -116,7 +116,7 @@ func (m *mxClassifier) checkSafety(ctx context.Context, r allowlist.Resolver, po
 
 // detectContainer returns an explanation if the MTA appears to run in a container, and otherwise "".
 func detectContainer(ports []uint16) string {
-	if on, err := new(sessions.Set).ListeningPorts(ports); err == nil && len(on) == 0 {
+	if found, err := new(sessions.Set).HasListener(ports); err == nil && !found {
 		return "no mail server is listening in the agent's network namespace (it is stopped or runs in a container)"
 	}
 	if list, err := sessions.ForwardedClients(ports); err == nil && len(list) > 0 {
