@@ -47,7 +47,7 @@ var kernels = []kernel{
 
 // testedPackages lists the packages that use kernel interfaces that have changed since Linux 5.10, and this package,
 // which has the test of the shipped programs.
-var testedPackages = []string{"./bpf", "./agent/internal/enforce/sessions", "./scripts/kernels"}
+var testedPackages = []string{"./bpf", "./agent/internal/enforce/sessions", "./agent/internal/enforce/containers", "./scripts/kernels"}
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

@@ -18,6 +18,7 @@ import (
 // built in or has another name is ignored, and the tests report any missing feature.
 var requiredModules = []string{
 	"veth", "dummy", "bridge", "bonding", "8021q", "tun", "ip_gre", "sit", "sch_ingress", "cls_bpf", "ipv6",
+	"macvlan", "ipvlan",
 	"virtio_pci", "virtio_net", "vmxnet3", "igb",
 	"inet_diag", "tcp_diag", "unix_diag", "crc32c_generic", "nf_tables", "algif_hash",
 }
