@@ -41,10 +41,10 @@ static __always_inline enum reason evaluate_exact_entry(struct state_value *st, 
 {
 	if (!until)
 		return UNDECIDED;
-	if (is_expired(until, st))
+	if (unlikely(is_expired(until, st)))
 		return PASS_EXPIRED;
 	/* Pass: the source is blocked only for other ports, and a wider block does not override that. */
-	if (!scope_covers(until, scope))
+	if (unlikely(!scope_covers(until, scope)))
 		return PASS_OUT_OF_SCOPE;
 	/* The add is atomic, because several CPUs hit one entry at once and a plain ++ loses a tenth of the counts. */
 	if (drops)
@@ -89,14 +89,15 @@ static __always_inline enum reason finish_cidr_lookup(struct state_value *st, en
 	return reason;
 }
 
-static __always_inline enum reason lookup_ipv4(struct state_value *st, __u32 addr, __u8 scope, int *retry)
+static __always_inline enum reason lookup_ipv4(struct state_value *st, __u32 addr, __u8 scope, const int first,
+					       int *retry)
 {
-	__u32 *drops = 0, until = find_v4(st, addr, &drops, retry);
+	__u32 *drops = 0, until = find_v4(st, addr, first, &drops, retry);
 
 	return evaluate_exact_entry(st, until, drops, scope);
 }
 
-/* retry_lookup_ipv4 repeats a lookup that raced with a move. See MAX_LOOKUP_ATTEMPTS for why it is not inlined. */
+/* retry_lookup_ipv4 repeats a lookup that may have missed. See MAX_LOOKUP_ATTEMPTS for why it is not inlined. */
 __noinline __u32 retry_lookup_ipv4(__u32 addr, __u32 scope)
 {
 	__u32 zero = 0;
@@ -109,7 +110,7 @@ __noinline __u32 retry_lookup_ipv4(__u32 addr, __u32 scope)
 	for (int i = 1; i < MAX_LOOKUP_ATTEMPTS; i++) {
 		int retry = 0;
 
-		reason = lookup_ipv4(st, addr, scope, &retry);
+		reason = lookup_ipv4(st, addr, scope, 0, &retry);
 		if (!retry)
 			break;
 	}
@@ -118,12 +119,12 @@ __noinline __u32 retry_lookup_ipv4(__u32 addr, __u32 scope)
 
 static __always_inline enum reason lookup_blocklist_ipv4(struct state_value *st, struct packet *p, __u8 scope)
 {
-	struct cidr_v4_key key = {.bits = 32, .addr = p->src[0]};
+	struct cidr_v4_key key;
 	int retry = 0;
 	enum reason reason = UNDECIDED;
 
-	if (!st->cidrs_v4 || region_has(&cidr_index.v4, region_v4(p->src[0]), REGION_HAS_EXACT))
-		reason = lookup_ipv4(st, p->src[0], scope, &retry);
+	if (likely(!st->cidrs_v4) || region_has(&cidr_index.v4, region_v4(p->src[0]), REGION_HAS_EXACT))
+		reason = lookup_ipv4(st, p->src[0], scope, 1, &retry);
 	if (MAX_LOOKUP_ATTEMPTS > 1 && retry)
 		reason = retry_lookup_ipv4(p->src[0], scope);
 	if (reason != UNDECIDED && reason != PASS_EXPIRED)
@@ -133,6 +134,7 @@ static __always_inline enum reason lookup_blocklist_ipv4(struct state_value *st,
 		reason = PASS_NOT_BLOCKED;
 	if (!st->cidrs_v4)
 		return reason;
+	key = (struct cidr_v4_key){.bits = 32, .addr = p->src[0]};
 	return finish_cidr_lookup(st, lookup_cidr_index_v4(p->src[0], scope), &cidr_v4, &key, scope, reason);
 }
 
@@ -209,7 +211,7 @@ static __always_inline enum reason lookup_blocklist(struct packet *p, __u8 scope
 	struct state_value *st = bpf_map_lookup_elem(&state, &zero);
 
 	/* An array lookup with a valid index cannot fail, but the verifier requires the check. */
-	if (!st)
+	if (unlikely(!st))
 		return PASS_NOT_BLOCKED;
 	return p->ipv6 ? lookup_blocklist_ipv6(st, p, scope) : lookup_blocklist_ipv4(st, p, scope);
 }

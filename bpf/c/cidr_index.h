@@ -98,7 +98,7 @@ static __always_inline void prefetch_cidr_line(__u64 source, __u32 class)
 
 /*
  * matching_slots returns a bit for each slot of a line whose key has the bits of want, among those that mask selects.
- * It is branchless, as find_in_line_v4 is. Keys are below 2^63.
+ * It is branchless, as select_slot_v4 is. Keys are below 2^63.
  */
 static __always_inline __u64 matching_slots(struct line_v6 *line, __u64 mask, __u64 want)
 {

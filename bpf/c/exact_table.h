@@ -33,8 +33,9 @@
  *   can miss an entry that moves from the line it reads last to the line it reads first, being too early for the copy
  *   and too late for the old slot. A reader that saw the erased slot also sees the incremented moves, which was stored
  *   earlier. Its first load of moves preceded the load that missed the copy, so that load saw the old value. The two
- *   values therefore differ and the reader retries, for up to four attempts in total. Unblocked sources stop at the
- *   filter and do not incur this cost.
+ *   values therefore differ and the reader retries, for up to four attempts in total. The first attempt of an IPv4
+ *   lookup does not load moves, and is always repeated if it searches both lines in vain. Nearly all unblocked sources
+ *   stop at the filter and do not incur this cost.
  * - arm64 does not preserve the order of loads, so one packet may pass. Its retransmission matches the entry. An IPv6
  *   reader may also combine the old key of a reused slot with the new until, and drop one packet of the former client.
  * - The drop counter is incremented after the match. If the slot was reused in between, one packet is counted for the
@@ -69,62 +70,86 @@ static __always_inline __u64 bloom_hash(__u64 h)
 	return h * 0x9e3779b97f4a7c15ULL;
 }
 
-static __always_inline __u64 bloom_bits(__u64 g)
+/* shift_right returns word >> (count & 63). The BPF instruction applies that mask itself (RFC 9669). */
+static __always_inline __u64 shift_right(__u64 word, __u64 count)
 {
-	return 1ULL << (g & 63) | 1ULL << (g >> 6 & 63) | 1ULL << (g >> 12 & 63) | 1ULL << (g >> 18 & 63);
+	asm("%0 >>= %1" : "+r"(word) : "r"(count));
+	return word;
 }
 
 static __always_inline int bloom_contains(void *bloom, __u64 h, __u32 words)
 {
-	__u64 g = bloom_hash(h), bits = bloom_bits(g);
+	__u64 g = bloom_hash(h), w;
 	__u32 index = (g >> 32) * words >> 32;
 	__u64 *word = bpf_map_lookup_elem(bloom, &index);
 
-	return word && (*(volatile __u64 *)word & bits) == bits;
+	if (unlikely(!word))
+		return 0;
+	w = *(volatile __u64 *)word;
+	return shift_right(w, g) & shift_right(w, g >> 6) & shift_right(w, g >> 12) & shift_right(w, g >> 18) & 1;
+}
+
+/*
+ * select_slot_v4 returns the only slot of a line that can hold addr. That is slot 0 if no other one does. The search is
+ * branchless, because the slot is unpredictable and a misprediction costs more than checking all of them.
+ *
+ * Empty slots have the address 0.0.0.0. The result for that address is therefore arbitrary unless skip_empty is set.
+ */
+static __always_inline __u64 select_slot_v4(struct line_v4 *line, __u32 addr, const int skip_empty)
+{
+	__u64 found = 0;
+
+#pragma clang loop unroll(full)
+	for (int i = 1; i < SLOTS_V4; i++) {
+		__u64 slot = skip_empty ? *(volatile __u64 *)&line->slot[i] : *(volatile __u32 *)&line->slot[i];
+		/* The upper half of equal is all ones if the addresses are equal, and otherwise 0. */
+		__u64 equal = (__u64)((__u32)slot ^ addr) - 1;
+
+		if (skip_empty)
+			equal &= 0 - (slot >> 32);
+		barrier_var(equal); /* stops the compiler from reintroducing a branch */
+		found |= equal >> 32 & i;
+	}
+	return found;
 }
 
 /* find_in_line_v4 returns the "until" word of addr in the given line, or 0 if addr is not in that line. */
-static __always_inline __u32 find_in_line_v4(__u32 index, __u32 addr, __u32 **drops)
+static __always_inline __u32 find_in_line_v4(__u32 index, __u32 addr, const int skip_empty, __u32 **drops)
 {
 	struct line_v4 *line = bpf_map_lookup_elem(&exact_v4, &index);
-	__u64 until = 0, found = 0;
+	__u64 found, slot;
 
-	if (!line)
+	if (unlikely(!line))
 		return 0;
-	/*
-	 * The search is branchless, because the slot is unpredictable and a misprediction costs more than checking all
-	 * five. equal is 0 or 1, and is 1 for at most one slot. The barrier stops the compiler from reintroducing a
-	 * branch.
-	 */
-#pragma clang loop unroll(full)
-	for (int i = 0; i < SLOTS_V4; i++) {
-		__u64 slot = *(volatile __u64 *)&line->slot[i];
-		__u64 equal = (((__u64)((__u32)slot ^ addr) - 1) & (0 - (slot >> 32))) >> 63;
-
-		barrier_var(equal);
-		until |= slot >> 32 & -equal;
-		found |= i & -equal;
-	}
-	if (!until || found >= SLOTS_V4)
+	found = select_slot_v4(line, addr, skip_empty);
+	if (unlikely(found >= SLOTS_V4))
+		return 0;
+	slot = *(volatile __u64 *)&line->slot[found];
+	if (unlikely((__u32)slot != addr))
 		return 0;
 	*drops = &line->drops[found];
-	return until;
+	return slot >> 32;
 }
 
-/* find_v4 returns the "until" word of addr, or 0 if it is not found. It sets *retry if the entry may have moved. */
-static __always_inline __u32 find_v4(struct state_value *st, __u32 addr, __u32 **drops, int *retry)
+/*
+ * find_v4 returns the "until" word of addr, or 0 if it is not found. It sets *retry if it may have missed the entry.
+ *
+ * The first attempt does only the work that is needed to find nearly every entry: it neither reads moves nor skips
+ * empty slots. It therefore sets *retry whenever addr is in the Bloom filter but is not found.
+ */
+static __always_inline __u32 find_v4(struct state_value *st, __u32 addr, const int first, __u32 **drops, int *retry)
 {
 	__u64 h = hash_key(&st->v4, addr), moves;
 	__u32 lines = st->lines_v4, until;
 
-	if (!bloom_contains(&bloom_v4, h, lines))
+	if (unlikely(!bloom_contains(&bloom_v4, h, lines)))
 		return 0;
-	moves = *(volatile __u64 *)&st->moves;
-	until = find_in_line_v4(first_line(h, lines), addr, drops);
-	if (until)
+	moves = first ? 0 : *(volatile __u64 *)&st->moves;
+	until = find_in_line_v4(first_line(h, lines), addr, !first, drops);
+	if (likely(until))
 		return until;
-	until = find_in_line_v4(second_line(h, lines), addr, drops);
-	if (!until && moves != *(volatile __u64 *)&st->moves)
+	until = find_in_line_v4(second_line(h, lines), addr, !first, drops);
+	if (!until && (first || moves != *(volatile __u64 *)&st->moves))
 		*retry = 1;
 	return until;
 }

@@ -42,7 +42,7 @@ volatile const __u32 multi_buffer;
 /* is_tcp_incomplete reports whether the ports are unreadable, or the flags may be in another buffer. */
 static __always_inline int is_tcp_incomplete(void *tcp, void *end)
 {
-	return tcp + TCP_FLAGS + 1 > end && (multi_buffer || tcp + sizeof(struct tcpports) > end);
+	return unlikely(tcp + TCP_FLAGS + 1 > end) && (multi_buffer || tcp + sizeof(struct tcpports) > end);
 }
 
 /*
@@ -87,8 +87,8 @@ static __always_inline __u32 equal_branchless(__u8 a, __u8 b)
 /* check_ipv4 returns the reason to pass a packet based on its IPv4 header alone, or UNDECIDED. */
 static __always_inline enum reason check_ipv4(const struct ipv4hdr *ip)
 {
-	/* Pass: the header is malformed, and the network stack discards the packet. */
-	if (ip->version_ihl >> 4 != 4 || (ip->version_ihl & 0x0f) < 5)
+	/* Pass: the version is not 4 or the header has fewer than 5 words. The network stack discards the packet. */
+	if (ip->version_ihl < 0x45 || ip->version_ihl > 0x4f)
 		return PASS_MALFORMED;
 	/* Pass: mail protocols use only TCP. */
 	if (ip->proto != NEXT_TCP)
@@ -220,31 +220,40 @@ static __always_inline enum reason parse_ipv6(void *pos, void *end, struct packe
 	return walk_ext_headers(ip + 1, end, ip->next, p, flags);
 }
 
-/* flags selects whether the TCP flags are read. It is a compile-time constant, so unused code is omitted. */
-static __always_inline enum reason parse_ethernet(void *data, void *end, struct packet *p, const int flags)
+/*
+ * skip_link_headers advances *pos past the Ethernet header and the VLAN tags, and sets *proto to the next protocol. It
+ * returns 0 if the packet ends inside those headers.
+ */
+static __always_inline int skip_link_headers(void **pos, void *end, __u16 *proto)
 {
-	struct ethhdr *eth = data;
-	void *pos = eth + 1;
+	struct ethhdr *eth = *pos;
+
+	*pos = eth + 1;
+	if (*pos > end)
+		return 0;
+	*proto = eth->proto;
+	if (likely(*proto == ETH_P_IP_BE))
+		return 1;
+#pragma clang loop unroll(full)
+	for (int i = 0; i < MAX_VLAN_TAGS && is_vlan(*proto); i++) {
+		struct vlanhdr *tag = *pos;
+
+		*pos = tag + 1;
+		if (*pos > end)
+			return 0;
+		*proto = tag->proto;
+	}
+	return 1;
+}
+
+/* flags selects whether the TCP flags are read. It is a compile-time constant, so unused code is omitted. */
+static __always_inline enum reason parse_ethernet(void *pos, void *end, struct packet *p, const int flags)
+{
 	__u16 proto;
 
-	/* Pass: the packet is shorter than an Ethernet header. */
-	if (pos > end)
+	/* Pass: the packet ends inside the Ethernet header or a VLAN tag. */
+	if (!skip_link_headers(&pos, end, &proto))
 		return PASS_TRUNCATED;
-	proto = eth->proto;
-
-#pragma clang loop unroll(full)
-	for (int i = 0; i < MAX_VLAN_TAGS; i++) {
-		struct vlanhdr *tag = pos;
-
-		if (!is_vlan(proto))
-			break;
-		/* Pass: the packet ends inside a VLAN tag. */
-		if ((void *)(tag + 1) > end)
-			return PASS_TRUNCATED;
-		proto = tag->proto;
-		pos = tag + 1;
-	}
-
 	if (proto == ETH_P_IP_BE)
 		return parse_ipv4(pos, end, p, flags);
 	if (proto == ETH_P_IPV6_BE)

@@ -40,10 +40,12 @@ static __always_inline __u8 port_scope(__u16 port)
 {
 #pragma clang loop unroll(full)
 	for (int i = 0; i < MAX_PORTS; i++) {
-		if (!ports[i].scope)
+		__u8 scope = ports[i].scope;
+
+		if (!scope)
 			break;
-		if (ports[i].port == port)
-			return ports[i].scope;
+		if (likely(ports[i].port == port))
+			return scope;
 	}
 	return 0;
 }

@@ -67,3 +67,16 @@ static __always_inline void report_drop(const struct packet *p, __u32 reason, __
 	if (lost)
 		__sync_fetch_and_add(lost, 1);
 }
+
+/*
+ * report_drop_xdp parses the packet again and reports it, so that the other packets need not keep their addresses until
+ * they are counted. It is not inlined, so that the verifier checks it only once.
+ */
+__noinline int report_drop_xdp(struct xdp_md *ctx, __u32 reason)
+{
+	struct packet p = {};
+
+	if (parse_packet((void *)(long)ctx->data, (void *)(long)ctx->data_end, &p) == UNDECIDED)
+		report_drop(&p, reason, ctx->ingress_ifindex);
+	return 0;
+}

@@ -32,15 +32,32 @@ static __always_inline enum reason evaluate_copied(void *ctx, enum reason parsed
 	return reason;
 }
 
-/* xdp_verdict counts the packet and returns its verdict. */
-static __always_inline int xdp_verdict(struct xdp_md *ctx, const struct packet *p, enum reason reason)
+/* xdp_verdict counts a packet that was parsed in place and returns its verdict. */
+static __always_inline int xdp_verdict(struct xdp_md *ctx, enum reason reason)
 {
 	__u64 drop_count = count_packet(reason);
 
 	if (!drop_count)
 		return XDP_PASS;
+	if (unlikely(should_sample(drop_count)))
+		report_drop_xdp(ctx, reason);
+	return XDP_DROP;
+}
+
+/*
+ * filter_split_xdp returns the verdict for a packet whose headers may continue in another buffer. It is inlined,
+ * because a separate stack frame would exceed the limit.
+ */
+static __always_inline int filter_split_xdp(struct xdp_md *ctx)
+{
+	struct packet p = {};
+	enum reason reason = evaluate_copied(ctx, parse_split_xdp(ctx, &p), &p);
+	__u64 drop_count = count_packet(reason);
+
+	if (!drop_count)
+		return XDP_PASS;
 	if (should_sample(drop_count))
-		report_drop(p, reason, ctx->ingress_ifindex);
+		report_drop(&p, reason, ctx->ingress_ifindex);
 	return XDP_DROP;
 }
 
@@ -51,25 +68,21 @@ static __always_inline int xdp_verdict(struct xdp_md *ctx, const struct packet *
 SEC("xdp.frags")
 int mxshield_xdp(struct xdp_md *ctx)
 {
-	void *data = (void *)(long)ctx->data;
-	void *end = (void *)(long)ctx->data_end;
-	struct packet p = {};
-	enum reason reason = parse_packet(data, end, &p);
+	enum reason reason = parse_and_evaluate((void *)(long)ctx->data, (void *)(long)ctx->data_end);
 	enum reason drop_reason = 0;
 
-	/* The headers may continue in another buffer. A function for this case would exceed the stack limit. */
-	if ((reason == PASS_TRUNCATED || p.ports_hidden) && multi_buffer) {
-		p = (struct packet){};
-		return xdp_verdict(ctx, &p, evaluate_copied(ctx, parse_split_xdp(ctx, &p), &p));
-	}
-	reason = evaluate_packet(reason, &p);
+	/* This is the usual packet of a flood. With a constant reason, the compiler omits the checks for all others. */
+	if (reason == DROP_EXACT && likely(!needs_redirect_check(reason)))
+		return xdp_verdict(ctx, DROP_EXACT);
+	if (unlikely(reason == PASS_TRUNCATED) && multi_buffer)
+		return filter_split_xdp(ctx);
 	if (needs_admission_check(reason))
 		drop_reason = check_admission(ctx, RELOAD_PTR(ctx->data), RELOAD_PTR(ctx->data_end));
 	if (drop_reason)
 		reason = drop_reason;
 	else if (needs_redirect_check(reason))
 		reason = check_redirect_xdp(ctx, reason);
-	return xdp_verdict(ctx, &p, reason);
+	return xdp_verdict(ctx, reason);
 }
 
 /* MAX_HEADER_BYTES is large enough for the headers of all but unusual packets. */

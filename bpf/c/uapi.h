@@ -22,6 +22,10 @@ typedef signed long long __s64;
 #define __type(name, val) typeof(val) *name
 #define __array(name, val) typeof(val) *name[]
 
+/* likely and unlikely tell the compiler which branch to place so that it needs no jump. */
+#define likely(x) __builtin_expect(!!(x), 1)
+#define unlikely(x) __builtin_expect(!!(x), 0)
+
 /* barrier_var makes the compiler treat v as opaque and discard what it knows about its value. */
 #define barrier_var(v) asm volatile("" : "+r"(v))
 

@@ -24,22 +24,47 @@ static __always_inline enum reason evaluate_packet(enum reason reason, struct pa
 		/*
 		 * Pass: the port is not protected. maybe_protected() has already filtered out nearly all such traffic.
 		 */
-		if (!scope)
+		if (unlikely(!scope))
 			return PASS_OTHER_PORT;
 	}
 	/* Pass: the config exempts this destination address from protection. */
-	if (is_exempt_destination(p))
+	if (unlikely(is_exempt_destination(p)))
 		return PASS_EXEMPT;
-	reason = hide_from_verifier(lookup_blocklist(p, scope), p->src[0]);
+	reason = lookup_blocklist(p, scope);
+	/* The most frequent reason to drop stays visible to the compiler; see mxshield_xdp. */
+	if (reason == DROP_EXACT && !p->ports_hidden)
+		return DROP_EXACT;
+	reason = hide_from_verifier(reason, p->src[0]);
 	if (p->ports_hidden)
 		return reason == DROP_EXACT || reason == DROP_CIDR ? DROP_EXT_HEADERS : PASS_EXT_HEADERS;
 	return reason;
 }
 
-/* parse_and_evaluate parses the Ethernet, IP and TCP headers and returns the reason to pass or drop the packet. */
-static __always_inline enum reason parse_and_evaluate(void *data, void *end, struct packet *p)
+/*
+ * parse_and_evaluate parses the headers in place and returns the reason to pass or drop the packet. If multi_buffer is
+ * set and the headers may continue in another buffer, it returns PASS_TRUNCATED without a lookup.
+ *
+ * Each address family has its own struct packet, which ends with the lookup. If the paths shared one, the compiler
+ * would store most of its fields on the stack before each branch of the parser.
+ */
+static __always_inline enum reason parse_and_evaluate(void *pos, void *end)
 {
-	return evaluate_packet(parse_packet(data, end, p), p);
+	__u16 proto;
+
+	if (!skip_link_headers(&pos, end, &proto))
+		return PASS_TRUNCATED;
+	if (likely(proto == ETH_P_IP_BE)) {
+		struct packet p = {};
+
+		return evaluate_packet(parse_ipv4(pos, end, &p, 0), &p);
+	}
+	if (proto == ETH_P_IPV6_BE) {
+		struct packet p = {};
+		enum reason parsed = parse_ipv6(pos, end, &p, 0);
+
+		return p.ports_hidden && multi_buffer ? PASS_TRUNCATED : evaluate_packet(parsed, &p);
+	}
+	return PASS_NOT_IP;
 }
 
 /*
@@ -48,9 +73,10 @@ static __always_inline enum reason parse_and_evaluate(void *data, void *end, str
  */
 static __always_inline __u64 count_packet(enum reason reason)
 {
-	__u64 *n = bpf_map_lookup_elem(&counters, &reason), drop_count = 1;
+	__u32 index = reason;
+	__u64 *n = bpf_map_lookup_elem(&counters, &index), drop_count = 1;
 
-	if (n)
+	if (likely(n))
 		drop_count = ++*n;
 	return is_drop_reason(reason) ? drop_count : 0;
 }

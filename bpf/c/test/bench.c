@@ -30,7 +30,6 @@ int mxshield_listed(struct xdp_md *ctx)
 	struct ipv4hdr *ip = data + sizeof(struct ethhdr);
 	struct ipv6hdr *ip6 = (void *)ip;
 	__u64 src = next_listed_source();
-	struct packet p = {};
 
 	if ((void *)(ip6 + 1) > end)
 		return XDP_PASS;
@@ -40,5 +39,5 @@ int mxshield_listed(struct xdp_md *ctx)
 	} else {
 		ip->src = src;
 	}
-	return finish_packet(ctx, parse_and_evaluate(data, end, &p), &p);
+	return finish_packet(ctx, parse_and_evaluate(data, end));
 }

@@ -24,14 +24,13 @@ __u64 bench_hurt SEC(".data");	/* stress test: packets from unblocked sources th
 static __always_inline int run_stress_step(void *data, void *end, struct ipv4hdr *ip)
 {
 	__u32 run = bench_run;
-	struct packet p = {};
 	int dropped;
 
 	if (run & 1)
 		ip->src = permute_source(random_below(bench_size));
 	else
 		ip->src = permute_source(bench_innocent + random_below((1ULL << 32) - bench_innocent));
-	dropped = count_packet(parse_and_evaluate(data, end, &p));
+	dropped = count_packet(parse_and_evaluate(data, end));
 	if (run & 1 && !dropped)
 		bench_missed++;
 	if (!(run & 1) && dropped)
@@ -47,7 +46,7 @@ static __always_inline int run_stress_step(void *data, void *end, struct ipv4hdr
 #endif
 
 /* finish_packet applies admission checks, counting and sampling, as shield.c does. */
-static __always_inline int finish_packet(struct xdp_md *ctx, enum reason reason, const struct packet *p)
+static __always_inline int finish_packet(struct xdp_md *ctx, enum reason reason)
 {
 	enum reason drop_reason = 0;
 	__u64 drop_count;
@@ -58,7 +57,7 @@ static __always_inline int finish_packet(struct xdp_md *ctx, enum reason reason,
 		reason = drop_reason;
 	drop_count = count_packet(reason);
 	if (drop_count && should_sample(drop_count))
-		report_drop(p, reason, 0);
+		report_drop_xdp(ctx, reason);
 	return drop_count ? XDP_DROP : XDP_PASS;
 }
 
@@ -104,14 +103,14 @@ int mxshield_bench(struct xdp_md *ctx)
 		bench_run += (__u32)BENCH_RANDOM_WORD(src) & 1;
 		return XDP_DROP;
 	case BENCH_TABLE:
-		return finish_packet(ctx, parse_and_evaluate(data, end, &p), &p);
+		return finish_packet(ctx, parse_and_evaluate(data, end));
 	case BENCH_LPM:
 		reason = parse_packet(data, end, &p);
 		if (reason == UNDECIDED) {
 			scope = port_scope(p.dst_port);
 			reason = scope ? BENCH_LPM_LOOKUP(&p, scope) : PASS_OTHER_PORT;
 		}
-		return finish_packet(ctx, reason, &p);
+		return finish_packet(ctx, reason);
 	}
 	return XDP_DROP;
 }

@@ -12,7 +12,7 @@
 #define needs_admission_check(reason) 0
 #define check_admission(ctx, data, end) ((void)(data), (void)(end), 0)
 #define should_sample(drop_count) 0
-#define report_drop(p, reason, ifindex) ((void)(p))
+#define report_drop_xdp(ctx, reason) ((void)(ctx))
 #include "verdict.h"
 
 static __always_inline enum reason lpm_lookup(struct packet *p, __u8 scope)
