@@ -39,7 +39,7 @@ var benchFilters = []benchFilter{
 
 func installShield(b *testing.B, blocked []netip.Prefix) (*ebpf.Program, error) {
 	n := len(blocked)
-	s := openTestShield(b, Options{MaxExact: n, MaxCIDRs: n, Interfaces: []string{hostDev}, Attach: Native, Log: slog.New(slog.DiscardHandler)})
+	s := openTestShield(b, Options{MaxExact: n, MaxCIDRs: 2 * n, Interfaces: []string{hostDev}, Attach: Native, Log: slog.New(slog.DiscardHandler)})
 	blockSources(b, s, n, func(i uint32) netip.Prefix { return blocked[i] })
 	return xdpProgram(s), s.Attach()
 }

@@ -197,7 +197,7 @@ func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
 			}
 			blocked = append(blocked, targets...)
 		}
-		s := openTestShield(b, Options{MaxExact: size, MaxCIDRs: size, Log: slog.New(slog.DiscardHandler)})
+		s := openTestShield(b, Options{MaxExact: size, MaxCIDRs: 2 * size, Log: slog.New(slog.DiscardHandler)})
 		blockSources(b, s, len(blocked), func(i uint32) netip.Prefix { return blocked[i] })
 		for c, next := range map[networkCell]func() netip.Addr{hit: randomAddrIn(targets), miss: randomAddrOutside(blocked)} {
 			spec, err := loadBench()
