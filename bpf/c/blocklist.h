@@ -89,10 +89,10 @@ static __always_inline enum reason finish_cidr_lookup(struct state_value *st, en
 	return reason;
 }
 
-static __always_inline enum reason lookup_ipv4(struct state_value *st, __u32 addr, __u8 scope, const int first,
+static __always_inline enum reason lookup_ipv4(struct state_value *st, __u32 addr, __u8 scope, const int quick,
 					       int *retry)
 {
-	__u32 *drops = 0, until = find_v4(st, addr, first, &drops, retry);
+	__u32 *drops = 0, until = find_v4(st, addr, quick, &drops, retry);
 
 	return evaluate_exact_entry(st, until, drops, scope);
 }
@@ -124,7 +124,7 @@ static __always_inline enum reason lookup_blocklist_ipv4(struct state_value *st,
 	enum reason reason = UNDECIDED;
 
 	if (likely(!st->cidrs_v4) || region_has(&cidr_index.v4, region_v4(p->src[0]), REGION_HAS_EXACT))
-		reason = lookup_ipv4(st, p->src[0], scope, 1, &retry);
+		reason = lookup_ipv4(st, p->src[0], scope, MAX_LOOKUP_ATTEMPTS > 1, &retry);
 	if (MAX_LOOKUP_ATTEMPTS > 1 && retry)
 		reason = retry_lookup_ipv4(p->src[0], scope);
 	if (reason != UNDECIDED && reason != PASS_EXPIRED)

@@ -134,22 +134,22 @@ static __always_inline __u32 find_in_line_v4(__u32 index, __u32 addr, const int 
 /*
  * find_v4 returns the "until" word of addr, or 0 if it is not found. It sets *retry if it may have missed the entry.
  *
- * The first attempt does only the work that is needed to find nearly every entry: it neither reads moves nor skips
- * empty slots. It therefore sets *retry whenever addr is in the Bloom filter but is not found.
+ * quick is set for a first attempt that can be retried. Such an attempt neither reads moves nor skips empty slots. It
+ * therefore sets *retry whenever addr is in the Bloom filter but is not found.
  */
-static __always_inline __u32 find_v4(struct state_value *st, __u32 addr, const int first, __u32 **drops, int *retry)
+static __always_inline __u32 find_v4(struct state_value *st, __u32 addr, const int quick, __u32 **drops, int *retry)
 {
 	__u64 h = hash_key(&st->v4, addr), moves;
 	__u32 lines = st->lines_v4, until;
 
 	if (unlikely(!bloom_contains(&bloom_v4, h, lines)))
 		return 0;
-	moves = first ? 0 : *(volatile __u64 *)&st->moves;
-	until = find_in_line_v4(first_line(h, lines), addr, !first, drops);
+	moves = quick ? 0 : *(volatile __u64 *)&st->moves;
+	until = find_in_line_v4(first_line(h, lines), addr, !quick, drops);
 	if (likely(until))
 		return until;
-	until = find_in_line_v4(second_line(h, lines), addr, !first, drops);
-	if (!until && (first || moves != *(volatile __u64 *)&st->moves))
+	until = find_in_line_v4(second_line(h, lines), addr, !quick, drops);
+	if (!until && (quick || moves != *(volatile __u64 *)&st->moves))
 		*retry = 1;
 	return until;
 }
