@@ -39,6 +39,11 @@ func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			w := newNICPair(t, emulatedNIC(t, c.nic, 1), emulatedNIC(t, c.nic, 2))
+			largeMTU := 9000
+			if c.name == "vmxnet3" && !w.carriesJumboFrames(t) {
+				t.Log("the emulated NIC loses jumbo frames with this kernel's driver even without a filter")
+				largeMTU = 1500
+			}
 			must(t, w.setMTU(t, c.mtu))
 			opts := Options{Pins: testPins(t), Interfaces: []string{w.dev.Attrs().Name}}
 			if c.name == "vmxnet3" && kernelAtLeast(6, 6) {
@@ -56,7 +61,7 @@ func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 			if at := singleAttachment(t, s); (at.Mode == Native) != c.native || (at.Note == "") != c.native {
 				t.Errorf("%+v; want native XDP: %v", at, c.native)
 			}
-			checkFilterAcrossNICChanges(t, w, s)
+			checkFilterAcrossNICChanges(t, w, s, largeMTU)
 		})
 	}
 }
@@ -76,7 +81,7 @@ func emulatedNIC(t *testing.T, index, end int) netlink.Link {
 
 // checkFilterAcrossNICChanges resets a NIC and changes its MTU. A blocked source must stay blocked on port 25, and its
 // transfers to another port must arrive whole.
-func checkFilterAcrossNICChanges(t *testing.T, w *testLink, s *Shield) {
+func checkFilterAcrossNICChanges(t *testing.T, w *testLink, s *Shield, largeMTU int) {
 	t.Helper()
 	for _, c := range []struct {
 		what string
@@ -85,7 +90,7 @@ func checkFilterAcrossNICChanges(t *testing.T, w *testLink, s *Shield) {
 		{"attached", func() error { return nil }},
 		{"down and up", func() error { return netlink.LinkSetDown(w.dev) }},
 		{"MTU 1400", func() error { return w.setMTU(t, 1400) }},
-		{"MTU 9000", func() error { return w.setMTU(t, 9000) }},
+		{fmt.Sprint("MTU ", largeMTU), func() error { return w.setMTU(t, largeMTU) }},
 	} {
 		if err := c.do(); err != nil {
 			if d := readNICSettings(w.dev); d.driver != "igb" || singleAttachment(t, s).Mode != Native {
@@ -99,7 +104,7 @@ func checkFilterAcrossNICChanges(t *testing.T, w *testLink, s *Shield) {
 		}
 		must(t, s.Attach()) // as the agent does after each change of an interface
 		w.bringUpNIC(t)
-		if err := w.transfer(t); err != nil {
+		if err := w.transfer(t, time.Minute); err != nil {
 			t.Errorf("%s: transfer to another port: %v", c.what, err)
 		}
 		t.Logf("%s: %+v", c.what, singleAttachment(t, s))
@@ -109,6 +114,14 @@ func checkFilterAcrossNICChanges(t *testing.T, w *testLink, s *Shield) {
 	if !w.passes(t, attackerIP) {
 		t.Error("still dropping after Detach")
 	}
+}
+
+// carriesJumboFrames reports whether a transfer with an MTU of 9000 succeeds.
+func (w *testLink) carriesJumboFrames(t *testing.T) bool {
+	t.Helper()
+	must(t, w.setMTU(t, 9000))
+	w.bringUpNIC(t)
+	return w.transfer(t, 15*time.Second) == nil
 }
 
 // setMTU changes the MTU of the NIC and then of its peer.
@@ -123,13 +136,13 @@ func (w *testLink) setMTU(t *testing.T, mtu int) error {
 }
 
 // transfer sends two megabytes over TCP from the blocked source to an unprotected port, and compares what arrives.
-func (w *testLink) transfer(t *testing.T) error {
+func (w *testLink) transfer(t *testing.T, timeout time.Duration) error {
 	t.Helper()
 	listener, err := net.Listen("tcp4", nicIP+":0")
 	must(t, err)
 	defer listener.Close()
 	must(t, netns.Set(w.attacker))
-	client, err := net.DialTimeout("tcp4", listener.Addr().String(), time.Minute)
+	client, err := net.DialTimeout("tcp4", listener.Addr().String(), timeout)
 	must(t, netns.Set(w.host))
 	if err != nil {
 		return err
@@ -144,7 +157,7 @@ func (w *testLink) transfer(t *testing.T) error {
 	server, err := listener.Accept()
 	must(t, err)
 	defer server.Close()
-	must(t, server.SetDeadline(time.Now().Add(time.Minute)))
+	must(t, server.SetDeadline(time.Now().Add(timeout)))
 	received, err := io.ReadAll(server)
 	if !bytes.Equal(received, sent) {
 		return fmt.Errorf("received %d bytes that differ from the %d sent: %v", len(received), len(sent), err)

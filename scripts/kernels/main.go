@@ -7,7 +7,7 @@
 //	go run ./scripts/kernels [-kernels 5.10,6.1,arm64] [-run REGEXP] [-log-dir DIR]
 //
 // It needs root privileges to build the root file systems, one of which holds QEMU. The machines are fully emulated, so
-// /dev/kvm is not needed, and each kernel keeps one CPU busy for several minutes.
+// /dev/kvm is not needed, and each kernel keeps one CPU busy for about 25 minutes.
 // DIR/KERNEL.log contains all test and kernel output, including the reasons for skipped tests. The exit status is 1 if
 // a test failed or a machine did not finish.
 package main
@@ -66,7 +66,7 @@ func run(ctx context.Context) error {
 	flag.StringVar(&only, "kernels", "", "comma-separated kernels to test, such as 5.10,arm64 (default: all)")
 	flag.StringVar(&match, "run", "", "run only the tests that match this regular expression, as in go test")
 	flag.StringVar(&logDir, "log-dir", "bin/kernels", "directory for the logs")
-	flag.DurationVar(&limit, "timeout", 30*time.Minute, "time limit for each kernel")
+	flag.DurationVar(&limit, "timeout", time.Hour, "time limit for each kernel")
 	flag.BoolVar(&verbose, "v", false, "show the output of the virtual machines")
 	flag.StringVar(&logDir, "keep", logDir, "alias for -log-dir")
 	flag.DurationVar(&limit, "limit", limit, "alias for -timeout")
