@@ -97,6 +97,13 @@ func TestProxyIsNeverBlocked(t *testing.T) {
 				t.Errorf("%s is in the blocked network %s, but can connect", direct, network)
 			}
 			sendMail("with the proxy in a feed and in a blocked network")
+			outside := network.Addr()
+			for network.Contains(outside) {
+				outside = outside.Next()
+			}
+			if r.why(outside).Decision.Drop {
+				t.Errorf("the proxy's health checks have caused a block of its neighbor %s", outside)
+			}
 			if out, _ := r.ctl("why", tt.proxy.String()); !strings.Contains(out, "never blocked: proxy that has relayed mail") {
 				t.Errorf("why %s does not name the exemption:\n%s", tt.proxy, out)
 			}

@@ -149,6 +149,13 @@ func (p *Policy) runGates(c *Case, gates []Gate) Outcome {
 // applyBlock adds the block to the block table, unless one of the table's rules rejects it.
 func (p *Policy) applyBlock(c *Case) Outcome {
 	v := c.Verdict
+	if v.Prefix == v.Source && !v.Prefix.IsSingleIP() && v.Prefix.Contains(c.Source) {
+		// The offences of an exempt IPv6 address must not cause a block of its neighbors.
+		single := netip.PrefixFrom(c.Source, c.Source.BitLen())
+		if never := p.Table.Decide(single, c.Now).Never; never != nil && never.Ports == 0 && never.Prefix.Bits() > v.Prefix.Bits() {
+			v.Prefix = single
+		}
+	}
 	e := block.Entry{Prefix: v.Prefix, Kind: block.Block, Cause: v.Cause, Scope: v.Scope, Since: v.Since, Until: v.Until, List: v.List}
 	summary := v.Evidence.Summary()
 	e.Grounds = summary.Encode()

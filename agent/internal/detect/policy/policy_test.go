@@ -133,6 +133,22 @@ func TestBlockInOwnNetworkIsNarrowed(t *testing.T) {
 	}
 }
 
+func TestExemptIPv6AddressCausesNoBlockOfItsNetwork(t *testing.T) {
+	for _, sender := range []bool{false, true} {
+		x := newFixture(t)
+		rule := block.Never{Prefix: netip.MustParsePrefix("2001:db8:2::7/128"), Rule: "proxy", Sender: sender}
+		if err := x.Table.SetNever([]block.Never{rule}, now); err != nil {
+			t.Fatal(err)
+		}
+		if o := x.Evaluate(x.attack("2001:db8:2::7")); o.ExemptReason != "proxy" || x.isBlocked("2001:db8:2::8/128") {
+			t.Errorf("offences of the exempt address gave %+v, want the exemption and no block", o)
+		}
+		if o := x.Evaluate(x.attack("2001:db8:2::8")); !x.isBlocked("2001:db8:2::8/128") {
+			t.Errorf("offences of its neighbor gave %+v, want a block", o)
+		}
+	}
+}
+
 func TestInvalidBlockReturnsError(t *testing.T) {
 	x := newFixture(t)
 	c := x.attack("198.51.100.7")
