@@ -33,7 +33,7 @@
 //	decide.go      which entry applies to an address; mailbox_ports.go, dnsbl_blocks.go: mailbox ports and DNSBL blocks
 //	never*         never-block rules
 //	store_*        storage and indexes for the entries
-//	replication_*  merging entries from peers, and the replication logs; node_registry.go: the known nodes
+//	replication_*  merging and comparing entries, and the replication logs; node_registry.go: the known nodes
 //	peer_*         limits and trust for each peer; clear_peer_entries.go: voiding all entries of a peer
 //	query_*        listing and counting; cursor.go: the position in a paged list
 //	enforce*       updates of the Sink

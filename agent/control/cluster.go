@@ -24,6 +24,8 @@ type ClusterStatus struct {
 	Learned   int      `json:"learned"`             // number of entries from peers, whether in effect or not
 	Lag       uint64   `json:"lag"`                 // number of entries that peers have and this node lacks
 	Suspended []string `json:"suspended,omitempty"` // peers whose entries this node ignores
+	// Unmatched lists the reachable peers whose entries differ from this node's or have not been compared yet.
+	Unmatched []string `json:"unmatched,omitempty"`
 	// States maps each peer state, such as alive or failed, to the number of peers in it.
 	States      map[string]int    `json:"states"`
 	ClockOffset float64           `json:"clock_offset"` // seconds by which this node's clock is ahead of its peers

@@ -14,6 +14,9 @@
 // knew of that origin. Otherwise it could miss the superseding entry and never request it. If a node dies before any
 // peer has received an entry, the entry's number remains a harmless gap in all sets.
 //
+// Sequence numbers do not show that a node has lost an entry that it once had. Nodes therefore also compare checksums of
+// their entries; see compare.go.
+//
 // Blocks based on a single DNSBL have separate epochs (block.ListEpoch), which are never sent to nodes older than
 // protocol version 3.
 //
@@ -237,6 +240,7 @@ type Node struct {
 	tableFullAt                   time.Time
 
 	breakers        originBreakers
+	comparer        comparer
 	evidence        evidenceStore
 	knownSenders    knownSenderSync
 	loginFailures   loginFailureSync
@@ -283,18 +287,8 @@ func New(o Options) (*Node, error) {
 			ownEpochs = append(ownEpochs, l)
 		}
 	}
-	savedEpoch, err := n.restoreState(o.State, now)
-	if err != nil {
+	if err := n.restoreState(o.State, now); err != nil {
 		return nil, err
-	}
-	for _, l := range ownEpochs {
-		// Mark this node's own entries as known only for the run (epoch) that wrote the state file, because only those
-		// are certain to have no gaps. Entries of earlier runs may be incomplete: if a state file was once lost, this
-		// node has only those that it fetched back from peers.
-		if x := n.getOrCreateLog(l.Origin, l.Epoch); x.baseEpoch() == savedEpoch || len(o.State) == 0 {
-			x.known = x.known.add(1, l.Top)
-			x.highestSeq = x.known.highest()
-		}
 	}
 	o.Table.EachMissingEvidence(func(origin string, epoch, from, to uint64) {
 		l := n.getOrCreateLog(origin, epoch)
@@ -308,8 +302,11 @@ func New(o Options) (*Node, error) {
 		keep[l.Epoch] = i < 8 && l.Live > 100
 	}
 	n.startEpoch(now, func(l block.LogInfo) uint64 {
-		if keep[l.Epoch] {
-			return math.MaxUint64
+		// The saved state says which numbers are complete. The table cannot, because a small write may have succeeded
+		// after a larger one failed. Entries above the first gap are renumbered, and the gap is fetched from the peers.
+		saved := n.logs[logKey{l.Origin, l.Epoch}]
+		if keep[l.Epoch] && saved != nil && len(saved.known) > 0 && saved.known[0].from == 1 {
+			return saved.known[0].to
 		}
 		return 0
 	})
@@ -611,6 +608,7 @@ func (n *Node) announceLastSeq(l *originLog, now time.Time) {
 func (n *Node) Tick(now time.Time) {
 	members, inboxDelay := newMemberList(n.opts.Net.Peers(), n.opts.Node), n.opts.Net.Behind()
 	recipients, v3Members := n.filterByVersion(members, 2), n.filterByVersion(members, 3)
+	v4Members := n.filterByVersion(members, compareVersion)
 	n.mu.Lock()
 	defer n.unlockAndDispatch()
 	n.members, n.v3Members = members, v3Members
@@ -630,6 +628,7 @@ func (n *Node) Tick(now time.Time) {
 	n.sendKnownSenders(recipients, now)
 	n.sendLoginFailures(recipients, now)
 	n.requestSummaries(now)
+	n.compareEntries(v4Members, now)
 	if d := n.nextSync.Sub(now); (d <= 0 || d > 2*syncInterval) && len(n.members) > 0 {
 		n.nextSync = now.Add(syncInterval - tickInterval/2 + time.Duration(n.opts.Rand.Int64N(int64(tickInterval))))
 		n.sendHello(n.members[n.opts.Rand.IntN(len(n.members))], now)
@@ -733,23 +732,23 @@ func (n *Node) State() []byte {
 
 var errBadState = errors.New("malformed replication state")
 
-// restoreState loads replication state that was saved with Node.State, and returns the epoch of the run that saved it.
-func (n *Node) restoreState(b []byte, now time.Time) (epoch uint64, err error) {
+// restoreState loads replication state that was saved with Node.State.
+func (n *Node) restoreState(b []byte, now time.Time) error {
 	if len(b) == 0 {
-		return 0, nil
+		return nil
 	}
 	r := &reader{buf: b}
 	if v := r.readUint8(); v != stateVersion && v != stateVersionDNSBL {
-		return 0, errBadState
+		return errBadState
 	}
-	epoch = r.readUint64()
+	r.readUint64() // the epoch of the run that saved the state, which releases up to 0.4.0 need
 	names := make([]string, 0, 8)
 	for k := r.readUvarint(); k > 0 && !r.failed; k-- {
 		names = append(names, r.readName())
 	}
 	list := r.readDigest()
 	if r.failed || len(list) > maxOriginLogs {
-		return 0, errBadState
+		return errBadState
 	}
 	for _, s := range names {
 		n.table.Suspend(s, true, now)
@@ -761,7 +760,7 @@ func (n *Node) restoreState(b []byte, now time.Time) (epoch uint64, err error) {
 		}
 		l.highestSeq = l.known.highest()
 	}
-	return epoch, nil
+	return nil
 }
 
 // digestEntries returns the sequence numbers that this node has, grouped by creating node and epoch, for advertising to

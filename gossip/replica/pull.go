@@ -65,6 +65,10 @@ func (n *Node) dispatch(from string, kind byte, r *reader, now time.Time, outer 
 		return n.onSummaryRequest(from, r, now)
 	case kindSummaryReply:
 		return n.onSummaryReply(r, now)
+	case kindChecksums:
+		return n.onChecksums(from, r, now)
+	case kindRepair:
+		return n.onRepair(r, now)
 	case kindBundle:
 		if !outer {
 			return malformedError(kind)
@@ -107,13 +111,16 @@ func (n *Node) onRecords(from string, r *reader, now time.Time) error {
 }
 
 // applyRecords merges the decoded records of one message into the block table, and queues the changes for the
-// Options.News callback. The caller must not use t afterwards.
-func (n *Node) applyRecords(l *originLog, t *recordRun, now time.Time) {
-	if t.entries = n.filterAndMerge(l, t, now); len(t.entries) > 0 && n.opts.News != nil {
+// Options.News callback. It returns the number of changes. The caller must not use t afterwards.
+func (n *Node) applyRecords(l *originLog, t *recordRun, now time.Time) (changes int) {
+	t.entries = n.filterAndMerge(l, t, now)
+	changes = len(t.entries)
+	if changes > 0 && n.opts.News != nil {
 		n.pendingChanges = append(n.pendingChanges, t)
 	} else {
 		t.release()
 	}
+	return changes
 }
 
 // filterAndMerge drops the invalid or unusable records of a message, merges the rest into the block table, and returns

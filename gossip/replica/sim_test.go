@@ -60,6 +60,7 @@ type history struct {
 	created        []createdEntry
 	malicious      *simHost
 	maliciousCount uint64
+	canRepair      bool // the hosts compare checksums
 	violations     []string
 	trace          []string
 }
@@ -94,8 +95,9 @@ func (h *history) randomLiveHost() *simHost {
 
 // injectedFault violates one rule, to verify that the simulator detects it. The zero value violates none.
 type injectedFault struct {
-	model func(*referenceModel) // modifies the reference model before the final check
-	disk  func(*block.Entry)    // modifies each entry that a host loads at startup
+	model       func(*referenceModel) // modifies the reference model before the final check
+	disk        func(*block.Entry)    // modifies each entry that a host loads at startup
+	noChecksums bool                  // the hosts do not compare checksums, although their disks may lose entries
 }
 
 // simulate runs the history that the seed determines.
@@ -109,7 +111,12 @@ func simulate(seed uint64, broken injectedFault) *history {
 	for i := range 4 {
 		h.legitimate[simPrefixes[i]] = r.IntN(3) == 0
 	}
+	// Without checksums, the hosts must still converge as long as no disk loses what was written to it.
+	h.canRepair = r.IntN(2) == 0
 	for _, x := range h.hosts {
+		if !h.canRepair && r.IntN(4) > 0 || broken.noChecksums {
+			x.wire = 3
+		}
 		x.rejectingDNSBLs = []uint16{uint16(1 + r.IntN(3)), uint16(1 + r.IntN(3))}
 	}
 	h.startAll()
@@ -136,7 +143,7 @@ func (h *history) apply(x *simHost, e block.Entry) {
 	}
 	h.tracef("%s creates %s %s %s until %s (stamp %s)", x.name, e.Kind, e.Prefix, e.Cause, res.Entry.Until.Format(time.RFC3339), res.Entry.Stamp.Time().Format(time.RFC3339Nano))
 	if !res.Entry.Automatic() {
-		x.commit() // manual entries are persisted before they are acknowledged
+		x.commitManual(res.Entry)
 	}
 	for i, o := range h.hosts {
 		if o == x {
@@ -155,7 +162,7 @@ func (h *history) randomStep() {
 		p = pick(h.rng, simWidePrefixes)
 	}
 	hours := func(list ...int) time.Time { return now.Add(time.Duration(pick(h.rng, list)) * time.Hour) }
-	switch n := h.rng.IntN(100); {
+	switch n := h.rng.IntN(112); {
 	case n < 2:
 		x.rejectingDNSBLs = pick(h.rng, [][]uint16{{1}, {2}, {1, 2}, {1, 2, 3}})
 		h.tracef("the mail server of %s rejects by the DNSBLs %v", x.name, x.rejectingDNSBLs)
@@ -193,9 +200,8 @@ func (h *history) randomStep() {
 		target := pick(h.rng, h.hosts)
 		if e, err := x.table.ClearOrigin(target.name, now); err == nil {
 			h.tracef("%s clears origin %s", x.name, target.name)
-			x.commit()
+			x.commitManual(e)
 			x.scheduleFlush()
-			_ = e
 		}
 	case n < 66:
 		if o := pick(h.rng, h.hosts); o != x {
@@ -243,9 +249,30 @@ func (h *history) randomStep() {
 		d := time.Duration(pick(h.rng, []int{1, 12, 24 * 6, 24 * 8, 24 * 11})) * time.Hour
 		h.tracef("%s pass", d)
 		h.fastForward(d, 6)
+	case n < 103:
+		x.diskFull = !x.diskFull || h.rng.IntN(2) == 0
+		h.tracef("the disk of %s is full: %v", x.name, x.diskFull)
+	case n < 107:
+		x.crash(false)
+		if h.canRepair && h.rng.IntN(2) == 0 {
+			h.damageDisk(x)
+		}
+		h.markLostEntries()
+		h.tracef("%s restarts", x.name)
+		x.start()
 	default:
 		if h.malicious != nil && h.malicious.up {
 			h.sendMaliciousMessage()
+		}
+	}
+}
+
+// damageDisk removes some entries from the disk of x, as the recovery of a corrupt state file may.
+func (h *history) damageDisk(x *simHost) {
+	for _, k := range sortedKeys(x.disk) {
+		if h.rng.IntN(3) == 0 {
+			h.tracef("%s loses %s", x.name, k)
+			delete(x.disk, k)
 		}
 	}
 }
@@ -313,7 +340,7 @@ func (h *history) sendMaliciousMessage() {
 			msg[i] = byte(h.rng.Uint32())
 		}
 		if len(msg) > 2 {
-			msg[0], msg[1], msg[2] = WireVersion, byte(h.rng.IntN(kindSummaryReply+2)), 0
+			msg[0], msg[1], msg[2] = WireVersion, byte(h.rng.IntN(kindRepair+2)), 0
 		}
 		for _, to := range x.Peers() {
 			x.Send(to, msg)
@@ -446,7 +473,7 @@ func (h *history) heal() {
 	h.tracef("everything heals")
 	h.net.lossRate, h.net.slowRate, h.net.streamFailureRate = 0.02, 0, 0
 	for _, x := range h.hosts {
-		x.partition, x.skew = 0, 0
+		x.partition, x.skew, x.diskFull = 0, 0, false
 		if !x.up {
 			x.start()
 		}
@@ -470,6 +497,8 @@ func (h *history) checkConvergence(corrupt func(*referenceModel)) {
 	for _, x := range h.hosts {
 		if s := x.node.Stats(); s.Muted != "" {
 			h.fail("%s is still muted: %s", x.name, s.Muted)
+		} else if len(s.Unmatched) > 0 {
+			h.fail("%s is not in sync with %v", x.name, s.Unmatched)
 		}
 		entries := entriesOf(x.table)
 		if got := formatEntries(h.withoutSuperseded(entries)); got != first {
@@ -587,7 +616,8 @@ func TestSimulatorFindsInjectedFaults(t *testing.T) {
 		"last writer's until":             {model: useLastWriterExpiry},
 		"budgets for the newest":          {model: func(v *referenceModel) { v.newestFirst = true }},
 		"a restart ends the holds":        {disk: dropGracePeriod},
-		"all hosts refuse by all lists":   {model: func(v *referenceModel) { v.rejectingDNSBLs = []uint16{1, 2, 3} }},
+		"no checksums":                    {noChecksums: true},
+		"all hosts reject by all lists":   {model: func(v *referenceModel) { v.rejectingDNSBLs = []uint16{1, 2, 3} }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -13,7 +13,7 @@ import (
 )
 
 // This file implements the cluster simulation. It has virtual time and a network that can lose, delay, duplicate and
-// reorder messages or be partitioned. Hosts can crash, lose their disks and have skewed clocks.
+// reorder messages or be partitioned. Hosts can crash, have skewed clocks, and fill, damage or lose their disks.
 
 var simStart = time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
 
@@ -71,6 +71,8 @@ type simHost struct {
 	incarnation       int // number of times that the host has started
 	disk              map[string]block.Entry
 	state             []byte
+	diskFull          bool       // only small writes succeed, and only some of them
+	unsaved           []simBatch // batches that wait for the disk, oldest first
 	onEvidence        func([]EvidenceUpdate)
 	knownSenders      []netip.Addr        // this host's own known senders
 	peerKnownSenders  map[netip.Addr]bool // known senders received from peers
@@ -189,10 +191,36 @@ func (h *simHost) commitLoop(life int) {
 	h.w.after(100*time.Millisecond+time.Duration(h.w.rng.Int64N(int64(3*time.Second))), func() { h.commitLoop(life) })
 }
 
-// commit saves the state and the entries to the simulated disk, in the order that the agent must use.
+// simBatch is one transaction. state is nil if the transaction does not include the replication state.
+type simBatch struct {
+	entries []block.Entry
+	state   []byte
+}
+
+// commit saves the entries and the state to the simulated disk, in the order that the agent must use. As in the agent, a
+// large change takes several transactions, and the writes stop at the first one that fails.
 func (h *simHost) commit() {
 	state := h.node.State()
-	for _, e := range h.table.Drain() {
+	entries := h.table.Drain()
+	for ; len(entries) > 4; entries = entries[4:] {
+		h.unsaved = append(h.unsaved, simBatch{entries: entries[:4]})
+	}
+	h.unsaved = append(h.unsaved, simBatch{entries, state})
+	for len(h.unsaved) > 0 && (!h.diskFull || h.w.rng.IntN(20) == 0) {
+		h.write(h.unsaved[0])
+		h.unsaved = h.unsaved[1:]
+	}
+}
+
+// commitManual saves a manual change as the agent does: in a small transaction that overtakes the queued ones.
+func (h *simHost) commitManual(e block.Entry) {
+	if !h.diskFull || h.w.rng.IntN(4) > 0 {
+		h.write(simBatch{entries: []block.Entry{e}})
+	}
+}
+
+func (h *simHost) write(batch simBatch) {
+	for _, e := range batch.entries {
 		k := fmt.Sprint(e.Origin, e.Prefix, e.Kind, e.Target, e.Automatic(), e.List)
 		b, err := e.MarshalBinary()
 		if err != nil {
@@ -206,7 +234,9 @@ func (h *simHost) commit() {
 			h.disk[k] = read
 		}
 	}
-	h.state = state
+	if batch.state != nil {
+		h.state = batch.state
+	}
 }
 
 // scheduleFlush flushes shortly after an entry is created, as the agent does.
@@ -220,7 +250,7 @@ func (h *simHost) scheduleFlush() {
 }
 
 func (h *simHost) crash(wipe bool) {
-	h.up, h.inbox = false, nil
+	h.up, h.inbox, h.unsaved = false, nil, nil
 	if wipe {
 		h.disk, h.state = map[string]block.Entry{}, nil
 	}

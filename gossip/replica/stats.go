@@ -9,9 +9,10 @@ type Stats struct {
 	Unsent                  uint64 // messages that the network did not accept
 	// Dropped counts the bursts of new entries that were too large to send in full, and the requests from peers that
 	// were ignored because of the rate limit on replies.
-	Dropped uint64
-	Merged  uint64 // entries of other nodes that were merged into the block table
-	Early   uint64 // merged entries whose HLC timestamps were in the future
+	Dropped  uint64
+	Merged   uint64 // entries of other nodes that were merged into the block table
+	Repaired uint64 // entries that this node lacked and received after a comparison
+	Early    uint64 // merged entries whose HLC timestamps were in the future
 	// Refused counts rejected input from peers: entries, epochs and implausibly high sequence numbers.
 	Refused        uint64
 	UnknownVersion uint64 // messages with an unsupported protocol version
@@ -32,6 +33,15 @@ type Stats struct {
 	Muted   string        // why this node withholds new entries from its peers; normally empty
 	Origins []OriginStats
 	Alarms  []Alarm
+	// Unmatched lists the members whose entries have not been found equal to this node's. It omits members whose
+	// protocol version has no comparisons.
+	Unmatched []UnmatchedPeer
+}
+
+// An UnmatchedPeer is an element of Stats.Unmatched.
+type UnmatchedPeer struct {
+	Name         string
+	DiffersSince time.Time // zero if no comparison has completed
 }
 
 // OriginStats describes the replication of the entries that one node (Origin) created during one of its runs (Epoch).
@@ -78,6 +88,7 @@ func (n *Node) Stats() Stats {
 	defer n.mu.Unlock()
 	s, now := n.stats, n.opts.Clock()
 	s.Offset, s.Muted = n.clock.offset, n.clock.muteReason
+	s.Unmatched = n.comparer.unmatchedPeers()
 	n.evidence.mu.Lock()
 	s.Evidence, s.EvidenceDropped = len(n.evidence.records)-n.evidence.freeCount, n.evidence.droppedCount
 	n.evidence.mu.Unlock()

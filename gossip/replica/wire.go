@@ -32,6 +32,8 @@ import (
 //	login failures   { login hash 16 | sources }, since version 2
 //	summary request  origin | epoch | ranges, since version 3
 //	summary reply    origin | epoch | complete ranges | run, since version 3
+//	checksums        flags 1 | clock | log2 of the count 1 | { sum 8 }, since version 4
+//	repair           origin | epoch | run, since version 4
 //
 //	ranges    count | { gap | length-1 }, starting at 1
 //	run       base seq | base stamp | { length 1 | record }
@@ -48,7 +50,7 @@ import (
 //
 // Each message uses the highest version that both sides support.
 const (
-	WireVersion = 3
+	WireVersion = 4
 	WireMin     = 1
 )
 
@@ -65,6 +67,8 @@ const (
 	kindLoginFailures  = 9
 	kindSummaryRequest = 10
 	kindSummaryReply   = 11
+	kindChecksums      = 12
+	kindRepair         = 13
 )
 
 // These are the size limits of the wire format, in bytes.

@@ -321,6 +321,8 @@ func FuzzReceive(f *testing.F) {
 	w.add(&withSummary[1], MaxDatagram)
 	f.Add(recordsMessage(withSummary), summaryRequest)
 	f.Add(recordsMessage(sampleEntries()[:2]), w.buf)
+	sums := checksums{flags: checksumsRepair, at: simStart, sums: []uint64{1, 2}}
+	f.Add(encodeRepair(sampleEntries())[0], sums.encode())
 	f.Add([]byte{1, 1, 0}, encodeKnownSenders([]netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::")}))
 	f.Fuzz(func(t *testing.T, a, b []byte) {
 		now := simStart.Add(2 * time.Second)

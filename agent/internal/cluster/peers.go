@@ -21,6 +21,9 @@ import (
 // lagWarnThreshold is how long replication from a peer may lag before a warning is raised.
 const lagWarnThreshold = time.Minute
 
+// differenceWarnThreshold is how long the entries of a peer may differ before a warning is raised.
+const differenceWarnThreshold = 5 * time.Minute
+
 // skewWarnThreshold is the clock difference between two nodes above which a warning is raised.
 const skewWarnThreshold = 10 * time.Second
 
@@ -98,7 +101,7 @@ func addGossipCounters(to map[string]uint64, c gossip.Counters) {
 
 func addReplicaCounters(to map[string]uint64, s *replica.Stats) {
 	for k, n := range map[string]uint64{
-		"entries_merged": s.Merged, "entries_early": s.Early, "entries_refused": s.Refused, "bursts_cut": s.Dropped,
+		"entries_merged": s.Merged, "entries_repaired": s.Repaired, "entries_early": s.Early, "entries_refused": s.Refused, "bursts_cut": s.Dropped,
 		"unknown_version": s.UnknownVersion, "unknown_kind": s.UnknownKind, "unknown_records": s.UnknownRecords, "messages_malformed": s.Malformed,
 		"pulls": s.Pulls, "pull_timeouts": s.Timeouts, "conflicts": s.Conflicts, "suspensions": s.Suspensions,
 		"evidence": uint64(s.Evidence), "evidence_dropped": s.EvidenceDropped,
@@ -156,6 +159,11 @@ func (c *Cluster) addWarnings(p *control.Peers, st *replica.Stats, warnings map[
 			by["budget"] = append(by["budget"], fmt.Sprintf("%s (%s)", m.Name, hint.Count(m.OverBudget, "block", "blocks")))
 		}
 	}
+	for _, u := range st.Unmatched {
+		if !u.DiffersSince.IsZero() && time.Since(u.DiffersSince) >= differenceWarnThreshold {
+			by["differs"] = append(by["differs"], u.Name)
+		}
+	}
 	ports := describePorts(p.Members)
 	for k, text := range map[string]string{
 		"unreached":                          "cannot reach these configured peers: %s",
@@ -164,6 +172,7 @@ func (c *Cluster) addWarnings(p *control.Peers, st *replica.Stats, warnings map[
 		"lag":                                "blocks and unblocks from these peers have been missing for over a minute: %s; check that " + ports + " is open for TCP and UDP in both directions, and run `mxshieldctl status` on those peers",
 		"udp " + string(gossip.UDPBlocked):   "UDP is blocked between this node and %s, so this node uses TCP; open UDP " + ports + " in both directions",
 		"udp " + string(gossip.UDPLargeLost): "large UDP packets to %s are being lost, so this node uses TCP; the path to UDP " + ports + " must carry packets of 1280 bytes; check the MTU and the firewall",
+		"differs":                            "the blocks and unblocks of these peers have differed from this node's for over five minutes: %s; run `mxshieldctl status` on them and on this node, and fix the other warnings",
 		"problem":                            "problems were detected with these peers: %s",
 		"clocks":                             "the clocks of these peers differ from this node's clock: %s; a node that is 30s or more off the cluster median stops sending new entries",
 		"budget":                             "automatic blocks are on hold because a peer created too many at once: %s; they are enforced as its limit allows, or run `mxshieldctl origin clear NODE` to undo all of its entries",
@@ -215,6 +224,9 @@ func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 		}
 		st.Learned += m.Entries
 		st.Lag += m.Lag
+	}
+	for _, u := range c.replica.Stats().Unmatched {
+		st.Unmatched = append(st.Unmatched, u.Name)
 	}
 	s.Cluster = st
 	for i, w := range p.Warnings {

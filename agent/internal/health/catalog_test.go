@@ -542,6 +542,11 @@ var warningCatalog = []struct {
 			"Open the cluster port for TCP and UDP in both directions, and run `mxshieldctl status` on the peer.",
 		},
 		{
+			"cluster differs", "have differed from this node's for over five minutes",
+			"Two nodes have different entries, and sending them again has not helped, so a client may be blocked on only one.",
+			"Run `mxshieldctl status` on both nodes, and look for rejected entries or a wrong clock.",
+		},
+		{
 			"cluster udp", "UDP is blocked between this node and",
 			"UDP packets to or from a peer are dropped, so the node falls back to TCP.",
 			"Open the cluster port for UDP in both directions.",

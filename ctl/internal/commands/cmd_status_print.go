@@ -339,7 +339,8 @@ func (p *statusPrinter) printCluster(k *control.ClusterStatus) {
 	}
 	items := []string{fmt.Sprintf("%d of %s reachable", k.Alive, pluralize(k.Peers, "peer", "peers"))}
 	// Without a reachable peer, this node cannot know whether it lacks entries.
-	items = appendIf(items, k.Lag == 0 && k.Alive > 0, "in sync")
+	items = appendIf(items, k.Lag == 0 && k.Alive > 0 && len(k.Unmatched) == 0, "in sync")
+	items = appendIf(items, k.Lag == 0 && len(k.Unmatched) > 0, "comparing entries with %s", control.SummarizeNames(k.Unmatched))
 	items = appendIf(items, k.Lag > 0, "%s missing", pluralize(k.Lag, "entry", "entries"))
 	items = appendIf(items, p.long, "%s from peers", pluralize(k.Learned, "entry", "entries"))
 	p.line("cluster", "%s", strings.Join(items, "; "))

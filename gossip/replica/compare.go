@@ -1,0 +1,311 @@
+package replica
+
+import (
+	"cmp"
+	"encoding/binary"
+	"math/bits"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// This file compares the entries themselves, and repairs any difference. The rest of the protocol compares only sequence
+// numbers, so it cannot find an entry that a node has lost but counts as known, for example after damage to its state
+// file.
+//
+// A node sends a peer the checksum of its entries, and the peer replies with its own. If they differ, the next
+// comparison splits the entries into buckets by their hash, and each node sends its entries in the buckets that differ.
+// Both merge what they receive. No entry is removed, so an unblock keeps cancelling the blocks that it covers.
+
+const (
+	compareVersion = 4 // first protocol version with comparisons
+
+	// compareInterval is the time between comparisons with a random member. A new member is compared at once.
+	compareInterval = time.Minute
+	// A comparison that finds a difference or gets no reply is repeated after a time that grows with the age of the
+	// problem, from minCompareRetry to maxCompareRetry.
+	minCompareRetry = time.Second
+	maxCompareRetry = 5 * time.Minute
+	// maxCompareAge is how far a comparison's time may be from the receiver's clock. It must be less than the margin
+	// that block.Comparison leaves before an expiry.
+	maxCompareAge = time.Minute
+	// repairDelay gives the comparison of sequence numbers time to find what is missing.
+	repairDelay = 3 * syncInterval
+	// maxCatchUpTime is how long missing sequence numbers postpone a repair, which would send the same entries again.
+	maxCatchUpTime = 2 * time.Minute
+	// scanPausePerEntry limits the time spent on checksums: after a scan, the next one waits this long for each entry.
+	scanPausePerEntry = 300 * time.Nanosecond
+
+	entriesPerBucket = 32
+	maxBucketBits    = 12
+	maxRepairEntries = 50_000   // entries sent after one comparison
+	maxRepairPacket  = 32 << 10 // size limit of one repair message in bytes
+)
+
+// These are the flags of a checksums message.
+const (
+	checksumsReply   = 1 << 0
+	checksumsRepair  = 1 << 1 // both nodes send their entries in the buckets that differ
+	checksumsPruning = 1 << 2 // see block.Comparison.Pruning
+)
+
+// checksums is the content of a checksums message.
+type checksums struct {
+	flags byte
+	at    time.Time
+	sums  []uint64 // sum of the entries' hashes in each bucket; the length is a power of two
+}
+
+func (c *checksums) comparison() block.Comparison {
+	return block.Comparison{At: c.at, Pruning: c.flags&checksumsPruning != 0}
+}
+
+func (c *checksums) bucket(hash uint64) int { return int(hash & uint64(len(c.sums)-1)) }
+
+func (c *checksums) encode() []byte {
+	b := binary.AppendUvarint(append(appendHeader(nil, kindChecksums), c.flags), unixMillis(c.at))
+	b = append(b, byte(bits.TrailingZeros(uint(len(c.sums)))))
+	for _, sum := range c.sums {
+		b = binary.BigEndian.AppendUint64(b, sum)
+	}
+	return b
+}
+
+func (r *reader) readChecksums() checksums {
+	c := checksums{flags: r.readUint8(), at: r.readTime()}
+	bucketBits := r.readUint8()
+	if bucketBits > maxBucketBits {
+		r.fail()
+	}
+	for i := 0; i < 1<<bucketBits && !r.failed; i++ {
+		c.sums = append(c.sums, r.readUint64())
+	}
+	return c
+}
+
+// comparer holds the state of the comparisons.
+type comparer struct {
+	peers      map[string]*peerComparison // members that support comparisons
+	nextRandom time.Time                  // when to compare with a random member
+	nextScan   time.Time                  // see scanPausePerEntry
+}
+
+// peerComparison is the state of the comparisons with one member.
+type peerComparison struct {
+	matched bool      // the last comparison found no difference
+	since   time.Time // when the member appeared or stopped matching
+	retryAt time.Time
+	pending time.Time // time in the request that awaits a reply
+
+	// differsSince is when a bucket began to differ, or zero. Entries in flight make other buckets differ each time, so
+	// it restarts whenever the bucket that contains the hash witness matches.
+	differsSince time.Time
+	witness      uint64
+}
+
+// isDue reports whether now has reached t. That is also assumed if the clock has been set back.
+func isDue(t, now time.Time) bool { return !now.Before(t) || t.Sub(now) > maxCompareRetry }
+
+// canCompare reports whether this node takes part in comparisons. A muted node must not send its new entries, and a node
+// with a full table cannot store what it lacks.
+func (n *Node) canCompare(now time.Time) bool { return !n.clock.isMuted(now) && n.tableFullAt.IsZero() }
+
+// compareEntries starts a comparison with one of the members if one is due.
+func (n *Node) compareEntries(members memberList, now time.Time) {
+	c := &n.comparer
+	peers := make(map[string]*peerComparison, len(members))
+	var due []string
+	for _, name := range members {
+		p := c.peers[name]
+		if p == nil {
+			p = &peerComparison{since: now}
+		}
+		peers[name] = p
+		if !p.matched && isDue(p.retryAt, now) {
+			due = append(due, name)
+		}
+	}
+	c.peers = peers
+	if len(members) == 0 || !n.canCompare(now) || !isDue(c.nextScan, now) {
+		return
+	}
+	if isDue(c.nextRandom, now) {
+		c.nextRandom, due = now.Add(compareInterval), members
+	}
+	if len(due) > 0 {
+		n.requestChecksums(due[n.opts.Rand.IntN(len(due))], now)
+	}
+}
+
+func (n *Node) requestChecksums(peer string, now time.Time) {
+	p := n.comparer.peers[peer]
+	request := checksums{at: time.UnixMilli(now.UnixMilli()), sums: make([]uint64, 1)}
+	if n.table.MayPruneManual() {
+		request.flags |= checksumsPruning
+	}
+	if !p.differsSince.IsZero() && now.Sub(p.since).Abs() >= repairDelay && !n.isCatchingUp(now) {
+		request.flags |= checksumsRepair
+		request.sums = make([]uint64, 1<<min(bits.Len(uint(n.entryCount()/entriesPerBucket)), maxBucketBits))
+	}
+	n.fillChecksums(&request, now)
+	p.pending = request.at
+	// Two nodes that always ask at the same moment would ignore each other because of nextScan.
+	jitter := time.Duration(n.opts.Rand.Int64N(int64(minCompareRetry)))
+	p.retryAt = now.Add(min(max(now.Sub(p.since)/4, minCompareRetry)+jitter, maxCompareRetry))
+	n.queueMessage(peer, request.encode())
+}
+
+func (n *Node) entryCount() (count int) {
+	for _, l := range n.table.Logs() {
+		count += l.Live
+	}
+	return count
+}
+
+// isCatchingUp reports whether this node has recently begun to fetch missing entries.
+func (n *Node) isCatchingUp(now time.Time) bool {
+	for _, l := range n.logs {
+		age := now.Sub(l.lag.since)
+		if age < maxCatchUpTime && (age > pullDelay || n.missingSeqs(l, now).count() > entriesPerBucket) {
+			return true
+		}
+	}
+	return false
+}
+
+// fillChecksums adds this node's entries to c.sums, and returns their number.
+func (n *Node) fillChecksums(c *checksums, now time.Time) (count int) {
+	n.table.EachCompared(c.comparison(), func(hash uint64, _ func() block.Entry) {
+		c.sums[c.bucket(hash)] += hash
+		count++
+	})
+	n.comparer.nextScan = now.Add(time.Duration(count) * scanPausePerEntry)
+	return count
+}
+
+func (n *Node) onChecksums(from string, r *reader, now time.Time) error {
+	theirs := r.readChecksums()
+	if r.failed {
+		return malformedError(kindChecksums)
+	}
+	p := n.comparer.peers[from]
+	if p == nil || !n.canCompare(now) || now.Sub(theirs.at).Abs() > maxCompareAge {
+		return nil
+	}
+	isReply := theirs.flags&checksumsReply != 0
+	switch {
+	case isReply && theirs.at.Equal(p.pending):
+		p.pending = time.Time{}
+	case isReply, !isDue(n.comparer.nextScan, now), n.isCatchingUp(now), now.Sub(n.msgArrivedAt) > pullDelay:
+		return nil
+	case n.table.MayPruneManual() && theirs.flags&checksumsPruning == 0:
+		n.requestChecksums(from, now) // with the flag
+		return nil
+	}
+	mine := checksums{flags: theirs.flags | checksumsReply, at: theirs.at, sums: make([]uint64, len(theirs.sums))}
+	count := n.fillChecksums(&mine, now)
+	if !isReply {
+		n.queueMessage(from, mine.encode())
+	}
+	var differing []int
+	for i, sum := range mine.sums {
+		if sum != theirs.sums[i] {
+			differing = append(differing, i)
+		}
+	}
+	p.record(&mine, differing, now)
+	if mine.flags&checksumsRepair != 0 && len(differing) > 0 && n.hasReplyBudget(now) {
+		// If not all buckets fit, a random choice keeps one that cannot be repaired from holding up the others.
+		n.opts.Rand.Shuffle(len(differing), func(i, j int) { differing[i], differing[j] = differing[j], differing[i] })
+		fitting := max(1, maxRepairEntries/(1+count/len(mine.sums)))
+		n.sendRepair(from, &mine, differing[:min(len(differing), fitting)])
+	}
+	return nil
+}
+
+// record stores the result of a comparison. differing lists the buckets that differ, in order.
+func (p *peerComparison) record(c *checksums, differing []int, now time.Time) {
+	if p.matched {
+		p.since = now
+	}
+	p.matched = len(differing) == 0
+	switch {
+	case p.matched:
+		p.differsSince, p.retryAt = time.Time{}, time.Time{}
+	case p.differsSince.IsZero() || !slices.Contains(differing, c.bucket(p.witness)):
+		p.differsSince, p.witness = now, uint64(differing[0])
+	}
+}
+
+// sendRepair sends this node's entries in the given buckets to a peer.
+func (n *Node) sendRepair(peer string, c *checksums, buckets []int) {
+	wanted := make([]bool, len(c.sums))
+	for _, i := range buckets {
+		wanted[i] = true
+	}
+	var list []block.Entry
+	n.table.EachCompared(c.comparison(), func(hash uint64, entry func() block.Entry) {
+		if wanted[c.bucket(hash)] && len(list) < 2*maxRepairEntries {
+			list = append(list, entry())
+		}
+	})
+	// Entries that can unblock come first, so that the peer does not enforce a cancelled block meanwhile.
+	order := func(e *block.Entry) int {
+		if e.CanUnblock() {
+			return 0
+		}
+		return 1
+	}
+	slices.SortFunc(list, func(a, b block.Entry) int {
+		return cmp.Or(order(&a)-order(&b), cmp.Compare(a.Origin, b.Origin), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Seq, b.Seq))
+	})
+	for _, bundle := range bundlePackets(encodeRepair(list)) {
+		n.replyBytes += len(bundle)
+		n.outbox = append(n.outbox, outgoingMessage{peer, bundle, true})
+	}
+}
+
+// encodeRepair returns a repair message for each run of entries with the same origin and epoch and rising numbers.
+func encodeRepair(list []block.Entry) (packets [][]byte) {
+	for len(list) > 0 {
+		first := &list[0]
+		w := recordWriter{buf: binary.BigEndian.AppendUint64(appendString(appendHeader(nil, kindRepair), first.Origin), first.Epoch)}
+		w.start(first.Seq-1, first.Stamp)
+		for len(list) > 0 {
+			e := &list[0]
+			if e.Origin != first.Origin || e.Epoch != first.Epoch || e.Seq < w.prevSeq || !w.add(e, maxRepairPacket) {
+				break
+			}
+			list = list[1:]
+		}
+		if w.count == 0 { // the entry cannot be encoded
+			list = list[1:]
+			continue
+		}
+		packets = append(packets, w.buf)
+	}
+	return packets
+}
+
+func (n *Node) onRepair(r *reader, now time.Time) error {
+	origin, epoch := r.readName(), r.readUint64()
+	records := r.readRecords(origin, epoch, nil)
+	if r.failed {
+		return malformedError(kindRepair)
+	}
+	if l := n.admitLog(origin, epoch, now); l != nil {
+		n.stats.Repaired += uint64(n.applyRecords(l, records, now))
+	}
+	return nil
+}
+
+// unmatchedPeers returns the members whose entries are not known to equal this node's, sorted by name.
+func (c *comparer) unmatchedPeers() (list []UnmatchedPeer) {
+	for _, name := range sortedKeys(c.peers) {
+		if p := c.peers[name]; !p.matched {
+			list = append(list, UnmatchedPeer{Name: name, DiffersSince: p.differsSince})
+		}
+	}
+	return list
+}
