@@ -6,6 +6,7 @@ package block
 type journal struct {
 	chunks [][]record
 	len    int
+	taken  int // number of entries that take has removed from chunks
 	// logs identifies the replication logs of the buffered records. Each buffered record stores an index into this
 	// slice in record.next. The block table's own log IDs are unsuitable, because they can be reused.
 	logs []logKey
@@ -50,23 +51,27 @@ func (j *journal) addFullEntry(e *Entry) {
 	j.add(&record{}, logKey{}, evidence{})
 }
 
-// entries returns the buffered entries in insertion order. The origins slice supplies the name for each node ID.
-func (j *journal) entries(origins []*originState) []Entry {
-	if j.len == 0 {
+// take removes and returns up to limit entries in insertion order. The origins slice supplies the name for each node ID.
+// Nothing may be added to the journal afterwards.
+func (j *journal) take(limit int, origins []*originState) []Entry {
+	if j.taken == j.len {
 		return nil
 	}
-	list := make([]Entry, j.len)
-	pos := 0
-	for _, chunk := range j.chunks {
-		for i := range chunk {
-			n := &chunk[i]
-			log := &j.logs[n.next]
-			n.fillEntry(&list[pos], origins[log.origin].name, log.epoch, &j.evidencePool)
-			pos++
+	list := make([]Entry, min(limit, j.len-j.taken))
+	for i := range list {
+		if len(j.chunks[0]) == 0 {
+			j.chunks[0] = nil
+			j.chunks = j.chunks[1:]
 		}
-	}
-	for pos, e := range j.fullEntries {
-		list[pos] = e
+		n := &j.chunks[0][0]
+		j.chunks[0] = j.chunks[0][1:]
+		if e, ok := j.fullEntries[j.taken]; ok {
+			list[i] = e
+		} else {
+			log := &j.logs[n.next]
+			n.fillEntry(&list[i], origins[log.origin].name, log.epoch, &j.evidencePool)
+		}
+		j.taken++
 	}
 	return list
 }

@@ -90,16 +90,27 @@ func (t *Table) Load(e Entry) (bool, error) {
 
 // Drain returns the entries created or merged since the last call, so that the caller can persist them. If they far
 // outnumber the entries in the table, it returns those instead.
-func (t *Table) Drain() []Entry {
+func (t *Table) Drain() []Entry { return t.DrainInParts()(math.MaxInt) }
+
+// DrainInParts is like Drain, but returns a function that yields about limit entries with each call, and none at the end.
+// Until then, the entries take a third of the memory.
+func (t *Table) DrainInParts() (next func(limit int) []Entry) {
 	t.mu.Lock()
 	unsaved, origins := t.store.unsaved, t.origins.origins
 	t.store.unsaved = journal{}
 	t.mu.Unlock()
-	if unsaved.overflowed {
-		all, _ := t.Entries(0, math.MaxInt)
-		return all
+	if !unsaved.overflowed {
+		// This needs no lock: node names never change, and origins is append-only.
+		return func(limit int) []Entry { return unsaved.take(limit, origins) }
 	}
-	return unsaved.entries(origins) // needs no lock: node names never change, and origins is append-only
+	from, done := uint32(0), false
+	return func(limit int) (list []Entry) {
+		if !done {
+			list, from = t.Entries(from, limit)
+			done = len(list) < limit || from == 0
+		}
+		return list
+	}
 }
 
 // Contains reports whether the table has an entry with the same key as e, whether identical, newer or older. If not,

@@ -45,7 +45,6 @@ type LoadOptions struct {
 func Load(o LoadOptions) (*LoadedState, error) {
 	var bad, entries int
 	var firstBad error
-	var records []scoreRecord
 	reject := func(err error) {
 		if bad++; firstBad == nil {
 			firstBad = err
@@ -58,16 +57,17 @@ func Load(o LoadOptions) (*LoadedState, error) {
 			}
 			entries++
 		},
-		BadEntry:    reject,
-		LegacyScore: func(k, v []byte) { records = append(records, scoreRecord{slices.Clone(k), slices.Clone(v), true}) },
-		ScoreRecord: func(k, v []byte) { records = append(records, scoreRecord{slices.Clone(k), slices.Clone(v), false}) },
+		BadEntry: reject,
 	})
 	if err != nil {
 		return nil, err
 	}
 	now := time.Now()
 	l := &LoadedState{KnownSenders: known.New(o.State.Seed()), Checkpoints: checkpoints, scorer: newScorer(&o), savedInstallTime: o.State.TakePersistedValue(installTimeKey)}
-	scores := loadScores(l.scorer, records, reject)
+	scores, err := loadScores(l.scorer, o.State, reject)
+	if err != nil {
+		return nil, err
+	}
 	if len(l.savedInstallTime) == 8 {
 		l.scorer.SetInstallTime(parseInstallTime(l.savedInstallTime))
 	} else if entries+scores == 0 { // only for a new state file; in an old one the install time stays unknown
@@ -113,36 +113,30 @@ func (l *LoadedState) loadKnownSenders(state *store.Writer, now time.Time) error
 // little endian).
 const installTimeKey = "began"
 
-// A scoreRecord is one key-value pair of the scorer in the state file.
-type scoreRecord struct {
-	key, val []byte
-	legacy   bool // the record is in the format of 0.1.0
-}
-
-// loadScores loads the records into the scorer, and returns the number that were valid.
-func loadScores(scorer *score.Scorer, records []scoreRecord, reject func(error)) (n int) {
-	for _, r := range records {
-		load := scorer.Load
-		if r.legacy {
-			load = scorer.LoadLegacy
+// loadScores loads the stored scores into the scorer, and returns the number that were valid.
+func loadScores(scorer *score.Scorer, state *store.Writer, reject func(error)) (n int, err error) {
+	counting := func(load func(key, val []byte) error) func(key, val []byte) {
+		return func(key, val []byte) {
+			if err := load(key, val); err != nil {
+				reject(err)
+			} else {
+				n++
+			}
 		}
-		if err := load(r.key, r.val); err != nil {
-			reject(err)
-			continue
-		}
-		n++
 	}
-	return n
+	err = state.LoadScores(counting(scorer.LoadLegacy), counting(scorer.Load))
+	return n, err
 }
 
-// addChangesLocked adds all unsaved changes to a state file batch.
+// addChangesLocked adds the unsaved changes to a state file batch.
 func (p *Pipeline) addChangesLocked(b *store.Batch) {
-	b.Entries = append(b.Entries, p.opts.Table.Drain()...)
+	b.AddEntries(p.opts.Table.DrainInParts())
 	b.ScoreRecords, b.LegacyScores = map[string][]byte{}, map[string][]byte{}
 	put := func(to map[string][]byte) func(k, v []byte) {
 		return func(k, v []byte) { to[string(k)] = slices.Clone(v) }
 	}
-	p.scorer.SaveChanges(put(b.ScoreRecords), put(b.LegacyScores))
+	p.scorer.SaveSomeChanges(store.MaxTransactionRecords, put(b.ScoreRecords), put(b.LegacyScores))
+	b.OmitsScores = p.scorer.Unsaved() > 0
 	if at := p.scorer.InstallTime(); !at.IsZero() {
 		if v := binary.LittleEndian.AppendUint64(nil, uint64(at.Unix())); !bytes.Equal(v, p.savedInstallTime) {
 			b.Put(installTimeKey, v)
@@ -170,7 +164,7 @@ func (p *Pipeline) BetweenBatches(f func()) {
 	f()
 }
 
-// WithChanges calls f with the scores locked, and passes it a function that adds all unsaved changes to a batch. It
+// WithChanges calls f with the scores locked, and passes it a function that adds the unsaved changes to a batch. It
 // implements store.ChangeSource.
 func (p *Pipeline) WithChanges(f func(addChanges func(*store.Batch))) {
 	p.mu.Lock()

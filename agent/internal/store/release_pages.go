@@ -14,11 +14,13 @@ const pageReleaseInterval = 10 * time.Second
 // in again when needed, mostly from the page cache. Otherwise a large attack could leave a gigabyte of the file
 // resident.
 func (s *Store) releasePages() {
-	_ = s.view(func(tx *bolt.Tx) error { // a read transaction keeps the mapping from moving
-		_, _, errno := unix.Syscall(unix.SYS_MADVISE, s.db.Info().Data, uintptr(tx.Size()), unix.MADV_DONTNEED)
-		if errno != 0 {
-			return errno
-		}
+	_ = s.view(func(tx *bolt.Tx) error {
+		s.releasePagesIn(tx)
 		return nil
 	})
+}
+
+// releasePagesIn is like releasePages for a caller that has a read transaction, which keeps the mapping from moving.
+func (s *Store) releasePagesIn(tx *bolt.Tx) {
+	_, _, _ = unix.Syscall(unix.SYS_MADVISE, s.db.Info().Data, uintptr(tx.Size()), unix.MADV_DONTNEED)
 }

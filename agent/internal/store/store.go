@@ -2,7 +2,8 @@
 // scores of the sources, the log checkpoints, the evidence for blocks, and the audit trail.
 //
 // Each Commit is one transaction. A log checkpoint is written together with all effects of the lines before it, so no
-// line is lost or counted twice after a crash. The package stores most values as opaque bytes.
+// line is lost or counted twice after a crash. Only if the disk cannot keep up, some scores are written later than the
+// checkpoint. The package stores most values as opaque bytes.
 //
 // The buckets are:
 //
@@ -110,6 +111,21 @@ type Batch struct {
 	Evidence     map[netip.Prefix][]byte // evidence by blocked prefix; a nil value deletes the record
 	Extra        map[string][]byte       // state of other components, by name; a nil value deletes the record
 	Audit        []Audit
+
+	// OmitsScores is set if more scores had changed than fit into the batch.
+	OmitsScores bool
+	// moreEntries yields the entries that AddEntries has not put into Entries. Only a Writer handles it.
+	moreEntries func(limit int) []block.Entry
+}
+
+// AddEntries adds the entries that next returns; see block.Table.DrainInParts. If there are many, most stay in their
+// compact form until the Writer is about to write them.
+func (b *Batch) AddEntries(next func(limit int) []block.Entry) {
+	part := next(2 * batchSize)
+	b.Entries = append(b.Entries, part...)
+	if len(part) >= 2*batchSize {
+		b.moreEntries = next
+	}
 }
 
 // Put adds a component's state to the batch under the given name.
@@ -202,7 +218,7 @@ func (s *Store) Commit(b *Batch) error {
 	}
 	s.auditCounts = auditCounts
 	s.obsoleteCount.Add(int64(len(b.Entries)))
-	if now := s.now(); now.Sub(s.lastPageRelease).Abs() > pageReleaseInterval {
+	if now := s.now(); now.Sub(s.lastPageRelease).Abs() > pageReleaseInterval || countRecords(b) >= MaxTransactionRecords/2 {
 		s.lastPageRelease = now
 		s.releasePages()
 	}
@@ -265,21 +281,30 @@ func (s *Store) Load(to LoadFuncs) error {
 				to.Entry(e)
 			}
 		}
-		for _, b := range []struct {
-			name []byte
-			to   func(k, v []byte)
-		}{{bucketScores, to.LegacyScore}, {bucketBalances, to.ScoreRecord}} {
-			if all := tx.Bucket(b.name); all != nil && b.to != nil {
-				if err := all.ForEach(func(k, v []byte) error { b.to(k, v); return nil }); err != nil {
-					return err
-				}
-			}
+		if err := s.loadScores(tx, to.LegacyScore, to.ScoreRecord); err != nil {
+			return err
 		}
 		if err := tx.Bucket(bucketExtra).ForEach(func(k, v []byte) error { to.Extra(string(k), v); return nil }); err != nil {
 			return err
 		}
 		return tx.Bucket(bucketCheckpoints).ForEach(func(k, v []byte) error { to.Checkpoint(string(k), v); return nil })
 	})
+}
+
+// loadScores passes the score records to the callbacks that are not nil, those in the format of 0.1.0 first.
+func (s *Store) loadScores(tx *bolt.Tx, legacy, current func(key, val []byte)) error {
+	defer s.releasePagesIn(tx)
+	for _, b := range []struct {
+		name []byte
+		to   func(k, v []byte)
+	}{{bucketScores, legacy}, {bucketBalances, current}} {
+		if all := tx.Bucket(b.name); all != nil && b.to != nil {
+			if err := all.ForEach(func(k, v []byte) error { b.to(k, v); return nil }); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // Evidence returns the stored evidence for the prefix, or nil.

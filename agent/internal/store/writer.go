@@ -17,6 +17,8 @@ import (
 	"syscall"
 	"time"
 
+	bolt "go.etcd.io/bbolt"
+
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/health"
@@ -46,9 +48,10 @@ type Writer struct {
 
 	nextPurge time.Time // time of the next Purge; used only by RunHousekeeping
 
-	commitMu      sync.Mutex    // held by the goroutine that writes the queued batches
-	timePerRecord time.Duration // average time to write one record; guarded by commitMu
-	manualMu      sync.Mutex    // held by the goroutine that writes manual changes
+	commitMu        sync.Mutex    // held by the goroutine that writes the queued batches
+	timePerRecord   time.Duration // average time to write one record; guarded by commitMu
+	smallCommitTime time.Duration // duration of the last transaction with at most one full batch; guarded by commitMu
+	manualMu        sync.Mutex    // held by the goroutine that writes manual changes
 
 	stalledRead atomic.Pointer[diskio.Call] // last read that timed out
 	lastSize    atomic.Int64                // size of the file when it was last known
@@ -61,6 +64,7 @@ type Writer struct {
 	manualInFlight  []*Batch       // manual changes that are being written
 	priorityEntries []block.Entry  // block entries to write ahead of the queued batches
 	scoreResets     []netip.Prefix // manually unblocked prefixes whose score reset is not yet stored
+	scoresOmitted   bool           // Batch.OmitsScores of the last queued batch
 	lastErr         error          // error of the last write, or nil
 }
 
@@ -146,7 +150,7 @@ func (w *Writer) Close() error { return w.file.Close() }
 // Seed returns this host's random seed for the hash functions that the scorer uses. It is valid after Load.
 func (w *Writer) Seed() uint64 { return w.seed }
 
-// Load reads the state file, passes entries and scores to the given callbacks, and returns the log checkpoints. It
+// Load reads the state file, passes the entries to the given callbacks, and returns the log checkpoints. It
 // retains the records of other components until they call TakePersistedValue.
 func (w *Writer) Load(to LoadFuncs) (checkpoints map[string][]byte, err error) {
 	checkpoints = map[string][]byte{}
@@ -179,6 +183,12 @@ func (w *Writer) Load(to LoadFuncs) (checkpoints map[string][]byte, err error) {
 		w.nextPurge = last.Add(purgeInterval)
 	}
 	return checkpoints, nil
+}
+
+// LoadScores passes the stored scores to the callbacks; see LoadFuncs. It is separate from Load because the scorer needs
+// the seed first.
+func (w *Writer) LoadScores(legacy, current func(key, val []byte)) error {
+	return w.file.view(func(tx *bolt.Tx) error { return w.file.loadScores(tx, legacy, current) })
 }
 
 // TakePersistedValue returns the value that a previous agent stored under name. Later calls with the same name return

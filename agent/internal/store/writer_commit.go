@@ -15,7 +15,8 @@ import (
 // This file commits batches to the state file. The effects of log lines are collected in queued batches, and each batch
 // is one short transaction. bbolt allows only one writer at a time, and a manual change must not have to wait for
 // 100,000 blocks to be written. Log reading pauses while the queue is full, unless the disk hangs or fails. Changes
-// then stay in the scorer and the block table, whose size is limited, until one large batch collects them.
+// then stay in the scorer and the block table, whose size is limited, and are collected in parts. A score may then
+// be older than the saved checkpoint, but never newer, so a crash cannot make a line count twice.
 
 const (
 	// These constants set how often commits happen. A commit has a high fixed cost, so during a flood many blocks share
@@ -29,6 +30,13 @@ const (
 	// can wait to be written. The changes of one source take about 1,500 bytes.
 	batchSize        = 500
 	maxQueuedBatches = 40
+
+	// MaxTransactionRecords limits the scores in a batch, and the batches that are merged. bbolt holds every page that a
+	// transaction changes in memory, which is up to 10 kB for each score.
+	MaxTransactionRecords = 10_000
+
+	// maxCatchUpTime is how long Commit keeps collecting omitted scores.
+	maxCatchUpTime = 30 * time.Second
 
 	// targetCommitTime is the longest time that a transaction should take. It is short, because a manual change may
 	// have to wait for one background transaction and then for its own.
@@ -81,7 +89,11 @@ func (w *Writer) commitPriority() {
 // Run commits changes to the state file until ctx is canceled.
 func (w *Writer) Run(ctx context.Context) {
 	for last := (time.Time{}); w.waitForCommit(ctx, last); last = time.Now() {
-		if err := w.Commit(); err != nil {
+		done, err := w.commitOnce()
+		if err == nil && !done {
+			w.ScheduleCommit()
+		}
+		if err != nil {
 			if w.warnings.ShouldLog("commit", time.Minute, time.Now()) {
 				w.log.Error("cannot write the state file; blocks are still enforced, but a restart would lose recent changes", "error", err)
 			}
@@ -141,7 +153,14 @@ func (w *Writer) WaitForDisk(ctx context.Context) {
 func (w *Writer) isQueueFull() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return len(w.queue) >= maxQueuedBatches
+	scores := 0
+	for _, b := range w.queue {
+		scores += len(b.ScoreRecords)
+		if b.moreEntries != nil {
+			return true
+		}
+	}
+	return len(w.queue) >= maxQueuedBatches || scores >= maxQueuedBatches*batchSize
 }
 
 // appendPending appends records to a list of unwritten ones. If the list grows too long, it drops the oldest.
@@ -152,7 +171,7 @@ func appendPending[T any](list []T, records ...T) []T {
 	return list
 }
 
-// QueueBatch collects all changes since its last call into a batch and adds the batch to the queue.
+// QueueBatch collects the changes since its last call into a batch and adds the batch to the queue.
 func (w *Writer) QueueBatch() {
 	source := w.opts.Source()
 	source.BetweenBatches(func() {
@@ -190,7 +209,8 @@ func (w *Writer) enqueue(early map[string][]byte, addChanges func(*Batch)) {
 	for _, save := range w.multiKeySavers {
 		w.opts.Panics.Guard(savePanicLabel, func() { save(b.Put) })
 	}
-	if w.scoreResets != nil { // this batch saves the reset scores, so the list of pending resets can be deleted
+	w.scoresOmitted = b.OmitsScores
+	if w.scoreResets != nil && !b.OmitsScores { // this batch saves the reset scores, so the list of pending resets can be deleted
 		b.Put(scoreResetKey, nil)
 		w.scoreResets = nil
 	}
@@ -198,27 +218,42 @@ func (w *Writer) enqueue(early map[string][]byte, addChanges func(*Batch)) {
 		return
 	}
 	b.Put(clockKey, encodeTime(w.opts.Table.TrustedNow(time.Now())))
-	// Peers can send 100,000 entries at once, so split them over several batches. Unlike the results of log lines, they
-	// need not be committed together with the log checkpoints.
-	for len(b.Entries) > len(b.ScoreRecords)+2*batchSize {
-		w.queue = append(w.queue, &Batch{Entries: b.Entries[:batchSize:batchSize]})
-		b.Entries = b.Entries[batchSize:]
+	// Peers can send 100,000 entries at once, so they take several transactions. These come first, because the log
+	// checkpoints and the replication state must not be ahead of the entries.
+	if b.moreEntries != nil {
+		w.queue = append(w.queue, &Batch{Entries: b.Entries}, &Batch{moreEntries: b.moreEntries})
+		b.Entries, b.moreEntries = nil, nil
 	}
 	w.queue = append(w.queue, &b)
 }
 
-// Commit writes all changes so far. If it fails, the next commit retries them.
+// Commit writes all changes so far. If it fails, the next commit retries them. On a slow disk, it leaves the scores
+// that it cannot write within maxCatchUpTime to a later commit.
 func (w *Writer) Commit() error {
+	for start := time.Now(); time.Since(start) < maxCatchUpTime; {
+		if done, err := w.commitOnce(); done || err != nil {
+			return err
+		}
+	}
+	w.log.Warn("the disk is slow, so the latest scores of some clients are not saved yet")
+	return nil
+}
+
+// commitOnce queues one batch and writes the queue. It reports whether that has included all changes.
+func (w *Writer) commitOnce() (done bool, err error) {
 	w.commitMu.Lock()
 	defer w.commitMu.Unlock()
 	w.commitPriority()
 	if w.isQueueFull() { // the queue must not grow while the disk is full, which may last for days
 		if err := w.writeQueue(); err != nil {
-			return err
+			return false, err
 		}
 	}
 	w.QueueBatch()
-	return w.writeQueue()
+	err = w.writeQueue()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return !w.scoresOmitted, err
 }
 
 // writeQueue writes batches until the queue is empty. The caller must hold commitMu.
@@ -237,7 +272,11 @@ func (w *Writer) writeQueue() error {
 		start := time.Now()
 		err := w.write(b)
 		if records := countRecords(b); err == nil && records > 0 {
-			w.timePerRecord = (3*w.timePerRecord + time.Since(start)/time.Duration(records)) / 4
+			took := time.Since(start)
+			w.timePerRecord = (3*w.timePerRecord + took/time.Duration(records)) / 4
+			if records <= 3*batchSize {
+				w.smallCommitTime = took
+			}
 		}
 		w.mu.Lock()
 		if w.lastErr = err; err == nil {
@@ -255,10 +294,20 @@ func (w *Writer) writeQueue() error {
 // the merged batch and the number of batches in it. They stay queued, because readers search the queue for unwritten
 // data.
 func (w *Writer) nextBatchLocked() (*Batch, int) {
+	// On a disk on which even a small transaction misses the target, most of the time does not depend on the size.
+	target := max(targetCommitTime, 2*w.smallCommitTime)
 	n, records := 0, 0
 	for n < len(w.queue) {
+		if more := w.queue[n].moreEntries; more != nil {
+			if part := more(batchSize); len(part) > 0 {
+				w.queue = slices.Insert(w.queue, n, &Batch{Entries: part})
+			} else {
+				w.queue = slices.Delete(w.queue, n, n+1)
+				continue
+			}
+		}
 		records += countRecords(w.queue[n])
-		if n > 0 && time.Duration(records)*w.timePerRecord > targetCommitTime {
+		if n > 0 && (time.Duration(records)*w.timePerRecord > target || records > MaxTransactionRecords) {
 			break
 		}
 		n++

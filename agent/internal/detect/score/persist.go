@@ -1,10 +1,12 @@
 package score
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
@@ -42,12 +44,17 @@ var errInvalidRecord = errors.New("invalid score record")
 // LoadLegacy. Source and network records go to legacy only to be deleted. A nil val means that the record must be
 // deleted. The key and val slices are valid only during the callback.
 func (s *Scorer) SaveChanges(fn, legacy func(key, val []byte)) {
-	s.site.save(fn, legacy)
-	s.networks.save(fn, legacy)
-	s.sources.save(fn, legacy)
+	s.SaveSomeChanges(math.MaxInt, fn, legacy)
 }
 
-// Unsaved returns the number of sources that have changed since the last call of SaveChanges.
+// SaveSomeChanges is like SaveChanges, but stops after limit sources. The next call continues with the others.
+func (s *Scorer) SaveSomeChanges(limit int, fn, legacy func(key, val []byte)) {
+	s.site.save(fn, legacy)
+	s.networks.save(fn, legacy)
+	s.sources.save(limit, fn, legacy)
+}
+
+// Unsaved returns the number of sources that have changes that are not saved yet.
 func (s *Scorer) Unsaved() int { return len(s.sources.evictedKeys) + s.sources.dirty.len() }
 
 // Load restores a record that SaveChanges produced, replacing the current state for its key. If the record is corrupt,
@@ -65,19 +72,26 @@ func (s *Scorer) Load(key, val []byte) error {
 
 // save passes each changed or evicted source to the callbacks that write the state file: fn for the current format, and
 // legacy for the format of release 0.1.0. See Scorer.SaveChanges.
-func (t *sourceTable) save(fn, legacy func(key, val []byte)) {
+func (t *sourceTable) save(limit int, fn, legacy func(key, val []byte)) {
 	var kb [17]byte
 	var vb [storedRecordSize + storedFloorsSize + 8 + 16 + 2 + 3*(int(numRules)+numCountedKinds)]byte
-	for _, k := range t.evictedKeys {
-		if _, back := t.lookup(k); !back {
+	// Deletions come first, so that the state file never has more sources than the table.
+	deletions := min(len(t.evictedKeys), limit)
+	if deletions < len(t.evictedKeys) {
+		slices.SortFunc(t.evictedKeys, func(a, b sourceKey) int { return cmp.Compare(a.hi, b.hi) }) // see drainDirty
+	}
+	for _, k := range t.evictedKeys[len(t.evictedKeys)-deletions:] {
+		if slot, back := t.lookup(k); back {
+			t.recordAt(slot).flags |= flagInStateFile // it may be evicted again before it is saved
+		} else {
 			fn(t.keys.appendKey(kb[:0], k), nil)
 		}
 		// Delete the source's record in the format of release 0.1.0, even if the source was added again after its
 		// eviction. The re-added source lacks flagHasLegacyRecord, so nothing else would delete that record.
 		legacy(t.keys.appendKey(kb[:0], k), nil)
 	}
-	t.evictedKeys = t.evictedKeys[:0]
-	t.dirty.drain(func(slot int) {
+	t.evictedKeys = t.evictedKeys[:len(t.evictedKeys)-deletions]
+	t.drainDirty(limit-deletions, func(slot int) {
 		r, k := t.recordAt(slot), t.keyAt(slot)
 		key := t.keys.appendKey(kb[:0], k)
 		if r.flags&flagHasLegacyRecord != 0 {
@@ -86,6 +100,35 @@ func (t *sourceTable) save(fn, legacy func(key, val []byte)) {
 		r.flags = r.flags&^flagHasLegacyRecord | flagInStateFile
 		fn(key, t.appendRecord(vb[:0], slot, k, r))
 	})
+}
+
+type keyedSlot struct {
+	key  uint64
+	slot int
+}
+
+// drainDirty calls fn for up to limit dirty slots, and marks them as saved. If there are more, it takes them in the order
+// of their keys, so that each transaction changes few pages of the state file.
+func (t *sourceTable) drainDirty(limit int, fn func(slot int)) {
+	count := t.dirty.len()
+	if count <= limit {
+		t.saveOrder = nil
+		t.dirty.drain(fn)
+		return
+	}
+	if len(t.saveOrder) == 0 {
+		t.saveOrder = make([]keyedSlot, 0, count)
+		slices.Clone(t.dirty).drain(func(slot int) { t.saveOrder = append(t.saveOrder, keyedSlot{t.recordAt(slot).key, slot}) })
+		slices.SortFunc(t.saveOrder, func(a, b keyedSlot) int { return cmp.Compare(a.key, b.key) })
+	}
+	for ; limit > 0 && len(t.saveOrder) > 0; t.saveOrder = t.saveOrder[1:] {
+		next := t.saveOrder[0]
+		if t.dirty.has(next.slot) && t.recordAt(next.slot).key == next.key { // the source may have been evicted
+			t.dirty.remove(next.slot)
+			fn(next.slot)
+			limit--
+		}
+	}
 }
 
 // load restores one source from its key and value in the state file.

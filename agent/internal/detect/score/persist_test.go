@@ -22,7 +22,9 @@ type memStore struct{ current, legacy map[string]string }
 
 func newMemStore() memStore { return memStore{map[string]string{}, map[string]string{}} }
 
-func (m memStore) save(s *Scorer) {
+func (m memStore) save(s *Scorer) { m.saveSome(s, math.MaxInt) }
+
+func (m memStore) saveSome(s *Scorer, limit int) {
 	put := func(to map[string]string) func(k, v []byte) {
 		return func(k, v []byte) {
 			if v == nil {
@@ -32,7 +34,7 @@ func (m memStore) save(s *Scorer) {
 			}
 		}
 	}
-	s.SaveChanges(put(m.current), put(m.legacy))
+	s.SaveSomeChanges(limit, put(m.current), put(m.legacy))
 }
 
 // load returns a new scorer with the stored records. Like the agent, it loads the 0.1.0 records first.

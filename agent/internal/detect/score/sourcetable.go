@@ -22,7 +22,8 @@ type sourceTable struct {
 	keyLowBits  []*[recordsPerChunk]uint64 // last 64 bits of each slot's key; used only for IPv6 prefixes over /64
 	index       []uint32                   // open-addressing hash table of slot numbers; 0 marks a free position
 	slotBits    int
-	dirty       dirtySet // slots with unsaved changes
+	dirty       dirtySet    // slots with unsaved changes
+	saveOrder   []keyedSlot // dirty slots that the next saves take first; see drainDirty
 	histories   historyCache
 	evictedKeys []sourceKey // evicted sources whose records must still be deleted from the state file
 }

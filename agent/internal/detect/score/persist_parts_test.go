@@ -1,0 +1,50 @@
+package score
+
+import (
+	"maps"
+	"math/rand/v2"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// A disk that falls behind gets the changes in parts, while sources are evicted and return. Once it has caught up, it must
+// hold what a fast disk holds.
+func TestSavingInPartsEndsWithTheSameRecords(t *testing.T) {
+	const limit = 20
+	cfg := DefaultConfig()
+	cfg.MaxSources = 256
+	fast, slow := New(cfg), New(cfg)
+	fastDisk, slowDisk := newMemStore(), newMemStore()
+	rng, now := rand.New(rand.NewPCG(1, 2)), time.Unix(1_800_000_000, 0)
+	for i := range 20_000 {
+		n := rng.IntN(600)
+		e := maillog.Event{Kind: maillog.NoRDNS, Source: netip.AddrFrom4([4]byte{101, byte(n >> 8), byte(n), 1}), Time: now, Count: 1}
+		fast.Observe(&e, now)
+		slow.Observe(&e, now)
+		fastDisk.save(fast)
+		if i%100 == 0 {
+			before := slow.Unsaved()
+			slowDisk.saveSome(slow, limit)
+			if saved := before - slow.Unsaved(); saved > limit {
+				t.Fatalf("one call saved %d sources, want at most %d", saved, limit)
+			}
+		}
+	}
+	for calls := 0; slow.Unsaved() > 0; calls++ {
+		if calls == 100 {
+			t.Fatalf("%d sources are unsaved after %d calls", slow.Unsaved(), calls)
+		}
+		slowDisk.saveSome(slow, limit)
+	}
+	for _, disk := range []memStore{fastDisk, slowDisk} {
+		maps.DeleteFunc(disk.current, func(key, _ string) bool { return key[0] == auxKeyPrefix })
+	}
+	// The history after the fixed part may differ, because the cache of histories forgets without saving.
+	sameScores := func(a, b string) bool { return a[:storedRecordSize] == b[:storedRecordSize] }
+	if len(fastDisk.current) != cfg.MaxSources || !maps.EqualFunc(fastDisk.current, slowDisk.current, sameScores) {
+		t.Errorf("the slow disk has %d sources and the fast one %d, want the same %d", len(slowDisk.current), len(fastDisk.current), cfg.MaxSources)
+	}
+}

@@ -1,0 +1,73 @@
+package store
+
+import (
+	"fmt"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// backlog is a ChangeSource with a block table and a number of changed scores.
+type backlog struct {
+	table  *block.Table
+	scores int
+}
+
+func (s *backlog) BetweenBatches(f func()) { f() }
+func (s *backlog) UnsavedCount() int       { return s.scores }
+
+func (s *backlog) WithChanges(f func(func(*Batch))) {
+	f(func(b *Batch) {
+		b.AddEntries(s.table.DrainInParts())
+		b.ScoreRecords = map[string][]byte{}
+		for ; s.scores > 0 && len(b.ScoreRecords) < MaxTransactionRecords; s.scores-- {
+			b.ScoreRecords[fmt.Sprint(s.scores)] = []byte{1}
+		}
+		b.OmitsScores = s.scores > 0
+	})
+}
+
+func TestBacklogIsWrittenInPartsAndTheCheckpointLast(t *testing.T) {
+	const entries, scores = 5000, 5 * MaxTransactionRecords / 2
+	w := openTestWriter(t)
+	source := &backlog{table: w.opts.Table, scores: scores}
+	w.opts.Source = func() ChangeSource { return source }
+	now := time.Now()
+	for i := range entries {
+		p := netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32)
+		e := block.Entry{Prefix: p, Kind: block.Block, Cause: block.Trap, Scope: block.ScopeMX, Until: now.Add(time.Hour)}
+		if _, err := source.table.Apply(e, now); err != nil {
+			t.Fatal(err)
+		}
+	}
+	w.PutCheckpoint("log", []byte("end"))
+	w.RecordScoreReset(netip.MustParsePrefix("192.0.2.1/32"))
+	w.QueueBatch()
+
+	inMemory := 0
+	for i, b := range w.queue {
+		inMemory += len(b.Entries)
+		if b.Checkpoints != nil && i != len(w.queue)-1 {
+			t.Errorf("the checkpoint is in batch %d of %d, want it in the last", i+1, len(w.queue))
+		}
+	}
+	if inMemory > 2*batchSize || !w.isQueueFull() || len(w.PendingScoreResets()) != 1 {
+		t.Errorf("the queue holds %d entries, full = %v, %d resets pending; want at most %d, true and 1",
+			inMemory, w.isQueueFull(), len(w.PendingScoreResets()), 2*batchSize)
+	}
+
+	if err := w.Commit(); err != nil {
+		t.Fatal(err)
+	}
+	var gotEntries, gotScores int
+	err := w.file.Load(LoadFuncs{
+		Entry: func(block.Entry) { gotEntries++ }, ScoreRecord: func(_, _ []byte) { gotScores++ },
+		Extra: func(string, []byte) {}, Checkpoint: func(string, []byte) {},
+	})
+	if err != nil || gotEntries != entries || gotScores != scores || len(w.PendingScoreResets()) != 0 {
+		t.Errorf("after Commit, the file has %d entries and %d scores, with %d resets pending (%v); want %d, %d and 0",
+			gotEntries, gotScores, len(w.PendingScoreResets()), err, entries, scores)
+	}
+}
