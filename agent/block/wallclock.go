@@ -31,7 +31,6 @@ type wallClock struct {
 
 	hasBaseline      bool
 	trustedStartTime time.Time // wall time at agent start, derived from the last trusted clock reading
-	firstRun         bool      // whether the agent has no saved state and started less than an hour ago
 
 	untrusted          bool
 	untrustedStartTime time.Time     // wall time at agent start, derived from the untrusted clock reading
@@ -57,15 +56,21 @@ func (w *wallClock) isTrusted(now time.Time) bool {
 func (w *wallClock) trustedNow(now time.Time) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.uptime == nil && hasMonotonic(w.startTime) && !hasMonotonic(now) {
+		return now // not a reading of the clock, so it says nothing about steps
+	}
 	up := w.elapsed(now)
 	switch right := w.isTrustedAt(now.Round(0), up); {
-	case right, w.firstRun, !w.hasBaseline && !w.hasSavedTime:
+	case right, !w.hasBaseline && !w.hasSavedTime:
 		return now
 	case w.hasBaseline:
 		return w.trustedStartTime.Add(up)
 	}
 	return w.newestPersistedTime.Add(up)
 }
+
+// hasMonotonic reports whether t has a monotonic clock reading, which Round(0) removes.
+func hasMonotonic(t time.Time) bool { return t != t.Round(0) }
 
 // elapsed returns how long the agent has been running.
 func (w *wallClock) elapsed(now time.Time) time.Duration {
@@ -85,11 +90,10 @@ func (w *wallClock) isTrustedAt(now time.Time, up time.Duration) bool {
 	near := func(a time.Time) bool { return origin.Sub(a).Abs() <= maxClockStep }
 	lagging := now.Add(maxClockLag).Before(w.newestPersistedTime)
 	if !w.hasBaseline && w.newestPersistedTime.IsZero() {
-		w.firstRun = true
-		return w.acceptBaseline(origin, up)
+		return w.acceptBaseline(origin)
 	}
 	if w.hasBaseline && near(w.trustedStartTime) || !w.hasBaseline && !lagging && !now.After(w.newestPersistedTime.Add(maxClockStep+up)) {
-		return w.acceptBaseline(origin, up)
+		return w.acceptBaseline(origin)
 	}
 	if !w.untrusted || !near(w.untrustedStartTime) {
 		w.untrusted, w.untrustedStartTime, w.untrustedSince = true, origin, up
@@ -104,14 +108,13 @@ func (w *wallClock) isTrustedAt(now time.Time, up time.Duration) bool {
 		w.problem += "; expired entries are not deleted until the clock has been stable for an hour"
 	}
 	if up-w.untrustedSince >= clockSettleTime {
-		return w.acceptBaseline(origin, up)
+		return w.acceptBaseline(origin)
 	}
 	return false
 }
 
-func (w *wallClock) acceptBaseline(origin time.Time, up time.Duration) bool {
+func (w *wallClock) acceptBaseline(origin time.Time) bool {
 	w.hasBaseline, w.trustedStartTime, w.untrusted, w.problem = true, origin, false, ""
-	w.firstRun = w.firstRun && up < clockSettleTime
 	return true
 }
 
@@ -146,9 +149,8 @@ func (t *Table) RestoreClock(last, now time.Time) {
 
 // TrustedNow returns the time to use for all age-based expiry. That is now, unless the clock is untrusted (see
 // ClockProblem). In that case time is extrapolated from the last trusted reading until the clock has been stable for an
-// hour, so that a temporarily wrong clock deletes nothing. On the agent's first run there is no saved data to protect,
-// so the result is always now. now must come from time.Now, because clock steps are detected through its monotonic
-// reading.
+// hour, so that a temporarily wrong clock deletes nothing. now should come from time.Now, because clock steps are
+// detected through its monotonic reading. A time without one, such as an extrapolated result, is returned unchanged.
 func (t *Table) TrustedNow(now time.Time) time.Time { return t.wallClock.trustedNow(now) }
 
 func describeClockStep(step time.Duration) string {

@@ -135,7 +135,7 @@ func TestTrustedNowIgnoresBriefClockErrors(t *testing.T) {
 		"wrong at the start":               {h, h, []step{{0, 365 * day, h}, {5, h + 9, h + 9}}},
 		"entry written with a wrong clock": {h, 365 * day, []step{{0, h, h}, {5, h + 5, h + 5}}},
 		"an older release ran meanwhile":   {h, 9 * day, []step{{0, 30 * day, 9 * day}, {h, 30*day + h, 30*day + h}}},
-		"first start, ahead":               {0, 0, []step{{0, 365 * day, 365 * day}, {5, h, h}}},
+		"ahead soon after the first start": {0, 0, []step{{0, h, h}, {5, 365 * day, h + 5}, {9, h + 9, h + 9}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var up time.Duration
@@ -162,5 +162,19 @@ func TestClockStepIsDescribedWithDirection(t *testing.T) {
 		if got := describeClockStep(step); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
+	}
+}
+
+// Components pass trusted times to each other, so TrustedNow may receive its own result.
+func TestTrustedNowAcceptsItsOwnResult(t *testing.T) {
+	tab := New(Options{Origin: "mx1"})
+	now := time.Now()
+	tab.RestoreClock(now.Round(0).Add(90*24*time.Hour), now)
+	trusted := tab.TrustedNow(now)
+	if again := tab.TrustedNow(trusted); !again.Equal(trusted) {
+		t.Errorf("TrustedNow(%v) = %v, want its argument", trusted, again)
+	}
+	if got := tab.TrustedNow(now); !got.Equal(trusted) || tab.ClockProblem() == "" {
+		t.Errorf("afterwards, TrustedNow = %v with problem %q, want %v and a problem", got, tab.ClockProblem(), trusted)
 	}
 }
