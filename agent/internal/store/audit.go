@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"net/netip"
 	"strings"
+	"time"
 
 	bolt "go.etcd.io/bbolt"
 )
@@ -34,6 +35,30 @@ const (
 )
 
 var auditBuckets = [...][]byte{manualAudit: []byte("audit"), automaticAudit: []byte("audit_agent")}
+
+// A storedAudit is an audit record in the state file.
+type storedAudit struct {
+	Audit
+	// Written is the trusted time at which the record was written. It is set only if Time is more than an hour away,
+	// because Time may then come from a wrong clock.
+	Written time.Time `json:"written,omitzero"`
+}
+
+func newStoredAudit(a *Audit, trustedNow time.Time) *storedAudit {
+	stored := &storedAudit{Audit: *a}
+	if trustedNow.Sub(a.Time).Abs() > time.Hour {
+		stored.Written = trustedNow.UTC()
+	}
+	return stored
+}
+
+// isBefore reports whether the record was made before the trusted time t.
+func (a *storedAudit) isBefore(t time.Time) bool {
+	if a.Written.IsZero() {
+		return a.Time.Before(t)
+	}
+	return a.Written.Before(t)
+}
 
 func auditKey(n uint64, p netip.Prefix) []byte {
 	k := seqKey(n)
@@ -68,7 +93,7 @@ func auditBucketIndex(a *Audit) int {
 
 // writeAudit appends the records and removes the oldest ones beyond maxAuditRecords. counts is the number of records in
 // each bucket, and writeAudit returns the updated numbers.
-func writeAudit(tx *bolt.Tx, list []Audit, counts [2]int) ([2]int, error) {
+func writeAudit(tx *bolt.Tx, list []Audit, counts [2]int, trustedNow time.Time) ([2]int, error) {
 	var remaining [2]int
 	for i := range list {
 		remaining[auditBucketIndex(&list[i])]++
@@ -79,7 +104,7 @@ func writeAudit(tx *bolt.Tx, list []Audit, counts [2]int) ([2]int, error) {
 		if remaining[which]--; remaining[which] >= maxAuditRecords {
 			continue // newer records in this batch would evict it immediately
 		}
-		v, err := json.Marshal(a)
+		v, err := json.Marshal(newStoredAudit(a, trustedNow))
 		if err != nil {
 			return counts, err
 		}

@@ -9,21 +9,24 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Erase removes data from the audit trail by passing the Detail field of each record through the edit function. It then
-// copies the database to a new file, because bbolt leaves deleted data in free pages until it reuses them. Commits and
-// reads continue meanwhile.
-func (s *Store) Erase(ctx context.Context, edit func(detail string) string) error {
-	return s.editAuditAndCopyFile(ctx, func(a *Audit) (keep bool) { a.Detail = edit(a.Detail); return true })
+// Erase removes data by passing the Detail field of each audit record, and each log line in the evidence, through the
+// edit function. It then copies the database to a new file, because bbolt leaves deleted data in free pages until it
+// reuses them. Commits and reads continue meanwhile.
+func (s *Store) Erase(ctx context.Context, edit func(text string) string) error {
+	if err := s.editEvidence(ctx, edit); err != nil {
+		return err
+	}
+	return s.editAuditAndCopyFile(ctx, func(a *storedAudit) (keep bool) { a.Detail = edit(a.Detail); return true })
 }
 
 // Purge deletes the audit records older than the given time and then copies the database to a new file, as Erase does.
 func (s *Store) Purge(ctx context.Context, before time.Time) error {
-	return s.editAuditAndCopyFile(ctx, func(a *Audit) (keep bool) { return !a.Time.Before(before) })
+	return s.editAuditAndCopyFile(ctx, func(a *storedAudit) (keep bool) { return !a.isBefore(before) })
 }
 
 // editAuditAndCopyFile calls edit for each audit record and then copies the database to a new file. edit may change the
 // Detail field.
-func (s *Store) editAuditAndCopyFile(ctx context.Context, edit func(*Audit) (keep bool)) error {
+func (s *Store) editAuditAndCopyFile(ctx context.Context, edit func(*storedAudit) (keep bool)) error {
 	s.compactMu.Lock()
 	defer s.compactMu.Unlock()
 	for which := range auditBuckets {
@@ -46,13 +49,13 @@ func (s *Store) editAuditAndCopyFile(ctx context.Context, edit func(*Audit) (kee
 
 // findAuditChanges calls edit for up to compactBatchSize records, starting at the key from. It returns the new values of
 // the changed records, with nil for a deleted one, and the key at which to continue, which is nil at the end.
-func (s *Store) findAuditChanges(which int, from []byte, edit func(*Audit) bool) (changes map[string][]byte, next []byte, err error) {
+func (s *Store) findAuditChanges(which int, from []byte, edit func(*storedAudit) bool) (changes map[string][]byte, next []byte, err error) {
 	changes = map[string][]byte{}
 	err = s.view(func(tx *bolt.Tx) (err error) {
 		c := tx.Bucket(auditBuckets[which]).Cursor()
 		k, v := c.Seek(from)
 		for n := 0; k != nil && n < compactBatchSize && err == nil; n++ {
-			var a Audit
+			var a storedAudit
 			if json.Unmarshal(v, &a) == nil {
 				if detail := a.Detail; !edit(&a) {
 					changes[string(k)] = nil

@@ -53,6 +53,7 @@ func TestEraseLeavesNoDeletedDataInFile(t *testing.T) {
 func TestPurgeRemovesDeletedDataAndOldAuditRecords(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
+	s.now = func() time.Time { return t0 }
 	for _, b := range []Batch{
 		{
 			Extra: map[string][]byte{"a": []byte("of anna"), "b": []byte("of berta")},

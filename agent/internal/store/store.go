@@ -75,7 +75,7 @@ type Store struct {
 	changed        changedKeys               // nil unless the file is being copied; guarded by commitMu
 	compactMu      sync.Mutex                // held during a compaction or a copy; taken before commitMu
 	maxCompactKeys uint64                    // keys that one pass of Compact holds in memory; tests override it
-	now            func() time.Time          // time.Now, except in tests
+	now            func() time.Time          // the trusted clock if a Writer owns the Store, or else time.Now
 }
 
 // Audit is one record of the audit trail.
@@ -210,7 +210,7 @@ func (s *Store) Commit(b *Batch) error {
 			}
 		}
 		var err error
-		auditCounts, err = writeAudit(tx, b.Audit, s.auditCounts)
+		auditCounts, err = writeAudit(tx, b.Audit, s.auditCounts, s.now())
 		return err
 	})
 	if err != nil {

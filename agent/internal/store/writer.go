@@ -126,6 +126,7 @@ func OpenWriter(o WriterOptions) (w *Writer, renamed bool, err error) {
 	if err != nil {
 		return nil, false, err
 	}
+	s.now = func() time.Time { return o.Table.TrustedNow(time.Now()) }
 	n, err := s.SetNode(o.Node)
 	if err != nil {
 		s.Close()

@@ -34,7 +34,7 @@ func (w *Writer) RunHousekeeping(ctx context.Context) {
 }
 
 // Erase rewrites the state file so that no deleted record remains in it, and applies the edit function to the detail of
-// each audit record.
+// each audit record and to the log lines in the evidence.
 func (w *Writer) Erase(edit func(string) string) error {
 	return w.await(diskio.Go(func() error { return w.file.Erase(context.Background(), edit) }))
 }
@@ -57,7 +57,7 @@ func (w *Writer) compactWith(compact func(int, func(*block.Entry) bool, func(net
 
 // PurgeIfDue copies the state file once a week to purge deleted data.
 func (w *Writer) PurgeIfDue(ctx context.Context, now time.Time) {
-	if now.Before(w.nextPurge) {
+	if left := w.nextPurge.Sub(now); left > 0 && left <= purgeInterval { // a longer wait comes from a wrong clock
 		return
 	}
 	w.nextPurge = now.Add(purgeRetryInterval)
