@@ -7,6 +7,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
 // MaxSources is the maximum number of sources that are tracked.
@@ -77,7 +79,8 @@ func (s *Sources) put(x *shard, k uint64, r record) {
 }
 
 // retentionPriority ranks a source for eviction; sources with higher values are kept longer. Of two sources with the
-// same rank, the one that sent mail more recently is kept longer.
+// same rank, the one that sent mail more recently is kept longer. A login or mail from a local user counts for more
+// than mail on one day, which anyone can send.
 func (s *Sources) retentionPriority(r *record) int {
 	w, days := s.knownReasons(r), r.mailDaysAt(s.today)
 	rank := 2 * bits.OnesCount32(days)
@@ -85,20 +88,30 @@ func (s *Sources) retentionPriority(r *record) int {
 		rank += 3
 	}
 	if w.Login {
-		rank++
+		rank += 3
 	}
 	return rank*32 + historyDays - min(historyDays, bits.TrailingZeros32(days))
 }
 
-// evict removes one eighth of a shard's records, starting with the lowest priority.
+// evict removes one eighth of a shard's records, starting with the lowest priority. The sources of crowded networks go
+// first, so that an attacker who sends mail from the many addresses of its network displaces only its own.
 func (s *Sources) evict(x *shard) {
 	type candidate struct {
 		priority int
 		key      uint64
 	}
 	list := make([]candidate, 0, len(x.records))
+	var networks sketch.NetworkCounter
+	for k := range x.records {
+		networks.Add(k)
+	}
+	const uncrowdedPriority = 1 << 16 // exceeds every retentionPriority
 	for k, r := range x.records {
-		list = append(list, candidate{s.retentionPriority(&r), k})
+		c := candidate{s.retentionPriority(&r), k}
+		if !networks.IsCrowded(k) {
+			c.priority += uncrowdedPriority
+		}
+		list = append(list, c)
 	}
 	slices.SortFunc(list, func(a, b candidate) int {
 		return cmp.Or(cmp.Compare(a.priority, b.priority), cmp.Compare(a.key, b.key))

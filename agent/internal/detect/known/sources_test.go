@@ -402,3 +402,19 @@ func BenchmarkNote(b *testing.B) {
 		h.Observe(&list[i*7919%len(list)], h.now)
 	}
 }
+
+// TestFloodOfMessagesDoesNotEvictKnownSenders accepts mail from each of many /64s in one network.
+func TestFloodOfMessagesDoesNotEvictKnownSenders(t *testing.T) {
+	h := newHost()
+	h.shardCapacity = 64
+	h.login(1, "192.0.2.1")
+	h.login(2, "2001:db8:ffff::1")
+	for i := range 100 * numShards {
+		h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: keyAddr(0x20010db8<<32 | uint64(i))}, h.now)
+	}
+	for _, source := range []string{"192.0.2.1", "2001:db8:ffff::1"} {
+		if h.describe(source) == "" {
+			t.Errorf("after the flood, %s is unknown, want it known for its login", source)
+		}
+	}
+}

@@ -24,6 +24,9 @@ type Hashes128 [2]uint64
 // Add adds a hash.
 func (s *Hashes128) Add(hash uint64) { s[hash>>63] |= 1 << (hash >> 57 & 63) }
 
+// Remove removes a hash and all others that map to the same bit.
+func (s *Hashes128) Remove(hash uint64) { s[hash>>63] &^= 1 << (hash >> 57 & 63) }
+
 // Has reports whether the hash, or another one that maps to the same bit, was added.
 func (s *Hashes128) Has(hash uint64) bool { return s[hash>>63]>>(hash>>57&63)&1 == 1 }
 

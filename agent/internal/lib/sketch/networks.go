@@ -1,0 +1,35 @@
+package sketch
+
+// A NetworkCounter finds the networks that hold a large share of a set of clients. A network is an IPv6 /32, which is
+// what a provider is typically allocated, or an IPv4 /16. Networks share 4,096 counters, so about one network in 4,096
+// is mistaken for a given crowded one. The zero value is empty.
+//
+// A client is given as the first 64 bits of its IPv6 address, or as its IPv4 address with 0xffff above it.
+type NetworkCounter struct {
+	counts [1 << networkCounterBits]uint32
+	total  uint32
+}
+
+const (
+	networkCounterBits = 12
+	crowdedShare       = 64 // a network is crowded if it holds more than one in this many clients
+)
+
+func networkIndex(client uint64) uint64 {
+	network := client >> 32
+	if network == 0xffff {
+		network = client >> 16 << 32 // distinct from all IPv6 networks
+	}
+	return network * 0x9e3779b97f4a7c15 >> (64 - networkCounterBits)
+}
+
+// Add counts a client.
+func (c *NetworkCounter) Add(client uint64) {
+	c.counts[networkIndex(client)]++
+	c.total++
+}
+
+// IsCrowded reports whether the client's network holds more than a 64th of all clients.
+func (c *NetworkCounter) IsCrowded(client uint64) bool {
+	return c.counts[networkIndex(client)] > c.total/crowdedShare
+}
