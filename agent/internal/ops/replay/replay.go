@@ -234,8 +234,8 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 }
 
 // maxSources is the number of sources that the scorer tracks at a time, which takes 35 MB. It is half the live agent's
-// limit. Evicting a source loses little, because its score has decayed by the time half a million other sources have
-// been active.
+// limit. Evicting an offender loses little, because its score has decayed by the time that many other sources have been
+// active. Offenders do not evict sources with credit.
 const maxSources = 1 << 19
 
 // memoryLimit is the garbage collector's soft memory limit during a replay, in bytes. The scorer's source table takes

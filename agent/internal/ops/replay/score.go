@@ -34,9 +34,11 @@ func (r *replay) startScoring() (stop func()) {
 	r.batch = <-r.freeBatches
 	go func() {
 		defer close(done)
+		filter := stepFilter{next: r.onEvent}
+		defer filter.flush()
 		for b := range full {
 			for i := range b {
-				r.onEvent(&b[i])
+				filter.add(&b[i])
 			}
 			r.freeBatches <- b[:0]
 		}
