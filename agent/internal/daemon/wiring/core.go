@@ -228,6 +228,7 @@ func (c *Core) initDNSBL() {
 	c.MTARejects = mtareject.New(mtareject.Options{
 		Resolver: o.Querier, QueryPrivate: cfg.Block.IncludePrivate, PublishedTXT: dnszone.TestEntryTXT, OwnZone: own,
 		Saved: c.State.TakePersistedValue(MTARejectsKey), Log: o.Log,
+		Now: func() time.Time { return c.Table.TrustedNow(time.Now()) },
 		ReadSettings: func(ctx context.Context) (mtareject.Settings, error) {
 			return mtareject.ReadPostfixSettings(ctx, o.Containers.MTA)
 		},

@@ -36,7 +36,10 @@ type DNSEntries struct {
 // the resolved addresses change.
 func NewDNSEntries(config []dnsallow.Sender, registry *Registry, r dnsallow.Resolver, k *store.Writer, changed func(), log *slog.Logger) *DNSEntries {
 	n := &DNSEntries{registry: registry, configuredEntries: config, activeEntries: slices.Concat(config, registry.ManualDNSEntries(time.Now()))}
-	n.set = dnsallow.New(dnsallow.Options{Senders: n.activeEntries, Resolver: r, Saved: k.TakePersistedValue(resolvedAddrsStateKey), Log: log, OnChange: changed})
+	n.set = dnsallow.New(dnsallow.Options{
+		Senders: n.activeEntries, Resolver: r, Saved: k.TakePersistedValue(resolvedAddrsStateKey), Log: log, OnChange: changed,
+		Now: func() time.Time { return registry.table.TrustedNow(time.Now()) },
+	})
 	k.Register(resolvedAddrsStateKey, n.set.Save)
 	return n
 }

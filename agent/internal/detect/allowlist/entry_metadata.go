@@ -146,8 +146,18 @@ func (r *Registry) markAllDirty() error {
 	return nil
 }
 
+// expiryTime returns the time with which the expiry of entries is compared: the earlier of the system clock now and the
+// trusted time. Entries expire by the system clock, but must not lose their data while it is ahead.
+func (r *Registry) expiryTime(now time.Time) time.Time {
+	if trusted := r.table.TrustedNow(now); trusted.Before(now) {
+		return trusted
+	}
+	return now
+}
+
 // ManualDNSEntries returns the manual DNS-based entries that have not expired.
 func (r *Registry) ManualDNSEntries(now time.Time) (list []dnsallow.Sender) {
+	now = r.expiryTime(now)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(r.metadata)) {
@@ -180,6 +190,7 @@ func (r *Registry) CountUseOfEntry(name string, p netip.Prefix, now time.Time) {
 // Prune removes the metadata of allowlist entries that no longer exist. The names argument supplies the current
 // DNS-based entries.
 func (r *Registry) Prune(names *DNSEntries, now time.Time) {
+	now = r.expiryTime(now)
 	allows, _ := r.table.List(block.Query{Kinds: []block.Kind{block.Allow}}, now)
 	exists := map[string]bool{}
 	for i := range allows {

@@ -58,12 +58,13 @@ func (s *Set) newRangeRule(sender Sender, known map[string]savedRule) *rangeRule
 	_, name, _ := strings.Cut(sender.Rule, ":")
 	e := &rangeRule{Sender: sender, name: name}
 	was, ok := known[sender.Rule]
-	if !ok || was.RefreshedAt.After(s.opts.Now()) {
+	if !ok {
 		e.ranges = builtinRangesFor(e.Rule)
 		return e
 	}
 	e.refreshedAt, e.shrinkCount, e.ranges = was.RefreshedAt, was.ShrinkCount, sanitizeRanges(was.Ranges)
-	if _, host := sender.hostName(); !host { // a host's address may have changed, so it is resolved at once
+	// A rule is resolved at once if it is dated in the future, or if it names a host, whose address may have changed.
+	if _, host := sender.hostName(); !host && !was.RefreshedAt.After(s.opts.Now()) {
 		e.nextRefresh = was.RefreshedAt.Add(refreshInterval)
 	}
 	return e

@@ -147,9 +147,9 @@ func New(o Options) *Set {
 	}
 	s.setRulesLocked(o.Senders, saved.Senders)
 	for a, was := range saved.Verified {
-		left := was.ExpiresAt.Sub(o.Now())
+		left := was.ExpiresAt.Sub(o.Now()) // slightly more than verifiedTTL if the clock was set back a little
 		d, ok := strings.CutPrefix(was.Rule, "domain:")
-		if ok && slices.Contains(s.domains, d) && left > 0 && left <= verifiedTTL && a == sourcePrefix(a).Addr() && !a.Is4In6() && len(s.verifiedAddrs) < maxVerifiedAddrs {
+		if ok && slices.Contains(s.domains, d) && left > 0 && left <= verifiedTTL+time.Hour && a == sourcePrefix(a).Addr() && !a.Is4In6() && len(s.verifiedAddrs) < maxVerifiedAddrs {
 			s.verifiedAddrs[a] = domainMatch{was.Rule, was.ExpiresAt}
 		}
 	}

@@ -61,8 +61,9 @@ func (r *Reporter) ReportBlock(v *score.Verdict, source netip.Addr, res *block.R
 	case now.Sub(v.Evidence.Last) >= notify.MaxAttackEventAge || v.Prefix != v.Source || !v.Source.Contains(source) || source.IsPrivate():
 		return
 	}
-	if n := NewIPReport(redactEvidence(source, policy.Evidence(v.Prefix, &v.Evidence, nil)), now); n != nil {
-		r.Outbox.Add(n, now)
+	trustedNow := r.opts.Table.TrustedNow(now)
+	if n := NewIPReport(redactEvidence(source, policy.Evidence(v.Prefix, &v.Evidence, nil)), trustedNow); n != nil {
+		r.Outbox.Add(n, trustedNow)
 	}
 }
 
@@ -73,7 +74,7 @@ func (r *Reporter) Run(ctx context.Context) {
 	}
 	const sendInterval = 5 * time.Second
 	task.Every(ctx, sendInterval, func(time.Time) {
-		if r.Outbox.ProcessNext(ctx, time.Now()) {
+		if r.Outbox.ProcessNext(ctx, r.opts.Table.TrustedNow(time.Now())) {
 			r.opts.State.ScheduleCommit()
 		}
 	})
@@ -84,7 +85,7 @@ func (r *Reporter) Status(to *control.Status, warnings map[string]string) {
 	if r.Outbox == nil {
 		return
 	}
-	s := r.Outbox.Status(time.Now())
+	s := r.Outbox.Status(r.opts.Table.TrustedNow(time.Now()))
 	to.AbuseIPDB = &control.AbuseIPDBStatus{Sent: s.Sent, Waiting: s.Waiting, Problem: s.Problem, Next: s.NextAttempt}
 	if s.Problem != "" && !s.RateLimited {
 		warnings["abuseipdb reports"] = fmt.Sprintf("cannot send reports to AbuseIPDB (%s queued, next attempt at %s): %s", hint.Count(s.Waiting, "report", "reports"), control.LocalTime(s.NextAttempt), s.Problem)

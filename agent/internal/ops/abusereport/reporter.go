@@ -203,7 +203,9 @@ func (r *Reporter) DraftReport(ctx context.Context, a netip.Addr, to string, now
 	if err != nil {
 		return x, err
 	}
-	same := func(o netip.Addr) bool { return to != "" || r.contacts.HasContact(ctx, contact.Address, o, now) }
+	same := func(o netip.Addr) bool {
+		return to != "" || r.contacts.HasContact(ctx, contact.Address, o, r.opts.Table.TrustedNow(now))
+	}
 	l, err := ComposeReport(e, r.neighbourEvidence(a, same, now), r.From, contact.Address, now)
 	if err != nil {
 		return x, err
@@ -224,7 +226,7 @@ func (r *Reporter) checkSenderConfigured() error {
 func (r *Reporter) resolveContact(ctx context.Context, a netip.Addr, to string, now time.Time) (Contact, error) {
 	if to == "" {
 		defer r.opts.State.ScheduleCommit()
-		return r.contacts.Find(ctx, a, now)
+		return r.contacts.Find(ctx, a, r.opts.Table.TrustedNow(now))
 	}
 	if !IsMailAddress(to) {
 		return Contact{}, &control.Error{Status: http.StatusBadRequest, Text: fmt.Sprintf("invalid email address %.100q", to), Hint: "use a plain email address, such as abuse@example.net"}
@@ -236,7 +238,7 @@ func (r *Reporter) resolveContact(ctx context.Context, a netip.Addr, to string, 
 func (r *Reporter) previewDraft(a netip.Addr, l *Message, contact Contact, spam bool, now time.Time) control.AbuseReport {
 	x := toAPIReport(a, l)
 	x.By, x.Draft = contact.Provider, r.addDraft(a, spam, l)
-	if f := r.limiter.Check(SentMail{Source: a, To: l.To, Time: now}); f != nil {
+	if f := r.limiter.Check(SentMail{Source: a, To: l.To, Time: r.opts.Table.TrustedNow(now)}); f != nil {
 		x.Earlier = mailLimitError(a, l.To, f).Error()
 	}
 	return x
@@ -336,7 +338,7 @@ func (r *Reporter) Send(ctx context.Context, operator, name string, now time.Tim
 	if err := r.checkReportable(d.source, d.isSpamReport, now); err != nil {
 		return x, err
 	}
-	if f := r.limiter.Reserve(SentMail{Source: d.source, To: d.message.To, Time: now}); f != nil {
+	if f := r.limiter.Reserve(SentMail{Source: d.source, To: d.message.To, Time: r.opts.Table.TrustedNow(now)}); f != nil {
 		return x, mailLimitError(d.source, d.message.To, f)
 	}
 	reply, err := notify.Deliver(ctx, r.opts.Config.MailServer(), d.message.From.Address, d.message.To, d.message.Encode())

@@ -90,7 +90,7 @@ type InboxOptions struct {
 func NewInbox(o InboxOptions) *Inbox {
 	in := &Inbox{opts: o, wakeup: wake.New()}
 	in.stats.Refused = map[string]uint64{}
-	now := time.Now()
+	now := in.trustedNow()
 	if b := o.State.TakePersistedValue(complaintsKey); b != nil {
 		if err := o.Counter.Load(b, now); err != nil {
 			o.Log.Warn("cannot restore spam complaints from the state file; discarding them", "error", err)
@@ -110,6 +110,9 @@ func NewInbox(o InboxOptions) *Inbox {
 	return in
 }
 
+// trustedNow returns the time by which complaints are dated and aged.
+func (in *Inbox) trustedNow() time.Time { return in.opts.Table.TrustedNow(time.Now()) }
+
 // Complain serves `mxshieldctl complain`, which submits a spam complaint.
 func (in *Inbox) Complain(ctx context.Context, caller string, r control.Complaint) (control.ComplaintResult, error) {
 	response, err := in.submit(ctx, caller, r)
@@ -127,7 +130,7 @@ func (in *Inbox) submit(ctx context.Context, caller string, r control.Complaint)
 	if err != nil {
 		return control.ComplaintResult{}, in.recordRejection(err)
 	}
-	now := time.Now()
+	now := in.trustedNow()
 	if !a.IsFeedbackReport {
 		source := in.sourcePrefix(a.Client)
 		if r.NotSpam || a.NotSpam {
@@ -279,7 +282,7 @@ func (in *Inbox) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-save.C:
-			in.opts.Counter.Expire(time.Now())
+			in.opts.Counter.Expire(in.trustedNow())
 			in.save()
 		case <-in.wakeup:
 			for list := in.nextBatch(); len(list) > 0 && ctx.Err() == nil; list = in.nextBatch() {
@@ -402,16 +405,17 @@ func notFoundError(a *pendingComplaint, found *logsearch.MessageResults) error {
 // countVerifiedComplaint counts a complaint that the log has confirmed, and updates the source's score.
 func (in *Inbox) countVerifiedComplaint(a *pendingComplaint) (control.ComplaintResult, error) {
 	now, source := time.Now(), in.sourcePrefix(a.Client)
-	sum, withdrawn, rejection := in.addUnlessWithdrawn(a, source, now)
+	trustedNow := in.opts.Table.TrustedNow(now)
+	sum, withdrawn, rejection := in.addUnlessWithdrawn(a, source, trustedNow)
 	switch {
 	case rejection != nil:
 		return control.ComplaintResult{}, rejection
 	case withdrawn:
 		return control.ComplaintResult{Source: source, Reporters: sum.Reporters, Words: "the complaint was withdrawn"}, nil
 	}
-	exemption := in.exemptionReason(a.Client, now)
+	exemption := in.exemptionReason(a.Client, trustedNow)
 	in.opts.WithScorer(func(score *score.Scorer) {
-		if v, ok := score.SetComplaints(a.Client, sum.Reporters, in.scaledWeight(&sum, now), exemption != "", now); ok {
+		if v, ok := score.SetComplaints(a.Client, sum.Reporters, in.scaledWeight(&sum, trustedNow), exemption != "", now); ok {
 			in.opts.ApplyPolicy(&v, a.Client, now)
 		}
 	})
@@ -439,10 +443,10 @@ func (in *Inbox) scaledWeight(sum *Totals, now time.Time) float64 {
 // are addresses in a network with many known senders, because newsletter services and large providers have many
 // adjacent hosts, some of which connect for the first time each day.
 func (in *Inbox) exemptionReason(a netip.Addr, now time.Time) string {
-	if known := in.opts.KnownSenders.Lookup(a, in.opts.Table.TrustedNow(now)); known.Known() {
+	if known := in.opts.KnownSenders.Lookup(a, now); known.Known() {
 		return "it is trusted" + control.Parenthesize(known.String())
 	}
-	if n := in.opts.KnownSenders.CountNeighbours(a, in.opts.Table.TrustedNow(now)); n >= minKnownSendersToExemptNetwork {
+	if n := in.opts.KnownSenders.CountNeighbours(a, now); n >= minKnownSendersToExemptNetwork {
 		return fmt.Sprintf("its network has %d known senders", n)
 	}
 	return ""
@@ -479,7 +483,7 @@ func (in *Inbox) handleFeedback(a *pendingComplaint, proof *logsearch.MessageEvi
 		login, of = in.opts.UserName(login), control.OfProgram
 	}
 	in.opts.Accounts.OpenCase(control.AccountCase{
-		Of: of, Login: login, Kind: control.CaseComplaint, Since: time.Now().UTC(), Queue: []string{proof.ID},
+		Of: of, Login: login, Kind: control.CaseComplaint, Since: in.trustedNow().UTC(), Queue: []string{proof.ID},
 		Text: "a feedback loop (ARF) report marked mail from this account as spam",
 	})
 	in.mu.Lock()

@@ -78,9 +78,18 @@ func (w *feedWorker) listTTL() time.Duration {
 	return defaultListTTL
 }
 
+// expiry returns when a list expires that is activated now. If the system clock is behind, it counts from the trusted
+// time, because the list would otherwise expire as soon as the clock is corrected.
+func (w *feedWorker) expiry(now time.Time) time.Time {
+	if trusted := w.feeds.opts.TrustedNow(now); trusted.After(now) {
+		now = trusted
+	}
+	return now.Add(w.listTTL()).Round(time.Second)
+}
+
 // activateList puts a list into the block table, so that it is enforced, and updates the feed's record r.
 func (w *feedWorker) activateList(r *sourceRecord, list *block.Prefixes, t *Impact, now time.Time) {
-	l := block.FeedList{Name: w.Name, Source: w.SourceHash(), Reason: w.Location(), List: *list, Known: t.KnownSenders, Until: now.Add(w.listTTL()).Round(time.Second)}
+	l := block.FeedList{Name: w.Name, Source: w.SourceHash(), Reason: w.Location(), List: *list, Known: t.KnownSenders, Until: w.expiry(now)}
 	store := true
 	if w.LAPI != "" {
 		if old, _ := w.activeList(); old.Until.Sub(now) > lapiListTTL*3/4 {

@@ -58,6 +58,8 @@ type Options struct {
 	// Panics records panics that occur while a list is parsed; the list is then skipped. If Panics is nil, panics are
 	// not recovered.
 	Panics *health.Panics
+	// TrustedNow is block.Table.TrustedNow. If it is nil, the system clock is always trusted.
+	TrustedNow func(now time.Time) time.Time
 
 	// DroppedPackets and TotalPackets supply CrowdSec's usage metrics. If they are nil, no metrics are sent.
 	DroppedPackets func(netip.Prefix) uint64 // packets dropped since the prefix was blocked
@@ -88,6 +90,9 @@ type feedWorker struct {
 
 // New returns a Feeds with the saved state restored. Call Run to start fetching.
 func New(o Options) *Feeds {
+	if o.TrustedNow == nil {
+		o.TrustedNow = func(now time.Time) time.Time { return now }
+	}
 	f := &Feeds{opts: o, configChanged: make(chan struct{}, 1), records: decodeRecords(o.Saved)}
 	f.Configure(o.Feeds)
 	return f
@@ -140,7 +145,7 @@ func (f *Feeds) Run(ctx context.Context) {
 				delete(running, w)
 			}
 		}
-		f.SyncWithConfig(time.Now())
+		f.SyncWithConfig(f.opts.TrustedNow(time.Now()))
 		for _, w := range list {
 			if running[w] == nil {
 				running[w] = startWorker(ctx, g, w.run)

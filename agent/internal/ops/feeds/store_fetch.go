@@ -38,7 +38,7 @@ func (s *Store) initFetcher() {
 			return s.writes.Do(path, store.StallTimeout, func() error { return store.WriteAtomically(path, func(to io.Writer) { _, _ = to.Write(b) }) })
 		},
 		DroppedPackets: func(p netip.Prefix) uint64 { return datapath.DropCount(s.opts.Shield, p) }, TotalPackets: s.totalPackets,
-		Panics: s.opts.Panics,
+		Panics: s.opts.Panics, TrustedNow: s.opts.Table.TrustedNow,
 	})
 }
 

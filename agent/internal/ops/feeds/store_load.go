@@ -90,7 +90,7 @@ func (s *Store) restoreLocked(saved []savedFeed, now time.Time) (unreadable []bl
 		if !s.unloaded[name] { // an operator has replaced or removed the feed meanwhile
 			continue
 		}
-		if !f.list.Until.IsZero() && !f.list.Until.After(now) {
+		if !f.list.Until.IsZero() && !f.list.Until.After(s.opts.Table.TrustedNow(now)) {
 			s.opts.Log.Info("feed expired", "feed", name, "until", f.list.Until)
 			_ = s.removeFile(name)                        // the next start tries again
 			_, f.err = s.opts.Table.RemoveFeed(name, now) // it may have been adopted

@@ -70,7 +70,7 @@ func NewCollector(o CollectorOptions) *Collector {
 	m := &Collector{opts: o}
 	m.Notifier = New(Options{
 		Node: o.Node, Channels: configuredChannels(o.Config, o.Node), Topics: topics, Saved: o.State.TakePersistedValue(stateFileKey), ScheduleSave: o.State.ScheduleCommit, OnSent: m.announceToPeers, Log: o.Log,
-		OnHookEnded: m.recordHookResult,
+		OnHookEnded: m.recordHookResult, TrustedNow: o.Table.TrustedNow,
 	})
 	o.State.Register(stateFileKey, m.Notifier.Save)
 	return m

@@ -57,6 +57,8 @@ type Options struct {
 	Topics       []*Topic // topics of all alerts that may be passed to Update
 	Saved        []byte   // data that Save returned before the restart
 	ScheduleSave func()   // requests that Save be called soon
+	// TrustedNow is block.Table.TrustedNow. If it is nil, the system clock is always trusted.
+	TrustedNow func(now time.Time) time.Time
 	// OnSent is called after each successful delivery, so that the caller can announce the reported alerts to the
 	// cluster.
 	OnSent func()
@@ -169,7 +171,7 @@ func (n *Notifier) Update(now time.Time, v Snapshot) {
 	}
 	known := len(n.alertLog.Records)
 	list := n.alertLog.update(now, n.opts.Topics, v.Alerts, v.Peers)
-	if m, due := n.weeklySummary.summaryIfDue(now, v.NextStep); due {
+	if m, due := n.weeklySummary.summaryIfDue(n.trustedNow(now), v.NextStep); due {
 		list = append(list, m)
 	}
 	if len(list) > 0 || len(n.alertLog.Records) != known || now.Sub(n.lastSaveRequest).Abs() >= saveInterval {
@@ -350,4 +352,12 @@ func (n *Notifier) SendTest(ctx context.Context, now time.Time) []TestResult {
 	}
 	all.Wait()
 	return list
+}
+
+// trustedNow returns the time by which undelivered messages and the weekly counts are aged.
+func (n *Notifier) trustedNow(now time.Time) time.Time {
+	if n.opts.TrustedNow == nil {
+		return now
+	}
+	return n.opts.TrustedNow(now)
 }

@@ -188,7 +188,10 @@ func (n *Notifier) recordAttempt(b *outbox, m *Message, err error, now time.Time
 			b.failingSince = now
 		}
 		b.lastError = Sanitize(err.Error(), maxErrorLength)
-		if done = b.channel.isHook || errors.As(err, &last) || now.Sub(m.Time) >= maxMessageAge; done {
+		// The message may be dated by either clock, so it must be too old by both.
+		isTooOld := min(now.Sub(m.Time), n.trustedNow(now).Sub(m.Time)) >= maxMessageAge
+		done = b.channel.isHook || errors.As(err, &last) || isTooOld
+		if done {
 			b.discardedCount++
 			b.attempts, b.nextAttempt = 0, time.Time{}
 		} else {

@@ -102,7 +102,7 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 	default:
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		o.Stays = p.delistLimitLocked(delistNetwork(source), now)
+		o.Stays = p.delistLimitLocked(delistNetwork(source), p.opts.Table.TrustedNow(now))
 	}
 	return o
 }
@@ -169,6 +169,7 @@ func (p *Page) RecordRemoteDelisting(e *block.Entry) {
 // ReserveDelist atomically checks the rate limits and records a delisting for source. It returns the limit that
 // prevents the delisting, or "" on success.
 func (p *Page) ReserveDelist(source netip.Prefix, now time.Time) control.DelistDenial {
+	now = p.opts.Table.TrustedNow(now)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	stays := p.delistLimitLocked(delistNetwork(source), now)
