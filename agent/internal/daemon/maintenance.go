@@ -20,7 +20,7 @@ const (
 	expireInterval         = time.Second
 	hostCheckInterval      = 5 * time.Second  // how often interfaces, clock and local addresses are checked
 	postfixRefreshInterval = time.Hour        // how often mynetworks and the process limit are reread
-	pruneInterval          = 10 * time.Minute // how often the metadata of removed allowlist entries is deleted
+	pruneInterval          = 10 * time.Minute // how often old scores and unused allowlist metadata are deleted
 	// maxOrphanCleanupDelay is the maximum time after startup until BPF map entries that have no entry in the block
 	// table are removed.
 	maxOrphanCleanupDelay = 10 * time.Second
@@ -84,7 +84,8 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 		case <-postfix.C:
 			m.core.RereadMTASettings(ctx)
 		case <-prune.C:
-			m.core.AllowlistRegistry.Prune(m.core.DNSAllowlist, m.core.Table.TrustedNow(time.Now()))
+			m.core.AllowlistRegistry.Prune(m.core.DNSAllowlist, time.Now())
+			m.core.Pipeline.ExpireScores(time.Now())
 		case <-hup:
 			m.reload(ctx)
 		}

@@ -315,22 +315,22 @@ var warningCatalog = []struct {
 		},
 		{
 			"clock", "the system clock jumped back by",
-			"The system clock was set back, so expired entries are not deleted for up to an hour.",
+			"The system clock was set back, so stored data does not age by it for up to an hour.",
 			"Check the time and NTP. The warning clears once the clock is corrected or has been stable for an hour.",
 		},
 		{
 			"clock", "the system clock jumped forward by",
-			"The system clock was set forward, so blocks may expire early; their entries are kept for up to an hour.",
+			"The system clock was set forward, so blocks may expire early; stored data does not age by it for up to an hour.",
 			"Check the time and NTP. The warning clears once the clock is corrected or has been stable for an hour.",
 		},
 		{
 			"clock", "the system clock is behind the newest blocklist entry",
-			"At startup the clock was earlier than the newest entry in the state file, so expired entries are not deleted for up to an hour.",
+			"At startup the clock was earlier than the newest entry in the state file, so stored data does not age by it for up to an hour.",
 			"Check the time and NTP.",
 		},
 		{
 			"clock", "ahead of the newest blocklist entry",
-			"At startup the clock was far ahead of the newest entry in the state file, so expired entries are not deleted for up to an hour.",
+			"At startup the clock was far ahead of the newest entry in the state file, so stored data does not age by it for up to an hour.",
 			"Check the time and NTP. After a long downtime, no action is needed.",
 		},
 	}},

@@ -54,7 +54,13 @@ func (p *Pipeline) Backfill(ctx context.Context, read FileReader) {
 		if !parsed {
 			e = nil
 		}
-		p.notify(observers, func(o Observer) { o.OnLine(parser, e, Clock{Now: time.Now(), Backfill: true}) })
+		at := p.backfillClock()
+		if parsed {
+			dated := *e
+			dated.Time = at.LineTime(e.Time)
+			e = &dated
+		}
+		p.notify(observers, func(o Observer) { o.OnLine(parser, e, at) })
 	})
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -72,10 +78,20 @@ func (p *Pipeline) backfillEvent(e *maillog.Event) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	now := time.Now() // use the current time, because the clock may have been set since startup
+	at := p.backfillClock()
+	e.Time = at.LineTime(e.Time)
+	if e.Time.After(p.backfillTime) {
+		p.backfillTime = e.Time.Round(0) // without a monotonic reading, so that it is not converted again
+	}
 	var v score.Verdict
-	p.scorer.ObserveInto(e, e.Time, &v)
-	p.trackKnownSenderLocked(e, now)
-	p.opts.MTARejects.Observe(e, false, e.Time, now)
-	p.notifyLocked(func(o Observer) { o.OnEvent(e, Clock{Now: now, Backfill: true}) })
+	p.scorer.ObserveInto(e, p.backfillTime, &v)
+	p.trackKnownSenderLocked(e, at.Trusted())
+	p.opts.MTARejects.Observe(e, false, e.Time, at.Trusted())
+	p.notifyLocked(func(o Observer) { o.OnEvent(e, at) })
+}
+
+func (p *Pipeline) backfillClock() Clock {
+	at := p.clock(time.Now())
+	at.Backfill = true
+	return at
 }

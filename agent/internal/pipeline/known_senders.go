@@ -8,7 +8,7 @@ import (
 
 // trackKnownSenderLocked passes an event to the tracker of known senders. The scorer must have observed the event
 // first.
-func (p *Pipeline) trackKnownSenderLocked(e *maillog.Event, now time.Time) {
+func (p *Pipeline) trackKnownSenderLocked(e *maillog.Event, trustedNow time.Time) {
 	switch e.Kind {
 	case maillog.Delivered, maillog.AuthSuccess:
 		if !p.scorer.WasFirstOfDay() {
@@ -19,5 +19,5 @@ func (p *Pipeline) trackKnownSenderLocked(e *maillog.Event, now time.Time) {
 			return
 		}
 	}
-	p.opts.KnownSenders.Observe(e, p.opts.Table.TrustedNow(now))
+	p.opts.KnownSenders.Observe(e, trustedNow)
 }

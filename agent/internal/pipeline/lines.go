@@ -78,20 +78,26 @@ func (p *Pipeline) processLineLocked(line []byte, read time.Time, e *maillog.Eve
 		p.notifyLocked(func(o Observer) { o.OnLine(p.parser, nil, at) })
 		return false
 	}
+	dated := &p.datedEvent
+	*dated = *e
+	dated.Time = at.LineTime(e.Time)
 	p.countEventLocked(line, e, at.Now)
+	logsSessionEnd := e.MTA == maillog.Postfix || e.MTA == maillog.OpenSMTPD
+	p.opts.MTARejects.Observe(dated, logsSessionEnd, dated.Time, at.Trusted())
 	if !p.queryListsLocked(e, at.Now) {
-		if v, ok := p.scorer.Observe(e, at.Now); ok && !at.IsStale(e.Time) {
+		if v, ok := p.scorer.Observe(dated, at.Now); ok && !at.IsStale(dated.Time) {
 			p.EvaluateLocked(&v, e.Source, at.Now) // applies the policy and may block the source
 		}
+		p.trackKnownSenderLocked(dated, at.Trusted())
 		p.trackSourceLocked(e, at.Now)
-		p.notifyEventLocked(e, at)
+		p.notifyEventLocked(dated, at)
 	}
-	p.notifyLocked(func(o Observer) { o.OnLine(p.parser, e, at) })
+	p.notifyLocked(func(o Observer) { o.OnLine(p.parser, dated, at) })
 	return true
 }
 
-// countEventLocked records an event before it is scored. It updates the event counters, the source's sample log lines
-// and the tracker of the MTA's DNSBL rejections, and checks that no blocked source has bypassed the BPF program.
+// countEventLocked records an event before it is scored. It updates the event counters and the source's sample log
+// lines, and checks that no blocked source has bypassed the BPF program.
 func (p *Pipeline) countEventLocked(line []byte, e *maillog.Event, now time.Time) {
 	p.eventCounts[e.MTA][e.Kind] += uint64(e.Count)
 	p.loginNames.Observe(e)
@@ -100,13 +106,10 @@ func (p *Pipeline) countEventLocked(line []byte, e *maillog.Event, now time.Time
 	if p.opts.Config.Weights[e.Kind] > 0 {
 		p.sampleLines.Add(p.opts.Config.SourceOf(e.Source), line)
 	}
-	p.opts.MTARejects.Observe(e, e.MTA == maillog.Postfix || e.MTA == maillog.OpenSMTPD, e.Time, now)
 }
 
-// trackSourceLocked passes a scored event to the tracker of known senders and to the probation tracker, and shares the
-// source's score with the cluster.
+// trackSourceLocked passes a scored event to the probation tracker, and shares the source's score with the cluster.
 func (p *Pipeline) trackSourceLocked(e *maillog.Event, now time.Time) {
-	p.trackKnownSenderLocked(e, now)
 	p.opts.Probation.ObserveEvent(e, p.opts.Config.Weights[e.Kind] > 0, now)
 	if source, ok := p.opts.Cluster.Share(e, p.scorer, now); ok {
 		p.applyPeerScoresLocked(source, now)
@@ -157,12 +160,4 @@ func (p *Pipeline) SetTraps(cfg *config.Config) {
 	defer p.mu.Unlock()
 	p.parserOptions.Traps, p.parserOptions.Domains = traps, cfg.OwnDomains
 	p.newParserLocked(p.parser.MarshalState())
-}
-
-// ForgetLogins removes login names from the parser and from its saved state.
-func (p *Pipeline) ForgetLogins(names []string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.parser.ForgetSenders(names...)
-	p.opts.State.Put(parserKey, p.parser.MarshalState())
 }

@@ -11,6 +11,7 @@ import (
 
 // An Observer is notified after the pipeline has done its own work. A panic in an observer is counted and has no other
 // effect. The methods may be called with the pipeline's lock held, so they must be fast and must not call the Pipeline.
+// Events are dated by the trusted clock; see Clock.LineTime.
 type Observer interface {
 	// OnLine receives each log line right after it was parsed. e is nil if the line is not an event. During the
 	// backfill, OnLine and OnEvent are called from different goroutines.
@@ -27,29 +28,6 @@ type Observer interface {
 	// OnRemote receives the blocks and self-service delistings that peers have replicated to this node. It reports
 	// whether the observer has added an allowlist rule so that the peer's block does not apply on this host.
 	OnRemote(e *block.Entry) (exempt bool)
-}
-
-// A Clock gives an observer the time at which a line is processed, and lets it check whether the line is recent enough
-// to act on.
-type Clock struct {
-	Now      time.Time
-	Backfill bool // the line is from a rotated log that is read at the first start
-
-	firstStartTime time.Time // start time of the agent if it has never run before; otherwise zero
-}
-
-// IsStale reports whether an event at time t happened so long before the agent's first start that it must cause no
-// block or alert. It compares the event's age with the agent's uptime rather than comparing timestamps, because the
-// wall clock may have been wrong at startup, whereas the uptime comes from the monotonic clock.
-func (c Clock) IsStale(t time.Time) bool {
-	return c.Backfill || !c.firstStartTime.IsZero() && !t.IsZero() && c.Now.Sub(t) > c.Now.Sub(c.firstStartTime)+ongoingAttackWindow
-}
-
-func (p *Pipeline) clock(now time.Time) Clock {
-	if p.opts.Loaded.isFirstStart {
-		return Clock{Now: now, firstStartTime: p.opts.StartTime}
-	}
-	return Clock{Now: now}
 }
 
 // A BruteForcer is one of the many addresses that guess passwords for the same account in a distributed brute-force

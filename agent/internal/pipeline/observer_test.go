@@ -3,6 +3,8 @@ package pipeline
 import (
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
 )
 
 // TestEventsLongBeforeFirstStartAreStale checks that only events from more than ten minutes before the agent's first
@@ -10,7 +12,7 @@ import (
 func TestEventsLongBeforeFirstStartAreStale(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
-	p := &Pipeline{opts: Options{Loaded: &LoadedState{isFirstStart: true}, StartTime: now.Add(-time.Hour)}}
+	p := &Pipeline{opts: Options{Table: block.New(block.Options{}), Loaded: &LoadedState{isFirstStart: true}, StartTime: now.Add(-time.Hour)}}
 	at := p.clock(now)
 	for age, want := range map[time.Duration]bool{0: false, 69 * time.Minute: false, 71 * time.Minute: true} {
 		if got := at.IsStale(now.Add(-age).UTC().Round(0)); got != want {

@@ -3,6 +3,7 @@
 // then notifies its observers. It owns the parser and the scorer, and the lock that guards them.
 //
 //	lines.go         processes each log line
+//	clock.go         dates lines by the trusted clock
 //	policy.go        turns verdicts into blocks
 //	ptr_lookups.go   delays verdicts that need a reverse DNS lookup
 //	dnslists.go      queries DNSBLs and DNSWLs; dnsresults.go scores the results
@@ -12,6 +13,7 @@
 //	probation.go     ends the block of a known sender whose mail is accepted
 //	backfill.go      reads the rotated logs at the first start
 //	state.go         loads and saves the scores
+//	retention.go     deletes old scores and forgotten logins
 //	observer.go      defines the interface for operator features
 //	accessors.go     gives read-only access; evidence.go explains blocks
 //
@@ -86,6 +88,8 @@ type Pipeline struct {
 	mu               sync.Mutex // guards the fields below
 	parser           *maillog.Parser
 	parserOptions    maillog.Options // options with which parser was created
+	datedEvent       maillog.Event   // current event with its time by the trusted clock; a field, to save an allocation
+	backfillTime     time.Time       // trusted time of the newest event in the rotated logs so far
 	scorer           *score.Scorer
 	policy           *policy.Policy
 	observers        []Observer

@@ -78,6 +78,7 @@ func Load(o LoadOptions) (*LoadedState, error) {
 	if err := l.loadKnownSenders(o.State, o.Table.TrustedNow(now)); err != nil {
 		reject(err)
 	}
+	l.scorer.Expire(now)
 	if bad > 0 {
 		o.Warnings.Warn("state", "skipped "+hint.Count(bad, "invalid record in the state file", "invalid records in the state file"), firstBad)
 	}
@@ -94,6 +95,7 @@ func newScorer(o *LoadOptions) *score.Scorer {
 		c.AwaitPeers = o.ShouldWaitForPeers
 	}
 	c.Blocked = o.Table.Blocks
+	c.TrustedNow = o.Table.TrustedNow
 	return score.New(c)
 }
 

@@ -7,8 +7,9 @@ type dirtySet []uint64
 
 func newDirtySet(slots int) dirtySet { return make(dirtySet, (slots+63)/64) }
 
-func (c dirtySet) add(i int)    { c[i/64] |= 1 << (i % 64) }
-func (c dirtySet) remove(i int) { c[i/64] &^= 1 << (i % 64) }
+func (c dirtySet) add(i int)      { c[i/64] |= 1 << (i % 64) }
+func (c dirtySet) has(i int) bool { return c[i/64]&(1<<(i%64)) != 0 }
+func (c dirtySet) remove(i int)   { c[i/64] &^= 1 << (i % 64) }
 
 func (c dirtySet) has(i int) bool { return c[i/64]&(1<<(i%64)) != 0 }
 

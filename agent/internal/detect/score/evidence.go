@@ -174,7 +174,7 @@ func (s *Scorer) Lookup(a netip.Addr, now time.Time) (SourceStatus, bool) {
 	if rec == nil {
 		return SourceStatus{}, false
 	}
-	r, sec := *rec, unixSeconds(now)
+	r, sec := *rec, s.clock.seconds(now)
 	s.rules.decay(&r, sec, sec)
 	acc := SourceStatus{Prefix: s.keys.prefix(k), PriorBlocks: int(r.priorBlocks), ExemptReason: s.exemptionReason(k, block.ScopeMX, sec)}
 	s.fillEvidence(k, &r, hist, &acc.Evidence)
@@ -205,6 +205,7 @@ func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory
 	e.snapshot.peerPoints = float32(s.peers.netPoints(k, r.updatedAt))
 	if hist != nil {
 		e.addHistory(hist)
+		s.clock.toSystemTime(e)
 		e.snapshot.history = *hist
 	} else {
 		e.snapshot.history.initialScores = r.scores

@@ -139,6 +139,14 @@ func (t *historyCache) remove(slot int, h uint64) {
 	}
 }
 
+// move records that a source has moved to another slot of the sourceTable.
+func (t *historyCache) move(from, to int, h uint64) {
+	set := t.setFor(h)
+	if i := set.find(from); i >= 0 {
+		set.sourceSlots[i] = uint32(to + 1)
+	}
+}
+
 // put adds an offence history that was loaded from the state file to the cache. The source must not have one yet.
 func (t *historyCache) put(slot int, h uint64, hist offenceHistory) {
 	set := t.setFor(h)

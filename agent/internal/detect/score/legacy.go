@@ -50,7 +50,7 @@ func (s *Scorer) LoadLegacy(key, val []byte) error {
 }
 
 func (t *sourceTable) loadLegacy(key, val []byte) error {
-	k, err := t.keys.parseKey(key)
+	k, err := t.parseStoredKey(key, val)
 	if err != nil {
 		return err
 	}

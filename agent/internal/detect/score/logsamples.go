@@ -94,3 +94,13 @@ func (s *Samples) Get(p netip.Prefix) []string {
 	}
 	return lines
 }
+
+// Edit replaces each stored line with the result of edit.
+func (s *Samples) Edit(edit func(line string) string) {
+	for _, el := range s.byPrefix {
+		lines := el.Value.(*prefixSamples).lines
+		for i := range lines {
+			lines[i].text = edit(lines[i].text)
+		}
+	}
+}

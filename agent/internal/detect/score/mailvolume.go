@@ -155,6 +155,10 @@ func (m *mailVolume) save(fn func(key, val []byte)) {
 		}
 		m.dirty[i] = false
 		h, le := &m.hours[i], binary.LittleEndian
+		if h.bySource == nil {
+			fn([]byte{auxKeyPrefix, volumeKeyTag, byte(i)}, nil)
+			continue
+		}
 		b := append(make([]byte, 0, 10+20*maxSourcesPerHour), volumeVersion, byte(m.keys.ipv6Bits))
 		b = le.AppendUint32(b, h.hour)
 		b = le.AppendUint32(b, h.total)

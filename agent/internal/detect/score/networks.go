@@ -195,10 +195,11 @@ func (s *Scorer) evaluateNetworks(k sourceKey, r *sourceRecord, hist *offenceHis
 		}
 		*v = Verdict{
 			Prefix: p, Source: s.keys.prefix(k), Cause: cause, Scope: cause.Scope(), Since: now, PriorBlocks: int(n.priorBlocks),
-			Until:    timeFromUnix(nowSec + s.cfg.blockSeconds(min(networkBlockDuration, s.cfg.BlockDuration), n.priorBlocks)),
+			Until:    timeFromUnix(unixSeconds(now) + s.cfg.blockSeconds(min(networkBlockDuration, s.cfg.BlockDuration), n.priorBlocks)),
 			Evidence: Evidence{Score: float64(n.points), Threshold: s.networks.threshold(), Offenders: n.offenders.Len()},
 		}
 		s.sources.addNetworkEvidence(n, &v.Evidence)
+		s.clock.toSystemTime(&v.Evidence)
 		return true
 	}
 	return false

@@ -47,12 +47,21 @@ func (t *peerScoreTable) netPoints(k sourceKey, at uint32) float64 {
 // set stores the peers' penalty and credit for a source.
 func (t *peerScoreTable) set(k sourceKey, points, accepted float64, at uint32) {
 	if _, known := t.bySource[k]; !known && len(t.bySource) >= maxPeerScores {
-		evictOldest(t.bySource, func(v peerScore) uint32 { return v.updatedAt })
+		evictOldest(t.bySource, peerScore.evictionTime)
 	}
 	if t.bySource == nil {
 		t.bySource = map[sourceKey]peerScore{}
 	}
 	t.bySource[k] = peerScore{float32(min(points, 1e6)), float32(min(accepted, 1e6)), at}
+}
+
+// evictionTime returns the time by which the score is ranked for eviction. A score with credit counts as newer, so that
+// offenders are evicted first.
+func (v peerScore) evictionTime() uint32 {
+	if v.acceptedMessages > 0 {
+		return v.updatedAt + uint32(creditHalfLife/time.Second)
+	}
+	return v.updatedAt
 }
 
 // evictOldest deletes the oldest of a few sampled entries. Searching the whole map on every call would stall the agent.
@@ -83,7 +92,7 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 	if r == nil {
 		return v, false
 	}
-	at := unixSeconds(now)
+	at := s.clock.seconds(now)
 	s.rules.decay(r, at, at)
 	if !(points > 0) { // also true for NaN
 		points = 0
@@ -119,7 +128,7 @@ func (s *Scorer) LocalScore(source netip.Addr, now time.Time) (points, accepted 
 	if rec == nil {
 		return 0, 0, false
 	}
-	r, at := *rec, unixSeconds(now)
+	r, at := *rec, s.clock.seconds(now)
 	s.rules.decay(&r, at, at)
 	for _, b := range r.scores[:CategoryBruteForce] {
 		points = max(points, float64(b))
@@ -139,7 +148,7 @@ func (s *Scorer) SenderCount() (n int) {
 
 // ScanSenders scans n slots of the source table, starting at slot from, and calls visit for each source that has credit
 // for accepted mail. It returns the slot at which to continue, or 0 at the end of the table. Scanning in batches avoids
-// holding up other callers of the scorer. A source that is added or evicted between calls may be missed.
+// holding up other callers of the scorer. A source may be missed if the table changes between calls.
 func (s *Scorer) ScanSenders(from, n int, _ time.Time, visit func(netip.Prefix)) (next int) {
 	for slot := from; slot < s.sources.usedSlots; slot++ {
 		if slot == from+n {

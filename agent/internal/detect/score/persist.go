@@ -58,8 +58,8 @@ func (s *Scorer) SaveSomeChanges(limit int, fn, legacy func(key, val []byte)) {
 func (s *Scorer) Unsaved() int { return len(s.sources.evictedKeys) + s.sources.dirty.len() }
 
 // Load restores a record that SaveChanges produced, replacing the current state for its key. If the record is corrupt,
-// has an unknown version, or uses another prefix length than the configured one, Load returns an error and changes
-// nothing. That source then starts without history.
+// has an unknown version, or uses another prefix length than the configured one, Load returns an error. That
+// source then starts without history.
 func (s *Scorer) Load(key, val []byte) error {
 	switch {
 	case len(key) < 2 || key[0] != auxKeyPrefix:
@@ -91,6 +91,11 @@ func (t *sourceTable) save(limit int, fn, legacy func(key, val []byte)) {
 		legacy(t.keys.appendKey(kb[:0], k), nil)
 	}
 	t.evictedKeys = t.evictedKeys[:len(t.evictedKeys)-deletions]
+	for _, key := range t.expiredKeys {
+		fn([]byte(key), nil)
+		legacy([]byte(key), nil)
+	}
+	t.expiredKeys = nil
 	t.drainDirty(limit-deletions, func(slot int) {
 		r, k := t.recordAt(slot), t.keyAt(slot)
 		key := t.keys.appendKey(kb[:0], k)
@@ -131,9 +136,19 @@ func (t *sourceTable) drainDirty(limit int, fn func(slot int)) {
 	}
 }
 
+// parseStoredKey decodes the state file key of a source. If the key has another prefix length than the configured one,
+// it lists the record as unusable. In all formats, the record's update time follows its version byte.
+func (t *sourceTable) parseStoredKey(key, val []byte) (sourceKey, error) {
+	k, err := t.keys.parseKey(key)
+	if err != nil && len(key) == 17 && len(val) >= 5 {
+		t.unusable[string(key)] = max(t.unusable[string(key)], binary.LittleEndian.Uint32(val[1:]))
+	}
+	return k, err
+}
+
 // load restores one source from its key and value in the state file.
 func (t *sourceTable) load(key, val []byte) error {
-	k, err := t.keys.parseKey(key)
+	k, err := t.parseStoredKey(key, val)
 	if err != nil {
 		return err
 	}
@@ -272,10 +287,8 @@ func (t *sourceTable) restore(k sourceKey, r sourceRecord, hist *offenceHistory)
 	if !known {
 		slot = t.insert(k, r.updatedAt)
 	}
-	r.flags |= t.recordAt(slot).flags & flagHasLegacyRecord
-	if r.flags |= 1; r.acceptedMessages() > 0 || r.loginCredit() > 0 {
-		r.flags |= clockCountMask
-	}
+	r.flags |= t.recordAt(slot).flags & (flagHasLegacyRecord | useMask)
+	t.touch(&r, r.acceptedMessages() > 0 || r.loginCredit() > 0)
 	h := t.keys.hash(k)
 	t.histories.remove(slot, h)
 	if hist != nil {

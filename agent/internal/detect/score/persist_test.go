@@ -232,6 +232,10 @@ func TestEvictionDeletesLegacyRecords(t *testing.T) {
 	x.configure(cfg)
 	delete(m.legacy, "\xffw\x18\x00\x00\xff\xff\xc6\x33\x64\x00") // 198.51.100.0/24 was never blocked, so LoadLegacy ignores it
 	x.Scorer = m.load(t, x.cfg)
+	x.wait(365 * 24 * time.Hour) // the credit decays, so that newer senders can displace the old ones
+	for i := range 200 {
+		x.deliver(netip.AddrFrom4([4]byte{12, byte(i), 0, 1}), 1)
+	}
 	for i := range 1 << 16 { // each source is in a different /24
 		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: netip.AddrFrom4([4]byte{11, byte(i >> 8), byte(i), 1})})
 	}

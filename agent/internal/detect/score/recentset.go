@@ -40,6 +40,14 @@ var recentFilterParams = sketch.BloomParams{
 	WordShift: 29, WordMul: 0xbf58476d1ce4e5b9, MaskShift: 31, MaskMul: 0x94d049bb133111eb,
 }
 
+// overfullFilterParams lets a full filter take the keys of the previous period, at the cost of more false positives. A
+// flood of new keys therefore does not make regular keys expire.
+var overfullFilterParams = func() sketch.BloomParams {
+	p := recentFilterParams
+	p.KeyBits /= 3
+	return p
+}()
+
 func (g *bloomGeneration) has(x uint32) bool { return g.Has(&recentFilterParams, x) }
 
 func (t *recentSet) has(x uint32) bool {
@@ -49,8 +57,11 @@ func (t *recentSet) has(x uint32) bool {
 // add inserts a key that was seen at the given time.
 func (t *recentSet) add(x uint32, at uint32) {
 	t.rotateIfDue(at)
-	g := &t.generations[0]
-	if layer, word, ok := g.Add(&recentFilterParams, x); ok {
+	g, params := &t.generations[0], &recentFilterParams
+	if t.isFull() && t.generations[1].has(x) {
+		params = &overfullFilterParams
+	}
+	if layer, word, ok := g.Add(params, x); ok {
 		g.growDirtySet()
 		g.dirty.add(1<<layer - 1 + word/recentChunkWords)
 	}
@@ -87,6 +98,26 @@ func (t *recentSet) rotate(period uint32) {
 	old := t.generations[0]
 	t.discard(&t.generations[1])
 	t.generations[1], t.generations[0] = old, bloomGeneration{period: period}
+}
+
+// expire discards the filters from before the previous period, even if no keys are being added. A filter that is dated
+// in the future would never be replaced, so it is assigned to the current period.
+func (t *recentSet) expire(now uint32) {
+	period := now / recentPeriodSeconds
+	if future := t.generations[0]; future.period > period+1 {
+		t.discard(&t.generations[0])
+		t.discard(&t.generations[1])
+		future.period = period
+		for chunk := range 1<<len(future.Layers) - 1 {
+			future.dirty.add(chunk)
+		}
+		t.generations[0] = future
+	}
+	for i := range t.generations {
+		if g := &t.generations[i]; g.period+1 < period {
+			t.discard(g)
+		}
+	}
 }
 
 func (t *recentSet) discard(g *bloomGeneration) {

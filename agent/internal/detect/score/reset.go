@@ -64,7 +64,7 @@ func (s *Scorer) HalveScore(p netip.Prefix, now time.Time) {
 	if !ok {
 		return
 	}
-	r, sec := s.sources.recordAt(slot), unixSeconds(now)
+	r, sec := s.sources.recordAt(slot), s.clock.seconds(now)
 	scores, listed := r.scores, r.dnsblPoints
 	s.rules.decay(r, sec, sec)
 	for c, points := range scores {

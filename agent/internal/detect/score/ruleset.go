@@ -64,6 +64,9 @@ func (rs *ruleSet) decay(r *sourceRecord, at, now uint32) (late uint32) {
 	}
 	dt := at - r.updatedAt
 	r.updatedAt = at
+	if dt >= scoreRetentionSeconds { // the result must not depend on whether Expire has run
+		r.priorBlocks = 0
+	}
 	for c, p := range r.scores {
 		switch {
 		case p > 0:

@@ -29,6 +29,9 @@ type Config struct {
 	Points           map[string]float64        // overrides the points of rules, by rule name
 	MaxSources       int                       // maximum number of tracked sources; each takes about 70 bytes
 	Seed             uint64                    // hash seed; secret, so that attackers cannot force collisions
+	// TrustedNow, if not nil, converts a reading of the system clock to the time by which records are dated and aged;
+	// see block.Table.TrustedNow. The methods of Scorer take the system clock as now, but the trusted time in events.
+	TrustedNow func(now time.Time) time.Time
 	// Blocked, if not nil, reports whether a source is already blocked on the ports that scope covers.
 	Blocked func(source netip.Prefix, scope block.Scope, now time.Time) bool
 	// AwaitPeers, if not nil, reports whether the verdict on a source must be postponed until cluster peers have sent
@@ -115,6 +118,7 @@ type Verdict struct {
 // A Scorer keeps the scores of all sources. It is not safe for concurrent use.
 type Scorer struct {
 	cfg                    Config
+	clock                  clock
 	keys                   keyCodec
 	rules                  ruleSet
 	sources                sourceTable    // scores of individual sources
@@ -129,7 +133,7 @@ type Scorer struct {
 // New returns an empty scorer. Its memory use grows with the number of sources, up to cfg.MaxSources.
 func New(cfg Config) *Scorer {
 	cfg.setDefaults()
-	s := &Scorer{cfg: cfg, keys: keyCodec{cfg.Seed, cfg.IPv6Prefix}}
+	s := &Scorer{cfg: cfg, clock: clock{trustedNow: cfg.TrustedNow}, keys: keyCodec{cfg.Seed, cfg.IPv6Prefix}}
 	s.rules.init(&s.cfg)
 	s.sources.init(s.keys, cfg.MaxSources)
 	s.networks.init(s.keys, &s.rules, cfg.MaxSources)
@@ -166,7 +170,8 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	if e.Kind == maillog.None || e.Kind >= maillog.NumKinds || !e.Source.IsValid() {
 		return false
 	}
-	at, nowSec := eventTimes(e, now)
+	nowSec := s.clock.seconds(now)
+	at := eventTime(e, nowSec)
 	s.installedAt = min(s.installedAt, at)
 	k := s.keys.sourceKey(e.Source)
 	h := s.keys.hash(k)
@@ -243,7 +248,7 @@ func (s *Scorer) evaluate(k sourceKey, r *sourceRecord, hist *offenceHistory, ca
 	if limit := uint32(NewInstallBlockDuration / time.Second); s.isNewInstall(nowSec) && seconds > limit {
 		seconds, v.Shortened = limit, true
 	}
-	v.Until = timeFromUnix(nowSec + seconds)
+	v.Until = timeFromUnix(unixSeconds(now) + seconds)
 	s.fillEvidence(k, r, hist, &v.Evidence)
 	return true
 }

@@ -126,7 +126,7 @@ func (s *Scorer) SetOwnMX(list []netip.Addr) {
 // CheckCollateral returns why blocking p would affect the mail or logins of third parties, or "" if it would not. A
 // source that is exempted for this reason appears in Notices for a day.
 func (s *Scorer) CheckCollateral(p netip.Prefix, scope block.Scope, now time.Time) string {
-	at := unixSeconds(now)
+	at := s.clock.seconds(now)
 	if p.Bits() < s.keys.sourceBits(p) {
 		return s.site.networkExemptionReason(p, scope, at)
 	}
@@ -181,7 +181,9 @@ type Exemption struct {
 
 // Exemptions returns the sources that are currently exempt from automatic blocks. It omits the MX hosts of the local
 // domains, because the caller supplied those through SetOwnMX.
-func (s *Scorer) Exemptions(now time.Time) []Exemption { return s.site.exemptions(unixSeconds(now)) }
+func (s *Scorer) Exemptions(now time.Time) []Exemption {
+	return s.site.exemptions(s.clock.seconds(now))
+}
 
 func (s *siteProfile) exemptions(at uint32) (list []Exemption) {
 	seen := map[sourceKey]bool{}

@@ -26,9 +26,7 @@ type sourceRecord struct {
 }
 
 const (
-	// clockCountMask selects the two flag bits that count how many more sweeps of the clock eviction algorithm the
-	// record survives.
-	clockCountMask      = 3
+	useMask             = 3      // the two bits that decide on eviction; see useIdle
 	flagInStateFile     = 1 << 2 // the source is in the state file
 	flagHasLegacyRecord = 1 << 3 // the state file has a record for the source in the format of release 0.1.0
 	flagHasHistory      = 1 << 4 // the source has, or had, an offenceHistory
@@ -117,16 +115,13 @@ func (r *sourceRecord) highestScore() (points float32) {
 	return max(points, r.dnsblPoints)
 }
 
-// eventTimes returns when an event occurred and when it was read, in Unix seconds. An event with a timestamp in the
-// future is treated as occurring now.
-func eventTimes(e *maillog.Event, now time.Time) (at, nowSec uint32) {
-	nowSec = unixSeconds(now)
-	if !e.Time.IsZero() {
-		if at = unixSeconds(e.Time); at <= nowSec+maxClockSkew {
-			return at, nowSec
-		}
+// eventTime returns when an event occurred, in Unix seconds. An event with a timestamp in the future is treated as
+// occurring now.
+func eventTime(e *maillog.Event, now uint32) uint32 {
+	if at := unixSeconds(e.Time); !e.Time.IsZero() && at <= now+maxClockSkew {
+		return at
 	}
-	return nowSec, nowSec
+	return now
 }
 
 // unixSeconds returns t in Unix seconds, clamped to fit in 32 bits.

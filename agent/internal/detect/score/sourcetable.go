@@ -10,13 +10,12 @@ import (
 // open-addressing hash table. Each index entry holds a slot number and, in the remaining bits, part of the hash, so
 // that a lookup rarely reads the record of another source.
 //
-// When the table is full, the clock algorithm evicts the next record that has not been used since the previous sweep. A
-// source with an offence survives one sweep, and a source with accepted mail or a login survives three. A flood of
-// unknown clients therefore does not evict regular senders.
+// When the table is full, a new source replaces another; see eviction.go.
 type sourceTable struct {
 	keys        keyCodec
 	capacity    int
 	usedSlots   int // number of slots in use
+	protected   int // number of records with useProtected
 	clockHand   int // next slot that the clock algorithm examines
 	chunks      []*[recordsPerChunk]sourceRecord
 	keyLowBits  []*[recordsPerChunk]uint64 // last 64 bits of each slot's key; used only for IPv6 prefixes over /64
@@ -26,6 +25,11 @@ type sourceTable struct {
 	saveOrder   []keyedSlot // dirty slots that the next saves take first; see drainDirty
 	histories   historyCache
 	evictedKeys []sourceKey // evicted sources whose records must still be deleted from the state file
+
+	// unusable holds the state file keys and update times of the records for another IPv6 prefix length than the
+	// configured one. They are not loaded, but expire.
+	unusable    map[string]uint32
+	expiredKeys []string // keys from unusable that must still be deleted from the state file
 }
 
 const recordsPerChunk = 4096
@@ -35,6 +39,7 @@ func (t *sourceTable) init(x keyCodec, limit int) {
 	t.slotBits = bits.Len(uint(t.capacity))
 	t.index = make([]uint32, min(t.maxIndexSize(), 1024))
 	t.histories.init(t.capacity)
+	t.unusable = map[string]uint32{}
 }
 
 // maxIndexSize returns the index size that gives a load factor of 80% when all slots are in use.
@@ -98,7 +103,7 @@ func (t *sourceTable) insert(k sourceKey, at uint32) int {
 	h := t.keys.hash(k)
 	slot := t.usedSlots
 	if t.usedSlots == t.capacity {
-		slot = t.evict()
+		slot = t.evict(at)
 	} else {
 		t.usedSlots++
 		if (t.usedSlots)*4 > len(t.index)*3 {
@@ -112,10 +117,7 @@ func (t *sourceTable) insert(k sourceKey, at uint32) int {
 			}
 		}
 	}
-	*t.recordAt(slot) = sourceRecord{key: k.hi, updatedAt: at, namesClearedDay: uint8(at / 86400)}
-	if t.keyLowBits != nil {
-		t.keyLowBits[slot/recordsPerChunk][slot%recordsPerChunk] = k.lo
-	}
+	t.setRecord(slot, k, sourceRecord{key: k.hi, updatedAt: at, namesClearedDay: uint8(at / 86400)})
 	pos, _, _ := t.find(k, h)
 	t.index[pos] = t.indexEntry(h, slot)
 	return slot
@@ -141,27 +143,40 @@ func (t *sourceTable) growIndex() {
 	}
 }
 
-// evict removes a source that was not recently used, as chosen by the clock algorithm, and returns its slot. An unused
-// record survives at most three sweeps.
-func (t *sourceTable) evict() int {
-	for {
-		slot := t.clockHand
-		if t.clockHand++; t.clockHand == t.capacity {
-			t.clockHand = 0
+// vacate deletes the source in a slot. The caller must fill the slot again.
+func (t *sourceTable) vacate(slot int) {
+	r, k := t.recordAt(slot), t.keyAt(slot)
+	if r.flags&(flagInStateFile|flagHasLegacyRecord) != 0 {
+		t.evictedKeys = append(t.evictedKeys, k)
+	}
+	t.setUse(r, useIdle)
+	t.removeFromIndex(k)
+	t.histories.remove(slot, t.keys.hash(k))
+	t.dirty.remove(slot)
+}
+
+// remove deletes the source in a slot, and moves the source in the last used slot there.
+func (t *sourceTable) remove(slot int) {
+	t.vacate(slot)
+	t.usedSlots--
+	if last := t.usedSlots; slot != last {
+		k := t.keyAt(last)
+		h := t.keys.hash(k)
+		pos, _, _ := t.find(k, h)
+		t.index[pos] = t.indexEntry(h, slot)
+		t.setRecord(slot, k, *t.recordAt(last))
+		t.histories.move(last, slot, h)
+		if t.dirty.has(last) {
+			t.dirty.remove(last)
+			t.dirty.add(slot)
 		}
-		r := t.recordAt(slot)
-		if r.flags&clockCountMask != 0 {
-			r.flags--
-			continue
-		}
-		k := t.keyAt(slot)
-		if r.flags&(flagInStateFile|flagHasLegacyRecord) != 0 {
-			t.evictedKeys = append(t.evictedKeys, k)
-		}
-		t.removeFromIndex(k)
-		t.histories.remove(slot, t.keys.hash(k))
-		t.dirty.remove(slot)
-		return slot
+	}
+}
+
+func (t *sourceTable) setRecord(slot int, k sourceKey, r sourceRecord) {
+	*t.recordAt(slot) = r
+	if t.keyLowBits != nil {
+		t.keyLowBits[slot/recordsPerChunk][slot%recordsPerChunk] = k.lo
 	}
 }
 
@@ -190,26 +205,16 @@ func (t *sourceTable) removeFromIndex(k sourceKey) {
 }
 
 // getOrCreate returns the slot and record of a source, marks the source as recently used, and reports whether it is
-// new. Set legitimate for accepted mail or a login, which keeps the source in the table longer.
+// new. Set legitimate for accepted mail or a login, which protects the source from eviction.
 func (t *sourceTable) getOrCreate(k sourceKey, h uint64, at uint32, legitimate bool) (slot int, r *sourceRecord, isNew bool) {
 	_, slot, found := t.find(k, h)
 	if !found {
 		slot = t.insert(k, at)
 	}
 	r = t.recordAt(slot)
-	t.touch(slot, r, legitimate)
-	return slot, r, !found
-}
-
-// touch marks a source as recently used. If legitimate is true, the source survives three sweeps of the clock eviction
-// algorithm instead of one.
-func (t *sourceTable) touch(slot int, r *sourceRecord, legitimate bool) {
-	if legitimate {
-		r.flags |= clockCountMask
-	} else if r.flags&clockCountMask == 0 {
-		r.flags |= 1
-	}
+	t.touch(r, legitimate)
 	t.dirty.add(slot)
+	return slot, r, !found
 }
 
 // history returns the offenceHistory of a source, or nil if it has none.

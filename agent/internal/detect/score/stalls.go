@@ -27,7 +27,7 @@ func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
 	case stall.NoServerName:
 		rule = ruleStalledNoName
 	}
-	at, k := unixSeconds(now), s.keys.sourceKey(stall.Source)
+	at, k := s.clock.seconds(now), s.keys.sourceKey(stall.Source)
 	h := s.keys.hash(k)
 	slot, r, _ := s.sources.getOrCreate(k, h, at, false)
 	s.rules.decay(r, at, at)

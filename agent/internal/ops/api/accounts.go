@@ -122,8 +122,8 @@ func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) 
 	matches := h.opts.Monitor.QueryAccounts(login, h.opts.Table.TrustedNow(time.Now())).Accounts
 	others := otherMatchingLogins(matches, login)
 	names := h.opts.Monitor.Forget(login)
-	h.opts.Pipeline.ForgetLogins(names)
 	redact := func(text string) string { return accounts.RedactLogins(text, names) }
+	h.opts.Pipeline.ForgetLogins(names, redact)
 	h.opts.Alerts.Redact(redact)
 	h.opts.State.RecordManual(who, "forget account", netip.Prefix{}, "")
 	if err := h.opts.State.SyncAll(); err != nil {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
 // The login must be erased from memory and from the state file, while text about other accounts is kept.
@@ -55,5 +56,38 @@ func TestForgetAccountErasesLogin(t *testing.T) {
 		if a := agent.Restart(t).Accounts.QueryAccounts(login, now); len(a.Accounts) != want {
 			t.Errorf("%s: %+v", login, a)
 		}
+	}
+}
+
+// A login without a domain is not shortened in the log lines of a block's evidence.
+func TestForgetAccountErasesLoginFromEvidence(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
+	batch := &tail.Batch{Input: "file:/log", ReadTime: time.Now()}
+	for _, name := range strings.Fields("yorick a b c d e f g h i") {
+		batch.Lines = append(batch.Lines, []byte(batch.ReadTime.Format(time.Stamp)+" mx dovecot: imap-login: "+
+			"Disconnected (auth failed, 1 attempts in 2 secs): user=<"+name+">, method=PLAIN, rip=192.0.2.9, lip=192.0.2.1"))
+	}
+	agent.Pipeline.Process(batch)
+	agent.Commit(t)
+	count := func() int {
+		state, err := os.ReadFile(agent.Config.StatePath)
+		if err != nil {
+			t.Fatal(err)
+		}
+		samples := strings.Join(agent.Pipeline.SampleLines(netip.MustParseAddr("192.0.2.9")), " ")
+		return bytes.Count(state, []byte("yorick")) + strings.Count(samples, "yorick")
+	}
+	if n := count(); n < 2 {
+		t.Fatalf("the login occurs %d times, want it in the evidence and in the samples", n)
+	}
+	if _, err := agent.Server.ForgetAccount("root", "yorick"); err != nil {
+		t.Fatal(err)
+	}
+	if n := count(); n != 0 {
+		t.Errorf("after forget, the login occurs %d times, want 0", n)
+	}
+	if e := agent.Pipeline.StoredEvidence(netip.MustParsePrefix("192.0.2.9/32")); e == nil || len(e.Samples) != 5 {
+		t.Errorf("after forget, the evidence is %+v, want five log lines", e)
 	}
 }

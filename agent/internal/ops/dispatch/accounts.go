@@ -83,7 +83,7 @@ func (m *AccountMonitor) Exemptions() []block.Never { return m.exemptions.rules(
 
 // observeEvent records a successful or failed login, and returns the sources to block for brute force.
 func (m *AccountMonitor) observeEvent(e *maillog.Event, at pipeline.Clock) (guessers []pipeline.BruteForcer) {
-	result := m.opts.Logins.Observe(e, m.opts.Table.TrustedNow(at.Now))
+	result := m.opts.Logins.Observe(e, at.Trusted())
 	if at.IsStale(e.Time) {
 		return nil
 	}

@@ -17,15 +17,19 @@ import (
 
 // detectAnomaly passes the log line that p has just parsed to the anomaly detector and returns any resulting alarm. The
 // parameter e is the event parsed from that line, or nil.
-func (m *AccountMonitor) detectAnomaly(p *maillog.Parser, e *maillog.Event, now time.Time) (alarm anomaly.Alarm, ok bool) {
-	maxTime := m.opts.Table.TrustedNow(now).Add(time.Hour) // ignore lines dated in the future, which would expire all baselines
-	if e != nil && e.Kind == maillog.AuthSuccess && e.Time.Before(maxTime) {
+func (m *AccountMonitor) detectAnomaly(p *maillog.Parser, e *maillog.Event, at pipeline.Clock) (alarm anomaly.Alarm, ok bool) {
+	if e != nil && e.Kind == maillog.AuthSuccess {
 		m.opts.Anomalies.ObserveLogin(string(e.Login), e.Source, e.Time)
 	}
 	var o maillog.Outgoing
-	if !p.Outgoing(&o) || o.LocalDomain || !o.Time.Before(maxTime) {
+	if !p.Outgoing(&o) || o.LocalDomain {
 		return alarm, false
 	}
+	// Lines far in the future of both clocks would all count as written now, which looks like a burst of mail.
+	if min(o.Time.Sub(at.Now), o.Time.Sub(at.Trusted())) >= time.Hour {
+		return alarm, false
+	}
+	o.Time = at.LineTime(o.Time)
 	m.outgoingMTA.Store(uint32(o.MTA))
 	if o.SenderKind == maillog.ByProgram {
 		o.Name = m.opts.Users.Name(o.Name)
@@ -71,10 +75,11 @@ func (u *LocalUsers) Name(logged []byte) []byte {
 // observeLine checks a log line for signs of a compromised account and reports any alarm. An alarm caused by an old log
 // line is left to maintainAnomalyCases, which reports it if it is still active.
 func (m *AccountMonitor) observeLine(parser *maillog.Parser, e *maillog.Event, at pipeline.Clock) {
-	if a, ok := m.detectAnomaly(parser, e, at.Now); ok && !at.IsStale(a.RaisedAt) {
+	if a, ok := m.detectAnomaly(parser, e, at); ok && !at.IsStale(a.RaisedAt) {
+		now := at.Trusted()
 		// An incident that awaits an unlock outlasts its alarm, so a new alarm may need a new lock.
-		if !m.reportCompromised(&a, at.Now) && a.Kind == maillog.ByLogin && m.hasUncertainLock(a.Name, at.Now) {
-			m.lock(a.Name, a.Text, at.Now)
+		if !m.reportCompromised(&a, now) && a.Kind == maillog.ByLogin && m.hasUncertainLock(a.Name, now) {
+			m.lock(a.Name, a.Text, now)
 		}
 	}
 }

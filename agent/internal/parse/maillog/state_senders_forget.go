@@ -16,3 +16,13 @@ func (p *Parser) ForgetSenders(names ...string) {
 		}
 	}
 }
+
+// NameHashes returns the values that Event.User has for a name: as a login, as a rejected recipient, and as a mailbox.
+func (p *Parser) NameHashes(name string) []uint64 {
+	b := []byte(name)
+	if len(b) == 0 {
+		return nil
+	}
+	mailbox, _ := p.deliveredHashes(b, b)
+	return []uint64{p.userHash(b), p.recipientHash(b), mailbox}
+}

@@ -1,0 +1,123 @@
+package score
+
+import (
+	"maps"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
+)
+
+// This file deletes personal data that has reached its maximum age, or that an operator wants erased. The manual's page
+// on privacy states the limits.
+
+const (
+	// scoreRetentionSeconds is how long the score of an inactive source or network is kept. By then, the highest credit
+	// has decayed to less than a point, and the highest decay floor to zero.
+	scoreRetentionSeconds = 90 * 86400
+	// sharedRetentionSeconds is the maximum age of the hashes in a sharedAddr.
+	sharedRetentionSeconds = 28 * 86400
+)
+
+// Expire deletes the data that has reached its maximum age. Events age only the records that they affect, so call it
+// periodically. It scans all tables. Records that are dated in the future are kept.
+func (s *Scorer) Expire(now time.Time) {
+	at := s.clock.seconds(now)
+	s.sources.expire(at)
+	s.networks.expire(at)
+	s.site.sharedAddrs.expire(at)
+	s.site.volume.expire(at)
+	for _, set := range s.site.recentSets() {
+		set.expire(at)
+	}
+	maps.DeleteFunc(s.peers.bySource, func(_ sourceKey, v peerScore) bool {
+		return hasAge(v.updatedAt, scoreRetentionSeconds, at)
+	})
+	maps.DeleteFunc(s.complaints.bySource, func(_ sourceKey, c complaintRecord) bool {
+		return hasAge(c.updatedAt, complaintTTL, at)
+	})
+}
+
+// hasAge reports whether the time at is at least the given number of seconds before now.
+func hasAge(at, seconds, now uint32) bool { return now > at && now-at >= seconds }
+
+func (t *sourceTable) expire(now uint32) {
+	for slot := t.usedSlots - 1; slot >= 0; slot-- { // backward, because remove moves the last record
+		r := t.recordAt(slot)
+		hasNames := r.triedNames != 0 || r.recipients != sketch.Hashes128{}
+		switch {
+		case hasAge(r.updatedAt, scoreRetentionSeconds, now):
+			t.remove(slot)
+		case hasNames && hasAge(r.updatedAt, nameRetentionDays*86400, now): // the next event would clear them too
+			r.triedNames, r.recipients = 0, sketch.Hashes128{}
+			t.dirty.add(slot)
+		}
+	}
+	maps.DeleteFunc(t.unusable, func(key string, updatedAt uint32) bool {
+		if !hasAge(updatedAt, nameRetentionDays*86400, now) {
+			return false
+		}
+		t.expiredKeys = append(t.expiredKeys, key)
+		return true
+	})
+}
+
+func (t *networkTable) expire(now uint32) {
+	for _, slot := range t.usedSlots() {
+		if n := &t.sets[slot/networkCacheWays][slot%networkCacheWays]; hasAge(n.updatedAt, scoreRetentionSeconds, now) {
+			t.evictedKeys = append(t.evictedKeys, n.storeKey())
+			*n = networkScore{}
+			t.dirty.remove(slot)
+		}
+	}
+}
+
+func (t *sharedAddrTable) expire(now uint32) {
+	const periodSeconds = sharedPeriodHours * 3600
+	for c := range t.all() {
+		// The entry also holds the hashes of the period before its own.
+		if hasAge(c.period*periodSeconds, sharedRetentionSeconds-periodSeconds, now) {
+			_, slot := t.find(c.key, t.keys.hash(c.key))
+			t.evictedKeys = append(t.evictedKeys, c.key)
+			*c = sharedAddr{}
+			t.dirty.remove(slot)
+		}
+	}
+}
+
+func (m *mailVolume) expire(now uint32) {
+	for i := range m.hours {
+		if h := &m.hours[i]; h.bySource != nil && h.hour+volumeHours <= now/3600 {
+			*h = hourlyVolume{}
+			m.dirty[i] = true
+		}
+	}
+}
+
+// ForgetName removes the hash of a login name or recipient from the records of all sources. The records hold only six or
+// seven bits of each hash, so other names are removed with it and count as new when they next appear. A name cannot be
+// removed from the Bloom filters of the site profile, and expires there within four weeks.
+func (s *Scorer) ForgetName(hash uint64) {
+	for slot := range s.sources.usedSlots {
+		if r := s.sources.recordAt(slot); r.triedNames.Has(hash) || r.recipients.Has(hash) {
+			r.triedNames.Remove(hash)
+			r.recipients.Remove(hash)
+			s.sources.dirty.add(slot)
+		}
+	}
+	s.site.sharedAddrs.forgetName(hash)
+}
+
+func (t *sharedAddrTable) forgetName(hash uint64) {
+	for c := range t.all() {
+		before := c.distinctValues
+		for _, part := range [...]int{distinctUsers, distinctRecipients} {
+			c.distinctValues[part][0].Remove(hash)
+			c.distinctValues[part][1].Remove(hash)
+		}
+		if c.distinctValues != before {
+			_, slot := t.find(c.key, t.keys.hash(c.key))
+			c.updatePriority()
+			t.dirty.add(slot)
+		}
+	}
+}
