@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
 	"github.com/mxshield/mxshield/agent/internal/store/storetest"
@@ -23,7 +24,8 @@ func (r *faultyService) Withdraw(context.Context, netip.Addr) error { return nil
 
 func TestRunRestartsAfterPanic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, err := New(Options{Config: config.Default(), State: storetest.Open(t, t.TempDir())})
+		table := block.New(block.Options{})
+		r, err := New(Options{Config: config.Default(), Table: table, State: storetest.Open(t, t.TempDir())})
 		if err != nil {
 			t.Fatal(err)
 		}
