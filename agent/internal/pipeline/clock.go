@@ -2,9 +2,9 @@ package pipeline
 
 import "time"
 
-// A Clock holds the time at which a line is processed. Blocks start and end by the system clock. The history of
-// clients and accounts is dated and aged by the trusted clock (see block.Table.TrustedNow), so that a wrong system clock
-// does not erase it. Normally, both show the same time.
+// A Clock holds the time at which a line is processed. Blocks start and end by the system clock. The history of clients
+// and accounts is dated and aged by the trusted clock (see block.Table.TrustedNow), so that a wrong system clock does
+// not erase it. Normally, both show the same time.
 type Clock struct {
 	Now      time.Time // reading of the system clock
 	Backfill bool      // the line is from a rotated log that is read at the first start
@@ -35,9 +35,9 @@ func (c Clock) Trusted() time.Time {
 // LineTime converts the timestamp of a log line to the trusted clock.
 //
 // While the two clocks differ, a line may have been stamped before or after the system clock changed. It is attributed
-// to the earlier of the two clocks, unless it lies in that clock's future. A line that is attributed to the system clock
-// keeps its age, so that the backlog of a long downtime does not count as simultaneous. A line in the future of both
-// clocks counts as written now.
+// to the earlier of the two clocks, unless it lies in that clock's future. A line that is attributed to the system
+// clock keeps its age, so that the backlog of a long downtime does not count as simultaneous. A line in the future of
+// both clocks counts as written now.
 func (c Clock) LineTime(t time.Time) time.Time {
 	if t.IsZero() {
 		return t
@@ -55,8 +55,8 @@ func (c Clock) LineTime(t time.Time) time.Time {
 }
 
 // IsStale reports whether an event at the trusted time t happened so long before the agent's first start that it must
-// cause no block or alert. It compares the event's age with the agent's uptime rather than comparing timestamps, because
-// the wall clock may have been wrong at startup, whereas the uptime comes from the monotonic clock.
+// cause no block or alert. It compares the event's age with the agent's uptime rather than comparing timestamps,
+// because the wall clock may have been wrong at startup, whereas the uptime comes from the monotonic clock.
 func (c Clock) IsStale(t time.Time) bool {
 	if c.Backfill {
 		return true

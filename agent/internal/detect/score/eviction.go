@@ -12,8 +12,8 @@ import (
 // displace the history of a legitimate client, however many there are.
 //
 // An attacker can earn protection too, with one message from each of many addresses. Protected sources may therefore
-// take only three quarters of the table, and the rest stays available for offenders. Above that limit, some sources lose
-// their protection: first those in crowded networks, and among them those with the least credit.
+// take only three quarters of the table, and the rest stays available for offenders. Above that limit, some sources
+// lose their protection: first those in crowded networks, and among them those with the least credit.
 
 // These constants are the values of the useMask bits in sourceRecord.flags.
 const (

@@ -93,9 +93,9 @@ func (m *mailVolume) expire(now uint32) {
 	}
 }
 
-// ForgetName removes the hash of a login name or recipient from the records of all sources. The records hold only six or
-// seven bits of each hash, so other names are removed with it and count as new when they next appear. A name cannot be
-// removed from the Bloom filters of the site profile, and expires there within four weeks.
+// ForgetName removes the hash of a login name or recipient from the records of all sources. The records hold only six
+// or seven bits of each hash, so other names are removed with it and count as new when they next appear. A name cannot
+// be removed from the Bloom filters of the site profile, and expires there within four weeks.
 func (s *Scorer) ForgetName(hash uint64) {
 	for slot := range s.sources.usedSlots {
 		if r := s.sources.recordAt(slot); r.triedNames.Has(hash) || r.recipients.Has(hash) {
