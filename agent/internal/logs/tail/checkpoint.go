@@ -50,8 +50,12 @@ type position struct {
 	Dev    uint64 `json:"dev"`
 	Ino    uint64 `json:"ino"`
 	Offset int64  `json:"off"`
-	N      int    `json:"n"`    // number of leading bytes that were hashed
-	Head   string `json:"head"` // first half of the SHA-256 of the file's first N bytes; empty if N is 0
+	N      int    `json:"n"` // number of leading bytes that were hashed
+	// Fingerprint is the encoded fingerprint of the lines before Offset; it may be empty. Releases up to 0.4.0 reject
+	// unknown keys, but ignore case and use the last value of a key. They accept this field, and so keep their position
+	// after a downgrade, because it is named like Head and precedes it.
+	Fingerprint string `json:"HEAD,omitempty"`
+	Head        string `json:"head"` // first half of the SHA-256 of the file's first N bytes; empty if N is 0
 }
 
 // encode returns the JSON encoding of m. It runs for every batch, so it avoids reflection in the usual case.
@@ -61,13 +65,16 @@ func (m checkpoint) encode() []byte {
 		b, _ := json.Marshal(m) // cannot fail: the struct holds only numbers and strings
 		return b
 	}
-	b := strconv.AppendInt(append(make([]byte, 0, 160), `{"v":`...), checkpointVersion, 10)
+	b := strconv.AppendInt(append(make([]byte, 0, 320), `{"v":`...), checkpointVersion, 10)
 	b = strconv.AppendInt(append(b, `,"time":`...), m.Time, 10)
 	for _, p := range m.Files {
 		b = strconv.AppendUint(append(b, `,"files":[{"dev":`...), p.Dev, 10)
 		b = strconv.AppendUint(append(b, `,"ino":`...), p.Ino, 10)
 		b = strconv.AppendInt(append(b, `,"off":`...), p.Offset, 10)
 		b = strconv.AppendInt(append(b, `,"n":`...), int64(p.N), 10)
+		if p.Fingerprint != "" {
+			b = append(append(append(b, `,"HEAD":"`...), p.Fingerprint...), '"')
+		}
 		b = append(append(append(b, `,"head":"`...), p.Head...), `"}]`...)
 	}
 	return append(b, '}')

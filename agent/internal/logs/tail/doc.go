@@ -13,7 +13,7 @@
 // # Files
 //
 //	tail.go          Input, Batch and Status
-//	file*            log files: polling, reading, rotation, resuming, compressed files and glob patterns
+//	file*            log files: polling, reading, rotation, resuming, edited copies, compressed files, glob patterns
 //	journal*         the systemd journal, read through journalctl
 //	container*       container logs
 //	syslog*          the syslog socket

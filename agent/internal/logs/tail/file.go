@@ -38,7 +38,8 @@ type FileOptions struct {
 // checkpoint, reading resumes where it stopped. If the file has been rotated since then, the rotated files (mail.log.1,
 // mail.log-20260131, mail-20260131.log, mail.log.2.gz and similar) are read first, in order. A rotated file is closed
 // once it has been idle for Linger and the new file has lines; until then, both are read. A truncated file is read from
-// its start, after the remainder of the copy that logrotate made.
+// its start, after the remainder of the copy that logrotate made. If the file is replaced by an edited copy of itself,
+// reading continues after the lines that have already been read.
 //
 // Lines are lost
 //   - if they are written to a rotated file that has been idle for Linger while the new file has lines;
@@ -47,10 +48,12 @@ type FileOptions struct {
 //   - if their file is compressed while the agent is down, and either has more than MaxBackfill unread bytes or cannot
 //     be decompressed (xz may be missing);
 //   - if files are removed or moved to another directory (olddir) while the agent is down;
-//   - if an old file is moved back before the lines of the new file were committed.
+//   - if an old file is moved back before the lines of the new file were committed;
+//   - if they are new in an edited copy that lacks the last line read, and have the same timestamp as that line.
 //
 // Lines are read twice
-//   - if the file is rewritten with the same content (sed -i);
+//   - if an edit removes or changes both the first line and the last eight lines read, in a log without timestamps;
+//   - if the agent stops, or the editor pauses for Linger, while the file is being overwritten with a copy;
 //   - if an old file is moved back after the agent has closed it and restarted;
 //   - if a closed old file is appended to or copied, and the newer file is missing at the next start.
 type File struct {
@@ -150,11 +153,12 @@ type follower struct {
 	// unreadSince is the time after which rotated files count as unread. It is set to the checkpoint's timestamp on
 	// restore, and cleared once the newest file in the checkpoint has been found.
 	unreadSince        time.Time
-	finalPositions     []position // offsets at which reading stopped in closed rotated files
-	caughtUp           bool       // the last batch reached the end of the log
-	dirty              bool       // a read position has changed since the last batch
-	truncatedLines     uint64     // count of overlong lines, not yet added to Status
-	suppressedMessages uint64     // count of rate-limited messages, not yet added to Status
+	predecessor        *predecessor // the newest file, if it is gone and no other file has been opened since
+	finalPositions     []position   // offsets at which reading stopped in closed rotated files
+	caughtUp           bool         // the last batch reached the end of the log
+	dirty              bool         // a read position has changed since the last batch
+	truncatedLines     uint64       // count of overlong lines, not yet added to Status
+	suppressedMessages uint64       // count of rate-limited messages, not yet added to Status
 
 	zoneDetector *zoneDetector // detects the time zone of the timestamps
 	skipBefore   time.Time     // FileOptions.SkipBefore; cleared once a newer line is read

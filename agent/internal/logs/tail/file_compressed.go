@@ -121,7 +121,7 @@ func (fo *follower) decompressUnread(ctx context.Context, path string, budget *i
 // countLostFiles returns how many of the files named in the checkpoint are missing from list.
 func (fo *follower) countLostFiles(list []*openFile) (lost int) {
 	for _, p := range fo.resumePositions {
-		if p.N > 0 && !slices.ContainsFunc(list, func(s *openFile) bool { return s.matchesContent(p) }) {
+		if p.N > 0 && !slices.ContainsFunc(list, func(s *openFile) bool { return s.matchesHead(p) }) {
 			lost++
 		}
 	}

@@ -32,6 +32,10 @@ type openFile struct {
 	size         int64       // file size at the time of the last batch
 	head         []byte      // first bytes of the file, at most maxHeadSize, as of the last read
 
+	fingerprint fingerprint  // describes the lines that have been read
+	predecessor *predecessor // the file that this one replaced, until the lines that they share have been skipped
+	replaced    bool         // a copy of this file has taken its place
+
 	unreadSince time.Time // all unread data was written after this time; zero if unknown
 	rotatedAt   time.Time // time at which the rotation was noticed; zero for the current file
 	lastGrowth  time.Time // time at which the file last grew after its rotation
@@ -134,19 +138,26 @@ func (s *openFile) readOffset() int64 {
 }
 
 func (s *openFile) position() position {
-	return position{Dev: s.dev, Ino: s.ino, Offset: s.pos, N: len(s.head), Head: headHash(s.head)}
+	return position{Dev: s.dev, Ino: s.ino, Offset: s.pos, N: len(s.head), Head: headHash(s.head), Fingerprint: s.fingerprint.encode()}
 }
 
-// hasPosition reports whether the saved read position p belongs to this file: the inode and the first bytes match, and
-// the file is at least p.Offset bytes long. The device number is not compared, because on btrfs, NFS and overlayfs it
-// changes with every boot.
+// hasPosition reports whether the saved read position p belongs to this file: the inode and the content match. The
+// device number is not compared, because on btrfs, NFS and overlayfs it changes with every boot.
 func (s *openFile) hasPosition(p position) bool { return s.ino == p.Ino && s.matchesContent(p) }
 
-// matchesContent reports whether the file's first bytes match the hash in the saved read position p, and the file is at
-// least p.Offset bytes long.
+// matchesContent reports whether the file starts with the same bytes as the file of the saved read position p, and has
+// the same line before that position.
 func (s *openFile) matchesContent(p position) bool {
+	if !s.matchesHead(p) {
+		return false
+	}
 	fi, err := s.file.Stat()
-	return err == nil && fi.Size() >= p.Offset && len(s.head) >= p.N && headHash(s.head[:p.N]) == p.Head
+	return err == nil && fi.Size() >= p.Offset && decodeFingerprint(p.Fingerprint).endsIn(s.file)
+}
+
+// matchesHead reports whether the file's first bytes match the hash in the saved read position p.
+func (s *openFile) matchesHead(p position) bool {
+	return len(s.head) >= p.N && headHash(s.head[:p.N]) == p.Head
 }
 
 // readValidity describes whether bytes just read from a log can be used. A file can be truncated at any moment, and can
@@ -159,8 +170,8 @@ const (
 	readReplaced                          // the bytes belong to new content and must be dropped
 )
 
-// validateRead checks for truncation and returns the file size. It must be called after n bytes were read at readOffset
-// and before they are used.
+// validateRead checks whether the file was truncated or edited, and returns its size. It must be called after n bytes
+// were read at readOffset and before they are used.
 func (s *openFile) validateRead(n int) (readValidity, int64, error) {
 	fi, err := s.file.Stat()
 	if err != nil {
@@ -173,7 +184,7 @@ func (s *openFile) validateRead(n int) (readValidity, int64, error) {
 	if err != nil {
 		return readValid, 0, err
 	}
-	if !bytes.HasPrefix(head, s.head) {
+	if !bytes.HasPrefix(head, s.head) || n > 0 && !s.fingerprint.endsIn(s.file) {
 		return readReplaced, fi.Size(), nil
 	}
 	s.head = head

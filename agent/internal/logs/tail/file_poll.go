@@ -2,6 +2,7 @@ package tail
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"io/fs"
 	"os"
@@ -195,6 +196,7 @@ func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bo
 			s.unreadSince = fo.prevPollStart
 		}
 	}
+	fo.setPredecessor(opened)
 	if n := len(fo.files); n > 0 {
 		cur := fo.files[n-1]
 		cur.drained = false
@@ -209,6 +211,21 @@ func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bo
 	fo.files = append(fo.files, opened...)
 	fo.freshStart, fo.unreadSince = false, time.Time{}
 	return true, nil
+}
+
+// setPredecessor prepares newly opened files for the comparison with the file that was the newest one so far.
+func (fo *follower) setPredecessor(opened []*openFile) {
+	p := fo.predecessor
+	fo.predecessor = nil
+	if n := len(fo.files); p == nil && n > 0 {
+		p = fo.files[n-1].asPredecessor()
+	}
+	for _, s := range opened {
+		s.loadFingerprint(fo.opts.ParseTimestamp)
+		if p != nil {
+			s.predecessor = &predecessor{file: p.file, at: p.at}
+		}
+	}
 }
 
 // isCopyOfOpenFile reports whether s starts with the same bytes as an open file or as next, the new file at the log's
@@ -267,29 +284,32 @@ func laterTime(a, b time.Time) time.Time {
 	return b
 }
 
-// handleTruncation closes fo.files[i], which was truncated, and switches to logrotate's copy of it if there is one. It
-// reports whether there is now a file to read at index i.
+// handleTruncation closes fo.files[i], which was truncated or overwritten, and switches to logrotate's copy of it if
+// there is one. It reports whether there is now a file to read at index i.
 func (fo *follower) handleTruncation(i int) (more bool, err error) {
 	s := fo.files[i]
 	fo.dirty = true
+	s.fingerprint.updateTimes(s.head, fo.opts.ParseTimestamp)
 	if i < len(fo.files)-1 { // a file that was rotated and then emptied is finished
 		fo.recordFinalPosition(s)
 		s.close()
 		fo.files = append(fo.files[:i], fo.files[i+1:]...)
 		return true, nil
 	}
-	fo.log.Info("log file truncated; reading from the beginning", "input", fo.id)
+	fo.log.Info("log file truncated or overwritten; reopening it", "input", fo.id)
 	used := map[uint64]bool{}
 	for _, o := range fo.files {
 		used[o.ino] = true
 	}
 	p := s.position()
+	fo.predecessor = cmp.Or(s.predecessor, s.asPredecessor())
 	s.close()
 	clear(fo.assembler) // incomplete container lines will be reread from position p
 	fo.files = fo.files[:i]
 	fo.runTestHook()
 	if rest := findCopy(logLocations(fo.path), p, used); rest != nil {
 		rest.pos, rest.rotatedAt = p.Offset, time.Unix(0, 0) // a copy never grows, so close it once it is read
+		rest.fingerprint, fo.predecessor = s.fingerprint, nil
 		fo.files = append(fo.files, rest)
 	} else if i == 0 {
 		fo.unreadSince = fo.prevPollStart

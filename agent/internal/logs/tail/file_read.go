@@ -82,6 +82,18 @@ func (fo *follower) drain(ctx context.Context, s *openFile) (truncated bool, err
 		defer readBufferPool.Put(lent)
 		chunk = *lent
 	}
+	if s.predecessor != nil {
+		state, _, err := s.validateRead(0)
+		if err == nil && state == readValid {
+			err = fo.skipCopiedLines(s)
+		}
+		if err != nil {
+			return false, fmt.Errorf("read %s: %w", fo.path, err)
+		}
+		if s.predecessor != nil {
+			return state != readValid, nil
+		}
+	}
 	limit := int64(-1)
 	since, started := s.unreadSince, time.Now()
 	for {
@@ -134,6 +146,9 @@ func (fo *follower) addLines(ctx context.Context, s *openFile, b []byte) error {
 		}
 		if err := fo.addLine(ctx, s, line, size); err != nil {
 			return err
+		}
+		if size == int64(len(line))+1 { // the line was not truncated
+			s.fingerprint.add(line, s.readOffset())
 		}
 		b = rest
 	}
@@ -235,7 +250,10 @@ func (fo *follower) flush(ctx context.Context, end bool) error {
 	}
 	lag := int64(0)
 	for _, s := range fo.files {
-		m.Files = append(m.Files, s.position())
+		s.fingerprint.updateTimes(s.head, fo.opts.ParseTimestamp)
+		if !s.replaced || s == fo.files[len(fo.files)-1] { // a restart would report a replaced file as lost
+			m.Files = append(m.Files, s.position())
+		}
 		if fi, err := s.file.Stat(); err == nil {
 			lag += max(0, fi.Size()-s.pos)
 			s.size = fi.Size()

@@ -17,6 +17,10 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 		return false, err
 	}
 	found, lost, last := fo.openPositions(at)
+	var replaced *predecessor
+	if n := len(fo.resumePositions); n > 0 && !last {
+		replaced = savedPredecessor(fo.resumePositions[n-1], fo.lastRotationCheck)
+	}
 	var decompressed []*openFile
 	if lost > 0 || !last {
 		var failed int
@@ -29,6 +33,12 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 	if missing && len(found) == 0 && len(fo.resumePositions) > 0 && len(fo.rotatedSince(nil)) == 0 {
 		fo.reportMissing() // the file system may not be mounted yet
 		return false, nil
+	}
+	if replaced != nil && !slices.ContainsFunc(decompressed, func(s *openFile) bool { return s.matchesHead(replaced.at) }) {
+		fo.predecessor = replaced
+		if at != nil && fo.isCopy(at, replaced) {
+			lost--
+		}
 	}
 	if lost > 0 {
 		fo.reportLostLines(lost)
@@ -68,6 +78,8 @@ func (fo *follower) openPositions(current *openFile) (found []*openFile, lost in
 			continue
 		}
 		s.pos = p.Offset
+		s.loadFingerprint(fo.opts.ParseTimestamp)
+		s.fingerprint.readAt = fo.lastRotationCheck
 		used[s.ino] = true
 		found = append(found, s)
 		if p.N == 0 {
@@ -96,7 +108,7 @@ func (fo *follower) openPosition(p position, at *openFile, locations []logLocati
 	if s := fo.findRotated(locations, p, used); s != nil {
 		return s
 	}
-	if free && p.N == maxHeadSize && at.matchesContent(p) { // same content with a new inode: restored, or edited in place
+	if free && p.N == maxHeadSize && at.matchesContent(p) { // same content with a new inode: restored or copied
 		return at
 	}
 	return nil

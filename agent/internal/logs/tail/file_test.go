@@ -914,11 +914,11 @@ func TestFileDetectsInodeReuse(t *testing.T) {
 	r = startInput(t, newFastFile(path), r.checkpoint)
 	r.wantLines(numberedLines(500, 700)...)
 	r.stop()
-	// A shorter file that starts like the old one is also read from its start.
+	// A shorter file that starts like the old one is a copy of it.
 	must(t, os.Truncate(path, 0))
 	appendTo(t, path, joinLines(numberedLines(500, 510)))
 	r = startInput(t, newFastFile(path), r.checkpoint)
-	r.wantLines(numberedLines(500, 510)...)
+	r.wantLines()
 }
 
 func inode(t *testing.T, path string) uint64 {
