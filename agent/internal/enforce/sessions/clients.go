@@ -33,8 +33,16 @@ const (
 func hasReceivedData(info []byte) bool { return parseBytesReceived(info) > 1 }
 
 func parseBytesReceived(info []byte) uint64 {
-	const at = int(unsafe.Offsetof(unix.TCPInfo{}.Bytes_received))
-	if len(info) < at+8 {
+	return parseCounter(info, unsafe.Offsetof(unix.TCPInfo{}.Bytes_received))
+}
+
+func parseBytesSent(info []byte) uint64 {
+	return parseCounter(info, unsafe.Offsetof(unix.TCPInfo{}.Bytes_sent))
+}
+
+// parseCounter returns the 64-bit field at the given offset of a struct tcp_info, or 0 if the struct is too short.
+func parseCounter(info []byte, at uintptr) uint64 {
+	if len(info) < int(at)+8 {
 		return 0
 	}
 	return binary.NativeEndian.Uint64(info[at:])

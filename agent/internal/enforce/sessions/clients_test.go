@@ -92,10 +92,17 @@ func TestForwardedListsOnlyTranslatedConnections(t *testing.T) {
 	track("198.18.0.2", "172.17.0.2", 25, synSent)
 	track("198.18.0.3", "172.17.0.2", 443, tcpEstablished)
 	track("198.18.0.4", host4, 25, tcpEstablished) // not translated: the server is in this namespace
+	track("198.18.0.5", "172.17.0.2", 25, tcpTimeWait)
 	list, err := ForwardedClients(ports)
 	must(t, err)
 	want := []Client{{25, netip.MustParseAddrPort("198.18.0.1:1025"), true}, {587, netip.MustParseAddrPort("[2001:db8:bad::1]:1025"), true}}
 	if !slices.Equal(list, want) {
 		t.Errorf("%v, want %v", list, want)
+	}
+	list, err = RecentForwardedClients(ports)
+	must(t, err)
+	closed := Client{25, netip.MustParseAddrPort("198.18.0.5:1025"), true}
+	if len(list) != len(want)+1 || !slices.Contains(list, closed) {
+		t.Errorf("RecentForwardedClients returned %v, want %v and %v", list, want, closed)
 	}
 }

@@ -17,15 +17,30 @@ import (
 // host with more connections, no forwarded connections are found.
 const maxConntrackEntries = 1 << 15
 
-const tcpEstablished = 3 // TCP_CONNTRACK_ESTABLISHED in linux/netfilter/nf_conntrack_tcp.h
+// These states are from enum tcp_conntrack in linux/netfilter/nf_conntrack_tcp.h. The states between them are those of
+// a connection that is being closed.
+const (
+	tcpEstablished = 3
+	tcpTimeWait    = 7
+)
 
 // ForwardedClients returns the clients of a mail server in a container, whose sockets are in another network namespace.
 // Conntrack does not show whether data was received, so ForwardedClients assumes that it was: a client that is connected
 // at a random moment is seldom idle.
-func ForwardedClients(ports []uint16) (list []Client, err error) {
+func ForwardedClients(ports []uint16) ([]Client, error) {
+	return forwardedClients(ports, tcpEstablished)
+}
+
+// RecentForwardedClients is like ForwardedClients, but includes the connections that were closed without a reset.
+// Conntrack keeps them for two minutes by default.
+func RecentForwardedClients(ports []uint16) ([]Client, error) {
+	return forwardedClients(ports, tcpTimeWait)
+}
+
+func forwardedClients(ports []uint16, lastState uint8) (list []Client, err error) {
 	err = forEachForwardedFlow(ports, func(f *netlink.ConntrackFlow) {
 		tcp, isTCP := f.ProtoInfo.(*netlink.ProtoInfoTCP)
-		if a, ok := netip.AddrFromSlice(f.Forward.SrcIP); ok && isTCP && tcp.State == tcpEstablished {
+		if a, ok := netip.AddrFromSlice(f.Forward.SrcIP); ok && isTCP && tcp.State >= tcpEstablished && tcp.State <= lastState {
 			list = append(list, Client{f.Forward.DstPort, netip.AddrPortFrom(a.Unmap(), f.Forward.SrcPort), true})
 		}
 	})

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"sync"
 
 	"golang.org/x/sys/unix"
 )
@@ -18,59 +19,117 @@ var destroyGroups = []int{1, 3}
 
 // An Ended describes a connection that has ended.
 type Ended struct {
-	Local        netip.AddrPort // in a container, the address and port inside it
-	Peer         netip.Addr
-	PeerSentData bool
-	SentSegments int // see Session.SentSegments
+	Local         netip.AddrPort // in a container, the address inside it; the port is one of those being watched
+	Peer          netip.Addr
+	PeerPort      uint16
+	PeerSentData  bool
+	SentSegments  int    // see Session.SentSegments
+	SentBytes     uint64 // data from the server, including retransmissions
+	ReceivedBytes uint64 // data from the client; a FIN counts as one byte
 }
 
-// An EndWatcher reports the connections to some local ports that have ended. It is not safe for concurrent use.
+// An EndWatcher reports the connections to some local ports that have ended. It is safe for concurrent use.
 type EndWatcher struct {
-	set   *Set
-	ports []uint16
-	conns map[*Namespace]*diagConn
+	set    *Set
+	ports  []uint16
+	public bool // ports are those of this host, which may be forwarded to other ports in a container
+
+	mu            sync.Mutex
+	subscriptions map[*Namespace]*subscription
+}
+
+// A subscription receives the ended connections of one namespace.
+type subscription struct {
+	conn     *diagConn
+	ports    []uint16
+	canceled chan struct{}
 }
 
 // WatchEnds returns an EndWatcher for the ports, which in a container are its own ports and not the public ones.
-// Closing a Namespace waits for the next call to Read or Close.
 func (set *Set) WatchEnds(ports []uint16) *EndWatcher {
-	return &EndWatcher{set: set, ports: ports, conns: map[*Namespace]*diagConn{}}
+	return &EndWatcher{set: set, ports: ports, subscriptions: map[*Namespace]*subscription{}}
+}
+
+// WatchPublicEnds is like WatchEnds, but takes and reports public ports.
+func (set *Set) WatchPublicEnds(ports []uint16) *EndWatcher {
+	w := set.WatchEnds(ports)
+	w.public = true
+	return w
 }
 
 // Read returns the connections that have ended since the last call, without waiting. If they did not fit into the
 // socket's buffer, it returns the first ones.
 func (w *EndWatcher) Read() (list []Ended, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	members := w.set.members(true)
-	for ns, c := range w.conns {
-		if ns.isClosed() || !slices.ContainsFunc(members, func(m Container) bool { return m.Namespace == ns }) {
-			c.unsubscribe()
-			delete(w.conns, ns)
+	for ns, s := range w.subscriptions {
+		isCurrent := func(m Container) bool { return m.Namespace == ns && slices.Equal(s.ports, w.localPorts(&m)) }
+		if !slices.ContainsFunc(members, isCurrent) {
+			w.cancelLocked(ns)
 		}
 	}
 	for _, m := range members {
-		if c := w.conns[m.Namespace]; c != nil {
-			list = c.appendEnded(list)
-		} else if !m.isClosed() {
-			err = errors.Join(err, w.subscribe(m.Namespace))
+		s := w.subscriptions[m.Namespace]
+		if s == nil {
+			if !m.isClosed() {
+				err = errors.Join(err, w.subscribeLocked(m.Namespace, w.localPorts(&m)))
+			}
+			continue
+		}
+		for _, c := range s.conn.appendEnded(nil) {
+			if port, ok := m.PublicPorts[c.Local.Port()]; ok && w.public {
+				c.Local = netip.AddrPortFrom(c.Local.Addr(), port)
+			}
+			list = append(list, c)
 		}
 	}
 	return list, err
 }
 
-// Close ends the subscriptions.
-func (w *EndWatcher) Close() {
-	for _, c := range w.conns {
-		c.unsubscribe()
+// localPorts returns the ports to watch in the namespace of m, in order.
+func (w *EndWatcher) localPorts(m *Container) []uint16 {
+	ports := w.ports
+	if w.public {
+		ports = m.innerPorts(ports)
 	}
-	clear(w.conns)
+	return slices.Sorted(slices.Values(ports))
 }
 
-func (w *EndWatcher) subscribe(ns *Namespace) error {
+// Close ends the subscriptions.
+func (w *EndWatcher) Close() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for ns := range w.subscriptions {
+		w.cancelLocked(ns)
+	}
+}
+
+func (w *EndWatcher) cancelLocked(ns *Namespace) {
+	if s := w.subscriptions[ns]; s != nil {
+		s.conn.unsubscribe()
+		close(s.canceled)
+		delete(w.subscriptions, ns)
+	}
+}
+
+// cancelOnClose ends the subscription s when its namespace is closed, because Namespace.Close waits for the socket.
+func (w *EndWatcher) cancelOnClose(ns *Namespace, s *subscription) {
+	select {
+	case <-s.canceled:
+	case <-ns.closed:
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.cancelLocked(ns)
+	}
+}
+
+func (w *EndWatcher) subscribeLocked(ns *Namespace, ports []uint16) error {
 	c, err := ns.dial()
 	if err != nil {
 		return err
 	}
-	filter := localPortFilter(w.ports)
+	filter := localPortFilter(ports)
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	err = unix.SetsockoptSockFprog(c.fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &program)
 	// A socket receives no multicast messages until it has a port ID. EINVAL means that it already has one.
@@ -84,7 +143,11 @@ func (w *EndWatcher) subscribe(ns *Namespace) error {
 		c.unsubscribe()
 		return os.NewSyscallError("subscribe to sock_diag", err)
 	}
-	w.conns[ns] = c
+	s := &subscription{conn: c, ports: ports, canceled: make(chan struct{})}
+	w.subscriptions[ns] = s
+	if ns != nil {
+		go w.cancelOnClose(ns, s)
+	}
 	return nil
 }
 
@@ -131,7 +194,15 @@ func (c *diagConn) appendEnded(list []Ended) []Ended {
 		}
 		info := findAttribute(body[sizeofDiagMsg:], attrInfo)
 		segments, _ := parseSentSegments(info)
-		list = append(list, Ended{Local: s.local, Peer: s.remote.Addr(), PeerSentData: hasReceivedData(info), SentSegments: segments})
+		list = append(list, Ended{
+			Local:         s.local,
+			Peer:          s.remote.Addr(),
+			PeerPort:      s.remote.Port(),
+			PeerSentData:  hasReceivedData(info),
+			SentSegments:  segments,
+			SentBytes:     parseBytesSent(info),
+			ReceivedBytes: parseBytesReceived(info),
+		})
 	}
 	return list
 }

@@ -44,6 +44,8 @@ func TestEndWatcherReportsShortConnectionsToItsPorts(t *testing.T) {
 				return len(got) > 0
 			})
 			want := Ended{Local: netip.MustParseAddrPort("192.0.2.25:25"), Peer: netip.MustParseAddr("198.18.0.1"), PeerSentData: true, SentSegments: 3}
+			want.PeerPort = c.LocalAddr().(*net.TCPAddr).AddrPort().Port()
+			want.ReceivedBytes, want.SentBytes = 3, 3
 			if !slices.Equal(got, []Ended{want}) {
 				t.Errorf("Read returned %+v, want only %+v", got, want)
 			}
@@ -58,4 +60,29 @@ func TestEndWatcherReportsShortConnectionsToItsPorts(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestEndWatcherReportsPublicPortAndReleasesClosedNamespace(t *testing.T) {
+	p := newTestNet(t)
+	p.listen("tcp4", "192.0.2.25:2525")
+	files, err := OpenNamespaceFiles()
+	must(t, err)
+	namespace := NewNamespace(files)
+	set := new(Set)
+	set.Replace([]Container{{Namespace: namespace, Serving: true, PublicPorts: map[uint16]uint16{2525: 25}}})
+	watcher := set.WatchPublicEnds([]uint16{25})
+	defer watcher.Close()
+	_, err = watcher.Read()
+	must(t, err)
+	p.dial("198.18.0.1", "192.0.2.25:2525").Close()
+	var got []Ended
+	eventually(t, "a connection is reported", func() bool {
+		got, err = watcher.Read()
+		must(t, err)
+		return len(got) > 0
+	})
+	if len(got) != 1 || got[0].Local.Port() != 25 {
+		t.Errorf("Read returned %+v, want one connection to port 25", got)
+	}
+	namespace.Close() // must return without a further call of Read
 }
