@@ -85,7 +85,7 @@ func TestUnreadableLogsRaiseWarnings(t *testing.T) {
 // forwards no log lines.
 func TestWarnsWhenSyslogStopsForwarding(t *testing.T) {
 	if os.Getenv("MXSHIELD_TEST_LONG") == "" {
-		t.Skip("skipped: it takes six minutes; MXSHIELD_TEST_LONG=1 runs it, and a unit test covers it with a fake clock")
+		t.Skip("skipped: it takes over a minute; MXSHIELD_TEST_LONG=1 runs it, and a unit test covers it with a fake clock")
 	}
 	r := newRigWithoutMTA(t, "")
 	path := filepath.Join(r.dir, "log")
@@ -103,7 +103,7 @@ func TestWarnsWhenSyslogStopsForwarding(t *testing.T) {
 	}
 	sources := lab.Sources(lab.Attack4, 200)
 	for i := 0; !warned(); i++ {
-		if time.Since(startTime) > 8*time.Minute {
+		if time.Since(startTime) > 2*time.Minute {
 			t.Fatal("status has no warning")
 		}
 		c, err := r.topology.Net.Dial(t.Context(), sources[i%len(sources)], mxAddr)
@@ -114,7 +114,7 @@ func TestWarnsWhenSyslogStopsForwarding(t *testing.T) {
 		fmt.Fprint(c, "EHLO x\r\n")
 		time.Sleep(2 * time.Second)
 	}
-	if d := time.Since(startTime); d < 5*time.Minute {
+	if d := time.Since(startTime); d < 55*time.Second {
 		t.Errorf("warned after %s: a mail server may be quiet for a moment", d)
 	}
 	if b, err := os.ReadFile(r.agentLogPath); err != nil || !strings.Contains(string(b), "no log has shown them") {

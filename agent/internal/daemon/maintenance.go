@@ -49,6 +49,7 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 			t.Stop()
 		}
 	}()
+	defer m.core.SelfCheck.Close()
 	var resyncs sync.WaitGroup
 	defer resyncs.Wait()
 	orphansRemoved := false

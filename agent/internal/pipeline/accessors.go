@@ -22,16 +22,6 @@ func (p *Pipeline) Events() EventCounts {
 	return p.eventCounts
 }
 
-// Total returns the sum of all counts.
-func (c EventCounts) Total() (n uint64) {
-	for _, kinds := range c {
-		for _, k := range kinds {
-			n += k
-		}
-	}
-	return n
-}
-
 // BlocksMade returns the number of automatic blocks since the agent started.
 func (p *Pipeline) BlocksMade() (n uint64) {
 	p.mu.Lock()

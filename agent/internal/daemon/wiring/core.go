@@ -254,8 +254,7 @@ func (c *Core) initEnforcement() {
 	c.Attachment, c.Ports, c.SelfCheck = datapath.New(datapath.Options{
 		Config: o.Config, Shield: o.Shield, OffMarker: o.OffMarker, Table: c.Table, State: c.State, Warnings: o.Warnings,
 		Log: o.Log, IsResponding: responding, Sessions: o.Containers.Sessions(), Unprotected: o.Containers.Unprotected,
-		EventCount: func() uint64 { return c.Pipeline.Events().Total() },
-		Resync:     func() error { return datapath.Resync(o.Shield, c.Table, false, o.Log) },
+		Resync: func() error { return datapath.Resync(o.Shield, c.Table, false, o.Log) },
 	})
 	c.Preaccept = preaccept.New(preaccept.Options{
 		Config: o.Config, Shield: o.Shield, Lists: c.DNSLists.Engine(), Resolver: o.Resolver, DNSAllowlist: c.DNSAllowlist,

@@ -40,9 +40,8 @@ const (
 // BypassDetector detects traffic that bypasses the BPF program and logs that yield no events. It is not safe for
 // concurrent use. The zero value is ready to use.
 type BypassDetector struct {
-	bypasses  []bypass
-	inputs    map[string]inputStats
-	silentLog silentLogState
+	bypasses []bypass
+	inputs   map[string]inputStats
 	stallDetector
 }
 
@@ -105,9 +104,6 @@ func (d *BypassDetector) Warnings(now time.Time) map[string]string {
 		if i.events == 0 && i.lines >= maxUnparsedLines {
 			all["unread "+id] = id + ": hundreds of lines were read, but none is a mail server event; set `logs` in the config to the mail server's log (`mxshield-agent check` lists the logs that it finds)"
 		}
-	}
-	if d.silentLog.confirmed {
-		all["silent"] = "clients are connecting to the mail server, but no log has shown them for several minutes, so attackers are not detected; set `logs` in the config to the mail server's log (`mxshield-agent check` lists the logs that it finds), check that logging still works, or set `logs: none` if this is intended"
 	}
 	return all
 }

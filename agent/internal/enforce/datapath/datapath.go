@@ -1,6 +1,6 @@
 // Package datapath manages the BPF program. It attaches and detaches the program (attachment.go), tracks the protected
 // ports and closes the sessions of blocked sources on them (ports.go, mailbox.go), and detects when packets bypass the
-// program or no log reports events (selfcheck.go, bypass.go, xdp_stall.go, log_inactivity.go).
+// program or no log reports events (selfcheck.go, bypass.go, xdp_stall.go, log_monitor.go, log_inactivity.go).
 package datapath
 
 import (
@@ -31,8 +31,6 @@ type Options struct {
 	IsResponding func(netip.Addr) bool
 	// Unprotected describes the SMTP listeners that blocked clients can still reach, each with a remedy.
 	Unprotected func() []string
-	// EventCount returns the number of events read from the logs so far.
-	EventCount func() uint64
 	// Resync updates the BPF maps to match the block table.
 	Resync func() error
 }
@@ -41,5 +39,5 @@ type Options struct {
 func New(o Options) (*Attachment, *Ports, *SelfCheck) {
 	ports := newPorts(&o)
 	ports.attachment = newAttachment(&o, ports.CloseBlockedSessions)
-	return ports.attachment, ports, &SelfCheck{opts: &o, attachment: ports.attachment, ports: ports}
+	return ports.attachment, ports, &SelfCheck{opts: &o, attachment: ports.attachment, ports: ports, logs: logMonitor{opts: &o}}
 }

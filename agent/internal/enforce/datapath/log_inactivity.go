@@ -3,83 +3,182 @@ package datapath
 import (
 	"maps"
 	"net/netip"
+	"slices"
 	"time"
 )
 
-// This file detects that clients are using the mail server while no log reports them.
+// This file decides whether the logs have stopped: connections keep arriving, but no event reports them.
 //
-// An MTA logs a line soon after a client connects, or when it disconnects. The detector therefore counts clients that
-// connected after the last log event, and warns if they come from several addresses over several minutes. An IMAP
-// connection that stays open all night does not count, nor does a client that sends no data.
+// A working log does not show every connection. Exim, for example, logs nothing for a client that only sends EHLO and
+// QUIT, and an operator may filter out the lines about a load balancer. Such health checks are short and come from the
+// same few addresses, so a connection counts only if it is longer, comes from a new address, or is known to be logged.
 
 const (
-	minUnloggedSources = 3               // distinct client addresses required for the warning
-	minSilentDuration  = 5 * time.Minute // minimum time between the first client that no log reported and the warning
-	maxTrackedConns    = 1 << 16         // maximum number of remembered connections
-	// unloggedClientTTL is how long a client that appeared in no log counts toward the warning that the logs are
-	// silent. Exim logs nothing for a client that only sends HELO, as scanners and monitors do, so a few such clients
-	// per hour are normal.
-	unloggedClientTTL = 15 * time.Minute
+	// minSilentPeriod is the minimum time between the first and the last unlogged connection. It is one minute, less
+	// an allowance for the jitter of the checks.
+	minSilentPeriod = time.Minute - 2*time.Second
+
+	// The logs have stopped if minMissing connections that they must show arrive within missingWindow,
+	minMissing    = 3
+	missingWindow = 15 * time.Minute
+	// or if connections that they usually show arrive from minSuspects addresses within suspectWindow. That is more
+	// than the scanners that reach a quiet host.
+	minSuspects   = 5
+	suspectWindow = 2 * time.Minute
+
+	maxTrackedConns   = 1 << 16        // maximum number of remembered open connections
+	maxTrackedClients = 4096           // maximum number of remembered addresses
+	clientMemory      = 24 * time.Hour // time without connections after which an address is new again
+	maxLoggedClients  = 64             // number of recent connect events whose addresses are remembered
 )
 
-// Client is an open connection to the mail server.
-type Client struct {
-	Port     uint16
-	Peer     netip.AddrPort
-	SentData bool // the client has sent data
-}
+// These constants describe a connection by what TCP counts.
+const (
+	// rcptReplies is the number of replies in a session with one recipient: the greeting, EHLO, MAIL, RCPT and QUIT.
+	rcptReplies = 5
+	// maxMeanReplySize distinguishes replies from the records of a TLS handshake, which are larger on average.
+	maxMeanReplySize = 125
+	// maxHealthCheckBytes is more than the client sends in a TLS handshake and a few commands.
+	maxHealthCheckBytes = 4096
+)
 
-type connection struct {
+// A connID identifies a connection to one of the mail server's ports.
+type connID struct {
 	port uint16
 	peer netip.AddrPort
 }
 
-type silentLogState struct {
-	eventCount      uint64                   // number of log events at the last check
-	seenConns       map[connection]bool      // connections seen since the last log event; nil until they are first listed
-	unloggedClients map[netip.Addr]time.Time // clients that connected after the last log event, and when each was last seen
-	firstUnloggedAt time.Time                // time at which the first client that no log reported was seen
-	confirmed       bool                     // whether the logs were found to miss clients; reset by the next log event
+// A clientConn is a connection to the mail server. The counters are known only if it has ended.
+type clientConn struct {
+	connID
+	ended         bool
+	sentData      bool // the client has sent data
+	receivedBytes uint64
+	sentBytes     uint64
+	sentSegments  int
 }
 
-// NeedsClientScan reports whether no log event has arrived since the last call, in which case the caller must call
-// ObserveClients. The events argument is the total number of log events so far. NeedsClientScan should be called every
-// few seconds. A busy host logs events between any two calls, so it never has to list its clients.
-func (d *BypassDetector) NeedsClientScan(events uint64) bool {
-	if events != d.silentLog.eventCount {
-		d.silentLog = silentLogState{eventCount: events}
+// replies returns the number of replies that the server has sent. It returns 0 if the connection seems to use TLS,
+// whose handshake takes an unknown number of segments.
+func (c *clientConn) replies() int {
+	if c.sentBytes > maxMeanReplySize*uint64(c.sentSegments) {
+		return 0
+	}
+	return c.sentSegments
+}
+
+// A silenceDetector watches a group of ports. It is not safe for concurrent use. The zero value is ready to use.
+type silenceDetector struct {
+	silence
+	events   uint64                   // number of log events at the last check
+	lastSeen map[netip.Addr]time.Time // time of the last unlogged connection of each address
+}
+
+// silence is what has happened since the last log event.
+type silence struct {
+	// openConns holds the connections that were open at the last scan, with the value true if they may predate the last
+	// event. It is nil before the first scan.
+	openConns map[connID]bool
+	missing   []arrival // connections that the logs must show
+	suspects  []arrival // connections that the logs usually show, including the missing ones
+	confirmed bool      // the logs have stopped
+}
+
+type arrival struct {
+	addr netip.Addr
+	at   time.Time
+}
+
+// needsScan reports whether the caller must call observe. events is the number of log events so far. It should be
+// called every few seconds. A busy host logs events between any two calls, so it never has to watch its connections.
+func (d *silenceDetector) needsScan(events uint64) bool {
+	if events != d.events {
+		d.events, d.silence = events, silence{}
 		return false
 	}
-	return !d.silentLog.confirmed
+	return !d.confirmed
 }
 
-// ObserveClients records the clients that are currently connected.
-func (d *BypassDetector) ObserveClients(now time.Time, list []Client) {
-	s := &d.silentLog
-	first := s.seenConns == nil || len(s.seenConns) > maxTrackedConns
-	if first {
-		s.seenConns = map[connection]bool{}
-	}
-	for _, c := range list {
-		id := connection{c.Port, c.Peer}
-		switch {
-		case first: // on the first scan, a connection may predate the last log event
-			s.seenConns[id] = true
-		case c.SentData && !s.seenConns[id]:
-			s.seenConns[id] = true
-			s.addUnlogged(c.Peer.Addr(), now)
+// observe records the connections that are open, and those that have ended since the last call. logged holds the
+// clients of the recent connect events. It is empty if the mail server does not log every connection.
+func (d *silenceDetector) observe(now time.Time, conns []clientConn, logged []netip.Addr) {
+	isFirstScan := d.openConns == nil
+	open := map[connID]bool{}
+	for _, c := range conns {
+		mayBeLogged := isFirstScan || d.openConns[c.connID] || len(open) >= maxTrackedConns
+		if !mayBeLogged {
+			d.classify(now, &c, logged)
+		}
+		if !c.ended && len(open) < maxTrackedConns {
+			open[c.connID] = mayBeLogged
 		}
 	}
-	maps.DeleteFunc(s.unloggedClients, func(_ netip.Addr, at time.Time) bool { return now.Sub(at) > unloggedClientTTL })
-	s.confirmed = len(s.unloggedClients) >= minUnloggedSources && now.Sub(s.firstUnloggedAt) >= minSilentDuration
+	// The kernel reports the end of a connection a while after it has left the list of open ones.
+	for id, mayBeLogged := range d.openConns {
+		if mayBeLogged && len(open) < maxTrackedConns {
+			open[id] = true
+		}
+	}
+	d.openConns = open
+
+	d.missing = slices.DeleteFunc(d.missing, func(a arrival) bool { return now.Sub(a.at) > missingWindow })
+	d.suspects = slices.DeleteFunc(d.suspects, func(a arrival) bool { return now.Sub(a.at) > suspectWindow })
+	manyMissing := len(d.missing) >= minMissing && period(d.missing) >= minSilentPeriod
+	manySuspects := countAddrs(d.suspects) >= minSuspects && period(d.suspects) >= minSilentPeriod
+	d.confirmed = manyMissing || manySuspects
 }
 
-func (s *silentLogState) addUnlogged(a netip.Addr, now time.Time) {
-	if len(s.unloggedClients) == 0 {
-		s.unloggedClients, s.firstUnloggedAt = map[netip.Addr]time.Time{}, now
+// classify records c as missing or suspect, unless it may be a health check.
+func (d *silenceDetector) classify(now time.Time, c *clientConn, logged []netip.Addr) {
+	if !c.sentData && c.sentSegments == 0 {
+		return // the server may not have accepted the connection
 	}
-	// Record no more addresses than the warning needs.
-	if _, known := s.unloggedClients[a]; known || len(s.unloggedClients) < minUnloggedSources {
-		s.unloggedClients[a] = now
+	addr := c.peer.Addr()
+	isNew := d.recordClient(addr, now)
+	hasRecipient := c.replies() >= rcptReplies
+	isLong := c.replies() > rcptReplies || c.receivedBytes > maxHealthCheckBytes
+	wasLogged := c.ended && slices.Contains(logged, addr)
+
+	isMissing := isLong || len(logged) > 0 && (isNew || hasRecipient || wasLogged)
+	if isMissing {
+		d.missing = appendArrival(d.missing, arrival{addr, now})
 	}
+	if isMissing || hasRecipient || isNew && c.sentData {
+		d.suspects = appendArrival(d.suspects, arrival{addr, now})
+	}
+}
+
+// recordClient records a connection from addr, and reports whether it is the first one within clientMemory.
+func (d *silenceDetector) recordClient(addr netip.Addr, now time.Time) (isNew bool) {
+	last, known := d.lastSeen[addr]
+	if d.lastSeen == nil {
+		d.lastSeen = map[netip.Addr]time.Time{}
+	}
+	if !known && len(d.lastSeen) >= maxTrackedClients {
+		times := slices.SortedFunc(maps.Values(d.lastSeen), time.Time.Compare)
+		median := times[len(times)/2]
+		maps.DeleteFunc(d.lastSeen, func(_ netip.Addr, t time.Time) bool { return !t.After(median) })
+	}
+	d.lastSeen[addr] = now
+	return !known || now.Sub(last) > clientMemory
+}
+
+// appendArrival appends a to list, unless the current scan has already added it or enough others.
+func appendArrival(list []arrival, a arrival) []arrival {
+	n := len(list)
+	if n >= minSuspects && list[n-minSuspects].at.Equal(a.at) || slices.Contains(list, a) {
+		return list
+	}
+	return append(list, a)
+}
+
+// period returns the time between the first and the last arrival. list must not be empty.
+func period(list []arrival) time.Duration { return list[len(list)-1].at.Sub(list[0].at) }
+
+func countAddrs(list []arrival) int {
+	addrs := map[netip.Addr]bool{}
+	for _, a := range list {
+		addrs[a.addr] = true
+	}
+	return len(addrs)
 }

@@ -12,7 +12,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -29,9 +28,7 @@ type SelfCheck struct {
 	opts       *Options
 	attachment *Attachment
 	ports      *Ports
-	// nextClientScan is the earliest time at which the mail server's connections are listed again. Only the maintenance
-	// loop uses it.
-	nextClientScan time.Time
+	logs       logMonitor
 
 	mu       sync.Mutex
 	detector BypassDetector // guarded by mu
@@ -49,10 +46,11 @@ func (s *SelfCheck) CountLines(input string, lines, events int) {
 	s.withLock(func() { s.detector.CountLines(input, lines, events) })
 }
 
-// ObserveSession checks a connect event from the log. If its source is blocked, packets are bypassing the BPF program.
-// The check is skipped if the config excludes some of this host's addresses from protection, because the log does not
-// show whether the client connected to one of them.
+// ObserveSession records an event from the log. If it is a connect event and its source is blocked, packets are
+// bypassing the BPF program. That check is skipped if the config excludes some of this host's addresses from
+// protection, because the log does not show whether the client connected to one of them.
 func (s *SelfCheck) ObserveSession(e *maillog.Event, now time.Time) {
+	s.logs.observeEvent(e)
 	if e.Kind != maillog.Connect || s.opts.Shield == nil || s.attachment.OffMarker() != nil || len(s.opts.Config.Exempt) > 0 || now.Sub(e.Time).Abs() > time.Minute {
 		return
 	}
@@ -124,47 +122,19 @@ func (s *SelfCheck) CompareCounters() {
 	s.attachment.Reattach(interfaces)
 }
 
-// scanClients lists the clients that are connected to the mail server while the logs yield no events. It does nothing
-// if the config disables log reading.
-func (s *SelfCheck) scanClients(now time.Time) {
-	if s.opts.Config.NoLogs {
-		return
-	}
-	quiet, events := false, s.opts.EventCount()
-	s.withLock(func() { quiet = s.detector.NeedsClientScan(events) })
-	if !quiet || now.Before(s.nextClientScan) {
-		return
-	}
-	start := time.Now()
-	// Wait 20 times as long as this scan took, which limits the cost on a host with thousands of connections.
-	defer func() { s.nextClientScan = now.Add(20 * time.Since(start)) }()
-	all, err := s.opts.Sessions.Clients(s.opts.Config.CandidatePorts())
-	if err != nil {
-		s.opts.Log.Debug("cannot list the mail server's connections", "error", err)
-		return
-	}
-	if !s.opts.Sessions.HasServingContainer() {
-		more, err := sessions.ForwardedClients(s.opts.Config.CandidatePorts())
-		if err != nil { // some kernels do not support listing conntrack entries
-			s.opts.Log.Debug("cannot list the connections to containers", "error", err)
-		}
-		all = append(all, more...)
-	}
-	all = slices.DeleteFunc(all, func(c sessions.Client) bool { return s.opts.IsResponding(c.Peer.Addr()) })
-	list := make([]Client, len(all))
-	for i, c := range all {
-		list[i] = Client(c)
-	}
-	s.withLock(func() { s.detector.ObserveClients(now, list) })
-}
-
-// UpdateWarnings publishes the BypassDetector's current warnings in the status and the log.
+// UpdateWarnings publishes the current warnings in the status and the log. It must be called every few seconds, and not
+// concurrently with itself or Close.
 func (s *SelfCheck) UpdateWarnings(now time.Time) {
 	var all map[string]string
-	s.scanClients(now)
 	s.withLock(func() { all = s.detector.Warnings(now) })
+	if s.logs.hasStopped(now) {
+		all["silent"] = silentLogWarning
+	}
 	s.opts.Warnings.WarnAll("blind ", all)
 }
+
+// Close releases the sockets that UpdateWarnings has opened.
+func (s *SelfCheck) Close() { s.logs.close() }
 
 // readCounters reads the packet counters of the BPF program and of the protected interfaces.
 func (s *SelfCheck) readCounters() (c PacketCounts, err error) {

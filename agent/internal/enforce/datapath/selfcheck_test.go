@@ -2,6 +2,7 @@ package datapath_test
 
 import (
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -17,65 +18,112 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Clients use the mail server for minutes while the log gets no new line, which must raise a warning. One log line
-// clears it, and there is no warning if log reading is disabled. The connections are real, but the clock is simulated.
+// Clients use the mail server while the log gets no new line. The connections are real, but the clock is simulated.
 func TestWarnsWhenLogStops(t *testing.T) {
-	agenttest.NewNetns(t)
-	l, err := net.Listen("tcp4", "127.0.0.1:25")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	var all []net.Conn
-	connect := func(text string) {
-		t.Helper()
-		for i := range 3 {
-			d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, byte(i))}, Timeout: 10 * time.Second}
-			c, err := d.Dial("tcp4", l.Addr().String())
-			if err == nil {
-				_, err = fmt.Fprint(c, text)
-			}
+	const postfixLine = "postfix/smtpd[7]: connect from unknown[198.18.0.1]"
+	const dovecotLine = "dovecot: imap-login: Login: user=<u>, method=PLAIN, rip=198.18.0.1, lip=192.0.2.25, mpid=7"
+	for _, c := range []struct {
+		name      string
+		port      int
+		replies   int    // number of replies in each session
+		keepOpen  bool   // the sessions stay open, and each has its own address
+		firstLine string // logged before the sessions
+		eachLine  string // logged after each session
+		noLogs    bool
+		want      bool
+	}{
+		{name: "short sessions", port: 25, replies: 7, want: true},
+		{name: "open sessions", port: 25, replies: 2, keepOpen: true, want: true},
+		{name: "only Dovecot logs", port: 25, replies: 7, eachLine: dovecotLine, want: true},
+		{name: "the IMAP log has stopped", port: 143, replies: 7, firstLine: dovecotLine, want: true},
+		{name: "the IMAP log is not read", port: 143, replies: 7, firstLine: postfixLine},
+		{name: "the log works", port: 25, replies: 7, eachLine: postfixLine},
+		{name: "health checks", port: 25, replies: 3, firstLine: postfixLine},
+		{name: "another service", port: 80, replies: 7},
+		{name: "logs are disabled", port: 25, replies: 7, noLogs: true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			agenttest.NewNetns(t)
+			l, err := net.Listen("tcp4", fmt.Sprintf("127.0.0.1:%d", c.port))
 			if err != nil {
 				t.Fatal(err)
 			}
-			all = append(all, c)
-		}
+			defer l.Close()
+			d := agenttest.New(t, agenttest.Config(func(cfg *config.Config) { cfg.NoLogs = c.noLogs }))
+			defer d.SelfCheck.Close()
+			logLine := func(line string) {
+				line = time.Now().Format(time.RFC3339) + " mx1 " + line
+				d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: [][]byte{[]byte(line)}, ReadTime: time.Now()})
+			}
+			now := time.Now()
+			warns := func() bool {
+				now = now.Add(5 * time.Second) // the interval that the daemon uses
+				d.SelfCheck.UpdateWarnings(now)
+				return d.Warnings.All()["blind silent"] != ""
+			}
+			session := func(i int) bool {
+				if !c.keepOpen {
+					i = 0
+				}
+				runSession(t, l, net.IPv4(127, 0, 1, byte(i)), c.replies, c.keepOpen)
+				logLine(c.eachLine)
+				return warns()
+			}
+			logLine(c.firstLine)
+			if !c.want {
+				for i := range 40 {
+					if session(i) {
+						t.Fatalf("the agent warns after %d sessions, want no warning", i+1)
+					}
+				}
+				return
+			}
+			i := 0
+			agenttest.Eventually(t, "the agent warns", func() bool { i++; return session(i) })
+			logLine(postfixLine)
+			if warns() {
+				t.Error("the agent still warns after an event, want no warning")
+			}
+		})
 	}
-	defer func() {
-		for _, c := range all {
-			c.Close()
-		}
-	}()
+}
 
-	now := time.Now()
-	const checkInterval = 5 * time.Second // the interval that the daemon uses
-	d := agenttest.New(t)
-	minutes := func(n int, want bool) {
-		t.Helper()
-		for range n * int(time.Minute/checkInterval) {
-			now = now.Add(checkInterval)
-			d.SelfCheck.UpdateWarnings(now)
+// runSession connects to l and exchanges commands and replies.
+func runSession(t *testing.T, l net.Listener, from net.IP, replies int, keepOpen bool) {
+	t.Helper()
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: from}, Timeout: 10 * time.Second}
+	client, err := dialer.Dial("tcp4", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { client.Close() })
+	server, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { server.Close() })
+	transfer := func(from, to net.Conn, text string) {
+		_, err := io.WriteString(from, text)
+		if err == nil {
+			_, err = io.ReadFull(to, make([]byte, len(text)))
 		}
-		if got := strings.Contains(d.Warnings.All()["blind silent"], "`logs`"); got != want {
-			t.Errorf("warned: %v, want %v: %q", got, want, d.Warnings.All())
+		if err != nil {
+			t.Fatal(err)
 		}
 	}
-	connect("EHLO x\r\n")
-	minutes(20, false) // these clients predate the first scan, so they may have been logged
-	connect("")
-	minutes(20, false) // these clients send no data
-	connect("EHLO x\r\n")
-	minutes(4, false)
-	minutes(2, true)
-	d.ProcessSMTPD("connect from unknown[198.18.0.1]")
-	minutes(1, false)
-	d = agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Logs, c.NoLogs = nil, true }))
-	minutes(1, false)
-	connect("EHLO x\r\n")
-	minutes(20, false)
+	transfer(server, client, "220 mx1\r\n")
+	for range replies - 1 {
+		transfer(client, server, "NOOP\r\n")
+		transfer(server, client, "250 OK\r\n")
+	}
+	if !keepOpen {
+		client.Close()
+		server.Close()
+	}
 }
 
 // Packets arrive, but the kernel does not pass them to the BPF program. The agent must detect this from the counters

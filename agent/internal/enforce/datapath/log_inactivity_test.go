@@ -1,0 +1,103 @@
+package datapath
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+)
+
+// These are typical connections, as they are reported when they end.
+var (
+	portCheck   = clientConn{ended: true, receivedBytes: 1, sentBytes: 40, sentSegments: 1}
+	ehloCheck   = clientConn{ended: true, sentData: true, receivedBytes: 30, sentBytes: 250, sentSegments: 3}
+	tlsCheck    = clientConn{ended: true, sentData: true, receivedBytes: 1800, sentBytes: 2600, sentSegments: 9}
+	oneRcpt     = clientConn{ended: true, sentData: true, receivedBytes: 90, sentBytes: 380, sentSegments: 5}
+	dictionary  = clientConn{ended: true, sentData: true, receivedBytes: 250, sentBytes: 900, sentSegments: 9}
+	tlsDelivery = clientConn{ended: true, sentData: true, receivedBytes: 9000, sentBytes: 4000, sentSegments: 12}
+)
+
+func clientAddr(i int) netip.Addr { return netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}) }
+
+func connFrom(c clientConn, client, port int) clientConn {
+	c.connID = connID{25, netip.AddrPortFrom(clientAddr(client), uint16(port))}
+	return c
+}
+
+const simulatedCheckInterval = 5 * time.Second
+
+func TestSilenceDetectorDistinguishesStoppedLogFromHealthChecks(t *testing.T) {
+	const many = 1 << 16
+	other, same := []netip.Addr{clientAddr(9999)}, []netip.Addr{clientAddr(0)}
+	for _, c := range []struct {
+		name     string
+		conn     clientConn
+		clients  int
+		interval time.Duration
+		logged   []netip.Addr
+		want     bool
+	}{
+		{"one attacker", dictionary, 1, time.Second, nil, true},
+		{"a message every 30 seconds", tlsDelivery, 1, 30 * time.Second, nil, true},
+		{"a botnet that only greets", ehloCheck, many, 10 * time.Second, nil, true},
+		{"a few attackers with one recipient", oneRcpt, 5, time.Second, nil, true},
+		{"one attacker with one recipient, and connections are logged", oneRcpt, 1, time.Second, other, true},
+		{"new clients, and connections are logged", portCheck, many, 30 * time.Second, other, true},
+		{"a monitor that used to be logged", ehloCheck, 1, 10 * time.Second, same, true},
+
+		{"port checks from many addresses", portCheck, many, time.Second, nil, false},
+		{"ten load balancers", ehloCheck, 10, time.Second, nil, false},
+		{"load balancers whose lines are filtered out", ehloCheck, 4, 15 * time.Second, other, false},
+		{"monitors that use TLS", tlsCheck, 4, 15 * time.Second, other, false},
+		{"two monitors that check a recipient", oneRcpt, 2, time.Second, nil, false},
+		{"scanners", ehloCheck, many, time.Minute, nil, false},
+		{"connections that are reset before the greeting", clientConn{ended: true}, many, time.Second, same, false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			limit := 2 * time.Hour
+			if c.want {
+				limit = 2 * time.Minute
+			}
+			var d silenceDetector
+			n := 0
+			for elapsed := time.Duration(0); elapsed <= limit; elapsed += simulatedCheckInterval {
+				var conns []clientConn
+				for ; time.Duration(n+1)*c.interval <= elapsed; n++ {
+					conns = append(conns, connFrom(c.conn, n%c.clients, n))
+				}
+				if d.needsScan(0) {
+					d.observe(t0.Add(elapsed), conns, c.logged)
+				}
+				if d.confirmed && elapsed < time.Minute {
+					t.Fatalf("the log counts as stopped after %s, want a minute or more", elapsed)
+				}
+			}
+			if d.confirmed != c.want {
+				t.Errorf("after %s, the log counts as stopped: %v, want %v", limit, d.confirmed, c.want)
+			}
+			if len(d.lastSeen) > maxTrackedClients {
+				t.Errorf("%d addresses are remembered, want at most %d", len(d.lastSeen), maxTrackedClients)
+			}
+			if d.needsScan(1) || d.confirmed {
+				t.Error("an event did not reset the detector")
+			}
+		})
+	}
+}
+
+// An IMAP session is logged when it begins, and may end hours later without an event.
+func TestSilenceDetectorIgnoresConnectionsFromBeforeLastEvent(t *testing.T) {
+	var d silenceDetector
+	var open []clientConn
+	for i := range 30 {
+		open = append(open, connFrom(clientConn{sentData: true}, i, 1000))
+	}
+	d.observe(t0, open, nil)
+	for i := range open {
+		now := t0.Add(time.Duration(i+1) * 2 * simulatedCheckInterval)
+		d.observe(now, open[i+1:], nil)
+		d.observe(now.Add(simulatedCheckInterval), append(open[i+1:], connFrom(tlsDelivery, i, 1000)), nil)
+		if d.confirmed {
+			t.Fatalf("the log counts as stopped after %d old connections have ended, want no warning", i+1)
+		}
+	}
+}

@@ -1,0 +1,157 @@
+package datapath
+
+import (
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// This file collects the input of the silenceDetectors: the events in the logs, and the connections to the mail server.
+
+const silentLogWarning = "clients are connecting to the mail server, but no log has shown them for a minute or more, " +
+	"so attackers are not detected; check that logging works and that the log's file system is not full, " +
+	"set `logs` in the config to the mail server's log (`mxshield-agent check` lists the logs that it finds), " +
+	"or set `logs: none` if this is intended"
+
+// A logMonitor detects that the logs have stopped. Only observeEvent is safe for concurrent use.
+type logMonitor struct {
+	opts *Options
+	// The MX ports have their own detector, so that Dovecot's log does not hide that the MTA's has stopped. On the
+	// other ports, any program may be the server.
+	mx, other silenceDetector
+	watcher   *sessions.EndWatcher // nil unless a detector needs it, because it slows the closing of every TCP socket
+	nextScan  time.Time
+
+	mu     sync.Mutex
+	events eventSummary // guarded by mu
+}
+
+// eventSummary describes the events that have been read from the logs.
+type eventSummary struct {
+	total, dovecot uint64
+	showsMailboxes bool // a server of IMAP or POP3 has logged an event
+	connects       uint64
+	loggedClients  [maxLoggedClients]netip.Addr // ring buffer with the clients of the last connect events
+}
+
+func (m *logMonitor) observeEvent(e *maillog.Event) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s := &m.events
+	s.total++
+	switch e.MTA {
+	case maillog.Dovecot:
+		s.dovecot++
+		s.showsMailboxes = true
+	case maillog.Courier:
+		s.showsMailboxes = true
+	default:
+		if e.Kind == maillog.Connect {
+			s.loggedClients[s.connects%maxLoggedClients] = e.Source
+			s.connects++
+		}
+	}
+}
+
+// hasStopped looks for unlogged connections and reports whether the logs have stopped. It must be called every few
+// seconds.
+func (m *logMonitor) hasStopped(now time.Time) bool {
+	if m.opts.Config.NoLogs {
+		return false
+	}
+	m.mu.Lock()
+	events := m.events
+	m.mu.Unlock()
+	scanMX := m.mx.needsScan(events.total - events.dovecot)
+	scanOther := m.other.needsScan(events.total)
+	if !scanMX && !scanOther {
+		m.close()
+	} else if !now.Before(m.nextScan) {
+		start := time.Now()
+		mx, other := m.listConnections(now, &events)
+		if scanMX {
+			m.mx.observe(now, mx, events.loggedClients[:min(events.connects, maxLoggedClients)])
+		}
+		if scanOther {
+			m.other.observe(now, other, nil)
+		}
+		// Wait 20 times as long as this scan took, which limits the cost on a host with thousands of connections.
+		m.nextScan = now.Add(20 * time.Since(start))
+	}
+	return m.mx.confirmed || m.other.confirmed
+}
+
+// listConnections returns the connections that are open or have ended since the last call, by group of ports.
+func (m *logMonitor) listConnections(now time.Time, events *eventSummary) (mx, other []clientConn) {
+	cfg := m.opts.Config
+	// The agent need not read the log of the IMAP server. If it has read only other logs, these ports are ignored.
+	watchMailboxes := events.showsMailboxes || events.total == 0
+	for _, c := range slices.Concat(m.listEnded(), m.listOpen()) {
+		switch {
+		case m.isHandledByAgent(c.peer.Addr(), now):
+		case slices.Contains(cfg.MXPorts, c.port):
+			mx = append(mx, c)
+		case watchMailboxes || slices.Contains(cfg.SubmissionPorts, c.port):
+			other = append(other, c)
+		}
+	}
+	return mx, other
+}
+
+// isHandledByAgent reports whether the responder, and not the mail server, may have served the client.
+func (m *logMonitor) isHandledByAgent(a netip.Addr, now time.Time) bool {
+	isBlocked := m.opts.Shield != nil && m.opts.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now).Drop
+	return isBlocked || m.opts.IsResponding(a)
+}
+
+func (m *logMonitor) listEnded() (list []clientConn) {
+	if m.watcher == nil {
+		m.watcher = m.opts.Sessions.WatchPublicEnds(m.opts.Config.CandidatePorts())
+	}
+	ended, err := m.watcher.Read()
+	if err != nil {
+		m.opts.Log.Debug("cannot watch the mail server's connections", "error", err)
+	}
+	for _, c := range ended {
+		list = append(list, clientConn{
+			connID:        connID{c.Local.Port(), netip.AddrPortFrom(c.Peer, c.PeerPort)},
+			ended:         true,
+			sentData:      c.PeerSentData,
+			receivedBytes: c.ReceivedBytes,
+			sentBytes:     c.SentBytes,
+			sentSegments:  c.SentSegments,
+		})
+	}
+	return list
+}
+
+func (m *logMonitor) listOpen() (list []clientConn) {
+	ports := m.opts.Config.CandidatePorts()
+	clients, err := m.opts.Sessions.Clients(ports)
+	if err != nil {
+		m.opts.Log.Debug("cannot list the mail server's connections", "error", err)
+	}
+	if !m.opts.Sessions.HasServingContainer() {
+		forwarded, err := sessions.RecentForwardedClients(ports)
+		if err != nil { // some kernels do not support listing conntrack entries
+			m.opts.Log.Debug("cannot list the connections to containers", "error", err)
+		}
+		clients = append(clients, forwarded...)
+	}
+	for _, c := range clients {
+		list = append(list, clientConn{connID: connID{c.Port, c.Peer}, sentData: c.SentData})
+	}
+	return list
+}
+
+// close stops watching the connections until the next scan.
+func (m *logMonitor) close() {
+	if m.watcher != nil {
+		m.watcher.Close()
+		m.watcher = nil
+	}
+}
