@@ -138,3 +138,23 @@ func (c *lineChunk) fill(r io.Reader, rest []byte, skip bool) ([]byte, bool) {
 	c.lineEnds = ends
 	return rest, skip
 }
+
+// hasInnerCR reports whether text contains a CR that is followed by more text.
+func hasInnerCR(text []byte) bool {
+	i := bytes.IndexByte(text, '\r')
+	return i >= 0 && len(bytes.TrimLeft(text[i:], "\r")) > 0
+}
+
+// crToLFReader converts a log whose lines end in CR alone. It must not be used for other logs, in which a client could
+// forge lines with a CR.
+type crToLFReader struct{ r io.Reader }
+
+func (c crToLFReader) Read(b []byte) (int, error) {
+	n, err := c.r.Read(b)
+	for i := range b[:n] {
+		if b[i] == '\r' {
+			b[i] = '\n'
+		}
+	}
+	return n, err
+}

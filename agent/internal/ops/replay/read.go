@@ -36,6 +36,7 @@ type logFile struct {
 	refTime    time.Time   // timestamps without a year are placed in the twelve months before this time
 	firstTime  time.Time   // first timestamp near the start of the log, or zero
 	lineNumber int         // number of the last line read
+	notedCRs   bool        // a note about a CR within a line has been printed
 	// unwrapper removes the prefix or JSON envelope that grep or a container runtime added to each line. It is nil for
 	// a plain log.
 	unwrapper *maillog.Unwrapper
@@ -212,6 +213,11 @@ func (r *replay) parseLine(l *logFile, line []byte) {
 		r.currentLog = l
 		r.parser.SwitchLog(l.name, r.opts.mta)
 	}
+	if !l.notedCRs && hasInnerCR(line) {
+		l.notedCRs = true
+		fmt.Fprintf(r.stderr, "note: %s, line %d: a carriage return (CR) without a line feed does not end a line here; "+
+			"if it should, convert the log with: tr '\\r' '\\n'\n", l.name, l.lineNumber)
+	}
 	e := r.nextEvent()
 	parsed := r.parser.Parse(line, l.refTime, e)
 	if r.onLine != nil {
@@ -280,6 +286,9 @@ func (r *replay) openLog(name string, bar *progressBar) (*logFile, error) {
 			return nil, fmt.Errorf("cannot read %s: %w", name, err)
 		}
 		l.gzipReader, l.in = z, bufio.NewReaderSize(z, headSize)
+	}
+	if head, _ := l.in.Peek(headSize); bytes.IndexByte(head, '\n') < 0 && hasInnerCR(head) {
+		l.in = bufio.NewReaderSize(crToLFReader{l.in}, headSize)
 	}
 	r.parser.SwitchLog(name, r.opts.mta) // the log's formats are needed to detect its wrapper
 	r.currentLog = l

@@ -212,3 +212,27 @@ func TestReplayUnwrapsGrepAndContainerLogs(t *testing.T) {
 		}
 	}
 }
+
+func TestReplayReadsOrReportsCRLineEnds(t *testing.T) {
+	const line = "2026-03-01T10:00:00Z mx1 postfix/smtpd[7]: warning: non-SMTP command from unknown[198.18.0.1]: GET /"
+	path := filepath.Join(t.TempDir(), "log")
+	replayText := func(text string) (stdout, stderr string) {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		stdout, stderr, _ = replayFiles(t, "--no-dns", "--events", path)
+		return stdout, stderr
+	}
+	for _, n := range []int{2, 1000} {
+		want, _ := replayText(strings.Repeat(line+"\n", n))
+		if got, _ := replayText(strings.Repeat(line+"\r", n)); got != want || !strings.Contains(got, "198.18.0.1") {
+			t.Errorf("replay of %d lines that end in CR printed %.300q, want %.300q", n, got, want)
+		}
+	}
+	if _, got := replayText(line + "\n" + strings.Repeat(line+"\r", 5)); !strings.Contains(got, "line 2: a carriage return") {
+		t.Errorf("replay of mixed line ends printed the notes %q, want one about the CR in line 2", got)
+	}
+	if _, got := replayText(strings.Repeat(line+"\r\n", 5)); strings.Contains(got, "carriage return") {
+		t.Errorf("replay of CRLF line ends printed the notes %q, want none about CR", got)
+	}
+}
