@@ -107,9 +107,9 @@ var warningCatalog = []struct {
 			"Set `logs` to the mail server's log; `mxshield-agent check` lists the logs that it finds.",
 		},
 		{
-			"blind silent", "no log has shown them for several minutes",
+			"blind silent", "no log has shown them",
 			"Clients connect to the mail server, but the logs show no events, so attackers are not detected.",
-			"Set `logs` to the mail server's log and check that logging works. Set `logs: none` if this is intended.",
+			"Check that the syslog daemon runs and that the log's file system has space. Set `logs` to the mail server's log, or set `logs: none` if this is intended.",
 		},
 		{
 			"verdict lost recipients", "recipients that received mail in recent weeks are now rejected",
@@ -195,6 +195,16 @@ var warningCatalog = []struct {
 			"unread", "the log does not exist and is not being read",
 			"The log file does not exist, or no file matches the pattern, so no attacks are detected from it.",
 			"Run `mxshield-agent check` to list the available logs, and set `logs` in the config.",
+		},
+		{
+			"unread full ", "the log's file system is full",
+			"The file system of a log file or of the journal has no free space or inodes, so new attacks may not be logged or detected.",
+			"Free space or inodes. Restart the syslog daemon if the log does not continue.",
+		},
+		{
+			"unread", "lines end in a carriage return (CR) without a line feed",
+			"The log's lines end in CR alone, which the agent does not accept as a line end, so no attacks are detected from them.",
+			"Make the program that writes the log end its lines in LF or CRLF.",
 		},
 		{
 			"unread", "the pattern matches too many files",

@@ -215,13 +215,20 @@ func (r *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 			warnings["unread "+t.Input] = text
 		}
 		g, ok := in.(multiInput)
+		parts := []tail.Status{t}
+		if ok {
+			parts = g.Parts()
+		}
+		if text := describeFullDisk(t.Input, parts); text != "" {
+			warnings["unread full "+t.Input] = text
+		}
 		if !ok {
 			add(t, "")
 			continue
 		}
 		// Error counters and warnings are reported for the individual files, not for the pattern.
 		to.Inputs = append(to.Inputs, control.Input{ID: t.Input, State: t.State, Detail: t.Detail, Lag: t.Lag, Lines: t.Lines, LastLine: t.LastLineAt, LastError: t.LastError})
-		for i, p := range sortForDisplay(g.Parts()) {
+		for i, p := range sortForDisplay(parts) {
 			if i < maxListedFiles || p.Suppressed > 0 || !p.LossDetectedAt.IsZero() || !p.LoginIgnoredAt.IsZero() || p.State == tail.Failed {
 				add(p, t.Input)
 			}

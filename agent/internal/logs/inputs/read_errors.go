@@ -18,6 +18,8 @@ func describeProblem(t *tail.Status) string {
 		return fmt.Sprintf("%s: the pattern matches too many files, so %s not read; narrow the pattern, or split it into several patterns", t.Input, hint.Count(t.ExcessFiles, "file is", "files are"))
 	case t.HiddenByProtectHome:
 		return t.Input + ": " + t.Detail
+	case t.CRLineEnds:
+		return t.Input + ": lines end in a carriage return (CR) without a line feed (LF), so they are not read; make the program that writes the log end its lines in LF or CRLF"
 	case t.Missing && t.LastError != "": // for a container, LastError describes what is missing
 		return t.Input + ": " + t.LastError
 	case t.Missing:

@@ -111,6 +111,7 @@ func (g *Glob) Status() Status {
 		s.Lines += p.Lines
 		s.Truncated += p.Truncated
 		s.Suppressed += p.Suppressed
+		s.CRLineEnds = s.CRLineEnds || p.CRLineEnds
 		s.LastLineAt = laterTime(s.LastLineAt, p.LastLineAt)
 		if p.State == Failed || p.State == Reading && s.State == Following {
 			s.State = p.State

@@ -32,9 +32,10 @@ type openFile struct {
 	size         int64       // file size at the time of the last batch
 	head         []byte      // first bytes of the file, at most maxHeadSize, as of the last read
 
-	fingerprint fingerprint  // describes the lines that have been read
-	predecessor *predecessor // the file that this one replaced, until the lines that they share have been skipped
-	replaced    bool         // a copy of this file has taken its place
+	fingerprint       fingerprint  // describes the lines that have been read
+	predecessor       *predecessor // the file that this one replaced, until the lines that they share have been skipped
+	replaced          bool         // a copy of this file has taken its place
+	startsWithCRLines bool         // the first line that was read consists of lines that end in CR
 
 	unreadSince time.Time // all unread data was written after this time; zero if unknown
 	rotatedAt   time.Time // time at which the rotation was noticed; zero for the current file
@@ -225,12 +226,23 @@ func (s *openFile) nextLine(b []byte) (line, rest []byte, size int64, ok bool) {
 		s.appendPartial(b)
 		return nil, nil, 0, false
 	}
-	if len(s.partialLine) == 0 && i <= maxLine {
-		return b[:i], b[i+1:], int64(i) + 1, true
+	line, size = b[:i], int64(i)+1
+	if len(s.partialLine) > 0 || i > maxLine {
+		s.appendPartial(line)
+		line, size = s.partialLine, int64(len(s.partialLine))+s.skippedBytes+1
 	}
-	s.appendPartial(b[:i])
-	return s.partialLine, b[i+1:], int64(len(s.partialLine)) + s.skippedBytes + 1, true
+	if s.pos == 0 {
+		s.startsWithCRLines = hasInnerCR(line)
+	}
+	return line, b[i+1:], size, true
 }
+
+// hasCRLineEnds reports whether lines end in CR alone, either at the start of the file or after its last LF. A CR
+// elsewhere may come from a client, which is also why it is not accepted as a line end: the client could forge lines.
+func (s *openFile) hasCRLineEnds() bool { return s.startsWithCRLines || hasInnerCR(s.partialLine) }
+
+// hasInnerCR reports whether line contains a CR that is followed by more text.
+func hasInnerCR(line []byte) bool { return bytes.IndexByte(bytes.TrimRight(line, "\r"), '\r') >= 0 }
 
 // advance moves pos past a line of size bytes and reports whether the line was truncated.
 func (s *openFile) advance(size int64) (cut bool) {

@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
@@ -251,12 +253,14 @@ func (fo *follower) flush(ctx context.Context, end bool) error {
 	lag := int64(0)
 	for _, s := range fo.files {
 		s.fingerprint.updateTimes(s.head, fo.opts.ParseTimestamp)
-		if !s.replaced || s == fo.files[len(fo.files)-1] { // a restart would report a replaced file as lost
-			m.Files = append(m.Files, s.position())
-		}
+		isDeleted := false
 		if fi, err := s.file.Stat(); err == nil {
 			lag += max(0, fi.Size()-s.pos)
 			s.size = fi.Size()
+			isDeleted = fi.Sys().(*syscall.Stat_t).Nlink == 0
+		}
+		if !s.replaced || !isDeleted { // a restart would report a file that was replaced by a copy as lost
+			m.Files = append(m.Files, s.position())
 		}
 	}
 	size := int64(len(fo.buf))
@@ -295,6 +299,7 @@ func (fo *follower) hasNoFile() bool {
 func (fo *follower) updateStatus(lines int, lag int64, end bool) {
 	fo.status.update(func(s *Status) {
 		s.Lag, s.TimeZoneNote = lag, fo.zoneDetector.describe(time.Now())
+		s.CRLineEnds = slices.ContainsFunc(fo.files, (*openFile).hasCRLineEnds)
 		s.Lines += uint64(lines)
 		s.Truncated += fo.truncatedLines
 		s.Suppressed += fo.suppressedMessages

@@ -193,6 +193,7 @@ func (r *stdinReader) flush(ctx context.Context, end bool) error {
 		if end {
 			st.State = Following
 		}
+		st.CRLineEnds = r.lineBuf.hasCRLineEnds()
 		st.Lines += uint64(len(lines))
 		st.Truncated += r.truncatedLines
 		st.Suppressed += r.suppressedMessages

@@ -69,6 +69,7 @@ type Status struct {
 	Dropped             uint64    // datagrams that the kernel dropped because the receive buffer was full (UDP only)
 	Missing             bool      // the path does not exist, or no file matches the pattern
 	HiddenByProtectHome bool      // the file is missing because ProtectHome hides its directory from the agent
+	CRLineEnds          bool      // the first or the last lines end in CR without LF, so they are not read as lines
 	ExcessFiles         int       // number of matching files that are not followed because of GlobOptions.MaxFiles
 	LossDetectedAt      time.Time // when the input detected that lines from before startup were lost, or zero
 	LoginIgnoredAt      time.Time // when a container's login line was last ignored because clients can forge it, or zero

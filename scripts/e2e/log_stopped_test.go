@@ -1,0 +1,148 @@
+//go:build linux
+
+package e2e
+
+import (
+	"errors"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+const silentLogWarning = "no log has shown them"
+
+// TestStoppedLogRaisesWarning stops the logging of real mail servers while short sessions keep arriving.
+func TestStoppedLogRaisesWarning(t *testing.T) {
+	if os.Getenv("MXSHIELD_TEST_LONG") == "" {
+		t.Skip("skipped: it takes three minutes; MXSHIELD_TEST_LONG=1 runs it, and unit tests cover it with a fake clock")
+	}
+	t.Parallel()
+	greet := []string{"EHLO client.example.net", "QUIT"}
+	attack := []string{
+		"EHLO client.example.net", "MAIL FROM:<a@example.net>", "RCPT TO:<x@example.org>", "RCPT TO:<y@example.org>", "QUIT",
+	}
+	many := lab.Sources(lab.Attack4, 200)
+
+	t.Run("postfix without rsyslog", func(t *testing.T) {
+		d := daemon{kind: lab.KindDovecot, logPath: syslogLog, options: lab.Options{Syslog: "iso"}}
+		r := d.newRig(t)
+		r.startAndLogSession(attack)
+		r.stopRsyslog()
+		r.expectSilentLogWarning(many, greet)
+	})
+	t.Run("exim without rsyslog", func(t *testing.T) {
+		d := daemon{kind: lab.KindExim, logPath: syslogLog, options: lab.Options{Syslog: "iso"}}
+		r := d.newRig(t)
+		r.startAndLogSession(attack)
+		r.stopRsyslog()
+		r.expectSilentLogWarning(many[:1], attack)
+	})
+	t.Run("container whose log is not followed", func(t *testing.T) {
+		r, l := newContainerRig(t, "")
+		r.startPostfixInContainer(l, "postfix", lab.Options{})
+		r.publishPort(25, 0, 25)
+		// The agent follows a file that nothing writes to.
+		stale := filepath.Join(r.dir, "stale.log")
+		writeRejects(t, stale, lab.Legitimate4, 1)
+		r.writeConfig("logs: [{file: " + stale + "}]\n")
+		r.start()
+		r.expectSilentLogWarning(many[:1], attack)
+	})
+	t.Run("health checks that exim does not log", func(t *testing.T) {
+		d := daemon{kind: lab.KindExim, logPath: eximLog}
+		r := d.newRig(t)
+		r.startAndLogSession(attack)
+		for start, i := time.Now(), 0; time.Since(start) < 130*time.Second; i++ {
+			replies := lab.SendCommands(t.Context(), r.topology.Net, many[i%6], mxAddr, lab.Talk{}, greet)
+			if len(replies) < len(greet) {
+				t.Fatalf("the health check got the replies %q, want one to each of %q", replies, greet)
+			}
+			if r.hasSilentLogWarning() {
+				t.Fatalf("status warns after %s of health checks, want no warning", time.Since(start))
+			}
+			time.Sleep(2 * time.Second)
+		}
+		if in := r.status().Inputs[0]; time.Since(in.LastLine) < 100*time.Second {
+			t.Errorf("Exim logged a line at %s, want none during the health checks", in.LastLine)
+		}
+	})
+}
+
+func TestFullLogFileSystemRaisesWarning(t *testing.T) {
+	if postfixRoot == "" {
+		t.Skip("skipped: " + skipReason)
+	}
+	r := newRigWithoutMTA(t, "")
+	dir := filepath.Join(r.dir, "mta", "log")
+	if err := errors.Join(os.MkdirAll(dir, 0o755), unix.Mount("tmpfs", dir, "tmpfs", 0, "size=256k,mode=755")); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+	r.startPostfix(lab.Options{})
+	r.writeConfig("logs: [{file: " + dir + "/mail*log}]\n")
+	r.start()
+	filler := filepath.Join(dir, "filler")
+	if err := os.WriteFile(filler, make([]byte, 1<<20), 0o600); !errors.Is(err, unix.ENOSPC) {
+		t.Fatalf("filling the file system returned %v, want ENOSPC", err)
+	}
+	const warning = "the log's file system is full"
+	r.awaitWarning(warning, dir)
+	r.expectFailedCheck(warning)
+	if err := os.Remove(filler); err != nil {
+		t.Fatal(err)
+	}
+	r.eventually("the warning is cleared", func() bool {
+		return !strings.Contains(strings.Join(r.status().Warnings, "\n"), warning)
+	})
+}
+
+// startAndLogSession starts the agent and waits until it has read the events of one session.
+func (r *rig) startAndLogSession(commands []string) {
+	r.t.Helper()
+	r.start()
+	lab.SendCommands(r.t.Context(), r.topology.Net, lab.Legitimate4, mxAddr, lab.Talk{}, commands)
+	r.eventually("the session is read", func() bool { return eventCount(r.why(lab.Legitimate4), "unknown_recipient") > 0 })
+}
+
+func (r *rig) stopRsyslog() {
+	r.t.Helper()
+	server := r.mta.(interface {
+		Run(...string) ([]byte, error)
+	})
+	if out, err := server.Run("/bin/sh", "-c", "kill $(cat /run/rsyslogd.pid)"); err != nil {
+		r.t.Fatalf("stop rsyslogd: %v: %s", err, out)
+	}
+}
+
+func (r *rig) hasSilentLogWarning() bool {
+	return strings.Contains(strings.Join(r.status().Warnings, "\n"), silentLogWarning)
+}
+
+// expectSilentLogWarning runs a session every few seconds until the agent warns, which may take two minutes.
+func (r *rig) expectSilentLogWarning(sources []netip.Addr, commands []string) {
+	r.t.Helper()
+	start := time.Now()
+	for i := 0; !r.hasSilentLogWarning(); i++ {
+		if time.Since(start) > 2*time.Minute {
+			r.t.Fatalf("status has no warning after %d unlogged sessions in two minutes", i)
+		}
+		lab.SendCommands(r.t.Context(), r.topology.Net, sources[i%len(sources)], mxAddr, lab.Talk{}, commands)
+		time.Sleep(3 * time.Second)
+	}
+	r.t.Logf("status warns after %s", time.Since(start).Round(time.Second))
+	r.expectFailedCheck(silentLogWarning)
+}
+
+func (r *rig) expectFailedCheck(warning string) {
+	r.t.Helper()
+	if out, code := r.ctl("status", "--check"); code == 0 || !strings.Contains(out, warning) {
+		r.t.Errorf("status --check exited with %d and printed %q, want a failure with %q", code, out, warning)
+	}
+}
