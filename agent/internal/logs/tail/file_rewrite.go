@@ -99,8 +99,9 @@ func (fo *follower) isCopy(s *openFile, p *predecessor) bool {
 	// If all lines were changed, only their timestamps show that they are old. New lines can be slightly out of order,
 	// but only if they are written at about the same time.
 	startsInOldPeriod := hasTimes && start >= old.FirstTime
-	isOutOfOrder := time.Since(old.readAt) < time.Second && start > old.LastTime-maxLogDelay.Microseconds()
-	return startsInOldPeriod && !isOutOfOrder || sharesLine()
+	_, changedAt := changeTimes(s)
+	mayBeNew := changedAt.Sub(old.readAt) < time.Second && start > old.LastTime-maxLogDelay.Microseconds()
+	return startsInOldPeriod && !mayBeNew || sharesLine()
 }
 
 // wasRotated reports whether p still exists under the name of a rotated log, in a file other than s. A compressed file
