@@ -315,8 +315,16 @@ func newMemberlistCluster(b *testing.B, nodes int) *memberlistCluster {
 	for i := range nodes {
 		p.startNode(fmt.Sprintf("n%d", i))
 	}
+	// memberlist gossips each join only a few times, so some nodes miss one. Its periodic push/pull can take minutes to
+	// repair that, and a node with an incomplete list therefore repeats the exchange with the first node.
 	for _, n := range p.nodes {
-		waitFor(b, "memberlist's members meet", func() bool { return n.list.NumMembers() == nodes })
+		waitFor(b, "memberlist's members meet", func() bool {
+			if n.list.NumMembers() < nodes {
+				_, _ = n.list.Join([]string{p.nodes[0].list.LocalNode().Address()}) // retried until the list is complete
+				time.Sleep(10 * time.Millisecond)
+			}
+			return n.list.NumMembers() == nodes
+		})
 	}
 	return p
 }
