@@ -75,6 +75,13 @@ type Options struct {
 	// Now returns the wall clock time, which members compare with each other. The default is time.Now.
 	Now func() time.Time
 
+	// State is the result of Cluster.State from this node's previous run, or nil. The node contacts the members in it
+	// as well as Peers.
+	State []byte
+	// TrustedNow returns the time by which missing members age, including those in State. It should not follow a clock
+	// that is temporarily wrong. The default is time.Now.
+	TrustedNow func() time.Time
+
 	// ListenTCP and ListenUDP open the sockets, for example by reusing those that systemd holds. They default to the
 	// functions of package net.
 	ListenTCP func(network string, at *net.TCPAddr) (*net.TCPListener, error)
@@ -88,6 +95,7 @@ type tuning struct {
 	rejoinInterval, keyRemovalDelay, probeInterval, pushPullInterval, gossipToDeadTime time.Duration
 	lookupHost                                                                         func(ctx context.Context, host string) ([]netip.Addr, error)
 	onPacket                                                                           func(packet []byte)
+	noRetransmits                                                                      bool
 }
 
 // Cluster is this node's membership in the cluster. It is safe for concurrent use.
@@ -107,6 +115,10 @@ type Cluster struct {
 	rejoiner       *rejoiner
 	udpMonitor     *udpMonitor
 	safePacketSize int
+
+	bindAddr        netip.Addr
+	addrDetected    bool         // true if the advertised address was detected rather than configured
+	configuredAddrs []netip.Addr // addresses in Options.Bind and Options.Advertise that were on an interface at Open
 
 	queries *queryTracker
 
@@ -178,6 +190,7 @@ func Open(o Options) (*Cluster, error) {
 	c.memberlist = list
 	c.spawn(func() { c.inbox.run(c.runCallback) })
 	c.spawn(func() { c.rejoiner.run(ctx) })
+	c.spawn(func() { (&conflictResolver{cluster: c}).run(ctx) })
 	c.spawn(func() { c.publishMetaLoop(ctx) })
 	c.spawn(func() { c.udpMonitor.run(ctx) })
 	return c, nil

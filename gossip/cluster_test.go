@@ -320,18 +320,18 @@ func TestRejoinOfRestartedMemberIsRateLimited(t *testing.T) {
 		if !table.recordAckSession("liar", sessionID{2, byte(i), byte(i >> 8)}) {
 			t.Fatal("the restart was not detected")
 		}
-		calls += len(table.takeRestartedMembers(time.Hour))
+		calls += len(table.takeUnsyncedMembers(time.Hour))
 	}
 	if calls != 1 {
 		t.Errorf("%d join attempts, want 1", calls)
 	}
-	if n := len(table.takeRestartedMembers(0)); n != 1 {
+	if n := len(table.takeUnsyncedMembers(0)); n != 1 {
 		t.Errorf("%d join attempts after the interval, want 1", n)
 	}
 	liar.Meta = nodeMeta{session: sessionID{2, 231, 3}, wireVersions: Wire{1, 1}}.appendTo(nil)
 	table.update(&liar, Alive)
 	table.update(&liar, Failed)
-	if list := table.takeRestartedMembers(0); len(list) != 0 {
+	if list := table.takeUnsyncedMembers(0); len(list) != 0 {
 		t.Errorf("a member that announced its session and then failed is contacted: %v", list)
 	}
 }
@@ -345,7 +345,7 @@ func TestMemberWithNewSessionIsContactedOnce(t *testing.T) {
 	}
 	wantCalls := func(when string, want int) {
 		t.Helper()
-		if got := len(table.takeRestartedMembers(0)); got != want {
+		if got := len(table.takeUnsyncedMembers(0)); got != want {
 			t.Errorf("%s: %d join attempts, want %d", when, got, want)
 		}
 	}

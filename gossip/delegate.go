@@ -94,19 +94,31 @@ func (d delegate) NotifyLeave(n *memberlist.Node) {
 
 func (d delegate) NotifyConflict(have, other *memberlist.Node) {
 	defer d.cluster.panics.recoverPanic()
-	d.cluster.log.Warn("duplicate node name", "node", have.Name, "address", have.Address(), "other", other.Address())
-	d.cluster.members.recordNameConflict(have.Name, other.Address())
+	d.cluster.members.recordConflict(have.Name, addrOf(other))
+}
+
+// NotifyMerge receives a peer's member list during a join. It detects that the peer lists this node at another address.
+// memberlist calls NotifyConflict for such a record only if it is alive, but a suspected member also holds the name.
+func (d delegate) NotifyMerge(list []*memberlist.Node) error {
+	defer d.cluster.panics.recoverPanic()
+	for _, n := range list {
+		if n.Name == d.cluster.opts.Name && holdsName(n.State) {
+			d.cluster.members.recordConflict(n.Name, addrOf(n))
+		}
+	}
+	return nil
 }
 
 // ackVersion is the format version of a ping acknowledgement's payload. The payload is the version (1 byte), the
-// sender's clock in Unix nanoseconds (int64) and its session ID (8 bytes). Receivers also accept a payload without the
-// session ID.
+// sender's clock in Unix nanoseconds (int64), its session ID (8 bytes) and the checksum of its live members (uint64).
+// Receivers also accept a payload that ends after the clock or after the session ID.
 const ackVersion = 1
 
 func (d delegate) AckPayload() []byte {
 	defer d.cluster.panics.recoverPanic()
 	b := binary.BigEndian.AppendUint64([]byte{ackVersion}, uint64(d.cluster.opts.Now().UnixNano()))
-	return append(b, d.cluster.session[:]...)
+	b = append(b, d.cluster.session[:]...)
+	return binary.BigEndian.AppendUint64(b, d.cluster.members.checksum())
 }
 
 func (d delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, b []byte) {
@@ -116,7 +128,14 @@ func (d delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, b []
 	}
 	peerTime := time.Unix(0, int64(binary.BigEndian.Uint64(b[1:9])))
 	d.cluster.members.addClockSample(n.Name, clockSample{peerTime.Sub(d.cluster.opts.Now().Add(-rtt / 2)), rtt})
-	if b = b[9:]; len(b) >= len(sessionID{}) && d.cluster.members.recordAckSession(n.Name, sessionID(b[:len(sessionID{})])) {
-		d.cluster.rejoiner.notifyRestart()
+	b = b[9:]
+	if len(b) < len(sessionID{}) {
+		return
+	}
+	restarted := d.cluster.members.recordAckSession(n.Name, sessionID(b))
+	b = b[len(sessionID{}):]
+	differs := len(b) >= 8 && d.cluster.members.recordAckChecksum(n.Name, binary.BigEndian.Uint64(b))
+	if restarted || differs {
+		d.cluster.rejoiner.scheduleResync()
 	}
 }

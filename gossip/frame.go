@@ -114,18 +114,44 @@ func (c *frameCodec) encodeUserFrame(msg []byte) ([]byte, error) {
 		return nil, err
 	}
 	plain.Write(msg)
+	return c.encodeFrame(plain.Bytes()), nil
+}
+
+// encodeFrame returns the labelled and encrypted frame with which this node starts a stream.
+func (c *frameCodec) encodeFrame(plain []byte) []byte {
 	label := append([]byte{typeLabel, byte(len(c.label))}, c.label...)
 	if c.unencrypted {
-		return append(label, plain.Bytes()...), nil
+		return append(label, plain...)
 	}
-	size := plain.Len() + encryptionOverhead
+	size := len(plain) + encryptionOverhead
 	header := binary.BigEndian.AppendUint32([]byte{typeEncrypt}, uint32(size))
 	b := append(append(make([]byte, 0, len(label)+len(header)+size), label...), header...)
 	b = append(b, encryptionVersion)
 	b = append(b, make([]byte, nonceSize)...)
 	nonce := b[len(b)-nonceSize:]
 	_, _ = rand.Read(nonce) // rand.Read never fails
-	return (*c.aeads.Load())[0].Seal(b, nonce, plain.Bytes(), append(header, c.label...)), nil
+	return (*c.aeads.Load())[0].Seal(b, nonce, plain, append(header, c.label...))
+}
+
+// openResponse decrypts and validates a complete response frame, and returns the message in it.
+func (c *frameCodec) openResponse(frame []byte) ([]byte, error) {
+	if c.unencrypted {
+		return frame, checkStream(frame, false)
+	}
+	if len(frame) < frameHeaderSize {
+		return nil, errHungUp
+	}
+	plain, err := c.decryptFrame(frame)
+	if err != nil {
+		return nil, err
+	}
+	return plain, checkStream(plain, false)
+}
+
+// decryptFrame decrypts a stream frame that starts with its header, not with the label.
+func (c *frameCodec) decryptFrame(frame []byte) ([]byte, error) {
+	additionalData := append(append(make([]byte, 0, frameHeaderSize+len(c.label)), frame[:frameHeaderSize]...), c.label...)
+	return c.decrypt(nil, frame[frameHeaderSize:], additionalData)
 }
 
 // cutLabel checks the cluster label at the start of a packet and returns the rest of the packet.
@@ -246,8 +272,7 @@ func (c *frameCodec) readFrame(r io.Reader, fromInitiator bool, headerRead func(
 		return nil, err
 	}
 	frame := buf.Bytes()
-	additionalData := append(append(make([]byte, 0, frameHeaderSize+len(c.label)), frame[skip:skip+frameHeaderSize]...), c.label...)
-	plain, err := c.decrypt(nil, frame[skip+frameHeaderSize:], additionalData)
+	plain, err := c.decryptFrame(frame[skip:])
 	if err != nil {
 		return nil, err
 	}

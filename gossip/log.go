@@ -56,6 +56,10 @@ func (w *memberlistLogWriter) Write(line []byte) (int, error) {
 		// This message is normal after a restart, until the peers learn that this node is back.
 		level = slog.LevelDebug
 	}
+	if bytes.HasPrefix(text, []byte("Conflicting address")) {
+		// This message is normal after a change of address. conflictResolver logs a name that two nodes use.
+		level = slog.LevelDebug
+	}
 	ctx := context.Background()
 	if !w.log.Enabled(ctx, level) {
 		return n, nil

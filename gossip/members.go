@@ -2,6 +2,8 @@ package gossip
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -80,8 +82,9 @@ type member struct {
 	stateSince     time.Time
 	activeKeySince time.Time     // when this node learned which key the member now encrypts with
 	clockSamples   []clockSample // clock measurements, oldest first
-	conflictAddr   string        // the address of another node with the same name
-	sentGoodbye    bool          // true if the member announced that it is leaving
+	conflict       addrConflict
+	missingSince   time.Time // trusted time at which the member failed or left; zero while it is alive
+	sentGoodbye    bool      // true if the member announced that it is leaving
 	// endedSession identifies the member's most recent earlier run that ended with a graceful leave. It is used to
 	// ignore a replay of that run's goodbye message.
 	endedSession sessionID
@@ -90,12 +93,18 @@ type member struct {
 	// ackSession identifies the run of the member that sent the last ping acknowledgement, or is zero. A change reveals
 	// a restart.
 	ackSession sessionID
-	// lastRejoin is the time at which this node last contacted the member because the member had restarted.
+	// lastRejoin is the time at which this node last contacted the member to exchange member lists.
 	lastRejoin time.Time
 
 	// hasNewSession is set when gossip reports a new session ID for a member that was never considered failed, which
 	// means that it restarted unnoticed. It is cleared when this node contacts the member.
 	hasNewSession bool
+
+	// checksumDiff is the XOR of the member's checksum of live members and this node's, at the last ping.
+	checksumDiff uint64
+	// listDiffers is set when checksumDiff takes a new value other than zero. It is cleared when this node contacts the
+	// member, so a difference that an exchange of member lists cannot remove causes only one exchange.
+	listDiffers bool
 }
 
 type clockSample struct{ offset, rtt time.Duration }
@@ -105,6 +114,20 @@ func (m *member) addr() netip.AddrPort { return addrOf(&m.node) }
 func addrOf(n *memberlist.Node) netip.AddrPort {
 	a, _ := netip.AddrFromSlice(n.Addr)
 	return netip.AddrPortFrom(a.Unmap(), n.Port)
+}
+
+func validMemberAddr(at netip.AddrPort) bool {
+	return at.IsValid() && !at.Addr().IsUnspecified() && !at.Addr().IsMulticast() && at.Port() != 0
+}
+
+// checksum returns the member's part of memberTable.liveChecksum: the first 8 bytes of the SHA-256 hash of its name and
+// address, or zero if it is not alive.
+func (m *member) checksum() uint64 {
+	if m.state != Alive {
+		return 0
+	}
+	sum := sha256.Sum256([]byte(m.node.Name + " " + m.addr().String()))
+	return binary.BigEndian.Uint64(sum[:])
 }
 
 func (m *member) bestClockSample() (s clockSample, ok bool) {
@@ -120,6 +143,7 @@ type memberTable struct {
 	selfName     string
 	wireVersions Wire
 	now          func() time.Time
+	trustedNow   func() time.Time
 
 	mu             sync.Mutex
 	members        map[string]*member
@@ -127,19 +151,32 @@ type memberTable struct {
 	// authenticatedAt holds the time at which each host last proved, by an encrypted TCP stream, that it has the
 	// cluster key.
 	authenticatedAt map[netip.Addr]time.Time
+	// restored holds the saved members that have not been seen since this node started.
+	restored map[string]savedMember
+	// liveChecksum is the XOR of the checksums of all members. Nodes compare it to detect a missed membership change.
+	liveChecksum uint64
 }
 
 func newMemberTable(self string, wire Wire, now func() time.Time) *memberTable {
-	return &memberTable{selfName: self, wireVersions: wire, now: now, members: map[string]*member{}, membersPerAddr: map[netip.Addr]int{}, authenticatedAt: map[netip.Addr]time.Time{}}
+	return &memberTable{
+		selfName:        self,
+		wireVersions:    wire,
+		now:             now,
+		trustedNow:      now,
+		members:         map[string]*member{},
+		membersPerAddr:  map[netip.Addr]int{},
+		authenticatedAt: map[netip.Addr]time.Time{},
+		restored:        map[string]savedMember{},
+	}
 }
 
 // checkAdmission returns an error if a node that memberlist reports as alive must not become a member.
 func (t *memberTable) checkAdmission(n *memberlist.Node) error {
-	a, ok := netip.AddrFromSlice(n.Addr)
+	a := addrOf(n).Addr()
 	switch {
 	case !validName(n.Name):
 		return fmt.Errorf("invalid node name %.80q", n.Name)
-	case !ok || a.IsUnspecified() || a.IsMulticast() || n.Port == 0:
+	case !validMemberAddr(addrOf(n)):
 		return fmt.Errorf("invalid node address %s:%d", a, n.Port)
 	case len(n.Meta) > maxMetaSize:
 		return fmt.Errorf("node metadata is too large (%d bytes)", len(n.Meta))
@@ -229,13 +266,15 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.members[n.Name]
-	now := t.now()
+	now, trustedNow := t.now(), t.trustedTime()
+	delete(t.restored, n.Name)
 	if m == nil {
 		m = &member{stateSince: now, addedWhenFull: len(t.members) >= maxMembers}
 		t.members[n.Name] = m
 	} else {
 		t.adjustAddrCountLocked(m.addr().Addr(), -1)
 	}
+	t.liveChecksum ^= m.checksum()
 	var used KeyID
 	if len(m.meta.keys) > 0 {
 		used = m.meta.keys[0]
@@ -258,9 +297,16 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 		joined = state == Alive
 		m.state, m.stateSince = state, now
 		if joined {
-			m.clockSamples, m.conflictAddr, m.sentGoodbye = nil, "", false
+			m.clockSamples, m.sentGoodbye, m.missingSince = nil, false, time.Time{}
+		} else {
+			m.missingSince = trustedNow
 		}
+		m.checksumDiff, m.listDiffers = 0, false
 	}
+	if m.conflict.addr == m.addr() {
+		m.conflict = addrConflict{}
+	}
+	t.liveChecksum ^= m.checksum()
 	return joined
 }
 
@@ -291,20 +337,43 @@ func (t *memberTable) recordAckSession(name string, session sessionID) (changed 
 	return m.hasRestarted()
 }
 
+func (t *memberTable) checksum() uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.liveChecksum
+}
+
+// recordAckChecksum compares the checksum from a member's ping acknowledgement with this node's. It reports whether the
+// two nodes must exchange their member lists.
+func (t *memberTable) recordAckChecksum(name string, checksum uint64) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := t.members[name]
+	if m == nil || name == t.selfName || m.state != Alive {
+		return false
+	}
+	if diff := checksum ^ t.liveChecksum; diff != m.checksumDiff {
+		m.checksumDiff, m.listDiffers = diff, diff != 0
+	}
+	return m.listDiffers
+}
+
 // hasRestarted reports whether the member restarted before its failure was detected. Such a member responds to pings
 // but may not know the rest of the cluster.
 func (m *member) hasRestarted() bool {
 	return m.state == Alive && m.ackSession != (sessionID{}) && m.ackSession != m.meta.session
 }
 
-// takeRestartedMembers returns the members that have restarted and must be contacted. Each is returned at most once per
-// interval, so that a member that appears to restart constantly does not cause a flood of join attempts.
-func (t *memberTable) takeRestartedMembers(interval time.Duration) (list []memberlist.Node) {
+// takeUnsyncedMembers returns the members that must be contacted because they have restarted or have another member
+// list. Each is returned at most once per interval, so that a member that appears to change constantly does not cause a
+// flood of join attempts.
+func (t *memberTable) takeUnsyncedMembers(interval time.Duration) (list []memberlist.Node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range t.members {
-		if (m.hasRestarted() || m.hasNewSession) && (m.lastRejoin.IsZero() || time.Since(m.lastRejoin) >= interval) {
-			m.lastRejoin, m.hasNewSession = time.Now(), false
+		unsynced := m.hasRestarted() || m.hasNewSession || m.listDiffers
+		if unsynced && (m.lastRejoin.IsZero() || time.Since(m.lastRejoin) >= interval) {
+			m.lastRejoin, m.hasNewSession, m.listDiffers = time.Now(), false, false
 			list = append(list, m.node)
 		}
 	}
@@ -330,14 +399,6 @@ func (t *memberTable) setSelfMeta(b []byte) {
 		if len(m.meta.keys) > 0 && used != m.meta.keys[0] {
 			m.activeKeySince = time.Now()
 		}
-	}
-}
-
-func (t *memberTable) recordNameConflict(name, other string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if m := t.members[name]; m != nil {
-		m.conflictAddr = other
 	}
 }
 
@@ -426,26 +487,6 @@ func (t *memberTable) isAlive(a netip.AddrPort) bool {
 	return false
 }
 
-// failedNodes returns the failed members, which this node keeps trying to contact. It removes members that failed more
-// than a week ago. All automatic blocks that they hold have expired by then, so they can rejoin as new members.
-func (t *memberTable) failedNodes() (list []memberlist.Node) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, m := range t.members {
-		if m.state != Failed {
-			continue
-		}
-		if t.now().Sub(m.stateSince) > failedMemberTTL {
-			t.removeLocked(m)
-			continue
-		}
-		list = append(list, m.node)
-	}
-	return list
-}
-
-const failedMemberTTL = 7 * 24 * time.Hour
-
 func (t *memberTable) addClockSample(name string, s clockSample) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -499,8 +540,8 @@ func (t *memberTable) snapshot() (list []Member) {
 			s.State = Incompatible
 			s.Problem = "incompatible protocol version; upgrade the older node"
 		}
-		if m.conflictAddr != "" {
-			s.Problem = fmt.Sprintf("the node at %s has the same name; set a unique cluster.name on each node", m.conflictAddr)
+		if m.conflict.duplicate {
+			s.Problem = fmt.Sprintf("the node at %s has the same name; set a unique cluster.name on each node", m.conflict.addr)
 		}
 		list = append(list, s)
 	}

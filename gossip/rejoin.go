@@ -27,22 +27,25 @@ const (
 	maxConcurrentJoins = 16 // limit on concurrent join attempts
 )
 
-// rejoiner keeps contacting failed members, and configured peers that are not members, until they respond. memberlist
-// forgets failed members, so the two halves of a cluster would otherwise never reconnect after a long partition.
+// rejoiner keeps contacting missing members, and configured peers that are not members, until they respond. memberlist
+// forgets members that fail or leave, so the two halves of a cluster would otherwise never reconnect after a long
+// partition, and a restarted node would depend on its configured peers.
 //
-// It also contacts members that restarted before their failure was detected. If all configured peers restart at once,
-// they know only each other and would not learn of the remaining members until the next push/pull.
+// It also exchanges member lists with live members that have restarted before their failure was detected, or whose list
+// differs from this node's. memberlist gossips each change only a limited number of times, and a node that misses one
+// would not learn of it until the next push/pull, which takes up to three minutes in a cluster of 50 nodes.
 type rejoiner struct {
 	interval    time.Duration
 	defaultPort uint16 // port for peers configured without one
 	isSelf      func(netip.AddrPort) bool
 	lookupHost  func(ctx context.Context, host string) ([]netip.Addr, error)
 	join        func(peer string, at netip.AddrPort) error
+	ping        func(peer string, at netip.AddrPort) error
 	members     *memberTable
 
-	wg            sync.WaitGroup
-	joinSlots     chan struct{}
-	restartSignal chan struct{} // signals that a member was restarted
+	wg           sync.WaitGroup
+	joinSlots    chan struct{}
+	resyncSignal chan struct{} // signals that a live member must be contacted
 
 	mu              sync.Mutex
 	configuredPeers []*configuredPeer
@@ -150,8 +153,8 @@ func validHost(s string) bool {
 // run contacts missing peers immediately and then periodically, until ctx is done.
 func (r *rejoiner) run(ctx context.Context) {
 	wait := min(time.Second, r.interval)
-	for {
-		r.joinMissingPeers(ctx)
+	for first := true; ; first = false {
+		r.joinMissingPeers(ctx, first)
 		// The interval between join attempts starts short and doubles, since the other nodes may also be starting.
 		d := wait*4/5 + rand.N(wait*2/5+1)
 		wait = min(2*wait, r.interval)
@@ -160,8 +163,8 @@ func (r *rejoiner) run(ctx context.Context) {
 			case <-ctx.Done():
 				r.wg.Wait()
 				return
-			case <-r.restartSignal:
-				r.joinRestartedMembers(ctx)
+			case <-r.resyncSignal:
+				r.joinUnsyncedMembers(ctx)
 			case <-next:
 				next = nil
 			}
@@ -169,19 +172,17 @@ func (r *rejoiner) run(ctx context.Context) {
 	}
 }
 
-// notifyRestart wakes the rejoiner so that it contacts restarted members immediately.
-func (r *rejoiner) notifyRestart() {
+// scheduleResync wakes the rejoiner so that it contacts the result of memberTable.takeUnsyncedMembers immediately.
+func (r *rejoiner) scheduleResync() {
 	select {
-	case r.restartSignal <- struct{}{}:
+	case r.resyncSignal <- struct{}{}:
 	default:
 	}
 }
 
-func (r *rejoiner) joinRestartedMembers(ctx context.Context) {
-	for _, n := range r.members.takeRestartedMembers(r.interval) {
-		if a, ok := netip.AddrFromSlice(n.Addr); ok {
-			r.wg.Go(func() { _ = r.joinWithLimit(ctx, n.Name, netip.AddrPortFrom(a.Unmap(), n.Port)) })
-		}
+func (r *rejoiner) joinUnsyncedMembers(ctx context.Context) {
+	for _, n := range r.members.takeUnsyncedMembers(r.interval) {
+		r.wg.Go(func() { _ = r.joinWithLimit(ctx, n.Name, addrOf(&n)) })
 	}
 }
 
@@ -196,37 +197,61 @@ func (r *rejoiner) joinWithLimit(ctx context.Context, peer string, at netip.Addr
 	}
 }
 
-func (r *rejoiner) joinMissingPeers(ctx context.Context) {
+// joinTarget is an address at which a missing peer is contacted.
+type joinTarget struct {
+	name string // name of the member that had the address, or "" for a configured peer
+	at   netip.AddrPort
+}
+
+// joinTargets returns the addresses of the configured peers and missing members, except those of live members.
+//
+// A member that has left may have been stopped or removed from the cluster, and this node cannot tell which. It keeps
+// contacting that member until its own next start. After that start, it contacts the member only while a configured
+// peer is missing, and forgets it as soon as none is. The first round of attempts therefore omits such members.
+func (r *rejoiner) joinTargets(first bool) (list []joinTarget) {
+	add := func(name string, at netip.AddrPort) {
+		if !r.isSelf(at) && !r.members.isAlive(at) && !slices.ContainsFunc(list, func(t joinTarget) bool { return t.at == at }) {
+			list = append(list, joinTarget{name, at})
+		}
+	}
+	for _, at := range r.configuredAddrs() {
+		add("", at)
+	}
+	for _, m := range r.members.missing() {
+		if !first || !m.Left {
+			add(m.Name, m.Addr)
+		}
+	}
+	return list
+}
+
+// contact joins the node at a target's address. The address of a missing member may have been assigned to a node of
+// another cluster, which may even have the same key, so the node there must first respond to the member's name.
+func (r *rejoiner) contact(ctx context.Context, t joinTarget) error {
+	if t.name == "" {
+		return r.joinWithLimit(ctx, "peer", t.at)
+	}
+	if err := r.ping(t.name, t.at); err != nil {
+		return err
+	}
+	return r.joinWithLimit(ctx, t.name, t.at)
+}
+
+func (r *rejoiner) joinMissingPeers(ctx context.Context, first bool) {
 	// All nodes learn through gossip at about the same time that a member has restarted. To spread out their join
 	// attempts, each node waits for this periodic call instead of contacting the member at once.
-	r.joinRestartedMembers(ctx)
+	r.joinUnsyncedMembers(ctx)
 	r.resolveNames(ctx)
-	type target struct {
-		peer string
-		at   netip.AddrPort
+	r.members.expireMissing()
+	live := slices.DeleteFunc(r.members.snapshot(), func(m Member) bool { return m.State == Failed || m.State == Left })
+	if len(r.unreachedPeers(live)) == 0 {
+		r.members.forgetRestoredLeft()
 	}
-	var list []target
-	add := func(peer string, at netip.AddrPort) {
-		if !r.isSelf(at) && !r.members.isAlive(at) && !slices.ContainsFunc(list, func(t target) bool { return t.at == at }) {
-			list = append(list, target{peer, at})
-		}
-	}
-	r.mu.Lock()
-	for _, p := range r.configuredPeers {
-		for _, at := range p.addrs {
-			add("peer", at)
-		}
-	}
-	r.mu.Unlock()
-	for _, n := range r.members.failedNodes() {
-		if a, ok := netip.AddrFromSlice(n.Addr); ok {
-			add(n.Name, netip.AddrPortFrom(a.Unmap(), n.Port))
-		}
-	}
+	list := r.joinTargets(first)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for at, a := range r.attempts {
-		if !a.inProgress && !slices.ContainsFunc(list, func(t target) bool { return t.at == at }) && !r.isConfiguredLocked(at) {
+		if !a.inProgress && !slices.ContainsFunc(list, func(t joinTarget) bool { return t.at == at }) && !r.isConfiguredLocked(at) {
 			delete(r.attempts, at)
 		}
 	}
@@ -241,19 +266,29 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context) {
 		}
 		a.inProgress = true
 		r.wg.Go(func() {
-			err := r.joinWithLimit(ctx, t.peer, t.at)
-			// Record the response time only if the address is still not a member, because that time delays the next
-			// attempt by aliasRetryInterval. A member that fails again must be retried without this delay.
+			err := r.contact(ctx, t)
+			// Record the response time only if a configured address is still not a member, because that time delays the
+			// next attempt by aliasRetryInterval. A member that fails again must be retried without this delay.
 			member := err == nil && r.members.isAlive(t.at)
 			r.mu.Lock()
 			defer r.mu.Unlock()
 			a.inProgress, a.err = false, err
 			a.respondedAt = time.Time{}
-			if err == nil && !member {
+			if err == nil && !member && t.name == "" {
 				a.respondedAt = time.Now()
 			}
 		})
 	}
+}
+
+// configuredAddrs returns the known addresses of the configured peers, in the order of the config.
+func (r *rejoiner) configuredAddrs() (list []netip.AddrPort) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, p := range r.configuredPeers {
+		list = append(list, p.addrs...)
+	}
+	return list
 }
 
 func (r *rejoiner) isConfiguredLocked(at netip.AddrPort) bool {

@@ -1,14 +1,15 @@
 package gossip
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
-	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -86,6 +87,9 @@ func (c *Cluster) applyOptions() error {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
+	if o.TrustedNow == nil {
+		o.TrustedNow = time.Now
+	}
 	if o.ListenTCP == nil {
 		o.ListenTCP = net.ListenTCP
 	}
@@ -121,6 +125,10 @@ func (c *Cluster) applyOptions() error {
 	}
 	c.codec = &frameCodec{label: o.Label, unencrypted: o.KeyFile == ""}
 	c.members = newMemberTable(o.Name, o.Wire, o.Now)
+	c.members.trustedNow = o.TrustedNow
+	if err := c.members.restore(o.State); err != nil {
+		c.log.Warn("cannot read the saved addresses of the members; contacting only the configured peers", "error", err)
+	}
 	if o.KeyFile == "" {
 		return nil
 	}
@@ -144,24 +152,37 @@ func (c *Cluster) listen() error {
 	}
 	tcp, udp, err := c.opts.listen(bind)
 	if err != nil {
-		return withHint(networkError{fmt.Errorf("cannot listen on the cluster port: %w", err)}, "the port must be free for both TCP and UDP; check with `ss -tulpn`, or set another port in cluster.bind")
+		hint := "the port must be free for both TCP and UDP; check with `ss -tulpn`, or set another port in cluster.bind"
+		if errors.Is(err, syscall.EADDRNOTAVAIL) {
+			hint = "set cluster.bind to an IP address of this host, or remove it so that the address is detected"
+		}
+		return withHint(networkError{fmt.Errorf("cannot listen on the cluster port: %w", err)}, hint)
 	}
 	port := udp.LocalAddr().(*net.UDPAddr).AddrPort().Port()
 	peers, err := parsePeers(c.opts.Peers, port)
-	if err == nil && !adv.IsValid() {
-		adv = netip.AddrPortFrom(bind.Addr(), 0)
-		if bind.Addr().IsUnspecified() {
-			adv, err = c.detectAdvertiseAddr(bind.Addr(), peers)
-		}
+	c.bindAddr = bind.Addr()
+	c.rejoiner = &rejoiner{
+		interval:        c.tuning.rejoinInterval,
+		defaultPort:     port,
+		configuredPeers: peers,
+		members:         c.members,
+		lookupHost:      c.tuning.lookupHost,
+		isSelf:          c.isOwnAddr,
+		join:            c.joinPeer,
+		joinSlots:       make(chan struct{}, maxConcurrentJoins),
+		resyncSignal:    make(chan struct{}, 1),
+		attempts:        map[netip.AddrPort]*joinAttempt{},
+	}
+	var ip netip.Addr
+	if err == nil {
+		ip, err = c.chooseAdvertiseAddr(adv.Addr())
 	}
 	if err != nil {
 		tcp.Close()
 		udp.Close()
 		return err
 	}
-	if adv.Port() == 0 {
-		adv = netip.AddrPortFrom(adv.Addr(), port)
-	}
+	adv = netip.AddrPortFrom(ip, cmp.Or(adv.Port(), port))
 	var source *net.TCPAddr
 	if !bind.Addr().IsUnspecified() {
 		source = &net.TCPAddr{IP: bind.Addr().AsSlice(), Zone: bind.Addr().Zone()}
@@ -173,13 +194,7 @@ func (c *Cluster) listen() error {
 	}
 	c.transport.onProbeAck = func(seq uint32) { c.udpMonitor.recordAck(seq, time.Now()) }
 	c.transport.isKnownAddr = func(a netip.Addr) bool { return c.members.hasAddr(a) || c.rejoiner.hasAddr(a) }
-	c.rejoiner = &rejoiner{
-		interval: c.tuning.rejoinInterval, defaultPort: port, configuredPeers: peers, members: c.members, lookupHost: c.tuning.lookupHost, join: c.joinPeer,
-		isSelf: func(a netip.AddrPort) bool {
-			return a == adv || a.Port() == port && c.isLocalAddr(bind.Addr(), a.Addr())
-		},
-		joinSlots: make(chan struct{}, maxConcurrentJoins), restartSignal: make(chan struct{}, 1), attempts: map[netip.AddrPort]*joinAttempt{},
-	}
+	c.rejoiner.ping = c.transport.ping
 	size := maxPayloadIPv4
 	if adv.Addr().Is6() {
 		size = maxPayloadIPv6
@@ -230,61 +245,6 @@ func (c *Cluster) joinPeer(name string, at netip.AddrPort) (err error) {
 	return errors.New(strings.Join(strings.Fields(text), " "))
 }
 
-// isLocalAddr reports whether a socket bound to bind is reachable at a.
-func (c *Cluster) isLocalAddr(bind, a netip.Addr) bool {
-	if !bind.IsUnspecified() {
-		return bind == a
-	}
-	if a.IsLoopback() {
-		return true
-	}
-	list, err := net.InterfaceAddrs()
-	if err != nil {
-		return false
-	}
-	return slices.ContainsFunc(list, func(n net.Addr) bool {
-		p, err := netip.ParsePrefix(n.String())
-		return err == nil && p.Addr().Unmap() == a
-	})
-}
-
-// detectAdvertiseAddr returns this host's source address on the route to the peers, or else on the default route, with
-// port 0. memberlist would look for a private address, which many mail hosts do not have.
-func (c *Cluster) detectAdvertiseAddr(bind netip.Addr, peers []*configuredPeer) (netip.AddrPort, error) {
-	network := "udp4"
-	to := []netip.AddrPort{}
-	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
-	defer cancel()
-	for _, p := range peers {
-		if p.isIP {
-			to = append(to, p.addrs...)
-		} else if addrs, err := c.tuning.lookupHost(ctx, p.host); err == nil {
-			for _, a := range addrs {
-				to = append(to, netip.AddrPortFrom(a.Unmap(), p.port))
-			}
-		}
-	}
-	to = append(to, netip.MustParseAddrPort("192.0.2.1:9"))
-	if bind.Is6() {
-		network = "udp"
-		to = append(to, netip.MustParseAddrPort("[2001:db8::1]:9"))
-	}
-	for _, a := range to {
-		// Connecting a UDP socket sends no packet. It only makes the kernel choose a source address.
-		s, err := net.Dial(network, a.String())
-		if err != nil {
-			continue
-		}
-		from := s.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
-		s.Close()
-		// If the peer is this host, the source address equals the peer's address, which is also correct.
-		if !from.IsUnspecified() && !from.IsLoopback() {
-			return netip.AddrPortFrom(from.WithZone(""), 0), nil
-		}
-	}
-	return netip.AddrPort{}, withHint(networkError{errors.New("cannot determine this node's IP address: no route to any peer and no default route")}, "set cluster.advertise in the config")
-}
-
 func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m := memberlist.DefaultLANConfig()
 	m.Name = c.opts.Name
@@ -300,6 +260,9 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	// Double the retransmissions of memberlist's broadcasts. memberlist also attaches broadcasts to its
 	// acknowledgements of this package's extra UDP pings, and each of those counts as a retransmission.
 	m.RetransmitMult *= 2
+	if c.tuning.noRetransmits {
+		m.RetransmitMult = 0
+	}
 	m.UDPBufferSize = maxPayloadIPv4
 	if c.transport.advertiseAddr.Addr().Is6() {
 		m.UDPBufferSize = maxPayloadIPv6
@@ -309,13 +272,13 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m.ProbeTimeout = c.tuning.probeInterval / 2
 	m.GossipInterval = min(m.GossipInterval, c.tuning.probeInterval/4)
 	m.GossipToTheDeadTime = c.tuning.gossipToDeadTime
-	// Allow a failed member to return with a different address immediately. If the peers have not detected the failure
-	// yet, they reject the new address, and the member rejoins with its next state exchange, within a minute or two.
+	// Allow a failed member to return with a different address immediately. conflict.go handles a member that returns
+	// before its failure is detected.
 	m.DeadNodeReclaimTime = time.Nanosecond
 	// Disable memberlist's own DNS lookups, because this package resolves host names itself.
 	m.DNSConfigPath = "/dev/null"
 	m.LogOutput, m.Logger = nil, newMemberlistLogger(c.log, &c.counters, c.panics)
 	d := delegate{c}
-	m.Delegate, m.Events, m.Conflict, m.Alive, m.Ping = d, d, d, d, d
+	m.Delegate, m.Events, m.Conflict, m.Merge, m.Alive, m.Ping = d, d, d, d, d, d
 	return m
 }

@@ -1,0 +1,129 @@
+package gossip
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+)
+
+// This file determines the address that a node advertises, and detects when that address is out of date.
+
+// ErrAddrChanged matches the error from CheckAddr if this node must advertise another address.
+var ErrAddrChanged = errors.New("this node's IP address has changed")
+
+// defaultRouteTargets are documentation addresses (RFC 5737, RFC 3849), which normally match only a default route.
+var defaultRouteTargets = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:9"), netip.MustParseAddrPort("[2001:db8::1]:9")}
+
+// CheckAddr returns an error if this node's address is out of date. Call it periodically.
+//
+// If the address was detected, the error matches ErrAddrChanged. memberlist cannot change the address of a running
+// node, so the caller must then call State, Leave and Close, and open the cluster again. If the address was set in
+// Options.Bind or Options.Advertise and has since been removed from the host, the error has a hint for the operator.
+func (c *Cluster) CheckAddr() error {
+	if c.addrDetected {
+		sources := c.sourceAddrs()
+		if len(sources) > 0 && !slices.Contains(sources, c.Addr().Addr()) {
+			return fmt.Errorf("%w from %s to %s", ErrAddrChanged, c.Addr().Addr(), sources[0])
+		}
+	}
+	for _, a := range c.configuredAddrs {
+		if found, err := isInterfaceAddr(a); err == nil && !found {
+			return withHint(fmt.Errorf("%s is no longer an address of this host", a),
+				"update cluster.bind and cluster.advertise, or remove them so that the address is detected, and restart the agent")
+		}
+	}
+	return nil
+}
+
+// chooseAdvertiseAddr returns the IP address to advertise, and records what CheckAddr must check. configured is the
+// address in Options.Advertise, or the zero value.
+func (c *Cluster) chooseAdvertiseAddr(configured netip.Addr) (netip.Addr, error) {
+	for _, a := range []netip.Addr{c.bindAddr, configured} {
+		// An address that is not on an interface now, such as that of a NAT gateway, cannot be checked later.
+		if found, _ := isInterfaceAddr(a); found {
+			c.configuredAddrs = append(c.configuredAddrs, a)
+		}
+	}
+	switch {
+	case configured.IsValid():
+		return configured, nil
+	case !c.bindAddr.IsUnspecified():
+		return c.bindAddr, nil
+	}
+	c.addrDetected = true
+	c.rejoiner.resolveNames(context.Background())
+	sources := c.sourceAddrs()
+	if len(sources) == 0 {
+		err := errors.New("cannot determine this node's IP address: no route to any peer and no default route")
+		return netip.Addr{}, withHint(networkError{err}, "set cluster.advertise in the config")
+	}
+	return sources[0], nil
+}
+
+// sourceAddrs returns this host's source addresses on the routes to the configured peers. If there are none, it uses
+// the default routes, and then the routes to the other members. memberlist would look for a private address, which many
+// mail hosts do not have.
+func (c *Cluster) sourceAddrs() []netip.Addr {
+	if list := c.sourceAddrsTo(c.rejoiner.configuredAddrs()); len(list) > 0 {
+		return list
+	}
+	if list := c.sourceAddrsTo(defaultRouteTargets); len(list) > 0 {
+		return list
+	}
+	var members []netip.AddrPort
+	for _, m := range c.members.save() {
+		members = append(members, m.Addr)
+	}
+	return c.sourceAddrsTo(members)
+}
+
+func (c *Cluster) sourceAddrsTo(targets []netip.AddrPort) (list []netip.Addr) {
+	network := "udp4"
+	if c.bindAddr.Is6() {
+		network = "udp"
+	}
+	for _, to := range targets {
+		// Connecting a UDP socket sends no packet. It only makes the kernel choose a source address.
+		s, err := net.DialUDP(network, nil, net.UDPAddrFromAddrPort(to))
+		if err != nil {
+			continue
+		}
+		from := s.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap().WithZone("")
+		s.Close()
+		// The kernel falls back to a link-local source while a new IPv6 address is tentative (RFC 4862, section 5.4).
+		wrongScope := from.IsLinkLocalUnicast() && !to.Addr().IsLinkLocalUnicast()
+		// If the peer is this host, the source address equals the peer's address, which is also correct.
+		if !from.IsUnspecified() && !from.IsLoopback() && !wrongScope {
+			list = append(list, from)
+		}
+	}
+	return list
+}
+
+// isOwnAddr reports whether this node listens at an address.
+func (c *Cluster) isOwnAddr(at netip.AddrPort) bool {
+	switch {
+	case at == c.Addr():
+		return true
+	case at.Port() != c.rejoiner.defaultPort:
+		return false
+	case !c.bindAddr.IsUnspecified():
+		return at.Addr() == c.bindAddr
+	case at.Addr().IsLoopback():
+		return true
+	}
+	found, _ := isInterfaceAddr(at.Addr())
+	return found
+}
+
+// isInterfaceAddr reports whether a network interface of this host has the address a.
+func isInterfaceAddr(a netip.Addr) (bool, error) {
+	list, err := net.InterfaceAddrs()
+	return slices.ContainsFunc(list, func(n net.Addr) bool {
+		p, err := netip.ParsePrefix(n.String())
+		return err == nil && p.Addr().Unmap() == a.WithZone("")
+	}), err
+}

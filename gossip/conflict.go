@@ -1,0 +1,203 @@
+package gossip
+
+import (
+	"context"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+)
+
+// This file handles a name that is announced with two addresses. memberlist keeps the first address until that member
+// fails or leaves, and ignores the second. There are two causes, which differ in whether both addresses are in use:
+//
+//   - Two nodes have the same name. This is reported to the operator, and the first node remains the member.
+//   - A node has returned on another address before its failure was detected. It reclaims its name: it tells each peer
+//     that the member at the old address has left, and joins again. Nodes up to release 0.4.0 do not do that, so their
+//     peers contact the new address as soon as the old one has failed.
+
+const (
+	// Two nodes with the same name that cannot reach each other would keep reclaiming it. A node therefore reclaims its
+	// name at most maxReclaims times in reclaimWindow, and then reports a duplicate name.
+	maxReclaims   = 3
+	reclaimWindow = 5 * time.Minute
+)
+
+// addrConflict describes a second address that was announced for a member's name.
+type addrConflict struct {
+	addr      netip.AddrPort // the zero value if there is no conflict
+	duplicate bool           // true if two nodes were found to use the name
+	nextCheck time.Time
+}
+
+// conflictCheck is a conflict that is due to be checked.
+type conflictCheck struct {
+	name          string
+	alive         bool // true if the member is alive at the address listed
+	listed, other netip.AddrPort
+}
+
+// recordConflict records that a member's name was announced with another address. A confirmed duplicate is not
+// replaced.
+func (t *memberTable) recordConflict(name string, other netip.AddrPort) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := t.members[name]
+	if m != nil && m.addr() != other && validMemberAddr(other) && !m.conflict.duplicate {
+		m.conflict = addrConflict{addr: other}
+	}
+}
+
+func (t *memberTable) dueConflicts(now time.Time) (list []conflictCheck) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for name, m := range t.members {
+		if m.conflict.addr.IsValid() && !now.Before(m.conflict.nextCheck) {
+			list = append(list, conflictCheck{name: name, alive: m.state == Alive, listed: m.addr(), other: m.conflict.addr})
+		}
+	}
+	return list
+}
+
+// updateConflict stores the result of a check, unless the conflict has changed in the meantime. It reports whether the
+// result is a newly found duplicate.
+func (t *memberTable) updateConflict(check conflictCheck, result addrConflict) (newDuplicate bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := t.members[check.name]
+	if m == nil || m.conflict.addr != check.other {
+		return false
+	}
+	newDuplicate = result.duplicate && !m.conflict.duplicate
+	m.conflict = result
+	return newDuplicate
+}
+
+// conflictResolver checks the conflicts in the member table.
+type conflictResolver struct {
+	cluster *Cluster
+
+	// Only the check of this node's own name uses these fields.
+	reclaims     int // number of reclaims since firstReclaim
+	firstReclaim time.Time
+}
+
+func (r *conflictResolver) run(ctx context.Context) {
+	c := r.cluster
+	tick := time.NewTicker(min(c.tuning.probeInterval, c.tuning.rejoinInterval))
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		var wg sync.WaitGroup
+		for _, check := range c.members.dueConflicts(time.Now()) {
+			wg.Go(func() { r.resolve(ctx, check) })
+		}
+		wg.Wait()
+	}
+}
+
+func (r *conflictResolver) resolve(ctx context.Context, check conflictCheck) {
+	c := r.cluster
+	var result addrConflict
+	if check.name == c.opts.Name {
+		result = r.checkOwnName(ctx, check)
+	} else {
+		result = r.checkPeerName(ctx, check)
+	}
+	if result.duplicate {
+		result.nextCheck = time.Now().Add(c.tuning.rejoinInterval)
+	}
+	if c.members.updateConflict(check, result) {
+		c.log.Warn("duplicate node name", "node", check.name, "address", check.listed, "other", check.other)
+	}
+}
+
+// checkPeerName returns the conflict that remains after the check, or the zero value.
+func (r *conflictResolver) checkPeerName(ctx context.Context, check conflictCheck) addrConflict {
+	switch {
+	case !r.isInUse(check.name, check.other):
+		return addrConflict{}
+	case check.alive:
+		return addrConflict{addr: check.other, duplicate: r.isInUse(check.name, check.listed)}
+	}
+	// If the member is accepted at the other address, memberTable.update removes the conflict.
+	_ = r.cluster.rejoiner.joinWithLimit(ctx, check.name, check.other)
+	return addrConflict{addr: check.other, nextCheck: time.Now().Add(r.cluster.tuning.rejoinInterval)}
+}
+
+// checkOwnName returns the conflict that remains after the check, or the zero value.
+func (r *conflictResolver) checkOwnName(ctx context.Context, check conflictCheck) addrConflict {
+	if time.Since(r.firstReclaim) > reclaimWindow {
+		r.reclaims, r.firstReclaim = 0, time.Now()
+	}
+	if r.reclaims >= maxReclaims || r.isInUse(check.name, check.other) {
+		return addrConflict{addr: check.other, duplicate: true}
+	}
+	if !r.reclaimName(ctx, check.other) {
+		return addrConflict{}
+	}
+	r.reclaims++
+	return addrConflict{addr: check.other} // the next check verifies that all peers have the new address
+}
+
+// isInUse reports whether a node with the given name runs at an address and advertises it. A response alone does not
+// show that, because a node that has moved to another address of its host still responds at the old one. A failed
+// request is repeated once.
+func (r *conflictResolver) isInUse(name string, at netip.AddrPort) bool {
+	t := r.cluster.transport
+	for range 2 {
+		if t.ping(name, at) != nil {
+			continue
+		}
+		if record, err := t.fetchRecord(at, name); err == nil {
+			return record.addr() == at
+		}
+	}
+	return false
+}
+
+// reclaimName makes all live peers list this node at its current address instead of old. It reports whether any peer
+// had the old address.
+func (r *conflictResolver) reclaimName(ctx context.Context, old netip.AddrPort) bool {
+	c := r.cluster
+	var wg sync.WaitGroup
+	var mu sync.Mutex
+	var outdated []memberlist.Node // peers that do not list this node at its current address
+	released := false
+	for _, name := range c.Peers() {
+		peer, ok := c.members.liveNode(name)
+		if !ok {
+			continue
+		}
+		wg.Go(func() {
+			record, err := c.transport.fetchRecord(addrOf(&peer), c.opts.Name)
+			if err != nil || holdsName(record.State) && record.addr() == c.Addr() {
+				return
+			}
+			mustRelease := holdsName(record.State) && record.addr() == old
+			if mustRelease {
+				record.State = memberlist.StateLeft
+				_ = c.transport.sendRecord(addrOf(&peer), record) // after an error, the next check sends it again
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			outdated = append(outdated, peer)
+			released = released || mustRelease
+		})
+	}
+	// Join only after all peers have released the name. Otherwise one of them could gossip the old address again.
+	wg.Wait()
+	for _, peer := range outdated {
+		wg.Go(func() { _ = c.rejoiner.joinWithLimit(ctx, peer.Name, addrOf(&peer)) })
+	}
+	wg.Wait()
+	if released {
+		c.log.Info("announced this node's new address to the peers", "address", c.Addr(), "previous", old)
+	}
+	return released
+}

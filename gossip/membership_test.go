@@ -1,0 +1,304 @@
+package gossip
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+)
+
+// stop stops a node as the agent does, and returns the state for its next run.
+func (n *testNode) stop() []byte {
+	state := n.State()
+	_ = n.Leave(time.Second) // a timeout only means that the peers must detect the failure
+	n.Close()
+	return state
+}
+
+// savedNames returns the sorted names in a result of Cluster.State.
+func savedNames(t *testing.T, state []byte) (names []string) {
+	t.Helper()
+	var list []savedMember
+	if err := json.Unmarshal(state, &list); err != nil {
+		t.Fatalf("decoding the state %q: %v", state, err)
+	}
+	for _, m := range list {
+		names = append(names, m.Name)
+	}
+	slices.Sort(names)
+	return names
+}
+
+func waitForAddr(t *testing.T, n *testNode, peers ...*testNode) {
+	t.Helper()
+	for _, p := range peers {
+		waitFor(t, fmt.Sprintf("%s lists %s at %s", p.Name(), n.Name(), n.Addr()), func() bool {
+			m := p.member(n.Name())
+			return m.State == Alive && m.Addr == n.Addr().String()
+		})
+	}
+}
+
+func hasConflicts(n *testNode) bool {
+	return len(n.members.dueConflicts(time.Now().Add(time.Hour))) > 0
+}
+
+// The only configured peer stays down while the other nodes restart. One of them gets a new address while it is stopped.
+// The other one has stopped first, so it is saved as a member that left.
+func TestRestartedNodesFindEachOtherWithoutConfiguredPeer(t *testing.T) {
+	t.Parallel()
+	for _, key := range []string{testKey(1), ""} {
+		nodes := startCluster(t, key, "seed", "b", "c")
+		seed, b, c := nodes[0], nodes[1], nodes[2]
+		seed.stop()
+		stateB := b.stop()
+		waitFor(t, "c sees that b left", func() bool { return c.member("b").State == Left })
+		stateC := c.stop()
+
+		peers := []string{seed.Addr().String()}
+		c = startNode(t, "c", key, func(o *Options) { o.Peers, o.State = peers, stateC })
+		b = startNode(t, "b", key, func(o *Options) { o.Peers, o.State, o.Bind = peers, stateB, b.Addr().String() })
+		waitForMembership(t, b, c)
+	}
+}
+
+// A node that has saved no addresses, as in release 0.4.0, is contacted by the members that it left.
+func TestMemberThatLeftIsContacted(t *testing.T) {
+	t.Parallel()
+	nodes := startCluster(t, testKey(1), "a", "b")
+	a, b := nodes[0], nodes[1]
+	b.stop()
+	waitFor(t, "a sees that b left", func() bool { return a.member("b").State == Left })
+	b = startNode(t, "b", testKey(1), func(o *Options) { o.Bind = b.Addr().String() })
+	waitForMembership(t, a, b)
+}
+
+// A node of another cluster with the same key and label gets the address of a former member.
+func TestReusedAddressDoesNotMergeClusters(t *testing.T) {
+	t.Parallel()
+	other := startNode(t, "other", testKey(1), nil)
+	state, _ := json.Marshal([]savedMember{{Name: "b", Addr: other.Addr()}})
+	a := startNode(t, "a", testKey(1), func(o *Options) { o.State = state })
+	waitFor(t, "a has contacted the address three times", func() bool { return other.Counters().Streams >= 3 || len(a.Peers()) > 0 })
+	if len(a.Members()) != 1 || len(other.Members()) != 1 {
+		t.Errorf("after contacting the address, the nodes list %v and %v, want only themselves", a.Members(), other.Members())
+	}
+}
+
+func tableNode(name string, host byte) *memberlist.Node {
+	meta := nodeMeta{session: sessionID{1}, wireVersions: Wire{1, 1}}
+	return &memberlist.Node{Name: name, Addr: []byte{192, 0, 2, host}, Port: DefaultPort, Meta: meta.appendTo(nil)}
+}
+
+// Missing members age by the trusted time, also across restarts. A live member does not age while this node is stopped.
+func TestMissingMembersExpire(t *testing.T) {
+	const day = 24 * time.Hour
+	trusted := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	wall := trusted
+	newTable := func() *memberTable {
+		table := newMemberTable("self", Wire{1, 1}, func() time.Time { return wall })
+		table.trustedNow = func() time.Time { return trusted }
+		return table
+	}
+	check := func(when string, table *memberTable, want ...string) []byte {
+		t.Helper()
+		table.expireMissing()
+		state, _ := json.Marshal(table.save())
+		if got := savedNames(t, state); !slices.Equal(got, want) {
+			t.Errorf("%s: saved %v, want %v", when, got, want)
+		}
+		return state
+	}
+	running := newTable()
+	for i, state := range []State{Alive, Failed, Left} {
+		running.update(tableNode(string(state), byte(1+i)), state)
+	}
+	running.update(tableNode("self", 9), Alive)
+	wall = wall.Add(90 * day)
+	state := check("after a clock step of 90 days", running, "alive", "failed", "left")
+
+	trusted = trusted.Add(6 * day)
+	restarted := newTable()
+	if err := restarted.restore(state); err != nil {
+		t.Fatal(err)
+	}
+	check("after a restart on day 6", restarted, "alive", "failed", "left")
+	trusted = trusted.Add(2 * day)
+	check("on day 8 without a restart", running, "alive")
+	check("on day 8 after the restart", restarted, "alive")
+	trusted = trusted.Add(6 * day)
+	check("8 days after the restart", restarted)
+}
+
+func TestSavedMembersAreValidatedAndLimited(t *testing.T) {
+	table := newMemberTable("self", Wire{1, 1}, time.Now)
+	const invalid = `[{"name":"self","addr":"192.0.2.1:1"},{"name":"a b","addr":"192.0.2.1:1"},{"name":"a"},
+		{"name":"b","addr":"0.0.0.0:1"},{"name":"c","addr":"192.0.2.1:0"},{"name":"d","addr":"[ff02::1]:1"}]`
+	if err := table.restore([]byte(invalid)); err != nil || len(table.save()) != 0 {
+		t.Errorf("restoring invalid members: got %v and error %v, want neither", table.save(), err)
+	}
+	var many []savedMember
+	for i := range 2 * maxSavedMembers {
+		many = append(many, savedMember{Name: fmt.Sprint("n", i), Addr: netip.MustParseAddrPort("[2001:db8::1]:7946")})
+	}
+	state, _ := json.Marshal(many)
+	if err := table.restore(state); err != nil {
+		t.Fatal(err)
+	}
+	table.update(tableNode("z", 1), Alive)
+	if got := table.save(); len(got) != maxSavedMembers || got[0].Name != "z" {
+		t.Errorf("saved %d members starting with %s, want %d starting with the live member z", len(got), got[0].Name, maxSavedMembers)
+	}
+	n := startNode(t, "a", testKey(1), func(o *Options) { o.State = []byte("{damaged") })
+	if got := savedNames(t, n.State()); len(got) != 0 {
+		t.Errorf("opening with a damaged state: saved %v, want no members", got)
+	}
+}
+
+// A node crashes and returns on another address. No probes are sent, so the peers never detect the failure.
+func TestNodeReclaimsNameAtNewAddress(t *testing.T) {
+	t.Parallel()
+	for _, key := range []string{testKey(1), ""} {
+		nodes := startClusterWithProbeInterval(t, time.Hour, key, "a", "b", "c")
+		nodes[2].AdvertiseAlerts([]uint32{1}) // raises the incarnation number above that of a new node
+		waitFor(t, "a has the new metadata of c", func() bool { return nodes[0].member("c").Told != nil })
+		state := nodes[2].State()
+		nodes[2].Close()
+		nodes[2] = startNode(t, "c", key, func(o *Options) { o.State, o.tuning.probeInterval = state, time.Hour })
+		waitFor(t, "all nodes have resolved the conflict", func() bool {
+			resolved := true
+			for _, n := range nodes {
+				m := n.member("c")
+				if m.Problem != "" {
+					t.Fatalf("after c moved, %s reports %q, want no problem", n.Name(), m.Problem)
+				}
+				resolved = resolved && m.State == Alive && m.Addr == nodes[2].Addr().String() && !hasConflicts(n)
+			}
+			return resolved
+		})
+	}
+}
+
+// A node that has changed only its advertised address still responds at the old one.
+func TestNodeReclaimsNameFromAnotherAddressOfItsHost(t *testing.T) {
+	t.Parallel()
+	a := startNode(t, "a", testKey(1), nil)
+	start := func(bind string) *testNode {
+		return startNode(t, "b", testKey(1), func(o *Options) {
+			o.Bind, o.Advertise, o.Peers = bind, nextLoopbackAddr(), []string{a.Addr().String()}
+		})
+	}
+	b := start("0.0.0.0:0")
+	waitForAddr(t, b, a)
+	b.Close()
+	b = start(fmt.Sprint("0.0.0.0:", b.Addr().Port()))
+	waitForAddr(t, b, a)
+	waitFor(t, "no conflict remains", func() bool { return !hasConflicts(a) && !hasConflicts(b) })
+}
+
+// A node of release 0.4.0 announces its new address once and does not reclaim its name.
+func TestNewAddressIsContactedAfterOldOneFails(t *testing.T) {
+	t.Parallel()
+	nodes := startCluster(t, testKey(1), "a", "b")
+	a := nodes[0]
+	nodes[1].Close()
+	b := startNode(t, "b", testKey(1), nil)
+	a.members.recordConflict("b", b.Addr())
+	waitForAddr(t, b, a)
+}
+
+// The second node with a name and its peer report the duplicate. When the first node stops, the second replaces it.
+func TestDuplicateNameIsReportedUntilOneNodeStops(t *testing.T) {
+	t.Parallel()
+	nodes := startCluster(t, testKey(1), "a", "b")
+	a, first := nodes[0], nodes[1]
+	second := startNode(t, "b", testKey(1), func(o *Options) { o.Peers = []string{a.Addr().String()} })
+	for _, n := range []*testNode{a, second} {
+		waitFor(t, n.Addr().String()+" reports the duplicate", func() bool { return strings.Contains(n.member("b").Problem, "same name") })
+	}
+	if got := a.member("b").Addr; got != first.Addr().String() {
+		t.Errorf("with two nodes named b, a lists %s, want the first one at %s", got, first.Addr())
+	}
+	first.Close()
+	waitForAddr(t, second, a)
+	waitFor(t, "the reports are cleared", func() bool { return a.member("b").Problem == "" && second.member("b").Problem == "" })
+}
+
+// Each change is gossiped to only one node and there is no push/pull, so most nodes miss most joins.
+func TestMissedJoinsAreRepaired(t *testing.T) {
+	t.Parallel()
+	var nodes []*testNode
+	for i := range 8 {
+		nodes = append(nodes, startNode(t, fmt.Sprint("n", i), testKey(1), func(o *Options) {
+			o.tuning.noRetransmits, o.tuning.pushPullInterval = true, time.Hour
+			if i > 0 {
+				o.Peers = []string{nodes[i-1].Addr().String()}
+			}
+		}))
+		waitFor(t, "the new node has joined", func() bool { return i == 0 || len(nodes[i].Peers()) > 0 })
+	}
+	waitForMembership(t, nodes...)
+}
+
+func TestLastingListDifferenceCausesOneExchange(t *testing.T) {
+	ours, theirs := newMemberTable("a", Wire{1, 1}, time.Now), newMemberTable("b", Wire{1, 1}, time.Now)
+	check := func(when string, want int) {
+		t.Helper()
+		ours.recordAckChecksum("b", theirs.checksum())
+		if got := len(ours.takeUnsyncedMembers(0)); got != want {
+			t.Errorf("%s: %d exchanges, want %d", when, got, want)
+		}
+	}
+	ours.update(tableNode("a", 1), Alive)
+	ours.update(tableNode("b", 2), Alive)
+	theirs.update(tableNode("b", 2), Alive)
+	theirs.update(tableNode("a", 1), Alive)
+	check("with equal lists", 0)
+	theirs.update(tableNode("c", 3), Alive)
+	check("with a member missing", 1)
+	check("with the same member missing", 0)
+	ours.update(tableNode("c", 4), Alive)
+	check("with different addresses", 1)
+	ours.update(tableNode("c", 4), Failed)
+	theirs.update(tableNode("c", 3), Left)
+	check("after the member is gone", 0)
+}
+
+func TestStateChangesOnlyWithMembership(t *testing.T) {
+	now := time.Now()
+	c := &Cluster{members: newMemberTable("self", Wire{1, 1}, func() time.Time { return now })}
+	for i := range 20 {
+		c.members.update(tableNode(fmt.Sprint("n", i), byte(1+i)), []State{Alive, Failed}[i%2])
+	}
+	before := c.State()
+	now = now.Add(time.Hour)
+	if after := c.State(); !bytes.Equal(after, before) {
+		t.Errorf("state after an idle hour: got %s, want %s", after, before)
+	}
+}
+
+// The nodes use the production intervals, and all join through the first one at the same time.
+func TestFiftyNodesFormCluster(t *testing.T) {
+	if os.Getenv("MXSHIELD_TEST_LONG") == "" {
+		t.Skip("50 nodes need an idle machine; set MXSHIELD_TEST_LONG=1")
+	}
+	var nodes []*testNode
+	for i := range 50 {
+		nodes = append(nodes, startNode(t, fmt.Sprint("n", i), testKey(1), func(o *Options) {
+			o.tuning, o.Log = tuning{}, nil
+			if i > 0 {
+				o.Peers = []string{nodes[0].Addr().String()}
+			}
+		}))
+	}
+	waitFor(t, "all nodes list each other", func() bool {
+		return !slices.ContainsFunc(nodes, func(n *testNode) bool { return len(n.Peers()) < len(nodes)-1 })
+	})
+}

@@ -1,0 +1,105 @@
+package gossip
+
+import (
+	"bytes"
+	"io"
+	"net/netip"
+	"time"
+
+	"github.com/hashicorp/go-msgpack/v2/codec"
+	"github.com/hashicorp/memberlist"
+)
+
+// This file sends requests of memberlist's TCP protocol for which memberlist has no API. Nodes of every release respond
+// to them. The responses are not passed to memberlist, so they do not change this node's member list.
+
+// requestTimeout limits the time to connect, and then the time to get the response.
+const requestTimeout = 3 * time.Second
+
+// nodeRecord is one entry of memberlist's state exchange (pushNodeState in its net.go).
+type nodeRecord struct {
+	Name        string
+	Addr        []byte
+	Port        uint16
+	Meta        []byte
+	Incarnation uint32
+	State       memberlist.NodeStateType
+	Vsn         []uint8
+}
+
+func (r *nodeRecord) addr() netip.AddrPort {
+	return addrOf(&memberlist.Node{Addr: r.Addr, Port: r.Port})
+}
+
+// holdsName reports whether a member in this state prevents a node at another address from using its name.
+func holdsName(s memberlist.NodeStateType) bool {
+	return s == memberlist.StateAlive || s == memberlist.StateSuspect
+}
+
+// request sends a message of the given type and returns the validated response, whose first byte is its type. It
+// returns when the remote node has closed the stream, which that node does after it has processed the message.
+func (t *transport) request(to netip.AddrPort, msgType byte, parts ...any) (response []byte, err error) {
+	err = errPanicked // returned if decoding the response panics
+	defer t.panics.recoverPanic()
+	plain := bytes.NewBuffer([]byte{msgType})
+	encoder := codec.NewEncoder(plain, &codec.MsgpackHandle{})
+	for _, part := range parts {
+		if err := encoder.Encode(part); err != nil {
+			return nil, err
+		}
+	}
+	c, err := t.DialTimeout(to.String(), requestTimeout)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	_ = c.SetDeadline(time.Now().Add(requestTimeout))
+	if _, err := c.Write(t.codec.encodeFrame(plain.Bytes())); err != nil {
+		return nil, err
+	}
+	frame, err := io.ReadAll(io.LimitReader(c.(*streamConn).Conn, frameHeaderSize+maxFrame))
+	if err != nil {
+		return nil, err
+	}
+	return t.codec.openResponse(frame)
+}
+
+// ping returns nil if the node at an address has the given name, and this cluster's key and label.
+func (t *transport) ping(name string, at netip.AddrPort) error {
+	response, err := t.request(at, typePing, struct{ Node string }{name})
+	if err == nil && response[0] != typeAck {
+		return errMalformed
+	}
+	return err
+}
+
+// fetchRecord returns what the node at an address has recorded about the named member. The result is the zero value if
+// that node does not know the member.
+func (t *transport) fetchRecord(at netip.AddrPort, name string) (nodeRecord, error) {
+	response, err := t.request(at, typePushPull, pushPullHeader{})
+	if err != nil {
+		return nodeRecord{}, err
+	}
+	var header pushPullHeader
+	if response[0] != typePushPull || decodeHeader(response[1:], &header) != nil {
+		return nodeRecord{}, errMalformed
+	}
+	rest := response[1:]
+	for range header.Nodes {
+		rest, _ = skipMap(rest) // checkPushPull has validated all maps
+		var r nodeRecord
+		if decodeHeader(rest, &r) != nil {
+			return nodeRecord{}, errMalformed
+		}
+		if r.Name == name {
+			return r, nil
+		}
+	}
+	return nodeRecord{}, nil
+}
+
+// sendRecord makes the node at an address merge one record into its member list.
+func (t *transport) sendRecord(at netip.AddrPort, r nodeRecord) error {
+	_, err := t.request(at, typePushPull, pushPullHeader{Nodes: 1}, r)
+	return err
+}
