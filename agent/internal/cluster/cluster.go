@@ -23,14 +23,12 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/known"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
-	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/gossip"
@@ -43,9 +41,7 @@ const (
 
 	tickInterval = 250 * time.Millisecond // interval between calls of replica.Tick
 	// publishDelay is the minimum time between two batches of new entries that are sent to the peers.
-	publishDelay      = 25 * time.Millisecond
-	joinRetryInterval = 5 * time.Second // delay before retrying to open the cluster port
-	leaveTimeout      = time.Second     // maximum wait for the peers when leaving the cluster
+	publishDelay = 25 * time.Millisecond
 
 	// maxDatagramSize is the maximum datagram payload in bytes. With all headers and the longest node names, such a
 	// datagram fits the minimum MTU of IPv6 and of tunnels.
@@ -72,6 +68,9 @@ type Cluster struct {
 	// savedState is the replication state that was last passed to the state file. It needs no lock, because only the
 	// state writer calls changedState.
 	savedState []byte
+
+	membersSignal wake.Signal            // signals that a member has joined or left
+	savedMembers  atomic.Pointer[[]byte] // result of gossip.Cluster.State that was last loaded or saved
 }
 
 // Transport implements replica.Net on top of the gossip layer. It has no peers until the cluster port is open.
@@ -148,14 +147,16 @@ func New(o Options) (*Cluster, error) {
 	c := &Cluster{opts: o, sockets: o.Sockets, cfg: o.Config.Cluster, log: o.Log, warnings: o.Warnings, state: o.State}
 	c.evidence = newEvidenceExchange(c)
 	if c.cfg == nil {
-		// Delete the saved replication state, which would be stale if this node later joined a cluster.
+		// Delete the saved replication state and members, which would be stale if this node later joined a cluster.
 		c.state.Delete(ReplicaKey)
+		c.state.Delete(membersKey)
 		return c, nil
 	}
 	saved := c.state.TakePersistedValue(ReplicaKey)
 	var seed [16]byte
 	_, _ = cryptorand.Read(seed[:]) // crypto/rand.Read never fails
-	c.transport, c.publishSignal = &Transport{}, wake.New()
+	c.transport, c.publishSignal, c.membersSignal = &Transport{}, wake.New(), wake.New()
+	c.loadMembers()
 	r := replica.Options{
 		Node: o.Node, Clock: time.Now, Net: c.transport, Table: o.Table, State: saved, Datagram: maxDatagramSize,
 		Rand:     rand.New(rand.NewPCG(binary.BigEndian.Uint64(seed[:]), binary.BigEndian.Uint64(seed[8:]))),
@@ -228,42 +229,6 @@ func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byt
 
 // A QueryHandler handles a request that a peer sent with Query and returns the response.
 type QueryHandler = func(ctx context.Context, peer string, request []byte) []byte
-
-// RunMembership joins the cluster as soon as the key file and the port are usable, and leaves it when ctx is canceled.
-func (c *Cluster) RunMembership(ctx context.Context, respond QueryHandler) error {
-	if c.replica == nil {
-		return nil
-	}
-	cfg := c.cfg
-	o := gossip.Options{
-		Name: cfg.Name, Bind: cfg.Bind, Advertise: cfg.Advertise, Peers: cfg.Peers, KeyFile: cfg.KeyFile, Label: cfg.Label,
-		Version: control.Version(), Log: c.log, Wire: gossip.Wire{Min: replica.WireMin, Max: replica.WireVersion},
-		Handler: c.replica.Receive, Digest: c.replica.Digest, Merge: c.replica.Receive,
-		Join: func(string) { c.opts.OnPeersChanged() }, Leave: func(string, bool) { c.opts.OnPeersChanged() },
-		Query: respond, SaveKeys: func(text []byte) error { return privsep.SaveClusterKeys(ctx, text) },
-		ListenTCP: c.sockets.ListenTCP, ListenUDP: c.sockets.ListenUDP,
-	}
-	g, err := gossip.Open(o)
-	for err != nil {
-		c.warnings.Warn("cluster", "this node cannot join the cluster; it runs standalone and keeps retrying", err)
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(joinRetryInterval):
-		}
-		g, err = gossip.Open(o)
-	}
-	c.warnings.Clear("cluster")
-	c.transport.Gossip.Store(g)
-	c.log.Info("cluster listener started", "node", cfg.Name, "address", g.Addr(), "peers", len(cfg.Peers))
-	c.opts.OnPeersChanged()
-	<-ctx.Done()
-	c.replica.Flush(time.Now())
-	if err := g.Leave(leaveTimeout); err != nil {
-		c.log.Debug("cannot announce departure to the peers", "error", err)
-	}
-	return g.Close()
-}
 
 // PeerRules returns allowlist rules that prevent the addresses of the peers from being blocked.
 func (c *Cluster) PeerRules() (list []block.Never) {

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/gossip"
 )
 
 // Confirm waits at most confirmTimeout for the peers to acknowledge a change. The interval at which it polls them
@@ -52,9 +51,6 @@ func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Co
 	return result, nil
 }
 
-// departedPeerTTL is how long a peer that was shut down is still expected to return.
-const departedPeerTTL = 7 * 24 * time.Hour
-
 // PeerNames returns the names of all peers, alive or not. While this node is not connected, it returns the configured
 // peers.
 func (c *Cluster) PeerNames() (names []string) {
@@ -66,7 +62,7 @@ func (c *Cluster) PeerNames() (names []string) {
 		return slices.DeleteFunc(slices.Clone(c.cfg.Peers), func(name string) bool { return name == c.opts.Node })
 	}
 	for _, m := range g.Members() {
-		if !m.Self && (m.State != gossip.Left || time.Since(m.Since) < departedPeerTTL) {
+		if !m.Self {
 			names = append(names, m.Name)
 		}
 	}

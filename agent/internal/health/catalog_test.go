@@ -522,6 +522,11 @@ var warningCatalog = []struct {
 			"Fix the error shown, usually `cluster.key_file` or `cluster.bind`.",
 		},
 		{
+			"cluster address", "peers cannot reach this node at its configured cluster address",
+			"The IP address in `cluster.bind` or `cluster.advertise` has been removed from this host, so the node receives nothing from its peers.",
+			"Update the setting, or remove it so that the address is detected, and restart the agent.",
+		},
+		{
 			"cluster name", "another node uses the same name as this node",
 			"Two nodes have the same name, and names must be unique in a cluster.",
 			"Set a different `cluster.name` on one of them and restart it.",

@@ -1,0 +1,145 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/gossip"
+	"github.com/mxshield/mxshield/gossip/replica"
+)
+
+// This file opens and closes the gossip connection, and saves the addresses of the members.
+
+const (
+	// membersKey is the state file key under which the addresses of the members are stored.
+	membersKey = "cluster members"
+
+	joinRetryInterval = 5 * time.Second // delay before retrying to open the cluster port
+	leaveTimeout      = time.Second     // maximum wait for the peers when leaving the cluster
+	// membershipCheckInterval is the time between checks for a change of the members or of this node's address.
+	membershipCheckInterval = 2 * time.Second
+)
+
+// RunMembership joins the cluster as soon as the key file and the port are usable, and leaves it when ctx is canceled.
+// If this node's IP address changes, it leaves and joins again with the new address.
+func (c *Cluster) RunMembership(ctx context.Context, respond QueryHandler) error {
+	if c.replica == nil {
+		return nil
+	}
+	for {
+		g := c.openGossip(ctx, respond)
+		if g == nil {
+			return nil
+		}
+		c.transport.Gossip.Store(g)
+		c.log.Info("cluster listener started", "node", c.cfg.Name, "address", g.Addr(), "peers", len(c.cfg.Peers))
+		c.opts.OnPeersChanged()
+		c.watchMembership(ctx, g)
+
+		c.saveMembers(g)
+		c.replica.Flush(time.Now())
+		if err := g.Leave(leaveTimeout); err != nil {
+			c.log.Debug("cannot announce departure to the peers", "error", err)
+		}
+		err := g.Close()
+		if ctx.Err() != nil {
+			return err
+		}
+		c.transport.Gossip.Store(nil)
+	}
+}
+
+// openGossip opens the gossip connection, and retries until that succeeds. It returns nil if ctx is canceled first.
+func (c *Cluster) openGossip(ctx context.Context, respond QueryHandler) *gossip.Cluster {
+	o := gossip.Options{
+		Name:       c.cfg.Name,
+		Bind:       c.cfg.Bind,
+		Advertise:  c.cfg.Advertise,
+		Peers:      c.cfg.Peers,
+		KeyFile:    c.cfg.KeyFile,
+		Label:      c.cfg.Label,
+		Wire:       gossip.Wire{Min: replica.WireMin, Max: replica.WireVersion},
+		Version:    control.Version(),
+		Log:        c.log,
+		State:      *c.savedMembers.Load(),
+		TrustedNow: func() time.Time { return c.opts.Table.TrustedNow(time.Now()) },
+		Handler:    c.replica.Receive,
+		Digest:     c.replica.Digest,
+		Merge:      c.replica.Receive,
+		Join:       func(string) { c.onMembersChanged() },
+		Leave:      func(string, bool) { c.onMembersChanged() },
+		Query:      respond,
+		SaveKeys:   func(text []byte) error { return privsep.SaveClusterKeys(ctx, text) },
+		ListenTCP:  c.sockets.ListenTCP,
+		ListenUDP:  c.sockets.ListenUDP,
+	}
+	for {
+		g, err := gossip.Open(o)
+		if err == nil {
+			c.warnings.Clear("cluster")
+			return g
+		}
+		c.warnings.Warn("cluster", "this node cannot join the cluster; it runs standalone and keeps retrying", err)
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(joinRetryInterval):
+		}
+	}
+}
+
+func (c *Cluster) onMembersChanged() {
+	c.membersSignal.Notify()
+	c.opts.OnPeersChanged()
+}
+
+// watchMembership saves the members whenever they change. It returns when ctx is canceled or this node must advertise
+// another address.
+func (c *Cluster) watchMembership(ctx context.Context, g *gossip.Cluster) {
+	ticker := time.NewTicker(membershipCheckInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.membersSignal:
+		case <-ticker.C:
+			switch err := g.CheckAddr(); {
+			case errors.Is(err, gossip.ErrAddrChanged):
+				c.log.Info("rejoining the cluster", "reason", err)
+				return
+			case err != nil:
+				c.warnings.Warn("cluster address", "peers cannot reach this node at its configured cluster address", err)
+			default:
+				c.warnings.Clear("cluster address")
+			}
+		}
+		c.saveMembers(g)
+	}
+}
+
+// saveMembers passes the addresses of the members to the state file if they have changed.
+func (c *Cluster) saveMembers(g *gossip.Cluster) {
+	members := g.State()
+	if bytes.Equal(members, *c.savedMembers.Load()) {
+		return
+	}
+	c.savedMembers.Store(&members)
+	c.state.Put(membersKey, members)
+	c.state.ScheduleCommit()
+}
+
+// loadMembers reads the addresses of the members from the state file, and arranges for them to be written again if that
+// file is recreated.
+func (c *Cluster) loadMembers() {
+	members := c.state.TakePersistedValue(membersKey)
+	c.savedMembers.Store(&members)
+	c.state.OnRecreate(func() error {
+		c.state.Put(membersKey, *c.savedMembers.Load())
+		return nil
+	})
+}

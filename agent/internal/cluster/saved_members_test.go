@@ -1,0 +1,90 @@
+package cluster_test
+
+import (
+	"bytes"
+	"testing"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/daemon"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/store"
+)
+
+// startWithPeer starts a stopped node with one configured peer.
+func startWithPeer(n, peer *agenttest.Node) {
+	cfg := n.Config()
+	cfg.Cluster.Peers = []string{peer.Bind}
+	n.Serve(cfg)
+	n.Await("is in the cluster", func() bool { s, err := n.TryStatus(); return err == nil && s.Cluster.Addr != "" })
+}
+
+// savedMembers returns the members in the state file of a stopped node.
+func savedMembers(t *testing.T, n *agenttest.Node) (members []byte) {
+	t.Helper()
+	file, err := store.OpenCopy(n.Path("state.db"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	err = file.Load(store.LoadFuncs{
+		Entry:      func(block.Entry) {},
+		Checkpoint: func(string, []byte) {},
+		Extra: func(name string, v []byte) {
+			if name == "cluster members" {
+				members = bytes.Clone(v)
+			}
+		},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return members
+}
+
+func TestNodesRestartWhileConfiguredPeerIsDown(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	seed, a, b := c.Add(""), c.Add(""), c.Add("")
+	c.AwaitMembers()
+	for _, n := range c.Nodes {
+		n.Stop()
+	}
+	startWithPeer(a, seed)
+	startWithPeer(b, seed)
+	a.Block("198.18.0.1")
+	b.AwaitRule("198.18.0.1", block.RuleManualBlock)
+}
+
+// The test follows the steps in the manual.
+func TestRemovedNodeIsForgotten(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	a, b, removed := c.Add(""), c.Add(""), c.Add("")
+	c.AwaitMembers()
+	removed.Stop()
+	cfg := removed.Config()
+	cfg.Cluster = nil
+	removed.Serve(cfg)
+	removed.Await("runs standalone", func() bool { _, err := removed.TryStatus(); return err == nil })
+	removed.Stop()
+	if got := savedMembers(t, removed); len(got) > 0 {
+		t.Errorf("without a cluster section, the node saved %s, want no members", got)
+	}
+
+	a.Await("the node has left", func() bool { return a.Peer(removed.Name).State == "left" })
+	a.Await("the node is forgotten after a restart", func() bool {
+		a.Stop()
+		if saved := savedMembers(t, a); !bytes.Contains(saved, []byte(removed.Bind)) {
+			if !bytes.Contains(saved, []byte(b.Bind)) {
+				t.Fatalf("after the removal, the node saved %s, want the remaining peer %s", saved, b.Bind)
+			}
+			return true
+		}
+		startWithPeer(a, b)
+		a.Await("has measured its peer's clock", func() bool { return a.Peer(b.Name).ClockOffset != nil })
+		if p := a.Peer(removed.Name); p.Name != "" {
+			t.Fatalf("after a restart, the removed node is listed as %s, want it not listed", p.State)
+		}
+		return false
+	})
+}
