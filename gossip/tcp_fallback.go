@@ -49,6 +49,8 @@ type udpMonitor struct {
 	paths  map[string]*udpPath
 	probes map[uint32]pendingProbe // unacknowledged UDP test pings by sequence number
 	seq    uint32
+
+	nextIdleProbe time.Time // earliest time for the next periodic maximum-size ping while no pings are being lost
 }
 
 type udpPath struct {
@@ -131,10 +133,35 @@ func (u *udpMonitor) recordAck(seq uint32, now time.Time) {
 	}
 }
 
-// idleProbeInterval returns the time between maximum-size UDP test pings to one peer. It grows with the cluster size,
+// idleProbeInterval returns the minimum time between maximum-size UDP test pings to one peer. It grows with the cluster size,
 // so that a node sends at most seven such pings per second.
 func (u *udpMonitor) idleProbeInterval() time.Duration {
 	return max(10*u.baseInterval, time.Duration(len(u.paths))*u.baseInterval*3/20)
+}
+
+// duePeriodicProbesLocked returns the paths that get their periodic maximum-size ping now. While no pings are being
+// lost, the paths take turns at one ping per 2.5 seconds, which limits idle traffic in a cluster of any size. After a
+// loss, every path is tested at idleProbeInterval, because the cause may affect other peers too.
+func (u *udpMonitor) duePeriodicProbesLocked(now time.Time) map[*udpPath]bool {
+	anyLost := false
+	for _, p := range u.paths {
+		anyLost = anyLost || p.lostProbes > 0
+	}
+	due := map[*udpPath]bool{}
+	var oldest *udpPath
+	for _, p := range u.paths {
+		switch {
+		case now.Before(p.nextFullProbe) || p.pendingSeq != 0:
+		case anyLost || p.nextFullProbe.IsZero():
+			due[p] = true
+		case oldest == nil || p.nextFullProbe.Before(oldest.nextFullProbe):
+			oldest = p
+		}
+	}
+	if oldest != nil && !now.Before(u.nextIdleProbe) {
+		due[oldest], u.nextIdleProbe = true, now.Add(u.baseInterval*5/2)
+	}
+	return due
 }
 
 // tick sends the UDP test pings that are due. If a ping to a peer has timed out, tick resends the recent datagrams for
@@ -149,11 +176,12 @@ func (u *udpMonitor) tick(now time.Time) {
 	}
 	u.paths = alive
 	maps.DeleteFunc(u.probes, func(_ uint32, p pendingProbe) bool { return now.Sub(p.sentAt) > 10*u.baseInterval })
+	periodic := u.duePeriodicProbesLocked(now)
 	for peer, p := range alive {
 		for _, msg := range p.expireProbe(now, u.baseInterval*3/4) {
 			sends = append(sends, func() { u.sendTCP(peer, msg) })
 		}
-		for _, size := range u.dueProbeSizes(p, now) {
+		for _, size := range u.dueProbeSizes(p, periodic[p], now) {
 			u.seq++
 			seq := u.seq | firstProbeSeq
 			u.probes[seq], p.pendingSeq = pendingProbe{peer, size >= fullProbeSize, now}, seq
@@ -182,7 +210,7 @@ func (p *udpPath) expireProbe(now time.Time, timeout time.Duration) (resend [][]
 
 // dueProbeSizes returns the sizes of the UDP test pings to send to a peer now. The last ping is at least as large as
 // any datagram sent since the previous ping, so its acknowledgement shows that such datagrams get through.
-func (u *udpMonitor) dueProbeSizes(p *udpPath, now time.Time) (sizes []int) {
+func (u *udpMonitor) dueProbeSizes(p *udpPath, periodicDue bool, now time.Time) (sizes []int) {
 	age := now.Sub(p.lastProbe)
 	switch {
 	case p.pendingSeq != 0:
@@ -190,7 +218,7 @@ func (u *udpMonitor) dueProbeSizes(p *udpPath, now time.Time) (sizes []int) {
 		if age >= u.idleProbeInterval()/4 {
 			sizes = []int{0, fullProbeSize}
 		}
-	case p.lostProbes > 0 || !now.Before(p.nextFullProbe):
+	case p.lostProbes > 0 || periodicDue:
 		sizes, p.nextFullProbe = []int{max(fullProbeSize, p.maxSizeSinceProbe)}, now.Add(u.idleProbeInterval())
 	case len(p.sentSinceProbe) > 0 && age >= u.baseInterval/2:
 		sizes = []int{p.maxSizeSinceProbe}

@@ -77,8 +77,8 @@ func TestTCPFallbackIsRateLimitedInLargeCluster(t *testing.T) {
 	s := newSimulatedPath(peers...)
 	s.advance(time.Second)
 	s.probes = 0
-	if s.advance(5 * time.Minute); s.probes > 7*300 {
-		t.Errorf("%d probes in five idle minutes", s.probes)
+	if s.advance(5 * time.Minute); s.probes > 120 {
+		t.Errorf("%d probes in five idle minutes, want at most 120", s.probes)
 	}
 	s.mtu = 0
 	s.advance(time.Minute)
