@@ -1,0 +1,69 @@
+//go:build linux
+
+package e2e
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// TestClusterFollowsAddressChange changes the IP addresses of two running nodes. The node that detects its address
+// rejoins with the new one. The node that has the old address in its config reports that until the address returns.
+func TestClusterFollowsAddressChange(t *testing.T) {
+	c := newCluster(t, 3, 0, 1, "")
+	first, detected := c.nodes[0], c.nodes[2]
+	configured := c.addNode(c.key, "  advertise: "+lab.MXAddr4(3).String()+"\n", noLogConfig)
+	c.startAll(configured)
+	c.awaitMembership(c.nodes...)
+
+	detected.replaceAddr(lab.MXAddr4(2), lab.MXAddr4(4))
+	configured.replaceAddr(lab.MXAddr4(3), lab.MXAddr4(5))
+	first.mustCtl("block", c.nextSources(1)[0].String())
+	detected.mustCtl("block", c.nextSources(1)[0].String())
+	c.eventually("the node advertises its new address", func() bool {
+		k := detected.tryStatus().Cluster
+		return k != nil && k.Addr == lab.MXAddr4(4).String()+":7946"
+	})
+	if got := c.awaitConvergence(c.nodes[:3]...); len(got) != 2 {
+		t.Errorf("after the address change, the nodes have %d entries, want 2", len(got))
+	}
+
+	warns := func() bool {
+		return slices.ContainsFunc(configured.status().Warnings, func(w string) bool {
+			return strings.Contains(w, lab.MXAddr4(3).String()+" is no longer an address of this host")
+		})
+	}
+	c.eventually("the node reports that its configured address is gone", warns)
+	configured.replaceAddr(lab.MXAddr4(5), lab.MXAddr4(3))
+	c.eventually("the warning is cleared", func() bool { return !warns() })
+}
+
+// replaceAddr replaces an IPv4 address of the node's interface with another one in the same subnet.
+func (r *rig) replaceAddr(from, to netip.Addr) {
+	r.t.Helper()
+	err := r.host.Do(func() error {
+		link, err := netlink.LinkByName("eth0")
+		if err != nil {
+			return err
+		}
+		list, err := netlink.AddrList(link, netlink.FAMILY_V4)
+		if err != nil {
+			return err
+		}
+		addr := list[slices.IndexFunc(list, func(a netlink.Addr) bool { return a.IP.String() == from.String() })]
+		if err := netlink.AddrDel(link, &addr); err != nil {
+			return err
+		}
+		addr.IP = to.AsSlice()
+		return netlink.AddrAdd(link, &addr)
+	})
+	if err != nil {
+		r.t.Fatalf("replacing %s with %s: %v", from, to, err)
+	}
+}
