@@ -60,6 +60,6 @@ check() {
 }
 
 bad=0
-check 'agent/cmdline agent/hint' < <("$go" list -f '{{.ImportPath}} {{join .Imports " "}}' ./...)
-check "agent/cmdline agent/hint scripts/* $in/*test" < <("$go" list -f '{{.ImportPath}} {{join .TestImports " "}}' ./...)
+check 'agent/cmdline agent/hint internal/*' < <("$go" list -f '{{.ImportPath}} {{join .Imports " "}}' ./...)
+check "agent/cmdline agent/hint internal/* scripts/* $in/*test" < <("$go" list -f '{{.ImportPath}} {{join .TestImports " "}}' ./...)
 exit "$bad"
