@@ -30,6 +30,15 @@ func parseAddress(text string) (netipx.IPRange, error) {
 	return netipx.RangeOfPrefix(p), err
 }
 
+// isPlainAddress reports whether text is one IP address or CIDR.
+func isPlainAddress(text string) bool {
+	if strings.ContainsAny(text, " \t,;") { // avoids the cost of formatting an error
+		return false
+	}
+	_, err := block.ParsePrefix(text)
+	return err == nil
+}
+
 // addressPattern matches IP addresses, networks and ranges, including mistyped ones. It does not match dates, times or
 // host names.
 var addressPattern = regexp.MustCompile(`(?i)^[!\[]?(\d+\.\d+\.\d+\.[\d*]+|[\da-f:]*[\da-f]::[\da-f:.]*|::[\da-f:.]+|([\da-f]{1,4}:){7}[\da-f]+)]?([-/:][\da-f.:]*)?\.?$`)

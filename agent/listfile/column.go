@@ -54,7 +54,7 @@ type undecidedLabel struct {
 func (r *textReader) applyToRow(a action) {
 	r.apply(r.lastStart, r.len(), a)
 	for i := r.lastStart; i < r.len(); i++ {
-		r.details[i].ordered = true
+		r.at(i).ordered = true
 	}
 }
 
@@ -67,7 +67,7 @@ func (r *textReader) addLabel(index int, text string, l label) {
 		r.columns = append(r.columns, column{})
 	}
 	c := &r.columns[index]
-	c.addLength(r.prefixes[r.lastStart], r.line, text)
+	c.addLength(r.at(r.lastStart).prefix(), r.line, text)
 	switch l.certainty {
 	case remark:
 		c.remark.setOnce(r.line, text)

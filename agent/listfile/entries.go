@@ -2,10 +2,14 @@ package listfile
 
 import (
 	"fmt"
+	"iter"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"go4.org/netipx"
+
+	"github.com/mxshield/mxshield/agent/block"
 )
 
 // maxPrefixes limits the size of a list. A range on a single line can expand to two hundred prefixes, so a short file
@@ -19,37 +23,56 @@ type entries struct {
 	wanted action // reject for a blocklist, permit for an allowlist
 	line   int    // number of the line being read
 
-	// These slices are parallel, so that prefixes can become the result without being copied.
-	prefixes []netip.Prefix // an invalid prefix stands for a skipped entry that is not an address
-	details  []detail
+	// The entries are stored in chunks, because growing one slice would need several times its size in memory.
+	chunks []*[chunkSize]entry
+	count  int
 }
 
-type detail struct {
+const chunkSize = 1 << 10
+
+// An entry is a prefix with its details, in a compact form without pointers.
+type entry struct {
+	addr      [16]byte // IPv4 addresses are mapped to IPv6
 	line      int32
+	bits      uint8 // prefix length, or noPrefix
 	action    action
 	ordered   bool // the entry is in a table in which the first match wins
 	continued bool // the prefix belongs to the same range as the previous one
 }
 
+// noPrefix marks a skipped entry that is not an address.
+const noPrefix = 0xff
+
+func (e *entry) prefix() netip.Prefix {
+	if e.bits == noPrefix {
+		return netip.Prefix{}
+	}
+	return netip.PrefixFrom(netip.AddrFrom16(e.addr).Unmap(), int(e.bits))
+}
+
 // add adds an IP address, a CIDR or a range.
 func (e *entries) add(text string, a action) error {
+	if !strings.Contains(text, "-") {
+		p, err := block.ParsePrefix(text)
+		if err != nil {
+			return err
+		}
+		return e.addPrefix(p, entry{action: a})
+	}
 	r, err := parseAddress(text)
 	if err != nil {
 		return err
 	}
-	if p, ok := r.Prefix(); ok {
-		return e.addPrefix(p, detail{action: a})
-	}
 	for i, p := range r.Prefixes() {
-		if err := e.addPrefix(p, detail{action: a, continued: i > 0}); err != nil {
+		if err := e.addPrefix(p, entry{action: a, continued: i > 0}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (e *entries) addAll(words []string, a action) error {
-	for _, w := range words {
+func (e *entries) addAll(words iter.Seq[string], a action) error {
+	for w := range words {
 		if err := e.add(w, a); err != nil {
 			return err
 		}
@@ -57,16 +80,26 @@ func (e *entries) addAll(words []string, a action) error {
 	return nil
 }
 
-func (e *entries) addPrefix(p netip.Prefix, d detail) error {
-	if len(e.prefixes) >= maxPrefixes {
+// addPrefix adds an entry with the prefix p and the other fields of details. The prefix may be invalid.
+func (e *entries) addPrefix(p netip.Prefix, details entry) error {
+	if e.count == maxPrefixes {
 		return errTooManyEntries
 	}
-	d.line = int32(e.line)
-	e.prefixes, e.details = append(e.prefixes, p), append(e.details, d)
+	if e.count%chunkSize == 0 {
+		e.chunks = append(e.chunks, new([chunkSize]entry))
+	}
+	details.addr, details.bits, details.line = p.Addr().As16(), noPrefix, int32(e.line)
+	if p.IsValid() {
+		details.bits = uint8(p.Bits())
+	}
+	*e.at(e.count) = details
+	e.count++
 	return nil
 }
 
-func (e *entries) len() int { return len(e.prefixes) }
+func (e *entries) len() int { return e.count }
+
+func (e *entries) at(i int) *entry { return &e.chunks[i/chunkSize][i%chunkSize] }
 
 // includes reports whether entries with the action a belong to the result.
 func (e *entries) includes(a action) bool { return a == noAction || a == e.wanted }
@@ -82,7 +115,7 @@ func (e *entries) combine(a, b action) action {
 // apply gives an action to the entries with indexes from start up to end.
 func (e *entries) apply(start, end int, a action) {
 	for i := start; i < end; i++ {
-		e.details[i].action = e.combine(e.details[i].action, a)
+		e.at(i).action = e.combine(e.at(i).action, a)
 	}
 }
 
@@ -90,11 +123,10 @@ func (e *entries) apply(start, end int, a action) {
 func (e *entries) result() (List, error) {
 	var l List
 	except := e.exceptions()
-	if len(except.sorted) == 0 {
-		l.Prefixes = e.prefixes[:0]
-	}
-	for i, p := range e.prefixes {
-		d := e.details[i]
+	l.Prefixes = slices.Grow(l.Prefixes, e.count-len(except.sorted))
+	for i := range e.count {
+		d := e.at(i)
+		p := d.prefix()
 		parts := []netip.Prefix{p}
 		if !e.includes(d.action) || except.precedes(p, i) {
 			l.countSpared(d)
@@ -117,7 +149,7 @@ func (e *entries) result() (List, error) {
 	return l, nil
 }
 
-func (l *List) countSpared(d detail) {
+func (l *List) countSpared(d *entry) {
 	if d.continued {
 		return
 	}
@@ -141,11 +173,12 @@ type exceptionSet struct {
 
 func (e *entries) exceptions() *exceptionSet {
 	s := &exceptionSet{firstIndex: map[netip.Prefix]int{}, split: map[netip.Prefix]bool{}}
-	for i, p := range e.prefixes {
-		d := e.details[i]
+	for i := range e.count {
+		d := e.at(i)
 		if e.includes(d.action) || d.action == inactive {
 			continue
 		}
+		p := d.prefix()
 		s.sorted = append(s.sorted, p)
 		if _, seen := s.firstIndex[p]; d.ordered && !seen {
 			s.firstIndex[p] = i

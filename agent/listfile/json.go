@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // A jsonReader reads the JSON of cscli, Spamhaus, AbuseIPDB, mailcow and mxshield, and JSON of a similar form. It
@@ -29,7 +31,7 @@ const maxJSONDepth = 100
 // readJSON adds the entries in one or more JSON values to list.
 func readJSON(list *entries, in io.Reader) error {
 	r := &jsonReader{entries: list}
-	r.decoder = json.NewDecoder(io.TeeReader(in, &r.pending))
+	r.decoder = bounded.NewJSONDecoder(io.TeeReader(in, &r.pending))
 	r.decoder.UseNumber()
 	for {
 		t, err := r.token()
@@ -263,7 +265,7 @@ func (r *jsonReader) readString(o *jsonObject, key, text string) error {
 // addObject adds the entry that an object describes.
 func (r *jsonReader) addObject(o *jsonObject) error {
 	if o.hasValue && o.scope != "" && !strings.EqualFold(o.scope, "ip") && !strings.EqualFold(o.scope, "range") {
-		return r.addPrefix(netip.Prefix{}, detail{action: inactive}) // CrowdSec also has decisions for countries and users
+		return r.addPrefix(netip.Prefix{}, entry{action: inactive}) // CrowdSec also has decisions for countries and users
 	}
 	// mailcow repeats the first address of "network" in "ip".
 	entry := slices.MaxFunc(o.addresses, func(a, b sample) int { return cmp.Compare(len(a.text), len(b.text)) })
@@ -279,7 +281,7 @@ func (r *jsonReader) addObject(o *jsonObject) error {
 	if err := r.add(entry.text, o.ownAction); err != nil {
 		return err
 	}
-	if o.extent.line > 0 && !repeatsExtent(r.prefixes[start], o.extent.text) {
+	if o.extent.line > 0 && !repeatsExtent(r.at(start).prefix(), o.extent.text) {
 		return fmt.Errorf("ambiguous entry: %.40q may be the extent of %.50q; write networks in CIDR notation", o.extent.text, entry.text)
 	}
 	r.line = end

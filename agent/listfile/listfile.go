@@ -19,6 +19,9 @@
 //
 // An ambiguous line is an error. So is a line in any other format, so that a truncated list or an HTML page is not
 // mistaken for a valid list.
+//
+// A list may have 4,194,304 entries and 256 MB. A line, or the text between two entries, may have 32 MB, and a JSON
+// string 1 MB.
 package listfile
 
 import (
@@ -33,6 +36,8 @@ import (
 
 	bom "golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
+
+	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // unroutablePrefixes are networks from which no mail client on the Internet connects (RFC 6890, RFC 5771, RFC 4291).
@@ -67,8 +72,9 @@ func Read(r io.Reader) (l List, err error) { return read(r, reject) }
 func ReadAllowlist(r io.Reader) (List, error) { return read(r, permit) }
 
 func read(r io.Reader, wanted action) (List, error) {
-	in := bufio.NewReaderSize(transform.NewReader(r, bom.BOMOverride(transform.Nop)), 64<<10)
 	list := &entries{wanted: wanted, line: 1}
+	text := transform.NewReader(bounded.NewReader(r, bounded.MaxInput), bom.BOMOverride(transform.Nop))
+	in := bufio.NewReaderSize(&progressReader{in: text, list: list}, 64<<10)
 	indent := 0
 	for {
 		b, err := in.Peek(1)
@@ -96,28 +102,40 @@ func read(r io.Reader, wanted action) (List, error) {
 	return list.result()
 }
 
-// maxLineBytes is the maximum length of a line. It is large because fail2ban-client prints all addresses on one line.
-const maxLineBytes = 32 << 20
+// maxBytesPerEntry limits the input from one entry to the next, so that endless input without entries fails early. It
+// is large because fail2ban-client prints all addresses on one line.
+const maxBytesPerEntry = 32 << 20
 
-// nextLine returns the next line without its line ending. It avoids bufio.Scanner, which would rescan a long line
-// repeatedly.
-func nextLine(in *bufio.Reader) (string, error) {
-	var parts []string
-	for size := 0; ; {
-		part, more, err := in.ReadLine()
-		if errors.Is(err, io.EOF) && parts != nil {
-			return strings.Join(parts, ""), nil
-		}
-		if size += len(part); err == nil && size > maxLineBytes {
-			err = fmt.Errorf("line is longer than %d MB", maxLineBytes>>20)
-		}
-		if err != nil {
-			return "", err
-		}
-		if parts = append(parts, string(part)); !more {
-			return strings.Join(parts, ""), nil
-		}
+var errNoEntry = fmt.Errorf("a line, or the text between two entries, is longer than %d MB", maxBytesPerEntry>>20)
+
+// A progressReader fails if a list does not grow while maxBytesPerEntry bytes are read.
+type progressReader struct {
+	in         io.Reader
+	list       *entries
+	entryCount int // length of the list at the last read
+	byteCount  int // bytes read since that length changed
+}
+
+func (r *progressReader) Read(p []byte) (int, error) {
+	if r.list.len() > r.entryCount {
+		r.entryCount, r.byteCount = r.list.len(), 0
 	}
+	if r.byteCount > maxBytesPerEntry {
+		return 0, errNoEntry
+	}
+	n, err := r.in.Read(p)
+	r.byteCount += n
+	return n, err
+}
+
+// nextLine returns the next line without its line feed. Unlike bufio.Reader.ReadLine, it does not return the part of a
+// line that precedes an error.
+func nextLine(in *bufio.Reader) (string, error) {
+	line, err := in.ReadString('\n')
+	if errors.Is(err, io.EOF) && line != "" {
+		err = nil
+	}
+	return strings.TrimSuffix(line, "\n"), err
 }
 
 // looksLikeJSON reports whether head is the start of JSON. The output of fail2ban is similar but uses single quotes.

@@ -3,6 +3,7 @@ package listfile
 import (
 	"encoding/binary"
 	"fmt"
+	"io"
 	"net/netip"
 	"runtime"
 	"slices"
@@ -158,5 +159,57 @@ func TestReadLimitsPrefixCount(t *testing.T) {
 	l, err := Read(strings.NewReader(strings.Repeat(line, 25_000)))
 	if err == nil || !strings.Contains(err.Error(), "more than") || len(l.Prefixes) > maxPrefixes {
 		t.Errorf("%d prefixes, %v", len(l.Prefixes), err)
+	}
+}
+
+// An endless reader repeats its text, and counts the bytes that were read.
+type endless struct {
+	text  string
+	count int
+}
+
+func (e *endless) Read(p []byte) (int, error) {
+	n := copy(p, e.text[e.count%len(e.text):])
+	e.count += n
+	return n, nil
+}
+
+func TestReadRejectsEndlessInput(t *testing.T) {
+	for _, c := range []struct {
+		start, repeated, want string
+		maxMB                 int
+	}{
+		{`["`, "x", "a JSON value is larger than the limit of 1 MB", 2},
+		{`[{"ip":1`, "1", "a JSON value is larger than the limit of 1 MB", 2},
+		{`["192.0.2.7",`, " ", "a JSON value is larger than the limit of 1 MB", 2},
+		{`["192.0.2.7",`, `"` + strings.Repeat("x", 1000) + `",`, errNoEntry.Error(), 33},
+		{"192.0.2.7 ", "x", errNoEntry.Error(), 33},
+		{"192.0.2.7\n", "#" + strings.Repeat("x", 1000) + "\n", errNoEntry.Error(), 33},
+		{"", "192.0.2.7\n#" + strings.Repeat("x", 10_000) + "\n", "the input is larger than the limit of 256 MB", 257},
+	} {
+		if testing.Short() && c.maxMB > 2 {
+			continue
+		}
+		in := &endless{text: strings.Repeat(c.repeated, 1+4096/len(c.repeated))}
+		_, err := Read(io.MultiReader(strings.NewReader(c.start), in))
+		if err == nil || !strings.Contains(err.Error(), c.want) || in.count > c.maxMB<<20 {
+			t.Errorf("%q and endless %.20q: got %v after %d MB, want %q within %d MB", c.start, c.repeated, err, in.count>>20, c.want, c.maxMB)
+		}
+	}
+}
+
+// BenchmarkRead reads a small list, the longest list, and a list with one entry more.
+func BenchmarkRead(b *testing.B) {
+	const line = "198.51.100.7\n"
+	for _, n := range []int{maxPrefixes / 16, maxPrefixes, maxPrefixes + 1} {
+		text := strings.Repeat(line, n)
+		b.Run(fmt.Sprint("entries=", n), func(b *testing.B) {
+			b.ReportAllocs()
+			for b.Loop() {
+				if _, err := Read(strings.NewReader(text)); (err != nil) != (n > maxPrefixes) {
+					b.Fatalf("reading %d entries returned the error %v", n, err)
+				}
+			}
+		})
 	}
 }

@@ -49,7 +49,7 @@ func (r *textReader) readRow(line, first, rest string) error {
 		return err
 	}
 	if len(more) > 0 {
-		return r.addAll(more, noAction)
+		return r.addAll(slices.Values(more), noAction)
 	}
 	if rest == "" {
 		r.last = bareLine
@@ -163,7 +163,7 @@ func (r *textReader) readNamedFields(line string) (bool, error) {
 		}
 		return false, nil
 	}
-	if err := r.addAll(addresses, noAction); err != nil {
+	if err := r.addAll(slices.Values(addresses), noAction); err != nil {
 		return true, err
 	}
 	for i := 1; i < len(fields); i++ {
@@ -186,7 +186,7 @@ func (r *textReader) readNamedField(column int, text string) error {
 		return fmt.Errorf("unknown action %.40q in column %.40q", text, name)
 	case isActionName(name):
 		a = l.action
-	case isExtentName(name) && !repeatsExtent(r.prefixes[r.lastStart], text), column == 1 && continuesAddress(text):
+	case isExtentName(name) && !repeatsExtent(r.at(r.lastStart).prefix(), text), column == 1 && continuesAddress(text):
 		return fmt.Errorf("ambiguous line: %.40q in column %.40q may be part of the entry; put the IP address, CIDR or range in the first column only", text, name)
 	case a == noAction:
 		if l.certainty != certain && l.certainty != possible || strings.ContainsFunc(text, unicode.IsSpace) {

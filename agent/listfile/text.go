@@ -58,6 +58,10 @@ func (r *textReader) readLine(line string, indent int) error {
 	if line == "" || line[0] == '#' || line[0] == ';' || strings.Trim(line, `,"`) == "" {
 		return nil
 	}
+	if r.header == nil && indent <= r.lastIndent && isPlainAddress(line) { // fast path for the most common kind of line
+		r.last, r.lastIndent, r.lastStart = bareLine, indent, r.len()
+		return r.add(line, noAction)
+	}
 	first, rest := cutAddress(line)
 	if indent > r.lastIndent {
 		if ok, err := r.readContinuation(line, first); ok {
@@ -78,7 +82,7 @@ func (r *textReader) readLine(line string, indent int) error {
 		return r.readFail2banJails(line)
 	case strings.Contains(line, "IP list:"):
 		_, banned, _ := strings.Cut(cutComment(line), "IP list:")
-		return r.addAll(strings.Fields(banned), noAction)
+		return r.addAll(strings.FieldsSeq(banned), noAction)
 	case fail2banStatusPattern.MatchString(line):
 		return nil
 	case line[0] == '!':
@@ -117,15 +121,19 @@ func (r *textReader) readFail2banJails(line string) error {
 	if !strings.HasSuffix(strings.TrimSpace(cutComment(line)), "}]") {
 		return errors.New("the output of fail2ban-client is truncated")
 	}
-	parts := strings.Split(line, "'")
-	for i := 1; i+1 < len(parts); i += 2 {
-		if !strings.HasPrefix(parts[i+1], ":") {
-			if err := r.add(parts[i], noAction); err != nil {
+	for {
+		_, line, _ = strings.Cut(line, "'")
+		quoted, rest, ok := strings.Cut(line, "'")
+		if !ok {
+			return nil
+		}
+		if !strings.HasPrefix(rest, ":") {
+			if err := r.add(quoted, noAction); err != nil {
 				return err
 			}
 		}
+		line = rest
 	}
-	return nil
 }
 
 // An ipset holds the properties of a set that apply to all of its elements.
