@@ -78,7 +78,7 @@ const copyKeyHint = "copy the key file from an existing node; on the first node 
 
 // readKeys reads a key file, which has one or two keys, one per line, with the active key first.
 func readKeys(path string) ([][]byte, error) {
-	f, err := os.Open(path)
+	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // O_NONBLOCK avoids blocking on a FIFO
 	if err != nil {
 		text := copyKeyHint + path + "` to create it"
 		if errors.Is(err, fs.ErrPermission) {

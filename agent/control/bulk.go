@@ -2,7 +2,6 @@ package control
 
 import (
 	"bufio"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // An OrderAgent is an [Agent] that applies many blocks, unblocks and allows in one bulk request.
@@ -182,7 +182,7 @@ func (s *Server) serveBulk(w http.ResponseWriter, r *http.Request, answer func()
 }
 
 func readOrders(body io.Reader) (list []Order, err error) {
-	d := json.NewDecoder(bufio.NewReaderSize(body, 64<<10))
+	d := bounded.NewJSONDecoder(bufio.NewReaderSize(body, 64<<10))
 	d.DisallowUnknownFields()
 	for {
 		var o Order

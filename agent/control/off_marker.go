@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/google/renameio/v2"
+
+	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // Marker is the content of the file that keeps packet dropping disabled. `mxshieldctl off` writes the file and
@@ -39,18 +41,19 @@ const maxMarkerSize = 64 << 10
 // file also keeps dropping disabled, because an operator must have run `mxshieldctl off` to create it.
 func ReadMarker(dir string) (*Marker, error) {
 	path := filepath.Join(dir, MarkerName)
-	b, err := os.ReadFile(path)
+	b, err := bounded.ReadFile(path, maxMarkerSize)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
-	if err != nil {
+	corrupt := errors.Is(err, bounded.ErrTooLarge)
+	if err != nil && !corrupt {
 		return nil, fmt.Errorf("cannot read the marker file of `mxshieldctl off`: %w", err)
 	}
-	if fi, err := os.Stat(path); len(b) == 0 && err == nil {
+	if fi, err := os.Stat(path); len(b) == 0 && !corrupt && err == nil {
 		return &Marker{Off: Off{Since: fi.ModTime(), By: "unknown", Reason: "details not saved because the disk was full"}}, nil
 	}
 	m := new(Marker)
-	if len(b) > maxMarkerSize || json.Unmarshal(b, m) != nil {
+	if corrupt || json.Unmarshal(b, m) != nil {
 		fi, err := os.Stat(path)
 		m = &Marker{Off: Off{By: "unknown", Reason: "marker file " + path + " is corrupt"}}
 		if err == nil {

@@ -1,11 +1,11 @@
 package config
 
 import (
-	"os"
 	"regexp"
 	"strings"
 
 	"github.com/mxshield/mxshield/gossip"
+	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // clusterSectionPattern matches the key `cluster` and all following lines that are indented, empty or comments.
@@ -20,8 +20,8 @@ var (
 // local protection. The section is removed textually, because it may not be valid YAML. The IP addresses in it are
 // allowlisted, because peers must never be blocked. ok is false if the rest of the file also has errors.
 func ReadStandalone(path string) (cfg *Config, ok bool) {
-	src, err := os.ReadFile(path)
-	if err != nil || len(src) > maxFileSize {
+	src, err := bounded.ReadFile(path, maxFileSize)
+	if err != nil {
 		return nil, false
 	}
 	var peers Fallback

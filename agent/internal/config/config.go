@@ -8,7 +8,6 @@ package config
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"net/netip"
 	"os"
@@ -21,6 +20,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // DefaultPath is the default location of the config file.
@@ -229,20 +229,14 @@ func Default() *Config {
 // Read reads and validates the config file at path. A missing file is an error if the path was given explicitly;
 // otherwise Read returns the defaults. All errors in the file are returned together, each as an *Error.
 func Read(path string, explicit bool) (*Config, error) {
-	f, err := os.Open(path)
-	if errors.Is(err, os.ErrNotExist) && !explicit {
+	src, err := readFileOrPipe(path)
+	switch {
+	case errors.Is(err, os.ErrNotExist) && !explicit:
 		return Default().withFormats(path)
-	}
-	if err != nil {
-		return nil, newReadError(path, err)
-	}
-	defer f.Close()
-	src, err := io.ReadAll(io.LimitReader(f, maxFileSize+1))
-	if err != nil {
-		return nil, newReadError(path, err)
-	}
-	if len(src) > maxFileSize {
+	case errors.Is(err, bounded.ErrTooLarge):
 		return nil, &Error{File: path, Text: fmt.Sprintf("the file is larger than %d bytes", maxFileSize), Hint: longAllowlistHint}
+	case err != nil:
+		return nil, newReadError(path, err)
 	}
 	c, err := Parse(path, src)
 	if err != nil {

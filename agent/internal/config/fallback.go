@@ -3,19 +3,19 @@ package config
 import (
 	"cmp"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // Fallback holds the settings that still apply when the config file is invalid, chiefly those that prevent blocks.
 type Fallback struct {
 	DryRun    bool
-	Allow     []netip.Prefix
+	Allow     []netip.Prefix    // may contain duplicates
 	DNSAllows []dnsallow.Sender // spf:, domain: and host: allowlist entries
 
 	statePath, socketPath, pinDir string // paths of the state file, the control socket and the BPF pins
@@ -25,8 +25,8 @@ type Fallback struct {
 // because the file may not be valid YAML. It accepts the common list notations, and never allowlists an address that a
 // corrected file would not.
 func ReadFallback(path string) (m Fallback) {
-	src, err := os.ReadFile(path)
-	if err != nil || len(src) > maxFileSize {
+	src, err := bounded.ReadFile(path, maxFileSize)
+	if err != nil {
 		return m
 	}
 	inAllow := false
@@ -77,7 +77,7 @@ func (m *Fallback) FrozenConfig() *Config {
 func (m *Fallback) addAllowEntries(line string) {
 	for _, word := range strings.FieldsFunc(line, func(r rune) bool { return strings.ContainsRune(" \t,[]\"'", r) }) {
 		if p, err := block.ParsePrefix(word); err == nil {
-			if p.Bits() >= minAllowBits(p) && !slices.Contains(m.Allow, p) {
+			if p.Bits() >= minAllowBits(p) {
 				m.Allow = append(m.Allow, p)
 			}
 		} else if s, err := dnsallow.Parse(word); err == nil && len(m.DNSAllows) < maxDNSAllows && !slices.Contains(m.DNSAllows, s) {
@@ -89,8 +89,13 @@ func (m *Fallback) addAllowEntries(line string) {
 // ApplyFallback merges the dry-run setting and the allowlist entries of m into c.
 func (c *Config) ApplyFallback(m Fallback) {
 	c.DryRun = c.DryRun || m.DryRun
+	allowed := map[netip.Prefix]bool{}
+	for _, a := range c.Allow {
+		allowed[a.Prefix] = true
+	}
 	for _, p := range m.Allow {
-		if !slices.ContainsFunc(c.Allow, func(a Allow) bool { return a.Prefix == p }) {
+		if !allowed[p] {
+			allowed[p] = true
 			c.Allow = append(c.Allow, Allow{Prefix: p})
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // maxFormats limits the number of format files in a directory.
@@ -91,12 +92,15 @@ func readFormats(dir string, explicit bool) (*format.Set, error) {
 }
 
 func readFormat(path string) (*format.Format, error) {
-	src, err := os.ReadFile(path)
-	if err != nil {
+	src, err := bounded.ReadFile(path, maxFileSize)
+	switch {
+	case errors.Is(err, bounded.ErrTooLarge):
+		const advice = "keep one sample line for each pattern, not a whole log"
+		return nil, &Error{File: path, Text: "the file is larger than 1 MB", Hint: advice}
+	case errors.Is(err, bounded.ErrNotRegular):
+		return nil, &Error{File: path, Text: "not a regular file", Hint: "move it out of the formats directory"}
+	case err != nil:
 		return nil, newReadError(path, err)
-	}
-	if len(src) > maxFileSize {
-		return nil, &Error{File: path, Text: "the file is larger than 1 MB", Hint: "keep one sample line for each pattern, not a whole log"}
 	}
 	name, _, _ := strings.Cut(filepath.Base(path), ".")
 	f, problems := maillog.ReadFormat(name, normalizeText(src))

@@ -3,13 +3,12 @@ package geoip
 import (
 	"errors"
 	"fmt"
-	"io"
 	"net/netip"
-	"os"
-	"syscall"
 	"time"
 
 	"github.com/oschwald/maxminddb-golang/v2"
+
+	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // maxDatabaseSize is the size limit of a database file in bytes. The largest city databases are about 150 MB.
@@ -24,23 +23,9 @@ type database struct {
 }
 
 func readDatabase(path string) (*database, error) {
-	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // without O_NONBLOCK, opening a FIFO would wait for a writer
+	b, err := bounded.ReadFile(path, maxDatabaseSize)
 	if err != nil {
 		return nil, err
-	}
-	defer f.Close()
-	info, err := f.Stat()
-	switch {
-	case err != nil:
-		return nil, err
-	case !info.Mode().IsRegular():
-		return nil, errors.New("not a regular file")
-	case info.Size() > maxDatabaseSize:
-		return nil, fmt.Errorf("the file is too large: %d MB (maximum %d MB)", info.Size()>>20, maxDatabaseSize>>20)
-	}
-	b := make([]byte, info.Size())
-	if _, err := io.ReadFull(f, b); err != nil {
-		return nil, fmt.Errorf("the file was truncated while being read: %w", err)
 	}
 	r, err := maxminddb.OpenBytes(b)
 	if err != nil {

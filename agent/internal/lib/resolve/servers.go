@@ -3,14 +3,14 @@ package resolve
 import (
 	"bytes"
 	"errors"
-	"fmt"
-	"io"
 	"net/netip"
 	"os"
 	"slices"
 	"time"
 
 	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // server holds the address and health of one DNS server. The resolver's lock guards it.
@@ -161,17 +161,9 @@ var localServer = netip.MustParseAddrPort("127.0.0.1:53")
 // ReadConf returns the name servers in a file in resolv.conf(5) format. If the file has none, it returns the local
 // server.
 func ReadConf(path string) ([]netip.AddrPort, error) {
-	f, err := os.Open(path)
+	text, err := bounded.ReadFile(path, maxConfSize)
 	if err != nil {
 		return nil, err
-	}
-	defer f.Close()
-	text, err := io.ReadAll(io.LimitReader(f, maxConfSize+1))
-	if err != nil {
-		return nil, err
-	}
-	if len(text) > maxConfSize {
-		return nil, fmt.Errorf("%s is larger than %d bytes", path, maxConfSize)
 	}
 	conf, err := dns.ClientConfigFromReader(bytes.NewReader(text))
 	if err != nil {

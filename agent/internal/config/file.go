@@ -1,0 +1,43 @@
+package config
+
+import (
+	"errors"
+	"io"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/internal/bounded"
+)
+
+// writerTimeout is how long a FIFO may be without a writer.
+const writerTimeout = time.Second
+
+// readFileOrPipe reads a config file, which may be a pipe, as in `--config <(COMMAND)`.
+func readFileOrPipe(path string) ([]byte, error) {
+	// Without O_NONBLOCK, opening a FIFO would wait for a writer indefinitely. With it, a FIFO without a writer appears
+	// to be empty, and only poll(2) shows the difference.
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	ready := waitReadable(f, writerTimeout)
+	src, err := io.ReadAll(bounded.NewReader(f, maxFileSize))
+	if err == nil && len(src) == 0 && !ready {
+		return nil, errors.New("no process has written to this FIFO")
+	}
+	return src, err
+}
+
+// waitReadable reports whether f has data, or reaches its end, within the timeout.
+func waitReadable(f *os.File, timeout time.Duration) bool {
+	fds := []unix.PollFd{{Fd: int32(f.Fd()), Events: unix.POLLIN}}
+	for deadline := time.Now().Add(timeout); ; {
+		n, err := unix.Poll(fds, int(max(time.Until(deadline).Milliseconds(), 0)))
+		if !errors.Is(err, unix.EINTR) {
+			return n > 0
+		}
+	}
+}

@@ -1,0 +1,60 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+func TestReadRejectsUnboundedFiles(t *testing.T) {
+	huge := func(path string) error { return errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, 1<<40)) }
+	fifo := func(path string) error { return syscall.Mkfifo(path, 0o600) }
+	device := func(path string) error { return os.Symlink("/dev/zero", path) }
+	for _, c := range []struct {
+		file   string
+		create func(string) error
+		want   string
+	}{
+		{"conf.yaml", huge, "conf.yaml: the file is larger than"},
+		{"conf.yaml", device, "conf.yaml: the file is larger than"},
+		{"conf.yaml", fifo, "conf.yaml: no process has written to this FIFO"},
+		{"formats/a", huge, "formats/a: the file is larger than 1 MB"},
+		{"formats/a", device, "formats/a: not a regular file"},
+		{"formats/a", fifo, "formats/a: not a regular file"},
+	} {
+		dir := t.TempDir()
+		if err := errors.Join(os.Mkdir(filepath.Join(dir, "formats"), 0o700), c.create(filepath.Join(dir, c.file))); err != nil {
+			t.Fatal(err)
+		}
+		path := filepath.Join(dir, "conf.yaml")
+		if _, err := Read(path, false); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("Read returned the error %v, want %q", err, c.want)
+		}
+		// The agent tries these next.
+		if _, ok := ReadStandalone(path); ok || ReadFallback(path).DryRun {
+			t.Errorf("after %q, a fallback returned settings, want none", c.want)
+		}
+	}
+}
+
+func TestReadAcceptsPipe(t *testing.T) {
+	for text, wantDryRun := range map[string]bool{"dry_run: true\n": true, "": false} {
+		r, w, err := os.Pipe()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer r.Close()
+		go func() {
+			fmt.Fprint(w, text)
+			w.Close()
+		}()
+		c, err := Read(fmt.Sprint("/proc/self/fd/", r.Fd()), true)
+		if err != nil || c.DryRun != wantDryRun {
+			t.Errorf("reading %q from a pipe returned the error %v, want a config with dry_run %t", text, err, wantDryRun)
+		}
+	}
+}
