@@ -20,10 +20,11 @@
 package daemon
 
 import (
-	"context"
 	"os"
 	"os/signal"
 	"syscall"
+
+	"github.com/mxshield/mxshield/internal/signals"
 )
 
 // Main runs the program with the arguments of the process, and then exits.
@@ -32,8 +33,5 @@ func Main() {
 	// its log exits.
 	signal.Ignore(syscall.SIGPIPE)
 	setTimerSlack()
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	code := run(ctx, os.Args, os.Stdout, os.Stderr)
-	stop()
-	os.Exit(code)
+	os.Exit(run(signals.Context(), os.Args, os.Stdout, os.Stderr))
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 func complainCommands(c *ctl) []*cli.Command {
@@ -107,8 +108,8 @@ func isAddress(s string) bool {
 	return err == nil
 }
 
-// readMessage reads an email from the named file, or from standard input. It drains the input beyond the size limit, so
-// that the writing program does not get an error.
+// readMessage reads an email from the named file, or from standard input. It returns at most control.MaxComplaint
+// bytes. It drains the rest, up to bounded.MaxInput, so that the writing program does not get an error.
 func readMessage(name string, to *terminal) ([]byte, error) {
 	in := os.Stdin
 	if name != "" && name != "-" {
@@ -124,9 +125,10 @@ func readMessage(name string, to *terminal) ([]byte, error) {
 	} else if term.IsTerminal(int(in.Fd())) {
 		fmt.Fprintln(to.err, "Paste the message with its headers, then press Ctrl-D.")
 	}
-	text, err := io.ReadAll(io.LimitReader(in, control.MaxComplaint))
+	message := bounded.NewReader(in, bounded.MaxInput)
+	text, err := io.ReadAll(io.LimitReader(message, control.MaxComplaint))
 	if err == nil {
-		_, err = io.Copy(io.Discard, in)
+		_, err = io.Copy(io.Discard, message)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the message: %w", err)

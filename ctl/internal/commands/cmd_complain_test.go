@@ -3,6 +3,7 @@ package commands
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 func (d *fakeAgent) Complain(_ context.Context, _ string, c control.Complaint) (control.ComplaintResult, error) {
@@ -68,5 +70,11 @@ func TestComplainRetriesDroppedConnections(t *testing.T) {
 	var stdout, stderr bytes.Buffer
 	if code := run(t.Context(), []string{"mxshieldctl", "--socket", socket, "complain", "--later", mail}, &stdout, &stderr); code != exitOK {
 		t.Errorf("exit %d: %s", code, &stderr)
+	}
+}
+
+func TestReadMessageRejectsEndlessInput(t *testing.T) {
+	if _, err := readMessage("/dev/zero", nil); !errors.Is(err, bounded.ErrTooLarge) {
+		t.Errorf("reading /dev/zero returned %v, want %v", err, bounded.ErrTooLarge)
 	}
 }

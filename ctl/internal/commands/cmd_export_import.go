@@ -18,6 +18,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/internal/bounded"
 )
 
 // exportedEntry is the JSON form of a block or allowlist entry in the export and import commands.
@@ -116,11 +117,16 @@ func decodeExportedEntry(d *json.Decoder) (b exportedEntry, err error) {
 	return b, err
 }
 
+// maxImportEntries limits the entries of an import, which are held in memory until all are known to be valid. The agent
+// accepts only block.MaxManual of them, but expired ones do not count.
+const maxImportEntries = 10 * block.MaxManual
+
 // convertExportToOrders converts the output of the export command into block and allow requests, one JSON control.Order
 // per line.
 func convertExportToOrders(r io.Reader, skipKnown bool) ([]byte, error) {
 	var body bytes.Buffer
-	d, e := json.NewDecoder(transform.NewReader(r, unicode.BOMOverride(transform.Nop))), json.NewEncoder(&body)
+	text := transform.NewReader(bounded.NewReader(r, bounded.MaxInput), unicode.BOMOverride(transform.Nop))
+	d, e := bounded.NewJSONDecoder(text), json.NewEncoder(&body)
 	for n := 1; ; n++ {
 		b, err := decodeExportedEntry(d)
 		if errors.Is(err, io.EOF) {
@@ -128,6 +134,9 @@ func convertExportToOrders(r io.Reader, skipKnown bool) ([]byte, error) {
 		}
 		if err != nil {
 			return nil, fmt.Errorf("entry %d: %w", n, err)
+		}
+		if n > maxImportEntries {
+			return nil, fmt.Errorf("the file has more than %d entries", maxImportEntries)
 		}
 		o := control.Order{Kind: b.Kind, Prefix: b.Prefix, Until: b.Until, Reason: b.Reason, SkipKnown: skipKnown && b.Kind == block.Block}
 		// Send the scope (the ports to block) only if it differs from the agent's default for manual blocks.

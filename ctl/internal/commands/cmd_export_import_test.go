@@ -21,3 +21,11 @@ func TestImportErrorsDescribeTheFile(t *testing.T) {
 		}
 	}
 }
+
+func TestImportRejectsOverlongEntry(t *testing.T) {
+	text := `{"kind":"block","reason":"` + strings.Repeat("x", 2<<20)
+	const want = "entry 1: a JSON value is larger than the limit of 1 MB"
+	if _, err := convertExportToOrders(strings.NewReader(text), false); err == nil || err.Error() != want {
+		t.Errorf("importing a string of 2 MB returned %v, want %s", err, want)
+	}
+}

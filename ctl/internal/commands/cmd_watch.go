@@ -10,9 +10,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"os/signal"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -32,10 +30,8 @@ func watchCommand(c *ctl) *cli.Command {
 			"PROGRAM receives the lines on standard input, and the command exits when PROGRAM exits.\nSee `mxshieldctl manual integrations` for examples.",
 		Flags: []cli.Flag{&cli.StringFlag{Name: "after", Usage: "resume after `CURSOR`, the place field of an event in -o json output"}},
 		Action: func(x *cli.Context) error {
-			ctx, stop := signal.NotifyContext(x.Context, syscall.SIGINT, syscall.SIGTERM)
-			defer stop()
 			if x.NArg() == 0 {
-				return c.streamChanges(ctx, x.String("after"), "", c.out)
+				return c.streamChanges(x.Context, x.String("after"), "", c.out)
 			}
 			program := x.Args().First()
 			// The report function sends the agent the reason why the hook program failed. It ignores errors, because
@@ -48,7 +44,7 @@ func watchCommand(c *ctl) *cli.Command {
 				fmt.Fprintln(c.err, program, "is not reading its input")
 				report("the hook is not reading its input, so its blocklist is out of date")
 			}}
-			err := h.run(ctx, func(ctx context.Context, to io.Writer) error {
+			err := h.run(x.Context, func(ctx context.Context, to io.Writer) error {
 				return c.streamChanges(ctx, x.String("after"), program, to)
 			})
 			if err != nil && !errors.Is(err, control.ErrUnreachable) {

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/internal/signals"
 )
 
 // hookStallTimeout is how long a hook program may leave its input unread before it is reported as stalled. The report
@@ -54,7 +55,9 @@ func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writ
 		cancel()
 		written <- err
 	}()
+	release := signals.DelayExit() // the program must not outlive this process
 	ended := cmd.Wait()
+	release()
 	cancel()
 	w.Close() // This unblocks a pending write if a child of the program has inherited the pipe.
 	if err := <-written; err != nil && !errors.Is(err, syscall.EPIPE) && !errors.Is(err, os.ErrClosed) {

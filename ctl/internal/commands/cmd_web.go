@@ -4,16 +4,15 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"os/signal"
 	"os/user"
 	"path/filepath"
 	"strconv"
-	"syscall"
 
 	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/ctl/internal/web"
+	"github.com/mxshield/mxshield/internal/signals"
 )
 
 // defaultProxyUsers are the user names under which Linux distributions run web servers.
@@ -32,8 +31,7 @@ func webCommands(c *ctl) []*cli.Command {
 			if err := checkArgCount(x, 0, 0, "web"); err != nil {
 				return err
 			}
-			ctx, stop := signal.NotifyContext(x.Context, syscall.SIGINT, syscall.SIGTERM)
-			defer stop()
+			defer signals.DelayExit()() // requests in progress have two seconds to complete
 			o := web.Options{Listen: x.String("listen"), Socket: inheritedFlag(x, "socket"), Log: slog.New(slog.NewTextHandler(c.err, nil))}
 			var err error
 			if o.ProxyUIDs, err = lookupProxyUIDs(x.StringSlice("proxy-user")); err != nil {
@@ -43,10 +41,10 @@ func webCommands(c *ctl) []*cli.Command {
 				if !x.IsSet("listen") {
 					o.Listen = web.DefaultSenderListen
 				}
-				return web.NewSenderServer(o).Run(ctx)
+				return web.NewSenderServer(o).Run(x.Context)
 			}
 			o.OnListen = c.announceURL
-			return web.New(o).Run(ctx)
+			return web.New(o).Run(x.Context)
 		},
 	}}
 }

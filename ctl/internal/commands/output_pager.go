@@ -1,10 +1,16 @@
 package commands
 
 import (
+	"context"
 	"io"
 	"os"
 	"os/exec"
+	"os/signal"
 	"strings"
+	"syscall"
+	"time"
+
+	"github.com/mxshield/mxshield/internal/signals"
 )
 
 // showInPager displays text through $PAGER, as git does. Unless $LESS is set, it configures the less pager to print a
@@ -15,7 +21,13 @@ func (t *terminal) showInPager(text string) {
 		pager = "less"
 	}
 	if pager != "" && pager != "cat" {
-		cmd := exec.Command("sh", "-c", pager)
+		// The terminal sends SIGINT to the pager too, which may use it to cancel a search. Only SIGTERM ends both.
+		defer signals.DelayExit()()
+		ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+		defer stop()
+		cmd := exec.CommandContext(ctx, "sh", "-c", pager)
+		cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
+		cmd.WaitDelay = time.Second
 		cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(text), t.file, os.Stderr
 		cmd.Env = os.Environ()
 		if os.Getenv("LESS") == "" {
