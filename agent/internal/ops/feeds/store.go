@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -156,11 +157,28 @@ func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes)
 	return done, s.opts.State.Sync()
 }
 
+// rejectIfFull returns an error if a feed with this name would exceed the limit on the number of feeds.
+func (s *Store) rejectIfFull(name string) error {
+	active := s.opts.Table.Feeds()
+	isReplacement := slices.ContainsFunc(active, func(f block.FeedInfo) bool { return f.Name == name })
+	if len(active) < block.MaxFeeds || isReplacement {
+		return nil
+	}
+	return &control.Error{
+		Status: http.StatusConflict,
+		Text:   fmt.Sprintf("too many feeds (the limit is %d)", block.MaxFeeds),
+		Hint:   "remove a feed with `mxshieldctl feed remove NAME`, or merge several lists into one",
+	}
+}
+
 // setAndWrite puts a feed into the block table and, if write is true, writes the feed to its file. An error from the
 // block table is returned as err, and an error from writing the file as writeErr.
 func (s *Store) setAndWrite(feed *block.FeedList, now time.Time, write bool) (info block.FeedInfo, err, writeErr error) {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
+	if err := s.rejectIfFull(feed.Name); err != nil {
+		return info, err, nil
+	}
 	info, err = s.opts.Table.SetFeed(*feed, now)
 	if err != nil && info.Name == "" {
 		return info, err, nil

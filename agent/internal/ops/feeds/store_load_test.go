@@ -2,7 +2,10 @@ package feeds
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"log/slog"
+	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -11,6 +14,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/store"
@@ -178,5 +182,22 @@ func TestUnreadableFeedStaysInForceUntilItIsReplaced(t *testing.T) {
 				s.wantBlocked(true, "198.51.100.8")
 			})
 		})
+	}
+}
+
+func TestTooManyFeedsIsAConflict(t *testing.T) {
+	s := newRestartedStore(t)
+	for i := range block.MaxFeeds {
+		if _, err := s.opts.Table.SetFeed(block.FeedList{Name: fmt.Sprint("list", i)}, time.Now()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	_, err := s.SetFeed("root", control.FeedRequest{Name: "another"}, block.Prefixes{})
+	var apiErr *control.Error
+	if !errors.As(err, &apiErr) || apiErr.Status != http.StatusConflict || apiErr.Hint == "" {
+		t.Errorf("adding a feed beyond the limit returned %#v, want status 409 with a hint", err)
+	}
+	if _, err := s.Put(block.FeedList{Name: "list0"}, true); err != nil {
+		t.Errorf("replacing a feed at the limit returned %v, want success", err)
 	}
 }
