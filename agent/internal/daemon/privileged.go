@@ -107,7 +107,7 @@ func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
 			return perms, err
 		}
 		perms.Programs = []string{cfg.Notify.Command, cfg.DNS.OwnHook, cfg.AccountHook, cfg.UnlockHook}
-		perms.InspectContainers = func() (any, []*os.File, error) { return containers.Inspect(cfg) }
+		perms.InspectContainers = func() (any, []*os.File, error) { return containers.Inspect(ctx, cfg) }
 		if cfg.Cluster != nil && cfg.Cluster.KeyFile != "" {
 			perms.SaveKeys = func(text []byte) error {
 				file, err := privsep.ResolveTrusted(cfg.Cluster.KeyFile, 0)

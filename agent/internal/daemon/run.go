@@ -23,6 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/internal/signals"
 )
 
 // Serve runs an agent with cfg until ctx is done. The agent has no config file, so it cannot reload.
@@ -33,6 +34,7 @@ func Serve(ctx context.Context, cfg *config.Config, log *slog.Logger) error {
 // serve runs the agent until ctx is done. If a reloaded config requires it, serve restarts the agent with that config,
 // and reverts to the previous one if the restart fails.
 func serve(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.Logger) error {
+	defer signals.DelayExit()() // saving the state can take longer than a second
 	hup := make(chan os.Signal, 1)
 	signal.Notify(hup, syscall.SIGHUP) // register for SIGHUP first, because it terminates the process by default
 	defer signal.Stop(hup)
@@ -108,7 +110,7 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 		return err
 	}
 	o.Querier = o.Resolver
-	o.Containers = containers.Find(ctx, cfg)
+	o.Containers = containers.Start(ctx, cfg)
 	defer o.Containers.Close()
 	core, err := wiring.NewCore(ctx, o)
 	if err != nil {

@@ -15,12 +15,14 @@
 //
 // # Files
 //
-//	inspect.go    the search for containers, which runs as root
-//	macvlan.go    containers on macvlan and ipvlan networks
-//	processes.go  the processes of a network namespace
-//	postfix.go    reading Postfix's configuration from a container
-//	listeners.go  recognizing SMTP listeners on ports that are not protected
-//	select.go     deciding which containers serve the protected ports
-//	tracker.go    following containers as they start and stop
-//	status.go     the status line, and notes about what is unknown or not protected
+//	inspect.go     the steps and limits of an inspection, which runs as root
+//	namespaces.go  the search for containers among the network namespaces
+//	macvlan.go     containers on macvlan and ipvlan networks
+//	processes.go   the processes of a network namespace
+//	postfix.go     reading Postfix's configuration from a container
+//	listeners.go   recognizing SMTP listeners on ports that are not protected
+//	select.go      deciding which containers serve the protected ports
+//	tracker.go     following containers as they start and stop
+//	schedule.go    how often the Tracker inspects
+//	status.go      the status line, and notes about what is unknown or not protected
 package containers

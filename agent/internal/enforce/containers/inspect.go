@@ -1,17 +1,14 @@
 package containers
 
 import (
+	"context"
 	"errors"
-	"fmt"
-	"maps"
-	"net"
 	"net/netip"
 	"os"
-	"runtime"
 	"slices"
 	"sync"
+	"time"
 
-	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
@@ -24,6 +21,11 @@ const (
 	filesPerContainer = 1 + sessions.NamespaceFiles
 	// maxContainers keeps the files within the 253 that one message can pass (SCM_MAX_FD in unix(7)).
 	maxContainers = 40
+
+	// inspectTimeout limits a whole inspection. It is less than the 15 seconds that the agent waits for the root helper.
+	inspectTimeout = 10 * time.Second
+	// searchTimeout is the part of it for finding containers. The rest is for their processes and files.
+	searchTimeout = 8 * time.Second
 )
 
 // A Report is the result of Inspect.
@@ -43,6 +45,10 @@ type Report struct {
 	// Unprotected maps the address of a container to its SMTP ports that the config does not list. The zero address
 	// stands for the host.
 	Unprotected map[netip.Addr][]uint16
+	// Omitted holds the addresses of the containers that listen on a mail port but exceed maxContainers.
+	Omitted []netip.Addr
+	// TimedOut reports whether the time limit ended the inspection, so that containers or their details may be missing.
+	TimedOut bool
 }
 
 // A Container is a network namespace in which a process listens on a mail port.
@@ -61,12 +67,12 @@ type Container struct {
 }
 
 // Inspect finds the containers that listen on a mail port. It returns filesPerContainer open files for each. It needs
-// CAP_SYS_ADMIN and CAP_SYS_PTRACE.
-func Inspect(cfg *config.Config) (r Report, files []*os.File, err error) {
-	bridgesByID, err := attachedNamespaces()
-	if err != nil {
-		return r, nil, err
-	}
+// CAP_SYS_ADMIN and CAP_SYS_PTRACE. After inspectTimeout, or when ctx is done, it returns what it has found so far.
+func Inspect(ctx context.Context, cfg *config.Config) (r Report, files []*os.File, err error) {
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
+	defer cancel()
+	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
+	defer cancel()
 	host, others, err := listProcesses()
 	if err != nil {
 		return r, nil, err
@@ -76,173 +82,121 @@ func Inspect(cfg *config.Config) (r Report, files []*os.File, err error) {
 		return r, nil, err
 	}
 	listeners := onPorts(all, cfg.MXPorts)
-	r.HostForwards = host.hasOwner(portForwarders, listeners)
+	r.HostForwards = host.hasOwner(searchCtx, portForwarders, listeners)
 	r.HostServes, r.Confined = len(listeners) > 0 && !r.HostForwards, isConfined()
-	r.HostPostfix, r.HostReadError = host.readPostfixConfig(listeners)
-	r.addUnprotected(netip.Addr{}, host.unprotectedSMTPPorts(all, cfg))
-	r.Attached = len(bridgesByID)
-	published := host.dockerPorts(unprotectedListeners(all, cfg))
-	targets := sync.OnceValue(func() map[netip.AddrPort]uint16 {
-		// Without conntrack, selectServers draws conclusions from the listeners.
-		targets, _ := sessions.ForwardingTargets(cfg.CandidatePorts())
-		return targets
+	found, err := r.search(searchCtx, others, host.dockerPorts(searchCtx, all), cfg)
+	if err != nil {
+		return Report{}, nil, err
+	}
+	r.TimedOut = searchCtx.Err() != nil
+	r.limitContainers(found, cfg)
+
+	// A container with hung storage or with countless processes must not use up the time of the others.
+	var workers sync.WaitGroup
+	workers.Go(func() {
+		r.HostPostfix, r.HostReadError = host.readPostfixConfig(ctx, listeners)
+		r.addUnprotected(netip.Addr{}, host.unprotectedSMTPPorts(ctx, all, cfg))
 	})
-	for _, group := range others {
-		c, more, err := inspectNamespace(group, bridgesByID, cfg, targets)
-		switch {
-		case errors.Is(err, errNotAttached), errors.Is(err, os.ErrNotExist), errors.Is(err, unix.ESRCH):
+	for _, c := range found {
+		workers.Go(func() { c.inspectProcesses(ctx, cfg) })
+	}
+	workers.Wait()
+	r.TimedOut = r.TimedOut || ctx.Err() != nil
+
+	for _, c := range found {
+		r.addUnprotectedOf(c, cfg)
+		if !c.isReported {
 			continue
-		case err != nil:
+		}
+		more, err := c.openFiles()
+		if isGone(err) {
+			continue
+		}
+		if err != nil {
 			closeFiles(files)
 			return Report{}, nil, err
-		}
-		r.Visible++
-		if _, hasVeth := bridgesByID[c.NetnsID]; !hasVeth {
-			r.Attached++
-		}
-		r.addUnprotectedOf(&c, published, cfg)
-		if len(c.Ports) == 0 || len(r.Containers) == maxContainers {
-			closeFiles(more)
-			continue
 		}
 		r.Containers, files = append(r.Containers, c.Container), append(files, more...)
 	}
 	return r, files, nil
 }
 
-// portForwarders lists the programs that listen on a published port of the host on behalf of a container.
-var portForwarders = []string{"docker-proxy", "dockerd", "conmon", "kube-proxy"}
-
-// listVeths returns the veth interfaces whose peer is in another network namespace.
-func listVeths() ([]netlink.Link, error) {
-	links, err := netlink.LinkList()
-	if err != nil {
-		return nil, fmt.Errorf("cannot list the interfaces: %w", err)
-	}
-	return slices.DeleteFunc(links, func(l netlink.Link) bool { return l.Type() != "veth" || l.Attrs().NetNsID < 0 }), nil
-}
-
-// attachedNamespaces returns the IDs of the network namespaces behind this host, each with the indexes of its bridges.
-// It omits those on the way to the Internet, and guests that are bridged to that network: they are hosts in their own right.
-func attachedNamespaces() (map[int][]int, error) {
-	var uplinks []int
-	for _, anyPublicAddr := range []string{"1.0.0.0", "2400::"} {
-		routes, _ := netlink.RouteGet(net.ParseIP(anyPublicAddr)) // fails if the host has no such route
-		for _, r := range routes {
-			uplinks = append(uplinks, r.LinkIndex)
-		}
-	}
-	veths, err := listVeths()
-	bridgesByID := map[int][]int{}
-	for _, l := range veths {
-		if a := l.Attrs(); !slices.Contains(uplinks, a.Index) && (a.MasterIndex == 0 || !slices.Contains(uplinks, a.MasterIndex)) {
-			bridgesByID[a.NetNsID] = append(bridgesByID[a.NetNsID], a.MasterIndex)
-		}
-	}
-	return bridgesByID, err
-}
-
-var errNotAttached = errors.New("the network namespace is not attached to this host")
-
 // An inspectedContainer is a Container with the details that only Inspect needs.
 type inspectedContainer struct {
 	Container
-	addrs          []netip.Addr // all global addresses
-	otherSMTPPorts []uint16     // SMTP ports on which it listens and that the config does not list
+	group          *processGroup
+	addrs          []netip.Addr        // all global addresses
+	listeners      []sessions.Listener // on all ports
+	published      []publishedPort
+	isReported     bool     // whether it belongs in Report.Containers
+	otherSMTPPorts []uint16 // SMTP ports on which it listens and that the config does not list
 }
 
-// inspectNamespace describes the network namespace of a group of processes, and opens its files.
-func inspectNamespace(
-	group *processGroup, bridgesByID map[int][]int, cfg *config.Config, targets func() map[netip.AddrPort]uint16,
-) (c inspectedContainer, files []*os.File, err error) {
-	namespace, pidfd, err := group.open()
+// limitContainers chooses the containers to report. If too many listen on a mail port, it prefers those that are most
+// likely to receive mail from other hosts.
+func (r *Report) limitContainers(found []*inspectedContainer, cfg *config.Config) {
+	priority := func(c *inspectedContainer) int {
+		publishesMX := slices.ContainsFunc(c.published, func(p publishedPort) bool {
+			return slices.Contains(cfg.MXPorts, p.listener.Port)
+		})
+		switch {
+		case c.receivesAny(cfg.MXPorts), publishesMX:
+			return 0
+		case len(c.Forwarded) > 0:
+			return 1
+		case c.isReachable():
+			return 2
+		}
+		return 3
+	}
+	servers := slices.DeleteFunc(slices.Clone(found), func(c *inspectedContainer) bool { return len(c.Ports) == 0 })
+	slices.SortStableFunc(servers, func(a, b *inspectedContainer) int { return priority(a) - priority(b) })
+	for i, c := range servers {
+		c.isReported = i < maxContainers
+		if !c.isReported {
+			r.Omitted = append(r.Omitted, c.Addr)
+		}
+	}
+}
+
+// inspectProcesses sets the details that depend on the container's processes and files.
+func (c *inspectedContainer) inspectProcesses(ctx context.Context, cfg *config.Config) {
+	if c.isReported {
+		listeners := onPorts(c.listeners, c.Ports)
+		c.Postfix, c.ReadError = c.group.readPostfixConfig(ctx, listeners)
+		c.IsProxy = c.group.hasOwner(ctx, []string{"nginx", "haproxy"}, listeners)
+		if ctx.Err() != nil && c.Postfix == nil { // it may be a proxy, so the Tracker must keep the settings that it has
+			c.ReadError = errReadTimeout.Error()
+		}
+	}
+	if c.isReachable() {
+		c.otherSMTPPorts = c.group.unprotectedSMTPPorts(ctx, c.listeners, cfg)
+	}
+}
+
+// openFiles opens the container's filesPerContainer files.
+func (c *inspectedContainer) openFiles() (files []*os.File, err error) {
+	namespace, pidfd, err := c.group.openOldest()
 	if err != nil {
-		return c, nil, err
+		return nil, err
 	}
 	defer namespace.Close()
-	files = append(files, pidfd)
-	defer func() {
-		if err != nil {
-			closeFiles(files)
-		}
-	}()
-	c.Container = Container{Inode: group.namespaceInode, Parents: findParents(namespace), Forwarded: map[uint16]uint16{}}
-	if len(c.Parents) > 0 {
-		// The filter needs an ID to find the container's listener, and without a veth the host may have none yet. The
-		// value -1 lets the kernel choose. The call fails if the namespace already has an ID.
-		_ = netlink.SetNetNsIdByFd(int(namespace.Fd()), -1)
-	}
-	c.NetnsID, err = netlink.GetNetNsIdByFd(int(namespace.Fd()))
-	bridges, hasVeth := bridgesByID[c.NetnsID]
-	if err != nil || !hasVeth && len(c.Parents) == 0 {
-		return c, files, errNotAttached
-	}
-	c.Bridges = slices.DeleteFunc(bridges, func(index int) bool { return index == 0 })
-	var all []sessions.Listener
-	err = runInNamespace(namespace, func() error {
-		c.addrs = globalAddrs()
-		var err error
-		if all, err = sessions.Listeners(); err != nil {
-			return err
-		}
-		more, err := sessions.OpenNamespaceFiles()
-		files = append(files, more...)
+	err = runInNamespace(namespace, func() (err error) {
+		files, err = sessions.OpenNamespaceFiles()
 		return err
 	})
 	if err != nil {
-		return c, files, err
+		pidfd.Close()
+		return nil, err
 	}
-	if len(c.addrs) > 0 {
-		c.Addr = c.addrs[0]
-	}
-	for target, public := range targets() {
-		if slices.Contains(c.addrs, target.Addr()) {
-			c.Forwarded[target.Port()] = public
-		}
-	}
-	listeners := onPorts(all, slices.AppendSeq(cfg.CandidatePorts(), maps.Keys(c.Forwarded)))
-	c.Ports = portsOf(listeners)
-	c.IsProxy = group.hasOwner([]string{"nginx", "haproxy"}, listeners)
-	c.Postfix, c.ReadError = group.readPostfixConfig(listeners)
-	c.otherSMTPPorts = group.unprotectedSMTPPorts(all, cfg)
-	return c, files, nil
+	return slices.Insert(files, 0, pidfd), nil
 }
 
-// globalAddrs returns the global addresses of the calling thread's network namespace.
-func globalAddrs() (list []netip.Addr) {
-	addrs, _ := netlink.AddrList(nil, netlink.FAMILY_ALL) // an interrupted dump is repeated by the next inspection
-	for _, x := range addrs {
-		a, _ := netip.AddrFromSlice(x.IP)
-		if a.IsGlobalUnicast() {
-			list = append(list, a.Unmap())
-		}
-	}
-	return list
-}
+// isGone reports whether err means that the processes of a container have exited.
+func isGone(err error) bool { return errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH) }
 
-// runInNamespace calls f on a thread that has entered a network namespace.
-func runInNamespace(namespace *os.File, f func() error) error {
-	done := make(chan error)
-	go func() {
-		runtime.LockOSThread() // if the thread cannot return, it stays locked and ends with this goroutine
-		home, err := os.Open(ownNamespacePath)
-		if err != nil {
-			done <- err
-			return
-		}
-		defer home.Close()
-		if err = unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET); err != nil {
-			runtime.UnlockOSThread()
-			done <- fmt.Errorf("cannot enter the network namespace of a container: %w", err)
-			return
-		}
-		if err = f(); unix.Setns(int(home.Fd()), unix.CLONE_NEWNET) == nil {
-			runtime.UnlockOSThread()
-		}
-		done <- err
-	}()
-	return <-done
-}
+// portForwarders lists the programs that listen on a published port of the host on behalf of a container.
+var portForwarders = []string{"docker-proxy", "dockerd", "conmon", "kube-proxy"}
 
 func closeFiles(files []*os.File) {
 	for _, f := range files {

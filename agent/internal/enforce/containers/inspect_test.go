@@ -119,7 +119,8 @@ func (n *testNamespace) addContainer(kind, parent, prefix string) *testNamespace
 	n.do(func() error {
 		inside := netlink.NsFd(c.file.Fd())
 		if kind == "veth" {
-			return netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "veth0"}, PeerName: "net0", PeerNamespace: inside})
+			name := fmt.Sprint("veth", c.file.Fd())
+			return netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "net0", PeerNamespace: inside})
 		}
 		link, err := netlink.LinkByName(parent)
 		if err != nil {

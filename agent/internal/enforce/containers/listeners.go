@@ -2,9 +2,9 @@ package containers
 
 import (
 	"context"
+	"maps"
 	"net"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 
@@ -62,38 +62,41 @@ func postfixPorts(ctx context.Context, listeners []sessions.Listener, snapshot *
 
 // unprotectedSMTPPorts returns the ports that are not protected although the group accepts SMTP on them. The argument
 // all holds the listeners of the group's namespace. The result may contain duplicates.
-func (g *processGroup) unprotectedSMTPPorts(all []sessions.Listener, cfg *config.Config) []uint16 {
+func (g *processGroup) unprotectedSMTPPorts(ctx context.Context, all []sessions.Listener, cfg *config.Config) []uint16 {
 	unprotected := unprotectedListeners(all, cfg)
 	ports := portsOf(onPorts(unprotected, standardSMTPPorts))
-	if snapshot, _ := g.readPostfixConfig(unprotected); snapshot != nil {
-		ports = append(ports, postfixPorts(context.Background(), unprotected, snapshot)...)
+	if snapshot, _ := g.readPostfixConfig(ctx, unprotected); snapshot != nil {
+		ports = append(ports, postfixPorts(ctx, unprotected, snapshot)...)
 	}
-	knownSMTP := onPorts(all, slices.Concat(cfg.MXPorts, cfg.SubmissionPorts, standardSMTPPorts))
-	for _, p := range g.processes {
-		if slices.Contains(smtpOnlyServers, p.name) {
-			ports = append(ports, portsOf(p.heldListeners(unprotected))...)
+	isSMTP := map[uint16]bool{} // a set, because each of many processes may hold the same sockets
+	for h := range g.holders(ctx, smtpOnlyServers, unprotected) {
+		for _, l := range h.listeners {
+			isSMTP[l.Port] = true
 		}
 	}
 	if alternatives := onPorts(unprotected, alternativeSMTPPorts); len(alternatives) > 0 {
-		for _, p := range g.processes {
-			if held := p.heldListeners(alternatives); len(held) > 0 && len(p.heldListeners(knownSMTP)) > 0 {
-				ports = append(ports, portsOf(held)...)
+		knownPorts := slices.Concat(cfg.MXPorts, cfg.SubmissionPorts, standardSMTPPorts)
+		for h := range g.holders(ctx, nil, slices.Concat(alternatives, onPorts(all, knownPorts))) {
+			if len(onPorts(h.listeners, knownPorts)) > 0 {
+				ports = append(ports, portsOf(onPorts(unprotectedListeners(h.listeners, cfg), alternativeSMTPPorts))...)
 			}
 		}
 	}
-	return ports
+	return slices.AppendSeq(ports, maps.Keys(isSMTP))
 }
 
-// dockerPorts maps the ports of those listeners that Docker publishes to their destinations in containers. Docker runs
-// one docker-proxy process for each published port and passes the destination as arguments.
-func (g *processGroup) dockerPorts(listeners []sessions.Listener) map[uint16]netip.AddrPort {
-	published := map[uint16]netip.AddrPort{}
-	for _, p := range g.processes {
-		if p.name != "docker-proxy" {
-			continue
-		}
-		cmdline, _ := os.ReadFile(p.path("cmdline")) // empty if the process has exited
-		args := strings.Split(string(cmdline), "\x00")
+// A publishedPort is a listener on the host whose connections Docker forwards to a container.
+type publishedPort struct {
+	listener  sessions.Listener
+	innerPort uint16
+}
+
+// dockerPorts returns those of the listeners that Docker publishes, by the address of the container. Docker runs one
+// docker-proxy process for each published port and passes the destination as arguments.
+func (g *processGroup) dockerPorts(ctx context.Context, listeners []sessions.Listener) map[netip.Addr][]publishedPort {
+	published := map[netip.Addr][]publishedPort{}
+	for h := range g.holders(ctx, []string{"docker-proxy"}, listeners) {
+		args := strings.Split(readProcFile(h.procDir, "cmdline"), "\x00")
 		option := func(name string) string {
 			if i := slices.Index(args, name); i >= 0 && i+1 < len(args) {
 				return args[i+1]
@@ -104,26 +107,36 @@ func (g *processGroup) dockerPorts(listeners []sessions.Listener) map[uint16]net
 		if err != nil {
 			continue
 		}
-		for _, l := range p.heldListeners(listeners) {
-			published[l.Port] = target
+		for _, l := range h.listeners {
+			published[target.Addr()] = append(published[target.Addr()], publishedPort{l, target.Port()})
 		}
 	}
 	return published
 }
 
+// hasOwnAddress reports whether other hosts can connect to all of the container's listeners.
+func (c *Container) hasOwnAddress() bool {
+	return c.Addr.IsValid() && (c.hasParent() || sessions.IsPublic(c.Addr))
+}
+
+// isReachable reports whether other hosts are known to reach some of the container's listeners.
+func (c *inspectedContainer) isReachable() bool { return c.hasOwnAddress() || len(c.published) > 0 }
+
 // addUnprotectedOf records the unprotected ports through which other hosts reach the SMTP listeners of a container.
 // Mail containers often have internal SMTP ports, so a port counts only if it is published, or if the container is on
-// a macvlan or ipvlan network or has a public address. The argument published is the result of dockerPorts.
-func (r *Report) addUnprotectedOf(c *inspectedContainer, published map[uint16]netip.AddrPort, cfg *config.Config) {
-	if c.Addr.IsValid() && (c.hasParent() || sessions.IsPublic(c.Addr)) {
+// a macvlan or ipvlan network or has a public address.
+func (r *Report) addUnprotectedOf(c *inspectedContainer, cfg *config.Config) {
+	if c.hasOwnAddress() {
 		r.addUnprotected(c.Addr, c.otherSMTPPorts)
 	}
 	smtpPorts := slices.Concat(cfg.MXPorts, standardSMTPPorts, c.otherSMTPPorts)
-	for port, target := range published {
-		if slices.Contains(c.addrs, target.Addr()) && slices.Contains(smtpPorts, target.Port()) {
-			r.addUnprotected(netip.Addr{}, []uint16{port})
+	var onHost []sessions.Listener
+	for _, p := range c.published {
+		if slices.Contains(smtpPorts, p.innerPort) {
+			onHost = append(onHost, p.listener)
 		}
 	}
+	r.addUnprotected(netip.Addr{}, portsOf(unprotectedListeners(onHost, cfg)))
 }
 
 // addUnprotected adds ports to r.Unprotected.

@@ -1,6 +1,7 @@
 package containers
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -18,48 +20,98 @@ import (
 )
 
 const (
-	maxFileSize = 1 << 20         // size limit of a file in a container, and of an encoded snapshot
-	readTimeout = 3 * time.Second // a container's file system can hang
+	maxFileSize = 1 << 20     // size limit of a file in a container, and of an encoded snapshot
+	readTimeout = time.Second // time limit for each file, because a container's file system can hang
 )
+
+var errReadTimeout = errors.New("reading Postfix's configuration timed out")
+
+// hungReads holds the PID of each master process for which a read has timed out and not yet returned. No further read
+// is started for it, because each one would block another thread.
+var hungReads sync.Map
 
 // readPostfixConfig copies the configuration of the Postfix that holds one of the listening sockets. Both results are
 // empty if there is no such Postfix. A failure is not an error, because it must not affect other containers.
-func (g *processGroup) readPostfixConfig(listeners []sessions.Listener) (snapshot *mtaconf.Snapshot, failure string) {
-	type result struct {
-		snapshot *mtaconf.Snapshot
-		err      error
+func (g *processGroup) readPostfixConfig(
+	ctx context.Context, listeners []sessions.Listener,
+) (snapshot *mtaconf.Snapshot, failure string) {
+	for master := range g.holders(ctx, []string{"master"}, listeners) {
+		if !g.isPrivileged(master.procDir) {
+			return nil, "its Postfix does not run as root"
+		}
+		snapshot, err := copyWithTimeout(ctx, master)
+		if err != nil {
+			return nil, fmt.Sprintf("%.200s", err)
+		}
+		return snapshot, ""
 	}
-	done := make(chan result, 1)
+	if ctx.Err() != nil && len(listeners) > 0 { // the search for the master process is incomplete
+		return nil, errReadTimeout.Error()
+	}
+	return nil, ""
+}
+
+// hasReadTimeout reports whether reading the configuration of some Postfix has timed out.
+func (r *Report) hasReadTimeout() bool {
+	timeout := errReadTimeout.Error()
+	inContainer := slices.ContainsFunc(r.Containers, func(c Container) bool { return c.ReadError == timeout })
+	return inContainer || r.HostReadError == timeout
+}
+
+// copyWithTimeout calls copyPostfixConfig, and stops waiting for it if a file takes too long or ctx is done.
+func copyWithTimeout(ctx context.Context, master holder) (*mtaconf.Snapshot, error) {
+	if _, isHung := hungReads.Load(master.pid); isHung {
+		return nil, errReadTimeout
+	}
+	procDir, err := openAt(master.procDir, ".", unix.O_DIRECTORY) // the goroutine may outlive master.procDir
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	timer := time.AfterFunc(readTimeout, cancel)
+	defer timer.Stop()
+	var snapshot *mtaconf.Snapshot
+	done := make(chan error, 1)
 	go func() {
-		s, err := g.copyPostfixConfig(listeners)
-		done <- result{s, err}
+		defer procDir.Close()
+		var err error
+		snapshot, err = copyPostfixConfig(procDir, func() error {
+			timer.Reset(readTimeout)
+			return ctx.Err()
+		})
+		done <- err
 	}()
 	select {
-	case r := <-done:
-		if r.err != nil {
-			return nil, fmt.Sprintf("%.200s", r.err)
+	case err := <-done:
+		if ctx.Err() != nil { // a table may be missing from the snapshot
+			return nil, errReadTimeout
 		}
-		return r.snapshot, ""
-	case <-time.After(readTimeout):
-		return nil, "reading Postfix's configuration timed out"
+		return snapshot, err
+	case <-ctx.Done():
+		hungReads.Store(master.pid, nil)
+		go func() {
+			<-done
+			hungReads.Delete(master.pid)
+		}()
+		return nil, errReadTimeout
 	}
 }
 
-func (g *processGroup) copyPostfixConfig(listeners []sessions.Listener) (*mtaconf.Snapshot, error) {
-	master := g.findOwner([]string{"master"}, listeners)
-	if master == nil {
-		return nil, nil
-	}
-	defer master.Close()
-	if !g.isPrivileged(master) {
-		return nil, errors.New("its Postfix does not run as root")
-	}
-	root, err := openAt(master, "root", unix.O_PATH|unix.O_DIRECTORY)
+// copyPostfixConfig reads the configuration of a master process. It calls beforeRead for each file, and does not read
+// the file if that fails.
+func copyPostfixConfig(procDir *os.File, beforeRead func() error) (*mtaconf.Snapshot, error) {
+	root, err := openAt(procDir, "root", unix.O_PATH|unix.O_DIRECTORY)
 	if err != nil {
 		return nil, err
 	}
 	defer root.Close()
-	snapshot, err := mtaconf.ReadSnapshot(configDirectory(master), func(path string) ([]byte, error) { return readInRoot(root, path) })
+	snapshot, err := mtaconf.ReadSnapshot(configDirectory(procDir), func(path string) ([]byte, error) {
+		if err := beforeRead(); err != nil {
+			return nil, err
+		}
+		return readInRoot(root, path)
+	})
 	if encoded, _ := json.Marshal(snapshot); len(encoded) > maxFileSize {
 		return nil, fmt.Errorf("the configuration of its Postfix is %w", errTooLarge)
 	}

@@ -2,8 +2,10 @@ package containers
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
+	"iter"
 	"maps"
 	"math"
 	"os"
@@ -19,10 +21,11 @@ import (
 
 const ownNamespacePath = "/proc/thread-self/ns/net"
 
-// A processGroup holds the processes of one network namespace, oldest first.
+// A processGroup holds the processes of one network namespace. It is not safe for concurrent use.
 type processGroup struct {
 	namespaceInode uint64
-	processes      []process
+	pids           []int
+	described      []process // result of the processes method
 }
 
 type process struct {
@@ -52,23 +55,36 @@ func listProcesses() (own *processGroup, others []*processGroup, err error) {
 		if p.pid, err = strconv.Atoi(e.Name()); err != nil {
 			continue
 		}
-		if fi, err = os.Stat(p.path("ns/net")); err != nil || !p.readStat() {
+		if fi, err = os.Stat(p.path("ns/net")); err != nil {
 			continue // the process has exited, or is hidden from the caller
 		}
 		inode := inodeOf(fi)
 		if groups[inode] == nil {
 			groups[inode] = &processGroup{namespaceInode: inode}
 		}
-		groups[inode].processes = append(groups[inode].processes, p)
+		groups[inode].pids = append(groups[inode].pids, p.pid)
 	}
 	for _, inode := range slices.Sorted(maps.Keys(groups)) {
-		g := groups[inode]
-		slices.SortStableFunc(g.processes, func(a, b process) int { return cmp.Compare(a.startTime, b.startTime) })
-		if g != own {
+		if g := groups[inode]; g != own {
 			others = append(others, g)
 		}
 	}
 	return own, others, nil
+}
+
+// processes returns the processes, oldest first. It reads their details on the first call, because they are not needed
+// for most containers.
+func (g *processGroup) processes() []process {
+	if g.described != nil {
+		return g.described
+	}
+	for _, pid := range g.pids {
+		if p := (process{pid: pid}); p.readStat() {
+			g.described = append(g.described, p)
+		}
+	}
+	slices.SortStableFunc(g.described, func(a, b process) int { return cmp.Compare(a.startTime, b.startTime) })
+	return g.described
 }
 
 // readStat sets the name and start time from fields 2 and 22 of /proc/PID/stat (see proc_pid_stat(5)).
@@ -88,22 +104,40 @@ func (p *process) readStat() bool {
 	return true
 }
 
-// open returns the network namespace, and a pidfd of its oldest process, which normally lives as long as the container.
-func (g *processGroup) open() (namespace, pidfd *os.File, err error) {
-	p := &g.processes[0]
-	fd, err := unix.PidfdOpen(p.pid, 0)
+// openNamespace opens the network namespace through any process that is still in it.
+func (g *processGroup) openNamespace() (*os.File, error) {
+	for _, pid := range g.pids {
+		namespace, err := os.Open((&process{pid: pid}).path("ns/net"))
+		if err != nil {
+			continue
+		}
+		if fi, err := namespace.Stat(); err == nil && inodeOf(fi) == g.namespaceInode {
+			return namespace, nil
+		}
+		namespace.Close() // the PID has been reused
+	}
+	return nil, unix.ESRCH
+}
+
+// openOldest returns the network namespace, and a pidfd of its oldest process, which normally lives as long as the
+// container.
+func (g *processGroup) openOldest() (namespace, pidfd *os.File, err error) {
+	if len(g.processes()) == 0 {
+		return nil, nil, unix.ESRCH
+	}
+	pid := g.processes()[0].pid
+	fd, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
 		return nil, nil, os.NewSyscallError("pidfd_open", err)
 	}
 	pidfd = os.NewFile(uintptr(fd), "pidfd")
-	if namespace, err = os.Open(p.path("ns/net")); err == nil {
-		if fi, err := namespace.Stat(); err == nil && inodeOf(fi) == g.namespaceInode {
-			return namespace, pidfd, nil
-		}
-		namespace.Close()
+	// Opening the namespace through the same PID shows that the PID had not been reused by another container.
+	oldest := processGroup{namespaceInode: g.namespaceInode, pids: []int{pid}}
+	if namespace, err = oldest.openNamespace(); err != nil {
+		pidfd.Close()
+		return nil, nil, err
 	}
-	pidfd.Close()
-	return nil, nil, unix.ESRCH // the process has exited, and its PID may have been reused
+	return namespace, pidfd, nil
 }
 
 // hasExited reports whether the process of a pidfd has exited.
@@ -112,36 +146,57 @@ func hasExited(pidfd *os.File) bool {
 	return n > 0
 }
 
-// maxSearchedFiles limits the open files of a process that findOwner examines.
+// maxSearchedFiles limits the open files of a process that are searched for listening sockets.
 const maxSearchedFiles = 4096
 
-// findOwner returns the /proc directory of a process that has one of the names and holds one of the listening sockets,
-// or nil. Any process can choose its name, but only the server has the socket. The caller closes the directory, which
-// keeps referring to that process even if its PID is reused.
-func (g *processGroup) findOwner(names []string, listeners []sessions.Listener) *os.File {
-	for _, p := range g.processes {
-		if len(listeners) == 0 || !slices.Contains(names, p.name) {
-			continue
+// holders yields each process that has one of the names and holds some of the listening sockets. Without names, it
+// considers all processes. It stops when ctx is done.
+func (g *processGroup) holders(ctx context.Context, names []string, listeners []sessions.Listener) iter.Seq[holder] {
+	return func(yield func(holder) bool) {
+		if len(listeners) == 0 {
+			return
 		}
-		dir, err := os.Open(p.path(""))
-		if err != nil {
-			continue
+		byLink := make(map[string]sessions.Listener, len(listeners))
+		for _, l := range listeners {
+			byLink[fmt.Sprintf("socket:[%d]", l.Inode)] = l
 		}
-		if len(listenersIn(dir, listeners)) > 0 {
-			return dir
+		for _, p := range g.processes() {
+			if ctx.Err() != nil {
+				return
+			}
+			if names != nil && !slices.Contains(names, p.name) {
+				continue
+			}
+			dir, err := os.Open(p.path(""))
+			if err != nil {
+				continue
+			}
+			held := listenersIn(dir, byLink)
+			more := len(held) == 0 || yield(holder{p.pid, dir, held})
+			dir.Close()
+			if !more {
+				return
+			}
 		}
-		dir.Close()
 	}
-	return nil
 }
 
-// hasOwner reports whether findOwner finds a process.
-func (g *processGroup) hasOwner(names []string, listeners []sessions.Listener) bool {
-	dir := g.findOwner(names, listeners)
-	if dir != nil {
-		dir.Close()
+// A holder is a process that has listening sockets open.
+type holder struct {
+	pid int
+	// procDir is its /proc directory, which keeps referring to it even if the PID is reused. It is open only until the
+	// iteration continues.
+	procDir   *os.File
+	listeners []sessions.Listener
+}
+
+// hasOwner reports whether a process has one of the names and holds one of the listening sockets. Any process can
+// choose its name, but only the server has the socket.
+func (g *processGroup) hasOwner(ctx context.Context, names []string, listeners []sessions.Listener) bool {
+	for range g.holders(ctx, names, listeners) {
+		return true
 	}
-	return dir != nil
+	return false
 }
 
 // isPrivileged reports whether a process belongs to root, or to the user of the group's oldest process, which is root
@@ -152,7 +207,7 @@ func (g *processGroup) isPrivileged(procDir *os.File) bool {
 		uid, _, _ := strings.Cut(rest, "\t")
 		return uid
 	}
-	oldest, _ := os.ReadFile(g.processes[0].path("status"))
+	oldest, _ := os.ReadFile(g.processes()[0].path("status"))
 	uid := realUID(readProcFile(procDir, "status"))
 	return uid == "0" || uid != "" && uid == realUID(string(oldest))
 }
@@ -177,36 +232,26 @@ func isConfined() bool {
 	return err == nil && inodeOf(fi) != initialPIDNamespace && string(name) != "systemd\n" && string(name) != "init\n"
 }
 
-// heldListeners returns those of the listening sockets that the process has open.
-func (p *process) heldListeners(listeners []sessions.Listener) []sessions.Listener {
-	dir, err := os.Open(p.path(""))
-	if err != nil {
-		return nil
-	}
-	defer dir.Close()
-	return listenersIn(dir, listeners)
-}
-
-// listenersIn returns those of the listening sockets that are open in the process with the given /proc directory.
-func listenersIn(procDir *os.File, listeners []sessions.Listener) []sessions.Listener {
-	if len(listeners) == 0 {
-		return nil
-	}
+// listenersIn returns the listening sockets that are open in the process with the given /proc directory. The keys of
+// byLink are the targets of the sockets' links in /proc/PID/fd.
+func listenersIn(procDir *os.File, byLink map[string]sessions.Listener) (held []sessions.Listener) {
 	fds, err := openAt(procDir, "fd", unix.O_DIRECTORY)
 	if err != nil {
 		return nil
 	}
 	defer fds.Close()
 	names, _ := fds.Readdirnames(maxSearchedFiles)
-	open, target := map[string]bool{}, make([]byte, 64)
+	target := make([]byte, 64)
 	for _, name := range names {
-		if n, err := unix.Readlinkat(int(fds.Fd()), name, target); err == nil {
-			open[string(target[:n])] = true
+		n, err := unix.Readlinkat(int(fds.Fd()), name, target)
+		if err != nil {
+			continue
+		}
+		if l, ok := byLink[string(target[:n])]; ok {
+			held = append(held, l)
 		}
 	}
-	return slices.DeleteFunc(slices.Clone(listeners), func(l sessions.Listener) bool {
-		return !open[fmt.Sprintf("socket:[%d]", l.Inode)]
-	})
+	return held
 }
 
 func openAt(dir *os.File, name string, flags int) (*os.File, error) {

@@ -46,7 +46,7 @@ func (t *Tracker) Notes() []string {
 	if t == nil {
 		return nil
 	}
-	return slices.Concat(t.Unprotected(), t.secondServerNotes(), t.settingsNotes())
+	return slices.Concat(t.Unprotected(), t.secondServerNotes(), t.settingsNotes(), t.limitNotes())
 }
 
 // Unprotected describes the mail servers' listeners that blocked clients can still reach, each with a remedy.
@@ -95,12 +95,39 @@ func (t *Tracker) secondServerNotes() (notes []string) {
 	return notes
 }
 
+// limitNotes describes what the last inspection has left out because of its limits.
+func (t *Tracker) limitNotes() (notes []string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.lastReport.TimedOut {
+		notes = append(notes, "the inspection of containers timed out and will be repeated; a mail server in a container "+
+			"may be missing or lack its settings; see `mxshieldctl manual containers`")
+	}
+	const maxNamed = 5
+	omitted := t.lastReport.Omitted
+	var names []string
+	for _, addr := range omitted[:min(len(omitted), maxNamed)] {
+		if addr.IsValid() {
+			names = append(names, addr.String())
+		}
+	}
+	if unnamed := len(omitted) - len(names); unnamed > 0 {
+		names = append(names, hint.Count(unnamed, "other container", "other containers"))
+	}
+	if len(names) > 0 {
+		notes = append(notes, fmt.Sprintf("more than %d containers listen on a mail port, so the connections of blocked "+
+			"clients stay open in %s; see `mxshieldctl manual containers`", maxContainers, hint.List(names)))
+	}
+	return notes
+}
+
 // settingsNotes explains why the mail server's settings are unknown.
 func (t *Tracker) settingsNotes() []string {
 	const effect = "; if the mail server runs in one, the connections of blocked clients stay open, floods are not detected, and its settings are unknown; see `mxshieldctl manual containers`"
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch server, r := t.selected.server, &t.lastReport; {
+	case server == nil && r.TimedOut: // see limitNotes
 	case server == nil && t.lastErr != nil && !t.localPostfix:
 		return []string{"cannot inspect containers (" + hint.OneLine(t.lastErr) + ")" + effect}
 	case server == nil && r.Attached > 0 && r.Visible == 0 && (r.Confined || !r.HostServes) && !t.localPostfix:

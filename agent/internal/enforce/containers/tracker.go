@@ -24,14 +24,9 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Each inspection starts a process, so the Tracker inspects only when something has changed, and then at growing
-// intervals, because a mail server starts some time after its container.
 const (
-	pollInterval     = 5 * time.Second // between checks for changes that cause no interface event
-	minInspectDelay  = 500 * time.Millisecond
-	calmInspectDelay = 30 * time.Second // first delay after a change that does not affect a known mail server
-	maxSearchDelay   = time.Minute      // longest delay while containers exist but no mail server is known
-	maxInspectDelay  = time.Hour        // settings are reread at least this often
+	pollInterval = 5 * time.Second // between checks for changes that cause no interface event
+	startTimeout = 2 * time.Second // how long the agent's start waits for the first inspection
 )
 
 // A Tracker follows the containers that run a mail server. A nil Tracker finds none. It is safe for concurrent use.
@@ -39,12 +34,17 @@ type Tracker struct {
 	cfg           *config.Config
 	sessions      sessions.Set
 	hasOwnDomains atomic.Bool // whether the config lists the mail domains
+	// inspectAsRoot calls Inspect with the necessary privileges.
+	inspectAsRoot func(context.Context, *config.Config) (Report, []*os.File, error)
+	cancelStart   context.CancelFunc // cancels the inspection of Start; nil after Find
+	lateResult    chan struct{}      // closed when that inspection ends; nil unless Start returned before it
 
 	mu            sync.Mutex // guards the fields below
 	tracked       []*trackedContainer
 	selected      selection
 	lastReport    Report // without its containers
 	lastErr       error
+	timeouts      int                     // number of consecutive inspections in which a time limit was reached
 	mta           mtaconf.DiscoverOptions // kept while the mail server restarts or its configuration is unreadable
 	provenAddr    netip.Addr              // address of the last container that was proven to be the mail server
 	hostHasServed bool                    // whether a mail server has listened on the host since the agent started
@@ -60,10 +60,37 @@ type trackedContainer struct {
 
 // Find returns a Tracker with the containers that are running now. The caller must close it.
 func Find(ctx context.Context, cfg *config.Config) *Tracker {
-	t := &Tracker{cfg: cfg, mta: mtaconf.DiscoverOptions{NotFoundYet: !hasLocalPostfix()}}
-	t.Configure(cfg)
+	t := newTracker(cfg)
 	t.inspect(ctx)
 	return t
+}
+
+// Start is like Find, but returns after startTimeout at the latest. The inspection then continues in the background,
+// and Run reports its result as a change.
+func Start(ctx context.Context, cfg *config.Config) *Tracker {
+	t := newTracker(cfg)
+	t.start(ctx)
+	return t
+}
+
+func newTracker(cfg *config.Config) *Tracker {
+	t := &Tracker{cfg: cfg, inspectAsRoot: inspectAsRoot, mta: mtaconf.DiscoverOptions{NotFoundYet: !hasLocalPostfix()}}
+	t.Configure(cfg)
+	return t
+}
+
+func (t *Tracker) start(ctx context.Context) {
+	ctx, t.cancelStart = context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		t.inspect(ctx)
+	}()
+	select {
+	case <-done:
+	case <-time.After(startTimeout):
+		t.lateResult = done
+	}
 }
 
 // Configure applies a reloaded config.
@@ -75,9 +102,16 @@ func (t *Tracker) Configure(cfg *config.Config) {
 
 // Close releases the containers. It must not be called while Run is running.
 func (t *Tracker) Close() {
-	if t != nil {
-		t.update(func(*trackedContainer) bool { return true }, nil)
+	if t == nil {
+		return
 	}
+	if t.cancelStart != nil {
+		t.cancelStart()
+	}
+	if t.lateResult != nil {
+		<-t.lateResult
+	}
+	t.update(func(*trackedContainer) bool { return true }, nil)
 }
 
 // Sessions returns the network namespaces of the host and the containers.
@@ -117,6 +151,15 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	watcher.Go(func() { bpf.Watch(ctx, log, linksChanged.Notify) })
+	if t.lateResult != nil {
+		select {
+		case <-ctx.Done():
+			return
+		case <-t.lateResult:
+			onChange()
+		}
+	}
+	var limiter rateLimiter
 	delay := minInspectDelay
 	next, due := time.NewTimer(delay), time.Now().Add(delay)
 	defer next.Stop()
@@ -131,9 +174,10 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 				}
 				onChange()
 			}
+			limiter.take(time.Now())
 			delay = t.nextDelay(delay)
-			due = time.Now().Add(delay)
-			next.Reset(delay)
+			due = limiter.earliest(time.Now().Add(delay))
+			next.Reset(time.Until(due))
 			continue
 		case <-linksChanged:
 		case <-task.NextTick(pollInterval):
@@ -155,26 +199,14 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 		if host.listeners != before.listeners { // the notes about unprotected ports must follow promptly
 			wait = minInspectDelay
 		}
-		if soon := time.Now().Add(wait); soon.Before(due) {
+		if stopped || host.mxListeners != before.mxListeners { // other changes must not delay the mail server's restart
+			limiter = rateLimiter{}
+		}
+		if soon := limiter.earliest(time.Now().Add(wait)); soon.Before(due) {
 			due = soon
-			next.Reset(wait)
+			next.Reset(time.Until(due))
 		}
 	}
-}
-
-// nextDelay returns the time until the next inspection if nothing changes.
-func (t *Tracker) nextDelay(last time.Duration) time.Duration {
-	known := t.knowsServer()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	hasContainers := t.lastErr != nil || t.lastReport.Attached > 0
-	switch {
-	case known && !hasContainers:
-		return maxInspectDelay
-	case !known && hasContainers:
-		return min(last*3/2, maxSearchDelay)
-	}
-	return min(2*last, maxInspectDelay)
 }
 
 func (t *Tracker) knowsServer() bool {
@@ -188,6 +220,7 @@ func (t *Tracker) knowsServer() bool {
 type hostState struct {
 	interfaces  string // fingerprint of the interfaces to containers
 	listeners   string // fingerprint of the listeners
+	mxListeners string // fingerprint of those on an MX port
 	hasVeths    bool
 	listensOnMX bool
 }
@@ -209,6 +242,7 @@ func (t *Tracker) observeHost() (hostState, []sessions.Listener) {
 	return hostState{
 		interfaces:  fmt.Sprint(indexes, readMulticastLists()),
 		listeners:   fmt.Sprint(mx, ports),
+		mxListeners: fmt.Sprint(mx),
 		hasVeths:    len(veths) > 0,
 		listensOnMX: len(mx) > 0,
 	}, listeners
@@ -232,7 +266,8 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 	host, listeners := t.observeHost()
 	localPostfix := hasLocalPostfix()
 	t.swapObserved(host)
-	report, files, err := t.inspectAsRoot(ctx)
+	report, files, err := t.inspectAsRoot(ctx, t.cfg)
+	timedOut := report.TimedOut || errors.Is(err, os.ErrDeadlineExceeded)
 	if !host.hasVeths { // no port can be forwarded to a container, so a listener is the mail server
 		report.HostServes, err = host.listensOnMX, nil
 	}
@@ -249,15 +284,20 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 	if err == nil {
 		t.lastReport, t.lastReport.Containers = report, nil
 	}
-	t.lastReport.Unprotected = report.Unprotected
+	t.lastReport.Unprotected, t.lastReport.TimedOut = report.Unprotected, timedOut
+	if timedOut || report.hasReadTimeout() {
+		t.timeouts++
+	} else {
+		t.timeouts = 0
+	}
 	t.mu.Unlock()
 	return t.update(func(c *trackedContainer) bool { return hasExited(c.pidfd) }, found)
 }
 
 // inspectAsRoot calls Inspect, through the root helper unless this process is root.
-func (t *Tracker) inspectAsRoot(ctx context.Context) (r Report, files []*os.File, err error) {
+func inspectAsRoot(ctx context.Context, cfg *config.Config) (r Report, files []*os.File, err error) {
 	if os.Geteuid() == 0 {
-		return Inspect(t.cfg)
+		return Inspect(ctx, cfg)
 	}
 	if files, err = privsep.InspectContainers(ctx, &r); err == nil && len(files) != len(r.Containers)*filesPerContainer {
 		err = errors.New("the hook service passed the wrong number of files")

@@ -1,0 +1,191 @@
+package containers
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
+)
+
+// servePostfix starts a master process on port 25, and returns the path of its main.cf.
+func (n *testNamespace) servePostfix() string {
+	n.t.Helper()
+	dir := n.t.TempDir()
+	mainCF := filepath.Join(dir, "main.cf")
+	err := errors.Join(
+		os.WriteFile(mainCF, []byte("mynetworks = 192.0.2.0/24\n"), 0o600),
+		os.WriteFile(filepath.Join(dir, "master.cf"), []byte("smtp inet n - n - - smtpd\n"), 0o600),
+	)
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	n.serve("master -c "+dir, ":25")
+	return mainCF
+}
+
+// blockOpen makes every attempt to open a file block until the test ends, by taking a write lease (see fcntl(2)).
+func blockOpen(t *testing.T, path string) {
+	t.Helper()
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { f.Close() })
+	if _, err := unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK); err != nil {
+		t.Skip("skipped: cannot take a lease: ", err)
+	}
+}
+
+// If the containers were read one after another, the hung ones would exceed inspectTimeout.
+func TestHungStorageAffectsOnlyItsContainer(t *testing.T) {
+	const hung = int(inspectTimeout/readTimeout) + 1
+	host := newTestHost(t)
+	for i := range hung {
+		blockOpen(t, host.addContainer("veth", "", fmt.Sprintf("172.17.1.%d/16", i+1)).servePostfix())
+	}
+	host.addContainer("veth", "", "172.17.0.2/16").servePostfix()
+	tracker, notes := host.find()
+	if len(tracker.tracked) != hung+1 || tracker.lastReport.TimedOut {
+		t.Fatalf("Find tracks %d containers with the notes %q, want %d", len(tracker.tracked), notes, hung+1)
+	}
+	for _, c := range tracker.tracked {
+		wantTimeout := c.Addr != netip.MustParseAddr("172.17.0.2")
+		if timedOut := c.ReadError == errReadTimeout.Error(); timedOut != wantTimeout || timedOut != (c.Postfix == nil) {
+			t.Errorf("container %s has the settings %v and the error %q; want a timeout: %t", c.Addr, c.Postfix, c.ReadError, wantTimeout)
+		}
+	}
+	if got := tracker.nextDelay(maxInspectDelay); got != calmInspectDelay {
+		t.Errorf("the next inspection is in %s, want %s", got, calmInspectDelay)
+	}
+}
+
+func TestTimeoutCausesNote(t *testing.T) {
+	host := newTestHost(t)
+	host.addContainer("veth", "", "172.17.0.2/16").servePostfix()
+	t.Setenv("PATH", "")
+	expired, cancel := context.WithCancel(t.Context())
+	cancel()
+	tracker := newTracker(config.Default())
+	defer tracker.Close()
+	for _, ctx := range []context.Context{expired, t.Context()} {
+		host.do(func() error { tracker.inspect(ctx); return tracker.lastErr })
+		notes := strings.Join(tracker.Notes(), "\n")
+		if want := ctx.Err() != nil; strings.Contains(notes, "timed out") != want || want && len(tracker.Notes()) != 1 {
+			t.Errorf("the notes are %q; want only one about a timeout: %t", notes, want)
+		}
+	}
+}
+
+func TestPlainHostHasNoNotes(t *testing.T) {
+	host := newTestHost(t)
+	host.serve("exim4", ":25")
+	host.serve("nginx", ":80", ":443")
+	newTestNamespace(t).serve("exim4", ":25", ":2525") // a sandbox without a network
+	host.addContainer("veth", "", "172.17.0.2/16").serve("nginx", ":80")
+	if tracker, notes := host.find(); len(tracker.tracked) > 0 || notes != "" {
+		t.Errorf("Find tracks %d containers with the notes %q, want none", len(tracker.tracked), notes)
+	}
+}
+
+func TestTooManyContainers(t *testing.T) {
+	var found []*inspectedContainer
+	for i := range maxContainers + 3 {
+		addr := netip.AddrFrom4([4]byte{172, 17, 0, byte(i + 1)})
+		found = append(found, &inspectedContainer{Container: Container{Addr: addr, Ports: []uint16{25}}})
+	}
+	found[0].Ports = nil
+	found[maxContainers+1].Forwarded = map[uint16]uint16{25: 25}
+	found[maxContainers+2].published = []publishedPort{{sessions.Listener{Port: 25}, 25}}
+	tracker := &Tracker{cfg: config.Default()}
+	tracker.lastReport.limitContainers(found, tracker.cfg)
+	const want = "stay open in 172.17.0.40, 172.17.0.41;"
+	if notes := strings.Join(tracker.Notes(), "\n"); !strings.Contains(notes, want) {
+		t.Errorf("the notes are %q, want %q in them", notes, want)
+	}
+}
+
+func TestStartDoesNotWaitForSlowInspection(t *testing.T) {
+	tracker := newTracker(config.Default())
+	synctest.Test(t, func(t *testing.T) {
+		tracker.inspectAsRoot = func(context.Context, *config.Config) (Report, []*os.File, error) {
+			time.Sleep(inspectTimeout)
+			return Report{}, nil, os.ErrDeadlineExceeded
+		}
+		t.Setenv("PATH", "")
+		begin := time.Now()
+		tracker.start(t.Context())
+		if got := time.Since(begin); got != startTimeout {
+			t.Errorf("start returned after %s, want %s", got, startTimeout)
+		}
+		tracker.Close()
+		if notes := strings.Join(tracker.Notes(), "\n"); !strings.Contains(notes, "timed out") {
+			t.Errorf("after the inspection the notes are %q, want one about the timeout", notes)
+		}
+	})
+}
+
+func TestRunReportsLateResult(t *testing.T) {
+	tracker := newTracker(config.Default())
+	tracker.inspectAsRoot = func(context.Context, *config.Config) (Report, []*os.File, error) { return Report{}, nil, nil }
+	tracker.lateResult = make(chan struct{})
+	close(tracker.lateResult)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	tracker.Run(ctx, slog.New(slog.DiscardHandler), cancel)
+	if err := ctx.Err(); !errors.Is(err, context.Canceled) {
+		t.Errorf("Run ended with %v, want a call of onChange", err)
+	}
+}
+
+func TestRateLimiter(t *testing.T) {
+	var limiter rateLimiter
+	now := time.Unix(1e9, 0)
+	for range 2 {
+		count := 0
+		for end := now.Add(time.Hour); now.Before(end); now = limiter.earliest(now.Add(minInspectDelay)) {
+			limiter.take(now)
+			count++
+		}
+		if want := inspectBurst - 1 + int(time.Hour/inspectInterval); count != want {
+			t.Errorf("constant changes caused %d inspections in an hour, want %d", count, want)
+		}
+		now = now.Add(24 * time.Hour) // idle time adds no more than a burst
+	}
+}
+
+// BenchmarkHolders searches this process, which has 500 sockets, for different numbers of listeners.
+func BenchmarkHolders(b *testing.B) {
+	for range 500 {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			b.Skip("skipped: ", err)
+		}
+		defer l.Close()
+	}
+	group := &processGroup{pids: slices.Repeat([]int{os.Getpid()}, 20)}
+	for _, n := range []int{1, 2000} {
+		listeners := make([]sessions.Listener, n)
+		for i := range listeners {
+			listeners[i].Inode = uint32(i)
+		}
+		b.Run(fmt.Sprint("listeners=", n), func(b *testing.B) {
+			for b.Loop() {
+				group.hasOwner(b.Context(), nil, listeners)
+			}
+		})
+	}
+}

@@ -1,0 +1,194 @@
+package containers
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"os"
+	"runtime"
+	"slices"
+	"sync"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
+)
+
+// This file examines network namespaces. It queries only the kernel, and touches no file system of a container.
+
+// search returns the attached network namespaces that listen on a mail port or that other hosts can reach. It sets
+// r.Attached and r.Visible. The argument published is the result of dockerPorts. If ctx is done, search stops early.
+func (r *Report) search(
+	ctx context.Context, groups []*processGroup, published map[netip.Addr][]publishedPort, cfg *config.Config,
+) (found []*inspectedContainer, err error) {
+	bridgesByID, err := attachedNamespaces()
+	if err != nil {
+		return nil, err
+	}
+	r.Attached = len(bridgesByID)
+	targets := sync.OnceValue(func() map[netip.AddrPort]uint16 {
+		// Without conntrack, selectServers draws conclusions from the listeners.
+		targets, _ := sessions.ForwardingTargets(cfg.CandidatePorts())
+		return targets
+	})
+	for _, group := range vethsFirst(ctx, groups, bridgesByID) {
+		if ctx.Err() != nil {
+			break
+		}
+		c, err := inspectNamespace(group, bridgesByID)
+		if errors.Is(err, errNotAttached) || isGone(err) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		r.Visible++
+		if _, hasVeth := bridgesByID[c.NetnsID]; !hasVeth {
+			r.Attached++
+		}
+		if len(c.listeners) == 0 {
+			continue
+		}
+		for target, public := range targets() {
+			if slices.Contains(c.addrs, target.Addr()) {
+				c.Forwarded[target.Port()] = public
+			}
+		}
+		for _, addr := range c.addrs {
+			c.published = append(c.published, published[addr]...)
+		}
+		c.Ports = portsOf(onPorts(c.listeners, slices.AppendSeq(cfg.CandidatePorts(), maps.Keys(c.Forwarded))))
+		if len(c.Ports) > 0 || c.isReachable() {
+			found = append(found, c)
+		}
+	}
+	return found, nil
+}
+
+// vethsFirst moves the groups whose namespace has a veth to the host before the others. Any user can create namespaces
+// of the other kind, and they must not use up the time for the search.
+func vethsFirst(ctx context.Context, groups []*processGroup, bridgesByID map[int][]int) []*processGroup {
+	hasVeth := func(g *processGroup) bool {
+		namespace, err := g.openNamespace()
+		if err != nil {
+			return false
+		}
+		defer namespace.Close()
+		id, err := netlink.GetNetNsIdByFd(int(namespace.Fd()))
+		_, found := bridgesByID[id]
+		return err == nil && found
+	}
+	var first, rest []*processGroup
+	for _, g := range groups {
+		if len(first) < len(bridgesByID) && ctx.Err() == nil && hasVeth(g) {
+			first = append(first, g)
+		} else {
+			rest = append(rest, g)
+		}
+	}
+	return append(first, rest...)
+}
+
+// listVeths returns the veth interfaces whose peer is in another network namespace.
+func listVeths() ([]netlink.Link, error) {
+	links, err := netlink.LinkList()
+	if err != nil {
+		return nil, fmt.Errorf("cannot list the interfaces: %w", err)
+	}
+	return slices.DeleteFunc(links, func(l netlink.Link) bool { return l.Type() != "veth" || l.Attrs().NetNsID < 0 }), nil
+}
+
+// attachedNamespaces returns the IDs of the network namespaces behind this host, each with the indexes of its bridges.
+// It omits those on the way to the Internet, and guests that are bridged to that network: they are hosts in their own
+// right.
+func attachedNamespaces() (map[int][]int, error) {
+	var uplinks []int
+	for _, anyPublicAddr := range []string{"1.0.0.0", "2400::"} {
+		routes, _ := netlink.RouteGet(net.ParseIP(anyPublicAddr)) // fails if the host has no such route
+		for _, r := range routes {
+			uplinks = append(uplinks, r.LinkIndex)
+		}
+	}
+	veths, err := listVeths()
+	bridgesByID := map[int][]int{}
+	for _, l := range veths {
+		if a := l.Attrs(); !slices.Contains(uplinks, a.Index) && (a.MasterIndex == 0 || !slices.Contains(uplinks, a.MasterIndex)) {
+			bridgesByID[a.NetNsID] = append(bridgesByID[a.NetNsID], a.MasterIndex)
+		}
+	}
+	return bridgesByID, err
+}
+
+var errNotAttached = errors.New("the network namespace is not attached to this host")
+
+// inspectNamespace returns the interfaces, addresses and listeners of a group's network namespace.
+func inspectNamespace(group *processGroup, bridgesByID map[int][]int) (*inspectedContainer, error) {
+	namespace, err := group.openNamespace()
+	if err != nil {
+		return nil, err
+	}
+	defer namespace.Close()
+	c := &inspectedContainer{group: group}
+	c.Container = Container{Inode: group.namespaceInode, Parents: findParents(namespace), Forwarded: map[uint16]uint16{}}
+	if c.hasParent() {
+		// The filter needs an ID to find the container's listener, and without a veth the host may have none yet. The
+		// value -1 lets the kernel choose. The call fails if the namespace already has an ID.
+		_ = netlink.SetNetNsIdByFd(int(namespace.Fd()), -1)
+	}
+	c.NetnsID, err = netlink.GetNetNsIdByFd(int(namespace.Fd()))
+	bridges, hasVeth := bridgesByID[c.NetnsID]
+	if err != nil || !hasVeth && !c.hasParent() {
+		return nil, errNotAttached
+	}
+	c.Bridges = slices.DeleteFunc(bridges, func(index int) bool { return index == 0 })
+	err = runInNamespace(namespace, func() (err error) {
+		c.addrs = globalAddrs()
+		c.listeners, err = sessions.Listeners()
+		return err
+	})
+	if len(c.addrs) > 0 {
+		c.Addr = c.addrs[0]
+	}
+	return c, err
+}
+
+// globalAddrs returns the global addresses of the calling thread's network namespace.
+func globalAddrs() (list []netip.Addr) {
+	addrs, _ := netlink.AddrList(nil, netlink.FAMILY_ALL) // an interrupted dump is repeated by the next inspection
+	for _, x := range addrs {
+		a, _ := netip.AddrFromSlice(x.IP)
+		if a.IsGlobalUnicast() {
+			list = append(list, a.Unmap())
+		}
+	}
+	return list
+}
+
+// runInNamespace calls f on a thread that has entered a network namespace.
+func runInNamespace(namespace *os.File, f func() error) error {
+	done := make(chan error)
+	go func() {
+		runtime.LockOSThread() // if the thread cannot return, it stays locked and ends with this goroutine
+		home, err := os.Open(ownNamespacePath)
+		if err != nil {
+			done <- err
+			return
+		}
+		defer home.Close()
+		if err = unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET); err != nil {
+			runtime.UnlockOSThread()
+			done <- fmt.Errorf("cannot enter the network namespace of a container: %w", err)
+			return
+		}
+		if err = f(); unix.Setns(int(home.Fd()), unix.CLONE_NEWNET) == nil {
+			runtime.UnlockOSThread()
+		}
+		done <- err
+	}()
+	return <-done
+}
