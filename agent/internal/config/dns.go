@@ -140,6 +140,9 @@ func (c *checker) checkOwnAddresses(f *rawDNS) {
 		default:
 			d.OwnPrefixes = append(d.OwnPrefixes, p)
 		}
+		if len(d.OwnPrefixes) > MaxOwnAddresses { // reported below
+			break
+		}
 	}
 	if _, err := OwnAddresses(d.OwnPrefixes); err != nil {
 		c.errorf("$.dns.own", "list only the networks from which you send mail", "%v", err)

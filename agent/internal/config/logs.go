@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -48,11 +49,12 @@ func (l *Log) sourceKey() string {
 
 // checkOverlappingLogs reports log files that also match a configured pattern and would therefore be read twice.
 func (c *checker) checkOverlappingLogs() {
-	for i, l := range c.cfg.Logs {
-		for j, o := range c.cfg.Logs {
-			if i == j || l.File == "" || !isGlob(o.File) || isGlob(l.File) {
-				continue
-			}
+	patterns := slices.DeleteFunc(slices.Clone(c.cfg.Logs), func(l Log) bool { return !isGlob(l.File) })
+	for _, l := range c.cfg.Logs {
+		if l.File == "" || isGlob(l.File) {
+			continue
+		}
+		for _, o := range patterns {
 			if ok, _ := filepath.Match(o.File, l.File); ok {
 				c.errorf("$.logs", "remove one of the two entries; otherwise the lines would be counted twice", "%s is also matched by %s", l.File, o.File)
 			}

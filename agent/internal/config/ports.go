@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"net/netip"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -45,29 +46,32 @@ func (c *checker) checkPorts(f *rawConfig) {
 	if f.Ports.Submission != nil {
 		cfg.SubmissionPorts = c.parsePortList("$.ports.submission", f.Ports.Submission)
 	}
-	for _, p := range cfg.SubmissionPorts {
-		if slices.Contains(cfg.MXPorts, p) {
-			c.errorf("$.ports.submission", "list each port in one group only; DNSBL blocks apply only to the mx ports", "port %d is also in ports.mx", p)
-		}
-	}
 	switch n := len(cfg.MXPorts) + len(cfg.SubmissionPorts); {
 	case n == 0:
 		c.errorf("$.ports", "remove the key to protect ports 25, 465 and 587", "no port would be protected")
 	case n > 16:
 		c.errorf("$.ports", "list at most 16 ports, which is the limit of the eBPF filter", "too many ports: %d", n)
+		return
+	}
+	for _, p := range cfg.SubmissionPorts {
+		if slices.Contains(cfg.MXPorts, p) {
+			c.errorf("$.ports.submission", "list each port in one group only; DNSBL blocks apply only to the mx ports", "port %d is also in ports.mx", p)
+		}
 	}
 }
 
 func (c *checker) parsePortList(path string, list []int) (out []uint16) {
 	out = []uint16{}
+	seen := map[int]bool{}
 	for i, p := range list {
 		at := fmt.Sprintf("%s[%d]", path, i)
 		switch {
 		case p < 1 || p > 65535:
 			c.errorf(at, "use a port from 1 to 65535", "invalid port %d", p)
-		case slices.Contains(out, uint16(p)):
+		case seen[p]:
 			c.errorf(at, duplicateHint, "duplicate port %d", p)
 		default:
+			seen[p] = true
 			out = append(out, uint16(p))
 		}
 	}
@@ -79,6 +83,7 @@ const maxExemptPrefixes = 16
 
 func (c *checker) checkExempt(list []string) {
 	var families [2]int // prefix counts for IPv4 and IPv6
+	seen := map[netip.Prefix]bool{}
 	for i, a := range list {
 		at := fmt.Sprintf("$.exempt[%d]", i)
 		p, err := block.ParsePrefix(a)
@@ -89,10 +94,11 @@ func (c *checker) checkExempt(list []string) {
 		case p.Bits() == 0:
 			c.errorf(at, "run `mxshieldctl off` to stop filtering altogether", "%s would exempt every local IP address", p)
 			continue
-		case slices.Contains(c.cfg.Exempt, p):
+		case seen[p]:
 			c.errorf(at, duplicateHint, "duplicate entry %s", p)
 			continue
 		}
+		seen[p] = true
 		c.cfg.Exempt = append(c.cfg.Exempt, p)
 		families[p.Addr().BitLen()/128]++
 	}
